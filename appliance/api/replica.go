@@ -313,3 +313,16 @@ func (c *replicaClient) SeedReplica(ctx context.Context, name string, r SeedRepl
 }
 
 func replicaPath(name string) string { return "/v1/replicas/" + url.PathEscape(name) }
+
+// ReplicaPlace is a replicated volume, folder or image, with its names at both sites.
+type ReplicaPlace struct {
+	Replica string      `json:"replica"`
+	Local   string      `json:"local"`  // VOLUME or VOLUME/PATH
+	Remote  string      `json:"remote"` // likewise
+	Role    ReplicaRole `json:"role"`   // of this site
+}
+
+// ReplicaPlaces lists the places of all replicas on the token's volumes. It needs the feature replica-recovery.
+func (c *replicaClient) ReplicaPlaces(ctx context.Context) ([]ReplicaPlace, error) {
+	return call[[]ReplicaPlace](ctx, &c.requestSender, http.MethodGet, "/v1/replica-places", nil)
+}

@@ -11,6 +11,7 @@ import (
 type Replicas interface {
 	Replicas(ctx context.Context) ([]api.Replica, error)
 	Replica(ctx context.Context, name string) (api.Replica, error)
+	ReplicaPlaces(ctx context.Context) ([]api.ReplicaPlace, error)
 	CreateReplica(ctx context.Context, r api.CreateReplica) (api.Replica, error)
 	ChangeReplica(ctx context.Context, name string, r api.ChangeReplica) (api.Replica, error)
 	DeleteReplica(ctx context.Context, name string, force bool) error
@@ -32,6 +33,7 @@ func replicaRoutes(b Replicas) []Route {
 	}
 	return []Route{
 		value0("GET /v1/replicas", b.Replicas).token(viewer).console(api.WebReadOnly),
+		value0("GET /v1/replica-places", b.ReplicaPlaces).token(viewer).volumeToken(unchecked, unfiltered),
 		value1("POST /v1/replicas", b.CreateReplica, body[api.CreateReplica]()).token(admin).console(api.WebAdmin),
 		value1("GET /v1/replicas/{name}", b.Replica, nameArg).token(viewer).console(api.WebReadOnly),
 		value2("PATCH /v1/replicas/{name}", b.ChangeReplica, nameArg, body[api.ChangeReplica]()).

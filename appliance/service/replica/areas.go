@@ -8,6 +8,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/operation"
 	"lunar/appliance/service/images"
 	"lunar/appliance/service/replica/points"
 	"lunar/appliance/service/site"
@@ -157,4 +158,22 @@ func (svc *Service) checkVacant(ctx context.Context, r, granted *records.Replica
 			WithHint("move them away, or give the replica a folder of its own")
 	}
 	return err
+}
+
+// ReplicaPlaces implements server.Replicas.
+func (svc *Service) ReplicaPlaces(ctx context.Context) ([]api.ReplicaPlace, error) {
+	all, err := svc.deps.Store.List(ctx)
+	places := []api.ReplicaPlace{}
+	for i := range all {
+		r := &all[i]
+		for _, area := range areasOf(r) {
+			source := strings.TrimPrefix(strings.TrimPrefix(area, r.Folder), "/")
+			if local := join(svc.volumeName(r), area); api.TokenOf(ctx).CoversObject(local) {
+				places = append(places, api.ReplicaPlace{
+					Replica: r.Name, Local: local, Remote: join(r.Far.Place, source), Role: api.ReplicaRole(r.Role),
+				})
+			}
+		}
+	}
+	return places, operation.APIError(err)
 }

@@ -20,6 +20,9 @@ folder: kubernetes
 # HOST:PORT of the iSCSI portals. Empty means all that Lunar offers, also later.
 portals: []
 
+# After a failover: OLD=NEW for each volume or folder that has another name now, such as Volume1=Volume1/south.
+relocated: []
+
 # volume names a Lunar volume. It may be empty if the token has only one.
 # A class may also limit each of its claims, as with iops: 2000, bandwidth: 100Mi and burst: 10s.
 storageClasses:

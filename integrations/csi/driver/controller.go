@@ -25,13 +25,15 @@ type ControllerOptions struct {
 	Folder      string   // holds the driver's images in each pool
 	Portals     []string // if set, replaces those that the cluster reports
 	CHAPKeys    string   // file with the keys; empty: no CHAP
+	Relocated   []string // OLD=NEW each; see relocations.go
 }
 
 // Controller implements csi.ControllerServer.
 type Controller struct {
 	csi.UnimplementedControllerServer
-	options ControllerOptions
-	locks   objectLocks
+	relocated []relocation
+	options   ControllerOptions
+	locks     objectLocks
 
 	mu     sync.Mutex // guards what follows
 	token  string
@@ -48,11 +50,15 @@ func NewController(o ControllerOptions) (*Controller, error) {
 	if err := checkPortals(o.Portals); err != nil {
 		return nil, err
 	}
-	c := &Controller{options: o}
+	relocated, err := parseRelocations(o.Relocated)
+	if err != nil {
+		return nil, err
+	}
+	c := &Controller{options: o, relocated: relocated}
 	if _, err := chapKeyFile(o.CHAPKeys).keys(); err != nil {
 		return nil, err
 	}
-	_, err := c.currentClient()
+	_, err = c.currentClient()
 	return c, err
 }
 
@@ -106,11 +112,10 @@ func (c *Controller) change(ctx context.Context, id string, do func(*api.Client)
 
 // changeAt is change for a volume or a snapshot that exists. do gets the name that find returns.
 func (c *Controller) changeAt(
-	ctx context.Context, id string, find func(context.Context, *api.Client, string) (string, error),
-	do func(client *api.Client, name string) error,
+	ctx context.Context, id string, find locator, do func(client *api.Client, name string) error,
 ) error {
 	return c.change(ctx, id, func(client *api.Client) error {
-		name, err := find(ctx, client, id)
+		name, err := c.resolve(ctx, client, id, find)
 		if err != nil {
 			return err
 		}
@@ -135,6 +140,9 @@ func ignoreMissing(ctx context.Context, client *api.Client, id string, err error
 	}
 	if !slices.ContainsFunc(pools, func(v api.Volume) bool { return v.Name == poolOf(id) }) {
 		return status.Errorf(codes.FailedPrecondition, "Lunar has no volume %q: if it was renamed or ejected, undo that", poolOf(id))
+	}
+	if err := checkNotStandby(ctx, client, id); err != nil {
+		return err
 	}
 	return checkNotMoved(ctx, client, id, pools)
 }

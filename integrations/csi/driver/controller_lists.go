@@ -74,7 +74,7 @@ func (c *Controller) ListVolumes(ctx context.Context, r *csi.ListVolumesRequest)
 		return nil, err
 	}
 	for i := range all {
-		all[i].Volume = cmp.Or(pools[all[i].Name()], all[i].Volume)
+		all[i].Volume, all[i].Path = c.splitID(pools, all[i].Name())
 	}
 	all = slices.DeleteFunc(all, func(i api.Image) bool { return !c.owns(i.Name()) })
 	all, next, err := page(all, (*api.Image).Name, r)
@@ -114,17 +114,22 @@ func (c *Controller) snapshotsByID(ctx context.Context, id string) ([]api.Snapsh
 	if err != nil {
 		return nil, err
 	}
-	image, err := locateSettled(ctx, client, id)
+	image, err := c.resolve(ctx, client, id, locateSettled)
 	if err != nil {
 		return nil, err
 	}
 	all, err := collect(ctx, c, poolOf(image), snapshotLister(image))
-	pools := map[string]string{image: poolOf(id)}
+	var pools map[string]string
 	if err == nil && id == "" {
 		pools, err = c.firstPools(ctx)
 	}
 	for i := range all {
-		all[i].Volume = cmp.Or(pools[all[i].Volume+"/"+all[i].Path], all[i].Volume)
+		s := &all[i]
+		if name := s.Volume + "/" + s.Path; name == image {
+			s.Volume, s.Path, _ = strings.Cut(id, "/")
+		} else {
+			s.Volume, s.Path = c.splitID(pools, name)
+		}
 	}
 	return all, err
 }

@@ -59,7 +59,7 @@ func (c *Controller) CreateSnapshot(ctx context.Context, r *csi.CreateSnapshotRe
 			// After ResourceExhausted, Kubernetes would assume that there is none.
 			return status.Errorf(codes.Unavailable, "snapshot %s is not finished: %s", id, cmp.Or(s.Stalled, "wait"))
 		}
-		s.Volume = poolOf(id)
+		s.Volume, s.Path, _ = strings.Cut(r.GetSourceVolumeId(), "/")
 		out.Snapshot = describeSnapshot(s)
 		return nil
 	})

@@ -83,29 +83,26 @@ func (c *Controller) CreateVolume(ctx context.Context, r *csi.CreateVolumeReques
 	if err != nil {
 		return nil, err
 	}
-	wanted := cmp.Or(r.GetParameters()[poolParameter], poolOf(source))
-	besideSource := wanted == poolOf(source)
-	if source, err = locateSettled(ctx, client, source); err != nil {
+	p := volumePlan{client: client, size: size, capacity: r.GetCapacityRange()}
+	if p.source, err = c.resolve(ctx, client, source, locateSettled); err != nil {
 		return nil, err
 	}
-	if besideSource { // a clone shares its blocks, so it follows a source that has moved
-		wanted = poolOf(source)
-	}
-	pool, err := findPool(ctx, client, wanted)
+	file := storedName(r.GetName()) + ".img"
+	id, err := c.newID(ctx, client, r.GetParameters()[poolParameter], source, p.source,
+		c.options.Folder+"/"+limitFolder(limit)+file)
 	if err != nil {
 		return nil, err
 	}
-	folder := pool.Name + "/" + c.options.Folder + "/" + limitFolder(limit)
-	if err := ensureLimit(ctx, client, folder, limit); err != nil {
+	name := presentName(c.relocated, id)
+	if p.pool, err = findPool(ctx, client, poolOf(name)); err != nil {
 		return nil, err
 	}
-	p := volumePlan{
-		client: client, pool: pool, source: source, size: size, capacity: r.GetCapacityRange(),
-		id: folder + storedName(r.GetName()) + ".img",
+	if err := ensureLimit(ctx, client, strings.TrimSuffix(name, file), limit); err != nil {
+		return nil, err
 	}
-	out := &csi.Volume{VolumeId: p.id, ContentSource: r.GetVolumeContentSource()}
-	return &csi.CreateVolumeResponse{Volume: out}, c.locks.with(p.id, func() (err error) {
-		if p.id, err = locate(ctx, client, p.id); err != nil {
+	out := &csi.Volume{VolumeId: id, ContentSource: r.GetVolumeContentSource()}
+	return &csi.CreateVolumeResponse{Volume: out}, c.locks.with(id, func() (err error) {
+		if p.id, err = c.resolve(ctx, client, id, locate); err != nil {
 			return err
 		}
 		image, err := p.ensure(ctx)
@@ -141,6 +138,9 @@ func (p *volumePlan) ensure(ctx context.Context) (api.Image, error) {
 
 func (p *volumePlan) create(ctx context.Context) (api.Image, error) {
 	if err := checkSpace(p.pool); err != nil {
+		return api.Image{}, err
+	}
+	if err := checkNotStandby(ctx, p.client, p.id); err != nil {
 		return api.Image{}, err
 	}
 	if p.source == "" {
@@ -179,7 +179,7 @@ func (c *Controller) DeleteVolume(ctx context.Context, r *csi.DeleteVolumeReques
 		return out, required("volume ID", id)
 	}
 	return out, c.changeAt(ctx, id, locateSettled, func(client *api.Client, id string) error {
-		if c.owns(id) {
+		if c.owns(r.GetVolumeId()) {
 			return ignoreMissing(ctx, client, id, client.DeleteImage(ctx, id, true))
 		}
 		if _, err := client.Image(ctx, id); err != nil {
@@ -232,7 +232,7 @@ func (c *Controller) ValidateVolumeCapabilities(ctx context.Context, r *csi.Vali
 	if err != nil {
 		return nil, err
 	}
-	if id, err = locate(ctx, client, id); err != nil {
+	if id, err = c.resolve(ctx, client, id, locate); err != nil {
 		return nil, err
 	}
 	if _, err := client.Image(ctx, id); err != nil {
@@ -253,8 +253,9 @@ func (c *Controller) GetCapacity(ctx context.Context, r *csi.GetCapacityRequest)
 	}
 	pools, err := client.Volumes(ctx)
 	out := &csi.GetCapacityResponse{}
+	wanted := poolOf(presentName(c.relocated, c.classPool(r.GetParameters()[poolParameter])+"/"+c.options.Folder))
 	for _, p := range pools {
-		if p.Name == cmp.Or(r.GetParameters()[poolParameter], p.Name) && checkSpace(p) == nil {
+		if p.Name == cmp.Or(wanted, p.Name) && checkSpace(p) == nil {
 			out.AvailableCapacity += p.Free
 		}
 	}

@@ -1,6 +1,7 @@
 package driver
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -133,4 +134,10 @@ func (c *Controller) firstPools(ctx context.Context) (map[string]string, error) 
 		}
 	}
 	return pools, err
+}
+
+// splitID returns the pool and the path in the ID of the named image. pools is from firstPools.
+func (c *Controller) splitID(pools map[string]string, name string) (pool, path string) {
+	pool, path, _ = strings.Cut(c.idOf(name), "/")
+	return cmp.Or(pools[name], pool), path
 }

@@ -32,6 +32,9 @@ spec:
             - {{ print "--fingerprint=" .Values.fingerprint | quote }}
             - {{ print "--folder=" .Values.folder | quote }}
             - {{ join "," .Values.portals | print "--portals=" | quote }}
+            {{- if .Values.relocated }}
+            - {{ join "," .Values.relocated | print "--relocated=" | quote }}
+            {{- end }}
             {{- if .Values.chapSecret }}
             - "--chap-keys-file=/etc/lunar-csi-chap/keys"
             {{- end }}

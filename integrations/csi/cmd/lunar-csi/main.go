@@ -39,6 +39,7 @@ func run() (err error) {
 	flag.StringVar(&server.Name, "name", driver.DefaultName, "the driver's name in Kubernetes")
 	listFlag(&controller.Servers, "servers", "controller: https://HOST:PORT of Lunar's nodes")
 	listFlag(&controller.Portals, "portals", "controller: HOST:PORT of the iSCSI portals to use instead of those that Lunar reports")
+	listFlag(&controller.Relocated, "relocated", "controller: OLD=NEW for each volume or folder that a failover has moved")
 	flag.StringVar(&controller.Fingerprint, "fingerprint", "", "controller: of Lunar's certificate; empty trusts the system's authorities")
 	flag.StringVar(&controller.TokenFile, "token-file", "/etc/lunar-csi/token", "controller: file with an operator's token")
 	flag.StringVar(&controller.Folder, "folder", "kubernetes", "controller: folder for the images on each Lunar volume")
