@@ -83,7 +83,7 @@ sub options(@) {
     return {
         'lunar-servers' => {},
         'lunar-volume' => {},
-        'lunar-folder' => { optional => 1, fixed => 1 },
+        'lunar-folder' => { optional => 1 },
         map { $_ => { optional => 1 } }
             qw(lunar-fingerprint lunar-initiator lunar-subnets lunar-chap-secret),
         qw(password nodes disable content format bwlimit),
@@ -164,6 +164,12 @@ sub on_update_hook($class, $storeid, $update, %sensitive) {
 sub on_update_hook_full($class, $storeid, $old, $update, $deleted, $sensitive, @) {
     my $scfg = { %$old, %$update };
     delete $scfg->@{ @{ $deleted // [] } };
+    # A failover changes the servers too, and the old site may be gone.
+    die "lunar-folder cannot change while disks of the storage are active: stop their guests\n"
+        if ($scfg->{'lunar-folder'} // $storeid) ne ($old->{'lunar-folder'} // $storeid)
+        && $scfg->{'lunar-servers'} eq $old->{'lunar-servers'}
+        && ($scfg->{'lunar-fingerprint'} // '') eq ($old->{'lunar-fingerprint'} // '')
+        && disks($storeid, $old)->attachments->%*;
     configure($storeid, $scfg, %$sensitive) if %$sensitive || grep { /^lunar-/ } keys %$update;
     return;
 }
