@@ -30,10 +30,8 @@ func (p PeerNodes) RegisterPeerRoutes(mux *http.ServeMux) {
 	mux.HandleFunc("GET "+listPath, func(w http.ResponseWriter, _ *http.Request) {
 		p.Peers.Reply(w, p.Local.Owned(), nil)
 	})
-	mux.HandleFunc("POST "+cancelPath, func(w http.ResponseWriter, r *http.Request) {
-		peers.Handle(p.Peers, w, r, func(_ context.Context, id string) (struct{}, error) {
-			return struct{}{}, p.Local.Cancel(id)
-		})
+	peers.Serve(p.Peers, mux, "POST "+cancelPath, func(_ context.Context, id string) (struct{}, error) {
+		return struct{}{}, p.Local.Cancel(id)
 	})
 }
 

@@ -24,13 +24,9 @@ const syncLimit = 20 * time.Second
 
 // RegisterPeerRoutes serves pathWithhold and pathSyncTarget.
 func (svc *Service) RegisterPeerRoutes(mux *http.ServeMux) {
-	mux.HandleFunc("POST "+pathWithhold, func(w http.ResponseWriter, r *http.Request) {
-		peers.Handle(svc.peers, w, r, svc.withholdHere)
-	})
-	mux.HandleFunc("POST "+pathSyncTarget, func(w http.ResponseWriter, r *http.Request) {
-		peers.Handle(svc.peers, w, r, func(ctx context.Context, name string) (struct{}, error) {
-			return struct{}{}, svc.syncTarget(ctx, name)
-		})
+	peers.Serve(svc.peers, mux, "POST "+pathWithhold, svc.withholdHere)
+	peers.Serve(svc.peers, mux, "POST "+pathSyncTarget, func(ctx context.Context, name string) (struct{}, error) {
+		return struct{}{}, svc.syncTarget(ctx, name)
 	})
 }
 

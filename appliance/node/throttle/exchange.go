@@ -122,9 +122,7 @@ func (l *Limiter) settle(r usageReport, present []string) []amounts {
 
 // RegisterPeerRoutes serves pathShares.
 func (l *Limiter) RegisterPeerRoutes(mux *http.ServeMux) {
-	mux.HandleFunc("GET "+pathShares, func(w http.ResponseWriter, r *http.Request) {
-		peers.Handle(l.peers, w, r, func(_ context.Context, in usageReport) ([]amounts, error) {
-			return l.settle(in, l.sharers().names), nil
-		})
+	peers.Serve(l.peers, mux, "GET "+pathShares, func(_ context.Context, in usageReport) ([]amounts, error) {
+		return l.settle(in, l.sharers().names), nil
 	})
 }

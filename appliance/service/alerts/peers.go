@@ -39,11 +39,10 @@ func (s *Service) RegisterPeerRoutes(mux *http.ServeMux) {
 		}
 		s.deps.Peers.Reply(w, problems, nil)
 	})
-	mux.HandleFunc("POST "+pathSend, func(w http.ResponseWriter, r *http.Request) {
-		peers.Handle(s.deps.Peers, w, r, func(ctx context.Context, in sendRequest) (deliveryResult, error) {
+	peers.Serve(s.deps.Peers, mux, "POST "+pathSend,
+		func(ctx context.Context, in sendRequest) (deliveryResult, error) {
 			return send(ctx, s.deps.DB.Keyring, in.Channel, in.Message, in.Only...), nil
 		})
-	})
 }
 
 // others returns the other members, including witnesses.

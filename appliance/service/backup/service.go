@@ -394,15 +394,12 @@ func backupPath(id string) string { return pathBackups + "/" + url.PathEscape(id
 
 // RegisterPeerRoutes serves pathBackups and pathSnapshotCalls.
 func (svc *Service) RegisterPeerRoutes(mux *http.ServeMux) {
-	mux.HandleFunc("POST "+pathSnapshotCalls, func(w http.ResponseWriter, r *http.Request) {
-		peers.Handle(svc.peers, w, r, svc.serveSnapshotCall)
-	})
-	mux.HandleFunc("POST "+pathBackups, func(w http.ResponseWriter, r *http.Request) {
-		peers.Handle(svc.peers, w, r, func(ctx context.Context, in api.BeginBackup) (api.Backup, error) {
+	peers.Serve(svc.peers, mux, "POST "+pathSnapshotCalls, svc.serveSnapshotCall)
+	peers.Serve(svc.peers, mux, "POST "+pathBackups,
+		func(ctx context.Context, in api.BeginBackup) (api.Backup, error) {
 			in.Node = svc.name
 			return svc.BeginBackup(ctx, in)
 		})
-	})
 	mux.HandleFunc("GET "+pathBackups+"/{id}", func(w http.ResponseWriter, r *http.Request) {
 		peers.Handle(svc.peers, w, r, func(context.Context, any) (api.Backup, error) { return svc.ownBackup(r.PathValue("id")) })
 	})

@@ -131,7 +131,5 @@ func (svc *Service) read(ctx context.Context, record records.FenceDevice) (bmcSt
 
 // RegisterPeerRoutes lets other nodes test a device from this node.
 func (svc *Service) RegisterPeerRoutes(mux *http.ServeMux) {
-	mux.HandleFunc("POST "+readPath, func(w http.ResponseWriter, r *http.Request) {
-		peers.Handle(svc.Peers, w, r, svc.read)
-	})
+	peers.Serve(svc.Peers, mux, "POST "+readPath, svc.read)
 }

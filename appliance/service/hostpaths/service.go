@@ -157,10 +157,6 @@ func (s *Service) RegisterPeerRoutes(mux *http.ServeMux) {
 		lost, _ := s.localRecords(r.Context(), nil)
 		s.d.Peers.Reply(w, lost, nil)
 	})
-	mux.HandleFunc("POST "+pathRecords, func(w http.ResponseWriter, r *http.Request) {
-		peers.Handle(s.d.Peers, w, r, s.localRecords)
-	})
-	mux.HandleFunc("POST "+pathForget, func(w http.ResponseWriter, r *http.Request) {
-		peers.Handle(s.d.Peers, w, r, s.forgetLocal)
-	})
+	peers.Serve(s.d.Peers, mux, "POST "+pathRecords, s.localRecords)
+	peers.Serve(s.d.Peers, mux, "POST "+pathForget, s.forgetLocal)
 }

@@ -38,9 +38,7 @@ type Diagnostics struct {
 
 // RegisterPeerRoutes serves this node's description and its part of a support bundle.
 func (d *Diagnostics) RegisterPeerRoutes(mux *http.ServeMux) {
-	mux.HandleFunc("POST "+describePath, func(w http.ResponseWriter, r *http.Request) {
-		peers.Handle(d.Relay.Peers, w, r, d.describeLocal)
-	})
+	peers.Serve(d.Relay.Peers, mux, "POST "+describePath, d.describeLocal)
 	mux.HandleFunc("POST "+supportPath, func(w http.ResponseWriter, r *http.Request) {
 		d.Relay.Peers.Reply(w, d.collectLocal(r.Context()), nil)
 	})

@@ -35,11 +35,10 @@ func (r *Relay) To(node string) agent.Transport {
 
 // RegisterPeerRoutes lets the other nodes reach this node's agent.
 func (r *Relay) RegisterPeerRoutes(mux *http.ServeMux) {
-	mux.HandleFunc("POST "+relayPath, func(w http.ResponseWriter, request *http.Request) {
-		peers.Handle(r.Peers, w, request, func(ctx context.Context, in relayedRequest) (json.RawMessage, error) {
+	peers.Serve(r.Peers, mux, "POST "+relayPath,
+		func(ctx context.Context, in relayedRequest) (json.RawMessage, error) {
 			return r.Local.Send(ctx, in.Operation, in.Arguments)
 		})
-	})
 }
 
 type peerAgent struct {

@@ -220,7 +220,5 @@ func (m *Monitor) forget(context.Context, struct{}) (struct{}, error) {
 
 // RegisterPeerRoutes serves pathForget.
 func (m *Monitor) RegisterPeerRoutes(mux *http.ServeMux) {
-	mux.HandleFunc("POST "+pathForget, func(w http.ResponseWriter, r *http.Request) {
-		peers.Handle(m.d.Peers, w, r, m.forget)
-	})
+	peers.Serve(m.d.Peers, mux, "POST "+pathForget, m.forget)
 }

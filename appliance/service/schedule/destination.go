@@ -51,14 +51,11 @@ type trialResult struct {
 
 // RegisterPeerRoutes serves pathTrials and pathProbes.
 func (svc *Service) RegisterPeerRoutes(mux *http.ServeMux) {
-	mux.HandleFunc("POST "+pathTrials, func(w http.ResponseWriter, r *http.Request) {
-		peers.Handle(svc.deps.Peers, w, r, func(ctx context.Context, trial destinationTrial) (trialResult, error) {
+	peers.Serve(svc.deps.Peers, mux, "POST "+pathTrials,
+		func(ctx context.Context, trial destinationTrial) (trialResult, error) {
 			return svc.tryHere(ctx, trial), nil
 		})
-	})
-	mux.HandleFunc("POST "+pathProbes, func(w http.ResponseWriter, r *http.Request) {
-		peers.Handle(svc.deps.Peers, w, r, probeHere)
-	})
+	peers.Serve(svc.deps.Peers, mux, "POST "+pathProbes, probeHere)
 }
 
 func (svc *Service) tryHere(ctx context.Context, trial destinationTrial) (r trialResult) {

@@ -83,9 +83,7 @@ func (c *Carrier) Sync(ctx context.Context, v *volumes.Volume) (waiting bool, er
 
 // RegisterPeerRoutes serves pathCarry.
 func (c *Carrier) RegisterPeerRoutes(mux *http.ServeMux) {
-	mux.HandleFunc("POST "+pathCarry, func(w http.ResponseWriter, r *http.Request) {
-		peers.Handle(c.Peers, w, r, c.syncHere)
-	})
+	peers.Serve(c.Peers, mux, "POST "+pathCarry, c.syncHere)
 }
 
 func (c *Carrier) syncHere(ctx context.Context, volumeID string) (waiting bool, err error) {

@@ -310,10 +310,8 @@ const pathHooks = "/node/v1/hooks"
 
 // RegisterPeerRoutes lets other nodes run this node's hooks around their snapshots.
 func (svc *HookService) RegisterPeerRoutes(mux *http.ServeMux) {
-	mux.HandleFunc("POST "+pathHooks, func(w http.ResponseWriter, r *http.Request) { peers.Handle(svc.peers, w, r, svc.beginForPeer) })
-	mux.HandleFunc("POST "+pathHookTest, func(w http.ResponseWriter, r *http.Request) {
-		peers.Handle(svc.peers, w, r, svc.testLocal)
-	})
+	peers.Serve(svc.peers, mux, "POST "+pathHooks, svc.beginForPeer)
+	peers.Serve(svc.peers, mux, "POST "+pathHookTest, svc.testLocal)
 	mux.HandleFunc("POST "+pathHooks+"/{id}/end", func(w http.ResponseWriter, r *http.Request) {
 		peers.Handle(svc.peers, w, r, func(ctx context.Context, o hookRequest) (hookResult, error) {
 			return svc.endForPeer(ctx, r.PathValue("id"), o)

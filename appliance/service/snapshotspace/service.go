@@ -42,12 +42,8 @@ func NewService(d Deps) *Service { return &Service{deps: d} }
 
 // RegisterPeerRoutes serves pathSpace and pathSpaces.
 func (svc *Service) RegisterPeerRoutes(mux *http.ServeMux) {
-	mux.HandleFunc("POST "+pathSpace, func(w http.ResponseWriter, r *http.Request) {
-		peers.Handle(svc.deps.Peers, w, r, svc.serve)
-	})
-	mux.HandleFunc("POST "+pathSpaces, func(w http.ResponseWriter, r *http.Request) {
-		peers.Handle(svc.deps.Peers, w, r, svc.serveMany)
-	})
+	peers.Serve(svc.deps.Peers, mux, "POST "+pathSpace, svc.serve)
+	peers.Serve(svc.deps.Peers, mux, "POST "+pathSpaces, svc.serveMany)
 }
 
 // SnapshotSpace describes the snapshots of a volume at once. Only an older coordinator measures them for up to limit.

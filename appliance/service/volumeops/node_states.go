@@ -82,8 +82,8 @@ func (svc *Service) LocalState(v *volumes.Volume) api.VolumeNode {
 
 // RegisterPeerRoutes serves pathVolume, pathStates, pathGrow, pathRescan and pathConvert.
 func (svc *Service) RegisterPeerRoutes(mux *http.ServeMux) {
-	mux.HandleFunc("POST "+pathGrow, func(w http.ResponseWriter, r *http.Request) { peers.Handle(svc.peers, w, r, svc.growLocal) })
-	mux.HandleFunc("POST "+pathRescan, func(w http.ResponseWriter, r *http.Request) { peers.Handle(svc.peers, w, r, svc.rescanLocal) })
+	peers.Serve(svc.peers, mux, "POST "+pathGrow, svc.growLocal)
+	peers.Serve(svc.peers, mux, "POST "+pathRescan, svc.rescanLocal)
 	mux.HandleFunc("POST "+pathConvert, svc.serveConvert)
 	mux.HandleFunc("GET "+pathStates, func(w http.ResponseWriter, r *http.Request) {
 		svc.peers.Reply(w, svc.localReports(r.Context()), nil)

@@ -25,15 +25,11 @@ const (
 
 // RegisterPeerRoutes lets the other nodes test a destination from this node, and ask whether it is in use.
 func (s *Service) RegisterPeerRoutes(mux *http.ServeMux) {
-	mux.HandleFunc("POST "+trialPath, func(w http.ResponseWriter, r *http.Request) {
-		peers.Handle(s.Peers, w, r, func(ctx context.Context, d records.Destination) (string, error) {
-			return s.tryHere(ctx, d), nil
-		})
+	peers.Serve(s.Peers, mux, "POST "+trialPath, func(ctx context.Context, d records.Destination) (string, error) {
+		return s.tryHere(ctx, d), nil
 	})
-	mux.HandleFunc("POST "+usesPath, func(w http.ResponseWriter, r *http.Request) {
-		peers.Handle(s.Peers, w, r, func(_ context.Context, name string) (bool, error) {
-			return s.uses.inUse(name), nil
-		})
+	peers.Serve(s.Peers, mux, "POST "+usesPath, func(_ context.Context, name string) (bool, error) {
+		return s.uses.inUse(name), nil
 	})
 }
 

@@ -91,13 +91,9 @@ func (a databaseArbiter) Settle(ctx context.Context, m swap.Move, ballot int64) 
 
 // RegisterPeerRoutes serves pathOrder and pathSync.
 func (svc *Service) RegisterPeerRoutes(mux *http.ServeMux) {
-	mux.HandleFunc("POST "+pathOrder, func(w http.ResponseWriter, r *http.Request) {
-		peers.Handle(svc.deps.Peers, w, r, svc.obey)
-	})
-	mux.HandleFunc("POST "+pathSync, func(w http.ResponseWriter, r *http.Request) {
-		peers.Handle(svc.deps.Peers, w, r, func(ctx context.Context, none struct{}) (struct{}, error) {
-			return none, svc.reconcile(ctx)
-		})
+	peers.Serve(svc.deps.Peers, mux, "POST "+pathOrder, svc.obey)
+	peers.Serve(svc.deps.Peers, mux, "POST "+pathSync, func(ctx context.Context, none struct{}) (struct{}, error) {
+		return none, svc.reconcile(ctx)
 	})
 }
 
