@@ -57,6 +57,7 @@ type BackupPoint struct {
 	Taken  time.Time    `json:"taken"`
 	Images []BackupFile `json:"images"`
 
+	Pinned       bool `json:"pinned,omitempty"`        // by an administrator, or while it is mapped
 	SetupDamaged bool `json:"setup_damaged,omitempty"` // the file with its setup is known to be damaged or missing
 }
 

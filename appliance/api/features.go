@@ -81,6 +81,8 @@ const (
 	// FeatureReplicaRecovery means pins, verification and adoption of replicas, points with incomplete new images,
 	// and changes of a replica's standby or volume.
 	FeatureReplicaRecovery = "replica-recovery"
+	// FeatureBackupAccess means pins and mappings of restore points.
+	FeatureBackupAccess = "backup-access"
 	// FeatureSnapshotMeasure means the route of MeasureSnapshots, and lists that do not measure large snapshots.
 	FeatureSnapshotMeasure = "snapshot-measure"
 	// FeatureTargetNodes means SetTargetNodes, and that a node offers a target only on Target.Nodes. Such a node
@@ -156,6 +158,7 @@ var abilities = map[string]string{
 	FeatureLargeReservations:   "read compact reservation records",
 	FeatureReplicaGuard:        "keep hosts from writing to both sites of a replica",
 	FeatureReplicaRecovery:     "pin, verify, adopt or relocate a replica",
+	FeatureBackupAccess:        "pin or map a restore point",
 	FeatureMachineManagement:   "manage its machine",
 	FeatureSnapshotMeasure:     "measure snapshots on request",
 }

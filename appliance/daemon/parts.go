@@ -273,7 +273,7 @@ func (d *Daemon) buildImages(p *nodeParts) {
 	p.backups = backup.NewService(backup.Deps{
 		Node: d.config.Node.Name, Log: d.log, DB: d.db, Socket: d.config.Socket, Events: p.events,
 		Membership: p.membership, Peers: p.peers, Volumes: p.volumes, Holds: p.holds,
-		Failover: p.failover, Images: p.images, Hooks: p.hooks, Setups: p.setups,
+		Failover: p.failover, Images: p.images, Hooks: p.hooks, Setups: p.setups, Targets: p.targets,
 		Transfers: p.transfers, Jobs: p.jobs, Alerts: p.alerts, StateDir: d.config.StateDir, Named: p.destinations,
 		PointsSeen: func(ctx context.Context, volumeID string, at destination.Options, all []api.BackupPoint) {
 			p.schedules.PointsSeen(ctx, volumeID, at, all) // which are built later

@@ -27,7 +27,7 @@ var whoMayCall = map[string]string{
 		GET volumes, GET volumes/*, GET volumes/*/follow, GET volumes/*/attachments, GET images, GET images/*/*,
 		GET images/*/*/attachment, GET images/*/*/snapshots, GET snapshots, GET snapshots/*/diff, GET backups,
 		GET targets, GET sessions, GET jobs, GET jobs/*, GET log, GET volumes/*/space, GET limits, GET limits/*,
-		GET moves, GET moves/*, GET forwards`,
+		GET moves, GET moves/*, GET forwards, GET replica-places`,
 	"volume-operator volume-admin operator admin": `
 		POST images, PATCH images/*/*, DELETE images/*/*, POST images/*/*/attachment, DELETE images/*/*/attachment,
 		POST moves, DELETE moves/*,
@@ -62,6 +62,7 @@ var whoMayCall = map[string]string{
 		GET alerts/channels, DELETE alerts/channels/*, POST alerts/channels/*/test,
 		GET backup-destinations, DELETE backup-destinations/*, POST backup-destinations/*/test,
 		GET backup-points, POST backup-points, POST backup-points/restore, POST backup-points/restore-in-place,
+		POST backup-points/pin, POST backup-mappings, GET backup-mappings, DELETE backup-mappings/*,
 		POST backup-points/verify, GET backup-points/listing, GET backup-folders`,
 	"": `
 		POST backup-destinations,
@@ -73,7 +74,7 @@ var whoMayCall = map[string]string{
 		POST cluster/init, POST cluster/join, POST cluster/leave, POST cluster/token, GET cluster/save, DELETE nodes/*,
 		POST nodes/*/fence, POST nodes/*/fence/test, POST images/*/*/hook/test,
 		PUT web, POST web/users, PUT web/users/*/password, POST tokens, PUT alerts/channels/*, POST backup-points/delete,
-		POST backup-points/prune, POST sites, POST site-tokens`,
+		POST backup-points/prune, POST backup-points/unpin, POST sites, POST site-tokens`,
 }
 
 var pathParameter = regexp.MustCompile(`\{\w+\}`)

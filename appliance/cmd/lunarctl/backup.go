@@ -27,6 +27,9 @@ func (c backupCommands) command() *cobra.Command {
 	return noun("backup", "Back up and restore images, or serve them to a backup tool by NBD",
 		c.runCommand(), c.pointsCommand(), c.restoreCommand(), c.deleteCommand(), c.pruneCommand(),
 		c.verifyCommand(), c.exemptCommand(), destinationCommands(c).command(),
+		c.pinCommand("pin", "Keep a restore point regardless of its retention"),
+		c.pinCommand("unpin", "Let a pinned restore point expire"),
+		c.mapCommand(), c.unmapCommand(), c.verb("mappings", "List the mapped restore points", 0, c.mappings),
 		begin, end, c.verb("list", "List the backups that are under way", 0, c.list))
 }
 

@@ -163,6 +163,9 @@ func (c backupCommands) showListing(l api.BackupListing) error {
 	}
 	told := map[[2]string]bool{}
 	for _, p := range l.Points {
+		if p.Pinned && !c.json {
+			c.notice("point %s is pinned", p.Name)
+		}
 		for _, f := range p.Images {
 			if names := [2]string{f.Image, f.Now}; f.Now != "" && f.Now != f.Image && !told[names] && !c.json {
 				told[names] = true
@@ -245,7 +248,7 @@ func (c backupCommands) restoreCommand() *cobra.Command {
 	addBandwidthFlag(cmd.Flags(), &r.Bandwidth, "written to the volume")
 	from.add(cmd, "from")
 	addDestinationTimeout(cmd, &r.TimeoutNS)
-	cmd.Flags().StringVar(&r.Point, "point", "", "a point's name, its start, or a date in UTC; default: the newest")
+	cmd.Flags().StringVar(&r.Point, "point", "", pointUsage)
 	cmd.Flags().StringVar(&r.As, "as", "",
 		"the volume to fill, or the new image; default: the same volume, or the image's name with the point's")
 	cmd.Flags().BoolVar(&inPlace, "in-place", false, "replace the image, or --as; it stays the same disk to its hosts")

@@ -20,6 +20,11 @@ type BackupPoints interface {
 	DeleteBackup(ctx context.Context, r api.DeleteBackup) (api.BackupDeletion, error)
 	VerifyBackup(ctx context.Context, r api.VerifyBackup) (api.BackupVerification, error)
 	PruneBackups(ctx context.Context, r api.PruneBackups) (api.BackupDeletion, error)
+	PinBackup(ctx context.Context, r api.PinBackup) (api.PinnedBackup, error)
+	UnpinBackup(ctx context.Context, r api.PinBackup) (api.PinnedBackup, error)
+	MapBackup(ctx context.Context, r api.MapBackup) (api.BackupMapping, error)
+	BackupMappings(ctx context.Context) ([]api.BackupMapping, error)
+	UnmapBackup(ctx context.Context, id string, force bool) error
 }
 
 func (s *Server) backupPointRoutes(b BackupPoints) []Route {
@@ -46,6 +51,14 @@ func (s *Server) backupPointRoutes(b BackupPoints) []Route {
 		value1("POST /v1/backup-points/verify", b.VerifyBackup, body[api.VerifyBackup]()).
 			token(admin).tokenOptions(withBody(verifyBackupOptions)).
 			console(api.WebAdmin).consoleOptions(withBody(consoleVerify)),
+		value1("POST /v1/backup-points/pin", b.PinBackup, body[api.PinBackup]()).
+			token(admin).tokenOptions(withBody(pinOptions)).console(api.WebAdmin).consoleOptions(withBody(consolePin)),
+		value1("POST /v1/backup-points/unpin", b.UnpinBackup, body[api.PinBackup]()).socketOnly(), // like a deletion
+		value1("POST /v1/backup-mappings", b.MapBackup, body[api.MapBackup]()).
+			token(admin).tokenOptions(withBody(mappingOptions)).console(api.WebAdmin).consoleOptions(withBody(consoleMapping)),
+		value0("GET /v1/backup-mappings", b.BackupMappings).token(admin).console(api.WebAdmin),
+		action2("DELETE /v1/backup-mappings/{id}", b.UnmapBackup, pathValue("id"), forceArg).
+			token(admin).console(api.WebAdmin),
 		value1("POST /v1/backup-points/restore-volume", b.RestoreVolume, body[api.RestoreVolume]()).socketOnly(),
 		value1("POST /v1/backup-points/delete", b.DeleteBackup, body[api.DeleteBackup]()).socketOnly(),
 		value1("POST /v1/backup-points/prune", b.PruneBackups, body[api.PruneBackups]()).socketOnly(),
@@ -123,4 +136,20 @@ func restoreInPlaceOptions(c *checkedRequest, r api.RestoreInPlace) error {
 
 func restoreBackupOptions(c *checkedRequest, r api.RestoreBackup) error {
 	return c.checkDestination(r.From, r.EnvFile)
+}
+
+func pinOptions(c *checkedRequest, r api.PinBackup) error {
+	return c.checkDestination(r.From, r.EnvFile)
+}
+
+func consolePin(c *checkedRequest, r api.PinBackup) error {
+	return c.checkConsoleRead(r.From, r.EnvFile)
+}
+
+func mappingOptions(c *checkedRequest, r api.MapBackup) error {
+	return c.checkDestination(r.From, r.EnvFile)
+}
+
+func consoleMapping(c *checkedRequest, r api.MapBackup) error {
+	return c.checkConsoleRead(r.From, r.EnvFile)
 }

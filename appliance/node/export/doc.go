@@ -11,6 +11,7 @@
 //   - announce.go, renew.go: the acknowledgements of many units, at startup and after a lost session
 //   - record_space.go, record_rate.go, record_form.go: the size, rate and form of these records
 //   - resets.go: resets and CLEAR TASK SET, which reach all nodes in the record of the reservations
+//   - temporary.go: the read-only target of a mapped backup
 //   - move.go: a unit whose image moves to another volume
 //   - mappings.go: refusals to change an image that a LUN maps
 //   - directory.go: the units that EXTENDED COPY may reach

@@ -131,6 +131,9 @@ func (svc *Service) CreateTarget(ctx context.Context, name string) (api.Target, 
 	if err := iscsi.ValidName(name); err != nil {
 		return api.Target{}, operation.APIError(err)
 	}
+	if strings.HasPrefix(name, temporaryPrefix) {
+		return api.Target{}, api.Errorf(api.Invalid, "names that begin with %s are kept for backups", temporaryPrefix)
+	}
 	if isAttached(name) {
 		return api.Target{}, api.Errorf(api.Invalid, "names that begin with %s are kept for attached images", attachedPrefix)
 	}

@@ -56,11 +56,12 @@ type Table struct {
 
 	singlePathHold time.Duration
 
-	directory    *unitDirectory
-	reservations *reservationStore
-	lineage      unitLineage
-	statesMu     sync.Mutex    // orders the changes of access states; taken before mu
-	states       appliedStates // guarded by statesMu
+	directory      *unitDirectory
+	reservations   *reservationStore
+	lineage        unitLineage
+	temporaryBytes atomic.Int64  // of the reads that wait for temporary targets
+	statesMu       sync.Mutex    // orders the changes of access states; taken before mu
+	states         appliedStates // guarded by statesMu
 
 	subsets sync.Map // by name, the *records.Target that have Nodes; lanes read it
 

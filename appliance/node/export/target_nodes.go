@@ -122,6 +122,9 @@ func (tbl *Table) publishSubset(r records.Target) {
 
 // FilterPortals is the node's iscsi.PortalFilter. It reads only cached state.
 func (tbl *Table) FilterPortals(target string, portals []iscsi.Peer) []iscsi.Peer {
+	if strings.HasPrefix(target, temporaryPrefix) {
+		return slices.DeleteFunc(slices.Clone(portals), func(p iscsi.Peer) bool { return p.Group != tbl.ownGroup() })
+	}
 	stored, _ := tbl.subsets.Load(target)
 	t, found := stored.(*records.Target)
 	m := tbl.membership.Current()

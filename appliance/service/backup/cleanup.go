@@ -165,7 +165,7 @@ func (c *folderCleanup) clean(ctx context.Context, store destination.Store) erro
 		return err
 	}
 	plan := c.writer.Plan(c.selection)
-	if err := c.checkDeletion(plan); err != nil {
+	if err := cmp.Or(c.writer.CheckUnpinned(plan.Points), c.checkDeletion(plan)); err != nil {
 		return err
 	}
 	orphans := c.announceOrphans()

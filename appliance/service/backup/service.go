@@ -16,6 +16,7 @@ import (
 	"lunar/appliance/cluster/elections"
 	"lunar/appliance/internal/metrics"
 	"lunar/appliance/node/events"
+	"lunar/appliance/node/export"
 	"lunar/appliance/node/failover"
 	"lunar/appliance/node/lease"
 	"lunar/appliance/node/operation"
@@ -45,6 +46,7 @@ type Deps struct {
 	Hooks      *snapshot.HookService
 	Transfers  *transfer.Service
 	Setups     *setup.Service
+	Targets    *export.Service
 	Jobs       *operation.JobList
 	Alerts     AlertRegistry
 	StateDir   string
@@ -79,6 +81,7 @@ type Service struct {
 	hooks      *snapshot.HookService
 	transfers  *transfer.Service
 	setups     *setup.Service
+	targets    *export.Service
 	jobs       *operation.JobList
 	alerts     AlertRegistry
 	stateDir   string
@@ -87,6 +90,7 @@ type Service struct {
 	clusterID  func() (string, error)
 
 	registry backupRegistry
+	mappings mappingTable
 }
 
 // NewService returns a Service. It starts no goroutine.
@@ -96,7 +100,7 @@ func NewService(d Deps) *Service {
 		membership: d.Membership, peers: d.Peers, volumes: d.Volumes, holds: d.Holds,
 		failover: d.Failover, images: d.Images, hooks: d.Hooks, setups: d.Setups,
 		transfers: d.Transfers, jobs: d.Jobs, alerts: d.Alerts, stateDir: d.StateDir, pointsSeen: d.PointsSeen,
-		clusterID: clusterIDFunc(d), named: d.Named,
+		clusterID: clusterIDFunc(d), named: d.Named, targets: d.Targets,
 	}
 }
 
@@ -392,8 +396,10 @@ const pathBackups = "/node/v1/backups"
 
 func backupPath(id string) string { return pathBackups + "/" + url.PathEscape(id) }
 
-// RegisterPeerRoutes serves pathBackups and pathSnapshotCalls.
+// RegisterPeerRoutes serves pathBackups, pathSnapshotCalls and the mappings.
 func (svc *Service) RegisterPeerRoutes(mux *http.ServeMux) {
+	listMappings.Serve(svc.peers, mux, svc.ownMappings)
+	endMapping.Serve(svc.peers, mux, svc.endOwnMapping)
 	peers.Serve(svc.peers, mux, "POST "+pathSnapshotCalls, svc.serveSnapshotCall)
 	peers.Serve(svc.peers, mux, "POST "+pathBackups,
 		func(ctx context.Context, in api.BeginBackup) (api.Backup, error) {

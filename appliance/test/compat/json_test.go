@@ -40,6 +40,8 @@ var jsonArguments = map[string]string{
 	"backup destination add": "x x:/x", "backup destination list": "", "backup destination test": "x",
 	"backup destination remove": "x",
 	"backup verify":             "--from /x", "backup exempt": "x/x",
+	"backup pin": "x --from /x", "backup unpin": "x --from /x", "backup map": "x/x --from /x --allow x",
+	"backup unmap": "x", "backup mappings": "",
 	"backup delete": "x/x --from /x", "backup prune": "x --from /x --keep 1",
 	"target create": "x", "target list": "", "target show": "x", "target delete": "x", "target map": "x x/x",
 	"target unmap": "x 1", "target allow": "x x", "target chap": "x --remove", "target offer": "x --all",

@@ -126,9 +126,14 @@ lunarctl backup restore Volume1/vm1.img --from /mnt/backup --in-place`,
 lunarctl backup begin Volume1 --image Volume1/vm1.img --listen 192.0.2.10:10810 --keys keys`,
 	"backup verify": `lunarctl backup verify --from /mnt/backup
 lunarctl backup verify Volume1 --from /mnt/backup --read 10%`,
-	"backup exempt": "lunarctl backup exempt Volume1/swap.img",
-	"backup end":    "lunarctl backup end Volume1",
-	"backup list":   "lunarctl backup list",
+	"backup pin":      "lunarctl backup pin Volume1 --from /mnt/backup --point 2026-01-31",
+	"backup unpin":    "lunarctl backup unpin Volume1 --from /mnt/backup --point 2026-01-31",
+	"backup map":      "lunarctl backup map Volume1/db.img --from /mnt/backup --allow iqn.1993-08.org.debian:01:host1",
+	"backup unmap":    "lunarctl backup unmap 5f0c2a9e41d7b386",
+	"backup mappings": "lunarctl backup mappings",
+	"backup exempt":   "lunarctl backup exempt Volume1/swap.img",
+	"backup end":      "lunarctl backup end Volume1",
+	"backup list":     "lunarctl backup list",
 
 	"schedule create": `lunarctl schedule create hourly snapshot Volume1 --when hourly --keep '24 hourly, 7 daily, 4 weekly'
 lunarctl schedule create nightly backup Volume1/web Volume1/db.img --when 02:30 --keep '7 daily' --to /mnt/backup

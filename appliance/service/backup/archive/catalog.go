@@ -47,6 +47,7 @@ type Catalog struct {
 	folder string
 	suffix string                         // that the stored name of an image's file has in addition
 	byName map[string][]destination.Entry // what the folder has, except partial files
+	pins   map[string][]Pin               // in force, by point
 
 	generation int64           // as which it was read
 	flagged    map[string]bool // the files that this generation calls damaged, and that have no clearance
@@ -325,6 +326,7 @@ func (c *Catalog) Describe(p *Point) api.BackupPoint { return c.describe(p, c.de
 
 func (c *Catalog) describe(p *Point, dead map[string]bool) api.BackupPoint {
 	out := api.BackupPoint{Name: p.Name, Volume: c.Volume, Series: p.Series, Taken: p.Taken, Images: []api.BackupFile{}}
+	out.Pinned = len(c.pins[p.Name]) > 0
 	out.SetupDamaged = c.knownSetupDamage(p) != nil
 	for _, im := range p.Images {
 		f := c.Files[im.File]

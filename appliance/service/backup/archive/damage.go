@@ -40,12 +40,16 @@ func Unreadable(err error) string {
 // setListing records what the destination lists of the folder, and takes in the marks of damage.
 func (c *Catalog) setListing(entries []destination.Entry) {
 	c.byName = map[string][]destination.Entry{}
+	c.pins = map[string][]Pin{}
 	for _, e := range entries {
 		if e.Partial() || path.Dir(e.Name) != c.folder {
 			continue
 		}
 		name := path.Base(e.Name)
 		c.byName[name] = append(c.byName[name], e)
+		if pin, ok := parsePin(name); ok && !pin.expired() {
+			c.pins[pin.Point] = append(c.pins[pin.Point], pin)
+		}
 		if marked, ok := strings.CutSuffix(name, markSuffix); ok && c.Files[marked] != nil {
 			c.Files[marked].Damaged = true
 		}

@@ -204,7 +204,7 @@ func (w *Writer) expireSeries(e seriesExpiry, series string, dead map[string]boo
 	}
 	surplus := map[*Point]bool{}
 	for i, keep := range e.policy.Keep(times, e.zone) {
-		surplus[points[i]] = !keep
+		surplus[points[i]] = !keep && len(w.pins[points[i].Name]) == 0
 	}
 	needed, damaged := map[*Image]bool{}, w.filesOver(func(name string) bool { return w.Files[name].Damaged })
 	for _, h := range w.historiesOf(points) {

@@ -62,6 +62,7 @@ func (p *pruneRun) pass(ctx context.Context) error {
 	expired, changed := p.expire(p.rules)
 	garbage, unmerged := p.dropUnneeded(), p.deadFiles()
 	maps.Copy(unmerged, p.rules.reserve)
+	maps.Copy(unmerged, p.mappedFiles())
 	if p.setMerging(p.nextMerges(unmerged)); p.Merging != "" || changed || garbage > 0 {
 		if err := p.save(ctx); err != nil {
 			return err
@@ -87,6 +88,7 @@ func (p *pruneRun) pass(ctx context.Context) error {
 			return err
 		}
 		garbage += p.dropUnneeded()
+		maps.Copy(unmerged, p.mappedFiles())
 		p.setMerging(p.nextMerges(unmerged))
 		if err := p.save(ctx); err != nil {
 			return err

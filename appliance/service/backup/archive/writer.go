@@ -238,7 +238,7 @@ func (w *Writer) Commit(ctx context.Context, p *Point, taken time.Time) error {
 // DropEmptyBefore forgets the written points of p's series that have no images. The next change stores that.
 func (w *Writer) DropEmptyBefore(p *Point) {
 	w.Points = slices.DeleteFunc(w.Points, func(o *Point) bool {
-		return !o.Pending && o.Series == p.Series && len(o.Images) == 0
+		return !o.Pending && o.Series == p.Series && len(o.Images) == 0 && len(w.pins[o.Name]) == 0
 	})
 }
 
@@ -257,7 +257,7 @@ func (w *Writer) garbage() (catalogs, images []destination.Entry) {
 			if e.Partial() || e.Name != w.current && generation(e) < w.newest {
 				catalogs = append(catalogs, e)
 			}
-		case w.isStaleSetup(e), w.isStaleClearance(e):
+		case w.isStaleSetup(e), w.isStaleClearance(e), isStalePin(e):
 			images = append(images, e)
 		case strings.HasSuffix(name, markSuffix):
 			if marked := strings.TrimSuffix(name, markSuffix); imageName.MatchString(marked) && w.Files[marked] == nil {

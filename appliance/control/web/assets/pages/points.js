@@ -19,6 +19,7 @@ import {
 } from '../ui.js';
 import { rootCommand } from './command.js';
 import { destinationKey, fromFlags, howToOffer, isHere, readOffer } from './destinations.js';
+import { mapCopy, pin, showMappings } from './point-access.js';
 import { folderOf, restore, verify } from './restore.js';
 import { timeline } from './timeline.js';
 import { day } from './times.js';
@@ -55,6 +56,7 @@ function describe(point) {
   return { point, copies, at: Date.parse(point.taken), series, lane: `${point.volume} · ${series}`, damaged, lower };
 }
 
+const volumeOf = (/** @type {Point} */ p) => (p.copies.length ? folderOf(p.copies[0]) : p.point.volume);
 const storedBy = (/** @type {Point} */ p) => bytes(p.copies.reduce((sum, c) => sum + c.stored, 0));
 const damagedPill = () => h('span', { class: 'pill bad' }, 'Damaged');
 const copyCell = (/** @type {Copy} */ c) => [
@@ -66,7 +68,7 @@ const copyCell = (/** @type {Copy} */ c) => [
 
 /** @type {import('../list.js').Column<Point>[]} */
 const pointColumns = [
-  { name: 'Taken', class: 'grow', cell: (p) => [h('strong', {}, when(p.at)), ' ', p.damaged && damagedPill()] },
+  { name: 'Taken', class: 'grow', cell: (p) => [h('strong', {}, when(p.at)), ' ', p.damaged && damagedPill(), p.point.pinned && h('span', { class: 'pill' }, 'Pinned')] },
   { name: 'Volume and series', class: 'mapped', cell: (p) => p.lane },
   { name: 'Images', class: 'num', cell: (p) => plural(p.copies.length, 'image') },
   { name: 'Stored', class: 'num', cell: storedBy },
@@ -103,6 +105,7 @@ class PointsView {
   failed = false;
   reading = new AbortController();
   notes = h('div', {});
+  mappings = h('div', {});
   chart = h('div', {});
   tally = h('span', { class: 'tally', role: 'status' });
 
@@ -133,7 +136,7 @@ class PointsView {
       this.span = n ? [Date.now() - n * day, Date.now()] : null;
       this.draw();
     });
-    fill(place, this.tools(destinations), this.notes, this.chart, this.list.el);
+    fill(place, this.tools(destinations), this.notes, this.mappings, this.chart, this.list.el);
   }
 
   /** @param {Destination[]} destinations */
@@ -177,6 +180,7 @@ class PointsView {
     this.failed = false;
     this.range.select(0);
     fill(this.notes);
+ showMappings(this.mappings, signal, () => this.load());
     this.draw();
     try {
       if (!isHere(this.destination)) throw new Error(`only node ${node} has this destination: use its console`);
@@ -220,7 +224,7 @@ class PointsView {
   /** @param {Point} p */
   open(p) {
     const sought = this.words.filter((word) => p.copies.some((c) => namesOf(c).includes(word)));
-    pointDetails(p, this.destination, sought.join(' '));
+    pointDetails(p, this.destination, sought.join(' '), () => this.load());
   }
 }
 
@@ -228,8 +232,9 @@ class PointsView {
  * @param {Point} p
  * @param {Destination} d
  * @param {string} sought
+ * @param {() => void} changed
  */
-function pointDetails(p, d, sought) {
+function pointDetails(p, d, sought, changed) {
   const open = (/** @type {Copy} */ c) => orToast(restore(d, p.point, c));
   /** @type {List<Copy>} */
   const list = new List({
@@ -241,7 +246,8 @@ function pointDetails(p, d, sought) {
       { name: 'Image', class: 'grow', cell: copyCell },
       { name: 'Size', class: 'num', cell: (c) => bytes(c.size) },
       { name: 'Stored', class: 'used', cell: (c) => `${bytes(c.stored)}, ${c.full ? 'in full' : 'changes'}` },
-      { name: '', class: 'act', cell: (c) => button('Restore …', () => open(c)) },
+      { name: '', class: 'act', cell: (c) => button('Map …', () => mapCopy(d, p.point, c, changed)) },
+{ name: '', class: 'act', cell: (c) => button('Restore …', () => open(c)) },
     ],
   });
   list.el.style.setProperty('--rows', String(Math.min(p.copies.length, 7)));
@@ -249,7 +255,7 @@ function pointDetails(p, d, sought) {
   const content = () => [
     p.point.setup_damaged && h('p', { class: 'notice' }, "The point's record of targets and identities is damaged."),
     facts('Point', p.point.name, 'Series', p.series, 'Destination', d.to),
-    h('div', { class: 'tools' }, (p.copies.length > 7 || Boolean(sought)) && search('images', filter, sought)),
+    h('div', { class: 'tools' }, (p.copies.length > 7 || Boolean(sought)) && search('images', filter, sought), !p.point.pinned && button('Pin …', () => pin(d, p.point, volumeOf(p), changed))),
     list.el,
     rootTasks(p, d),
   ];
@@ -262,8 +268,9 @@ function pointDetails(p, d, sought) {
  * @param {Point} p
  * @param {Destination} d
  */
-function rootTasks({ point, copies }, d) {
-  const which = [copies.length ? folderOf(copies[0]) : point.volume, ...fromFlags(d), '--point', point.name];
+function rootTasks(p, d) {
+const { point } = p;
+const which = [volumeOf(p), ...fromFlags(d), '--point', point.name];
   return h(
     'details',
     { class: 'root-tasks' },
@@ -272,6 +279,7 @@ function rootTasks({ point, copies }, d) {
       ['lunarctl', 'backup', 'restore', ...which, '--as', point.volume],
       'Onto the empty volume, with its targets, as root on a node:',
     ),
-    rootCommand(['lunarctl', 'backup', 'delete', ...which], 'To delete the point, as root on a node:'),
+    point.pinned && rootCommand(['lunarctl', 'backup', 'unpin', ...which], 'To unpin the point, as root on a node:'),
+rootCommand(['lunarctl', 'backup', 'delete', ...which], 'To delete the point, as root on a node:'),
   );
 }

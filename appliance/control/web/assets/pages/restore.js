@@ -19,7 +19,7 @@ export const folderOf = (/** @type {Schema<'BackupFile'>} */ copy) => copy.file.
  * @param {string} message
  * @param {string[] | null | undefined} warnings
  */
-function report(message, warnings) {
+export function report(message, warnings) {
   if (!warnings?.length) return message;
   const notices = warnings.map((text) => h('p', { class: 'notice' }, sentence(text)));
   dialog('Done, with warnings', () => [h('p', { class: 'about' }, `${message}.`), notices]);

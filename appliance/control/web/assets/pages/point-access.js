@@ -1,0 +1,86 @@
+// Pins of restore points, and restore points as read-only LUNs.
+import { change, get } from '../api.js';
+import { ask, button, fill, problem, table, when } from '../ui.js';
+import { askBeforeForce } from './force.js';
+import { listOf } from './replica-words.js';
+import { folderOf, report } from './restore.js';
+
+/** @typedef {import('./destinations.js').Destination} Destination */
+
+/**
+ * @param {Destination} d
+ * @param {Schema<'BackupPoint'>} point
+ * @param {string} volume or its folder
+ * @param {() => void} done
+ */
+export const pin = (d, point, volume, done) =>
+  ask({
+    title: `Pin point ${point.name}`,
+    verb: 'Pin',
+    about: 'The point neither expires nor can be deleted until root unpins it on a node.',
+    act: async () => {
+      const request = { volume, from: d.to, env_file: d.envFile, point: point.name };
+      /** @type {Schema<'PinnedBackup'>} */
+      const pinned = await change('POST', '/backup-points/pin', request);
+      done();
+      return report(`Point ${pinned.point} is pinned`, pinned.warnings);
+    },
+  });
+
+/**
+ * @param {Destination} d
+ * @param {Schema<'BackupPoint'>} point
+ * @param {Schema<'BackupFile'>} copy
+ * @param {() => void} done
+ */
+export const mapCopy = (d, point, copy, done) =>
+  ask({
+    title: `Map ${copy.image}`,
+    verb: 'Map',
+    about: 'This node serves the backup as a read-only LUN for 24 hours, so that you can copy single files.',
+    fields: [{ name: 'allow', label: 'Initiators', type: 'textarea', required: true, hint: 'one per line' }],
+    act: async ({ allow }) => {
+      const image = folderOf(copy) + copy.image.slice(copy.image.indexOf('/'));
+      const request = { image, from: d.to, env_file: d.envFile, point: point.name, allow: listOf(allow) };
+      /** @type {Schema<'BackupMapping'>} */
+      const m = await change('POST', '/backup-mappings', request);
+      done();
+      return report(`Log in to ${m.target} on node ${m.node}`, m.warnings);
+    },
+  });
+
+/**
+ * @param {Schema<'BackupMapping'>} m
+ * @param {() => void} done
+ */
+function unmap(m, done) {
+  const title = `Unmap ${m.image}`;
+  ask({
+    title,
+    verb: 'Unmap',
+    about: 'The target is removed, and the restore point can expire again.',
+    act: (_, form) =>
+      askBeforeForce({ title, verb: 'Unmap anyway', form }, async (force) => {
+        await change('DELETE', `/backup-mappings/${m.id}?force=${force}`);
+        done();
+        return `${m.image} is unmapped`;
+      }),
+  });
+}
+
+/**
+ * @param {HTMLElement} place
+ * @param {AbortSignal} signal
+ * @param {() => void} changed
+ */
+export async function showMappings(place, signal, changed) {
+  try {
+    /** @type {Schema<'BackupMapping'>[]} */
+    const all = await get('/backup-mappings', { signal });
+    const rows = all.map((m) => [m.image, m.point, m.target, m.node, when(m.until), button('Unmap …', () => unmap(m, changed))]);
+    const columns = ['Mapped image', 'Point', 'Target', 'Node', 'Until', ''];
+    fill(place, rows.length > 0 && table('Mapped restore points', columns, rows, ''));
+  } catch (e) {
+    if (!signal.aborted) fill(place, problem(e));
+  }
+}

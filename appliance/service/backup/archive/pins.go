@@ -1,0 +1,125 @@
+package archive
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"path"
+	"regexp"
+	"slices"
+	"strconv"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/service/backup/destination"
+)
+
+// A pin is a file beside the catalog, so it needs no lock, and every cluster that writes the folder obeys it. A
+// pinned point neither expires nor can be deleted. The pin of a mapping has an ID and a deadline, since its node may
+// die, and also keeps the point's files from being merged, since a share may not keep a replaced file readable.
+var pinName = regexp.MustCompile(`^pin-(\d{8}-\d{6}-[0-9a-f]{4})(?:\.([0-9a-f]{16})\.(\d{1,12}))?$`)
+
+// Pin keeps a point. An administrator's pin has only Point.
+type Pin struct {
+	Point   string
+	Mapping string
+	Until   time.Time
+}
+
+func (p Pin) file() string {
+	if p.Mapping == "" {
+		return "pin-" + p.Point
+	}
+	return fmt.Sprintf("pin-%s.%s.%d", p.Point, p.Mapping, p.Until.Unix())
+}
+
+func parsePin(file string) (Pin, bool) {
+	m := pinName.FindStringSubmatch(file)
+	if m == nil {
+		return Pin{}, false
+	}
+	seconds, _ := strconv.ParseInt(m[3], 10, 64)
+	return Pin{m[1], m[2], time.Unix(seconds, 0)}, true
+}
+
+func (p Pin) expired() bool { return p.Mapping != "" && time.Now().After(p.Until) }
+
+// isStalePin reports whether an entry is the pin of a mapping that has ended.
+func isStalePin(e destination.Entry) bool {
+	p, ok := parsePin(path.Base(e.Name))
+	return ok && p.expired()
+}
+
+// mappedFiles returns the files that mappings may be reading.
+func (c *Catalog) mappedFiles() map[string]bool {
+	files := map[string]bool{}
+	for _, p := range c.Points {
+		if !slices.ContainsFunc(c.pins[p.Name], func(pin Pin) bool { return pin.Mapping != "" }) {
+			continue
+		}
+		for _, im := range p.Images {
+			for _, name := range c.chainOf(im.File) {
+				files[name] = true
+			}
+		}
+	}
+	return files
+}
+
+// CheckUnpinned refuses to change a pinned point.
+func (c *Catalog) CheckUnpinned(points []string) error {
+	for _, name := range points {
+		for _, pin := range c.pins[name] {
+			if pin.Mapping != "" {
+				return api.Errorf(api.Refused, "point %s is mapped as a LUN", name).
+					WithHint("run `lunarctl backup unmap %s`, or `lunarctl backup unpin` if that mapping is gone", pin.Mapping)
+			}
+		}
+		if len(c.pins[name]) > 0 {
+			return api.Errorf(api.Refused, "point %s is pinned", name).WithHint("run `lunarctl backup unpin` first")
+		}
+	}
+	return nil
+}
+
+// AddPin pins a point of a folder, and fails if the point has expired meanwhile.
+func AddPin(ctx context.Context, s destination.Store, folder string, pin Pin) error {
+	if err := putNote(ctx, s, path.Join(folder, pin.file()), "This file keeps a restore point.\n"); err != nil {
+		return err
+	}
+	return withListing(ctx, s, func(entries []destination.Entry) error {
+		c, _, err := loadCatalog(ctx, s, entries, folder)
+		if err != nil {
+			return err
+		}
+		c.setListing(entries)
+		if !slices.ContainsFunc(c.Points, func(p *Point) bool { return p.Name == pin.Point }) {
+			_ = s.Delete(ctx, c.byName[pin.file()]) // it has no effect
+			return api.Errorf(api.NotFound, "point %s has just expired", pin.Point)
+		}
+		if len(c.byName[pin.file()]) == 0 {
+			return fmt.Errorf("the destination has not stored the pin of point %s", pin.Point)
+		}
+		return nil
+	})
+}
+
+// RemovePins removes the selected pins of a folder, and sees that they are gone.
+func RemovePins(ctx context.Context, s destination.Store, folder string, selects func(Pin) bool) error {
+	find := func() ([]destination.Entry, error) {
+		entries, err := s.List(ctx)
+		return slices.DeleteFunc(entries, func(e destination.Entry) bool {
+			pin, ok := parsePin(path.Base(e.Name))
+			return !ok || path.Dir(e.Name) != folder || !selects(pin)
+		}), err
+	}
+	pins, err := find()
+	if err != nil || len(pins) == 0 {
+		return err
+	}
+	if err := s.Delete(ctx, pins); err != nil {
+		return err
+	}
+	pins, err = find()
+	return cmp.Or(err, stillThere(pins))
+}

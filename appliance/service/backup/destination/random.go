@@ -1,0 +1,84 @@
+package destination
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"path"
+
+	"lunar/appliance/api"
+	"lunar/appliance/service/backup/encryption"
+	"lunar/datapath/layout"
+)
+
+type readAtFunc func(p []byte, off int64) (int, error)
+
+// ReadAt implements io.ReaderAt.
+func (f readAtFunc) ReadAt(p []byte, off int64) (int, error) { return f(p, off) }
+
+// CheckRandomAccess refuses a store that can only stream whole files.
+func CheckRandomAccess(s Store) error {
+	switch s := s.(type) {
+	case *folderStore:
+		return nil
+	case *encryptingStore:
+		return CheckRandomAccess(s.Store)
+	}
+	return api.Errorf(api.Invalid, "only a backup in a folder, on NFS or on SMB can be mapped").
+		WithHint("restore the image beside the original: lunarctl backup restore VOLUME/PATH --as VOLUME/PATH")
+}
+
+// OpenRandom opens an image's file for reads at any offset. The file stays open until the store is closed, and its
+// reads count as calls of the store.
+func OpenRandom(ctx context.Context, s Store, name string) (io.ReaderAt, error) {
+	switch s := s.(type) {
+	case *folderStore:
+		return s.openRandom(ctx, name)
+	case *encryptingStore:
+		return s.openRandom(ctx, name)
+	}
+	return nil, CheckRandomAccess(s)
+}
+
+func (s *folderStore) openRandom(ctx context.Context, name string) (io.ReaderAt, error) {
+	var f *os.File
+	if err := s.do(ctx, func() (err error) { f, err = s.openCurrent(name, ""); return err }); err != nil {
+		return nil, err
+	}
+	return readAtFunc(func(p []byte, off int64) (int, error) {
+		own := make([]byte, len(p)) // an abandoned read must not reach the caller's buffer
+		if err := s.do(ctx, func() error { _, err := f.ReadAt(own, off); return err }); err != nil {
+			return 0, err
+		}
+		return copy(p, own), nil
+	}), nil
+}
+
+func (s *encryptingStore) openRandom(ctx context.Context, name string) (io.ReaderAt, error) {
+	key, err := s.keyOf(ctx, path.Dir(name))
+	if err != nil {
+		return nil, err
+	}
+	stored, err := OpenRandom(ctx, s.Store, s.StoredName(name))
+	if err != nil || key == nil {
+		return stored, err
+	}
+	header := make([]byte, encryption.LUKSHeaderSize)
+	if _, err := stored.ReadAt(header, 0); err != nil {
+		return nil, fmt.Errorf("read %s: %w", name, err)
+	}
+	container, err := key.Unlock(header)
+	if err != nil {
+		return nil, s.explain(name, err)
+	}
+	return readAtFunc(func(p []byte, off int64) (int, error) {
+		sectors := layout.Range{Off: off, Len: int64(len(p))}.Align(encryption.SectorSize)
+		buf := make([]byte, sectors.Len)
+		if _, err := stored.ReadAt(buf, encryption.LUKSHeaderSize+sectors.Off); err != nil {
+			return 0, err
+		}
+		container.Decrypt(buf, buf, sectors.Off)
+		return copy(p, buf[off-sectors.Off:]), nil
+	}), nil
+}

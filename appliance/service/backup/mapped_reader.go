@@ -1,0 +1,82 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"time"
+
+	"lunar/appliance/service/backup/archive"
+	"lunar/appliance/service/backup/destination"
+	"lunar/appliance/service/backup/qcow2"
+)
+
+const (
+	mappedReadTimeout = 20 * time.Second // below the hosts' usual command timeout
+	reopenPause       = 5 * time.Second  // reads fail at once meanwhile, so that a dead server collects no queue
+)
+
+// mappedReader reads a mapped copy. After a failure of the destination it opens the files again, because the server
+// may have restarted, or a merge that was already running may have replaced a file.
+type mappedReader struct {
+	log       *slog.Logger
+	options   destination.Options
+	source    *archive.Copy
+	encrypted bool
+
+	store   destination.Store // nil while closed
+	chain   archive.OpenChain
+	failure error
+	retryAt time.Time
+}
+
+func (r *mappedReader) read(ctx context.Context, p []byte, off int64) error {
+	if r.store != nil {
+		began := time.Now()
+		err := r.chain.Read(p, off)
+		if err == nil || errors.Is(err, qcow2.ErrDamaged) {
+			return err
+		}
+		stalled := time.Since(began) >= mappedReadTimeout
+		r.close()
+		if stalled {
+			return r.pause(err)
+		}
+	}
+	if time.Now().Before(r.retryAt) {
+		return r.failure
+	}
+	if err := r.open(ctx); err != nil {
+		r.close()
+		return r.pause(err)
+	}
+	return r.chain.Read(p, off)
+}
+
+func (r *mappedReader) pause(err error) error {
+	r.log.Warn("a mapped backup cannot be read", "image", nameOf(r.source), "point", r.source.Point, "error", err)
+	r.failure = err
+	r.retryAt = time.Now().Add(reopenPause)
+	return err
+}
+
+func (r *mappedReader) open(ctx context.Context) (err error) {
+	if r.store, err = destination.Open(ctx, r.options); err != nil {
+		return err
+	}
+	if _, err := r.store.List(ctx); err != nil {
+		return err
+	}
+	if r.store.Encrypts(r.source.Folder()) != r.encrypted {
+		return errors.New("the folder of the backup is missing or was replaced")
+	}
+	r.chain, err = r.source.OpenRandom(ctx, r.store)
+	return err
+}
+
+func (r *mappedReader) close() {
+	if r.store != nil {
+		r.store.Close()
+	}
+	r.store = nil
+}

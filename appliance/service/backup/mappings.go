@@ -1,0 +1,221 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/cluster/store"
+	"lunar/appliance/node/export"
+	"lunar/appliance/node/operation"
+	"lunar/appliance/node/peers"
+	"lunar/appliance/service/backup/archive"
+	"lunar/appliance/service/backup/destination"
+	"lunar/datapath/layout"
+)
+
+const maxMappings = 16 // of one node
+
+const (
+	listMappings peers.Route[struct{}, []api.BackupMapping] = "/node/v1/backup-mappings/list"
+	endMapping   peers.Route[unmapOrder, bool]              = "/node/v1/backup-mappings/end"
+)
+
+type unmapOrder struct {
+	ID    string
+	Force bool
+}
+
+// mappingTable has this node's mappings. The zero value is ready to use.
+type mappingTable struct {
+	count atomic.Int32 // includes the mappings that are being opened
+	byID  sync.Map
+}
+
+// pointMapping is an image of a restore point that is served as a LUN.
+type pointMapping struct {
+	api.BackupMapping
+	reader mappedReader
+	target *export.TemporaryTarget
+	end    context.CancelFunc
+	done   chan struct{}
+}
+
+// MapBackup implements server.BackupPoints.
+func (svc *Service) MapBackup(ctx context.Context, r api.MapBackup) (api.BackupMapping, error) {
+	limit := cmp.Or(time.Duration(r.LimitNS), api.BackupLimit)
+	if limit < time.Second || limit > api.MaxBackupLimit {
+		return api.BackupMapping{}, api.Errorf(api.Invalid, "a mapping lasts from 1s to %v", api.MaxBackupLimit)
+	}
+	lifetime, leave, err := svc.registry.admit(context.WithoutCancel(ctx))
+	if err != nil {
+		return api.BackupMapping{}, err
+	}
+	m := &pointMapping{done: make(chan struct{})}
+	m.BackupMapping = api.BackupMapping{ID: store.NewID(), Node: svc.name, Allow: r.Allow, Until: time.Now().Add(limit).UTC()}
+	lifetime, m.end = context.WithTimeout(lifetime, limit)
+	finish := func() {
+		m.end()
+		m.reader.close()
+		svc.unpinMapping(lifetime, m)
+		svc.mappings.byID.Delete(m.ID)
+		svc.mappings.count.Add(-1)
+		close(m.done)
+		leave()
+	}
+	detach := context.AfterFunc(ctx, m.end)
+	defer detach()
+	if svc.mappings.count.Add(1) > maxMappings {
+		err = api.Errorf(api.Full, "a node maps at most %d backups", maxMappings).WithHint("see `lunarctl backup mappings`")
+	} else if err = svc.openMapping(lifetime, m, r); err == nil {
+		m.target, err = svc.targets.AddTemporary(m.ID, m.Size, r.Allow)
+	}
+	if err != nil {
+		finish()
+		return api.BackupMapping{}, withShellNote(operation.APIError(err), m.reader.options)
+	}
+	m.Target = m.target.Name
+	svc.mappings.byID.Store(m.ID, m)
+	svc.events.Record(ctx, records.Event{Kind: "backup.map", Text: fmt.Sprintf("image %s of point %s at %s is mapped as %s",
+		m.Image, m.Point, r.From, m.Target)})
+	go func() {
+		defer finish()
+		m.target.Serve(lifetime, func(p []byte, off int64) error { return m.reader.read(lifetime, p, off) })
+	}()
+	return m.BackupMapping, nil
+}
+
+// openMapping finds the copy as a restore does, pins its point, and opens its files.
+func (svc *Service) openMapping(ctx context.Context, m *pointMapping, r api.MapBackup) error {
+	volume, image, err := api.SplitImage(r.Image)
+	if err != nil {
+		return err
+	}
+	reader := &m.reader
+	reader.log = svc.log
+	if reader.options, err = svc.destinationOptions(r.From, r.EnvFile, int64(mappedReadTimeout)); err != nil {
+		return err
+	}
+	s, err := destination.Open(ctx, reader.options)
+	if err != nil {
+		return err
+	}
+	reader.store = s
+	if err := destination.CheckRandomAccess(s); err != nil {
+		return err
+	}
+	search := &imageSearch{volume: volume, path: image, point: r.Point}
+	search.store = s
+	search.live, _ = svc.readLiveDisks(ctx) // the destination alone tells the newest copy under an old name
+	return archive.WithCopy(ctx, s, volume, search.chooser(ctx), func(c *archive.Copy) (err error) {
+		warnings, refusal := svc.checkPlain(ctx, s, r.From, r.EnvFile, c.Folder())
+		if refusal != nil {
+			return refusal
+		}
+		reader.source = c
+		reader.encrypted = s.Encrypts(c.Folder())
+		m.Image, m.Point = nameOf(c), c.Point
+		m.Size = layout.Sectors(max(1, c.Size))
+		m.Warnings = slices.Concat(warnings, search.warnings, svc.pinMapping(ctx, m))
+		if c.Damaged() {
+			m.Warnings = append(m.Warnings, "this copy is known to be damaged: some of its data may be wrong")
+		}
+		reader.chain, err = c.OpenRandom(ctx, s)
+		return err
+	})
+}
+
+// pinMapping only warns of a failure, since a read-only or full destination is still worth reading.
+func (svc *Service) pinMapping(ctx context.Context, m *pointMapping) (warnings []string) {
+	pin := archive.Pin{Point: m.Point, Mapping: m.ID, Until: m.Until}
+	err := archive.AddPin(ctx, m.reader.store, m.reader.source.Folder(), pin)
+	if err == nil {
+		err = svc.peers.Require(ctx, api.FeatureBackupAccess)
+	}
+	if err != nil {
+		return []string{"the point is not pinned, and reads may fail once it expires: " + err.Error()}
+	}
+	return nil
+}
+
+func (svc *Service) unpinMapping(ctx context.Context, m *pointMapping) {
+	if m.reader.source == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), viewLimit)
+	defer cancel()
+	s, err := destination.Open(ctx, m.reader.options)
+	if err == nil {
+		defer s.Close()
+		err = archive.RemovePins(ctx, s, m.reader.source.Folder(), func(p archive.Pin) bool { return p.Mapping == m.ID })
+	}
+	if err != nil {
+		svc.log.Warn("a point stays pinned after its mapping", "point", m.Point, "until", m.Until, "error", err)
+	}
+}
+
+// BackupMappings implements server.BackupPoints.
+func (svc *Service) BackupMappings(ctx context.Context) ([]api.BackupMapping, error) {
+	all, _ := svc.ownMappings(ctx, struct{}{})
+	for _, r := range listMappings.CallPresent(ctx, svc.peers, peers.Timeout, struct{}{}) {
+		if r.Err != nil && !errors.Is(r.Err, peers.ErrUnknownCall) {
+			return nil, operation.APIError(r.Err)
+		}
+		all = append(all, r.Value...)
+	}
+	slices.SortFunc(all, func(a, b api.BackupMapping) int { return a.Until.Compare(b.Until) })
+	return all, nil
+}
+
+func (svc *Service) ownMappings(context.Context, struct{}) ([]api.BackupMapping, error) {
+	all := []api.BackupMapping{}
+	for _, value := range svc.mappings.byID.Range {
+		if m, ok := value.(*pointMapping); ok {
+			all = append(all, m.BackupMapping)
+		}
+	}
+	return all, nil
+}
+
+// UnmapBackup implements server.BackupPoints.
+func (svc *Service) UnmapBackup(ctx context.Context, id string, force bool) error {
+	order := unmapOrder{id, force}
+	found, err := svc.endOwnMapping(ctx, order)
+	if found {
+		return err
+	}
+	err = api.Errorf(api.NotFound, "there is no mapping %.64q", id).WithHint("see `lunarctl backup mappings`")
+	for _, r := range endMapping.CallPresent(ctx, svc.peers, backupEndLimit, order) {
+		if r.Value {
+			return nil
+		}
+		if r.Err != nil && !errors.Is(r.Err, peers.ErrUnknownCall) {
+			err = r.Err
+		}
+	}
+	return operation.APIError(err)
+}
+
+func (svc *Service) endOwnMapping(ctx context.Context, order unmapOrder) (found bool, _ error) {
+	value, _ := svc.mappings.byID.Load(order.ID)
+	m, found := value.(*pointMapping)
+	if !found {
+		return false, nil
+	}
+	if !order.Force {
+		if err := m.target.CheckUnused(ctx); err != nil {
+			return true, err
+		}
+	}
+	m.end()
+	<-m.done
+	svc.events.Record(ctx, records.Event{Kind: "backup.map", Text: "target " + m.Target + " was removed"})
+	return true, nil
+}

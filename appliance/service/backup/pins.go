@@ -1,0 +1,72 @@
+package backup
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/volumes"
+	"lunar/appliance/service/backup/archive"
+	"lunar/appliance/service/backup/destination"
+)
+
+// PinBackup implements server.BackupPoints.
+func (svc *Service) PinBackup(ctx context.Context, r api.PinBackup) (out api.PinnedBackup, err error) {
+	if err := svc.peers.Require(ctx, api.FeatureBackupAccess); err != nil {
+		return out, err
+	}
+	out.Point, err = svc.changePins(ctx, r, "pinned", func(s destination.Store, p *archive.VolumePoint) error {
+		err := archive.AddPin(ctx, s, p.Folder, archive.Pin{Point: p.Name})
+		for id, holds := range svc.membership.LastView(ctx).Holds {
+			if strings.HasSuffix(p.Folder, "-"+id) && len(volumes.Backups(holds)) > 0 {
+				out.Warnings = []string{"a running backup may already be expiring this point: list the points after its end"}
+			}
+		}
+		return err
+	})
+	return out, err
+}
+
+// UnpinBackup implements server.BackupPoints.
+func (svc *Service) UnpinBackup(ctx context.Context, r api.PinBackup) (out api.PinnedBackup, err error) {
+	mappings, err := svc.BackupMappings(ctx)
+	if err != nil {
+		return out, err
+	}
+	out.Point, err = svc.changePins(ctx, r, "unpinned", func(s destination.Store, p *archive.VolumePoint) error {
+		return archive.RemovePins(ctx, s, p.Folder, func(pin archive.Pin) bool {
+			live := slices.ContainsFunc(mappings, func(m api.BackupMapping) bool { return m.ID == pin.Mapping })
+			if live && pin.Point == p.Name {
+				out.Warnings = []string{"the point stays until mapping " + pin.Mapping + " ends"}
+			}
+			return pin.Point == p.Name && !live
+		})
+	})
+	return out, err
+}
+
+func (svc *Service) changePins(
+	ctx context.Context, r api.PinBackup, done string, change func(destination.Store, *archive.VolumePoint) error,
+) (point string, err error) {
+	if r.Volume == "" || strings.Contains(r.Volume, "/") {
+		return "", api.Errorf(api.Invalid, "a pin keeps all images of a point: name its volume")
+	}
+	var ownID string
+	if v, err := svc.volumes.ByName(r.Volume); err == nil {
+		ownID = v.ID
+	}
+	err = svc.withDestination(ctx, r.From, r.EnvFile, 0, func(ctx context.Context, s destination.Store) error {
+		return archive.WithVolumePoint(ctx, s, r.Volume, ownID, r.Point, func(p *archive.VolumePoint) error {
+			point = p.Name
+			return change(s, p)
+		})
+	})
+	if err == nil {
+		text := fmt.Sprintf("point %s of %s at %s was %s", point, r.Volume, r.From, done)
+		svc.events.Record(ctx, records.Event{Kind: "backup.pin", Text: text})
+	}
+	return point, err
+}
