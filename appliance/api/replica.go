@@ -317,9 +317,10 @@ func replicaPath(name string) string { return "/v1/replicas/" + url.PathEscape(n
 // ReplicaPlace is a replicated volume, folder or image, with its names at both sites.
 type ReplicaPlace struct {
 	Replica string      `json:"replica"`
-	Local   string      `json:"local"`  // VOLUME or VOLUME/PATH
-	Remote  string      `json:"remote"` // likewise
-	Role    ReplicaRole `json:"role"`   // of this site
+	Local   string      `json:"local"`           // VOLUME or VOLUME/PATH
+	Remote  string      `json:"remote"`          // likewise
+	Role    ReplicaRole `json:"role"`            // of this site
+	Guest   bool        `json:"guest,omitempty"` // the images began at the other site
 }
 
 // ReplicaPlaces lists the places of all replicas on the token's volumes. It needs the feature replica-recovery.

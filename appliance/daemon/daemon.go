@@ -292,6 +292,7 @@ func (d *Daemon) Close(ctx context.Context) error {
 	}
 	if d.parts != nil {
 		d.parts.membership.AnnounceStop()
+		d.parts.backups.EndMappings()
 	}
 	errs := []error{d.closeFront(ctx)}
 	d.shutdown.CloseIO() // the namespace waits for its I/O, which an array pause would hold

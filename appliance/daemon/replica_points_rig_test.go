@@ -178,12 +178,13 @@ func (s *pointsSide) snapshotOf(p roles.Point) string {
 
 // pointTransfer moves a point from one side to the other.
 type pointTransfer struct {
-	from, to *pointsSide
-	point    roles.Point
-	base     *roles.Point
-	manifest json.RawMessage
-	session  *points.Session
-	batches  int32 // if positive, the later ones are refused
+	from, to   *pointsSide
+	point      roles.Point
+	base       *roles.Point
+	manifest   json.RawMessage
+	session    *points.Session
+	roundsLeft int
+	batches    int32 // if positive, the later ones are refused
 }
 
 // transferTo keeps the point's name on the volume, which the engine does not.
@@ -225,6 +226,7 @@ func (x *pointTransfer) send() (stream.Counts, error) {
 	out, err := x.from.Send(ctx, x.point, x.base, x.session.Plan)
 	must(t, err)
 	defer func() { must(t, out.Close(ctx)) }()
+	x.roundsLeft = out.RoundsLeft
 	sender, err := stream.NewSender(out.Images, stream.SendOptions{Client: server.Client(), URL: server.URL,
 		From: out.From, Refusal: func(resp *http.Response) error {
 			if resp.StatusCode == http.StatusOK {
@@ -244,6 +246,13 @@ func (x *pointTransfer) complete() int64 {
 	must(t, x.offer())
 	counts, err := x.send()
 	must(t, err)
+	for x.roundsLeft > 0 {
+		must(t, x.session.Close(ctx))
+		must(t, x.offer())
+		more, err := x.send()
+		must(t, err)
+		counts.Sent += more.Sent
+	}
 	label := x.point
 	label.Images, label.Size, label.Sent = 0, 0, counts.Sent
 	got, err := x.session.Commit(ctx, label)

@@ -82,13 +82,28 @@ type comparison struct {
 	changesOnly    bool          // leave Data out
 	dataUnit       int64         // unless 0, Data is limited by a dataFilter
 	allowForResize bool          // apply SnapshotMap.AllowForResize
+	alsoChanged    layout.Ranges // by an earlier pass
 }
 
 // versionOpener opens a version of an image, and finishes it if it is an unfinished snapshot.
 type versionOpener func(ctx context.Context) (*versionCursor, error)
 
 // compareVersions answers every question about what a version of an image contains, or how two versions differ.
-func (c *Coordinator) compareVersions(ctx context.Context, order comparison) (_ SnapshotMap, err error) {
+//
+// Views of two chains are compared twice. Nothing pins the image's blocks that a view has cached: a host may free such
+// a block, and the other chain may get it for the same offset, which then looks shared. Both views have that offset in
+// a layer afterwards, so only one of two passes can be misled.
+func (c *Coordinator) compareVersions(ctx context.Context, order comparison) (SnapshotMap, error) {
+	var twoChains bool
+	m, err := c.compareOnce(ctx, order, &twoChains)
+	if err != nil || !twoChains {
+		return m, err
+	}
+	order.alsoChanged = RangesOf(m.Changes)
+	return c.compareOnce(ctx, order, &twoChains)
+}
+
+func (c *Coordinator) compareOnce(ctx context.Context, order comparison, twoChains *bool) (_ SnapshotMap, err error) {
 	if err := c.term.enter(); err != nil {
 		return SnapshotMap{}, err
 	}
@@ -113,6 +128,7 @@ func (c *Coordinator) compareVersions(ctx context.Context, order comparison) (_ 
 		return SnapshotMap{}, err
 	}
 	defer release()
+	*twoChains = base != nil && base.view != nil && file.view != nil && !file.view.Related(base.view)
 	m, err := mapCursors(ctx, file, base, order, c.maxRanges)
 	if err == nil && base != nil && order.allowForResize {
 		m.AllowForResize(file.size, base.size)
@@ -164,10 +180,11 @@ func mapCursors(ctx context.Context, file, base *versionCursor, order comparison
 		if err != nil {
 			return SnapshotMap{}, err
 		}
-		next := min(before.End(), after.End(), part.End())
+		known, knownEnd := order.alsoChanged.At(off)
+		next := min(before.End(), after.End(), part.End(), knownEnd)
 		before = before.Clip(off, next)
 		after = after.Clip(off, next)
-		changed := base != nil && mayDiffer && !sameContent(before, after)
+		changed := known || base != nil && mayDiffer && !sameContent(before, after)
 		if changed {
 			m.Changes = appendChange(m.Changes, Change{after.Range(), before.State.Zero()})
 		}

@@ -70,3 +70,15 @@ func (s Ranges) Subtract(other Ranges) (out Ranges) {
 func (s Ranges) IndexAfter(off int64) int {
 	return sort.Search(len(s), func(i int) bool { return s[i].End() > off })
 }
+
+// At reports whether the set has the byte at off, and where that changes.
+func (s Ranges) At(off int64) (has bool, end int64) {
+	switch i := s.IndexAfter(off); {
+	case i == len(s):
+		return false, MaxSize
+	case s[i].Off > off:
+		return false, s[i].Off
+	default:
+		return true, s[i].End()
+	}
+}

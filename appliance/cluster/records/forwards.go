@@ -123,10 +123,18 @@ func (ms *MoveStore) RestoreForward(ctx context.Context, f Forward, stale func(*
 				ops = append(ops, clientv3.OpDelete(r.Key))
 			}
 		}
+		targets, targetsRevision, err := store.List[Target](ctx, ms.kv, store.TargetKeys+store.AttachedPrefix)
+		attached := func(t store.Record[Target]) bool { l, _ := t.Value.LUN(0); return l.Place() == f.ImagePlace }
+		if err != nil || slices.ContainsFunc(targets, attached) { // a forward would change the name of its target
+			return false, cmp.Or(err, store.ErrInUse)
+		}
 		op, err := store.PutOp(f.key(), f)
 		if err != nil {
 			return false, err
 		}
-		return ms.kv.Commit(ctx, []clientv3.Cmp{store.UnchangedSince(forwardPrefix(f.Path), revision)}, append(ops, op)...)
+		return ms.kv.Commit(ctx, []clientv3.Cmp{
+			store.UnchangedSince(forwardPrefix(f.Path), revision),
+			store.UnchangedSince(store.TargetKeys+store.AttachedPrefix, targetsRevision),
+		}, append(ops, op)...)
 	})
 }

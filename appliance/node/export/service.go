@@ -204,13 +204,20 @@ func (svc *Service) checkUnused(ctx context.Context, t *exportedTarget) error {
 
 // checkLoggedOut refuses a target to which an initiator is logged in, on any node.
 func (svc *Service) checkLoggedOut(ctx context.Context, target string) error {
+	if err := svc.checkLoggedOutHere(target); err != nil {
+		return err
+	}
+	return svc.sessions.checkNoneElsewhere(ctx, target)
+}
+
+func (svc *Service) checkLoggedOutHere(target string) error {
 	for _, s := range svc.front.Sessions() {
 		if s.Target == target {
 			return api.Errorf(api.Refused, "%s is logged in to target %s from %s", s.Initiator, target, s.Remote).
 				WithHint("log it out, or give --force: its I/O fails then")
 		}
 	}
-	return svc.sessions.checkNoneElsewhere(ctx, target)
+	return nil
 }
 
 // Map implements server.Targets.

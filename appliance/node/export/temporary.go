@@ -21,6 +21,11 @@ import (
 // temporaryPrefix begins the names of the targets that only one node has, and that the database lacks.
 const temporaryPrefix = "iqn.2026-01.lunar.backup:"
 
+// TemporaryID returns the ID of a TemporaryTarget's name.
+func TemporaryID(target string) (id string, ok bool) {
+	return strings.CutPrefix(target, temporaryPrefix)
+}
+
 // Waiting reads hold buffers that all LUNs share, so a slow source may take only a part of them. Further reads get
 // BUSY.
 const (
@@ -76,9 +81,7 @@ func (tbl *Table) ownGroup() uint16 {
 }
 
 // CheckUnused refuses while a host is logged in.
-func (t *TemporaryTarget) CheckUnused(ctx context.Context) error {
-	return t.svc.checkLoggedOut(ctx, t.Name)
-}
+func (t *TemporaryTarget) CheckUnused() error { return t.svc.checkLoggedOutHere(t.Name) }
 
 // Serve answers the reads one at a time until ctx ends, and then removes the target.
 func (t *TemporaryTarget) Serve(ctx context.Context, read func(p []byte, off int64) error) {

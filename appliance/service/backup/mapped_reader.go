@@ -19,10 +19,9 @@ const (
 // mappedReader reads a mapped copy. After a failure of the destination it opens the files again, because the server
 // may have restarted, or a merge that was already running may have replaced a file.
 type mappedReader struct {
-	log       *slog.Logger
-	options   destination.Options
-	source    *archive.Copy
-	encrypted bool
+	log     *slog.Logger
+	options destination.Options
+	source  *archive.Copy
 
 	store   destination.Store // nil while closed
 	chain   archive.OpenChain
@@ -34,10 +33,13 @@ func (r *mappedReader) read(ctx context.Context, p []byte, off int64) error {
 	if r.store != nil {
 		began := time.Now()
 		err := r.chain.Read(p, off)
-		if err == nil || errors.Is(err, qcow2.ErrDamaged) {
-			return err
-		}
 		stalled := time.Since(began) >= mappedReadTimeout
+		switch {
+		case err == nil, !stalled && began.Before(r.retryAt):
+			return err
+		case errors.Is(err, qcow2.ErrDamaged):
+			return r.pause(err)
+		}
 		r.close()
 		if stalled {
 			return r.pause(err)
@@ -50,6 +52,7 @@ func (r *mappedReader) read(ctx context.Context, p []byte, off int64) error {
 		r.close()
 		return r.pause(err)
 	}
+	r.retryAt = time.Now().Add(reopenPause) // a bad sector must not reopen the files for every read
 	return r.chain.Read(p, off)
 }
 
@@ -63,12 +66,6 @@ func (r *mappedReader) pause(err error) error {
 func (r *mappedReader) open(ctx context.Context) (err error) {
 	if r.store, err = destination.Open(ctx, r.options); err != nil {
 		return err
-	}
-	if _, err := r.store.List(ctx); err != nil {
-		return err
-	}
-	if r.store.Encrypts(r.source.Folder()) != r.encrypted {
-		return errors.New("the folder of the backup is missing or was replaced")
 	}
 	r.chain, err = r.source.OpenRandom(ctx, r.store)
 	return err

@@ -120,10 +120,12 @@ func (svc *Service) openMapping(ctx context.Context, m *pointMapping, r api.MapB
 			return refusal
 		}
 		reader.source = c
-		reader.encrypted = s.Encrypts(c.Folder())
 		m.Image, m.Point = nameOf(c), c.Point
 		m.Size = layout.Sectors(max(1, c.Size))
-		m.Warnings = slices.Concat(warnings, search.warnings, svc.pinMapping(ctx, m))
+		m.Warnings = slices.Concat(warnings, search.warnings)
+		if err := svc.pinMapping(ctx, m); err != nil {
+			return err
+		}
 		if c.Damaged() {
 			m.Warnings = append(m.Warnings, "this copy is known to be damaged: some of its data may be wrong")
 		}
@@ -133,14 +135,17 @@ func (svc *Service) openMapping(ctx context.Context, m *pointMapping, r api.MapB
 }
 
 // pinMapping only warns of a failure, since a read-only or full destination is still worth reading.
-func (svc *Service) pinMapping(ctx context.Context, m *pointMapping) (warnings []string) {
+func (svc *Service) pinMapping(ctx context.Context, m *pointMapping) error {
 	pin := archive.Pin{Point: m.Point, Mapping: m.ID, Until: m.Until}
 	err := archive.AddPin(ctx, m.reader.store, m.reader.source.Folder(), pin)
+	if api.CodeOf(err) == api.NotFound {
+		return err
+	}
 	if err == nil {
 		err = svc.peers.Require(ctx, api.FeatureBackupAccess)
 	}
 	if err != nil {
-		return []string{"the point is not pinned, and reads may fail once it expires: " + err.Error()}
+		m.Warnings = append(m.Warnings, "the point is not pinned, and reads may fail once it expires: "+err.Error())
 	}
 	return nil
 }
@@ -158,6 +163,15 @@ func (svc *Service) unpinMapping(ctx context.Context, m *pointMapping) {
 	}
 	if err != nil {
 		svc.log.Warn("a point stays pinned after its mapping", "point", m.Point, "until", m.Until, "error", err)
+	}
+}
+
+// EndMappings ends this node's mappings without waiting, so that a stalled read does not delay a shutdown.
+func (svc *Service) EndMappings() {
+	for _, value := range svc.mappings.byID.Range {
+		if m, ok := value.(*pointMapping); ok {
+			m.end()
+		}
 	}
 }
 
@@ -210,7 +224,7 @@ func (svc *Service) endOwnMapping(ctx context.Context, order unmapOrder) (found 
 		return false, nil
 	}
 	if !order.Force {
-		if err := m.target.CheckUnused(ctx); err != nil {
+		if err := m.target.CheckUnused(); err != nil {
 			return true, err
 		}
 	}

@@ -3,6 +3,7 @@ package backup
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -37,13 +38,20 @@ func (svc *Service) UnpinBackup(ctx context.Context, r api.PinBackup) (out api.P
 		return out, err
 	}
 	out.Point, err = svc.changePins(ctx, r, "unpinned", func(s destination.Store, p *archive.VolumePoint) error {
-		return archive.RemovePins(ctx, s, p.Folder, func(pin archive.Pin) bool {
+		pinned := map[string]bool{}
+		err := archive.RemovePins(ctx, s, p.Folder, func(pin archive.Pin) bool {
+			pinned[pin.Point] = true
 			live := slices.ContainsFunc(mappings, func(m api.BackupMapping) bool { return m.ID == pin.Mapping })
 			if live && pin.Point == p.Name {
 				out.Warnings = []string{"the point stays until mapping " + pin.Mapping + " ends"}
 			}
 			return pin.Point == p.Name && !live
 		})
+		if err == nil && len(pinned) > 0 && !pinned[p.Name] {
+			return api.Errorf(api.NotFound, "point %s is not pinned", p.Name).
+				WithHint("give --point with one of: %s", strings.Join(slices.Sorted(maps.Keys(pinned)), ", "))
+		}
+		return err
 	})
 	return out, err
 }

@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -19,6 +20,7 @@ import (
 	"lunar/appliance/service/backup/qcow2"
 	"lunar/appliance/service/images"
 	"lunar/appliance/service/problemkind"
+	"lunar/datapath/layout"
 )
 
 // withDestination opens a destination for use, whose context ends when the node stops.
@@ -147,9 +149,9 @@ func (svc *Service) importCopy(
 		return err
 	})
 	tight := api.CodeOf(err) == api.Full
-	err = svc.liveOrigin(ctx, c, name).use(ctx, func(ctx context.Context, origin *archive.Copy) (err error) {
+	err = svc.liveOrigin(ctx, c, name).use(ctx, func(ctx context.Context, origin restoreOrigin) (err error) {
 		if tight { // only then is it worth reading the tables
-			_, data, _ := c.DataBytes(ctx, origin) // the restore reports damage
+			data, _ := c.DataBytes(ctx, origin.saved, origin.unit) // the restore reports damage
 			t.Data = min(data, c.Size)
 		}
 		out, err = svc.importAs(ctx, c, t, meter, func(string) error { return nil })
@@ -206,7 +208,12 @@ func (svc *Service) sendCopy(ctx context.Context, c *archive.Copy, to api.Transf
 		return c.Restore(ctx, send)
 	}
 	write = overlay.Update
-	holes, err := c.RestoreStored(ctx, send)
+	holes, err := c.RestoreStored(ctx, func(p []byte, off int64) error {
+		if bytes.Count(p, []byte{0}) == len(p) { // as in a thick image; they cost neither bandwidth nor space
+			return overlay.Clear(ctx, layout.Span(off, off+int64(len(p))))
+		}
+		return send(p, off)
+	})
 	if err != nil {
 		return err
 	}

@@ -94,8 +94,8 @@ func (svc *Service) RestoreInPlace(ctx context.Context, r api.RestoreInPlace) (o
 func (svc *Service) replaceBy(
 	ctx context.Context, c *archive.Copy, order transfer.ImageReplacement, meter restoreMeter,
 ) (out api.ReplacedImage, filled bool, err error) {
-	err = svc.liveOrigin(ctx, c, order.Image).use(ctx, func(ctx context.Context, origin *archive.Copy) (err error) {
-		if _, order.Data, err = c.DataBytes(ctx, origin); err != nil {
+	err = svc.liveOrigin(ctx, c, order.Image).use(ctx, func(ctx context.Context, origin restoreOrigin) (err error) {
+		if order.Data, err = c.DataBytes(ctx, origin.saved, origin.unit); err != nil {
 			return err
 		}
 		out, err = svc.transfers.Replace(ctx, order, func(p api.TransferPoint) error {

@@ -43,9 +43,7 @@ func (r *volumeRestore) plan(ctx context.Context) (err error) {
 				r.volumeName())
 	}
 	if err == nil {
-		err = r.planClones(ctx)
-	}
-	if err == nil {
+		r.planClones()
 		err = r.checkVolume(ctx)
 	}
 	if err != nil {
@@ -130,17 +128,8 @@ func (r *volumeRestore) checkVolume(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// Tables are read only until it is clear that all fits: with restic, each file takes a second.
-	out.Needed = r.mostNeeded()
-	for i, c := range r.copies {
-		if im := &out.Images[i]; out.Needed <= out.Free || im.Kept || im.Thick {
-			continue
-		}
-		_, data, err := r.dataBytes(ctx, c, r.origins[i].saved)
-		if err != nil {
-			return err
-		}
-		out.Needed -= max(0, c.Size-data)
+	if err := r.estimateSpace(ctx); err != nil {
+		return err
 	}
 	if out.Needed > out.Free {
 		return api.Errorf(api.Full, "the images of point %s need %s, and volume %s has %s free",

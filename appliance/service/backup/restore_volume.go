@@ -144,7 +144,7 @@ func (r *volumeRestore) restoreImage(ctx context.Context, i int) error {
 		ctx = transfer.WithoutReserve(ctx)
 	}
 	meter := restoreMeter{r.job, r.pacer}
-	return r.origins[i].use(ctx, func(ctx context.Context, _ *archive.Copy) error {
+	return r.origins[i].use(ctx, func(ctx context.Context, _ restoreOrigin) error {
 		_, err := r.svc.importAs(ctx, c, api.Transfer{Image: im.Image, Thick: im.Thick}, meter, func(id string) error {
 			return r.mark(ctx, images.TransferPath(r.svc.name, id), r.point.Name+" "+c.File)
 		})

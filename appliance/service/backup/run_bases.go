@@ -26,13 +26,15 @@ func (r *backupRun) planCopies(ctx context.Context, p *archive.Point, l volumeLi
 	if p.Full {
 		choose = r.freshBase
 	}
-	var copied, fresh []protocol.Snapshot
+	var copied, restarted, fresh []protocol.Snapshot
 	inPoint := map[string]bool{}
 	for _, s := range l.imagesOf(p.Snapshot) {
 		inPoint[s.Path] = true
 		if base := choose(l.describe(s), l); base != nil {
 			plan = append(plan, plannedCopy{snapshot.Derivation{Image: s}, base})
 			copied = append(copied, s)
+		} else if id := l.describe(s).LiveID; !p.Full && r.bases.Has(id) {
+			restarted = append(restarted, s)
 		} else {
 			fresh = append(fresh, s)
 		}
@@ -43,7 +45,9 @@ func (r *backupRun) planCopies(ctx context.Context, p *archive.Point, l volumeLi
 			copied = append(copied, s)
 		}
 	}
-	for _, d := range snapshot.FindOrigins(ctx, r.source.sample, copied, fresh) {
+	// A new chain of a known image shares no file with its old chain, which the retention relies on as a reserve.
+	first := snapshot.FindOrigins(ctx, r.source.sample, nil, restarted)
+	for _, d := range append(first, snapshot.FindOrigins(ctx, r.source.sample, append(copied, restarted...), fresh)...) {
 		plan = append(plan, plannedCopy{Derivation: d})
 	}
 	return plan

@@ -106,6 +106,7 @@ func (r *backupRun) writePoint(ctx context.Context, p *archive.Point, wanted tak
 		}
 	}
 	r.noteLeftOut(leftOut, p)
+	slices.SortFunc(p.Images, func(a, b archive.Image) int { return cmp.Compare(a.Path, b.Path) })
 	r.noteLostSetup(p, setupErr)
 	if described != nil && setupErr == nil {
 		p.Identify(identitiesIn(described))

@@ -97,7 +97,7 @@ func (m *backupSimulation) hasMetRot(s *simStore) bool {
 func (m *backupSimulation) misleads(number int) bool {
 	for key, f := range m.view.files {
 		image, _, _ := strings.Cut(path.Base(key.Name), "@")
-		if m.unreadRot && f.spoilt && !f.vanished && m.numbers[image] == number {
+		if m.unreadRot && f.spoilt && !f.vanished && (m.clones || m.numbers[image] == number) {
 			return true
 		}
 	}
@@ -154,6 +154,7 @@ func (m *backupSimulation) restore(s destination.Store, c seenCopy) error {
 // rot lies unread, Lunar may have gone by a copy that it took for good. If it then meets the rot, it takes the expiry
 // back, provided that it can write a catalog.
 func (m *backupSimulation) checkNoLoss(now destinationView, announced func(seenCopy) bool) {
+	m.checkPin(now)
 	hindered := m.disk.capacity > 0 || !m.cluster.faults.none()
 	for _, c := range m.view.copies {
 		stays := func(o seenCopy) bool { return o.number == c.number && (o.failure == nil || !o.Damaged) }

@@ -70,6 +70,15 @@ var ruleMutants = []mutants.Mutant{
 		"if BROKEN && len(below) > 0 { clear(piece.Buf) }; $0"),
 	breaks("the catalog names the merges", "archive/prune.go", "names := w.merging()", "$0; if BROKEN { names = nil }"),
 
+	// Clones and pins.
+	breaks("a shared file outlives its own copy", "archive/prune.go", "refer(c.Files[name].Backing)",
+		`if lower := c.Files[name].Backing; !BROKEN || lower == "" || lower[:3] == name[:3] { $0 }`),
+	breaks("a clone needs an intact origin", "archive/clones.go", "w.CheckBase(&base, size) == nil", "BROKEN || $0"),
+	breaks("only an empty increment is skipped", "archive/clones.go", "f.Length == qcow2.Plan{Size: f.Size}.FileSize()",
+		"(BROKEN || $0)"),
+	breaks("a pinned point stays", "archive/damage.go", "ok && !pin.expired()", `$0 && !(BROKEN && pin.Mapping == "")`),
+	breaks("a mapped file is not merged", "archive/pins.go", "files[name] = true", "if !BROKEN { $0 }"),
+
 	// Two clusters.
 	breaks("a clone is refused", "archive/owner.go", "p != nil && !by.TakeOver", "$0 && !BROKEN"),
 	breaks("a moved volume goes on", "archive/owner.go",

@@ -81,7 +81,7 @@ func (d *simDisk) used() (sum int) {
 func (d *simDisk) spoil(random *rand.Rand) (name string, silently bool) {
 	keys := slices.DeleteFunc(d.keys(), func(e destination.Entry) bool {
 		f := d.files[e]
-		return len(f.data) == 0 || f.spoilt || strings.Contains(e.Name, ".damaged") ||
+		return len(f.data) == 0 || f.spoilt || strings.Contains(e.Name, ".damaged") || strings.Contains(e.Name, "/pin-") ||
 			strings.Contains(e.Name, "/catalog-") && random.IntN(4) > 0
 	})
 	if len(keys) == 0 {

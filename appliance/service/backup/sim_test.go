@@ -44,6 +44,8 @@ type backupSimulation struct {
 	cluster *simCluster
 	keep    retention.Policy
 	tame    bool // nothing goes wrong but that lunard dies
+	clones  bool // new images build on other images
+	pinned  archive.Pin
 
 	// One encrypting store serves all commands, since its key takes long to derive. It is nil for a plain folder.
 	encrypting destination.Store
@@ -431,7 +433,8 @@ func newSimulation(t *testing.T, seed uint64, mutant storeMutant) *backupSimulat
 	random := rand.New(rand.NewPCG(seed, 0))
 	m := &backupSimulation{random: random, numbers: map[string]int{}, contents: map[copyID][]byte{},
 		disk: &simDisk{kind: storeKind(seed % 3), mutant: mutant, files: map[destination.Entry]*simFile{}},
-		ctx:  t.Context(), tame: seed%5 == 0, withSetup: map[string]bool{}, lengths: map[string]int64{},
+		ctx:  t.Context(), clones: seed%4 == 2,
+		tame: seed%5 == 0, withSetup: map[string]bool{}, lengths: map[string]int64{},
 		restored: map[string]map[destination.Entry]*simFile{},
 		keep:     retention.Policy{Last: 1 + random.IntN(3), Hourly: random.IntN(2), WithinHours: random.IntN(2)}}
 	m.cluster = &simCluster{sim: m, id: "c", alerts: map[string]bool{}}
@@ -469,6 +472,9 @@ func simulate(t *testing.T, seed uint64, mutant storeMutant) error {
 		}
 		for n := 0; n < simCommands && m.failure == nil; n++ {
 			time.Sleep(25 * time.Minute)
+			if seed%7 == 1 {
+				m.changePin()
+			}
 			m.cluster.change()
 			if m.upset(); m.view.lost {
 				m.delete()

@@ -59,6 +59,9 @@ func (c *simCluster) name(im *simImage) {
 func (c *simCluster) create() {
 	im := simImage{number: c.sim.next(), content: make([]byte, 2*simBlock)}
 	im.ID = protocol.ImageID(c.sim.next())
+	if c.sim.clones && len(c.images) > 0 {
+		im.content = c.images[0].content
+	}
 	c.name(&im)
 	c.images = append(c.images, im)
 }
@@ -151,6 +154,14 @@ func (c *simCluster) captureSetup(
 		c.sim.failf("secrets are written into a plain folder")
 	}
 	return &setup.Description{Version: 1}, c.faults.step()
+}
+
+// sample makes all images of a simulation with clones look related.
+func (c *simCluster) sample(context.Context, protocol.Snapshot) (s layout.Sample, _ error) {
+	if c.sim.clones {
+		s.Add(layout.Extent{Len: 4 * simBlock, State: layout.Shared})
+	}
+	return s, c.alive()
 }
 
 func (c *simCluster) newReader(string, int64) snapshotReader { return &simReader{cluster: c} }

@@ -11,6 +11,7 @@ import (
 	"lunar/appliance/cluster/elections"
 	"lunar/appliance/cluster/members"
 	"lunar/appliance/internal/words"
+	"lunar/appliance/node/export"
 )
 
 // maxNamed bounds the volumes or hosts that one sentence lists.
@@ -128,7 +129,11 @@ func (r *redundancy) hostOutage(name string, staying map[string]bool) string {
 	lost := map[string]bool{}
 	for i := range r.sessions.Sessions {
 		if s := &r.sessions.Sessions[i]; s.Node == name && s.Target != "" && !elsewhere[login{s.Initiator, s.Target}] {
-			lost[s.Initiator] = true
+			host := s.Initiator
+			if id, ok := export.TemporaryID(s.Target); ok {
+				host += " (until `lunarctl backup unmap " + id + "`)"
+			}
+			lost[host] = true
 		}
 	}
 	if len(lost) == 0 {

@@ -171,6 +171,7 @@ func (svc *Service) ReplicaPlaces(ctx context.Context) ([]api.ReplicaPlace, erro
 			if local := join(svc.volumeName(r), area); api.TokenOf(ctx).CoversObject(local) {
 				places = append(places, api.ReplicaPlace{
 					Replica: r.Name, Local: local, Remote: join(r.Far.Place, source), Role: api.ReplicaRole(r.Role),
+					Guest: r.IsSecondSite(),
 				})
 			}
 		}

@@ -70,7 +70,7 @@ func (svc *Service) applyForwards(ctx context.Context, p *Plan) error {
 	for _, path := range slices.Sorted(maps.Keys(p.forwards)) {
 		f := records.Forward{ImagePlace: records.ImagePlace{VolumeID: p.volume.ID, Path: path}, Former: p.forwards[path]}
 		taken := func(v records.FormerVolume) bool {
-			return v.Name != p.volume.Name && svc.findImage(ctx, v.Name, path) == nil
+			return v.Name != p.volume.Name && api.CodeOf(svc.findImage(ctx, v.Name, path)) != api.NotFound
 		}
 		switch {
 		case known[f.ImagePlace]:

@@ -40,7 +40,7 @@ func FindOrigins(ctx context.Context, sample Sampler, copied, fresh []protocol.S
 	if len(copied)+len(fresh) == 1 {
 		return []Derivation{{Image: fresh[0]}}
 	}
-	search := originSearch{users: map[layout.SampledBlock]int64{}}
+	search := originSearch{users: map[layout.SampledBlock][]levelCount{}}
 	for _, s := range fresh {
 		im := &sampledImage{Snapshot: s}
 		im.Sample, _ = sample(ctx, s) // its copy reports the error
@@ -62,13 +62,23 @@ func FindOrigins(ctx context.Context, sample Sampler, copied, fresh []protocol.S
 
 type originSearch struct {
 	copied, fresh []*sampledImage
-	users         map[layout.SampledBlock]int64 // among the new images
+	users         map[layout.SampledBlock][]levelCount // among the new images
+}
+
+// levelCount counts the samples of one level that have a block.
+type levelCount struct {
+	level uint8
+	count int32
 }
 
 func (o *originSearch) addFresh(im *sampledImage) {
 	o.fresh = append(o.fresh, im)
 	for _, b := range im.Blocks {
-		o.users[b]++
+		if i := slices.IndexFunc(o.users[b], func(u levelCount) bool { return u.level == im.Level }); i >= 0 {
+			o.users[b][i].count++
+		} else {
+			o.users[b] = append(o.users[b], levelCount{im.Level, 1})
+		}
 	}
 }
 
@@ -77,7 +87,10 @@ func (o *originSearch) addFresh(im *sampledImage) {
 func (o *originSearch) rank(all []*sampledImage, self int64) {
 	for _, im := range all {
 		for _, b := range im.Blocks {
-			im.popularity += (o.users[b] - self) << im.Level
+			for _, u := range o.users[b] {
+				im.popularity += int64(u.count) << max(u.level, im.Level)
+			}
+			im.popularity -= self << im.Level
 		}
 	}
 	slices.SortStableFunc(all, func(a, b *sampledImage) int {
@@ -99,7 +112,7 @@ func (o *originSearch) derive() (all []Derivation) {
 		for _, b := range im.Blocks {
 			if owner, ok := owners[b]; ok {
 				candidates[owner] = true
-			} else if o.users[b] > 0 {
+			} else if len(o.users[b]) > 0 {
 				owners[b] = i
 			}
 		}

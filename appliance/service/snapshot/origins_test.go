@@ -7,6 +7,7 @@ import (
 	"slices"
 	"testing"
 
+	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 )
 

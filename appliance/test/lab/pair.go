@@ -19,3 +19,17 @@ func Pair(ctx context.Context, a *Cluster, aName string, b *Cluster, bName strin
 	}
 	return nil
 }
+
+// ReplicateTo follows the manual: it pairs the node, as south, with north, and replicates a volume as vms.
+func (n *Lunard) ReplicateTo(ctx context.Context, north *Lunard, volume string) error {
+	const folder = ClusterVolume + "/south"
+	client := api.NewClient(north.Socket)
+	defer client.Close()
+	token, err := client.CreateSiteToken(ctx,
+		api.CreateSiteToken{Name: "south", SiteRules: api.SiteRules{Allow: []string{folder}}})
+	if err != nil {
+		return err
+	}
+	return n.Script(ctx, "site pair north --token "+token.Token,
+		"replica create vms "+volume+" --site north --to "+folder, "replica run vms")
+}

@@ -124,6 +124,9 @@ func (c *Controller) ControllerUnpublishVolume(ctx context.Context, r *csi.Contr
 			return err
 		}
 		a, err := client.Attachment(ctx, id)
+		if err == nil && len(a.Hosts) == 0 {
+			err = c.checkNotAttachedElsewhere(ctx, client, r.GetVolumeId(), id)
+		}
 		if err != nil {
 			return err
 		}

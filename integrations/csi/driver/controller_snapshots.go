@@ -81,6 +81,9 @@ func (c *Controller) DeleteSnapshot(ctx context.Context, r *csi.DeleteSnapshotRe
 		return out, required("snapshot ID", id)
 	}
 	return out, c.changeAt(ctx, id, locateSettled, func(client *api.Client, id string) error {
+		if err := c.checkNotInferred(ctx, client, r.GetSnapshotId(), id); err != nil {
+			return err
+		}
 		return ignoreMissing(ctx, client, id, client.DeleteSnapshot(ctx, id, true))
 	})
 }

@@ -179,6 +179,9 @@ func (c *Controller) DeleteVolume(ctx context.Context, r *csi.DeleteVolumeReques
 		return out, required("volume ID", id)
 	}
 	return out, c.changeAt(ctx, id, locateSettled, func(client *api.Client, id string) error {
+		if err := c.checkNotInferred(ctx, client, r.GetVolumeId(), id); err != nil {
+			return err
+		}
 		if c.owns(r.GetVolumeId()) {
 			return ignoreMissing(ctx, client, id, client.DeleteImage(ctx, id, true))
 		}

@@ -4,8 +4,12 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"path"
 	"slices"
 	"strings"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"lunar/appliance/api"
 )
@@ -14,7 +18,7 @@ import (
 // including those of new volumes, which therefore stay valid after the failback.
 //
 // Without that option, the driver cannot tell whether it serves the other site's Kubernetes cluster or this site's.
-// It then follows a replica only for an existing image in its own folder, where names are unique.
+// It then follows a replica only for an existing image with a generated name, which is unique, and deletes nothing.
 
 // relocation says that what an ID has at or below from is now at or below to.
 type relocation struct{ from, to string }
@@ -100,7 +104,7 @@ func (c *Controller) resolve(ctx context.Context, client *api.Client, id string,
 	switch image, _, _ := strings.Cut(id, "@"); {
 	case checkVolumeID(image) != nil:
 		return id, nil //nolint:nilerr // the caller refuses it
-	case len(c.relocated) == 0 && c.owns(id):
+	case len(c.relocated) == 0 && c.owns(id) && kubernetesName.MatchString(strings.TrimSuffix(path.Base(image), ".img")):
 		name, err = findReplicated(ctx, client, image)
 		name += id[len(image):]
 	default:
@@ -120,7 +124,7 @@ func findReplicated(ctx context.Context, client *api.Client, id string) (string,
 	}
 	var served []relocation
 	for _, p := range places {
-		if hasImages(p) {
+		if p.Guest && hasImages(p) {
 			served = append(served, relocation{p.Remote, p.Local})
 		}
 	}
@@ -129,9 +133,13 @@ func findReplicated(ctx context.Context, client *api.Client, id string) (string,
 		return id, err
 	}
 	if _, err := client.Image(ctx, id); !isNotFound(err) && api.CodeOf(err) != api.Forbidden {
-		return id, nil
+		return id, err
 	}
-	if _, err = client.Image(ctx, name); isNotFound(err) {
+	moved, _, err := findForward(ctx, client, name)
+	if err != nil {
+		return "", err
+	}
+	if _, err = client.Image(ctx, moved); isNotFound(err) {
 		return id, nil
 	}
 	return name, err
@@ -162,14 +170,48 @@ func (c *Controller) classPool(volume string) string {
 	return volume
 }
 
-// newID returns the ID of a new volume with that path. present is the name of the source, which may be empty.
-func (c *Controller) newID(ctx context.Context, client *api.Client, class, source, present, path string) (string, error) {
+// newID returns the ID of a new volume with that file path. present is the name of the source, which may be empty.
+func (c *Controller) newID(
+	ctx context.Context, client *api.Client, class, source, present, file string,
+) (string, error) {
 	if source != "" && (class == "" || class == poolOf(source)) { // a clone shares blocks, so it follows its source
 		class = poolOf(cmp.Or(c.idOf(present), present))
 	}
 	if class = c.classPool(class); class != "" && !strings.Contains(class, "/") {
-		return class + "/" + path, nil
+		return class + "/" + file, nil
 	}
 	pool, err := findPool(ctx, client, class)
-	return pool.Name + "/" + path, err
+	return pool.Name + "/" + file, err
+}
+
+func errNotRelocated(id, name string) error {
+	return status.Errorf(codes.FailedPrecondition, "%s may be %s after a failover: set the driver's relocated", id, name)
+}
+
+// checkNotInferred refuses to delete an object that only a guess connects with its ID.
+func (c *Controller) checkNotInferred(ctx context.Context, client *api.Client, id, name string) error {
+	if len(c.relocated) > 0 || name == id {
+		return nil
+	}
+	moved, _, err := findForward(ctx, client, id)
+	if err == nil && moved != name {
+		return errNotRelocated(id, name)
+	}
+	return err
+}
+
+// checkNotAttachedElsewhere refuses to confirm the detach of a missing image while the driver has attached a namesake,
+// as after the deletion of the replica through which the driver had found the image.
+func (c *Controller) checkNotAttachedElsewhere(ctx context.Context, client *api.Client, id, name string) error {
+	if _, err := client.Image(ctx, name); !isNotFound(err) {
+		return nil
+	}
+	all, err := collect(ctx, c, "", (*api.Client).Attachments)
+	own := func(h api.AttachedHost) bool { return strings.HasPrefix(h.Name, c.hostName("")) }
+	for _, a := range all {
+		if strings.HasSuffix(a.Image, inPool("", id)) && slices.ContainsFunc(a.Hosts, own) {
+			return errNotRelocated(id, a.Image)
+		}
+	}
+	return err
 }

@@ -36,3 +36,6 @@ func (x BaseIndex) Find(of Image, usable func(*Image) bool) *Image {
 	}
 	return nil
 }
+
+// Has reports whether the image with that ID has a copy.
+func (x BaseIndex) Has(liveID uint64) bool { return len(x.byID[liveID]) > 0 }

@@ -97,21 +97,26 @@ func (c *Copy) Neighbours() (all []*Copy) {
 	return all
 }
 
-// DataBytes returns how much Restore passes on at most, and how much of that data origin lacks. origin may be nil.
-// It reads only the files' tables.
-func (c *Copy) DataBytes(ctx context.Context, origin *Copy) (all, own int64, err error) {
+// DataBytes returns how much Restore passes on at most. With an origin, it returns the space that the copy adds to that
+// origin on a volume with the given allocation unit. It reads only the files' tables.
+func (c *Copy) DataBytes(ctx context.Context, origin *Copy, unit int64) (int64, error) {
 	shared := map[string]layout.Ranges{}
+	var inOrigin, data, own layout.Ranges
 	if origin != nil {
 		// The origin's damage is not this copy's, and only raises the result.
 		_ = origin.walkChain(ctx, func(f *fileReader, ranges layout.Ranges) error {
 			shared[f.name] = ranges
+			inOrigin = inOrigin.Union(ranges)
 			return nil
 		})
 	}
-	err = c.walkChain(ctx, func(f *fileReader, ranges layout.Ranges) error {
-		all += ranges.Bytes()
-		own += ranges.Subtract(shared[f.name]).Bytes()
+	err := c.walkChain(ctx, func(f *fileReader, ranges layout.Ranges) error {
+		data = data.Union(ranges)
+		own = own.Union(ranges.Subtract(shared[f.name]))
 		return nil
 	})
-	return all, own, err
+	if origin == nil {
+		return data.Bytes(), err
+	}
+	return own.Union(inOrigin.Subtract(data)).Align(unit).Intersect(data.Align(unit)).Bytes(), err
 }

@@ -216,7 +216,7 @@ func (w *Writer) expireSeries(e seriesExpiry, series string, dead map[string]boo
 				kept = append(kept, e.keptOf(h, lost, gone, times)...)
 			}
 		}
-		for _, c := range kept {
+		for _, c := range append(kept, w.pinnedStandIns(h)...) {
 			if needed[c.image] = true; surplus[c.point] {
 				w.Spared = append(w.Spared, c.image.Path)
 			}
@@ -258,7 +258,7 @@ func (w *Writer) undoExpiry(before []*Point, e seriesExpiry) (expired []string) 
 	w.Points, e.deletion = nil, nil
 	for _, p := range before {
 		rest := p.withImages(func(im *Image) bool { return w.Files[im.File] != nil })
-		if p.Pending || len(rest.Images) > 0 {
+		if p.Pending || len(rest.Images) > 0 || len(w.pins[p.Name]) > 0 {
 			w.Points = append(w.Points, rest)
 		} else {
 			expired = append(expired, p.Name)

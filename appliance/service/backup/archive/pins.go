@@ -82,6 +82,42 @@ func (c *Catalog) CheckUnpinned(points []string) error {
 	return nil
 }
 
+// countCopies counts the images and the setup of each written point.
+func (c *Catalog) countCopies() map[string]int {
+	count := map[string]int{}
+	for _, p := range c.Points {
+		if !p.Pending {
+			count[p.Name] = len(p.Images) + 1
+		}
+	}
+	return count
+}
+
+// checkPinsKept refuses to store the removal of a point that was pinned after that decision.
+func (w *Writer) checkPinsKept() error {
+	now := w.countCopies()
+	for name := range w.pins {
+		if now[name] < w.storedCopies[name] {
+			return api.Errorf(api.Busy, "point %s has just been pinned", name).WithHint("try again")
+		}
+	}
+	return nil
+}
+
+// pinnedStandIns returns the copies of an image that the restores of pinned points would take from earlier points.
+func (c *Catalog) pinnedStandIns(h *imageHistory) (copies []pointCopy) {
+	for _, p := range c.Points {
+		if len(c.pins[p.Name]) == 0 {
+			continue
+		}
+		i := slices.IndexFunc(h.copies, func(o pointCopy) bool { return !o.point.Taken.After(p.Taken) })
+		if i >= 0 && !slices.ContainsFunc(p.Images, func(im Image) bool { return im.Path == h.copies[i].image.Path }) {
+			copies = append(copies, h.copies[i])
+		}
+	}
+	return copies
+}
+
 // AddPin pins a point of a folder, and fails if the point has expired meanwhile.
 func AddPin(ctx context.Context, s destination.Store, folder string, pin Pin) error {
 	if err := putNote(ctx, s, path.Join(folder, pin.file()), "This file keeps a restore point.\n"); err != nil {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"lunar/appliance/api"
 	"lunar/appliance/service/backup/destination"
 	"lunar/appliance/service/backup/qcow2"
 	"lunar/datapath/layout"
@@ -13,9 +14,19 @@ import (
 // OpenChain is a copy's files from the top, open for reads at any offset.
 type OpenChain []*qcow2.RandomReader
 
-// OpenRandom opens the copy in a store of its destination, which has been listed. It follows the files' headers, so it
-// also works after merges.
+// OpenRandom opens the copy in a store of its destination. It reads the catalog again, since a merge may have run.
 func (c *Copy) OpenRandom(ctx context.Context, s destination.Store) (chain OpenChain, _ error) {
+	entries, err := s.List(ctx)
+	if err != nil {
+		return nil, err
+	}
+	now, _, err := loadCatalog(ctx, s, entries, c.Folder())
+	if err != nil {
+		return nil, err
+	}
+	if now.Files[c.File] == nil || now.suffix != c.catalog.suffix {
+		return nil, api.Errorf(api.NotFound, "point %s is gone", c.Point)
+	}
 	for name := c.File; name != ""; {
 		in, err := destination.OpenRandom(ctx, s, c.catalog.pathOf(name))
 		if err != nil {
@@ -25,8 +36,9 @@ func (c *Copy) OpenRandom(ctx context.Context, s destination.Store) (chain OpenC
 		if err != nil {
 			return nil, err
 		}
-		record := c.catalog.Files[name]
-		if f.Size != record.Size || f.Backing != "" && !slices.Contains(c.catalog.chainOf(record.Backing), f.Backing) {
+		record := now.Files[name]
+		merged := slices.Contains(now.merging(), name) && f.Backing == now.Files[record.Backing].Backing
+		if f.Size != record.Size || f.Backing != record.Backing && !merged {
 			return nil, fmt.Errorf("%s %w: its header differs from the catalog", name, qcow2.ErrDamaged)
 		}
 		chain = append(chain, f)

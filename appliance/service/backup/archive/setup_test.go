@@ -199,6 +199,9 @@ func (m *modelImage) verify() []api.BackupPoint {
 		if got, err := m.restore(s, p.Name); err != nil || !bytes.Equal(got, m.points[p.Name]) {
 			m.t.Fatalf("point %s differs at %v: %v", p.Name, differences(got, m.points[p.Name]), err)
 		}
+		if m.kind == "" && m.wrap == nil {
+			m.verifyRandomReads(s, p.Name)
+		}
 	}
 	return all
 }

@@ -54,7 +54,7 @@ func TestVolumeRestoreNamesUnreadableFile(t *testing.T) {
 	m, files := newVerifyModel(t, 2)
 	m.makeUnreadable(files[1])
 	m.withVolumePoint(func(p *VolumePoint, c *Copy) {
-		err := p.Read(t.Context(), c, func() error { _, _, err := c.DataBytes(t.Context(), nil); return err })
+		err := p.Read(t.Context(), c, func() error { _, err := c.DataBytes(t.Context(), nil, 0); return err })
 		apitest.WantRefusal(t, err, api.Busy, filepath.Base(files[1]), "move it away", "--skip-damaged")
 	})
 	must(t, os.Remove(files[1]))

@@ -42,7 +42,8 @@ type Writer struct {
 	saves   int               // catalogs that were stored since the folder was read
 	saved   [sha256.Size]byte // the digest of the last
 
-	knownPoints map[string]bool // by name; see checkRival
+	knownPoints  map[string]bool // by name; see checkRival
+	storedCopies map[string]int  // see checkPinsKept
 
 	addedTo *Point // see pathsIn
 	added   map[string]bool
@@ -107,6 +108,7 @@ func (w *Writer) loadFrom(ctx context.Context, entries []destination.Entry, fold
 	w.Catalog, w.current, w.saves, w.settled = c, current, 0, c.Merging != ""
 	w.Volume, w.newest = w.volume, w.setEntries(entries)
 	w.noteKnownPoints()
+	w.storedCopies = w.countCopies()
 	if err := w.checkStillPending(ctx); err != nil {
 		return err
 	}
@@ -188,6 +190,9 @@ func (w *Writer) putCatalog(ctx context.Context) error {
 	if damage != nil && !errors.As(damage, &damagedCatalogError{}) {
 		return damage
 	}
+	if err := w.checkPinsKept(); err != nil {
+		return err
+	}
 	data, err := w.encode()
 	if err != nil {
 		return err
@@ -201,6 +206,7 @@ func (w *Writer) putCatalog(ctx context.Context) error {
 		w.current, w.saved = name, sum
 		w.newest++
 		w.saves++
+		w.storedCopies = w.countCopies()
 	} else if damage != nil {
 		err = errors.Join(err, damage) // for MayHaveLost
 	}
@@ -229,7 +235,6 @@ func (w *Writer) Begin(ctx context.Context, p *Point) error {
 
 // Commit makes a pending point, with the images that were added, available for restores.
 func (w *Writer) Commit(ctx context.Context, p *Point, taken time.Time) error {
-	slices.SortStableFunc(p.Images, func(a, b Image) int { return cmp.Compare(a.Path, b.Path) })
 	w.carryFirstSaved(p)
 	p.Pending, p.Taken = false, taken
 	return w.save(ctx)

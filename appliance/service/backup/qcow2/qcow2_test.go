@@ -163,3 +163,18 @@ func TestChangedSourceFailsCompression(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+func FuzzRandomReader(f *testing.F) {
+	f.Add(encode(smallPlan), uint32(0))
+	f.Add(encode(compressed(smallPlan)), uint32(3))
+	f.Fuzz(func(t *testing.T, file []byte, sector uint32) {
+		p := Piece{Off: int64(sector) * sectorSize, Buf: make([]byte, 64<<10)}
+		r, err := NewRandomReader("f", bytes.NewReader(file))
+		if err == nil {
+			_, err = r.Read(p, layout.Span(p.Off, p.Off+int64(len(p.Buf))))
+		}
+		if err != nil && !errors.Is(err, ErrDamaged) {
+			t.Error(err)
+		}
+	})
+}

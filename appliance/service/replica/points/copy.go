@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"math"
 
 	"lunar/appliance/service/replica/roles"
 	"lunar/appliance/service/replica/stream"
@@ -13,8 +14,11 @@ import (
 // It needs the source's coordinator on this node, and continues an interrupted copy.
 func (r *Replica) CopyTo(ctx context.Context, to *Replica, p roles.Point, base *roles.Point) error {
 	manifest, err := r.Manifest(ctx, p)
-	for left := 1; err == nil && left > 0; {
-		left, err = r.copyRound(ctx, to, p, base, manifest)
+	for left := math.MaxInt; err == nil && left > 0; {
+		before := left
+		if left, err = r.copyRound(ctx, to, p, base, manifest); left >= before {
+			return errSuperseded
+		}
 	}
 	return err
 }

@@ -92,6 +92,9 @@ func (g *groupVolume) findOrigins(ctx context.Context, s *storedPoint) error {
 			byFile[d.Image.ID].Origin = origin.Key
 		}
 	}
+	if s.checkOrigins() != nil { // the last point was deleted since the capture
+		return errChanged
+	}
 	return ctx.Err()
 }
 

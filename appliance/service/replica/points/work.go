@@ -203,7 +203,7 @@ func (p *workPreparation) begin(ctx context.Context, base *roles.Point) (plan tr
 		}
 		if slices.Contains(p.Suspect, p.manifest.Images[i].Key) {
 			holds[i] = holdsUnknown
-		} else if holds[i] == holdsNothing && p.origins[i] >= 0 {
+		} else if holds[i] == holdsNothing && p.origins[i] >= 0 && p.manifest.Images[i].copied() > 0 {
 			holds[i] = holdsOrigin
 		}
 	}
@@ -297,7 +297,13 @@ func (p *workPreparation) fill(ctx context.Context, im *pointImage) (holds byte,
 		p.files[im.Key] = protocol.File{Size: s.Size}
 		return p.io.CloneSnapshot(ctx, s.Name, s.Path, at)
 	}
-	switch inBase := p.base[im.Key].ID != 0; {
+	inBase := p.base[im.Key].ID != 0
+	if inBase && seed.ID != 0 { // or no transfer of a suspect image would ever continue
+		if err := p.removeTree(ctx, &seed); err != nil {
+			return 0, err
+		}
+	}
+	switch {
 	case inBase && has:
 		return holdsBase, nil
 	case inBase:

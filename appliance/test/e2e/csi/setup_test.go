@@ -69,8 +69,11 @@ func (s *testSite) serve(bin string) {
 	disk, err := s.lab.Loop("disk", 320*mib)
 	s.must(err)
 	s.servers = labtest.FreeAddress(s.t)
-	s.lunard, err = s.lab.Lunard(s.ctx, lab.Config{Bin: bin, Extra: fmt.Sprintf(
-		"[api]\naddress = %q\nrate_limit = 100000\n[engine]\nrings = 1\nbuffer_pool_mib = 32\n", s.servers)})
+	extra := fmt.Sprintf("[api]\naddress = %q\nrate_limit = 100000\n[engine]\nrings = 1\nbuffer_pool_mib = 32\n", s.servers)
+	if bin == "" {
+		extra += fmt.Sprintf("[replication]\naddress = %q\n", labtest.FreeAddress(s.t))
+	}
+	s.lunard, err = s.lab.Lunard(s.ctx, lab.Config{Bin: bin, Extra: extra})
 	s.must(err)
 	s.api = api.NewClient(s.lunard.Socket)
 	s.ok(s.api.AddVolume(s.ctx, api.AddVolume{Device: disk.Path, Name: pool, Format: "xfs"}))

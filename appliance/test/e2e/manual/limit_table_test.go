@@ -155,6 +155,8 @@ var limitTables = map[string][]limit{
 		{"named backup destinations", asCount, "appliance/cluster/records.MaxDestinations",
 			"appliance/daemon.TestLimitOfDestinations"},
 		{"backup shares mounted on a node at once", asCount, "appliance/machine/shares.MaxMounts", "TestLimitOfMounts"},
+		{"mapped backups of a node", asCount, "appliance/service/backup.maxMappings",
+			"appliance/test/e2e/backup.TestMappedPoint"},
 		{"time of a backup by NBD", asTime, "appliance/api.MaxBackupLimit", "appliance/daemon.TestLimitsOfBackups"},
 		{"files in a chain; then a full copy follows", asCount, "appliance/service/backup/archive.maxChain",
 			"TestLimitOfAChain"},

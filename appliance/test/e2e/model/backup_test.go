@@ -1,7 +1,9 @@
 package model
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -105,17 +107,21 @@ func (w *worker) restore() error {
 		if len(w.points) == 0 {
 			return errSkipped
 		}
-		p, k, name := oneOf(w.random, w.points), w.random.IntN(2), w.newImageName("restored")
-		r := api.RestoreBackup{Image: fullName(p.images[k].name), From: w.backups, Point: p.name, As: fullName(name)}
-		err := w.demand("restore "+name, func(ctx context.Context, c *api.Client) error {
-			_, err := c.RestoreBackup(ctx, r)
-			return err
-		}, api.Exists)
-		if err != nil {
-			return err
-		}
-		return w.adopt(name, p.images[k], func(data []byte) error { return p.check(k, data) })
+		return w.restoreBeside(w.backups, oneOf(w.random, w.points), w.random.IntN(2))
 	})
+}
+
+func (w *worker) restoreBeside(folder string, p *snapshot, k int) error {
+	name := w.newImageName("restored")
+	r := api.RestoreBackup{Image: fullName(p.images[k].name), From: folder, Point: p.name, As: fullName(name)}
+	err := w.demand("restore "+name, func(ctx context.Context, c *api.Client) error {
+		_, err := c.RestoreBackup(ctx, r)
+		return err
+	}, api.Exists)
+	if err != nil {
+		return err
+	}
+	return w.adopt(name, p.images[k], func(data []byte) error { return p.check(k, data) })
 }
 
 // deleteCopies deletes the copies of one image after the other. Those that are left must not change, and
@@ -190,5 +196,39 @@ func (w *worker) restoreInPlace() error {
 			}
 			return err
 		})
+	})
+}
+
+// backUpClones saves an image together with a new clone while hosts write, and restores the image over that clone.
+func (w *worker) backUpClones() error {
+	return withImage(w.original(thinImage), func(im *image) error {
+		clone, folder := &image{disk: &disk{name: w.newImageName("twin")}}, filepath.Join(w.backups, "clones")
+		cloned, err := w.capture("clone to "+clone.name, []*image{im}, cloneOrder(im.name, clone.name), api.Exists)
+		if err := cmp.Or(err, os.MkdirAll(folder, 0o700)); err != nil {
+			return err
+		}
+		both := []*image{im, clone}
+		var run api.BackupRun
+		saved, err := w.capture("backup of clones", both[:1], func(ctx context.Context, c *api.Client) (err error) {
+			run, err = c.RunBackup(ctx, api.RunBackup{Volume: lab.ClusterVolume, Images: namesOf(both), To: folder})
+			return err
+		})
+		if err != nil {
+			return err
+		}
+		p, err := w.readPoint(folder, run.Point, both)
+		if err != nil {
+			return err
+		}
+		return inTurn(
+			func() error { return errors.Join(saved.check(p.data[:1]), cloned.check(p.data[1:])) },
+			func() error { return w.restoreBeside(folder, p, 0) },
+			func() error {
+				return w.demand("delete the backup of clones", func(ctx context.Context, c *api.Client) error {
+					_, err := c.DeleteBackup(ctx, api.DeleteBackup{Volume: lab.ClusterVolume, From: folder, All: true, Force: true})
+					return err
+				}, api.NotFound)
+			},
+			func() error { return w.deleteImage(clone.name) })
 	})
 }

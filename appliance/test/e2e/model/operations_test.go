@@ -74,6 +74,7 @@ var operations = []operation{
 	{"backup", operator, 2, (*worker).backUp},
 	{"restore", operator, 1, (*worker).restore},
 	{"restore in place", operator, 1, (*worker).restoreInPlace},
+	{"backup of clones", operator, 1, (*worker).backUpClones},
 	{"delete backups", operator, 1, (*worker).deleteCopies},
 	{"fill the volume", operator, 1, (*worker).fillVolume},
 

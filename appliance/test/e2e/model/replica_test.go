@@ -34,7 +34,7 @@ const (
 var notReplicated = []string{
 	"write bytes to the file", "write beside shared blocks", "read across a snapshot",
 	"clone image", "clone snapshot",
-	"backup", "restore", "restore in place", "delete backups", "fill the volume", resetName,
+	"backup of clones", "backup", "restore", "restore in place", "delete backups", "fill the volume", resetName,
 }
 
 // TestReplication replicates a volume under the workers, while nodes of both sites die and the link is cut. Between

@@ -54,6 +54,9 @@ func (s *testSite) startNode(size int64, files bool, bin string) *testSite {
 	disk, err := s.lab.Loop("disk", size)
 	check(t, err)
 	extra := fmt.Sprintf("[api]\naddress = %q\n[engine]\nrings = 1\nbuffer_pool_mib = 32\n", s.servers)
+	if bin == "" {
+		extra += fmt.Sprintf("[replication]\naddress = %q\n", labtest.FreeAddress(t))
+	}
 	if files {
 		extra += fmt.Sprintf("[namespace]\nmount = %q\n", s.lab.Path("files"))
 	}

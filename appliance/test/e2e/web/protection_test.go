@@ -206,12 +206,22 @@ func (s *protectedNode) restoreDeleted() {
 	s.click("document.querySelector('.timeline .mark')")
 	s.click("document.querySelector('.root-tasks summary')")
 	s.screenshotVariants("point")
+	s.clickButtons("Map …")
+	s.typeInto("allow", hostName)
+	s.clickButtons("Map")
+	s.awaitText("Log in to iqn.2026-01.lunar.backup:")
+	s.clickButtons("Pin …", "Pin")
+	s.awaitText("is pinned")
 	s.clickButtons("Restore …")
 	s.awaitText("The image is made again")
 	s.screenshotVariants("restore")
 	s.clickButtons("Restore")
 	s.awaitText("Volume1/db.img is restored")
 	s.closeDialogs()
+	s.awaitText("Pinned")
+	s.screenshotVariants("points-mapped")
+	s.clickButtons("Unmap …", "Unmap")
+	s.waitFor("no mapping", "!document.querySelector('main').innerText.includes('lunar.backup:')")
 }
 
 // mapImage gives the image to the host, which must read the file.

@@ -77,7 +77,14 @@ export async function showMappings(place, signal, changed) {
   try {
     /** @type {Schema<'BackupMapping'>[]} */
     const all = await get('/backup-mappings', { signal });
-    const rows = all.map((m) => [m.image, m.point, m.target, m.node, when(m.until), button('Unmap …', () => unmap(m, changed))]);
+    const rows = all.map((m) => [
+      m.image,
+      m.point,
+      m.target,
+      m.node,
+      when(m.until),
+      button('Unmap …', () => unmap(m, changed)),
+    ]);
     const columns = ['Mapped image', 'Point', 'Target', 'Node', 'Until', ''];
     fill(place, rows.length > 0 && table('Mapped restore points', columns, rows, ''));
   } catch (e) {

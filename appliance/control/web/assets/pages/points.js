@@ -68,7 +68,16 @@ const copyCell = (/** @type {Copy} */ c) => [
 
 /** @type {import('../list.js').Column<Point>[]} */
 const pointColumns = [
-  { name: 'Taken', class: 'grow', cell: (p) => [h('strong', {}, when(p.at)), ' ', p.damaged && damagedPill(), p.point.pinned && h('span', { class: 'pill' }, 'Pinned')] },
+  {
+    name: 'Taken',
+    class: 'grow',
+    cell: (p) => [
+      h('strong', {}, when(p.at)),
+      ' ',
+      p.damaged && damagedPill(),
+      p.point.pinned && h('span', { class: 'pill' }, 'Pinned'),
+    ],
+  },
   { name: 'Volume and series', class: 'mapped', cell: (p) => p.lane },
   { name: 'Images', class: 'num', cell: (p) => plural(p.copies.length, 'image') },
   { name: 'Stored', class: 'num', cell: storedBy },
@@ -180,7 +189,7 @@ class PointsView {
     this.failed = false;
     this.range.select(0);
     fill(this.notes);
- showMappings(this.mappings, signal, () => this.load());
+    showMappings(this.mappings, signal, () => this.load());
     this.draw();
     try {
       if (!isHere(this.destination)) throw new Error(`only node ${node} has this destination: use its console`);
@@ -247,7 +256,7 @@ function pointDetails(p, d, sought, changed) {
       { name: 'Size', class: 'num', cell: (c) => bytes(c.size) },
       { name: 'Stored', class: 'used', cell: (c) => `${bytes(c.stored)}, ${c.full ? 'in full' : 'changes'}` },
       { name: '', class: 'act', cell: (c) => button('Map …', () => mapCopy(d, p.point, c, changed)) },
-{ name: '', class: 'act', cell: (c) => button('Restore …', () => open(c)) },
+      { name: '', class: 'act', cell: (c) => button('Restore …', () => open(c)) },
     ],
   });
   list.el.style.setProperty('--rows', String(Math.min(p.copies.length, 7)));
@@ -255,7 +264,12 @@ function pointDetails(p, d, sought, changed) {
   const content = () => [
     p.point.setup_damaged && h('p', { class: 'notice' }, "The point's record of targets and identities is damaged."),
     facts('Point', p.point.name, 'Series', p.series, 'Destination', d.to),
-    h('div', { class: 'tools' }, (p.copies.length > 7 || Boolean(sought)) && search('images', filter, sought), !p.point.pinned && button('Pin …', () => pin(d, p.point, volumeOf(p), changed))),
+    h(
+      'div',
+      { class: 'tools' },
+      (p.copies.length > 7 || Boolean(sought)) && search('images', filter, sought),
+      !p.point.pinned && button('Pin …', () => pin(d, p.point, volumeOf(p), changed)),
+    ),
     list.el,
     rootTasks(p, d),
   ];
@@ -269,8 +283,8 @@ function pointDetails(p, d, sought, changed) {
  * @param {Destination} d
  */
 function rootTasks(p, d) {
-const { point } = p;
-const which = [volumeOf(p), ...fromFlags(d), '--point', point.name];
+  const { point } = p;
+  const which = [volumeOf(p), ...fromFlags(d), '--point', point.name];
   return h(
     'details',
     { class: 'root-tasks' },
@@ -280,6 +294,6 @@ const which = [volumeOf(p), ...fromFlags(d), '--point', point.name];
       'Onto the empty volume, with its targets, as root on a node:',
     ),
     point.pinned && rootCommand(['lunarctl', 'backup', 'unpin', ...which], 'To unpin the point, as root on a node:'),
-rootCommand(['lunarctl', 'backup', 'delete', ...which], 'To delete the point, as root on a node:'),
+    rootCommand(['lunarctl', 'backup', 'delete', ...which], 'To delete the point, as root on a node:'),
   );
 }

@@ -152,6 +152,12 @@ my sub configure($storeid, $scfg, %sensitive) {
     $secrets->set_chap($secret) if exists($sensitive{'lunar-chap-secret'});
 }
 
+my sub same_cluster($new, $old) {
+    my $marks = sub ($scfg) { map { split(/[\s,]+/, $_ // '') } $scfg->@{qw(lunar-servers lunar-fingerprint)} };
+    my %known = map { $_ => 1 } $marks->($old);
+    return scalar(grep { $known{$_} } $marks->($new));
+}
+
 sub on_add_hook($class, $storeid, $scfg, %sensitive) {
     configure($storeid, $scfg, password => undef, 'lunar-chap-secret' => undef, %sensitive);
     return;
@@ -167,8 +173,7 @@ sub on_update_hook_full($class, $storeid, $old, $update, $deleted, $sensitive, @
     # A failover changes the servers too, and the old site may be gone.
     die "lunar-folder cannot change while disks of the storage are active: stop their guests\n"
         if ($scfg->{'lunar-folder'} // $storeid) ne ($old->{'lunar-folder'} // $storeid)
-        && $scfg->{'lunar-servers'} eq $old->{'lunar-servers'}
-        && ($scfg->{'lunar-fingerprint'} // '') eq ($old->{'lunar-fingerprint'} // '')
+        && same_cluster($scfg, $old)
         && disks($storeid, $old)->attachments->%*;
     configure($storeid, $scfg, %$sensitive) if %$sensitive || grep { /^lunar-/ } keys %$update;
     return;
