@@ -34,4 +34,33 @@
 // (writeback.go) and without swap, and the guard keeps the program's text in memory. If lunard stalls anyway, the
 // initiator's pings time out and the pages are written through another node. lunard never searches a Lunar LUN for a
 // volume, and refuses the LUNs of its own cluster as volumes.
+//
+// # Adding a problem
+//
+// Add a row with a comment to `appliance/service/problemkind/table.go`. For an observable condition, list its service
+// in `problemSources` (`appliance/daemon/health.go`). For an operation's result, pass the row's `Newf` to
+// `alerts.Registry.Raise`, and later its `Key` to `Resolve`. Status, console, metrics and alerts follow automatically.
+//
+// # Invariants
+//
+// These invariants span the packages:
+//
+//  1. NoLateChange: no change is submitted to the kernel after its deadline or abort.
+//  2. Nothing that an initiator sends can end the process, block another session or write outside its LUN.
+//  3. OnePlace: while an image moves, its commands reach only the file that the database names.
+//  4. OneTaskSet: a reset completes only when no node can execute a command that it received earlier, including a
+//     copy into the LUN.
+//
+// # Terms in the code
+//
+//   - Holder: a node with an image open.
+//   - Incarnation: the number of a node's database session, renewed by a restart or a lost lease.
+//   - Unit: the SCSI logical unit behind a LUN.
+//
+// # Connections and lanes in lunard
+//
+// A new connection is assigned permanently to the lane with the fewest connections, where a busy connection counts as
+// eight. Its commands run as callbacks on that thread, without a shared lock, goroutine or allocation per command.
+//
+// Every queue is bounded, and a full queue closes the iSCSI command window.
 package daemon

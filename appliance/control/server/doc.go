@@ -11,4 +11,12 @@
 // Every row gets the API's conventions: pages.go cuts lists, and jobs.go handles idempotency keys
 // and asynchronous answers. A field with a secret needs a name that secrets.go knows. After a
 // change, `make openapi` refreshes the description.
+//
+// # Callers of a route
+//
+// Callers that the row does not list are refused. Repeat the callers in whoMayCall
+// (appliance/daemon/remote_roles_test.go). For example:
+//
+//	value1("GET /v1/images", b.Images, queryValue("volume")).
+//		token(viewer).volumeToken(queryVolume, ownImages).console(api.WebReadOnly)
 package server

@@ -102,4 +102,91 @@
 //   - Suite networks: a silent network pauses I/O for at most 1 s.
 //   - Suite trace with LUNAR_TRACE_ROUNDS=20: tracing keeps 0.98 of the IOPS.
 //   - Suites repair and fence report a small repair's pause and the time until the guard's proof, without goals.
+//
+// # Profiles
+//
+// Huge pages raise fio's 128 KiB reads from 5,064 to 18,944 IOPS (7,457 to 18,791 with registered buffers).
+//
+// With deep queues, `perf` divides lunard's CPU time as follows, in percent (TCP/disk submission/other kernel/Go/other
+// threads):
+//
+//   - 4 KiB, eight connections: reads 34/31/9/22/4, writes 25/30/12/30/3.
+//   - 128 KiB, one connection: reads 67/10/9/10/4, writes 55/13/15/13/4.
+//
+// # Optimizations for 4 KiB loads on one connection
+//
+// A separate run of 15 rounds compares the attempted optimizations; differences of 5 % are noise. Each cell gives
+// reads, then writes. Profiles are percentages of lunard's CPU time, from `perf record -g -e cpu-clock`.
+//
+//	Attempt                             IOPS ÷ baseline  ÷ SPDK      CPU ÷ baseline  Profile
+//	QD1 baseline                        1                0.96; 0.92  1               61/19/7/6/5; 63/14/7/7/8
+//	spin without yielding               1.01; 1.01       0.92; 0.99  0.97; 1.00      56/18/11/7/6; 52/17/7/9/12
+//	poll the socket                     1.01; 1.03       0.95; 0.94  0.97; 0.97      62/16/10/4/6; 58/14/9/4/13
+//	submit before rearming the receive  0.95; 1.04       0.92; 0.97  1.01; 0.98      55/19/7/8/7; 57/15/8/9/9
+//	pin the thread                      0.99; 1.05       0.91; 0.99  0.96; 0.92      57/17/8/8/6; 55/16/8/10/8
+//	batched QD32 baseline               1                0.91; 0.94  1               0/36/24/10/26; 0/22/25/10/40
+//	always spin                         1.08; 1.01       0.92; 0.97  1.33; 1.35      13/30/20/10/22; 24/17/21/9/26
+//	submit before responding            1.03; 1.01       0.91; 0.98  0.98; 1.06      0/34/21/13/30; 0/22/25/11/39
+//	respond every 8 completions         1.01; 0.98       0.94; 1.02  0.97; 1.01      0/43/19/9/26; 0/27/24/8/39
+//	one response buffer                 0.98; 1.02       0.85; 0.95  1.00; 0.94      0/32/24/12/29; 0/24/24/13/34
+//	submit while parsing                1.11; 1.08       0.98; 1.02  1.05; 1.00      0/31/21/14/31; 0/26/27/10/34
+//
+// CPU time is per command. A profile lists spinning, TCP, disk submission, io_uring and Go.
+//
+// Only the last attempt gains repeatably: a second run gives 1.05 and 0.99 of SPDK. Lunar uses it for transfers of up
+// to 16 KiB.
+//
+// # Effect of the I/O threads' priority
+//
+//   - `make bench-api`: raised I/O thread priority multiplies p99 read and write latency by 0.40 and 0.67 beside 500
+//     API requests per second, and by 0.30 and 0.39 beside busy loops. The p99 varies up to tenfold between rounds.
+//   - `make suite NAME=cluster RUN=TestSaturatedLanes`, worst milliseconds at normal and raised priority: lease renewal
+//     129, 235; lease age 523, 731 (goal 1,000); garbage collection pause 13, 57 (goal 100).
+//
+// # Profile of redirected I/O
+//
+// For 4 KiB reads, system calls take 63 % of the I/O threads' time and encryption takes 11 %.
+//
+// # Further results of aging with reflink snapshots
+//
+//   - At 1 and 10 GiB, sequential reads reach 0.74 and 0.88, and random reads 0.85 and 0.99. Snapshots respond within
+//     10 and 45 ms, and complete within 0.7 and 6.9 s.
+//
+//   - A thin image without snapshots reaches 9,200 extents per GiB.
+//
+//   - Defragmenting the image with 4 KiB units takes 57 s, and its longest I/O takes 0.3 s.
+//
+//   - Long operations on 100,000 extents delay other images by 125 ms (goal 200).
+//
+//   - After a 1 % change, a backup reads 0.99 % for aligned 64 KiB runs (goal 2), 1.98 % for unaligned runs and 14.9 %
+//     for scattered blocks.
+//
+//   - 100 aged 256 MiB images take 2.6 s to open, 1.9 s to move, 1.5 s to fail over, and 186 MiB. These costs are 4.6,
+//     3.5, 3.3 and 1.4 times those of 25 images (goal 5), and 1.6, 3.2, 11.8 and 1.3 times those of fresh images.
+//
+// # The bound at depth 1
+//
+// At QD1, wake-ups and the disk dominate: even a minimal C server writes only 1.08 and 1.27 times as fast as tgtd.
+//
+// # Huge pages
+//
+// Huge pages make a 128 KiB transfer one disk segment instead of up to 32.
+//
+// # Reflink aging of 2 GiB by allocation unit
+//
+// These figures use `SNAPSHOT_FORMAT=reflink`. The table's goals do not apply to the 4 KiB unit.
+//
+//	Measure                                  Goal             Default unit  4 KiB unit  Then defragmented
+//	extents per GiB                          16,384           16,384        157,164     0.5
+//	three snapshots ÷ image size                              2.12          0.22        1.15
+//	sequential reads ÷ fresh                 0.85             0.74–0.83     0.36        0.93
+//	the same with fio                                         0.79–0.89     0.19        1.09
+//	random reads ÷ fresh: libiscsi, batched  0.9              0.97, 1.00    0.99, 0.92  0.98, 0.99
+//	snapshot response, ms                    500              9–12          9
+//	snapshot completion, s                                    1.1–1.3       10.5
+//	first writes per second: QD1, QD32       QEMU's 744, 359  763, 4,602    992, 6,966
+//
+// # fio under a reflink snapshot
+//
+// fio's overwrites keep 0.75 of their rate with io_uring, and 0.98 with native AIO.
 package main

@@ -15,4 +15,17 @@
 //
 // Nodes record their API calls, without secrets, in the file LUNAR_API_RECORD. Package apicheck validates all answers
 // and accepted requests against the OpenAPI description. Nodes under systemd or on the bootable image do not record.
+//
+// # Environments
+//
+//   - Network namespaces with loop devices serve most tests. All nodes except the coordinator redirect their I/O.
+//   - User-mode Linux allows direct I/O, with one kernel (`make direct`) or a kernel per node (`OwnKernels`). It runs
+//     Linux 6.1 on one x86-64 processor, without eBPF heartbeats or the ALUA handler. The tests raise the machine's
+//     `vm.max_map_count` until the next reboot.
+//   - QEMU (`make beneath`) provides other kernels, two processors, BTF, LIO and the bootable image. In the rolling
+//     update test, the emulated machines' clocks run at a third of real time.
+//
+// The disks of user-mode Linux have no reservations or volatile cache, so the model cannot detect a missing flush.
+// `make part NAME=direct-disk-faults` covers volatile caches, but not true FUA. The disk error sweeps tear no aligned 4
+// KiB block.
 package lab

@@ -5,4 +5,15 @@
 //
 // The reference's lists of configuration keys, limits, metrics and problems are generated from their declarations.
 // A test fails when a list is stale, and `make reference` rewrites the text between the page's markers.
+//
+// # Adding a limit
+//
+// Reach and exceed the real value with `internal/limittest`. Name the constant and that test in `limitTables`
+// (`appliance/test/e2e/manual`). Count refusals that no administrator would see in `appliance/daemon/bounds.go`.
+//
+// # Adding an example
+//
+// `make suite NAME=manual` runs indented blocks. With `LUNAR_UPDATE=1`, it fills an empty fenced `output` block below
+// the commands; later runs compare everything except values. Older releases belong in releases.md, and measurements in
+// figures.md.
 package manual

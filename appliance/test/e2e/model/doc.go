@@ -61,4 +61,17 @@
 //   - An unplanned failover yields such an instant. The old site becomes stale and keeps its writes, after
 //     `replica release` as a point.
 //   - Some points arrive at a non-coordinator. With own kernels, a fifth of those nodes' writes are direct.
+//
+// # Demands on every run
+//
+// The model demands:
+//
+//   - Every read, allocation map, snapshot, clone and restore point matches, as do the final files without Lunar.
+//   - A failed change may or may not be visible, until a later change is acknowledged.
+//   - A copy shows all its images at one instant. No snapshot is damaged.
+//   - A host gets a medium error only during a disk error on its node or the coordinator.
+//   - No daemon crashes, no healthy node is fenced, and every kind of operation succeeds at least once.
+//   - More than half of the non-coordinators' writes are direct.
+//
+// A seed does not fix the timing, so reproducing a failure may take several runs.
 package model

@@ -22,4 +22,14 @@
 // A node of release 0.6 counts only its own sessions, and causes full backups after interrupted merges. If a detached
 // Kubernetes node's volume is attached nowhere, that Kubernetes node logs "it does not know the volume" and keeps
 // waiting.
+//
+// # Registering a release
+//
+// In the commit after a release:
+//
+//   - Set appliance/api/VERSION to the next number with ~dev. After each version change, a test says what Chart.yaml
+//     needs.
+//   - Add the release's commit, version and data format to releases.txt, and a row to
+//     appliance/docs/reference/releases.md.
+//   - Add records-COMMIT.txt and features-COMMIT.txt to appliance/test/compat/testdata, extending the previous lists.
 package upgrade
