@@ -140,7 +140,7 @@ var endToEndParts = []Part{
 		Env: long, About: "docs/development/library.md api iscsi datapath/uring"},
 
 	{Name: "web-cluster", Tier: Selected, Suite: "web", Seconds: 200, Jobs: 2,
-		Tests:  "e2e/web:Console|DayTwo|Members|Replication|ManyImagesAndPoints",
+		Tests:  "e2e/web:Console|DayTwo|Members|Replication|DisasterInTheConsole|ManyImagesAndPoints",
 		Debian: "web", Needs: "openid-provider", Env: webEnv, About: "control/web"},
 	{Name: "web-pages", Tier: Selected, Suite: "web", Seconds: 140, Jobs: 2, Tests: "e2e/web",
 		Debian: "web", Needs: "openid-provider", Env: webEnv, About: "control/web e2e/web/provider service/rollout"},

@@ -69,6 +69,11 @@ function addVolume(d, format) {
       };
       const question = { title: `Erase ${d.path}`, verb: 'Erase and create', form,
         loss: 'all of that is lost, also for other machines that use this disk' };
+      if (!format) {
+        const loss = 'if another machine still uses this disk, its data is destroyed';
+        const takeOver = { title: `Take over ${d.path}`, verb: 'Take over', form, loss, confirm: d.path };
+        return askBeforeForce({ ...takeOver, unconfirmed: 'nothing was added' }, add);
+      }
       return erases ? askBeforeForce({ ...question, confirm: d.path, unconfirmed: 'nothing was erased' }, add) : add(false);
     },
   });

@@ -16,9 +16,9 @@ import (
 // Limits of a receiver.
 const (
 	checkpointInterval = 10 * time.Second
-	maxReceiving       = MaxConnections + minConnections // batches in memory; those of broken connections linger
-	maxApplying        = 16                              // frames of one batch that are applied at once
-	maxSyncing         = 16                              // images that are flushed at once
+	maxReceiving       = MaxConnections + FirstConnections // batches in memory; those of broken connections linger
+	maxApplying        = 16                                // frames of one batch that are applied at once
+	maxSyncing         = 16                                // images that are flushed at once
 )
 
 // ReceiveOptions says where a transfer begins, and who remembers how far it has come.

@@ -19,11 +19,10 @@ import (
 // The batches that a transfer has under way, each on a connection. A fast link that loses packets needs many, and a
 // slow one would choke on them. So there are two more after each large batch that took less than quickBatch, and one
 // fewer after each that took more than slowBatch. Only batches that outlast stallLimit take the count below
-// minConnections.
+// FirstConnections.
 const (
 	MaxConnections      = 48
-	minConnections      = 16
-	FirstConnections    = minConnections // on a link that is not known yet
+	FirstConnections    = 16
 	slowLinkConnections = 2
 	quickBatch          = time.Second
 	slowBatch           = 5 * time.Second
@@ -143,11 +142,11 @@ func (s *Sender) adapt(wire int, took time.Duration) (more int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
-	case took > slowBatch && s.connections > minConnections, took > stallLimit && s.connections > slowLinkConnections:
+	case took > slowBatch && s.connections > FirstConnections, took > stallLimit && s.connections > slowLinkConnections:
 		more = -1
 	case took < quickBatch && wire >= blockSize:
 		more = min(2, MaxConnections-s.connections)
-	case took < stallLimit/2 && wire >= blockSize && s.connections < minConnections:
+	case took < stallLimit/2 && wire >= blockSize && s.connections < FirstConnections:
 		more = 1
 	}
 	s.connections += more

@@ -271,7 +271,7 @@ func TestTransferContinuesAtCheckpoint(t *testing.T) {
 			t.Fatal(err)
 		}
 		near, far := s.Counts().Waiting, r.receiver.Counts().Waiting
-		if near < mib || near > 2*mib || far < near || far > near+(minConnections+4)*blockSize {
+		if near < mib || near > 2*mib || far < near || far > near+(FirstConnections+4)*blockSize {
 			t.Errorf("waiting: %d at the sender, %d at the receiver", near, far)
 		}
 		if s.Run(t.Context()) == nil {
@@ -594,10 +594,10 @@ func TestConnectionsFitTheLink(t *testing.T) {
 		first, most, last int
 	}{
 		"a quick link":    {random, quick, 0, MaxConnections, MaxConnections},
-		"a slow link":     {random, slow, 0, minConnections, minConnections},
-		"small batches":   {text, quick, 0, minConnections, minConnections},
-		"a crawling link": {random, 2 * stallLimit, 0, minConnections, slowLinkConnections},
-		"no longer quick": {random, slow, MaxConnections, MaxConnections, minConnections},
+		"a slow link":     {random, slow, 0, FirstConnections, FirstConnections},
+		"small batches":   {text, quick, 0, FirstConnections, FirstConnections},
+		"a crawling link": {random, 2 * stallLimit, 0, FirstConnections, slowLinkConnections},
+		"no longer quick": {random, slow, MaxConnections, MaxConnections, FirstConnections},
 	} {
 		inBubble(t, func(t *testing.T, r *testRig) {
 			var mu sync.Mutex

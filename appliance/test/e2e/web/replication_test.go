@@ -17,18 +17,26 @@ type consoleSite struct {
 	*browserTab
 	ctx  context.Context //nolint:containedctx // of the test, whose helpers all need it
 	node *lab.Lunard
+	disk string
 }
 
 func newConsoleSite(ctx context.Context, l *lab.Lab, b *browser, name string) *consoleSite {
 	disk, err := l.Loop(name+"-disk", 2048*mib)
 	labtest.Check(b.t, err)
+	s := installConsoleSite(ctx, l, b, name, disk.Path)
+	labtest.Check(b.t, s.node.Script(ctx, "volume add "+disk.Path+" --format xfs"))
+	return s
+}
+
+// installConsoleSite starts a node that sees a disk, and has no volume.
+func installConsoleSite(ctx context.Context, l *lab.Lab, b *browser, name, disk string) *consoleSite {
 	address := labtest.FreeAddress(b.t)
-	s := &consoleSite{ctx: ctx}
+	s := &consoleSite{ctx: ctx, disk: disk}
+	var err error
 	s.node, err = l.Lunard(ctx, lab.Config{Name: name, Extra: fmt.Sprintf(
 		"[web]\naddress = %q\nbackup_root = %q\n[storage]\ndevices = [%q]\n[replication]\naddress = %q\n",
-		address, l.Path(backupRoot), disk.Path, labtest.FreeAddress(b.t))})
+		address, l.Path(backupRoot), disk, labtest.FreeAddress(b.t))})
 	labtest.Check(b.t, err)
-	labtest.Check(b.t, s.node.Script(ctx, "volume add "+disk.Path+" --format xfs"))
 	for user, role := range map[string]string{"operator": api.WebAdmin, "viewer": api.WebReadOnly} {
 		_, err = s.node.CtlInput(ctx, password+"\n", "web", "user", "add", user, "--role", role)
 		labtest.Check(b.t, err)
