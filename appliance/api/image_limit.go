@@ -65,9 +65,6 @@ func (l IOLimit) Text() string {
 	return strings.Join(parts, ", ")
 }
 
-// ParseBandwidth reads bytes per second: a size as for ParseSize, which "/s" may follow.
-func ParseBandwidth(s string) (int64, error) { return ParseSize(strings.TrimSuffix(s, "/s")) }
-
 // SetImageLimit replaces the limit of an image or a folder. It has a rate, or else Exempt.
 type SetImageLimit struct {
 	IOLimit

@@ -11,43 +11,73 @@ import (
 // sizeUnits are the binary prefixes of IEC 80000-13, smallest first.
 var sizeUnits = []string{"B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"}
 
-// sizePattern matches a number and its unit. The digits are limited to bound the arithmetic.
-var sizePattern = regexp.MustCompile(`^([0-9]{1,20}(?:\.[0-9]{1,20})?)\s*([A-Za-z]*)$`)
+// quantityPattern matches a number and its unit. The digits are limited to bound the arithmetic.
+var quantityPattern = regexp.MustCompile(`^(\d{1,20}(?:\.\d{1,20})?|\.\d{1,20})[\s\p{Zs}]*([A-Za-z/]*)$`)
+
+// splitQuantity returns a nil value unless s is a number with an optional unit.
+func splitQuantity(s string) (value *big.Rat, number, unit string) {
+	m := quantityPattern.FindStringSubmatch(strings.TrimSpace(s))
+	if m == nil {
+		return nil, "", ""
+	}
+	value, _ = new(big.Rat).SetString(m[1])
+	return value, m[1], m[2]
+}
+
+// scale multiplies value by a power of 1024, or of 1000 if decimal is set.
+func scale(value *big.Rat, power int, decimal bool) *big.Rat {
+	base := big.NewRat(1024, 1)
+	if decimal {
+		base.SetInt64(1000)
+	}
+	for range power {
+		value.Mul(value, base)
+	}
+	return value
+}
+
+// roundUpBytes returns a whole number of bytes unchanged, and any other as the next multiple of step.
+func roundUpBytes(text string, value *big.Rat, step int64) (int64, error) {
+	n := new(big.Int).Quo(value.Num(), value.Denom())
+	if unit := big.NewInt(step); !value.IsInt() {
+		n.Quo(n, unit).Mul(n, unit).Add(n, unit)
+	}
+	if !n.IsInt64() {
+		return 0, fmt.Errorf("%q is too large", text)
+	}
+	return n.Int64(), nil
+}
 
 // ParseSize reads "10GiB", "10G", "1.5 tib" or "1048576": a number and a binary unit in any case,
 // bytes without one. Decimal units are refused, since nobody agrees on what 10GB means for a disk.
+// A rounded size such as "117.7MiB", which is no whole number of bytes, is rounded up: from the unit MiB on to
+// 4 KiB, so that an image of that size has whole sectors.
 func ParseSize(s string) (int64, error) {
-	m := sizePattern.FindStringSubmatch(strings.TrimSpace(s))
-	if m == nil {
+	value, number, unit := splitQuantity(s)
+	if value == nil {
 		return 0, fmt.Errorf("%q is not a size; write it as 10GiB or 1.5TiB", s)
 	}
-	power, decimal, ok := parseUnit(m[2])
+	power, decimal, ok := parseUnit(unit)
 	if !ok {
 		return 0, fmt.Errorf("%q has an unknown unit; use one of %s", s, strings.Join(sizeUnits, ", "))
 	}
-	value, ok := new(big.Rat).SetString(m[1])
-	if !ok {
-		return 0, fmt.Errorf("%q is not a size; write it as 10GiB or 1.5TiB", s)
-	}
-	if decimal {
-		bytes := new(big.Rat).Mul(value, new(big.Rat).SetInt(new(big.Int).Exp(big.NewInt(1000), big.NewInt(int64(power)), nil)))
-		return 0, fmt.Errorf("%q can be %s bytes or %s%s; write %s%s, or the bytes", s, strings.TrimSuffix(bytes.FloatString(0), "."),
-			m[1], sizeUnits[power], m[1], sizeUnits[power])
-	}
-	value.Mul(value, new(big.Rat).SetInt(new(big.Int).Lsh(big.NewInt(1), uint(10*power))))
+	value = scale(value, power, decimal)
 	switch {
-	case !value.IsInt():
-		return 0, fmt.Errorf("%q is no whole number of bytes; write it in a smaller unit", s)
-	case !value.Num().IsInt64():
-		return 0, fmt.Errorf("%q is too large", s)
+	case decimal:
+		return 0, fmt.Errorf("%q can be %s bytes or %s; write %[3]s, or the bytes",
+			s, value.FloatString(0), number+sizeUnits[power])
+	case power == 0 && !value.IsInt():
+		return 0, fmt.Errorf("%q is not a whole number of bytes; add a unit such as GiB", s)
+	case power < 2:
+		return roundUpBytes(s, value, 1)
 	}
-	return value.Num().Int64(), nil
+	return roundUpBytes(s, value, 4096)
 }
 
 // parseUnit returns a unit's power of 1024; G, Gi and GiB are the same. decimal reports a unit such
 // as GB, which can also mean a power of 1000.
 func parseUnit(unit string) (power int, decimal, ok bool) {
-	unit = strings.ToUpper(unit)
+	unit = strings.NewReplacer("BYTES", "B", "BYTE", "B").Replace(strings.ToUpper(unit))
 	for i, u := range sizeUnits {
 		letter, _, _ := strings.Cut(strings.ToUpper(u), "IB")
 		switch {

@@ -13,6 +13,7 @@ import (
 	"github.com/pelletier/go-toml/v2"
 
 	"lunar/appliance/internal/textfile"
+	"lunar/appliance/internal/values"
 )
 
 // DefaultPath is where lunard looks when no --config is given; that file may be missing.
@@ -292,7 +293,7 @@ type Duration time.Duration
 
 // UnmarshalText parses "30s".
 func (d *Duration) UnmarshalText(text []byte) error {
-	v, err := time.ParseDuration(string(text))
+	v, err := values.ParseDuration(string(text))
 	if err != nil {
 		return fmt.Errorf("%q is not a duration; write it as 30s or 500ms", text)
 	}
