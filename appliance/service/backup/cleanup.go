@@ -251,8 +251,9 @@ func (c *folderCleanup) resolveNames() error {
 	}
 	for _, start := range c.order.Points {
 		var found []string
+		matches := archive.PointMatcher(start)
 		for _, p := range c.writer.Points {
-			if !p.Pending && strings.HasPrefix(p.Name, start) {
+			if !p.Pending && matches(p.Name) {
 				found = append(found, p.Name)
 			}
 		}

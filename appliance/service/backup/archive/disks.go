@@ -213,10 +213,10 @@ func (x *DiskIndex) Identities() (all []string) {
 // Newest returns a disk's newest copy in each folder, the newest first. It counts only the points whose name or
 // date starts with point, and the copies that accept takes.
 func (x *DiskIndex) Newest(disk Disk, point string, accept func(*Copy) bool) (all []*Copy) {
-	prefix := pointPrefix(point)
+	matches := PointMatcher(point)
 	for _, h := range x.histories[disk] {
 		for _, one := range h.copies {
-			if !strings.HasPrefix(one.point.Name, prefix) {
+			if !matches(one.point.Name) {
 				continue
 			}
 			if c := x.copyOf(h.catalog, one); accept(c) {

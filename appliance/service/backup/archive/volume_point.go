@@ -2,7 +2,6 @@ package archive
 
 import (
 	"context"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -11,25 +10,13 @@ import (
 	"lunar/appliance/service/backup/destination"
 )
 
-var writtenDate = regexp.MustCompile(`^(\d{4})-(\d\d)(?:-(\d\d)(?:[ T]([\d:]+)Z?)?)?$`)
-
-// pointPrefix turns a date in UTC, such as 2026-01-31 or 2026-01-31T22:30, into the start of a point's name.
-// It returns anything else as it is.
-func pointPrefix(given string) string {
-	m := writtenDate.FindStringSubmatch(given)
-	if m == nil {
-		return given
-	}
-	return strings.TrimSuffix(m[1]+m[2]+m[3]+"-"+strings.ReplaceAll(m[4], ":", ""), "-")
-}
-
 // newestPoint returns the newest complete point whose name or date starts with given, and that fits. A
 // volume's name has several folders after it was restored in another cluster.
 func newestPoint(all []*Catalog, given string, fits func(*Point) bool) (in *Catalog, newest *Point) {
-	prefix := pointPrefix(given)
+	matches := PointMatcher(given)
 	for _, c := range all {
 		for _, p := range slices.Backward(c.Points) {
-			if p.Pending || !strings.HasPrefix(p.Name, prefix) || !fits(p) {
+			if p.Pending || !matches(p.Name) || !fits(p) {
 				continue
 			}
 			if newest == nil || p.Taken.After(newest.Taken) {
