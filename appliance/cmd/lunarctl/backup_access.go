@@ -9,7 +9,8 @@ import (
 	"lunar/appliance/api"
 )
 
-const pointUsage = "a point's name, its start, or a date in UTC; default: the newest"
+const pointUsage = "a point's name, its start, or a date or time, which is in UTC unless an offset follows, " +
+	"as in '2026-01-31 +01:00'; default: the newest"
 
 func (c backupCommands) pinCommand(verb, short string) *cobra.Command {
 	var r api.PinBackup

@@ -58,7 +58,7 @@ and alerts go.`
 	addDestinationTimeout(cmd, &r.TimeoutNS)
 	addTakeOver(cmd, &r.TakeOver)
 	fl := cmd.Flags()
-	fl.StringArrayVar(&r.Points, "point", nil, "a point's name, or a start that only it has; may be given again")
+	fl.StringArrayVar(&r.Points, "point", nil, "a point's name, or a start or time that only it has; may be given again")
 	fl.StringArrayVar(&r.Series, "series", nil, "a series, as the list of points shows it; may be given again")
 	fl.BoolVar(&r.All, "all", false, "the volume's whole folder")
 	fl.BoolVar(&r.DryRun, "dry-run", false, "show what would be deleted, and change nothing")

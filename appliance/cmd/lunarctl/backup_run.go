@@ -131,7 +131,7 @@ func (c backupCommands) pointsCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			l, err := c.listPoints(ctx, location, envFile, strings.Join(args, ""))
+			l, err := c.listPointsInScope(ctx, location, envFile, strings.Join(args, ""))
 			if err == nil && len(l.Points) == 0 && !strings.Contains(strings.Join(args, ""), "/") {
 				c.notice("found no points: Lunar looks directly below %s, in folders named VOLUME-ID with an ID of 16 "+
 					"characters; give a renamed folder its name back, or on a node name that folder itself", location)
@@ -141,6 +141,20 @@ func (c backupCommands) pointsCommand() *cobra.Command {
 	cmd.Args = cobra.MaximumNArgs(1)
 	from.add(cmd, "from")
 	return cmd
+}
+
+// listPointsInScope lists the points of a volume, an image or a folder. The node follows an image through renames,
+// but knows no folders.
+func (c backupCommands) listPointsInScope(ctx context.Context, from, envFile, name string) (api.BackupListing, error) {
+	scope := parseListScope([]string{name})
+	if scope.path != "" && !strings.HasSuffix(name, "/") {
+		if l, err := c.listPoints(ctx, from, envFile, name); err != nil || len(l.Points) > 0 {
+			return l, err
+		}
+	}
+	l, err := c.listPoints(ctx, from, envFile, scope.volume)
+	l.Points = scope.filterPoints(l.Points)
+	return l, err
 }
 
 // listPoints takes the list of an older node, which is whole or fails.

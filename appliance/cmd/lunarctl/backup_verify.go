@@ -12,6 +12,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cmd/lunarctl/display"
+	"lunar/appliance/internal/values"
 )
 
 // readShare is the value of --read, in percent.
@@ -20,7 +21,7 @@ type readShare int
 // Set implements pflag.Value.
 func (s *readShare) Set(text string) error {
 	number, isPercent := strings.CutSuffix(cmp.Or(map[string]string{"all": "100%", "none": "0%"}[text], text), "%")
-	percent, err := strconv.Atoi(number)
+	percent, err := values.ParseNumber(number)
 	if !isPercent || err != nil || percent < 0 || percent > 100 {
 		return errors.New("write all, none, or a share from 1% to 100%")
 	}

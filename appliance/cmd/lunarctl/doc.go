@@ -11,6 +11,8 @@
 //
 //	cli.go                global flags, the API client, errors and exit codes
 //	print.go, display/    tables, "Key: value" lines and JSON, with users' text escaped
+//	flag_values.go        one grammar for the numbers, durations and times in flags
+//	list_scope.go         lists of a volume, a folder or an image
 //	progress.go           the progress line of long operations
 //	idempotent.go         when a repeated command succeeds
 //	usage.go, help/       argument checks, suggestions and the layout of the help

@@ -17,7 +17,8 @@ type imageCommands struct{ *cli }
 
 func (c imageCommands) command() *cobra.Command {
 	list := &cobra.Command{
-		Use: "list [VOLUME]", Short: "List the images", Args: cobra.MaximumNArgs(1), DisableFlagsInUseLine: true,
+		Use: "list [VOLUME[/PATH]]", Short: "List the images",
+		Args: cobra.MaximumNArgs(1), DisableFlagsInUseLine: true,
 		RunE: c.withClient(c.list),
 	}
 	show := c.verb("show VOLUME/PATH", "Show an image", 1, c.show)
@@ -72,7 +73,7 @@ func (c imageCommands) createCommand() *cobra.Command {
 }
 
 func (c imageCommands) list(ctx context.Context, args []string) error {
-	images, err := c.client.Images(ctx, strings.Join(args, ""))
+	images, err := listInScope(ctx, c.cli, args, c.client.Images, listScope.hasImage)
 	if err != nil {
 		return err
 	}

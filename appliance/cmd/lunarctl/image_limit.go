@@ -73,9 +73,9 @@ func (c imageCommands) printLimit(l *api.ImageLimit) error {
 }
 
 func (c imageCommands) limitsCommand() *cobra.Command {
-	cmd := c.verb("limits [VOLUME]", "List the limits of images and folders", 0,
+	cmd := c.verb("limits [VOLUME[/PATH]]", "List the limits of images and folders", 0,
 		func(ctx context.Context, args []string) error {
-			all, err := c.client.ImageLimits(ctx, strings.Join(args, ""))
+			all, err := listInScope(ctx, c.cli, args, c.client.ImageLimits, listScope.hasLimit)
 			switch {
 			case err != nil:
 				return err

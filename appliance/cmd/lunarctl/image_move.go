@@ -253,9 +253,9 @@ func (c *moveRun) printNote(label string, n *api.MoveNote) {
 
 func (c imageCommands) movesCommand() *cobra.Command {
 	var all bool
-	cmd := c.verb("moves [VOLUME] [--all]", "List the images' moves", 1,
+	cmd := c.verb("moves [VOLUME[/PATH]] [--all]", "List the images' moves", 1,
 		func(ctx context.Context, args []string) error {
-			moves, err := c.client.ImageMoves(ctx, strings.Join(args, ""))
+			moves, err := listInScope(ctx, c.cli, args, c.client.ImageMoves, listScope.hasMove)
 			if err != nil {
 				return err
 			}

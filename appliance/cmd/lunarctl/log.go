@@ -12,6 +12,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cmd/lunarctl/display"
+	"lunar/appliance/internal/values"
 )
 
 // eventQuery selects events of the log.
@@ -103,36 +104,16 @@ func printLog[E any](q eventQuery, follow bool, read func(bool, func(E) error) e
 	})
 }
 
-// sinceLayouts are the time formats that --since accepts. The default zone is the local one.
-var sinceLayouts = []string{time.DateTime, "2006-01-02 15:04", "2006-01-02T15:04:05", "2006-01-02T15:04", time.DateOnly, time.RFC3339}
-
-const day = 24 * time.Hour
-
 // parseSince parses an absolute time or an age.
 func parseSince(text string, now time.Time) (time.Time, error) {
-	today := time.Date(now.Year(), now.Month(), now.Day(), 0, 0, 0, 0, now.Location())
-	switch text {
-	case "":
+	if text == "" {
 		return time.Time{}, nil
-	case "today":
-		return today, nil
-	case "yesterday":
-		return today.AddDate(0, 0, -1), nil
 	}
-	if n := len(text) - 1; text[n] == 'd' {
-		if days, err := time.ParseDuration(text[:n] + "h"); err == nil && days >= 0 {
-			return now.Add(-days * (day / time.Hour)), nil
-		}
+	since, err := values.ParsePast(text, now)
+	if err != nil {
+		return since, usagef("--since: %v", err)
 	}
-	if ago, err := time.ParseDuration(text); err == nil && ago >= 0 {
-		return now.Add(-ago), nil
-	}
-	for _, form := range sinceLayouts {
-		if at, err := time.ParseInLocation(form, text, now.Location()); err == nil {
-			return at, nil
-		}
-	}
-	return time.Time{}, usagef("--since: %q is no time; write it as 2h, 3d, today, 2026-01-31 or \"2026-01-31 14:00\"", text)
+	return since, nil
 }
 
 func (c logCommands) printEvent(e api.Event) error {

@@ -11,6 +11,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cmd/lunarctl/display"
+	"lunar/appliance/internal/values"
 )
 
 // networkCommands implements `lunarctl network`.
@@ -151,7 +152,7 @@ func parseRole(text string, r *api.SetNetwork) error {
 func parseMetric(text string, r *api.SetNetwork) error {
 	var metric uint32
 	if text != "auto" {
-		n, err := strconv.ParseUint(text, 0, 32)
+		n, err := values.ParseNumber(text)
 		if err != nil || n < api.MinMetric || n > api.MaxMetric {
 			return usagef("%q is no metric; give %d to %d, or auto", text, api.MinMetric, api.MaxMetric)
 		}

@@ -33,7 +33,7 @@ func (c replicaCommands) testCommand() *cobra.Command {
 	cmd.Long = `Clone the images of a point, and map the clones to a target of their own. Hosts may write to them;
 replication goes on, and no point changes. --end deletes the target and the clones.`
 	f := cmd.Flags()
-	f.StringVar(&r.Point, "point", "", "the point to clone (default: the newest)")
+	f.StringVar(&r.Point, "point", "", "the point to clone, by name or time (default: the newest)")
 	f.StringArrayVar(&r.Allow, "allow", nil, "initiator that may log in to the test target; may be repeated")
 	f.BoolVar(&end, "end", false, "end the test")
 	f.BoolVar(&force, "force", false, "with --end: although a host is logged in")
@@ -41,6 +41,9 @@ replication goes on, and no point changes. --end deletes the target and the clon
 }
 
 func (c replicaCommands) beginTest(ctx context.Context, name string, r api.TestReplica) error {
+	if err := c.resolvePoint(ctx, name, &r.Point); err != nil {
+		return err
+	}
 	test, err := c.client.TestReplica(ctx, name, r)
 	if err != nil {
 		return err
@@ -69,6 +72,9 @@ func (c replicaCommands) failoverCommand() *cobra.Command {
 			if r.NewIdentity && !r.Unplanned {
 				return usagef("--new-identity needs --unplanned: after a planned failover only one site has the disks")
 			}
+			if err := c.resolvePoint(ctx, args[0], &r.Point); err != nil {
+				return err
+			}
 			effects := func(now *api.Replica) ([]string, error) { return failoverEffects(now, r) }
 			if err := c.confirm(ctx, args[0], yes, "Fail over?", effects); err != nil {
 				return err
@@ -88,7 +94,7 @@ is back, it is told that it is stale, serves no new session, and keeps those wri
 the same identity, so remove the other site's portals from the hosts, or give --new-identity.`
 	f := cmd.Flags()
 	f.BoolVar(&r.Unplanned, "unplanned", false, "do without the other site")
-	f.StringVar(&r.Point, "point", "", "with --unplanned: the point to use (default: the newest)")
+	f.StringVar(&r.Point, "point", "", "with --unplanned: the point to use, by name or time (default: the newest)")
 	f.BoolVar(&r.NewIdentity, "new-identity", false, "with --unplanned: give the disks new NAAs and serial numbers")
 	f.BoolVar(&yes, "yes", false, "do not ask")
 	return cmd

@@ -22,9 +22,9 @@ type replicaFlags struct {
 }
 
 func (s *replicaFlags) add(f *pflag.FlagSet) {
-	f.DurationVar(&s.every, "every", 0, "time between points, such as 5m or 2h; at least 1m; at first 15m")
+	f.DurationVar(&s.every, "every", 0, "time between points, such as 5m, 2h or 1d; at least 1m; at first 15m")
 	f.StringVar(&s.keep, "keep", "", "retention of the points at this site, such as '24 hourly, 7 daily'")
-	f.StringVar(&s.rateText, "bandwidth", "", "most bytes a second on the link, such as 10MiB; 0: no limit")
+	f.StringVar(&s.rateText, "bandwidth", "", "most bytes a second on the link, such as 10MiB or 80Mbit; 0: no limit")
 	f.StringVar(&s.rateText, "rate", "", "the same as --bandwidth")
 	f.BoolVar(&s.noHooks, "no-hooks", false, "run no hooks of the images")
 	f.BoolVar(&s.noCompress, "no-compress", false, "send the data as it is")

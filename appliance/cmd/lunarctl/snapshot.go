@@ -74,14 +74,14 @@ func (c snapshotCommands) create(ctx context.Context, r api.CreateSnapshot) (api
 	return c.client.CreateSnapshot(ctx, r)
 }
 
-// expandVolumes replaces each volume name in args by the volume's images.
+// expandVolumes replaces each VOLUME and VOLUME/FOLDER/ in args by its images.
 func (c snapshotCommands) expandVolumes(ctx context.Context, args []string) (images []string, err error) {
 	for _, arg := range args {
-		if strings.Contains(arg, "/") {
+		if strings.Contains(arg, "/") && !strings.HasSuffix(arg, "/") {
 			images = append(images, arg)
 			continue
 		}
-		all, err := c.client.Images(ctx, arg)
+		all, err := listInScope(ctx, c.cli, []string{arg}, c.client.Images, listScope.hasImage)
 		if err != nil {
 			return nil, err
 		}
@@ -100,7 +100,7 @@ func pauseDuration(ns int64) time.Duration { return time.Duration(ns).Round(10 *
 func (c snapshotCommands) listCommand() *cobra.Command {
 	var exact bool
 	cmd := &cobra.Command{
-		Use: "list [VOLUME] [--exact]", Short: "List the snapshots", Args: cobra.MaximumNArgs(1),
+		Use: "list [VOLUME[/PATH]] [--exact]", Short: "List the snapshots", Args: cobra.MaximumNArgs(1),
 		DisableFlagsInUseLine: true,
 		RunE:                  c.withClient(func(ctx context.Context, args []string) error { return c.list(ctx, args, exact) }),
 	}
@@ -113,7 +113,7 @@ func (c snapshotCommands) list(ctx context.Context, args []string, exact bool) e
 	if exact {
 		list = c.client.ExactSnapshots
 	}
-	all, err := list(ctx, strings.Join(args, ""))
+	all, err := listInScope(ctx, c.cli, args, list, listScope.hasSnapshot)
 	if err != nil {
 		return err
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -12,6 +13,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cmd/lunarctl/display"
+	"lunar/appliance/internal/values"
 )
 
 // targetCommands implements `lunarctl target`.
@@ -204,8 +206,8 @@ func (c targetCommands) mapCommand() *cobra.Command {
 func (c targetCommands) unmapCommand() *cobra.Command {
 	var force bool
 	cmd := c.verb("unmap IQN LUN [--force]", "Take a LUN out of a target", 2, func(ctx context.Context, args []string) error {
-		n, err := strconv.ParseUint(args[1], 10, 16)
-		if err != nil {
+		n, err := values.ParseNumber(args[1])
+		if err != nil || n < 0 || n > math.MaxUint16 {
 			return usagef("%q is no LUN", args[1])
 		}
 		err = c.client.UnmapLUN(ctx, args[0], uint16(n), force)

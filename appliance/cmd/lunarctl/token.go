@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -12,6 +11,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cmd/lunarctl/display"
+	"lunar/appliance/internal/values"
 )
 
 // tokenCommands implements `lunarctl token`.
@@ -56,12 +56,7 @@ func parseLifetime(text string) (int64, error) {
 	if text == "never" {
 		return 0, nil
 	}
-	life, err := time.ParseDuration(text)
-	if number, ok := strings.CutSuffix(text, "d"); ok {
-		var days uint64
-		days, err = strconv.ParseUint(number, 10, 16)
-		life = time.Duration(days) * day
-	}
+	life, err := values.ParseDuration(text)
 	if err != nil || life < time.Second {
 		return 0, usagef("--expires: %q is no lifetime; write it as 90d, 12h or never", text)
 	}

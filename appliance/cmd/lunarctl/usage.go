@@ -23,11 +23,12 @@ func exactArgs(use string, n int) cobra.PositionalArgs {
 	}
 }
 
-// addUsageAids adds help and completion to all commands.
+// addUsageAids adds help, completion and the common grammar of values to all commands.
 func (c *cli) addUsageAids(root *cobra.Command) {
 	root.SetVersionTemplate("lunarctl {{.Version}}\n")
 	help.Install(root, display.Width(c.out))
 	help.Walk(root, func(cmd *cobra.Command) {
+		c.normalizeFlags(cmd)
 		if !cmd.HasSubCommands() {
 			shellCompleter{c}.register(cmd, strings.TrimPrefix(cmd.CommandPath(), "lunarctl "))
 		}

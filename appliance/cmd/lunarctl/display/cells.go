@@ -6,14 +6,15 @@ import (
 	"time"
 
 	"lunar/appliance/api"
+	"lunar/appliance/internal/values"
 )
 
-// TimeCell formats a local time, and the zero time as "".
+// TimeCell formats a local time with its offset from UTC, and the zero time as "".
 func TimeCell(t time.Time) string {
 	if t.IsZero() {
 		return ""
 	}
-	return t.Local().Format("2006-01-02T15:04:05")
+	return values.FormatTime(t.Local())
 }
 
 // SizeCell formats a rounded size. It returns "" for 0, which means unknown.

@@ -16,10 +16,10 @@ func UsageLine(cmd *cobra.Command) string {
 var (
 	missingFlags = regexp.MustCompile(`^required flag\(s\) (.*) not set$`)
 	wrongCount   = regexp.MustCompile(`^(accepts|requires) .* arg\(s\)`)
-	wrongValue   = regexp.MustCompile(`^invalid argument (".*") for "(.*)" flag: (?:strconv\.Parse)?(Int|Uint|Bool|time)`)
+	wrongValue   = regexp.MustCompile(`^invalid argument (".*") for "(.*)" flag: (?:strconv\.Parse)?(Int|Uint|Bool)`)
+	quotedValue  = regexp.MustCompile(`^invalid argument ".*" for "(.*)" flag: (".*)$`)
 	valueKinds   = map[string]string{
 		"Int": "a whole number in its range", "Uint": "a whole number in its range", "Bool": "true or false",
-		"time": "a duration such as 30s, 10m or 2h",
 	}
 )
 
@@ -31,6 +31,9 @@ func Reword(cmd *cobra.Command, err error) string {
 	}
 	if m := wrongValue.FindStringSubmatch(text); m != nil {
 		return m[2] + ": " + m[1] + " is not " + valueKinds[m[3]]
+	}
+	if m := quotedValue.FindStringSubmatch(text); m != nil {
+		return m[1] + ": " + m[2]
 	}
 	if m := missingFlags.FindStringSubmatch(text); m != nil {
 		return "--" + strings.Join(strings.Split(strings.ReplaceAll(m[1], `"`, ""), ", "), " and --") + " has to be given"
