@@ -54,6 +54,13 @@ func TestLimitOfParts(t *testing.T) {
 	})
 }
 
+func TestLimitOfTrailer(t *testing.T) {
+	packed := piped(t, "gzip", tinyDisk())
+	limittest.Max(t, maxTrailer, "up to 1MiB", func(n int) error {
+		return importDisk(t, "d.gz", fileSet{"d.gz": slices.Concat(packed, make([]byte, n))}, tinyDisk())
+	})
+}
+
 func TestLimitOfTextSize(t *testing.T) {
 	limittest.Long(t)
 	disk := wholeDisk()

@@ -117,6 +117,10 @@ func (f openedFile) owner() uint32 {
 
 func (f openedFile) content(name string) (*fileContent, error) {
 	mode := f.info.Mode()
+	if mode.IsDir() {
+		return nil, api.Errorf(api.Invalid, "%s is a folder, and neither a file nor a disk", name).
+			WithHint("name the OVF or the disk's file in the folder; Hyper-V exports disks to 'Virtual Hard Disks'")
+	}
 	if !mode.IsRegular() && mode.Type() != fs.ModeDevice {
 		return nil, api.Errorf(api.Invalid, "%s is neither a file nor a disk", name).
 			WithHint("for an image that comes through a pipe give - as the file, and --size")

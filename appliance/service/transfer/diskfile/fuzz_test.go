@@ -31,6 +31,7 @@ func FuzzOpen(f *testing.F) {
 	must(f, w.Close())
 	f.Add(export.archive(f), disk)
 	f.Add(packed.Bytes(), disk)
+	f.Add(slices.Concat(packed.Bytes(), []byte("trailer")), disk)
 	f.Add(ovfText("vm-s001.vmdk"), export["vm.mf"])
 	f.Add(descriptorText("custom", `RW 2 SPARSE "vm-s001.vmdk"`, "RW 1 ZERO"), streamVMDK(disk, true))
 	f.Fuzz(func(t *testing.T, main, sibling []byte) {

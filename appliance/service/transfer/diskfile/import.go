@@ -49,6 +49,8 @@ type importJob struct {
 
 	members []string // of the archive that is imported, as its main member names them; nil for any other file
 	listed  []string // the Folder's names, once neighbors has read them
+
+	warnings []string // about the wrapping; the first disk reports them
 }
 
 // neighbors returns the sorted names of the files beside the file that is read, in its folder or its archive.
@@ -87,7 +89,7 @@ func Import(ctx context.Context, r ImportRequest) (ImportResult, error) {
 	}
 	var images []api.Image
 	for i, disk := range disks {
-		image, err := j.copy(ctx, tool, disk, targets[i])
+		image, err := j.copyThin(ctx, tool, disk, targets[i])
 		if err != nil {
 			return ImportResult{}, explainPartial(err, images, disk.number, targets[i].Image)
 		}
@@ -111,6 +113,9 @@ func (j *importJob) open(ctx context.Context) ([]*sourceDisk, error) {
 	disks, err := j.unwrap(ctx, c, siblingsIn(j.Folder), false)
 	if e, ok := errors.AsType[*api.Error](err); ok {
 		adviseJoining(c.base, e)
+	}
+	if err == nil {
+		disks[0].warnings = append(disks[0].warnings, j.warnings...)
 	}
 	return disks, err
 }
@@ -184,6 +189,10 @@ func (j *importJob) unwrapTar(ctx context.Context, c *fileContent) ([]*sourceDis
 	main, open, err := archive.mainMember()
 	if err != nil {
 		return nil, err
+	}
+	if others := archive.companions(); len(others) > 0 && !hasEnding(main.base, ".ovf") {
+		j.warnings = append(j.warnings, fmt.Sprintf("%s: settings, notes and checksums are not used: %s",
+			c.name, strings.Join(others, ", ")))
 	}
 	j.members = archive.namesFrom(main)
 	return j.unwrap(ctx, main, open, true)
@@ -291,6 +300,15 @@ func (j *importJob) plan(ctx context.Context, tool Tool, disks []*sourceDisk) ([
 	if len(targets) == 1 {
 		return targets, nil
 	}
+	err := j.checkTogether(ctx, targets)
+	if api.CodeOf(err) != api.Full || j.Target.Thick {
+		return targets, err
+	}
+	for i, disk := range disks {
+		if err := j.recount(ctx, tool, disk, &targets[i]); err != nil {
+			return nil, err
+		}
+	}
 	return targets, j.checkTogether(ctx, targets)
 }
 
@@ -322,6 +340,7 @@ func (j *importJob) checkTogether(ctx context.Context, targets []api.Transfer) e
 // copy makes the image of a disk.
 func (j *importJob) copy(ctx context.Context, tool Tool, disk *sourceDisk, target api.Transfer) (api.Image, error) {
 	image, err := j.Transfer(ctx, target, func(ctx context.Context, p api.TransferPoint) error {
+		disk.read = true
 		to := Endpoint{Socket: p.Socket, Name: p.Name}
 		err := tool.convert(ctx, disk, to)
 		if err == nil && j.local != nil {

@@ -98,7 +98,8 @@ func TestBadOVA(t *testing.T) {
 		{edited(vmdk, "https://example.org/d.vmdk").archive(t), api.Refused, "another place"},
 		{edited(vmdk, "..%2F"+vmdk).archive(t), api.NotFound, "not with it"},
 		{edited("ovf:diskId", `ovf:parentRef="p" ovf:diskId`).archive(t), api.Refused, "only the changes"},
-		{edited("ovf:href", `ovf:size="99999999" ovf:href`).archive(t), api.Failed, "of the 99999999 bytes"},
+		{edited("ovf:href", `ovf:size="99999999" ovf:href`).with(vmdk, disk).archive(t), api.Failed,
+			"of the 99999999 bytes"},
 		{good.with(vmdk, nil).archive(t), api.NotFound, "not with it"},
 		{good.withManifest().with(vmdk, streamVMDK(sampleDisk(2), false)).archive(t), api.Failed,
 			vmdk + " does not have the checksum"},
@@ -123,8 +124,8 @@ func TestOnlyOwnFiles(t *testing.T) {
 		text := descriptorText("vmfs", fmt.Sprintf(`RW 8 VMFS "%s"`, name))
 		expectRefusal(t, saved(t, "d.vmdk", other.with("d.vmdk", text)), api.Refused, "no file of its own")
 	}
-	expectRefusal(t, saved(t, "vm.ovf", other.with("vm.ovf", ovfText("vm2.img"))), api.Refused,
-		"neither its name nor a checksum")
+	expectRefusal(t, saved(t, "vm.ovf", other.with("vm.ovf", ovfText("vm2.img")).with("vm2.img", unlabeledDisk())),
+		api.Refused, "neither its name nor a checksum")
 	expectDisk(t, saved(t, "vm.ovf", other.with("vm.ovf", ovfText("vm2.img")).withManifest()), disk)
 
 	for main, sibling := range map[string]string{"d.vmdk": "d-flat.vmdk", "vm.ovf": "vm-1.img",

@@ -17,6 +17,7 @@ type sourceDisk struct {
 	sectorSize int    // bytes; 0 if the file does not say
 	number     int    // among the disks of an OVF, from 1
 	capacity   int64  // bytes that its OVF gives; 0 if unknown
+	read       bool   // its data has been counted, or its copy has begun
 	warnings   []string
 }
 
@@ -49,6 +50,7 @@ const (
 	copyAgainHint   = "copy it again from where it came from; nothing was imported"
 	importAloneHint = "if you trust that file, import it by its own name"
 	convertHint     = "convert it first: qemu-img convert -O qcow2 FILE NEW.qcow2"
+	rbdHint         = "export a raw file instead: rbd export POOL/IMAGE FILE.raw"
 	mergeVMDKHint   = "make it one file first: qemu-img convert -O qcow2 DISK.vmdk NEW.qcow2, with the small text " +
 		"file that goes with it"
 )
@@ -64,6 +66,13 @@ var unsupportedSignatures = []struct {
 	{0, "WithoutFreeSpace", "a Parallels image", convertHint},
 	{0, "WithouFreSpacExt", "a Parallels image", convertHint},
 	{0, "VMA\x00", "a backup of Proxmox VE", "unpack it there first: vma extract FILE FOLDER"},
+	{0, "ova.xml\x00", xva.what, xva.hint},
+	{0, "MSWIM\x00\x00\x00", "a Windows file archive (WIM)", "apply it to a VHDX with DISM, and import the VHDX"},
+	{0, "EVF\x09\x0d\x0a\xff\x00", "a forensic image (EWF)", "convert it to a raw file with ewfexport first"},
+	{0, "rbd diff v", "a Ceph RBD diff", rbdHint},
+	{0, "rbd image v2\n", "a Ceph RBD export in format 2", rbdHint},
+	{8, "\xac\xcb\xba\xf5\x02\x00\x00\x00", "a stream of zfs send", "run zfs receive, and import the zvol's device"},
+	{0, "btrfs-stream\x00", "a stream of btrfs send", "run btrfs receive, and import the disk's file"},
 	{0, "partclone-image", "a backup of Clonezilla", "restore it to a raw file with partclone first"},
 	{0, "7z\xbc\xaf\x27\x1c", "a 7-Zip archive", "unpack it first: 7z x FILE"},
 	{0, "Rar!\x1a\x07", "a RAR archive", "unpack it first: unrar x FILE"},
@@ -78,7 +87,7 @@ var unsupportedSignatures = []struct {
 func (h fileHead) signature(name string) (*formatSignature, error) {
 	for _, s := range unsupportedSignatures {
 		if h.has(s.at, s.text) {
-			return nil, api.Errorf(api.Invalid, "%s cannot be imported: it is %s", name, s.what).WithHint("%s", s.hint)
+			return nil, (&mistake{what: s.what, hint: s.hint}).refuse(name)
 		}
 	}
 	for i, s := range formatSignatures {
@@ -123,6 +132,9 @@ func Sniff(name string, size int64, head []byte) (plainRaw bool, err error) {
 	said := ByName(name) // a fixed VHD has its signature only at the end
 	plainRaw = said == Raw || said == "" && h.looksRaw()
 	if plainRaw && size%sector != 0 {
+		if mistaken := recognizeMistake(name, h); mistaken != nil {
+			return false, mistaken.refuse(name)
+		}
 		return false, cutRawError(name, partialSector)
 	}
 	return plainRaw, nil
@@ -181,6 +193,7 @@ func (s *sourceDisk) checkRaw(h fileHead, hasVHDFooter bool) error {
 	if len(extent) > 0 && strings.EqualFold(extent[2], "-flat.vmdk") {
 		said, extent = Raw, nil
 	}
+	mistaken := recognizeMistake(c.base, h)
 	switch wrapping := h.describeWrapping(); {
 	case wrapping != "":
 		return api.Errorf(api.Invalid, "%s is %s within another file", c.name, wrapping).WithHint("unpack it first")
@@ -194,6 +207,8 @@ func (s *sourceDisk) checkRaw(h fileHead, hasVHDFooter bool) error {
 		return s.checkRawSize(h, c.device)
 	case h.looksRaw():
 		return cutRawError(c.name, partialSector)
+	case mistaken != nil:
+		return mistaken.refuse(c.name)
 	case said != "" && said != Raw:
 		return api.Errorf(api.Invalid, "%s is no image: its name says %s, its content does not", c.name, said).
 			WithHint("copy it again; --format raw imports what it holds, as a disk's content")

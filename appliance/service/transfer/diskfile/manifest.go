@@ -27,7 +27,9 @@ var (
 )
 
 // hashesBySize tells the algorithm by the bytes of a checksum.
-var hashesBySize = map[int]func() hash.Hash{sha1.Size: sha1.New, sha256.Size: sha256.New, sha512.Size: sha512.New}
+var hashesBySize = map[int]func() hash.Hash{
+	sha1.Size: sha1.New, sha256.Size: sha256.New, sha512.Size384: sha512.New384, sha512.Size: sha512.New,
+}
 
 func parseManifest(name, text string) (ovfManifest, error) {
 	m := ovfManifest{}

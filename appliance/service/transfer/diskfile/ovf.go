@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"net/url"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -28,8 +29,26 @@ func isOVF(text string) bool {
 	return strings.HasPrefix(strings.TrimSpace(text), "<") && strings.Contains(text, "Envelope")
 }
 
-// parseOVF returns the disks in their order. It goes by local names, since exporters differ in their namespaces.
+// ovfProse matches the XML declaration, and the text of the elements in which an OVF has its author's notes.
+var ovfProse = regexp.MustCompile(`<\?xml [^<>]*>|` +
+	`(<(?:\w+:)?(?:Annotation|Description|Info|License|Name|ElementName|Caption|Product|Vendor|Label)` +
+	`(?:\s[^<>/]*)?>)[^<]*(</)`)
+
+// parseOVF returns the disks in their order. Notes with an unescaped & or a control character are not valid XML,
+// but say nothing about the disks, so a second attempt omits the notes.
 func parseOVF(name, text string) ([]ovfDisk, error) {
+	disks, err := parseEnvelope(name, text)
+	if err == nil {
+		return disks, nil
+	}
+	if disks, again := parseEnvelope(name, ovfProse.ReplaceAllString(text, "$1$2")); again == nil {
+		return disks, nil
+	}
+	return nil, err
+}
+
+// parseEnvelope goes by local names, since exporters differ in their namespaces.
+func parseEnvelope(name, text string) ([]ovfDisk, error) {
 	d := xml.NewDecoder(strings.NewReader(strings.TrimSpace(text)))
 	d.CharsetReader = func(_ string, in io.Reader) (io.Reader, error) { return in, nil } // it is decoded already
 	files, listed := map[string]map[string]string{}, []map[string]string{}
@@ -38,7 +57,7 @@ func parseOVF(name, text string) ([]ovfDisk, error) {
 		if errors.Is(err, io.EOF) {
 			break
 		} else if err != nil {
-			return nil, damagedError(name, "OVF", err.Error())
+			return nil, api.Errorf(api.Failed, "%s is a damaged OVF: %v", name, err).WithHint(bypassOVFHint)
 		}
 		if element, ok := token.(xml.StartElement); ok {
 			switch a := attributes(element); {
@@ -124,7 +143,6 @@ func (p *ovfPackage) disks(ctx context.Context, text string) ([]*sourceDisk, err
 				return nil, err
 			}
 			disk.number = i + 1
-			disk.capacity = parseCapacity(d.capacity)
 			disks = append(disks, disk)
 		}
 	}
@@ -135,26 +153,69 @@ func (p *ovfPackage) disks(ctx context.Context, text string) ([]*sourceDisk, err
 	return disks, nil
 }
 
+const bypassOVFHint = "copy it again; if the copy is complete, import the disk's own file, after `tar xf` for an OVA"
+
 func (p *ovfPackage) disk(ctx context.Context, d ovfDisk) (*sourceDisk, error) {
+	sameOwner := p.watchOwners()
 	c, chunks, err := p.openFile(d.href)
 	if err != nil {
 		return nil, err
 	}
-	if !p.mayRead(c.base, chunks) {
-		return nil, api.Errorf(api.Refused, "%s names %s, which has neither its name nor a checksum in a manifest",
-			p.ovf.name, c.base).
-			WithHint(importAloneHint)
+	belongs := p.mayRead(c.base, chunks)
+	unrelated := api.Errorf(api.Refused, "%s names %s, which has neither its name nor a checksum in a manifest, "+
+		"and is not a disk image of the same owner", p.ovf.name, c.base).WithHint(importAloneHint)
+	if !belongs && !sameOwner() {
+		return nil, unrelated
 	}
 	verified, err := p.verify(ctx, c, chunks)
-	switch {
-	case err != nil:
+	if err != nil {
 		return nil, err
-	case c.size < d.fileSize && (!verified || chunks != nil): // a checksum proves more, unless a chunk is missing
-		return nil, api.Errorf(api.Failed, "%s has %d of the %d bytes that %s lists", c.name, c.size, d.fileSize,
-			p.ovf.base).
-			WithHint(copyAgainHint)
 	}
-	if c, err = p.job.unpack(ctx, c); err != nil {
+	short := c.size < d.fileSize && (!verified || chunks != nil) // a checksum proves more, unless a chunk is missing
+	cutOff := api.Errorf(api.Failed, "%s has %d of the %d bytes that %s lists", c.name, c.size, d.fileSize, p.ovf.base).
+		WithHint(bypassOVFHint)
+	if short && chunks != nil {
+		return nil, cutOff
+	}
+	disk, err := p.openDisk(ctx, c, verified)
+	if err != nil {
+		return nil, err
+	}
+	disk.capacity = parseCapacity(d.capacity)
+	switch {
+	case !belongs && (!sameOwner() || !disk.isRecognized()):
+		return nil, unrelated
+	case short && disk.format == Raw && disk.content.size != disk.capacity: // other formats have passed their checks
+		return nil, cutOff
+	case short:
+		disk.warn("has %d of the %d bytes that %s lists, but its structure is complete; XenCenter, for example, "+
+			"lists the space that the disk took in its repository", c.size, d.fileSize, p.ovf.base)
+	}
+	return disk, nil
+}
+
+// watchOwners returns a function that reports whether all files opened since this call have the OVF's owner.
+func (p *ovfPackage) watchOwners() func() bool {
+	l := p.job.local
+	if l == nil {
+		return func() bool { return true }
+	}
+	first := len(l.opened)
+	return func() bool {
+		return !slices.ContainsFunc(l.opened[first:], func(f openedFile) bool { return f.owner() != l.owner })
+	}
+}
+
+// isRecognized reports whether the content shows the file to be a disk, whatever its name and --format say.
+func (s *sourceDisk) isRecognized() bool {
+	head, _ := s.content.read(0, headSize) // a file that cannot be read is not recognized
+	return s.format != Raw || fileHead(head).looksRaw()
+}
+
+// openDisk unpacks and inspects a disk's file. verified says that the manifest has its checksum.
+func (p *ovfPackage) openDisk(ctx context.Context, c *fileContent, verified bool) (*sourceDisk, error) {
+	c, err := p.job.unpack(ctx, c)
+	if err != nil {
 		return nil, err
 	}
 	var unlisted []string

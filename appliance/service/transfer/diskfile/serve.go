@@ -31,31 +31,35 @@ type servedContent struct {
 // serveContent starts the server. The caller must call stop.
 func serveContent(c *fileContent) (*servedContent, error) {
 	s := &servedContent{content: c}
-	var err error
+	return s, s.serve(s)
+}
+
+// serve starts the server for export, which is s or embeds s.
+func (s *servedContent) serve(export nbd.Export) (err error) {
 	s.server, err = nbd.NewServer(nbd.Options{
-		Open:   func(context.Context, string, nbd.Peer) (nbd.Export, error) { return s, nil },
+		Open:   func(context.Context, string, nbd.Peer) (nbd.Export, error) { return export, nil },
 		Limits: nbd.Limits{Window: streamAhead, Memory: nbd.MaxPayload, Handshake: servePatience, Stall: servePatience},
 		Log:    slog.New(slog.DiscardHandler),
 	})
 	if err != nil {
-		return nil, err
+		return err
 	}
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
-		return nil, fmt.Errorf("sockets for %s: %w", program, err)
+		return fmt.Errorf("sockets for %s: %w", program, err)
 	}
 	ours := os.NewFile(uintptr(pair[0]), "server")
 	defer func() { _ = ours.Close() }()
 	s.socket = os.NewFile(uintptr(pair[1]), program)
 	conn, err := net.FileConn(ours)
 	if err != nil {
-		return nil, errors.Join(err, s.socket.Close())
+		return errors.Join(err, s.socket.Close())
 	}
 	l := &oneConnListener{addr: conn.LocalAddr(), conn: make(chan net.Conn, 1)}
 	l.conn <- conn
 	close(l.conn)
 	s.serving.Go(func() { _ = s.server.Serve(l) }) // it returns after the one connection, which lives until Stop
-	return s, nil
+	return nil
 }
 
 // stop ends the server, and returns the error of a read that has failed.

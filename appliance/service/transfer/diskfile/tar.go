@@ -2,12 +2,14 @@ package diskfile
 
 import (
 	"archive/tar"
+	"bytes"
 	"context"
 	"errors"
 	"io"
 	"maps"
 	"path"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -21,7 +23,11 @@ type tarArchive struct {
 	closed  bool                    // it has the blocks of zeroes that end an archive
 }
 
-func (h fileHead) isTar() bool { return h.has(257, "ustar") }
+// isTar also recognizes the original format, whose headers have a checksum but no signature.
+func (h fileHead) isTar() bool {
+	_, err := tar.NewReader(bytes.NewReader(h[:min(len(h), sector)])).Next()
+	return err == nil || h.has(257, "ustar")
+}
 
 // readTar lists an archive. It refuses one that is cut off within a member, or has anything but files and folders.
 func (j *importJob) readTar(ctx context.Context, c *fileContent) (*tarArchive, error) {
@@ -81,7 +87,7 @@ func isSparse(h *tar.Header) bool {
 func (a *tarArchive) memberPath(h *tar.Header) (string, error) {
 	refuse := func(why string) error {
 		return api.Errorf(api.Refused, "%s has a member %q, which %s", a.name, h.Name, why).
-			WithHint("no export makes such an archive; nothing was imported")
+			WithHint("an export has only plain files; if the archive holds a disk, unpack and import that file")
 	}
 	if h.Typeflag == tar.TypeXGlobalHeader {
 		return "", nil
@@ -90,6 +96,9 @@ func (a *tarArchive) memberPath(h *tar.Header) (string, error) {
 		return "", refuse("is no path within the archive")
 	}
 	name := path.Clean(h.Name)
+	if mistaken := recognizeArchive(name); mistaken != nil {
+		return "", mistaken.refuse(a.name)
+	}
 	switch {
 	case h.Typeflag == tar.TypeDir, strings.HasPrefix(path.Base(name), "._"): // macOS keeps attributes in these
 		return "", nil
@@ -103,7 +112,11 @@ func (a *tarArchive) memberPath(h *tar.Header) (string, error) {
 
 // mainMember returns the member that describes the others, and the opener of those.
 func (a *tarArchive) mainMember() (*fileContent, siblingOpener, error) {
-	name, err := MainFile(slices.Collect(maps.Keys(a.members)))
+	names := slices.Collect(maps.Keys(a.members))
+	if len(names) > 1 {
+		names = slices.DeleteFunc(names, isCompanion)
+	}
+	name, err := MainFile(names)
 	switch {
 	case !a.closed && !hasEnding(name, ".ovf"): // only an OVF tells which members there must be
 		return nil, nil, damagedError(a.name, "archive", "it is cut off")
@@ -118,6 +131,16 @@ func (a *tarArchive) mainMember() (*fileContent, siblingOpener, error) {
 		}
 		return member, nil
 	}, nil
+}
+
+// companionName matches the settings, notes and checksums that come with a disk, as in a Vagrant box or a VM's folder.
+var companionName = regexp.MustCompile(`(?i)^(Vagrantfile|README|LICENSE|COPYING|\w+SUMS|\.DS_Store)$|` +
+	`\.(txt|md|pdf|json|xml|ya?ml|log|md5|sha\d+(sum)?|asc|sig|vmxf?|vmsd|nvram|vbox(-prev)?|vmcx|vmgs|vmrs)$`)
+
+func isCompanion(name string) bool { return companionName.MatchString(path.Base(name)) }
+
+func (a *tarArchive) companions() []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(a.members)), func(name string) bool { return !isCompanion(name) })
 }
 
 // namesFrom returns the paths of all members, relative to the folder of one of them.

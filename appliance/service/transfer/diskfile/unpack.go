@@ -32,7 +32,8 @@ type compression struct {
 	name       string
 	signatures []string
 	endings    map[string]string // of the file, and what each becomes when it is unpacked
-	// open returns a reader that fails unless the file is complete and its checksums are right.
+	// open returns a reader that fails unless the file is complete and its checksums are right. If other
+	// bytes follow the compressed data, the reader ends with a trailerError.
 	open func(c *fileContent) (io.ReadCloser, error)
 }
 
@@ -49,16 +50,16 @@ func buffered(c *fileContent) *bufio.Reader { return bufio.NewReaderSize(c.reade
 // name of a later member for complete.
 type gzipMembers struct {
 	member gzip.Reader
-	in     *bufio.Reader
+	in     *packedReader
 }
 
 func openGzip(c *fileContent) (io.ReadCloser, error) {
-	g := &gzipMembers{in: buffered(c)}
+	g := &gzipMembers{in: newPackedReader(c)}
 	return io.NopCloser(g), g.next()
 }
 
 func (g *gzipMembers) next() error {
-	err := g.member.Reset(g.in)
+	err := g.member.Reset(g.in.Reader)
 	if g.member.Multistream(false); errors.Is(err, io.EOF) {
 		return io.ErrUnexpectedEOF
 	}
@@ -69,19 +70,27 @@ func (g *gzipMembers) next() error {
 func (g *gzipMembers) Read(p []byte) (int, error) {
 	n, err := g.member.Read(p)
 	if errors.Is(err, io.EOF) {
-		if _, err = g.in.Peek(1); err == nil {
+		var next []byte
+		switch next, err = g.in.Peek(2); {
+		case string(next) == "\x1f\x8b":
 			err = g.next()
+		case len(next) > 0:
+			err = trailerError{g.in.offset()}
 		}
 	}
 	return n, err
 }
 
 func openBzip2(c *fileContent) (io.ReadCloser, error) {
-	return io.NopCloser(bzip2.NewReader(buffered(c))), nil
+	in := newPackedReader(c)
+	mismatch := bzip2.StructuralError("bad magic value in continuation file")
+	return &trailerReader{io.NopCloser(bzip2.NewReader(in)), mismatch, func() int64 { return in.offset() - 2 }}, nil
 }
 
 func openZstd(c *fileContent) (io.ReadCloser, error) {
-	return newZstdReader(buffered(c)).IOReadCloser(), nil
+	in := newPackedReader(c)
+	end := func() int64 { return in.offset() - 4 } // the decoder has read a signature
+	return &trailerReader{newZstdReader(in).IOReadCloser(), zstd.ErrMagicMismatch, end}, nil
 }
 
 func newZstdReader(r io.Reader) *zstd.Decoder {
@@ -123,12 +132,18 @@ func (j *importJob) unpack(ctx context.Context, c *fileContent) (*fileContent, e
 	if j.Format == Raw && !named {
 		return c, nil
 	}
+	if hasEnding(base, ".xva") {
+		return nil, xva.refuse(c.name)
+	}
 	if err := j.beginLongStep(ctx, "unpacking %s (%s)", c.name, z.name); err != nil {
 		return nil, err
 	}
 	explain := func(err error) error {
 		if errors.Is(err, zstd.ErrWindowSizeExceeded) || errors.Is(err, zstd.ErrDecoderSizeExceeded) {
 			err = errWindow
+		}
+		if _, ok := errors.AsType[trailerError](err); ok {
+			return z.doubtfulTrailerError(c.name)
 		}
 		if errors.Is(err, errWindow) || errors.Is(err, errXZFilter) {
 			return api.Errorf(api.Invalid, "%s cannot be unpacked: %v", c.name, err).
@@ -141,7 +156,12 @@ func (j *importJob) unpack(ctx context.Context, c *fileContent) (*fileContent, e
 		return nil, explain(err)
 	}
 	defer func() { _ = r.Close() }()
-	return j.store(ctx, &fileContent{name: c.name, base: base}, r, explain)
+	data := &trailerSkipper{in: r, file: c, compression: z}
+	unpacked, err := j.store(ctx, &fileContent{name: c.name, base: base}, data, explain)
+	if err == nil && data.skipped > 0 {
+		err = j.acceptTrailer(unpacked, z, data.skipped)
+	}
+	return unpacked, err
 }
 
 // describeCut words the error of a decoder.

@@ -23,14 +23,42 @@ var errXZIndex = errors.New("its index does not fit its blocks")
 // openXZ first follows the indexes from the end of the file to its start. The decoder takes a file that
 // ends between two blocks for complete, and allocates whatever dictionary a block asks for.
 func openXZ(c *fileContent) (io.ReadCloser, error) {
-	for end := c.size; end > 0; {
-		var err error
+	size, err := findXZEnd(c)
+	if err != nil {
+		return nil, err
+	}
+	for end := size; end > 0; {
 		if end, err = checkXZStream(c, end); err != nil {
 			return nil, err
 		}
 	}
-	r, err := xz.NewReader(buffered(c))
-	return io.NopCloser(r), err
+	r, err := xz.NewReader(bufio.NewReaderSize(io.NewSectionReader(c, 0, size), streamChunk))
+	if size == c.size {
+		return io.NopCloser(r), err
+	}
+	return &trailerReader{io.NopCloser(r), io.EOF, func() int64 { return size }}, err
+}
+
+// findXZEnd returns the end of the last stream, with the padding that the format allows.
+func findXZEnd(c *fileContent) (int64, error) {
+	tail, err := c.read(max(0, c.size-maxTrailer-xzHeader), maxTrailer+xzHeader)
+	if err != nil {
+		return 0, err
+	}
+	for end := len(tail); end >= xzHeader; end-- {
+		switch rest := tail[end:]; {
+		case !isXZFooter(tail[end-xzHeader : end]):
+		case len(rest) <= xzMaxPadding-xzHeader && len(rest)%4 == 0 && isZero(rest):
+			return c.size, nil
+		default:
+			return c.size - int64(len(rest)), nil
+		}
+	}
+	return 0, io.ErrUnexpectedEOF
+}
+
+func isXZFooter(p []byte) bool {
+	return len(p) == xzHeader && string(p[10:]) == "YZ" && crc32.ChecksumIEEE(p[4:10]) == binary.LittleEndian.Uint32(p)
 }
 
 // checkXZStream checks the stream that ends at end, and returns where it begins.
@@ -42,7 +70,7 @@ func checkXZStream(c *fileContent, end int64) (int64, error) {
 	unpadded := bytes.TrimRight(tail, "\x00")
 	footer := unpadded[max(0, len(unpadded)-xzHeader):]
 	le := binary.LittleEndian
-	if len(footer) < xzHeader || string(footer[10:]) != "YZ" || crc32.ChecksumIEEE(footer[4:10]) != le.Uint32(footer) {
+	if !isXZFooter(footer) {
 		return 0, io.ErrUnexpectedEOF
 	}
 	indexSize := (int64(le.Uint32(footer[4:])) + 1) * 4

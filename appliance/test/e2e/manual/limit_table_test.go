@@ -85,6 +85,8 @@ var limitTables = map[string][]limit{
 			"TestLimitOfTextSize"},
 		{"window of a file in xz or zstd", asSize, "appliance/service/transfer/diskfile.maxWindow",
 			"TestLimitOfWindow"},
+		{"trailer of a compressed file", asSize, "appliance/service/transfer/diskfile.maxTrailer",
+			"TestLimitOfTrailer"},
 		{"size of an unpacked file", asSize, "appliance/service/transfer/diskfile.maxUnpacked",
 			"TestLimitOfUnpackedSize"},
 	},
