@@ -36,7 +36,7 @@ func ParseDuration(text string) (time.Duration, error) {
 	sum := new(big.Rat)
 	for {
 		m := durationTerm.FindStringSubmatch(rest)
-		if m == nil || durationUnits[strings.ToLower(m[2])] == 0 {
+		if len(m) == 0 || durationUnits[strings.ToLower(m[2])] == 0 {
 			return 0, fmt.Errorf("%q is not a duration such as 30s, 10m, 2h or 7d", text)
 		}
 		if m[2] == "M" {

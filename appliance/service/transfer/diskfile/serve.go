@@ -31,7 +31,8 @@ type servedContent struct {
 // serveContent starts the server. The caller must call stop.
 func serveContent(c *fileContent) (*servedContent, error) {
 	s := &servedContent{content: c}
-	return s, s.serve(s)
+	err := s.serve(s)
+	return s, err
 }
 
 // serve starts the server for export, which is s or embeds s.
