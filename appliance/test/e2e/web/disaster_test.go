@@ -1,6 +1,7 @@
 package web
 
 import (
+	"errors"
 	"testing"
 
 	"lunar/appliance/test/lab/labtest"
@@ -16,8 +17,8 @@ func TestDisasterInTheConsole(t *testing.T) {
 	labtest.Check(t, south.node.Script(ctx, "image import "+file+" Volume1/db.img", "target create "+target,
 		"target map "+target+" Volume1/db.img"))
 	labtest.Check(t, south.node.ReplicateTo(ctx, north.node, "Volume1"))
-	south.node.Kill()
-	north.node.Kill()
+	labtest.Check(t, north.node.Script(ctx, "cluster init")) // which marks the disk as its own
+	labtest.Check(t, errors.Join(south.node.Stop(), north.node.Stop()))
 
 	north = installConsoleSite(ctx, l, b, "north2", north.disk)
 	north.clickButtons("Volumes", "Add with its data …", "Add")
