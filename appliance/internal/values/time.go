@@ -44,6 +44,9 @@ func ParseTime(text string, zone *time.Location) (Period, error) {
 	clock := m[2] + m[3]
 	colons := strings.Count(clock, ":")
 	p := Period{Length: []time.Duration{time.Hour, time.Minute, time.Second}[colons], Zoned: m[4] != ""}
+	if m[2] != "" && len(m[4]) == len("-15") && m[4][0] == '-' { // 14-15 is a time of day, as in a file name
+		return Period{}, invalid
+	}
 	if clock == "" {
 		if strings.HasPrefix(m[4], "-") { // in 2026-01-31-08:00, the end may be a time of day or an offset
 			return Period{}, invalid
@@ -76,7 +79,7 @@ func zoneOffset(name string, near time.Time) (int, bool) {
 	for _, layout := range []string{"Z07:00", "Z0700", "Z07"} {
 		if t, err := time.Parse(layout, name); err == nil {
 			_, offset := t.Zone()
-			return offset, max(offset, -offset) <= int(Day/time.Second)
+			return offset, -12*3600 <= offset && offset <= 14*3600
 		}
 	}
 	for _, shift := range []time.Duration{0, -Day, Day} {

@@ -7,9 +7,11 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
+	"lunar/appliance/internal/values"
 	"lunar/appliance/internal/words"
 	"lunar/appliance/node/operation"
 	"lunar/appliance/service/backup/archive"
@@ -251,7 +253,10 @@ func (c *folderCleanup) resolveNames() error {
 	}
 	for _, start := range c.order.Points {
 		var found []string
-		matches := archive.PointMatcher(start)
+		matches := func(name string) bool { return strings.HasPrefix(name, start) }
+		if period, err := values.ParseTime(start, time.UTC); err == nil && (period.Zoned || period.Length == time.Second) {
+			matches = archive.PointMatcher(start) // a vaguer time could delete another night's point
+		}
 		for _, p := range c.writer.Points {
 			if !p.Pending && matches(p.Name) {
 				found = append(found, p.Name)

@@ -9,7 +9,7 @@ import (
 )
 
 // partialDate matches the start of a date and time that may end anywhere, such as 2026-01 or 2026-01-31T22:3.
-var partialDate = regexp.MustCompile(`^(\d{4})-(\d\d)(?:-(\d\d)(?:[ T]((?:\d\d:?)*\d?)Z?)?)?$`)
+var partialDate = regexp.MustCompile(`^(\d{4})-(\d\d)(?:-(\d\d)(?:[ T]((?:\d\d:?)+\d?)Z?)?)?$`)
 
 // PointMatcher returns a test for the names of the points that given selects. given is the start of a name, or a
 // date or time, which is in UTC unless it has an offset.

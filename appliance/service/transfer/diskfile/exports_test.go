@@ -102,7 +102,7 @@ func TestDiskWithAnotherName(t *testing.T) {
 	}
 	r := saved(t, "vm.ovf", fileSet{"vm.ovf": ovfText("notes"), "notes": []byte("private")})
 	r.Format = Raw
-	expectRefusal(t, r, api.Refused, "not a disk image")
+	expectRefusal(t, r, api.Refused, "not an exported disk")
 }
 
 func TestExportersHabits(t *testing.T) {
@@ -143,7 +143,7 @@ func TestMistakesGetTheirAdvice(t *testing.T) {
 func TestZeroesNeedNoRoom(t *testing.T) {
 	const free = 1 << 20
 	thin := append(tinyDisk(), make([]byte, 2*free)...)
-	two := fileSet{"vm.ovf": ovfText("a.img", "b.img"), "a.img": thin, "b.img": thin}
+	two := fileSet{"vm.ovf": ovfText("disk1.img", "disk2.img"), "disk1.img": thin, "disk2.img": thin}
 	for name, files := range map[string]fileSet{
 		"d.img": {"d.img": thin}, "vm.ovf": two, "d.vhdx": encoded(t, thin, "d.vhdx", "vhdx -o block_size=2M"),
 		"full.img": {"full.img": bytes.Repeat([]byte{1}, 2*free)},

@@ -124,7 +124,7 @@ func TestOnlyOwnFiles(t *testing.T) {
 		text := descriptorText("vmfs", fmt.Sprintf(`RW 8 VMFS "%s"`, name))
 		expectRefusal(t, saved(t, "d.vmdk", other.with("d.vmdk", text)), api.Refused, "no file of its own")
 	}
-	expectRefusal(t, saved(t, "vm.ovf", other.with("vm.ovf", ovfText("vm2.img")).with("vm2.img", unlabeledDisk())),
+	expectRefusal(t, saved(t, "vm.ovf", other.with("vm.ovf", ovfText("vm2.img"))),
 		api.Refused, "neither its name nor a checksum")
 	expectDisk(t, saved(t, "vm.ovf", other.with("vm.ovf", ovfText("vm2.img")).withManifest()), disk)
 

@@ -153,6 +153,10 @@ func (p *ovfPackage) disks(ctx context.Context, text string) ([]*sourceDisk, err
 	return disks, nil
 }
 
+// exportedName matches the names that hypervisors give to exported disks. A downloaded OVF has the same owner as the
+// other VMs' disks in its folder, so for any other name the OVF must state the file's size.
+var exportedName = regexp.MustCompile(`(?i)^([0-9a-f-]{8,}|system|disk[-_]?\d+)(\.\w+)*$`)
+
 const bypassOVFHint = "copy it again; if the copy is complete, import the disk's own file, after `tar xf` for an OVA"
 
 func (p *ovfPackage) disk(ctx context.Context, d ovfDisk) (*sourceDisk, error) {
@@ -163,8 +167,8 @@ func (p *ovfPackage) disk(ctx context.Context, d ovfDisk) (*sourceDisk, error) {
 	}
 	belongs := p.mayRead(c.base, chunks)
 	unrelated := api.Errorf(api.Refused, "%s names %s, which has neither its name nor a checksum in a manifest, "+
-		"and is not a disk image of the same owner", p.ovf.name, c.base).WithHint(importAloneHint)
-	if !belongs && !sameOwner() {
+		"and is not an exported disk of the same owner", p.ovf.name, c.base).WithHint(importAloneHint)
+	if !belongs && (!sameOwner() || !exportedName.MatchString(c.base) && c.size != d.fileSize) {
 		return nil, unrelated
 	}
 	verified, err := p.verify(ctx, c, chunks)
@@ -272,6 +276,9 @@ func (p *ovfPackage) openFile(href string) (*fileContent, []*fileContent, error)
 // of another name may be another export's, so it counts only if it lists the OVF too.
 func (p *ovfPackage) mayRead(name string, chunks []*fileContent) bool {
 	rest, named := strings.CutPrefix(name, stem(p.ovf.base))
+	if !named {
+		rest, named = strings.CutPrefix(name, strings.ReplaceAll(stem(p.ovf.base), " ", "_"))
+	}
 	unlisted := func(c *fileContent) bool { return p.manifest[c.base] == nil }
 	listed := p.manifest[name] != nil || chunks != nil && !slices.ContainsFunc(chunks, unlisted)
 	return p.closed || named && strings.IndexAny(rest, "-_.") == 0 ||

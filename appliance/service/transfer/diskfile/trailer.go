@@ -118,7 +118,8 @@ func (j *importJob) acceptTrailer(unpacked *fileContent, z *compression, size in
 		return err
 	}
 	h := fileHead(head)
-	if j.Format != Raw && !h.looksRaw() && !h.isTar() {
+	wholeRaw := h.describeShortfall(0) != "" && h.describeShortfall(unpacked.size) == "" // its layout has a size
+	if !wholeRaw && !h.isTar() {
 		if signature, err := h.signature(unpacked.name); err != nil {
 			return err
 		} else if signature == nil {
