@@ -1,0 +1,87 @@
+package timeseries
+
+import "strings"
+
+// Query selects the steps that start in [From, Until). Times are in Unix seconds.
+type Query struct {
+	From   int64  `json:"from"`
+	Until  int64  `json:"until"`
+	Step   int64  `json:"step"`   // from StepFor
+	Chart  string `json:"chart"`  // the series that is returned step by step
+	Prefix string `json:"prefix"` // of the series that are summed
+}
+
+// Step is a part of a chart.
+type Step struct {
+	Counts Counts `json:"counts"`
+	// Seconds is the measured time. It exceeds the step if the clock was set back, so that rates stay true.
+	Seconds float64 `json:"seconds"`
+}
+
+// Result answers a Query.
+type Result struct {
+	Steps   map[int64]Step `json:"steps"` // by their start
+	Sums    Series         `json:"sums"`
+	Damaged bool           `json:"damaged"` // a part of the period could not be read
+}
+
+// Merge adds the result of another node, which has measured during the same time.
+func (r *Result) Merge(other Result) {
+	for start, s := range other.Steps {
+		r.addStep(start, max(0, s.Seconds-r.Steps[start].Seconds), s.Counts)
+	}
+	for name, c := range other.Sums {
+		r.Sums.Add(name, c)
+	}
+}
+
+func (r *Result) addStep(start int64, seconds float64, c Counts) {
+	s := r.Steps[start]
+	s.Counts.Add(c)
+	s.Seconds += seconds
+	r.Steps[start] = s
+}
+
+func (r *Result) addSum(q Query, name string, c Counts) {
+	if strings.HasPrefix(name, q.Prefix) && c != (Counts{}) {
+		r.Sums.Add(name, c)
+	}
+}
+
+func (r *Result) addSegment(q Query, c content) {
+	sums := make([]Counts, len(c.names))
+	for _, f := range c.frames {
+		var chart Counts
+		f.each(func(i int, v values) {
+			sums[i].Add(countsOf(v))
+			if c.names[i] == q.Chart {
+				chart = countsOf(v)
+			}
+		})
+		r.addStep(f.start, float64(f.seconds), chart)
+	}
+	for i, name := range c.names {
+		r.addSum(q, name, sums[i])
+	}
+}
+
+// Query reads the I/O history.
+func (s *Store) Query(q Query) Result {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	r := Result{Steps: map[int64]Step{}, Sums: Series{}}
+	for i := range s.tiers {
+		t := &s.tiers[i]
+		if t.step != q.Step {
+			continue
+		}
+		r.Damaged = t.log.scan(q.From, q.Until, func(c content) { r.addSegment(q, c) })
+		if t.pending != nil && t.start >= q.From && t.start < q.Until {
+			r.addStep(t.start, float64(t.seconds), t.pending[q.Chart])
+			for name, c := range t.pending {
+				r.addSum(q, name, c)
+			}
+		}
+	}
+	return r
+}
