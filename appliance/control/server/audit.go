@@ -15,24 +15,48 @@ import (
 )
 
 // auditedArguments are the only query parameters and body fields that reach the audit log, so that
-// a new field with a secret stays out of it.
+// a new field with a secret stays out of it. TestEveryArgumentHasAnAuditDecision lists the others. An entry is cut
+// at its end, so the arguments that change the meaning of a call come first.
 var auditedArguments = []string{
-	"force", "name", "volume", "image", "path", "from", "to", "device", "format", "size", "lun", "export", "snapshot", "node",
+	"dryRun", "dry_run", dryRunParameter, "checkOnly",
+	"force", "name", "volume", "image", "as", "point", "path",
+	"from", "to", "device", "format", "size", "lun", "export", "snapshot", "node",
 	"initiator", "address", "role", "seconds", "replace", "on", "remove", "volumes", "images", allowUnsigned,
 	"portals", "protocol", "all", "allowUnfenced",
 	"allow", "addresses", "iops", "bandwidth", "exempt", "powerOff",
+	"erase", "discard", "unplanned", "newIdentity", "confirm", "takeOver", "take_over", "insecure", "unencrypted",
+	"problem", "durationNs", "target", "site", "series", "points", "sources", "nodes", "count", "type", "server", "share",
+	"task", "when", "zone", "keep", "paused", "strict", "everyNs", "verifyEveryNs", "rate", "burst_ns", "level",
+	"full", "compress", "noCompress", "encrypt", "noHooks", "no_hooks", "readPercent", "read_percent", "backupExempt",
+	"as_of_point", "images_only", "skip_damaged", "since", "listen", "redirect", "allNodes", "kubernetes",
+	"thick", "growOnly", "exclusive", "alias", "mutual", "naa", "serial", "ifIdle", "file", "digest",
+	"defragment", "noCheck", "online", "trim", "unshare", "bytes", "metric", "liveMigration", "remoteOnly", "keepSecret",
+}
+
+// dryRunParameter counts by its presence in a query, whatever its value.
+const dryRunParameter = "dry-run"
+
+// auditedSwitches are the arguments for which false is an order, not a default.
+var auditedSwitches = []string{
+	"on", "paused", "strict", "backupExempt", "compress", "noCompress", "encrypt", "unencrypted", "noHooks",
 }
 
 // auditDetail lists a request's audited arguments.
 func auditDetail(query url.Values, body []byte) string {
 	fields := auditedFields(body)
+	if query.Has(dryRunParameter) {
+		query.Set(dryRunParameter, "true")
+	}
 	var out []string
 	for _, name := range auditedArguments {
 		for _, value := range []string{fields[name], query.Get(name)} {
 			if (name == "to" || name == "from") && strings.Contains(value, ":") {
 				value = "…" // the address of a repository may include credentials
 			}
-			if value != "" && value != "false" {
+			if name == "server" || name == "share" {
+				value = value[strings.LastIndex(value, "@")+1:] // without credentials
+			}
+			if value != "" && (value != "false" || slices.Contains(auditedSwitches, name)) {
 				out = append(out, fmt.Sprintf("%s=%.200s", name, value))
 			}
 		}
