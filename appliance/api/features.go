@@ -96,6 +96,13 @@ const (
 	// FeatureAutoDefragment means that a coordinator defragments images in the background, and SetAutoDefragment.
 	FeatureAutoDefragment = "auto-defragment"
 
+	// FeatureHistory means that a node records the history of I/O and capacity, and the routes that return it.
+	FeatureHistory = "history"
+	// FeatureAlertSilences means that a node sends no alerts for acknowledged and muted problems.
+	FeatureAlertSilences = "alert-silences"
+	// FeatureTOTP means that a node's console asks for TOTP codes.
+	FeatureTOTP = "totp"
+
 	// FeatureMachineManagement means that a node relays requests to its machine agent.
 	FeatureMachineManagement = "machine-management"
 
@@ -159,6 +166,9 @@ var abilities = map[string]string{
 	FeatureReplicaGuard:        "keep hosts from writing to both sites of a replica",
 	FeatureReplicaRecovery:     "pin, verify, adopt or relocate a replica",
 	FeatureBackupAccess:        "pin or map a restore point",
+	FeatureHistory:             "record the history of I/O and capacity",
+	FeatureAlertSilences:       "acknowledge or mute alerts",
+	FeatureTOTP:                "check TOTP codes",
 	FeatureMachineManagement:   "manage its machine",
 	FeatureSnapshotMeasure:     "measure snapshots on request",
 }

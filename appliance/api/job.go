@@ -33,6 +33,8 @@ type Job struct {
 	By    string    `json:"by,omitempty"`   // who asked for it
 	State JobState  `json:"state,omitempty"`
 	Ended time.Time `json:"ended,omitzero"`
+
+	Failure string `json:"failure,omitempty"` // in lists: the error's message, or only its code
 }
 
 // JobDetail is a job with its outcome.

@@ -18,6 +18,7 @@ type WebUser struct {
 	Name    string    `json:"name"`
 	Role    string    `json:"role"` // WebAdmin or WebReadOnly
 	Changed time.Time `json:"changed"`
+	TOTP    bool      `json:"totp,omitempty"` // a sign-in needs a code from an authenticator app
 }
 
 // AddWebUser makes a user.
@@ -84,4 +85,9 @@ func (c *webClient) SetWebPassword(ctx context.Context, name, password string) e
 // RemoveWebUser removes a user and ends their sessions.
 func (c *webClient) RemoveWebUser(ctx context.Context, name string) error {
 	return c.do(ctx, http.MethodDelete, "/v1/web/users/"+url.PathEscape(name), nil, nil)
+}
+
+// ResetWebTOTP turns off a user's two-factor authentication and ends their sessions.
+func (c *webClient) ResetWebTOTP(ctx context.Context, name string) error {
+	return c.do(ctx, http.MethodDelete, "/v1/web/users/"+url.PathEscape(name)+"/totp", nil, nil)
 }

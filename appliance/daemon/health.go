@@ -15,6 +15,7 @@ import (
 	"lunar/appliance/service/machines"
 	"lunar/appliance/service/problemkind"
 	"lunar/appliance/service/sanpaths"
+	"lunar/appliance/service/stats"
 	"lunar/datapath/protocol"
 )
 
@@ -36,6 +37,10 @@ func (d *Daemon) buildMonitors(p *nodeParts) {
 	p.hosts = hostpaths.NewService(hostpaths.Deps{
 		Node: node, History: d.hostHistory, Events: p.events, Peers: p.peers, Sessions: p.sessions,
 		Nodes: func(ctx context.Context) ([]api.Node, error) { return p.clusterOps.Nodes(ctx) },
+	})
+	p.history = stats.NewHistory(stats.HistoryDeps{
+		Node: node, Log: d.log, StateDir: d.config.StateDir, Tracing: d.tracing, Peers: p.peers, Exports: p.exports,
+		Volumes: func(ctx context.Context) ([]api.Volume, error) { return p.volumeOps.Volumes(ctx) },
 	})
 	p.expiry = expiry.NewMonitor(expiry.Deps{
 		Node: node, Interval: min(certificateInterval, time.Duration(d.config.Alerts.Delay)),
@@ -73,7 +78,8 @@ func (d *Daemon) problemSources() health.Sources {
 			p.sanPaths.Problems, p.expiry.NodeProblems, d.listenerProblems, d.fenceAgentProblems, d.extentMapProblems,
 			p.bounds.Problems, d.coordinatorProblems,
 		},
-		Backups: p.schedules.BackupProblems,
+		Forecast: p.history.Forecast,
+		Backups:  p.schedules.BackupProblems,
 		Cluster: []health.ClusterSource{
 			p.approver.Problems, p.replicas.Problems, p.moves.Problems,
 			p.hosts.Problems, p.expiry.ClusterProblems, d.olderNodeProblems, p.snapshots.Problems, p.rollout.Problems,
@@ -173,6 +179,8 @@ func (d *Daemon) startMonitors(ctx context.Context, checker *health.Checker) {
 	d.tasks.Go(func() { p.networkMonitor.Run(ctx) })
 	d.tasks.Go(func() { p.bounds.Run(ctx) })
 	d.tasks.Go(func() { p.expiry.Run(ctx) })
+	d.tasks.Go(func() { p.history.RecordIO(ctx) })
+	d.tasks.Go(func() { p.history.RecordCapacity(ctx) })
 	d.tasks.Go(func() { p.rollout.Run(ctx) })
 	d.tasks.Go(func() { d.hostHistory.Run(ctx, p.sessions.Local) })
 	d.tasks.Go(func() { p.sampler.Run(ctx, checker.ProblemSource().Problems) })

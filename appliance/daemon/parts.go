@@ -100,6 +100,7 @@ type nodeParts struct {
 	database   *clusterops.DatabaseMonitor
 	validator  *validate.Validator
 	profiler   *stats.Profiler
+	history    *stats.History
 	console    *webconsole.Service
 	webSetup   browserSetupBackend
 	notifier   *alerts.Service
@@ -338,8 +339,8 @@ func (d *Daemon) buildAdmin(p *nodeParts) {
 		Node: d.config.Node.Name, Log: d.log, DB: d.db, StateDir: d.config.StateDir,
 		Storage: d.config.Storage, Config: d.config.Web, Settings: webconsole.SettingsOf(d.config),
 		Changes: p.changes, Events: p.events, Volumes: p.volumes, Transfers: p.transfers,
-		ConvertSocket: os.Getenv(convertSocketEnv),
-		Profiler:      p.profiler, OIDC: d.config.OIDC, API: d.config.API, OneTime: d.webSetup,
+		ConvertSocket: os.Getenv(convertSocketEnv), Require: p.peers.Require,
+		Profiler: p.profiler, OIDC: d.config.OIDC, API: d.config.API, OneTime: d.webSetup,
 	})
 	p.collector = stats.NewCollector(stats.CollectorDeps{
 		Node: d.config.Node.Name, DB: d.db, Engine: d.engine, Front: d.front, Tracing: d.tracing,

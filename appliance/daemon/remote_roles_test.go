@@ -38,6 +38,7 @@ var whoMayCall = map[string]string{
 	"viewer operator admin": `GET status, GET history, GET top, GET nodes/*, GET heartbeats, GET schedules, GET schedules/*,
 		GET nodes/*/machine, GET cluster/update,
 		GET nodes/*/network,
+		GET history/io, GET history/capacity, GET alerts/silences,
 		GET nodes/*/san, GET fence-devices,
 		GET backup-ages, GET volumes/*/snapshot-space, GET sites, GET sites/*, GET replicas, GET replicas/*, GET hosts`,
 	"operator admin": `GET trace/io, POST backups, DELETE backups/*, POST volumes/*/snapshot-space,
@@ -59,6 +60,7 @@ var whoMayCall = map[string]string{
 		POST replicas, PATCH replicas/*, DELETE replicas/*, DELETE replicas/*/points/*, POST replicas/*/failover,
 		POST replicas/*/release, POST replicas/*/seed, DELETE replicas/*/points/*/pin,
 		DELETE hosts/*/lost-paths, DELETE nodes/*/lost-paths,
+		PUT alerts/silences, DELETE alerts/silences,
 		GET alerts/channels, DELETE alerts/channels/*, POST alerts/channels/*/test,
 		GET backup-destinations, DELETE backup-destinations/*, POST backup-destinations/*/test,
 		GET backup-points, POST backup-points, POST backup-points/restore, POST backup-points/restore-in-place,
@@ -73,6 +75,7 @@ var whoMayCall = map[string]string{
 		PUT nodes/*/fence-device, DELETE nodes/*/fence-device,
 		POST cluster/init, POST cluster/join, POST cluster/leave, POST cluster/token, GET cluster/save, DELETE nodes/*,
 		POST nodes/*/fence, POST nodes/*/fence/test, POST images/*/*/hook/test,
+		DELETE web/users/*/totp,
 		PUT web, POST web/users, PUT web/users/*/password, POST tokens, PUT alerts/channels/*, POST backup-points/delete,
 		POST backup-points/prune, POST backup-points/unpin, POST sites, POST site-tokens`,
 }

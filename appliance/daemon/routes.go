@@ -71,6 +71,7 @@ func (p *nodeParts) backends() server.Options {
 		SANPaths:        p.sanPaths,
 		Sites:           p.sites,
 		Traces:          p.profiler,
+		History:         p.history,
 		Web:             p.console,
 		BrowserSetup:    p.webSetup,
 		Alerts:          p.notifier,
@@ -111,6 +112,7 @@ func (p *nodeParts) peerRoutes() http.Handler {
 	p.rollout.RegisterPeerRoutes(mux)
 	p.repairs.RegisterPeerRoutes(mux)
 	p.profiler.RegisterPeerRoutes(mux)
+	p.history.RegisterPeerRoutes(mux)
 	p.validator.RegisterPeerRoutes(mux)
 	p.jobNodes.RegisterPeerRoutes(mux)
 	p.notifier.RegisterPeerRoutes(mux)

@@ -20,6 +20,7 @@ type WebUser struct {
 	Role    string    `json:"role"`
 	Hash    string    `json:"hash"` // of the password; package web makes and checks it
 	Changed time.Time `json:"changed"`
+	TOTP    *WebTOTP  `json:"totp,omitempty"`
 
 	Revision int64 `json:"-"` // changes with every update
 }
@@ -75,14 +76,11 @@ func (c *Catalog) AddWebUser(ctx context.Context, u WebUser) error {
 
 // SetWebUserHash changes an account's password hash. It returns ErrNotFound for an unknown name.
 func (c *Catalog) SetWebUserHash(ctx context.Context, name, hash string) error {
-	_, err := store.Update(ctx, c.kv, store.WebUserKeys+name, func(u *WebUser) ([]clientv3.Cmp, error) {
-		u.Hash, u.Changed = hash, time.Now().UTC()
-		return nil, nil
+	return c.UpdateWebUser(ctx, name, func(u *WebUser) error {
+		u.Hash = hash
+		u.Changed = time.Now().UTC()
+		return nil
 	})
-	if err != nil {
-		return fmt.Errorf("cluster: web user %s: %w", name, err)
-	}
-	return nil
 }
 
 // RemoveWebUser deletes an account. It returns ErrNotFound for an unknown name.

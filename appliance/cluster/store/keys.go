@@ -93,6 +93,7 @@ const (
 const (
 	RaisedAlertKeys  = Root + "alert/raised/"  // key → RaisedAlert
 	AlertChannelKeys = Root + "alert/channel/" // name → AlertChannel
+	SilenceKeys      = Root + "alert/silence/" // key or kind → Silence
 	AlertJournalKey  = Root + "alert/journal"  // what was sent, and by whom
 )
 

@@ -24,7 +24,11 @@ func (c alertCommands) command() *cobra.Command {
 	}
 	return noun("alert", "Where problems are reported: e-mail and webhooks", c.addCommand(),
 		c.verb("list", "List the channels; lunarctl status lists the problems", 0, c.list), test,
-		c.verb("remove NAME", "Remove a channel", 1, c.remove))
+		c.verb("remove NAME", "Remove a channel", 1, c.remove),
+		c.verb("problems", "List the current warnings and critical problems with their keys", 0, c.problems),
+		c.acknowledgeCommand(), c.muteCommand(),
+		c.verb("unmute KEY|KIND", "End a mute or an acknowledgement", 1, c.unmute),
+		c.verb("silences", "List the acknowledgements and mutes", 0, c.silences))
 }
 
 func (c alertCommands) addCommand() *cobra.Command {

@@ -141,6 +141,7 @@ func (c *cli) root() *cobra.Command {
 		tokenCommands{c}.command(),
 		profileCommands{c}.command(),
 		topCommands{c}.command(),
+		historyCommands{c}.command(),
 		logCommands{c}.command(),
 		versionCommands{c}.command(),
 	)

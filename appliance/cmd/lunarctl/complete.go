@@ -72,6 +72,9 @@ func (c shellCompleter) arguments() map[string][]candidateFunc {
 		"network set":     {c.networkNames},
 		"web user passwd": {c.webUserNames}, "web user remove": {c.webUserNames}, "web user add": {none},
 		"token create": {none}, "token revoke": {c.tokenNames}, "profile set": {profileNames}, "profile remove": {profileNames},
+		"history image": {image}, "history volume": {volume}, "history host": {c.hostNames},
+		"history capacity": {volume}, "web user reset-totp": {c.webUserNames},
+		"alert acknowledge": {c.problemKeys}, "alert mute": {c.problemKeys}, "alert unmute": {c.silencedProblems},
 		"alert add": {none}, "alert test": {c.alertChannelNames}, "alert remove": {c.alertChannelNames},
 		"backup destination add": {none, none}, "backup destination test": {c.destinationNames},
 		"backup destination remove": {c.destinationNames},
@@ -102,6 +105,8 @@ func (c shellCompleter) flagValues() map[string]candidateFunc {
 		"replica create site": c.siteNames, "replica create to": fixedWords(), "replica test point": c.replicaPoints,
 		"replica set site": c.siteNames, "replica set to": fixedWords(),
 		"replica failover point": c.replicaPoints, "replica delete point": c.replicaPoints,
+
+		"history image since": fixedWords(), "history volume since": fixedWords(), "history host since": fixedWords(),
 
 		"network set role":  fixedWords(api.RoleNone, api.RoleCluster, api.RoleClusterAndClient),
 		"token create role": fixedWords(api.TokenRoles()...),

@@ -76,6 +76,9 @@ func (c statusCommands) printStatus(s *api.Status) error {
 		if p.Advice != "" {
 			text += display.Sprintf("  %s\n", p.Advice)
 		}
+		if silence, ok := s.Silenced[p.Key]; ok {
+			text += display.Sprintf("  %s by %s\n", silenceState(silence), silence.By)
+		}
 		if _, err := fmt.Fprint(c.out, text); err != nil {
 			return err
 		}

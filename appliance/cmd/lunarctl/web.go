@@ -25,6 +25,7 @@ func (c webCommands) command() *cobra.Command {
 		return firstError(err, func() error { return c.printDone("%s is removed", args[0]) })
 	})
 	user := noun("user", "Who may sign in at the web console, on all nodes", c.addUserCommand(), passwd, remove,
+		c.verb("reset-totp NAME", "Turn off two-factor authentication for a user who lost the device", 1, c.resetTOTP),
 		c.verb("list", "List the users", 0, c.listUsers))
 	var address string
 	enable := c.verb("enable [--address HOST:PORT]", "Turn this node's console on, at once and for good", 0,
@@ -83,13 +84,19 @@ func (c webCommands) passwd(ctx context.Context, args []string) error {
 	})
 }
 
+func (c webCommands) resetTOTP(ctx context.Context, args []string) error {
+	return firstError(c.client.ResetWebTOTP(ctx, args[0]), func() error {
+		return c.printDone("%s can sign in with the password alone, and enroll a new device under Settings", args[0])
+	})
+}
+
 func (c webCommands) listUsers(ctx context.Context, _ []string) error {
 	users, err := c.client.WebUsers(ctx)
 	if err != nil {
 		return err
 	}
-	return printList(c.cli, users, "NAME ROLE CHANGED",
-		func(u *api.WebUser) []string { return []string{u.Name, u.Role, timeCell(u.Changed)} })
+	return printList(c.cli, users, "NAME ROLE CHANGED TOTP",
+		func(u *api.WebUser) []string { return []string{u.Name, u.Role, timeCell(u.Changed), yesOrNo(u.TOTP)} })
 }
 
 func (c webCommands) status(ctx context.Context, _ []string) error {

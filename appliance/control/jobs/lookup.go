@@ -34,7 +34,7 @@ func (svc *Service) ListJobs(ctx context.Context, all bool) ([]api.Job, error) {
 		jobs, _ := source.Jobs(ctx)
 		for i := range jobs {
 			if all || jobs[i].State == api.JobRunning {
-				byID[jobs[i].ID] = jobs[i].Job
+				byID[jobs[i].ID] = listed(ctx, &jobs[i])
 			}
 		}
 	}
@@ -67,7 +67,7 @@ func (svc *Service) addRecorded(ctx context.Context, byID map[string]api.Job) er
 		}
 		switch job, err := svc.resolve(ctx, &stored[i], asked); {
 		case err == nil:
-			byID[job.ID] = job.Job
+			byID[job.ID] = listed(ctx, &job)
 		case !errors.Is(err, store.ErrNotFound):
 			return err
 		}

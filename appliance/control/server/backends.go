@@ -166,6 +166,7 @@ type Web interface {
 	AddWebUser(ctx context.Context, r api.AddWebUser) (api.WebUser, error)
 	SetWebPassword(ctx context.Context, name, password string) error
 	RemoveWebUser(ctx context.Context, name string) error
+	ResetWebTOTP(ctx context.Context, name string) error
 	Console() Console
 }
 

@@ -23,6 +23,8 @@ type ClusterJobs interface {
 	// RunJob calls r.Work, unless the caller has sent r.Key before; first reports which. The work
 	// outlasts ctx. Without r.Async, the job has ended when RunJob returns no error.
 	RunJob(ctx context.Context, r JobRequest) (job api.JobDetail, first bool, err error)
+	// Track calls work, and keeps its outcome for the list of finished jobs if it has started a long operation.
+	Track(ctx context.Context, work func(context.Context) error) error
 }
 
 // JobRequest is a request whose outcome is to be kept.
@@ -92,7 +94,10 @@ func (s *Server) serveCall(rt *Route, w http.ResponseWriter, r *http.Request) er
 		return err
 	}
 	if job.Key == "" && !job.Async || isAttachedBackup(rt, sentBody(r)) {
-		return rt.serve(direct)
+		return s.o.ClusterJobs.Track(r.Context(), func(ctx context.Context) error {
+			direct.r = r.WithContext(ctx)
+			return rt.serve(direct)
+		})
 	}
 	inner := r.Clone(r.Context()) // guard has buffered a JSON body
 	if requestMedia(*rt) == "" {

@@ -47,7 +47,7 @@ type Response struct {
 func (s *Server) Routes() []Route {
 	o, images := &s.o, withForwards(s.o.Images, s.o.Moves)
 	return slices.Concat(
-		s.monitorRoutes(), s.jobRoutes(), traceRoutes(o.Traces),
+		s.monitorRoutes(), s.jobRoutes(), traceRoutes(o.Traces), historyRoutes(o.History),
 		volumeRoutes(o.Volumes), onlineRoutes(o.Lines),
 		imageRoutes(images), snapshotRoutes(images), transferRoutes(o.Transfers), backupRoutes(o.Backups),
 		s.backupPointRoutes(o.BackupPoints), destinationRoutes(o.Destinations), approvalRoutes(o.Approvals),
@@ -56,7 +56,7 @@ func (s *Server) Routes() []Route {
 		clusterRoutes(o.Cluster), nodeRoutes(o.Nodes), networkRoutes(o.Networks),
 		maintenanceRoutes(o.Diagnostics, o.Updates),
 		nodeNetworkRoutes(o.NodeNetworks),
-		alertRoutes(o.Alerts), capacityRoutes(o.Capacity), snapshotSpaceRoutes(o.SnapshotSpace),
+		s.alertRoutes(o.Alerts), capacityRoutes(o.Capacity), snapshotSpaceRoutes(o.SnapshotSpace),
 		snapshotFormatRoutes(o.SnapshotFormats), browserSetupRoutes(o.BrowserSetup),
 		sanRoutes(o.SAN), fenceDeviceRoutes(o.FenceDevices),
 		volumeDiskRoutes(o.VolumeDisks), siteRoutes(o.Sites), imageLimitRoutes(o.ImageLimits),
@@ -272,6 +272,7 @@ func webRoutes(b Web) []Route {
 		action2("PUT /v1/web/users/{user}/password", b.SetWebPassword, pathValue("user"), password).
 			socketOnly().console(api.WebAdmin),
 		action1("DELETE /v1/web/users/{user}", b.RemoveWebUser, pathValue("user")).token(admin).console(api.WebAdmin),
+		action1("DELETE /v1/web/users/{user}/totp", b.ResetWebTOTP, pathValue("user")).socketOnly(),
 		value0("GET /v1/disks", console.Disks).token(admin).console(api.WebAdmin),
 		value0("GET /v1/history", infallible(console.History)).token(viewer).console(api.WebReadOnly),
 		value0("GET /v1/settings", infallible(console.Settings)).token(admin).console(api.WebAdmin),

@@ -32,6 +32,7 @@ type Options struct {
 	Destinations   Destinations         // may be nil
 	Approvals      Approvals            // may be nil
 	Traces         Traces               // nil: I/O is not traced
+	History        History              // nil: no routes for it
 	Lines          Lines                // nil: no routes for online and offline
 	Web            Web                  // nil: no routes for the web console
 	BrowserSetup   BrowserSetup         // nil: no routes for it; needs Web

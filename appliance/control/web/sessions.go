@@ -25,6 +25,7 @@ type browserSession struct {
 	role    string
 	version string // User.Version at sign-in
 	csrf    string
+	totp    bool
 	begun   time.Time
 	used    time.Time // guarded by sessionStore.mu, as are the counts
 	calls   int
@@ -65,6 +66,7 @@ func (s *sessionStore) begin(u User) (id string, _ *browserSession) {
 	s.makeRoom(maxSessions, func(*browserSession) bool { return true })
 	id = randomToken()
 	session := &browserSession{user: u.Name, role: u.Role, version: u.Version, csrf: randomToken(), begun: now, used: now}
+	session.totp = u.TOTP
 	s.all[keyOf(id)] = session
 	return id, session
 }

@@ -25,11 +25,13 @@ type SessionInfo struct {
 	Node string `json:"node"`
 
 	External bool `json:"external"` // signed in by OpenID Connect
+	TOTP     bool `json:"totp"`     // signed in with a second factor
 }
 
 type signInRequest struct {
 	User     string `json:"user"`
 	Password string `json:"password"`
+	Code     string `json:"code,omitempty"` // TOTP
 }
 
 // cookieName returns the session cookie's name. With the prefix __Host-, browsers let neither
@@ -67,6 +69,13 @@ func (c *Console) signIn(w http.ResponseWriter, r *http.Request) {
 	}
 	asked := c.o.Now()
 	u, err := c.authenticate(r.Context(), in)
+	if err == nil && u.TOTP {
+		err = c.checkCode(r.Context(), u.Name, in.Code)
+	}
+	if errors.Is(err, errNoCode) { // the first half of a normal sign-in
+		c.refuseSignIn(w, err)
+		return
+	}
 	if err != nil {
 		c.failed.Add(1)
 		// Only an account's name is logged: a password may have been typed in place of a name.
@@ -118,6 +127,8 @@ func (c *Console) refuseSignIn(w http.ResponseWriter, err error) {
 	switch {
 	case errors.Is(err, errPassword):
 		c.refuse(w, http.StatusUnauthorized, api.Errorf(codeSignIn, "%v", err).WithHint("an administrator can set a new password"))
+	case api.CodeOf(err) == codeTOTP || api.CodeOf(err) == api.Refused:
+		c.refuseCode(w, http.StatusUnauthorized, err)
 	case errors.Is(err, errHashers):
 		c.refuseRateLimited(w, hasherWait)
 	default:
@@ -133,7 +144,7 @@ func (c *Console) refuseRateLimited(w http.ResponseWriter, wait time.Duration) {
 
 func (c *Console) sendSession(w http.ResponseWriter, s *browserSession) {
 	w.Header().Set("Content-Type", "application/json")
-	info := SessionInfo{User: s.user, Role: s.role, CSRF: s.csrf, Node: c.o.Node, External: s.external()}
+	info := SessionInfo{User: s.user, Role: s.role, CSRF: s.csrf, Node: c.o.Node, External: s.external(), TOTP: s.totp}
 	if err := json.NewEncoder(w).Encode(info); err != nil {
 		c.o.Log.Debug("web answer", "error", err)
 	}

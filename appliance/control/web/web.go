@@ -22,6 +22,7 @@ type User struct {
 	Role    string // api.WebAdmin or api.WebReadOnly
 	Hash    string // made by Hash
 	Version string // changes whenever the account changes
+	TOTP    bool   // a sign-in needs a code
 }
 
 // ErrNoUser means that no user has the name.
@@ -45,7 +46,8 @@ type Options struct {
 	Audit  func(api.AuditEntry) // optional
 	OIDC   *openid.Client       // nil: passwords only
 
-	OneTime OneTimePasswords // optional
+	OneTime       OneTimePasswords // optional
+	SecondFactors SecondFactors    // nil: users with TOTP cannot sign in
 }
 
 var errMissing = errors.New("web: API, Users, Node and Log are needed")
@@ -91,6 +93,7 @@ func New(o Options) (*Console, error) {
 	mux.HandleFunc("PUT /session/password", c.changePassword)
 	c.registerOIDC(mux)
 	c.registerOneTime(mux)
+	c.registerSecondFactor(mux)
 	for _, route := range allowedRoutes(o.Routes) {
 		method, path := splitPattern(route.pattern)
 		mux.HandleFunc(method+" "+apiPrefix+path, c.forward(route))

@@ -51,6 +51,13 @@ const TokenOwner = "token "
 
 type requestJobKey struct{}
 
+type firstJobKey struct{}
+
+// WithFirstJob returns a context that makes Start store the first job below it in first.
+func WithFirstJob(ctx context.Context, first *atomic.Pointer[Job]) context.Context {
+	return context.WithValue(ctx, firstJobKey{}, first)
+}
+
 // Start adds a job of total bytes, 0 if the size is unknown. The work must use the returned
 // context, which Cancel and End end. The caller must call End.
 //
@@ -65,6 +72,9 @@ func (l *JobList) Start(ctx context.Context, kind, object string, total int64) (
 		return ctx, job
 	}
 	job := l.add(api.Job{ID: store.NewID(), Kind: kind, Object: object, Total: total})
+	if first, ok := ctx.Value(firstJobKey{}).(*atomic.Pointer[Job]); ok {
+		first.CompareAndSwap(nil, job)
+	}
 	ctx = job.bind(ctx)
 	return ctx, job
 }

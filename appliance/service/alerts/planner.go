@@ -33,6 +33,7 @@ type deliveryPlanner struct {
 	present  map[string]time.Time        // by key: since when a problem is there
 	absent   map[string]time.Time        // by key: since when an active alert's problem is gone
 	attempts map[string]*channelAttempts // by the channel's ID
+	silences []api.Silence               // in effect for the next observation
 }
 
 // channelAttempts tracks the deliveries to one channel.
@@ -76,7 +77,7 @@ func (p *deliveryPlanner) interrupt() { p.present, p.absent = nil, nil }
 // worst first. Alerts whose keys have a prefix in unknown do not end.
 func (p *deliveryPlanner) observe(j *alertJournal, problems []api.Problem, unknown []string, now time.Time) {
 	present, absent := map[string]time.Time{}, map[string]time.Time{}
-	for _, problem := range bounded(j, grouped(problems)) {
+	for _, problem := range bounded(j, withoutSilenced(j, grouped(problems), p.silences)) {
 		since := cmp.Or(p.present[problem.Key], now)
 		present[problem.Key] = since
 		switch old, active := j.active(problem.Key); {

@@ -21,7 +21,8 @@ type clusterSender struct {
 	problems Source
 	planner  *deliveryPlanner
 	tasks    *sync.WaitGroup
-	pending  chan problemReport // nil unless a call to the Source is running
+	pending  chan problemReport  // nil unless a call to the Source is running
+	gone     map[int64]time.Time // by the revision of an acknowledgement: since when its problem is absent
 }
 
 // problemReport is the result of Source.Problems.
@@ -33,6 +34,9 @@ type problemReport struct {
 func (s *clusterSender) step(ctx context.Context, observe bool) []*deliveryAttempt {
 	s.deps.Registry.flush(ctx)
 	channels, err := s.store.Channels(ctx)
+	if observe && err == nil {
+		s.expireSilences(ctx, sync.OnceValue(func() problemReport { return s.assess(ctx) }))
+	}
 	var due []*deliveryAttempt
 	if err != nil || len(channels) == 0 {
 		s.planner.interrupt()
@@ -57,6 +61,7 @@ func (s *clusterSender) advance(ctx context.Context, channels []records.AlertCha
 	s.planner.update(j, channels)
 	if observe {
 		a := s.assess(ctx)
+		s.planner.silences, _ = s.Silences(ctx) // after a failure, an unwanted alert is better than a lost alert
 		s.planner.observe(j, a.problems, a.unknown, time.Now())
 	}
 	if after := j.trim(); !bytes.Equal(before, after) {

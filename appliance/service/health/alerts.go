@@ -77,3 +77,20 @@ func (p *ProblemSource) LocalProblems(ctx context.Context) []api.Problem {
 	a.nodeSources(p.checker.Sources.Node)
 	return a.Problems
 }
+
+// markSilenced notes the acknowledged and muted problems. The worst problem of a key decides, so it follows finish.
+func (a *statusBuilder) markSilenced(ctx context.Context, b Alerts) {
+	if b == nil || a.Health == api.HealthOK || slices.Contains(a.unknown, allKeys) {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, problemQueryLimit)
+	defer cancel()
+	silences, _ := b.Silences(ctx) // after a failure, no problem is marked
+	a.Silenced = map[string]api.Silence{}
+	for _, p := range slices.Backward(a.Problems) {
+		delete(a.Silenced, p.Key)
+		if i := slices.IndexFunc(silences, func(s api.Silence) bool { return s.Covers(p) }); i >= 0 {
+			a.Silenced[p.Key] = silences[i]
+		}
+	}
+}

@@ -31,6 +31,8 @@ type Checker struct {
 type Alerts interface {
 	// StoredProblems returns the problems that are recorded in the cluster database.
 	StoredProblems(ctx context.Context) ([]api.Problem, error)
+	// Silences returns the acknowledgements and mutes that are in effect.
+	Silences(ctx context.Context) ([]api.Silence, error)
 	// PeerProblems returns the result of LocalProblems on the other nodes.
 	PeerProblems(ctx context.Context) []api.Problem
 }

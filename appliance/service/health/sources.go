@@ -17,8 +17,9 @@ type ClusterSource func(context.Context) (problems []api.Problem, unknown []stri
 
 // Sources are the services that judge their own subject.
 type Sources struct {
-	Node    []NodeSource
-	Cluster []ClusterSource
+	Node     []NodeSource
+	Cluster  []ClusterSource
+	Forecast Forecast // may be nil
 	// Backups returns the problems with the backups of the images. It may be nil.
 	Backups func(ctx context.Context, images []api.Image) ([]api.Problem, error)
 }

@@ -41,6 +41,7 @@ func (c *Checker) Status(ctx context.Context) (api.Status, error) {
 		a.Snapshots = c.SnapshotSpaces(ctx, a.usable)
 	}
 	a.finish()
+	a.markSilenced(ctx, c.Alerts)
 	return a.Status, ctx.Err()
 }
 
@@ -69,6 +70,7 @@ func (c *Checker) listImages(ctx context.Context, a *statusBuilder) (all []api.I
 // assess collects what is cheap enough to be checked all the time.
 func (c *Checker) assess(ctx context.Context) *statusBuilder {
 	a := &statusBuilder{Status: api.Status{Node: c.Node, Time: time.Now().UTC(), JobsUnder: []api.Job{}}}
+	a.forecast = c.Sources.Forecast
 	a.cluster(c.Cluster(ctx))
 	a.nodes(c.Nodes(ctx))
 	a.keepProblemsOfAbsentNodes()
@@ -125,6 +127,8 @@ type statusBuilder struct {
 	usable  []string // names of the volumes whose I/O runs on this node
 	down    []string // names of the nodes that are not up
 	unknown []string // prefixes of the keys whose problems cannot be judged now
+
+	forecast Forecast // may be nil
 
 	volumeNames []string
 	online      []string // those of them that this node can use
@@ -220,6 +224,7 @@ func (a *statusBuilder) volumes(all []api.Volume, err error) {
 		}
 		a.volumeAccess(v)
 		a.volumeSpace(v)
+		a.volumeForecast(v)
 	}
 }
 

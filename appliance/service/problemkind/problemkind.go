@@ -111,3 +111,6 @@ func (k *Kind) UnknownIf(err error) []string {
 	}
 	return []string{k.KeyPrefix()}
 }
+
+// Known reports whether text is the name of a kind, or has the form of a kind's key.
+func Known(text string) bool { return kindOf(api.Problem{Kind: text, Key: text}) != nil }

@@ -129,6 +129,9 @@ var (
 	// A volume has less than 3% free space, and can grow on its LUN.
 	VolumeFullGrowable = define("volume-full-growable", "volume/{name}/space", critical, api.PageVolumes,
 		"{name}", useRoom+writesFail)
+	// At its recent rate of growth, a volume will be full within 14 days.
+	VolumeFilling = define("volume-filling", "volume/{name}/forecast", warning, api.PageVolumes,
+		"{name}", makeRoom)
 	// A LUN is larger than its file system.
 	VolumeGrowable = define("volume-growable", "volume/{name}/growable", notice, api.PageVolumes,
 		"{name}", useRoom)

@@ -57,6 +57,8 @@ var jsonArguments = map[string]string{
 	"node network servers": "x", "node network apply": "x x", "node network confirm": "x", "node network rollback": "x",
 	"node machine": "x", "node reboot": "x", "update status": "", "update cancel": "", "update resume": "",
 	"web status": "", "web user add": "x", "web user passwd": "x", "web user remove": "x", "web user list": "",
+	"history image": "", "history volume": "", "history host": "", "history capacity": "", "web user reset-totp": "x",
+	"alert problems": "", "alert acknowledge": "x", "alert mute": "x", "alert unmute": "x", "alert silences": "",
 	"alert add": "x --type slack", "alert list": "", "alert remove": "x", "alert test": "x",
 	"schedule create": "x trim x --when daily", "schedule delete": "x", "schedule list": "", "schedule pause": "x",
 	"schedule resume": "x", "schedule run": "x", "schedule set": "x --when daily", "schedule show": "x",

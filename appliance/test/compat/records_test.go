@@ -44,6 +44,11 @@ var fieldFeatures = map[string]string{
 	"schedule.unencrypted": api.FeatureDatabaseSchedules,
 	"schedule.cronRules":   api.FeatureCronRules,
 
+	"web-user.totp.sealed":   api.FeatureTOTP,
+	"web-user.totp.lastStep": api.FeatureTOTP,
+	"web-user.totp.failures": api.FeatureTOTP,
+	"web-user.totp.failed":   api.FeatureTOTP,
+
 	"target.nodes[]": api.FeatureTargetNodes,
 
 	"volume.damageFound":    api.FeatureAutoDefragment,

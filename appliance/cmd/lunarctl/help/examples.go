@@ -39,6 +39,17 @@ lunarctl site token main --allow Volume1 --address dr.example.org   # behind NAT
 lunarctl site set dr --address 203.0.113.7`,
 	"site remove": "lunarctl site remove dr",
 
+	"history image":    "lunarctl history image --since 9h --until 7h\nlunarctl history image Volume1/vm1.img",
+	"history volume":   "lunarctl history volume --since 30d",
+	"history host":     "lunarctl history host --by iops",
+	"history capacity": "lunarctl history capacity",
+
+	"alert problems":    "lunarctl alert problems",
+	"alert acknowledge": "lunarctl alert acknowledge volume/Volume1/space --comment ticket-4711",
+	"alert mute":        "lunarctl alert mute host-paths --for 4h",
+	"alert unmute":      "lunarctl alert unmute host-paths",
+	"alert silences":    "lunarctl alert silences",
+
 	"alert add": `lunarctl alert add chat --type slack <url.txt
 lunarctl alert add ops --type mail --smtp mail.example.org --from lunar@example.org --to ops@example.org --user lunar <password.txt`,
 	"alert list":   "lunarctl alert list",
@@ -257,6 +268,8 @@ lunarctl node san connect flash --protocol nvme-tcp --portal 192.0.2.60`,
 	"web user passwd": "lunarctl web user passwd ada",
 	"web user remove": "lunarctl web user remove ada",
 	"web user list":   "lunarctl web user list",
+
+	"web user reset-totp": "lunarctl web user reset-totp ada",
 
 	"system status": "lunarctl system status",
 	"system update": `lunarctl system update lunar-2.0.lunar --reboot

@@ -32,6 +32,9 @@ var operationTexts = map[string]struct{ id, text string }{
 	"GET /v1/token":          {"getOwnToken", "Describes the caller's token."},
 	"POST /v1/tokens":        {"createAPIToken", "Makes a token. Its secret is shown only in this answer."},
 
+	"GET /v1/history/io":      {"getIOHistory", "Returns the recorded I/O of images, volumes or hosts."},
+	"PUT /v1/alerts/silences": {"silenceAlert", "Acknowledges or mutes a problem."},
+
 	"GET /v1/sites/{name}": {"", "Describes a paired site, and tries the link in both directions."},
 	"POST /v1/site-tokens": {"", "Makes a token with which one other cluster can pair. It is shown only here."},
 	"POST /v1/sites":       {"", "Pairs with the cluster that has made the token. It can be repeated with that token."},
@@ -108,6 +111,14 @@ var parameterTexts = map[string]string{
 	"/v1/support-bundle ?node":           "only this node; default: all nodes",
 	"/v1/cluster/update ?allow-unsigned": "nodes without a trusted key accept any bundle; only through the node's socket",
 	"/v1/cluster/update ?dry-run":        "if present, only check the cluster and the first 128 KiB of the bundle",
+
+	"/v1/history/io ?kind":  "the kind of the objects; default: image",
+	"/v1/history/io ?name":  "only this image, volume or initiator; default: all",
+	"/v1/history/io ?span":  "the length of the period, at most 720h; default: 24h",
+	"/v1/history/io ?until": "the end of the period, as in RFC 3339; default: now",
+	"/v1/history/io ?order": "what the objects are sorted by; default: `waitShare`",
+
+	"/v1/alerts/silences ?problem": "required: the key or the kind",
 
 	"/v1/jobs ?all":                     "also the caller's jobs that have ended; for an administrator, everybody's",
 	"/v1/snapshots ?brief":              "measure nothing: all finished snapshots are `unmeasured`",

@@ -34,6 +34,7 @@ type serverBackends interface {
 	server.Moves
 	server.Approvals
 	server.Traces
+	server.History
 	server.Lines
 	server.Web
 	server.BrowserSetup

@@ -56,6 +56,7 @@ type Deps struct {
 	ConvertSocket string
 	Profiler      Profiler
 	OneTime       web.OneTimePasswords
+	Require       func(ctx context.Context, feature string) error
 }
 
 // Service runs the console. A fault of it never stops lunard: it is logged, reported by Web, and
@@ -77,6 +78,7 @@ type Service struct {
 	convertSocket string
 	profiler      Profiler
 	oneTime       web.OneTimePasswords
+	require       func(ctx context.Context, feature string) error
 	refused       atomic.Uint64
 
 	history history.Store
@@ -104,7 +106,7 @@ func NewService(d Deps) *Service {
 		config: d.Config, settings: d.Settings, changes: d.Changes, events: d.Events,
 		volumes: d.Volumes, transfers: d.Transfers, profiler: d.Profiler, oidc: d.OIDC,
 		convertSocket: d.ConvertSocket, oneTime: d.OneTime, apiMoves: make(chan apiMove),
-		api: d.API, switches: make(chan addressSwitch),
+		api: d.API, switches: make(chan addressSwitch), require: d.Require,
 	}
 	w.SetAPIAddress(d.API.Address)
 	w.address.Store(new(w.addressAtStart()))
@@ -139,7 +141,7 @@ func (w *Service) setError(err error) {
 func (w *Service) newSite(calls http.Handler, secure bool) (*web.Console, error) {
 	return web.New(web.Options{
 		API: calls, Routes: w.routes, Users: w, Secure: secure, Node: w.name, Log: w.log,
-		OIDC: openid.NewClient(w.oidc), Audit: w.events.Audit, OneTime: w.oneTime,
+		OIDC: openid.NewClient(w.oidc), Audit: w.events.Audit, OneTime: w.oneTime, SecondFactors: w,
 	})
 }
 
@@ -250,8 +252,9 @@ func (w *Service) WebUser(ctx context.Context, name string) (web.User, error) {
 	if errors.Is(err, store.ErrNotFound) {
 		return web.User{}, web.ErrNoUser
 	}
-	// After a join, a different account can have the same name and revision. Its salted hash differs.
-	return web.User{Name: u.Name, Role: u.Role, Hash: u.Hash, Version: strconv.FormatInt(u.Revision, 10) + u.Hash}, err
+	// The revision would not do as the version, because each TOTP code changes it.
+	version := strconv.FormatInt(u.Changed.UnixNano(), 10) + u.PasswordHash()
+	return web.User{Name: u.Name, Role: u.Role, Hash: u.PasswordHash(), Version: version, TOTP: u.HasTOTP()}, err
 }
 
 // WebUsers implements server.Web.
@@ -259,7 +262,7 @@ func (w *Service) WebUsers(ctx context.Context) ([]api.WebUser, error) {
 	all, err := w.db.WebUsers(ctx)
 	out := make([]api.WebUser, len(all))
 	for i := range all {
-		out[i] = api.WebUser{Name: all[i].Name, Role: all[i].Role, Changed: all[i].Changed}
+		out[i] = api.WebUser{Name: all[i].Name, Role: all[i].Role, Changed: all[i].Changed, TOTP: all[i].HasTOTP()}
 	}
 	return out, operation.APIError(err)
 }

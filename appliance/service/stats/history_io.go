@@ -1,0 +1,122 @@
+package stats
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/node/peers"
+	"lunar/appliance/service/stats/timeseries"
+)
+
+const ioHistoryCall peers.Route[timeseries.Query, nodeHistory] = "/node/v1/history/io"
+
+// nodeHistory is one node's contribution to an api.IOHistory.
+type nodeHistory struct {
+	timeseries.Result
+	Notes []string `json:"notes"`
+}
+
+func (h *History) localIO(q timeseries.Query) nodeHistory {
+	out := nodeHistory{Result: h.store().Query(q)}
+	if out.Damaged {
+		out.Notes = append(out.Notes, fmt.Sprintf("a history file of node %s is damaged, which leaves a gap", h.deps.Node))
+	}
+	if !h.deps.Tracing.commands.Enabled() {
+		out.Notes = append(out.Notes, fmt.Sprintf("node %s records no I/O: trace.commands is false", h.deps.Node))
+	}
+	if failure := h.failure.Load(); failure != nil {
+		out.Notes = append(out.Notes, *failure)
+	}
+	return out
+}
+
+// IOHistory implements server.History.
+func (h *History) IOHistory(ctx context.Context, q api.IOHistoryQuery) (api.IOHistory, error) {
+	now := time.Now().Truncate(time.Second).Add(time.Second)
+	out := api.IOHistory{Until: cmp.Or(q.Until, now).UTC(), Samples: []api.IOSample{}}
+	from := out.Until.Add(-q.Span)
+	out.Step = timeseries.StepFor(now.Sub(from))
+	out.From = from.Truncate(out.Step)
+	query := timeseries.Query{
+		From: out.From.Unix(), Until: out.Until.Unix(), Step: int64(out.Step.Seconds()), Prefix: SeriesName(q.Kind, ""),
+	}
+	if q.Name != "" {
+		query.Chart = SeriesName(q.Kind, q.Name)
+	}
+	all := h.clusterIO(ctx, query, &out)
+	var seconds float64
+	for _, start := range slices.Sorted(maps.Keys(all.Steps)) {
+		s := all.Steps[start]
+		seconds += s.Seconds
+		out.Samples = append(out.Samples, api.IOSample{Start: time.Unix(start, 0).UTC(), IOMeans: means(s.Counts, s.Seconds)})
+	}
+	objects := rankObjects(all.Sums, seconds, q)
+	out.Active = len(objects)
+	out.Objects = objects[:min(len(objects), q.Limit)]
+	return out, ctx.Err()
+}
+
+// clusterIO merges the results of all nodes, and notes in out what is missing.
+func (h *History) clusterIO(ctx context.Context, q timeseries.Query, out *api.IOHistory) timeseries.Result {
+	own := make(chan nodeHistory, 1)
+	go func() { own <- h.localIO(q) }()
+	others := ioHistoryCall.CallPresent(ctx, h.deps.Peers, historyTimeout, q)
+	all := <-own
+	out.Notes = all.Notes
+	for _, r := range others {
+		if r.Err != nil {
+			out.Silent = append(out.Silent, r.Peer.Name)
+			continue
+		}
+		all.Merge(r.Value.Result)
+		out.Notes = append(out.Notes, r.Value.Notes...)
+	}
+	for _, m := range h.deps.Peers.Absent() {
+		out.Silent = append(out.Silent, m.Name)
+	}
+	return all.Result
+}
+
+func means(c timeseries.Counts, seconds float64) api.IOMeans {
+	rate := func(i int) float32 { return float32(c[i] / max(1, seconds)) }
+	return api.IOMeans{
+		ReadIOPS: rate(timeseries.Reads), WriteIOPS: rate(timeseries.Writes),
+		ReadBytes: rate(timeseries.ReadBytes), WriteBytes: rate(timeseries.WriteBytes),
+		Latency: time.Duration(c.Latency()), PeakLatency: time.Duration(c[timeseries.Peak]),
+	}
+}
+
+func rankObjects(sums timeseries.Series, seconds float64, q api.IOHistoryQuery) []api.IOTotal {
+	var wait float64
+	for _, c := range sums {
+		wait += c[timeseries.Wait]
+	}
+	out := []api.IOTotal{}
+	for series, c := range sums {
+		if _, name, _ := strings.Cut(series, "/"); q.Name == "" || q.Name == name {
+			share := float32(c[timeseries.Wait] / max(1, wait))
+			out = append(out, api.IOTotal{Name: name, IOMeans: means(c, seconds), WaitShare: share})
+		}
+	}
+	weight := func(t api.IOTotal) float32 {
+		switch q.Order {
+		case api.ByIOPS:
+			return t.ReadIOPS + t.WriteIOPS
+		case api.ByBandwidth:
+			return t.ReadBytes + t.WriteBytes
+		case api.ByLatency:
+			return float32(t.PeakLatency)
+		}
+		return t.WaitShare
+	}
+	slices.SortFunc(out, func(a, b api.IOTotal) int {
+		return cmp.Or(cmp.Compare(weight(b), weight(a)), cmp.Compare(a.Name, b.Name))
+	})
+	return out
+}
