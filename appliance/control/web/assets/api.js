@@ -1,6 +1,6 @@
 // The calls of this node's control API, the session, and whether the node can be reached.
 
-export const session = { user: '', role: '', csrf: '', node: '' };
+export const session = { user: '', role: '', csrf: '', node: '', totp: false };
 export const admin = () => session.role === 'admin';
 
 // Refusal is an error response of the node: message gives the cause, hint the remedy.
@@ -192,8 +192,9 @@ const put = (url, blob, signal, sent) => new Promise((resolve, reject) => {
 });
 
 export function changePassword(current, password) {
-  const work = ask('PUT', '/session/password', { current, password }).then(read)
-    .then(() => signIn(session.user, password));
+  const changed = ask('PUT', '/session/password', { current, password }).then(read);
+  if (session.totp) return endingSession(changed, 'Your password is changed. Sign in again.');
+  const work = changed.then(() => signIn(session.user, password));
   renewal = work.catch(() => {}).then(() => { renewal = null; });
   return work;
 }
@@ -216,8 +217,10 @@ export const oneTimeState = async () => read(await ask('GET', '/session/one-time
 /** @type {(oneTime: string, user: string, password: string) => Promise<void>} */
 export const redeemOneTime = async (oneTime, user, password) => read(await ask('POST', '/session/one-time', { oneTime, user, password }));
 
-export async function signIn(user, password) {
-  Object.assign(session, await read(await ask('POST', '/session', { user, password })));
+export const totpCall = async (method, body) => read(await ask(method, '/session/totp', body));
+
+export async function signIn(user, password, code = '') {
+  Object.assign(session, await read(await ask('POST', '/session', { user, password, code: code || undefined })));
 }
 
 // signInOptions returns where a sign-in by OpenID Connect starts, and why the last one failed.

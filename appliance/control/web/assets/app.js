@@ -17,6 +17,7 @@ import { guide, nextStepLink, watchGuide } from './pages/guide.js';
 import { signInAgain } from './pages/reentry.js';
 import { detailPages, featurePages } from './pages/index.js';
 import { offerOneTime } from './pages/first-sign-in.js';
+import { codeField } from './pages/two-factor.js';
 
 const allPages = [
   { path: 'overview', name: 'Overview', key: 'o', icon: 'M4 4h6v9H4zM14 4h6v4h-6zM14 12h6v8h-6zM4 17h6v3H4z', show: overview.show },
@@ -143,23 +144,25 @@ function showSignIn(why) {
   const problems = h('div', { 'aria-live': 'assertive' }, why ? h('p', { class: 'notice' }, why) : null);
   const user = h('input', { id: 'user', name: 'user', autocomplete: 'username', required: true, autocapitalize: 'none', spellcheck: 'false' });
   const password = h('input', { id: 'password', name: 'password', type: 'password', autocomplete: 'current-password', required: true });
+  const code = codeField();
   const go = h('button', { class: 'button primary', type: 'submit' }, 'Sign in');
   const form = h('form', { class: 'signin', onsubmit: async (e) => {
     e.preventDefault();
     go.disabled = true;
     go.textContent = 'Signing in …';
     try {
-      await signIn(user.value.trim(), password.value);
+      await signIn(user.value.trim(), password.value, code.input.value);
       begin();
     } catch (err) {
       fill(problems, problem(err));
       password.select();
+      code.revealFor(err);
     } finally {
       go.disabled = false;
       go.textContent = 'Sign in';
     }
   } }, h('div', { class: 'mark' }, icon('M20 14.5A8.5 8.5 0 1 1 9.5 4a7 7 0 0 0 10.5 10.5z')), h('h1', {}, 'Lunar'), h('p', { class: 'about' }, 'Storage console'),
-  h('label', { for: 'user' }, 'Name'), user, h('label', { for: 'password' }, 'Password'), password, problems, go,
+  h('label', { for: 'user' }, 'Name'), user, h('label', { for: 'password' }, 'Password'), password, code.el, problems, go,
   h('button', { type: 'button', class: 'button quiet', onclick: () => offerOneTime(begin, true).catch((e) => fill(problems, problem(e))) }, 'Use a one-time password'),
   h('small', {}, 'Root can also add a user on a node: ', h('code', {}, 'lunarctl web user add NAME --role admin')));
   fill(document.body, h('main', { class: 'door' }, form));

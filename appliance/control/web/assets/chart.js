@@ -2,6 +2,11 @@
 import { h, fill, clock, when } from './ui.js';
 
 const W = 600, H = 150, bottom = 20, top = 10;
+const day = 864e5;
+const snapPixels = 12; // a click picks the highest sample within this distance
+
+// The distances between the labels of the time axis.
+const tickSteps = [1, 10, 30, 240, 2 * 1440, 7 * 1440].map((minutes) => minutes * 6e4);
 
 // nice is the next of 1, 2, 3, 4, 6, 8 × 10ⁿ that is not below x.
 function nice(x) {
@@ -19,7 +24,7 @@ function niceBytes(x) {
 
 // ticks are round local times within span before now.
 function ticks(now, span) {
-  const step = span > 3e5 ? span / 6 : 6e4;
+  const step = tickSteps.find((s) => span / s < 7) ?? span;
   const local = now - new Date(now).getTimezoneOffset() * 6e4;
   const out = [];
   for (let t = now - (local % step); t > now - span; t -= step) out.push(t);
@@ -27,9 +32,9 @@ function ticks(now, span) {
 }
 
 // Chart shows series [{name, class, of(sample)}] of samples {at, …}, at in ms. A line breaks where
-// samples are more than gap apart.
+// samples are more than gap apart. pick, if given, gets the time of a sample that the user clicks.
 export class Chart {
-  constructor({ title, series, format, floor, binary }) {
+  constructor({ title, series, format, floor, binary = false }, pick) {
     Object.assign(this, { title, series, format, floor, binary });
     this.svg = h('svg', { viewBox: `0 0 ${W} ${H}`, class: 'chart', role: 'img', preserveAspectRatio: 'none' });
     this.marks = h('div', { class: 'marks', 'aria-hidden': 'true' });
@@ -39,6 +44,24 @@ export class Chart {
     this.samples = [];
     this.plot.addEventListener('pointermove', (e) => this.point(e));
     this.plot.addEventListener('pointerleave', () => { this.at = null; this.draw(); });
+    if (pick) this.offerPicking(pick);
+  }
+  offerPicking(pick) {
+    const height = (s) => Math.max(...this.series.map((l) => l.of(s)));
+    const pickHighest = (samples) => samples.length && pick(samples.reduce((a, b) => (height(b) > height(a) ? b : a)).at);
+    this.plot.tabIndex = 0;
+    this.plot.role = 'button';
+    this.plot.ariaLabel = `Select the peak of ${this.title}`;
+    this.plot.addEventListener('keydown', (e) => e.key === 'Enter' && pickHighest(this.samples));
+    this.plot.addEventListener('click', (e) => {
+      this.point(e);
+      const reach = (this.span * snapPixels) / this.plot.clientWidth;
+      if (this.at) pickHighest([this.at, ...this.samples.filter((s) => Math.abs(s.at - this.at.at) <= reach)]);
+    });
+  }
+  select(at) {
+    this.selected = at;
+    this.draw();
   }
   point(e) {
     const r = this.plot.getBoundingClientRect();
@@ -64,9 +87,12 @@ export class Chart {
       shapes.push(h('line', { x1: 0, x2: W, y1: y(max * k), y2: y(max * k), class: 'grid' }));
       marks.push(mark('y', k ? this.format(max * k) : '0', 0, y(max * k)));
     }
-    for (const t of ticks(now, this.span)) marks.push(mark('x', clock(t).slice(0, 5), x(t), H - bottom / 2));
+    const label = (t) => (this.span > 2 * day ? when(t).slice(5, 10) : clock(t).slice(0, 5));
+    const picked = seen.find((s) => s.at === this.selected);
+    if (picked) shapes.push(h('line', { x1: x(picked.at), x2: x(picked.at), y1: top, y2: H - bottom, class: 'picked' }));
+    for (const t of ticks(now, this.span)) marks.push(mark('x', label(t), x(t), H - bottom / 2));
     for (const l of this.series) for (const run of this.runs(seen)) shapes.push(...line(run, l, x, y));
-    const shown = seen.find((s) => s.at === this.at?.at) ?? seen.at(-1);
+    const shown = seen.find((s) => s.at === this.at?.at) ?? picked ?? seen.at(-1);
     if (this.at && shown) shapes.push(h('line', { x1: x(shown.at), x2: x(shown.at), y1: top, y2: H - bottom, class: 'cross' }));
     fill(this.svg, shapes);
     fill(this.marks, marks);

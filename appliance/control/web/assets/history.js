@@ -1,19 +1,23 @@
 // Charts of the load that the node has recorded, with a choice of the time that they show.
 import { get, poll } from './api.js';
-import { h, fill, count, rate, nanos, tabs, problem } from './ui.js';
+import { h, fill, bytes, count, rate, nanos, tabs, problem } from './ui.js';
 import { Chart } from './chart.js';
 
 const minute = 60000, hour = 60 * minute;
 const spans = [[5 * minute, '5 minutes'], [hour, '1 hour'], [24 * hour, '24 hours']];
 const line = (name, style, field) => ({ name, class: style, of: (s) => s[field] });
 
-const kinds = {
+export const chartKinds = {
   iops: { title: 'IOPS', format: count, floor: 10,
     series: [line('read', 's1', 'readIOPS'), line('write', 's2', 'writeIOPS')] },
   throughput: { title: 'Throughput', format: rate, floor: 2048, binary: true,
     series: [line('read', 's1', 'readBytes'), line('write', 's2', 'writeBytes')] },
   latency: { title: 'Latency', format: nanos, floor: 1e5,
     series: [line('p50', 's1', 'p50Ns'), line('p99', 's3', 'p99Ns')] },
+  meanLatency: { title: 'Latency', format: nanos, floor: 1e5,
+    series: [line('worst minute', 's3', 'peakLatencyNs'), line('mean', 's1', 'latencyNs')] },
+  capacity: { title: 'Capacity, 30 days', format: bytes, floor: 2048, binary: true,
+    series: [line('used', 's1', 'used'), line('size', 's2', 'size')] },
   path: { title: 'IOPS by path', format: count, floor: 10,
     series: [line('direct', 's1', 'direct'), line('redirected', 's3', 'redirected')] },
 };
@@ -26,7 +30,7 @@ function fitting(history) {
 }
 
 export function historyCharts(names, signal) {
-  const charts = names.map((name) => new Chart(kinds[name]));
+  const charts = names.map((name) => new Chart(chartKinds[name]));
   const notes = h('div', {});
   let history = null;
   const draw = () => {

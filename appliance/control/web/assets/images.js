@@ -5,6 +5,8 @@ import {
 } from './ui.js';
 import { List, search, matches } from './list.js';
 import { withOvercommit } from './capacity.js';
+import { imageActions } from './pages/bulk.js';
+import { historyLink } from './pages/io-history.js';
 import { askBeforeForce } from './pages/force.js';
 import { editLimit, limitText, showLimits } from './pages/limits.js';
 import { gapsOfList } from './pages/partial.js';
@@ -28,6 +30,7 @@ export function show(main, signal) {
   const list = new List({
     label: 'images', key: nameOf, open: (i) => details(i, signal, again),
     empty: () => (all === null ? 'Reading …' : words.length || volume ? 'No image matches.' : 'There are no images yet.'),
+    actions: admin() && ((images) => imageActions(images.map(nameOf))),
     columns: [
       { name: 'Image', class: 'grow', cell: (i) => [h('span', { class: 'dim' }, `${i.volume}/`), h('strong', {}, i.path)] },
       { name: 'Size', class: 'num', cell: (i) => bytes(i.size) },
@@ -65,6 +68,7 @@ export function show(main, signal) {
     button('Limits …', () => showLimits(signal), { key: 'limits' }),
     admin() ? button('Upload …', () => uploadImage(volume).catch((e) => fill(notes, problem(e)))) : null,
     admin() ? button('New image …', () => create(volume, again).catch((e) => fill(notes, problem(e))), { kind: 'primary', key: 'new' }) : null), list.el);
+  if (list.selection) main.append(list.selection.bar);
   gaps.after(movesPanel(signal, again));
   draw();
   poll(agesEvery, signal, async () => { ages = await readAges(signal); draw(); }, (e) => { if (e) ages = null; });
@@ -104,6 +108,7 @@ function details(image, signal, again) {
     const head = h('div', {}), shots = h('div', {});
     const tell = (i) => refill(head, facts('Size', bytes(i.size), 'Occupies', bytes(i.allocated), 'Changed', when(i.modified), 'Last saved', lastSaved(i, ages),
       ...(i.extents ? ['Extents', i.extents.toLocaleString('en') + (i.crowded ? ', which slows it' : '')] : []),
+      'Performance', h('a', { href: historyLink({ name }) }, 'Show history'),
       'Limit', limitText(i.limit), 'Mapped as', i.mapped?.length ? i.mapped.map((m) => h('div', {}, `LUN ${m.lun} of ${m.target}`)) : 'not mapped'));
     tell(image); // show the list's data first, so that the buttons do not move
     const look = async () => {

@@ -1,5 +1,6 @@
 // A virtual list: only the visible rows are in the document.
 import { h, fill } from './ui.js';
+import { Selection } from './selection.js';
 
 const wide = matchMedia('(min-width: 720px)');
 const spare = 6; // rows beyond each edge
@@ -18,10 +19,12 @@ const spare = 6; // rows beyond each edge
 export class List {
   /**
    * @param {{label: string, columns: Column<T>[], key: (item: T) => string, open?: (item: T) => unknown,
-   *   empty: () => unknown}} options
+   *   empty: () => unknown, actions?: false | ((selected: T[]) => unknown)}} options with actions, rows can be
+   *   selected, and the caller shows selection.bar
    */
-  constructor({ label, columns, key, open, empty }) {
+  constructor({ label, columns, key, open, empty, actions }) {
     Object.assign(this, { columns, key, open, empty, items: [], active: null });
+    this.selection = actions ? new Selection(this, actions) : null;
     this.rows = h('div', { class: 'rows', role: 'rowgroup' });
     this.head = h('div', { class: 'head', role: 'row' }, columns.map((c) => h('span', { role: 'columnheader', class: c.class || '' }, c.name)));
     this.scroll = h('div', { class: 'scroll' }, this.rows);
@@ -37,6 +40,7 @@ export class List {
   show(items) {
     if (this.rows.matches(':active')) return; // the click would be lost
     this.items = items;
+    this.selection?.update();
     this.el.setAttribute('aria-rowcount', items.length + 1);
     this.draw();
   }
@@ -59,7 +63,8 @@ export class List {
   row(i, height) {
     const item = this.items[i];
     const el = h('div', { class: 'row', role: 'row', id: `r${this.hash(item)}`, 'data-i': i, 'aria-rowindex': i + 2 },
-      this.columns.map((c) => h('span', { role: 'gridcell', class: c.class || '' }, c.cell(item))));
+      this.columns.map((c, n) => h('span', { role: 'gridcell', class: c.class || '' },
+        n === 0 && this.selection?.checkbox(item), c.cell(item))));
     el.style.transform = `translateY(${i * height}px)`;
     el.style.height = `${height}px`;
     return el;
@@ -87,12 +92,13 @@ export class List {
     const to = { ArrowDown: i + 1, ArrowUp: i - 1, PageDown: i + page, PageUp: i - page, Home: 0, End: this.items.length - 1 }[e.key];
     if (to !== undefined) this.go(to);
     else if (e.key === 'Enter' && i >= 0 && this.open) this.open(this.items[i]);
+    else if (e.key === ' ' && i >= 0 && this.selection) this.selection.toggle(this.active, e.shiftKey);
     else return;
     e.preventDefault();
   }
   click(e) {
     const r = e.target.closest('.row');
-    if (!r || e.target.closest('button, a')) return;
+    if (!r || e.target.closest('button, a, input')) return;
     this.active = this.key(this.items[Number(r.dataset.i)]);
     this.mark();
     this.open?.(this.items[Number(r.dataset.i)]);

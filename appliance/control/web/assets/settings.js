@@ -1,6 +1,7 @@
 // One's own account, the console's users, and the configuration with which the node runs.
 import { get, change, changePassword, poll, admin, session, seg } from './api.js';
 import { h, fill, refill, when, facts, table, section, button, ask, newSecret, tabs, problem } from './ui.js';
+import { twoFactorButton } from './pages/two-factor.js';
 
 // theme returns the theme stored in this browser, after storing next if that is given.
 export function theme(next) {
@@ -35,12 +36,13 @@ function account() {
     act: async (v) => { await changePassword(v.current, v.password); return 'Your password is changed'; },
   });
   return section('Your account', !session.external && button('Change password …', own),
-    facts('Signed in as', `${session.user} (${session.role})`, 'Appearance', themes.el));
+    facts('Signed in as', `${session.user} (${session.role})`, 'Appearance', themes.el,
+      'Two-factor authentication', session.external ? null : twoFactorButton()));
 }
 
 const userPanel = (users) => section('Users', button('New user …', addUser, { key: 'new' }),
-  table('Users', ['User', 'Role', 'Changed', ''], users.map((u) => [
-    h('strong', {}, u.name), u.role, when(u.changed), u.name === session.user ? null : [
+  table('Users', ['User', 'Role', 'Two-factor', 'Changed', ''], users.map((u) => [
+    h('strong', {}, u.name), u.role, u.totp ? 'on' : 'off', when(u.changed), u.name === session.user ? null : [
       button('Set password …', () => setPassword(u), { key: `password ${u.name}` }),
       button('Remove …', () => removeUser(u), { kind: 'danger', key: `remove ${u.name}` })]]), 'Nobody has a password.'));
 

@@ -13,6 +13,7 @@ var pages = []struct{ path, shows string }{
 	{"events", "events, following"}, {"settings", "web.address"}, {"help", "Glossary"},
 	{"alerts", "New channel"}, {"tokens", "Fingerprint"}, {"audit", "entries, following"}, {"api", "/v1/images"},
 	{"snapshots", "Of deleted images"}, {"protection", "Last saved"}, {"replication", "No site is paired"},
+	{"history", "Click a peak"}, {"tasks", " task"},
 }
 
 // pointsDrawn is an expression: the samples in the first chart's first series.

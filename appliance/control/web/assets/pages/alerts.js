@@ -4,6 +4,7 @@ import { sentence } from '../prose.js';
 import { ask, button, fill, h, problem, refill, section, table, when } from '../ui.js';
 import { spaceWarning } from './access.js';
 import { rootCommand } from './command.js';
+import { silencesPanel } from './silences.js';
 
 /** @typedef {Schema<'AlertChannel'>} Channel */
 /** @typedef {Record<string, string>} Entered the fields of the form, by name */
@@ -41,7 +42,7 @@ const pathOf = (name) => `/alerts/channels/${seg(name)}`;
 function show(main, signal) {
   const notes = h('div', {});
   const channels = h('div', {}, h('p', { class: 'empty' }, 'Reading …'));
-  main.append(notes, h('div', { class: 'panels' }, channels, explanation()));
+  main.append(notes, h('div', { class: 'panels' }, channels, silencesPanel(signal), explanation()));
   const load = async () => refill(channels, channelsSection(await get('/alerts/channels', { signal })));
   poll(5000, signal, load, (e) => fill(notes, e && problem(e)));
 }

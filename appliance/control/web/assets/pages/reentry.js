@@ -1,6 +1,7 @@
 // Signing in again above an open form, so that its input stays.
 import { pausePolls, resume, session, signIn, signInOptions, sleep } from '../api.js';
 import { dialog, fill, h, problem } from '../ui.js';
+import { codeField } from './two-factor.js';
 
 const lookEvery = 2000; // ms, for a sign-in in another tab
 
@@ -37,6 +38,7 @@ function signInForm(user, close) {
   const problems = h('div', { 'aria-live': 'assertive' });
   const id = 'session-password';
   const password = h('input', { id, name: id, type: 'password', autocomplete: 'current-password', required: true });
+  const code = codeField();
   const go = h('button', { type: 'submit', class: 'button primary' }, 'Sign in');
   const buttons = h(
     'div',
@@ -50,7 +52,10 @@ function signInForm(user, close) {
   const onsubmit = async (/** @type {Event} */ event) => {
     event.preventDefault();
     go.disabled = true;
-    await signIn(user, password.value).then(close, (e) => fill(problems, problem(e)));
+    await signIn(user, password.value, code.input.value).then(close, (e) => {
+      fill(problems, problem(e));
+      code.revealFor(e);
+    });
     go.disabled = false;
   };
   return h(
@@ -58,6 +63,7 @@ function signInForm(user, close) {
     { onsubmit },
     h('p', { class: 'about' }, 'Your form keeps what you have entered. It is not sent until you send it.'),
     !byProvider && h('div', { class: 'field' }, h('label', { for: id }, `Password of ${user}`), password),
+    code.el,
     problems,
     buttons,
   );

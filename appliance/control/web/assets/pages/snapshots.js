@@ -2,6 +2,7 @@
 import { admin, get, poll, seg, volumePath } from '../api.js';
 import { List, matches, search } from '../list.js';
 import { button, bytes, dialog, facts, fill, h, parameter, problem, tabs, tallyOf, when } from '../ui.js';
+import { snapshotActions } from './bulk.js';
 import { gapsOfList } from './partial.js';
 import { bringBack, fullNameOf, imageOf, occupiedBy, originOf, snapshotButtons } from './snapshot-actions.js';
 
@@ -57,7 +58,15 @@ class SnapshotsView {
   constructor(signal) {
     this.signal = signal;
     const key = (/** @type {Row} */ r) => fullNameOf(r.s);
-    this.list = new List({ label: 'snapshots', columns, key, open: (r) => this.open(r), empty: () => this.whyEmpty() });
+    const actions = admin() && ((/** @type {Row[]} */ rows) => snapshotActions(rows.map((r) => r.s)));
+    this.list = new List({
+      label: 'snapshots',
+      columns,
+      key,
+      actions,
+      open: (r) => this.open(r),
+      empty: () => this.whyEmpty(),
+    });
     signal.addEventListener('abort', () => this.list.end());
   }
 
@@ -178,7 +187,7 @@ export const page = {
   show(main, signal) {
     const view = new SnapshotsView(signal);
     const notes = h('div', {});
-    main.append(view.tools(), notes, view.gaps, view.list.el);
+    main.append(view.tools(), notes, view.gaps, view.list.el, view.list.selection?.bar ?? '');
     view.draw();
     poll(
       15000,
