@@ -30,7 +30,9 @@ func TestHistoryOfACluster(t *testing.T) {
 		must(t, qemuIO(t, c.all[i].portal(), "", command))
 		c.all[i].restart()
 	}
-	names := map[api.HistoryKind]string{api.HistoryImage: "Volume1/", api.HistoryVolume: "Volume1", api.HistoryHost: "iqn."}
+	names := map[api.HistoryKind]string{
+		api.HistoryImage: "Volume1/", api.HistoryVolume: "Volume1", api.HistoryHost: "iqn.",
+	}
 	for kind, name := range names {
 		eventually.NoError(t, "the merged history", func() error {
 			h, err := c.all[2].client.IOHistory(t.Context(), api.IOHistoryQuery{Kind: kind})
@@ -39,7 +41,8 @@ func TestHistoryOfACluster(t *testing.T) {
 				return fmt.Errorf("%+v", h)
 			}
 			o := h.Objects[0]
-			if !strings.HasPrefix(o.Name, name) || math.Round(float64(o.WriteBytes/o.ReadBytes)) != 4 || o.Latency <= 0 {
+			ratio := math.Round(float64(o.WriteBytes / o.ReadBytes))
+			if !strings.HasPrefix(o.Name, name) || ratio != 4 || o.Latency <= 0 {
 				t.Errorf("%s: %+v", kind, o)
 			}
 			return nil
@@ -93,7 +96,8 @@ func TestMuteDelaysAnAlert(t *testing.T) {
 	b := newTestNode(t)
 	b.config.Alerts.Delay = config.Duration(time.Second)
 	client := b.start()
-	mute, err := client.SilenceAlert(t.Context(), api.SilenceAlert{Problem: "schedule-failed", Duration: 2 * time.Second})
+	mute, err := client.SilenceAlert(t.Context(),
+		api.SilenceAlert{Problem: "schedule-failed", Duration: 3 * time.Second})
 	must(t, err)
 	must(t, b.daemon.db.AlertStore().Raise(t.Context(),
 		records.RaisedAlert{Key: "schedule/a", Kind: "schedule-failed", Health: "warning"}))

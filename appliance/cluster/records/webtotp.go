@@ -15,7 +15,7 @@ import (
 //
 // Release 0.7 ignores the TOTP field, and would admit the user by password alone. Requiring the feature at enrollment
 // is not enough, because a node can be rolled back or join later. Such a node cannot parse a marked hash, and refuses
-// the sign-in. TestTOTP in package daemon checks the stored hash.
+// the sign-in. TestTOTPAfterARollback shows it with that release.
 const totpMark = "totp:"
 
 // WebTOTP is the second factor of an account.

@@ -46,7 +46,7 @@ func (c shellCompleter) arguments() map[string][]candidateFunc {
 		"snapshot diff": {snapshot, c.snapshotsOfImage}, "backup delete": {image}, "backup prune": {volume},
 		"backup begin": {volume}, "backup end": {volume}, "backup run": {volume}, "backup points": {volume}, "backup restore": {image},
 		"backup verify": {volume}, "backup exempt": {image},
-		"backup pin": {volume}, "backup unpin": {volume}, "backup map": {image},
+		"backup pin": {volume}, "backup unpin": {volume}, "backup map": {image}, "backup unmap": {none},
 		"target show": {target}, "target delete": {target}, "target map": {target, c.mappableNames}, "target unmap": {target, c.lunNumbers},
 		"target allow": {target, c.initiatorNames}, "target chap": {target}, "target offer": {target}, "target create": {none},
 		"image move": {image, c.volumePrefixes}, "image moves": {volume}, "volume drain": {volume},

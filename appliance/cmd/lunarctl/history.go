@@ -10,6 +10,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cmd/lunarctl/display"
+	"lunar/appliance/internal/values"
 )
 
 // historyCommands implements `lunarctl history`.
@@ -61,8 +62,8 @@ func setPeriod(q *api.IOHistoryQuery, since, until string) error {
 	}
 	q.Span = now.Sub(from)
 	if until != "" {
-		if q.Until, err = parseSince(until, now); err != nil {
-			return usagef("--until: %q is not a time such as 7h or \"2026-01-31 14:00\"", until)
+		if q.Until, err = values.ParsePast(until, now); err != nil {
+			return usagef("--until: %v", err)
 		}
 		q.Span = q.Until.Sub(from)
 	}

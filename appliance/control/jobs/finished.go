@@ -28,6 +28,8 @@ func (svc *Service) Track(ctx context.Context, work func(context.Context) error)
 	out.Object = clip(out.Object)
 	out.Ended = time.Now().UTC()
 	switch {
+	case err == nil && out.Kind == "image.create" && out.Ended.Sub(out.Since) < time.Second:
+		return nil // provisioning thousands of thin images must not wait for the database, or flood the list
 	case err == nil:
 		out.State = api.JobDone
 		out.Done = out.Total

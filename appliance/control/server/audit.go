@@ -25,12 +25,13 @@ var auditedArguments = []string{
 	"portals", "protocol", "all", "allowUnfenced",
 	"allow", "addresses", "iops", "bandwidth", "exempt", "powerOff",
 	"erase", "discard", "unplanned", "newIdentity", "confirm", "takeOver", "take_over", "insecure", "unencrypted",
-	"problem", "durationNs", "target", "site", "series", "points", "sources", "nodes", "count", "type", "server", "share",
+	"problem", "durationNs", "target", "site", "series", "points", "sources", "nodes", "count", "type",
 	"task", "when", "zone", "keep", "paused", "strict", "everyNs", "verifyEveryNs", "rate", "burst_ns", "level",
 	"full", "compress", "noCompress", "encrypt", "noHooks", "no_hooks", "readPercent", "read_percent", "backupExempt",
 	"as_of_point", "images_only", "skip_damaged", "since", "listen", "redirect", "allNodes", "kubernetes",
 	"thick", "growOnly", "exclusive", "alias", "mutual", "naa", "serial", "ifIdle", "file", "digest",
-	"defragment", "noCheck", "online", "trim", "unshare", "bytes", "metric", "liveMigration", "remoteOnly", "keepSecret",
+	"defragment", "noCheck", "online", "trim", "unshare", "bytes", "metric", "liveMigration",
+	"server", "share", "remoteOnly", "keepSecret",
 }
 
 // dryRunParameter counts by its presence in a query, whatever its value.

@@ -21,7 +21,8 @@ const maxSilenceText = 1024
 
 func silenceOf(r records.Silence) api.Silence {
 	return api.Silence{
-		Problem: r.Problem, Health: api.Health(r.Health), Until: r.Until, Comment: r.Comment, By: r.By, Created: r.Created,
+		Problem: r.Problem, Health: api.Health(r.Health), Until: r.Until,
+		Comment: r.Comment, By: r.By, Created: r.Created,
 	}
 }
 
@@ -95,7 +96,8 @@ func (s *Service) RemoveSilence(ctx context.Context, problem string) error {
 			WithHint("see `lunarctl alert silences`")
 	}
 	if err == nil {
-		s.deps.Events.Record(ctx, records.Event{Kind: "alert.unmute", Text: "alerts for " + problem + " are sent again"})
+		s.deps.Events.Record(ctx,
+			records.Event{Kind: "alert.unmute", Text: "alerts for " + problem + " are sent again"})
 	}
 	return operation.APIError(err)
 }

@@ -25,7 +25,8 @@ type nodeHistory struct {
 func (h *History) localIO(q timeseries.Query) nodeHistory {
 	out := nodeHistory{Result: h.store().Query(q)}
 	if out.Damaged {
-		out.Notes = append(out.Notes, fmt.Sprintf("a history file of node %s is damaged, which leaves a gap", h.deps.Node))
+		out.Notes = append(out.Notes,
+			fmt.Sprintf("a history file of node %s is damaged, which leaves a gap", h.deps.Node))
 	}
 	if !h.deps.Tracing.commands.Enabled() {
 		out.Notes = append(out.Notes, fmt.Sprintf("node %s records no I/O: trace.commands is false", h.deps.Node))
@@ -54,7 +55,8 @@ func (h *History) IOHistory(ctx context.Context, q api.IOHistoryQuery) (api.IOHi
 	for _, start := range slices.Sorted(maps.Keys(all.Steps)) {
 		s := all.Steps[start]
 		seconds += s.Seconds
-		out.Samples = append(out.Samples, api.IOSample{Start: time.Unix(start, 0).UTC(), IOMeans: means(s.Counts, s.Seconds)})
+		out.Samples = append(out.Samples,
+			api.IOSample{Start: time.Unix(start, 0).UTC(), IOMeans: means(s.Counts, s.Seconds)})
 	}
 	objects := rankObjects(all.Sums, seconds, q)
 	out.Active = len(objects)

@@ -44,7 +44,7 @@ var fieldFeatures = map[string]string{
 	"schedule.unencrypted": api.FeatureDatabaseSchedules,
 	"schedule.cronRules":   api.FeatureCronRules,
 
-	"web-user.totp.sealed":   api.FeatureTOTP,
+	"web-user.totp.sealed[]": api.FeatureTOTP,
 	"web-user.totp.lastStep": api.FeatureTOTP,
 	"web-user.totp.failures": api.FeatureTOTP,
 	"web-user.totp.failed":   api.FeatureTOTP,

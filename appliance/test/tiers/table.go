@@ -33,6 +33,7 @@ const (
 	chainFaults   = "datapath/coordinator:DiskErrorsAmongChains"
 	serviceFaults = "daemon:.*UnderDiskErrors"
 	chainServices = "daemon:.*OfChainsUnderDiskErrors"
+	monitoring    = "daemon:HistoryOfACluster|ForecastAndSilences|MuteDelaysAnAlert|TOTP"
 	hostPaths     = "daemon:HostPathsInCluster"
 	longManual    = "e2e/manual:Commands|LibraryInAnotherModule|FirstHour"
 	imageEnv      = "LUNAR_IMAGE=$ROOT/build/image/lunar-*.img"
@@ -59,7 +60,8 @@ var fixedParts = []Part{
 	{Name: "generated", Tier: Static, Seconds: 30, Make: "generated", About: "bpf datapath/wire/wirepb go.mod"},
 
 	{Name: "quick", Tier: Quick, Seconds: 600, Jobs: 8, Debian: "build bench link", Env: "GOGC=400",
-		Tests: "unit -" + slowDaemon + " -" + hostPaths + " e2e:CHAP|FileSystemThereAndBack|Discard|RestartKeepsExports"},
+		Tests: "unit -" + slowDaemon + " -" + hostPaths + " -" + monitoring +
+			" e2e:CHAP|FileSystemThereAndBack|Discard|RestartKeepsExports"},
 
 	{Name: "direct-fencing", Tier: Core, Seconds: 70, UserMode: true,
 		Tests: "unit -daemon -" + diskFaults + " -" + chainFaults},
@@ -105,10 +107,10 @@ var endToEndParts = []Part{
 	{Name: "e2e-move", Tier: Selected, Seconds: 90, Jobs: 4, Tests: "e2e/move e2e/limits e2e/replication",
 		Debian: "link",
 		About:  aboutMoves + " node/export node/throttle datapath/volume service/replica service/site"},
-	{Name: "e2e-operator", Tier: Selected, Seconds: 45, Jobs: 4, Debian: "guest",
-		Tests: "e2e/operator e2e/remote e2e/alerts e2e/conventions " + hostPaths,
+	{Name: "e2e-operator", Tier: Selected, Seconds: 55, Jobs: 4, Debian: "guest",
+		Tests: "e2e/operator e2e/remote e2e/alerts e2e/conventions " + hostPaths + " " + monitoring,
 		About: "api cmd control appliance/internal node/events node/operation service/alerts service/health " +
-			"service/expiry service/hostpaths service/machines service/sanpaths " +
+			"service/expiry service/hostpaths service/machines service/sanpaths service/stats " +
 			"service/fencedevices service/sanconnect service/problemkind service/volumeops"},
 	{Name: "e2e-upgrade", Tier: Selected, Seconds: 110, Jobs: 4, Tests: "e2e/upgrade", Needs: "releases",
 		About: "api cluster/records cluster/store node/peers datapath/wire"},
@@ -142,7 +144,7 @@ var endToEndParts = []Part{
 	{Name: "web-cluster", Tier: Selected, Suite: "web", Seconds: 200, Jobs: 2,
 		Tests:  "e2e/web:Console|DayTwo|Members|Replication|DisasterInTheConsole|ManyImagesAndPoints",
 		Debian: "web", Needs: "openid-provider", Env: webEnv, About: "control/web"},
-	{Name: "web-pages", Tier: Selected, Suite: "web", Seconds: 140, Jobs: 2, Tests: "e2e/web",
+	{Name: "web-pages", Tier: Selected, Suite: "web", Seconds: 175, Jobs: 2, Tests: "e2e/web",
 		Debian: "web", Needs: "openid-provider", Env: webEnv, About: "control/web e2e/web/provider service/rollout"},
 
 	{Name: "csi-node", Tier: Selected, Suite: "csi", Seconds: 110, Tests: "e2e/csi:Node", SkipSubtests: csiFaults,

@@ -143,7 +143,9 @@ type Store struct {
 // Open continues the history in dir, which need not exist. It skips whatever is damaged.
 func Open(dir string) *Store {
 	log := func(name string, period int64, files int, share int64) segmentLog {
-		return segmentLog{dir: filepath.Join(dir, name), period: period, maxFiles: files, maxBytes: MaxBytes / 32 * share}
+		return segmentLog{
+			dir: filepath.Join(dir, name), period: period, maxFiles: files, maxBytes: MaxBytes / 32 * share,
+		}
 	}
 	s := &Store{capacity: log("capacity", day, 33, 1), tiers: [3]tier{
 		{step: minute, log: log("1m", hour/2, 8, 4)},

@@ -59,7 +59,7 @@ function deleteImages(names) {
       title: `Delete ${plural(names.length, 'image')}`,
       verb: 'Delete',
       danger: true,
-      about: 'This cannot be undone. Mapped images and snapshots are kept.',
+      about: 'This cannot be undone. Mapped images are skipped. Snapshots are kept.',
       fields: [{ name: 'force', type: 'check', label: 'Also delete images that contain data' }],
     },
     names.map((name) => ({ name, run: ({ force }) => change('DELETE', `${imagePath(name)}?force=${force}`) })),

@@ -75,6 +75,8 @@ class HistoryView {
   pick(at) {
     this.picked = at ? { span: `${this.stepMs / 1000}s`, until: new Date(at + this.stepMs).toISOString() } : null;
     for (const chart of this.charts) chart.select(at);
+    if (at && this.list.getBoundingClientRect().top > innerHeight - 160)
+      this.list.querySelector('header')?.scrollIntoView({ block: 'center' });
     this.restart();
   }
 

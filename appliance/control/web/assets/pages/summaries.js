@@ -38,9 +38,7 @@ export function backupSummary(status, schedules) {
 export function replicationSummary(status) {
   const replicas = status.replicas ?? [];
   const current = replicas.filter((r) => r.newest && !r.paused && !r.problem && r.role !== 'stale').length;
-  const caption = replicas.length
-    ? `${current} of ${plural(replicas.length, 'replica')} working`
-    : 'no replica is listed';
+  const caption = replicas.length ? `${current} of ${plural(replicas.length, 'replica')} working` : 'no replicas';
   const calm = current === replicas.length ? ['OK', 'good'] : ['Incomplete', 'warn'];
   const [value, tone] = trouble(status, 'replication') ?? (replicas.length ? calm : ['None', '']);
   return [value, caption, tone];
