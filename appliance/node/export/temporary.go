@@ -131,7 +131,7 @@ type queuedRead struct {
 func (d *queuedDisk) Read(lane int, p []byte, off int64, done func(error)) {
 	n := int64(len(p))
 	var err error = unix.EBUSY
-	if waiting := d.table.temporaryBytes.Add(n) - n; waiting < int64(d.table.engine.Pool().Size())/temporaryPoolShare {
+	if waiting := d.table.temporaryBytes.Add(n) - n; waiting < d.table.engine.Pool().Size()/temporaryPoolShare {
 		err = d.enqueue(queuedRead{lane, p, off, done})
 	}
 	if err != nil {
