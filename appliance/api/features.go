@@ -88,6 +88,8 @@ const (
 	// FeatureTargetNodes means SetTargetNodes, and that a node offers a target only on Target.Nodes. Such a node
 	// also marks each new LUN in the database, which lets other nodes detect a conflict without reading all targets.
 	FeatureTargetNodes = "target-nodes"
+	// FeatureHostGroups means the routes of hosts and host groups, and that a node ends a removed member's sessions.
+	FeatureHostGroups = "host-groups"
 	// FeatureOnlineCheck means Repair.Online, and Estimate and Online of RepairResult.
 	FeatureOnlineCheck = "online-check"
 	// FeatureCopyBeforeWrite means that a node can coordinate a volume with copy-before-write snapshots, and
@@ -143,6 +145,7 @@ var abilities = map[string]string{
 	FeatureFencingChange:      "change the fencing of a volume in use",
 	FeatureFenceDevices:       "use the cluster's fence devices",
 	FeatureTargetNodes:        "offer a target on a subset of the nodes",
+	FeatureHostGroups:         "manage hosts and host groups",
 	FeatureOnlineCheck:        "check a volume online",
 	FeatureAllocationUnit:     "write in allocation units, or defragment shared blocks",
 	FeatureInstantSnapshots:   "finish a snapshot in the background",

@@ -52,6 +52,7 @@ type IOSample struct {
 // IOTotal is the I/O of one object during the whole period.
 type IOTotal struct {
 	Name string `json:"name"`
+	Host string `json:"host,omitempty"` // the defined host to which an initiator belongs
 	IOMeans
 	WaitShare float32 `json:"waitShare"` // its part of the time that all reads and writes took, from 0 to 1
 }

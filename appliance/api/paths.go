@@ -25,15 +25,24 @@ func (p DiskPaths) String() string {
 	return fmt.Sprintf("%d of %d", p.Working, p.Total)
 }
 
-// Hosts lists the hosts that are logged in to a target.
+// Hosts lists the defined hosts and host groups, and the other initiators that are logged in.
 type Hosts struct {
-	Hosts  []Host   `json:"hosts"`
-	Silent []string `json:"silent,omitempty"` // nodes that did not answer
+	Hosts  []Host      `json:"hosts"`
+	Groups []HostGroup `json:"groups"`
+	Silent []string    `json:"silent,omitempty"` // nodes that did not answer
+	Stale  bool        `json:"stale,omitempty"`  // the database did not answer, so definitions may be old or missing
 }
 
-// Host is an initiator name with its paths.
+// Host is a defined host, or an initiator that belongs to no host, with its paths.
 type Host struct {
-	Initiator string     `json:"initiator"`
+	Name       string     `json:"name,omitempty"` // empty: not defined
+	Initiators []string   `json:"initiators"`
+	Group      string     `json:"group,omitempty"`
+	Target     string     `json:"target,omitempty"` // exists once the host has had a disk of its own
+	CHAP       *CHAP      `json:"chap,omitempty"`   // for Target
+	Disks      []HostDisk `json:"disks,omitempty"`  // without the disks of its group
+
+	Initiator string     `json:"initiator"` // the first of Initiators
 	Alias     string     `json:"alias,omitempty"`
 	Sessions  int        `json:"sessions"`
 	Nodes     []string   `json:"nodes"` // on which it has a session
@@ -61,7 +70,7 @@ func (h *Host) LostPaths() (lost []HostPath) {
 	return lost
 }
 
-// Hosts lists the hosts of all nodes, ordered by initiator name.
+// Hosts lists the hosts and host groups, with their disks and their paths to all nodes.
 func (c *targetClient) Hosts(ctx context.Context) (Hosts, error) {
 	return call[Hosts](ctx, &c.requestSender, http.MethodGet, "/v1/hosts", nil)
 }

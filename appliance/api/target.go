@@ -26,6 +26,8 @@ type Target struct {
 	Created    time.Time `json:"created"`
 
 	Nodes []string `json:"nodes,omitempty"` // on which hosts are offered it; empty: all
+
+	ManagedBy string `json:"managedBy,omitempty"` // "host NAME" or "host-group NAME", which sets Allow and CHAP
 }
 
 // TargetNodes chooses the nodes on which hosts are offered a target. With neither field it is offered on all nodes.

@@ -36,11 +36,13 @@ func (d *Daemon) buildMonitors(p *nodeParts) {
 	})
 	p.hosts = hostpaths.NewService(hostpaths.Deps{
 		Node: node, History: d.hostHistory, Events: p.events, Peers: p.peers, Sessions: p.sessions,
+		Targets: p.targets, Directory: d.db.HostDirectory,
 		Nodes: func(ctx context.Context) ([]api.Node, error) { return p.clusterOps.Nodes(ctx) },
 	})
 	p.history = stats.NewHistory(stats.HistoryDeps{
 		Node: node, Log: d.log, StateDir: d.config.StateDir, Tracing: d.tracing, Peers: p.peers, Exports: p.exports,
-		Volumes: func(ctx context.Context) ([]api.Volume, error) { return p.volumeOps.Volumes(ctx) },
+		HostNames: p.hosts.Names,
+		Volumes:   func(ctx context.Context) ([]api.Volume, error) { return p.volumeOps.Volumes(ctx) },
 	})
 	p.expiry = expiry.NewMonitor(expiry.Deps{
 		Node: node, Interval: min(certificateInterval, time.Duration(d.config.Alerts.Delay)),

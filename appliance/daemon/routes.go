@@ -5,6 +5,7 @@ import (
 
 	"lunar/appliance/control/openapi"
 	"lunar/appliance/control/server"
+	"lunar/appliance/node/export"
 	"lunar/appliance/node/failover"
 	"lunar/appliance/node/networks"
 	"lunar/appliance/service/images"
@@ -68,6 +69,7 @@ func (p *nodeParts) backends() server.Options {
 		Replicas:        p.replicas,
 		Moves:           p.moves,
 		Hosts:           p.hosts,
+		HostAccess:      export.NewHostService(p.targets),
 		SANPaths:        p.sanPaths,
 		Sites:           p.sites,
 		Traces:          p.profiler,

@@ -153,6 +153,7 @@ func (mgr *Manager) checkEmpty(ctx context.Context) error {
 		"then join and add the volumes there"
 	for _, kept := range []struct{ kind, prefix, advice string }{
 		{"volume", store.VolumeKeys, eject}, {"target", store.TargetKeys, eject},
+		{"host list", store.HostsKey, "delete the host groups and hosts, then join and define them there"},
 		{"site", store.SiteKeys, "remove the sites (`lunarctl site remove`), then join and pair the cluster"},
 	} {
 		resp, err := mgr.KV.Etcd.Get(ctx, kept.prefix, countUnder()...)

@@ -32,6 +32,10 @@ func (c *Catalog) MergeTarget(
 		} else {
 			merged.Created = time.Now().UTC()
 		}
+		owner, err := c.followOwner(ctx, &merged)
+		if err != nil {
+			return false, err
+		}
 		r.Value = merged
 		op, err := r.PutOp()
 		if err != nil {
@@ -41,7 +45,7 @@ func (c *Catalog) MergeTarget(
 		if err != nil {
 			return false, err
 		}
-		return c.kv.Commit(ctx, append(guards,
+		return c.kv.Commit(ctx, append(slices.Concat(guards, owner),
 			r.Unchanged(), store.UnchangedSince(store.TargetKeys, revision), store.Present(store.VolumeKeys+volumeID),
 		), op, lunVersionOp())
 	})

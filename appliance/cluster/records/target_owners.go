@@ -47,9 +47,14 @@ func ownerOp(ctx context.Context, t *Target) (clientv3.Op, error) {
 }
 
 // WithTargetCheck returns a context under which UpdateTarget, DeleteTarget, Map and Unmap fail
-// unless check accepts the very record that they replace.
+// unless check accepts the very record that they replace. A check that ctx already has runs first.
 func WithTargetCheck(ctx context.Context, check func(*Target) error) context.Context {
-	return context.WithValue(ctx, targetCheckKey{}, check)
+	return context.WithValue(ctx, targetCheckKey{}, func(t *Target) error {
+		if err := checkTarget(ctx, t); err != nil {
+			return err
+		}
+		return check(t)
+	})
 }
 
 func checkTarget(ctx context.Context, t *Target) error {

@@ -119,6 +119,9 @@ type Target struct {
 	// The nodes on which hosts are offered it, sorted; empty: all. A name that is no member stands for another node.
 	// It needs the feature target-nodes.
 	Nodes []string `json:"nodes,omitempty"`
+
+	// The HostEntry that sets the access rules. Backups and replicas omit it. It needs the feature host-groups.
+	ManagedBy string `json:"managedBy,omitempty"`
 }
 
 // LUN maps a number to an image. NAA and Serial are the image's and never change here, so

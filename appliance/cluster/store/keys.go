@@ -77,6 +77,9 @@ const (
 	AckActiveKeys = AckLeaseKeys + "active/" // node → true; has the session's lease
 )
 
+// HostsKey holds records.HostDirectory.
+const HostsKey = Root + "hosts"
+
 // RolloutKey holds records.Rollout.
 const RolloutKey = Root + "rollout"
 

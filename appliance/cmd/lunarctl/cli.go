@@ -130,6 +130,7 @@ func (c *cli) root() *cobra.Command {
 		siteCommands{c}.command(),
 		targetCommands{c}.command(),
 		hostCommands{c}.command(),
+		hostGroupCommands{c}.command(),
 		sessionCommands{c}.command(),
 		jobCommands{c}.command(),
 		traceCommands{c}.command(),

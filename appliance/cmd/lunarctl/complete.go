@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -32,6 +33,7 @@ func fixedWords(words ...string) candidateFunc {
 // arguments returns, for each command, the completions of its positional arguments.
 func (c shellCompleter) arguments() map[string][]candidateFunc {
 	volume, image, snapshot, target, node := c.volumeNames, c.imageNames, c.snapshotNames, c.targetNames, c.nodeNames
+	host, group := c.hostNames, c.hostGroupNames
 	none, replica := fixedWords(), c.replicaNames
 	return map[string][]candidateFunc{
 		"volume show": {volume}, "volume rename": {volume, none}, "volume redirect": {volume, fixedWords("on", "off")},
@@ -50,6 +52,11 @@ func (c shellCompleter) arguments() map[string][]candidateFunc {
 		"target show": {target}, "target delete": {target}, "target map": {target, c.mappableNames}, "target unmap": {target, c.lunNumbers},
 		"target allow": {target, c.initiatorNames}, "target chap": {target}, "target offer": {target}, "target create": {none},
 		"image move": {image, c.volumePrefixes}, "image moves": {volume}, "volume drain": {volume},
+		"host create": {none}, "host set": {host}, "host chap": {host}, "host delete": {host},
+		"host map": {host, c.mappableNames}, "host unmap": {host, c.mappableNames}, "host instructions": {host},
+		"host-group create": {none}, "host-group show": {group}, "host-group set": {group}, "host-group chap": {group},
+		"host-group map": {group, c.mappableNames}, "host-group unmap": {group, c.mappableNames},
+		"host-group delete": {group}, "host-group instructions": {group},
 		"host show": {c.hostNames}, "host forget-paths": {c.hostNames}, "node forget-paths": {node},
 		"node san connect": {none}, "node san disconnect": {none},
 		"node fence-device set": {node}, "node fence-device test": {node}, "node fence-device remove": {node},
@@ -105,6 +112,9 @@ func (c shellCompleter) flagValues() map[string]candidateFunc {
 		"replica create site": c.siteNames, "replica create to": fixedWords(), "replica test point": c.replicaPoints,
 		"replica set site": c.siteNames, "replica set to": fixedWords(),
 		"replica failover point": c.replicaPoints, "replica delete point": c.replicaPoints,
+
+		"os": fixedWords(hostSystems...), "host-group create host": c.hostNames,
+		"host-group set add": c.hostNames, "host-group set remove": c.hostNames,
 
 		"history image since": fixedWords(), "history volume since": fixedWords(), "history host since": fixedWords(),
 
@@ -277,5 +287,10 @@ func namesOf[T any](values []T, err error) func(func(*T) string) ([]string, erro
 
 func (c shellCompleter) hostNames(ctx context.Context, _ []string) ([]string, error) {
 	all, err := c.client.Hosts(ctx)
-	return namesOf(all.Hosts, err)(func(h *api.Host) string { return h.Initiator })
+	return namesOf(all.Hosts, err)(func(h *api.Host) string { return cmp.Or(h.Name, h.Initiator) })
+}
+
+func (c shellCompleter) hostGroupNames(ctx context.Context, _ []string) ([]string, error) {
+	all, err := c.client.Hosts(ctx)
+	return namesOf(all.Groups, err)(func(g *api.HostGroup) string { return g.Name })
 }

@@ -25,7 +25,7 @@ func (c historyCommands) command() *cobra.Command {
 	}
 	return noun("history", "IOPS, throughput, latency and capacity of the last 30 days",
 		c.ioCommand(api.HistoryImage, "VOLUME/PATH"), c.ioCommand(api.HistoryVolume, "VOLUME"),
-		c.ioCommand(api.HistoryHost, "INITIATOR"), capacity)
+		c.ioCommand(api.HistoryHost, "NAME|INITIATOR"), capacity)
 }
 
 func (c historyCommands) ioCommand(kind api.HistoryKind, argument string) *cobra.Command {
@@ -93,7 +93,11 @@ func (c historyCommands) io(ctx context.Context, q api.IOHistoryQuery) error {
 			func(s *api.IOSample) []string { return meansRow(timeCell(s.Start), s.IOMeans) })
 	}
 	return printList(c.cli, h.Objects, strings.ToUpper(string(q.Kind))+columns+" SHARE", func(t *api.IOTotal) []string {
-		return append(meansRow(t.Name, t.IOMeans), fmt.Sprintf("%.0f%%", 100*t.WaitShare))
+		name := t.Name
+		if t.Host != "" {
+			name = t.Host + " (" + t.Name + ")"
+		}
+		return append(meansRow(name, t.IOMeans), fmt.Sprintf("%.0f%%", 100*t.WaitShare))
 	})
 }
 

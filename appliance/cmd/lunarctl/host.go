@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strconv"
@@ -16,44 +17,98 @@ import (
 type hostCommands struct{ *cli }
 
 func (c hostCommands) command() *cobra.Command {
-	return noun("host", "Initiators and their paths",
-		c.verb("list", "List the hosts that are logged in, and the nodes that they reach", 0, c.list),
-		c.verb("show INITIATOR", "Show the working and lost paths of a host", 1, c.show),
-		c.verb("forget-paths INITIATOR", "Stop expecting the paths that a host has lost", 1, c.forgetPaths))
+	shared := hostAccessCommands{
+		cli: c.cli, kind: "host", member: "initiator", disks: c.disks,
+		change: (*api.Client).ChangeHost, remove: (*api.Client).DeleteHost,
+		setCHAP: (*api.Client).SetHostCHAP, mapDisk: (*api.Client).MapToHost,
+	}
+	cmd := noun("host", "Hosts, their disks and their paths", c.createCommand(),
+		c.verb("list", "List the hosts, and other initiators that are logged in", 0, c.list),
+		c.verb("show NAME|INITIATOR", "Show the disks of a host, and its working and lost paths", 1, c.show),
+		c.verb("forget-paths NAME|INITIATOR", "Stop expecting the paths that a host has lost", 1, c.forgetPaths))
+	cmd.AddCommand(shared.verbs()...)
+	return cmd
 }
 
-func (c hostCommands) read(ctx context.Context) ([]api.Host, error) {
+func (c hostCommands) createCommand() *cobra.Command {
+	var r api.CreateHost
+	cmd := c.verb("create NAME --initiator IQN [--adopt TARGET]", "Define a host", 1,
+		func(ctx context.Context, args []string) error {
+			if len(r.Initiators) == 0 {
+				return usagef("--initiator is missing; on Linux, see /etc/iscsi/initiatorname.iscsi")
+			}
+			r.Name = args[0]
+			if err := c.client.CreateHost(ctx, r); err != nil {
+				return err
+			}
+			return c.printDone("host %s is defined", r.Name)
+		})
+	cmd.Flags().StringSliceVar(&r.Initiators, "initiator", nil, "initiator names, separated by commas")
+	cmd.Flags().StringVar(&r.Adopt, "adopt", "", adoptUsage)
+	return cmd
+}
+
+func (c *cli) readHosts(ctx context.Context) (api.Hosts, error) {
 	all, err := c.client.Hosts(ctx)
 	display.WarnSilentNodes(c.err, "the sessions", all.Silent)
-	return all.Hosts, err
+	if all.Stale {
+		c.notice("the cluster database does not answer: hosts and groups may be outdated or missing")
+	}
+	return all, err
 }
 
 func (c hostCommands) list(ctx context.Context, _ []string) error {
-	hosts, err := c.read(ctx)
-	if err != nil {
-		return err
-	}
-	return printList(c.cli, hosts, "INITIATOR SESSIONS NODES PATHS LOST", func(h *api.Host) []string {
+	all, err := c.readHosts(ctx)
+	return firstError(err, func() error { return c.printHosts(all) })
+}
+
+func (c *cli) printHosts(all api.Hosts) error {
+	return printList(c, all.Hosts, "HOST GROUP DISKS SESSIONS NODES PATHS LOST", func(h *api.Host) []string {
 		lost := len(h.LostPaths())
-		return []string{h.Initiator, strconv.Itoa(h.Sessions), strings.Join(h.Nodes, ","),
-			strconv.Itoa(len(h.Paths) - lost), strconv.Itoa(lost)}
+		disks := ""
+		if h.Name != "" {
+			disks = strconv.Itoa(len(h.Disks) + len(groupNamed(all, h.Group).Disks))
+		}
+		return []string{cmp.Or(h.Name, h.Initiator), h.Group, disks, strconv.Itoa(h.Sessions),
+			strings.Join(h.Nodes, ","), strconv.Itoa(len(h.Paths) - lost), strconv.Itoa(lost)}
 	})
 }
 
-func (c hostCommands) show(ctx context.Context, args []string) error {
-	hosts, err := c.read(ctx)
+// find returns a host and the disks of its group.
+func (c hostCommands) find(ctx context.Context, name string) (api.Host, []api.HostDisk, error) {
+	all, err := c.readHosts(ctx)
 	if err != nil {
-		return err
+		return api.Host{}, nil, err
 	}
-	i := slices.IndexFunc(hosts, func(h api.Host) bool { return strings.EqualFold(h.Initiator, args[0]) })
-	if i < 0 {
-		return api.Errorf(api.NotFound, "host %q is not logged in", args[0]).WithHint("`lunarctl host list` shows the hosts")
+	matches := func(other string) bool { return strings.EqualFold(other, name) }
+	for i := range all.Hosts {
+		if h := &all.Hosts[i]; matches(cmp.Or(h.Name, h.Initiator)) || slices.ContainsFunc(h.Initiators, matches) {
+			return *h, groupNamed(all, h.Group).Disks, nil
+		}
 	}
-	if c.json {
-		return c.printJSON(hosts[i])
+	return api.Host{}, nil, api.Errorf(api.NotFound, "host %q is not logged in and not defined", name).
+		WithHint("`lunarctl host list` shows the hosts")
+}
+
+func (c hostCommands) disks(ctx context.Context, name string) (own, shared []api.HostDisk, err error) {
+	h, shared, err := c.find(ctx, name)
+	return h.Disks, shared, err
+}
+
+func (c hostCommands) show(ctx context.Context, args []string) error {
+	h, shared, err := c.find(ctx, args[0])
+	if err != nil || c.json {
+		return firstError(err, func() error { return c.printJSON(h) })
+	}
+	if h.Name != "" {
+		err := c.printHostDetails(slices.Concat(h.Disks, shared), "Host", h.Name,
+			"Initiators", strings.Join(h.Initiators, ", "), "Group", h.Group, "CHAP for own disks", chapCell(h.CHAP))
+		if err != nil {
+			return err
+		}
 	}
 	const header = "NODE PORTAL ADDRESS SESSIONS LOST-SINCE LOST-TARGETS"
-	return printList(c.cli, hosts[i].Paths, header, func(p *api.HostPath) []string {
+	return printList(c.cli, h.Paths, header, func(p *api.HostPath) []string {
 		return []string{p.Node, p.Portal, p.Address, strconv.Itoa(p.Sessions), timeCell(p.LostSince),
 			strings.Join(p.LostTargets, ",")}
 	})

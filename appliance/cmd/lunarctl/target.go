@@ -80,6 +80,9 @@ func (c targetCommands) show(ctx context.Context, args []string) error {
 		allowed = cmp.Or(strings.Join(t.Allow, ", "), "nobody")
 	}
 	fields := []string{"Target", t.Name, "Wrong", t.Reason, "May log in", allowed, "CHAP", chap}
+	if t.ManagedBy != "" {
+		fields = append(fields, "Managed by", t.ManagedBy)
+	}
 	if len(t.Nodes) > 0 {
 		fields = append(fields, "Offered on", strings.Join(t.Nodes, ", "))
 	}
@@ -170,10 +173,26 @@ func (c targetCommands) deleteCommand() *cobra.Command {
 }
 
 func (c targetCommands) mapCommand() *cobra.Command {
+	const short = "Export an image as a LUN, of a snapshot a read-only one"
+	return c.mapVerb("IQN", short, func(ctx context.Context, name string, r api.Map) error {
+		lun, err := c.client.Map(ctx, name, r)
+		if err != nil {
+			return err
+		}
+		note := ""
+		if lun.ReadOnly {
+			note = ", read-only"
+		}
+		return c.printOne(lun, "%s: LUN %d is %s%s, naa.%s", name, lun.Number, lun.Image, note, lun.NAA)
+	})
+}
+
+// mapVerb returns the verb map of a target, a host or a host group.
+func (c *cli) mapVerb(argument, short string, run func(context.Context, string, api.Map) error) *cobra.Command {
 	var number int
 	var r api.Map
-	cmd := c.verb("map IQN VOLUME/PATH[@SNAPSHOT] [--lun N] [--naa NAA] [--serial S]",
-		"Export an image as a LUN, of a snapshot a read-only one", 2, func(ctx context.Context, args []string) error {
+	cmd := c.verb("map "+argument+" VOLUME/PATH[@SNAPSHOT] [--lun N] [--naa NAA] [--serial S]",
+		short, 2, func(ctx context.Context, args []string) error {
 			r.Image = args[1]
 			if number != -1 {
 				if number < 0 || number > 65535 {
@@ -182,21 +201,13 @@ func (c targetCommands) mapCommand() *cobra.Command {
 				lun := uint16(number)
 				r.LUN = &lun
 			}
-			lun, err := c.client.Map(ctx, args[0], r)
-			if err != nil {
-				return err
-			}
-			note := ""
-			if lun.ReadOnly {
-				note = ", read-only"
-			}
-			return c.printOne(lun, "%s: LUN %d is %s%s, naa.%s", args[0], lun.Number, lun.Image, note, lun.NAA)
+			return run(ctx, args[0], r)
 		})
 	cmd.Flags().IntVar(&number, "lun", -1, "number (default: the lowest free one)")
 	cmd.Flags().Lookup("lun").DefValue = "0" // so that the help shows no -1
 	cmd.Flags().StringVar(&r.NAA, "naa", "", "the disk's worldwide name, in hex; \"new\" makes a new one and a new serial number")
 	cmd.Flags().StringVar(&r.Serial, "serial", "", "the disk's serial number, up to 36 characters")
-	cmd.Long = "Export an image as a LUN, of a snapshot a read-only one.\n\n" +
+	cmd.Long = short + ".\n\n" +
 		"Hosts know a disk by its NAA and serial number. An image gets both when it is first mapped, and keeps them through\n" +
 		"unmap, rename, resize, revert and eject; clones and imports get their own. --naa and --serial set them, as for a\n" +
 		"disk that comes from another array."
@@ -241,8 +252,16 @@ func (c targetCommands) allowCommand() *cobra.Command {
 }
 
 func (c targetCommands) chapCommand() *cobra.Command {
+	return c.chapVerb("IQN", (*api.Client).SetCHAP)
+}
+
+// chapVerb returns the verb chap of a target, a host or a host group.
+func (c *cli) chapVerb(
+	argument string, set func(*api.Client, context.Context, string, api.SetCHAP) error,
+) *cobra.Command {
 	var r api.SetCHAP
-	cmd := c.verb("chap IQN --user U [--mutual] | --remove", "Set CHAP credentials; the secret comes on standard input", 1,
+	cmd := c.verb("chap "+argument+" --user U [--mutual] | --remove",
+		"Set CHAP credentials; the secret comes on standard input", 1,
 		func(ctx context.Context, args []string) (err error) {
 			if r.Remove == (r.User != "") {
 				return usagef("give either --user or --remove")
@@ -252,7 +271,7 @@ func (c targetCommands) chapCommand() *cobra.Command {
 					return err
 				}
 			}
-			if err := c.client.SetCHAP(ctx, args[0], r); err != nil {
+			if err := set(c.client, ctx, args[0], r); err != nil {
 				return err
 			}
 			if r.Remove {

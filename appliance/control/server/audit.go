@@ -32,6 +32,7 @@ var auditedArguments = []string{
 	"thick", "growOnly", "exclusive", "alias", "mutual", "naa", "serial", "ifIdle", "file", "digest",
 	"defragment", "noCheck", "online", "trim", "unshare", "bytes", "metric", "liveMigration",
 	"server", "share", "remoteOnly", "keepSecret",
+	"initiators", "hosts", "newHosts", "add", "adopt",
 }
 
 // dryRunParameter counts by its presence in a query, whatever its value.
@@ -89,7 +90,7 @@ func auditedFields(body []byte) map[string]string {
 	return fields
 }
 
-// plainValue formats a JSON scalar or a list of them.
+// plainValue formats a JSON scalar or a list of them. An object in a list appears by its name.
 func plainValue(value any) (string, bool) {
 	switch v := value.(type) {
 	case string, bool, json.Number:
@@ -98,6 +99,9 @@ func plainValue(value any) (string, bool) {
 		items := make([]string, len(v))
 		for i := range v {
 			items[i], _ = v[i].(string)
+			if object, ok := v[i].(map[string]any); ok {
+				items[i], _ = object["name"].(string)
+			}
 		}
 		return strings.Join(items, ","), true
 	}

@@ -61,6 +61,7 @@ func TestAuditSaysWhatWasDone(t *testing.T) {
 	for body, want := range map[string]string{
 		`{"image":"V1/web.img","as":"V2/web.img","point":"p"}`: "image=V1/web.img as=V2/web.img point=p",
 		`{"image":"V1/a","to":"V2","dryRun":true}`:             "dryRun=true image=V1/a to=V2",
+		`{"hosts":["a"],"newHosts":[{"name":"b"}]}`:            "hosts=a newHosts=b",
 		`{"paused":false,"force":false}`:                       "paused=false",
 		`{"server":"https://me:secret@s3.example"}`:            "server=s3.example",
 	} {

@@ -9,7 +9,8 @@ import (
 // Hosts lists the hosts with their paths.
 type Hosts interface {
 	Hosts(ctx context.Context) (api.Hosts, error)
-	ForgetHostPaths(ctx context.Context, initiator string) error
+	ForgetHostPaths(ctx context.Context, name string) error
+	ConnectionGuides(ctx context.Context, target, portals string) ([]api.ConnectionGuide, error)
 }
 
 // SANPaths resets the number of SAN paths that a node expects.
@@ -23,6 +24,8 @@ func pathRoutes(hosts Hosts, san SANPaths) []Route {
 	}
 	return []Route{
 		value0("GET /v1/hosts", hosts.Hosts).token(viewer).console(api.WebReadOnly),
+		value2("GET /v1/connection-guides", hosts.ConnectionGuides, queryValue("target"), queryValue("portals")).
+			token(viewer).console(api.WebReadOnly),
 		action1("DELETE /v1/hosts/{name}/lost-paths", hosts.ForgetHostPaths, nameArg).token(admin).console(api.WebAdmin),
 		action1("DELETE /v1/nodes/{node}/lost-paths", san.ForgetSANPaths, nodeArg).token(admin).console(api.WebAdmin),
 	}

@@ -56,6 +56,7 @@ type Options struct {
 	Updates        Updates              // needed with Diagnostics
 	Sites          Sites                // nil: no routes for them
 	Hosts          Hosts                // nil: no routes for paths
+	HostAccess     HostAccess           // nil: no routes that change hosts
 	SANPaths       SANPaths             // needed with Hosts
 	Stats          func() metrics.Stats // for the metrics; called at each scrape
 	Description    string               // of the API: OpenAPI in JSON

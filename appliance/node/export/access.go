@@ -23,7 +23,7 @@ func mutualSealLabel(target, user string) string { return "mutual " + target + "
 func (svc *Service) Allow(ctx context.Context, name, initiator string) error {
 	initiator = strings.ToLower(initiator)
 	if initiator == api.AllInitiators {
-		return svc.changeAccess(ctx, name, "target.allow", "every initiator may log in", func(t *records.Target) error {
+		return svc.changeAdmission(ctx, name, "target.allow", "every initiator may log in", func(t *records.Target) error {
 			t.Allow, t.Hosts, t.Restricted = nil, nil, false
 			return nil
 		})
@@ -31,7 +31,7 @@ func (svc *Service) Allow(ctx context.Context, name, initiator string) error {
 	if err := iscsi.ValidName(initiator); err != nil {
 		return operation.APIError(err)
 	}
-	return svc.changeAccess(ctx, name, "target.allow", initiator+" may log in", func(t *records.Target) error {
+	return svc.changeAdmission(ctx, name, "target.allow", initiator+" may log in", func(t *records.Target) error {
 		t.Restricted = true
 		if i, found := slices.BinarySearch(t.Allow, initiator); !found {
 			t.Allow = slices.Insert(t.Allow, i, initiator)
@@ -43,7 +43,7 @@ func (svc *Service) Allow(ctx context.Context, name, initiator string) error {
 // Disallow implements server.Targets. After the last entry is removed, no initiator may log in.
 func (svc *Service) Disallow(ctx context.Context, name, initiator string) error {
 	initiator = strings.ToLower(initiator)
-	return svc.changeAccess(ctx, name, "target.disallow", initiator+" is off the list", func(t *records.Target) error {
+	return svc.changeAdmission(ctx, name, "target.disallow", initiator+" is off the list", func(t *records.Target) error {
 		if !slices.Contains(t.Allow, initiator) {
 			return api.Errorf(api.NotFound, "%s is not on the list of target %s", initiator, t.Name)
 		}
@@ -57,28 +57,36 @@ func (svc *Service) SetCHAP(ctx context.Context, name string, r api.SetCHAP) err
 	if err := checkCHAP(r); err != nil {
 		return err
 	}
-	what := "CHAP was set for user " + r.User
-	if r.Remove {
-		what = "CHAP was removed"
-	}
-	return svc.changeAccess(ctx, name, "target.chap", what, func(t *records.Target) error {
-		switch {
-		case r.Remove && r.Mutual && t.CHAP != nil:
-			t.CHAP.MutualUser, t.CHAP.MutualSealed = "", nil
-		case r.Remove:
-			t.CHAP = nil
-		case r.Mutual && t.CHAP == nil:
-			return api.Errorf(api.Refused, "target %s has no CHAP yet", t.Name).
-				WithHint("set the initiator's secret first, without --mutual")
-		case r.Mutual:
-			t.CHAP.MutualUser, t.CHAP.MutualSealed = r.User, svc.db.Seal(members.Secret(r.Secret), mutualSealLabel(t.Name, r.User))
-		case t.CHAP == nil:
-			t.CHAP = &records.CHAP{User: r.User, Sealed: svc.db.Seal(members.Secret(r.Secret), chapSealLabel(t.Name, r.User))}
-		default:
-			t.CHAP.User, t.CHAP.Sealed = r.User, svc.db.Seal(members.Secret(r.Secret), chapSealLabel(t.Name, r.User))
-		}
-		return svc.checkSecretsDiffer(t)
+	return svc.changeAdmission(ctx, name, "target.chap", describeCHAPChange(r), func(t *records.Target) error {
+		return svc.applyCHAP(t, r)
 	})
+}
+
+func describeCHAPChange(r api.SetCHAP) string {
+	if r.Remove {
+		return "CHAP was removed"
+	}
+	return "CHAP was set for user " + r.User
+}
+
+func (svc *Service) applyCHAP(t *records.Target, r api.SetCHAP) error {
+	switch {
+	case r.Remove && r.Mutual && t.CHAP != nil:
+		t.CHAP.MutualUser, t.CHAP.MutualSealed = "", nil
+	case r.Remove:
+		t.CHAP = nil
+	case r.Mutual && t.CHAP == nil:
+		return api.Errorf(api.Refused, "target %s has no CHAP yet", t.Name).
+			WithHint("set the initiator's secret first, without --mutual")
+	case r.Mutual:
+		t.CHAP.MutualUser = r.User
+		t.CHAP.MutualSealed = svc.db.Seal(members.Secret(r.Secret), mutualSealLabel(t.Name, r.User))
+	case t.CHAP == nil:
+		t.CHAP = &records.CHAP{User: r.User, Sealed: svc.db.Seal(members.Secret(r.Secret), chapSealLabel(t.Name, r.User))}
+	default:
+		t.CHAP.User, t.CHAP.Sealed = r.User, svc.db.Seal(members.Secret(r.Secret), chapSealLabel(t.Name, r.User))
+	}
+	return svc.checkSecretsDiffer(t)
 }
 
 // maxCHAPLength bounds CHAP_N and a secret, in bytes (RFC 7143 §12.1).
@@ -110,6 +118,13 @@ func (svc *Service) checkSecretsDiffer(t *records.Target) error {
 		return errSameSecrets
 	}
 	return nil
+}
+
+// changeAdmission is changeAccess for the allow list and CHAP, which a host or a host group may manage.
+func (svc *Service) changeAdmission(
+	ctx context.Context, name, kind, what string, change func(*records.Target) error,
+) error {
+	return svc.changeAccess(records.WithTargetCheck(ctx, checkUnmanaged), name, kind, what, change)
 }
 
 // changeAccess changes a target's access rules in the database and then in the server.

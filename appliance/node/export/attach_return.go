@@ -131,7 +131,7 @@ func (g *AccessGate) record(name string, p *iscsi.Policy) *iscsi.Policy {
 
 // limit returns p itself if the ceiling takes nothing from it. The caller holds mu.
 func (g *AccessGate) limit(name string, p *iscsi.Policy) *iscsi.Policy {
-	if g.ceiling == nil || !isAttached(name) || p.Initiators == nil {
+	if g.ceiling == nil || !endsSessions(name) || p.Initiators == nil {
 		return p
 	}
 	r := g.ceiling[name]

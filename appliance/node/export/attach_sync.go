@@ -105,10 +105,10 @@ func firstForbidden(sessions []api.Session, target string, p *iscsi.Policy) *api
 	return &sessions[i]
 }
 
-// dropForbidden ends the sessions that an attached image's target no longer admits. Other targets
-// keep their sessions when their allow list changes.
+// dropForbidden ends the sessions that the target of an attached image, host or group no longer admits.
+// Other targets keep their sessions when their allow list changes.
 func (tbl *Table) dropForbidden(ctx context.Context, name string) error {
-	if !isAttached(name) {
+	if !endsSessions(name) {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, logoutLimit)

@@ -2,6 +2,7 @@
 // The protocol itself is in packages iscsi and iscsi/scsi.
 //   - service.go, access.go, disk_id.go: `lunarctl target`, CHAP, and the identity of a disk
 //   - attach.go, attach_sync.go, portals.go: a target per image, for plugins and drivers
+//   - hosts.go, host_rules.go: hosts and host groups, each with a target
 //   - table.go, units.go, reconcile.go: what this node serves now, and following the database
 //   - lineage.go: the former units of a disk, whose stalled writes a reset has to await
 //   - alua.go: which paths initiators are to use, and when they are sent to other nodes
@@ -109,6 +110,16 @@
 // A detached host must never write again. A detach waits until every present node has ended the host's sessions and
 // their commands. A node that was absent reads the targets before it resumes I/O, and a starting node reads them before
 // it opens its portals. provesDetach in integrations/csi/host explains when the host may discard its queued writes.
+//
+// # Hosts and host groups
+//
+// A host or a group has one ordinary target. Each change rewrites that target's allow list and CHAP in the transaction
+// that changes records.HostDirectory, so logins, backups, replicas and older nodes need only the target. A removed
+// member loses its sessions as a detached host does. Manual changes of the access rules are refused; a change through
+// an older node lasts until the next change of the host or group.
+//
+// A restore or a failover into another cluster brings only the target, which is then edited by hand or adopted. A
+// cluster that has the host or group applies its current rules instead of the saved rules.
 //
 // # A host that is a node
 //

@@ -83,6 +83,9 @@ func (l *loginReporter) refused(r iscsi.RefusedLogin) {
 	case pdu.LoginForbidden:
 		advice = fmt.Sprintf("; to let it in: lunarctl target allow %s %s",
 			terminal.ShellWord(r.Target), terminal.ShellWord(r.Initiator))
+		if records.IsHostTarget(r.Target) {
+			advice = "; to let it in, add the initiator to the host or host group of this target"
+		}
 	case pdu.LoginAuthFailure:
 		advice = authAdvice(&r)
 	case pdu.LoginNotFound, pdu.LoginTargetRemoved:
@@ -102,6 +105,11 @@ func (l *loginReporter) refused(r iscsi.RefusedLogin) {
 // authAdvice returns the cure for a failed authentication, or "" if the host has broken the protocol.
 func authAdvice(r *iscsi.RefusedLogin) string {
 	set := "lunarctl target chap " + terminal.ShellWord(r.Target) + " --user USER"
+	for _, kind := range []records.HostKind{records.KindHost, records.KindGroup} {
+		if strings.HasPrefix(r.Target, kind.TargetPrefix()) {
+			set = fmt.Sprintf("lunarctl %s chap NAME --user USER", kind)
+		}
+	}
 	says := func(text string) bool { return strings.Contains(r.Reason, text) }
 	switch {
 	case r.Target == "":

@@ -45,12 +45,16 @@ func (svc *Service) portalsFor(ctx context.Context, volumeID string, t *records.
 // ownPortals returns this node's portals. As in discovery, a wildcard stands for the address to
 // which the caller has connected.
 func (svc *Service) ownPortals(ctx context.Context) []string {
-	if len(svc.advertised) > 0 {
-		return svc.advertised
-	}
 	called := net.IPv4(127, 0, 0, 1)
 	if a, ok := ctx.Value(http.LocalAddrContextKey).(*net.TCPAddr); ok {
 		called = a.IP
+	}
+	return svc.ownPortalsAt(called)
+}
+
+func (svc *Service) ownPortalsAt(called net.IP) []string {
+	if len(svc.advertised) > 0 {
+		return svc.advertised
 	}
 	out := []string{}
 	for _, portal := range svc.front.Portals() {
@@ -58,6 +62,23 @@ func (svc *Service) ownPortals(ctx context.Context) []string {
 			portal = &net.TCPAddr{IP: called, Port: a.Port}
 		}
 		out = append(out, portal.String())
+	}
+	return out
+}
+
+// OfferedPortals returns the portals for connection instructions: those of the present nodes, or of the named nodes
+// if there are any. The address of a portal is empty if a standalone node listens on all addresses.
+func (svc *Service) OfferedPortals(nodes []string) (out []string) {
+	if m := svc.table.membership.Current(); m != nil && m.Shared {
+		view := m.View()
+		for _, node := range slices.Sorted(maps.Keys(view.Nodes)) {
+			if len(nodes) == 0 || slices.Contains(nodes, node) {
+				out = append(out, view.Nodes[node].Portals...)
+			}
+		}
+	}
+	if len(out) == 0 {
+		return svc.ownPortalsAt(nil)
 	}
 	return out
 }

@@ -94,7 +94,7 @@ func (svc *Service) Targets(context.Context) ([]api.Target, error) {
 func describeTarget(t *exportedTarget, names map[string]string) api.Target {
 	out := api.Target{
 		Name: t.name, LUNs: []api.LUN{}, Allow: t.record.Allow, Restricted: t.record.Restricted,
-		Created: t.record.Created, Reason: t.reason,
+		Created: t.record.Created, Reason: t.reason, ManagedBy: t.record.ManagedBy,
 	}
 	if c := t.record.CHAP; c != nil {
 		out.CHAP = &api.CHAP{User: c.User, MutualUser: c.MutualUser}
@@ -134,6 +134,9 @@ func (svc *Service) CreateTarget(ctx context.Context, name string) (api.Target, 
 	if strings.HasPrefix(name, temporaryPrefix) {
 		return api.Target{}, api.Errorf(api.Invalid, "names that begin with %s are kept for backups", temporaryPrefix)
 	}
+	if records.IsHostTarget(name) {
+		return api.Target{}, api.Errorf(api.Invalid, "names such as %s are reserved for hosts and host groups", name)
+	}
 	if isAttached(name) {
 		return api.Target{}, api.Errorf(api.Invalid, "names that begin with %s are kept for attached images", attachedPrefix)
 	}
@@ -142,8 +145,8 @@ func (svc *Service) CreateTarget(ctx context.Context, name string) (api.Target, 
 		return api.Target{}, err
 	}
 	defer end()
-	if svc.table.TargetCount()-svc.attachedCount() >= maxTargets {
-		return api.Target{}, api.Errorf(api.Full, "a node has %d targets at most", maxTargets).WithHint("map several LUNs in one target")
+	if err := svc.checkRoomForTarget(); err != nil {
+		return api.Target{}, err
 	}
 	record, err := svc.db.CreateTarget(ctx, name)
 	if errors.Is(err, store.ErrExists) {
@@ -162,6 +165,13 @@ func (svc *Service) CreateTarget(ctx context.Context, name string) (api.Target, 
 	return describeTarget(t, svc.volumes.Names()), nil
 }
 
+func (svc *Service) checkRoomForTarget() error {
+	if svc.table.TargetCount()-svc.attachedCount() >= maxTargets {
+		return api.Errorf(api.Full, "a node has %d targets at most", maxTargets).WithHint("map several LUNs in one target")
+	}
+	return nil
+}
+
 // DeleteTarget implements server.Targets.
 func (svc *Service) DeleteTarget(ctx context.Context, name string, force bool) error {
 	end, err := svc.changes.Acquire(ctx)
@@ -173,6 +183,9 @@ func (svc *Service) DeleteTarget(ctx context.Context, name string, force bool) e
 	if err != nil {
 		return err
 	}
+	if err := checkUnmanaged(&t.record); err != nil {
+		return err
+	}
 	if err := svc.checkUnused(ctx, t); err != nil && !force {
 		return err
 	}
@@ -181,7 +194,7 @@ func (svc *Service) DeleteTarget(ctx context.Context, name string, force bool) e
 		luns = append(luns, l.record)
 	}
 	diskIDStore{svc}.storeAll(ctx, luns...)
-	if err := svc.db.DeleteTarget(ctx, t.name); err != nil {
+	if err := svc.db.DeleteTarget(records.WithTargetCheck(ctx, checkUnmanaged), t.name); err != nil {
 		return operation.APIError(err)
 	}
 	ctx = context.WithoutCancel(ctx)

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
+	"strings"
+	"sync/atomic"
 	"time"
 
 	"lunar/appliance/api"
@@ -29,18 +31,29 @@ type Deps struct {
 	Peers    *peers.Client
 	Sessions *export.SessionList
 	Nodes    func(context.Context) ([]api.Node, error)
+
+	Targets   *export.Service
+	Directory func(context.Context) (*records.HostDirectory, error)
 }
 
 // Service joins the sessions and histories of all nodes.
-type Service struct{ d Deps }
+type Service struct {
+	d             Deps
+	lastDirectory atomic.Pointer[records.HostDirectory]
+}
 
 // NewService returns a Service. It starts no goroutine.
-func NewService(d Deps) *Service { return &Service{d} }
+func NewService(d Deps) *Service { return &Service{d: d} }
 
 // Hosts implements server.Hosts.
 func (s *Service) Hosts(ctx context.Context) (api.Hosts, error) {
 	lost, silent := s.collect(ctx, nil)
-	return s.hosts(ctx, lost, silent), nil
+	live := s.hosts(ctx, lost, silent)
+	d, stale := s.directory(ctx)
+	targets, err := s.d.Targets.Targets(ctx)
+	return api.Hosts{
+		Hosts: joinHosts(d, live.Hosts, targets), Groups: describeGroups(d, targets), Silent: live.Silent, Stale: stale,
+	}, err
 }
 
 // hosts fetches the full history only of the hosts that have both lost and live sessions. After a restart, a node has a
@@ -126,8 +139,30 @@ func (s *Service) excuseNodes(ctx context.Context, all map[string][]sessionRecor
 	}
 }
 
-// ForgetHostPaths implements server.Hosts.
-func (s *Service) ForgetHostPaths(ctx context.Context, initiator string) error {
+// ForgetHostPaths implements server.Hosts. It takes the name of a host or of an initiator.
+func (s *Service) ForgetHostPaths(ctx context.Context, name string) error {
+	names := s.Names(ctx)
+	lost, _ := s.collect(ctx, nil)
+	initiators := map[string]bool{}
+	for _, all := range lost {
+		for i := range all {
+			if host, ok := names[strings.ToLower(all[i].Initiator)]; ok && strings.EqualFold(host, name) {
+				initiators[all[i].Initiator] = true
+			}
+		}
+	}
+	if len(initiators) == 0 {
+		return s.forgetInitiator(ctx, name)
+	}
+	for initiator := range initiators {
+		if err := s.forgetInitiator(ctx, initiator); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (s *Service) forgetInitiator(ctx context.Context, initiator string) error {
 	dropped, _ := s.forgetLocal(ctx, initiator)
 	c := s.d.Peers
 	others := c.PresentWith(api.FeaturePathHealth)

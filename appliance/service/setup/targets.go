@@ -92,6 +92,7 @@ func mergeTarget(all []records.Target, wanted *records.Target) (records.Target, 
 func checkNoWider(t, saved *records.Target) error {
 	stranger := slices.IndexFunc(t.Allow, func(name string) bool { return !slices.Contains(saved.Allow, name) })
 	switch {
+	case t.ManagedBy != "": // the disk was given to this host or group, whose current members and CHAP apply
 	case saved.CHAP != nil && t.CHAP == nil:
 		return api.Errorf(api.Exists, "there is a target %s already, and it lacks the CHAP that it had", t.Name).
 			WithHint("set that first: lunarctl target chap %s --user USER", t.Name)

@@ -38,6 +38,8 @@ type HistoryDeps struct {
 	Peers    *peers.Client
 	Exports  *export.Table
 	Volumes  func(context.Context) ([]api.Volume, error)
+
+	HostNames func(context.Context) map[string]string // by initiator, in lower case
 }
 
 // History implements server.History. Each node records the I/O that it serves, from the counters that the lanes

@@ -47,6 +47,14 @@ func (h *History) IOHistory(ctx context.Context, q api.IOHistoryQuery) (api.IOHi
 	query := timeseries.Query{
 		From: out.From.Unix(), Until: out.Until.Unix(), Step: int64(out.Step.Seconds()), Prefix: SeriesName(q.Kind, ""),
 	}
+	var hosts map[string]string
+	if q.Kind == api.HistoryHost {
+		hosts = h.deps.HostNames(ctx)
+	}
+	var err error
+	if q.Name, err = resolveHost(hosts, q.Name); err != nil {
+		return out, err
+	}
 	if q.Name != "" {
 		query.Chart = SeriesName(q.Kind, q.Name)
 	}
@@ -61,7 +69,29 @@ func (h *History) IOHistory(ctx context.Context, q api.IOHistoryQuery) (api.IOHi
 	objects := rankObjects(all.Sums, seconds, q)
 	out.Active = len(objects)
 	out.Objects = objects[:min(len(objects), q.Limit)]
+	for i := range out.Objects {
+		out.Objects[i].Host = hosts[strings.ToLower(out.Objects[i].Name)]
+	}
 	return out, ctx.Err()
+}
+
+// resolveHost returns the initiator of a defined host, and any other name unchanged.
+func resolveHost(hosts map[string]string, name string) (string, error) {
+	var initiators []string
+	for initiator, host := range hosts {
+		if strings.EqualFold(host, name) {
+			initiators = append(initiators, initiator)
+		}
+	}
+	switch len(initiators) {
+	case 0:
+		return name, nil
+	case 1:
+		return initiators[0], nil
+	}
+	slices.Sort(initiators)
+	return "", api.Errorf(api.Invalid, "host %s has a history for each of its initiators", name).
+		WithHint("use one of %s", strings.Join(initiators, ", "))
 }
 
 // clusterIO merges the results of all nodes, and notes in out what is missing.

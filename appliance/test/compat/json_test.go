@@ -21,6 +21,11 @@ import (
 // jsonArguments holds the arguments with which each command is run against sampleNode.
 var jsonArguments = map[string]string{
 	"status": "", "version": "", "log": "", "top": "--once", "session list": "",
+	"host create": "x --initiator x", "host set": "x --add x", "host chap": "x --remove",
+	"host map": "x x/x", "host unmap": "x x", "host instructions": "x", "host delete": "x",
+	"host-group create": "x", "host-group set": "x --add x", "host-group chap": "x --remove",
+	"host-group map": "x x/x", "host-group unmap": "x x", "host-group instructions": "x", "host-group delete": "x",
+	"host-group list": "", "host-group show": "x",
 	"host list": "", "host show": "x", "host forget-paths": "x", "node forget-paths": "x",
 	"node san show": "", "node san connect": "x --portal x", "node san disconnect": "x", "node san rescan": "",
 	"node fence-device list": "", "node fence-device set": "x --address x --user x",

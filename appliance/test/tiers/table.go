@@ -34,7 +34,7 @@ const (
 	serviceFaults = "daemon:.*UnderDiskErrors"
 	chainServices = "daemon:.*OfChainsUnderDiskErrors"
 	monitoring    = "daemon:HistoryOfACluster|ForecastAndSilences|MuteDelaysAnAlert|TOTP"
-	hostPaths     = "daemon:HostPathsInCluster"
+	hostPaths     = "daemon:HostPathsInCluster|HostGroupInCluster"
 	longManual    = "e2e/manual:Commands|LibraryInAnotherModule|FirstHour"
 	imageEnv      = "LUNAR_IMAGE=$ROOT/build/image/lunar-*.img"
 	webEnv        = long + " LUNAR_OIDC_PROVIDER=$ROOT/build/oidc/provider.mjs LUNAR_SHOTS=$ROOT/build/web"

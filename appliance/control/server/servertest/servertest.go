@@ -52,6 +52,7 @@ type serverBackends interface {
 	server.Audit
 	server.Streams
 	server.Hosts
+	server.HostAccess
 	server.SANPaths
 	server.SANConnections
 	server.FenceDevices

@@ -3,6 +3,7 @@ import { get, change, poll, admin, imagePath, targetPath, seg } from './api.js';
 import {
   h, fill, refill, bytes, bar, when, facts, table, button, ask, dialog, orToast, problem, tallyOf, parameter,
 } from './ui.js';
+import { assignDisk } from './pages/host-forms.js';
 import { List, search, matches } from './list.js';
 import { withOvercommit } from './capacity.js';
 import { imageActions } from './pages/bulk.js';
@@ -124,6 +125,7 @@ function details(image, signal, again) {
     const actions = !admin() ? null : h('div', { class: 'buttons' },
       button('Snapshot …', () => snapshot(name, done), { kind: 'primary', key: 'snapshot' }), button('Resize …', () => resize(image, done), { key: 'resize' }),
       button('Clone …', () => clone(name, done), { key: 'clone' }), button('Map …', () => map(name, done), { key: 'map' }),
+      button('Assign to hosts …', () => orToast(assignDisk({ image: name })), { key: 'assign' }),
       button('Unmap …', () => unmap(image, done), { key: 'unmap' }), button('Rename …', () => rename(name, gone), { key: 'rename' }),
       button('Limit …', () => editLimit(name, image.limit, done), { key: 'limit' }),
       backupButtons(image, ages),

@@ -15,6 +15,7 @@ function sources(pages, signal) {
   const all = (path) => get(path, { signal });
   const each = async (list, entry) => (await list).map(entry);
   const targets = all('/targets');
+  const hosts = all('/hosts');
   const networks = all('/networks').then((n) => n.networks);
   const events = [];
   const log = lines('/log', signal, () => {}, (more) => events.push(...more)).then(() => events.reverse());
@@ -30,6 +31,9 @@ function sources(pages, signal) {
     Target: each(targets, (t) => [t.name, (t.allow || []).join(', '), targetPage(t)]),
     LUN: targets.then((ts) => ts.flatMap((t) => t.luns.map((l) =>
       [`LUN ${l.number} of ${t.name}`, `${l.image} naa.${l.naa} ${l.serial}`, targetPage(t)]))),
+    Host: each(hosts.then((known) => known.hosts.filter((host) => host.name)),
+      (host) => [host.name, host.initiators.join(', '), 'targets?view=hosts']),
+    Group: each(hosts.then((known) => known.groups), (g) => [g.name, g.hosts.join(', '), 'targets?view=groups']),
     Session: each(all('/sessions').then((s) => s.sessions || []),
       (s) => [s.initiator, `${s.remote} at ${s.node}`, 'targets?view=sessions']),
     User: each(admin() ? all('/web/users') : [], (u) => [u.name, u.role, 'settings']),

@@ -73,7 +73,7 @@ func (g *groupVolume) unmap(ctx context.Context, paths imagePaths) error {
 	return nil
 }
 
-var errOtherLUNs = errors.New("the target has other LUNs")
+var errTargetStays = errors.New("the target has other LUNs, or belongs to a host or group")
 
 func (g *groupVolume) unmapIn(ctx context.Context, name string, paths imagePaths) error {
 	without := func(t records.Target) records.Target {
@@ -83,12 +83,12 @@ func (g *groupVolume) unmapIn(ctx context.Context, name string, paths imagePaths
 	event := records.Event{Kind: "target.delete", Target: name, Volume: g.volume.Name(),
 		Text: fmt.Sprintf("target %s was deleted with the LUNs of replica %s", name, g.Name)}
 	err := g.deps.DB.DeleteTarget(records.WithTargetCheck(ctx, func(t *records.Target) error {
-		if len(without(*t).LUNs) > 0 {
-			return errOtherLUNs
+		if len(without(*t).LUNs) > 0 || t.ManagedBy != "" {
+			return errTargetStays
 		}
 		return nil
 	}), name)
-	if errors.Is(err, errOtherLUNs) {
+	if errors.Is(err, errTargetStays) {
 		event.Kind, event.Text = "target.unmap", fmt.Sprintf("the LUNs of replica %s in %s were unmapped", g.Name, name)
 		err = g.deps.DB.MergeTarget(ctx, name, g.VolumeID, func(all []records.Target) (records.Target, error) {
 			if i := slices.IndexFunc(all, func(t records.Target) bool { return t.Name == name }); i >= 0 {

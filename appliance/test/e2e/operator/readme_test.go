@@ -76,9 +76,8 @@ func TestReadmeCluster(t *testing.T) {
 	first.Run("lunarctl log --follow")
 }
 
-// TestReadmeLinux logs in with open-iscsi in a virtual machine, and then gives the LUN's number to
-// another image. The host's old device must not write to that image.
-func TestReadmeLinux(t *testing.T) {
+// startLinuxHost starts a node and a virtual machine, and returns a function that runs commands in the machine.
+func startLinuxHost(t *testing.T) (*readme.Shell, func(lines ...string)) {
 	cache := os.Getenv("LUNAR_GUEST_CACHE")
 	if cache == "" {
 		t.Skip("needs LUNAR_GUEST_CACHE: make suite NAME=readme")
@@ -89,7 +88,7 @@ func TestReadmeLinux(t *testing.T) {
 	check(t, err)
 	host, err := guest.StartMachine(r.ctx, r.lab, guest.MachineOptions{Drives: []guest.Drive{{File: image.Disk, Snapshot: true}}, Direct: &image})
 	check(t, err)
-	defer host.Close()
+	t.Cleanup(func() { host.Close() })
 	run := func(lines ...string) {
 		t.Helper()
 		script := node.Fill(strings.Join(lines, "\n"))
@@ -99,8 +98,25 @@ func TestReadmeLinux(t *testing.T) {
 		}
 		check(t, err)
 	}
-	const write = "dd if=/dev/urandom of=/dev/sda bs=4k count=1 oflag=direct conv=nocreat"
 	run("echo InitiatorName="+initiator+" >/etc/iscsi/initiatorname.iscsi", "until ip route add 192.0.2.10 via 10.0.2.2; do sleep 1; done")
+	return node, run
+}
+
+// TestReadmeLinuxInstructions runs the commands that Lunar prints for a host with mutual CHAP.
+func TestReadmeLinuxInstructions(t *testing.T) {
+	node, run := startLinuxHost(t)
+	node.Run("lunarctl host create h --initiator "+initiator, "lunarctl host map h Volume1/vm1.img",
+		"lunarctl host chap h --user h <secret.txt", "echo of-the-target | lunarctl host chap h --user t --mutual")
+	script := node.Run("lunarctl host instructions h --portal 192.0.2.10")
+	run(strings.ReplaceAll(script, "MUTUAL-SECRET", "of-the-target"))
+	run("until multipath -ll | grep prio=50; do sleep 1; done")
+}
+
+// TestReadmeLinux logs in with open-iscsi in a virtual machine, and then gives the LUN's number to
+// another image. The host's old device must not write to that image.
+func TestReadmeLinux(t *testing.T) {
+	node, run := startLinuxHost(t)
+	const write = "dd if=/dev/urandom of=/dev/sda bs=4k count=1 oflag=direct conv=nocreat"
 	run(readme.Commands(t, "connect.md", "Linux")...)
 	run("until test -b /dev/sda; do sleep 1; done; udevadm settle", write)
 	run("cat >/etc/multipath.conf <<END", readme.Fenced(t, "connect.md", "conf")[0], "END",

@@ -52,8 +52,11 @@ export function spaceWarning(secret) {
   );
 }
 
-/** @param {Target} t */
-export function setCHAP(t) {
+/**
+ * @param {Pick<Target, 'name' | 'chap'>} t
+ * @param {string} [path] of the host or group that manages the target
+ */
+export function setCHAP(t, path = targetPath(t.name)) {
   const sides = [
     ['', 'the initiators'],
     ['mutual', 'the target (mutual CHAP)'],
@@ -69,14 +72,17 @@ export function setCHAP(t) {
     ],
     preview: (v) => spaceWarning(v.secret),
     act: async ({ side, user, secret }) => {
-      await change('PUT', `${targetPath(t.name)}/chap`, { user, secret, mutual: Boolean(side) });
+      await change('PUT', `${path}/chap`, { user, secret, mutual: Boolean(side) });
       return 'CHAP is set';
     },
   });
 }
 
-/** @param {Target} t */
-export function removeCHAP(t) {
+/**
+ * @param {Pick<Target, 'name' | 'chap'>} t
+ * @param {string} [path] of the host or group that manages the target
+ */
+export function removeCHAP(t, path = targetPath(t.name)) {
   ask({
     title: 'Remove CHAP',
     verb: 'Remove',
@@ -84,8 +90,14 @@ export function removeCHAP(t) {
     about: `Without CHAP, ${t.name} asks for no secret.`,
     fields: [t.chap?.mutualUser && { name: 'mutual', type: 'check', label: 'Remove only mutual CHAP' }],
     act: async (/** @type {{mutual?: boolean}} */ { mutual }) => {
-      await change('PUT', `${targetPath(t.name)}/chap`, { remove: true, mutual });
+      await change('PUT', `${path}/chap`, { remove: true, mutual });
       return `${mutual ? 'Mutual ' : ''}CHAP is removed`;
     },
   });
+}
+
+/** @param {Target['chap']} chap */
+export function chapText(chap) {
+  const mutual = chap?.mutualUser ? `, mutual as ${chap.mutualUser}` : '';
+  return chap ? `user ${chap.user}${mutual}` : 'no';
 }

@@ -33,6 +33,9 @@ const queryOf = (values) => new URLSearchParams(Object.entries(values).filter(([
 /** @param {Record<string, string>} query */
 export const historyLink = (query) => `#/history?${queryOf(query)}`;
 
+/** @param {Schema<'IOTotal'>} object */
+const labelOf = ({ name, host }) => (host ? `${host} (${name})` : name);
+
 class HistoryView {
   query = {
     kind: parameter('kind') || 'image',
@@ -116,7 +119,7 @@ class HistoryView {
   /** @param {History} history */
   ranking({ from, until, objects, active }) {
     const rows = (objects ?? []).map((o) => [
-      h('a', { href: historyLink({ ...this.query, name: o.name }), 'data-key': o.name }, o.name),
+      h('a', { href: historyLink({ ...this.query, name: o.name }), 'data-key': o.name }, labelOf(o)),
       [bar(o.waitShare, 1, '', { neutral: true }), ` ${Math.round(100 * o.waitShare)} %`],
       nanos(o.latencyNs),
       nanos(o.peakLatencyNs),

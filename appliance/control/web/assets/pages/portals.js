@@ -1,7 +1,7 @@
 // What to type into a host: the nodes' portals, and the commands that log in.
 import { admin, get } from '../api.js';
-import { button, dialog, facts, h } from '../ui.js';
-import { copyable, rootCommand } from './command.js';
+import { button, dialog, facts, fill, h, problem, tabs } from '../ui.js';
+import { copyable } from './command.js';
 import { addressesOf } from './nodes.js';
 
 /** @typedef {Schema<'Node'>} Member */
@@ -10,9 +10,6 @@ const none = 'No node has a portal on a network for hosts. The Cluster page show
 const discoveryHint =
   "Give the host's iSCSI initiator one portal for discovery. It learns the others there. " +
   "To use a storage network that is not listed here, give it a node's address on that network.";
-const multipathHint =
-  'The host sees each disk once for each portal. Set up multipath before it logs in, ' +
-  'as "Connect hosts" in the manual shows, and use only the multipath device.';
 
 /**
  * readPortals returns the nodes with their portals. A node in no cluster that listens on all addresses names none, so
@@ -35,6 +32,9 @@ export async function readPortals(signal) {
 /** @param {Member[]} nodes */
 const serving = (nodes) => nodes.filter((n) => n.portals?.length);
 
+/** @type {(nodes: Member[], target?: Schema<'Target'>) => Member[]} */
+const offering = (nodes, target) => serving(nodes).filter((n) => !target?.nodes || target.nodes.includes(n.name));
+
 /** @param {Member[]} nodes */
 export function portalStrip(nodes) {
   const each = serving(nodes).map((n) =>
@@ -55,7 +55,7 @@ export function portalStrip(nodes) {
  */
 export function showConnection(nodes, target) {
   const portal = serving(nodes)[0]?.portals?.[0];
-  const content = () => (portal ? [addresses(nodes, target), linuxCommands(portal, target)] : h('p', {}, none));
+  const content = () => (portal ? [addresses(nodes, target), instructions(nodes, target)] : h('p', {}, none));
   dialog('Connect a host', content, { wide: true });
 }
 
@@ -64,34 +64,37 @@ export function showConnection(nodes, target) {
  * @param {Schema<'Target'>} [target]
  */
 function addresses(nodes, target) {
-  const offered = serving(nodes).filter((n) => !target?.nodes || target.nodes.includes(n.name));
-  const portals = offered.flatMap((n) => [`Portals of ${n.name}`, n.portals?.map(copyable)]);
+  const portals = offering(nodes, target).flatMap((n) => [`Portals of ${n.name}`, n.portals?.map(copyable)]);
   return h(
     'div',
     { class: 'connection' },
     h('p', { class: 'about' }, discoveryHint),
-    serving(nodes).length > 1 && h('p', { class: 'about' }, multipathHint),
     facts(...portals, 'Target', target && copyable(target.name), 'CHAP user', target?.chap?.user),
   );
 }
 
 /**
- * @param {string} portal
+ * @param {Member[]} nodes
  * @param {Schema<'Target'>} [target]
  */
-function linuxCommands(portal, target) {
-  const node = ['iscsiadm', '-m', 'node', ...(target ? ['-T', target.name] : [])];
-  /** @type {(key: string, value: string, about: string) => HTMLElement} */
-  const set = (key, value, about) => rootCommand([...node, '-o', 'update', '-n', key, '-v', value], about);
-  return [
-    h('h3', {}, 'On Linux, with open-iscsi'),
-    rootCommand(['iscsiadm', '-m', 'discovery', '-t', 'sendtargets', '-p', portal], 'As root on the host, discover:'),
-    target?.chap && [
-      set('node.session.auth.authmethod', 'CHAP', 'Turn CHAP on:'),
-      set('node.session.auth.username', target.chap.user, 'Set its user:'),
-      set('node.session.auth.password', 'SECRET', 'Put the secret in the place of SECRET:'),
-    ],
-    target && set('node.startup', 'automatic', 'Log in at each boot:'),
-    rootCommand([...node, '--login'], target ? 'Log in now:' : 'Log in to all that the host has discovered:'),
-  ];
+function instructions(nodes, target) {
+  const box = h('div', {}, h('p', { class: 'empty' }, 'Reading …'));
+  const steps = h('div', {});
+  /** @param {Schema<'ConnectionStep'>} step */
+  const drawStep = ({ text, lines }) =>
+    h('div', { class: 'command' }, h('small', {}, text), copyable(lines?.join('\n') ?? ''));
+  /** @param {Schema<'ConnectionGuide'>} guide */
+  const pick = (guide) => fill(steps, guide.steps?.map(drawStep));
+  /** @param {Schema<'ConnectionGuide'>[]} guides */
+  const draw = (guides) => {
+    const choices = guides.map((guide) => [guide, guide.title]);
+    const choice = tabs('Operating system', choices, pick);
+    choice.select(guides[0]);
+    pick(guides[0]);
+    fill(box, h('h3', {}, 'Commands for the host'), h('div', { class: 'tools' }, choice.el), steps);
+  };
+  const portals = offering(nodes, target).flatMap((n) => n.portals);
+  const query = new URLSearchParams({ target: target?.name ?? '', portals: portals.join(',') });
+  get(`/connection-guides?${query}`).then(draw, (e) => fill(box, problem(e)));
+  return box;
 }

@@ -2,7 +2,7 @@
 import { admin, change, get, poll, session, targetPath } from '../api.js';
 import { sentence } from '../prose.js';
 import { ask, button, bytes, dialog, facts, h, pill, refill, table, when } from '../ui.js';
-import { allow, disallow, removeCHAP, setCHAP } from './access.js';
+import { allow, chapText, disallow, removeCHAP, setCHAP } from './access.js';
 import { askBeforeForce } from './force.js';
 import { showConnection } from './portals.js';
 import { chooseNodes } from './target-nodes.js';
@@ -14,6 +14,8 @@ import { chooseNodes } from './target-nodes.js';
  * @property {Target[]} targets
  * @property {Schema<'Session'>[]} sessions of all nodes that answer
  * @property {Schema<'Host'>[]} hosts with their paths
+ * @property {Schema<'HostGroup'>[]} groups
+ * @property {boolean} [stale] hosts and groups may be outdated
  * @property {string[]} silent the nodes that do not
  * @property {Schema<'Node'>[]} nodes
  */
@@ -24,6 +26,19 @@ import { chooseNodes } from './target-nodes.js';
  * @param {() => Exports} latest
  */
 export function showTarget(name, latest) {
+  liveDialog(name, latest, (all) => {
+    const t = all.targets.find((other) => other.name === name);
+    return t && [targetFacts(t, all), targetButtons(t, all.nodes), lunTable(t)];
+  });
+}
+
+/**
+ * liveDialog redraws a dialog with each new reading, and closes it when draw returns nothing.
+ * @param {string} name
+ * @param {() => Exports} latest
+ * @param {(all: Exports) => unknown} draw
+ */
+export function liveDialog(name, latest, draw) {
   const end = new AbortController();
   /** @type {Exports | undefined} */
   let shown;
@@ -32,8 +47,8 @@ export function showTarget(name, latest) {
     poll(250, end.signal, async () => {
       if (shown === latest()) return;
       shown = latest();
-      const t = shown.targets.find((other) => other.name === name);
-      if (t) refill(body, targetFacts(t, shown), targetButtons(t, shown.nodes), lunTable(t));
+      const parts = draw(shown);
+      if (parts) refill(body, parts);
       else close();
     });
   };
@@ -45,14 +60,16 @@ export function showTarget(name, latest) {
  * @param {Exports} all
  */
 function targetFacts(t, { sessions, silent }) {
-  const mutual = t.chap?.mutualUser ? `, mutual as ${t.chap.mutualUser}` : '';
   const hosts = sessions
     .filter((s) => s.target === t.name)
     .map((s) => h('div', {}, s.initiator, ' ', h('span', { class: 'dim' }, `from ${s.remote}, on ${s.node}`)));
   if (silent.length) hosts.push(h('div', {}, `not known on ${silent.join(', ')}`));
   const known = {
     'Who may log in': t.restricted ? t.allow?.join(', ') || 'nobody' : 'everyone',
-    CHAP: t.chap ? `user ${t.chap.user}${mutual}` : 'no',
+    CHAP: chapText(t.chap),
+    'Managed by':
+      t.managedBy &&
+      h('a', { href: `#/targets?view=${t.managedBy.startsWith('host ') ? 'hosts' : 'groups'}` }, t.managedBy),
     'Offered on': t.nodes?.join(', '),
     'Logged in': hosts.length ? hosts : 'nobody',
     'Why not now': t.reason && sentence(t.reason),
@@ -73,12 +90,14 @@ function targetButtons(t, nodes) {
     { class: 'buttons' },
     button('Map image …', () => mapImage(t), { kind: 'primary', key: 'map' }),
     connect,
-    button('Allow initiator …', () => allow(t), { key: 'allow' }),
-    t.allow?.length ? button('Remove initiator …', () => disallow(t), { key: 'disallow' }) : null,
-    button('Set CHAP …', () => setCHAP(t), { key: 'chap' }),
-    t.chap && button('Remove CHAP …', () => removeCHAP(t), { key: 'no chap' }),
+    !t.managedBy && [
+      button('Allow initiator …', () => allow(t), { key: 'allow' }),
+      t.allow?.length ? button('Remove initiator …', () => disallow(t), { key: 'disallow' }) : null,
+      button('Set CHAP …', () => setCHAP(t), { key: 'chap' }),
+      t.chap && button('Remove CHAP …', () => removeCHAP(t), { key: 'no chap' }),
+    ],
     nodes.length > 1 ? button('Choose nodes …', () => chooseNodes(t), { key: 'nodes' }) : null,
-    button('Delete …', () => deleteTarget(t), { kind: 'danger', key: 'delete' }),
+    !t.managedBy && button('Delete …', () => deleteTarget(t), { kind: 'danger', key: 'delete' }),
   );
 }
 

@@ -1,9 +1,25 @@
 // Targets, their LUNs, and who is logged in.
 import { admin, get, poll, session } from '../api.js';
 import { List, matches, search } from '../list.js';
-import { button, bytes, count, fill, h, parameter, pill, plural, problem, refill, tabs, tallyOf, when } from '../ui.js';
+import {
+  button,
+  bytes,
+  count,
+  fill,
+  h,
+  orToast,
+  parameter,
+  pill,
+  plural,
+  problem,
+  refill,
+  tabs,
+  tallyOf,
+  when,
+} from '../ui.js';
 import { allow } from './access.js';
-import { hostsView } from './hosts.js';
+import { assignDisk } from './host-forms.js';
+import { groupsView, hostsView } from './hosts.js';
 import { portalStrip, readPortals, showConnection } from './portals.js';
 import { createTarget, deleteTarget, mapImage, showTarget, unmap } from './target.js';
 
@@ -16,6 +32,7 @@ import { createTarget, deleteTarget, mapImage, showTarget, unmap } from './targe
  * @property {string} name
  * @property {string} noun
  * @property {(all: Exports) => {text: string}[]} rows each with what the search looks at
+ * @property {[string, () => void]} [create] the label and action of its button for a new object
  * @property {List<any>} list
  */
 
@@ -35,15 +52,16 @@ export function show(main, signal) {
   let words = [];
   let wanted = parameter('open');
   const latest = () => all;
-  /** @type {Record<string, View>} */
-  const views = { targets: targetsView(latest), luns: lunsView(latest), hosts: hostsView(), sessions: sessionsView() };
+  const views = allViews(latest);
   let view = views[parameter('view')] ?? views.targets;
   const [notes, missing, portals] = [h('div', {}), h('div', {}), h('div', {})];
   const place = h('div', { class: 'place' });
   const tally = h('span', { class: 'tally', role: 'status' }, 'Reading …');
+  const buttons = h('span', { class: 'place' });
   const draw = () => {
     if (place.firstChild !== view.list.el) place.replaceChildren(view.list.el);
     if (!all) return;
+    refill(buttons, pageButtons(view));
     const rows = view.rows(all);
     const seen = rows.filter((r) => matches(r.text.toLowerCase(), words));
     tally.textContent = tallyOf(seen.length, rows.length, view.noun);
@@ -51,8 +69,7 @@ export function show(main, signal) {
   };
   const load = async () => {
     all = await readExports(signal);
-    const silent = all.silent.join(', ');
-    fill(missing, silent ? h('p', { class: 'notice' }, `The sessions of ${silent} are missing: no answer.`) : null);
+    fill(missing, missingParts(all));
     refill(portals, portalStrip(all.nodes));
     draw();
     if (all.targets.some((t) => t.name === wanted)) showTarget(wanted, latest);
@@ -69,16 +86,35 @@ export function show(main, signal) {
     draw();
   });
   for (const { list } of Object.values(views)) signal.addEventListener('abort', () => list.end());
-  main.append(notes, missing, portals, h('div', { class: 'tools' }, choice.el, field, tally, pageButtons()), place);
+  main.append(notes, missing, portals, h('div', { class: 'tools' }, choice.el, field, tally, buttons), place);
   draw();
   poll(3000, signal, load, (e) => fill(notes, e && problem(e)));
 }
 
-function pageButtons() {
+/** @type {(latest: () => Exports) => Record<string, View>} */
+const allViews = (latest) => ({
+  targets: targetsView(latest),
+  luns: lunsView(latest),
+  hosts: hostsView(latest),
+  groups: groupsView(latest),
+  sessions: sessionsView(),
+});
+
+/** @param {Exports} all */
+function missingParts({ silent, stale }) {
+  return [
+    silent.length > 0 && `The sessions of ${silent.join(', ')} are missing: no answer.`,
+    stale && 'The cluster database does not answer. Hosts and groups may be outdated or missing.',
+  ].map((text) => text && h('p', { class: 'notice' }, text));
+}
+
+/** @param {View} view */
+function pageButtons({ create = ['New target …', createTarget] }) {
   return [
     h('span', { class: 'space' }),
     h('a', { class: 'button', href: '#/events?view=refused' }, 'Refused logins'),
-    admin() && button('New target …', createTarget, { kind: 'primary', key: 'new' }),
+    admin() && button(...create, { key: 'new' }),
+    admin() && button('Assign disk …', () => orToast(assignDisk()), { kind: 'primary', key: 'assign' }),
   ];
 }
 
@@ -89,14 +125,22 @@ function pageButtons() {
  */
 async function readExports(signal) {
   /** @type {[Target[], Schema<'Sessions'>, Schema<'Hosts'>, Schema<'Node'>[]]} */
-  const [targets, { sessions, silent }, { hosts }, nodes] = await Promise.all([
+  const [targets, { sessions, silent }, { hosts, groups, stale }, nodes] = await Promise.all([
     get('/targets', { signal }),
     get('/sessions', { signal }),
     get('/hosts', { signal }),
     readPortals(signal).catch(() => []), // hosts matter most when the members are not known
   ]);
   for (const t of targets) t.sessions = (sessions ?? []).filter((s) => s.target === t.name).length;
-  return { targets, sessions: sessions ?? [], hosts: hosts ?? [], silent: silent ?? [], nodes };
+  return {
+    targets,
+    sessions: sessions ?? [],
+    hosts: hosts ?? [],
+    groups: groups ?? [],
+    stale,
+    silent: silent ?? [],
+    nodes,
+  };
 }
 
 /** @param {Target} t */
@@ -113,8 +157,8 @@ function targetActions(t, latest) {
     button('Connect', () => showConnection(latest().nodes, t)),
     admin() && [
       button('Map …', () => mapImage(t)),
-      button('Allow …', () => allow(t)),
-      button('Delete …', () => deleteTarget(t), { kind: 'danger' }),
+      !t.managedBy && button('Allow …', () => allow(t)),
+      !t.managedBy && button('Delete …', () => deleteTarget(t), { kind: 'danger' }),
     ],
   ];
 }
