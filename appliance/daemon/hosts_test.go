@@ -94,6 +94,25 @@ func TestHostGroupAccess(t *testing.T) {
 	}
 }
 
+func TestMappingKeepsReleasedNumbersAndManualRules(t *testing.T) {
+	b, ctx := newAttachNode(t), t.Context()
+	target := b.mapToGroup(attachedImage)
+	stored, err := b.daemon.db.UpdateTarget(ctx, target, func(r *records.Target) error { // as through release 0.7
+		r.RemoveHost(initiatorOf("b"))
+		return nil
+	})
+	must(t, err)
+	_, err = b.client.MapToHostGroup(ctx, "pve", api.Map{Image: attachedImage})
+	apitest.WantRefusal(t, err, api.Busy, "has changed the access rules")
+
+	release := func([]records.Target) (records.Target, error) { return records.Target{Name: target}, nil }
+	must(t, b.daemon.db.MergeTarget(ctx, target, stored.LUNs[0].VolumeID, release))
+	disk, err := b.client.MapToHostGroup(ctx, "pve", api.Map{Image: attachedImage})
+	if err != nil || disk.LUN.Number != 1 {
+		t.Errorf("after the release of LUN 0: %+v, %v", disk, err)
+	}
+}
+
 func TestReturningNodeShutsOutRemovedHosts(t *testing.T) {
 	b, ctx := newAttachNode(t), t.Context()
 	target := b.mapToGroup(attachedImage)
@@ -170,8 +189,11 @@ func TestRestoreFollowsTheCurrentHostGroup(t *testing.T) {
 			if targetLost { // as through a node of release 0.7
 				must(t, s.daemon.db.DeleteTarget(ctx, target))
 			}
-			_, err := s.client.RestoreVolume(ctx, s.restore)
+			restored, err := s.client.RestoreVolume(ctx, s.restore)
 			must(t, err)
+			if !targetLost && !strings.Contains(fmt.Sprint(restored.Warnings), "also admits "+initiatorOf("c")) {
+				t.Errorf("warnings: %q", restored.Warnings)
+			}
 			s.wantAdmitted(target, "b c")
 			apitest.WantRefusal(t, s.client.DeleteHostGroup(ctx, "pve"), api.Refused, "1 disk")
 		})
@@ -185,6 +207,17 @@ func TestHostGroupAdoptsARestoredTarget(t *testing.T) {
 	_, err := s.client.RestoreVolume(ctx, s.restore)
 	must(t, err)
 	s.wantAdmitted(target, "a b")
+	session := login(t, s.portal(), initiatorOf("a"), target)
+	defer session.conn.Close()
+	session.command(make([]byte, 16), nil, 0)
+	apitest.WantRefusal(t, s.client.Disallow(ctx, target, initiatorOf("a")), api.Busy, "is logged in")
+	_, err = s.daemon.db.UpdateTarget(ctx, target, func(r *records.Target) error {
+		r.CHAP = &records.CHAP{User: "kept"}
+		return nil
+	})
+	must(t, err)
+	err = s.client.CreateHostGroup(ctx, api.CreateHostGroup{Name: "pve", Hosts: []string{"a", "b"}, Adopt: target})
+	apitest.WantRefusal(t, err, api.Refused, "without its CHAP secret")
 	must(t, s.client.SetCHAP(ctx, target, api.SetCHAP{User: "kept", Secret: "twelve-letters"}))
 	group := api.CreateHostGroup{Name: "pve", Hosts: []string{"a", "c"}, Adopt: target}
 	apitest.WantRefusal(t, s.client.CreateHostGroup(ctx, group), api.Refused, "test:b would lose access")

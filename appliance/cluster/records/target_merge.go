@@ -36,6 +36,7 @@ func (c *Catalog) MergeTarget(
 		if err != nil {
 			return false, err
 		}
+		merged.Released = releasedNumbers(&r.Value, &merged)
 		r.Value = merged
 		op, err := r.PutOp()
 		if err != nil {
@@ -53,4 +54,20 @@ func (c *Catalog) MergeTarget(
 		return fmt.Errorf("cluster: target %s: %w", name, err)
 	}
 	return nil
+}
+
+// releasedNumbers returns the LUN numbers that merges have taken from a managed target and not given back.
+func releasedNumbers(before, after *Target) []uint16 {
+	if after.ManagedBy == "" {
+		return nil
+	}
+	numbers := slices.Clone(before.Released)
+	for _, l := range before.LUNs {
+		numbers = append(numbers, l.Number)
+	}
+	slices.Sort(numbers)
+	return slices.DeleteFunc(slices.Compact(numbers), func(number uint16) bool {
+		_, mapped := after.LUN(number)
+		return mapped
+	})
 }

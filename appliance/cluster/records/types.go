@@ -1,6 +1,7 @@
 package records
 
 import (
+	"math"
 	"slices"
 	"time"
 
@@ -122,6 +123,8 @@ type Target struct {
 
 	// The HostEntry that sets the access rules. Backups and replicas omit it. It needs the feature host-groups.
 	ManagedBy string `json:"managedBy,omitempty"`
+	// The numbers that a managed target keeps free for the failback of released disks, sorted.
+	Released []uint16 `json:"released,omitempty"`
 }
 
 // LUN maps a number to an image. NAA and Serial are the image's and never change here, so
@@ -159,14 +162,15 @@ func (t *Target) LUN(number uint16) (LUN, bool) {
 
 func compareLUN(l LUN, number uint16) int { return int(l.Number) - int(number) }
 
-// freeLUN returns the lowest number that is not mapped.
-func (t *Target) freeLUN() uint16 {
-	for i, l := range t.LUNs {
-		if int(l.Number) != i {
-			return uint16(i)
+// freeLUN returns the lowest number that is neither mapped nor released.
+func (t *Target) freeLUN() (number uint16) {
+	for ; number < math.MaxUint16; number++ {
+		_, released := slices.BinarySearch(t.Released, number)
+		if _, mapped := t.LUN(number); !mapped && !released {
+			break
 		}
 	}
-	return uint16(len(t.LUNs))
+	return number
 }
 
 // Event is one line of the operation log.

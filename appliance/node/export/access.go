@@ -48,7 +48,7 @@ func (svc *Service) Disallow(ctx context.Context, name, initiator string) error 
 			return api.Errorf(api.NotFound, "%s is not on the list of target %s", initiator, t.Name)
 		}
 		t.RemoveHost(initiator)
-		return nil
+		return NewHostService(svc).checkManualRemoval(ctx, t)
 	})
 }
 

@@ -90,6 +90,9 @@ func adoptTarget(x *records.HostChange, e *records.HostEntry, name string) error
 	case !t.Value.Restricted:
 		return api.Errorf(api.Refused, "target %s admits every initiator", name).
 			WithHint("restrict it first with `lunarctl target allow`")
+	case t.Value.CHAP != nil && t.Value.CHAP.LacksSecret():
+		return api.Errorf(api.Refused, "target %s was restored without its CHAP secret", name).
+			WithHint("set the secret first with `lunarctl target chap`")
 	}
 	admitted := x.Initiators(e)
 	for _, initiator := range t.Value.Allow {

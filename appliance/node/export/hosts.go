@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"reflect"
 	"slices"
 	"strings"
 
@@ -160,10 +161,16 @@ func (h HostService) mapDisk(
 		if err != nil {
 			return err
 		}
-		if x.Target(e.Target).Revision == 0 {
-			if err := h.svc.checkRoomForTarget(); err != nil {
-				return err
+		if stored := x.Target(e.Target); stored.Revision != 0 {
+			if !stored.Value.Restricted || !slices.Equal(stored.Value.Allow, x.Initiators(e)) ||
+				!reflect.DeepEqual(stored.Value.CHAP, e.CHAP) {
+				return api.Errorf(api.Busy, "a node of an older release has changed the access rules of %s", e.Target).
+					WithHint("see `lunarctl target show`; then set the members or CHAP of %s, which replaces them", e)
 			}
+			return x.WriteTarget(e, false)
+		}
+		if err := h.svc.checkRoomForTarget(); err != nil {
+			return err
 		}
 		return x.WriteTarget(e, true)
 	})
@@ -211,6 +218,18 @@ func (h HostService) change(ctx context.Context, event records.Event, edit func(
 	if err != nil {
 		return api.Errorf(api.Unavailable, "the change is saved, but not yet in force on every node: %v", err).
 			WithHint("check `lunarctl session list`; a node of an older release does not end sessions")
+	}
+	return nil
+}
+
+// checkManualRemoval keeps `target allow --remove` from ending sessions, which it does on no ordinary target.
+func (h HostService) checkManualRemoval(ctx context.Context, t *records.Target) error {
+	if !records.IsHostTarget(t.Name) {
+		return nil
+	}
+	if err := h.checkAllAdmitted(ctx, []records.Target{*t}); err != nil {
+		return api.Errorf(api.Busy, "%v", err).
+			WithHint("log the host out; or adopt the target with a host or group, and remove the member with --force")
 	}
 	return nil
 }

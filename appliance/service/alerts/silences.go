@@ -122,9 +122,10 @@ func (s *clusterSender) expireSilences(ctx context.Context, assess func() proble
 	s.gone = gone
 }
 
-// lacks reports whether it is certain that a silence covers no problem.
+// lacks reports whether it is certain that an acknowledged problem has ended or changed its severity.
 func (r problemReport) lacks(s api.Silence) bool {
-	return !slices.ContainsFunc(grouped(r.problems), s.Covers) &&
+	same := func(p api.Problem) bool { return p.Key == s.Problem && p.Health == s.Health }
+	return !slices.ContainsFunc(grouped(r.problems), same) &&
 		!slices.ContainsFunc(r.unknown, func(prefix string) bool { return strings.HasPrefix(s.Problem, prefix) })
 }
 

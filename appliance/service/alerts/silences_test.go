@@ -31,3 +31,13 @@ func TestSilences(t *testing.T) {
 	s.run(time.Hour, critical)
 	s.expect(t, "all", "CRITICAL: a")
 }
+
+// Otherwise a lasting warning would hide the next critical episode.
+func TestCriticalAcknowledgementEndsWithItsSeverity(t *testing.T) {
+	for health, want := range map[api.Health]bool{api.HealthCritical: false, api.HealthWarning: true} {
+		report := problemReport{problems: []api.Problem{problem("a", health)}}
+		if got := report.lacks(api.Silence{Problem: "a", Health: api.HealthCritical}); got != want {
+			t.Errorf("with a %s problem, the acknowledgement has ended: %v", health, got)
+		}
+	}
+}

@@ -129,16 +129,16 @@ func (g *guide) linux() []api.ConnectionStep {
 	}
 	node := "iscsiadm -m node -T " + terminal.ShellWord(g.target)
 	set := func(key, value string) {
-		login = append(login, node+" -o update -n "+key+" -v "+terminal.ShellWord(value))
+		login = append(login, node+" -o update -n "+key+" -v "+value)
 	}
 	if g.user != "" {
 		set("node.session.auth.authmethod", "CHAP")
-		set("node.session.auth.username", g.user)
-		set("node.session.auth.password", "SECRET")
+		set("node.session.auth.username", terminal.ShellWord(g.user))
+		set("node.session.auth.password", "'SECRET'")
 	}
 	if g.mutualUser != "" {
-		set("node.session.auth.username_in", g.mutualUser)
-		set("node.session.auth.password_in", "MUTUAL-SECRET")
+		set("node.session.auth.username_in", terminal.ShellWord(g.mutualUser))
+		set("node.session.auth.password_in", "'MUTUAL-SECRET'")
 	}
 	set("node.startup", "automatic")
 	config := "mkdir -p /etc/multipath/conf.d\ncat >/etc/multipath/conf.d/lunar.conf <<'END'\n" + multipathConfig +
@@ -172,10 +172,11 @@ func (g *guide) esxi() []api.ConnectionStep {
 		login = append(login, "esxcli iscsi adapter discovery statictarget add"+path)
 		chap := "esxcli iscsi adapter target portal auth chap set" + path + " --level=required --authname="
 		if g.user != "" {
-			login = append(login, chap+terminal.ShellWord(g.user)+" --direction=uni --secret=SECRET")
+			login = append(login, chap+terminal.ShellWord(g.user)+" --direction=uni --secret='SECRET'")
 		}
 		if g.mutualUser != "" {
-			login = append(login, chap+terminal.ShellWord(g.mutualUser)+" --direction=mutual --secret=MUTUAL-SECRET")
+			login = append(login,
+				chap+terminal.ShellWord(g.mutualUser)+" --direction=mutual --secret='MUTUAL-SECRET'")
 		}
 	}
 	return []api.ConnectionStep{

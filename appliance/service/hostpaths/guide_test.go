@@ -25,7 +25,7 @@ func TestGuides(t *testing.T) {
 		for _, s := range g.Steps {
 			lines = append(lines, s.Lines...)
 		}
-		for _, want := range append(specific[g.OS], "192.0.2.1", "2001:db8::1", "3261", "iqn.t", "MUTUAL-SECRET") {
+		for _, want := range append(specific[g.OS], "192.0.2.1", "2001:db8::1", "3261", "iqn.t", "'MUTUAL-SECRET'") {
 			if !strings.Contains(strings.Join(lines, "\n"), want) {
 				t.Errorf("%s lacks %q: %q", g.OS, want, lines)
 			}

@@ -174,6 +174,9 @@ func (p *Plan) addTarget(all []records.Target, wanted records.Target) ([]records
 	if t.Restricted && (!wanted.Restricted || len(t.Allow) < len(wanted.Allow)) {
 		p.warn("target %s keeps its list of initiators, which admits fewer than the saved one", t.Name)
 	}
+	if t.ManagedBy != "" {
+		p.warnOfWiderAccess(&t, &wanted)
+	}
 	p.Targets, p.targets = append(p.Targets, out), append(p.targets, wanted)
 	if at < 0 {
 		return append(all, t), nil

@@ -3,6 +3,7 @@ package setup
 import (
 	"cmp"
 	"slices"
+	"strings"
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
@@ -103,9 +104,26 @@ func checkNoWider(t, saved *records.Target) error {
 	case saved.Restricted && !t.Restricted:
 		return api.Errorf(api.Exists, "there is a target %s already, and it admits every initiator", t.Name).
 			WithHint("restrict it first: lunarctl target allow %s INITIATOR", t.Name)
+	case saved.Restricted && stranger >= 0 && records.IsHostTarget(t.Name):
+		return api.Errorf(api.Exists, "target %s already exists, and also admits %s", t.Name, t.Allow[stranger]).
+			WithHint("first run `lunarctl host create` or `host-group create` with --adopt %s", t.Name)
 	case saved.Restricted && stranger >= 0:
 		return api.Errorf(api.Exists, "there is a target %s already, and it also admits %s", t.Name, t.Allow[stranger]).
 			WithHint("for the time of the restore: lunarctl target allow %s %s --remove", t.Name, t.Allow[stranger])
 	}
 	return nil
+}
+
+// warnOfWiderAccess names what a managed target permits beyond the saved rules. After a failback, the saved rules may
+// be the newer rules. A refusal would keep all disks offline.
+func (p *Plan) warnOfWiderAccess(t, saved *records.Target) {
+	added := slices.DeleteFunc(slices.Clone(t.Allow), func(name string) bool {
+		return !saved.Restricted || slices.Contains(saved.Allow, name)
+	})
+	if len(added) > 0 {
+		p.warn("%s also admits %s, which had no access to these disks", t.ManagedBy, strings.Join(added, ", "))
+	}
+	if saved.CHAP != nil && (t.CHAP == nil || t.CHAP.User != saved.CHAP.User) {
+		p.warn("%s does not require the CHAP user %q, which protected these disks", t.ManagedBy, saved.CHAP.User)
+	}
 }

@@ -49,8 +49,9 @@ var fieldFeatures = map[string]string{
 	"web-user.totp.failures": api.FeatureTOTP,
 	"web-user.totp.failed":   api.FeatureTOTP,
 
-	"target.nodes[]":   api.FeatureTargetNodes,
-	"target.managedBy": api.FeatureHostGroups,
+	"target.nodes[]":    api.FeatureTargetNodes,
+	"target.released[]": api.FeatureHostGroups,
+	"target.managedBy":  api.FeatureHostGroups,
 
 	"volume.damageFound":    api.FeatureAutoDefragment,
 	"volume.defragmentRate": api.FeatureAutoDefragment,
