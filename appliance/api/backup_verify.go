@@ -70,7 +70,7 @@ func (v *BackupVerification) Err() error {
 		texts = append(texts, fmt.Sprintf("and %d more", more))
 	}
 	return Errorf(Failed, "%s", strings.Join(texts, "; ")).
-		WithHint("check the destination; the next backup copies an image in full whose newest copy is damaged")
+		WithHint("check the destination; if an image's newest copy is damaged, the next backup copies it in full")
 }
 
 func (f *BackupFault) summary() string {

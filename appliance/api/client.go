@@ -88,7 +88,8 @@ func (c *requestSender) do(ctx context.Context, method, path string, in, out any
 			return nil
 		}
 		if err := json.NewDecoder(body).Decode(out); err != nil {
-			return Errorf(Failed, "the node's answer cannot be read: %v", err).WithHint("check that lunarctl and lunard are of one version")
+			return Errorf(Failed, "the node's answer cannot be read: %v", err).
+				WithHint("check that lunarctl and lunard are the same version")
 		}
 		return nil
 	})
@@ -120,7 +121,7 @@ func (c *requestSender) receive(ctx context.Context, method, path string, in any
 			return fmt.Errorf("api: encode request: %w", err)
 		}
 		if replacedByte.Match(data) {
-			return Errorf(Invalid, "a name or a secret is not in UTF-8, and would arrive as another").
+			return Errorf(Invalid, "a name or a secret is not in UTF-8, and would be altered in transit").
 				WithHint("convert it: iconv -f WINDOWS-1252 -t UTF-8")
 		}
 		body = bytes.NewReader(data)
@@ -155,7 +156,8 @@ func (c *requestSender) unreachable(ctx context.Context, err error) error {
 	if c.remote {
 		return e.WithHint("%s", remoteHint(err))
 	}
-	return e.WithHint("is lunard running (systemctl status lunard)? --socket or LUNAR_SOCKET name another socket; root's rights are needed")
+	return e.WithHint("is lunard running (systemctl status lunard)? --socket or LUNAR_SOCKET selects another " +
+		"socket; root privileges are required")
 }
 
 func responseError(resp *http.Response) error {

@@ -117,7 +117,8 @@ func (c *clusterClient) SaveCluster(ctx context.Context, w io.Writer) (Saved, er
 			err = io.ErrUnexpectedEOF
 		}
 		if err != nil {
-			return Errorf(Failed, "the database was not received whole, %d of %d bytes: %v", n, s.Bytes, err).WithHint("try again")
+			return Errorf(Failed, "the database download is incomplete, %d of %d bytes: %v", n, s.Bytes, err).
+				WithHint("try again")
 		}
 		return nil
 	})
@@ -173,8 +174,8 @@ type NodeDetail struct {
 
 // NotSpare returns the refusal to stop a node that has such NodeDetail.Outages.
 func NotSpare(node string, outages []string) *Error {
-	return Errorf(Refused, "node %s cannot be spared: %s", node, strings.Join(outages, "; ")).
-		WithHint("restore the redundancy first, or give --force to accept an outage")
+	return Errorf(Refused, "node %s cannot be stopped without an outage: %s", node, strings.Join(outages, "; ")).
+		WithHint("restore the redundancy first, or use --force to accept an outage")
 }
 
 // Drained is the result of draining a node.

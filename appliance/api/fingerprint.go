@@ -28,7 +28,8 @@ func parseFingerprints(text string) (pins certificatePins, err error) {
 		digits := strings.ToUpper(strings.ReplaceAll(strings.Join(strings.Fields(one), ""), ":", ""))
 		digits = strings.TrimPrefix(strings.TrimPrefix(digits, "SHA256"), "FINGERPRINT=")
 		if sum, err := hex.DecodeString(digits); err != nil || len(sum) != sha256.Size {
-			return nil, Errorf(Invalid, "%q is no fingerprint", one).WithHint("give the 64 hexadecimal digits of a SHA-256")
+			return nil, Errorf(Invalid, "%q is not a valid fingerprint", one).
+				WithHint("specify the 64 hexadecimal digits of a SHA-256 hash")
 		}
 		pins = append(pins, digits)
 	}

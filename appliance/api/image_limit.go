@@ -29,11 +29,11 @@ type IOLimit struct {
 func (l IOLimit) Check() error {
 	switch {
 	case l.IOPS != 0 && (l.IOPS < MinLimitIOPS || l.IOPS > MaxLimitIOPS):
-		return Errorf(Invalid, "a limit is from %d to %d IOPS, not %d", MinLimitIOPS, MaxLimitIOPS, l.IOPS)
+		return Errorf(Invalid, "a limit must be from %d to %d IOPS, not %d", MinLimitIOPS, MaxLimitIOPS, l.IOPS)
 	case l.BurstNS < 0 || l.BurstNS > int64(MaxLimitBurst):
-		return Errorf(Invalid, "a burst is from 0s to %v, not %v", MaxLimitBurst, time.Duration(l.BurstNS))
+		return Errorf(Invalid, "a burst must be from 0s to %v, not %v", MaxLimitBurst, time.Duration(l.BurstNS))
 	case l.BurstNS != 0 && l.IOPS == 0 && l.Bandwidth == 0:
-		return Errorf(Invalid, "a burst needs a limit of IOPS or bandwidth")
+		return Errorf(Invalid, "a burst requires an IOPS or bandwidth limit")
 	}
 	return CheckBandwidth(l.Bandwidth)
 }
@@ -43,7 +43,7 @@ func CheckBandwidth(n int64) error {
 	if n == 0 || n >= MinLimitBandwidth && n <= MaxLimitBandwidth {
 		return nil
 	}
-	return Errorf(Invalid, "a limit is from %s/s to %s/s, not %d bytes a second",
+	return Errorf(Invalid, "a limit must be from %s/s to %s/s, not %d bytes per second",
 		FormatSize(MinLimitBandwidth), FormatSize(MaxLimitBandwidth), n)
 }
 
@@ -119,7 +119,7 @@ func (c *imageClient) ClearImageLimit(ctx context.Context, name string) (ImageLi
 func (c *imageClient) callLimit(ctx context.Context, method, name string, body any) (ImageLimit, error) {
 	volume, path, _ := strings.Cut(name, "/")
 	if volume == "" {
-		return ImageLimit{}, Errorf(Invalid, "%q names no volume", name).
+		return ImageLimit{}, Errorf(Invalid, "%q does not name a volume", name).
 			WithHint("write it as VOLUME/PATH, VOLUME/FOLDER/ or VOLUME")
 	}
 	at := "/v1/limits/" + url.PathEscape(volume) + "?path=" + url.QueryEscape(path)

@@ -232,5 +232,5 @@ func (o *Outcome) UnmarshalJSON(data []byte) error {
 	case Pass, Warning, Failure:
 		return nil
 	}
-	return Errorf(Failed, "%q is no outcome of a check", text)
+	return Errorf(Failed, "%q is not a valid check result", text)
 }

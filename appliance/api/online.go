@@ -22,7 +22,7 @@ type VolumeLine struct {
 // String describes the state for people.
 func (l *VolumeLine) String() string {
 	if l.End != "" {
-		return fmt.Sprintf("%s is off line on %s: %s", l.Volume, l.Node, l.End)
+		return fmt.Sprintf("%s is offline on %s: %s", l.Volume, l.Node, l.End)
 	}
 	text := string(l.State)
 	if l.Reason != "" {

@@ -30,22 +30,23 @@ type Cause struct {
 
 // causes explains each CauseName. The keys of alerts are derived from What, so its words must stay.
 var causes = []Cause{
-	{"somebody asked for it", "`lunarctl volume redirect VOLUME off` ends that", CauseUserRequest},
+	{"somebody asked for it", "`lunarctl volume redirect VOLUME off` ends the redirection", CauseUserRequest},
 	{"this node does not reach the LUN itself",
 		"check its path to the disk: cable, zoning, multipath -ll", CauseNoDiskConnectivity},
-	{"a backup is under way", "it ends with the backup: `lunarctl backup list`", CauseBackup},
+	{"a backup is under way", "the redirection ends with the backup: `lunarctl backup list`", CauseBackup},
 	{"the file system is being checked or repaired", "", CauseMaintenance},
 	{"the node is learning where the images' blocks lie", "", CauseInitialisingLayout},
-	{"a reservation keeps this node from writing", "another node took over and fenced this one: " +
-		"`lunarctl log` says why; `lunarctl cluster status` tells how the cluster is", CauseFenced},
+	{"a reservation keeps this node from writing", "another node took over and fenced this node: `lunarctl log` " +
+		"shows why; `lunarctl cluster status` shows the cluster's state", CauseFenced},
 	{"this node cannot renew its place in the cluster",
-		"`lunarctl cluster status` and `lunarctl trace heartbeat` show whom it does not reach", CauseLeaseLost},
+		"`lunarctl cluster status` and `lunarctl trace heartbeat` show which nodes it cannot reach", CauseLeaseLost},
 	{"this node may share a kernel with the coordinator, and must not write beneath its mount; " +
 		"that is correct, and slower",
-		"give each node a machine of its own, without storage.shared_kernel; update a coordinator of an older release",
+		"run each node on its own machine, without storage.shared_kernel; update the coordinator if it runs an " +
+			"older release",
 		CauseSharedKernel},
 	{"no node reaches the LUN, so I/O is queued",
-		"check the array and the SAN; I/O resumes by itself, or fails after storage.array_pause", CauseArrayPause},
+		"check the array and the SAN; I/O resumes automatically, or fails after storage.array_pause", CauseArrayPause},
 }
 
 // Causes returns the explanation of each reason of a volume's state, by the reason's name.

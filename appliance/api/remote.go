@@ -52,10 +52,10 @@ func NewRemoteClient(r Remote) (*Client, error) {
 	}
 	switch {
 	case len(t.hosts) == 0:
-		return nil, Errorf(Invalid, "no server is named").WithHint("give https://HOST:PORT")
+		return nil, Errorf(Invalid, "no server is specified").WithHint("give https://HOST:PORT")
 	case t.token == "" || strings.ContainsFunc(t.token, func(c rune) bool { return c <= ' ' || c > '~' }):
 		return nil, Errorf(Invalid, "the token is empty, or more than one word").
-			WithHint("give only the word that begins with %s", TokenPrefix)
+			WithHint("specify only the word that begins with %s", TokenPrefix)
 	}
 	t.Transport = &http.Transport{
 		DialTLSContext: t.connect, IdleConnTimeout: idleTimeout, MaxIdleConnsPerHost: maxIdleConnections, DisableCompression: true,
@@ -74,7 +74,7 @@ func parseServer(server string) (string, error) {
 	}
 	u, err := url.Parse(server)
 	if err != nil || u.Scheme != "https" || u.Hostname() == "" || u.User != nil || strings.Trim(u.RequestURI(), "/") != "" {
-		return "", Errorf(Invalid, "%q is no address of a server", server).WithHint("write it as https://HOST:PORT")
+		return "", Errorf(Invalid, "%q is not a valid server address", server).WithHint("write it as https://HOST:PORT")
 	}
 	return u.Host, nil
 }
@@ -138,7 +138,8 @@ func (t *remoteTransport) send(r *http.Request, host string) (_ *http.Response, 
 // remoteHint returns the advice for a failure to reach a server.
 func remoteHint(err error) string {
 	if errors.Is(err, errNotPinned) || errors.As(err, new(*tls.CertificateVerificationError)) {
-		return "give the fingerprint that `lunarctl token endpoint` prints on a node; `cluster init` and `cluster join` change it"
+		return "specify the fingerprint that `lunarctl token endpoint` prints on a node; `cluster init` and " +
+			"`cluster join` change it"
 	}
 	return "is lunard running there, with api.address in its configuration?"
 }

@@ -64,7 +64,7 @@ func ParseSize(s string) (int64, error) {
 	value = scale(value, power, decimal)
 	switch {
 	case decimal:
-		return 0, fmt.Errorf("%q can be %s bytes or %s; write %[3]s, or the bytes",
+		return 0, fmt.Errorf("%q can mean %s bytes or %s; write %[3]s, or the number of bytes",
 			s, value.FloatString(0), number+sizeUnits[power])
 	case power == 0 && !value.IsInt():
 		return 0, fmt.Errorf("%q is not a whole number of bytes; add a unit such as GiB", s)

@@ -154,7 +154,7 @@ func (c *snapshotClient) Diff(ctx context.Context, from, to string) (SnapshotDif
 	}
 	if other != volume || same != path || path == "" {
 		return SnapshotDiff{}, Errorf(Invalid, "%s and %s are not two snapshots of one image", from, to).
-			WithHint("name one image twice: VOLUME/PATH@A VOLUME/PATH@B")
+			WithHint("specify the same image twice: VOLUME/PATH@A VOLUME/PATH@B")
 	}
 	q := url.Values{"path": {path}, "from": {a}, "to": {b}}
 	return call[SnapshotDiff](ctx, &c.requestSender, http.MethodGet, "/v1/snapshots/"+url.PathEscape(volume)+"/diff?"+q.Encode(), nil)

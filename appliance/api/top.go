@@ -154,7 +154,8 @@ func (q *TopQuery) Fill() error {
 	case q.Limit < 1 || q.Limit > MaxTopLimit:
 		return Errorf(Invalid, "a limit of %d is not between 1 and %d", q.Limit, MaxTopLimit)
 	case q.Order != ByIOPS && q.Order != ByBandwidth && q.Order != ByLatency:
-		return Errorf(Invalid, "%q is no order: give %s, %s or %s", q.Order, ByIOPS, ByBandwidth, ByLatency)
+		return Errorf(Invalid, "%q is not a valid sort order: use %s, %s or %s",
+			q.Order, ByIOPS, ByBandwidth, ByLatency)
 	}
 	return nil
 }

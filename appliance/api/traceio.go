@@ -100,7 +100,8 @@ func (q *TraceQuery) Fill() error {
 	case q.For < 0:
 		return Errorf(Invalid, "a length of %v is negative", q.For)
 	case q.Slowest < 0 || q.Slowest > MaxTraceSlowest:
-		return Errorf(Invalid, "%d slowest commands are not between 0 and %d", q.Slowest, MaxTraceSlowest)
+		return Errorf(Invalid, "the number of slowest commands, %d, is not between 0 and %d",
+			q.Slowest, MaxTraceSlowest)
 	case q.Limit < 1 || q.Limit > MaxTraceLimit:
 		return Errorf(Invalid, "a limit of %d is not between 1 and %d", q.Limit, MaxTraceLimit)
 	}

@@ -60,7 +60,8 @@ func checkAPIAddress(c *Config) (string, string) {
 		return "", ""
 	}
 	if c.Cluster.Role == RoleWitness {
-		return "a witness knows no volumes and cannot answer for the cluster", "set it on the other nodes only"
+		return "a witness has no volume information and cannot serve the cluster's API",
+			"set it on the other nodes only"
 	}
 	problem, _ := checkHostPort(c.API.Address)
 	return problem, `write it as ADDRESS:PORT, such as "[::]:9443"; "" turns the remote API off`
@@ -68,14 +69,15 @@ func checkAPIAddress(c *Config) (string, string) {
 
 func checkAPICertFile(c *Config) (string, string) {
 	if c.SharedPort() && c.Web.CertFile != "" && c.RemoteAPI().CertFile != c.Web.CertFile {
-		return "the console has the same port and another certificate", "leave it out, or give the API a port of its own"
+		return "the console uses the same port with a different certificate",
+			"remove the setting, or use a separate port for the API"
 	}
 	return optionalPath(c.API.CertFile)
 }
 
 func checkAPIKeyFile(c *Config) (string, string) {
 	if (c.API.CertFile == "") != (c.API.KeyFile == "") {
-		return "cert_file and key_file belong together", "give both or none"
+		return "cert_file and key_file must be set together", "set both or neither"
 	}
 	return optionalPath(c.API.KeyFile)
 }

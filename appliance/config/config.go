@@ -367,10 +367,10 @@ func readFile(path string) ([]byte, error) {
 	case err != nil:
 		return nil, &Error{File: path, Problem: "cannot be read", Remedy: "check the path and its permissions", Err: err}
 	case !info.Mode().IsRegular():
-		return nil, &Error{File: path, Problem: "is not a regular file", Remedy: "give the path of a TOML file"}
+		return nil, &Error{File: path, Problem: "is not a regular file", Remedy: "specify the path of a TOML file"}
 	case info.Size() > maxFileBytes:
 		return nil, &Error{File: path, Problem: fmt.Sprintf("is larger than %d bytes", maxFileBytes),
-			Remedy: "give the path of a TOML file"}
+			Remedy: "specify the path of a TOML file"}
 	}
 	data, err := os.ReadFile(path)
 	if err != nil {

@@ -76,7 +76,7 @@ func (d *FenceDevice) check() (problem, remedy string) {
 		return "password_file: " + problem, remedy
 	}
 	if len(d.Options) > maxFenceOptions {
-		return fmt.Sprintf("has %d options", len(d.Options)), fmt.Sprintf("give %d at most", maxFenceOptions)
+		return fmt.Sprintf("has %d options", len(d.Options)), fmt.Sprintf("specify at most %d", maxFenceOptions)
 	}
 	for _, name := range slices.Sorted(maps.Keys(d.Options)) {
 		switch {
@@ -86,7 +86,7 @@ func (d *FenceDevice) check() (problem, remedy string) {
 		case reservedFenceOptions[name] != "":
 			return "the option " + name + " is not allowed", reservedFenceOptions[name]
 		case !isFenceOptionValue(d.Options[name]):
-			return "the option " + name + " has an invalid value", "give one line of text, an integer, true or false"
+			return "the option " + name + " has an invalid value", "specify one line of text, an integer, true or false"
 		}
 	}
 	return "", ""

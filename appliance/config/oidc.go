@@ -62,7 +62,7 @@ func checkIssuer(o *OIDC) (string, string) {
 
 func checkClientID(o *OIDC) (string, string) {
 	if o.ClientID == "" {
-		return "is missing", "give the ID under which the provider knows the console"
+		return "is missing", "specify the console's client ID at the provider"
 	}
 	return "", ""
 }

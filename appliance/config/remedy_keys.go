@@ -88,7 +88,7 @@ func assignmentRemedy(key, value string) string {
 	case kind == reflect.Int && plainNumber.MatchString(bare):
 		return suggest("%s = %s", key, bare)
 	case kind == reflect.Int:
-		return suggest("%s = and a number, in digits alone", key)
+		return suggest("%s = followed by a number, in digits only", key)
 	}
 	return suggest("%s = %q", key, bare)
 }

@@ -16,5 +16,5 @@ func checkReplicationAddress(c *Config) (string, string) {
 		return "", ""
 	}
 	problem, _ := checkHostPort(c.Replication.Address)
-	return problem, `write it as ADDRESS:PORT, such as "[::]:3347"; with "" no other site can call this node`
+	return problem, `write it as ADDRESS:PORT, such as "[::]:3347"; with "" no other site can connect to this node`
 }

@@ -125,8 +125,8 @@ func checkNamespaceMount(c *Config) (string, string) {
 		return "", ""
 	}
 	if !filepath.IsAbs(m) || filepath.Clean(m) != m || m == "/" || strings.ContainsAny(m, "\x00,") {
-		return fmt.Sprintf("%q is no folder where the volumes can be shown", m),
-			"give an absolute path such as " + NamespacePath + ", or nothing for nowhere"
+		return fmt.Sprintf("%q is not a valid folder for exposing the volumes", m),
+			"specify an absolute path such as " + NamespacePath + ", or leave it empty to disable this"
 	}
 	return "", ""
 }
@@ -135,7 +135,8 @@ func durationRange(d Duration, low, high time.Duration) (string, string) {
 	if v := time.Duration(d); v >= low && v <= high {
 		return "", ""
 	}
-	return fmt.Sprintf("%v is out of range", time.Duration(d)), fmt.Sprintf("give a time from %v to %v", low, high)
+	return fmt.Sprintf("%v is out of range", time.Duration(d)), fmt.Sprintf("specify a duration from %v to %v",
+		low, high)
 }
 
 func checkClusterProfile(c *Config) (string, string) {
@@ -181,7 +182,7 @@ func intRange(v, low, high int) (string, string) {
 	if v >= low && v <= high {
 		return "", ""
 	}
-	return fmt.Sprintf("%d is out of range", v), fmt.Sprintf("give a number from %d to %d", low, high)
+	return fmt.Sprintf("%d is out of range", v), fmt.Sprintf("specify a number from %d to %d", low, high)
 }
 
 func absolutePath(path string) (string, string) {
@@ -200,7 +201,8 @@ func optionalPath(path string) (string, string) {
 
 func checkSocket(c *Config) (string, string) {
 	if len(c.Socket) > maxSocketPath {
-		return fmt.Sprintf("the path has %d bytes", len(c.Socket)), fmt.Sprintf("a unix socket's path has at most %d", maxSocketPath)
+		return fmt.Sprintf("the path has %d bytes", len(c.Socket)), fmt.Sprintf(
+			"a unix socket path is limited to %d bytes", maxSocketPath)
 	}
 	return absolutePath(c.Socket)
 }
@@ -248,14 +250,14 @@ func checkMetrics(c *Config) (string, string) {
 
 func checkPortals(c *Config) (string, string) {
 	if len(c.ISCSI.Portals) == 0 {
-		return "no portal", `give at least one, such as "[::]:3260"`
+		return "no portal", `specify at least one, such as "[::]:3260"`
 	}
 	for i, p := range c.ISCSI.Portals {
 		if problem, remedy := checkHostPort(p); problem != "" {
 			return problem, remedy
 		}
 		if slices.Contains(c.ISCSI.Portals[:i], p) {
-			return fmt.Sprintf("%q stands there twice", p), "remove one"
+			return fmt.Sprintf("%q is listed twice", p), "remove one"
 		}
 	}
 	return "", ""
@@ -263,7 +265,8 @@ func checkPortals(c *Config) (string, string) {
 
 func checkAdvertise(c *Config) (string, string) {
 	if n := len(c.ISCSI.Advertise); n > 1 && n != len(c.ISCSI.Portals) {
-		return fmt.Sprintf("%d addresses for %d portals", n, len(c.ISCSI.Portals)), "give one for all, or one for each"
+		return fmt.Sprintf("%d addresses for %d portals", n, len(c.ISCSI.Portals)),
+			"specify one address for all portals, or one for each"
 	}
 	for _, a := range c.ISCSI.Advertise {
 		if problem, remedy := checkHostPort(a); problem != "" {
@@ -271,7 +274,8 @@ func checkAdvertise(c *Config) (string, string) {
 		}
 		host, _, _ := net.SplitHostPort(a)
 		if ip := net.ParseIP(host); host == "" || ip != nil && ip.IsUnspecified() {
-			return fmt.Sprintf("%q is no address that initiators can connect to", a), "give the outer address, such as \"203.0.113.7:3260\""
+			return fmt.Sprintf("%q is not an address that initiators can connect to", a),
+				"specify the external address, such as \"203.0.113.7:3260\""
 		}
 	}
 	return "", ""
@@ -311,7 +315,8 @@ func checkDeadline(c *Config) (string, string) {
 	if d >= minDeadline && d <= maxDeadline {
 		return "", ""
 	}
-	return fmt.Sprintf("%v is out of range", d), fmt.Sprintf("give a time from %v to %v", minDeadline, maxDeadline)
+	return fmt.Sprintf("%v is out of range", d), fmt.Sprintf("specify a duration from %v to %v",
+		minDeadline, maxDeadline)
 }
 
 func oneOf(v string, allowed ...string) (string, string) {
@@ -326,13 +331,13 @@ func checkClusterAddress(c *Config) (string, string) {
 	if c.Cluster.Address == "" {
 		return "", ""
 	}
-	const remedy = `give one IP address of this machine, without a port, such as "192.0.2.1"`
+	const remedy = `specify one IP address of this machine, without a port, such as "192.0.2.1"`
 	ip, err := netip.ParseAddr(c.Cluster.Address)
 	switch {
 	case err != nil:
 		return fmt.Sprintf("%q is not an IP address", c.Cluster.Address), remedy
 	case ip.Zone() != "" || ip.IsUnspecified() || ip.IsMulticast() || ip.Is4In6():
-		return fmt.Sprintf("%s is not an address by which other nodes can reach this one", ip), remedy
+		return fmt.Sprintf("%s is not an address at which other nodes can reach this node", ip), remedy
 	}
 	return "", ""
 }
@@ -341,7 +346,7 @@ func checkEndpoints(c *Config) (string, string) {
 	for _, e := range c.Cluster.Endpoints {
 		u, err := url.Parse(e)
 		if err != nil || u.Host == "" || (u.Scheme != "http" && u.Scheme != "https") {
-			return fmt.Sprintf("%q is not the URL of an etcd", e), `write it as "https://192.0.2.1:2379"`
+			return fmt.Sprintf("%q is not a valid etcd URL", e), `write it as "https://192.0.2.1:2379"`
 		}
 	}
 	return "", ""
@@ -349,7 +354,7 @@ func checkEndpoints(c *Config) (string, string) {
 
 func checkKeyFile(c *Config) (string, string) {
 	if (c.Cluster.CertFile == "") != (c.Cluster.KeyFile == "") {
-		return "cert_file and key_file belong together", "give both or none"
+		return "cert_file and key_file must be set together", "set both or neither"
 	}
 	return optionalPath(c.Cluster.KeyFile)
 }

@@ -41,7 +41,7 @@ func checkWebAddress(c *Config) (string, string) {
 
 func checkWebKeyFile(c *Config) (string, string) {
 	if (c.Web.CertFile == "") != (c.Web.KeyFile == "") {
-		return "cert_file and key_file belong together", "give both or none"
+		return "cert_file and key_file must be set together", "set both or neither"
 	}
 	return optionalPath(c.Web.KeyFile)
 }

@@ -61,13 +61,13 @@ func (d *Daemon) bounds() []health.Bound {
 		},
 		// A scrape left out the command counters of LUNs or initiators beyond 20,000.
 		{
-			ID: "metric-series", What: "LUNs or initiators with metrics of their own",
+			ID: "metric-series", What: "LUNs or initiators with individual metrics",
 			Remedy: "the node's totals are still complete; unmap unused LUNs, or offer targets on fewer nodes",
 			Hits:   func() uint64 { return d.parts.collector.IncompleteScrapes() },
 		},
 		// More than 256 events waited for the database, so some are only in the node's journal.
 		{
-			ID: "queued-events", What: "events that wait for the database",
+			ID: "queued-events", What: "events queued for the database",
 			Remedy: "`journalctl -u lunard` on that node has the events that the cluster log lacks",
 			Hits:   func() uint64 { return d.events.Dropped() },
 		},

@@ -90,18 +90,19 @@ func parseFlags(args []string, stderr io.Writer) (commandOptions, error) {
 	f := flag.NewFlagSet("lunard", flag.ContinueOnError)
 	f.SetOutput(stderr)
 	f.StringVar(&o.config, "config", config.DefaultPath, "configuration `FILE`")
-	f.StringVar(&o.state, "state-dir", "", "state `DIRECTORY`, in the place of the configured one")
-	f.StringVar(&o.socket, "socket", "", "`PATH` of the control API's socket, in the place of the configured one")
+	f.StringVar(&o.state, "state-dir", "", "state `DIRECTORY`, overriding the configuration")
+	f.StringVar(&o.socket, "socket", "", "`PATH` of the control API's socket, overriding the configuration")
 	f.BoolVar(&o.check, "check", false, "check the configuration and exit")
 	f.BoolVar(&o.version, "version", false, "print the version and exit")
 	f.StringVar(&o.restore, "restore", "",
-		"put a saved cluster database `FILE` in the place of this node's, and exit; see lunarctl cluster restore")
+		"replace this node's cluster database with a saved `FILE`, and exit; see lunarctl cluster restore")
 	f.StringVar(&o.from, "from", "", "with --restore: the `DESTINATION` at which a schedule has saved the file")
 	f.StringVar(&o.envFile, "env-file", "", "with --from: the `FILE` with the destination's variables")
 	f.BoolVar(&o.leave, "leave", false, "forget the cluster, which has evicted this node, and exit; see lunarctl cluster leave")
-	f.BoolVar(&o.accept, "accept-database", false, "after the external etcd of cluster.endpoints was put back to an older state, "+
-		"with no lunard of the cluster running: accept that state, and exit; on one node")
-	f.BoolVar(&o.force, "force", false, "with --restore: over the database of another cluster, or of a node in no cluster")
+	f.BoolVar(&o.accept, "accept-database", false, "accept an older state to which the external etcd of "+
+		"cluster.endpoints was restored, and exit; run on one node, with lunard stopped on all nodes")
+	f.BoolVar(&o.force, "force", false,
+		"with --restore: overwrite even the database of another cluster, or of a standalone node")
 	if err := f.Parse(args); err != nil {
 		return o, err
 	}

@@ -133,15 +133,16 @@ func explainFailedOpen(err error, addressChange func() string) error {
 		return err
 	}
 	if unavailable {
-		err = fmt.Errorf("%w; this node waits for the other nodes and retries by itself, since systemd starts "+
-			"lunard again: it needs no command once most of the nodes that vote are up and reach each other", err)
+		err = fmt.Errorf("%w; this node waits for the other nodes and retries automatically, because systemd "+
+			"restarts lunard: no action is needed once a majority of the voters are up and can reach each "+
+			"other (quorum)", err)
 	}
 	if change := addressChange(); change != "" {
 		err = fmt.Errorf("%w; %s", err, change)
 	}
 	if unavailable {
 		err = fmt.Errorf("%w; only if the cluster has evicted this node, `lunarctl cluster leave --force` makes "+
-			"it a node of its own", err)
+			"it a standalone node", err)
 	}
 	return err
 }

@@ -24,7 +24,7 @@ import (
 const slowStart = time.Second
 
 var (
-	errStopped = errors.New("stopped while it waited")
+	errStopped = errors.New("stopped while waiting")
 	errLeaving = errors.New("told to leave the cluster")
 )
 
@@ -106,11 +106,12 @@ func (s *databaseWait) refusal() error {
 		return api.Errorf(api.Unreachable, "node %s was evicted from its cluster and serves nothing", name).
 			WithHint(lease.EvictedAdvice)
 	}
-	hint := "most of the nodes that vote must be up and reach each other"
+	hint := "quorum is required: a majority of the voters must be up and able to reach each other"
 	if change := networks.NewFabric(&s.d.config, s.d.log).AddressChange(context.Background()); change != "" {
 		hint += "; " + change
 	}
-	return api.Errorf(api.Unreachable, "node %s is starting: it waits for the cluster database", name).WithHint("%s", hint)
+	return api.Errorf(api.Unreachable, "node %s is starting: waiting for the cluster database", name).
+		WithHint("%s", hint)
 }
 
 // stayEvicted waits until ctx ends. It reports the start as done, or the machine's boot would wait.

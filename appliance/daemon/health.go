@@ -135,7 +135,7 @@ func (d *Daemon) coordinatorProblems() (problems []api.Problem) {
 	until := d.parts.failover.AwaitedNodes()
 	for _, name := range slices.Sorted(maps.Keys(until)) {
 		problems = append(problems, problemkind.NodeAwaited.Newf(problemkind.Subject{Name: name},
-			"volumes wait for node %s, which has not returned from the outage; it will be fenced at %s",
+			"volumes are waiting for node %s, which has not returned from the outage; it will be fenced at %s",
 			name, until[name].UTC().Format("15:04:05 UTC")))
 	}
 	return problems
@@ -158,7 +158,7 @@ func (d *Daemon) extentMapProblems() (problems []api.Problem) {
 		}
 		if len(w.HandOver) > 0 {
 			problems = append(problems, problemkind.HandoverWaiting.Newf(problemkind.Subject{Name: node, ID: volume},
-				"node %s hands volume %s over once it has read the extent map of %s", node, volume,
+				"node %s will hand over volume %s once it has read the extent map of %s", node, volume,
 				strings.Join(w.HandOver, ", ")))
 		}
 	}

@@ -54,5 +54,5 @@ func (d *Daemon) checkAlive(ctx context.Context, within time.Duration) error {
 	if end := time.Now().Add(within); d.parts.volumes.Responsive(ctx, within) && d.parts.exports.Responsive(ctx, time.Until(end)) {
 		return nil
 	}
-	return fmt.Errorf("the node's state is locked for more than %v", within)
+	return fmt.Errorf("the node's state has been locked for more than %v", within)
 }

@@ -70,7 +70,7 @@ func (d *Daemon) describe() string {
 	add("redirected: %s", shortList(reasonsOf(lines, api.Redirected)))
 	add("paused: %s", shortList(reasonsOf(lines, api.Paused)))
 	add("not available: %s", shortList(namesOf(lines, func(l *api.VolumeLine) bool { return l.End == "" && l.State == api.StateAbsent })))
-	add("taken off line: %s", shortList(namesOf(lines, func(l *api.VolumeLine) bool { return l.End != "" })))
+	add("taken offline: %s", shortList(namesOf(lines, func(l *api.VolumeLine) bool { return l.End != "" })))
 	add("%s", n.describeJobs())
 	join := n.clusterOps.JoinStatus()
 	return statusline.Format(append(parts, join.Progress), []string{join.Alarm, n.database.Alarm()})

@@ -28,7 +28,7 @@ func newSelfStopper() *selfStopper {
 func (s *selfStopper) CheckStop(powerOff bool) error {
 	if powerOff && !s.packaged {
 		return api.Errorf(api.Refused, "lunard does not run as lunard.service, so it cannot power its machine off").
-			WithHint("leave --power-off out")
+			WithHint("omit --power-off")
 	}
 	return nil
 }

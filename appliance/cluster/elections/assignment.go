@@ -23,9 +23,9 @@ const (
 
 var (
 	// ErrTermOver means that the term has ended. The caller must stop using the volume.
-	ErrTermOver = errors.New("the coordinator's term is over")
+	ErrTermOver = errors.New("the coordinator's term has ended")
 	// ErrTermState means that the caller took a step out of order, which is a bug.
-	ErrTermState = errors.New("the coordinator's term is not in the state for this")
+	ErrTermState = errors.New("the state of the coordinator's term does not allow this operation")
 	// ErrNotEligible means that a node cannot coordinate a volume now.
 	ErrNotEligible = errors.New("cannot be the coordinator")
 )
@@ -129,7 +129,7 @@ func (s Assignment) release(next string) (Assignment, error) {
 	case StateClosing:
 		s.Previous = nil
 	default:
-		return s, fmt.Errorf("%w: a term that is %s closes first", ErrTermState, s.Coordinator.State)
+		return s, fmt.Errorf("%w: a term that is %s must be closed first", ErrTermState, s.Coordinator.State)
 	}
 	if next == "" && s.Order != nil {
 		next = s.Order.To

@@ -51,7 +51,8 @@ func CheckNoneRunning(ctx context.Context, kv *store.KV) error {
 	}
 	for i := range after {
 		if r := &after[i]; revisions[r.Key] != r.Revision {
-			return fmt.Errorf("%w: node %s runs: stop lunard on all nodes first", store.ErrInUse, r.Key[len(store.RenewalKeys):])
+			return fmt.Errorf("%w: node %s is running: stop lunard on all nodes first",
+				store.ErrInUse, r.Key[len(store.RenewalKeys):])
 		}
 	}
 	return nil

@@ -126,7 +126,7 @@ func (h *HoldHandle) Release(ctx context.Context) error {
 // EndHold ends a hold of this node for which there is no HoldHandle. h must come from a View.
 func (c *Coordinators) EndHold(ctx context.Context, volume string, h VolumeHold) error {
 	if h.Node != c.db.kv.Node {
-		return errors.New("cluster: the hold is another node's")
+		return errors.New("cluster: the hold belongs to another node")
 	}
 	return (&HoldHandle{VolumeHold: h, Volume: volume, db: c.db}).Release(ctx)
 }

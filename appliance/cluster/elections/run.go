@@ -230,7 +230,7 @@ func (t *Term) overIn(v *View, assigned *Assignment) (reason string, over bool) 
 	if assigned.Reason != "" {
 		return assigned.Reason, true
 	}
-	return "its seat was taken", true
+	return "its coordinator role was revoked", true
 }
 
 func (r *electionLoop) campaign(ctx context.Context, volume string) {

@@ -61,13 +61,13 @@ func (s *Session) AckReservations(ctx context.Context, acks ...Acknowledgement) 
 // LeaveReservations records that this node no longer serves the unit.
 func (s *Session) LeaveReservations(ctx context.Context, naa string) error {
 	if s.current() == nil {
-		return fmt.Errorf("cluster: serve %s no more: %w", naa, ErrSessionLost)
+		return fmt.Errorf("cluster: stop serving %s: %w", naa, ErrSessionLost)
 	}
 	ctx, cancel := context.WithTimeout(ctx, store.CallTimeout)
 	defer cancel()
 	found, err := s.db.kv.Etcd.Get(ctx, s.db.servingKey(naa), clientv3.WithKeysOnly())
 	if err != nil {
-		return fmt.Errorf("cluster: serve %s no more: %w", naa, store.Unavailable(err))
+		return fmt.Errorf("cluster: stop serving %s: %w", naa, store.Unavailable(err))
 	}
 	if len(found.Kvs) == 0 {
 		return nil
@@ -83,9 +83,9 @@ func (s *Session) withdrawAcknowledgement(ctx context.Context, naa string, store
 		Then(clientv3.OpDelete(key), clientv3.OpDelete(s.db.settledKey(naa))).Commit()
 	switch {
 	case err != nil:
-		return fmt.Errorf("cluster: serve %s no more: %w", naa, store.Unavailable(err))
+		return fmt.Errorf("cluster: stop serving %s: %w", naa, store.Unavailable(err))
 	case !result.Succeeded:
-		return fmt.Errorf("cluster: serve %s no more: %w", naa, store.ErrConflict)
+		return fmt.Errorf("cluster: stop serving %s: %w", naa, store.ErrConflict)
 	}
 	return nil
 }

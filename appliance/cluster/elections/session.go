@@ -565,7 +565,7 @@ func (s *Session) endPrevious(ctx context.Context, old *incarnationState, incarn
 	if err != nil {
 		return err
 	}
-	return s.db.endSession(ctx, older, "the node started again")
+	return s.db.endSession(ctx, older, "the node restarted")
 }
 
 // incarnationCounter reads this node's counter.

@@ -146,7 +146,8 @@ func (c *Coordinators) endIfNotRenewed(ctx context.Context, node string) error {
 		}
 		s, err := c.db.readSession(ctx, node)
 		if err == nil && s.Value.Incarnation == seen.incarnation {
-			err = c.suspect(ctx, node, seen.incarnation, "it was silent for longer than its session lasts", unchanged)
+			err = c.suspect(ctx, node, seen.incarnation, "it was unresponsive for longer than its session timeout",
+				unchanged)
 		}
 		if err == nil || errors.Is(err, store.ErrNotFound) {
 			c.seen.markEnded(node, seen.revision)

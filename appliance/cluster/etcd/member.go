@@ -67,13 +67,14 @@ func (m *Member) WaitReady(ctx context.Context) error {
 	case <-m.Embed.Server.ReadyNotify():
 		return nil
 	case <-m.Stopped():
-		return m.startError(errors.New("the member ended while it started"))
+		return m.startError(errors.New("the member stopped during startup"))
 	case <-m.died:
-		return m.startError(errors.New("the member died while it started"))
+		return m.startError(errors.New("the member died during startup"))
 	case err := <-m.Embed.Err():
 		return m.startError(err)
 	case <-time.After(StartTimeout):
-		return fmt.Errorf("%w: no leader within %v; most voters must be up and reachable", store.ErrUnavailable, StartTimeout)
+		return fmt.Errorf("%w: no leader within %v; a majority of voters must be up and reachable",
+			store.ErrUnavailable, StartTimeout)
 	case <-ctx.Done():
 		return ctx.Err()
 	}
@@ -241,10 +242,10 @@ func checkBackend(member string) (err error) {
 	defer func() { err = errors.Join(err, db.Close()) }()
 	return db.View(func(tx *bolt.Tx) error {
 		if tx.Size() > info.Size() {
-			return fmt.Errorf("%s: cut off at %d of %d bytes", path, info.Size(), tx.Size())
+			return fmt.Errorf("%s: truncated at %d of %d bytes", path, info.Size(), tx.Size())
 		}
 		if appliedIndex(tx) > 0 && !wal.Exist(filepath.Join(member, "wal")) {
-			return fmt.Errorf("the log in %s is gone", filepath.Join(member, "wal"))
+			return fmt.Errorf("the log in %s is missing", filepath.Join(member, "wal"))
 		}
 		return readAll(tx)
 	})

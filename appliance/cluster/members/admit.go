@@ -63,7 +63,8 @@ func (mgr *Manager) handleJoin(w http.ResponseWriter, r *http.Request) {
 	}
 	address := cmp.Or(a.Address, req.Address)
 	mgr.log.Info("a node joins the cluster", "node", req.Node, "address", address)
-	if err := mgr.catalog.Append(ctx, records.Event{Kind: "node.join", Text: fmt.Sprintf("node %s at %s let in", req.Node, address)}); err != nil {
+	if err := mgr.catalog.Append(ctx, records.Event{Kind: "node.join", Text: fmt.Sprintf("node %s at %s admitted",
+		req.Node, address)}); err != nil {
 		mgr.log.Warn("the event was not recorded", "err", err)
 	}
 	mgr.triggerReconcile()
@@ -92,12 +93,14 @@ func (req *joinRequest) validate() error {
 func (req *joinRequest) checkFamily(family AddressFamily) error {
 	switch {
 	case family == FamilyManual && req.Address == "":
-		return fmt.Errorf("%w: the nodes of this cluster have their addresses by configuration: set cluster.address there, and restart lunard", ErrAddress)
+		return fmt.Errorf("%w: this cluster uses manually configured addresses: set cluster.address on the "+
+			"joining node, and restart lunard", ErrAddress)
 	case family != FamilyManual && req.Address != "":
-		return fmt.Errorf("%w: this cluster gives its nodes their addresses: remove cluster.address there, and restart lunard", ErrAddress)
+		return fmt.Errorf("%w: this cluster assigns node addresses automatically: remove cluster.address on the "+
+			"joining node, and restart lunard", ErrAddress)
 	case family == FamilyIPv6 && !req.IPv6:
-		return fmt.Errorf("%w: this cluster's addresses are IPv6, which is disabled there: enable it (sysctl net.ipv6.conf.all.disable_ipv6=0), "+
-			"link-local addresses are enough", ErrAddress)
+		return fmt.Errorf("%w: this cluster's addresses are IPv6, which is disabled on the joining node: enable "+
+			"it (sysctl net.ipv6.conf.all.disable_ipv6=0); link-local addresses are enough", ErrAddress)
 	}
 	return nil
 }
@@ -143,7 +146,7 @@ func (mgr *Manager) admit(ctx context.Context, req *joinRequest) (*joinResponse,
 			return false, err
 		}
 		if hash := clusterHash(r.Value.ID); !slices.Equal(hash[:], req.Cluster) {
-			return false, fmt.Errorf("%w: it is of another cluster", ErrToken)
+			return false, fmt.Errorf("%w: it belongs to another cluster", ErrToken)
 		}
 		past, err := mgr.Registry.checkToken(ctx, req.Secret)
 		if err != nil {
@@ -215,15 +218,17 @@ func (reg *Registry) checkToken(ctx context.Context, secret []byte) (store.Recor
 	past, err := store.Get[tokenRecord](ctx, reg.kv, store.PastTokenKeys+id)
 	switch {
 	case errors.Is(err, store.ErrNotFound):
-		return past, fmt.Errorf("%w: this cluster never made it, or long ago; make one with `lunarctl cluster token`", ErrToken)
+		return past, fmt.Errorf("%w: this cluster never issued it, or it expired long ago; create a token with "+
+			"`lunarctl cluster token`", ErrToken)
 	case err != nil:
 		return past, err
 	case past.Value.UsedBy != "":
-		return past, fmt.Errorf("%w: node %s has used it; each lets one node in, once: make another with `lunarctl cluster token`",
+		return past, fmt.Errorf(
+			"%w: node %s has used it, and a token works only once: create another with `lunarctl cluster token`",
 			ErrToken, past.Value.UsedBy)
 	}
 	if _, err = store.Get[tokenRecord](ctx, reg.kv, store.TokenKeys+id); errors.Is(err, store.ErrNotFound) {
-		err = fmt.Errorf("%w: it has expired; make another with `lunarctl cluster token`", ErrToken)
+		err = fmt.Errorf("%w: it has expired; create another with `lunarctl cluster token`", ErrToken)
 	}
 	return past, err
 }
@@ -250,7 +255,8 @@ func (reg *Registry) checkVacancy(ctx context.Context, req *joinRequest) error {
 	for i := range members {
 		switch m := &members[i]; {
 		case m.Name == req.Node:
-			return fmt.Errorf("a node named %q %w; if that one is gone for good, evict it first with `lunarctl node evict %s`",
+			return fmt.Errorf(
+				"a node named %q %w; if that node is permanently lost, evict it first with `lunarctl node evict %s`",
 				m.Name, store.ErrExists, m.Name)
 		case m.Address == req.Address:
 			return fmt.Errorf("a node with address %s %w: %s", m.Address, store.ErrExists, m.Name)

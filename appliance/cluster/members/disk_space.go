@@ -150,7 +150,7 @@ func (eng *Engine) compact(ctx context.Context, m *etcd.Member) error {
 // disarm clears the alarm if the database is below its quota again.
 func disarm(ctx context.Context, m *etcd.Member, a *clientv3.AlarmMember) error {
 	if m.Embed.Server.Backend().Size() >= m.Embed.Config().QuotaBackendBytes {
-		return fmt.Errorf("%w: the cluster database holds too much", store.ErrFull)
+		return fmt.Errorf("%w: the cluster database is too large", store.ErrFull)
 	}
 	_, err := m.Client.AlarmDisarm(ctx, a)
 	return err

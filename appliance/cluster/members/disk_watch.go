@@ -39,7 +39,7 @@ type probeWrite struct {
 // probeSteps divides the wait, so that time in which the process gets no CPU counts for little.
 const probeSteps = 10
 
-var errDiskHangs = errors.New("the disk of the state directory does not answer")
+var errDiskHangs = errors.New("the disk of the state directory is unresponsive")
 
 // check returns the error of a synced write, or errDiskHangs after limit.
 func (p *diskProbe) check(dir string, limit time.Duration) error {

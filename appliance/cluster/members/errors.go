@@ -5,10 +5,10 @@ import "errors"
 // Reasons for which this package refuses a call, in addition to those of package store.
 var (
 	ErrLocked    = errors.New("another lunard uses this state directory")
-	ErrSecretKey = errors.New("the secret does not open with this node's key")
+	ErrSecretKey = errors.New("the secret cannot be decrypted with this node's key")
 	ErrToken     = errors.New("the join token is not valid")
-	ErrAlone     = errors.New("this node is in no cluster")
-	ErrMember    = errors.New("this node is in a cluster already")
+	ErrAlone     = errors.New("this node is not in a cluster")
+	ErrMember    = errors.New("this node is already in a cluster")
 	ErrNotEmpty  = errors.New("this node has volumes, targets or sites of its own")
 	ErrAddress   = errors.New("the cluster address is missing or not usable")
 )

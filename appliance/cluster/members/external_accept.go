@@ -27,7 +27,8 @@ func AcceptExternal(ctx context.Context, o Options) error {
 		return err
 	}
 	if len(o.Config.Endpoints) == 0 {
-		return errors.New("cluster: accept: there is no cluster.endpoints: an embedded database is put back by `lunarctl cluster restore`")
+		return errors.New("cluster: accept: cluster.endpoints is not set: restore an embedded database with " +
+			"`lunarctl cluster restore`")
 	}
 	lock, err := lockDir(o.Dir)
 	if err != nil {

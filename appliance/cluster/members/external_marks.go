@@ -22,8 +22,8 @@ import (
 )
 
 // rollbackAdvice is appended to every ErrRolledBack.
-const rollbackAdvice = "stop lunard on all nodes; restore the latest state of the database, or have this one accepted by " +
-	"`lunard --accept-database` on one node; then start lunard again"
+const rollbackAdvice = "stop lunard on all nodes; restore the latest state of the database, or accept its current " +
+	"state with `lunard --accept-database` on one node; then start lunard again"
 
 // highWaterMarks detects a rollback of an external etcd by keeping the highest revision and
 // incarnation seen in the state directory. An embedded database needs none: only Restore replaces
@@ -68,7 +68,8 @@ func (eng *Engine) loadMarks() (*highWaterMarks, error) {
 		err = json.Unmarshal(text, &l.mark)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("%s, which holds what this node has seen of cluster.endpoints: %w: %w", l.path, store.ErrDamaged, err)
+		return nil, fmt.Errorf("%s, which records the last state of cluster.endpoints seen by this node: %w: %w",
+			l.path, store.ErrDamaged, err)
 	}
 	return l, nil
 }
@@ -173,7 +174,7 @@ func (eng *Engine) CheckIncarnation(n uint64) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if n < l.mark.Incarnation {
-		return l.refuse("it knows %d sessions of this node, which has had %d", n, l.mark.Incarnation)
+		return l.refuse("it has recorded %d sessions of this node, but the node has had %d", n, l.mark.Incarnation)
 	}
 	return nil
 }

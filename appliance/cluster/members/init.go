@@ -143,7 +143,8 @@ func (mgr *Manager) createCluster(ctx context.Context) (*identityFiles, error) {
 		return nil, err
 	}
 	if len(members) > 1 || len(members) == 1 && members[0].Name != mgr.node {
-		return nil, fmt.Errorf("%w: the database is of cluster %s, which has members; join it instead", ErrMember, r.Value.ID)
+		return nil, fmt.Errorf("%w: the database belongs to cluster %s, which has members; join it instead",
+			ErrMember, r.Value.ID)
 	}
 	ca, err := mgr.Keyring.authority(&r.Value)
 	if err != nil {

@@ -75,13 +75,14 @@ type joinResponse struct {
 func (mgr *Manager) NewToken(ctx context.Context, life time.Duration) (string, error) {
 	s := mgr.Keyring.identity.Load()
 	if s == nil {
-		return "", fmt.Errorf("cluster: token: %w; make one with `lunarctl cluster init`", ErrAlone)
+		return "", fmt.Errorf("cluster: token: %w; create a cluster with `lunarctl cluster init`", ErrAlone)
 	}
 	if life == 0 {
 		life = DefaultTokenLife
 	}
 	if life < minTokenLife || life > maxTokenLife {
-		return "", fmt.Errorf("cluster: token: a life of %v is out of range; give %v to %v", life, minTokenLife, maxTokenLife)
+		return "", fmt.Errorf("cluster: token: a lifetime of %v is out of range; use %v to %v",
+			life, minTokenLife, maxTokenLife)
 	}
 	id := s.membership()
 	t := newToken(id.ID, pki.FingerprintOf(s.ca), id.Address)
@@ -113,7 +114,7 @@ func (mgr *Manager) Join(ctx context.Context, address, token string) error {
 func (mgr *Manager) join(ctx context.Context, address, text string) error {
 	t, addresses, err := parseJoinCode(text)
 	if err != nil {
-		return fmt.Errorf("%w; make one on a member with `lunarctl cluster token`", err)
+		return fmt.Errorf("%w; create a token on a member with `lunarctl cluster token`", err)
 	}
 	if err := mgr.checkCanEnter(); err != nil {
 		return err
@@ -137,7 +138,8 @@ func (mgr *Manager) join(ctx context.Context, address, text string) error {
 		return err
 	}
 	if err := n.write(mgr.options.Dir); err != nil {
-		return fmt.Errorf("%w; the cluster has this node as a member: evict %s there before the next try", err, mgr.node)
+		return fmt.Errorf("%w; the cluster already lists this node as a member: evict %s there before retrying",
+			err, mgr.node)
 	}
 	mgr.newPeers = slices.DeleteFunc(nodes, func(p NetworkPeer) bool { return p.Name == mgr.node })
 	return mgr.restart(ctx, true)
@@ -149,8 +151,8 @@ func (mgr *Manager) checkEmpty(ctx context.Context) error {
 	if len(mgr.options.Config.Endpoints) > 0 {
 		return nil // the database is shared already
 	}
-	const eject = "eject the volumes (`lunarctl volume eject`, their data stay) and delete the targets, " +
-		"then join and add the volumes there"
+	const eject = "eject the volumes (`lunarctl volume eject` keeps their data) and delete the targets, then join " +
+		"and add the volumes to the cluster"
 	for _, kept := range []struct{ kind, prefix, advice string }{
 		{"volume", store.VolumeKeys, eject}, {"target", store.TargetKeys, eject},
 		{"host list", store.HostsKey, "delete the host groups and hosts, then join and define them there"},

@@ -78,8 +78,8 @@ func (mgr *Manager) setLeaving(ctx context.Context, leaving bool) error {
 			return false, err
 		}
 		if leaving && len(members) < 2 {
-			return false, fmt.Errorf("%w: this is the last node: leaving ends the cluster and its database; "+
-				"save it with `lunarctl cluster save FILE` and use --force", store.ErrInUse)
+			return false, fmt.Errorf("%w: this is the last node: leaving removes the cluster and its database; "+
+				"save the database with `lunarctl cluster save FILE` and use --force", store.ErrInUse)
 		}
 		_, err = store.Update(ctx, mgr.KV, store.MemberKeys+mgr.node, func(m *records.Member) ([]clientv3.Cmp, error) {
 			m.Leaving = leaving
@@ -173,7 +173,7 @@ func (mgr *Manager) evict(ctx context.Context, node string) error {
 	case s == nil:
 		return ErrAlone
 	case node == mgr.node:
-		return fmt.Errorf("%w: this is the node itself; use `lunarctl cluster leave`", store.ErrInUse)
+		return fmt.Errorf("%w: a node cannot evict itself; use `lunarctl cluster leave`", store.ErrInUse)
 	}
 	m, err := mgr.Registry.Member(ctx, node)
 	if err != nil {
@@ -222,7 +222,7 @@ func (mgr *Manager) checkQuorumWithout(ctx context.Context, s *nodeIdentity, id 
 		living += asInt(err == nil && p.Voter)
 	}
 	if living < majority(voters) || voters == 0 {
-		return fmt.Errorf("%w: of the other %d voters %d live, and the database needs %d; start the others first",
+		return fmt.Errorf("%w: of the other %d voters, %d are up, and quorum requires %d; start the others first",
 			store.ErrInUse, voters, living, max(1, majority(voters)))
 	}
 	return nil

@@ -27,7 +27,7 @@ func lockDir(dir string) (*dirLock, error) {
 	}
 	_ = file.Close()
 	if errors.Is(err, unix.EWOULDBLOCK) {
-		return nil, fmt.Errorf("%s: %w; stop it, or give this one its own --state-dir", dir, ErrLocked)
+		return nil, fmt.Errorf("%s: %w; stop it, or give this instance its own --state-dir", dir, ErrLocked)
 	}
 	return nil, fmt.Errorf("lock %s: %w", dir, err)
 }

@@ -131,7 +131,8 @@ func Open(ctx context.Context, o Options) (_ *Manager, err error) {
 // open starts the node alone or as a member, according to its state directory.
 func (mgr *Manager) open(ctx context.Context) error {
 	if restoreInterrupted(mgr.options.Dir) {
-		return fmt.Errorf("%w: a restore into %s was cut short; run `lunarctl cluster restore` again", store.ErrDamaged, mgr.options.Dir)
+		return fmt.Errorf("%w: a restore into %s was interrupted; run `lunarctl cluster restore` again",
+			store.ErrDamaged, mgr.options.Dir)
 	}
 	s, err := loadIdentity(mgr.options.Dir)
 	if err != nil {

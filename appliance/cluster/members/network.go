@@ -81,7 +81,8 @@ const maxNetworkBytes = 64 << 10
 
 func checkNetwork(description json.RawMessage) error {
 	if len(description) > maxNetworkBytes || !json.Valid(description) {
-		return fmt.Errorf("%w: %d bytes, at most %d of JSON", ErrNetwork, len(description), maxNetworkBytes)
+		return fmt.Errorf("%w: %d bytes; it must be JSON of at most %d bytes",
+			ErrNetwork, len(description), maxNetworkBytes)
 	}
 	return nil
 }
@@ -221,7 +222,7 @@ func (o *Options) addressFor(c *clusterRecord, number uint16, manual string) (st
 		return manual, nil
 	}
 	if o.Network == nil {
-		return "", fmt.Errorf("%w: this node cannot give any", ErrAddress)
+		return "", fmt.Errorf("%w: this node cannot assign addresses", ErrAddress)
 	}
 	a := o.Network.Address(c.ID, number, c.Family)
 	if !a.IsValid() {
@@ -237,7 +238,8 @@ func (mgr *Manager) networkUp(ctx context.Context, s *nodeIdentity) error {
 	id := s.membership()
 	if net == nil {
 		if id.Family != FamilyManual {
-			return fmt.Errorf("%w: the cluster has given this node %s, and nothing here can take it", ErrAddress, id.Address)
+			return fmt.Errorf("%w: the cluster has assigned %s to this node, which cannot configure it",
+				ErrAddress, id.Address)
 		}
 		return nil
 	}
@@ -257,7 +259,7 @@ func (mgr *Manager) networkUp(ctx context.Context, s *nodeIdentity) error {
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("%w: the cluster's address %s could not be taken: %w", ErrAddress, id.Address, err)
+		return fmt.Errorf("%w: the cluster's address %s could not be configured: %w", ErrAddress, id.Address, err)
 	}
 	return nil
 }

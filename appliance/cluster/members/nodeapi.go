@@ -105,7 +105,7 @@ func (k *Keyring) membersOnly(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch {
 		case Caller(r) == "":
-			refuse(w, http.StatusUnauthorized, "certificate", "only nodes of this cluster may ask that")
+			refuse(w, http.StatusUnauthorized, "certificate", "only nodes of this cluster may send this request")
 		case k.revoked.has(r.TLS.PeerCertificates[0]):
 			refuse(w, http.StatusForbidden, "certificate", "this node was evicted from the cluster")
 		default:
@@ -171,7 +171,7 @@ func readResponse(resp *http.Response, value any) error {
 	}
 	var r errorResponse
 	if json.Unmarshal(body, &r) != nil || r.Text == "" {
-		return fmt.Errorf("it answers %s: it is no node of this release of Lunar", resp.Status)
+		return fmt.Errorf("it responds with %s: it is not a node running this release of Lunar", resp.Status)
 	}
 	return &remoteError{r.Text, errorCodes[r.Code]}
 }

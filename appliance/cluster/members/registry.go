@@ -118,7 +118,7 @@ func newMember(r *store.Record[clusterRecord], id *localMembership, serial strin
 		Serials: []string{serial}, Joined: time.Now().UTC(),
 	}
 	if r.Value.Next++; r.Value.Next == 0 {
-		return m, clientv3.Op{}, fmt.Errorf("%w: all node numbers were given", store.ErrFull)
+		return m, clientv3.Op{}, fmt.Errorf("%w: all node numbers have been used", store.ErrFull)
 	}
 	op, err := store.PutOp(store.MemberKeys+m.Name, &m)
 	return m, op, err

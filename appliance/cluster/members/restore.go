@@ -133,9 +133,11 @@ func (o *RestoreOptions) checkReplace(head *saveHeader) error {
 	case s == nil && errors.Is(err, os.ErrNotExist):
 		return nil
 	case s == nil:
-		return fmt.Errorf("%w: %s holds a database of its own; use --force if it may go (it is kept beside)", store.ErrExists, o.Dir)
+		return fmt.Errorf("%w: %s already holds a database; use --force to replace it (the old database is "+
+			"moved aside)", store.ErrExists, o.Dir)
 	case s.membership().ID != head.Cluster:
-		return fmt.Errorf("%w: %s is of cluster %s and the file of cluster %q; use --force if this node is to change over",
+		return fmt.Errorf(
+			"%w: %s belongs to cluster %s, but the file to cluster %q; use --force to switch this node to that cluster",
 			store.ErrExists, o.Dir, s.membership().ID, head.Cluster)
 	}
 	return nil

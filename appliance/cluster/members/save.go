@@ -64,7 +64,7 @@ func (eng *Engine) Save(ctx context.Context, path string) (SaveInfo, error) {
 func (eng *Engine) save(ctx context.Context, path string) (SaveInfo, error) {
 	if _, err := os.Lstat(path); !errors.Is(err, fs.ErrNotExist) {
 		if err == nil {
-			err = fmt.Errorf("%s %w; give another name, or remove it", path, store.ErrExists)
+			err = fmt.Errorf("%s %w; choose another name, or remove it", path, store.ErrExists)
 		}
 		return SaveInfo{}, err
 	}
@@ -182,7 +182,7 @@ func checkEnd(r io.Reader, sum hash.Hash) error {
 		return err
 	}
 	if !bytes.Equal(end, sum.Sum(nil)) {
-		return fmt.Errorf("%w: its check sum is wrong", store.ErrDamaged)
+		return fmt.Errorf("%w: its checksum is wrong", store.ErrDamaged)
 	}
 	return nil
 }
@@ -194,7 +194,7 @@ func readSaveHeader(r io.Reader) (*saveHeader, error) {
 	}
 	size := binary.BigEndian.Uint32(front[len(saveMagic):])
 	if size > maxSaveHeader {
-		return nil, fmt.Errorf("its head has %d bytes", size)
+		return nil, fmt.Errorf("its header has %d bytes", size)
 	}
 	text := make([]byte, size)
 	if _, err := io.ReadFull(r, text); err != nil {
@@ -205,7 +205,7 @@ func readSaveHeader(r io.Reader) (*saveHeader, error) {
 		return nil, fmt.Errorf("its head: %w", err)
 	}
 	if head.Size < 0 || head.Size > maxSaveBody || len(head.Secret) != vaultKeyBytes {
-		return nil, errors.New("its head makes no sense")
+		return nil, errors.New("its header is invalid")
 	}
 	return &head, nil
 }

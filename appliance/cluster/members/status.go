@@ -120,11 +120,13 @@ func (st *Status) summarize(external bool) {
 		witnesses += asInt(m.Witness())
 		nodes += asInt(!m.Witness())
 		if m.badDisk && (m.Name != st.Node || !st.Full) {
-			st.Advice = append(st.Advice, "The disk of the state directory of node "+m.Name+" is nearly full or fails: free some space there, or replace it.")
+			st.Advice = append(st.Advice, "The disk of the state directory of node "+m.Name+
+				" is nearly full or failing: free some space there, or replace it.")
 		}
 	}
 	if !external && nodes == 2 && witnesses == 0 {
-		st.Advice = append(st.Advice, "Two nodes survive the loss of one only by chance: add a witness on any third machine, or a third node.")
+		st.Advice = append(st.Advice, "A two-node cluster may lose quorum when one node fails: add a witness on "+
+			"any third machine, or a third node.")
 	}
 	if st.Full {
 		st.Advice = append(st.Advice, "The disk of the state directory is nearly full: free some space there.")

@@ -98,11 +98,11 @@ func (k *Keyring) verify(s *nodeIdentity, c *tls.ConnectionState, node string, u
 	}
 	switch name := cert.Subject.CommonName; {
 	case slices.Contains(cert.Subject.OrganizationalUnit, pki.WebUnit):
-		return fmt.Errorf("%w: it is for browsers: %s", pki.ErrCertificate, name)
+		return fmt.Errorf("%w: it is a web console certificate: %s", pki.ErrCertificate, name)
 	case k.revoked.has(cert):
 		return fmt.Errorf("%w: node %s was evicted", pki.ErrCertificate, name)
 	case node != "" && node != name:
-		return fmt.Errorf("%w: it names node %s, and %s was called", pki.ErrCertificate, name, node)
+		return fmt.Errorf("%w: it was issued to node %s instead of %s", pki.ErrCertificate, name, node)
 	}
 	return nil
 }
@@ -123,11 +123,11 @@ func pinnedTLS(t *joinToken, found **x509.Certificate) *tls.Config {
 
 func checkPin(shown []*x509.Certificate, want pki.Fingerprint) (*x509.Certificate, error) {
 	if len(shown) < 2 {
-		return nil, errors.New("what answers there is not a member of a Lunar cluster")
+		return nil, errors.New("the server at that address is not a member of a Lunar cluster")
 	}
 	ca := shown[1]
 	if pki.FingerprintOf(ca) != want {
-		return nil, fmt.Errorf("%w: the member there is of another cluster than the token", ErrToken)
+		return nil, fmt.Errorf("%w: it was issued by another cluster than the one at that address", ErrToken)
 	}
 	return ca, pki.VerifyChain(shown[0], ca, x509.ExtKeyUsageServerAuth, time.Now())
 }

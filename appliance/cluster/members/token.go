@@ -73,19 +73,19 @@ func parseToken(text string) (joinToken, error) {
 	}
 	b, err := base64.RawURLEncoding.Strict().DecodeString(text)
 	if err != nil || len(b) < tokenFixed+tokenSum {
-		return joinToken{}, fmt.Errorf("%w: it was not copied whole", ErrToken)
+		return joinToken{}, fmt.Errorf("%w: it was not copied completely", ErrToken)
 	}
 	body, sum := b[:len(b)-tokenSum], sha256.Sum256(b[:len(b)-tokenSum])
 	if !bytes.Equal(sum[:tokenSum], b[len(body):]) {
-		return joinToken{}, fmt.Errorf("%w: it was not copied whole", ErrToken)
+		return joinToken{}, fmt.Errorf("%w: it was not copied completely", ErrToken)
 	}
 	if body[0] != tokenFormat {
-		return joinToken{}, fmt.Errorf("%w: its format %d is of another release of Lunar", ErrToken, body[0])
+		return joinToken{}, fmt.Errorf("%w: its format %d is from another release of Lunar", ErrToken, body[0])
 	}
 	t := joinToken{cluster: [8]byte(body[1:]), ca: pki.Fingerprint(body[9:]), secret: [16]byte(body[41:]), address: string(body[tokenFixed:])}
 	ip, err := netip.ParseAddr(t.address)
 	if err != nil || int(body[57]) != len(t.address) || ip.Zone() != "" {
-		return joinToken{}, fmt.Errorf("%w: it names no address", ErrToken)
+		return joinToken{}, fmt.Errorf("%w: it contains no address", ErrToken)
 	}
 	return t, nil
 }

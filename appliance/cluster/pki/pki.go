@@ -155,7 +155,7 @@ func KeyPEM(key *ecdsa.PrivateKey) ([]byte, error) {
 func pemBlock(data []byte, kind string) ([]byte, error) {
 	block, rest := pem.Decode(data)
 	if block == nil || block.Type != kind || len(bytes.TrimSpace(rest)) > 0 {
-		return nil, fmt.Errorf("%w: not one PEM block %q", store.ErrDamaged, kind)
+		return nil, fmt.Errorf("%w: expected exactly one PEM block %q", store.ErrDamaged, kind)
 	}
 	return block.Bytes, nil
 }
@@ -242,10 +242,11 @@ func explainFailure(err error, now time.Time) error {
 	var unknown x509.UnknownAuthorityError
 	switch {
 	case errors.As(err, &invalid) && invalid.Reason == x509.Expired:
-		return fmt.Errorf("%w: this node's clock says %s, and the certificate is good from %s to %s; set the clocks right",
+		return fmt.Errorf(
+			"%w: this node's clock says %s, but the certificate is valid from %s to %s; correct the clocks",
 			ErrCertificate, now.UTC().Format(time.RFC3339), invalid.Cert.NotBefore.Format(time.RFC3339), invalid.Cert.NotAfter.Format(time.RFC3339))
 	case errors.As(err, &unknown):
-		return fmt.Errorf("%w: it is not of this cluster", ErrCertificate)
+		return fmt.Errorf("%w: it was not issued by this cluster", ErrCertificate)
 	}
 	return fmt.Errorf("%w: %w", ErrCertificate, err)
 }

@@ -90,7 +90,8 @@ func (ms *MoveStore) swapForward(ctx context.Context, txn *moveTransaction, m *M
 		if r.Value.ImagePlace == m.From {
 			own = r
 		} else if r.Value.Concerns(from.ID, from.Name) || r.Value.Concerns(to.ID, to.Name) {
-			return fmt.Errorf("a name of the move is %w: it leads to another Kubernetes volume", store.ErrInUse)
+			return fmt.Errorf("the source or destination name is %w: it refers to another Kubernetes volume",
+				store.ErrInUse)
 		}
 	}
 	if left := (FormerVolume{from.ID, from.Name}); !slices.Contains(own.Value.Former, left) {

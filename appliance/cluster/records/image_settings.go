@@ -73,9 +73,11 @@ func (v *Volume) changeImageSettings(path string, change func(*ImageSettings)) e
 	case reflect.ValueOf(s).IsZero():
 		delete(v.Images, path)
 	case exceeds(MaxImageSettings, ImageSettings.hasBackupSetting):
-		return fmt.Errorf("%w: a volume has %d hooks at most, exempt images included", store.ErrFull, MaxImageSettings)
+		return fmt.Errorf("%w: a volume can have at most %d hooks, including exempt images",
+			store.ErrFull, MaxImageSettings)
 	case exceeds(MaxImageLimits, ImageSettings.hasIOLimit):
-		return fmt.Errorf("%w: at most %d images of a volume have a limit of their own; a folder's covers any number",
+		return fmt.Errorf("%w: at most %d images of a volume can have their own QoS limit; a folder's limit "+
+			"covers any number of images",
 			store.ErrFull, MaxImageLimits)
 	case v.Images == nil:
 		v.Images = map[string]ImageSettings{path: s}

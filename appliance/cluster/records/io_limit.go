@@ -100,7 +100,7 @@ func (v *Volume) SetIOLimits(byPath map[string]IOLimit) error {
 				return err
 			}
 		case !had && len(v.FolderLimits) >= MaxFolderLimits:
-			return fmt.Errorf("%w: at most %d folders of a volume have a limit", store.ErrFull, MaxFolderLimits)
+			return fmt.Errorf("%w: at most %d folders of a volume can have a QoS limit", store.ErrFull, MaxFolderLimits)
 		case v.FolderLimits == nil:
 			v.FolderLimits = map[string]IOLimit{path: limit}
 		default:
@@ -115,7 +115,8 @@ func (v *Volume) SetIOLimits(byPath map[string]IOLimit) error {
 
 func (v *Volume) checkRoom() error {
 	if encodedSize(v) > maxLimitedRecord {
-		return fmt.Errorf("%w: the volume's limits and hooks take too much room: more than %d KiB with their paths",
+		return fmt.Errorf(
+			"%w: the volume's QoS limits and hooks take too much space: more than %d KiB, including their paths",
 			store.ErrFull, maxLimitedRecord>>10)
 	}
 	return nil

@@ -106,8 +106,8 @@ func (ms *MoveStore) Propose(ctx context.Context, m *Move, epoch uint64) (*SwapP
 		return nil, err
 	}
 	if p.txn.size() > MaxSwapBytes {
-		return nil, fmt.Errorf("%w: the records of the image's targets and of both volumes have more than %d KiB; "+
-			"unmap the image from some targets", store.ErrFull, MaxSwapBytes>>10)
+		return nil, fmt.Errorf("%w: the records of the image's targets and of both volumes exceed %d KiB; unmap "+
+			"the image from some targets", store.ErrFull, MaxSwapBytes>>10)
 	}
 	return p, ms.kv.CheckSpace(p.txn.ops)
 }
@@ -120,7 +120,7 @@ func (ms *MoveStore) swapVolumes(ctx context.Context, txn *moveTransaction, m *M
 	}
 	if from.Value.Ejecting || to.Value.Ejecting || !to.Value.Created.Equal(m.ToCreated) ||
 		!slices.Contains(to.Value.Arriving, m.Arrival) {
-		return fmt.Errorf("a volume of the move is being ejected or replaced: %w", store.ErrConflict)
+		return fmt.Errorf("the source or destination volume is being ejected or replaced: %w", store.ErrConflict)
 	}
 	from.Value.Departed = append(from.Value.Departed, m.File)
 	to.Value.Arriving = withoutFile(to.Value.Arriving, m.Arrival)

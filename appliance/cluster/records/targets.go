@@ -196,7 +196,7 @@ func (t *Target) insert(lun LUN, number int) (uint16, error) {
 		number = int(t.freeLUN())
 	}
 	if number >= MaxLUNs || len(t.LUNs) >= MaxLUNs {
-		return 0, fmt.Errorf("%w: LUN numbers go from 0 to %d", store.ErrFull, MaxLUNs-1)
+		return 0, fmt.Errorf("%w: LUN numbers range from 0 to %d", store.ErrFull, MaxLUNs-1)
 	}
 	lun.Number = uint16(number)
 	i, taken := slices.BinarySearchFunc(t.LUNs, lun.Number, compareLUN)

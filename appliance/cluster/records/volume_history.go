@@ -190,7 +190,7 @@ func (c *Catalog) changeDisk(
 		// Nodes that follow a term of the old disk would apply its layouts to the new one.
 		seat := store.CoordinatorKeys + id
 		if err = c.checkAbsent(ctx, seat, "a coordinator"); errors.Is(err, store.ErrExists) || !r.Value.Ejecting {
-			return false, fmt.Errorf("%w: its nodes have not given it up", store.ErrInUse)
+			return false, fmt.Errorf("%w: its nodes have not released it", store.ErrInUse)
 		} else if err != nil {
 			return false, err
 		}

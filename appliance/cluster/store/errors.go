@@ -15,4 +15,4 @@ var (
 
 // ErrRolledBack means that an external etcd is older than this node has seen it: it was restored
 // from a backup or replaced. Its records of coordinators and of nodes to fence cannot be trusted.
-var ErrRolledBack = errors.New("the database of cluster.endpoints was put back to an older state")
+var ErrRolledBack = errors.New("the database of cluster.endpoints was rolled back to an older state")

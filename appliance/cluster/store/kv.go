@@ -222,8 +222,8 @@ func Unavailable(err error) error {
 	case errors.Is(err, context.Canceled), errors.Is(err, ErrRolledBack):
 		return err
 	case errors.Is(err, rpctypes.ErrNoSpace):
-		return fmt.Errorf("%w: the cluster database has used up its space; old revisions are cleared now: "+
-			"try again in some seconds", ErrFull)
+		return fmt.Errorf("%w: the cluster database has used up its space; old revisions are being removed: try "+
+			"again in a few seconds", ErrFull)
 	}
 	return fmt.Errorf("%w: %w", ErrUnavailable, err)
 }

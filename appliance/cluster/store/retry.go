@@ -23,7 +23,7 @@ const (
 
 // ErrRetry asks Retry for another attempt: another writer interfered, or an earlier attempt took
 // effect.
-var ErrRetry = errors.New("changed in between")
+var ErrRetry = errors.New("changed concurrently")
 
 // Retry repeats attempt, which must be idempotent, until it succeeds, fails permanently or ctx
 // ends.

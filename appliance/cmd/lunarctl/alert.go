@@ -22,7 +22,7 @@ func (c alertCommands) command() *cobra.Command {
 		Use: "test [NAME]", Short: "Send a test message from this node to one channel or to all", Args: cobra.MaximumNArgs(1),
 		DisableFlagsInUseLine: true, RunE: c.withClient(c.test),
 	}
-	return noun("alert", "Where problems are reported: e-mail and webhooks", c.addCommand(),
+	return noun("alert", "Manage alert channels: e-mail and webhooks", c.addCommand(),
 		c.verb("list", "List the channels; lunarctl status lists the problems", 0, c.list), test,
 		c.verb("remove NAME", "Remove a channel", 1, c.remove),
 		c.verb("problems", "List the current warnings and critical problems with their keys", 0, c.problems),
@@ -34,7 +34,7 @@ func (c alertCommands) command() *cobra.Command {
 func (c alertCommands) addCommand() *cobra.Command {
 	var r api.SetAlertChannel
 	var caFile string
-	cmd := c.verb("add NAME --type mail|webhook|slack|teams", "Add a channel, or replace that of this name", 1,
+	cmd := c.verb("add NAME --type mail|webhook|slack|teams", "Add a channel, or replace the channel with this name", 1,
 		func(ctx context.Context, args []string) error {
 			if err := c.readSettings(&r, caFile); err != nil {
 				return err
@@ -43,19 +43,21 @@ func (c alertCommands) addCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return c.printOne(channel, "%s sends to %s; try it: lunarctl alert test %[1]s", channel.Name, channel.Destination)
+			return c.printOne(channel, "%s sends to %s; test it: lunarctl alert test %[1]s",
+				channel.Name, channel.Destination)
 		})
-	cmd.Long = "Add a channel that is told when a problem of lunarctl status begins and when it is over.\n\n" +
-		"A webhook's URL, or the password of --user, comes on standard input and is never shown again."
+	cmd.Long = "Add a channel that is notified when a problem in lunarctl status begins and when it is " +
+		"resolved.\n\nA webhook's URL, or the password of --user, is read from standard input and is never " +
+		"shown again."
 	f := cmd.Flags()
 	f.StringVar(&r.Type, "type", "", "mail, webhook (generic JSON), slack or teams")
-	f.StringVar((*string)(&r.Level), "level", "", "the least that is sent: warning (default) or critical")
-	f.StringVar(&caFile, "ca-file", "", "PEM file of the authority that signed the server's certificate")
+	f.StringVar((*string)(&r.Level), "level", "", "minimum severity to send: warning (default) or critical")
+	f.StringVar(&caFile, "ca-file", "", "PEM file of the CA that signed the server's certificate")
 	f.StringVar(&r.Server, "smtp", "", "mail: HOST or HOST:PORT of the SMTP server")
 	f.StringVar(&r.TLS, "tls", "", "mail: starttls, tls or none (default: tls on port 465, else starttls)")
 	f.StringVar(&r.From, "from", "", "mail: the sender's address")
 	f.StringSliceVar(&r.To, "to", nil, "mail: a recipient's address; may be repeated")
-	f.StringVar(&r.User, "user", "", "mail: the name with which to log in")
+	f.StringVar(&r.User, "user", "", "mail: the SMTP user name")
 	_ = cmd.MarkFlagRequired("type")
 	return cmd
 }
@@ -73,7 +75,7 @@ func (c alertCommands) readSettings(r *api.SetAlertChannel, caFile string) (err 
 	}
 	switch {
 	case !slices.Contains(alertTypes, r.Type):
-		err = usagef("--type is mail, webhook, slack or teams")
+		err = usagef("--type must be mail, webhook, slack or teams")
 	case r.Type != api.AlertMail:
 		r.URL, err = c.readWord("URL of the webhook: ")
 	case r.Server == "" || r.From == "" || len(r.To) == 0:

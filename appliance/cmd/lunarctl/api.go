@@ -16,7 +16,7 @@ func (c apiCommands) command() *cobra.Command {
 	var address string
 	enable := c.verb("enable [--address HOST:PORT]", "Turn this node's remote API on, without a restart", 0,
 		func(ctx context.Context, _ []string) error { return c.enable(ctx, address) })
-	enable.Flags().StringVar(&address, "address", "", "where it listens (default: its current address, or [::]:9443)")
+	enable.Flags().StringVar(&address, "address", "", "listen address (default: the current address, or [::]:9443)")
 	return noun("api", "The remote API, for plugins and scripts", enable,
 		c.verb("disable", "Turn this node's remote API off", 0, c.disable))
 }

@@ -18,19 +18,20 @@ type backupCommands struct{ *cli }
 
 func (c backupCommands) command() *cobra.Command {
 	begin := c.beginCommand()
-	end := c.verb("end VOLUME|ID", "End a backup; by its ID if the volume has several", 1, func(ctx context.Context, args []string) error {
-		if err := c.client.EndBackup(ctx, args[0]); err != nil {
-			return err
-		}
-		return c.printDone("the backup of %s has ended", args[0])
-	})
-	return noun("backup", "Back up and restore images, or serve them to a backup tool by NBD",
+	end := c.verb("end VOLUME|ID", "End a backup; specify its ID if the volume has several",
+		1, func(ctx context.Context, args []string) error {
+			if err := c.client.EndBackup(ctx, args[0]); err != nil {
+				return err
+			}
+			return c.printDone("the backup of %s has ended", args[0])
+		})
+	return noun("backup", "Back up and restore images, or serve them to a backup tool over NBD",
 		c.runCommand(), c.pointsCommand(), c.restoreCommand(), c.deleteCommand(), c.pruneCommand(),
 		c.verifyCommand(), c.exemptCommand(), destinationCommands(c).command(),
 		c.pinCommand("pin", "Keep a restore point regardless of its retention"),
 		c.pinCommand("unpin", "Let a pinned restore point expire"),
 		c.mapCommand(), c.unmapCommand(), c.verb("mappings", "List the mapped restore points", 0, c.mappings),
-		begin, end, c.verb("list", "List the backups that are under way", 0, c.list))
+		begin, end, c.verb("list", "List the running backups", 0, c.list))
 }
 
 // backupFlags holds the flags of `backup begin` that do not map directly to the request.
@@ -44,9 +45,9 @@ func (c backupCommands) beginCommand() *cobra.Command {
 	var f backupFlags
 	cmd := c.verb("begin VOLUME [--image V/PATH]... [--node N] [--since SNAPSHOT] [--snapshot S] [--attached] "+
 		"[--limit D] [--bandwidth B] [--wait D] [--redirect] [--no-hooks] [--listen ADDRESS:PORT --keys DIR]",
-		"Serve a volume's images as they are at one instant", 1, func(ctx context.Context, args []string) error {
+		"Serve a point-in-time snapshot of a volume's images", 1, func(ctx context.Context, args []string) error {
 			if (r.Listen == "") != (f.keys == "") {
-				return usagef("--listen and --keys go together")
+				return usagef("--listen and --keys must be used together")
 			}
 			if err := rejectPipe(f.keys, "--keys"); err != nil {
 				return err
@@ -60,26 +61,29 @@ func (c backupCommands) beginCommand() *cobra.Command {
 			r.Volume, r.LimitNS, r.WaitNS = args[0], f.limit.Nanoseconds(), &wait
 			return c.beginBackup(ctx, r, f.keys)
 		})
-	cmd.Long = `Take a snapshot of a volume's images at one instant, and serve it read-only by NBD: over a unix socket of the
-node, and with --listen by TLS, for nbdcopy, qemu-img and other tools. The node coordinates the volume from then on.
+	cmd.Long = `Take a point-in-time snapshot of a volume's images and serve it read-only over NBD, for nbdcopy,
+qemu-img and other tools. It is served on a unix socket of the node and, with --listen, over TLS.
+The node becomes the volume's coordinator.
 
-Machines, changes of images and other backups go on. The backup ends with 'lunarctl backup end', at --limit, with the
-node, and with --attached when this command does.
+VMs, image changes and other backups are not interrupted. The backup ends with
+'lunarctl backup end', at --limit, when the node stops or, with --attached, when this command exits.
 
-With --snapshot the snapshot stays under that name when the backup is ended by 'lunarctl backup end', for the next one to
-be taken --since it: the metadata context qemu:dirty-bitmap:SNAPSHOT tells what has changed.`
+With --snapshot, the snapshot is kept under that name if the backup is ended by
+'lunarctl backup end'. The next backup can pass it to --since: the metadata context
+qemu:dirty-bitmap:SNAPSHOT then reports the changed blocks.`
 	fl := cmd.Flags()
-	fl.StringArrayVar(&r.Images, "image", nil, "VOLUME/PATH, may be given again; default: all images")
-	fl.StringVar(&r.Node, "node", "", "node that coordinates the volume and serves (default: the one that is asked)")
-	fl.StringVar(&r.Since, "since", "", "snapshot of the last backup: tell what has changed since")
+	fl.StringArrayVar(&r.Images, "image", nil, "VOLUME/PATH, may be repeated; default: all images")
+	fl.StringVar(&r.Node, "node", "",
+		"node that coordinates the volume and serves the backup (default: the node that receives the request)")
+	fl.StringVar(&r.Since, "since", "", "snapshot of the last backup: report the changes since then")
 	fl.StringVar(&r.Snapshot, "snapshot", "", "keep the snapshot under this name")
 	fl.BoolVar(&r.Attached, "attached", false, "stay in the foreground: the backup ends with this command")
-	fl.DurationVar(&f.limit, "limit", api.BackupLimit, "end the backup then, whatever happens")
-	addBandwidthFlag(fl, &r.Bandwidth, "read by NBD, of all clients together")
-	fl.DurationVar(&f.wait, "wait", api.BackupWait, "has no effect: changes of images do not wait for a backup")
-	fl.BoolVar(&r.Redirect, "redirect", false, "send all nodes' I/O through the coordinator meanwhile")
-	fl.BoolVar(&r.NoHooks, "no-hooks", false, "run no hooks of the images: applications are not stopped for the snapshot")
-	fl.StringVar(&r.Listen, "listen", "", "serve by TLS there too")
+	fl.DurationVar(&f.limit, "limit", api.BackupLimit, "end the backup after this time, even if it is still in use")
+	addBandwidthFlag(fl, &r.Bandwidth, "read over NBD by all clients combined")
+	fl.DurationVar(&f.wait, "wait", api.BackupWait, "has no effect: image changes do not wait for a backup")
+	fl.BoolVar(&r.Redirect, "redirect", false, "send all nodes' I/O through the coordinator during the backup")
+	fl.BoolVar(&r.NoHooks, "no-hooks", false, "skip the images' hooks: applications are not quiesced for the snapshot")
+	fl.StringVar(&r.Listen, "listen", "", "also serve over TLS at this address")
 	fl.StringVar(&f.keys, "keys", "", "with --listen: folder for ca-cert.pem, client-cert.pem and client-key.pem")
 	return cmd
 }

@@ -9,7 +9,7 @@ import (
 	"lunar/appliance/api"
 )
 
-const pointUsage = "a point's name, its start, or a date or time, which is in UTC unless an offset follows, " +
+const pointUsage = "a point's name, a prefix of it, or a date or time, which is in UTC unless an offset follows, " +
 	"as in '2026-01-31 +01:00'; default: the newest"
 
 func (c backupCommands) pinCommand(verb, short string) *cobra.Command {
@@ -49,7 +49,7 @@ func (c backupCommands) mapCommand() *cobra.Command {
 				return err
 			}
 			if len(r.Allow) == 0 {
-				return usagef("--allow is needed")
+				return usagef("--allow is required")
 			}
 			m, err := c.client.MapBackup(ctx, r)
 			if err != nil {
@@ -68,7 +68,7 @@ checks the files.`
 	from.add(cmd, "from")
 	fl := cmd.Flags()
 	fl.StringVar(&r.Point, "point", "", pointUsage)
-	fl.StringArrayVar(&r.Allow, "allow", nil, "an initiator that may log in; may be given again")
+	fl.StringArrayVar(&r.Allow, "allow", nil, "an initiator that may log in; may be repeated")
 	fl.DurationVar((*time.Duration)(&r.LimitNS), "limit", api.BackupLimit, "end the mapping after this time")
 	return cmd
 }

@@ -10,7 +10,7 @@ import (
 )
 
 func addTakeOver(cmd *cobra.Command, to *bool) {
-	cmd.Flags().BoolVar(to, "take-over", false, "although another cluster wrote the volume's folder last")
+	cmd.Flags().BoolVar(to, "take-over", false, "even if another cluster was the last to write to the volume's folder")
 }
 
 // requirePrune refuses a node that would ignore a request's fields, if the request uses them.
@@ -36,7 +36,7 @@ func (c backupCommands) deleteCommand() *cobra.Command {
 			}
 			narrowed := len(r.Points)+len(r.Series) > 0
 			if r.All == (narrowed || r.Image != "") {
-				return usagef("name an image, --point or --series; or only the volume, with --all")
+				return usagef("specify an image, --point or --series; or only the volume, with --all")
 			}
 			if err := c.requirePrune(ctx, narrowed || r.All || r.TakeOver); err != nil {
 				return err
@@ -46,23 +46,24 @@ func (c backupCommands) deleteCommand() *cobra.Command {
 				return err
 			}
 			if done.Unreached {
-				c.notice("%s cannot be reached, so its copies stay; if it comes back, repeat the command to delete them",
+				c.notice("%s cannot be reached, so its copies remain; if it becomes reachable, repeat the command "+
+					"to delete them",
 					r.From)
 			}
 			return nil
 		})
-	cmd.Long = `Delete copies at a destination, also a full one. VOLUME may be a folder there, and need not be in
-the cluster. An image's last good copy needs --force. --all gives the destination up: the volume's folder, base snapshot
-and alerts go.`
+	cmd.Long = `Delete copies at a destination, even if it is full. VOLUME may be a folder at the destination, and
+need not be in the cluster. Deleting an image's last good copy requires --force. --all retires the
+destination: the volume's folder, base snapshot and alerts are removed.`
 	from.add(cmd, "from")
 	addDestinationTimeout(cmd, &r.TimeoutNS)
 	addTakeOver(cmd, &r.TakeOver)
 	fl := cmd.Flags()
-	fl.StringArrayVar(&r.Points, "point", nil, "a point's name, or a start or time that only it has; may be given again")
-	fl.StringArrayVar(&r.Series, "series", nil, "a series, as the list of points shows it; may be given again")
+	fl.StringArrayVar(&r.Points, "point", nil, "a point's name, or a unique prefix or time; may be repeated")
+	fl.StringArrayVar(&r.Series, "series", nil, "a series, as the list of points shows it; may be repeated")
 	fl.BoolVar(&r.All, "all", false, "the volume's whole folder")
 	fl.BoolVar(&r.DryRun, "dry-run", false, "show what would be deleted, and change nothing")
-	fl.BoolVar(&r.Force, "force", false, "although the image exists on the volume, or one loses its last good copy")
+	fl.BoolVar(&r.Force, "force", false, "even if the image exists on the volume, or an image loses its last good copy")
 	return cmd
 }
 
@@ -71,10 +72,10 @@ func (c backupCommands) pruneCommand() *cobra.Command {
 	var from destinationFlags
 	cmd := c.verb("prune VOLUME --from DESTINATION --keep RULES [--series NAME]... [--dry-run] [--take-over] "+
 		"[--env-file FILE] [--timeout D]",
-		"Let restore points expire, without writing a new one", 1,
+		"Apply retention to restore points, without running a backup", 1,
 		func(ctx context.Context, args []string) (err error) {
 			if r.Volume = args[0]; r.Keep == "" {
-				return usagef("--keep is needed")
+				return usagef("--keep is required")
 			}
 			if r.From, r.EnvFile, err = from.resolve(); err != nil {
 				return err
@@ -85,14 +86,14 @@ func (c backupCommands) pruneCommand() *cobra.Command {
 			done, err := c.client.PruneBackups(ctx, r)
 			return firstError(err, func() error { return c.showDeletion(done, r.DryRun) })
 		})
-	cmd.Long = `Apply --keep to each series of a volume at a destination, also a full one. No image loses its last
-good copy. VOLUME may be a folder there, and need not be in the cluster.`
+	cmd.Long = `Apply --keep to each series of a volume at a destination, even if it is full. No image loses its
+last good copy. VOLUME may be a folder at the destination, and need not be in the cluster.`
 	from.add(cmd, "from")
 	addDestinationTimeout(cmd, &r.TimeoutNS)
 	addTakeOver(cmd, &r.TakeOver)
 	fl := cmd.Flags()
 	fl.StringVar(&r.Keep, "keep", "", `points to keep in each series, by count ("7 daily") or by age ("within 30d")`)
-	fl.StringArrayVar(&r.Series, "series", nil, "only this series; may be given again; default: all")
+	fl.StringArrayVar(&r.Series, "series", nil, "only this series; may be repeated; default: all")
 	fl.BoolVar(&r.DryRun, "dry-run", false, "show what would be deleted, and change nothing")
 	return cmd
 }

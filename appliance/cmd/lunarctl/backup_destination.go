@@ -20,7 +20,7 @@ func (c destinationCommands) command() *cobra.Command {
 	return noun("destination", "NFS, SMB and S3 destinations that all nodes use as dest:NAME", c.addCommand(),
 		c.verb("list", "List the destinations", 0, c.list),
 		c.verb("test NAME", "Write, read and delete a test file from every node", 1, c.test),
-		c.verb("remove NAME", "Remove an unused destination and its passphrase; its backups stay", 1, c.remove))
+		c.verb("remove NAME", "Remove an unused destination and its passphrase, but keep its backups", 1, c.remove))
 }
 
 func (c destinationCommands) addCommand() *cobra.Command {
@@ -41,10 +41,10 @@ func (c destinationCommands) addCommand() *cobra.Command {
 			}
 			return c.add(ctx, r)
 		})
-	cmd.Long = "Test a destination from every node, and add it. Other commands then take it as dest:NAME.\n\n" +
-		"ADDRESS is HOST:/EXPORT for NFS, //HOST/SHARE for SMB, or https://HOST/BUCKET for S3.\n" +
-		"HOST may be followed by :PORT, and ADDRESS by /FOLDER.\n" +
-		"The SMB password or the S3 secret key comes on standard input and is never shown again."
+	cmd.Long = "Test a destination from every node, and add it. Other commands then accept it as " +
+		"dest:NAME.\n\nADDRESS is HOST:/EXPORT for NFS, //HOST/SHARE for SMB, or https://HOST/BUCKET for " +
+		"S3.\nHOST may be followed by :PORT, and ADDRESS by /FOLDER.\nThe SMB password or the S3 secret key " +
+		"is read from standard input and is never shown again."
 	f := cmd.Flags()
 	f.StringVar(&r.User, "user", "", `SMB: the user name, with an optional domain; S3: the access key`)
 	f.StringVar(&r.Region, "region", "", "S3: the bucket's region (default: as the server reports, or us-east-1)")
@@ -109,7 +109,7 @@ func (c destinationCommands) readCredentials(r *api.DestinationSpec, caFile stri
 	switch {
 	case r.Type == api.DestinationNFS:
 	case r.User == "":
-		err = usagef("--user is needed: the SMB user name, or the S3 access key")
+		err = usagef("--user is required: the SMB user name, or the S3 access key")
 	case r.Type == api.DestinationS3:
 		r.Secret, err = c.readWord("Secret key: ")
 	default:
@@ -174,7 +174,7 @@ func (c destinationCommands) remove(ctx context.Context, args []string) error {
 		return c.printDone("there is no backup destination %s: nothing to remove", args[0])
 	}
 	return firstError(err, func() error {
-		return c.printDone("%s is removed; its backups stay on the server", args[0])
+		return c.printDone("%s is removed; its backups remain on the server", args[0])
 	})
 }
 

@@ -21,8 +21,8 @@ func (c backupCommands) restoreInPlace(ctx context.Context, r api.RestoreInPlace
 	}
 	name, wayBack := done.Image.Name(), display.Text("")
 	if done.Snapshot != "" {
-		wayBack = display.Sprintf("\nwhat it held before is in snapshot %s@%s, until you delete that",
+		wayBack = display.Sprintf("\nits previous contents are kept in snapshot %s@%s until you delete it",
 			name, done.Snapshot)
 	}
-	return c.printOne(done, "%s is again what it was in point %s%s", name, done.Point, wayBack)
+	return c.printOne(done, "%s is restored in place from point %s%s", name, done.Point, wayBack)
 }

@@ -18,16 +18,17 @@ type volumeRestoreFlags struct{ dryRun, imagesOnly, skipDamaged, approve bool }
 
 func (f *volumeRestoreFlags) add(cmd *cobra.Command) {
 	fl := cmd.Flags()
-	fl.BoolVar(&f.dryRun, "dry-run", false, "of a volume: show what would be restored, and change nothing")
-	fl.BoolVar(&f.imagesOnly, "images-only", false, "of a volume: restore the images as new disks, without the setup")
-	fl.BoolVar(&f.skipDamaged, "skip-damaged", false, "of a volume: for a damaged copy, take an earlier one or none")
-	fl.BoolVar(&f.approve, "approve", false, "of a volume: let its hooks and schedules run at once")
+	fl.BoolVar(&f.dryRun, "dry-run", false, "for a volume: show what would be restored, and change nothing")
+	fl.BoolVar(&f.imagesOnly, "images-only", false, "for a volume: restore the images as new disks, without the setup")
+	fl.BoolVar(&f.skipDamaged, "skip-damaged", false,
+		"for a volume: if a copy is damaged, use an earlier copy or skip the image")
+	fl.BoolVar(&f.approve, "approve", false, "for a volume: enable its hooks and schedules immediately")
 }
 
 // restoreVolume shows the plan, and then restores that very point.
 func (c backupCommands) restoreVolume(ctx context.Context, of *api.RestoreBackup, f volumeRestoreFlags) error {
 	if f.approve && (f.dryRun || f.imagesOnly) {
-		return usagef("--approve goes with neither --dry-run nor --images-only")
+		return usagef("--approve cannot be combined with --dry-run or --images-only")
 	}
 	r := api.RestoreVolume{Volume: of.Image, From: of.From, EnvFile: of.EnvFile, Point: of.Point, As: of.As,
 		TimeoutNS: of.TimeoutNS, Bandwidth: of.Bandwidth,
@@ -57,7 +58,7 @@ func (c backupCommands) restoreVolume(ctx context.Context, of *api.RestoreBackup
 	case f.approve:
 		err = c.approve(ctx, &plan.Waiting, api.ApproveSetup{})
 	default:
-		c.notice("its hooks and schedules wait for your word: lunarctl volume approve %s", done.Volume)
+		c.notice("its hooks and schedules are disabled until you approve them: lunarctl volume approve %s", done.Volume)
 	}
 	if err == nil && len(done.LeftOut) > 0 {
 		return api.Errorf(api.Failed, "folder %s has no good copy of %s", done.Folder, strings.Join(done.LeftOut, ", "))
@@ -103,7 +104,8 @@ func (c backupCommands) showRestored(plan, done *api.VolumeRestore, dryRun bool)
 
 func closedTargetAdvice(t *api.RestoredTarget) display.Text {
 	const command = "\n  lunarctl target chap %s --user %s"
-	text := display.Sprintf("the backup lacks a CHAP secret, so target %s admits nobody until you set it:", t.Name) +
+	text := display.Sprintf("the backup lacks a CHAP secret, so target %s refuses all logins until you set it:",
+		t.Name) +
 		display.Sprintf(command, t.Name, terminal.ShellWord(t.CHAP.User))
 	if t.CHAP.MutualUser != "" {
 		text += display.Sprintf(command+" --mutual", t.Name, terminal.ShellWord(t.CHAP.MutualUser))

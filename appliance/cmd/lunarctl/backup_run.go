@@ -39,7 +39,8 @@ func (f *destinationFlags) resolve() (location, envFile string, err error) {
 }
 
 func addDestinationTimeout(cmd *cobra.Command, ns *int64) {
-	cmd.Flags().DurationVar((*time.Duration)(ns), "timeout", api.BackupTimeout, "give up when the destination makes no progress for so long")
+	cmd.Flags().DurationVar((*time.Duration)(ns), "timeout", api.BackupTimeout,
+		"time out if the destination makes no progress for this long")
 }
 
 func (c backupCommands) runCommand() *cobra.Command {
@@ -47,7 +48,8 @@ func (c backupCommands) runCommand() *cobra.Command {
 	var to destinationFlags
 	cmd := c.verb("run VOLUME --to DESTINATION [--image V/PATH]... [--keep RULES] [--series NAME] [--full] "+
 		"[--compress] [--encrypt] [--no-hooks] [--bandwidth B] [--env-file FILE] [--timeout D]",
-		"Write a restore point: everything once, then what has changed", 1, func(ctx context.Context, args []string) (err error) {
+		"Create a restore point: a full backup first, then incremental backups",
+		1, func(ctx context.Context, args []string) (err error) {
 			r.Volume = args[0]
 			if r.To, r.EnvFile, err = to.resolve(); err != nil {
 				return err
@@ -71,21 +73,22 @@ func (c backupCommands) runCommand() *cobra.Command {
 			}
 			return api.Errorf(api.Failed, "point %s lacks %s", done.Point.Name, strings.Join(done.LeftOut, ", "))
 		})
-	cmd.Long = `Take a snapshot of a volume's images and write it to a destination, as qcow2 files that qemu-img alone can restore.
-The first run copies all data, later ones what has changed. Each file is read back and verified. The next run continues
-an interrupted one. The destination must exist.`
+	cmd.Long = `Take a snapshot of a volume's images and write it to a destination, as qcow2 files that qemu-img
+alone can restore. The first run copies all data, later runs only the changes. Each file is read
+back and verified. The next run resumes an interrupted one. The destination must exist.`
 	to.add(cmd, "to")
 	addDestinationTimeout(cmd, &r.TimeoutNS)
 	addTakeOver(cmd, &r.TakeOver)
 	addFormatFlags(cmd, &r.Compress, &r.Encrypt)
 	fl := cmd.Flags()
-	fl.StringArrayVar(&r.Images, "image", nil, "VOLUME/PATH, may be given again; default: all images")
+	fl.StringArrayVar(&r.Images, "image", nil, "VOLUME/PATH, may be repeated; default: all images")
 	fl.StringVar(&r.Keep, "keep", "",
 		`points to keep, by count ("7 daily, 4 weekly") or by age ("2 weeks", "within 30d"); default: all`)
-	fl.StringVar(&r.Series, "series", "", "the points that --keep counts; default: those with the same --image")
+	fl.StringVar(&r.Series, "series", "",
+		"the series of points that --keep applies to; default: the points with the same --image")
 	addBandwidthFlag(fl, &r.Bandwidth, "read from the volume")
 	fl.BoolVar(&r.Full, "full", false, "copy all data, and start a new chain")
-	fl.BoolVar(&r.NoHooks, "no-hooks", false, "run no hooks of the images")
+	fl.BoolVar(&r.NoHooks, "no-hooks", false, "skip the images' hooks")
 	return cmd
 }
 
@@ -97,7 +100,8 @@ func (c backupCommands) showRun(r api.BackupRun) error {
 		return c.printJSON(r)
 	}
 	if len(r.Spared) > 0 {
-		c.notice("to free the spared copies of a deleted image: lunarctl backup delete VOLUME/PATH --from DESTINATION")
+		c.notice(
+			"to free the retained copies of a deleted image: lunarctl backup delete VOLUME/PATH --from DESTINATION")
 	}
 	err := c.printFields("Point", r.Point.Name, "Continued", r.Continued, "Read", api.RoundSize(r.Read),
 		"I/O held", pauseDuration(r.HoldNS).String(), "Expired", strings.Join(r.Expired, ", "),
@@ -133,8 +137,9 @@ func (c backupCommands) pointsCommand() *cobra.Command {
 			}
 			l, err := c.listPointsInScope(ctx, location, envFile, strings.Join(args, ""))
 			if err == nil && len(l.Points) == 0 && !strings.Contains(strings.Join(args, ""), "/") {
-				c.notice("found no points: Lunar looks directly below %s, in folders named VOLUME-ID with an ID of 16 "+
-					"characters; give a renamed folder its name back, or on a node name that folder itself", location)
+				c.notice("found no points: Lunar looks directly below %s, in folders named VOLUME-ID with an ID "+
+					"of 16 characters; restore a renamed folder's original name, or run the command on a node "+
+					"and specify the folder itself", location)
 			}
 			return firstError(err, func() error { return c.showListing(l) })
 		})
@@ -195,7 +200,7 @@ func (c backupCommands) showListing(l api.BackupListing) error {
 		reasons = append(reasons, "folder "+f.Folder+" is not listed: "+f.Reason)
 	}
 	return api.Errorf(api.Failed, "%s", strings.Join(reasons, "; ")).
-		WithHint("write such a folder in place of VOLUME, with the --env-file that has its password")
+		WithHint("specify the folder instead of VOLUME, with the --env-file that contains its password")
 }
 
 func (c backupCommands) showPoints(all []api.BackupPoint) error {
@@ -225,7 +230,7 @@ func (c backupCommands) restoreCommand() *cobra.Command {
 	cmd := c.verb("restore VOLUME[/PATH] --from DESTINATION [--point POINT] [--as VOLUME[/PATH]] "+
 		"[--in-place [--force]] [--dry-run] [--images-only] [--skip-damaged] [--approve] "+
 		"[--bandwidth B] [--env-file FILE] [--timeout D]",
-		"Bring back a volume with its setup, or one image", 1, func(ctx context.Context, args []string) (err error) {
+		"Restore a volume with its setup, or one image", 1, func(ctx context.Context, args []string) (err error) {
 			r.Image = args[0]
 			if r.From, r.EnvFile, err = from.resolve(); err != nil {
 				return err
@@ -235,7 +240,7 @@ func (c backupCommands) restoreCommand() *cobra.Command {
 			}
 			switch isImage := strings.Contains(r.Image, "/"); {
 			case force && !inPlace:
-				return usagef("--force goes with --in-place")
+				return usagef("--force requires --in-place")
 			case inPlace && !isImage:
 				return usagef("--in-place is for one image: write VOLUME/PATH")
 			case !isImage:
@@ -264,9 +269,11 @@ func (c backupCommands) restoreCommand() *cobra.Command {
 	addDestinationTimeout(cmd, &r.TimeoutNS)
 	cmd.Flags().StringVar(&r.Point, "point", "", pointUsage)
 	cmd.Flags().StringVar(&r.As, "as", "",
-		"the volume to fill, or the new image; default: the same volume, or the image's name with the point's")
-	cmd.Flags().BoolVar(&inPlace, "in-place", false, "replace the image, or --as; it stays the same disk to its hosts")
+		"the volume to restore into, or the new image; default: the same volume, or the image's name plus the "+
+			"point's name")
+	cmd.Flags().BoolVar(&inPlace, "in-place", false,
+		"overwrite the image, or the image named by --as; hosts still see the same disk")
 	cmd.Flags().BoolVar(&force, "force", false,
-		"replace it although hosts are logged in or, with --point, names were swapped")
+		"replace the image even if hosts are logged in or, with --point, names were swapped")
 	return cmd
 }

@@ -23,7 +23,7 @@ func (s *readShare) Set(text string) error {
 	number, isPercent := strings.CutSuffix(cmp.Or(map[string]string{"all": "100%", "none": "0%"}[text], text), "%")
 	percent, err := values.ParseNumber(number)
 	if !isPercent || err != nil || percent < 0 || percent > 100 {
-		return errors.New("write all, none, or a share from 1% to 100%")
+		return errors.New("use all, none, or a percentage from 1% to 100%")
 	}
 	*s = readShare(percent)
 	return nil
@@ -42,7 +42,7 @@ func (*readShare) Type() string { return "share" }
 
 func addReadFlag(cmd *cobra.Command, percent *int) {
 	cmd.Flags().Var((*readShare)(percent), "read",
-		"verify by reading all files, or the next share of them, such as 10% (default: none, only the catalog)")
+		"verify by reading all files, or the next portion of them, such as 10% (default: none, only the catalog)")
 }
 
 func (c backupCommands) verifyCommand() *cobra.Command {
@@ -65,11 +65,12 @@ func (c backupCommands) verifyCommand() *cobra.Command {
 			})
 			return firstError(err, func() error { return cmp.Or(c.showVerification(&v, r.ReadPercent), v.Err()) })
 		})
-	cmd.Long = `Check that every file of every point is at the destination, with its length. --read also reads the
-files and compares their checksums: all of them, or a share, with which each run goes on where the last one ended.
-Damage is remembered, so the next backup copies in full. Any --read also reads the files that are marked as damaged, and
-clears the marks of the intact ones. The command exits with 1 if anything is damaged or could not be checked. It needs
-neither the volume nor the cluster that wrote the backups.`
+	cmd.Long = `Check that every file of every point is at the destination, with the correct size. --read also reads
+the files and compares their checksums: all of them, or a percentage, in which case each run
+continues where the previous run ended. Damage is recorded, so the next backup copies in full. Any
+--read also reads the files that are marked as damaged, and clears the marks of the intact files.
+The command exits with 1 if anything is damaged or could not be checked. It needs neither the volume
+nor the cluster that wrote the backups.`
 	cmd.Args = cobra.MaximumNArgs(1)
 	from.add(cmd, "from")
 	addDestinationTimeout(cmd, &r.TimeoutNS)
@@ -101,21 +102,22 @@ func (c backupCommands) showVerification(v *api.BackupVerification, percent int)
 	case percent == 0:
 		return c.printDone("ok: no file is missing; their data was not read (--read all)")
 	case percent < 100:
-		return c.printDone("ok: no file is missing, and this share of them is whole")
+		return c.printDone("ok: no file is missing, and the files that were read are intact")
 	}
-	return c.printDone("ok: all files are whole")
+	return c.printDone("ok: all files are intact")
 }
 
 func (c backupCommands) exemptCommand() *cobra.Command {
 	var undo bool
-	cmd := c.verb("exempt VOLUME/PATH [--clear]", "Say that an image needs no backup schedule", 1,
+	cmd := c.verb("exempt VOLUME/PATH [--clear]", "Mark an image as needing no backup schedule", 1,
 		func(ctx context.Context, args []string) error {
 			image, err := c.client.ChangeImage(ctx, args[0], api.ChangeImage{BackupExempt: new(!undo)})
 			text := map[bool]string{false: "%s needs no backup", true: "%s needs a backup again"}[undo]
 			return firstError(err, func() error { return c.printOne(image, text, args[0]) })
 		})
-	cmd.Long = `Once a volume has a backup schedule, the status names its mapped images that no such schedule covers.
-This exempts an image from that. A schedule that covers the image still saves it.`
-	cmd.Flags().BoolVar(&undo, "clear", false, "take the exemption back")
+	cmd.Long = `Once a volume has a backup schedule, the status reports its mapped images that no backup schedule
+covers. This command exempts an image from that check. A schedule that covers the image still backs
+it up.`
+	cmd.Flags().BoolVar(&undo, "clear", false, "remove the exemption")
 	return cmd
 }

@@ -21,7 +21,7 @@ func (v bandwidthValue) Set(text string) (err error) {
 // addBandwidthFlag adds --bandwidth. what says what it bounds, such as "read from the volume".
 func addBandwidthFlag(f *pflag.FlagSet, bytesPerSecond *int64, what string) {
 	f.Var(bandwidthValue{bytesPerSecond}, "bandwidth",
-		"most bytes a second "+what+", such as 100MiB or 800Mbit; 0: no limit")
+		"maximum bytes per second "+what+", such as 100MiB or 800Mbit; 0: no limit")
 }
 
 // bandwidthCell returns bytes per second for people, or "" for 0.

@@ -97,9 +97,10 @@ func (c *cli) reportError(cmd *cobra.Command, err error) int {
 
 func (c *cli) root() *cobra.Command {
 	root := &cobra.Command{
-		Use:               "lunarctl NOUN VERB",
-		Short:             "Manage a Lunar storage node",
-		Long:              "Manage a Lunar storage node through the unix socket of its lunard, or from afar with --server.",
+		Use:   "lunarctl NOUN VERB",
+		Short: "Manage a Lunar storage node",
+		Long: "Manage a Lunar storage node through the unix socket of its lunard, or remotely with " +
+			"--server.",
 		SilenceErrors:     true,
 		SilenceUsage:      true,
 		Args:              cobra.ArbitraryArgs,

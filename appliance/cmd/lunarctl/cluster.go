@@ -20,11 +20,12 @@ import (
 type clusterCommands struct{ *cli }
 
 func (c clusterCommands) command() *cobra.Command {
-	return noun("cluster", "This node's part in a cluster",
+	return noun("cluster", "Manage the cluster and this node's membership",
 		c.initCommand(),
-		c.verb("status", "Show the members, their votes, and what to do", 0, c.status),
+		c.verb("status", "Show the members, their votes, and recommended actions", 0, c.status),
 		c.tokenCommand(), c.joinCommand(), c.leaveCommand(), c.shutdownCommand(),
-		c.verb("validate", "Check networks, clocks, versions, disk paths and reservations, and say what to do", 0, c.validate),
+		c.verb("validate", "Check networks, clocks, versions, disk paths and reservations, and suggest fixes",
+			0, c.validate),
 		c.verb("save FILE|-", "Write the cluster's database, secrets included, to a new file or a pipe", 1, c.save), c.restoreCommand())
 }
 
@@ -36,13 +37,13 @@ func (c clusterCommands) init(ctx context.Context, _ []string) error {
 	})
 	if api.CodeOf(err) == api.Exists {
 		if existing, statusErr := c.client.Cluster(ctx); statusErr == nil && existing.ID != "" {
-			return c.printOne(existing, "%s is in cluster %s already", existing.Node, existing.ID)
+			return c.printOne(existing, "%s is already in cluster %s", existing.Node, existing.ID)
 		}
 	}
 	if err != nil {
 		return err
 	}
-	return c.printOne(s, "cluster %s: %s is its first node, at %s; `lunarctl cluster token` lets another one in%s",
+	return c.printOne(s, "cluster %s: %s is its first node, at %s; `lunarctl cluster token` lets another node join%s",
 		s.ID, s.Node, s.Address, display.NoteLines(s.Notes))
 }
 
@@ -56,7 +57,7 @@ func (c clusterCommands) status(ctx context.Context, _ []string) error {
 	}
 	id := s.ID
 	if id == "" {
-		id = "none; `lunarctl cluster init` makes one, `lunarctl cluster join` takes this node into one"
+		id = "none; `lunarctl cluster init` creates a cluster, `lunarctl cluster join` joins an existing cluster"
 	}
 	votes := ""
 	if s.Voters > 0 {
@@ -81,24 +82,25 @@ func (c clusterCommands) status(ctx context.Context, _ []string) error {
 func (c clusterCommands) tokenCommand() *cobra.Command {
 	var life time.Duration
 	var code bool
-	cmd := c.verb("token [--life D] [--code]", "Make a token that lets one node in, once", 0, func(ctx context.Context, _ []string) error {
-		if life != 0 && life < time.Second {
-			return usagef("--life: %v is too short", life)
-		}
-		t, err := c.client.NewToken(ctx, api.NewToken{Seconds: int64(life / time.Second), Code: code})
-		if err != nil {
-			return err
-		}
-		return c.printOne(t, "%s", t.Token)
-	})
-	cmd.Flags().DurationVar(&life, "life", 0, "how long it is good for, such as 10m (default 1h)")
+	cmd := c.verb("token [--life D] [--code]", "Create a single-use token that lets one node join",
+		0, func(ctx context.Context, _ []string) error {
+			if life != 0 && life < time.Second {
+				return usagef("--life: %v is too short", life)
+			}
+			t, err := c.client.NewToken(ctx, api.NewToken{Seconds: int64(life / time.Second), Code: code})
+			if err != nil {
+				return err
+			}
+			return c.printOne(t, "%s", t.Token)
+		})
+	cmd.Flags().DurationVar(&life, "life", 0, "the token's lifetime, such as 10m (default 1h)")
 	cmd.Flags().BoolVar(&code, "code", false, "print a join code, which includes this node's addresses")
 	return cmd
 }
 
 func (c clusterCommands) joinCommand() *cobra.Command {
 	var r api.Join
-	cmd := c.verb("join [ADDRESS] --token T", "Take this node into the cluster of the node at ADDRESS, or of a join code", 1,
+	cmd := c.verb("join [ADDRESS] --token T", "Join a cluster, using a member's ADDRESS or a join code", 1,
 		func(ctx context.Context, args []string) (err error) {
 			if r.Token == "-" {
 				if r.Token, err = c.readWord("Token: "); err != nil {
@@ -108,16 +110,17 @@ func (c clusterCommands) joinCommand() *cobra.Command {
 			if len(args) > 0 {
 				r.Address = args[0]
 			} else if !strings.Contains(r.Token, "@") {
-				return usagef("give the ADDRESS of a member, or a join code from `lunarctl cluster token --code`")
+				return usagef("specify the ADDRESS of a member, or a join code from `lunarctl cluster token --code`")
 			}
 			s, err := c.client.JoinCluster(ctx, r)
 			if err != nil {
 				return err
 			}
-			return c.printOne(s, "%s is in cluster %s now, with %s%s",
+			return c.printOne(s, "%s has joined cluster %s, with %s%s",
 				s.Node, s.ID, otherNodeNames(s.Nodes, s.Node), display.NoteLines(s.Notes))
 		})
-	cmd.Flags().StringVar(&r.Token, "token", "", "what 'lunarctl cluster token' printed; - reads it from standard input")
+	cmd.Flags().StringVar(&r.Token, "token", "",
+		"the token that 'lunarctl cluster token' printed; - reads it from standard input")
 	cmd.Args = cobra.MaximumNArgs(1)
 	_ = cmd.MarkFlagRequired("token")
 	return cmd
@@ -136,7 +139,7 @@ func otherNodeNames(nodes []api.Node, self string) string {
 func (c clusterCommands) leaveCommand() *cobra.Command {
 	var r api.Leave
 	var o offlineDaemon
-	cmd := c.verb("leave [--force]", "Take this node out of its cluster, which keeps the volumes and targets", 0,
+	cmd := c.verb("leave [--force]", "Remove this node from its cluster, which keeps the volumes and targets", 0,
 		func(ctx context.Context, _ []string) error {
 			err := c.client.LeaveCluster(ctx, r)
 			if api.CodeOf(err) == api.Unreachable && r.Force {
@@ -145,13 +148,14 @@ func (c clusterCommands) leaveCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return c.printDone("this node is in no cluster now")
+			return c.printDone("this node is no longer in a cluster")
 		})
-	cmd.Long = "Take this node out of its cluster, which keeps the volumes and targets. With --force it also forgets a cluster\n" +
-		"that has evicted it, while lunard does not run."
+	cmd.Long = "Remove this node from its cluster, which keeps the volumes and targets. While lunard is " +
+		"stopped,\n--force also makes the node forget a cluster that has evicted it."
 	o.addFlags(cmd)
 	cmd.Flags().BoolVar(&r.Force, "force", false,
-		"also with initiators logged in here, as the last node, or without the others: then evict this node there")
+		"even if initiators are logged in here, this is the last node, or the other nodes are unreachable (then "+
+			"evict this node there)")
 	return cmd
 }
 
@@ -162,7 +166,8 @@ func (c clusterCommands) save(ctx context.Context, args []string) error {
 		return c.saveToPipe(ctx)
 	}
 	if _, err := os.Lstat(path); err == nil {
-		return api.Errorf(api.Exists, "there is a file %s already", path).WithHint("give another name, or remove it")
+		return api.Errorf(api.Exists, "the file %s already exists", path).
+			WithHint("choose another name, or remove the file")
 	}
 	file, err := os.CreateTemp(filepath.Dir(path), ".lunar-save-*") // mode 0600
 	if err != nil {

@@ -15,11 +15,11 @@ const maxInitTokens = 15
 
 func (c clusterCommands) initCommand() *cobra.Command {
 	var tokens int
-	cmd := c.verb("init [--tokens N]", "Make a cluster of this node, which keeps its volumes and targets", 0,
+	cmd := c.verb("init [--tokens N]", "Create a cluster from this node, which keeps its volumes and targets", 0,
 		func(ctx context.Context, args []string) error {
 			switch {
 			case tokens < 0 || tokens > maxInitTokens:
-				return usagef("--tokens: give 0 to %d", maxInitTokens)
+				return usagef("--tokens: specify 0 to %d", maxInitTokens)
 			case tokens > 0 && c.json:
 				return usagef("--tokens prints commands; for JSON, use `lunarctl cluster token`")
 			}
@@ -32,7 +32,7 @@ func (c clusterCommands) initCommand() *cobra.Command {
 			}
 			return firstError(err, func() error { return c.printJoinCommands(ctx, tokens, &networks) })
 		})
-	cmd.Flags().IntVar(&tokens, "tokens", 0, "also print the commands by which so many nodes join")
+	cmd.Flags().IntVar(&tokens, "tokens", 0, "also print join commands for this many nodes")
 	return cmd
 }
 

@@ -19,8 +19,8 @@ import (
 type offlineDaemon struct{ config, stateDir string }
 
 func (o *offlineDaemon) addFlags(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&o.config, "config", "", "configuration file of a lunard that does not run (default: lunard's own)")
-	cmd.Flags().StringVar(&o.stateDir, "state-dir", "", "its state directory (default: as configured)")
+	cmd.Flags().StringVar(&o.config, "config", "", "configuration file of the stopped lunard (default: lunard's own)")
+	cmd.Flags().StringVar(&o.stateDir, "state-dir", "", "lunard's state directory (default: as configured)")
 }
 
 func (o *offlineDaemon) args(args ...string) []string {
@@ -46,7 +46,8 @@ func findLunard() (string, error) {
 	}
 	path, err := exec.LookPath("lunard")
 	if err != nil {
-		return "", api.Errorf(api.NotFound, "lunard, which does that, was not found").WithHint("add its folder to PATH")
+		return "", api.Errorf(api.NotFound, "lunard, which performs this operation, was not found").
+			WithHint("add its folder to PATH")
 	}
 	return path, nil
 }
@@ -65,7 +66,7 @@ func (o *offlineDaemon) call(ctx context.Context, answer any, args ...string) er
 	}
 	if err := json.Unmarshal(out.Bytes(), answer); err != nil {
 		return api.Errorf(api.Failed, "lunard's answer cannot be read: %v", err).
-			WithHint("check that lunarctl and lunard are of one version")
+			WithHint("check that lunarctl and lunard are the same version")
 	}
 	return nil
 }
@@ -78,7 +79,8 @@ func (c clusterCommands) restore(ctx context.Context, o *offlineDaemon, force bo
 	if err := o.call(ctx, &saved, args...); err != nil {
 		return err
 	}
-	return c.printOne(saved, "restored: what node %s saved at %s, revision %d; start lunard now, and let the other nodes leave with --force and join again",
+	return c.printOne(saved, "restored: the database that node %s saved at %s, revision %d; start lunard now, "+
+		"then have the other nodes leave with --force and join again",
 		saved.Node, timeCell(saved.Time), saved.Revision)
 }
 
@@ -114,10 +116,10 @@ func (c clusterCommands) restoreCommand() *cobra.Command {
 	var from destinationFlags
 	cmd := &cobra.Command{
 		Use:   "restore FILE [--from DESTINATION [--env-file FILE]] [--force]",
-		Short: "Begin again from a saved file, when most voters are lost for good",
+		Short: "Restore a saved database after a permanent loss of quorum",
 		Args:  cobra.ExactArgs(1), DisableFlagsInUseLine: true,
 		RunE: c.withClient(func(ctx context.Context, args []string) error {
-			if err := rejectPipe(args[0], "what is restored"); err != nil {
+			if err := rejectPipe(args[0], "the database to restore"); err != nil {
 				return err
 			}
 			if from.location == "" && from.envFile == "" {
@@ -130,11 +132,13 @@ func (c clusterCommands) restoreCommand() *cobra.Command {
 			return c.restore(ctx, &o, force, "--restore", args[0], "--from", location, "--env-file", envFile)
 		}),
 	}
-	cmd.Long = "Put a saved file in the place of this node's database. lunard must not run here, nor on any other node of\n" +
-		"the cluster: they leave it with --force and join again. The database before is kept beside it.\n" +
-		"With --from, FILE is one that a schedule has saved: newest, or the start of its name, such as 20260131."
+	cmd.Long = "Replace this node's database with a saved file. lunard must be stopped on all nodes of the " +
+		"cluster;\nthe other nodes then leave with --force and join again. The previous database is kept " +
+		"next to the\nrestored database. With --from, FILE selects a file that a schedule has saved: newest, " +
+		"or a prefix\nof its name, such as 20260131."
 	from.add(cmd, "from")
 	o.addFlags(cmd)
-	cmd.Flags().BoolVar(&force, "force", false, "over the database of another cluster, or of a node in no cluster")
+	cmd.Flags().BoolVar(&force, "force", false,
+		"overwrite even the database of another cluster, or of a standalone node")
 	return cmd
 }

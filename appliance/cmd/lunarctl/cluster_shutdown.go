@@ -24,7 +24,7 @@ const (
 
 func (c clusterCommands) shutdownCommand() *cobra.Command {
 	var r api.ShutDown
-	cmd := c.verb("shutdown [--force] [--power-off]", "Stop all nodes in order, for example before a UPS runs out", 0,
+	cmd := c.verb("shutdown [--force] [--power-off]", "Stop all nodes cleanly, for example before a UPS runs out", 0,
 		func(ctx context.Context, _ []string) error { return c.shutDown(ctx, r) })
 	cmd.Flags().BoolVar(&r.Force, "force", false, "disconnect the hosts that are logged in")
 	cmd.Flags().BoolVar(&r.PowerOff, "power-off", false, "power the machines off too")
@@ -46,12 +46,12 @@ func (c clusterCommands) shutDown(ctx context.Context, r api.ShutDown) error {
 		}
 	}
 	if len(stopped.Others) > 0 {
-		text = "stopped in order: " + strings.Join(stopped.Others, ", ") + "; " + text
+		text = "stopped cleanly: " + strings.Join(stopped.Others, ", ") + "; " + text
 	}
 	if err := c.printOne(stopped, "%s%s", text, display.NoteLines(stopped.Notes)); err != nil || len(stopped.Notes) == 0 {
 		return err
 	}
-	return api.Errorf(api.Failed, "not all nodes have stopped in order")
+	return api.Errorf(api.Failed, "not all nodes have stopped cleanly")
 }
 
 // localDaemon returns the process ID of the lunard behind the socket, or 0 if that is not a process of this machine.

@@ -50,7 +50,7 @@ func (c targetCommands) disallow(ctx context.Context, target, initiator string) 
 			return c.printDone("%s: %s was not on the list", target, initiator)
 		}
 	}
-	return firstError(err, func() error { return c.printDone("%s: %s is off the list", target, initiator) })
+	return firstError(err, func() error { return c.printDone("%s: %s was removed from the list", target, initiator) })
 }
 
 // addedAlready returns the existing volume that made r fail, if it is what r would have created. It

@@ -22,8 +22,9 @@ func (c imageCommands) command() *cobra.Command {
 		RunE: c.withClient(c.list),
 	}
 	show := c.verb("show VOLUME/PATH", "Show an image", 1, c.show)
-	rename := c.verb("rename VOLUME/PATH VOLUME/NEWPATH", "Move an image that is not exported inside its volume", 2, c.rename)
-	clone := c.verb("clone VOLUME/PATH[@SNAPSHOT] VOLUME/NEWPATH", "Make a copy that shares its blocks with the source", 2, c.clone)
+	rename := c.verb("rename VOLUME/PATH VOLUME/NEWPATH", "Move an unexported image within its volume", 2, c.rename)
+	clone := c.verb("clone VOLUME/PATH[@SNAPSHOT] VOLUME/NEWPATH",
+		"Create a copy that shares its blocks with the source", 2, c.clone)
 	resize, remove := c.resizeCommand(), c.deleteCommand()
 	return noun("image", "Raw files on volumes that back LUNs", c.createCommand(), list, show, resize, rename, clone, remove,
 		c.hookCommand(), c.limitCommand(), c.limitsCommand(),
@@ -48,27 +49,28 @@ func parseSizeFlag(text string) (int64, error) {
 func (c imageCommands) createCommand() *cobra.Command {
 	var r api.CreateImage
 	var bytes func() (int64, error)
-	cmd := c.verb("create VOLUME/PATH --size S [--thick]", "Make an image", 1, func(ctx context.Context, args []string) (err error) {
-		if r.Size, err = bytes(); err != nil {
-			return err
-		}
-		r.Image = args[0]
-		var i api.Image
-		err = c.withProgress(ctx, r.Image, func() (err error) {
-			i, err = c.client.CreateImage(ctx, r)
-			return err
+	cmd := c.verb("create VOLUME/PATH --size S [--thick]", "Create an image",
+		1, func(ctx context.Context, args []string) (err error) {
+			if r.Size, err = bytes(); err != nil {
+				return err
+			}
+			r.Image = args[0]
+			var i api.Image
+			err = c.withProgress(ctx, r.Image, func() (err error) {
+				i, err = c.client.CreateImage(ctx, r)
+				return err
+			})
+			if existing := c.createdAlready(ctx, r, err); existing != nil {
+				return c.printOne(existing, "%s already exists: %s, empty", existing.Name(), api.FormatSize(existing.Size))
+			}
+			if err != nil {
+				return err
+			}
+			c.warnOfOvercommit(ctx, &i)
+			return c.printOne(i, "%s: %s, %s allocated", i.Name(), api.FormatSize(i.Size), api.FormatSize(i.Allocated))
 		})
-		if existing := c.createdAlready(ctx, r, err); existing != nil {
-			return c.printOne(existing, "%s is there already: %s, empty", existing.Name(), api.FormatSize(existing.Size))
-		}
-		if err != nil {
-			return err
-		}
-		c.warnOfOvercommit(ctx, &i)
-		return c.printOne(i, "%s: %s, %s allocated", i.Name(), api.FormatSize(i.Size), api.FormatSize(i.Allocated))
-	})
 	bytes = sizeFlag(cmd, "size, such as 10GiB")
-	cmd.Flags().BoolVar(&r.Thick, "thick", false, "allocate all of it now")
+	cmd.Flags().BoolVar(&r.Thick, "thick", false, "allocate all space now (thick provisioning)")
 	return cmd
 }
 
@@ -120,7 +122,7 @@ func (c imageCommands) resizeCommand() *cobra.Command {
 				return err
 			}
 			if r.Size == 0 {
-				return usagef("--size: an image cannot be empty, nor grow by nothing")
+				return usagef("--size: the size or increase must be greater than zero")
 			}
 			if adds {
 				now, err := c.client.Image(ctx, args[0])
@@ -138,7 +140,7 @@ func (c imageCommands) resizeCommand() *cobra.Command {
 		})
 	cmd.Flags().StringVar(&text, "size", "", "new size, such as 20GiB; +5GiB adds that much")
 	_ = cmd.MarkFlagRequired("size")
-	cmd.Flags().BoolVar(&r.Force, "force", false, "shrink below its data: what lies beyond the new end is lost")
+	cmd.Flags().BoolVar(&r.Force, "force", false, "shrink even if data is cut off: data beyond the new end is lost")
 	return cmd
 }
 
@@ -164,6 +166,6 @@ func (c imageCommands) deleteCommand() *cobra.Command {
 	cmd := c.verb("delete VOLUME/PATH [--force]", "Delete an image", 1, func(ctx context.Context, args []string) error {
 		return c.reportDeletion(ctx, args[0], c.client.DeleteImage(ctx, args[0], force))
 	})
-	cmd.Flags().BoolVar(&force, "force", false, "delete an image that holds data: it is lost")
+	cmd.Flags().BoolVar(&force, "force", false, "delete the image even if it holds data: the data is lost")
 	return cmd
 }

@@ -14,15 +14,15 @@ func (c imageCommands) hookCommand() *cobra.Command {
 	var limit time.Duration
 	var remove, test bool
 	cmd := c.verb("hook VOLUME/PATH [--before COMMAND] [--after COMMAND] [--agent SOCKET] [--node N] [--limit D] | --test | --clear",
-		"Show, set, test or clear what runs around an image's snapshots", 1, nil)
+		"Show, set, test or clear an image's snapshot hook", 1, nil)
 	cmd.RunE = c.withClient(func(ctx context.Context, args []string) error {
 		h.Image, h.LimitNS = args[0], int64(limit)
 		sets := h.Before+h.After+h.Agent != ""
 		switch {
 		case remove && cmd.Flags().NFlag() > countSetFlags(cmd, "clear", "json", "socket"):
-			return usagef("--clear goes with no other flag")
+			return usagef("--clear cannot be combined with other flags")
 		case test && cmd.Flags().NFlag() > countSetFlags(cmd, "test", "json", "socket"):
-			return usagef("--test goes with no other flag: set the hook first")
+			return usagef("--test cannot be combined with other flags: set the hook first")
 		case test:
 			return c.testHook(ctx, args[0])
 		case remove:
@@ -30,29 +30,31 @@ func (c imageCommands) hookCommand() *cobra.Command {
 			if api.CodeOf(err) == api.NotFound {
 				_, err = c.client.Image(ctx, args[0])
 			}
-			return firstError(err, func() error { return c.printDone("%s has no hook any more", args[0]) })
+			return firstError(err, func() error { return c.printDone("%s no longer has a hook", args[0]) })
 		case !sets && (h.Node != "" || limit != 0):
-			return usagef("--node and --limit go with --before, --after or --agent")
+			return usagef("--node and --limit require --before, --after or --agent")
 		case h.Agent != "" && h.Before+h.After != "":
-			return usagef("give commands or --agent, not both")
+			return usagef("use commands or --agent, not both")
 		case sets:
 			return c.showHook(c.client.SetHook(ctx, h))
 		}
 		return c.showOptionalHook(ctx, args[0])
 	})
-	cmd.Long = "Show, set or clear an image's hook: commands that run before and after each snapshot of it, or a QEMU guest agent that freezes\n" +
-		"and thaws the guest's file systems. It makes the snapshot one of an application at rest, where it would else be as after a power cut.\n\n" +
-		"The command after it runs also when the one before it or the snapshot failed, was too slow, or when lunard was killed in between:\n" +
-		"then by another process at once, or at the next start. It may run twice. When what runs before it fails, no snapshot is taken.\n" +
-		"Commands get LUNAR_VOLUME, LUNAR_IMAGE, LUNAR_SNAPSHOT, LUNAR_PHASE (before, after) and LUNAR_RESULT (taken, failed, unknown)."
+	cmd.Long = "Show, set or clear an image's hook: commands that run before and after each snapshot of " +
+		"the image,\nor a QEMU guest agent that freezes and thaws the guest's file systems. A hook " +
+		"makes the snapshot\napplication-consistent instead of crash-consistent.\n\nThe after command runs " +
+		"even if the before command or the snapshot failed or timed out. If lunard was\nkilled in between, " +
+		"another process runs it immediately, or it runs at the next start. It may run\ntwice. If the before " +
+		"step fails, no snapshot is taken. Commands receive LUNAR_VOLUME, LUNAR_IMAGE,\nLUNAR_SNAPSHOT, " +
+		"LUNAR_PHASE (before, after) and LUNAR_RESULT (taken, failed, unknown)."
 	f := cmd.Flags()
 	f.StringVar(&h.Before, "before", "", "command line for /bin/sh")
 	f.StringVar(&h.After, "after", "", "command line for /bin/sh")
 	f.StringVar(&h.Agent, "agent", "", "unix socket of a QEMU guest agent, on the node")
-	f.StringVar(&h.Node, "node", "", "node where it runs (default: the one that is asked)")
-	f.DurationVar(&limit, "limit", 0, "of what runs before, of the time until the snapshot is taken, and of what runs after (default 15s)")
+	f.StringVar(&h.Node, "node", "", "node that runs the hook (default: the node that receives the request)")
+	f.DurationVar(&limit, "limit", 0, "timeout for each phase: before, taking the snapshot, and after (default 15s)")
 	f.BoolVar(&test, "test", false, "run the hook without a snapshot, and show its output; this pauses the application")
-	f.BoolVar(&remove, "clear", false, "take the hook away")
+	f.BoolVar(&remove, "clear", false, "remove the hook")
 	return cmd
 }
 

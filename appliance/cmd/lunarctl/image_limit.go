@@ -26,16 +26,16 @@ func (c imageCommands) limitCommand() *cobra.Command {
 	var remove bool
 	var cmd *cobra.Command
 	cmd = c.verb("limit VOLUME[/PATH] [--iops N] [--bandwidth B] [--burst D] | --exempt | --clear",
-		"Show, set or clear the limit of an image, or of each image in a folder", 1,
+		"Show, set or clear the QoS limit of an image or of a folder's images", 1,
 		func(ctx context.Context, args []string) (err error) {
 			var l api.ImageLimit
 			given := cmd.Flags().Changed
 			sets := given("iops") || given("bandwidth") || given("burst")
 			switch r.BurstNS = int64(burst); {
 			case sets && (remove || r.Exempt) || remove && r.Exempt:
-				return usagef("--clear and --exempt go with no other flag")
+				return usagef("--clear and --exempt cannot be combined with other flags")
 			case sets && r.IOPS == 0 && r.Bandwidth == 0:
-				return usagef("give --iops, --bandwidth or both; --clear takes a limit away")
+				return usagef("use --iops, --bandwidth or both; --clear removes a limit")
 			case remove:
 				l, err = c.client.ClearImageLimit(ctx, args[0])
 			case sets || r.Exempt:
@@ -48,17 +48,17 @@ func (c imageCommands) limitCommand() *cobra.Command {
 			}
 			return c.printLimit(&l)
 		})
-	cmd.Long = `Show, set or clear the limit of an image's reads and writes, on all nodes together. The flags replace
-the whole limit: a rate that is not given is not limited.
+	cmd.Long = `Show, set or clear the QoS limit on an image's reads and writes, across all nodes combined. The
+flags replace the entire limit: an omitted rate is unlimited.
 
-VOLUME/FOLDER/, with a slash at its end, or VOLUME gives that limit to each image in it, also to later
-ones. An image's own limit comes first, then that of the nearest folder.`
+VOLUME/FOLDER/, with a trailing slash, or VOLUME applies the limit to each image in it, including
+images created later. An image's own limit takes precedence, followed by the nearest folder's limit.`
 	f := cmd.Flags()
-	f.Int64Var(&r.IOPS, "iops", 0, "most commands a second; at least "+strconv.Itoa(api.MinLimitIOPS))
+	f.Int64Var(&r.IOPS, "iops", 0, "maximum commands per second; at least "+strconv.Itoa(api.MinLimitIOPS))
 	addBandwidthFlag(f, &r.Bandwidth, "read and written")
-	f.DurationVar(&burst, "burst", 0, "for how long an image saves up what it does not use, such as 10s")
-	f.BoolVar(&r.Exempt, "exempt", false, "have no limit, whatever the folders above have")
-	f.BoolVar(&remove, "clear", false, "take the limit or the exemption away; that of a folder above applies again")
+	f.DurationVar(&burst, "burst", 0, "how long an image accumulates unused allowance for bursts, such as 10s")
+	f.BoolVar(&r.Exempt, "exempt", false, "apply no limit, regardless of the parent folders' limits")
+	f.BoolVar(&remove, "clear", false, "remove the limit or exemption; a parent folder's limit applies again")
 	return cmd
 }
 
@@ -73,7 +73,7 @@ func (c imageCommands) printLimit(l *api.ImageLimit) error {
 }
 
 func (c imageCommands) limitsCommand() *cobra.Command {
-	cmd := c.verb("limits [VOLUME[/PATH]]", "List the limits of images and folders", 0,
+	cmd := c.verb("limits [VOLUME[/PATH]]", "List the QoS limits of images and folders", 0,
 		func(ctx context.Context, args []string) error {
 			all, err := listInScope(ctx, c.cli, args, c.client.ImageLimits, listScope.hasLimit)
 			switch {

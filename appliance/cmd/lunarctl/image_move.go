@@ -26,18 +26,18 @@ type moveRun struct {
 
 func (c *moveRun) addFlags(f *pflag.FlagSet, cancelUsage string) {
 	addBandwidthFlag(f, &c.options.Bandwidth, "that a move copies")
-	f.BoolVar(&c.options.DryRun, "dry-run", false, "only say what would happen")
-	f.BoolVar(&c.options.Force, "force", false, "although an image loses a schedule, a replica or a token")
+	f.BoolVar(&c.options.DryRun, "dry-run", false, "only show what would happen")
+	f.BoolVar(&c.options.Force, "force", false, "even if an image loses a schedule, a replica or a token")
 	f.BoolVar(&c.options.Kubernetes, "kubernetes", false,
-		"also a Kubernetes volume; the CSI driver must have this release")
-	f.BoolVar(&c.noWait, "no-wait", false, "return at once")
+		"allow moving a Kubernetes volume; the CSI driver must run this release")
+	f.BoolVar(&c.noWait, "no-wait", false, "return without waiting")
 	f.BoolVar(&c.cancel, "cancel", false, cancelUsage)
 }
 
 // refuseBeside refuses the other flags if one is given.
 func refuseBeside(f *pflag.FlagSet, flag string, others ...string) error {
 	if i := slices.IndexFunc(others, f.Changed); i >= 0 && f.Changed(flag) {
-		return usagef("--%s does not go with --%s", others[i], flag)
+		return usagef("--%s cannot be combined with --%s", others[i], flag)
 	}
 	return nil
 }
@@ -56,7 +56,7 @@ func (c imageCommands) moveCommand() *cobra.Command {
 			}
 			switch {
 			case (watch || forget || run.cancel) != (len(args) == 1):
-				return usagef("give either a destination, or --watch, or --cancel")
+				return usagef("specify exactly one of a destination, --watch or --cancel")
 			case forget:
 				return run.forgetNames(ctx, args[0])
 			case watch:
@@ -67,12 +67,13 @@ func (c imageCommands) moveCommand() *cobra.Command {
 			return run.move(ctx, args[0], args[1])
 		})
 	cmd.Args = cobra.RangeArgs(1, 2)
-	cmd.Long = `Move an image and its snapshots to another volume. Hosts go on using it, and see the same disk.
-On VOLUME or VOLUME/ it keeps its path, and in VOLUME/FOLDER/ its name. The move goes on if this command ends.`
-	run.addFlags(cmd.Flags(), "stop the image's move, or give up one that has failed")
-	cmd.Flags().BoolVar(&watch, "watch", false, "follow the image's move to its end")
+	cmd.Long = `Move an image and its snapshots to another volume. Hosts continue to use it, and see the same disk.
+With the destination VOLUME or VOLUME/ it keeps its path, and with VOLUME/FOLDER/ its name. The move
+continues if this command exits.`
+	run.addFlags(cmd.Flags(), "cancel the image's move, or abandon a failed move")
+	cmd.Flags().BoolVar(&watch, "watch", false, "follow the image's move until it ends")
 	cmd.Flags().BoolVar(&forget, "forget", false,
-		"let the handle of a Kubernetes volume no longer lead to where it has moved")
+		"stop forwarding a moved Kubernetes volume's handle to its new location")
 	return cmd
 }
 
@@ -80,7 +81,7 @@ func (c *moveRun) forgetNames(ctx context.Context, image string) error {
 	if err := c.client.DeleteForward(ctx, image, c.options.Force); err != nil {
 		return err
 	}
-	return c.printOne(map[string]bool{"ok": true}, "the handle %s no longer leads elsewhere", image)
+	return c.printOne(map[string]bool{"ok": true}, "the handle %s is no longer forwarded", image)
 }
 
 func (c *moveRun) move(ctx context.Context, image, to string) error {
@@ -106,7 +107,7 @@ func (c *moveRun) move(ctx context.Context, image, to string) error {
 
 func (c *moveRun) concludeDryRun(plan *api.MovePlan) error {
 	if !plan.Blocked(c.options.Force) {
-		return c.printOne(plan, "nothing stands in the way; nothing was moved")
+		return c.printOne(plan, "all checks passed; nothing was moved")
 	}
 	if c.json {
 		if err := c.printJSON(plan); err != nil {
@@ -151,25 +152,25 @@ func moveFailure(m *api.ImageMove) error {
 	case api.MoveDone:
 		return nil
 	case api.MoveCanceled:
-		return api.Errorf(api.Canceled, "the move was canceled: %s is where it was", m.From)
+		return api.Errorf(api.Canceled, "the move was canceled: %s remains in its original location", m.From)
 	}
 	failure := api.Errorf(api.Failed, "the move of %s has failed: %s", m.From, m.Failure)
 	if m.Lost {
 		return failure.WithHint("%s", staleSource(m))
 	}
-	return failure.WithHint("the image is where it was")
+	return failure.WithHint("the image remains in its original location")
 }
 
 // staleSource warns of the old file of an image that its move has lost.
 func staleSource(m *api.ImageMove) string {
-	return m.From + ", if it is still there, lacks what hosts have written since the swap"
+	return m.From + ", if it still exists, lacks the data that hosts have written since the swap"
 }
 
 func movedLine(m *api.ImageMove) display.Text {
 	line := display.Sprintf("%s is now %s: %s in %v, I/O held for %v", m.From, m.To, api.RoundSize(m.Done),
 		m.Ended.Sub(m.Since).Round(100*time.Millisecond), holdCell(m.HoldNS))
 	if m.LongestHoldNS > m.HoldNS {
-		line += display.Sprintf(", and for %v in an earlier try", holdCell(m.LongestHoldNS))
+		line += display.Sprintf(", and for %v in an earlier attempt", holdCell(m.LongestHoldNS))
 	}
 	return line
 }
@@ -223,9 +224,9 @@ func (c *moveRun) cancelMove(ctx context.Context, image string) error {
 	case m.State == api.MoveDone:
 		return c.printOne(m, "%s", movedLine(m))
 	case m.Lost:
-		return c.printOne(m, "the move is given up: %s", staleSource(m))
+		return c.printOne(m, "the move was abandoned: %s", staleSource(m))
 	}
-	return c.printOne(m, "the move is canceled: %s is where it was", m.From)
+	return c.printOne(m, "the move is canceled: %s remains in its original location", m.From)
 }
 
 func (c *moveRun) printPlan(p *api.MovePlan) {
@@ -236,7 +237,7 @@ func (c *moveRun) printPlan(p *api.MovePlan) {
 	if p.To == "" {
 		_, _ = display.Fprintf(c.out, "%s%s\n", p.From, with)
 	} else {
-		_, _ = display.Fprintf(c.out, "%s to %s%s: about %s to copy, room for %s\n", p.From, p.To, with,
+		_, _ = display.Fprintf(c.out, "%s to %s%s: about %s to copy, %s available\n", p.From, p.To, with,
 			api.RoundSize(p.Bytes), api.RoundSize(p.Room))
 	}
 	for i := range p.Notes {
@@ -253,7 +254,7 @@ func (c *moveRun) printNote(label string, n *api.MoveNote) {
 
 func (c imageCommands) movesCommand() *cobra.Command {
 	var all bool
-	cmd := c.verb("moves [VOLUME[/PATH]] [--all]", "List the images' moves", 1,
+	cmd := c.verb("moves [VOLUME[/PATH]] [--all]", "List image moves", 1,
 		func(ctx context.Context, args []string) error {
 			moves, err := listInScope(ctx, c.cli, args, c.client.ImageMoves, listScope.hasMove)
 			if err != nil {
@@ -268,7 +269,7 @@ func (c imageCommands) movesCommand() *cobra.Command {
 			return c.printTable("IMAGE TO STATE DONE SIZE HOLD NODE SINCE NOTE", display.Rows(moves, moveRow))
 		})
 	cmd.Args = cobra.MaximumNArgs(1)
-	cmd.Flags().BoolVar(&all, "all", false, "also those that are done or canceled")
+	cmd.Flags().BoolVar(&all, "all", false, "include finished and canceled moves")
 	return cmd
 }
 
@@ -296,9 +297,9 @@ func moveHindrance(m *api.ImageMove) string {
 	case m.Waiting != "":
 		return "waiting: " + m.Waiting
 	case m.Canceled:
-		return "it was asked to stop"
+		return "cancellation was requested"
 	case m.Slowed:
-		return "hosts write faster than it copies, and are slowed down"
+		return "hosts write faster than the move copies, and are being throttled"
 	}
 	return ""
 }

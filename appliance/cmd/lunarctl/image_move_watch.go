@@ -57,14 +57,14 @@ func (w *moveWatch) run(ctx context.Context, poll func(context.Context) (ended b
 		case !isTransient(err):
 			return err
 		case time.Since(answered) > moveSilenceLimit:
-			return api.Errorf(api.Unreachable, "no answer for %v, but %s goes on: %v",
+			return api.Errorf(api.Unreachable, "no answer for %v, but %s continues: %v",
 				moveSilenceLimit, w.subject, err).WithHint("%s", w.advice)
 		case !warned:
-			w.tell("still trying, since %s goes on: %v", w.subject, err)
+			w.tell("still trying, since %s continues: %v", w.subject, err)
 			warned = true
 		}
 		if clock.Sleep(ctx, min(max(time.Since(start)/50, minMovePoll), maxMovePoll)) != nil {
-			return api.Errorf(api.Failed, "interrupted, but %s goes on", w.subject).WithHint("%s", w.advice)
+			return api.Errorf(api.Failed, "interrupted, but %s continues", w.subject).WithHint("%s", w.advice)
 		}
 	}
 }

@@ -34,7 +34,7 @@ func (c imageCommands) importCommand() *cobra.Command {
 	var disk int
 	var format func() (diskfile.Format, error)
 	cmd := c.verb("import FILE|- VOLUME/PATH [--format F] [--disk N] [--size S] [--thick] [--force]",
-		"Make an image of a file of this machine, or of a stream", 2,
+		"Create an image from a local file or a stream", 2,
 		func(ctx context.Context, args []string) error {
 			as, err := format()
 			if err != nil {
@@ -43,32 +43,32 @@ func (c imageCommands) importCommand() *cobra.Command {
 			r.Image = args[1]
 			switch stream := diskfile.IsStream(args[0]); {
 			case disk < 0, disk > 0 && stream:
-				return usagef("--disk is the number of a disk in an OVA or OVF file, from 1")
+				return usagef("--disk is the number of a disk in an OVA or OVF file, starting at 1")
 			case stream:
 				return c.importStream(ctx, args[0], size, as, r)
 			case size != "":
-				return usagef("--size is for a stream; a file has the size that it has")
+				return usagef("--size is for a stream; a file's size is detected automatically")
 			}
 			return c.importFile(ctx, diskfile.ImportRequest{Path: args[0], Format: as, Disk: disk, Target: r})
 		})
-	cmd.Long = `Make an image of a raw, qcow2, VDI, VHD, VHDX or VMDK file of this machine, or of a disk.
+	cmd.Long = `Create an image from a local raw, qcow2, VDI, VHD, VHDX or VMDK file, or from a disk.
 
-FILE may also be an OVA, an OVF, a VMDK's descriptor or a first chunk (.000000000), with its other files beside it.
-A file that is compressed (gzip, xz, zstd, bzip2) is unpacked in $TMPDIR or /var/tmp. The second disk of an OVA
-becomes NAME-2.img beside NAME.img, and so on.
+FILE may also be an OVA, an OVF, a VMDK descriptor or a first chunk (.000000000), with its other
+files in the same folder. A compressed file (gzip, xz, zstd, bzip2) is unpacked in $TMPDIR or
+/var/tmp. The second disk of an OVA becomes NAME-2.img next to NAME.img, and so on.
 
-The content tells the format, and the command says what it found; --format overrides it. Give --format raw for a raw
-file of a guest that you do not trust: what it wrote to its first sectors can look like another format. A file that
-names other files than its own (backing files, parents) is refused, and so is one that is cut off. The image appears
-when it is whole; holes stay holes, unless --thick allocates all of it.
+The format is detected from the content and reported; --format overrides it. Use --format raw for a
+raw file from an untrusted guest: the data in its first sectors can look like another format. Files
+that refer to external files (backing files, parents) and truncated files are refused. The image
+appears only when it is complete. Holes are preserved, unless --thick allocates all space.
 
-With - in the place of FILE the image comes through standard input, raw. --size says how large it is: a stream that
-breaks off ends as one that is done does, and leaves no image when it is shorter than that.`
-	format = formatFlag(cmd, "the file's format, whatever its content says")
-	cmd.Flags().IntVar(&disk, "disk", 0, "only this disk of an OVA or OVF, from 1")
-	cmd.Flags().StringVar(&size, "size", "", "size of the image that comes through a pipe, such as 10GiB or its bytes")
-	cmd.Flags().BoolVar(&r.Thick, "thick", false, "allocate all of it now")
-	cmd.Flags().BoolVar(&r.Force, "force", false, "replace an image that is there: its data is lost")
+If FILE is -, a raw image is read from standard input. --size specifies its size, because an
+interrupted stream ends just like a complete stream. If the stream is shorter, no image is created.`
+	format = formatFlag(cmd, "the file's format, overriding detection")
+	cmd.Flags().IntVar(&disk, "disk", 0, "import only this disk of an OVA or OVF, starting at 1")
+	cmd.Flags().StringVar(&size, "size", "", "size of an image read from a pipe, such as 10GiB or a number of bytes")
+	cmd.Flags().BoolVar(&r.Thick, "thick", false, "allocate all space now (thick provisioning)")
+	cmd.Flags().BoolVar(&r.Force, "force", false, "replace an existing image: its data is lost")
 	return cmd
 }
 
@@ -115,7 +115,7 @@ func (c imageCommands) printImport(
 // importStream imports a raw image from a pipe.
 func (c imageCommands) importStream(ctx context.Context, path, sizeText string, as diskfile.Format, r api.Transfer) (err error) {
 	if sizeText == "" {
-		return usagef("an image that comes through a pipe needs --size: without it one that broke off would pass for a whole one")
+		return usagef("an image read from a pipe needs --size: otherwise a truncated stream cannot be detected")
 	}
 	if r.Size, err = api.ParseSize(sizeText); err != nil {
 		return usagef("--size: %v", err)
@@ -162,7 +162,7 @@ func (c imageCommands) exportCommand() *cobra.Command {
 	var force bool
 	var format func() (diskfile.Format, error)
 	cmd := c.verb("export VOLUME/PATH[@SNAPSHOT] FILE|- [--format F] [--force]",
-		"Copy an image to a new file of this machine, or into a pipe", 2,
+		"Copy an image to a new local file, or into a pipe", 2,
 		func(ctx context.Context, args []string) error {
 			as, err := format()
 			if err != nil {
@@ -173,16 +173,16 @@ func (c imageCommands) exportCommand() *cobra.Command {
 			}
 			return c.exportFile(ctx, args[0], args[1], as, force)
 		})
-	cmd.Long = `Copy an image, or one of a snapshot, to a new raw, qcow2, VDI, VHD, VHDX or VMDK file of this machine.
-Holes stay holes.
+	cmd.Long = `Copy an image, or a snapshot of it, to a new local raw, qcow2, VDI, VHD, VHDX or VMDK file. Holes
+are preserved.
 
-The ending of FILE tells the format, or --format. On XFS the file shows the image as it was at one moment, also while
-initiators write to it. The file appears when it is whole.
+The extension of FILE, or --format, selects the format. On XFS the file is a point-in-time copy,
+even while initiators write to the image. The file appears only when it is complete.
 
-With - in the place of FILE the image goes to standard output, raw. Have the shell heed a command that fails before
-the pipe: set -o pipefail.`
+If FILE is -, the raw image is written to standard output. To make the shell report a failure
+earlier in a pipeline, use: set -o pipefail.`
 	format = formatFlag(cmd, "the file's format")
-	cmd.Flags().BoolVar(&force, "force", false, "replace a file that is there")
+	cmd.Flags().BoolVar(&force, "force", false, "replace an existing file")
 	return cmd
 }
 
@@ -191,7 +191,7 @@ func (c imageCommands) exportFile(ctx context.Context, name, path string, as dis
 		as = diskfile.ByName(path)
 	}
 	if as == "" {
-		return usagef("%s: its ending names no format; give --format: %s", path, diskfile.Formats)
+		return usagef("%s: its extension is not a known format; use --format: %s", path, diskfile.Formats)
 	}
 	tool, err := diskfile.Find()
 	if err != nil {
@@ -222,7 +222,8 @@ func (c imageCommands) exportTo(ctx context.Context, name, to string, save func(
 // exportStream writes an image to a pipe and the summary to standard error.
 func (c imageCommands) exportStream(ctx context.Context, name, path string, as diskfile.Format) error {
 	if as != "" && as != diskfile.Raw {
-		return usagef("--format %s: through a pipe goes a raw image alone; give a file's name for another format", as)
+		return usagef("--format %s: only raw images can be written to a pipe; specify a file name for other formats",
+			as)
 	}
 	to, out := "standard output", c.out
 	if path != diskfile.Pipe {

@@ -18,10 +18,10 @@ func (c jobCommands) command() *cobra.Command {
 	var all bool
 	list := c.verb("list [--all]", "List the running jobs of all nodes", 0,
 		func(ctx context.Context, _ []string) error { return c.list(ctx, all) })
-	list.Flags().BoolVar(&all, "all", false, "also those that have ended and whose outcome is kept")
+	list.Flags().BoolVar(&all, "all", false, "include finished jobs whose outcome is still stored")
 	return noun("job", "Long operations", list,
 		c.verb("show JOB", "Show a job's progress or outcome", 1, c.show),
-		c.verb("wait JOB", "Wait for a job's end, and fail unless it is done", 1, c.wait),
+		c.verb("wait JOB", "Wait for a job to end, and fail unless it succeeds", 1, c.wait),
 		c.verb("cancel JOB", "Ask a job to stop", 1, c.cancel))
 }
 
@@ -78,7 +78,8 @@ func (c jobCommands) wait(ctx context.Context, args []string) error {
 	})
 	switch {
 	case api.CodeOf(err) == api.NotFound:
-		return api.Errorf(api.OutcomeUnknown, "no node lists job %s any more; its outcome goes only to the command that began it", args[0]).
+		return api.Errorf(api.OutcomeUnknown,
+			"no node lists job %s any more; its outcome is reported only to the command that started it", args[0]).
 			WithHint("`lunarctl log` shows what was done")
 	case err != nil:
 		return err

@@ -29,23 +29,25 @@ func (c logCommands) command() *cobra.Command {
 	var follow, audit bool
 	var since string
 	var q eventQuery
-	cmd := c.verb("log [--follow] [--volume V | --audit] [--since T] [-n N]", "Print what was done and what happened in the cluster", 0,
+	cmd := c.verb("log [--follow] [--volume V | --audit] [--since T] [-n N]",
+		"Print the cluster's log of actions and events", 0,
 		func(ctx context.Context, _ []string) (err error) {
 			if q.since, err = parseSince(since, time.Now()); err != nil {
 				return err
 			}
 			if q.last < 0 {
-				return usagef("-n: %d is no number of events", q.last)
+				return usagef("-n: %d is not a valid number of events", q.last)
 			}
 			if audit {
 				return c.auditLog(ctx, q, follow)
 			}
 			return c.log(ctx, q, follow)
 		})
-	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "go on with what happens")
-	cmd.Flags().StringVar(&q.volume, "volume", "", "only of this volume")
-	cmd.Flags().StringVar(&since, "since", "", "only from then on: 2h, 3d, today, 2026-01-31 or \"2026-01-31 14:00\"")
-	cmd.Flags().IntVarP(&q.last, "lines", "n", 0, "only the last N of them")
+	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "keep printing new events")
+	cmd.Flags().StringVar(&q.volume, "volume", "", "only events of this volume")
+	cmd.Flags().StringVar(&since, "since", "",
+		"only events since this time: 2h, 3d, today, 2026-01-31 or \"2026-01-31 14:00\"")
+	cmd.Flags().IntVarP(&q.last, "lines", "n", 0, "only the last N events")
 	cmd.Flags().BoolVar(&audit, "audit", false, "the audit log instead: who called what, from where, with which result")
 	cmd.MarkFlagsMutuallyExclusive("audit", "volume")
 	return cmd

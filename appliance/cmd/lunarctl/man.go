@@ -54,6 +54,7 @@ func writeManual(dir string, pages []string) error {
 	return nil
 }
 
-const conventions = "Output is a table for people, with --json for programs. Sizes are written as 10GiB or 10G. The exit status is 0 when all went " +
-	"well, 1 when something was refused or failed, 2 for wrong usage, 3 when the node cannot be reached. A command works on any node " +
-	"of a cluster. One that would lose data refuses without --force and says what is there."
+const conventions = "Output is a human-readable table, or JSON with --json. Sizes are written as 10GiB or 10G. " +
+	"The exit status is 0 on success, 1 when an operation was refused or failed, 2 for incorrect usage, 3 " +
+	"when the node cannot be reached. A command works on any node of a cluster. A command that would lose " +
+	"data is refused without --force and reports what would be lost."

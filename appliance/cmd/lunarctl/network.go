@@ -105,10 +105,11 @@ func (o *onceFlag) Set(text string) error {
 
 func (c networkCommands) setCommand() *cobra.Command {
 	var r api.SetNetwork
-	cmd := c.verb("set NAME [--role R] [--metric N] [--live-migration on|auto]", "Change what a network is for, or how it is preferred", 1,
+	cmd := c.verb("set NAME [--role R] [--metric N] [--live-migration on|auto]", "Change a network's role or priority",
+		1,
 		func(ctx context.Context, args []string) error {
 			if r == (api.SetNetwork{}) {
-				return usagef("nothing to change: give --role, --metric or --live-migration")
+				return usagef("nothing to change: use --role, --metric or --live-migration")
 			}
 			n, err := c.client.SetNetwork(ctx, args[0], r)
 			if err != nil {
@@ -135,7 +136,7 @@ func (c networkCommands) setCommand() *cobra.Command {
 func parseMigration(text string, r *api.SetNetwork) error {
 	on := text == "on"
 	if !on && text != "auto" {
-		return usagef("give on or auto; to keep live migration off this network, choose another one")
+		return usagef("use on or auto; to keep live migration off this network, choose another one")
 	}
 	r.LiveMigration = &on
 	return nil
@@ -143,7 +144,8 @@ func parseMigration(text string, r *api.SetNetwork) error {
 
 func parseRole(text string, r *api.SetNetwork) error {
 	if !slices.Contains([]string{api.RoleNone, api.RoleCluster, api.RoleClusterAndClient}, text) {
-		return usagef("%q is no role; give %s, %s or %s", text, api.RoleNone, api.RoleCluster, api.RoleClusterAndClient)
+		return usagef("%q is not a valid role; use %s, %s or %s",
+			text, api.RoleNone, api.RoleCluster, api.RoleClusterAndClient)
 	}
 	r.Role = &text
 	return nil
@@ -154,7 +156,7 @@ func parseMetric(text string, r *api.SetNetwork) error {
 	if text != "auto" {
 		n, err := values.ParseNumber(text)
 		if err != nil || n < api.MinMetric || n > api.MaxMetric {
-			return usagef("%q is no metric; give %d to %d, or auto", text, api.MinMetric, api.MaxMetric)
+			return usagef("%q is not a valid metric; use %d to %d, or auto", text, api.MinMetric, api.MaxMetric)
 		}
 		metric = uint32(n)
 	}

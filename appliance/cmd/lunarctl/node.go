@@ -62,7 +62,8 @@ func (c nodeCommands) show(ctx context.Context, args []string) error {
 		return err
 	}
 	if len(n.Outages) > 0 {
-		_, _ = display.Fprintf(c.out, "\n%s cannot be spared: %s\n", n.Name, strings.Join(n.Outages, "; "))
+		_, _ = display.Fprintf(c.out, "\n%s cannot be stopped without an outage: %s\n",
+			n.Name, strings.Join(n.Outages, "; "))
 	}
 	_, _ = fmt.Fprintln(c.out)
 	return printList(c.cli, n.Volumes, "VOLUME PATH COORDINATES", func(v *api.NodePath) []string {
@@ -72,9 +73,10 @@ func (c nodeCommands) show(ctx context.Context, args []string) error {
 
 func (c nodeCommands) drainCommand() *cobra.Command {
 	var force bool
-	cmd := c.verb("drain NODE [--force]", "Move a node's volumes to others, and let it coordinate none until it is resumed", 1,
+	cmd := c.verb("drain NODE [--force]", "Move and keep all volumes off a node until it is resumed (maintenance mode)",
+		1,
 		func(ctx context.Context, args []string) error { return c.drain(ctx, args[0], force) })
-	cmd.Flags().BoolVar(&force, "force", false, "even if a stop of the node would cause an outage")
+	cmd.Flags().BoolVar(&force, "force", false, "even if stopping the node would cause an outage")
 	return cmd
 }
 
@@ -93,7 +95,7 @@ func (c nodeCommands) drain(ctx context.Context, name string, force bool) error 
 	}
 	text := fmt.Sprintf("%s is drained: %s moved", d.Node, plural(len(d.Moved), "volume"))
 	if len(d.Stay) > 0 {
-		text += "; it keeps " + strings.Join(d.Stay, ", ") + ", which no other node can take"
+		text += "; it keeps " + strings.Join(d.Stay, ", ") + ", which no other node can take over"
 	}
 	return c.printOne(d, "%s", text)
 }
@@ -111,7 +113,7 @@ func (c nodeCommands) fenceCommand() *cobra.Command {
 		func(ctx context.Context, args []string) error {
 			switch {
 			case test && force:
-				return usagef("give --force or --test, not both")
+				return usagef("use --force or --test, not both")
 			case test:
 				return c.testFenceAgent(ctx, args[0])
 			}
@@ -143,7 +145,7 @@ func (c nodeCommands) fence(ctx context.Context, name string, force bool) error 
 
 func (c nodeCommands) evictCommand() *cobra.Command {
 	var force bool
-	cmd := c.verb("evict NODE [--force]", "Fence a node that is lost, and take it out of the cluster", 1,
+	cmd := c.verb("evict NODE [--force]", "Fence a lost node and remove it from the cluster", 1,
 		func(ctx context.Context, args []string) error {
 			var e api.Evicted
 			err := c.withProgress(ctx, args[0], func() (err error) {
@@ -155,7 +157,8 @@ func (c nodeCommands) evictCommand() *cobra.Command {
 			}
 			return c.printEvicted(&e)
 		})
-	cmd.Flags().BoolVar(&force, "force", false, "also a node that lives, or that is not proven to be fenced: be sure that it is off")
+	cmd.Flags().BoolVar(&force, "force", false,
+		"even if the node is alive, or not proven to be fenced: make sure that it is powered off")
 	return cmd
 }
 
@@ -163,7 +166,7 @@ func (c nodeCommands) printEvicted(e *api.Evicted) error {
 	if c.json {
 		return c.printJSON(e)
 	}
-	_, _ = display.Fprintf(c.out, "%s is out of the cluster\n", e.Node)
+	_, _ = display.Fprintf(c.out, "%s was removed from the cluster\n", e.Node)
 	for _, line := range e.Fenced {
 		_, _ = display.Fprintf(c.out, "  fenced from %s\n", line)
 	}

@@ -40,7 +40,7 @@ func (c fenceDeviceCommands) setCommand() *cobra.Command {
 	cmd := c.verb("set NODE --address IP --user USER", "Test a node's BMC, and store it for the cluster", 1,
 		func(ctx context.Context, args []string) (err error) {
 			if r.Address == "" || r.User == "" {
-				return usagef("give the BMC's --address and --user")
+				return usagef("specify the BMC's --address and --user")
 			}
 			if r.Password, err = c.readHidden("The BMC's password: "); err != nil {
 				return err

@@ -75,10 +75,9 @@ type interfaceFlags struct {
 func (c nodeNetworkCommands) setCommand() *cobra.Command {
 	var f interfaceFlags
 	cmd := c.changeCommand("set NODE INTERFACE", "Configure an interface, or create a bond or VLAN", 2, f.edit)
-	cmd.Long = "Settings without a flag stay as they are, and an empty value clears a list. " +
-		"--address turns DHCP off,\n" +
-		"and --dhcp removes the static addresses and gateways, unless you give both. The members of a bond lose\n" +
-		"their own settings."
+	cmd.Long = "Settings without a flag are unchanged, and an empty value clears a list. --address turns DHCP " +
+		"off,\nand --dhcp removes the static addresses and gateways, unless you use both. The members of a " +
+		"bond\nlose their own settings."
 	flags := cmd.Flags()
 	flags.BoolVar(&f.DHCP, "dhcp", false, "get addresses from DHCP")
 	flags.StringSliceVar(&f.Addresses, "address", nil, "static IPv4 or IPv6 addresses, as `ADDRESS/LENGTH`")

@@ -36,7 +36,7 @@ func (c sanCommands) nodeVerb(
 	var scope sanScope
 	cmd := c.verb(use+" [--node NODE | --all]", short, args, func(ctx context.Context, args []string) error {
 		if scope.all && scope.node != "" {
-			return usagef("give --node or --all, not both")
+			return usagef("use --node or --all, not both")
 		}
 		if scope.node == "" {
 			version, err := c.client.Version(ctx)
@@ -57,7 +57,7 @@ func (c sanCommands) connectCommand() *cobra.Command {
 	cmd := c.nodeVerb("connect NAME --portal ADDRESS", "Connect to an array, or replace a connection's settings", 1,
 		func(ctx context.Context, scope sanScope, args []string) error {
 			if len(r.Portals) == 0 {
-				return usagef("give --portal for each path to the array")
+				return usagef("use --portal for each path to the array")
 			}
 			if !terminal.Is(c.in) {
 				c.in = unbufferedReader{c.in}
@@ -70,9 +70,9 @@ func (c sanCommands) connectCommand() *cobra.Command {
 			}
 			return c.printStates(c.client.ConnectSAN(ctx, scope.node, args[0], scope.all, r))
 		})
-	cmd.Long = "The connection is stored only if it works, and returns after each reboot. " +
-		"Each user's secret is one line of\n" +
-		"standard input, in this order: --user, --mutual-user, --discovery-user, --discovery-mutual-user."
+	cmd.Long = "The connection is stored only if it works, and is restored after each reboot. Each user's " +
+		"secret is\none line of standard input, in this order: --user, --mutual-user, " +
+		"--discovery-user,\n--discovery-mutual-user."
 	f := cmd.Flags()
 	f.StringSliceVar(&r.Portals, "portal", nil, "an address of the array, with an optional port; one for each path")
 	f.StringVar(&r.Protocol, "protocol", api.SANISCSI, "iscsi or nvme-tcp")

@@ -19,7 +19,7 @@ func (c *cli) lacksVolumes(ctx context.Context, what string) (lacks bool) {
 	volumes, err := c.client.Volumes(ctx)
 	for i := range volumes {
 		if v := &volumes[i]; v.State == api.StateAbsent {
-			c.notice("the %s of %s are missing, since this node cannot use it: lunarctl volume show %[2]s",
+			c.notice("the %s of %s are missing, because this node cannot use the volume: lunarctl volume show %[2]s",
 				what, v.Name)
 			lacks = true
 		}
@@ -37,7 +37,7 @@ func (c *cli) isWitness(ctx context.Context) bool {
 	s, _ := c.client.Cluster(ctx) // it only adds to the output
 	is := slices.ContainsFunc(s.Nodes, func(n api.Node) bool { return n.Name == s.Node && n.Role == "witness" })
 	if is {
-		c.notice("%s is a witness, and knows no volumes, images or targets; ask another node", s.Node)
+		c.notice("%s is a witness, and has no information about volumes, images or targets; ask another node", s.Node)
 	}
 	return is
 }

@@ -41,23 +41,25 @@ var (
 func emptyListHint(values any) string {
 	switch values.(type) {
 	case []api.Volume:
-		return "There is no volume yet. Make one: lunarctl volume add /dev/disk/by-id/DISK --name Volume1 --format xfs"
+		return "There is no volume yet. Create one: lunarctl volume add /dev/disk/by-id/DISK --name Volume1 " +
+			"--format xfs"
 	case []api.Image:
-		return "There is no image yet. Make one: lunarctl image create Volume1/vm1.img --size 100GiB"
+		return "There is no image yet. Create one: lunarctl image create Volume1/vm1.img --size 100GiB"
 	case []api.Snapshot:
 		return "There is no snapshot yet. Take one: lunarctl snapshot create Volume1/vm1.img --name monday"
 	case []api.Schedule:
-		return "There is no schedule yet. Make one: lunarctl schedule create daily snapshot Volume1 --when daily --keep 7"
+		return "There is no schedule yet. Create one: lunarctl schedule create daily snapshot Volume1 --when " +
+			"daily --keep 7"
 	case []api.Replica:
-		return "There is no replica yet. Make one: lunarctl replica create --help"
+		return "There is no replica yet. Create one: lunarctl replica create --help"
 	case []targetRow:
-		return "There is no target yet. Make one: lunarctl target create iqn.2026-01.example:vms"
+		return "There is no target yet. Create one: lunarctl target create iqn.2026-01.example:vms"
 	case []api.BackupDestination:
 		return "No named destinations yet. Add one: lunarctl backup destination add --help"
 	case []api.AlertChannel:
-		return "Nobody is told about problems yet. Add a channel: lunarctl alert add --help"
+		return "No alert channel is configured yet. Add a channel: lunarctl alert add --help"
 	case []api.WebUser:
-		return "Nobody may sign in yet. Add a user: lunarctl web user add NAME --role admin"
+		return "There is no console user yet. Add a user: lunarctl web user add NAME --role admin"
 	case []api.Site:
 		return "There is no other site yet. Pair one: lunarctl site token --help"
 	case []api.Session:
@@ -65,13 +67,13 @@ func emptyListHint(values any) string {
 	case []api.Job:
 		return "There is no job."
 	case []api.Backup:
-		return "No backup is under way."
+		return "No backup is running."
 	case []api.LUN:
 		return "It has no LUN yet. Map one: lunarctl target map IQN Volume1/vm1.img"
 	case []api.AccessToken:
-		return "There is no token yet. Make one: lunarctl token create NAME --role viewer"
+		return "There is no token yet. Create one: lunarctl token create NAME --role viewer"
 	case []profile.Profile:
-		return "There is no profile yet. Make one: lunarctl profile set --help"
+		return "There is no profile yet. Create one: lunarctl profile set --help"
 	}
 	return ""
 }

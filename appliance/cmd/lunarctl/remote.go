@@ -18,9 +18,10 @@ type remoteFlags struct{ server, tokenFile, fingerprint, profile string }
 
 func (f *remoteFlags) add(root *cobra.Command) {
 	flags := root.PersistentFlags()
-	flags.StringVar(&f.server, "server", "", "https://NODE:PORT, or several with commas; also LUNAR_SERVER")
+	flags.StringVar(&f.server, "server", "", "https://NODE:PORT, or several separated by commas; also LUNAR_SERVER")
 	flags.StringVar(&f.tokenFile, "token-file", "", "file with the token for --server; or set LUNAR_TOKEN")
-	flags.StringVar(&f.fingerprint, "fingerprint", "", "of the server's certificate; also LUNAR_FINGERPRINT")
+	flags.StringVar(&f.fingerprint, "fingerprint", "",
+		"fingerprint of the server's certificate; also LUNAR_FINGERPRINT")
 	flags.StringVar(&f.profile, "profile", "", "a saved server and token; also LUNARCTL_PROFILE")
 }
 
@@ -30,7 +31,7 @@ func (f remoteFlags) resolve(cmd *cobra.Command) (_ *profile.Profile, err error)
 	given := cmd.Root().PersistentFlags().Changed
 	switch byFlag := given("server") || given("profile"); {
 	case byFlag && given("socket"):
-		return nil, usagef("--socket does not go with --server or --profile")
+		return nil, usagef("--socket cannot be combined with --server or --profile")
 	case byFlag && f.server+f.profile == "":
 		return nil, usagef("--server or --profile is empty")
 	case !byFlag && !given("socket"):
@@ -55,7 +56,7 @@ func (f remoteFlags) resolve(cmd *cobra.Command) (_ *profile.Profile, err error)
 		p.Token, err = profile.ReadToken(f.tokenFile)
 	}
 	if err == nil && p.Token == "" {
-		err = usagef("a server needs a token: give --token-file, or set LUNAR_TOKEN")
+		err = usagef("a server needs a token: use --token-file, or set LUNAR_TOKEN")
 	}
 	return &p, err
 }
@@ -91,16 +92,21 @@ type profileCommands struct{ *cli }
 
 func (c profileCommands) command() *cobra.Command {
 	return noun("profile", "Remote clusters by name, for --profile",
-		c.verb("set NAME --server URL [--fingerprint F] [--token-file FILE]", "Try a server and a token, and save them", 1, c.set),
+		c.verb("set NAME --server URL [--fingerprint F] [--token-file FILE]",
+			"Test a server and a token, and save them", 1, c.set),
 		c.verb("list", "List the profiles", 0, c.list),
-		c.verb("remove NAME", "Forget a profile; its token stays valid", 1, func(_ context.Context, args []string) error {
-			return firstError(profile.Remove(args[0]), func() error { return c.printDone("there is no profile %s now", args[0]) })
-		}))
+		c.verb("remove NAME", "Remove a profile; its token remains valid",
+			1, func(_ context.Context, args []string) error {
+				return firstError(profile.Remove(args[0]), func() error {
+					return c.printDone("profile %s is removed",
+						args[0])
+				})
+			}))
 }
 
 func (c profileCommands) set(ctx context.Context, args []string) error {
 	if c.remote == nil {
-		return usagef("--server has to be given")
+		return usagef("--server is required")
 	}
 	t, err := c.client.OwnToken(ctx)
 	if c.remote.Name = args[0]; err == nil {

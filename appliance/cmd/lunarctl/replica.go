@@ -17,16 +17,17 @@ func (c replicaCommands) command() *cobra.Command {
 	cmd := noun("replica", "Keep copies of images at a second site, and fail over to them",
 		c.createCommand(), c.setCommand(), c.seedCommand(), c.deleteCommand(),
 		c.testCommand(), c.failoverCommand(), c.releaseCommand(), c.confirmCommand(),
-		c.verb("list", "List the replicas, and how far each is behind", 0, c.list),
+		c.verb("list", "List the replicas and their replication lag", 0, c.list),
 		c.verb("show NAME", "Show a replica and its points at this site", 1, c.show),
 		c.verb("run NAME", "Take a point now, and wait until the other site has it", 1, c.runNow),
 		c.verb("verify NAME", "Compare all data with the standby, and repair the standby", 1, c.verify),
 		c.verb("pin NAME POINT", "Keep a point from expiring at this site", 2, c.pin),
 		c.verb("unpin NAME POINT", "Let a pinned point expire, and clear its alerts", 2, c.unpin),
-		c.verb("pause NAME", "Stop replicating until further notice", 1, c.setPaused(true)),
-		c.verb("resume NAME", "Continue a paused replica", 1, c.setPaused(false)))
-	cmd.Long = `A replica is a group of images that two paired sites have. The primary serves them to its hosts, and
-sends their changes. The standby keeps points: each has all the images as they were at one instant.`
+		c.verb("pause NAME", "Pause replication until it is resumed", 1, c.setPaused(true)),
+		c.verb("resume NAME", "Resume a paused replica", 1, c.setPaused(false)))
+	cmd.Long = `A replica is a group of images replicated between two paired sites. The primary serves them to its
+hosts and sends their changes. The standby keeps points: each is a point-in-time copy of all the
+images.`
 	return cmd
 }
 
@@ -100,7 +101,7 @@ func (c replicaCommands) seedCommand() *cobra.Command {
 	var r api.SeedReplica
 	var from destinationFlags
 	cmd := c.verb("seed NAME --from DESTINATION [--env-file FILE] [--volume VOLUME] [--point POINT]",
-		"Read a standby's first copy from a backup", 1, func(ctx context.Context, args []string) (err error) {
+		"Seed a standby's first copy from a backup", 1, func(ctx context.Context, args []string) (err error) {
 			if r.From, r.EnvFile, err = from.resolve(); err != nil {
 				return err
 			}
@@ -114,10 +115,10 @@ func (c replicaCommands) seedCommand() *cobra.Command {
 			return c.printOne(seeded, "replica %s is seeded with %s; at the primary: lunarctl replica resume %s",
 				args[0], words.Count(len(seeded.Images), "image"), args[0])
 		})
-	cmd.Long = `Read the images from a backup, such as one on a carried disk, so that the first point sends only what
-differs. Create the replica with --paused, run this at the standby, and then resume it.`
+	cmd.Long = `Read the images from a backup, for example on a portable disk, so that the first point sends only
+the differences. Create the replica with --paused, run this at the standby, and then resume it.`
 	from.add(cmd, "from")
-	cmd.Flags().StringVar(&r.Volume, "volume", "", "its name in the backup (default: that at the primary)")
+	cmd.Flags().StringVar(&r.Volume, "volume", "", "the volume's name in the backup (default: its name at the primary)")
 	cmd.Flags().StringVar(&r.Point, "point", "", "the backup's restore point (default: the newest)")
 	return cmd
 }
@@ -139,9 +140,9 @@ func (c replicaCommands) deleteCommand() *cobra.Command {
 			}
 			return c.printDone("point %s of replica %s is deleted at this site", point, args[0])
 		})
-	cmd.Long = "Delete a replica with its points at this site. Images stay, and so does all that the other site has."
+	cmd.Long = "Delete a replica and its points at this site. Images are kept, and the other site is not changed."
 	cmd.Flags().StringVar(&point, "point", "", "delete only this point")
-	cmd.Flags().BoolVar(&force, "force", false, "although a point may have data that this site has nowhere else")
+	cmd.Flags().BoolVar(&force, "force", false, "even if a point may hold this site's only copy of some data")
 	return cmd
 }
 

@@ -16,12 +16,12 @@ func (c replicaCommands) testCommand() *cobra.Command {
 	var r api.TestReplica
 	var end, force bool
 	cmd := c.verb("test NAME [--point POINT] [--allow INITIATOR]... [--end [--force]]",
-		"Try a failover: map clones of a point to a test target", 1, func(ctx context.Context, args []string) error {
+		"Test a failover: map clones of a point to a test target", 1, func(ctx context.Context, args []string) error {
 			switch {
 			case end && (r.Point != "" || len(r.Allow) > 0):
-				return usagef("--end goes with neither --point nor --allow")
+				return usagef("--end cannot be combined with --point or --allow")
 			case force && !end:
-				return usagef("--force goes only with --end")
+				return usagef("--force requires --end")
 			case !end:
 				return c.beginTest(ctx, args[0], r)
 			}
@@ -30,13 +30,13 @@ func (c replicaCommands) testCommand() *cobra.Command {
 			}
 			return c.printDone("the test of replica %s has ended: its target and its clones are deleted", args[0])
 		})
-	cmd.Long = `Clone the images of a point, and map the clones to a target of their own. Hosts may write to them;
-replication goes on, and no point changes. --end deletes the target and the clones.`
+	cmd.Long = `Clone the images of a point, and map the clones to a separate target. Hosts may write to them;
+replication continues, and no point changes. --end deletes the target and the clones.`
 	f := cmd.Flags()
 	f.StringVar(&r.Point, "point", "", "the point to clone, by name or time (default: the newest)")
 	f.StringArrayVar(&r.Allow, "allow", nil, "initiator that may log in to the test target; may be repeated")
 	f.BoolVar(&end, "end", false, "end the test")
-	f.BoolVar(&force, "force", false, "with --end: although a host is logged in")
+	f.BoolVar(&force, "force", false, "with --end: even if a host is logged in")
 	return cmd
 }
 
@@ -56,7 +56,7 @@ func (c replicaCommands) beginTest(ctx context.Context, name string, r api.TestR
 		text += display.Sprintf("\n  %s", image)
 	}
 	if len(r.Allow) == 0 {
-		text += display.Sprintf("\nit admits nobody yet: lunarctl target allow %s INITIATOR", test.Target)
+		text += display.Sprintf("\nno initiator may log in yet: lunarctl target allow %s INITIATOR", test.Target)
 	}
 	return c.printOne(test, "%s\nafterwards: lunarctl replica test %s --end", text, name)
 }
@@ -67,7 +67,7 @@ func (c replicaCommands) failoverCommand() *cobra.Command {
 	cmd := c.verb("failover NAME [--unplanned [--point POINT] [--new-identity]] [--yes]",
 		"Make this site the primary", 1, func(ctx context.Context, args []string) error {
 			if r.Point != "" && !r.Unplanned {
-				return usagef("--point needs --unplanned: a planned failover takes the primary's last write")
+				return usagef("--point needs --unplanned: a planned failover includes the primary's last write")
 			}
 			if r.NewIdentity && !r.Unplanned {
 				return usagef("--new-identity needs --unplanned: after a planned failover only one site has the disks")
@@ -84,36 +84,37 @@ func (c replicaCommands) failoverCommand() *cobra.Command {
 			})
 			return c.printRole(&done, err)
 		})
-	cmd.Long = `Make the images and their targets at this site, from a point. Run it at the standby.
+	cmd.Long = `Create the images and their targets at this site from a point. Run this command at the standby.
 
-A planned failover loses nothing: the primary gives the images up, sends their last changes, and becomes the
-standby. Its hosts have to be logged out.
+A planned failover loses no data: the primary releases the images, sends their last changes, and
+becomes the standby. Its hosts must be logged out.
 
-An unplanned one does without the other site, and lacks what that has written since the point. When the other site
-is back, it is told that it is stale, serves no new session, and keeps those writes. Both sites may serve disks of
-the same identity, so remove the other site's portals from the hosts, or give --new-identity.`
+An unplanned failover proceeds without the other site, so data written there since the point is
+missing. When the other site returns, it is marked stale, refuses new sessions, and keeps those
+writes. Both sites may serve disks with the same identity, so remove the other site's portals from
+the hosts, or use --new-identity.`
 	f := cmd.Flags()
-	f.BoolVar(&r.Unplanned, "unplanned", false, "do without the other site")
+	f.BoolVar(&r.Unplanned, "unplanned", false, "fail over without the other site")
 	f.StringVar(&r.Point, "point", "", "with --unplanned: the point to use, by name or time (default: the newest)")
 	f.BoolVar(&r.NewIdentity, "new-identity", false, "with --unplanned: give the disks new NAAs and serial numbers")
-	f.BoolVar(&yes, "yes", false, "do not ask")
+	f.BoolVar(&yes, "yes", false, "do not ask for confirmation")
 	return cmd
 }
 
 // failoverEffects says in sentences what a failover stops and what it loses.
 func failoverEffects(r *api.Replica, order api.FailoverReplica) ([]string, error) {
 	images := strings.Join(r.Sources, ", ")
-	splitBrain := fmt.Sprintf("If site %s still runs, its hosts go on writing there: stop them.", r.Site)
-	merging := fmt.Sprintf("A host that reaches both sites takes their disks for one: "+
-		"remove site %s's portals from it.", r.Site)
+	splitBrain := fmt.Sprintf("If site %s is still running, its hosts continue to write there: stop them.", r.Site)
+	merging := fmt.Sprintf(
+		"A host that reaches both sites treats their disks as the same disk: remove site %s's portals from it.", r.Site)
 	if order.NewIdentity {
 		merging = "The disks get new identities, so hosts find them under new names."
 	}
 	switch {
 	case r.Role == api.ReplicaPrimary:
-		return []string{"This site is the primary already."}, nil
+		return []string{"This site is already the primary."}, nil
 	case r.Role == api.ReplicaPromoting:
-		return []string{"This site goes on with the failover that it has begun."}, nil
+		return []string{"This site resumes its unfinished failover."}, nil
 	case !order.Unplanned:
 		var effects []string
 		if r.Waiting > 0 {
@@ -126,7 +127,7 @@ func failoverEffects(r *api.Replica, order api.FailoverReplica) ([]string, error
 	case r.Role != api.ReplicaStandby:
 		return []string{
 			fmt.Sprintf("This site keeps %s, and becomes the primary again.", images),
-			fmt.Sprintf("What site %s has written since it took over will be missing here.", r.Site),
+			fmt.Sprintf("Data that site %s has written since it took over will be missing here.", r.Site),
 			splitBrain, merging,
 		}, nil
 	}
@@ -136,7 +137,7 @@ func failoverEffects(r *api.Replica, order api.FailoverReplica) ([]string, error
 
 // failoverLoss says what a standby lacks after an unplanned failover to a point; "" is the newest.
 func failoverLoss(r *api.Replica, point string) (string, error) {
-	const missing = "What site %s has written since point %s (%s) will be missing here."
+	const missing = "Data that site %s has written since point %s (%s) will be missing here."
 	if point == "" || point == r.Newest {
 		if r.Newest == "" {
 			return "No point has arrived from site " + r.Site + ".", nil
@@ -154,7 +155,7 @@ func failoverLoss(r *api.Replica, point string) (string, error) {
 func (c replicaCommands) releaseCommand() *cobra.Command {
 	var r api.ReleaseReplica
 	var yes bool
-	cmd := c.verb("release NAME [--force] [--yes]", "Give the images up, and make this site a standby", 1,
+	cmd := c.verb("release NAME [--force] [--yes]", "Release the images and demote this site to standby", 1,
 		func(ctx context.Context, args []string) error {
 			effects := func(now *api.Replica) ([]string, error) { return releaseEffects(now, r), nil }
 			if err := c.confirm(ctx, args[0], yes, "Release?", effects); err != nil {
@@ -165,35 +166,35 @@ func (c replicaCommands) releaseCommand() *cobra.Command {
 			})
 			return c.printRole(&done, err)
 		})
-	cmd.Long = `Unmap the replica's images and turn them into a point, so that this site can receive from the other.
-Run it at a stale site after an unplanned failover. No write is lost: the point stays.`
-	cmd.Flags().BoolVar(&r.Force, "force", false, "although hosts are logged in; they lose the disks")
-	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask")
+	cmd.Long = `Unmap the replica's images and turn them into a point, so that this site can receive from the other
+site. Run it at a stale site after an unplanned failover. No write is lost: the point is kept.`
+	cmd.Flags().BoolVar(&r.Force, "force", false, "even if hosts are logged in; they lose the disks")
+	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask for confirmation")
 	return cmd
 }
 
 // releaseEffects says in sentences what a release stops.
 func releaseEffects(r *api.Replica, order api.ReleaseReplica) []string {
 	if r.Role == api.ReplicaStandby {
-		return []string{"This site is a standby already."}
+		return []string{"This site is already a standby."}
 	}
 	if r.Role == api.ReplicaPromoting {
-		return []string{"This ends the failover. The images that it has made so far stay, unmapped and with new identities."}
+		return []string{"This ends the failover. The images created so far are kept, unmapped and with new identities."}
 	}
-	effects := []string{fmt.Sprintf("This site stops serving %s. What the images hold stays as a point.",
+	effects := []string{fmt.Sprintf("This site stops serving %s. The images' data is kept as a point.",
 		strings.Join(r.Sources, ", "))}
 	if order.Force {
-		effects = append(effects, "Hosts that are logged in lose these disks at once.")
+		effects = append(effects, "Hosts that are logged in lose these disks immediately.")
 	}
 	if r.Role == api.ReplicaPrimary {
-		effects = append(effects, "No site serves them until one of the two fails over.")
+		effects = append(effects, "No site serves them until one of the two sites fails over.")
 	}
 	return effects
 }
 
 func (c replicaCommands) confirmCommand() *cobra.Command {
 	var yes bool
-	cmd := c.verb("confirm NAME [--yes]", "State that this site is the only primary", 1,
+	cmd := c.verb("confirm NAME [--yes]", "Confirm that this site is the only primary", 1,
 		func(ctx context.Context, args []string) error {
 			if err := c.confirm(ctx, args[0], yes, "Confirm?", confirmEffects); err != nil {
 				return err
@@ -201,9 +202,9 @@ func (c replicaCommands) confirmCommand() *cobra.Command {
 			done, err := c.client.ChangeReplica(ctx, args[0], api.ChangeReplica{Confirm: true})
 			return c.printRole(&done, err)
 		})
-	cmd.Long = `Let a primary go on that waits for an administrator: it has --strict and the other site does not answer,
-or it is on another LUN or machine than before.`
-	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask")
+	cmd.Long = `Resume a primary that is waiting for an administrator's confirmation: either it has --strict and the
+other site does not respond, or its LUN or machine has changed.`
+	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask for confirmation")
 	return cmd
 }
 
@@ -231,7 +232,7 @@ func (c replicaCommands) confirm(
 	if err != nil {
 		return err
 	}
-	refusal := api.Errorf(api.Refused, "nothing was changed").WithHint("--yes answers without being asked")
+	refusal := api.Errorf(api.Refused, "nothing was changed").WithHint("--yes skips the confirmation")
 	if c.json {
 		refusal.Message += ": " + strings.Join(sentences, " ")
 		return refusal

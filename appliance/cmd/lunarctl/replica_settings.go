@@ -22,12 +22,13 @@ type replicaFlags struct {
 }
 
 func (s *replicaFlags) add(f *pflag.FlagSet) {
-	f.DurationVar(&s.every, "every", 0, "time between points, such as 5m, 2h or 1d; at least 1m; at first 15m")
+	f.DurationVar(&s.every, "every", 0, "time between points, such as 5m, 2h or 1d; at least 1m; initially 15m")
 	f.StringVar(&s.keep, "keep", "", "retention of the points at this site, such as '24 hourly, 7 daily'")
-	f.StringVar(&s.rateText, "bandwidth", "", "most bytes a second on the link, such as 10MiB or 80Mbit; 0: no limit")
+	f.StringVar(&s.rateText, "bandwidth", "",
+		"maximum bytes per second on the link, such as 10MiB or 80Mbit; 0: no limit")
 	f.StringVar(&s.rateText, "rate", "", "the same as --bandwidth")
-	f.BoolVar(&s.noHooks, "no-hooks", false, "run no hooks of the images")
-	f.BoolVar(&s.noCompress, "no-compress", false, "send the data as it is")
+	f.BoolVar(&s.noHooks, "no-hooks", false, "skip the images' hooks")
+	f.BoolVar(&s.noCompress, "no-compress", false, "send the data uncompressed")
 	f.BoolVar(&s.strict, "strict", false, "after a start, serve no host until the other site answers or you confirm")
 }
 
@@ -87,11 +88,13 @@ func (c replicaCommands) createCommand() *cobra.Command {
 		})
 	cmd.Args = cobra.MinimumNArgs(2)
 	cmd.Long = `Replicate images of one volume to a paired site, with their identities, targets and access rules. A
-volume or folder includes the images that are made in it later. The first copy goes on in the background.`
+volume or folder includes the images that are created in it later. The first copy runs in the
+background.`
 	s.add(cmd.Flags())
 	cmd.Flags().StringVar(&r.Site, "site", "", "the paired site that becomes the standby")
 	cmd.Flags().StringVar(&r.To, "to", "", "volume or folder at that site; an image keeps its path below it")
-	cmd.Flags().BoolVar(&r.Paused, "paused", false, "send nothing yet, as for a first copy from a backup")
+	cmd.Flags().BoolVar(&r.Paused, "paused", false,
+		"send nothing yet, for example to seed the first copy from a backup")
 	_ = cmd.MarkFlagRequired("site")
 	_ = cmd.MarkFlagRequired("to")
 	return cmd
@@ -110,16 +113,17 @@ func (c replicaCommands) setCommand() *cobra.Command {
 			}
 			change.Site, change.To = site, to
 			if change.Sources = sources; reflect.ValueOf(change).IsZero() {
-				return usagef("give a flag that says what to change")
+				return usagef("specify at least one setting to change")
 			}
 			return c.printSettings(c.client.ChangeReplica(ctx, args[0], change))
 		})
 	s.add(cmd.Flags())
 	cmd.Flags().StringVar(&site, "site", "", "the paired site that replaces a removed site")
 	cmd.Flags().StringVar(&to, "to", "", "volume or folder at a standby that lacks the replica")
-	cmd.Flags().Uint16Var(&s.verifyDays, "verify-days", 0, "days between verifications; at first 30; 0: only on request")
+	cmd.Flags().Uint16Var(&s.verifyDays, "verify-days", 0,
+		"days between verifications; initially 30; 0: only on request")
 	cmd.Flags().StringArrayVar(&sources, "source", nil,
-		"volume, folder or image, instead of the present ones; may be repeated")
+		"volume, folder or image, replacing the current sources; may be repeated")
 	return cmd
 }
 

@@ -17,14 +17,14 @@ import (
 type scheduleCommands struct{ *cli }
 
 func (c scheduleCommands) command() *cobra.Command {
-	return noun("schedule", "Repeat snapshots, backups, repairs and TRIM",
+	return noun("schedule", "Schedule snapshots, backups, repairs and TRIM",
 		c.createCommand(), c.setCommand(),
 		c.verb("list", "List the schedules with their last and next runs", 0, c.list),
 		c.verb("show NAME", "Show a schedule and what its last run did", 1, c.show),
 		c.verb("run NAME", "Run a schedule now and wait for the result", 1, c.runNow),
-		c.verb("pause NAME", "Cancel a schedule's run and begin no more", 1, c.setPaused(true)),
-		c.verb("resume NAME", "Continue a paused schedule at its next time", 1, c.setPaused(false)),
-		c.verb("delete NAME", "Delete a schedule; its snapshots and backups stay", 1, c.remove))
+		c.verb("pause NAME", "Pause a schedule and cancel its current run", 1, c.setPaused(true)),
+		c.verb("resume NAME", "Resume a paused schedule at its next scheduled time", 1, c.setPaused(false)),
+		c.verb("delete NAME", "Delete a schedule; its snapshots and backups are kept", 1, c.remove))
 }
 
 func addScheduleFlags(cmd *cobra.Command, r *api.ScheduleSpec) {
@@ -36,10 +36,11 @@ func addScheduleFlags(cmd *cobra.Command, r *api.ScheduleSpec) {
 	f.StringVar(&r.EnvFile, "env-file", "", envFileUsage)
 	addFormatFlags(cmd, &r.Compress, &r.Encrypt)
 	f.StringVar(&r.Node, "node", "", "run only on this node (default: any)")
-	f.BoolVar(&r.NoHooks, "no-hooks", false, "run no hooks of the images")
+	f.BoolVar(&r.NoHooks, "no-hooks", false, "skip the images' hooks")
 	addReadFlag(cmd, &r.ReadPercent)
-	addBandwidthFlag(f, &r.Bandwidth, "of a backup, verify or trim")
-	f.BoolVar(&r.Unencrypted, "unencrypted", false, "let the database and its secrets go to rclone without --encrypt")
+	addBandwidthFlag(f, &r.Bandwidth, "for a backup, verify or trim")
+	f.BoolVar(&r.Unencrypted, "unencrypted", false,
+		"allow sending the database and its secrets to rclone without --encrypt")
 	f.BoolVar(&r.Force, "force", false, "accept a destination that a node cannot use at present")
 }
 
@@ -82,7 +83,7 @@ func (c scheduleCommands) setCommand() *cobra.Command {
 		change.ReadPercent = ifFlagGiven(cmd, "read", r.ReadPercent)
 		change.Bandwidth = ifFlagGiven(cmd, "bandwidth", r.Bandwidth)
 		if reflect.ValueOf(change).IsZero() {
-			return usagef("give a flag that says what to change")
+			return usagef("specify at least one setting to change")
 		}
 		if err := requireAges(ctx, c.client, r.Keep); err != nil {
 			return err
@@ -97,7 +98,8 @@ func (c scheduleCommands) setCommand() *cobra.Command {
 		return c.printNext(c.client.ChangeSchedule(ctx, args[0], change))
 	})
 	addScheduleFlags(cmd, &r)
-	cmd.Flags().StringArrayVar(&r.Sources, "source", nil, "volume, folder or image, instead of the present ones; may be repeated")
+	cmd.Flags().StringArrayVar(&r.Sources, "source", nil,
+		"volume, folder or image, replacing the current sources; may be repeated")
 	return cmd
 }
 
@@ -193,7 +195,10 @@ func (c scheduleCommands) remove(ctx context.Context, args []string) error {
 	if api.CodeOf(err) == api.NotFound {
 		return c.printDone("there is no schedule %s: nothing to delete", args[0])
 	}
-	return firstError(err, func() error { return c.printDone("schedule %s is deleted; what it has made stays", args[0]) })
+	return firstError(err, func() error {
+		return c.printDone(
+			"schedule %s is deleted; its snapshots and backups are kept", args[0])
+	})
 }
 
 func (c shellCompleter) scheduleNames(ctx context.Context, _ []string) ([]string, error) {

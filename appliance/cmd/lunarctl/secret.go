@@ -15,7 +15,7 @@ import (
 func (c *cli) readSecret(prompt string) (string, error) {
 	line, err := c.readHidden(prompt)
 	if unseen := secret.Unseen(line); unseen != "" && !c.json {
-		c.notice("the secret %s, which counts as a part of it", unseen)
+		c.notice("the secret %s, which is treated as part of the secret", unseen)
 	}
 	return line, err
 }
@@ -43,7 +43,7 @@ func (c *cli) readHidden(prompt string) (string, error) {
 	case err != nil:
 		return "", usagef("the secret on standard input %v", err)
 	case line == "":
-		return "", usagef("no secret on standard input; give it as one line")
+		return "", usagef("no secret on standard input; provide it as one line")
 	}
 	return line, nil
 }
@@ -56,7 +56,7 @@ func (c *cli) readNewSecret(prompt string) (string, error) {
 	}
 	again, err := c.readHidden("Once more: ")
 	if err == nil && again != first {
-		err = usagef("the two differ; nothing was changed")
+		err = usagef("the two entries differ; nothing was changed")
 	}
 	return first, err
 }

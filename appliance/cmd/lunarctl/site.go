@@ -22,12 +22,13 @@ type siteCommands struct{ *cli }
 // siteFlags is the usage of the flags that addSiteFlags declares.
 const siteFlags = "[--allow VOLUME[/FOLDER]]... [--keep RETENTION] [--address HOST[:PORT]]..."
 
-const ownAddressHelp = "where it reaches this cluster, as behind NAT; default: the nodes' addresses"
+const ownAddressHelp = "address at which the other site reaches this cluster, for example behind NAT; default: " +
+	"the nodes' addresses"
 
 func (c siteCommands) command() *cobra.Command {
 	return noun("site", "Other clusters, to and from which images are replicated", c.tokenCommand(), c.pairCommand(),
-		c.verb("list", "List the sites, and ask each whether it answers", 0, c.list),
-		c.named("show NAME", "Show a site, and try the link in both directions", c.show),
+		c.verb("list", "List the sites, and check whether each is reachable", 0, c.list),
+		c.named("show NAME", "Show a site, and test the link in both directions", c.show),
 		c.setCommand(), c.removeCommand())
 }
 
@@ -35,7 +36,7 @@ func (c siteCommands) command() *cobra.Command {
 func (c siteCommands) named(use, short string, run func(ctx context.Context, name string) error) *cobra.Command {
 	return c.verb(use, short, 1, func(ctx context.Context, args []string) error {
 		if strings.Contains(args[0], sitetoken.Prefix) {
-			return usagef("NAME is what this cluster calls the other site; give the token with --token")
+			return usagef("NAME is what this cluster calls the other site; pass the token with --token")
 		}
 		return run(ctx, args[0])
 	})
@@ -43,13 +44,14 @@ func (c siteCommands) named(use, short string, run func(ctx context.Context, nam
 
 func addSiteFlags(cmd *cobra.Command, rules *api.SiteRules, addresses *[]string, addressHelp string) {
 	cmd.Flags().StringArrayVar(&rules.Allow, "allow", nil, "where the site may replicate to; may be repeated")
-	cmd.Flags().StringVar(&rules.Keep, "keep", "", "which points of its new replicas stay here, such as '24 hourly'")
+	cmd.Flags().StringVar(&rules.Keep, "keep", "",
+		"default retention for its new replicas at this site, such as '24 hourly'")
 	cmd.Flags().StringArrayVar(addresses, "address", nil, addressHelp)
 }
 
 func (c siteCommands) tokenCommand() *cobra.Command {
 	var r api.CreateSiteToken
-	cmd := c.named("token NAME "+siteFlags, "Make a token with which one other cluster pairs with this one",
+	cmd := c.named("token NAME "+siteFlags, "Create a token that lets one other cluster pair with this cluster",
 		func(ctx context.Context, name string) error {
 			r.Name = name
 			t, err := c.client.CreateSiteToken(ctx, r)
@@ -62,9 +64,9 @@ func (c siteCommands) tokenCommand() *cobra.Command {
 			}
 			return firstError(err, func() error { return c.printOne(t, "%s", t.Token) })
 		})
-	cmd.Long = "Make a token with which one other cluster pairs with this one, where it is then called NAME.\n" +
-		"The token goes to standard output and is never shown again. Without --allow that site cannot\n" +
-		"replicate to this one."
+	cmd.Long = "Create a token that lets one other cluster pair with this cluster, where it is then called " +
+		"NAME. The\ntoken is written to standard output and is never shown again. Without --allow, that site " +
+		"cannot\nreplicate to this site."
 	addSiteFlags(cmd, &r.SiteRules, &r.Addresses, ownAddressHelp)
 	return cmd
 }
@@ -73,7 +75,7 @@ func (c siteCommands) tokenCommand() *cobra.Command {
 func (c siteCommands) warnOfInheritance(ctx context.Context, site string) {
 	all, err := c.client.Replicas(ctx)
 	if err != nil {
-		c.notice("the replicas that site %s would get cannot be listed: %v", site, err)
+		c.notice("the replicas that site %s would inherit cannot be listed: %v", site, err)
 	}
 	var names []string
 	for i := range all {
@@ -88,7 +90,7 @@ func (c siteCommands) warnOfInheritance(ctx context.Context, site string) {
 
 func (c siteCommands) pairCommand() *cobra.Command {
 	var r api.PairSite
-	cmd := c.named("pair NAME [--token T] "+siteFlags, "Pair with the cluster that has made a token, and call it NAME",
+	cmd := c.named("pair NAME [--token T] "+siteFlags, "Pair with the cluster that created a token, and call it NAME",
 		func(ctx context.Context, name string) (err error) {
 			if r.Name = name; r.Token == "-" {
 				if r.Token, err = c.readToken(); err != nil {
@@ -96,12 +98,13 @@ func (c siteCommands) pairCommand() *cobra.Command {
 				}
 			}
 			if strings.TrimSpace(r.Token) == "" {
-				return usagef("no token; give it on standard input or with --token")
+				return usagef("no token; pass it on standard input or with --token")
 			}
 			site, err := c.client.PairSite(ctx, r)
 			return firstError(err, func() error { return c.printChanged(&site, "paired") })
 		})
-	cmd.Flags().StringVar(&r.Token, "token", "-", "what 'lunarctl site token' printed; - reads it from standard input")
+	cmd.Flags().StringVar(&r.Token, "token", "-",
+		"the token that 'lunarctl site token' printed; - reads it from standard input")
 	addSiteFlags(cmd, &r.SiteRules, &r.Addresses, ownAddressHelp)
 	return cmd
 }
@@ -174,7 +177,7 @@ func (c siteCommands) setCommand() *cobra.Command {
 	var r api.ChangeSite
 	var rules api.SiteRules
 	var cmd *cobra.Command
-	cmd = c.named("set NAME "+siteFlags, "Change what a site may do, or where it is reached",
+	cmd = c.named("set NAME "+siteFlags, "Change a site's permissions or addresses",
 		func(ctx context.Context, name string) error {
 			if cmd.Flags().Changed("allow") {
 				r.Allow = new(slices.DeleteFunc(rules.Allow, func(folder string) bool { return folder == "" }))
@@ -183,14 +186,14 @@ func (c siteCommands) setCommand() *cobra.Command {
 				r.Keep = &rules.Keep
 			}
 			if r.Allow == nil && r.Keep == nil && r.Addresses == nil {
-				return usagef("give --allow, --keep or --address")
+				return usagef("use --allow, --keep or --address")
 			}
 			site, err := c.client.ChangeSite(ctx, name, r)
 			return firstError(err, func() error { return c.printChanged(&site, "changed") })
 		})
-	cmd.Long = "Change what a site may do, or where it is reached. --allow replaces the whole list, and\n" +
-		"--allow '' empties it. --keep applies to replicas that the site creates from now on."
-	addSiteFlags(cmd, &rules, &r.Addresses, "where the other site is reached; auto: wherever it says")
+	cmd.Long = "Change a site's permissions or addresses. --allow replaces the whole list, and --allow '' " +
+		"empties\nit. --keep applies to replicas that the site creates from now on."
+	addSiteFlags(cmd, &rules, &r.Addresses, "the other site's address; auto: the addresses that it advertises")
 	return cmd
 }
 
@@ -202,6 +205,6 @@ func (c siteCommands) removeCommand() *cobra.Command {
 				return c.printDone("site %s is removed", name)
 			})
 		})
-	cmd.Flags().BoolVar(&force, "force", false, "although it has replicas; they stay, and can still fail over")
+	cmd.Flags().BoolVar(&force, "force", false, "even if the site has replicas; they are kept, and can still fail over")
 	return cmd
 }

@@ -19,11 +19,13 @@ type snapshotCommands struct{ *cli }
 func (c snapshotCommands) command() *cobra.Command {
 	list := c.listCommand()
 	diff := c.verb("diff VOLUME/PATH@A VOLUME/PATH@B", "Show where an image differs between two snapshots", 2, c.diff)
-	measure := c.verb("measure VOLUME", "Measure what the snapshots of a volume with large images hold", 1, c.measure)
+	measure := c.verb("measure VOLUME", "Measure the space used by snapshots on a volume with large images",
+		1, c.measure)
 	create, remove, revert := c.createCommand(), c.deleteCommand(), c.revertCommand()
-	convert := c.verb("convert VOLUME", "Make copy-before-write snapshots plain files, and set the format to reflink", 1,
+	convert := c.verb("convert VOLUME", "Convert copy-before-write snapshots to plain files, and switch to reflink", 1,
 		c.convert)
-	return noun("snapshot", "Keep images as they are at one instant", create, list, remove, diff, revert, measure, convert)
+	return noun("snapshot", "Manage point-in-time snapshots of images",
+		create, list, remove, diff, revert, measure, convert)
 }
 
 func (c snapshotCommands) createCommand() *cobra.Command {
@@ -31,7 +33,7 @@ func (c snapshotCommands) createCommand() *cobra.Command {
 	var noHooks, wait bool
 	cmd := &cobra.Command{
 		Use:   "create VOLUME[/PATH]... [--name S] [--no-hooks] [--wait]",
-		Short: "Keep images of one volume as they are at one instant",
+		Short: "Take a point-in-time snapshot of images on one volume",
 		Args:  cobra.MinimumNArgs(1), DisableFlagsInUseLine: true,
 		RunE: c.withClient(func(ctx context.Context, args []string) error {
 			images, err := c.expandVolumes(ctx, args)
@@ -50,14 +52,15 @@ func (c snapshotCommands) createCommand() *cobra.Command {
 				more = ", " + plural(s.Hooks, "hook") + " ran"
 			}
 			if s.Unfinished {
-				more += "; it can be used, and is finished in the background"
+				more += "; it is usable now, and will be finished in the background"
 			}
 			return c.printOne(s, "%s@%s: %s, I/O was held for %v%s", s.Volume, s.Name, plural(len(s.Images), "image"),
 				pauseDuration(s.HoldNS), more)
 		}),
 	}
 	cmd.Flags().StringVar(&name, "name", "", "the snapshot's name, by default the time")
-	cmd.Flags().BoolVar(&noHooks, "no-hooks", false, "run no hooks of the images: applications are not stopped for it")
+	cmd.Flags().BoolVar(&noHooks, "no-hooks", false,
+		"skip the images' hooks: applications are not quiesced for the snapshot")
 	cmd.Flags().BoolVar(&wait, "wait", false, "return only when the snapshot is finished")
 	return cmd
 }
@@ -189,7 +192,7 @@ func (c snapshotCommands) measure(ctx context.Context, args []string) error {
 	case space.Snapshots == 0:
 		return c.printOne(space, "%s has no snapshots", args[0])
 	case space.Measured.IsZero():
-		return api.Errorf(api.Refused, "the coordinator of %s has an older release, and gave up after %v",
+		return api.Errorf(api.Refused, "the coordinator of %s runs an older release, and timed out after %v",
 			args[0], api.SnapshotSpaceLimit).WithHint("upgrade it first")
 	}
 	return c.printOne(space, "%s", display.SnapshotLine(&space))
@@ -201,21 +204,22 @@ func (c snapshotCommands) deleteCommand() *cobra.Command {
 		func(ctx context.Context, args []string) error {
 			return c.reportDeletion(ctx, args[0], c.client.DeleteSnapshot(ctx, args[0], force))
 		})
-	cmd.Flags().BoolVar(&force, "force", false, "delete a snapshot with data that nothing else has: it is lost")
+	cmd.Flags().BoolVar(&force, "force", false,
+		"delete the snapshot even if it holds the only copy of some data: that data is lost")
 	return cmd
 }
 
 func (c snapshotCommands) revertCommand() *cobra.Command {
 	var force bool
-	cmd := c.verb("revert VOLUME/PATH@SNAPSHOT [--force]", "Make an image that is not exported what it was", 1,
+	cmd := c.verb("revert VOLUME/PATH@SNAPSHOT [--force]", "Revert an unexported image to a snapshot", 1,
 		func(ctx context.Context, args []string) error {
 			i, err := c.client.Revert(ctx, args[0], force)
 			if err != nil {
 				return err
 			}
-			return c.printOne(i, "%s is again what it was in %s: %s", i.Name(), args[0], api.FormatSize(i.Size))
+			return c.printOne(i, "%s is reverted to %s: %s", i.Name(), args[0], api.FormatSize(i.Size))
 		})
-	cmd.Flags().BoolVar(&force, "force", false, "lose what was written since the snapshot")
+	cmd.Flags().BoolVar(&force, "force", false, "discard the data written since the snapshot")
 	return cmd
 }
 

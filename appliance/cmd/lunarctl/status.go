@@ -17,8 +17,8 @@ type statusCommands struct{ *cli }
 
 func (c statusCommands) command() *cobra.Command {
 	cmd := c.verb("status", "Show health, capacity and load at a glance, and what to do", 0, c.status)
-	cmd.Long = "Show what is wrong in the cluster and what to do about it, its capacity and its load.\n\n" +
-		"The exit status is 1 when something does not work or is about to fail, so that a script can ask for it."
+	cmd.Long = "Show the cluster's problems and their remedies, its capacity and its load.\n\nThe exit status is " +
+		"1 when something has failed or is about to fail, so that scripts can check it."
 	return cmd
 }
 
@@ -114,7 +114,7 @@ func imageSummary(s *api.Status) string {
 	}
 	unavailable := func(p api.Problem) bool { return strings.HasPrefix(p.Kind, "volume-unavailable") }
 	if slices.ContainsFunc(s.Problems, unavailable) {
-		text += ", without those of unavailable volumes"
+		text += ", excluding unavailable volumes"
 	}
 	return text
 }

@@ -37,7 +37,8 @@ func (c supportCommands) writeBundle(ctx context.Context, path, node string) err
 		return err
 	}
 	if _, err := os.Lstat(path); err == nil {
-		return api.Errorf(api.Exists, "the file %s already exists", path).WithHint("give another name, or remove it")
+		return api.Errorf(api.Exists, "the file %s already exists", path).
+			WithHint("choose another name, or remove the file")
 	}
 	file, err := os.CreateTemp(filepath.Dir(path), ".lunar-support-*")
 	if err != nil {

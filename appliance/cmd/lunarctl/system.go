@@ -9,12 +9,13 @@ type systemCommands struct{ *cli }
 func (c systemCommands) command() *cobra.Command {
 	cmd := noun("system", "The appliance's image: its two slots, and updates",
 		c.verb("status", "Show both slots, and what the next boot does", 0, c.status),
-		c.verb("keep", "Keep an image on trial although the node has lost volumes or its cluster", 0, c.keep),
+		c.verb("keep", "Keep an image on trial even if the node has lost volumes or its cluster", 0, c.keep),
 		c.installCommand(),
 		c.updateCommand(), c.rollbackCommand(), c.rebootCommand(), c.bundleCommand(), c.confirmCommand(),
 		c.configureCommand(), c.sanCommand(), c.consoleCommand(), c.filesCommand(), c.growExt4Command(), c.convertCommand(),
 		c.runCommand(), c.agentCommand(), c.networkCommand())
-	cmd.Long = "An appliance booted from an image has two slots, each with a whole system. An update is written to the one that is not\n" +
-		"booted and tried at the next boot. It stays when lunard serves its volumes there, else the machine goes back."
+	cmd.Long = "An appliance booted from an image has two slots, each with a complete system. An update is " +
+		"written\nto the inactive slot and tried at the next boot. It is kept if lunard then serves its " +
+		"volumes;\notherwise the machine rolls back."
 	return cmd
 }

@@ -18,7 +18,8 @@ import (
 
 // confirmCommand returns the hidden command that lunar-slot-good.service runs.
 func (c systemCommands) confirmCommand() *cobra.Command {
-	cmd := c.verb("confirm", "Keep the slot that runs once lunard is ready; restart the machine if it does not become so on trial", 0, c.confirm)
+	cmd := c.verb("confirm",
+		"Keep the running slot once lunard is ready; restart the machine if a trial boot times out", 0, c.confirm)
 	cmd.Hidden = true
 	return cmd
 }
@@ -65,7 +66,8 @@ func (c systemCommands) endTrial(ctx context.Context, s *slot.System, fallback s
 		_, _ = display.Fprintf(c.err, "lunarctl: this boot was a trial, and lunard was not ready within %v: the machine restarts\n", s.Timeout())
 		return systemctl(ctx, "reboot")
 	}
-	_, _ = display.Fprintf(c.err, "lunarctl: this image is on trial, and %v; `lunarctl system keep` accepts that\n", missing)
+	_, _ = display.Fprintf(c.err, "lunarctl: this image is on trial, and %v; `lunarctl system keep` keeps it anyway\n",
+		missing)
 	if err := c.localNode().CheckVersion(ctx, fallback); err != nil {
 		return fmt.Errorf("the trial continues: %w", err)
 	}

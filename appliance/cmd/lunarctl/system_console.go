@@ -14,7 +14,8 @@ import (
 
 // configureCommand returns the hidden command that lunar-configure.service runs.
 func (c systemCommands) configureCommand() *cobra.Command {
-	cmd := c.verb("configure", "Apply the name, network, join address and ssh key that this machine was told", 0, c.configure)
+	cmd := c.verb("configure", "Apply the name, network, join address and ssh key provided to this machine",
+		0, c.configure)
 	cmd.Hidden = true
 	return cmd
 }

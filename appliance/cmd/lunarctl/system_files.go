@@ -18,9 +18,10 @@ const filesRecord = "/run/lunar/files"
 // filesCommand returns the hidden commands that make the mount in lunard.service's private mount
 // namespace visible to the host.
 func (c systemCommands) filesCommand() *cobra.Command {
-	cmd := noun("files", "The volumes as files, for the machine",
-		c.verb("show PID", "Show the machine what lunard has mounted in its sandbox", 1, c.showFiles),
-		c.verb("hide", "Take it away", 0, func(context.Context, []string) error { return publish.Hide(filesRecord) }))
+	cmd := noun("files", "Expose the volumes as files on this machine",
+		c.verb("show PID", "Expose the mounts in lunard's sandbox to the machine", 1, c.showFiles),
+		c.verb("hide", "Stop exposing the volumes",
+			0, func(context.Context, []string) error { return publish.Hide(filesRecord) }))
 	cmd.Hidden = true
 	return cmd
 }
@@ -28,13 +29,13 @@ func (c systemCommands) filesCommand() *cobra.Command {
 func (c systemCommands) showFiles(_ context.Context, args []string) error {
 	pid, err := strconv.Atoi(args[0])
 	if err != nil || pid <= 0 {
-		return usagef("%q is no process", args[0])
+		return usagef("%q is not a valid process ID", args[0])
 	}
 	path, err := publish.Show(pid, filesRecord)
 	if err != nil || path == "" {
 		return err
 	}
-	_, err = display.Fprintf(c.out, "the volumes are files below %s\n", path)
+	_, err = display.Fprintf(c.out, "the volumes' files are available under %s\n", path)
 	return err
 }
 

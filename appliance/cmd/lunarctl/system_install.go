@@ -26,9 +26,9 @@ func (c systemCommands) installCommand() *cobra.Command {
 			}
 			return installer.Interactive(ctx, os.Stdin)
 		})
-	cmd.Long = "Lists the disks, asks which disk to erase, installs Lunar on it and restarts the machine.\n" +
-		"The installer ISO runs this command by itself."
+	cmd.Long = "Lists the disks, asks which disk to erase, installs Lunar on it and restarts the machine. " +
+		"The\ninstaller ISO runs this command automatically."
 	cmd.Flags().BoolVar(&unattended, "unattended", false,
-		"ask nothing, and erase the disk that the setting install-disk selects")
+		"do not prompt, and erase the disk that the setting install-disk selects")
 	return cmd
 }

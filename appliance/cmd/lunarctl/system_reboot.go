@@ -62,7 +62,8 @@ func (c systemCommands) handOverAndReboot(ctx context.Context, force bool) error
 		return fmt.Errorf("the machine is not restarted: %w; `lunarctl system reboot --force` restarts it", err)
 	}
 	if len(kept) > 0 {
-		_, _ = display.Fprintf(c.err, "lunarctl: %s stay until lunard stops: no other node can take them\n", strings.Join(kept, ", "))
+		_, _ = display.Fprintf(c.err, "lunarctl: this node keeps %s until lunard stops: no other node can take over\n",
+			strings.Join(kept, ", "))
 	}
 	return systemctl(ctx, "reboot")
 }

@@ -17,7 +17,7 @@ func (c systemCommands) sanCommand() *cobra.Command {
 			return san.Local().LogOut(ctx)
 		}
 		san.Local().Maintain(ctx, func(err error) {
-			_, _ = display.Fprintf(c.err, "lunarctl: %v; it is tried again\n", err)
+			_, _ = display.Fprintf(c.err, "lunarctl: %v; retrying\n", err)
 		})
 		return nil
 	})

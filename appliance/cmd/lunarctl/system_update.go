@@ -53,7 +53,8 @@ var systemError = slot.APIError
 
 func (c systemCommands) updateCommand() *cobra.Command {
 	var reboot, forceReboot, force bool
-	cmd := c.verb("update FILE|URL|- [--reboot | --force-reboot] [--force]", "Write an update to the slot that is not booted, for the next boot", 1,
+	cmd := c.verb("update FILE|URL|- [--reboot | --force-reboot] [--force]",
+		"Write an update to the inactive slot, for the next boot", 1,
 		func(ctx context.Context, args []string) error {
 			s, err := slot.Local()
 			if err != nil {
@@ -73,12 +74,13 @@ func (c systemCommands) updateCommand() *cobra.Command {
 			}
 			return c.handOverAndReboot(ctx, forceReboot)
 		})
-	cmd.Long = "Write an update to the slot that is not booted, and have the next boot try it. A file is verified whole before anything is\n" +
-		"written. If /etc/lunar/update.pem or else the image has a key, the update must be signed by that key. A power cut at any\n" +
-		"moment leaves a machine that boots."
+	cmd.Long = "Write an update to the inactive slot, to be tried at the next boot. A file is fully verified " +
+		"before\nanything is written. If there is a key in /etc/lunar/update.pem or, failing that, in the " +
+		"image, the\nupdate must be signed with that key. The machine remains bootable if power fails at " +
+		"any point."
 	cmd.Flags().BoolVar(&reboot, "reboot", false, rebootUsage)
 	cmd.Flags().BoolVar(&forceReboot, "force-reboot", false, forceRebootUsage)
-	cmd.Flags().BoolVar(&force, "force", false, "also a version older than the one that runs")
+	cmd.Flags().BoolVar(&force, "force", false, "allow a version older than the running version")
 	return cmd
 }
 
@@ -134,7 +136,8 @@ func (c systemCommands) updateSource(name string) slot.Source {
 
 func (c systemCommands) rollbackCommand() *cobra.Command {
 	var reboot, forceReboot, force bool
-	cmd := c.verb("rollback [--reboot | --force-reboot] [--force]", "Have the next boot try the other slot, which ran before the update", 0,
+	cmd := c.verb("rollback [--reboot | --force-reboot] [--force]",
+		"Roll back to the previous slot, on trial, at the next boot", 0,
 		func(ctx context.Context, _ []string) error {
 			s, err := slot.Local()
 			if err != nil {
@@ -158,13 +161,13 @@ func (c systemCommands) rollbackCommand() *cobra.Command {
 		})
 	cmd.Flags().BoolVar(&reboot, "reboot", false, rebootUsage)
 	cmd.Flags().BoolVar(&forceReboot, "force-reboot", false, forceRebootUsage)
-	cmd.Flags().BoolVar(&force, "force", false, "also a slot that was tried and given up")
+	cmd.Flags().BoolVar(&force, "force", false, "even if the slot has failed an earlier trial")
 	return cmd
 }
 
 func (c systemCommands) bundleCommand() *cobra.Command {
 	var version, key string
-	cmd := c.verb("bundle IMAGE FILE --version V [--key SECRET]", "Make an update of a slot's image", 2,
+	cmd := c.verb("bundle IMAGE FILE --version V [--key SECRET]", "Create an update bundle from a slot's image", 2,
 		func(_ context.Context, args []string) error {
 			if err := rejectPipe(args[1], "the update"); err != nil {
 				return err
@@ -172,7 +175,7 @@ func (c systemCommands) bundleCommand() *cobra.Command {
 			return c.writeBundle(args[0], args[1], version, key)
 		})
 	cmd.Flags().StringVar(&version, "version", "", "the image's version")
-	cmd.Flags().StringVar(&key, "key", "", "sign with this key, made by 'openssl genpkey -algorithm ed25519'")
+	cmd.Flags().StringVar(&key, "key", "", "sign with this key, created by 'openssl genpkey -algorithm ed25519'")
 	_ = cmd.MarkFlagRequired("version")
 	return cmd
 }

@@ -22,7 +22,7 @@ type targetCommands struct{ *cli }
 func (c targetCommands) command() *cobra.Command {
 	return noun("target", "iSCSI targets and their LUNs",
 		c.verb("create IQN", "Make a target", 1, c.create),
-		c.verb("list", "List the targets, and their LUNs as this node has them", 0, c.list),
+		c.verb("list", "List the targets, and their LUNs as seen by this node", 0, c.list),
 		c.verb("show IQN", "Show a target, its LUNs, who may log in and who is logged in", 1, c.show),
 		c.deleteCommand(), c.mapCommand(), c.unmapCommand(), c.allowCommand(), c.chapCommand(), c.offerCommand())
 }
@@ -35,7 +35,7 @@ func (c targetCommands) create(ctx context.Context, args []string) error {
 		if findErr != nil {
 			return err
 		}
-		return c.printOne(existing, "%s is there already, with %s", existing.Name, plural(len(existing.LUNs), "LUN"))
+		return c.printOne(existing, "%s already exists, with %s", existing.Name, plural(len(existing.LUNs), "LUN"))
 	}
 	if err != nil {
 		return err
@@ -158,22 +158,23 @@ func targetCells(r *targetRow) []string {
 
 func (c targetCommands) deleteCommand() *cobra.Command {
 	var force bool
-	cmd := c.verb("delete IQN [--force]", "Delete a target; its images stay", 1, func(ctx context.Context, args []string) error {
-		err := c.client.DeleteTarget(ctx, args[0], force)
-		if api.CodeOf(err) == api.NotFound {
-			return c.printDone("there is no target %s: nothing to delete", args[0])
-		}
-		if err != nil {
-			return err
-		}
-		return c.printDone("%s is deleted", args[0])
-	})
-	cmd.Flags().BoolVar(&force, "force", false, "also with LUNs mapped or initiators logged in")
+	cmd := c.verb("delete IQN [--force]", "Delete a target; its images are kept",
+		1, func(ctx context.Context, args []string) error {
+			err := c.client.DeleteTarget(ctx, args[0], force)
+			if api.CodeOf(err) == api.NotFound {
+				return c.printDone("there is no target %s: nothing to delete", args[0])
+			}
+			if err != nil {
+				return err
+			}
+			return c.printDone("%s is deleted", args[0])
+		})
+	cmd.Flags().BoolVar(&force, "force", false, "even if LUNs are mapped or initiators are logged in")
 	return cmd
 }
 
 func (c targetCommands) mapCommand() *cobra.Command {
-	const short = "Export an image as a LUN, of a snapshot a read-only one"
+	const short = "Export an image as a LUN, or a snapshot as a read-only LUN"
 	return c.mapVerb("IQN", short, func(ctx context.Context, name string, r api.Map) error {
 		lun, err := c.client.Map(ctx, name, r)
 		if err != nil {
@@ -196,7 +197,7 @@ func (c *cli) mapVerb(argument, short string, run func(context.Context, string, 
 			r.Image = args[1]
 			if number != -1 {
 				if number < 0 || number > 65535 {
-					return usagef("--lun: %d is no LUN", number)
+					return usagef("--lun: %d is not a valid LUN", number)
 				}
 				lun := uint16(number)
 				r.LUN = &lun
@@ -205,40 +206,44 @@ func (c *cli) mapVerb(argument, short string, run func(context.Context, string, 
 		})
 	cmd.Flags().IntVar(&number, "lun", -1, "number (default: the lowest free one)")
 	cmd.Flags().Lookup("lun").DefValue = "0" // so that the help shows no -1
-	cmd.Flags().StringVar(&r.NAA, "naa", "", "the disk's worldwide name, in hex; \"new\" makes a new one and a new serial number")
+	cmd.Flags().StringVar(&r.NAA, "naa", "",
+		"the disk's worldwide name, in hex; \"new\" generates a new name and serial number")
 	cmd.Flags().StringVar(&r.Serial, "serial", "", "the disk's serial number, up to 36 characters")
 	cmd.Long = short + ".\n\n" +
-		"Hosts know a disk by its NAA and serial number. An image gets both when it is first mapped, and keeps them through\n" +
-		"unmap, rename, resize, revert and eject; clones and imports get their own. --naa and --serial set them, as for a\n" +
-		"disk that comes from another array."
+		"Hosts identify a disk by its NAA and serial number. An image gets both when it is first mapped, and\n" +
+		"keeps them through unmap, rename, resize, revert and eject; clones and imports get their own. --naa\n" +
+		"and --serial set them, for example for a disk migrated from another array."
 	return cmd
 }
 
 func (c targetCommands) unmapCommand() *cobra.Command {
 	var force bool
-	cmd := c.verb("unmap IQN LUN [--force]", "Take a LUN out of a target", 2, func(ctx context.Context, args []string) error {
-		n, err := values.ParseNumber(args[1])
-		if err != nil || n < 0 || n > math.MaxUint16 {
-			return usagef("%q is no LUN", args[1])
-		}
-		err = c.client.UnmapLUN(ctx, args[0], uint16(n), force)
-		if alreadyGone(err, func() error { _, err := c.findTarget(ctx, args[0]); return err }) {
-			return c.printDone("%s has no LUN %d: nothing to unmap", args[0], n)
-		}
-		if err != nil {
-			return err
-		}
-		return c.printDone("%s: LUN %d is unmapped", args[0], n)
-	})
-	cmd.Long = "Take a LUN out of a target; its image stays. While an initiator is logged in to the target this is refused without --force:\n" +
-		"it would lose the disk at once, with all that it has not written yet."
-	cmd.Flags().BoolVar(&force, "force", false, "also while initiators are logged in: they lose the disk")
+	cmd := c.verb("unmap IQN LUN [--force]", "Remove a LUN from a target",
+		2, func(ctx context.Context, args []string) error {
+			n, err := values.ParseNumber(args[1])
+			if err != nil || n < 0 || n > math.MaxUint16 {
+				return usagef("%q is no LUN", args[1])
+			}
+			err = c.client.UnmapLUN(ctx, args[0], uint16(n), force)
+			if alreadyGone(err, func() error { _, err := c.findTarget(ctx, args[0]); return err }) {
+				return c.printDone("%s has no LUN %d: nothing to unmap", args[0], n)
+			}
+			if err != nil {
+				return err
+			}
+			return c.printDone("%s: LUN %d is unmapped", args[0], n)
+		})
+	cmd.Long = "Remove a LUN from a target; its image is kept. While an initiator is logged in to the target, " +
+		"this\nis refused without --force: the initiator would immediately lose the disk and any data that " +
+		"it has\nnot yet written."
+	cmd.Flags().BoolVar(&force, "force", false, "even while initiators are logged in: they lose the disk")
 	return cmd
 }
 
 func (c targetCommands) allowCommand() *cobra.Command {
 	var remove bool
-	cmd := c.verb("allow IQN INITIATOR-IQN|all [--remove]", "Let an initiator in; with the first one all others are out", 2,
+	cmd := c.verb("allow IQN INITIATOR-IQN|all [--remove]",
+		"Allow an initiator; once one is listed, unlisted ones are refused", 2,
 		func(ctx context.Context, args []string) error {
 			if remove {
 				return c.disallow(ctx, args[0], args[1])
@@ -247,7 +252,7 @@ func (c targetCommands) allowCommand() *cobra.Command {
 				return c.printDone("%s: %s may log in", args[0], args[1])
 			})
 		})
-	cmd.Flags().BoolVar(&remove, "remove", false, "take the initiator off the list")
+	cmd.Flags().BoolVar(&remove, "remove", false, "remove the initiator from the list")
 	return cmd
 }
 
@@ -261,10 +266,10 @@ func (c *cli) chapVerb(
 ) *cobra.Command {
 	var r api.SetCHAP
 	cmd := c.verb("chap "+argument+" --user U [--mutual] | --remove",
-		"Set CHAP credentials; the secret comes on standard input", 1,
+		"Set CHAP credentials; the secret is read from standard input", 1,
 		func(ctx context.Context, args []string) (err error) {
 			if r.Remove == (r.User != "") {
-				return usagef("give either --user or --remove")
+				return usagef("use either --user or --remove")
 			}
 			if !r.Remove {
 				if r.Secret, err = c.readNewSecret(fmt.Sprintf("CHAP secret for %s: ", r.User)); err != nil {
@@ -277,10 +282,10 @@ func (c *cli) chapVerb(
 			if r.Remove {
 				return c.printDone("%s: CHAP is removed", args[0])
 			}
-			return c.printDone("%s: CHAP is set; it counts from the next login", args[0])
+			return c.printDone("%s: CHAP is set; it applies from the next login", args[0])
 		})
 	cmd.Flags().StringVar(&r.User, "user", "", "user name")
-	cmd.Flags().BoolVar(&r.Mutual, "mutual", false, "the credentials by which the target proves itself")
-	cmd.Flags().BoolVar(&r.Remove, "remove", false, "ask for no CHAP any more")
+	cmd.Flags().BoolVar(&r.Mutual, "mutual", false, "the credentials with which the target authenticates itself")
+	cmd.Flags().BoolVar(&r.Remove, "remove", false, "stop requiring CHAP")
 	return cmd
 }

@@ -17,7 +17,7 @@ func (c targetCommands) offerCommand() *cobra.Command {
 		func(ctx context.Context, args []string) error {
 			named := len(r.Nodes) > 0
 			if r.Count < 0 || named && r.Count > 0 || all == (named || r.Count > 0) {
-				return usagef("give one of --nodes, --count with a positive number, and --all")
+				return usagef("use exactly one of --nodes, --count with a positive number, or --all")
 			}
 			if err := c.client.SetTargetNodes(ctx, args[0], r); err != nil {
 				return err

@@ -18,9 +18,9 @@ import (
 type tokenCommands struct{ *cli }
 
 func (c tokenCommands) command() *cobra.Command {
-	return noun("token", "Who may call the remote API; `lunarctl api enable` turns it on", c.createCommand(),
+	return noun("token", "Manage tokens for the remote API; `lunarctl api enable` turns it on", c.createCommand(),
 		c.verb("list", "List the tokens and their last use", 0, c.list),
-		c.verb("revoke NAME", "End a token on all nodes", 1, func(ctx context.Context, args []string) error {
+		c.verb("revoke NAME", "Revoke a token on all nodes", 1, func(ctx context.Context, args []string) error {
 			return firstError(c.client.RevokeAPIToken(ctx, args[0]), func() error { return c.printDone("token %s is revoked", args[0]) })
 		}), c.endpointCommand())
 }
@@ -29,9 +29,9 @@ func (c tokenCommands) createCommand() *cobra.Command {
 	var r api.CreateAPIToken
 	var expires string
 	cmd := c.verb("create NAME --role viewer|operator|admin [--volume V]... [--expires 90d] [--replace]",
-		"Make a token and print it, once", 1, func(ctx context.Context, args []string) (err error) {
+		"Create a token and print it, once", 1, func(ctx context.Context, args []string) (err error) {
 			if r.Name = args[0]; !slices.Contains(api.TokenRoles(), r.Role) {
-				return usagef("--role is one of %s", strings.Join(api.TokenRoles(), ", "))
+				return usagef("--role must be one of %s", strings.Join(api.TokenRoles(), ", "))
 			}
 			if r.Seconds, err = parseLifetime(expires); err != nil {
 				return err
@@ -42,12 +42,14 @@ func (c tokenCommands) createCommand() *cobra.Command {
 			}
 			return firstError(err, func() error { return c.printOne(t, "%s", t.Secret) })
 		})
-	cmd.Long = "Make a token. It goes to standard output and is never shown again. The server's address and the\n" +
-		"fingerprint that clients pin go to standard error; --json prints all together."
-	cmd.Flags().StringVar(&r.Role, "role", "", "viewer: reads; operator: images and targets; admin: also volumes and nodes")
+	cmd.Long = "Create a token. It is written to standard output and is never shown again. The server's address " +
+		"and\nthe fingerprint that clients pin are written to standard error; --json prints all three."
+	cmd.Flags().StringVar(&r.Role, "role", "",
+		"viewer: read-only; operator: images and targets; admin: also volumes and nodes")
 	cmd.Flags().StringArrayVar(&r.Volumes, "volume", nil, "only for this volume; may be repeated")
 	cmd.Flags().StringVar(&expires, "expires", "never", "its lifetime, such as 90d or 12h")
-	cmd.Flags().BoolVar(&r.Replace, "replace", false, "revoke the token of that name; the new one keeps its targets")
+	cmd.Flags().BoolVar(&r.Replace, "replace", false,
+		"revoke the existing token with this name; the new token keeps its targets")
 	return cmd
 }
 
@@ -58,7 +60,7 @@ func parseLifetime(text string) (int64, error) {
 	}
 	life, err := values.ParseDuration(text)
 	if err != nil || life < time.Second {
-		return 0, usagef("--expires: %q is no lifetime; write it as 90d, 12h or never", text)
+		return 0, usagef("--expires: %q is not a valid lifetime; write it as 90d, 12h or never", text)
 	}
 	return int64(life / time.Second), nil
 }

@@ -25,14 +25,15 @@ func (c topCommands) command() *cobra.Command {
 			}
 			return c.followTop(ctx, q, once)
 		})
-	cmd.Long = "Show the I/O of the whole cluster by node, volume, LUN and initiator, refreshed until interrupted. Latencies are from a\n" +
-		"command's arrival to the sending of its answer, and right to a factor of two; DIRECT is the share of I/O that goes straight\n" +
-		"to the LUN. With --json a line each time."
+	cmd.Long = "Show the I/O of the whole cluster by node, volume, LUN and initiator, refreshed until " +
+		"interrupted.\nLatencies are measured from a command's arrival to the sending of its response, and " +
+		"are accurate to\na factor of two; DIRECT is the share of I/O that goes straight to the LUN. With " +
+		"--json, one line is\nprinted per interval."
 	f := cmd.Flags()
-	f.BoolVar(&once, "once", false, "look for one interval and end")
-	f.DurationVar(&q.Window, "interval", api.DefaultTopWindow, "how long to look each time")
-	f.IntVar(&q.Limit, "limit", api.DefaultTopLimit, "how many LUNs and initiators, the busiest first")
-	f.StringVar(&order, "by", string(api.ByIOPS), "what comes first: iops, bandwidth or latency")
+	f.BoolVar(&once, "once", false, "measure for one interval and exit")
+	f.DurationVar(&q.Window, "interval", api.DefaultTopWindow, "duration of each measurement")
+	f.IntVar(&q.Limit, "limit", api.DefaultTopLimit, "number of LUNs and initiators to show, the busiest first")
+	f.StringVar(&order, "by", string(api.ByIOPS), "sort order: iops, bandwidth or latency")
 	return cmd
 }
 

@@ -13,7 +13,7 @@ import (
 type traceCommands struct{ *cli }
 
 func (c traceCommands) command() *cobra.Command {
-	return noun("trace", "Look at what happens now", c.ioCommand(), c.heartbeatCommand())
+	return noun("trace", "Trace live I/O and heartbeats", c.ioCommand(), c.heartbeatCommand())
 }
 
 // The bounds of --interval.
@@ -27,13 +27,15 @@ func (c traceCommands) heartbeatCommand() *cobra.Command {
 	cmd := c.verb("heartbeat [--for D] [--interval D]", "Show the node's heartbeats, by peer and network, until interrupted", 0,
 		func(ctx context.Context, _ []string) error {
 			if length < 0 || interval < minInterval || interval > maxInterval {
-				return usagef("--for must not be negative, and --interval be %v to %v", minInterval, maxInterval)
+				return usagef("--for must not be negative, and --interval must be from %v to %v",
+					minInterval, maxInterval)
 			}
 			return c.followHeartbeats(ctx, length, interval)
 		})
-	cmd.Long = "Show the node's heartbeats, by peer and network: the time since the last sign of life, missing heartbeats, jitter, and\n" +
-		"round trips with their histogram, from under 1 µs at the left to over 1 s at the right. With --json a line each time."
-	cmd.Flags().DurationVar(&length, "for", 0, "how long, such as 10s; 0s is until interrupted")
+	cmd.Long = "Show the node's heartbeats, by peer and network: the time since the last sign of life, " +
+		"missing\nheartbeats, jitter, and round trips with their histogram, from under 1 µs at the left to " +
+		"over 1 s at\nthe right. With --json, one line is printed per interval."
+	cmd.Flags().DurationVar(&length, "for", 0, "duration, such as 10s; 0s runs until interrupted")
 	cmd.Flags().DurationVar(&interval, "interval", time.Second, "how often")
 	return cmd
 }

@@ -19,7 +19,7 @@ func (c traceCommands) ioCommand() *cobra.Command {
 		"Show where this node's I/O spends its time, until interrupted", 0,
 		func(ctx context.Context, _ []string) error {
 			if lun < -1 || lun > 0x3fff {
-				return usagef("--lun: %d is no LUN", lun)
+				return usagef("--lun: %d is not a valid LUN", lun)
 			}
 			if lun >= 0 {
 				number := uint16(lun)
@@ -30,17 +30,19 @@ func (c traceCommands) ioCommand() *cobra.Command {
 			}
 			return c.followIO(ctx, q)
 		})
-	cmd.Long = "Show where this node's I/O spends its time: a heat map of the commands' latencies, a line each interval; the histogram of\n" +
-		"each stage of their way, from under 1 µs at the left to over 1 minute at the right; the busiest LUNs and initiators; and with\n" +
-		"--slowest the slowest commands, stage by stage, among the events of the cluster at that moment. Times marked as the kernel's\n" +
-		"come from eBPF. With --json a line each interval."
+	cmd.Long = "Show where this node's I/O spends its time: a heat map of the commands' latencies, one line " +
+		"per\ninterval; the histogram of each processing stage, from under 1 µs at the left to over 1 " +
+		"minute at\nthe right; the busiest LUNs and initiators; and with --slowest the slowest commands, " +
+		"stage by stage,\nalongside the cluster's events at that moment. Times marked as the kernel's come " +
+		"from eBPF. With\n--json, one line is printed per interval."
 	f := cmd.Flags()
-	f.StringVar(&q.Volume, "volume", "", "of this volume only")
-	f.StringVar(&q.Target, "target", "", "of this target only")
-	f.IntVar(&lun, "lun", -1, "of this LUN only")
-	f.IntVar(&q.Slowest, "slowest", 0, fmt.Sprintf("show so many of the slowest commands, %d at most", api.MaxTraceSlowest))
-	f.IntVar(&q.Limit, "limit", api.DefaultTraceLimit, "show so many LUNs and initiators, the busiest first")
-	f.DurationVar(&q.For, "for", 0, "how long, such as 10s; 0s is until interrupted")
+	f.StringVar(&q.Volume, "volume", "", "only this volume")
+	f.StringVar(&q.Target, "target", "", "only this target")
+	f.IntVar(&lun, "lun", -1, "only this LUN")
+	f.IntVar(&q.Slowest, "slowest", 0, fmt.Sprintf("show this many of the slowest commands, %d at most",
+		api.MaxTraceSlowest))
+	f.IntVar(&q.Limit, "limit", api.DefaultTraceLimit, "number of LUNs and initiators to show, the busiest first")
+	f.DurationVar(&q.For, "for", 0, "duration, such as 10s; 0s runs until interrupted")
 	f.DurationVar(&q.Interval, "interval", time.Second, "how often")
 	return cmd
 }

@@ -26,13 +26,13 @@ func (c updateCommands) command() *cobra.Command {
 	var o api.UpdateOptions
 	start := c.waitingVerb("start FILE|URL|- [--force] [--allow-unsigned]", "Update all nodes, one at a time", 1,
 		func(ctx context.Context, args []string) (api.ClusterUpdate, error) { return c.start(ctx, args[0], o) })
-	start.Flags().BoolVar(&o.Force, "force", false, "also reboot nodes that cannot be spared, which causes an outage")
+	start.Flags().BoolVar(&o.Force, "force", false, "reboot nodes even if that causes an outage")
 	start.Flags().BoolVar(&o.AllowUnsigned, "allow-unsigned", false,
 		"let nodes without a trusted key accept the bundle; only for root on a node")
 	return noun("update", "Rolling updates of a cluster of appliances", start,
 		c.waitingVerb("status", "Show the progress of the latest update", 0,
 			func(ctx context.Context, _ []string) (api.ClusterUpdate, error) { return c.client.ClusterUpdate(ctx) }),
-		c.verb("cancel", "Update no further node; a reboot that has begun continues", 0, c.cancel),
+		c.verb("cancel", "Cancel the update; a reboot in progress continues", 0, c.cancel),
 		c.waitingVerb("resume", "Continue an update that has stopped or was canceled", 0,
 			func(ctx context.Context, _ []string) (api.ClusterUpdate, error) { return c.client.ResumeUpdate(ctx) }))
 }

@@ -17,7 +17,7 @@ func exactArgs(use string, n int) cobra.PositionalArgs {
 		case len(args) < n:
 			return usagef("%s is missing: %s", names[len(args)], help.UsageLine(cmd))
 		case len(args) > n:
-			return usagef("%q is one argument too many: %s", args[n], help.UsageLine(cmd))
+			return usagef("unexpected argument %q: %s", args[n], help.UsageLine(cmd))
 		}
 		return nil
 	}

@@ -14,7 +14,7 @@ type volumeCommands struct{ *cli }
 
 func (c volumeCommands) command() *cobra.Command {
 	show := c.verb("show VOLUME", "Show a volume, its state on each node and its I/O", 1, c.show)
-	rename := c.verb("rename VOLUME NEW", "Give a volume another name; exports follow", 2, c.rename)
+	rename := c.verb("rename VOLUME NEW", "Rename a volume; its exports are updated", 2, c.rename)
 	redirect := c.redirectCommand()
 	drain := c.drainCommand()
 	repair := c.repairCommand()
@@ -22,14 +22,15 @@ func (c volumeCommands) command() *cobra.Command {
 	eject := c.ejectCommand()
 	online, offline := c.onlineCommand(), c.offlineCommand()
 	return noun("volume", "Back-end LUNs with their file systems",
-		c.addCommand(), c.verb("list", "List the volumes as this node has them", 0, c.list), c.approveCommand(),
+		c.addCommand(), c.verb("list", "List the volumes as seen by this node", 0, c.list), c.approveCommand(),
 		show, rename, grow, c.moveCommand(), redirect, online, offline, repair, c.setCommand(), c.replaceCommand(),
 		drain, eject)
 }
 
 func (c volumeCommands) addCommand() *cobra.Command {
 	var r api.AddVolume
-	cmd := c.verb("add DEVICE [--name N] [--format xfs|ext4] [--force] [--allow-unfenced]", "Make a block device a volume", 1,
+	cmd := c.verb("add DEVICE [--name N] [--format xfs|ext4] [--force] [--allow-unfenced]",
+		"Add a block device as a volume", 1,
 		func(ctx context.Context, args []string) error {
 			r.Device = args[0]
 			var v api.Volume
@@ -38,7 +39,7 @@ func (c volumeCommands) addCommand() *cobra.Command {
 				return err
 			})
 			if existing := c.addedAlready(ctx, r, err); existing != nil {
-				return c.printOne(existing, "%s is volume %s already", r.Device, existing.Name)
+				return c.printOne(existing, "%s is already volume %s", r.Device, existing.Name)
 			}
 			if err != nil {
 				return err
@@ -51,19 +52,19 @@ func (c volumeCommands) addCommand() *cobra.Command {
 			}
 			return c.printOne(v, "%s%s", line, display.NoteLines(v.Notes))
 		})
-	cmd.Long = "Make a block device a volume. An XFS or ext4 file system that is there is used as it is;\n" +
-		"--format makes a new one, and refuses a device that holds something unless --force is given."
+	cmd.Long = "Add a block device as a volume. An existing XFS or ext4 file system is used unchanged. " +
+		"--format\ncreates a new file system, and refuses a device that contains data unless --force is used."
 	cmd.Flags().StringVar(&r.Name, "name", "", "name (default: the next free VolumeN)")
-	cmd.Flags().StringVar(&r.Format, "format", "", "make a new file system, xfs or ext4")
+	cmd.Flags().StringVar(&r.Format, "format", "", "create a new file system, xfs or ext4")
 	cmd.Flags().BoolVar(&r.Force, "force", false,
-		"with --format: what the device holds is lost; without: take a volume that another cluster has not ejected")
+		"with --format: erase the data on the device; without: take over a volume that another cluster has not ejected")
 	cmd.Flags().BoolVar(&r.AllowUnfenced, "allow-unfenced", false, allowUnfencedHelp)
 	return cmd
 }
 
 func (c volumeCommands) moveCommand() *cobra.Command {
 	var to string
-	cmd := c.verb("move VOLUME [--to NODE]", "Make another node the coordinator; I/O goes on", 1,
+	cmd := c.verb("move VOLUME [--to NODE]", "Make another node the coordinator; I/O continues", 1,
 		func(ctx context.Context, args []string) error {
 			m, err := c.client.MoveVolume(ctx, args[0], to)
 			if err != nil {
@@ -136,6 +137,6 @@ func (c volumeCommands) redirectCommand() *cobra.Command {
 			}
 			return c.printDone("%s: redirected I/O %s%s", args[0], args[1], where)
 		})
-	cmd.Flags().BoolVar(&all, "all-nodes", false, "the I/O of every node, also of those that join later")
+	cmd.Flags().BoolVar(&all, "all-nodes", false, "apply to all nodes, including those that join later")
 	return cmd
 }

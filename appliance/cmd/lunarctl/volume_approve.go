@@ -19,11 +19,14 @@ func (c volumeCommands) approveCommand() *cobra.Command {
 	var r api.ApproveSetup
 	var yes bool
 	cmd := c.verb("approve VOLUME [--yes] [--node NODE] [--force] [--discard]",
-		"Show the hooks, schedules and tokens that came with a volume, and let them run", 1,
+		"Review and approve the hooks, schedules and tokens that came with a volume", 1,
 		func(ctx context.Context, args []string) error {
 			w, err := c.client.WaitingSetup(ctx, args[0])
 			if err != nil || w.Digest == "" {
-				return firstError(err, func() error { return c.printOne(w, "nothing waits for volume %s", args[0]) })
+				return firstError(err, func() error {
+					return c.printOne(w, "nothing awaits approval for volume %s",
+						args[0])
+				})
 			}
 			if c.json {
 				err = c.printJSON(w)
@@ -32,18 +35,19 @@ func (c volumeCommands) approveCommand() *cobra.Command {
 			}
 			verb := map[bool]string{false: "Approve", true: "Discard"}[r.Discard]
 			if err == nil && !yes && !c.agrees(verb+" these?") {
-				return api.Errorf(api.Refused, "they go on waiting").WithHint("--yes answers without being asked")
+				return api.Errorf(api.Refused, "the items still await approval").
+					WithHint("--yes skips the confirmation")
 			}
 			return firstError(err, func() error { return c.approve(ctx, &w, r) })
 		})
-	cmd.Long = `Hooks and schedules that come from a backup, or with a volume of another cluster, do nothing until they
-are approved: a hook is a command that root runs, and a schedule deletes old copies. So do the tokens
-on a volume's disk. This shows them, and asks.`
+	cmd.Long = `Hooks and schedules that come from a backup, or with a volume of another cluster, are disabled until
+you approve them: a hook is a command that runs as root, and a schedule deletes old copies. Tokens
+on a volume's disk also require approval. This command lists them and asks for confirmation.`
 	fl := cmd.Flags()
-	fl.BoolVar(&yes, "yes", false, "do not ask")
-	fl.StringVar(&r.Node, "node", "", "takes the place of the nodes that this cluster lacks")
+	fl.BoolVar(&yes, "yes", false, "do not ask for confirmation")
+	fl.StringVar(&r.Node, "node", "", "node to use instead of nodes that are not in this cluster")
 	fl.BoolVar(&r.Force, "force", false, "accept a schedule whose destination fails, or whose hook cannot be set")
-	fl.BoolVar(&r.Discard, "discard", false, "forget them instead")
+	fl.BoolVar(&r.Discard, "discard", false, "discard them instead")
 	return cmd
 }
 

@@ -13,7 +13,7 @@ import (
 func (c volumeCommands) replaceCommand() *cobra.Command {
 	var r api.ReplaceVolume
 	cmd := c.verb("replace VOLUME DEVICE [--erase] [--force] [--take-over] [--allow-unfenced]",
-		"Put a disk in a lost one's place", 2, func(ctx context.Context, args []string) error {
+		"Replace a volume's lost disk", 2, func(ctx context.Context, args []string) error {
 			r.Device = args[1]
 			var v api.ReplacedVolume
 			err := c.withProgress(ctx, r.Device, func() (err error) {
@@ -22,16 +22,19 @@ func (c volumeCommands) replaceCommand() *cobra.Command {
 			})
 			return firstError(err, func() error { return c.printOne(v, "%s", display.Replaced(&v)) })
 		})
-	cmd.Long = "Put a blank disk, or a copy of the volume on another LUN, in the place of a lost disk. The volume\n" +
-		"keeps its name, schedules, tokens, hooks and LUNs. Its backup schedules are paused until you resume them."
-	cmd.Flags().BoolVar(&r.Erase, "erase", false, "make a new file system: what the device holds is lost")
-	cmd.Flags().BoolVar(&r.Force, "force", false, "also if the old disk works, or an absent node may still write to it")
-	cmd.Flags().BoolVar(&r.TakeOver, "take-over", false, "also a copy that another cluster, now gone, has not ejected")
+	cmd.Long = "Replace a lost disk with a blank disk, or with a copy of the volume on another LUN. The volume " +
+		"keeps\nits name, schedules, tokens, hooks and LUNs. Its backup schedules are paused until you " +
+		"resume them."
+	cmd.Flags().BoolVar(&r.Erase, "erase", false, "create a new file system: the data on the device is lost")
+	cmd.Flags().BoolVar(&r.Force, "force", false, "even if the old disk works, or an absent node may still write to it")
+	cmd.Flags().BoolVar(&r.TakeOver, "take-over", false,
+		"accept a copy that was not ejected by another cluster that no longer exists")
 	cmd.Flags().BoolVar(&r.AllowUnfenced, "allow-unfenced", false, allowUnfencedHelp)
 	return cmd
 }
 
-const allowUnfencedHelp = "share a device without reservations: a node that is out is then only waited for"
+const allowUnfencedHelp = "share a device without reservations: the cluster then only waits for a failed node " +
+	"instead of fencing it"
 
 func (c volumeCommands) setCommand() *cobra.Command {
 	var allow, unit, format, defragment string
@@ -42,7 +45,7 @@ func (c volumeCommands) setCommand() *cobra.Command {
 			given := slices.DeleteFunc([]string{allow, unit, format, defragment}, func(s string) bool { return s == "" })
 			switch {
 			case len(given) != 1:
-				return usagef("give one of --allow-unfenced, --allocation-unit, --snapshot-format and --auto-defragment")
+				return usagef("use one of --allow-unfenced, --allocation-unit, --snapshot-format and --auto-defragment")
 			case defragment != "":
 				return c.setAutoDefragment(ctx, args[0], defragment)
 			case format != "":
@@ -65,10 +68,11 @@ func (c volumeCommands) setCommand() *cobra.Command {
 		})
 	cmd.Flags().StringVar(&allow, "allow-unfenced", "", "on: "+allowUnfencedHelp)
 	cmd.Flags().StringVar(&unit, "allocation-unit", "",
-		"what a first write copies or allocates: 4KiB to 1MiB; at first 64KiB")
-	cmd.Flags().StringVar(&format, "snapshot-format", "", "of new snapshots: copy-before-write, which is the default, or reflink")
+		"how much a first write copies or allocates: 4KiB to 1MiB; initially 64KiB")
+	cmd.Flags().StringVar(&format, "snapshot-format", "",
+		"format of new snapshots: copy-before-write (default) or reflink")
 	cmd.Flags().StringVar(&defragment, "auto-defragment", "",
-		"of images in the background: on, off, or most bytes a second; at first on, with 16MiB")
+		"defragment images in the background: on, off, or maximum bytes per second; initially on, with 16MiB")
 	return cmd
 }
 
@@ -76,7 +80,7 @@ func (c volumeCommands) setAutoDefragment(ctx context.Context, volume, value str
 	setting := api.AutoDefragment{On: value != "off"}
 	if value != "on" && value != "off" {
 		if setting.Bandwidth, err = api.ParseBandwidth(value); err != nil || setting.Bandwidth == 0 {
-			return usagef("--auto-defragment: give on, off, or bytes a second, such as 50MiB")
+			return usagef("--auto-defragment: use on, off, or bytes per second, such as 50MiB")
 		}
 	}
 	if err := requireFeature(ctx, c.client, api.FeatureAutoDefragment); err != nil {
@@ -91,7 +95,7 @@ func (c volumeCommands) setAutoDefragment(ctx context.Context, volume, value str
 
 func (c volumeCommands) setSnapshotFormat(ctx context.Context, volume string, format api.SnapshotFormat) error {
 	if format.Check() != nil {
-		return usagef("--snapshot-format: give %s or %s", api.FormatReflink, api.FormatCopyBeforeWrite)
+		return usagef("--snapshot-format: use %s or %s", api.FormatReflink, api.FormatCopyBeforeWrite)
 	}
 	if err := requireFeature(ctx, c.client, api.FeatureCopyBeforeWrite); err != nil {
 		return err
@@ -117,7 +121,7 @@ func (c volumeCommands) setAllocationUnit(ctx context.Context, volume, size stri
 
 func (c volumeCommands) ejectCommand() *cobra.Command {
 	var force bool
-	cmd := c.verb("eject VOLUME [--force]", "Take a volume out of the cluster; its files stay", 1,
+	cmd := c.verb("eject VOLUME [--force]", "Remove a volume from the cluster; its files are kept", 1,
 		func(ctx context.Context, args []string) error { return c.eject(ctx, args, force) })
 	cmd.Flags().BoolVar(&force, "force", false, "do not convert copy-before-write snapshots: only Lunar can read them")
 	return cmd

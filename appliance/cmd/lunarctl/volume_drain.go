@@ -28,8 +28,9 @@ func (c volumeCommands) drainCommand() *cobra.Command {
 			}
 			return run.drain(ctx, args[0], to)
 		})
-	cmd.Long = `Move each image to the volume with the most room, under the same path, and list what cannot move.
-The moves go on if this command ends; repeat it to follow them. It fails unless the volume ends up empty.`
+	cmd.Long = `Move each image to the volume with the most free space, under the same path, and list what cannot
+move. The moves continue if this command exits; repeat it to follow them. It fails unless the volume
+ends up empty.`
 	run.addFlags(cmd.Flags(), "stop all moves off the volume; images that have moved stay where they are")
 	cmd.Flags().StringArrayVar(&to, "to", nil, "a volume to choose from; may be repeated (default: all others)")
 	return cmd
@@ -56,14 +57,15 @@ func (c *moveRun) drain(ctx context.Context, volume string, to []string) error {
 	case plan.Empty:
 		return c.printOne(plan, "volume %s is empty", volume)
 	case c.options.DryRun && stay == 0:
-		return c.printOne(plan, "nothing stands in the way; nothing was moved")
+		return c.printOne(plan, "all checks passed; nothing was moved")
 	case c.options.DryRun || len(moves) == 0:
-		return c.notEmpty(&plan, "%s would stay on volume %s", words.Count(stay, "thing"), volume)
+		return c.notEmpty(&plan, "%s would remain on volume %s", words.Count(stay, "thing"), volume)
 	case c.noWait && stay > 0:
-		return c.notEmpty(&plan, "%s under way, but %s will stay on volume %s", words.Count(len(moves), "move"),
+		return c.notEmpty(&plan, "%s in progress, but %s will remain on volume %s", words.Count(len(moves), "move"),
 			words.Count(stay, "thing"), volume)
 	case c.noWait:
-		return c.printOne(plan, "%s under way; follow them: lunarctl volume drain %s", words.Count(len(moves), "move"),
+		return c.printOne(plan, "%s in progress; follow them: lunarctl volume drain %s",
+			words.Count(len(moves), "move"),
 			volume)
 	}
 	if err := c.followAll(ctx, volume, moves); err != nil {
@@ -100,7 +102,7 @@ func (c *moveRun) notEmpty(plan *api.DrainPlan, format string, args ...any) erro
 	if slices.ContainsFunc(plan.Images, needsForce) {
 		return refused.WithHint("--force accepts the losses")
 	}
-	return refused.WithHint("`lunarctl volume drain %s --dry-run` tells what is left, and why", plan.Volume)
+	return refused.WithHint("`lunarctl volume drain %s --dry-run` shows what is left, and why", plan.Volume)
 }
 
 func (c *moveRun) printDrain(plan *api.DrainPlan) {

@@ -25,7 +25,8 @@ func (c volumeCommands) growCommand() *cobra.Command {
 			}
 			return firstError(err, func() error { return c.printDone("%s: automatic growth is %s", args[0], auto) })
 		})
-	cmd.Flags().StringVar(&auto, "auto", "", "on: from now on it grows whenever its LUN has grown; off: only by this command")
+	cmd.Flags().StringVar(&auto, "auto", "",
+		"on: grow automatically whenever the LUN grows; off: grow only with this command")
 	return cmd
 }
 
@@ -35,7 +36,8 @@ func (c volumeCommands) grow(ctx context.Context, name string) error {
 		return err
 	}
 	if g.After == g.Before {
-		return c.printOne(g, "%s fills its device already (%s); enlarge the LUN to grow it further", g.Volume, api.FormatSize(g.After))
+		return c.printOne(g, "%s already fills its device (%s); enlarge the LUN to grow it further",
+			g.Volume, api.FormatSize(g.After))
 	}
 	return c.printOne(g, "%s grew from %s to %s", g.Volume, api.FormatSize(g.Before), api.FormatSize(g.After))
 }
@@ -64,10 +66,12 @@ func (c *cli) warnOfOvercommit(ctx context.Context, i *api.Image) {
 	}
 	switch s := c.volumeSpace(ctx, i.Volume); {
 	case s.Overcommitted():
-		c.notice("volume %s is overcommitted: its images promise %s, it has %s; `lunarctl status` warns before it is full",
+		c.notice("volume %s is overcommitted: %s is provisioned to images, and its size is %s; `lunarctl status` "+
+			"warns before it is full",
 			i.Volume, api.RoundSize(s.Promised), api.RoundSize(s.Size))
 	case s.Size > 0 && i.Size-i.Allocated > s.Free:
-		c.notice("volume %s has %s free: the image fills it before it is full itself; `lunarctl status` warns in time",
+		c.notice(
+			"volume %s has %s free: it will run out of space before the image is full; `lunarctl status` warns in time",
 			i.Volume, api.RoundSize(s.Free))
 	}
 }

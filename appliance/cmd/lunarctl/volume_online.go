@@ -19,7 +19,7 @@ const offlineLimit = 60 * time.Second
 
 func (c volumeCommands) onlineCommand() *cobra.Command {
 	var notify bool
-	cmd := c.verb("online VOLUME [--notify]", "Have this node take part in a volume again", 1,
+	cmd := c.verb("online VOLUME [--notify]", "Bring a volume back online on this node", 1,
 		func(ctx context.Context, args []string) error {
 			if notify {
 				return c.runUnit(ctx, unescapeInstance(args[0]))
@@ -28,26 +28,28 @@ func (c volumeCommands) onlineCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return c.printOne(v, "%s is on line here; its coordinator is %s", v.Name, v.Coordinator)
+			return c.printOne(v, "%s is online on this node; its coordinator is %s", v.Name, v.Coordinator)
 		})
 	cmd.Flags().BoolVar(&notify, "notify", false,
-		"stay and tell systemd how the volume is; SIGTERM takes it off line. This is what lunar-volume@.service runs")
+		"keep running and report the volume's state to systemd; SIGTERM takes it offline. Used by "+
+			"lunar-volume@.service")
 	return cmd
 }
 
 func (c volumeCommands) offlineCommand() *cobra.Command {
 	var force bool
-	cmd := c.verb("offline VOLUME [--force]", "End this node's part in a volume, until `online`", 1,
+	cmd := c.verb("offline VOLUME [--force]", "Take a volume offline on this node, until `online`", 1,
 		func(ctx context.Context, args []string) error {
 			if err := c.client.OfflineVolume(ctx, args[0], force); err != nil {
 				return err
 			}
-			return c.printDone("%s is off line here", args[0])
+			return c.printDone("%s is offline on this node", args[0])
 		})
-	cmd.Long = "End this node's part in a volume, also after a restart, until `volume online`: hand it over to another node if this one\n" +
-		"coordinates it, take its LUNs off line here, and let its device go. The other nodes keep it."
-	cmd.Flags().BoolVar(&force, "force", false, "also while initiators are logged in to its LUNs on this node,\n"+
-		"or a snapshot cannot be finished")
+	cmd.Long = "Take a volume offline on this node until `volume online`, even across restarts. If this node is " +
+		"the\ncoordinator, it hands the volume over to another node. It then takes the volume's LUNs offline " +
+		"and\nreleases the device. The other nodes continue to serve the volume."
+	cmd.Flags().BoolVar(&force, "force", false,
+		"even while initiators are logged in to its LUNs on this node,\nor a snapshot cannot be finished")
 	return cmd
 }
 
@@ -55,7 +57,7 @@ func (c volumeCommands) offlineCommand() *cobra.Command {
 // volume offline or lunard stops, so that the unit becomes inactive rather than failed.
 func (c volumeCommands) runUnit(ctx context.Context, name string) error {
 	if os.Getenv("NOTIFY_SOCKET") == "" {
-		return usagef("--notify is for a unit of systemd: systemctl start lunar-volume@%s", name)
+		return usagef("--notify is for a systemd unit: systemctl start lunar-volume@%s", name)
 	}
 	_, err := c.client.OnlineVolume(ctx, name)
 	if err == nil {
@@ -65,7 +67,7 @@ func (c volumeCommands) runUnit(ctx context.Context, name string) error {
 	case ctx.Err() != nil:
 		return c.stopUnit(context.WithoutCancel(ctx), name)
 	case api.CodeOf(err) == api.Unreachable:
-		setUnitStatus("lunard does not run: %s is off line on this node", name)
+		setUnitStatus("lunard is not running: %s is offline on this node", name)
 		return nil
 	case err != nil:
 		setUnitStatus("%v", err)
@@ -88,16 +90,16 @@ func notifySystemd(l api.VolumeLine) error {
 func (c volumeCommands) stopUnit(ctx context.Context, name string) error {
 	ctx, cancel := context.WithTimeout(ctx, offlineLimit)
 	defer cancel()
-	setUnitStatus("%s goes off line on this node", name)
+	setUnitStatus("%s is going offline on this node", name)
 	err := c.client.OfflineVolume(ctx, name, true)
 	if code := api.CodeOf(err); code == api.Unreachable || code == api.NotFound {
 		err = nil
 	}
 	if err != nil {
-		setUnitStatus("%s is still on line: %v", name, err)
+		setUnitStatus("%s is still online: %v", name, err)
 		return err
 	}
-	setUnitStatus("%s was taken off line on this node", name)
+	setUnitStatus("%s was taken offline on this node", name)
 	return nil
 }
 

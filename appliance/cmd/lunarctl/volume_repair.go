@@ -21,32 +21,36 @@ func (c volumeCommands) repairCommand() *cobra.Command {
 		"[--trim] [--bandwidth B] [--wait] [--force]",
 		"Check a volume, and repair it when needed; I/O waits and does not fail", 1,
 		func(ctx context.Context, args []string) error { return c.repair(ctx, args[0], r, offline) })
-	cmd.Long = `Check a volume's file system, and repair it when that finds damage. The coordinator does it.
+	cmd.Long = `Check a volume's file system, and repair it if it is damaged. This runs on the coordinator.
 
-All nodes' I/O is redirected meanwhile, with the reason Maintenance. Then the volume is unmounted, checked, repaired,
-and mounted again; I/O waits for that long, and the command prints how long that was. It waits for 40 seconds at
-most, unless --wait is given. The command estimates the pause first, and refuses a check that would take longer. It
-also gives up a check that reaches the limit, and does not begin a repair that would. A repair that has begun to write
-is ended in any case: by this node, or by the next coordinator. After a repair, all copy-before-write snapshots of the
-volume are reported as damaged, and can only be deleted. A check that finds no damage leaves them intact.
+All nodes' I/O is redirected meanwhile, with the reason Maintenance. Then the volume is unmounted,
+checked, repaired, and mounted again; I/O is paused during that time, and the command prints the
+duration. I/O waits for 40 seconds at most, unless --wait is given. The command estimates the pause
+first, and refuses a check that would take longer. It also aborts a check that reaches the limit,
+and does not begin a repair that would. A repair that has begun to write is always completed: by
+this node, or by the next coordinator. After a repair, all copy-before-write snapshots of the volume
+are reported as damaged, and can only be deleted. A check that finds no damage leaves them intact.
 
-If the coordinator's kernel has XFS online scrub, --check-only leaves the volume mounted and locks only one file or
-allocation group at a time. This online check finds less. If it cannot cover the whole volume, the offline check runs
-instead. --offline or --wait always selects the offline check.
+If the coordinator's kernel has XFS online scrub, --check-only leaves the volume mounted and locks
+only one file or allocation group at a time. This online check is less thorough. If it cannot cover
+the whole volume, the offline check runs instead. --offline or --wait always selects the offline
+check.
 
---defragment joins the extents of an image while it is in use; give it once for each image. With --unshare it also
-copies crowded regions that snapshots or clones share, which takes space. --trim tells the device which blocks the file
-system does not use. None of them redirects I/O.`
+--defragment merges the extents of an image while it is in use; specify it once for each image. With
+--unshare it also copies fragmented regions that snapshots or clones share, which takes space.
+--trim tells the device which blocks the file system does not use. None of these flags redirects
+I/O.`
 	f := cmd.Flags()
 	f.BoolVar(&r.CheckOnly, "check-only", false, "look for damage and change nothing")
-	f.BoolVar(&offline, "offline", false, "unmount for --check-only even if the kernel can check online; finds more")
-	f.BoolVar(&r.NoCheck, "no-check", false, "leave the check out: the volume stays mounted")
-	f.StringArrayVar(&r.Defragment, "defragment", nil, "join the extents of this image, VOLUME/PATH")
+	f.BoolVar(&offline, "offline", false, "unmount for --check-only even if the kernel can check online; more thorough")
+	f.BoolVar(&r.NoCheck, "no-check", false, "skip the check: the volume remains mounted")
+	f.StringArrayVar(&r.Defragment, "defragment", nil, "defragment this image, VOLUME/PATH")
 	f.BoolVar(&r.Unshare, "unshare", false, "defragment shared blocks too; it stops at 5 % of free space")
 	f.BoolVar(&r.Trim, "trim", false, "tell the device which blocks are not used")
 	addBandwidthFlag(f, &r.Bandwidth, "that --defragment moves and --trim covers")
-	f.BoolVar(&r.Wait, "wait", false, "let I/O wait for as long as it takes: after a minute it fails")
-	f.BoolVar(&r.Force, "force", false, "repair also when the log cannot be replayed: what it has of the last changes is lost")
+	f.BoolVar(&r.Wait, "wait", false, "pause I/O for as long as necessary: I/O fails after a minute")
+	f.BoolVar(&r.Force, "force", false,
+		"repair even if the log cannot be replayed: the latest changes in the log are lost")
 	return cmd
 }
 

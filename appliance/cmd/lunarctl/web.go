@@ -16,27 +16,27 @@ import (
 type webCommands struct{ *cli }
 
 func (c webCommands) command() *cobra.Command {
-	passwd := c.verb("passwd NAME", "Give a user another password, which comes on standard input", 1, c.passwd)
+	passwd := c.verb("passwd NAME", "Change a user's password, which is read from standard input", 1, c.passwd)
 	remove := c.verb("remove NAME", "Remove a user and end their sessions", 1, func(ctx context.Context, args []string) error {
 		err := c.client.RemoveWebUser(ctx, args[0])
 		if api.CodeOf(err) == api.NotFound {
-			return c.printDone("there is no user %s: nobody to remove", args[0])
+			return c.printDone("there is no user %s: nothing to remove", args[0])
 		}
 		return firstError(err, func() error { return c.printDone("%s is removed", args[0]) })
 	})
-	user := noun("user", "Who may sign in at the web console, on all nodes", c.addUserCommand(), passwd, remove,
+	user := noun("user", "Manage the web console's users, for all nodes", c.addUserCommand(), passwd, remove,
 		c.verb("reset-totp NAME", "Turn off two-factor authentication for a user who lost the device", 1, c.resetTOTP),
 		c.verb("list", "List the users", 0, c.listUsers))
 	var address string
-	enable := c.verb("enable [--address HOST:PORT]", "Turn this node's console on, at once and for good", 0,
+	enable := c.verb("enable [--address HOST:PORT]", "Turn this node's console on, now and after restarts", 0,
 		func(ctx context.Context, _ []string) error { return c.enable(ctx, address) })
-	enable.Flags().StringVar(&address, "address", "", "where it listens (default: where it does, or [::]:9443)")
+	enable.Flags().StringVar(&address, "address", "", "listen address (default: the current address, or [::]:9443)")
 	disable := c.verb("disable", "Turn this node's console off", 0, func(ctx context.Context, _ []string) error {
 		w, err := c.client.SetWeb(ctx, api.SetWeb{})
 		return firstError(err, func() error { return c.printOne(w, "the console of %s is off", w.Node) })
 	})
-	return noun("web", "The console for browsers", enable, disable, c.setupCommand(), c.oneTimePasswordCommand(),
-		c.verb("status", "Tell where the node's console listens, and its certificate", 0, c.status), user)
+	return noun("web", "Manage the web console", enable, disable, c.setupCommand(), c.oneTimePasswordCommand(),
+		c.verb("status", "Show the console's listen address and certificate on this node", 0, c.status), user)
 }
 
 func (c webCommands) enable(ctx context.Context, address string) error {
@@ -48,17 +48,17 @@ func (c webCommands) enable(ctx context.Context, address string) error {
 		return err
 	}
 	if users, err := c.client.WebUsers(ctx); err == nil && len(users) == 0 {
-		defer c.notice("nobody has a password yet: lunarctl web user add NAME --role admin")
+		defer c.notice("no user has a password yet: lunarctl web user add NAME --role admin")
 	}
 	return c.status(ctx, nil)
 }
 
 func (c webCommands) addUserCommand() *cobra.Command {
 	var r api.AddWebUser
-	cmd := c.verb("add NAME [--role admin|read-only]", "Let one more sign in; the password comes on standard input", 1,
+	cmd := c.verb("add NAME [--role admin|read-only]", "Add a user; the password is read from standard input", 1,
 		func(ctx context.Context, args []string) (err error) {
 			if r.Role != api.WebAdmin && r.Role != api.WebReadOnly {
-				return usagef("--role is %s or %s", api.WebAdmin, api.WebReadOnly)
+				return usagef("--role must be %s or %s", api.WebAdmin, api.WebReadOnly)
 			}
 			r.Name = args[0]
 			if r.Password, err = c.readNewSecret(fmt.Sprintf("Password for %s: ", r.Name)); err != nil {
@@ -70,7 +70,7 @@ func (c webCommands) addUserCommand() *cobra.Command {
 			}
 			return c.printOne(u, "%s may sign in, %s", u.Name, u.Role)
 		})
-	cmd.Flags().StringVar(&r.Role, "role", api.WebReadOnly, "admin: sees and changes; read-only: sees")
+	cmd.Flags().StringVar(&r.Role, "role", api.WebReadOnly, "admin: can view and change; read-only: can only view")
 	return cmd
 }
 
@@ -80,7 +80,7 @@ func (c webCommands) passwd(ctx context.Context, args []string) error {
 		return err
 	}
 	return firstError(c.client.SetWebPassword(ctx, args[0], password), func() error {
-		return c.printDone("%s has another password; who is signed in by the old one has to sign in again", args[0])
+		return c.printDone("%s has a new password; sessions that used the old password must sign in again", args[0])
 	})
 }
 

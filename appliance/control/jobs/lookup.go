@@ -118,7 +118,7 @@ func (svc *Service) nodeJob(ctx context.Context, id string) (api.JobDetail, erro
 
 // withholdOutcome keeps from a token what may be the answer of a call that stays with the socket.
 func withholdOutcome(job *api.JobDetail) {
-	const reason = "the job was begun on a node, and only the socket shows its outcome"
+	const reason = "the job was started locally on a node, and its outcome is only available over the socket"
 	if job.Result != nil {
 		job.Result, job.Withheld = nil, reason
 	}

@@ -54,7 +54,7 @@ func (svc *Service) RunJob(ctx context.Context, r server.JobRequest) (out api.Jo
 	}
 	if stored.Owner != owner || stored.Fingerprint != r.Fingerprint {
 		return out, false, api.Errorf(api.Invalid, "this %s was used for another request", api.IdempotencyHeader).
-			WithHint("give each change a key of its own, such as a random UUID")
+			WithHint("use a unique key for each change, such as a random UUID")
 	}
 	out, err = svc.awaitFirst(ctx, id, r.Async)
 	return out, false, err
@@ -92,8 +92,9 @@ func (svc *Service) admit(ctx context.Context, a *activeRequest, id string) (con
 	case svc.stopped:
 		return nil, operation.ErrStopping
 	case len(svc.active) >= svc.limits.active || own >= svc.limits.activePerOwner:
-		return nil, api.Errorf(api.Busy, "node %s runs %d jobs, %d of them for this caller, and takes no more",
-			svc.local.Node, len(svc.active), own).WithHint("wait for their end, or cancel some: lunarctl job list")
+		return nil, api.Errorf(api.Busy,
+			"node %s is running %d jobs, %d of them for this caller, and cannot accept more",
+			svc.local.Node, len(svc.active), own).WithHint("wait for them to finish, or cancel some: lunarctl job list")
 	}
 	if !a.Upload {
 		ctx = context.WithoutCancel(ctx)
@@ -222,7 +223,7 @@ func (svc *Service) awaitFirst(ctx context.Context, id string, async bool) (api.
 		case err != nil || async || out.State != api.JobRunning:
 			return out, operation.APIError(err)
 		case time.Now().After(end) || clock.Sleep(ctx, repeatPoll) != nil:
-			return out, api.Errorf(api.Busy, "the first request with this key still runs on node %s", out.Node).
+			return out, api.Errorf(api.Busy, "the first request with this key is still running on node %s", out.Node).
 				WithHint("repeat it later, or follow it: lunarctl job wait %s", id)
 		}
 	}

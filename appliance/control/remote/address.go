@@ -59,7 +59,7 @@ func (l *Listener) Move(ctx context.Context, address string) (err error) {
 	before := l.Address()
 	if err = restartAt(address); err != nil {
 		err = api.Errorf(api.Refused, "the remote API cannot listen at %s: %v", address, err).
-			WithHint("give a free port with --address, or the console's address to share its port")
+			WithHint("specify a free port with --address, or the console's address to share its port")
 	} else {
 		err = durable.ReplaceFile(filepath.Join(l.d.StateDir, addressFile), []byte(address+"\n"), durable.Private)
 	}

@@ -25,7 +25,7 @@ type Authenticator interface {
 const recheckInterval = time.Second
 
 // errCutOff is the cause with which a running call is cancelled.
-var errCutOff = errors.New("the token has ended, or the node stops")
+var errCutOff = errors.New("the token is no longer valid, or the node is stopping")
 
 // tokenHandler passes the requests that have a valid token to the control API.
 type tokenHandler struct {
@@ -89,7 +89,8 @@ func (h *tokenHandler) serveCall(ctx context.Context, x *timedExchange, r *http.
 	}
 	token := api.TokenOf(call)
 	if !h.byToken.begin(token.ID) {
-		h.refuse(x, r, api.AuthorOf(call), api.Errorf(api.TooMany, "token %s may make %d requests a second, and %d at once",
+		h.refuse(x, r, api.AuthorOf(call), api.Errorf(api.TooMany,
+			"token %s is limited to %d requests per second, and %d at once",
 			token.Name, h.byToken.perSecond, maxTokenCalls).WithHint("try again in a second; api.rate_limit sets the rate"))
 		return
 	}

@@ -102,16 +102,17 @@ func (c *checkedRequest) checkRole(rule accessRule) error {
 		return needsSocket(c.r.Pattern)
 	case slices.Index(roles, c.token.Role) < needed:
 		return api.Errorf(api.Forbidden, "token %s has the role %s, and %s needs %s", c.token.Name, c.token.Role, c.r.Pattern, rule.role).
-			WithHint("make another on a node: lunarctl token create NAME --role %s", rule.role)
+			WithHint("create another token on a node: lunarctl token create NAME --role %s", rule.role)
 	case c.token.Limited() && rule.scope == nil:
-		return api.Errorf(api.Forbidden, "token %s is a volume's token, which may not call %s", c.token.Name, c.r.Pattern).
-			WithHint("use a token that was made without --volume")
+		return api.Errorf(api.Forbidden, "token %s is restricted to specific volumes, and may not call %s",
+			c.token.Name, c.r.Pattern).
+			WithHint("use a token that was created without --volume")
 	}
 	return nil
 }
 
 func needsSocket(what string) *api.Error {
-	return api.Errorf(api.Forbidden, "%s is not offered to tokens", what).WithHint("run lunarctl as root on a node")
+	return api.Errorf(api.Forbidden, "%s is not available to tokens", what).WithHint("run lunarctl as root on a node")
 }
 
 // checkBody refuses a body of the wrong size or type, if possible without reading it.

@@ -18,8 +18,8 @@ func (c *checkedRequest) checkVolume(volume string) error {
 	if c.token.Covers(volume) {
 		return nil
 	}
-	return api.Errorf(api.Forbidden, "token %s is not for volume %.100q", c.token.Name, volume).
-		WithHint("it is for %s", strings.Join(c.token.Volumes, ", "))
+	return api.Errorf(api.Forbidden, "token %s is not valid for volume %.100q", c.token.Name, volume).
+		WithHint("it is valid for %s", strings.Join(c.token.Volumes, ", "))
 }
 
 // checkObjects checks names of the form VOLUME or VOLUME/PATH, and skips empty ones.
@@ -82,7 +82,7 @@ func (c *checkedRequest) checkTarget(rule string, allowed func(TargetView) bool)
 // ownTarget also refuses the token's own target once it has a LUN of another volume: the allow list
 // would open that LUN.
 func ownTarget(c *checkedRequest) error {
-	return c.checkTarget("changes only targets that it made and that have no LUN of another volume",
+	return c.checkTarget("may only change targets that it created and that have no LUN of another volume",
 		func(t TargetView) bool { return t.Made && len(t.Foreign) == 0 })
 }
 
@@ -93,7 +93,7 @@ func newLUNInScope(c *checkedRequest, r api.Map) error {
 	if r.Serial != "" || r.NAA != "" && r.NAA != api.NewNAA {
 		return api.Errorf(api.Forbidden, "token %s may not choose a disk's identity, which could be that of another volume's disk", c.token.Name)
 	}
-	return c.checkTarget("maps only in targets that it made or that serve its volumes alone",
+	return c.checkTarget("may only map LUNs in targets that it created or that serve only its volumes",
 		func(t TargetView) bool { return t.Made || len(t.Own) > 0 && len(t.Foreign) == 0 })
 }
 
@@ -102,7 +102,7 @@ func lunInScope(c *checkedRequest) error {
 	if err != nil {
 		return err
 	}
-	return c.checkTarget("unmaps only LUNs of its volumes", func(t TargetView) bool {
+	return c.checkTarget("may only unmap LUNs of its volumes", func(t TargetView) bool {
 		return slices.Contains(t.Own, lun) || t.Made && !slices.Contains(t.Foreign, lun)
 	})
 }

@@ -74,10 +74,10 @@ func decode[In any](w http.ResponseWriter, r *http.Request) (in In, err error) {
 	dec.DisallowUnknownFields()
 	if err := dec.Decode(&in); err != nil {
 		return in, api.Errorf(api.Invalid, "the request's body cannot be read: %v", err).
-			WithHint("check that lunarctl and lunard are of one version")
+			WithHint("check that lunarctl and lunard are the same version")
 	}
 	if _, err := dec.Token(); !errors.Is(err, io.EOF) {
-		return in, api.Errorf(api.Invalid, "the request's body goes on after its JSON value")
+		return in, api.Errorf(api.Invalid, "the request's body has extra data after its JSON value")
 	}
 	if !utf8.Valid(read.Bytes()) || hasHalfCharacter(read.Bytes()) {
 		return in, api.Errorf(api.Invalid, "the request's body has text that is not UTF-8, which would be changed").
@@ -125,11 +125,12 @@ func parseUpload(x *routeCall) (api.Upload, error) {
 	query := x.r.URL.Query() // FormValue might read the body
 	size, err := strconv.ParseInt(query.Get("size"), 10, 64)
 	if err != nil {
-		return api.Upload{}, api.Errorf(api.Invalid, "size=%q is no number of bytes", query.Get("size"))
+		return api.Upload{}, api.Errorf(api.Invalid, "size=%q is not a valid number of bytes", query.Get("size"))
 	}
 	format := query.Get("format")
 	if format != "" && format != "raw" {
-		return api.Upload{}, api.Errorf(api.Invalid, "format=%q: give raw, or let the content tell the format", format)
+		return api.Upload{}, api.Errorf(api.Invalid,
+			"format=%q: use raw, or omit it to detect the format from the content", format)
 	}
 	return api.Upload{
 		Image: x.r.PathValue("volume") + "/" + x.r.PathValue("path"),

@@ -74,7 +74,7 @@ func (c *checkedRequest) checkDestination(location, envFile string) error {
 // checkDestinationOf counts only the schedules with one of those tasks.
 func (c *checkedRequest) checkDestinationOf(location, envFile string, tasks ...string) error {
 	if location == "" {
-		return api.Errorf(api.Invalid, "no destination is named")
+		return api.Errorf(api.Invalid, "no destination is specified")
 	}
 	all, err := c.s.o.Schedules.Schedules(c.r.Context())
 	usesIt := func(s api.Schedule) bool {
@@ -122,8 +122,8 @@ func (c *checkedRequest) checkFormat(r api.RunBackup) error {
 	if err != nil || hasEnvFile && r.Encrypt == encrypts && (compresses || !r.Compress) {
 		return err
 	}
-	return needsSocket("another format than that of the destination's schedules").
-		WithHint("give --encrypt, --compress and --env-file as `lunarctl schedule show` has them")
+	return needsSocket("a format that differs from the destination's schedules").
+		WithHint("use --encrypt, --compress and --env-file as shown by `lunarctl schedule show`")
 }
 
 func verifyBackupOptions(c *checkedRequest, r api.VerifyBackup) error {

@@ -14,7 +14,8 @@ import (
 
 // needsRoot is the refusal for a browser. The pages show the command for it.
 func needsRoot(what string) *api.Error {
-	return api.Errorf(api.Forbidden, "%s is not offered in the console", what).WithHint("run lunarctl as root on a node")
+	return api.Errorf(api.Forbidden, "%s is not available in the console", what).
+		WithHint("run lunarctl as root on a node")
 }
 
 // checkConsoleUse refuses the destination of use unless it is named, an offered folder, or a schedule has it on
@@ -38,9 +39,9 @@ func (c *checkedRequest) checkConsoleUse(use api.ScheduleSpec) error {
 	}
 	switch {
 	case !known:
-		return needsRoot("a destination that is neither in web.backup_root nor a schedule's on that node")
+		return needsRoot("a destination that is neither in web.backup_root nor used by a schedule on that node")
 	case writes && encrypts && !use.Encrypt:
-		return needsRoot("a plain backup to a destination with encrypted ones")
+		return needsRoot("an unencrypted backup to a destination with encrypted backups")
 	}
 	return nil
 }
@@ -67,7 +68,7 @@ func consoleRestoreInPlace(c *checkedRequest, r api.RestoreInPlace) error {
 
 func consoleRun(c *checkedRequest, r api.RunBackup) error {
 	if r.Keep != "" || r.Series != "" || r.TakeOver {
-		return needsRoot("a backup with a retention or a series, or one that takes a folder over,")
+		return needsRoot("a backup with a retention or a series, or one that takes over a folder,")
 	}
 	return c.checkConsoleUse(api.ScheduleSpec{
 		Task: api.TaskBackup, To: r.To, EnvFile: r.EnvFile, Encrypt: r.Encrypt, Node: c.s.o.Version.Node,

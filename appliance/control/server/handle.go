@@ -90,11 +90,11 @@ func (s *Server) sendError(w http.ResponseWriter, r *http.Request, err error) {
 }
 
 func (s *Server) unknownRoute(w http.ResponseWriter, r *http.Request) {
-	hint := "check that lunarctl and lunard are of one version"
+	hint := "check that lunarctl and lunard are the same version"
 	if slash := DecodedSlashHint(s.mux, r); slash != "" {
 		hint = slash + "; otherwise " + hint
 	}
-	s.sendError(w, r, api.Errorf(api.Invalid, "this node knows no call %s %s", r.Method, r.URL.Path).
+	s.sendError(w, r, api.Errorf(api.Invalid, "this node does not support the call %s %s", r.Method, r.URL.Path).
 		WithHint("%s", hint))
 }
 

@@ -73,7 +73,7 @@ func parsePage(query url.Values) (q pageQuery, err error) {
 	identity, _ := base64.RawURLEncoding.DecodeString(encoded)
 	q.after.identity = string(identity)
 	if q.after.nth, _ = strconv.Atoi(nth); q.after.String() != after {
-		return q, api.Errorf(api.Invalid, "after=%.40q is no place in a list", after).
+		return q, api.Errorf(api.Invalid, "after=%.40q is not a valid list position", after).
 			WithHint("follow the Link header of the previous page")
 	}
 	return q, nil

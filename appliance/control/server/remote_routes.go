@@ -100,8 +100,8 @@ func downloadImage(pattern string, b Streams) Route {
 			h := x.w.Header()
 			h.Set("Content-Type", mediaBinary)
 			if taken.IsZero() {
-				h.Set(api.WarningHeader, "this volume cannot clone the image: "+
-					"the download is of one instant only if nothing writes to the image meanwhile")
+				h.Set(api.WarningHeader, "this volume cannot clone the image: the download is consistent only if "+
+					"nothing writes to the image meanwhile")
 			} else {
 				h.Set(api.TakenHeader, taken.Format(time.RFC3339))
 			}
@@ -133,7 +133,7 @@ func tunnelTransfer(pattern string, b Streams) Route {
 	return newRoute(pattern, Response{MediaType: mediaBinary}, id.inputs, func(x *routeCall) error {
 		if x.r.ProtoMajor != 1 || !strings.EqualFold(x.r.Header.Get("Upgrade"), api.NBDProtocol) {
 			return api.Errorf(api.Invalid, "this call needs HTTP/1.1 and the header Upgrade: %s", api.NBDProtocol).
-				WithHint("a reverse proxy has to pass Upgrade and Connection on, by HTTP/1.1")
+				WithHint("a reverse proxy must forward the Upgrade and Connection headers over HTTP/1.1")
 		}
 		export, err := b.DialTransfer(x.r.Context(), id.read(x))
 		if err != nil {

@@ -67,14 +67,15 @@ func hashOf(secret string) string {
 func checkRequest(r *api.CreateAPIToken) error {
 	switch {
 	case !records.ValidTokenName(r.Name):
-		return api.Errorf(api.Invalid, "%.100q is no name for a token", r.Name).
-			WithHint("use 1 to 63 letters, digits, '.', '_', '-' and '@', a letter or digit first")
+		return api.Errorf(api.Invalid, "%.100q is not a valid token name", r.Name).
+			WithHint("use 1 to 63 letters, digits, '.', '_', '-' and '@', starting with a letter or digit")
 	case !slices.Contains(api.TokenRoles(), r.Role):
-		return api.Errorf(api.Invalid, "%.100q is no role", r.Role).WithHint("use one of %s", strings.Join(api.TokenRoles(), ", "))
+		return api.Errorf(api.Invalid, "%.100q is not a valid role", r.Role).
+			WithHint("use one of %s", strings.Join(api.TokenRoles(), ", "))
 	case r.Seconds < 0 || r.Seconds > maxSeconds:
-		return api.Errorf(api.Invalid, "a token lasts from a second to 100 years, or has no end")
+		return api.Errorf(api.Invalid, "a token's lifetime must be from one second to 100 years, or unlimited")
 	case len(r.Volumes) > maxVolumes:
-		return api.Errorf(api.Invalid, "a token is for at most %d volumes, or for all", maxVolumes)
+		return api.Errorf(api.Invalid, "a token can cover at most %d volumes, or all volumes", maxVolumes)
 	}
 	return nil
 }
@@ -98,12 +99,14 @@ func (svc *Service) CreateAPIToken(ctx context.Context, r api.CreateAPIToken) (o
 	}
 	err = svc.store.Put(ctx, t, r.Replace)
 	if errors.Is(err, store.ErrExists) {
-		return out, api.Errorf(api.Exists, "there is a token %s already", r.Name).WithHint("--replace revokes it and makes a new one")
+		return out, api.Errorf(api.Exists, "token %s already exists", r.Name).
+			WithHint("--replace revokes it and creates a new one")
 	}
 	if err != nil {
 		return out, operation.APIError(err)
 	}
-	svc.d.Events.Record(ctx, records.Event{Kind: "token.create", Text: fmt.Sprintf("token %s was made, %s", t.Name, t.Role)})
+	svc.d.Events.Record(ctx, records.Event{Kind: "token.create", Text: fmt.Sprintf("token %s was created, %s",
+		t.Name, t.Role)})
 	if r.Replace {
 		time.Sleep(revokeWait)
 	}
@@ -162,8 +165,9 @@ func (svc *Service) describe(t *records.AccessToken) *api.AccessToken {
 // the database is asked for it if mayAsk agrees.
 func (svc *Service) Authenticate(ctx context.Context, secret, from string, mayAsk func() bool) (context.Context, error) {
 	if len(secret) != secretLength || !strings.HasPrefix(secret, api.TokenPrefix) {
-		return nil, api.Errorf(api.Unauthorized, "the token is cut or none of Lunar's: it has %d characters", len(secret)).
-			WithHint("a token has %d and begins with %s", secretLength, api.TokenPrefix)
+		return nil, api.Errorf(api.Unauthorized, "the token is truncated or is not a Lunar token: it has %d characters",
+			len(secret)).
+			WithHint("a token has %d characters and begins with %s", secretLength, api.TokenPrefix)
 	}
 	hash := hashOf(secret)
 	set, err := svc.cache.get(ctx, maxAge)
@@ -178,8 +182,8 @@ func (svc *Service) Authenticate(ctx context.Context, secret, from string, mayAs
 	t, now := set.byHash[hash], time.Now()
 	switch {
 	case t == nil:
-		return nil, api.Errorf(api.Unauthorized, "the token is revoked, or none of this cluster's").
-			WithHint("make one on a node: lunarctl token create NAME --role ROLE")
+		return nil, api.Errorf(api.Unauthorized, "the token is revoked, or does not belong to this cluster").
+			WithHint("create one on a node: lunarctl token create NAME --role ROLE")
 	case !t.Expires.IsZero() && !now.Before(t.Expires):
 		return nil, api.Errorf(api.Unauthorized, "token %s expired at %s", t.Name, t.Expires.Format(time.RFC3339)).
 			WithHint("renew it on a node with `lunarctl token create NAME --role ROLE --replace`")

@@ -18,12 +18,13 @@ func (c *Console) changePassword(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	if s.external() {
-		c.refuse(w, http.StatusForbidden, api.Errorf(codeForbidden, "the OpenID provider keeps your password").WithHint("change it there"))
+		c.refuse(w, http.StatusForbidden, api.Errorf(codeForbidden, "the OpenID provider manages your password").
+			WithHint("change it there"))
 		return
 	}
 	var in struct{ Current, Password string }
 	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxSignIn)).Decode(&in); err != nil {
-		c.refuse(w, http.StatusBadRequest, api.Errorf(api.Invalid, "give the current password and a new one"))
+		c.refuse(w, http.StatusBadRequest, api.Errorf(api.Invalid, "enter the current password and a new one"))
 		return
 	}
 	if !c.confirmPassword(w, r, signInRequest{User: s.user, Password: in.Current}) {

@@ -38,8 +38,9 @@ func (c *Console) forward(route allowedRoute) http.HandlerFunc {
 		}
 		done, ok := c.sessions.admitCall(s, route.stream)
 		if !ok {
-			c.refuse(w, http.StatusTooManyRequests, api.Errorf(codeTooMany, "this session has too many calls under way").
-				WithHint("wait for their end, or close other windows"))
+			c.refuse(w, http.StatusTooManyRequests, api.Errorf(codeTooMany,
+				"this session has too many calls in progress").
+				WithHint("wait for them to finish, or close other windows"))
 			return
 		}
 		defer done()
@@ -91,7 +92,7 @@ func (c *Console) mayCall(w http.ResponseWriter, r *http.Request, s *browserSess
 	}
 	if route.role == api.WebAdmin && s.role != api.WebAdmin {
 		c.audit(r, s.user, api.Forbidden)
-		c.refuse(w, http.StatusForbidden, api.Errorf(codeForbidden, "%s may look and not change", s.user).
+		c.refuse(w, http.StatusForbidden, api.Errorf(codeForbidden, "%s has read-only access", s.user).
 			WithHint("sign in as an administrator"))
 		return false
 	}

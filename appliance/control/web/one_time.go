@@ -39,7 +39,7 @@ func (c *Console) redeemOneTime(w http.ResponseWriter, r *http.Request) {
 	var in struct{ OneTime, User, Password string }
 	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxSignIn)).Decode(&in); err != nil {
 		c.refuse(w, http.StatusBadRequest,
-			api.Errorf(api.Invalid, "give the one-time password, a name and a new password"))
+			api.Errorf(api.Invalid, "enter the one-time password, a name and a new password"))
 		return
 	}
 	// A limit across addresses would let anybody block the sign-in, and 60 random bits do not need it.

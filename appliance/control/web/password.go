@@ -42,9 +42,9 @@ var encoding = base64.RawStdEncoding
 func CheckPassword(password string) error {
 	switch {
 	case utf8.RuneCountInString(password) < MinPassword:
-		return fmt.Errorf("a password has at least %d characters", MinPassword)
+		return fmt.Errorf("a password must have at least %d characters", MinPassword)
 	case len(password) > MaxPassword:
-		return fmt.Errorf("a password has at most %d bytes", MaxPassword)
+		return fmt.Errorf("a password must have at most %d bytes", MaxPassword)
 	}
 	return nil
 }

@@ -14,8 +14,8 @@ const nameLogEvery = 10 * time.Second
 func (c *Console) refuseHost(w http.ResponseWriter, r *http.Request) {
 	c.refuseName(w, r, http.StatusMisdirectedRequest,
 		api.Errorf(codeForbidden, "%.100q is not a name of this machine's loopback address", r.Host).
-			WithHint("use http://localhost, or set web.address to an address of the network: it is "+
-				"served by TLS then; a reverse proxy has to serve HTTPS and send `Host: localhost`"))
+			WithHint("use http://localhost, or set web.address to a network address, which is served over TLS; a "+
+				"reverse proxy has to serve HTTPS and send `Host: localhost`"))
 }
 
 // refuseOrigin answers a change that a page of another origin asked for. Over plain HTTP browsers
@@ -24,8 +24,8 @@ func (c *Console) refuseOrigin(w http.ResponseWriter, r *http.Request) {
 	c.refuseName(w, r, http.StatusForbidden,
 		api.Errorf(codeForbidden, "the page is from %.100q, but the console was reached as %.100q",
 			r.Header.Get("Origin"), r.Host).
-			WithHint("a reverse proxy has to serve the console by HTTPS and pass the browser's "+
-				"Sec-Fetch-Site header on; console.md in the manual has a configuration"))
+			WithHint("a reverse proxy has to serve the console over HTTPS and forward the browser's "+
+				"Sec-Fetch-Site header; console.md in the manual has a configuration"))
 }
 
 func (c *Console) refuseName(w http.ResponseWriter, r *http.Request, status int, e *api.Error) {

@@ -38,7 +38,7 @@ func checkChannelBody(body []byte) error {
 		return err
 	}
 	if c.URL != "" && !c.RemoteOnly {
-		return errors.New("a webhook without remoteOnly is added with lunarctl")
+		return errors.New("a webhook without remoteOnly must be added with lunarctl")
 	}
 	return nil
 }
@@ -50,7 +50,7 @@ func checkBackupBody(body []byte) error {
 		return err
 	}
 	if b.Attached || b.Listen != "" {
-		return errors.New("a backup with attached or listen is begun with lunarctl")
+		return errors.New("a backup with attached or listen must be started with lunarctl")
 	}
 	return nil
 }

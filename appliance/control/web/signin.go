@@ -58,7 +58,7 @@ func (c *Console) signIn(w http.ResponseWriter, r *http.Request) {
 	dec := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxSignIn))
 	dec.DisallowUnknownFields()
 	if err := dec.Decode(&in); err != nil || in.User == "" || in.Password == "" || len(in.User) > maxName || len(in.Password) > MaxPassword {
-		c.refuse(w, http.StatusBadRequest, api.Errorf(api.Invalid, "give a name and a password"))
+		c.refuse(w, http.StatusBadRequest, api.Errorf(api.Invalid, "enter a name and a password"))
 		return
 	}
 	if wait, ok := c.attempts.allow(r.RemoteAddr, in.User); !ok {
@@ -94,7 +94,7 @@ func (c *Console) signIn(w http.ResponseWriter, r *http.Request) {
 
 var (
 	errPassword = errors.New("the name or the password is wrong")
-	errHashers  = errors.New("too many sign in at this moment")
+	errHashers  = errors.New("too many sign-ins are in progress")
 )
 
 // authenticate verifies a user's password. It takes equally long for an unknown user.
@@ -132,14 +132,16 @@ func (c *Console) refuseSignIn(w http.ResponseWriter, err error) {
 	case errors.Is(err, errHashers):
 		c.refuseRateLimited(w, hasherWait)
 	default:
-		c.refuse(w, http.StatusServiceUnavailable, api.Errorf(api.Unavailable, "nobody can sign in now: %v", err).
+		c.refuse(w, http.StatusServiceUnavailable, api.Errorf(api.Unavailable, "sign-in is currently unavailable: %v",
+			err).
 			WithHint("sign in at another node, or see `lunarctl cluster status`"))
 	}
 }
 
 func (c *Console) refuseRateLimited(w http.ResponseWriter, wait time.Duration) {
 	w.Header().Set("Retry-After", fmt.Sprint(int(wait.Round(time.Second).Seconds())))
-	c.refuse(w, http.StatusTooManyRequests, api.Errorf(codeTooMany, "too many tries").WithHint("try again in %s", wait.Round(time.Second)))
+	c.refuse(w, http.StatusTooManyRequests, api.Errorf(codeTooMany, "too many attempts").
+		WithHint("try again in %s", wait.Round(time.Second)))
 }
 
 func (c *Console) sendSession(w http.ResponseWriter, s *browserSession) {
@@ -186,7 +188,7 @@ func (c *Console) requireSession(w http.ResponseWriter, r *http.Request) (*brows
 		s = nil
 	}
 	if s == nil {
-		c.refuse(w, http.StatusUnauthorized, api.Errorf(codeSignIn, "nobody is signed in"))
+		c.refuse(w, http.StatusUnauthorized, api.Errorf(codeSignIn, "you are not signed in"))
 	}
 	return s, s != nil
 }
@@ -197,6 +199,6 @@ func (c *Console) mayChange(w http.ResponseWriter, r *http.Request, s *browserSe
 	}
 	c.audit(r, s.user, api.Forbidden)
 	c.refuse(w, http.StatusForbidden, api.Errorf(codeForbidden, "the request does not come from a page of this session").
-		WithHint("load the page again"))
+		WithHint("reload the page"))
 	return false
 }

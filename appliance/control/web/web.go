@@ -133,6 +133,7 @@ func (c *Console) refuse(w http.ResponseWriter, status int, e *api.Error) {
 }
 
 func (c *Console) unknownRoute(w http.ResponseWriter, r *http.Request, routes *http.ServeMux) {
-	c.refuse(w, http.StatusNotFound, api.Errorf(api.Invalid, "the console knows no call %s %s", r.Method, r.URL.Path).
-		WithHint("%s", cmp.Or(server.DecodedSlashHint(routes, r), "lunarctl knows all")))
+	c.refuse(w, http.StatusNotFound, api.Errorf(api.Invalid, "the console does not support the call %s %s",
+		r.Method, r.URL.Path).
+		WithHint("%s", cmp.Or(server.DecodedSlashHint(routes, r), "use lunarctl, which supports all calls")))
 }

@@ -79,7 +79,8 @@ func Unix(path string) (net.Listener, error) {
 		return nil, fmt.Errorf("socket: %w", err)
 	}
 	if hasListener(path) {
-		return nil, fmt.Errorf("socket: another lunard listens on %s; stop it, or give this one its own --socket", path)
+		return nil, fmt.Errorf("socket: another lunard listens on %s; stop it, or give this instance its own --socket",
+			path)
 	}
 	if info, err := os.Lstat(path); err == nil && info.Mode()&os.ModeSocket != 0 {
 		if err := os.Remove(path); err != nil {

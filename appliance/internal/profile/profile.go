@@ -43,8 +43,8 @@ func folder() (string, error) {
 
 func pathOf(name string) (string, error) {
 	if !validName.MatchString(name) {
-		return "", api.Errorf(api.Invalid, "%q is no name for a profile", name).
-			WithHint("use 1 to 63 letters, digits, '.', '_' and '-', a letter or digit first")
+		return "", api.Errorf(api.Invalid, "%q is not a valid profile name", name).
+			WithHint("use 1 to 63 letters, digits, '.', '_' and '-', starting with a letter or digit")
 	}
 	dir, err := folder()
 	return filepath.Join(dir, name+fileSuffix), err

@@ -36,7 +36,7 @@ func ReadLine(r io.Reader) (string, error) {
 	}
 	line = strings.TrimRight(line, "\r\n")
 	if at := strings.IndexFunc(line, func(r rune) bool { return unicode.IsControl(r) && r != '\t' }); at >= 0 {
-		return "", fmt.Errorf("has a control character as its character %d; give it as one line of text",
+		return "", fmt.Errorf("has a control character at position %d; enter it as one line of text",
 			1+utf8.RuneCountInString(line[:at]))
 	}
 	return line, nil
@@ -46,7 +46,7 @@ func ReadLine(r io.Reader) (string, error) {
 func Unseen(secret string) string {
 	for i, r := range []rune(secret) {
 		if !unicode.IsPrint(r) {
-			return fmt.Sprintf("has the invisible character %U as its character %d", r, i+1)
+			return fmt.Sprintf("has the invisible character %U at position %d", r, i+1)
 		}
 	}
 	switch {

@@ -24,6 +24,7 @@ func WithoutAddresses(text string) string {
 
 // Inheritance warns that replicas belong to a site's name, and so to whichever cluster is paired under it.
 func Inheritance(site string, replicas []string) string {
-	return fmt.Sprintf("the cluster that is paired as %[1]s gets that name's replicas, with their images and CHAP "+
-		"secrets: %[2]s. If it must not: lunarctl site remove %[1]s --force", site, strings.Join(replicas, ", "))
+	return fmt.Sprintf("the cluster that is paired as %[1]s inherits that name's replicas, with their images and "+
+		"CHAP secrets: %[2]s. To prevent this: lunarctl site remove "+
+		"%[1]s --force", site, strings.Join(replicas, ", "))
 }

@@ -28,7 +28,7 @@ const (
 	maxText    = 32 << 10 // bytes, with all that a mail may have added
 )
 
-var errCut = errors.New("the token was not copied whole")
+var errCut = errors.New("the token was not copied completely")
 
 // Secret authenticates the cluster that presents a token.
 type Secret [16]byte
@@ -59,7 +59,7 @@ func (t *Token) Text() string {
 // and the marks of a quoted mail.
 func Parse(text string) (Token, error) {
 	if len(text) > maxText {
-		return Token{}, errors.New("that is too long for a site's token")
+		return Token{}, errors.New("the input is too long for a site token")
 	}
 	text = strings.Map(func(r rune) rune {
 		if unicode.IsSpace(r) || unicode.In(r, unicode.Cf, unicode.Quotation_Mark) || r == '`' || r == '>' {
@@ -69,7 +69,7 @@ func Parse(text string) (Token, error) {
 	}, text)
 	text, ok := strings.CutPrefix(text, Prefix)
 	if !ok {
-		return Token{}, fmt.Errorf("that is no site's token, which begins with %q", Prefix)
+		return Token{}, fmt.Errorf("the input is not a site token, which begins with %q", Prefix)
 	}
 	b, err := base64.RawURLEncoding.Strict().DecodeString(text)
 	if err != nil || len(b) < fixedBytes+sumBytes {
@@ -80,7 +80,7 @@ func Parse(text string) (Token, error) {
 		return Token{}, errCut
 	}
 	if body[0] != format {
-		return Token{}, errors.New("the token is of a later release of Lunar: upgrade this cluster")
+		return Token{}, errors.New("the token is from a later release of Lunar: upgrade this cluster")
 	}
 	return Token{
 		Fingerprint: [sha256.Size]byte(body[1:]), Secret: Secret(body[1+sha256.Size:]),

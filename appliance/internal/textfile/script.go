@@ -17,7 +17,7 @@ func ScriptNote(command string) (note string) {
 		path := strings.Trim(word, `"';`)
 		switch start := startOf(path); {
 		case bytes.HasPrefix(start, []byte("#!")) && bytes.ContainsRune(firstLine(start), '\r'):
-			note += "; " + path + " has the line endings of Windows: dos2unix converts it"
+			note += "; " + path + " has Windows line endings: dos2unix converts it"
 		case hasMarkedShebang(start):
 			note += "; " + path + " has a byte order mark or is in UTF-16: dos2unix converts it"
 		}

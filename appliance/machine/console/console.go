@@ -103,9 +103,9 @@ func (c *console) show(s *machineStatus) {
 		return
 	}
 	c.shown, c.shownAt, c.drawnAt, c.pressed = lines, now, now, false
-	keys := "Keys: m menu, Enter shows this again"
+	keys := "Keys: m menu, Enter refreshes"
 	if s.locked {
-		keys = "Enter shows this again"
+		keys = "Enter refreshes"
 	}
 	if c.t.screen {
 		c.t.printf("\x1b[H\x1b[2J")

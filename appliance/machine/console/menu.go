@@ -28,7 +28,8 @@ var errCancelled = errors.New("nothing was changed")
 func menuItems() []menuItem {
 	damaged := func(_ *console, s *machineStatus) bool { return s.damaged }
 	return []menuItem{
-		{'1', "network: dhcp, or 192.0.2.10/24,gateway=192.0.2.1,dns=192.0.2.53,interface=eth0; several apart by ;", nil, editSetting(firstboot.Network)},
+		{'1', "network: dhcp, or 192.0.2.10/24,gateway=192.0.2.1,dns=192.0.2.53,interface=eth0; separate several by ;",
+			nil, editSetting(firstboot.Network)},
 		{'2', "node name; with a volume or in a cluster, only the machine is renamed",
 			nil, editSetting(firstboot.NodeName)},
 		{'3', "join a cluster", nil, (*console).join},
@@ -36,27 +37,30 @@ func menuItems() []menuItem {
 		{'5', "time servers", nil, editSetting(firstboot.NTP)},
 		{'6', "set the clock", nil, (*console).setClock},
 		{'7', "restart lunard", nil, (*console).restartDaemon},
-		{'8', "free space: forget old journals", nil, command("journalctl", "--rotate", "--vacuum-size=16M")},
-		{'9', "iSCSI SAN: addresses of its portals, apart by commas", nil, editSetting(firstboot.SAN)},
+		{'8', "free space: delete old journals", nil, command("journalctl", "--rotate", "--vacuum-size=16M")},
+		{'9', "iSCSI SAN: portal addresses, separated by commas", nil, editSetting(firstboot.SAN)},
 		{'w', "web console: turn it on, and issue a one-time administrator password", nil,
 			withConfirmation((*console).issuePassword)},
-		{'a', "browser setup: let web administrators admit nodes, which equals root", nil,
+		{'a', "browser setup: let web administrators admit nodes (equals root access)", nil,
 			withConfirmation((*console).allowBrowserSetup)},
 		{'c', "check and repair the state partition, then restart", damaged, (*console).repairState},
-		{'x', "erase the state partition, then restart: this node's settings and its place in the cluster are lost", damaged, (*console).resetState},
-		{'b', "go back to the other image, and restart", func(_ *console, s *machineStatus) bool { return s.otherVersion != "" },
+		{'x', "erase the state partition, then restart: this node's settings and cluster membership are lost",
+			damaged, (*console).resetState},
+		{'b', "roll back to the other image, and restart",
+			func(_ *console, s *machineStatus) bool { return s.otherVersion != "" },
 			withConfirmation((*console).rollback)},
 		{'r', "restart the machine", nil, withConfirmation(stopMachine("reboot"))},
 		{'p', "power off", nil, withConfirmation(stopMachine("poweroff"))},
 		{'l', "log in", func(*console, *machineStatus) bool { return rootHasPassword("/etc/shadow") }, (*console).logIn},
-		{'s', "a shell: this is the recovery entry", func(c *console, _ *machineStatus) bool { return c.m.inRecovery() }, (*console).shell},
+		{'s', "open a shell (recovery boot)",
+			func(c *console, _ *machineStatus) bool { return c.m.inRecovery() }, (*console).shell},
 	}
 }
 
 // menu lists the available items and runs the chosen one.
 func (c *console) menu(ctx context.Context, s *machineStatus) error {
 	if s.locked {
-		c.result = "The menu is off: the setting console says so.\r\n"
+		c.result = "The menu is disabled by the console setting.\r\n"
 		return nil
 	}
 	var offered []menuItem
@@ -67,7 +71,7 @@ func (c *console) menu(ctx context.Context, s *machineStatus) error {
 			c.t.printf("  %c  %s\n", a.key, a.label)
 		}
 	}
-	c.t.printf("Which? (any other key: none) ")
+	c.t.printf("Which option? (any other key cancels) ")
 	key := make([]byte, 16)
 	n, err := c.t.read(key, c.done, inputLimit)
 	c.t.printf("\n")
@@ -145,7 +149,7 @@ func (c *console) change(ctx context.Context, settings [][2]string) (string, err
 	}
 	for _, words := range reload {
 		if _, err := command(words...)(c, ctx); err != nil {
-			return "", fmt.Errorf("it is set, and not in force before the next boot: %w", err)
+			return "", fmt.Errorf("the setting is saved, but takes effect only at the next boot: %w", err)
 		}
 	}
 	return "Set.", nil
@@ -156,15 +160,15 @@ func (c *console) join(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", errors.Join(errCancelled, err)
 	}
-	token, err := c.readLine("token, of `lunarctl cluster token` there (it is not shown): ", c.t.secretMode)
+	token, err := c.readLine("token from `lunarctl cluster token` on that node (input is hidden): ", c.t.secretMode)
 	if err != nil || token == "" {
 		return "", errors.Join(errCancelled, err)
 	}
 	if address == "" && !strings.Contains(token, "@") {
-		return "", errors.New("give the address of a member, or a join code from `lunarctl cluster token --code`")
+		return "", errors.New("enter the address of a member, or a join code from `lunarctl cluster token --code`")
 	}
 	_, err = c.change(ctx, [][2]string{{firstboot.JoinAddress, address}, {firstboot.JoinToken, token}})
-	return "lunard restarts, and joins.", err
+	return "lunard will restart and join the cluster.", err
 }
 
 // clockLayout is the format in which a time is typed, in UTC.
@@ -177,14 +181,15 @@ func (c *console) setClock(context.Context) (string, error) {
 	}
 	t, err := time.Parse(clockLayout, text)
 	if err != nil {
-		return "", fmt.Errorf("%q is no time such as %s", text, clockLayout)
+		return "", fmt.Errorf("%q is not a valid time such as %s", text, clockLayout)
 	}
 	tv := unix.NsecToTimeval(t.UnixNano())
 	if err := unix.Settimeofday(&tv); err != nil {
 		return "", fmt.Errorf("set the clock: %w", err)
 	}
 	if err := setHardwareClock(t); err != nil {
-		return "The clock is set until the power goes: " + err.Error(), nil //nolint:nilerr // shown to the user
+		return "The clock is set, but only until the next " +
+			"power-off: " + err.Error(), nil //nolint:nilerr // shown to the user
 	}
 	return "The clock is set.", nil
 }
@@ -208,7 +213,7 @@ func command(words ...string) func(*console, context.Context) (string, error) {
 // withConfirmation returns an action that runs do only if the user types yes.
 func withConfirmation(do func(*console, context.Context) (string, error)) func(*console, context.Context) (string, error) {
 	return func(c *console, ctx context.Context) (string, error) {
-		if answer, err := c.prompt("Type yes to go on: "); err != nil || answer != "yes" {
+		if answer, err := c.prompt("Type yes to continue: "); err != nil || answer != "yes" {
 			return "", errors.Join(errCancelled, err)
 		}
 		return do(c, ctx)

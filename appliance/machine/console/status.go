@@ -133,7 +133,7 @@ func (m *Machine) collectSettings(s *machineStatus) {
 	for _, note := range r.Notes {
 		s.alarm("%s", note)
 	}
-	s.ssh = "off; a key lets root in"
+	s.ssh = "off; set a key to allow root logins"
 	if r.Settings[firstboot.SSHKey] != "" {
 		s.ssh = "on, for root, by key"
 	}
@@ -211,11 +211,11 @@ func (m *Machine) collectLinks(s *machineStatus) {
 	switch {
 	case len(s.links) == 0:
 		s.links = []string{"none"}
-		s.alarm("no network: this machine has no interface that the system knows")
+		s.alarm("no network: no supported network interface was found")
 	case cables == 0:
-		s.alarm("no network: no cable or no partner at %s", strings.Join(names, ", "))
+		s.alarm("no network: no cable or no link on %s", strings.Join(names, ", "))
 	case addresses == 0:
-		s.alarm("no network: no address; no DHCP server answers, or the address that is set fits no interface")
+		s.alarm("no network: no address; no DHCP server answers, or the configured address matches no interface")
 	}
 }
 
@@ -228,9 +228,9 @@ func (m *Machine) collectClock(s *machineStatus) {
 	synced := err == nil
 	s.clock = now.Format("2006-01-02 15:04") + " UTC, "
 	if synced {
-		s.clock += "follows a time server"
+		s.clock += "synchronized with a time server"
 	} else {
-		s.clock += "follows no time server"
+		s.clock += "not synchronized"
 	}
 	made, err := os.Stat(m.Release)
 	if err != nil || synced {
@@ -238,7 +238,7 @@ func (m *Machine) collectClock(s *machineStatus) {
 	}
 	date := made.ModTime().UTC()
 	if now.Before(date.Add(-24*time.Hour)) || now.After(date.AddDate(maxImageAgeYears, 0, 0)) {
-		s.alarm("the clock is wrong: it says %s, and this image is of %s: set the clock, or a time server",
+		s.alarm("the clock is wrong: it says %s, but this image was built on %s: set the clock, or a time server",
 			now.Format("2 January 2006"), date.Format("2 January 2006"))
 	}
 }
@@ -263,13 +263,15 @@ func (m *Machine) collectDisk(s *machineStatus) {
 	free := int64(st.Bavail) * st.Bsize
 	switch {
 	case st.Flags&unix.ST_RDONLY != 0:
-		s.alarm("the state partition is read-only: the kernel found it damaged, or its disk fails: restart the machine, which checks it")
+		s.alarm("the state partition is read-only: the kernel found it damaged, or its disk is failing: restart " +
+			"the machine to check it")
 	case free < minFreeBytes || st.Bavail < st.Blocks/minFreeDivisor:
 		more := ""
 		if _, err := os.Lstat(m.statePartition()); err == nil { // an image's initrd enlarges it
 			more = ", or enlarge the disk and restart"
 		}
-		s.alarm("the state partition is full: %s left on %s: free space by the menu%s", api.FormatSize(free), m.Var, more)
+		s.alarm("the state partition is full: %s left on %s: free space from the menu%s",
+			api.FormatSize(free), m.Var, more)
 	}
 }
 
@@ -302,7 +304,7 @@ func (m *Machine) collectDaemon(ctx context.Context, s *machineStatus) bool {
 			s.lunard += ": it is about to start"
 			return false
 		}
-		s.alarm("lunard does not run (%s): %s", p["Result"], m.Journal(ctx, "lunard.service"))
+		s.alarm("lunard is not running (%s): %s", p["Result"], m.Journal(ctx, "lunard.service"))
 	}
 	return false
 }
@@ -319,14 +321,14 @@ func (m *Machine) collectCluster(ctx context.Context, s *machineStatus) {
 		s.cluster = "none"
 		s.hints = append(s.hints, "create or join a cluster on the Setup page of the web console")
 	} else {
-		s.cluster = fmt.Sprintf("%s, %s, %d of %d voters live",
+		s.cluster = fmt.Sprintf("%s, %s, %d of %d voters up",
 			c.ID, words.Count(len(c.Nodes), "node"), c.Living, c.Voters)
 		if len(s.addresses) > 1 { // only members reach an address that the cluster has assigned
 			s.addresses = slices.DeleteFunc(s.addresses, func(a string) bool { return a == c.Address })
 		}
 		if len(s.addresses) > 0 {
-			s.hints = append(s.hints, "to add a node, use the Setup page of the web console, "+
-				"or run `lunarctl cluster token` here and give "+s.addresses[0]+" as its join address")
+			s.hints = append(s.hints, "to add a node, use the Setup page of the web console, or run `lunarctl "+
+				"cluster token` here and enter "+s.addresses[0]+" as its join address")
 		}
 	}
 	if c.Reason != "" {
@@ -339,7 +341,7 @@ func (m *Machine) collectCluster(ctx context.Context, s *machineStatus) {
 	}
 	volumes, err := m.Client.Volumes(ctx)
 	if err != nil {
-		s.alarm("the volumes are not known: %v", err)
+		s.alarm("the volumes cannot be listed: %v", err)
 	}
 	for i := range volumes {
 		v := &volumes[i]
@@ -371,7 +373,7 @@ func unitProperties(ctx context.Context, unit string) (map[string]string, error)
 func lastLogLine(ctx context.Context, unit string) string {
 	out, err := exec.CommandContext(ctx, "journalctl", "--no-pager", "--output=cat", "--lines=1", "--boot", "_SYSTEMD_UNIT="+unit).Output()
 	if err != nil || len(out) == 0 {
-		return "journalctl -u lunard tells why"
+		return "journalctl -u lunard shows the cause"
 	}
 	return strings.TrimSpace(string(out))
 }

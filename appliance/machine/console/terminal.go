@@ -11,7 +11,7 @@ import (
 )
 
 // ErrNoTerminal means that standard input is not a terminal.
-var ErrNoTerminal = errors.New("standard input is no terminal")
+var ErrNoTerminal = errors.New("standard input is not a terminal")
 
 // terminal is the console's device. It reads single keys or whole lines.
 type terminal struct {

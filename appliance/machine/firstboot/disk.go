@@ -24,7 +24,7 @@ type Disks struct {
 }
 
 // ErrShared means that other machines can write to a disk.
-var ErrShared = errors.New("who can write to it would own this machine")
+var ErrShared = errors.New("anyone who can write to it could take control of this machine")
 
 // Config reads lunar.toml from the labelled disk, mounted read-only. A missing disk is not an
 // error. It returns ErrShared for a LUN of a SAN.
@@ -56,9 +56,10 @@ func (d *Disks) checkLocal(path string) error {
 	way, err := networkTransport(filepath.Join(d.Sys, "dev", "block", fmt.Sprintf("%d:%d", unix.Major(st.Rdev), unix.Minor(st.Rdev))))
 	switch {
 	case err != nil:
-		return fmt.Errorf("it is not known how it is reached: %w", err)
+		return fmt.Errorf("its connection type is unknown: %w", err)
 	case way != "":
-		return fmt.Errorf("it is not read, since it is reached by %s: %w: use a disk of the machine's own, or systemd's credentials", way, ErrShared)
+		return fmt.Errorf("it is ignored because it is connected over %s: %w: use a local disk, or systemd's "+
+			"credentials", way, ErrShared)
 	}
 	return nil
 }
@@ -112,7 +113,8 @@ func readDisk(device, dir string) (values Settings, err error) {
 		}
 	}
 	if err != nil {
-		return nil, fmt.Errorf("it is not of %s, or damaged: %w", strings.Join(diskTypes(), ", "), err)
+		return nil, fmt.Errorf("its file system is damaged, or is not one of %s: %w",
+			strings.Join(diskTypes(), ", "), err)
 	}
 	defer func() { err = errors.Join(err, unix.Unmount(at, unix.MNT_DETACH), os.Remove(at)) }()
 	fd, err := unix.Open(filepath.Join(at, "lunar.toml"), unix.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)

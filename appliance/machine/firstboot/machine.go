@@ -100,7 +100,7 @@ func (m *Machine) Configure() (Report, error) {
 		k = k.withValues(t.values, digest)
 		k.Disk = t.disk
 		if err := m.store(k); err != nil {
-			notes = append(notes, fmt.Sprintf("the settings hold until the next boot only: %v", err))
+			notes = append(notes, fmt.Sprintf("the settings apply only until the next boot: %v", err))
 		}
 	}
 	return m.apply(k, notes)
@@ -143,7 +143,7 @@ func (m *Machine) Set(name, value string) (Report, error) {
 	}
 	delete(k.Problems, name)
 	if err := m.store(k); err != nil {
-		notes = append(notes, fmt.Sprintf("the settings hold until the next boot only: %v", err))
+		notes = append(notes, fmt.Sprintf("the settings apply only until the next boot: %v", err))
 	}
 	return m.apply(k, notes, name)
 }
@@ -163,7 +163,7 @@ func (m *Machine) load() (storedSettings, error) {
 		err = json.Unmarshal(text, &k)
 	}
 	if err != nil {
-		return none, fmt.Errorf("the settings of before are lost: %s: %w", file, err)
+		return none, fmt.Errorf("the previous settings are lost: %s: %w", file, err)
 	}
 	if k.Settings == nil {
 		k.Settings = Settings{}

@@ -38,12 +38,13 @@ func parseNetwork(s string) (links []linkConfig, err error) {
 		}
 	}
 	if len(links) == 0 {
-		return nil, errors.New("it names no network: dhcp, or for one interface 192.0.2.10/24,gateway=192.0.2.1,dns=192.0.2.53")
+		return nil, errors.New(
+			"it specifies no network: use dhcp, or for one interface 192.0.2.10/24,gateway=192.0.2.1,dns=192.0.2.53")
 	}
 	for i := range links {
 		for j := range i {
 			if links[i].Name == links[j].Name && links[i].MAC == links[j].MAC {
-				return nil, errors.New("it has two parts for the same interface: give interface= or mac= in each")
+				return nil, errors.New("it has two entries for the same interface: specify interface= or mac= in each")
 			}
 		}
 	}
@@ -77,14 +78,14 @@ func (l *linkConfig) parseWord(word string) (err error) {
 		return l.addAddress(word)
 	case key == "interface":
 		if !interfaceForm.MatchString(value) {
-			return fmt.Errorf("interface=%s is no interface's name", value)
+			return fmt.Errorf("interface=%s is not a valid interface name", value)
 		}
 		l.Name = value
 		return nil
 	case key == "mac":
 		mac, err := net.ParseMAC(value)
 		if err != nil {
-			return fmt.Errorf("mac=%s is no Ethernet address", value)
+			return fmt.Errorf("mac=%s is not a valid Ethernet address", value)
 		}
 		l.MAC = mac.String()
 		return nil
@@ -94,17 +95,18 @@ func (l *linkConfig) parseWord(word string) (err error) {
 		return appendAddress(&l.DNS, word, value)
 	case key == "mtu":
 		if l.MTU, err = strconv.Atoi(value); err != nil || l.MTU < 576 || l.MTU > 65535 {
-			return fmt.Errorf("mtu=%s is not from 576 to 65535", value)
+			return fmt.Errorf("mtu=%s must be from 576 to 65535", value)
 		}
 		return nil
 	}
-	return fmt.Errorf("%q is not known: dhcp, ADDRESS/LENGTH, interface=, mac=, gateway=, dns=, mtu=", word)
+	return fmt.Errorf("%q is not a known option: use dhcp, ADDRESS/LENGTH, interface=, mac=, gateway=, dns=, mtu=",
+		word)
 }
 
 func (l *linkConfig) addAddress(word string) error {
 	p, err := netip.ParsePrefix(word)
 	if err != nil {
-		return fmt.Errorf("%q is no address with its length, such as 192.0.2.10/24", word)
+		return fmt.Errorf("%q is not an address with a prefix length, such as 192.0.2.10/24", word)
 	}
 	if !p.Addr().IsValid() || p.Addr().IsMulticast() || p.Addr().IsUnspecified() || p.Addr().IsLoopback() {
 		return fmt.Errorf("%s cannot be a machine's address", word)
@@ -116,7 +118,7 @@ func (l *linkConfig) addAddress(word string) error {
 func appendAddress(to *[]string, word, value string) error {
 	a, err := netip.ParseAddr(value)
 	if err != nil {
-		return fmt.Errorf("%s is no address", word)
+		return fmt.Errorf("%s is not a valid address", word)
 	}
 	*to = append(*to, a.String())
 	return nil
@@ -134,7 +136,8 @@ func (m *Machine) bootLinks(text string) (out []netconfig.BootLink, err error) {
 		if l.Name == "" && l.MAC == "" && len(l.Addresses) > 0 {
 			cards := m.Links()
 			if len(cards) != 1 {
-				return nil, fmt.Errorf("there are %d Ethernet interfaces (%s): say which one has %s, by interface= or mac=",
+				return nil, fmt.Errorf(
+					"there are %d Ethernet interfaces (%s): select the interface for %s with interface= or mac=",
 					len(cards), strings.Join(cards, ", "), l.Addresses[0])
 			}
 			l.Name = cards[0]

@@ -53,7 +53,7 @@ func Check(name, value string) error {
 	check, known := validators()[name]
 	switch {
 	case !known:
-		return fmt.Errorf("there is no such setting: there are %s", strings.Join(Names(), ", "))
+		return fmt.Errorf("there is no such setting: valid settings are %s", strings.Join(Names(), ", "))
 	case len(value) > maxValue:
 		return fmt.Errorf("it has more than %d bytes", maxValue)
 	case value == "":
@@ -68,7 +68,7 @@ var nameForm = regexp.MustCompile(`^[A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?$
 
 func checkName(s string) error {
 	if !nameForm.MatchString(s) {
-		return fmt.Errorf("%q is no host name: letters, digits and hyphens, 63 at most", s)
+		return fmt.Errorf("%q is not a valid host name: use at most 63 letters, digits and hyphens", s)
 	}
 	return nil
 }
@@ -105,7 +105,7 @@ func checkPortals(s string) error {
 
 func checkToken(s string) error {
 	if strings.ContainsAny(s, " \n\t") {
-		return errors.New("it has spaces: it is one word, as `lunarctl cluster token` prints it")
+		return errors.New("it contains spaces: it must be one word, as `lunarctl cluster token` prints it")
 	}
 	return nil
 }
@@ -135,10 +135,11 @@ func checkKeys(s string) error {
 		}
 		known := slices.ContainsFunc([]string{"ssh-", "ecdsa-", "sk-"}, func(p string) bool { return strings.HasPrefix(words[0], p) })
 		if !known || len(words) < 2 {
-			return fmt.Errorf("%.40q is no public key: it begins as in id_ed25519.pub, with ssh-ed25519 and a long word", line)
+			return fmt.Errorf("%.40q is not a valid public key: expected a line as in id_ed25519.pub, with "+
+				"ssh-ed25519 and the key data", line)
 		}
 		if key, err := base64.StdEncoding.DecodeString(words[1]); err != nil || !wholeKey(key, words[0]) {
-			return fmt.Errorf("the key that begins with %.40q is cut or damaged", line)
+			return fmt.Errorf("the key that begins with %.40q is truncated or damaged", line)
 		}
 	}
 	return nil

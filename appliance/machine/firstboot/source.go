@@ -164,7 +164,7 @@ func parseFile(text []byte) (Settings, error) {
 	for name, value := range raw {
 		text, ok := value.(string)
 		if !ok {
-			err = errors.Join(err, fmt.Errorf("lunar.toml: %s is no string: write %s = \"…\"", name, name))
+			err = errors.Join(err, fmt.Errorf("lunar.toml: %s is not a string: write %s = \"…\"", name, name))
 			continue
 		}
 		values[name] = text

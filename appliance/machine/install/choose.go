@@ -65,7 +65,7 @@ func chooseUnattended(disks []disk, setting string, minSize int64) (disk, error)
 		return chooseOnlyEmpty(disks, minSize)
 	}
 	if slices.ContainsFunc(disks, func(d disk) bool { return d.Name == strings.TrimPrefix(setting, "/dev/") }) {
-		return disk{}, fmt.Errorf("the name %s can change at each boot: give the disk's serial number", setting)
+		return disk{}, fmt.Errorf("the name %s can change at each boot: use the disk's serial number", setting)
 	}
 	matches := slices.DeleteFunc(slices.Clone(disks), func(d disk) bool { return !d.matches(setting) })
 	if len(matches) == 0 {

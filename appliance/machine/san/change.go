@@ -209,7 +209,7 @@ func (m *Machine) checkSpare(ctx context.Context, c Connection, dropped []sessio
 		})
 	})
 	if use := m.firstUse(last, volumes); use != "" {
-		return api.Errorf(api.Busy, "the change would end the last working path to %s", use).
+		return api.Errorf(api.Busy, "the change would remove the last working path to %s", use).
 			WithHint("add the new portals first, and remove the old portals in a second step")
 	}
 	return nil

@@ -74,7 +74,7 @@ func isSeparator(r rune) bool { return unicode.IsSpace(r) || r == ',' || r == '\
 
 func checkName(name string) error {
 	if name == bootName {
-		return api.Errorf(api.Invalid, "the connection %s stands for the appliance's setting san", bootName).
+		return api.Errorf(api.Invalid, "the connection %s is reserved for the appliance's setting san", bootName).
 			WithHint("change that setting on the machine's screen, or choose another name")
 	}
 	if !nameForm.MatchString(name) {

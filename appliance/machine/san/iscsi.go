@@ -102,7 +102,7 @@ var ownSettings = regexp.MustCompile(`(?m)^node\.(startup|conn\[0\]\.startup|ses
 func (d iscsiDriver) completeRecord(iface string, c api.SANCredentials) error {
 	records := d.files("nodes/*/*/" + iface)
 	if len(records) == 0 {
-		return fmt.Errorf("open-iscsi keeps its records in none of %v", iscsiDatabases)
+		return fmt.Errorf("open-iscsi's records were not found in any of %v", iscsiDatabases)
 	}
 	text, err := os.ReadFile(records[0])
 	if err != nil {

@@ -110,7 +110,7 @@ func (p *loginProbe) answerChallenge() error {
 	}
 	if p.keys["CHAP_N"] != p.chap.MutualUser ||
 		!bytes.Equal(decodeBinary(p.keys["CHAP_R"]), chapResponse(ownID, p.chap.MutualSecret, ownChallenge)) {
-		return fmt.Errorf("the array has another mutual %s user or secret", p.chapKind())
+		return fmt.Errorf("the array has a different mutual %s user or secret", p.chapKind())
 	}
 	return nil
 }

@@ -95,7 +95,7 @@ func (d nvmeDriver) discover(ctx context.Context, c Connection, portal string) (
 	log, err := runNVMe(ctx, "discover", address, "--output-format=json")
 	if err != nil {
 		return discoveredTarget{},
-			fmt.Errorf("the portal is no NVMe discovery service, which many arrays have on port 8009: %w", err)
+			fmt.Errorf("the portal is not an NVMe discovery service, which many arrays have on port 8009: %w", err)
 	}
 	o, err := parseDiscoveryLog(log, portal, address, c.Target)
 	if err == nil && len(o.endpoints) == 0 {

@@ -33,7 +33,7 @@ func (m *Machine) serveConnect(ctx context.Context, r Change) (none struct{}, er
 		return none, err
 	}
 	if r.Connection.Protocol == api.SANISCSI && len(r.Connection.Portals) > 1 && !multipathRuns(ctx) {
-		return none, api.Errorf(api.Unavailable, "several portals need multipathd, which does not run").
+		return none, api.Errorf(api.Unavailable, "several portals need multipathd, which is not running").
 			WithHint("install the package multipath-tools")
 	}
 	return none, m.locked(ctx, func() error {
@@ -55,7 +55,7 @@ func (m *Machine) startService(ctx context.Context) error {
 		return nil
 	}
 	if _, err := run(ctx, "systemctl", "--no-block", "start", "lunar-san-host.service"); err != nil {
-		return fmt.Errorf("the connection works, but would not return after a reboot: %w", err)
+		return fmt.Errorf("the connection works, but would not be restored after a reboot: %w", err)
 	}
 	return nil
 }

@@ -37,11 +37,11 @@ func mountNFS(ctx context.Context, s Share, at string) error {
 	case strings.Contains(message, "No such device"):
 		return missingModule("nfs")
 	case strings.Contains(message, "not supported"):
-		return api.Errorf(api.Refused, "NFS server %s does not export %s by NFS 4", s.Host, s.Path).
+		return api.Errorf(api.Refused, "NFS server %s does not export %s over NFS 4", s.Host, s.Path).
 			WithHint("enable NFS 4 on the server, or use SMB; Lunar cannot lock its backups on NFS 3")
 	case strings.Contains(message, "No such file or directory"), strings.Contains(message, "access denied"):
 		// NFS 4 hides a forbidden export.
-		return api.Errorf(api.Refused, "NFS server %s does not export %s to this node by NFS 4", s.Host, s.Path).
+		return api.Errorf(api.Refused, "NFS server %s does not export %s to this node over NFS 4", s.Host, s.Path).
 			WithHint("check the path, and that the export allows the address of every node")
 	}
 	return api.Errorf(api.Unavailable, "cannot mount %s:%s: %v: %.500s", s.Host, s.Path, err, message)

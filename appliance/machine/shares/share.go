@@ -38,7 +38,7 @@ func CheckText(what, value string) error {
 	case value == "":
 		return api.Errorf(api.Invalid, "the %s is missing", what)
 	case len(value) > MaxValue:
-		return api.Errorf(api.Invalid, "the %s has at most %d bytes", what, MaxValue)
+		return api.Errorf(api.Invalid, "the %s can have at most %d bytes", what, MaxValue)
 	case !utf8.ValidString(value) || strings.ContainsFunc(value, unicode.IsControl):
 		return api.Errorf(api.Invalid, "the %s contains a control character or invalid UTF-8", what)
 	}

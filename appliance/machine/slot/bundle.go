@@ -39,7 +39,7 @@ const (
 const keyFiles = DefaultKey + ", or else " + ImageKey
 
 // ErrBundle means that a file is not a bundle, is damaged, or lacks a trusted signature.
-var ErrBundle = errors.New("not a good update")
+var ErrBundle = errors.New("not a valid update")
 
 // Manifest describes a bundle.
 type Manifest struct {
@@ -57,15 +57,15 @@ func (m *Manifest) Validate() error {
 	sum, err := hex.DecodeString(m.SHA256)
 	switch {
 	case m.Format != bundleFormat:
-		return fmt.Errorf("%w: it is of format %q, this node reads %s", ErrBundle, m.Format, bundleFormat)
+		return fmt.Errorf("%w: it has format %q, but this node supports %s", ErrBundle, m.Format, bundleFormat)
 	case !versionForm.MatchString(m.Version):
-		return fmt.Errorf("%w: its version %q is not one", ErrBundle, m.Version)
+		return fmt.Errorf("%w: its version %q is invalid", ErrBundle, m.Version)
 	case m.Architecture != runtime.GOARCH:
 		return fmt.Errorf("%w: it is for %s, this machine is %s", ErrBundle, m.Architecture, runtime.GOARCH)
 	case m.Size <= 0 || m.Size > maxImage || m.Size%sectorSize != 0:
 		return fmt.Errorf("%w: its image has %d bytes", ErrBundle, m.Size)
 	case err != nil || len(sum) != sha256.Size:
-		return fmt.Errorf("%w: its checksum is not one of SHA-256", ErrBundle)
+		return fmt.Errorf("%w: its checksum is not a valid SHA-256 checksum", ErrBundle)
 	}
 	return nil
 }
@@ -91,16 +91,17 @@ func openBundle(r io.Reader, key ed25519.PublicKey) (*bundleReader, error) {
 		}
 	}
 	if err != nil {
-		return nil, fmt.Errorf("%w: it ends early: %w", ErrBundle, err)
+		return nil, fmt.Errorf("%w: it is truncated: %w", ErrBundle, err)
 	}
 	switch {
 	case key != nil && signature == nil:
-		return nil, fmt.Errorf("%w: it is not signed, and this node takes signed ones only (%s)", ErrBundle, keyFiles)
+		return nil, fmt.Errorf("%w: it is not signed, and this node accepts only signed updates (%s)",
+			ErrBundle, keyFiles)
 	case key != nil && !ed25519.Verify(key, manifest, signature):
-		return nil, fmt.Errorf("%w: its signature is not of the key that this node trusts (%s): "+
-			"it was signed with another key, or changed afterwards", ErrBundle, keyFiles)
+		return nil, fmt.Errorf("%w: its signature does not match the key that this node trusts (%s): it was "+
+			"signed with another key, or changed afterwards", ErrBundle, keyFiles)
 	case head.Name != imageName:
-		return nil, fmt.Errorf("%w: %q comes where %s belongs", ErrBundle, head.Name, imageName)
+		return nil, fmt.Errorf("%w: found %q where %s was expected", ErrBundle, head.Name, imageName)
 	}
 	b := &bundleReader{}
 	strict := json.NewDecoder(bytes.NewReader(manifest))
@@ -123,7 +124,7 @@ func openBundle(r io.Reader, key ed25519.PublicKey) (*bundleReader, error) {
 func readMember(archive *tar.Reader, name string) ([]byte, error) {
 	head, err := archive.Next()
 	if err != nil {
-		return nil, fmt.Errorf("%w: it is no tar archive: %w", ErrBundle, err)
+		return nil, fmt.Errorf("%w: it is not a tar archive: %w", ErrBundle, err)
 	}
 	if head.Name != name || head.Size > maxManifest {
 		return nil, fmt.Errorf("%w: it begins with %.100q (%d bytes) and not with %s", ErrBundle, head.Name, head.Size, name)
@@ -158,7 +159,7 @@ func (c *verifyingReader) Read(p []byte) (int, error) {
 	case c.read < c.m.Size:
 		return n, fmt.Errorf("%w: its image ends after %d of %d bytes", ErrBundle, c.read, c.m.Size)
 	case hex.EncodeToString(c.sum.Sum(nil)) != c.m.SHA256:
-		return n, fmt.Errorf("%w: its image is not the one of the manifest (SHA-256)", ErrBundle)
+		return n, fmt.Errorf("%w: its image does not match the checksum in the manifest (SHA-256)", ErrBundle)
 	}
 	return n, io.EOF
 }

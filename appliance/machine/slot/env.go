@@ -79,7 +79,8 @@ func (e *grubEnv) block() ([]byte, error) {
 		b.WriteString(name + "=" + escape.Replace(e.values[i]) + "\n")
 	}
 	if b.Len() > sectorSize {
-		return nil, fmt.Errorf("the loader's variables take %d bytes, %d is the most: shorten lunar_append", b.Len(), sectorSize)
+		return nil, fmt.Errorf("the loader's variables take %d bytes, but the limit is %d: shorten lunar_append",
+			b.Len(), sectorSize)
 	}
 	return append(b.Bytes(), bytes.Repeat([]byte("#"), blockSize-b.Len())...), nil
 }

@@ -28,7 +28,7 @@ func publicKey(file string) (ed25519.PublicKey, error) {
 	if key, ok := parsed.(ed25519.PublicKey); ok && err == nil {
 		return key, nil
 	}
-	return nil, fmt.Errorf("%s is no ed25519 public key: make one with openssl pkey -pubout (%w)", file, err)
+	return nil, fmt.Errorf("%s is not an ed25519 public key: create one with openssl pkey -pubout (%w)", file, err)
 }
 
 // SecretKey reads a secret key as `openssl genpkey -algorithm ed25519` writes it.
@@ -41,7 +41,8 @@ func SecretKey(file string) (ed25519.PrivateKey, error) {
 	if key, ok := parsed.(ed25519.PrivateKey); ok && err == nil {
 		return key, nil
 	}
-	return nil, fmt.Errorf("%s is no ed25519 secret key: make one with openssl genpkey -algorithm ed25519 (%w)", file, err)
+	return nil, fmt.Errorf("%s is not an ed25519 private key: create one with openssl genpkey -algorithm ed25519 (%w)",
+		file, err)
 }
 
 func readPEM(file string) ([]byte, error) {

@@ -66,18 +66,22 @@ func describe(e *grubEnv, booted string) string {
 	try, failed := e.get(varTry), e.get(varFailed)
 	switch {
 	case try == booted:
-		return fmt.Sprintf("slot %s, %s, is on trial: it becomes the default when lunard serves its volumes, else slot %s comes back",
+		return fmt.Sprintf("slot %s, %s, is on trial: it becomes the default when lunard serves its volumes; "+
+			"otherwise the node rolls back to slot %s",
 			booted, e.version(booted), e.get(varDefault))
 	case try != "" && e.triesLeft() > 0:
 		return fmt.Sprintf("the next boot tries slot %s, %s", try, e.version(try))
 	case failed != "" && failed != booted:
-		return fmt.Sprintf("slot %s, %s, did not become ready and was given up; slot %s runs", failed, e.version(failed), booted)
+		return fmt.Sprintf("slot %s, %s, did not become ready and was rolled back; slot %s is running",
+			failed, e.version(failed), booted)
 	case e.get(varDefault) != booted:
-		return fmt.Sprintf("slot %s runs, by choice at the loader; the default is %s", booted, e.get(varDefault))
+		return fmt.Sprintf("slot %s is running, as selected in the boot loader; the default is %s",
+			booted, e.get(varDefault))
 	case e.version(other) == "":
-		return fmt.Sprintf("slot %s runs; slot %s holds nothing to go back to", booted, other)
+		return fmt.Sprintf("slot %s is running; slot %s has no version to roll back to", booted, other)
 	}
-	return fmt.Sprintf("slot %s runs; `lunarctl system rollback` goes back to %s, in slot %s", booted, e.version(other), other)
+	return fmt.Sprintf("slot %s is running; `lunarctl system rollback` returns to %s, in slot %s",
+		booted, e.version(other), other)
 }
 
 // Rollback puts the other slot on trial for the next boot. A slot that has failed needs force.
@@ -94,7 +98,7 @@ func (s *System) Rollback(force bool) (Status, error) {
 	other := otherThan(booted)
 	switch {
 	case e.version(other) == "":
-		return Status{}, fmt.Errorf("%w: slot %s holds no whole image", ErrNothing, other)
+		return Status{}, fmt.Errorf("%w: slot %s holds no complete image", ErrNothing, other)
 	case e.get(varFailed) == other && !force:
 		return Status{}, fmt.Errorf("slot %s, %s, did not become ready before: --force tries it again", other, e.version(other))
 	}
@@ -116,7 +120,7 @@ func (s *System) confirmedBoot() (booted string, e *grubEnv, err error) {
 		return "", nil, err
 	}
 	if e.get(varTry) == booted {
-		return "", nil, fmt.Errorf("%w, of slot %s: wait until lunard is ready, which ends it", ErrTrial, booted)
+		return "", nil, fmt.Errorf("%w of slot %s: wait until lunard is ready, which ends the trial", ErrTrial, booted)
 	}
 	return booted, e, nil
 }

@@ -37,11 +37,11 @@ const ConfirmTimeout = 10 * time.Minute
 var (
 	ErrNoAppliance = errors.New("this machine was not booted from an appliance image")
 	ErrTrial       = errors.New("this boot is a trial")
-	ErrBusy        = errors.New("another update is under way")
-	ErrNothing     = errors.New("there is nothing to go back to")
-	ErrOlder       = errors.New("the update is older than what runs")
+	ErrBusy        = errors.New("another update is in progress")
+	ErrNothing     = errors.New("there is no version to roll back to")
+	ErrOlder       = errors.New("the update is older than the running version")
 	ErrNoKey       = errors.New("the signature cannot be checked, because there is no trusted key in " + DefaultKey)
-	ErrState       = errors.New("the state partition is damaged, and with it the key by which updates are judged")
+	ErrState       = errors.New("the state partition, which holds the key for verifying updates, is damaged")
 )
 
 // System manages the machine's slots.

@@ -77,7 +77,7 @@ func (s *System) withJob(o UpdateOptions, use func(*updateJob) (Manifest, error)
 	}
 	buf, err := unix.Mmap(-1, 0, chunkSize, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE)
 	if err != nil {
-		return Manifest{}, fmt.Errorf("a buffer for the update: %w", err)
+		return Manifest{}, fmt.Errorf("allocate a buffer for the update: %w", err)
 	}
 	defer func() { _ = unix.Munmap(buf) }()
 	u := updateJob{system: s, env: e, booted: booted, slot: otherThan(booted), target: target, capacity: room, buf: buf, key: key, options: o}
@@ -131,7 +131,8 @@ func (u *updateJob) withBundle(ctx context.Context, from Source, use func(*bundl
 		return err
 	}
 	if b.Size > u.capacity {
-		return fmt.Errorf("%w: its image has %d bytes, slot %s has room for %d", ErrBundle, b.Size, u.slot, u.capacity)
+		return fmt.Errorf("%w: its image has %d bytes, but slot %s holds only %d",
+			ErrBundle, b.Size, u.slot, u.capacity)
 	}
 	if runs := u.env.version(u.booted); !u.options.Older && compareVersions(b.Version, runs) < 0 {
 		return fmt.Errorf("%w: %s after %s", ErrOlder, b.Version, runs)
@@ -191,7 +192,7 @@ func (u *updateJob) verify(ctx context.Context, b *bundleReader) error {
 	}
 	want, err := hex.DecodeString(b.SHA256)
 	if err != nil || !bytes.Equal(sum.Sum(nil), want) {
-		return errors.New("the disk does not hold what was written: replace it")
+		return errors.New("the data read from the disk differs from what was written: replace the disk")
 	}
 	return nil
 }

@@ -58,16 +58,16 @@ func APIError(err error) error {
 	case err == nil:
 		return nil
 	case errors.Is(err, ErrNoAppliance):
-		return api.Errorf(api.Unavailable, "%v", err).WithHint("a package is updated by apt")
+		return api.Errorf(api.Unavailable, "%v", err).WithHint("update a package installation with apt")
 	case errors.Is(err, ErrBundle):
-		return api.Errorf(api.Invalid, "%v", err).WithHint("the slot that runs is as it was")
+		return api.Errorf(api.Invalid, "%v", err).WithHint("the running slot is unchanged")
 	case errors.Is(err, ErrNoKey):
 		return api.Errorf(api.Refused, "%v", err).
 			WithHint("install the publisher's public key there, " +
 				"or run `lunarctl update start FILE --allow-unsigned` as root")
 	case errors.Is(err, ErrOlder):
 		return api.Errorf(api.Refused, "%v", err).
-			WithHint("`lunarctl system rollback` goes back to the version before; --force takes this one")
+			WithHint("`lunarctl system rollback` returns to the previous version; --force installs this update anyway")
 	case errors.Is(err, ErrState):
 		return api.Errorf(api.Unavailable, "%v", err).
 			WithHint("fix it on the machine's console first: key m, then c to check it or x to erase it")

@@ -43,13 +43,14 @@ func (svc *Service) Allow(ctx context.Context, name, initiator string) error {
 // Disallow implements server.Targets. After the last entry is removed, no initiator may log in.
 func (svc *Service) Disallow(ctx context.Context, name, initiator string) error {
 	initiator = strings.ToLower(initiator)
-	return svc.changeAdmission(ctx, name, "target.disallow", initiator+" is off the list", func(t *records.Target) error {
-		if !slices.Contains(t.Allow, initiator) {
-			return api.Errorf(api.NotFound, "%s is not on the list of target %s", initiator, t.Name)
-		}
-		t.RemoveHost(initiator)
-		return NewHostService(svc).checkManualRemoval(ctx, t)
-	})
+	return svc.changeAdmission(ctx, name, "target.disallow", initiator+" was removed from the access list",
+		func(t *records.Target) error {
+			if !slices.Contains(t.Allow, initiator) {
+				return api.Errorf(api.NotFound, "%s is not on the access list of target %s", initiator, t.Name)
+			}
+			t.RemoveHost(initiator)
+			return NewHostService(svc).checkManualRemoval(ctx, t)
+		})
 }
 
 // SetCHAP implements server.Targets.
@@ -97,16 +98,17 @@ func checkCHAP(r api.SetCHAP) error {
 	case r.Remove:
 		return nil
 	case r.User == "" || len(r.User) > maxCHAPLength:
-		return api.Errorf(api.Invalid, "a CHAP user name has 1 to %d bytes", maxCHAPLength)
+		return api.Errorf(api.Invalid, "a CHAP user name must have 1 to %d bytes", maxCHAPLength)
 	case len(r.Secret) < iscsi.MinSecret || len(r.Secret) > maxCHAPLength:
 		return api.Errorf(api.Invalid, "the CHAP secret has %d bytes", len(r.Secret)).
-			WithHint("give one of %d to %d bytes (some initiators take 16 at most)", iscsi.MinSecret, maxCHAPLength)
+			WithHint("use a secret of %d to %d bytes (some initiators accept at most 16)",
+				iscsi.MinSecret, maxCHAPLength)
 	}
 	return nil
 }
 
 var errSameSecrets = api.Errorf(api.Invalid, "the initiator's and the target's secret are the same").
-	WithHint("give two different secrets")
+	WithHint("use two different secrets")
 
 // checkSecretsDiffer refuses the same secret for both directions, as RFC 7143 §9.2.1 requires.
 func (svc *Service) checkSecretsDiffer(t *records.Target) error {

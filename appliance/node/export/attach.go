@@ -108,14 +108,16 @@ func parseHost(r *api.AttachedHost) (records.Host, error) {
 	case err != nil:
 		return h, operation.APIError(err)
 	case len(r.Name) > maxHostName || strings.ContainsFunc(r.Name, unicode.IsControl):
-		return h, api.Errorf(api.Invalid, "a host's name has at most %d bytes and no control characters", maxHostName)
+		return h, api.Errorf(api.Invalid, "a host name can have at most %d bytes and no control characters",
+			maxHostName)
 	case (r.Alias == "") != (len(r.Addresses) == 0) || len(r.Addresses) > maxHostAddresses:
-		return h, api.Errorf(api.Invalid, "give an alias together with 1 to %d addresses, or neither", maxHostAddresses)
+		return h, api.Errorf(api.Invalid, "specify an alias together with 1 to %d addresses, or neither",
+			maxHostAddresses)
 	}
 	for _, text := range r.Addresses {
 		a, err := netip.ParseAddr(text)
 		if err != nil {
-			return h, api.Errorf(api.Invalid, "%.64q is no IP address", text)
+			return h, api.Errorf(api.Invalid, "%.64q is not a valid IP address", text)
 		}
 		h.Addresses = append(h.Addresses, a.Unmap().WithZone(""))
 	}
@@ -136,7 +138,7 @@ func (svc *Service) AttachImage(ctx context.Context, volume, path string, r api.
 	}
 	if added {
 		svc.events.Record(ctx, records.Event{Kind: "image.attach", Volume: volume, Target: t.Name,
-			Text: fmt.Sprintf("image %s/%s is open to %s", volume, path, r.Initiator)})
+			Text: fmt.Sprintf("image %s/%s was attached to %s", volume, path, r.Initiator)})
 	}
 	diskIDStore{svc}.storeAll(ctx, t.LUNs...)
 	svc.syncPeers(ctx, t.Name) // a node that fails only delays one of several paths
@@ -213,7 +215,7 @@ func checkOtherHosts(t *records.Target, image string, r *api.AttachImage) error 
 			return api.Errorf(api.Busy, "image %s is attached to %s", image, other).WithHint("detach that host first")
 		case other == r.Initiator && name != "" && r.Name != "" && name != r.Name:
 			return api.Errorf(api.Busy, "hosts %s and %s both have the initiator name %s", name, r.Name, other).
-				WithHint("give each its own (/etc/iscsi/initiatorname.iscsi on Linux)")
+				WithHint("give each host a unique initiator name (/etc/iscsi/initiatorname.iscsi on Linux)")
 		}
 	}
 	return nil
@@ -261,7 +263,7 @@ func (svc *Service) DetachImage(ctx context.Context, volume, path string, r api.
 	}
 	if removed {
 		svc.events.Record(ctx, records.Event{Kind: "image.detach", Volume: volume, Target: name,
-			Text: fmt.Sprintf("image %s/%s is closed to %s", volume, path, initiator)})
+			Text: fmt.Sprintf("image %s/%s was detached from %s", volume, path, initiator)})
 	}
 	// Also if nothing was removed: an earlier call may have ended before this point.
 	if err := errors.Join(svc.syncTarget(ctx, name), svc.confirmDetach(ctx, name, remaining)); err != nil {

@@ -37,7 +37,8 @@ func (svc *Service) adoptCHAP(t *records.Target, image string, c *api.Attachment
 			t.CHAP.MutualSealed = svc.db.Seal(members.Secret(c.MutualSecret), mutualSealLabel(t.Name, c.MutualUser))
 		}
 	case !svc.hasCHAP(t, c):
-		return api.Errorf(api.Refused, "hosts are attached to image %s with other CHAP credentials, or none", image).
+		return api.Errorf(api.Refused, "hosts are attached to image %s with other CHAP credentials, or without CHAP",
+			image).
 			WithHint("detach them first")
 	}
 	return nil

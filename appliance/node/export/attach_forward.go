@@ -25,7 +25,7 @@ func FindForward(
 		case f.Concerns(v.ID, v.Name()):
 			return nil,
 				api.Errorf(api.Refused, "image %s/%s has moved to volume %s", v.Name(), path, names.NameOf(f.VolumeID)).
-					WithHint("a CSI driver follows it once it is upgraded")
+					WithHint("upgrade the CSI driver so that it finds moved images")
 		}
 	}
 	return nil, operation.APIError(err)

@@ -74,7 +74,8 @@ func (svc *Service) confirmDetach(ctx context.Context, name string, remaining *i
 	}
 	sessions, err := svc.sessionsOn(ctx, older)
 	if s := firstForbidden(sessions, name, remaining); s != nil {
-		return fmt.Errorf("node %s runs an older release, which ends sessions only with the last host", s.Node)
+		return fmt.Errorf("node %s runs an older release, which ends sessions only when the last host is detached",
+			s.Node)
 	}
 	return err
 }
@@ -91,7 +92,8 @@ func (svc *Service) checkIdle(ctx context.Context, name, image string, remaining
 func (svc *Service) sessionsOn(ctx context.Context, nodes []records.Member) (all []api.Session, err error) {
 	for _, reply := range peers.CallAll[[]api.Session](ctx, svc.peers, nodes, syncLimit, http.MethodGet, pathSessions, nil) {
 		if all = append(all, reply.Value...); reply.Err != nil {
-			err = api.Errorf(api.Unavailable, "a node does not list its sessions: %v", reply.Err).WithHint("try again")
+			err = api.Errorf(api.Unavailable, "the sessions of a node cannot be listed: %v", reply.Err).
+				WithHint("try again")
 		}
 	}
 	return all, err

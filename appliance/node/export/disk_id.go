@@ -42,8 +42,8 @@ var (
 func wantedDiskID(r api.Map) (records.DiskID, error) {
 	id := records.DiskID{Serial: r.Serial}
 	if r.Serial != "" && !serialForm.MatchString(r.Serial) {
-		return id, api.Errorf(api.Invalid, "%q is no serial number", r.Serial).
-			WithHint("give 1 to 36 printable ASCII characters, without a space at either end")
+		return id, api.Errorf(api.Invalid, "%q is not a valid serial number", r.Serial).
+			WithHint("use 1 to 36 printable ASCII characters, without a space at either end")
 	}
 	switch r.NAA {
 	case "":
@@ -57,8 +57,8 @@ func wantedDiskID(r api.Map) (records.DiskID, error) {
 		id.NAA = strings.TrimPrefix(id.NAA, "3") // the designator's type, in a WWID
 	}
 	if !naaForm.MatchString(id.NAA) {
-		return id, api.Errorf(api.Invalid, "%q is no NAA name", r.NAA).
-			WithHint("give 32 hex digits that begin with 6, or 16 that begin with 2, 3 or 5")
+		return id, api.Errorf(api.Invalid, "%q is not a valid NAA identifier", r.NAA).
+			WithHint("use 32 hex digits that begin with 6, or 16 that begin with 2, 3 or 5")
 	}
 	return id, nil
 }

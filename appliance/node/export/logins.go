@@ -81,7 +81,7 @@ func (l *loginReporter) refused(r iscsi.RefusedLogin) {
 	who, advice := quotedName(r.Initiator), ""
 	switch r.Status {
 	case pdu.LoginForbidden:
-		advice = fmt.Sprintf("; to let it in: lunarctl target allow %s %s",
+		advice = fmt.Sprintf("; to allow access: lunarctl target allow %s %s",
 			terminal.ShellWord(r.Target), terminal.ShellWord(r.Initiator))
 		if records.IsHostTarget(r.Target) {
 			advice = "; to let it in, add the initiator to the host or host group of this target"
@@ -117,11 +117,11 @@ func authAdvice(r *iscsi.RefusedLogin) string {
 	case isAttached(r.Target):
 		return "; the plugin that has attached the image sets its CHAP: give all hosts the same secret or key there"
 	case says("AuthMethod None is required"):
-		return "; the host insists on CHAP, and the target has none: turn it off on the host, or: " + set
+		return "; the host requires CHAP, but the target does not use it: turn it off on the host, or: " + set
 	case says("mutual CHAP asked for"):
 		return "; turn mutual CHAP off on the host, or: " + set + " --mutual"
 	case says("no algorithm in common"):
-		return "; let the host offer MD5, SHA-256 or SHA3-256"
+		return "; configure the host to offer MD5, SHA-256 or SHA3-256"
 	case says("CHAP is required"), says("wrong user or secret"):
 		return "; the host needs the user and the secret that `" + set + "` has set"
 	}
@@ -165,8 +165,8 @@ func (l *loginReporter) replaced(r iscsi.ReplacedSession) {
 		from = host(r.Old)
 	}
 	l.record(records.Event{Kind: "login.twins", Target: r.Target, Text: fmt.Sprintf(
-		"two hosts log in to target %s as %s, from %s, and throw each other out: "+
-			"give each a name of its own (/etc/iscsi/initiatorname.iscsi on Linux) and restart its initiator",
+		"two hosts log in to target %s as %s, from %s, and disconnect each other: give each host a unique "+
+			"initiator name (/etc/iscsi/initiatorname.iscsi on Linux) and restart its initiator",
 		r.Target, quotedName(r.Initiator), from)})
 }
 

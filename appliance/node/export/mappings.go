@@ -110,10 +110,11 @@ func (tbl *Table) CheckNoInitiators(v *volumes.Volume) error {
 	}
 	for _, s := range tbl.front.Sessions() {
 		if exported[s.Target] {
-			return api.Errorf(api.Refused, "%s is logged in to target %s on this node from %s, and its LUNs on volume %s would go",
+			return api.Errorf(api.Refused,
+				"%s is logged in to target %s on this node from %s, and its LUNs on volume %s would become unavailable",
 				s.Initiator, s.Target, s.Remote, v.Name()).
-				WithHint("log it out, or give --force: I/O by this node fails then, " +
-					"and goes on by other nodes where the initiator has a path to them")
+				WithHint("log it out, or use --force: I/O through this node will fail, and continue through any " +
+					"other nodes to which the initiator has a path")
 		}
 	}
 	return nil

@@ -60,7 +60,7 @@ func keyOf(p records.ImagePlace) unitKey { return unitKey{p.VolumeID, p.Path} }
 func (mi *movingImage) withVolume(id string, fn func(*volume.Volume) error) error {
 	v := mi.tbl.volumes.ByID(id)
 	if v == nil {
-		return api.Errorf(api.Unavailable, "node %s does not know a volume of the move", mi.node)
+		return api.Errorf(api.Unavailable, "the source or destination volume is unknown to node %s", mi.node)
 	}
 	att, release := v.TryBorrow()
 	defer release()
@@ -79,7 +79,8 @@ func (mi *movingImage) checkOpens(opens int) error {
 		return api.Errorf(api.Unavailable, "the image was mapped or unmapped on node %s meanwhile", mi.node)
 	case opens > mi.opens:
 		return api.Errorf(api.Refused, "a program or an import has the image open on node %s", mi.node).
-			WithHint("close it in /ClusterStorage there; only a LUN can follow its image")
+			WithHint("close it in /ClusterStorage on that node; an image in use can be moved only if it is " +
+				"accessed as a LUN")
 	}
 	return nil
 }
@@ -110,7 +111,8 @@ func (mi *movingImage) Prepare(ctx context.Context, arrival uint64) error {
 			return err
 		}
 		if uint64(im.ID()) != arrival || im.Size() != mi.source.Size() {
-			return errors.Join(fmt.Errorf("image %s is not the move's copy", im.Path()), closeImage(ctx, im))
+			return errors.Join(fmt.Errorf("image %s is not the copy created by the move",
+				im.Path()), closeImage(ctx, im))
 		}
 		mi.spare = im
 		return nil

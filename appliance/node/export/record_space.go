@@ -116,7 +116,7 @@ func (s *reservationStore) admit(naa string, record []byte, kind changeKind) err
 		return nil
 	}
 	s.space.refusals.Add(1)
-	return fmt.Errorf("reservations of %s: no room for a record of %d bytes: %w", naa, len(record), refusal)
+	return fmt.Errorf("reservations of %s: no space for a record of %d bytes: %w", naa, len(record), refusal)
 }
 
 // RefusedReservations counts the changes of reservations for which there was no room.

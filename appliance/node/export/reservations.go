@@ -139,7 +139,7 @@ func (s *reservationStore) startSave(job *saveRequest) error {
 	case s.closed:
 		return errStopping
 	case s.saves >= maxPendingSaves:
-		return fmt.Errorf("%d saves wait already: %w", maxPendingSaves, syscall.EAGAIN)
+		return fmt.Errorf("%d saves are already queued: %w", maxPendingSaves, syscall.EAGAIN)
 	}
 	s.saves++
 	s.workers.Go(func() {

@@ -52,7 +52,7 @@ func (s *reservationStore) queueReset(job resetRequest) error {
 	case s.resets <- job:
 		return nil
 	default:
-		return fmt.Errorf("%d resets wait already", maxQueuedResets)
+		return fmt.Errorf("%d resets are already queued", maxQueuedResets)
 	}
 }
 

@@ -132,13 +132,15 @@ func (svc *Service) CreateTarget(ctx context.Context, name string) (api.Target, 
 		return api.Target{}, operation.APIError(err)
 	}
 	if strings.HasPrefix(name, temporaryPrefix) {
-		return api.Target{}, api.Errorf(api.Invalid, "names that begin with %s are kept for backups", temporaryPrefix)
+		return api.Target{}, api.Errorf(api.Invalid, "names that begin with %s are reserved for backups",
+			temporaryPrefix)
 	}
 	if records.IsHostTarget(name) {
 		return api.Target{}, api.Errorf(api.Invalid, "names such as %s are reserved for hosts and host groups", name)
 	}
 	if isAttached(name) {
-		return api.Target{}, api.Errorf(api.Invalid, "names that begin with %s are kept for attached images", attachedPrefix)
+		return api.Target{}, api.Errorf(api.Invalid, "names that begin with %s are reserved for attached images",
+			attachedPrefix)
 	}
 	end, err := svc.changes.Acquire(ctx)
 	if err != nil {
@@ -150,7 +152,7 @@ func (svc *Service) CreateTarget(ctx context.Context, name string) (api.Target, 
 	}
 	record, err := svc.db.CreateTarget(ctx, name)
 	if errors.Is(err, store.ErrExists) {
-		return api.Target{}, api.Errorf(api.Exists, "there is a target %s already", name)
+		return api.Target{}, api.Errorf(api.Exists, "target %s already exists", name)
 	}
 	if err != nil {
 		return api.Target{}, operation.APIError(err)
@@ -159,7 +161,8 @@ func (svc *Service) CreateTarget(ctx context.Context, name string) (api.Target, 
 	if err != nil {
 		return api.Target{}, operation.APIError(errors.Join(err, svc.db.DeleteTarget(context.WithoutCancel(ctx), name)))
 	}
-	svc.events.Record(ctx, records.Event{Kind: "target.create", Target: name, Text: fmt.Sprintf("target %s was made", name)})
+	svc.events.Record(ctx, records.Event{Kind: "target.create", Target: name, Text: fmt.Sprintf("target %s was created",
+		name)})
 	svc.table.mu.RLock()
 	defer svc.table.mu.RUnlock()
 	return describeTarget(t, svc.volumes.Names()), nil
@@ -167,7 +170,8 @@ func (svc *Service) CreateTarget(ctx context.Context, name string) (api.Target, 
 
 func (svc *Service) checkRoomForTarget() error {
 	if svc.table.TargetCount()-svc.attachedCount() >= maxTargets {
-		return api.Errorf(api.Full, "a node has %d targets at most", maxTargets).WithHint("map several LUNs in one target")
+		return api.Errorf(api.Full, "a node can have at most %d targets", maxTargets).
+			WithHint("map several LUNs in one target")
 	}
 	return nil
 }
@@ -210,7 +214,7 @@ func (svc *Service) checkUnused(ctx context.Context, t *exportedTarget) error {
 	}
 	if len(t.luns) > 0 {
 		return api.Errorf(api.Refused, "target %s has %s mapped", t.name, words.Count(len(t.luns), "LUN")).
-			WithHint("unmap them, or give --force; the images stay")
+			WithHint("unmap them, or use --force; the images are kept")
 	}
 	return nil
 }
@@ -227,7 +231,7 @@ func (svc *Service) checkLoggedOutHere(target string) error {
 	for _, s := range svc.front.Sessions() {
 		if s.Target == target {
 			return api.Errorf(api.Refused, "%s is logged in to target %s from %s", s.Initiator, target, s.Remote).
-				WithHint("log it out, or give --force: its I/O fails then")
+				WithHint("log it out, or use --force: its I/O will fail")
 		}
 	}
 	return nil
@@ -299,13 +303,13 @@ func mapRefusal(err error, target, image string, number int) error {
 		return api.Errorf(api.Busy, "the identity of %s cannot change: %v", image, id).
 			WithHint(unmapHint, id.Target, id.LUN.Number)
 	case id != nil:
-		return api.Errorf(api.Exists, "hosts would take %s for another disk: %v", image, id).
-			WithHint("unmap that one, or give this one an identity of its own: --naa %s", api.NewNAA)
+		return api.Errorf(api.Exists, "hosts would mistake %s for another disk: %v", image, id).
+			WithHint("unmap the other disk, or give this image a unique identity: --naa %s", api.NewNAA)
 	case errors.Is(err, store.ErrExists):
 		return api.Errorf(api.Exists, "LUN %d of %s already exists, with another image", number, target).
 			WithHint("without --lun it gets the lowest free number")
 	case errors.Is(err, store.ErrFull) && number >= records.MaxLUNs:
-		return api.Errorf(api.Full, "LUN numbers go from 0 to %d", records.MaxLUNs-1)
+		return api.Errorf(api.Full, "LUN numbers range from 0 to %d", records.MaxLUNs-1)
 	}
 	return operation.APIError(err)
 }

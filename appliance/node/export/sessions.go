@@ -114,12 +114,13 @@ func (sl *SessionList) checkNoneElsewhere(ctx context.Context, target string) er
 	for i := range all.Sessions {
 		if s := &all.Sessions[i]; s.Target == target && s.Node != sl.name {
 			return api.Errorf(api.Refused, "%s is logged in to target %s from %s, on node %s", s.Initiator, target, s.Remote, s.Node).
-				WithHint("log it out, or give --force: its I/O fails then")
+				WithHint("log it out, or use --force: its I/O will fail")
 		}
 	}
 	if len(all.Silent) > 0 {
-		return api.Errorf(api.Refused, "node %s does not say whether initiators are logged in to target %s there", all.Silent[0], target).
-			WithHint("see `lunarctl cluster status`, or give --force: their I/O fails then")
+		return api.Errorf(api.Refused, "node %s did not report whether initiators are logged in to target %s there",
+			all.Silent[0], target).
+			WithHint("see `lunarctl cluster status`, or use --force: their I/O will fail")
 	}
 	return nil
 }
@@ -130,7 +131,8 @@ func (sl *SessionList) checkNoneElsewhere(ctx context.Context, target string) er
 func (sl *SessionList) CheckNone(what string) error {
 	for _, s := range sl.front.Sessions() {
 		if s.Target != "" {
-			return api.Errorf(api.Busy, "%s takes this node's LUNs off line for a moment, and %s is logged in to target %s from %s",
+			return api.Errorf(api.Busy,
+				"%s briefly takes this node's LUNs offline, and %s is logged in to target %s from %s",
 				what, s.Initiator, s.Target, s.Remote).
 				WithHint("log the initiators of this node out first; `lunarctl session list` shows them")
 		}

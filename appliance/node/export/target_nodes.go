@@ -20,11 +20,11 @@ func (svc *Service) SetTargetNodes(ctx context.Context, name string, r api.Targe
 	what := "it is offered on " + strings.Join(named, ", ")
 	switch unknown := without(named, members); {
 	case r.Count < 0 || r.Count > 0 && len(named) > 0:
-		return api.Errorf(api.Invalid, "give either the names of nodes or a positive number of nodes")
+		return api.Errorf(api.Invalid, "specify either node names or a positive number of nodes")
 	case r.Count == 0 && len(named) == 0:
 		what = "it is offered on all nodes"
 	case len(members) == 0:
-		return api.Errorf(api.Refused, "this node is in no cluster, so there are no nodes to choose from")
+		return api.Errorf(api.Refused, "this node is not in a cluster, so there are no nodes to choose from")
 	case len(unknown) > 0:
 		return api.Errorf(api.NotFound, "there is no node %.64q that serves hosts", unknown[0]).
 			WithHint("choose from %s", strings.Join(members, ", "))

@@ -58,7 +58,7 @@ func (tbl *Table) acquireUnit(ctx context.Context, l records.LUN) (*Unit, error)
 	}
 	v := tbl.volumes.ByID(l.VolumeID)
 	if v == nil {
-		return nil, api.Errorf(api.NotFound, "its volume is gone")
+		return nil, api.Errorf(api.NotFound, "its volume no longer exists")
 	}
 	att, release := v.Borrow()
 	if att == nil {
@@ -98,7 +98,8 @@ func (tbl *Table) OpenUnit(ctx context.Context, att *volumes.Attachment, l recor
 		return nil, err
 	}
 	if image.Size() < layout.Sector {
-		return nil, errors.Join(api.Errorf(api.Refused, "image %s has no sector yet: give it a size first", l.Path), image.Close(ctx))
+		return nil, errors.Join(api.Errorf(api.Refused, "image %s is smaller than one sector: resize it first",
+			l.Path), image.Close(ctx))
 	}
 	o := tbl.unitOptions(l, naa)
 	o.PhysicalBlock = physicalBlock(att.Device)

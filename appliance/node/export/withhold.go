@@ -74,7 +74,7 @@ func (svc *Service) Withhold(
 	}
 	order.End = true
 	if late := svc.withholdEverywhere(context.WithoutCancel(ctx), order); late != nil {
-		warnings = append(warnings, fmt.Sprintf("some paths to the image come back later: %v", late))
+		warnings = append(warnings, fmt.Sprintf("some paths to the image will be restored later: %v", late))
 	}
 	return warnings, err
 }
@@ -86,7 +86,7 @@ func (svc *Service) withholdEverywhere(ctx context.Context, order withholdOrder)
 	present := svc.peers.Present()
 	for _, r := range peers.CallAll[struct{}](ctx, svc.peers, present, syncLimit, http.MethodPost, pathWithhold, order) {
 		if r.Err != nil && err == nil {
-			err = api.Errorf(api.Unavailable, "node %s does not confirm what it does with the image's LUNs: %v",
+			err = api.Errorf(api.Unavailable, "node %s did not confirm the state of the image's LUNs: %v",
 				r.Peer.Name, r.Err).WithHint("see `lunarctl cluster status`, and try again")
 		}
 	}

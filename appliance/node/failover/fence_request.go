@@ -76,12 +76,12 @@ func (pt *Participant) fenceOnRequest(ctx context.Context, o FenceRequest) (fenc
 		}
 	}
 	if att.Fencer.Alone() && !pt.v.Shared.Load() {
-		return fence.Proof{Method: "none needed", Detail: "no other node was ever given the volume"}, nil
+		return fence.Proof{Method: "none needed", Detail: "the volume was never shared with another node"}, nil
 	}
 	m := pt.mgr.membership.Current()
 	if att.Fencer.Method() == string(fence.Lease) { // the other methods are quick, and an agent is to be called
 		if standing, err := m.Elections.Standing(ctx, o.Node, o.Incarnation, pt.v.ID); err == nil && standing.Recorded != "" {
-			return fence.Proof{Method: fence.Lease, Detail: "the node was fenced before"}, nil
+			return fence.Proof{Method: fence.Lease, Detail: "the node was already fenced"}, nil
 		}
 	}
 	proof, err := att.Fencer.Fence(ctx, o.victim(m.TTL))

@@ -122,7 +122,7 @@ func (pt *Participant) followRemote(ctx context.Context, att *volumes.Attachment
 	}
 	address, ok := pt.mgr.membership.AddressOf(c.Node)
 	if !ok {
-		return fmt.Errorf("volume %s: its coordinator %s is no member that is known here", pt.v.Name(), c.Node)
+		return fmt.Errorf("volume %s: its coordinator %s is not a member known to this node", pt.v.Name(), c.Node)
 	}
 	limited, cancel := pt.termContext(ctx, c)
 	defer cancel()

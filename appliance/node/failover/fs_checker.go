@@ -54,11 +54,12 @@ func (c *fsChecker) check(
 	took := time.Since(began)
 	switch {
 	case err != nil && ctx.Err() == nil && req.Ctx.Err() != nil:
-		return api.Errorf(api.Failed, "the check was ended before it was whole: nothing was changed")
+		return api.Errorf(api.Failed, "the check was stopped before it completed: nothing was changed")
 	case err != nil && ctx.Err() == nil && checkCtx.Err() != nil:
-		return api.Errorf(api.Refused, "the check was given up after %v: I/O waits for no longer than %v",
+		return api.Errorf(api.Refused, "the check timed out after %v: I/O can be paused for at most %v",
 			took.Round(time.Second), req.Limit).
-			WithHint("--wait lets I/O wait for as long as it takes: stop the machines first, their I/O fails after a minute")
+			WithHint(
+				"--wait pauses I/O for as long as needed: stop the VMs first, because their I/O fails after a minute")
 	case err != nil:
 		return err
 	}
@@ -84,13 +85,15 @@ func (c *fsChecker) needsRepair(ctx context.Context, att *volumes.Attachment, re
 	}
 	switch mounts := c.replayLog(ctx, att) == nil; {
 	case mounts && damaged:
-		return false, api.Errorf(api.Refused, "volume %s has mounted only after the check, which did not see its last changes", name).
+		return false, api.Errorf(api.Refused,
+			"volume %s was mounted only after the check, so its latest changes were not checked", name).
 			WithHint("nothing was repaired; repeat the command")
 	case mounts:
 		return false, nil
 	case !damaged && !req.Request.Force && c.v.Record().HasChains:
 		return false, api.Errorf(api.Refused, "volume %s does not mount, but the check has found no damage: %v", name, dirty).
-			WithHint("`lunarctl volume repair %s --force` repairs it even so, which damages its copy-before-write snapshots", name)
+			WithHint("`lunarctl volume repair %s --force` repairs it anyway, which damages its copy-before-write "+
+				"snapshots", name)
 	}
 	return true, nil
 }
@@ -109,9 +112,11 @@ func (c *fsChecker) replayLog(ctx context.Context, att *volumes.Attachment) erro
 func (c *fsChecker) checkDuration(req *RepairRequest, check time.Duration) error {
 	left, limited := req.timeLeft()
 	if need := RepairTime(check); limited && need > left {
-		return api.Errorf(api.Refused, "volume %s is damaged, and its repair may take %v: I/O waits for no longer than %v",
+		return api.Errorf(api.Refused,
+			"volume %s is damaged, and its repair may take %v: I/O can be paused for at most %v",
 			c.v.Name(), need.Round(time.Second), req.Limit).
-			WithHint("--wait lets I/O wait for as long as it takes: stop the machines first, their I/O fails after a minute")
+			WithHint(
+				"--wait pauses I/O for as long as needed: stop the VMs first, because their I/O fails after a minute")
 	}
 	return nil
 }
@@ -121,7 +126,8 @@ func (c *fsChecker) checkFenceable(att *volumes.Attachment, fs filesystem.Type, 
 	if clean || att.Fencer.Alone() && !c.v.Shared.Load() {
 		return nil
 	}
-	return api.Errorf(api.Refused, "volume %s is damaged, and without FUSE %s is not repaired while several nodes have the volume",
+	return api.Errorf(api.Refused,
+		"volume %s is damaged, and without FUSE, %s cannot be repaired while several nodes use the volume",
 		c.v.Name(), fs).
 		WithHint("modprobe fuse; or eject the volume, run e2fsck -f on one node, and add it again")
 }
@@ -139,7 +145,8 @@ func (c *fsChecker) repair(ctx context.Context, att *volumes.Attachment, t *elec
 		return err
 	}
 	req.Unfinished = true
-	c.recordEvent(ctx, "volume.repair", t.Epoch, fmt.Sprintf("the repair of volume %s begins on node %s", c.v.Name(), c.mgr.name))
+	c.recordEvent(ctx, "volume.repair", t.Epoch, fmt.Sprintf("the repair of volume %s started on node %s",
+		c.v.Name(), c.mgr.name))
 	found, err := filesystem.Repair(ctx, att.Device, force, req.progressOf(phaseRepair))
 	if len(req.Result.Findings) == 0 {
 		req.Result.Findings, req.Result.More = found.Lines, found.More
@@ -154,7 +161,8 @@ func (c *fsChecker) repair(ctx context.Context, att *volumes.Attachment, t *elec
 	req.Unfinished = false
 	if !wrote {
 		return api.Errorf(api.Refused, "volume %s: %v", c.v.Name(), err).
-			WithHint("`lunarctl volume repair %s --force` gives the log up: what it has of the last changes is lost", c.v.Name())
+			WithHint("`lunarctl volume repair %s --force` discards the log: the recent changes that it holds are lost",
+				c.v.Name())
 	}
 	req.Result.Repaired = true
 	return nil
@@ -166,10 +174,11 @@ func (c *fsChecker) resumeRepair(ctx context.Context, att *volumes.Attachment, t
 	began := time.Now()
 	err := c.repair(ctx, att, t, pending.Force, req)
 	if err != nil {
-		return fmt.Errorf("volume %s: its repair, which began on node %s and was cut off, is not ended: %w", c.v.Name(), pending.Node, err)
+		return fmt.Errorf("volume %s: the repair that was interrupted on node %s could not be completed: %w",
+			c.v.Name(), pending.Node, err)
 	}
 	c.recordEvent(ctx, "volume.repaired", t.Epoch,
-		fmt.Sprintf("volume %s: its repair, which began on node %s and was cut off, was ended by node %s within %v",
+		fmt.Sprintf("volume %s: the repair that was interrupted on node %s was completed by node %s within %v",
 			c.v.Name(), pending.Node, c.mgr.name, time.Since(began).Round(time.Millisecond)))
 	return nil
 }

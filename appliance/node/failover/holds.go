@@ -71,8 +71,8 @@ func (mgr *Manager) HoldWith(ctx context.Context, v *volumes.Volume, reason stri
 	}
 	h := &Hold{mgr: mgr, v: v, key: v.ID + "/" + reason}
 	if !mgr.ownHolds.begin(h.key) {
-		return nil, api.Errorf(api.Busy, "volume %s is held for %s already, by this node", v.Name(), reason).
-			WithHint("wait for its end; lunarctl log --volume %s tells of it", v.Name())
+		return nil, api.Errorf(api.Busy, "volume %s is already held for %s by this node", v.Name(), reason).
+			WithHint("wait for it to finish; lunarctl log --volume %s shows details", v.Name())
 	}
 	record.Reason = reason
 	h.HoldHandle, err = e.Hold(ctx, v.ID, record)
@@ -213,7 +213,8 @@ func (pt *Participant) logRegrant(own *mountedTerm, withheld bool, took time.Dur
 	case own.ctx.Err() != nil:
 	case err != nil:
 		pt.recordEvent(own.ctx, "volume.recall", own.term.Epoch,
-			fmt.Sprintf("the layouts of volume %s are not as they are to be, after %v: %v", pt.v.Name(), took, err))
+			fmt.Sprintf("the layouts of volume %s could not be recalled or granted after %v: %v",
+				pt.v.Name(), took, err))
 	case withheld:
 		pt.recordEvent(own.ctx, "volume.recall", own.term.Epoch,
 			fmt.Sprintf("the layouts of volume %s were recalled from all nodes within %v: their I/O goes through node %s",

@@ -150,7 +150,7 @@ func (mgr *Manager) BringOnline(ctx context.Context, v *volumes.Volume) error {
 	}
 	record := v.Record()
 	if record.Ejecting {
-		v.SetAttachment(nil, "it is being ejected or replaced; if that was cut short, repeat the command")
+		v.SetAttachment(nil, "it is being ejected or replaced; if that was interrupted, repeat the command")
 		return api.Errorf(api.Unavailable, "volume %s is being ejected", record.Name)
 	}
 	if record.OfflineOn(mgr.name) {

@@ -33,7 +33,7 @@ func (mgr *Manager) MoveVolume(ctx context.Context, name, to string) (api.MovedV
 	}
 	where := assignment.Coordinator.Node
 	mgr.events.Record(ctx, records.Event{Kind: "volume.move", Volume: name, Epoch: assignment.Epoch,
-		Text: fmt.Sprintf("volume %s was moved to node %s by order", name, where)})
+		Text: fmt.Sprintf("volume %s was moved to node %s on request", name, where)})
 	return api.MovedVolume{Volume: name, Node: where, Epoch: assignment.Epoch}, nil
 }
 
@@ -67,12 +67,12 @@ func (m volumeMove) check(coordinator string) error {
 	if coordinator == m.to || m.to == "" && coordinator != m.from {
 		return nil
 	}
-	reason := "no other node took it"
+	reason := "no other node took it over"
 	if m.to != "" {
-		reason = "node " + m.to + " did not take it"
+		reason = "node " + m.to + " did not take it over"
 	}
 	return api.Errorf(api.Unavailable, "volume %s was not moved: %s, and %s coordinates it", m.name, reason, coordinator).
-		WithHint("`lunarctl log --volume %s` tells why", m.name)
+		WithHint("`lunarctl log --volume %s` shows the cause", m.name)
 }
 
 // Rebalance takes over this node's share of the volumes each time it returns to the cluster, until
@@ -97,7 +97,7 @@ func (mgr *Manager) CoordinateHere(ctx context.Context, v *volumes.Volume) error
 		return nil
 	}
 	if _, err := mgr.MoveVolume(ctx, v.Name(), mgr.name); err != nil {
-		return fmt.Errorf("this node has to coordinate the volume for that: %w", err)
+		return fmt.Errorf("this operation requires this node to coordinate the volume: %w", err)
 	}
 	return nil
 }

@@ -115,7 +115,8 @@ func (s *proofSearch) step(ctx context.Context, standing elections.Standing) (_ 
 	case proofRetired:
 		return proofResult{err: fmt.Errorf("%w: the node has returned, and its old I/O has ended", errNotNeeded)}, true
 	case proofRecorded:
-		return proofResult{err: fmt.Errorf("%w: the node was fenced before, %s", errNotNeeded, standing.Recorded)}, true
+		return proofResult{err: fmt.Errorf("%w: the node was already fenced, %s",
+			errNotNeeded, standing.Recorded)}, true
 	case proofByMethod:
 		s.startMethod(ctx)
 	case proofBooting, proofAlive:

@@ -44,7 +44,7 @@ func (pt *Participant) RequestRepair(req *RepairRequest) error {
 	pt.mu.Lock()
 	defer pt.mu.Unlock()
 	if pt.repair != nil {
-		return api.Errorf(api.Busy, "volume %s is being checked already", pt.v.Name())
+		return api.Errorf(api.Busy, "volume %s is already being checked", pt.v.Name())
 	}
 	pt.repair = req
 	if pt.own.isServing() {

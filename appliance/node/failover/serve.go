@@ -26,11 +26,11 @@ func (mgr *Manager) Lookup(volumeID string, epoch uint64) (wire.Backend, error) 
 func (mgr *Manager) coordinator(volumeID string, epoch uint64) (*coordinator.Coordinator, error) {
 	v := mgr.volumes.ByID(volumeID)
 	if v == nil {
-		return nil, fmt.Errorf("volume %s is not here yet: %w", volumeID, protocol.ErrUnreachable)
+		return nil, fmt.Errorf("volume %s is not available on this node yet: %w", volumeID, protocol.ErrUnreachable)
 	}
 	pt := mgr.Participant(v)
 	if pt == nil {
-		return nil, fmt.Errorf("volume %s is off line here: %w", volumeID, protocol.ErrUnreachable)
+		return nil, fmt.Errorf("volume %s is offline on this node: %w", volumeID, protocol.ErrUnreachable)
 	}
 	if c := pt.Coordinator(epoch); c != nil {
 		return c, nil
@@ -49,7 +49,7 @@ func (mgr *Manager) OpenNBDExport(_ context.Context, name string, peer nbd.Peer)
 		return nil, err
 	}
 	if parsed.Node != "" && string(parsed.Node) != peer.Name {
-		return nil, fmt.Errorf("node %s asks in the name of node %s: %w", peer.Name, parsed.Node, unix.EACCES)
+		return nil, fmt.Errorf("node %s sent a request claiming to be node %s: %w", peer.Name, parsed.Node, unix.EACCES)
 	}
 	c, err := mgr.coordinator(parsed.Volume, parsed.Epoch)
 	if err != nil {

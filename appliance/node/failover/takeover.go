@@ -162,7 +162,7 @@ func (pt *Participant) mount(ctx context.Context, att *volumes.Attachment, t *el
 		Fence: func(ctx context.Context, node protocol.NodeID) error {
 			return pt.fenceUnresponsive(ctx, att, string(node))
 		},
-		Failed: func(err error) { pt.stopOwnTerm("the coordinator cannot go on: " + err.Error()) },
+		Failed: func(err error) { pt.stopOwnTerm("the coordinator cannot continue: " + err.Error()) },
 
 		CopyBeforeWrite: func() bool { return pt.mgr.useCopyBeforeWrite(own.ctx, pt.v) },
 		Repaired:        record.Repaired,
@@ -237,7 +237,8 @@ func (pt *Participant) explainMountError(att *volumes.Attachment, err error) err
 	case errors.Is(err, unix.EIO) && att.IO.Disk() != volume.DiskWorking: // a read could hang, and keep the term
 		return fmt.Errorf("%w: this node cannot read the disk", err)
 	case errors.Is(err, unix.EIO):
-		return fmt.Errorf("%w: if the path to the LUN is sound, its file system is damaged: `lunarctl volume repair %s`", err, pt.v.Name())
+		return fmt.Errorf("%w: if the path to the LUN works, its file system is damaged: `lunarctl volume repair %s`",
+			err, pt.v.Name())
 	}
 	return err
 }
@@ -263,7 +264,7 @@ func (pt *Participant) guardMountAgain(own *mountedTerm) error {
 		_ = g.Remove(pt.v.ID) // it already has a mount made since its start
 	}
 	if err := pt.guardMount(own.coord); err != nil {
-		pt.stopOwnTerm("the new guard process did not take the mount: " + err.Error())
+		pt.stopOwnTerm("the new guard process did not accept the mount: " + err.Error())
 	}
 	pt.kick()
 	return nil

@@ -103,7 +103,7 @@ func openAgent(ctx context.Context, o Options) (*agentDriver, error) {
 		return nil, errors.New("fencing by agent: no command is configured")
 	}
 	if a.opts.Timeout < 0 {
-		return nil, fmt.Errorf("fencing by agent: the time-out is %v: give 0 or more", a.opts.Timeout)
+		return nil, fmt.Errorf("fencing by agent: the timeout is %v: use 0 or more", a.opts.Timeout)
 	}
 	for _, program := range a.opts.programs() {
 		if _, err := exec.LookPath(program); err == nil {

@@ -27,7 +27,7 @@ var (
 	// ErrNotAdmitted means that this incarnation of the node is not a member of the cluster.
 	ErrNotAdmitted = errors.New("this node is not admitted")
 	// ErrForeign means that the LUN has reservations of another cluster or of other software.
-	ErrForeign = errors.New("the LUN is reserved by others")
+	ErrForeign = errors.New("the LUN is reserved by other hosts")
 	// ErrUnfenced means that the device has no reservations and no other method was chosen.
 	ErrUnfenced = errors.New("the device cannot be fenced")
 	// ErrNotKept means that the LUN accepted a registration or reservation but does not report it.

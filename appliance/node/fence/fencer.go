@@ -54,7 +54,7 @@ func (o Options) Validate() error {
 	case o.Admission == nil || o.Log == nil:
 		return errors.New("fence: Admission and Log must be given")
 	case o.Drain < 0:
-		return fmt.Errorf("fence: Drain is %v: give 0 or more", o.Drain)
+		return fmt.Errorf("fence: Drain is %v: use 0 or more", o.Drain)
 	}
 	return nil
 }
@@ -84,7 +84,7 @@ func Open(ctx context.Context, o Options) (*Fencer, error) {
 }
 
 func (o Options) choose(ctx context.Context) (Method, methodDriver, error) {
-	refused := errors.New("the method asked for is lease")
+	refused := errors.New("the requested method is lease")
 	if o.Method == "" || o.Method == Reservations {
 		m, err := openReservations(ctx, o)
 		if err == nil || o.Method == Reservations || !errors.Is(err, device.ErrNoReservations) {
@@ -101,11 +101,12 @@ func (o Options) choose(ctx context.Context) (Method, methodDriver, error) {
 		return Agent, m, err
 	}
 	if o.Method != Lease && o.Method != "" {
-		return "", nil, fmt.Errorf("no fencing method %q: give reservations, agent or lease", o.Method)
+		return "", nil, fmt.Errorf("unknown fencing method %q: use reservations, agent or lease", o.Method)
 	}
 	if !o.AllowUnfenced {
-		return "", nil, fmt.Errorf("%w: %s: %w: use a LUN with SCSI-3 or NVMe reservations, configure a fence agent, "+
-			"or accept with --allow-unfenced that only a lease keeps a node which is out from writing", ErrUnfenced, o.Device, refused)
+		return "", nil, fmt.Errorf("%w: %s: %w: use a LUN with SCSI-3 or NVMe reservations, configure a fence "+
+			"agent, or accept with --allow-unfenced that only a lease prevents a failed node "+
+			"from writing", ErrUnfenced, o.Device, refused)
 	}
 	m, err := openLease(o)
 	return Lease, m, err
@@ -141,7 +142,7 @@ func (f *Fencer) Admit(ctx context.Context) error {
 // retries until ctx ends. It returns ErrFenced if this node itself was fenced.
 func (f *Fencer) Fence(ctx context.Context, v Victim) (Proof, error) {
 	if v.Number == f.opts.Self.Number && v.Incarnation >= f.opts.Self.Incarnation {
-		return Proof{}, fmt.Errorf("volume %s: fence %s: that is this node itself", f.opts.Volume, v.Node)
+		return Proof{}, fmt.Errorf("volume %s: fence %s: a node cannot fence itself", f.opts.Volume, v.Node)
 	}
 	began := time.Now()
 	p, err := f.driver.fence(ctx, v)

@@ -31,13 +31,15 @@ type LeaseOptions struct {
 func (o LeaseOptions) Validate() error {
 	switch {
 	case o.TTL <= 0:
-		return errors.New("fencing by lease: TTL is missing: give the node lease's")
+		return errors.New("fencing by lease: TTL is missing: use the TTL of the node lease")
 	case o.InFlight <= 0:
-		return errors.New("fencing by lease: InFlight is missing: give the time in which the device ends or fails each write")
+		return errors.New("fencing by lease: InFlight is missing: specify the time within which the device " +
+			"completes or fails each write")
 	case o.Margin < o.TTL/50:
-		return fmt.Errorf("fencing by lease: Margin is %v: give 2 %% of the TTL at least, for clocks that run apart", o.Margin)
+		return fmt.Errorf("fencing by lease: Margin is %v: use at least 2 %% of the TTL to allow for clock drift",
+			o.Margin)
 	case o.Watchdog < 0:
-		return fmt.Errorf("fencing by lease: Watchdog is %v: give 0 or more", o.Watchdog)
+		return fmt.Errorf("fencing by lease: Watchdog is %v: use 0 or more", o.Watchdog)
 	}
 	return nil
 }
@@ -89,11 +91,11 @@ func (l *leaseDriver) fence(ctx context.Context, v Victim) (Proof, error) {
 		}
 		results <- askResult{words, err}
 	}()
-	proof, err := l.wait(waiting, w, "; its guard did not prove it sooner")
+	proof, err := l.wait(waiting, w, "; its guard did not confirm the stop sooner")
 	cancel()
 	t := <-results
 	if t.err == nil {
-		return Proof{Detail: "its guard proved it: " + t.words}, nil
+		return Proof{Detail: "its guard confirmed the stop: " + t.words}, nil
 	}
 	if err == nil {
 		proof.Detail += ": " + t.err.Error()
@@ -105,20 +107,24 @@ func (l *leaseDriver) wait(ctx context.Context, w time.Duration, suffix string) 
 	if err := sleepFor(ctx, w); err != nil {
 		return Proof{}, fmt.Errorf("wait %v: %w", w, err)
 	}
-	return Proof{Detail: fmt.Sprintf("waited %v: the victim's deadline, its watchdog, and the writes that its device had%s", w, suffix)}, nil
+	return Proof{Detail: fmt.Sprintf(
+		"waited %v for the fenced node's deadline, its watchdog, and its in-flight writes%s", w, suffix)}, nil
 }
 
 func (l *leaseDriver) describe() string {
 	late, machines := l.opts.late(), "others wait "+l.opts.wait(0).String()+", or less when that guard answers them"
 	if late.Limit >= device.Endless {
-		machines = "others wait until that guard answers them, for ever if its machine is lost"
+		machines = "others wait until that guard answers them, indefinitely if its machine is lost"
 	}
-	words := "lease: WEAK: a node that is out stops by itself at its deadline, by a guard process; " + machines +
-		". Virtual machines stand still for as long. Nothing in the device keeps the node from writing: a virtual machine that is paused"
+	words := "lease: WEAK: a node that loses its lease is stopped at its deadline by its own guard " +
+		"process; " + machines +
+		". Virtual machines stall during that time. Nothing in the device keeps the node from writing: a virtual " +
+		"machine that is paused"
 	if late.Limit <= l.opts.InFlight {
-		return words + fmt.Sprintf(", or a write that stays longer than %v in a queue, can damage the volume", l.opts.InFlight)
+		return words + fmt.Sprintf(", or a write that is queued for longer than %v, can damage the volume",
+			l.opts.InFlight)
 	}
-	words += " can damage the volume. The kernel may keep a write " + late.Describe()
+	words += " can damage the volume. The kernel may delay a write " + late.Describe()
 	if late.Advice != "" {
 		words += "; for a shorter wait " + late.Advice + " on every node"
 	}

@@ -36,10 +36,11 @@ func openReservations(ctx context.Context, o Options) (*reservationDriver, error
 	}
 	can, err := o.LUN.Capabilities(ctx)
 	if err != nil {
-		return nil, fmt.Errorf("what %s can do: %w", o.Device, err)
+		return nil, fmt.Errorf("read the capabilities of %s: %w", o.Device, err)
 	}
 	if !can.Supports(reservationType) {
-		return nil, fmt.Errorf("%s lacks the type %s: %w", o.Device, reservationType, device.ErrNoReservations)
+		return nil, fmt.Errorf("%s does not support the reservation type %s: %w",
+			o.Device, reservationType, device.ErrNoReservations)
 	}
 	own, err := device.NewReservationKey(ClusterHash(o.Cluster), o.Self.Number, o.Self.Incarnation)
 	if err != nil {
@@ -200,7 +201,8 @@ func (r *reservationDriver) checkForeign(keys device.Registrations) error {
 	if len(others) == 0 {
 		return nil
 	}
-	return fmt.Errorf("%w: keys %s are not of this cluster: end the others' use of the LUN, then clear the keys with sg_persist",
+	return fmt.Errorf("%w: keys %s do not belong to this cluster: stop other hosts from using the LUN, then clear "+
+		"the keys with sg_persist",
 		ErrForeign, strings.Join(others, ", "))
 }
 
@@ -212,9 +214,9 @@ func (r *reservationDriver) fence(ctx context.Context, v Victim) (Proof, error) 
 	if err != nil {
 		return Proof{}, err
 	}
-	words := "the key was gone before; waited for what it may have left behind"
+	words := "the key had already been removed; waited for any outstanding I/O"
 	if len(p.aborted) > 0 {
-		words = "PREEMPT AND ABORT done, READ KEYS does not have the key any more"
+		words = "PREEMPT AND ABORT done, READ KEYS no longer lists the key"
 	}
 	return Proof{Generation: s.keys.Generation, Detail: words}, nil
 }

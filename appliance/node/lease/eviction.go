@@ -18,7 +18,7 @@ import (
 )
 
 // EvictedAdvice is the hint for the user of an evicted node.
-const EvictedAdvice = "`lunarctl cluster leave --force` makes it a node of its own, which can join again."
+const EvictedAdvice = "`lunarctl cluster leave --force` makes it a standalone node, which can join again."
 
 // HandOverLimit bounds the unmount at the planned end of a term. Then the file system is shut down.
 const HandOverLimit = guard.UnmountGrace
@@ -71,7 +71,8 @@ func (mgr *Manager) Suspect(node string, incarnation uint64) {
 		if view, err := m.Elections.View(ctx); err == nil && view.Nodes[node].Stopping {
 			return
 		}
-		if _, err := m.Elections.Suspect(ctx, node, incarnation, "its machine refuses connections: lunard has ended"); err != nil {
+		if _, err := m.Elections.Suspect(ctx, node, incarnation,
+			"its machine refuses connections: lunard has stopped"); err != nil {
 			mgr.log.Warn("a node was not evicted", "node", node, "error", err)
 		}
 	})

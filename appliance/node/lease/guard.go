@@ -251,7 +251,7 @@ func (mgr *Manager) UnguardDevice(volumeID string) {
 func (mgr *Manager) FenceByGuard(ctx context.Context, victim fence.Node) (proof string, err error) {
 	address, ok := mgr.AddressOf(victim.Name)
 	if !ok {
-		return "", fmt.Errorf("node %s is no member", victim.Name)
+		return "", fmt.Errorf("node %s is not a cluster member", victim.Name)
 	}
 	tls, err := mgr.db.ClientTLS(victim.Name)
 	if err != nil {

@@ -175,8 +175,8 @@ func (mgr *Manager) Elections(ctx context.Context) (*elections.Coordinators, err
 		case <-ctx.Done():
 		}
 	}
-	return nil, api.Errorf(api.Unavailable, "this node's part in the cluster is changing").
-		WithHint("try again; if it lasts, restart lunard")
+	return nil, api.Errorf(api.Unavailable, "this node's cluster membership is changing").
+		WithHint("try again; if the error persists, restart lunard")
 }
 
 // CheckReady returns an error unless the current membership has its session and elections.
@@ -185,7 +185,8 @@ func (mgr *Manager) CheckReady() error {
 	case <-mgr.Current().ready:
 		return nil
 	default:
-		return api.Errorf(api.Unavailable, "this node takes no part in the cluster now").WithHint("restart lunard")
+		return api.Errorf(api.Unavailable, "this node is not currently active in the cluster").
+			WithHint("restart lunard")
 	}
 }
 

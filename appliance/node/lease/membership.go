@@ -146,7 +146,10 @@ func (m *Membership) Close(ctx context.Context) error {
 	defer cancel()
 	release := m.releaseGuard
 	if m.Shared && m.mgr.failover.MayQueueIO() { // the guard fails the queue once lunard has ended
-		release = func() error { return errors.New("multipath may still queue I/O of a volume, so the guard stays") }
+		release = func() error {
+			return errors.New(
+				"multipath may still queue I/O of a volume, so the guard keeps running")
+		}
 	}
 	_ = release() // refused while mounts remain; the last call returns the error
 	if m.stop != nil {

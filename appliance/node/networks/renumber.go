@@ -22,8 +22,8 @@ func (f *Fabric) AddressChange(ctx context.Context) string {
 	if err != nil || len(gone) == 0 {
 		return ""
 	}
-	return fmt.Sprintf("this node's addresses have changed from %s to %s; if the nodes do not find each other, add their "+
-		"old addresses beside the new ones (see \"Change addresses\" in cluster.md)",
+	return fmt.Sprintf("this node's addresses have changed from %s to %s; if the nodes cannot reach each other, "+
+		"configure their old addresses in addition to the new ones (see \"Change addresses\" in cluster.md)",
 		strings.Join(toStrings(gone), ", "), cmp.Or(strings.Join(toStrings(added), ", "), "none"))
 }
 

@@ -233,7 +233,7 @@ func changeSetting(view network.View, name string, r api.SetNetwork) ([]network.
 	if r.Role != nil {
 		role, err := network.ParseRole(*r.Role)
 		if err != nil || role == network.RoleAuto {
-			return nil, api.Errorf(api.Invalid, "%q is no role", *r.Role).
+			return nil, api.Errorf(api.Invalid, "%q is not a valid role", *r.Role).
 				WithHint("give %s, %s or %s", api.RoleNone, api.RoleCluster, api.RoleClusterAndClient)
 		}
 		s.Role = role
@@ -246,8 +246,9 @@ func changeSetting(view network.View, name string, r api.SetNetwork) ([]network.
 	}
 	for o := range settings {
 		if o != i && s.Manual && settings[o].Manual && settings[o].Metric == s.Metric {
-			return nil, api.Errorf(api.Exists, "network %s has the metric %d already", settings[o].Name, s.Metric).
-				WithHint("give each network a metric of its own: the lowest carries the cluster's traffic")
+			return nil, api.Errorf(api.Exists, "network %s already has the metric %d", settings[o].Name, s.Metric).
+				WithHint("give each network a unique metric: the network with the lowest metric carries the " +
+					"cluster's traffic")
 		}
 	}
 	return settings, nil

@@ -217,12 +217,12 @@ func verdictText(v *netft.Verdict) string {
 	case v.Reason != "":
 		fmt.Fprintf(&b, ": %s", v.Reason)
 	case v.Threshold > 0 && isFailure(v.Kind):
-		fmt.Fprintf(&b, ": silent for %v, the limit is %v", RoundDuration(v.Silence), v.Threshold)
+		fmt.Fprintf(&b, ": unresponsive for %v, the limit is %v", RoundDuration(v.Silence), v.Threshold)
 	}
 	if v.Unobserved > 0 {
-		fmt.Fprintf(&b, ", and %v in which nobody observed", RoundDuration(v.Unobserved))
+		fmt.Fprintf(&b, ", plus %v without monitoring", RoundDuration(v.Unobserved))
 	}
-	fmt.Fprintf(&b, "; stamped by the %s", v.Method)
+	fmt.Fprintf(&b, "; timestamped by the %s", v.Method)
 	for i := range v.Evidence {
 		if i == 0 {
 			b.WriteString("; paths: ")

@@ -32,6 +32,7 @@ func (l *ChangeLock) Acquire(ctx context.Context) (end func(), err error) {
 	case <-l.token:
 		return end, nil
 	case <-ctx.Done():
-		return nil, api.Errorf(api.Busy, "another change of this node's configuration is still under way: %v", ctx.Err())
+		return nil, api.Errorf(api.Busy, "another change of this node's configuration is still in progress: %v",
+			ctx.Err())
 	}
 }

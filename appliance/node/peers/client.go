@@ -158,7 +158,7 @@ func (c *Client) Stream(ctx context.Context, peer records.Member, path string, i
 }
 
 // ErrUnknownCall means that a node lacks the route, because it runs an older release.
-var ErrUnknownCall = errors.New("it does not know the call")
+var ErrUnknownCall = errors.New("it does not support the request")
 
 // ReadResponse decodes a node's answer into out, or returns its refusal.
 func ReadResponse(name string, resp *http.Response, out any) error {

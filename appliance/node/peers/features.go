@@ -53,7 +53,7 @@ func (c *Client) RequireOf(ctx context.Context, member records.Member, feature s
 	has := featuresOf(c.membership.Current(), &member)
 	if len(has) == 0 && slices.Contains(api.ImpliedFeatures(), feature) {
 		if has, err = c.probeFeatures(ctx, member); err != nil {
-			return api.Errorf(api.Unavailable, "node %s does not say whether it has the feature %s: %v",
+			return api.Errorf(api.Unavailable, "node %s did not report whether it has the feature %s: %v",
 				member.Name, feature, err).WithHint("start it, or upgrade it")
 		}
 	}

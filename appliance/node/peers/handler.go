@@ -62,7 +62,7 @@ func Handle[In, Out any](c *Client, w http.ResponseWriter, r *http.Request, call
 	var in In
 	err := json.NewDecoder(http.MaxBytesReader(w, r.Body, api.MaxBody)).Decode(&in)
 	if err != nil {
-		err = api.Errorf(api.Invalid, "node %s cannot read the call: %v", c.name, err)
+		err = api.Errorf(api.Invalid, "node %s cannot read the request: %v", c.name, err)
 	}
 	var out Out
 	if err == nil {

@@ -113,7 +113,7 @@ func (rec *Reconciler) retry(ctx context.Context) bool {
 			record = rec.events.LogOnly
 		}
 		record(ctx, records.Event{Kind: "volume.online", Volume: v.Name(),
-			Text: fmt.Sprintf("volume %s is back, on %s", v.Name(), v.Record().Device)})
+			Text: fmt.Sprintf("volume %s is available again on %s", v.Name(), v.Record().Device)})
 	})
 	return rec.exports.RetryLUNs(ctx) || recovered.Load() > 0
 }
@@ -139,7 +139,7 @@ func (rec *Reconciler) StopAll(ctx context.Context) error {
 // stopVolume takes a volume offline for good. Background work keeps an image open while its read waits for a
 // coordinator, as after a disk has failed. Such calls must fail now, or they would outlast the engine.
 func (rec *Reconciler) stopVolume(ctx context.Context, v *volumes.Volume) error {
-	const reason = "the node stops"
+	const reason = "the node is stopping"
 	err := rec.failover.TakeOffline(ctx, v, reason)
 	if !errors.Is(err, volume.ErrInUse) {
 		return err
@@ -176,7 +176,7 @@ func (rec *Reconciler) awaitClosedImages(ctx context.Context, v *volumes.Volume,
 // volume stays on line.
 func (rec *Reconciler) TakeVolumesOffline(ctx context.Context) error {
 	for _, v := range rec.volumes.All() {
-		err := rec.failover.TakeOffline(ctx, v, "the node's part in the cluster changes")
+		err := rec.failover.TakeOffline(ctx, v, "the node's cluster membership is changing")
 		if err == nil {
 			continue
 		}

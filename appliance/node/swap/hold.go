@@ -22,7 +22,7 @@ const (
 )
 
 // ErrGivenUp wraps the reason of a try that has changed nothing, and may be repeated. Swap returns it after maxTries.
-var ErrGivenUp = errors.New("the hold was given up")
+var ErrGivenUp = errors.New("the swap attempt was aborted")
 
 // Swap makes the copy, which has its final name and is that file, the image. It returns how long the commands were
 // held for that. After an error the swap may have been made all the same, and the source may still be sealed:
@@ -104,7 +104,7 @@ func (l *Leader) decide(ctx context.Context, p Proposal, failure error) (held ti
 	if failure == nil {
 		committed, err := l.commit(ctx, p)
 		if err != nil {
-			return 0, fmt.Errorf("the database does not tell whether the image has moved: %w", err)
+			return 0, fmt.Errorf("the database cannot confirm whether the image has moved: %w", err)
 		}
 		if !committed {
 			failure = errors.New("the database has changed meanwhile, or has not answered")

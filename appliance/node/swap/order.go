@@ -73,4 +73,4 @@ const (
 	maxReportedRanges = 8192
 )
 
-var errStaleOrder = api.Errorf(api.Busy, "the order does not fit this node's part in the move")
+var errStaleOrder = api.Errorf(api.Busy, "the request does not match the state of the move on this node")

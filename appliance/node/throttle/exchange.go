@@ -99,7 +99,7 @@ func (l *Limiter) askShares(ctx context.Context, nodes sharingNodes, r usageRepo
 	}
 	shares, err := peers.Call[[]amounts](ctx, l.peers, *nodes.keeper, http.MethodGet, pathShares, r)
 	if err == nil && (len(shares) != len(r.Images) || slices.ContainsFunc(shares, amounts.lacksOne)) {
-		err = fmt.Errorf("node %s does not answer with a share for each image", nodes.keeper.Name)
+		err = fmt.Errorf("node %s did not return a QoS share for each image", nodes.keeper.Name)
 	}
 	return shares, err
 }

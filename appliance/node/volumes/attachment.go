@@ -82,7 +82,8 @@ func (att *Attachment) CheckSize() (changed bool) {
 	if size >= required {
 		return att.sizeAlarm.Swap(nil) != nil
 	}
-	text := fmt.Sprintf("the LUN shrank from %s to %s: I/O beyond fails; grow it back", api.FormatSize(required), api.FormatSize(size))
+	text := fmt.Sprintf("the LUN shrank from %s to %s: I/O beyond its new end fails; grow it back",
+		api.FormatSize(required), api.FormatSize(size))
 	if size >= att.size {
 		text = fmt.Sprintf("the volume has grown to %s, but this node sees %s of its LUN: %s",
 			api.FormatSize(required), api.FormatSize(size), RescanAdvice)

@@ -50,7 +50,7 @@ func (f *deviceFinder) open(ctx context.Context) (*device.Device, error) {
 			return dev, nil
 		}
 		if failed == nil {
-			failed = errors.Join(fmt.Errorf("%s is another LUN now", path), dev.Close())
+			failed = errors.Join(fmt.Errorf("%s is now a different LUN", path), dev.Close())
 		}
 		err = api.Errorf(api.Unavailable, "no disk path: %v", failed)
 	}
@@ -147,8 +147,9 @@ func checkMultipathMap(ids map[string]string) error {
 	for path, id := range ids {
 		above := device.MapAbove(path)
 		if other, ok := first[above]; ok && above != "" && ids[other] != id {
-			return api.Errorf(api.Refused, "two LUNs have one identity: %s and %s, both paths of %s, hold different things",
-				min(path, other), max(path, other), above).WithHint("give each LUN a serial number of its own on the array")
+			return api.Errorf(api.Refused,
+				"two LUNs have the same identity: %s and %s, both paths of %s, hold different data",
+				min(path, other), max(path, other), above).WithHint("give each LUN a unique serial number on the array")
 		}
 		first[above] = path
 	}
@@ -174,8 +175,8 @@ func (f *deviceFinder) byFileSystem(ctx context.Context, missing string) ([]stri
 	switch {
 	case len(found) == 0:
 		return nil, api.Errorf(api.Unavailable, "no disk path: %s", missing).
-			WithHint("check the SAN connection; the node looks again by itself. If the disk is lost: "+
-				"lunarctl volume replace %s DEVICE", f.volume.Name)
+			WithHint("check the SAN connection; the node retries automatically. If the disk is lost: lunarctl "+
+				"volume replace %s DEVICE", f.volume.Name)
 	case len(found) == 1 && f.accepts(found[0], device.Identity(found[0])):
 		return found, nil
 	}
@@ -184,7 +185,8 @@ func (f *deviceFinder) byFileSystem(ctx context.Context, missing string) ([]stri
 }
 
 func movedHint(path, volume string) string {
-	return fmt.Sprintf("if the LUN has moved there, and that is no older copy: lunarctl volume add %s --name %s", path, volume)
+	return fmt.Sprintf("if the LUN has moved to that device, and it is not an older copy: lunarctl volume add %s "+
+		"--name %s", path, volume)
 }
 
 // FileSystemID returns the UUID of a device's file system, or "" if the device is unreadable or has

@@ -18,8 +18,8 @@ const (
 )
 
 // RescanAdvice explains how to make a node see a LUN's new size by hand.
-const RescanAdvice = "rescan each path (echo 1 >/sys/block/sdX/device/rescan, nvme ns-rescan, losetup -c), " +
-	"then resize what lies on them (multipathd resize map NAME, partx -u)"
+const RescanAdvice = "rescan each path (echo 1 >/sys/block/sdX/device/rescan, nvme ns-rescan, losetup -c), then " +
+	"resize the devices on top of them (multipathd resize map NAME, partx -u)"
 
 // Rescan makes the kernel notice a larger LUN and returns the device's size, or 0 while the volume
 // is off line. It does not borrow the attachment while it waits for the LUN.

@@ -37,7 +37,7 @@ type lunCheck struct {
 	xfsFeatures    atomic.Uint32 // likewise
 }
 
-var errOtherLUN = errors.New("the device does not lead to the volume")
+var errOtherLUN = errors.New("the device does not refer to the volume")
 
 // verify implements volume.Options.Verify. head is the start of the device.
 func (c *lunCheck) verify(head []byte) error {
@@ -45,7 +45,7 @@ func (c *lunCheck) verify(head []byte) error {
 	c.blank = id == ""
 	if c.uuid != "" && id != c.uuid {
 		if !c.blank || blankBefore { // one read may return zeroes as a path fails
-			text := "the device leads to another LUN now: " + mismatchText(id, c.uuid)
+			text := "the device now refers to another LUN: " + mismatchText(id, c.uuid)
 			c.contentAlarm.Store(&text)
 			select {
 			case c.wake <- struct{}{}:
@@ -62,7 +62,7 @@ func (c *lunCheck) verify(head []byte) error {
 	case c.identityAlarm.Load() != nil:
 		return errOtherLUN
 	case c.noKey.Load():
-		return errors.New("this node has no key on the LUN")
+		return errors.New("this node has no reservation key on the LUN")
 	}
 	return nil
 }
@@ -178,7 +178,8 @@ func (w *deviceWatcher) checkIdentity() {
 		w.att.lun.identityAlarm.Store(nil)
 		return
 	default:
-		text = fmt.Sprintf("%s has the identity %s, and the volume's LUN %s: %s", dev.Path, now, r.WWID, movedHint(dev.Path, r.Name))
+		text = fmt.Sprintf("%s has the identity %s, but the volume's LUN has %s: %s",
+			dev.Path, now, r.WWID, movedHint(dev.Path, r.Name))
 	}
 	w.att.lun.identityAlarm.Store(&text)
 }

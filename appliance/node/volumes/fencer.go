@@ -53,7 +53,7 @@ func (attacher *Attacher) CheckFenceable(ctx context.Context, r api.AddVolume, p
 	record := records.Volume{Name: attacher.volumes.NameOrDefault(r.Name), AllowUnfenced: r.AllowUnfenced}
 	err := attacher.tryFencer(ctx, record, path)
 	if errors.Is(err, fence.ErrUnfenced) {
-		return api.Errorf(api.Refused, "%v", err).WithHint("--allow-unfenced accepts that nodes stop by a lease")
+		return api.Errorf(api.Refused, "%v", err).WithHint("--allow-unfenced accepts fencing by lease only")
 	}
 	return err
 }
@@ -153,8 +153,8 @@ func (f *Fencer) Register(ctx context.Context) (*fence.Fencer, error) {
 // Fence keeps another node from writing to the volume, and returns the proof.
 func (f *Fencer) Fence(ctx context.Context, v fence.Victim) (fence.Proof, error) {
 	if f.Alone() {
-		return fence.Proof{}, errors.New("this node has no method for the volume: configure a fence agent and " +
-			"restart it, or run `lunarctl volume set VOLUME --allow-unfenced on`")
+		return fence.Proof{}, errors.New("this node has no fencing method for the volume: configure a fence agent " +
+			"and restart the node, or run `lunarctl volume set VOLUME --allow-unfenced on`")
 	}
 	for {
 		if proof, err := f.fenceUntilSwitch(ctx, v); !errors.Is(err, errSwitched) {

@@ -100,8 +100,8 @@ func (f *Fencer) PrepareEject(ctx context.Context) {
 	away, err := f.attacher.membership.AbsentMembers(ctx)
 	if err != nil || len(away) > 0 {
 		f.attacher.events.Record(ctx, records.Event{Kind: "volume.reserved", Volume: f.options.Volume, Text: fmt.Sprintf(
-			"the reservation of volume %s stays on %s, since %s did not answer: when that is off for certain, "+
-				"clear it with sg_persist --out --clear (NVMe: nvme resv-release --rrela=1)",
+			"the reservation of volume %s remains on %s, since %s did not answer: once each such node is "+
+				"confirmed to be off, clear it with sg_persist --out --clear (NVMe: nvme resv-release --rrela=1)",
 			f.options.Volume, f.options.Device, strings.Join(away, ", "))})
 		return
 	}

@@ -69,7 +69,8 @@ func (hs *Holds) check(ctx context.Context, v *Volume, passes func(elections.Vol
 		if !passes(h) {
 			return api.Errorf(api.Busy, "volume %s is held: %s, on node %s since %s",
 				v.Name(), h.Operation, h.Node, h.Since.Format(time.TimeOnly)).
-				WithHint("wait for its end, or end it; lunarctl log --volume %s tells of it", v.Name())
+				WithHint("wait for the operation to finish, or end it; lunarctl log --volume %s shows details",
+					v.Name())
 		}
 	}
 	return nil

@@ -16,8 +16,9 @@ import (
 // such a size, but initiators and disk tools need whole sectors.
 func (att *Attachment) CheckWholeSectors(image string, size int64) error {
 	if unit := int64(max(layout.Sector, att.Device.LogicalBlock)); size%unit != 0 {
-		return api.Errorf(api.Invalid, "image %s: bad size: %d is no multiple of %d", image, size, unit).
-			WithHint("`lunarctl image resize %s --size %d` makes it one", terminal.ShellWord(image), (size/unit+1)*unit)
+		return api.Errorf(api.Invalid, "image %s: bad size: %d is not a multiple of %d", image, size, unit).
+			WithHint("`lunarctl image resize %s --size %d` corrects the size",
+				terminal.ShellWord(image), (size/unit+1)*unit)
 	}
 	return nil
 }

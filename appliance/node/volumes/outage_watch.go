@@ -190,7 +190,7 @@ func (att *Attachment) CheckReachable() error {
 		return nil
 	}
 	return api.Errorf(api.Unavailable, "no node reaches the disk of volume %s", att.IO.Name()).
-		WithHint("check the array and the SAN connections; the volume returns by itself")
+		WithHint("check the array and the SAN connections; the volume recovers automatically")
 }
 
 // awaitFirstProbe waits briefly until the state of the disk is known.

@@ -37,7 +37,7 @@ func (attacher *Attacher) AwaitPreviousProcess(ctx context.Context) (retired boo
 	defer keepFailingQueues(ctx, paths, device.StopQueueing)()
 	for _, path := range paths {
 		if err := awaitUnmarked(ctx, path); err != nil {
-			return false, fmt.Errorf("what lunard had under way on %s when it ended: %w", path, err)
+			return false, fmt.Errorf("wait for the previous lunard's in-flight I/O on %s: %w", path, err)
 		}
 	}
 	if err := awaitUnused(ctx, append(paths, unknown...)); err != nil {

@@ -203,7 +203,7 @@ func (tbl *Table) CheckNew(dev *device.Device, r api.AddVolume) error {
 		return err
 	}
 	if v, _ := tbl.ByName(r.Name); v != nil {
-		return api.Errorf(api.Exists, "there is a volume %s already, on LUN %s, and %s is another disk",
+		return api.Errorf(api.Exists, "volume %s already exists on LUN %s, and %s is another disk",
 			r.Name, v.Record().WWID, dev.Path).
 			WithHint("choose another --name; or, if its disk is lost: lunarctl volume replace %s %s", r.Name, dev.Path)
 	}
@@ -229,9 +229,9 @@ func (tbl *Table) checkLUNFree(dev *device.Device, exceptID string, allowUnfence
 			continue
 		case id == "" || r.UUID != "" && id != r.UUID:
 			return api.Errorf(api.Exists,
-				"%s has the identity of volume %s (%s), but %s: two LUNs have one identity, or it was overwritten",
+				"%s has the identity of volume %s (%s), but %s: two LUNs have the same identity, or it was overwritten",
 				dev.Path, r.Name, dev.WWID, mismatchText(id, cmp.Or(r.UUID, r.FileSystem))).
-				WithHint("give each LUN a serial number of its own on the array; or, if the volume's disk is lost: "+
+				WithHint("give each LUN a unique serial number on the array; or, if the volume's disk is lost: "+
 					"lunarctl volume replace %s %s", r.Name, dev.Path)
 		case allowUnfenced && !r.AllowUnfenced:
 			return RefuseFencingFlag(r.Name)

@@ -192,7 +192,7 @@ func (v *Volume) SetName(name string) {
 // the coordinator drops without a recall once that incarnation is retired.
 func (v *Volume) SuspendIO(ctx context.Context) error {
 	if !v.attachMu.TryRLock() {
-		return fmt.Errorf("volume %s comes or goes", v.Name())
+		return fmt.Errorf("volume %s is going online or offline", v.Name())
 	}
 	defer v.attachMu.RUnlock()
 	if v.attachment == nil {

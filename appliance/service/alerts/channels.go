@@ -71,8 +71,8 @@ func (s *Service) AlertChannels(ctx context.Context) ([]api.AlertChannel, error)
 // SetAlertChannel implements server.Alerts.
 func (s *Service) SetAlertChannel(ctx context.Context, name string, r api.SetAlertChannel) (api.AlertChannel, error) {
 	if !validName.MatchString(name) {
-		return api.AlertChannel{}, api.Errorf(api.Invalid, "%.80q is no name for an alert channel", name).
-			WithHint("use 1 to 63 letters, digits, '.', '_' and '-', a letter or digit first")
+		return api.AlertChannel{}, api.Errorf(api.Invalid, "%.80q is not a valid name for an alert channel", name).
+			WithHint("use 1 to 63 letters, digits, '.', '_' and '-', starting with a letter or digit")
 	}
 	if err := s.resolveOptions(ctx, name, &r); err != nil {
 		return api.AlertChannel{}, err
@@ -140,7 +140,7 @@ func (s *Service) StoredProblems(ctx context.Context) (out []api.Problem, err er
 	for _, c := range channels {
 		if c.Failure != "" {
 			out = append(out, problemkind.ChannelFailing.Newf(problemkind.Subject{Name: c.Name},
-				"alert channel %s fails: %s", c.Name, c.Failure))
+				"alert channel %s cannot deliver alerts: %s", c.Name, c.Failure))
 		}
 	}
 	return out, err

@@ -14,7 +14,8 @@ import (
 func openSettings(keys *members.Keyring, c records.AlertChannel) (settings api.SetAlertChannel, err error) {
 	plain, err := keys.Unseal(c.Sealed, sealUse(c.Name))
 	if err != nil || json.Unmarshal([]byte(plain), &settings) != nil {
-		return settings, errors.New("its settings do not open with this node's secret key: add it again")
+		return settings, errors.New(
+			"its settings cannot be decrypted with this node's secret key: add the channel again")
 	}
 	return settings, nil
 }
@@ -53,7 +54,7 @@ func (s *Service) resolveOptions(ctx context.Context, name string, r *api.SetAle
 // keepSecret copies the secret from stored to r, unless r would send it elsewhere or less safely.
 func keepSecret(r, stored *api.SetAlertChannel) error {
 	if r.URL != "" || r.Password != "" {
-		return errors.New("give a secret or keep the stored one, not both")
+		return errors.New("specify a secret or keep the stored secret, not both")
 	}
 	if r.Type == api.AlertMail {
 		if err := normalizeServer(r); err != nil {
@@ -61,10 +62,10 @@ func keepSecret(r, stored *api.SetAlertChannel) error {
 		}
 	}
 	if r.Type != stored.Type || r.CA != stored.CA {
-		return errors.New("with another type or authority, give the URL or the password again")
+		return errors.New("to change the type or CA certificate, enter the URL or the password again")
 	}
 	if r.Server != stored.Server || r.TLS != stored.TLS || r.User != stored.User {
-		return errors.New("with another server, TLS mode or user, give the password again")
+		return errors.New("to change the server, TLS mode or user, enter the password again")
 	}
 	r.URL, r.Password, r.KeepSecret = stored.URL, stored.Password, false
 	r.RemoteOnly = r.RemoteOnly || stored.RemoteOnly

@@ -138,11 +138,11 @@ func logIn(client *smtp.Client, c api.SetAlertChannel) error {
 	}
 	switch reply, replied := errors.AsType[*textproto.Error](err); {
 	case isTemporary(err):
-		return fmt.Errorf("%s cannot log user %s in now: %w", c.Server, c.User, err)
+		return fmt.Errorf("%s is temporarily unable to authenticate user %s: %w", c.Server, c.User, err)
 	case replied:
 		return fmt.Errorf("%s refuses the login of user %s: %d %s", c.Server, c.User, reply.Code, reply.Msg)
 	case err != nil:
-		return fmt.Errorf("%s broke off the login of user %s: %w", c.Server, c.User, err)
+		return fmt.Errorf("%s aborted the login of user %s: %w", c.Server, c.User, err)
 	}
 	return nil
 }

@@ -158,7 +158,7 @@ func ReportFailedStart(ctx context.Context, node, stateDir string, log *slog.Log
 	}
 	p := newPlanner(0)
 	p.update(&f.Journal, f.Channels)
-	text := fmt.Sprintf("node %s does not start: %v", node, cause)
+	text := fmt.Sprintf("node %s cannot start: %v", node, cause)
 	p.observe(&f.Journal, outageProblem(node, text, keys.InCluster() != ""), nil, now)
 	f.StartTried = now
 	if err := f.save(); err != nil {

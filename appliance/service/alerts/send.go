@@ -52,9 +52,9 @@ func sendWithin(ctx context.Context, limit time.Duration, c api.SetAlertChannel,
 	case err == nil:
 		return deliveryResult{Accepted: true}
 	case !accepted && (errors.Is(ctx.Err(), context.DeadlineExceeded) || errors.Is(err, context.DeadlineExceeded)):
-		err = fmt.Errorf("the server does not answer within %v: check it, its port and its use of TLS", limit)
+		err = fmt.Errorf("the server did not respond within %v: check the server, its port and its TLS settings", limit)
 	case errors.As(err, new(x509.UnknownAuthorityError)):
-		err = fmt.Errorf("%w: give its authority with --ca-file", err)
+		err = fmt.Errorf("%w: specify the CA certificate with --ca-file", err)
 	}
 	out := deliveryResult{Accepted: accepted, Failure: oneLine(secret.Hide(err.Error(), secretsOf(c)...))}
 	if deferred, ok := errors.AsType[*deferredError](err); ok {

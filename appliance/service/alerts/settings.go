@@ -36,10 +36,11 @@ func normalize(r *api.SetAlertChannel) (destination string, err error) {
 		return "", fmt.Errorf("the settings and certificates exceed %d bytes", maxSettings)
 	}
 	if r.Level = cmp.Or(r.Level, api.HealthWarning); r.Level != api.HealthWarning && r.Level != api.HealthCritical {
-		return "", errors.New("the level is warning or critical")
+		return "", errors.New("the level must be warning or critical")
 	}
 	if r.CA != "" && !x509.NewCertPool().AppendCertsFromPEM([]byte(r.CA)) {
-		return "", errors.New("the CA file has no certificate in PEM; `openssl x509 -inform der` converts one")
+		return "", errors.New(
+			"the CA file has no certificate in PEM format; `openssl x509 -inform der` converts a DER certificate")
 	}
 	switch r.Type {
 	case api.AlertMail:
@@ -50,12 +51,12 @@ func normalize(r *api.SetAlertChannel) (destination string, err error) {
 	case api.AlertWebhook, api.AlertSlack, api.AlertTeams:
 		return normalizeURL(r)
 	}
-	return "", errors.New("the type is mail, webhook, slack or teams")
+	return "", errors.New("the type must be mail, webhook, slack or teams")
 }
 
 func normalizeURL(r *api.SetAlertChannel) (string, error) {
 	if r.Server+r.TLS+r.From+r.User+r.Password != "" || len(r.To) > 0 {
-		return "", errors.New("a server, TLS mode, sender, recipient or user belongs to the type mail")
+		return "", errors.New("a server, TLS mode, sender, recipient or user applies only to the type mail")
 	}
 	r.URL = strings.TrimSpace(r.URL)
 	u, err := url.Parse(r.URL)
@@ -74,12 +75,12 @@ func normalizeServer(r *api.SetAlertChannel) error {
 		r.TLS = api.MailTLS
 	}
 	if r.TLS = cmp.Or(r.TLS, api.MailStartTLS); defaultPorts[r.TLS] == "" {
-		return errors.New("the TLS mode is starttls, tls or none")
+		return errors.New("the TLS mode must be starttls, tls or none")
 	}
 	port = cmp.Or(port, defaultPorts[r.TLS])
 	number, err := strconv.ParseUint(port, 10, 16)
 	if err != nil || number == 0 || r.URL != "" || !validHost.MatchString(host) && net.ParseIP(host) == nil {
-		return errors.New("give the mail server as HOST or HOST:PORT")
+		return errors.New("specify the mail server as HOST or HOST:PORT")
 	}
 	r.Server = net.JoinHostPort(host, port)
 	return nil
@@ -105,7 +106,7 @@ func normalizeAddresses(r *api.SetAlertChannel) error {
 func checkLogin(r *api.SetAlertChannel) error {
 	switch {
 	case (r.User == "") != (r.Password == ""):
-		return errors.New("a user and a password belong together")
+		return errors.New("a user and a password must be specified together")
 	case r.User != "" && r.TLS == api.MailPlain:
 		return errors.New("a password is sent only with the TLS mode starttls or tls")
 	}

@@ -40,7 +40,7 @@ func postWebhook(ctx context.Context, c api.SetAlertChannel, m api.AlertMessage)
 	case errors.As(err, new(*net.OpError)), errors.As(err, new(*tls.CertificateVerificationError)):
 		return false, errors.Unwrap(err) // the outer error has the URL
 	case err != nil:
-		return false, fmt.Errorf("%s gives no valid %s response: %w",
+		return false, fmt.Errorf("%s did not return a valid %s response: %w",
 			r.URL.Host, strings.ToUpper(r.URL.Scheme), errors.Unwrap(err))
 	}
 	defer func() { _ = resp.Body.Close() }()

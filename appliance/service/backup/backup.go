@@ -96,10 +96,11 @@ func (svc *Service) newBackup(r api.BeginBackup) (*activeBackup, error) {
 	}
 	switch {
 	case limit < int64(time.Second) || limit > int64(api.MaxBackupLimit):
-		return nil, api.Errorf(api.Invalid, "a backup cannot last %v", time.Duration(limit)).
-			WithHint("give a limit of 1s to %v", api.MaxBackupLimit)
+		return nil, api.Errorf(api.Invalid, "%v is not a valid time limit for a backup", time.Duration(limit)).
+			WithHint("specify a limit of 1s to %v", api.MaxBackupLimit)
 	case wait < 0 || wait > int64(api.MaxBackupWait):
-		return nil, api.Errorf(api.Invalid, "changes cannot wait for %v", time.Duration(wait)).WithHint("give 0 to %v", api.MaxBackupWait)
+		return nil, api.Errorf(api.Invalid, "%v is not a valid wait time for changes", time.Duration(wait)).
+			WithHint("give 0 to %v", api.MaxBackupWait)
 	case r.Since != "" && protocol.CheckSnapshotName(r.Since) != nil:
 		return nil, api.Errorf(api.Invalid, "%v", protocol.CheckSnapshotName(r.Since))
 	case r.Since != "" && r.Since == r.Snapshot:
@@ -151,7 +152,7 @@ func (svc *Service) beginBackup(ctx context.Context, r api.BeginBackup) (_ api.B
 	out := b.describe()
 	out.Keys = b.keys
 	svc.events.Record(ctx, records.Event{Kind: "backup.begin", Volume: b.v.Name(), Reason: volume.Backup.String(), Text: fmt.Sprintf(
-		"backup %s of volume %s: %s in snapshot %s on node %s, I/O was held for %v",
+		"backup %s of volume %s: %s in snapshot %s on node %s, I/O was paused for %v",
 		b.record.ID, b.v.Name(), words.Count(len(b.images), "image"), b.record.Snapshot,
 		svc.name, time.Duration(b.taken.holdNS).Round(time.Microsecond))})
 	go func() { //nolint:gosec,contextcheck // it outlives the call; registry.stop waits for it
@@ -275,11 +276,11 @@ func (b *activeBackup) checkNames(ctx context.Context) error {
 		}
 		switch {
 		case has(b.record.Snapshot):
-			return api.Errorf(api.Exists, "volume %s has a snapshot %s already", b.v.Name(), b.record.Snapshot).
+			return api.Errorf(api.Exists, "volume %s already has a snapshot %s", b.v.Name(), b.record.Snapshot).
 				WithHint("choose another name")
 		case b.request.Since != "" && !has(b.request.Since):
 			return api.Errorf(api.NotFound, "volume %s has no snapshot %s", b.v.Name(), b.request.Since).
-				WithHint("`lunarctl snapshot list %s` shows what there is; without --since the backup is a full one", b.v.Name())
+				WithHint("`lunarctl snapshot list %s` lists the snapshots; omit --since for a full backup", b.v.Name())
 		}
 		return nil
 	})
@@ -308,9 +309,9 @@ func (b *activeBackup) listImages(ctx context.Context) (paths []string, unreadab
 	case len(all) == 0:
 		return nil, nil, api.Errorf(api.NotFound, "volume %s has no images", b.v.Name())
 	case len(all) > protocol.MaxSnapshotImages && b.record.To == "":
-		return nil, nil, api.Errorf(api.Invalid, "volume %s has %d images, and a backup has %d at most",
+		return nil, nil, api.Errorf(api.Invalid, "volume %s has %d images, but a backup can include at most %d",
 			b.v.Name(), len(all), protocol.MaxSnapshotImages).
-			WithHint("name images: --image %s, once for each", all[0].Name())
+			WithHint("select images with --image %s, once for each image", all[0].Name())
 	}
 	unreadable = map[string]bool{}
 	for i := range all {
@@ -344,7 +345,7 @@ func (b *activeBackup) serveTLS(ctx context.Context) error {
 	l, err := new(net.ListenConfig).Listen(ctx, "tcp", b.request.Listen)
 	if err != nil {
 		return api.Errorf(api.Invalid, "a backup cannot be served on %q: %v", b.request.Listen, err).
-			WithHint("give an address of node %s and a free port, such as 192.0.2.1:10810", b.svc.name)
+			WithHint("specify an address of node %s and a free port, such as 192.0.2.1:10810", b.svc.name)
 	}
 	config, keys, err := backupTLS(b.svc.name, l.Addr(), b.record.Ends)
 	if err != nil {
@@ -394,7 +395,7 @@ func (b *activeBackup) run() {
 	text := fmt.Sprintf("backup %s of volume %s has ended: %s", b.record.ID, b.v.Name(), reason.Reason)
 	switch {
 	case api.CodeOf(err) == api.Busy:
-		text += "; its snapshot goes when nobody reads it any more"
+		text += "; its snapshot will be deleted when it is no longer being read"
 		err = nil
 	case err != nil:
 		b.svc.log.Warn("a backup left something, which is cleared away later", "backup", b.record.ID, "error", err)
@@ -416,13 +417,14 @@ func (b *activeBackup) awaitEnd() endReason {
 		case reason := <-b.endRequests:
 			return reason
 		case <-limit.C:
-			return endReason{Reason: fmt.Sprintf("its limit of %v has come", b.record.Ends.Sub(b.begun))}
+			return endReason{Reason: fmt.Sprintf("its time limit of %v was reached", b.record.Ends.Sub(b.begun))}
 		case <-b.hold.Lost():
 			return endReason{Reason: "node " + b.svc.name + " has lost its session"}
 		case <-tick.C:
 			silent := time.Since(time.Unix(0, b.renewed.Load()))
 			if b.request.Attached && silent > backupLease {
-				return endReason{Reason: fmt.Sprintf("nothing was heard for %v of the node that its caller is connected to",
+				return endReason{Reason: fmt.Sprintf(
+					"there was no contact for %v with the node that its client is connected to",
 					silent.Round(time.Second))}
 			}
 		}
@@ -464,7 +466,8 @@ func (b *activeBackup) keepOrDeleteSnapshot(ctx context.Context, completed bool)
 		return cmp.Or(b.svc.clearUnfinished(ctx, b.v, b.record.ID), served)
 	}
 	if err := b.svc.clearUnfinished(ctx, b.v, b.record.ID); err != nil {
-		return fmt.Errorf("snapshot %s may be removed, as that of a backup that was cut off: %w", b.record.Snapshot, err)
+		return fmt.Errorf("snapshot %s may be removed as a leftover of an interrupted backup: %w",
+			b.record.Snapshot, err)
 	}
 	_, err := b.imagesIn(ctx, b.record.Snapshot) // a node of an older release may have swept it
 	return cmp.Or(err, served)

@@ -133,7 +133,7 @@ func (svc *Service) serveSnapshotCall(ctx context.Context, call snapshotCall) (o
 	switch {
 	case c == nil:
 		err = api.Errorf(api.Unavailable, "node %s does not coordinate volume %s", svc.name, svc.volumes.NameOf(call.VolumeID)).
-			WithHint("`lunarctl volume show VOLUME` says how the nodes are; then try again")
+			WithHint("check the state of the nodes with `lunarctl volume show VOLUME`, then try again")
 	case call.Sample:
 		out.Sample, err = c.SampleSnapshot(ctx, call.Image.snapshot())
 	case call.CopyTo == "":

@@ -51,9 +51,9 @@ func (b *activeBackup) checkOtherHolds(ctx context.Context, name string) error {
 		switch {
 		case h.Operation == volumes.Growing:
 		case h.Backup == nil:
-			return api.Errorf(api.Busy, "volume %s is held: %s, on node %s since %s",
+			return api.Errorf(api.Busy, "volume %s is busy: %s, on node %s since %s",
 				b.v.Name(), h.Operation, h.Node, h.Since.Format(time.TimeOnly)).
-				WithHint("begin the backup after its end; lunarctl log --volume %s tells of it", b.v.Name())
+				WithHint("start the backup when that operation has finished; see lunarctl log --volume %s", b.v.Name())
 		case h.Backup.ID == b.record.ID:
 		case h.Reason == name || h.Backup.Suspends():
 			return snapshot.BackupInProgress(b.v, h)
@@ -62,7 +62,8 @@ func (b *activeBackup) checkOtherHolds(ctx context.Context, name string) error {
 		}
 	}
 	if others >= maxBackups {
-		return api.Errorf(api.Full, "%d backups of volume %s are under way", others, b.v.Name()).WithHint("end one: lunarctl backup list")
+		return api.Errorf(api.Full, "%d backups of volume %s are in progress", others, b.v.Name()).
+			WithHint("end one of the backups; see lunarctl backup list")
 	}
 	return nil
 }

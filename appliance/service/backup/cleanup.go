@@ -74,10 +74,10 @@ func (c *folderCleanup) mayGiveUp(unreachable error) bool {
 }
 
 func (c *folderCleanup) record(ctx context.Context, kind string, err error) {
-	outcome := fmt.Sprintf("%s lost copies, %d of them all; %s is freed",
+	outcome := fmt.Sprintf("copies were deleted from %s (%d removed entirely); %s freed",
 		words.Count(len(c.result.Points), "point"), len(c.result.Dropped), api.RoundSize(c.result.Freed))
 	if err != nil {
-		outcome = "it has failed: " + err.Error()
+		outcome = "failed: " + err.Error()
 	} else if len(c.result.LastCopies) > 0 {
 		outcome += "; no good copy is left of " + strings.Join(c.result.LastCopies, ", ")
 	}
@@ -107,15 +107,15 @@ func (c *folderCleanup) findFolder(all []archive.VolumeFolder) error {
 	case len(namesakes) == 0:
 		return c.nothingError("volume " + name)
 	default:
-		return api.Errorf(api.Invalid, "the name %s does not tell which folder at %s is meant", name, c.order.From).
-			WithHint("write the folder in its place: %s", strings.Join(namesakes, " or "))
+		return api.Errorf(api.Invalid, "the name %s does not identify a unique folder at %s", name, c.order.From).
+			WithHint("specify the folder instead: %s", strings.Join(namesakes, " or "))
 	}
 	return nil
 }
 
 func (c *folderCleanup) nothingError(what string) error {
 	return api.Errorf(api.NotFound, "destination %s has no copy of %s", c.order.From, what).
-		WithHint("`lunarctl backup points --from DESTINATION` shows what it has")
+		WithHint("`lunarctl backup points --from DESTINATION` lists the restore points")
 }
 
 func (c *folderCleanup) whileHeld(ctx context.Context, work func(context.Context) error) (err error) {
@@ -192,10 +192,10 @@ func (c *folderCleanup) clean(ctx context.Context, store destination.Store) erro
 	case api.CodeOf(err) == api.Full && (done.Length == 0 || len(done.Points) < len(plan.Points) || c.order.All):
 		return api.Errorf(api.Full, "%d of %d points were removed or trimmed, and %s freed: %v",
 			len(done.Points), len(plan.Points), api.RoundSize(done.Length), err).
-			WithHint("a merge needs room for its result, and restic for its lock; make some, " +
-				"or delete a chain from its newest point down with `lunarctl backup delete`")
+			WithHint("a merge needs free space for its result, and restic for its lock; free some space, or " +
+				"delete a chain with `lunarctl backup delete`, newest point first")
 	case api.CodeOf(err) == api.Full:
-		c.warn("more is freed once there is room for a merge", err)
+		c.warn("more will be freed once there is enough free space for a merge", err)
 	case err != nil:
 		return err
 	case c.order.All:
@@ -208,9 +208,9 @@ func (c *folderCleanup) clean(ctx context.Context, store destination.Store) erro
 		c.svc.pointsSeen(ctx, c.folder.VolumeID, c.options, c.writer.DescribePoints())
 	}
 	if unfreed != nil {
-		return api.Errorf(api.CodeOf(unfreed), "it has removed or trimmed %s, but the space is not freed: %v",
+		return api.Errorf(api.CodeOf(unfreed), "the cleanup removed or trimmed %s, but the space is not freed: %v",
 			words.Count(len(done.Points), "point"), unfreed).
-			WithHint("when that is mended, run `restic prune` on the repository")
+			WithHint("fix the cause, then run `restic prune` on the repository")
 	}
 	return nil
 }
@@ -222,7 +222,8 @@ func (c *folderCleanup) announceOrphans() int64 {
 	}
 	files, length := c.writer.Orphans()
 	c.warn("the folder's catalog is lost",
-		fmt.Errorf("all its %d files of images go, which qemu-img may still restore", files))
+		fmt.Errorf("the deletion includes all %d of its image files, which qemu-img may still be able to restore",
+			files))
 	return length
 }
 
@@ -267,7 +268,7 @@ func (c *folderCleanup) resolveNames() error {
 		}
 		if len(found) > 1 {
 			return api.Errorf(api.Invalid, "the names of %d points start with %q", len(found), start).
-				WithHint("give each in full, such as %s", found[0])
+				WithHint("specify each name in full, such as %s", found[0])
 		}
 		c.selection.Points = append(c.selection.Points, found[0])
 	}
@@ -292,7 +293,7 @@ func (c *folderCleanup) tidyVolume(ctx context.Context) {
 // alertKeys returns the keys of all alerts about the volume's backups at the destination.
 func (c *folderCleanup) alertKeys(ctx context.Context) []string {
 	keys, err := c.svc.alerts.Keys(ctx)
-	c.warn("its alerts may stay", err)
+	c.warn("its alerts may remain active", err)
 	subject := subjectID(c.folder.VolumeID, c.options)
 	return slices.DeleteFunc(keys, func(key string) bool { return !strings.Contains(key, subject) })
 }
@@ -323,7 +324,7 @@ func (c *folderCleanup) giveUpUnseen(ctx context.Context, unreachable error) err
 		c.svc.pointsSeen(ctx, c.folder.VolumeID, c.options, nil)
 		err = c.run.deleteOldSnapshots(ctx, live)
 	}
-	c.warn("only the volume's snapshots and alerts for the destination go", cmp.Or(unreachable, nothing))
+	c.warn("only the volume's snapshots and alerts for the destination are deleted", cmp.Or(unreachable, nothing))
 	c.result.Unreached = unreachable != nil
 	return err
 }

@@ -25,10 +25,10 @@ func (svc *Service) newDeletion(order api.DeleteBackup) (c *folderCleanup, err e
 	selects := order.Image != "" || len(order.Points) > 0 || len(order.Series) > 0
 	switch {
 	case (order.Image == "") == (order.Volume == ""):
-		return nil, api.Errorf(api.Invalid, "name either an image or a volume")
+		return nil, api.Errorf(api.Invalid, "specify either an image or a volume")
 	case selects == order.All || slices.Contains(order.Points, ""):
 		return nil, api.Errorf(api.Invalid, "it is not clear what to delete").
-			WithHint("name an image, --point or --series; or only the volume, with --all")
+			WithHint("specify an image, --point or --series; or only the volume, with --all")
 	case order.Image != "":
 		c.order.Volume, c.selection.Image, err = api.SplitImage(order.Image)
 		c.selection.Image = archive.StoredPath(c.selection.Image)
@@ -47,7 +47,8 @@ func (svc *Service) PruneBackups(ctx context.Context, order api.PruneBackups) (a
 
 func (svc *Service) newPruning(order api.PruneBackups) (*folderCleanup, error) {
 	if strings.TrimSpace(order.Keep) == "" || order.Volume == "" {
-		return nil, api.Errorf(api.Invalid, "a volume and what to keep are needed").WithHint("such as --keep '7 daily'")
+		return nil, api.Errorf(api.Invalid, "a volume and a retention policy are required").
+			WithHint("such as --keep '7 daily'")
 	}
 	policy, zone, err := parseKeep(order.Keep, order.Zone)
 	return &folderCleanup{svc: svc, selection: archive.Cleanup{Series: order.Series, Keep: &policy, Zone: zone},
@@ -60,11 +61,12 @@ func (svc *Service) newPruning(order api.PruneBackups) (*folderCleanup, error) {
 func (c *folderCleanup) checkDeletion(plan archive.CopyRemoval) error {
 	switch image := c.selection.Image; {
 	case len(plan.Points) == 0 && (image != "" || len(c.order.Points) > 0):
-		return c.nothingError(cmp.Or(c.order.Image, c.order.Volume) + " as it was selected")
+		return c.nothingError(cmp.Or(c.order.Image, c.order.Volume) + " that matches the selection")
 	case c.order.Force:
 		return nil
 	case image != "" && len(c.order.Points)+len(c.order.Series) == 0 && c.mayExist(plan):
-		return api.Errorf(api.Refused, "image %s still exists, under this name or another, or that cannot be told",
+		return api.Errorf(api.Refused,
+			"image %s still exists, under this name or another, or its deletion cannot be confirmed",
 			c.order.Image).WithHint("--force deletes its copies anyway")
 	case len(plan.LastGood) == 0 || c.order.DryRun || image != "" && !c.mayExist(plan):
 		return nil

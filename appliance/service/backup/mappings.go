@@ -52,7 +52,8 @@ type pointMapping struct {
 func (svc *Service) MapBackup(ctx context.Context, r api.MapBackup) (api.BackupMapping, error) {
 	limit := cmp.Or(time.Duration(r.LimitNS), api.BackupLimit)
 	if limit < time.Second || limit > api.MaxBackupLimit {
-		return api.BackupMapping{}, api.Errorf(api.Invalid, "a mapping lasts from 1s to %v", api.MaxBackupLimit)
+		return api.BackupMapping{}, api.Errorf(api.Invalid, "the duration of a mapping must be from 1s to %v",
+			api.MaxBackupLimit)
 	}
 	lifetime, leave, err := svc.registry.admit(context.WithoutCancel(ctx))
 	if err != nil {

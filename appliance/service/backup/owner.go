@@ -56,6 +56,6 @@ func takeOverWarnings(w *archive.Writer) []string {
 	if w.FormerNode == "" {
 		return nil
 	}
-	return []string{"the volume's folder was last written by node " + w.FormerNode + " of another cluster; " +
-		"if that still has a copy of the volume, it needs another destination"}
+	return []string{"the volume's folder was last written by node " + w.FormerNode +
+		" of another cluster; if that cluster still has a copy of the volume, it needs another destination"}
 }

@@ -23,7 +23,8 @@ func (svc *Service) PinBackup(ctx context.Context, r api.PinBackup) (out api.Pin
 		err := archive.AddPin(ctx, s, p.Folder, archive.Pin{Point: p.Name})
 		for id, holds := range svc.membership.LastView(ctx).Holds {
 			if strings.HasSuffix(p.Folder, "-"+id) && len(volumes.Backups(holds)) > 0 {
-				out.Warnings = []string{"a running backup may already be expiring this point: list the points after its end"}
+				out.Warnings = []string{"a running backup may already be expiring this point: list the points " +
+					"when the backup has finished"}
 			}
 		}
 		return err
@@ -43,13 +44,13 @@ func (svc *Service) UnpinBackup(ctx context.Context, r api.PinBackup) (out api.P
 			pinned[pin.Point] = true
 			live := slices.ContainsFunc(mappings, func(m api.BackupMapping) bool { return m.ID == pin.Mapping })
 			if live && pin.Point == p.Name {
-				out.Warnings = []string{"the point stays until mapping " + pin.Mapping + " ends"}
+				out.Warnings = []string{"the point is kept until mapping " + pin.Mapping + " ends"}
 			}
 			return pin.Point == p.Name && !live
 		})
 		if err == nil && len(pinned) > 0 && !pinned[p.Name] {
 			return api.Errorf(api.NotFound, "point %s is not pinned", p.Name).
-				WithHint("give --point with one of: %s", strings.Join(slices.Sorted(maps.Keys(pinned)), ", "))
+				WithHint("use --point with one of: %s", strings.Join(slices.Sorted(maps.Keys(pinned)), ", "))
 		}
 		return err
 	})
@@ -60,7 +61,7 @@ func (svc *Service) changePins(
 	ctx context.Context, r api.PinBackup, done string, change func(destination.Store, *archive.VolumePoint) error,
 ) (point string, err error) {
 	if r.Volume == "" || strings.Contains(r.Volume, "/") {
-		return "", api.Errorf(api.Invalid, "a pin keeps all images of a point: name its volume")
+		return "", api.Errorf(api.Invalid, "a pin keeps all images of a point: specify the volume")
 	}
 	var ownID string
 	if v, err := svc.volumes.ByName(r.Volume); err == nil {

@@ -48,10 +48,10 @@ func (svc *Service) checkPlain(
 // wayToRead says how to read a refused folder. Only in a file system can it be a destination by itself.
 func wayToRead(from, folder string) string {
 	if strings.HasPrefix(from, "rclone:") {
-		return fmt.Sprintf("fetch it with `rclone copy` into /DIR/%s on this node and give --from /DIR", folder)
+		return fmt.Sprintf("fetch it with `rclone copy` into /DIR/%s on this node and use --from /DIR", folder)
 	}
 	if destination.IsNamed(from) {
-		return fmt.Sprintf("copy it from the server into /DIR/%s on this node and give --from /DIR", folder)
+		return fmt.Sprintf("copy it from the server into /DIR/%s on this node and use --from /DIR", folder)
 	}
-	return "name the folder itself with --from"
+	return "specify the folder itself with --from"
 }

@@ -91,7 +91,8 @@ func (svc *Service) RestoreBackup(ctx context.Context, r api.RestoreBackup) (out
 		return err
 	})
 	if e, ok := errors.AsType[*api.Error](err); ok && e.Code == api.Exists {
-		return out, api.Errorf(e.Code, "%s", e.Message).WithHint("a restore replaces nothing: choose another name with --as")
+		return out, api.Errorf(e.Code, "%s", e.Message).
+			WithHint("a restore does not overwrite images: choose another name with --as")
 	}
 	return out, err
 }

@@ -32,9 +32,9 @@ func (r *volumeRestore) chooseCopies(ctx context.Context, setupPoint string) err
 	if last := r.point.LastWithImages(); len(copies) == 0 && last != "" {
 		if len(r.result.Elsewhere)+len(r.result.LeftOut) == 0 {
 			return api.Errorf(api.NotFound, "volume %s had no images at point %s", r.point.Volume, r.point.Name).
-				WithHint("for those that it had before, give --point %s", last)
+				WithHint("to restore its earlier images, use --point %s", last)
 		}
-		r.warn("the volume had no images at point %s; for those that it had before, give --point %s",
+		r.warn("the volume had no images at point %s; to restore its earlier images, use --point %s",
 			r.point.Name, last)
 	}
 	r.setup.Images = nil
@@ -147,14 +147,14 @@ func (r *volumeRestore) avoidDamage(
 	if !r.order.SkipDamaged {
 		e := damagedCopyError(c, r.order.From, fmt.Errorf("it is known to be damaged, or to lack a file: %w", cause))
 		return nil, api.Errorf(e.Code, "%s", e.Message).
-			WithHint("%s; --skip-damaged takes the newest good copy of each such image, if it has one", e.Hint)
+			WithHint("%s; --skip-damaged restores the newest good copy of each affected image, if there is one", e.Hint)
 	}
 	earlier := r.point.EarlierGood(ctx, c, inUse)
 	if ctx.Err() != nil {
 		return nil, context.Cause(ctx)
 	}
 	if earlier != nil {
-		r.warn("%s is damaged in point %s, and comes from point %s", path, c.Point, earlier.Point)
+		r.warn("%s is damaged in point %s, and is restored from point %s", path, c.Point, earlier.Point)
 	}
 	return earlier, nil
 }
@@ -172,10 +172,10 @@ func (r *volumeRestore) identify(ctx context.Context, im *setup.Image, c *archiv
 		return nil, err
 	case !otherFile:
 	case im.NAA == "" || then.NAA == "":
-		r.warn("%s was reverted or made anew: check that its copy in point %s is the disk that you want",
+		r.warn("%s was reverted or recreated: check that its copy in point %s is the disk that you want",
 			im.Path, c.Point)
 	case im.NAA != then.NAA:
-		r.warn("%s is left out: its copy in point %s is of another disk, naa.%s", im.Path, c.Point, then.NAA)
+		r.warn("%s is skipped: its copy in point %s belongs to another disk, naa.%s", im.Path, c.Point, then.NAA)
 		return nil, nil
 	}
 	if im.IdentityUnread {

@@ -111,7 +111,7 @@ func (svc *Service) replaceBy(
 func (svc *Service) recordReplacement(ctx context.Context, c *archive.Copy, from string, out *api.ReplacedImage) {
 	done, kept := "image "+out.Image.Name()+" was restored in place from ", ""
 	if out.Snapshot != "" {
-		kept = "; snapshot " + out.Snapshot + " has what it held before"
+		kept = "; snapshot " + out.Snapshot + " preserves its previous contents"
 	}
 	source := fmt.Sprintf("%s of point %s at %s", nameOf(c), out.Point, from)
 	svc.recordRestore(ctx, c.Folder(), out.Image.Volume, done+source+kept, done+"a backup"+kept)
@@ -151,7 +151,7 @@ func (svc *Service) planReplacement(
 		_, unknown = svc.setups.Plan(ctx, v.ID, &setup.Description{Images: []setup.Image{saved}}, setup.Disks)
 	}
 	if unknown != nil {
-		return order, []string{fmt.Sprintf("%s does not get its identity from point %s: %v",
+		return order, []string{fmt.Sprintf("the identity of %s is not restored from point %s: %v",
 			order.Image, c.Point, unknown)}, nil
 	}
 	order.Identity = records.DiskID{NAA: saved.NAA, Serial: saved.Serial}
@@ -195,19 +195,20 @@ func (svc *Service) locate(
 			}
 		}
 		return api.Errorf(api.Refused, "both %s and %s have the identity of %s", now[0].Name(), now[1].Name(), s.name).
-			WithHint("name the image to replace with --as")
+			WithHint("specify the image to replace with --as")
 	case nameTaken && s.point != "" && order.Force && isOnVolumeOf(c, present) && isOnVolumeOf(c, now[0]):
-		s.warn("%s is replaced, although it is another disk: the disk that point %s has saved is now %s",
+		s.warn("%s is replaced, although it is a different disk: the disk saved in point %s is now %s",
 			s.name, c.Point, now[0].Name())
 	case len(now) == 1 && present != now[0] && s.isTwin(c, now[0]):
-		return api.Errorf(api.Refused, "%s has the identity of %s, but may be another image, as from a trial restore",
+		return api.Errorf(api.Refused,
+			"%s has the identity of %s, but may be another image, for example from a test restore",
 			now[0].Name(), s.name).
-			WithHint("name the image to replace or to make: --as %s or --as %s",
+			WithHint("specify the image to replace or create: --as %s or --as %s",
 				terminal.ShellWord(now[0].Name()), confirm)
 	case nameTaken:
 		return api.Errorf(api.Refused, "the disk that was %s is now %s, and another disk has its name",
 			s.name, now[0].Name()).
-			WithHint("name the image to replace: --as %s or --as %s", terminal.ShellWord(now[0].Name()), confirm)
+			WithHint("specify the image to replace: --as %s or --as %s", terminal.ShellWord(now[0].Name()), confirm)
 	case len(now) == 1:
 		present, order.Image = now[0], now[0].Name()
 		if archive.StoredPath(order.Image) != s.name && !s.inFolder {
@@ -218,22 +219,22 @@ func (svc *Service) locate(
 		return nil
 	case present == nil:
 		if len(s.live.unread) > 0 {
-			s.warn("%s is made again, but may have moved to a volume that cannot be read now: %s",
+			s.warn("%s is recreated, but may have moved to a volume that cannot be read now: %s",
 				s.name, strings.Join(s.live.unread, ", "))
 		}
 		order.Expected = new(protocol.ImageID(0))
 		return nil
 	case present.VolumeID != c.VolumeID() && present.Volume == c.Volume:
-		return api.Errorf(api.Refused, "point %s in folder %s is of another volume named %s",
+		return api.Errorf(api.Refused, "point %s in folder %s belongs to another volume named %s",
 			c.Point, c.Folder(), c.Volume).
-			WithHint("choose one of this volume with --point; or confirm it with --as %s", confirm)
+			WithHint("choose a point of this volume with --point, or confirm the restore with --as %s", confirm)
 	case present.IdentityUnread:
-		s.warn("the identity of %s cannot be read, so only its name says that it is the same disk", s.name)
+		s.warn("the identity of %s cannot be read, so the disk is matched only by name", s.name)
 	case s.disk.NAA != "":
-		s.warn("%s is replaced, although it is another disk: the disk that point %s has saved was not found in the "+
-			"cluster", s.name, c.Point)
+		s.warn("%s is replaced, although it is a different disk: the disk saved in point %s was not found in "+
+			"the cluster", s.name, c.Point)
 	default:
-		s.warn("point %s holds no identity of %s, so only its name says that it is the same disk", c.Point, s.name)
+		s.warn("point %s holds no identity of %s, so the disk is matched only by name", c.Point, s.name)
 	}
 	if present.ID != 0 {
 		order.Expected = new(protocol.ImageID(present.ID))
@@ -259,7 +260,7 @@ func (svc *Service) checkNotMoving(ctx context.Context, image string, at records
 	for i := range moves {
 		if m := &moves[i]; !m.State.Ended() && (m.From == at || m.To == at) {
 			return api.Errorf(api.Busy, "image %s was not replaced: it is being moved to another volume", image).
-				WithHint("wait for the end of the move, or cancel it; `lunarctl job list` shows it")
+				WithHint("wait for the move to finish, or cancel it; `lunarctl job list` shows it")
 		}
 	}
 	return err

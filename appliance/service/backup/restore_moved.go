@@ -77,8 +77,8 @@ func (m *movedDisks) addDeparted(
 		if d.Unproven {
 			fate = "was deleted, or had moved"
 		}
-		m.warn("%s %s to %s, and is restored here from %s: no later copy that its new volume would restore "+
-			"was found", m.r.volumeName()+"/"+at, fate, d.Now, originOf(c))
+		m.warn("%s %s to %s, and is restored here from %s: no later copy was found that a restore of its new "+
+			"volume would include", m.r.volumeName()+"/"+at, fate, d.Now, originOf(c))
 	}
 }
 
@@ -106,7 +106,7 @@ func (m *movedDisks) followOwn(
 			}
 			im.ID, im.IdentityUnread = 0, false // these tell of the folder's own copies
 			copies[at], described[at] = c, im
-			m.warn("%s comes from %s, where the disk has a newer copy as %s",
+			m.warn("%s is restored from %s, where the disk has a newer copy as %s",
 				m.r.volumeName()+"/"+at, originOf(c), nameOf(c))
 		}
 	}
@@ -128,21 +128,21 @@ func (m *movedDisks) choose(ctx context.Context, at string, own *archive.Copy, l
 	case holder != nil && holder.ID != 0 && (moved || newest != own && m.follows()):
 		return skip(false, "the disk has moved, and is in the cluster as %s", holder.Name())
 	case doubtful != nil && wantsNewest && holder == nil:
-		return skip(true, "%s has a later copy with its identity as %s, but the backups show no move: restore volume "+
-			"%s if the disk has moved; if that is a trial restore, give --point %s",
+		return skip(true, "%s has a later copy with its identity as %s, but the backups show no move: restore "+
+			"volume %s if the disk has moved; if that copy is from a test restore, use --point %s",
 			originOf(doubtful), nameOf(doubtful), doubtful.Volume, own.Point)
 	case newest != own && wantsNewest && m.index.Damaged(newest):
-		return skip(true, "its newest copy, %s of %s, is known to be damaged; for the older copy here: %s",
+		return skip(true, "its newest copy, %s of %s, is known to be damaged; to restore this older copy: %s",
 			nameOf(newest), originOf(newest), restoreCommand(own))
 	case newest != own && wantsNewest && disksIn(m.folderSetup(ctx, newest), m.index, newest.VolumeID())[disk.NAA]:
-		return skip(false, "the disk has moved, and %s has a newer copy as %s; restore volume %s for it",
+		return skip(false, "the disk has moved, and %s has a newer copy as %s; restore volume %s to recover it",
 			originOf(newest), nameOf(newest), newest.Volume)
 	case holder != nil:
-		return skip(true, "the disk is in the cluster as %s; to give that image this copy: %s --as %s",
+		return skip(true, "the disk is in the cluster as %s; to restore this copy to that image: %s --as %s",
 			holder.Name(), restoreCommand(own), terminal.ShellWord(holder.Name()))
 	case newest == own && left != nil && left.BackedUpTo != "":
 		return skip(true, "the disk has moved to %s, which may have a newer copy at %s; restore it from there, or "+
-			"for the copy here: %s", left.Now, left.BackedUpTo, restoreCommand(own))
+			"restore this copy: %s", left.Now, left.BackedUpTo, restoreCommand(own))
 	case doubtful != nil:
 		m.warn("%s is restored as of %s, although %s has a later copy with its identity",
 			at, originOf(own), originOf(doubtful))

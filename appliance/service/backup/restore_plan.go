@@ -23,7 +23,7 @@ func (r *volumeRestore) plan(ctx context.Context) (err error) {
 	p := r.point
 	r.result.Volume, r.result.Folder, r.result.Point, r.result.Taken = r.volumeName(), p.Folder, p.Name, p.Taken
 	if len(p.OtherFolders) > 0 {
-		r.warn("the point is from folder %s; for one from %s, write that in place of the volume",
+		r.warn("the point is from folder %s; to restore from %s, specify that folder instead of the volume",
 			p.Folder, strings.Join(p.OtherFolders, " or "))
 	}
 	setupPoint, err := r.loadSetup(ctx)
@@ -34,12 +34,12 @@ func (r *volumeRestore) plan(ctx context.Context) (err error) {
 		return err
 	}
 	if len(r.result.LeftOut) > 0 && len(p.OtherFolders) > 0 {
-		r.warn("another folder may have what this one lacks: lunarctl backup restore %s/IMAGE", p.OtherFolders[0])
+		r.warn("another folder may have the missing images: lunarctl backup restore %s/IMAGE", p.OtherFolders[0])
 	}
 	if r.v, err = r.svc.volumes.ByName(r.volumeName()); api.CodeOf(err) == api.NotFound {
 		return api.Errorf(api.NotFound, "there is no volume %s for the %s of images in point %s",
 			r.volumeName(), api.RoundSize(r.mostNeeded()), p.Name).
-			WithHint("make it: lunarctl volume add DISK --name %s --format xfs; or name another with --as",
+			WithHint("create it: lunarctl volume add DISK --name %s --format xfs; or specify another volume with --as",
 				r.volumeName())
 	}
 	if err == nil {
@@ -68,20 +68,20 @@ func (r *volumeRestore) loadSetup(ctx context.Context) (from string, err error) 
 			continue
 		case damaged:
 			return "", api.Errorf(api.Failed, "the setup of point %s cannot be restored: %v", point, err).
-				WithHint("--skip-damaged takes the setup of an earlier point, if there is one; or %s", imagesOnlyHint)
+				WithHint("--skip-damaged uses the setup of an earlier point, if there is one; or %s", imagesOnlyHint)
 		case err != nil:
 			return "", err
 		case r.order.ImagesOnly:
 			r.setup.Images, r.setup.BackupExempt = d.Images, d.BackupExempt
 			return point, nil
 		case point != r.point.Name:
-			r.warn("point %s holds no usable setup: that of point %s is used", r.point.Name, point)
+			r.warn("point %s holds no usable setup: the setup of point %s is used", r.point.Name, point)
 		}
 		r.setup, r.parts = d, setup.AllButSecrets|setup.Secrets
 		return point, nil
 	}
 	if !r.order.ImagesOnly {
-		r.warn("point %s holds no setup: the images come back thin, as new disks, and without targets", r.point.Name)
+		r.warn("point %s holds no setup: the images are restored thin, as new disks, and without targets", r.point.Name)
 	}
 	return "", nil
 }

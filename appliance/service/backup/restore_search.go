@@ -88,15 +88,15 @@ func (s *diskSearch) successor(
 			continue
 		}
 		if gap := other.Taken.Sub(own.Taken).Abs(); gap < clockDoubt || other.Taken.After(time.Now().Add(clockDoubt)) {
-			s.warn("only the nodes' clocks tell whether %s or %s has the newer copy of %s; if they were wrong, "+
-				"choose with --point", originOf(own), originOf(other), nameOf(own))
+			s.warn("only the nodes' clocks indicate whether %s or %s has the newer copy of %s; if the clocks were "+
+				"wrong, choose a copy with --point", originOf(own), originOf(other), nameOf(own))
 		}
 		switch {
 		case !other.Taken.After(own.Taken):
 			return own, doubtful
 		case !s.mayReplace(own, other):
-			s.warn("%s has a later copy of %s, which is not used: anybody can have written a folder that is "+
-				"not encrypted", originOf(other), nameOf(own))
+			s.warn("%s has a later copy of %s, which is not used: its folder is not encrypted, so anyone could "+
+				"have written it", originOf(other), nameOf(own))
 		case s.index.Coexisted(own, other):
 			s.warn("%s has a later copy with the identity of %s, which is not used: both images existed at once",
 				originOf(other), nameOf(own))
@@ -150,7 +150,7 @@ func (s *imageSearch) chooser(ctx context.Context) archive.Chooser {
 			}
 		}
 		if nameOf(c) != s.name {
-			s.warn("the copy of %s is that of %s, the same disk, from %s", s.name, nameOf(c), originOf(c))
+			s.warn("%s is restored from the copy of %s, which is the same disk, in %s", s.name, nameOf(c), originOf(c))
 		}
 		return c, nil
 	}
@@ -175,7 +175,7 @@ func (s *imageSearch) chooseDisk(named *archive.Copy) *archive.Copy {
 		// The earliest is the starting point, so that each later folder has to pass the checks of successor.
 		return copies[len(copies)-1]
 	case s.point == "" && copies[0].Taken.After(named.Taken) && disk.NAA != "":
-		s.warn("%s has an earlier disk named %s; choose that with --point", originOf(named), s.name)
+		s.warn("%s has an earlier disk named %s; select that disk with --point", originOf(named), s.name)
 		return copies[len(copies)-1]
 	case disk.NAA != "" && s.index.DiskOf(named).NAA != "":
 		s.warn("the image that is now named %s is another disk, whose copy is %s of %s",
@@ -219,8 +219,8 @@ func (s *imageSearch) ofLiveFile(ctx context.Context, first *archive.Copy) *arch
 	}
 	for _, other := range s.index.Newest(s.disk, s.point, anyCopy) {
 		if other.Folder() != c.Folder() && other.Taken.After(c.Taken) {
-			s.warn("%s has a later copy with the identity of %s, which is not used: it is of another file; to "+
-				"choose it, name %s", originOf(other), s.name, inFolder(other))
+			s.warn("%s has a later copy with the identity of %s, which is not used: it belongs to another file; "+
+				"to select it, specify %s", originOf(other), s.name, inFolder(other))
 		}
 	}
 	return c
@@ -265,7 +265,7 @@ func (s *imageSearch) newest(ctx context.Context, first *archive.Copy, isNamed b
 func (s *imageSearch) errTwoCopies(a, b *archive.Copy) error {
 	return api.Errorf(api.Refused, "both %s of %s and %s of %s have the identity of %s, and the backups show no move",
 		nameOf(a), originOf(a), nameOf(b), originOf(b), s.name).
-		WithHint("choose a copy: write %s or %s in place of the image", inFolder(a), inFolder(b))
+		WithHint("choose a copy: specify %s or %s instead of the image", inFolder(a), inFolder(b))
 }
 
 // inFolder returns the argument by which a restore takes a copy from its folder, without a search.

@@ -48,8 +48,8 @@ type volumeRestore struct {
 // RestoreVolume implements server.BackupPoints. Like RestoreBackup, it needs only the destination.
 func (svc *Service) RestoreVolume(ctx context.Context, order api.RestoreVolume) (out api.VolumeRestore, err error) {
 	if order.Volume == "" || strings.Contains(order.Volume+order.As, "/") {
-		return out, api.Errorf(api.Invalid, "a volume is restored from a volume's name, and as one").
-			WithHint("for one image, write VOLUME/PATH in both places")
+		return out, api.Errorf(api.Invalid, "a volume restore requires volume names as its source and destination").
+			WithHint("to restore one image, specify VOLUME/PATH for both")
 	}
 	pacer, err := newPacer(order.Bandwidth)
 	if err != nil {
@@ -97,7 +97,7 @@ func (r *volumeRestore) run(ctx context.Context) error {
 	r.svc.recordRestore(ctx, r.point.Folder, r.v.Name(), text, brief)
 	if e, ok := errors.AsType[*api.Error](operation.APIError(err)); ok {
 		return api.Errorf(e.Code, "%s", e.Message).WithHint("%s", strings.TrimPrefix(
-			e.Hint+"; the images that are complete stay, and the same command does the rest", "; "))
+			e.Hint+"; completed images are kept; repeat the command to restore the rest", "; "))
 	}
 	return err
 }
@@ -188,11 +188,11 @@ func (r *volumeRestore) isRestored(
 	if own && file == c.File && (f.Size == c.Size || f.Size == setup.PaddedSize(att, c.Size)) {
 		return true, nil
 	}
-	hint := "a restore replaces nothing: rename or delete it, or choose another volume with --as"
+	hint := "a restore does not overwrite images: rename or delete the image, or choose another volume with --as"
 	if own && point != r.point.Name {
-		hint = "an interrupted restore has made it: continue that with --point " + point + ", or delete the image"
+		hint = "an interrupted restore created it: resume the restore with --point " + point + ", or delete the image"
 	}
-	return false, api.Errorf(api.Exists, "there is an image %s/%s already", r.v.Name(), path).WithHint("%s", hint)
+	return false, api.Errorf(api.Exists, "image %s/%s already exists", r.v.Name(), path).WithHint("%s", hint)
 }
 
 func (r *volumeRestore) warn(format string, args ...any) {

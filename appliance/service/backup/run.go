@@ -63,7 +63,8 @@ func (svc *Service) destinationOptions(location, envFile string, timeoutNS int64
 	o := destination.Options{Location: location, EnvFile: envFile, Home: filepath.Join(svc.stateDir, "backup"),
 		Timeout: cmp.Or(time.Duration(timeoutNS), api.BackupTimeout), Named: svc.named}
 	if o.Timeout < time.Second || o.Timeout > api.BackupLimit {
-		return o, api.Errorf(api.Invalid, "the timeout cannot be %v", o.Timeout).WithHint("give 1s to %v", api.BackupLimit)
+		return o, api.Errorf(api.Invalid, "%v is not a valid timeout", o.Timeout).
+			WithHint("give 1s to %v", api.BackupLimit)
 	}
 	return o, destination.Check(location)
 }
@@ -98,7 +99,7 @@ func (svc *Service) newRun(order api.RunBackup) (r *backupRun, err error) {
 	case err != nil:
 		return nil, err
 	case len(order.Series) > maxSeriesName:
-		return nil, api.Errorf(api.Invalid, "the name of a series has at most %d bytes", maxSeriesName)
+		return nil, api.Errorf(api.Invalid, "the name of a series must not exceed %d bytes", maxSeriesName)
 	case len(order.Images) == 0:
 		r.order.Series = cmp.Or(order.Series, "volume")
 	default:
@@ -112,8 +113,9 @@ func (svc *Service) newRun(order api.RunBackup) (r *backupRun, err error) {
 		return nil, err
 	}
 	if fs := r.v.Record().FileSystem; fs != "xfs" {
-		return nil, api.Errorf(api.Invalid, "volume %s has %s, which cannot take the snapshot that a backup reads", order.Volume, fs).
-			WithHint("move the images to a volume with XFS, or stop their machines and use `lunarctl image export`")
+		return nil, api.Errorf(api.Invalid,
+			"volume %s uses %s, which does not support the snapshots that backups require", order.Volume, fs).
+			WithHint("move the images to a volume with XFS, or stop their VMs and use `lunarctl image export`")
 	}
 	r.source = r.activeBackup
 	r.record.To, r.record.Snapshot, r.socket = order.To, r.snapshotPrefix()+r.record.ID, ""
@@ -251,7 +253,7 @@ func (r *backupRun) reportLeftOut(ctx context.Context) {
 			r.resolveAll(ctx, imagesInfix)
 		}
 	case !r.order.Scheduled:
-		r.svc.alerts.Raise(ctx, problemkind.BackupIncomplete.Newf(subject, "the backup to %s lacks %s",
+		r.svc.alerts.Raise(ctx, problemkind.BackupIncomplete.Newf(subject, "the backup to %s does not include %s",
 			r.order.To, strings.Join(r.result.LeftOut, ", ")))
 	}
 }
@@ -276,7 +278,8 @@ func (r *backupRun) whileHeld(ctx context.Context, work func(context.Context) er
 	watched := make(chan struct{})
 	go func() {
 		defer close(watched)
-		interrupt(api.Errorf(api.Failed, "the backup was ended: %s", r.awaitEnd().Reason).WithHint("the next run continues it"))
+		interrupt(api.Errorf(api.Failed, "the backup was ended: %s", r.awaitEnd().Reason).
+			WithHint("the next run resumes the backup"))
 	}()
 	defer func() { r.requestEnd(endReason{}); <-watched }()
 	err := work(ctx)
@@ -360,7 +363,7 @@ func (r *backupRun) expire(ctx context.Context, p *archive.Point) error {
 	if err != nil {
 		return err
 	}
-	r.warn("older snapshots of this destination stay until the next run", r.deleteOldSnapshots(ctx, live))
+	r.warn("older snapshots for this destination are kept until the next run", r.deleteOldSnapshots(ctx, live))
 	live.inform(r.writer)
 	expired, err := r.writer.Prune(ctx, p.Series, r.policy, r.zone)
 	if r.writer.MayHaveLost(ctx, p, err) {

@@ -102,7 +102,7 @@ func (r *backupRun) writePoint(ctx context.Context, p *archive.Point, wanted tak
 		// An image that was renamed meanwhile is there under its new name.
 		if len(found) < len(wanted.paths) && !found[path] {
 			leftOut = append(leftOut, path)
-			r.result.Warnings = append(r.result.Warnings, leftOutWarning(path, errors.New("the snapshot lacks it")))
+			r.result.Warnings = append(r.result.Warnings, leftOutWarning(path, errors.New("it is not in the snapshot")))
 		}
 	}
 	r.noteLeftOut(leftOut, p)

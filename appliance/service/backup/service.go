@@ -114,7 +114,8 @@ const (
 	viewLimit        = 5 * time.Second  // for this node to see a change in the cluster
 )
 
-var errNoBackup = api.Errorf(api.NotFound, "there is no such backup").WithHint("`lunarctl backup list` shows those that are under way")
+var errNoBackup = api.Errorf(api.NotFound, "there is no such backup").
+	WithHint("`lunarctl backup list` shows the backups in progress")
 
 // backupRegistry tracks the backups that this node serves. The zero value is ready to use.
 type backupRegistry struct {
@@ -279,7 +280,7 @@ func (svc *Service) backupOn(ctx context.Context, node, id string) (api.Backup, 
 func (svc *Service) ownBackup(id string) (api.Backup, error) {
 	b := svc.registry.get(id)
 	if b == nil {
-		return api.Backup{}, api.Errorf(api.Unavailable, "it is being begun or ended")
+		return api.Backup{}, api.Errorf(api.Unavailable, "it is starting or ending")
 	}
 	return b.describe(), nil
 }
@@ -304,7 +305,7 @@ func (svc *Service) EndBackup(ctx context.Context, name string) error {
 		return operation.APIError(svc.endBackup(ctx, node, ids[0], endReason{Reason: "by order", Completed: true}))
 	}
 	return api.Errorf(api.Invalid, "volume %s has several backups: %s", name, strings.Join(ids, ", ")).
-		WithHint("name one: lunarctl backup end ID")
+		WithHint("specify the backup: lunarctl backup end ID")
 }
 
 func (svc *Service) endBackup(ctx context.Context, node, id string, reason endReason) error {
@@ -347,7 +348,7 @@ func (svc *Service) AwaitBackup(ctx context.Context, b api.Backup) string {
 		case err == nil:
 			return reason.Reason
 		case api.CodeOf(operation.APIError(err)) == api.NotFound:
-			return "it is not there any more"
+			return "it no longer exists"
 		case !svc.membership.HasSession(b.Node):
 			return "node " + b.Node + " has gone"
 		}
@@ -358,7 +359,7 @@ func (svc *Service) AwaitBackup(ctx context.Context, b api.Backup) string {
 func (svc *Service) abandonBackup(ctx context.Context, b api.Backup) string {
 	ctx, cancel := context.WithTimeout(ctx, backupEndLimit)
 	defer cancel()
-	gone := endReason{Reason: "who asked for it has gone"}
+	gone := endReason{Reason: "its client disconnected"}
 	if err := svc.endBackup(ctx, b.Node, b.ID, gone); err != nil && api.CodeOf(err) != api.NotFound {
 		svc.log.Warn("a backup whose caller has gone was not ended yet", "backup", b.ID, "node", b.Node, "error", err)
 	}

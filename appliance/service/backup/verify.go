@@ -35,7 +35,8 @@ type verifyRun struct {
 // VerifyBackup implements server.BackupPoints.
 func (svc *Service) VerifyBackup(ctx context.Context, order api.VerifyBackup) (api.BackupVerification, error) {
 	if order.ReadPercent < 0 || order.ReadPercent > 100 {
-		return api.BackupVerification{}, api.Errorf(api.Invalid, "%d%% of the files cannot be read", order.ReadPercent).
+		return api.BackupVerification{}, api.Errorf(api.Invalid, "%d%% is not a valid percentage of files to read",
+			order.ReadPercent).
 			WithHint("give 0 to 100")
 	}
 	if err := api.CheckBandwidth(order.Bandwidth); err != nil {
@@ -97,7 +98,7 @@ func (r *verifyRun) verify(ctx context.Context, s destination.Store) (err error)
 	}
 	if inTurns && len(r.result.Folders) > 0 && !r.result.RepeatShare {
 		if err := turns.SetVerifyTurn(ctx, turn, r.result.NextSlot); err != nil {
-			r.warnf("the next verification reads the same share again: %v", err)
+			r.warnf("the next verification reads the same subset of files again: %v", err)
 		}
 	}
 	for _, f := range r.result.Folders {
@@ -182,16 +183,17 @@ func (r *verifyRun) reportAbsent(expected []*volumes.Volume) {
 	for _, v := range expected {
 		isIts := func(folder string) bool { return strings.HasSuffix(folder, "-"+v.ID) }
 		if slices.ContainsFunc(r.result.Begun, isIts) {
-			r.warnf("volume %s has no restore point yet: its first backup is under way, or was interrupted", v.Name())
+			r.warnf("volume %s has no restore point yet: its first backup is in progress, or was interrupted", v.Name())
 		} else if absent(v) {
 			r.result.Faults = append(r.result.Faults, api.BackupFault{File: v.Name() + "-" + v.ID,
-				Reason: "volume " + v.Name() + " was backed up to this destination, which has no point of it; " +
-					"if that is meant, delete its snapshot " + SnapshotPrefix(r.order.From, r.order.EnvFile) + "…"})
+				Reason: "volume " + v.Name() + " was backed up to this destination, but has no restore point " +
+					"there; if that is intended, delete its " +
+					"snapshot " + SnapshotPrefix(r.order.From, r.order.EnvFile) + "…"})
 		}
 	}
 	// A destination that is itself a volume's folder does not tell the ID.
 	if v := r.namedVolume(); v != nil && absent(v) && r.result.Volumes[0].Folder != "." {
-		r.warnf("these are backups of another volume than this cluster's %s", v.Name())
+		r.warnf("these backups belong to a different volume than this cluster's %s", v.Name())
 	}
 }
 
@@ -199,10 +201,10 @@ func (r *verifyRun) reportAbsent(expected []*volumes.Volume) {
 func (r *verifyRun) reportFolder(ctx context.Context, f archive.VerifiedFolder) {
 	v := r.svc.volumes.ByID(f.VolumeID)
 	if n := len(f.Unmarked); n > maxFileAlerts || n > 0 && v == nil {
-		r.warnf("the destination takes no note of %d damaged files of %s: give its next backup --full", n, f.Volume)
+		r.warnf("the destination cannot record %d damaged files of %s: use --full for its next backup", n, f.Volume)
 	} else if n > 0 {
-		r.warnf("the destination takes no note of the damage, so give the next backup of %s --full "+
-			"if it is another cluster's or has another name for the destination", f.Volume)
+		r.warnf("the damage cannot be recorded at the destination, so use --full for the next backup of %s if it "+
+			"runs on another cluster or uses another name for the destination", f.Volume)
 	}
 	if v == nil {
 		return

@@ -26,7 +26,7 @@ const (
 	maxLockWaitsByFuse = 32
 )
 
-var errLockLost = fmt.Errorf("a lock was lost that this open file had: open it again: %w", volume.ErrLockLost)
+var errLockLost = fmt.Errorf("this open file has lost a lock: open it again: %w", volume.ErrLockLost)
 
 // lockOwner identifies an owner of flock or fcntl locks by the kernel's number.
 type lockOwner struct {

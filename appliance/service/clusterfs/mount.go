@@ -20,7 +20,7 @@ import (
 )
 
 // ErrNoFUSE means that this machine cannot mount by FUSE.
-var ErrNoFUSE = errors.New("this machine has no FUSE")
+var ErrNoFUSE = errors.New("this machine does not support FUSE")
 
 const (
 	device   = "/dev/fuse"
@@ -178,7 +178,7 @@ func (ns *Namespace) Close(ctx context.Context) error {
 	select {
 	case <-ns.served:
 	case <-ctx.Done():
-		err = errors.Join(err, fmt.Errorf("requests are still under way: %w", ctx.Err()))
+		err = errors.Join(err, fmt.Errorf("requests are still in progress: %w", ctx.Err()))
 	}
 	if err = errors.Join(err, ns.images.closeAll(ctx)); err != nil {
 		return fmt.Errorf("namespace: unmount %s: %w", ns.mount, err)
@@ -209,7 +209,7 @@ func clearMount(path string) error {
 			return err
 		}
 		if err := unix.Unmount(path, unix.MNT_FORCE|unix.MNT_DETACH); err != nil {
-			return fmt.Errorf("take the old mount off %s: %w", path, err)
+			return fmt.Errorf("unmount the old mount at %s: %w", path, err)
 		}
 	}
 	return fmt.Errorf("more than %d mounts are at %s: unmount them", maxStacked, path)

@@ -140,7 +140,7 @@ type Options struct {
 func (o *Options) Validate() error {
 	switch {
 	case !filepath.IsAbs(o.Mount) || filepath.Clean(o.Mount) == "/":
-		return fmt.Errorf("namespace: mount %q: give an absolute path of a folder of its own", o.Mount)
+		return fmt.Errorf("namespace: mount %q: specify the absolute path of a dedicated folder", o.Mount)
 	case o.Tree == nil || o.Post == nil || o.Buffers == nil || o.Lanes < 1:
 		return errors.New("namespace: a tree, lanes and buffers are needed")
 	}

@@ -34,7 +34,7 @@ func (svc *Service) JoinByCredential(ctx context.Context) {
 	r, err := joinCredentials(os.Getenv("CREDENTIALS_DIRECTORY"))
 	if err != nil {
 		svc.log.Error("this node does not join by its credentials", "error", err)
-		svc.joining.Store(&JoinStatus{Alarm: "it joins no cluster: " + err.Error()})
+		svc.joining.Store(&JoinStatus{Alarm: "it cannot join a cluster: " + err.Error()})
 		return
 	}
 	address := joinAddresses(r)
@@ -58,8 +58,8 @@ func (svc *Service) JoinByCredential(ctx context.Context) {
 		}
 		svc.log.Warn("this node has not joined the cluster yet", "address", address, "error", err)
 		if code == api.Invalid || code == api.Refused {
-			svc.joining.Store(&JoinStatus{Alarm: fmt.Sprintf("the cluster of %s refuses this node: %v; "+
-				"make a new token there, and `lunarctl cluster join` here", address, err)})
+			svc.joining.Store(&JoinStatus{Alarm: fmt.Sprintf("the cluster of %s refuses this node: %v; create a "+
+				"new token there, and run `lunarctl cluster join` here", address, err)})
 			return
 		}
 		svc.joining.Store(&JoinStatus{Progress: fmt.Sprintf("joining the cluster of %s: %v", address, err)})
@@ -92,7 +92,7 @@ func joinCredentials(dir string) (r api.Join, err error) {
 	case errA != nil || errT != nil:
 		return r, errors.Join(errA, errT)
 	case address != "" && token == "":
-		return r, fmt.Errorf("there is a credential %s, and none %s", AddressCredential, TokenCredential)
+		return r, fmt.Errorf("credential %s is set, but %s is missing", AddressCredential, TokenCredential)
 	}
 	return api.Join{Address: address, Token: token}, nil
 }

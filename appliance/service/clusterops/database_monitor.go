@@ -75,9 +75,10 @@ func (mon *DatabaseMonitor) ping(ctx context.Context) error {
 
 func (mon *DatabaseMonitor) databaseAdvice() string {
 	if mon.db.InCluster() != "" {
-		return "most of the nodes that vote must be up and reach each other: see `lunarctl cluster status`"
+		return "quorum requires a majority of the voters to be up and able to reach each other: see `lunarctl " +
+			"cluster status`"
 	}
-	return "look at the disk of the state directory: the database comes back when that has room and takes writes"
+	return "check the disk of the state directory: the database recovers when the disk has free space and is writable"
 }
 
 // check pings the database, and reports whether that raised or cleared the alarm.
@@ -92,7 +93,7 @@ func (mon *DatabaseMonitor) check(ctx context.Context) (changed bool) {
 	case err == nil:
 		mon.reason.Store(nil)
 	default:
-		reason := fmt.Sprintf("nothing can be changed, I/O goes on: %v", err)
+		reason := fmt.Sprintf("nothing can be changed, but I/O continues: %v", err)
 		mon.reason.Store(&reason)
 		mon.log.Error("ALARM: the cluster database does not answer; "+mon.databaseAdvice(), "error", err)
 	}

@@ -41,7 +41,7 @@ func (svc *Service) FenceNode(ctx context.Context, name string, force bool) (api
 		Text: fmt.Sprintf("an administrator fenced node %s from %s", name, words.Count(len(proofs), "volume"))})
 	if len(unproven) > 0 {
 		return out, api.Errorf(api.Failed, "the fencing of node %s is incomplete: %s", name, strings.Join(unproven, "; ")).
-			WithHint("`lunarctl volume show VOLUME` names the fencing method")
+			WithHint("`lunarctl volume show VOLUME` shows the fencing method")
 	}
 	return out, nil
 }

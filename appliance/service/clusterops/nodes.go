@@ -38,7 +38,7 @@ const (
 func (svc *Service) Nodes(ctx context.Context) ([]api.Node, error) {
 	c, err := svc.Cluster(ctx)
 	if err == nil && len(c.Nodes) == 0 {
-		err = api.Errorf(api.Unavailable, "the members are not known: %s", c.Reason)
+		err = api.Errorf(api.Unavailable, "the cluster members cannot be determined: %s", c.Reason)
 	}
 	return c.Nodes, err
 }
@@ -164,7 +164,7 @@ func (svc *Service) DrainNode(ctx context.Context, name string, force bool) (api
 	slices.Sort(out.Stay)
 	slices.Sort(out.Moved)
 	svc.events.Record(ctx, records.Event{Kind: "node.drain",
-		Text: fmt.Sprintf("node %s is drained: %s moved, %d stay because no other node can take them",
+		Text: fmt.Sprintf("node %s is drained: %s moved, %d not moved because no other node can take over",
 			name, words.Count(len(out.Moved), "volume"), len(out.Stay))})
 	return out, nil
 }
@@ -175,9 +175,10 @@ func (svc *Service) awaitDrained(ctx context.Context, e *elections.Coordinators,
 		return len(moving) == 0 && allServed(view)
 	})
 	if lease.IsViewTimeout(err) {
-		return nil, api.Errorf(api.Busy, "node %s still coordinates %s; the moves go on",
+		return nil, api.Errorf(api.Busy, "node %s still coordinates %s; the moves continue",
 			name, words.Count(len(coordinatedBy(view, name)), "volume")).
-			WithHint("`lunarctl node show %s` tells how far it is; `lunarctl node resume %s` calls it off", name, name)
+			WithHint("`lunarctl node show %s` shows the progress; `lunarctl node resume %s` cancels the drain",
+				name, name)
 	}
 	return view, operation.APIError(err)
 }
@@ -244,8 +245,8 @@ func (svc *Service) EvictNode(ctx context.Context, name string, force bool) (api
 		return out, operation.APIError(err)
 	}
 	if len(unproven) > 0 && !force {
-		return out, api.Errorf(api.Refused, "node %s is not evicted: %s", name, unproven[0]).
-			WithHint("make sure that it is switched off, then give --force: a node that still writes would destroy data")
+		return out, api.Errorf(api.Refused, "node %s was not evicted: %s", name, unproven[0]).
+			WithHint("make sure that it is powered off, then use --force: a node that still writes would destroy data")
 	}
 	if err := svc.db.Evict(ctx, name); err != nil {
 		return out, operation.APIError(err)
@@ -258,7 +259,7 @@ func (svc *Service) EvictNode(ctx context.Context, name string, force bool) (api
 		unproven = append(unproven, notes...)
 	}
 	if err != nil {
-		unproven = append(unproven, "it may have come back meanwhile: "+err.Error())
+		unproven = append(unproven, "it may be running again: "+err.Error())
 	}
 	for id, proof := range proofs {
 		out.Fenced = append(out.Fenced, svc.volumes.NameOf(id)+": "+proof)
@@ -272,7 +273,8 @@ func (svc *Service) EvictNode(ctx context.Context, name string, force bool) (api
 
 func (svc *Service) checkCanEvict(ctx context.Context, name string, force bool) error {
 	if name == svc.name {
-		return api.Errorf(api.Invalid, "%s is the node that was asked", name).WithHint("use `lunarctl cluster leave` there")
+		return api.Errorf(api.Invalid, "node %s cannot evict itself", name).
+			WithHint("use `lunarctl cluster leave` there")
 	}
 	all, err := svc.Nodes(ctx)
 	if err != nil {
@@ -281,7 +283,8 @@ func (svc *Service) checkCanEvict(ctx context.Context, name string, force bool) 
 	for i := range all {
 		if m := &all[i]; m.Name == name && (m.Answers || m.Present) && !force {
 			return api.Errorf(api.Refused, "node %s is alive", name).
-				WithHint("let it leave in order: `lunarctl cluster leave` there; `--force` fences it: the I/O of its initiators fails")
+				WithHint("to remove it cleanly, run `lunarctl cluster leave` there; `--force` fences it, and the " +
+					"I/O of its initiators fails")
 		}
 	}
 	return nil
@@ -303,7 +306,7 @@ func (svc *Service) fenceNode(ctx context.Context, o failover.FenceRequest) (pro
 	if err != nil {
 		return nil, nil, err
 	}
-	remaining, err := e.Suspect(ctx, o.Node, o.Incarnation, "an administrator has ordered its fencing")
+	remaining, err := e.Suspect(ctx, o.Node, o.Incarnation, "an administrator requested its fencing")
 	if err != nil {
 		return nil, nil, err
 	}
@@ -364,7 +367,7 @@ func (svc *Service) fenceEverywhere(ctx context.Context, o failover.FenceRequest
 	others := slices.DeleteFunc(svc.peers.All(), func(m records.Member) bool { return m.Name == o.Node })
 	for _, h := range peers.CallAll[failover.FenceResult](ctx, svc.peers, others, fenceLimit, http.MethodPost, pathFence, o) {
 		if _, present := view.Nodes[h.Peer.Name]; h.Err != nil && present {
-			notes = append(notes, fmt.Sprintf("node %s does not say whether it fenced it: %v", h.Peer.Name, h.Err))
+			notes = append(notes, fmt.Sprintf("node %s did not confirm the fencing: %v", h.Peer.Name, h.Err))
 		}
 		for id, proof := range h.Value.Proofs {
 			all.Proofs[id] = proof
@@ -383,7 +386,7 @@ func (svc *Service) RegisterPeerRoutes(mux *http.ServeMux) {
 		var o failover.FenceRequest
 		if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, api.MaxBody)).Decode(&o); err != nil ||
 			o.Node == "" || o.Node == svc.name {
-			svc.peers.Reply(w, nil, api.Errorf(api.Invalid, "node %s does not fence %q: %v", svc.name, o.Node, err))
+			svc.peers.Reply(w, nil, api.Errorf(api.Invalid, "node %s cannot fence %q: %v", svc.name, o.Node, err))
 			return
 		}
 		svc.log.Warn("a node is fenced by another's order", "node", o.Node, "by", members.Caller(r))

@@ -104,8 +104,9 @@ func (svc *Service) Cluster(ctx context.Context) (api.Cluster, error) {
 	out.Advice = append(out.Advice, quorumAdvice(&out)...)
 	if err != nil {
 		out.Reason = err.Error()
-		out.Advice = append(out.Advice, "Start the other nodes: the database needs most of its voters. "+
-			"If they are lost for good, `lunarctl cluster restore` begins again from a saved file.")
+		out.Advice = append(out.Advice, "Start the other nodes: the database needs a majority of its voters for "+
+			"quorum. If they are permanently lost, `lunarctl cluster restore` rebuilds the cluster from a "+
+			"saved file.")
 	}
 	if svc.evicted() {
 		out.Reason = "this node was evicted from the cluster"
@@ -211,8 +212,8 @@ func (svc *Service) checkCanLeave(ctx context.Context) error {
 		return operation.APIError(err)
 	}
 	if len(members) < 2 {
-		return api.Errorf(api.Busy, "this is the last node: leaving ends the cluster and its database").
-			WithHint("save it with `lunarctl cluster save FILE`, then give --force")
+		return api.Errorf(api.Busy, "this is the last node: leaving deletes the cluster and its database").
+			WithHint("save the database with `lunarctl cluster save FILE`, then use --force")
 	}
 	return svc.sessions.CheckNone("cluster leave")
 }
@@ -221,7 +222,7 @@ func (svc *Service) checkCanLeave(ctx context.Context) error {
 func (svc *Service) NewToken(ctx context.Context, r api.NewToken) (api.Token, error) {
 	life := time.Duration(r.Seconds) * time.Second
 	if r.Seconds < 0 || life/time.Second != time.Duration(r.Seconds) {
-		return api.Token{}, api.Errorf(api.Invalid, "a token's life of %d s makes no sense", r.Seconds)
+		return api.Token{}, api.Errorf(api.Invalid, "%d s is not a valid token lifetime", r.Seconds)
 	}
 	token, err := svc.db.NewToken(ctx, life)
 	if err != nil {
@@ -233,7 +234,7 @@ func (svc *Service) NewToken(ctx context.Context, r api.NewToken) (api.Token, er
 	if life == 0 {
 		life = members.DefaultTokenLife
 	}
-	svc.events.Record(ctx, records.Event{Kind: "cluster.token", Text: "a token was made that lets one node join"})
+	svc.events.Record(ctx, records.Event{Kind: "cluster.token", Text: "a join token for one node was created"})
 	return api.Token{Token: token, Expires: time.Now().Add(life).UTC().Truncate(time.Second)}, nil
 }
 

@@ -42,7 +42,8 @@ func (svc *Service) ShutDownCluster(ctx context.Context, r api.ShutDown) (api.St
 		return out, err
 	}
 	ctx = context.WithoutCancel(ctx) // half a shutdown would leave the remaining nodes without quorum
-	svc.events.RecordAsync(ctx, records.Event{Kind: "cluster.shutdown", Text: "an administrator shuts all nodes down"})
+	svc.events.RecordAsync(ctx, records.Event{Kind: "cluster.shutdown", Text: "an administrator is shutting down " +
+		"all nodes"})
 	svc.membership.AnnounceStop()
 	before := m.View().Nodes
 	others := slices.DeleteFunc(slices.Clone(m.Members()), func(o records.Member) bool { return o.Name == svc.name })

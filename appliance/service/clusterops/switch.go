@@ -60,7 +60,8 @@ func (svc *Service) rejoin(ctx context.Context) error {
 		select {
 		case <-time.After(rejoinPause):
 		case <-ctx.Done():
-			return fmt.Errorf("this node takes no part in the cluster now, and its volumes are off line; restart lunard: %w", err)
+			return fmt.Errorf(
+				"this node is not participating in the cluster, and its volumes are offline; restart lunard: %w", err)
 		}
 	}
 }

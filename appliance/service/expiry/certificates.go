@@ -67,7 +67,7 @@ func expiries(text []byte) (ends []time.Time, _ error) {
 		}
 	}
 	if len(ends) == 0 {
-		return nil, errors.New("the file has no certificate in PEM")
+		return nil, errors.New("the file has no certificate in PEM format")
 	}
 	return ends, nil
 }

@@ -33,7 +33,7 @@ func (a *statusBuilder) alerts(ctx context.Context, b Alerts) {
 	a.Problems = append(a.Problems, stored...)
 	if err != nil {
 		a.unknown = append(a.unknown, allKeys)
-		a.addf(problemkind.AlertsUnknown, noSubject, "the stored alerts are not known: %v", err)
+		a.addf(problemkind.AlertsUnknown, noSubject, "the stored alerts cannot be read: %v", err)
 	}
 }
 

@@ -19,7 +19,7 @@ func (a *statusBuilder) backups(ctx context.Context, c *Checker, images []api.Im
 		problems, err := c.Sources.Backups(ctx, images)
 		a.Problems = append(a.Problems, problems...)
 		if known = err == nil; !known {
-			a.addf(problemkind.BackupsUnknown, noSubject, "the ages of the backups are not known: %v", err)
+			a.addf(problemkind.BackupsUnknown, noSubject, "the ages of the backups cannot be determined: %v", err)
 		}
 	}
 	for _, volume := range a.volumeNames {

@@ -183,7 +183,7 @@ func (a *statusBuilder) nodes(all []api.Node, err error) {
 			a.NodesUp++
 		case api.NodeDraining, api.NodeDrained:
 			a.NodesUp++
-			a.addf(problemkind.NodeDrained, named(n.Name), "it is drained by order")
+			a.addf(problemkind.NodeDrained, named(n.Name), "it was drained by an administrator (maintenance mode)")
 		case api.NodeLeaving:
 			a.down = append(a.down, n.Name)
 			a.addf(problemkind.NodeLeaving, named(n.Name), "it is leaving the cluster")
@@ -240,9 +240,9 @@ func (a *statusBuilder) volumeSpace(v *api.Volume) {
 	}
 	switch free := v.Free * 100 / v.Size; {
 	case free < criticalFree:
-		a.addf(full, volume, "%d%% of volume %s are free", free, v.Name)
+		a.addf(full, volume, "only %d%% of volume %s is free", free, v.Name)
 	case free < warningFree:
-		a.addf(low, volume, "%d%% of volume %s are free", free, v.Name)
+		a.addf(low, volume, "only %d%% of volume %s is free", free, v.Name)
 	}
 }
 
@@ -290,7 +290,8 @@ func (a *statusBuilder) images(all []api.Image, err error) {
 	}
 	if a.Size > 0 && a.Promised > a.Size {
 		a.addf(problemkind.ImagesOverpromised, noSubject,
-			"the images promise %s, the volumes have %s", api.RoundSize(a.Promised), api.RoundSize(a.Size))
+			"storage is overcommitted: the images total %s, and the volumes have a capacity of %s",
+			api.RoundSize(a.Promised), api.RoundSize(a.Size))
 	}
 }
 
@@ -304,10 +305,10 @@ func (a *statusBuilder) targets(all []api.Target, err error) {
 		target := problemkind.Subject{Target: t.Name}
 		a.LUNs += len(t.LUNs)
 		if t.Reason != "" {
-			a.addf(problemkind.TargetClosed, target, "nobody can log in to target %s: %s", t.Name, t.Reason)
+			a.addf(problemkind.TargetClosed, target, "no host can log in to target %s: %s", t.Name, t.Reason)
 		}
 		if !t.Restricted && t.CHAP == nil && len(t.LUNs) > 0 {
-			a.addf(problemkind.TargetOpen, target, "everyone who reaches target %s may log in", t.Name)
+			a.addf(problemkind.TargetOpen, target, "any host that can reach target %s may log in", t.Name)
 		}
 		for _, l := range t.LUNs {
 			if l.State == api.LUNUnavailable {
@@ -327,7 +328,7 @@ func (a *statusBuilder) sessions(all api.Sessions, err error) {
 	a.addSilent(all.Silent)
 	if len(all.Silent) > 0 {
 		a.addf(problemkind.SessionsSilent, noSubject,
-			"the sessions of %s are not counted: no answer", strings.Join(all.Silent, ", "))
+			"the sessions of %s are not counted: no response", strings.Join(all.Silent, ", "))
 	}
 }
 

@@ -24,9 +24,9 @@ func (svc *Service) exemptImage(ctx context.Context, volume, path string, exempt
 	if err != nil {
 		return image, operation.APIError(err)
 	}
-	text := "image " + image.Name() + " needs a backup again"
+	text := "image " + image.Name() + " is no longer exempt from backups"
 	if image.BackupExempt = exempt; exempt {
-		text = "image " + image.Name() + " needs no backup"
+		text = "image " + image.Name() + " is exempt from backups"
 	}
 	svc.events.Record(ctx, records.Event{Kind: "image.exempt", Volume: image.Volume, Text: text})
 	return image, nil

@@ -38,7 +38,7 @@ func checkLimitPath(path string) error {
 		!IsReserved(name) {
 		return nil
 	}
-	return api.Errorf(api.Invalid, "%.200q is no path of an image or a folder that can have a limit", path).
+	return api.Errorf(api.Invalid, "%.200q is not a valid image or folder path for a QoS limit", path).
 		WithHint("write it as VOLUME/PATH, VOLUME/FOLDER/ or VOLUME")
 }
 
@@ -105,13 +105,13 @@ func (svc *Service) checkLimitable(ctx context.Context, volume, path string) err
 	switch {
 	case isFolder && err == nil:
 		return api.Errorf(api.Invalid, "%s/%s is an image, not a folder", volume, name).
-			WithHint("leave the last slash out")
+			WithHint("omit the trailing slash")
 	case isFolder:
 		return nil
 	case err == nil && image.Path != path:
 		return api.Errorf(api.Invalid, "%s/%s is a snapshot, which has no limit of its own", volume, path)
 	case errors.As(err, &refusal) && (refusal.Code == api.NotFound || refusal.Code == api.Invalid):
-		return api.Errorf(refusal.Code, "%s", refusal.Message).WithHint("a folder is written with a slash at its end")
+		return api.Errorf(refusal.Code, "%s", refusal.Message).WithHint("a folder path must end with a slash")
 	}
 	return err
 }
@@ -124,7 +124,7 @@ func (svc *Service) SetImageLimit(
 		return api.ImageLimit{}, err
 	}
 	if r.Exempt != (r.IOLimit == api.IOLimit{}) {
-		return api.ImageLimit{}, api.Errorf(api.Invalid, "give IOPS, a bandwidth or both, or else an exemption")
+		return api.ImageLimit{}, api.Errorf(api.Invalid, "specify IOPS, a bandwidth or both, or else an exemption")
 	}
 	v, err := svc.volumes.ByName(volume)
 	if err == nil {

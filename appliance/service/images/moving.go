@@ -29,9 +29,10 @@ func (svc *Service) WithImage(
 	busy := api.Errorf(api.Busy, "image %s is being moved to another volume", name)
 	switch m, unknown := svc.latestMove(ctx, from); {
 	case unknown == nil && m.State == records.MoveCopying:
-		return busy.WithHint("wait for that, or end it: lunarctl image move %s --cancel", terminal.ShellWord(name))
+		return busy.WithHint("wait for the move to finish, or cancel it: lunarctl image move %s --cancel",
+			terminal.ShellWord(name))
 	case unknown == nil && m.State == records.MoveFinishing:
-		return busy.WithHint("hosts use it there already: lunarctl image moves")
+		return busy.WithHint("hosts already use the image on the new volume: lunarctl image moves")
 	}
 	return err
 }

@@ -32,7 +32,8 @@ func checkNotReserved(volume, path string) error {
 		return nil
 	}
 	top, _, _ := strings.Cut(path, "/")
-	return api.Errorf(api.Invalid, "%s/%s is a name that Lunar keeps", volume, path).WithHint("use a folder of another name than %s", top)
+	return api.Errorf(api.Invalid, "%s/%s is a name reserved by Lunar", volume, path).
+		WithHint("use a folder name other than %s", top)
 }
 
 // RestoredAttribute marks an image of a volume's restore until all of that is done, so that the next attempt

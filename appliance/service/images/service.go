@@ -140,7 +140,8 @@ func (svc *Service) CreateImage(ctx context.Context, r api.CreateImage) (api.Ima
 	if err := svc.volumes.With(volume, build); err != nil {
 		return api.Image{}, err
 	}
-	svc.events.Record(ctx, records.Event{Kind: "image.create", Volume: volume, Text: fmt.Sprintf("image %s was made", r.Image)})
+	svc.events.Record(ctx, records.Event{Kind: "image.create", Volume: volume, Text: fmt.Sprintf("image %s was created",
+		r.Image)})
 	return svc.Image(ctx, volume, path)
 }
 
@@ -148,11 +149,12 @@ func (svc *Service) CreateImage(ctx context.Context, r api.CreateImage) (api.Ima
 func (svc *Service) ChangeImage(ctx context.Context, volume, path string, r api.ChangeImage) (api.Image, error) {
 	switch {
 	case r.BackupExempt != nil && (r.Name != "" || r.Size != 0):
-		return api.Image{}, api.Errorf(api.Invalid, "an exemption from backups is changed without a name or a size")
+		return api.Image{}, api.Errorf(api.Invalid,
+			"a backup exemption cannot be changed together with the name or size")
 	case r.BackupExempt != nil:
 		return svc.exemptImage(ctx, volume, path, *r.BackupExempt)
 	case (r.Name == "") == (r.Size == 0):
-		return api.Image{}, api.Errorf(api.Invalid, "either a new name or a new size has to be given")
+		return api.Image{}, api.Errorf(api.Invalid, "specify either a new name or a new size")
 	case r.Name != "":
 		return svc.renameImage(ctx, volume, path, r.Name)
 	}
@@ -169,8 +171,9 @@ func ExplainTooLarge(image string, size int64, err error) error {
 	if !errors.Is(err, unix.EFBIG) {
 		return err
 	}
-	return api.Errorf(api.Invalid, "image %s: the volume's file system has no files of %s", image, api.FormatSize(size)).
-		WithHint("ext4 ends at 16TiB; a volume with XFS (volume add --format xfs) holds larger images")
+	return api.Errorf(api.Invalid, "image %s: the volume's file system does not support files of %s",
+		image, api.FormatSize(size)).
+		WithHint("ext4 limits files to 16TiB; a volume with XFS (volume add --format xfs) holds larger images")
 }
 
 func (svc *Service) resizeImage(ctx context.Context, volume, path string, r api.ChangeImage) (api.Image, error) {
@@ -206,9 +209,9 @@ func (svc *Service) resizeImage(ctx context.Context, volume, path string, r api.
 func explainFailedShrink(err error, before int64, now protocol.Stat, statErr error) error {
 	switch {
 	case statErr != nil:
-		return fmt.Errorf("%w; a part of its end may be cut off: see `lunarctl image show IMAGE`", err)
+		return fmt.Errorf("%w; the image may be partially truncated: see `lunarctl image show IMAGE`", err)
 	case now.Size < before:
-		return fmt.Errorf("%w; its end is cut off down to %s: repeat the command", err, api.FormatSize(now.Size))
+		return fmt.Errorf("%w; the image was truncated to %s: repeat the command", err, api.FormatSize(now.Size))
 	}
 	return err
 }
@@ -222,7 +225,8 @@ func (svc *Service) renameImage(ctx context.Context, volume, path, name string) 
 		return api.Image{}, err
 	}
 	if toVolume != volume {
-		return api.Image{}, api.Errorf(api.Invalid, "an image cannot move from volume %s to %s by a new name", volume, toVolume).
+		return api.Image{}, api.Errorf(api.Invalid, "renaming cannot move an image from volume %s to %s",
+			volume, toVolume).
 			WithHint("lunarctl image move %s %s", terminal.ShellWord(volume+"/"+path), terminal.ShellWord(name))
 	}
 	if err := svc.holds.AwaitBackupEnd(ctx, volume); err != nil {
@@ -283,7 +287,7 @@ func (svc *Service) DeleteImage(ctx context.Context, volume, path string, force 
 		}
 		if s.Used > 0 && !force {
 			return api.Errorf(api.Refused, "image %s/%s holds %s of data", volume, path, api.FormatSize(s.Used)).
-				WithHint("--force deletes it all the same: that data is lost")
+				WithHint("--force deletes it anyway, and that data is lost")
 		}
 		if err := att.IO.Delete(ctx, path); err != nil {
 			return err
@@ -301,7 +305,7 @@ func (svc *Service) DeleteImage(ctx context.Context, volume, path string, force 
 // checkSize refuses an empty image, which no LUN could map.
 func checkSize(r *api.CreateImage) error {
 	if r.From == "" && r.Size <= 0 {
-		return api.Errorf(api.Invalid, "image %s: bad size: %d: an image has at least 512 bytes", r.Image, r.Size)
+		return api.Errorf(api.Invalid, "image %s: bad size: %d: an image must have at least 512 bytes", r.Image, r.Size)
 	}
 	return nil
 }

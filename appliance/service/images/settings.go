@@ -53,7 +53,7 @@ func (st *SettingsStore) Renamed(ctx context.Context, r Rename) {
 	if err == nil {
 		return
 	}
-	text := fmt.Sprintf("%s/%s is now %s, but hooks may have stayed with the old name, and limits too: %v",
+	text := fmt.Sprintf("%s/%s is now %s, but hooks and QoS limits may still refer to the old name: %v",
 		record.Name, r.From, r.To, err)
 	st.events.RecordAsync(ctx, records.Event{Kind: "image.hook", Volume: record.Name, Text: text})
 }
@@ -80,7 +80,7 @@ func (st *SettingsStore) Deleted(ctx context.Context, v *volumes.Volume, path st
 	err := st.update(ctx, v, func(record *records.Volume) error { record.DeleteImageSettings(path); return nil })
 	if err != nil {
 		st.events.RecordAsync(ctx, records.Event{Kind: "image.hook", Volume: record.Name,
-			Text: fmt.Sprintf("image %s/%s was deleted, but its hook may have stayed, or its limit: %v",
+			Text: fmt.Sprintf("image %s/%s was deleted, but its hook or QoS limit may remain: %v",
 				record.Name, path, err)})
 	}
 }

@@ -33,7 +33,7 @@ func Room(ctx context.Context, name string, io *volume.Volume, needed int64, hin
 	if needed < reserve { // the size of one write says nothing
 		amount = "more"
 	}
-	return 0, api.Errorf(api.Full, "volume %s has %s free, and keeps %s for its own images; the copy needs %s",
+	return 0, api.Errorf(api.Full, "volume %s has %s free, and reserves %s for its own images; the copy needs %s",
 		name, api.RoundSize(space.Free), api.RoundSize(reserve), amount).WithHint("%s", hint)
 }
 

@@ -62,18 +62,19 @@ func (svc *Service) CancelImageMove(ctx context.Context, id string, force bool) 
 	case errors.Is(err, errUnchanged):
 		return out, nil
 	case errors.Is(err, errSwapped) && m.State == records.MoveDone:
-		return out, api.Errorf(api.Refused, "image %s has moved to %s already", out.From, out.To).
+		return out, api.Errorf(api.Refused, "image %s has already moved to %s", out.From, out.To).
 			WithHint("to move it back: lunarctl image move %s %s", terminal.ShellWord(out.To),
 				terminal.ShellWord(out.From))
 	case errors.Is(err, errSwapped):
-		return out, api.Errorf(api.Refused, "image %s is at %s already, and the move is finishing", out.From, out.To).
-			WithHint("wait for its end; --force leaves the snapshots that are not copied yet on the old volume")
+		return out, api.Errorf(api.Refused, "image %s is already at %s, and the move is finishing", out.From, out.To).
+			WithHint(
+				"wait for the move to finish; --force leaves the snapshots that are not copied yet on the old volume")
 	case err != nil:
 		return out, operation.APIError(err)
 	}
-	text := fmt.Sprintf("the move of image %s to %s was asked to stop", out.From, out.To)
+	text := fmt.Sprintf("the move of image %s to %s is being canceled", out.From, out.To)
 	if m.State == records.MoveFailed {
-		text = fmt.Sprintf("the failed move of image %s to %s was given up", out.From, out.To)
+		text = fmt.Sprintf("the failed move of image %s to %s was abandoned", out.From, out.To)
 	}
 	volume := svc.deps.Volumes.NameOf(m.From.VolumeID)
 	svc.deps.Events.Record(ctx, records.Event{Kind: "image.move", Volume: volume, Text: text})
@@ -106,7 +107,7 @@ func (svc *Service) CancelDrain(ctx context.Context, volume string) ([]api.Image
 	}
 	if slices.Reverse(out); len(out) > 0 {
 		svc.deps.Events.Record(ctx, records.Event{Kind: "volume.drain", Volume: volume,
-			Text: fmt.Sprintf("the drain of volume %s was asked to stop: %s", volume, words.Count(len(out), "move"))})
+			Text: fmt.Sprintf("the drain of volume %s is being canceled: %s", volume, words.Count(len(out), "move"))})
 	}
 	return out, nil
 }
@@ -126,7 +127,7 @@ func (svc *Service) CheckNoMoves(ctx context.Context, volume string) error {
 		all = slices.DeleteFunc(all, func(m records.Move) bool { return m.State.Ended() || !m.Involves(v.ID) })
 		if i := slices.IndexFunc(all, func(m records.Move) bool { return !m.Cancel }); i >= 0 {
 			from := svc.nameOf(all[i].From)
-			return api.Errorf(api.Busy, "volume %s has %s under way, such as that of %s to %s", v.Name(),
+			return api.Errorf(api.Busy, "volume %s has %s in progress, such as the move of %s to %s", v.Name(),
 				words.Count(len(all), "move"), from, svc.nameOf(all[i].To)).
 				WithHint("`lunarctl image moves %s` lists them; wait, or: lunarctl image move %s --cancel",
 					v.Name(), terminal.ShellWord(from))

@@ -129,8 +129,9 @@ func (s *clusterSurvey) noteSplitSnapshots(source *sourceSurvey, plans []*imageP
 	for _, p := range plans {
 		split := slices.DeleteFunc(slices.Clone(p.Snapshots), func(name string) bool { return !isSplit[name] })
 		if len(split) > 0 && !p.Blocked(force) {
-			p.remark(api.NoteSnapshotSplit, split[0], "snapshots with images that do not go to %s are split: %s",
-				p.destination.record.Name, someOf(split)).hint("they are whole again once all are on one volume")
+			p.remark(api.NoteSnapshotSplit, split[0], "snapshots that include images not moving to %s are split: %s",
+				p.destination.record.Name, someOf(split)).hint(
+				"the snapshots are complete again once all their images are on one volume")
 		}
 	}
 }
@@ -207,22 +208,25 @@ func (s *clusterSurvey) leftovers(source *sourceSurvey) []api.MoveNote {
 	for i := range s.replicas {
 		if r := &s.replicas[i]; r.VolumeID == source.record.ID {
 			explained = true
-			notes = append(notes, leftover(api.NoteReplicaPoints, r.Name, "replica "+r.Name+" keeps its points here",
-				"make a replica on another volume, then: lunarctl replica delete "+r.Name))
+			notes = append(notes, leftover(api.NoteReplicaPoints, r.Name, "replica "+r.Name+
+				" stores its points on this volume",
+				"create a replica on another volume, then: lunarctl replica delete "+r.Name))
 		}
 	}
 	for i := range s.moves {
 		m := &s.moves[i]
 		if explained = explained || m.Involves(source.record.ID); m.To.VolumeID == source.record.ID {
 			name := volume + "/" + m.To.Path
-			notes = append(notes, leftover(api.NoteUnfinishedFiles, name, "image "+name+" is on its way here",
+			notes = append(notes, leftover(api.NoteUnfinishedFiles, name, "image "+name+
+				" is being moved to this volume",
 				"lunarctl image move "+terminal.ShellWord(name)+" --cancel"))
 		}
 	}
 	for name := range source.sets {
 		if protocol.ReplicaSnapshots.Owns(name) && !slices.ContainsFunc(notes, isAboutReplica) {
-			notes = append(notes, leftover(api.NoteReplicaPoints, "", "a replica that is gone has left points here",
-				"`lunarctl status` tells how to free their space"))
+			notes = append(notes, leftover(api.NoteReplicaPoints, "",
+				"a replica that no longer exists has left points on this volume",
+				"`lunarctl status` shows how to free their space"))
 		}
 	}
 	for _, f := range source.images {
@@ -246,7 +250,7 @@ func (s *sourceSurvey) leftoverSnapshots(busy map[records.ImagePlace]*records.Mo
 			place := records.ImagePlace{VolumeID: s.record.ID, Path: one.Path}
 			return goesAlong(&one) && (exists[one.Path] || busy[place] != nil)
 		})
-		full, why := volume+"@"+name, "is of a deleted image"
+		full, why := volume+"@"+name, "belongs to a deleted image"
 		switch {
 		case len(stays) == 0 || protocol.OwnerOf(name).Hidden:
 			continue

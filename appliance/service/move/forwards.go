@@ -60,12 +60,12 @@ func (svc *Service) DeleteForward(ctx context.Context, volume, path string, forc
 		return svc.deps.Volumes.NameOf(f.VolumeID) == volume || f.Concerns("", volume)
 	})
 	if i < 0 {
-		return api.Errorf(api.NotFound, "%s/%s is no name of a Kubernetes volume that has moved", volume, path)
+		return api.Errorf(api.NotFound, "%s/%s is not the name of a Kubernetes volume that has moved", volume, path)
 	}
 	f := &all[i]
 	name := svc.nameOf(f.ImagePlace)
 	if survey.busy[f.ImagePlace] != nil || survey.attachedTarget(f.ImagePlace) != nil {
-		return api.Errorf(api.Busy, "image %s is attached or moving", name).WithHint("end its pods, and wait")
+		return api.Errorf(api.Busy, "image %s is attached or moving", name).WithHint("stop its pods, and wait")
 	}
 	if !force && !svc.isGone(ctx, f.ImagePlace) {
 		return api.Errorf(api.Refused, "image %s or a snapshot of it may still exist", name).

@@ -106,15 +106,15 @@ func (p *imagePlan) checkNames() bool {
 	case !utf8.ValidString(p.image.Path) || !utf8.ValidString(p.toPath): // the database would alter it
 		p.obstacle(api.NoteBadName, "", "the name %q is not UTF-8", p.toPath).hint("rename it in /ClusterStorage")
 	case images.IsReserved(p.image.Path):
-		p.obstacle(api.NoteBadName, p.From, "%s is a name that Lunar keeps", p.From)
+		p.obstacle(api.NoteBadName, p.From, "%s is a name reserved by Lunar", p.From)
 	case err != nil:
 		p.obstacle(api.NoteBadName, "", "%.300v", err)
 	case images.IsReserved(p.toPath) || images.IsWithin(p.toPath, points.TestFolder):
-		p.obstacle(api.NoteBadName, p.To, "%s is a name that Lunar keeps", p.To).hint("use another folder")
+		p.obstacle(api.NoteBadName, p.To, "%s is a name reserved by Lunar", p.To).hint("use another folder")
 	case len(protocol.SnapshotPath("", p.toPath))+protocol.MaxSnapshotName >= unix.PathMax,
 		slices.ContainsFunc(strings.Split(p.toPath, "/"), tooLong):
 		p.obstacle(api.NoteBadName, "", "the name %.80s… is too long", p.To).
-			hint("a file's or folder's name has at most %d bytes", unix.NAME_MAX)
+			hint("a file or folder name must not exceed %d bytes", unix.NAME_MAX)
 	default:
 		return true
 	}
@@ -125,8 +125,8 @@ func (p *imagePlan) checkNames() bool {
 func (p *imagePlan) checkOtherMoves() bool {
 	if m := p.cluster.busy[p.fromPlace()]; m != nil {
 		name := terminal.ShellWord(p.From)
-		p.obstacle(api.NoteOtherMove, m.ID, "another move of it has not ended").
-			hint("`lunarctl image move %s --watch` follows that one, and --cancel stops it", name)
+		p.obstacle(api.NoteOtherMove, m.ID, "another move of the image has not finished").
+			hint("`lunarctl image move %s --watch` shows that move's progress, and --cancel stops it", name)
 		return false
 	}
 	for i := range p.cluster.moves {
@@ -160,10 +160,10 @@ func (p *imagePlan) checkNameFree() error {
 		case at != p.toPath && isFolder:
 			continue
 		case at != p.toPath:
-			p.obstacle(api.NoteNameTaken, name, "%s is no folder", name).hint("choose another name")
+			p.obstacle(api.NoteNameTaken, name, "%s is not a folder", name).hint("choose another name")
 		case isFolder:
 			p.obstacle(api.NoteNameTaken, name, "%s is a folder", name).
-				hint("to move the image into it, write %s/", name)
+				hint("to move the image into it, specify %s/", name)
 		default:
 			p.obstacle(api.NoteNameTaken, name, "%s exists", name).hint("choose another name")
 		}
@@ -195,15 +195,16 @@ func (p *imagePlan) checkImage() {
 	}
 	if mapped && to.offline == "" && to.largeBlocks != p.source.largeBlocks {
 		p.remark(api.NoteSectorSize, "",
-			"%s has another physical block size, which its LUN reports once a node opens it anew", to.record.Name).
+			"%s has a different physical block size, which the image's LUN reports once a node reopens it",
+			to.record.Name).
 			hint("if its hosts depend on that size, stop them, and unmap it for the move")
 	}
 	if to.record.FileSystem == "ext4" && p.Size > maxExt4File {
-		p.obstacle(api.NoteLimit, "", "%s has ext4, whose files end at 16TiB", to.record.Name).
-			hint("choose one with XFS")
+		p.obstacle(api.NoteLimit, "", "%s uses ext4, which limits files to 16TiB", to.record.Name).
+			hint("choose a volume with XFS")
 	}
 	if !mapped && p.image.Opens > 0 && p.cluster.busy[p.fromPlace()] == nil {
-		p.remark(api.NoteOpen, "", "it is open, and the move fails if that is through /ClusterStorage").
+		p.remark(api.NoteOpen, "", "it is open; the move fails if it was opened through /ClusterStorage").
 			hint("stop the program that uses it")
 	}
 }
@@ -232,29 +233,29 @@ func (p *imagePlan) checkNodes() {
 
 func (p *imagePlan) checkRoom() {
 	if to := p.destination; to.offline == "" && p.Bytes > to.room {
-		p.obstacle(api.NoteNoSpace, "", "it needs %s, and %s has room for %s beside its reserve and earlier moves",
+		p.obstacle(api.NoteNoSpace, "", "it needs %s, but %s has %s available after its reserve and earlier moves",
 			api.RoundSize(p.Bytes), to.record.Name, api.RoundSize(p.Room)).
-			hint("make room there, or delete snapshots of the image")
+			hint("free space on that volume, or delete snapshots of the image")
 	}
 }
 
 func (p *imagePlan) checkLimits() {
 	if len(p.cluster.moves) >= records.MaxMoves {
-		p.obstacle(api.NoteLimit, "", "%d moves have not ended, which is the limit", records.MaxMoves).
-			hint("try again when some have")
+		p.obstacle(api.NoteLimit, "", "the limit of %d unfinished moves has been reached", records.MaxMoves).
+			hint("try again when some moves have finished")
 	}
 	targets := map[*records.Target]bool{}
 	for _, l := range p.cluster.luns[p.fromPlace()] {
 		targets[l.target] = true
 	}
 	if len(targets) > records.MaxMovedTargets {
-		p.obstacle(api.NoteLimit, "", "%d targets map it, and a move changes at most %d", len(targets),
-			records.MaxMovedTargets).hint("unmap it from some")
+		p.obstacle(api.NoteLimit, "", "%d targets map it, but a move can update at most %d", len(targets),
+			records.MaxMovedTargets).hint("unmap it from some targets")
 	} else if !records.FitsSwap(targets, p.source.storedSize()+p.destination.storedSize()) {
 		p.obstacle(api.NoteLimit, "", "the records of its %d targets and of both volumes exceed %d KiB",
-			len(targets), records.MaxSwapBytes>>10).hint("unmap it from some")
+			len(targets), records.MaxSwapBytes>>10).hint("unmap it from some targets")
 	}
 	if _, err := withSettings(p.source.record, p.image.Path, p.destination.record, p.toPath); err != nil {
-		p.obstacle(api.NoteLimit, "", "%s has no room for its settings: %v", p.destination.record.Name, err)
+		p.obstacle(api.NoteLimit, "", "%s cannot store the image's settings: %v", p.destination.record.Name, err)
 	}
 }

@@ -38,11 +38,12 @@ func (p *imagePlan) checkPlugins() {
 	movedBefore := slices.ContainsFunc(p.cluster.forwards[p.image.Path], isOwn)
 	switch {
 	case guest != nil:
-		p.obstacle(api.NoteProxmox, guest[1], "it is a disk of Proxmox's guest %s, which would not find it", guest[1]).
+		p.obstacle(api.NoteProxmox, guest[1], "it is a disk of Proxmox guest %s, which would no longer find it",
+			guest[1]).
 			hint("in Proxmox, with a storage on the other volume: qm disk move %[1]s DISK STORAGE --delete 1, "+
 				"or: pct move-volume %[1]s DISK STORAGE --delete 1", guest[1])
 	case attached != nil && slices.ContainsFunc(attached.Allow, notCSI):
-		p.obstacle(api.NoteAttached, attached.Name, "a plugin has attached hosts to it, and knows it by this name").
+		p.obstacle(api.NoteAttached, attached.Name, "a plugin has attached hosts to it, and refers to it by this name").
 			hint("move it with the program that owns it")
 	case attached != nil || movedBefore || p.cluster.anyHandle || csiDisk.MatchString(p.image.Path):
 		p.planForward(movedBefore)
@@ -57,14 +58,14 @@ func (p *imagePlan) planForward(movedBefore bool) {
 	switch {
 	case p.toPath != p.image.Path:
 		p.obstacle(api.NoteKubernetes, "", "it is a Kubernetes volume, which has to keep its path").
-			hint("name only the volume %s", p.destination.record.Name)
+			hint("specify only the volume %s", p.destination.record.Name)
 	case !movedBefore && !p.cluster.newDriver:
 		p.obstacle(api.NoteKubernetes, "",
 			"it is a Kubernetes volume, which a CSI driver of an older release would not find").
-			hint("upgrade the driver to this release, and then give --kubernetes")
+			hint("upgrade the driver to this release, and then use --kubernetes")
 	case !movedBefore && p.cluster.forwardCount >= records.MaxForwards:
 		p.obstacle(api.NoteLimit, "", "%d Kubernetes volumes have moved, which is the limit", records.MaxForwards).
-			hint("for those that are deleted: lunarctl image move VOLUME/PATH --forget")
+			hint("for deleted Kubernetes volumes: lunarctl image move VOLUME/PATH --forget")
 	default:
 		p.remark(api.NoteKubernetes, "", "Kubernetes keeps its handle, and the CSI driver follows it")
 	}
@@ -75,7 +76,7 @@ func (p *imagePlan) checkNameNotForwarded(v *records.Volume, path string) {
 	for _, f := range p.cluster.forwards[path] {
 		if name := v.Name + "/" + path; f.ImagePlace != p.fromPlace() && f.Concerns(v.ID, v.Name) {
 			p.obstacle(api.NoteNameTaken, name, "%s is a name of another Kubernetes volume, which has moved", name).
-				hint("if that one is deleted: lunarctl image move %s --forget", terminal.ShellWord(name))
+				hint("if that Kubernetes volume was deleted: lunarctl image move %s --forget", terminal.ShellWord(name))
 		}
 	}
 }
@@ -91,18 +92,20 @@ func (p *imagePlan) planTokens() {
 			subject, who = t.Name, "token "+t.Name
 		}
 		to := p.destination.record.Name
-		const replace = "give it both: lunarctl token create NAME --role ROLE --volume %s --volume %s --replace"
+		const replace = "grant the token access to both volumes: lunarctl token create NAME --role ROLE --volume " +
+			"%s --volume %s --replace"
 		switch target := p.targetOf(&t); {
 		case p.forward && t.Role != api.TokenViewer:
 			p.note(api.MoveLoss, api.NoteToken, subject,
-				"%s is not for %s; a CSI driver with it could not attach or detach it",
+				"%s is not valid for %s; a CSI driver using it could not attach or detach the image",
 				who, to).hint(replace, p.source.record.Name, to)
 		case target != "":
-			p.note(api.MoveLoss, api.NoteToken, subject, "%s is not for %s, and could no longer change its target %s",
+			p.note(api.MoveLoss, api.NoteToken, subject,
+				"%s is not valid for %s, and could no longer change the image's target %s",
 				who,
 				to, target).hint(replace, p.source.record.Name, to)
 		case p.cluster.namesTokens:
-			p.remark(api.NoteToken, subject, "%s is not for %s, and no longer reaches it", who, to)
+			p.remark(api.NoteToken, subject, "%s is not valid for %s, and loses access to the image", who, to)
 		}
 	}
 }

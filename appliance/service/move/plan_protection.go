@@ -40,12 +40,12 @@ func (p *imagePlan) planSchedules() {
 		for _, s := range after {
 			switch {
 			case s.Paused:
-				p.remark(api.NoteEntersSchedule, s.Name, "it enters %s schedule %s, which is paused", task, s.Name)
+				p.remark(api.NoteEntersSchedule, s.Name, "it joins %s schedule %s, which is paused", task, s.Name)
 			case task == api.TaskBackup:
-				p.remark(api.NoteEntersSchedule, s.Name, "it enters backup schedule %s, which first copies all of it",
+				p.remark(api.NoteEntersSchedule, s.Name, "it joins backup schedule %s, starting with a full backup",
 					s.Name)
 			default:
-				p.remark(api.NoteEntersSchedule, s.Name, "it enters snapshot schedule %s", s.Name)
+				p.remark(api.NoteEntersSchedule, s.Name, "it joins snapshot schedule %s", s.Name)
 			}
 		}
 	}
@@ -67,24 +67,26 @@ func (p *imagePlan) leaveSchedule(s, successor *records.Schedule) {
 			source = to + "/" + s.Paths[0]
 		}
 		p.note(api.MoveLoss, api.NoteScheduleSource, s.Name,
-			"%s schedule %s has no other image, and fails from then on",
-			s.Task, s.Name).hint("let it follow after the move: lunarctl schedule set %s --source %s", s.Name,
+			"%s schedule %s has no other image, and will fail after the move",
+			s.Task, s.Name).hint("update the schedule after the move: lunarctl schedule set %s --source %s", s.Name,
 			terminal.ShellWord(source))
 		return
 	case at >= 0:
-		p.note(api.MoveLoss, api.NoteScheduleSource, s.Name, "%s schedule %s misses its source %s/%s from then on",
+		p.note(api.MoveLoss, api.NoteScheduleSource, s.Name, "%s schedule %s will no longer find its source %s/%s",
 			s.Task,
 			s.Name, p.source.record.Name, s.Paths[at]).
-			hint("give it other sources with `lunarctl schedule set %s --source VOLUME/PATH`, or delete it", s.Name)
+			hint("change the schedule's sources with `lunarctl schedule set %s --source VOLUME/PATH`, or delete "+
+				"the schedule", s.Name)
 	}
 	if successor != nil {
 		p.remark(api.NoteLeavesSchedule, s.Name, "it leaves %s schedule %s for %s", s.Task, describeSchedule(s),
 			describeSchedule(successor))
 		return
 	}
-	p.note(api.MoveLoss, api.NoteLeavesSchedule, s.Name, "it leaves %s schedule %s, and none takes it over on %s",
+	p.note(api.MoveLoss, api.NoteLeavesSchedule, s.Name,
+		"it leaves %s schedule %s, and no equivalent schedule covers it on %s",
 		s.Task,
-		s.Name, to).hint("first make one: lunarctl schedule create NAME %s %s --when TIMES", s.Task, to)
+		s.Name, to).hint("first create a schedule: lunarctl schedule create NAME %s %s --when TIMES", s.Task, to)
 }
 
 // describeSchedule returns a schedule's name, with when it runs and where it copies to.
@@ -99,10 +101,10 @@ func describeSchedule(s *records.Schedule) string {
 var namelessTexts = map[api.MoveNoteKind]string{
 	api.NoteLeavesSchedule: "it leaves a snapshot or backup schedule",
 	api.NoteScheduleSource: "a schedule loses a source",
-	api.NoteEntersSchedule: "it enters a snapshot or backup schedule",
+	api.NoteEntersSchedule: "it joins a snapshot or backup schedule",
 	api.NoteSnapshotExpiry: "the snapshots of a schedule will no longer expire",
 	api.NoteLeavesReplica:  "it belongs to a replica",
-	api.NoteEntersReplica:  "its new place belongs to a replica",
+	api.NoteEntersReplica:  "its new location belongs to a replica",
 }
 
 // shownTo returns the plan as a caller may see it. A token for some volumes may list neither schedules nor replicas.
@@ -112,7 +114,7 @@ func (p *imagePlan) shownTo(token *api.AccessToken) api.MovePlan {
 	for i, n := range shown.Notes {
 		if text, ok := namelessTexts[n.Kind]; ok && token.Limited() {
 			shown.Notes[i] = api.MoveNote{Kind: n.Kind, Effect: n.Effect, Text: text,
-				Hint: "an administrator's --dry-run tells more"}
+				Hint: "an administrator can see the details with --dry-run"}
 		}
 	}
 	return shown
@@ -154,11 +156,11 @@ func (p *imagePlan) leaveReplica(r *records.Replica) {
 	case slices.Contains(r.Test.Paths, p.image.Path), // a long list is truncated
 		r.Test.Point != "" && strings.HasPrefix(p.image.Path, points.TestFolder+"/"+r.Name+"/"):
 		p.obstacle(api.NoteLeavesReplica, r.Name, "it belongs to a test of replica %s", r.Name).
-			hint("`lunarctl image clone` makes an image of it that can move")
+			hint("`lunarctl image clone` creates a clone that can be moved")
 	case !replica.Covers(r, p.image.Path) || role == api.ReplicaStandby:
 	case role == api.ReplicaPrimary:
 		p.note(api.MoveLoss, api.NoteLeavesReplica, r.Name,
-			"it leaves replica %s: site %s takes it for deleted, and loses it as the points expire", r.Name, r.Site).
+			"it leaves replica %s: site %s treats it as deleted, and loses it as the points expire", r.Name, r.Site).
 			hint("once all its images have moved: lunarctl replica set %s --source %s/PATH", r.Name,
 				p.destination.record.Name)
 	default:
@@ -169,11 +171,12 @@ func (p *imagePlan) leaveReplica(r *records.Replica) {
 
 func (p *imagePlan) enterReplica(r *records.Replica) {
 	if api.ReplicaRole(r.Role) == api.ReplicaPrimary {
-		p.remark(api.NoteEntersReplica, r.Name, "it enters replica %s, which sends all of it to site %s", r.Name,
+		p.remark(api.NoteEntersReplica, r.Name, "it joins replica %s, which sends a full copy to site %s", r.Name,
 			r.Site)
 		return
 	}
-	p.obstacle(api.NoteEntersReplica, r.Name, "replica %s keeps that place for the images of site %s", r.Name, r.Site).
+	p.obstacle(api.NoteEntersReplica, r.Name, "replica %s reserves that location for the images of site %s",
+		r.Name, r.Site).
 		hint("choose another folder")
 }
 
@@ -186,10 +189,10 @@ func (p *imagePlan) planFolderLimit() {
 	case own || before == after:
 	case before == records.IOLimit{}:
 		name := to.Name + "/" + newFolder
-		p.remark(api.NoteFolderLimit, name, "it has no limit, and gets that of %s", name).
+		p.remark(api.NoteFolderLimit, name, "it has no QoS limit, and inherits the limit of %s", name).
 			hint("to prevent that: lunarctl image limit %s --exempt", terminal.ShellWord(p.From))
 	default:
 		name := from.Name + "/" + folder
-		p.remark(api.NoteFolderLimit, name, "the limit that it has from %s becomes its own", name)
+		p.remark(api.NoteFolderLimit, name, "the QoS limit that it inherits from %s is set on the image itself", name)
 	}
 }

@@ -60,27 +60,28 @@ func (p *imagePlan) planSnapshots() {
 	}
 	from, to := p.source.record.Name, p.destination.record.Name
 	if len(p.Snapshots) > 0 && !hasSnapshots(&p.destination.record) {
-		p.obstacle(api.NoteNoSnapshots, "", "it has %s, and %s has %s, which has none",
+		p.obstacle(api.NoteNoSnapshots, "", "it has %s, but %s uses %s, which does not support snapshots",
 			words.Count(len(p.Snapshots), "snapshot"), to, p.destination.record.FileSystem).
 			hint("choose a volume with XFS, or delete %s", someOf(p.Snapshots))
 	}
 	if len(unmeasured) > 0 {
 		p.note(api.MoveRemark, api.NoteSnapshotSpace, unmeasured[0],
-			"the estimate leaves out snapshots that are not measured: %s", someOf(unmeasured)).
+			"the estimate excludes snapshots that are not measured: %s", someOf(unmeasured)).
 			hint("to include them: lunarctl snapshot measure %s", from)
 	}
 	if len(conflicts) > 0 {
-		p.obstacle(api.NoteSnapshotConflict, conflicts[0], "%s has other snapshots named as its own: %s", to,
+		p.obstacle(api.NoteSnapshotConflict, conflicts[0],
+			"%s has other snapshots with the same names as the image's snapshots: %s", to,
 			someOf(conflicts)).hint("delete one of each pair, such as: lunarctl snapshot delete %s",
 			terminal.ShellWord(p.From+"@"+conflicts[0]))
 	}
 	if len(split) > 0 {
-		p.remark(api.NoteSnapshotSplit, split[0], "snapshots that also have images which stay on %s are split: %s",
+		p.remark(api.NoteSnapshotSplit, split[0], "snapshots that include images remaining on %s are split: %s",
 			from,
-			someOf(split)).hint("they are whole again once those move to %s too", to)
+			someOf(split)).hint("the snapshots are complete again once those images also move to %s", to)
 	}
 	if len(stay) > 0 {
-		p.remark(api.NoteSnapshotStays, stay[0], "snapshots that stay on %s, and keep space there: %s", from,
+		p.remark(api.NoteSnapshotStays, stay[0], "snapshots that remain on %s and use space there: %s", from,
 			someOf(stay))
 	}
 	p.planExpiry()
@@ -107,7 +108,8 @@ func (p *imagePlan) planExpiry() {
 		if len(own) > 0 {
 			p.remark(api.NoteSnapshotExpiry, s.Name, "%s of schedule %s will no longer expire",
 				words.Count(len(own), "snapshot"), s.Name).
-				hint("that holds until the schedule's sources are on %s; `lunarctl snapshot delete` removes them",
+				hint("this applies until the schedule's sources are on %s; `lunarctl snapshot delete` removes the "+
+					"snapshots",
 					p.destination.record.Name)
 		}
 	}

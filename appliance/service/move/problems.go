@@ -47,7 +47,7 @@ func problemsOf(all []records.Move, names map[string]string, now time.Time) (pro
 	for _, volume := range slices.Sorted(maps.Keys(waiting)) {
 		m := waiting[volume][0]
 		problems = append(problems, problemkind.MoveWaiting.Newf(problemkind.Subject{Name: volume},
-			"the move of %s/%s does not get on%s: %s", volume, m.From.Path, andOthers(waiting[volume]), m.Waiting))
+			"the move of %s/%s is stalled%s: %s", volume, m.From.Path, andOthers(waiting[volume]), m.Waiting))
 	}
 	return problems
 }

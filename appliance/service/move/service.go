@@ -69,7 +69,7 @@ func (svc *Service) MoveImage(ctx context.Context, r api.MoveImage) (api.MovePla
 	if err := svc.queue(ctx, p, r.Bandwidth); err != nil {
 		return api.MovePlan{}, err
 	}
-	text := fmt.Sprintf("image %s is to move to %s: %s", p.From, p.To, api.RoundSize(p.Bytes))
+	text := fmt.Sprintf("image %s is queued to move to %s: %s", p.From, p.To, api.RoundSize(p.Bytes))
 	svc.deps.Events.Record(ctx, records.Event{Kind: "image.move", Volume: volume, Text: text + acceptedLosses(p.Notes)})
 	return p.shownTo(api.TokenOf(ctx)), nil
 }
@@ -79,7 +79,7 @@ func parseDestination(volume, from, text string) (toVolume, to string, _ error) 
 	toVolume, to, _ = strings.Cut(text, "/")
 	switch {
 	case toVolume == "":
-		return "", "", api.Errorf(api.Invalid, "%.200q does not name a destination", text).
+		return "", "", api.Errorf(api.Invalid, "%.200q is not a valid destination", text).
 			WithHint("write it as VOLUME, VOLUME/FOLDER/ or VOLUME/PATH")
 	case to == "":
 		to = from
@@ -89,11 +89,11 @@ func parseDestination(volume, from, text string) (toVolume, to string, _ error) 
 	if toVolume != volume {
 		return toVolume, to, nil
 	}
-	same := api.Errorf(api.Invalid, "image %s/%s is on volume %s already", volume, from, volume)
+	same := api.Errorf(api.Invalid, "image %s/%s is already on volume %s", volume, from, volume)
 	if to == from {
-		return "", "", same.WithHint("name another volume")
+		return "", "", same.WithHint("specify another volume")
 	}
-	return "", "", same.WithHint("to give it another name there: lunarctl image rename %s %s",
+	return "", "", same.WithHint("to rename it on that volume: lunarctl image rename %s %s",
 		terminal.ShellWord(volume+"/"+from), terminal.ShellWord(volume+"/"+to))
 }
 
@@ -176,7 +176,8 @@ func refusal(p *api.MovePlan, force bool) error {
 		hints = append(hints, "--force moves it anyway")
 	}
 	hints = slices.DeleteFunc(hints, func(hint string) bool { return hint == "" })
-	return api.Errorf(code, "image %s is not moved: %s", p.From, first.Text).WithHint("%s", strings.Join(hints, "; "))
+	return api.Errorf(code, "image %s cannot be moved: %s", p.From, first.Text).
+		WithHint("%s", strings.Join(hints, "; "))
 }
 
 // acceptedLosses returns the end of an event's text, with what Force has accepted.

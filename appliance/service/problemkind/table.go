@@ -20,15 +20,15 @@ const (
 )
 
 // DefaultAdvice is what an alert advises if its problem has no advice.
-const DefaultAdvice = "`lunarctl status` shows the present state, `lunarctl log` what led to it"
+const DefaultAdvice = "`lunarctl status` shows the current state, and `lunarctl log` shows the events that led to it"
 
 // Advice that several kinds share.
 const (
-	readVolumeLog = "`lunarctl log --volume {name}` tells what happened"
-	makeRoom      = "delete images or snapshots, or move some with `lunarctl image move {name}/PATH VOLUME`, " +
-		"or enlarge the LUN and run `lunarctl volume grow {name}`"
-	useRoom      = "`lunarctl volume grow {name}` uses the rest of its LUN"
-	writesFail   = ": writes fail when it is full"
+	readVolumeLog = "`lunarctl log --volume {name}` shows what happened"
+	makeRoom      = "delete images or snapshots, move images with `lunarctl image move {name}/PATH VOLUME`, or " +
+		"enlarge the LUN and run `lunarctl volume grow {name}`"
+	useRoom      = "run `lunarctl volume grow {name}` to use the rest of its LUN"
+	writesFail   = ": writes fail when the volume is full"
 	runLessOften = "run it less often: lunarctl schedule set {name} --when TIMES"
 
 	repairSANPaths = "check the node's cables, switch ports and array ports; if the paths were removed on purpose: " +
@@ -54,10 +54,10 @@ var (
 		"cluster", "remove the cause and run `lunarctl update resume`, or run `lunarctl update cancel`")
 	// A node is not up.
 	NodeDown = define("node-down", "node/{name}/down", critical, api.PageCluster,
-		"{name}", "start its lunard, or `lunarctl node evict {name}` when it is gone for good")
+		"{name}", "start lunard on the node, or run `lunarctl node evict {name}` if the node is permanently lost")
 	// After an outage, volumes [wait for a node](cluster.md#power-cuts-and-network-outages) that may be booting.
 	NodeAwaited = define("node-awaited", "node/{name}/awaited", critical, api.PageCluster,
-		"{name}", "start it, or end the wait now: lunarctl node fence {name}")
+		"{name}", "start the node, or fence it to stop waiting: lunarctl node fence {name}")
 	// A node is drained, or being drained.
 	NodeDrained = define("node-drained", "node/{name}/drained", notice, api.PageCluster,
 		"{name}", "`lunarctl node resume {name}` lets it coordinate volumes again")
@@ -80,10 +80,10 @@ var (
 		"{name}", "") // each bound brings its own advice
 	// A network in use is down or partitioned.
 	NetworkDown = define("network-down", "network/{name}", warning, api.PageCluster,
-		"{name}", "check its cables and its switch; `lunarctl trace heartbeat` shows who is not heard")
+		"{name}", "check its cables and its switch; `lunarctl trace heartbeat` shows which nodes are unreachable")
 	// A network is down or partitioned because it [drops full-size packets](cluster.md#jumbo-frames).
 	NetworkMTU = define("network-mtu", "network/{name}", warning, api.PageCluster,
-		"{name}", "raise the MTU of the switch ports between the nodes, or lower that of the nodes' interfaces")
+		"{name}", "raise the MTU of the switch ports between the nodes, or lower the MTU of the nodes' interfaces")
 	// A network is down or partitioned because it [lacks IPv6](cluster.md#ipv6).
 	NetworkNoIPv6 = define("network-no-ipv6", "network/{name}", warning, api.PageCluster,
 		"{name}", "enable IPv6 there (link-local addresses are enough), or run `lunarctl network set {name} --role none`")
@@ -140,7 +140,7 @@ var (
 		"{name}", "`lunarctl volume approve {name}` shows and approves them")
 	// A volume fails to grow with its LUN.
 	AutoGrowFailed = define("auto-grow-failed", "auto-grow/{id}", warning, api.PageVolumes,
-		"{name}", "`lunarctl volume grow {name}` tries again at once")
+		"{name}", "`lunarctl volume grow {name}` retries immediately")
 )
 
 // Images, targets and sessions.
@@ -150,15 +150,15 @@ var (
 		"images", "watch the free space: thin images fill a volume as guests write")
 	// An image's I/O waits while its coordinator [reads its extent map](cluster.md#fragmented-images-after-a-failover).
 	ImageLoading = define("image-loading", "node/{name}/loading/{id}", warning, api.PageImages,
-		"{id}", "wait; to shorten the next such wait: lunarctl volume repair VOLUME --no-check --defragment {id}")
+		"{id}", "wait; to shorten this delay in the future: lunarctl volume repair VOLUME --no-check --defragment {id}")
 	// A volume's move waits until its coordinator has [read an extent
 	// map](cluster.md#fragmented-images-after-a-failover).
 	HandoverWaiting = define("handover-waiting", "node/{name}/handover/{id}", warning, api.PageVolumes,
-		"{id}", "wait; hosts are served meanwhile")
+		"{id}", "wait; host I/O continues in the meantime")
 	// A snapshot [cannot be finished](storage.md#unfinished-snapshots), as on a full volume; writes to its image may
 	// fail.
 	SnapshotStalled = define("snapshot-stalled", "volume/{name}/snapshot/{id}", critical, api.PageImages,
-		"{name}", "make room on the volume, or: lunarctl snapshot delete {name}@{id} --force")
+		"{name}", "free space on the volume, or: lunarctl snapshot delete {name}@{id} --force")
 	// A volume has [damaged snapshots](storage.md#damaged-snapshots), which cannot be read.
 	SnapshotDamaged = define("snapshot-damaged", "snapshots/{name}/damaged", warning, api.PageImages,
 		"{name}", "`lunarctl snapshot list {name}` shows them; delete each: lunarctl snapshot delete {name}/PATH@NAME --force")
@@ -168,10 +168,11 @@ var (
 	// The [move](storage.md#failed-moves) of an image off a volume has failed within the last day, and was neither
 	// retried nor canceled.
 	MoveFailed = define("move-failed", "moves/{name}/failed", warning, api.PageImages,
-		"{name}", "`lunarctl image moves {name}` tells why; repeat it, or: lunarctl image move {name}/PATH --cancel")
+		"{name}", "`lunarctl image moves {name}` shows the cause; retry the move, or: lunarctl image move "+
+			"{name}/PATH --cancel")
 	// A move that is older than five minutes is making no progress.
 	MoveWaiting = define("move-waiting", "moves/{name}/waiting", warning, api.PageImages,
-		"{name}", "remove the cause, and it goes on; or stop it: lunarctl image move {name}/PATH --cancel")
+		"{name}", "remove the cause, and the move resumes; or cancel it: lunarctl image move {name}/PATH --cancel")
 	// No initiator can log in to a target.
 	TargetClosed = define("target-closed", "targets/login", critical, api.PageTarget,
 		"{target}", "`lunarctl target show {target}` shows its settings")
@@ -220,7 +221,7 @@ var (
 		"{name}", "")
 	// A certificate file cannot be read, or does not match its key.
 	CertificateUnusable = define("certificate-unusable", "node/{name}/certificate/{id}", warning, api.PageSettings,
-		"{name}", "repair the files that {id} names; lunard cannot load them at its next start")
+		"{name}", "repair the files specified by {id}; otherwise lunard cannot load them at its next start")
 	// The certificate authority of the cluster or of an alert channel expires within 30 days.
 	AuthorityExpiring = define("authority-expiring", "authority/{name}", warning, api.PageSettings,
 		"{name}", "")
@@ -266,8 +267,8 @@ var (
 		"schedule {name}", "restore the volume's images, then: lunarctl schedule resume {name}")
 	// Runs were missed.
 	ScheduleMissed = define("schedule-missed", "schedule/{name}", warning, api.PageBackups,
-		"schedule {name}", "look for an outage, a wrong clock or a long run: lunarctl log; "+
-			"to end this alert now: lunarctl schedule run {name}")
+		"schedule {name}", "look for an outage, a wrong clock or a long run: lunarctl log; to clear this alert "+
+			"now: lunarctl schedule run {name}")
 )
 
 // Backups. The ID stands for a volume and a destination.
@@ -275,7 +276,8 @@ var (
 	// A `backup run` skipped images; the problem clears when a run to that destination has saved the same images, or
 	// the whole volume.
 	BackupIncomplete = define("backup-incomplete", "backup/{id}/incomplete", warning, api.PageBackups,
-		"{name}", "remove the cause, then run the backup again; `lunarctl volume repair {name}` mends a damaged volume")
+		"{name}",
+		"remove the cause, then run the backup again; `lunarctl volume repair {name}` repairs a damaged volume")
 	// An image's newest copy at a destination is damaged; the problem clears when a run has replaced the copy.
 	BackupDamaged = define("backup-damaged", "backup/{id}/damaged", warning, api.PageBackups,
 		"{name}", "check the destination's disk, then run the backup again: it copies those images in full")
@@ -286,20 +288,23 @@ var (
 	// The newest good backup of an image is [too old](../schedules.md#images-without-a-recent-backup) for the schedule
 	// that `{id}` names.
 	BackupOld = define("backup-old", "volume/{name}/backup/{id}", warning, api.PageBackups,
-		"{name}", "`lunarctl schedule show {id}` tells why; then: lunarctl schedule run {id}")
+		"{name}", "`lunarctl schedule show {id}` shows the cause; fix it, then: lunarctl schedule run {id}")
 	// The newest good backup of an image is too old, and its schedule is paused.
 	BackupOldPaused = define("backup-old-paused", "volume/{name}/backup/{id}", warning, api.PageBackups,
-		"{name}", "`lunarctl schedule resume {id}` and run it, or delete it if these backups are given up")
+		"{name}", "resume the schedule with `lunarctl schedule resume {id}` and run it, or delete it if these "+
+			"backups are no longer needed")
 	// The backup schedules of a volume do not cover a mapped image.
 	BackupUncovered = define("backup-uncovered", "volume/{name}/backup", warning, api.PageBackups,
-		"{name}", "add them to a schedule, or say that one needs none: lunarctl backup exempt {name}/PATH")
+		"{name}",
+		"add the images to a schedule, or exempt those that need no backup: lunarctl backup exempt {name}/PATH")
 )
 
 // Replicas. Those with one key are stages of one trouble, which makes one alert.
 var (
 	// This site has the images, but the other site has taken over, or this site's volume was replaced or rolled back.
 	ReplicaStale = define("replica-stale", "replica/{name}", critical, api.PageReplicas,
-		"replica {name}", "`lunarctl replica show {name}` tells how to follow the other site, or to go on from here")
+		"replica {name}",
+		"`lunarctl replica show {name}` shows how to make this site the standby, or keep it as the primary")
 	// In strict mode, a node keeps the LUNs unavailable until the other site answers.
 	ReplicaWaiting = define("replica-waiting", "replica/{name}", critical, api.PageReplicas,
 		"replica {name}", "restore the link; or, if the other site has not taken over: lunarctl replica confirm {name}")
@@ -308,13 +313,14 @@ var (
 		"replica {name}", "if this site is the only primary, and not a copy: lunarctl replica confirm {name}")
 	// A failover or release has started but cannot finish.
 	ReplicaHalfway = define("replica-halfway", "replica/{name}", critical, api.PageReplicas,
-		"replica {name}", "remove the cause, and it goes on; `lunarctl replica show {name}` tells more")
+		"replica {name}",
+		"remove the cause, and the operation resumes; `lunarctl replica show {name}` shows the details")
 	// Both sites are standbys.
 	ReplicaNoPrimary = define("replica-no-primary", "replica/{name}", warning, api.PageReplicas,
-		"replica {name}", "at the site that is to have the images: lunarctl replica failover {name}")
+		"replica {name}", "run at the site that should become the primary: lunarctl replica failover {name}")
 	// A point cannot be taken or sent, or the other site does not answer.
 	ReplicaFailing = define("replica-failing", "replica/{name}", warning, api.PageReplicas,
-		"replica {name}", "remove the cause; at the primary, `lunarctl replica run {name}` tries again at once")
+		"replica {name}", "remove the cause; at the primary, `lunarctl replica run {name}` retries immediately")
 	// The newest point at the standby is older than two intervals plus five minutes, or is not from the current
 	// primary.
 	ReplicaBehind = define("replica-behind", "replica/{name}", warning, api.PageReplicas,
@@ -324,13 +330,14 @@ var (
 		"replica {name}", "lunarctl replica resume {name}")
 	// The standby has no point yet, or the first copy of a new image is incomplete.
 	ReplicaFirstCopy = define("replica-first-copy", "replica/{name}", notice, api.PageReplicas,
-		"replica {name}", "`lunarctl replica show {name}` tells how far it is")
+		"replica {name}", "`lunarctl replica show {name}` shows the progress")
 	// A failover to this site would be refused, for example because a path or LUN number is in use.
 	ReplicaBlocked = define("replica-blocked", "replica/{name}/failover", warning, api.PageReplicas,
 		"replica {name}", "remove the cause; this is checked again within two minutes")
 	// The last point was taken without a hook, or lacks a source or a target.
 	ReplicaIncomplete = define("replica-incomplete", "replica/{name}/point", warning, api.PageReplicas,
-		"replica {name}", "remove the cause, and the next point ends it; `lunarctl replica show {name}` tells more")
+		"replica {name}",
+		"remove the cause, and the next point clears this alert; `lunarctl replica show {name}` shows the details")
 	// A point has lost a LUN, or at least half of its images. The standby has pinned the point before it.
 	ReplicaLost = define("replica-lost", "replica/{name}/lost/{id}", warning, api.PageReplicas,
 		"replica {name}", "if the change was intended: lunarctl replica unpin {name} {id}")
@@ -342,7 +349,7 @@ var (
 		"replicas", "to include it in failovers: lunarctl replica set NAME --source VOLUME/PATH")
 	// Within the last day, the primary has deleted points early so that hosts can write.
 	ReplicaSpace = define("replica-space", "replica/{name}/space", notice, api.PageReplicas,
-		"replica {name}", "grow the volume, or keep less: lunarctl replica set {name} --keep RETENTION")
+		"replica {name}", "grow the volume, or shorten the retention: lunarctl replica set {name} --keep RETENTION")
 	// A verification has found different or unreadable data.
 	ReplicaCorrupt = define("replica-corrupt", "replica/{name}/verify", warning, api.PageReplicas,
 		"replica {name}", "check the guest's data and both arrays; a clean `lunarctl replica verify {name}` clears this")
@@ -355,15 +362,15 @@ var (
 		"{name}", "remove the cause; or, to free their space: lunarctl replica delete ID --force")
 	// A point may have writes that exist nowhere else, and never expires.
 	ReplicaDiverged = define("replica-diverged", "replica/{name}/diverged", notice, api.PageReplicas,
-		"replica {name}", "`lunarctl replica test {name} --point POINT` shows one to a host, "+
-			"and `lunarctl replica delete {name} --point POINT --force` frees its space")
+		"replica {name}", "`lunarctl replica test {name} --point POINT` presents a point to a host, and `lunarctl "+
+			"replica delete {name} --point POINT --force` frees its space")
 )
 
 // Alerts. Only a ChannelFailing shows in a status; the others go to the channels alone.
 var (
 	// An alert channel cannot deliver messages.
 	ChannelFailing = define("channel-failing", "alerts/channel/{name}", warning, api.PageAlerts,
-		"alerts", "`lunarctl alert test {name}` tries it now; adding it again changes its settings")
+		"alerts", "test the channel with `lunarctl alert test {name}`; to change its settings, add it again")
 	// Alert only: `lunarctl alert test`.
 	ChannelTest = define("channel-test", "alerts/test", notice, api.PageAlerts,
 		"alerts", "")
@@ -378,8 +385,9 @@ var (
 		"cluster", "check the disk of the state directory; `journalctl -u lunard` has the details")
 	// Alert only: a member cannot use the cluster's database.
 	DatabaseLost = define("database-lost", "database/{name}", critical, api.PageCluster,
-		"cluster", "most voters must be up and reach each other: start the other nodes, and check their network and "+
-			"state directories; `lunarctl cluster status` shows the members")
+		"cluster", "quorum requires a majority of the voters to be up and able to reach each other: start the "+
+			"other nodes, and check their network and state directories; `lunarctl cluster status` shows "+
+			"the members")
 )
 
 // Parts of a status that cannot be read.

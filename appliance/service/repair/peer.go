@@ -38,7 +38,7 @@ func (svc *Service) RegisterPeerRoutes(mux *http.ServeMux) {
 		var in api.Repair
 		v := svc.volumes.ByID(r.PathValue("id"))
 		if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, api.MaxBody)).Decode(&in); err != nil || v == nil {
-			svc.peers.Reply(w, nil, api.Errorf(api.Invalid, "node %s does not repair that volume: %v", svc.name, err))
+			svc.peers.Reply(w, nil, api.Errorf(api.Invalid, "node %s cannot repair that volume: %v", svc.name, err))
 			return
 		}
 		lines := json.NewEncoder(w)
@@ -75,8 +75,10 @@ func (svc *Service) repairRemote(
 	last, err := api.ReadRepair(resp.Body, progress)
 	switch {
 	case err != nil:
-		return api.RepairResult{}, api.Errorf(api.Failed, "node %s does not say how the repair went: %v", peer.Name, err).
-			WithHint("`lunarctl log --volume %s` tells it; a repair that was cut off is ended by the next coordinator", v.Name())
+		return api.RepairResult{}, api.Errorf(api.Failed, "node %s did not report the result of the repair: %v",
+			peer.Name, err).
+			WithHint("`lunarctl log --volume %s` shows the result; the next coordinator finishes an interrupted repair",
+				v.Name())
 	case last.Error != nil:
 		return api.RepairResult{}, last.Error
 	}

@@ -157,18 +157,22 @@ func (svc *Service) RepairVolume(
 func checkRepair(name string, r api.Repair) error {
 	switch {
 	case r.NoCheck && (r.CheckOnly || r.Force):
-		return api.Errorf(api.Invalid, "a repair without a check has nothing to repair").WithHint("leave --no-check out")
+		return api.Errorf(api.Invalid, "a repair requires a check").WithHint("omit --no-check")
 	case r.NoCheck && !r.Trim && len(r.Defragment) == 0:
-		return api.Errorf(api.Invalid, "nothing is left to do").WithHint("give --trim or --defragment, or leave --no-check out")
+		return api.Errorf(api.Invalid, "nothing is left to do").
+			WithHint("use --trim or --defragment, or omit --no-check")
 	case r.Unshare && len(r.Defragment) == 0:
-		return api.Errorf(api.Invalid, "no image is named to unshare").WithHint("give --defragment, or leave --unshare out")
+		return api.Errorf(api.Invalid, "no image is specified to unshare").
+			WithHint("use --defragment, or omit --unshare")
 	case r.Bandwidth != 0 && !r.Trim && len(r.Defragment) == 0:
-		return api.Errorf(api.Invalid, "a check has no bandwidth, since I/O waits for its end").
-			WithHint("give --trim or --defragment, or leave --bandwidth out")
+		return api.Errorf(api.Invalid,
+			"a check cannot have a bandwidth limit, because I/O is paused until it finishes").
+			WithHint("use --trim or --defragment, or omit --bandwidth")
 	case r.Online && !r.CheckOnly:
-		return api.Errorf(api.Invalid, "only a check can run online").WithHint("set checkOnly, or leave online out")
+		return api.Errorf(api.Invalid, "only a check can run online").WithHint("set checkOnly, or omit online")
 	case r.CheckOnly && r.Force:
-		return api.Errorf(api.Invalid, "a check alone changes nothing, and needs no force").WithHint("leave --check-only or --force out")
+		return api.Errorf(api.Invalid, "a check alone changes nothing, and cannot be forced").
+			WithHint("omit --check-only or --force")
 	}
 	for _, image := range r.Defragment {
 		volume, _, err := api.SplitImage(image)
@@ -239,7 +243,7 @@ func (r *repairRun) run(ctx context.Context) (err error) {
 		r.recordOutcome(ctx, err)
 	}()
 	svc.events.Record(ctx, records.Event{Kind: "volume.maintenance", Volume: r.v.Name(),
-		Text: fmt.Sprintf("maintenance of volume %s begins on node %s: %s", r.v.Name(), svc.name, r.describe())})
+		Text: fmt.Sprintf("maintenance of volume %s started on node %s: %s", r.v.Name(), svc.name, r.describe())})
 	if !r.request.NoCheck {
 		if err := r.checkFileSystem(ctx); err != nil {
 			return err
@@ -299,7 +303,7 @@ func (r *repairRun) recordOutcome(ctx context.Context, err error) {
 	text := fmt.Sprintf("maintenance of volume %s has ended after %v: %s",
 		r.v.Name(), time.Duration(r.result.TookNS).Round(time.Millisecond), r.summary())
 	if err != nil {
-		text = fmt.Sprintf("maintenance of volume %s was not done: %v", r.v.Name(), err)
+		text = fmt.Sprintf("maintenance of volume %s was not completed: %v", r.v.Name(), err)
 	}
 	r.svc.events.Record(ctx, records.Event{Kind: "volume.maintained", Volume: r.v.Name(), Text: text})
 }
@@ -321,10 +325,10 @@ func (r *repairRun) summary() string {
 		parts = append(parts, fmt.Sprintf("I/O waited for at most %v", r.result.Waited().Round(time.Millisecond)))
 	}
 	for _, d := range r.result.Defragmented {
-		parts = append(parts, fmt.Sprintf("%s has %d extents, had %d", d.Image, d.After, d.Before))
+		parts = append(parts, fmt.Sprintf("%s has %d extents (previously %d)", d.Image, d.After, d.Before))
 	}
 	if r.request.Trim {
-		parts = append(parts, api.FormatSize(r.result.Trimmed)+" were told to the device as unused")
+		parts = append(parts, api.FormatSize(r.result.Trimmed)+" trimmed")
 	}
 	return strings.Join(parts, "; ")
 }
@@ -449,7 +453,7 @@ func (r *repairRun) requestTerm(ctx context.Context, pt *failover.Participant) {
 func (r *repairRun) awaitFollowers(ctx context.Context, pt *failover.Participant) error {
 	c := pt.Coordinator(0)
 	if c == nil {
-		return errors.Join(fmt.Errorf("volume %s did not come back", r.v.Name()), pt.TakeoverError())
+		return errors.Join(fmt.Errorf("volume %s did not come back online", r.v.Name()), pt.TakeoverError())
 	}
 	limited, cancel := context.WithTimeout(context.WithoutCancel(ctx), redirectLimit)
 	defer cancel()
@@ -457,8 +461,8 @@ func (r *repairRun) awaitFollowers(ctx context.Context, pt *failover.Participant
 }
 
 func (r *repairRun) termEnded(detail string) error {
-	return api.Errorf(api.Unavailable, "this node does not coordinate volume %s any more%s", r.v.Name(), detail).
-		WithHint("give the command again")
+	return api.Errorf(api.Unavailable, "this node no longer coordinates volume %s%s", r.v.Name(), detail).
+		WithHint("run the command again")
 }
 
 // whileCoordinating calls do, and cancels it when the term begins to end. Paced work sleeps within a

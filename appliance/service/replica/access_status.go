@@ -26,7 +26,7 @@ func accessNote(r *records.Replica, access api.ReplicaAccess) string {
 	case api.ReplicaWaiting:
 		return fmt.Sprintf("the LUNs are unavailable until site %s confirms that it has not taken over", r.Site)
 	case api.ReplicaTakingOver:
-		return fmt.Sprintf("the LUNs are unavailable for a few seconds, until site %s has given way", r.Site)
+		return fmt.Sprintf("the LUNs are unavailable for a few seconds, until site %s has yielded to this site", r.Site)
 	case api.ReplicaPreferred:
 		return fmt.Sprintf("site %s may still serve the same disks: remove its portals from the hosts", r.Site)
 	case api.ReplicaUnconfirmed:

@@ -53,7 +53,7 @@ func recordOfOrphan(id string, o *points.Orphan) (*records.Replica, error) {
 	var saved records.Replica
 	if json.Unmarshal(o.Record, &saved) != nil {
 		if o.Newest.Local && !o.Newest.Final {
-			return nil, api.Errorf(api.Invalid, "the volume does not say which images it has replicated")
+			return nil, api.Errorf(api.Invalid, "the volume has no record of which images were replicated")
 		}
 		name := fmt.Sprintf("adopted-%.8s", id)
 		saved = records.Replica{
@@ -94,7 +94,8 @@ func (svc *Service) adopt(ctx context.Context, v *volumes.Volume, id string) (no
 	err = svc.deps.Store.Add(ctx, r, func(others []records.Replica) error {
 		if i := slices.IndexFunc(others, withID(id)); i >= 0 {
 			return api.Errorf(api.Exists, "replica %s is on volume %s", others[i].Name, svc.volumeName(&others[i])).
-				WithHint("if its points there are gone, delete it by its name to have these points adopted")
+				WithHint("if its points on that volume no longer exist, delete the replica by name so that these " +
+					"points can be adopted")
 		}
 		if slices.ContainsFunc(others, named(r.Name)) {
 			r.Name = fmt.Sprintf("%.13s-%s", name, id)

@@ -65,8 +65,8 @@ func storedSources(sources []string) (out []string) {
 
 func checkSourceLimits(folder string, sources []string) error {
 	if len(sources) > maxSources || len(folder)+len(strings.Join(sources, "")) > maxPathBytes {
-		return api.Errorf(api.Invalid, "a replica has at most %d sources, whose paths have %s together",
-			maxSources, api.FormatSize(maxPathBytes)).WithHint("name their folders")
+		return api.Errorf(api.Invalid, "a replica can have at most %d sources, whose paths total at most %s",
+			maxSources, api.FormatSize(maxPathBytes)).WithHint("specify their folders instead")
 	}
 	return nil
 }
@@ -91,7 +91,8 @@ func setSources(r *records.Replica, sources []string) error {
 		if filesystem.CheckPathOrRoot(source) != nil || filesystem.CheckPathOrRoot(area) != nil ||
 			images.IsReserved(area) || isWithin(area, points.TestFolder) {
 			return api.Errorf(api.Invalid, "%.200q cannot be replicated", area).
-				WithHint("name a folder or an image, without empty or dot parts, and outside %s", points.TestFolder)
+				WithHint("specify a folder or an image, without empty or dot path components, and outside %s",
+					points.TestFolder)
 		}
 	}
 	r.Sources = storedSources(sources)
@@ -154,7 +155,7 @@ func (svc *Service) ownImages(ctx context.Context, r, granted *records.Replica) 
 func (svc *Service) checkVacant(ctx context.Context, r, granted *records.Replica) error {
 	own, err := svc.ownImages(ctx, r, granted)
 	if err == nil && len(own) > 0 {
-		return api.Errorf(api.Forbidden, "it has images of its own where replica %s would go", r.Name).
+		return api.Errorf(api.Forbidden, "it already has its own images at the destination of replica %s", r.Name).
 			WithHint("move them away, or give the replica a folder of its own")
 	}
 	return err

@@ -38,7 +38,8 @@ func (svc *Service) ChangeReplica(ctx context.Context, name string, order api.Ch
 			return err
 		}
 		if r.Role != string(api.ReplicaPrimary) {
-			return api.Errorf(api.Invalid, "this site is not the primary of replica %s, which chooses the sources", name)
+			return api.Errorf(api.Invalid,
+				"this site is not the primary of replica %s; only the primary can change the sources", name)
 		}
 		if err := changeSources(r, sources); err != nil {
 			return err
@@ -52,7 +53,8 @@ func (svc *Service) ChangeReplica(ctx context.Context, name string, order api.Ch
 		svc.recordEvent(ctx, &r, "change", ": this site was confirmed as the only primary")
 		_ = svc.RefreshAccess(ctx) // or the watch does
 	} else {
-		svc.recordEvent(ctx, &r, "change", " was changed: every %v, keeping %q%s", r.Every, r.Keep, pauseNote(r.Paused))
+		svc.recordEvent(ctx, &r, "change", " was changed: every %v, retention %q%s",
+			r.Every, r.Keep, pauseNote(r.Paused))
 	}
 	return svc.describe(ctx, &r), nil
 }
@@ -139,7 +141,7 @@ func (svc *Service) DeleteReplica(ctx context.Context, name string, force bool) 
 	if err != nil {
 		return explain(name, err)
 	}
-	svc.recordEvent(ctx, r, "delete", " is deleted, with its points at this site")
+	svc.recordEvent(ctx, r, "delete", " is being deleted, with its points at this site")
 	return svc.whileCoordinated(ctx, r, func(ctx context.Context) error { return svc.awaitDeletion(ctx, r.ID) })
 }
 
@@ -149,7 +151,7 @@ func checkDelete(r *records.Replica, force bool) error {
 		return nil
 	case r.Test.Point != "":
 		return api.Errorf(api.Busy, "replica %s is being tested", r.Name).
-			WithHint("end that first: lunarctl replica test %s --end", r.Name)
+			WithHint("end the test first: lunarctl replica test %s --end", r.Name)
 	}
 	return engineRecord(r).CheckDelete(force)
 }
@@ -157,13 +159,14 @@ func checkDelete(r *records.Replica, force bool) error {
 // forget deletes only the record of a replica whose volume is not in the cluster.
 func (svc *Service) forget(ctx context.Context, r *records.Replica, force bool) error {
 	if !force {
-		return api.Errorf(api.Refused, "volume %s is not in the cluster, so the points of replica %s would stay on it",
-			svc.volumeName(r), r.Name).WithHint("add it again first, or give --force")
+		return api.Errorf(api.Refused,
+			"volume %s is not in the cluster, so the points of replica %s would remain on it",
+			svc.volumeName(r), r.Name).WithHint("add the volume again first, or use --force")
 	}
 	if err := svc.deps.Store.Remove(ctx, r.ID); err != nil {
 		return explain(r.Name, err)
 	}
-	svc.recordEvent(ctx, r, "delete", " was deleted; its points stay on the volume")
+	svc.recordEvent(ctx, r, "delete", " was deleted; its points remain on the volume")
 	return nil
 }
 
@@ -176,8 +179,8 @@ func (svc *Service) awaitDeletion(ctx context.Context, id string) error {
 		case err != nil:
 			return err
 		case r.Problem != "":
-			return api.Errorf(api.Failed, "the points of replica %s are not all removed: %s", r.Name, r.Problem).
-				WithHint("remove the cause, and the deletion goes on")
+			return api.Errorf(api.Failed, "not all points of replica %s were removed: %s", r.Name, r.Problem).
+				WithHint("remove the cause, and the deletion resumes")
 		}
 		if err := clock.Sleep(ctx, deletePoll); err != nil {
 			return err

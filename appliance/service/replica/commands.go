@@ -38,8 +38,10 @@ func (svc *Service) whileCoordinated(ctx context.Context, r *records.Replica, ru
 			} else if svc.coordinator(r) != "" {
 				seen = time.Now()
 			} else if time.Since(seen) > coordinatorPatience {
-				cancel(api.Errorf(api.Unavailable, "this node knows no coordinator of volume %s", svc.volumeName(r)).
-					WithHint("what has begun goes on when there is one; `lunarctl replica show %s` tells", r.Name))
+				cancel(api.Errorf(api.Unavailable, "this node cannot find a coordinator of volume %s",
+					svc.volumeName(r)).
+					WithHint("any operation that has started resumes when the volume has a coordinator; see "+
+						"`lunarctl replica show %s`", r.Name))
 			}
 		}
 	}

@@ -44,5 +44,5 @@ func (svc *Service) uncoveredProblems(ctx context.Context) ([]api.Problem, error
 	}
 	slices.Sort(names)
 	return []api.Problem{problemkind.ReplicaUncovered.Newf(problemkind.Subject{},
-		"mapped, but in no replica: %s", shortList(slices.Compact(names)))}, err
+		"mapped, but not replicated: %s", shortList(slices.Compact(names)))}, err
 }

@@ -56,7 +56,8 @@ func (svc *Service) CreateReplica(ctx context.Context, order api.CreateReplica) 
 	if err != nil {
 		return api.Replica{}, operation.APIError(err)
 	}
-	svc.recordEvent(ctx, r, "create", " was made: it goes to %s at site %s every %v", r.Far.Place, r.Site, r.Every)
+	svc.recordEvent(ctx, r, "create", " was created: it replicates to %s at site %s every %v",
+		r.Far.Place, r.Site, r.Every)
 	return svc.describe(ctx, r), nil
 }
 
@@ -77,7 +78,7 @@ func (svc *Service) newPrimary(ctx context.Context, order *api.CreateReplica) (*
 		return nil, err
 	}
 	if len(order.Sources) == 0 {
-		return nil, api.Errorf(api.Invalid, "a replica needs a volume, or folders and images of one")
+		return nil, api.Errorf(api.Invalid, "a replica needs a volume, or folders and images on one volume")
 	}
 	to, err := svc.deps.Sites.Lookup(ctx, r.Site)
 	if err != nil {
@@ -120,8 +121,8 @@ func isRepeat(r, old *records.Replica) bool {
 
 func (svc *Service) checkNew(r *records.Replica, others []records.Replica) error {
 	if slices.ContainsFunc(others, named(r.Name)) {
-		return api.Errorf(api.Exists, "there is another replica %s", r.Name).
-			WithHint("choose another name, or delete that one: lunarctl replica delete %s", r.Name)
+		return api.Errorf(api.Exists, "another replica named %s already exists", r.Name).
+			WithHint("choose another name, or delete the existing replica: lunarctl replica delete %s", r.Name)
 	}
 	guests := 0
 	for i := range others {
@@ -130,7 +131,8 @@ func (svc *Service) checkNew(r *records.Replica, others []records.Replica) error
 		}
 	}
 	if len(others) >= records.MaxReplicas || r.Guest && guests >= maxGuests {
-		return api.Errorf(api.Full, "a cluster has at most %d replicas, of which one other site may make %d",
+		return api.Errorf(api.Full,
+			"a cluster can have at most %d replicas, of which any one remote site may create %d",
 			records.MaxReplicas, maxGuests)
 	}
 	return svc.checkApart(r, others)
@@ -158,7 +160,7 @@ func (svc *Service) requestStandby(ctx context.Context, r *records.Replica, rejo
 		Rate: r.Rate, NoHooks: r.NoHooks, NoCompress: r.NoCompress, Rejoin: rejoin,
 	})
 	if err == nil && !validID.MatchString(id) {
-		err = api.Errorf(api.Failed, "site %s answers with an invalid ID", r.Site)
+		err = api.Errorf(api.Failed, "site %s returned an invalid ID", r.Site)
 	}
 	return id, err
 }
@@ -182,7 +184,7 @@ func (svc *Service) answerCreate(ctx context.Context, from site.Peer, request re
 	if err != nil {
 		return "", err
 	}
-	svc.recordEvent(ctx, r, "create", " was made by site %s", r.Site)
+	svc.recordEvent(ctx, r, "create", " was created by site %s", r.Site)
 	return r.ID, nil
 }
 
@@ -203,7 +205,7 @@ func (svc *Service) newStandby(ctx context.Context, from site.Peer, request *rep
 		},
 	}
 	if !validID.MatchString(r.ID) || request.SectorSize <= 0 {
-		return nil, api.Errorf(api.Invalid, "the request has an invalid ID or size of sectors")
+		return nil, api.Errorf(api.Invalid, "the request has an invalid ID or sector size")
 	}
 	err := cmp.Or(checkName(r.Name), checkNotice(r.Far), cleanSettings(&r.ReplicaSettings), setSources(r, request.Sources))
 	for _, area := range areasOf(r) { // before anything that tells what exists here

@@ -59,9 +59,9 @@ func (svc *Service) placedRecord(r *records.Replica) *roles.Record {
 	was, is := r.Home.Machines[svc.deps.Number()], svc.machine(r)
 	switch {
 	case differ(r.Home.WWID, svc.wwidOf(r)) || differ(was.File, is.File):
-		record.Displaced = fmt.Sprintf("volume %s is on another LUN than before", svc.volumeName(r))
+		record.Displaced = fmt.Sprintf("volume %s is on a different LUN than before", svc.volumeName(r))
 	case otherMachine(was, svc.deps.Machine):
-		record.Displaced = fmt.Sprintf("node %s runs on another machine than before", svc.deps.Node)
+		record.Displaced = fmt.Sprintf("node %s runs on a different machine than before", svc.deps.Node)
 	}
 	return record
 }

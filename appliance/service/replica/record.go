@@ -68,7 +68,7 @@ func (rr replicaRecord) Save(ctx context.Context, revision int64, s roles.State)
 		return err
 	}
 	if was.Role != s.Role {
-		rr.svc.recordEvent(ctx, &r, "role", ": this site was %s, and is %s now", was.Role, s.Role)
+		rr.svc.recordEvent(ctx, &r, "role", ": this site was %s, and is now %s", was.Role, s.Role)
 	}
 	if v := s.Verified; !v.Began.IsZero() && !v.Ended.Equal(was.Verified.Ended) {
 		rr.svc.recordEvent(ctx, &r, "verify", " was verified: %s", roles.DescribeVerification(v).Summary())

@@ -26,7 +26,8 @@ type rejoinTerms struct {
 // rejoin makes r.Site the standby at r.Far.Place, and stores both.
 func (svc *Service) rejoin(ctx context.Context, r *records.Replica) error {
 	if r.Role != string(api.ReplicaPrimary) {
-		return api.Errorf(api.Invalid, "this site is not the primary of replica %s, which chooses the standby", r.Name)
+		return api.Errorf(api.Invalid,
+			"this site is not the primary of replica %s; only the primary can change the standby", r.Name)
 	}
 	to, err := svc.deps.Sites.Lookup(ctx, r.Site)
 	if err := cmp.Or(err, svc.placedRecord(r).CheckHome(), checkNotice(r.Far)); err != nil {
@@ -137,7 +138,7 @@ func (svc *Service) knowsReplica(ctx context.Context, r *records.Replica) (bool,
 	old, err := svc.deps.Store.Get(ctx, r.ID)
 	switch {
 	case err == nil && (old.Site != r.Site || old.Deleting || old.VolumeID != r.VolumeID || old.Folder != r.Folder):
-		return true, api.Errorf(api.Exists, "it has replica %s at another place, or with another site", r.Name).
+		return true, api.Errorf(api.Exists, "it has replica %s at another location, or with another site", r.Name).
 			WithHint("see `lunarctl replica list` there")
 	case !errors.Is(err, store.ErrNotFound):
 		return true, err

@@ -71,13 +71,14 @@ func checkRelocatable(r *records.Replica) error {
 	}
 	for i := range r.Points {
 		if p := &r.Points[i]; !p.AtPeer && !p.Broken && p.Term != r.Head.Term {
-			return api.Errorf(api.Refused, "only this site has point %s from before the last failover, and a primary "+
-				"leaves its points behind", p.Name()).WithHint("delete such points, or let them expire")
+			return api.Errorf(api.Refused, "only this site has point %s from before the last failover, and a "+
+				"primary's points do not move to the new volume", p.Name()).
+				WithHint("delete such points, or let them expire")
 		}
 	}
 	if e, ok := errors.AsType[*api.Error](engineRecord(r).CheckDelete(false)); ok {
-		return api.Errorf(e.Code, "%s", e.Message).WithHint("a primary leaves its points behind: first release the " +
-			"other site, and delete pinned and diverged points")
+		return api.Errorf(e.Code, "%s", e.Message).WithHint("a primary's points do not move to the new volume: " +
+			"first release the other site, and delete pinned and diverged points")
 	}
 	return nil
 }
@@ -92,7 +93,7 @@ func (svc *Service) switchVolume(ctx context.Context, r, old, moved *records.Rep
 	}
 	isStandby := r.Role == string(api.ReplicaStandby)
 	if r.VolumeID != old.VolumeID || r.Role != old.Role || isStandby && slices.ContainsFunc(r.Points, uncopied) {
-		return api.Errorf(api.Unavailable, "replica %s has changed meanwhile", r.Name).WithHint("try again")
+		return api.Errorf(api.Unavailable, "replica %s was changed during the operation", r.Name).WithHint("try again")
 	}
 	former, err := svc.points(r).List(ctx)
 	if err != nil && !svc.deps.Volumes.Ejected(r.VolumeID) {
@@ -117,7 +118,7 @@ func (svc *Service) followImages(ctx context.Context, old, moved *records.Replic
 		}
 		if len(left) > 0 {
 			return api.Errorf(api.Invalid, "replica %s still has images on its volume: %s", old.Name, shortList(left)).
-				WithHint("move them first, or make another replica")
+				WithHint("move them first, or create another replica")
 		}
 	}
 	paths, err := svc.parseSources(ctx, moved, sources)
@@ -163,14 +164,16 @@ func (svc *Service) copyPoints(ctx context.Context, old, moved *records.Replica,
 	}
 	missing := func(p roles.Point) bool { return present[p.Stored] != roles.Whole }
 	if err == nil && slices.ContainsFunc(old.Points, missing) {
-		return api.Errorf(api.Failed, "a copy of a point was deleted or damaged meanwhile").WithHint("try again")
+		return api.Errorf(api.Failed, "a copy of a point was deleted or damaged during the operation").
+			WithHint("try again")
 	}
 	return err
 }
 
 func (svc *Service) checkNewPlace(ctx context.Context, old, moved *records.Replica, sources []string) error {
 	if len(sources) > 1 || strings.TrimRight(sources[0], "/") != svc.volumeName(moved) {
-		return api.Errorf(api.Invalid, "a standby keeps its paths").WithHint("give only --source %s", svc.volumeName(moved))
+		return api.Errorf(api.Invalid, "a standby's paths cannot be changed").
+			WithHint("use only --source %s", svc.volumeName(moved))
 	}
 	if node := svc.coordinator(old); node != svc.deps.Node {
 		return api.Errorf(api.Refused, "only the coordinator of volume %s can copy its points", svc.volumeName(old)).

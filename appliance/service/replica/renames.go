@@ -41,7 +41,7 @@ func follows(r *records.Replica, from string) bool {
 	return hasImages && !r.Deleting && slices.ContainsFunc(areasOf(r), moved)
 }
 
-var errNotFollowing = errors.New("the replica has changed meanwhile")
+var errNotFollowing = errors.New("the replica was changed during the operation")
 
 func (svc *Service) follow(ctx context.Context, r *records.Replica, from, to string) {
 	_, err := svc.deps.Store.UpdateAmong(ctx, r.ID, func(r *records.Replica, others []records.Replica) error {
@@ -79,7 +79,7 @@ func renameAreas(r *records.Replica, from, to string) error {
 	for _, area := range areasOf(r) {
 		area = images.Rename{From: from, To: to}.Apply(area)
 		if !isWithin(area, r.Folder) {
-			return api.Errorf(api.Invalid, "that is outside its folder %.200q", r.Folder)
+			return api.Errorf(api.Invalid, "that path is outside its folder %.200q", r.Folder)
 		}
 		sources = append(sources, strings.TrimPrefix(area[len(r.Folder):], "/"))
 	}

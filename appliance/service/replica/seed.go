@@ -40,12 +40,12 @@ func (svc *Service) SeedReplica(ctx context.Context, name string, order api.Seed
 	if err == nil && len(paths) == 0 {
 		err = api.Errorf(api.NotFound, "%s", strings.Join(
 			append([]string{"the backup has no usable image of replica " + name}, warnings...), "; ")).
-			WithHint("`lunarctl backup points --from DESTINATION` shows what it has")
+			WithHint("`lunarctl backup points --from DESTINATION` lists the restore points")
 	}
 	if err != nil {
 		return api.SeededReplica{}, explain(name, err)
 	}
-	svc.recordEvent(ctx, r, "seed", " got %s from a backup", words.Count(len(paths), "image"))
+	svc.recordEvent(ctx, r, "seed", " was seeded with %s from a backup", words.Count(len(paths), "image"))
 	return api.SeededReplica{Images: paths, Warnings: warnings}, nil
 }
 
@@ -56,7 +56,7 @@ func checkSeedable(r *records.Replica) error {
 	}
 	for i := range r.Points {
 		if !r.Points[i].Broken {
-			return api.Errorf(api.Exists, "replica %s has its first copy already", r.Name)
+			return api.Errorf(api.Exists, "replica %s already has its first copy", r.Name)
 		}
 	}
 	return nil

@@ -124,7 +124,7 @@ func (svc *Service) findUsable(ctx context.Context, name string) (*records.Repli
 	return r, nil
 }
 
-var errWitness = api.Errorf(api.Invalid, "a witness has no volumes, and does not talk to other sites").
+var errWitness = api.Errorf(api.Invalid, "a witness has no volumes, and does not communicate with other sites").
 	WithHint("use another node")
 
 func errDeleting(r *records.Replica) error {

@@ -25,7 +25,7 @@ const (
 )
 
 var (
-	errNoSession         = api.Errorf(api.Unavailable, "the transfer was broken off, and will be continued")
+	errNoSession         = api.Errorf(api.Unavailable, "the transfer was interrupted and will resume")
 	errVolumeUnavailable = api.Errorf(api.Unavailable, "the volume is not available on that node")
 )
 

@@ -31,7 +31,7 @@ var (
 
 func checkName(name string) error {
 	if !validName.MatchString(name) {
-		return api.Errorf(api.Invalid, "%.40q is not a replica's name", name).
+		return api.Errorf(api.Invalid, "%.40q is not a valid replica name", name).
 			WithHint("use 1 to 30 letters, digits, '-', '_' and '.', beginning with a letter or digit")
 	}
 	return nil
@@ -39,8 +39,8 @@ func checkName(name string) error {
 
 func checkEvery(every time.Duration) error {
 	if every < minEvery || every > maxEvery {
-		return api.Errorf(api.Invalid, "%v is no interval for a replica", every).
-			WithHint("choose one from a minute to a week")
+		return api.Errorf(api.Invalid, "%v is not a valid interval for a replica", every).
+			WithHint("choose an interval from a minute to a week")
 	}
 	return nil
 }
@@ -48,11 +48,12 @@ func checkEvery(every time.Duration) error {
 // cleanSettings refuses invalid settings, and gives the retention its stored form.
 func cleanSettings(s *records.ReplicaSettings) error {
 	if s.Rate != 0 && s.Rate < minRate {
-		return api.Errorf(api.Invalid, "a rate must be at least %s a second", api.FormatSize(minRate)).
+		return api.Errorf(api.Invalid, "a rate must be at least %s per second", api.FormatSize(minRate)).
 			WithHint("0 means no limit")
 	}
 	if strings.TrimSpace(s.Keep) == "" {
-		return api.Errorf(api.Invalid, "a replica needs a retention").WithHint("such as --keep '12 last, 7 daily'")
+		return api.Errorf(api.Invalid, "a replica needs a retention policy").
+			WithHint("such as --keep '12 last, 7 daily'")
 	}
 	policy, err := retention.Parse(s.Keep)
 	if err != nil {
@@ -65,7 +66,7 @@ func cleanSettings(s *records.ReplicaSettings) error {
 // checkNotice refuses what no site would say of itself.
 func checkNotice(n records.ReplicaNotice) error {
 	if n.Place == "" || len(n.Place) > maxPlace || terminal.Escape(n.Place) != n.Place {
-		return api.Errorf(api.Invalid, "%.200q is no place for a replica", n.Place).
+		return api.Errorf(api.Invalid, "%.200q is not a valid location for a replica", n.Place).
 			WithHint("write it as VOLUME or VOLUME/FOLDER")
 	}
 	return checkEvery(n.Every)
@@ -82,7 +83,7 @@ func (svc *Service) parseSources(ctx context.Context, r *records.Replica, source
 		on, p, _ := strings.Cut(strings.TrimRight(source, "/"), "/")
 		if on != volume || !isWithin(p, r.Folder) {
 			return nil, api.Errorf(api.Invalid, "%.200q is not in %s", source, join(volume, r.Folder)).
-				WithHint("make another replica for it")
+				WithHint("create another replica for it")
 		}
 		if p != r.Folder && !slices.ContainsFunc(all, func(im api.Image) bool { return isWithin(im.Path, p) }) {
 			return nil, api.Errorf(api.NotFound, "there is no image at %.200q", source).

@@ -76,8 +76,8 @@ func (h *slotHolder) take(ctx context.Context, urgent bool) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	case <-time.After(h.slots.patience):
-		return api.Errorf(api.Busy, "the point waits for its turn: a node sends at most %d at once", maxTransfers).
-			WithHint("to let it go sooner, pause a replica that is sending; `lunarctl replica list` shows them")
+		return api.Errorf(api.Busy, "the point is queued: a node sends at most %d points at once", maxTransfers).
+			WithHint("to send it sooner, pause a replica that is sending; `lunarctl replica list` shows the replicas")
 	}
 }
 

@@ -156,7 +156,7 @@ func problemsOf(r *records.Replica, d *api.Replica) (problems []api.Problem) {
 	problems = slices.Concat(problems, problemsOfPins(d), problemsOfVerifications(r))
 	if time.Since(r.Reclaimed) < reclaimShown {
 		problems = append(problems, problemkind.ReplicaSpace.Newf(subject,
-			"points were deleted ahead of their retention, because volume %s is short of space", d.Volume))
+			"points were deleted before their retention expired, because volume %s is short of space", d.Volume))
 	}
 	diverged := 0
 	for _, p := range d.Points {
@@ -179,18 +179,19 @@ func troubleOf(r *records.Replica, d *api.Replica) (*problemkind.Kind, string) {
 	}
 	switch {
 	case d.Role == api.ReplicaStale:
-		text := "this site is stale: what hosts write here no longer goes to site " + r.Site
+		text := "this site is stale: host writes here are no longer replicated to site " + r.Site
 		return problemkind.ReplicaStale, strings.TrimSuffix(text+"; "+d.AccessNote, "; ")
 	case d.Access == api.ReplicaWaiting:
 		return problemkind.ReplicaWaiting, d.AccessNote
 	case d.Displaced && r.Adopted:
-		return problemkind.ReplicaDisplaced, "this primary was adopted from its volume, and sends nothing"
+		return problemkind.ReplicaDisplaced, "this primary was adopted from its volume, and has stopped replicating"
 	case d.Displaced:
-		return problemkind.ReplicaDisplaced, "this site is on another LUN or machine than before, and sends nothing"
+		return problemkind.ReplicaDisplaced,
+			"this site is on a different LUN or machine than before, and has stopped replicating"
 	case d.Problem != "" && (d.Role == api.ReplicaReleasing || d.Role == api.ReplicaPromoting):
 		return problemkind.ReplicaHalfway, "it is still " + string(d.Role) + ": " + d.Problem
 	case d.Role == api.ReplicaStandby && r.PeerRole == r.Role && !r.Deleting:
-		return problemkind.ReplicaNoPrimary, "both sites are standbys, so neither has the images"
+		return problemkind.ReplicaNoPrimary, "both sites are standbys, so neither serves the images"
 	case d.Access == api.ReplicaUnconfirmed || d.Access == api.ReplicaPreferred:
 		return problemkind.ReplicaFailing, strings.TrimSuffix(d.AccessNote+"; "+d.Problem, "; ")
 	case d.Problem != "":
@@ -200,7 +201,7 @@ func troubleOf(r *records.Replica, d *api.Replica) (*problemkind.Kind, string) {
 	case behind > 2*every+lateAfter: // also in a pause there, which this site's administrator may not know of
 		return problemkind.ReplicaBehind, "the standby is " + behind.Round(time.Minute).String() + " behind"
 	case d.Newest == "" && d.Role == api.ReplicaStandby && len(d.Points) > 0:
-		return problemkind.ReplicaBehind, "the standby has no point of the present primary"
+		return problemkind.ReplicaBehind, "the standby has no point of the current primary"
 	case r.Far.Paused:
 		return problemkind.ReplicaPaused, "it is paused at site " + r.Site
 	case d.Newest == "":
@@ -213,7 +214,7 @@ func troubleOf(r *records.Replica, d *api.Replica) (*problemkind.Kind, string) {
 
 func joiningText(r *records.Replica) string {
 	if p := engineRecord(r).Newest(); p != nil && p.Joining > 0 {
-		return "a failover would lack " + words.Count(p.Joining, "new image") + ", whose first copy is incomplete"
+		return "a failover would not include " + words.Count(p.Joining, "new image") + ", whose first copy is incomplete"
 	}
 	return ""
 }

@@ -79,8 +79,8 @@ func (svc *Service) replaceTest(
 		case r.Test.Point == "":
 			return errTestEnded
 		}
-		return api.Errorf(api.Exists, "replica %s is being tested already, with point %s", r.Name, r.Test.Point).
-			WithHint("end that first: lunarctl replica test %s --end", r.Name)
+		return api.Errorf(api.Exists, "replica %s is already being tested, with point %s", r.Name, r.Test.Point).
+			WithHint("end the test first: lunarctl replica test %s --end", r.Name)
 	})
 	if err == nil {
 		*r = stored
@@ -88,7 +88,7 @@ func (svc *Service) replaceTest(
 	return err
 }
 
-var errTestEnded = api.Errorf(api.Failed, "the test was ended meanwhile")
+var errTestEnded = api.Errorf(api.Failed, "the test was ended during the operation")
 
 // EndReplicaTest implements server.Replicas.
 func (svc *Service) EndReplicaTest(ctx context.Context, name string, force bool) error {

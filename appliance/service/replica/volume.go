@@ -198,8 +198,9 @@ func (v *replicaVolume) CheckPromote(ctx context.Context, p roles.Point) error {
 	}
 	own, err := svc.ownImages(ctx, r, nil)
 	if err == nil && len(own) > 0 {
-		return api.Errorf(api.Exists, "images of this site would become part of replica %s, and go to site %s: %s",
-			r.Name, r.Site, shortList(own)).WithHint("move them out of its sources; %s is in none", points.TestFolder)
+		return api.Errorf(api.Exists, "images of this site would become part of replica %s, and be sent to site %s: %s",
+			r.Name, r.Site, shortList(own)).
+			WithHint("move them out of the replica's sources; %s is never replicated", points.TestFolder)
 	}
 	return err
 }

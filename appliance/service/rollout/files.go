@@ -73,7 +73,8 @@ func copyBundle(to syncWriter, from io.Reader, freeSpace func() (int64, error)) 
 			return err
 		}
 		if free < spaceReserve {
-			return api.Errorf(api.Full, "the state partition has no room for the bundle: %s must stay free",
+			return api.Errorf(api.Full,
+				"the state partition has insufficient space for the bundle: %s must remain free",
 				api.FormatSize(spaceReserve)).
 				WithHint("enlarge the boot disk, or run `lunarctl system update URL` on each node")
 		}

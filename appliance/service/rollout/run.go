@@ -196,7 +196,7 @@ func (s *Service) members(ctx context.Context) ([]api.Node, error) {
 func (s *Service) logins(ctx context.Context) (steps.Logins, error) {
 	all := s.d.Sessions(ctx)
 	if len(all.Silent) > 0 {
-		return nil, fmt.Errorf("node %s does not list its sessions", all.Silent[0])
+		return nil, fmt.Errorf("node %s did not report its sessions", all.Silent[0])
 	}
 	return steps.CountLogins(all.Sessions, s.d.Node), nil
 }
@@ -212,7 +212,7 @@ func (s *Service) checkSpare(ctx context.Context, node string, members int) erro
 	case members == 1 && len(steps.CountLogins(s.d.Sessions(ctx).Sessions, node)) > 0:
 		return api.Errorf(api.Refused,
 			"node %s is the only node, and its hosts would lose their disks during the reboot", node).
-			WithHint("log the hosts out, or give --force to accept an outage")
+			WithHint("log the hosts out, or use --force to accept an outage")
 	}
 	return nil
 }

@@ -31,7 +31,8 @@ func (svc *Service) Run(ctx context.Context) {
 			if !waiting {
 				allTried = time.Now()
 			} else if time.Since(allTried) > firstAttemptLimit {
-				failures = append(failures, "no login was tried, so the unit lunar-san or lunar-san-host does not run")
+				failures = append(failures,
+					"no login was attempted, which means that the unit lunar-san or lunar-san-host is not running")
 			}
 			svc.problems.Store(new(svc.problemsOf(failures)))
 		}

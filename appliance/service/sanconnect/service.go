@@ -178,7 +178,7 @@ func (svc *Service) change(
 		return nil, err
 	}
 	ctx = context.WithoutCancel(ctx)
-	return nodes, onEach(nodes, "any node that is not named has the change; it is safe to repeat it",
+	return nodes, onEach(nodes, "the change was applied on all nodes not listed; it is safe to repeat it",
 		func(i int) error {
 			err := call(ctx, i, false)
 			if err == nil {

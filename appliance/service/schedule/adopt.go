@@ -41,7 +41,7 @@ func (svc *Service) Adopt(ctx context.Context, s records.Schedule, force bool) e
 		err = svc.deps.Store.Add(ctx, s)
 	}
 	if errors.Is(err, store.ErrExists) {
-		return api.Errorf(api.Exists, "there is another schedule %s", s.Name)
+		return api.Errorf(api.Exists, "a different schedule %s already exists", s.Name)
 	}
 	if err == nil {
 		svc.recordChange(ctx, "schedule.create", "approved", &out)

@@ -48,13 +48,13 @@ func calendarWarnings(s *records.Schedule) []string {
 	if s.CronRules || !needsCronRules(s.When) {
 		return nil
 	}
-	return []string{fmt.Sprintf("it keeps the days that an earlier release read from its times, which are not those "+
-		"of cron; to follow cron: lunarctl schedule set %s --when '%s'", s.Name, s.When)}
+	return []string{fmt.Sprintf("it still runs on the days that an earlier release derived from its times, which "+
+		"differ from cron's; to follow cron: lunarctl schedule set %s --when '%s'", s.Name, s.When)}
 }
 
 func newCalendar(when, zone string, parse func(string) (*cron.SpecSchedule, error)) (*calendar, error) {
 	if len(when) > maxWhen || len(zone) > maxWhen {
-		return nil, fmt.Errorf("times and zone have at most %d characters", maxWhen)
+		return nil, fmt.Errorf("times and time zone can have at most %d characters", maxWhen)
 	}
 	location, err := time.LoadLocation(zone)
 	if err != nil || zone == "Local" {
@@ -140,7 +140,7 @@ func intervalLine(minutes int) (string, error) {
 	case minutes%60 == 0 && 24*60%minutes == 0:
 		return fmt.Sprintf("0 */%d * * *", minutes/60), nil
 	}
-	return "", errors.New("minutes must divide an hour, and hours a day")
+	return "", errors.New("minutes must divide evenly into 60, and hours into 24")
 }
 
 // next returns the first time after t. It returns a distant one if there is none for five years.

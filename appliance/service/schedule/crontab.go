@@ -56,7 +56,7 @@ func parseCrontab(when string) (*cron.SpecSchedule, error) {
 	// Next looks only five years ahead. The weekdays of dates repeat after 28.
 	for year := 2000; year <= 2028; year++ {
 		if spec.Next(time.Date(year, 12, 31, 23, 59, 0, 0, time.UTC)).IsZero() {
-			return nil, errors.New("there is no such day, or none for years")
+			return nil, errors.New("there is no such day, or it does not occur for years")
 		}
 	}
 	return spec, nil
@@ -81,7 +81,7 @@ func (f cronField) parse(item string) (bits uint64, err error) {
 		step, _ = strconv.Atoi(stepText) // 0 unless it is a number
 	}
 	if first < 0 || last < first || step < 1 {
-		return 0, fmt.Errorf("the %s %q is not *, a value from %d to %d or a rising range, with an optional /STEP",
+		return 0, fmt.Errorf("the %s %q is not *, a value from %d to %d or an ascending range, with an optional /STEP",
 			f.name, item, f.low, f.highest())
 	}
 	for n := first; n <= last; n += min(step, 64) {

@@ -29,17 +29,17 @@ func runName(s *records.Schedule) string {
 func checkDatabaseSpec(s *records.Schedule) error {
 	switch isDatabase := s.Task == api.TaskDatabase; {
 	case s.Unencrypted && (!isDatabase || s.Encrypt):
-		return invalid("--unencrypted is for a schedule of the database without --encrypt")
+		return invalid("--unencrypted applies only to a database schedule without --encrypt")
 	case !isDatabase:
 		return nil
 	case s.NoHooks || s.Compress:
-		return invalid("the database has no hooks, and is not compressed")
+		return invalid("a database schedule supports neither hooks nor compression")
 	case destination.IsNamed(s.To) && !s.Encrypt: // a changed route or DNS server could divert the copy
 		return api.Errorf(api.Refused, "the database holds the cluster's keys and secrets, so it must be encrypted for %s",
-			s.To).WithHint("give --encrypt; --unencrypted applies only to rclone")
+			s.To).WithHint("use --encrypt; --unencrypted applies only to rclone")
 	case strings.HasPrefix(s.To, "rclone:") && !s.Encrypt && !s.Unencrypted:
 		return api.Errorf(api.Refused, "the database holds the cluster's keys and secrets, and %s would get it "+
-			"unencrypted", s.To).WithHint("give --encrypt; or --unencrypted, if that remote encrypts or is private")
+			"unencrypted", s.To).WithHint("use --encrypt; or --unencrypted, if that remote encrypts or is private")
 	}
 	return nil
 }
@@ -57,7 +57,7 @@ func (a *taskAttempt) saveDatabase(ctx context.Context) error {
 	switch {
 	case api.CodeOf(err) == api.NotFound && series.Continues:
 		return api.Errorf(api.Failed, "%v", err).
-			WithHint("mount it on this node; to begin anew: lunarctl schedule set %s --to %s",
+			WithHint("mount it on this node; to start over: lunarctl schedule set %s --to %s",
 				a.s.Name, terminal.ShellWord(a.s.To))
 	case api.CodeOf(err) == api.Unavailable: // a destination that is gone or hangs needs a person
 		return api.Errorf(api.Failed, "%v", err)

@@ -126,7 +126,7 @@ func (svc *Service) tryDestination(ctx context.Context, s *records.Schedule, for
 	}
 	var warnings, failures []string
 	for _, m := range slices.DeleteFunc(slices.Clone(svc.deps.Peers.Absent()), excluded) {
-		warnings = append(warnings, fmt.Sprintf("the destination was not tried from node %s, which is down", m.Name))
+		warnings = append(warnings, fmt.Sprintf("the destination was not tested from node %s, which is down", m.Name))
 	}
 	results := peers.CallAll[trialResult](ctx, svc.deps.Peers, present, trialCallLimit,
 		http.MethodPost, pathTrials, trial)
@@ -145,14 +145,14 @@ func (svc *Service) tryDestination(ctx context.Context, s *records.Schedule, for
 		switch {
 		case r.Err != nil:
 			warnings = append(warnings,
-				fmt.Sprintf("the destination was not tried from node %s: %v", r.Peer.Name, r.Err))
+				fmt.Sprintf("the destination was not tested from node %s: %v", r.Peer.Name, r.Err))
 		case r.Value.Failure != "":
 			failures = append(failures, fmt.Sprintf("on node %s: %s", r.Peer.Name, r.Value.Failure))
 		}
 	}
 	if len(failures) > 0 && !force {
 		return nil, api.Errorf(api.Refused, "the %s would fail %s", runName(s), strings.Join(failures, "; and ")).
-			WithHint("correct that, or give --node with a node that has the destination, or --force")
+			WithHint("correct the problem, use --node with a node that can access the destination, or use --force")
 	}
 	for _, text := range failures {
 		warnings = append(warnings, "the "+runName(s)+" would fail "+text)

@@ -72,7 +72,7 @@ func missedText(run *records.ScheduleRun, c *calendar) string {
 	default:
 		return ""
 	}
-	return fmt.Sprintf("%s missed; that of %s catches up", what, c.format(run.Started))
+	return fmt.Sprintf("%s missed; the run of %s catches up", what, c.format(run.Started))
 }
 
 // problem is problemOf, unless the schedule waits for its volume.
@@ -81,7 +81,7 @@ func (svc *Service) problem(s *records.Schedule, c *calendar) api.Problem {
 	switch {
 	case s.Paused && s.AwaitsRestore:
 		return problemkind.ScheduleAwaitsRestore.Newf(subject,
-			"volume %s: its disk was replaced, and it is not backed up until its images are back", volume)
+			"volume %s: its disk was replaced, and it is not backed up until its images are restored", volume)
 	case !s.Paused && svc.deps.Volumes.Ejected(s.VolumeID):
 		return problemkind.ScheduleNoVolume.Newf(subject,
 			"volume %s is not in the cluster: no %s runs until it is added again", volume, s.Task)

@@ -28,9 +28,10 @@ func (svc *Service) Renamed(ctx context.Context, r images.Rename) {
 			continue
 		}
 		_, err := svc.deps.Store.Update(ctx, s.Name, func(s *records.Schedule) error { return follow(s, r) })
-		text := fmt.Sprintf("schedule %s follows %s to %s", s.Name, r.From, r.To)
+		text := fmt.Sprintf("schedule %s was updated for the rename of %s to %s", s.Name, r.From, r.To)
 		if err != nil {
-			text = fmt.Sprintf("schedule %s does not follow %s to %s: %v", s.Name, r.From, r.To, err)
+			text = fmt.Sprintf("schedule %s could not be updated for the rename of %s to %s: %v",
+				s.Name, r.From, r.To, err)
 		}
 		svc.deps.Events.Record(ctx, records.Event{Kind: "schedule.change", Volume: r.Volume.Name(), Text: text})
 	}

@@ -208,7 +208,8 @@ func (svc *Service) CreateSchedule(ctx context.Context, r api.ScheduleSpec) (api
 		if old, ok := equal(); ok {
 			return old, nil
 		}
-		err = api.Errorf(api.Exists, "there is another schedule %s", s.Name).WithHint("`lunarctl schedule set %s` changes it", s.Name)
+		err = api.Errorf(api.Exists, "a different schedule %s already exists", s.Name).
+			WithHint("`lunarctl schedule set %s` changes it", s.Name)
 	}
 	if err != nil {
 		return api.Schedule{}, operation.APIError(err)

@@ -60,7 +60,7 @@ func checkSharedFolder(
 		case r.Value.Probes:
 			nodes = append(nodes, r)
 		case len(results) > 1:
-			warnings = append(warnings, fmt.Sprintf("node %s runs an older release, so check yourself that %s is "+
+			warnings = append(warnings, fmt.Sprintf("node %s runs an older release, so check manually that %s is "+
 				"the same folder there", r.Peer.Name, folder))
 		}
 		if results[i].Value.OnOwnDisk {
@@ -89,7 +89,7 @@ func compareFolders(
 	id, first, others := rand.Text(), nodes[0].Peer, nodes[1:]
 	defer func() { // also after a failed call, which may have created the probe
 		if _, err := probe(context.WithoutCancel(ctx), first, folderProbe{to, id, destination.RemoveProbe}); err != nil {
-			warnings = append(warnings, fmt.Sprintf("an empty file of the trial may be left in %s: %v", to, err))
+			warnings = append(warnings, fmt.Sprintf("an empty test file may be left in %s: %v", to, err))
 		}
 	}()
 	if _, err := probe(ctx, first, folderProbe{to, id, destination.CreateProbe}); err != nil {
@@ -109,8 +109,8 @@ func compareFolders(
 			warnings = append(warnings, fmt.Sprintf("it is not known whether nodes %s and %s share %s: %v",
 				first.Name, r.Peer.Name, to, failures[i]))
 		} else if !found[i] {
-			r.Value.Failure = fmt.Sprintf("%s is another folder than on node %s, whose new file is not visible there "+
-				"(mount one share on all nodes)", to, first.Name)
+			r.Value.Failure = fmt.Sprintf("%s is not the same folder as on node %s, whose test file is not "+
+				"visible there (mount the same share on all nodes)", to, first.Name)
 		}
 	}
 	return shared, warnings

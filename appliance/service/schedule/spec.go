@@ -53,7 +53,7 @@ func (svc *Service) requireTask(ctx context.Context, task string) error {
 func (svc *Service) setSources(ctx context.Context, s *records.Schedule, sources []string) error {
 	if s.Task == api.TaskDatabase {
 		if len(sources) > 0 {
-			return invalid("a schedule of the database takes no volume")
+			return invalid("a database schedule takes no volume")
 		}
 		return nil
 	}
@@ -70,18 +70,20 @@ func (svc *Service) setSources(ctx context.Context, s *records.Schedule, sources
 	for _, source := range sources {
 		on, p, _ := strings.Cut(strings.TrimRight(source, "/"), "/")
 		if on != name {
-			return invalid("%s and %s are on two volumes", sources[0], source).WithHint("make a schedule for each volume")
+			return invalid("%s and %s are on different volumes", sources[0], source).
+				WithHint("create a schedule for each volume")
 		}
 		s.Paths = append(s.Paths, p)
 	}
 	switch fs := v.Record().FileSystem; {
 	case makesCopies(s.Task) && fs != "xfs":
-		return invalid("volume %s has %s, which has no snapshots", name, fs).WithHint("use a volume with XFS")
+		return invalid("volume %s uses %s, which does not support snapshots", name, fs).
+			WithHint("use a volume with XFS")
 	case slices.Contains(s.Paths, ""):
 		s.Paths = nil
 		return nil
 	case !makesCopies(s.Task):
-		return invalid("a %s is of a whole volume", s.Task).WithHint("name only %s", name)
+		return invalid("a %s applies to a whole volume", s.Task).WithHint("name only %s", name)
 	}
 	all, err := svc.deps.Images.Images(ctx, name)
 	if _, unmatched := selectImages(all, s.Paths); err == nil && len(unmatched) > 0 {
@@ -103,19 +105,22 @@ func (svc *Service) checkSpec(s *records.Schedule) error {
 	}
 	switch {
 	case !validName.MatchString(s.Name):
-		return invalid("%.40q is not a schedule's name", s.Name).WithHint("use 1 to 30 letters, digits, '-', '_' and '.'")
+		return invalid("%.40q is not a valid schedule name", s.Name).
+			WithHint("use 1 to 30 letters, digits, '-', '_' and '.'")
 	case !slices.Contains(knownTasks, s.Task):
 		return invalid("%.40q is not a task", s.Task).WithHint("choose one of: %s", strings.Join(knownTasks, ", "))
 	case makesCopies(s.Task) && s.Keep == "":
-		return invalid("a schedule of %ss needs a retention", s.Task).WithHint("give --keep '24 hourly, 7 daily, 4 weekly', or --keep all")
+		return invalid("a schedule of %ss needs a retention policy", s.Task).
+			WithHint("use --keep '24 hourly, 7 daily, 4 weekly', or --keep all")
 	case !makesCopies(s.Task) && (s.Keep != "" || s.NoHooks):
-		return invalid("a %s has neither a retention nor hooks", s.Task)
+		return invalid("a %s supports neither retention nor hooks", s.Task)
 	case len(strings.Join(s.Paths, ""))+len(s.To)+len(s.EnvFile) > maxSpecBytes:
-		return invalid("a schedule's paths have at most %d bytes in all", maxSpecBytes).WithHint("name folders instead of images")
+		return invalid("a schedule's paths can have at most %d bytes in total", maxSpecBytes).
+			WithHint("name folders instead of images")
 	case s.ReadPercent != 0 && s.Task != api.TaskVerify, s.ReadPercent < 0, s.ReadPercent > 100:
-		return invalid("only a verify reads a share of the backups, of up to 100%%")
+		return invalid("only a verify schedule takes a percentage of backup data to read, of up to 100%%")
 	case !hasDestination(s.Task) && s.To+s.EnvFile != "":
-		return invalid("only a backup has a destination, or its verify, or the database")
+		return invalid("only backup, verify and database schedules have a destination")
 	case !hasDestination(s.Task):
 		return nil
 	case s.To == "":
@@ -128,7 +133,7 @@ func (svc *Service) checkSpec(s *records.Schedule) error {
 
 func checkBandwidth(s *records.Schedule) error {
 	if s.Bandwidth != 0 && !slices.Contains([]string{api.TaskBackup, api.TaskVerify, api.TaskTrim}, s.Task) {
-		return invalid("only a backup, a verify or a trim has a bandwidth")
+		return invalid("only backup, verify and trim schedules have a bandwidth limit")
 	}
 	return api.CheckBandwidth(s.Bandwidth)
 }

@@ -71,12 +71,13 @@ func (a *taskAttempt) work(ctx context.Context) error {
 	v := a.deps.Volumes.ByID(a.s.VolumeID)
 	switch {
 	case a.s.Node != "" && a.s.Node != a.deps.Node:
-		return api.Errorf(api.Unavailable, "it runs only on node %s, which is absent or of an older release", a.s.Node)
+		return api.Errorf(api.Unavailable, "it runs only on node %s, which is absent or runs an older release",
+			a.s.Node)
 	case a.s.Task == api.TaskDatabase:
 		return a.saveDatabase(ctx)
 	case v == nil:
 		return api.Errorf(api.Unavailable, "its volume is not in the cluster").
-			WithHint("add it again, or name another: lunarctl schedule set %s --source VOLUME", a.s.Name)
+			WithHint("add the volume again, or choose another: lunarctl schedule set %s --source VOLUME", a.s.Name)
 	}
 	a.volume = v.Name()
 	switch a.s.Task {
@@ -89,7 +90,7 @@ func (a *taskAttempt) work(ctx context.Context) error {
 	case api.TaskCheck, api.TaskRepair, api.TaskTrim:
 		return a.repair(ctx)
 	}
-	return fmt.Errorf("node %s does not know the task %q", a.deps.Node, a.s.Task)
+	return fmt.Errorf("node %s does not support the task %q", a.deps.Node, a.s.Task)
 }
 
 // selectImages returns the paths of the images at or below the wanted paths, or of all images if
@@ -132,7 +133,8 @@ func (a *taskAttempt) withImages(ctx context.Context, do func(context.Context, [
 		}
 		paths, unmatched := selectImages(all, a.s.Paths, a.s.FormerPaths...)
 		a.listed, a.unreadable = paths, unreadableAmong(all, paths)
-		gone := noImageAt(a.volume, unmatched).WithHint("name others: lunarctl schedule set %s --source VOLUME/PATH", a.s.Name)
+		gone := noImageAt(a.volume, unmatched).
+			WithHint("choose other images: lunarctl schedule set %s --source VOLUME/PATH", a.s.Name)
 		switch {
 		case len(paths) == 0 && len(unmatched) > 0:
 			return gone
@@ -224,7 +226,7 @@ func (a *taskAttempt) take(ctx context.Context, name string, paths []string) err
 	r := api.CreateSnapshot{Name: name, Images: fullNames(a.volume, paths), NoHooks: a.s.NoHooks}
 	set, err := a.deps.Snapshots.CreateSnapshot(ctx, r)
 	if api.CodeOf(err) == api.Exists {
-		return api.Errorf(api.Busy, "an interrupted attempt has only now taken %s", name)
+		return api.Errorf(api.Busy, "an interrupted attempt has just created %s", name)
 	}
 	if err == nil {
 		a.taken = append(a.taken, name)
@@ -262,7 +264,7 @@ func (a *taskAttempt) prune(ctx context.Context) error {
 	}
 	a.count("deleted %d", deleted)
 	a.count("kept %d in use", inUse)
-	a.count("last copies kept of images that are gone: %d", lastCopies)
+	a.count("last copies kept of images that no longer exist: %d", lastCopies)
 	return nil
 }
 

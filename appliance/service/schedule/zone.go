@@ -18,7 +18,7 @@ func (svc *Service) zoneOrLocal(given string) (string, error) {
 		return name, nil
 	}
 	return "", invalid("the time zone of node %s has no name that other nodes could use", svc.deps.Node).
-		WithHint("give one, such as --zone Europe/Berlin or --zone UTC")
+		WithHint("specify a time zone, such as --zone Europe/Berlin or --zone UTC")
 }
 
 // localZone names the zone in which date(1) shows the time. It never guesses.

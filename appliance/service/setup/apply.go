@@ -88,7 +88,8 @@ func (svc *Service) applySettings(ctx context.Context, p *Plan) error {
 	})
 	if err == nil {
 		svc.deps.Events.Record(ctx, records.Event{Kind: "volume.waiting", Volume: p.volume.Name,
-			Text: fmt.Sprintf("hooks, schedules or tokens came with volume %s, and wait for approval", p.volume.Name)})
+			Text: fmt.Sprintf("hooks, schedules or tokens were imported with volume %s, and are disabled until "+
+				"approved", p.volume.Name)})
 	}
 	return err
 }
@@ -105,6 +106,6 @@ func (svc *Service) applyTarget(ctx context.Context, v *records.Volume, wanted *
 		numbers = append(numbers, l.Number)
 	}
 	svc.deps.Events.Record(ctx, records.Event{Kind: "target.restore", Target: wanted.Name, Volume: v.Name,
-		Text: fmt.Sprintf("target %s has its LUNs %v of volume %s again", wanted.Name, numbers, v.Name)})
+		Text: fmt.Sprintf("target %s: LUNs %v of volume %s were restored", wanted.Name, numbers, v.Name)})
 	return svc.deps.Targets.Serve(ctx, wanted.Name, numbers)
 }

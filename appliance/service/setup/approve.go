@@ -68,7 +68,7 @@ func (a *Approver) Problems(ctx context.Context) (problems []api.Problem, unknow
 	for _, v := range a.Setups.deps.Volumes.All() {
 		if w, ok := all[v.ID]; ok {
 			problems = append(problems, problemkind.SetupWaiting.Newf(problemkind.Subject{Name: v.Name()},
-				"its hooks (%d), schedules (%d) and tokens (%d) do nothing until they are approved",
+				"its hooks (%d), schedules (%d) and tokens (%d) are disabled until they are approved",
 				len(w.Hooks), len(w.Schedules), len(w.Tokens)))
 		}
 	}
@@ -99,8 +99,8 @@ func (a *Approver) ApproveSetup(ctx context.Context, volume string, r api.Approv
 	case seen.Empty():
 		return nil
 	case describeWaiting(volume, &seen).Digest != r.Digest:
-		return api.Errorf(api.Refused, "what waits for volume %s is not what was shown", volume).
-			WithHint("look at it again: lunarctl volume approve %s", volume)
+		return api.Errorf(api.Refused, "the items awaiting approval for volume %s differ from those shown", volume).
+			WithHint("review them again: lunarctl volume approve %s", volume)
 	}
 	done, what := seen, "discarded"
 	var failures []string
@@ -120,13 +120,14 @@ func (a *Approver) ApproveSetup(ctx context.Context, volume string, r api.Approv
 	})
 	if err == nil && !done.Empty() {
 		deps.Events.Record(ctx, records.Event{Kind: "volume.approve", Volume: volume, Text: fmt.Sprintf(
-			"of volume %s, hooks (%d), schedules (%d) and tokens (%d) were %s",
+			"volume %s: hooks (%d), schedules (%d) and tokens (%d) were %s",
 			volume, len(done.Hooks), len(done.Schedules), len(done.Tokens), what)})
 	}
 	if len(failures) > 0 {
-		return api.Errorf(api.Refused, "these go on waiting: %s", strings.Join(failures, "; ")).
-			WithHint("correct that, and run `lunarctl volume approve %s` again; --node replaces an unknown node, "+
-				"--force accepts a failing destination or a missing hook, --discard forgets what is left", volume)
+		return api.Errorf(api.Refused, "still awaiting approval: %s", strings.Join(failures, "; ")).
+			WithHint("correct the problem, and run `lunarctl volume approve %s` again; --node replaces an unknown "+
+				"node, --force accepts a failing destination or a missing hook, --discard discards the "+
+				"remaining items", volume)
 	}
 	return operation.APIError(err)
 }

@@ -204,7 +204,8 @@ func (svc *Service) takeIn(ctx context.Context, volumeID string, stored []byte) 
 	}
 	exempt = slices.DeleteFunc(exempt, func(path string) bool { return p.volume.ImageSettings(path).BackupExempt })
 	if len(exempt) > 0 {
-		p.warn("its disk exempts images from backups, which here only `lunarctl backup exempt` does: %.1000q",
+		p.warn("the backup exemptions on its disk were not applied; set them with `lunarctl backup exempt` if "+
+			"needed: %.1000q",
 			strings.Join(exempt, ", "))
 	}
 	differences, err := svc.differences(ctx, &p.volume, d)
@@ -221,7 +222,8 @@ func (svc *Service) takeIn(ctx context.Context, volumeID string, stored []byte) 
 func (svc *Service) differences(ctx context.Context, v *records.Volume, d *diskSetup) (texts []string, err error) {
 	note := func(what string, value any) {
 		data, _ := json.Marshal(value) // it was read from JSON
-		texts = append(texts, fmt.Sprintf("%s stays as the database has it; on the disk it was %.1000s", what, data))
+		texts = append(texts, fmt.Sprintf("%s keeps its value from the database; on the disk it was %.1000s",
+			what, data))
 	}
 	for path, h := range d.Hooks {
 		if has := v.ImageSettings(path); has.HasHook() && has.Hook != h {

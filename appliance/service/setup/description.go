@@ -143,7 +143,7 @@ func (d *Description) Encode() ([]byte, error) {
 // Decode reads and checks what Encode has written, which may come from anywhere.
 func Decode(data []byte) (*Description, error) {
 	if len(data) > MaxEncoded {
-		return nil, api.Errorf(api.Invalid, "a setup has at most %d bytes", MaxEncoded)
+		return nil, api.Errorf(api.Invalid, "a setup can have at most %d bytes", MaxEncoded)
 	}
 	d := &Description{}
 	err := json.Unmarshal(data, d)
@@ -168,7 +168,7 @@ func (d *Description) check() error {
 		return errors.New("it has too many limits")
 	}
 	if d.AllocationUnit != 0 && !protocol.IsAllocationUnit(d.AllocationUnit) {
-		return fmt.Errorf("%d bytes are no allocation unit", d.AllocationUnit)
+		return fmt.Errorf("%d bytes is not a valid allocation unit", d.AllocationUnit)
 	}
 	for _, im := range d.Images {
 		if id := im.diskID(); !fs.ValidPath(im.Path) || id != (records.DiskID{}) && !export.ValidDiskID(id) {
@@ -207,7 +207,7 @@ func (t *Target) check() error {
 	}
 	switch {
 	case t.Name != strings.ToLower(t.Name) || export.IsAttachment(t.Name):
-		return errors.New("no target can be made with this name")
+		return errors.New("no target can be created with this name")
 	case len(t.Allow) > records.MaxAllow || !slices.IsSorted(t.Allow) || len(t.Allow) > 0 && !t.Restricted:
 		return errors.New("its list of initiators is malformed")
 	case slices.ContainsFunc(t.LUNs, func(l LUN) bool { return l.Number >= records.MaxLUNs }):

@@ -84,7 +84,8 @@ func (svc *Service) applyForwards(ctx context.Context, p *Plan) error {
 			known[f.ImagePlace] = true
 		}
 		if errors.Is(err, store.ErrInUse) || errors.Is(err, store.ErrFull) {
-			p.warn("the Kubernetes handle %s/%s does not lead to volume %s: %v", f.Former[0].Name, path, p.volume.Name, err)
+			p.warn("the Kubernetes handle %s/%s does not resolve to volume %s: %v",
+				f.Former[0].Name, path, p.volume.Name, err)
 		} else if err != nil {
 			return err
 		}

@@ -31,10 +31,10 @@ func (p *Plan) missingLimits(d *Description) map[string]records.IOLimit {
 		}
 	}
 	if len(invalid) > 0 {
-		p.warn("limits that are not valid are left out: %d, the first of %.200q", len(invalid), invalid[0])
+		p.warn("invalid QoS limits are skipped: %d, starting with %.200q", len(invalid), invalid[0])
 	}
 	if len(differing) > 0 {
-		p.warn("limits that differ from the saved ones stay as they are: %d, the first of %.200q",
+		p.warn("existing QoS limits that differ from the saved limits are kept: %d, starting with %.200q",
 			len(differing), differing[0])
 	}
 	return missing
@@ -50,9 +50,9 @@ func (svc *Service) applyLimits(ctx context.Context, p *Plan) error {
 		maps.DeleteFunc(missing, func(path string, _ records.IOLimit) bool { _, set := v.OwnIOLimit(path); return set })
 		return v.SetIOLimits(missing)
 	})
-	text := fmt.Sprintf("volume %s has got %s with its setup", p.volume.Name, words.Count(len(p.limits), "limit"))
+	text := fmt.Sprintf("volume %s: restored %s from its setup", p.volume.Name, words.Count(len(p.limits), "limit"))
 	if errors.Is(err, store.ErrFull) {
-		text = fmt.Sprintf("the limits in the setup of volume %s are left out: %v", p.volume.Name, err)
+		text = fmt.Sprintf("the QoS limits in the setup of volume %s are skipped: %v", p.volume.Name, err)
 	} else if err != nil {
 		return err
 	}

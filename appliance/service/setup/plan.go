@@ -172,7 +172,7 @@ func (p *Plan) addTarget(all []records.Target, wanted records.Target) ([]records
 		out.CHAP, out.Closed = &api.CHAP{User: c.User, MutualUser: c.MutualUser}, c.LacksSecret()
 	}
 	if t.Restricted && (!wanted.Restricted || len(t.Allow) < len(wanted.Allow)) {
-		p.warn("target %s keeps its list of initiators, which admits fewer than the saved one", t.Name)
+		p.warn("target %s keeps its list of initiators, which is more restrictive than the saved list", t.Name)
 	}
 	if t.ManagedBy != "" {
 		p.warnOfWiderAccess(&t, &wanted)
@@ -198,7 +198,7 @@ func (svc *Service) planTasks(ctx context.Context, p *Plan, d *Description, part
 	}
 	for i := range all {
 		if s := &all[i]; s.VolumeID == p.volume.ID && s.AwaitsRestore {
-			p.warn("schedule %s stays paused; once the images are right: lunarctl schedule resume %[1]s", s.Name)
+			p.warn("schedule %s remains paused; after checking the images: lunarctl schedule resume %[1]s", s.Name)
 		}
 	}
 	for i := 0; parts&Schedules != 0 && i < len(d.Schedules); i++ {
@@ -208,7 +208,7 @@ func (svc *Service) planTasks(ctx context.Context, p *Plan, d *Description, part
 			continue
 		}
 		if name != s.Name {
-			p.warn("schedule %s is named %s, since another volume has one of its name", s.Name, name)
+			p.warn("schedule %s is renamed to %s, since another volume has a schedule with the same name", s.Name, name)
 		}
 		s.Name = name
 		p.waiting.Schedules = append(p.waiting.Schedules, s)

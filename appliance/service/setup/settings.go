@@ -31,7 +31,7 @@ var volumeSettings = []volumeSetting{
 	}},
 	{"DefragmentRate", "the setting of automatic defragmentation", func(v *records.Volume) (string, error) {
 		if rate := v.DefragmentRate; rate != records.DefragmentOff && api.CheckBandwidth(rate) != nil {
-			return "", fmt.Errorf("%d bytes a second are out of range", rate)
+			return "", fmt.Errorf("%d bytes per second is out of range", rate)
 		}
 		return api.FeatureAutoDefragment, nil
 	}},

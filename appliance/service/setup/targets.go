@@ -52,7 +52,7 @@ func (x identityIndex) check(l records.LUN) error {
 	return nil
 }
 
-const unmapHint = "if no host needs that one: lunarctl target unmap %s %d"
+const unmapHint = "if no host needs that LUN: lunarctl target unmap %s %d"
 
 func findTarget(all []records.Target, name string) int {
 	return slices.IndexFunc(all, func(t records.Target) bool { return t.Name == name })
@@ -95,21 +95,23 @@ func checkNoWider(t, saved *records.Target) error {
 	switch {
 	case t.ManagedBy != "": // the disk was given to this host or group, whose current members and CHAP apply
 	case saved.CHAP != nil && t.CHAP == nil:
-		return api.Errorf(api.Exists, "there is a target %s already, and it lacks the CHAP that it had", t.Name).
-			WithHint("set that first: lunarctl target chap %s --user USER", t.Name)
+		return api.Errorf(api.Exists, "target %s already exists, but lacks the CHAP authentication of the saved target",
+			t.Name).
+			WithHint("set CHAP first: lunarctl target chap %s --user USER", t.Name)
 	case saved.CHAP != nil && t.CHAP.User != saved.CHAP.User:
-		return api.Errorf(api.Exists, "there is a target %s already, with the CHAP user %q", t.Name, t.CHAP.User).
-			WithHint("set the one that it had first: lunarctl target chap %s --user %s",
+		return api.Errorf(api.Exists, "target %s already exists, with the CHAP user %q", t.Name, t.CHAP.User).
+			WithHint("set the saved CHAP user first: lunarctl target chap %s --user %s",
 				t.Name, terminal.ShellWord(saved.CHAP.User))
 	case saved.Restricted && !t.Restricted:
-		return api.Errorf(api.Exists, "there is a target %s already, and it admits every initiator", t.Name).
+		return api.Errorf(api.Exists, "target %s already exists, and it admits every initiator", t.Name).
 			WithHint("restrict it first: lunarctl target allow %s INITIATOR", t.Name)
 	case saved.Restricted && stranger >= 0 && records.IsHostTarget(t.Name):
 		return api.Errorf(api.Exists, "target %s already exists, and also admits %s", t.Name, t.Allow[stranger]).
 			WithHint("first run `lunarctl host create` or `host-group create` with --adopt %s", t.Name)
 	case saved.Restricted && stranger >= 0:
-		return api.Errorf(api.Exists, "there is a target %s already, and it also admits %s", t.Name, t.Allow[stranger]).
-			WithHint("for the time of the restore: lunarctl target allow %s %s --remove", t.Name, t.Allow[stranger])
+		return api.Errorf(api.Exists, "target %s already exists, and it also admits %s", t.Name, t.Allow[stranger]).
+			WithHint("remove that initiator during the restore: lunarctl target allow %s %s --remove",
+				t.Name, t.Allow[stranger])
 	}
 	return nil
 }

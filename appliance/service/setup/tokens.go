@@ -89,7 +89,8 @@ func (svc *Service) takeInTokens(ctx context.Context, d *diskSetup) (waiting []r
 			if err := svc.deps.DB.TokenStore().Delete(ctx, t.Name); err != nil && !errors.Is(err, store.ErrNotFound) {
 				return nil, err
 			}
-			svc.recordFinding(ctx, d.Volume, "token "+t.Name+" is revoked, since its disk says that it was")
+			svc.recordFinding(ctx, d.Volume, "token "+t.Name+
+				" is revoked, because the volume's disk records it as revoked")
 		}
 	}
 	for _, t := range d.Tokens {

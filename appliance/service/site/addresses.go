@@ -39,7 +39,7 @@ func parseAddress(text string) (string, error) {
 	number, err := strconv.ParseUint(port, 10, 16)
 	address := net.JoinHostPort(host, strconv.FormatUint(number, 10))
 	if !valid || err != nil || number == 0 || len(address) > maxAddress {
-		return "", api.Errorf(api.Invalid, "%.60q is no address at which a site can be reached", text).
+		return "", api.Errorf(api.Invalid, "%.60q is not a valid site address", text).
 			WithHint("write it as HOST or HOST:PORT, such as 203.0.113.7 or dr.example.org:%s", config.ReplicationPort)
 	}
 	return address, nil
@@ -47,7 +47,7 @@ func parseAddress(text string) (string, error) {
 
 func parseAddresses(texts []string) (addresses []string, _ error) {
 	if len(texts) > maxTokenAddresses {
-		return nil, api.Errorf(api.Invalid, "give at most %d addresses", maxTokenAddresses)
+		return nil, api.Errorf(api.Invalid, "specify at most %d addresses", maxTokenAddresses)
 	}
 	for _, text := range texts {
 		address, err := parseAddress(strings.TrimSpace(text))

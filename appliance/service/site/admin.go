@@ -79,11 +79,12 @@ func (s *Service) warnings(view *pairingView, site *records.Site, answer *helloA
 		warnings = append(warnings, fmt.Sprintf("at site %s, %s", site.Name, farText(answer.Outdated)))
 	}
 	if answer.CallError != "" {
-		warnings = append(warnings, fmt.Sprintf("site %s cannot call this cluster, which a failover needs: %s",
+		warnings = append(warnings, fmt.Sprintf("site %s cannot connect to this cluster, which a failover requires: %s",
 			site.Name, farText(answer.CallError)))
 	}
 	if len(view.peer(site).Allow) < len(site.Allow) {
-		warnings = append(warnings, fmt.Sprintf("site %s is allowed a volume that was ejected", site.Name))
+		warnings = append(warnings, fmt.Sprintf("site %s is allowed to replicate to a volume that was ejected",
+			site.Name))
 	}
 	return warnings
 }
@@ -142,7 +143,7 @@ func (s *Service) RemoveSite(ctx context.Context, name string, force bool) error
 		switch {
 		case p.Sites[name] != nil && len(replicas[name]) > 0 && !force:
 			return api.Errorf(api.Refused, "site %s has replicas: %s", name, strings.Join(replicas[name], ", ")).
-				WithHint("delete them first; with --force they stay, and can still fail over")
+				WithHint("delete them first; with --force they are kept, and can still fail over")
 		case p.Sites[name] != nil:
 			delete(p.Sites, name)
 			text = "site %s was removed"

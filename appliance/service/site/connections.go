@@ -31,7 +31,7 @@ const (
 )
 
 var errUnknownSite = api.Errorf(api.Forbidden, "it does not know this cluster").
-	WithHint("pair again; if a pairing broke off, repeat `lunarctl site pair` with the same token")
+	WithHint("pair again; if pairing was interrupted, repeat `lunarctl site pair` with the same token")
 
 // connectionTable has the connections to and from other sites. The zero value knows no site.
 type connectionTable struct {
@@ -143,7 +143,7 @@ func (t *connectionTable) admit(c *siteConn, fingerprint string) (*siteShare, er
 	case c.share == share:
 		return share, nil
 	case len(share.accepted) >= maxSiteConnections:
-		return nil, api.Errorf(api.TooMany, "a site may have %d connections to a node", maxSiteConnections)
+		return nil, api.Errorf(api.TooMany, "a site may have at most %d connections to a node", maxSiteConnections)
 	}
 	t.dropStranger(c)
 	c.share, share.accepted[c] = share, nil

@@ -129,12 +129,12 @@ type dialFailure struct {
 // explainFailures returns what the site itself has said, or else what happened at its addresses.
 func explainFailures(to *farSite, failures []dialFailure) error {
 	if len(failures) == 0 {
-		return api.Errorf(api.Unavailable, "site %s has told no address", to.name).
-			WithHint("if its pairing broke off, repeat `lunarctl site pair` there with the same token")
+		return api.Errorf(api.Unavailable, "site %s has not advertised an address", to.name).
+			WithHint("if pairing was interrupted, repeat `lunarctl site pair` at that site with the same token")
 	}
 	var refusal error
 	var parts []string
-	hint := "check the network, and that its firewall lets this port in"
+	hint := "check the network, and that the site's firewall allows this port"
 	for _, f := range failures {
 		reason := f.reason()
 		switch {
@@ -143,7 +143,8 @@ func explainFailures(to *farSite, failures []dialFailure) error {
 				refusal = f.err
 			}
 		case errors.Is(f.err, syscall.ECONNREFUSED):
-			hint = "its lunard is stopped, or of a release without replication, or has neither a site nor a valid token"
+			hint = "its lunard is stopped, is from a release without replication, or has neither a paired site " +
+				"nor a valid token"
 		case errors.Is(f.err, errOtherKey) && len(failures) == 1:
 			hint = "check the address; a cluster that has removed its last site has a new key, and must be paired again"
 		}
@@ -163,7 +164,7 @@ func (f dialFailure) reason() string {
 		return errno.Error()
 	}
 	if failure, ok := errors.AsType[net.Error](f.err); ok && failure.Timeout() {
-		return "no answer in time"
+		return "timed out"
 	}
 	if failure, ok := errors.AsType[*linkError](f.err); ok && failure.cause != nil {
 		return farText(failure.cause.Error())

@@ -105,7 +105,7 @@ func (s *Service) answerHello(ctx context.Context, from Peer, hello helloCall) (
 		if _, err := s.probe(ctx, from.Name, false); err != nil {
 			// The site chooses the addresses, so the reason would let it explore this cluster's network.
 			s.deps.Log.Debug("a site cannot be called back", "site", from.Name, "error", err)
-			answer.CallError = fmt.Sprintf("`lunarctl site show %s` at that site tells why", from.Name)
+			answer.CallError = fmt.Sprintf("`lunarctl site show %s` at that site shows the cause", from.Name)
 		}
 	}
 	return answer, nil

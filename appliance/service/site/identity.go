@@ -18,7 +18,7 @@ import (
 const sealUse = "site identity"
 
 // errOtherKey ends a handshake with something that is not the expected site.
-var errOtherKey = errors.New("something with another key answers")
+var errOtherKey = errors.New("the server presented a different key")
 
 // clusterIdentity is this cluster's key, ready for TLS.
 type clusterIdentity struct {
@@ -49,7 +49,7 @@ func openIdentity(keys Sealer, stored *records.SiteIdentity) (*clusterIdentity, 
 		certificate, err = tls.X509KeyPair(stored.Certificate, []byte(key))
 	}
 	if err != nil {
-		return nil, api.Errorf(api.Failed, "this node cannot open the cluster's key for other sites").
+		return nil, api.Errorf(api.Failed, "this node cannot decrypt the cluster's key for other sites").
 			WithHint("restore its secret key, or remove all sites and pair again")
 	}
 	return &clusterIdentity{stored.Fingerprint, certificate}, nil

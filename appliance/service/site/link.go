@@ -71,7 +71,7 @@ func (l *Link) dial(ctx context.Context, network, address string) (net.Conn, err
 	return l.table.addDialed(conn, l)
 }
 
-var errLocalName = errors.New("the name stands for a loopback or link-local address")
+var errLocalName = errors.New("the name resolves to a loopback or link-local address")
 
 // prepareSocket keeps a name that a site has told from leading where an address that it tells may not.
 func (l *Link) prepareSocket(network, address string, socket syscall.RawConn) error {
@@ -201,7 +201,7 @@ func parseRefusal(site string, status int, data []byte) *api.Error {
 	var far api.Error
 	if json.Unmarshal(data, &far) != nil || far.Message == "" {
 		if status == http.StatusNotFound {
-			return api.Errorf(api.Refused, "site %s does not know the call", site).WithHint("upgrade it")
+			return api.Errorf(api.Refused, "site %s does not support the request", site).WithHint("upgrade it")
 		}
 		return api.Errorf(api.Failed, "site %s answers with status %d", site, status)
 	}

@@ -160,7 +160,7 @@ func (s *Service) listenerProblems(view *pairingView) (problems []string, anyLis
 	for _, node := range s.nodeNames(s.deps.Nodes.All()) {
 		l := view.Listeners[node]
 		if l != nil && l.Problem != "" {
-			problems = append(problems, fmt.Sprintf("other sites cannot call node %s: %s", node, l.Problem))
+			problems = append(problems, fmt.Sprintf("other sites cannot connect to node %s: %s", node, l.Problem))
 		}
 		anyListens = anyListens || l != nil && len(l.Addresses) > 0
 	}

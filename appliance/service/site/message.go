@@ -36,7 +36,7 @@ func (s *Service) AllowLarge(path string) { s.large[path] = true }
 
 func checkLength(r *http.Request, limit int64) error {
 	if r.ContentLength < 0 || r.ContentLength > limit {
-		return api.Errorf(api.TooLarge, "a call must state its length, of at most %s", api.FormatSize(limit))
+		return api.Errorf(api.TooLarge, "a request must state its length, of at most %s", api.FormatSize(limit))
 	}
 	return nil
 }
@@ -82,7 +82,7 @@ func readMessage(w http.ResponseWriter, r *http.Request, into any) (int64, error
 	_ = control.SetReadDeadline(time.Now().Add(messageLimit))
 	values, err := decodeMessage(r.Body, r.ContentLength, into)
 	if err != nil {
-		return 0, api.Errorf(api.Invalid, "the call cannot be read: %.200v", err)
+		return 0, api.Errorf(api.Invalid, "the request cannot be read: %.200v", err)
 	}
 	_ = control.SetReadDeadline(time.Time{}) // it would end the request's context
 	return values, nil

@@ -134,8 +134,9 @@ func checkRoom(p *records.Pairings, name string) error {
 }
 
 func nameTaken(name string) error {
-	return api.Errorf(api.Exists, "there is a site %s already", name).WithHint(
-		"choose another name; to pair it anew, first: lunarctl site remove %s --force (its replicas stay)", name)
+	return api.Errorf(api.Exists, "site %s already exists", name).WithHint(
+		"choose another name; to pair it again, first run: lunarctl site remove %s --force (its replicas are kept)",
+		name)
 }
 
 // answerPair turns a token into a site.
@@ -151,7 +152,8 @@ func (s *Service) answerPair(w http.ResponseWriter, r *http.Request, fingerprint
 	ctx, hash := context.WithoutCancel(r.Context()), call.Secret.Hash()
 	view := s.view.Load()
 	if view.Tokens[hash] == nil && siteWithKey(view.Pairings, fingerprint) == nil && !s.mayReadForStranger() {
-		return api.Errorf(api.Unavailable, "too many strangers call it").WithHint("repeat the pairing in a moment")
+		return api.Errorf(api.Unavailable, "it is receiving too many requests from unknown clients").
+			WithHint("repeat the pairing in a moment")
 	}
 	var added string
 	err := s.change(ctx, func(p *records.Pairings) error {
@@ -162,10 +164,10 @@ func (s *Service) answerPair(w http.ResponseWriter, r *http.Request, fingerprint
 			return nil
 		case token == nil:
 			return api.Errorf(api.Invalid, "the token was used, has expired or was withdrawn").
-				WithHint("`lunarctl site token NAME` makes another")
+				WithHint("`lunarctl site token NAME` creates a new token")
 		case known != nil:
-			return api.Errorf(api.Exists, "it knows this cluster already, as %s", known.Name).
-				WithHint("to pair anew, first: lunarctl site remove %s --force", known.Name)
+			return api.Errorf(api.Exists, "it is already paired with this cluster, as %s", known.Name).
+				WithHint("to pair again, first run: lunarctl site remove %s --force", known.Name)
 		case fingerprint == p.Identity.Fingerprint:
 			return errItself
 		}
@@ -186,7 +188,7 @@ func (s *Service) answerPair(w http.ResponseWriter, r *http.Request, fingerprint
 	return err
 }
 
-var errItself = api.Errorf(api.Invalid, "the token was made by this cluster").WithHint("use it at the other site; " +
+var errItself = api.Errorf(api.Invalid, "the token was created by this cluster").WithHint("use it at the other site; " +
 	"a cluster that was restored from that site's database gets its own key once all its sites are removed")
 
 // PairSite implements server.Sites. It can be repeated with the same token.
@@ -197,7 +199,7 @@ func (s *Service) PairSite(ctx context.Context, r api.PairSite) (api.Site, error
 	}
 	if err != nil {
 		return api.Site{}, api.Errorf(api.Invalid, "%v", err).
-			WithHint("give all that `lunarctl site token NAME` has printed at the other site")
+			WithHint("enter the complete token that `lunarctl site token NAME` printed at the other site")
 	}
 	terms, err := s.parseTerms(ctx, r.Name, r.SiteRules, r.Addresses)
 	if err != nil {
@@ -227,7 +229,8 @@ func (s *Service) PairSite(ctx context.Context, r api.PairSite) (api.Site, error
 	}
 	presented.link.Close()
 	if err := s.storePairing(context.WithoutCancel(ctx), site, id); err != nil {
-		return api.Site{}, api.Errorf(api.Failed, "site %s took the token, but is not stored here: %v", r.Name, err).
+		return api.Site{}, api.Errorf(api.Failed,
+			"site %s accepted the token, but could not be saved in this cluster: %v", r.Name, err).
 			WithHint("repeat the command with the same token")
 	}
 	if _, err := s.awaitListeners(ctx); err != nil {
@@ -263,8 +266,8 @@ func checkPairing(p *records.Pairings, site *records.Site) error {
 	case site.Fingerprint == p.Identity.Fingerprint:
 		return errItself
 	case known != nil && known.Name != site.Name:
-		return api.Errorf(api.Exists, "the cluster that has made the token is paired already, as %s", known.Name).
-			WithHint("`lunarctl site show %s` says whether it answers; to pair anew, give that name", known.Name)
+		return api.Errorf(api.Exists, "the cluster that created the token is already paired, as %s", known.Name).
+			WithHint("`lunarctl site show %s` shows whether it is reachable; to pair again, use that name", known.Name)
 	case known == nil && p.Sites[site.Name] != nil:
 		return nameTaken(site.Name)
 	}

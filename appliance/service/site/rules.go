@@ -64,7 +64,7 @@ func (v *pairingView) peer(site *records.Site) Peer {
 // checkName does not quote the name, which may be a token in the wrong place.
 func checkName(name string) error {
 	if !siteName.MatchString(name) || strings.HasPrefix(name, sitetoken.Prefix) {
-		return api.Errorf(api.Invalid, "that is no name for a site").
+		return api.Errorf(api.Invalid, "the site name is not valid").
 			WithHint("use 1 to %d letters, digits, '-', '_' and '.', beginning with a letter or digit", maxName)
 	}
 	return nil
@@ -75,7 +75,8 @@ func (s *Service) parseTerms(
 	ctx context.Context, name string, rules api.SiteRules, addresses []string,
 ) (terms records.SiteTerms, err error) {
 	if s.deps.Witness {
-		return terms, api.Errorf(api.Refused, "a witness does not talk to other sites").WithHint("use another node")
+		return terms, api.Errorf(api.Refused, "a witness does not communicate with other sites").
+			WithHint("use another node")
 	}
 	terms.Name = name
 	if err = checkName(name); err != nil {
@@ -121,7 +122,7 @@ func (s *Service) parseAllow(ctx context.Context, names []string) (folders []rec
 				WithHint("allow VOLUME or VOLUME/FOLDER of this cluster; `lunarctl volume list` shows the volumes")
 		}
 		if filesystem.CheckPathOrRoot(folder) != nil || strings.HasPrefix(folder, ".") || len(folder) > maxFolder {
-			return nil, api.Errorf(api.Invalid, "%.200q is no folder for images", name).
+			return nil, api.Errorf(api.Invalid, "%.200q is not a valid folder for images", name).
 				WithHint("write it as VOLUME/FOLDER, without empty parts, and not beginning with a dot")
 		}
 		if f := (records.SiteFolder{VolumeID: volumes[i].ID, Folder: folder}); !slices.Contains(folders, f) {

@@ -95,7 +95,7 @@ func reply(w http.ResponseWriter, value any, err error) {
 func (s *Service) serveHTTP(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Connection", "close")
 	if version := r.Header.Get(protocolHeader); version != protocolVersion {
-		Refuse(w, api.Errorf(api.Refused, "it speaks version %s of the protocol between sites, not %.8q",
+		Refuse(w, api.Errorf(api.Refused, "it uses version %s of the protocol between sites, not %.8q",
 			protocolVersion, version).WithHint("upgrade the site that has the older release"))
 		return
 	}
@@ -125,7 +125,7 @@ func (s *Service) authenticate(r *http.Request, fingerprint string) (_ *siteCall
 		return nil, errUnknownSite
 	}
 	if node := r.Header.Get(nodeHeader); node != "" && node != s.deps.Node {
-		return nil, api.Errorf(api.Unavailable, "node %s answers in the place of %.63q", s.deps.Node, node).
+		return nil, api.Errorf(api.Unavailable, "node %s responded instead of %.63q", s.deps.Node, node).
 			WithHint("each address of a site must lead to one node")
 	}
 	conn, _ := r.Context().Value(connKey{}).(*siteConn)

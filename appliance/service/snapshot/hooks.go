@@ -79,7 +79,7 @@ func (svc *HookService) Hook(ctx context.Context, volume, path string) (api.Hook
 	}
 	if !s.HasHook() {
 		return api.Hook{}, api.Errorf(api.NotFound, "image %s/%s has no hook", volume, path).
-			WithHint("lunarctl image hook %s --before COMMAND --after COMMAND, or --agent SOCKET, sets one",
+			WithHint("set a hook with lunarctl image hook %s --before COMMAND --after COMMAND, or --agent SOCKET",
 				terminal.ShellWord(volume+"/"+path))
 	}
 	return describeHook(volume, path, &s.Hook), nil
@@ -112,7 +112,7 @@ func (svc *HookService) SetHook(ctx context.Context, volume, path string, r api.
 		return api.Hook{}, err
 	}
 	svc.events.Record(ctx, records.Event{Kind: "image.hook", Volume: volume,
-		Text: fmt.Sprintf("image %s/%s has a hook on node %s around its snapshots", volume, path, h.Node)})
+		Text: fmt.Sprintf("image %s/%s now has a snapshot hook on node %s", volume, path, h.Node)})
 	return describeHook(volume, path, &h), nil
 }
 
@@ -125,7 +125,7 @@ func (svc *HookService) ClearHook(ctx context.Context, volume, path string) erro
 		return err
 	}
 	svc.events.Record(ctx, records.Event{Kind: "image.hook", Volume: volume,
-		Text: fmt.Sprintf("image %s/%s has no hook any more", volume, path)})
+		Text: fmt.Sprintf("image %s/%s no longer has a hook", volume, path)})
 	return nil
 }
 
@@ -293,9 +293,11 @@ func errorLines(err error) []string {
 // Recover runs the after steps that were still due when an earlier daemon died.
 func (svc *HookService) Recover(ctx context.Context) {
 	err := hook.Recover(ctx, filepath.Join(svc.stateDir, hookFolder), func(r hook.Recovered) {
-		text := fmt.Sprintf("the hook after snapshot %s of image %s has run: the daemon was gone before", r.Job.Snapshot, r.Job.Image)
+		text := fmt.Sprintf("the hook after snapshot %s of image %s ran late, because the daemon had stopped",
+			r.Job.Snapshot, r.Job.Image)
 		if r.Err != nil {
-			text = fmt.Sprintf("the hook after snapshot %s of image %s, which the daemon was gone before, has failed: %v",
+			text = fmt.Sprintf(
+				"the hook after snapshot %s of image %s, run late because the daemon had stopped, has failed: %v",
 				r.Job.Snapshot, r.Job.Image, r.Err)
 		}
 		svc.events.Record(ctx, records.Event{Kind: "snapshot.hook", Volume: r.Job.Volume, Text: text})

@@ -50,7 +50,8 @@ func (sh *snapshotHooks) beginRemote(ctx context.Context, b *imageHook) (func(co
 	others := svc.peers.Present()
 	i := slices.IndexFunc(others, func(m records.Member) bool { return m.Name == b.hook.Node })
 	if i < 0 {
-		return nil, fmt.Errorf("image %s: its hook runs on node %s, which is not there now", b.path, b.hook.Node)
+		return nil, fmt.Errorf("image %s: its hook runs on node %s, which is currently unavailable",
+			b.path, b.hook.Node)
 	}
 	wait := 2*b.hook.Limit + hookCallMargin
 	limited, cancel := context.WithTimeout(ctx, wait)
@@ -93,7 +94,7 @@ type remoteHook struct {
 	ended       chan error // receives the result; capacity 1
 }
 
-var errTooManyHooks = api.Errorf(api.Full, "%d hooks run on this node", maxHooks).WithHint("try again")
+var errTooManyHooks = api.Errorf(api.Full, "%d hooks are already running on this node", maxHooks).WithHint("try again")
 
 // add takes ownership of k. The hook ends on request or at its time limit.
 func (h *remoteHooks) add(ctx context.Context, k *hook.Keeper) (id string, err error) {
@@ -173,7 +174,7 @@ func (svc *HookService) ownHook(ctx context.Context, o hookRequest) (*volumes.Vo
 	h := record.ImageSettings(o.Path).Hook
 	if h.Node != svc.name {
 		return nil, records.Hook{},
-			api.Errorf(api.NotFound, "node %s has no hook of image %s/%s", svc.name, record.Name, o.Path)
+			api.Errorf(api.NotFound, "node %s has no hook for image %s/%s", svc.name, record.Name, o.Path)
 	}
 	return v, h, nil
 }
@@ -194,13 +195,13 @@ func (svc *HookService) beginForPeer(ctx context.Context, o hookRequest) (hookHa
 func (svc *HookService) endForPeer(ctx context.Context, id string, o hookRequest) (out hookResult, err error) {
 	one := svc.remote.get(id)
 	if one == nil {
-		return hookResult{Late: "the hook has ended already"}, nil
+		return hookResult{Late: "the hook has already ended"}, nil
 	}
 	select {
 	case one.endRequests <- o.Taken:
 	case err := <-one.ended:
 		one.ended <- err
-		return hookResult{Late: "the hook has ended already"}, nil
+		return hookResult{Late: "the hook has already ended"}, nil
 	case <-ctx.Done():
 		return out, ctx.Err()
 	}

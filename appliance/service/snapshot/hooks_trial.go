@@ -36,7 +36,7 @@ func (svc *HookService) TestHook(ctx context.Context, volume, path string) (api.
 	}
 	defer unlock()
 	svc.events.Record(ctx, records.Event{Kind: "image.hook", Volume: volume,
-		Text: fmt.Sprintf("an administrator tests the hook of image %s on node %s", h.Image, h.Node)})
+		Text: fmt.Sprintf("an administrator is testing the hook of image %s on node %s", h.Image, h.Node)})
 	request := hookRequest{VolumeID: v.ID, Path: path}
 	if h.Node == svc.name {
 		return svc.testLocal(ctx, request)

@@ -25,7 +25,8 @@ func CheckName(name string) error {
 		return api.Errorf(api.Invalid, "%v", err)
 	}
 	if owner := protocol.OwnerOf(name); owner != protocol.UserSnapshots {
-		return api.Errorf(api.Invalid, "snapshot name %q is kept for %ss", name, owner.Name).WithHint("choose another name")
+		return api.Errorf(api.Invalid, "snapshot name %q is reserved for %ss", name, owner.Name).
+			WithHint("choose another name")
 	}
 	return nil
 }
@@ -45,7 +46,8 @@ func checkNameSyntax(names ...string) error {
 // volume.
 func ImagesOfOneVolume(names []string) (volume string, paths []string, err error) {
 	if len(names) == 0 {
-		return "", nil, api.Errorf(api.Invalid, "no image is named").WithHint("name the images to keep: VOLUME/PATH...")
+		return "", nil, api.Errorf(api.Invalid, "no image was specified").
+			WithHint("specify the images to snapshot: VOLUME/PATH...")
 	}
 	for _, name := range names {
 		on, path, err := api.SplitImage(name)
@@ -53,8 +55,8 @@ func ImagesOfOneVolume(names []string) (volume string, paths []string, err error
 			return "", nil, err
 		}
 		if volume != "" && on != volume {
-			return "", nil, api.Errorf(api.Invalid, "%s and %s are on two volumes", names[0], name).
-				WithHint("a snapshot is of images of one volume: take one for each volume")
+			return "", nil, api.Errorf(api.Invalid, "%s and %s are on different volumes", names[0], name).
+				WithHint("a snapshot covers images of one volume: take a snapshot for each volume")
 		}
 		volume, paths = on, append(paths, path)
 	}
@@ -64,8 +66,9 @@ func ImagesOfOneVolume(names []string) (volume string, paths []string, err error
 // checkImageList refuses paths that cannot make one snapshot.
 func checkImageList(volume string, paths []string) error {
 	if len(paths) > protocol.MaxSnapshotImages {
-		return api.Errorf(api.Invalid, "%d images are beyond the limit of %d in one snapshot",
-			len(paths), protocol.MaxSnapshotImages).WithHint("take several snapshots; a schedule does that by itself")
+		return api.Errorf(api.Invalid, "%d images exceed the limit of %d in one snapshot",
+			len(paths), protocol.MaxSnapshotImages).
+			WithHint("take several snapshots; a schedule does that automatically")
 	}
 	for i, path := range paths {
 		if slices.Contains(paths[:i], path) {

@@ -181,14 +181,15 @@ func (svc *Service) checkNoBackupUses(ctx context.Context, v *volumes.Volume, sn
 // Revert implements server.Snapshots.
 func (svc *Service) Revert(ctx context.Context, volume, path, name string, force bool) (api.Image, error) {
 	if path == "" {
-		return api.Image{}, api.Errorf(api.Invalid, "no image is named").WithHint("write it as VOLUME/PATH@SNAPSHOT")
+		return api.Image{}, api.Errorf(api.Invalid, "no image was specified").
+			WithHint("write it as VOLUME/PATH@SNAPSHOT")
 	}
 	if err := checkNameSyntax(name); err != nil {
 		return api.Image{}, err
 	}
 	if protocol.OwnerOf(name).Hidden {
 		return api.Image{}, api.Errorf(api.Invalid, "snapshot %s is a part of a replica's point", name).
-			WithHint("to get at its content: lunarctl replica test NAME --point POINT")
+			WithHint("to access its content: lunarctl replica test NAME --point POINT")
 	}
 	if err := svc.holds.AwaitBackupEnd(ctx, volume); err != nil {
 		return api.Image{}, operation.APIError(err)
@@ -201,7 +202,7 @@ func (svc *Service) Revert(ctx context.Context, volume, path, name string, force
 		}
 		if !force {
 			return api.Errorf(api.Refused, "image %s/%s would lose what was written since snapshot %s", volume, path, name).
-				WithHint("--force reverts it all the same; to keep both: lunarctl image clone %s %s/NEWPATH",
+				WithHint("--force reverts it anyway; to keep both: lunarctl image clone %s %s/NEWPATH",
 					terminal.ShellWord(volume+"/"+path+"@"+name), volume)
 		}
 		return att.IO.Revert(ctx, name, path)
@@ -210,7 +211,7 @@ func (svc *Service) Revert(ctx context.Context, volume, path, name string, force
 		return api.Image{}, err
 	}
 	svc.events.Record(ctx, records.Event{Kind: "snapshot.revert", Volume: volume,
-		Text: fmt.Sprintf("image %s/%s is again what it was in snapshot %s", volume, path, name)})
+		Text: fmt.Sprintf("image %s/%s was reverted to snapshot %s", volume, path, name)})
 	return svc.images.Image(ctx, volume, path)
 }
 
@@ -233,7 +234,7 @@ func (svc *Service) Diff(ctx context.Context, volume, path, from, to string) (ap
 
 // BackupInProgress returns the error for a request that conflicts with the backup in h.
 func BackupInProgress(v *volumes.Volume, h elections.VolumeHold) error {
-	return api.Errorf(api.Busy, "volume %s is being backed up already: backup %s on node %s since %s",
+	return api.Errorf(api.Busy, "volume %s is already being backed up: backup %s on node %s since %s",
 		v.Name(), h.Backup.ID, h.Node, h.Since.Format(time.TimeOnly)).
-		WithHint("wait for its end, or end it: lunarctl backup end %s", h.Backup.ID)
+		WithHint("wait for the backup to finish, or end it: lunarctl backup end %s", h.Backup.ID)
 }

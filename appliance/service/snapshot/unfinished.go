@@ -41,8 +41,8 @@ func (svc *Service) awaitNew(ctx context.Context, volume, name string) error {
 		}
 		all, err := att.IO.SnapshotEntries(ctx)
 		if err == nil && !slices.ContainsFunc(all, imagesOf(name, "")) {
-			return api.Errorf(api.NotFound, "snapshot %s@%s was taken, but is gone", volume, name).
-				WithHint("`lunarctl log --volume %s` tells what happened", volume)
+			return api.Errorf(api.NotFound, "snapshot %s@%s was taken, but no longer exists", volume, name).
+				WithHint("`lunarctl log --volume %s` shows what happened", volume)
 		}
 		return err
 	})
@@ -51,10 +51,10 @@ func (svc *Service) awaitNew(ctx context.Context, volume, name string) error {
 // checkNothingExclusive refuses to delete images of a snapshot that have data which nothing else has.
 // That is known only when they are finished, so it waits for that.
 func checkNothingExclusive(ctx context.Context, att *volumes.Attachment, what, name, path string) error {
-	const force = "--force deletes it all the same: that data is lost"
+	const force = "--force deletes it anyway, and that data is lost"
 	err := att.IO.AwaitSnapshots(ctx, imagesOf(name, path))
 	if errors.Is(err, volume.ErrStalled) {
-		return api.Errorf(api.Refused, "snapshot %s is unfinished, and may have data that nothing else has", what).
+		return api.Errorf(api.Refused, "snapshot %s is unfinished, and may hold the only copy of some data", what).
 			WithHint(force)
 	}
 	if err != nil {
@@ -62,10 +62,11 @@ func checkNothingExclusive(ctx context.Context, att *volumes.Attachment, what, n
 	}
 	found, err := att.IO.HasExclusive(ctx, name, path)
 	if err != nil {
-		return fmt.Errorf("snapshot %s may have data that nothing else has, and --force skips this check: %w", what, err)
+		return fmt.Errorf("snapshot %s may hold the only copy of some data, and --force skips this check: %w",
+			what, err)
 	}
 	if found {
-		return api.Errorf(api.Refused, "snapshot %s has data that nothing else has", what).WithHint(force)
+		return api.Errorf(api.Refused, "snapshot %s holds the only copy of some data", what).WithHint(force)
 	}
 	return nil
 }

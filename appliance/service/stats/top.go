@@ -206,7 +206,7 @@ func (s *nodeLoad) fill(seen *trace.Report, exports export.LUNImages, q api.TopQ
 		}
 		if key == (trace.Key{}) {
 			s.Notes = append(s.Notes,
-				fmt.Sprintf("node %s counts initiators and LUNs beyond %d together: they are in its own numbers only",
+				fmt.Sprintf("node %s tracks at most %d pairs of initiator and LUN: the rest appear only in its totals",
 					s.Node, trace.MaxSeries))
 			continue
 		}
@@ -220,7 +220,8 @@ func (s *nodeLoad) fill(seen *trace.Report, exports export.LUNImages, q api.TopQ
 		s.Omitted = len(s.Pairs) - limit
 		s.Pairs = s.Pairs[:limit]
 		s.Notes = append(s.Notes,
-			fmt.Sprintf("%d more pairs of initiator and LUN are in the numbers of node %s and its volumes only: see --limit",
+			fmt.Sprintf(
+				"%d more pairs of initiator and LUN appear only in the totals of node %s and its volumes: see --limit",
 				s.Omitted, s.Node))
 	}
 }

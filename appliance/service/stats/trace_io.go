@@ -84,7 +84,7 @@ func (prof *Profiler) TraceIO(ctx context.Context, q api.TraceQuery, fn func(api
 func (prof *Profiler) openTraceReader(ctx context.Context, q api.TraceQuery) (tr *traceReader, err error) {
 	tr = &traceReader{prof: prof, query: q, notes: prof.traceNotes()}
 	if tr.ring, err = prof.tracing.kernel.Ring(); err != nil && len(prof.tracing.kernel.Missing()) == 0 {
-		tr.notes = append(tr.notes, fmt.Sprintf("node %s does not know times of io_uring: %v", prof.name, err))
+		tr.notes = append(tr.notes, fmt.Sprintf("node %s cannot measure io_uring latency: %v", prof.name, err))
 	}
 	if tr.watch, err = prof.tracing.commands.Watch(ctx); err != nil {
 		tr.close()
@@ -180,7 +180,7 @@ func (tr *traceReader) kernelStages() (out []api.Stage) {
 			if h := kernelHistogram(&now.Times[op], &before.Times[op]); h.Count > 0 && names[dev] != "" {
 				out = append(out, api.Stage{Name: "block " + iotrace.Operation(op).String(),
 					Source: fromKernel, Device: names[dev], Times: h,
-					About: "request of the block device started until completed"})
+					About: "block device request, from start to completion"})
 			}
 		}
 	}
@@ -250,7 +250,7 @@ func (tr *traceReader) addSlowest(ctx context.Context, out *api.TraceIO, slow []
 	defer cancel()
 	events, _, err := tr.prof.db.Events(ctx)
 	if err != nil {
-		out.Notes = append(out.Notes, fmt.Sprintf("what the cluster did meanwhile is not known: %v", err))
+		out.Notes = append(out.Notes, fmt.Sprintf("the cluster's activity during this period is unknown: %v", err))
 		return
 	}
 	for i := range out.Slow {

@@ -83,7 +83,7 @@ func (prof *Profiler) traceNotes() (out []string) {
 		out = append(out, fmt.Sprintf("node %s does not time commands: trace.commands is false in its configuration", prof.name))
 	}
 	for _, m := range prof.tracing.kernel.Missing() {
-		out = append(out, fmt.Sprintf("node %s does not know %s", prof.name, m))
+		out = append(out, fmt.Sprintf("node %s cannot measure %s", prof.name, m))
 	}
 	return out
 }

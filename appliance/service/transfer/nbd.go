@@ -99,7 +99,7 @@ func (x *transferExport) WriteZeroes(ctx context.Context, off, n int64, o nbd.Ze
 		return x.image.Discard(off, n)
 	}
 	if o.Fast {
-		return fmt.Errorf("zeroes without a hole are written: %w", unix.EOPNOTSUPP)
+		return fmt.Errorf("fast zeroing requires punching a hole: %w", unix.EOPNOTSUPP)
 	}
 	for n > 0 {
 		k := min(n, int64(len(transferZeroes)))

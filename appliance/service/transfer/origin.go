@@ -16,7 +16,7 @@ import (
 // on sharing the rest. Every byte is compared or discarded, so the origin's content decides only the space.
 
 // ErrOrigin means that an import has failed, and may succeed without its origin.
-var ErrOrigin = api.Errorf(api.Failed, "the import cannot build on another image")
+var ErrOrigin = api.Errorf(api.Failed, "the import cannot be based on another image")
 
 const (
 	compareBlock = 4096

@@ -60,13 +60,14 @@ func (svc *Service) Replace(
 	if kept := replacing.result.Snapshot; kept != "" {
 		if err := svc.awaitKept(ctx, r.Image, kept); err != nil {
 			replacing.result.Warnings = append(replacing.result.Warnings, fmt.Sprintf(
-				"what was replaced may not be safe in snapshot %s; see `lunarctl snapshot list`: %v", kept, err))
+				"the replaced data may not be preserved in snapshot %s; see `lunarctl snapshot list`: %v", kept, err))
 		}
 	}
 	if err != nil && replacing.swapped { // the caller must learn of the snapshot, and not try again
 		out := &replacing.result
 		out.Image.Volume, out.Image.Path, _ = api.SplitImage(r.Image)
-		out.Image.Size, out.Warnings = r.Size, append(out.Warnings, "it was replaced, but cannot be shown: "+err.Error())
+		out.Image.Size, out.Warnings = r.Size, append(out.Warnings,
+			"the image was replaced, but its details cannot be read: "+err.Error())
 		return *out, nil
 	}
 	return replacing.result, err
@@ -93,8 +94,8 @@ func (svc *Service) awaitKept(ctx context.Context, image, snapshot string) error
 // checkReplaceable refuses, before any data is copied, what would fail at the end.
 func (t *imageTransfer) checkReplaceable(ctx context.Context, att *volumes.Attachment) error {
 	if fs := t.v.Record().FileSystem; fs != "xfs" {
-		return api.Errorf(api.Refused, "volume %s has %s, which cannot keep what is replaced", t.v.Name(), fs).
-			WithHint("restore it beside the old image")
+		return api.Errorf(api.Refused, "volume %s uses %s, which cannot preserve the replaced data", t.v.Name(), fs).
+			WithHint("restore it under another name")
 	}
 	old, err := t.presentImage(ctx, att)
 	if err != nil {
@@ -130,7 +131,7 @@ func (t *imageTransfer) checkNoHost(ctx context.Context) error {
 	err := t.svc.targets.CheckNoHost(ctx, t.v.ID, t.path)
 	if e, ok := errors.AsType[*api.Error](err); ok && e.Code == api.Refused {
 		return api.Errorf(e.Code, "image %s may be in use: %s", t.request.Image, e.Message).
-			WithHint("log the host out; or stop all that uses this disk there, and give --force")
+			WithHint("log the host out; or stop everything that uses this disk on the host, and use --force")
 	}
 	return err
 }
@@ -184,13 +185,14 @@ func (r *replacingImport) explain(err error) error {
 	switch {
 	case errors.Is(err, coordinator.ErrInUse):
 		return api.Errorf(api.Busy, "image %s was not replaced: a program or a node has it open", r.Image).
-			WithHint("stop what uses it in /ClusterStorage, and try again")
+			WithHint("stop the programs that use it in /ClusterStorage, and try again")
 	case errors.Is(err, coordinator.ErrNotFound), errors.Is(err, coordinator.ErrExists):
-		return api.Errorf(api.Refused, "image %s was not replaced: it or its copy was deleted, renamed or "+
-			"made again during the restore", r.Image).WithHint("see `lunarctl image list`, and try again")
+		return api.Errorf(api.Refused,
+			"image %s was not replaced: it or its copy was deleted, renamed or recreated during the restore", r.Image).
+			WithHint("see `lunarctl image list`, and try again")
 	case r.old == 0, errors.Is(err, coordinator.ErrNoSpace):
 		return err
 	}
 	return api.Errorf(api.Failed, "image %s may or may not have been replaced: %v", r.Image, err).
-		WithHint("try again; if it was, snapshot %s has what it held before", r.Snapshot)
+		WithHint("try again; if the image was replaced, snapshot %s holds its previous content", r.Snapshot)
 }

@@ -318,10 +318,10 @@ func (t *imageTransfer) servedPath() string {
 func (t *imageTransfer) openImport(ctx context.Context, att *volumes.Attachment) error {
 	r := &t.request
 	if r.Size <= 0 || r.Data < 0 || r.Data > r.Size {
-		return api.Errorf(api.Invalid, "an image of %d bytes with %d bytes of data cannot be", r.Size, r.Data)
+		return api.Errorf(api.Invalid, "an image of %d bytes with %d bytes of data is not valid", r.Size, r.Data)
 	}
 	if images.IsReserved(t.path) {
-		return api.Errorf(api.Invalid, "%s is a name that Lunar keeps", r.Image)
+		return api.Errorf(api.Invalid, "%s is a name reserved by Lunar", r.Image)
 	}
 	check := t.checkNameFree
 	if t.replacing != nil {
@@ -372,7 +372,8 @@ func (t *imageTransfer) checkNameFree(ctx context.Context, att *volumes.Attachme
 	case err != nil:
 		return err
 	case !t.request.Force:
-		return api.Errorf(api.Exists, "image %s is there already, with %s of data", t.request.Image, api.FormatSize(s.Used)).
+		return api.Errorf(api.Exists, "image %s already exists, with %s of data",
+			t.request.Image, api.FormatSize(s.Used)).
 			WithHint("--force replaces it: that data is lost")
 	}
 	return t.svc.exports.CheckNotMapped(t.v, t.path)
@@ -409,7 +410,8 @@ func (t *imageTransfer) checkUnused(ctx context.Context) error {
 		for i := range all.Sessions {
 			if s := &all.Sessions[i]; s.Target == m.Target {
 				return api.Errorf(api.Busy, "%s is logged in to target %s, which maps image %s", s.Initiator, m.Target, t.request.Image).
-					WithHint("log it out: on ext4 an image in use cannot be exported as it is at one moment; XFS volumes can do that")
+					WithHint("log it out: a point-in-time export of an image in use is possible on XFS volumes, " +
+						"but not on ext4")
 			}
 		}
 	}
@@ -441,7 +443,7 @@ func (t *imageTransfer) serve() error {
 
 func (t *imageTransfer) open(_ context.Context, name string, _ nbd.Peer) (nbd.Export, error) {
 	if name != t.point.Name {
-		return nil, fmt.Errorf("this socket serves %s alone: %w", t.point.Name, unix.ENOENT)
+		return nil, fmt.Errorf("this socket serves only %s: %w", t.point.Name, unix.ENOENT)
 	}
 	return t.export, nil
 }
@@ -450,7 +452,7 @@ func (t *imageTransfer) open(_ context.Context, name string, _ nbd.Peer) (nbd.Ex
 func (svc *Service) FinishTransfer(ctx context.Context, id string) (api.Image, error) {
 	t, ok := svc.registry.claim(id)
 	if !ok {
-		return api.Image{}, api.Errorf(api.NotFound, "that import or export has ended already")
+		return api.Image{}, api.Errorf(api.NotFound, "that import or export has already ended")
 	}
 	ctx = context.WithoutCancel(ctx)
 	if err := t.finish(ctx); err != nil {
@@ -475,7 +477,7 @@ func (svc *Service) FinishTransfer(ctx context.Context, id string) (api.Image, e
 func (svc *Service) DropTransfer(_ context.Context, id string) error {
 	t, ok := svc.registry.claim(id)
 	if !ok {
-		return api.Errorf(api.NotFound, "that import or export has ended already")
+		return api.Errorf(api.NotFound, "that import or export has already ended")
 	}
 	return operation.APIError(t.drop()) //nolint:contextcheck // it must not end early
 }

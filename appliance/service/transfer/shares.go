@@ -27,6 +27,6 @@ func (t *transferRegistry) checkShare(wanted transferSlot) error {
 	if own < maxTransfers && len(t.running) < maxNodeTransfers && (wanted.admin || tenants < maxTenants) {
 		return nil
 	}
-	return api.Errorf(api.Full, "%d imports and exports are under way on this node, %d of them for this caller",
+	return api.Errorf(api.Full, "%d imports and exports are in progress on this node, %d of them for this caller",
 		len(t.running), own).WithHint("wait until one has ended")
 }

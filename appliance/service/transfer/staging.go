@@ -70,9 +70,10 @@ func (svc *Service) Stage(ctx context.Context, image string, size int64, use fun
 }
 
 func noStagingRoom(volume string, size, free int64) error {
-	return api.Errorf(api.Full, "the upload needs %s or more until it is converted, and may take half of the %s "+
-		"that volume %s has left", api.FormatSize(size), api.FormatSize(free), volume).
-		WithHint("make room, or run `lunarctl image import FILE VOLUME/PATH` where the file is; nothing was imported")
+	return api.Errorf(api.Full, "the upload needs %s or more until it is converted, but may use only half of the "+
+		"%s that volume %s has left", api.FormatSize(size), api.FormatSize(free), volume).
+		WithHint("free some space, or run `lunarctl image import FILE VOLUME/PATH` on the machine that has the " +
+			"file; nothing was imported")
 }
 
 // Free returns the bytes that the volume has left.

@@ -19,8 +19,8 @@ func (t *transferRegistry) find(id string) (*imageTransfer, error) {
 	if one := t.all[id]; one != nil {
 		return one, nil
 	}
-	return nil, api.Errorf(api.NotFound, "that import or export has ended already, or runs on another node").
-		WithHint("a reverse proxy has to send all its connections to one node, and must not buffer the answers")
+	return nil, api.Errorf(api.NotFound, "that import or export has already ended, or runs on another node").
+		WithHint("a reverse proxy has to send all its connections to one node, and must not buffer responses")
 }
 
 // TransferVolume implements server.Streams.

@@ -78,7 +78,8 @@ func failure(advice, format string, args ...any) api.Check {
 func (ck *clusterChecker) nodes() {
 	var bad []api.Check
 	for _, name := range slices.Sorted(maps.Keys(ck.missing)) {
-		bad = append(bad, failure("start lunard there, or see `lunarctl cluster status`; what follows is without it",
+		bad = append(bad, failure(
+			"start lunard there, or see `lunarctl cluster status`; the following checks exclude that node",
 			"node %s does not answer: %v", name, ck.missing[name]))
 	}
 	ck.add("nodes", fmt.Sprintf("all %d nodes answer", len(ck.members)), bad)
@@ -96,7 +97,7 @@ func (ck *clusterChecker) versions() {
 		for _, v := range slices.Sorted(maps.Keys(by)) {
 			parts = append(parts, fmt.Sprintf("%s on %s", v, strings.Join(by[v], ", ")))
 		}
-		bad = append(bad, warning("bring all nodes to one version, one after the other",
+		bad = append(bad, warning("upgrade all nodes to the same version, one at a time",
 			"the versions differ: %s", strings.Join(parts, "; ")))
 	}
 	ck.add("versions", "all nodes run version "+ck.facts[ck.self].Version, bad)
@@ -142,22 +143,23 @@ func (ck *clusterChecker) heartbeats() {
 		f := ck.facts[name]
 		for _, s := range f.Silent {
 			bad = append(bad,
-				failure("look for a firewall (UDP 3343), a switch or a cable; `lunarctl trace heartbeat` shows when they pass",
-					"%s gets no heartbeats of %s over %s by %s", name, s.Peer, s.Network, s.Family))
+				failure("check firewalls (UDP 3343), switches and cables; `lunarctl trace heartbeat` shows when "+
+					"heartbeats arrive",
+					"%s receives no heartbeats from %s on %s over %s", name, s.Peer, s.Network, s.Family))
 		}
 		switch {
 		case f.Method == "" && len(ck.members) > 1:
-			bad = append(bad, warning("its journal says why",
-				"%s sends no heartbeats: only its silence in the database tells that it is lost", name))
+			bad = append(bad, warning("see the node's journal for the cause",
+				"%s sends no heartbeats: its failure can be detected only by a timeout in the database", name))
 		case strings.Contains(f.Fallback, noTCX):
 			bad = append(bad, api.Check{Outcome: api.Pass,
-				Found: "heartbeats of " + name + " are stamped by its sockets: its kernel is older than Linux 6.6"})
+				Found: "heartbeats of " + name + " are timestamped by its sockets: its kernel is older than Linux 6.6"})
 		case f.Fallback != "":
-			bad = append(bad, warning("a loaded machine may judge later",
-				"heartbeats of %s are stamped by its sockets, not by its kernel: %s", name, f.Fallback))
+			bad = append(bad, warning("failure detection may be slower under load",
+				"heartbeats of %s are timestamped by its sockets, not by its kernel: %s", name, f.Fallback))
 		}
 	}
-	ck.add("networks:heartbeats", "heartbeats pass on every network, stamped by the kernels", bad)
+	ck.add("networks:heartbeats", "heartbeats pass on every network, with kernel timestamps", bad)
 }
 
 func (ck *clusterChecker) duplicateAddresses() {
@@ -173,12 +175,13 @@ func (ck *clusterChecker) duplicateAddresses() {
 		}
 		for _, m := range w.Members {
 			for _, d := range m.Interface.Duplicates {
-				bad = append(bad, failure("give one of the two another address",
-					"%s of %s on %s is another machine's too: the kernel does not use it", d.Addr(), m.Node, m.Interface.Name))
+				bad = append(bad, failure("change the address of one of the two machines",
+					"%s of %s on %s is also assigned to another machine: the kernel does not use it",
+					d.Addr(), m.Node, m.Interface.Name))
 			}
 		}
 	}
-	ck.add("networks:duplicate-addresses", "no address is there twice", bad)
+	ck.add("networks:duplicate-addresses", "there are no duplicate addresses", bad)
 }
 
 // networkSettings reports the warnings of the network view that no other check covers.
@@ -193,7 +196,7 @@ func (ck *clusterChecker) networkSettings() {
 			bad = append(bad, api.Check{Outcome: api.Warning, Found: w.Message})
 		}
 	}
-	ck.add("networks:settings", "subnets, roles and metrics fit together", bad)
+	ck.add("networks:settings", "subnets, roles and metrics are consistent", bad)
 }
 
 // openToClients finds cluster-only networks that clients use or can reach.
@@ -204,18 +207,20 @@ func (ck *clusterChecker) openToClients() {
 			continue
 		}
 		if w.Gateway {
-			bad = append(bad, warning("take the default route off it, or give it the role cluster-and-client",
-				"network %s has role cluster, and a default route leaves by it: machines outside reach it", w.Name))
+			bad = append(bad, warning(
+				"remove the default route from the network, or give it the role cluster-and-client",
+				"network %s has role cluster, but carries a default route: outside machines can reach it", w.Name))
 		}
 		for _, name := range slices.Sorted(maps.Keys(ck.facts)) {
 			if i := slices.IndexFunc(ck.facts[name].Sessions, func(a string) bool { return inSubnets(a, w.Subnets) }); i >= 0 {
-				bad = append(bad, warning("let initiators log in over another network, or give this one the role cluster-and-client",
+				bad = append(bad, warning(
+					"connect initiators over another network, or give this network the role cluster-and-client",
 					"network %s has role cluster, and initiators are logged in over it, to %s of %s",
 					w.Name, ck.facts[name].Sessions[i], name))
 			}
 		}
 	}
-	ck.add("networks:open-to-clients", "no client is on a network of the cluster alone", bad)
+	ck.add("networks:open-to-clients", "no client is on a cluster-only network", bad)
 }
 
 func inSubnets(address string, subnets []netip.Prefix) bool {
@@ -227,10 +232,11 @@ func (ck *clusterChecker) dedicatedNetwork() {
 	var bad []api.Check
 	own := slices.ContainsFunc(ck.view.Networks, func(w network.Network) bool { return w.Role == network.RoleCluster })
 	if !own && len(ck.members) > 1 {
-		bad = append(bad, warning("give the nodes a network of their own, and `lunarctl network set NAME --role cluster`",
-			"no network is for the cluster alone: redirected I/O shares its way with clients"))
+		bad = append(bad, warning(
+			"give the nodes a dedicated network, and run `lunarctl network set NAME --role cluster`",
+			"no network is dedicated to the cluster: redirected I/O competes with client traffic"))
 	}
-	ck.add("networks:dedicated", "there is a network for the cluster alone", bad)
+	ck.add("networks:dedicated", "the cluster has a dedicated network", bad)
 }
 
 // diskPaths checks that all storage nodes reach the same LUN for each volume.
@@ -246,10 +252,11 @@ func (ck *clusterChecker) diskPaths() {
 					"%s reaches the LUN of %s, but cannot be fenced from it", node, name))
 			case !ok || v.State == api.StateAbsent:
 				bad = append(bad,
-					failure("make the LUN visible there (zoning, initiator, multipath); `lunarctl volume show` tells when it is",
+					failure("make the LUN visible on that node (zoning, initiator, multipath); verify with "+
+						"`lunarctl volume show`",
 						"%s does not reach the LUN of %s: %s", node, name, orUnknown(v.Reason)))
 			case v.State != api.Direct:
-				bad = append(bad, warning("`lunarctl volume show` tells more", "%s has %s %s: %s",
+				bad = append(bad, warning("see `lunarctl volume show` for details", "%s has %s %s: %s",
 					node, name, v.State, orUnknown(v.Reason)))
 			}
 			bad = append(bad, v.pathFindings(node, name)...)
@@ -259,7 +266,7 @@ func (ck *clusterChecker) diskPaths() {
 		}
 		if len(wwids) > 1 {
 			bad = append(bad, failure("eject the volume before anything is written: the nodes would write to different disks",
-				"the nodes have different LUNs as %s: %s", name, describeWWIDs(wwids)))
+				"the nodes use different LUNs for %s: %s", name, describeWWIDs(wwids)))
 		}
 	})
 	good := "every node reaches the LUN of every volume"
@@ -291,8 +298,10 @@ func (ck *clusterChecker) multipath() {
 				bad = append(bad, v.queueFindings(node, name)...)
 			}
 			if v.Map != "" {
-				bad = append(bad, failure("allow the map in [storage] devices there: lunard changes to it by itself",
-					"%s uses %s for %s, which multipath has claimed for %s since: it cannot take the volume over",
+				bad = append(bad, failure(
+					"allow the map in [storage] devices on that node: lunard switches to it automatically",
+					"%s uses %s for %s, but multipath has since claimed that device for %s: the node cannot take "+
+						"the volume over",
 					node, v.Device, name, v.Map))
 			}
 		}
@@ -321,7 +330,7 @@ func (ck *clusterChecker) storageNodes() []string {
 
 func orUnknown(reason string) string {
 	if reason == "" {
-		return "it does not say why"
+		return "no reason was reported"
 	}
 	return reason
 }
@@ -349,12 +358,12 @@ func (ck *clusterChecker) reservations() {
 				"the nodes fence %s by different means: %s", name, strings.Join(slices.Sorted(maps.Keys(methods)), ", ")))
 		case methods[string(fence.Lease)]:
 			bad = append(bad,
-				warning("use a LUN with reservations (an NVMe namespace: added without --allow-unfenced), "+
-					"or a fence agent ([fence] agent): a virtual machine that is paused is not covered",
-					"%s is fenced by lease, the weaker way", name))
+				warning("use a LUN with reservations (an NVMe namespace: added without --allow-unfenced), or a "+
+					"fence agent ([fence] agent): a lease does not protect against a paused virtual machine",
+					"%s is fenced by lease, the weaker method", name))
 			bad = append(bad, ck.stallFindings(id, name)...)
 		case len(methods) == 0 && len(ck.storageNodes()) > 1:
-			bad = append(bad, warning(volumes.UnfencedAdvice(name), "nothing fences %s yet", name))
+			bad = append(bad, warning(volumes.UnfencedAdvice(name), "no fencing is active for %s yet", name))
 		}
 	})
 	good := "every volume is fenced by reservations or an agent"
@@ -371,7 +380,8 @@ func (ck *clusterChecker) watchdogs() {
 		if watchdog := ck.facts[name].Watchdog; watchdog != "" {
 			bad = append(bad,
 				warning("load its driver with nowayout=0, or drain the node and expect a restart when lunard is stopped or updated",
-					"%s of %s cannot be stopped: the machine restarts some seconds after lunard ends, also in order", watchdog, name))
+					"%s of %s cannot be stopped: the machine restarts a few seconds after lunard exits, even "+
+						"after a clean stop", watchdog, name))
 		}
 	}
 	ck.add("watchdogs", "no watchdog restarts a machine whose lunard is stopped", bad)
@@ -398,8 +408,8 @@ func (ck *clusterChecker) stallFindings(id, name string) (bad []api.Check) {
 	}
 	least, most := ck.facts[shortest].Volumes[id], ck.facts[longest].Volumes[id]
 	if least.MaxStall < most.MaxStall {
-		bad = append(bad, failure("give every node the same time-outs for the LUN, and the same [fence] in_flight",
-			"%s waits %s for writes of a lost node to %s, and those of %s may come for %s",
+		bad = append(bad, failure("give every node the same timeouts for the LUN, and the same [fence] in_flight",
+			"%s waits %s for a failed node's writes to %s, but writes from %s may arrive for %s",
 			shortest, stallText(least.MaxStall), name, longest, stallText(most.MaxStall)))
 	}
 	advice := "use a LUN with reservations, or a fence agent"
@@ -407,7 +417,8 @@ func (ck *clusterChecker) stallFindings(id, name string) (bad []api.Check) {
 		advice += "; or " + most.LateAdvice + " on every node"
 	}
 	return append(bad,
-		warning(advice, "machines on %s would stand still for %s after the loss of a node: the kernel may keep a write %s",
+		warning(advice,
+			"virtual machines on %s would stall for %s after the loss of a node: the kernel may delay a write %s",
 			name, stallText(most.MaxStall), cmp.Or(most.Late, "for [fence] in_flight")))
 }
 

@@ -57,7 +57,8 @@ func (ck *clusterChecker) stateDisks() {
 		switch d := ck.facts[name].StateDisk; {
 		case d == nil: // a node of an older release
 		case d.Err != "":
-			bad = append(bad, failure("make room there, or replace the disk", "%s cannot write to its state directory: %s", name, d.Err))
+			bad = append(bad, failure("free some space there, or replace the disk",
+				"%s cannot write to its state directory: %s", name, d.Err))
 		case d.Sync > d.Lease/syncsPerLease && len(ck.members) > 1:
 			bad = append(bad, warning("put state_dir on a faster or idle disk, or raise [cluster] lease on every node",
 				"a synced write to the state directory of %s took %v: with a lease of %v I/O may stop",
@@ -79,7 +80,8 @@ func (v *volumeFacts) outageFindings(node, volume string) []api.Check {
 		return nil
 	}
 	return []api.Check{warning(v.LateAdvice+" there",
-		"%s on %s keeps I/O to %s for %s when its connection is lost: the node may be fenced meanwhile, with all its volumes",
+		"%s on %s queues I/O to %s for %s when its connection is lost: the node may be fenced meanwhile, with all "+
+			"its volumes",
 		v.Device, node, volume, stallText(v.Outage))}
 }
 
@@ -95,7 +97,8 @@ func (ck *clusterChecker) xfsFeatures() {
 			kernel := ck.facts[node].Kernel
 			switch missing, certain := filesystem.MissingXFSFeatures(features, kernel); {
 			case len(missing) > 0:
-				bad = append(bad, failure("upgrade its kernel, or move the images to a volume made by `volume add --format xfs`",
+				bad = append(bad, failure(
+					"upgrade its kernel, or move the images to a volume created by `volume add --format xfs`",
 					"%s runs Linux %s and cannot take %s over, whose XFS has %s", node, kernel, name, strings.Join(missing, ", ")))
 			case !certain && features != 0:
 				bad = append(bad, warning("upgrade Lunar, or try it with `lunarctl volume move`",

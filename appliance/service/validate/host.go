@@ -116,7 +116,7 @@ func (r *hostReader) facts(ctx context.Context, usesOwnLUNs bool) *hostFacts {
 		case facts := <-result:
 			return facts
 		case <-ctx.Done():
-			return &hostFacts{Unread: []string{"a file in /etc does not answer"}}
+			return &hostFacts{Unread: []string{"reading a file in /etc timed out"}}
 		}
 	}
 }

@@ -24,7 +24,7 @@ func (ck *clusterChecker) hypervisors() {
 		switch h := ck.facts[name].Host; {
 		case h == nil:
 		case len(h.Unread) > 0:
-			unread = append(unread, warning("on Proxmox VE, see whether pve-cluster.service runs",
+			unread = append(unread, warning("on Proxmox VE, check that pve-cluster.service is running",
 				"%s is not checked as a hypervisor: %s", name, strings.Join(h.Unread, "; ")))
 		default:
 			hosts[name] = h
@@ -42,11 +42,11 @@ func (ck *clusterChecker) hypervisors() {
 	}{
 		{"multipath", "guests' I/O prefers its own node, and waits while it has no path", multipathFindings},
 		{"memory", "lunard does not wait for its own machine's writes", memoryFindings},
-		{"disks", "neither LVM nor lunard looks at the guests' disks", guestDiskFindings},
+		{"disks", "neither LVM nor lunard scans the guests' disks", guestDiskFindings},
 		{"watchdog", "lunard does not share a watchdog with watchdog-mux", watchdogFindings},
 		{"corosync", "Lunar does not use the network that corosync prefers", ck.corosyncFindings},
-		{"ha", "Proxmox's HA restarts no voter for the loss of one network", ck.haFindings},
-		{"firewall", "no firewall of Proxmox closes a port of Lunar", ck.firewallFindings},
+		{"ha", "Proxmox's HA does not restart a voter when one network fails", ck.haFindings},
+		{"firewall", "no Proxmox firewall blocks a Lunar port", ck.firewallFindings},
 	} {
 		var bad []api.Check
 		for _, node := range slices.Sorted(maps.Keys(hosts)) {
@@ -72,7 +72,7 @@ func multipathFindings(node string, h *hostFacts) (bad []api.Check) {
 		return []api.Check{warning(installAdvice, "multipath on %s has no settings for Lunar's LUNs", node)}
 	}
 	if m.Blacklisted != "" {
-		bad = append(bad, failure("narrow that entry, or add one of its kind to blacklist_exceptions",
+		bad = append(bad, failure("narrow that entry, or add an entry of the same type to blacklist_exceptions",
 			"multipath on %s has Lunar's LUNs on its blacklist, by %s: guests get no second path",
 			node, m.Blacklisted))
 	}
@@ -97,7 +97,7 @@ func multipathFindings(node string, h *hostFacts) (bad []api.Check) {
 	}
 	limit := m.Settings["fast_io_fail_tmo"].Value
 	if seconds, err := strconv.Atoi(limit); err == nil && seconds > 0 && seconds < minFailSeconds {
-		report(api.Failure, "fast_io_fail_tmo", "a write may be executed after its repetition")
+		report(api.Failure, "fast_io_fail_tmo", "a delayed write may be executed after its retry")
 	} else if limit == "off" || limit == "0" {
 		report(api.Warning, "fast_io_fail_tmo", "guests wait for minutes when lunard stops")
 	}
@@ -109,7 +109,7 @@ func multipathFindings(node string, h *hostFacts) (bad []api.Check) {
 		{"path_grouping_policy", "group_by_prio"}, {"failback", "immediate"},
 	} {
 		if m.Settings[want[0]].Value != want[1] {
-			report(api.Warning, want[0], "guests' I/O does not keep to its own node")
+			report(api.Warning, want[0], "guests' I/O does not prefer the local node")
 			break
 		}
 	}
@@ -121,7 +121,7 @@ func memoryFindings(node string, h *hostFacts) []api.Check {
 		return nil
 	}
 	return []api.Check{warning(installAdvice+", and restart lunard",
-		"lunard on %s is no I/O flusher: short of memory, it may wait for writes to its own LUNs", node)}
+		"lunard on %s is not an I/O flusher: under memory pressure, it may wait for writes to its own LUNs", node)}
 }
 
 func guestDiskFindings(node string, h *hostFacts) (bad []api.Check) {
@@ -133,7 +133,7 @@ func guestDiskFindings(node string, h *hostFacts) (bad []api.Check) {
 	}
 	if h.AllowsGuests {
 		bad = append(bad, warning("name only the SAN's LUNs in [storage] devices there, and restart lunard",
-			"lunard on %s may take any disk for a volume, also a guest's", node))
+			"lunard on %s may use any disk as a volume, even a guest's disk", node))
 	}
 	return bad
 }
@@ -143,7 +143,7 @@ func watchdogFindings(node string, h *hostFacts) []api.Check {
 		return nil
 	}
 	return []api.Check{failure("set [fence] watchdog to another device, such as /dev/watchdog1, or to none",
-		"%s of %s is also that of Proxmox's watchdog-mux: only the first to open it is protected",
+		"%s of %s is also used by Proxmox's watchdog-mux: only the first to open it is protected",
 		h.SharedWatchdog, node)}
 }
 
@@ -174,7 +174,7 @@ func (ck *clusterChecker) haFindings(node string, h *hostFacts) []api.Check {
 		return nil
 	}
 	return []api.Check{warning("give corosync a second link",
-		"%s is a voter, and Proxmox's HA restarts it if corosync's only link fails: without a majority all I/O stops",
+		"%s is a voter, and Proxmox's HA restarts it if corosync's only link fails: without quorum, all I/O stops",
 		node)}
 }
 
@@ -215,7 +215,7 @@ func (ck *clusterChecker) firewallFindings(node string, h *hostFacts) (bad []api
 			try([]netip.Addr{address}, "tcp", ports...)
 		}
 		if len(closed) > 0 {
-			bad = append(bad, failure(advice, "Proxmox's firewall on %s closes %s to %s, whose cluster address is %s",
+			bad = append(bad, failure(advice, "Proxmox's firewall on %s blocks %s for %s, whose cluster address is %s",
 				node, strings.Join(closed, ", "), peer.Name, peer.Address))
 		}
 	}

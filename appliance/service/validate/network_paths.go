@@ -47,16 +47,18 @@ func (ck *clusterChecker) workingNetworks(a, b *records.Member) []network.Networ
 
 // networkRedundancy finds pairs of nodes that one failure would cut off from each other.
 func (ck *clusterChecker) networkRedundancy() {
-	const advice = "give both an interface on a second network, on another switch"
+	const advice = "give both nodes an interface on a second network, on another switch"
 	var bad []api.Check
 	ck.eachPair(func(a, b *records.Member) {
 		switch working := ck.workingNetworks(a, b); len(working) {
 		case 0:
-			bad = append(bad, failure("bring an interface up on both, in one subnet, on a network with role cluster or cluster-and-client",
-				"%s and %s have no network in common that works", a.Name, b.Name))
+			bad = append(bad, failure("bring an interface up on both nodes, in the same subnet, on a network with "+
+				"role cluster or cluster-and-client",
+				"%s and %s have no working network in common", a.Name, b.Name))
 		case 1:
 			bad = append(bad, warning(advice,
-				"%s is the only network between %s and %s: its loss cuts them off each other", working[0].Name, a.Name, b.Name))
+				"%s is the only network between %s and %s: if it fails, they lose contact",
+				working[0].Name, a.Name, b.Name))
 		default:
 			if device := cmp.Or(onlyDevice(working, a), onlyDevice(working, b)); device != "" {
 				bad = append(bad, warning(advice, "all networks between %s and %s run over %s", a.Name, b.Name, device))
@@ -106,7 +108,7 @@ func (ck *clusterChecker) mtu() {
 func (ck *clusterChecker) mtuFindings(a, b *records.Member, name string) []api.Check {
 	probes := ck.probesBetween(a, b, name)
 	if i := slices.IndexFunc(probes, probeResult.dropped); i >= 0 {
-		c := failure("set one MTU on both interfaces and on every switch port between them",
+		c := failure("set the same MTU on both interfaces and on every switch port between them",
 			"packets of the MTU, %d bytes, are dropped between %s and %s on %s", probes[i].Size, a.Name, b.Name, name)
 		if probes[i].Largest > 0 {
 			c.Found += fmt.Sprintf(" (%d bytes pass)", probes[i].Largest)
@@ -127,16 +129,18 @@ func (ck *clusterChecker) mtuFindings(a, b *records.Member, name string) []api.C
 func (ck *clusterChecker) ipv6() {
 	var bad []api.Check
 	for _, name := range slices.Sorted(maps.Keys(ck.facts)) {
-		const advice = "sysctl net.ipv6.conf.all.disable_ipv6=0, and take it out of /etc/sysctl.d; link-local addresses are enough"
+		const advice = "sysctl net.ipv6.conf.all.disable_ipv6=0, and remove the setting from /etc/sysctl.d; " +
+			"link-local addresses are enough"
 		switch {
 		case ck.facts[name].IPv6:
 		case ck.family == members.FamilyIPv6:
 			bad = append(bad, failure(advice, "IPv6 is off on %s, and the cluster's addresses are IPv6", name))
 		default:
-			bad = append(bad, warning(advice, "IPv6 is off on %s: a network whose IPv4 addresses are wrong is lost to it", name))
+			bad = append(bad, warning(advice,
+				"IPv6 is off on %s: the node cannot use a network whose IPv4 addresses are wrong", name))
 		}
 	}
-	good := "IPv6 is on everywhere"
+	good := "IPv6 is enabled on all nodes"
 	for _, w := range ck.view.Networks {
 		causes := network.WithoutIPv6(w.Members...)
 		if !w.Role.Enabled() || len(causes) == 0 {

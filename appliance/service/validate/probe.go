@@ -53,7 +53,7 @@ func probeResults(paths []netft.PathStats) (out []probeResult) {
 		case p.HeartbeatsOnly || p.Down != "":
 			continue
 		case p.State < detector.Suspect:
-			r.Err = "no heartbeats pass by " + p.Family.String()
+			r.Err = "no heartbeats pass over " + p.Family.String()
 		case p.MTU.State == pathmtu.Unknown:
 			r.Err = "no probe is answered"
 		default:

@@ -100,7 +100,7 @@ func (svc *Service) addVolume(ctx context.Context, r api.AddVolume) (v *volumes.
 		return nil, nil, err
 	}
 	if svc.volumes.ByID(record.ID) != nil {
-		return nil, nil, api.Errorf(api.Busy, "node %s has not given the volume up since it was ejected", svc.name).
+		return nil, nil, api.Errorf(api.Busy, "node %s has not released the volume since it was ejected", svc.name).
 			WithHint("close its files there, and try again")
 	}
 	if record, err = svc.db.AddVolume(ctx, record); err != nil {
@@ -135,7 +135,8 @@ func (svc *Service) prepare(ctx context.Context, peeked peekedDisk, r api.AddVol
 	if err := svc.checkNotCopy(dev); err != nil || r.Format != "" || r.Force {
 		return err
 	}
-	return svc.checkNotForeign(peeked, "if that cluster is surely gone, take it by `volume add --force`")
+	return svc.checkNotForeign(peeked,
+		"if you are sure that the other cluster no longer exists, use `volume add --force`")
 }
 
 // start brings a volume online on a disk that is new to it, with force also one that another cluster owns.
@@ -186,7 +187,8 @@ func (svc *Service) adoptLUN(ctx context.Context, v *volumes.Volume, dev *device
 	for name, p := range view.Nodes {
 		if p.Paths[v.ID] {
 			return api.Errorf(api.Exists, "%s is a copy of volume %s, whose LUN node %s still uses", dev.Path, v.Name(), name).
-				WithHint("to move the volume, take it off line on every node before it is copied; to add the copy, choose another --name")
+				WithHint("to move the volume, take it offline on every node before it is copied; to add the copy, " +
+					"choose another --name")
 		}
 	}
 	if err := svc.volumes.CheckNew(dev, api.AddVolume{}); err != nil {
@@ -198,7 +200,7 @@ func (svc *Service) adoptLUN(ctx context.Context, v *volumes.Volume, dev *device
 	}
 	if isRetired(&history, dev.WWID) {
 		return api.Errorf(api.Refused, "%s is a former disk of volume %s, with older data", dev.Path, v.Name()).
-			WithHint("to go back to it: lunarctl volume replace %s %s", v.Name(), dev.Path)
+			WithHint("to revert to that disk: lunarctl volume replace %s %s", v.Name(), dev.Path)
 	}
 	ctx = context.WithoutCancel(ctx) // each step has its limit, and none may be left half done
 	defer svc.exports.UpdateAccessStates()
@@ -251,8 +253,8 @@ func (svc *Service) checkNotCopy(dev *device.Device) error {
 		release()
 		if original == id {
 			return api.Errorf(api.Refused, "%s is a copy of volume %s: both file systems have the UUID %s", dev.Path, v.Name(), id).
-				WithHint("make it one of its own: xfs_admin -U generate %s; when that wants the log replayed, first: "+
-					"mount -o nouuid %s /mnt && umount /mnt", dev.Path, dev.Path)
+				WithHint("give the copy a new UUID: xfs_admin -U generate %s; if the log must be replayed, first "+
+					"run: mount -o nouuid %s /mnt && umount /mnt", dev.Path, dev.Path)
 		}
 	}
 	return nil
@@ -262,10 +264,10 @@ func (svc *Service) checkNotCopy(dev *device.Device) error {
 func adviseFormat(err error) error {
 	switch {
 	case errors.Is(err, device.ErrNotEmpty):
-		return api.Errorf(api.Refused, "%v", err).WithHint("an XFS or ext4 file system is used as it is, without --format; " +
-			"`--format xfs --force` makes a new one: what the device holds is lost")
+		return api.Errorf(api.Refused, "%v", err).WithHint("an XFS or ext4 file system is used as it is, without " +
+			"--format; `--format xfs --force` creates a new file system: all data on the device is lost")
 	case errors.Is(err, coordinator.ErrNoVolume):
-		return api.Errorf(api.Refused, "%v", err).WithHint("add `--format xfs` to make a file system")
+		return api.Errorf(api.Refused, "%v", err).WithHint("add `--format xfs` to create a file system")
 	}
 	return err
 }
@@ -279,14 +281,16 @@ func explainMount(dev *device.Device, err error) error {
 	switch {
 	case slices.ContainsFunc(coordinator.Sentinels(), func(known error) bool { return errors.Is(err, known) }):
 	case errors.Is(err, unix.EINVAL):
-		return api.Errorf(api.Unavailable, "%v: this kernel does not know the file system's features, or it is damaged", err).
-			WithHint("the kernel's words: dmesg | tail; a newer kernel mounts newer features, and `%s` tells of damage", check)
+		return api.Errorf(api.Unavailable,
+			"%v: this kernel does not support the file system's features, or the file system is damaged", err).
+			WithHint("see the kernel log: dmesg | tail; newer features need a newer kernel, and `%s` reports damage",
+				check)
 	case errors.Is(err, unix.EUCLEAN), errors.Is(err, unix.EBADMSG):
 		return api.Errorf(api.Unavailable, "%v: the file system is damaged", err).
-			WithHint("`%s` shows what is wrong and changes nothing; without the n it repairs", check)
+			WithHint("`%s` shows what is wrong and changes nothing; without the n option, it repairs the damage", check)
 	case errors.Is(err, unix.EIO):
-		return api.Errorf(api.Unavailable, "%v: the path to the LUN fails, or the file system is damaged", err).
-			WithHint("the kernel's words: dmesg | tail; `%s` tells of damage", check)
+		return api.Errorf(api.Unavailable, "%v: the path to the LUN is failing, or the file system is damaged", err).
+			WithHint("see the kernel log: dmesg | tail; `%s` reports damage", check)
 	}
 	return err
 }

@@ -71,9 +71,10 @@ func (av addedVolume) moveHere(ctx context.Context) error {
 func (av addedVolume) takeInSetup(ctx context.Context) (notes []string) {
 	switch waiting, err := av.svc.carrier.Sync(ctx, av.v); {
 	case err != nil:
-		return []string{fmt.Sprintf("the setup on its disk is not taken in yet: %v", err)}
+		return []string{fmt.Sprintf("the setup on its disk has not been imported yet: %v", err)}
 	case waiting:
-		return []string{"hooks, schedules or tokens came with it, and wait: lunarctl volume approve " + av.v.Name()}
+		return []string{"hooks, schedules or tokens were imported with it, and await approval: lunarctl volume " +
+			"approve " + av.v.Name()}
 	}
 	return nil
 }

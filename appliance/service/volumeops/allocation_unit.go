@@ -17,8 +17,8 @@ func (svc *Service) SetAllocationUnit(ctx context.Context, name string, r api.Se
 		return api.Volume{}, err
 	}
 	if !protocol.IsAllocationUnit(r.Bytes) {
-		return api.Volume{}, api.Errorf(api.Invalid, "%d bytes are no allocation unit", r.Bytes).
-			WithHint("give a power of two from %s to %s",
+		return api.Volume{}, api.Errorf(api.Invalid, "%d bytes is not a valid allocation unit", r.Bytes).
+			WithHint("use a power of two from %s to %s",
 				api.FormatSize(protocol.MinAllocationUnit), api.FormatSize(protocol.MaxAllocationUnit))
 	}
 	stored := r.Bytes

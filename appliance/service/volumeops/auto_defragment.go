@@ -20,8 +20,8 @@ func (svc *Service) SetAutoDefragment(ctx context.Context, name string, r api.Au
 		return api.Volume{}, err
 	}
 	if !r.On && r.Bandwidth != 0 {
-		return api.Volume{}, api.Errorf(api.Invalid, "defragmentation that is off has no bandwidth").
-			WithHint("set on, or leave bandwidth out")
+		return api.Volume{}, api.Errorf(api.Invalid, "a bandwidth limit cannot be set when defragmentation is off").
+			WithHint("turn it on, or omit the bandwidth")
 	}
 	if err := svc.peers.Require(ctx, api.FeatureAutoDefragment); err != nil {
 		return api.Volume{}, err

@@ -68,10 +68,10 @@ func (svc *Service) checkFencingChange(ctx context.Context, v *volumes.Volume, a
 		_, takesPart := view.Nodes[n.Node].Paths[v.ID]
 		switch method := fence.Method(n.FencingMethod); {
 		case takesPart && n.State == api.StateAbsent:
-			return api.Errorf(api.Unavailable, "node %s does not say how it fences volume %s: %s",
+			return api.Errorf(api.Unavailable, "node %s did not report how it fences volume %s: %s",
 				n.Node, v.Name(), n.Reason).WithHint("try again")
 		case allow && method == fence.Reservations:
-			return api.Errorf(api.Refused, "node %s fences volume %s by reservations, which shut other nodes out",
+			return api.Errorf(api.Refused, "node %s fences volume %s by reservations, which block other nodes",
 				n.Node, v.Name()).WithHint("give every node a path with reservations")
 		case !allow && method == fence.Lease && shared && !hasDevices:
 			return api.Errorf(api.Busy, "node %s fences volume %s by lease", n.Node, v.Name()).

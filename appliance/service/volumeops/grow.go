@@ -57,7 +57,7 @@ func explainPeerError(node string, err error) error {
 		return api.RequireFeature(node, nil, api.FeatureVolumeGrow)
 	}
 	return api.Errorf(api.Unavailable, "node %s does not answer: %v", node, err).
-		WithHint("see `lunarctl node list`, then give the command again")
+		WithHint("see `lunarctl node list`, then run the command again")
 }
 
 func (svc *Service) localCoordinator(v *volumes.Volume) (*coordinator.Coordinator, error) {
@@ -65,7 +65,7 @@ func (svc *Service) localCoordinator(v *volumes.Volume) (*coordinator.Coordinato
 		return c, nil
 	}
 	return nil, api.Errorf(api.Unavailable, "the volume has no coordinator at this moment").
-		WithHint("see `lunarctl volume show VOLUME`, then give the command again")
+		WithHint("see `lunarctl volume show VOLUME`, then run the command again")
 }
 
 // growLocal grows a volume that this node coordinates. Its hold excludes new repairs and other grows.
@@ -138,7 +138,7 @@ func (svc *Service) commonSize(ctx context.Context, v *volumes.Volume) (int64, e
 	}
 	if len(behind) > 0 {
 		return 0, api.Errorf(api.Refused, "the LUN of %s has %s, but %s", v.Name(), api.FormatSize(largest), strings.Join(behind, ", ")).
-			WithHint("there, %s; nothing was changed", volumes.RescanAdvice)
+			WithHint("on those nodes, %s; nothing was changed", volumes.RescanAdvice)
 	}
 	return largest, nil
 }

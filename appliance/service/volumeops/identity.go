@@ -104,7 +104,7 @@ func (svc *Service) chooseID(
 	if d.histories, err = svc.db.VolumeHistories(ctx); err != nil {
 		return nil, err
 	}
-	const own = "it is a volume of its own, without the schedules, tokens and backups of "
+	const own = "it is a separate volume, without the schedules, tokens and backups of "
 	found := d.identify()
 	if r.ID = found.id; r.ID != "" && !formatted {
 		r.Epoch = svc.firstEpoch(dev, found.past)
@@ -117,7 +117,7 @@ func (svc *Service) chooseID(
 		return notes, nil
 	}
 	last := &found.past.Last
-	note := fmt.Sprintf("it was volume %s, and goes on with its schedules, tokens, settings and backups", last.Name)
+	note := fmt.Sprintf("it was volume %s, and keeps its schedules, tokens, settings and backups", last.Name)
 	if device.SameLUN(last.WWID, r.WWID) {
 		return append(notes, note), nil
 	}

@@ -34,12 +34,13 @@ func (svc *Service) OnlineVolume(ctx context.Context, name string) (api.Volume, 
 		err = svc.failover.AwaitCoordinator(ctx, v)
 	}
 	if err != nil {
-		return api.Volume{}, operation.APIError(fmt.Errorf("volume %s is not on line yet, and is tried again: %w", name, err))
+		return api.Volume{}, operation.APIError(fmt.Errorf("volume %s is not online yet; the node keeps retrying: %w",
+			name, err))
 	}
 	svc.exports.RetryLUNs(ctx)
 	svc.exports.UpdateAccessStates()
 	svc.events.Record(ctx, records.Event{Kind: "volume.online", Volume: name,
-		Text: fmt.Sprintf("volume %s is on line on node %s again", name, svc.name)})
+		Text: fmt.Sprintf("volume %s is online on node %s again", name, svc.name)})
 	return svc.describe(ctx, v), nil
 }
 
@@ -84,7 +85,7 @@ func (svc *Service) OfflineVolume(ctx context.Context, name string, force bool) 
 	v.SetAttachment(nil, reason) // replaces the reason if it was offline already
 	svc.exports.UpdateAccessStates()
 	svc.events.Record(ctx, records.Event{Kind: "volume.offline", Volume: name,
-		Text: fmt.Sprintf("volume %s was taken off line on node %s", name, svc.name)})
+		Text: fmt.Sprintf("volume %s was taken offline on node %s", name, svc.name)})
 	if unfinished != nil {
 		svc.events.Record(ctx, records.Event{Kind: "snapshot.unfinished", Volume: name, Text: fmt.Sprintf(
 			"volume %s has unfinished snapshots, which are left to its next coordinator; do not change it by hand: %v",

@@ -60,7 +60,7 @@ func (d peekedDisk) labelToAdd(uuid string, force bool) (id string, notes []stri
 		_, cause := d.marks()
 		return "", []string{fmt.Sprintf("its volume ID was not read (%v): %s", cause, loss)}, nil
 	}
-	return "", nil, refusal.WithHint("%s; --force adds it all the same, also from another cluster: %s",
+	return "", nil, refusal.WithHint("%s; --force adds it anyway, even from another cluster: %s",
 		refusal.Hint, loss)
 }
 
@@ -73,7 +73,7 @@ func (d peekedDisk) explainUnread(err error) error {
 	if known, ok := errors.AsType[*api.Error](explainMount(d.Device, err)); ok {
 		return known.WithHint("%s; otherwise %s", replay, known.Hint)
 	}
-	unread := api.Errorf(api.Unavailable, "%s cannot tell which volume it is: %v", d.Path, err)
+	unread := api.Errorf(api.Unavailable, "the volume on %s cannot be identified: %v", d.Path, err)
 	if errors.Is(err, exec.ErrNotFound) {
 		return unread.WithHint("install e2fsprogs; or, %s", replay)
 	}

@@ -74,7 +74,7 @@ func (svc *Service) awaitRedirected(ctx context.Context, v *volumes.Volume, on b
 			return ctx.Err()
 		}
 		if time.Now().After(end) || clock.Sleep(ctx, lease.NodePoll) != nil {
-			return api.Errorf(api.Busy, "the change is recorded, but node %s has not followed it yet", rows[i].Node).
+			return api.Errorf(api.Busy, "the change is recorded, but node %s has not applied it yet", rows[i].Node).
 				WithHint("`lunarctl volume show %s` shows each node", v.Name())
 		}
 	}

@@ -82,7 +82,7 @@ func (svc *Service) replaceDisk(
 	return out, err
 }
 
-const takeOverHint = "if that cluster is surely gone, repeat the command with --take-over"
+const takeOverHint = "if you are sure that the other cluster no longer exists, repeat the command with --take-over"
 
 // isDiskOf reports whether dev is the LUN and the file system that a volume has.
 func isDiskOf(v *records.Volume, dev *device.Device) bool {
@@ -119,8 +119,9 @@ func (svc *Service) checkReplacement(
 	case len(found) == 0 || r.Erase:
 		blank = true
 	case isDiskOf(old, dev) && !r.TakeOver:
-		return false, api.Errorf(api.Exists, "%s is the disk of volume %s already", dev.Path, old.Name).
-			WithHint("`lunarctl volume repair %s` mends its file system; --erase makes an empty one", old.Name)
+		return false, api.Errorf(api.Exists, "%s is already the disk of volume %s", dev.Path, old.Name).
+			WithHint("`lunarctl volume repair %s` repairs its file system; --erase creates an empty file system",
+				old.Name)
 	default:
 		if err := checkCopyOf(old, peeked, fmt.Sprint(found[0])); err != nil {
 			return false, err
@@ -150,7 +151,7 @@ func checkCopyOf(v *records.Volume, dev peekedDisk, holds string) error {
 		}
 	}
 	return api.Errorf(api.Refused, "%s is neither blank nor a copy of volume %s: it holds %s", dev.Path, v.Name, holds).
-		WithHint("--erase makes a new file system: what the device holds is lost")
+		WithHint("--erase creates a new file system: all data on the device is lost")
 }
 
 // checkUsable refuses a device that not every node could use.
@@ -163,7 +164,7 @@ func (svc *Service) checkUsable(ctx context.Context, dev *device.Device) error {
 
 // checkDiskLost refuses unless every node either says that it cannot reach the volume's disk, or has left in order.
 func (svc *Service) checkDiskLost(ctx context.Context, v *volumes.Volume) error {
-	const force = "--force replaces it anyway: hosts lose what is on the old disk"
+	const force = "--force replaces it anyway: hosts lose the data on the old disk"
 	record, e := v.Record(), svc.membership.Current().Elections
 	view, err := e.View(ctx)
 	if err != nil {
@@ -177,8 +178,8 @@ func (svc *Service) checkDiskLost(ctx context.Context, v *volumes.Volume) error 
 	}
 	// A node that has not attached the volume says nothing about its path.
 	if (len(record.Offline) > 0 || svc.failover.Participant(v) == nil) && svc.attacher.Finds(ctx, record) {
-		return api.Errorf(api.Refused, "the disk of volume %s is still there, and the volume is only offline",
-			record.Name).WithHint("`lunarctl volume show %s` says why; %s", record.Name, force)
+		return api.Errorf(api.Refused, "the disk of volume %s is still present, and the volume is only offline",
+			record.Name).WithHint("`lunarctl volume show %s` shows the cause; %s", record.Name, force)
 	}
 	for _, other := range svc.membership.Current().Others() {
 		if _, present := view.Nodes[other.Name]; present {
@@ -190,7 +191,7 @@ func (svc *Service) checkDiskLost(ctx context.Context, v *volumes.Volume) error 
 		}
 		if last != 0 && !e.LeftInOrder(ctx, other.Name, last) {
 			return api.Errorf(api.Refused, "node %s is absent, and may still write to the disk of volume %s",
-				other.Name, record.Name).WithHint("start it; or make sure that it is switched off, and give --force")
+				other.Name, record.Name).WithHint("start it; or make sure that it is switched off, and use --force")
 		}
 	}
 	return nil

@@ -98,7 +98,7 @@ func (svc *Service) convert(ctx context.Context, v *volumes.Volume, order conver
 	switch {
 	case err != nil && ctx.Err() == nil && limited.Err() != nil:
 		return converted, api.Errorf(api.Unavailable, "the conversion made no progress for %v", convertLimit).
-			WithHint("give the command again")
+			WithHint("run the command again")
 	case err != nil:
 		return converted, err
 	case converted > 0:
@@ -128,7 +128,7 @@ func (svc *Service) convertOn(
 		switch err := lines.Decode(&step); {
 		case err != nil:
 			return api.Errorf(api.Unavailable, "node %s has stopped answering during the conversion: %v", peer.Name, err).
-				WithHint("give the command again")
+				WithHint("run the command again")
 		case step.Error != nil:
 			return step.Error
 		case step.Ended:
@@ -142,7 +142,7 @@ func (svc *Service) convertOn(
 func (svc *Service) serveConvert(w http.ResponseWriter, r *http.Request) {
 	var order conversionOrder
 	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, api.MaxBody)).Decode(&order); err != nil {
-		svc.peers.Reply(w, nil, api.Errorf(api.Invalid, "node %s cannot read the call: %v", svc.name, err))
+		svc.peers.Reply(w, nil, api.Errorf(api.Invalid, "node %s cannot read the request: %v", svc.name, err))
 		return
 	}
 	lines, control := json.NewEncoder(w), http.NewResponseController(w)
@@ -159,7 +159,7 @@ func (svc *Service) serveConvert(w http.ResponseWriter, r *http.Request) {
 func (svc *Service) convertLocal(ctx context.Context, order conversionOrder, report func(conversionStep)) error {
 	v := svc.volumes.ByID(order.VolumeID)
 	noCoordinator := api.Errorf(api.Unavailable, "volume %s has no coordinator now", svc.volumes.NameOf(order.VolumeID)).
-		WithHint("give the command again when the volume is online")
+		WithHint("run the command again when the volume is online")
 	c, term := svc.failover.CoordinatorUntil(v)
 	if c == nil {
 		return noCoordinator

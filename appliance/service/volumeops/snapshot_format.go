@@ -27,7 +27,8 @@ func (svc *Service) setSnapshotFormat(ctx context.Context, v *volumes.Volume, fo
 		return err
 	}
 	if record := v.Record(); record.NewSnapshotFormat() == "" {
-		return api.Errorf(api.Invalid, "volume %s has %s, which has no snapshots", record.Name, record.FileSystem).
+		return api.Errorf(api.Invalid, "volume %s uses %s, which does not support snapshots",
+			record.Name, record.FileSystem).
 			WithHint("snapshots need a volume with XFS")
 	}
 	if format == api.FormatCopyBeforeWrite {

@@ -36,7 +36,7 @@ func (f chapKeyFile) keys() ([]string, error) {
 func parseKeys(text string) ([]string, error) {
 	keys := strings.Fields(strings.TrimPrefix(text, "\ufeff"))
 	if len(keys) == 0 || slices.ContainsFunc(keys, func(key string) bool { return len(key) < minKeyLength }) {
-		return nil, fmt.Errorf("CHAP keys: give each line a random word of at least %d characters", minKeyLength)
+		return nil, fmt.Errorf("CHAP keys: each line must be a random word of at least %d characters", minKeyLength)
 	}
 	return keys, nil
 }
@@ -75,5 +75,5 @@ func (f chapKeyFile) forLogin(l *host.LUN) (host.MutualCHAP, error) {
 		}
 	}
 	return host.MutualCHAP{}, cmp.Or(err, errors.New("this node lacks the CHAP key with which the volume was "+
-		"attached: put it into the chart's chapSecret, or end the volume's pods until it is detached"))
+		"attached: put it into the chart's chapSecret, or stop the volume's pods until it is detached"))
 }

@@ -45,7 +45,8 @@ var folderForm = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_.-]{0,62}$`)
 // NewController checks the options. It does not connect yet.
 func NewController(o ControllerOptions) (*Controller, error) {
 	if !folderForm.MatchString(o.Folder) {
-		return nil, fmt.Errorf("folder %q: begin with a letter or digit, and use up to 63 of those, '-', '_' and '.'", o.Folder)
+		return nil, fmt.Errorf(
+			"folder %q: begin with a letter or digit, and use up to 63 letters, digits, '-', '_' and '.'", o.Folder)
 	}
 	if err := checkPortals(o.Portals); err != nil {
 		return nil, err

@@ -28,7 +28,7 @@ func page[T any](all []T, id func(*T) string, r pageRequest) (part []T, next str
 	limit := int(r.GetMaxEntries())
 	switch {
 	case !ok && after != "":
-		return nil, "", status.Errorf(codes.Aborted, "%.64q is no page token", after)
+		return nil, "", status.Errorf(codes.Aborted, "%.64q is not a valid page token", after)
 	case limit < 0:
 		return nil, "", invalid("the number of entries is negative")
 	}

@@ -44,7 +44,8 @@ func (c *Controller) CreateSnapshot(ctx context.Context, r *csi.CreateSnapshotRe
 			_, refusal := client.CreateSnapshot(ctx,
 				api.CreateSnapshot{Images: []string{source}, Name: name, Wait: wait})
 			if s, err = findSnapshot(ctx, client, source, name); s == nil {
-				return cmp.Or(err, refusal, status.Errorf(codes.Aborted, "snapshot %s was deleted at once", id))
+				return cmp.Or(err, refusal, status.Errorf(codes.Aborted,
+					"snapshot %s was deleted immediately after its creation", id))
 			}
 		}
 		switch {

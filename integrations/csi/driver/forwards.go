@@ -49,14 +49,15 @@ func checkNameVacant(ctx context.Context, client *api.Client, id, name string) e
 	left, _, _ := strings.Cut(id, "@")
 	switch _, err := client.Image(ctx, left); {
 	case err == nil:
-		return status.Errorf(codes.FailedPrecondition, "%[1]s has moved to Lunar volume %[2]s, and another image has "+
-			"that name now: rename that image, or if the handle is to mean it: lunarctl image move %[1]s --forget",
+		return status.Errorf(codes.FailedPrecondition, "%[1]s has moved to Lunar volume %[2]s, and another image "+
+			"has that name now: rename that image, or if the handle should refer to it: lunarctl image move "+
+			"%[1]s --forget",
 			left, poolOf(name))
 	case isNotFound(err), api.CodeOf(err) == api.Forbidden:
 		return nil
 	default:
-		return status.Errorf(codes.Unavailable, "%s has moved, but another image may have that name now: %v; "+
-			"if Lunar volume %s is gone for good, eject it", left, err, poolOf(id))
+		return status.Errorf(codes.Unavailable, "%s has moved, but another image may have that name now: %v; if "+
+			"Lunar volume %s is permanently lost, eject it", left, err, poolOf(id))
 	}
 }
 
@@ -75,11 +76,12 @@ func checkNotMoved(ctx context.Context, client *api.Client, id string, pools []a
 		}
 		switch _, err := client.Image(ctx, other); {
 		case err == nil:
-			return status.Errorf(codes.FailedPrecondition, "%s may have moved to %s, and node %s lacks the feature "+
-				"%s: upgrade it, or rename that image if it is another", id, other, node, api.FeatureImageMove)
+			return status.Errorf(codes.FailedPrecondition, "%s may have moved to %s, and node %s lacks the "+
+				"feature %s: upgrade the node, or rename that image if it is "+
+				"unrelated", id, other, node, api.FeatureImageMove)
 		case !isNotFound(err) && api.CodeOf(err) != api.Forbidden:
-			return status.Errorf(codes.Unavailable, "%s may have moved to Lunar volume %s, which does not tell: %v; "+
-				"bring that online, or upgrade node %s", id, pool.Name, err, node)
+			return status.Errorf(codes.Unavailable, "%s may have moved to Lunar volume %s, which cannot be "+
+				"queried: %v; bring that volume online, or upgrade node %s", id, pool.Name, err, node)
 		}
 	}
 	return nil

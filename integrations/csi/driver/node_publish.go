@@ -27,7 +27,8 @@ func (n *Node) NodePublishVolume(_ context.Context, r *csi.NodePublishVolumeRequ
 			if d.IsAt(target) && record.Targets[target] == readOnly {
 				return nil
 			}
-			return status.Errorf(codes.AlreadyExists, "%s is mounted already, with another volume or access", target)
+			return status.Errorf(codes.AlreadyExists, "%s is already mounted with another volume or access mode",
+				target)
 		}
 		if err := record.checkSharing(capability, readOnly); err != nil {
 			return err
@@ -64,7 +65,8 @@ func (r *stageRecord) checkSharing(c *csi.VolumeCapability, readOnly bool) error
 	for other, otherReadOnly := range r.Targets {
 		switch {
 		case c.GetAccessMode().GetMode() == csi.VolumeCapability_AccessMode_SINGLE_NODE_SINGLE_WRITER:
-			return status.Errorf(codes.FailedPrecondition, "the volume is for one pod, and is published at %s", other)
+			return status.Errorf(codes.FailedPrecondition, "the volume is limited to one pod, and is published at %s",
+				other)
 		case r.Block && otherReadOnly != readOnly:
 			return status.Errorf(codes.FailedPrecondition, "a block volume cannot be both writable and read-only on one node: see %s", other)
 		}

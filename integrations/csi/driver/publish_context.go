@@ -51,7 +51,7 @@ func parsePublishContext(c map[string]string) (host.LUN, error) {
 func checkPortals(portals []string) error {
 	for _, portal := range portals {
 		if !portalForm.MatchString(portal) {
-			return invalid("%.64q is no portal: write it as HOST:PORT", portal)
+			return invalid("%.64q is not a valid portal: write it as HOST:PORT", portal)
 		}
 	}
 	return nil

@@ -30,7 +30,8 @@ func parseRelocations(pairs []string) (all []relocation, _ error) {
 		r := relocation{strings.TrimRight(from, "/"), strings.TrimRight(to, "/")}
 		repeats := func(o relocation) bool { return o.from == r.from }
 		if checkVolumeID(r.from+"/x") != nil || checkVolumeID(r.to+"/x") != nil || slices.ContainsFunc(all, repeats) {
-			return nil, fmt.Errorf("relocated %q: write OLD=NEW once for each place, such as Volume1=Volume1/south", pair)
+			return nil, fmt.Errorf(
+				"relocated %q: write OLD=NEW once for each volume or folder, such as Volume1=Volume1/south", pair)
 		}
 		all = append(all, r)
 	}
@@ -185,7 +186,8 @@ func (c *Controller) newID(
 }
 
 func errNotRelocated(id, name string) error {
-	return status.Errorf(codes.FailedPrecondition, "%s may be %s after a failover: set the driver's relocated", id, name)
+	return status.Errorf(codes.FailedPrecondition, "%s may be %s after a failover: set the driver's relocated option",
+		id, name)
 }
 
 // checkNotInferred refuses to delete an object that only a guess connects with its ID.

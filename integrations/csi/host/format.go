@@ -92,7 +92,8 @@ func (f *diskFormatter) makeBlank(ctx context.Context, unfinished bool) error {
 		}
 		if !isZero(chunk) {
 			if !unfinished {
-				return fmt.Errorf("%w: the volume holds data, but neither ext4 nor XFS, and is not formatted", ErrRefused)
+				return fmt.Errorf("%w: the volume holds data, but neither ext4 nor XFS, and will not be formatted",
+					ErrRefused)
 			}
 			clear(chunk)
 			if _, err := f.disk.WriteAt(chunk, offset); err != nil {

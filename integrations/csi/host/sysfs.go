@@ -142,7 +142,8 @@ func (l *LUN) Device() (Device, error) {
 	}
 	for _, member := range members {
 		if !slices.Contains(disks, member) {
-			return "", fmt.Errorf("%w: map %s includes %s, which is no disk of target %s", ErrRefused, l.wwid(), member, l.Target)
+			return "", fmt.Errorf("%w: map %s includes %s, which is not a disk of target %s",
+				ErrRefused, l.wwid(), member, l.Target)
 		}
 	}
 	return m, nil

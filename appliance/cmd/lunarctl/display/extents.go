@@ -22,7 +22,7 @@ func ExtentsCell(i *api.Image) string {
 	case i.Extents == 0:
 		return ""
 	case i.Crowded:
-		return fmt.Sprintf("%d, which slows it: lunarctl volume repair %s --no-check --defragment %s",
+		return fmt.Sprintf("%d, which slows its I/O: lunarctl volume repair %s --no-check --defragment %s",
 			i.Extents, i.Volume, terminal.ShellWord(i.Name()))
 	}
 	return strconv.Itoa(i.Extents)
@@ -32,10 +32,10 @@ func ExtentsCell(i *api.Image) string {
 func Defragmented(d api.Defragmented) string {
 	text := fmt.Sprintf("%s: %d extents, was %d; %s moved", d.Image, d.After, d.Before, SizeCell(d.Moved))
 	if d.Taken > 0 {
-		text += fmt.Sprintf(", which took %s of the volume", api.RoundSize(d.Taken))
+		text += fmt.Sprintf(", which used %s of the volume's space", api.RoundSize(d.Taken))
 	}
 	if d.Crowded {
-		text += fmt.Sprintf("; --unshare joins more, and takes %s", api.RoundSize(d.WouldTake))
+		text += fmt.Sprintf("; --unshare merges more extents, and uses %s", api.RoundSize(d.WouldTake))
 	}
 	return text
 }

@@ -20,13 +20,15 @@ func (screen Screen) Heartbeats(h *api.Heartbeats) error {
 	}
 	if h.Method == "" {
 		return api.Errorf(api.Unavailable, "node %s sends no heartbeats", h.Node).
-			WithHint("it is in no cluster, or could not begin: see `lunarctl cluster status` and its journal")
+			WithHint("the node is not in a cluster, or heartbeats failed to start: see `lunarctl cluster status` " +
+				"and its journal")
 	}
 	method := h.Method
 	if h.Fallback != "" {
 		method += ": " + h.Fallback
 	}
-	_, err := Fprintf(screen.Out, "%s  %s  each %v, lost after %v  stamped by the %s\n", TimeCell(h.Time), h.Node, h.Interval,
+	_, err := Fprintf(screen.Out, "%s  %s  every %v, lost after %v  stamped by the %s\n",
+		TimeCell(h.Time), h.Node, h.Interval,
 		h.Threshold, method)
 	if err != nil {
 		return err

@@ -17,12 +17,13 @@ func SnapshotSummary(s *api.SnapshotSpace) string {
 	case s.Snapshots == 0:
 		return ""
 	case !s.LastMeasured.IsZero():
-		return fmt.Sprintf("%d, holding %s that no image has (measured %s)", s.Snapshots, api.RoundSize(s.LastHeld),
+		return fmt.Sprintf("%d, holding %s not shared with any image (measured %s)",
+			s.Snapshots, api.RoundSize(s.LastHeld),
 			TimeCell(s.LastMeasured))
 	case s.Measured.IsZero():
 		return fmt.Sprintf("%d, not measured (lunarctl snapshot measure %s)", s.Snapshots, s.Volume)
 	}
-	return fmt.Sprintf("%d, holding %s that no image has", s.Snapshots, api.RoundSize(s.Held))
+	return fmt.Sprintf("%d, holding %s not shared with any image", s.Snapshots, api.RoundSize(s.Held))
 }
 
 // SnapshotLine is SnapshotSummary with the volume and the owners.

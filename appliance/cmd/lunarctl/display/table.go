@@ -47,7 +47,8 @@ func (screen Screen) Table(header string, rows [][]string) error {
 	}
 	t.print(screen.Out)
 	if len(dropped) > 0 {
-		_, _ = Fprintf(screen.Err, "(no room for %s; a wider terminal or --json shows them)\n", strings.Join(dropped, ", "))
+		_, _ = Fprintf(screen.Err, "(too narrow for %s; a wider terminal or --json shows them)\n",
+			strings.Join(dropped, ", "))
 	}
 	return nil
 }

@@ -16,7 +16,8 @@ func (screen Screen) Top(t *api.Top, once bool) error {
 	if !once && terminal.Is(screen.Out) {
 		_, _ = fmt.Fprint(screen.Out, clearScreen)
 	}
-	_, _ = Fprintf(screen.Out, "%s  over %v, asked node %s\n\n", TimeCell(t.Time), t.Window.Round(time.Millisecond), t.Node)
+	_, _ = Fprintf(screen.Out, "%s  over %v, via node %s\n\n",
+		TimeCell(t.Time), t.Window.Round(time.Millisecond), t.Node)
 	const rates = " R-IOPS W-IOPS READ-BW WRITE-BW R-P50 R-P99 W-P50 W-P99"
 	err := printRows(screen, t.Nodes, "NODE SESSIONS"+rates+" DIRECT", func(n *api.TopNode) []string {
 		return append(append([]string{n.Node, strconv.Itoa(n.Sessions)}, rateCells(&n.Rates)...), directShare(&n.Split))

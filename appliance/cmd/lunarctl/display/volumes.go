@@ -80,10 +80,10 @@ func Ejected(name string, v *api.Volume, waiting []string) Text {
 	// Only a device that the node had open, without an alarm, is known to hold the volume.
 	if v.Device != "" && v.State != api.StateAbsent && len(v.Alarms) == 0 {
 		// mount needs the type if the device has stale signatures
-		text += Sprintf("; its device can be mounted on any Linux: mount -t %s %s /mnt", v.FileSystem, v.Device)
+		text += Sprintf("; its device can be mounted on any Linux system: mount -t %s %s /mnt", v.FileSystem, v.Device)
 	}
 	if len(waiting) > 0 {
-		text += Sprintf("\nthese wait until it is added again: %s", strings.Join(waiting, ", "))
+		text += Sprintf("\ninactive until the volume is added again: %s", strings.Join(waiting, ", "))
 	}
 	return text
 }
@@ -128,10 +128,10 @@ func (screen Screen) explainReasons(v *api.VolumeDetail) {
 func Replaced(v *api.ReplacedVolume) Text {
 	text := Sprintf("%s is on %s now", v.Name, v.Device)
 	if v.Blank {
-		text += ", and empty: `lunarctl backup restore` brings its images back, and their LUNs with them"
+		text += ", and empty: `lunarctl backup restore` restores its images and their LUNs"
 	}
 	for _, name := range v.Paused {
-		text += Sprintf("\nschedule %s is paused, so that no good backup expires; once the images are right: "+
+		text += Sprintf("\nschedule %s is paused, so that no good backup expires; once the images are correct: "+
 			"lunarctl schedule resume %s", name, name)
 	}
 	return text

@@ -19,7 +19,7 @@ var (
 	wrongValue   = regexp.MustCompile(`^invalid argument (".*") for "(.*)" flag: (?:strconv\.Parse)?(Int|Uint|Bool)`)
 	quotedValue  = regexp.MustCompile(`^invalid argument ".*" for "(.*)" flag: (".*)$`)
 	valueKinds   = map[string]string{
-		"Int": "a whole number in its range", "Uint": "a whole number in its range", "Bool": "true or false",
+		"Int": "an integer in the allowed range", "Uint": "an integer in the allowed range", "Bool": "true or false",
 	}
 )
 
@@ -36,7 +36,7 @@ func Reword(cmd *cobra.Command, err error) string {
 		return m[1] + ": " + m[2]
 	}
 	if m := missingFlags.FindStringSubmatch(text); m != nil {
-		return "--" + strings.Join(strings.Split(strings.ReplaceAll(m[1], `"`, ""), ", "), " and --") + " has to be given"
+		return "--" + strings.Join(strings.Split(strings.ReplaceAll(m[1], `"`, ""), ", "), " and --") + " is required"
 	}
 	return text
 }

@@ -36,7 +36,7 @@ func NeedVerb(cmd *cobra.Command, args []string) error {
 // RejectPipe rejects "-" where a path is needed, so that no file of that name is created.
 func RejectPipe(name, what string) error {
 	if name == "-" {
-		return Usagef("- stands for a pipe; %s has to be a file's name", what)
+		return Usagef("- stands for a pipe; %s must be a file name", what)
 	}
 	return nil
 }

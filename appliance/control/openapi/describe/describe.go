@@ -86,13 +86,15 @@ func (s *schemaSet) components() jsonObject {
 			"type": "http", "scheme": "bearer", "description": "From `lunarctl token create`. The unix socket needs none.",
 		}},
 		"parameters": jsonObject{
-			"IdempotencyKey": parameter("header", api.IdempotencyHeader, "a repeat with this key gets the first answer, at any node",
+			"IdempotencyKey": parameter("header", api.IdempotencyHeader,
+				"a retry with this key returns the first response, on any node",
 				jsonObject{"type": "string", "minLength": 1, "maxLength": api.MaxIdempotencyKey}),
-			"Prefer": parameter("header", api.PreferHeader, "`respond-async`: answer at once, with a job", text),
+			"Prefer": parameter("header", api.PreferHeader, "`respond-async`: respond immediately, with a job", text),
 			"PageLimit": parameter("query", "limit", "items on a page; default: the whole list",
 				jsonObject{"type": "integer", "minimum": 1, "maximum": api.MaxPage}),
 			"PageAfter": parameter("query", "after", "from the Link header of the previous page", text),
-			"PageList":  parameter("query", "list", "from the same header; it spares the node making the list again", text),
+			"PageList": parameter("query", "list", "from the same header; it saves the node from rebuilding the list",
+				text),
 		},
 		"headers": jsonObject{
 			"Link":     header(`The next page, as rel="next". The last page has none.`),
@@ -105,7 +107,7 @@ func (s *schemaSet) components() jsonObject {
 				"content":     content(mediaJSON, s.of(reflect.TypeFor[api.Error](), inResponse)),
 			},
 			"Accepted": jsonObject{
-				"description": "The work goes on as a job.",
+				"description": "The operation continues as a job.",
 				"headers":     jsonObject{"Location": header("The path of the job.")},
 				"content":     content(mediaJSON, s.of(reflect.TypeFor[api.JobDetail](), inResponse)),
 			},

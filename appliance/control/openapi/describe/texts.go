@@ -1,14 +1,14 @@
 package describe
 
-const introduction = "Every node serves this API on its unix socket and, with `[api] address`, by HTTPS. " +
-	"Later releases add calls, fields and values, and remove none.\n\n" +
-	"Errors: each status from 400 on has a JSON body with a `code`, a `message` and often a `hint`.\n\n" +
-	"Jobs: with `Prefer: respond-async` a change answers 202 at once. " +
-	"At any node, GET `/v1/jobs/{id}` shows its progress and outcome, and DELETE cancels it.\n\n" +
-	"Repeats: a change with an `Idempotency-Key` is made at most once. A repeat at any node gets the first answer, " +
-	"or the code `unknown` if the node that did the work was lost.\n\n" +
-	"Pages: a list is whole unless `limit` is given. Then the `Link` header names the next page.\n\n" +
-	"Streams: one JSON value on each line. A stream that fails after its start ends with the trailer `Lunar-Error`."
+const introduction = "Every node serves this API on its unix socket and, with `[api] address`, over " +
+	"HTTPS. Later releases add calls, fields and values, and remove none.\n\nErrors: each status of " +
+	"400 or above has a JSON body with a `code`, a `message` and often a `hint`.\n\nJobs: with `Prefer: " +
+	"respond-async` a change returns 202 immediately. On any node, GET `/v1/jobs/{id}` shows its " +
+	"progress and outcome, and DELETE cancels it.\n\nRetries: a change with an `Idempotency-Key` is made " +
+	"at most once. A retry on any node returns the first response, or the code `unknown` if the node that " +
+	"did the work was lost.\n\nPages: a list is complete unless `limit` is given. Then the `Link` header " +
+	"names the next page.\n\nStreams: one JSON value on each line. A stream that fails after its start ends " +
+	"with the trailer `Lunar-Error`."
 
 // operationTexts has the IDs and texts that the Go code does not supply. An empty field keeps the
 // default. The first sentence is the summary.
@@ -22,24 +22,25 @@ var operationTexts = map[string]struct{ id, text string }{
 	"GET /v1/top":          {"", "Measures the I/O of the whole cluster. The call takes as long as `window`."},
 	"GET /v1/trace/io":     {"traceIO", "Streams reports of where the node's I/O spends its time."},
 
-	"GET /v1/volumes/{volume}/snapshot-space": {"getSnapshotSpace", "Returns what the snapshots hold, and whose they are."},
-	"POST /v1/volumes/{volume}/snapshot-space": {"measureSnapshots", "Measures what the snapshots hold. " +
+	"GET /v1/volumes/{volume}/snapshot-space": {"getSnapshotSpace",
+		"Returns the space that the snapshots use, and their owners."},
+	"POST /v1/volumes/{volume}/snapshot-space": {"measureSnapshots", "Measures the space that the snapshots use. " +
 		"It reads the extents of all files, and lists show the result afterwards."},
 	"GET /v1/history":        {"getHistory", "Returns the load of the last 24 hours."},
 	"GET /v1/backup-folders": {"listBackupFolders", "Lists the folders that the console offers as destinations."},
 	"GET /v1/settings":       {"listSettings", "Lists the configuration with which the node runs."},
 	"GET /v1/reasons":        {"getReasons", "Explains each reason for a volume's state."},
 	"GET /v1/token":          {"getOwnToken", "Describes the caller's token."},
-	"POST /v1/tokens":        {"createAPIToken", "Makes a token. Its secret is shown only in this answer."},
+	"POST /v1/tokens":        {"createAPIToken", "Creates a token. Its secret is shown only in this response."},
 
 	"GET /v1/history/io":      {"getIOHistory", "Returns the recorded I/O of images, volumes or hosts."},
 	"PUT /v1/alerts/silences": {"silenceAlert", "Acknowledges or mutes a problem."},
 
-	"GET /v1/sites/{name}": {"", "Describes a paired site, and tries the link in both directions."},
-	"POST /v1/site-tokens": {"", "Makes a token with which one other cluster can pair. It is shown only here."},
-	"POST /v1/sites":       {"", "Pairs with the cluster that has made the token. It can be repeated with that token."},
-	"PATCH /v1/sites/{name}": {"", "Changes what a site may do, or where it is reached. " +
-		"With the address `auto`, it is reached wherever it says."},
+	"GET /v1/sites/{name}": {"", "Describes a paired site, and tests the link in both directions."},
+	"POST /v1/site-tokens": {"", "Creates a token with which one other cluster can pair. It is shown only here."},
+	"POST /v1/sites":       {"", "Pairs with the cluster that created the token. It can be repeated with that token."},
+	"PATCH /v1/sites/{name}": {"", "Changes a site's permissions or addresses. The address `auto` selects the " +
+		"addresses that the site advertises."},
 	"DELETE /v1/sites/{name}": {"", "Stops trusting a site, or withdraws its unused token. " +
 		"A site that has replicas needs `force`."},
 
@@ -47,28 +48,28 @@ var operationTexts = map[string]struct{ id, text string }{
 	"GET /v1/cluster/save":   {"saveCluster", "Returns the cluster's database, secrets included."},
 	"POST /v1/cluster/token": {"createJoinToken", ""},
 
-	"POST /v1/volumes": {"", "Makes a device a volume and brings it online. " +
-		"With a token, `device` is the `wwid` of a disk from GET `/v1/disks`."},
+	"POST /v1/volumes": {"", "Adds a device as a volume and brings it online. With a token, `device` is the " +
+		"`wwid` of a disk from GET `/v1/disks`."},
 	"GET /v1/volumes/{volume}/follow": {"followVolume", "Streams a volume's state on the node, now and at each change."},
 	"POST /v1/volumes/{volume}/repair": {"repairVolume", "Checks, repairs, defragments or trims a volume. " +
 		"The last line has `result` or `error`. A repair that has begun to write cannot be canceled."},
 
 	"GET /v1/snapshots/{volume}/diff":           {"diffSnapshots", "Lists the ranges in which two snapshots of an image differ."},
 	"POST /v1/snapshots/{volume}/{name}/revert": {"revertImage", "Restores an image from a snapshot."},
-	"DELETE /v1/snapshots/{volume}/{name}": {"", "Removes a snapshot, or one image of it. " +
-		"It needs `force` if the snapshot has data that nothing else has."},
-	"POST /v1/backups":      {"beginBackup", "Serves a point-in-time copy of a volume's images by NBD."},
+	"DELETE /v1/snapshots/{volume}/{name}": {"",
+		"Removes a snapshot, or one image of it. It needs `force` if the snapshot holds the only copy of some data."},
+	"POST /v1/backups":      {"beginBackup", "Serves a point-in-time copy of a volume's images over NBD."},
 	"GET /v1/backup-points": {"", "Lists a destination's restore points, oldest first."},
 	"GET /v1/backup-points/listing": {"getBackupListing", "Lists a destination's restore points, " +
 		"and names the folders that cannot be read."},
 
-	"POST /v1/transfers": {"openTransfer", "Opens an image for an import or export by NBD. " +
-		"The response has one line and stays open; closing it drops the transfer."},
+	"POST /v1/transfers": {"openTransfer", "Opens an image for an import or export over NBD. The response has one " +
+		"line and stays open; closing it drops the transfer."},
 	"GET /v1/transfers/{id}/nbd": {"connectTransfer", "Connects to a transfer's NBD export. " +
 		"It needs HTTP/1.1 and `Upgrade: nbd`, at the node that opened the transfer."},
 	"POST /v1/transfers/{id}/finish":    {"", "Completes a transfer whose content was copied."},
 	"DELETE /v1/transfers/{id}":         {"", "Aborts a transfer and waits for its cleanup."},
-	"PUT /v1/uploads/{volume}/{path}":   {"uploadImage", "Makes an image of the file in the body."},
+	"PUT /v1/uploads/{volume}/{path}":   {"uploadImage", "Creates an image from the file in the body."},
 	"GET /v1/downloads/{volume}/{path}": {"downloadImage", "Returns the raw content of an image, or of PATH@SNAPSHOT."},
 
 	"POST /v1/targets/{target}/luns": {"mapLUN", ""},
@@ -92,19 +93,19 @@ var parameterTexts = map[string]string{
 	"{id}":        "its ID",
 	"{point}":     "the point's name",
 
-	"/v1/limits/{volume} ?path": "an image, or a folder with a slash at its end; default: the whole volume",
+	"/v1/limits/{volume} ?path": "an image, or a folder with a trailing slash; default: the whole volume",
 
 	"?volume":   "only this volume; default: all",
 	"?target":   "only this target; default: all",
 	"?lun":      "only this LUN; default: all",
 	"?path":     "only this image; default: all",
-	"?force":    "do it although data or access is lost",
+	"?force":    "proceed even if data or access is lost",
 	"?follow":   "stay open for new entries",
 	"?limit":    "the number of rows; default: 20",
 	"?window":   "how long to measure; default: 1s",
 	"?order":    "what the rows are sorted by; default: iops",
 	"?slowest":  "how many of the slowest commands to show",
-	"?interval": "between reports; default: 1s",
+	"?interval": "time between reports; default: 1s",
 	"?for":      "how long to trace; default: until the connection closes",
 	"?env_file": "a file on the node with variables for restic or rclone",
 
@@ -120,7 +121,8 @@ var parameterTexts = map[string]string{
 
 	"/v1/alerts/silences ?problem": "required: the key or the kind",
 
-	"/v1/jobs ?all":                     "also the caller's jobs that have ended; for an administrator, everybody's",
+	"/v1/jobs ?all": "include the caller's finished jobs; for an administrator, those of " +
+		"all callers",
 	"/v1/snapshots ?brief":              "measure nothing: all finished snapshots are `unmeasured`",
 	"/v1/snapshots ?exact":              "read all extents of the snapshots, however long that takes",
 	"/v1/log ?after":                    "the `seq` of the last event that the client has",
@@ -129,9 +131,9 @@ var parameterTexts = map[string]string{
 	"/v1/backup-points ?from":           "required: the destination",
 	"/v1/snapshots/{volume}/diff ?path": "required: the image's path in the volume",
 	"/v1/snapshots/{volume}/diff ?from": "required: the name of one snapshot",
-	"/v1/snapshots/{volume}/diff ?to":   "required: the name of the other",
+	"/v1/snapshots/{volume}/diff ?to":   "required: the name of the other snapshot",
 	"/v1/uploads/{volume}/{path} ?size": "required: the file's size in bytes, or that of all files",
-	"/v1/uploads/{volume}/{path} ?file": "the file's name at the sender, for its ending and for messages",
+	"/v1/uploads/{volume}/{path} ?file": "the file's original name, used for its extension and in messages",
 	"/v1/uploads/{volume}/{path} ?several": "if present, the body is a line of JSON that lists files by `name` " +
 		"and `size`, and then their contents",
 	"/v1/downloads/{volume}/{path} ?dry-run": "if present, only check the request",
@@ -152,13 +154,13 @@ var commonFields = map[string]string{
 	"initiator":   "the initiator's iSCSI name",
 	"lun":         "the LUN's number in its target",
 	"coordinator": "the node that has the volume mounted",
-	"epoch":       "rises each time the volume gets a coordinator",
+	"epoch":       "increases each time the volume gets a coordinator",
 	"wwid":        "the disk's worldwide identifier",
 	"naa":         "the identifier by which hosts recognize the disk",
 	"portals":     "HOST:PORT each, where initiators log in",
 	"reason":      "why it is in that state",
 	"fileSystem":  "xfs or ext4",
-	"force":       "do it although data or access is lost",
+	"force":       "proceed even if data or access is lost",
 	"size":        "bytes",
 	"free":        "bytes",
 }

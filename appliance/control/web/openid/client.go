@@ -113,7 +113,8 @@ func (c *Client) Identify(ctx context.Context, a Attempt, code string) (Identity
 	if claims.lookup(c.config.GroupsClaim) == nil && provider.UserInfoEndpoint() != "" {
 		err := addUserInfo(ctx, provider, token, claims)
 		if err != nil && !claims.hasOverage(c.config.GroupsClaim) {
-			return Identity{}, fmt.Errorf("the ID token has no claim %q, and the user info fails: %w", c.config.GroupsClaim, err)
+			return Identity{}, fmt.Errorf("the ID token has no claim %q, and the user info request failed: %w",
+				c.config.GroupsClaim, err)
 		}
 	}
 	return claims.identity(c.config)

@@ -45,8 +45,8 @@ func (w *Service) checkAddress(address string) error {
 	remote := w.api
 	remote.Address = *w.apiAddress.Load()
 	if problem := config.CheckWebAddress(wanted, remote); problem != "" {
-		return api.Errorf(api.Invalid, "the console cannot have the address %q: %s", address, problem).
-			WithHint("give ADDRESS:PORT, such as [::]:9443 or 127.0.0.1:9443")
+		return api.Errorf(api.Invalid, "the console cannot use the address %q: %s", address, problem).
+			WithHint("specify ADDRESS:PORT, such as [::]:9443 or 127.0.0.1:9443")
 	}
 	return nil
 }
@@ -123,7 +123,7 @@ func (w *Service) Serve(ctx context.Context, calls http.Handler) {
 		var err error
 		if moveTo(s.address); failed != nil {
 			err = api.Errorf(api.Refused, "the console cannot listen at %s: %v", s.address, failed).
-				WithHint("give a free port with --address, or the remote API's address to share its port")
+				WithHint("specify a free port with --address, or the remote API's address to share its port")
 		} else {
 			err = storeAddress(w.stateDir, s.address)
 		}

@@ -120,9 +120,9 @@ func (p *issuedPassword) whyVoid(cluster string, now time.Time) string {
 	case p.Password == "":
 		return "has already been used"
 	case p.Cluster != cluster && cluster == "":
-		return "is void because the node has left its cluster"
+		return "is no longer valid because the node has left its cluster"
 	case p.Cluster != cluster:
-		return "is void because the node has joined a cluster"
+		return "is no longer valid because the node has joined a cluster"
 	case !p.Expires.IsZero() && now.After(p.Expires):
 		return "has expired"
 	}
@@ -167,7 +167,7 @@ func (s *Setup) Redeem(ctx context.Context, oneTime, user, password string) erro
 	account := records.WebUser{Name: user, Role: api.WebAdmin, Hash: web.Hash(password), Changed: time.Now().UTC()}
 	switch err := s.db.WebSetupStore().Redeem(ctx, p.Hash, account); {
 	case errors.Is(err, store.ErrNotFound):
-		return refuseVoid("has already been used, or was voided by a new user or a newer one-time password")
+		return refuseVoid("has already been used, or was invalidated by a new user or a newer one-time password")
 	case err != nil:
 		return operation.APIError(err)
 	}

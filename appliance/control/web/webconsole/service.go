@@ -231,7 +231,7 @@ func (w *Service) Web(ctx context.Context) (api.Web, error) {
 	case w.current().Address == "":
 		out.TLS, out.Reason = false, "`lunarctl web enable` turns it on, as does web.address in the configuration"
 	case at == nil && w.sharesPort():
-		out.Reason = "the remote API, whose port it shares, does not listen: see `lunarctl token endpoint`"
+		out.Reason = "the remote API, whose port it shares, is not listening: see `lunarctl token endpoint`"
 	case at == nil:
 		out.Reason = "it is starting"
 		if listenErr != nil {
@@ -272,10 +272,11 @@ var validUserName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._@-]{0,62}$`)
 func checkNewUser(r api.AddWebUser) error {
 	switch {
 	case !validUserName.MatchString(r.Name):
-		return api.Errorf(api.Invalid, "%q is no name for a user", r.Name).
-			WithHint("use 1 to 63 letters, digits, '.', '_', '-' and '@', a letter or digit first")
+		return api.Errorf(api.Invalid, "%q is not a valid user name", r.Name).
+			WithHint("use 1 to 63 letters, digits, '.', '_', '-' and '@', starting with a letter or digit")
 	case r.Role != api.WebAdmin && r.Role != api.WebReadOnly:
-		return api.Errorf(api.Invalid, "%q is no role", r.Role).WithHint("use %s or %s", api.WebAdmin, api.WebReadOnly)
+		return api.Errorf(api.Invalid, "%q is not a valid role", r.Role).
+			WithHint("use %s or %s", api.WebAdmin, api.WebReadOnly)
 	}
 	if err := web.CheckPassword(r.Password); err != nil {
 		return api.Errorf(api.Invalid, "%v", err)
@@ -304,7 +305,7 @@ func (w *Service) SetWebPassword(ctx context.Context, name, password string) err
 		return operation.APIError(err)
 	}
 	w.events.Record(ctx, records.Event{Kind: "web.user-password",
-		Text: fmt.Sprintf("user %s of the web console has another password", name)})
+		Text: fmt.Sprintf("user %s of the web console has a new password", name)})
 	time.Sleep(web.UserChangeWait)
 	return nil
 }

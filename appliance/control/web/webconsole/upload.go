@@ -46,7 +46,8 @@ func (w *Service) upload(ctx context.Context, u api.Upload, body *bufio.Reader) 
 	case u.Size <= 0:
 		return api.Image{}, api.Errorf(api.Invalid, "%s is empty", u.File)
 	case u.Several && u.Raw:
-		return api.Image{}, api.Errorf(api.Invalid, "several files cannot be taken as they are").WithHint("choose one")
+		return api.Image{}, api.Errorf(api.Invalid, "multiple files cannot be imported as a raw image").
+			WithHint("choose one")
 	case u.Raw:
 		return w.importRaw(ctx, u, body, diskfile.Raw)
 	case u.Several:
@@ -134,7 +135,7 @@ func (w *Service) convert(ctx context.Context, u api.Upload, files []api.UploadF
 	}
 	image := result.Image
 	for _, disk := range result.FurtherDisks {
-		image.Warnings = append(append(image.Warnings, "a further disk of "+u.File+" is image "+disk.Name()),
+		image.Warnings = append(append(image.Warnings, "an additional disk of "+u.File+" is image "+disk.Name()),
 			disk.Warnings...)
 	}
 	return image, nil
@@ -153,7 +154,7 @@ func receive(ctx context.Context, area *transfer.StagingArea, files []api.Upload
 		}
 	}
 	if n, _ := io.CopyN(io.Discard, body, 1); n > 0 {
-		return api.Errorf(api.Invalid, "the upload goes on after the size that it has announced").
+		return api.Errorf(api.Invalid, "the upload exceeds its declared size").
 			WithHint("nothing was imported")
 	}
 	return nil

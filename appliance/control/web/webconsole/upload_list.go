@@ -30,13 +30,14 @@ func readFileList(body *bufio.Reader, size int64) (files []api.UploadFile, main 
 			WithHint(`send a line such as [{"name": "a.vmdk", "size": 512}]`)
 	}
 	if len(files) > maxUploadFiles {
-		return nil, "", api.Errorf(api.Invalid, "an upload has 1 to %d files, not %d", maxUploadFiles, len(files)).
+		return nil, "", api.Errorf(api.Invalid, "an upload must have 1 to %d files, not %d",
+			maxUploadFiles, len(files)).
 			WithHint("choose only the files of one disk")
 	}
 	var names []string
 	for _, file := range files {
 		if file.Name == "" || slices.Contains(names, file.Name) {
-			return nil, "", api.Errorf(api.Invalid, "each file of an upload needs a name of its own, not %q", file.Name)
+			return nil, "", api.Errorf(api.Invalid, "each file of an upload needs a unique name, not %q", file.Name)
 		}
 		if size -= file.Size; file.Size < 0 || size < 0 {
 			size = -1
@@ -45,7 +46,7 @@ func readFileList(body *bufio.Reader, size int64) (files []api.UploadFile, main 
 		names = append(names, file.Name)
 	}
 	if size != 0 {
-		return nil, "", api.Errorf(api.Invalid, "the sizes of the files do not add up to that of the upload")
+		return nil, "", api.Errorf(api.Invalid, "the sizes of the files do not add up to the upload's size")
 	}
 	main, err = diskfile.MainFile(names)
 	return files, main, err

@@ -52,7 +52,7 @@ func Parse(r api.SetFenceDevice) (Device, error) {
 			WithHint("fencing must not depend on DNS")
 	case !ip.IsGlobalUnicast():
 		return d, api.Errorf(api.Invalid, "a BMC cannot have the loopback, link-local or multicast address %s", ip).
-			WithHint("give the address at which the other nodes reach it")
+			WithHint("use the address at which the other nodes reach it")
 	case r.Cipher != 0 && (r.Type != api.FenceIPMI || r.Cipher != 3 && r.Cipher != 17):
 		return d, api.Errorf(api.Invalid, "the cipher suite must be 3 or 17, and applies only to IPMI")
 	case r.Insecure && r.Type != api.FenceRedfish:

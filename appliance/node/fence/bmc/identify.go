@@ -30,7 +30,7 @@ func (d Device) Identify(ctx context.Context, runner rootcmd.Runner) (id UUID, e
 		id, err = d.identifyByRedfish(ctx)
 	}
 	if err == nil && d.UUID != "" && !d.UUID.Matches(id) {
-		err = errors.New("it controls another machine than when the fence device was set")
+		err = errors.New("it controls a different machine than when the fence device was set")
 	}
 	if err != nil {
 		return "", fmt.Errorf("the BMC at %s: %w", d.Address, err)

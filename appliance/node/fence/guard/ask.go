@@ -28,7 +28,8 @@ func Ask(ctx context.Context, address string, c *tls.Config, incarnation uint64,
 		case err == nil && a.first <= incarnation && incarnation <= a.latest:
 			return a.detail, nil
 		case err == nil:
-			return "", fmt.Errorf("guard at %s: it tells of incarnations %d to %d, and %d was meant", address, a.first, a.latest, incarnation)
+			return "", fmt.Errorf("guard at %s: it reports incarnations %d to %d, but %d was requested",
+				address, a.first, a.latest, incarnation)
 		case errors.Is(err, ErrRefused):
 			return "", err
 		}

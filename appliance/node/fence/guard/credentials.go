@@ -28,7 +28,8 @@ func (c *Credentials) Validate() error {
 		return fmt.Errorf("guard: address %q: %w", c.Address, err)
 	}
 	if n := len(c.Revoked); n > maxRevoked {
-		return fmt.Errorf("guard: %d certificates are revoked, and %d at most are taken: leave the expired ones out", n, maxRevoked)
+		return fmt.Errorf("guard: %d certificates are revoked, but the limit is %d: omit the expired certificates",
+			n, maxRevoked)
 	}
 	_, err := c.identity()
 	return err
@@ -50,7 +51,7 @@ func (c *Credentials) identity() (*tlsIdentity, error) {
 	}
 	i := &tlsIdentity{address: c.Address, name: cert.Leaf.Subject.CommonName, cert: cert, ca: x509.NewCertPool(), revoked: map[string]bool{}}
 	if !i.ca.AppendCertsFromPEM(c.CA) {
-		return nil, errors.New("guard: the CA's certificate is not one in PEM")
+		return nil, errors.New("guard: the CA's certificate is not a valid PEM certificate")
 	}
 	for _, serial := range c.Revoked {
 		i.revoked[serial] = true

@@ -81,7 +81,7 @@ func (w *watchedDevice) open(flags int) (*os.File, unix.Stat_t, error) {
 }
 
 // errBusy means that writes may still be in flight.
-var errBusy = errors.New("not still yet")
+var errBusy = errors.New("not idle yet")
 
 // waitIdle waits until no write of the dead daemon can reach the device. It needs three proofs.
 //
@@ -119,14 +119,14 @@ func (w *watchedDevice) checkIdle() error {
 	}
 	defer func() { _ = f.Close() }()
 	if st.Rdev != w.rdev || st.Ino != w.inode || st.Dev != w.fsDev {
-		return fmt.Errorf("%s is another device now", w.path)
+		return fmt.Errorf("%s is now a different device", w.path)
 	}
 	gone, err := w.unmarked(f)
 	if err != nil {
 		return err
 	}
 	if !gone {
-		return fmt.Errorf("%w: requests to %s are under way", errBusy, w.path)
+		return fmt.Errorf("%w: requests to %s are in flight", errBusy, w.path)
 	}
 	return w.checkCounters()
 }
@@ -176,7 +176,7 @@ func (w *watchedDevice) checkCounters() error {
 			return err
 		}
 		if n != 0 {
-			return fmt.Errorf("%w: %s has %d requests under way", errBusy, w.path, n)
+			return fmt.Errorf("%w: %s has %d requests in flight", errBusy, w.path, n)
 		}
 	}
 	return nil

@@ -70,7 +70,7 @@ func parsePeerRequest(line string) (peerRequest, error) {
 func parseNumber(text string) (uint64, error) {
 	n, err := strconv.ParseUint(text, 10, 64)
 	if err != nil || n == 0 || strconv.FormatUint(n, 10) != text {
-		return 0, fmt.Errorf("%w: %.24q is no incarnation", errLine, text)
+		return 0, fmt.Errorf("%w: %.24q is not a valid incarnation", errLine, text)
 	}
 	return n, nil
 }
@@ -95,7 +95,7 @@ func parsePeerReply(line string) (peerReply, error) {
 	}
 	part := strings.SplitN(rest, " ", 3)
 	if verb != verbEnded || len(part) != 3 {
-		return peerReply{}, fmt.Errorf("%w: %.24q is no answer", errLine, line)
+		return peerReply{}, fmt.Errorf("%w: %.24q is not a valid reply", errLine, line)
 	}
 	first, err := parseNumber(part[0])
 	if err != nil {
@@ -112,7 +112,7 @@ func parsePeerReply(line string) (peerReply, error) {
 func readLine(r io.Reader) (string, error) {
 	line, err := bufio.NewReaderSize(io.LimitReader(r, maxLine), maxLine).ReadString('\n')
 	if err != nil {
-		return "", fmt.Errorf("%w: no end within %d bytes: %w", errLine, maxLine, err)
+		return "", fmt.Errorf("%w: no line ending within %d bytes: %w", errLine, maxLine, err)
 	}
 	return strings.TrimSuffix(line, "\n"), nil
 }

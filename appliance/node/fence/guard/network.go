@@ -55,7 +55,7 @@ func (s *server) servePeers(c *Credentials) error {
 		return nil
 	}
 	if was := s.peers.identity.Load(); was.address != id.address || was.name != id.name {
-		return fmt.Errorf("the guard answers as %s on %s already", was.name, was.address)
+		return fmt.Errorf("the guard is already listening as %s on %s", was.name, was.address)
 	}
 	s.peers.identity.Store(id)
 	return nil

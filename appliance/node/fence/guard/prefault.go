@@ -27,7 +27,7 @@ func populateText() error {
 			continue
 		}
 		if err := populate(from, to-from); err != nil {
-			return fmt.Errorf("read the program in: %w", err)
+			return fmt.Errorf("load the program into memory: %w", err)
 		}
 	}
 	return lines.Err()

@@ -117,7 +117,8 @@ func (s *server) handlePeer(ctx context.Context, o peerRequest, peer string) pee
 	switch {
 	case s.isTerminated() && first <= o.incarnation && o.incarnation <= latest:
 	case o.incarnation == latest && !s.isTerminated() && disarmed:
-		return peerReply{detail: fmt.Sprintf("incarnation %d has stopped all its I/O by itself, and lives: wait for its deadline", latest)}
+		return peerReply{detail: fmt.Sprintf(
+			"incarnation %d has stopped all its I/O and is still running: wait for its deadline", latest)}
 	case o.incarnation == latest:
 		s.log.Error("the daemon is ended by another node's order", "node", peer, "incarnation", o.incarnation, "reason", o.reason)
 		if err := s.killRequest.raise(); err != nil {
@@ -130,7 +131,8 @@ func (s *server) handlePeer(ctx context.Context, o peerRequest, peer string) pee
 	if err := s.prove(ctx); err != nil {
 		return peerReply{detail: err.Error()}
 	}
-	return peerReply{first, latest, fmt.Sprintf("killed, %d volumes shut down, %d devices still after %d requests left under way; %v to end it, %v in all",
+	return peerReply{first, latest, fmt.Sprintf(
+		"killed, %d volumes shut down, %d devices idle after %d in-flight requests; %v to stop it, %v in total",
 		len(s.mounts), len(s.devices), s.pending, s.took.Round(time.Microsecond), (Now() - began).Round(time.Microsecond))}
 }
 
@@ -142,12 +144,12 @@ func (s *server) yieldPort(ctx context.Context, peer string) peerReply {
 	case peer != s.peers.identity.Load().name:
 		return peerReply{detail: "only a guard of this node may have the port"}
 	case !s.isTerminated():
-		return peerReply{detail: "the daemon of this guard lives"}
+		return peerReply{detail: "the daemon of this guard is still running"}
 	case latest == 0:
 		return peerReply{detail: "the daemon of this guard had no incarnation; the port is free at once"}
 	}
 	if err := s.prove(ctx); err != nil {
 		return peerReply{detail: err.Error()}
 	}
-	return peerReply{first, latest, "an earlier guard of this node said so"}
+	return peerReply{first, latest, "confirmed by an earlier guard of this node"}
 }

@@ -29,7 +29,7 @@ func canShutDown(f *os.File) error {
 		return err
 	}
 	if flags&unix.O_PATH != 0 {
-		return errors.New("the descriptor is an O_PATH one, which takes no orders: give an open folder of the mount")
+		return errors.New("an O_PATH descriptor does not support ioctl: pass an open folder of the mount")
 	}
 	var st unix.Statfs_t
 	if err := unix.Fstatfs(int(f.Fd()), &st); err != nil {

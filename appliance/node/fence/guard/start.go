@@ -65,10 +65,10 @@ type Options struct {
 // Validate returns an error if o is unusable.
 func (o Options) Validate() error {
 	if o.Watchdog != "" && (o.WatchdogTimeout < 2*time.Second || o.WatchdogTimeout%time.Second != 0) {
-		return fmt.Errorf("guard: watchdog time-out is %v: give whole seconds, 2 at least", o.WatchdogTimeout)
+		return fmt.Errorf("guard: watchdog timeout is %v: use whole seconds, at least 2", o.WatchdogTimeout)
 	}
 	if o.Linger < 0 {
-		return fmt.Errorf("guard: Linger is %v: give 0 or more", o.Linger)
+		return fmt.Errorf("guard: Linger is %v: use 0 or more", o.Linger)
 	}
 	return nil
 }

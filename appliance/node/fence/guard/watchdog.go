@@ -55,10 +55,11 @@ func openWatchdog(name string, seconds int) (*watchdog, error) {
 	w := &watchdog{file: f, interval: time.Duration(seconds) * time.Second / 3}
 	got := int32(seconds)
 	if _, _, errno := unix.Syscall(unix.SYS_IOCTL, f.Fd(), wdiocSetTimeout, uintptr(unsafe.Pointer(&got))); errno != 0 {
-		return nil, errors.Join(fmt.Errorf("watchdog %s: set its time-out: %w", name, errno), w.disarm())
+		return nil, errors.Join(fmt.Errorf("watchdog %s: set its timeout: %w", name, errno), w.disarm())
 	}
 	if got > int32(seconds) {
-		return nil, errors.Join(fmt.Errorf("watchdog %s has a time-out of %d s, not %d s: configure that", name, got, seconds), w.disarm())
+		return nil, errors.Join(fmt.Errorf("watchdog %s has a timeout of %d s, not %d s: configure its actual timeout",
+			name, got, seconds), w.disarm())
 	}
 	w.interval = time.Duration(got) * time.Second / 3
 	return w, nil

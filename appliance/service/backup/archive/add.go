@@ -56,7 +56,7 @@ func (w *Writer) CheckBase(base *Image, size int64) error {
 	case depth >= maxChain:
 		return fmt.Errorf("its chain has reached %d files", maxChain)
 	case qcow2.ClusterSize(size) != qcow2.ClusterSize(base.Size):
-		return errors.New("its new size needs another cluster size")
+		return errors.New("its new size requires a different qcow2 cluster size")
 	}
 	return nil
 }

@@ -185,7 +185,7 @@ func (c *Catalog) format() int {
 
 func (c *Catalog) encode() ([]byte, error) {
 	if !c.consistent() { // no reader would take it, and the last good one would be deleted
-		return nil, fmt.Errorf("the new catalog of %s refers to files that it lacks", c.folder)
+		return nil, fmt.Errorf("the new catalog of %s refers to files that it does not list", c.folder)
 	}
 	c.shield()
 	body, err := json.Marshal(c)
@@ -268,7 +268,7 @@ func loadCatalog(ctx context.Context, s destination.Store, entries []destination
 	}
 	if slices.ContainsFunc(entries, func(e destination.Entry) bool { return path.Dir(e.Name) == folder && pointOf(e) != "" }) {
 		lost := api.Errorf(api.Failed, "the catalog of folder %s at the destination is missing or damaged", folder).
-			WithHint("qemu-img still restores its files; move the folder away, and begin again with --full")
+			WithHint("qemu-img can still restore its files; move the folder away, and start over with --full")
 		return nil, "", lostCatalogError{lost}
 	}
 	return newCatalog(folder), "", nil

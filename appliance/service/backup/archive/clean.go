@@ -79,7 +79,7 @@ func (w *Writer) tryDeletion(ctx context.Context) error {
 	case err == nil || api.CodeOf(err) == api.Busy:
 		return err
 	default:
-		return api.Errorf(api.Refused, "no point was removed, since the destination deletes nothing: %v", err).
+		return api.Errorf(api.Refused, "no point was removed, because deletion fails at the destination: %v", err).
 			WithHint("if it forbids deletion, use an address or account that may delete")
 	}
 }
@@ -107,7 +107,7 @@ func stillThere(left []destination.Entry) error {
 	if len(left) == 0 {
 		return nil
 	}
-	return fmt.Errorf("%s is still there after its deletion", left[0].Name)
+	return fmt.Errorf("%s still exists after it was deleted", left[0].Name)
 }
 
 // deleteAhead makes room for a catalog that did not fit, and reports whether it has deleted anything. It

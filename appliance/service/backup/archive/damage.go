@@ -126,8 +126,8 @@ func (c *Copy) remember(ctx context.Context, err error) error {
 	}
 	if refused := c.catalog.putMark(ctx, c.store, failed.file); refused != nil {
 		c.Unmarked = failed.file
-		return fmt.Errorf("%w; the destination takes no note of that, so give the next run --full "+
-			"if it is another cluster's or has another name for the destination", err)
+		return fmt.Errorf("%w; the damage cannot be recorded at the destination, so use --full for the next "+
+			"backup if it runs on another cluster or uses another name for the destination", err)
 	}
 	return err
 }

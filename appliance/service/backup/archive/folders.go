@@ -74,5 +74,5 @@ func withOtherFolders(err error, entries []destination.Entry, refused string) er
 		return err
 	}
 	return api.Errorf(e.Code, "%s", e.Message).
-		WithHint("%s; or name another volume than %s: %s", e.Hint, refused, strings.Join(others, ", "))
+		WithHint("%s; or specify a volume other than %s: %s", e.Hint, refused, strings.Join(others, ", "))
 }

@@ -41,8 +41,8 @@ func (by Claimant) admit(c *Catalog) (formerNode string, err error) {
 		if p := c.newestPoint(); p != nil && !by.TakeOver && !slices.Contains(by.Snapshots, p.Snapshot) {
 			return "", api.Errorf(api.Refused, "folder %s at the destination belongs to another cluster: "+
 				"its node %s wrote point %s, whose snapshot is not here", c.folder, formerNode, p.Name).
-				WithHint("two clusters with copies of one disk need a destination each; " +
-					"if the other has stopped for good, give lunarctl --take-over once")
+				WithHint("two clusters with copies of one disk need separate destinations; if the other cluster " +
+					"has stopped permanently, run lunarctl with --take-over once")
 		}
 	}
 	c.Owner = &folderOwner{by.Cluster, by.Node}

@@ -80,7 +80,7 @@ func (c *Catalog) knownSetupDamage(p *Point) error {
 	case p.HasSetup && len(c.byName[name]) == 0:
 		return &missingError{name}
 	case len(c.byName[name+markSuffix]) > 0:
-		return fmt.Errorf("%s %w: that was found earlier", name, qcow2.ErrDamaged)
+		return fmt.Errorf("%s %w: the damage was detected earlier", name, qcow2.ErrDamaged)
 	}
 	return nil
 }
@@ -89,7 +89,7 @@ func (c *Catalog) knownSetupDamage(p *Point) error {
 func (c *Catalog) rememberSetup(ctx context.Context, s destination.Store, p *Point, err error) error {
 	if errors.Is(err, qcow2.ErrDamaged) && c.knownSetupDamage(p) == nil {
 		if refused := c.putMark(ctx, s, setupFileOf(p.Name)); refused != nil {
-			return fmt.Errorf("%w; the destination takes no note of that", err)
+			return fmt.Errorf("%w; the damage cannot be recorded at the destination", err)
 		}
 	}
 	return err

@@ -177,7 +177,7 @@ func (w *Writer) openAsRecorded(ctx context.Context, name string) (*fileReader, 
 	f, err := w.openFile(ctx, w.store, name)
 	if err == nil && f.Backing != f.record.Backing {
 		f.close()
-		return nil, f.note(fmt.Errorf("%s %w: it names another backing file", name, qcow2.ErrDamaged))
+		return nil, f.note(fmt.Errorf("%s %w: it refers to the wrong backing file", name, qcow2.ErrDamaged))
 	}
 	return f, err
 }

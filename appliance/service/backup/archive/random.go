@@ -25,7 +25,7 @@ func (c *Copy) OpenRandom(ctx context.Context, s destination.Store) (chain OpenC
 		return nil, err
 	}
 	if now.Files[c.File] == nil || now.suffix != c.catalog.suffix {
-		return nil, api.Errorf(api.NotFound, "point %s is gone", c.Point)
+		return nil, api.Errorf(api.NotFound, "point %s no longer exists", c.Point)
 	}
 	for name := c.File; name != ""; {
 		in, err := destination.OpenRandom(ctx, s, c.catalog.pathOf(name))

@@ -49,7 +49,7 @@ func (c *Catalog) openFile(ctx context.Context, s destination.Store, name string
 	}
 	f := &fileReader{name: name, record: record, stream: r}
 	if f.Decoder, err = qcow2.NewDecoder(name, r); err == nil && f.Size != record.Size {
-		err = fmt.Errorf("%s %w: it has another size", name, qcow2.ErrDamaged)
+		err = fmt.Errorf("%s %w: its size is wrong", name, qcow2.ErrDamaged)
 	}
 	if err != nil {
 		f.close()
@@ -208,7 +208,7 @@ func (c *Copy) walkChain(ctx context.Context, visit func(*fileReader, layout.Ran
 			return err
 		}
 	}
-	return fmt.Errorf("%s %w: its chain does not end", c.File, qcow2.ErrDamaged)
+	return fmt.Errorf("%s %w: its backing chain contains a loop", c.File, qcow2.ErrDamaged)
 }
 
 // copyOut passes ranges to write, and verifies the file.

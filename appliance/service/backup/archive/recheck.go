@@ -55,7 +55,7 @@ func (w *Writer) isStaleClearance(e destination.Entry) bool {
 }
 
 // errStillFlagged means that an intact file must go on counting as damaged.
-var errStillFlagged = errors.New("a file that builds on it does not match the catalog")
+var errStillFlagged = errors.New("a file that depends on it does not match the catalog")
 
 // clearDamage records that a file which counts as damaged was read to its end, and is intact. After any error but
 // errStillFlagged the file counts as intact in c, although the destination may still mark it.

@@ -96,7 +96,7 @@ func ByName(image, point string) Chooser {
 		if p == nil {
 			return nil, api.Errorf(api.NotFound, "the destination has no %s with image %s/%s",
 				strings.TrimSpace("restore point "+point), sv.volume, image).
-				WithHint("`lunarctl backup points --from DESTINATION` shows what it has; their times are in UTC")
+				WithHint("`lunarctl backup points --from DESTINATION` lists the restore points; their times are in UTC")
 		}
 		return c.copyOf(sv.store, p, slices.IndexFunc(p.Images, isNamed)), nil
 	}

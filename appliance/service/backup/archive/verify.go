@@ -340,7 +340,7 @@ func (c *Catalog) checkFile(ctx context.Context, s destination.Store, name strin
 	defer f.close()
 	merged := slices.Contains(c.merging(), name) && f.Backing == c.Files[f.record.Backing].Backing
 	if f.Backing != f.record.Backing && !merged {
-		return f.note(fmt.Errorf("%s %w: it names another backing file", name, qcow2.ErrDamaged))
+		return f.note(fmt.Errorf("%s %w: it refers to the wrong backing file", name, qcow2.ErrDamaged))
 	}
 	return f.finish()
 }

@@ -30,7 +30,8 @@ func newestPoint(all []*Catalog, given string, fits func(*Point) bool) (in *Cata
 
 func errNoVolume(volume string) error {
 	return api.Errorf(api.NotFound, "the destination has no restore point of volume %s", volume).
-		WithHint("Lunar looks in its folders named VOLUME-ID; `lunarctl backup points` shows what they have")
+		WithHint("Lunar searches the destination's folders named VOLUME-ID; `lunarctl backup points` lists their " +
+			"restore points")
 }
 
 func (c *Catalog) copyOf(s destination.Store, p *Point, i int) *Copy {
@@ -97,12 +98,12 @@ func choosePoint(all []*Catalog, volume, ownID, given string) (*Catalog, *Point,
 	case len(fitting) == 0:
 		return nil, nil, api.Errorf(api.NotFound, "the destination has no %s of volume %s",
 			strings.TrimSpace("restore point "+given), volume).
-			WithHint("`lunarctl backup points --from DESTINATION` shows what it has; their times are in UTC")
+			WithHint("`lunarctl backup points --from DESTINATION` lists the restore points; their times are in UTC")
 	case len(own) == 1:
 		fitting = own
 	case len(fitting) > 1:
-		return nil, nil, api.Errorf(api.Refused, "several folders have points of a volume %s: %s",
-			volume, strings.Join(choices, ", ")).WithHint("write the folder that you mean in place of the volume")
+		return nil, nil, api.Errorf(api.Refused, "several folders have points of a volume named %s: %s",
+			volume, strings.Join(choices, ", ")).WithHint("specify the folder instead of the volume")
 	}
 	c, p := newestPoint(fitting, given, anyPoint)
 	return c, p, nil

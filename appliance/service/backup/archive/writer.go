@@ -217,7 +217,7 @@ func (w *Writer) putCatalog(ctx context.Context) error {
 func readsAs(name string, sum [sha256.Size]byte, r io.Reader) error {
 	stored, err := io.ReadAll(io.LimitReader(r, maxCatalog))
 	if err == nil && sha256.Sum256(stored) != sum {
-		return fmt.Errorf("%s reads back differently: %w", name, errBadCatalog)
+		return fmt.Errorf("%s failed read-back verification: %w", name, errBadCatalog)
 	}
 	return err
 }

@@ -113,7 +113,8 @@ func (dest Destination) expire(ctx context.Context, series Series, folder string
 	}
 	own := slices.IndexFunc(files, func(f savedFile) bool { return f.Name == r.File })
 	if own < 0 {
-		return api.Errorf(api.Failed, "destination %s does not list %s, which it has taken", dest.Options.Location, r.File)
+		return api.Errorf(api.Failed, "destination %s does not list %s, although it accepted the file",
+			dest.Options.Location, r.File)
 	}
 	var made []time.Time
 	files = slices.DeleteFunc(files[:own+1], func(f savedFile) bool { return slices.Contains(damaged, f) })
@@ -132,7 +133,7 @@ func (dest Destination) expire(ctx context.Context, series Series, folder string
 		r.Expired = 0
 	}
 	if err != nil && !errors.Is(err, destination.ErrLocked) { // then they go with a later run
-		r.Warnings = append(r.Warnings, fmt.Sprintf("what has expired was not deleted: %v", err))
+		r.Warnings = append(r.Warnings, fmt.Sprintf("expired copies were not deleted: %v", err))
 	}
 	return nil
 }

@@ -117,7 +117,7 @@ func (dest Destination) Fetch(ctx context.Context, wanted string) ([]byte, error
 	switch newest := newestOfEach(found); {
 	case len(all) == 0:
 		return nil, api.Errorf(api.NotFound, "destination %s has no saved database", dest.Options.Location).
-			WithHint("name the folder that holds %sID", folderPrefix)
+			WithHint("specify the folder that contains %sID", folderPrefix)
 	case len(found) == 0:
 		return nil, api.Errorf(api.NotFound, "no saved database at %s has a name that starts with %q",
 			dest.Options.Location, wanted).WithHint("the newest: %s", strings.Join(newestOfEach(all), ", "))
@@ -132,7 +132,7 @@ func (dest Destination) Fetch(ctx context.Context, wanted string) ([]byte, error
 	}
 	failure := api.Errorf(api.Failed, "%s at destination %s: %v", f.Name, dest.Options.Location, err)
 	if i := slices.Index(all, f); i > 0 && path.Dir(all[i-1].Name) == path.Dir(f.Name) {
-		return nil, failure.WithHint("the one before it: %s", all[i-1].Name)
+		return nil, failure.WithHint("the previous saved database is %s", all[i-1].Name)
 	}
 	return nil, failure
 }

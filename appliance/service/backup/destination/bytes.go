@@ -12,7 +12,7 @@ func PutBytes(ctx context.Context, s Store, name string, data []byte) (version s
 	return s.Put(ctx, name, BytesContent(data), func(r io.Reader) error {
 		stored, err := io.ReadAll(io.LimitReader(r, int64(len(data))+1))
 		if err == nil && !bytes.Equal(stored, data) {
-			return fmt.Errorf("%s reads back differently", name)
+			return fmt.Errorf("%s failed read-back verification", name)
 		}
 		return err
 	})

@@ -122,7 +122,7 @@ func (s *encryptingStore) storedIn(folder string, keep func(Entry) bool) (found 
 // keyOf returns the key of a folder, or nil for a plain one.
 func (s *encryptingStore) keyOf(ctx context.Context, folder string) (key *encryption.Key, err error) {
 	if s.mixed[folder] {
-		return nil, api.Errorf(api.Refused, "folder %s at destination %s has both encrypted and plain backups",
+		return nil, api.Errorf(api.Refused, "folder %s at destination %s has both encrypted and unencrypted backups",
 			folder, s.options.Location).
 			WithHint("move its files that end in .json or .qcow2 into a folder of that name elsewhere, except %s",
 				guardName)
@@ -170,10 +170,11 @@ func (s *encryptingStore) explain(name string, err error) error {
 	case errors.Is(err, encryption.ErrCorrupt):
 		return fmt.Errorf("%s %w: %w", path.Base(name), qcow2.ErrDamaged, err)
 	case errors.Is(err, encryption.ErrWrongKey) && s.options.HasPassphrase():
-		return api.Errorf(api.Refused, "the passphrase does not open %s at destination %s", name, s.options.Location).
+		return api.Errorf(api.Refused, "the passphrase does not decrypt %s at destination %s",
+			name, s.options.Location).
 			WithHint("add the destination under another name, with the passphrase of those backups")
 	case errors.Is(err, encryption.ErrWrongKey):
-		return api.Errorf(api.Refused, "the password does not open %s at destination %s", name, s.options.Location).
+		return api.Errorf(api.Refused, "the password does not decrypt %s at destination %s", name, s.options.Location).
 			WithHint("check %s in %s on this node; if its line had a comment when the backups were made, the comment "+
 				"may be part of the password%s", passwordVariable, s.options.envFile(), s.options.literalNote())
 	case errors.Is(err, encryption.ErrNewer):
@@ -213,8 +214,9 @@ func (s *encryptingStore) inheritEncryption(folder string) error {
 			continue
 		}
 		if _, err := passwordOf(s.options); err != nil {
-			return api.Errorf(api.Refused, "folder %s is encrypted, so %s has to be: %v", other, folder, err).
-				WithHint("set %s on every node, or send plain backups to another destination", passwordVariable)
+			return api.Errorf(api.Refused, "folder %s is encrypted, so %s must also be encrypted: %v",
+				other, folder, err).
+				WithHint("set %s on every node, or send unencrypted backups to another destination", passwordVariable)
 		}
 		s.keys[folder] = nil
 		break

@@ -52,8 +52,8 @@ func (o Options) literalNote() string {
 	if len(lines) > 1 {
 		noun = "lines"
 	}
-	return fmt.Sprintf("; Lunar takes %s %s of %s literally, unlike a shell: if a shell's value is meant, "+
-		"write that as NAME='VALUE'", noun, strings.Join(lines, ", "), o.envFile())
+	return fmt.Sprintf("; Lunar takes %s %s of %s literally, unlike a shell: to use the value that a shell would "+
+		"produce, write that value as NAME='VALUE'", noun, strings.Join(lines, ", "), o.envFile())
 }
 
 // environment returns the variables of a program. Of lunard's own it gets only PATH.
@@ -96,9 +96,9 @@ func readVariables(o Options) (string, error) {
 		return "", nil
 	case err != nil:
 		return "", api.Errorf(api.Invalid, "%v", err).
-			WithHint("put the file below /etc/lunar on every node; lunard sees neither /root nor /home")
+			WithHint("put the file under /etc/lunar on every node; lunard cannot access /root or /home")
 	case !filepath.IsAbs(file) || !info.Mode().IsRegular() || info.Size() > api.MaxBody:
-		return "", api.Errorf(api.Invalid, "%s is not the absolute path of a file with variables", file)
+		return "", api.Errorf(api.Invalid, "%s is not the absolute path of an environment file", file)
 	}
 	text, err := textfile.Read(file)
 	return string(text), err

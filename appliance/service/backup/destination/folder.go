@@ -47,7 +47,8 @@ const cancelGrace = 2 * time.Second
 
 func openFolder(ctx context.Context, at string, timeout time.Duration) (*folderStore, error) {
 	if _, hung := hungFolders.Load(at); hung {
-		return nil, api.Errorf(api.Unavailable, "destination %s still has not answered an earlier call", at).WithHint("check its disk or server")
+		return nil, api.Errorf(api.Unavailable, "destination %s still has not responded to an earlier request", at).
+			WithHint("check its disk or server")
 	}
 	if err := checkNotPrivate(at); err != nil {
 		return nil, err
@@ -89,7 +90,8 @@ func checkNotPrivate(at string) error {
 	mounts, _ := os.ReadFile("/proc/self/mountinfo")
 	for _, m := range privateMount.FindAllSubmatch(mounts, -1) {
 		if strings.HasPrefix(at+"/", string(m[1])+"/") {
-			return api.Errorf(api.Invalid, "lunard has a %s of its own, which is deleted when it stops", m[1]).WithHint(sandboxHint)
+			return api.Errorf(api.Invalid, "lunard has a private %s, which is deleted when lunard stops", m[1]).
+				WithHint(sandboxHint)
 		}
 	}
 	return nil
@@ -156,13 +158,15 @@ func (s *folderStore) explain(err error) error {
 	case errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT):
 		return fullError(s.label, err)
 	case errors.Is(err, errFileInUse):
-		return api.Errorf(api.Busy, "destination %s: %v", s.label, errFileInUse).WithHint("the next run continues")
+		return api.Errorf(api.Busy, "destination %s: %v", s.label, errFileInUse).
+			WithHint("the next run resumes the backup")
 	case s.share != nil:
 		return s.explainShare(err)
 	case errors.Is(err, unix.EROFS) || errors.Is(err, fs.ErrPermission):
 		return api.Errorf(api.Refused, "destination %s: %v", s.path, err).WithHint(sandboxHint)
 	case errors.Is(err, errFolderLocked):
-		return api.Errorf(api.Busy, "another backup of this volume writes to %s", s.label).WithHint("wait for its end: lunarctl backup list")
+		return api.Errorf(api.Busy, "another backup of this volume is writing to %s", s.label).
+			WithHint("wait for it to finish: lunarctl backup list")
 	}
 	failure := api.Errorf(api.Unavailable, "destination %s: %v", s.path, err).
 		WithHint("check that the folder exists and is mounted on this node")

@@ -44,7 +44,7 @@ func CheckName(name string) error {
 		return nil
 	}
 	return api.Errorf(api.Invalid, "%.80q is not a valid name for a destination", name).
-		WithHint("use 1 to 63 letters, digits, '.', '_' and '-', a letter or digit first")
+		WithHint("use 1 to 63 letters, digits, '.', '_' and '-', starting with a letter or digit")
 }
 
 // IsNamed reports whether a location has the form dest:NAME.
@@ -122,7 +122,7 @@ func checkIsShare(root *os.Root) error {
 func (s *folderStore) explainShare(err error) error {
 	switch denied := errors.Is(err, fs.ErrPermission); {
 	case errors.Is(err, errFolderLocked):
-		return shareLockedError{api.Errorf(api.Busy, "another backup of this volume writes to %s", s.label).
+		return shareLockedError{api.Errorf(api.Busy, "another backup of this volume is writing to %s", s.label).
 			WithHint("if no node runs a backup, the server has kept a stale lock: delete .lock in the volume's folder")}
 	case errors.Is(err, unix.EROFS):
 		return api.Errorf(api.Refused, "destination %s is read-only", s.label).WithHint("allow writing on the server")

@@ -43,8 +43,8 @@ func (o *Options) LoadPassphrase(ctx context.Context) error {
 	if o.WritesDatabase && passphrase.Text != "" && !passphrase.FromRoot {
 		return api.Errorf(api.Refused, "the passphrase of %s was set in the console, "+
 			"and the database holds the cluster's keys", o.Location).
-			WithHint("give --env-file, or repeat the passphrase with " +
-				"`lunarctl backup destination add --replace --passphrase-file`")
+			WithHint("use --env-file, or enter the passphrase again with `lunarctl backup destination add " +
+				"--replace --passphrase-file`")
 	}
 	o.passphrase = passphrase.Text
 	return nil

@@ -34,9 +34,10 @@ func passwordOf(o Options) (password string, err error) {
 			WithHint("set it in the console, or with `lunarctl backup destination add --replace --passphrase-file`")
 	}
 	if err == nil && password == "" {
-		return "", api.Errorf(api.Refused, "encrypted backups at destination %s need a password, and %s has none",
+		return "", api.Errorf(api.Refused,
+			"encrypted backups at destination %s need a password, but %s does not set one",
 			o.Location, o.envFile()).
-			WithHint("write %s=… into that file on every node, or name another with --env-file", passwordVariable)
+			WithHint("add %s=… to that file on every node, or specify another file with --env-file", passwordVariable)
 	}
 	return password, err
 }
@@ -45,8 +46,8 @@ func passwordOf(o Options) (password string, err error) {
 func checkNewPassword(password string, o Options) error {
 	if strings.ContainsFunc(password, func(r rune) bool { return !unicode.IsPrint(r) }) {
 		return api.Errorf(api.Refused, "%s in %s %s", passwordVariable, o.envFile(), secret.Unseen(password)).
-			WithHint("nobody would type it again from a copy on paper: take it out; but if earlier backups have " +
-				"this password, they need it as it is: name another file with --env-file")
+			WithHint("remove the character, because it cannot be retyped from a printed copy; if earlier backups " +
+				"use this password, keep it unchanged and specify another file with --env-file")
 	}
 	if err := checkUnambiguous(o); err != nil {
 		return err
@@ -60,7 +61,7 @@ func checkStrength(password string, o Options) error {
 		return nil
 	}
 	return api.Errorf(api.Refused, "%s in %s needs at least %d characters of UTF-8", passwordVariable, o.envFile(),
-		minPassword).WithHint("`openssl rand -hex 20` prints a good one")
+		minPassword).WithHint("`openssl rand -hex 20` generates a strong password")
 }
 
 // HasPassword reports whether the destination's variables have a password for encrypted folders.

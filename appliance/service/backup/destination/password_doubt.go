@@ -31,7 +31,7 @@ func passwordDoubt(text string) (doubt, remedy string) {
 		}
 		value := m[2] + m[3] + m[4]
 		if previous != "" && value != previous {
-			conflict = fmt.Sprintf("line %d replaces the different password of line %d", i+1, previousLine)
+			conflict = fmt.Sprintf("line %d overrides a different password on line %d", i+1, previousLine)
 		}
 		previous, previousLine = value, i+1
 		if reason := valueDoubt(m); reason != "" {
@@ -54,7 +54,7 @@ func requoting(m []string) string {
 		case m[4] != "":
 			return "add " + quote.name + " quotes around all the text after ="
 		default:
-			return "replace the outer quotes by " + quote.name + " quotes"
+			return "replace the outer quotes with " + quote.name + " quotes"
 		}
 	}
 	return ""
@@ -108,8 +108,8 @@ func checkUnambiguous(o Options) error {
 	}
 	return api.Errorf(api.Refused, "%s", doubt).
 		WithHint("write one line, %s='PASSWORD', on every node, with no apostrophe in the password and no space "+
-			"at either end; if earlier backups were made with this file, they need its present value, so name "+
-			"another file with --env-file", passwordVariable)
+			"at either end; if earlier backups were made with this file, they need its current value, so "+
+			"specify another file with --env-file", passwordVariable)
 }
 
 // PasswordWarnings returns a warning if existing encrypted backups depend on a password that a reader of its
@@ -124,9 +124,9 @@ func (o Options) PasswordWarnings() []string {
 	}
 	doubt += "; the existing backups need exactly this value, so correct your copy of the password; "
 	if remedy == "" {
-		return []string{doubt + "no quotes end this warning: keep the file for those backups, and back up to a new " +
-			"destination with a new password in another --env-file"}
+		return []string{doubt + "quoting cannot clear this warning: keep the file for those backups, and back up " +
+			"to a new destination with a new password in another --env-file"}
 	}
-	return []string{doubt + "to end this warning, " + remedy + " on every node, and check that " +
+	return []string{doubt + "to clear this warning, " + remedy + " on every node, and check that " +
 		"`lunarctl backup verify` still opens the backups"}
 }

@@ -59,7 +59,7 @@ func (o Options) inLocalFolder(ctx context.Context, call func(*os.Root) error) e
 // Probe takes one step with the probe of that ID in the LocalFolder. It reports whether the probe exists afterwards.
 func (o Options) Probe(ctx context.Context, step ProbeStep, id string) (exists bool, err error) {
 	if !probeID.MatchString(id) {
-		return false, api.Errorf(api.Invalid, "%q is not the ID of a probe", id)
+		return false, api.Errorf(api.Invalid, "%q is not a valid probe ID", id)
 	}
 	var found bool
 	err = o.inLocalFolder(ctx, func(root *os.Root) (err error) {

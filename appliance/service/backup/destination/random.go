@@ -26,7 +26,7 @@ func CheckRandomAccess(s Store) error {
 		return CheckRandomAccess(s.Store)
 	}
 	return api.Errorf(api.Invalid, "only a backup in a folder, on NFS or on SMB can be mapped").
-		WithHint("restore the image beside the original: lunarctl backup restore VOLUME/PATH --as VOLUME/PATH")
+		WithHint("restore the image under another name: lunarctl backup restore VOLUME/PATH --as VOLUME/PATH")
 }
 
 // OpenRandom opens an image's file for reads at any offset. The file stays open until the store is closed, and its

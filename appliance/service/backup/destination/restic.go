@@ -110,7 +110,7 @@ func (s *resticStore) Put(ctx context.Context, name string, c Content, verify fu
 	}
 	m := savedSnapshot.FindSubmatch(out)
 	if m == nil {
-		return "", fmt.Errorf("restic named no snapshot for %s: %s", name, out)
+		return "", fmt.Errorf("restic reported no snapshot for %s: %s", name, out)
 	}
 	return string(m[1]), readBack(ctx, s, name, string(m[1]), verify)
 }

@@ -107,21 +107,23 @@ func Check(location string) error {
 	kind, rest, found := strings.Cut(location, ":")
 	switch {
 	case len(location) > maxLocation || strings.ContainsFunc(location, unicode.IsControl):
-		return api.Errorf(api.Invalid, "a destination has at most %d bytes, and no control characters", maxLocation)
+		return api.Errorf(api.Invalid, "a destination must have at most %d bytes and no control characters",
+			maxLocation)
 	case inlineSecret.MatchString(location):
 		return api.Errorf(api.Invalid, "the destination contains a password, which logs would show").
 			WithHint("set RESTIC_REPOSITORY in %s and write restic: alone, or define the remote in %s", defaultEnvFile, rcloneConfig)
 	case IsNamed(location):
 		return CheckName(rest)
 	case strings.HasPrefix(filepath.Clean(location)+"/", "/ClusterStorage/"):
-		return api.Errorf(api.Invalid, "%s is on the cluster's own volumes", location).WithHint("choose storage that outlives the cluster")
+		return api.Errorf(api.Invalid, "%s is on the cluster's own volumes", location).
+			WithHint("choose storage that is independent of the cluster")
 	case filepath.IsAbs(location), found && kind == "restic" && rest == "":
 		return nil
 	case (kind == "restic" || kind == "rclone") && !strings.HasPrefix(rest, "-") && (filepath.IsAbs(rest) || strings.Contains(rest, ":")):
 		return nil
 	}
-	return api.Errorf(api.Invalid, "%q is not a destination", location).
-		WithHint("write dest:NAME, /FOLDER, restic:REPOSITORY or rclone:REMOTE:PATH; local paths are absolute")
+	return api.Errorf(api.Invalid, "%q is not a valid destination", location).
+		WithHint("use dest:NAME, /FOLDER, restic:REPOSITORY or rclone:REMOTE:PATH; local paths must be absolute")
 }
 
 // Identity returns a text that is equal for the usual spellings of a destination.
@@ -204,10 +206,11 @@ func MayBeLost(err error) bool {
 
 func stalledError(location string, timeout time.Duration) error {
 	return accessError{api.Errorf(api.Unavailable, "destination %s has made no progress for %v", location, timeout).
-		WithHint("check its disk or server; a command waits longer with --timeout, which a schedule lacks")}
+		WithHint("check its disk or server; use --timeout to wait longer (not available for schedules)")}
 }
 
 func fullError(location string, cause any) error {
 	return api.Errorf(api.Full, "destination %s is full: %v", location, cause).
-		WithHint("its restore points are intact; make room, as with `lunarctl backup prune`, and the next run continues")
+		WithHint("its restore points are intact; free some space, for example with `lunarctl backup prune`, and " +
+			"the next run resumes the backup")
 }

@@ -22,7 +22,7 @@ import (
 // Why a file cannot be decrypted.
 var (
 	ErrCorrupt  = errors.New("it cannot be decrypted")
-	ErrWrongKey = errors.New("it has another password")
+	ErrWrongKey = errors.New("it was encrypted with a different password")
 	ErrNewer    = errors.New("it was written by a later release")
 )
 

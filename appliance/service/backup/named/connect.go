@@ -45,7 +45,7 @@ func unseal(keys *members.Keyring, d records.Destination) (api.DestinationSpec, 
 	}
 	secret, err := keys.Unseal(d.Sealed, sealUse(r))
 	if err != nil {
-		return r, api.Errorf(api.Refused, "this node's secret key does not open its credentials").
+		return r, api.Errorf(api.Refused, "this node's secret key cannot decrypt its credentials").
 			WithHint("add the destination again with --replace")
 	}
 	r.Secret = string(secret)

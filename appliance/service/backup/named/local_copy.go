@@ -66,7 +66,7 @@ func (o Offline) Connect(ctx context.Context, name string) (*destination.Connect
 		return nil, err
 	}
 	if _, found := find(c.all, name); !found {
-		return nil, api.Errorf(api.NotFound, "this node knows no destination with this name").
+		return nil, api.Errorf(api.NotFound, "no destination with this name is known on this node").
 			WithHint("start lunard, run `lunarctl backup destination add`, stop lunard, and restore with --force")
 	}
 	return c.Connect(ctx, name)

@@ -29,7 +29,7 @@ func unsealPassphrase(keys *members.Keyring, d records.Destination) (string, err
 	}
 	passphrase, err := keys.Unseal(d.SealedPassphrase, passphraseUse(d.Name))
 	if err != nil {
-		return "", api.Errorf(api.Refused, "this node's secret key does not open the passphrase of %s", d.Name).
+		return "", api.Errorf(api.Refused, "this node's secret key cannot decrypt the passphrase of %s", d.Name).
 			WithHint("add the destination again with --replace and its passphrase")
 	}
 	return string(passphrase), nil

@@ -65,7 +65,7 @@ func (s *s3Relay) RoundTrip(request *http.Request) (*http.Response, error) {
 	}
 	_ = response.Body.Close()
 	return nil, api.Errorf(api.Refused, "S3 server %s redirects to another address", s.spec.Server).
-		WithHint("%s", strings.TrimSpace("give the endpoint of the bucket's region "+regionOf(response)))
+		WithHint("%s", strings.TrimSpace("use the endpoint of the bucket's region "+regionOf(response)))
 }
 
 func regionOf(response *http.Response) string {
@@ -82,7 +82,7 @@ func (s *s3Relay) explain(err error) *api.Error {
 	}
 	if _, plain := errors.AsType[tls.RecordHeaderError](err); plain {
 		return api.Errorf(api.Refused, "%s does not use TLS", s.spec.Server).
-			WithHint("check the port, or write http://")
+			WithHint("check the port, or use http://")
 	}
 	return unreachable(s.spec, err)
 }

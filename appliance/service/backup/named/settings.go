@@ -56,7 +56,7 @@ func normalize(r *api.DestinationSpec) error {
 		r.Share = strings.Trim(strings.ReplaceAll(r.Share, `\`, "/"), "/")
 	case api.DestinationNFS:
 	default:
-		return invalid("the type of a destination is nfs, smb or s3")
+		return invalid("the type of a destination must be nfs, smb or s3")
 	}
 	if r.Region != "" || r.CA != "" {
 		return invalid("only an S3 destination takes a region or a CA certificate")
@@ -84,15 +84,15 @@ func normalizeS3(r *api.DestinationSpec) error {
 	case !validBucket.MatchString(r.Share):
 		return invalid("%q is not BUCKET or BUCKET/FOLDER", r.Share)
 	case r.Region != "" && !validRegion.MatchString(r.Region):
-		return invalid("%.80q is not the name of a region", r.Region)
+		return invalid("%.80q is not a valid region name", r.Region)
 	case r.CA == "":
 		return nil
 	case at.scheme != "https":
 		return invalid("a CA certificate needs an endpoint with https://")
 	case len(r.CA) > maxCA:
-		return invalid("the CA certificates have at most %d bytes", maxCA)
+		return invalid("the CA certificates must not exceed %d bytes", maxCA)
 	case strings.Contains(r.CA, "PRIVATE KEY"):
-		return invalid("the CA certificate includes a private key; give only the certificate")
+		return invalid("the CA certificate includes a private key; provide only the certificate")
 	case !x509.NewCertPool().AppendCertsFromPEM([]byte(r.CA)):
 		return invalid("the CA certificate is not in PEM format")
 	}

@@ -12,7 +12,7 @@ func (d *Decoder) setFrames(starts []int64, length int64) error {
 	d.Ends = starts[1:]
 	for i := range d.Ends {
 		if d.Ends[i] -= first; d.Ends[i] <= last || d.Ends[i]-last > 2*d.Cluster {
-			return d.damaged("a compressed cluster has an impossible length")
+			return d.damaged("a compressed cluster has an invalid length")
 		}
 		last = d.Ends[i]
 	}

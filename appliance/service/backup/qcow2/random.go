@@ -66,7 +66,7 @@ func (r *RandomReader) Read(p Piece, wanted layout.Ranges) (inherited layout.Ran
 func (r *RandomReader) target(entry uint64) (int64, error) {
 	at := int64(entry &^ flagCopied)
 	if entry&flagCopied == 0 || at < r.layout.l2 || at >= flagCompressed || at%r.layout.cluster != 0 {
-		return 0, r.damaged("a table has an impossible entry")
+		return 0, r.damaged("a table has an invalid entry")
 	}
 	return at, nil
 }
@@ -127,7 +127,7 @@ var frameReaders = sync.Pool{New: func() any {
 
 func (r *RandomReader) readCompressed(p []byte, entry uint64, skip int64) error {
 	if entry&(flagCopied|flagCompressed) != flagCompressed {
-		return r.damaged("a table has an impossible entry")
+		return r.damaged("a table has an invalid entry")
 	}
 	bits := r.layout.offsetBits()
 	at, sectors := int64(entry&(1<<bits-1)), int64(entry&^flagCompressed>>bits)+1

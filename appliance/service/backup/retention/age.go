@@ -47,7 +47,8 @@ func (p *Policy) readAge(words []string) (rest []string, err error) {
 	}
 	i := slices.IndexFunc(ageUnits, func(u ageUnit) bool { return u.short == name || u.isNamed(name) })
 	if i < 0 {
-		return nil, fmt.Errorf("%q is none of hours (h), days (d), weeks (w), months (mo), years (y)", name)
+		return nil, fmt.Errorf("%q is not a valid unit: use hours (h), days (d), weeks (w), months (mo) or years (y)",
+			name)
 	}
 	p.WithinHours = max(p.WithinHours, count*ageUnits[i].hours)
 	return rest, nil
@@ -91,9 +92,9 @@ func (p Policy) Describe() string {
 	for _, u := range slices.Backward(ageUnits) {
 		switch n := *p.countOf(u.rule); {
 		case n == 1:
-			parts = append(parts, "one copy of the last "+u.name+" that has any")
+			parts = append(parts, "one copy of the last "+u.name+" that has a copy")
 		case n > 1:
-			parts = append(parts, fmt.Sprintf("one copy for each of the last %d %ss that have any", n, u.name))
+			parts = append(parts, fmt.Sprintf("one copy for each of the last %d %ss that have a copy", n, u.name))
 		}
 	}
 	return strings.Join(parts, ", and ")

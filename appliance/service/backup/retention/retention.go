@@ -78,7 +78,7 @@ func ParseStored(text string) (Policy, error) {
 // parse takes words such as "2 weeks" for counts, and returns in implied what they mean as ages.
 func parse(text string) (p, implied Policy, err error) {
 	if len(text) > maxText {
-		return p, implied, fmt.Errorf("a retention has at most %d characters", maxText)
+		return p, implied, fmt.Errorf("a retention policy must not exceed %d characters", maxText)
 	}
 	words := strings.FieldsFunc(strings.ToLower(text), func(r rune) bool { return r == ',' || r == '=' || unicode.IsSpace(r) })
 	if len(words) == 0 || slices.Equal(words, []string{"all"}) {
@@ -146,7 +146,8 @@ func (p *Policy) readRule(words []string, implied *Policy) (rest []string, err e
 	}
 	switch {
 	case field == nil:
-		return nil, fmt.Errorf("%q is none of last, hourly, daily, weekly, monthly, yearly, or hours to years", name)
+		return nil, fmt.Errorf("%q is not a valid period: use last, hourly, daily, weekly, monthly, yearly, or a "+
+			"unit from hours to years", name)
 	case *field != 0:
 		return nil, fmt.Errorf("%s is given twice", name)
 	}

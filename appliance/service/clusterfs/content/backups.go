@@ -48,7 +48,7 @@ func (t *Tree) findBackupImage(at string) (visibleBackup, string, error) {
 			return b, path, nil
 		}
 	}
-	return visibleBackup{}, "", fmt.Errorf("%s is of no backup that is under way: %w", at, syscall.ENOENT)
+	return visibleBackup{}, "", fmt.Errorf("%s does not belong to a backup in progress: %w", at, syscall.ENOENT)
 }
 
 // backupFiles returns a backup's images. They never change, so the list is cached.

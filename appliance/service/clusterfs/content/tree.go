@@ -59,8 +59,8 @@ func NewTree(d Deps) *Tree {
 
 // The errors that programs get for reserved paths.
 var (
-	errReserved = fmt.Errorf("it is a name that Lunar keeps: %w", syscall.EPERM)
-	errHidden   = fmt.Errorf("it is not shown: %w", syscall.ENOENT)
+	errReserved = fmt.Errorf("the name is reserved by Lunar: %w", syscall.EPERM)
+	errHidden   = fmt.Errorf("it is hidden: %w", syscall.ENOENT)
 )
 
 // Volumes implements clusterfs.Tree.

@@ -229,7 +229,7 @@ func (a *moveAttempt) checkReplicas(ctx context.Context) error {
 		r, role := &all[i], api.ReplicaRole(all[i].Role)
 		has := func(p records.ImagePlace) bool { return r.VolumeID == p.VolumeID && replica.Covers(r, p.Path) }
 		if !r.Deleting && role != api.ReplicaPrimary && (has(a.move.To) || has(a.move.From) && role != api.ReplicaStandby) {
-			return fatal("a place of the move belongs to replica %s, which is %s", r.Name, r.Role)
+			return fatal("the source or destination of the move belongs to replica %s, which is %s", r.Name, r.Role)
 		}
 	}
 	return err

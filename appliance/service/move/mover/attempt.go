@@ -72,7 +72,7 @@ func (s volumeSide) sharesBlocks() bool {
 }
 
 // errEjected is the failure of a move whose volume is gone.
-var errEjected = fatal("a volume of the move was ejected or replaced")
+var errEjected = fatal("the source or destination volume was ejected or replaced")
 
 func (svc *Service) sideOf(ctx context.Context, volumeID string) (volumeSide, error) {
 	v := svc.deps.Volumes.ByID(volumeID)
@@ -86,7 +86,8 @@ func (svc *Service) sideOf(ctx context.Context, volumeID string) (volumeSide, er
 	case svc.isEjected(ctx, volumeID):
 		return volumeSide{}, errEjected
 	case v == nil:
-		return volumeSide{}, api.Errorf(api.Unavailable, "node %s does not know a volume of the move", svc.deps.Node)
+		return volumeSide{}, api.Errorf(api.Unavailable, "the source or destination volume is unknown to node %s",
+			svc.deps.Node)
 	}
 	return volumeSide{}, api.Errorf(api.Unavailable, "volume %s is offline on node %s", v.Name(), svc.deps.Node)
 }

@@ -181,7 +181,7 @@ func (c *rangeCopier) room(ctx context.Context, needed int64) (int64, error) {
 			return free, nil
 		}
 		if tries == fullTries {
-			return 0, fatal("volume %s is full: it has %s free, and keeps %s for its own images",
+			return 0, fatal("volume %s is full: it has %s free, and reserves %s for its own images",
 				a.to.volume.Name(), api.RoundSize(space.Free), api.RoundSize(reserve))
 		}
 		if err := clock.Sleep(ctx, fullPause); err != nil {

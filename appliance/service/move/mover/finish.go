@@ -20,8 +20,8 @@ import (
 // The sweeper removes them later.
 const cleanTries = 4
 
-const lostDestination = "the destination was ejected or replaced after the swap: " +
-	"its LUNs name the new place, and the source may still have the image as it was then"
+const lostDestination = "the destination was ejected or replaced after the swap: the image's LUNs refer to the " +
+	"new location, and the source may still have the image as it was at the swap"
 
 // undo removes all that a move has made before its swap, and ends it.
 func (a *moveAttempt) undo(ctx context.Context) error {
@@ -248,7 +248,7 @@ func (a *moveAttempt) adopt(ctx context.Context, s protocol.Snapshot, at string)
 			return nil // it stays on the source
 		}
 		if errors.Is(err, fs.ErrNotExist) {
-			return fmt.Errorf("the destination volume has lost the copy, as after a disk error: %w", err)
+			return fmt.Errorf("the destination volume has lost the copy, possibly after a disk error: %w", err)
 		}
 		if !errors.Is(err, fs.ErrExist) {
 			return err
@@ -272,18 +272,19 @@ func (a *moveAttempt) copyLate(ctx context.Context, snapshots []protocol.Snapsho
 func (a *moveAttempt) dropSnapshot(ctx context.Context, s protocol.Snapshot, name string) (warning string, err error) {
 	source := a.from.volume.Name()
 	if name == "" {
-		warning = fmt.Sprintf("snapshot %s has stayed on volume %s", s.Name, source)
+		warning = fmt.Sprintf("snapshot %s remains on volume %s", s.Name, source)
 		if a.record.Failure != "" {
 			warning += ": " + a.record.Failure
 		}
 		return warning, nil
 	}
 	if name != s.Name {
-		warning = fmt.Sprintf("snapshot %s is now named %s, since volume %s has another", s.Name, name, a.to.volume.Name())
+		warning = fmt.Sprintf("snapshot %s is now named %s, because its name is already in use on volume %s",
+			s.Name, name, a.to.volume.Name())
 	}
 	err = untilClosed(ctx, func() error { return unlessAbsent(a.from.io.DeleteListedSnapshot(ctx, s, false)) })
 	if errors.Is(err, unix.EBUSY) {
-		return fmt.Sprintf("snapshot %s is in use on volume %s, and is there too", s.Name, source), nil
+		return fmt.Sprintf("snapshot %s is in use on volume %s, so a copy remains there", s.Name, source), nil
 	}
 	return warning, err
 }

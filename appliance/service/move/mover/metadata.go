@@ -47,7 +47,7 @@ func (a *moveAttempt) copyAttribute(ctx context.Context, at string, id protocol.
 	}
 	err = a.to.io.ChangeAttribute(ctx, at, id, protocol.AttributeChange{Name: name, Value: value})
 	if errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.E2BIG) {
-		return fatal("volume %s has no room for the image's attribute %q", a.to.volume.Name(), name)
+		return fatal("volume %s has no space for the image's attribute %q", a.to.volume.Name(), name)
 	}
 	return err
 }
@@ -85,7 +85,7 @@ func (a *moveAttempt) makeFolders(ctx context.Context) error {
 // explainTaken ends the move if err, which is nil for a file that was found, says that the new name is not free.
 func (a *moveAttempt) explainTaken(err error) error {
 	if err == nil || errors.Is(err, fs.ErrExist) || !isAbsent(err) && unlessUnreachable(err) == nil {
-		return fatal("%s/%s is taken, or lies in no folder", a.to.volume.Name(), a.move.To.Path)
+		return fatal("%s/%s already exists, or its parent is not a folder", a.to.volume.Name(), a.move.To.Path)
 	}
 	return err
 }

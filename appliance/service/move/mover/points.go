@@ -72,7 +72,7 @@ func (a *moveAttempt) copyPoints(ctx context.Context) ([]sourcePoint, error) {
 		return nil, err
 	}
 	if len(snapshots) > 0 && !a.to.sharesBlocks() {
-		return nil, fatal("the image has snapshots, which volume %s cannot have", a.to.volume.Name())
+		return nil, fatal("the image has snapshots, which volume %s does not support", a.to.volume.Name())
 	}
 	if i := slices.IndexFunc(snapshots, isDamaged); i >= 0 {
 		return nil, fatal("snapshot %s of the image is damaged: %s", snapshots[i].Name, snapshots[i].Damaged)
@@ -333,7 +333,7 @@ func (a *moveAttempt) makeFile(ctx context.Context, at string, base sourcePoint,
 	}
 	switch {
 	case errors.Is(err, unix.EFBIG):
-		return 0, fatal("volume %s has no files of the image's size", a.to.volume.Name())
+		return 0, fatal("volume %s does not support files of the image's size", a.to.volume.Name())
 	case errors.Is(err, unix.ENOSPC):
 		return 0, fatal("volume %s is full", a.to.volume.Name())
 	case errors.Is(err, coordinator.ErrUnsupported):

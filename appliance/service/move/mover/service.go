@@ -101,7 +101,8 @@ func (svc *Service) obey(ctx context.Context, o swap.Order) (swap.Report, error)
 	if o.Step == swap.StepTrack {
 		_, end, err := svc.deps.Failover.Work.Begin(ctx, o.Move.From.VolumeID, o.Move.To.VolumeID)
 		if err != nil {
-			return swap.Report{}, api.Errorf(api.Unavailable, "a volume of the move goes offline on node %s", svc.deps.Node)
+			return swap.Report{}, api.Errorf(api.Unavailable,
+				"the source or destination volume is going offline on node %s", svc.deps.Node)
 		}
 		end() // CloseSessions ends the session
 	}

@@ -73,7 +73,7 @@ func (svc *Service) endStranded(ctx context.Context, m *records.Move) {
 	})
 }
 
-const leftCopy = "the destination may have a copy by the new name, which lacks the last writes"
+const leftCopy = "the destination may have a copy under the new name, which lacks the last writes"
 
 func (svc *Service) isEjected(ctx context.Context, volumeID string) bool {
 	ctx, cancel := context.WithTimeout(ctx, operation.RecordTimeout)
@@ -85,7 +85,7 @@ func (svc *Service) isEjected(ctx context.Context, volumeID string) bool {
 // A move keeps maxWarnings warnings. If it has more, moreWarnings follows them.
 const (
 	maxWarnings  = 16
-	moreWarnings = "further warnings are left out: `lunarctl snapshot list` shows where the snapshots are"
+	moreWarnings = "further warnings are omitted: `lunarctl snapshot list` shows where the snapshots are"
 )
 
 func warn(m *records.Move, text string) {
@@ -161,9 +161,9 @@ func (svc *Service) endEvent(m *records.Move) records.Event {
 	case m.State == records.MoveDone:
 		e.Volume, e.Text = names[m.To.VolumeID], fmt.Sprintf("image %s is now %s", from, to)
 	case m.State == records.MoveCanceled:
-		e.Text = fmt.Sprintf("image %s stays: its move to %s was canceled", from, to)
+		e.Text = fmt.Sprintf("image %s was not moved: its move to %s was canceled", from, to)
 	default:
-		e.Text = fmt.Sprintf("image %s stays: its move to %s has failed: %s", from, to, m.Failure)
+		e.Text = fmt.Sprintf("image %s was not moved: its move to %s has failed: %s", from, to, m.Failure)
 	}
 	for _, warning := range m.Warnings {
 		e.Text += "; " + warning

@@ -33,7 +33,7 @@ func (e fatalError) Unwrap() error { return e.error }
 func fatal(format string, a ...any) error { return fatalError{api.Errorf(api.Failed, format, a...)} }
 
 // errAgain asks for another attempt, and is no reason to worry.
-var errAgain = errors.New("the move goes on with another attempt")
+var errAgain = errors.New("the move is being retried")
 
 // moveTask runs one move for one term of its source.
 type moveTask struct {

@@ -159,5 +159,5 @@ func (c holeCheck) missingInSection(
 }
 
 func (c holeCheck) incomplete(missing []layout.Range) error {
-	return fmt.Errorf("%w: %s has data at offset %d that has not arrived", errIncompleteCopy, c.name, missing[0].Off)
+	return fmt.Errorf("%w: %s has data at offset %d that was not copied", errIncompleteCopy, c.name, missing[0].Off)
 }

@@ -81,7 +81,7 @@ func (g *groupVolume) findPromoted(ctx context.Context, term string) (imagePaths
 		case err == nil && mark.replica == g.ID && mark.purpose == term:
 			paths[f.Path] = true
 		case ignoreAbsent(err) != nil && (ctx.Err() != nil || g.isMapped(targets, f.Path)):
-			return nil, fmt.Errorf("cannot tell whether the failover has made %s: %w", g.imageName(f.Path), err)
+			return nil, fmt.Errorf("cannot determine whether the failover created %s: %w", g.imageName(f.Path), err)
 		}
 	}
 	return paths, nil

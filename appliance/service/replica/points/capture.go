@@ -71,8 +71,8 @@ func (g *groupVolume) captureSources(ctx context.Context) (*storedPoint, error) 
 	}
 	g.adoptSetup(s, d)
 	if err := s.check(); err != nil {
-		return nil, api.Errorf(api.Invalid, "the images of replica %s make no point: %v", g.Name, err).
-			WithHint("name other sources: lunarctl replica set %s --source VOLUME/PATH", g.Name)
+		return nil, api.Errorf(api.Invalid, "the images of replica %s do not form a valid point: %v", g.Name, err).
+			WithHint("specify other sources: lunarctl replica set %s --source VOLUME/PATH", g.Name)
 	}
 	s.Warnings = append(s.Warnings, g.emptySources(s)...)
 	return s, nil
@@ -169,7 +169,7 @@ func (g *Group) adoptSetup(s *storedPoint, d *setup.Description) {
 	s.trim()
 	s.Setup.Targets = slices.DeleteFunc(s.Setup.Targets, func(t setup.Target) bool {
 		if isTestTarget(t.Name) {
-			s.Warnings = append(s.Warnings, "target "+t.Name+" is left out: such a name is kept for tests")
+			s.Warnings = append(s.Warnings, "target "+t.Name+" is skipped: its name is reserved for tests")
 		}
 		return isTestTarget(t.Name)
 	})

@@ -72,7 +72,7 @@ func (g *groupFiles) wholeSectors(size int64) int64 {
 func encodeFile(value any) ([]byte, error) {
 	data, err := json.Marshal(value)
 	if err == nil && len(data) > maxFileBytes/2 {
-		err = api.Errorf(api.Invalid, "a point's manifest has at most %d bytes", maxManifestBytes).
+		err = api.Errorf(api.Invalid, "a point's manifest must not exceed %d bytes", maxManifestBytes).
 			WithHint("divide the images among several replicas")
 	}
 	return fmt.Appendf(nil, "%x\n%s", sha256.Sum256(data), data), err

@@ -169,8 +169,10 @@ func (g *groupVolume) drop(ctx context.Context, snapshots *snapshotIndex, stored
 		return err
 	}
 	if err := g.clearRelease(ctx, stored); errors.Is(err, unix.ENOTEMPTY) {
-		return api.Errorf(api.Refused, "a release of replica %s has moved images that no whole point has", g.Name).
-			WithHint("if it cannot go on, this puts them back: lunarctl replica delete %s --force", g.Name)
+		return api.Errorf(api.Refused, "a release of replica %s has moved images that are not in any intact point",
+			g.Name).
+			WithHint("if the release cannot continue, move the images back with: lunarctl replica delete %s --force",
+				g.Name)
 	} else if err != nil {
 		return err
 	}
@@ -194,7 +196,7 @@ func (r *Replica) Remove(ctx context.Context) error {
 				continue
 			}
 			if err := g.undoRelease(ctx, stored); err != nil {
-				return fmt.Errorf("put back what a release has moved: %w", err)
+				return fmt.Errorf("restore the images moved by a release: %w", err)
 			}
 		}
 		snapshots := g.newSnapshotIndex()

@@ -99,13 +99,13 @@ func (*Replica) Inspect(manifest json.RawMessage) (Info, error) {
 	return Info{Sources: m.Sources}, nil
 }
 
-var errLaterRelease = api.Errorf(api.Refused, "the point was made by a later release of Lunar").
+var errLaterRelease = api.Errorf(api.Refused, "the point was created by a later release of Lunar").
 	WithHint("upgrade the nodes of this site")
 
 // decodeManifest reads and checks a manifest, which may come from anywhere.
 func decodeManifest(data []byte) (*pointManifest, error) {
 	if len(data) > maxManifestBytes {
-		return nil, api.Errorf(api.Invalid, "a point's manifest has at most %d bytes", maxManifestBytes)
+		return nil, api.Errorf(api.Invalid, "a point's manifest must not exceed %d bytes", maxManifestBytes)
 	}
 	m := &pointManifest{}
 	err := json.Unmarshal(data, m)
@@ -116,7 +116,7 @@ func decodeManifest(data []byte) (*pointManifest, error) {
 		err = m.check()
 	}
 	if err != nil {
-		return nil, api.Errorf(api.Invalid, "the point's manifest is refused: %v", err)
+		return nil, api.Errorf(api.Invalid, "the point's manifest is invalid: %v", err)
 	}
 	return m, nil
 }
@@ -126,7 +126,7 @@ func (m *pointManifest) check() error {
 	case m.Version < manifestVersion || !keyForm.MatchString(m.Instant) || m.Setup == nil:
 		return errors.New("it is incomplete")
 	case len(m.Images) > MaxImages || len(m.Sources) > MaxImages || len(m.Setup.Targets) > maxTargets:
-		return fmt.Errorf("a point has at most %d images and %d targets", MaxImages, maxTargets)
+		return fmt.Errorf("a point can have at most %d images and %d targets", MaxImages, maxTargets)
 	case len(m.Remarks) > maxRemarks || slices.ContainsFunc(m.Remarks, isLongRemark):
 		return errors.New("its remarks are too long")
 	}
@@ -176,7 +176,7 @@ func (m *pointManifest) checkFolders() error {
 	}
 	for _, f := range m.Folders {
 		if !folders[f.path()] || f.Mode > permissions {
-			return fmt.Errorf("folder %.200q is named twice, or has no image or a bad mode", f.Path)
+			return fmt.Errorf("folder %.200q is listed twice, or has no image or a bad mode", f.Path)
 		}
 		delete(folders, f.path())
 	}
@@ -206,7 +206,7 @@ func (m *pointManifest) checkSetup() error {
 			}
 		}
 		if named[t.Name] || isTestTarget(t.Name) {
-			return fmt.Errorf("it has the target %s twice, or that is for tests", t.Name)
+			return fmt.Errorf("target %s is listed twice, or is reserved for tests", t.Name)
 		}
 		named[t.Name] = true
 	}

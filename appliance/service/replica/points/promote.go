@@ -66,13 +66,13 @@ func (c *pointClones) checkFree(ctx context.Context, im *pointImage) error {
 	case isAbsent(err):
 		return nil
 	case errors.Is(err, unix.ENOTDIR) || errors.Is(err, unix.ELOOP):
-		return api.Errorf(api.Exists, "a file or a link has the name of a folder of %s", c.imageName(at)).
-			WithHint("a replica replaces nothing: rename or delete it")
+		return api.Errorf(api.Exists, "a file or link has the same name as a parent folder of %s", c.imageName(at)).
+			WithHint("a replica does not overwrite files: rename or delete the file")
 	case err != nil:
 		return err
 	case mark != cloneMark{c.ID, im.Key, c.purpose}:
-		return api.Errorf(api.Exists, "there is %s already", c.imageName(at)).
-			WithHint("a replica replaces nothing: rename or delete it")
+		return api.Errorf(api.Exists, "%s already exists", c.imageName(at)).
+			WithHint("a replica does not overwrite files: rename or delete the file")
 	}
 	c.made[im.Key] = true
 	return nil
@@ -157,7 +157,8 @@ func (c *pointClones) promotedSetup() (d *setup.Description, warnings []string) 
 			if at := c.placeOf(&im.pointEntry); c.canBeMapped(im) {
 				mapped[l.Path], luns = true, append(luns, setup.LUN{Number: l.Number, Path: at})
 			} else {
-				warnings = append(warnings, fmt.Sprintf("LUN %d of %s is left out: %s has no whole number of sectors",
+				warnings = append(warnings, fmt.Sprintf(
+					"LUN %d of %s is skipped: the size of %s is not a multiple of the sector size",
 					l.Number, t.Name, c.imageName(at)))
 			}
 		}
@@ -218,8 +219,9 @@ func (c *pointClones) checkPromoted(ctx context.Context, target string, l record
 		if mark, err := readMark(ctx, att.IO, l.Path, 0); err == nil && mark.replica != "" {
 			return nil
 		}
-		return api.Errorf(api.Exists, "this site has a target %s of its own, whose hosts would get the disks", target).
-			WithHint("give its disks a target of another name: lunarctl target unmap %s %d", target, l.Number)
+		return api.Errorf(api.Exists, "this site has its own target %s, whose hosts would gain access to the disks",
+			target).
+			WithHint("move its disks to a target with a different name: lunarctl target unmap %s %d", target, l.Number)
 	})
 }
 
@@ -252,7 +254,7 @@ func (g *groupVolume) planPromotion(
 	}
 	for _, t := range plan.Targets {
 		if t.Closed {
-			plan.Warnings = append(plan.Warnings, "target "+t.Name+" lacks its CHAP secret, and admits nobody")
+			plan.Warnings = append(plan.Warnings, "target "+t.Name+" lacks its CHAP secret, so no host can log in")
 		}
 	}
 	if slices.ContainsFunc(c.point.Images, func(im pointImage) bool { return im.Thick }) {

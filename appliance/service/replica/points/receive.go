@@ -63,7 +63,7 @@ func (r *Replica) Receive(
 func (g *groupVolume) checkFits(m *pointManifest) error {
 	for i := range m.Images {
 		if at := g.pathOf(m.Images[i].path()); !isReplicable(at) {
-			return api.Errorf(api.Invalid, "%.200q is a name that Lunar keeps", g.imageName(at))
+			return api.Errorf(api.Invalid, "%.200q is a name reserved by Lunar", g.imageName(at))
 		}
 	}
 	return g.checkVolume()

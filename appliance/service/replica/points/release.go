@@ -88,7 +88,7 @@ func (g *groupVolume) checkUnused(ctx context.Context, plan *storedPoint, force 
 
 func (g *groupVolume) errOpen(at string) error {
 	return api.Errorf(api.Busy, "a program or a node has image %s open", g.imageName(at)).
-		WithHint("stop what uses it in /ClusterStorage")
+		WithHint("stop the program that uses it in /ClusterStorage")
 }
 
 // findPlanned returns the planned images that are still live, by their keys, wherever they are now.
@@ -272,7 +272,7 @@ func (g *groupVolume) mapAgain(ctx context.Context, plan *storedPoint) error {
 	d, _ := (&pointClones{groupVolume: g, point: &wholePoint{storedPoint: plan}, folder: g.Folder}).promotedSetup()
 	steps, err := g.deps.Setups.Plan(ctx, g.VolumeID, d, setupParts)
 	if api.CodeOf(err) == api.Exists {
-		g.recordWarning(ctx, "its images are back without their LUNs: "+err.Error())
+		g.recordWarning(ctx, "its images were restored without their LUNs: "+err.Error())
 		return nil
 	}
 	if err != nil {

@@ -58,7 +58,7 @@ func (r *Replica) Send(ctx context.Context, p roles.Point, base *roles.Point, pl
 		if json.Unmarshal(plan, &far) != nil || far.Point != point.planDigest(far.Holds) ||
 			len(far.Holds) != len(point.Images) || far.Round < 0 ||
 			strings.Trim(far.Holds, string([]byte{holdsBase, holdsNothing, holdsUnknown, holdsOrigin})) != "" {
-			return nil, api.Errorf(api.Invalid, "the other site's answer does not fit point %s", p.Name())
+			return nil, api.Errorf(api.Invalid, "the other site's response does not match point %s", p.Name())
 		}
 		older, err := g.readBase(ctx, snapshots, base)
 		if err != nil {

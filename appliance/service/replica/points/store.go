@@ -150,7 +150,7 @@ func (r *Replica) CheckVolume() error { return r.onVolume((*groupVolume).checkVo
 
 func (g *groupVolume) checkVolume() error {
 	if fs := g.volume.Record().FileSystem; fs != string(filesystem.XFS) {
-		return api.Errorf(api.Refused, "volume %s has %s, which has no snapshots", g.volume.Name(), fs).
+		return api.Errorf(api.Refused, "volume %s uses %s, which does not support snapshots", g.volume.Name(), fs).
 			WithHint("a replica needs a volume with XFS at both sites")
 	}
 	return nil

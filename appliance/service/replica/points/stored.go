@@ -33,7 +33,7 @@ var storedForm = regexp.MustCompile(`^[0-9a-z][0-9a-z._]{0,33}$`)
 
 func checkStored(stored string) error {
 	if !storedForm.MatchString(stored) {
-		return api.Errorf(api.Invalid, "%.40q cannot name a point", stored)
+		return api.Errorf(api.Invalid, "%.40q is not a valid point name", stored)
 	}
 	return nil
 }
@@ -123,7 +123,7 @@ type wholePoint struct {
 }
 
 // errBroken is why a point that has a manifest cannot be used.
-var errBroken = fmt.Errorf("a snapshot of it was deleted or is damaged: %w", fs.ErrNotExist)
+var errBroken = fmt.Errorf("one of its snapshots was deleted or is damaged: %w", fs.ErrNotExist)
 
 // isLost reports whether err says that a point is gone or broken for good.
 func isLost(err error) bool { return isAbsent(err) || errors.Is(err, errDamaged) }
@@ -174,7 +174,7 @@ func (r *Replica) Manifest(ctx context.Context, p roles.Point) (json.RawMessage,
 			return nil, err
 		}
 		if !g.unseal(s) {
-			g.recordWarning(ctx, "point "+p.Name()+" is sent without its CHAP secrets, which cannot be unsealed")
+			g.recordWarning(ctx, "point "+p.Name()+" is sent without its CHAP secrets, which cannot be decrypted")
 		}
 		if p.Final {
 			s.Remarks = remarksOf(s.Warnings)

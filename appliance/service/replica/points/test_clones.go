@@ -73,8 +73,8 @@ func (r *Replica) StartTest(ctx context.Context, p roles.Point, allow []string) 
 }
 
 func (g *Group) errTesting() error {
-	return api.Errorf(api.Exists, "there are clones or a target of a test of replica %s already", g.Name).
-		WithHint("end that: lunarctl replica test %s --end", g.Name)
+	return api.Errorf(api.Exists, "clones or a target from a test of replica %s already exist", g.Name).
+		WithHint("end the test: lunarctl replica test %s --end", g.Name)
 }
 
 func (g *groupVolume) checkTestTarget(ctx context.Context, t setup.Target) error {
@@ -84,7 +84,7 @@ func (g *groupVolume) checkTestTarget(ctx context.Context, t setup.Target) error
 		}
 	}
 	if len(t.Allow) > records.MaxAllow {
-		return api.Errorf(api.Invalid, "a target admits at most %d initiators", records.MaxAllow)
+		return api.Errorf(api.Invalid, "a target allows at most %d initiators", records.MaxAllow)
 	}
 	_, err := g.deps.DB.Target(ctx, t.Name)
 	if errors.Is(err, store.ErrNotFound) {

@@ -114,7 +114,7 @@ func (w *workFolder) setState(ctx context.Context, s workState) error {
 	return err
 }
 
-var errSuperseded = api.Errorf(api.Failed, "the transfer has ended, or another one has taken its place")
+var errSuperseded = api.Errorf(api.Failed, "the transfer has ended, or was superseded by another transfer")
 
 // workPreparation gives a work folder a file for each image of a manifest.
 type workPreparation struct {

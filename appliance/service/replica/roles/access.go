@@ -265,7 +265,8 @@ func (r *Record) CheckHome() error {
 	if r.Role != primary || r.Displaced == "" {
 		return nil
 	}
-	return api.Errorf(api.Refused, "%s, so this site may be a copy of the primary, and sends nothing", r.Displaced).
+	return api.Errorf(api.Refused, "%s, so this site may be a copy of the primary and has stopped replicating",
+		r.Displaced).
 		WithHint("if it is the only primary: lunarctl replica confirm %s; "+
 			"if it is a copy: lunarctl site remove %s --force", r.Name, r.Site)
 }

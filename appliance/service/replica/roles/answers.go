@@ -78,9 +78,9 @@ func (r *Record) admit(p Mark) error {
 	case !sameTerm(p, r.Head) || r.leads():
 		why = "follows another primary"
 	case !reaches(p, r.Head):
-		why = "has had a later point"
+		why = "has already had a later point"
 	case r.lastWhole(hasName(p.Name())) != nil:
-		why = "has it already"
+		why = "already has it"
 	case r.Paused:
 		return api.Errorf(api.Unavailable, "replica %s is paused at the standby", r.Name).
 			WithHint("run there: lunarctl replica resume %s", r.Name)

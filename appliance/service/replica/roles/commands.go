@@ -79,9 +79,9 @@ func (e *Engine) Find(ctx context.Context, name string) (Point, error) {
 }
 
 func (r *Record) find(name string) (Point, error) {
-	matches, what := hasName(name), "no whole point "+oneLine(name)
+	matches, what := hasName(name), "no intact point "+oneLine(name)
 	if name == "" {
-		matches, what = r.current, "no point of the present primary yet"
+		matches, what = r.current, "no point of the current primary yet"
 	}
 	if p := r.lastWhole(matches); p != nil {
 		return *p, nil
@@ -176,7 +176,7 @@ func (e *Engine) DeletePoint(ctx context.Context, name string, force bool) error
 				WithHint("see why with lunarctl replica show %s, or use --force", r.Name)
 		case !force && !r.covered(p):
 			return api.Errorf(api.Refused, "point %s may have data that no other point at this site has", name).
-				WithHint("look at it with lunarctl replica test %s --point %s, or use --force", r.Name, name)
+				WithHint("inspect it with lunarctl replica test %s --point %s, or use --force", r.Name, name)
 		}
 		stored = p.Stored
 		r.discard(stored)

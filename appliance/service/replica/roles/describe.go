@@ -26,14 +26,15 @@ func (r *Record) Describe(now time.Time) api.Replica {
 	}
 	for i := range r.Points {
 		if p := &r.Points[i]; p.Broken {
-			d.Warnings = append(d.Warnings, "point "+p.Name()+" cannot be used: a snapshot of it is gone or unreadable")
+			d.Warnings = append(d.Warnings, "point "+p.Name()+
+				" cannot be used: one of its snapshots is missing or unreadable")
 		} else {
 			d.Points = append(d.Points, r.describePoint(p))
 		}
 	}
 	if len(r.Points) >= MaxPoints {
 		d.Warnings = append(d.Warnings, fmt.Sprintf(
-			"it has %d points, so each new one replaces the one before it; shorten its retention", len(r.Points)))
+			"it has %d points, so each new point replaces the previous point; shorten its retention", len(r.Points)))
 	}
 	return d
 }
@@ -91,27 +92,30 @@ func (r *Record) UnderWay() (point, base *Point) {
 func (r *Record) problem() string {
 	switch {
 	case r.Head.Number > maxNumber:
-		return fmt.Sprintf("site %s has claimed too many failovers for replication to go on; "+
-			"make the replica anew, after lunarctl replica delete %s at both sites", r.Site, r.Name)
+		return fmt.Sprintf("site %s has reported too many failovers for replication to continue; run lunarctl "+
+			"replica delete %s at both sites, then recreate the replica", r.Site, r.Name)
 	case r.Role == stale:
-		why := fmt.Sprintf("site %s has gone on without this one", r.Site)
+		why := fmt.Sprintf("site %s has taken over from this site", r.Site)
 		if r.PeerRole == standby && r.PeerNumber <= r.Head.Number {
-			why = fmt.Sprintf("site %s may have later writes than this one, as after a volume was put back", r.Site)
+			why = fmt.Sprintf("site %s may have later writes than this site, for example after a volume rollback",
+				r.Site)
 		}
-		return fmt.Sprintf("%s, so nothing is replicated; "+
-			"to keep the images as a point and follow that site: lunarctl replica release %s; "+
-			"to go on with them: lunarctl replica failover %[2]s --unplanned", why, r.Name)
+		return fmt.Sprintf("%s, so nothing is replicated; to keep the images as a point and become the standby: "+
+			"lunarctl replica release %s; to continue as the primary with these images: lunarctl replica "+
+			"failover %[2]s --unplanned", why, r.Name)
 	case r.Role == promoting && r.Problem != "" && !r.Promotion.Aborted:
-		return fmt.Sprintf("%s; the failover is tried again, unless you end it: lunarctl replica release %s",
+		return fmt.Sprintf("%s; the failover is retried, unless you cancel it: lunarctl replica release %s",
 			r.Problem, r.Name)
 	case (r.Role == releasing || r.Role == promoting) && r.Problem != "":
-		return r.Problem + "; the release is tried again"
+		return r.Problem + "; the release is retried"
 	case r.Role != standby || r.Problem != "":
 		return r.Problem
 	case r.PeerRole == standby:
-		return fmt.Sprintf("neither site has the images; run at one: lunarctl replica failover %s", r.Name)
+		return fmt.Sprintf("neither site serves the images; run at one of the sites: lunarctl replica failover %s",
+			r.Name)
 	case r.PeerRole == stale:
-		return fmt.Sprintf("site %s is stale and sends nothing; see lunarctl replica show %s there", r.Site, r.Name)
+		return fmt.Sprintf("site %s is stale and is not replicating; see lunarctl replica show %s there",
+			r.Site, r.Name)
 	case r.PeerProblem != "":
 		return fmt.Sprintf("site %s: %s", r.Site, r.PeerProblem)
 	}
@@ -135,10 +139,10 @@ func (r *Record) CheckDelete(force bool) error {
 	switch {
 	case force:
 	case r.Role == releasing || r.Role == promoting:
-		return api.Errorf(api.Refused, "replica %s is %s, and some images may be only in its files", r.Name, r.Role).
-			WithHint("let that end, or use --force")
+		return api.Errorf(api.Refused, "replica %s is %s, and some images may exist only in its files", r.Name, r.Role).
+			WithHint("wait for the operation to finish, or use --force")
 	case len(unique) > 0:
-		return api.Errorf(api.Refused, "replica %s has data that is nowhere else at this site, in point %s",
+		return api.Errorf(api.Refused, "replica %s has data that exists nowhere else at this site, in point %s",
 			r.Name, strings.Join(unique[max(0, len(unique)-maxNamed):], ", ")).WithHint("%s", hint)
 	case r.tookOver():
 		return api.Errorf(api.Refused, "replica %s keeps hosts from writing to both sites until it is released "+

@@ -33,8 +33,8 @@ func CheckKeep(text string) error {
 		return api.Errorf(api.Invalid, "%v", err)
 	}
 	if p.KeepsAll() || p.Last+p.Hourly+p.Daily+p.Weekly+p.Monthly+p.Yearly >= MaxPoints {
-		return api.Errorf(api.Invalid, "a replica keeps fewer than %d points at a site", MaxPoints).
-			WithHint("give a retention such as %q", DefaultStandbyKeep)
+		return api.Errorf(api.Invalid, "a replica must keep fewer than %d points at a site", MaxPoints).
+			WithHint("specify a retention policy such as %q", DefaultStandbyKeep)
 	}
 	return nil
 }
@@ -45,7 +45,7 @@ func (r *Record) checkRoom() error {
 		return nil
 	}
 	return api.Errorf(api.Full, "replica %s has too many points", r.Name).
-		WithHint("delete those that have diverged: lunarctl replica delete %s --point POINT --force", r.Name)
+		WithHint("delete the diverged points: lunarctl replica delete %s --point POINT --force", r.Name)
 }
 
 // needed reports whether a transfer or a promotion builds on p, or p is pinned or was lately released.

@@ -20,7 +20,7 @@ const tellLimit = 10 * time.Second
 // Failover makes this site the primary. A stale site keeps its images; a standby makes them from a point.
 func (e *Engine) Failover(ctx context.Context, req api.FailoverReplica) error {
 	if req.Point != "" && !req.Unplanned {
-		return api.Errorf(api.Invalid, "a planned failover goes to the primary's last write").
+		return api.Errorf(api.Invalid, "a planned failover always uses the primary's latest data").
 			WithHint("to choose a point, add --unplanned")
 	}
 	if req.NewIdentity && !req.Unplanned {
@@ -65,11 +65,11 @@ func (r *Record) failOverInPlace(req api.FailoverReplica, c Clock) error {
 	case r.Role == promoting && (req.Point == "" || from != nil && req.Point == from.Name()):
 		r.ring()
 	case req.Point != "":
-		return r.wrongRole("to go to a point, first make it a standby: lunarctl replica release %s")
+		return r.wrongRole("to fail over to a point, first make it a standby: lunarctl replica release %s")
 	case r.Role == stale:
-		return r.wrongRole("to go on with its images as they are: lunarctl replica failover %s --unplanned")
+		return r.wrongRole("to continue with its current images: lunarctl replica failover %s --unplanned")
 	default:
-		return r.wrongRole("run lunarctl replica failover %s at the site that is to take over")
+		return r.wrongRole("run lunarctl replica failover %s at the site that should take over")
 	}
 	return nil
 }
@@ -112,7 +112,7 @@ func (e *Engine) beginPromotion(ctx context.Context, r *Record, req api.Failover
 func (r *Record) choose(req api.FailoverReplica) (Point, error) {
 	p, err := r.find(req.Point)
 	if newest := r.last(r.current); err == nil && req.Unplanned && req.Point == "" && newest.Broken {
-		return p, api.Errorf(api.Refused, "the newest point, %s, is damaged or cannot be read just now", newest.Name()).
+		return p, api.Errorf(api.Refused, "the newest point, %s, is damaged or currently unreadable", newest.Name()).
 			WithHint("try again, or: lunarctl replica failover %s --unplanned --point %s", r.Name, p.Name())
 	}
 	hasImages := func(q *Point) bool { return r.current(q) && q.Images > 0 }
@@ -147,7 +147,7 @@ func (e *Engine) takeOver(ctx context.Context, r *Record) (Point, error) {
 		case now.Role != standby:
 			return Point{}, errOvertaken
 		case !sameTerm(g.Head, now.Head) || g.Role != standby && g.Role != releasing:
-			why := fmt.Sprintf("site %s is %s, and does not hand over to this one", r.Site, g.Role)
+			why := fmt.Sprintf("site %s is %s, and cannot hand over to this site", r.Site, g.Role)
 			return Point{}, r.notPlanned(api.Invalid, why)
 		case g.Role == standby && now.final() != nil:
 			return *now.final(), nil
@@ -160,7 +160,7 @@ func (e *Engine) takeOver(ctx context.Context, r *Record) (Point, error) {
 		}
 		if err != nil && e.Clock.Now().Sub(wasWell) > patience {
 			return Point{}, api.Errorf(api.CodeOf(err), "the primary's last writes have not arrived: %v", err).
-				WithHint("it may have stopped; run lunarctl replica failover %s again, here or there", r.Name)
+				WithHint("the primary may have stopped; run lunarctl replica failover %s again at either site", r.Name)
 		}
 		if err := e.Clock.Sleep(ctx, askEvery); err != nil {
 			return Point{}, err
@@ -170,5 +170,5 @@ func (e *Engine) takeOver(ctx context.Context, r *Record) (Point, error) {
 
 func (r *Record) notPlanned(code api.Code, why string) error {
 	return api.Errorf(code, "no planned failover is possible: %s", why).
-		WithHint("to do without site %s: lunarctl replica failover %s --unplanned", r.Site, r.Name)
+		WithHint("to fail over without site %s: lunarctl replica failover %s --unplanned", r.Site, r.Name)
 }

@@ -39,7 +39,8 @@ func (e *Engine) send(ctx context.Context) (r *Record, sent bool, err error) {
 	case err != nil:
 		return nil, false, err
 	case r.Role == primary && g.Role != standby:
-		return nil, false, api.Errorf(api.Unavailable, "site %s receives nothing, since it is %s", r.Site, g.Role).
+		return nil, false, api.Errorf(api.Unavailable, "site %s cannot receive points, because it is %s",
+			r.Site, g.Role).
 			WithHint("to make it the standby, run there: lunarctl replica release %s", r.Name)
 	case r.Displaced != "" && r.Role == standby && r.leads() && g.Role == standby && !g.Final:
 		return nil, false, api.Errorf(api.Refused, "%s, and does not send its last point", r.Displaced).
@@ -112,7 +113,7 @@ func (e *Engine) deliver(ctx context.Context, r *Record, p Point) error {
 		case left == 0:
 			return e.conclude(ctx, p, commit)
 		case left >= before:
-			return api.Errorf(api.Unavailable, "the transfer was broken off, and will be continued")
+			return api.Errorf(api.Unavailable, "the transfer was interrupted and will resume")
 		}
 		before = left
 		now, err := e.Store.Load(ctx)

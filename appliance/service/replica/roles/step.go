@@ -177,7 +177,7 @@ func (e *Engine) finishPromotion(ctx context.Context, r *Record) error {
 		return e.finishAbort(ctx, promotion)
 	}
 	if from == nil {
-		return api.Errorf(api.Failed, "the point that was to be promoted is gone")
+		return api.Errorf(api.Failed, "the point to be promoted no longer exists")
 	}
 	if err := e.Volume.Promote(ctx, *from, promotion.Term); err != nil {
 		return err

@@ -13,7 +13,7 @@ import (
 const keptGarbage = 16
 
 // errOvertaken means that another call has changed the replica while a point was being made.
-var errOvertaken error = api.Errorf(api.Unavailable, "another command for the replica has come in between").
+var errOvertaken error = api.Errorf(api.Unavailable, "another command changed the replica during the operation").
 	WithHint("try again")
 
 // begin names the next point in the record, before anything of it is on the volume.

@@ -72,7 +72,7 @@ func (e *Engine) verifySlice(ctx context.Context) (urgent bool, _ error) {
 		verdicts, err = e.Peer.Compare(ctx, Comparison{Point: p.Name(), Extents: extents})
 	}
 	if err == nil && len(verdicts) != len(extents) {
-		err = malformed("a wrong number of verdicts")
+		err = malformed("the wrong number of verification results")
 	}
 	if err != nil {
 		return false, fmt.Errorf("the verification cannot continue: %w", err)

@@ -185,13 +185,13 @@ func decodeBatch(p, room []byte, row *imageRow) (*spanBatch, error) {
 	_, err := binary.Decode(p, binary.BigEndian, &h)
 	switch {
 	case err != nil:
-		return nil, errors.New("its header is cut off")
+		return nil, errors.New("its header is truncated")
 	case h.Version != batchVersion:
 		return nil, fmt.Errorf("it has the unknown version %d", h.Version)
 	case h.Digest != row.digest:
 		return nil, errors.New("it belongs to other images")
 	case !isSectorRange(h.From, h.To-h.From, row.end()):
-		return nil, fmt.Errorf("its span from %d to %d is no part of the images' %d bytes", h.From, h.To, row.end())
+		return nil, fmt.Errorf("its span from %d to %d is not within the images' %d bytes", h.From, h.To, row.end())
 	case h.Waiting < 0 || h.Waiting > row.end():
 		return nil, fmt.Errorf("it announces %d bytes for images that have %d", h.Waiting, row.end())
 	case h.Frames > maxFrames:
@@ -201,7 +201,7 @@ func decodeBatch(p, room []byte, row *imageRow) (*spanBatch, error) {
 		frames: make([]wireFrame, h.Frames)}
 	n, err := binary.Decode(p[headerSize:], binary.BigEndian, b.frames)
 	if err != nil {
-		return nil, errors.New("its frames are cut off")
+		return nil, errors.New("its frames are truncated")
 	}
 	size, err := b.checkFrames(row)
 	if err != nil {
@@ -224,10 +224,10 @@ func (b *spanBatch) checkFrames(row *imageRow) (contents int64, err error) {
 			return 0, fmt.Errorf("it has a frame of the unknown kind %d", f.Kind)
 		}
 		if int64(f.Image) >= int64(len(row.ends)) {
-			return 0, fmt.Errorf("it names image %d of %d", int64(f.Image)+1, len(row.ends))
+			return 0, fmt.Errorf("it refers to image %d of %d", int64(f.Image)+1, len(row.ends))
 		}
 		if size := row.size(int(f.Image)); !isSectorRange(f.Off, f.Len, size) {
-			return 0, fmt.Errorf("%d bytes at offset %d are beyond an image of %d bytes, or no whole sectors",
+			return 0, fmt.Errorf("%d bytes at offset %d are beyond an image of %d bytes, or not sector-aligned",
 				f.Len, f.Off, size)
 		}
 		at := row.start(int(f.Image)) + f.Off

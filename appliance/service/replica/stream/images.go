@@ -75,7 +75,7 @@ func newImageRow(n int, describe func(i int) (key string, size int64)) (*imageRo
 	for i := range n {
 		key, size := describe(i)
 		if size < 0 || size > layout.MaxSize || layout.Sectors(size) > math.MaxInt64-row.end() {
-			return nil, fmt.Errorf("image %q cannot have %d bytes", key, size)
+			return nil, fmt.Errorf("image %q has an invalid size of %d bytes", key, size)
 		}
 		row.ends = append(row.ends, row.end()+layout.Sectors(size))
 		hash.Write(binary.BigEndian.AppendUint64(fmt.Appendf(nil, "%q", key), uint64(size)))
@@ -97,7 +97,7 @@ func (r *imageRow) end() int64 { return r.start(len(r.ends)) }
 
 func (r *imageRow) checkCheckpoint(position int64) error {
 	if position < 0 || position > r.end() || position%layout.Sector != 0 {
-		return fmt.Errorf("the checkpoint %d is no sector of images that have %d bytes", position, r.end())
+		return fmt.Errorf("the checkpoint %d is not a sector boundary within the images' %d bytes", position, r.end())
 	}
 	return nil
 }

@@ -96,7 +96,7 @@ func (p *batchPoster) post(ctx context.Context, body []byte) ([]byte, error) {
 			return answer, err
 		}
 		if attempt == postAttempts {
-			return nil, api.Errorf(api.Unavailable, "the connection to the other site broke: %v", err)
+			return nil, api.Errorf(api.Unavailable, "the connection to the other site was lost: %v", err)
 		}
 		if err := clock.Sleep(ctx, retryPause); err != nil {
 			return nil, err
@@ -163,8 +163,9 @@ func (p *batchPoster) limitStalls(ctx context.Context) (_ context.Context, relea
 		return func() { cancel(api.Errorf(api.Unavailable, format, d)) }
 	}
 	silence := func() time.Duration { return time.Since(*cmp.Or(p.heard.Load(), &time.Time{})) }
-	stop := onStall(silence, fail("the other site has taken no data for %v", stallLimit))
-	whole := time.AfterFunc(requestLimit, fail("the other site has not taken one batch of data within %v", requestLimit))
+	stop := onStall(silence, fail("the other site has accepted no data for %v", stallLimit))
+	whole := time.AfterFunc(requestLimit, fail("the other site has not accepted a batch of data within %v",
+		requestLimit))
 	starved := time.AfterFunc(starvedLimit-stallLimit, func() { cancel(errStarved) }) // before the receiver refuses
 	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{Got1xxResponse: func(int, textproto.MIMEHeader) error {
 		starved.Reset(starvedLimit - stallLimit)

@@ -98,7 +98,7 @@ func (r *Receiver) Finish(ctx context.Context) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if at := r.applied.watermark(); at < r.row.end() {
-		return api.Errorf(api.Failed, "the point has arrived only up to byte %d of %d", at, r.row.end())
+		return api.Errorf(api.Failed, "the point was received only up to byte %d of %d", at, r.row.end())
 	}
 	return nil
 }
@@ -234,7 +234,8 @@ func (r *Receiver) record(b *spanBatch, wire int, complete bool) (due bool, err 
 		return false, nil
 	}
 	if complete && !r.applied.add(b.span) {
-		return false, api.Errorf(api.Invalid, "a batch of data is refused: more than %d before it are missing", maxGaps)
+		return false, api.Errorf(api.Invalid, "a batch of data is refused: more than %d earlier batches are missing",
+			maxGaps)
 	}
 	if r.counts.Wire == 0 || b.waiting < r.counts.Waiting {
 		r.counts.Waiting = b.waiting

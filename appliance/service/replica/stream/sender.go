@@ -197,7 +197,7 @@ func (s *Sender) post(ctx context.Context, b *spanBatch) (answer []byte, wire in
 		return a == frameDone || a == frameDiffers && f.Kind == sumFrame
 	})
 	if !valid {
-		return nil, 0, errors.New("the other site's answer does not fit the batch")
+		return nil, 0, errors.New("the other site's response does not match the batch")
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -29,7 +29,7 @@ func (r *Receiver) Serve(w http.ResponseWriter, req *http.Request) error {
 	case r.slots <- struct{}{}:
 		defer func() { <-r.slots }()
 	case <-time.After(stallLimit):
-		return api.Errorf(api.Unavailable, "more than %d batches of data are under way", maxReceiving)
+		return api.Errorf(api.Unavailable, "more than %d batches of data are in flight", maxReceiving)
 	case <-ctx.Done():
 		return ctx.Err()
 	}
@@ -65,7 +65,7 @@ func (x *batchExchange) read(from io.Reader, body []byte) error {
 		n, err := io.ReadFull(from, rest[:min(len(rest), readStep)])
 		if err != nil {
 			stop()
-			return api.Errorf(api.Unavailable, "a batch of data has not arrived whole: %v", err)
+			return api.Errorf(api.Unavailable, "a batch of data was not received completely: %v", err)
 		}
 		rest = rest[n:]
 		x.progress()

@@ -71,7 +71,7 @@ func LostPaths(before, now Logins, node string) string {
 	if len(lost) == 0 {
 		return ""
 	}
-	text := fmt.Sprintf("the path from host %s has not returned to node %s", slices.Min(lost), node)
+	text := fmt.Sprintf("the path from host %s has not reconnected to node %s", slices.Min(lost), node)
 	if len(lost) > 1 {
 		text += fmt.Sprintf(" (and %d more)", len(lost)-1)
 	}

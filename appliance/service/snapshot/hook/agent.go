@@ -42,7 +42,8 @@ func dialAgent(ctx context.Context, socket string) (*agentConn, error) {
 	a := &agentConn{conn: conn, in: bufio.NewReaderSize(conn, maxAnswer), id: time.Now().UnixNano() & (1<<53 - 1)}
 	if err := a.sync(); err != nil {
 		_ = conn.Close()
-		return nil, fmt.Errorf("guest agent at %s does not answer: is it installed in the guest, and does it run? %w", socket, err)
+		return nil, fmt.Errorf("guest agent at %s does not answer: is it installed and running in the guest? %w",
+			socket, err)
 	}
 	return a, nil
 }
@@ -64,7 +65,7 @@ func (a *agentConn) sync() error {
 			return nil
 		}
 	}
-	return errors.New("it answers others")
+	return errors.New("its replies do not match the request")
 }
 
 // skipTo discards input up to and including mark.

@@ -77,7 +77,7 @@ func lockRecord(path string, limit time.Duration) (*os.File, error) {
 		}
 		_ = f.Close()
 		if time.Now().After(until) {
-			return nil, fmt.Errorf("%s is kept by another process: %w", path, err)
+			return nil, fmt.Errorf("%s is locked by another process: %w", path, err)
 		}
 	}
 }

@@ -21,7 +21,7 @@ const (
 // Errors of Start and End; each wraps the reason.
 var (
 	ErrBefore = errors.New("the hook before the snapshot failed") // the after step has run
-	ErrLate   = errors.New("the hook's limit was reached before the snapshot was taken")
+	ErrLate   = errors.New("the hook timed out before the snapshot was taken")
 	ErrAfter  = errors.New("the hook after the snapshot failed")
 )
 
@@ -43,11 +43,13 @@ func (s Spec) Validate() error {
 	case s.Agent != "" && s.Before+s.After != "":
 		return errors.New("a hook is either commands or a guest agent")
 	case s.Agent != "" && (!filepath.IsAbs(s.Agent) || len(s.Agent) > maxPath):
-		return fmt.Errorf("guest agent %q: give the absolute path of its unix socket, of %d bytes at most", s.Agent, maxPath)
+		return fmt.Errorf("guest agent %q: specify the absolute path of its unix socket, of at most %d bytes",
+			s.Agent, maxPath)
 	case max(len(s.Before), len(s.After)) > MaxCommand || strings.ContainsRune(s.Before+s.After, 0):
-		return fmt.Errorf("a command has %d bytes at most, and no NUL: put the rest into a script", MaxCommand)
+		return fmt.Errorf("a command can have at most %d bytes, and no NUL: put longer commands into a script",
+			MaxCommand)
 	case s.Limit < MinLimit || s.Limit > MaxLimit:
-		return fmt.Errorf("a limit of %v: give %v to %v", s.Limit, MinLimit, MaxLimit)
+		return fmt.Errorf("a time limit of %v is out of range: use %v to %v", s.Limit, MinLimit, MaxLimit)
 	}
 	return nil
 }

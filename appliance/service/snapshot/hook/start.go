@@ -106,7 +106,7 @@ func (k *Keeper) read(limit time.Duration) (t supervisorReport, err error) {
 	}
 	line, err := k.lines.ReadBytes('\n')
 	if err != nil {
-		return t, fmt.Errorf("the hook's process says nothing: %w", err)
+		return t, fmt.Errorf("the hook's process did not respond: %w", err)
 	}
 	err = json.Unmarshal(line, &t)
 	return t, err

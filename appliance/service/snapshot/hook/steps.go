@@ -63,7 +63,7 @@ func (r *hookRecord) runStep(call func(context.Context, string) (int, error), li
 		s, err = runShell(ctx, line, env)
 	}
 	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		err = fmt.Errorf("not within the hook's limit of %v: %w", r.Spec.Limit, err)
+		err = fmt.Errorf("not finished within the hook's limit of %v: %w", r.Spec.Limit, err)
 	}
 	if err != nil {
 		s.Failure = err.Error()

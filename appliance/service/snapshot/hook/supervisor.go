@@ -92,7 +92,7 @@ func (r *hookRecord) run(path string) error {
 		_ = sendReport(supervisorReport{Ready: true})
 		if result = awaitResult(r.Spec.Limit); result == "" {
 			result = resultUnknown
-			out.Late = fmt.Sprintf("what was stopped went on after %v", r.Spec.Limit)
+			out.Late = fmt.Sprintf("the paused workload was resumed after %v", r.Spec.Limit)
 		}
 	}
 	after := r.resume(result)
@@ -100,7 +100,7 @@ func (r *hookRecord) run(path string) error {
 	out.Steps = [2]Step{before, after}
 	frozen, thawed := before.FileSystems, after.FileSystems
 	if out.Before == "" && out.After == "" && thawed != frozen && r.Spec.Agent != "" {
-		out.Late = fmt.Sprintf("of %d file systems that the guest had frozen, %d still were", frozen, thawed)
+		out.Late = fmt.Sprintf("of %d file systems that the guest had frozen, %d were still frozen", frozen, thawed)
 	}
 	if sendReport(out) != nil || result == resultUnknown && out.Late == "" { // the daemon is gone
 		r.Done, r.AfterError = true, out.After

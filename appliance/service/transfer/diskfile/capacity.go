@@ -39,7 +39,7 @@ func parseCapacity(text string) int64 {
 // exporters round the capacity up.
 func (s *sourceDisk) warnOfCapacity(size int64) {
 	if size < s.capacity {
-		s.warn("holds a disk of %s, but the OVF gives a capacity of %s: it may be cut off; "+
-			"compare it with the original before you delete that", api.FormatSize(size), api.FormatSize(s.capacity))
+		s.warn("holds a disk of %s, but the OVF gives a capacity of %s: it may be truncated; compare it with the "+
+			"original before you delete the original", api.FormatSize(size), api.FormatSize(s.capacity))
 	}
 }

@@ -26,15 +26,15 @@ func isLaterChunk(name string) bool {
 func joinChunks(first *fileContent, open siblingOpener) (*fileContent, []*fileContent, error) {
 	base := chunkPattern.FindStringSubmatch(first.base)[1]
 	if isLaterChunk(first.base) {
-		return nil, nil, api.Errorf(api.Invalid, "%s is a later chunk of a file", first.name).
-			WithHint("import %s: the other chunks are taken from beside it", chunkName(base, 0))
+		return nil, nil, api.Errorf(api.Invalid, "%s is not the first chunk of a file", first.name).
+			WithHint("import %s: the other chunks are read from the same folder", chunkName(base, 0))
 	}
 	whole, chunks := &fileContent{base: base}, []*fileContent{}
 	for next := first; next != nil; {
 		if n := len(chunks); n > 0 && (chunks[n-1].size != first.size || next.size > first.size) {
-			return nil, nil, api.Errorf(api.Failed, "the chunks of %s differ in size: one before %s is cut off",
+			return nil, nil, api.Errorf(api.Failed, "the chunks of %s differ in size: a chunk before %s is truncated",
 				base, next.name).
-				WithHint("copy that one again; nothing was imported")
+				WithHint("copy that chunk again; nothing was imported")
 		}
 		if chunks = append(chunks, next); len(chunks) > maxParts {
 			return nil, nil, api.Errorf(api.Invalid, "%s has more than %d chunks", base, maxParts).
@@ -54,7 +54,8 @@ func joinChunks(first *fileContent, open siblingOpener) (*fileContent, []*fileCo
 }
 
 func missingChunkError(name string) error {
-	return api.Errorf(api.NotFound, "the chunk %s is missing", name).WithHint("put it beside the others")
+	return api.Errorf(api.NotFound, "the chunk %s is missing", name).
+		WithHint("put it in the same folder as the other chunks")
 }
 
 // pieceEnding matches the first file that split, 7-Zip and their kin make of a large one.
@@ -64,8 +65,8 @@ var pieceEnding = regexp.MustCompile(`(?i)[._-](0{1,3}[01]|aaa?|part-?(0*[01]|aa
 func adviseJoining(base string, e *api.Error) {
 	switch {
 	case chunkPattern.MatchString(base) && e.Hint == copyAgainHint:
-		e.Hint = "put all its chunks beside it, or copy the last one again; nothing was imported"
+		e.Hint = "put all its chunks in the same folder, or copy the last chunk again; nothing was imported"
 	case pieceEnding.MatchString(base) && (e.Hint == copyAgainHint || e.Hint == cutRawHint):
-		e.Hint = "its name says that it is the first piece of a file: join all pieces with cat, and import that"
+		e.Hint = "its name indicates the first piece of a split file: join all pieces with cat, and import the result"
 	}
 }

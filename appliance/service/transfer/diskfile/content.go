@@ -77,8 +77,8 @@ func (c *fileContent) checkSpans() error {
 	if len(c.spans) <= maxSpans {
 		return nil
 	}
-	return api.Errorf(api.Invalid, "%s lies in more than %d pieces", c.name, maxSpans).
-		WithHint("defragment it where it is from")
+	return api.Errorf(api.Invalid, "%s has more than %d fragments", c.name, maxSpans).
+		WithHint("defragment it on the source system")
 }
 
 // ReadAt implements io.ReaderAt.

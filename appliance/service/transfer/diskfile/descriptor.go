@@ -65,7 +65,7 @@ func parseDescriptor(name, text string) (*vmdkDescriptor, error) {
 	case len(d.extents) > 0 && hasParentID(text):
 		return nil, unnamedParentError(name)
 	case d.values["encryption.keysafe"] != "":
-		return nil, api.Errorf(api.Invalid, "%s is encrypted", name).WithHint("decrypt the machine where it is from")
+		return nil, api.Errorf(api.Invalid, "%s is encrypted", name).WithHint("decrypt the VM on the source system")
 	case len(d.extents) == 0:
 		return nil, damagedError(name, "VMDK descriptor", "it ends before its extents")
 	}
@@ -93,7 +93,7 @@ func openDescriptor(c *fileContent, text string, exact bool, open siblingOpener)
 		}
 		file, err := e.open(c, exact, open)
 		if err == nil && !d.closed && e.kind != "SPARSE" && e.at+e.size < file.size { // its offset may lack digits
-			err = damagedError(c.name, "VMDK descriptor", "it is cut off")
+			err = damagedError(c.name, "VMDK descriptor", "it is truncated")
 		}
 		if err == nil {
 			err = e.appendTo(disk, file)
@@ -117,22 +117,23 @@ func (e vmdkExtent) open(descriptor *fileContent, exact bool, open siblingOpener
 	if e.kind != "FLAT" && e.kind != "VMFS" && e.kind != "SPARSE" {
 		return nil, api.Errorf(api.Refused, "%s has an extent of the type %s: a snapshot, or a mapped device",
 			descriptor.name, e.kind).
-			WithHint("clone it where it is from: vmkfstools -i DISK.vmdk NEW.vmdk -d thin")
+			WithHint("clone it on the source system: vmkfstools -i DISK.vmdk NEW.vmdk -d thin")
 	}
 	own, parts := stem(descriptor.base), extentPattern.FindStringSubmatch(strings.TrimPrefix(e.file, "./"))
 	garbled := !exact && strings.ContainsFunc(e.file, func(r rune) bool { return r > 0x7f })
 	if len(parts) == 0 || parts[1] != own && !garbled {
-		hint := "if you trust both, make it one file first: qemu-img convert -O qcow2 FILE NEW.qcow2"
+		hint := "if you trust both files, merge them first: qemu-img convert -O qcow2 FILE NEW.qcow2"
 		if len(parts) > 0 && isPlainName(parts[1]) {
-			hint = fmt.Sprintf("if that is its disk, give the descriptor its name again: %s.vmdk", parts[1])
+			hint = fmt.Sprintf("if that file is its disk, rename the descriptor to match: %s.vmdk", parts[1])
 		}
-		return nil, api.Errorf(api.Refused, "%s names %q, and no file of its own such as %s-flat.vmdk",
+		return nil, api.Errorf(api.Refused,
+			"%s refers to %q instead of a file with a matching name, such as %s-flat.vmdk",
 			descriptor.name, e.file, own).
 			WithHint("%s", hint)
 	}
 	file, err := open(own + parts[2])
 	if err == nil && file == nil {
-		err = api.Errorf(api.NotFound, "%s describes a disk whose data lie in %s, which is not beside it",
+		err = api.Errorf(api.NotFound, "%s describes a disk whose data is in %s, which is not in the same folder",
 			descriptor.name, own+parts[2]).
 			WithHint("copy that file too; the datastore browser shows the two as one")
 	}
@@ -152,7 +153,7 @@ func (e vmdkExtent) appendTo(disk, file *fileContent) error {
 
 func shortExtentError(file *fileContent, e vmdkExtent) error {
 	return damagedError(file.name, "extent",
-		fmt.Sprintf("it is cut off at %d of the %d bytes that its descriptor lists", file.size, e.at+e.size))
+		fmt.Sprintf("it is truncated at %d of the %d bytes that its descriptor lists", file.size, e.at+e.size))
 }
 
 // checkFlatExtent compares a -flat.vmdk that is imported by its own name with its descriptor, if one can be read.

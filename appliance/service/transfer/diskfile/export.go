@@ -71,9 +71,10 @@ func CheckDestination(path string, force bool) error {
 	case err != nil:
 		return writeError(path, err)
 	case !info.Mode().IsRegular():
-		return api.Errorf(api.Invalid, "%s is there, and is no file", path).WithHint("give the path of a new file")
+		return api.Errorf(api.Invalid, "%s exists, and is not a regular file", path).
+			WithHint("specify the path of a new file")
 	case !force:
-		return api.Errorf(api.Exists, "%s is there already", path).WithHint("--force replaces it")
+		return api.Errorf(api.Exists, "%s already exists", path).WithHint("--force replaces it")
 	}
 	return nil
 }

@@ -67,7 +67,7 @@ type openedFile struct {
 // openLocal opens the file or block device that the user has named.
 func openLocal(path string) (*localFolder, *fileContent, error) {
 	if scheme, _, ok := strings.Cut(path, "://"); ok && isPlainName(scheme) {
-		return nil, nil, api.Errorf(api.Invalid, "the source is an address (%s://), and no file", scheme).
+		return nil, nil, api.Errorf(api.Invalid, "the source is a URL (%s://), not a file", scheme).
 			WithHint("download it first, and import the file: curl -fLO ADDRESS")
 	}
 	resolved, err := filepath.Abs(path)
@@ -118,12 +118,12 @@ func (f openedFile) owner() uint32 {
 func (f openedFile) content(name string) (*fileContent, error) {
 	mode := f.info.Mode()
 	if mode.IsDir() {
-		return nil, api.Errorf(api.Invalid, "%s is a folder, and neither a file nor a disk", name).
+		return nil, api.Errorf(api.Invalid, "%s is a folder, not a file or a disk", name).
 			WithHint("name the OVF or the disk's file in the folder; Hyper-V exports disks to 'Virtual Hard Disks'")
 	}
 	if !mode.IsRegular() && mode.Type() != fs.ModeDevice {
 		return nil, api.Errorf(api.Invalid, "%s is neither a file nor a disk", name).
-			WithHint("for an image that comes through a pipe give - as the file, and --size")
+			WithHint("to import from a pipe, use - as the file, and specify --size")
 	}
 	size, err := f.Seek(0, io.SeekEnd)
 	if err != nil {
@@ -144,19 +144,19 @@ func (l *localFolder) Open(name string) (File, error) {
 	path := filepath.Join(l.dir, name)
 	refuse := func(why string) error {
 		return api.Errorf(api.Refused, "%s is not read: it %s", path, why).
-			WithHint("put all files of the disk into one folder, as plain files of one owner")
+			WithHint("put all files of the disk into one folder, as regular files with the same owner")
 	}
 	if info, err := os.Lstat(path); err == nil && !info.Mode().IsRegular() {
-		return File{}, refuse("is a link, or no plain file")
+		return File{}, refuse("is a link, or not a regular file")
 	}
 	f, err := l.open(path, unix.O_NOFOLLOW)
 	switch {
 	case err != nil:
 		return File{}, err
 	case !f.info.Mode().IsRegular():
-		return File{}, refuse("is no plain file")
+		return File{}, refuse("is not a regular file")
 	case f.owner() != l.owner && l.owner != 0 && int(l.owner) != os.Geteuid():
-		return File{}, refuse("has another owner than the file that names it")
+		return File{}, refuse("has a different owner than the file that refers to it")
 	case f.isBeingWritten():
 		return File{}, inUseError(path)
 	}
@@ -210,7 +210,7 @@ func (l *localFolder) checkUnchanged() error {
 		}
 		if now.Mode().IsRegular() && (now.Size() != f.info.Size() || !now.ModTime().Equal(f.info.ModTime())) {
 			return api.Errorf(api.Busy, "%s has changed while it was read", f.Name()).
-				WithHint("wait for the end of its download, or shut its machine down")
+				WithHint("wait for its download to finish, or shut its VM down")
 		}
 	}
 	return nil
@@ -270,7 +270,8 @@ func (l *localFolder) scratchError(name string, err error) error {
 		code = api.Full
 	}
 	return api.Errorf(code, "%s cannot be unpacked in %s: %v", name, l.scratch, withoutPath(err)).
-		WithHint("name a folder with more room in TMPDIR, or send a raw disk unpacked through a pipe, with --size")
+		WithHint(
+			"set TMPDIR to a folder with more free space, or send an unpacked raw disk through a pipe, with --size")
 }
 
 func (l *localFolder) close() {
@@ -286,7 +287,7 @@ func (l *localFolder) close() {
 func siblingsIn(folder Folder) siblingOpener {
 	return func(name string) (*fileContent, error) {
 		if !isPlainName(name) {
-			return nil, api.Errorf(api.Refused, "%q is no name of a file in the same folder", name).
+			return nil, api.Errorf(api.Refused, "%q is not the name of a file in the same folder", name).
 				WithHint(importAloneHint)
 		}
 		f, err := folder.Open(name)

@@ -44,7 +44,7 @@ func ParseFormat(name string) (Format, error) {
 		f = VHD
 	}
 	if _, ok := formats[f]; !ok {
-		return "", api.Errorf(api.Invalid, "%q is not a format of image files", name).WithHint("use %s", Formats)
+		return "", api.Errorf(api.Invalid, "%q is not a supported image format", name).WithHint("use %s", Formats)
 	}
 	return f, nil
 }

@@ -217,7 +217,7 @@ func (j *importJob) openDisk(c *fileContent, open siblingOpener) (disk *sourceDi
 	switch {
 	case err != nil:
 	case c.size == 0:
-		err = api.Errorf(api.Invalid, "%s is empty: it is no image", c.name)
+		err = api.Errorf(api.Invalid, "%s is empty: it is not an image", c.name)
 	case j.Format == Raw:
 		disk, err = inspect(c, Raw)
 	case isDescriptor(text):
@@ -280,7 +280,7 @@ func (j *importJob) plan(ctx context.Context, tool Tool, disks []*sourceDisk) ([
 	targets := make([]api.Transfer, len(disks))
 	for i, disk := range disks {
 		if j.Format == "" {
-			j.notice("%s is read as %s, by its content; --format overrides that", disk.content.name, disk.format)
+			j.notice("%s is read as %s, based on its content; --format overrides that", disk.content.name, disk.format)
 		}
 		if err := tool.check(ctx, disk); err != nil {
 			return nil, err
@@ -332,7 +332,7 @@ func (j *importJob) checkTogether(ctx context.Context, targets []api.Transfer) e
 	if err == nil && needed > free {
 		return api.Errorf(api.Full, "the %d disks hold %s, the volume has %s left", len(targets),
 			api.FormatSize(needed), api.FormatSize(free)).
-			WithHint("make room, or put them on several volumes with --disk; nothing was imported")
+			WithHint("free some space, or put them on several volumes with --disk; nothing was imported")
 	}
 	return err
 }
@@ -369,6 +369,6 @@ func explainPartial(err error, made []api.Image, disk int, target string) error 
 		cause = e.Message
 	}
 	return api.Errorf(api.CodeOf(err), "disk %d: %s", disk, cause).
-		WithHint("the disks before it are imported, as %s; go on with --disk %d and the name %s, and likewise with "+
-			"each later disk", strings.Join(names, ", "), disk, target)
+		WithHint("the preceding disks were imported as %s; continue with --disk %d and the name %s, and likewise "+
+			"with each later disk", strings.Join(names, ", "), disk, target)
 }

@@ -47,12 +47,12 @@ var formatSignatures = []formatSignature{
 
 // Advice that several refusals give.
 const (
-	copyAgainHint   = "copy it again from where it came from; nothing was imported"
-	importAloneHint = "if you trust that file, import it by its own name"
+	copyAgainHint   = "copy it again from its source; nothing was imported"
+	importAloneHint = "if you trust that file, import it directly"
 	convertHint     = "convert it first: qemu-img convert -O qcow2 FILE NEW.qcow2"
 	rbdHint         = "export a raw file instead: rbd export POOL/IMAGE FILE.raw"
-	mergeVMDKHint   = "make it one file first: qemu-img convert -O qcow2 DISK.vmdk NEW.qcow2, with the small text " +
-		"file that goes with it"
+	mergeVMDKHint   = "convert it to a single file first: qemu-img convert -O qcow2 DISK.vmdk NEW.qcow2, using " +
+		"its descriptor (the small text file)"
 )
 
 // unsupportedSignatures identify files that cannot be imported, each with advice.
@@ -61,19 +61,20 @@ var unsupportedSignatures = []struct {
 	text, what string
 	hint       string
 }{
-	{0, "COWD", "a part of a VMDK of VMware ESX: another file describes the disk, and which part lies where", mergeVMDKHint},
-	{0, "\xbe\xba\xfe\xca\x00\x00\x00\x00", "a snapshot of a VMDK of VMware ESXi (SEsparse): the rest lies in its parent", mergeVMDKHint},
+	{0, "COWD", "a part of a VMware ESX VMDK: a separate descriptor file lists the disk's parts", mergeVMDKHint},
+	{0, "\xbe\xba\xfe\xca\x00\x00\x00\x00",
+		"a snapshot of a VMware ESXi VMDK (SEsparse): the remaining data is in its parent", mergeVMDKHint},
 	{0, "WithoutFreeSpace", "a Parallels image", convertHint},
 	{0, "WithouFreSpacExt", "a Parallels image", convertHint},
-	{0, "VMA\x00", "a backup of Proxmox VE", "unpack it there first: vma extract FILE FOLDER"},
+	{0, "VMA\x00", "a Proxmox VE backup", "unpack it there first: vma extract FILE FOLDER"},
 	{0, "ova.xml\x00", xva.what, xva.hint},
 	{0, "MSWIM\x00\x00\x00", "a Windows file archive (WIM)", "apply it to a VHDX with DISM, and import the VHDX"},
 	{0, "EVF\x09\x0d\x0a\xff\x00", "a forensic image (EWF)", "convert it to a raw file with ewfexport first"},
 	{0, "rbd diff v", "a Ceph RBD diff", rbdHint},
 	{0, "rbd image v2\n", "a Ceph RBD export in format 2", rbdHint},
-	{8, "\xac\xcb\xba\xf5\x02\x00\x00\x00", "a stream of zfs send", "run zfs receive, and import the zvol's device"},
-	{0, "btrfs-stream\x00", "a stream of btrfs send", "run btrfs receive, and import the disk's file"},
-	{0, "partclone-image", "a backup of Clonezilla", "restore it to a raw file with partclone first"},
+	{8, "\xac\xcb\xba\xf5\x02\x00\x00\x00", "a zfs send stream", "run zfs receive, and import the zvol's device"},
+	{0, "btrfs-stream\x00", "a btrfs send stream", "run btrfs receive, and import the disk's file"},
+	{0, "partclone-image", "a Clonezilla backup", "restore it to a raw file with partclone first"},
 	{0, "7z\xbc\xaf\x27\x1c", "a 7-Zip archive", "unpack it first: 7z x FILE"},
 	{0, "Rar!\x1a\x07", "a RAR archive", "unpack it first: unrar x FILE"},
 	{0, "\x04\x22\x4d\x18", "compressed (lz4)", "unpack it first: unlz4 FILE"},
@@ -180,10 +181,10 @@ func (s *sourceDisk) checkFormat(as Format) error {
 	}
 	found := string(s.format)
 	if s.format == Raw {
-		found = "of no format that is known"
+		found = "in no known format"
 	}
 	return api.Errorf(api.Invalid, "%s is not in the format %s: its content is %s", s.content.name, as, found).
-		WithHint("leave --format away, so that the content tells the format")
+		WithHint("omit --format to detect the format from the content")
 }
 
 // checkRaw refuses a file without a format's signature, unless its content or its name says that it is a whole disk.
@@ -201,8 +202,8 @@ func (s *sourceDisk) checkRaw(h fileHead, hasVHDFooter bool) error {
 		return splitVMDKError(c.name)
 	case said == VHD && h.looksRaw() && !hasVHDFooter:
 		return api.Errorf(api.Invalid,
-			"%s has no VHD footer: it was cut off, or it is a raw disk under a VHD's name", c.name).
-			WithHint("copy it again; --format raw imports what it holds")
+			"%s has no VHD footer: it is truncated, or it is a raw disk with a VHD file name", c.name).
+			WithHint("copy it again; --format raw imports it as it is")
 	case c.device, c.size%sector == 0 && (said == Raw || h.looksRaw()):
 		return s.checkRawSize(h, c.device)
 	case h.looksRaw():
@@ -210,12 +211,14 @@ func (s *sourceDisk) checkRaw(h fileHead, hasVHDFooter bool) error {
 	case mistaken != nil:
 		return mistaken.refuse(c.name)
 	case said != "" && said != Raw:
-		return api.Errorf(api.Invalid, "%s is no image: its name says %s, its content does not", c.name, said).
-			WithHint("copy it again; --format raw imports what it holds, as a disk's content")
+		return api.Errorf(api.Invalid, "%s is not an image: its name indicates %s, but its content does not match",
+			c.name, said).
+			WithHint("copy it again; --format raw imports its content as a raw disk")
 	}
 	return api.Errorf(api.Invalid,
-		"%s is no image: it begins neither as a qcow2, VDI, VHD, VHDX or VMDK does, nor as a disk", c.name).
-		WithHint("--format raw imports what it holds, as a disk's content, filled up to whole sectors of %d bytes",
+		"%s is not an image: it has no qcow2, VDI, VHD, VHDX or VMDK header, and does not look like a raw disk",
+		c.name).
+		WithHint("--format raw imports its content as a raw disk, padded to whole sectors of %d bytes",
 			sector)
 }
 
@@ -249,7 +252,7 @@ func readError(path string, err error) error {
 
 func externalFileError(path, how string) error {
 	return api.Errorf(api.Refused, "%s %s", path, how).
-		WithHint("where you trust both files make one of them first: qemu-img convert -O qcow2 FILE NEW.qcow2")
+		WithHint("if you trust both files, merge them first: qemu-img convert -O qcow2 FILE NEW.qcow2")
 }
 
 func damagedError(path, what, reason string) error {
@@ -257,6 +260,6 @@ func damagedError(path, what, reason string) error {
 }
 
 func inUseError(path string) error {
-	return api.Errorf(api.Busy, "%s is in use by another program, such as a machine that runs", path).
-		WithHint("shut the machine down first: what it has not written yet would be missing")
+	return api.Errorf(api.Busy, "%s is in use by another program, such as a running VM", path).
+		WithHint("shut the VM down first, or the image would lack the latest writes")
 }

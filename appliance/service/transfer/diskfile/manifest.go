@@ -39,7 +39,8 @@ func parseManifest(name, text string) (ovfManifest, error) {
 		}
 		file, sum := parseSumLine(line)
 		if earlier, twice := m[file]; hashesBySize[len(sum)] == nil || twice && !bytes.Equal(earlier, sum) {
-			return nil, api.Errorf(api.Invalid, "%s, line %d: this is not the one checksum of a file", name, i+1).
+			return nil, api.Errorf(api.Invalid,
+				"%s, line %d: the checksum is invalid, or conflicts with an earlier line", name, i+1).
 				WithHint("copy it again; a line reads SHA256(NAME)= SUM, or with SHA1 or SHA512")
 		}
 		m[file] = sum
@@ -99,7 +100,7 @@ func (m ovfManifest) verify(ctx context.Context, c *fileContent) (listed bool, e
 	}
 	hint := copyAgainHint
 	if hasEnding(c.base, ".ovf") {
-		hint = "copy it again; if you have edited it, take its line out of the .mf file"
+		hint = "copy it again; if you have edited it, remove its line from the .mf file"
 	}
 	return true, api.Errorf(api.Failed, "%s %s", c.name, wrongChecksum).
 		WithHint("%s", hint)

@@ -47,7 +47,7 @@ var mistakes = []*mistake{
 	{what: "the manifest or certificate of an OVF", hint: "import the .ovf file", endings: ".mf .cert"},
 	{what: "an index of Proxmox Backup Server", hint: "restore the disk first: proxmox-backup-client restore",
 		endings: ".fidx"},
-	{what: "a backup of Veeam, Acronis or Macrium", hint: "restore the disk to a VHDX or VMDK with that program first",
+	{what: "a Veeam, Acronis or Macrium backup", hint: "restore the disk to a VHDX or VMDK with that program first",
 		endings: ".vbk .vrb .tib .tibx .mrimg"},
 	xva,
 }

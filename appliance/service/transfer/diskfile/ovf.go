@@ -85,7 +85,7 @@ func parseEnvelope(name, text string) ([]ovfDisk, error) {
 		disks[i].href = strings.TrimPrefix(file["href"], "./")
 		disks[i].fileSize, _ = strconv.ParseInt(file["size"], 10, 64) // it is optional
 		if !isPlainPath(disks[i].href) {
-			return nil, api.Errorf(api.Refused, "%s names a file in another place: %q", name, file["href"]).
+			return nil, api.Errorf(api.Refused, "%s refers to a file in another location: %q", name, file["href"]).
 				WithHint(importAloneHint)
 		}
 	}
@@ -133,7 +133,7 @@ func (p *ovfPackage) disks(ctx context.Context, text string) ([]*sourceDisk, err
 		case p.job.Disk != 0 && p.job.Disk != i+1:
 		case d.delta:
 			return nil, api.Errorf(api.Refused, "%s: disk %d holds only the changes to another disk", p.ovf.name, i+1).
-				WithHint("deploy it where it is from, and export that machine")
+				WithHint("deploy it on the source system, and export that VM")
 		case d.href == "":
 			warnings = append(warnings, fmt.Sprintf("%s: disk %d is blank and gets no image; its capacity is %q",
 				p.ovf.name, i+1, d.capacity))
@@ -166,8 +166,9 @@ func (p *ovfPackage) disk(ctx context.Context, d ovfDisk) (*sourceDisk, error) {
 		return nil, err
 	}
 	belongs := p.mayRead(c.base, chunks)
-	unrelated := api.Errorf(api.Refused, "%s names %s, which has neither its name nor a checksum in a manifest, "+
-		"and is not an exported disk of the same owner", p.ovf.name, c.base).WithHint(importAloneHint)
+	unrelated := api.Errorf(api.Refused, "%s refers to %s, which has neither a matching name nor a checksum in a "+
+		"manifest, and is not an exported disk of the same owner", p.ovf.name, c.base).
+		WithHint(importAloneHint)
 	if !belongs && (!sameOwner() || !exportedName.MatchString(c.base) && c.size != d.fileSize) {
 		return nil, unrelated
 	}
@@ -268,7 +269,7 @@ func (p *ovfPackage) openFile(href string) (*fileContent, []*fileContent, error)
 			return joinChunks(first, p.open)
 		}
 	}
-	return nil, nil, api.Errorf(api.NotFound, "%s names the file %s, which is not with it", p.ovf.name, href).
+	return nil, nil, api.Errorf(api.NotFound, "%s refers to the file %s, which is missing", p.ovf.name, href).
 		WithHint("copy all files of the export again; nothing was imported")
 }
 

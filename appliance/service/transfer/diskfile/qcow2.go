@@ -32,14 +32,14 @@ func qcow2Features(h fileHead) uint64 {
 // checkQCOW2Header refuses a qcow2 that cannot be read by itself.
 func checkQCOW2Header(name string, h fileHead) error {
 	if len(h) < qcow2HeaderSize+8 {
-		return damagedError(name, string(QCOW2), "its header is cut off")
+		return damagedError(name, string(QCOW2), "its header is truncated")
 	}
 	be := binary.BigEndian
 	switch version := be.Uint32(h[4:]); {
 	case version < 2 || version > 3:
 		return api.Errorf(api.Invalid, "%s is a qcow image of version %d", name, version).WithHint(convertHint)
 	case be.Uint64(h[8:]) != 0:
-		return externalFileError(name, "has a backing file: what it does not hold lies there")
+		return externalFileError(name, "has a backing file, which holds the rest of its data")
 	case qcow2Features(h)&qcow2ExternalData != 0:
 		return externalFileError(name, "keeps its data in another file")
 	case be.Uint32(h[32:]) != 0:
@@ -59,8 +59,8 @@ type qcow2Walk struct {
 func inspectQCOW2(s *sourceDisk, h fileHead) error {
 	be := binary.BigEndian
 	if be.Uint32(h[60:]) != 0 {
-		s.warn("has internal snapshots, which are not imported; to get at one: qemu-img convert -l NAME -O qcow2 " +
-			"FILE NEW.qcow2")
+		s.warn("has internal snapshots, which are not imported; to extract a snapshot: qemu-img convert -l NAME " +
+			"-O qcow2 FILE NEW.qcow2")
 	}
 	w := qcow2Walk{tableWalk: newTableWalk(s.content, QCOW2), features: qcow2Features(h)}
 	var ok bool

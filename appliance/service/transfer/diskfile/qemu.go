@@ -38,7 +38,8 @@ func Find() (Tool, error) {
 	}
 	if err != nil {
 		return Tool{}, api.Errorf(api.Unavailable, "%s is not installed on this machine", program).
-			WithHint("install it: apt install qemu-utils (Fedora, SUSE and their kin: the package qemu-img or qemu-tools)")
+			WithHint(
+				"install it: apt install qemu-utils (Fedora, SUSE and derivatives: the package qemu-img or qemu-tools)")
 	}
 	return Tool{path: path}, nil
 }
@@ -220,14 +221,15 @@ func (s *sourceDisk) explainFailure(err error) error {
 	case says(`Failed to get`) && says("lock"):
 		return inUseError(name)
 	case says("not supported") || says("Unsupported"):
-		return api.Errorf(api.Invalid, "%s uses a feature of %s that this machine's %s does not read: %v",
-			name, s.format, program, f).WithHint("convert it to a raw file where it is from")
+		return api.Errorf(api.Invalid, "%s uses a feature of %s that this machine's %s does not support: %v",
+			name, s.format, program, f).WithHint("convert it to a raw file on the source system")
 	case says("needs to be replayed"):
 		return api.Errorf(api.Failed,
-			"%s was not closed: its machine lost power, and its last changes lie in its log", name).
+			"%s was not closed cleanly: its machine lost power, and its last changes are still in its log", name).
 			WithHint("%s", repair)
 	case s.format == QCOW2 && f.code == checkErrors && !says("exceeding the end of the file"):
-		return api.Errorf(api.Failed, "%s was not closed, as when its machine lost power: its tables do not agree",
+		return api.Errorf(api.Failed,
+			"%s was not closed cleanly, for example after a power failure: its tables are inconsistent",
 			name).
 			WithHint("%s", repair)
 	}

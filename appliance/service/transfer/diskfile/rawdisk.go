@@ -149,7 +149,7 @@ func (h fileHead) describeShortfall(size int64) string {
 		}
 		switch needed := l.size(h); {
 		case needed > uint64(size):
-			return fmt.Sprintf("may be cut off: it has %d bytes, its %s counts %d", size, l.what, needed)
+			return fmt.Sprintf("may be truncated: it has %d bytes, but its %s specifies %d", size, l.what, needed)
 		case needed > 0 && l.at != isoLayout.at: // a hybrid ISO has partitions too
 			return ""
 		}
@@ -158,8 +158,8 @@ func (h fileHead) describeShortfall(size int64) string {
 }
 
 const (
-	cutRawHint    = "copy it again; if it was trimmed on purpose, --format raw imports what it holds"
-	partialSector = "may be cut off: it does not end with whole sectors"
+	cutRawHint    = "copy it again; if it was trimmed on purpose, --format raw imports it as it is"
+	partialSector = "may be truncated: it does not end on a sector boundary"
 )
 
 func cutRawError(name, shortfall string) error {

@@ -61,7 +61,7 @@ func (j *importJob) warnOfSnapshots(disk *sourceDisk, c *fileContent) {
 	}
 	names, err := j.neighbors()
 	if err != nil {
-		disk.warn("may have snapshots beside it, since its folder cannot be listed: %v", withoutPath(err))
+		disk.warn("may have snapshots in its folder, which cannot be listed: %v", withoutPath(err))
 		return
 	}
 	own := c.base
@@ -74,8 +74,8 @@ func (j *importJob) warnOfSnapshots(disk *sourceDisk, c *fileContent) {
 		advice = "flatten the newest overlay into a new file with `qemu-img convert`"
 	}
 	if snapshot != "" {
-		disk.warn("has the snapshot %s beside it: the image lacks all that was written since; to include "+
-			"that, %s, and import the result", snapshot, advice)
+		disk.warn("has the snapshot %s in the same folder: the image lacks all later writes; to include them, %s, "+
+			"and import the result", snapshot, advice)
 	}
 }
 

@@ -131,7 +131,7 @@ func OpenStream(ctx context.Context, name string, r io.Reader, as Format) (*Stre
 	case err != nil && !errors.Is(err, io.EOF):
 		return nil, readError(name, err)
 	case len(head) == 0:
-		return nil, api.Errorf(api.Invalid, "%s is empty: it is no image", name).
+		return nil, api.Errorf(api.Invalid, "%s is empty: it is not an image", name).
 			WithHint("the command before the pipe may have failed")
 	}
 	if s.head = bytes.Clone(head); s.lenient {
@@ -154,7 +154,7 @@ func OpenStream(ctx context.Context, name string, r io.Reader, as Format) (*Stre
 }
 
 func notRawError(name, what string) error {
-	return api.Errorf(api.Invalid, "%s is %s; through a pipe comes a raw image alone", name, what).
+	return api.Errorf(api.Invalid, "%s is %s; only a raw image can be imported from a pipe", name, what).
 		WithHint("write it to a file and import that; `--format raw` imports the bytes as they are")
 }
 
@@ -236,8 +236,8 @@ func (s *Stream) expectEOF(ctx context.Context, size int64) error {
 	case err != nil:
 		return err
 	}
-	return api.Errorf(api.Invalid, "%s goes on after %d bytes", s.name, size).
-		WithHint("nothing was imported: give the image's whole size by --size")
+	return api.Errorf(api.Invalid, "%s is longer than %d bytes", s.name, size).
+		WithHint("nothing was imported: specify the image's full size with --size")
 }
 
 // imageWriter writes chunks to an image concurrently.

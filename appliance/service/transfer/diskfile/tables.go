@@ -30,7 +30,7 @@ func (w *tableWalk) holds(at, n uint64) bool { return at <= w.end && n <= w.end-
 // need reports whether the file has n bytes at at, and no fault was found so far.
 func (w *tableWalk) need(what string, at, n uint64) bool {
 	if w.err == nil && !w.holds(at, n) {
-		w.fail("it is cut off at %d bytes, before the end of its %s", w.file.size, what)
+		w.fail("it is truncated at %d bytes, before the end of its %s", w.file.size, what)
 	}
 	return w.err == nil
 }

@@ -66,7 +66,7 @@ func (j *importJob) readTar(ctx context.Context, c *fileContent) (*tarArchive, e
 			}
 			end = position()
 		case h.Size > c.size-at:
-			return nil, damagedError(c.name, "archive", "it is cut off within "+name)
+			return nil, damagedError(c.name, "archive", "it is truncated within "+name)
 		default:
 			member.place(0, c, at, h.Size)
 		}
@@ -87,13 +87,13 @@ func isSparse(h *tar.Header) bool {
 func (a *tarArchive) memberPath(h *tar.Header) (string, error) {
 	refuse := func(why string) error {
 		return api.Errorf(api.Refused, "%s has a member %q, which %s", a.name, h.Name, why).
-			WithHint("an export has only plain files; if the archive holds a disk, unpack and import that file")
+			WithHint("an export has only regular files; if the archive holds a disk, unpack and import that file")
 	}
 	if h.Typeflag == tar.TypeXGlobalHeader {
 		return "", nil
 	}
 	if !isPlainPath(strings.TrimSuffix(h.Name, "/")) {
-		return "", refuse("is no path within the archive")
+		return "", refuse("is not a path within the archive")
 	}
 	name := path.Clean(h.Name)
 	if mistaken := recognizeArchive(name); mistaken != nil {
@@ -103,9 +103,9 @@ func (a *tarArchive) memberPath(h *tar.Header) (string, error) {
 	case h.Typeflag == tar.TypeDir, strings.HasPrefix(path.Base(name), "._"): // macOS keeps attributes in these
 		return "", nil
 	case h.Typeflag != tar.TypeReg && h.Typeflag != tar.TypeGNUSparse:
-		return "", refuse("is a link, or no plain file")
+		return "", refuse("is a link, or not a regular file")
 	case a.members[name] != nil:
-		return "", refuse("is there twice")
+		return "", refuse("occurs twice")
 	}
 	return name, nil
 }
@@ -119,9 +119,9 @@ func (a *tarArchive) mainMember() (*fileContent, siblingOpener, error) {
 	name, err := MainFile(names)
 	switch {
 	case !a.closed && !hasEnding(name, ".ovf"): // only an OVF tells which members there must be
-		return nil, nil, damagedError(a.name, "archive", "it is cut off")
+		return nil, nil, damagedError(a.name, "archive", "it is truncated")
 	case err != nil:
-		return nil, nil, api.Errorf(api.Invalid, "%s is an archive of %d files, and no OVA", a.name, len(a.members)).
+		return nil, nil, api.Errorf(api.Invalid, "%s is an archive of %d files, not an OVA", a.name, len(a.members)).
 			WithHint(untarHint)
 	}
 	return a.members[name], func(sibling string) (*fileContent, error) {
@@ -176,8 +176,8 @@ func MainFile(names []string) (string, error) {
 		return isPart || hasOVF && !isOVF(name)
 	})
 	if len(main) != 1 {
-		return "", api.Errorf(api.Invalid, "these %d files are not those of one disk or one OVF", len(names)).
-			WithHint("take one image, a descriptor with its extents, an OVF with its files, or all chunks of a file")
+		return "", api.Errorf(api.Invalid, "these %d files do not belong to a single disk or OVF", len(names)).
+			WithHint("select one image, a descriptor with its extents, an OVF with its files, or all chunks of a file")
 	}
 	return main[0], nil
 }

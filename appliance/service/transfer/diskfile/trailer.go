@@ -106,7 +106,7 @@ func (z *compression) resemblesStream(p []byte) bool {
 }
 
 func (z *compression) doubtfulTrailerError(name string) error {
-	return api.Errorf(api.Failed, "%s may be damaged or cut off: unreadable bytes follow its %s data", name, z.name).
+	return api.Errorf(api.Failed, "%s may be damaged or truncated: unreadable bytes follow its %s data", name, z.name).
 		WithHint("only a signature or padding of up to %s is ignored; if the file's checksum matches the "+
 			"original's, unpack it with %s and import the result", api.FormatSize(maxTrailer), z.name)
 }

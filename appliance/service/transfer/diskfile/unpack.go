@@ -24,7 +24,7 @@ const (
 // What is wrong with a compressed file that is not damaged.
 var (
 	errWindow   = errors.New("it needs a window of more than " + api.FormatSize(maxWindow))
-	errXZFilter = errors.New("it has a filter for programs, besides LZMA2")
+	errXZFilter = errors.New("it uses a filter for executables in addition to LZMA2")
 )
 
 // compression is a way to compress a whole file.
@@ -167,7 +167,7 @@ func (j *importJob) unpack(ctx context.Context, c *fileContent) (*fileContent, e
 // describeCut words the error of a decoder.
 func describeCut(err error) string {
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
-		return "it is cut off"
+		return "it is truncated"
 	}
 	return err.Error()
 }
@@ -188,7 +188,7 @@ func (j *importJob) store(
 	case err != nil:
 		return nil, err
 	case f.Size != to.size || !m.ended:
-		return nil, api.Errorf(api.Failed, "%s was not unpacked to its end", to.name)
+		return nil, api.Errorf(api.Failed, "%s was not unpacked completely", to.name)
 	}
 	for i := range to.spans {
 		to.spans[i].file = f.ReaderAt
@@ -221,7 +221,7 @@ func (m *meteredReader) Read(p []byte) (int, error) {
 	case err != nil && !m.ended:
 		m.failed = m.explain(err)
 	case m.free < 0:
-		m.failed = api.Errorf(api.Full, "%s unpacks to more data than the volume has room for", m.to.name).
+		m.failed = api.Errorf(api.Full, "%s unpacks to more data than the volume has free space for", m.to.name).
 			WithHint("delete images, or choose a larger volume; nothing was imported")
 	case m.to.size > maxUnpacked:
 		m.failed = api.Errorf(api.Invalid, "%s unpacks to more than %s", m.to.name, api.FormatSize(maxUnpacked))

@@ -38,6 +38,6 @@ func inspectVDI(s *sourceDisk, _ fileHead) error {
 // unnamedParentError refuses a snapshot that has only its parent's ID. The hint does not suggest qemu-img, which
 // cannot find that parent.
 func unnamedParentError(name string) error {
-	return api.Errorf(api.Refused, "%s is a snapshot: what it does not hold lies in its parent", name).
-		WithHint("merge both where they are from; in VirtualBox: VBoxManage clonemedium FILE NEW.vdi --format VDI")
+	return api.Errorf(api.Refused, "%s is a snapshot: the rest of its data is in its parent", name).
+		WithHint("merge both on the source system; in VirtualBox: VBoxManage clonemedium FILE NEW.vdi --format VDI")
 }

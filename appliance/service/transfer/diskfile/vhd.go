@@ -83,8 +83,8 @@ func inspectVHD(s *sourceDisk, h fileHead) error {
 // differencingError refuses a Hyper-V disk that has a parent. The hint does not suggest qemu-img,
 // which silently reads zeroes in place of the parent's data.
 func differencingError(path string) error {
-	return api.Errorf(api.Refused, "%s is a differencing disk, as a checkpoint of Hyper-V makes one: what it does "+
-		"not hold lies in its parent", path).
-		WithHint("merge both where they are from, into a new file: Convert-VHD -Path FILE -DestinationPath " +
+	return api.Errorf(api.Refused,
+		"%s is a differencing disk, as created by a Hyper-V checkpoint: the rest of its data is in its parent", path).
+		WithHint("merge both into a new file on the source system: Convert-VHD -Path FILE -DestinationPath " +
 			"NEW.vhdx -VHDType Dynamic (PowerShell)")
 }

@@ -50,7 +50,7 @@ func inspectVHDX(s *sourceDisk, _ fileHead) error {
 	}
 	disk, decode := &fileContent{name: s.content.name, base: s.content.base}, s.sectorSize == largeSector
 	if decode && w.hasLog() {
-		return api.Errorf(api.Failed, "%s was not closed: its last changes lie in its log", disk.name).
+		return api.Errorf(api.Failed, "%s was not closed cleanly: its last changes are still in its log", disk.name).
 			WithHint("attach and detach it in Windows: Mount-VHD FILE; Dismount-VHD FILE (PowerShell)")
 	}
 	perChunk := vhdxChunk * uint64(s.sectorSize) / blocks.block
@@ -106,7 +106,7 @@ func (w vhdxWalk) hasLog() bool {
 		}
 	}
 	if newest == nil {
-		w.fail("neither header has its checksum")
+		w.fail("neither header has a valid checksum")
 		return false
 	}
 	return !isZero(newest[logGUID:][:16])

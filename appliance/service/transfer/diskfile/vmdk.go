@@ -30,12 +30,12 @@ const (
 )
 
 func snapshotVMDKError(name string) error {
-	return externalFileError(name, "is a snapshot: what it does not hold lies in its parent")
+	return externalFileError(name, "is a snapshot: the rest of its data is in its parent")
 }
 
 func splitVMDKError(name string) error {
 	return api.Errorf(api.Invalid, "%s is one part of a VMDK that is split into several files", name).
-		WithHint("import the small text file DISK.vmdk that goes with it, with all parts beside it")
+		WithHint("import its descriptor, the small text file DISK.vmdk, with all parts in the same folder")
 }
 
 func namesParent(descriptor []byte) bool {
@@ -58,7 +58,7 @@ func hasParentID(descriptor string) bool {
 func checkVMDKHeader(name string, h fileHead) error {
 	switch {
 	case len(h) < vmdkText+sector:
-		return damagedError(name, string(VMDK), "its header is cut off")
+		return damagedError(name, string(VMDK), "its header is truncated")
 	case binary.LittleEndian.Uint64(h[vmdkCapacity:]) == 0:
 		return externalFileError(name, "keeps its data in other files")
 	case namesParent(h[vmdkText:min(len(h), vmdkText+vmdkTextSize)]):
@@ -86,7 +86,7 @@ func newVMDKWalk(c *fileContent) *vmdkWalk {
 		}
 	}
 	if !bytes.HasPrefix(w.header, []byte("KDMV")) {
-		w.fail("it is cut off: its header or its footer is missing")
+		w.fail("it is truncated: its header or its footer is missing")
 	}
 	w.grains, _ = w.grid(capacity, w.sectors(vmdkGrainSize))
 	return w
@@ -151,7 +151,7 @@ func inspectVMDK(s *sourceDisk, _ fileHead) error {
 	case last != 0:
 		w.need("data", last, vmdkMarker+lengthAt(last))
 	case w.sectors(vmdkDirectory) > first && w.holds(first, vmdkMarker) && lengthAt(first) != 0:
-		w.fail("it has data, but its tables are empty, as after a download that broke off")
+		w.fail("it has data, but its tables are empty, as after an interrupted download")
 	}
 	return w.err
 }

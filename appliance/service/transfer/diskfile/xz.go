@@ -18,7 +18,7 @@ const (
 	xzLZMA2      = 0x21 // the filter's ID
 )
 
-var errXZIndex = errors.New("its index does not fit its blocks")
+var errXZIndex = errors.New("its index does not match its blocks")
 
 // openXZ first follows the indexes from the end of the file to its start. The decoder takes a file that
 // ends between two blocks for complete, and allocates whatever dictionary a block asks for.

@@ -40,7 +40,8 @@ func run() (err error) {
 	listFlag(&controller.Servers, "servers", "controller: https://HOST:PORT of Lunar's nodes")
 	listFlag(&controller.Portals, "portals", "controller: HOST:PORT of the iSCSI portals to use instead of those that Lunar reports")
 	listFlag(&controller.Relocated, "relocated", "controller: OLD=NEW for each volume or folder that a failover has moved")
-	flag.StringVar(&controller.Fingerprint, "fingerprint", "", "controller: of Lunar's certificate; empty trusts the system's authorities")
+	flag.StringVar(&controller.Fingerprint, "fingerprint", "",
+		"controller: fingerprint of Lunar's certificate; empty trusts the system's certificate authorities")
 	flag.StringVar(&controller.TokenFile, "token-file", "/etc/lunar-csi/token", "controller: file with an operator's token")
 	flag.StringVar(&controller.Folder, "folder", "kubernetes", "controller: folder for the images on each Lunar volume")
 	flag.StringVar(&node.Name, "node", "", "node: this machine's name in Kubernetes")
@@ -55,7 +56,7 @@ func run() (err error) {
 		return nil
 	}
 	if flag.NArg() > 0 || len(controller.Servers) == 0 && node.Name == "" {
-		return errors.New("give --servers, --node or both, and only flags; --help lists them")
+		return errors.New("specify --servers, --node or both, and no positional arguments; --help lists the flags")
 	}
 	if len(controller.Servers) > 0 {
 		if server.Controller, err = driver.NewController(controller); err != nil {
