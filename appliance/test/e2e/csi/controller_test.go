@@ -280,7 +280,7 @@ func (s *testSite) testOtherVersion() {
 		}
 	}, nil)
 	for _, err := range []error{v.clone("pvc-new").create(), v.snapshot(), v.attach("a"), v.detach("a"), v.delete()} {
-		s.refused(err, codes.InvalidArgument, "knows no call")
+		s.refused(err, codes.InvalidArgument, "does not support the call")
 	}
 	undo()
 	s.must(v.delete())

@@ -152,7 +152,8 @@ func TestCommandsRunTwice(t *testing.T) {
 	s.run("lunarctl snapshot create V/a --name s; echo data | lunarctl image import - V/data --size 5 --format raw")
 	for line, words := range map[string]string{
 		"image create V/data --size 512": "exists", "image create V/a --size 9M": "exists", "snapshot create V/a --name s": "exists",
-		"image delete W/a": "no volume", "target unmap ${T}2 0": "no target", "target allow $T $T:h --remove": "not on the list",
+		"image delete W/a": "no volume", "target unmap ${T}2 0": "no target",
+		"target allow $T $T:h --remove": "not on the access list",
 	} {
 		s.refused("lunarctl "+line, words)
 	}

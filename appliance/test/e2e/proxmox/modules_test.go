@@ -25,7 +25,7 @@ func TestModules(t *testing.T) {
 			servers, fingerprint, operator.Secret, path)
 		return err
 	}
-	wantError(t, get(s.servers, operator.Fingerprint, "/v1/of-a-later-version"), "knows no call")
+	wantError(t, get(s.servers, operator.Fingerprint, "/v1/of-a-later-version"), "does not support the call")
 	wantError(t, get(s.servers, fmt.Sprintf("%064d", 0), "/v1/version"), "does not match lunar-fingerprint")
 	wantError(t, get(s.servers, "", "/v1/version"), "not trusted")
 
