@@ -280,7 +280,7 @@ func TestDrillPlainFolder(t *testing.T) {
 		n3.Await("lunarctl image delete --force Volume1/" + l.image)
 	}
 	const restore = "lunarctl backup restore Volume1 --from /mnt/backup"
-	n3.Run(restore+" --dry-run 2>&1 | grep 'for one from Volume1-'", "test $(lunarctl image list | grep -c img) = 1",
+	n3.Run(restore+" --dry-run 2>&1 | grep 'to restore from Volume1-'", "test $(lunarctl image list | grep -c img) = 1",
 		restore+" --approve", "lunarctl schedule show nightly", "lunarctl image hook Volume1/db.img | grep touch")
 }
 

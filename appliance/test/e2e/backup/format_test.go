@@ -54,7 +54,7 @@ func TestScheduleCompressesAndEncrypts(t *testing.T) {
 
 	setVariables("LUNAR_BACKUP_PASSWORD=another long password")
 	for _, line := range []string{"backup run V --to", "backup restore V/disk.img --from", "schedule set s --to"} {
-		n.refused(line+" "+to+" --env-file "+env, "the password does not open")
+		n.refused(line+" "+to+" --env-file "+env, "the password does not decrypt")
 	}
 
 	setVariables(passwordLine)

@@ -271,7 +271,7 @@ func TestRestoreImageFollowsDisk(t *testing.T) {
 	}
 	n.onLUN("read", 1, 61)
 	n.onLUN("read", 2, 11)
-	if said := inPlace("V/gone.img", "V/gone.img"); !strings.Contains(said, "it is another disk") {
+	if said := inPlace("V/gone.img", "V/gone.img"); !strings.Contains(said, "it is a different disk") {
 		t.Errorf("the namesake of a deleted disk warns %q", said)
 	}
 	n.script("target map " + movedTarget + " V/gone.img --lun 3")

@@ -111,14 +111,14 @@ func TestRunFollowsImages(t *testing.T) {
 	for _, p := range []api.BackupPoint{points[1], points[5]} {
 		n.checkRestore(want[p.Name], p.Images[0].Image, to, "--point", p.Name)
 	}
-	n.refused("backup restore V/d/a.img --as V/d/a.img --from "+to, "replaces nothing")
+	n.refused("backup restore V/d/a.img --as V/d/a.img --from "+to, "does not overwrite")
 	n.refused("backup restore V/d/a.img --point 1999 --from "+to, "no restore point 1999")
 
 	other, err := n.lab.Loop("ext4", 512*mib)
 	labtest.Check(t, err)
 	n.script("volume add " + other.Path + " --name E --format ext4")
 	n.checkRestore(want[points[4].Name], "V/d/a.img", to, "--point", points[4].Name, "--as", "E/a.img")
-	n.refused("backup run E --to "+to, "has ext4")
+	n.refused("backup run E --to "+to, "uses ext4")
 
 	n.script("image clone V/d/a.img V/b.img")
 	if r := n.run(to, "--image", "V/b.img", "--keep", "1"); len(r.Expired) > 0 {

@@ -167,7 +167,7 @@ func TestGuardDiesOnOwnKernels(t *testing.T) {
 		}
 		return err
 	}))
-	if !strings.Contains(proof, "its guard proved it") {
+	if !strings.Contains(proof, "its guard confirmed the stop") {
 		t.Errorf("the new guard proved nothing: %s", proof)
 	}
 	labtest.Check(t, coordinator.Restart(b.ctx))

@@ -44,5 +44,5 @@ func TestMapOfTwoNamelessDisksOnOwnKernels(t *testing.T) {
 	_, err := n.Host.Run(b.ctx, "sh", "-ec", joinTwoDisksScript)
 	labtest.Check(t, err)
 	_, err = n.API.AddVolume(b.ctx, api.AddVolume{Device: "/dev/dm-0", Format: "xfs", Force: true, AllowUnfenced: true})
-	apitest.WantRefusal(t, err, api.Refused, "two LUNs have one identity")
+	apitest.WantRefusal(t, err, api.Refused, "two LUNs have the same identity")
 }

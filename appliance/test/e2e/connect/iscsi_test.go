@@ -54,7 +54,7 @@ func TestISCSI(t *testing.T) {
 	s.must(a.Script(s.Ctx, "target allow "+sanlab.Target+" "+lab.InitiatorPrefix+"n2"))
 	s.ctl(false, "", plain, "requires a CHAP user")
 	s.ctl(false, "a wrong secret", plain+" --user node", "on n1, n2: ", "rejected the CHAP user or secret")
-	s.ctl(false, sanlab.Secret+"\na wrong secret", connect, "another mutual CHAP user or secret")
+	s.ctl(false, sanlab.Secret+"\na wrong secret", connect, "a different mutual CHAP user or secret")
 	s.ctl(false, secrets, connect+" --portal "+a.Address+":3999", ":3999: the portal is unreachable: nothing listens")
 	for _, n := range s.Nodes {
 		s.Shell(n.Host, "mkdir -p /etc/nvme; echo nqn.2026-01.test:clone >/etc/nvme/hostnqn")

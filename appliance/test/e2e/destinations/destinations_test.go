@@ -91,7 +91,7 @@ func TestPassphrase(t *testing.T) {
 	r.wantFailure(n1.Script(r.ctx, restore+"none"), "need a passphrase")
 	spec.Passphrase = "a mistyped s3cret"
 	r.check(r.add(n1, "wrong", spec))
-	r.wantFailure(n1.Script(r.ctx, restore+"wrong"), "the passphrase does not open")
+	r.wantFailure(n1.Script(r.ctx, restore+"wrong"), "the passphrase does not decrypt")
 	r.check(r.add(n1, "old", encrypted))
 	r.restore(n1, "old", r.twin)
 	r.check(n1.Stop())
@@ -224,7 +224,7 @@ func TestMergeOverOpenSMBFile(t *testing.T) {
 func TestNFSHasOneWriter(t *testing.T) {
 	r := newRig(t, 1)
 	n, spec := r.Nodes[0], backupserver.StartNFS(t, r.host+":2049").Spec(r.host)
-	r.wantFailure(r.add(n, "v3", withShare(spec, "/v3")), "by NFS 4")
+	r.wantFailure(r.add(n, "v3", withShare(spec, "/v3")), "over NFS 4")
 	r.check(r.add(n, "nfs", spec))
 	const run = "backup run Volume1 --to dest:nfs"
 	r.ctl(n, run)

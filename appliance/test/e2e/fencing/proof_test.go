@@ -152,7 +152,7 @@ func TestLeaseAsks(t *testing.T) {
 	proof, err := f.Fence(t.Context(), fence.Victim{Node: fence.Node{Name: "victim", Number: 2, Incarnation: 4}})
 	l.must(err)
 	t.Log(proof.Took, proof.Detail)
-	if proof.Took >= o.Lease.TTL || !strings.Contains(proof.Detail, "guard proved") {
+	if proof.Took >= o.Lease.TTL || !strings.Contains(proof.Detail, "guard confirmed the stop") {
 		t.Error("the guard's proof was not taken")
 	}
 	v.end()

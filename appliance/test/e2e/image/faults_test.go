@@ -31,7 +31,7 @@ func TestDamagedState(t *testing.T) {
 	if state, _ := m.try("systemctl is-active lunard"); state == "active" {
 		t.Error("lunard runs under an identity that the next boot forgets")
 	}
-	m.typeKeys("m", "Which?")
+	m.typeKeys("m", "Which option?")
 	m.typeKeys("x", "Type yes")
 	m.typeKeys("yes\r", "")
 	m.awaitExit()
@@ -95,7 +95,7 @@ func TestNoNetwork(t *testing.T) {
 	m.boot()
 	t.Logf("READY after %v, at %s", m.awaitReady(), m.sh("date -uR"))
 	m.awaitConsole("Address   none")
-	m.awaitConsole("no network: this machine has no interface")
+	m.awaitConsole("no network: no supported network interface")
 	t.Logf("the console:\n%s", m.consoleTail(1200))
 	if year := m.sh("date +%Y"); year < "2026" {
 		t.Errorf("the machine lives in %s, before its image was built", year)
@@ -122,10 +122,10 @@ func TestWrongToken(t *testing.T) {
 	t.Logf("READY after %v", n.awaitReady())
 	n.awaitConsole("the cluster of " + address + " refuses this node")
 	t.Logf("the console:\n%s", n.consoleTail(1200))
-	n.typeKeys("m", "Which?")
+	n.typeKeys("m", "Which option?")
 	n.typeKeys("3", "address of a node")
-	n.typeKeys(address+"\r", "token, of")
-	n.typeKeys(member.token()+"\r", "joins")
+	n.typeKeys(address+"\r", "token from")
+	n.typeKeys(member.token()+"\r", "will restart and join")
 	n.awaitConsole("2 nodes, ")
 	t.Logf("the console:\n%s", n.consoleTail(1200))
 }
@@ -142,10 +142,10 @@ func TestClockAhead(t *testing.T) {
 	m.awaitConsole("the clock is wrong: it says 7 June " + year)
 	m.show("lunarctl cluster init")
 
-	m.typeKeys("m", "Which?")
+	m.typeKeys("m", "Which option?")
 	m.typeKeys("6", "time in UTC")
 	m.typeKeys(time.Now().UTC().Format("2006-01-02 15:04")+"\r", "The clock is set.")
-	m.restartDaemon("1 of 1 voters live")
+	m.restartDaemon("1 of 1 voters up")
 
 	m.sh("date -us '2070-01-01'")
 	m.restartDaemon("node ahead is Silent") // expired certificates: it cannot reach itself

@@ -245,7 +245,7 @@ func TestFallBack(t *testing.T) {
 	if b := m.slots().Slots[1]; !b.Failed || b.Version != broken {
 		t.Errorf("%+v", b)
 	}
-	m.awaitConsole(fmt.Sprintf("slot b, %s, did not become ready and was given up", broken))
+	m.awaitConsole(fmt.Sprintf("slot b, %s, did not become ready and was rolled back", broken))
 	if trials := m.show("journalctl --no-pager -o cat -u lunar-slot-good -g 'was a trial'"); strings.Count(trials, "within 45s") != slot.Tries {
 		t.Errorf("not %d trials: %s", slot.Tries, trials)
 	}

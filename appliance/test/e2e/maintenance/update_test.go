@@ -33,7 +33,7 @@ func TestUpdateUnderIO(t *testing.T) {
 	limittest.Refused(t, err, "still in progress")
 	s.refused("rolling update to 2.0 is running", "node", "reboot", "n3")
 
-	s.awaitReason(hostName + " to " + lab.ClusterTarget + " has not returned to node n2")
+	s.awaitReason(hostName + " to " + lab.ClusterTarget + " has not reconnected to node n2")
 	t.Log(s.ctl("update", "status"))
 	s.ctl("update", "cancel")
 	s.refused("canceled", "update", "status", "--wait")
@@ -110,18 +110,18 @@ func TestUpdateRefusals(t *testing.T) {
 	s.refused("signed with another key", "update", "start", stranger.Bundle(t, "2.0"))
 	s.refused("it is not signed", "update", "start", unsigned, "--allow-unsigned")
 	s.refused("older than", "update", "start", s.publisher.Bundle(t, "0.9"), "--force")
-	s.refused("no tar archive", "update", "start", s.Nodes[0].ConfigPath)
+	s.refused("not a tar archive", "update", "start", s.Nodes[0].ConfigPath)
 	cut := s.publisher.Bundle(t, "2.0")
 	s.must(os.Truncate(cut, 3<<20))
 	s.refused("root.img.zst", "update", "start", cut)
 
 	s.must(s.machines[2].Write(slot.DefaultKey, stranger.PublicKey)) // it replaces the image's key
-	s.refused("node n3: not a good update: its signature", "update", "start", good)
+	s.refused("node n3: not a valid update: its signature", "update", "start", good)
 	s.must(os.Remove(s.machines[2].Root + slot.DefaultKey))
 
 	s.ctl("node", "drain", "n3")
 	s.refused("node n3 is drained", "update", "start", good)
-	s.refused("cannot be spared", "node", "reboot", "n2")
+	s.refused("cannot be stopped without an outage", "node", "reboot", "n2")
 	s.ctl("node", "resume", "n3")
 	s.awaitSpare()
 
@@ -163,7 +163,7 @@ func TestRebootAndUpdateWithWitness(t *testing.T) {
 	}})
 	s.awaitSpare()
 	s.ctl("node", "reboot", "n2")
-	s.refused("cannot be spared", "node", "reboot", "n1")
+	s.refused("cannot be stopped without an outage", "node", "reboot", "n1")
 	s.awaitSpare()
 	if m := s.expect(1, first, 1); m.Heartbeats == "" || m.Memory == 0 || m.Kernel == "" {
 		t.Errorf("incomplete: %+v", m)

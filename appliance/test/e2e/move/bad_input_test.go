@@ -30,7 +30,7 @@ func TestDestinationFillsUp(t *testing.T) {
 		t.Errorf("the move has not failed at the reserve: %s", m.Failure)
 	}
 	c.awaitProblem(d.image)
-	c.refuses("room", "image move %s %s", d.image, other)
+	c.refuses("available after its reserve", "image move %s %s", d.image, other)
 	c.ctl("image delete %s/filler.img --force", other)
 	c.regains(other, empty-4*mib)
 
@@ -162,7 +162,8 @@ func TestNewNameIsTaken(t *testing.T) {
 	for _, name := range []string{"vms", "vms/a.img"} {
 		m := c.awaitMove(c.begin(d.image, other, 2*mib), func(m api.ImageMove) bool { return m.Done > 0 })
 		c.ctl("image create %s/%s --size 1M", other, name)
-		if m = c.ends(m, api.MoveFailed); !strings.Contains(m.Failure, "is taken") || c.image(other+"/"+name).Size != mib {
+		if m = c.ends(m, api.MoveFailed); !strings.Contains(m.Failure, "already exists") ||
+			c.image(other+"/"+name).Size != mib {
 			t.Errorf("beside %s: %+v", name, m)
 		}
 		c.ctl("image delete %s/%s --force", other, name)

@@ -76,7 +76,7 @@ func TestLateSnapshotsFindNoRoom(t *testing.T) {
 	l.attentions = append(l.attentions, spaceIsLow)
 	m := l.awaitEnd()
 	stayed, told := len(l.snapshotsOn(first)), strings.Join(m.Warnings, "\n")
-	named := strings.Count(told, "has stayed on volume "+first+": volume "+other+" is full")
+	named := strings.Count(told, "remains on volume "+first+": volume "+other+" is full")
 	if m.State != api.MoveDone || named == 0 || (named < stayed) != strings.Contains(told, "further warnings") {
 		t.Errorf("the source has %d snapshots after %+v", stayed, m)
 	}

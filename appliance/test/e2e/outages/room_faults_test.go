@@ -237,7 +237,7 @@ func (r *room) shutDown() {
 	out, err := first.Run(r.ctx, append(command, "--force")...)
 	labtest.Check(r.t, err)
 	r.t.Log("the shutdown took", time.Since(began))
-	if want := "stopped in order: n2, n3; n1 has stopped\n"; out != want {
+	if want := "stopped cleanly: n2, n3; n1 has stopped\n"; out != want {
 		r.t.Errorf("the shutdown printed %q, not %q", out, want)
 	}
 	r.powerOffAll()

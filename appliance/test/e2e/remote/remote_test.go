@@ -24,7 +24,7 @@ var check = labtest.Check
 const fromAfar = `
 fails() { code=$1 text=$2; shift 2; s=0; "$@" 2>err || s=$?; cat err >&2; test $s = $code; grep -q -- "$text" err; }
 lunarctl token create ops --role admin --expires 90d >token 2>printed
-fails 2 'no lifetime' lunarctl token create x --role admin --expires 0d
+fails 2 'not a valid lifetime' lunarctl token create x --role admin --expires 0d
 fails 1 'no volume' lunarctl token create x --role admin --volume ''
 SERVER=$(awk '/^Server/ {print $2}' printed) PIN=$(awk '/^Fingerprint/ {print $2}' printed)
 export LUNAR_SOCKET=$PWD/none
@@ -39,7 +39,7 @@ fails 1 'no profile' lunarctl --profile two volume list
 export LUNARCTL_PROFILE=one
 fails 2 'this machine' lunarctl system status
 fails 2 'this machine' lunarctl cluster leave
-fails 1 'not offered' lunarctl token create more --role admin
+fails 1 'not available to tokens' lunarctl token create more --role admin
 fails 1 WWID lunarctl volume add $DISK --format xfs
 WWID=$(sed -n 's/.*this node: "\(.*\)".*/\1/p' err)
 lunarctl volume add "$WWID" --format xfs

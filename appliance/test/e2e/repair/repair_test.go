@@ -176,7 +176,7 @@ func (b *testCluster) interruptRepair(at int, f coordinatorFault) (ended bool) {
 	b.awaitOtherThan(coordinator)
 	b.awaitProgress()
 	labtest.Check(b.t, f.end(b.ctx, coordinator))
-	ended = b.hasNewEvent("was cut off, was ended by node")
+	ended = b.hasNewEvent("was interrupted on node " + coordinator.Name + " was completed by node")
 	r, err := b.repair(other, request, func(api.RepairStep) {})
 	labtest.Check(b.t, err)
 	if ended && r.Damaged {

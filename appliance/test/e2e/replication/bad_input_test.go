@@ -237,7 +237,7 @@ func TestPeerIsConfined(t *testing.T) {
 	for _, to := range []string{volume, volume + "/standby-2", "Volume2/standby"} {
 		near.refuses("allow", "replica create vm %s/vm --site far --to %s", volume, to)
 	}
-	near.refuses("dot parts", "replica create vm %s/vm --site far --to %[1]s/standby/../elsewhere", volume)
+	near.refuses("dot path components", "replica create vm %s/vm --site far --to %[1]s/standby/../elsewhere", volume)
 	hasNoReplica(near, far)
 
 	near.ctl("replica create vm %s/vm --site far --to %[1]s/standby --keep 1", volume)

@@ -317,7 +317,7 @@ func TestCopyOfThePrimary(t *testing.T) {
 
 	near.write(d, mib, 0)
 	near.refuses("replica confirm vm", "replica run vm")
-	near.awaitKind("replica-displaced", "another LUN")
+	near.awaitKind("replica-displaced", "a different LUN")
 	near.awaitNoSession()
 	far.refuses("may be a copy", "replica failover vm --yes")
 	far.holds("vm", "", original)

@@ -54,13 +54,13 @@ func TestLUNChanges(t *testing.T) {
 	})
 	s.step("it is another disk for a while", func() {
 		become(other.Path, 2*lunBytes)
-		s.awaitState(n, "one", api.StateAbsent, "leads to another LUN")
+		s.awaitState(n, "one", api.StateAbsent, "refers to another LUN")
 		become(own.Path, 2*lunBytes)
 		back()
 	})
 	s.step("a second LUN has its identity", func() {
 		twin, second := s.newPath(s.newLUN(serial)), s.newPath(lioLUN(store))
-		s.expectRefusal(api.AddVolume{Device: twin.dev, Format: "xfs"}, "two LUNs have one identity")
+		s.expectRefusal(api.AddVolume{Device: twin.dev, Format: "xfs"}, "two LUNs have the same identity")
 		m := s.newMultipath("0", twin, second)
 		s.expectRefusal(api.AddVolume{Device: m.dev, Format: "xfs", Force: true}, "both paths of "+m.dev)
 		second.delete()

@@ -83,7 +83,7 @@ func (a *agedImage) deleteUnfinished() {
 	instant := a.take("alone")
 	a.must(a.twin.Scatter(a.ctx, a.url(0), int64(a.rounds-1)*stride, 31*stride, 10, 0)) // what no other snapshot has
 	err := a.api().DeleteSnapshot(a.ctx, lab.ClusterVolume+"@alone", false)
-	apitest.WantRefusal(a.t, err, api.Refused, "data that nothing else has")
+	apitest.WantRefusal(a.t, err, api.Refused, "the only copy of some data")
 	a.expectWhole("alone", instant)
 	a.ctl("snapshot create " + lab.ClusterImage + " --name equal")
 	a.ctl("snapshot delete " + lab.ClusterVolume + "@equal")

@@ -57,7 +57,8 @@ func TestAppliance(t *testing.T) {
 	}
 	m.sh("echo 'colour = 1' >>/etc/lunar/lunard.toml; systemctl restart lunard || true")
 	m.awaitProperty("lunard.service", "ActiveState", "failed")
-	if off := m.console(""); !strings.Contains(off, "WRONG   lunard does not run") || !strings.Contains(off, "colour") {
+	if off := m.console(""); !strings.Contains(off, "WRONG   lunard is not running") ||
+		!strings.Contains(off, "colour") {
 		t.Error("the console does not say why lunard is gone")
 	}
 	m.sh("sed -i '/colour/d' /etc/lunar/lunard.toml && systemctl restart lunard")

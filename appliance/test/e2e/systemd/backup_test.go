@@ -9,5 +9,5 @@ func checkBackup(m *nspawnMachine) {
 	m.sh("cmp /ClusterStorage/Volume1/vm.img /ClusterStorage/Volume1/back.img")
 	m.sh("umount /mnt/backup && lunarctl backup run Volume1 --to /mnt/backup 2>&1 | grep 'is empty'")
 	m.sh("lunarctl backup run Volume1 --to /opt 2>&1 | grep ReadWritePaths")
-	m.sh("lunarctl backup run Volume1 --to /tmp 2>&1 | grep 'deleted when it stops'")
+	m.sh("lunarctl backup run Volume1 --to /tmp 2>&1 | grep 'deleted when lunard stops'")
 }

@@ -77,7 +77,7 @@ func TestCluster(t *testing.T) {
 	t.Logf("the shutdown of node2, which coordinated the volume, took %v; initiators at node1: %s",
 		off.Round(10*time.Millisecond), load.stop())
 	all[0].show("journalctl --no-pager -o short-monotonic VOLUME=Volume1 | tail -8")
-	if out := all[0].sh("lunarctl log"); strings.Contains(out, "Volume1 was taken off line on node node2") {
+	if out := all[0].sh("lunarctl log"); strings.Contains(out, "Volume1 was taken offline on node node2") {
 		t.Errorf("the shutdown took the volume off line, so that it stays so after the next boot: %s", out)
 	}
 

@@ -77,7 +77,7 @@ func checkHookProcesses(m *nspawnMachine) {
 	m.awaitSuccess("! systemctl list-units --no-legend 'lunar-hook@*' | grep .")
 	m.sh("pgrep -fx 'sleep 1001'")
 	m.sh(setHook + "--limit 3s --before 'setsid sleep 1002 >/dev/null 2>&1 & sleep 1003'")
-	m.expect(false, setHook+"--test", "not within the hook's limit of 3s")
+	m.expect(false, setHook+"--test", "not finished within the hook's limit of 3s")
 	m.sh("! pgrep -fx 'sleep 100[23]'")
 }
 

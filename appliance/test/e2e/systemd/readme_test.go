@@ -22,7 +22,7 @@ func TestReadmeInstalling(t *testing.T) {
 	}
 	script := strings.ReplaceAll(strings.Join(lines[1:], "\n"), "/dev/disk/by-id/SOME-DISK", dev)
 	m.sh("set -e; cd /root\n" + script)
-	const offLine = "lunarctl volume list | grep 'taken off line'"
+	const offLine = "lunarctl volume list | grep -E 'taken off ?line'"
 	m.sh(offLine)
 	m.sh("lunarctl volume online Volume1 && systemctl stop " + unit + " && " + offLine)
 }

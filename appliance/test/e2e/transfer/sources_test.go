@@ -54,10 +54,10 @@ func TestWhatPeopleBring(t *testing.T) {
 	defer run(ctx, t, "umount", l.Path("scratch"))
 	const replace = " V/vm.img --force"
 	for _, tt := range [][2]string{
-		{"head -c -512 two.qcow2 >cut; lunarctl image import cut" + replace, "cut off"},
-		{"head -c 4M two.raw >cut; lunarctl image import cut" + replace, "may be cut off"},
-		{"head -c 4M two.raw | lunarctl image import - --size 4M" + replace, "may be cut off"},
-		{"head -c 4M vm.ova >cut; lunarctl image import cut --disk 1" + replace, "cut off within two.vmdk"},
+		{"head -c -512 two.qcow2 >cut; lunarctl image import cut" + replace, "truncated"},
+		{"head -c 4M two.raw >cut; lunarctl image import cut" + replace, "may be truncated"},
+		{"head -c 4M two.raw | lunarctl image import - --size 4M" + replace, "may be truncated"},
+		{"head -c 4M vm.ova >cut; lunarctl image import cut --disk 1" + replace, "truncated within two.vmdk"},
 		{"echo no | dd of=two.vmdk bs=1 seek=1M conv=notrunc; lunarctl image import two.vmdk" + replace,
 			"was not imported"},
 		{"lunarctl image import vm.ovf --disk 2" + replace, "checksum"},

@@ -48,10 +48,10 @@ func TestThroughPipes(t *testing.T) {
 	checkSparse(ctx, t, n, raw, "V/b.img", raw)
 	for line, want := range map[string]string{
 		"head -c 100M disk.raw | lunarctl image import - V/no.img --size 192M":                   "ended after 104857600 bytes of 201326592",
-		"cat disk.raw | lunarctl image import - V/no.img --size 100M":                            "goes on after",
+		"cat disk.raw | lunarctl image import - V/no.img --size 100M":                            "is longer than",
 		"cat disk.raw | lunarctl image import - V/no.img":                                        "needs --size",
 		"cat monday.qcow2 | lunarctl image import - V/no.img --size 192M":                        "in the format qcow2",
-		"lunarctl image export V/a.img - --format qcow2 | cat":                                   "a raw image alone",
+		"lunarctl image export V/a.img - --format qcow2 | cat":                                   "only raw images",
 		"false | lunarctl image import - V/no.img --size 192M":                                   "is empty",
 		"(cat disk.raw; sleep 20) | timeout -s INT 2 lunarctl image import - V/no.img --size 1T": "interrupted",
 	} {

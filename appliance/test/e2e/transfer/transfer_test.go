@@ -125,7 +125,7 @@ func TestRefused(t *testing.T) {
 	ctl(ctx, t, n, "volume", "add", device.Path, "--name", "V", "--format", "xfs")
 	raw := newDiskFile(ctx, t, l, 64*mib)
 	ctl(ctx, t, n, "image", "import", raw, "V/a.img")
-	expectRefusal(ctx, t, n, []string{"image", "import", raw, "V/a.img"}, "is there already", "--force")
+	expectRefusal(ctx, t, n, []string{"image", "import", raw, "V/a.img"}, "already exists", "--force")
 	ctl(ctx, t, n, "image", "import", raw, "V/a.img", "--force", "--thick")
 	ctl(ctx, t, n, "target", "create", "iqn.2026-01.lunar.test:t")
 	ctl(ctx, t, n, "target", "map", "iqn.2026-01.lunar.test:t", "V/a.img")
@@ -142,7 +142,8 @@ func TestRefused(t *testing.T) {
 	large := l.Path("large.raw")
 	labtest.Check(t, os.WriteFile(large, nil, 0o600))
 	labtest.Check(t, os.Truncate(large, 2048*mib))
-	expectRefusal(ctx, t, n, []string{"image", "import", large, "V/b.img", "--thick"}, "holds 2GiB", "free, and keeps")
+	expectRefusal(ctx, t, n, []string{"image", "import", large, "V/b.img", "--thick"},
+		"holds 2GiB", "free, and reserves")
 	ctl(ctx, t, n, "image", "import", large, "V/b.img") // it holds nothing
 	ctl(ctx, t, n, "image", "delete", "V/b.img")
 	expectRefusal(ctx, t, n, []string{"image", "export", "V/none.img", l.Path("none.raw")}, "none.img")

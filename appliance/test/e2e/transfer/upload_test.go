@@ -143,7 +143,7 @@ func TestUploadFormats(t *testing.T) {
 	n.want(n.uploadFiles(0, "backed.qcow2"), "backing file")
 	n.want(n.uploadFiles(0, "a.vmdk"), "a-flat.vmdk")
 	const two = `[{"name": "a.vmdk", "size": 1}, {"name": "a-000001.vmdk", "size": 1}]` + "\n"
-	n.want(n.upload("several&dry-run", 2, strings.NewReader(two)), "400 ", "not those of one disk")
+	n.want(n.upload("several&dry-run", 2, strings.NewReader(two)), "400 ", "do not belong to a single disk")
 	n.checkVolumeIsEmpty()
 }
 
