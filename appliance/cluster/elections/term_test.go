@@ -310,7 +310,7 @@ func TestRunBalances(t *testing.T) {
 		// The suspect may see the vacant seat before it sees the end of its session.
 		suspect, over := all[assigned.Coordinator.Node], fmt.Sprintf("over %s %d ", v, assigned.Epoch)
 		eventually.NoError(t, "it is told", func() error {
-			if suspect.logged(over+ErrSessionLost.Error()) || suspect.logged(over+"its seat was taken") {
+			if suspect.logged(over+ErrSessionLost.Error()) || suspect.logged(over+"its coordinator role was revoked") {
 				return nil
 			}
 			suspect.mu.Lock()

@@ -141,7 +141,8 @@ func TestExternalWentBack(t *testing.T) {
 	if err != nil || is.Epoch < v.Epoch+epochBump {
 		t.Errorf("volume %+v: %v", is, err)
 	}
-	if err := AcceptExternal(ctx, o.node("c")); !errors.Is(err, store.ErrInUse) || !strings.Contains(err.Error(), "node a runs") {
+	if err := AcceptExternal(ctx, o.node("c")); !errors.Is(err, store.ErrInUse) ||
+		!strings.Contains(err.Error(), "node a is running") {
 		t.Error(err)
 	}
 	session.Close()

@@ -397,7 +397,7 @@ func TestJoinIsRefused(t *testing.T) {
 	wrong, err := parseToken(good)
 	must(t, err)
 	wrong.secret[0] ^= 1
-	refused(n.Join(ctx, "", wrong.String()), ErrToken, "never made it")
+	refused(n.Join(ctx, "", wrong.String()), ErrToken, "never issued it")
 	mixed := newToken(other.Keyring.InCluster(), pki.FingerprintOf(a.Keyring.identity.Load().ca), a.options.Config.Address)
 	refused(n.Join(ctx, "", mixed.String()), ErrToken, "another cluster")
 

@@ -29,7 +29,7 @@ func TestClockJumps(t *testing.T) {
 	if !errors.Is(err, ErrCertificate) {
 		t.Fatalf("error %v, want ErrCertificate", err)
 	}
-	if !strings.Contains(err.Error(), "set the clocks right") {
+	if !strings.Contains(err.Error(), "correct the clocks") {
 		t.Fatal(err)
 	}
 	other, err := NewAuthority("0123456789abcdef", now)

@@ -214,6 +214,6 @@ func TestBounds(t *testing.T) {
 	for _, ctx := range []context.Context{a, b} {
 		run(ctx, t, n1, blocked("", nil), true)
 		_, _, err := n1.RunJob(ctx, quick("more"))
-		apitest.WantRefusal(t, err, api.Busy, "takes no more")
+		apitest.WantRefusal(t, err, api.Busy, "cannot accept more")
 	}
 }

@@ -86,7 +86,7 @@ func TestLines(t *testing.T) {
 		t.Error(err)
 	}
 	first := "Direct; coordinated by n2, epoch 3"
-	if want := []string{first, first, "V is off line on : it was ejected"}; !reflect.DeepEqual(told, want) {
+	if want := []string{first, first, "V is offline on : it was ejected"}; !reflect.DeepEqual(told, want) {
 		t.Errorf("told %q, want %q", told, want)
 	}
 	f.err = api.Errorf(api.NotFound, "no")

@@ -20,7 +20,8 @@ func TestDecodedSlashIsNamed(t *testing.T) {
 	} {
 		w := httptest.NewRecorder()
 		s.Handler().ServeHTTP(w, httptest.NewRequest(http.MethodPatch, path, nil))
-		if text := w.Body.String(); strings.Contains(text, "proxy") != want || !strings.Contains(text, "knows no call") {
+		if text := w.Body.String(); strings.Contains(text, "proxy") != want ||
+			!strings.Contains(text, "does not support the call") {
 			t.Errorf("%s: %s", path, text)
 		}
 	}

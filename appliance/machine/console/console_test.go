@@ -68,7 +68,7 @@ func (s *machineStatus) wantAlarms(t *testing.T, words ...string) {
 // Each kind of problem raises an alarm.
 func TestAlarms(t *testing.T) {
 	m := testMachine(t)
-	m.collect(t.Context()).wantAlarms(t, "lunard does not run (exit-code): its last words")
+	m.collect(t.Context()).wantAlarms(t, "lunard is not running (exit-code): its last words")
 	up := m.Show
 	m.Show = func(context.Context, string) (map[string]string, error) {
 		return map[string]string{"ActiveState": "inactive", "Result": "success", "Job": "42"}, nil
@@ -79,33 +79,36 @@ func TestAlarms(t *testing.T) {
 	}
 	m.collect(t.Context()).wantAlarms(t, "the cluster of x refuses this node")
 	m.Links = func() ([]Link, error) { return []Link{{Name: "eth0", Device: true}}, nil }
-	m.collect(t.Context()).wantAlarms(t, "refuses", "no cable or no partner at eth0")
+	m.collect(t.Context()).wantAlarms(t, "refuses", "no cable or no link on eth0")
 	m.Links = func() ([]Link, error) { return []Link{{Name: "eth0", Device: true, Carrier: true}}, nil }
 	m.collect(t.Context()).wantAlarms(t, "refuses", "no DHCP server answers")
 	m.Links = func() ([]Link, error) { return nil, nil }
 	s := m.collect(t.Context())
-	s.wantAlarms(t, "refuses", "no interface")
+	s.wantAlarms(t, "refuses", "no supported network interface")
 	if text := s.text(80, 100); !slices.Contains(text, "Address   none") {
 		t.Errorf("the console shows no address:\n%s", strings.Join(text, "\n"))
 	}
 	for _, years := range []int{-3, maxImageAgeYears + 1} {
 		m.Now = func() time.Time { return time.Now().AddDate(years, 0, 0) }
-		m.collect(t.Context()).wantAlarms(t, "refuses", "no interface", "the clock is wrong")
+		m.collect(t.Context()).wantAlarms(t, "refuses", "no supported network interface", "the clock is wrong")
 	}
 	must(t, os.WriteFile(m.Synced, nil, 0o600))
 	m.Show = up
 	must(t, os.WriteFile(m.First.Run+"/state-damaged", []byte("bad superblock\n"), 0o600))
 	s = m.collect(t.Context())
-	s.wantAlarms(t, "lunard does not run", "no interface", "state partition is damaged, and lunard does not run without it: bad superblock")
+	s.wantAlarms(t, "lunard is not running", "no supported network interface",
+		"state partition is damaged, and lunard does not run without it: bad superblock")
 	if !s.damaged {
 		t.Error("repair is not offered")
 	}
 	m.First.Cmdline = "lunar.network=x"
 	_, err := m.First.Configure()
 	must(t, err)
-	m.collect(t.Context()).wantAlarms(t, "lunard does not run", "no interface", "bad superblock", "the setting network is wrong")
+	m.collect(t.Context()).wantAlarms(t, "lunard is not running", "no supported network interface", "bad superblock",
+		"the setting network is wrong")
 	m.Show = func(context.Context, string) (map[string]string, error) { return nil, errors.New("dead") }
-	m.collect(t.Context()).wantAlarms(t, "systemd does not answer: dead", "no interface", "bad superblock", "the setting network is wrong")
+	m.collect(t.Context()).wantAlarms(t, "systemd does not answer: dead", "no supported network interface",
+		"bad superblock", "the setting network is wrong")
 }
 
 func TestSystemdTimeoutIsNamed(t *testing.T) {
@@ -127,7 +130,7 @@ func TestFull(t *testing.T) {
 			must(t, os.Symlink("/dev/vda6", m.First.Run+"/state"))
 		}
 		s := m.collect(t.Context())
-		s.wantAlarms(t, "lunard does not run", "the state partition is full: ")
+		s.wantAlarms(t, "lunard is not running", "the state partition is full: ")
 		if all := strings.Join(s.alarms, "\n"); strings.Contains(all, "enlarge the disk") != image {
 			t.Errorf("an image: %v: %s", image, all)
 		}
@@ -161,7 +164,10 @@ func TestServing(t *testing.T) {
 	s := m.collect(t.Context())
 	s.wantAlarms(t, "node n2 is Down")
 	text := strings.Join(s.text(80, 100), "\n")
-	for _, want := range []string{"Node      n1", "eth0  192.0.2.1/24", "Serving 1 volumes", "c1, 2 nodes, 1 of 2 voters live", "V [2J1  Redirected (Backup), 512MiB free of 1GiB, coordinator n1", "192.0.2.1 as its join address"} {
+	for _, want := range []string{"Node      n1", "eth0  192.0.2.1/24", "Serving 1 volumes",
+		"c1, 2 nodes, 1 of 2 voters up",
+		"V [2J1  Redirected (Backup), 512MiB free of 1GiB, coordinator n1",
+		"192.0.2.1 as its join address"} {
 		if !strings.Contains(strings.Join(strings.Fields(text), " "), strings.Join(strings.Fields(want), " ")) {
 			t.Errorf("no %q in\n%s", want, text)
 		}
@@ -246,16 +252,16 @@ func TestMenu(t *testing.T) {
 	go func() { ended <- Run(ctx, m, p.side, p.side) }()
 	p.expect("the setting console is wrong", "")
 	p.expect("Keys: m menu", "m")
-	p.expect("Which?", "3")
+	p.expect("Which option?", "3")
 	p.expect("address of a node", "bad address\r")
 	p.expect("token", "S3CRET\r")
 	if shown := p.expect("FAILED: join-address: ", "m"); strings.Contains(shown, "S3CRET") {
 		t.Errorf("the token is on the serial line: %q", shown)
 	}
-	p.expect("Which?", "p")
+	p.expect("Which option?", "p")
 	p.expect("Type yes", "no\r")
 	p.expect("Nothing was changed", "m")
-	p.expect("Which?", "s") // not offered
+	p.expect("Which option?", "s") // not offered
 	p.expect("Keys: m menu", "\r")
 	p.expect("Keys: m menu", "")
 	if _, err := m.First.Set(firstboot.Console, firstboot.ConsoleStatus); err != nil {
@@ -263,8 +269,8 @@ func TestMenu(t *testing.T) {
 	}
 	_, err = io.WriteString(p.main, "\r")
 	must(t, err)
-	p.expect("\r\nEnter shows this again", "m")
-	p.expect("The menu is off", "")
+	p.expect("\r\nEnter refreshes", "m")
+	p.expect("The menu is disabled", "")
 	cancel()
 	must(t, <-ended)
 }

@@ -52,11 +52,11 @@ func TestMenuAsksBeforeAnOutage(t *testing.T) {
 	go func() { ended <- Run(ctx, m, p.side, p.side) }()
 	p.expect("Keys: m menu", "m")
 	for _, answer := range []string{"7 yes", "p yes", "r yes", "r force"} {
-		p.expect("Which?", answer[:1])
+		p.expect("Which option?", answer[:1])
 		if answer[0] != '7' {
 			p.expect("Type yes", "yes\r")
 		}
-		p.expect("node n1 cannot be spared: n3 is down", "")
+		p.expect("node n1 cannot be stopped without an outage: n3 is down", "")
 		p.expect("Type force", answer[2:]+"\r")
 		if answer[2:] == "yes" {
 			p.expect("Nothing was changed", "m")

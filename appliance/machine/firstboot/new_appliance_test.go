@@ -40,7 +40,7 @@ func TestRename(t *testing.T) {
 	}
 	apitest.WantRefusal(t, rename(*host, "n1"), api.Refused, "package installation")
 	r.Machine = m
-	apitest.WantRefusal(t, rename(*host, "n 1"), api.Invalid, "no host name")
+	apitest.WantRefusal(t, rename(*host, "n 1"), api.Invalid, "not a valid host name")
 	apitest.WantRefusal(t, rename("configured", "n1"), api.Refused, "does not take its name")
 	must(t, rename(*host, "n1"))
 	if _, err := m.Configure(); err != nil || *host != "n1" || restarts != 1 {

@@ -339,7 +339,7 @@ func TestFallBack(t *testing.T) {
 	must(t, s.Confirm(t.Context(), "v0", ready))
 	st, err := s.Status()
 	must(t, err)
-	if !strings.Contains(st.Text, "given up") || !st.Slots[1].Failed || st.Slots[1].Version != "v1" {
+	if !strings.Contains(st.Text, "was rolled back") || !st.Slots[1].Failed || st.Slots[1].Version != "v1" {
 		t.Errorf("%+v", st)
 	}
 	if _, err := s.Rollback(false); err == nil {

@@ -268,7 +268,7 @@ func TestLeaseNeedsConsent(t *testing.T) {
 	o := baseOptions()
 	o.Method = Lease
 	_, err := Open(t.Context(), o)
-	if !errors.Is(err, ErrUnfenced) || !strings.Contains(err.Error(), o.Device+": the method asked for is lease: ") {
+	if !errors.Is(err, ErrUnfenced) || !strings.Contains(err.Error(), o.Device+": the requested method is lease: ") {
 		t.Fatal(err)
 	}
 }
@@ -316,7 +316,8 @@ func testLeaseWaitsForTheDevice(t *testing.T) {
 	late.Limit = device.Endless
 	ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
 	defer cancel()
-	if p, err := f.Fence(ctx, Victim{Node: testNode(2)}); !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(f.Describe(), "for ever") {
+	if p, err := f.Fence(ctx, Victim{Node: testNode(2)}); !errors.Is(err, context.DeadlineExceeded) ||
+		!strings.Contains(f.Describe(), "indefinitely") {
 		t.Errorf("%+v %v: %s", p, err, f.Describe())
 	}
 	late.Limit = 0

@@ -182,7 +182,7 @@ func TestNetworkSettingsAreChecked(t *testing.T) {
 	view.Settings, err = changeSetting(view, "Cluster", metric(100))
 	must(t, err)
 	_, err = changeSetting(view, "Client", metric(100))
-	apitest.WantRefusal(t, err, api.Exists, "network Cluster has the metric 100 already")
+	apitest.WantRefusal(t, err, api.Exists, "network Cluster already has the metric 100")
 	settings, err := changeSetting(view, "Cluster", metric(0))
 	must(t, err)
 	i := slices.IndexFunc(settings, func(s network.Setting) bool { return s.Name == "Cluster" })
@@ -249,7 +249,7 @@ func TestVerdictTextHasEvidence(t *testing.T) {
 		},
 		{Stamp: detector.Stamp{Path: detector.Path{Network: 8, Family: 4}}, State: detector.Lost, Down: "no carrier"},
 	}
-	const want = "node n2: node lost: silent for 10.1s, the limit is 10s; stamped by the kernel; " +
+	const want = "node n2: node lost: unresponsive for 10.1s, the limit is 10s; timestamped by the kernel; " +
 		"paths: Cluster IPv6 lost, silent for 10.1s, 3 missing, LM IPv4 lost (no carrier)"
 	if got := verdictText(&v); got != want {
 		t.Fatalf("got  %s\nwant %s", got, want)

@@ -15,7 +15,10 @@ import (
 )
 
 func TestMailServersReasonIsKept(t *testing.T) {
-	for code, want := range map[int]string{535: "lunar: 535 5.7.139 it is off", 454: "in now: 454"} {
+	for code, want := range map[int]string{
+		535: "lunar: 535 5.7.139 it is off",
+		454: "temporarily unable to authenticate user lunar: 454",
+	} {
 		server := alerttest.Mail(t, alerttest.MailOptions{TLS: api.MailTLS, Mechanism: "PLAIN", NoLogin: code})
 		expectOutcome(t, server.Settings, time.Minute, false, want)
 	}

@@ -71,7 +71,7 @@ func TestMailRefused(t *testing.T) {
 }
 
 func TestServerHangs(t *testing.T) {
-	const limit, failure = 300 * time.Millisecond, "does not answer within"
+	const limit, failure = 300 * time.Millisecond, "did not respond within"
 	hang := make(chan struct{})
 	defer close(hang)
 	c := alerttest.Mail(t, alerttest.MailOptions{TLS: api.MailStartTLS, Hang: hang}).Settings

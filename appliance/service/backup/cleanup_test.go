@@ -88,7 +88,8 @@ func TestDeleteWithoutCatalogTellsWhatGoes(t *testing.T) {
 	}
 	for _, dryRun := range []bool{true, false} {
 		done, err := d.deleteAll("V", dryRun)
-		if err != nil || done.Freed == 0 || !strings.Contains(fmt.Sprint(done.Warnings), "its 2 files of images go") {
+		if err != nil || done.Freed == 0 ||
+			!strings.Contains(fmt.Sprint(done.Warnings), "includes all 2 of its image files") {
 			t.Errorf("dry run %t: %+v, %v", dryRun, done, err)
 		}
 	}

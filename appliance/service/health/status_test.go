@@ -41,8 +41,8 @@ func TestAssessment(t *testing.T) {
 	}{
 		{api.HealthCritical, "node n2 is down", "lunarctl node evict n2"},
 		{api.HealthCritical, "volume C is unavailable: the device is gone", "lunarctl log --volume C"},
-		{api.HealthCritical, "1% of volume D are free", "lunarctl image move D/PATH"},
-		{api.HealthCritical, "nobody can log in to target iqn.a", ""},
+		{api.HealthCritical, "only 1% of volume D is free", "lunarctl image move D/PATH"},
+		{api.HealthCritical, "no host can log in to target iqn.a", ""},
 		{api.HealthCritical, "LUN 3 of iqn.a, C/x, is unavailable: no volume", ""},
 		{api.HealthWarning, "Not one more voter", ""},
 		{api.HealthWarning, "volume B is redirected: this node", "shared_kernel"},
@@ -50,12 +50,12 @@ func TestAssessment(t *testing.T) {
 		{api.HealthWarning, "on node n3 volume A is redirected: somebody asked", "redirect A off"},
 		{api.HealthWarning, "on node n3 volume A is redirected: errors", "log"},
 		{api.HealthWarning, "network Back is Down", "cables"},
-		{api.HealthWarning, "8% of volume B", ""},
+		{api.HealthWarning, "only 8% of volume B", ""},
 		{api.HealthWarning, "volume D is redirected: somebody asked", "volume redirect D off"},
 		{api.HealthWarning, "volume D is redirected: this node does not reach the LUN", "multipath"},
 		{api.HealthWarning, "the sessions of n2", ""},
-		{api.HealthNotice, "the images promise 1TiB, the volumes have 300GiB", "free space"},
-		{api.HealthNotice, "everyone who reaches target iqn.b", "target allow iqn.b"},
+		{api.HealthNotice, "the images total 1TiB, and the volumes have a capacity of 300GiB", "free space"},
+		{api.HealthNotice, "any host that can reach target iqn.b", "target allow iqn.b"},
 	} {
 		found := 0
 		for _, p := range a.Problems {

@@ -17,8 +17,8 @@ func TestFailedShrinkTellsWhatIsLeft(t *testing.T) {
 		want    string
 	}{
 		{before, nil, "failed"},
-		{1 << 30, nil, "cut off down to 1GiB: repeat the command"},
-		{0, errors.New("no coordinator"), "may be cut off: see `lunarctl image show IMAGE`"},
+		{1 << 30, nil, "truncated to 1GiB: repeat the command"},
+		{0, errors.New("no coordinator"), "may be partially truncated: see `lunarctl image show IMAGE`"},
 	} {
 		err := explainFailedShrink(cause, before, protocol.Stat{Size: c.now}, c.statErr)
 		if !errors.Is(err, cause) || !strings.HasSuffix(err.Error(), c.want) {

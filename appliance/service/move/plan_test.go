@@ -411,7 +411,8 @@ func TestDrainTellsOfSplitSnapshots(t *testing.T) {
 func TestParseDestination(t *testing.T) {
 	for text, want := range map[string]string{
 		"B": "B/vms/a.img", "B/": "B/vms/a.img", "B/old/": "B/old/a.img", "B/b.img": "B/b.img",
-		"": "does not name", "/b": "does not name", "A": "another volume", "A/b": "image rename A/vms/a.img A/b",
+		"": "not a valid destination", "/b": "not a valid destination",
+		"A": "another volume", "A/b": "image rename A/vms/a.img A/b",
 	} {
 		volume, path, err := parseDestination("A", "vms/a.img", text)
 		if err == nil && volume+"/"+path != want || err != nil && !strings.Contains(err.Error(), want) {
@@ -497,7 +498,7 @@ func TestProblems(t *testing.T) {
 	}
 	want := []string{
 		"moves/A/failed: the move of A/x has failed, like 1 more: B is full",
-		"moves/A/waiting: the move of A/x does not get on: B is away",
+		"moves/A/waiting: the move of A/x is stalled: B is away",
 	}
 	if !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)

@@ -73,10 +73,10 @@ func TestReleasedProblemsAreCompleted(t *testing.T) {
 		{ScheduleOverrun, "schedule/N", "schedule N", lessOften + "; to cancel the run: lunarctl schedule pause N"},
 		{ScheduleSlow, "schedule/N", "schedule N", lessOften},
 		{ScheduleMissed, "schedule/N", "schedule N", "look for an outage, a wrong clock or a long run: lunarctl log; " +
-			"to end this alert now: lunarctl schedule run N"},
-		{AutoGrowFailed, "auto-grow/01ab", "N", "`lunarctl volume grow N` tries again at once"},
+			"to clear this alert now: lunarctl schedule run N"},
+		{AutoGrowFailed, "auto-grow/01ab", "N", "`lunarctl volume grow N` retries immediately"},
 		{TargetClosed, "targets/login", "iqn.a", "`lunarctl target show iqn.a` shows its settings"},
-		{LUNUnavailable, "volume/N/luns", "iqn.a", "`lunarctl log --volume N` tells what happened"},
+		{LUNUnavailable, "volume/N/luns", "iqn.a", "`lunarctl log --volume N` shows what happened"},
 		{VolumeCause, "volume/N/access/01ab", "N", ""},
 		{VolumeUnavailableCause, "volume/N/access/01ab", "N", ""},
 		{TargetsUnknown, "error/targets", "targets", ""},

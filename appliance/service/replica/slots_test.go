@@ -21,7 +21,7 @@ func TestWaitingPointKeepsItsTurn(t *testing.T) {
 				t.Cleanup(h.release)
 			}
 			if err := h.take(t.Context(), urgent); !served {
-				apitest.WantRefusal(t, err, api.Busy, "waits for its turn")
+				apitest.WantRefusal(t, err, api.Busy, "is queued")
 				h.endStep()
 			} else if err != nil {
 				t.Fatal(err)

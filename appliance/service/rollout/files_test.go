@@ -19,5 +19,5 @@ func TestLimitsOfBundles(t *testing.T) {
 		return copyBundle(void{}, io.LimitReader(void{}, size), func() (int64, error) { return free, nil })
 	}
 	limittest.Max(t, int64(maxBundle), "larger than", func(size int64) error { return receive(size, spaceReserve) })
-	limittest.Min(t, int64(spaceReserve), "no room", func(free int64) error { return receive(1, free) })
+	limittest.Min(t, int64(spaceReserve), "insufficient space", func(free int64) error { return receive(1, free) })
 }

@@ -42,7 +42,7 @@ func TestCrontab(t *testing.T) {
 	}
 	for when, want := range map[string]string{
 		"0 3 L * *": `the day "l" is not`, "0 3 * * sun#1": `the weekday "sun#1" is not`, "0 3 * * 8": "0 to 7",
-		"0 22-2 * * *": "rising", "*/0 * * * *": "the minute", "0 3 4 1 */7": "none for years",
+		"0 22-2 * * *": "ascending", "*/0 * * * *": "the minute", "0 3 4 1 */7": "does not occur for years",
 	} {
 		if _, err := parseCalendar(when, "UTC"); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v, want %s", when, err, want)

@@ -82,7 +82,7 @@ func TestLimitOfASitesConnections(t *testing.T) {
 	}
 	awaitAccepted(0)
 	first := a.connect("b", "")
-	limittest.Fill(t, maxSiteConnections-1, "may have 1024 connections", func(int) error {
+	limittest.Fill(t, maxSiteConnections-1, "may have at most 1024 connections", func(int) error {
 		link, err := a.Connect(t.Context(), "b", "")
 		if err == nil {
 			t.Cleanup(link.Close)

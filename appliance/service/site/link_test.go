@@ -37,7 +37,7 @@ func TestCallsCarryThePresentRules(t *testing.T) {
 		t.Fatal("it is no refusal")
 	}
 	_, err = Call[whoAmI](ctx, link, "/later", "")
-	apitest.WantRefusal(t, err, api.Refused, "does not know the call", "upgrade")
+	apitest.WantRefusal(t, err, api.Refused, "does not support the request", "upgrade")
 	_, err = Call[whoAmI](ctx, link, "/who", strings.Repeat("x", MaxMessage))
 	apitest.WantRefusal(t, err, api.TooLarge)
 
@@ -113,7 +113,7 @@ func TestAddressesFollowTheNodes(t *testing.T) {
 		if err == nil && pinned.Node() == "n2" {
 			t.Fatal("node n3 has served a link to n2")
 		}
-		return err == nil || strings.Contains(err.Error(), "answers in the place of")
+		return err == nil || strings.Contains(err.Error(), "responded instead of")
 	})
 
 	before := b.records().Sites["a"].Addresses

@@ -63,7 +63,7 @@ func TestPairingWithOneselfOrTwice(t *testing.T) {
 	a, b := newCluster(t), newCluster(t)
 	ctx, token := t.Context(), b.token("a", "V")
 	_, err := b.pair("me", token)
-	apitest.WantRefusal(t, err, api.Invalid, "made by this cluster")
+	apitest.WantRefusal(t, err, api.Invalid, "created by this cluster")
 
 	a.token("b") // both administrators have begun
 	for range 2 {
@@ -82,9 +82,9 @@ func TestPairingWithOneselfOrTwice(t *testing.T) {
 	apitest.WantRefusal(t, err, api.Exists, "site remove a")
 	second := b.token("a2")
 	_, err = a.pair("b2", second)
-	apitest.WantRefusal(t, err, api.Exists, "paired already, as b")
+	apitest.WantRefusal(t, err, api.Exists, "already paired, as b")
 	_, err = a.pair("b", second)
-	apitest.WantRefusal(t, err, api.Exists, "knows this cluster already, as a")
+	apitest.WantRefusal(t, err, api.Exists, "is already paired with this cluster, as a")
 
 	must(t, b.RemoveSite(ctx, "a", false)) // it keeps its key for the token
 	if site, _ := a.Site(ctx, "b"); !strings.Contains(site.Problem, "does not know this cluster") {
@@ -226,7 +226,8 @@ func TestPairingSaysWhatIsInTheWay(t *testing.T) {
 	}
 	b.setOutdated(nil)
 	site, err := a.pair("b", token)
-	if said := fmt.Sprint(site.Warnings); err != nil || !strings.Contains(said, "site b cannot call this cluster") {
+	if said := fmt.Sprint(site.Warnings); err != nil ||
+		!strings.Contains(said, "site b cannot connect to this cluster") {
 		t.Fatalf("site %+v, %v", site, err)
 	}
 

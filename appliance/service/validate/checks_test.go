@@ -75,11 +75,11 @@ func TestValidation(t *testing.T) {
 			nodes := twoNets()
 			nodes[1].Interfaces[0].Carrier, nodes[1].Interfaces[1].Up = false, false
 			ck.view = network.Group(nodes, nil)
-		}, api.Failure, "networks:single-point-of-failure", "no network in common"},
+		}, api.Failure, "networks:single-point-of-failure", "no working network in common"},
 		"firewall": {func(ck *clusterChecker) {
 			alter(ck, func(f *nodeFacts) { f.Silent = []silentPath{{"n1", "Cluster", "IPv6"}} })
 		}, api.Failure,
-			"networks:heartbeats", "n2 gets no heartbeats of n1 over Cluster"},
+			"networks:heartbeats", "n2 receives no heartbeats from n1 on Cluster"},
 		"fallback": {func(ck *clusterChecker) {
 			alter(ck, func(f *nodeFacts) { f.Method, f.Fallback = "socket", "no BTF" })
 		}, api.Warning, "networks:heartbeats", "no BTF"},
@@ -97,7 +97,7 @@ func TestValidation(t *testing.T) {
 			for i := range ck.view.Networks {
 				ck.view.Networks[i].Role = network.RoleClusterAndClient
 			}
-		}, api.Warning, "networks:dedicated", "no network is for the cluster alone"},
+		}, api.Warning, "networks:dedicated", "no network is dedicated to the cluster"},
 		"no IPv6": {func(ck *clusterChecker) {
 			alter(ck, func(f *nodeFacts) { f.IPv6 = false })
 		}, api.Failure, "networks:ipv6", "IPv6 is off on n2"},
@@ -124,11 +124,12 @@ func TestValidation(t *testing.T) {
 			ck.facts["n1"].Volumes["id"] = volumeFacts{State: api.Direct, WWID: "w", Method: "lease",
 				MaxStall: 5 * time.Minute, Late: "5m0s (iSCSI)"}
 			volume(ck, ck.facts["n1"].Volumes["id"])
-		}, api.Warning, "reservations", "stand still for 5m0s after the loss of a node: the kernel may keep a write 5m0s (iSCSI)"},
+		}, api.Warning, "reservations",
+			"stall for 5m0s after the loss of a node: the kernel may delay a write 5m0s (iSCSI)"},
 		"a short stand": {func(ck *clusterChecker) {
 			ck.facts["n1"].Volumes["id"] = volumeFacts{State: api.Direct, WWID: "w", Method: "lease", MaxStall: 33 * time.Second}
 			volume(ck, ck.facts["n1"].Volumes["id"])
-		}, api.Warning, "reservations", "stand still for 33s"},
+		}, api.Warning, "reservations", "stall for 33s"},
 		"a newer XFS": {func(ck *clusterChecker) {
 			ck.facts["n1"].Volumes["id"] = volumeFacts{XFSFeatures: 0xeb}
 			alter(ck, func(f *nodeFacts) { f.Kernel = "6.1.0" })
@@ -140,7 +141,7 @@ func TestValidation(t *testing.T) {
 		"one waits too little": {func(ck *clusterChecker) {
 			ck.facts["n1"].Volumes["id"] = volumeFacts{State: api.Direct, WWID: "w", Method: "lease", MaxStall: time.Minute}
 			volume(ck, volumeFacts{State: api.Direct, WWID: "w", Method: "lease", MaxStall: device.Endless})
-		}, api.Failure, "reservations", "n1 waits 1m0s for writes of a lost node to"},
+		}, api.Failure, "reservations", "n1 waits 1m0s for a failed node's writes to"},
 		"two means": {func(ck *clusterChecker) {
 			volume(ck, volumeFacts{State: api.Direct, WWID: "w", Method: "lease"})
 		}, api.Failure, "reservations", "lease, reservations"},

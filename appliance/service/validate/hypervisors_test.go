@@ -140,7 +140,7 @@ func TestHypervisorMultipath(t *testing.T) {
 		"another folder":  {editing(multipath, "polling_interval.*", `config_dir "/etc/mp.d"`), "no settings"},
 		"overrides fail":  {overriding("no_path_retry fail"), "FAILURE.*no_path_retry fail.*move no_path_retry"},
 		"overrides count": {overriding("no_path_retry 18"), "multipath WARNING.*no_path_retry 18"},
-		"overrides group": {overriding("path_grouping_policy multibus"), "WARNING.*multibus.*its own node"},
+		"overrides group": {overriding("path_grouping_policy multibus"), "WARNING.*multibus.*the local node"},
 		"overrides tmo":   {overriding("fast_io_fail_tmo 2"), "FAILURE.*fast_io_fail_tmo 2.*section devices"},
 		"tmo of iSCSI":    {overriding(tmoOf("scsi:iscsi") + "fast_io_fail_tmo 5"), "FAILURE.*tmo 2.*from overrides"},
 		"tmo of others":   {overriding(tmoOf("scsi:fcp")), ""},
@@ -189,8 +189,8 @@ func TestHypervisorNeighbours(t *testing.T) {
 }
 
 func TestHypervisorFirewall(t *testing.T) {
-	const all = "firewall FAILURE.*closes 3260/tcp, 3343/udp, 2379/tcp, 2380/tcp, 3344/tcp, " +
-		"3345/tcp, 3346/tcp, 10809/tcp to n1"
+	const all = "firewall FAILURE.*blocks 3260/tcp, 3343/udp, 2379/tcp, 2380/tcp, 3344/tcp, " +
+		"3345/tcp, 3346/tcp, 10809/tcp for n1"
 	without := func(path, pattern, text string) func(*testHost) {
 		return func(h *testHost) {
 			h.edit(clusterFw, "GROUP lunar", "|$0")
@@ -204,11 +204,11 @@ func TestHypervisorFirewall(t *testing.T) {
 		"accepts all":        {without(clusterFw, "log_ratelimit.*", "policy_in: ACCEPT"), ""},
 		"the host drops":     {editing(hostFw, `\z`, "IN DROP -log nolog\n"), all},
 		"on lunar0":          {editing(clusterFw, "GROUP lunar", "$0 -i lunar0"), all},
-		"no cluster address": {editing(clusterFw, "fd00::/8", ""), "closes 2379.*10809/tcp to n1.*fd12:3456::1"},
-		"excepted":           {editing(clusterFw, "fd00::/8", "$0\n! fd12:3456::1"), "closes 2379"},
+		"no cluster address": {editing(clusterFw, "fd00::/8", ""), "blocks 2379.*10809/tcp for n1.*fd12:3456::1"},
+		"excepted":           {editing(clusterFw, "fd00::/8", "$0\n! fd12:3456::1"), "blocks 2379"},
 		"not mounted":        {func(h *testHost) { delete(h.files, hostFw) }, "n2 is not checked.*/etc/pve is not mounted"},
-		"one port":           {editing(clusterFw, "3344:3346", "3344:3345"), "closes 3346/tcp to"},
-		"wrong protocol":     {editing(clusterFw, "-p udp", "-p tcp"), "closes 3343/udp to"},
+		"one port":           {editing(clusterFw, "3344:3346", "3344:3345"), "blocks 3346/tcp for"},
+		"wrong protocol":     {editing(clusterFw, "-p udp", "-p tcp"), "blocks 3343/udp for"},
 		"page's rules": {func(h *testHost) {
 			rules := strings.ReplaceAll(example(h.t, "firewall"), "192.0.2.0", "10.0.2.0")
 			h.write(clusterFw, "[OPTIONS]\nenable: 1\n"+rules)

@@ -42,7 +42,7 @@ func TestNetworksThatAreNoRedundancy(t *testing.T) {
 		"a black hole": {probed(detector.Up, pathmtu.Result{State: pathmtu.Blocked, Size: 9000, Largest: 1500}), []string{single,
 			"FAILURE networks:mtu packets of the MTU, 9000 bytes, are dropped between n1 and n2 on Cluster (1500 bytes pass)"}},
 		"IPv6 filtered": {probed(detector.Lost, pathmtu.Result{State: pathmtu.Passes}), []string{single,
-			"WARNING networks:mtu Cluster between n1 and n2 could not be probed: no heartbeats pass by IPv6"}},
+			"WARNING networks:mtu Cluster between n1 and n2 could not be probed: no heartbeats pass over IPv6"}},
 		"no probes": {func(ck *clusterChecker) { ck.facts["n1"] = ck.facts["n2"] },
 			[]string{"WARNING networks:mtu Client between n1 and n2 could not be probed"}},
 		"no networks": {func(ck *clusterChecker) { ck.view = network.View{} }, []string{"WARNING networks:mtu nothing was probed"}},

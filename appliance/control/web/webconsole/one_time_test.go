@@ -14,7 +14,7 @@ func TestVoidOneTimePassword(t *testing.T) {
 	for want, got := range map[string]string{
 		"":            p.whyVoid("", now),
 		"has expired": p.whyVoid("", now.Add(time.Second)),
-		"is void because the node has joined a cluster": p.whyVoid("c1", now),
+		"is no longer valid because the node has joined a cluster": p.whyVoid("c1", now),
 	} {
 		if got != want {
 			t.Errorf("%q, want %q", got, want)

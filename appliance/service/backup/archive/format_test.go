@@ -209,7 +209,7 @@ func TestEncryptedChain(t *testing.T) {
 func TestWrongPasswordChangesNothing(t *testing.T) {
 	m := newEncryptedModel(t, 1, 8*block)
 	must(t, m.run(keepAll, noCrash))
-	for password, want := range map[string]string{"": "need a password", "another password": "does not open"} {
+	for password, want := range map[string]string{"": "need a password", "another password": "does not decrypt"} {
 		m.setPassword(password)
 		m.encrypt = password != ""
 		m.expectRefusal(api.Refused, want)
@@ -247,7 +247,7 @@ func TestEncryptionIsRefused(t *testing.T) {
 		t.Errorf("the folder has changed: %q", m.files("*"))
 	}
 	must(t, os.WriteFile(m.files("")[0]+"/catalog-0000000001.json.enc", nil, 0o600))
-	apitest.WantRefusal(t, m.run(keepAll, noCrash), api.Refused, "both encrypted and plain")
+	apitest.WantRefusal(t, m.run(keepAll, noCrash), api.Refused, "both encrypted and unencrypted")
 }
 
 func TestDamageInAnEncryptedFolder(t *testing.T) {

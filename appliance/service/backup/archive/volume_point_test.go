@@ -62,7 +62,7 @@ func TestSetupLivesAndGoesWithItsPoint(t *testing.T) {
 	v, err := m.tryVerify(VerifyOptions{ReadPercent: 1}, nil)
 	m.wantFault(v, err, true, 1, "checksum is wrong")
 	v, err = m.tryVerify(VerifyOptions{}, nil)
-	m.wantFault(v, err, true, 1, "found earlier")
+	m.wantFault(v, err, true, 1, "detected earlier")
 	if points := m.verify(); points[0].SetupDamaged || !points[1].SetupDamaged {
 		t.Errorf("%+v", points)
 	}

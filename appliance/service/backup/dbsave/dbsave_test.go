@@ -146,7 +146,7 @@ func TestEnvelopes(t *testing.T) {
 	f.setPassword("quite another password")
 	f.options.Encrypt = false
 	r, err := f.try(2)
-	if f.check(err); !strings.Contains(fmt.Sprint(r.Warnings), "the password does not open") {
+	if f.check(err); !strings.Contains(fmt.Sprint(r.Warnings), "the password does not decrypt") {
 		t.Fatalf("%+v", r)
 	}
 	f.setPassword("the right password")

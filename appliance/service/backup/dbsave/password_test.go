@@ -19,7 +19,7 @@ func TestAnotherPasswordIsRefused(t *testing.T) {
 	f.check(os.WriteFile(folder+"/20260103-020000-2"+sealedSuffix, []byte("torn"), 0o600))
 	f.setPassword("quite another password")
 	_, err := f.try(3)
-	apitest.WantRefusal(t, err, api.Refused, "the password does not open")
+	apitest.WantRefusal(t, err, api.Refused, "the password does not decrypt")
 	if all, _ := filepath.Glob(folder + "/2*"); len(all) != 2 {
 		t.Error(all)
 	}
@@ -68,7 +68,7 @@ func TestOlderEnvelopeStandsInForUnreadableOne(t *testing.T) {
 	hide(f.add(2, 0))
 	f.setPassword("quite another password")
 	_, err = f.try(3)
-	apitest.WantRefusal(t, err, api.Refused, "the password does not open")
+	apitest.WantRefusal(t, err, api.Refused, "the password does not decrypt")
 	f.setPassword("the right password")
 	f.add(3, 1)
 	f.add(4, 0)

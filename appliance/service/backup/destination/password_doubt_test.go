@@ -26,7 +26,7 @@ var doubtfulPasswords = map[string]string{
 	"'northgate-7712-river'# safe":                  "line 2 has a comment",
 	"northgate-7712-river# in the safe":             "line 2 has a comment",
 	"northgate-7712&river":                          "line 2 has quotes or special characters",
-	"x\n" + passwordVariable + "=northgate-7712-ri": "line 3 replaces the different password of line 2",
+	"x\n" + passwordVariable + "=northgate-7712-ri": "line 3 overrides a different password on line 2",
 }
 
 func encryptingOptions(t *testing.T, value string) Options {
@@ -104,14 +104,14 @@ func TestRemedyKeepsThePassword(t *testing.T) {
 		{`north&gate;(x)`, "add single quotes", `'north&gate;(x)'`},
 		{`“north”`, "add single quotes", `'“north”'`},
 		{`"north`, "add single quotes", `'"north'`},
-		{`"north$gate" # safe`, "replace the outer quotes by single", `'north$gate' # safe`},
+		{`"north$gate" # safe`, "replace the outer quotes with single", `'north$gate' # safe`},
 		{`north's`, "add double quotes", `"north's"`},
-		{`'north's'`, "replace the outer quotes by double", `"north's"`},
+		{`'north's'`, "replace the outer quotes with double", `"north's"`},
 		{earlier + "north", "keep line 3 and delete the earlier lines", "north"},
-		{`north's$gate`, "no quotes end this warning", ""},
-		{`'north '`, "no quotes end this warning", ""},
-		{"north\u200bgate", "no quotes end this warning", ""},
-		{`$(openssl rand -hex 20)`, "no quotes end this warning", ""},
+		{`north's$gate`, "quoting cannot clear this warning", ""},
+		{`'north '`, "quoting cannot clear this warning", ""},
+		{"north\u200bgate", "quoting cannot clear this warning", ""},
+		{`$(openssl rand -hex 20)`, "quoting cannot clear this warning", ""},
 	} {
 		o := encryptingOptions(t, c.value)
 		if w := o.PasswordWarnings(); len(w) != 1 || !strings.Contains(w[0], c.remedy) {

@@ -86,8 +86,8 @@ func TestDescribe(t *testing.T) {
 		"all":              "every copy",
 		"1":                "the newest copy",
 		"within 30d":       "every copy of the last 30 days",
-		"1 week":           "every copy of the last week, and one copy of the last week that has any",
-		"3 last, 2 weekly": "the newest 3 copies, and one copy for each of the last 2 weeks that have any",
+		"1 week":           "every copy of the last week, and one copy of the last week that has a copy",
+		"3 last, 2 weekly": "the newest 3 copies, and one copy for each of the last 2 weeks that have a copy",
 	} {
 		if got := mustParse(t, text).Describe(); got != want {
 			t.Errorf("%s: %s", text, got)

@@ -27,14 +27,14 @@ func TestParse(t *testing.T) {
 		"0":                      "not a count",
 		"-1 daily":               "not a count",
 		"10001 daily":            "not a count",
-		"7 dayly":                "none of",
+		"7 dayly":                "not a valid period",
 		"daily":                  "lacks a count",
 		"7 daily, 3 daily":       "twice",
 		"within":                 "lacks an age",
 		"within 30":              "lacks an age",
 		"within 0d":              "not a count",
 		"within 6m":              "months (mo)",
-		strings.Repeat("1", 201): "at most 200",
+		strings.Repeat("1", 201): "not exceed 200",
 	} {
 		if _, err := Parse(text); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v, want %q", text, err, want)

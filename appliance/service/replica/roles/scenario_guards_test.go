@@ -9,7 +9,7 @@ import (
 )
 
 // overtaken is in the message of errOvertaken.
-const overtaken = "come in between"
+const overtaken = "another command changed the replica"
 
 type simCommand = func(context.Context, *Engine) error
 
@@ -127,7 +127,7 @@ func TestFailoverIsOvertaken(t *testing.T) {
 func TestStaleSiteHandsNothingOver(t *testing.T) {
 	s := newScenario(t)
 	s.must(s.a, makeStale)
-	s.refused(s.b, planned, "is stale, and does not hand over")
+	s.refused(s.b, planned, "is stale, and cannot hand over")
 }
 
 // Each site has the final point of its own term, which lacks the writes of the other.
@@ -141,7 +141,7 @@ func TestOtherTermHandsNothingOver(t *testing.T) {
 		s.must(at, release)
 	}
 	s.cut = false
-	s.refused(s.b, planned, "is standby, and does not hand over")
+	s.refused(s.b, planned, "is standby, and cannot hand over")
 }
 
 func TestDeletionNeedsForce(t *testing.T) {

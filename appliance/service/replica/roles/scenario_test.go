@@ -159,7 +159,7 @@ func TestFailoverToAnOlderPoint(t *testing.T) {
 	s.b.record.Keep = "5"
 	good := s.replicate(s.a)
 	bad := s.replicate(s.a)
-	s.refused(s.b, failOverTo("1.1.00000000"), "no whole point")
+	s.refused(s.b, failOverTo("1.1.00000000"), "no intact point")
 	s.must(s.b, failOverTo(good))
 	s.b.record.Keep = "1"
 	s.must(s.a, release)

@@ -167,7 +167,8 @@ func TestGuestWasThawed(t *testing.T) {
 		t.Fatal(err)
 	}
 	g.set(func() { g.frozen = 0 })
-	if err := k.End(t.Context(), true); !errors.Is(err, ErrLate) || !strings.Contains(err.Error(), "of 2 file systems that the guest had frozen, 0 still were") {
+	if err := k.End(t.Context(), true); !errors.Is(err, ErrLate) ||
+		!strings.Contains(err.Error(), "of 2 file systems that the guest had frozen, 0 were still frozen") {
 		t.Error(err)
 	}
 	p.expectNoRecords()
@@ -208,7 +209,8 @@ func TestNoGuestAgent(t *testing.T) {
 	p.expectNoRecords()
 	g := newGuestAgent(t)
 	g.set(func() { g.ignored["guest-sync-delimited"] = true })
-	if _, err := p.start(Spec{Agent: g.socket, Limit: MinLimit}); !errors.Is(err, ErrBefore) || !strings.Contains(err.Error(), "does it run?") {
+	if _, err := p.start(Spec{Agent: g.socket, Limit: MinLimit}); !errors.Is(err, ErrBefore) ||
+		!strings.Contains(err.Error(), "running in the guest?") {
 		t.Error(err)
 	}
 	p.expectNoRecords()

@@ -205,7 +205,7 @@ func TestPartsOfDisks(t *testing.T) {
 		filepath.Join(dir, "twoGbMaxExtentSparse-s001.vmdk"):          "one part of a VMDK",
 		filepath.Join(dir, "twoGbMaxExtentFlat-f001.vmdk"):            "one part of a VMDK",
 		file(t, "cut.vhd", boot):                                      "no VHD footer",
-		file(t, "cut.img", boot):                                      "may be cut off",
+		file(t, "cut.img", boot):                                      "may be truncated",
 		file(t, "vzdump.img", append([]byte("VMA\x00"), boot[4:]...)): "vma extract",
 		withSnapshot: "internal snapshots",
 	} {

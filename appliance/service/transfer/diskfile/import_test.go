@@ -70,7 +70,7 @@ func TestLaterDiskFails(t *testing.T) {
 	export := ovfExport(sampleDisk(1), sampleDisk(2))
 	export["vm-disk2.vmdk"][4*sector+vmdkMarker+20] ^= 0xff // only unpacking the grain shows it
 	_, err := newNode(t).run(saved(t, "vm.ovf", export))
-	if !strings.Contains(fmt.Sprint(err), "imported, as V/a.img; go on with --disk 2 and the name V/a-2.img") {
+	if !strings.Contains(fmt.Sprint(err), "imported as V/a.img; continue with --disk 2 and the name V/a-2.img") {
 		t.Error(err)
 	}
 }
@@ -88,19 +88,19 @@ func TestBadOVA(t *testing.T) {
 		code api.Code
 		text string
 	}{
-		{good.archive(t, &tar.Header{Name: "../x"}), api.Refused, "no path within"},
-		{good.archive(t, &tar.Header{Name: "/x"}), api.Refused, "no path within"},
+		{good.archive(t, &tar.Header{Name: "../x"}), api.Refused, "not a path within"},
+		{good.archive(t, &tar.Header{Name: "/x"}), api.Refused, "not a path within"},
 		{good.archive(t, &tar.Header{Name: "x\x1b[2J"}), api.Refused, `"x\x1b[2J"`},
 		{good.archive(t, &tar.Header{Name: "./" + vmdk}), api.Refused, "twice"},
 		{good.archive(t, &tar.Header{Name: "x", Typeflag: tar.TypeSymlink, Linkname: "y"}), api.Refused, "a link"},
 		{good.archive(t, &tar.Header{Name: "x", Typeflag: tar.TypeLink, Linkname: "y"}), api.Refused, "a link"},
-		{edited(vmdk, "../"+vmdk).archive(t), api.Refused, "another place"},
-		{edited(vmdk, "https://example.org/d.vmdk").archive(t), api.Refused, "another place"},
-		{edited(vmdk, "..%2F"+vmdk).archive(t), api.NotFound, "not with it"},
+		{edited(vmdk, "../"+vmdk).archive(t), api.Refused, "another location"},
+		{edited(vmdk, "https://example.org/d.vmdk").archive(t), api.Refused, "another location"},
+		{edited(vmdk, "..%2F"+vmdk).archive(t), api.NotFound, "which is missing"},
 		{edited("ovf:diskId", `ovf:parentRef="p" ovf:diskId`).archive(t), api.Refused, "only the changes"},
 		{edited("ovf:href", `ovf:size="99999999" ovf:href`).with(vmdk, disk).archive(t), api.Failed,
 			"of the 99999999 bytes"},
-		{good.with(vmdk, nil).archive(t), api.NotFound, "not with it"},
+		{good.with(vmdk, nil).archive(t), api.NotFound, "which is missing"},
 		{good.withManifest().with(vmdk, streamVMDK(sampleDisk(2), false)).archive(t), api.Failed,
 			vmdk + " does not have the checksum"},
 		{good.withManifest().with("vm.ovf", edited("Disks", "Discs")["vm.ovf"]).archive(t), api.Failed,
@@ -122,10 +122,11 @@ func TestOnlyOwnFiles(t *testing.T) {
 	elsewhere := filepath.Join(other.save(t), "other-flat.vmdk")
 	for _, name := range []string{"other-flat.vmdk", "notes", elsewhere, "../d-flat.vmdk", `..\d-flat.vmdk`} {
 		text := descriptorText("vmfs", fmt.Sprintf(`RW 8 VMFS "%s"`, name))
-		expectRefusal(t, saved(t, "d.vmdk", other.with("d.vmdk", text)), api.Refused, "no file of its own")
+		expectRefusal(t, saved(t, "d.vmdk", other.with("d.vmdk", text)), api.Refused,
+			"instead of a file with a matching name")
 	}
 	expectRefusal(t, saved(t, "vm.ovf", other.with("vm.ovf", ovfText("vm2.img"))),
-		api.Refused, "neither its name nor a checksum")
+		api.Refused, "neither a matching name nor a checksum")
 	expectDisk(t, saved(t, "vm.ovf", other.with("vm.ovf", ovfText("vm2.img")).withManifest()), disk)
 
 	for main, sibling := range map[string]string{"d.vmdk": "d-flat.vmdk", "vm.ovf": "vm-1.img",
@@ -137,10 +138,10 @@ func TestOnlyOwnFiles(t *testing.T) {
 		expectRefusal(t, r, api.Refused, "is a link")
 		must(t, os.Remove(path))
 		must(t, syscall.Mkfifo(path, 0o600))
-		expectRefusal(t, r, api.Refused, "no plain file")
+		expectRefusal(t, r, api.Refused, "not a regular file")
 	}
 	if r := saved(t, "other.vmdk", other); os.Chown(r.Path, 1234, 1234) == nil {
-		expectRefusal(t, r, api.Refused, "another owner")
+		expectRefusal(t, r, api.Refused, "a different owner")
 	}
 }
 
@@ -157,7 +158,7 @@ func TestDescriptors(t *testing.T) {
 		api.Refused, "is a snapshot")
 	expectRefusal(t, withText("vmfsRawDeviceMap", `RW 8 VMFSRDM "d-rdm.vmdk"`), api.Refused, "vmkfstools")
 	expectRefusal(t, saved(t, "new.vmdk", files.with("new.vmdk", files["d.vmdk"])), api.Refused,
-		"its name again: d.vmdk")
+		"rename the descriptor to match: d.vmdk")
 	for _, name := range []string{"d.vmdk", "d-flat.vmdk"} {
 		if said := expectDisk(t, saved(t, name, files.with("d-000002.vmdk", []byte("x"))),
 			disk); !strings.Contains(said, "snapshot d-000002.vmdk") {
@@ -175,7 +176,8 @@ func TestNamesTell(t *testing.T) {
 	expectRefusal(t, ImportRequest{Path: "https://example.org/d.qcow2"}, api.Invalid, "download it first")
 	chunks := chunked("d.vmdk", streamVMDK(blank, false))
 	first, second := chunkName("d.vmdk", 0), chunkName("d.vmdk", 1)
-	expectRefusal(t, saved(t, first, fileSet{first: chunks[first]}), api.Failed, "put all its chunks beside it")
+	expectRefusal(t, saved(t, first, fileSet{first: chunks[first]}), api.Failed,
+		"put all its chunks in the same folder")
 	expectRefusal(t, saved(t, first, chunks.with(second, nil)), api.NotFound, second+" is missing")
 	expectRefusal(t, saved(t, second, chunks), api.Invalid, "import "+first)
 	expectRefusal(t, saved(t, "d.vmdk.aa", fileSet{"d.vmdk.aa": chunks[first]}), api.Failed, "join all pieces")
@@ -262,7 +264,7 @@ func TestFormatRaw(t *testing.T) {
 	for name, want := range map[string][]byte{"forged.img": forged, "trimmed.img.gz": disk[:1<<20]} {
 		r := saved(t, name, fileSet{"forged.img": forged, "trimmed.img.gz": packed})
 		r.Format = Raw
-		if said := expectDisk(t, r, want); strings.Contains(said, "may be cut off") != (name != "forged.img") {
+		if said := expectDisk(t, r, want); strings.Contains(said, "may be truncated") != (name != "forged.img") {
 			t.Errorf("%s: %q", name, said)
 		}
 	}

@@ -103,7 +103,7 @@ func (n *memoryNode) transfer(
 	ctx context.Context, r api.Transfer, use func(context.Context, api.TransferPoint) error,
 ) (api.Image, error) {
 	if n.images[r.Image] != nil && !r.Force {
-		return api.Image{}, api.Errorf(api.Exists, "image %s is there already", r.Image)
+		return api.Image{}, api.Errorf(api.Exists, "image %s already exists", r.Image)
 	}
 	image := &memoryImage{servedContent: &servedContent{content: &fileContent{size: r.Size}}}
 	image.data = make([]byte, image.Size())

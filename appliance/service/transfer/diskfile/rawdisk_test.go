@@ -96,14 +96,14 @@ func TestRawTellsItsSize(t *testing.T) {
 		}
 		for _, length := range []int64{size - largeSector, largeSector} {
 			must(t, os.Truncate(path, length))
-			expectRefusal(t, ImportRequest{Path: path}, api.Invalid, "may be cut off")
+			expectRefusal(t, ImportRequest{Path: path}, api.Invalid, "may be truncated")
 		}
 	}
 	half := sampleDisk(1)[:1<<20]
-	if _, err := streamed(t, half, ""); !strings.Contains(fmt.Sprint(err), "may be cut off") {
+	if _, err := streamed(t, half, ""); !strings.Contains(fmt.Sprint(err), "may be truncated") {
 		t.Errorf("through a pipe: %v", err)
 	}
-	if said, err := streamed(t, half, Raw); err != nil || !strings.Contains(fmt.Sprint(said), "may be cut off") {
+	if said, err := streamed(t, half, Raw); err != nil || !strings.Contains(fmt.Sprint(said), "may be truncated") {
 		t.Errorf("through a pipe, as raw: %q, %v", said, err)
 	}
 }

@@ -53,7 +53,9 @@ func TestStreamRoundTrip(t *testing.T) {
 func TestStreamOfAnotherSize(t *testing.T) {
 	find(t)
 	at := serveNBD(t, file(t, "d.raw", make([]byte, 4<<20)))
-	for text, size := range map[string]int64{"ended after 3145728 bytes of 4194304": 4 << 20, "goes on after 2097152 bytes": 2 << 20} {
+	for text, size := range map[string]int64{
+		"ended after 3145728 bytes of 4194304": 4 << 20, "is longer than 2097152 bytes": 2 << 20,
+	} {
 		s, err := OpenStream(t.Context(), "standard input", bytes.NewReader(sparseContent(3<<20)), "")
 		if err == nil {
 			err = s.Import(t.Context(), size, 4<<20, at)
