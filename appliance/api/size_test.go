@@ -19,8 +19,9 @@ func TestParseSize(t *testing.T) {
 	}
 	bad := map[string]string{
 		"": "write it as", "GiB": "write it as", "-1": "write it as", "+5G": "write it as", "1GiBGiB": "unknown unit", "0x10": "write it as",
-		"10GB": `"10GB" can be 10000000000 bytes or 10GiB; write 10GiB, or the bytes`, "1.5tb": "1500000000000 bytes or 1.5TiB",
-		"8EiB": "too large", "99999999999999999999": "too large", "0.5": "add a unit",
+		"10GB":  `"10GB" can mean 10000000000 bytes or 10GiB; write 10GiB, or the number of bytes`,
+		"1.5tb": "1500000000000 bytes or 1.5TiB",
+		"8EiB":  "too large", "99999999999999999999": "too large", "0.5": "add a unit",
 		"1,5G": "1.5TiB", "1,000": "write it as", "10e3": "write it as", "10 G B": "write it as",
 	}
 	for text, want := range bad {

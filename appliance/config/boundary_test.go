@@ -24,7 +24,7 @@ func TestLimitsOfNodeNameAndFenceOptions(t *testing.T) {
 		}
 		return nil
 	})
-	limittest.Max(t, maxFenceOptions, "64 at most", func(n int) error {
+	limittest.Max(t, maxFenceOptions, "at most 64", func(n int) error {
 		d := FenceDevice{Options: map[string]any{}}
 		for _, name := range limittest.Names("option", n, 10) {
 			d.Options[name] = "x"

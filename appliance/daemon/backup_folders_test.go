@@ -84,7 +84,7 @@ func TestPointsBesideAnotherPassword(t *testing.T) {
 	other := b.runBackups(api.RunBackup{Volume: "A", To: to, EnvFile: passwordFile(t, "another password"),
 		Encrypt: true}, 1)[0]
 	_, err = b.client.BackupListing(ctx, to, env, "")
-	apitest.WantRefusal(t, err, api.Refused, "the password does not open")
+	apitest.WantRefusal(t, err, api.Refused, "the password does not decrypt")
 
 	own := b.runBackups(api.RunBackup{Volume: "Volume1", To: to, EnvFile: env, Encrypt: true}, 1)[0]
 	l, err := b.client.BackupListing(ctx, to, env, "")

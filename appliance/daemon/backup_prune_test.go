@@ -117,7 +117,7 @@ func TestFullDestinationWithOneChain(t *testing.T) {
 	points := b.runBackups(api.RunBackup{Volume: "Volume1", To: folder}, 3)
 	fill()
 	_, err := b.client.PruneBackups(t.Context(), api.PruneBackups{Volume: "Volume1", From: folder, Keep: "1"})
-	apitest.WantRefusal(t, err, api.Full, "0 of 2 points", "a merge needs room")
+	apitest.WantRefusal(t, err, api.Full, "0 of 2 points", "a merge needs free space")
 	b.wantPoints(folder, points...)
 	remove := api.DeleteBackup{Volume: "Volume1", From: folder, Points: []string{points[2].Name}}
 	_, err = b.client.DeleteBackup(t.Context(), remove)
@@ -178,7 +178,7 @@ func TestPruneForVolumeThatHasLeft(t *testing.T) {
 	_, err = other.client.DeleteBackup(ctx, remove)
 	apitest.WantRefusal(t, err, api.Refused, "another cluster", "--take-over")
 	_, err = b.client.PruneBackups(ctx, api.PruneBackups{Volume: "Volume1", From: to, Keep: "1"})
-	apitest.WantRefusal(t, err, api.Invalid, "which folder", done.Folder)
+	apitest.WantRefusal(t, err, api.Invalid, "a unique folder", done.Folder)
 	if folderState(t, to) != before {
 		t.Error("a refusal has changed the destination")
 	}

@@ -136,7 +136,7 @@ func TestDamageThatDestinationCannotNote(t *testing.T) {
 	must(t, os.MkdirAll(file+".damaged.part/x", 0o700))
 	restore.Image = "Volume1/db.img"
 	_, err = b.client.RestoreBackup(ctx, restore)
-	apitest.WantRefusal(t, err, api.Failed, "takes no note", "no other good copy")
+	apitest.WantRefusal(t, err, api.Failed, "cannot be recorded", "no other good copy")
 	b.awaitProblem("backup-damaged", true)
 
 	run, err := b.client.RunBackup(ctx, order)

@@ -85,7 +85,7 @@ func TestVerifyAtDestinationThatTakesNoMark(t *testing.T) {
 	must(t, os.Rename(filepath.Dir(file), order.To+"/Volume1-0123456789abcdef"))
 	check.Report = true
 	v, err := b.client.VerifyBackup(ctx, check)
-	if err != nil || len(v.Faults) != 2 || !strings.Contains(v.Faults[1].Reason, "has no point of it") {
+	if err != nil || len(v.Faults) != 2 || !strings.Contains(v.Faults[1].Reason, "has no restore point there") {
 		t.Errorf("%+v, %v", v, err)
 	}
 }
@@ -180,7 +180,7 @@ func TestVerifyOfDatabasesAndBesideAFirstBackup(t *testing.T) {
 		ended <- err
 	}()
 	eventually.NoError(t, "the hook runs", func() error { _, err := os.Stat(gate + "/reached"); return err })
-	wantWarning("its first backup is under way")
+	wantWarning("its first backup is in progress")
 	must(t, os.Remove(gate+"/reached"))
 	must(t, <-ended)
 

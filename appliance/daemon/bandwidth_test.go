@@ -74,7 +74,7 @@ func TestBackupsKeepToTheirBandwidth(t *testing.T) {
 	}
 	check := api.ScheduleSpec{Name: "c", Task: api.TaskCheck, Sources: []string{"New"}, When: "daily", Zone: "UTC"}
 	check.Bandwidth = bandwidth
-	apitest.WantRefusal(t, errorOf(b.client.CreateSchedule(ctx, check)), api.Invalid, "only a backup")
+	apitest.WantRefusal(t, errorOf(b.client.CreateSchedule(ctx, check)), api.Invalid, "only backup, verify and trim")
 }
 
 // readByNBD backs up Volume1's only image with a tool, whose first argument is the URI.

@@ -89,7 +89,7 @@ func TestLimitsOfMoves(t *testing.T) {
 		must(t, errorOf(moves.Add(ctx, m)))
 	}
 	names := b.createNamedImages([]string{"Volume1/last", "Volume1/more"})
-	limittest.Fill(t, 1, "4096 moves have not ended", func(i int) error { return move(names[i], 0) })
+	limittest.Fill(t, 1, "limit of 4096 unfinished moves", func(i int) error { return move(names[i], 0) })
 	listed, err := b.client.ImageMoves(ctx, "")
 	must(t, err)
 	states := map[api.MoveState]int{}
@@ -128,7 +128,7 @@ func TestLimitsOfReplicas(t *testing.T) {
 		t.Errorf("%+v", p)
 	}
 
-	limittest.Fill(t, records.MaxReplicas/2-1, "one other site may make 64", func(i int) error {
+	limittest.Fill(t, records.MaxReplicas/2-1, "one remote site may create 64", func(i int) error {
 		r := pausedReplica()
 		r.Name = fmt.Sprint("r", i)
 		r.Sources = near.createNamedImages([]string{"Volume1/" + r.Name})

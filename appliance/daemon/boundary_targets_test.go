@@ -75,7 +75,7 @@ func TestLimitsOfAllTargets(t *testing.T) {
 
 	const lastTarget = iqnPrefix + "last"
 	must(t, errorOf(c.CreateTarget(ctx, lastTarget)))
-	limittest.Refused(t, errorOf(c.CreateTarget(ctx, iqnPrefix+"more")), "1024 targets at most")
+	limittest.Refused(t, errorOf(c.CreateTarget(ctx, iqnPrefix+"more")), "at most 1024 targets")
 	names := b.createNamedImages(limittest.Names("Volume1/last", 3, longImageName))
 	attach := func(i int) error {
 		return errorOf(c.AttachImage(ctx, names[i], api.AttachImage{AttachedHost: api.AttachedHost{Initiator: limitHost}}))

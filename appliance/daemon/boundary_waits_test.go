@@ -91,7 +91,8 @@ func TestLimitOfASlowCheck(t *testing.T) {
 		if heal != nil {
 			heal.Stop()
 		}
-		found := regexp.MustCompile(`given up after (\w+): I/O waits for no longer than 40s`).FindStringSubmatch(fmt.Sprint(err))
+		found := regexp.MustCompile(`timed out after (\w+): I/O can be paused for at most 40s`).
+			FindStringSubmatch(fmt.Sprint(err))
 		if found == nil {
 			t.Fatalf("the check was not given up: %v", err)
 		}

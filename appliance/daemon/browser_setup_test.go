@@ -56,7 +56,7 @@ func TestOneTimePasswordWorksOnce(t *testing.T) {
 	c := b.visitor()
 	c.want(`200 .*"first":true`, "GET /session/one-time", "")
 	c.redeem("403 .*is wrong", "", "ada")
-	c.redeem("400 .*no name", password, "../ada")
+	c.redeem("400 .*not a valid user name", password, "../ada")
 	var browsers sync.WaitGroup
 	for i := range 6 {
 		pasted := "\ufeff " + strings.ToLower(password) + "\r\n"
@@ -84,7 +84,7 @@ func TestOneTimePasswordResetsAnAdministrator(t *testing.T) {
 	first, c := b.oneTimePassword(), b.visitor()
 	_, err := b.client.AddWebUser(ctx, api.AddWebUser{Name: "ada", Role: api.WebAdmin, Password: "long forgotten"})
 	must(t, err)
-	c.redeem("4.. .*voided by a new user", first, "eve")
+	c.redeem("4.. .*invalidated by a new user", first, "eve")
 	c.want("200", "POST /session", `{"user":"ada","password":"long forgotten"}`)
 	p, err := b.client.IssueOneTimePassword(ctx)
 	must(t, err)
@@ -113,7 +113,7 @@ func TestBrowserSetupNeedsRoot(t *testing.T) {
 	}
 	wantOff()
 	must(t, b.client.SetBrowserSetup(t.Context(), api.BrowserSetup{On: true}))
-	admin.want("4.. .*in no cluster", "POST /cluster/token", "{}")
+	admin.want("4.. .*not in a cluster", "POST /cluster/token", "{}")
 	viewer.want("403", "POST /cluster/token", "{}")
 	admin.want("204", "PUT /web/setup", `{"on":false}`)
 	wantOff()

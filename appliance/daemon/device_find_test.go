@@ -41,7 +41,7 @@ func TestVolumeIsKnownByItsFileSystem(t *testing.T) {
 	b.start()
 	eventually.True(t, "the data is there", func() bool { return qemuIO(t, b.portal(), "", "read -P 5 0 64k") == nil })
 	_, err := b.client.AddVolume(t.Context(), api.AddVolume{Device: other})
-	apitest.WantRefusal(t, err, api.Exists, "two LUNs have one identity")
+	apitest.WantRefusal(t, err, api.Exists, "two LUNs have the same identity")
 
 	// If there is also a copy, only the user can say which device is the volume.
 	b.stop()
@@ -75,7 +75,7 @@ func TestLUNThatKeepsNoReservation(t *testing.T) {
 	_, err := b.start().InitCluster(t.Context())
 	must(t, err)
 	v, err := b.client.AddVolume(t.Context(), api.AddVolume{Device: b.disk(), Format: "xfs", AllowUnfenced: true})
-	if err != nil || !strings.HasPrefix(v.Fencing, "lease") || !strings.Contains(v.Fencing, "stand still") {
+	if err != nil || !strings.HasPrefix(v.Fencing, "lease") || !strings.Contains(v.Fencing, "machines stall") {
 		t.Errorf("fenced by %q, %v", v.Fencing, err)
 	}
 }

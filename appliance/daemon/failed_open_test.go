@@ -10,7 +10,7 @@ import (
 )
 
 func TestAdviceWithoutQuorumBeginsWithWaiting(t *testing.T) {
-	const waits = `^[^;]*; this node waits for the other nodes and retries by itself[^;]*; `
+	const waits = `^[^;]*; this node waits for the other nodes and retries automatically[^;]*; `
 	const leave = `only if the cluster has evicted this node, .lunarctl cluster leave --force`
 	for _, tt := range []struct {
 		cause        error

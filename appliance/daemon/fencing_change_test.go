@@ -99,7 +99,8 @@ func TestNodeWithoutMethodProvesNothing(t *testing.T) {
 	p := first.daemon.parts
 	v := p.volumes.All()[0]
 	eventually.True(t, "n1 refuses to give a proof", func() bool {
-		return strings.Contains(p.failover.FenceHere(ctx, failover.FenceRequest{Node: "n2"}).Failed[v.ID], "no method")
+		return strings.Contains(p.failover.FenceHere(ctx, failover.FenceRequest{Node: "n2"}).Failed[v.ID],
+			"no fencing method")
 	})
 }
 

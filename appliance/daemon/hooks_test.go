@@ -214,7 +214,7 @@ func TestDaemonKilledWithinAHook(t *testing.T) {
 	eventually.True(t, "the log tells of the hook", func() bool {
 		found := false
 		err := c.Log(ctx, "", false, func(e api.Event) error {
-			found = found || e.Kind == "snapshot.hook" && strings.Contains(e.Text, "the daemon was gone before")
+			found = found || e.Kind == "snapshot.hook" && strings.Contains(e.Text, "the daemon had stopped")
 			return nil
 		})
 		return err == nil && found

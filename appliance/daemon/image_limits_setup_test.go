@@ -20,7 +20,7 @@ func TestRestoredVolumeKeepsLimits(t *testing.T) {
 	done, err := s.client.RestoreVolume(ctx, s.restore)
 	must(t, err)
 	s.expectLimits("New/=50 New/a.img=3000 New/b.img=0 New/later/=2000")
-	if !strings.Contains(strings.Join(done.Warnings, "; "), `stay as they are: 1, the first of "New/"`) {
+	if !strings.Contains(strings.Join(done.Warnings, "; "), `are kept: 1, starting with "New/"`) {
 		t.Errorf("warnings: %q", done.Warnings)
 	}
 }

@@ -64,7 +64,7 @@ func TestHookStaysWithItsImage(t *testing.T) {
 	expect("b.img", true)
 
 	failing := images.NewSettingsStore(readOnlyRecords{b.daemon.db}, b.daemon.parts.events)
-	const reported = "hooks may have stayed with the old name"
+	const reported = "hooks and QoS limits may still refer to the old name"
 	failing.Renamed(ctx, images.Rename{Volume: v, From: "clone.img", To: "c.img", ByProgram: true})
 	if strings.Contains(b.log.String(), reported) {
 		t.Error("the log reports a hook of an image without one")

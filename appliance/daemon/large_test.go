@@ -14,9 +14,9 @@ func TestLargerThanTheFileSystemAllows(t *testing.T) {
 	_, err := c.AddVolume(ctx, api.AddVolume{Device: b.disk(), Name: "Ext", Format: "ext4"})
 	must(t, err)
 	_, err = c.CreateImage(ctx, api.CreateImage{Image: "Ext/a.img", Size: 17 << 40})
-	apitest.WantRefusal(t, err, api.Invalid, "no files of 17TiB", "--format xfs")
+	apitest.WantRefusal(t, err, api.Invalid, "does not support files of 17TiB", "--format xfs")
 	_, err = c.CreateImage(ctx, api.CreateImage{Image: "Ext/a.img", Size: 1 << 20})
 	must(t, err)
 	_, err = c.ChangeImage(ctx, "Ext/a.img", api.ChangeImage{Size: 17 << 40})
-	apitest.WantRefusal(t, err, api.Invalid, "no files of 17TiB", "--format xfs")
+	apitest.WantRefusal(t, err, api.Invalid, "does not support files of 17TiB", "--format xfs")
 }

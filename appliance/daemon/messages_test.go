@@ -35,7 +35,7 @@ func TestSizeBeyondTheLimitIsCalledThat(t *testing.T) {
 		many.Images = append(many.Images, fmt.Sprintf("Volume1/%d.img", i))
 	}
 	_, err := c.CreateSnapshot(t.Context(), many)
-	apitest.WantRefusal(t, err, api.Invalid, "beyond the limit of 256")
+	apitest.WantRefusal(t, err, api.Invalid, "exceed the limit of 256")
 }
 
 func TestDamagedDiskGetsNoAdviceForAVolume(t *testing.T) {
@@ -87,7 +87,7 @@ func TestFailedAuthenticationsHaveTheirOwnAdvice(t *testing.T) {
 	securityStage(t, b.portal())(name, "SessionType=Discovery", onlyCHAP)
 	await("discovery has no CHAP")
 	securityStage(t, b.portal())(name, "TargetName="+iqn, onlyCHAP)
-	await("the host insists on CHAP, and the target has none")
+	await("the host requires CHAP, but the target does not use it")
 
 	const secret = "northgate-7712"
 	must(t, c.SetCHAP(t.Context(), iqn, api.SetCHAP{User: "u", Secret: secret}))

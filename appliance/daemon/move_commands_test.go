@@ -55,8 +55,8 @@ func TestMoveIsPlannedListedAndCanceled(t *testing.T) {
 
 	ok(b.client.CreateImage(ctx,
 		api.CreateImage{Image: "Volume2/vms/big", Size: plan.Room>>20<<20 - 32<<20, Thick: true}))
-	refused("Volume2/vms", api.Exists, "write Volume2/vms/")
-	refused("Volume2/vms/big/", api.Exists, "no folder")
+	refused("Volume2/vms", api.Exists, "specify Volume2/vms/")
+	refused("Volume2/vms/big/", api.Exists, "not a folder")
 	refused("Volume2/vms/", api.Full)
 	must(t, b.client.DeleteImage(ctx, "Volume2/vms/big", true))
 	eventually.True(t, "room", func() bool {

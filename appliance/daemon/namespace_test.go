@@ -68,7 +68,7 @@ func TestOddSizes(t *testing.T) {
 	must(t, ns.Make(ctx, v.ID, "notes", clusterfs.NewFile{Mode: syscall.S_IFREG | 0o600}))
 	must(t, ns.Resize(ctx, v.ID, "notes", 1000))
 	_, err := b.client.Map(ctx, iqn, api.Map{Image: "Volume1/notes"})
-	apitest.WantRefusal(t, err, api.Invalid, "1000 is no multiple of 512", "--size 1024")
+	apitest.WantRefusal(t, err, api.Invalid, "1000 is not a multiple of 512", "--size 1024")
 	_, err = b.client.ChangeImage(ctx, "Volume1/notes", api.ChangeImage{Size: 1001})
 	apitest.WantRefusal(t, err, api.Invalid, "1001")
 	_, err = b.client.ChangeImage(ctx, "Volume1/notes", api.ChangeImage{Size: 1024})
@@ -81,7 +81,7 @@ func TestOddSizes(t *testing.T) {
 	must(t, b.daemon.parts.volumes.With("Volume1", func(_ *volumes.Volume, att *volumes.Attachment) error {
 		_, err := b.daemon.parts.exports.OpenUnit(ctx, att, records.LUN{VolumeID: v.ID, Path: "notes",
 			NAA: "3000000000000001", Serial: "3000000000000001"})
-		apitest.WantRefusal(t, err, api.Refused, "no sector yet")
+		apitest.WantRefusal(t, err, api.Refused, "smaller than one sector")
 		return nil
 	}))
 }

@@ -70,7 +70,8 @@ func TestOffLine(t *testing.T) {
 		t.Error("the LUN is still served")
 	}
 	status := b.daemon.describe()
-	if !strings.Contains(status, "Serving 0 volumes, 1 target, 1 LUN on") || !strings.Contains(status, "taken off line: Volume1") {
+	if !strings.Contains(status, "Serving 0 volumes, 1 target, 1 LUN on") ||
+		!strings.Contains(status, "taken offline: Volume1") {
 		t.Errorf("status %q", status)
 	}
 

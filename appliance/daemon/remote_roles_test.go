@@ -266,9 +266,9 @@ func checkDestinations(b *testNode, admin *remoteCaller) {
 		Sources: []string{"Hidden"}, When: "0 0 29 2 *", Keep: "all", To: folder, EnvFile: "/other", Encrypt: true,
 		Compress: true})
 	must(b.t, err)
-	admin.want("403 .*another format", "POST /v1/backup-points", run(`,"env_file":"/other"`))
-	admin.want("403 .*another format", "POST /v1/backup-points", run(`,"encrypt":true`))
-	admin.want("403 .*another format", "POST /v1/backup-points", run(`,"compress":true`))
+	admin.want("403 .*format that differs", "POST /v1/backup-points", run(`,"env_file":"/other"`))
+	admin.want("403 .*format that differs", "POST /v1/backup-points", run(`,"encrypt":true`))
+	admin.want("403 .*format that differs", "POST /v1/backup-points", run(`,"compress":true`))
 	admin.want("200", "POST /v1/backup-points", run(""))
 	admin.want("200 .*Own/a", "GET /v1/backup-points?from="+folder, "")
 	admin.want("200 .*restored", "POST /v1/backup-points/restore", restore)

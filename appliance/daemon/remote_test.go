@@ -95,8 +95,9 @@ func TestRemoteBadInput(t *testing.T) {
 	brief := b.newCaller(api.CreateAPIToken{Name: "brief", Role: api.TokenAdmin, Seconds: 1})
 	c := b.newCaller(api.CreateAPIToken{Name: "ops", Role: api.TokenAdmin})
 	c.want("401 .*no token", "GET /v1/version", "", "Authorization", "")
-	c.want("401 .*cut", "GET /v1/version", "", "Authorization", "Bearer "+c.token.Secret[:30])
-	c.want("401 .*none of this", "GET /v1/version", "", "Authorization", "Bearer "+strings.ToLower(c.token.Secret))
+	c.want("401 .*truncated", "GET /v1/version", "", "Authorization", "Bearer "+c.token.Secret[:30])
+	c.want("401 .*does not belong to this", "GET /v1/version", "",
+		"Authorization", "Bearer "+strings.ToLower(c.token.Secret))
 	const target = `{"name":"` + iqn + `"}`
 	for _, media := range []string{"text/plain", "application/x-www-form-urlencoded", "application/jsonx", ";"} {
 		c.want("415 .*application/json", "POST /v1/targets", target, "Content-Type", media)
@@ -184,7 +185,7 @@ func TestAudit(t *testing.T) {
 		"token ops|api|127.0.0.1:|POST /v1/targets|name=" + iqn + "|ok",
 		"token ops|api|127.0.0.1:|GET /v1/tokens||forbidden",
 		"|DELETE /v1/targets/a\uFFFDb|force=true|not-found",
-		"\n|api|127.0.0.1:|GET /v1/nodes|the token is cut",
+		"\n|api|127.0.0.1:|GET /v1/nodes|the token is truncated",
 		"ada in the web console|console|127.0.0.1:|POST /session||ok",
 		"ada in the web console|console|127.0.0.1:|POST /session||unauthorized",
 		"bob in the web console|console|127.0.0.1:|DELETE /v1/targets/" + iqn + "||forbidden",

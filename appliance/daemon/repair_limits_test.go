@@ -31,7 +31,7 @@ func TestRepairWaitsNoLongerThanItMay(t *testing.T) {
 	b := newRepairFixture(t, "xfs")
 	b.createThick()
 	req := b.requestRepair(api.Repair{}, time.Nanosecond)
-	apitest.WantRefusal(t, req.Err, api.Refused, "the check was given up", "--wait")
+	apitest.WantRefusal(t, req.Err, api.Refused, "the check timed out", "--wait")
 	if req.Result.Damaged || req.Unfinished {
 		t.Errorf("%+v", req)
 	}

@@ -162,7 +162,7 @@ func TestRepairThatWasCutOffIsEnded(t *testing.T) {
 	defer b.stop()
 	eventually.True(t, "the log tells of it", func() (told bool) {
 		must(t, b.client.Log(b.ctx, "Volume1", false, func(e api.Event) error {
-			told = told || e.Kind == "volume.repaired" && strings.Contains(e.Text, "began on node n2")
+			told = told || e.Kind == "volume.repaired" && strings.Contains(e.Text, "interrupted on node n2")
 			return nil
 		}))
 		return told

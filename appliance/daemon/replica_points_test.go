@@ -141,10 +141,10 @@ func TestPointContinuesAndFencesEarlierSession(t *testing.T) {
 	}
 	apitest.WantRefusal(t, next.offer(), api.Busy, "still receiving")
 	_, err = first.session.Commit(ctx, p)
-	apitest.WantRefusal(t, err, api.Failed, "has arrived only up to")
+	apitest.WantRefusal(t, err, api.Failed, "was received only up to")
 	must(t, first.session.Close(ctx))
 	_, err = idle.send()
-	apitest.WantRefusal(t, err, api.Failed, "another one has taken its place")
+	apitest.WantRefusal(t, err, api.Failed, "superseded by another transfer")
 	r.far.wantList(nil)
 	eventually.True(t, "the first batch was among them", func() bool {
 		must(t, first.offer())
@@ -285,9 +285,9 @@ func TestPointsStayOutOfSight(t *testing.T) {
 	_, err = r.client.Revert(ctx, "Volume1/a@"+name, true)
 	apitest.WantRefusal(t, err, api.Invalid, "replica's point")
 	_, err = r.client.CreateSnapshot(ctx, api.CreateSnapshot{Name: name + "x", Images: []string{"Volume1/b"}})
-	apitest.WantRefusal(t, err, api.Invalid, "kept for replicas")
+	apitest.WantRefusal(t, err, api.Invalid, "reserved for replicas")
 	_, err = r.client.CreateImage(ctx, api.CreateImage{Image: "Far/.lunar-replicas/x", Size: 4096})
-	apitest.WantRefusal(t, err, api.Invalid, "a name that Lunar keeps")
+	apitest.WantRefusal(t, err, api.Invalid, "a name reserved by Lunar")
 
 	test, err := r.near.StartTest(ctx, p, []string{"IQN.2026-01.io.lunar:host"})
 	clones := []string{"Volume1/replica-test/r/a", "Volume1/replica-test/r/b"}

@@ -79,7 +79,7 @@ func TestPointsFailOverAndBack(t *testing.T) {
 	must(t, err)
 	first := near.take()
 	near.transferTo(far, first, nil).complete()
-	apitest.WantRefusal(t, far.CheckPromote(ctx, first), api.Exists, "a target "+shared+" of its own")
+	apitest.WantRefusal(t, far.CheckPromote(ctx, first), api.Exists, "its own target "+shared)
 	const mark = "user.lunar.replica" // as if another replica had brought them
 	for _, at := range []string{"outside", "vms/a", "vms/b"} {
 		must(t, near.io.ChangeAttribute(ctx, at, 0, protocol.AttributeChange{Name: mark, Value: []byte("1 2 3 4")}))
@@ -108,7 +108,7 @@ func TestPointsFailOverAndBack(t *testing.T) {
 
 	for _, at := range []string{"dr/vms", "dr/vms/c"} {
 		far.create(at, 512)
-		apitest.WantRefusal(t, far.Promote(ctx, final, "00000002"), api.Exists, "replaces nothing")
+		apitest.WantRefusal(t, far.Promote(ctx, final, "00000002"), api.Exists, "does not overwrite")
 		must(t, far.io.Delete(ctx, at))
 		wantContents(t, far.contents(""), nil)
 	}
@@ -130,7 +130,7 @@ func TestPointsFailOverAndBack(t *testing.T) {
 	// A promotion that was cut off keeps what hosts have written since.
 	must(t, far.io.Delete(ctx, protocol.ReplicaFolder+rigReplica+"/promoted/00000002"))
 	want = far.contents("dr/vms")
-	apitest.WantRefusal(t, far.Promote(ctx, final, "00000003"), api.Exists, "replaces nothing")
+	apitest.WantRefusal(t, far.Promote(ctx, final, "00000003"), api.Exists, "does not overwrite")
 	must(t, far.Promote(ctx, final, "00000002"))
 	wantContents(t, far.contents("dr/vms"), want)
 
@@ -186,7 +186,7 @@ func stickRelease(t *testing.T) (r *pointsRig, p roles.Point, open *volume.Image
 
 	r.near.breakOffRelease(p, "a")
 	r.near.wantList(map[string]roles.Condition{p.Stored: roles.Moving})
-	apitest.WantRefusal(t, r.near.Drop(ctx, p.Stored), api.Refused, "no whole point has")
+	apitest.WantRefusal(t, r.near.Drop(ctx, p.Stored), api.Refused, "not in any intact point")
 	return r, p, open
 }
 
@@ -266,7 +266,7 @@ func TestReleasedImagesOutliveBrokenPoint(t *testing.T) {
 	must(t, r.near.io.Rename(ctx, "plan", plan))
 	must(t, r.near.io.CloneSnapshot(ctx, all[0].Name, all[0].Path, all[0].Path))
 	must(t, r.near.io.DeleteSnapshot(ctx, all[0].Name, ""))
-	apitest.WantRefusal(t, r.near.Drop(ctx, p.Stored), api.Refused, "no whole point has")
+	apitest.WantRefusal(t, r.near.Drop(ctx, p.Stored), api.Refused, "not in any intact point")
 	must(t, r.near.Remove(ctx))
 	wantContents(t, r.near.contents(""), want)
 }

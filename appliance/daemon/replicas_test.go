@@ -203,9 +203,9 @@ func TestReplicaStaysInItsPlace(t *testing.T) {
 		{func(r *api.CreateReplica) { r.To = "" }, api.Invalid, "VOLUME/FOLDER"},
 		{func(r *api.CreateReplica) { r.To = "Volume1" }, api.Forbidden, "only to Volume1/dr"},
 		{func(r *api.CreateReplica) { r.To = "Volume2/dr" }, api.Forbidden, "only to Volume1/dr"},
-		{func(r *api.CreateReplica) { r.To = "Volume1/dr/../x" }, api.Invalid, "dot parts"},
+		{func(r *api.CreateReplica) { r.To = "Volume1/dr/../x" }, api.Invalid, "dot path components"},
 		{func(r *api.CreateReplica) { r.To = "Volume1/dr/vm" }, api.Exists, "site far"},
-		{func(r *api.CreateReplica) { r.To = "Volume1/dr/own" }, api.Forbidden, "images of its own"},
+		{func(r *api.CreateReplica) { r.To = "Volume1/dr/own" }, api.Forbidden, "its own images"},
 		{func(r *api.CreateReplica) { r.EveryNS = int64(time.Second) }, api.Invalid, "a minute"},
 		{func(r *api.CreateReplica) { r.Rate = -1 }, api.Invalid, "rate"},
 		{func(r *api.CreateReplica) { r.Keep = "all" }, api.Invalid, "fewer than"},
@@ -234,7 +234,7 @@ func TestReplicaStaysInItsPlace(t *testing.T) {
 	_, err = far.client.ChangeSite(ctx, "near", api.ChangeSite{Allow: &[]string{"Volume1/dr"}})
 	must(t, err)
 	_, err = near.client.RunReplica(ctx, "vm")
-	apitest.WantRefusal(t, err, api.Forbidden, "images of its own")
+	apitest.WantRefusal(t, err, api.Forbidden, "its own images")
 	must(t, far.client.DeleteImage(ctx, "Volume1/dr/web/own.img", true))
 	near.runReplica()
 	far.awaitReplica("it has both sources", func(r *api.Replica) bool { return len(r.Sources) == 2 })
@@ -348,7 +348,7 @@ func TestReplicaYieldsToItsVolume(t *testing.T) {
 	eventually.True(t, "an alert arrives", func() bool {
 		return strings.Contains(strings.Join(hook.Bodies(), ""), `"replica-failing"`)
 	})
-	apitest.WantRefusal(t, far.client.DeleteReplica(ctx, "vm", false), api.Refused, "add it again")
+	apitest.WantRefusal(t, far.client.DeleteReplica(ctx, "vm", false), api.Refused, "add the volume again")
 	must(t, far.client.DeleteReplica(ctx, "vm", true))
 
 	// The volume comes back with points that have no record, and whose ID is in use on another volume.
@@ -403,7 +403,7 @@ func TestReplicaFailsOverPastFirstCopies(t *testing.T) {
 	must(t, err)
 	<-ran
 	must(t, qemuIO(t, far.portal(), "", "read -P 4 0 1M"))
-	if !strings.Contains(strings.Join(r.Warnings, "\n"), "the other site says: target "+reserved+" is left out") {
+	if !strings.Contains(strings.Join(r.Warnings, "\n"), "the other site says: target "+reserved+" is skipped") {
 		t.Errorf("warnings %q", r.Warnings)
 	}
 }

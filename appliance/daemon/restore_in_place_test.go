@@ -64,7 +64,7 @@ func TestRestoreInPlaceRefusesExt4(t *testing.T) {
 	device := b.disk()
 	b.start()
 	b.exportImageOn(device, "ext4")
-	apitest.WantRefusal(t, b.replaceImage("disk.img", func() error { return nil }), api.Refused, "has ext4")
+	apitest.WantRefusal(t, b.replaceImage("disk.img", func() error { return nil }), api.Refused, "uses ext4")
 }
 
 // TestWorkOfLostNode checks what a node may leave: closed LUNs, temporary images, a schedule of the database.

@@ -87,7 +87,7 @@ func TestRestoreVolumeRefusesAndContinues(t *testing.T) {
 	s.wantRefusal(0, api.Failed, "the setup of point", "--images-only")
 	undo()
 	undo = s.flip(second)
-	s.wantRefusal(1, api.Failed, "b.img", "the same command does the rest")
+	s.wantRefusal(1, api.Failed, "b.img", "repeat the command to restore the rest")
 	s.wantRefusal(1, api.Failed, "known to be damaged", "--skip-damaged")
 	skipping := s.restore
 	skipping.SkipDamaged, skipping.DryRun = true, true
@@ -369,7 +369,8 @@ func TestBackupWithoutItsSetupIsIncomplete(t *testing.T) {
 	must(t, s.client.DeleteTarget(ctx, iqn, true))
 	s.restore.DryRun = true
 	plan, err := s.client.RestoreVolume(ctx, s.restore)
-	if err != nil || len(plan.Targets) != 1 || !strings.Contains(plan.Warnings[0], "that of point "+s.run.Point.Name) {
+	if err != nil || len(plan.Targets) != 1 ||
+		!strings.Contains(plan.Warnings[0], "no usable setup: the setup of point "+s.run.Point.Name) {
 		t.Fatalf("%+v, %v", plan, err)
 	}
 	s.restore.DryRun, s.restore.ImagesOnly = false, true

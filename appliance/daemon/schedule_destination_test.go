@@ -84,7 +84,7 @@ func TestScheduleConsidersOtherNodes(t *testing.T) {
 		return err == nil && !n.Present && c.all[0].daemon.parts.peers.Require(ctx, api.FeatureKeepAges) != nil
 	})
 	s, err = one.ChangeSchedule(ctx, "n", api.ChangeSchedule{To: &r.To, When: new("0 0 29 2 7"), Keep: new("2 weekly")})
-	if err != nil || !strings.Contains(strings.Join(s.Warnings, ""), "not tried from node n3") {
+	if err != nil || !strings.Contains(strings.Join(s.Warnings, ""), "not tested from node n3") {
 		t.Fatalf("%+v, %v", s, err)
 	}
 	for feature, change := range map[string]api.ChangeSchedule{
@@ -170,5 +170,5 @@ func TestTrialJudgesPasswordBySavedDatabases(t *testing.T) {
 	apitest.WantRefusal(t, err, api.Refused, "has a comment")
 	setPassword("quite another password")
 	_, err = b.client.ChangeSchedule(ctx, "d", api.ChangeSchedule{To: &to})
-	apitest.WantRefusal(t, err, api.Refused, "the password does not open")
+	apitest.WantRefusal(t, err, api.Refused, "the password does not decrypt")
 }

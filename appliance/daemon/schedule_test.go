@@ -140,8 +140,8 @@ func TestScheduledSnapshots(t *testing.T) {
 
 func (b scheduleNode) refusedSchedules() {
 	for text, spoil := range map[string]func(*api.ScheduleSpec){
-		"another schedule":    func(r *api.ScheduleSpec) { r.Name = "s" },
-		"schedule's name":     func(r *api.ScheduleSpec) { r.Name = "a/b" },
+		"different schedule":  func(r *api.ScheduleSpec) { r.Name = "s" },
+		"valid schedule name": func(r *api.ScheduleSpec) { r.Name = "a/b" },
 		"not a task":          func(r *api.ScheduleSpec) { r.Task = "scrub" },
 		"needs a destination": func(r *api.ScheduleSpec) { r.Task = api.TaskBackup },
 		"whole volume":        func(r *api.ScheduleSpec) { r.Task, r.Keep = api.TaskTrim, "" },
@@ -151,7 +151,7 @@ func (b scheduleNode) refusedSchedules() {
 		"not a time zone":     func(r *api.ScheduleSpec) { r.Zone = "Berlin" },
 		"no node":             func(r *api.ScheduleSpec) { r.Node = "n9" },
 		"no image at":         func(r *api.ScheduleSpec) { r.Sources[0] = "Volume1/v" },
-		"two volumes":         func(r *api.ScheduleSpec) { r.Sources = append(r.Sources, "Volume2") },
+		"different volumes":   func(r *api.ScheduleSpec) { r.Sources = append(r.Sources, "Volume2") },
 	} {
 		r := api.ScheduleSpec{Name: "new", Task: api.TaskSnapshot, Sources: []string{"Volume1/b"}, When: "daily", Keep: "3"}
 		spoil(&r)

@@ -106,7 +106,7 @@ func TestLargeSnapshotIsMeasuredOnRequest(t *testing.T) {
 		t.Errorf("exact: %+v, %v", all, err)
 	}
 	b.compareUntilProgress(image + "@s")
-	apitest.WantRefusal(t, b.client.DeleteSnapshot(ctx, "Volume1@s", false), api.Refused, "data that nothing else has")
+	apitest.WantRefusal(t, b.client.DeleteSnapshot(ctx, "Volume1@s", false), api.Refused, "the only copy of some data")
 	_, err = b.client.CreateSnapshot(ctx, api.CreateSnapshot{Name: "t", Images: []string{image}})
 	must(t, err)
 	must(t, b.client.DeleteSnapshot(ctx, "Volume1@t", false))

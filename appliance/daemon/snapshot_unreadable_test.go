@@ -101,7 +101,8 @@ func TestMoveLeavesUnreadableSnapshot(t *testing.T) {
 	ok(b.client.CancelImageMove(ctx, m.ID, true))
 	b.awaitMovesEnded()
 	ended, err := b.client.ImageMove(ctx, m.ID)
-	if err != nil || ended.State != api.MoveDone || !slices.Contains(ended.Warnings, "snapshot monday has stayed on volume Volume1") {
+	if err != nil || ended.State != api.MoveDone ||
+		!slices.Contains(ended.Warnings, "snapshot monday remains on volume Volume1") {
 		t.Errorf("%+v, %v", ended, err)
 	}
 	if adopted, err := destination.SnapshotEntries(ctx); err != nil || len(adopted) > 0 {

@@ -303,7 +303,7 @@ func TestCloneIsAnotherVolume(t *testing.T) {
 	b.awaitOnDisk(`"name":"revoked"`)
 	clone := b.copyOf(device)
 	must(t, b.client.OfflineVolume(t.Context(), "Volume1", true)) // so that XFS mounts its twin
-	b.addDisk(api.AddVolume{Device: clone, Name: "Clone"}, "a volume of its own")
+	b.addDisk(api.AddVolume{Device: clone, Name: "Clone"}, "a separate volume")
 	must(t, b.client.EjectVolume(t.Context(), "Clone"))
 	must(t, b.client.ForceEjectVolume(t.Context(), "Volume1")) // offline, so it cannot convert snapshots
 	b.addDisk(api.AddVolume{Device: clone}, "it was volume Clone")
@@ -364,7 +364,7 @@ func TestUnreadLabelIsRefused(t *testing.T) {
 
 	must(t, os.WriteFile(tools+"/broken", nil, 0o600))
 	_, err = b.client.AddVolume(t.Context(), add)
-	apitest.WantRefusal(t, err, api.Unavailable, "which volume it is", "Input/output error")
+	apitest.WantRefusal(t, err, api.Unavailable, "cannot be identified", "Input/output error")
 
 	must(t, errors.Join(os.Remove(tools+"/broken"), os.Remove(tools+"/calls")))
 	b.addDisk(add, "it was volume Volume1")

@@ -83,7 +83,7 @@ func TestReplaceLostDisk(t *testing.T) {
 	awaitLogout(t, c)
 	must(t, c.Unmap(ctx, iqn, 0))
 	must(t, c.EjectVolume(ctx, "Volume1"))
-	b.addDisk(api.AddVolume{Device: old}, "a volume of its own")
+	b.addDisk(api.AddVolume{Device: old}, "a separate volume")
 	b.wantSetup("Volume1", "")
 	b.addDisk(api.AddVolume{Device: blank, Name: "New"}, "it was volume Volume1")
 	b.wantSetup("New", "auto-grow hook nightly kept revoked")
@@ -139,7 +139,7 @@ func TestReplaceSparesUnattachedDisk(t *testing.T) {
 	must(t, b.daemon.setEjecting(t))
 	c := b.restart()
 	_, err := c.ReplaceVolume(t.Context(), "Volume1", api.ReplaceVolume{Device: device, Erase: true})
-	apitest.WantRefusal(t, err, api.Refused, "is still there", "--force")
+	apitest.WantRefusal(t, err, api.Refused, "is still present", "--force")
 }
 
 // setEjecting leaves the record of the only volume as the first step of an eject does.

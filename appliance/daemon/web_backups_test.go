@@ -93,7 +93,7 @@ func TestConsoleBackups(t *testing.T) {
 		admin.wantEverywhere("403 .*as root", to, "")
 	}
 	admin.wantEverywhere("403 .*as root", nas, outside+"/env")
-	viewer.wantEverywhere("403 .*may look", nas, "")
+	viewer.wantEverywhere("403 .*read-only access", nas, "")
 	admin.want("403 .*database", "POST /schedules", leapSchedule("keys", api.TaskDatabase, nas, ""))
 	for _, more := range []string{`"keep":"1 last"`, `"series":"own"`, `"take_over":true`} {
 		admin.want("403", "POST /backup-points", `{"volume":"V","to":"`+nas+`",`+more+"}")
@@ -144,8 +144,8 @@ func checkRootsDestinations(b *testNode, admin *consoleCaller, outside string) {
 	admin.want("200", "GET /backup-points/listing?from="+outside, "")
 	admin.want("403", "POST /schedules", leapSchedule("more", api.TaskBackup, outside, ""))
 	create(api.ScheduleSpec{Name: "secret", Task: api.TaskBackup, Sources: []string{"V"}, Keep: "all", Encrypt: true, Node: "n1"})
-	admin.want("403 .*plain", "POST /backup-points", `{"volume":"V","to":"`+outside+`"}`)
-	admin.want("403 .*plain", "PATCH /schedules/secret", `{"encrypt":false}`)
+	admin.want("403 .*unencrypted", "POST /backup-points", `{"volume":"V","to":"`+outside+`"}`)
+	admin.want("403 .*unencrypted", "PATCH /schedules/secret", `{"encrypt":false}`)
 	admin.want("403 .*on that node", "PATCH /schedules/secret", `{"node":""}`)
 	admin.want("200", "POST /schedules", leapSchedule("more", api.TaskBackup, outside, `,"encrypt":true,"node":"n1","force":true`))
 }

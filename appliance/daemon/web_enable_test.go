@@ -28,13 +28,13 @@ func TestWebEnable(t *testing.T) {
 	b.consoleURL()
 
 	c := b.newCaller(api.CreateAPIToken{Name: "ops", Role: api.TokenAdmin})
-	c.want("400 .*no call", "GET /", "")
+	c.want("400 .*does not support the call", "GET /", "")
 	_, err = set(b.config.API.Address)
 	must(t, err)
 	c.want("200 <!doctype", "GET /", "")
 	_, err = set("")
 	must(t, err)
-	c.want("400 .*no call", "GET /", "")
+	c.want("400 .*does not support the call", "GET /", "")
 	if w, err := b.restart().Web(ctx); err != nil || w.Address != "" || w.TLS {
 		t.Errorf("after a restart: %+v, %v", w, err)
 	}

@@ -27,9 +27,9 @@ func TestWebConsole(t *testing.T) {
 	_, err = client.AddWebUser(ctx, api.AddWebUser{Name: "ada", Role: api.WebAdmin, Password: password})
 	apitest.WantRefusal(t, err, api.Exists)
 	_, err = client.AddWebUser(ctx, api.AddWebUser{Name: "../x", Role: api.WebAdmin, Password: password})
-	apitest.WantRefusal(t, err, api.Invalid, "no name")
+	apitest.WantRefusal(t, err, api.Invalid, "not a valid user name")
 	_, err = client.AddWebUser(ctx, api.AddWebUser{Name: "eve", Role: "root", Password: password})
-	apitest.WantRefusal(t, err, api.Invalid, "no role")
+	apitest.WantRefusal(t, err, api.Invalid, "not a valid role")
 	apitest.WantRefusal(t, client.SetWebPassword(ctx, "ada", "short"), api.Invalid, "at least")
 	apitest.WantRefusal(t, client.RemoveWebUser(ctx, "eve"), api.NotFound)
 

@@ -32,7 +32,7 @@ func TestWatchOutlastsASilentNode(t *testing.T) {
 			t.Errorf("%v, after %q", err, told)
 		}
 		_, err = watchSilence(t.Context(), 2*moveSilenceLimit, api.Unavailable)
-		apitest.WantRefusal(t, err, api.Unreachable, "the move goes on", "--cancel")
+		apitest.WantRefusal(t, err, api.Unreachable, "the move continues", "--cancel")
 		_, err = watchSilence(t.Context(), time.Minute, api.Unauthorized)
 		apitest.WantRefusal(t, err, api.Unauthorized)
 	})
@@ -43,7 +43,7 @@ func TestInterruptSaysThatTheMoveGoesOn(t *testing.T) {
 		ctx, interrupt := context.WithCancel(t.Context())
 		time.AfterFunc(time.Second, interrupt)
 		_, err := watchSilence(ctx, time.Minute, api.Unreachable)
-		apitest.WantRefusal(t, err, api.Failed, "interrupted, but the move goes on", "--cancel")
+		apitest.WantRefusal(t, err, api.Failed, "interrupted, but the move continues", "--cancel")
 	})
 }
 

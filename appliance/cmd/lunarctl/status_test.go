@@ -8,7 +8,7 @@ import (
 
 func TestImagesOfUnavailableVolumesAreNotCalledNone(t *testing.T) {
 	s := api.Status{Problems: []api.Problem{{Kind: "volume-unavailable-cause"}}}
-	if got := imageSummary(&s); got != "0, without those of unavailable volumes" {
+	if got := imageSummary(&s); got != "0, excluding unavailable volumes" {
 		t.Error(got)
 	}
 }

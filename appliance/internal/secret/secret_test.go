@@ -21,8 +21,8 @@ func TestHide(t *testing.T) {
 
 func TestReadLineRefuses(t *testing.T) {
 	for data, want := range map[string]string{
-		"gr\xfcn\n": "UTF-8", "\xff\xfea\x00\x3d\xd8": "UTF-8", "ab\x1b[D\n": "character 3", "a\rb\r": "character 2",
-		"a\x00b\n": "character 2", strings.Repeat("a", maxLine+1): "more than",
+		"gr\xfcn\n": "UTF-8", "\xff\xfea\x00\x3d\xd8": "UTF-8", "ab\x1b[D\n": "position 3", "a\rb\r": "position 2",
+		"a\x00b\n": "position 2", strings.Repeat("a", maxLine+1): "more than",
 	} {
 		if got, err := ReadLine(strings.NewReader(data)); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%.20q: %q, %v", data, got, err)
@@ -33,9 +33,9 @@ func TestReadLineRefuses(t *testing.T) {
 func TestSecretIsKeptAndWhatIsUnseenNamed(t *testing.T) {
 	for secret, want := range map[string]string{
 		"grün 'x'": "", "a ": "ends with a space", " a": "begins with a space",
-		"a\t":      "has the invisible character U+0009 as its character 2",
-		"ü\u200bb": "has the invisible character U+200B as its character 2",
-		"a\u00a0":  "has the invisible character U+00A0 as its character 2",
+		"a\t":      "has the invisible character U+0009 at position 2",
+		"ü\u200bb": "has the invisible character U+200B at position 2",
+		"a\u00a0":  "has the invisible character U+00A0 at position 2",
 	} {
 		got, err := ReadLine(strings.NewReader(secret + "\r\nnext\r\n"))
 		if err != nil || got != secret || Unseen(got) != want {
