@@ -6,7 +6,7 @@ export const admin = () => session.role === 'admin';
 // Refusal is an error response of the node: message gives the cause, hint the remedy.
 export class Refusal extends Error {
   constructor(e, status) {
-    super(e.message || `the node answered ${status}`);
+    super(e.message || `the node returned HTTP status ${status}`);
     this.hint = e.hint || '';
     this.code = e.code || '';
     this.status = status;
@@ -72,7 +72,7 @@ async function ask(method, path, body, { signal, unattended, key } = {}) {
     if (e.name === 'AbortError') throw e;
     if (e.name === 'TimeoutError') {
       if (Date.now() - link.last > answerLimit) link.lost();
-      throw new Slow('the node did not answer in time');
+      throw new Slow('the node did not respond in time');
     }
     link.lost();
     throw new Lost('the node cannot be reached');
@@ -80,9 +80,9 @@ async function ask(method, path, body, { signal, unattended, key } = {}) {
 }
 
 async function read(r) {
-  const text = await r.text().catch((e) => { throw e instanceof TypeError ? new Lost('the connection ended') : e; });
+  const text = await r.text().catch((e) => { throw e instanceof TypeError ? new Lost('the connection was closed') : e; });
   let out = null;
-  try { out = text ? JSON.parse(text) : null; } catch { out = { message: `the answer is not the console's (HTTP ${r.status})`, hint: 'check the reverse proxy' }; }
+  try { out = text ? JSON.parse(text) : null; } catch { out = { message: `the response did not come from the console (HTTP ${r.status})`, hint: 'check the reverse proxy' }; }
   if (r.ok) return out;
   if (r.status === 401 && session.user && !renewal) {
     const { user } = session;
@@ -140,7 +140,7 @@ async function postOnce(path, body) {
     unanswered.delete(request);
     return result;
   } catch (e) {
-    if (e instanceof Lost) e.hint = 'it may have done the work; sending this form again does not do it twice';
+    if (e instanceof Lost) e.hint = 'the operation may have completed; submitting this form again does not repeat it';
     throw e;
   }
 }
@@ -159,7 +159,7 @@ export const changeInSteps = (path, body, signal, step) => attended(async () => 
   let last = {};
   await readLines(r, signal, (steps) => steps.forEach((s) => { last = s; step(s); }));
   if (last.error) throw new Refusal(last.error);
-  if (!last.result) throw new Lost('the connection ended before the result; the events have it');
+  if (!last.result) throw new Lost('the connection was closed before the result arrived; see the Events page');
   return last.result;
 });
 
@@ -185,7 +185,7 @@ const put = (url, blob, signal, sent) => new Promise((resolve, reject) => {
   x.setRequestHeader('Lunar-CSRF', session.csrf);
   x.upload.onprogress = (e) => sent(e.loaded);
   x.onload = () => resolve(new Response(x.responseText, { status: x.status }));
-  x.onerror = () => reject(new Lost('the upload broke off: check the connection and the free space'));
+  x.onerror = () => reject(new Lost('the upload was interrupted: check the connection and the free space'));
   x.onabort = () => reject(signal.reason);
   signal.addEventListener('abort', () => x.abort());
   x.send(blob);
@@ -265,7 +265,7 @@ async function readLines(r, signal, each) {
     }
   } catch (e) {
     if (signal.aborted) throw e;
-    throw new Lost('the connection ended');
+    throw new Lost('the connection was closed');
   }
 }
 

@@ -125,13 +125,14 @@ function showConnection() {
   fill(frame.state, h('i', { class: link.up ? 'dot good' : 'dot bad' }), link.up ? session.node : 'no connection');
   frame.banner.hidden = link.up;
   if (!link.up) {
-    fill(frame.banner, h('span', {}, h('strong', {}, `No connection to ${session.node} since ${when(link.since)}.`), ' What is shown is from then; the page tries again by itself. Other nodes may have a console too. If the node has a new certificate, reload the page.'),
-      h('button', { type: 'button', class: 'button', onclick: () => link.now() }, 'Try now'));
+    fill(frame.banner, h('span', {}, h('strong', {}, `No connection to ${session.node} since ${when(link.since)}.`), ' The data shown is from that time; the page reconnects automatically. Other nodes may also have a ' +
+      'console. If the node has a new certificate, reload the page.'),
+      h('button', { type: 'button', class: 'button', onclick: () => link.now() }, 'Retry now'));
   }
 }
 link.addEventListener('change', () => {
   showConnection();
-  if (link.up) toast(`${session.node} answers again`, 'good');
+  if (link.up) toast(`Reconnected to ${session.node}`, 'good');
 });
 
 function showSignIn(why) {
@@ -226,7 +227,7 @@ async function start() {
       else showSignIn();
       return;
     } catch (e) {
-      fill(document.body, h('main', { class: 'door' }, h('div', { class: 'signin' }, e instanceof Refusal ? problem(e) : h('p', { class: 'problem', role: 'alert' }, 'This node does not answer. The page tries again.'))));
+      fill(document.body, h('main', { class: 'door' }, h('div', { class: 'signin' }, e instanceof Refusal ? problem(e) : h('p', { class: 'problem', role: 'alert' }, 'This node is not responding. Retrying automatically.'))));
       await sleep(link.delay());
     }
   }

@@ -7,12 +7,12 @@ export const grow = (v) => ask({
   about: `${v.growable ? `Its disk has ${bytes(v.growable)} more.` : 'Enlarge its disk on the SAN first.'} `
     + 'Hosts keep working while the volume grows. It cannot shrink again.',
   fields: [{ name: 'now', type: 'check', value: true, label: 'Grow to the size of the disk now' },
-    { name: 'auto', type: 'check', value: v.autoGrow, label: 'Grow by itself whenever the disk has grown' }],
+    { name: 'auto', type: 'check', value: v.autoGrow, label: 'Grow automatically when the disk is enlarged' }],
   act: async ({ now, auto }) => {
     const grown = now && await change('POST', `${volumePath(v.name)}/grow`);
     if (auto !== Boolean(v.autoGrow)) await change('PUT', `${volumePath(v.name)}/auto-grow`, { on: auto });
-    if (!grown) return `${v.name} grows ${auto ? 'by itself' : 'only on request'}`;
-    if (grown.after === grown.before) return `${v.name} fills its disk already`;
+    if (!grown) return `${v.name} grows ${auto ? 'automatically' : 'only on request'}`;
+    if (grown.after === grown.before) return `${v.name} already fills its disk`;
     return `${v.name} grew from ${bytes(grown.before)} to ${bytes(grown.after)}`;
   },
 });
@@ -31,5 +31,6 @@ export async function promised(volume) {
 export async function withOvercommit(volume, message) {
   const s = await spaceOf(volume);
   if (!s?.size || s.promised <= s.size) return message;
-  return `${message}. ${volume} is overcommitted: its images promise ${bytes(s.promised)}, it has ${bytes(s.size)}.`;
+  return `${message}. ${volume} is overcommitted: ${bytes(s.promised)} provisioned, with a capacity of ` +
+    `${bytes(s.size)}.`;
 }

@@ -21,7 +21,7 @@ export function diskPanel(signal) {
       const disks = await get('/disks', { signal });
       disks.sort((a, b) => rank(a) - rank(b) || a.path.localeCompare(b.path, 'en', { numeric: true }));
       refill(body, table('Disks', ['Disk', 'Size', 'State', 'Content or use', ''], disks.map(diskRow),
-        'This node sees no disk. Attach one, or check storage.devices in its configuration.'));
+        'No disks were found on this node. Attach a disk, or check storage.devices in the node’s configuration.'));
     } catch (e) {
       fill(body, problem(e));
     }
@@ -44,31 +44,31 @@ function diskRow(d) {
   return [[h('strong', {}, d.path), ' ', d.model, h('div', {}, h('code', {}, d.wwid))], bytes(d.size),
     h('span', { class: `pill ${tone}` }, state), d.detail || 'empty', [
       d.state === 'Free' && action('New volume …', true, 'primary', 'new'),
-      d.fileSystem && action('Add with its data …', false),
+      d.fileSystem && action('Add existing volume …', false),
       d.state === 'HasData' && action('Erase …', true, 'danger')]];
 }
 
 function addVolume(d, format) {
   const erases = format && d.state !== 'Free';
-  const fate = erases ? `holds ${d.detail}. All of that is lost, also for other machines that use this disk`
-    : format ? 'is empty and gets a file system' : 'keeps its files. No other machine may have it mounted';
+  const fate = erases ? `holds ${d.detail}. All of this data will be lost, including for other machines that use this disk`
+    : format ? 'is empty and will be formatted' : 'keeps its files. No other machine may have it mounted';
   ask({
     title: `New volume on ${d.path}`, about: `${d.path} (${bytes(d.size)}) ${fate}.`,
     verb: format ? 'Create' : 'Add', danger: erases,
     fields: [
-      { name: 'name', label: 'Name', hint: 'empty: Volume1, Volume2, …' },
+      { name: 'name', label: 'Name', hint: 'Default: Volume1, Volume2, …' },
       format && { name: 'format', label: 'File system', type: 'select',
         options: [['xfs', 'XFS, with snapshots and clones'], ['ext4', 'ext4']] },
       { name: 'allowUnfenced', label: 'Allow a disk without SCSI reservations', type: 'check',
-        hint: 'In a cluster, only a lease then keeps a lost node from writing.' }],
+        hint: 'In a cluster, a failed node is then fenced only by a lease.' }],
     act: (v, form) => {
       const add = async (force) => {
         if (force) await checkUnchanged(d);
         const made = await change('POST', '/volumes', { ...v, device: d.path, force });
-        return `${made.name} is on line`;
+        return `${made.name} is online`;
       };
       const question = { title: `Erase ${d.path}`, verb: 'Erase and create', form,
-        loss: 'all of that is lost, also for other machines that use this disk' };
+        loss: 'all of this data will be lost, including for other machines that use this disk' };
       if (!format) {
         const loss = 'if another machine still uses this disk, its data is destroyed';
         const takeOver = { title: `Take over ${d.path}`, verb: 'Take over', form, loss, confirm: d.path };
@@ -107,11 +107,11 @@ export const repair = (v) => ask({
   about: 'Hosts stay connected. Their I/O waits while the file system is checked, unless the kernel can check it online.'
     + (v.needsCopyBeforeWrite ? ' If damage is repaired, all copy-before-write snapshots are reported as damaged.' : ''),
   fields: [
-    { name: 'task', label: 'Task', type: 'select', options: [['check', 'Check, and change nothing'],
-      ['offline', 'Check offline, which finds more, and change nothing'],
-      ['repair', 'Check, and repair what is damaged'], ['trim', 'Trim: give unused blocks back to the disk']] },
+    { name: 'task', label: 'Task', type: 'select', options: [['check', 'Check only'],
+      ['offline', 'Check only, offline (more thorough)'],
+      ['repair', 'Check and repair'], ['trim', 'Trim: release unused blocks to the disk']] },
     { ...bandwidthField(), shown: (values) => values.task === 'trim' },
-    { name: 'wait', label: 'Let I/O wait as long as it takes', type: 'check', hint: 'Hosts may time out.' }],
+    { name: 'wait', label: 'Pause I/O for as long as needed', type: 'check', hint: 'Hosts may time out.' }],
   act: ({ task, wait, ...values }, form) => {
     const request = { ...tasks[task], wait, bandwidth: (task === 'trim' && bandwidthOf(values)) || undefined };
     const run = async (force, { signal, progress }) => {
@@ -129,7 +129,7 @@ function showRepair(r) {
     facts('File system', r.checked ? pill(outcome) : 'not checked', 'Trimmed', r.trimmed && bytes(r.trimmed),
       'Not checked online', r.online?.notCovered.join(', '), 'Longest lock', r.online && nanos(r.online.longestLockNs),
       'Estimated check', r.estimate && `${nanos(r.estimate.checkNs)} for ${r.estimate.extents} extents`,
-      'Took', nanos(r.tookNs), 'I/O waited', r.waitedNs && `${nanos(r.waitedNs)} at most`),
+      'Duration', nanos(r.tookNs), 'I/O paused', r.waitedNs && `${nanos(r.waitedNs)} at most`),
     r.findings && h('pre', {}, r.findings.join('\n'), r.more ? `\n… and ${r.more} more` : '')],
   { wide: Boolean(r.findings) });
 }

@@ -40,7 +40,7 @@ export function historyCharts(names, signal) {
     choice.select(span);
     for (const c of charts) c.show({ samples, span, now: history.now, gap: 2.5 * stepNs / 1e6 });
   };
-  const choice = tabs('Time shown', spans, (span) => { chosen = span; draw(); });
+  const choice = tabs('Time range', spans, (span) => { chosen = span; draw(); });
   poll(5000, signal, async () => {
     history = await get('/history', { signal });
     draw();

@@ -35,10 +35,10 @@ export function show(main, signal) {
     columns: [
       { name: 'Image', class: 'grow', cell: (i) => [h('span', { class: 'dim' }, `${i.volume}/`), h('strong', {}, i.path)] },
       { name: 'Size', class: 'num', cell: (i) => bytes(i.size) },
-      { name: 'Occupies', class: 'used', cell: (i) => [bar(i.allocated, i.size, `${bytes(i.allocated)} occupied`, { neutral: true }), ` ${bytes(i.allocated)}`] },
+      { name: 'Allocated', class: 'used', cell: (i) => [bar(i.allocated, i.size, `${bytes(i.allocated)} allocated`, { neutral: true }), ` ${bytes(i.allocated)}`] },
       { name: 'Mapped as', class: 'mapped', cell: (i) => (i.mapped?.length ? i.mapped.map((m) => `LUN ${m.lun} of ${m.target}`).join(', ') : h('span', { class: 'dim' }, 'not mapped')) },
       { name: 'Snapshots', class: 'num snapshots', cell: (i) => i.snapshots || h('span', { class: 'dim' }, i.snapshots === 0 ? 'none' : '–') },
-      { name: 'Last saved', class: 'last-saved', cell: (i) => lastSaved(i, ages) },
+      { name: 'Last backup', class: 'last-saved', cell: (i) => lastSaved(i, ages) },
       ...(admin() ? [{ name: '', class: 'image-actions', cell: (i) => rowActions(nameOf(i), again) }] : []),
     ],
   });
@@ -66,7 +66,7 @@ export function show(main, signal) {
     wanted = '';
   };
   main.append(notes, gaps, h('div', { class: 'tools' }, search('images', (w) => { words = w; draw(); }), pick, tally, h('span', { class: 'space' }),
-    button('Limits …', () => showLimits(signal), { key: 'limits' }),
+    button('QoS limits …', () => showLimits(signal), { key: 'limits' }),
     admin() ? button('Upload …', () => uploadImage(volume).catch((e) => fill(notes, problem(e)))) : null,
     admin() ? button('New image …', () => create(volume, again).catch((e) => fill(notes, problem(e))), { kind: 'primary', key: 'new' }) : null), list.el);
   if (list.selection) main.append(list.selection.bar);
@@ -94,7 +94,7 @@ const create = async (volume, again) => ask({ title: 'New image', verb: 'Create'
   await volumeField(volume),
   { name: 'path', label: 'Name', required: true, hint: 'such as web.img, or folder/web.img' },
   { name: 'size', label: 'Size', type: 'size', required: true, value: 2 ** 30 },
-  { name: 'thick', label: 'Allocate everything now', type: 'check', hint: 'otherwise blocks are taken when they are written' }],
+  { name: 'thick', label: 'Thick provisioning', type: 'check', hint: 'allocates all blocks now, instead of on first write' }],
 act: async (v) => {
   await change('POST', '/images', { image: `${v.volume}/${v.path}`, size: v.size, thick: v.thick });
   again();
@@ -107,16 +107,16 @@ function details(image, signal, again) {
   signal.addEventListener('abort', () => end.abort());
   const box = dialog(name, (close, body) => {
     const head = h('div', {}), shots = h('div', {});
-    const tell = (i) => refill(head, facts('Size', bytes(i.size), 'Occupies', bytes(i.allocated), 'Changed', when(i.modified), 'Last saved', lastSaved(i, ages),
-      ...(i.extents ? ['Extents', i.extents.toLocaleString('en') + (i.crowded ? ', which slows it' : '')] : []),
+    const tell = (i) => refill(head, facts('Size', bytes(i.size), 'Allocated', bytes(i.allocated), 'Changed', when(i.modified), 'Last backup', lastSaved(i, ages),
+      ...(i.extents ? ['Extents', i.extents.toLocaleString('en') + (i.crowded ? ', which reduces performance' : '')] : []),
       'Performance', h('a', { href: historyLink({ name }) }, 'Show history'),
-      'Limit', limitText(i.limit), 'Mapped as', i.mapped?.length ? i.mapped.map((m) => h('div', {}, `LUN ${m.lun} of ${m.target}`)) : 'not mapped'));
+      'QoS limit', limitText(i.limit), 'Mapped as', i.mapped?.length ? i.mapped.map((m) => h('div', {}, `LUN ${m.lun} of ${m.target}`)) : 'not mapped'));
     tell(image); // show the list's data first, so that the buttons do not move
     const look = async () => {
       const [i, snapshots] = await Promise.all([get(imagePath(name), { signal: end.signal }), get(`/snapshots?volume=${seg(image.volume)}`, { signal: end.signal })]);
       image = i;
       tell(i);
-      refill(shots, h('h3', {}, 'Snapshots'), table('Snapshots', ['Name', 'Taken', 'Own data', ''],
+      refill(shots, h('h3', {}, 'Snapshots'), table('Snapshots', ['Name', 'Taken', 'Exclusive data', ''],
         snapshots.filter((s) => s.path === image.path).sort((a, b) => (a.taken < b.taken ? 1 : -1)).map((s) => snapshotRow(s, done)), 'None.'));
     };
     const done = () => { again(); look().catch((e) => fill(shots, problem(e))); };
@@ -127,7 +127,7 @@ function details(image, signal, again) {
       button('Clone …', () => clone(name, done), { key: 'clone' }), button('Map …', () => map(name, done), { key: 'map' }),
       button('Assign to hosts …', () => orToast(assignDisk({ image: name })), { key: 'assign' }),
       button('Unmap …', () => unmap(image, done), { key: 'unmap' }), button('Rename …', () => rename(name, gone), { key: 'rename' }),
-      button('Limit …', () => editLimit(name, image.limit, done), { key: 'limit' }),
+      button('QoS limit …', () => editLimit(name, image.limit, done), { key: 'limit' }),
       backupButtons(image, ages),
       button('Download …', () => download(name), { key: 'download' }),
       button('Move …', () => orToast(moveImage(image, gone)), { key: 'move' }),
@@ -137,16 +137,17 @@ function details(image, signal, again) {
   return box;
 }
 
-const snapshot = (name, done) => ask({ title: `Snapshot of ${name}`, verb: 'Take', about: 'The image is kept as it is at one instant, while all nodes go on writing.',
-  fields: [{ name: 'name', label: 'Name', hint: 'empty: the time' }, { name: 'no_hooks', type: 'check', label: 'Do not run the image\'s hook' }],
+const snapshot = (name, done) => ask({ title: `Snapshot of ${name}`, verb: 'Take snapshot', about: 'Captures the image at a single point in time, while all nodes continue to write.',
+  fields: [{ name: 'name', label: 'Name', hint: 'Default: the current time' }, { name: 'no_hooks', type: 'check', label: 'Do not run the image\'s hook' }],
   act: async (v) => { const s = await change('POST', '/snapshots', { images: [name], name: v.name, no_hooks: v.no_hooks }); done(); return `Snapshot ${s.name}: I/O was held for ${(s.hold_ns / 1e6).toFixed(1)} ms${(s.warnings || []).map((w) => `; ${w}`).join('')}`; } });
 
-const resize = (image, done) => ask({ title: `Resize ${nameOf(image)}`, verb: 'Resize', about: `It has ${bytes(image.size)} now. Initiators are told; a guest's file system is grown in the guest.`,
+const resize = (image, done) => ask({ title: `Resize ${nameOf(image)}`, verb: 'Resize', about: `The current size is ${bytes(image.size)}. Initiators are notified of the change. Grow the guest’s file ` +
+  'system from within the guest.',
   fields: [{ name: 'size', label: 'New size', type: 'size', value: image.size, required: true }],
   act: ({ size }, form) => askBeforeForce({ title: `Shrink ${nameOf(image)}`, verb: 'Shrink anyway', form }, async (force) => {
     await change('PATCH', imagePath(nameOf(image)), { size, force });
     done();
-    return withOvercommit(image.volume, `${nameOf(image)} has ${bytes(size)} now`);
+    return withOvercommit(image.volume, `${nameOf(image)} was resized to ${bytes(size)}`);
   }) });
 
 export const clone = (from, done) => ask({ title: `Clone ${from}`, verb: 'Clone', about: 'The clone shares blocks with its source until one of them is written.',
@@ -157,11 +158,11 @@ export async function map(image, done) {
   let targets = [];
   try { targets = await get('/targets'); } catch { /* then the name is typed */ }
   return ask({ title: `Map ${image}`, verb: 'Map', about: image.includes('@') ? 'A snapshot is mapped read-only.' : null,
-    fields: [{ name: 'target', label: 'Target', options: targets.map((t) => t.name), value: targets.length === 1 ? targets[0].name : '', required: true }, { name: 'lun', label: 'LUN', pattern: '[0-9]*', hint: 'empty: Lunar picks one' }],
+    fields: [{ name: 'target', label: 'Target', options: targets.map((t) => t.name), value: targets.length === 1 ? targets[0].name : '', required: true }, { name: 'lun', label: 'LUN', pattern: '[0-9]*', hint: 'Default: assigned automatically' }],
     act: async (v) => { const l = await change('POST', `${targetPath(v.target)}/luns`, { image, lun: v.lun === '' ? null : Number(v.lun) }); done(); return `${image} is LUN ${l.number} of ${v.target}`; } });
 }
 
-const unmap = (image, done) => ask({ title: `Unmap ${nameOf(image)}`, verb: 'Unmap', danger: true, about: image.mapped?.length ? 'The image stays.' : 'It is not mapped.',
+const unmap = (image, done) => ask({ title: `Unmap ${nameOf(image)}`, verb: 'Unmap', danger: true, about: image.mapped?.length ? 'The image is not deleted.' : 'The image is not mapped.',
   fields: [{ name: 'where', label: 'From', type: 'select', options: (image.mapped || []).map((m) => [`${m.lun} ${m.target}`, `LUN ${m.lun} of ${m.target}`]) }],
   act: ({ where }, form) => askBeforeForce({ title: `Unmap ${nameOf(image)}`, verb: 'Unmap anyway', form }, async (force) => {
     const [lun, target] = where.split(' ');
@@ -171,11 +172,11 @@ const unmap = (image, done) => ask({ title: `Unmap ${nameOf(image)}`, verb: 'Unm
   }) });
 
 const rename = (name, gone) => ask({ title: `Rename ${name}`, verb: 'Rename', fields: [{ name: 'name', label: 'New name', value: name, required: true, hint: 'on the same volume' }],
-  act: async (v) => { await change('PATCH', imagePath(name), { name: v.name }); gone(); return `${name} is ${v.name} now`; } });
+  act: async (v) => { await change('PATCH', imagePath(name), { name: v.name }); gone(); return `${name} was renamed to ${v.name}`; } });
 
 const remove = (image, gone) => ask({
   title: `Delete ${nameOf(image)}`, verb: 'Delete', danger: true,
-  about: `${image.allocated ? `Its ${bytes(image.allocated)} of data are lost for good` : 'It holds no data'}. Its snapshots stay.`,
+  about: `${image.allocated ? `Its ${bytes(image.allocated)} of data will be permanently lost` : 'The image holds no data'}. Its snapshots are kept.`,
   act: (_, form) => askBeforeForce({ title: `Delete ${nameOf(image)}`, verb: 'Delete anyway', form }, async (force) => {
     await change('DELETE', `${imagePath(nameOf(image))}?force=${force}`);
     gone();

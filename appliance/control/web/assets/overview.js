@@ -47,11 +47,11 @@ function tiles(s, schedules) {
   return h('div', { class: 'tiles' },
     tile('Health', 'map', text, s.nodes === 1 ? 'single node' : `${s.nodesUp} of ${s.nodes} nodes up`, tone),
     tile('Capacity', 'volumes', s.size ? `${bytes(s.free)} free` : '–',
-      s.size ? [bar(used, s.size), ` ${bytes(used)} of ${bytes(s.size)} used`] : 'no volume on line'),
+      s.size ? [bar(used, s.size), ` ${bytes(used)} of ${bytes(s.size)} used`] : 'no volume online'),
     tile('Load', 'live', io ? `${count(io.iops)} IOPS` : '–',
-      io?.iops ? rate(io.bytesPerSecond) : io ? 'idle' : 'not known'),
+      io?.iops ? rate(io.bytesPerSecond) : io ? 'idle' : 'unknown'),
     tile('Latency', 'history', nanos(io?.p50Ns),
-      io?.iops ? `median · p99 ${nanos(io.p99Ns)}` : io ? 'idle' : 'not known'),
+      io?.iops ? `median · p99 ${nanos(io.p99Ns)}` : io ? 'idle' : 'unknown'),
     tile('Hosts', 'targets?view=sessions', plural(s.sessions, 'session'),
       `${plural(s.luns, 'LUN')} in ${plural(s.targets, 'target')}`),
     tile('Backups', 'protection', ...backupSummary(s, schedules)),
@@ -79,7 +79,7 @@ function problems(s) {
   const inFirstSteps = (p) => guide.steps.length && p.kind === 'no-volume';
   const all = s.problems.filter((p) => !inFirstSteps(p));
   if (!all.length) return null;
-  return section(s.health === 'ok' ? 'Worth knowing' : 'Needs attention', null, all.map((p, i) => {
+  return section(s.health === 'ok' ? 'Notices' : 'Needs attention', null, all.map((p, i) => {
     const [page, name] = placeOf(p);
     return h('div', { class: 'finding' }, h('span', { class: `pill ${toneOf[p.health]}` }, p.health),
       h('div', {}, h('p', {}, sentence(p.text.replace(/^it /, () => `${p.about} `))),

@@ -55,7 +55,7 @@ function call(doc, method, path, op) {
     op.parameters.map((p) => resolve(doc, p)).map((p) => value(doc, p.name, p.schema, p.description, `in the ${p.in}`)),
     op.requestBody && [h('h3', {}, 'Request'), Object.entries(op.requestBody.content)
       .map(([media, { schema }]) => value(doc, 'body', schema, media, '', true))],
-    h('h3', {}, 'Answers'),
+    h('h3', {}, 'Responses'),
     Object.entries(op.responses).map(([status, r]) => answer(doc, status, resolve(doc, r))),
   ]);
 }

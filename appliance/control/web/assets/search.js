@@ -73,5 +73,5 @@ function remark(kinds, words, found, shown) {
   if (failed.length) return `${failed.join(', ')} could not be read.`;
   if (!words.length) return 'Volumes, images, snapshots, schedules, targets, disk identifiers, hosts, nodes, events, help.';
   if (kinds.some((k) => !k.entries)) return 'Reading …';
-  return found > shown ? `${found - shown} more: add a word.` : found ? '' : 'Nothing matches.';
+  return found > shown ? `${found - shown} more: refine the search.` : found ? '' : 'Nothing matches.';
 }

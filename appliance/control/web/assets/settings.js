@@ -30,7 +30,7 @@ function account() {
   const themes = tabs('Appearance', [['system', 'System'], ['light', 'Light'], ['dark', 'Dark']], theme);
   themes.select(theme());
   const own = () => ask({
-    title: 'Change your password', verb: 'Change', about: 'Your other sessions end.',
+    title: 'Change your password', verb: 'Change', about: 'Your other sessions will be signed out.',
     fields: [{ name: 'current', label: 'Current password', type: 'password', required: true,
       autocomplete: 'current-password' }, ...newPassword],
     act: async (v) => { await changePassword(v.current, v.password); return 'Your password is changed'; },
@@ -44,21 +44,21 @@ const userPanel = (users) => section('Users', button('New user …', addUser, { 
   table('Users', ['User', 'Role', 'Two-factor', 'Changed', ''], users.map((u) => [
     h('strong', {}, u.name), u.role, u.totp ? 'on' : 'off', when(u.changed), u.name === session.user ? null : [
       button('Set password …', () => setPassword(u), { key: `password ${u.name}` }),
-      button('Remove …', () => removeUser(u), { kind: 'danger', key: `remove ${u.name}` })]]), 'Nobody has a password.'));
+      button('Remove …', () => removeUser(u), { kind: 'danger', key: `remove ${u.name}` })]]), 'There are no local users.'));
 
 const addUser = () => ask({
   title: 'New user', verb: 'Add', about: 'A user can sign in at the console of every node.',
   fields: [{ name: 'name', label: 'Name', required: true },
     { name: 'role', label: 'Role', type: 'select',
-      options: [['read-only', 'read-only: sees'], ['admin', 'admin: sees and changes']] }, ...newPassword],
+      options: [['read-only', 'read-only: can view'], ['admin', 'admin: can view and change']] }, ...newPassword],
   act: async ({ name, role, password }) => {
     await change('POST', '/web/users', { name, role, password });
-    return `${name} may sign in`;
+    return `User ${name} was created`;
   },
 });
 
 const setPassword = (u) => ask({
-  title: `Password of ${u.name}`, verb: 'Set', about: 'Their sessions end.', fields: newPassword,
+  title: `Password of ${u.name}`, verb: 'Set', about: 'The user’s sessions will be signed out.', fields: newPassword,
   act: async ({ password }) => {
     await change('PUT', `/web/users/${seg(u.name)}/password`, { password });
     return `${u.name} has a new password`;
@@ -66,7 +66,7 @@ const setPassword = (u) => ask({
 });
 
 const removeUser = (u) => ask({
-  title: `Remove ${u.name}`, verb: 'Remove', danger: true, about: 'Their sessions end.',
+  title: `Remove ${u.name}`, verb: 'Remove', danger: true, about: 'The user’s sessions will be signed out.',
   act: async () => { await change('DELETE', `/web/users/${seg(u.name)}`); return `${u.name} is removed`; },
 });
 

@@ -196,7 +196,7 @@ export function newSecret(name, label, hint) {
 
 // inFormWords replaces lunarctl's flags in an error by the labels of the matching fields.
 function inFormWords(e, fields) {
-  if (e.code === 'sign-in') return { message: 'the session had ended', hint: 'send the form again' };
+  if (e.code === 'sign-in') return { message: 'the session has ended', hint: 'submit the form again' };
   const relabel = (text) => text?.replace(/`[^`]* --([a-z-]+)`|--([a-z-]+)/g, (all, quoted, bare) => {
     const field = fields.find((f) => f.name.toLowerCase() === (quoted || bare).replaceAll('-', ''));
     return field ? `“${field.label}”` : all;
@@ -267,7 +267,7 @@ export function ask({ title, about, fields = [], verb, danger, wide, kind, previ
       const ticker = setInterval(() => { go.textContent = `${verb} … ${Math.round((Date.now() - begun) / 1000)} s`; }, 1000);
       try {
         fill(problems);
-        if (fields.some((f) => f.repeats && values[f.name] !== values[f.repeats])) throw new Error('the two entries differ');
+        if (fields.some((f) => f.repeats && values[f.name] !== values[f.repeats])) throw new Error('the two entries do not match');
         const done = await act(values, { signal: end.signal, progress });
         if (done) toast(done);
         close();

@@ -27,7 +27,7 @@ func TestAlertsAndGrowth(t *testing.T) {
 	labtest.Check(t, s.node.Script(s.ctx, fmt.Sprintf("image create Volume1/full.img --thick --size %dMiB", v.Free/mib-30)))
 
 	s.signIn("operator", password)
-	s.awaitText("of volume Volume1 are free")
+	s.awaitText("of volume Volume1 is free")
 	s.awaitText("Alert channel chat fails")
 	status, err := client.Status(s.ctx)
 	labtest.Check(t, err)

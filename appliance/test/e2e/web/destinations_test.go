@@ -37,7 +37,7 @@ func TestNamedDestination(t *testing.T) {
 	s.typeInto("passphrase", passphrase)
 	s.typeInto("passphraseAgain", passphrase+"x")
 	s.clickButtons("Test and add")
-	s.awaitText("The two entries differ")
+	s.awaitText("The two entries do not match")
 	s.typeInto("passphraseAgain", passphrase)
 	s.clickButtons("Test and add")
 	s.awaitText("the secret key is wrong")

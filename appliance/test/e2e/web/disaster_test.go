@@ -21,7 +21,7 @@ func TestDisasterInTheConsole(t *testing.T) {
 	labtest.Check(t, errors.Join(south.node.Stop(), north.node.Stop()))
 
 	north = installConsoleSite(ctx, l, b, "north2", north.disk)
-	north.clickButtons("Volumes", "Add with its data …", "Add")
+	north.clickButtons("Volumes", "Add existing volume …", "Add")
 	north.typeInto("confirm", north.disk)
 	north.screenshotVariants("volume-take-over")
 	north.clickButtons("Take over")
@@ -33,10 +33,10 @@ func TestDisasterInTheConsole(t *testing.T) {
 	north.expectServed(file)
 
 	south = newConsoleSite(ctx, l, a, "south2")
-	south.clickButtons("Make a token …")
+	south.clickButtons("Create a token …")
 	south.typeInto("name", "north")
 	south.typeInto("allow", "Volume1")
-	south.clickButtons("Make token")
+	south.clickButtons("Create token")
 	token := south.copyables()[0]
 	south.clickButtons("Done")
 	north.clickButtons("Pair with a token …")
@@ -46,7 +46,7 @@ func TestDisasterInTheConsole(t *testing.T) {
 	north.clickButtons("Pair")
 	north.awaitNoDialog()
 	north.clickButtons("Run now …", "Run")
-	north.awaitText("has arrived")
+	north.awaitText("was replicated")
 	south.takeOver(north, file)
 	labtest.Check(t, south.node.Script(ctx, "image show Volume1/db.img"))
 }

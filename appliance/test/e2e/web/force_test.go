@@ -116,7 +116,7 @@ func (s *singleNode) forceImage() {
 	s.clickButtons("Resize …")
 	s.typeInto("size", "32")
 	s.clickButtons("Resize", "Shrink anyway")
-	s.awaitText("has 32 MiB now")
+	s.awaitText("was resized to 32 MiB")
 	s.clickButtons("Delete …", "Delete")
 	s.declineForce(" of data", "image list", "web.img")
 	s.navigate("images?open=Volume1/db.img")

@@ -42,7 +42,7 @@ func TestNodePageAndUpdate(t *testing.T) {
 	s.screenshotVariants("update")
 	s.click(`document.querySelector('[data-key="node n1"]')`)
 	s.awaitText("Secure Boot")
-	s.awaitText("Slot b runs")
+	s.awaitText("Slot b is running")
 	s.awaitText("DNS")
 	s.awaitText("Initiator name")
 	s.screenshotVariants("node")

@@ -68,7 +68,7 @@ func TestSingleNode(t *testing.T) {
 }
 
 func (s *singleNode) makeVolumes() {
-	s.clickButtons("Make a volume")
+	s.clickButtons("Create a volume")
 	s.awaitText("Holds data")
 	s.screenshotVariants("volumes-new")
 	s.clickButtons("Erase …", "Create")
@@ -78,7 +78,7 @@ func (s *singleNode) makeVolumes() {
 	s.screenshotVariants("erase")
 	s.typeInto("confirm", s.used.Path)
 	s.clickButtons("Erase and create")
-	s.awaitText("Volume1 is on line")
+	s.awaitText("Volume1 is online")
 	labtest.Check(s.t, s.node.Script(s.ctx, "image create Volume1/kept.img --size 1MiB"))
 	s.clickButtons("Repair …")
 	s.choose("task", "repair")
@@ -88,7 +88,7 @@ func (s *singleNode) makeVolumes() {
 	s.press("Escape")
 	s.clickButtons("Eject …", "Eject")
 	s.awaitText("There are no volumes yet")
-	s.clickButtons("Add with its data …")
+	s.clickButtons("Add existing volume …")
 	s.typeInto("name", "Volume2")
 	s.clickButtons("Add", "New volume …", "Create")
 	s.waitFor("both volumes", "document.querySelectorAll('.card').length === 2 && !document.querySelector('dialog')")
@@ -106,7 +106,7 @@ func (s *singleNode) makeImages() string {
 	s.waitFor("a full bar without alarm", row("thick.img")+`.querySelector('.bar span[class=""]').style.width === '100%'`)
 	s.click(row("thick.img"))
 	s.clickButtons("Delete …")
-	s.awaitText("64 MiB of data are lost")
+	s.awaitText("64 MiB of data will be permanently lost")
 	s.clickButtons("Delete", "Delete anyway")
 	s.awaitText("thick.img is deleted")
 
@@ -134,7 +134,7 @@ func (s *singleNode) upload() string {
 
 // limitImages gives a volume a limit and an image its own, and takes both away again.
 func (s *singleNode) limitImages() {
-	s.clickButtons("Limits …", "New limit …")
+	s.clickButtons("QoS limits …", "New limit …")
 	s.typeInto("name", "Volume1")
 	s.typeInto("iops", "5")
 	s.clickButtons("Set")
@@ -147,27 +147,27 @@ func (s *singleNode) limitImages() {
 
 	s.click(row("web.img"))
 	s.awaitText("500 IOPS, from Volume1/")
-	s.clickButtons("Limit …")
+	s.clickButtons("QoS limit …")
 	s.typeInto("bandwidth", "2.5")
 	s.typeInto("burst", "10")
 	s.clickButtons("Set")
-	s.awaitText("Limit of Volume1/web.img: 500 IOPS")
+	s.awaitText("QoS limit of Volume1/web.img: 500 IOPS")
 	client := api.NewClient(s.node.Socket)
 	defer client.Close()
 	l, err := client.ImageLimit(s.ctx, "Volume1/web.img")
 	if err != nil || l.Summary() != "500 IOPS, 2560KiB/s, burst 10s" {
 		s.t.Errorf("the limit is %+v, %v", l, err)
 	}
-	s.clickButtons("Limit …")
+	s.clickButtons("QoS limit …")
 	s.choose("kind", "inherit")
 	s.clickButtons("Set")
-	s.awaitText("Limit of Volume1/web.img: 500 IOPS, from Volume1/")
+	s.awaitText("QoS limit of Volume1/web.img: 500 IOPS, from Volume1/")
 	s.press("Escape")
 
-	s.clickButtons("Limits …", "Change …")
+	s.clickButtons("QoS limits …", "Change …")
 	s.choose("kind", "inherit")
 	s.clickButtons("Set")
-	s.awaitText("No image has a limit")
+	s.awaitText("No image has a QoS limit")
 	s.press("Escape")
 }
 
@@ -202,7 +202,7 @@ func (s *singleNode) admitHost(file string) {
 	s.typeInto("secret", "twelve-bytes")
 	s.typeInto("again", "twelve-bites")
 	s.clickButtons("Set")
-	s.awaitText("The two entries differ")
+	s.awaitText("The two entries do not match")
 	s.typeInto("again", "twelve-bytes")
 	s.clickButtons("Set")
 	s.awaitText("user hosts")

@@ -12,7 +12,7 @@ var pages = []struct{ path, shows string }{
 	{"images", "web.img"}, {"targets", "1 target"}, {"live", "Busiest initiators"},
 	{"events", "events, following"}, {"settings", "web.address"}, {"help", "Glossary"},
 	{"alerts", "New channel"}, {"tokens", "Fingerprint"}, {"audit", "entries, following"}, {"api", "/v1/images"},
-	{"snapshots", "Of deleted images"}, {"protection", "Last saved"}, {"replication", "No site is paired"},
+	{"snapshots", "From deleted images"}, {"protection", "Last backup"}, {"replication", "No site is paired"},
 	{"history", "Click a peak"}, {"tasks", " task"},
 }
 

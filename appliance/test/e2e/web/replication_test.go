@@ -90,11 +90,11 @@ func TestReplication(t *testing.T) {
 func (s *consoleSite) pairWith(north *consoleSite) {
 	s.clickButtons("New replica …")
 	s.awaitText("Pair this cluster with another site first")
-	north.clickButtons("Make a token …")
+	north.clickButtons("Create a token …")
 	north.typeInto("name", "south")
 	north.typeInto("allow", "Volume1/other")
 	north.screenshotVariants("site-token")
-	north.clickButtons("Make token")
+	north.clickButtons("Create token")
 	token := north.copyables()[0]
 	north.screenshotVariants("site-secret")
 	north.clickButtons("Done")
@@ -103,7 +103,7 @@ func (s *consoleSite) pairWith(north *consoleSite) {
 	s.typeInto("name", "north")
 	s.typeInto("token", token)
 	s.clickButtons("Pair")
-	s.awaitText("Answers")
+	s.awaitText("Reachable")
 }
 
 // replicateTo makes a replica whose first copy comes from a backup.
@@ -133,7 +133,7 @@ func (s *consoleSite) replicateTo(north *consoleSite) {
 	s.clickButtons("Save", "Resume")
 	eventually.True(s.t, "the first copy", func() bool { return s.replica().Newest != "" })
 	s.clickButtons("Run now …", "Run")
-	s.awaitText("has arrived")
+	s.awaitText("was replicated")
 	s.clickButtons("Verify …", "Verify")
 	s.awaitText("0 images repaired")
 	s.clickButtons("Pin …", "Pin")
@@ -151,7 +151,7 @@ func (s *consoleSite) replicateTo(north *consoleSite) {
 func (s *consoleSite) drill(file string) {
 	s.clickButtons("Details", "Test …")
 	s.typeInto("allow", hostName)
-	s.clickButtons("Begin test")
+	s.clickButtons("Start test")
 	s.awaitText("Volume1/replica-test/vms/")
 	s.screenshotVariants("replica-standby")
 	test := s.replica().Test
@@ -190,7 +190,7 @@ func (s *consoleSite) takeOverAlone(from *consoleSite, file string) {
 	s.awaitText("will be missing here")
 	s.typeInto("confirm", "yes")
 	s.clickButtons("Fail over")
-	s.awaitText("nothing was done")
+	s.awaitText("nothing was changed")
 	s.screenshotVariants("replica-failover")
 	if role := s.replica().Role; role != api.ReplicaStandby {
 		s.t.Fatalf("the site is %s before the failover is confirmed", role)
@@ -204,7 +204,7 @@ func (s *consoleSite) takeOverAlone(from *consoleSite, file string) {
 	from.clickButtons("Release …", "Release", "Release anyway")
 	from.awaitText("This site is the standby of vms")
 	s.clickButtons("Run now …", "Run")
-	s.awaitText("has arrived")
+	s.awaitText("was replicated")
 }
 
 func (s *consoleSite) deleteAll() {
@@ -228,7 +228,7 @@ func (s *consoleSite) deleteAll() {
 func (s *consoleSite) checkReplicaViewer() {
 	s.clickButtons("Sign out")
 	s.signIn("viewer", password)
-	s.awaitText("No answer")
+	s.awaitText("Unreachable")
 	s.screenshotVariants("replication-unpaired")
 	s.clickButtons("Details")
 	s.awaitText("Changed")

@@ -64,7 +64,7 @@ func TestSANPanel(t *testing.T) {
 	p.waitFor("the panel", "(document.querySelector('.san-names').closest('section').scrollIntoView(), true)")
 	p.screenshotVariants("san")
 	p.clickButtons("Disconnect …", "Disconnect")
-	p.awaitText("Admit this node on the array")
+	p.awaitText("Allow this node on the array")
 	p.checkNoErrors()
 }
 
@@ -102,7 +102,7 @@ func TestFencingPanel(t *testing.T) {
 	p.click(`document.querySelector('[data-key="fence-test.n1"]')`)
 	p.clickButtons("Test")
 	p.waitFor("the result",
-		"!document.querySelector('dialog') && "+hasText("The BMC of n1 answers n2: the power is on"))
+		"!document.querySelector('dialog') && "+hasText("The BMC of n1 responds to n2: the power is on"))
 	p.screenshotVariants("fencing")
 	p.checkNoErrors()
 }

@@ -17,7 +17,7 @@ func TestSelectedRowsAndTasks(t *testing.T) {
 	s.click(row("b.img") + ".querySelector('input')")
 	s.awaitText("2 selected")
 	s.screenshotVariants("selection")
-	s.clickButtons("Snapshot selected …", "Take")
+	s.clickButtons("Snapshot selected …", "Take snapshot")
 	s.awaitText("Snapshot of 2 images: done")
 	s.clickButtons("Delete selected …")
 	s.click(field("force"))

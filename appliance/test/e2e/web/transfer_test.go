@@ -43,14 +43,14 @@ func TestUploadAndDownload(t *testing.T) {
 	s.clickButtons("Close")
 
 	s.click(row("cloud.img") + ".querySelector('button')")
-	s.clickButtons("Take")
+	s.clickButtons("Take snapshot")
 	s.waitFor("one snapshot", row("cloud.img")+".querySelector('.snapshots').innerText === '1'")
 	s.screenshotVariants("images-actions")
 	labtest.Check(t, s.call("", "Browser.setDownloadBehavior",
 		map[string]any{"behavior": "allow", "downloadPath": s.lab.Path("saved")}, nil))
 	for _, name := range []string{"web 1.img", "cloud.img"} {
 		s.click(row(name) + ".querySelector('button:last-child')")
-		s.awaitText("as it is at the start")
+		s.awaitText("as of the start of the download")
 		s.screenshotVariants("download")
 		s.clickButtons("Download")
 		saved := s.lab.Path("saved/" + name)

@@ -171,7 +171,7 @@ func (b *testCluster) manage(p *browserTab, at *lab.ClusterNode) {
 	p.click(row("by-hand.img"))
 	p.click(button("Snapshot …"))
 	p.typeInto("name", "monday")
-	p.click(button("Take"))
+	p.click(button("Take snapshot"))
 	p.waitFor("the snapshot", "[...document.querySelectorAll('dialog td')].some((d) => d.innerText.includes('monday'))")
 	snapshots, err := at.API.Snapshots(b.ctx, "Volume1")
 	labtest.Check(b.t, err)

@@ -54,9 +54,9 @@ function channelsSection(channels) {
     button('New channel …', add, { kind: 'primary', key: 'new' }),
     table(
       'Alert channels',
-      ['Channel', 'Type', 'Destination', 'Gets', 'Last alert', ''],
+      ['Channel', 'Type', 'Destination', 'Alert level', 'Last alert', ''],
       channels.map(channelRow),
-      'Nobody is told about problems. Add a channel for e-mail, Slack, Teams or a webhook.',
+      'No alert channel is configured. Add a channel for e-mail, Slack, Teams or a webhook.',
     ),
   );
 }
@@ -85,10 +85,10 @@ function explanation() {
   const body = h(
     'div',
     { class: 'prose' },
-    h('p', {}, 'A channel is told when a problem of the ', overview, ' has lasted a while, and when it is over.'),
-    h('p', {}, 'Nobody is told when all nodes are dead. Watch the metrics from another machine for that.'),
-    h('p', {}, `Any node may be the one that sends, but a test here comes from ${session.node} alone.`),
-    rootCommand(['lunarctl', 'alert', 'test'], 'To test all channels from another node, as root there:'),
+    h('p', {}, 'Channels are notified when a problem on the ', overview, ' persists, and again when it is resolved.'),
+    h('p', {}, 'No alert is sent if all nodes are down. To detect this, monitor the metrics from another machine.'),
+    h('p', {}, `Any node may send alerts, but a test from this page is sent only by ${session.node}.`),
+    rootCommand(['lunarctl', 'alert', 'test'], 'To test all channels from another node, run as root on that node:'),
   );
   return section('How alerts are sent', null, body);
 }
@@ -106,14 +106,20 @@ function mailFields(old) {
     { ...required, name: 'server', label: 'Mail server', value: now?.server, hint: 'HOST, or HOST:PORT' },
     { name: 'tls', label: 'Encryption', type: 'select', options: tlsModes, value: now?.tls, shown: isMail },
     { ...required, name: 'from', label: 'Sender', value: now?.from },
-    { ...required, name: 'to', label: 'Recipients', value: now?.to?.join(', '), hint: 'Separate them by commas.' },
-    { name: 'user', label: 'User', value: now?.user, hint: 'empty: no login', shown: encrypted },
+    {
+      ...required,
+      name: 'to',
+      label: 'Recipients',
+      value: now?.to?.join(', '),
+      hint: 'Separate addresses with commas.',
+    },
+    { name: 'user', label: 'User', value: now?.user, hint: 'Leave empty for no authentication', shown: encrypted },
     {
       name: 'password',
       label: 'Password',
       type: 'password',
       autocomplete: 'new-password',
-      hint: now?.user ? 'empty: it stays' : 'It is never shown again.',
+      hint: now?.user ? 'Leave empty to keep the current value' : 'It is never shown again.',
       shown: (/** @type {Entered} */ v) => encrypted(v) && v.user !== '',
     },
   ];
@@ -125,19 +131,21 @@ function fieldsOf(old) {
   return [
     !old && { name: 'name', label: 'Name', required: true, hint: 'such as ops' },
     { name: 'type', label: 'Type', type: 'select', options: Object.entries(typeNames), value: old?.type },
-    { name: 'level', label: 'Gets', type: 'select', options: Object.entries(levelNames), value: old?.level },
+    { name: 'level', label: 'Alert level', type: 'select', options: Object.entries(levelNames), value: old?.level },
     ...mailFields(old),
     {
       name: 'url',
       label: 'URL',
       required: !hasURL,
-      hint: hasURL ? `empty: the one at ${old.destination} stays` : 'It is a secret, and is never shown again.',
+      hint: hasURL
+        ? `Leave empty to keep the current URL at ${old.destination}`
+        : 'It is a secret, and is never shown again.',
       shown: (/** @type {Entered} */ v) => !isMail(v),
     },
-    { name: 'caFile', label: 'Private authority', type: 'check', value: Boolean(old?.settings?.ca) },
+    { name: 'caFile', label: 'Private CA', type: 'check', value: Boolean(old?.settings?.ca) },
     {
       name: 'ca',
-      label: "The authority's certificate, in PEM",
+      label: 'CA certificate (PEM)',
       type: 'textarea',
       value: old?.settings?.ca,
       required: true,
@@ -171,7 +179,9 @@ async function save(name, request) {
   const saved = await change('PUT', pathOf(name), request).catch((/** @type {import('../api.js').Refusal} */ e) => {
     if (!e.hint?.includes('lunarctl alert add')) throw e;
     const words = ['lunarctl', 'alert', 'add', name, '--type', request.type, '--level', request.level];
-    throw Object.assign(new Error(e.message), { detail: rootCommand(words, 'Root can add it, on a node:') });
+    throw Object.assign(new Error(e.message), {
+      detail: rootCommand(words, 'To add this channel, run as root on a node:'),
+    });
   });
   return `${saved.name} sends to ${saved.destination}. Test it now.`;
 }
@@ -185,7 +195,7 @@ function add() {
     act: async (v) => {
       /** @type {Channel[]} */
       const all = await get('/alerts/channels');
-      if (all.some((c) => c.name === v.name)) throw new Error(`there is a channel ${v.name} already`);
+      if (all.some((c) => c.name === v.name)) throw new Error(`channel ${v.name} already exists`);
       return save(v.name, requestOf(v));
     },
   });
@@ -221,7 +231,7 @@ function remove(c) {
     title: `Remove ${c.name}`,
     verb: 'Remove',
     danger: true,
-    about: `No more alerts go to ${c.destination}.`,
+    about: `Alerts will no longer be sent to ${c.destination}.`,
     act: async () => {
       await change('DELETE', pathOf(c.name));
       return `${c.name} is removed`;

@@ -17,10 +17,10 @@ export const page = {
 };
 
 const ways = [
-  ['', 'Any way'],
+  ['', 'All sources'],
   ['console', 'Console'],
   ['api', 'Remote API'],
-  ['socket', "A node's socket"],
+  ['socket', 'Local socket'],
 ];
 
 const results = [
@@ -39,7 +39,7 @@ function show(main, signal) {
   showFeed(main, signal, {
     path: '/audit?follow=true',
     nouns: ['entry', 'entries'],
-    heads: ['Node', 'Who', 'Call', 'Result'],
+    heads: ['Node', 'User', 'Call', 'Result'],
     cells,
     text: (e) => [e.node, e.by, e.via, e.from, e.call, e.detail, e.result].join(' '),
     filters,
@@ -51,7 +51,7 @@ function show(main, signal) {
  * @returns {import('./feed.js').Filter<Entry>[]}
  */
 function filters(changed) {
-  const way = choice('via', 'Way', ways, changed);
+  const way = choice('via', 'Source', ways, changed);
   const result = choice('result', 'Result', results, changed);
   return [
     { el: way, test: () => (e) => !way.value || e.via === way.value },

@@ -19,7 +19,7 @@ export function defragmentStatus(v) {
   const status = v.nodes?.find((n) => n.defragment)?.defragment;
   if (!status || !v.autoDefragment?.on) return null;
   if (status.image) return `${status.image}, ${bytes(status.done ?? 0)} of ${bytes(status.total ?? 0)}`;
-  return status.waiting ? `waits: ${status.waiting}` : 'no image needs it';
+  return status.waiting ? `waits: ${status.waiting}` : 'no image needs defragmentation';
 }
 
 /** @param {Schema<'Volume'>} v */
@@ -32,7 +32,7 @@ export const chooseDefragment = (v) =>
       'Turn this off if the array keeps its own snapshots, replicates or deduplicates.',
     fields: [
       { name: 'state', label: 'State', type: 'select', value: v.autoDefragment?.on ? 'on' : 'off', options: states },
-      { ...bandwidthField(v.autoDefragment?.bandwidth), hint: 'at least 1; empty: the default' },
+      { ...bandwidthField(v.autoDefragment?.bandwidth), hint: 'At least 1. Leave empty for the default' },
     ],
     act: async (/** @type {{state: string, bandwidth: string}} */ values) => {
       const setting = values.state === 'on' ? { on: true, bandwidth: bandwidthOf(values) } : { on: false };

@@ -41,7 +41,7 @@ function snapshotImages(names) {
   askForEach(
     {
       title: `Snapshot of ${plural(names.length, 'image')}`,
-      verb: 'Take',
+      verb: 'Take snapshot',
       about: 'The images of each volume are captured at the same instant.',
       fields: [{ name: 'name', label: 'Name', hint: 'Default: the current time' }],
     },

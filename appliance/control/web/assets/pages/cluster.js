@@ -75,7 +75,7 @@ const notices = (texts) => texts.map((text) => (text ? h('p', { class: 'notice' 
 
 /** @param {Volume[]} volumes */
 function pathsSection(volumes) {
-  const heads = ['Volume', 'Node', 'State', 'Part', 'Reason', 'Direct read / write', 'Redirected read / write'];
+  const heads = ['Volume', 'Node', 'State', 'Role', 'Reason', 'Direct read / write', 'Redirected read / write'];
   const rows = volumes.flatMap((v) =>
     (v.nodes ?? []).map((p) => [
       h('strong', {}, v.name),

@@ -29,7 +29,7 @@ export function copyable(text) {
       toast('Copied');
     } catch {
       getSelection()?.selectAllChildren(code);
-      toast('The browser does not let the page copy. The text is selected.');
+      toast('The browser blocked clipboard access. The text is selected for you to copy.');
     }
   };
   return h('div', { class: 'copyable' }, code, button('Copy', copy, { key: `copy ${text}` }));

@@ -10,7 +10,7 @@ import { bandwidthField, hasNote, kubernetesField, maxRows, moveOptions, noteIte
 const lossesOf = (plans) => plans.filter((p) => hasNote(p, 'loss')).length;
 
 /** @param {Plan[]} plans */
-const imagesOf = (plans) => plural(plans.length, 'image') + (lossesOf(plans) ? `, ${lossesOf(plans)} with a loss` : '');
+const imagesOf = (plans) => plural(plans.length, 'image') + (lossesOf(plans) ? `, ${lossesOf(plans)} with losses` : '');
 
 /**
  * sortOut divides the images of a plan into those that go and those that a note keeps.
@@ -54,8 +54,8 @@ function drainView(drain, force) {
   return h(
     'div',
     { class: 'about' },
-    drain.moving?.length ? h('p', {}, `Under way already: ${plural(drain.moving.length, 'move')}.`) : null,
-    listOf(`Will stay on ${drain.volume}:`, staying),
+    drain.moving?.length ? h('p', {}, `Already in progress: ${plural(drain.moving.length, 'move')}.`) : null,
+    listOf(`Will remain on ${drain.volume}:`, staying),
     listOf(`Will move, about ${size}:`, going, Math.max(maxRows, lossesOf(go))), // no loss is hidden
   );
 }
@@ -67,7 +67,7 @@ function drainView(drain, force) {
  */
 function goingOf(drain, force) {
   const { go } = sortOut(drain, force);
-  if (!go.length) throw Object.assign(new Error('there is no move to begin'), { detail: drainView(drain, force) });
+  if (!go.length) throw Object.assign(new Error('there are no moves to start'), { detail: drainView(drain, force) });
   return go;
 }
 
@@ -90,7 +90,7 @@ function confirmDrain(planned, request) {
       const moving = `Moving off ${begun.volume}: ${imagesOf(goingOf(begun, force))}`;
       const staying = sortOut(begun, force).stay.length + (begun.leftovers?.length ?? 0);
       location.hash = '#/images';
-      return staying ? `${moving}; ${plural(staying, 'thing')} will stay` : moving;
+      return staying ? `${moving}; ${plural(staying, 'item')} will remain` : moving;
     },
   });
 }
@@ -104,16 +104,21 @@ export async function drainVolume(name) {
   ask({
     title: `Drain ${name}`,
     verb: 'Plan',
-    about: 'All its images move to other volumes while hosts use them. Each keeps its path and its snapshots.',
+    about: 'All images are moved to other volumes while they stay online. Each image keeps its path and its snapshots.',
     fields: [
-      { name: 'volume', label: 'To volume', type: 'select', options: [['', 'any that has room'], ...choices] },
-      { ...bandwidthField, hint: 'for each move; empty: no limit' },
-      { ...kubernetesField, label: 'Also Kubernetes volumes' },
+      {
+        name: 'volume',
+        label: 'Destination volume',
+        type: 'select',
+        options: [['', 'any volume with enough space'], ...choices],
+      },
+      { ...bandwidthField, hint: 'Per move. Leave empty for no limit' },
+      { ...kubernetesField, label: 'Include Kubernetes volumes' },
       {
         name: 'force',
         label: 'Accept losses',
         type: 'check',
-        hint: 'Otherwise an image stays if it would lose something.',
+        hint: 'Otherwise, an image is skipped if moving it would cause a loss.',
       },
     ],
     act: async (/** @type {import('../ui.js').Values} */ v) => {

@@ -53,7 +53,7 @@ export function drawCluster(cluster, networks, volumes) {
   const nodes = cluster.nodes ?? [];
   const at = layOut(nodes, networks.length, volumes.length);
   const states = nodes.map((n) => `${n.name} ${n.state}`).join(', ');
-  const coordinators = volumes.map((v) => `${v.name} coordinated by ${v.coordinator || 'nobody'}`).join(', ');
+  const coordinators = volumes.map((v) => `${v.name} coordinated by ${v.coordinator || 'no node'}`).join(', ');
   const svg = h(
     'svg',
     { viewBox: `0 0 ${at.width} ${at.height}`, role: 'img', 'aria-label': `${states}; ${coordinators}` },
@@ -65,7 +65,7 @@ export function drawCluster(cluster, networks, volumes) {
   );
   svg.style.minWidth = `${Math.min(at.width, 320)}px`;
   svg.style.maxWidth = `${at.width * 1.1}px`;
-  const meanings = Object.entries({ good: 'direct, up', warn: 'redirected, in part', bad: 'down' });
+  const meanings = Object.entries({ good: 'direct, up', warn: 'redirected, partial', bad: 'down' });
   const key = meanings.map(([kind, text]) => h('li', { class: kind }, h('i', {}), text));
   return [svg, h('ul', { class: 'key' }, key)];
 }
@@ -134,7 +134,7 @@ const volumeBox = (at, v, i, viewer) => {
   const lines = [
     v.coordinator ? coordinator : 'no coordinator',
     `${viewer}: ${v.state}`,
-    v.size ? space : 'size not known',
+    v.size ? space : 'size unknown',
   ];
   return box(at, { x: at.volumeX(i), y: at.volumeY, height: volumeHeight }, v, lines);
 };

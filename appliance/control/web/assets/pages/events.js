@@ -34,7 +34,7 @@ export function show(main, signal) {
   showFeed(main, signal, {
     path: '/log?follow=true',
     nouns: ['event', 'events'],
-    heads: ['Node', 'Kind', 'What happened', 'By'],
+    heads: ['Node', 'Kind', 'Description', 'By'],
     cells,
     text: (e) => [e.by, e.node, e.kind, e.volume, e.target, e.text, ...causesOf(e)].join(' '),
     filters,

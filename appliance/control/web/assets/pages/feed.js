@@ -13,7 +13,7 @@ const periods = [
   ['1', 'Last hour'],
   ['24', 'Last 24 hours'],
   ['168', 'Last 7 days'],
-  ['range', 'From … to …'],
+  ['range', 'Custom range …'],
 ];
 
 /**

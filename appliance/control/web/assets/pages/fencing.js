@@ -16,7 +16,7 @@ const methods = {
   agent: ['good', 'Fence device', 'A failed node is powered off before another node takes over.'],
   lease: ['warn', 'Lease', 'A takeover may wait for minutes. Unsafe if a node is a virtual machine that gets paused.'],
   none: ['bad', 'None', 'Only one node can use the volume. Set a fence device for each node, or allow the lease.'],
-  'not needed': ['none', 'Not needed', 'This node is in no cluster.'],
+  'not needed': ['none', 'Not needed', 'This node is not in a cluster.'],
   unknown: ['none', 'Unknown', 'This node does not have the volume online.'],
 };
 
@@ -97,7 +97,7 @@ function deviceRow(d, all) {
 const devicePath = (d) => `${nodePath(d.node)}/fence-device`;
 
 /** @param {Schema<'FenceDeviceTest'>} t */
-const testResult = (t) => `The BMC of ${t.node} answers ${t.from?.join(', ')}: the power is ${t.power}`;
+const testResult = (t) => `The BMC of ${t.node} responds to ${t.from?.join(', ')}: the power is ${t.power}`;
 
 /**
  * @param {Device} d
@@ -148,7 +148,7 @@ function removeDevice(d) {
     danger: true,
     act: async () => {
       await change('DELETE', devicePath(d));
-      return `${d.node} has no fence device now`;
+      return `The fence device of ${d.node} was removed`;
     },
   });
 }

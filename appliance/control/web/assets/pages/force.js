@@ -44,7 +44,7 @@ export async function askBeforeForce(question, attempt) {
  * @param {Refusal} refusal
  * @param {(force: boolean, form: Form) => Promise<string | undefined>} attempt
  */
-function offerForce({ title, verb, loss, confirm, unconfirmed = 'nothing was done' }, refusal, attempt) {
+function offerForce({ title, verb, loss, confirm, unconfirmed = 'nothing was changed' }, refusal, attempt) {
   const hint = String(refusal.hint).replace(commandOrFlag, (found, give) =>
     found.includes('--force') ? `${give ? 'choose ' : ''}“${verb}”` : found,
   );
@@ -55,7 +55,7 @@ function offerForce({ title, verb, loss, confirm, unconfirmed = 'nothing was don
     about: h('span', { class: 'refusal' }, h('strong', {}, sentence(refusal.message)), ' ', sentence(loss ?? hint)),
     fields: [confirm && { name: 'confirm', label: `Type ${confirm} to confirm`, required: true }],
     act: (/** @type {{confirm?: string}} */ typed, /** @type {Form} */ form) => {
-      if (typed.confirm !== confirm) throw new Error(`that is not ${confirm}; ${unconfirmed}`);
+      if (typed.confirm !== confirm) throw new Error(`the entry does not match ${confirm}; ${unconfirmed}`);
       return attempt(true, form);
     },
   });

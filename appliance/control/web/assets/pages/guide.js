@@ -67,12 +67,17 @@ async function readSteps(signal) {
   const hasHost = mapped.some((t) => t.sessions || t.allow?.length || t.chap);
   const hasBackup = schedules.some((s) => s.task === 'backup');
   return [
-    { done: volumes.length > 0, page: 'volumes', what: 'Make a volume', why: 'of a free disk' },
+    { done: volumes.length > 0, page: 'volumes', what: 'Create a volume', why: 'on a free disk' },
     { done: hasImage, page: 'images?new=1', what: 'Create an image', why: 'the disk that a host sees' },
-    { done: mapped.length > 0, page: targetPage, what: 'Map it in a target', why: 'to which hosts log in' },
-    { done: hasHost, page: targetPage, what: 'Admit a host', why: 'by its initiator name' },
+    { done: mapped.length > 0, page: targetPage, what: 'Map it to a target', why: 'to which hosts log in' },
+    { done: hasHost, page: targetPage, what: 'Allow a host', why: 'by its initiator name' },
     { done: hasBackup, page: 'protection?new=1', what: 'Schedule a backup', why: 'to another machine' },
-    { done: channels.length > 0, page: 'alerts?new=1', what: 'Add an alert channel', why: 'to hear of problems' },
+    {
+      done: channels.length > 0,
+      page: 'alerts?new=1',
+      what: 'Add an alert channel',
+      why: 'to be notified of problems',
+    },
   ];
 }
 

@@ -9,12 +9,20 @@ const storageTasks = [
   [
     'Give a host a disk',
     'volumes',
-    'Make a volume of a free disk. Create or upload an image on it. Create a target, map the image in it, and allow ' +
-      "the host's initiator name.",
+    'Create a volume on a free disk. Create or upload an image on the volume. Create a target, map the image ' +
+      "to it, and allow the host's initiator name.",
   ],
-  ['Connect a host', 'targets', "Type one of the portals into the host. A target's Connect shows the commands."],
-  ['A host cannot log in', 'events?view=refused', 'Refused logins name the host and the cause. Open one to allow it.'],
-  ['Ask hosts for a secret', 'targets?view=targets', 'Open the target and set CHAP.'],
+  [
+    'Connect a host',
+    'targets',
+    'Enter one of the portals on the host. “Connect a host” on a target shows the commands.',
+  ],
+  [
+    'A host cannot log in',
+    'events?view=refused',
+    'Refused logins show the host and the cause. Open an entry to allow the host.',
+  ],
+  ['Require host authentication', 'targets?view=targets', 'Open the target and set CHAP.'],
   [
     'A volume is filling up',
     'images',
@@ -28,62 +36,79 @@ const protectionTasks = [
   [
     'Back up every night',
     'protection',
-    'Make a schedule that backs a volume up to a destination. A snapshot is no backup: it is lost with its volume.',
+    'Create a schedule that backs up a volume to a destination. A snapshot is not a backup: it is lost with ' +
+      'its volume.',
   ],
   [
     'Restore an image',
     'protection?view=points',
-    'Choose a restore point and the image. Restore it beside or in place.',
+    'Choose a restore point and the image. Restore it as a new image or in place.',
   ],
   [
     'Check that backups work',
     'protection?view=points',
-    'Verify them, and restore an image under another name at times.',
+    'Verify the backups, and periodically restore an image under another name.',
   ],
   [
     'Undo a change in a guest',
     'images',
-    'Open the image and take a snapshot first. Revert to it later, or clone it to get at single files.',
+    'Open the image and take a snapshot first. Revert to the snapshot later, or clone it to recover individual ' +
+      'files.',
   ],
-  ['Undo a delete', 'snapshots?view=deleted', 'The snapshots of a deleted image stay. Bring it back from one of them.'],
-  ['Survive the loss of a site', 'replication', 'Pair with a second cluster, make a replica, and test it there.'],
+  [
+    'Recover a deleted image',
+    'snapshots?view=deleted',
+    'The snapshots of a deleted image are kept. Recover the image from a snapshot.',
+  ],
+  [
+    'Set up disaster recovery',
+    'replication',
+    'Pair with a second cluster, create a replica, and test failover at that site.',
+  ],
 ];
 
 const clusterTasks = [
-  ['Be told of problems', 'alerts', 'Add a channel for e-mail, Slack, Teams or a webhook, and test it.'],
-  ['Find out what went wrong', 'events?severity=warning', 'Narrow the events down by severity, time and text.'],
-  ['See who did what', 'audit', 'The audit log has each change, with its author, address and result.'],
+  ['Get notified of problems', 'alerts', 'Add a channel for e-mail, Slack, Teams or a webhook, and test it.'],
+  ['Find out what went wrong', 'events?severity=warning', 'Filter the events by severity, time and text.'],
+  ['See who did what', 'audit', 'The audit log records each change, with its user, address and result.'],
   ['Add a node', 'map', 'The table of nodes shows the commands, which need root.'],
-  ['Service a node', 'map', 'Drain it, so that other nodes coordinate its volumes. Resume it afterwards.'],
-  ['A node is lost for good', 'map', 'Make sure that it is off, and evict it.'],
-  ['Automate a task', 'api', 'Look up the call, and make a token for it on the Tokens page.'],
+  [
+    'Put a node into maintenance',
+    'map',
+    'Drain the node, so that other nodes coordinate its volumes. Resume it afterwards.',
+  ],
+  ['A node has failed permanently', 'map', 'Make sure that the node is powered off, then evict it.'],
+  ['Automate a task', 'api', 'Look up the API call, and create a token on the Tokens page.'],
 ];
 
 export const tasks = [...storageTasks, ...protectionTasks, ...clusterTasks];
 
 export const glossary = [
   ['Volume', 'A disk with a file system that all nodes use at once. It holds images.'],
-  ['Image', 'A file on a volume that a host sees as a disk. A thin one occupies only what was written.'],
-  ['Snapshot', 'An image as it was at one instant, on the same volume.'],
+  [
+    'Image',
+    'A file on a volume that a host sees as a disk. A thin-provisioned image uses space only for written data.',
+  ],
+  ['Snapshot', 'A point-in-time copy of an image, on the same volume.'],
   ['Restore point', "The copies of a volume's images that one backup has written to a destination."],
-  ['Replica', 'Images that a second site has too. The primary serves them; the standby keeps points of them.'],
-  ['Target', 'What a host logs in to by iSCSI. It offers images as numbered LUNs.'],
-  ['Portal', 'An address and port at which a node takes iSCSI logins.'],
+  ['Replica', 'Images replicated to a second site. The primary serves the images; the standby keeps recovery points.'],
+  ['Target', 'The iSCSI endpoint that a host logs in to. It presents images as numbered LUNs.'],
+  ['Portal', 'An address and port on which a node accepts iSCSI logins.'],
   ['Initiator', "A host's iSCSI client, known by a name that begins with iqn."],
   ['Coordinator', 'The one node that has a volume mounted and allocates its blocks.'],
-  ['Direct', 'A node reads and writes the disk by its own path.'],
-  ['Redirected', 'A node sends its I/O through the coordinator. That is safe, and slower.'],
-  ['Voter', "A node with a vote in the cluster's database. I/O stops without a majority of them."],
-  ['Epoch', 'A number that rises each time a volume gets a coordinator.'],
-  ['Fencing', 'Keeping a lost node from writing before another takes over.'],
-  ['p50, p99', 'The time within which half, or 99 %, of the commands were answered.'],
+  ['Direct', 'A node reads and writes the disk over its own path.'],
+  ['Redirected', 'A node sends its I/O through the coordinator. This is safe, but slower.'],
+  ['Voter', 'A node with a vote in the cluster database. I/O stops without quorum, which is a majority of the voters.'],
+  ['Epoch', 'A number that increases each time a volume is assigned a coordinator.'],
+  ['Fencing', 'Preventing a failed node from writing before another node takes over.'],
+  ['p50, p99', 'The latency within which 50 % or 99 % of the commands completed.'],
 ];
 
 const chapters = [
   ['first-hour.md', 'From empty machines to a tested restore.'],
   ['backup.md', 'Destinations, retention and verification.'],
-  ['restore.md', 'Getting back an image or a whole volume.'],
-  ['replication.md', 'A second site: the drill, the failover and the way back.'],
+  ['restore.md', 'Restoring an image or a whole volume.'],
+  ['replication.md', 'Disaster recovery with a second site: testing, failover and failback.'],
   ['recovery.md', 'When a node, a disk or everything is lost.'],
   ['troubleshooting.md', 'What a message means, and what to do.'],
   ['console.md', 'Users, sign-in and common tasks in this console.'],

@@ -17,10 +17,10 @@ const number = '[0-9]+([.][0-9]+)?';
  */
 export const bandwidthField = (bytes) => ({
   name: 'bandwidth',
-  label: 'At most (MiB/s)',
+  label: 'Bandwidth limit (MiB/s)',
   pattern: number,
   value: bytes ? bytes / mib : '',
-  hint: 'at least 1; empty: no limit',
+  hint: 'At least 1. Leave empty for no limit',
 });
 
 /** @param {Values} v */
@@ -57,18 +57,18 @@ export function limitText(l) {
 function limitFields(l) {
   const shown = (/** @type {Values} */ v) => v.kind === 'own';
   const options = [
-    ['own', 'Its own'],
-    ['inherit', 'That of the folder above, if any'],
-    ['exempt', 'None, whatever the folders have'],
+    ['own', 'Custom'],
+    ['inherit', 'Inherit from the parent folder'],
+    ['exempt', 'Unlimited (ignore folder limits)'],
   ];
   return [
-    { name: 'kind', label: 'Limit', type: 'select', options, value: l.exempt && !l.from ? 'exempt' : 'own' },
+    { name: 'kind', label: 'QoS limit', type: 'select', options, value: l.exempt && !l.from ? 'exempt' : 'own' },
     {
       name: 'iops',
-      label: 'At most (IOPS)',
+      label: 'IOPS limit',
       pattern: '[0-9]+',
       value: l.iops,
-      hint: 'at least 10; empty: no limit',
+      hint: 'At least 10. Leave empty for no limit',
       shown,
     },
     { ...bandwidthField(l.bandwidth), shown },
@@ -77,7 +77,7 @@ function limitFields(l) {
       label: 'Burst (s)',
       pattern: number,
       value: l.burst_ns ? l.burst_ns / secondNs : '',
-      hint: 'for how long an image saves up what it does not use',
+      hint: 'How long an image can accumulate unused allowance',
       shown,
     },
   ];
@@ -102,16 +102,18 @@ function store(name, v) {
  * @param {() => unknown} done
  */
 export function editLimit(name, now, done) {
-  const hint = 'VOLUME or VOLUME/FOLDER/ for each image in it, or VOLUME/PATH for one';
+  const hint = 'VOLUME or VOLUME/FOLDER/ for each image in it, or VOLUME/PATH for a single image';
   return ask({
-    title: name ? `Limit of ${name}` : 'New limit',
+    title: name ? `QoS limit of ${name}` : 'New QoS limit',
     verb: 'Set',
-    about: 'A limit holds for one image, on all nodes together. A folder gives its limit to each image in it.',
-    fields: [!name && { name: 'name', label: 'For', required: true, hint }, ...limitFields(now ?? {})],
+    about:
+      'A QoS limit applies per image, across all nodes combined. A folder’s limit applies to each image in the ' +
+      'folder.',
+    fields: [!name && { name: 'name', label: 'Scope', required: true, hint }, ...limitFields(now ?? {})],
     act: async (/** @type {Values} */ v) => {
       const limit = await store(name || v.name, v);
       done();
-      return `Limit of ${nameOf(limit)}: ${limitText(limit)}`;
+      return `QoS limit of ${nameOf(limit)}: ${limitText(limit)}`;
     },
   });
 }
@@ -139,10 +141,10 @@ export function showLimits(signal) {
     /** @type {Limit[]} */
     const all = await get('/limits', { signal: end });
     const rows = all.map((l) => limitRow(l, again));
-    refill(list, table('Limits', ['For', 'Limit', ''], rows, 'No image has a limit.'));
+    refill(list, table('QoS limits', ['Scope', 'QoS limit', ''], rows, 'No image has a QoS limit.'));
   };
   const add = button('New limit …', () => editLimit('', undefined, again), { kind: 'primary', key: 'new limit' });
   const content = () => [admin() && h('div', { class: 'buttons' }, add), list];
-  dialog('Limits', content, { wide: true, onclose: () => closed.abort() });
+  dialog('QoS limits', content, { wide: true, onclose: () => closed.abort() });
   poll(5000, end, load, (/** @type {unknown} */ e) => e && fill(list, problem(e)));
 }

@@ -39,7 +39,7 @@ function membershipSection(cluster, allowed, web) {
         facts('Members', members, 'Fingerprint', fingerprint),
         cluster.advice?.map((text) => h('p', { class: 'about' }, sentence(text))),
       ]
-    : h('p', {}, 'This node is in no cluster.');
+    : h('p', {}, 'This node is not in a cluster.');
   const controls = allowed
     ? h('div', { class: 'buttons' }, actions, button('Turn browser setup off …', lock, { kind: 'quiet', key: 'lock' }))
     : rootCommand(

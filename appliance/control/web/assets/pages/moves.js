@@ -17,15 +17,15 @@ const effectWords = new Map([
 
 export const bandwidthField = {
   name: 'bandwidth',
-  label: 'At most (MiB/s)',
+  label: 'Bandwidth limit (MiB/s)',
   pattern: '[0-9]+',
-  hint: 'empty: no limit',
+  hint: 'Leave empty for no limit',
 };
 export const kubernetesField = {
   name: 'kubernetes',
-  label: 'A Kubernetes volume',
+  label: 'Kubernetes volume',
   type: 'check',
-  hint: 'Its driver must have this release.',
+  hint: 'The CSI driver must run this release.',
 };
 
 /**
@@ -59,7 +59,7 @@ export const noteItem = (n) =>
 function planView(plan) {
   const snapshots = plan.snapshots?.length ? `, with ${plural(plan.snapshots.length, 'snapshot')}` : '';
   const notes = (plan.notes ?? []).map(noteItem);
-  const summary = `About ${bytes(plan.bytes)} go to ${plan.to}${snapshots}. There is room for ${bytes(plan.room)}.`;
+  const summary = `About ${bytes(plan.bytes)} will be moved to ${plan.to}${snapshots}. Available space: ${bytes(plan.room)}.`;
   return h('div', { class: 'about' }, h('p', {}, summary), notes.length ? h('ul', {}, notes) : null);
 }
 
@@ -94,10 +94,10 @@ export async function moveImage(image, started) {
   ask({
     title: `Move ${name}`,
     verb: 'Plan',
-    about: 'Hosts go on using the image, and see the same disk afterwards. Its snapshots go along.',
+    about: 'The image stays online, and hosts see the same disk afterwards. Its snapshots are moved with it.',
     fields: [
-      { name: 'volume', label: 'To volume', type: 'select', options: choices },
-      { name: 'path', label: 'Name there', value: image.path, required: true },
+      { name: 'volume', label: 'Destination volume', type: 'select', options: choices },
+      { name: 'path', label: 'Destination name', value: image.path, required: true },
       bandwidthField,
       kubernetesField,
     ],
@@ -106,7 +106,7 @@ export async function moveImage(image, started) {
       /** @type {Plan} */
       const plan = await change('POST', '/moves', { ...request, dryRun: true });
       if (hasNote(plan, 'obstacle')) {
-        throw Object.assign(new Error('the image cannot move there'), { detail: planView(plan) });
+        throw Object.assign(new Error('the image cannot be moved to that destination'), { detail: planView(plan) });
       }
       confirmMove(plan, request, started);
     },
@@ -120,8 +120,8 @@ const hasEnded = (m) => ['done', 'failed', 'canceled'].includes(m.state);
 function noteOf(m) {
   if (m.failure) return sentence(m.failure);
   if (m.waiting) return sentence(`waiting: ${m.waiting}`);
-  if (m.canceled) return 'It was asked to stop.';
-  return m.slowed ? 'Hosts write faster than it copies, and are slowed down.' : '';
+  if (m.canceled) return 'Cancellation was requested.';
+  return m.slowed ? 'Hosts are writing faster than the move can copy, and are being throttled.' : '';
 }
 
 /**
@@ -130,14 +130,15 @@ function noteOf(m) {
  */
 function stopButton(m, again) {
   if (!admin() || m.canceled || m.state === 'finishing') return '';
-  const verb = m.state === 'failed' ? 'Give up' : 'Stop';
+  const verb = m.state === 'failed' ? 'Abandon' : 'Stop';
   const confirm = () =>
     ask({
       title: `${verb} the move of ${m.from}`,
       verb: `${verb} the move`,
       about: m.lost
-        ? `This ends the warning. ${m.from}, if it is still there, lacks what hosts have written since the swap.`
-        : 'The image stays where it is, and what was copied is deleted.',
+        ? `This clears the warning. If ${m.from} still exists, it lacks the data that hosts have written since the ` +
+          'switchover.'
+        : 'The image remains in its original location, and the partial copy is deleted.',
       act: async () => {
         await change('DELETE', `/moves/${seg(m.id)}`);
         again();
@@ -158,7 +159,8 @@ function stopAllButtons(moves, again) {
       title: `Stop all moves off ${volume}`,
       verb: 'Stop the moves',
       about:
-        'Images that have moved stay where they are. The copies of the others are deleted. Failed moves are given up, unless they have lost their destination.',
+        'Completed moves are not undone. Partial copies are deleted. Failed moves are abandoned, unless they have ' +
+        'lost their destination.',
       act: async () => {
         await change('DELETE', `${volumePath(volume)}/drain`);
         again();
@@ -166,7 +168,7 @@ function stopAllButtons(moves, again) {
     });
   return bySource
     .filter(([, off]) => off.length > 1)
-    .map(([volume]) => button(`Stop all off ${volume} …`, () => confirm(volume), { key: `stop all ${volume}` }));
+    .map(([volume]) => button(`Stop all moves off ${volume} …`, () => confirm(volume), { key: `stop all ${volume}` }));
 }
 
 /**
@@ -190,7 +192,7 @@ function movesTable(moves, again) {
 
 /** @param {Move} m */
 function tellEnd(m) {
-  if (m.state === 'canceled') toast(`The move is canceled: ${m.from} is where it was`);
+  if (m.state === 'canceled') toast(`The move was canceled: ${m.from} remains in its original location`);
   if (m.state !== 'done') return;
   toast([`${m.from} is now ${m.to}: I/O was held for ${nanos(m.holdNs ?? 0)}`, ...(m.warnings ?? [])].join('; '));
 }

@@ -5,24 +5,26 @@ import { ask, button, h, nanos, pill, section, table } from '../ui.js';
 /** @typedef {Schema<'Network'>} Network */
 
 const roles = [
-  ['none', 'none: the cluster does not use it'],
+  ['none', 'none: not used by the cluster'],
   ['cluster', 'cluster: between nodes only'],
-  ['cluster-and-client', 'cluster-and-client: initiators too'],
+  ['cluster-and-client', 'cluster-and-client: nodes and initiators'],
 ];
 
 /** @param {Schema<'Networks'>} all */
 export function networksSection({ node, method, networks }) {
   const heads = ['Network', 'State', 'Metric', 'Role', 'Subnets', 'Interfaces', ''];
   const title = `Networks · as ${node} sees them${method ? ` · heartbeats by the ${method}` : ''}`;
-  return section(title, null, table('Networks', heads, (networks ?? []).map(networkRow), 'No network is known.'));
+  return section(title, null, table('Networks', heads, (networks ?? []).map(networkRow), 'No networks found.'));
 }
 
 /** @param {Network} n */
 function networkRow(n) {
   return [
     h('strong', {}, n.name),
-    n.local ? h('span', { class: 'dim', title: 'It leads to no other node.' }, 'Local') : pill(n.state),
-    `${n.metric}${n.autoMetric ? '' : ' (by hand)'}`,
+    n.local
+      ? h('span', { class: 'dim', title: 'No other node is reachable on this network.' }, 'Local')
+      : pill(n.state),
+    `${n.metric}${n.autoMetric ? '' : ' (manual)'}`,
     n.role,
     n.subnets?.join(', '),
     n.members?.map((m) => h('span', { class: `member ${m.up || n.local ? '' : 'bad'}` }, `${m.node} ${m.interface}`)),
@@ -43,7 +45,7 @@ function changeNetwork(n) {
         label: 'Metric',
         value: n.autoMetric ? 'auto' : String(n.metric),
         pattern: 'auto|[0-9]+',
-        title: 'a number from 1, or auto',
+        title: '1 or higher, or auto',
         hint: 'auto: by speed and role',
       },
     ],
@@ -71,8 +73,8 @@ function quantile(buckets, share) {
 
 /** @param {Schema<'Heartbeats'>} beats */
 export function heartbeatsSection({ node, paths }) {
-  const heads = ['Peer', 'Network', 'Family', 'State', 'Use', 'Last sign', 'Round trip p50 / p99', 'Gaps'];
-  const title = 'half of the round trips, and 99 of 100, take at most so long';
+  const heads = ['Peer', 'Network', 'Family', 'State', 'Use', 'Last seen', 'Round trip p50 / p99', 'Gaps'];
+  const title = 'median and 99th percentile of the round-trip time';
   const rows = (paths ?? []).map((p) => [
     h('strong', {}, p.peer),
     p.network,

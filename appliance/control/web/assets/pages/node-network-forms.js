@@ -142,7 +142,7 @@ export function editInterface({ settings, links, save }, kind, name = '') {
     act: (values) => {
       const next = enteredInterface(name, values, cards);
       const members = next.bond?.members ?? [];
-      if (taken.includes(next.name)) throw new Error(`there is already an interface ${next.name}`);
+      if (taken.includes(next.name)) throw new Error(`interface ${next.name} already exists`);
       if (next.bond && !members.length) throw new Error('choose at least one member');
       save({ ...settings, interfaces: [...others.filter((i) => !members.includes(i.name)), next] });
     },

@@ -87,7 +87,7 @@ function connectionTable(san) {
           button('Disconnect …', () => orToast(disconnect(san, c)), { kind: 'danger', key: `san-remove.${c.name}` }),
         ],
   ]);
-  const empty = 'Admit this node on the array, then connect it. Fibre Channel needs only a rescan.';
+  const empty = 'Allow this node on the array, then connect the array. Fibre Channel needs only a rescan.';
   return table('SAN connections', ['Connection', 'Protocol', 'Portals', ''], rows, empty);
 }
 
@@ -138,7 +138,7 @@ function chapFields(prefix, kind, old, shown) {
   const secret = { type: 'password', required: true, autocomplete: 'new-password' };
   const title = kind[0].toUpperCase() + kind.slice(1);
   return [
-    { name: `${prefix}user`, label: `${title} user`, value: old?.user, hint: `empty: no ${kind}`, shown },
+    { name: `${prefix}user`, label: `${title} user`, value: old?.user, hint: `Leave empty for no ${kind}`, shown },
     { ...secret, name: `${prefix}secret`, label: `${title} secret`, shown: named },
     { name: `${prefix}mutual`, label: `Mutual ${kind}`, type: 'check', value: Boolean(old?.mutualUser), shown: named },
     { ...mutual, name: `${prefix}mutualUser`, label: `The array’s ${kind} user`, value: old?.mutualUser },
@@ -167,8 +167,14 @@ function settingFields(old) {
   const discovery = Boolean(old?.discoveryChap);
   return [
     { name: 'protocol', label: 'Protocol', type: 'select', options, value: old?.protocol },
-    { name: 'portals', label: 'Portals', required: true, value: portals, hint: 'One address per path, with commas.' },
-    { name: 'target', label: 'Target', value: old?.target, hint: 'empty: all targets that admit the node' },
+    {
+      name: 'portals',
+      label: 'Portals',
+      required: true,
+      value: portals,
+      hint: 'One address per path, separated by commas.',
+    },
+    { name: 'target', label: 'Target', value: old?.target, hint: 'Default: all targets that allow the node' },
     ...chapFields('', 'CHAP', old?.chap, iscsi),
     { name: 'discovery', label: 'Discovery needs CHAP', type: 'check', value: discovery, shown: iscsi },
     ...chapFields('discovery-', 'discovery CHAP', old?.discoveryChap, (v) => iscsi(v) && v.discovery),

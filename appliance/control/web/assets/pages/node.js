@@ -57,7 +57,7 @@ function show(main, signal) {
 /** @param {Schema<'NodeDetail'>} node */
 function stateNotice({ name, state, outages }) {
   if (state === 'Up' && !outages?.length) return null;
-  const needed = outages?.length ? ` ${name} cannot be spared: ${outages.join('; ')}.` : '';
+  const needed = outages?.length ? ` Stopping ${name} would cause an outage: ${outages.join('; ')}.` : '';
   return h('p', { class: 'notice' }, pill(state), needed);
 }
 

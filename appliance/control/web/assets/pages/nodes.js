@@ -32,17 +32,19 @@ export function nodesSection(cluster, networks) {
   const rows = (cluster.nodes ?? []).map((n) => [
     nodeLink(n.name),
     pill(n.state),
-    n.role + (n.leader ? ', leads the database' : ''),
+    n.role + (n.leader ? ', database leader' : ''),
     n.vote,
     plural(n.coordinates, 'volume'),
     addressesOf(n.name, networks).join(', ') || n.address || '–',
     admin() && cluster.id ? nodeButtons(n, cluster) : null,
   ]);
-  const alone = 'This node is in no cluster. With more nodes on the same disks, hosts keep their LUNs when one fails.';
+  const alone =
+    'This node is not in a cluster. For high availability, add nodes that share its disks: hosts then keep ' +
+    'their LUNs if a node fails.';
   return section(
-    `Nodes${cluster.voters > 1 ? ` · ${cluster.living} of ${cluster.voters} voters answer` : ''}`,
+    `Nodes${cluster.voters > 1 ? ` · ${cluster.living} of ${cluster.voters} voters online` : ''}`,
     admin() && button('Add a node', () => showJoin(cluster, networks), { key: 'new' }),
-    table('Nodes', ['Node', 'State', 'Role', 'Vote', 'Coordinates', 'Addresses', ''], rows, 'No node is known.'),
+    table('Nodes', ['Node', 'State', 'Role', 'Vote', 'Coordinates', 'Addresses', ''], rows, 'No nodes found.'),
     !cluster.id && h('p', { class: 'empty' }, alone),
   );
 }
@@ -76,12 +78,12 @@ function showJoin(cluster, networks) {
   const about =
     'Install Lunar on the new machine and attach the same disks. It must have no volumes, targets or sites of its own. ' +
     "A node gets all of the cluster's keys, so only root can admit one, unless browser setup is on.";
-  const two = 'A cluster of two has one voter, and does not survive losing it. Add a third node, or a witness.';
+  const two = 'A two-node cluster has one voter, and loses quorum if that voter fails. Add a third node or a witness.';
   const content = () => [
     h('p', { class: 'about' }, about, ' ', h('a', { href: '#/setup?step=cluster' }, 'Add it in the browser')),
     cluster.nodes?.length === 1 && h('p', { class: 'notice' }, two),
-    !cluster.id && rootCommand(['lunarctl', 'cluster', 'init'], `As root on ${cluster.node}, make the cluster:`),
-    rootCommand(['lunarctl', 'cluster', 'token'], `As root on ${cluster.node}, make a token for one node:`),
+    !cluster.id && rootCommand(['lunarctl', 'cluster', 'init'], `As root on ${cluster.node}, create the cluster:`),
+    rootCommand(['lunarctl', 'cluster', 'token'], `As root on ${cluster.node}, create a join token for one node:`),
     rootCommand(['lunarctl', 'cluster', 'join', address, '--token', '-'], 'As root on the new node; paste the token:'),
     state,
   ];
@@ -102,15 +104,15 @@ function drain({ name }) {
   const attempt = async (force) => {
     /** @type {Schema<'Drained'>} */
     const { moved, stay } = await change('POST', `${nodePath(name)}/drain?force=${force}`);
-    const kept = stay?.length ? `; it keeps ${stay.join(', ')}, which no other node can take` : '';
+    const kept = stay?.length ? `; it still coordinates ${stay.join(', ')}, which no other node can take over` : '';
     return `${name} is drained: ${plural(moved?.length ?? 0, 'volume')} moved${kept}`;
   };
   ask({
     title,
     verb: 'Drain',
     about:
-      `The volumes that ${name} coordinates move to other nodes, and it takes none until it is resumed. ` +
-      `Initiators stay connected. For one day, a stop of ${name} raises no alert.`,
+      `The volumes that ${name} coordinates move to other nodes, and it is assigned no volumes until it is ` +
+      `resumed. Initiators stay connected. For one day, stopping ${name} raises no alert.`,
     act: (_, form) => askBeforeForce({ title, verb: 'Drain anyway', form }, attempt),
   });
 }
@@ -153,15 +155,19 @@ function evict({ name, present }) {
     return undefined;
   };
   // Force also overrides the later refusal for a fence that is not proven, which the user would never see.
-  const unproven = 'It is evicted even if the fence is not proven: a node that still writes would destroy data.';
-  const loss = present ? `The I/O of its hosts fails. ${unproven}` : undefined;
+  const unproven =
+    'The node is evicted even if fencing is not confirmed: a node that is still writing would destroy data.';
+  const loss = present ? `I/O from its hosts will fail. ${unproven}` : undefined;
   const leave = ['lunarctl', 'cluster', 'leave'];
   ask({
     title,
     verb: 'Evict',
     danger: true,
-    about: `This is for a node that is lost. It is fenced from all volumes and removed. Only root can admit it again.`,
-    preview: () => present && rootCommand(leave, `${name} still runs. To take it out in order, as root there:`),
+    about:
+      'Use this for a permanently failed node. The node is fenced from all volumes and removed. Only root can ' +
+      'add it again.',
+    preview: () =>
+      present && rootCommand(leave, `${name} is still running. To remove it gracefully, run as root on that node:`),
     act: (_, form) => askBeforeForce({ title, verb: 'Evict anyway', confirm: name, loss, form }, attempt),
   });
 }
@@ -169,9 +175,12 @@ function evict({ name, present }) {
 /** @param {Schema<'Evicted'>} evicted */
 function showEviction({ node, fenced, notes }) {
   const proofs = (fenced ?? []).map((line) => h('div', {}, line));
-  dialog(`${node} is out of the cluster`, () => [
-    notes?.map((note) => h('p', { class: 'notice' }, h('strong', {}, 'Not proven: '), sentence(note))),
+  dialog(`${node} was removed from the cluster`, () => [
+    notes?.map((note) => h('p', { class: 'notice' }, h('strong', {}, 'Not confirmed: '), sentence(note))),
     facts('Fenced from', proofs.length ? proofs : 'no volume'),
-    rootCommand(['lunarctl', 'cluster', 'leave', '--force'], `If ${node} returns, before it can join, as root there:`),
+    rootCommand(
+      ['lunarctl', 'cluster', 'leave', '--force'],
+      `If ${node} returns, run as root on that node before it rejoins:`,
+    ),
   ]);
 }

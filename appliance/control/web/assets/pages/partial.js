@@ -8,9 +8,11 @@ const notice = (text) => h('p', { class: 'notice' }, text);
 /** @param {{node: string, witness?: boolean, uncounted?: string[], silent?: string[]}} status */
 export function gapsOfStatus({ node, witness, uncounted, silent }) {
   const gaps = [
-    witness && `${node} is a witness, and knows no volumes, images or targets. Use the console of another node.`,
-    uncounted?.length && `The capacity lacks ${uncounted.join(', ')}, which ${node} cannot use.`,
-    silent?.length && `Sessions and load lack those of ${silent.join(', ')}: no answer.`,
+    witness &&
+      `${node} is a witness, and has no information about volumes, images or targets. Use the console of another ` +
+        'node.',
+    uncounted?.length && `The capacity excludes ${uncounted.join(', ')}, which ${node} cannot access.`,
+    silent?.length && `Sessions and load exclude ${silent.join(', ')}: no response.`,
   ].filter(Boolean);
   return gaps.length ? notice(gaps.join(' ')) : null;
 }
@@ -21,5 +23,7 @@ export function gapsOfStatus({ node, witness, uncounted, silent }) {
  */
 export function gapsOfList(volumes) {
   const names = volumes.filter((v) => v.state === 'Unavailable').map((v) => v.name);
-  return names.length ? notice(`This list lacks ${names.join(', ')}, which ${session.node} cannot use now.`) : null;
+  return names.length
+    ? notice(`This list excludes ${names.join(', ')}, which ${session.node} cannot currently access.`)
+    : null;
 }

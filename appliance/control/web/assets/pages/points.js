@@ -49,7 +49,7 @@ const namesOf = (/** @type {Copy} */ c) => `${c.image} ${movedTo(c)}`.toLowerCas
 function describe(point) {
   const copies = point.images ?? [];
   const byHand = /^(volume|images-[0-9a-f]{8})$/.test(point.series);
-  const series = byHand ? 'by hand' : point.series.replace(/-[0-9a-f]{8}$/, '');
+  const series = byHand ? 'manual' : point.series.replace(/-[0-9a-f]{8}$/, '');
   const damaged = Boolean(point.setup_damaged) || copies.some((c) => c.damaged);
   const words = [when(point.taken), point.name, series, damaged ? 'damaged' : '', ...copies.map(namesOf)];
   const lower = words.join(' ').toLowerCase();
@@ -88,7 +88,7 @@ const pointColumns = [
  * @param {AbortSignal} signal
  */
 export async function showPoints(place, signal) {
-  if (!admin()) return fill(place, h('p', { class: 'empty' }, 'Only administrators read destinations.'));
+  if (!admin()) return fill(place, h('p', { class: 'empty' }, 'Only administrators can browse destinations.'));
   fill(place, h('p', { class: 'empty' }, 'Reading …'));
   try {
     const { destinations, schedules, root } = await readOffer(signal);
@@ -174,7 +174,7 @@ class PointsView {
   }
 
   whyEmpty() {
-    if (this.failed) return 'The restore points are not known.';
+    if (this.failed) return 'The restore points are unavailable.';
     if (!this.points) return 'Reading …';
     return this.points.length ? 'No restore point matches.' : 'This destination has no restore points.';
   }
@@ -254,7 +254,7 @@ function pointDetails(p, d, sought, changed) {
     columns: [
       { name: 'Image', class: 'grow', cell: copyCell },
       { name: 'Size', class: 'num', cell: (c) => bytes(c.size) },
-      { name: 'Stored', class: 'used', cell: (c) => `${bytes(c.stored)}, ${c.full ? 'in full' : 'changes'}` },
+      { name: 'Stored', class: 'used', cell: (c) => `${bytes(c.stored)}, ${c.full ? 'full' : 'incremental'}` },
       { name: '', class: 'act', cell: (c) => button('Map …', () => mapCopy(d, p.point, c, changed)) },
       { name: '', class: 'act', cell: (c) => button('Restore …', () => open(c)) },
     ],
@@ -291,7 +291,7 @@ function rootTasks(p, d) {
     h('summary', {}, 'Restore the whole volume, or delete this point'),
     rootCommand(
       ['lunarctl', 'backup', 'restore', ...which, '--as', point.volume],
-      'Onto the empty volume, with its targets, as root on a node:',
+      'To restore onto the empty volume, including its targets, as root on a node:',
     ),
     point.pinned && rootCommand(['lunarctl', 'backup', 'unpin', ...which], 'To unpin the point, as root on a node:'),
     rootCommand(['lunarctl', 'backup', 'delete', ...which], 'To delete the point, as root on a node:'),

@@ -11,7 +11,7 @@ import { showSchedules } from './schedules.js';
 const views = [
   { path: 'schedules', name: 'Schedules', show: showSchedules },
   { path: 'points', name: 'Restore points', show: showPoints },
-  { path: 'images', name: 'Last saved', show: showSaved },
+  { path: 'images', name: 'Last backup', show: showSaved },
   { path: 'destinations', name: 'Destinations', show: (place, signal) => place.append(destinationsPanel({ signal })) },
 ];
 

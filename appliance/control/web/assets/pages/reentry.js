@@ -61,7 +61,7 @@ function signInForm(user, close) {
   return h(
     'form',
     { onsubmit },
-    h('p', { class: 'about' }, 'Your form keeps what you have entered. It is not sent until you send it.'),
+    h('p', { class: 'about' }, 'Your form keeps what you have entered. Nothing is sent until you submit it again.'),
     !byProvider && h('div', { class: 'field' }, h('label', { for: id }, `Password of ${user}`), password),
     code.el,
     problems,

@@ -89,7 +89,7 @@ const verify = (r) =>
       /** @type {Schema<'ReplicaVerification'>} */
       const v = await change('POST', `${replicaPath(r)}/verify`);
       if (v.failed) throw new Error((v.findings ?? []).join('; '));
-      return `${bytes(v.bytes)} are equal, ${plural(v.differed, 'image')} repaired`;
+      return `${bytes(v.bytes)} match, ${plural(v.differed, 'image')} repaired`;
     },
   });
 
@@ -98,11 +98,13 @@ const run = (r) =>
   ask({
     title: `Run ${r.name} now`,
     verb: 'Run',
-    about: `This takes a point, and waits until site ${r.site} has it. The transfer goes on if you close this.`,
+    about:
+      `This creates a recovery point and waits until site ${r.site} has received it. The transfer continues if ` +
+      'you close this dialog.',
     act: async () => {
       /** @type {Schema<'ReplicaPoint'>} */
       const p = await change('POST', `${replicaPath(r)}/run`);
-      return `Point ${p.name} has arrived: ${bytes(p.changed)} changed`;
+      return `Point ${p.name} was replicated: ${bytes(p.changed)} changed`;
     },
   });
 
@@ -132,7 +134,7 @@ const pause = (r) =>
   ask({
     title: `Pause ${r.name}`,
     verb: 'Pause',
-    about: 'The standby falls further behind until you resume it.',
+    about: 'Replication lag grows until you resume the replica.',
     act: () => setPaused(r, true),
   });
 
@@ -143,7 +145,7 @@ const pause = (r) =>
 function pointField(r, value) {
   const points = (r.points ?? []).toReversed();
   const options = points.map((p) => [p.name, `${p.name}, ${when(p.taken)}${p.diverged ? ', diverged' : ''}`]);
-  return { name: 'point', label: 'Point', type: 'select', value, options: [['', 'the newest'], ...options] };
+  return { name: 'point', label: 'Point', type: 'select', value, options: [['', 'latest'], ...options] };
 }
 
 /**
@@ -153,11 +155,13 @@ function pointField(r, value) {
 const test = (r, point) =>
   ask({
     title: `Test ${r.name}`,
-    verb: 'Begin test',
-    about: 'Clones of the images get a target of their own. Hosts may write to them, and replication goes on.',
+    verb: 'Start test',
+    about:
+      'Clones of the images are mapped to a separate target. Hosts can write to the clones, and replication ' +
+      'continues.',
     fields: [
       pointField(r, point),
-      { name: 'allow', label: 'Initiators', type: 'textarea', hint: 'that may log in, one in each line' },
+      { name: 'allow', label: 'Initiators', type: 'textarea', hint: 'Initiators allowed to log in, one per line' },
     ],
     act: async (v) => {
       /** @type {Schema<'ReplicaTest'>} */
@@ -186,7 +190,7 @@ const askToDelete = ({ title, verb, about, path }, done) =>
 
 /** @param {Replica} r */
 function endTest(r) {
-  const about = 'The test target and its clones are deleted, with all that was written to them.';
+  const about = 'The test target and its clones are deleted, including all data written to them.';
   const what = { title: `End the test of ${r.name}`, verb: 'End test', about, path: `${replicaPath(r)}/test` };
   askToDelete(what, () => 'The test has ended');
 }
@@ -196,7 +200,7 @@ function endTest(r) {
  * @param {() => void} gone
  */
 function remove(r, gone) {
-  const about = `Its points at this site are deleted. Images stay, and so does all that site ${r.site} has.`;
+  const about = `The replica’s points at this site are deleted. The images, and all data at site ${r.site}, are kept.`;
   askToDelete({ title: `Delete ${r.name}`, verb: 'Delete', about, path: replicaPath(r) }, () => {
     gone();
     return `Replica ${r.name} is deleted at this site`;
@@ -220,8 +224,7 @@ function removePoint(r, p) {
  */
 function failoverEffects(r, v) {
   const other = `site ${r.site}`;
-  if (r.role === 'promoting')
-    return h('p', { class: 'about' }, 'This site goes on with the failover that it has begun.');
+  if (r.role === 'promoting') return h('p', { class: 'about' }, 'This site resumes the failover that it started.');
   if (v.kind === 'planned') {
     const text = `Site ${r.site} stops serving the images, sends their last changes and becomes the standby.`;
     return h('p', { class: 'about' }, `${text} Its hosts must be logged out. No write is lost.`);
@@ -229,11 +232,17 @@ function failoverEffects(r, v) {
   const chosen = r.points?.find((p) => p.name === (v.point || r.newest));
   let since = chosen ? `since ${when(chosen.taken)}` : 'so far';
   if (r.role === 'stale') since = 'since it took over';
-  const loss = `What ${other} has written ${since} will be missing here.`;
+  const loss = `Data that ${other} has written ${since} will be missing here.`;
   const merging = v.newIdentity
     ? 'The disks get new identities, so hosts find them under new names.'
-    : `A host that reaches both sites takes their disks for one: remove ${other}'s portals from it.`;
-  return h('p', { class: 'notice' }, `${loss} If it still runs, its hosts go on writing there: stop them. ${merging}`);
+    : `A host that reaches both sites treats their disks as the same disk: remove ${other}'s portals from the ` +
+      'host.';
+  return h(
+    'p',
+    { class: 'notice' },
+    `${loss} If that site is still running, its hosts continue to write there (split brain): stop them. ` +
+      `${merging}`,
+  );
 }
 
 /** @param {Replica} listed */
@@ -262,7 +271,8 @@ async function failOver(listed) {
     ],
     preview: (v) => failoverEffects(r, v),
     act: async (v) => {
-      if (isUnplanned(v) && v.confirm !== r.name) throw new Error(`that is not ${r.name}; nothing was done`);
+      if (isUnplanned(v) && v.confirm !== r.name)
+        throw new Error(`the entry does not match ${r.name}; nothing was changed`);
       const order = isUnplanned(v) ? { unplanned: true, point: v.point, newIdentity: v.newIdentity } : {};
       return roleNow(await change('POST', `${replicaPath(r)}/failover`, order));
     },
@@ -278,9 +288,9 @@ function roleNow(r) {
 /** @param {Replica} r */
 function release(r) {
   const title = `Release ${r.name}`;
-  const after = r.role === 'primary' ? ' No site serves them until one of the two fails over.' : '';
-  const stops = `This site stops serving ${imagesOf(r)}. What the images hold stays as a point.${after}`;
-  const aborts = 'This ends the failover. The images that it has made so far stay, unmapped and with new identities.';
+  const after = r.role === 'primary' ? ' Neither site serves the images until you fail over to one of the sites.' : '';
+  const stops = `This site stops serving ${imagesOf(r)}. The current data is kept as a recovery point.${after}`;
+  const aborts = 'This aborts the failover. Images created so far are kept, unmapped and with new identities.';
   ask({
     title,
     verb: 'Release',
@@ -301,11 +311,13 @@ async function seed(r) {
   ask({
     title: `Seed ${r.name}`,
     verb: 'Seed',
-    about: `This reads the images from a backup, so that site ${r.site} sends only what differs. Then resume it there.`,
+    about:
+      `This reads the images from a backup, so that site ${r.site} sends only the differences. Afterwards, ` +
+      'resume the replica at that site.',
     fields: [
-      { name: 'from', label: 'Backup in', type: 'select', options: here.map(({ key }) => [key, key]) },
-      { name: 'volume', label: 'Volume', hint: `its name in the backup; empty: as at site ${r.site}` },
-      { name: 'point', label: 'Restore point', hint: 'empty: the newest' },
+      { name: 'from', label: 'Backup location', type: 'select', options: here.map(({ key }) => [key, key]) },
+      { name: 'volume', label: 'Volume', hint: `Name in the backup. Default: the same as at site ${r.site}` },
+      { name: 'point', label: 'Restore point', hint: 'Default: the latest' },
     ],
     act: async (v) => {
       const { to, envFile } = here.find(({ key }) => key === v.from) ?? here[0];

@@ -18,7 +18,9 @@ const sourcesField = (sources) => ({
   type: 'textarea',
   required: true,
   value: sources.join('\n'),
-  hint: 'A volume, or its folders and images as VOLUME/PATH, one in each line. New images there follow.',
+  hint:
+    'A volume, or its folders and images as VOLUME/PATH, one per line. New images in them are included ' +
+    'automatically.',
 });
 
 /**
@@ -26,18 +28,23 @@ const sourcesField = (sources) => ({
  * @returns {import('../ui.js').Field[]}
  */
 const settingFields = (r) => [
-  { name: 'every', label: 'Every (minutes)', required: true, pattern: number, value: (r.everyNs ?? 0) / minuteNs },
+  { name: 'every', label: 'Interval (minutes)', required: true, pattern: number, value: (r.everyNs ?? 0) / minuteNs },
   {
     name: 'rate',
-    label: 'At most (MiB/s)',
+    label: 'Bandwidth limit (MiB/s)',
     pattern: number,
     value: r.rate ? r.rate / mib : '',
-    hint: 'empty: no limit',
+    hint: 'Leave empty for no limit',
   },
-  { name: 'keep', label: 'Keep at this site', value: r.keep, hint: 'such as 24 hourly, 7 daily' },
-  { name: 'hooks', label: 'Run the hooks of the images', type: 'check', value: !r.noHooks },
-  { name: 'compress', label: 'Compress on the link', type: 'check', value: !r.noCompress },
-  { name: 'strict', label: 'After a start, serve only when the other site answers', type: 'check', value: !!r.strict },
+  { name: 'keep', label: 'Retention at this site', value: r.keep, hint: 'such as 24 hourly, 7 daily' },
+  { name: 'hooks', label: 'Run image hooks', type: 'check', value: !r.noHooks },
+  { name: 'compress', label: 'Compress in transit', type: 'check', value: !r.noCompress },
+  {
+    name: 'strict',
+    label: 'After a restart, serve images only once the other site responds',
+    type: 'check',
+    value: !!r.strict,
+  },
 ];
 
 /** @param {Values} v */
@@ -67,14 +74,21 @@ export async function newReplica() {
     title: 'New replica',
     verb: 'Create',
     kind: 'columns',
-    about: 'Identities, targets and access rules go with the images. The first copy runs in the background.',
+    about:
+      'Identities, targets and access rules are replicated with the images. The initial sync runs in the ' +
+      'background.',
     fields: [
       { name: 'name', label: 'Name', required: true, hint: 'the same at both sites' },
-      { name: 'site', label: 'To site', type: 'select', options: sites.map(({ name }) => [name, name]) },
+      { name: 'site', label: 'Destination site', type: 'select', options: sites.map(({ name }) => [name, name]) },
       sourcesField(volumes.slice(0, 1).map(({ name }) => name)),
-      { name: 'to', label: 'There into', required: true, hint: 'VOLUME or VOLUME/FOLDER, which that site allows' },
+      {
+        name: 'to',
+        label: 'Destination folder',
+        required: true,
+        hint: 'A VOLUME or VOLUME/FOLDER that the destination site allows',
+      },
       ...settingFields({ everyNs: 15 * minuteNs }),
-      { name: 'paused', label: 'Send nothing yet: the first copy comes from a backup', type: 'check' },
+      { name: 'paused', label: 'Send nothing yet: seed the replica from a backup', type: 'check' },
     ],
     act: async (v) => {
       /** @type {Schema<'CreateReplica'>} */
@@ -90,7 +104,7 @@ export function changeReplica(r) {
   const fields = [
     ...(r.role === 'primary' ? [sourcesField(r.sources ?? [])] : []),
     ...(r.role === 'standby' ? [volume] : []),
-    { name: 'site', label: 'Other site', value: r.site, hint: 'change it only to replace a removed site' },
+    { name: 'site', label: 'Remote site', value: r.site, hint: 'change it only to replace a removed site' },
     {
       name: 'verify',
       label: 'Verify every (days)',
@@ -123,7 +137,7 @@ export function changeReplica(r) {
     title: `Change ${r.name}`,
     verb: 'Save',
     kind: 'columns',
-    about: 'Each site has its own settings. Those for sending count while it is the primary.',
+    about: 'Each site has its own settings. Transfer settings apply only while the site is the primary.',
     fields,
     act: async (v) => {
       const changed = Object.entries(wishOf(v)).filter(([key, value]) => String(value) !== String(before[key]));

@@ -41,7 +41,7 @@ export function rolePill({ role }) {
 /** @param {Replica} r */
 export function statePill(r) {
   if (r.paused) return h('span', { class: 'pill warn' }, 'Paused');
-  if (r.problem || r.role === 'stale') return h('span', { class: 'pill bad' }, 'Stuck');
+  if (r.problem || r.role === 'stale') return h('span', { class: 'pill bad' }, 'Stalled');
   if (r.sending) return h('span', { class: 'pill accent' }, 'Copying');
   return r.newest ? h('span', { class: 'pill good' }, 'OK') : h('span', { class: 'pill' }, 'No copy yet');
 }

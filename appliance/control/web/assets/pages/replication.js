@@ -50,7 +50,7 @@ export const page = {
  */
 function replicasSection(all, signal) {
   const create = button('New replica …', () => orToast(newReplica()), { kind: 'primary', key: 'new' });
-  const heads = ['Replica', 'This site', 'State', 'Behind', 'Last success', ''];
+  const heads = ['Replica', 'This site', 'State', 'Lag', 'Last success', ''];
   const rows = (all ?? []).map((r) => replicaRow(r, signal));
   const empty = 'There are no replicas. A replica sends images to a paired site, which can then take over.';
   return section('Replicas', admin() && create, table('Replicas', heads, rows, empty));
@@ -67,8 +67,8 @@ function replicaRow(r, signal) {
   return [
     [h('strong', {}, r.name), h('small', {}, images)],
     [rolePill(r), h('small', {}, `${way} site ${r.site}, every ${span(intervalOf(r))}`)],
-    [statePill(r), r.test && h('small', {}, 'a test runs'), r.problem && h('small', {}, sentence(r.problem))],
-    [r.newest ? span(r.behindNs) : '–', r.waiting > 0 && h('small', {}, `${bytes(r.waiting)} waiting`)],
+    [statePill(r), r.test && h('small', {}, 'test in progress'), r.problem && h('small', {}, sentence(r.problem))],
+    [r.newest ? span(r.behindNs) : '–', r.waiting > 0 && h('small', {}, `${bytes(r.waiting)} pending`)],
     r.lastSuccess ? moment(r.lastSuccess) : '–',
     h(
       'span',
@@ -95,12 +95,12 @@ function replicaFacts(r) {
   const pairs = [
     ['This site', [rolePill(r), ' ', statePill(r)]],
     [r.role === 'standby' ? 'After a failover' : 'Images', imagesOf(r)],
-    ['Other site', `${r.site}, at ${r.remote}`],
-    ['Every', [span(intervalOf(r)), later, ...options].filter(Boolean).join(', ')],
+    ['Remote site', `${r.site}, at ${r.remote}`],
+    ['Interval', [span(intervalOf(r)), later, ...options].filter(Boolean).join(', ')],
     ['Hosts', hosts],
-    ['Keeps here', r.keep],
-    ['Behind', r.newest ? `${span(r.behindNs)}, at point ${r.newest}` : 'no copy yet'],
-    ['Under way', r.sending && `point ${r.sending}, ${bytes(r.waiting)} waiting`],
+    ['Local retention', r.keep],
+    ['Lag', r.newest ? `${span(r.behindNs)}, at point ${r.newest}` : 'no copy yet'],
+    ['In progress', r.sending && `point ${r.sending}, ${bytes(r.waiting)} pending`],
     ['Last success', r.lastSuccess && when(r.lastSuccess)],
     ['Verified', r.verified?.ended ? when(r.verified.ended) : 'never'],
     ['Verifying', r.verifying && `${bytes(r.verifying.bytes)} so far`],
@@ -122,7 +122,10 @@ const pinNote = ({ reason, note, until }) =>
 
 /** @param {Replica} r */
 function pointsTable(r) {
-  const diverged = { class: 'pill warn', title: 'It may have writes that exist nowhere else, and never expires.' };
+  const diverged = {
+    class: 'pill warn',
+    title: 'This point may contain writes that exist nowhere else. It never expires.',
+  };
   const rows = (r.points ?? []).toReversed().map((p) => [
     [p.name, p.diverged && [' ', h('span', diverged, 'Diverged')], p.pins?.map(pinNote)],
     when(p.taken),
@@ -130,8 +133,8 @@ function pointsTable(r) {
     p.wire ? bytes(p.changed) : '–', // only a transfer measures it
     admin() && h('span', { class: 'row-buttons' }, pointButtons(r, p)),
   ]);
-  const heads = ['Point', 'Taken', 'Holds', 'Changed', ''];
-  return [h('h3', {}, 'Points at this site'), table('Points', heads, rows, 'There is no point yet.')];
+  const heads = ['Point', 'Taken', 'Contents', 'Changed', ''];
+  return [h('h3', {}, 'Points at this site'), table('Points', heads, rows, 'There are no recovery points yet.')];
 }
 
 /**

@@ -9,7 +9,7 @@ import { minute } from './times.js';
 
 /** @typedef {import('./destinations.js').Destination} Destination */
 
-const goesOn = 'The work goes on if you close this.';
+const goesOn = 'The task continues if you close this dialog.';
 
 /** folderOf tells apart two volumes of one name at a destination. */
 export const folderOf = (/** @type {Schema<'BackupFile'>} */ copy) => copy.file.split('/')[0];
@@ -48,8 +48,9 @@ export async function restore(d, point, copy) {
   const image = folderOf(copy) + copy.image.slice(copy.image.indexOf('/'));
   const request = { image, from: d.to, env_file: d.envFile, point: point.name };
   const inPlace = present
-    ? 'Hosts keep the same disk, which loses what was written since. A snapshot keeps that, so you can undo it.'
-    : 'The image is made again, and is the same disk to its hosts. Map it again if it was unmapped.';
+    ? 'Hosts keep the same disk, but data written since the backup is replaced. A snapshot preserves that data, ' +
+      'so you can undo the restore.'
+    : 'The image is recreated with the same disk identity. Map it again if it was unmapped.';
   const nameTaken = Boolean(copy.naa) && !copy.now && present;
   const target = moved || (nameTaken ? copy.image : 'the image');
   const options = [
@@ -66,16 +67,16 @@ export async function restore(d, point, copy) {
   const replace = async (/** @type {boolean} */ force) => {
     /** @type {Schema<'ReplacedImage'>} */
     const done = await change('POST', '/backup-points/restore-in-place', { ...request, as: moved, force });
-    const undo = done.snapshot ? `; snapshot ${done.snapshot} has what it replaced` : '';
+    const undo = done.snapshot ? `; snapshot ${done.snapshot} holds the previous data` : '';
     return report(`${done.image.volume}/${done.image.path} is restored${undo}`, done.warnings);
   };
   const suggested = (moved || copy.image).replace(/(\.[^./]*)?$/, '-restored$1');
   ask({
     title,
     verb: 'Restore',
-    about: `${whereabouts}As it was at ${when(point.taken)}. ${goesOn}`,
+    about: `${whereabouts}Restores the data as of ${when(point.taken)}. ${goesOn}`,
     fields: [
-      { name: 'how', label: 'How', type: 'select', options, value: present ? 'new' : 'in-place' },
+      { name: 'how', label: 'Method', type: 'select', options, value: present ? 'new' : 'in-place' },
       { name: 'as', label: 'New image', value: suggested, required: true, shown: (v) => v.how === 'new' },
     ],
     preview: (v) => v.how !== 'new' && h('p', { class: present ? 'notice' : 'about' }, inPlace),
@@ -91,14 +92,14 @@ export async function restore(d, point, copy) {
 export function verify(d, done) {
   const options = [
     ['100', 'Read all files, and compare their checksums'],
-    ['10', 'Read a tenth of the files, in turns'],
-    ['0', 'Only check that all files are there'],
+    ['10', 'Read 10 % of the files, in rotation'],
+    ['0', 'Only check that all files exist'],
   ];
   ask({
     title: `Verify ${d.to}`,
     verb: 'Verify',
-    about: `Backups go on meanwhile. ${goesOn}`,
-    fields: [{ name: 'read', label: 'How', type: 'select', options }],
+    about: `Backups continue during verification. ${goesOn}`,
+    fields: [{ name: 'read', label: 'Method', type: 'select', options }],
     act: async ({ read }) => {
       const request = { from: d.to, env_file: d.envFile, read_percent: Number(read), report: true };
       /** @type {Schema<'BackupVerification'>} */
@@ -130,7 +131,7 @@ function verification({ ok, volumes, faults, warnings }) {
     `${v.files_read} of ${plural(v.files, 'file')}`,
   ]);
   return [
-    h('p', { class: 'lead' }, h('span', { class: `pill ${ok ? 'good' : 'bad'}` }, ok ? 'No fault found' : 'Failed')),
+    h('p', { class: 'lead' }, h('span', { class: `pill ${ok ? 'good' : 'bad'}` }, ok ? 'No errors found' : 'Failed')),
     warnings?.map((text) => h('p', { class: 'notice' }, sentence(text))),
     faults?.map(faultRow),
     table('Folders', ['Folder', 'Points', 'Newest', 'Stored', 'Read'], rows, 'No restore point was found.'),
@@ -161,21 +162,21 @@ export async function backUpNow(source) {
   }
   const texts = [
     ...schedules.map((s) => `Run schedule ${s.name}, to ${s.to}`),
-    ...destinations.map((d) => `One copy to ${d.key}`),
+    ...destinations.map((d) => `One-time backup to ${d.key}`),
   ];
   const destinationOf = (/** @type {string} */ how) => destinations[Number(how) - schedules.length];
   ask({
     title,
     verb: 'Back up',
     about: `Hosts keep working. ${goesOn}`,
-    fields: [{ name: 'how', label: 'How', type: 'select', options: texts.map((text, i) => [String(i), text]) }],
+    fields: [{ name: 'how', label: 'Method', type: 'select', options: texts.map((text, i) => [String(i), text]) }],
     preview: ({ how }) => [
       h(
         'p',
         { class: 'about' },
         destinationOf(how)
-          ? 'This copy stays until root deletes it.'
-          : 'The run saves all images of the schedule, and its retention applies.',
+          ? 'This backup is kept until root deletes it.'
+          : 'The run backs up all images of the schedule, and the schedule’s retention applies.',
       ),
       mountNotice(destinationOf(how)),
     ],
@@ -195,5 +196,5 @@ async function copyOnce(source, { to, envFile, encrypt, compress }) {
   if (run.left_out?.length) {
     throw new Error(`point ${run.point.name} lacks ${run.left_out.join(', ')}: ${run.warnings?.join('; ')}`);
   }
-  return report(`${source} is saved as point ${run.point.name}`, run.warnings);
+  return report(`${source} was backed up as point ${run.point.name}`, run.warnings);
 }

@@ -36,7 +36,7 @@ function stateOf(image, ages) {
   if (own.some((age) => age.overdue)) return { rank: 0, tone: 'bad', word: 'overdue', saved };
   if (saved) return { rank: 4, tone: '', word: '', saved };
   if (own.length) return { rank: 2, tone: 'dim', word: 'not yet', saved };
-  if (image.backupExempt) return { rank: 5, tone: 'dim', word: 'needs none', saved };
+  if (image.backupExempt) return { rank: 5, tone: 'dim', word: 'exempt', saved };
   return image.mapped?.length
     ? { rank: 1, tone: 'warn', word: 'no schedule', saved }
     : { rank: 3, tone: 'dim', word: 'no schedule', saved };
@@ -92,7 +92,7 @@ export function showSaved(place, signal) {
     empty: () => (rows ? 'No image.' : 'Reading …'),
     columns: [
       { name: 'Image', class: 'grow', cell: (r) => h('strong', {}, nameOf(r.image)) },
-      { name: 'Last saved', class: 'used', cell: (r) => lastSaved(r.image, ages) },
+      { name: 'Last backup', class: 'used', cell: (r) => lastSaved(r.image, ages) },
       { name: 'Schedules', class: 'used', cell: (r) => r.schedules },
       { name: '', class: 'act', cell: (r) => admin() && backupButtons(r.image, ages)[0] },
     ],

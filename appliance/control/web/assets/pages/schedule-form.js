@@ -19,7 +19,7 @@ export const taskNames = {
   trim: 'Trim',
   check: 'Check the file system',
   repair: 'Repair the file system',
-  database: 'Save the database',
+  database: 'Back up the database',
 };
 
 const hasBandwidth = (/** @type {Values} */ v) => ['backup', 'verify', 'trim'].includes(v.task);
@@ -68,7 +68,7 @@ function sourceFields({ sources }, volumes) {
   const paths = (sources ?? []).map((source) => source.split('/').slice(1).join('/')).join('\n');
   const options = [...names].map((name) => [name, name]);
   const shown = (/** @type {Values} */ v) => v.task !== 'database';
-  const hint = 'one on each line, without the volume; empty: all, also later ones';
+  const hint = 'One per line, without the volume name. Leave empty for all images, including future images';
   return [
     { name: 'volume', label: 'Volume', type: 'select', options, value: volume, required: true, shown },
     { name: 'paths', label: 'Only these images and folders', type: 'textarea', value: paths, hint, shown: hasImages },
@@ -90,8 +90,8 @@ function timeFields(s) {
     ),
     { name: 'zone', label: 'Time zone', value: zone, options: Intl.supportedValuesOf('timeZone') },
     ...choiceOrText(
-      { name: 'keep', label: 'Keep', options, value: s.keep, shown: makesCopies },
-      'Retention',
+      { name: 'keep', label: 'Retention', options, value: s.keep, shown: makesCopies },
+      'Custom retention',
       'such as 30 daily, 3 last, or within 2d, 8 weekly',
     ),
   ];
@@ -111,7 +111,7 @@ function destinationFields(s, offer) {
     ...choiceOrText(list, 'Folder or address', '/FOLDER, restic:REPOSITORY or rclone:REMOTE:PATH'),
     {
       name: 'read',
-      label: 'Read in each run',
+      label: 'Verify per run',
       type: 'select',
       options: shares.map((n) => [String(n), n ? `${n} % of the files` : 'Only the list of files']),
       value: String(s.name ? (s.readPercent ?? 0) : 10),
@@ -229,8 +229,8 @@ function remarksOn(v, offer, was) {
   if (!needsRoot(v, was)) return mountNotice(offer.destinations.find((d) => d.key === v.to));
   const why =
     v.task === 'database'
-      ? "Only root decides where the database goes, since it holds the cluster's keys."
-      : `Only root names another folder or repository. ${howToOffer(offer.root)}`;
+      ? "Only root can choose the destination of a database backup, because it contains the cluster's keys."
+      : `Only root can specify another folder or repository. ${howToOffer(offer.root)}`;
   const complete = v.to !== other || v.toText;
   return [h('p', { class: 'notice' }, why), complete && rootCommand(commandFor(specOf(v, offer, was), was))];
 }
@@ -265,7 +265,7 @@ export async function editSchedule(was) {
   /** @type {Field[]} */
   const identity = [
     { name: 'task', label: 'Task', type: 'select', options: Object.entries(taskNames), value: was.task },
-    { name: 'name', label: 'Name', hint: "empty: the task's" },
+    { name: 'name', label: 'Name', hint: 'Default: the task name' },
   ];
   /** @type {Field[]} */
   const fields = [

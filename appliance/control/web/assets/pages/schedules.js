@@ -22,9 +22,9 @@ export function showSchedules(place, signal) {
   const load = async () => {
     /** @type {Schedule[]} */
     const all = await get('/schedules', { signal });
-    const heads = ['Schedule', 'What', 'When', 'Last run', 'Next run', ''];
+    const heads = ['Schedule', 'Task', 'When', 'Last run', 'Next run', ''];
     const rows = all.map((s) => scheduleRow(s, signal));
-    refill(body, table('Schedules', heads, rows, 'There are no schedules, so nothing is saved by itself.'));
+    refill(body, table('Schedules', heads, rows, 'There are no schedules, so nothing is backed up automatically.'));
     const open = all.find((s) => s.name === wanted);
     if (open) details(open, signal);
     wanted = '';
@@ -57,7 +57,7 @@ function scheduleRow(s, signal) {
   return [
     h('strong', {}, s.name),
     [taskNames[s.task] ?? s.task, h('small', {}, [sourcesOf(s), where].filter(Boolean).join(' '))],
-    [s.when, s.keep && h('small', {}, `keeps ${s.keep}`)],
+    [s.when, s.keep && h('small', {}, `retention ${s.keep}`)],
     [statePill(s), s.last && h('small', {}, moment(s.last.started))],
     s.next ? minute(s.next) : '–',
     h(
@@ -76,13 +76,13 @@ function scheduleRow(s, signal) {
 export async function runSchedule(s) {
   /** @type {Schema<'ScheduleRun'>} */
   const run = await change('POST', `${pathOf(s)}/run`);
-  return `${s.name} has run${run.result === 'ok' ? '' : ' with a warning'}: ${run.text}`;
+  return `${s.name} finished${run.result === 'ok' ? '' : ' with a warning'}: ${run.text}`;
 }
 
 /** @param {Schedule} s */
 function runButton(s) {
-  const pauses = s.task === 'check' || s.task === 'repair' ? 'It pauses the I/O of hosts. ' : '';
-  const about = `${pauses}The run goes on if you close this.`;
+  const pauses = s.task === 'check' || s.task === 'repair' ? 'This task pauses host I/O. ' : '';
+  const about = `${pauses}The run continues if you close this dialog.`;
   const open = () => ask({ title: `Run ${s.name} now`, verb: 'Run', about, act: () => runSchedule(s) });
   return button('Run now …', open, { key: `run ${s.name}` });
 }
@@ -94,7 +94,7 @@ function pauseButton(s) {
     return `${s.name} is ${paused ? 'paused' : 'resumed'}`;
   };
   if (s.state === 'Paused') return button('Resume', () => orToast(set(false).then(toast)), { key: 'pause' });
-  const about = 'It does not run until you resume it. A run under way is canceled.';
+  const about = 'The schedule does not run until you resume it. Any run in progress is canceled.';
   const open = () => ask({ title: `Pause ${s.name}`, verb: 'Pause', about, act: () => set(true) });
   return button('Pause …', open, { key: 'pause' });
 }
@@ -108,7 +108,7 @@ const remove = (s, gone) =>
     title: `Delete ${s.name}`,
     verb: 'Delete',
     danger: true,
-    about: 'A run under way is canceled. What the schedule has saved stays, and no longer expires.',
+    about: 'Any run in progress is canceled. The schedule’s backups and snapshots are kept, and no longer expire.',
     act: async () => {
       await change('DELETE', pathOf(s));
       gone();
@@ -134,15 +134,15 @@ function scheduleFacts(s) {
   const pairs = [
     ['State', statePill(s)],
     ['Task', [taskNames[s.task] ?? s.task, ...options].filter(Boolean).join(', ')],
-    ['Of', s.sources?.join(', ')],
+    ['Sources', s.sources?.join(', ')],
     ['Destination', s.to],
     ['Variables', s.envFile],
     ['Reads', s.readPercent ? `${s.readPercent} % of the files in each run` : null],
-    ['At most', s.bandwidth ? rate(s.bandwidth) : null],
+    ['Bandwidth limit', s.bandwidth ? rate(s.bandwidth) : null],
     ['When', `${s.when} (${s.zone})`],
-    ['Keeps', s.keeps],
-    ['Only on', s.node],
-    ['Under way', runText(s.current)],
+    ['Retention', s.keeps],
+    ['Runs only on', s.node],
+    ['In progress', runText(s.current)],
     ['Last run', runText(s.last)],
     ['Last success', s.lastOk && minute(s.lastOk)],
     ['Next run', s.next && minute(s.next)],
@@ -171,7 +171,10 @@ async function historyOf(s, signal) {
 /** @param {Schema<'Event'>[]} events */
 function historyTable(events) {
   const rows = events.map((e) => [minute(e.time), e.by || e.node, sentence(e.text)]);
-  return [h('h3', {}, 'History'), table('History', ['Time', 'By', 'What'], rows, 'The log has nothing about it.')];
+  return [
+    h('h3', {}, 'History'),
+    table('History', ['Time', 'By', 'Event'], rows, 'There are no events for this schedule.'),
+  ];
 }
 
 /**

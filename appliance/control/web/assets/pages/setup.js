@@ -31,7 +31,7 @@ const screens = [
   {
     step: 'san',
     title: 'SAN',
-    about: 'Admit this node’s initiator name or WWPNs on the array, then connect. Skip this step for local disks.',
+    about: 'Allow this node’s initiator name or WWPNs on the array, then connect. Skip this step for local disks.',
     panels: (signal) => sanPanel(session.node, signal),
   },
   {

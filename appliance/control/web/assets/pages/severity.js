@@ -1,5 +1,6 @@
 // How grave an event is. Its kind decides, and the node's words for the outcome where a kind has several. The names
 // that users give to images and schedules have no say.
+// Stored events and nodes of release 0.7 use older wording, which must match too.
 
 /** @typedef {'error' | 'warning' | 'info'} Severity */
 
@@ -42,12 +43,12 @@ const warnings = new Set([
 
 /** @type {[RegExp, RegExp, Severity][]} kinds, text and severity; the first match counts */
 const outcomes = [
-  [/^backup\.|^snapshot\.hook$/, / has failed: | was not taken: /, 'error'],
+  [/^backup\.|^snapshot\.hook$/, /( has|:) failed: | was not taken: /, 'error'],
   [/^backup\.restore$/, /^(?!.* was restored )/s, 'error'],
   [/^backup\./, /; it lacks |; no good copy is left /, 'warning'],
-  [/^volume\.maintained$/, / was not done: |: damage was found(?! and repaired)/, 'error'],
+  [/^volume\.maintained$/, / was not (done|completed): |: damage was found(?! and repaired)/, 'error'],
   [/^volume\.maintained$/, /: damage was found/, 'warning'],
-  [/^volume\.recall$/, / are not as they are to be/, 'error'],
+  [/^volume\.recall$/, / could not be recalled or granted | are not as they are to be/, 'error'],
   [/^volume\.state$/, / is unavailable on /i, 'error'],
   [/^volume\.state$/, / is (redirected|paused) on /i, 'warning'],
 ];

@@ -31,14 +31,14 @@ export function showSites(place, signal) {
   const notes = h('div', {});
   const body = h('div', {}, h('p', { class: 'empty' }, 'Reading …'));
   const actions = admin() && [
-    button('Make a token …', makeToken, { key: 'token' }),
+    button('Create a token …', makeToken, { key: 'token' }),
     button('Pair with a token …', pair, { key: 'pair' }),
   ];
   place.append(notes, section('Sites', actions, body));
   const load = async () => {
     shown = await readSites(signal);
-    const heads = ['Site', 'Link', 'May replicate into', 'Replicas', ''];
-    const empty = 'No site is paired. Make a token at one cluster, and pair the other with it.';
+    const heads = ['Site', 'Link', 'Allowed destinations', 'Replicas', ''];
+    const empty = 'No site is paired. Create a token on one cluster, and use it to pair the other cluster.';
     refill(body, table('Sites', heads, shown.map(siteRow), empty));
   };
   poll(10000, signal, load, (e) => fill(notes, e && problem(e)));
@@ -46,7 +46,7 @@ export function showSites(place, signal) {
 
 /** @param {Site} s */
 function siteRow(s) {
-  const state = s.problem ? ['bad', 'No answer'] : ['good', 'Answers'];
+  const state = s.problem ? ['bad', 'Unreachable'] : ['good', 'Reachable'];
   const remarks = [s.problem, ...(s.warnings ?? [])].map((text) => text && h('small', {}, sentence(text)));
   const buttons = [
     button('Change …', () => changeSite(s), { key: `change ${s.name}` }),
@@ -55,7 +55,7 @@ function siteRow(s) {
   return [
     [h('strong', { title: `key ${s.fingerprint}` }, s.name), h('small', {}, s.addresses?.join(', '))],
     [h('span', { class: `pill ${state[0]}` }, state[1]), remarks],
-    [s.allow?.join(', ') || 'nothing', s.keep && h('small', {}, `keeps ${s.keep}`)],
+    [s.allow?.join(', ') || 'nothing', s.keep && h('small', {}, `retention ${s.keep}`)],
     s.replicas?.join(', ') || '–',
     admin() && h('span', { class: 'row-buttons' }, buttons),
   ];
@@ -65,21 +65,21 @@ const nameField = { name: 'name', label: 'Name of the other site', required: tru
 
 const ownAddressesField = {
   name: 'address',
-  label: 'It reaches this site at',
+  label: 'Addresses of this site',
   type: 'textarea',
-  hint: 'HOST or HOST:PORT, one in each line. Empty: the addresses of the nodes.',
+  hint: 'Where the other site connects: HOST or HOST:PORT, one per line. Default: the addresses of the nodes.',
 };
 
 /** @param {Partial<Site>} s */
 const ruleFields = (s) => [
   {
     name: 'allow',
-    label: 'It may replicate into',
+    label: 'Allowed destinations',
     type: 'textarea',
     value: s.allow?.join('\n'),
-    hint: 'VOLUME or VOLUME/FOLDER of this site, one in each line. Empty: nowhere.',
+    hint: 'VOLUME or VOLUME/FOLDER at this site, one per line. Leave empty to allow no incoming replication.',
   },
-  { name: 'keep', label: 'Keep of its new replicas', value: s.keep, hint: 'such as 24 hourly, 7 daily' },
+  { name: 'keep', label: 'Default retention', value: s.keep, hint: 'such as 24 hourly, 7 daily' },
 ];
 
 /** @param {Values} v */
@@ -97,7 +97,7 @@ function report(s, done) {
 function makeToken() {
   ask({
     title: 'Token for another site',
-    verb: 'Make token',
+    verb: 'Create token',
     fields: [nameField, ...ruleFields({}), ownAddressesField],
     act: async (v) => showToken(v.name, await change('POST', '/site-tokens', requestOf(v))),
   });
@@ -116,7 +116,7 @@ function showToken(name, { token, addresses, expires }) {
       h(
         'p',
         { class: 'notice' },
-        `Give it to “Pair with a token” at site ${name}. It works once, and is not shown again.`,
+        `Enter this token under “Pair with a token” at site ${name}. It can be used once, and is not shown again.`,
       ),
       facts('Token', copyable(token), 'This site', addresses?.join(', '), 'Expires', when(expires)),
       h('div', { class: 'buttons' }, button('Done', close, { kind: 'primary' })),
@@ -125,7 +125,7 @@ function showToken(name, { token, addresses, expires }) {
 }
 
 function pair() {
-  const tokenField = { name: 'token', label: 'Its token', type: 'textarea', required: true };
+  const tokenField = { name: 'token', label: 'Pairing token', type: 'textarea', required: true };
   ask({
     title: 'Pair with another site',
     verb: 'Pair',
@@ -136,8 +136,8 @@ function pair() {
 
 /** @param {Site} s */
 function changeSite(s) {
-  const hint = 'one in each line; auto: wherever it says that it is';
-  const address = { name: 'address', label: 'Its addresses', type: 'textarea', required: true, hint };
+  const hint = 'One per line, or auto for the addresses that the site advertises';
+  const address = { name: 'address', label: 'Remote addresses', type: 'textarea', required: true, hint };
   const value = s.addresses?.join('\n');
   ask({
     title: `Change ${s.name}`,
@@ -159,7 +159,7 @@ function remove(s) {
     title,
     verb: 'Remove',
     danger: true,
-    about: 'This cluster no longer trusts it. Replicas and their points stay, and can still fail over.',
+    about: 'This cluster will no longer trust the site. Replicas and their points are kept, and can still fail over.',
     act: (_, form) =>
       askBeforeForce({ title, verb: 'Remove anyway', form }, async (force) => {
         await change('DELETE', `${pathOf(s)}${force ? '?force=true' : ''}`);

@@ -23,17 +23,23 @@ export function originOf({ name, image_now: now }, owner) {
   if (/^backup-to-[0-9a-f]{8}-[0-9a-f]{8}$/.test(name)) {
     const to = owner?.destination ? `to ${owner.destination}` : 'to its destination';
     const why = `The next backup ${to} compares the image with this snapshot, copies only the changes, and replaces it.`;
-    return { word: 'base of the next backup', why: `${why} Without it, that backup copies everything.` };
+    return { word: 'base of the next backup', why: `${why} Without the snapshot, the next backup is a full backup.` };
   }
   if (/^backup-[0-9a-f]{8}$/.test(name)) {
-    return { word: 'read by a backup', why: 'A backup under way reads this snapshot, and deletes it at its end.' };
+    return {
+      word: 'in use by a backup',
+      why: 'A running backup is reading this snapshot, and deletes it when finished.',
+    };
   }
   if (owner?.kind === 'schedule') {
     const schedule = `schedule ${owner.schedules?.[0]}`;
     return { word: schedule, why: `The ${schedule} has taken this snapshot, and deletes it when it expires.` };
   }
   if (name.startsWith('before-restore-')) {
-    return { word: 'before a restore', why: 'It has what a restore has replaced. Revert to it to undo the restore.' };
+    return {
+      word: 'before a restore',
+      why: 'This snapshot holds the data that a restore replaced. Revert to it to undo the restore.',
+    };
   }
   return { word: '', why: '' };
 }
@@ -57,13 +63,13 @@ export function occupiedBy(s) {
  */
 export const bringBack = (s, done) =>
   ask({
-    title: `Bring back ${imageOf(s)}`,
-    verb: 'Bring back',
-    about: `The image returns as it was at ${when(s.taken)}. Map it again to give it to a host.`,
+    title: `Recover ${imageOf(s)}`,
+    verb: 'Recover',
+    about: `The image is recovered as of ${when(s.taken)}. Map it again to present it to a host.`,
     act: async () => {
       await change('POST', '/images', { image: imageOf(s), from: fullNameOf(s) });
       done();
-      return `${imageOf(s)} is back`;
+      return `${imageOf(s)} was recovered`;
     },
   });
 
@@ -76,13 +82,13 @@ function revert(s, done) {
   const attempt = async (/** @type {boolean} */ force) => {
     await change('POST', `${snapshotPath(s.volume, s.name)}/revert`, { path: s.path, force });
     done();
-    return `${imageOf(s)} is what it was in ${s.name}`;
+    return `${imageOf(s)} was reverted to ${s.name}`;
   };
   ask({
     title,
     verb: 'Revert',
     danger: true,
-    about: `It becomes what it was at ${when(s.taken)}.`,
+    about: `The image is reverted to its state at ${when(s.taken)}.`,
     act: (_, form) => askBeforeForce({ title, verb: 'Revert anyway', form }, attempt),
   });
 }
@@ -102,7 +108,7 @@ function remove(s, done) {
     title,
     verb: 'Delete',
     danger: true,
-    about: `${fullNameOf(s)} is deleted for good. ${originOf(s).why}`,
+    about: `${fullNameOf(s)} will be permanently deleted. ${originOf(s).why}`,
     act: (_, form) => askBeforeForce({ title, verb: 'Delete anyway', form }, attempt),
   });
 }
@@ -136,7 +142,7 @@ export function snapshotButtons(s, deleted, done) {
   const deletion = action('Delete', () => remove(s, done), 'danger');
   if (s.damaged) return [deletion];
   return [
-    deleted && action('Bring back', () => bringBack(s, done), 'primary'),
+    deleted && action('Recover', () => bringBack(s, done), 'primary'),
     action('Clone', () => clone(fullNameOf(s), done)),
     action('Download', () => download(fullNameOf(s))),
     action('Map', () => map(fullNameOf(s), done)),

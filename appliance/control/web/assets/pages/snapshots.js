@@ -27,11 +27,11 @@ const columns = [
   { name: 'Image', class: 'grow', cell: imageCell },
   { name: 'Snapshot', class: 'mapped', cell: (r) => [r.s.name, ' ', h('small', {}, r.origin.word)] },
   { name: 'Taken', class: 'time', cell: (r) => when(r.s.taken) },
-  { name: 'Own data', class: 'num', cell: (r) => ownDataCell(r.s) },
+  { name: 'Exclusive data', class: 'num', cell: (r) => ownDataCell(r.s) },
   {
     name: '',
     class: 'act',
-    cell: (r) => admin() && r.deleted && !r.s.damaged && button('Bring back …', () => bringBack(r.s, () => {})),
+    cell: (r) => admin() && r.deleted && !r.s.damaged && button('Recover …', () => bringBack(r.s, () => {})),
   },
 ];
 
@@ -73,7 +73,7 @@ class SnapshotsView {
   tools() {
     const choices = [
       [false, 'All'],
-      [true, 'Of deleted images'],
+      [true, 'From deleted images'],
     ];
     const choice = tabs('What to list', choices, (/** @type {boolean} */ only) => {
       this.onlyDeleted = only;
@@ -90,9 +90,9 @@ class SnapshotsView {
   whyEmpty() {
     if (!this.snapshots) return 'Reading …';
     if (this.words.length) return 'No snapshot matches.';
-    if (!this.onlyDeleted) return 'There are no snapshots. Open an image to take one, or make a schedule.';
+    if (!this.onlyDeleted) return 'There are no snapshots. Open an image to take a snapshot, or create a schedule.';
     const points = h('a', { href: '#/protection?view=points' }, 'restore point');
-    return ['No deleted image has a snapshot. A ', points, ' may have it.'];
+    return ['No deleted image has a snapshot. A ', points, ' may contain the image.'];
   }
 
   async load() {
@@ -166,7 +166,7 @@ function details({ s, deleted }, about) {
     ['Taken', when(s.taken)],
     ['Size', bytes(s.size)],
     ['Format', s.copy_before_write ? 'copy-before-write' : 'reflink'],
-    ['Own data', occupiedBy(s)],
+    ['Exclusive data', occupiedBy(s)],
     ['I/O was held for', `${(s.hold_ns / 1e6).toFixed(1)} ms`],
   ];
   const content = (/** @type {() => void} */ close) => [

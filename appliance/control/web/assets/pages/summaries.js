@@ -17,7 +17,7 @@ function trouble(status, page) {
  * @param {Schema<'Schedule'>[] | null} schedules
  */
 export function backupSummary(status, schedules) {
-  if (!schedules) return ['–', 'not known'];
+  if (!schedules) return ['–', 'unknown'];
   const backups = schedules.filter((s) => s.task === 'backup');
   if (!backups.length) return ['None', 'no backup is scheduled'];
   const last = backups

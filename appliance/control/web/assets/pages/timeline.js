@@ -27,7 +27,7 @@ export function timeline(points, from, to, pick) {
     const track = marks.map((same) => mark(placeOf(same[same.length >> 1]), same, () => pick(same)));
     return track.length > 0 && [h('span', { class: 'name', title: name }, name), h('div', { class: 'lane' }, track)];
   });
-  return h('div', { class: 'panel timeline', role: 'group', 'aria-label': 'Time line' }, rows, axis(from, to));
+  return h('div', { class: 'panel timeline', role: 'group', 'aria-label': 'Timeline' }, rows, axis(from, to));
 }
 
 /**

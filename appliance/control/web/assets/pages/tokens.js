@@ -94,7 +94,7 @@ function tokensSection(tokens, volumes) {
       'API tokens',
       ['Token', 'Role', 'Volumes', 'Expires', 'Last used', ''],
       tokens.map(tokenRow),
-      'There are no tokens. Kubernetes, Proxmox and scripts on other machines need one.',
+      'There are no tokens. Kubernetes, Proxmox and scripts on other machines need an API token.',
     ),
   );
 }
@@ -138,16 +138,16 @@ function create(tokens, volumes) {
     title: 'New API token',
     verb: 'Create',
     fields: [
-      { name: 'name', label: 'Name', required: true, hint: 'of its user, such as proxmox' },
+      { name: 'name', label: 'Name', required: true, hint: 'Identifies the client, such as proxmox' },
       { name: 'role', label: 'Role', type: 'select', options: roles },
-      volumes.length > 0 && { name: 'scope', label: 'For', type: 'select', options: scopes },
+      volumes.length > 0 && { name: 'scope', label: 'Scope', type: 'select', options: scopes },
       ...volumes.map(({ name }) => ({ name: `on ${name}`, label: name, type: 'check', shown: limited })),
       lifetimeField,
     ],
     act: (v) => {
       const chosen = limited(v) ? volumes.map(({ name }) => name).filter((name) => v[`on ${name}`]) : undefined;
       if (chosen?.length === 0) throw new Error('choose a volume'); // none would mean all
-      if (tokens.some((t) => t.name === v.name)) throw new Error(`there is a token ${v.name} already`);
+      if (tokens.some((t) => t.name === v.name)) throw new Error(`token ${v.name} already exists`);
       return issue({ name: v.name, role: v.role, volumes: chosen, seconds: Number(v.days) * day });
     },
   });
@@ -159,7 +159,9 @@ function renew({ name, role, volumes }) {
     title: `Renew ${name}`,
     verb: 'Renew',
     danger: true,
-    about: 'The present secret stops working at once. The new one has the same rights and keeps its targets.',
+    about:
+      'The current secret stops working immediately. The new secret has the same permissions and keeps the ' +
+      'token’s targets.',
     fields: [lifetimeField],
     act: (v) => issue({ name, role, volumes, seconds: Number(v.days) * day, replace: true }),
   });
@@ -188,7 +190,7 @@ function revoke({ name }) {
     title: `Revoke ${name}`,
     verb: 'Revoke',
     danger: true,
-    about: 'No node accepts it any more. Its transfers end; its jobs go on.',
+    about: 'All nodes will reject the token. Its transfers are aborted; its jobs continue.',
     act: async () => {
       await change('DELETE', `/tokens/${seg(name)}`);
       return `${name} is revoked`;

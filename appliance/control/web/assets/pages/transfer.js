@@ -17,7 +17,7 @@ const headSize = 65536;
 export async function volumeField(value) {
   /** @type {Schema<'Volume'>[]} */
   const volumes = await get('/volumes');
-  if (!volumes.length) throw new Error('an image needs a volume: make one on the Volumes page first');
+  if (!volumes.length) throw new Error('an image needs a volume: create a volume on the Volumes page first');
   const options = volumes.map((v) => [v.name, `${v.name} (${bytes(v.free)} free)`]);
   return { name: 'volume', label: 'Volume', type: 'select', value, options };
 }
@@ -53,12 +53,12 @@ function sendProgress(total, progress) {
  * @param {Progress} progress
  */
 function followImport(image, signal, progress) {
-  progress('The node checks the file …');
+  progress('Checking the file …');
   poll(1000, signal, async () => {
     /** @type {Schema<'Job'>[]} */
     const jobs = await get('/jobs', { signal });
     const job = jobs.find((j) => j.kind === 'image.import' && j.object === image && j.done !== j.total);
-    if (job && !signal.aborted) progress('The node writes the image …', job.done, job.total);
+    if (job && !signal.aborted) progress('Writing the image …', job.done, job.total);
   });
 }
 
@@ -109,21 +109,21 @@ export async function uploadImage(volume) {
   return ask({
     title: 'Upload an image',
     verb: 'Upload',
-    about: 'The image appears when it is complete. Closing this dialog ends the upload.',
+    about: 'The image appears when it is complete. Closing this dialog cancels the upload.',
     fields: [
       { name: 'file', label: 'File', type: 'file', multiple: true, required: true, hint: formats },
       await volumeField(volume),
-      { name: 'path', label: 'Name', hint: "empty: the file's name, with .img if it is converted" },
+      { name: 'path', label: 'Name', hint: 'Default: the file name, with .img if the file is converted' },
       {
         name: 'raw',
-        label: 'Take the file as it is',
+        label: 'Import as raw',
         type: 'check',
         hint: 'for a raw disk whose guest may have made it look like another format',
       },
     ],
     act: async ({ file, volume, path, raw }, { signal, progress }) => {
       const image = await send({ files: file, volume, path, raw }, signal, progress).catch((e) => {
-        e.hint = e.hint?.replace(/`?--format raw`?/g, '“Take the file as it is”');
+        e.hint = e.hint?.replace(/`?--format raw`?/g, '“Import as raw”');
         throw e;
       });
       const done = `${image.volume}/${image.path} is uploaded`;
@@ -147,12 +147,14 @@ export function download(name) {
    */
   const offer = (headers, close) => {
     const warning = headers.get('Lunar-Warning');
-    const instant = name.includes('@') ? 'as the snapshot has it' : 'as it is at the start, while hosts go on writing';
+    const instant = name.includes('@')
+      ? 'as of the snapshot'
+      : 'as of the start of the download, while hosts continue to write';
     return [
       warning
         ? h('p', { class: 'notice', role: 'alert' }, sentence(warning))
-        : h('p', { class: 'about' }, `The file shows the image ${instant}.`),
-      h('p', { class: 'about' }, 'It is raw and has the full size of the image, with zeroes for what is unused.'),
+        : h('p', { class: 'about' }, `The file contains the image ${instant}.`),
+      h('p', { class: 'about' }, 'The file is raw and has the full size of the image, with zeroes for unused blocks.'),
       rootCommand(['lunarctl', 'image', 'export', name, 'disk.qcow2'], 'For a smaller file, or another format:'),
       h(
         'div',

@@ -14,7 +14,7 @@ const shownFor = 24 * 3600 * 1000; // ms after its start, for an update that has
 const stepTexts = {
   pending: 'Waiting',
   verified: 'Bundle verified',
-  installing: 'Writing the unused slot',
+  installing: 'Writing the inactive slot',
   installed: 'Ready to reboot',
   rebooting: 'Rebooting',
   recovering: 'Waiting for paths',

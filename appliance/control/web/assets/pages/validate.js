@@ -6,7 +6,7 @@ import { dialog, fill, h, pill, plural, problem } from '../ui.js';
 /** @typedef {Schema<'Check'>} Check */
 
 export function validate() {
-  const waiting = 'Looking for what would fail when it is needed; it takes some seconds …';
+  const waiting = 'Checking the cluster for latent problems; this takes a few seconds …';
   const { body } = dialog('Validate cluster', () => h('p', { class: 'about', role: 'status' }, waiting), {
     wide: true,
   });
