@@ -28,7 +28,7 @@ func TestAlertsAndGrowth(t *testing.T) {
 
 	s.signIn("operator", password)
 	s.awaitText("of volume Volume1 is free")
-	s.awaitText("Alert channel chat fails")
+	s.awaitText("Alert channel chat cannot deliver alerts")
 	status, err := client.Status(s.ctx)
 	labtest.Check(t, err)
 	s.waitFor("the list of the status", fmt.Sprint("document.querySelectorAll('.finding').length === ", len(status.Problems)))

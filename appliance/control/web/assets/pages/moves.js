@@ -59,7 +59,7 @@ export const noteItem = (n) =>
 function planView(plan) {
   const snapshots = plan.snapshots?.length ? `, with ${plural(plan.snapshots.length, 'snapshot')}` : '';
   const notes = (plan.notes ?? []).map(noteItem);
-  const summary = `About ${bytes(plan.bytes)} will be moved to ${plan.to}${snapshots}. Available space: ${bytes(plan.room)}.`;
+  const summary = `About ${bytes(plan.bytes)} will move to ${plan.to}${snapshots}. Available: ${bytes(plan.room)}.`;
   return h('div', { class: 'about' }, h('p', {}, summary), notes.length ? h('ul', {}, notes) : null);
 }
 
