@@ -28,17 +28,17 @@ type Cause struct {
 	Name   CauseName
 }
 
-// causes explains each CauseName. The keys of alerts are derived from What, so its words must stay.
+// causes explains each CauseName. The keys of alerts are derived from What; see problemkind.IDOfText.
 var causes = []Cause{
-	{"somebody asked for it", "`lunarctl volume redirect VOLUME off` ends the redirection", CauseUserRequest},
-	{"this node does not reach the LUN itself",
+	{"an administrator requested it", "`lunarctl volume redirect VOLUME off` ends the redirection", CauseUserRequest},
+	{"this node has no path to the LUN",
 		"check its path to the disk: cable, zoning, multipath -ll", CauseNoDiskConnectivity},
 	{"a backup is under way", "the redirection ends with the backup: `lunarctl backup list`", CauseBackup},
 	{"the file system is being checked or repaired", "", CauseMaintenance},
-	{"the node is learning where the images' blocks lie", "", CauseInitialisingLayout},
+	{"the node is loading the extent maps of the images", "", CauseInitialisingLayout},
 	{"a reservation keeps this node from writing", "another node took over and fenced this node: `lunarctl log` " +
 		"shows why; `lunarctl cluster status` shows the cluster's state", CauseFenced},
-	{"this node cannot renew its place in the cluster",
+	{"this node cannot renew its cluster lease",
 		"`lunarctl cluster status` and `lunarctl trace heartbeat` show which nodes it cannot reach", CauseLeaseLost},
 	{"this node may share a kernel with the coordinator, and must not write beneath its mount; " +
 		"that is correct, and slower",

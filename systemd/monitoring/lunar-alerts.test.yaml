@@ -44,14 +44,14 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: lunar}
             exp_annotations:
-              summary: 'The loss of one more voter stops all changes of the cluster'
+              summary: 'Quorum at risk: the cluster stops if one more voter fails'
               action: 'Start the nodes that are down; lunarctl cluster status shows them.'
       - eval_time: 6m
         alertname: LunarNodeNotScraped
         exp_alerts:
           - exp_labels: {severity: warning, instance: n3, job: lunar}
             exp_annotations:
-              summary: 'n3 gives no metrics'
+              summary: 'n3 exports no metrics'
               action: 'See systemctl status lunard there, and lunarctl node list on another node.'
   - name: planned maintenance raises no alert until its time has run out
     interval: 1m
@@ -141,7 +141,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, replica: vms}
             exp_annotations:
-              summary: 'Replica vms does not get on'
+              summary: 'Replica vms is making no progress'
               action: 'lunarctl replica show vms tells why.'
       - eval_time: 10m
         alertname: LunarReplicaStale

@@ -19,7 +19,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $labels.instance }} gives no metrics'
+          summary: '{{ $labels.instance }} exports no metrics'
           action: 'See systemctl status lunard there, and lunarctl node list on another node.'
       - alert: LunarNodeDown
         expr: >-
@@ -38,7 +38,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: 'The loss of one more voter stops all changes of the cluster'
+          summary: 'Quorum at risk: the cluster stops if one more voter fails'
           action: 'Start the nodes that are down; lunarctl cluster status shows them.'
       - alert: LunarDatabaseDown
         expr: lunar_cluster_database_up == 0
@@ -52,7 +52,7 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: 'The cluster database refuses to grow'
+          summary: 'The cluster database is full'
           action: 'Make room in /var/lib/lunar on the voters; lunarctl cluster status says what is full.'
       - alert: LunarVolumeUnavailable
         expr: lunar_volume_state{state="Unavailable"} == 1
@@ -73,7 +73,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: 'Nobody coordinates {{ $labels.volume }}: allocation and metadata wait'
+          summary: 'No node coordinates {{ $labels.volume }}: allocation and metadata wait'
           action: 'lunarctl volume show {{ $labels.volume }}; a node with a path to the LUN has to be up.'
       - alert: LunarVolumeMoves
         expr: max by (volume) (lunar_volume_epoch) - min by (volume) (lunar_volume_epoch offset 1h) > 6
@@ -106,7 +106,7 @@ groups:
         expr: increase(lunar_fencings_total{outcome="failed"}[15m]) > 0
         labels: {severity: critical}
         annotations:
-          summary: '{{ $labels.instance }} could not prove that a node is out'
+          summary: '{{ $labels.instance }} could not prove that a node is fenced'
           action: 'Its volumes wait for the proof. Switch that machine off, and see lunarctl log.'
       - alert: LunarNodeFenced
         expr: increase(lunar_fencings_total{outcome="proven"}[15m]) > 0
@@ -134,14 +134,14 @@ groups:
         expr: increase(lunar_heartbeat_late_ticks_total[10m]) > 3
         labels: {severity: warning}
         annotations:
-          summary: '{{ $labels.instance }} stood still {{ $value | humanize }} times in ten minutes'
+          summary: '{{ $labels.instance }} stalled {{ $value | humanize }} times in ten minutes'
           action: 'It is short of CPU or paused by its hypervisor, and may be fenced for it.'
       - alert: LunarHeartbeatsWithoutKernel
         expr: lunar_heartbeat_kernel == 0
         for: 10m
         labels: {severity: info}
         annotations:
-          summary: '{{ $labels.instance }} stamps heartbeats by sockets: a stalled lunard looks like a lost node'
+          summary: '{{ $labels.instance }} uses socket timestamps for heartbeats: a stalled lunard looks like a lost node'
           action: 'lunarctl network list has the reason; lunard wants CAP_BPF and CAP_NET_ADMIN.'
       - alert: LunarLoginsRefused
         expr: rate(lunar_iscsi_login_failures_total[10m]) > 0.1
@@ -154,7 +154,7 @@ groups:
         expr: increase(lunar_iscsi_connections_refused_total[10m]) > 0
         labels: {severity: warning}
         annotations:
-          summary: '{{ $labels.instance }} has as many connections as it may'
+          summary: '{{ $labels.instance }} has reached its connection limit'
           action: 'Raise iscsi.max_connections, or look who connects: lunarctl session list.'
       - alert: LunarIOWaits
         expr: lunar_volume_ios_waiting > 256
@@ -167,7 +167,7 @@ groups:
         expr: lunar_backup_age_seconds > 43200
         labels: {severity: warning}
         annotations:
-          summary: 'A backup of {{ $labels.volume }} is under way for {{ $value | humanizeDuration }}'
+          summary: 'A backup of {{ $labels.volume }} has been running for {{ $value | humanizeDuration }}'
           action: 'Its snapshot takes space until the end: lunarctl backup end {{ $labels.volume }}.'
       - alert: LunarReplicaStale
         expr: max by (replica) (lunar_replica_role{role="stale"}) == 1
@@ -180,7 +180,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: 'Replica {{ $labels.replica }} does not get on'
+          summary: 'Replica {{ $labels.replica }} is making no progress'
           action: 'lunarctl replica show {{ $labels.replica }} tells why.'
       # The bound of lunarctl status, but also in a pause.
       - alert: LunarReplicaBehind
@@ -194,7 +194,7 @@ groups:
         expr: increase(lunar_web_sign_in_failures_total[10m]) > 20
         labels: {severity: warning}
         annotations:
-          summary: 'Somebody guesses passwords at the console of {{ $labels.instance }}'
+          summary: 'Repeated failed sign-ins at the console of {{ $labels.instance }}'
           action: 'journalctl -u lunard has the addresses.'
       # Every warning and critical problem of lunarctl status, once for the cluster and with its own severity. Most kinds
       # that have a rule above are left out. docs/reference/problems.md lists all kinds.

@@ -121,7 +121,7 @@ func (st *Status) summarize(external bool) {
 		nodes += asInt(!m.Witness())
 		if m.badDisk && (m.Name != st.Node || !st.Full) {
 			st.Advice = append(st.Advice, "The disk of the state directory of node "+m.Name+
-				" is nearly full or failing: free some space there, or replace it.")
+				" is nearly full or fails: free some space there, or replace it.")
 		}
 	}
 	if !external && nodes == 2 && witnesses == 0 {

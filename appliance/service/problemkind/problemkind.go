@@ -2,13 +2,12 @@
 //
 // A new kind needs a row in table.go. Its name and its key are promises: receivers of alerts filter by them, and nodes
 // of different releases must agree on the key. `make reference` copies the row and the comment above the row to
-// docs/reference/problems.md, to which the comment's links are relative.
+// docs/reference/problems.md, to which the comment's links are relative. The console follows the first link.
 package problemkind
 
 import (
 	"cmp"
 	"fmt"
-	"hash/crc32"
 	"path"
 	"slices"
 	"strings"
@@ -32,9 +31,6 @@ type Subject struct {
 	Target string // {target}
 	ID     string // {id}: a volume's ID, or the IDOfText of what has no name
 }
-
-// IDOfText returns an ID for a problem that has only a fixed text.
-func IDOfText(text string) string { return fmt.Sprintf("%08x", crc32.ChecksumIEEE([]byte(text))) }
 
 func (s Subject) expand(template string) string {
 	return strings.NewReplacer("{name}", s.Name, "{target}", s.Target, "{id}", s.ID).Replace(template)

@@ -73,16 +73,17 @@ func TestReleasedProblemsAreCompleted(t *testing.T) {
 		{ScheduleOverrun, "schedule/N", "schedule N", lessOften + "; to cancel the run: lunarctl schedule pause N"},
 		{ScheduleSlow, "schedule/N", "schedule N", lessOften},
 		{ScheduleMissed, "schedule/N", "schedule N", "look for an outage, a wrong clock or a long run: lunarctl log; " +
-			"to clear this alert now: lunarctl schedule run N"},
-		{AutoGrowFailed, "auto-grow/01ab", "N", "`lunarctl volume grow N` retries immediately"},
+			"to end this alert now: lunarctl schedule run N"},
+		{AutoGrowFailed, "auto-grow/01ab", "N", "`lunarctl volume grow N` tries again at once"},
 		{TargetClosed, "targets/login", "iqn.a", "`lunarctl target show iqn.a` shows its settings"},
-		{LUNUnavailable, "volume/N/luns", "iqn.a", "`lunarctl log --volume N` shows what happened"},
+		{LUNUnavailable, "volume/N/luns", "iqn.a", "`lunarctl log --volume N` tells what happened"},
 		{VolumeCause, "volume/N/access/01ab", "N", ""},
 		{VolumeUnavailableCause, "volume/N/access/01ab", "N", ""},
 		{TargetsUnknown, "error/targets", "targets", ""},
 	} {
 		released := api.Problem{Key: c.key, Health: c.kind.health, About: c.about, Text: "x", Advice: c.advice}
 		want := c.kind.Newf(Subject{Name: "N", Target: "iqn.a", ID: "01ab"}, "x")
+		want.Advice = c.advice // the released wording stays
 		if got := Complete(released); got != want {
 			t.Errorf("%+v, want %+v", got, want)
 		}

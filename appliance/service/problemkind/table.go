@@ -22,7 +22,8 @@ const (
 // DefaultAdvice is what an alert advises if its problem has no advice.
 const DefaultAdvice = "`lunarctl status` shows the current state, and `lunarctl log` shows the events that led to it"
 
-// Advice that several kinds share.
+// Advice that several kinds share. The advice for schedule/{name} must keep its wording: kindOf tells the stored
+// problems of released nodes apart by their advice.
 const (
 	readVolumeLog = "`lunarctl log --volume {name}` shows what happened"
 	makeRoom      = "delete images or snapshots, move images with `lunarctl image move {name}/PATH VOLUME`, or " +
@@ -40,10 +41,11 @@ const (
 
 // The cluster, its nodes and its networks.
 var (
-	// The database does not answer, or this node was evicted.
+	// The database does not answer, or this node was evicted. See [node failures](../recovery.md#a-node-fails).
 	ClusterDatabase = define("cluster-database", "cluster/database", critical, api.PageCluster,
 		"cluster", "`lunarctl cluster status` shows the members")
 	// `lunarctl cluster status` has a recommendation, for example about the voters.
+	// See [quorum](../cluster.md#create-a-cluster).
 	ClusterAdvice = define("cluster-advice", "cluster/{id}", warning, api.PageCluster,
 		"cluster", "")
 	// A [rolling update](../maintenance.md#rolling-update) is in progress.
@@ -52,13 +54,13 @@ var (
 	// A rolling update has [stopped](../maintenance.md#if-the-update-stops).
 	UpdateStopped = define("update-stopped", "update/rolling", warning, api.PageCluster,
 		"cluster", "remove the cause and run `lunarctl update resume`, or run `lunarctl update cancel`")
-	// A node is not up.
+	// A node is not up. See [node failures](../recovery.md#a-node-fails).
 	NodeDown = define("node-down", "node/{name}/down", critical, api.PageCluster,
 		"{name}", "start lunard on the node, or run `lunarctl node evict {name}` if the node is permanently lost")
 	// After an outage, volumes [wait for a node](cluster.md#power-cuts-and-network-outages) that may be booting.
 	NodeAwaited = define("node-awaited", "node/{name}/awaited", critical, api.PageCluster,
 		"{name}", "start the node, or fence it to stop waiting: lunarctl node fence {name}")
-	// A node is drained, or being drained.
+	// A node is drained, or being drained. See [maintenance mode](../cluster.md#maintenance-mode).
 	NodeDrained = define("node-drained", "node/{name}/drained", notice, api.PageCluster,
 		"{name}", "`lunarctl node resume {name}` lets it coordinate volumes again")
 	// A node is down within a day of its [drain](../cluster.md#maintenance-mode).
@@ -72,13 +74,13 @@ var (
 	// confirm that the device controls its machine.
 	FenceDeviceFailing = define("fence-device-failing", "node/{name}/fence-device/{id}", warning, api.PageCluster,
 		"{name}", "repair the BMC or set the device again; then run `lunarctl node fence-device test {id}`")
-	// A node is leaving the cluster.
+	// A node is leaving the cluster. See [node removal](../cluster.md#remove-a-node).
 	NodeLeaving = define("node-leaving", "node/{name}/leaving", notice, api.PageCluster,
 		"{name}", "")
 	// A node has hit an [internal limit](#internal-limits) within the last 10 minutes.
 	LimitReached = define("limit-reached", "node/{name}/limit/{id}", warning, api.PageCluster,
 		"{name}", "") // each bound brings its own advice
-	// A network in use is down or partitioned.
+	// A network in use is down or partitioned. See [networks](../cluster.md#networks).
 	NetworkDown = define("network-down", "network/{name}", warning, api.PageCluster,
 		"{name}", "check its cables and its switch; `lunarctl trace heartbeat` shows which nodes are unreachable")
 	// A network is down or partitioned because it [drops full-size packets](cluster.md#jumbo-frames).
@@ -92,6 +94,7 @@ var (
 	NetworkRolledBack = define("network-rolled-back", "node/{name}/network-change", warning, api.PageCluster,
 		"{name}", "check `lunarctl node network show {name}`, then repeat the change and confirm it")
 	// A node cannot read or apply its confirmed network settings.
+	// See [node network](../node-network.md#change-the-network).
 	NetworkNotApplied = define("network-not-applied", "node/{name}/network-settings", warning, api.PageCluster,
 		"{name}", "check `lunarctl node network show {name}`, then repair the interface or change the settings")
 	// A node is reachable only through a [fallback route](../cluster.md#change-addresses).
@@ -101,13 +104,14 @@ var (
 
 // Volumes. The two kinds for a cause take their advice from the api.Cause.
 var (
-	// There is no volume yet.
+	// There is no volume yet. See [volumes](../volumes.md#add-a-volume).
 	NoVolume = define("no-volume", "volumes/none", notice, api.PageVolumes,
 		"volumes", "lunarctl volume add /dev/disk/by-id/DISK --name Volume1 --format xfs")
-	// This node cannot use a volume.
+	// This node cannot use a volume. See [troubleshooting](../troubleshooting.md#a-volume-is-redirected-or-paused).
 	VolumeUnavailable = define("volume-unavailable", "volume/{name}/access", critical, api.PageVolumes,
 		"{name}", readVolumeLog)
 	// A LUN shrank or changed, ext4 has errors, or another node cannot use the volume.
+	// See [troubleshooting](../troubleshooting.md#a-volume-is-redirected-or-paused).
 	VolumeAlarm = define("volume-alarm", "volume/{name}/access", warning, api.PageVolumes,
 		"{name}", readVolumeLog)
 	// A volume is [redirected or paused](../troubleshooting.md#a-volume-is-redirected-or-paused); one problem for each
@@ -115,37 +119,41 @@ var (
 	VolumeCause = define("volume-cause", "volume/{name}/access/{id}", warning, api.PageVolumes,
 		"{name}", "")
 	// This node cannot use a volume; one problem for each cause.
+	// See [troubleshooting](../troubleshooting.md#a-volume-is-redirected-or-paused).
 	VolumeUnavailableCause = define("volume-unavailable-cause", "volume/{name}/access/{id}", critical, api.PageVolumes,
 		"{name}", "")
-	// A volume has less than 10% free space.
+	// A volume has less than 10% free space. See [growing a volume](../volumes.md#grow-a-volume).
 	VolumeLow = define("volume-low", "volume/{name}/space", warning, api.PageVolumes,
 		"{name}", makeRoom)
 	// A volume has less than 10% free space, and can grow on its LUN.
+	// See [growing a volume](../volumes.md#grow-a-volume).
 	VolumeLowGrowable = define("volume-low-growable", "volume/{name}/space", warning, api.PageVolumes,
 		"{name}", useRoom)
-	// A volume has less than 3% free space.
+	// A volume has less than 3% free space. See [growing a volume](../volumes.md#grow-a-volume).
 	VolumeFull = define("volume-full", "volume/{name}/space", critical, api.PageVolumes,
 		"{name}", makeRoom+writesFail)
 	// A volume has less than 3% free space, and can grow on its LUN.
+	// See [growing a volume](../volumes.md#grow-a-volume).
 	VolumeFullGrowable = define("volume-full-growable", "volume/{name}/space", critical, api.PageVolumes,
 		"{name}", useRoom+writesFail)
 	// At its recent rate of growth, a volume will be full within 14 days.
+	// See [forecasts](../monitor.md#performance-history-and-capacity-forecast).
 	VolumeFilling = define("volume-filling", "volume/{name}/forecast", warning, api.PageVolumes,
 		"{name}", makeRoom)
-	// A LUN is larger than its file system.
+	// A LUN is larger than its file system. See [growing a volume](../volumes.md#grow-a-volume).
 	VolumeGrowable = define("volume-growable", "volume/{name}/growable", notice, api.PageVolumes,
 		"{name}", useRoom)
 	// Hooks or schedules that came with a volume [wait for approval](../restore.md#approve-hooks-and-schedules).
 	SetupWaiting = define("setup-waiting", "waiting/{name}", warning, api.PageVolumes,
 		"{name}", "`lunarctl volume approve {name}` shows and approves them")
-	// A volume fails to grow with its LUN.
+	// A volume fails to grow with its LUN. See [growing a volume](../volumes.md#grow-a-volume).
 	AutoGrowFailed = define("auto-grow-failed", "auto-grow/{id}", warning, api.PageVolumes,
 		"{name}", "`lunarctl volume grow {name}` retries immediately")
 )
 
 // Images, targets and sessions.
 var (
-	// The total size of the images exceeds the capacity of the volumes.
+	// The total size of the images exceeds the capacity of the volumes. See [images](../volumes.md#manage-images).
 	ImagesOverpromised = define("images-overpromised", "images/promised", notice, api.PageImages,
 		"images", "watch the free space: thin images fill a volume as guests write")
 	// An image's I/O waits while its coordinator [reads its extent map](cluster.md#fragmented-images-after-a-failover).
@@ -170,19 +178,19 @@ var (
 	MoveFailed = define("move-failed", "moves/{name}/failed", warning, api.PageImages,
 		"{name}", "`lunarctl image moves {name}` shows the cause; retry the move, or: lunarctl image move "+
 			"{name}/PATH --cancel")
-	// A move that is older than five minutes is making no progress.
+	// A move that is older than five minutes is making no progress. See [moves](../move.md#watch-or-cancel-a-move).
 	MoveWaiting = define("move-waiting", "moves/{name}/waiting", warning, api.PageImages,
 		"{name}", "remove the cause, and the move resumes; or cancel it: lunarctl image move {name}/PATH --cancel")
-	// No initiator can log in to a target.
+	// No initiator can log in to a target. See [access rules](../connect.md#restrict-access).
 	TargetClosed = define("target-closed", "targets/login", critical, api.PageTarget,
 		"{target}", "`lunarctl target show {target}` shows its settings")
-	// Any initiator can log in to a target.
+	// Any initiator can log in to a target. See [access rules](../connect.md#restrict-access).
 	TargetOpen = define("target-open", "targets/open", notice, api.PageTarget,
 		"{target}", "lunarctl target allow {target} INITIATOR-IQN")
-	// A LUN's image is unavailable.
+	// A LUN's image is unavailable. See [troubleshooting](../troubleshooting.md#hosts).
 	LUNUnavailable = define("lun-unavailable", "volume/{name}/luns", critical, api.PageTarget,
 		"{target}", readVolumeLog)
-	// A node does not report its sessions.
+	// A node does not report its sessions. See [troubleshooting](../troubleshooting.md#nodes).
 	SessionsSilent = define("sessions-silent", "sessions/silent", warning, api.PageTargets,
 		"sessions", "")
 )
@@ -192,20 +200,20 @@ var (
 	// A node has lost [SAN paths](../monitor.md#san-paths); one problem covers all its volumes.
 	SANPaths = define("san-paths", "node/{name}/san-paths", warning, api.PageVolumes,
 		"{name}", repairSANPaths)
-	// A drained node has lost SAN paths.
+	// A drained node has lost SAN paths. See [SAN paths](../monitor.md#san-paths).
 	SANPathsDrained = define("san-paths-drained", "node/{name}/san-paths", notice, api.PageVolumes,
 		"{name}", repairSANPaths)
 	// A node cannot log in at a [configured portal](../san.md#when-a-portal-fails).
 	SANPortal = define("san-portal", "node/{name}/san-portal", warning, api.PageCluster,
 		"{name}", repairSANPortal)
-	// A drained node cannot log in at a configured portal.
+	// A drained node cannot log in at a configured portal. See [portal failures](../san.md#when-a-portal-fails).
 	SANPortalDrained = define("san-portal-drained", "node/{name}/san-portal", notice, api.PageCluster,
 		"{name}", repairSANPortal)
 	// A host has [lost paths](../monitor.md#host-paths) but is still connected.
 	HostPaths = define("host-paths", "host/{name}/paths", warning, api.PageTargets,
 		"{name}", "check the host's network and log it in again; if the paths were removed on purpose: "+
 			"lunarctl host forget-paths INITIATOR")
-	// More than 16 hosts have lost paths.
+	// More than 16 hosts have lost paths. See [host paths](../monitor.md#host-paths).
 	MoreHostPaths = define("more-host-paths", "hosts/paths", warning, api.PageTargets,
 		"hosts", "`lunarctl host list` shows all of them")
 )
@@ -216,34 +224,39 @@ var (
 	// name.
 	CertificateExpiring = define("certificate-expiring", "node/{name}/certificate/{id}", warning, api.PageSettings,
 		"{name}", "")
-	// A node's certificate has expired.
+	// A node's certificate has expired. See [certificates](operations.md#certificates-and-tokens).
 	CertificateExpired = define("certificate-expired", "node/{name}/certificate/{id}", critical, api.PageSettings,
 		"{name}", "")
 	// A certificate file cannot be read, or does not match its key.
+	// See [certificates](operations.md#certificates-and-tokens).
 	CertificateUnusable = define("certificate-unusable", "node/{name}/certificate/{id}", warning, api.PageSettings,
 		"{name}", "repair the files specified by {id}; otherwise lunard cannot load them at its next start")
 	// The certificate authority of the cluster or of an alert channel expires within 30 days.
+	// See [certificates](operations.md#certificates-and-tokens).
 	AuthorityExpiring = define("authority-expiring", "authority/{name}", warning, api.PageSettings,
 		"{name}", "")
 	// The certificate authority of the cluster or of an alert channel has expired.
+	// See [certificates](operations.md#certificates-and-tokens).
 	AuthorityExpired = define("authority-expired", "authority/{name}", critical, api.PageSettings,
 		"{name}", "")
 	// An API token expires within 30 days, and has more than a third of its lifetime left, or a lifetime below a day.
+	// See [tokens](api.md#tokens).
 	TokenShortLived = define("token-short-lived", "token/{name}", notice, api.PageTokens,
 		"token {name}", renewToken)
-	// An API token expires within 30 days, and is in the last third of its lifetime.
+	// An API token expires within 30 days, and is in the last third of its lifetime. See [tokens](api.md#tokens).
 	TokenExpiring = define("token-expiring", "token/{name}", warning, api.PageTokens,
 		"token {name}", renewToken)
 	// An API token has expired within the last 7 days, and was neither replaced nor revoked.
+	// See [tokens](api.md#tokens).
 	TokenExpired = define("token-expired", "token/{name}", warning, api.PageTokens,
 		"token {name}", renewToken)
-	// An API token expired more than 7 days ago, or after a lifetime of less than a day.
+	// An API token expired more than 7 days ago, or after a lifetime of less than a day. See [tokens](api.md#tokens).
 	TokenLapsed = define("token-lapsed", "token/{name}", notice, api.PageTokens,
 		"token {name}", renewToken)
-	// More than 16 API tokens have a warning; only 16 tokens are listed, warnings first.
+	// More than 16 API tokens have a warning; only 16 tokens are listed, warnings first. See [tokens](api.md#tokens).
 	MoreTokens = define("more-tokens", "tokens/expiry", warning, api.PageTokens,
 		"tokens", "`lunarctl token list` shows all of them")
-	// The remote API (`api`) or the console (`web`) is enabled but cannot listen.
+	// The remote API (`api`) or the console (`web`) is enabled but cannot listen. See [ports](../install.md#ports).
 	ListenerDown = define("listener-down", "node/{name}/listener/{id}", warning, api.PageSettings,
 		"{name}", "remove the cause, or change {id}.address in the configuration; lunard keeps trying")
 )
@@ -251,34 +264,36 @@ var (
 // Schedules. They share a key, since a schedule has one alert at a time.
 var (
 	// A run failed, ended with a warning, or is being retried.
+	// See [troubleshooting](../troubleshooting.md#backups-and-schedules).
 	ScheduleFailed = define("schedule-failed", "schedule/{name}", warning, api.PageBackups,
 		"schedule {name}", "remove the cause, then: lunarctl schedule run {name}")
-	// A run is still in progress when the next run is due.
+	// A run is still in progress when the next run is due. See [scheduled runs](backup.md#scheduled-runs).
 	ScheduleOverrun = define("schedule-overrun", "schedule/{name}", warning, api.PageBackups,
 		"schedule {name}", runLessOften+"; to cancel the run: lunarctl schedule pause {name}")
-	// The last run was still in progress when the next run was due.
+	// The last run was still in progress when the next run was due. See [scheduled runs](backup.md#scheduled-runs).
 	ScheduleSlow = define("schedule-slow", "schedule/{name}", warning, api.PageBackups,
 		"schedule {name}", runLessOften)
-	// A schedule's volume has been ejected.
+	// A schedule's volume has been ejected. See [ejected volumes](../volumes.md#add-an-ejected-volume).
 	ScheduleNoVolume = define("schedule-no-volume", "schedule/{name}", warning, api.PageVolumes,
 		"schedule {name}", "add the volume again, or pause the schedule, or: lunarctl schedule set {name} --source VOLUME")
-	// A schedule is paused because its volume's disk was replaced.
+	// A schedule is paused because its volume's disk was replaced. See [lost disks](../recovery.md#a-disk-is-lost).
 	ScheduleAwaitsRestore = define("schedule-awaits-restore", "schedule/{name}", warning, api.PageVolumes,
 		"schedule {name}", "restore the volume's images, then: lunarctl schedule resume {name}")
-	// Runs were missed.
+	// Runs were missed. See [scheduled runs](backup.md#scheduled-runs).
 	ScheduleMissed = define("schedule-missed", "schedule/{name}", warning, api.PageBackups,
-		"schedule {name}", "look for an outage, a wrong clock or a long run: lunarctl log; to clear this alert "+
+		"schedule {name}", "look for an outage, a wrong clock or a long run: lunarctl log; to end this alert "+
 			"now: lunarctl schedule run {name}")
 )
 
 // Backups. The ID stands for a volume and a destination.
 var (
 	// A `backup run` skipped images; the problem clears when a run to that destination has saved the same images, or
-	// the whole volume.
+	// the whole volume. See [troubleshooting](../troubleshooting.md#backups-and-schedules).
 	BackupIncomplete = define("backup-incomplete", "backup/{id}/incomplete", warning, api.PageBackups,
 		"{name}",
 		"remove the cause, then run the backup again; `lunarctl volume repair {name}` repairs a damaged volume")
 	// An image's newest copy at a destination is damaged; the problem clears when a run has replaced the copy.
+	// See [damage](backup.md#damage).
 	BackupDamaged = define("backup-damaged", "backup/{id}/damaged", warning, api.PageBackups,
 		"{name}", "check the destination's disk, then run the backup again: it copies those images in full")
 )
@@ -290,10 +305,12 @@ var (
 	BackupOld = define("backup-old", "volume/{name}/backup/{id}", warning, api.PageBackups,
 		"{name}", "`lunarctl schedule show {id}` shows the cause; fix it, then: lunarctl schedule run {id}")
 	// The newest good backup of an image is too old, and its schedule is paused.
+	// See [backup coverage](../schedules.md#images-without-a-recent-backup).
 	BackupOldPaused = define("backup-old-paused", "volume/{name}/backup/{id}", warning, api.PageBackups,
 		"{name}", "resume the schedule with `lunarctl schedule resume {id}` and run it, or delete it if these "+
 			"backups are no longer needed")
 	// The backup schedules of a volume do not cover a mapped image.
+	// See [backup coverage](../schedules.md#images-without-a-recent-backup).
 	BackupUncovered = define("backup-uncovered", "volume/{name}/backup", warning, api.PageBackups,
 		"{name}",
 		"add the images to a schedule, or exempt those that need no backup: lunarctl backup exempt {name}/PATH")
@@ -302,65 +319,78 @@ var (
 // Replicas. Those with one key are stages of one trouble, which makes one alert.
 var (
 	// This site has the images, but the other site has taken over, or this site's volume was replaced or rolled back.
+	// See [returning sites](../replication.md#when-the-old-site-returns).
 	ReplicaStale = define("replica-stale", "replica/{name}", critical, api.PageReplicas,
 		"replica {name}",
 		"`lunarctl replica show {name}` shows how to make this site the standby, or keep it as the primary")
 	// In strict mode, a node keeps the LUNs unavailable until the other site answers.
+	// See [strict mode](replication.md#strict-mode).
 	ReplicaWaiting = define("replica-waiting", "replica/{name}", critical, api.PageReplicas,
 		"replica {name}", "restore the link; or, if the other site has not taken over: lunarctl replica confirm {name}")
 	// The primary's LUN or machine has changed, or it was adopted, so it has stopped sending.
+	// See [restored primaries](replication.md#cloned-or-restored-primaries).
 	ReplicaDisplaced = define("replica-displaced", "replica/{name}", warning, api.PageReplicas,
 		"replica {name}", "if this site is the only primary, and not a copy: lunarctl replica confirm {name}")
-	// A failover or release has started but cannot finish.
+	// A failover or release has started but cannot finish. See [troubleshooting](../troubleshooting.md#replication).
 	ReplicaHalfway = define("replica-halfway", "replica/{name}", critical, api.PageReplicas,
 		"replica {name}",
 		"remove the cause, and the operation resumes; `lunarctl replica show {name}` shows the details")
-	// Both sites are standbys.
+	// Both sites are standbys. See [failover](../replication.md#planned-failover).
 	ReplicaNoPrimary = define("replica-no-primary", "replica/{name}", warning, api.PageReplicas,
 		"replica {name}", "run at the site that should become the primary: lunarctl replica failover {name}")
 	// A point cannot be taken or sent, or the other site does not answer.
+	// See [troubleshooting](../troubleshooting.md#replication).
 	ReplicaFailing = define("replica-failing", "replica/{name}", warning, api.PageReplicas,
 		"replica {name}", "remove the cause; at the primary, `lunarctl replica run {name}` retries immediately")
 	// The newest point at the standby is older than two intervals plus five minutes, or is not from the current
-	// primary.
+	// primary. See [RPO](../replication.md#monitor-the-rpo).
 	ReplicaBehind = define("replica-behind", "replica/{name}", warning, api.PageReplicas,
 		"replica {name}", "check the link, and at the primary: lunarctl replica show {name}")
-	// A replica is paused.
+	// A replica is paused. See [RPO](../replication.md#monitor-the-rpo).
 	ReplicaPaused = define("replica-paused", "replica/{name}", notice, api.PageReplicas,
 		"replica {name}", "lunarctl replica resume {name}")
 	// The standby has no point yet, or the first copy of a new image is incomplete.
+	// See [RPO](../replication.md#monitor-the-rpo).
 	ReplicaFirstCopy = define("replica-first-copy", "replica/{name}", notice, api.PageReplicas,
 		"replica {name}", "`lunarctl replica show {name}` shows the progress")
 	// A failover to this site would be refused, for example because a path or LUN number is in use.
+	// See [troubleshooting](../troubleshooting.md#replication).
 	ReplicaBlocked = define("replica-blocked", "replica/{name}/failover", warning, api.PageReplicas,
 		"replica {name}", "remove the cause; this is checked again within two minutes")
 	// The last point was taken without a hook, or lacks a source or a target.
+	// See [troubleshooting](../troubleshooting.md#replication).
 	ReplicaIncomplete = define("replica-incomplete", "replica/{name}/point", warning, api.PageReplicas,
 		"replica {name}",
 		"remove the cause, and the next point clears this alert; `lunarctl replica show {name}` shows the details")
 	// A point has lost a LUN, or at least half of its images. The standby has pinned the point before it.
+	// See [retention](replication.md#point-retention).
 	ReplicaLost = define("replica-lost", "replica/{name}/lost/{id}", warning, api.PageReplicas,
 		"replica {name}", "if the change was intended: lunarctl replica unpin {name} {id}")
 	// Images without a LUN have left a replica. The standby has pinned their last point.
+	// See [retention](replication.md#point-retention).
 	ReplicaDeleted = define("replica-deleted", "replica/{name}/deleted/{id}", notice, api.PageReplicas,
 		"replica {name}", "to free its space now: lunarctl replica unpin {name} {id}")
 	// A mapped image is in no replica, although other images of its volume or target are replicated.
+	// See [replicas](../replication.md#create-a-replica).
 	ReplicaUncovered = define("replica-uncovered", "replica-uncovered", notice, api.PageReplicas,
 		"replicas", "to include it in failovers: lunarctl replica set NAME --source VOLUME/PATH")
 	// Within the last day, the primary has deleted points early so that hosts can write.
+	// See [retention](replication.md#point-retention).
 	ReplicaSpace = define("replica-space", "replica/{name}/space", notice, api.PageReplicas,
 		"replica {name}", "grow the volume, or shorten the retention: lunarctl replica set {name} --keep RETENTION")
-	// A verification has found different or unreadable data.
+	// A verification has found different or unreadable data. See [verification](../replication.md#verify-the-copy).
 	ReplicaCorrupt = define("replica-corrupt", "replica/{name}/verify", warning, api.PageReplicas,
 		"replica {name}", "check the guest's data and both arrays; a clean `lunarctl replica verify {name}` clears this")
 	// The standby has pinned a point that differs from the primary's copy. Either copy may be corrupt.
+	// See [verification](../replication.md#verify-the-copy).
 	ReplicaMismatch = define("replica-mismatch", "replica/{name}/mismatch/{id}", warning, api.PageReplicas,
 		"replica {name}", "if the primary's data is good: lunarctl replica unpin {name} {id}; "+
 			"otherwise recover it with `lunarctl replica test {name} --point {id}`")
-	// A volume has points of a replica that cannot be adopted.
+	// A volume has points of a replica that cannot be adopted. See [adoption](replication.md#adoption).
 	ReplicaLeftover = define("replica-leftover", "replica-leftover/{id}", warning, api.PageVolumes,
 		"{name}", "remove the cause; or, to free their space: lunarctl replica delete ID --force")
 	// A point may have writes that exist nowhere else, and never expires.
+	// See [unreplicated writes](../replication.md#recover-unreplicated-writes).
 	ReplicaDiverged = define("replica-diverged", "replica/{name}/diverged", notice, api.PageReplicas,
 		"replica {name}", "`lunarctl replica test {name} --point POINT` presents a point to a host, and `lunarctl "+
 			"replica delete {name} --point POINT --force` frees its space")
@@ -368,22 +398,23 @@ var (
 
 // Alerts. Only a ChannelFailing shows in a status; the others go to the channels alone.
 var (
-	// An alert channel cannot deliver messages.
+	// An alert channel cannot deliver messages. See [troubleshooting](../troubleshooting.md#no-alert-arrives).
 	ChannelFailing = define("channel-failing", "alerts/channel/{name}", warning, api.PageAlerts,
 		"alerts", "test the channel with `lunarctl alert test {name}`; to change its settings, add it again")
-	// Alert only: `lunarctl alert test`.
+	// Alert only: `lunarctl alert test`. See [alerts](../monitor.md#alerts).
 	ChannelTest = define("channel-test", "alerts/test", notice, api.PageAlerts,
 		"alerts", "")
-	// Alert only: counts the problems beyond 64, and has their highest severity.
+	// Alert only: counts the problems beyond 64, and has their highest severity. See [alerts](../monitor.md#alerts).
 	MoreProblems = define("more-problems", "alerts/more", warning, api.PageCluster,
 		"cluster", DefaultAdvice)
 	// Alerts and metrics only: the node's status check has timed out.
+	// See [troubleshooting](../troubleshooting.md#nodes).
 	StatusHangs = define("status-hangs", "alerts/status", critical, api.PageCluster,
 		"{name}", "`journalctl -u lunard` on that node may show what hangs")
-	// Alert only: a standalone node cannot use its database.
+	// Alert only: a standalone node cannot use its database. See [state disks](cluster.md#state-disk-failures).
 	DatabaseLostAlone = define("database-lost-alone", "database/{name}", critical, api.PageCluster,
 		"cluster", "check the disk of the state directory; `journalctl -u lunard` has the details")
-	// Alert only: a member cannot use the cluster's database.
+	// Alert only: a member cannot use the cluster's database. See [node failures](../recovery.md#a-node-fails).
 	DatabaseLost = define("database-lost", "database/{name}", critical, api.PageCluster,
 		"cluster", "quorum requires a majority of the voters to be up and able to reach each other: start the "+
 			"other nodes, and check their network and state directories; `lunarctl cluster status` shows "+
@@ -392,22 +423,22 @@ var (
 
 // Parts of a status that cannot be read.
 var (
-	// The cluster's state cannot be read.
+	// The cluster's state cannot be read. See [troubleshooting](../troubleshooting.md#nodes).
 	ClusterUnknown = define("cluster-unknown", "error/cluster", critical, api.PageCluster, "cluster", "")
-	// The nodes cannot be read.
+	// The nodes cannot be read. See [troubleshooting](../troubleshooting.md#nodes).
 	NodesUnknown = define("nodes-unknown", "error/nodes", critical, api.PageCluster, "nodes", "")
-	// The networks cannot be read.
+	// The networks cannot be read. See [troubleshooting](../troubleshooting.md#nodes).
 	NetworksUnknown = define("networks-unknown", "error/networks", critical, api.PageCluster, "networks", "")
-	// The volumes cannot be read.
+	// The volumes cannot be read. See [troubleshooting](../troubleshooting.md#nodes).
 	VolumesUnknown = define("volumes-unknown", "error/volumes", critical, api.PageVolumes, "volumes", "")
-	// The images cannot be read.
+	// The images cannot be read. See [troubleshooting](../troubleshooting.md#nodes).
 	ImagesUnknown = define("images-unknown", "error/images", critical, api.PageImages, "images", "")
-	// The targets cannot be read.
+	// The targets cannot be read. See [troubleshooting](../troubleshooting.md#nodes).
 	TargetsUnknown = define("targets-unknown", "error/targets", critical, api.PageTargets, "targets", "")
-	// The sessions cannot be read.
+	// The sessions cannot be read. See [troubleshooting](../troubleshooting.md#nodes).
 	SessionsUnknown = define("sessions-unknown", "error/sessions", critical, api.PageTargets, "sessions", "")
-	// The ages of the backups cannot be read.
+	// The ages of the backups cannot be read. See [troubleshooting](../troubleshooting.md#backups-and-schedules).
 	BackupsUnknown = define("backups-unknown", "error/backups", warning, api.PageEvents, "backups", "")
-	// The stored alerts cannot be read.
+	// The stored alerts cannot be read. See [troubleshooting](../troubleshooting.md#nodes).
 	AlertsUnknown = define("alerts-unknown", "error/alerts", warning, api.PageCluster, "cluster", "")
 )
