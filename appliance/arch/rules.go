@@ -80,6 +80,7 @@ var dataLayers = []Layer{
 var applianceLayers = []Layer{
 	{"appliance/api", nil},
 	{"appliance/arch", nil},
+	{"appliance/docs", nil},
 	{"appliance/internal", []string{"appliance/api"}},
 	{"appliance/config", []string{"appliance/internal"}},
 	{"appliance/machine", []string{"appliance/api", "appliance/internal", "iscsi/pdu"}},
@@ -97,8 +98,8 @@ var applianceLayers = []Layer{
 		"datapath/trace", "datapath/uring", "datapath/volume", "datapath/wire/nbd", "iscsi", "iscsi/scsi", "netft",
 	}},
 	{"appliance/control", []string{
-		"appliance/api", "appliance/cluster", "appliance/config", "appliance/internal", "appliance/node",
-		"appliance/service", "appliance/service/transfer/diskfile", "datapath/device",
+		"appliance/api", "appliance/cluster", "appliance/config", "appliance/docs", "appliance/internal",
+		"appliance/node", "appliance/service", "appliance/service/transfer/diskfile", "datapath/device",
 	}},
 	{"appliance/daemon", []string{Everything}},
 	{"appliance/cmd/lunard", []string{"appliance/daemon"}},
@@ -139,6 +140,7 @@ var libraryUsers = map[string][]string{
 	"github.com/pawelgaczynski/giouring":     {"datapath/uring"},
 	"github.com/coreos/go-oidc":              {"appliance/control/web/openid"},
 	"github.com/emersion/go-smtp":            {"appliance/service/alerts/alerttest"},
+	"github.com/yuin/goldmark":               {"appliance/control/web/manual"},
 	"github.com/ulikunitz/xz":                {"appliance/service/transfer/diskfile"},
 	"github.com/spf13/cobra":                 {"appliance/cmd/lunarctl"},
 	"github.com/prometheus/client_golang":    {"appliance/internal/metrics"},

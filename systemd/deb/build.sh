@@ -42,6 +42,7 @@ env -u LUNAR_SOCKET "$lunarctl" completion fish >"$work/completions/lunarctl.fis
 go version -m "$work/bin/lunard" "$work/bin/lunarctl" | awk '$1 == "dep" { print $2, $3, $4 }' | sort -u >"$work/modules"
 cp systemd/*.service systemd/*.socket systemd/*.target "$work/units/"
 cp -r README.md CONTRIBUTING.md SECURITY.md appliance/docs/* "$work/docs/"
+rm "$work/docs/docs.go"
 sed -i 's|appliance/docs/||g; s|](\.\./\.\./|](|g; s|](LICENSE)|](copyright)|' "$work"/docs/*.md "$work"/docs/*/*.md
 cp -r systemd/appliance systemd/hypervisor "$work/"
 cp systemd/deb/lunard.toml "$work/"

@@ -17,6 +17,7 @@ var assets embed.FS
 var contentTypes = map[string]string{
 	".html": "text/html; charset=utf-8", ".css": "text/css; charset=utf-8", ".js": "text/javascript; charset=utf-8",
 	".svg": "image/svg+xml", ".json": "application/manifest+json",
+	".png": "image/png", ".md": "text/plain; charset=utf-8",
 }
 
 type staticFile struct {
@@ -24,16 +25,27 @@ type staticFile struct {
 	data              []byte
 }
 
+func newStaticFile(contentType string, data []byte) staticFile {
+	return staticFile{contentType, fmt.Sprintf(`"%x"`, sha256.Sum256(data)), data}
+}
+
 // staticFiles holds the embedded files by URL path.
 type staticFiles map[string]staticFile
 
 func loadFiles() (staticFiles, error) {
+	out, err := readFiles(assets, "assets", "/")
+	out["/"] = out["/index.html"]
+	return out, err
+}
+
+// readFiles returns the files below root, with URL paths that start with prefix.
+func readFiles(files embed.FS, root, prefix string) (staticFiles, error) {
 	out := staticFiles{}
-	err := fs.WalkDir(assets, "assets", func(name string, d fs.DirEntry, err error) error {
+	err := fs.WalkDir(files, root, func(name string, d fs.DirEntry, err error) error {
 		if err != nil || d.IsDir() {
 			return err
 		}
-		data, err := assets.ReadFile(name)
+		data, err := files.ReadFile(name)
 		if err != nil {
 			return err
 		}
@@ -41,10 +53,9 @@ func loadFiles() (staticFiles, error) {
 		if !ok {
 			return fmt.Errorf("web: %s is of no known kind", name)
 		}
-		out[strings.TrimPrefix(name, "assets")] = staticFile{kind, fmt.Sprintf(`"%x"`, sha256.Sum256(data)), data}
+		out[prefix+strings.TrimPrefix(name, root+"/")] = newStaticFile(kind, data)
 		return nil
 	})
-	out["/"] = out["/index.html"]
 	return out, err
 }
 

@@ -13,6 +13,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/control/server"
+	"lunar/appliance/control/web/manual"
 	"lunar/appliance/control/web/openid"
 )
 
@@ -99,6 +100,7 @@ func New(o Options) (*Console, error) {
 		mux.HandleFunc(method+" "+apiPrefix+path, c.forward(route))
 	}
 	mux.HandleFunc(apiPrefix+"/", func(w http.ResponseWriter, r *http.Request) { c.unknownRoute(w, r, mux) })
+	mux.HandleFunc(manual.URLPrefix, c.serveManual)
 	mux.Handle("/", files)
 	c.handler = c.protect(mux)
 	return c, nil

@@ -82,7 +82,8 @@ function problems(s) {
   return section(s.health === 'ok' ? 'Notices' : 'Needs attention', null, all.map((p, i) => {
     const [page, name] = placeOf(p);
     return h('div', { class: 'finding' }, h('span', { class: `pill ${toneOf[p.health]}` }, p.health),
-      h('div', {}, h('p', {}, sentence(p.text.replace(/^it /, () => `${p.about} `))),
+      h('div', {}, h('p', {}, sentence(p.text.replace(/^it /, () => `${p.about} `)), ' ',
+        h('a', { href: `#/manual?problem=${seg(p.kind)}`, 'data-key': `manual ${i}` }, 'Learn more')),
         p.advice && !hasButton.has(p.kind) ? h('p', { class: 'dim' }, sentence(p.advice)) : null,
         silenceControls(p, s.silenced?.[p.key])),
       h('a', { href: `#/${page}`, 'data-key': `problem ${i}` }, name));

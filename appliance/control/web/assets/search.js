@@ -3,6 +3,7 @@ import { get, lines, admin, seg } from './api.js';
 import { h, fill, bytes, when, dialog } from './ui.js';
 import { search, matches } from './list.js';
 import { tasks, glossary } from './pages/help.js';
+import { loadManual, sectionsOf } from './pages/manual-pages.js';
 import { addressesOf } from './pages/nodes.js';
 
 const perKind = 5; // results that are shown
@@ -39,6 +40,7 @@ function sources(pages, signal) {
     User: each(admin() ? all('/web/users') : [], (u) => [u.name, u.role, 'settings']),
     Help: each([...tasks, ...glossary], (entry) => [entry[0], entry.at(-1), 'help']),
     Event: each(log, (e) => [e.text, `${when(e.time)} ${e.by || ''}`, `events?q=${seg(e.text)}`]),
+    Manual: each(loadManual(signal).then(sectionsOf), (s) => [s.title, '', s.address]),
   };
 }
 

@@ -2,8 +2,6 @@ package web
 
 import (
 	"fmt"
-	"os"
-	"regexp"
 	"testing"
 	"time"
 
@@ -74,18 +72,4 @@ func (s *singleNode) filterByTime() {
 	s.awaitText("No event matches")
 	s.choose("period", "1")
 	s.waitFor("those of the last hour", row("image.create"))
-}
-
-// TestHelpNamesChapters checks that the manual has the pages to which the help points.
-func TestHelpNamesChapters(t *testing.T) {
-	help, err := os.ReadFile("../../../control/web/assets/pages/help.js")
-	labtest.Check(t, err)
-	chapters := regexp.MustCompile(`[a-z-]+\.md`).FindAllString(string(help), -1)
-	if len(chapters) == 0 {
-		t.Error("the help names no page of the manual")
-	}
-	for _, name := range chapters {
-		_, err := os.Stat("../../../docs/" + name)
-		labtest.Check(t, err)
-	}
 }

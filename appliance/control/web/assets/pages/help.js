@@ -104,16 +104,6 @@ export const glossary = [
   ['p50, p99', 'The latency within which 50 % or 99 % of the commands completed.'],
 ];
 
-const chapters = [
-  ['first-hour.md', 'From empty machines to a tested restore.'],
-  ['backup.md', 'Destinations, retention and verification.'],
-  ['restore.md', 'Restoring an image or a whole volume.'],
-  ['replication.md', 'Disaster recovery with a second site: testing, failover and failback.'],
-  ['recovery.md', 'When a node, a disk or everything is lost.'],
-  ['troubleshooting.md', 'What a message means, and what to do.'],
-  ['console.md', 'Users, sign-in and common tasks in this console.'],
-];
-
 /**
  * @param {HTMLElement} main
  * @param {AbortSignal} _signal
@@ -148,10 +138,11 @@ function manualSection() {
   const about = h(
     'div',
     { class: 'prose' },
+    h('p', {}, h('a', { href: '#/manual' }, 'Read or search the manual'), '. It needs no internet access.'),
     h('p', {}, 'Each node has the manual in ', h('code', { class: 'value' }, '/usr/share/doc/lunar'), '.'),
     rootCommand(['man', 'lunarctl'], 'For all commands, on a node:'),
   );
-  return section('The manual', null, about, facts(...chapters.flat()));
+  return section('The manual', null, about);
 }
 
 /** @param {Place[]} pages */

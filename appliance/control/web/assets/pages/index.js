@@ -3,6 +3,7 @@
 import { page as alerts } from './alerts.js';
 import { page as audit } from './audit.js';
 import { page as history } from './io-history.js';
+import { page as manual } from './manual.js';
 import { page as node } from './node.js';
 import { page as protection } from './protection.js';
 import { page as replication } from './replication.js';
@@ -24,7 +25,7 @@ import { page as tokens } from './tokens.js';
  */
 
 /** @type {Page[]} */
-export const featurePages = [snapshots, protection, replication, history, tasks, alerts, tokens, audit, setup];
+export const featurePages = [snapshots, protection, replication, history, tasks, alerts, tokens, audit, setup, manual];
 
 /** @typedef {Pick<Page, 'path' | 'name' | 'show'>} DetailPage is reached by links, and is not in the navigation */
 
