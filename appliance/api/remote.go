@@ -52,7 +52,7 @@ func NewRemoteClient(r Remote) (*Client, error) {
 	}
 	switch {
 	case len(t.hosts) == 0:
-		return nil, Errorf(Invalid, "no server is specified").WithHint("give https://HOST:PORT")
+		return nil, Errorf(Invalid, "no server is specified").WithHint("use https://HOST:PORT")
 	case t.token == "" || strings.ContainsFunc(t.token, func(c rune) bool { return c <= ' ' || c > '~' }):
 		return nil, Errorf(Invalid, "the token is empty, or more than one word").
 			WithHint("specify only the word that begins with %s", TokenPrefix)

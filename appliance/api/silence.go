@@ -14,7 +14,7 @@ const MaxMute = 90 * 24 * time.Hour
 type SilenceAlert struct {
 	Problem string `json:"problem"` // the problem's key; a mute also takes a kind
 	// Duration mutes the problem for that long, even if it recurs or worsens. Without a duration, a current problem
-	// is acknowledged until it ends or becomes critical.
+	// is acknowledged until it ends or changes severity.
 	Duration time.Duration `json:"durationNs,omitempty"`
 	Comment  string        `json:"comment,omitempty"`
 }

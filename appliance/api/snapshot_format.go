@@ -20,7 +20,7 @@ func (f SnapshotFormat) Check() error {
 		return nil
 	}
 	return Errorf(Invalid, "%.70q is not a snapshot format", string(f)).
-		WithHint("give %s or %s", FormatReflink, FormatCopyBeforeWrite)
+		WithHint("use %s or %s", FormatReflink, FormatCopyBeforeWrite)
 }
 
 // SetSnapshotFormat chooses the format of a volume's new snapshots.

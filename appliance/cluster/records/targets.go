@@ -47,6 +47,7 @@ func cloneTarget(t Target) Target {
 	t.LUNs = slices.Clone(t.LUNs)
 	t.Allow = slices.Clone(t.Allow)
 	t.Nodes = slices.Clone(t.Nodes)
+	t.Released = slices.Clone(t.Released)
 	t.Hosts = maps.Clone(t.Hosts)
 	for name, h := range t.Hosts {
 		h.Addresses = slices.Clone(h.Addresses)

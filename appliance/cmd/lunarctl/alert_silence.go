@@ -12,7 +12,7 @@ import (
 
 func (c alertCommands) acknowledgeCommand() *cobra.Command {
 	var comment string
-	cmd := c.verb("acknowledge KEY", "Mark a problem as seen until it ends or becomes critical", 1,
+	cmd := c.verb("acknowledge KEY", "Mark a problem as seen until it ends or changes severity", 1,
 		func(ctx context.Context, args []string) error {
 			return c.silence(ctx, api.SilenceAlert{Problem: args[0], Comment: comment})
 		})

@@ -66,7 +66,7 @@ func (c statusCommands) printStatus(s *api.Status) error {
 		}
 	}
 	for i := range s.JobsUnder {
-		if _, err := display.Fprintf(c.out, "Under way: %s\n", jobLine(&s.JobsUnder[i], s.Time)); err != nil {
+		if _, err := display.Fprintf(c.out, "In progress: %s\n", jobLine(&s.JobsUnder[i], s.Time)); err != nil {
 			return err
 		}
 	}

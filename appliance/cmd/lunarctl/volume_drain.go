@@ -59,10 +59,10 @@ func (c *moveRun) drain(ctx context.Context, volume string, to []string) error {
 	case c.options.DryRun && stay == 0:
 		return c.printOne(plan, "all checks passed; nothing was moved")
 	case c.options.DryRun || len(moves) == 0:
-		return c.notEmpty(&plan, "%s would remain on volume %s", words.Count(stay, "thing"), volume)
+		return c.notEmpty(&plan, "%s would remain on volume %s", words.Count(stay, "item"), volume)
 	case c.noWait && stay > 0:
 		return c.notEmpty(&plan, "%s in progress, but %s will remain on volume %s", words.Count(len(moves), "move"),
-			words.Count(stay, "thing"), volume)
+			words.Count(stay, "item"), volume)
 	case c.noWait:
 		return c.printOne(plan, "%s in progress; follow them: lunarctl volume drain %s",
 			words.Count(len(moves), "move"),
@@ -88,7 +88,7 @@ func (c *moveRun) concludeDrain(ctx context.Context, volume string, to []string)
 		return c.printOne(plan, "volume %s is empty", volume)
 	}
 	return c.notEmpty(&plan, "volume %s is not empty: it has %s and %s", volume,
-		words.Count(len(plan.Images)+len(plan.Moving), "image"), words.Count(len(plan.Leftovers), "other thing"))
+		words.Count(len(plan.Images)+len(plan.Moving), "image"), words.Count(len(plan.Leftovers), "other item"))
 }
 
 func (c *moveRun) notEmpty(plan *api.DrainPlan, format string, args ...any) error {

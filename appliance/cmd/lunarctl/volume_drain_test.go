@@ -33,5 +33,5 @@ func TestDrainWithoutWaitingFailsIfSomethingStays(t *testing.T) {
 		t.Error(err)
 	}
 	plan.Images = append(plan.Images, api.MovePlan{From: "A/y", Notes: []api.MoveNote{{Effect: api.MoveLoss}}})
-	apitest.WantRefusal(t, drainWithoutWaiting(t, plan), api.Refused, "1 move in progress, but 1 thing will remain")
+	apitest.WantRefusal(t, drainWithoutWaiting(t, plan), api.Refused, "1 move in progress, but 1 item will remain")
 }

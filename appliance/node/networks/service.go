@@ -234,7 +234,7 @@ func changeSetting(view network.View, name string, r api.SetNetwork) ([]network.
 		role, err := network.ParseRole(*r.Role)
 		if err != nil || role == network.RoleAuto {
 			return nil, api.Errorf(api.Invalid, "%q is not a valid role", *r.Role).
-				WithHint("give %s, %s or %s", api.RoleNone, api.RoleCluster, api.RoleClusterAndClient)
+				WithHint("use %s, %s or %s", api.RoleNone, api.RoleCluster, api.RoleClusterAndClient)
 		}
 		s.Role = role
 	}

@@ -100,7 +100,7 @@ func (svc *Service) newBackup(r api.BeginBackup) (*activeBackup, error) {
 			WithHint("specify a limit of 1s to %v", api.MaxBackupLimit)
 	case wait < 0 || wait > int64(api.MaxBackupWait):
 		return nil, api.Errorf(api.Invalid, "%v is not a valid wait time for changes", time.Duration(wait)).
-			WithHint("give 0 to %v", api.MaxBackupWait)
+			WithHint("use 0 to %v", api.MaxBackupWait)
 	case r.Since != "" && protocol.CheckSnapshotName(r.Since) != nil:
 		return nil, api.Errorf(api.Invalid, "%v", protocol.CheckSnapshotName(r.Since))
 	case r.Since != "" && r.Since == r.Snapshot:

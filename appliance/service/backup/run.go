@@ -64,7 +64,7 @@ func (svc *Service) destinationOptions(location, envFile string, timeoutNS int64
 		Timeout: cmp.Or(time.Duration(timeoutNS), api.BackupTimeout), Named: svc.named}
 	if o.Timeout < time.Second || o.Timeout > api.BackupLimit {
 		return o, api.Errorf(api.Invalid, "%v is not a valid timeout", o.Timeout).
-			WithHint("give 1s to %v", api.BackupLimit)
+			WithHint("use 1s to %v", api.BackupLimit)
 	}
 	return o, destination.Check(location)
 }

@@ -37,7 +37,7 @@ func (svc *Service) VerifyBackup(ctx context.Context, order api.VerifyBackup) (a
 	if order.ReadPercent < 0 || order.ReadPercent > 100 {
 		return api.BackupVerification{}, api.Errorf(api.Invalid, "%d%% is not a valid percentage of files to read",
 			order.ReadPercent).
-			WithHint("give 0 to 100")
+			WithHint("use 0 to 100")
 	}
 	if err := api.CheckBandwidth(order.Bandwidth); err != nil {
 		return api.BackupVerification{}, err

@@ -124,7 +124,7 @@ func (svc *Service) checkSpec(s *records.Schedule) error {
 	case !hasDestination(s.Task):
 		return nil
 	case s.To == "":
-		return invalid("a %s needs a destination", s.Task).WithHint("give --to")
+		return invalid("a %s needs a destination", s.Task).WithHint("use --to")
 	case s.EnvFile != "" && !path.IsAbs(s.EnvFile):
 		return invalid("%q is not an absolute path", s.EnvFile)
 	}

@@ -86,7 +86,7 @@ func (screen Screen) Replica(r *api.Replica) error {
 		"Without hooks", YesOrEmpty(r.NoHooks), "Uncompressed", YesOrEmpty(r.NoCompress),
 		"Strict", YesOrEmpty(r.Strict), "State", replicaState(r), "Hosts", r.AccessNote,
 		"Newest copy", cmp.Or(r.Newest, "none yet"), "Behind", behindCell(r), "Last success", TimeCell(r.LastSuccess),
-		"Under way", r.Sending, "Waiting", SizeCell(r.Waiting), "Test", test, "Pinned", pinnedPoints(r),
+		"Sending", r.Sending, "Waiting", SizeCell(r.Waiting), "Test", test, "Pinned", pinnedPoints(r),
 		"Verified", verifiedCell(r), "Problem", r.Problem)
 	if err != nil || len(r.Points) == 0 {
 		return err

@@ -12,7 +12,7 @@ import (
 func VolumeFields(detail *api.VolumeDetail, space api.VolumeSpace, snapshots *api.SnapshotSpace) []string {
 	v := &detail.Volume
 	return []string{"Volume", v.Name, "LUN", v.WWID, "Device", v.Device, "File system", v.FileSystem,
-		"Size", SizeCell(v.Size), "Free", SizeCell(v.Free), "Promised", promisedCell(space),
+		"Size", SizeCell(v.Size), "Free", SizeCell(v.Free), "Provisioned", promisedCell(space),
 		"Snapshots", SnapshotSummary(snapshots), "Snapshot format", snapshotFormatCell(v),
 		"Can grow by", growableCell(v), "Auto-grow", YesOrEmpty(v.AutoGrow), "Allocation unit", unitCell(v),
 		"Auto-defragment", defragmentCell(detail), "Coordinator", v.Coordinator, "Epoch", fmt.Sprint(v.Epoch),

@@ -26,7 +26,7 @@ func Noun(name, short string, verbs ...*cobra.Command) *cobra.Command {
 // NeedVerb runs in the place of a verb that is missing or unknown.
 func NeedVerb(cmd *cobra.Command, args []string) error {
 	if len(args) > 0 {
-		return Usagef("%s knows no %q%s", cmd.CommandPath(), args[0], DidYouMean(cmd, args[0]))
+		return Usagef("%s has no command %q%s", cmd.CommandPath(), args[0], DidYouMean(cmd, args[0]))
 	}
 	cmd.SetOut(cmd.ErrOrStderr())
 	_ = cmd.Help()

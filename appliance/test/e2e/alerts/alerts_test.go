@@ -109,7 +109,7 @@ func TestFullVolume(t *testing.T) {
 		"image create Volume1/thin.img --size 500MiB"))
 	awaitText(t, "overcommitted by", output(ctx, n, "volume show Volume1"))
 	awaitText(t, "`lunarctl volume grow Volume1`", mails)
-	awaitText(t, "alert channel hook fails", mails)
+	awaitText(t, "alert channel hook cannot deliver alerts", mails)
 	awaitText(t, "403 Forbidden", output(ctx, n, "status"))
 	awaitText(t, "403 Forbidden", output(ctx, n, "alert test hook"))
 	shown := output(ctx, n, "alert list --json")() + output(ctx, n, "log")()
@@ -120,7 +120,7 @@ func TestFullVolume(t *testing.T) {
 	awaitText(t, "can grow by 704MiB", output(ctx, n, "status"))
 	labtest.Check(t, n.Script(ctx, "volume grow Volume1 --auto on"))
 	awaitAlerts(t, hook, "volume/Volume1/space", api.HealthWarning, api.HealthOK)
-	awaitText(t, "RESOLVED: alert channel hook fails", mails)
+	awaitText(t, "RESOLVED: alert channel hook cannot deliver alerts", mails)
 	if show := output(ctx, n, "volume show Volume1")(); strings.Contains(show, "overcommitted") {
 		t.Error(show)
 	}

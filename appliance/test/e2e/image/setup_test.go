@@ -244,7 +244,7 @@ func (u *setupUser) exportLUN() {
 	u.enter("path", "db.img", "size", "0.0625")
 	u.press("Create")
 	u.see("db.img is created")
-	u.pick("next-step", "Map it in a target")
+	u.pick("next-step", "Map it to a target")
 	u.enter("name", target)
 	u.press("Create")
 	u.pick("row", target)
@@ -272,7 +272,7 @@ func (u *setupUser) backUp() {
 	u.press("Create")
 	u.see("Schedule backup is created")
 	u.press("Run now …", "Run")
-	u.see("backup has run: wrote")
+	u.see("backup finished: wrote")
 	u.done("backup")
 }
 

@@ -29,7 +29,7 @@ const acknowledge = (p) =>
   ask({
     title: 'Acknowledge the problem',
     verb: 'Acknowledge',
-    about: 'Other administrators see that it is being handled, until it ends or becomes critical.',
+    about: 'Other administrators see that it is being handled, until it ends or changes severity.',
     fields: [commentField],
     act: async ({ comment }) => {
       await change('PUT', path, { problem: p.key, comment });

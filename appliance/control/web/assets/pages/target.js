@@ -72,7 +72,7 @@ function targetFacts(t, { sessions, silent }) {
       h('a', { href: `#/targets?view=${t.managedBy.startsWith('host ') ? 'hosts' : 'groups'}` }, t.managedBy),
     'Offered on': t.nodes?.join(', '),
     'Logged in': hosts.length ? hosts : 'nobody',
-    'Why not now': t.reason && sentence(t.reason),
+    'Problem': t.reason && sentence(t.reason),
     Created: when(t.created),
   };
   return facts(...Object.entries(known).flat());
@@ -139,7 +139,7 @@ export async function mapImage(t) {
     verb: 'Map',
     fields: [
       { name: 'image', label: 'Image', options, required: true, hint: 'VOLUME/PATH, or VOLUME/PATH@SNAPSHOT' },
-      { name: 'lun', label: 'LUN', pattern: '[0-9]*', hint: 'empty: Lunar picks one' },
+      { name: 'lun', label: 'LUN', pattern: '[0-9]*', hint: 'empty: automatic' },
     ],
     act: async (/** @type {{image: string, lun: string}} */ { image, lun }) => {
       /** @type {Schema<'LUN'>} */

@@ -242,7 +242,7 @@ function sessionsView() {
       label: 'sessions',
       columns,
       key: (/** @type {Schema<'Session'>} */ s) => `${s.node} ${s.tsih} ${s.isid}`,
-      empty: () => 'Nobody is logged in.',
+      empty: () => 'No host is logged in.',
     }),
   };
 }
