@@ -33,7 +33,7 @@ func TestAttach(t *testing.T) {
 	planned, err := other.API.Attachment(ctx, image)
 	check(t, err)
 	_, err = s.api.CreateTarget(ctx, planned.Target)
-	apitest.WantRefusal(t, err, api.Invalid, "kept")
+	apitest.WantRefusal(t, err, api.Invalid, "reserved for attached images")
 	_, err = s.api.CreateImage(ctx, api.CreateImage{Image: image, Size: 1 << 20})
 	check(t, err)
 	login := func(host string) error {

@@ -114,7 +114,8 @@ func checkFiles(m *nspawnMachine) {
 		return m.property("lunard.service", "NRestarts") != "0" && m.property("lunard.service", "ActiveState") == "active"
 	})
 	seen()
-	m.show("grep ClusterStorage /proc/mounts; ls -l /ClusterStorage/Volume1; journalctl --no-pager -o cat -u lunard -g 'files below|registered|priority'")
+	m.show("grep ClusterStorage /proc/mounts; ls -l /ClusterStorage/Volume1; " +
+		"journalctl --no-pager -o cat -u lunard -g 'files are available|registered|priority'")
 	m.sh("systemctl stop lunard")
 	m.sh("! mountpoint -q /ClusterStorage && test -z \"$(ls /ClusterStorage)\"")
 	m.sh("systemctl start lunard")

@@ -63,7 +63,7 @@ func TestTokensAndAudit(t *testing.T) {
 	s.clickButtons("Done")
 	s.expectDenied(first, "image list", "revoked")
 	labtest.Check(t, s.callWith(second, "image list"))
-	s.expectDenied(second, "status", "a volume's token")
+	s.expectDenied(second, "status", "restricted to specific volumes")
 	s.clickButtons("Revoke …", "Revoke")
 	s.awaitText("There are no tokens")
 	s.expectDenied(second, "image list", "revoked")
