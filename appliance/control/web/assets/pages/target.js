@@ -72,7 +72,7 @@ function targetFacts(t, { sessions, silent }) {
       h('a', { href: `#/targets?view=${t.managedBy.startsWith('host ') ? 'hosts' : 'groups'}` }, t.managedBy),
     'Offered on': t.nodes?.join(', '),
     'Logged in': hosts.length ? hosts : 'nobody',
-    'Problem': t.reason && sentence(t.reason),
+    Problem: t.reason && sentence(t.reason),
     Created: when(t.created),
   };
   return facts(...Object.entries(known).flat());
