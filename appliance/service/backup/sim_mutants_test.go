@@ -73,7 +73,6 @@ var ruleMutants = []mutants.Mutant{
 	// Clones and pins.
 	breaks("a shared file outlives its own copy", "archive/prune.go", "refer(c.Files[name].Backing)",
 		`if lower := c.Files[name].Backing; !BROKEN || lower == "" || lower[:3] == name[:3] { $0 }`),
-	breaks("a clone needs an intact origin", "archive/clones.go", "w.CheckBase(&base, size) == nil", "BROKEN || $0"),
 	breaks("only an empty increment is skipped", "archive/clones.go", "f.Length == qcow2.Plan{Size: f.Size}.FileSize()",
 		"(BROKEN || $0)"),
 	breaks("a pinned point stays", "archive/damage.go", "ok && !pin.expired()", `$0 && !(BROKEN && pin.Mapping == "")`),
