@@ -108,6 +108,9 @@ func capacitySummary(s *api.Status) string {
 }
 
 func imageSummary(s *api.Status) string {
+	if slices.ContainsFunc(s.Problems, func(p api.Problem) bool { return p.Kind == "images-unknown" }) {
+		return "unknown"
+	}
 	text := "0"
 	if s.Images > 0 {
 		text = fmt.Sprintf("%d, %s for guests", s.Images, api.RoundSize(s.Promised))

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"net/netip"
 	"strconv"
 	"strings"
 
@@ -113,6 +114,9 @@ func (c webCommands) status(ctx context.Context, _ []string) error {
 	}
 	if w.Certificate != nil {
 		cert = *w.Certificate
+	}
+	if at, err := netip.ParseAddrPort(w.Address); err == nil && at.Addr().IsUnspecified() {
+		w.Address = fmt.Sprintf("%s:%d (on all addresses)", w.Node, at.Port())
 	}
 	return c.printFields("Node", w.Node, "Console", scheme+w.Address, "Signed in", strconv.Itoa(w.Sessions),
 		"Certificate", cert.Subject, "Issued by", cert.Issuer, "Good for", strings.Join(cert.Names, ", "), "Until",
