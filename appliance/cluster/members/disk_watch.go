@@ -105,6 +105,8 @@ func (w *diskWatch) run(ctx context.Context) {
 				eng.log.Warn("this node's member of the cluster database does not run yet", "err", err)
 			}
 			w.progress = time.Now()
+		case m != nil && m.StoppedCleanly() && eng.clients.IsCurrent(m.Client) && len(eng.keyring.otherVoters()) > 0:
+			eng.bypassMember() // finding out why the member has stopped can outlast the lease
 		case m == nil || m.StoppedCleanly():
 			w.progress = time.Now()
 		case !m.Alive():

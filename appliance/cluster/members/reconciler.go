@@ -107,7 +107,7 @@ func (w *memberReconciler) reconcile(ctx context.Context) error {
 	}
 	if m, _ := w.mgr.Engine.running(); m != nil && w.mgr.Engine.wasRemoved(ctx, m) {
 		w.mgr.log.Info("this node votes no more")
-		w.mgr.Engine.clients.Set(nil, false)
+		w.mgr.Engine.bypassMember() // stopping can outlast the lease while a peer is unreachable
 		if err := errors.Join(m.Stop(), w.mgr.Engine.becomeClient(w.s)); err != nil {
 			return err
 		}

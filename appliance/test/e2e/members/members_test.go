@@ -54,6 +54,31 @@ func TestNodeMissesItsEviction(t *testing.T) {
 	b.await(n, "cluster status", `was evicted`)
 }
 
+// Two nodes have one voter, so an eviction also stops the database member of a healthy node.
+func TestEvictionKeepsTheOtherSessions(t *testing.T) {
+	onlyLong(t)
+	b := newTestCluster(t)
+	b.start(lab.ClusterConfig{Second: true})
+	b.awaitVoters(3)
+	b.check(b.Nodes[2].Isolate(b.ctx))
+	b.await(b.Nodes[0], "node list", `n3 +Down`)
+	sessions := func() (all [2]uint64) {
+		for i := range all {
+			n, err := b.Nodes[0].API.Node(b.ctx, b.Nodes[i].Name)
+			b.check(err)
+			all[i] = n.Incarnation
+		}
+		return all
+	}
+	before := sessions()
+	b.ctl(b.Nodes[0], "node evict n3 --force")
+	b.await(b.Nodes[0], "cluster status --json", `"voters": 1`)
+	time.Sleep(5 * time.Second) // more than two leases
+	if after := sessions(); after != before || before[1] == 0 {
+		t.Errorf("the sessions %v have become %v", before, after)
+	}
+}
+
 // prepareJoin gets a token, and returns the call by which n joins through the member with that
 // index.
 func (b *testCluster) prepareJoin(n *lab.ClusterNode, through byte) func() error {
