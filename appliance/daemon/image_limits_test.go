@@ -80,7 +80,8 @@ func TestImageLimits(t *testing.T) {
 	for words, l := range map[string]api.IOLimit{
 		"not 9": {IOPS: 9}, "not -1": {IOPS: -1}, "not 10000001": {IOPS: api.MaxLimitIOPS + 1},
 		"not 1047552": {Bandwidth: 1023 << 10}, "to 1TiB/s": {Bandwidth: 2 << 40}, "specify IOPS": {},
-		"not 1h0m0s": {IOPS: 10, BurstNS: int64(time.Hour)}, "not -1ns": {IOPS: 10, BurstNS: -1}, "needs": {BurstNS: 1},
+		"not 1h0m0s": {IOPS: 10, BurstNS: int64(time.Hour)}, "not -1ns": {IOPS: 10, BurstNS: -1},
+		"a burst requires": {BurstNS: 1},
 	} {
 		_, err := b.client.SetImageLimit(ctx, "Volume1/a", api.SetImageLimit{IOLimit: l})
 		apitest.WantRefusal(t, err, api.Invalid, words)

@@ -35,6 +35,7 @@ func (b *testNode) replicateNamedImages(clones ...string) {
 		_, err := b.client.CreateImage(b.t.Context(), api.CreateImage{Image: "Volume1/" + at, From: order.Sources[0]})
 		must(b.t, err)
 		order.Sources = append(order.Sources, "Volume1/"+at)
+		must(b.t, qemuIO(b.t, b.portal(), "", "write -P 1 0 1M", "flush")) // shared blocks would be sent only once
 	}
 	b.createReplica(order)
 	b.runReplica()

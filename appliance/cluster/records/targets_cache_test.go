@@ -18,8 +18,9 @@ import (
 func targetWithAllFields(name string, number uint16) Target {
 	return Target{
 		Name: name, LUNs: []LUN{{Number: number}}, Allow: []string{"host"}, Nodes: []string{"n1"},
-		CHAP:  &CHAP{User: "user", Sealed: []byte{1}, MutualSealed: []byte{2}},
-		Hosts: map[string]Host{"host": {Addresses: []netip.Addr{netip.IPv6Loopback()}}},
+		Released: []uint16{9},
+		CHAP:     &CHAP{User: "user", Sealed: []byte{1}, MutualSealed: []byte{2}},
+		Hosts:    map[string]Host{"host": {Addresses: []netip.Addr{netip.IPv6Loopback()}}},
 	}
 }
 

@@ -11,4 +11,8 @@ func TestImagesOfUnavailableVolumesAreNotCalledNone(t *testing.T) {
 	if got := imageSummary(&s); got != "0, excluding unavailable volumes" {
 		t.Error(got)
 	}
+	s.Problems[0].Kind = "images-unknown"
+	if got := imageSummary(&s); got != "unknown" {
+		t.Error(got)
+	}
 }
