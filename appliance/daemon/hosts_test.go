@@ -105,8 +105,15 @@ func TestMappingKeepsReleasedNumbersAndManualRules(t *testing.T) {
 	_, err = b.client.MapToHostGroup(ctx, "pve", api.Map{Image: attachedImage})
 	apitest.WantRefusal(t, err, api.Busy, "has changed the access rules")
 
-	release := func([]records.Target) (records.Target, error) { return records.Target{Name: target}, nil }
+	release := func([]records.Target) (records.Target, error) {
+		emptied := stored
+		emptied.LUNs = nil
+		return emptied, nil
+	}
 	must(t, b.daemon.db.MergeTarget(ctx, target, stored.LUNs[0].VolumeID, release))
+	_, err = b.client.MapToHostGroup(ctx, "pve", api.Map{Image: attachedImage})
+	apitest.WantRefusal(t, err, api.Busy, "has changed the access rules")
+	must(t, b.client.ChangeHostGroup(ctx, "pve", api.ChangeMembers{Remove: []string{"b"}}))
 	disk, err := b.client.MapToHostGroup(ctx, "pve", api.Map{Image: attachedImage})
 	if err != nil || disk.LUN.Number != 1 {
 		t.Errorf("after the release of LUN 0: %+v, %v", disk, err)
@@ -191,7 +198,7 @@ func TestRestoreFollowsTheCurrentHostGroup(t *testing.T) {
 			}
 			restored, err := s.client.RestoreVolume(ctx, s.restore)
 			must(t, err)
-			if !targetLost && !strings.Contains(fmt.Sprint(restored.Warnings), "also admits "+initiatorOf("c")) {
+			if !strings.Contains(fmt.Sprint(restored.Warnings), "also admits "+initiatorOf("c")) {
 				t.Errorf("warnings: %q", restored.Warnings)
 			}
 			s.wantAdmitted(target, "b c")

@@ -198,8 +198,8 @@ func (c *Catalog) ChangeHosts(ctx context.Context, change func(*HostChange) erro
 
 // followOwner gives a restored target the current rules of its host or group, if this cluster has that entry.
 // Otherwise a backup would readmit a host that was removed since. It returns the conditions for storing the target.
-func (c *Catalog) followOwner(ctx context.Context, t *Target) ([]clientv3.Cmp, error) {
-	if !IsHostTarget(t.Name) {
+func (c *Catalog) followOwner(ctx context.Context, before, t *Target) ([]clientv3.Cmp, error) {
+	if !IsHostTarget(t.Name) || len(t.LUNs) < len(before.LUNs) { // releasing disks changes no access
 		return nil, nil
 	}
 	r, err := c.hostRecord(ctx)

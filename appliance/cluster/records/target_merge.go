@@ -32,7 +32,7 @@ func (c *Catalog) MergeTarget(
 		} else {
 			merged.Created = time.Now().UTC()
 		}
-		owner, err := c.followOwner(ctx, &merged)
+		owner, err := c.followOwner(ctx, &r.Value, &merged)
 		if err != nil {
 			return false, err
 		}

@@ -188,8 +188,8 @@ func (c *console) setClock(context.Context) (string, error) {
 		return "", fmt.Errorf("set the clock: %w", err)
 	}
 	if err := setHardwareClock(t); err != nil {
-		return "The clock is set, but only until the next " +
-			"power-off: " + err.Error(), nil //nolint:nilerr // shown to the user
+		//nolint:nilerr // shown to the user
+		return "The clock is set, but only until the next power-off: " + err.Error(), nil
 	}
 	return "The clock is set.", nil
 }

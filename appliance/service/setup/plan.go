@@ -126,6 +126,13 @@ func (svc *Service) planDisks(ctx context.Context, p *Plan, d *Description, part
 		if all, err = p.addTarget(all, wanted); err != nil {
 			return err
 		}
+		if len(wanted.LUNs) > 0 && records.IsHostTarget(wanted.Name) {
+			hosts, err := svc.deps.DB.HostDirectory(ctx)
+			if err != nil {
+				return operation.APIError(err)
+			}
+			p.warnOfWiderAccess(hosts, &wanted)
+		}
 	}
 	return nil
 }
@@ -173,9 +180,6 @@ func (p *Plan) addTarget(all []records.Target, wanted records.Target) ([]records
 	}
 	if t.Restricted && (!wanted.Restricted || len(t.Allow) < len(wanted.Allow)) {
 		p.warn("target %s keeps its list of initiators, which is more restrictive than the saved list", t.Name)
-	}
-	if t.ManagedBy != "" {
-		p.warnOfWiderAccess(&t, &wanted)
 	}
 	p.Targets, p.targets = append(p.Targets, out), append(p.targets, wanted)
 	if at < 0 {

@@ -118,14 +118,18 @@ func checkNoWider(t, saved *records.Target) error {
 
 // warnOfWiderAccess names what a managed target permits beyond the saved rules. After a failback, the saved rules may
 // be the newer rules. A refusal would keep all disks offline.
-func (p *Plan) warnOfWiderAccess(t, saved *records.Target) {
-	added := slices.DeleteFunc(slices.Clone(t.Allow), func(name string) bool {
+func (p *Plan) warnOfWiderAccess(hosts *records.HostDirectory, saved *records.Target) {
+	owner := hosts.OwnerOf(saved.Name)
+	if owner == nil {
+		return
+	}
+	added := slices.DeleteFunc(hosts.Initiators(owner), func(name string) bool {
 		return !saved.Restricted || slices.Contains(saved.Allow, name)
 	})
 	if len(added) > 0 {
-		p.warn("%s also admits %s, which had no access to these disks", t.ManagedBy, strings.Join(added, ", "))
+		p.warn("%s also admits %s, which had no access to these disks", owner, strings.Join(added, ", "))
 	}
-	if saved.CHAP != nil && (t.CHAP == nil || t.CHAP.User != saved.CHAP.User) {
-		p.warn("%s does not require the CHAP user %q, which protected these disks", t.ManagedBy, saved.CHAP.User)
+	if saved.CHAP != nil && (owner.CHAP == nil || owner.CHAP.User != saved.CHAP.User) {
+		p.warn("%s does not require the CHAP user %q, which protected these disks", owner, saved.CHAP.User)
 	}
 }
