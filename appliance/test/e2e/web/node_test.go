@@ -46,6 +46,7 @@ func newSingleNode(t *testing.T, sections ...string) *singleNode {
 	_, err = s.node.CtlInput(s.ctx, password+"\n", "web", "user", "add", "operator", "--role", "admin")
 	labtest.Check(t, err)
 	s.browserTab = startBrowser(t).open("http://" + s.address)
+	s.waitFor("the sign-in form", field("user")) // a test may stop the node next
 	return s
 }
 

@@ -49,9 +49,10 @@ function draw(main, manual) {
     // The Back button returns to the results.
     history.replaceState(null, '', words.length ? `#/manual?${new URLSearchParams({ q: words.join(' ') })}` : address);
     fill(body, words.length ? results(findSections(sections, words), words[0]) : content);
+    window.scrollTo(0, 0);
   };
   const field = search('the manual', filter, parameter('q'));
-  main.append(h('div', { class: 'tools' }, field, h('a', { href: '#/manual' }, 'Contents')), body);
+  main.append(h('div', { class: 'tools manual-tools' }, field, h('a', { href: '#/manual' }, 'Contents')), body);
   const heading = body.querySelector(`:not(h1)[id="${CSS.escape(parameter('section'))}"]`);
   heading?.classList.add('linked');
   heading?.scrollIntoView();
