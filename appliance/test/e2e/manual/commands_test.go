@@ -21,7 +21,7 @@ var notRunHere = map[string][]string{
 	// e2e/proxmox runs these pages, but only unpacks the plugin's package.
 	"reference/proxmox.md": {
 		"Install the plugin", "Add the storage", "Create a VM and snapshots", "Clone a VM",
-		"Keep disks on the storage network", "Require CHAP",
+		"Keep disks on the storage network", "Require CHAP", "After a failover",
 	},
 	"reference/libvirt.md": {"Define the pool", "Start a VM", "Directory pool"},
 	"recovery.md":          {"Everything is lost"}, // e2e/backup
@@ -50,7 +50,7 @@ var notRunHere = map[string][]string{
 	"reference/kubernetes.md": {
 		"Prepare the Kubernetes nodes",                                     // not tested
 		"Install the driver", "Enable CHAP", "Create a pod and a snapshot", // make suite NAME=chart
-		"Replace the token", "Repair a file system", // e2e/csi does that without Kubernetes
+		"Replace the token", "Repair a file system", "After a failover", // e2e/csi does that without Kubernetes
 	},
 	"reference/appliance.md": {"Build the image", "Update one node", "Add kernel arguments"}, // need the bootable image
 
