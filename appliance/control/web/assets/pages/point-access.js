@@ -1,6 +1,6 @@
 // Pins of restore points, and restore points as read-only LUNs.
 import { change, get } from '../api.js';
-import { ask, button, fill, problem, table, when } from '../ui.js';
+import { ask, button, fill, h, problem, table, when } from '../ui.js';
 import { askBeforeForce } from './force.js';
 import { listOf } from './replica-words.js';
 import { folderOf, report } from './restore.js';
@@ -86,7 +86,10 @@ export async function showMappings(place, signal, changed) {
       button('Unmap …', () => unmap(m, changed)),
     ]);
     const columns = ['Mapped image', 'Point', 'Target', 'Node', 'Until', ''];
-    fill(place, rows.length > 0 && table('Mapped restore points', columns, rows, ''));
+    fill(
+      place,
+      rows.length > 0 && h('div', { class: 'panel mappings' }, table('Mapped restore points', columns, rows, '')),
+    );
   } catch (e) {
     if (!signal.aborted) fill(place, problem(e));
   }
