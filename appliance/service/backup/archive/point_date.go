@@ -15,9 +15,8 @@ var partialDate = regexp.MustCompile(`^(\d{4})-(\d\d)(?:-(\d\d)(?:[ T]((?:\d\d:?
 // date or time, which is in UTC unless it has an offset.
 func PointMatcher(given string) func(name string) bool {
 	if period, err := values.ParseTime(given, time.UTC); err == nil {
-		const stamp = "20060102-150405"
 		return func(name string) bool {
-			taken, err := time.Parse(stamp, name[:min(len(name), len(stamp))])
+			taken, err := time.Parse(pointTimeLayout, name[:min(len(name), len(pointTimeLayout))])
 			return err == nil && period.Contains(taken)
 		}
 	}

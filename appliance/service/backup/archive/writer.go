@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math/rand/v2"
 	"path"
 	"slices"
 	"strings"
@@ -225,7 +224,7 @@ func readsAs(name string, sum [sha256.Size]byte, r io.Reader) error {
 // Begin records p, which has its Series, Snapshot, Taken and Full, as a pending point and names it.
 func (w *Writer) Begin(ctx context.Context, p *Point) error {
 	for p.Name == "" || slices.ContainsFunc(w.Points, func(o *Point) bool { return o.Name == p.Name }) {
-		p.Name = fmt.Sprintf("%s-%04x", p.Taken.UTC().Format("20060102-150405"), rand.N(1<<16))
+		p.Name = w.newPointName(p.Taken)
 	}
 	p.Pending = true
 	w.knownPoints[p.Name] = true
