@@ -27,6 +27,8 @@ type Problem struct {
 
 	Kind string      `json:"kind,omitempty"` // such as node-down; the manual lists them
 	Page ConsolePage `json:"page,omitempty"` // where the console deals with it
+
+	Impact string `json:"impact,omitempty"` // the consequence; empty for a notice
 }
 
 // ConsolePage is a page of the web console.

@@ -73,6 +73,9 @@ func (c statusCommands) printStatus(s *api.Status) error {
 	for i := range s.Problems {
 		p := &s.Problems[i]
 		text := display.Sprintf("\n%s: %s\n", c.screen().State(string(p.Health)), p.Text)
+		if p.Impact != "" {
+			text += display.Sprintf("  Impact: %s\n", p.Impact)
+		}
 		if p.Advice != "" {
 			text += display.Sprintf("  %s\n", p.Advice)
 		}

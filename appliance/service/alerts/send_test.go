@@ -17,6 +17,7 @@ import (
 
 func messageOf(text string) api.AlertMessage {
 	p := grouped([]api.Problem{{Key: "k", Health: api.HealthCritical, Text: text, Advice: "lunarctl status"}})
+	p[0].Impact = "VMs stop"
 	return addressed(api.AlertMessage{Alerts: []api.Alert{{Problem: p[0]}}}, "c", "n1")
 }
 
@@ -41,8 +42,10 @@ func TestMail(t *testing.T) {
 	} {
 		server := alerttest.Mail(t, o)
 		expectOutcome(t, server.Settings, time.Minute, true, "")
-		if got := fmt.Sprint(server.Bodies()); !strings.Contains(got, "CRITICAL: größe") || !strings.Contains(got, "Next: lunarctl status") {
-			t.Errorf("%+v: %s", o, got)
+		for _, want := range []string{"CRITICAL: größe", "Impact: VMs stop", "Next: lunarctl status"} {
+			if got := fmt.Sprint(server.Bodies()); !strings.Contains(got, want) {
+				t.Errorf("%+v: %s", o, got)
+			}
 		}
 	}
 }

@@ -74,6 +74,9 @@ func paragraphs(m api.AlertMessage, limit int) (out []string) {
 	alerts := byUrgency(m.Alerts)
 	for _, a := range alerts[:min(len(alerts), limit)] {
 		text := headline(a) + "\nSince: " + a.Since.UTC().Format(layout)
+		if a.Ended.IsZero() && a.Impact != "" {
+			text += "\nImpact: " + a.Impact
+		}
 		switch {
 		case !a.Ended.IsZero():
 			text += "\nUntil: " + a.Ended.UTC().Format(layout)

@@ -3,6 +3,7 @@
 // A new kind needs a row in table.go. Its name and its key are promises: receivers of alerts filter by them, and nodes
 // of different releases must agree on the key. `make reference` copies the row and the comment above the row to
 // docs/reference/problems.md, to which the comment's links are relative. The console follows the first link.
+// A warning or critical kind also needs an entry in impact.go.
 package problemkind
 
 import (
@@ -48,16 +49,17 @@ func (k *Kind) KeyPrefix() string {
 // Newf returns the subject's problem with a formatted text.
 func (k *Kind) Newf(s Subject, format string, args ...any) api.Problem {
 	return api.Problem{
-		Kind: k.name, Key: k.Key(s), Health: k.health, Page: k.page,
+		Kind: k.name, Key: k.Key(s), Health: k.health, Page: k.page, Impact: impacts[k],
 		About: s.expand(k.about), Text: fmt.Sprintf(format, args...), Advice: s.expand(k.advice),
 	}
 }
 
-// Complete adds the kind and page that a problem from the database or from another node may lack. A
+// Complete adds the kind, page and impact that a problem from the database or from another node may lack. A
 // problem that fits no row gets the cluster's page.
 func Complete(p api.Problem) api.Problem {
 	if k := kindOf(p); k != nil {
 		p.Kind, p.Page = cmp.Or(p.Kind, k.name), cmp.Or(p.Page, k.page)
+		p.Impact = cmp.Or(p.Impact, impacts[k])
 	}
 	p.Page = cmp.Or(p.Page, api.PageCluster)
 	return p

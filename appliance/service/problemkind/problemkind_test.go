@@ -30,6 +30,14 @@ func TestNamesAreUnique(t *testing.T) {
 	}
 }
 
+func TestEveryAlertStatesItsImpact(t *testing.T) {
+	for _, k := range table {
+		if p := k.Newf(Subject{}, "x"); (p.Impact == "") != (p.Health == notice) {
+			t.Errorf("%s is a %s, and has the impact %q", k.name, p.Health, p.Impact)
+		}
+	}
+}
+
 func TestConsoleKnowsTheTable(t *testing.T) {
 	script := readFile(t, "../../control/web/assets/overview.js")
 	pages := regexp.MustCompile(`(?s)const pageNames = \{.*?\}`).FindString(script)

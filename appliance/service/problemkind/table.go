@@ -29,7 +29,6 @@ const (
 	makeRoom      = "delete images or snapshots, move images with `lunarctl image move {name}/PATH VOLUME`, or " +
 		"enlarge the LUN and run `lunarctl volume grow {name}`"
 	useRoom      = "run `lunarctl volume grow {name}` to use the rest of its LUN"
-	writesFail   = ": writes fail when the volume is full"
 	runLessOften = "run it less often: lunarctl schedule set {name} --when TIMES"
 
 	repairSANPaths = "check the node's cables, switch ports and array ports; if the paths were removed on purpose: " +
@@ -131,11 +130,11 @@ var (
 		"{name}", useRoom)
 	// A volume has less than 3% free space. See [growing a volume](../volumes.md#grow-a-volume).
 	VolumeFull = define("volume-full", "volume/{name}/space", critical, api.PageVolumes,
-		"{name}", makeRoom+writesFail)
+		"{name}", makeRoom)
 	// A volume has less than 3% free space, and can grow on its LUN.
 	// See [growing a volume](../volumes.md#grow-a-volume).
 	VolumeFullGrowable = define("volume-full-growable", "volume/{name}/space", critical, api.PageVolumes,
-		"{name}", useRoom+writesFail)
+		"{name}", useRoom)
 	// At its recent rate of growth, a volume will be full within 14 days.
 	// See [forecasts](../monitor.md#performance-history-and-capacity-forecast).
 	VolumeFilling = define("volume-filling", "volume/{name}/forecast", warning, api.PageVolumes,

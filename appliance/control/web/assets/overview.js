@@ -84,6 +84,7 @@ function problems(s) {
     return h('div', { class: 'finding' }, h('span', { class: `pill ${toneOf[p.health]}` }, p.health),
       h('div', {}, h('p', {}, sentence(p.text.replace(/^it /, () => `${p.about} `)), ' ',
         h('a', { href: `#/manual?problem=${seg(p.kind)}`, 'data-key': `manual ${i}` }, 'Learn more')),
+        p.impact ? h('p', { class: 'dim' }, sentence(`Impact: ${p.impact}`)) : null,
         p.advice && !hasButton.has(p.kind) ? h('p', { class: 'dim' }, sentence(p.advice)) : null,
         silenceControls(p, s.silenced?.[p.key])),
       h('a', { href: `#/${page}`, 'data-key': `problem ${i}` }, name));
