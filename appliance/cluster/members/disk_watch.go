@@ -105,7 +105,7 @@ func (w *diskWatch) run(ctx context.Context) {
 				eng.log.Warn("this node's member of the cluster database does not run yet", "err", err)
 			}
 			w.progress = time.Now()
-		case m != nil && m.StoppedCleanly() && eng.clients.IsCurrent(m.Client) && len(eng.keyring.otherVoters()) > 0:
+		case m != nil && m.StoppedCleanly() && eng.clients.IsCurrent(m.Client) && eng.shouldBypass(m):
 			eng.bypassMember() // finding out why the member has stopped can outlast the lease
 		case m == nil || m.StoppedCleanly():
 			w.progress = time.Now()
@@ -156,7 +156,8 @@ func (eng *Engine) onlyLocalDiskHangs(ctx context.Context) bool {
 // shouldBypass reports whether calls should avoid a running member. One with a full disk is about
 // to die or be removed, and a removed one accepts calls for another second without answering.
 func (eng *Engine) shouldBypass(m *etcd.Member) bool {
-	return (m.Stalled.Load() || eng.diskLow.Load() || m.Removed()) && len(eng.keyring.otherVoters()) > 0
+	unusable := m.Stalled.Load() || eng.diskLow.Load() || m.Removed() || m.StoppedCleanly()
+	return unusable && len(eng.keyring.otherVoters()) > 0
 }
 
 // bypassMember routes calls to the other voters. If there are none, calls block.
