@@ -115,6 +115,10 @@ func (svc *Service) planDisks(ctx context.Context, p *Plan, d *Description, part
 		}
 		disks[im.Path], p.images = l, append(p.images, im)
 	}
+	hosts, err := svc.deps.DB.HostDirectory(ctx)
+	if err != nil {
+		return operation.APIError(err)
+	}
 	for i := 0; parts&Targets != 0 && i < len(d.Targets); i++ {
 		wanted := svc.wantedTarget(p, &d.Targets[i], disks, parts)
 		if len(wanted.Nodes) > 0 {
@@ -127,10 +131,6 @@ func (svc *Service) planDisks(ctx context.Context, p *Plan, d *Description, part
 			return err
 		}
 		if len(wanted.LUNs) > 0 && records.IsHostTarget(wanted.Name) {
-			hosts, err := svc.deps.DB.HostDirectory(ctx)
-			if err != nil {
-				return operation.APIError(err)
-			}
 			p.warnOfWiderAccess(hosts, &wanted)
 		}
 	}
