@@ -65,15 +65,15 @@ func (s *Service) ConnectionGuides(ctx context.Context, target, portals string) 
 	return buildGuides(t, portals)
 }
 
-// guide holds the values that the commands contain.
-type guide struct {
+// connectionGuide holds the values that the commands contain.
+type connectionGuide struct {
 	target, user, mutualUser string
 	portals                  []portal
 	luns                     []api.LUN
 }
 
 func buildGuides(t *api.Target, portals string) ([]api.ConnectionGuide, error) {
-	g := guide{target: printableOr(t.Name, "TARGET"), luns: t.LUNs}
+	g := connectionGuide{target: printableOr(t.Name, "TARGET"), luns: t.LUNs}
 	if t.CHAP != nil {
 		g.user = printableOr(t.CHAP.User, "USER")
 		g.mutualUser = printableOr(t.CHAP.MutualUser, "MUTUAL-USER")
@@ -105,7 +105,7 @@ func step(text string, lines ...string) api.ConnectionStep {
 	return api.ConnectionStep{Text: text, Lines: lines}
 }
 
-func (g *guide) loginText() string {
+func (g *connectionGuide) loginText() string {
 	text := "Log in on every path, now and at each boot."
 	if g.target == "TARGET" {
 		text += " Replace TARGET with the target's name."
@@ -122,7 +122,7 @@ func (g *guide) loginText() string {
 	return text
 }
 
-func (g *guide) linux() []api.ConnectionStep {
+func (g *connectionGuide) linux() []api.ConnectionStep {
 	var login []string
 	for _, p := range g.portals { // -o new keeps the settings of the targets that the host already uses
 		login = append(login, "iscsiadm -m discovery -t sendtargets -p "+p.shellWord()+" -o new")
@@ -156,7 +156,7 @@ func (g *guide) linux() []api.ConnectionStep {
 	}
 }
 
-func (g *guide) proxmox() []api.ConnectionStep {
+func (g *connectionGuide) proxmox() []api.ConnectionStep {
 	sum := sha256.Sum256([]byte(g.target))
 	return append(g.linux(), step("On one Proxmox node, add the target. Then create shared LVM storage on the "+
 		"multipath device. Not tested with Proxmox VE.",
@@ -165,7 +165,7 @@ func (g *guide) proxmox() []api.ConnectionStep {
 }
 
 // esxi uses static targets, because a host's own target and its group's target have separate CHAP accounts.
-func (g *guide) esxi() []api.ConnectionStep {
+func (g *connectionGuide) esxi() []api.ConnectionStep {
 	var login []string
 	for _, p := range g.portals {
 		path := " -A vmhba64 -a " + p.shellWord() + " -n " + terminal.ShellWord(g.target)
@@ -194,7 +194,7 @@ func powerShellWord(text string) string {
 	return "'" + powerShellQuote.ReplaceAllString(text, "$0$0") + "'"
 }
 
-func (g *guide) windows() []api.ConnectionStep {
+func (g *connectionGuide) windows() []api.ConnectionStep {
 	var login []string
 	method, chap := "ONEWAYCHAP", ""
 	if g.mutualUser != "" {

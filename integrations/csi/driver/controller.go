@@ -113,7 +113,7 @@ func (c *Controller) change(ctx context.Context, id string, do func(*api.Client)
 
 // changeAt is change for a volume or a snapshot that exists. do gets the name that find returns.
 func (c *Controller) changeAt(
-	ctx context.Context, id string, find locator, do func(client *api.Client, name string) error,
+	ctx context.Context, id string, find imageLocator, do func(client *api.Client, name string) error,
 ) error {
 	return c.change(ctx, id, func(client *api.Client) error {
 		name, err := c.resolve(ctx, client, id, find)

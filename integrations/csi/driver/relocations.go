@@ -97,11 +97,13 @@ func replicaPlaces(ctx context.Context, client *api.Client) ([]api.ReplicaPlace,
 	return client.ReplicaPlaces(ctx)
 }
 
-// locator follows the moves within a site.
-type locator func(ctx context.Context, client *api.Client, name string) (string, error)
+// imageLocator follows the moves within a site.
+type imageLocator func(ctx context.Context, client *api.Client, name string) (string, error)
 
 // resolve returns the present name of a volume or a snapshot.
-func (c *Controller) resolve(ctx context.Context, client *api.Client, id string, find locator) (name string, err error) {
+func (c *Controller) resolve(
+	ctx context.Context, client *api.Client, id string, find imageLocator,
+) (name string, err error) {
 	switch image, _, _ := strings.Cut(id, "@"); {
 	case checkVolumeID(image) != nil:
 		return id, nil //nolint:nilerr // the caller refuses it

@@ -57,9 +57,9 @@ func (c *Copy) Divergence() (bytes int64) {
 }
 
 // Relatives finds, among the copies that were added, the copy that is most like another.
-type Relatives map[string]relative // by a file's path: the copy that has changed the file least
+type Relatives map[string]relatedCopy // by a file's path: the copy that has changed the file least
 
-type relative struct {
+type relatedCopy struct {
 	*Copy
 	above int64
 }
@@ -68,17 +68,17 @@ type relative struct {
 func (r Relatives) Add(c *Copy) {
 	for file, above := range c.ancestors {
 		if best, ok := r[file]; !ok || above < best.above {
-			r[file] = relative{c, above}
+			r[file] = relatedCopy{c, above}
 		}
 	}
 }
 
 // Closest returns nil if no candidate shares a file with c.
 func (r Relatives) Closest(c *Copy) *Copy {
-	var best relative
+	var best relatedCopy
 	for file, above := range c.ancestors {
 		if other, ok := r[file]; ok && (best.Copy == nil || above+other.above < best.above) {
-			best = relative{other.Copy, above + other.above}
+			best = relatedCopy{other.Copy, above + other.above}
 		}
 	}
 	return best.Copy

@@ -37,7 +37,7 @@ func (s *Store) Usage(q UsageQuery) map[string]UsageByHour {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	out := map[string]UsageByHour{}
-	s.capacity.scan(q.From, q.Until, func(c content) {
+	s.capacity.scan(q.From, q.Until, func(c segmentContent) {
 		for _, f := range c.frames {
 			f.each(func(i int, v values) {
 				id := c.names[i]

@@ -85,14 +85,14 @@ func encodeFrame(indexes map[string]int, start int64, seconds float32, rows map[
 	return out
 }
 
-// content is the part of a segment before its first damaged frame.
-type content struct {
+// segmentContent is the part of a segment before its first damaged frame.
+type segmentContent struct {
 	names  []string
 	frames []frame
 	length int // bytes
 }
 
-func decodeSegment(data []byte) (c content) {
+func decodeSegment(data []byte) (c segmentContent) {
 	for len(data) >= headerBytes {
 		length := int(order.Uint32(data))
 		if length < fixedBytes || length > len(data)-headerBytes {
@@ -109,7 +109,7 @@ func decodeSegment(data []byte) (c content) {
 }
 
 // addFrame reports whether the body is valid. It changes nothing otherwise.
-func (c *content) addFrame(body []byte) bool {
+func (c *segmentContent) addFrame(body []byte) bool {
 	names := c.names
 	rest := body[fixedBytes:]
 	for range order.Uint16(body[12:]) {

@@ -48,7 +48,7 @@ func (r *Result) addSum(q Query, name string, c Counts) {
 	}
 }
 
-func (r *Result) addSegment(q Query, c content) {
+func (r *Result) addSegment(q Query, c segmentContent) {
 	sums := make([]Counts, len(c.names))
 	for _, f := range c.frames {
 		var chart Counts
@@ -75,7 +75,7 @@ func (s *Store) Query(q Query) Result {
 		if t.step != q.Step {
 			continue
 		}
-		r.Damaged = t.log.scan(q.From, q.Until, func(c content) { r.addSegment(q, c) })
+		r.Damaged = t.log.scan(q.From, q.Until, func(c segmentContent) { r.addSegment(q, c) })
 		if t.pending != nil && t.start >= q.From && t.start < q.Until {
 			r.addStep(t.start, float64(t.seconds), t.pending[q.Chart])
 			for name, c := range t.pending {

@@ -51,10 +51,10 @@ func (l *segmentLog) list() (all []segment, _ error) {
 	return all, err
 }
 
-func (l *segmentLog) read(s segment, buffer *bytes.Buffer) (content, error) {
+func (l *segmentLog) read(s segment, buffer *bytes.Buffer) (segmentContent, error) {
 	f, err := os.Open(l.path(s))
 	if err != nil {
-		return content{}, err
+		return segmentContent{}, err
 	}
 	defer func() { _ = f.Close() }()
 	buffer.Reset()
@@ -64,7 +64,7 @@ func (l *segmentLog) read(s segment, buffer *bytes.Buffer) (content, error) {
 }
 
 // scan calls fn with each segment's frames that start in [from, until). It reports whether it met damage.
-func (l *segmentLog) scan(from, until int64, fn func(content)) (damaged bool) {
+func (l *segmentLog) scan(from, until int64, fn func(segmentContent)) (damaged bool) {
 	all, err := l.list()
 	damaged = err != nil
 	var buffer bytes.Buffer
@@ -85,7 +85,7 @@ func (l *segmentLog) scan(from, until int64, fn func(content)) (damaged bool) {
 
 // activate reads the names of a segment, and cuts off a damaged end.
 func (l *segmentLog) activate(s segment) error {
-	var c content
+	var c segmentContent
 	if s.size > 0 {
 		var err error
 		if c, err = l.read(s, &bytes.Buffer{}); err != nil {

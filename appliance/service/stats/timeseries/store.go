@@ -68,8 +68,8 @@ func (s Series) Add(name string, more Counts) {
 	s[name] = c
 }
 
-// tier stores I/O at one resolution.
-type tier struct {
+// resolutionTier stores I/O at one resolution.
+type resolutionTier struct {
 	log  segmentLog
 	step int64
 
@@ -79,7 +79,7 @@ type tier struct {
 }
 
 // add sums a measurement into its step, after writing any other step.
-func (t *tier) add(at int64, seconds float32, series Series) (err error) {
+func (t *resolutionTier) add(at int64, seconds float32, series Series) (err error) {
 	if start := at - at%t.step; start != t.start || t.pending == nil {
 		err = t.flush()
 		t.start = start
@@ -96,7 +96,7 @@ func (t *tier) add(at int64, seconds float32, series Series) (err error) {
 	return err
 }
 
-func (t *tier) flush() error {
+func (t *resolutionTier) flush() error {
 	if t.pending == nil {
 		return nil
 	}
@@ -113,13 +113,13 @@ func (t *tier) flush() error {
 }
 
 // recover adds the measurements of the steps that t has not written.
-func (t *tier) recover(minutes content) {
+func (t *resolutionTier) recover(minutes segmentContent) {
 	if len(minutes.frames) == 0 {
 		return
 	}
 	written := map[int64]bool{}
 	from := minutes.frames[0].start / hour * hour // a segment of minutes lies within one hour
-	t.log.scan(from, from+hour, func(c content) {
+	t.log.scan(from, from+hour, func(c segmentContent) {
 		for _, f := range c.frames {
 			written[f.start] = true
 		}
@@ -136,7 +136,7 @@ func (t *tier) recover(minutes content) {
 // Store is the history of one node. Its methods may be called concurrently.
 type Store struct {
 	mu       sync.Mutex // guards everything, and lets only one query hold a segment in memory
-	tiers    [3]tier
+	tiers    [3]resolutionTier
 	capacity segmentLog
 }
 
@@ -147,12 +147,12 @@ func Open(dir string) *Store {
 			dir: filepath.Join(dir, name), period: period, maxFiles: files, maxBytes: MaxBytes / 32 * share,
 		}
 	}
-	s := &Store{capacity: log("capacity", day, 33, 1), tiers: [3]tier{
+	s := &Store{capacity: log("capacity", day, 33, 1), tiers: [3]resolutionTier{
 		{step: minute, log: log("1m", hour/2, 8, 4)},
 		{step: 5 * minute, log: log("5m", 3*hour, 18, 11)},
 		{step: hour, log: log("1h", day, 33, 14)},
 	}}
-	s.tiers[0].log.scan(0, math.MaxInt64, func(c content) {
+	s.tiers[0].log.scan(0, math.MaxInt64, func(c segmentContent) {
 		s.tiers[1].recover(c)
 		s.tiers[2].recover(c)
 	})

@@ -88,7 +88,7 @@ var unsupportedSignatures = []struct {
 func (h fileHead) signature(name string) (*formatSignature, error) {
 	for _, s := range unsupportedSignatures {
 		if h.has(s.at, s.text) {
-			return nil, (&mistake{what: s.what, hint: s.hint}).refuse(name)
+			return nil, (&wrongFileType{what: s.what, hint: s.hint}).refuse(name)
 		}
 	}
 	for i, s := range formatSignatures {

@@ -9,28 +9,28 @@ import (
 	"lunar/appliance/api"
 )
 
-// mistake is a kind of file that users take for a disk image.
-type mistake struct {
+// wrongFileType is a kind of file that users take for a disk image.
+type wrongFileType struct {
 	what, hint string
 	endings    string         // separated by spaces
 	text       *regexp.Regexp // matches the start of the file; may be nil
 }
 
-func (m *mistake) refuse(name string) error {
+func (m *wrongFileType) refuse(name string) error {
 	return api.Errorf(api.Invalid, "%s cannot be imported: it is %s", name, m.what).WithHint("%s", m.hint)
 }
 
-var xva = &mistake{
+var xva = &wrongFileType{
 	what: "an XVA export of XCP-ng or XenServer", endings: ".xva",
 	hint: "export the VM as an OVA instead, or each disk: xe vdi-export uuid=DISK format=vhd filename=DISK.vhd",
 }
 
-var container = &mistake{
+var container = &wrongFileType{
 	what: "a container's archive, which has files but no disk",
 	hint: "create an image, format it on a host, and restore the container there",
 }
 
-var mistakes = []*mistake{
+var mistakes = []*wrongFileType{
 	{what: "a web page or a server's error message", hint: "download the image again, from its direct link",
 		text: regexp.MustCompile(`(?i)\A\s*(<\?xml[^>]*>\s*)?<(!doctype html|html|Error>)`)},
 	{what: "a Git LFS pointer", hint: "fetch the image first: git lfs pull",
@@ -53,7 +53,7 @@ var mistakes = []*mistake{
 }
 
 // recognizeMistake says what a file is that has been refused as a disk, or returns nil.
-func recognizeMistake(name string, h fileHead) *mistake {
+func recognizeMistake(name string, h fileHead) *wrongFileType {
 	text, _ := decodeText(h)
 	for _, m := range mistakes {
 		if slices.Contains(strings.Fields(m.endings), strings.ToLower(filepath.Ext(name))) ||
@@ -67,7 +67,7 @@ func recognizeMistake(name string, h fileHead) *mistake {
 var xvaBlock = regexp.MustCompile(`(^|/)Ref:\d+/\d{8,}$`)
 
 // recognizeArchive says from the path of a member that an archive has no disk file, or returns nil.
-func recognizeArchive(member string) *mistake {
+func recognizeArchive(member string) *wrongFileType {
 	switch {
 	case xvaBlock.MatchString(member):
 		return xva
