@@ -13,7 +13,7 @@ import (
 	"github.com/pelletier/go-toml/v2"
 
 	"lunar/appliance/internal/textfile"
-	"lunar/appliance/internal/values"
+	"lunar/internal/values"
 )
 
 // DefaultPath is where lunard looks when no --config is given; that file may be missing.

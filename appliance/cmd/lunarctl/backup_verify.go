@@ -12,7 +12,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cmd/lunarctl/display"
-	"lunar/appliance/internal/values"
+	"lunar/internal/values"
 )
 
 // readShare is the value of --read, in percent.

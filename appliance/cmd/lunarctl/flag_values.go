@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"lunar/appliance/internal/values"
+	"lunar/internal/values"
 )
 
 // normalizedValue translates what the user has typed into the form that the flag's own value reads.

@@ -10,7 +10,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cmd/lunarctl/display"
-	"lunar/appliance/internal/values"
+	"lunar/internal/values"
 )
 
 // historyCommands implements `lunarctl history`.

@@ -11,7 +11,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cmd/lunarctl/display"
-	"lunar/appliance/internal/values"
+	"lunar/internal/values"
 )
 
 // networkCommands implements `lunarctl network`.

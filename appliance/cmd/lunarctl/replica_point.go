@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"lunar/appliance/api"
-	"lunar/appliance/internal/values"
+	"lunar/internal/values"
 )
 
 // resolvePoint replaces a date or time with the name of the replica's newest point in that period. As with backups,

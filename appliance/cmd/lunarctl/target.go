@@ -13,7 +13,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cmd/lunarctl/display"
-	"lunar/appliance/internal/values"
+	"lunar/internal/values"
 )
 
 // targetCommands implements `lunarctl target`.

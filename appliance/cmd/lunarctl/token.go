@@ -11,7 +11,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cmd/lunarctl/display"
-	"lunar/appliance/internal/values"
+	"lunar/internal/values"
 )
 
 // tokenCommands implements `lunarctl token`.

@@ -11,13 +11,13 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
-	"lunar/appliance/internal/values"
 	"lunar/appliance/internal/words"
 	"lunar/appliance/node/operation"
 	"lunar/appliance/service/backup/archive"
 	"lunar/appliance/service/backup/destination"
 	"lunar/appliance/service/backup/qcow2"
 	"lunar/datapath/protocol"
+	"lunar/internal/values"
 )
 
 // folderCleanup is one `backup delete` or `backup prune`.

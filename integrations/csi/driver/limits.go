@@ -3,10 +3,10 @@ package driver
 import (
 	"context"
 	"fmt"
-	"strconv"
 	"time"
 
 	"lunar/appliance/api"
+	"lunar/internal/values"
 )
 
 // The keys by which a storage class limits each of its volumes.
@@ -21,12 +21,12 @@ func classLimit(parameters map[string]string) (limit api.IOLimit, err error) {
 	for key, text := range parameters {
 		switch key {
 		case iopsParameter:
-			limit.IOPS, err = strconv.ParseInt(text, 10, 64)
+			limit.IOPS, err = values.ParseNumber(text)
 		case bandwidthParameter:
 			limit.Bandwidth, err = api.ParseBandwidth(text)
 		case burstParameter:
 			var burst time.Duration
-			burst, err = time.ParseDuration(text)
+			burst, err = values.ParseDuration(text)
 			limit.BurstNS = int64(burst)
 		}
 		if err != nil {

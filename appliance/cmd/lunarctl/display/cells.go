@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"lunar/appliance/api"
-	"lunar/appliance/internal/values"
+	"lunar/internal/values"
 )
 
 // TimeCell formats a local time with its offset from UTC, and the zero time as "".

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"lunar/appliance/internal/values"
+	"lunar/internal/values"
 )
 
 // partialDate matches the start of a date and time that may end anywhere, such as 2026-01 or 2026-01-31T22:3.
