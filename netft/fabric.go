@@ -245,9 +245,10 @@ func (f *Fabric) usablePeers(peers []Peer) (good []Peer, bad error) {
 	for _, p := range peers {
 		switch {
 		case p.Number == 0 || seen[p.Number]:
-			errs = append(errs, fmt.Errorf("netft: node %s has the number %d, which is not free: it is not watched", p.Name, p.Number))
+			errs = append(errs, fmt.Errorf("netft: node %s has the number %d, which is not available: the "+
+				"node is not monitored", p.Name, p.Number))
 		case len(good) == MaxPeers:
-			errs = append(errs, fmt.Errorf("netft: node %s is not watched: %d peers are the most", p.Name, MaxPeers))
+			errs = append(errs, fmt.Errorf("netft: node %s is not monitored: the limit is %d peers", p.Name, MaxPeers))
 		default:
 			seen[p.Number] = true
 			good = append(good, p)

@@ -56,7 +56,7 @@ func decodeState(b []byte) (savedState, error) {
 	}
 	sum := sha256.Sum256(e.State)
 	if e.Version != stateVersion || e.Sum != hex.EncodeToString(sum[:]) {
-		return savedState{}, fmt.Errorf("%w: version %d, or a sum that does not fit", ErrState, e.Version)
+		return savedState{}, fmt.Errorf("%w: version %d, or a checksum mismatch", ErrState, e.Version)
 	}
 	var s savedState
 	if err := json.Unmarshal(e.State, &s); err != nil {

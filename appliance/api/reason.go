@@ -36,12 +36,13 @@ var causes = []Cause{
 	{"a backup is under way", "the redirection ends with the backup: `lunarctl backup list`", CauseBackup},
 	{"the file system is being checked or repaired", "", CauseMaintenance},
 	{"the node is loading the extent maps of the images", "", CauseInitialisingLayout},
-	{"a reservation keeps this node from writing", "another node took over and fenced this node: `lunarctl log` " +
-		"shows why; `lunarctl cluster status` shows the cluster's state", CauseFenced},
+	{"a reservation on the LUN blocks writes from this node",
+		"another node took over and fenced this node: `lunarctl log` " +
+			"shows why; `lunarctl cluster status` shows the cluster's state", CauseFenced},
 	{"this node cannot renew its cluster lease",
 		"`lunarctl cluster status` and `lunarctl trace heartbeat` show which nodes it cannot reach", CauseLeaseLost},
 	{"this node may share a kernel with the coordinator, and must not write beneath its mount; " +
-		"that is correct, and slower",
+		"redirected I/O is safe but slower",
 		"run each node on its own machine, without storage.shared_kernel; update the coordinator if it runs an " +
 			"older release",
 		CauseSharedKernel},

@@ -317,7 +317,7 @@ func (b *testNode) attachedBackup(t *testing.T) {
 			gone()
 			return nil
 		})
-		if order && (err != nil || reason != "by order") {
+		if order && (err != nil || reason != "on request") {
 			t.Errorf("%q, %v", reason, err)
 		}
 		gone()

@@ -83,7 +83,7 @@ func (c *Coordinator) BeginDeparture(ctx context.Context, move string, id protoc
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.watched[id] != nil || slices.Contains(t.departed, id) {
-		return nil, fmt.Errorf("image %s: %w: an earlier departure has not ended", d.path, ErrInUse)
+		return nil, fmt.Errorf("image %s: %w: an earlier move to another volume has not finished", d.path, ErrInUse)
 	}
 	t.watched[id] = d
 	return d, nil

@@ -254,7 +254,7 @@ func (im *image) finishClones(ctx context.Context) error {
 func checkComplete(f *os.File) error {
 	complete, err := catalog.IsComplete(f)
 	if err == nil && !complete {
-		return fmt.Errorf("the snapshot %w any more: it was given up before it was finished", ErrNotFound)
+		return fmt.Errorf("the snapshot %w any more: it was aborted before it was finished", ErrNotFound)
 	}
 	return err
 }

@@ -100,7 +100,8 @@ func (c *Coordinator) DiscardedSnapshots() []string { return c.discarded }
 
 func (c *Coordinator) inheritSnapshot(s *unfinishedSnapshot) error {
 	if c.disinherited {
-		return fmt.Errorf("%w: another cluster, an older release or another program has had the volume", errUnfinishable)
+		return fmt.Errorf("%w: another cluster, an older release or another program has used the volume",
+			errUnfinishable)
 	}
 	images, err := c.snapshots.List(s.name)
 	if err != nil {

@@ -229,6 +229,6 @@ func (m *syncPoint) arrive(ctx context.Context, h *quiesceGroup) error {
 	case <-h.aborted:
 		return h.err
 	case <-ctx.Done():
-		return fmt.Errorf("not all images could be held at once: %w: %w", unix.ETIMEDOUT, ctx.Err())
+		return fmt.Errorf("I/O could not be paused on all images at once: %w: %w", unix.ETIMEDOUT, ctx.Err())
 	}
 }

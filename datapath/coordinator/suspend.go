@@ -33,7 +33,7 @@ func (s *Suspension) Refuse() error {
 	if s.Wait == 0 {
 		return fmt.Errorf("%w: %s", ErrSuspended, s.Why)
 	}
-	return fmt.Errorf("%w: %s; it was waited for %v", ErrSuspended, s.Why, s.Wait)
+	return fmt.Errorf("%w: %s; timed out after %v", ErrSuspended, s.Why, s.Wait)
 }
 
 // changeGate makes changes wait during a Suspension.
@@ -99,7 +99,7 @@ func (g *changeGate) join(snapshot string) (s *Suspension, lifted <-chan struct{
 	case g.current == nil || snapshot != "" && snapshot == g.current.Snapshot || !time.Now().Before(g.current.Until):
 		return nil, nil, nil
 	case g.waiting >= maxSuspended:
-		return nil, nil, fmt.Errorf("%w: %s; %d changes wait already", ErrSuspended, g.current.Why, g.waiting)
+		return nil, nil, fmt.Errorf("%w: %s; %d changes are already queued", ErrSuspended, g.current.Why, g.waiting)
 	}
 	g.waiting++
 	return g.current, g.lifted, nil

@@ -131,7 +131,7 @@ func (v *versionCursor) at(ctx context.Context, r layout.Range) (layout.Extent, 
 // of its reference count, and a step must still end often enough to count as progress.
 const compareWindow = 512
 
-var errOpaque = fmt.Errorf("%w: the file system does not tell where all of its blocks are", ErrUnsupported)
+var errOpaque = fmt.Errorf("%w: the file system does not report the location of all its blocks", ErrUnsupported)
 
 func (v *versionCursor) inView(ctx context.Context, r layout.Range) (layout.Extent, error) {
 	if v.asked++; v.asked%compareWindow == 0 {

@@ -53,7 +53,7 @@ var errInconclusive = errors.New("the kernel does not tell")
 var prStatuses = map[uintptr]error{
 	0:              nil,
 	statusConflict: ErrReservationConflict,
-	0xe0000:        fmt.Errorf("path failed, a retry may go: %w", unix.EIO),
+	0xe0000:        fmt.Errorf("path failed, a retry may succeed: %w", unix.EIO),
 	0xf0000:        fmt.Errorf("path failed fast: %w", unix.EIO),
 	0x10000:        fmt.Errorf("no path: %w", unix.EIO),
 }

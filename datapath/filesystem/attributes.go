@@ -33,7 +33,7 @@ func checkAttributes(f *os.File) error {
 	case unix.S_IFDIR:
 		return fmt.Errorf("%w: it is a folder: %w", ErrPath, unix.EISDIR)
 	default:
-		return fmt.Errorf("%w: it is no regular file", ErrPath)
+		return fmt.Errorf("%w: it is not a regular file", ErrPath)
 	}
 	for _, a := range unsupportedAttributes {
 		if st.Attributes&a.attribute != 0 {

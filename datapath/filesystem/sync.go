@@ -56,7 +56,7 @@ func CheckLog(f *os.File) error {
 		return errors.Join(err, CheckRunning(f))
 	}
 	if err := unix.Fremovexattr(int(f.Fd()), noAttribute); errors.Is(err, unix.EIO) || errors.Is(err, unix.EROFS) {
-		return fmt.Errorf("the file system's log has ended: %w", err)
+		return fmt.Errorf("the file system's journal has shut down: %w", err)
 	}
 	return nil
 }

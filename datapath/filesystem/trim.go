@@ -29,7 +29,7 @@ func (m *Mount) Trim(off, n int64) (int64, error) {
 		case unix.EINTR:
 			continue
 		case unix.EOPNOTSUPP:
-			return 0, fmt.Errorf("%w: the device does not take TRIM (UNMAP, discard)", ErrUnsupported)
+			return 0, fmt.Errorf("%w: the device does not support TRIM (UNMAP, discard)", ErrUnsupported)
 		}
 		return 0, errno
 	}

@@ -12,11 +12,12 @@ import (
 )
 
 // ErrForgotten answers the retry of a change whose record is gone. It is not made again.
-var ErrForgotten = fmt.Errorf("whether the change took effect is unknown: look before you repeat it: %w", unix.ECONNABORTED)
+var ErrForgotten = fmt.Errorf("whether the change took effect is unknown: check the result before you retry: %w",
+	unix.ECONNABORTED)
 
 // ErrAbandoned is the cause with which a call's context ends when the call must not arrive any
 // more: its initiator may have written the same blocks through another node.
-var ErrAbandoned = errors.New("the initiator has given the command up")
+var ErrAbandoned = errors.New("the initiator has aborted the command")
 
 // A numbered Key is keyMark, six random bytes that name its KeySource, and a 48-bit serial number.
 const (

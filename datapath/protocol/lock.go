@@ -17,7 +17,7 @@ const (
 )
 
 // ErrNoLocks means that a limit of file locks is reached.
-var ErrNoLocks = fmt.Errorf("too many locks, or waits for one: %w", unix.ENOLCK)
+var ErrNoLocks = fmt.Errorf("too many locks or pending lock requests: %w", unix.ENOLCK)
 
 // LastByte is the last offset that a lock can reach to.
 const LastByte = math.MaxInt64

@@ -28,7 +28,7 @@ var ErrLoading = fmt.Errorf("the coordinator is reading its extent map: %w", Err
 
 // ErrDraining answers a recall for now: the holder lives, but its I/O in the range is still with
 // the disk. The recall is sent again.
-var ErrDraining = errors.New("its I/O is still with the disk")
+var ErrDraining = errors.New("its I/O is still pending on the disk")
 
 // ErrOutcome means that it is unknown whether a COMPARE AND WRITE took effect; it did so at most
 // once. The command fails with a status that the initiator does not retry, so that it reads the

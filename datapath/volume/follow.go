@@ -117,7 +117,7 @@ func (im *Image) follow(ctx context.Context, t *term) error {
 			// for I/O that was begun by an older layout.
 			return im.drain(ctx, protocol.Everywhere, directIO)
 		case t.hasEnded():
-			return fmt.Errorf("image %s: another term came: %w", im.path, protocol.ErrStale)
+			return fmt.Errorf("image %s: the coordinator changed: %w", im.path, protocol.ErrStale)
 		case ctx.Err() != nil:
 			return err
 		case isGone(err):
@@ -145,7 +145,7 @@ func (v *Volume) callUntilAnswered(ctx context.Context, t *term, call func(conte
 		err := call(limited)
 		done()
 		if t.hasEnded() && err != nil {
-			return fmt.Errorf("another term came: %w", protocol.ErrStale)
+			return fmt.Errorf("the coordinator changed: %w", protocol.ErrStale)
 		}
 		if !t.shouldRetry(err) || ctx.Err() != nil {
 			return err

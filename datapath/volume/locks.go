@@ -16,8 +16,9 @@ import (
 
 // Sentinels of locks.
 var (
-	ErrLocked   = fmt.Errorf("another has a lock there: %w", unix.EAGAIN)
-	ErrLockLost = fmt.Errorf("this node was counted out while a program had the file locked, and another may have got the lock: %w",
+	ErrLocked   = fmt.Errorf("the range is locked by another owner: %w", unix.EAGAIN)
+	ErrLockLost = fmt.Errorf("this node was declared down while the file was locked; another program "+
+		"may have acquired the lock: %w",
 		unix.EIO)
 )
 

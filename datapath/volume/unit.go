@@ -21,7 +21,7 @@ type Unit struct{ *Image }
 const MaxWriteWait = 3 * time.Second
 
 // ErrLate means that a change was not executed, or only in part, and should be sent again.
-var ErrLate = fmt.Errorf("it waited for so long that its initiator may have given it up: %w", unix.EBUSY)
+var ErrLate = fmt.Errorf("the command waited so long that its initiator may have aborted it: %w", unix.EBUSY)
 
 // Read is a cancellable Image.Read.
 func (u Unit) Read(lane int, p []byte, off int64, done func(error)) {

@@ -138,7 +138,7 @@ func (c *Client) handleWelcome(cc *clientConn, session uint64) error {
 		c.session, c.received = session, 0
 	}
 	if c.lost {
-		c.refused = fmt.Errorf("the coordinator has forgotten what this node holds: %w", protocol.ErrStale)
+		c.refused = fmt.Errorf("the coordinator has no record of this node's open images: %w", protocol.ErrStale)
 		return c.refused
 	}
 	c.conn, c.refused = cc, nil

@@ -195,7 +195,7 @@ func peerState(ctx context.Context) (tls.ConnectionState, error) {
 	}
 	info, ok := p.AuthInfo.(credentials.TLSInfo)
 	if !ok || len(info.State.PeerCertificates) == 0 {
-		return tls.ConnectionState{}, fmt.Errorf("no certificate of the cluster's: %w", unix.EPERM)
+		return tls.ConnectionState{}, fmt.Errorf("no certificate issued by the cluster's CA: %w", unix.EPERM)
 	}
 	return info.State, nil
 }

@@ -18,7 +18,7 @@ func (h *Service) Set(interfaces []Interface, targets []PathTarget) error {
 	}
 	var errs []error
 	if len(targets) > MaxPaths {
-		errs = append(errs, fmt.Errorf("heartbeat: %d paths to watch, and only %d can be: the last ones are left out",
+		errs = append(errs, fmt.Errorf("heartbeat: %d paths exceed the limit of %d: the excess paths are not monitored",
 			len(targets), MaxPaths))
 		targets = targets[:MaxPaths]
 	}

@@ -180,7 +180,7 @@ func (m *Manager) dropAddress() error {
 		return err
 	}
 	if err := m.handle.LinkDel(l); err != nil {
-		return fmt.Errorf("route: take %s away: %w", network.ClusterInterface, err)
+		return fmt.Errorf("route: remove %s: %w", network.ClusterInterface, err)
 	}
 	return nil
 }

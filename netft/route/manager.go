@@ -65,7 +65,7 @@ type Manager struct {
 // reuses the interface and routes of an earlier process.
 func Start(cluster netip.Addr, log *slog.Logger) (*Manager, error) {
 	if !cluster.IsValid() || cluster.IsUnspecified() || cluster.IsMulticast() {
-		return nil, fmt.Errorf("route: %s is no cluster address", cluster)
+		return nil, fmt.Errorf("route: %s is not a valid cluster address", cluster)
 	}
 	ns, err := netns.Current()
 	if err != nil {
@@ -120,7 +120,7 @@ func (m *Manager) Set(routes []Route, interfaces []string) error {
 func (m *Manager) check(r Route) error {
 	switch {
 	case r.Peer.Is4() != m.cluster.Is4() || !r.Peer.IsValid():
-		return fmt.Errorf("route: the peer's cluster address %s is not of the family of ours, %s", r.Peer, m.cluster)
+		return fmt.Errorf("route: the peer's cluster address %s is not in the address family of %s", r.Peer, m.cluster)
 	case r.Peer == m.cluster:
 		return fmt.Errorf("route: the peer's cluster address %s is our own", r.Peer)
 	case !r.Via.IsValid() || r.Via.Is4() && r.Peer.Is6():

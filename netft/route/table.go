@@ -124,7 +124,7 @@ func (m *Manager) install(t routeTable, r Route) error {
 			return err
 		}
 	}
-	return fmt.Errorf("route: to %s: others change the routes to it all the time", r.Peer)
+	return fmt.Errorf("route: to %s: another program keeps changing the routes", r.Peer)
 }
 
 // put adds a route, or atomically replaces the one with the same destination and metric.
@@ -140,7 +140,7 @@ func (m *Manager) remove(routes []netlink.Route) error {
 	for _, r := range routes {
 		r.Flags = 0 // link status flags do not belong in a delete request
 		if err := m.handle.RouteDel(&r); err != nil && !errors.Is(err, unix.ESRCH) {
-			failed = append(failed, fmt.Errorf("route: delete that to %s: %w", r.Dst, err))
+			failed = append(failed, fmt.Errorf("route: delete the route to %s: %w", r.Dst, err))
 		}
 	}
 	return errors.Join(failed...)

@@ -77,7 +77,7 @@ func campaignDelay(rank int) time.Duration { return min(time.Duration(rank)*stag
 
 // The reasons for which a coordinator is asked to hand over.
 const (
-	LeaveByOrder  = "by order"
+	LeaveByOrder  = "on request"
 	LeaveNoPath   = "its node lost the path to the LUN"
 	LeaveDraining = "its node is draining"
 )

@@ -61,7 +61,7 @@ func (c clusterCommands) status(ctx context.Context, _ []string) error {
 	}
 	votes := ""
 	if s.Voters > 0 {
-		votes = fmt.Sprintf("%d of %d voters live", s.Living, s.Voters)
+		votes = fmt.Sprintf("%d of %d voters up", s.Living, s.Voters)
 	}
 	err = c.printFields("Cluster", id, "Asked", strings.TrimSpace(s.Node+" "+s.Address), "Leader", s.Leader, "Votes", votes, "Reason", s.Reason)
 	if err != nil {

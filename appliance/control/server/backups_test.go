@@ -17,7 +17,7 @@ func TestAttachedBackup(t *testing.T) {
 		}
 		return nil
 	})
-	if err != nil || reason != "by order" {
+	if err != nil || reason != "on request" {
 		t.Errorf("%q, %v", reason, err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())

@@ -176,7 +176,7 @@ func (f *fakeBackend) AwaitBackup(ctx context.Context, b api.Backup) string {
 		<-ctx.Done()
 		f.awaited <- b.ID
 	}
-	return "by order"
+	return "on request"
 }
 func (f *fakeBackend) EndBackup(_ context.Context, name string) error {
 	return f.record("end backup %s", name)

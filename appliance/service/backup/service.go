@@ -302,7 +302,7 @@ func (svc *Service) EndBackup(ctx context.Context, name string) error {
 	case 0:
 		return errNoBackup
 	case 1:
-		return operation.APIError(svc.endBackup(ctx, node, ids[0], endReason{Reason: "by order", Completed: true}))
+		return operation.APIError(svc.endBackup(ctx, node, ids[0], endReason{Reason: "on request", Completed: true}))
 	}
 	return api.Errorf(api.Invalid, "volume %s has several backups: %s", name, strings.Join(ids, ", ")).
 		WithHint("specify the backup: lunarctl backup end ID")

@@ -12,6 +12,8 @@ var releasedIDs = map[string]string{
 	"this node has no path to the LUN":                  "130c0f76",
 	"the node is loading the extent maps of the images": "08b0b621",
 	"this node cannot renew its cluster lease":          "5367c457",
+	"a reservation on the LUN blocks writes":            "7ae446de",
+	"this node may share a kernel with the coordinator": "d928f3f3",
 	"A two-node cluster may lose quorum":                "540ad2d0",
 	"Quorum at risk:":                                   "08218a12",
 	"Start the other nodes:":                            "ed6b2fc0",

@@ -203,7 +203,7 @@ func runFromTwoNodes(ctx context.Context, t *testing.T, c *lab.Cluster, w *load.
 	apitest.WantRefusal(t, second.EndBackup(ctx, lab.ClusterVolume), api.NotFound)
 	labtest.Check(t, w.AwaitProgress(20))
 	labtest.Check(t, second.EndBackup(ctx, all[0].ID))
-	apitest.WantRefusal(t, <-ended, api.Failed, "by order")
+	apitest.WantRefusal(t, <-ended, api.Failed, "on request")
 	thaw()
 
 	var r api.BackupRun

@@ -18,7 +18,7 @@ const userPrefix = "user."
 // CheckAttribute refuses an extended attribute that programs may not access.
 func CheckAttribute(name string) error {
 	if !strings.HasPrefix(name, userPrefix) || strings.ContainsRune(name, 0) {
-		return fmt.Errorf("attribute %q: %w: programs have those of the name space user", name, filesystem.ErrUnsupported)
+		return fmt.Errorf("attribute %q: %w: only the user namespace is available", name, filesystem.ErrUnsupported)
 	}
 	return nil
 }

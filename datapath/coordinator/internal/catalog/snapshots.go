@@ -198,7 +198,8 @@ func (ss *SnapshotStore) OpenImage(name, p string) (f *os.File, st protocol.Stat
 		}
 	}
 	if errors.Is(err, os.ErrNotExist) {
-		err = fmt.Errorf("snapshot %s of image %s: %w: list the snapshots to see what there is", name, p, filesystem.ErrNotFound)
+		err = fmt.Errorf("snapshot %s of image %s: %w: list the snapshots to check the name",
+			name, p, filesystem.ErrNotFound)
 	}
 	return f, st, err
 }

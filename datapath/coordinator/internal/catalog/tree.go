@@ -289,7 +289,8 @@ func CheckNoData(f *os.File, from, to int64, active func() error) error {
 			return err
 		}
 		if slices.ContainsFunc(extents, func(e layout.Extent) bool { return !e.State.Zero() }) {
-			return fmt.Errorf("shrink to %d bytes: %w: force it to lose what lies beyond", to, filesystem.ErrHoldsData)
+			return fmt.Errorf("shrink to %d bytes: %w: force the shrink to discard the data beyond that size",
+				to, filesystem.ErrHoldsData)
 		}
 		rest = layout.Range{Off: front.End(), Len: rest.Len - front.Len}
 	}
