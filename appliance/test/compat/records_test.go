@@ -79,14 +79,16 @@ var fieldFeatures = map[string]string{
 
 // restoredFields has the fields that release 5f3984c may drop, and why nothing is lost.
 var restoredFields = map[string]string{
-	"volume.destinations{}":        "the next run writes it again",
-	"volume.changedUnmounted":      "an older node discards unfinished snapshots at every mount",
-	"schedule.formerPaths[]":       "the renamed image stays a source, and backup-uncovered names a mapped successor",
-	"member.features[]":            "the nodes copy it from the sessions again",
-	"alert-journal.active[].kind":  fromTheKey,
-	"alert-journal.active[].page":  fromTheKey,
-	"alert-journal.changes[].kind": fromTheKey,
-	"alert-journal.changes[].page": fromTheKey,
+	"volume.destinations{}":          "the next run writes it again",
+	"volume.changedUnmounted":        "an older node discards unfinished snapshots at every mount",
+	"schedule.formerPaths[]":         "the renamed image stays a source, and backup-uncovered names a mapped successor",
+	"member.features[]":              "the nodes copy it from the sessions again",
+	"alert-journal.active[].kind":    fromTheKey,
+	"alert-journal.active[].page":    fromTheKey,
+	"alert-journal.changes[].kind":   fromTheKey,
+	"alert-journal.changes[].page":   fromTheKey,
+	"alert-journal.active[].impact":  fromTheKey,
+	"alert-journal.changes[].impact": fromTheKey,
 }
 
 const fromTheKey = "a reader of the journal finds it by the key"
