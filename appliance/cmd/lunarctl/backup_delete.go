@@ -63,7 +63,8 @@ destination: the volume's folder, base snapshot and alerts are removed.`
 	fl.StringArrayVar(&r.Series, "series", nil, "a series, as the list of points shows it; may be repeated")
 	fl.BoolVar(&r.All, "all", false, "the volume's whole folder")
 	fl.BoolVar(&r.DryRun, "dry-run", false, "show what would be deleted, and change nothing")
-	fl.BoolVar(&r.Force, "force", false, "even if the image exists on the volume, or an image loses its last good copy")
+	fl.BoolVar(&r.Force, "force", false,
+		"even if the image exists on the volume, loses its last good copy, or is needed by a later pinned point")
 	return cmd
 }
 

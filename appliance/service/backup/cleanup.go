@@ -170,6 +170,11 @@ func (c *folderCleanup) clean(ctx context.Context, store destination.Store) erro
 	if err := cmp.Or(c.writer.CheckUnpinned(plan.Points), c.checkDeletion(plan)); err != nil {
 		return err
 	}
+	if c.selection.Keep == nil && !c.order.Force {
+		if err := c.writer.CheckNoStandIns(plan.Copies); err != nil {
+			return err
+		}
+	}
 	orphans := c.announceOrphans()
 	if c.order.DryRun {
 		c.report(plan)

@@ -9,6 +9,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/operation"
 	"lunar/appliance/node/volumes"
 	"lunar/appliance/service/backup/archive"
 	"lunar/appliance/service/backup/destination"
@@ -20,16 +21,38 @@ func (svc *Service) PinBackup(ctx context.Context, r api.PinBackup) (out api.Pin
 		return out, err
 	}
 	out.Point, err = svc.changePins(ctx, r, "pinned", func(s destination.Store, p *archive.VolumePoint) error {
-		err := archive.AddPin(ctx, s, p.Folder, archive.Pin{Point: p.Name})
-		for id, holds := range svc.membership.LastView(ctx).Holds {
-			if strings.HasSuffix(p.Folder, "-"+id) && len(volumes.Backups(holds)) > 0 {
-				out.Warnings = []string{"a running backup may already be expiring this point: list the points " +
-					"when the backup has finished"}
-			}
+		pin := archive.Pin{Point: p.Name}
+		if err := archive.AddPin(ctx, s, p.Folder, pin); err != nil {
+			return err
 		}
-		return err
+		if svc.mayBeWriting(ctx, p.Folder) {
+			out.Warnings = []string{"a running backup may already be expiring this point: list the points " +
+				"when the backup has finished"}
+			return nil
+		}
+		return archive.CheckPin(ctx, s, p.Folder, pin)
 	})
 	return out, err
+}
+
+// mayBeWriting reports false only if the database confirms that no backup or cleanup holds the folder's volume.
+func (svc *Service) mayBeWriting(ctx context.Context, folder string) bool {
+	ctx, cancel := context.WithTimeout(ctx, operation.DatabaseTimeout)
+	defer cancel()
+	e, err := svc.membership.Elections(ctx)
+	if err != nil {
+		return true
+	}
+	view, err := e.View(ctx)
+	if err != nil {
+		return true
+	}
+	for id, holds := range view.Holds {
+		if strings.HasSuffix(folder, "-"+id) && len(volumes.Backups(holds)) > 0 {
+			return true
+		}
+	}
+	return false
 }
 
 // UnpinBackup implements server.BackupPoints.

@@ -119,6 +119,9 @@ func (w *Writer) deleteAhead(ctx context.Context) bool {
 		return false
 	}
 	newest := w.setEntries(entries)
+	if w.checkPinsKept() != nil {
+		return false
+	}
 	rival := w.checkRival(ctx)
 	if rival != nil || newest != w.newest {
 		_, whole, err := loadCatalog(ctx, w.store, w.entries, w.folder)

@@ -111,11 +111,33 @@ func (c *Catalog) pinnedStandIns(h *imageHistory) (copies []pointCopy) {
 			continue
 		}
 		i := slices.IndexFunc(h.copies, func(o pointCopy) bool { return !o.point.Taken.After(p.Taken) })
-		if i >= 0 && !slices.ContainsFunc(p.Images, func(im Image) bool { return im.Path == h.copies[i].image.Path }) {
+		if i >= 0 && !slices.ContainsFunc(p.Images, h.copies[i].image.isSupersededBy) {
 			copies = append(copies, h.copies[i])
 		}
 	}
 	return copies
+}
+
+// isSupersededBy reports whether a later copy has the same path, and is not known to be of another file.
+func (im *Image) isSupersededBy(later Image) bool {
+	return later.Path == im.Path && (later.LiveID == im.LiveID || later.LiveID == 0 || im.LiveID == 0)
+}
+
+// CheckNoStandIns refuses to remove a copy that the restore of a later, pinned point may need.
+func (w *Writer) CheckNoStandIns(removed []Image) error {
+	files := map[string]bool{}
+	for _, im := range removed {
+		files[im.File] = true
+	}
+	for _, h := range w.historiesOf(w.clone().Points) {
+		for _, c := range w.pinnedStandIns(h) {
+			if files[c.image.File] {
+				return api.Errorf(api.Refused, "a pinned point lacks image %s, and may restore it from point %s",
+					c.image.Path, c.point.Name).WithHint("run `lunarctl backup unpin` first, or use --force")
+			}
+		}
+	}
+	return nil
 }
 
 // AddPin pins a point of a folder, and fails if the point has expired meanwhile.
@@ -123,6 +145,12 @@ func AddPin(ctx context.Context, s destination.Store, folder string, pin Pin) er
 	if err := putNote(ctx, s, path.Join(folder, pin.file()), "This file keeps a restore point.\n"); err != nil {
 		return err
 	}
+	return CheckPin(ctx, s, folder, pin)
+}
+
+// CheckPin fails unless both the pin and its point exist. A writer that listed the folder before the pin was stored
+// can still remove the point, so only a check after the end of that writer is final.
+func CheckPin(ctx context.Context, s destination.Store, folder string, pin Pin) error {
 	return withListing(ctx, s, func(entries []destination.Entry) error {
 		c, _, err := loadCatalog(ctx, s, entries, folder)
 		if err != nil {

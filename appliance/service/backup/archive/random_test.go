@@ -2,14 +2,9 @@ package archive
 
 import (
 	"bytes"
-	"errors"
 	"fmt"
-	"testing"
-	"time"
 
-	"lunar/appliance/api"
 	"lunar/appliance/service/backup/destination"
-	"lunar/appliance/service/backup/retention"
 	"lunar/datapath/layout"
 )
 
@@ -30,31 +25,4 @@ func (m *modelImage) verifyRandomReads(s destination.Store, point string) {
 		}
 		return err
 	}))
-}
-
-func TestPinOfADeadMappingExpires(t *testing.T) {
-	m, keep := newModel(t, 1, 4*block), retention.Policy{Last: 1}
-	must(t, m.run(keep, noCrash))
-	s := m.open()
-	defer s.Close()
-	pin := Pin{Point: m.verify()[0].Name, Mapping: volumeID, Until: time.Now().Add(-time.Minute)}
-	must(t, AddPin(t.Context(), s, "V-"+volumeID, pin))
-	must(t, m.run(keep, noCrash))
-	if all := m.verify(); len(all) != 1 || len(m.files("pin-*")) > 0 {
-		t.Errorf("left: %v, %v", all, m.files("pin-*"))
-	}
-}
-
-func TestPinArrivesDuringAPrune(t *testing.T) {
-	m, ctx := newModel(t, 1, 4*block), t.Context()
-	must(t, errors.Join(m.run(retention.Policy{}, noCrash), m.run(retention.Policy{}, noCrash)))
-	s := m.open()
-	defer s.Close()
-	w, err := OpenWriter(ctx, s, volumeID, "V", false)
-	must(t, err)
-	must(t, AddPin(ctx, s, w.folder, Pin{Point: w.Points[0].Name}))
-	_, err = w.Prune(ctx, "", retention.Policy{Last: 1}, time.UTC)
-	if all := m.verify(); len(all) != 2 || api.CodeOf(err) != api.Busy {
-		t.Errorf("%v: %v", all, err)
-	}
 }
