@@ -110,9 +110,15 @@ func (c *Catalog) pinnedStandIns(h *imageHistory) (copies []pointCopy) {
 		if len(c.pins[p.Name]) == 0 {
 			continue
 		}
-		i := slices.IndexFunc(h.copies, func(o pointCopy) bool { return !o.point.Taken.After(p.Taken) })
-		if i >= 0 && !slices.ContainsFunc(p.Images, h.copies[i].image.isSupersededBy) {
-			copies = append(copies, h.copies[i])
+		seen := map[uint64]bool{} // a history can join several files of one path, which a restore tells apart
+		for _, o := range h.copies {
+			if o.point.Taken.After(p.Taken) || seen[o.image.LiveID] {
+				continue
+			}
+			seen[o.image.LiveID] = true
+			if !slices.ContainsFunc(p.Images, o.image.isSupersededBy) {
+				copies = append(copies, o)
+			}
 		}
 	}
 	return copies

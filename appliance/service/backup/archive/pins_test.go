@@ -81,4 +81,8 @@ func TestPinKeepsTheEarlierCopyOfAnOmittedImage(t *testing.T) {
 			t.Errorf("deleting point %s: %v", point, err)
 		}
 	}
+	w.Points = w.Points[:3]
+	if w.CheckNoStandIns(w.Points[1].Images) == nil {
+		t.Error("the copy is unprotected if no later point shows the rename")
+	}
 }
