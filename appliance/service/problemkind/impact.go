@@ -5,7 +5,7 @@ const (
 	noDatabase    = "the node cannot change the configuration, and host I/O through it may stop"
 	fewerNetworks = "cluster traffic has less redundancy, and a node without another network is isolated"
 	slowFencing   = "a failover may take longer, or wait for an administrator"
-	noVolumeIO    = "hosts cannot use the volume's images through this node"
+	noVolumeIO    = "hosts cannot use the volume's images through the affected node"
 	noSpace       = "once the volume is full, writes that need new space fail, and VMs may stop"
 	fewerSANPaths = "the node has less redundancy; without any path, its I/O is redirected and slower"
 	fewerPaths    = "a host that loses its remaining paths loses its disks"
@@ -40,7 +40,7 @@ var impacts = map[*Kind]string{
 	VolumeUnavailable:      noVolumeIO,
 	VolumeUnavailableCause: noVolumeIO,
 	VolumeAlarm:            "host I/O to the volume may wait or fail",
-	VolumeCause:            "host I/O through the affected node is slower, or waits",
+	VolumeCause:            "host I/O through the affected node is slower, waits or fails",
 	VolumeLow:              noSpace,
 	VolumeLowGrowable:      noSpace,
 	VolumeFull:             noSpace,
@@ -82,14 +82,14 @@ var impacts = map[*Kind]string{
 	ScheduleNoVolume:      noRuns,
 	ScheduleAwaitsRestore: noRuns,
 
-	BackupIncomplete: "the skipped images cannot be restored from this restore point",
-	BackupDamaged:    "the affected images cannot be restored from their newest backup",
+	BackupIncomplete: "the skipped images can be restored only from earlier backups, if any",
+	BackupDamaged:    "restores that need the damaged files fail",
 	BackupOld:        oldBackup,
 	BackupOldPaused:  oldBackup,
 	BackupUncovered:  "these images may be unrecoverable if the volume is lost",
 
-	ReplicaStale:      "hosts cannot use the replica's disks at this site, and nothing is replicated",
-	ReplicaWaiting:    "hosts cannot use the replica's disks through this node",
+	ReplicaStale:      "writes at this site are not replicated, and hosts may lose the replica's disks",
+	ReplicaWaiting:    "hosts cannot use the replica's disks through the affected node",
 	ReplicaDisplaced:  oldReplica,
 	ReplicaHalfway:    "hosts may be unable to use the replica's disks at either site",
 	ReplicaNoPrimary:  "hosts cannot use the replica's disks at either site",
@@ -97,7 +97,7 @@ var impacts = map[*Kind]string{
 	ReplicaBehind:     oldReplica,
 	ReplicaBlocked:    "disaster recovery at this site would be delayed",
 	ReplicaIncomplete: "after a failover, disks may be missing or only crash-consistent",
-	ReplicaLost:       "a failover to the newest point would not provide these disks",
+	ReplicaLost:       "after a failover, these disks would be missing or unmapped",
 	ReplicaCorrupt:    corruptCopy,
 	ReplicaMismatch:   corruptCopy,
 	ReplicaLeftover:   "the points take space, but cannot be used for a failover",
