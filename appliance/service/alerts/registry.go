@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"slices"
 	"sync"
 
 	"lunar/appliance/api"
@@ -38,6 +39,15 @@ func (r *Registry) Raise(ctx context.Context, p api.Problem) {
 
 // Resolve ends the problem of that key, if there is one.
 func (r *Registry) Resolve(ctx context.Context, key string) { r.set(ctx, key, nil) }
+
+// ResolveIfRaised is Resolve for periodic checks. Without quorum, Resolve outlasts ctx and would delay a handover.
+func (r *Registry) ResolveIfRaised(ctx context.Context, key string) error {
+	keys, err := r.Keys(ctx)
+	if slices.Contains(keys, key) {
+		r.Resolve(ctx, key)
+	}
+	return err
+}
 
 // Keys returns the keys of the problems that are raised, by any node.
 func (r *Registry) Keys(ctx context.Context) ([]string, error) {

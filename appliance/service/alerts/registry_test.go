@@ -1,6 +1,7 @@
 package alerts
 
 import (
+	"context"
 	"log/slog"
 	"slices"
 	"testing"
@@ -28,5 +29,20 @@ func TestStoredProblemsHaveKinds(t *testing.T) {
 	got, err := (&Service{store: alerts}).StoredProblems(ctx)
 	if want := []api.Problem{released, raised}; err != nil || !slices.Equal(got, want) {
 		t.Errorf("%+v, %v, want %+v", got, err, want)
+	}
+}
+
+func TestPeriodicResolveEndsWithItsContext(t *testing.T) {
+	registry := NewRegistry(slog.New(slog.DiscardHandler), records.NewCatalog(etcdtest.Start(t)).AlertStore())
+	p := problemkind.ReplicaLeftover.Newf(problemkind.Subject{ID: "01"}, "x")
+	registry.Raise(t.Context(), p)
+	canceled, cancel := context.WithCancel(t.Context())
+	cancel()
+	for _, ctx := range []context.Context{canceled, t.Context()} {
+		failed := registry.ResolveIfRaised(ctx, p.Key) != nil
+		keys, err := registry.Keys(t.Context())
+		if err != nil || failed != (ctx == canceled) || slices.Contains(keys, p.Key) != failed {
+			t.Errorf("context %v: failed: %t, raised: %q, %v", ctx.Err(), failed, keys, err)
+		}
 	}
 }

@@ -56,8 +56,7 @@ func (svc *Service) AdoptReplicas(ctx context.Context, v *volumes.Volume) (notes
 	case err != nil || failure != nil && api.CodeOf(failure) == api.Unavailable: // the next try may adopt them
 		return notes, cmp.Or(err, failure)
 	case len(ids) == 0:
-		svc.deps.Alerts.Resolve(ctx, problemkind.ReplicaLeftover.Key(subject))
-		return notes, nil
+		return notes, svc.deps.Alerts.ResolveIfRaised(ctx, problemkind.ReplicaLeftover.Key(subject))
 	}
 	for i, id := range ids {
 		ids[i] = fmt.Sprintf("%s (%v)", id, causes[id])
