@@ -106,13 +106,18 @@ func (w *Writer) checkPinsKept() error {
 
 // pinnedStandIns returns the copies of an image that the restores of pinned points would take from earlier points.
 func (c *Catalog) pinnedStandIns(h *imageHistory) (copies []pointCopy) {
+	if len(c.pins) == 0 {
+		return nil
+	}
+	reached := map[string]bool{} // a restore follows the catalog's order, because the clock may have been set back
 	for _, p := range c.Points {
+		reached[p.Name] = true
 		if len(c.pins[p.Name]) == 0 {
 			continue
 		}
 		seen := map[uint64]bool{} // a history can join several files of one path, which a restore tells apart
 		for _, o := range h.copies {
-			if o.point.Taken.After(p.Taken) || seen[o.image.LiveID] {
+			if !reached[o.point.Name] || seen[o.image.LiveID] {
 				continue
 			}
 			seen[o.image.LiveID] = true

@@ -68,13 +68,19 @@ func TestPinArrivesAtAFullDestination(t *testing.T) {
 
 // The pinned point lacks a renamed image, and has a new image under the former path.
 func TestPinKeepsTheEarlierCopyOfAnOmittedImage(t *testing.T) {
+	t.Run("steady clock", func(t *testing.T) { testPinKeepsEarlierCopy(t, 1) })
+	t.Run("clock set back", func(t *testing.T) { testPinKeepsEarlierCopy(t, -1) })
+}
+
+func testPinKeepsEarlierCopy(t *testing.T, secondsPerPoint int64) {
 	w := &Writer{Catalog: &Catalog{Files: map[string]*storedFile{}, pins: map[string][]Pin{"pinned": {{}}}}}
 	for i, im := range []Image{
 		{File: "first", Path: "a", LiveID: 1}, {File: "second", Path: "a", LiveID: 1},
 		{File: "pinned", Path: "a", LiveID: 2}, {File: "last", Path: "renamed", LiveID: 1},
 	} {
 		w.Files[im.File] = &storedFile{}
-		w.Points = append(w.Points, &Point{Name: im.File, Taken: time.Unix(int64(i), 0), Images: []Image{im}})
+		taken := time.Unix(int64(i)*secondsPerPoint, 0)
+		w.Points = append(w.Points, &Point{Name: im.File, Taken: taken, Images: []Image{im}})
 	}
 	for point, refused := range map[string]bool{"first": false, "second": true, "last": false} {
 		if err := w.CheckNoStandIns(w.Plan(Cleanup{Points: []string{point}}).Copies); (err != nil) != refused {
