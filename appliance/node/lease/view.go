@@ -19,14 +19,21 @@ import (
 // viewLimit bounds the read of a fresh view by LastView.
 const viewLimit = time.Second
 
+// View reads the current state of the elections from the database.
+func (mgr *Manager) View(ctx context.Context) (*elections.View, error) {
+	e, err := mgr.Elections(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return e.View(ctx)
+}
+
 // LastView reads the state of the elections. If that fails, it returns the last known state.
 func (mgr *Manager) LastView(ctx context.Context) *elections.View {
 	ctx, cancel := context.WithTimeout(ctx, viewLimit)
 	defer cancel()
-	if e, err := mgr.Elections(ctx); err == nil {
-		if v, err := e.View(ctx); err == nil {
-			return v
-		}
+	if v, err := mgr.View(ctx); err == nil {
+		return v
 	}
 	if m := mgr.Current(); m != nil {
 		return m.View()

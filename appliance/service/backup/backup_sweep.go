@@ -71,11 +71,7 @@ func (svc *Service) Sweep(ctx context.Context, v *volumes.Volume) error {
 	if err != nil {
 		return err
 	}
-	e, err := svc.membership.Elections(ctx)
-	if err != nil {
-		return err
-	}
-	view, err := e.View(ctx)
+	view, err := svc.membership.View(ctx)
 	if err != nil {
 		return err
 	}

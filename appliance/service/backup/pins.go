@@ -39,11 +39,7 @@ func (svc *Service) PinBackup(ctx context.Context, r api.PinBackup) (out api.Pin
 func (svc *Service) mayBeWriting(ctx context.Context, folder string) bool {
 	ctx, cancel := context.WithTimeout(ctx, operation.DatabaseTimeout)
 	defer cancel()
-	e, err := svc.membership.Elections(ctx)
-	if err != nil {
-		return true
-	}
-	view, err := e.View(ctx)
+	view, err := svc.membership.View(ctx)
 	if err != nil {
 		return true
 	}
