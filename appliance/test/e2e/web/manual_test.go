@@ -18,6 +18,7 @@ func TestManualInTheConsole(t *testing.T) {
 
 	s.clickButtons("Contents")
 	s.awaitText("Getting started")
+	s.waitFor("a title for every page", `[...document.querySelectorAll('main li a')].every((a) => a.innerText !== '')`)
 	s.screenshotVariants("manual-contents")
 	s.click("document.querySelector('main .search')")
 	s.do("Input.insertText", map[string]any{"text": "Split brain"})
