@@ -34,6 +34,17 @@ func (e *EncodingError) Error() string {
 // write, by its mark or by the zero bytes of ASCII characters. Other encodings give an
 // EncodingError.
 func Decode(data []byte) ([]byte, error) {
+	text, err := toUTF8(data)
+	if err != nil {
+		return nil, err
+	}
+	if !bytes.ContainsRune(text, '\n') { // classic Mac OS line endings
+		text = bytes.ReplaceAll(text, []byte("\r"), []byte("\n"))
+	}
+	return text, nil
+}
+
+func toUTF8(data []byte) ([]byte, error) {
 	switch {
 	case bytes.HasPrefix(data, bomUTF8):
 		data = data[len(bomUTF8):]
@@ -52,9 +63,6 @@ func Decode(data []byte) ([]byte, error) {
 			return nil, &EncodingError{Line: 1 + bytes.Count(data[:at], []byte("\n")), Byte: data[at]}
 		}
 		at += n
-	}
-	if !bytes.ContainsRune(data, '\n') { // classic Mac OS line endings
-		data = bytes.ReplaceAll(data, []byte("\r"), []byte("\n"))
 	}
 	return data, nil
 }

@@ -25,8 +25,10 @@ func TestDecode(t *testing.T) {
 	if got, err := Decode([]byte("\xff\xfe\xfc\x00\x3d\xd8\x00\xde")); err != nil || string(got) != "ü😀" {
 		t.Errorf("%q, %v", got, err)
 	}
-	if got, err := Decode([]byte("a\rb\r")); err != nil || string(got) != "a\nb\n" {
-		t.Errorf("%q, %v", got, err)
+	for _, data := range []string{"a\rb\r", "a\x00\r\x00b\x00\r\x00", "\xfe\xff\x00a\x00\r\x00b\x00\r"} {
+		if got, err := Decode([]byte(data)); err != nil || string(got) != "a\nb\n" {
+			t.Errorf("%q: %q, %v", data, got, err)
+		}
 	}
 	var e *EncodingError
 	if _, err := Decode([]byte("a\nb\n# f\xfcr")); !errors.As(err, &e) || e.Line != 3 || e.Byte != 0xfc {
