@@ -18,7 +18,7 @@ import (
 func (r *volumeRestore) chooseCopies(ctx context.Context, setupPoint string) error {
 	var listed []archive.Image
 	for _, im := range r.setup.Images {
-		listed = append(listed, archive.Image{Path: im.Path, LiveID: im.ID})
+		listed = append(listed, archive.Image{Path: im.Path, LiveID: im.ID, NAA: im.NAA})
 	}
 	copies, err := r.point.Copies(listed, setupPoint)
 	if err != nil {

@@ -183,14 +183,14 @@ func (v *VolumePoint) Setup(ctx context.Context, point string) ([]byte, error) {
 	return setup, v.catalog.rememberSetup(ctx, v.store, p, err)
 }
 
-// Copies returns the newest copy of each image that the volume had, by its path then. listed has the Path and
+// Copies returns the newest copy of each image that the volume had, by its path then. listed has the Path, NAA and
 // LiveID of the images in the setup of setupPoint, which may be empty. What that cannot know is added: the
 // images of this point, and those of each series' newest point if that is later, under their names there.
 //
 // A rename keeps an image's ID, and a revert its path. So does a new image of a deleted one's name, which is
 // why, among the earlier points, a copy with the ID counts first, however old it is.
 func (v *VolumePoint) Copies(listed []Image, setupPoint string) (map[string]*Copy, error) {
-	wanted := wantedImages{pathOf: map[uint64]string{}, paths: map[string]bool{}}
+	wanted := wantedImages{pathOf: map[uint64]string{}, paths: map[string]bool{}, naaOf: map[string]string{}}
 	seenSeries := map[string]bool{}
 	for _, p := range v.points[:v.indexOf(setupPoint)] {
 		if !seenSeries[p.Series] {
@@ -203,7 +203,7 @@ func (v *VolumePoint) Copies(listed []Image, setupPoint string) (map[string]*Cop
 
 	found := map[string]*Copy{}
 	byPath := func(p *Point, im Image) string {
-		if wanted.paths[im.Path] && wanted.pathOf[im.LiveID] == "" && (p == v.points[0] || !im.Displaced) {
+		if wanted.paths[im.Path] && wanted.pathOf[im.LiveID] == "" && (p == v.points[0] || im.mayBeDisk(wanted.naaOf[im.Path])) {
 			return im.Path
 		}
 		return ""
@@ -228,6 +228,10 @@ func (v *VolumePoint) Copies(listed []Image, setupPoint string) (map[string]*Cop
 	return found, nil
 }
 
+// mayBeDisk reports whether a copy may belong to a disk that had the copy's path later. Once another image has taken
+// the path, the identities must match.
+func (im *Image) mayBeDisk(naa string) bool { return !im.Displaced || naa != "" && im.NAA == naa }
+
 // takeCopies adds the newest copy for each path that found lacks. pathFor returns a copy's path, or "".
 func (v *VolumePoint) takeCopies(found map[string]*Copy, points []*Point, pathFor func(*Point, Image) string) {
 	takenIDs := map[uint64]bool{}
@@ -247,6 +251,7 @@ func (v *VolumePoint) takeCopies(found map[string]*Copy, points []*Point, pathFo
 type wantedImages struct {
 	pathOf map[uint64]string
 	paths  map[string]bool
+	naaOf  map[string]string // by path
 }
 
 // add adds the images of an earlier time than the last call's, unless their ID or their path is known.
@@ -255,6 +260,7 @@ func (w wantedImages) add(images []Image) {
 		if w.paths[im.Path] || w.pathOf[im.LiveID] != "" {
 			continue
 		}
+		w.naaOf[im.Path] = im.NAA
 		if w.paths[im.Path] = true; im.LiveID != 0 {
 			w.pathOf[im.LiveID] = im.Path
 		}
@@ -271,7 +277,7 @@ func (v *VolumePoint) EarlierGood(ctx context.Context, c *Copy, inUse map[uint64
 func (v *VolumePoint) earlierCopy(c *Copy, inUse map[uint64]bool, isGood func(*Copy) bool) *Copy {
 	sameFile := func(im Image) bool { return c.LiveID != 0 && im.LiveID == c.LiveID }
 	samePath := func(im Image) bool {
-		return im.Path == c.Path && !im.Displaced && (im.LiveID == 0 || !inUse[im.LiveID])
+		return im.Path == c.Path && im.mayBeDisk(c.NAA) && (im.LiveID == 0 || !inUse[im.LiveID])
 	}
 	for _, same := range []func(Image) bool{sameFile, samePath} {
 		for _, p := range v.points[v.indexOf(c.Point)+1:] {

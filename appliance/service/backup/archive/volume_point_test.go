@@ -140,6 +140,25 @@ func TestCopiesOfAVolume(t *testing.T) {
 	}
 }
 
+// The image was reverted after its copy. After the restored point, another image was renamed to its path.
+func TestDisplacedCopyOfARevertedImage(t *testing.T) {
+	for _, c := range []struct {
+		saved, wanted string
+		found         bool
+	}{{"6001", "6001", true}, {"6001", "6002", false}, {"6001", "", false}, {"", "", false}} {
+		earlier := &Point{Name: "earlier", Images: []Image{{Path: "a", LiveID: 1, NAA: c.saved, Displaced: true}}}
+		reverted := Image{Path: "a", LiveID: 3, NAA: c.wanted}
+		v := &VolumePoint{catalog: &Catalog{}, points: []*Point{{Name: "restored"}, earlier}}
+		if copies, err := v.Copies([]Image{reverted}, "restored"); err != nil || (copies["a"] != nil) != c.found {
+			t.Errorf("%+v: for an omitted image: %v, %v", c, copies, err)
+		}
+		got := v.earlierCopy(&Copy{Image: reverted, Point: "restored"}, nil, func(*Copy) bool { return true })
+		if (got != nil) != c.found {
+			t.Errorf("%+v: for a damaged copy: %v", c, got)
+		}
+	}
+}
+
 func TestEarlierGoodCopy(t *testing.T) {
 	v := &VolumePoint{catalog: &Catalog{}, dead: map[string]bool{"0": true, "1": true}}
 	for i, images := range []string{"a:1", "a:1", "other:2", "old:1 a:3", "a:1"} {
