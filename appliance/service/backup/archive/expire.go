@@ -216,7 +216,7 @@ func (w *Writer) expireSeries(e seriesExpiry, series string, dead map[string]boo
 				kept = append(kept, e.keptOf(h, lost, gone, times)...)
 			}
 		}
-		for _, c := range append(kept, w.pinnedStandIns(h)...) {
+		for _, c := range append(kept, w.pinnedStandIns(h, dead)...) {
 			if needed[c.image] = true; surplus[c.point] {
 				w.Spared = append(w.Spared, c.image.Path)
 			}

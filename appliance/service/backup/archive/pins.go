@@ -83,9 +83,9 @@ func (c *Catalog) CheckUnpinned(points []string) error {
 }
 
 // countCopies counts the images and the setup of each written point.
-func (c *Catalog) countCopies() map[string]int {
+func countCopies(points []*Point) map[string]int {
 	count := map[string]int{}
-	for _, p := range c.Points {
+	for _, p := range points {
 		if !p.Pending {
 			count[p.Name] = len(p.Images) + 1
 		}
@@ -93,19 +93,51 @@ func (c *Catalog) countCopies() map[string]int {
 	return count
 }
 
-// checkPinsKept refuses to store the removal of a point that was pinned after that decision.
+// checkPinsKept refuses to store a removal that affects a point which was pinned after that decision. Only new pins
+// protect earlier copies here, because --force can remove the earlier copies of other pins.
 func (w *Writer) checkPinsKept() error {
-	now := w.countCopies()
+	now, stored := countCopies(w.Points), countCopies(w.storedPoints)
 	for name := range w.pins {
-		if now[name] < w.storedCopies[name] {
+		if now[name] < stored[name] || len(w.pinsAtOpen[name]) == 0 && w.dropsStandIn(name) {
 			return api.Errorf(api.Busy, "point %s has just been pinned", name).WithHint("try again")
 		}
 	}
 	return nil
 }
 
+// dropsStandIn reports whether the next save would remove an earlier copy that a pinned point needs.
+func (w *Writer) dropsStandIn(point string) bool {
+	kept := map[string]bool{}
+	for _, p := range w.Points {
+		for _, im := range p.Images {
+			kept[im.File] = true
+		}
+	}
+	dropped := func(im Image) bool { return !kept[im.File] }
+	if !slices.ContainsFunc(w.storedPoints, func(p *Point) bool { return slices.ContainsFunc(p.Images, dropped) }) {
+		return false
+	}
+	stored := &Catalog{Points: w.storedPoints, pins: map[string][]Pin{point: w.pins[point]}}
+	_, found := w.findStandIn(stored, func(file string) bool { return !kept[file] })
+	return found
+}
+
+// findStandIn returns a copy in c that a later, pinned point needs, and whose file is selected.
+func (w *Writer) findStandIn(c *Catalog, selects func(file string) bool) (pointCopy, bool) {
+	dead := w.deadFiles()
+	for _, h := range w.historiesOf(c.clone().Points) {
+		for _, standIn := range c.pinnedStandIns(h, dead) {
+			if selects(standIn.image.File) {
+				return standIn, true
+			}
+		}
+	}
+	return pointCopy{}, false
+}
+
 // pinnedStandIns returns the copies of an image that the restores of pinned points would take from earlier points.
-func (c *Catalog) pinnedStandIns(h *imageHistory) (copies []pointCopy) {
+// A restore rechecks dead copies and can skip them, so the result includes them and reaches back to a good copy.
+func (c *Catalog) pinnedStandIns(h *imageHistory, dead map[string]bool) (copies []pointCopy) {
 	if len(c.pins) == 0 {
 		return nil
 	}
@@ -120,8 +152,9 @@ func (c *Catalog) pinnedStandIns(h *imageHistory) (copies []pointCopy) {
 			if !reached[o.point.Name] || seen[o.image.LiveID] {
 				continue
 			}
-			seen[o.image.LiveID] = true
-			if !slices.ContainsFunc(p.Images, o.image.isSupersededBy) {
+			seen[o.image.LiveID] = !dead[o.image.File]
+			supersedes := func(own Image) bool { return o.image.isSupersededBy(own) && !dead[own.File] }
+			if o.point.Name != p.Name && !slices.ContainsFunc(p.Images, supersedes) {
 				copies = append(copies, o)
 			}
 		}
@@ -140,13 +173,9 @@ func (w *Writer) CheckNoStandIns(removed []Image) error {
 	for _, im := range removed {
 		files[im.File] = true
 	}
-	for _, h := range w.historiesOf(w.clone().Points) {
-		for _, c := range w.pinnedStandIns(h) {
-			if files[c.image.File] {
-				return api.Errorf(api.Refused, "a pinned point lacks image %s, and may restore it from point %s",
-					c.image.Path, c.point.Name).WithHint("run `lunarctl backup unpin` first, or use --force")
-			}
-		}
+	if c, found := w.findStandIn(w.Catalog, func(file string) bool { return files[file] }); found {
+		return api.Errorf(api.Refused, "a pinned point lacks a good copy of image %s, and may restore it from point %s",
+			c.image.Path, c.point.Name).WithHint("run `lunarctl backup unpin` first, or use --force")
 	}
 	return nil
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"slices"
 	"testing"
 	"time"
 
@@ -73,15 +74,10 @@ func TestPinKeepsTheEarlierCopyOfAnOmittedImage(t *testing.T) {
 }
 
 func testPinKeepsEarlierCopy(t *testing.T, secondsPerPoint int64) {
-	w := &Writer{Catalog: &Catalog{Files: map[string]*storedFile{}, pins: map[string][]Pin{"pinned": {{}}}}}
-	for i, im := range []Image{
+	w := pinnedWriter([]Image{
 		{File: "first", Path: "a", LiveID: 1}, {File: "second", Path: "a", LiveID: 1},
 		{File: "pinned", Path: "a", LiveID: 2}, {File: "last", Path: "renamed", LiveID: 1},
-	} {
-		w.Files[im.File] = &storedFile{}
-		taken := time.Unix(int64(i)*secondsPerPoint, 0)
-		w.Points = append(w.Points, &Point{Name: im.File, Taken: taken, Images: []Image{im}})
-	}
+	}, secondsPerPoint)
 	for point, refused := range map[string]bool{"first": false, "second": true, "last": false} {
 		if err := w.CheckNoStandIns(w.Plan(Cleanup{Points: []string{point}}).Copies); (err != nil) != refused {
 			t.Errorf("deleting point %s: %v", point, err)
@@ -90,5 +86,56 @@ func testPinKeepsEarlierCopy(t *testing.T, secondsPerPoint int64) {
 	w.Points = w.Points[:3]
 	if w.CheckNoStandIns(w.Points[1].Images) == nil {
 		t.Error("the copy is unprotected if no later point shows the rename")
+	}
+}
+
+// pinnedWriter returns a writer with a point per image, named after the image's file. The point "pinned" has a pin.
+func pinnedWriter(images []Image, secondsPerPoint int64) *Writer {
+	w := &Writer{Catalog: &Catalog{Files: map[string]*storedFile{}, byName: map[string][]destination.Entry{},
+		pins: map[string][]Pin{"pinned": {{}}}}}
+	for i, im := range images {
+		w.Files[im.File], w.byName[im.File] = &storedFile{}, []destination.Entry{{}}
+		taken := time.Unix(int64(i)*secondsPerPoint, 0)
+		w.Points = append(w.Points, &Point{Name: im.File, Taken: taken, Images: []Image{im}})
+	}
+	return w
+}
+
+func TestPinKeepsAGoodCopyBehindADamagedCopy(t *testing.T) {
+	a := func(file string) Image { return Image{File: file, Path: "a", LiveID: 1} }
+	for damaged, images := range map[string][]Image{
+		"earlier": {a("first"), a("good"), a("earlier"), {File: "pinned", Path: "b", LiveID: 2}, a("last")},
+		"pinned":  {a("first"), a("good"), a("pinned"), a("last")},
+	} {
+		w := pinnedWriter(images, 1)
+		w.Files[damaged].Damaged = true
+		if w.CheckNoStandIns([]Image{a("good")}) == nil {
+			t.Errorf("%s is damaged, and the good copy can be deleted", damaged)
+		}
+		expired, _ := w.expire(seriesExpiry{series: []string{""}, policy: retention.Policy{Last: 1}, zone: time.UTC})
+		if !slices.Equal(expired, []string{"first"}) {
+			t.Errorf("%s is damaged, and these points expire: %v", damaged, expired)
+		}
+	}
+}
+
+// The pinned point has no image, so its restore reads the first point.
+func TestNewPinKeepsEarlierCopies(t *testing.T) {
+	m, ctx := newModel(t, 1, 4*block), t.Context()
+	must(t, m.run(retention.Policy{}, noCrash))
+	s := m.open()
+	defer s.Close()
+	w, err := OpenWriter(ctx, s, volumeID, "V", false)
+	must(t, err)
+	pinned, first := &Point{Taken: m.clock.Add(time.Minute)}, Cleanup{Points: []string{w.Points[0].Name}}
+	must(t, errors.Join(w.Begin(ctx, pinned), w.Commit(ctx, pinned, pinned.Taken)))
+	must(t, AddPin(ctx, s, w.folder, Pin{Point: pinned.Name}))
+	if _, err = w.Clean(ctx, first); api.CodeOf(err) != api.Busy || len(m.files("*.qcow2")) != 1 {
+		t.Fatalf("%v; left: %v", err, m.files("*"))
+	}
+	w, err = OpenWriter(ctx, s, volumeID, "V", false)
+	must(t, err)
+	if _, err = w.Clean(ctx, first); err != nil || len(m.files("*.qcow2")) != 0 {
+		t.Errorf("a forced deletion: %v; left: %v", err, m.files("*"))
 	}
 }

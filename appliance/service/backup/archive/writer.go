@@ -42,7 +42,8 @@ type Writer struct {
 	saved   [sha256.Size]byte // the digest of the last
 
 	knownPoints  map[string]bool // by name; see checkRival
-	storedCopies map[string]int  // see checkPinsKept
+	storedPoints []*Point        // see checkPinsKept
+	pinsAtOpen   map[string][]Pin
 
 	addedTo *Point // see pathsIn
 	added   map[string]bool
@@ -77,6 +78,7 @@ func (by Claimant) OpenWriter(
 	if err := w.loadFrom(ctx, entries, folder); err != nil {
 		return nil, err
 	}
+	w.pinsAtOpen = w.pins
 	return w, nil
 }
 
@@ -107,7 +109,7 @@ func (w *Writer) loadFrom(ctx context.Context, entries []destination.Entry, fold
 	w.Catalog, w.current, w.saves, w.settled = c, current, 0, c.Merging != ""
 	w.Volume, w.newest = w.volume, w.setEntries(entries)
 	w.noteKnownPoints()
-	w.storedCopies = w.countCopies()
+	w.storedPoints = w.clone().Points
 	if err := w.checkStillPending(ctx); err != nil {
 		return err
 	}
@@ -205,7 +207,7 @@ func (w *Writer) putCatalog(ctx context.Context) error {
 		w.current, w.saved = name, sum
 		w.newest++
 		w.saves++
-		w.storedCopies = w.countCopies()
+		w.storedPoints = w.clone().Points
 	} else if damage != nil {
 		err = errors.Join(err, damage) // for MayHaveLost
 	}
