@@ -2,6 +2,7 @@ package export
 
 import (
 	"context"
+	"iter"
 	"slices"
 
 	"lunar/appliance/cluster/records"
@@ -41,9 +42,9 @@ func (tbl *Table) AnnounceLUNs(targets []*records.Target) (finish func()) {
 }
 
 // announceUnavailable is AnnounceLUNs for the LUNs that RetryLUNs opens.
-func (tbl *Table) announceUnavailable() (finish func()) {
+func (tbl *Table) announceUnavailable(luns iter.Seq2[*exportedTarget, *mappedLUN]) (finish func()) {
 	var units []string
-	for _, l := range tbl.unavailableLUNs() {
+	for _, l := range luns {
 		units = append(units, l.record.NAA)
 	}
 	return tbl.reservations.announceIfMany(units)

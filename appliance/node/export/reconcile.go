@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"reflect"
 	"slices"
 
@@ -203,8 +204,14 @@ func (tbl *Table) ReopenGoneImages(ctx context.Context) error {
 // that the database still has: the path of another may be a different disk's by now. The caller holds
 // the change lock.
 func (tbl *Table) RetryLUNs(ctx context.Context) (recovered bool) {
-	defer tbl.announceUnavailable()()
-	for t, l := range tbl.unavailableLUNs() {
+	return tbl.RetryLUNsOf(ctx, func(string) bool { return true })
+}
+
+// RetryLUNsOf is RetryLUNs for the selected volumes.
+func (tbl *Table) RetryLUNsOf(ctx context.Context, selected func(volumeID string) bool) (recovered bool) {
+	luns := tbl.unavailableLUNs(selected)
+	defer tbl.announceUnavailable(luns)()
+	for t, l := range luns {
 		limited, cancel := context.WithTimeout(ctx, operation.RecordTimeout)
 		stored, err := tbl.db.Target(limited, t.name)
 		cancel()
@@ -223,9 +230,9 @@ func (tbl *Table) RetryLUNs(ctx context.Context) (recovered bool) {
 	return recovered
 }
 
-// unavailableLUNs yields the LUNs that are off line although their volume is on line. The caller
+// unavailableLUNs yields the LUNs that are offline although their volume is selected and online. The caller
 // holds the change lock, which keeps the set of LUNs fixed.
-func (tbl *Table) unavailableLUNs() func(yield func(*exportedTarget, *mappedLUN) bool) {
+func (tbl *Table) unavailableLUNs(selected func(volumeID string) bool) iter.Seq2[*exportedTarget, *mappedLUN] {
 	type pair struct {
 		t *exportedTarget
 		l *mappedLUN
@@ -234,7 +241,7 @@ func (tbl *Table) unavailableLUNs() func(yield func(*exportedTarget, *mappedLUN)
 	tbl.mu.RLock()
 	for _, t := range tbl.targets {
 		for _, l := range t.luns {
-			if l.unit == nil && tbl.volumes.ByID(l.record.VolumeID) != nil {
+			if l.unit == nil && selected(l.record.VolumeID) && tbl.volumes.ByID(l.record.VolumeID) != nil {
 				found = append(found, pair{t: t, l: l})
 			}
 		}

@@ -207,8 +207,10 @@ func (tbl *Table) attach(ctx context.Context, t *exportedTarget, l *mappedLUN) {
 	tbl.mu.Lock()
 	defer tbl.mu.Unlock()
 	if err != nil {
+		if l.reason != err.Error() { // thousands of LUNs may fail in the same way at every retry
+			tbl.log.Warn("a LUN is not available", "target", t.name, "lun", l.record.Number, "error", err)
+		}
 		l.unit, l.reason = nil, err.Error()
-		tbl.log.Warn("a LUN is not available", "target", t.name, "lun", l.record.Number, "error", err)
 		return
 	}
 	l.unit = u

@@ -22,6 +22,7 @@
 //   - participant.go: the state of one volume, and the loop that acts on it
 //   - next_step.go: the choice of the next step, as pure functions
 //   - takeover.go, handover.go, follow.go: the steps
+//   - followed.go: which volumes have just got a coordinator
 //   - confirm.go: making sure that a term belongs to the disk that is open
 //   - unused_terms.go: releasing terms that were won and not used
 //   - fencing.go, fence_request.go, keys.go: fencing others, and keeping this node's keys

@@ -184,6 +184,9 @@ func (pt *Participant) followVia(
 ) error {
 	err := vol.FollowAndNotify(ctx, r.calls, answered)
 	r.followed = err == nil
+	if r.followed {
+		pt.mgr.followed.add(pt.v.ID)
+	}
 	pt.renewIfExpelled(err, c)
 	return err
 }

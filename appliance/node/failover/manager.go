@@ -74,6 +74,7 @@ type Manager struct {
 	ownHolds ownHolds
 	ends     *endQueue
 	awaited  awaitedNodes
+	followed followedVolumes
 	resumeMu sync.Mutex // orders the resume of a volume before a later StopIO
 	viewMu   sync.Mutex // keeps a new Participant from observing an old view after a newer view
 
@@ -90,6 +91,7 @@ func NewManager(d Deps) *Manager {
 		exports: d.Exports, bootGrace: d.BootGrace,
 		require:      d.Require,
 		ends:         newEndQueue(),
+		followed:     followedVolumes{wake: make(chan struct{}, 1)},
 		participants: map[*volumes.Volume]*Participant{},
 	}
 }

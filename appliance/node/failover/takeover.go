@@ -68,6 +68,7 @@ func (pt *Participant) takeOver(ctx context.Context, t *elections.Term) (err err
 		pt.stopOwnTerm(err.Error())
 		return nil // closeStoppedTerm comes next
 	}
+	pt.mgr.followed.add(pt.v.ID)
 	pt.unfollow()
 	if err := recordStep(ctx, store.CallTimeout, t.Open); err != nil {
 		pt.stopOwnTerm(err.Error()) // the mount must end with the term

@@ -79,8 +79,8 @@ func (rec *Reconciler) logUnavailable(v *volumes.Volume, err error) {
 	}
 }
 
-// RetryVolumes retries the unavailable volumes and LUNs periodically until ctx ends. It calls
-// changed when one has recovered.
+// RetryVolumes retries the unavailable volumes and LUNs periodically until ctx ends. It also retries a LUN as soon as
+// its volume gets a coordinator. It calls changed when a volume or LUN has recovered.
 func (rec *Reconciler) RetryVolumes(ctx context.Context, changed func()) {
 	tick := time.NewTicker(volumes.RetryInterval)
 	defer tick.Stop()
@@ -90,10 +90,26 @@ func (rec *Reconciler) RetryVolumes(ctx context.Context, changed func()) {
 			if rec.retry(ctx) {
 				changed()
 			}
+		case <-rec.failover.Followed():
+			if rec.retryFollowed(ctx) {
+				changed()
+			}
 		case <-ctx.Done():
 			return
 		}
 	}
+}
+
+// retryFollowed tries the unavailable LUNs of the volumes that have just got a coordinator, and reports whether any
+// has recovered. The LUNs of other volumes could make it wait for their coordinators.
+func (rec *Reconciler) retryFollowed(ctx context.Context) bool {
+	end, err := rec.changes.Acquire(ctx)
+	if err != nil {
+		return false
+	}
+	defer end()
+	followed := rec.failover.TakeFollowed()
+	return rec.exports.RetryLUNsOf(ctx, func(volumeID string) bool { return followed[volumeID] })
 }
 
 // retry tries each unavailable volume and LUN once, and reports whether any has recovered.

@@ -15,11 +15,11 @@ import (
 	"lunar/internal/bars"
 )
 
-// startAll starts the daemons together, and returns when all are ready.
-func (s *arraySite) startAll() {
-	errs := make([]error, len(s.Nodes))
+// start starts the daemons of nodes together, and returns when all are ready.
+func (s *arraySite) start(nodes ...*lab.ClusterNode) {
+	errs := make([]error, len(nodes))
 	var all sync.WaitGroup
-	for i, n := range s.Nodes {
+	for i, n := range nodes {
 		all.Go(func() { errs[i] = n.Start(s.ctx) })
 	}
 	all.Wait()
@@ -56,7 +56,7 @@ func TestArrayReturnsAfterTheNodes(t *testing.T) {
 		labtest.Check(t, s.Stop())
 		labtest.Check(t, f.begin())
 		began := time.Now()
-		s.startAll()
+		s.start(s.Nodes...)
 		for _, n := range s.Nodes {
 			_, err := lab.QemuIO(s.ctx, n.URL(healthyTarget), "write 0 4k")
 			labtest.Check(t, err)
@@ -87,7 +87,7 @@ func TestArrayPauseHasALimit(t *testing.T) {
 		text = bytes.Replace(text, []byte("[storage]\n"), []byte("[storage]\narray_pause = \"5s\"\n"), 1)
 		labtest.Check(t, os.WriteFile(n.ConfigPath, text, 0o600))
 	}
-	s.startAll()
+	s.start(s.Nodes...)
 	incarnations, n := s.incarnations(), s.Nodes[0]
 	d := s.hosts.openQEMU(n, lab.ClusterTarget)
 	labtest.Check(t, d.write(0, 1))
