@@ -121,7 +121,8 @@ for i in $(seq ` + strconv.Itoa(roomVolumes) + `); do dmsetup create other$i --t
 		r.startService(n)
 	}
 	incarnations := r.incarnations()
-	shell("iscsiadm -m node --login")
+	// At its usual priority in the lab, udevd needs minutes for the new paths while lunard uses the only processor.
+	shell("renice --priority 10 -g $(pgrep -ox systemd-udevd); iscsiadm -m node --login")
 	r.awaitWorkingPaths()
 	r.expectService(time.Now())
 	if name := r.arrayDisk(r.Nodes[0], 0); name == formerName {
