@@ -75,7 +75,7 @@ func TestFenceDevices(t *testing.T) {
 	bmcs[1].Kill()
 	impostor := s.StartBMC(6231, sanlab.UUID(3))
 	victim.Suspend()
-	s.awaitLog("it controls another machine")
+	s.awaitLog("it controls a different machine")
 	for _, b := range append(bmcs, impostor) {
 		if _, err := os.Stat(b.RequestFile); err == nil {
 			t.Fatalf("the BMC at %s was told to cut the power", b.Address)
