@@ -2,10 +2,8 @@ package outages
 
 import (
 	"bytes"
-	"errors"
 	"os"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -17,13 +15,7 @@ import (
 
 // start starts the daemons of nodes together, and returns when all are ready.
 func (s *arraySite) start(nodes ...*lab.ClusterNode) {
-	errs := make([]error, len(nodes))
-	var all sync.WaitGroup
-	for i, n := range nodes {
-		all.Go(func() { errs[i] = n.Start(s.ctx) })
-	}
-	all.Wait()
-	labtest.Check(s.t, errors.Join(errs...))
+	onNodes(s.t, nodes, func(n *lab.ClusterNode) error { return n.Start(s.ctx) })
 }
 
 // expectLUNsSoon is called when the array has returned. The first block must have the pattern 1.

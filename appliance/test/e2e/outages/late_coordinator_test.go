@@ -3,7 +3,6 @@ package outages
 import (
 	"fmt"
 	"regexp"
-	"sync"
 	"testing"
 	"time"
 
@@ -18,11 +17,7 @@ func TestLUNsOpenWithTheLateCoordinator(t *testing.T) {
 	s := openArraySite(t)
 	s.serve(lab.ClusterConfig{})
 	late, early := s.Nodes[0], s.Nodes[1:]
-	var all sync.WaitGroup
-	for _, n := range s.Nodes {
-		all.Go(n.Host.PowerOff)
-	}
-	all.Wait()
+	onNodes(t, s.Nodes, func(n *lab.ClusterNode) error { return n.PowerOff(s.ctx) })
 	s.boot(early...)
 	s.boot(late)
 	for _, n := range early {

@@ -257,11 +257,17 @@ func (r *room) finish() {
 // onAll does something to all nodes at the same time.
 func (r *room) onAll(do func(*lab.ClusterNode) error) {
 	r.t.Helper()
-	errs := make([]error, len(r.Nodes))
+	onNodes(r.t, r.Nodes, do)
+}
+
+// onNodes calls do for the nodes in parallel, and fails the test if a call fails.
+func onNodes(t *testing.T, nodes []*lab.ClusterNode, do func(*lab.ClusterNode) error) {
+	t.Helper()
+	errs := make([]error, len(nodes))
 	var all sync.WaitGroup
-	for i, n := range r.Nodes {
+	for i, n := range nodes {
 		all.Go(func() { errs[i] = do(n) })
 	}
 	all.Wait()
-	labtest.Check(r.t, errors.Join(errs...))
+	labtest.Check(t, errors.Join(errs...))
 }
