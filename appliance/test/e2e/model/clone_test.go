@@ -38,7 +38,7 @@ func (w *worker) cloneSnapshot() error {
 
 // adopt maps a new copy of source and checks its content. It then takes part like any other image.
 func (w *worker) adopt(name string, source *image, check func([]byte) error) error {
-	im, began := &image{lun: w.newLUN()}, time.Now()
+	im, began := &image{lun: w.luns.take()}, time.Now()
 	naa, err := w.mapLUN(name, im.lun)
 	if err != nil {
 		return err
@@ -72,7 +72,7 @@ func (w *worker) retireClones() error {
 		if err != nil {
 			return err
 		}
-		w.freeLUNs <- im.lun
+		w.luns.release(im.lun)
 	}
 	return nil
 }

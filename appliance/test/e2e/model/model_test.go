@@ -106,7 +106,7 @@ type modelRun struct {
 	snapshots shelf[*snapshot]
 	points    []*snapshot // guarded by the order of thinImage
 	filling   sync.Mutex  // held while the volume is full
-	freeLUNs  chan uint16
+	luns      *lunNumbers
 	formats   formatState
 
 	workers         atomic.Uint32
@@ -130,7 +130,7 @@ func newRun(t *testing.T, seed uint64, limit time.Duration, timings labtest.Timi
 	l.DefragmentDelay = defragmentDelay
 	r := &modelRun{
 		t: t, seed: seed, lab: l, backups: l.Path("backups"), began: time.Now(), tally: newTally(), timings: timings,
-		model: new(model), freeLUNs: allLUNs(), injected: map[string]int{}, volumes: []string{lab.ClusterVolume},
+		model: new(model), luns: newLUNNumbers(), injected: map[string]int{}, volumes: []string{lab.ClusterVolume},
 		diskErrors: map[diskErrorKind]int{},
 		judge:      func(_ uint16, _ time.Time, result error) error { return result },
 	}

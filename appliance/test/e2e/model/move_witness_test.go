@@ -45,12 +45,11 @@ func (m *movingRun) newWitness(home *node) *witness {
 
 // look asks all that a host knows a disk by, and reads from it.
 func (w *witness) look(im *image) error {
-	reportLUNs := command{cdb: []byte{0xA0, 8: 1, 11: 0}, in: 256}
 	return inTurn(
 		func() error { return w.checkCapacity(im) },
 		func() error { return w.checkSame(im, "serial number", command{cdb: load.Inquiry(0x80), in: 255}) },
 		func() error { return w.checkSame(im, "designators", command{cdb: load.Inquiry(0x83), in: 255}) },
-		func() error { return w.checkSame(im, "list of LUNs", reportLUNs) },
+		func() error { return w.checkSame(im, "list of LUNs", reportLUNsCommand()) },
 		func() error { _, err := w.answer(im, readCommand(sector0)); return err })
 }
 

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"lunar/appliance/api"
-	"lunar/appliance/cluster/records"
 	"lunar/appliance/test/lab"
 )
 
@@ -56,19 +55,6 @@ func withImage(im *image, do func(*image) error) error {
 func (w *worker) withAnyImage(do func(*image) error) error {
 	return withImage(oneOf(w.random, w.images()), do)
 }
-
-// allLUNs returns a queue with every number that a LUN may have.
-func allLUNs() chan uint16 {
-	free := make(chan uint16, records.MaxLUNs)
-	for lun := range uint16(records.MaxLUNs) {
-		free <- lun
-	}
-	return free
-}
-
-// newLUN returns the number that has been free for longest, which is minutes: a node that was away
-// may still have an old mapping. Fewer than twenty are in use at a time.
-func (r *modelRun) newLUN() uint16 { return <-r.freeLUNs }
 
 // mapLUN maps an image or a snapshot of one, and returns its NAA.
 func (w *worker) mapLUN(name string, lun uint16) ([]byte, error) {

@@ -110,7 +110,7 @@ type keptPoint struct {
 
 func newTwoSites(t *testing.T, seed uint64, limit time.Duration) *twoSites {
 	near, far := newRun(t, seed, limit, siteTimings), newRun(t, ^seed, limit, siteTimings)
-	far.ctx, far.cancel, far.model, far.tally, far.freeLUNs = near.ctx, near.cancel, near.model, near.tally, near.freeLUNs
+	far.ctx, far.cancel, far.model, far.tally, far.luns = near.ctx, near.cancel, near.model, near.tally, near.luns
 	near.site, far.site, near.omitted, far.omitted = "near", "far", notReplicated, notReplicated
 	return &twoSites{
 		primary: near.newWorker(nil), standby: far.newWorker(nil), sums: map[string][sha256.Size]byte{},
@@ -158,7 +158,7 @@ func (s *twoSites) createImages() error {
 		return err
 	}
 	far.chain, far.originals = near.chain, near.originals
-	fixed := &image{disk: near.model.newDisk(template, initialSize, templateData()), size: initialSize, lun: near.newLUN()}
+	fixed := &image{disk: near.model.newDisk(template, initialSize, templateData()), size: initialSize, lun: near.luns.take()}
 	s.images = append(near.allImages(), fixed)
 	for _, im := range s.images {
 		im.length = newLength(im)

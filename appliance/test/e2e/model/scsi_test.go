@@ -89,4 +89,7 @@ func holesOf(answer []byte) (holes []sectorRange) {
 	return holes
 }
 
+// reportLUNsCommand has room for every LUN that a target can have.
+func reportLUNsCommand() command { return command{cdb: []byte{0xA0, 8: 0x10, 11: 0}, in: 0x1000} }
+
 func capacityCommand() command { return command{cdb: load.Capacity(), in: 32} }

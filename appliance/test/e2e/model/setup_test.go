@@ -148,7 +148,7 @@ func (w *worker) createImage(o imageOrigin, size, capacity int) (*image, error) 
 	if o.data {
 		data = templateData()
 	}
-	im := &image{disk: w.model.newDisk(o.name, capacity, data), size: size, lun: w.newLUN()}
+	im := &image{disk: w.model.newDisk(o.name, capacity, data), size: size, lun: w.luns.take()}
 	if o.script == "" {
 		create := createOrder(api.CreateImage{Image: fullName(o.name), Size: im.all().bytes(), Thick: o.thick})
 		if err := w.demand("create "+o.name, create, api.Exists); err != nil {

@@ -75,7 +75,7 @@ func (r *modelRun) besideDenseChain(o apiCall) apiCall {
 
 // readSnapshot maps the k-th image of a snapshot, reads it, and compares its holes with its data.
 func (w *worker) readSnapshot(s *snapshot, k int) ([]byte, error) {
-	name, lun := s.images[k].name+"@"+s.name, w.newLUN()
+	name, lun := s.images[k].name+"@"+s.name, w.luns.take()
 	if _, err := w.mapLUN(name, lun); err != nil {
 		return nil, err
 	}
@@ -90,7 +90,7 @@ func (w *worker) readSnapshot(s *snapshot, k int) ([]byte, error) {
 	if err := w.unmapLUN(lun); err != nil {
 		return nil, err
 	}
-	w.freeLUNs <- lun
+	w.luns.release(lun)
 	return data, nil
 }
 

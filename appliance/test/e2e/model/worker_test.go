@@ -155,8 +155,10 @@ func (w *worker) send(n *node, lun uint16, c command) ([]byte, error) {
 			}
 		}
 		began = time.Now()
-		a, err = s.run(lun, c)
-		return err
+		if a, err = s.run(lun, c); err != nil {
+			return err
+		}
+		return w.luns.rescanIfReused(s, lun, a)
 	})
 	if err == nil {
 		err = w.judge(lun, began, n.excuseMediumError(began, resultOf(a)))
