@@ -7,6 +7,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"lunar/internal/values"
 )
 
 // ageUnit is a unit in which an age is given.
@@ -27,31 +29,58 @@ var ageUnits = []ageUnit{
 
 func (u ageUnit) isNamed(word string) bool { return word == u.name || word == u.name+"s" }
 
-// shortAge matches an age in one word, such as 30d.
-var shortAge = regexp.MustCompile(`^(\d+)([a-z]+)$`)
+var (
+	// shortAge matches an age in one word, such as 30d, 1.5d or 1d12h.
+	shortAge = regexp.MustCompile(`^\d[\d.]*[a-z][\da-z.]*$`)
+	// calendarAge matches the ages that are not durations, because months and years have no fixed length.
+	calendarAge = regexp.MustCompile(`^(\d+) ?(mo|months?|y|years?)$`)
+	// minutesOrMonths matches the unit m, which means minutes in a duration and months in restic's retention.
+	minutesOrMonths = regexp.MustCompile(`[1-9]0* ?m\b|[1-9]0*m\d`)
+)
 
-// readAge applies the age with which words begin, as "30d" or "30 days", and returns the rest.
+// readAge applies the age with which words begin, as "30d", "1d 12h" or "30 days", and returns the rest.
 func (p *Policy) readAge(words []string) (rest []string, err error) {
-	var number, name string
-	switch m := shortAge.FindStringSubmatch(strings.Join(words[:min(1, len(words))], "")); {
-	case m != nil:
-		number, name, rest = m[1], m[2], words[1:]
-	case len(words) >= 2:
-		number, name, rest = words[0], words[1], words[2:]
-	default:
+	length := 2
+	if len(words) > 0 && shortAge.MatchString(words[0]) {
+		length = 1
+	}
+	if len(words) < length {
 		return nil, fmt.Errorf("%q lacks an age such as 30d", "within")
 	}
-	count, err := parseCount(number)
+	term, err := parseAge(strings.Join(words[:length], " "))
 	if err != nil {
 		return nil, err
 	}
-	i := slices.IndexFunc(ageUnits, func(u ageUnit) bool { return u.short == name || u.isNamed(name) })
-	if i < 0 {
-		return nil, fmt.Errorf("%q is not a valid unit: use hours (h), days (d), weeks (w), months (mo) or years (y)",
-			name)
+	sum := Policy{WithinHours: term}
+	// A shorter age would have no effect as a rule of its own, so it continues the age before it.
+	for ; length < len(words); length++ {
+		next, err := parseAge(words[length])
+		if err != nil || next >= term {
+			break
+		}
+		term = next
+		sum.WithinHours += term
 	}
-	p.WithinHours = max(p.WithinHours, count*ageUnits[i].hours)
-	return rest, nil
+	if count, unit := sum.age(); count > MaxCount {
+		return nil, fmt.Errorf("%q is more than %d %ss; round it to a longer unit", strings.Join(words[:length], " "),
+			MaxCount, unit.name)
+	}
+	p.WithinHours = max(p.WithinHours, sum.WithinHours)
+	return words[length:], nil
+}
+
+// parseAge returns the hours of a duration, or of a number of months or years.
+func parseAge(text string) (hours int, err error) {
+	if m := calendarAge.FindStringSubmatch(text); m != nil {
+		count, err := parseCount(m[1])
+		i := slices.IndexFunc(ageUnits, func(u ageUnit) bool { return u.short == m[2] || u.isNamed(m[2]) })
+		return count * ageUnits[i].hours, err
+	}
+	d, err := values.ParseDuration(text)
+	if err != nil || d <= 0 || d%time.Hour != 0 || minutesOrMonths.MatchString(text) {
+		return 0, fmt.Errorf("%q is not an age in whole hours (h), days (d), weeks (w), months (mo) or years (y)", text)
+	}
+	return int(d / time.Hour), nil
 }
 
 // age returns WithinHours in the longest unit that divides it.

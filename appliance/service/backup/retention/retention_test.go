@@ -16,6 +16,16 @@ func TestParse(t *testing.T) {
 		"within 14 days, 6 monthly":    "within 2w, 6 monthly",
 		"36h":                          "within 36h",
 		"48 hours, 7 days":             "within 1w, 48 hourly, 7 daily",
+		"within 1d12h":                 "within 36h",
+		"within 1d 12h, 3 weekly":      "within 36h, 3 weekly",
+		"1y 6mo 2w":                    "within 566d",
+		"12h, 2d":                      "within 2d",
+		"within 1d 12 hours":           "within 1d, 12 hourly",
+		"1.5d":                         "within 36h",
+		"within 36 hrs":                "within 36h",
+		"keep-within=720h0m0s":         "within 30d",
+		"within 120min":                "within 2h",
+		"within 10000w":                "within 10000w",
 		"5":                            "5 last",
 		"":                             "all",
 	} {
@@ -32,7 +42,16 @@ func TestParse(t *testing.T) {
 		"7 daily, 3 daily":       "twice",
 		"within":                 "lacks an age",
 		"within 30":              "lacks an age",
-		"within 0d":              "not a count",
+		"within 0d":              "not an age",
+		"within -1 d":            "not an age",
+		"within 1,5d":            "not an age",
+		"within 90min":           "whole hours",
+		"within 0y":              "not a count",
+		"within 9999d1h":         "more than 10000 hours",
+		"within 120m":            "months (mo)",
+		"within 60 m":            "months (mo)",
+		"within 60m7d":           "months (mo)",
+		"within 1d 6m":           "months (mo)",
 		"within 6m":              "months (mo)",
 		strings.Repeat("1", 201): "not exceed 200",
 	} {
@@ -77,7 +96,7 @@ func TestKeep(t *testing.T) {
 }
 
 func FuzzParse(f *testing.F) {
-	for _, seed := range []string{"24 hourly, 7 daily, 4 weeks", "keep-last=3", "7", "all", "daily,", "within 3d"} {
+	for _, seed := range []string{"24 hourly, 7 daily, 4 weeks", "keep-last=3", "7", "all", "daily,", "within 3d", "1y 1.5d12h"} {
 		f.Add(seed)
 	}
 	f.Fuzz(func(t *testing.T, text string) {
