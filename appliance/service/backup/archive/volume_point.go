@@ -216,9 +216,16 @@ func (v *VolumePoint) Copies(listed []Image, setupPoint string) (map[string]*Cop
 		}
 		return wanted.pathOf[im.LiveID]
 	}
+	byPathAndDisk := func(p *Point, im Image) string {
+		if im.isOtherDisk(wanted.naaOf[im.Path]) {
+			return ""
+		}
+		return byPath(p, im)
+	}
 	for _, points := range [][]*Point{v.points[:1], v.points} { // the point's own copies come first
 		v.takeCopies(found, points, byID)
-		v.takeCopies(found, points, byPath)
+		v.takeCopies(found, points, byPathAndDisk)
+		v.takeCopies(found, points, byPath) // so that the restore can say why it skips the image
 	}
 	for _, c := range found {
 		if err := c.checkUnambiguous(); err != nil {
@@ -231,6 +238,9 @@ func (v *VolumePoint) Copies(listed []Image, setupPoint string) (map[string]*Cop
 // mayBeDisk reports whether a copy may belong to a disk that had the copy's path later. Once another image has taken
 // the path, the identities must match.
 func (im *Image) mayBeDisk(naa string) bool { return !im.Displaced || naa != "" && im.NAA == naa }
+
+// isOtherDisk reports whether a copy is known to have another identity.
+func (im *Image) isOtherDisk(naa string) bool { return naa != "" && im.NAA != "" && im.NAA != naa }
 
 // takeCopies adds the newest copy for each path that found lacks. pathFor returns a copy's path, or "".
 func (v *VolumePoint) takeCopies(found map[string]*Copy, points []*Point, pathFor func(*Point, Image) string) {
@@ -279,7 +289,8 @@ func (v *VolumePoint) earlierCopy(c *Copy, inUse map[uint64]bool, isGood func(*C
 	samePath := func(im Image) bool {
 		return im.Path == c.Path && im.mayBeDisk(c.NAA) && (im.LiveID == 0 || !inUse[im.LiveID])
 	}
-	for _, same := range []func(Image) bool{sameFile, samePath} {
+	samePathAndDisk := func(im Image) bool { return samePath(im) && !im.isOtherDisk(c.NAA) }
+	for _, same := range []func(Image) bool{sameFile, samePathAndDisk, samePath} {
 		for _, p := range v.points[v.indexOf(c.Point)+1:] {
 			i := slices.IndexFunc(p.Images, same)
 			if i < 0 {

@@ -159,6 +159,25 @@ func TestDisplacedCopyOfARevertedImage(t *testing.T) {
 	}
 }
 
+// Another disk had the image's path for a while. Then the first disk was restored there, as a new file.
+func TestCopyOfAnotherDiskHidesNoOlderCopy(t *testing.T) {
+	for between, want := range map[string]string{"6002": "oldest", "6001": "between", "": "between"} {
+		v := &VolumePoint{catalog: &Catalog{}, points: []*Point{
+			{Name: "restored"},
+			{Name: "between", Images: []Image{{Path: "a", LiveID: 2, NAA: between}}},
+			{Name: "oldest", Images: []Image{{Path: "a", LiveID: 1, NAA: "6001"}}},
+		}}
+		image := Image{Path: "a", LiveID: 3, NAA: "6001"}
+		if copies, err := v.Copies([]Image{image}, "restored"); err != nil || copies["a"] == nil || copies["a"].Point != want {
+			t.Errorf("naa.%s in between: for an omitted image: %+v, %v", between, copies["a"], err)
+		}
+		got := v.earlierCopy(&Copy{Image: image, Point: "restored"}, nil, func(*Copy) bool { return true })
+		if got == nil || got.Point != want {
+			t.Errorf("naa.%s in between: for a damaged copy: %+v", between, got)
+		}
+	}
+}
+
 func TestEarlierGoodCopy(t *testing.T) {
 	v := &VolumePoint{catalog: &Catalog{}, dead: map[string]bool{"0": true, "1": true}}
 	for i, images := range []string{"a:1", "a:1", "other:2", "old:1 a:3", "a:1"} {
