@@ -171,7 +171,7 @@ func (c *folderCleanup) clean(ctx context.Context, store destination.Store) erro
 		return err
 	}
 	if c.selection.Keep == nil && !c.order.Force {
-		if err := c.writer.CheckNoStandIns(plan.Copies); err != nil {
+		if err := c.writer.CheckNoStandIns(plan); err != nil {
 			return err
 		}
 	}

@@ -30,7 +30,12 @@ func (svc *Service) PinBackup(ctx context.Context, r api.PinBackup) (out api.Pin
 				"when the backup has finished"}
 			return nil
 		}
-		return archive.CheckPin(ctx, s, p.Folder, pin)
+		left, err := archive.CheckPin(ctx, s, p.Folder, pin)
+		if err == nil && len(left) < p.ImageCount() {
+			out.Warnings = []string{fmt.Sprintf("images of this point have just expired: the pin keeps %d of %d",
+				len(left), p.ImageCount())}
+		}
+		return err
 	})
 	return out, err
 }

@@ -202,9 +202,9 @@ func (w *Writer) expireSeries(e seriesExpiry, series string, dead map[string]boo
 	for _, p := range points {
 		times = append(times, p.Taken)
 	}
-	surplus := map[*Point]bool{}
+	surplus, protected := map[*Point]bool{}, w.protectedPoints()
 	for i, keep := range e.policy.Keep(times, e.zone) {
-		surplus[points[i]] = !keep && len(w.pins[points[i].Name]) == 0
+		surplus[points[i]] = !keep && !protected[points[i].Name]
 	}
 	needed, damaged := map[*Image]bool{}, w.filesOver(func(name string) bool { return w.Files[name].Damaged })
 	for _, h := range w.historiesOf(points) {
@@ -255,10 +255,11 @@ func (p *Point) withImages(keep func(*Image) bool) *Point {
 // damage. An expired copy whose file is still there may be the last good one. A deletion is not applied anew,
 // since nobody has agreed to lose that.
 func (w *Writer) undoExpiry(before []*Point, e seriesExpiry) (expired []string) {
+	protected := (&Catalog{Points: before, byName: w.byName, pins: w.pins}).protectedPoints()
 	w.Points, e.deletion = nil, nil
 	for _, p := range before {
 		rest := p.withImages(func(im *Image) bool { return w.Files[im.File] != nil })
-		if p.Pending || len(rest.Images) > 0 || len(w.pins[p.Name]) > 0 {
+		if p.Pending || len(rest.Images) > 0 || protected[p.Name] {
 			w.Points = append(w.Points, rest)
 		} else {
 			expired = append(expired, p.Name)

@@ -82,6 +82,40 @@ func (c *Catalog) CheckUnpinned(points []string) error {
 	return nil
 }
 
+// protectedPoints returns the pinned points, and the earlier points whose setups their restores need.
+func (c *Catalog) protectedPoints() map[string]bool {
+	protected := c.setupStandIns()
+	for name := range c.pins {
+		protected[name] = true
+	}
+	return protected
+}
+
+// setupStandIns returns the earlier points from which the restore of a pinned point without a good setup would take
+// the identities and targets. A setup that is missing from one listing may be back in the next, so the result includes
+// the points with bad setups and reaches back to a good setup.
+func (c *Catalog) setupStandIns() map[string]bool {
+	needed := map[string]bool{}
+	var candidates []string
+	for _, p := range c.Points {
+		if p.Pending {
+			continue
+		}
+		if c.hasSetup(p) && c.knownSetupDamage(p) == nil {
+			candidates = nil
+		}
+		if len(c.pins[p.Name]) > 0 {
+			for _, name := range candidates {
+				needed[name] = true
+			}
+		}
+		if c.hasSetup(p) {
+			candidates = append(candidates, p.Name)
+		}
+	}
+	return needed
+}
+
 // countCopies counts the images and the setup of each written point.
 func countCopies(points []*Point) map[string]int {
 	count := map[string]int{}
@@ -105,19 +139,23 @@ func (w *Writer) checkPinsKept() error {
 	return nil
 }
 
-// dropsStandIn reports whether the next save would remove an earlier copy that a pinned point needs.
+// dropsStandIn reports whether the next save would remove an earlier copy or setup that a pinned point needs.
 func (w *Writer) dropsStandIn(point string) bool {
-	kept := map[string]bool{}
+	stored := &Catalog{Points: w.storedPoints, byName: w.byName, pins: map[string][]Pin{point: w.pins[point]}}
+	kept, lostSetups := map[string]bool{}, stored.setupStandIns()
 	for _, p := range w.Points {
+		delete(lostSetups, p.Name)
 		for _, im := range p.Images {
 			kept[im.File] = true
 		}
+	}
+	if len(lostSetups) > 0 {
+		return true
 	}
 	dropped := func(im Image) bool { return !kept[im.File] }
 	if !slices.ContainsFunc(w.storedPoints, func(p *Point) bool { return slices.ContainsFunc(p.Images, dropped) }) {
 		return false
 	}
-	stored := &Catalog{Points: w.storedPoints, pins: map[string][]Pin{point: w.pins[point]}}
 	_, found := w.findStandIn(stored, func(file string) bool { return !kept[file] })
 	return found
 }
@@ -167,15 +205,23 @@ func (im *Image) isSupersededBy(later Image) bool {
 	return later.Path == im.Path && (later.LiveID == im.LiveID || later.LiveID == 0 || im.LiveID == 0)
 }
 
-// CheckNoStandIns refuses to remove a copy that the restore of a later, pinned point may need.
-func (w *Writer) CheckNoStandIns(removed []Image) error {
+// CheckNoStandIns refuses to remove a copy or a setup that the restore of a later, pinned point may need.
+func (w *Writer) CheckNoStandIns(removed CopyRemoval) error {
+	const hint = "run `lunarctl backup unpin` first, or use --force"
 	files := map[string]bool{}
-	for _, im := range removed {
+	for _, im := range removed.Copies {
 		files[im.File] = true
 	}
 	if c, found := w.findStandIn(w.Catalog, func(file string) bool { return files[file] }); found {
 		return api.Errorf(api.Refused, "a pinned point lacks a good copy of image %s, and may restore it from point %s",
-			c.image.Path, c.point.Name).WithHint("run `lunarctl backup unpin` first, or use --force")
+			c.image.Path, c.point.Name).WithHint(hint)
+	}
+	setups := w.setupStandIns()
+	for _, name := range removed.Dropped {
+		if setups[name] {
+			return api.Errorf(api.Refused, "a pinned point lacks a good setup, and may restore the setup of point %s",
+				name).WithHint(hint)
+		}
 	}
 	return nil
 }
@@ -185,27 +231,32 @@ func AddPin(ctx context.Context, s destination.Store, folder string, pin Pin) er
 	if err := putNote(ctx, s, path.Join(folder, pin.file()), "This file keeps a restore point.\n"); err != nil {
 		return err
 	}
-	return CheckPin(ctx, s, folder, pin)
+	_, err := CheckPin(ctx, s, folder, pin)
+	return err
 }
 
-// CheckPin fails unless both the pin and its point exist. A writer that listed the folder before the pin was stored
-// can still remove the point, so only a check after the end of that writer is final.
-func CheckPin(ctx context.Context, s destination.Store, folder string, pin Pin) error {
-	return withListing(ctx, s, func(entries []destination.Entry) error {
+// CheckPin returns the images that a pinned point still has, and fails unless both the pin and the point exist. A
+// writer that listed the folder before the pin was stored can still remove images or the point, so only a check after
+// the end of that writer is final.
+func CheckPin(ctx context.Context, s destination.Store, folder string, pin Pin) (images []Image, err error) {
+	err = withListing(ctx, s, func(entries []destination.Entry) error {
 		c, _, err := loadCatalog(ctx, s, entries, folder)
 		if err != nil {
 			return err
 		}
 		c.setListing(entries)
-		if !slices.ContainsFunc(c.Points, func(p *Point) bool { return p.Name == pin.Point }) {
+		i := slices.IndexFunc(c.Points, func(p *Point) bool { return p.Name == pin.Point })
+		if i < 0 {
 			_ = s.Delete(ctx, c.byName[pin.file()]) // it has no effect
 			return api.Errorf(api.NotFound, "point %s has just expired", pin.Point)
 		}
 		if len(c.byName[pin.file()]) == 0 {
 			return fmt.Errorf("the destination has not stored the pin of point %s", pin.Point)
 		}
+		images = c.Points[i].Images
 		return nil
 	})
+	return images, err
 }
 
 // RemovePins removes the selected pins of a folder, and sees that they are gone.

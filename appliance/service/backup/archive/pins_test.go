@@ -79,12 +79,12 @@ func testPinKeepsEarlierCopy(t *testing.T, secondsPerPoint int64) {
 		{File: "pinned", Path: "a", LiveID: 2}, {File: "last", Path: "renamed", LiveID: 1},
 	}, secondsPerPoint)
 	for point, refused := range map[string]bool{"first": false, "second": true, "last": false} {
-		if err := w.CheckNoStandIns(w.Plan(Cleanup{Points: []string{point}}).Copies); (err != nil) != refused {
+		if err := w.CheckNoStandIns(w.Plan(Cleanup{Points: []string{point}})); (err != nil) != refused {
 			t.Errorf("deleting point %s: %v", point, err)
 		}
 	}
 	w.Points = w.Points[:3]
-	if w.CheckNoStandIns(w.Points[1].Images) == nil {
+	if w.CheckNoStandIns(CopyRemoval{Copies: w.Points[1].Images}) == nil {
 		t.Error("the copy is unprotected if no later point shows the rename")
 	}
 }
@@ -109,7 +109,7 @@ func TestPinKeepsAGoodCopyBehindADamagedCopy(t *testing.T) {
 	} {
 		w := pinnedWriter(images, 1)
 		w.Files[damaged].Damaged = true
-		if w.CheckNoStandIns([]Image{a("good")}) == nil {
+		if w.CheckNoStandIns(CopyRemoval{Copies: []Image{a("good")}}) == nil {
 			t.Errorf("%s is damaged, and the good copy can be deleted", damaged)
 		}
 		expired, _ := w.expire(seriesExpiry{series: []string{""}, policy: retention.Policy{Last: 1}, zone: time.UTC})
@@ -137,5 +137,83 @@ func TestNewPinKeepsEarlierCopies(t *testing.T) {
 	must(t, err)
 	if _, err = w.Clean(ctx, first); err != nil || len(m.files("*.qcow2")) != 0 {
 		t.Errorf("a forced deletion: %v; left: %v", err, m.files("*"))
+	}
+}
+
+func TestPinKeepsTheEarlierSetup(t *testing.T) {
+	for _, c := range []struct {
+		setups  string // of the points first, second, pinned and last: good, damaged, missing, or none
+		expired []string
+	}{
+		{"ggng", []string{"first"}},
+		{"ggdg", []string{"first"}},
+		{"gmng", nil},
+		{"gnng", []string{"second"}},
+		{"gggg", []string{"first", "second"}},
+	} {
+		a := func(file string) Image { return Image{File: file, Path: "a", LiveID: 1} }
+		w := pinnedWriter([]Image{a("first"), a("second"), a("pinned"), a("last")}, 1)
+		for i, p := range w.Points {
+			p.HasSetup = c.setups[i] != 'n'
+			if c.setups[i] == 'g' || c.setups[i] == 'd' {
+				w.byName[setupFileOf(p.Name)] = []destination.Entry{{}}
+			}
+			if c.setups[i] == 'd' {
+				w.byName[setupFileOf(p.Name)+markSuffix] = []destination.Entry{{}}
+			}
+		}
+		w.storedPoints = w.Points
+		for i, p := range w.storedPoints[:2] {
+			needed := !slices.Contains(c.expired, p.Name)
+			if err := w.CheckNoStandIns(w.Plan(Cleanup{Points: []string{p.Name}})); (err != nil) != needed {
+				t.Errorf("%s: deleting point %s: %v", c.setups, p.Name, err)
+			}
+			w.Points = slices.Delete(slices.Clone(w.Points), i, i+1)
+			if err := w.checkPinsKept(); (err != nil) != needed {
+				t.Errorf("%s: a pin during the deletion of point %s: %v", c.setups, p.Name, err)
+			}
+			w.Points = w.storedPoints
+		}
+		expired, _ := w.expire(seriesExpiry{series: []string{""}, policy: retention.Policy{Last: 1}, zone: time.UTC})
+		if !slices.Equal(expired, c.expired) {
+			t.Errorf("%s: these points expire: %v, want %v", c.setups, expired, c.expired)
+		}
+	}
+}
+
+// The full copy is too large to be merged with the increment, so its file outlives its place in the point.
+func TestPinComesAfterThePointWasTrimmed(t *testing.T) {
+	m, ctx := newModel(t, 1, 4*mergeSlack), t.Context()
+	must(t, errors.Join(m.run(retention.Policy{}, noCrash), m.run(retention.Policy{}, noCrash)))
+	s := m.open()
+	defer s.Close()
+	w, err := OpenWriter(ctx, s, volumeID, "V", false)
+	must(t, err)
+	pin := Pin{Point: w.Points[0].Name}
+	var selected *Copy
+	must(t, WithCopy(ctx, s, "V", ByName(imagePath, pin.Point), func(c *Copy) error { selected = c; return nil }))
+	w.Points[0].Images = nil
+	must(t, errors.Join(w.save(ctx), AddPin(ctx, s, w.folder, pin)))
+	if left, err := CheckPin(ctx, s, w.folder, pin); err != nil || len(left) > 0 {
+		t.Errorf("the pin keeps %v, %v", left, err)
+	}
+	if _, err := selected.OpenRandom(ctx, s); api.CodeOf(err) != api.NotFound {
+		t.Errorf("mapping the expired copy: %v", err)
+	}
+}
+
+// The writer learns of the mapping only when it saves the catalog that names the merge.
+func TestMappingArrivesBeforeAMerge(t *testing.T) {
+	m, ctx := newModel(t, 1, 4*block), t.Context()
+	must(t, errors.Join(m.run(retention.Policy{}, noCrash), m.run(retention.Policy{}, noCrash)))
+	s := m.open()
+	defer s.Close()
+	w, err := OpenWriter(ctx, s, volumeID, "V", false)
+	must(t, err)
+	must(t, AddPin(ctx, s, w.folder, Pin{Point: w.Points[1].Name, Mapping: volumeID, Until: time.Now().Add(time.Hour)}))
+	_, err = w.Prune(ctx, "", retention.Policy{Last: 1}, time.UTC)
+	must(t, err)
+	if all := m.verify(); len(all) != 1 || all[0].Images[0].Full || len(m.files("*.qcow2")) != 2 {
+		t.Errorf("the mapped files were merged: %+v, %v", all, m.files("*"))
 	}
 }

@@ -76,6 +76,9 @@ func (p *pruneRun) pass(ctx context.Context) error {
 			}
 			garbage = 0
 		}
+		// The last save has listed the folder, and may have found the pin of a new mapping.
+		maps.Copy(unmerged, p.mappedFiles())
+		p.setMerging(slices.DeleteFunc(p.merging(), func(name string) bool { return unmerged[name] }))
 		if err := p.mergeBatch(ctx); err != nil {
 			// The half-written file may fill the destination.
 			if failed := p.deleteGarbage(ctx, true); errors.Is(failed, errRival) {
@@ -88,7 +91,6 @@ func (p *pruneRun) pass(ctx context.Context) error {
 			return err
 		}
 		garbage += p.dropUnneeded()
-		maps.Copy(unmerged, p.mappedFiles())
 		p.setMerging(p.nextMerges(unmerged))
 		if err := p.save(ctx); err != nil {
 			return err

@@ -24,8 +24,11 @@ func (c *Copy) OpenRandom(ctx context.Context, s destination.Store) (chain OpenC
 	if err != nil {
 		return nil, err
 	}
-	if now.Files[c.File] == nil || now.suffix != c.catalog.suffix {
-		return nil, api.Errorf(api.NotFound, "point %s no longer exists", c.Point)
+	// The file of an expired copy may stay as a backing file, but no pin keeps it from being merged.
+	isCopy := func(im Image) bool { return im.File == c.File }
+	hasCopy := func(p *Point) bool { return p.Name == c.Point && slices.ContainsFunc(p.Images, isCopy) }
+	if !slices.ContainsFunc(now.Points, hasCopy) || now.suffix != c.catalog.suffix {
+		return nil, api.Errorf(api.NotFound, "image %s of point %s no longer exists", c.Path, c.Point)
 	}
 	for name := c.File; name != ""; {
 		in, err := destination.OpenRandom(ctx, s, c.catalog.pathOf(name))

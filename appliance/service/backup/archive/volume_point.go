@@ -153,6 +153,9 @@ func (v *VolumePoint) SetupPoints() (names []string) {
 	return names
 }
 
+// ImageCount returns the number of the point's own images.
+func (v *VolumePoint) ImageCount() int { return len(v.points[0].Images) }
+
 // Reaches reports whether a copy is in this point, or in an earlier one of its folder.
 func (v *VolumePoint) Reaches(c *Copy) bool { return c.catalog == v.catalog && v.reached[c.Point] }
 

@@ -243,8 +243,9 @@ func (w *Writer) Commit(ctx context.Context, p *Point, taken time.Time) error {
 
 // DropEmptyBefore forgets the written points of p's series that have no images. The next change stores that.
 func (w *Writer) DropEmptyBefore(p *Point) {
+	protected := w.protectedPoints()
 	w.Points = slices.DeleteFunc(w.Points, func(o *Point) bool {
-		return !o.Pending && o.Series == p.Series && len(o.Images) == 0 && len(w.pins[o.Name]) == 0
+		return !o.Pending && o.Series == p.Series && len(o.Images) == 0 && !protected[o.Name]
 	})
 }
 
