@@ -42,9 +42,9 @@ func (w *worker) backUpAfter(first func([]*image) error) error {
 	})
 }
 
-func (w *worker) listPoints() (listed []api.BackupPoint, err error) {
+func (w *worker) listPoints(folder string) (listed []api.BackupPoint, err error) {
 	err = w.demand("list the restore points", func(ctx context.Context, c *api.Client) (err error) {
-		listed, err = c.BackupPoints(ctx, w.backups, "", lab.ClusterVolume)
+		listed, err = c.BackupPoints(ctx, folder, "", lab.ClusterVolume)
 		return err
 	})
 	return listed, err
@@ -52,7 +52,7 @@ func (w *worker) listPoints() (listed []api.BackupPoint, err error) {
 
 // checkPoints compares the new restore points with a cut, and the others with what they held before.
 func (w *worker) checkPoints(images []*image, c copyWindows) error {
-	listed, err := w.listPoints()
+	listed, err := w.listPoints(w.backups)
 	if err != nil {
 		return err
 	}
@@ -151,7 +151,7 @@ func (w *worker) deleteCopies() error {
 
 // checkCopiesLeft checks that the known points have the images from the first-th on, and no others.
 func (w *worker) checkCopiesLeft(images []*image, first int) error {
-	listed, err := w.listPoints()
+	listed, err := w.listPoints(w.backups)
 	if err != nil {
 		return err
 	}
@@ -223,12 +223,14 @@ func (w *worker) backUpClones() error {
 		return inTurn(
 			func() error { return errors.Join(saved.check(p.data[:1]), cloned.check(p.data[1:])) },
 			func() error { return w.restoreBeside(folder, p, 0) },
-			func() error {
-				return w.demand("delete the backup of clones", func(ctx context.Context, c *api.Client) error {
-					_, err := c.DeleteBackup(ctx, api.DeleteBackup{Volume: lab.ClusterVolume, From: folder, All: true, Force: true})
-					return err
-				}, api.NotFound)
-			},
+			func() error { return w.deleteAllPoints(folder) },
 			func() error { return w.deleteImage(clone.name) })
 	})
+}
+
+func (w *worker) deleteAllPoints(folder string) error {
+	return w.demand("delete the points in "+filepath.Base(folder), func(ctx context.Context, c *api.Client) error {
+		_, err := c.DeleteBackup(ctx, api.DeleteBackup{Volume: lab.ClusterVolume, From: folder, All: true, Force: true})
+		return err
+	}, api.NotFound)
 }

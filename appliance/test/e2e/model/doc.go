@@ -12,6 +12,7 @@
 //   - A read may see a change that runs beside it. Two changes of one sector never run at once, so a
 //     write that the cluster repeats (design.md, "Retries") cannot be told from one that ran once.
 //   - A snapshot, clone or restore point shows all its images at one instant, and never changes.
+//   - A pinned restore point outlasts its retention, and a host reads the same content when the point is mapped.
 //   - Snapshots of both formats obey the same rules, also through a conversion. No snapshot is ever damaged.
 //
 // LUNAR_SEED chooses the operations and faults, but not their timing. LUNAR_MINUTES sets the

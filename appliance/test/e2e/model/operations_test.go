@@ -75,6 +75,7 @@ var operations = []operation{
 	{"restore", operator, 1, (*worker).restore},
 	{"restore in place", operator, 1, (*worker).restoreInPlace},
 	{"backup of clones", operator, 1, (*worker).backUpClones},
+	{"pin and map a backup", operator, 1, (*worker).pinAndMapBackup},
 	{"delete backups", operator, 1, (*worker).deleteCopies},
 	{"fill the volume", operator, 1, (*worker).fillVolume},
 

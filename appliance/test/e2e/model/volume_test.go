@@ -171,7 +171,7 @@ func (w *worker) checkBackupsGoOn() error {
 	if err := inTurn(func() error { return w.eachImage(w.writeSomewhere) }, w.backUp); err != nil {
 		return err
 	}
-	listed, err := w.listPoints()
+	listed, err := w.listPoints(w.backups)
 	if err != nil {
 		return err
 	}
