@@ -219,11 +219,12 @@ func (v *VolumePoint) Copies(listed []Image, setupPoint string) (map[string]*Cop
 		}
 		return wanted.pathOf[im.LiveID]
 	}
+	disks := diskFilter{}
 	byPathAndDisk := func(p *Point, im Image) string {
-		if im.isOtherDisk(wanted.naaOf[im.Path]) {
+		if byPath(p, im) == "" || !disks.admits(im, wanted.naaOf[im.Path]) {
 			return ""
 		}
-		return byPath(p, im)
+		return im.Path
 	}
 	for _, points := range [][]*Point{v.points[:1], v.points} { // the point's own copies come first
 		v.takeCopies(found, points, byID)
@@ -242,8 +243,17 @@ func (v *VolumePoint) Copies(listed []Image, setupPoint string) (map[string]*Cop
 // the path, the identities must match.
 func (im *Image) mayBeDisk(naa string) bool { return !im.Displaced || naa != "" && im.NAA == naa }
 
-// isOtherDisk reports whether a copy is known to have another identity.
-func (im *Image) isOtherDisk(naa string) bool { return naa != "" && im.NAA != "" && im.NAA != naa }
+// diskFilter is asked about copies from the newest to the oldest. It holds the paths at which it has met another disk.
+type diskFilter map[string]bool
+
+// admits reports whether a copy may belong to the disk with an identity. Behind a copy of another disk, a copy
+// without an identity probably belongs to that other disk, so the identities must match.
+func (f diskFilter) admits(im Image, naa string) bool {
+	if naa != "" && im.NAA != "" && im.NAA != naa {
+		f[im.Path] = true
+	}
+	return !f[im.Path] || im.NAA == naa
+}
 
 // takeCopies adds the newest copy for each path that found lacks. pathFor returns a copy's path, or "".
 func (v *VolumePoint) takeCopies(found map[string]*Copy, points []*Point, pathFor func(*Point, Image) string) {
@@ -292,7 +302,8 @@ func (v *VolumePoint) earlierCopy(c *Copy, inUse map[uint64]bool, isGood func(*C
 	samePath := func(im Image) bool {
 		return im.Path == c.Path && im.mayBeDisk(c.NAA) && (im.LiveID == 0 || !inUse[im.LiveID])
 	}
-	samePathAndDisk := func(im Image) bool { return samePath(im) && !im.isOtherDisk(c.NAA) }
+	disks := diskFilter{}
+	samePathAndDisk := func(im Image) bool { return samePath(im) && disks.admits(im, c.NAA) }
 	for _, same := range []func(Image) bool{sameFile, samePathAndDisk, samePath} {
 		for _, p := range v.points[v.indexOf(c.Point)+1:] {
 			i := slices.IndexFunc(p.Images, same)

@@ -161,19 +161,25 @@ func TestDisplacedCopyOfARevertedImage(t *testing.T) {
 
 // Another disk had the image's path for a while. Then the first disk was restored there, as a new file.
 func TestCopyOfAnotherDiskHidesNoOlderCopy(t *testing.T) {
-	for between, want := range map[string]string{"6002": "oldest", "6001": "between", "": "between"} {
+	for _, c := range []struct{ oldest, between, want string }{
+		{"6001", "6002", "oldest"},
+		{"6001", "6001", "between"},
+		{"6001", "", "between"},
+		{"", "6002", "between"}, // which the restore then skips as another disk
+	} {
 		v := &VolumePoint{catalog: &Catalog{}, points: []*Point{
 			{Name: "restored"},
-			{Name: "between", Images: []Image{{Path: "a", LiveID: 2, NAA: between}}},
-			{Name: "oldest", Images: []Image{{Path: "a", LiveID: 1, NAA: "6001"}}},
+			{Name: "between", Images: []Image{{Path: "a", LiveID: 2, NAA: c.between}}},
+			{Name: "oldest", Images: []Image{{Path: "a", LiveID: 1, NAA: c.oldest}}},
 		}}
 		image := Image{Path: "a", LiveID: 3, NAA: "6001"}
-		if copies, err := v.Copies([]Image{image}, "restored"); err != nil || copies["a"] == nil || copies["a"].Point != want {
-			t.Errorf("naa.%s in between: for an omitted image: %+v, %v", between, copies["a"], err)
+		copies, err := v.Copies([]Image{image}, "restored")
+		if err != nil || copies["a"] == nil || copies["a"].Point != c.want {
+			t.Errorf("%+v: for an omitted image: %+v, %v", c, copies["a"], err)
 		}
 		got := v.earlierCopy(&Copy{Image: image, Point: "restored"}, nil, func(*Copy) bool { return true })
-		if got == nil || got.Point != want {
-			t.Errorf("naa.%s in between: for a damaged copy: %+v", between, got)
+		if got == nil || got.Point != c.want {
+			t.Errorf("%+v: for a damaged copy: %+v", c, got)
 		}
 	}
 }
