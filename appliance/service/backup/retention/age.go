@@ -61,12 +61,21 @@ func (p *Policy) readAge(words []string) (rest []string, err error) {
 		term = next
 		sum.WithinHours += term
 	}
-	if count, unit := sum.age(); count > MaxCount {
-		return nil, fmt.Errorf("%q is more than %d %ss; round it to a longer unit", strings.Join(words[:length], " "),
-			MaxCount, unit.name)
-	}
-	p.WithinHours = max(p.WithinHours, sum.WithinHours)
+	p.WithinHours = max(p.WithinHours, sum.storableAge())
 	return words[length:], nil
+}
+
+// storableAge returns WithinHours, rounded up if String would write a count that released nodes refuse.
+func (p Policy) storableAge() int {
+	if count, _ := p.age(); count <= MaxCount {
+		return p.WithinHours
+	}
+	for _, u := range slices.Backward(ageUnits) {
+		if count := (p.WithinHours + u.hours - 1) / u.hours; count <= MaxCount {
+			return count * u.hours
+		}
+	}
+	return MaxCount * ageUnits[0].hours
 }
 
 // parseAge returns the hours of a duration, or of a number of months or years.
