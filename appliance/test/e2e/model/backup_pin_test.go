@@ -1,7 +1,9 @@
 package model
 
 import (
+	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -17,10 +19,12 @@ type pinnedSeries struct {
 	image  *image
 	folder string
 	pinned *snapshot
+	file   string // of the pinned point
 }
 
-// pinAndMapBackup pins an incremental restore point while hosts write. The next backups merge its base into it and
-// expire its successor. The point must not change, whether qemu-img reads its files or a host reads its mapping.
+// pinAndMapBackup pins the second increment of a chain while hosts write. The next backups expire all other points. The
+// first increment is small enough to be merged into the pinned point, but only after its mapping has ended. The point
+// must not change, whether a host reads its mapping or qemu-img reads its files.
 func (w *worker) pinAndMapBackup() error {
 	return withImage(w.original(thinImage), func(im *image) error {
 		s := &pinnedSeries{worker: w, image: im, folder: filepath.Join(w.backups, "pinned")}
@@ -28,41 +32,42 @@ func (w *worker) pinAndMapBackup() error {
 			return err
 		}
 		return inTurn(
-			func() error { _, err := s.addPoint("all"); return err },
-			s.addPinnedPoint,
-			func() error { _, err := s.addPoint("1 last"); return err },
+			s.pinSecondIncrement,
 			func() error { return w.insist("read the mapped point", s.readMappedAcrossBackup) },
-			s.checkPinnedPoint,
-			s.release,
+			func() error { return w.demand("end the mappings", endMappings) },
+			s.expireOthers,
+			s.unpin,
 			func() error { return w.deleteAllPoints(s.folder) })
 	})
 }
 
 // addPoint runs a backup, and compares the new point with the model.
-func (s *pinnedSeries) addPoint(keep string) (*snapshot, error) {
+func (s *pinnedSeries) addPoint(keep string) (run api.BackupRun, p *snapshot, err error) {
 	images := []*image{s.image}
-	var run api.BackupRun
 	saved, err := s.capture("backup beside a pin", images, func(ctx context.Context, c *api.Client) (err error) {
 		run, err = c.RunBackup(ctx, api.RunBackup{Volume: lab.ClusterVolume, Images: namesOf(images), To: s.folder, Keep: keep})
 		return err
 	})
-	if err != nil {
-		return nil, err
+	if err == nil {
+		p, err = s.readPoint(s.folder, run.Point, images)
 	}
-	p, err := s.readPoint(s.folder, run.Point, images)
 	if err != nil {
-		return nil, err
+		return run, nil, err
 	}
-	return p, saved.check(p.data)
+	return run, p, saved.check(p.data)
 }
 
 func (s *pinnedSeries) pinRequest() api.PinBackup {
 	return api.PinBackup{Volume: lab.ClusterVolume, From: s.folder, Point: s.pinned.name}
 }
 
-func (s *pinnedSeries) addPinnedPoint() (err error) {
-	if s.pinned, err = s.addPoint("all"); err != nil {
-		return err
+func (s *pinnedSeries) pinSecondIncrement() error {
+	for range 3 {
+		run, p, err := s.addPoint("all")
+		if err != nil {
+			return err
+		}
+		s.pinned, s.file = p, filepath.Join(s.folder, run.Point.Images[0].File)
 	}
 	return s.demand("pin "+s.pinned.name, func(ctx context.Context, c *api.Client) error {
 		_, err := c.PinBackup(ctx, s.pinRequest())
@@ -83,7 +88,11 @@ func (s *pinnedSeries) readMappedAcrossBackup() error {
 	if err != nil {
 		return err
 	}
-	if _, err := s.addPoint("1 last"); err != nil {
+	before, err := os.ReadFile(s.file)
+	if err != nil {
+		return err
+	}
+	if _, _, err := s.addPoint("1 last"); err != nil {
 		return err
 	}
 	host.target = mapping.Target
@@ -92,13 +101,24 @@ func (s *pinnedSeries) readMappedAcrossBackup() error {
 	if err != nil {
 		return err
 	}
+	// A mapping warns if a fault has kept it from pinning the point.
+	if after, err := os.ReadFile(s.file); err != nil || len(mapping.Warnings) == 0 && !bytes.Equal(before, after) {
+		return errors.Join(fmt.Errorf("%s has changed while it was mapped", s.file), err)
+	}
 	return s.pinned.check(0, data)
 }
 
-func (s *pinnedSeries) checkPinnedPoint() error {
+func (s *pinnedSeries) expireOthers() error {
+	run, _, err := s.addPoint("1 last")
+	if err != nil {
+		return err
+	}
 	listed, err := s.listPoints(s.folder)
 	if err != nil {
 		return err
+	}
+	if len(run.Warnings) == 0 && len(listed) != 2 {
+		return fmt.Errorf("want the pinned and the newest restore point, got %+v", listed)
 	}
 	i := slices.IndexFunc(listed, func(p api.BackupPoint) bool { return p.Name == s.pinned.name && p.Pinned })
 	if i < 0 {
@@ -111,18 +131,19 @@ func (s *pinnedSeries) checkPinnedPoint() error {
 	return s.pinned.check(0, p.data[0])
 }
 
-// release ends all mappings and removes the pins. A node that was away may return with a mapping, so it repeats both
-// steps until no mapping keeps the point.
-func (s *pinnedSeries) release() error {
-	return s.demand("unmap and unpin "+s.pinned.name, func(ctx context.Context, c *api.Client) error {
-		mappings, err := c.BackupMappings(ctx)
-		if err != nil {
+func endMappings(ctx context.Context, c *api.Client) error {
+	mappings, err := c.BackupMappings(ctx)
+	for _, m := range mappings {
+		err = errors.Join(err, c.UnmapBackup(ctx, m.ID, true))
+	}
+	return err
+}
+
+// unpin also ends the mappings again, because a node that was away may return with a mapping.
+func (s *pinnedSeries) unpin() error {
+	return s.demand("unpin "+s.pinned.name, func(ctx context.Context, c *api.Client) error {
+		if err := endMappings(ctx, c); err != nil {
 			return err
-		}
-		for _, m := range mappings {
-			if err := c.UnmapBackup(ctx, m.ID, true); err != nil {
-				return err
-			}
 		}
 		unpinned, err := c.UnpinBackup(ctx, s.pinRequest())
 		if err == nil && len(unpinned.Warnings) > 0 {
