@@ -135,8 +135,8 @@ func TestWrongToken(t *testing.T) {
 // and report the problem. (systemd resets a clock that is over 15 years ahead to the image's date.)
 func TestClockAhead(t *testing.T) {
 	year := time.Now().AddDate(12, 0, 0).Format("2006")
-	m := newMachine(t, "ahead", machineOptions{args: userNetwork(), clock: year + "-06-07T08:09:10",
-		settings: []string{"node-name=ahead", "network=dhcp"}})
+	m := newMachine(t, "ahead", machineOptions{args: append(userNetwork(), "-smbios", longLease),
+		clock: year + "-06-07T08:09:10", settings: []string{"node-name=ahead", "network=dhcp"}})
 	m.boot()
 	t.Logf("READY after %v, at %s", m.awaitReady(), m.sh("date -uR"))
 	m.awaitConsole("the clock is wrong: it says 7 June " + year)
