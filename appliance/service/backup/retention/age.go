@@ -54,8 +54,8 @@ func (p *Policy) readAge(words []string) (rest []string, err error) {
 	sum := Policy{WithinHours: term}
 	// A shorter age would have no effect as a rule of its own, so it continues the age before it.
 	for ; length < len(words); length++ {
-		next, err := parseAge(words[length])
-		if err != nil || next >= term {
+		next, _ := parseAge(words[length]) // 0 for any other word, which begins the next rule
+		if next == 0 || next >= term {
 			break
 		}
 		term = next
