@@ -15,6 +15,9 @@ import (
 // OnStep sets the function that is called at every crash point.
 func (c *Coordinator) OnStep(fn func(step string)) { c.fs.OnCrashPoint(fn) }
 
+// IsFatal reports whether err would fail the term.
+func (c *Coordinator) IsFatal(err error) bool { return c.isFatal(err) }
+
 // SuspendedChanges returns how many changes wait for the end of a suspension.
 func (c *Coordinator) SuspendedChanges() int {
 	c.gate.mu.Lock()

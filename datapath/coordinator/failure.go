@@ -40,6 +40,11 @@ func (c *Coordinator) isFatal(err error) bool {
 			return !filesystem.IsReadError(err) || c.probe() != nil
 		}
 	}
+	// ext4 reports ENOMEM for metadata beyond the end of a device that has shrunk. A real shortage of memory is not fatal.
+	if errors.Is(err, unix.ENOMEM) {
+		probed := c.fs.ProbeDevice()
+		return probed != nil && !errors.Is(probed, unix.ENOMEM)
+	}
 	return false
 }
 

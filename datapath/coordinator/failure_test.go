@@ -180,6 +180,35 @@ func testFailedTerm(t *testing.T, fs filesystem.Type, cut string, staysMounted b
 	}
 }
 
+// TestShrunkDeviceFailsTheTerm opens an image whose metadata is not cached and lies beyond the end of the device.
+// ext4 reports ENOMEM in this case, and XFS reports EIO.
+func TestShrunkDeviceFailsTheTerm(t *testing.T) {
+	for _, fs := range fileSystems {
+		t.Run(string(fs), func(t *testing.T) {
+			a, _ := twoPaths(t, fs)
+			first := mountAt(t, openDevice(t, a.Path), 1)
+			first.image(t, "folder/a", mib)
+			if err := first.Handover(ctx); err != nil {
+				t.Fatal(err)
+			}
+			first.awaitUnmounted(t)
+
+			var f failureLog
+			v := mountWith(t, openDevice(t, a.Path), coordinator.Options{Epoch: 2, Failed: f.failed})
+			if v.IsFatal(unix.ENOMEM) {
+				t.Error("a shortage of memory is fatal on an intact device")
+			}
+			if err := a.Limit(4096); err != nil {
+				t.Fatal(err)
+			}
+			_, err := v.Stat(ctx, "folder/a")
+			if !errors.Is(err, protocol.ErrStale) || f.n.Load() != 1 {
+				t.Errorf("%v; failed %d times", err, f.n.Load())
+			}
+		})
+	}
+}
+
 // TestTwinsNeedLeave checks that a second mount of one XFS, through another device, needs
 // Options.Twin.
 func TestTwinsNeedLeave(t *testing.T) {
