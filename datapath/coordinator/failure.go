@@ -40,12 +40,9 @@ func (c *Coordinator) isFatal(err error) bool {
 			return !filesystem.IsReadError(err) || c.probe() != nil
 		}
 	}
-	// ext4 reports ENOMEM for metadata beyond the end of a device that has shrunk. A real shortage of memory is not fatal.
-	if errors.Is(err, unix.ENOMEM) {
-		probed := c.fs.ProbeDevice()
-		return probed != nil && !errors.Is(probed, unix.ENOMEM)
-	}
-	return false
+	// ext4 has many errors for metadata beyond the end of the device, such as ENOMEM and ENOSPC.
+	size, err := c.dev.Size()
+	return err == nil && size < c.fs.Size()
 }
 
 func isContext(err error) bool {

@@ -180,32 +180,40 @@ func testFailedTerm(t *testing.T, fs filesystem.Type, cut string, staysMounted b
 	}
 }
 
-// TestShrunkDeviceFailsTheTerm opens an image whose metadata is not cached and lies beyond the end of the device.
-// ext4 reports ENOMEM in this case, and XFS reports EIO.
+// TestShrunkDeviceFailsTheTerm needs metadata that is not cached and lies beyond the end of the device. XFS reports
+// EIO in this case, but ext4 reports other errors.
 func TestShrunkDeviceFailsTheTerm(t *testing.T) {
+	calls := map[string]func(v *volume) error{
+		"stat":   func(v *volume) error { _, err := v.Stat(ctx, "folder/a"); return err },
+		"create": func(v *volume) error { return v.Create(ctx, v.meta(), "b", protocol.CreateOptions{Size: mib}) },
+	}
 	for _, fs := range fileSystems {
-		t.Run(string(fs), func(t *testing.T) {
-			a, _ := twoPaths(t, fs)
-			first := mountAt(t, openDevice(t, a.Path), 1)
-			first.image(t, "folder/a", mib)
-			if err := first.Handover(ctx); err != nil {
-				t.Fatal(err)
-			}
-			first.awaitUnmounted(t)
+		for name, call := range calls {
+			t.Run(string(fs)+"/"+name, func(t *testing.T) {
+				a, _ := twoPaths(t, fs)
+				first := mountAt(t, openDevice(t, a.Path), 1)
+				first.image(t, "folder/a", mib)
+				if err := first.Handover(ctx); err != nil {
+					t.Fatal(err)
+				}
+				first.awaitUnmounted(t)
 
-			var f failureLog
-			v := mountWith(t, openDevice(t, a.Path), coordinator.Options{Epoch: 2, Failed: f.failed})
-			if v.IsFatal(unix.ENOMEM) {
-				t.Error("a shortage of memory is fatal on an intact device")
-			}
-			if err := a.Limit(4096); err != nil {
-				t.Fatal(err)
-			}
-			_, err := v.Stat(ctx, "folder/a")
-			if !errors.Is(err, protocol.ErrStale) || f.n.Load() != 1 {
-				t.Errorf("%v; failed %d times", err, f.n.Load())
-			}
-		})
+				var f failureLog
+				v := mountWith(t, openDevice(t, a.Path), coordinator.Options{Epoch: 2, Failed: f.failed})
+				if v.IsFatal(unix.ENOMEM) {
+					t.Error("a shortage of memory is fatal on an intact device")
+				}
+				if err := a.Limit(4096); err != nil {
+					t.Fatal(err)
+				}
+				if !v.IsFatal(coordinator.ErrNoSpace) {
+					t.Error("a lack of space is not fatal on a shrunk device")
+				}
+				if err := call(v); !errors.Is(err, protocol.ErrStale) || f.n.Load() != 1 {
+					t.Errorf("%v; failed %d times", err, f.n.Load())
+				}
+			})
+		}
 	}
 }
 

@@ -76,11 +76,8 @@ func (m *Mount) Probe() error {
 	if err := m.alive(); err != nil {
 		return err
 	}
-	return m.ProbeDevice()
+	return probeEnds(m.dev, m.Size())
 }
-
-// ProbeDevice checks that the device can be read and still holds the whole file system. It writes nothing.
-func (m *Mount) ProbeDevice() error { return probeEnds(m.dev, m.Size()) }
 
 // alive checks for a shutdown with operations that no cache can answer.
 func (m *Mount) alive() error {
