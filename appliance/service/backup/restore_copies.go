@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -20,13 +21,14 @@ func (r *volumeRestore) chooseCopies(ctx context.Context, setupPoint string) err
 	for _, im := range r.setup.Images {
 		listed = append(listed, archive.Image{Path: im.Path, LiveID: im.ID, NAA: im.NAA})
 	}
+	index := r.point.Survey.Disks(ctx, readIdentities) // it adds the identities that Copies compares
 	copies, err := r.point.Copies(listed, setupPoint)
 	if err != nil {
 		return err
 	}
 	described, inUse := r.matchImages(copies)
 	r.earlier = map[string]map[string]setup.Image{}
-	if err := r.followMoves(ctx, copies, described); err != nil {
+	if err := r.followMoves(ctx, index, copies, described); err != nil {
 		return err
 	}
 	if last := r.point.LastWithImages(); len(copies) == 0 && last != "" {
@@ -75,12 +77,12 @@ func (r *volumeRestore) chooseCopies(ctx context.Context, setupPoint string) err
 // followMoves changes the copies for the disks that have moved from or to the volume. Images that become new
 // disks are restored as the point has them.
 func (r *volumeRestore) followMoves(
-	ctx context.Context, copies map[string]*archive.Copy, described map[string]setup.Image,
+	ctx context.Context, index *archive.DiskIndex, copies map[string]*archive.Copy, described map[string]setup.Image,
 ) error {
 	if r.order.ImagesOnly {
 		return nil
 	}
-	m, err := r.newMovedDisks(ctx)
+	m, err := r.newMovedDisks(ctx, index)
 	if err != nil {
 		return err
 	}
@@ -167,15 +169,15 @@ func (r *volumeRestore) identify(ctx context.Context, im *setup.Image, c *archiv
 		return c, nil
 	}
 	then, err := r.imageAt(ctx, c)
-	switch {
+	switch naa := cmp.Or(then.NAA, c.NAA); {
 	case err != nil:
 		return nil, err
 	case !otherFile:
-	case im.NAA == "" || then.NAA == "":
+	case im.NAA == "" || naa == "":
 		r.warn("%s was reverted or recreated: check that its copy in point %s is the disk that you want",
 			im.Path, c.Point)
-	case im.NAA != then.NAA:
-		r.warn("%s is skipped: its copy in point %s belongs to another disk, naa.%s", im.Path, c.Point, then.NAA)
+	case im.NAA != naa:
+		r.warn("%s is skipped: its copy in point %s belongs to another disk, naa.%s", im.Path, c.Point, naa)
 		return nil, nil
 	}
 	if im.IdentityUnread {

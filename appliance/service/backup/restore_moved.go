@@ -20,13 +20,13 @@ type movedDisks struct {
 	r *volumeRestore
 }
 
-func (r *volumeRestore) newMovedDisks(ctx context.Context) (*movedDisks, error) {
+func (r *volumeRestore) newMovedDisks(ctx context.Context, index *archive.DiskIndex) (*movedDisks, error) {
 	live, err := r.svc.readLiveDisks(ctx)
 	if err != nil {
 		return nil, err
 	}
 	m := &movedDisks{r: r}
-	m.store, m.live, m.index = r.store, live, r.point.Survey.Disks(ctx, readIdentities)
+	m.store, m.live, m.index = r.store, live, index
 	m.warnOfGaps(r.point.Survey.Unread)
 	return m, nil
 }

@@ -27,6 +27,8 @@ type diskFolders struct {
 	store destination.Store
 	clock time.Time
 	keep  int
+
+	unidentified bool // the next points are written as by a release whose catalogs have no identities
 }
 
 func (f *diskFolders) check(err error) {
@@ -89,7 +91,9 @@ func (f *diskFolders) write(volume string, d *setup.Description) {
 		f.check(w.Add(ctx, p, archive.Source{Image: image}))
 	}
 	w.NoteAbsent(d.Absent(), d.Unlocated)
-	p.Identify(identitiesIn(d))
+	if !f.unidentified {
+		p.Identify(identitiesIn(d))
+	}
 	f.check(w.Commit(ctx, p, p.Taken))
 	_, err = w.Prune(ctx, "", retention.Policy{Last: f.keep}, time.UTC)
 	f.check(err)

@@ -221,15 +221,21 @@ func (v *VolumePoint) Copies(listed []Image, setupPoint string) (map[string]*Cop
 	}
 	disks := diskFilter{}
 	byPathAndDisk := func(p *Point, im Image) string {
-		if byPath(p, im) == "" || !disks.admits(im, wanted.naaOf[im.Path]) {
+		if !disks.admits(im, wanted.naaOf[im.Path]) {
 			return ""
 		}
-		return im.Path
+		return byPath(p, im)
+	}
+	ofOtherDisk := func(p *Point, im Image) string {
+		if !im.isOtherDisk(wanted.naaOf[im.Path]) {
+			return ""
+		}
+		return byPath(p, im)
 	}
 	for _, points := range [][]*Point{v.points[:1], v.points} { // the point's own copies come first
 		v.takeCopies(found, points, byID)
 		v.takeCopies(found, points, byPathAndDisk)
-		v.takeCopies(found, points, byPath) // so that the restore can say why it skips the image
+		v.takeCopies(found, points, ofOtherDisk) // so that the restore can say why it skips the image
 	}
 	for _, c := range found {
 		if err := c.checkUnambiguous(); err != nil {
@@ -243,13 +249,17 @@ func (v *VolumePoint) Copies(listed []Image, setupPoint string) (map[string]*Cop
 // the path, the identities must match.
 func (im *Image) mayBeDisk(naa string) bool { return !im.Displaced || naa != "" && im.NAA == naa }
 
-// diskFilter is asked about copies from the newest to the oldest. It holds the paths at which it has met another disk.
+// isOtherDisk reports whether a copy is known not to belong to the disk with an identity.
+func (im *Image) isOtherDisk(naa string) bool { return naa != "" && im.NAA != "" && im.NAA != naa }
+
+// diskFilter is asked about all copies, from the newest to the oldest. It holds the paths at which it has met
+// another disk.
 type diskFilter map[string]bool
 
 // admits reports whether a copy may belong to the disk with an identity. Behind a copy of another disk, a copy
 // without an identity probably belongs to that other disk, so the identities must match.
 func (f diskFilter) admits(im Image, naa string) bool {
-	if naa != "" && im.NAA != "" && im.NAA != naa {
+	if im.isOtherDisk(naa) {
 		f[im.Path] = true
 	}
 	return !f[im.Path] || im.NAA == naa
@@ -303,8 +313,9 @@ func (v *VolumePoint) earlierCopy(c *Copy, inUse map[uint64]bool, isGood func(*C
 		return im.Path == c.Path && im.mayBeDisk(c.NAA) && (im.LiveID == 0 || !inUse[im.LiveID])
 	}
 	disks := diskFilter{}
-	samePathAndDisk := func(im Image) bool { return samePath(im) && disks.admits(im, c.NAA) }
-	for _, same := range []func(Image) bool{sameFile, samePathAndDisk, samePath} {
+	samePathAndDisk := func(im Image) bool { return disks.admits(im, c.NAA) && samePath(im) }
+	ofOtherDisk := func(im Image) bool { return im.isOtherDisk(c.NAA) && samePath(im) }
+	for _, same := range []func(Image) bool{sameFile, samePathAndDisk, ofOtherDisk} {
 		for _, p := range v.points[v.indexOf(c.Point)+1:] {
 			i := slices.IndexFunc(p.Images, same)
 			if i < 0 {

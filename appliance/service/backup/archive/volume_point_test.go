@@ -240,3 +240,23 @@ func TestNewestPointOfTwoFolders(t *testing.T) {
 		}
 	}
 }
+
+// The oldest copy has no identity, and probably belongs to the other disk, whose own copy cannot be taken.
+func TestCopyBehindAnotherDiskIsNoFallback(t *testing.T) {
+	v := &VolumePoint{catalog: &Catalog{}, points: []*Point{
+		{Name: "restored"},
+		{Name: "between", Images: []Image{{Path: "a", LiveID: 2, NAA: "6002"}}},
+		{Name: "oldest", Images: []Image{{Path: "a", LiveID: 1}}},
+	}}
+	image, renamed := Image{Path: "a", LiveID: 3, NAA: "6001"}, Image{Path: "b", LiveID: 2, NAA: "6002"}
+	if copies, err := v.Copies([]Image{image, renamed}, "restored"); err != nil || copies["a"] != nil || copies["b"] == nil {
+		t.Errorf("the other disk was renamed: for an omitted image: %+v, %v", copies, err)
+	}
+	damaged := &Copy{Image: image, Point: "restored"}
+	if got := v.earlierCopy(damaged, map[uint64]bool{2: true}, func(*Copy) bool { return true }); got != nil {
+		t.Errorf("the other disk was renamed: for a damaged copy: %+v", got)
+	}
+	if got := v.earlierCopy(damaged, nil, func(c *Copy) bool { return c.Point != "between" }); got != nil {
+		t.Errorf("the other disk's copy is damaged too: %+v", got)
+	}
+}
