@@ -249,7 +249,8 @@ func TestCopyBehindAnotherDiskIsNoFallback(t *testing.T) {
 		{Name: "oldest", Images: []Image{{Path: "a", LiveID: 1}}},
 	}}
 	image, renamed := Image{Path: "a", LiveID: 3, NAA: "6001"}, Image{Path: "b", LiveID: 2, NAA: "6002"}
-	if copies, err := v.Copies([]Image{image, renamed}, "restored"); err != nil || copies["a"] != nil || copies["b"] == nil {
+	copies, err := v.Copies([]Image{image, renamed}, "restored")
+	if err != nil || copies["a"] != nil || copies["b"] == nil {
 		t.Errorf("the other disk was renamed: for an omitted image: %+v, %v", copies, err)
 	}
 	damaged := &Copy{Image: image, Point: "restored"}
