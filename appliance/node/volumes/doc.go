@@ -27,7 +27,8 @@
 //
 // Neither redirection nor a takeover after a file system shutdown waits for these grace periods. An iSCSI login and
 // multipathd's next check can together exceed returnGrace. During a pause, a node whose map has no path therefore tests
-// its connected SCSI paths once a second, and reinstates a path that has the LUN's identity and answers a read.
+// its connected SCSI paths once a second, and reinstates a path that has the LUN's identity and answers a read. It
+// goes on for 20 s after the pause, because an old check of multipathd can fail that path again.
 //
 // Held commands get no response, because QEMU gives up after seven retries. A held write of a host is never executed
 // after its deadline: it gets BUSY when the pause ends, and an abort ends it at once. Reads, flushes and the I/O of

@@ -26,12 +26,15 @@ type outageTiming struct {
 	// resumeWait bounds the wait for other nodes after a pause. A node that stays behind fails its queued writes
 	// after returnGrace, so this must be longer.
 	resumeWait time.Duration
+	// recheckPeriod is how long a node goes on checking its paths after a pause. multipathd can fail a reinstated path
+	// again, from a check that began during the pause.
+	recheckPeriod time.Duration
 }
 
 func newOutageTiming(limit time.Duration) outageTiming {
 	return outageTiming{
 		limit: limit, lossGrace: 4 * time.Second, returnGrace: 8 * time.Second, stallGrace: 20 * time.Second,
-		resumeWait: 11 * time.Second,
+		resumeWait: 11 * time.Second, recheckPeriod: 20 * time.Second,
 	}
 }
 
@@ -88,6 +91,8 @@ type outageTracker struct {
 	gaveUp   bool // this node has stopped queueing, and its disk has not worked since
 	cutShort bool // a stop has ended the pause, and this node's earlier I/O may still be in flight
 
+	checkUntil time.Duration // the end of recheckPeriod
+
 	alone   streak // this node has lost the disk, and another has not
 	failing streak // alone, and the disk does not merely stall
 	working streak // this node's disk works
@@ -124,7 +129,10 @@ func (t *outageTracker) step(now time.Duration, f outageFacts) outageVerdict {
 		v.outage = volume.CoordinatorOutage
 	}
 	v.stopQueue = t.gaveUp || f.stopping || f.shortLeaseWait
-	v.checkPaths = t.paused && silent && !v.stopQueue
+	if t.paused {
+		t.checkUntil = now + t.timing.recheckPeriod
+	}
+	v.checkPaths = (t.paused || now < t.checkUntil) && f.disk != volume.DiskUnusable && !v.stopQueue
 	return v
 }
 

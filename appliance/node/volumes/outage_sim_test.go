@@ -21,6 +21,8 @@ var (
 	errSlowResume   = errors.New("I/O is held for too long after the array is back")
 	errHeldAlone    = errors.New("a node holds its I/O, although it alone has lost the disk")
 	errSlowFailover = errors.New("a node that has lost the disk keeps its queue or the volume")
+	errPathStaysOff = errors.New("a path that multipathd has failed again waits for multipathd's next check")
+	errRestless     = errors.New("a node still acts long after the pause")
 	errUnbounded    = errors.New("I/O is held beyond the limit")
 )
 
@@ -63,6 +65,7 @@ type outageNode struct {
 	queues     bool          // else a map without a path fails I/O at once
 	lands      time.Duration // when the write that it had in flight reaches the disk; 0: it has none
 	nextCheck  time.Duration // how long multipathd would take to reinstate its path
+	staleCheck time.Duration // how long after the return multipathd fails the path again, from an old check; 0: never
 
 	published []simPublication
 }
@@ -114,7 +117,7 @@ func newOutageWorld(seed uint64, m outageMutant) *outageWorld {
 			n.lands = n.back + w.upTo(2*time.Second)
 		}
 		if w.scenario == scenarioPause {
-			n.nextCheck = w.upTo(5 * time.Second)
+			n.nextCheck, n.staleCheck = w.upTo(5*time.Second), w.upTo(10*time.Second)
 		}
 		w.nodes = append(w.nodes, n)
 		w.seen.Nodes[n.name] = elections.Presence{Paths: map[string]bool{}}
@@ -198,6 +201,8 @@ func (w *outageWorld) check(n *outageNode) error {
 	case w.scenario == scenarioPause && (v.handOver || v.stopQueue && down),
 		w.scenario == scenarioFailover && v.handOver:
 		return errUnmounted
+	case n.staleCheck > 0 && w.now == n.back+n.staleCheck && !v.checkPaths:
+		return errPathStaysOff
 	case v.outage == volume.ArrayLost && w.now < simFault+simLimit:
 		return errHostsFail
 	case common && w.now > simFault+10*time.Second && w.now < w.arrayBack && !v.arrayDown():
@@ -207,6 +212,8 @@ func (w *outageWorld) check(n *outageNode) error {
 	case w.scenario == scenarioLongPause && w.now > simFault+simLimit+10*time.Second && w.now < w.arrayBack &&
 		(v.outage != volume.ArrayLost || n.queues):
 		return errUnbounded
+	case w.scenario == scenarioPause && w.now > w.arrayBack+40*time.Second && v != outageVerdict{}:
+		return errRestless
 	case w.scenario == scenarioAlone && v.arrayDown():
 		return errHeldAlone
 	case w.scenario == scenarioAlone && down &&
@@ -217,7 +224,7 @@ func (w *outageWorld) check(n *outageNode) error {
 }
 
 func simulateOutage(seed uint64, m outageMutant) error {
-	for w := newOutageWorld(seed, m); w.now < w.arrayBack+30*time.Second; w.now += simTick {
+	for w := newOutageWorld(seed, m); w.now < w.arrayBack+45*time.Second; w.now += simTick {
 		for _, n := range w.nodes {
 			if w.now%outageInterval == n.phase {
 				w.step(n)
@@ -252,6 +259,8 @@ func TestOutageMutants(t *testing.T) {
 	}{
 		"no grace at the loss":     {timing(func(t *outageTiming) { t.lossGrace = 0 }), errUnmounted},
 		"waiting for multipathd":   {outageMutant{leavesPathsAlone: true}, errUnmounted},
+		"no checks after a pause":  {timing(func(t *outageTiming) { t.recheckPeriod = 0 }), errPathStaysOff},
+		"endless checks":           {timing(func(t *outageTiming) { t.recheckPeriod = simNever }), errRestless},
 		"endless grace":            {timing(func(t *outageTiming) { t.lossGrace = simNever }), errSlowFailover},
 		"no grace at the return":   {timing(func(t *outageTiming) { t.returnGrace = t.lossGrace }), errUnmounted},
 		"a stall counts as a loss": {timing(func(t *outageTiming) { t.stallGrace = t.lossGrace }), errUnmounted},

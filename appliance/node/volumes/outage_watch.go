@@ -98,9 +98,10 @@ func (w *outageWatcher) step(ctx context.Context) {
 	}
 	now := w.tracker.step(at, facts)
 	// First, so that no queued write follows one that is resumed. A node without a session must end its I/O.
-	if now.stopQueue || disk != volume.DiskWorking && status.Reason&volume.LeaseLost != 0 {
+	leaseLost := status.Reason&volume.LeaseLost != 0
+	if now.stopQueue || disk != volume.DiskWorking && leaseLost {
 		w.stopQueueing(ctx)
-	} else if now.checkPaths {
+	} else if now.checkPaths && !leaseLost {
 		device.ReinstatePaths(ctx, *w.devicePath.Load(), func(name string) {
 			w.recordEvent(ctx, "the path "+name+" works again, and was reinstated")
 		})
