@@ -41,7 +41,7 @@
 // not cover a write that stays longer in a transport or in the array, a node of an older release, or a node that starts
 // during the wait.
 //
-// The timings are 4 s for lossGrace, 8 s for returnGrace, 20 s for stallGrace and 11 s for resumeWait.
+// The timings are 4 s for lossGrace, 8 s for returnGrace and drainGrace, 20 s for stallGrace and 11 s for resumeWait.
 //
 // # New paths
 //

@@ -20,11 +20,14 @@ type outageTiming struct {
 	// returnGrace exceeds the time by which they differ in regaining the disk, which is mostly that of an iSCSI login. A
 	// node does not wait for multipathd's next check, which could add 5 s.
 	returnGrace time.Duration
+	// drainGrace is how long a node may keep its I/O from before a pause queued once another node is back. Unlike
+	// returnGrace, it does not start again when a probe succeeds.
+	drainGrace time.Duration
 	// stallGrace is how long a coordinator keeps the volume while only its own disk does not answer. It covers a
 	// multipath failover. A handover could not be quicker, since the unmount waits for the same I/O.
 	stallGrace time.Duration
 	// resumeWait bounds the wait for other nodes after a pause. A node that stays behind fails its queued writes
-	// after returnGrace, so this must be longer.
+	// after drainGrace, so this must be longer.
 	resumeWait time.Duration
 	// recheckPeriod is how long a node goes on checking its paths after a pause. multipathd can fail a reinstated path
 	// again, from a check that began during the pause.
@@ -34,7 +37,7 @@ type outageTiming struct {
 func newOutageTiming(limit time.Duration) outageTiming {
 	return outageTiming{
 		limit: limit, lossGrace: 4 * time.Second, returnGrace: 8 * time.Second, stallGrace: 20 * time.Second,
-		resumeWait: 11 * time.Second, recheckPeriod: 20 * time.Second,
+		drainGrace: 8 * time.Second, resumeWait: 11 * time.Second, recheckPeriod: 20 * time.Second,
 	}
 }
 
@@ -128,7 +131,8 @@ func (t *outageTracker) step(now time.Duration, f outageFacts) outageVerdict {
 	case f.coordinatorLost:
 		v.outage = volume.CoordinatorOutage
 	}
-	v.stopQueue = t.gaveUp || f.stopping || f.shortLeaseWait
+	behind := t.paused && !f.drained && t.reached.lasted(t.timing.drainGrace)
+	v.stopQueue = t.gaveUp || behind || f.stopping || f.shortLeaseWait
 	if t.paused {
 		t.checkUntil = now + t.timing.recheckPeriod
 	}

@@ -64,6 +64,7 @@ type outageNode struct {
 	pathless   bool          // its map has no path in between, so that it can fail what it queues
 	queues     bool          // else a map without a path fails I/O at once
 	lands      time.Duration // when the write that it had in flight reaches the disk; 0: it has none
+	flicker    time.Duration // when a probe succeeds although the path is not back for good; 0: never
 	nextCheck  time.Duration // how long multipathd would take to reinstate its path
 	staleCheck time.Duration // how long after the return multipathd fails the path again, from an old check; 0: never
 
@@ -122,6 +123,9 @@ func newOutageWorld(seed uint64, m outageMutant) *outageWorld {
 		w.nodes = append(w.nodes, n)
 		w.seen.Nodes[n.name] = elections.Presence{Paths: map[string]bool{}}
 	}
+	if w.scenario == scenarioStraggler && queues && seed%2 == 0 {
+		w.nodes[odd].flicker = w.arrayBack + w.upTo(7*time.Second)
+	}
 	return w
 }
 
@@ -143,7 +147,7 @@ func (w *outageWorld) specialize(n *outageNode, odd bool) {
 
 func (w *outageWorld) disk(n *outageNode) volume.DiskState {
 	switch {
-	case w.now < n.lost || w.now >= n.back:
+	case w.now < n.lost || w.now >= n.back, n.flicker > 0 && w.now >= n.flicker && w.now < n.flicker+2*outageInterval:
 		return volume.DiskWorking
 	case n.queues:
 		return volume.DiskStalled
@@ -264,6 +268,7 @@ func TestOutageMutants(t *testing.T) {
 		"endless grace":            {timing(func(t *outageTiming) { t.lossGrace = simNever }), errSlowFailover},
 		"no grace at the return":   {timing(func(t *outageTiming) { t.returnGrace = t.lossGrace }), errUnmounted},
 		"a stall counts as a loss": {timing(func(t *outageTiming) { t.stallGrace = t.lossGrace }), errUnmounted},
+		"a flicker renews a grace": {timing(func(t *outageTiming) { t.drainGrace = simNever }), errLateWrite},
 		"resume before the flush":  {timing(func(t *outageTiming) { t.resumeWait = t.returnGrace }), errLateWrite},
 		"endless wait for others":  {timing(func(t *outageTiming) { t.resumeWait = simNever }), errSlowResume},
 		"short limit":              {timing(func(t *outageTiming) { t.limit = 10 * time.Second }), errHostsFail},
