@@ -43,7 +43,10 @@ func (r *volumeRestore) chooseCopies(ctx context.Context, setupPoint string) err
 	for _, path := range slices.Sorted(maps.Keys(copies)) {
 		im := described[path]
 		im.Path = path
-		c, err := r.avoidDamage(ctx, path, copies[path], inUse)
+		c := copies[path]
+		if !isOtherFile(&im, c) || !c.IsOtherDisk(im.NAA) { // damage to another disk's copy does not matter
+			c, err = r.avoidDamage(ctx, path, c, inUse)
+		}
 		if c != nil {
 			c, err = r.identify(ctx, &im, c)
 		}
@@ -164,7 +167,7 @@ func (r *volumeRestore) avoidDamage(
 // identify gives im an identity that only the setup of its copy's point has. It returns c, or nil if that is of
 // another disk: a copy of another file is from before a revert, or of a deleted image of the name.
 func (r *volumeRestore) identify(ctx context.Context, im *setup.Image, c *archive.Copy) (*archive.Copy, error) {
-	otherFile := im.ID != 0 && c.LiveID != 0 && im.ID != c.LiveID
+	otherFile := isOtherFile(im, c)
 	if !otherFile && (!im.IdentityUnread || r.order.ImagesOnly) {
 		return c, nil
 	}
@@ -184,6 +187,10 @@ func (r *volumeRestore) identify(ctx context.Context, im *setup.Image, c *archiv
 		im.NAA, im.Serial = then.NAA, then.Serial
 	}
 	return c, nil
+}
+
+func isOtherFile(im *setup.Image, c *archive.Copy) bool {
+	return im.ID != 0 && c.LiveID != 0 && im.ID != c.LiveID
 }
 
 // imageAt returns what the setup of a copy's own point says of its image, which may be nothing.

@@ -2,6 +2,8 @@ package backup
 
 import (
 	"fmt"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -26,6 +28,26 @@ func TestRestoreFindsIdentityInTheSetup(t *testing.T) {
 			setup: &setup.Description{Images: []setup.Image{imageOf("a3")}}}
 		f.check(r.chooseCopies(t.Context(), p.Name))
 		if len(r.copies) != 1 || r.copies[0].LiveID != 1 {
+			t.Errorf("%+v", r.result)
+		}
+		return nil
+	}))
+}
+
+func TestRestoreSkipsDamagedCopyOfAnotherDisk(t *testing.T) {
+	f := newDiskFolders(t, "")
+	f.keep = 9
+	f.write("V", &setup.Description{Version: 1, Images: []setup.Image{{Path: "a", ID: 2, NAA: otherNAA, Serial: "2"}}})
+	files, err := filepath.Glob(f.dir + "/V-*/*.qcow2")
+	f.check(err)
+	f.write("V", &setup.Description{Version: 1, Images: []setup.Image{imageOf("b4")}})
+	f.check(os.Remove(files[0]))
+
+	f.check(archive.WithVolumePoint(t.Context(), f.store, "V", "", "", func(p *archive.VolumePoint) error {
+		r := &volumeRestore{order: api.RestoreVolume{Volume: "V", ImagesOnly: true}, point: p,
+			setup: &setup.Description{Images: []setup.Image{imageOf("a3")}}}
+		f.check(r.chooseCopies(t.Context(), p.Name))
+		if len(r.copies) != 1 || !strings.Contains(fmt.Sprint(r.result.Warnings), "a is skipped") {
 			t.Errorf("%+v", r.result)
 		}
 		return nil

@@ -227,7 +227,7 @@ func (v *VolumePoint) Copies(listed []Image, setupPoint string) (map[string]*Cop
 		return byPath(p, im)
 	}
 	ofOtherDisk := func(p *Point, im Image) string {
-		if !im.isOtherDisk(wanted.naaOf[im.Path]) {
+		if !im.IsOtherDisk(wanted.naaOf[im.Path]) {
 			return ""
 		}
 		return byPath(p, im)
@@ -249,8 +249,8 @@ func (v *VolumePoint) Copies(listed []Image, setupPoint string) (map[string]*Cop
 // the path, the identities must match.
 func (im *Image) mayBeDisk(naa string) bool { return !im.Displaced || naa != "" && im.NAA == naa }
 
-// isOtherDisk reports whether a copy is known not to belong to the disk with an identity.
-func (im *Image) isOtherDisk(naa string) bool { return naa != "" && im.NAA != "" && im.NAA != naa }
+// IsOtherDisk reports whether a copy is known not to belong to the disk with an identity.
+func (im *Image) IsOtherDisk(naa string) bool { return naa != "" && im.NAA != "" && im.NAA != naa }
 
 // diskFilter is asked about all copies, from the newest to the oldest. It holds the paths at which it has met
 // another disk.
@@ -259,7 +259,7 @@ type diskFilter map[string]bool
 // admits reports whether a copy may belong to the disk with an identity. Behind a copy of another disk, a copy
 // without an identity probably belongs to that other disk, so the identities must match.
 func (f diskFilter) admits(im Image, naa string) bool {
-	if im.isOtherDisk(naa) {
+	if im.IsOtherDisk(naa) {
 		f[im.Path] = true
 	}
 	return !f[im.Path] || im.NAA == naa
@@ -314,8 +314,7 @@ func (v *VolumePoint) earlierCopy(c *Copy, inUse map[uint64]bool, isGood func(*C
 	}
 	disks := diskFilter{}
 	samePathAndDisk := func(im Image) bool { return disks.admits(im, c.NAA) && samePath(im) }
-	ofOtherDisk := func(im Image) bool { return im.isOtherDisk(c.NAA) && samePath(im) }
-	for _, same := range []func(Image) bool{sameFile, samePathAndDisk, ofOtherDisk} {
+	for _, same := range []func(Image) bool{sameFile, samePathAndDisk} {
 		for _, p := range v.points[v.indexOf(c.Point)+1:] {
 			i := slices.IndexFunc(p.Images, same)
 			if i < 0 {

@@ -165,7 +165,7 @@ func TestCopyOfAnotherDiskHidesNoOlderCopy(t *testing.T) {
 		{"6001", "6002", "oldest"},
 		{"6001", "6001", "between"},
 		{"6001", "", "between"},
-		{"", "6002", "between"}, // which the restore then skips as another disk
+		{"", "6002", "between"}, // which the restore then skips as another disk; it replaces no damaged copy
 	} {
 		v := &VolumePoint{catalog: &Catalog{}, points: []*Point{
 			{Name: "restored"},
@@ -178,7 +178,7 @@ func TestCopyOfAnotherDiskHidesNoOlderCopy(t *testing.T) {
 			t.Errorf("%+v: for an omitted image: %+v, %v", c, copies["a"], err)
 		}
 		got := v.earlierCopy(&Copy{Image: image, Point: "restored"}, nil, func(*Copy) bool { return true })
-		if got == nil || got.Point != c.want {
+		if none := c.oldest == ""; none != (got == nil) || !none && got.Point != c.want {
 			t.Errorf("%+v: for a damaged copy: %+v", c, got)
 		}
 	}
