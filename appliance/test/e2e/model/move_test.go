@@ -28,13 +28,14 @@ const (
 	movers         = 3
 	holdBar        = 200 * time.Millisecond
 	movesPerMinute = 10 // that must complete, kills and all
+	maxStretch     = 3  // of a long run's duration, on a machine that is too slow for movesPerMinute
 )
 
 // TestImageMoves moves all images to and fro between two volumes under the hosts, and kills the coordinators of both.
 func TestImageMoves(t *testing.T) {
 	seed, duration := settings(t, shortMovingRun)
 	timings := labtest.FaultTimings(t, patientLease)
-	m := &movingRun{modelRun: newRun(t, seed, duration+extraLimit, timings), commands: load.NewLatencyLog()}
+	m := &movingRun{modelRun: newRun(t, seed, maxStretch*duration+extraLimit, timings), commands: load.NewLatencyLog()}
 	m.volumes, m.judge = []string{lab.ClusterVolume, lab.OtherVolume}, m.judgeCommand
 	m.logf("%v, LUNAR_SEED=%d", duration, seed)
 	m.admin = m.newWorker(nil)
@@ -219,7 +220,7 @@ func (m *movingRun) moveUnderKills(duration time.Duration) error {
 		w := &mover{worker: m.newWorker(nil), run: m}
 		moving.repeat(w.worker, "trip", w.moveSome)
 	}
-	for until := m.began.Add(duration); m.ctx.Err() == nil && (len(m.injected) == 0 || time.Now().Before(until)); {
+	for m.ctx.Err() == nil && m.needsMoreKills(duration) {
 		if err := m.killSome(duration > shortMovingRun); err != nil {
 			m.fail(err)
 		}
@@ -235,6 +236,14 @@ func (m *movingRun) moveUnderKills(duration time.Duration) error {
 	m.figures.underLoad = m.figures.count(moveDone)
 	m.logf("the workers have stopped")
 	return context.Cause(m.ctx)
+}
+
+// needsMoreKills reports whether the faults go on. A long run lasts until it has the moves that checkCoverage demands.
+func (m *movingRun) needsMoreKills(duration time.Duration) bool {
+	if duration > shortMovingRun && m.figures.count(moveDone) < m.leastMoves(duration) {
+		duration *= maxStretch
+	}
+	return len(m.injected) == 0 || time.Since(m.began) < duration
 }
 
 // workerGroup runs workers that have one operation each.
