@@ -51,6 +51,7 @@
 //   - Three registered hosts count in one sector by COMPARE AND WRITE. No step is won twice or lost, and no other host
 //     can write there.
 //   - Each emptied volume gets its space back and has no stray file.
+//   - Ten moves complete for each minute of LUNAR_MINUTES. A slow machine gets up to three times as long for them.
 //
 // # Demands on replication
 //
