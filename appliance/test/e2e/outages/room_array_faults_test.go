@@ -45,12 +45,15 @@ func (r *room) expectSameSessions(before map[string]uint64) {
 	}
 }
 
-func (r *room) awaitWorkingPaths() {
+func (r *room) awaitWorkingPaths() { r.awaitPathsWithin(2 * time.Minute) }
+
+func (r *room) awaitPathsWithin(limit time.Duration) {
 	const script = `until [ "$(multipathd show paths raw format '%t %T' | grep -cx 'active ready')" = $1 ]; do
-	((SECONDS < 120)); sleep 2
+	((SECONDS < $2)); sleep 2
 done`
 	r.onAll(func(n *lab.ClusterNode) error {
-		_, err := n.Host.Shell(r.ctx, script, strconv.Itoa(roomVolumes*len(r.array.portals)))
+		_, err := n.Host.Shell(r.ctx, script, strconv.Itoa(roomVolumes*len(r.array.portals)),
+			strconv.Itoa(int(limit.Seconds())))
 		return err
 	})
 }
@@ -123,7 +126,7 @@ for i in $(seq ` + strconv.Itoa(roomVolumes) + `); do dmsetup create other$i --t
 	incarnations := r.incarnations()
 	// At its usual priority in the lab, udevd needs minutes for the new paths while lunard uses the only processor.
 	shell("renice --priority 10 -g $(pgrep -ox systemd-udevd); iscsiadm -m node --login")
-	r.awaitWorkingPaths()
+	r.awaitPathsWithin(5 * time.Minute) // for udevd and multipathd; the limit for lunard begins afterwards
 	r.expectService(time.Now())
 	if name := r.arrayDisk(r.Nodes[0], 0); name == formerName {
 		r.t.Errorf("the disk has returned under its former name %s", name)
