@@ -361,7 +361,7 @@ func (s *Session) renewUntilLost(ctx context.Context, l *incarnationState) error
 			}
 			continue
 		case a := <-r.results:
-			pause, err = r.handleResult(ctx, a)
+			pause, err = r.handleResult(a)
 			s.wakeIfDirty()
 		case <-s.renewNow:
 			pause, err = r.send(ctx)

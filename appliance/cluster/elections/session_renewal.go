@@ -57,10 +57,7 @@ type renewalRecord struct {
 
 // New renewals are sent while older ones are in flight, since those may have gone to a dead leader
 // or a slow disk.
-const (
-	maxRenewals    = 10
-	keepAliveTries = 4
-)
+const maxRenewals = 10
 
 // renewalLimit bounds one try. It grows with the TTL, or a long lease would not help against a slow database.
 func (l *incarnationState) renewalLimit() time.Duration {
@@ -72,16 +69,15 @@ func (l *incarnationState) resendDelay() time.Duration { return l.renewalLimit()
 
 // sessionRenewer sends the renewals of one incarnation. stop ends its goroutines.
 type sessionRenewer struct {
-	s        *Session
-	l        *incarnationState
-	cancel   context.CancelFunc
-	results  chan renewalResult
-	inFlight int // used by the session's goroutine only
-	tries    sync.WaitGroup
+	s       *Session
+	l       *incarnationState
+	cancel  context.CancelFunc
+	results chan renewalResult
+	tries   sync.WaitGroup
 
-	mu         sync.Mutex // guards what follows
-	refreshing bool       // a keep-alive of the lease is under way
-	refreshed  int64      // send time of the last one that was answered
+	// Only the session's goroutine uses these.
+	inFlight  int
+	refreshed int64 // send time of the last keep-alive of the lease
 }
 
 // renewalResult is the outcome of one renewal.
@@ -96,7 +92,7 @@ func (a renewalResult) failed() bool { return a.err != nil }
 
 func (s *Session) newRenewer(ctx context.Context, l *incarnationState) (*sessionRenewer, context.Context) {
 	ctx, cancel := context.WithCancel(ctx)
-	return &sessionRenewer{s: s, l: l, cancel: cancel, results: make(chan renewalResult, maxRenewals), refreshed: Boottime()}, ctx
+	return &sessionRenewer{s: s, l: l, cancel: cancel, results: make(chan renewalResult, maxRenewals)}, ctx
 }
 
 func (r *sessionRenewer) stop() {
@@ -122,12 +118,13 @@ func (r *sessionRenewer) send(ctx context.Context) (time.Duration, error) {
 			r.results <- renewalResult{sent, held, err}
 		})
 	}
+	r.refreshLease(ctx, sent)
 	return min(r.l.resendDelay(), left), nil
 }
 
 // handleResult processes a result and returns the delay until the next renewal. An error means that
 // the session is lost.
-func (r *sessionRenewer) handleResult(ctx context.Context, a renewalResult) (time.Duration, error) {
+func (r *sessionRenewer) handleResult(a renewalResult) (time.Duration, error) {
 	r.inFlight--
 	left := time.Duration(r.s.deadline.Load() - Boottime())
 	failed := a.failed()
@@ -143,40 +140,22 @@ func (r *sessionRenewer) handleResult(ctx context.Context, a renewalResult) (tim
 	}
 	r.s.confirm(a.sent, r.l.ttl)
 	r.s.options.Log.Debug("session renewed", "took", time.Duration(Boottime()-a.sent), "left", left)
-	r.refreshLease(ctx)
 	return r.l.ttl / renewsPerTTL, nil
 }
 
-// refreshLease starts a keep-alive of the lease if one is due, so that the session's key stays.
-func (r *sessionRenewer) refreshLease(ctx context.Context) {
-	sent := Boottime()
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.refreshing || sent-r.refreshed < int64(r.l.ttl/3) {
+// refreshLease sends a keep-alive of the lease beside a renewal, so that the session's key outlasts every delay that
+// the renewal outlasts. Keep-alives overlap, because an earlier one may be slow or may have gone to a voter that hangs.
+// Their spacing and their timeout leave about renewsPerTTL in flight at most.
+func (r *sessionRenewer) refreshLease(ctx context.Context, now int64) {
+	if now-r.refreshed < int64(r.l.ttl/renewsPerTTL) {
 		return
 	}
-	r.refreshing = true
+	r.refreshed = now
 	r.tries.Go(func() {
-		err := r.keepAlive(ctx)
-		r.mu.Lock()
-		defer r.mu.Unlock()
-		if r.refreshing = false; err == nil {
-			r.refreshed = sent
-		}
+		ctx, cancel := context.WithTimeout(ctx, r.l.ttl)
+		defer cancel()
+		_, _ = r.s.db.kv.Etcd.KeepAliveOnce(ctx, r.l.lease) // the next renewal detects an expired lease
 	})
-}
-
-// keepAlive refreshes the lease. It retries at once, because a node without a vote calls the voters
-// in turn and one of them may hang.
-func (r *sessionRenewer) keepAlive(ctx context.Context) (err error) {
-	for range keepAliveTries {
-		try, cancel := context.WithTimeout(ctx, max(renewTry, r.l.ttl/renewsPerTTL))
-		_, err = r.s.db.kv.Etcd.KeepAliveOnce(try, r.l.lease)
-		if cancel(); err == nil {
-			break
-		}
-	}
-	return err
 }
 
 // renew makes one attempt. held reports whether the session still existed.

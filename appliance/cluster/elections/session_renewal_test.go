@@ -38,3 +38,30 @@ func TestLongLeaseOutlastsASlowDatabase(t *testing.T) {
 		t.Errorf("the session was lost: incarnation %d", n)
 	}
 }
+
+// slowLease delays each keep-alive on its way to the leader.
+type slowLease struct {
+	clientv3.Lease
+	delay time.Duration
+}
+
+func (l slowLease) KeepAliveOnce(ctx context.Context, id clientv3.LeaseID) (*clientv3.LeaseKeepAliveResponse, error) {
+	if err := clock.Sleep(ctx, l.delay); err != nil {
+		return nil, err
+	}
+	return l.Lease.KeepAliveOnce(ctx, id)
+}
+
+// A delay that renewals tolerate must not end the session through etcd's lease.
+func TestSlowKeepAlivesKeepTheSession(t *testing.T) {
+	t.Parallel()
+	const ttl = 6 * time.Second
+	db := startDatabase(t)
+	db.kv.Etcd.Lease = slowLease{db.kv.Etcd.Lease, ttl / 4}
+	s, _ := startSession(t, db, ttl)
+	beyondFirstLease := Boottime() + int64(2*ttl+time.Second)
+	eventually.True(t, "a renewal after the first TTL", func() bool { return s.Deadline() > beyondFirstLease })
+	if n := s.Incarnation(); n != 1 {
+		t.Errorf("the session was lost: incarnation %d", n)
+	}
+}

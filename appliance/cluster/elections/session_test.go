@@ -166,7 +166,7 @@ func TestSessionDeadline(t *testing.T) {
 	deadline := s.Deadline()
 	looked, gap := Boottime(), int64(0) // gap is the longest time between two polls
 	eventually.True(t, "it is lost", func() bool {
-		// The lease is refreshed less often than the session, and must not be what ends it.
+		// The lease must not be what ends the session.
 		_, _ = db.kv.Etcd.KeepAliveOnce(t.Context(), stored.lease)
 		current := s.Deadline()
 		deadline = max(deadline, current) // a renewal in flight may still be confirmed
