@@ -11,6 +11,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"lunar/appliance/cluster/store"
+	"lunar/internal/clock"
 )
 
 // renewalRecord is the record of a session's renewals; its ModRevision numbers them.
@@ -40,7 +41,7 @@ import (
 // A database that is full takes deletions only. Then the session is renewed by deleting the record,
 // with the same guard: a record that is missing names no bound, and a watcher waits for the whole
 // TTL from the session's end. A record that is there was written after the last such deletion, and
-// so point 4 holds.
+// so point 4 holds. Only the lease then ends a silent session, at most two TTLs after its last renewal.
 type renewalRecord struct {
 	Incarnation uint64        `json:"incarnation"`
 	TTL         time.Duration `json:"ttl"`
@@ -144,18 +145,24 @@ func (r *sessionRenewer) handleResult(a renewalResult) (time.Duration, error) {
 }
 
 // refreshLease sends a keep-alive of the lease beside a renewal, so that the session's key outlasts every delay that
-// the renewal outlasts. Keep-alives overlap, because an earlier one may be slow or may have gone to a voter that hangs.
-// Their spacing and their timeout leave about renewsPerTTL in flight at most.
+// the renewal outlasts. An unanswered keep-alive is sent once more, because a node without a vote calls the voters in
+// turn, and one of them may hang. Their spacing and their timeout leave about 2 * renewsPerTTL in flight at most.
 func (r *sessionRenewer) refreshLease(ctx context.Context, now int64) {
 	if now-r.refreshed < int64(r.l.ttl/renewsPerTTL) {
 		return
 	}
 	r.refreshed = now
-	r.tries.Go(func() {
-		ctx, cancel := context.WithTimeout(ctx, r.l.ttl)
-		defer cancel()
-		_, _ = r.s.db.kv.Etcd.KeepAliveOnce(ctx, r.l.lease) // the next renewal detects an expired lease
-	})
+	ctx, cancel := context.WithTimeout(ctx, r.l.ttl)
+	keepAliveAfter := func(delay time.Duration) {
+		if clock.Sleep(ctx, delay) != nil {
+			return
+		}
+		if _, err := r.s.db.kv.Etcd.KeepAliveOnce(ctx, r.l.lease); err == nil { // a renewal detects an expired lease
+			cancel()
+		}
+	}
+	r.tries.Go(func() { keepAliveAfter(0) })
+	r.tries.Go(func() { keepAliveAfter(r.l.resendDelay()) })
 }
 
 // renew makes one attempt. held reports whether the session still existed.
