@@ -92,6 +92,7 @@ type outageTracker struct {
 	paused   bool // from the moment that no node reaches the disk until I/O resumes
 	pausedAt time.Duration
 	gaveUp   bool // this node has stopped queueing, and its disk has not worked since
+	drained  bool // this node's earlier I/O has ended since the array returned, whatever its disk has done later
 	cutShort bool // a stop has ended the pause, and this node's earlier I/O may still be in flight
 
 	checkUntil time.Duration // the end of recheckPeriod
@@ -131,7 +132,8 @@ func (t *outageTracker) step(now time.Duration, f outageFacts) outageVerdict {
 	case f.coordinatorLost:
 		v.outage = volume.CoordinatorOutage
 	}
-	behind := t.paused && !f.drained && t.reached.lasted(t.timing.drainGrace)
+	t.drained = t.reached.holds && (t.drained || f.drained)
+	behind := t.paused && !t.drained && t.reached.lasted(t.timing.drainGrace)
 	v.stopQueue = t.gaveUp || behind || f.stopping || f.shortLeaseWait
 	if t.paused {
 		t.checkUntil = now + t.timing.recheckPeriod

@@ -312,3 +312,15 @@ func TestStopEndsAnArrayPause(t *testing.T) {
 		t.Errorf("the path is published while earlier I/O may be in flight: %+v", v)
 	}
 }
+
+// A node has drained and waits for a third node, when multipathd fails its path again.
+func TestDrainedNodeKeepsItsQueue(t *testing.T) {
+	tracker := outageTracker{timing: newOutageTiming(simLimit)}
+	tracker.step(0, outageFacts{disk: volume.DiskStalled})
+	tracker.step(time.Second, outageFacts{disk: volume.DiskWorking, drained: true, othersReach: true, othersLost: true})
+	late := 2*time.Second + tracker.timing.drainGrace
+	v := tracker.step(late, outageFacts{disk: volume.DiskStalled, othersReach: true, othersLost: true})
+	if v.stopQueue || !v.checkPaths {
+		t.Errorf("%+v", v)
+	}
+}
