@@ -2,6 +2,7 @@ package elections
 
 import (
 	"context"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -58,6 +59,36 @@ func TestSlowKeepAlivesKeepTheSession(t *testing.T) {
 	const ttl = 6 * time.Second
 	db := startDatabase(t)
 	db.kv.Etcd.Lease = slowLease{db.kv.Etcd.Lease, ttl / 4}
+	checkSessionOutlastsFirstLease(t, db, ttl)
+}
+
+// hangingVoterLease never answers a keep-alive unless the call repeats an unanswered call with the same deadline.
+type hangingVoterLease struct {
+	clientv3.Lease
+	deadlines sync.Map
+}
+
+func (l *hangingVoterLease) KeepAliveOnce(
+	ctx context.Context, id clientv3.LeaseID,
+) (*clientv3.LeaseKeepAliveResponse, error) {
+	deadline, _ := ctx.Deadline()
+	if _, repeated := l.deadlines.LoadOrStore(deadline, true); !repeated {
+		<-ctx.Done()
+		return nil, ctx.Err()
+	}
+	return l.Lease.KeepAliveOnce(ctx, id)
+}
+
+// Renewals and keep-alives alternate between two voters, so the first try of every keep-alive can reach the same voter.
+func TestUnansweredKeepAliveIsRepeated(t *testing.T) {
+	t.Parallel()
+	db := startDatabase(t)
+	db.kv.Etcd.Lease = &hangingVoterLease{Lease: db.kv.Etcd.Lease}
+	checkSessionOutlastsFirstLease(t, db, shortTTL)
+}
+
+func checkSessionOutlastsFirstLease(t *testing.T, db *Client, ttl time.Duration) {
+	t.Helper()
 	s, _ := startSession(t, db, ttl)
 	beyondFirstLease := Boottime() + int64(2*ttl+time.Second)
 	eventually.True(t, "a renewal after the first TTL", func() bool { return s.Deadline() > beyondFirstLease })
