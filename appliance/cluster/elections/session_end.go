@@ -96,6 +96,10 @@ func (c *Coordinators) suspect(ctx context.Context, node string, incarnation uin
 		if errors.Is(err, store.ErrRetry) {
 			return c.checkOwnSession(ctx, own)
 		}
+		if err == nil {
+			c.session.options.Log.Warn("ended the cluster session of another node",
+				"node", node, "incarnation", incarnation, "reason", reason)
+		}
 		return err
 	}
 	if err != nil && !errors.Is(err, store.ErrNotFound) {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -113,6 +114,27 @@ func TestSessionEnded(t *testing.T) {
 	}
 	again, _ := startSession(t, db, safeTTL) // as after a crash, with the old lease still there
 	eventually.True(t, "the older session ends", func() bool { return again.Incarnation() > 2 && s.Incarnation() != 2 })
+}
+
+func TestEndingASessionIsLoggedOnce(t *testing.T) {
+	t.Parallel()
+	db := startDatabase(t)
+	startSession(t, db, safeTTL)
+	var text strings.Builder
+	n2 := asNode(db, "n2")
+	other, err := n2.StartSession(t.Context(), SessionOptions{
+		Address: "127.0.0.1", TTL: safeTTL, Log: slog.New(slog.NewTextHandler(&text, nil)),
+	})
+	must(t, err)
+	t.Cleanup(other.Close)
+	for range 2 {
+		_, err := n2.Coordinators(other).Suspect(t.Context(), "n1", 1, "refused")
+		must(t, err)
+	}
+	other.Close()
+	if strings.Count(text.String(), "node=n1 incarnation=1 reason=refused") != 1 {
+		t.Errorf("the log is:\n%s", &text)
+	}
 }
 
 // A node that never drains gets its next incarnation before the old deadline. It does not wait at all if another node
