@@ -1,9 +1,12 @@
 package guard
 
 import (
+	"errors"
+	"os"
 	"runtime"
 	"strings"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -33,5 +36,19 @@ func TestReceiveReusesItsBuffer(t *testing.T) {
 	// Under the race detector, a sync.Pool drops a quarter of the buffers.
 	if each := (after.TotalAlloc - before.TotalAlloc) / messages; each > maxMessage/2 {
 		t.Errorf("each message allocates %d bytes", each)
+	}
+}
+
+func TestSilentGuardIsReportedAsATimeout(t *testing.T) {
+	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer unix.Close(pair[1])
+	g := &Guard{socket: os.NewFile(uintptr(pair[0]), "guard")}
+	defer g.socket.Close()
+	_, err = g.awaitReply(time.Millisecond)
+	if !errors.Is(err, ErrLost) || !strings.Contains(err.Error(), "did not reply within 1ms") {
+		t.Errorf("the error is %v", err)
 	}
 }

@@ -348,6 +348,9 @@ func (g *Guard) awaitReply(limit time.Duration) (a guardReply, err error) {
 	f, err := receive(fd, &a)
 	if err != nil {
 		_ = unix.Shutdown(fd, unix.SHUT_RDWR)
+		if errors.Is(err, unix.EAGAIN) {
+			err = fmt.Errorf("it did not reply within %v", limit)
+		}
 		return a, fmt.Errorf("%w: %w", ErrLost, err)
 	}
 	return a, closeFile(f)
