@@ -14,6 +14,8 @@ import (
 //	float32  seconds that were measured
 //	uint16   number of names that this frame adds to the segment; each follows as a uint16 length and its bytes
 //	rows     the uint16 index of a name, and six float32
+//
+// A frame without rows is a gap marker. It replaces damage that was cut off, so that queries still report the gap.
 const (
 	headerBytes = 8
 	fixedBytes  = 14
@@ -80,6 +82,14 @@ func encodeFrame(indexes map[string]int, start int64, seconds float32, rows map[
 	order.PutUint64(body, uint64(start))
 	order.PutUint32(body[8:], math.Float32bits(seconds))
 	order.PutUint16(body[12:], uint16(len(indexes)-known))
+	return sealFrame(out)
+}
+
+func gapMarker() []byte { return sealFrame(make([]byte, headerBytes+fixedBytes)) }
+
+// sealFrame fills in the header.
+func sealFrame(out []byte) []byte {
+	body := out[headerBytes:]
 	order.PutUint32(out, uint32(len(body)))
 	order.PutUint32(out[4:], crc32.Checksum(body, castagnoli))
 	return out
@@ -90,6 +100,7 @@ type segmentContent struct {
 	names  []string
 	frames []frame
 	length int // bytes
+	hasGap bool
 }
 
 func decodeSegment(data []byte) (c segmentContent) {
@@ -129,6 +140,10 @@ func (c *segmentContent) addFrame(body []byte) bool {
 		}
 	}
 	c.names = names
+	if len(rest) == 0 {
+		c.hasGap = true
+		return true
+	}
 	c.frames = append(c.frames, frame{int64(order.Uint64(body)), math.Float32frombits(order.Uint32(body[8:])), rest})
 	return true
 }

@@ -77,13 +77,14 @@ func (l *segmentLog) scan(from, until int64, fn func(segmentContent)) (damaged b
 			damaged = true
 			l.active = segment{} // the next append checks its file
 		}
+		damaged = damaged || c.hasGap
 		c.frames = slices.DeleteFunc(c.frames, func(f frame) bool { return f.start < from || f.start >= until })
 		fn(c)
 	}
 	return damaged
 }
 
-// activate reads the names of a segment, and cuts off a damaged end.
+// activate reads the names of a segment, and replaces a damaged end with a gap marker.
 func (l *segmentLog) activate(s segment) error {
 	var c segmentContent
 	if s.size > 0 {
@@ -91,10 +92,16 @@ func (l *segmentLog) activate(s segment) error {
 		if c, err = l.read(s, &bytes.Buffer{}); err != nil {
 			return err
 		}
-		s.size = int64(c.length)
-		if err := os.Truncate(l.path(s), s.size); err != nil {
+	}
+	if intact := int64(c.length); intact != s.size {
+		if err := os.Truncate(l.path(s), intact); err != nil {
 			return err
 		}
+		marker := gapMarker()
+		if err := l.write(s, marker); err != nil {
+			return err
+		}
+		s.size = intact + int64(len(marker))
 	}
 	l.active = s
 	l.indexes = map[string]int{}
@@ -127,6 +134,10 @@ func (l *segmentLog) append(start int64, seconds float32, rows map[string]values
 	if err := l.makeRoom(others); err != nil {
 		return err
 	}
+	return l.write(s, data)
+}
+
+func (l *segmentLog) write(s segment, data []byte) error {
 	f, err := os.OpenFile(l.path(s), os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600)
 	if err != nil {
 		return err

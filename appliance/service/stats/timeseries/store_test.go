@@ -76,7 +76,8 @@ func TestDamage(t *testing.T) {
 		"flipped": {func(b []byte) []byte { b[len(b)-3] ^= 1; return b }, 9},
 		"zeroed":  {func(b []byte) []byte { return make([]byte, len(b)) }, 0},
 	} {
-		s := Open(t.TempDir())
+		dir := t.TempDir()
+		s := Open(dir)
 		addMinutes(t, s, origin, 10)
 		path := s.tiers[0].log.path(s.tiers[0].log.active)
 		data, err := os.ReadFile(path)
@@ -86,8 +87,15 @@ func TestDamage(t *testing.T) {
 			t.Errorf("%s: %+v", name, r)
 		}
 		addMinutes(t, s, origin+10*minute, 1)
-		if r := everything(s, minute); r.Damaged || r.Sums["a"][Reads] != float64(60*(c.kept+1)) {
-			t.Errorf("%s, after another minute: %+v", name, r)
+		s = Open(dir)
+		addMinutes(t, s, origin+11*minute, 1)
+		r := everything(s, minute)
+		if !r.Damaged || len(r.Steps) != c.kept+2 || r.Sums["a"][Reads] != float64(60*(c.kept+2)) {
+			t.Errorf("%s, after two more minutes and a restart: %+v", name, r)
+		}
+		addMinutes(t, s, origin+hour, 1)
+		if r := s.Query(Query{From: origin + hour, Until: origin + day, Step: minute}); r.Damaged || len(r.Steps) != 1 {
+			t.Errorf("%s, in a later file: %+v", name, r)
 		}
 	}
 }
@@ -164,6 +172,7 @@ func TestGrowth(t *testing.T) {
 func FuzzSegment(f *testing.F) {
 	valid := encodeFrame(map[string]int{}, origin, 60, map[string]values{"a": {1}})
 	f.Add(valid)
+	f.Add(append(gapMarker(), valid...))
 	f.Add(valid[headerBytes:])
 	f.Fuzz(func(t *testing.T, data []byte) {
 		c := decodeSegment(data)
