@@ -4,7 +4,7 @@ import {
   h, fill, refill, pill, bytes, nanos, facts, table, section, button, ask, dialog, problem,
 } from './ui.js';
 import { askBeforeForce } from './pages/force.js';
-import { bandwidthField, bandwidthOf } from './pages/limits.js';
+import { bandwidthField } from './pages/quantities.js';
 import { rescanSAN } from './pages/node-san.js';
 
 const states = {
@@ -113,7 +113,7 @@ export const repair = (v) => ask({
     { ...bandwidthField(), shown: (values) => values.task === 'trim' },
     { name: 'wait', label: 'Pause I/O for as long as needed', type: 'check', hint: 'Hosts may time out.' }],
   act: ({ task, wait, ...values }, form) => {
-    const request = { ...tasks[task], wait, bandwidth: (task === 'trim' && bandwidthOf(values)) || undefined };
+    const request = { ...tasks[task], wait, bandwidth: (task === 'trim' && values.bandwidth) || undefined };
     const run = async (force, { signal, progress }) => {
       const online = (task === 'check' && !wait && await canCheckOnline(signal)) || undefined;
       showRepair(await changeInSteps(`${volumePath(v.name)}/repair`, { ...request, online, force }, signal,

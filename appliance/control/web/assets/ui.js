@@ -1,6 +1,7 @@
 // Number formatting, small components, dialogs and messages.
 import { h, fill, refill } from './dom.js';
 import { unanswered } from './api.js';
+import { isQuantity, quantityControl, quantityOf } from './pages/quantities.js';
 import { sentence, explained } from './prose.js';
 
 export { h, fill, refill };
@@ -155,10 +156,9 @@ export function dialog(title, content, { wide, kind, onclose } = {}) {
   return { close, body };
 }
 
-const sizeUnits = { MiB: 2 ** 20, GiB: 2 ** 30, TiB: 2 ** 40 };
-
 function control(f, id) {
   const common = { id, name: f.name, required: f.required, 'data-key': f.name, autocomplete: f.autocomplete || 'off', 'aria-describedby': f.hint ? `${id}h` : undefined };
+  if (isQuantity(f)) return quantityControl(f, common);
   switch (f.type) {
     case 'select':
       return h('select', common, f.options.map(([v, text]) => h('option', { value: v, selected: v === f.value }, text)));
@@ -166,13 +166,6 @@ function control(f, id) {
       return h('textarea', { ...common, rows: 3, value: f.value ?? '', spellcheck: 'false', autocapitalize: 'none' });
     case 'check':
       return h('input', { ...common, type: 'checkbox', checked: f.value });
-    case 'size': {
-      let [n, unit] = [f.value || 0, 'GiB'];
-      for (const [u, k] of Object.entries(sizeUnits)) if (n && n % k === 0) unit = u;
-      n = n ? n / sizeUnits[unit] : '';
-      return h('span', { class: 'pair' }, h('input', { ...common, type: 'number', min: 0, step: 'any', value: n, inputmode: 'decimal' }),
-        h('select', { name: `${f.name}.unit`, 'aria-label': 'Unit' }, Object.keys(sizeUnits).map((u) => h('option', { value: u, selected: u === unit }, u))));
-    }
     default: {
       const list = f.options ? h('datalist', { id: `${id}l` }, f.options.slice(0, 500).map((o) => h('option', { value: o }))) : null;
       return [h('input', { ...common, type: f.type || 'text', value: f.value ?? '', multiple: f.multiple, pattern: f.pattern, title: f.title, spellcheck: 'false', autocapitalize: 'none', list: list ? `${id}l` : undefined }), list];
@@ -183,7 +176,7 @@ function control(f, id) {
 function valueOf(form, f) {
   const el = form.elements[f.name];
   if (f.type === 'check') return el.checked;
-  if (f.type === 'size') return Math.round(Number(el.value) * sizeUnits[form.elements[`${f.name}.unit`].value]);
+  if (isQuantity(f)) return quantityOf(f, el.value, form.elements[`${f.name}.unit`].value);
   if (f.type === 'file') return f.multiple ? [...el.files] : el.files[0];
   return f.type === 'password' ? el.value : el.value.trim();
 }
@@ -210,7 +203,7 @@ function inFormWords(e, fields) {
  * @typedef {object} Field
  * @property {string} name
  * @property {string} label
- * @property {string} [type] select, check, size, textarea, or that of an input
+ * @property {string} [type] select, check, size, rate, duration, textarea, or that of an input
  * @property {any} [value]
  * @property {unknown} [hint]
  * @property {boolean} [required]

@@ -111,8 +111,10 @@ func (s *consoleSite) replicateTo(north *consoleSite) {
 	s.clickButtons("New replica …")
 	s.typeInto("name", "vms")
 	s.typeInto("to", "Volume1/south")
-	s.typeInto("every", "60")
-	s.typeInto("rate", "100")
+	s.typeInto("every", "1")
+	s.choose("every.unit", "hours")
+	s.typeInto("rate", "800")
+	s.choose("rate.unit", "Mbit/s")
 	s.click(field("paused"))
 	s.screenshotVariants("replica-new")
 	s.clickButtons("Create")
@@ -128,6 +130,8 @@ func (s *consoleSite) replicateTo(north *consoleSite) {
 	north.awaitText("vms is seeded with 1 image")
 	north.closeDialog()
 	s.clickButtons("Details", "Change …")
+	s.waitFor("the rate as it was entered",
+		field("rate")+"?.value === '800' && "+field("rate.unit")+".value === 'Mbit/s'")
 	s.typeInto("keep", "5 last")
 	s.screenshotVariants("replica-change")
 	s.clickButtons("Save", "Resume")
@@ -142,7 +146,7 @@ func (s *consoleSite) replicateTo(north *consoleSite) {
 	s.clickButtons("Unpin …", "Unpin")
 	s.awaitText("is unpinned")
 	s.closeDialog()
-	if r := s.replica(); r.EveryNS != 3600e9 || r.Rate != 100*mib || r.Keep != "5 last" || r.NoHooks || r.NoCompress {
+	if r := s.replica(); r.EveryNS != 3600e9 || r.Rate != 100e6 || r.Keep != "5 last" || r.NoHooks || r.NoCompress {
 		s.t.Errorf("the forms have made %+v", r)
 	}
 	s.screenshotVariants("replication-primary")

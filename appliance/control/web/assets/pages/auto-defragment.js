@@ -1,7 +1,7 @@
 // The defragmentation of a volume's images in the background.
 import { change, volumePath } from '../api.js';
 import { ask, bytes } from '../ui.js';
-import { bandwidthField, bandwidthOf } from './limits.js';
+import { bandwidthField } from './quantities.js';
 
 const states = [
   ['on', 'on'],
@@ -32,10 +32,10 @@ export const chooseDefragment = (v) =>
       'Turn this off if the array keeps its own snapshots, replicates or deduplicates.',
     fields: [
       { name: 'state', label: 'State', type: 'select', value: v.autoDefragment?.on ? 'on' : 'off', options: states },
-      { ...bandwidthField(v.autoDefragment?.bandwidth), hint: 'At least 1. Leave empty for the default' },
+      { ...bandwidthField(v.autoDefragment?.bandwidth), hint: 'At least 1 MiB/s. Leave empty for the default' },
     ],
     act: async (/** @type {{state: string, bandwidth: string}} */ values) => {
-      const setting = values.state === 'on' ? { on: true, bandwidth: bandwidthOf(values) } : { on: false };
+      const setting = values.state === 'on' ? { on: true, bandwidth: values.bandwidth } : { on: false };
       await change('PUT', `${volumePath(v.name)}/auto-defragment`, setting);
       return `Automatic defragmentation of ${v.name} is ${values.state}`;
     },

@@ -1,7 +1,8 @@
 // Draining a volume: the plan for all that it has, and the start of the moves.
 import { change, get, volumePath } from '../api.js';
 import { ask, bytes, h, plural } from '../ui.js';
-import { bandwidthField, hasNote, kubernetesField, maxRows, moveOptions, noteItem, volumeChoices } from './moves.js';
+import { hasNote, kubernetesField, maxRows, moveOptions, noteItem, volumeChoices } from './moves.js';
+import { bandwidthField } from './quantities.js';
 
 /** @typedef {Schema<'DrainPlan'>} Drain */
 /** @typedef {Schema<'MovePlan'>} Plan */
@@ -112,7 +113,7 @@ export async function drainVolume(name) {
         type: 'select',
         options: [['', 'any volume with enough space'], ...choices],
       },
-      { ...bandwidthField, hint: 'Per move. Leave empty for no limit' },
+      { ...bandwidthField(), hint: 'Per move. Leave empty for no limit' },
       { ...kubernetesField, label: 'Include Kubernetes volumes' },
       {
         name: 'force',

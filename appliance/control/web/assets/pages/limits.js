@@ -1,30 +1,14 @@
 // The limits of images, and those that folders and volumes give to each image in them.
 import { admin, change, get, poll, seg } from '../api.js';
 import { ask, button, dialog, fill, h, orToast, problem, rate, refill, table } from '../ui.js';
+import { bandwidthField } from './quantities.js';
 
 /** @typedef {Schema<'ImageLimit'>} Limit */
 /** @typedef {import('../ui.js').Field} Field */
 /** @typedef {import('../ui.js').Values} Values */
 
-const mib = 2 ** 20;
 const secondNs = 1e9;
 const number = '[0-9]+([.][0-9]+)?';
-
-/**
- * bandwidthField asks for MiB/s; bandwidthOf makes bytes per second of its value.
- * @param {number} [bytes]
- * @returns {Field}
- */
-export const bandwidthField = (bytes) => ({
-  name: 'bandwidth',
-  label: 'Bandwidth limit (MiB/s)',
-  pattern: number,
-  value: bytes ? bytes / mib : '',
-  hint: 'At least 1. Leave empty for no limit',
-});
-
-/** @param {Values} v */
-export const bandwidthOf = (v) => Math.round(Number(v.bandwidth) * mib);
 
 /** @param {Limit} l */
 const nameOf = (l) => `${l.volume}/${l.path}`;
@@ -91,7 +75,7 @@ function limitFields(l) {
 function store(name, v) {
   if (v.kind === 'inherit') return change('DELETE', limitPath(name));
   if (v.kind === 'exempt') return change('PUT', limitPath(name), { exempt: true });
-  const limit = { iops: Number(v.iops), bandwidth: bandwidthOf(v), burst_ns: Math.round(Number(v.burst) * secondNs) };
+  const limit = { iops: Number(v.iops), bandwidth: v.bandwidth, burst_ns: Math.round(Number(v.burst) * secondNs) };
   return change('PUT', limitPath(name), limit);
 }
 

@@ -2,12 +2,12 @@
 import { admin, change, get, poll, seg, volumePath } from '../api.js';
 import { sentence } from '../prose.js';
 import { ask, bar, button, bytes, fill, h, nanos, plural, problem, refill, section, table, toast } from '../ui.js';
+import { bandwidthField } from './quantities.js';
 
 /** @typedef {Schema<'ImageMove'>} Move */
 /** @typedef {Schema<'MovePlan'>} Plan */
 /** @typedef {import('../ui.js').Values} Values */
 
-const mib = 2 ** 20;
 export const maxRows = 50; // a drain may queue thousands
 
 const effectWords = new Map([
@@ -15,12 +15,6 @@ const effectWords = new Map([
   ['obstacle', 'Obstacle: '],
 ]);
 
-export const bandwidthField = {
-  name: 'bandwidth',
-  label: 'Bandwidth limit (MiB/s)',
-  pattern: '[0-9]+',
-  hint: 'Leave empty for no limit',
-};
 export const kubernetesField = {
   name: 'kubernetes',
   label: 'Kubernetes volume',
@@ -32,7 +26,7 @@ export const kubernetesField = {
  * moveOptions turns the values of bandwidthField and kubernetesField into those of a request.
  * @param {Values} v
  */
-export const moveOptions = (v) => ({ bandwidth: Number(v.bandwidth) * mib, kubernetes: v.kubernetes });
+export const moveOptions = (v) => ({ bandwidth: v.bandwidth, kubernetes: v.kubernetes });
 
 /**
  * volumeChoices lists the destinations for a select, the emptiest first. It throws if there is none.
@@ -98,7 +92,7 @@ export async function moveImage(image, started) {
     fields: [
       { name: 'volume', label: 'Destination volume', type: 'select', options: choices },
       { name: 'path', label: 'Destination name', value: image.path, required: true },
-      bandwidthField,
+      bandwidthField(),
       kubernetesField,
     ],
     act: async (/** @type {Values} */ v) => {

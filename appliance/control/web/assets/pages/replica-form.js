@@ -1,15 +1,12 @@
 // The form of a replica's settings.
 import { change, get } from '../api.js';
 import { ask, toast } from '../ui.js';
+import { bandwidthField } from './quantities.js';
 import { listOf, minuteNs, replicaPath } from './replica-words.js';
 import { knownSites } from './sites.js';
 
 /** @typedef {Schema<'Replica'>} Replica */
 /** @typedef {import('../ui.js').Values} Values */
-
-const mib = 2 ** 20;
-const dayNs = 24 * 60 * minuteNs;
-const number = '[0-9]+([.][0-9]+)?';
 
 /** @param {string[]} sources */
 const sourcesField = (sources) => ({
@@ -28,14 +25,8 @@ const sourcesField = (sources) => ({
  * @returns {import('../ui.js').Field[]}
  */
 const settingFields = (r) => [
-  { name: 'every', label: 'Interval (minutes)', required: true, pattern: number, value: (r.everyNs ?? 0) / minuteNs },
-  {
-    name: 'rate',
-    label: 'Bandwidth limit (MiB/s)',
-    pattern: number,
-    value: r.rate ? r.rate / mib : '',
-    hint: 'Leave empty for no limit',
-  },
+  { name: 'every', label: 'Interval', type: 'duration', required: true, value: r.everyNs },
+  { ...bandwidthField(r.rate), name: 'rate', hint: 'Leave empty for no limit' },
   { name: 'keep', label: 'Retention at this site', value: r.keep, hint: 'such as 24 hourly, 7 daily' },
   { name: 'hooks', label: 'Run image hooks', type: 'check', value: !r.noHooks },
   { name: 'compress', label: 'Compress in transit', type: 'check', value: !r.noCompress },
@@ -49,8 +40,8 @@ const settingFields = (r) => [
 
 /** @param {Values} v */
 const settingsOf = (v) => ({
-  everyNs: Math.round(Number(v.every) * minuteNs),
-  rate: Math.round(Number(v.rate) * mib),
+  everyNs: v.every,
+  rate: v.rate,
   keep: v.keep,
   noHooks: !v.hooks,
   noCompress: !v.compress,
@@ -107,10 +98,10 @@ export function changeReplica(r) {
     { name: 'site', label: 'Remote site', value: r.site, hint: 'change it only to replace a removed site' },
     {
       name: 'verify',
-      label: 'Verify every (days)',
-      pattern: number,
-      value: (r.verifyEveryNs ?? 0) / dayNs,
-      hint: '0: only on request',
+      label: 'Verify every',
+      type: 'duration',
+      value: r.verifyEveryNs ?? 0,
+      hint: 'Leave empty to verify only on request',
     },
     ...(r.role === 'primary'
       ? [
@@ -129,7 +120,7 @@ export function changeReplica(r) {
     sources: v.sources && listOf(v.sources),
     site: v.site,
     to: v.to,
-    verifyEveryNs: Math.round(Number(v.verify) * dayNs),
+    verifyEveryNs: v.verify,
   });
   /** @type {Values} */
   const before = wishOf(Object.fromEntries(fields.map((f) => [f.name, f.value])));

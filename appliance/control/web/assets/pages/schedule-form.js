@@ -4,7 +4,7 @@ import { ask, h } from '../ui.js';
 import { rootCommand } from './command.js';
 import { destinationKey, howToOffer, mountNotice, orRootCommand, readOffer } from './destinations.js';
 import { askBeforeForce } from './force.js';
-import { bandwidthField, bandwidthOf } from './limits.js';
+import { bandwidthField } from './quantities.js';
 
 /** @typedef {Schema<'ScheduleSpec'>} Spec */
 /** @typedef {import('./destinations.js').Offer} Offer */
@@ -175,7 +175,7 @@ function specOf(v, offer, was) {
     compress: v.task === 'backup' && v.compress,
     encrypt: canEncrypt(v) && v.encrypt,
     readPercent: v.task === 'verify' ? Number(v.read) : 0,
-    bandwidth: hasBandwidth(v) ? bandwidthOf(v) : 0,
+    bandwidth: hasBandwidth(v) ? v.bandwidth : 0,
   };
 }
 
