@@ -58,7 +58,10 @@ type renewalRecord struct {
 
 // New renewals are sent while older ones are in flight, since those may have gone to a dead leader
 // or a slow disk.
-const maxRenewals = 10
+const (
+	maxRenewals    = 10
+	keepAliveTries = 4
+)
 
 // renewalLimit bounds one try. It grows with the TTL, or a long lease would not help against a slow database.
 func (l *incarnationState) renewalLimit() time.Duration {
@@ -145,24 +148,27 @@ func (r *sessionRenewer) handleResult(a renewalResult) (time.Duration, error) {
 }
 
 // refreshLease sends a keep-alive of the lease beside a renewal, so that the session's key outlasts every delay that
-// the renewal outlasts. An unanswered keep-alive is sent once more, because a node without a vote calls the voters in
-// turn, and one of them may hang. Their spacing and their timeout leave about 2 * renewsPerTTL in flight at most.
+// the renewal outlasts. An unanswered keep-alive is repeated, because a node without a vote calls the voters in turn,
+// and a voter may hang. Their spacing and their timeout leave about keepAliveTries * renewsPerTTL in flight at most.
 func (r *sessionRenewer) refreshLease(ctx context.Context, now int64) {
 	if now-r.refreshed < int64(r.l.ttl/renewsPerTTL) {
 		return
 	}
 	r.refreshed = now
 	ctx, cancel := context.WithTimeout(ctx, r.l.ttl)
-	keepAliveAfter := func(delay time.Duration) {
-		if clock.Sleep(ctx, delay) != nil {
-			return
-		}
+	keepAlive := func() {
 		if _, err := r.s.db.kv.Etcd.KeepAliveOnce(ctx, r.l.lease); err == nil { // a renewal detects an expired lease
 			cancel()
 		}
 	}
-	r.tries.Go(func() { keepAliveAfter(0) })
-	r.tries.Go(func() { keepAliveAfter(r.l.resendDelay()) })
+	r.tries.Go(func() {
+		for range keepAliveTries {
+			r.tries.Go(keepAlive)
+			if clock.Sleep(ctx, r.l.resendDelay()) != nil {
+				return
+			}
+		}
+	})
 }
 
 // renew makes one attempt. held reports whether the session still existed.

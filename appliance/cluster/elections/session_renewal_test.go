@@ -62,28 +62,33 @@ func TestSlowKeepAlivesKeepTheSession(t *testing.T) {
 	checkSessionOutlastsFirstLease(t, db, ttl)
 }
 
-// hangingVoterLease never answers a keep-alive unless the call repeats an unanswered call with the same deadline.
+// hangingVoterLease never answers the first two tries of a keep-alive. Its tries share a deadline.
 type hangingVoterLease struct {
 	clientv3.Lease
-	deadlines sync.Map
+	mu    sync.Mutex
+	tries map[time.Time]int
 }
 
 func (l *hangingVoterLease) KeepAliveOnce(
 	ctx context.Context, id clientv3.LeaseID,
 ) (*clientv3.LeaseKeepAliveResponse, error) {
 	deadline, _ := ctx.Deadline()
-	if _, repeated := l.deadlines.LoadOrStore(deadline, true); !repeated {
+	l.mu.Lock()
+	l.tries[deadline]++
+	try := l.tries[deadline]
+	l.mu.Unlock()
+	if try <= 2 {
 		<-ctx.Done()
 		return nil, ctx.Err()
 	}
 	return l.Lease.KeepAliveOnce(ctx, id)
 }
 
-// Renewals and keep-alives alternate between two voters, so the first try of every keep-alive can reach the same voter.
+// All calls share one rotation of the voters, so consecutive tries of a keep-alive can reach the same voter.
 func TestUnansweredKeepAliveIsRepeated(t *testing.T) {
 	t.Parallel()
 	db := startDatabase(t)
-	db.kv.Etcd.Lease = &hangingVoterLease{Lease: db.kv.Etcd.Lease}
+	db.kv.Etcd.Lease = &hangingVoterLease{Lease: db.kv.Etcd.Lease, tries: map[time.Time]int{}}
 	checkSessionOutlastsFirstLease(t, db, shortTTL)
 }
 
