@@ -565,7 +565,7 @@ func (s *Session) endPrevious(ctx context.Context, old *incarnationState, incarn
 	if err != nil {
 		return err
 	}
-	return s.db.endSession(ctx, older, "the node restarted")
+	return s.db.endSession(ctx, s.options.Log, older, "the node restarted")
 }
 
 // incarnationCounter reads this node's counter.

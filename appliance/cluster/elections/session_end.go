@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"math"
 	"time"
 
@@ -47,7 +48,9 @@ func (db *Client) readSession(ctx context.Context, node string) (liveSession, er
 
 // endSession deletes a session's key, after which it can neither win nor renew, and then
 // revokes its lease, which vacates its volumes. guards are further conditions for the deletion.
-func (db *Client) endSession(ctx context.Context, s liveSession, reason string, guards ...clientv3.Cmp) error {
+func (db *Client) endSession(
+	ctx context.Context, log *slog.Logger, s liveSession, reason string, guards ...clientv3.Cmp,
+) error {
 	mark := endRecord{Incarnation: s.Value.Incarnation, Lease: s.lease, TTL: s.Value.TTL, Reason: reason, By: db.kv.Node}
 	op, err := store.PutOp(store.EndingKeys+s.Value.Node, &mark)
 	if err != nil {
@@ -60,6 +63,7 @@ func (db *Client) endSession(ctx context.Context, s liveSession, reason string, 
 	if !ok {
 		return store.ErrRetry
 	}
+	log.Warn("ended a cluster session", "node", s.Value.Node, "incarnation", s.Value.Incarnation, "reason", reason)
 	return db.revokeOnce(ctx, mark.Lease)
 }
 
@@ -92,13 +96,10 @@ func (c *Coordinators) suspect(ctx context.Context, node string, incarnation uin
 	}
 	s, err := c.db.readSession(ctx, node)
 	if err == nil && s.Value.Incarnation == incarnation {
-		err := c.db.endSession(ctx, s, reason, append(also, store.CreatedAt(store.SessionKeys+c.db.kv.Node, own.revision))...)
+		err := c.db.endSession(ctx, c.session.options.Log, s, reason,
+			append(also, store.CreatedAt(store.SessionKeys+c.db.kv.Node, own.revision))...)
 		if errors.Is(err, store.ErrRetry) {
 			return c.checkOwnSession(ctx, own)
-		}
-		if err == nil {
-			c.session.options.Log.Warn("ended the cluster session of another node",
-				"node", node, "incarnation", incarnation, "reason", reason)
 		}
 		return err
 	}
