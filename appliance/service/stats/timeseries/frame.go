@@ -101,6 +101,7 @@ type segmentContent struct {
 	frames []frame
 	length int // bytes
 	hasGap bool
+	end    int64 // of the segment's period; scan sets it
 }
 
 func decodeSegment(data []byte) (c segmentContent) {

@@ -74,10 +74,11 @@ func (l *segmentLog) scan(from, until int64, fn func(segmentContent)) (damaged b
 		}
 		c, err := l.read(s, &buffer)
 		if err != nil || int64(c.length) != s.size {
-			damaged = true
+			c.hasGap = true
 			l.active = segment{} // the next append checks its file
 		}
 		damaged = damaged || c.hasGap
+		c.end = s.start + l.period
 		c.frames = slices.DeleteFunc(c.frames, func(f frame) bool { return f.start < from || f.start >= until })
 		fn(c)
 	}
@@ -113,6 +114,11 @@ func (l *segmentLog) activate(s segment) error {
 
 // append adds a frame. It does not sync, because the cluster database shares the disk.
 func (l *segmentLog) append(start int64, seconds float32, rows map[string]values) error {
+	return l.appendEncoded(start, func() []byte { return encodeFrame(l.indexes, start, seconds, rows) })
+}
+
+// appendEncoded calls encode once the segment for start is active.
+func (l *segmentLog) appendEncoded(start int64, encode func() []byte) error {
 	others, err := l.list()
 	if err != nil {
 		return err
@@ -129,7 +135,7 @@ func (l *segmentLog) append(start int64, seconds float32, rows map[string]values
 			return err
 		}
 	}
-	data := encodeFrame(l.indexes, start, seconds, rows)
+	data := encode()
 	l.active.size += int64(len(data)) // after a failure the sizes differ, and the file is read again
 	if err := l.makeRoom(others); err != nil {
 		return err

@@ -112,18 +112,18 @@ func (t *resolutionTier) flush() error {
 	return t.log.append(t.start, t.seconds, rows)
 }
 
-// recover adds the measurements of the steps that t has not written.
+// recover adds the measurements of the steps that t has not written. Those steps inherit a gap in the minutes.
 func (t *resolutionTier) recover(minutes segmentContent) {
-	if len(minutes.frames) == 0 {
-		return
-	}
 	written := map[int64]bool{}
-	from := minutes.frames[0].start / hour * hour // a segment of minutes lies within one hour
-	t.log.scan(from, from+hour, func(c segmentContent) {
+	from := (minutes.end - 1) / hour * hour // a segment of minutes lies within one hour
+	hasGap := t.log.scan(from, from+hour, func(c segmentContent) {
 		for _, f := range c.frames {
 			written[f.start] = true
 		}
 	})
+	if lastStep := (minutes.end - 1) / t.step * t.step; minutes.hasGap && !hasGap && !written[lastStep] {
+		_ = t.log.appendEncoded(lastStep, gapMarker) // Store.Add reports a disk that still fails
+	}
 	for _, f := range minutes.frames {
 		if !written[f.start-f.start%t.step] {
 			series := Series{}

@@ -100,6 +100,21 @@ func TestDamage(t *testing.T) {
 	}
 }
 
+func TestOnlyRebuiltStepsInheritAGap(t *testing.T) {
+	for minutes, rebuilt := range map[int64]bool{10: true, 70: false} {
+		dir := t.TempDir()
+		s := Open(dir)
+		addMinutes(t, s, origin, minutes)
+		must(t, os.Truncate(s.tiers[0].log.path(segment{serial: 1, start: origin}), headerBytes))
+		for _, step := range []int64{5 * minute, hour} {
+			r := everything(Open(dir), step)
+			if short := r.Sums["a"][Reads] < float64(60*minutes); short != rebuilt || r.Damaged != rebuilt {
+				t.Errorf("%d minutes in steps of %d s: %+v", minutes, step, r)
+			}
+		}
+	}
+}
+
 func TestRetention(t *testing.T) {
 	s := Open(t.TempDir())
 	const end = origin + 35*day
