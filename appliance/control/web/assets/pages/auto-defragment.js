@@ -34,7 +34,7 @@ export const chooseDefragment = (v) =>
       { name: 'state', label: 'State', type: 'select', value: v.autoDefragment?.on ? 'on' : 'off', options: states },
       { ...bandwidthField(v.autoDefragment?.bandwidth), hint: 'At least 1 MiB/s. Leave empty for the default' },
     ],
-    act: async (/** @type {{state: string, bandwidth: string}} */ values) => {
+    act: async (/** @type {{state: string, bandwidth: number}} */ values) => {
       const setting = values.state === 'on' ? { on: true, bandwidth: values.bandwidth } : { on: false };
       await change('PUT', `${volumePath(v.name)}/auto-defragment`, setting);
       return `Automatic defragmentation of ${v.name} is ${values.state}`;
