@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"lunar/appliance/cluster/elections"
@@ -17,6 +18,8 @@ type FenceRequest struct {
 	Number      uint16        `json:"number"`
 	Incarnation uint64        `json:"incarnation"`
 	Spent       time.Duration `json:"spent"` // see SpentTTL
+	// Volumes limits the request to these IDs, unless it is empty. Older nodes ignore the limit.
+	Volumes []string `json:"volumes,omitempty"`
 }
 
 // SpentTTL returns FenceRequest.Spent for a victim that had left to act, as measured ago before
@@ -46,7 +49,7 @@ func (mgr *Manager) FenceHere(ctx context.Context, o FenceRequest) FenceResult {
 	out := FenceResult{Proofs: map[string]string{}, Failed: map[string]string{}}
 	for _, v := range mgr.volumes.All() {
 		pt := mgr.Participant(v)
-		if pt == nil || pt.Coordinator(0) == nil {
+		if pt == nil || pt.Coordinator(0) == nil || len(o.Volumes) > 0 && !slices.Contains(o.Volumes, v.ID) {
 			continue
 		}
 		proof, err := pt.fenceOnRequest(ctx, o)

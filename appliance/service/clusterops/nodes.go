@@ -1,7 +1,6 @@
 package clusterops
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -19,7 +18,6 @@ import (
 	"lunar/appliance/node/failover"
 	"lunar/appliance/node/lease"
 	"lunar/appliance/node/operation"
-	"lunar/appliance/node/peers"
 )
 
 // fenceLimit bounds a call to pathFence.
@@ -294,89 +292,6 @@ func (svc *Service) incarnationOf(ctx context.Context, name string) (uint64, err
 	ctx, cancel := context.WithTimeout(ctx, operation.DatabaseTimeout)
 	defer cancel()
 	return svc.db.LastIncarnation(ctx, name)
-}
-
-// fenceNode ends a node's terms and has the coordinator of each volume fence it. It returns the
-// proofs by volume ID, and a message for each proof that is missing.
-func (svc *Service) fenceNode(ctx context.Context, o failover.FenceRequest) (proofs map[string]string, unproven []string, err error) {
-	if o.Incarnation == 0 {
-		return nil, nil, nil // it never reached a volume
-	}
-	e, err := svc.membership.Elections(ctx)
-	if err != nil {
-		return nil, nil, err
-	}
-	remaining, err := e.Suspect(ctx, o.Node, o.Incarnation, "an administrator requested its fencing")
-	if err != nil {
-		return nil, nil, err
-	}
-	evicted := time.Now()
-	// No takeover should go on waiting for the node's return.
-	err = svc.db.RecordFencing(ctx, elections.Fencing{Node: o.Node, Incarnation: o.Incarnation, Urgent: true})
-	if err != nil {
-		return nil, nil, err
-	}
-	if err := svc.awaitTakeovers(ctx, e, o.Node); err != nil {
-		unproven = append(unproven, err.Error())
-	}
-	o.Spent = failover.SpentTTL(remaining, time.Since(evicted))
-	answer, notes := svc.fenceEverywhere(ctx, o)
-	unproven = append(unproven, notes...)
-	for id, reason := range answer.Failed {
-		unproven = append(unproven, svc.notFenced(id, reason))
-	}
-	for _, v := range svc.volumes.All() {
-		_, failed := answer.Failed[v.ID]
-		if _, proven := answer.Proofs[v.ID]; !proven && !failed {
-			unproven = append(unproven, fmt.Sprintf("it is not fenced from volume %s, which no node coordinates now", v.Name()))
-		}
-	}
-	return answer.Proofs, unproven, nil
-}
-
-func (svc *Service) notFenced(volumeID, reason string) string {
-	return fmt.Sprintf("it is not fenced from volume %s: %s", svc.volumes.NameOf(volumeID), reason)
-}
-
-// awaitTakeovers waits until the named node coordinates nothing and allServed holds.
-func (svc *Service) awaitTakeovers(ctx context.Context, e *elections.Coordinators, name string) error {
-	ctx, cancel := context.WithTimeout(ctx, nodeEvictLimit)
-	defer cancel()
-	tick := time.NewTicker(lease.NodePoll)
-	defer tick.Stop()
-	for {
-		view, err := e.View(ctx)
-		if err == nil && len(coordinatedBy(view, name)) == 0 && allServed(view) {
-			return nil
-		}
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			return errors.New("the volumes that it coordinated have no other coordinator yet; see `lunarctl volume list`")
-		}
-	}
-}
-
-// fenceEverywhere sends the request to all nodes but the one to be fenced, and merges the results.
-// It returns a note for each present node that did not answer.
-func (svc *Service) fenceEverywhere(ctx context.Context, o failover.FenceRequest) (all failover.FenceResult, notes []string) {
-	ctx, cancel := context.WithTimeout(ctx, fenceLimit)
-	defer cancel()
-	view := svc.membership.LastView(ctx)
-	all = svc.failover.FenceHere(ctx, o)
-	others := slices.DeleteFunc(svc.peers.All(), func(m records.Member) bool { return m.Name == o.Node })
-	for _, h := range peers.CallAll[failover.FenceResult](ctx, svc.peers, others, fenceLimit, http.MethodPost, pathFence, o) {
-		if _, present := view.Nodes[h.Peer.Name]; h.Err != nil && present {
-			notes = append(notes, fmt.Sprintf("node %s did not confirm the fencing: %v", h.Peer.Name, h.Err))
-		}
-		for id, proof := range h.Value.Proofs {
-			all.Proofs[id] = proof
-		}
-		for id, reason := range h.Value.Failed {
-			all.Failed[id] = cmp.Or(all.Failed[id], reason)
-		}
-	}
-	return all, notes
 }
 
 // RegisterPeerRoutes answers other nodes' requests to fence a node, and to stop.

@@ -1,0 +1,155 @@
+package clusterops
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"net/http"
+	"slices"
+	"time"
+
+	"lunar/appliance/cluster/elections"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/failover"
+	"lunar/appliance/node/lease"
+	"lunar/appliance/node/peers"
+)
+
+// maxFenceRounds bounds how often a fencing follows volumes to their next coordinators.
+const maxFenceRounds = 4
+
+// fenceNode ends a node's terms and has the coordinator of each volume fence it. It returns the
+// proofs by volume ID, and a message for each proof that is missing.
+func (svc *Service) fenceNode(
+	ctx context.Context, o failover.FenceRequest,
+) (proofs map[string]string, unproven []string, err error) {
+	if o.Incarnation == 0 {
+		return nil, nil, nil // it never reached a volume
+	}
+	e, err := svc.membership.Elections(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	remaining, err := e.Suspect(ctx, o.Node, o.Incarnation, "an administrator requested its fencing")
+	if err != nil {
+		return nil, nil, err
+	}
+	evicted := time.Now()
+	// No takeover should go on waiting for the node's return.
+	err = svc.db.RecordFencing(ctx, elections.Fencing{Node: o.Node, Incarnation: o.Incarnation, Urgent: true})
+	if err != nil {
+		return nil, nil, err
+	}
+	view := awaitTakeovers(ctx, e, o.Node, nil)
+	if view == nil {
+		unproven = []string{"the volumes that it coordinated have no other coordinator yet; see `lunarctl volume list`"}
+	}
+	o.Spent = failover.SpentTTL(remaining, time.Since(evicted))
+	proofs, notes := svc.collectProofs(ctx, e, view, o)
+	return proofs, append(unproven, notes...), nil
+}
+
+// collectProofs asks the coordinators to fence a node. view is the state before the first request, or nil if some
+// volume is not served.
+//
+// Neither coordinator answers for a volume that moves between their answers. Such moves are likely, because the
+// coordinators are rebalanced after the takeovers. So the volume's next coordinator is asked in another round.
+func (svc *Service) collectProofs(
+	ctx context.Context, e *elections.Coordinators, view *elections.View, o failover.FenceRequest,
+) (proofs map[string]string, unproven []string) {
+	proofs = map[string]string{}
+	failed := map[string]string{}
+	for round := 1; ; round++ {
+		answer, notes := svc.fenceEverywhere(ctx, o)
+		unproven = append(unproven, notes...)
+		maps.Copy(proofs, answer.Proofs)
+		maps.Copy(failed, answer.Failed)
+		o.Volumes = svc.unansweredVolumes(proofs, failed)
+		if len(o.Volumes) == 0 || len(notes) > 0 || view == nil || round == maxFenceRounds {
+			break
+		}
+		missedTerms := map[string]int64{}
+		for _, id := range o.Volumes {
+			missedTerms[id] = view.Assignments[id].Term
+		}
+		view = awaitTakeovers(ctx, e, o.Node, missedTerms)
+		hasCoordinator := func(id string) bool { return view.Assignments[id].Coordinator != nil }
+		if view == nil || !slices.ContainsFunc(o.Volumes, hasCoordinator) {
+			break
+		}
+	}
+	for id, reason := range failed {
+		unproven = append(unproven, fmt.Sprintf("it is not fenced from volume %s: %s", svc.volumes.NameOf(id), reason))
+	}
+	for _, id := range o.Volumes {
+		unproven = append(unproven,
+			fmt.Sprintf("it is not fenced from volume %s, which no node coordinates now", svc.volumes.NameOf(id)))
+	}
+	return proofs, unproven
+}
+
+// unansweredVolumes lists the IDs of the volumes that have neither a proof nor a failure.
+func (svc *Service) unansweredVolumes(proofs, failed map[string]string) (ids []string) {
+	for _, v := range svc.volumes.All() {
+		_, hasFailed := failed[v.ID]
+		if _, proven := proofs[v.ID]; !proven && !hasFailed {
+			ids = append(ids, v.ID)
+		}
+	}
+	return ids
+}
+
+// awaitTakeovers returns a view in which the node coordinates nothing, the old terms (by volume ID) have ended, and
+// allServed holds. It returns nil after a timeout.
+func awaitTakeovers(
+	ctx context.Context, e *elections.Coordinators, node string, oldTerms map[string]int64,
+) *elections.View {
+	ctx, cancel := context.WithTimeout(ctx, nodeEvictLimit)
+	defer cancel()
+	tick := time.NewTicker(lease.NodePoll)
+	defer tick.Stop()
+	for {
+		view, err := e.View(ctx)
+		if err == nil && len(coordinatedBy(view, node)) == 0 && allServed(view) && haveEnded(view, oldTerms) {
+			return view
+		}
+		select {
+		case <-tick.C:
+		case <-ctx.Done():
+			return nil
+		}
+	}
+}
+
+func haveEnded(view *elections.View, terms map[string]int64) bool {
+	for id, term := range terms {
+		if term != 0 && view.Assignments[id].Term == term {
+			return false
+		}
+	}
+	return true
+}
+
+// fenceEverywhere sends the request to all nodes but the one to be fenced, and merges the results.
+// It returns a note for each present node that did not answer.
+func (svc *Service) fenceEverywhere(
+	ctx context.Context, o failover.FenceRequest,
+) (all failover.FenceResult, notes []string) {
+	ctx, cancel := context.WithTimeout(ctx, fenceLimit)
+	defer cancel()
+	view := svc.membership.LastView(ctx)
+	all = svc.failover.FenceHere(ctx, o)
+	others := slices.DeleteFunc(svc.peers.All(), func(m records.Member) bool { return m.Name == o.Node })
+	answers := peers.CallAll[failover.FenceResult](ctx, svc.peers, others, fenceLimit, http.MethodPost, pathFence, o)
+	for _, h := range answers {
+		if _, present := view.Nodes[h.Peer.Name]; h.Err != nil && present {
+			notes = append(notes, fmt.Sprintf("node %s did not confirm the fencing: %v", h.Peer.Name, h.Err))
+		}
+		maps.Copy(all.Proofs, h.Value.Proofs)
+		for id, reason := range h.Value.Failed {
+			all.Failed[id] = cmp.Or(all.Failed[id], reason)
+		}
+	}
+	return all, notes
+}
