@@ -41,7 +41,9 @@ func (svc *Service) fenceNode(
 	if err != nil {
 		return nil, nil, err
 	}
-	view := awaitTakeovers(ctx, e, o.Node, nil)
+	view := awaitTakeovers(ctx, e, func(v *elections.View) bool {
+		return len(coordinatedBy(v, o.Node)) == 0 && allServed(v)
+	})
 	if view == nil {
 		unproven = []string{"the volumes that it coordinated have no other coordinator yet; see `lunarctl volume list`"}
 	}
@@ -69,15 +71,15 @@ func (svc *Service) collectProofs(
 		if len(o.Volumes) == 0 || len(notes) > 0 || view == nil || round == maxFenceRounds {
 			break
 		}
-		missedTerms := map[string]int64{}
-		for _, id := range o.Volumes {
-			missedTerms[id] = view.Assignments[id].Term
-		}
-		view = awaitTakeovers(ctx, e, o.Node, missedTerms)
+		before := view
+		view = awaitTakeovers(ctx, e, func(v *elections.View) bool { return haveNewTerms(before, v, o.Volumes) })
 		hasCoordinator := func(id string) bool { return view.Assignments[id].Coordinator != nil }
 		if view == nil || !slices.ContainsFunc(o.Volumes, hasCoordinator) {
 			break
 		}
+	}
+	for id := range proofs { // an older node fences all its volumes in every round, and one proof is enough
+		delete(failed, id)
 	}
 	for id, reason := range failed {
 		unproven = append(unproven, fmt.Sprintf("it is not fenced from volume %s: %s", svc.volumes.NameOf(id), reason))
@@ -100,18 +102,15 @@ func (svc *Service) unansweredVolumes(proofs, failed map[string]string) (ids []s
 	return ids
 }
 
-// awaitTakeovers returns a view in which the node coordinates nothing, the old terms (by volume ID) have ended, and
-// allServed holds. It returns nil after a timeout.
-func awaitTakeovers(
-	ctx context.Context, e *elections.Coordinators, node string, oldTerms map[string]int64,
-) *elections.View {
+// awaitTakeovers returns the first view that done accepts, or nil after a timeout. It outlasts database errors.
+func awaitTakeovers(ctx context.Context, e *elections.Coordinators, done func(*elections.View) bool) *elections.View {
 	ctx, cancel := context.WithTimeout(ctx, nodeEvictLimit)
 	defer cancel()
 	tick := time.NewTicker(lease.NodePoll)
 	defer tick.Stop()
 	for {
 		view, err := e.View(ctx)
-		if err == nil && len(coordinatedBy(view, node)) == 0 && allServed(view) && haveEnded(view, oldTerms) {
+		if err == nil && done(view) {
 			return view
 		}
 		select {
@@ -122,9 +121,12 @@ func awaitTakeovers(
 	}
 }
 
-func haveEnded(view *elections.View, terms map[string]int64) bool {
-	for id, term := range terms {
-		if term != 0 && view.Assignments[id].Term == term {
+// haveNewTerms reports whether each of the volumes that some node can take is served in another term than before.
+func haveNewTerms(before, now *elections.View, ids []string) bool {
+	for _, id := range ids {
+		a := now.Assignments[id]
+		isOpen := a.Coordinator != nil && a.Coordinator.State == elections.StateOpen
+		if len(now.Rank(id)) > 0 && (!isOpen || a.Term == before.Assignments[id].Term) {
 			return false
 		}
 	}
@@ -140,7 +142,10 @@ func (svc *Service) fenceEverywhere(
 	defer cancel()
 	view := svc.membership.LastView(ctx)
 	all = svc.failover.FenceHere(ctx, o)
-	others := slices.DeleteFunc(svc.peers.All(), func(m records.Member) bool { return m.Name == o.Node })
+	others := slices.DeleteFunc(svc.peers.All(), func(m records.Member) bool {
+		_, present := view.Nodes[m.Name]
+		return m.Name == o.Node || len(o.Volumes) > 0 && !present // a silent node must not delay every round
+	})
 	answers := peers.CallAll[failover.FenceResult](ctx, svc.peers, others, fenceLimit, http.MethodPost, pathFence, o)
 	for _, h := range answers {
 		if _, present := view.Nodes[h.Peer.Name]; h.Err != nil && present {
