@@ -49,7 +49,7 @@ func (m *costMeter) change(s *site, im *image) {
 // judge measures both images in turns.
 func (m *costMeter) judge(what string, measure func(*image) time.Duration) {
 	m.t.Helper()
-	small, large := inTurns(
+	small, large := inTurns(ratioRounds,
 		func() time.Duration { return measure(m.images[0]) }, func() time.Duration { return measure(m.images[1]) })
 	m.t.Logf("%s: %v at %s, %v at %s with %d extents: %.2f times", what,
 		small.Round(time.Millisecond), api.FormatSize(m.images[0].size),

@@ -10,6 +10,6 @@
 // snapshots, direct reads use both formats, and the others use the default. The variables are:
 //   - LUNAR_GIB (1024) sizes the large image. The small image has at most a quarter of that size.
 //   - LUNAR_EXTENT_KIB (256), LUNAR_LATENCY_US (1000) and LUNAR_LEASE (2s).
-//   - LUNAR_RUNS (1 for stalls, 5 for ratios) is the number of rounds for a median.
+//   - LUNAR_RUNS (1 for stalls, 5 for ratios, 80 for overwrites at depth 32) is the number of rounds for a median.
 //   - LUNAR_WRITES (100000) applies to TestExtentsUnderSnapshots.
 package size

@@ -16,11 +16,13 @@ import (
 
 const unit = int64(protocol.DefaultAllocationUnit)
 
+const ratioRounds = 5
+
 // inTurns calls both measurements in each round, in changing order, and returns their medians. A first round warms up
 // and does not count.
-func inTurns(first, second func() time.Duration) (a, b time.Duration) {
+func inTurns(rounds int, first, second func() time.Duration) (a, b time.Duration) {
 	var results [2][]time.Duration
-	for turn := range 2 * (1 + labtest.Runs(5)) {
+	for turn := range 2 * (1 + labtest.Runs(rounds)) {
 		which := (turn + turn/2) % 2
 		results[which] = append(results[which], []func() time.Duration{first, second}[which]())
 	}

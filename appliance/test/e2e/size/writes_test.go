@@ -79,7 +79,7 @@ func TestFirstWritesBesideRelease(t *testing.T) {
 				return s.writeOnce(s.Nodes[0], im, burst.depth, scatteredOffsets(random, im, burst.writes))
 			}
 		}
-		took, reference := inTurns(measure(now), measure(released))
+		took, reference := inTurns(ratioRounds, measure(now), measure(released))
 		now.judgeSpeed(fmt.Sprintf("first writes at depth %d ÷ release 0.7", burst.depth), took, reference, burst.bar)
 	}
 }
@@ -87,6 +87,8 @@ func TestFirstWritesBesideRelease(t *testing.T) {
 // Once a snapshot has saved a unit, the unit is overwritten as fast as in an image without snapshots.
 func TestOverwritesUnderSnapshot(t *testing.T) {
 	const bar, workingSet = 0.95, 1000
+	// A round with a deep queue varies by 20 %. The median needs this many rounds to resolve the bar's 5 %.
+	const deepRounds = 80
 	s := newSite(t)
 	images := s.createAllocated("protected", "plain")
 	protected, plain := images[0], images[1]
@@ -99,13 +101,13 @@ func TestOverwritesUnderSnapshot(t *testing.T) {
 		role string
 		node *lab.ClusterNode
 	}{{"the coordinator", s.coordinator()}, {"another node", s.follower()}} {
-		for _, burst := range []struct{ depth, passes int }{{1, 1}, {deepQueue, 4}} {
+		for _, burst := range []struct{ depth, passes, rounds int }{{1, 1, ratioRounds}, {deepQueue, 4, deepRounds}} {
 			measure := func(im *image) func() time.Duration {
 				return func() time.Duration {
 					return s.writeOnce(through.node, im, burst.depth, slices.Repeat(offsets, burst.passes))
 				}
 			}
-			took, reference := inTurns(measure(protected), measure(plain))
+			took, reference := inTurns(burst.rounds, measure(protected), measure(plain))
 			what := fmt.Sprintf("overwrites through %s at depth %d ÷ an image without snapshots", through.role, burst.depth)
 			s.judgeSpeed(what, took, reference, bar)
 		}
