@@ -76,7 +76,7 @@ func TestVariablesStayLiteral(t *testing.T) {
 
 func TestRcloneIgnoresLogSettings(t *testing.T) {
 	if checkInstalled("rclone") != nil {
-		t.Skip("needs rclone")
+		t.Skip("needs rclone: make suite NAME=backup")
 	}
 	o := Options{Location: "rclone:" + t.TempDir(), Home: t.TempDir(), EnvFile: filepath.Join(t.TempDir(), "env")}
 	o.Timeout = time.Minute
