@@ -208,7 +208,6 @@ func TestChainTakesOverTheBlocksOfALargeUnmap(t *testing.T) {
 }
 
 func TestChainFreesWhatOnlyADeletedImageHad(t *testing.T) {
-	t.Parallel()
 	v := newChainVolume(t)
 	a := v.image(t, "a", 40*mib)
 	a.write(t, pattern(mib, 1), 0)
@@ -238,7 +237,6 @@ func (v *chainVolume) useUpSpace(t testing.TB) {
 
 // Deleting the newest snapshot of an open image frees what the older snapshot has saved too.
 func TestChainMergesOnAFullVolume(t *testing.T) {
-	t.Parallel()
 	v := newChainVolume(t)
 	content := pattern(16*mib, 1)
 	a := v.filledImage(t, content)
@@ -259,7 +257,6 @@ func TestChainMergesOnAFullVolume(t *testing.T) {
 }
 
 func TestChainOnAFullVolume(t *testing.T) {
-	t.Parallel()
 	v := newChainVolume(t)
 	content := pattern(8*mib, 1)
 	a := v.filledImage(t, content)

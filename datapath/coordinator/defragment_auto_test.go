@@ -170,7 +170,6 @@ func TestBackgroundPassUnsharesALinkedClone(t *testing.T) {
 
 // An image that has aged under a reflink snapshot waits for the end of that snapshot.
 func TestBackgroundPassKeepsDiffsSmall(t *testing.T) {
-	t.Parallel()
 	v := scratch(t, filesystem.XFS)
 	o, want := v.image(t, "a", 2*mib), pattern(2*mib, 1)
 	o.write(t, want, 0)

@@ -46,7 +46,6 @@ func (v *volume) exhaust(t testing.TB) (filler *os.File) {
 
 // TestFullVolumeCanBeEmptied frees space on a volume that is too full for XFS to punch a hole.
 func TestFullVolumeCanBeEmptied(t *testing.T) {
-	t.Parallel()
 	v := scratch(t, filesystem.XFS)
 	o := v.image(t, "a", 4*mib)
 	o.write(t, pattern(4*mib, 1), 0)

@@ -46,7 +46,8 @@ func openDevice(t testing.TB, path string) *device.Device {
 // deviceMu keeps the mkfs of one parallel test from starting while another formats or mounts. Until
 // its exec, a child holds copies of all descriptors, so the other test's device could look busy.
 //
-// Tests that start other programs, or that depend on short timeouts, do not run in parallel.
+// Tests that start other programs, or that depend on short timeouts, do not run in parallel. Neither do tests that
+// need the space of a deleted file at once: such a child can keep the file open.
 var deviceMu sync.Mutex
 
 func format(t testing.TB, fs filesystem.Type, size int64, o loopdev.Options) *device.Device {
