@@ -260,6 +260,19 @@ func TestApprovalOptions(t *testing.T) {
 	}
 	approve(api.ApproveSetup{Force: true}, "all b far")
 
+	replaced := scheduleOf("replaced", api.TaskSnapshot, "", "a.img") // b.img was renamed to a.img, and created again
+	replaced.FormerPaths = []string{"b.img"}
+	wait("b.img", replaced)
+	approve(api.ApproveSetup{}, "all b far", "schedule replaced: it would run without a hook")
+	approve(api.ApproveSetup{Force: true}, "all b far replaced", "the hook of Volume1/b.img")
+	run, err := b.client.RunSchedule(ctx, "replaced")
+	must(t, err)
+	snapshots, err := b.client.Snapshots(ctx, "Volume1")
+	if err != nil || len(snapshots) != 2 {
+		t.Errorf("%s; want a snapshot of both images: %+v, %v", run.Text, snapshots, err)
+	}
+	must(t, b.client.DeleteSchedule(ctx, "replaced"))
+
 	wait("b.img", scheduleOf("unwanted", api.TaskSnapshot, ""))
 	approve(api.ApproveSetup{Node: status.Node, Discard: true}, "all b far")
 	if h, err := b.daemon.parts.hooks.Hook(ctx, "Volume1", "b.img"); api.CodeOf(err) != api.NotFound {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -56,6 +57,12 @@ type Schedule struct {
 	LastOK    time.Time     `json:"lastOk,omitzero"`
 
 	Revision int64 `json:"-"` // changes with every update
+}
+
+// Covers reports whether the schedule includes the image at a path of its volume.
+func (s *Schedule) Covers(path string) bool {
+	includes := func(source string) bool { return path == source || strings.HasPrefix(path, source+"/") }
+	return len(s.Paths) == 0 || slices.ContainsFunc(s.Paths, includes) || slices.ContainsFunc(s.FormerPaths, includes)
 }
 
 // ScheduleOwner is the incarnation of a node that runs a schedule.

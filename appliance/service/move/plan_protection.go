@@ -16,11 +16,9 @@ import (
 
 // covering returns the schedules of a task that include the image at a place.
 func (s *clusterSurvey) covering(task string, place records.ImagePlace) (found []*records.Schedule) {
-	includes := func(at string) bool { return images.IsWithin(place.Path, at) }
 	for i := range s.schedules {
 		one := &s.schedules[i]
-		if one.Task == task && one.VolumeID == place.VolumeID &&
-			(len(one.Paths) == 0 || slices.ContainsFunc(one.Paths, includes)) {
+		if one.Task == task && one.VolumeID == place.VolumeID && one.Covers(place.Path) {
 			found = append(found, one)
 		}
 	}

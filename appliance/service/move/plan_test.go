@@ -274,6 +274,9 @@ func TestPlanOfProtection(t *testing.T) {
 			w.schedule(snapshot, "b", "vm")
 			w.schedule(backup, "b")
 		}},
+		{"it has the former name of a source", "loss leaves-schedule", func(w *testWorld) {
+			w.schedule(snapshot, "a", "vms/renamed.img").FormerPaths = []string{w.to}
+		}},
 		{"it is the only source", "loss schedule-source", func(w *testWorld) { w.schedule(snapshot, "a", w.to) }},
 		{"it is its folder's last", "loss schedule-source", func(w *testWorld) { w.schedule(snapshot, "a", "vms") }},
 		{"its folder has another", "loss leaves-schedule", func(w *testWorld) {

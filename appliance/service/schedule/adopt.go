@@ -23,7 +23,9 @@ func (svc *Service) Adopt(ctx context.Context, s records.Schedule, force bool) e
 	out := svc.describe(&s)
 	err := svc.checkSpec(&s)
 	if err == nil {
+		former := newestFormerPaths(s.FormerPaths)
 		err = svc.setSources(ctx, &s, out.Sources)
+		s.FormerPaths = former // an image that has taken such a name stays protected
 	}
 	if err == nil {
 		err = svc.checkNode(s.Node)

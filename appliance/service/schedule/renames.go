@@ -45,11 +45,20 @@ func follow(s *records.Schedule, r images.Rename) error {
 			s.FormerPaths = append(slices.DeleteFunc(s.FormerPaths, func(p string) bool { return p == path }), path)
 		}
 	}
-	for len(strings.Join(s.FormerPaths, "")) > maxSpecBytes/4 {
-		s.FormerPaths = s.FormerPaths[1:]
-	}
+	s.FormerPaths = newestFormerPaths(s.FormerPaths)
 	if len(strings.Join(s.Paths, ""))+len(s.To)+len(s.EnvFile) > maxSpecBytes {
 		return invalid("its paths would exceed %d bytes", maxSpecBytes)
 	}
 	return nil
+}
+
+// newestFormerPaths drops the oldest names until the rest fits into a schedule's record.
+func newestFormerPaths(paths []string) []string {
+	size := 0
+	for i, path := range slices.Backward(paths) {
+		if size += max(len(path), 1); size > maxSpecBytes/4 {
+			return paths[i+1:]
+		}
+	}
+	return paths
 }

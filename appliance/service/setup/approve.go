@@ -183,8 +183,5 @@ func runsHookOf(s *records.Schedule, paths []string) bool {
 	if s.NoHooks || s.Task != api.TaskSnapshot && s.Task != api.TaskBackup {
 		return false
 	}
-	return slices.ContainsFunc(paths, func(path string) bool {
-		covers := func(source string) bool { return strings.HasPrefix(path+"/", source+"/") }
-		return len(s.Paths) == 0 || slices.ContainsFunc(s.Paths, covers)
-	})
+	return slices.ContainsFunc(paths, s.Covers)
 }
