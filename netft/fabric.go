@@ -93,7 +93,7 @@ func Start(ctx context.Context, o Options) (*Fabric, error) {
 func (f *Fabric) loadState() {
 	s, err := readState(f.o.StateFile)
 	if err != nil {
-		f.log.Warn("the peers as last known cannot be read: waiting for the cluster's database", "error", err)
+		f.log.Warn("cannot read the saved peer list: waiting for the cluster database", "error", err)
 		return
 	}
 	f.peers, f.settings = s.Peers, s.Settings
@@ -148,13 +148,14 @@ func (f *Fabric) loadKernel() {
 	}
 	h, err := kernel.Load(o)
 	if errors.Is(err, kernel.ErrNotPinned) {
-		f.log.Info("the heartbeats' programs go with this process: if it is killed, peers see a node that is silent", "error", err)
+		f.log.Info("the heartbeat eBPF programs are not pinned: if this process is killed, the node appears down",
+			"error", err)
 		o.Pin = ""
 		h, err = kernel.Load(o)
 	}
 	if err != nil {
 		f.method = MethodSocket + ": " + err.Error()
-		f.log.Warn("heartbeats are stamped by socket, not in the kernel: while this process does not run, peers see a node that is silent",
+		f.log.Warn("heartbeats are stamped by socket, not by eBPF: while lunard is not running, the node appears down",
 			"error", err)
 		return
 	}

@@ -66,7 +66,8 @@ func (f *Fabric) reroute() bool {
 	}
 	for _, r := range fallbacks {
 		if !slices.Contains(fallbacksBefore, r) {
-			f.log.Warn("a peer was found at an address that is not on record", "node", r.Peer, "interface", r.Interface, "address", r.Address)
+			f.log.Warn("a peer was found at an unregistered address",
+				"node", r.Peer, "interface", r.Interface, "address", r.Address)
 		}
 	}
 	f.heartbeats.Locate(missing, f.o.Cluster.Is4())

@@ -148,7 +148,8 @@ func (f *Fabric) takeVerdicts() []detector.Verdict {
 	f.waiting, f.lost = nil, 0
 	f.detectorMu.Unlock()
 	if lost > 0 {
-		f.log.Error("verdicts came faster than they were taken; the oldest are lost", "count", lost)
+		f.log.Error("heartbeat state changes arrived faster than they were processed; dropped the oldest",
+			"count", lost)
 	}
 	return verdicts
 }

@@ -222,7 +222,7 @@ func (d *Daemon) serve(l net.Listener, h http.Handler) *http.Server {
 	}
 	d.tasks.Go(func() {
 		if err := s.Serve(l); !errors.Is(err, http.ErrServerClosed) {
-			d.log.Error("http server ended", "address", l.Addr(), "error", err)
+			d.log.Error("HTTP server failed", "address", l.Addr(), "error", err)
 		}
 	})
 	return s

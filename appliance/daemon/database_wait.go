@@ -91,7 +91,7 @@ func (s *databaseWait) serveWhileWaiting(ctx context.Context, interrupt context.
 func (s *databaseWait) serve(leave func(context.Context) error) {
 	l, err := listen.Unix(s.d.config.Socket)
 	if err != nil {
-		s.d.log.Warn("no control API while the node waits for the cluster database", "error", err)
+		s.d.log.Warn("cannot serve the control API while waiting for the cluster database", "error", err)
 		return
 	}
 	s.listener, s.api = l, &http.Server{Handler: server.Waiting(s.refusal, leave, s.d.log), ReadHeaderTimeout: apiLimit}

@@ -21,7 +21,7 @@ func (d *Daemon) openNamespace() {
 		Watch: d.watchOnLane, Limits: d.parts.limiter, ReadOnly: d.parts.exports.SiteCloses,
 	})
 	if err != nil {
-		d.log.Warn("the volumes are not shown as files", "error", err)
+		d.log.Warn("cannot show the volumes as files", "error", err)
 		return
 	}
 	d.namespace = ns

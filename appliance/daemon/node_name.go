@@ -53,7 +53,7 @@ func (d *Daemon) keepName(ctx context.Context) {
 			stored = name
 		} else if !warned {
 			warned = true
-			d.log.Warn("the node's name is not stored, and would change with the host name", "error", err)
+			d.log.Warn("cannot save the node name; it will change if the host name changes", "error", err)
 		}
 	}
 	tick := time.NewTicker(statusInterval)

@@ -34,7 +34,7 @@ func (n systemdNotifier) feedWatchdog(ctx context.Context, alive func(ctx contex
 		if err := alive(ctx, interval/3); err == nil {
 			n.send(systemd.SdNotifyWatchdog)
 		} else if ctx.Err() == nil {
-			n.log.Error("the watchdog is not fed", "error", err)
+			n.log.Error("health check failed; the systemd watchdog was not notified", "error", err)
 		}
 		select {
 		case <-tick.C:

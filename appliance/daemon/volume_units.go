@@ -70,7 +70,7 @@ func (u *volumeUnits) startNew(ctx context.Context, lines []api.VolumeLine) {
 		}
 		limited, cancel := context.WithTimeout(ctx, unitLimit)
 		if err := u.start(limited, unitOf(u.template, l.Volume)); err != nil {
-			u.log.Warn("the unit of a volume was not started", "volume", l.Volume, "error", err)
+			u.log.Warn("cannot start a volume's systemd unit", "volume", l.Volume, "error", err)
 			present[l.Volume] = limited.Err() == nil
 		}
 		cancel()

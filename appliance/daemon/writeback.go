@@ -22,7 +22,7 @@ func protectFromWriteback(log *slog.Logger) {
 		return
 	}
 	if _, _, errno := syscall.AllThreadsSyscall6(unix.SYS_PRCTL, unix.PR_SET_IO_FLUSHER, 1, 0, 0, 0, 0); errno != 0 {
-		log.Warn("lunard is no I/O flusher, which needs CAP_SYS_RESOURCE: a machine short of memory may stall it",
+		log.Warn("cannot set PR_SET_IO_FLUSHER (needs CAP_SYS_RESOURCE): lunard may stall when memory is low",
 			"error", errno)
 	}
 }

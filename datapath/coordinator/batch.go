@@ -279,7 +279,7 @@ func (im *image) recordWritten(writes []*mappingWrite, reserved []layout.Range) 
 	}
 	if err := im.overlay(im.holesIn(reserved), failed, im.fork.spare.restrict(own)); err != nil {
 		// They stay first writes.
-		im.c.opts.Log.Error("written blocks not noted", "image", im.path, "err", err)
+		im.c.opts.Log.Error("cannot record written blocks in the layout", "image", im.path, "err", err)
 	}
 }
 

@@ -128,7 +128,8 @@ func (c *Coordinator) cleanQueuedChains(ctx context.Context) {
 		}
 		err := c.cleanChain(ctx, id)
 		if c.cleaner.recordResult(id, err) && ctx.Err() == nil && !c.down.Load() {
-			c.opts.Log.Warn("deleted snapshots keep their space; trying again", "device", c.dev.Path, "chain", id, "err", err)
+			c.opts.Log.Warn("cannot free the space of deleted snapshots; trying again",
+				"device", c.dev.Path, "chain", id, "err", err)
 		}
 	}
 }

@@ -87,7 +87,7 @@ func (im *image) runningWarmUp() *warmUp {
 			im.startLoadingLocked() // first: LoadBeforeChange holds only once loading has started
 			im.cold.Store(false)
 		} else if im.c.term.ctx.Err() == nil {
-			im.c.opts.Log.Warn("extent map not read", "image", im.path, "err", err)
+			im.c.opts.Log.Warn("cannot read the extent map", "image", im.path, "err", err)
 		}
 	})
 	return w

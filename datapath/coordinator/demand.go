@@ -70,7 +70,7 @@ func (im *image) grantOnDemand(r layout.Range) {
 		im.regions.granting = false
 		if err != nil && c.term.ctx.Err() == nil && !im.closed {
 			im.regions.all = time.Now() // delay the next try
-			c.opts.Log.Warn("other nodes are granted nothing", "image", im.path, "off", window.Off, "err", err)
+			c.opts.Log.Warn("cannot grant a layout to other nodes", "image", im.path, "off", window.Off, "err", err)
 		}
 	})
 }

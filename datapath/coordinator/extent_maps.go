@@ -386,7 +386,7 @@ func (c *Coordinator) interruptMapReads() (err error) {
 	running := c.maps.stop(StopAllReads)
 	if slices.ContainsFunc(running, (*mapRead).needsInterrupt) && !c.down.Load() {
 		err = errors.Join(c.fs.Sync(), filesystem.CheckLog(c.fs.Root()), c.Shutdown())
-		c.opts.Log.Warn("file system shut down to end the reads of extent maps", "device", c.dev.Path,
+		c.opts.Log.Warn("file system shut down to interrupt extent map reads", "device", c.dev.Path,
 			"reads", len(running), "err", err)
 	}
 	for _, read := range running {

@@ -148,7 +148,7 @@ func (f *nodeFencer) fenceUntilProven(node protocol.NodeID, incarnation uint64) 
 			f.expel(node, incarnation)
 			return
 		}
-		f.opts.Log.Error("fence", "node", node, "err", err, "again_in", backoff)
+		f.opts.Log.Error("fencing failed; retrying", "node", node, "err", err, "again_in", backoff)
 		_ = clock.Sleep(f.term.ctx, backoff)
 		backoff = min(2*backoff, maxFenceBackoff)
 	}

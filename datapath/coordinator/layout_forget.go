@@ -88,7 +88,7 @@ func (im *image) forgetWindow() bool {
 // forget forgets r. The caller holds mu.
 func (im *image) forget(r layout.Range) {
 	if !im.forgetting.begun { // not under mu, which the lanes take
-		go im.c.opts.Log.Info("the layouts have reached their limit, so parts are forgotten", "image", im.path)
+		go im.c.opts.Log.Info("the layout cache has reached its limit; evicting entries", "image", im.path)
 	}
 	im.forgetting.begun = true
 	im.layout = im.layout.Withhold(r)

@@ -111,7 +111,8 @@ func (c *Coordinator) ClaimLocks(
 	lost, free, err := c.term.locks.Claim(node, claim, c.term.nodes.Claimable(node, claim.Since))
 	wakeLockWaiters(free)
 	if len(lost) > 0 {
-		c.opts.Log.Warn("a node has lost locks of files", "node", node, "epoch", epoch, "owners", len(lost), "of", len(claim.Held))
+		c.opts.Log.Warn("a node has lost file locks",
+			"node", node, "epoch", epoch, "owners", len(lost), "of", len(claim.Held))
 	}
 	return protocol.Claimed{Since: c.term.nodes.Incarnation(node), Lost: lost}, wrapStale(err)
 }

@@ -43,7 +43,8 @@ func (c *Coordinator) recordHeir() error {
 	err := unix.Fsetxattr(int(c.fs.Root().Fd()), heirAttribute, []byte(heir.String()), 0)
 	if errors.Is(err, unix.ENOSPC) {
 		if names, listErr := c.snapshots.UnfinishedNames(); listErr == nil && len(names) == 0 {
-			c.opts.Log.Warn("the volume is full: snapshots are answered late until the next mount", "device", c.dev.Path)
+			c.opts.Log.Warn("the volume is full: snapshots take longer to return until the next mount",
+				"device", c.dev.Path)
 			c.noHeir, err = true, nil
 		}
 	}
@@ -87,7 +88,7 @@ func (c *Coordinator) inheritSnapshots() error {
 		}
 	}
 	if err := c.snapshots.ReleaseOtherSources(targets); err != nil {
-		c.opts.Log.Warn("sources of snapshots not released", "device", c.dev.Path, "err", err)
+		c.opts.Log.Warn("cannot release the source files of snapshots", "device", c.dev.Path, "err", err)
 	}
 	for _, s := range c.unfinished.all() {
 		c.finishInBackground(s)

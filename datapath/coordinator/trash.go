@@ -25,7 +25,8 @@ func (c *Coordinator) emptyTrashSoon() {
 		defer c.trashMu.Unlock()
 		c.trashDue.Store(false)
 		if err := c.emptyTrash(ctx); err != nil && ctx.Err() == nil {
-			c.opts.Log.Warn("deleted files keep their space until the next deletion", "device", c.dev.Path, "err", err)
+			c.opts.Log.Warn("cannot free the space of deleted files until the next deletion",
+				"device", c.dev.Path, "err", err)
 		}
 	})
 }

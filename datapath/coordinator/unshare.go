@@ -87,7 +87,8 @@ func (s *unshareTracker) run() {
 		for _, im := range due {
 			err := errors.Join(waitErr, im.checkSharing(s.term.ctx))
 			if err != nil && s.term.ctx.Err() == nil && !errors.Is(err, ErrNotFound) {
-				s.opts.Log.Warn("blocks still count as shared", "image", im.name(), "err", err)
+				s.opts.Log.Warn("cannot check block sharing; blocks are still treated as shared",
+					"image", im.name(), "err", err)
 			}
 		}
 	}

@@ -129,7 +129,7 @@ func (r *Ring) setup() (err error) {
 	}
 	r.bufIndexes = newBufIndexes(len(r.engine.pool.regions()))
 	if err := r.sys.RegisterBuffers(append(r.engine.pool.regions(), make([][]byte, len(r.bufIndexes))...)); err != nil {
-		r.log.Warn("buffer pool not registered, I/O costs more; raise RLIMIT_MEMLOCK", "err", err)
+		r.log.Warn("buffer pool not registered, so I/O uses more CPU; raise RLIMIT_MEMLOCK", "err", err)
 	} else {
 		r.registered = true
 	}
@@ -147,7 +147,7 @@ func (r *Ring) run(ready chan<- error) {
 	defer r.mail.close()
 	defer r.pipe.close()
 	if err := raisePriority(r.opts.Priority); err != nil {
-		r.log.Warn("priority not raised, other work delays I/O more; raise RLIMIT_NICE", "err", err)
+		r.log.Warn("priority not raised, so other work may delay I/O; raise RLIMIT_NICE", "err", err)
 	}
 	err := r.setup()
 	if err == nil {
@@ -283,7 +283,7 @@ func (r *Ring) checkEnter(e syscall.Errno) {
 	switch e {
 	case 0, unix.EINTR, unix.ETIME:
 	case unix.EAGAIN, unix.EBUSY: // no memory for a request, or the completion queue overflowed
-		r.log.Warn("io_uring_enter", "err", e, "overflows", r.sys.Overflows())
+		r.log.Warn("io_uring_enter failed; retrying", "err", e, "overflows", r.sys.Overflows())
 		time.Sleep(100 * time.Microsecond)
 	default:
 		panic(fmt.Sprintf("uring: io_uring_enter: %v", e))

@@ -51,7 +51,7 @@ func (w *Watch) complete(r *Ring, _ uint32, res int32, flags uint32) {
 	w.armed = flags&sys.CQEMore != 0
 	if !w.stopping {
 		if res < 0 {
-			r.log.Warn("wait for input", "descriptor", w.fd, "err", syscall.Errno(-res))
+			r.log.Warn("polling for input failed", "descriptor", w.fd, "err", syscall.Errno(-res))
 		}
 		w.ready()
 	}

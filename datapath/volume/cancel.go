@@ -64,7 +64,7 @@ func (v *Volume) RejectInitiators(on bool) {
 	if v.rejecting.Swap(on) == on || !on {
 		return
 	}
-	v.opts.Log.Warn("initiators are turned away", "volume", v.opts.Name)
+	v.opts.Log.Warn("rejecting initiator I/O that would wait, so that hosts switch paths", "volume", v.opts.Name)
 	for _, im := range v.openImages() {
 		for lane := range im.lanes {
 			_ = v.opts.Lanes[lane].Post(func() { im.rejectWaiting(lane) })

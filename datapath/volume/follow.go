@@ -123,7 +123,7 @@ func (im *Image) follow(ctx context.Context, t *term) error {
 		case isGone(err):
 			return im.markGone(ctx, err)
 		case !t.shouldRetry(err):
-			im.v.opts.Log.Warn("image waits to be attached", "image", im.path, "epoch", t.epoch, "err", err)
+			im.v.opts.Log.Warn("cannot attach the image yet", "image", im.path, "epoch", t.epoch, "err", err)
 			return im.invalidate(ctx)
 		}
 		wait := waitBudget{left: time.Hour}

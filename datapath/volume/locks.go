@@ -304,7 +304,8 @@ func (v *Volume) loseLock(k lockKey) {
 	}
 	v.syncLanes() // I/O issued before the notification is now parked or sent
 	if im := v.imageByID(k.image); im != nil {
-		v.opts.Log.Error("a lock was lost: the file's I/O fails for who had it", "volume", v.opts.Name, "image", im.path)
+		v.opts.Log.Error("a lock was lost: I/O to the file fails for the former lock holder",
+			"volume", v.opts.Name, "image", im.path)
 		im.lockLosses.Add(1)     // fails calls to the coordinator
 		im.unparkAll(time.Now()) // fails parked I/O
 	}

@@ -118,7 +118,8 @@ func (m *volumeMonitor) run(ctx context.Context) {
 		case <-m.probeRequests:
 			m.probe()
 		case err := <-m.fences:
-			m.v.opts.Log.Error("the device keeps this node out", "volume", m.v.opts.Name, "err", err)
+			m.v.opts.Log.Error("the device rejects this node's I/O: the node may have been fenced",
+				"volume", m.v.opts.Name, "err", err)
 			m.v.opts.Fenced(err)
 		case now := <-tick.C:
 			wait := m.untilTick()
@@ -229,7 +230,7 @@ func (m *volumeMonitor) handleProbe(p probeResult) {
 // publishPathState sets or clears NoDiskConnectivity.
 func (m *volumeMonitor) publishPathState(cause error) {
 	if m.v.setReason(NoDiskConnectivity, m.path.down) {
-		m.v.opts.Log.Warn("disk path", "volume", m.v.opts.Name, "up", !m.path.down, "probe", cause)
+		m.v.opts.Log.Warn("disk path state changed", "volume", m.v.opts.Name, "up", !m.path.down, "probe", cause)
 	}
 	m.publishDiskState()
 }

@@ -61,7 +61,8 @@ func (w *deviceWriter) open() {
 		}
 	}
 	w.allowed = false // until another coordinator comes
-	v.opts.Log.Warn("writes go to the coordinator", "volume", v.opts.Name, "err", err)
+	v.opts.Log.Warn("cannot write to the device directly; redirecting writes to the coordinator",
+		"volume", v.opts.Name, "err", err)
 }
 
 // close closes the device for writing until the next allow.

@@ -32,9 +32,9 @@ func raisePriority(log *slog.Logger) {
 	}
 	switch {
 	case niceErr != nil:
-		log.Warn("heartbeats go out at an ordinary priority: on a busy machine some may be late", "error", niceErr)
+		log.Warn("heartbeats are sent at normal priority: some may be late on a busy machine", "error", niceErr)
 	case err != nil:
-		log.Info("heartbeats go out at a better nice value, not at a real-time priority", "error", err)
+		log.Info("heartbeats are sent with a lower nice value instead of real-time priority", "error", err)
 	}
 }
 

@@ -93,7 +93,7 @@ func (w *Watcher) run(ctx context.Context, first chan<- error) {
 		if ctx.Err() != nil {
 			return
 		}
-		w.log.Warn("the kernel's messages on network interfaces stopped; asking again", "error", reason)
+		w.log.Warn("netlink notifications for interfaces stopped; resubscribing", "error", reason)
 		s, err = w.reopen(ctx, notifier)
 	}
 }
@@ -127,7 +127,7 @@ func (w *Watcher) reopen(ctx context.Context, notifier *changeNotifier) (*netlin
 		if err == nil {
 			return s, nil
 		}
-		w.log.Warn("the kernel does not tell of network interfaces", "error", err, "again after", wait)
+		w.log.Warn("cannot subscribe to netlink notifications for interfaces", "error", err, "again after", wait)
 	}
 }
 

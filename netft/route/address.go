@@ -53,7 +53,7 @@ func (m *Manager) dropRenamed() error {
 	var failed []error
 	for _, l := range links {
 		if a := l.Attrs(); a.Alias == alias && a.Name != network.ClusterInterface {
-			m.log.Warn("the interface of the cluster address was renamed; another one takes its place", "interface", a.Name)
+			m.log.Warn("the interface of the cluster address was renamed; recreating it", "interface", a.Name)
 			failed = append(failed, m.handle.LinkDel(l))
 		}
 	}

@@ -161,7 +161,7 @@ func (m *Manager) closeHandles() {
 func (m *Manager) run(ctx context.Context) {
 	defer close(m.done)
 	if err := m.ns.Enter(); err != nil {
-		m.log.Error("routes to peers are not watched", "error", err)
+		m.log.Error("cannot monitor the routes to peers", "error", err)
 		return
 	}
 	for ctx.Err() == nil {
@@ -169,7 +169,7 @@ func (m *Manager) run(ctx context.Context) {
 		// The kernel reports an overrun only once and keeps dropping messages until the socket is
 		// empty.
 		if err := m.watch(ctx); !errors.Is(err, unix.ENOBUFS) && ctx.Err() == nil {
-			m.log.Warn("the kernel's messages on routes stopped; asking again", "error", err)
+			m.log.Warn("netlink notifications for routes stopped; resubscribing", "error", err)
 			wait = reopenAfter
 		}
 		_ = clock.Sleep(ctx, wait)
@@ -226,6 +226,6 @@ func (m *Manager) repair() {
 		err = m.reconcile()
 	}
 	if err != nil {
-		m.log.Warn("a route to a peer could not be put back", "error", err)
+		m.log.Warn("cannot restore a route to a peer", "error", err)
 	}
 }

@@ -118,7 +118,8 @@ func (c *Coordinators) Balance(ctx context.Context, delay time.Duration, latest 
 		if err == nil && assigned.Coordinator.Node == b.node {
 			moved(assigned, from.Coordinator.Node)
 		} else if ctx.Err() == nil {
-			c.log.Warn("coordinators: a volume was not taken over for balance", "volume", from.Volume, "reason", err)
+			c.log.Warn("coordinators: cannot take over a volume for load balancing",
+				"volume", from.Volume, "reason", err)
 		}
 		// If the node has won and then failed, further attempts would only pause I/O.
 		if err != nil || assigned.Epoch > from.Epoch+1 {

@@ -139,7 +139,8 @@ func (r *electionLoop) drain() {
 		}
 		ctx, cancel := context.WithTimeout(context.Background(), closeTimeout)
 		if err := done.term.Release(ctx, ""); err != nil {
-			r.c.log.Warn("coordinators: a seat won at the end stays until the session ends", "volume", done.volume, "reason", err)
+			r.c.log.Warn("coordinators: cannot release a role won during shutdown; it expires with the session",
+				"volume", done.volume, "reason", err)
 		}
 		cancel()
 	}
@@ -260,6 +261,6 @@ func (r *electionLoop) finish(ctx context.Context, done campaignResult) {
 		r.c.log.LogAttrs(ctx, slog.LevelDebug, "coordinators: campaign", slog.String("volume", done.volume), slog.Any("reason", done.err))
 	default:
 		r.planner.failed(done.volume, now)
-		r.c.log.Warn("coordinators: campaign", "volume", done.volume, "reason", done.err)
+		r.c.log.Warn("coordinators: election failed", "volume", done.volume, "reason", done.err)
 	}
 }

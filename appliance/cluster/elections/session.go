@@ -274,7 +274,8 @@ func (s *Session) run(ctx context.Context) {
 		}
 		if err := s.establish(ctx, l); err != nil {
 			if ctx.Err() == nil {
-				s.options.Log.Error("no session with the cluster is begun any more: restart lunard when that is fixed", "reason", err)
+				s.options.Log.Error("cannot establish a cluster session: fix the cause, then restart lunard",
+					"reason", err)
 			}
 			return
 		}
@@ -312,13 +313,14 @@ func (s *Session) releaseLease(l *incarnationState) {
 	s.mu.Unlock()
 	if idle {
 		if err := s.recordLeft(l); err != nil {
-			s.options.Log.Warn("cluster session: others will wait for this node's deadline", "reason", err)
+			s.options.Log.Warn("cluster session: cannot record a clean exit; other nodes will wait for the lease",
+				"reason", err)
 		}
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), s.closeLimit)
 	defer cancel()
 	if err := s.db.revoke(ctx, l.lease); err != nil {
-		s.options.Log.Warn("cluster session: the lease ends by itself", "after", l.ttl, "reason", err)
+		s.options.Log.Warn("cluster session: cannot revoke the lease; it will expire", "after", l.ttl, "reason", err)
 		return
 	}
 	s.releaseRetained(ctx)

@@ -57,12 +57,12 @@ func (mgr *Manager) handleJoin(w http.ResponseWriter, r *http.Request) {
 	defer cancel()
 	a, err := mgr.admit(ctx, &req)
 	if err != nil {
-		mgr.log.Warn("a node was not let in", "node", req.Node, "from", r.RemoteAddr, "err", err)
+		mgr.log.Warn("a node's join request failed", "node", req.Node, "from", r.RemoteAddr, "err", err)
 		refuseWith(w, err)
 		return
 	}
 	address := cmp.Or(a.Address, req.Address)
-	mgr.log.Info("a node joins the cluster", "node", req.Node, "address", address)
+	mgr.log.Info("a node is joining the cluster", "node", req.Node, "address", address)
 	if err := mgr.catalog.Append(ctx, records.Event{Kind: "node.join", Text: fmt.Sprintf("node %s at %s admitted",
 		req.Node, address)}); err != nil {
 		mgr.log.Warn("the event was not recorded", "err", err)

@@ -51,7 +51,7 @@ func (mgr *Manager) startBackground(ctx context.Context, s *nodeIdentity) {
 	}
 	api, err := mgr.serveNodes(s)
 	if err != nil {
-		mgr.log.Error("the node API does not run: no node can join through this one, and it counts as dead for the voters' rule",
+		mgr.log.Error("cannot start the node API: joins through this node fail, and voter selection treats it as down",
 			"address", s.membership().Address, "err", err)
 	}
 	if api != nil {
@@ -109,7 +109,7 @@ func (mgr *Manager) followRevocations(ctx context.Context, s *nodeIdentity) {
 		return mgr.KV.WatchPrefix(ctx, store.RevokedKeys, func() error {
 			err := mgr.readRevocations(ctx, s)
 			if err != nil && ctx.Err() == nil && status.Code(err) != codes.PermissionDenied {
-				mgr.log.Warn("the list of revoked certificates is not current", "err", err)
+				mgr.log.Warn("cannot refresh the list of revoked certificates", "err", err)
 			}
 			return err
 		})

@@ -17,7 +17,7 @@ import (
 // suspendMember stops a member whose disk has failed. It keeps its files and its vote, so that any
 // majority can recover when the disks of most voters are full at once.
 func (eng *Engine) suspendMember(ctx context.Context, m *etcd.Member) {
-	eng.log.Error("this node's member of the cluster database has stopped; it comes back when the disk of the state directory is usable",
+	eng.log.Error("this node's database member has stopped; it restarts when the state directory's disk is usable",
 		"dir", eng.options.Dir)
 	eng.suspended.Store(true)
 	_, remote := eng.running()
@@ -39,7 +39,8 @@ func (eng *Engine) suspendAtStart(cause error) error {
 	if errors.Is(cause, context.Canceled) || errors.Is(cause, ErrAddress) || len(eng.keyring.otherVoters()) == 0 || eng.diskUsable() {
 		return cause
 	}
-	eng.log.Error("the disk of the state directory is full or fails; starting through the other voters", "dir", eng.options.Dir)
+	eng.log.Error("the state directory's disk is full or failing; starting as a client of the other voters",
+		"dir", eng.options.Dir)
 	eng.suspended.Store(true)
 	eng.bypassMember()
 	return nil

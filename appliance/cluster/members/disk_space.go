@@ -48,7 +48,7 @@ func (eng *Engine) watchSpace(ctx context.Context) {
 			continue
 		}
 		if err := eng.clearAlarm(ctx, m); err != nil && ctx.Err() == nil {
-			eng.log.Warn("the cluster database's space was not cleared", "err", err)
+			eng.log.Warn("cannot free space in the cluster database", "err", err)
 		}
 	}
 }
@@ -63,10 +63,11 @@ func (eng *Engine) checkDisk() {
 		return
 	}
 	if low {
-		eng.log.Error("the disk of the state directory is nearly full: changes are refused until there is room", "dir", eng.options.Dir)
+		eng.log.Error("the state directory's disk is nearly full: changes are refused until space is freed",
+			"dir", eng.options.Dir)
 		return
 	}
-	eng.log.Info("the disk of the state directory has room again", "dir", eng.options.Dir)
+	eng.log.Info("the state directory's disk has free space again", "dir", eng.options.Dir)
 }
 
 // minFreeSpace returns the free space below which the disk counts as nearly full: at most a quarter
@@ -134,7 +135,7 @@ func (eng *Engine) clearAlarm(ctx context.Context, m *etcd.Member) error {
 }
 
 func (eng *Engine) compact(ctx context.Context, m *etcd.Member) error {
-	eng.log.Error("the cluster database has used up its space; old revisions are cleared", "quota", eng.options.quota)
+	eng.log.Error("the cluster database has reached its quota; compacting old revisions", "quota", eng.options.quota)
 	resp, err := m.Client.Get(ctx, store.Root, clientv3.WithCountOnly())
 	if err != nil {
 		return err

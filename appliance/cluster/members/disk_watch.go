@@ -102,7 +102,7 @@ func (w *diskWatch) run(ctx context.Context) {
 				continue
 			}
 			if err := eng.resumeMember(ctx); err != nil && ctx.Err() == nil {
-				eng.log.Warn("this node's member of the cluster database does not run yet", "err", err)
+				eng.log.Warn("cannot restart this node's database member yet", "err", err)
 			}
 			w.progress = time.Now()
 		case m != nil && m.StoppedCleanly() && eng.clients.IsCurrent(m.Client) && eng.shouldBypass(m):
@@ -135,7 +135,7 @@ func (w *diskWatch) checkProgress(ctx context.Context, m *etcd.Member) {
 		return
 	}
 	if !m.Stalled.Swap(true) {
-		eng.log.Warn("the disk of the state directory does not answer; going on through the other voters")
+		eng.log.Warn("the state directory's disk is not responding; continuing as a client of the other voters")
 		eng.bypassMember()
 		eng.resignLeader(ctx, m)
 	}

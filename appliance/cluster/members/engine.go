@@ -129,7 +129,7 @@ func (eng *Engine) recordNoVoter(s *nodeIdentity) {
 		return
 	}
 	if err := s.update(func(id *localMembership) { id.Voter = false }); err != nil {
-		eng.log.Warn("it was not noted that this node has no vote", "err", err)
+		eng.log.Warn("cannot record that this node is no longer a voter", "err", err)
 	}
 }
 
@@ -145,7 +145,7 @@ func (eng *Engine) openVoter(ctx context.Context, s *nodeIdentity) error {
 	}
 	switch err := m.WaitReady(ctx); {
 	case err != nil && eng.wasRemoved(ctx, m):
-		eng.log.Info("the cluster has given this node's vote to another")
+		eng.log.Info("this node was removed from the voters; continuing as a database client")
 		return errors.Join(m.Stop(), eng.becomeClient(s))
 	case err != nil:
 		return errors.Join(err, m.Stop())

@@ -128,7 +128,7 @@ func (l *highWaterMarks) checkAtStart(resp *clientv3.GetResponse) error {
 // refuses too.
 func (l *highWaterMarks) refuse(format string, args ...any) error {
 	l.broken = fmt.Errorf("%w: %s: %s", store.ErrRolledBack, fmt.Sprintf(format, args...), rollbackAdvice)
-	l.log.Error("nothing of the cluster database is believed any more", "reason", l.broken)
+	l.log.Error("the cluster database was rolled back or replaced; rejecting all its responses", "reason", l.broken)
 	return l.broken
 }
 
@@ -214,7 +214,8 @@ func (l *highWaterMarks) flush() {
 		return
 	}
 	if err := replaceJSON(l.path, &now); err != nil {
-		l.log.Warn("what was seen of cluster.endpoints was not stored", "path", l.path, "error", err)
+		l.log.Warn("cannot save the last seen state of the external database (cluster.endpoints)",
+			"path", l.path, "error", err)
 		return
 	}
 	l.stored = now

@@ -54,7 +54,7 @@ func (mgr *Manager) undoInit(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), etcd.StartTimeout)
 	defer cancel()
 	if err := mgr.halt(false); err != nil {
-		mgr.log.Warn("the database did not stop in order", "err", err)
+		mgr.log.Warn("the database did not stop cleanly", "err", err)
 	}
 	if err := os.RemoveAll(filepath.Join(mgr.options.Dir, identityDir)); err != nil {
 		return err

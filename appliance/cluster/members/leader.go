@@ -64,7 +64,8 @@ func (eng *Engine) standForElection(ctx context.Context, m *etcd.Member, c candi
 		elapsed := time.Since(began) / time.Duration(eng.options.slowdown())
 		if message := c.campaign(elapsed, server.Lead()); message != nil {
 			err := server.Process(ctx, message)
-			eng.log.Info("the leader of the database is lost: this node stands for election", "leader", lost, "err", err)
+			eng.log.Info("the leader of the database is lost: this node is starting an election",
+				"leader", lost, "err", err)
 		}
 		select {
 		case <-time.After(eng.options.scaled(electionPoll)):

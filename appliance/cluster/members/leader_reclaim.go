@@ -36,7 +36,7 @@ func (eng *Engine) reclaimLeadership(ctx context.Context, m *etcd.Member) {
 	}
 	if server := m.Embed.Server; server.Lead() == 0 {
 		err := server.Process(ctx, &raftpb.Message{Type: raftpb.MsgTimeoutNow.Enum(), From: new(m.ID()), To: new(m.ID())})
-		eng.log.Info("the database has no leader since this node was deposed: this node stands for election", "err", err)
+		eng.log.Info("the database has had no leader since this node lost leadership: starting an election", "err", err)
 	}
 }
 

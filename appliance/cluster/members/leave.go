@@ -42,7 +42,7 @@ func (mgr *Manager) Leave(ctx context.Context, force bool) error {
 		if !force {
 			return fmt.Errorf("cluster: leave: %w", err)
 		}
-		mgr.log.Warn("the node leaves by force; evict it on another node", "err", err)
+		mgr.log.Warn("forcing this node to leave the cluster; evict it on another node", "err", err)
 	}
 	if err := mgr.forgetCluster(ctx); err != nil {
 		return fmt.Errorf("cluster: leave: %w", err)
@@ -110,7 +110,7 @@ func (mgr *Manager) handVoteOver(ctx context.Context) error {
 // key, and reopens it as a node in no cluster.
 func (mgr *Manager) forgetCluster(ctx context.Context) error {
 	if err := mgr.halt(true); err != nil {
-		mgr.log.Warn("the database did not stop in order", "err", err)
+		mgr.log.Warn("the database did not stop cleanly", "err", err)
 	}
 	if err := dropIdentity(mgr.options.Dir); err != nil {
 		return err
@@ -194,7 +194,7 @@ func (mgr *Manager) evict(ctx context.Context, node string) error {
 	ctx, cancel := context.WithTimeout(ctx, store.CallTimeout)
 	defer cancel()
 	if _, err := mgr.KV.Etcd.MemberRemove(ctx, m.EtcdID); err != nil {
-		mgr.log.Warn("the evicted node's vote is still to be removed; the leader repeats it", "node", node, "err", err)
+		mgr.log.Warn("cannot remove the evicted node from the voters; the leader will retry", "node", node, "err", err)
 	}
 	return nil
 }
@@ -236,7 +236,7 @@ func (mgr *Manager) markEvicted() {
 		return
 	}
 	mgr.isEvicted = true
-	mgr.log.Error("this node was evicted from its cluster; `lunarctl cluster leave --force` makes it a node of its own")
+	mgr.log.Error("this node was evicted from its cluster; `lunarctl cluster leave --force` makes it standalone")
 	close(mgr.evicted)
 }
 

@@ -214,7 +214,7 @@ func (mgr *Manager) halt(another bool) error {
 // restart stops the database and opens it again according to the state directory.
 func (mgr *Manager) restart(ctx context.Context, another bool) error {
 	if err := mgr.halt(another); err != nil {
-		mgr.log.Warn("the database did not stop in order", "err", err)
+		mgr.log.Warn("the database did not stop cleanly", "err", err)
 	}
 	return mgr.open(ctx)
 }

@@ -255,7 +255,7 @@ func (mgr *Manager) networkUp(ctx context.Context, s *nodeIdentity) error {
 	}
 	err = net.Up(ctx, start)
 	if err != nil && id.Family == FamilyManual {
-		mgr.log.Warn("this node sends no heartbeats", "err", err)
+		mgr.log.Warn("cannot start heartbeats on this node", "err", err)
 		return nil
 	}
 	if err != nil {
@@ -269,7 +269,7 @@ func (mgr *Manager) networkDown() {
 		return
 	}
 	if err := mgr.options.Network.Down(); err != nil {
-		mgr.log.Warn("the cluster address was not given back in order", "err", err)
+		mgr.log.Warn("the cluster address was not released cleanly", "err", err)
 	}
 }
 

@@ -76,7 +76,7 @@ func (n *nodeServer) run(ctx context.Context) {
 	var done sync.WaitGroup
 	done.Go(func() {
 		if err := n.http.ServeTLS(n.listener, "", ""); !errors.Is(err, http.ErrServerClosed) {
-			n.log.Error("the node API ended", "err", err)
+			n.log.Error("the node API server failed", "err", err)
 		}
 	})
 	<-ctx.Done()

@@ -94,7 +94,7 @@ func (w *memberReconciler) logOnce(err error) {
 		text = err.Error()
 	}
 	if text != w.lastLogged && text != "" {
-		w.mgr.log.Warn("the cluster's membership is not as it should be", "err", text)
+		w.mgr.log.Warn("cannot reconcile the cluster membership", "err", text)
 	}
 	w.lastLogged = text
 }
@@ -106,7 +106,7 @@ func (w *memberReconciler) reconcile(ctx context.Context) error {
 		return nil
 	}
 	if m, _ := w.mgr.Engine.running(); m != nil && w.mgr.Engine.wasRemoved(ctx, m) {
-		w.mgr.log.Info("this node votes no more")
+		w.mgr.log.Info("this node is no longer a voter")
 		w.mgr.Engine.bypassMember() // stopping can outlast the lease while a peer is unreachable
 		if err := errors.Join(m.Stop(), w.mgr.Engine.becomeClient(w.s)); err != nil {
 			return err
@@ -182,7 +182,7 @@ func (w *memberReconciler) updateEndpoints(list []*etcdserverpb.Member) {
 		remote.SetEndpoints(urls...)
 	}
 	if err := w.s.flush(); err != nil {
-		w.mgr.log.Warn("the voters' addresses are not stored yet", "err", err)
+		w.mgr.log.Warn("cannot save the voters' addresses yet", "err", err)
 	}
 }
 
@@ -364,7 +364,8 @@ func (w *memberReconciler) apply(ctx context.Context, m *etcd.Member, next membe
 		return nil // the learner has not caught up yet
 	}
 	if err == nil && (next.kind == promoteLearner || next.kind == dropMember) {
-		w.mgr.log.Info("the cluster's voters change", "change", changeNames[next.kind], "node", next.name, "seats", len(nodes))
+		w.mgr.log.Info("the cluster's voters have changed",
+			"change", changeNames[next.kind], "node", next.name, "seats", len(nodes))
 		w.mgr.triggerReconcile()
 	}
 	return err

@@ -259,7 +259,7 @@ func (m *Manager) endTrial(s *state, reason string, delay time.Duration) error {
 	s.abandon(reason)
 	s.ActivateAt = m.system.uptime() + delay
 	if err := m.save(s); err != nil {
-		m.log.Error("the rollback continues without the disk", "error", err)
+		m.log.Error("cannot save the network state; the rollback continues", "error", err)
 	}
 	return m.store(s)
 }

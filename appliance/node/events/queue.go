@@ -70,7 +70,7 @@ func (q *writeQueue[T]) run(ctx context.Context, log *slog.Logger) {
 		}
 		err := q.flush(ctx)
 		if err != nil && ctx.Err() == nil {
-			log.Warn("entries for the cluster's log wait for the database", "error", err)
+			log.Warn("cannot write log entries to the cluster database; they remain queued", "error", err)
 		}
 		for err != nil && clock.Sleep(ctx, retryPause) == nil {
 			err = q.flush(ctx)

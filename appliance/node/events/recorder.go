@@ -75,7 +75,7 @@ func (rec *Recorder) RecordAsync(ctx context.Context, e records.Event) {
 	rec.LogOnly(ctx, e)
 	rec.stamp(&e)
 	if !rec.queue.add(e) {
-		rec.log.Warn("the event was not recorded: too many wait")
+		rec.log.Warn("the event was not recorded: the queue is full")
 	}
 }
 

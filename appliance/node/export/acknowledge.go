@@ -144,7 +144,7 @@ func (s *reservationStore) publishPatiently(ctx context.Context, naa string) {
 			return
 		}
 		if pause == minPublishPause {
-			s.tbl.log.Warn("an acknowledgement of reservations is sent again", "unit", naa, "error", err)
+			s.tbl.log.Warn("cannot acknowledge a reservation change; retrying", "unit", naa, "error", err)
 		}
 	}
 }

@@ -75,12 +75,12 @@ func (tbl *Table) UpdateAccessStates() {
 			continue
 		}
 		if err := tbl.setUnitState(key, u, v.access, cache); err != nil {
-			tbl.log.Error("the access state was not set", "image", key.path, "error", err)
+			tbl.log.Error("cannot set the ALUA access state", "image", key.path, "error", err)
 		}
 	}
 	for lu, key := range tbl.placeholderUnits() {
 		if err := tbl.setPlaceholderState(key, lu, cache); err != nil {
-			tbl.log.Error("the access state was not set", "image", key.path, "error", err)
+			tbl.log.Error("cannot set the ALUA access state", "image", key.path, "error", err)
 		}
 	}
 }

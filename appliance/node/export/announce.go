@@ -85,7 +85,7 @@ func (s *reservationStore) publishExpected() {
 	ctx, cancel := context.WithTimeout(s.lifetime, operation.DatabaseTimeout)
 	defer cancel()
 	if err := s.publishAnnouncements(ctx, units); err != nil {
-		s.tbl.log.Warn("the LUNs were not announced to the other nodes together", "error", err)
+		s.tbl.log.Warn("cannot announce the LUNs to the other nodes in one batch", "error", err)
 	}
 }
 

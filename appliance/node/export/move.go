@@ -168,7 +168,7 @@ func (mi *movingImage) Close(ctx context.Context) {
 			continue
 		}
 		if err := closeImage(ctx, im); err != nil {
-			mi.tbl.log.Warn("an image of a move was not closed", "image", im.Path(), "error", err)
+			mi.tbl.log.Warn("cannot close an image during a move", "image", im.Path(), "error", err)
 		}
 	}
 }

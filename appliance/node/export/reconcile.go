@@ -216,7 +216,7 @@ func (tbl *Table) RetryLUNsOf(ctx context.Context, selected func(volumeID string
 		stored, err := tbl.db.Target(limited, t.name)
 		cancel()
 		if err != nil && !errors.Is(err, store.ErrNotFound) {
-			tbl.log.Warn("unavailable LUNs wait for the database", "error", err)
+			tbl.log.Warn("cannot retry unavailable LUNs: the database read failed", "error", err)
 			break
 		}
 		if now, ok := stored.LUN(l.record.Number); !ok || now != l.record {
@@ -269,7 +269,7 @@ func (tbl *Table) DetachTargets(ctx context.Context) error {
 func (tbl *Table) RemoveTargets(ctx context.Context) error {
 	for _, t := range tbl.sortedTargets() {
 		if err := tbl.removeTarget(ctx, t); err != nil {
-			tbl.log.Warn("a target was not withdrawn in order", "target", t.name, "error", err)
+			tbl.log.Warn("a target was not removed cleanly", "target", t.name, "error", err)
 		}
 	}
 	return nil

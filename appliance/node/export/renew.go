@@ -124,7 +124,7 @@ func (s *reservationStore) applyMissed(ctx context.Context) error {
 	return s.db.ReadReservations(ctx, missed, func(naa string, r records.Reservations) {
 		if err := s.apply(naa, scsi.Saved{Record: r.Blob, Revision: r.Revision}); err != nil {
 			// The record is unreadable. A retry would not help, and would keep the node from serving other units.
-			s.tbl.log.Error("another node's reservations were not taken over", "unit", naa, "error", err)
+			s.tbl.log.Error("cannot apply another node's SCSI reservations", "unit", naa, "error", err)
 		}
 	})
 }

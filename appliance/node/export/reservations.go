@@ -169,7 +169,7 @@ func (s *reservationStore) applyStored(job *saveRequest, revision int64) {
 	}
 	s.mu.Unlock()
 	if err := s.apply(job.naa, scsi.Saved{Record: job.record, Revision: revision}); err != nil {
-		s.tbl.log.Warn("a change of reservations is stored, but not acknowledged", "unit", job.naa, "error", err)
+		s.tbl.log.Warn("a reservation change was stored, but not acknowledged", "unit", job.naa, "error", err)
 	}
 }
 
@@ -326,7 +326,7 @@ func (s *reservationStore) follow(ctx context.Context) error {
 		saved := scsi.Saved{Record: blob, Revision: revision}
 		s.space.note(naa, saved)
 		if err := s.apply(naa, saved); err != nil {
-			s.tbl.log.Error("another node's reservations were not taken over", "unit", naa, "error", err)
+			s.tbl.log.Error("cannot apply another node's SCSI reservations", "unit", naa, "error", err)
 		}
 	})
 }

@@ -170,7 +170,7 @@ func (tbl *Table) addTarget(ctx context.Context, record records.Target) (*export
 	access, err := tbl.accessPolicy(&record)
 	if err != nil {
 		t.reason = err.Error()
-		tbl.log.Error("a target lets nobody in", "target", t.name, "error", err)
+		tbl.log.Error("cannot load a target's access rules; all logins are refused", "target", t.name, "error", err)
 	}
 	tbl.publishSubset(record)
 	if err := tbl.Gate.add(iscsi.Export{Name: t.name, Target: t.scsi}, access); err != nil {

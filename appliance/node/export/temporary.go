@@ -106,7 +106,7 @@ func (t *TemporaryTarget) Serve(ctx context.Context, read func(p []byte, off int
 	err := errors.Join(front.SetAccess(t.Name, &iscsi.Policy{Initiators: []string{}}),
 		front.DropForbidden(ending, t.Name), front.RemoveTarget(ending, t.Name))
 	if err != nil {
-		d.table.log.Warn("a target was not withdrawn in order", "target", t.Name, "error", err)
+		d.table.log.Warn("a target was not removed cleanly", "target", t.Name, "error", err)
 	}
 }
 

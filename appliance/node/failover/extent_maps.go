@@ -102,7 +102,7 @@ func (pt *Participant) callOffIfVoid() {
 	if own.maps.offlineBy.IsZero() {
 		own.coord.ResumeMapReads()
 	}
-	pt.log.Info("the postponed handover is called off")
+	pt.log.Info("the postponed handover was cancelled")
 }
 
 // PrepareStop stops long reads of extent maps on all volumes, so that their waits in TakeOffline overlap.

@@ -103,7 +103,7 @@ func (c *fsChecker) needsRepair(ctx context.Context, att *volumes.Attachment, re
 func (c *fsChecker) replayLog(ctx context.Context, att *volumes.Attachment) error {
 	err := filesystem.Replay(ctx, att.Device, c.mgr.sharesKernel)
 	if err != nil {
-		c.log.Warn("the volume does not mount before its check", "error", err)
+		c.log.Warn("cannot mount the volume to replay its log before the check", "error", err)
 	}
 	return err
 }

@@ -90,7 +90,7 @@ func (h *Hold) End(ctx context.Context) {
 	defer cancel()
 	h.mgr.ownHolds.end(h.key)
 	if err := h.Release(ctx); err != nil {
-		h.mgr.log.Warn("a volume's hold was not taken back yet", "volume", h.v.Name(), "reason", h.Reason, "error", err)
+		h.mgr.log.Warn("cannot release a volume's hold yet", "volume", h.v.Name(), "reason", h.Reason, "error", err)
 	}
 }
 
@@ -137,7 +137,8 @@ func (mgr *Manager) applyHolds(m *lease.Membership, v *elections.View) {
 				ctx, cancel := context.WithTimeout(context.Background(), operation.RecordTimeout)
 				defer cancel()
 				if err := m.Elections.EndHold(ctx, id, h); err != nil {
-					mgr.log.Warn("a hold that nobody has was not ended", "volume", id, "reason", reason, "error", err)
+					mgr.log.Warn("cannot release an orphaned hold on a volume",
+						"volume", id, "reason", reason, "error", err)
 				}
 			})
 		}
@@ -193,7 +194,7 @@ func (pt *Participant) regrant(own *mountedTerm) {
 		pt.mu.Unlock()
 		pt.logRegrant(own, want, time.Since(began), err)
 		if err != nil && own.ctx.Err() == nil {
-			pt.log.Warn("layouts", "withhold", want, "error", err)
+			pt.log.Warn("cannot withhold or regrant layouts; retrying", "withhold", want, "error", err)
 			_ = clock.Sleep(own.ctx, regrantRetry)
 		}
 	}

@@ -56,14 +56,15 @@ func (mgr *Manager) CheckKeys(ctx context.Context, v *volumes.Volume) {
 	release()
 	switch {
 	case errors.Is(err, fence.ErrPathUnregistered):
-		mgr.log.Warn("a path came without this node's key", "volume", v.Name(), "error", err)
+		mgr.log.Warn("found a path on which this node's reservation key is not registered",
+			"volume", v.Name(), "error", err)
 		err = mgr.registerPaths(ctx, v, err)
 	case errors.Is(err, fence.ErrFenced):
 		mgr.membership.ReportFenced(v.ID, err)
 		return
 	}
 	if err != nil && ctx.Err() == nil {
-		mgr.log.Warn("the paths to a LUN were not looked at", "volume", v.Name(), "error", err)
+		mgr.log.Warn("cannot check the paths to a LUN", "volume", v.Name(), "error", err)
 	}
 }
 

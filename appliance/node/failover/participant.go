@@ -133,7 +133,7 @@ func (pt *Participant) run(ctx context.Context) {
 		pt.stepErr = err
 		pt.mu.Unlock()
 		if err != nil && ctx.Err() == nil {
-			pt.log.Warn("the volume's coordination", "error", err)
+			pt.log.Warn("volume coordination failed; retrying", "error", err)
 			retry.Reset(stepRetry)
 		}
 	}

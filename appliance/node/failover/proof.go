@@ -188,7 +188,7 @@ func (s *proofSearch) record(ctx context.Context, r proofResult) {
 	}
 	err := recordStep(ctx, store.CallTimeout, func(ctx context.Context) error { return s.pt.mgr.db.RecordFencing(ctx, f) })
 	if err != nil {
-		s.pt.log.Warn("a fencing was not recorded, and may be repeated", "node", f.Node, "error", err)
+		s.pt.log.Warn("cannot record that a node was fenced; it may be fenced again", "node", f.Node, "error", err)
 	}
 }
 

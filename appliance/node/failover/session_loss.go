@@ -35,7 +35,7 @@ func (mgr *Manager) StopIO(ctx context.Context, limit time.Duration) (all bool) 
 			defer release()
 			if err := att.IO.Suspend(ctx, volume.LeaseLost); err != nil {
 				busy.Store(true)
-				mgr.log.Error("I/O is still under way", "volume", v.Name(), "error", err)
+				mgr.log.Error("cannot suspend a volume: I/O is still in flight", "volume", v.Name(), "error", err)
 				return
 			}
 			if pt := mgr.Participant(v); pt != nil {
@@ -50,9 +50,9 @@ func (mgr *Manager) StopIO(ctx context.Context, limit time.Duration) (all bool) 
 // ResumeIO resumes I/O under the current session, after renewing each volume's right to write to
 // its LUN. StopIO may run beside it once ctx has ended, and no volume resumes after that.
 func (mgr *Manager) ResumeIO(ctx context.Context) {
-	mgr.log.Info("I/O goes on: this node's session with the cluster is renewed")
+	mgr.log.Info("resuming I/O: this node's cluster session was renewed")
 	if err := mgr.exports.RenewReservations(ctx); err != nil {
-		mgr.log.Error("the records of reservations were not renewed", "error", err)
+		mgr.log.Error("cannot refresh the SCSI reservation records", "error", err)
 	}
 	var all sync.WaitGroup
 	for _, v := range mgr.volumes.All() {
@@ -69,7 +69,8 @@ func (mgr *Manager) resumeVolume(ctx context.Context, v *volumes.Volume) {
 	defer release()
 	err := att.Fencer.Renew(ctx)
 	if err != nil && ctx.Err() == nil {
-		mgr.log.Error("the volume waits: this node may not write to its LUN", "volume", v.Name(), "error", err)
+		mgr.log.Error("the volume remains suspended: cannot renew this node's write access to its LUN",
+			"volume", v.Name(), "error", err)
 	}
 	mgr.resumeMu.Lock()
 	if err == nil && ctx.Err() == nil {

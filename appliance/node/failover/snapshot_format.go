@@ -32,7 +32,7 @@ func (mgr *Manager) useCopyBeforeWrite(ctx context.Context, v *volumes.Volume) b
 		return nil
 	})
 	if err != nil {
-		mgr.log.Warn("a snapshot gets the reflink format, since the database does not answer",
+		mgr.log.Warn("the database is not responding; the snapshot uses the reflink format",
 			"volume", v.Name(), "error", err)
 		return false
 	}

@@ -224,7 +224,7 @@ func (mgr *Manager) recordMount(
 	v.SetRecord(record)
 	// A full volume must mount without it. The next term tries again.
 	if err := c.SetLabel(coordinator.VolumeLabel{ID: v.ID, UUID: record.UUID}); err != nil {
-		mgr.log.Warn("a volume's ID was not written to it", "volume", record.Name, "error", err)
+		mgr.log.Warn("cannot write the volume ID to the volume's label", "volume", record.Name, "error", err)
 	}
 	return nil
 }

@@ -78,7 +78,7 @@ func (mgr *Manager) ReleaseUnusedTerms(ctx context.Context) {
 			if err := end.record(ctx); errors.Is(err, store.ErrUnavailable) {
 				mgr.ends.add(end)
 			} else if err != nil && ctx.Err() == nil {
-				mgr.log.Warn("an unused term was not released", "volume", id, "error", err)
+				mgr.log.Warn("cannot release an unused coordinator term", "volume", id, "error", err)
 			}
 		}
 	}

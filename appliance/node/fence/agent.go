@@ -127,7 +127,7 @@ func (a *agentDriver) fence(ctx context.Context, v Victim) (Proof, error) {
 		}
 		if ctx.Err() == nil && time.Since(logged) >= agentLogInterval {
 			logged = time.Now()
-			a.log.Warn("the fence agent has failed, and is retried", "node", v.Name, "error", err)
+			a.log.Warn("the fence agent has failed; retrying", "node", v.Name, "error", err)
 		}
 		if backOff(ctx, &wait) != nil {
 			return Proof{}, errors.Join(ctx.Err(), err)

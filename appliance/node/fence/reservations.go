@@ -292,7 +292,7 @@ func (r *reservationDriver) check(ctx context.Context) error {
 // path refuses.
 func (r *reservationDriver) paths(ctx context.Context, idle bool) error {
 	if _, err := r.lun.Rescan(); err != nil {
-		r.log.Warn("a path does not open", "error", err)
+		r.log.Warn("cannot open a path", "error", err)
 	}
 	if err := r.check(ctx); err != nil {
 		return err

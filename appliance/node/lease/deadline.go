@@ -33,7 +33,7 @@ func (d *ioDeadline) renewed(at int64) {
 	d.at = at
 	d.mu.Unlock()
 	if err := d.m.renewGuard(at); err != nil {
-		d.m.mgr.log.Error("the guard process was not told of the session", "error", err)
+		d.m.mgr.log.Error("cannot send the session deadline to the guard process", "error", err)
 	}
 	d.kick()
 }

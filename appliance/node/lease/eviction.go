@@ -32,7 +32,7 @@ func (m *Membership) awaitEviction(ctx context.Context) {
 	case <-ctx.Done():
 		return
 	}
-	m.mgr.log.Error("this node was evicted from its cluster: its I/O ends. " + EvictedAdvice)
+	m.mgr.log.Error("this node was evicted from its cluster: stopping I/O. " + EvictedAdvice)
 	drained := m.mgr.failover.StopIO(ctx, m.deadline.margin())
 	m.mgr.failover.StopAllTerms("this node was evicted from the cluster")
 	m.stop() // the watches will get no more updates

@@ -73,7 +73,7 @@ func (m *Membership) inheritDeadline(g *guard.Guard, previous time.Duration) {
 	}
 	if at != 0 {
 		if err := g.Renew(at); err != nil {
-			m.mgr.log.Error("the new guard process was not told of the session", "error", err)
+			m.mgr.log.Error("cannot send the session deadline to the new guard process", "error", err)
 		}
 	}
 }
@@ -98,16 +98,18 @@ func (m *Membership) superviseGuard(ctx context.Context) {
 		if ctx.Err() != nil || m.guardReleased() {
 			return
 		}
-		m.mgr.log.Error("the guard process has ended: another one is started", "pid", g.PID())
+		m.mgr.log.Error("the guard process has exited; restarting it", "pid", g.PID())
 		for err := m.startGuard(ctx); err != nil; err = m.startGuard(ctx) {
-			m.mgr.log.Error("the guard process was not started: what this node coordinates is handed over", "error", err)
+			m.mgr.log.Error("cannot start the guard process: handing over the volumes that this node coordinates",
+				"error", err)
 			m.mgr.failover.HandOverAll(ctx, "its guard process cannot be started")
 			if clock.Sleep(ctx, guardRetry) != nil {
 				return
 			}
 		}
 		for err := m.mgr.failover.RegisterWithGuard(); err != nil; err = m.mgr.failover.RegisterWithGuard() {
-			m.mgr.log.Error("the new guard process does not answer other nodes: it does not know all devices", "error", err)
+			m.mgr.log.Error("cannot register all devices with the new guard process; it cannot answer other nodes yet",
+				"error", err)
 			if clock.Sleep(ctx, guardRetry) != nil {
 				return
 			}
@@ -117,7 +119,7 @@ func (m *Membership) superviseGuard(ctx context.Context) {
 		case m.guardReplaced <- struct{}{}:
 		default:
 		}
-		m.mgr.log.Info("another guard process watches this node", "pid", m.guard.Load().PID())
+		m.mgr.log.Info("a new guard process is monitoring this node", "pid", m.guard.Load().PID())
 	}
 }
 
@@ -160,7 +162,7 @@ func (m *Membership) refreshCredentials(ctx context.Context) {
 		}
 		var err error
 		if sent, err = m.sendCredentials(g, sent); err != nil && !m.unguarded.Load() {
-			m.mgr.log.Error("the guard process does not answer other nodes as it should", "error", err)
+			m.mgr.log.Error("cannot send credentials to the guard process; it may not answer other nodes", "error", err)
 		}
 		select {
 		case <-tick.C:
@@ -177,7 +179,7 @@ func (m *Membership) refreshCredentials(ctx context.Context) {
 func (m *Membership) disarm(ctx context.Context, stop uint64) {
 	for ctx.Err() == nil && !m.unguarded.Load() && m.deadline.expiredSince(stop) {
 		if m.tryDisarm(stop) {
-			m.mgr.log.Info("the guard lets this node's deadline pass: all its I/O waits, and nothing is mounted")
+			m.mgr.log.Info("the guard is disarmed: all I/O on this node is suspended, and nothing is mounted")
 			return
 		}
 		select {
@@ -213,7 +215,7 @@ func (m *Membership) tryDisarm(stop uint64) (done bool) {
 		return false
 	}
 	if began, err := g.BeginGrace(); err != nil {
-		m.mgr.log.Error("the guard's grace period has not begun", "error", err)
+		m.mgr.log.Error("cannot start the guard's grace period", "error", err)
 	} else if began {
 		m.mgr.log.Info("all file systems are shut down: the guard waits for their unmounts", "limit", guard.UnmountGrace)
 	}
@@ -242,7 +244,7 @@ func (mgr *Manager) GuardDevice(volumeID string, dev *device.Device) error {
 func (mgr *Manager) UnguardDevice(volumeID string) {
 	if g := mgr.Guard(); g != nil {
 		if err := g.Forget(volumeID); err != nil {
-			mgr.log.Warn("the guard process does not forget a device", "volume", volumeID, "error", err)
+			mgr.log.Warn("cannot unregister a device from the guard process", "volume", volumeID, "error", err)
 		}
 	}
 }

@@ -42,7 +42,7 @@ func (m *Membership) catchUp(ctx context.Context) bool {
 	}
 	err := m.mgr.onReturn(ctx)
 	if err != nil {
-		m.mgr.log.Warn("I/O waits until this node knows what it has missed", "error", err)
+		m.mgr.log.Warn("I/O remains suspended until this node has read the changes that it missed", "error", err)
 	}
 	return err == nil
 }
@@ -56,7 +56,7 @@ func (m *Membership) rejoin(ctx context.Context) {
 	m.mustRejoin.Store(false) // first, so that a loss meanwhile counts
 	if err := m.mgr.afterDrain(ctx); err != nil {
 		m.mustRejoin.Store(true)
-		m.mgr.log.Warn("I/O waits until this node has applied what it has missed", "error", err)
+		m.mgr.log.Warn("I/O remains suspended until this node has applied the changes that it missed", "error", err)
 	}
 }
 
@@ -87,7 +87,7 @@ func (m *Membership) finishDrain(ctx context.Context, resumed func()) bool {
 	if g := m.guard.Load(); g != nil && !m.unguarded.Load() {
 		g.SetIncarnation(m.guardedIncarnation)
 		if err := g.Renew(time.Duration(at)); err != nil {
-			m.mgr.log.Error("the guard process was not told of the session", "error", err)
+			m.mgr.log.Error("cannot send the session deadline to the guard process", "error", err)
 		}
 	}
 	resumed()

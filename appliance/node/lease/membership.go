@@ -101,7 +101,7 @@ const watchPause = 200 * time.Millisecond
 func (m *Membership) Repeat(ctx context.Context, what string, do func() error) {
 	for ctx.Err() == nil {
 		if err := do(); err != nil && ctx.Err() == nil {
-			m.mgr.log.Warn("a watch is restarted", "what", what, "error", err)
+			m.mgr.log.Warn("a watch failed; restarting it", "what", what, "error", err)
 		}
 		select {
 		case <-time.After(watchPause):
@@ -134,7 +134,7 @@ func (m *Membership) established(incarnation uint64) {
 func (m *Membership) NewIncarnation() <-chan struct{} { return m.newIncarnation }
 
 func (m *Membership) sessionLost(incarnation uint64, reason error) {
-	m.mgr.log.Error("this node is not present in the cluster any more", "incarnation", incarnation, "reason", reason)
+	m.mgr.log.Error("this node is no longer present in the cluster", "incarnation", incarnation, "reason", reason)
 	m.beginDrain()
 	m.deadline.sessionLost()
 }

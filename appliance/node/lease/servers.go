@@ -55,7 +55,7 @@ func (m *Membership) listen(ctx context.Context, port int, serve func(net.Listen
 	}
 	m.Go(func() {
 		if err := serve(peerconn.Listener{Listener: l}); err != nil && !errors.Is(err, nbd.ErrStopped) {
-			m.mgr.log.Error("a server for other nodes ended", "address", l.Addr(), "error", err)
+			m.mgr.log.Error("a server for other nodes failed", "address", l.Addr(), "error", err)
 		}
 	})
 	return nil

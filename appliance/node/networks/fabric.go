@@ -201,7 +201,7 @@ func (f *Fabric) Up(ctx context.Context, s members.NetworkStart) error {
 	}
 	incarnation, err := nextIncarnation(filepath.Join(f.dir, incarnationFile), time.Now())
 	if err != nil {
-		f.log.Warn("the number of this start was not stored: do not set the clock back before the next", "error", err)
+		f.log.Warn("cannot save the incarnation number: do not set the clock back before the next start", "error", err)
 	}
 	net, err := netft.Start(ctx, netft.Options{
 		Name: s.Node, Number: s.Number, Cluster: s.Address, Key: s.Key, Incarnation: incarnation, Profile: f.profile(),
@@ -219,7 +219,7 @@ func (f *Fabric) Up(ctx context.Context, s members.NetworkStart) error {
 		return nil
 	}
 	if err := net.SetPeers(peersOf(s.Peers, s.Address.IsValid())); err != nil {
-		f.log.Warn("not every node is watched", "error", err)
+		f.log.Warn("cannot monitor all nodes with heartbeats", "error", err)
 	}
 	return nil
 }
@@ -247,7 +247,7 @@ func (f *Fabric) queueVerdict(v netft.Verdict) {
 	select {
 	case f.verdicts <- v:
 	default:
-		f.log.Error("a verdict was lost: too many wait", "peer", v.Peer, "verdict", v.Kind)
+		f.log.Error("dropped a heartbeat state change: the queue is full", "peer", v.Peer, "verdict", v.Kind)
 	}
 }
 

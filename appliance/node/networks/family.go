@@ -36,7 +36,7 @@ func (f *Fabric) Family(ctx context.Context) (members.AddressFamily, error) {
 	if len(causes) == 0 {
 		return members.FamilyIPv6, nil
 	}
-	f.log.Info("the cluster gets IPv4 addresses", "reason", joinCauses(causes))
+	f.log.Info("the cluster will use IPv4 addresses", "reason", joinCauses(causes))
 	return members.FamilyIPv4, nil
 }
 

@@ -88,7 +88,7 @@ func (svc *Service) applyNetworks(currentMembers func() []records.Member, n memb
 func (svc *Service) configureFabric(nodes []records.Member, networks members.NetworkRecords) {
 	topo, err := decodeTopology(nodes, networks)
 	if err != nil {
-		svc.log.Error("networks keep their settings", "error", err)
+		svc.log.Error("cannot decode the network configuration; keeping the current settings", "error", err)
 		return
 	}
 	svc.topology.Store(topo)
@@ -106,7 +106,7 @@ func (svc *Service) configureFabric(nodes []records.Member, networks members.Net
 	}
 	running.SetSettings(topo.settings)
 	if err := running.SetPeers(peersOf(peers, svc.db.Family() != members.FamilyManual)); err != nil {
-		svc.log.Warn("not every node is watched", "error", err)
+		svc.log.Warn("cannot monitor all nodes with heartbeats", "error", err)
 	}
 	svc.publishPortals()
 }
@@ -137,7 +137,7 @@ func (svc *Service) storeSettings(ctx context.Context, revision int64, settings 
 func (svc *Service) Refresh(ctx context.Context, m *lease.Membership) {
 	n, err := svc.db.Networks(ctx)
 	if err != nil {
-		svc.log.Warn("the nodes' interfaces are not known yet", "error", err)
+		svc.log.Warn("cannot read the nodes' interfaces yet", "error", err)
 		return
 	}
 	members := svc.applyNetworks(m.Members, n)
@@ -159,7 +159,7 @@ func (svc *Service) PublishInterfaces(ctx context.Context) {
 		wait := publishPause
 		if err := svc.publish(ctx); err != nil {
 			if ctx.Err() == nil {
-				svc.log.Warn("the others were not told this node's interfaces", "error", err)
+				svc.log.Warn("cannot publish this node's interfaces to the other nodes", "error", err)
 			}
 			wait = publishRetry
 			f.kick()

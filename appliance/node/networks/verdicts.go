@@ -131,7 +131,7 @@ func (svc *Service) suspectSilent(node, reason string) {
 			return err
 		})
 		if err != nil {
-			svc.log.Warn("a silent node was not evicted", "node", node, "error", err)
+			svc.log.Warn("cannot evict an unresponsive node", "node", node, "error", err)
 		}
 	})
 }

@@ -88,7 +88,7 @@ func (rec *Reconciler) Run(ctx context.Context) {
 		case <-again.C:
 		}
 		if err := rec.reconcile(ctx, rec.kicked.Swap(false)); err != nil && ctx.Err() == nil {
-			rec.log.Warn("this node is not yet as the cluster's database says", "error", err)
+			rec.log.Warn("cannot apply the cluster configuration to this node; retrying", "error", err)
 			again.Reset(volumes.RetryInterval)
 		}
 	}
@@ -171,7 +171,7 @@ func (rec *Reconciler) addVolume(ctx context.Context, r records.Volume) {
 		err = rec.failover.AwaitCoordinator(ctx, v)
 	}
 	if err != nil {
-		rec.log.Warn("a volume is not available here", "volume", r.Name, "wwid", r.WWID, "error", err)
+		rec.log.Warn("a volume is not available on this node", "volume", r.Name, "wwid", r.WWID, "error", err)
 	}
 }
 

@@ -200,7 +200,7 @@ func (rec *Reconciler) TakeVolumesOffline(ctx context.Context) error {
 			release()
 			return err
 		}
-		rec.log.Warn("a volume was not taken off line in order", "volume", v.Name(), "error", err)
+		rec.log.Warn("a volume was not taken offline cleanly", "volume", v.Name(), "error", err)
 	}
 	return nil
 }
@@ -209,7 +209,7 @@ func (rec *Reconciler) TakeVolumesOffline(ctx context.Context) error {
 // them. It leaves new records to Run, and unavailable volumes to RetryVolumes.
 func (rec *Reconciler) Resume(ctx context.Context) {
 	if err := rec.dropUnknown(ctx); err != nil {
-		rec.log.Warn("the database does not tell its volumes and targets yet", "error", err)
+		rec.log.Warn("cannot check volumes and targets against the database yet", "error", err)
 	}
 	rec.bringAllOnline(ctx, rec.logUnavailable)
 	rec.failover.AwaitCoordinators(ctx)

@@ -154,7 +154,7 @@ func (w *deviceWatcher) check(ctx context.Context) {
 		return
 	}
 	if err := w.replace(ctx); err != nil && ctx.Err() == nil {
-		w.attacher.log.Warn("a volume's new device is not used yet", "volume", w.v.Name(), "error", err)
+		w.attacher.log.Warn("cannot switch to a volume's new device yet", "volume", w.v.Name(), "error", err)
 	}
 	w.lastSearch = time.Now()
 }

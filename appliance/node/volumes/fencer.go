@@ -85,7 +85,7 @@ func (attacher *Attacher) openFencer(ctx context.Context, r records.Volume, path
 	}
 	f.check = check
 	if _, err = f.Register(ctx); errors.Is(err, fence.ErrNotKept) {
-		attacher.log.Error("the LUN counts as one without reservations", "volume", r.Name, "error", err)
+		attacher.log.Error("treating the LUN as not supporting persistent reservations", "volume", r.Name, "error", err)
 		f.options.LUN = nil
 		if _, err = f.Register(ctx); err != nil {
 			err = fmt.Errorf("%w: %w", fence.ErrNotKept, err)
@@ -95,7 +95,7 @@ func (attacher *Attacher) openFencer(ctx context.Context, r records.Volume, path
 	case err == nil:
 		return f, nil
 	case errors.Is(err, fence.ErrUnfenced) && len(m.Others()) == 0:
-		attacher.log.Warn("no other node of the cluster will be given this volume", "volume", r.Name, "reason", err)
+		attacher.log.Warn("the volume cannot be fenced, so only this node can use it", "volume", r.Name, "reason", err)
 		f.alone.Store(true)
 		return f, nil
 	case errors.Is(err, fence.ErrUnfenced):
@@ -176,7 +176,7 @@ func (f *Fencer) Renew(ctx context.Context) error {
 	if err == nil || ctx.Err() != nil || errors.Is(err, fence.ErrFenced) || errors.Is(err, fence.ErrNotAdmitted) {
 		return err
 	}
-	f.attacher.log.Error("this node has no key on a LUN", "volume", f.options.Volume, "error", err)
+	f.attacher.log.Error("this node has no reservation key on a LUN", "volume", f.options.Volume, "error", err)
 	f.check.noKey.Store(true)
 	return nil
 }

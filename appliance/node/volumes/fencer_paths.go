@@ -64,7 +64,7 @@ func (f *Fencer) rescan() {
 		return
 	}
 	if _, err := f.lun.Rescan(); err != nil {
-		f.attacher.log.Warn("a path does not open", "volume", f.options.Volume, "error", err)
+		f.attacher.log.Warn("cannot open a path", "volume", f.options.Volume, "error", err)
 	}
 }
 
@@ -85,7 +85,8 @@ func (f *Fencer) SweepKeys(ctx context.Context) error {
 	}
 	gone, err := fencer.SweepFunc(ctx, f.attacher.membership.PresentNodes)
 	if len(gone) > 0 {
-		f.attacher.log.Info("keys of nodes that left were taken off a LUN", "volume", f.options.Volume, "keys", gone)
+		f.attacher.log.Info("removed the reservation keys of departed nodes from a LUN",
+			"volume", f.options.Volume, "keys", gone)
 	}
 	return err
 }

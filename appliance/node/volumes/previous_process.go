@@ -41,7 +41,7 @@ func (attacher *Attacher) AwaitPreviousProcess(ctx context.Context) (retired boo
 		}
 	}
 	if err := awaitUnused(ctx, append(paths, unknown...)); err != nil {
-		attacher.log.Warn("this node cannot prove that its earlier mounts have ended", "error", err)
+		attacher.log.Warn("cannot verify that this node's previous mounts are gone", "error", err)
 		return false, nil
 	}
 	return true, nil

@@ -48,7 +48,7 @@ func readOutageFile(stateDir string, log *slog.Logger) *outageFile {
 		err = json.Unmarshal(data, f)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		log.Warn("the copy of the alert channels is ignored", "file", path, "error", err)
+		log.Warn("cannot read the local copy of the alert channels; ignoring it", "file", path, "error", err)
 		f = &outageFile{}
 	}
 	f.path, f.stored = path, encode(f)
@@ -97,7 +97,7 @@ func (w *outageWatcher) step(ctx context.Context, observe bool) []*deliveryAttem
 		return due // before the file is written: its disk may hang
 	}
 	if err := f.save(); err != nil {
-		w.deps.Log.Warn("the copy of the alert channels is not saved", "error", err)
+		w.deps.Log.Warn("cannot save the local copy of the alert channels", "error", err)
 	}
 	return nil
 }

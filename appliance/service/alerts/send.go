@@ -94,6 +94,6 @@ func logOutcome(log *slog.Logger, c records.AlertChannel, out deliveryResult) {
 		log.Info("an alert was sent", "channel", c.Name)
 	}
 	if out.Failure != "" {
-		log.Warn("an alert channel fails", "channel", c.Name, "error", out.Failure)
+		log.Warn("cannot send to an alert channel", "channel", c.Name, "error", out.Failure)
 	}
 }

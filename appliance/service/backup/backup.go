@@ -367,7 +367,7 @@ func (b *activeBackup) startServer(l net.Listener, config *tls.Config) error {
 	go func() {
 		defer close(ended)
 		if err := s.Serve(l); !errors.Is(err, nbd.ErrStopped) {
-			b.svc.log.Error("a socket of a backup ended", "backup", b.record.ID, "error", err)
+			b.svc.log.Error("a backup's NBD server failed", "backup", b.record.ID, "error", err)
 		}
 	}()
 	return nil
@@ -398,7 +398,7 @@ func (b *activeBackup) run() {
 		text += "; its snapshot will be deleted when it is no longer being read"
 		err = nil
 	case err != nil:
-		b.svc.log.Warn("a backup left something, which is cleared away later", "backup", b.record.ID, "error", err)
+		b.svc.log.Warn("cannot clean up after a backup; retrying later", "backup", b.record.ID, "error", err)
 	}
 	b.svc.events.Record(context.Background(), records.Event{Kind: "backup.end", Volume: b.v.Name(), Reason: volume.Backup.String(),
 		Text: text})

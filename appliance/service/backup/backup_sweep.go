@@ -50,7 +50,7 @@ func (svc *Service) sweepIfChanged(ctx context.Context, v *volumes.Volume, was s
 		return now
 	}
 	if ctx.Err() == nil {
-		svc.log.Warn("what a backup left was not cleared away yet", "volume", v.Name(), "error", err)
+		svc.log.Warn("cannot clean up after an earlier backup yet", "volume", v.Name(), "error", err)
 	}
 	return sweepState{}
 }

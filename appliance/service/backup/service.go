@@ -361,7 +361,8 @@ func (svc *Service) abandonBackup(ctx context.Context, b api.Backup) string {
 	defer cancel()
 	gone := endReason{Reason: "its client disconnected"}
 	if err := svc.endBackup(ctx, b.Node, b.ID, gone); err != nil && api.CodeOf(err) != api.NotFound {
-		svc.log.Warn("a backup whose caller has gone was not ended yet", "backup", b.ID, "node", b.Node, "error", err)
+		svc.log.Warn("cannot end a backup yet after its client disconnected",
+			"backup", b.ID, "node", b.Node, "error", err)
 	}
 	return gone.Reason
 }

@@ -97,7 +97,7 @@ func (ns *Namespace) serve(o *Options) (err error) {
 		if ns.served, err = ns.serveOnLane(o, raw, mount); err == nil {
 			return nil
 		}
-		ns.log.Warn("programs' requests are not read on a lane, which is slower", "error", err)
+		ns.log.Warn("cannot serve FUSE requests on an I/O lane; using the slower path", "error", err)
 		ns.fastPath = nil
 	}
 	ns.waits = make(chan struct{}, maxLockWaitsByFuse)
@@ -193,7 +193,8 @@ func (ns *Namespace) loggedErrno(what string, p volumePath, err error) syscall.E
 	switch e {
 	case 0, syscall.ENOENT, syscall.EEXIST, syscall.ENOTEMPTY, syscall.ENODATA, syscall.EINTR:
 	default:
-		ns.log.Warn("a program's call was refused", "call", what, "volume", p.volume, "path", p.path, "errno", e, "error", err)
+		ns.log.Warn("a file system call failed",
+			"call", what, "volume", p.volume, "path", p.path, "errno", e, "error", err)
 	}
 	return e
 }

@@ -33,7 +33,7 @@ const maxCredential = 4096
 func (svc *Service) JoinByCredential(ctx context.Context) {
 	r, err := joinCredentials(os.Getenv("CREDENTIALS_DIRECTORY"))
 	if err != nil {
-		svc.log.Error("this node does not join by its credentials", "error", err)
+		svc.log.Error("cannot join a cluster with the systemd credentials", "error", err)
 		svc.joining.Store(&JoinStatus{Alarm: "it cannot join a cluster: " + err.Error()})
 		return
 	}
@@ -49,7 +49,7 @@ func (svc *Service) JoinByCredential(ctx context.Context) {
 			err = svc.membership.CheckReady()
 		}
 		if err == nil {
-			svc.log.Info("this node has joined a cluster by its credentials", "address", address)
+			svc.log.Info("this node joined a cluster with its systemd credentials", "address", address)
 			svc.joining.Store(nil)
 			return
 		}

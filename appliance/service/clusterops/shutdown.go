@@ -102,7 +102,7 @@ func (svc *Service) awaitStopped(ctx context.Context, m *lease.Membership, names
 // serveStop answers pathStop.
 func (svc *Service) serveStop(w http.ResponseWriter, r *http.Request) {
 	peers.Handle(svc.peers, w, r, func(ctx context.Context, order api.ShutDown) (struct{}, error) {
-		svc.log.Warn("the whole cluster is shut down", "power_off", order.PowerOff)
+		svc.log.Warn("shutting down the whole cluster", "power_off", order.PowerOff)
 		err := svc.stopper.Stop(ctx, order.PowerOff)
 		if err == nil {
 			svc.membership.AnnounceStop()

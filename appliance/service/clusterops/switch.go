@@ -24,7 +24,7 @@ func (svc *Service) switchCluster(ctx context.Context, stopTargets, change func(
 	err := errors.Join(stopTargets(limited), svc.reconciler.TakeVolumesOffline(limited))
 	if err == nil {
 		if closeErr := svc.membership.Current().Close(limited); closeErr != nil {
-			svc.log.Warn("this node's part in the cluster did not end in order", "error", closeErr)
+			svc.log.Warn("this node's cluster session did not end cleanly", "error", closeErr)
 		}
 		err = change(limited)
 		back, cancel := context.WithTimeout(ctx, switchLimit)
@@ -56,7 +56,7 @@ func (svc *Service) rejoin(ctx context.Context) error {
 			svc.startTasks(ctx, m)
 			return nil
 		}
-		svc.log.Error("this node takes no part in the cluster yet", "error", err)
+		svc.log.Error("cannot start this node's cluster membership yet", "error", err)
 		select {
 		case <-time.After(rejoinPause):
 		case <-ctx.Done():

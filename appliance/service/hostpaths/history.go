@@ -105,7 +105,7 @@ func NewHistory(log *slog.Logger, stateDir string, grace time.Duration) *History
 		err = decodeRecords(data, h.records)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		log.Warn("the stored paths of hosts are ignored", "file", h.file, "error", err)
+		log.Warn("cannot read the saved host paths; ignoring them", "file", h.file, "error", err)
 	}
 	return h
 }
@@ -229,7 +229,7 @@ func (h *History) Run(ctx context.Context, live func() []api.Session) {
 		if changed || loggedIn || outdated {
 			saved = now
 			if err := h.save(sessions, now); err != nil {
-				h.log.Warn("the paths of hosts are not saved", "file", h.file, "error", err)
+				h.log.Warn("cannot save the host paths", "file", h.file, "error", err)
 			}
 		}
 	}

@@ -205,7 +205,7 @@ func (f *farSite) Transfer(
 	}
 	defer func() {
 		if err := source.Close(ctx); err != nil {
-			svc.deps.Log.Warn("a point was not closed in order", "replica", r.Name, "error", err)
+			svc.deps.Log.Warn("a restore point was not closed cleanly", "replica", r.Name, "error", err)
 		}
 	}()
 	sender, err := stream.NewSender(source.Images, stream.SendOptions{

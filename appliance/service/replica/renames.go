@@ -25,7 +25,8 @@ func (svc *Service) Renamed(ctx context.Context, rename images.Rename) {
 	}
 	all, err := svc.runner.list(ctx)
 	if err != nil {
-		svc.deps.Log.Warn("no replica follows a rename", "volume", v.Name(), "from", rename.From, "error", err)
+		svc.deps.Log.Warn("cannot update replicas after a rename",
+			"volume", v.Name(), "from", rename.From, "error", err)
 	}
 	for i := range all {
 		if r := &all[i]; r.VolumeID == v.ID && follows(r, rename.From) {

@@ -164,7 +164,7 @@ func (t *sessionTable) closeLocked(ctx context.Context, s *receiveSession) {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closingLimit)
 		defer cancel()
 		if err := files.Close(ctx); err != nil {
-			t.runner.svc.deps.Log.Warn("a transfer was not closed in order", "replica", s.replica.Name, "error", err)
+			t.runner.svc.deps.Log.Warn("a transfer was not closed cleanly", "replica", s.replica.Name, "error", err)
 		}
 		s.job.end()
 	}

@@ -61,7 +61,7 @@ func (svc *Service) undoTest(ctx context.Context, r *records.Replica, since time
 		err = svc.endTest(ctx, r, since, true)
 	}
 	if err != nil {
-		svc.deps.Log.Warn("a test that failed is not removed", "replica", r.Name, "error", err)
+		svc.deps.Log.Warn("cannot clean up after a failed failover test", "replica", r.Name, "error", err)
 	}
 }
 

@@ -77,7 +77,7 @@ func NewMonitor(d Deps) *Monitor {
 		err = json.Unmarshal(data, &m.saved)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		d.Log.Warn("the stored numbers of SAN paths are ignored", "file", m.file, "error", err)
+		d.Log.Warn("cannot read the saved SAN path counts; ignoring them", "file", m.file, "error", err)
 	}
 	m.expected = maps.Clone(m.saved)
 	return m
@@ -89,7 +89,7 @@ func (m *Monitor) Run(ctx context.Context) {
 		m.count(true)
 		err := m.save()
 		if err != nil && !failing {
-			m.d.Log.Warn("the numbers of SAN paths are not saved", "file", m.file, "error", err)
+			m.d.Log.Warn("cannot save the SAN path counts", "file", m.file, "error", err)
 		}
 		failing = err != nil
 		if clock.Sleep(ctx, clock.UntilTick(countInterval)) != nil {

@@ -68,7 +68,7 @@ func (p *sitePort) describe(ctx context.Context, view *pairingView) *records.Sit
 	if err == nil {
 		state.Addresses = listenerAddresses(p.at)
 	} else if state.Problem = err.Error(); state.Problem != p.problem {
-		p.service.deps.Log.Warn("other sites cannot call this node", "error", err)
+		p.service.deps.Log.Warn("cannot listen for connections from other sites", "error", err)
 	}
 	p.problem = state.Problem
 	return state

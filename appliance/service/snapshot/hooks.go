@@ -303,7 +303,7 @@ func (svc *HookService) Recover(ctx context.Context) {
 		svc.events.Record(ctx, records.Event{Kind: "snapshot.hook", Volume: r.Job.Volume, Text: text})
 	})
 	if err != nil {
-		svc.log.Warn("hooks of an earlier daemon", "error", err)
+		svc.log.Warn("cannot recover the snapshot hooks of the previous lunard process", "error", err)
 	}
 }
 

@@ -102,7 +102,7 @@ func (tr *traceReader) close() {
 	}
 	if tr.ring != nil {
 		if err := tr.ring.Close(); err != nil {
-			tr.prof.log.Warn("the programs that time io_uring were not removed", "error", err)
+			tr.prof.log.Warn("cannot unload the eBPF programs that time io_uring", "error", err)
 		}
 	}
 }

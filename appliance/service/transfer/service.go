@@ -435,7 +435,7 @@ func (t *imageTransfer) serve() error {
 	go func(s *nbd.Server) {
 		defer close(t.served)
 		if err := s.Serve(l); !errors.Is(err, nbd.ErrStopped) {
-			t.svc.log.Error("the socket of an import or export ended", "image", t.request.Image, "error", err)
+			t.svc.log.Error("the NBD server of an import or export failed", "image", t.request.Image, "error", err)
 		}
 	}(t.server)
 	return nil
@@ -645,7 +645,7 @@ func (svc *Service) sweepTransfers(ctx context.Context, v *volumes.Volume) (done
 			continue
 		}
 		if err := att.IO.Delete(ctx, s.Path); err != nil && !errors.Is(err, coordinator.ErrNotFound) {
-			svc.log.Warn("what an import or export left was not cleared away", "volume", v.Name(), "path", s.Path, "error", err)
+			svc.log.Warn("cannot clean up after an import or export", "volume", v.Name(), "path", s.Path, "error", err)
 			done = false
 		}
 	}

@@ -63,7 +63,8 @@ func (svc *Service) Stage(ctx context.Context, image string, size int64, use fun
 		svc.jobs.SetTotal(t.job, size)
 		err = use(&StagingArea{t: t, ctx: ctx, size: size, files: map[string]diskfile.File{}})
 		if dropped := svc.DropTransfer(ctx, p.ID); dropped != nil && api.CodeOf(dropped) != api.NotFound {
-			svc.log.Warn("an upload's files stay until the next sweep", "image", image, "error", dropped)
+			svc.log.Warn("cannot delete an upload's files; the next cleanup will retry",
+				"image", image, "error", dropped)
 		}
 		return operation.APIError(err)
 	})

@@ -133,7 +133,7 @@ func (s *Server) Serve(l net.Listener) error {
 			return ErrStopped
 		case errors.Is(err, unix.EMFILE) || errors.Is(err, unix.ENFILE) ||
 			errors.Is(err, unix.ECONNABORTED) || errors.Is(err, unix.ENOBUFS):
-			s.opts.Log.Warn("nbd: accept", "error", err)
+			s.opts.Log.Warn("nbd: accept failed", "error", err)
 			time.Sleep(acceptPause)
 		default:
 			return fmt.Errorf("nbd: accept: %w", err)

@@ -38,7 +38,7 @@ func (n *Node) tendPaths(ctx context.Context) {
 				}
 				err := errors.Join(n.restorePaths(ctx, r, offered), n.initiator.EndHopelessWait(ctx, &r.LUN))
 				if err != nil && ctx.Err() == nil {
-					n.options.Log.Warn("a volume lacks paths", "volume", r.ID, "error", err)
+					n.options.Log.Warn("cannot restore all paths of a volume", "volume", r.ID, "error", err)
 				}
 				return nil
 			})

@@ -63,7 +63,7 @@ func (s *server) servePeers(c *Credentials) error {
 
 func (n *peerServer) run(address string) {
 	l := n.bind(address)
-	n.log.Info("the guard answers other nodes", "address", address)
+	n.log.Info("the guard is listening for other nodes", "address", address)
 	for {
 		c, err := l.Accept()
 		if err != nil {
@@ -94,7 +94,7 @@ func (n *peerServer) bind(address string) net.Listener {
 			err = errors.Join(err, n.takeOver(address))
 		}
 		if try == nextLog {
-			n.log.Warn("the guard cannot answer other nodes yet", "address", address, "error", err)
+			n.log.Warn("the guard cannot listen for other nodes yet", "address", address, "error", err)
 			nextLog *= bindLogFactor
 		}
 		time.Sleep(bindPause)
@@ -141,7 +141,7 @@ func (n *peerServer) serveConn(plain net.Conn) {
 	_ = c.SetDeadline(time.Now().Add(requestLimit))
 	line, err := readLine(c)
 	if err != nil {
-		n.log.Warn("a caller was not understood", "from", c.RemoteAddr().String(), "error", err)
+		n.log.Warn("cannot read a request to the guard", "from", c.RemoteAddr().String(), "error", err)
 		return
 	}
 	o, err := parsePeerRequest(line)
@@ -163,7 +163,8 @@ func (n *peerServer) serveConn(plain net.Conn) {
 	_, err = c.Write([]byte(a.line()))
 	_ = c.Close()
 	<-left
-	n.log.Warn("another node was answered", "from", c.RemoteAddr().String(), "order", o.verb, "incarnation", o.incarnation,
+	n.log.Warn("answered another node's request",
+		"from", c.RemoteAddr().String(), "order", o.verb, "incarnation", o.incarnation,
 		"answer", a.line(), "error", errorText(err))
 	if o.verb == verbYield && a.latest != 0 {
 		n.s.yield.Do(func() { close(n.s.yielded) })
@@ -179,7 +180,7 @@ func (s *server) lingerForPeers() {
 	if _, latest := s.shared.incarnations(); s.peers != nil && latest != 0 {
 		done = s.yielded
 		go s.proveEarly()
-		s.log.Info("the guard remains to answer other nodes", "for", s.linger)
+		s.log.Info("the guard keeps running to answer other nodes", "for", s.linger)
 	}
 	select {
 	case <-sigterm:
@@ -193,5 +194,5 @@ func (s *server) lingerForPeers() {
 func (s *server) proveEarly() {
 	ctx, cancel := context.WithTimeout(context.Background(), proveLimit)
 	defer cancel()
-	s.log.Info("the devices were looked at", "error", errorText(s.prove(ctx)))
+	s.log.Info("checked whether the devices are still in use", "error", errorText(s.prove(ctx)))
 }

@@ -120,7 +120,8 @@ func (s *server) handlePeer(ctx context.Context, o peerRequest, peer string) pee
 		return peerReply{detail: fmt.Sprintf(
 			"incarnation %d has stopped all its I/O and is still running: wait for its deadline", latest)}
 	case o.incarnation == latest:
-		s.log.Error("the daemon is ended by another node's order", "node", peer, "incarnation", o.incarnation, "reason", o.reason)
+		s.log.Error("killing the daemon at another node's request",
+			"node", peer, "incarnation", o.incarnation, "reason", o.reason)
 		if err := s.killRequest.raise(); err != nil {
 			return peerReply{detail: err.Error()}
 		}

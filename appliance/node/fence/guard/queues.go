@@ -43,7 +43,7 @@ func (s *server) failQueue(path string, idle <-chan struct{}) {
 	for failed := false; ; {
 		stopped, err := stopQueueing(path)
 		if stopped || err != nil && !failed {
-			s.log.Error("multipath is told to fail its queued I/O", "device", path, "error", errorText(err))
+			s.log.Error("telling multipath to fail its queued I/O", "device", path, "error", errorText(err))
 		}
 		failed = err != nil
 		select {

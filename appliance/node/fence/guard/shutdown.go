@@ -127,7 +127,7 @@ func (s *server) awaitDeath() {
 			return
 		}
 		if err == nil {
-			s.log.Error("the daemon is killed but does not end: a thread hangs in the kernel")
+			s.log.Error("the daemon was killed but has not exited: a thread is blocked in the kernel")
 		}
 	}
 }

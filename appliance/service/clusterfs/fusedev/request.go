@@ -62,7 +62,7 @@ func (s *Server) replyError(unique uint64, e syscall.Errno) error {
 
 func (s *Server) logReplyError(err error) {
 	if err != nil {
-		s.o.Log.Error("a program waits in vain", "err", err)
+		s.o.Log.Error("cannot reply to a FUSE request; the calling program may hang", "err", err)
 	}
 }
 

@@ -138,7 +138,7 @@ func (s *Server) readRequests() {
 			return
 		default:
 			if e != unix.ENODEV && e != unix.ECONNABORTED {
-				s.o.Log.Error("requests of programs can no longer be read", "err", e)
+				s.o.Log.Error("cannot read FUSE requests any more", "err", e)
 			}
 			s.stopReading()
 			return
@@ -150,7 +150,7 @@ func (s *Server) readRequests() {
 // scheduleRead queues readRequests behind the lane's other work.
 func (s *Server) scheduleRead() {
 	if err := s.o.Lane.Post(s.readRequests); err != nil {
-		s.o.Log.Error("requests of programs can no longer be read", "err", err)
+		s.o.Log.Error("cannot read FUSE requests any more", "err", err)
 	}
 }
 
@@ -184,7 +184,7 @@ func (s *Server) finish() {
 	defer close(s.done)
 	s.workers.Wait()
 	if err := s.close(); err != nil {
-		s.o.Log.Warn("close the connection of programs", "err", err)
+		s.o.Log.Warn("cannot close the FUSE connection", "err", err)
 	}
 	s.o.FS.OnUnmount()
 }

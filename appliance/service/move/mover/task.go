@@ -140,7 +140,7 @@ func (t *moveTask) noteFailure(ctx context.Context, failure error, stalled bool)
 	if errors.Is(failure, errAgain) {
 		return false
 	}
-	t.svc.deps.Log.Info("an attempt to move an image has ended", "image", t.move.From.Path, "error", failure)
+	t.svc.deps.Log.Info("an attempt to move an image failed", "image", t.move.From.Path, "error", failure)
 	text := operation.APIError(failure).Error()
 	if e := (*api.Error)(nil); errors.As(failure, &e) && e.Hint != "" {
 		text = e.Message + "; " + e.Hint
