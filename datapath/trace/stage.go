@@ -19,15 +19,15 @@ const (
 )
 
 var stages = [NumStages]struct{ name, about string }{
-	Decode:   {"decode", "arrived until decoded"},
-	Limit:    {"limit", "waited for its turn under the limit of its image"},
-	Data:     {"data", "decoded until its data had come from the initiator"},
-	Layout:   {"layout", "until its I/O was made by the layout; waits for recalls and pauses"},
-	Queue:    {"queue", "until the kernel had its I/O"},
-	Device:   {"device", "submitted until completed"},
-	Redirect: {"redirect", "sent to the coordinator until answered"},
-	Execute:  {"execute", "device server besides I/O"},
-	Answer:   {"answer", "completed until its answer was in the socket"},
+	Decode:   {"decode", "waiting for earlier commands, a buffer or the lane"},
+	Limit:    {"limit", "waiting for the image's QoS limit"},
+	Data:     {"data", "waiting for the initiator's write data"},
+	Layout:   {"layout", "mapping the I/O, including any recall, pause or repair"},
+	Queue:    {"queue", "waiting in the ring or device queue"},
+	Device:   {"device", "waiting for the disk"},
+	Redirect: {"redirect", "waiting for the coordinator and its network"},
+	Execute:  {"execute", "other SCSI processing"},
+	Answer:   {"answer", "writing the response to the socket"},
 }
 
 // String returns the name of the stage.

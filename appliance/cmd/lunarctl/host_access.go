@@ -92,7 +92,7 @@ func (c *hostAccessCommands) unmapCommand() *cobra.Command {
 			}
 			return c.printDone("%s is unmapped from %s %s", args[1], c.kind, args[0])
 		})
-	cmd.Flags().BoolVar(&force, "force", false, "also while hosts are logged in: they lose the disk")
+	cmd.Flags().BoolVar(&force, "force", false, "even if hosts are logged in; they lose the disk")
 	return cmd
 }
 

@@ -236,7 +236,7 @@ func (c targetCommands) unmapCommand() *cobra.Command {
 	cmd.Long = "Remove a LUN from a target; its image is kept. While an initiator is logged in to the target, " +
 		"this\nis refused without --force: the initiator would immediately lose the disk and any data that " +
 		"it has\nnot yet written."
-	cmd.Flags().BoolVar(&force, "force", false, "even while initiators are logged in: they lose the disk")
+	cmd.Flags().BoolVar(&force, "force", false, "even if initiators are logged in; they lose the disk")
 	return cmd
 }
 

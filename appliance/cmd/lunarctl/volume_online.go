@@ -49,7 +49,7 @@ func (c volumeCommands) offlineCommand() *cobra.Command {
 		"the\ncoordinator, it hands the volume over to another node. It then takes the volume's LUNs offline " +
 		"and\nreleases the device. The other nodes continue to serve the volume."
 	cmd.Flags().BoolVar(&force, "force", false,
-		"even while initiators are logged in to its LUNs on this node,\nor a snapshot cannot be finished")
+		"even if initiators are logged in to its LUNs on this node,\nor a snapshot cannot be finished")
 	return cmd
 }
 

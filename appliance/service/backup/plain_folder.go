@@ -31,7 +31,7 @@ func (svc *Service) checkPlain(
 	}
 	if o.HasPassword() {
 		warnings = []string{fmt.Sprintf("folder %s is not encrypted, although a password is set; "+
-			"if it should be, somebody has replaced it", folder)}
+			"if the folder was created encrypted, it has been replaced", folder)}
 	}
 	all, _ := svc.db.ScheduleStore().List(ctx) // a node without its database still reads backups
 	for i := range all {
