@@ -147,6 +147,8 @@ func (svc *Service) pinMapping(ctx context.Context, m *pointMapping) error {
 	}
 	if err != nil {
 		m.Warnings = append(m.Warnings, "the point is not pinned, and reads may fail once it expires: "+err.Error())
+	} else if svc.mayBeWriting(ctx, m.reader.source.Folder()) {
+		m.Warnings = append(m.Warnings, "a running backup may already be expiring this point, and reads would then fail")
 	}
 	return nil
 }
@@ -163,7 +165,7 @@ func (svc *Service) unpinMapping(ctx context.Context, m *pointMapping) {
 		err = archive.RemovePins(ctx, s, m.reader.source.Folder(), func(p archive.Pin) bool { return p.Mapping == m.ID })
 	}
 	if err != nil {
-		svc.log.Warn("a point stays pinned after its mapping", "point", m.Point, "until", m.Until, "error", err)
+		svc.log.Warn("cannot unpin a point after its mapping", "point", m.Point, "until", m.Until, "error", err)
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/test/lab"
 	"lunar/appliance/test/lab/labtest"
+	"lunar/internal/bars"
 )
 
 const readerName = "iqn.2008-11.org.linux-kvm" // QEMU's default
@@ -51,8 +52,19 @@ func TestMappedPoint(t *testing.T) {
 	if all := ctlJSON[[]api.BackupPoint](n, "backup", "points", "--from", dir); len(all) != 1 || all[0].Pinned {
 		t.Errorf("the points are %+v", all)
 	}
-	for range 16 {
-		n.mapBackup(dir)
+	n.script("backup begin V")
+	m, _ = n.mapBackup(dir)
+	pinned := ctlJSON[api.PinnedBackup](n, "backup", "pin", "V", "--from", dir)
+	for _, warnings := range [][]string{m.Warnings, pinned.Warnings} {
+		if len(warnings) != 1 || !strings.Contains(warnings[0], "a running backup") {
+			t.Errorf("the warnings during a backup are %q", warnings)
+		}
+	}
+	n.script("backup end V")
+	for range 15 {
+		if m, _ = n.mapBackup(dir); len(m.Warnings) > 0 {
+			t.Errorf("the warnings without a backup are %q", m.Warnings)
+		}
 	}
 	n.refused("backup map V/disk.img --allow "+readerName+" --from "+dir, "at most 16")
 }
@@ -79,7 +91,9 @@ func TestMappedPointOpensAtOnce(t *testing.T) {
 		began, before := time.Now(), bytesRead()
 		_, url := n.mapBackup(dir)
 		out := runTool(n.ctx, t, "qemu-io", "-r", "-f", "raw", "-c", "read -P 7 0 4k", url)
-		t.Logf("%d GiB: the first block after %v", size/gib, time.Since(began))
+		took := time.Since(began)
+		t.Logf("%d GiB: the first block after %v", size/gib, took)
+		bars.AtMost(t, "reading the first block", took, 5*time.Second)
 		if read := bytesRead() - before; read > 4*mib || strings.Contains(out, "failed") {
 			t.Errorf("lunard has read %d bytes: %s", read, out)
 		}

@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 
 	"lunar/appliance/api"
 	"lunar/appliance/test/lab"
@@ -102,7 +103,8 @@ func (s *pinnedSeries) readMappedAcrossBackup() error {
 		return err
 	}
 	// A mapping warns if a fault has kept it from pinning the point.
-	if after, err := os.ReadFile(s.file); err != nil || len(mapping.Warnings) == 0 && !bytes.Equal(before, after) {
+	unpinned := slices.ContainsFunc(mapping.Warnings, func(w string) bool { return strings.Contains(w, "not pinned") })
+	if after, err := os.ReadFile(s.file); err != nil || !unpinned && !bytes.Equal(before, after) {
 		return errors.Join(fmt.Errorf("%s has changed while it was mapped", s.file), err)
 	}
 	return s.pinned.check(0, data)
