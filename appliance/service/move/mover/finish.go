@@ -20,8 +20,8 @@ import (
 // The sweeper removes them later.
 const cleanTries = 4
 
-const lostDestination = "the destination was ejected or replaced after the swap: the image's LUNs refer to the " +
-	"new location, and the source may still have the image as it was at the swap"
+const lostDestination = "the destination was ejected or replaced after the cutover: the image's LUNs refer to the " +
+	"new location, and the source may still have the image as it was at the cutover"
 
 // undo removes all that a move has made before its swap, and ends it.
 func (a *moveAttempt) undo(ctx context.Context) error {

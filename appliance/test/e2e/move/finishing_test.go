@@ -113,7 +113,7 @@ func TestDestinationIsReplacedAfterSwap(t *testing.T) {
 	r := api.ReplaceVolume{Device: l.last().OtherPath.Path, Erase: true, Force: true}
 	_, err := l.api.ReplaceVolume(l.ctx, other, r)
 	l.check(err)
-	if m := l.ends(l.moved, api.MoveFailed); !m.Lost || !strings.Contains(m.Failure, "after the swap") {
+	if m := l.ends(l.moved, api.MoveFailed); !m.Lost || !strings.Contains(m.Failure, "after the cutover") {
 		t.Errorf("the move is %+v", m)
 	}
 	_, err = l.api.CancelDrain(l.ctx, first)
