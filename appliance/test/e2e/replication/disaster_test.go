@@ -45,12 +45,27 @@ func TestDisasterDrill(t *testing.T) {
 		s.check(err)
 		s.serves(d)
 	}
+	hook, hookRan := far.lab.Path("hook"), far.lab.Path("hook.ran")
+	far.check(os.WriteFile(hook, []byte("#!/bin/sh\ntouch \"$0.ran\"\n"), 0o700))
+	runsHook := func(s *site, command string) bool {
+		t.Helper()
+		far.check(os.RemoveAll(hookRan))
+		s.ctl("%s", command)
+		_, err := os.Stat(hookRan)
+		return err == nil
+	}
 	backUp := func(s *site) {
 		t.Helper()
-		s.awaitKind("setup-waiting", "schedules (1)")
+		s.awaitKind("setup-waiting", "hooks (1), schedules (1)")
+		if runsHook(s, "backup run "+volume+" --to "+t.TempDir()) {
+			t.Error("a hook ran before its approval")
+		}
 		s.ctl("volume approve %s --yes", volume)
-		s.ctl("schedule run nightly")
+		if !runsHook(s, "schedule run nightly") {
+			t.Error("the approved hook did not run")
+		}
 	}
+	near.ctl("image hook %s/%s --before %s", volume, d.path, hook)
 	backups := far.lab.Path("backups")
 	far.check(os.Mkdir(backups, 0o700))
 	near.ctl("schedule create nightly backup %s --to %s --when 02:30 --keep 3", volume, backups)
