@@ -39,6 +39,8 @@ var longParts = inSuites([]Part{
 	{Name: "bars-unit", Suite: "bars", Tests: "unit", Uses: "bars", PerPackage: true, Debian: "build", Env: "LUNAR_BARS=1"},
 	{Name: "bars-e2e", Suite: "bars", Tests: "e2e/hostile e2e/snapshot -e2e/snapshot:CopyBeforeWrite.* e2e/terms", Uses: "bars",
 		Env: "LUNAR_BARS=1", About: "datapath iscsi service/snapshot"},
+	{Name: "bars-web", Suite: "bars", Tests: "e2e/web:History|ManyImagesAndPoints", Debian: "web", Env: longWithBars,
+		About: "control/web"},
 	{Name: "chart", Make: "chart", About: "integrations/csi/chart integrations/csi/examples e2e/csi/chart.sh"},
 	{Name: "cluster", Tests: "e2e/cluster e2e/terms -e2e/cluster:Pauses.*|" + ownKernels,
 		Env: longWithBars + " LUNAR_RUNS=10", OnDisk: true, About: "node/failover node/lease cluster/elections"},
