@@ -93,12 +93,23 @@ type WaitingSetup struct {
 	Digest    string        `json:"digest,omitempty"`    // changes with them; empty if nothing waits
 }
 
+// WaitingSchedule is a schedule of a WaitingSetup.
+type WaitingSchedule struct {
+	Schedule
+	Digest      string `json:"digest"`                // approves or discards only this schedule
+	UnknownNode bool   `json:"unknownNode,omitempty"` // the cluster lacks its node
+}
+
 // ApproveSetup puts the hooks and schedules of a WaitingSetup into effect.
 type ApproveSetup struct {
 	Digest  string `json:"digest"`            // of the WaitingSetup that the administrator has seen
 	Node    string `json:"node,omitempty"`    // takes the place of the nodes that the cluster lacks
 	Force   bool   `json:"force,omitempty"`   // accept a destination that fails
 	Discard bool   `json:"discard,omitempty"` // forget them instead
+
+	// Schedule limits the request to one schedule. Digest is then the WaitingSchedule's. The approved schedule does
+	// not expire the copies that it made earlier.
+	Schedule string `json:"schedule,omitempty"`
 }
 
 // RestoreVolume restores a volume and waits for it.
@@ -109,6 +120,11 @@ func (c *backupClient) RestoreVolume(ctx context.Context, r RestoreVolume) (Volu
 // WaitingSetup returns the hooks and schedules of a volume that wait for approval.
 func (c *backupClient) WaitingSetup(ctx context.Context, volume string) (WaitingSetup, error) {
 	return call[WaitingSetup](ctx, &c.requestSender, http.MethodGet, volumePath(volume)+"/waiting", nil)
+}
+
+// WaitingSchedules lists the schedules of all volumes that wait for approval.
+func (c *backupClient) WaitingSchedules(ctx context.Context) ([]WaitingSchedule, error) {
+	return call[[]WaitingSchedule](ctx, &c.requestSender, http.MethodGet, "/v1/waiting-schedules", nil)
 }
 
 // ApproveSetup approves or discards what waits. What it cannot approve goes on waiting, and is an error.

@@ -40,6 +40,7 @@ var whoMayCall = map[string]string{
 		GET nodes/*/network,
 		GET history/io, GET history/capacity, GET alerts/silences,
 		GET nodes/*/san, GET fence-devices, GET connection-guides,
+		GET waiting-schedules,
 		GET backup-ages, GET volumes/*/snapshot-space, GET sites, GET sites/*, GET replicas, GET replicas/*, GET hosts`,
 	"operator admin": `GET trace/io, POST backups, DELETE backups/*, POST volumes/*/snapshot-space,
 		POST replicas/*/run, POST replicas/*/test, DELETE replicas/*/test, PUT replicas/*/points/*/pin,

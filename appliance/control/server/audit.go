@@ -32,7 +32,7 @@ var auditedArguments = []string{
 	"thick", "growOnly", "exclusive", "alias", "mutual", "naa", "serial", "ifIdle", "file", "digest",
 	"defragment", "noCheck", "online", "trim", "unshare", "bytes", "metric", "liveMigration",
 	"server", "share", "remoteOnly", "keepSecret",
-	"initiators", "hosts", "newHosts", "add", "adopt",
+	"initiators", "hosts", "newHosts", "add", "adopt", "schedule",
 }
 
 // dryRunParameter counts by its presence in a query, whatever its value.

@@ -143,8 +143,8 @@ var (
 	VolumeGrowable = define("volume-growable", "volume/{name}/growable", notice, api.PageVolumes,
 		"{name}", useRoom)
 	// Hooks or schedules that came with a volume [wait for approval](../restore.md#approve-hooks-and-schedules).
-	SetupWaiting = define("setup-waiting", "waiting/{name}", warning, api.PageVolumes,
-		"{name}", "`lunarctl volume approve {name}` shows and approves them")
+	SetupWaiting = define("setup-waiting", "waiting/{name}", warning, api.PageBackups,
+		"{name}", "`lunarctl volume approve {name}` shows and approves them; the console can approve schedules")
 	// A volume fails to grow with its LUN. See [growing a volume](../volumes.md#grow-a-volume).
 	AutoGrowFailed = define("auto-grow-failed", "auto-grow/{id}", warning, api.PageVolumes,
 		"{name}", "`lunarctl volume grow {name}` retries immediately")

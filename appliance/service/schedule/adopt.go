@@ -14,14 +14,16 @@ import (
 func (svc *Service) HasNode(name string) bool { return svc.checkNode(name) == nil }
 
 // Adopt stores a schedule that was made in another cluster, with the checks of CreateSchedule. Its times and
-// its retention keep their stored form, and so their meaning. If its volume has one of that name, that stays.
+// its retention keep their stored form, and so their meaning. If its volume has a schedule with the same name,
+// task and destination, that schedule stays.
 func (svc *Service) Adopt(ctx context.Context, s records.Schedule, force bool) error {
-	if old, err := svc.deps.Store.Get(ctx, s.Name); err == nil && old.VolumeID == s.VolumeID {
+	old, err := svc.deps.Store.Get(ctx, s.Name)
+	if err == nil && old.VolumeID == s.VolumeID && old.Task == s.Task && old.To == s.To {
 		return nil
 	}
 	s.Cursor = svc.clock.now()
 	out := svc.describe(&s)
-	err := svc.checkSpec(&s)
+	err = svc.checkSpec(&s)
 	if err == nil {
 		former := newestFormerPaths(s.FormerPaths)
 		err = svc.setSources(ctx, &s, out.Sources)

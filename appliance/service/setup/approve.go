@@ -85,6 +85,34 @@ func (a *Approver) WaitingSetup(ctx context.Context, volume string) (api.Waiting
 	return describeWaiting(volume, &w), operation.APIError(err)
 }
 
+// WaitingSchedules implements server.Approvals.
+func (a *Approver) WaitingSchedules(ctx context.Context) ([]api.WaitingSchedule, error) {
+	all, err := a.Setups.deps.DB.WaitingStore().All(ctx)
+	out := []api.WaitingSchedule{}
+	for _, v := range a.Setups.deps.Volumes.All() {
+		w := all[v.ID]
+		for i := range w.Schedules {
+			one := describeWaiting(v.Name(), &records.WaitingSetup{Schedules: w.Schedules[i : i+1]})
+			out = append(out, api.WaitingSchedule{Schedule: one.Schedules[0], Digest: one.Digest,
+				UnknownNode: !a.Schedules.HasNode(w.Schedules[i].Node)})
+		}
+	}
+	return out, operation.APIError(err)
+}
+
+// selectSchedule reduces w to the schedule of that name. It returns the paths of the images whose hooks go on waiting.
+func (a *Approver) selectSchedule(ctx context.Context, volume string, w *records.WaitingSetup, name string) []string {
+	var unhooked []string
+	for path := range w.Hooks {
+		if _, err := a.Hooks.Hook(ctx, volume, path); err != nil {
+			unhooked = append(unhooked, path)
+		}
+	}
+	isOther := func(s records.Schedule) bool { return s.Name != name }
+	*w = records.WaitingSetup{Schedules: slices.DeleteFunc(w.Schedules, isOther)}
+	return unhooked
+}
+
 // ApproveSetup implements server.Approvals. Hooks are set before a schedule can run.
 func (a *Approver) ApproveSetup(ctx context.Context, volume string, r api.ApproveSetup) error {
 	deps := &a.Setups.deps
@@ -93,9 +121,15 @@ func (a *Approver) ApproveSetup(ctx context.Context, volume string, r api.Approv
 		return err
 	}
 	seen, err := deps.DB.WaitingStore().Get(ctx, v.ID)
+	var unhooked []string
+	if r.Schedule != "" {
+		unhooked = a.selectSchedule(ctx, volume, &seen, r.Schedule)
+	}
 	switch {
 	case err != nil:
 		return operation.APIError(err)
+	case seen.Empty() && r.Schedule != "":
+		return api.Errorf(api.NotFound, "volume %s has no schedule %.40q that awaits approval", volume, r.Schedule)
 	case seen.Empty():
 		return nil
 	case describeWaiting(volume, &seen).Digest != r.Digest:
@@ -106,7 +140,7 @@ func (a *Approver) ApproveSetup(ctx context.Context, volume string, r api.Approv
 	var failures []string
 	if !r.Discard {
 		what = "approved"
-		done, failures = a.approve(ctx, v.ID, volume, &seen, r)
+		done, failures = a.approve(ctx, v.ID, volume, &seen, r, unhooked)
 	}
 	err = deps.DB.WaitingStore().Update(ctx, v.ID, func(w *records.WaitingSetup) error {
 		maps.DeleteFunc(w.Hooks, func(path string, h records.Hook) bool { return done.Hooks[path] == h })
@@ -132,8 +166,9 @@ func (a *Approver) ApproveSetup(ctx context.Context, volume string, r api.Approv
 	return operation.APIError(err)
 }
 
+// approve puts w into effect. unhooked has the paths of the images whose hooks go on waiting.
 func (a *Approver) approve(
-	ctx context.Context, volumeID, volume string, w *records.WaitingSetup, r api.ApproveSetup,
+	ctx context.Context, volumeID, volume string, w *records.WaitingSetup, r api.ApproveSetup, unhooked []string,
 ) (done records.WaitingSetup, failures []string) {
 	nodeFor := func(name string) string {
 		if a.Schedules.HasNode(name) {
@@ -142,7 +177,6 @@ func (a *Approver) approve(
 		return cmp.Or(r.Node, name)
 	}
 	done.Hooks = map[string]records.Hook{}
-	var unhooked []string // the paths of the images whose hooks go on waiting
 	for _, h := range describeWaiting(volume, w).Hooks {
 		path := strings.TrimPrefix(h.Image, volume+"/")
 		_, err := a.Hooks.Hook(ctx, volume, path) // one that was set meanwhile stays
@@ -162,6 +196,9 @@ func (a *Approver) approve(
 			continue
 		}
 		s.VolumeID, s.Node = volumeID, nodeFor(s.Node)
+		if r.Schedule != "" {
+			s.ID = "" // a browser may approve it, so its retention must not reach the copies made under the old ID
+		}
 		if err := a.Schedules.Adopt(ctx, s, r.Force); err != nil {
 			failures = append(failures, fmt.Sprintf("schedule %s: %v", s.Name, err))
 			continue

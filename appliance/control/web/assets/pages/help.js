@@ -9,8 +9,8 @@ const storageTasks = [
   [
     'Give a host a disk',
     'volumes',
-    'Create a volume on a free disk. Create or upload an image on the volume. Create a target, map the image ' +
-      "to it, and allow the host's initiator name.",
+    'Create a volume on a free disk. Create or upload an image on the volume. Open the image, choose ' +
+      '“Assign to hosts”, and select a host or a host group.',
   ],
   [
     'Connect a host',
@@ -30,6 +30,7 @@ const storageTasks = [
       'in the guests.',
   ],
   ['I/O is slow', 'live', 'Look for the busiest LUNs and initiators, and for redirected I/O.'],
+  ['A VM was slow last night', 'history', 'Choose the time span, and compare the latency of the images and hosts.'],
 ];
 
 const protectionTasks = [
@@ -65,6 +66,7 @@ const protectionTasks = [
     'replication',
     'Pair with a second cluster, create a replica, and test failover at that site.',
   ],
+  ['Resume backups after a failover', 'protection', 'Approve the schedules that came from the other site.'],
 ];
 
 const clusterTasks = [

@@ -4,6 +4,7 @@ import { prose, sentence } from '../prose.js';
 import { ask, button, dialog, facts, fill, h, orToast, parameter, problem, rate, refill, table, toast } from '../ui.js';
 import { editSchedule, taskNames } from './schedule-form.js';
 import { minute, moment } from './times.js';
+import { waitingSchedules } from './waiting-schedules.js';
 
 /** @typedef {Schema<'Schedule'>} Schedule */
 
@@ -18,10 +19,12 @@ export function showSchedules(place, signal) {
   const notes = h('div', {});
   const body = h('div', { class: 'panel schedules' }, h('p', { class: 'empty' }, 'Reading …'));
   let wanted = parameter('open');
-  place.append(notes, body);
+  const waiting = h('div', { class: 'schedules waiting' });
+  place.append(notes, waiting, body);
   const load = async () => {
-    /** @type {Schedule[]} */
-    const all = await get('/schedules', { signal });
+    /** @type {[Schedule[], Schema<'WaitingSchedule'>[]]} */
+    const [all, unapproved] = await Promise.all([get('/schedules', { signal }), get('/waiting-schedules', { signal })]);
+    refill(waiting, unapproved.length > 0 && waitingSchedules(unapproved, scheduleFacts));
     const heads = ['Schedule', 'Task', 'When', 'Last run', 'Next run', ''];
     const rows = all.map((s) => scheduleRow(s, signal));
     refill(body, table('Schedules', heads, rows, 'There are no schedules, so nothing is backed up automatically.'));
@@ -140,7 +143,7 @@ function scheduleFacts(s) {
     ['Reads', s.readPercent ? `${s.readPercent} % of the files in each run` : null],
     ['Bandwidth limit', s.bandwidth ? rate(s.bandwidth) : null],
     ['When', `${s.when} (${s.zone})`],
-    ['Retention', s.keeps],
+    ['Retention', s.keeps || s.keep],
     ['Runs only on', s.node],
     ['In progress', runText(s.current)],
     ['Last run', runText(s.last)],
