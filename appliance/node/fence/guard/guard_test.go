@@ -26,8 +26,14 @@ const (
 	noKillTimer = "LUNAR_GUARD_TEST_NO_KILL_TIMER" // if set, only the guard can kill it
 )
 
+// hangAtStart names a variable that keeps a guard from replying.
+const hangAtStart = "LUNAR_GUARD_TEST_HANG"
+
 func TestMain(m *testing.M) {
 	stopQueueing = reportStopQueueing
+	if os.Getenv(hangAtStart) != "" {
+		time.Sleep(time.Minute)
+	}
 	Main()
 	os.Setenv("GORACE", "atexit_sleep_ms=0") // the race detector delays each exit by a second
 	if os.Getenv(childMark) != "" {
@@ -236,6 +242,15 @@ func TestRefuses(t *testing.T) {
 	}
 	if err := g.Close(); err != nil {
 		t.Fatal(err)
+	}
+}
+
+func TestSlowStartIsReportedAsATimeout(t *testing.T) {
+	t.Setenv(hangAtStart, "1")
+	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
+	defer cancel()
+	if _, err := Start(ctx, Options{}); !errors.Is(err, context.DeadlineExceeded) {
+		t.Errorf("the error is %v", err)
 	}
 }
 

@@ -101,7 +101,7 @@ func Start(ctx context.Context, o Options) (*Guard, error) {
 	if err := o.Validate(); err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, startTimeout)
+	ctx, cancel := context.WithTimeoutCause(ctx, startTimeout, fmt.Errorf("it did not reply within %v", startTimeout))
 	defer cancel()
 	g, err := start(o)
 	if err != nil {
@@ -110,7 +110,10 @@ func Start(ctx context.Context, o Options) (*Guard, error) {
 	stop := context.AfterFunc(ctx, func() { _ = g.cmd.Process.Kill() })
 	defer stop()
 	answer, err := g.awaitReply(startTimeout)
-	if err == nil && answer.Error != "" {
+	switch {
+	case err != nil && ctx.Err() != nil: // the kill has closed the socket
+		err = fmt.Errorf("%w: %w", ErrLost, context.Cause(ctx))
+	case err == nil && answer.Error != "":
 		err = errors.New(answer.Error)
 	}
 	if err != nil {
