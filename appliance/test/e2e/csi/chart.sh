@@ -66,7 +66,8 @@ helm upgrade lunar-csi $csi/chart -n lunar-csi --reuse-values \
 	--set 'snapshots.enabled=false,node.multipath=false,storageClasses[0].name=fast,storageClasses[0].volume=2,storageClasses[0].fsType=xfs'
 sed -n '/^#* After a failover/,/^#/s/^    //p' appliance/docs/reference/kubernetes.md | (cd "$work" && bash -ex)
 kubectl get deployment -n lunar-csi -o yaml | grep -e --relocated=Volume1=
-helm upgrade lunar-csi $csi/chart -n lunar-csi --reuse-values --set relocated=null # the failback
+grep -F -e "--set-json 'relocated=[]'" appliance/docs/reference/kubernetes.md # the failback
+helm upgrade lunar-csi $csi/chart -n lunar-csi --reuse-values --set-json 'relocated=[]'
 kubectl get deployment -n lunar-csi -o yaml >"$work/deployment.yaml"
 (! grep -e --relocated "$work/deployment.yaml")
 helm uninstall lunar-csi -n lunar-csi
