@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"reflect"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -25,6 +26,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // fakeBackend records each call as text and returns what the test set.
 type fakeBackend struct {
+	mu         sync.Mutex // a status makes several calls at once
 	calls      []string
 	err        error
 	savedBytes int64 // bytes of the saved file
@@ -32,6 +34,8 @@ type fakeBackend struct {
 }
 
 func (f *fakeBackend) record(format string, args ...any) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	f.calls = append(f.calls, fmt.Sprintf(format, args...))
 	return f.err
 }
