@@ -80,7 +80,7 @@ func parseAging(args []string) (o agingOptions, err error) {
 	size := flags.String("mib", "2048", "`size` of the workload's image, a power of two")
 	growth := flags.String("growth", "1024,10240", "comma-separated `sizes` in MiB, for the part growth")
 	flags.IntVar(&o.images, "images", 100, "`number` of images of the part many")
-	flags.IntVar(&o.rounds, "rounds", 5, "`number` of rounds of reads and of first writes; reads with a bar get 5 times as many")
+	flags.IntVar(&o.rounds, "rounds", 5, "`number` of rounds; reads with a bar get 5 times as many, first writes 3 times")
 	flags.Float64Var(&o.seconds, "seconds", 0.5, "`length` of each run of reads")
 	format := flags.String("snapshot-format", "", "`name`: reflink or copy-before-write; otherwise the default")
 	_ = flags.Parse(args) // exits by itself

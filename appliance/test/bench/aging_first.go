@@ -76,8 +76,9 @@ func (r *agingRun) measureBesideQEMU(ctx context.Context) error {
 		return err
 	}
 	writers, samples := append([]string{defaultUnitWriter, smallUnitWriter}, qemuModes...), SampleSet{}
-	for round := range r.rounds {
-		fmt.Fprintf(os.Stderr, "first writes: round %d of %d\n", round+1, r.rounds)
+	rounds := 3 * r.rounds // a burst at depth 1 lasts under a second, so it varies with the disk's flushes
+	for round := range rounds {
+		fmt.Fprintf(os.Stderr, "first writes: round %d of %d\n", round+1, rounds)
 		for i := range writers {
 			name := writers[(round+i)%len(writers)]
 			err := r.withWriter(ctx, name, base, func(url string) error {
@@ -94,6 +95,13 @@ func (r *agingRun) measureBesideQEMU(ctx context.Context) error {
 				return fmt.Errorf("%s: %w", name, err)
 			}
 		}
+	}
+	for _, name := range writers {
+		var rates []float64
+		for _, sample := range samples[Workload{Depth: 1}][name] {
+			rates = append(rates, sample.IOPS)
+		}
+		fmt.Fprintf(os.Stderr, "first writes a second at depth 1, by round, %s: %.0f\n", name, rates)
 	}
 	results := samples.medians()
 	for _, burst := range firstBursts(size) {
