@@ -2,6 +2,7 @@ package roles
 
 import (
 	"context"
+	"slices"
 	"testing"
 	"time"
 
@@ -94,6 +95,31 @@ func TestAdoptedSiteStaysStale(t *testing.T) {
 	s.restore(s.a)
 	s.pass(time.Minute)
 	s.roles(stale, primary)
+}
+
+func TestFailbackToARebuiltSite(t *testing.T) {
+	for name, oldCopies := range map[string]bool{"empty": false, "old copies": true} {
+		t.Run(name, func(t *testing.T) {
+			s := newScenario(t)
+			s.cut = true
+			s.must(s.b, failOverTo(""))
+			s.write(s.b)
+			s.rejoin(s.a, oldCopies)
+			s.cut = false
+			s.pass(time.Minute)
+			if oldCopies {
+				s.roles(stale, primary)
+				s.must(s.a, release)
+			}
+			s.replicate(s.b)
+			s.expect(len(s.a.record.Past) == 1 && slices.Equal(s.a.record.Past, s.b.record.Past), "the same history")
+			s.write(s.b)
+			written := s.b.liveContent()
+			s.must(s.a, planned)
+			s.roles(primary, standby)
+			s.expect(s.a.liveContent() == written, "every write has returned")
+		})
+	}
 }
 
 func TestRelocationFromALostVolumeMakesASiteStale(t *testing.T) {

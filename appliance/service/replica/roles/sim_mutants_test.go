@@ -70,7 +70,7 @@ var safetyMutants = []mutants.Mutant{
 	breaks("damage is noticed", "survey.go", "found[r.Points[i].Stored] != Whole", "$0 && !BROKEN"),
 }
 
-// recoveryMutants lose a pinned point, or leave corruption. TestRecoverySimulation must find each.
+// recoveryMutants lose a pinned point, leave corruption or fail a rebuilt site. TestRecoverySimulation must find each.
 var recoveryMutants = []mutants.Mutant{
 	breaks("a pinned point stays", "expiry.go", "r.pinned(p) ||", "r.pinned(p) && !BROKEN ||"),
 	breaks("deleting it needs force", "commands.go", "r.pinned(p) && !force", "$0 && !BROKEN"),
@@ -78,6 +78,10 @@ var recoveryMutants = []mutants.Mutant{
 	breaks("a repair pins the compared point", "compare.go", "return r.pin(", "if BROKEN { return nil }; $0"),
 	breaks("a difference is repaired", "compare.go", "verdicts[i] == extentDiffers &&", "$0 !BROKEN &&"),
 	breaks("a verification covers all images", "verify.go", "case len(extents) > 0", "$0 && !BROKEN"),
+	breaks("old copies do not displace the primary", "engine.go", "func NewStale(c Clock) State {",
+		"$0 if BROKEN { return State{Role: stale, Head: Mark{Number: 2, Term: c.Random()}} };"),
+	breaks("a rebuilt site follows a primary that has failed over", "lineage.go", "g.Head.Number > r.Head.Number:",
+		"g.Head.Number > r.Head.Number && !(BROKEN && r.Head.Number == 0 && g.Head.Number > 1):"),
 }
 
 // accessMutants let a host write to both sites, or keep a primary from serving. Its simulation must find each.
@@ -133,6 +137,8 @@ var serviceMutants = []mutants.Mutant{
 	breaks("a lost standby has no points", "reclaim.go", "replicated && inContact",
 		"replicated && (inContact || BROKEN)"),
 	breaks("an adopted site stays stale", "survey.go", "s.Role == stale", "$0 && !BROKEN"),
+	breaks("a rebuilt site inherits the history", "lineage.go", "past = slices.Clone(past)\n",
+		"if BROKEN && len(r.Points) == 0 { return nil }; $0"),
 
 	// A promotion that is aborted.
 	breaks("an abort unmaps the LUNs", "abort.go", "if err := e.Volume.UnmapPromoted(ctx, p.Term)",

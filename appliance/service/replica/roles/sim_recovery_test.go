@@ -16,7 +16,8 @@ type corruption uint64
 // TestRecoverySimulation adds corruption, verifications, pins, full volumes, and sites that are reinstalled, rebuilt or
 // relocated.
 func TestRecoverySimulation(t *testing.T) {
-	simulateSeeds(t, true, "mismatch", "reclaimed", "reinstalled", "rebuilt", "relocated", "planned failover")
+	simulateSeeds(t, true, "mismatch", "reclaimed", "reinstalled", "rebuilt", "rebuilt with old copies", "relocated",
+		"planned failover")
 }
 
 func (w *simWorld) recoveryEvents() []func(*simSite) {
@@ -75,10 +76,24 @@ func (w *simWorld) rebuild(s *simSite) {
 	if s.other.record.Role != primary || w.chance(500) {
 		return
 	}
+	w.rejoin(s, s.other.record.Head.Number > 1 && w.chance(500))
+}
+
+// rejoin gives a site an empty volume, or a volume with images from an old backup, and the state of a new record.
+func (w *simWorld) rejoin(s *simSite, oldCopies bool) {
 	w.seen["rebuilt"]++
 	s.simVolume = simVolume{points: map[string]*simPoint{}}
 	s.owed = 0
 	s.saves = []State{NewStandby()}
+	if oldCopies {
+		w.seen["rebuilt with old copies"]++
+		backup := s.other.liveContent() & (1<<w.rand.IntN(w.written) - 1)
+		s.live = [2]*simImage{{content: backup & ofImage[0]}, {content: backup & ofImage[1]}}
+		s.saves = []State{NewStale(&simTask{simWorld: w})}
+		if s.other.record.supersededBy(Standing{Role: stale, Head: s.saves[0].Head}) {
+			w.fail("the old copies at %s would displace the primary", s.name)
+		}
+	}
 	w.restore(s)
 }
 
