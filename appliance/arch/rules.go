@@ -58,6 +58,7 @@ var dataLayers = []Layer{
 	{"datapath/uring", nil},
 	{"iscsi/pdu", nil},
 	{"iscsi/scsi", nil},
+	{"datapath/drbd", []string{"datapath/device"}},
 	{"datapath/protocol", []string{"datapath/layout"}},
 	{"iscsi", []string{"iscsi/pdu", "iscsi/scsi"}},
 	{"netft", []string{"bpf"}},
@@ -89,7 +90,7 @@ var applianceLayers = []Layer{
 		"appliance/api", "appliance/cluster", "appliance/config", "appliance/internal", "appliance/node/fence/guard",
 		"datapath/coordinator", "datapath/device", "datapath/filesystem", "datapath/layout", "datapath/protocol",
 		"datapath/trace", "datapath/uring", "datapath/volume", "datapath/wire", "datapath/wire/mux", "datapath/wire/nbd",
-		"iscsi", "iscsi/pdu", "iscsi/scsi", "netft",
+		"datapath/drbd", "iscsi", "iscsi/pdu", "iscsi/scsi", "netft",
 	}},
 	{"appliance/service", []string{
 		"appliance/api", "appliance/cluster", "appliance/config", "appliance/internal", "appliance/machine", "appliance/node",
@@ -109,7 +110,7 @@ var applianceLayers = []Layer{
 
 // standaloneLayers lists what runs outside lunard's main process, and must not depend on it.
 var standaloneLayers = []Layer{
-	{"appliance/node/fence/guard", []string{"datapath/device"}},
+	{"appliance/node/fence/guard", []string{"datapath/device", "datapath/drbd"}},
 	{"appliance/service/clusterfs/publish", nil},
 	{"appliance/service/transfer/diskfile", []string{"appliance/api", "appliance/internal", "datapath/wire/nbd"}},
 	{"appliance/cmd/lunarctl", []string{

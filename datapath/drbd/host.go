@@ -1,0 +1,127 @@
+package drbd
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"strings"
+)
+
+const helperParameter = "/sys/module/drbd/parameters/usermode_helper"
+
+// maxHelperPath is the room in the kernel's buffer of 80 bytes.
+const maxHelperPath = 79
+
+// Check returns an error, with the remedy, if this machine cannot hold a copy. It changes nothing
+// apart from loading kernel modules.
+func Check(ctx context.Context) error {
+	for _, paths := range [][]string{setupPaths, metaPaths} {
+		if _, err := findTool(paths); err != nil {
+			return err
+		}
+	}
+	if err := loadModule(ctx, "drbd", procFile); err != nil {
+		return err
+	}
+	version, states, err := readProc()
+	if !strings.HasPrefix(version, "8.4.") && version != "" {
+		return fmt.Errorf("the kernel has loaded DRBD %s, but mirrors need its own DRBD 8.4: "+
+			"remove the package drbd-dkms and restart the machine", version)
+	}
+	if err != nil {
+		return err
+	}
+	if err := loadModule(ctx, "dm-mod", mapperControl); err != nil {
+		return err
+	}
+	if len(states) == 0 {
+		return nil
+	}
+	all, err := show(ctx)
+	if err != nil {
+		return err
+	}
+	for _, c := range all {
+		if !strings.HasPrefix(c.name, namePrefix) {
+			return fmt.Errorf("other software uses DRBD on this machine (resource %s), and the kernel has only one "+
+				"fencing helper: move that resource elsewhere, or choose another node", c.name)
+		}
+	}
+	return nil
+}
+
+// loadModule loads a module unless the file that it provides exists. It uses the program that the
+// kernel itself would use.
+func loadModule(ctx context.Context, module, provides string) error {
+	if _, err := os.Stat(provides); err == nil {
+		return nil
+	}
+	modprobe := readAttribute("/proc/sys/kernel/modprobe")
+	if modprobe == "" {
+		modprobe = "/sbin/modprobe"
+	}
+	_, err := run(ctx, modprobe, module, module)
+	if err == nil {
+		_, err = os.Stat(provides)
+	}
+	if err != nil {
+		return fmt.Errorf("the kernel module %s cannot be loaded: %w; boot a kernel that has it, such as Debian's "+
+			"standard kernel", module, err)
+	}
+	return nil
+}
+
+// Prepare runs Check and makes helperPath, from ListenHelper, the program that DRBD calls at events.
+func Prepare(ctx context.Context, helperPath string) error {
+	if err := checkHelperPath(helperPath); err != nil {
+		return err
+	}
+	if err := Check(ctx); err != nil {
+		return err
+	}
+	if hasHelper(helperPath) {
+		return nil
+	}
+	// The kernel would keep a line break as part of the path.
+	if err := os.WriteFile(helperParameter, []byte(helperPath), 0o600); err != nil {
+		return fmt.Errorf("set the fencing helper of DRBD: %w", err)
+	}
+	return nil
+}
+
+func hasHelper(path string) bool {
+	text, err := os.ReadFile(helperParameter)
+	return err == nil && string(text) == path+"\n"
+}
+
+func checkHelperPath(path string) error {
+	if !strings.HasPrefix(path, "/") || len(path) > maxHelperPath {
+		return fmt.Errorf("the path of DRBD's helper, %s, must be absolute and at most %d bytes long: "+
+			"choose a shorter folder", path, maxHelperPath)
+	}
+	return nil
+}
+
+// Resources returns our resources in this kernel. It starts a program only if DRBD has a minor.
+func Resources() ([]Resource, error) {
+	_, states, err := readProc()
+	if err != nil || len(states) == 0 {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), showLimit)
+	defer cancel()
+	all, err := show(ctx)
+	var ours []Resource
+	for _, c := range all {
+		if id, isOurs := strings.CutPrefix(c.name, namePrefix); isOurs && len(c.minors) == 1 {
+			ours = append(ours, Resource{VolumeID: id, Minor: c.minors[0]})
+		}
+	}
+	return ours, err
+}
+
+// readAttribute returns the trimmed content of a file in sysfs or procfs, or "" if it cannot be read.
+func readAttribute(path string) string {
+	text, _ := os.ReadFile(path)
+	return strings.TrimSpace(string(text))
+}

@@ -1,0 +1,157 @@
+package drbd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"time"
+)
+
+// Link describes the connection to the peer.
+type Link struct {
+	Local, Peer netip.AddrPort
+	// Secret authenticates the peers to each other. It has 1 to 63 bytes. The data is not encrypted.
+	Secret string
+	// Timeout is the silence after which the peer counts as lost, between 1.1 s and 31 s. A node that
+	// was receiving data may take a second longer. A peer that answers but whose disk hangs gets 30 s.
+	Timeout time.Duration
+}
+
+const (
+	maxSecret = 63
+	// pingInterval is the silence after which DRBD sends a ping. It is the least that DRBD allows.
+	pingInterval = time.Second
+	// tenth is the unit of DRBD's time-outs.
+	tenth          = 100 * time.Millisecond
+	maxPingTimeout = 300 * tenth
+)
+
+// linkOptions are the same for all links. The after-sb policies keep their default, which is to
+// disconnect.
+var linkOptions = []string{
+	"--protocol=C",
+	"--cram-hmac-alg=sha256",
+	"--verify-alg=crc32c",
+	// A collision would leave the copies different, so this takes a strong hash.
+	"--csums-alg=sha256",
+	"--csums-after-crash-only=yes",
+	"--connect-int=1",
+	"--ping-int=1",
+	// Each handshake waits this long. The default is the ping's time-out.
+	"--socket-check-timeout=2",
+	// The peer's disk has 5 × 6 s for a write.
+	"--timeout=60",
+	"--ko-count=5",
+	"--max-buffers=8000",
+	"--max-epoch-size=8000",
+}
+
+func (l Link) check() error {
+	if !l.Local.IsValid() || !l.Peer.IsValid() || l.Local.Port() == 0 || l.Peer.Port() == 0 {
+		return fmt.Errorf("a mirror's link needs two addresses with ports, not %s and %s", l.Local, l.Peer)
+	}
+	if l.Secret == "" || len(l.Secret) > maxSecret {
+		return fmt.Errorf("the secret of a mirror's link must have 1 to %d bytes, not %d", maxSecret, len(l.Secret))
+	}
+	if l.Timeout <= 0 {
+		return errors.New("a mirror's link needs a time-out")
+	}
+	return nil
+}
+
+// pingTimeout returns the part of Timeout that is left for the answer to a ping.
+func (l Link) pingTimeout() time.Duration {
+	return min(max(l.Timeout-pingInterval, tenth), maxPingTimeout)
+}
+
+// endpoint formats an address for drbdsetup.
+func endpoint(a netip.AddrPort) string {
+	if ip := a.Addr().Unmap(); ip.Is4() {
+		return "ipv4:" + netip.AddrPortFrom(ip, a.Port()).String()
+	}
+	return "ipv6:" + a.String()
+}
+
+// Connect makes DRBD connect to the peer, and again after each loss. It does not wait for the
+// handshake. With discardMyData, this copy yields if the next handshake finds a split brain.
+//
+// An established connection between the same addresses is left as it is. So is an attempt that this
+// process began with the same arguments. Any other is replaced.
+func (r Resource) Connect(ctx context.Context, l Link, discardMyData bool) error {
+	if err := l.check(); err != nil {
+		return err
+	}
+	return r.change(ctx, func(s State) error {
+		if !s.Configured {
+			return r.notUp()
+		}
+		k, err := r.learn(ctx)
+		if err != nil {
+			return err
+		}
+		want := knowledge{local: l.Local, peer: l.Peer, link: l, discard: discardMyData}
+		sameEnds := endpoint(k.local) == endpoint(l.Local) && endpoint(k.peer) == endpoint(l.Peer)
+		trying := s.Connection != StandAlone && s.Connection != Disconnecting
+		if s.Connection.Established() && sameEnds || trying && k == want {
+			return nil
+		}
+		if err := r.disconnect(ctx, s); err != nil {
+			return err
+		}
+		args := append([]string{
+			"connect", r.name(), endpoint(l.Local), endpoint(l.Peer), "--shared-secret=" + l.Secret,
+			fmt.Sprintf("--ping-timeout=%d", l.pingTimeout()/tenth),
+		}, linkOptions...)
+		if discardMyData {
+			args = append(args, "--discard-my-data")
+		}
+		if _, err := drbdsetup(ctx, args...); err != nil {
+			known.Delete(r) // a program that was killed may have succeeded
+			return err
+		}
+		known.Store(r, want)
+		return nil
+	})
+}
+
+// Disconnect drops the connection without asking the peer, and makes the resource StandAlone. A
+// primary that loses its peer this way freezes and asks the helper, as after any other loss. It
+// returns nil if the resource is StandAlone already, or not up.
+func (r Resource) Disconnect(ctx context.Context) error {
+	return r.change(ctx, func(s State) error { return r.disconnect(ctx, s) })
+}
+
+func (r Resource) disconnect(ctx context.Context, s State) error {
+	if !s.Configured || s.Connection == StandAlone {
+		return nil
+	}
+	err := r.dropLink(ctx)
+	if err != nil && !r.standsAlone() {
+		// Another process has connected the resource since this one learnt the addresses.
+		known.Delete(r)
+		err = r.dropLink(ctx)
+	}
+	// DRBD may also have given up by itself meanwhile, and then no longer knows the addresses.
+	if r.standsAlone() {
+		return nil
+	}
+	return errors.Join(fmt.Errorf("DRBD resource %s is not disconnected", r.name()), err)
+}
+
+func (r Resource) dropLink(ctx context.Context) error {
+	k, err := r.learn(ctx)
+	if err != nil {
+		return err
+	}
+	if !k.local.IsValid() {
+		return errors.New("the addresses of its link are unknown")
+	}
+	_, err = drbdsetup(ctx, "disconnect", endpoint(k.local), endpoint(k.peer), "--force")
+	return err
+}
+
+func (r Resource) standsAlone() bool {
+	s, err := r.State()
+	return err == nil && s.Connection == StandAlone
+}

@@ -1,0 +1,83 @@
+package drbd
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"strconv"
+
+	"golang.org/x/sys/unix"
+
+	"lunar/datapath/device"
+)
+
+// The metadata at a disk's end: the bitmap, the activity log, then the superblock. The size of the
+// log is part of the stored format, since DataSize depends on it.
+const (
+	metadataBlock = 4096
+	// activityLogSize has room for DRBD's maximum of 65534 extents. The default has room for 6433.
+	activityLogSize = 512 << 10
+	// bytesPerBitmapBlock is the data that one block of the bitmap covers, at a bit per 4 KiB.
+	bytesPerBitmapBlock = metadataBlock * 8 * 4096
+)
+
+// DataSize returns the bytes that a disk has left for data beside the metadata, rounded down to 1 MiB.
+func DataSize(diskSize int64) int64 {
+	if diskSize <= 0 {
+		return 0
+	}
+	bitmap := ((diskSize-1)/bytesPerBitmapBlock + 1) * metadataBlock
+	data := superblockOffset(diskSize) - activityLogSize - bitmap
+	return max(data, 0) &^ (1<<20 - 1)
+}
+
+func superblockOffset(diskSize int64) int64 { return diskSize&^(metadataBlock-1) - metadataBlock }
+
+// CreateMetadata makes disk a new, Inconsistent copy. It refuses a disk that is in use, but overwrites
+// whatever lies beyond DataSize: the caller must have checked the content.
+func (r Resource) CreateMetadata(ctx context.Context, disk string) error {
+	// drbdmeta would convert or keep older metadata, and with --force it writes to a disk in use.
+	if err := r.WipeMetadata(ctx, disk); err != nil {
+		return err
+	}
+	return drbdmeta(ctx, disk, "create-md", "--force", "--ignore-sanity-checks",
+		"--al-stripes=1", "--al-stripe-size-kB="+strconv.Itoa(activityLogSize>>10))
+}
+
+// WipeMetadata erases DRBD's superblock, if disk has one, and leaves the data. It refuses a disk that
+// is in use.
+func (Resource) WipeMetadata(ctx context.Context, disk string) (err error) {
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	d, err := device.Open(disk)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, d.Close()) }()
+	if err := d.InUse(); err != nil {
+		return err
+	}
+	return d.WipeMirrorMetadata()
+}
+
+// agreedSize returns the size of the data that a disk's superblock records, or 0 before the first Up.
+func agreedSize(disk string) (int64, error) {
+	f, err := os.OpenFile(disk, os.O_RDONLY|unix.O_DIRECT, 0)
+	if err != nil {
+		return 0, err
+	}
+	defer func() { _ = f.Close() }()
+	size, err := f.Seek(0, io.SeekEnd)
+	if err != nil {
+		return 0, err
+	}
+	block := device.AlignedBuffer(metadataBlock)
+	if _, err := f.ReadAt(block, superblockOffset(size)); err != nil {
+		return 0, fmt.Errorf("read DRBD's metadata: %w", err)
+	}
+	return int64(binary.BigEndian.Uint64(block)) * sectorSize, nil
+}
