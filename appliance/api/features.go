@@ -98,6 +98,9 @@ const (
 	// FeatureAutoDefragment means that a coordinator defragments images in the background, and SetAutoDefragment.
 	FeatureAutoDefragment = "auto-defragment"
 
+	// FeatureMirrors means AddVolume.Mirror, the routes of a volume's mirror, and a node's part in a mirrored volume.
+	FeatureMirrors = "mirrors"
+
 	// FeatureHistory means that a node records the history of I/O and capacity, and the routes that return it.
 	FeatureHistory = "history"
 	// FeatureAlertSilences means that a node sends no alerts for acknowledged and muted problems.
@@ -169,6 +172,7 @@ var abilities = map[string]string{
 	FeatureReplicaGuard:        "prevent hosts from writing to both sites of a replica",
 	FeatureReplicaRecovery:     "pin, verify, adopt or relocate a replica",
 	FeatureBackupAccess:        "pin or map a restore point",
+	FeatureMirrors:             "use a mirrored volume",
 	FeatureHistory:             "record the history of I/O and capacity",
 	FeatureAlertSilences:       "acknowledge or mute alerts",
 	FeatureTOTP:                "check TOTP codes",

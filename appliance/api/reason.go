@@ -19,6 +19,7 @@ const (
 	CauseLeaseLost          CauseName = "LeaseLost"
 	CauseSharedKernel       CauseName = "IncompatibleVolumeFilter"
 	CauseArrayPause         CauseName = "ArrayPause"
+	CauseMirror             CauseName = "Mirror"
 )
 
 // Cause explains why I/O is redirected or paused.
@@ -48,6 +49,7 @@ var causes = []Cause{
 		CauseSharedKernel},
 	{"no node reaches the LUN, so I/O is queued",
 		"check the array and the SAN; I/O resumes automatically, or fails after storage.array_pause", CauseArrayPause},
+	{"only the coordinator of a mirrored volume reaches its disks", "", CauseMirror},
 }
 
 // Causes returns the explanation of each reason of a volume's state, by the reason's name.

@@ -26,6 +26,8 @@ type AddVolume struct {
 	Force  bool   `json:"force,omitempty"`  // format a device that holds something
 	// AllowUnfenced lets several nodes use a device that has no reservations.
 	AllowUnfenced bool `json:"allowUnfenced,omitempty"`
+	// Mirror names the local disks of two nodes, in place of Device. It needs FeatureMirrors.
+	Mirror []MirrorDisk `json:"mirror,omitempty"`
 }
 
 // MoveVolume makes another node the coordinator.
@@ -69,6 +71,8 @@ type Volume struct {
 	AutoDefragment *AutoDefragment `json:"autoDefragment,omitempty"` // absent if the node lacks that feature
 
 	Paths DiskPaths `json:"paths,omitzero"` // of the responding node; absent if unknown
+
+	Mirror *Mirror `json:"mirror,omitempty"` // absent for a volume on a shared disk
 
 	AllowUnfenced bool     `json:"allowUnfenced,omitempty"` // it may be fenced by lease
 	Notes         []string `json:"notes,omitempty"`         // only from AddVolume: which volume the disk is

@@ -46,7 +46,7 @@ func (b *volumeBalancer) observe(v *View, now time.Duration) {
 	switch {
 	case !present || self.Draining || self.Stopping:
 		b.candidates = nil
-	case returned(&b.last, &self):
+	case returned(v, &b.last, &self):
 		b.due, b.candidates, b.tries = now+b.delay, map[string]uint64{}, map[string]int{}
 		for volume, s := range v.Assignments {
 			b.candidates[volume] = s.UserMoves
@@ -55,9 +55,14 @@ func (b *volumeBalancer) observe(v *View, now time.Duration) {
 	b.last = self
 }
 
-func returned(before, now *Presence) bool {
+func returned(v *View, before, now *Presence) bool {
 	for volume, reached := range before.Paths {
-		if !reached && now.Paths[volume] {
+		reaches := now.Paths[volume]
+		if _, mirrored := v.Mirrors[volume]; mirrored { // its path comes with every takeover
+			reached = before.Copies[volume].Promotable
+			reaches = now.Copies[volume].Promotable
+		}
+		if !reached && reaches {
 			return true
 		}
 	}
@@ -76,7 +81,7 @@ func (b *volumeBalancer) next(v *View, now time.Duration) (Assignment, bool) {
 	load := func(s Assignment) int { return v.Nodes[s.Coordinator.Node].Coordinates }
 	for _, volume := range slices.Sorted(maps.Keys(b.candidates)) {
 		switch s := v.Assignments[volume]; {
-		case !v.eligible(b.node, volume), s.UserMoves != b.candidates[volume]:
+		case !v.Eligible(b.node, volume), s.UserMoves != b.candidates[volume]:
 		case !s.atRest():
 			wait = true
 		case load(s) < b.last.Coordinates+2:
@@ -132,7 +137,7 @@ func (c *Coordinators) Balance(ctx context.Context, delay time.Duration, latest 
 // since, and none is being handed over.
 func (c *Coordinators) claim(ctx context.Context, v *View, s Assignment) bool {
 	for _, other := range v.Assignments {
-		if other.Order != nil && v.eligible(other.Order.To, other.Volume) || v.eligible(other.Next, other.Volume) {
+		if other.Order != nil && v.Eligible(other.Order.To, other.Volume) || v.Eligible(other.Next, other.Volume) {
 			return false
 		}
 	}

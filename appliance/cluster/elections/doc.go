@@ -9,6 +9,7 @@
 //     nodes that return together.
 //   - move.go carries out the user's move, drain and resume.
 //   - assignment.go is the state machine of a term, and term.go the transactions that make it safe.
+//   - mirror.go says which nodes may coordinate a mirrored volume.
 //   - watch.go builds a View from the database, and run.go is the loop that acts on it.
 //   - session.go and session_renewal.go keep this node's session. session_end.go and
 //     session_expiry.go end those of other nodes and bound how long they may still act.

@@ -51,8 +51,8 @@ func (v *View) checkMove(volume, to string) error {
 		return fmt.Errorf("node %s %w: it is not in the cluster now", to, ErrNotEligible)
 	case node.Draining:
 		return fmt.Errorf("node %s %w: it is draining; resume it first", to, ErrNotEligible)
-	case !node.Paths[volume]:
-		return fmt.Errorf("node %s %w: it does not reach the LUN", to, ErrNotEligible)
+	case !v.Eligible(to, volume):
+		return fmt.Errorf("node %s %w: %s", to, ErrNotEligible, v.whyNotEligible(to, volume))
 	}
 	return nil
 }
@@ -62,6 +62,9 @@ func (v *View) checkOtherCandidate(volume string) error {
 		if holder := v.Assignments[volume].Coordinator; (holder == nil || holder.Node != node) && !v.Nodes[node].Draining {
 			return nil
 		}
+	}
+	if _, mirrored := v.Mirrors[volume]; mirrored {
+		return fmt.Errorf("%w: no other node has a current copy of the mirror", ErrNotEligible)
 	}
 	return fmt.Errorf("%w: no other node that reaches the LUN", ErrNotEligible)
 }

@@ -5,6 +5,8 @@ import (
 	"hash/fnv"
 	"slices"
 	"time"
+
+	"lunar/appliance/cluster/records"
 )
 
 // The best candidate campaigns at once and each following one a little later, so that a failure of
@@ -26,10 +28,12 @@ type View struct {
 	Holds map[string]map[string]VolumeHold // by volume ID and reason
 
 	Drains map[string]DrainRecord // by node, with or without a session
+
+	Mirrors map[string]records.Mirror // by volume ID
 }
 
-// eligible reports whether the node has a session and a path to the volume's LUN.
-func (v *View) eligible(node, volume string) bool { return v.Nodes[node].Paths[volume] }
+// Eligible reports whether the node has a session, and a path to the volume's LUN or a usable copy of its mirror.
+func (v *View) Eligible(node, volume string) bool { return v.whyNotEligible(node, volume) == "" }
 
 // Rank returns the nodes that can coordinate a volume, best first. Draining and then stopping nodes
 // come last. Among the others the named successor comes first, then the nodes that coordinate the
@@ -39,7 +43,7 @@ func (v *View) Rank(volume string) []string { return v.rank(volume, nil) }
 func (v *View) rank(volume string, more map[string]int) []string {
 	var out []string
 	for node := range v.Nodes {
-		if v.eligible(node, volume) {
+		if v.Eligible(node, volume) {
 			out = append(out, node)
 		}
 	}
@@ -80,6 +84,7 @@ const (
 	LeaveByOrder  = "on request"
 	LeaveNoPath   = "its node lost the path to the LUN"
 	LeaveDraining = "its node is draining"
+	LeaveNoCopy   = "its copy of the mirror has failed"
 )
 
 // mustHandOver reports whether node, the volume's coordinator, has to hand it over, to which node
@@ -93,7 +98,7 @@ func (v *View) mustHandOver(node string, s Assignment) (next, reason string, ok 
 		}
 	}
 	if o := s.Order; o != nil && o.Epoch == s.Coordinator.Epoch && o.To != node {
-		if o.To != "" && v.eligible(o.To, s.Volume) {
+		if o.To != "" && v.Eligible(o.To, s.Volume) {
 			return o.To, LeaveByOrder, true
 		}
 		if o.To == "" && best != "" && !v.Nodes[best].Draining {
@@ -103,7 +108,10 @@ func (v *View) mustHandOver(node string, s Assignment) (next, reason string, ok 
 	if best == "" {
 		return "", "", false
 	}
-	if reached, known := v.Nodes[node].Paths[s.Volume]; known && !reached {
+	if m, mirrored := v.Mirrors[s.Volume]; mirrored && !m.IsCurrent(node) {
+		return best, LeaveNoCopy, true
+	}
+	if _, known := v.Nodes[node].Paths[s.Volume]; known && !v.Eligible(node, s.Volume) {
 		return best, LeaveNoPath, true
 	}
 	if v.Nodes[node].Draining && !v.Nodes[best].Draining {

@@ -46,6 +46,8 @@ type Presence struct {
 	Features    []string      `json:"features,omitempty"` // what the node can do
 	// Paths reports by volume ID whether the node reaches the LUN; unknown volumes are missing.
 	Paths map[string]bool `json:"paths,omitempty"`
+	// Copies has the node's copies of mirrored volumes, by volume ID.
+	Copies map[string]CopyStatus `json:"copies,omitempty"`
 	// Detached has the volumes that are offline on the node, by ID. The node holds no layout of an epoch before the value.
 	Detached    map[string]uint64 `json:"detached,omitempty"`
 	Stopping    bool              `json:"stopping,omitempty"` // it is shutting down
@@ -117,9 +119,10 @@ type Session struct {
 	closeLimit time.Duration // of the requests that Close makes
 	retained   retainedLease
 
-	mu       sync.Mutex        // guards what follows
-	paths    map[string]bool   // copied on change
-	detached map[string]uint64 // replaced on change
+	mu       sync.Mutex            // guards what follows
+	paths    map[string]bool       // copied on change
+	detached map[string]uint64     // replaced on change
+	copies   map[string]CopyStatus // copied on change
 	stopping bool
 	dirty    bool
 	idle     bool // nothing of this node can reach a LUN any more
@@ -235,6 +238,7 @@ func (s *Session) SetPath(volumeID string, reached bool) {
 
 // ForgetPath withdraws SetPath for a volume that was removed or that this node no longer uses.
 func (s *Session) ForgetPath(volumeID string) {
+	s.SetCopy(volumeID, nil)
 	s.setPaths(func(paths map[string]bool) { delete(paths, volumeID) })
 }
 
@@ -246,7 +250,13 @@ func (s *Session) setPaths(change func(map[string]bool)) {
 	if maps.Equal(paths, s.paths) {
 		return
 	}
-	s.paths, s.dirty = paths, true
+	s.paths = paths
+	s.markDirty()
+}
+
+// markDirty has the changed Presence published. The caller holds s.mu.
+func (s *Session) markDirty() {
+	s.dirty = true
 	select {
 	case s.wake <- struct{}{}:
 	default:
@@ -432,7 +442,7 @@ func (s *Session) presence(l *incarnationState) Presence {
 	return Presence{
 		Node: s.db.kv.Node, Address: s.options.Address, Portals: s.options.Portals, WildcardPorts: s.options.WildcardPorts,
 		Incarnation: l.incarnation, TTL: l.ttl, Paths: s.paths, Stopping: s.stopping, Features: s.options.Features,
-		Detached: s.detached,
+		Detached: s.detached, Copies: s.copies,
 	}
 }
 

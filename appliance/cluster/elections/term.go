@@ -168,6 +168,13 @@ func (t *Term) campaign(ctx context.Context) error {
 		return err
 	}
 	guards := append(s.unchanged(), volume.Unchanged(), store.CreatedAt(store.SessionKeys+t.db.kv.Node, t.inc.revision))
+	if volume.Value.Mirrored {
+		current, err := t.db.requireCurrentCopy(ctx, t.Volume)
+		if err != nil {
+			return err
+		}
+		guards = append(guards, current)
+	}
 	resp, err := t.db.kv.Etcd.Txn(ctx).If(guards...).Then(append(ops, op)...).
 		Else(clientv3.OpGet(store.SessionKeys + t.db.kv.Node)).Commit()
 	switch {

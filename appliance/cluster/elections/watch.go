@@ -9,6 +9,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"lunar/appliance/cluster/records"
 	"lunar/appliance/cluster/store"
 	"lunar/internal/clock"
 )
@@ -21,6 +22,7 @@ type electionState struct {
 	successions map[string]Succession
 	drains      map[string]DrainRecord
 	holds       map[string]VolumeHold // by volume ID/reason
+	mirrors     map[string]records.Mirror
 }
 
 type termRecord struct {
@@ -31,7 +33,7 @@ type termRecord struct {
 func newElectionState() *electionState {
 	return &electionState{
 		sessions: map[string]Presence{}, terms: map[string]termRecord{}, successions: map[string]Succession{},
-		drains: map[string]DrainRecord{}, holds: map[string]VolumeHold{},
+		drains: map[string]DrainRecord{}, holds: map[string]VolumeHold{}, mirrors: map[string]records.Mirror{},
 	}
 }
 
@@ -54,6 +56,12 @@ func (p *electionState) apply(kv *mvccpb.KeyValue, deleted bool) error {
 	if name, ok := strings.CutPrefix(key, store.HoldKeys); ok {
 		return applyTo(p.holds, name, kv, deleted, func(v VolumeHold) VolumeHold { v.created = kv.CreateRevision; return v })
 	}
+	if name, ok := strings.CutPrefix(key, store.MirrorKeys); ok {
+		return applyTo(p.mirrors, name, kv, deleted, func(m records.Mirror) records.Mirror {
+			m.Revision = kv.ModRevision
+			return m
+		})
+	}
 	return nil
 }
 
@@ -74,6 +82,7 @@ func applyTo[T, V any](into map[string]V, name string, kv *mvccpb.KeyValue, dele
 func (p *electionState) view() *View {
 	v := &View{Revision: p.revision, Nodes: make(map[string]Presence, len(p.sessions)), Assignments: map[string]Assignment{}}
 	v.Drains = maps.Clone(p.drains)
+	v.Mirrors = maps.Clone(p.mirrors)
 	count := map[string]int{}
 	for _, assigned := range p.terms {
 		count[assigned.Node]++

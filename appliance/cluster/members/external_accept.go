@@ -71,7 +71,7 @@ func (mgr *Manager) accept(ctx context.Context) error {
 }
 
 // raiseCounters lifts the epochs and incarnations of a restored database above all that were used
-// after the backup.
+// after the backup. It also forgets which copies of mirrors were current then.
 func (mgr *Manager) raiseCounters(ctx context.Context) error {
 	volumes, err := mgr.catalog.Volumes(ctx)
 	if err != nil {
@@ -83,6 +83,9 @@ func (mgr *Manager) raiseCounters(ctx context.Context) error {
 		}
 	}
 	if err := mgr.catalog.RaiseHistoryEpochs(ctx, epochBump); err != nil {
+		return err
+	}
+	if err := mgr.catalog.ForgetCurrentCopies(ctx); err != nil {
 		return err
 	}
 	counters, _, err := store.List[uint64](ctx, mgr.KV, store.IncarnationKeys)

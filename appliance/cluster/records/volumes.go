@@ -62,6 +62,16 @@ func (c *Catalog) roomForVolume(ctx context.Context) (clientv3.Cmp, error) {
 // AddVolume sets Created, and the ID unless v has one, and stores a volume. One that has been here before
 // gets its settings back. It returns ErrExists if the ID, name or WWID is taken, and ErrFull beyond MaxVolumes.
 func (c *Catalog) AddVolume(ctx context.Context, v Volume) (Volume, error) {
+	return c.addVolume(ctx, v, nil)
+}
+
+// AddMirroredVolume is AddVolume for a volume with the mirror m. It returns ErrInUse if the minor is taken.
+func (c *Catalog) AddMirroredVolume(ctx context.Context, v Volume, m Mirror) (Volume, error) {
+	v.Mirrored = true
+	return c.addVolume(ctx, v, &m)
+}
+
+func (c *Catalog) addVolume(ctx context.Context, v Volume, m *Mirror) (Volume, error) {
 	v.ID, v.Created = cmp.Or(v.ID, store.NewID()), time.Now().UTC()
 	key, name, wwid := store.VolumeKeys+v.ID, store.VolumeNameKeys+v.Name, store.WWIDKeys+v.WWID
 	err := store.RetryOnConflict(func() (bool, error) {
@@ -83,7 +93,16 @@ func (c *Catalog) AddVolume(ctx context.Context, v Volume) (Volume, error) {
 			return false, err
 		}
 		guards := []clientv3.Cmp{store.Absent(key), store.Absent(name), store.Absent(wwid), h.Unchanged(), room}
-		added, err := c.kv.Commit(ctx, guards, record, history, clientv3.OpPut(name, v.ID), clientv3.OpPut(wwid, v.ID))
+		ops := []clientv3.Op{record, history, clientv3.OpPut(name, v.ID), clientv3.OpPut(wwid, v.ID)}
+		if m != nil {
+			op, minorFree, err := c.newMirrorOp(ctx, v.ID, m)
+			if err != nil {
+				return false, err
+			}
+			ops = append(ops, op)
+			guards = append(guards, minorFree)
+		}
+		added, err := c.kv.Commit(ctx, guards, ops...)
 		if added || err != nil {
 			return added, err
 		}
@@ -176,7 +195,7 @@ func (c *Catalog) RemoveVolume(ctx context.Context, id string) error {
 			return false, err
 		}
 		for _, key := range []string{r.Key, store.VolumeNameKeys + r.Value.Name, store.WWIDKeys + r.Value.WWID,
-			store.CoordinatorKeys + id, store.SuccessionKeys + id} {
+			store.CoordinatorKeys + id, store.SuccessionKeys + id, store.MirrorKeys + id} {
 			ops = append(ops, clientv3.OpDelete(key))
 		}
 		guards := []clientv3.Cmp{r.Unchanged(), guard, store.UnchangedSince(store.TargetKeys, revision)}

@@ -57,6 +57,7 @@ const (
 	SuccessionKeys  = ElectionKeys + "succession/"  // volume ID → Succession
 	DrainKeys       = ElectionKeys + "drain/"       // node → DrainRecord
 	HoldKeys        = ElectionKeys + "hold/"        // volume ID/reason → VolumeHold
+	MirrorKeys      = ElectionKeys + "mirror/"      // volume ID → records.Mirror
 )
 
 // Other keys of package elections. Only ServingKeys and SettledKeys have a lease: the rest is

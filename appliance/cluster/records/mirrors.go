@@ -1,0 +1,184 @@
+package records
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"lunar/appliance/cluster/store"
+)
+
+// Mirror is the record of a mirrored volume's copies. It has its own key among the election keys, so that a campaign
+// can compare it and every node watches it.
+type Mirror struct {
+	Minor          int    `json:"minor"`          // of the DRBD device, on every node; unique in the cluster
+	Size           int64  `json:"size"`           // of the mirrored device, in bytes
+	SectorSize     int    `json:"sectorSize"`     // logical
+	PhysicalSector int    `json:"physicalSector"` // as reported to hosts
+	Secret         []byte `json:"secret"`         // sealed; authenticates the link
+
+	Copies []MirrorCopy `json:"copies"` // one or two
+	// Current has the nodes whose copies have every acknowledged write. It is empty if that is unknown, as after a
+	// restore of the database.
+	Current []string `json:"current,omitempty"`
+
+	ResyncLimit  int64               `json:"resyncLimit,omitempty"` // bytes per second; 0: the default
+	Verification *MirrorVerification `json:"verification,omitempty"`
+
+	Revision int64 `json:"-"` // at which the record was last written
+}
+
+// MirrorCopy is the disk of one node.
+type MirrorCopy struct {
+	Node   string `json:"node"`
+	WWID   string `json:"wwid"`
+	Device string `json:"device"` // where the disk was when it was added
+	// StaleSince is when the copy was removed from Mirror.Current; zero if it is current or has never been.
+	StaleSince time.Time `json:"staleSince,omitzero"`
+}
+
+// MirrorVerification is the last comparison of the copies.
+type MirrorVerification struct {
+	Requested time.Time `json:"requested"`
+	Finished  time.Time `json:"finished,omitzero"`
+	Different int64     `json:"different,omitempty"` // bytes
+}
+
+// Copy returns a node's copy, or nil.
+func (m *Mirror) Copy(node string) *MirrorCopy {
+	return m.findCopy(func(c MirrorCopy) bool { return c.Node == node })
+}
+
+// PeerOf returns the copy that is not on the given node, or nil.
+func (m *Mirror) PeerOf(node string) *MirrorCopy {
+	return m.findCopy(func(c MirrorCopy) bool { return c.Node != node })
+}
+
+func (m *Mirror) findCopy(match func(MirrorCopy) bool) *MirrorCopy {
+	if i := slices.IndexFunc(m.Copies, match); i >= 0 {
+		return &m.Copies[i]
+	}
+	return nil
+}
+
+// IsCurrent reports whether a node's copy is known to have every acknowledged write.
+func (m *Mirror) IsCurrent(node string) bool { return slices.Contains(m.Current, node) }
+
+// IsOnlyCurrent reports whether a node's copy is current, and no other copy is.
+func (m *Mirror) IsOnlyCurrent(node string) bool { return slices.Equal(m.Current, []string{node}) }
+
+// IsStale reports whether another copy is known to be current, and the node's copy is not.
+func (m *Mirror) IsStale(node string) bool { return len(m.Current) > 0 && !m.IsCurrent(node) }
+
+// WithCurrent returns the record in which exactly the given nodes are current. It does not change m.
+func (m Mirror) WithCurrent(now time.Time, nodes ...string) Mirror {
+	m.Copies = slices.Clone(m.Copies)
+	for i := range m.Copies {
+		switch c := &m.Copies[i]; {
+		case slices.Contains(nodes, c.Node):
+			c.StaleSince = time.Time{}
+		case m.IsCurrent(c.Node):
+			c.StaleSince = now.UTC()
+		}
+	}
+	m.Current = slices.Sorted(slices.Values(nodes))
+	return m
+}
+
+// Mirror reads the record of a mirrored volume.
+func (c *Catalog) Mirror(ctx context.Context, volumeID string) (m Mirror, err error) {
+	err = c.kv.Retry(ctx, func(ctx context.Context) error {
+		r, err := store.Get[Mirror](ctx, c.kv, store.MirrorKeys+volumeID)
+		m = r.Value
+		m.Revision = r.Revision
+		return err
+	})
+	if err != nil {
+		return m, fmt.Errorf("cluster: mirror of volume %s: %w", volumeID, err)
+	}
+	return m, nil
+}
+
+// AnyTerm lets ReplaceMirror ignore the volume's coordinator.
+const AnyTerm = -1
+
+// ReplaceMirror stores m if the record is still at m.Revision, and the volume's coordinator key was created at the
+// revision term. A term of 0 demands that the volume has no coordinator. It writes even a record that has not changed,
+// so that a concurrent change fails. It returns store.ErrConflict if a condition fails.
+func (c *Catalog) ReplaceMirror(ctx context.Context, volumeID string, m Mirror, term int64) error {
+	key := store.MirrorKeys + volumeID
+	op, err := store.PutOp(key, &m)
+	if err != nil {
+		return err
+	}
+	guards := []clientv3.Cmp{store.Present(key), clientv3.Compare(clientv3.ModRevision(key), "=", m.Revision)}
+	if term != AnyTerm {
+		guards = append(guards, store.CreatedAt(store.CoordinatorKeys+volumeID, term))
+	}
+	err = c.kv.Retry(ctx, func(ctx context.Context) error {
+		stored, err := c.kv.Commit(ctx, guards, op)
+		if err == nil && !stored {
+			return store.ErrConflict
+		}
+		return err
+	})
+	if err != nil {
+		return fmt.Errorf("cluster: update the mirror of volume %s: %w", volumeID, err)
+	}
+	return nil
+}
+
+// UpdateMirror changes the record regardless of the coordinator; change may run several times. It must not add a node
+// to Current, or remove one whose copy stays.
+func (c *Catalog) UpdateMirror(ctx context.Context, volumeID string, change func(*Mirror) error) error {
+	_, err := store.Update(ctx, c.kv, store.MirrorKeys+volumeID, func(m *Mirror) ([]clientv3.Cmp, error) {
+		return nil, change(m)
+	})
+	return err
+}
+
+// ForgetCurrentCopies marks as unknown which copies are current, for all mirrors. A database that has been restored
+// may name a copy that has become stale since.
+func (c *Catalog) ForgetCurrentCopies(ctx context.Context) error {
+	all, _, err := store.List[Mirror](ctx, c.kv, store.MirrorKeys)
+	for i := 0; i < len(all) && err == nil; i++ {
+		_, err = store.Update(ctx, c.kv, all[i].Key, func(m *Mirror) ([]clientv3.Cmp, error) {
+			m.Current = nil
+			for j := range m.Copies {
+				m.Copies[j].StaleSince = time.Time{}
+			}
+			return nil, nil
+		})
+	}
+	return err
+}
+
+// FreeMinor returns the lowest minor that no mirror has.
+func (c *Catalog) FreeMinor(ctx context.Context) (int, error) {
+	all, _, err := store.List[Mirror](ctx, c.kv, store.MirrorKeys)
+	minor := 0
+	for hasMinor(all, minor) {
+		minor++
+	}
+	return minor, err
+}
+
+func hasMinor(all []store.Record[Mirror], minor int) bool {
+	return slices.ContainsFunc(all, func(r store.Record[Mirror]) bool { return r.Value.Minor == minor })
+}
+
+// newMirrorOp returns the operation that stores a new mirror, and the condition under which its minor is unique.
+func (c *Catalog) newMirrorOp(ctx context.Context, volumeID string, m *Mirror) (clientv3.Op, clientv3.Cmp, error) {
+	all, revision, err := store.List[Mirror](ctx, c.kv, store.MirrorKeys)
+	if err == nil && hasMinor(all, m.Minor) {
+		err = fmt.Errorf("%w: another mirrored volume was added at the same time; repeat the command", store.ErrInUse)
+	}
+	if err != nil {
+		return clientv3.Op{}, clientv3.Cmp{}, err
+	}
+	op, err := store.PutOp(store.MirrorKeys+volumeID, m)
+	return op, store.UnchangedSince(store.MirrorKeys, revision), err
+}
