@@ -1,6 +1,12 @@
 package device
 
-import "fmt"
+import (
+	"encoding/binary"
+	"fmt"
+	"io"
+	"path/filepath"
+	"strings"
+)
 
 // MirrorFrontPrefix begins the identity of the device through which a mirrored volume is used. The
 // rest is the volume's ID.
@@ -12,17 +18,60 @@ const (
 	mirrorMagicAt = 60
 )
 
-// isMirrorSuperblock reports whether block has the magic of DRBD 8 (clean), 8.4 (unclean) or 9.
-func isMirrorSuperblock(block []byte) bool {
-	if len(block) < mirrorBlock {
-		return false
-	}
-	magic := string(block[mirrorMagicAt:][:4])
-	return magic == "\x83\x74\x02\x6b" || magic == "\x83\x74\x02\x6c" || magic == "\x83\x74\x02\x6d"
+// mirrorContent is what Probe reports for one copy of a mirror.
+var mirrorContent = Content{Type: "drbd", What: "one copy of a DRBD mirror"}
+
+// IsMirrorLayer reports whether the device is a DRBD device or a mirrored volume's front. Neither is
+// a disk to offer.
+func IsMirrorLayer(path string) bool { return isMirrorLayerAt(sysOf(path)) }
+
+func isMirrorLayerAt(sys string) bool {
+	return strings.HasPrefix(filepath.Base(sys), "drbd") || strings.HasPrefix(readAttr(sys, "dm/uuid"), MirrorFrontPrefix)
 }
 
 // mirrorOffset returns the offset of DRBD's superblock. It is negative if the device is too small.
 func mirrorOffset(size int64) int64 { return size&^(mirrorBlock-1) - mirrorBlock }
+
+// hasMirrorMagic reports whether a device ends with the magic of DRBD 8 (clean), 8.4 (unclean) or 9.
+func hasMirrorMagic(r io.ReaderAt, size int64) (bool, error) {
+	if size < mirrorBlock {
+		return false, nil
+	}
+	block := aligned(mirrorBlock)
+	if err := readFull(r, block, mirrorOffset(size)); err != nil {
+		return false, err
+	}
+	magic := binary.BigEndian.Uint32(block[mirrorMagicAt:])
+	return magic == 0x8374026b || magic == 0x8374026c || magic == 0x8374026d, nil
+}
+
+// isMirrorCopy reports whether a device that begins with head ends with DRBD's metadata. A block within
+// the device's file system does not count: it may belong to an image, whose guest chooses the content.
+func isMirrorCopy(r io.ReaderAt, head []byte, size int64) (bool, error) {
+	if size < mirrorBlock || fileSystemSize(head) > uint64(mirrorOffset(size)) {
+		return false, nil
+	}
+	return hasMirrorMagic(r, size)
+}
+
+// fileSystemSize returns the bytes of the XFS or ext file system that begins with head; 0 for any other
+// content.
+func fileSystemSize(head []byte) uint64 {
+	if len(head) < mirrorBlock || FileSystemID(head) == "" {
+		return 0
+	}
+	if string(head[:4]) == "XFSB" {
+		const blockSize, blocks = 4, 8
+		return uint64(binary.BigEndian.Uint32(head[blockSize:])) * binary.BigEndian.Uint64(head[blocks:])
+	}
+	const blocksLow, blockShift, incompat, blocksHigh, has64Bit = 0x4, 0x18, 0x60, 0x150, 0x80
+	field := func(at int) uint64 { return uint64(binary.LittleEndian.Uint32(head[1024+at:])) }
+	blocks := field(blocksLow)
+	if field(incompat)&has64Bit != 0 {
+		blocks |= field(blocksHigh) << 32
+	}
+	return blocks << (10 + field(blockShift))
+}
 
 // HasMirrorMetadata reports whether the device ends with DRBD's metadata. It is then one copy of a
 // mirror, and its file system must not be used directly: DRBD would not know of the writes.
@@ -31,23 +80,29 @@ func (d *Device) HasMirrorMetadata() (bool, error) {
 	if err != nil || size < mirrorBlock {
 		return false, err
 	}
-	block := aligned(mirrorBlock)
-	if err := readFull(d, block, mirrorOffset(size)); err != nil {
+	head := aligned(mirrorBlock)
+	if err := readFull(d, head, 0); err != nil {
 		return false, fmt.Errorf("probe %s: %w", d.Path, err)
 	}
-	return isMirrorSuperblock(block), nil
+	found, err := isMirrorCopy(d, head, size)
+	if err != nil {
+		return false, fmt.Errorf("probe %s: %w", d.Path, err)
+	}
+	return found, nil
 }
 
-// WipeMirrorMetadata erases DRBD's superblock, if there is one. The device must not be in use.
+// WipeMirrorMetadata erases DRBD's superblock, if there is one, even within a file system. The device
+// must not be in use.
 func (d *Device) WipeMirrorMetadata() error {
-	if found, err := d.HasMirrorMetadata(); !found {
-		return err
-	}
 	size, err := d.Size()
 	if err != nil {
 		return err
 	}
-	if _, err := d.WriteAt(aligned(mirrorBlock), mirrorOffset(size)); err != nil {
+	found, err := hasMirrorMagic(d, size)
+	if found {
+		_, err = d.WriteAt(aligned(mirrorBlock), mirrorOffset(size))
+	}
+	if err != nil {
 		return fmt.Errorf("erase DRBD's metadata on %s: %w", d.Path, err)
 	}
 	return d.Sync()

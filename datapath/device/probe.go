@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"unsafe"
 )
 
@@ -35,8 +36,9 @@ const (
 	tailSize = 256 << 10
 )
 
-// Probe returns the content of the device, file systems first. The result is empty if both ends of
-// the device are all zeroes.
+// Probe returns the content of the device, file systems first. Only "drbd" precedes them, so that one
+// copy of a mirror is not taken for its file system. The result is empty if both ends of the device
+// are all zeroes.
 func (d *Device) Probe() ([]Content, error) {
 	size, err := d.Size()
 	if err != nil {
@@ -49,7 +51,16 @@ func (d *Device) Probe() ([]Content, error) {
 	if err := readFull(d, tail, size-int64(len(tail))); err != nil {
 		return nil, fmt.Errorf("probe %s: %w", d.Path, err)
 	}
-	return identifyContent(head, tail), nil
+	found := identifyContent(head, tail)
+	mirrored, err := isMirrorCopy(d, head, size)
+	if err != nil {
+		return nil, fmt.Errorf("probe %s: %w", d.Path, err)
+	}
+	if mirrored {
+		found = slices.DeleteFunc(found, func(c Content) bool { return c.Type == "data" })
+		found = slices.Insert(found, 0, mirrorContent)
+	}
+	return found, nil
 }
 
 // ProbeFirstBlock is Probe for the first 4 KiB, which hold the superblocks of XFS and ext4.

@@ -3,6 +3,7 @@ package device
 import (
 	"context"
 	"fmt"
+	"io"
 	"os"
 	"strings"
 	"sync"
@@ -26,7 +27,7 @@ func FileSystemID(head []byte) string {
 var activeReads sync.Map
 
 // FileSystemIDs reads the FileSystemID of devices side by side. It leaves out those that fail, or
-// have not answered when ctx ends.
+// have not answered when ctx ends. One copy of a mirror has the ID "", whatever it holds.
 func FileSystemIDs(ctx context.Context, paths []string) map[string]string {
 	type result struct {
 		path, id string
@@ -74,15 +75,27 @@ func readFileSystemID(ctx context.Context, path string) (string, error) {
 	if _, err := f.ReadAt(head, 0); err != nil {
 		return "", fmt.Errorf("read %s: %w", path, err)
 	}
-	return FileSystemID(head), nil
+	id := FileSystemID(head)
+	if id == "" {
+		return "", nil
+	}
+	size, err := f.Seek(0, io.SeekEnd)
+	if err != nil {
+		return "", err
+	}
+	if mirrored, err := isMirrorCopy(f, head, size); mirrored || err != nil {
+		return "", err
+	}
+	return id, nil
 }
 
 // Unused lists the devices that have sectors and are not mounted or claimed, as far as sysfs and
-// this mount namespace show. Drives for removable media are left out.
+// this mount namespace show. Drives for removable media and the layers of a mirror are left out.
 func Unused() (paths []string) {
 	for _, path := range Paths() {
 		sys := sysOf(path)
-		if readAttr(sys, "size") != "0\n" && readAttr(sys, "removable") != "1\n" && len(usersOf(sys)) == 0 {
+		if readAttr(sys, "size") != "0\n" && readAttr(sys, "removable") != "1\n" && !isMirrorLayerAt(sys) &&
+			len(usersOf(sys)) == 0 {
 			paths = append(paths, path)
 		}
 	}
