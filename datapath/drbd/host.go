@@ -1,13 +1,20 @@
 package drbd
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"strings"
+
+	"golang.org/x/sys/unix"
 )
 
 const helperParameter = "/sys/module/drbd/parameters/usermode_helper"
+
+// lockFolder is where /var/lock leads. drbdsetup does not create it.
+const lockFolder = "/run/lock"
 
 // maxHelperPath is the room in the kernel's buffer of 80 bytes.
 const maxHelperPath = 79
@@ -20,6 +27,9 @@ func Check(ctx context.Context) error {
 			return err
 		}
 	}
+	if err := unix.Access(lockFolder, unix.W_OK); err != nil && !errors.Is(err, unix.ENOENT) {
+		return fmt.Errorf("drbdsetup cannot keep its locks in %s: %w: make the folder writable", lockFolder, err)
+	}
 	if err := loadModule(ctx, "drbd", procFile); err != nil {
 		return err
 	}
@@ -31,7 +41,7 @@ func Check(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := loadModule(ctx, "dm-mod", mapperControl); err != nil {
+	if err := loadModule(ctx, "dm_mod", mapperControl); err != nil {
 		return err
 	}
 	if len(states) == 0 {
@@ -50,17 +60,12 @@ func Check(ctx context.Context) error {
 	return nil
 }
 
-// loadModule loads a module unless the file that it provides exists. It uses the program that the
-// kernel itself would use.
+// loadModule loads a module unless the file that it provides exists.
 func loadModule(ctx context.Context, module, provides string) error {
 	if _, err := os.Stat(provides); err == nil {
 		return nil
 	}
-	modprobe := readAttribute("/proc/sys/kernel/modprobe")
-	if modprobe == "" {
-		modprobe = "/sbin/modprobe"
-	}
-	_, err := run(ctx, modprobe, module, module)
+	err := modprobe(ctx, module)
 	if err == nil {
 		_, err = os.Stat(provides)
 	}
@@ -69,6 +74,15 @@ func loadModule(ctx context.Context, module, provides string) error {
 			"standard kernel", module, err)
 	}
 	return nil
+}
+
+// modprobe asks systemd for a module, or else runs the program that the kernel itself would use.
+func modprobe(ctx context.Context, module string) error {
+	if sandboxed() {
+		return runUnit(ctx, "modprobe@"+module+".service")
+	}
+	_, err := run(ctx, cmp.Or(readAttribute("/proc/sys/kernel/modprobe"), "/sbin/modprobe"), module, module)
+	return err
 }
 
 // Prepare runs Check and makes helperPath, from ListenHelper, the program that DRBD calls at events.
@@ -82,11 +96,20 @@ func Prepare(ctx context.Context, helperPath string) error {
 	if hasHelper(helperPath) {
 		return nil
 	}
-	// The kernel would keep a line break as part of the path.
-	if err := os.WriteFile(helperParameter, []byte(helperPath), 0o600); err != nil {
+	if err := setHelper(ctx, helperPath); err != nil {
 		return fmt.Errorf("set the fencing helper of DRBD: %w", err)
 	}
+	if !hasHelper(helperPath) {
+		return fmt.Errorf("the fencing helper of DRBD is %q, not %s", readAttribute(helperParameter), helperPath)
+	}
 	return nil
+}
+
+func setHelper(ctx context.Context, path string) error {
+	if sandboxed() {
+		return runUnit(ctx, helperUnit(path))
+	}
+	return os.WriteFile(helperParameter, []byte(path), 0o600) // a line break would be part of the path
 }
 
 func hasHelper(path string) bool {

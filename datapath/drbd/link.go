@@ -14,7 +14,7 @@ type Link struct {
 	// Secret authenticates the peers to each other. It has 1 to 63 bytes. The data is not encrypted.
 	Secret string
 	// Timeout is the silence after which the peer counts as lost, between 1.1 s and 31 s. A node that
-	// was receiving data may take a second longer. A peer that answers but whose disk hangs gets 30 s.
+	// was receiving data may take a second longer. A peer that answers but whose disk hangs gets 20 s.
 	Timeout time.Duration
 }
 
@@ -40,9 +40,9 @@ var linkOptions = []string{
 	"--ping-int=1",
 	// Each handshake waits this long. The default is the ping's time-out.
 	"--socket-check-timeout=2",
-	// The peer's disk has 5 × 6 s for a write.
-	"--timeout=60",
-	"--ko-count=5",
+	// The peer's disk has 4 × 5 s for a write, which is within the default deadline of a host's I/O.
+	"--timeout=50",
+	"--ko-count=4",
 	"--max-buffers=8000",
 	"--max-epoch-size=8000",
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"os/exec"
 	"strconv"
 
 	"golang.org/x/sys/unix"
@@ -36,32 +37,55 @@ func DataSize(diskSize int64) int64 {
 
 func superblockOffset(diskSize int64) int64 { return diskSize&^(metadataBlock-1) - metadataBlock }
 
-// CreateMetadata makes disk a new, Inconsistent copy. It refuses a disk that is in use, but overwrites
-// whatever lies beyond DataSize: the caller must have checked the content.
+// CreateMetadata makes disk a new, Inconsistent copy. It refuses a disk that is in use, but the caller
+// must have checked the content: it erases a file system that leaves no room for the metadata.
 func (r Resource) CreateMetadata(ctx context.Context, disk string) error {
 	// drbdmeta would convert or keep older metadata, and with --force it writes to a disk in use.
 	if err := r.WipeMetadata(ctx, disk); err != nil {
 		return err
 	}
-	return drbdmeta(ctx, disk, "create-md", "--force", "--ignore-sanity-checks",
-		"--al-stripes=1", "--al-stripe-size-kB="+strconv.Itoa(activityLogSize>>10))
+	options := []string{"--force", "--al-stripes=1", "--al-stripe-size-kB=" + strconv.Itoa(activityLogSize>>10)}
+	err := drbdmeta(ctx, disk, "create-md", options...)
+	var exit *exec.ExitError
+	if !errors.As(err, &exit) || exit.ExitCode() != exitNoRoom {
+		return err
+	}
+	if err := changeUnused(disk, eraseHead); err != nil {
+		return err
+	}
+	return drbdmeta(ctx, disk, "create-md", options...)
+}
+
+// drbdmeta looks for a file system in the first headSize bytes, and exits with exitNoRoom if the
+// metadata would overwrite its end.
+const (
+	headSize   = 68 << 10
+	exitNoRoom = 40
+)
+
+func eraseHead(d *device.Device) error {
+	_, err := d.WriteAt(device.AlignedBuffer(headSize), 0)
+	return err
 }
 
 // WipeMetadata erases DRBD's superblock, if disk has one, and leaves the data. It refuses a disk that
 // is in use.
-func (Resource) WipeMetadata(ctx context.Context, disk string) (err error) {
+func (Resource) WipeMetadata(ctx context.Context, disk string) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
+	return changeUnused(disk, (*device.Device).WipeMirrorMetadata)
+}
+
+func changeUnused(disk string, change func(*device.Device) error) error {
 	d, err := device.Open(disk)
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, d.Close()) }()
-	if err := d.InUse(); err != nil {
-		return err
+	if err = d.InUse(); err == nil {
+		err = change(d)
 	}
-	return d.WipeMirrorMetadata()
+	return errors.Join(err, d.Close())
 }
 
 // agreedSize returns the size of the data that a disk's superblock records, or 0 before the first Up.

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"runtime"
@@ -39,9 +40,14 @@ func drbdsetup(ctx context.Context, args ...string) (string, error) {
 	return runTool(ctx, setupPaths, args[0], args...)
 }
 
+// lastDiskNote is where drbdmeta, without a minor, notes the size of the last disk. It would search
+// the next disk for metadata at that offset.
+const lastDiskNote = "/var/lib/drbd/drbd-minor--1.lkbd"
+
 // drbdmeta works on a disk's internal metadata. It names no minor, which saves two program starts:
 // the exclusive open of the disk already shows whether DRBD uses it.
 func drbdmeta(ctx context.Context, disk, action string, options ...string) error {
+	_ = os.Remove(lastDiskNote) // it is usually missing, or the folder read-only
 	_, err := runTool(ctx, metaPaths, action, append(options, "-", "v08", disk, "internal", action)...)
 	return err
 }

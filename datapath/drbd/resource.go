@@ -107,6 +107,9 @@ func (r Resource) Up(ctx context.Context, disk string, size int64) error {
 }
 
 func (r Resource) create(ctx context.Context) error {
+	if err := os.MkdirAll(lockFolder, 0o755); err != nil {
+		return err
+	}
 	if _, err := drbdsetup(ctx, "new-resource", r.name()); err != nil {
 		return err
 	}
@@ -147,7 +150,8 @@ func (r Resource) checkAttached(disk string) error {
 }
 
 // Promote makes this node the primary. Without a connection, and unless the peer is already known to
-// be Outdated, it waits for the function given to ListenHelper and fails if that refuses.
+// be Outdated, it waits for the function given to ListenHelper and fails if that refuses. While
+// the peer is primary, it fails only after the ping's time-out.
 func (r Resource) Promote(ctx context.Context) error { return r.promote(ctx) }
 
 // ForcePromote is Promote for a copy that is Inconsistent or Outdated: it declares the copy UpToDate.

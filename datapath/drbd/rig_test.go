@@ -1,0 +1,184 @@
+package drbd
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"net/netip"
+	"os"
+	"os/exec"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"lunar/datapath/device"
+	"lunar/datapath/device/loopdev"
+	"lunar/internal/eventually"
+)
+
+const diskSize = 16 << 20
+
+// side is one copy of a mirror. Both sides live in one kernel, so each has a volume ID of its own.
+type side struct {
+	Resource
+	t     *testing.T
+	disk  *loopdev.Loop
+	size  int64
+	link  Link
+	agree atomic.Bool  // the helper's answer
+	asked atomic.Int64 // answers so far
+}
+
+// newSide returns a side with metadata that is not up yet.
+func newSide(t *testing.T, minor int, size int64, o loopdev.Options) *side {
+	s := &side{Resource: Resource{fmt.Sprint("test", minor), minor}, t: t, size: DataSize(size)}
+	s.disk = loopdev.Scratch(t, size, o)
+	must(t, Check(t.Context()))
+	t.Cleanup(func() {
+		ctx, cancel := context.WithTimeout(context.Background(), eventually.Limit)
+		defer cancel()
+		if t.Failed() {
+			out, _ := exec.Command("sh", "-c", "cat /proc/drbd; dmesg | tail -25").CombinedOutput()
+			t.Logf("%s", out)
+		}
+		must(t, s.Abandon(ctx))
+		must(t, s.RemoveFront(ctx))
+		must(t, s.Down(ctx))
+	})
+	must(t, s.CreateMetadata(t.Context(), s.disk.Path))
+	return s
+}
+
+// newMirror returns two connected, UpToDate secondaries.
+func newMirror(t *testing.T, o loopdev.Options, host string) (a, b *side) {
+	a = newSide(t, 1, diskSize, o)
+	b = newSide(t, 1002, diskSize, o)
+	path, stop, err := ListenHelper(shortDir(t), func(minor int) bool {
+		s := map[int]*side{a.Minor: a, b.Minor: b}[minor]
+		defer s.asked.Add(1)
+		return s.agree.Load()
+	})
+	must(t, err)
+	t.Cleanup(stop)
+	must(t, Prepare(t.Context(), path))
+	ip := netip.MustParseAddr(host)
+	a.link = Link{netip.AddrPortFrom(ip, 7801), netip.AddrPortFrom(ip, 7802), "secret", 30 * time.Second}
+	b.link = Link{a.link.Peer, a.link.Local, a.link.Secret, a.link.Timeout}
+	for _, s := range []*side{a, b} {
+		s.up()
+		s.connect(false)
+	}
+	a.await("the first connection", func(s State) bool { return s.Connection == Connected })
+	b.await("the first connection", func(s State) bool { return s.Connection == Connected })
+	must(t, a.SkipInitialSync(t.Context()))
+	a.awaitInSync()
+	b.awaitInSync()
+	return a, b
+}
+
+func newPlainMirror(t *testing.T) (a, b *side) { return newMirror(t, loopdev.Options{}, "127.0.0.1") }
+
+func (s *side) up() {
+	s.t.Helper()
+	must(s.t, s.Up(s.t.Context(), s.disk.Path, s.size))
+}
+
+func (s *side) connect(discard bool) {
+	s.t.Helper()
+	must(s.t, s.Connect(s.t.Context(), s.link, discard))
+}
+
+func (s *side) state() State {
+	s.t.Helper()
+	state, err := s.State()
+	must(s.t, err)
+	return state
+}
+
+func (s *side) await(what string, holds func(State) bool) {
+	s.t.Helper()
+	eventually.True(s.t, what, func() bool { return holds(s.state()) })
+}
+
+func (s *side) awaitInSync() {
+	s.t.Helper()
+	s.await("two current copies", func(s State) bool {
+		return s.Connection == Connected && s.Disk == UpToDate && s.PeerDisk == UpToDate
+	})
+}
+
+// front opens the side's front, which it creates if necessary.
+func (s *side) front() *device.Device {
+	s.t.Helper()
+	path, err := s.CreateFront(s.size)
+	must(s.t, err)
+	return openDevice(s.t, path)
+}
+
+// serve promotes the side and returns its front, which was opened while it was closed.
+func (s *side) serve() *device.Device {
+	s.t.Helper()
+	front := s.front()
+	must(s.t, s.Promote(s.t.Context()))
+	must(s.t, s.OpenFront())
+	return front
+}
+
+// holds reports whether the side's disk has a block of fill at off.
+func (s *side) holds(off int64, fill byte) bool {
+	s.t.Helper()
+	d, err := device.Open(s.disk.Path)
+	must(s.t, err)
+	defer d.Close()
+	got := device.AlignedBuffer(4096)
+	_, err = d.ReadAt(got, off)
+	must(s.t, err)
+	return bytes.Equal(got, block(fill))
+}
+
+// freeze takes the peer away from a primary whose helper refuses.
+func (s *side) freeze(peer *side) {
+	s.t.Helper()
+	before := s.asked.Load()
+	must(s.t, peer.Disconnect(s.t.Context()))
+	s.await("the refusal", func(state State) bool { return state.Suspended && s.asked.Load() > before })
+}
+
+// startWrite returns once a write to a front is in flight. The channel gets its result.
+func startWrite(t *testing.T, front *device.Device, off int64, fill byte) <-chan error {
+	t.Helper()
+	result := make(chan error, 1)
+	go func() { result <- write(front, off, fill) }()
+	eventually.True(t, "a write in flight", func() bool {
+		var reads, writes int
+		fmt.Sscan(readAttribute(fmt.Sprintf("/sys/dev/block/%d:%d/inflight", front.Major, front.Minor)), &reads, &writes)
+		return writes > 0 || len(result) > 0
+	})
+	return result
+}
+
+func write(d *device.Device, off int64, fill byte) error {
+	_, err := d.WriteAt(block(fill), off)
+	return err
+}
+
+func block(fill byte) []byte {
+	b := device.AlignedBuffer(4096)
+	for i := range b {
+		b[i] = fill
+	}
+	return b
+}
+
+func openDevice(t *testing.T, path string) *device.Device {
+	t.Helper()
+	d, err := device.Open(path)
+	must(t, err)
+	t.Cleanup(func() { d.Close() })
+	return d
+}
+
+func exists(path string) bool {
+	_, err := os.Stat(path)
+	return err == nil
+}
