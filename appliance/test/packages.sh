@@ -8,7 +8,7 @@ packages_of() {
 	build) echo gcc libc6-dev git clang-14 llvm-14 prometheus cpio systemd strace ;;
 	client) echo curl jq xfsprogs e2fsprogs mount util-linux qemu-utils qemu-block-extra qemu-system-common fdisk \
 		libnbd-bin libiscsi-bin fio fuse3 iproute2 qemu-guest-agent ntfs-3g user-mode-linux kmod xz-utils zstd bzip2 \
-		libnet-http-perl libio-socket-ssl-perl libjson-perl liburi-perl ;;
+		libnet-http-perl libio-socket-ssl-perl libjson-perl liburi-perl drbd-utils nftables ;;
 	go) echo golang-go ca-certificates ;;
 	bench) echo gcc libc6-dev libiscsi-dev fio xfsprogs util-linux iproute2 ;;
 	guest) echo qemu-system-x86 openssl ;;

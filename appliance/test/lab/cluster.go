@@ -23,9 +23,10 @@ import (
 
 // Cluster is a set of nodes that share one LUN. Each node has a network namespace and, as its path
 // to the LUN, its own loop device over a common file; or, with OwnKernels, a kernel and a disk.
-// Initiators run in the lab's namespace.
+// With Mirror they have local disks instead. Initiators run in the lab's namespace.
 type Cluster struct {
 	Nodes   []*ClusterNode
+	Witness *ClusterNode // nil unless asked for; it is not among Nodes
 	Network *Network
 	Second  *Network // nil unless asked for
 	Front   *Network // the initiators', nil unless asked for
@@ -34,6 +35,9 @@ type Cluster struct {
 	Device *Loop
 	// OtherDevice is the same for the other LUN, and nil without one.
 	OtherDevice *Loop
+	// Copies, with Mirror, are the two disks of the volume. At first they are the first disks of the first two nodes,
+	// and Device leads to the first. A test that replaces a copy updates them.
+	Copies []*LocalDisk
 
 	lab    *Lab
 	lun    *os.File
@@ -56,6 +60,8 @@ type ClusterNode struct {
 	Name string
 
 	OtherPath *Loop // like Path, to the other LUN; nil without one
+	// Disks, with Mirror, are the node's local disks. Path names the first, and the faults of paths hit that.
+	Disks []*LocalDisk
 
 	cluster *Cluster
 	disk    *vdisk.Disk // its path to the LUN, with OwnKernels
@@ -73,6 +79,12 @@ type ClusterConfig struct {
 	MiB int
 	// Serial, with OwnKernels, points to the LUN's serial number if it is not to be the lab's.
 	Serial *string
+	// Mirror gives each node a local disk of Size bytes in place of the shared LUN. It implies OwnKernels.
+	Mirror bool
+	// Spares, with Mirror, are further local disks of each node.
+	Spares []DiskConfig
+	// Witness adds a member that only votes to the Nodes.
+	Witness bool
 
 	Nodes int
 	Size  int64 // of the LUN, bytes
@@ -150,6 +162,7 @@ func (l *Lab) Cluster(ctx context.Context, c ClusterConfig) (*Cluster, error) {
 	if c.Size == 0 {
 		c.Size = 2 << 30
 	}
+	c.OwnKernels = c.OwnKernels || c.Mirror
 	if c.OwnKernels {
 		c.Profile = cmp.Or(c.Profile, "default")
 	}
@@ -190,6 +203,7 @@ func (l *Lab) Cluster(ctx context.Context, c ClusterConfig) (*Cluster, error) {
 func (c *Cluster) startNodes(ctx context.Context, paths []*Loop) error {
 	nodes, errs := make([]*ClusterNode, len(paths)), make([]error, len(paths))
 	var starting sync.WaitGroup
+	var witnessErr error
 	for i, path := range paths {
 		n, err := c.newNode(ctx, i, path)
 		if nodes[i], errs[i] = n, err; err != nil {
@@ -200,11 +214,21 @@ func (c *Cluster) startNodes(ctx context.Context, paths []*Loop) error {
 			starting.Wait()
 		}
 	}
+	if c.config.Witness && !slices.Contains(nodes, nil) {
+		witnessErr = c.startWitness(ctx)
+	}
 	starting.Wait()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.Nodes = nodes
-	return errors.Join(errs...)
+	if err := errors.Join(append(errs, witnessErr)...); err != nil || !c.config.Mirror {
+		return err
+	}
+	for _, n := range nodes[:min(len(nodes), 2)] {
+		c.Copies = append(c.Copies, n.Disks[0])
+	}
+	c.Device = c.Copies[0].Device
+	return nil
 }
 
 // memoryFile returns a memfd of fixed size. A cut path points past its end, where writes fail.
@@ -295,6 +319,9 @@ func (n *ClusterNode) start(ctx context.Context, i int) (err error) {
 	if c.Second == nil { // else the cluster assigns it
 		own = fmt.Sprintf("address = %q\n", c.Network.Address(byte(i+1)))
 	}
+	if n == c.Witness {
+		own += "role = \"witness\"\n"
+	}
 	if i == 0 {
 		bin = cmp.Or(c.config.FirstBin, bin)
 	}
@@ -323,14 +350,17 @@ func (c *ClusterConfig) sections(address, devices string) string {
 		cmp.Or(c.InFlight, DefaultInFlight), cmp.Or(c.PoolMiB, 32)) + c.Extra
 }
 
+// noDisk is the path of a node that has no disk.
+const noDisk = "/dev/lunar-none"
+
 // StartNonMember starts the i-th node beyond Nodes on the cluster's networks. It is no member, and
 // has no path to the LUN.
 func (c *Cluster) StartNonMember(ctx context.Context, i int) (*ClusterNode, error) {
-	n, err := c.newNode(ctx, len(c.Nodes)+i, &Loop{Path: "/dev/lunar-none"})
+	n, err := c.newNode(ctx, len(c.Members())+i, &Loop{Path: noDisk})
 	if err != nil {
 		return nil, err
 	}
-	err = n.start(ctx, len(c.Nodes)+i)
+	err = n.start(ctx, len(c.Members())+i)
 	return n, err
 }
 
@@ -344,7 +374,7 @@ func (c *Cluster) join(ctx context.Context) error {
 			return err
 		}
 	}
-	for _, n := range c.Nodes[1:] {
+	for _, n := range c.Members()[1:] {
 		token, err := first.API.NewToken(ctx, api.NewToken{})
 		if err != nil {
 			return fmt.Errorf("cluster token: %w", err)
@@ -377,7 +407,7 @@ func (c *Cluster) reserveFront(ctx context.Context) error {
 // awaitVotes waits until the database can survive the loss of any one node.
 func (c *Cluster) awaitVotes(ctx context.Context) error {
 	const enough = 3
-	if len(c.Nodes) < enough {
+	if len(c.Members()) < enough {
 		return nil
 	}
 	return Poll(startLimit, func() error {
@@ -389,12 +419,12 @@ func (c *Cluster) awaitVotes(ctx context.Context) error {
 	})
 }
 
-// Serve makes the LUN a volume, with an image of size bytes that all nodes export, and waits until
+// Serve makes the LUN, or Copies, a volume, with an image of size bytes that all nodes export, and waits until
 // they do.
 func (c *Cluster) Serve(ctx context.Context, size int64) error {
-	first := c.Nodes[0]
-	_, err := first.API.AddVolume(ctx, api.AddVolume{Device: first.Path.Path, Name: ClusterVolume, Format: c.format, AllowUnfenced: true})
-	if err != nil {
+	add := c.AddVolumeRequest()
+	add.Format = c.format
+	if _, err := c.Nodes[0].API.AddVolume(ctx, add); err != nil {
 		return err
 	}
 	return c.Export(ctx, ClusterImage, ClusterTarget, size)
@@ -480,7 +510,7 @@ func (c *Cluster) Leader(ctx context.Context) (*ClusterNode, error) {
 	if err != nil {
 		return nil, err
 	}
-	for _, n := range c.Nodes {
+	for _, n := range c.Members() {
 		if n.Name == st.Leader {
 			return n, nil
 		}
@@ -617,8 +647,11 @@ func (c *Cluster) Eject(ctx context.Context) error {
 }
 
 // CheckFileSystem runs a read-only fsck and fails on any finding. The volume must be ejected, or
-// all nodes stopped.
+// all nodes stopped. A mirror's copies are checked one by one, and must be equal.
 func (c *Cluster) CheckFileSystem(ctx context.Context) error {
+	if c.config.Mirror {
+		return c.checkCopies(ctx)
+	}
 	return c.Device.CheckFileSystem(ctx, c.format)
 }
 
@@ -640,9 +673,9 @@ func (d *Loop) CheckFileSystem(ctx context.Context, format string) error {
 
 // Stop shuts all nodes down cleanly, in parallel.
 func (c *Cluster) Stop() error {
-	errs := make([]error, len(c.Nodes))
+	errs := make([]error, len(c.Members()))
 	var all sync.WaitGroup
-	for i, n := range c.Nodes {
+	for i, n := range c.Members() {
 		all.Go(func() { errs[i] = n.Lunard.Stop() })
 	}
 	all.Wait()

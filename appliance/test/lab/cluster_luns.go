@@ -18,7 +18,7 @@ type otherLUN struct {
 
 // attachLUNs makes the LUNs, and returns the nodes' paths to the first.
 func (c *Cluster) attachLUNs() (paths []*Loop, err error) {
-	if c.lun, err = c.newLUN("lun", c.config.Size); err != nil {
+	if paths, err = c.attachFirstLUN(); err != nil {
 		return nil, err
 	}
 	for i := range c.config.MoreLUNs {
@@ -33,13 +33,28 @@ func (c *Cluster) attachLUNs() (paths []*Loop, err error) {
 			return nil, err
 		}
 	}
-	if paths, c.Device, err = c.attachPaths(c.lun, lunDisk); err != nil || c.config.OtherSize == 0 {
-		return paths, err
+	if c.config.OtherSize == 0 {
+		return paths, nil
 	}
 	if c.other.file, err = c.newLUN("other-lun", c.config.OtherSize); err != nil {
 		return nil, err
 	}
 	c.other.paths, c.OtherDevice, err = c.attachPaths(c.other.file, otherDisk)
+	return paths, err
+}
+
+// attachFirstLUN makes the volume's LUN. With Mirror there is none, and the paths name the nodes' own disks.
+func (c *Cluster) attachFirstLUN() (paths []*Loop, err error) {
+	if c.config.Mirror {
+		for range c.config.Nodes {
+			paths = append(paths, &Loop{Path: lunDisk})
+		}
+		return paths, nil
+	}
+	if c.lun, err = c.newLUN("lun", c.config.Size); err != nil {
+		return nil, err
+	}
+	paths, c.Device, err = c.attachPaths(c.lun, lunDisk)
 	return paths, err
 }
 
@@ -89,6 +104,11 @@ func (n *ClusterNode) deviceList() string {
 	for _, path := range append(n.Paths(), n.OtherPath) {
 		if path != nil {
 			items = append(items, strconv.Quote(path.Path))
+		}
+	}
+	for _, d := range n.Disks {
+		if d.Path != n.Path.Path {
+			items = append(items, strconv.Quote(d.Path))
 		}
 	}
 	return strings.Join(items, ", ")

@@ -13,6 +13,9 @@
 // With OwnKernels, the test process serves the disks, so each node's path has its own faults. Lab.KernelHost boots a
 // kernel for a host, and Host.StartInitiator runs the real udevd, iscsid and multipathd there.
 //
+// With Mirror, each node has local disks instead of the LUN (mirror.go). DRBD runs only in the nodes' own kernels, and
+// lunard has to load and configure it.
+//
 // Nodes record their API calls, without secrets, in the file LUNAR_API_RECORD. Package apicheck validates all answers
 // and accepted requests against the OpenAPI description. Nodes under systemd or on the bootable image do not record.
 //

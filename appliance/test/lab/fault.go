@@ -222,6 +222,9 @@ func (n *ClusterNode) PowerOff(ctx context.Context) error {
 
 // PowerOn starts the machine again.
 func (n *ClusterNode) PowerOn(ctx context.Context) error {
+	if n == n.cluster.Witness {
+		return errors.Join(n.Reconnect(ctx), n.Start(ctx))
+	}
 	if err := errors.Join(n.RestorePath(), n.Reconnect(ctx)); err != nil {
 		return err
 	}

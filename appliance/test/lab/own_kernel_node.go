@@ -42,14 +42,9 @@ func (n *ClusterNode) equipKernel(ctx context.Context) error {
 		name: n.Name, mib: cmp.Or(c.config.MiB, nodeMiB), disks: []*vdisk.Disk{state}, setUp: n.setUpScript(),
 	}
 	if n.Path.Path == lunDisk {
-		serial := lunSerial
-		if c.config.Serial != nil {
-			serial = *c.config.Serial
-		}
-		if n.disk, err = c.lab.serveDisk(n.Name+"-lun", c.lun, serial); err != nil {
+		if err := n.addFirstDisk(k); err != nil {
 			return err
 		}
-		k.disks = append(k.disks, n.disk)
 	}
 	if n.OtherPath != nil {
 		other, err := c.lab.serveDisk(n.Name+"-other-lun", c.other.file, otherSerial)
@@ -65,6 +60,11 @@ func (n *ClusterNode) equipKernel(ctx context.Context) error {
 		}
 		k.disks = append(k.disks, disk)
 	}
+	for i := 0; i < len(c.config.Spares) && n.Disks != nil; i++ {
+		if err := n.addLocalDisk(k, c.config.Spares[i]); err != nil {
+			return err
+		}
+	}
 	if c.config.Agent != "" {
 		k.serve = c.serveFenceAgent
 	}
@@ -72,10 +72,32 @@ func (n *ClusterNode) equipKernel(ctx context.Context) error {
 	return nil
 }
 
+// addFirstDisk gives the kernel its path to the LUN, or its local disk.
+func (n *ClusterNode) addFirstDisk(k *ownKernel) (err error) {
+	c := n.cluster
+	if c.config.Mirror {
+		if err := n.addLocalDisk(k, DiskConfig{Size: c.config.Size}); err != nil {
+			return err
+		}
+		n.disk = n.Disks[0].Disk
+		return nil
+	}
+	serial := lunSerial
+	if c.config.Serial != nil {
+		serial = *c.config.Serial
+	}
+	n.disk, err = c.lab.serveDisk(n.Name+"-lun", c.lun, serial)
+	k.disks = append(k.disks, n.disk)
+	return err
+}
+
 func (n *ClusterNode) setUpScript() string {
 	script := fmt.Sprintf("hostname %s\nmount -m -t ext4 -o noatime %s %[3]s\nchmod 700 %[3]s\n",
 		n.Name, stateDisk, stateDir)
 	script += "modprobe -a dummy bridge fuse\n"
+	if n.cluster.config.Mirror {
+		script += localSetUp
+	}
 	if n.cluster.config.Family == IPv4 {
 		script += "echo 1 | tee /proc/sys/net/ipv6/conf/*/disable_ipv6\n"
 	}
@@ -145,7 +167,7 @@ func (c *Cluster) fence(ctx context.Context, args []string) error {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, n := range c.Nodes {
+	for _, n := range c.Members() {
 		if len(args) > 1 && args[0] == "off" && args[1] == n.Name {
 			c.powerOffs = append(c.powerOffs, n.Name)
 			n.Host.PowerOff()

@@ -11,8 +11,8 @@ import (
 
 // The block device of virtio 1.2, section 5.2.
 const (
-	// A limit of segments, flush, discard, indirect descriptors, version 1.
-	blockFeatures = 1<<2 | 1<<9 | 1<<13 | 1<<28 | 1<<32
+	// A limit of segments, the sector size, flush, discard, indirect descriptors, version 1.
+	blockFeatures = 1<<2 | 1<<6 | 1<<9 | 1<<13 | 1<<28 | 1<<32
 
 	sectorSize  = 512
 	maxSegments = 254
@@ -27,9 +27,10 @@ func (d *Disk) configuration() []byte {
 	c := make([]byte, 256)
 	le.PutUint64(c, uint64(d.size/sectorSize))
 	le.PutUint32(c[12:], maxSegments)
+	le.PutUint32(c[20:], uint32(d.sector))
 	le.PutUint32(c[36:], maxDiscard)
-	le.PutUint32(c[40:], 1) // ranges in a discard
-	le.PutUint32(c[44:], 1) // their alignment, sectors
+	le.PutUint32(c[40:], 1)                           // ranges in a discard
+	le.PutUint32(c[44:], uint32(d.sector/sectorSize)) // their alignment, sectors
 	return c
 }
 

@@ -17,6 +17,7 @@ type Disk struct {
 
 	file     *os.File
 	size     int64
+	sector   int // bytes
 	serial   string
 	listener *net.UnixListener
 	served   chan struct{} // closed when the listener's goroutine has ended
@@ -62,6 +63,11 @@ type IO struct {
 // Serve offers file at a new unix socket, to one kernel at a time. The caller keeps file open until
 // it has called Close. A serial number has up to 20 bytes.
 func Serve(socket string, file *os.File, serial string) (*Disk, error) {
+	return ServeSectors(socket, file, serial, sectorSize)
+}
+
+// ServeSectors is Serve with logical sectors of another length, 512 to 4096 bytes.
+func ServeSectors(socket string, file *os.File, serial string, sector int) (*Disk, error) {
 	info, err := file.Stat()
 	if err != nil {
 		return nil, fmt.Errorf("virtual disk: %w", err)
@@ -71,7 +77,8 @@ func Serve(socket string, file *os.File, serial string) (*Disk, error) {
 		return nil, fmt.Errorf("virtual disk: %w", err)
 	}
 	d := &Disk{
-		Socket: socket, file: file, size: info.Size(), serial: serial, listener: listener, served: make(chan struct{}),
+		Socket: socket, file: file, size: info.Size(), sector: sector, serial: serial, listener: listener,
+		served: make(chan struct{}),
 	}
 	go d.accept()
 	return d, nil
