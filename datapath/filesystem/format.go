@@ -19,6 +19,9 @@ type FormatOptions struct {
 	FS    Type   // default XFS
 	Label string // 12 bytes at most
 	Force bool   // overwrite existing content, unless the device is in use
+	UUID  string // default: a random one
+	// NoDiscard leaves the blocks that mkfs does not write untouched.
+	NoDiscard bool
 }
 
 // maxLabel is the length limit of an XFS label; that of ext4 is higher.
@@ -49,6 +52,9 @@ var mkfsCommands = map[Type][]string{
 	Ext4: {"mkfs.ext4", "-q", "-F", "-b", "4096", "-m", "0", "-J", "size=64"},
 }
 
+// noDiscardArgs holds the arguments for FormatOptions.NoDiscard.
+var noDiscardArgs = map[Type][]string{XFS: {"-K"}, Ext4: {"-E", "nodiscard"}}
+
 // oldestKernel is xfsprogs' feature list for the oldest kernel that may take the volume over.
 // Without it mkfs.xfs enables the newest features.
 var oldestKernel = "/usr/share/xfsprogs/mkfs/lts_6.1.conf"
@@ -67,14 +73,14 @@ func featureArgs(ctx context.Context, fs Type, device string) []string {
 	return list
 }
 
-// minVolume is the smallest device that mkfs.xfs accepts.
-const minVolume = 300 << 20
+// MinVolume is the smallest device that mkfs.xfs accepts.
+const MinVolume = 300 << 20
 
 // checkSize refuses a device that is too small, with a clearer message than that of mkfs.
 func checkSize(dev *device.Device) error {
 	size, err := dev.Size()
-	if err == nil && size < minVolume {
-		return fmt.Errorf("format %s: %w: the device has %d MiB, a volume needs %d", dev.Path, ErrSize, size>>20, minVolume>>20)
+	if err == nil && size < MinVolume {
+		return fmt.Errorf("format %s: %w: the device has %d MiB, a volume needs %d", dev.Path, ErrSize, size>>20, MinVolume>>20)
 	}
 	return err
 }
@@ -100,11 +106,19 @@ func Format(ctx context.Context, dev *device.Device, o FormatOptions) error {
 		return err
 	}
 	if o.Force {
-		if err := wipe(dev); err != nil {
+		if err := Wipe(dev); err != nil {
 			return fmt.Errorf("format %s: remove old signatures: %w", dev.Path, err)
 		}
 	}
 	args := append(slices.Clone(mkfsCommands[o.FS]), featureArgs(ctx, o.FS, dev.Path)...)
+	if o.UUID != "" && o.FS == XFS {
+		args = append(args, "-m", "uuid="+o.UUID)
+	} else if o.UUID != "" {
+		args = append(args, "-U", o.UUID)
+	}
+	if o.NoDiscard {
+		args = append(args, noDiscardArgs[o.FS]...)
+	}
 	if o.Label != "" {
 		args = append(args, "-L", o.Label)
 	}
@@ -130,13 +144,13 @@ func firstLine(out []byte) string {
 	return line[:min(len(line), limit)]
 }
 
-// wipedEnd is how much wipe zeroes at each end of a device. The signatures farthest from an end are
+// wipedEnd is how much Wipe zeroes at each end of a device. The signatures farthest from an end are
 // LUKS2's second header, up to 4 MiB from the start, and those of RAID controllers.
 const wipedEnd = 8 << 20
 
-// wipe removes the signatures of a device's earlier uses. mkfs leaves those that are not in its
+// Wipe removes the signatures of a device's earlier uses. mkfs leaves those that are not in its
 // way; mount then refuses the device as ambiguous, and udev may assemble it into its old array.
-func wipe(dev *device.Device) error {
+func Wipe(dev *device.Device) error {
 	size, err := dev.Size()
 	if err != nil {
 		return err
