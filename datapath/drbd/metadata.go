@@ -88,8 +88,8 @@ func changeUnused(disk string, change func(*device.Device) error) error {
 	return errors.Join(err, d.Close())
 }
 
-// agreedSize returns the size of the data that a disk's superblock records, or 0 before the first Up.
-func agreedSize(disk string) (int64, error) {
+// StoredSize returns the size of the data that a disk's superblock records, or 0 before the first Up.
+func StoredSize(disk string) (int64, error) {
 	f, err := os.OpenFile(disk, os.O_RDONLY|unix.O_DIRECT, 0)
 	if err != nil {
 		return 0, err

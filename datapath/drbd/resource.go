@@ -125,7 +125,7 @@ func (r Resource) attach(ctx context.Context, disk string, size int64) error {
 		return fmt.Errorf("disk %s: %w", disk, err)
 	}
 	// DRBD would cut the data off with only a warning.
-	agreed, err := agreedSize(disk)
+	agreed, err := StoredSize(disk)
 	if err != nil {
 		return err
 	}

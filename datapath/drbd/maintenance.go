@@ -1,0 +1,107 @@
+package drbd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"strconv"
+
+	"golang.org/x/sys/unix"
+)
+
+// DefaultResyncLimit is the bandwidth that a resync takes at most, in bytes per second.
+const DefaultResyncLimit = 800 << 20
+
+// The range of a resync limit that DRBD accepts, in bytes per second.
+const (
+	MinResyncLimit = 256 << 10
+	MaxResyncLimit = 4 << 30
+)
+
+// SetResyncLimit limits resyncs and verifications to limit bytes per second, until the disk is detached. 0 means
+// DefaultResyncLimit.
+func (r Resource) SetResyncLimit(ctx context.Context, limit int64) error {
+	if limit == 0 {
+		limit = DefaultResyncLimit
+	}
+	return r.change(ctx, func(s State) error {
+		return r.command(ctx, s, "disk-options", fmt.Sprintf("--c-max-rate=%dk", limit>>10))
+	})
+}
+
+// Verify starts to compare the copies, which must be Connected. State.OutOfSync then counts what differs, and the next
+// resync overwrites it.
+func (r Resource) Verify(ctx context.Context) error {
+	return r.change(ctx, func(s State) error { return r.command(ctx, s, "verify", "--start=0") })
+}
+
+// DiskRoom returns DataSize for the present size of the attached disk.
+func (r Resource) DiskRoom() (int64, error) {
+	folder := fmt.Sprintf("/sys/block/drbd%d/slaves", r.Minor)
+	disks, err := os.ReadDir(folder)
+	if err != nil || len(disks) == 0 {
+		return 0, errors.Join(fmt.Errorf("/dev/drbd%d has no disk", r.Minor), err)
+	}
+	sectors, err := strconv.ParseInt(readAttribute(folder+"/"+disks[0].Name()+"/size"), 10, 64)
+	return DataSize(sectors * sectorSize), err
+}
+
+// Resize sets the size of the data on both nodes, and moves the metadata to the end of disks that have grown. New space
+// is resynced from this node, which must be the primary.
+func (r Resource) Resize(ctx context.Context, size int64) error {
+	return r.change(ctx, func(s State) error {
+		if err := r.command(ctx, s, "resize", fmt.Sprintf("--size=%ds", size/sectorSize)); err != nil {
+			return err
+		}
+		if now, _ := r.size(); now < size {
+			return fmt.Errorf("/dev/drbd%d has grown to only %d of %d bytes", r.Minor, now, size)
+		}
+		return nil
+	})
+}
+
+func (r Resource) size() (int64, error) {
+	sectors, err := strconv.ParseInt(readAttribute(fmt.Sprintf("/sys/block/drbd%d/size", r.Minor)), 10, 64)
+	return sectors * sectorSize, err
+}
+
+// GrowFront extends the front to size bytes, whether it is open or closed. It never shrinks the front. The call must
+// not overlap one that opens or closes the front.
+func (r Resource) GrowFront(size int64) error {
+	uuid, sectors := r.FrontWWID(), uint64(size/sectorSize)
+	m, err := readMapping(uuid)
+	if err != nil || m.sectors >= sectors {
+		return r.frontError("grow", err)
+	}
+	if _, busy := closings.Load(r); busy {
+		return r.frontError("grow", errors.New("it is being closed"))
+	}
+	parameters := ""
+	if m.target == openTarget {
+		parameters = fmt.Sprintf("%d:%d 0", major, r.Minor)
+	}
+	if err := loadTable(uuid, sectors, m.target, parameters); err != nil {
+		return r.frontError("grow", err)
+	}
+	return r.frontError("grow", activateTable(uuid))
+}
+
+// FrontPath returns the path of the front, or "" if there is none.
+func (r Resource) FrontPath() string {
+	m, err := readMapping(r.FrontWWID())
+	if err != nil {
+		return ""
+	}
+	return fmt.Sprintf("/dev/dm-%d", unix.Minor(m.device))
+}
+
+// MarkEqual gives a disk with new metadata the data generation of all other disks that were marked with the same
+// number, and calls it Consistent. No first resync takes place between such disks, so they must have the same content.
+func (Resource) MarkEqual(ctx context.Context, disk string, generation uint64) error {
+	// The fields are the current, bitmap and two historical generations, and the flags Consistent and WasUpToDate. The
+	// lowest bit of a generation stands for the role.
+	identifiers := fmt.Sprintf("%016X:0:0:0:1:1", generation&^1|1<<63)
+	_, err := runTool(ctx, metaPaths, "set-gi", "--force", "-", "v08", disk, "internal", "set-gi", identifiers)
+	return err
+}
