@@ -360,6 +360,7 @@ func (d *Daemon) closeVolumes(ctx context.Context) error {
 	}
 	ctx, cancel := stopContext(ctx, unmountLimit)
 	defer cancel()
+	defer d.parts.mirrors.Close(ctx)
 	return d.parts.reconciler.StopAll(ctx)
 }
 

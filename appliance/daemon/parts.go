@@ -3,6 +3,7 @@ package daemon
 import (
 	"context"
 	"os"
+	"path/filepath"
 	"time"
 
 	"lunar/appliance/api"
@@ -18,6 +19,7 @@ import (
 	"lunar/appliance/node/fence"
 	"lunar/appliance/node/fence/guard"
 	"lunar/appliance/node/lease"
+	"lunar/appliance/node/mirror"
 	"lunar/appliance/node/networks"
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/peers"
@@ -70,6 +72,7 @@ type nodeParts struct {
 	networks   *networks.Service
 	volumes    *volumes.Table
 	holds      *volumes.Holds
+	mirrors    *mirror.Host
 	attacher   *volumes.Attacher
 
 	exports    *export.Table
@@ -185,12 +188,16 @@ func (d *Daemon) buildCore(p *nodeParts) {
 	p.volumes = volumes.NewTable(volumes.TableDeps{Log: d.log, DB: d.db})
 	p.holds = volumes.NewHolds(volumes.HoldsDeps{Membership: p.membership, Volumes: p.volumes})
 	p.fenceStore = fencedevices.NewStore(d.db, p.membership)
+	p.mirrors = mirror.NewHost(mirror.HostDeps{
+		Node: d.config.Node.Name, Log: d.log, DB: d.db, Storage: d.config.Storage, Events: p.events,
+		HelperDir: filepath.Join(filepath.Dir(d.config.Socket), "drbd"), Membership: p.membership,
+	})
 	p.attacher = volumes.NewAttacher(volumes.AttacherDeps{
 		Node: d.config.Node.Name, Log: d.log, DB: d.db, Engine: d.engine, Shutdown: d.shutdown,
 		Storage: d.config.Storage, FenceAgent: d.agentOptions(p.fenceStore),
 		InFlight: time.Duration(d.config.Fence.InFlight), VolumeClock: d.tracing.VolumeClock(),
 		OpenReservations: openReservations, Changes: p.changes, Events: p.events,
-		Membership: p.membership, Volumes: p.volumes,
+		Membership: p.membership, Volumes: p.volumes, Mirrors: p.mirrors,
 	})
 }
 
@@ -302,7 +309,7 @@ func (d *Daemon) buildAdmin(p *nodeParts) {
 		Events: p.events, Membership: p.membership, Peers: p.peers, Volumes: p.volumes,
 		Holds: p.holds, Attacher: p.attacher, Exports: p.exports, Failover: p.failover,
 		Log: d.log, Reconciler: p.reconciler, Alerts: p.alerts, GrowSocket: os.Getenv(growSocketEnv),
-		Carrier: p.carrier,
+		Carrier: p.carrier, Mirrors: p.mirrors,
 		CheckNoMoves: func(ctx context.Context, volume string) error {
 			return p.moves.CheckNoMoves(ctx, volume) // which are built later
 		},

@@ -113,18 +113,23 @@ func (mgr *Manager) checkCompatible(ctx context.Context, cluster *clusterRecord,
 	if err := mgr.checkRoutable(ctx, cluster, req); err != nil {
 		return err
 	}
-	return mgr.checkSnapshotFormats(ctx, req)
+	return mgr.checkVolumes(ctx, req)
 }
 
-// checkSnapshotFormats refuses a node that could not coordinate one of the volumes. A witness uses no volume.
-func (mgr *Manager) checkSnapshotFormats(ctx context.Context, req *joinRequest) error {
-	if req.Role == config.RoleWitness || slices.Contains(req.SnapshotFormats, records.FormatCopyBeforeWrite) {
+// checkVolumes refuses a node that could not use one of the volumes. A witness uses no volume.
+func (mgr *Manager) checkVolumes(ctx context.Context, req *joinRequest) error {
+	hasChains := slices.Contains(req.SnapshotFormats, records.FormatCopyBeforeWrite)
+	if req.Role == config.RoleWitness || hasChains && req.Mirrors {
 		return nil
 	}
 	volumes, err := mgr.catalog.Volumes(ctx)
 	for i := range volumes {
-		if volumes[i].NeedsCopyBeforeWrite() {
-			return volumes[i].RefuseOlderNode(req.Node)
+		switch v := &volumes[i]; {
+		case v.Mirrored && !req.Mirrors:
+			return fmt.Errorf("node %s lacks the feature mirrors, which volume %s needs: upgrade the node",
+				req.Node, v.Name)
+		case v.NeedsCopyBeforeWrite() && !hasChains:
+			return v.RefuseOlderNode(req.Node)
 		}
 	}
 	return err

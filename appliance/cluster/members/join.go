@@ -49,6 +49,7 @@ type joinRequest struct {
 	Request []byte `json:"request"` // PEM, RFC 2986
 
 	SnapshotFormats []string `json:"snapshotFormats,omitempty"` // besides reflink
+	Mirrors         bool     `json:"mirrors,omitempty"`         // it can use mirrored volumes
 
 	// These describe a node that needs an assigned address; its Address is empty.
 	IPv6       bool            `json:"ipv6,omitempty"` // it can have an IPv6 address
@@ -182,7 +183,7 @@ func (mgr *Manager) requestJoin(ctx context.Context, address string, t *joinToke
 	}
 	req := joinRequest{
 		Cluster: t.cluster[:], Secret: t.secret[:], Node: mgr.node, Address: mgr.options.Config.Address, Role: role, Request: csr,
-		SnapshotFormats: []string{records.FormatCopyBeforeWrite},
+		SnapshotFormats: []string{records.FormatCopyBeforeWrite}, Mirrors: true,
 	}
 	if net := mgr.options.Network; net != nil {
 		req.IPv6 = net.IPv6()

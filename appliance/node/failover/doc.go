@@ -23,6 +23,7 @@
 //   - next_step.go: the choice of the next step, as pure functions
 //   - takeover.go, handover.go, follow.go: the steps
 //   - followed.go: which volumes have just got a coordinator
+//   - mirror.go: demoting the copy of a mirror before a term ends
 //   - confirm.go: making sure that a term belongs to the disk that is open
 //   - unused_terms.go: releasing terms that were won and not used
 //   - fencing.go, fence_request.go, keys.go: fencing others, and keeping this node's keys
@@ -82,6 +83,7 @@
 //   - The best-ranked node that reaches the disk wins the election and the next epoch in one transaction.
 //   - It fences the previous coordinator and records the proof. After a handover, in which the coordinator finishes its
 //     calls, unmounts and releases the volume, no fencing is needed.
+//   - For a mirrored volume, it promotes its copy (package mirror).
 //   - It stops its own sector I/O, mounts the volume and passes the mount to the guard.
 //   - Every node reclaims its file locks, attaches its images under the new epoch, waits for its I/O under the old
 //     layouts, and acknowledges the term. Direct I/O continues, but no extent changes and no lock is granted until all

@@ -73,6 +73,7 @@ func (mgr *Manager) reportPathLost(v *volumes.Volume) {
 	}
 	v.PathLost.Store(true)
 	if m := mgr.membership.Current(); m != nil && m.Session != nil {
+		m.Session.SetCopy(v.ID, nil)
 		m.Session.SetPath(v.ID, false)
 	}
 }
@@ -85,6 +86,7 @@ func (mgr *Manager) PublishPath(v *volumes.Volume, att *volumes.Attachment) {
 	pt := mgr.Participant(v)
 	if m := mgr.membership.Current(); m != nil && m.Session != nil && pt != nil && !pt.leaving.Load() {
 		m.Session.SetPath(v.ID, !lost)
+		m.Session.SetCopy(v.ID, att.CopyStatus())
 		if lost && att.MustHandOver() {
 			pt.handOverForLostPath()
 		}

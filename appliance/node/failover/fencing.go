@@ -58,7 +58,7 @@ func (pt *Participant) prove(
 		Node:   fence.Node{Name: owner.Node, Number: membership.NumberOf(owner.Node), Incarnation: uint32(owner.Incarnation)},
 		Silent: membership.Current().TTL - left,
 	}
-	if att.Fencer.Method() != string(fence.Reservations) {
+	if method := fence.Method(att.Fencer.Method()); method != fence.Reservations && method != fence.Mirror {
 		return pt.searchProof(ctx, att, owner, victim)
 	}
 	// Removing the key harms no later incarnation, and aborts commands that the array still holds. So it is never skipped.

@@ -40,10 +40,10 @@ func (pt *Participant) handOver(ctx context.Context, own *mountedTerm, req *hand
 	closing := <-recorded
 	if err != nil {
 		closed := pt.closeMount(context.WithoutCancel(ctx), own)
-		pt.unrecorded = chooseEnd(own.term, pt.v.MountedBy.Load(), err)
-		return errors.Join(closing, err, closed, pt.recordEnd(context.WithoutCancel(ctx)))
+		end := chooseEnd(own.term, pt.v.MountedBy.Load(), err)
+		return errors.Join(closing, err, closed, pt.endMountedTerm(context.WithoutCancel(ctx), end))
 	}
-	err = errors.Join(closing, disowned, pt.release(ctx, own.term, req.next))
+	err = errors.Join(closing, disowned, pt.endMountedTerm(ctx, &unrecordedEnd{term: own.term, next: req.next}))
 	pt.recordEvent(ctx, "coordinator.moved", own.term.Epoch, fmt.Sprintf("node %s handed volume %s over (epoch %d), %s, within %v",
 		pt.mgr.name, pt.v.Name(), own.term.Epoch, req.reason, time.Since(began).Round(time.Millisecond)))
 	return err
@@ -67,7 +67,7 @@ func (pt *Participant) closeStoppedTerm(ctx context.Context, own *mountedTerm) e
 	if err := pt.closeMount(context.WithoutCancel(ctx), own); err != nil {
 		return errors.Join(err, pt.abandon(ctx, own.term, err))
 	}
-	return pt.release(ctx, own.term, "")
+	return pt.endMountedTerm(ctx, &unrecordedEnd{term: own.term})
 }
 
 // stopTasks cancels the term's goroutines, waits for them, and prevents new ones.

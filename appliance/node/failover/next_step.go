@@ -52,18 +52,19 @@ func (f stepFacts) unusedTerm() *elections.Term {
 type takeoverStage string
 
 const (
-	stageFence  takeoverStage = "fence the predecessor"
-	stageRecord takeoverStage = "record the fencing" // from here on a successor fences this node
-	stageClaim  takeoverStage = "claim the mount"
-	stageRepair takeoverStage = "repair if due"
+	stageFence   takeoverStage = "fence the predecessor"
+	stageRecord  takeoverStage = "record the fencing" // from here on a successor fences this node
+	stageClaim   takeoverStage = "claim the mount"
+	stagePromote takeoverStage = "promote the copy of a mirror"
+	stageRepair  takeoverStage = "repair if due"
 )
 
 // chooseStages returns, in their order, the stages between the election of node self and its mount.
 func chooseStages(t *elections.Term, self string) []takeoverStage {
 	if fencedPredecessor(t, self) == nil {
-		return []takeoverStage{stageRecord, stageClaim, stageRepair}
+		return []takeoverStage{stageRecord, stageClaim, stagePromote, stageRepair}
 	}
-	return []takeoverStage{stageFence, stageRecord, stageClaim, stageRepair}
+	return []takeoverStage{stageFence, stageRecord, stageClaim, stagePromote, stageRepair}
 }
 
 // fencedPredecessor returns the mount owner that the takeover of t fences, or nil. This node need

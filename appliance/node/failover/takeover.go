@@ -44,7 +44,7 @@ func (pt *Participant) takeOver(ctx context.Context, t *elections.Term) (err err
 		if err != nil {
 			pt.recordEvent(ctx, "coordinator.failed", t.Epoch,
 				fmt.Sprintf("volume %s: node %s could not take over: %v", pt.v.Name(), pt.mgr.name, err))
-			pt.unrecorded = chooseEnd(t, pt.v.MountedBy.Load(), err)
+			pt.unrecorded = pt.demoteAndEnd(ctx, att, chooseEnd(t, pt.v.MountedBy.Load(), err))
 			err = errors.Join(err, pt.recordEnd(context.WithoutCancel(ctx)))
 		}
 	}()
@@ -88,6 +88,12 @@ func (pt *Participant) prepare(ctx context.Context, s takeoverStage, att *volume
 		return recordStep(ctx, store.CallTimeout, t.Fenced)
 	case stageClaim:
 		return pt.claimMount(ctx, att, t)
+	case stagePromote:
+		if err := att.Promote(ctx, t); err != nil {
+			return errors.Join(err, pt.disclaimMount(att))
+		}
+		pt.mgr.PublishPath(pt.v, att)
+		return nil
 	case stageRepair:
 		if err := pt.repairIfDue(ctx, att, t); err != nil {
 			return errors.Join(err, pt.disclaimMount(att))

@@ -7,6 +7,8 @@
 // fencing waits until the victim must have stopped itself at its deadline; that is the weakest
 // method, and [Fencer.Describe] says so.
 //
+// A mirrored volume needs none of them; see mirror.go.
+//
 // The caller opens one Fencer per volume and node. It calls Admit before the first I/O to the
 // device, Fence before it mounts, Check when the LUN reports a reservation conflict, and Sweep
 // periodically while it is coordinator. A fenced incarnation never registers again.

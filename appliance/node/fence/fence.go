@@ -20,6 +20,9 @@ const (
 	Lease        Method = "lease"
 )
 
+// Mirror is the method of all mirrored volumes, and of no others.
+const Mirror Method = "mirror"
+
 // Errors of this package.
 var (
 	// ErrFenced means that this incarnation was fenced. It must stop all I/O to the volume at once.

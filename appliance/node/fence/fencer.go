@@ -84,6 +84,9 @@ func Open(ctx context.Context, o Options) (*Fencer, error) {
 }
 
 func (o Options) choose(ctx context.Context) (Method, methodDriver, error) {
+	if o.Method == Mirror {
+		return Mirror, mirrorDriver{}, nil
+	}
 	refused := errors.New("the requested method is lease")
 	if o.Method == "" || o.Method == Reservations {
 		m, err := openReservations(ctx, o)

@@ -13,6 +13,7 @@ import (
 	"lunar/appliance/node/events"
 	"lunar/appliance/node/fence"
 	"lunar/appliance/node/lease"
+	"lunar/appliance/node/mirror"
 	"lunar/appliance/node/operation"
 	"lunar/datapath/device"
 	"lunar/datapath/protocol"
@@ -37,6 +38,7 @@ type AttacherDeps struct {
 	Events           *events.Recorder
 	Membership       *lease.Manager
 	Volumes          *Table
+	Mirrors          *mirror.Host
 }
 
 // Attacher finds a volume's device, registers this node on it, and opens the data path.
@@ -55,6 +57,7 @@ type Attacher struct {
 	events           *events.Recorder
 	membership       *lease.Manager
 	volumes          *Table
+	mirrors          *mirror.Host
 	scanner          deviceScanner
 	outagePoller     clock.Poller
 }
@@ -65,7 +68,7 @@ func NewAttacher(d AttacherDeps) *Attacher {
 		name: d.Node, log: d.Log, db: d.DB, engine: d.Engine, shutdown: d.Shutdown,
 		storage: d.Storage, fenceAgent: d.FenceAgent, inFlight: d.InFlight,
 		volumeClock: d.VolumeClock, openReservations: d.OpenReservations, changes: d.Changes,
-		events: d.Events, membership: d.Membership, volumes: d.Volumes,
+		events: d.Events, membership: d.Membership, volumes: d.Volumes, mirrors: d.Mirrors,
 		outagePoller: clock.Poller{Period: outageInterval},
 	}
 }
@@ -73,6 +76,9 @@ func NewAttacher(d AttacherDeps) *Attacher {
 // Attach opens the best device of a volume. The caller passes the result to WatchDevice and then to
 // Volume.SetAttachment.
 func (attacher *Attacher) Attach(ctx context.Context, r records.Volume) (*Attachment, error) {
+	if r.Mirrored {
+		return attacher.attachMirror(ctx, r)
+	}
 	finder := attacher.finder(r)
 	dev, err := finder.open(ctx)
 	if err != nil {

@@ -9,6 +9,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/mirror"
 	"lunar/datapath/device"
 	"lunar/datapath/protocol"
 	"lunar/datapath/volume"
@@ -19,10 +20,11 @@ import (
 type Attachment struct {
 	Device  *device.Device
 	IO      *volume.Volume
-	Fencer  *Fencer   // nil on a node that is in no cluster
-	added   time.Time // Created of the record that it was opened for
-	size    int64     // of the device, when it was opened
-	unguard func()    // unregisters the device from the guard
+	Fencer  *Fencer        // nil on a node that is in no cluster
+	Mirror  *mirror.Keeper // nil for a volume on a shared disk
+	added   time.Time      // Created of the record that it was opened for
+	size    int64          // of the device, when it was opened
+	unguard func()         // unregisters the device from the guard
 
 	lun          *lunCheck
 	stopWatching func() // ends the deviceWatcher
@@ -41,7 +43,7 @@ func (att *Attachment) close(ctx context.Context) (stillOpen bool, err error) {
 	}
 	att.stopWatching()
 	att.unguard()
-	return false, errors.Join(att.Fencer.close(ctx), att.Device.Close())
+	return false, errors.Join(att.Fencer.close(ctx), att.Device.Close(), att.Mirror.Close(ctx))
 }
 
 // ReasonOutdated is the OfflineReason of a volume whose attachment was outdated.
@@ -60,7 +62,7 @@ func (att *Attachment) Redirect(ctx context.Context, on bool) error {
 // State returns how this node reaches the volume, and why.
 func (att *Attachment) State() (api.State, api.StateReason) {
 	s := att.IO.Status()
-	reason := api.StateReason{Causes: api.CausesNamed(s.Reason.Names()...)}
+	reason := api.StateReason{Causes: api.CausesNamed(att.causeNames(s.Reason)...)}
 	for _, alarm := range []*string{att.lun.alarm(), att.sizeAlarm.Load(), att.FileSystemAlarm.Load()} {
 		if alarm != nil {
 			reason.Alarms = append(reason.Alarms, *alarm)

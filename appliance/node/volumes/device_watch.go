@@ -110,11 +110,16 @@ func (attacher *Attacher) WatchDevice(ctx context.Context, v *Volume, att *Attac
 	w := &deviceWatcher{attacher: attacher, v: v, att: att, hooks: hooks}
 	w.devicePath.Store(&att.Device.Path)
 	w.fencer.Store(att.Fencer)
+	if att.Mirror != nil {
+		att.Mirror.Start(ctx, attacher.mirrorHooks(v, att, hooks))
+	}
 	outages := w.newOutageWatcher()
 	outages.step(ctx)
 	var running sync.WaitGroup
 	running.Go(func() { outages.run(ctx) })
-	running.Go(func() { w.watchSize(ctx) })
+	if att.Mirror == nil {
+		running.Go(func() { w.watchSize(ctx) })
+	}
 	running.Go(func() {
 		tick := time.NewTimer(clock.UntilTick(deviceInterval))
 		defer tick.Stop()
@@ -142,6 +147,9 @@ func (w *deviceWatcher) check(ctx context.Context) {
 		}
 	}
 	w.alarmed = alarm != nil
+	if w.att.Mirror != nil { // its front never changes
+		return
+	}
 	facts := deviceFacts{
 		alarmed: w.alarmed, pathLost: w.v.PathLost.Load(), namedByPath: device.NamedByPath(w.att.Device.WWID),
 		mounted: w.v.MountedBy.Load() != 0, sinceSearch: time.Since(w.lastSearch),

@@ -115,6 +115,10 @@ func (attacher *Attacher) newFencer(r records.Volume, path string) (*Fencer, err
 			Late: func() device.LateWrites { return device.LateWritesOf(path) },
 		},
 	}}
+	if r.Mirrored {
+		f.options.Method = fence.Mirror
+		return f, nil
+	}
 	lun, err := attacher.openReservations(path)
 	if err != nil { // no fallback to a weaker method: reservations may work once a path is back
 		return nil, err

@@ -50,7 +50,7 @@ func (f *Fencer) CheckPaths(ctx context.Context, idle bool) error {
 
 // Reachable reports whether the LUN can be reached by any path.
 func (f *Fencer) Reachable(ctx context.Context) bool {
-	if f == nil {
+	if f == nil || f.lun == nil {
 		return false
 	}
 	f.rescan()

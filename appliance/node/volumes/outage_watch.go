@@ -29,6 +29,7 @@ type outageWatcher struct {
 	*deviceWatcher
 	tracker outageTracker
 	absent  absentees
+	noCopy  streak // no node can coordinate a mirrored volume
 	began   time.Time
 	last    outageInputs // of the last step
 	drained bool         // see outageFacts
@@ -96,7 +97,7 @@ func (w *outageWatcher) step(ctx context.Context) {
 		facts.othersLost = w.absent.update(at, view, w.attacher.name, w.v.ID, was.arrayDown()) || facts.othersLost
 		facts.shortLeaseWait = w.fencer.Load().byLease() && anyIgnoresQueues(m.Others(), view)
 	}
-	now := w.tracker.step(at, facts)
+	now := w.judge(at, facts)
 	// First, so that no queued write follows one that is resumed. A node without a session must end its I/O.
 	leaseLost := status.Reason&volume.LeaseLost != 0
 	if now.stopQueue || disk != volume.DiskWorking && leaseLost {
@@ -189,6 +190,10 @@ func (att *Attachment) MustHandOver() bool { return att.verdict().handOver }
 func (att *Attachment) CheckReachable() error {
 	if v := att.verdict(); !v.unreachable || !v.arrayDown() && !att.IO.Status().Orphan {
 		return nil
+	}
+	if att.Mirror != nil {
+		return api.Errorf(api.Unavailable, "no current copy of volume %s is available", att.IO.Name()).
+			WithHint("`lunarctl volume show %s` shows the copies; the volume recovers automatically", att.IO.Name())
 	}
 	return api.Errorf(api.Unavailable, "no node reaches the disk of volume %s", att.IO.Name()).
 		WithHint("check the array and the SAN connections; the volume recovers automatically")

@@ -34,6 +34,11 @@ func (attacher *Attacher) AwaitPreviousProcess(ctx context.Context) (retired boo
 	if err != nil {
 		return false, err
 	}
+	fronts, err := attacher.mirrors.AbandonLeftovers(ctx)
+	if err != nil {
+		return false, fmt.Errorf("demote the previous lunard's mirrors: %w", err)
+	}
+	paths = append(paths, fronts...)
 	defer keepFailingQueues(ctx, paths, device.StopQueueing)()
 	for _, path := range paths {
 		if err := awaitUnmarked(ctx, path); err != nil {

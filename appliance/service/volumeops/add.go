@@ -1,6 +1,7 @@
 package volumeops
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -37,7 +38,7 @@ func (svc *Service) AddVolume(ctx context.Context, r api.AddVolume) (api.Volume,
 	}
 	record := v.Record()
 	svc.events.Record(ctx, records.Event{Kind: "volume.add", Volume: record.Name,
-		Text: fmt.Sprintf("device %s is volume %s, %s", record.Device, record.Name, record.FileSystem)})
+		Text: fmt.Sprintf("device %s is volume %s, %s", svc.disksOf(v), record.Name, record.FileSystem)})
 	out := svc.describe(ctx, v)
 	out.Notes = notes
 	return out, nil
@@ -59,7 +60,7 @@ func (svc *Service) openDisk(ctx context.Context, path string) (*device.Device, 
 	if err != nil {
 		return nil, err
 	}
-	if err := volumes.CheckSingleLUN(ctx, dev); err != nil {
+	if err := cmp.Or(volumes.CheckSingleLUN(ctx, dev), checkNotMirrorDevice(dev)); err != nil {
 		_ = dev.Close()
 		return nil, err
 	}
@@ -75,12 +76,18 @@ func (svc *Service) requirePlaceholders(ctx context.Context, dev *device.Device)
 }
 
 func (svc *Service) addVolume(ctx context.Context, r api.AddVolume) (v *volumes.Volume, notes []string, err error) {
+	if len(r.Mirror) > 0 {
+		return svc.addMirror(ctx, r)
+	}
 	dev, err := svc.openDisk(ctx, r.Device)
 	if err != nil {
 		return nil, nil, err
 	}
 	defer func() { _ = dev.Close() }()
 	if err := svc.requirePlaceholders(ctx, dev); err != nil {
+		return nil, nil, err
+	}
+	if err := checkNotBareCopy(dev, r.Format != "" && r.Force); err != nil {
 		return nil, nil, err
 	}
 	if v := svc.movedTo(dev, r); v != nil {
@@ -107,14 +114,23 @@ func (svc *Service) addVolume(ctx context.Context, r api.AddVolume) (v *volumes.
 		return nil, nil, err
 	}
 	v = svc.volumes.Add(record)
+	more, err := svc.startAdded(ctx, v, r, func(err error) error { return explainMount(dev, err) })
+	return v, append(notes, more...), err
+}
+
+// startAdded brings a volume online that has just been recorded, or removes it again. explain adds the likely cause to
+// an error.
+func (svc *Service) startAdded(
+	ctx context.Context, v *volumes.Volume, r api.AddVolume, explain func(error) error,
+) (notes []string, err error) {
 	v.Adding.Store(true)
 	defer v.Adding.Store(false)
 	if err := svc.start(ctx, v, r.Force); err != nil {
 		ctx = context.WithoutCancel(ctx)
-		return nil, nil, errors.Join(explainMount(dev, err), svc.failover.TakeOffline(ctx, v, "it was not added"),
-			svc.db.RemoveVolume(ctx, record.ID), svc.volumes.Remove(record.ID))
+		return nil, errors.Join(explain(err), svc.failover.TakeOffline(ctx, v, "it was not added"),
+			svc.db.RemoveVolume(ctx, v.ID), svc.volumes.Remove(v.ID))
 	}
-	return v, append(notes, addedVolume{svc, v}.settle(ctx, r.Format != "")...), nil
+	return addedVolume{svc, v}.settle(ctx, r.Format != ""), nil
 }
 
 // prepare refuses a device that cannot become another volume, and formats it if requested.
@@ -145,6 +161,11 @@ func (svc *Service) start(ctx context.Context, v *volumes.Volume, force bool) er
 	defer v.AllowForeign.Store(false)
 	if err := svc.failover.BringOnline(ctx, v); err != nil {
 		return err
+	}
+	if v.Record().Mirrored {
+		if err := svc.awaitCandidate(ctx, v); err != nil {
+			return err
+		}
 	}
 	return svc.failover.AwaitCoordinator(ctx, v)
 }

@@ -51,7 +51,7 @@ func (av addedVolume) coordinate(ctx context.Context) (err error) {
 	return err
 }
 
-// moveHere leaves the volume where it is while this node is drained.
+// moveHere leaves the volume where it is while this node is drained, or lacks a current copy of its mirror.
 func (av addedVolume) moveHere(ctx context.Context) error {
 	svc := av.svc
 	e, err := svc.membership.Elections(ctx)
@@ -59,9 +59,9 @@ func (av addedVolume) moveHere(ctx context.Context) error {
 		return err
 	}
 	view, err := lease.AwaitView(ctx, e, volumes.CoordinatorLimit, func(view *elections.View) bool {
-		return view.Nodes[svc.name].Paths[av.v.ID] // a move here is refused before that
+		return av.v.Record().Mirrored || view.Eligible(svc.name, av.v.ID) // a move here is refused before that
 	})
-	if err != nil || view.Nodes[svc.name].Draining {
+	if err != nil || view.Nodes[svc.name].Draining || !view.Eligible(svc.name, av.v.ID) {
 		return err
 	}
 	return svc.failover.CoordinateHere(ctx, av.v)

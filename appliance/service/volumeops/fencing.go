@@ -29,6 +29,9 @@ func (svc *Service) SetFencing(ctx context.Context, name string, r api.SetFencin
 }
 
 func (svc *Service) setFencing(ctx context.Context, v *volumes.Volume, allow bool) error {
+	if err := refuseMirror(v, "it needs no fencing"); err != nil {
+		return err
+	}
 	record, err := svc.db.Volume(ctx, v.ID)
 	if err != nil {
 		return err

@@ -42,6 +42,9 @@ func (svc *Service) ReplaceVolume(ctx context.Context, name string, r api.Replac
 func (svc *Service) replaceDisk(
 	ctx context.Context, v *volumes.Volume, r api.ReplaceVolume,
 ) (out api.ReplacedVolume, err error) {
+	if err := refuseMirror(v, "`lunarctl volume mirror remove` and `add` replace a copy"); err != nil {
+		return out, err
+	}
 	if err := errors.Join(svc.peers.Require(ctx, api.FeatureVolumeReplace), svc.holds.CheckNone(ctx, v)); err != nil {
 		return out, err
 	}
@@ -50,6 +53,9 @@ func (svc *Service) replaceDisk(
 		return out, err
 	}
 	defer func() { _ = dev.Close() }()
+	if err := checkNotBareCopy(dev, r.Erase); err != nil {
+		return out, err
+	}
 	old := v.Record()
 	r.AllowUnfenced = r.AllowUnfenced || old.AllowUnfenced
 	if out.Blank, err = svc.checkReplacement(ctx, &old, dev, r); err != nil {

@@ -16,6 +16,7 @@ import (
 	"lunar/appliance/node/export"
 	"lunar/appliance/node/failover"
 	"lunar/appliance/node/lease"
+	"lunar/appliance/node/mirror"
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/peers"
 	"lunar/appliance/node/volumes"
@@ -47,6 +48,7 @@ type Deps struct {
 	Volumes    *volumes.Table
 	Holds      *volumes.Holds
 	Attacher   *volumes.Attacher
+	Mirrors    *mirror.Host
 	Exports    *export.Table
 	Failover   *failover.Manager
 	Reconciler Reconciler
@@ -75,6 +77,7 @@ type Service struct {
 	volumes    *volumes.Table
 	holds      *volumes.Holds
 	attacher   *volumes.Attacher
+	mirrors    *mirror.Host
 	exports    *export.Table
 	failover   *failover.Manager
 	reconciler Reconciler
@@ -93,7 +96,7 @@ func NewService(d Deps) *Service {
 		events: d.Events, membership: d.Membership, peers: d.Peers, volumes: d.Volumes,
 		holds: d.Holds, attacher: d.Attacher, exports: d.Exports, failover: d.Failover,
 		reconciler: d.Reconciler, alerts: d.Alerts, growSocket: d.GrowSocket,
-		carrier: d.Carrier, awaitRestore: d.AwaitRestore, checkNoMoves: d.CheckNoMoves,
+		carrier: d.Carrier, awaitRestore: d.AwaitRestore, checkNoMoves: d.CheckNoMoves, mirrors: d.Mirrors,
 	}
 }
 
@@ -156,6 +159,9 @@ func (svc *Service) describeWith(v *volumes.Volume, spaceOf spaceSource) api.Vol
 		State: api.StateAbsent, AutoGrow: r.AutoGrow, AllowUnfenced: r.AllowUnfenced, AllocationUnit: v.AllocationUnit(),
 		SnapshotFormat: api.SnapshotFormat(r.NewSnapshotFormat()), NeedsCopyBeforeWrite: r.NeedsCopyBeforeWrite(),
 		AutoDefragment: &defragment,
+	}
+	if r.Mirrored {
+		out.Mirror = describeMirror(svc.membership.Current().View(), v.ID)
 	}
 	att, release := v.Borrow()
 	if att == nil {
@@ -246,6 +252,7 @@ func (svc *Service) EjectVolume(ctx context.Context, name string, force bool) er
 		defer att.Fencer.CancelEject() // in case the volume stays attached
 		release()
 	}
+	disks := svc.disksOf(v)
 	err = svc.failover.TakeOfflineForEject(ctx, v)
 	if err == nil {
 		err = svc.db.RemoveVolume(ctx, v.ID)
@@ -259,8 +266,11 @@ func (svc *Service) EjectVolume(ctx context.Context, name string, force bool) er
 	if err := errors.Join(svc.volumes.Remove(v.ID), svc.awaitUnmounted(ctx, v.ID)); err != nil {
 		return operation.APIError(err)
 	}
+	if v.Record().Mirrored {
+		awaitReleaseCall.CallPresent(ctx, svc.peers, volumes.CoordinatorLimit, struct{}{})
+	}
 	svc.events.Record(ctx, records.Event{Kind: "volume.eject", Volume: name,
-		Text: fmt.Sprintf("volume %s on %s was ejected", name, v.Record().Device)})
+		Text: fmt.Sprintf("volume %s on %s was ejected", name, disks)})
 	return nil
 }
 

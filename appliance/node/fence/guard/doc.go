@@ -13,8 +13,8 @@
 // [Guard.Report]. It covers stops, hangs, crashes, garbage collection and clock steps. It does not
 // cover a paused machine; only reservations or a hardware watchdog do.
 //
-// start.go and killtimer.go run in the daemon; main.go, shutdown.go, devices.go, queues.go and proof.go
-// in the guard. message.go, shared.go and grace.go connect the two. ask.go, line.go and network.go hold the
+// start.go and killtimer.go run in the daemon; main.go, shutdown.go, devices.go, queues.go, mirrors.go and
+// proof.go in the guard. message.go, shared.go and grace.go connect the two. ask.go, line.go and network.go hold the
 // protocol between nodes.
 //
 // # Grace period

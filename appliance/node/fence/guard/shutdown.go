@@ -70,6 +70,7 @@ func (s *server) terminate(reason shutdownReason) error {
 	began := Now()
 	killed := kill()
 	s.idle = s.failQueues()
+	awaitMirrors := s.abandonMirrors(killed)
 	results := make(chan shutdownResult, len(s.mounts))
 	for volume, f := range s.mounts {
 		go func() {
@@ -80,6 +81,7 @@ func (s *server) terminate(reason shutdownReason) error {
 	s.log.Error("shutting volumes down", "reason", string(reason), "volumes", len(s.mounts), "at", int64(began), "kill", errorText(killed))
 	err := s.collect(began, results)
 	s.awaitDeath()
+	awaitMirrors()
 	for _, f := range s.mounts {
 		err = errors.Join(err, f.Close()) // dropping the last reference unmounts
 	}

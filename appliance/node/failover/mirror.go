@@ -1,0 +1,32 @@
+package failover
+
+import (
+	"context"
+	"fmt"
+
+	"lunar/appliance/node/lease"
+	"lunar/appliance/node/volumes"
+)
+
+// demoteAndEnd demotes this node's copy of a mirror before a term is released. If that fails, the node can still read
+// its disk directly, so the term is abandoned instead and the successor fences this node. att may be nil.
+func (pt *Participant) demoteAndEnd(ctx context.Context, att *volumes.Attachment, end *unrecordedEnd) *unrecordedEnd {
+	if att == nil || att.Mirror == nil || end.cause != nil {
+		return end
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lease.HandOverLimit)
+	defer cancel()
+	if err := att.Mirror.Demote(ctx); err != nil {
+		pt.log.Error("cannot demote this node's copy of the mirror", "error", err)
+		return &unrecordedEnd{term: end.term, cause: fmt.Errorf("its copy of the mirror was not demoted: %w", err)}
+	}
+	return end
+}
+
+// endMountedTerm records the end of a term that has had the volume mounted.
+func (pt *Participant) endMountedTerm(ctx context.Context, end *unrecordedEnd) error {
+	att, release := pt.v.Borrow()
+	pt.unrecorded = pt.demoteAndEnd(ctx, att, end)
+	release()
+	return pt.recordEnd(ctx)
+}

@@ -1,0 +1,205 @@
+package mirror
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"lunar/appliance/cluster/records"
+	"lunar/datapath/device"
+	"lunar/datapath/drbd"
+)
+
+// firstPort is the TCP port of the mirror with minor 0. Each further minor adds one.
+const firstPort = 7800
+
+// secretLabel binds the link's sealed secret to its volume.
+func secretLabel(volumeID string) string { return "mirror " + volumeID }
+
+// linkedResource is a DRBD resource that connects the cluster addresses of its nodes.
+type linkedResource struct {
+	drbd.Resource
+	host      *Host
+	ownsMinor *atomic.Bool
+}
+
+// State implements replicatedDevice. It ignores a resource of other software.
+func (r linkedResource) State() (drbd.State, error) {
+	if !r.ownsMinor.Load() {
+		return drbd.State{}, nil
+	}
+	return r.Resource.State()
+}
+
+// ConnectTo implements replicatedDevice.
+func (r linkedResource) ConnectTo(ctx context.Context, m *records.Mirror, peer string, discardMyData bool) error {
+	secret, err := r.host.DB.Unseal(m.Secret, secretLabel(r.VolumeID))
+	if err != nil {
+		return errors.New("this node cannot decrypt the secret of the mirror's link")
+	}
+	local, localErr := r.endpoint(r.host.Node)
+	remote, remoteErr := r.endpoint(peer)
+	if err := errors.Join(localErr, remoteErr); err != nil {
+		return err
+	}
+	// The link outlasts a change of the network, as the node's lease does.
+	timeout := r.host.Membership.Current().TTL + time.Second
+	return r.Connect(ctx, drbd.Link{Local: local, Peer: remote, Secret: string(secret), Timeout: timeout}, discardMyData)
+}
+
+func (r linkedResource) endpoint(node string) (netip.AddrPort, error) {
+	all := r.host.Membership.Current().Members()
+	i := slices.IndexFunc(all, func(m records.Member) bool { return m.Name == node })
+	if i < 0 {
+		return netip.AddrPort{}, fmt.Errorf("node %s is not a member of the cluster", node)
+	}
+	address, err := netip.ParseAddr(all[i].Address)
+	if err != nil {
+		return netip.AddrPort{}, fmt.Errorf("a mirror needs an IP address as cluster.address of node %s: %w", node, err)
+	}
+	return netip.AddrPortFrom(address, uint16(firstPort+r.Minor)), nil
+}
+
+// findDisk returns the device of this node's copy. uuid is that of the volume's file system.
+func (h *Host) findDisk(own *records.MirrorCopy, uuid string) (string, error) {
+	all, err := device.Scan(h.Storage.Allowed)
+	if err != nil {
+		return "", err
+	}
+	problem := fmt.Errorf("its disk %s (%s) is missing", own.Device, own.WWID)
+	for _, path := range all.Find(own.WWID) {
+		// A copy has no file system before its first resync.
+		switch id, err := readCopyID(path); {
+		case err != nil:
+			problem = err
+		case id == uuid || id == "":
+			return path, nil
+		default:
+			problem = fmt.Errorf("%s holds another volume", path)
+		}
+	}
+	if device.NamedByKernel(own.WWID) { // such a name may change at each boot
+		for path, wwid := range all {
+			if !device.NamedByKernel(wwid) || device.LunarLUN(path) != "" {
+				continue
+			}
+			if id, err := readCopyID(path); err == nil && id == uuid {
+				return path, nil
+			}
+		}
+	}
+	return "", problem
+}
+
+// readCopyID returns the UUID of the file system on an unused disk with DRBD's metadata.
+func readCopyID(path string) (uuid string, err error) {
+	dev, err := device.Open(path)
+	if err != nil {
+		return "", err
+	}
+	defer func() { err = errors.Join(err, dev.Close()) }()
+	if err := dev.InUse(); err != nil {
+		return "", err
+	}
+	isCopy, err := dev.HasMirrorMetadata()
+	if err != nil {
+		return "", fmt.Errorf("%s cannot be read: %w", path, err)
+	}
+	if !isCopy {
+		return "", fmt.Errorf("%s has no mirror metadata at its end: it was overwritten or resized", path)
+	}
+	head, err := readHead(dev)
+	return device.FileSystemID(head), err
+}
+
+// headSize covers the superblocks of XFS and ext4.
+const headSize = 4096
+
+func readHead(dev *device.Device) ([]byte, error) {
+	head := device.AlignedBuffer(headSize)
+	if _, err := dev.ReadAt(head, 0); err != nil {
+		return nil, fmt.Errorf("%s cannot be read: %w", dev.Path, err)
+	}
+	return head, nil
+}
+
+// The pauses between attempts to attach a disk. They grow, since each attempt on a failing disk may start a resync.
+const (
+	firstAttachPause = 5 * time.Second
+	maxAttachPause   = 10 * time.Minute
+)
+
+// diskState is a Keeper's record of its attempts to attach the disk.
+type diskState struct {
+	wwid     string // of the copy that the attempts concern
+	next     time.Time
+	pause    time.Duration
+	attached time.Time
+	problem  string // why the last attempt has failed
+}
+
+// keepDisk attaches this node's disk if DRBD lacks it, and releases a disk that the record no longer names. The caller
+// holds the keeper's turn.
+func (k *Keeper) keepDisk(ctx context.Context, m *records.Mirror) error {
+	s, err := k.protocol.device.State()
+	own := m.Copy(k.host.Node)
+	switch {
+	case err != nil || s.Role == drbd.Primary:
+		return err
+	case own == nil && !k.ownsMinor.Load():
+		k.disk = diskState{}
+		return nil
+	case own == nil || k.disk.wwid != "" && k.disk.wwid != own.WWID:
+		if err := takeDown(ctx, k.resource); err != nil {
+			return err
+		}
+		k.ownsMinor.Store(false)
+		k.disk = diskState{}
+		return nil
+	case hasDisk(s.Disk):
+		k.disk.wwid = own.WWID
+		k.disk.problem = ""
+		return nil
+	case s.Configured && s.Disk != drbd.Diskless, time.Now().Before(k.disk.next):
+		return nil
+	}
+	if time.Since(k.disk.attached) > 2*maxAttachPause { // only a disk that fails again and again waits longer
+		k.disk.pause = 0
+	}
+	k.disk.wwid = own.WWID
+	k.disk.next = time.Now().Add(firstAttachPause)
+	if err := k.attachDisk(ctx, m, own); err != nil {
+		k.disk.problem = err.Error()
+		return err
+	}
+	k.disk.attached = time.Now()
+	k.disk.pause = min(max(2*k.disk.pause, firstAttachPause), maxAttachPause)
+	k.disk.next = time.Now().Add(k.disk.pause)
+	k.disk.problem = ""
+	return nil
+}
+
+func (k *Keeper) attachDisk(ctx context.Context, m *records.Mirror, own *records.MirrorCopy) error {
+	if err := k.host.prepareKernel(ctx); err != nil {
+		return err
+	}
+	k.ownsMinor.Store(true)
+	path, err := k.host.findDisk(own, k.uuid)
+	if err != nil {
+		return err
+	}
+	// The next connection has to decide by the record whether this copy yields.
+	if err := k.resource.Disconnect(ctx); err != nil {
+		return err
+	}
+	stored, err := drbd.StoredSize(path) // larger than the record says if a grow was interrupted
+	if err != nil {
+		return err
+	}
+	k.protocol.attachedAnew.Store(true)
+	return k.resource.Up(ctx, path, max(m.Size, stored))
+}

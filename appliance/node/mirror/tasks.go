@@ -1,0 +1,125 @@
+package mirror
+
+import (
+	"context"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/datapath/drbd"
+)
+
+// taskState is what a Keeper has done about the requests in the record.
+type taskState struct {
+	limit     int64     // the resync limit that DRBD has
+	limitFor  time.Time // the attachment of the disk to which limit applies
+	limitSet  bool
+	frontSize int64
+
+	verifying  time.Time // the request of the running verification
+	peerLosses int64     // Keeper.peerLosses when it began
+}
+
+// runTasks applies the size and the resync limit in the record, and runs a requested verification. The caller holds
+// the keeper's turn.
+func (k *Keeper) runTasks(ctx context.Context, m *records.Mirror) error {
+	if err := k.followSize(m); err != nil {
+		return err
+	}
+	f, err := k.protocol.observe(*m)
+	if err != nil || !hasDisk(f.state.Disk) {
+		return err
+	}
+	if t := &k.tasks; !t.limitSet || t.limit != m.ResyncLimit || !t.limitFor.Equal(k.disk.attached) {
+		if err := k.resource.SetResyncLimit(ctx, m.ResyncLimit); err != nil {
+			return err
+		}
+		t.limit = m.ResyncLimit
+		t.limitFor = k.disk.attached
+		t.limitSet = true
+	}
+	return k.verify(ctx, f)
+}
+
+func (k *Keeper) followSize(m *records.Mirror) error {
+	if k.tasks.frontSize >= m.Size {
+		return nil
+	}
+	if err := k.resource.GrowFront(m.Size); err != nil {
+		return err
+	}
+	k.tasks.frontSize = m.Size
+	return nil
+}
+
+// verify lets the primary compare the copies. A verification that is interrupted starts again.
+func (k *Keeper) verify(ctx context.Context, f *facts) error {
+	request := f.record.Verification
+	if request == nil || !request.Finished.IsZero() || f.state.Role != drbd.Primary || !f.inSync() {
+		k.tasks.verifying = time.Time{}
+		return nil
+	}
+	if f.state.Connection != drbd.Connected {
+		return nil
+	}
+	if losses := k.peerLosses.Load(); !k.tasks.verifying.Equal(request.Requested) || losses != k.tasks.peerLosses {
+		if err := k.resource.Verify(ctx); err != nil {
+			return err
+		}
+		k.tasks.verifying = request.Requested
+		k.tasks.peerLosses = losses
+		return nil
+	}
+	return k.host.DB.UpdateMirror(ctx, k.resource.VolumeID, func(m *records.Mirror) error {
+		if v := m.Verification; v != nil && v.Requested.Equal(request.Requested) && v.Finished.IsZero() {
+			v.Finished = time.Now().UTC()
+			v.Different = f.state.OutOfSync
+		}
+		return nil
+	})
+}
+
+// DiskRoom returns how large the mirror could be on this node's disk, or 0 if the node has no copy.
+func (k *Keeper) DiskRoom() (int64, error) {
+	if m := k.record(); m.Copy(k.host.Node) == nil {
+		return 0, nil
+	}
+	return k.resource.DiskRoom()
+}
+
+// Grow extends DRBD's device to size, and then records that size for the fronts of all nodes. This node must be the
+// primary, and both disks must have room. It can be repeated after an interruption.
+func (k *Keeper) Grow(ctx context.Context, size int64) error {
+	if err := k.takeTurn(ctx); err != nil {
+		return err
+	}
+	defer k.endTurn()
+	f, err := k.protocol.read(ctx)
+	switch {
+	case err != nil || size <= f.record.Size:
+		return err
+	case f.state.Role != drbd.Primary || !f.inSync() || f.state.Connection != drbd.Connected:
+		return api.Errorf(api.Refused, "a mirrored volume grows only while both copies are current and idle").
+			WithHint("wait for the resync or verification: lunarctl volume show %s", k.hooks.Name())
+	}
+	if err := k.resource.Resize(ctx, size); err != nil {
+		return err
+	}
+	return k.host.DB.UpdateMirror(ctx, k.resource.VolumeID, func(m *records.Mirror) error {
+		m.Size = max(m.Size, size)
+		return nil
+	})
+}
+
+// FollowSize gives the front the size that the database has now.
+func (k *Keeper) FollowSize(ctx context.Context) error {
+	m, err := k.host.DB.Mirror(ctx, k.resource.VolumeID)
+	if err == nil {
+		err = k.takeTurn(ctx)
+	}
+	if err != nil {
+		return err
+	}
+	defer k.endTurn()
+	return k.followSize(&m)
+}

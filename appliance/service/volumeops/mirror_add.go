@@ -1,0 +1,343 @@
+package volumeops
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/mirror"
+	"lunar/appliance/node/peers"
+	"lunar/appliance/node/volumes"
+	"lunar/datapath/device"
+	"lunar/datapath/drbd"
+	"lunar/datapath/filesystem"
+	"lunar/internal/clock"
+)
+
+// The calls between nodes about mirrors.
+const (
+	inspectDiskCall  peers.Route[string, mirror.DiskInfo]            = "/node/v1/mirror/inspect"
+	createCopyCall   peers.Route[mirror.NewCopy, mirror.CreatedCopy] = "/node/v1/mirror/create"
+	useCopyCall      peers.Route[string, struct{}]                   = "/node/v1/mirror/use"
+	diskRoomCall     peers.Route[string, int64]                      = "/node/v1/mirror/room"
+	awaitReleaseCall peers.Route[struct{}, struct{}]                 = "/node/v1/mirror/released"
+)
+
+const (
+	// mirrorCallLimit bounds one of those calls. The longest zeroes a disk and formats it.
+	mirrorCallLimit = 5 * time.Minute
+	// firstCopyLimit bounds the wait until a node can coordinate a mirror that was added.
+	firstCopyLimit = time.Minute
+	minVoters      = 3
+)
+
+func (svc *Service) registerMirrorRoutes(mux *http.ServeMux) {
+	inspectDiskCall.Serve(svc.peers, mux, svc.mirrors.Inspect)
+	createCopyCall.Serve(svc.peers, mux, svc.mirrors.CreateCopy)
+	useCopyCall.Serve(svc.peers, mux, svc.useLocalCopy)
+	diskRoomCall.Serve(svc.peers, mux, svc.localDiskRoom)
+	awaitReleaseCall.Serve(svc.peers, mux, func(ctx context.Context, none struct{}) (struct{}, error) {
+		svc.mirrors.AwaitReleased(ctx)
+		return none, nil
+	})
+}
+
+// callOn makes a call on a node. local is its handler, for the case that the node is this node.
+func callOn[In, Out any](
+	ctx context.Context, svc *Service, node string, route peers.Route[In, Out],
+	local func(context.Context, In) (Out, error), in In,
+) (out Out, err error) {
+	ctx, cancel := context.WithTimeout(ctx, mirrorCallLimit)
+	defer cancel()
+	if node == svc.name {
+		return local(ctx, in)
+	}
+	peer, err := svc.peers.Find(node)
+	if err != nil {
+		return out, err
+	}
+	out, err = peers.Call[Out](ctx, svc.peers, peer, http.MethodPost, string(route), in)
+	return out, explainPeerError(node, api.FeatureMirrors, err)
+}
+
+// nodeDisk is a disk that its node has inspected.
+type nodeDisk struct {
+	node string
+	mirror.DiskInfo
+}
+
+func (d *nodeDisk) String() string { return d.node + ":" + d.Path }
+
+func (d *nodeDisk) record() records.MirrorCopy {
+	return records.MirrorCopy{Node: d.node, WWID: d.WWID, Device: d.Path}
+}
+
+func (svc *Service) inspectDisk(ctx context.Context, disk api.MirrorDisk) (*nodeDisk, error) {
+	members := svc.membership.Current().Members()
+	i := slices.IndexFunc(members, func(m records.Member) bool { return m.Name == disk.Node })
+	switch {
+	case i < 0:
+		return nil, api.Errorf(api.NotFound, "there is no node %q", disk.Node).
+			WithHint("`lunarctl node list` shows the nodes")
+	case members[i].Witness():
+		return nil, api.Errorf(api.Refused, "node %s is a witness, and cannot hold a copy", disk.Node)
+	}
+	info, err := callOn(ctx, svc, disk.Node, inspectDiskCall, svc.mirrors.Inspect, disk.Device)
+	return &nodeDisk{disk.Node, info}, err
+}
+
+func (svc *Service) createCopy(ctx context.Context, d *nodeDisk, order mirror.NewCopy) (mirror.CreatedCopy, error) {
+	order.Disk = d.DiskInfo
+	return callOn(ctx, svc, d.node, createCopyCall, svc.mirrors.CreateCopy, order)
+}
+
+// checkMirrorRequest refuses a request that is wrong whatever the disks are.
+func checkMirrorRequest(r *api.AddVolume) error {
+	switch {
+	case r.Device != "" || len(r.Mirror) != 2:
+		return api.Errorf(api.Invalid, "a mirrored volume needs exactly two disks, each as NODE:DEVICE")
+	case r.Mirror[0].Node == r.Mirror[1].Node:
+		return api.Errorf(api.Invalid, "both disks are on node %s: a mirror needs two nodes", r.Mirror[0].Node)
+	case r.AllowUnfenced:
+		return api.Errorf(api.Invalid, "--allow-unfenced does not apply to a mirrored volume, which needs no fencing")
+	case r.Format != "":
+		return filesystem.FormatOptions{FS: filesystem.Type(r.Format)}.Validate()
+	}
+	return nil
+}
+
+// checkMirrorCluster refuses a cluster that could not fail a mirror over.
+func (svc *Service) checkMirrorCluster(ctx context.Context) error {
+	m := svc.membership.Current()
+	embedded := slices.ContainsFunc(m.Members(), func(m records.Member) bool { return m.EtcdID != 0 })
+	if !m.Shared || embedded && len(m.Members()) < minVoters {
+		return api.Errorf(api.Refused, "a mirrored volume needs a cluster with %d voters, because the majority decides "+
+			"which copy is current", minVoters).WithHint("join another server or a witness first")
+	}
+	return svc.peers.Require(ctx, api.FeatureMirrors)
+}
+
+// checkPair refuses two disks that cannot mirror each other.
+func checkPair(a, b *nodeDisk) error {
+	switch {
+	case a.SectorSize != b.SectorSize:
+		return api.Errorf(api.Refused, "%s has sectors of %d bytes, but %s has sectors of %d bytes",
+			a, a.SectorSize, b, b.SectorSize).WithHint("use disks with the same logical sector size")
+	case !device.NamedByPath(a.WWID) && device.SameLUN(a.WWID, b.WWID):
+		return api.Errorf(api.Refused, "%s and %s are the same disk (%s)", a, b, a.WWID).
+			WithHint("a shared disk needs no mirror: lunarctl volume add %s", a.Path)
+	}
+	return nil
+}
+
+// checkOverwrite refuses a disk that is too small or, without force, holds data.
+func checkOverwrite(d *nodeDisk, size int64, force bool) error {
+	switch {
+	case d.Room < size:
+		return api.Errorf(api.Refused, "%s has room for %s, but the volume needs %s",
+			d, api.FormatSize(d.Room), api.FormatSize(size))
+	case d.Content != "" && !force:
+		return api.Errorf(api.Refused, "%s holds %s", d, d.Content).
+			WithHint("--force overwrites it: all data on the disk is lost")
+	}
+	return nil
+}
+
+// mirrorPlan says what becomes of two disks.
+type mirrorPlan struct {
+	uuid      string
+	size      int64
+	source    *nodeDisk   // the only current copy; nil if the copies have to be compared
+	overwrite []*nodeDisk // in this order
+	notes     []string
+}
+
+// planMirror decides how two disks become a mirror, or refuses them.
+func planMirror(a, b *nodeDisk, r *api.AddVolume) (p mirrorPlan, err error) {
+	if err := checkPair(a, b); err != nil {
+		return p, err
+	}
+	if r.Format != "" {
+		p = mirrorPlan{uuid: newUUID(), size: min(a.Room, b.Room), source: a, overwrite: []*nodeDisk{a, b}}
+		if a.Room != b.Room {
+			p.notes = []string{"the disks differ in size, so the volume has the size of the smaller disk"}
+		}
+		return p, cmp.Or(checkOverwrite(a, filesystem.MinVolume, r.Force), checkOverwrite(b, filesystem.MinVolume, r.Force))
+	}
+	if a.UUID == "" {
+		a, b = b, a
+	}
+	p = mirrorPlan{uuid: a.UUID, size: max(a.Size, b.Size)}
+	switch {
+	case a.UUID == "":
+		return p, api.Errorf(api.Refused, "neither %s nor %s is a copy of a mirrored volume", b, a).
+			WithHint("add `--format xfs` to create a volume; a plain volume cannot become a mirror, but its images " +
+				"can be moved to one")
+	case b.UUID == "": // --force has another meaning without --format, so this disk must be blank
+		p.source = a
+		p.overwrite = []*nodeDisk{b}
+		if b.Content != "" {
+			return p, api.Errorf(api.Refused, "%s holds %s", b, b.Content).
+				WithHint("to make it the second copy, erase it first: wipefs --all %s", b.Path)
+		}
+		return p, checkOverwrite(b, p.size, false)
+	case a.UUID != b.UUID:
+		return p, api.Errorf(api.Refused, "%s and %s are copies of different volumes", a, b)
+	case a.Superblock != b.Superblock: // DRBD does not know of a mount of one bare copy
+		return p, api.Errorf(api.Refused, "%s and %s differ: one copy was stale at the eject, or has been mounted since",
+			a, b).WithHint("erase the copy that you do not want with `wipefs --all`, and repeat the command")
+	}
+	return p, nil
+}
+
+// newUUID returns a random UUID (RFC 9562, version 4).
+func newUUID() string {
+	var b [16]byte
+	_, _ = rand.Read(b[:]) // never fails
+	b[6] = b[6]&0x0f | 0x40
+	b[8] = b[8]&0x3f | 0x80
+	return fmt.Sprintf("%x-%x-%x-%x-%x", b[:4], b[4:6], b[6:8], b[8:10], b[10:])
+}
+
+// addMirror is addVolume for two local disks.
+func (svc *Service) addMirror(ctx context.Context, r api.AddVolume) (*volumes.Volume, []string, error) {
+	if err := checkMirrorRequest(&r); err != nil {
+		return nil, nil, err
+	}
+	if err := svc.checkMirrorCluster(ctx); err != nil {
+		return nil, nil, err
+	}
+	a, errA := svc.inspectDisk(ctx, r.Mirror[0])
+	b, errB := svc.inspectDisk(ctx, r.Mirror[1])
+	if err := cmp.Or(errA, errB); err != nil {
+		return nil, nil, err
+	}
+	plan, err := planMirror(a, b, &r)
+	if err != nil {
+		return nil, nil, err
+	}
+	// The ID follows from the file system, so that any cluster finds it again without a mount.
+	record := records.Volume{
+		ID: records.DeriveVolumeID(plan.uuid), Name: svc.volumes.NameOrDefault(r.Name), UUID: plan.uuid,
+		ChangedUnmounted: r.Format == "",
+	}
+	record.WWID = drbd.Resource{VolumeID: record.ID}.FrontWWID()
+	if err := svc.checkNewMirror(ctx, &record); err != nil {
+		return nil, nil, err
+	}
+	m := records.Mirror{
+		Size: plan.size, SectorSize: a.SectorSize, PhysicalSector: max(a.PhysicalSector, b.PhysicalSector),
+		Secret: svc.mirrors.NewSecret(record.ID), Copies: []records.MirrorCopy{a.record(), b.record()},
+	}
+	if plan.source != nil {
+		m.Current = []string{plan.source.node}
+	}
+	if m.Minor, err = svc.db.FreeMinor(ctx); err != nil {
+		return nil, nil, err
+	}
+	if err := svc.writeCopies(ctx, &plan, mirror.NewCopy{VolumeID: record.ID, Minor: m.Minor}, r.Format); err != nil {
+		return nil, nil, err
+	}
+	if record, err = svc.db.AddMirroredVolume(ctx, record, m); err != nil {
+		return nil, nil, err
+	}
+	v := svc.volumes.Add(record)
+	notes, err := svc.startAdded(ctx, v, r, func(err error) error { return svc.explainNoCopy(v, err) })
+	return v, append(plan.notes, notes...), err
+}
+
+func (svc *Service) checkNewMirror(ctx context.Context, record *records.Volume) error {
+	if v := svc.volumes.ByID(record.ID); v != nil {
+		return api.Errorf(api.Exists, "the disks belong to volume %s", v.Name()).
+			WithHint("`lunarctl volume mirror add` gives that volume another copy")
+	}
+	if v, _ := svc.volumes.ByName(record.Name); v != nil {
+		return api.Errorf(api.Exists, "volume %s already exists", record.Name).WithHint("choose another --name")
+	}
+	return svc.db.CheckRoomForVolume(ctx)
+}
+
+// writeCopies overwrites the disks that the plan names. The first gets the file system, if there is one to create.
+func (svc *Service) writeCopies(ctx context.Context, plan *mirrorPlan, order mirror.NewCopy, format string) error {
+	order.Size = plan.size
+	order.Format = format
+	order.UUID = plan.uuid
+	order.Zero = format != ""
+	for _, d := range plan.overwrite {
+		working, job := svc.jobs.Start(ctx, "volume.add", d.String(), 0)
+		created, err := svc.createCopy(working, d, order)
+		svc.jobs.End(job)
+		if err != nil {
+			return err
+		}
+		order.Format = ""
+		order.Zero = created.Zeroed
+		if d != plan.source && !created.Zeroed {
+			plan.notes = append(plan.notes, "the volume has only one current copy until the first resync of "+
+				d.String()+" has finished")
+		}
+	}
+	return nil
+}
+
+// awaitCandidate waits until a node can coordinate a mirror that has just been added. The nodes have to attach their
+// disks first, and ejected copies have to meet.
+func (svc *Service) awaitCandidate(ctx context.Context, v *volumes.Volume) error {
+	ctx, cancel := context.WithTimeout(ctx, firstCopyLimit)
+	defer cancel()
+	for {
+		view := svc.membership.Current().View()
+		err := svc.volumes.With(v.Name(), func(_ *volumes.Volume, att *volumes.Attachment) error {
+			return att.CheckReachable()
+		})
+		if err == nil && view.Assignments[v.ID].Coordinator != nil {
+			return nil
+		}
+		if clock.Sleep(ctx, followInterval) != nil {
+			return api.Errorf(api.Unavailable, "no node could bring volume %s online", v.Name())
+		}
+	}
+}
+
+// explainNoCopy adds the states of the copies to the error of a mirror that has not come online.
+func (svc *Service) explainNoCopy(v *volumes.Volume, err error) error {
+	m := describeMirror(svc.membership.Current().View(), v.ID)
+	if m == nil {
+		return err
+	}
+	var states []string
+	for _, c := range m.Copies {
+		states = append(states, strings.TrimSuffix(fmt.Sprintf("%s: %s, %s", c.Node, c.State, c.Reason), ", "))
+	}
+	if refusal, ok := errors.AsType[*api.Error](err); ok {
+		return api.Errorf(refusal.Code, "%s (%s)", refusal.Message, strings.Join(states, "; ")).
+			WithHint("%s", cmp.Or(refusal.Hint, "`lunarctl log` shows the cause"))
+	}
+	return fmt.Errorf("%w (%s)", err, strings.Join(states, "; "))
+}
+
+// checkNotBareCopy refuses one copy of a mirror as a volume's disk, unless it is to be overwritten. DRBD would not know
+// of the writes, and could later take the two copies for equal.
+func checkNotBareCopy(dev *device.Device, overwrite bool) error {
+	if isCopy, err := dev.HasMirrorMetadata(); err != nil || !isCopy || overwrite {
+		return nil //nolint:nilerr // an unreadable disk is refused later, with better advice
+	}
+	return api.Errorf(api.Refused, "%s is one copy of a mirrored volume", dev.Path).
+		WithHint("add it together with the other copy or a blank disk: lunarctl volume add NODE:%s NODE:DEVICE", dev.Path)
+}
+
+// checkNotMirrorDevice refuses the device through which a node reaches a mirrored volume.
+func checkNotMirrorDevice(dev *device.Device) error {
+	if !strings.HasPrefix(dev.WWID, device.MirrorFrontPrefix) {
+		return nil
+	}
+	return api.Errorf(api.Refused, "%s belongs to a mirrored volume", dev.Path)
+}

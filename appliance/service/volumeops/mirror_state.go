@@ -1,0 +1,66 @@
+package volumeops
+
+import (
+	"fmt"
+	"strings"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/elections"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/volumes"
+)
+
+// describeMirror returns the copies of a volume as view shows them, or nil if the volume is not mirrored.
+func describeMirror(view *elections.View, volumeID string) *api.Mirror {
+	m, mirrored := view.Mirrors[volumeID]
+	if !mirrored {
+		return nil
+	}
+	out := &api.Mirror{ResyncLimit: m.ResyncLimit, Verification: (*api.MirrorVerification)(m.Verification)}
+	for _, c := range m.Copies {
+		status, published := view.Nodes[c.Node].Copies[volumeID]
+		one := api.MirrorCopy{
+			MirrorDisk: api.MirrorDisk{Node: c.Node, Device: c.Device}, State: api.CopyOffline,
+			Complete: m.IsCurrent(c.Node), StaleSince: c.StaleSince,
+			Reason: status.Problem, Percent: status.Percent, Remaining: status.Remaining, Rate: status.Rate,
+		}
+		if published {
+			one.State = copyState(&m, c.Node, &status)
+		}
+		out.Copies = append(out.Copies, one)
+	}
+	return out
+}
+
+// disksOf names a volume's disk, or its copies with their states, for the cluster's log.
+func (svc *Service) disksOf(v *volumes.Volume) string {
+	m := describeMirror(svc.membership.Current().View(), v.ID)
+	if m == nil {
+		return v.Record().Device
+	}
+	var disks []string
+	for _, c := range m.Copies {
+		state := "not current"
+		if c.Complete {
+			state = "current"
+		}
+		disks = append(disks, fmt.Sprintf("%s:%s (%s)", c.Node, c.Device, state))
+	}
+	return strings.Join(disks, " and ")
+}
+
+func copyState(m *records.Mirror, node string, s *elections.CopyStatus) api.CopyState {
+	switch {
+	case s.Failed:
+		return api.CopyFailed
+	case s.Resyncing:
+		return api.CopyResyncing
+	case m.IsStale(node) && s.Connected: // its resync is about to begin, or about to be recorded
+		return api.CopyResyncing
+	case m.IsStale(node):
+		return api.CopyStale
+	case m.IsCurrent(node) && s.Promotable:
+		return api.CopyCurrent
+	}
+	return api.CopyWaiting
+}
