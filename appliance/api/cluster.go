@@ -163,6 +163,9 @@ type NodePath struct {
 	Volume      string `json:"volume"`
 	Path        bool   `json:"path"` // the node reaches the LUN
 	Coordinates bool   `json:"coordinates"`
+
+	// For a mirrored volume, Path means that the node has a current copy from which it could serve.
+	Mirrored bool `json:"mirrored,omitempty"`
 }
 
 // NodeDetail is a node with its access to each volume, for `node show`.

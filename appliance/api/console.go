@@ -34,6 +34,11 @@ func (c *webClient) Disks(ctx context.Context) ([]Disk, error) {
 	return call[[]Disk](ctx, &c.requestSender, http.MethodGet, "/v1/disks", nil)
 }
 
+// NodeDisks is Disks for any node of the cluster. It needs FeatureMirrors.
+func (c *webClient) NodeDisks(ctx context.Context, node string) ([]Disk, error) {
+	return call[[]Disk](ctx, &c.requestSender, http.MethodGet, nodePath(node)+"/disks", nil)
+}
+
 // LoadSample is the I/O of all nodes during one step of a LoadSeries. Rates are means per second.
 type LoadSample struct {
 	At         int64   `json:"at"`      // its end, in milliseconds since 1970

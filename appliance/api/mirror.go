@@ -1,12 +1,22 @@
 package api
 
-import "time"
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"net/url"
+	"strings"
+	"time"
+)
 
 // MirrorDisk names a local disk of a node.
 type MirrorDisk struct {
 	Node   string `json:"node"`
 	Device string `json:"device"` // path of a block device on that node
 }
+
+// Text returns NODE:DEVICE.
+func (d MirrorDisk) Text() string { return d.Node + ":" + d.Device }
 
 // CopyState is the state of one copy of a mirrored volume.
 type CopyState string
@@ -37,6 +47,33 @@ type MirrorCopy struct {
 	Rate      int64 `json:"rate,omitempty"`      // bytes per second
 }
 
+// StateText returns the state with the progress or the reason, such as "resyncing, 62%, 3 min left".
+func (c *MirrorCopy) StateText() string {
+	text := string(c.State)
+	if c.State == CopyResyncing {
+		text += fmt.Sprintf(", %d%%", c.Percent)
+	}
+	if c.State == CopyResyncing && c.Rate > 0 {
+		text += ", " + roughDuration(c.Remaining/c.Rate) + " left"
+	}
+	if c.Reason != "" {
+		text += " (" + c.Reason + ")"
+	}
+	return text
+}
+
+// roughDuration rounds an estimate up to whole seconds or minutes.
+func roughDuration(seconds int64) string {
+	minutes := (seconds + 59) / 60
+	switch {
+	case seconds < 60:
+		return fmt.Sprintf("%d s", max(seconds, 1))
+	case minutes < 60:
+		return fmt.Sprintf("%d min", minutes)
+	}
+	return fmt.Sprintf("%d h %d min", minutes/60, minutes%60)
+}
+
 // MirrorVerification is the last comparison of a mirror's copies.
 type MirrorVerification struct {
 	Requested time.Time `json:"requested"`
@@ -49,6 +86,24 @@ type Mirror struct {
 	Copies       []MirrorCopy        `json:"copies"`
 	ResyncLimit  int64               `json:"resyncLimit,omitempty"` // bytes per second; absent: the default
 	Verification *MirrorVerification `json:"verification,omitempty"`
+}
+
+// Text returns the state of each copy, such as "n1 current; n2 resyncing, 62%, 3 min left".
+func (m *Mirror) Text() string {
+	parts := make([]string, len(m.Copies))
+	for i := range m.Copies {
+		parts[i] = m.Copies[i].Node + " " + m.Copies[i].StateText()
+	}
+	if len(parts) == 1 {
+		parts = append(parts, "no second copy")
+	}
+	return strings.Join(parts, "; ")
+}
+
+// MirroredVolume is a volume's name with its copies.
+type MirroredVolume struct {
+	Volume string `json:"volume"`
+	Mirror
 }
 
 // AddMirrorCopy gives a mirrored volume with one copy its second copy. The disk is overwritten.
@@ -67,4 +122,43 @@ type UseMirrorCopy struct {
 // SetResyncLimit limits the bandwidth of a mirror's resyncs and verifications.
 type SetResyncLimit struct {
 	Bandwidth int64 `json:"bandwidth"` // bytes per second; 0: the default
+}
+
+// AddMirrorCopy adds the second copy. It returns before the copy's resync has ended.
+func (c *volumeClient) AddMirrorCopy(ctx context.Context, volume string, r AddMirrorCopy) (Volume, error) {
+	return c.callMirror(ctx, http.MethodPost, volumePath(volume)+"/mirror/copies", r)
+}
+
+// RemoveMirrorCopy removes a node's copy. The volume continues with the other copy.
+func (c *volumeClient) RemoveMirrorCopy(ctx context.Context, volume, node string) (Volume, error) {
+	return c.callMirror(ctx, http.MethodDelete, volumePath(volume)+"/mirror/copies/"+url.PathEscape(node), nil)
+}
+
+// UseMirrorCopy brings a volume online from a copy that may lack writes.
+func (c *volumeClient) UseMirrorCopy(ctx context.Context, volume string, r UseMirrorCopy) (Volume, error) {
+	return c.callMirror(ctx, http.MethodPost, volumePath(volume)+"/mirror/use", r)
+}
+
+// VerifyMirror starts a comparison of the copies. It has ended when Mirror.Verification has a time in Finished.
+func (c *volumeClient) VerifyMirror(ctx context.Context, volume string) (Volume, error) {
+	return c.callMirror(ctx, http.MethodPost, volumePath(volume)+"/mirror/verify", nil)
+}
+
+// SetResyncLimit limits the bandwidth of a mirror's resyncs and verifications.
+func (c *volumeClient) SetResyncLimit(ctx context.Context, volume string, r SetResyncLimit) (Volume, error) {
+	return c.callMirror(ctx, http.MethodPut, volumePath(volume)+"/mirror/limit", r)
+}
+
+// callMirror sends a request only to a node that has FeatureMirrors.
+func (c *volumeClient) callMirror(ctx context.Context, method, path string, in any) (Volume, error) {
+	node, err := call[Version](ctx, &c.requestSender, http.MethodGet, "/v1/version", nil)
+	if err == nil {
+		err = RequireFeature(node.Node, node.Features, FeatureMirrors)
+	}
+	if err != nil {
+		return Volume{}, err
+	}
+	v, err := call[Volume](ctx, &c.requestSender, method, path, in)
+	v.completeReason()
+	return v, err
 }

@@ -16,6 +16,8 @@ const (
 	TaskTrim     = "trim"
 	TaskVerify   = "verify"   // of the volume's backups at a destination
 	TaskDatabase = "database" // saves the cluster's database; it has no sources
+
+	TaskVerifyMirror = "verify-mirror" // compares the copies of a mirrored volume; needs FeatureMirrors
 )
 
 // The results of a schedule's run.
@@ -36,7 +38,7 @@ const (
 // ScheduleSpec says what a schedule does, and when.
 type ScheduleSpec struct {
 	Name    string   `json:"name"`
-	Task    string   `json:"task"`              // snapshot, backup, verify, check, repair, trim or database
+	Task    string   `json:"task"`              // snapshot, backup, verify, check, repair, trim, database or verify-mirror
 	Sources []string `json:"sources"`           // VOLUME, or folders and images as VOLUME/PATH
 	When    string   `json:"when"`              // "hourly", "mon-fri 22:30", or the fields of cron
 	Zone    string   `json:"zone,omitempty"`    // such as Europe/Berlin; default: the node's

@@ -75,6 +75,8 @@ type Status struct {
 	Snapshots []SnapshotSpace `json:"snapshots,omitempty"` // of the volumes that have some and answer in time
 	Replicas  []Replica       `json:"replicas,omitempty"`  // without their points
 
+	Mirrors []MirroredVolume `json:"mirrors,omitempty"`
+
 	Silenced map[string]Silence `json:"silenced,omitempty"` // the acknowledged and muted problems, by key
 
 	IO *Rates `json:"io,omitempty"` // of all nodes during StatusWindow; nil: unknown

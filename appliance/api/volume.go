@@ -20,7 +20,7 @@ const (
 
 // AddVolume makes a block device a volume.
 type AddVolume struct {
-	Device string `json:"device"`           // path of a block device
+	Device string `json:"device"`           // path of a block device; empty with Mirror
 	Name   string `json:"name,omitempty"`   // default: the next free VolumeN
 	Format string `json:"format,omitempty"` // xfs or ext4; empty: keep the existing file system
 	Force  bool   `json:"force,omitempty"`  // format a device that holds something
@@ -141,6 +141,9 @@ func (c *volumeClient) Volumes(ctx context.Context) ([]Volume, error) {
 
 // AddVolume makes a device a volume and brings it online.
 func (c *volumeClient) AddVolume(ctx context.Context, r AddVolume) (Volume, error) {
+	if len(r.Mirror) > 0 {
+		return c.callMirror(ctx, http.MethodPost, "/v1/volumes", r)
+	}
 	v, err := call[Volume](ctx, &c.requestSender, http.MethodPost, "/v1/volumes", r)
 	v.completeReason()
 	return v, err

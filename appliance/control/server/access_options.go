@@ -26,10 +26,49 @@ var diskByWWID = withBody(func(c *checkedRequest, r api.AddVolume) error {
 	if c.s.o.Web == nil {
 		return needsSocket(c.r.Pattern)
 	}
-	disks, err := c.s.o.Web.Console().Disks(c.r.Context())
-	if err != nil {
+	for i := range r.Mirror {
+		if err := resolveMirrorDisk(c, &r.Mirror[i]); err != nil {
+			return err
+		}
+	}
+	if r.Device != "" || len(r.Mirror) == 0 {
+		disks, err := c.s.o.Web.Console().Disks(c.r.Context())
+		if err != nil {
+			return err
+		}
+		if r.Device, err = pathOfWWID(disks, r.Device, "this node"); err != nil {
+			return err
+		}
+	}
+	data, err := json.Marshal(r)
+	c.setBody(data)
+	return err
+})
+
+// copyByWWID is diskByWWID for a mirror's new copy.
+var copyByWWID = withBody(func(c *checkedRequest, r api.AddMirrorCopy) error {
+	if err := resolveMirrorDisk(c, &r.MirrorDisk); err != nil {
 		return err
 	}
+	data, err := json.Marshal(r)
+	c.setBody(data)
+	return err
+})
+
+// resolveMirrorDisk replaces the WWID in d.Device with the disk's path on d.Node.
+func resolveMirrorDisk(c *checkedRequest, d *api.MirrorDisk) error {
+	if c.s.o.NodeDisks == nil {
+		return needsSocket(c.r.Pattern)
+	}
+	disks, err := c.s.o.NodeDisks.NodeDisks(c.r.Context(), d.Node)
+	if err == nil {
+		d.Device, err = pathOfWWID(disks, d.Device, "node "+d.Node)
+	}
+	return err
+}
+
+// pathOfWWID returns the path of the one unused disk that has the WWID. where names the disks' node.
+func pathOfWWID(disks []api.Disk, wwid, where string) (string, error) {
 	var unused, matches []string
 	var unavailable error
 	for _, d := range disks {
@@ -37,28 +76,26 @@ var diskByWWID = withBody(func(c *checkedRequest, r api.AddVolume) error {
 			continue
 		}
 		if d.State != api.DiskFree && d.State != api.DiskHasData {
-			if d.WWID == r.Device {
+			if d.WWID == wwid {
 				unavailable = unavailableDisk(d)
 			}
 			continue
 		}
 		unused = append(unused, fmt.Sprintf("%q (%s, %s)", d.WWID, d.Path, api.RoundSize(d.Size)))
-		if d.WWID == r.Device {
+		if d.WWID == wwid {
 			matches = append(matches, d.Path)
 		}
 	}
 	if len(matches) == 0 && unavailable != nil {
-		return unavailable
+		return "", unavailable
 	}
 	if len(matches) != 1 {
-		return api.Errorf(api.Invalid, "a token names a disk by its WWID, and %d unused disks have the WWID %.200q", len(matches), r.Device).
-			WithHint("unused on this node: %s", cmp.Or(strings.Join(unused, ", "), "none"))
+		return "", api.Errorf(api.Invalid,
+			"a token names a disk by its WWID, and %d unused disks have the WWID %.200q", len(matches), wwid).
+			WithHint("unused on %s: %s", where, cmp.Or(strings.Join(unused, ", "), "none"))
 	}
-	r.Device = matches[0]
-	data, err := json.Marshal(r)
-	c.setBody(data)
-	return err
-})
+	return matches[0], nil
+}
 
 // unavailableDisk says why a disk cannot become a volume.
 func unavailableDisk(d api.Disk) error {

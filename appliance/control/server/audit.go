@@ -19,8 +19,8 @@ import (
 // at its end, so the arguments that change the meaning of a call come first.
 var auditedArguments = []string{
 	"dryRun", "dry_run", dryRunParameter, "checkOnly",
-	"force", "name", "volume", "image", "as", "point", "path",
-	"from", "to", "device", "format", "size", "lun", "export", "snapshot", "node",
+	"force", "acceptLoss", "name", "volume", "image", "as", "point", "path",
+	"from", "to", "device", "mirror", "format", "size", "lun", "export", "snapshot", "node",
 	"initiator", "address", "role", "seconds", "replace", "on", "remove", "volumes", "images", allowUnsigned,
 	"portals", "protocol", "all", "allowUnfenced",
 	"allow", "addresses", "iops", "bandwidth", "exempt", "powerOff",
@@ -100,12 +100,24 @@ func plainValue(value any) (string, bool) {
 		for i := range v {
 			items[i], _ = v[i].(string)
 			if object, ok := v[i].(map[string]any); ok {
-				items[i], _ = object["name"].(string)
+				items[i] = objectName(object)
 			}
 		}
 		return strings.Join(items, ","), true
 	}
 	return "", false
+}
+
+// objectName returns an object's name, or NODE:DEVICE for a mirror's disk.
+func objectName(object map[string]any) string {
+	texts := map[string]string{}
+	for key, value := range object {
+		texts[strings.ToLower(key)], _ = value.(string)
+	}
+	if texts["device"] != "" {
+		return api.MirrorDisk{Node: texts["node"], Device: texts["device"]}.Text()
+	}
+	return texts["name"]
 }
 
 // auditedCall observes the response to a call, and records the call at its end.

@@ -64,6 +64,9 @@ func TestAuditSaysWhatWasDone(t *testing.T) {
 		`{"hosts":["a"],"newHosts":[{"name":"b"}]}`:            "hosts=a newHosts=b",
 		`{"paused":false,"force":false}`:                       "paused=false",
 		`{"server":"https://me:secret@s3.example"}`:            "server=s3.example",
+
+		`{"mirror":[{"node":"a","device":"/x"},{"Node":"b","Device":"/y"}]}`: "mirror=a:/x,b:/y",
+		`{"node":"a","acceptLoss":true}`:                                     "acceptLoss=true node=a",
 	} {
 		if got := server.AuditDetail(nil, []byte(body)); got != want {
 			t.Errorf("%q, want %q", got, want)

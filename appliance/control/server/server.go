@@ -38,6 +38,8 @@ type Options struct {
 	BrowserSetup   BrowserSetup         // nil: no routes for it; needs Web
 	Alerts         Alerts               // nil: no routes for alerts, and no stored problems
 	VolumeDisks    VolumeDisks          // nil: no routes to replace a disk or change fencing
+	Mirrors        Mirrors              // nil: no routes for them
+	NodeDisks      NodeDisks            // needed with Mirrors
 	SAN            SANConnections       // nil: no routes for it
 	FenceDevices   FenceDevices         // nil: no routes for them
 	Capacity       Capacity             // nil: no routes for space and automatic growth

@@ -59,6 +59,8 @@ var fieldFeatures = map[string]string{
 	"volume.hasChains":      api.FeatureCopyBeforeWrite,
 	"volume.repaired":       api.FeatureCopyBeforeWrite,
 
+	"volume.mirrored": api.FeatureMirrors,
+
 	"volume.arriving[]": api.FeatureImageMove,
 	"volume.departed[]": api.FeatureImageMove,
 

@@ -44,6 +44,8 @@ type serverBackends interface {
 	server.SnapshotFormats
 	server.SnapshotSpace
 	server.VolumeDisks
+	server.Mirrors
+	server.NodeDisks
 	server.Console
 	server.ImageSnapshots
 	server.ImageLimits

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/operation"
 	"lunar/appliance/node/volumes"
 	"lunar/datapath/device"
 )
@@ -26,7 +28,7 @@ func (w *Service) Disks(ctx context.Context) ([]api.Disk, error) {
 		return nil, err
 	}
 	defer end()
-	known, err := w.volumeDisks()
+	known, err := w.volumeDisks(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -37,7 +39,7 @@ func (w *Service) Disks(ctx context.Context) ([]api.Disk, error) {
 	}
 	disks := []api.Disk{}
 	for _, path := range paths {
-		if device.MapAbove(path) != "" {
+		if device.MapAbove(path) != "" || device.IsMirrorLayer(path) {
 			continue
 		}
 		d := known[path]
@@ -58,16 +60,23 @@ func (w *Service) Disks(ctx context.Context) ([]api.Disk, error) {
 }
 
 // volumeDisks returns the devices that are a volume, or have one in a partition, by path.
-func (w *Service) volumeDisks() (map[string]api.Disk, error) {
+func (w *Service) volumeDisks(ctx context.Context) (map[string]api.Disk, error) {
 	out := map[string]api.Disk{}
 	for _, v := range w.volumes.All() {
 		r := v.Record()
-		paths, err := device.Find(r.WWID)
+		wwid, err := w.localDisk(ctx, &r)
+		if err != nil {
+			return nil, err
+		}
+		if wwid == "" {
+			continue
+		}
+		paths, err := device.Find(wwid)
 		if err != nil {
 			return nil, err
 		}
 		for _, path := range paths {
-			out[path] = api.Disk{State: api.DiskVolume, WWID: r.WWID, Detail: r.Name}
+			out[path] = api.Disk{State: api.DiskVolume, WWID: wwid, Detail: r.Name}
 			if sys, err := filepath.EvalSymlinks(diskSysfs(path)); err == nil && diskAttribute(path, "partition") != "" {
 				whole := "/dev/" + filepath.Base(filepath.Dir(sys))
 				out[whole] = api.Disk{State: api.DiskInUse, Detail: path + " is volume " + r.Name}
@@ -75,6 +84,18 @@ func (w *Service) volumeDisks() (map[string]api.Disk, error) {
 		}
 	}
 	return out, nil
+}
+
+// localDisk returns the WWID of the disk that holds a volume on this node, or "" if a mirror has no copy here.
+func (w *Service) localDisk(ctx context.Context, r *records.Volume) (string, error) {
+	if !r.Mirrored {
+		return r.WWID, nil
+	}
+	m, err := w.db.Mirror(ctx, r.ID)
+	if own := m.Copy(w.name); own != nil {
+		return own.WWID, err
+	}
+	return "", operation.APIError(err)
 }
 
 func diskSysfs(path string) string {
