@@ -32,6 +32,7 @@ var conditionalMetrics = []string{
 	"lunar_heartbeat_kernel", "lunar_heartbeat_late_ticks_total", "lunar_heartbeats_refused_total",
 	"lunar_heartbeat_age_seconds", "lunar_heartbeat_jitter_seconds", "lunar_network_state",
 	"lunar_network_verdicts_total",
+	"lunar_mirror_current_copies",                                                // of a mirrored volume
 	"lunar_replica_role", "lunar_replica_failing", "lunar_replica_waiting_bytes", // of a replica
 	"lunar_replica_interval_seconds", "lunar_replica_behind_seconds", "lunar_replica_last_success_timestamp_seconds",
 }

@@ -59,6 +59,8 @@ var whoMayCall = map[string]string{
 		POST schedules, PATCH schedules/*, DELETE schedules/*, POST schedules/*/run, PUT volumes/*/auto-grow,
 		PUT volumes/*/allocation-unit, POST volumes/*/drain, DELETE volumes/*/drain, DELETE forwards/*/*,
 		PUT volumes/*/snapshot-format, POST volumes/*/convert-snapshots, PUT volumes/*/auto-defragment,
+		GET nodes/*/disks, POST volumes/*/mirror/copies, DELETE volumes/*/mirror/copies/*, POST volumes/*/mirror/use,
+		POST volumes/*/mirror/verify, PUT volumes/*/mirror/limit,
 		PUT volumes/*/fencing, PATCH sites/*, DELETE sites/*,
 		POST replicas, PATCH replicas/*, DELETE replicas/*, DELETE replicas/*/points/*, POST replicas/*/failover,
 		POST replicas/*/release, POST replicas/*/seed, DELETE replicas/*/points/*/pin,

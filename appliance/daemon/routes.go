@@ -5,6 +5,8 @@ import (
 
 	"lunar/appliance/control/openapi"
 	"lunar/appliance/control/server"
+	"lunar/appliance/control/web/webconsole"
+	"lunar/appliance/internal/metrics"
 	"lunar/appliance/node/export"
 	"lunar/appliance/node/failover"
 	"lunar/appliance/node/networks"
@@ -78,6 +80,8 @@ func (p *nodeParts) backends() server.Options {
 		BrowserSetup:    p.webSetup,
 		Alerts:          p.notifier,
 		VolumeDisks:     p.volumeOps,
+		Mirrors:         p.volumeOps,
+		NodeDisks:       webconsole.NodeDisks{Console: p.console, Peers: p.peers},
 		SAN:             p.san,
 		FenceDevices:    p.fenceDevices,
 		Capacity:        p.volumeOps,
@@ -85,9 +89,16 @@ func (p *nodeParts) backends() server.Options {
 		Tokens:          tokenBackend{p.tokens, p.remote},
 		Audit:           p.events,
 		Streams:         p.transfers,
-		Stats:           p.collector.Stats,
+		Stats:           p.scrape,
 		Description:     openapi.JSON,
 	}
+}
+
+// scrape returns the values of all metrics.
+func (p *nodeParts) scrape() metrics.Stats {
+	s := p.collector.Stats()
+	s.Mirrors = p.collector.Mirrors(p.volumeOps.Volumes)
+	return s
 }
 
 // peerRoutes assigns the calls of other nodes to the parts.
@@ -118,5 +129,6 @@ func (p *nodeParts) peerRoutes() http.Handler {
 	p.validator.RegisterPeerRoutes(mux)
 	p.jobNodes.RegisterPeerRoutes(mux)
 	p.notifier.RegisterPeerRoutes(mux)
+	webconsole.NodeDisks{Console: p.console, Peers: p.peers}.RegisterPeerRoutes(mux)
 	return mux
 }

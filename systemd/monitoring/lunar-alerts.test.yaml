@@ -233,3 +233,21 @@ tests:
       - expr: count by (subject) (ALERTS{alertname="LunarProblem"})
         eval_time: 3m
         exp_samples: [{labels: '{subject="Paused"}', value: 1}]
+  - name: redirection is normal for a mirror, and hides none of its problems
+    interval: 30s
+    input_series:
+      - series: 'lunar_volume_state{job="lunar", volume="Mirrored", state="Redirected"}'
+        values: '1x30'
+      - series: 'lunar_mirror_current_copies{job="lunar", volume="Mirrored"}'
+        values: '2x30'
+      - series: 'lunar_problem{job="lunar", kind="volume-cause", severity="warning", key="a", subject="Mirrored"}'
+        values: '1x30'
+      - series: 'lunar_volume_state{job="lunar", volume="Shared", state="Redirected"}'
+        values: '1x30'
+    promql_expr_test:
+      - expr: count by (volume) (ALERTS{alertname="LunarVolumeRedirected"})
+        eval_time: 12m
+        exp_samples: [{labels: '{volume="Shared"}', value: 1}]
+      - expr: count by (subject) (ALERTS{alertname="LunarProblem"})
+        eval_time: 12m
+        exp_samples: [{labels: '{subject="Mirrored"}', value: 1}]

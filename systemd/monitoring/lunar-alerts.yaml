@@ -61,8 +61,9 @@ groups:
         annotations:
           summary: '{{ $labels.volume }} is unavailable on {{ $labels.instance }}'
           action: 'lunarctl volume show {{ $labels.volume }} tells why.'
+      # Every node but the coordinator redirects the I/O of a mirrored volume. LunarProblem reports its copies.
       - alert: LunarVolumeRedirected
-        expr: lunar_volume_state{state="Redirected"} == 1
+        expr: lunar_volume_state{state="Redirected"} == 1 unless on (job, volume) lunar_mirror_current_copies
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -206,7 +207,9 @@ groups:
             unless (lunar_problem{kind=~"volume-(alarm|cause|unavailable.*)"} and on (job, subject)
               label_replace(lunar_volume_state{state="Unavailable"} == 1, "subject", "$1", "volume", "(.*)"))
             unless (lunar_problem{kind="volume-cause"} and on (job, subject)
-              label_replace(lunar_volume_state{state="Redirected"} == 1, "subject", "$1", "volume", "(.*)")))
+              label_replace(
+                lunar_volume_state{state="Redirected"} == 1 unless on (job, volume) lunar_mirror_current_copies,
+                "subject", "$1", "volume", "(.*)")))
         for: 1m
         annotations:
           summary: '{{ $labels.subject }} has the problem {{ $labels.kind }}'

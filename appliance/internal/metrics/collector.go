@@ -1,6 +1,8 @@
 package metrics
 
 import (
+	"slices"
+
 	"github.com/prometheus/client_golang/prometheus"
 
 	"lunar/appliance/api"
@@ -35,6 +37,7 @@ type Stats struct {
 	Networks       []NetworkStats // likewise
 	Backups        []BackupStats
 	Replicas       []api.Replica
+	Mirrors        []api.MirroredVolume
 	Repairs        int
 	Events         map[string]uint64 // by kind
 	Fencings       map[string]uint64 // by outcome: proven, failed
@@ -150,7 +153,7 @@ func (c *statsCollector) Describe(ch chan<- *prometheus.Desc) {
 	for _, d := range replicaDescs {
 		ch <- d
 	}
-	for _, d := range healthDescs {
+	for _, d := range slices.Concat(healthDescs, mirrorDescs) {
 		ch <- d
 	}
 	for _, d := range commandDescs {
@@ -172,6 +175,7 @@ func (c *statsCollector) Collect(ch chan<- prometheus.Metric) {
 	collectState(ch, &s)
 	collectReplicas(ch, s.Replicas)
 	collectHealth(ch, &s)
+	collectMirrors(ch, s.Mirrors)
 	collectCommands(ch, s.Commands)
 }
 

@@ -35,6 +35,13 @@ func stats() Stats {
 			{Name: "old", Role: api.ReplicaStale, EveryNS: 60e9},
 			{Name: "vms", Role: api.ReplicaPrimary, EveryNS: 900e9},
 		},
+		Mirrors: []api.MirroredVolume{{Volume: "M", Mirror: api.Mirror{
+			Copies: []api.MirrorCopy{
+				{MirrorDisk: api.MirrorDisk{Node: "n1"}, State: api.CopyCurrent},
+				{MirrorDisk: api.MirrorDisk{Node: "n2"}, State: api.CopyResyncing, Remaining: 512},
+			},
+			Verification: &api.MirrorVerification{Finished: time.Unix(5000, 0), Different: 4096},
+		}}},
 		Health: &HealthStats{Health: api.HealthWarning, Checked: time.Unix(2000, 0), Problems: []api.Problem{
 			{Kind: "host-paths", Health: api.HealthWarning, Key: "host/\xff/paths", About: "\xff"},
 			{Kind: "host-paths", Health: api.HealthWarning, Key: "host/\xfe/paths", About: "\xfe"},
@@ -56,6 +63,11 @@ func TestMetrics(t *testing.T) {
 	r.ObserveCall("GET /v1/volumes", http.StatusOK, 0)
 	r.Handler().ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/metrics", nil))
 	for _, line := range []string{
+		`lunar_mirror_current_copies{volume="M"} 1`,
+		`lunar_mirror_copy_state{member="n2",state="resyncing",volume="M"} 1`,
+		`lunar_mirror_resync_remaining_bytes{member="n2",volume="M"} 512`,
+		`lunar_mirror_verified_timestamp_seconds{volume="M"} 5000`,
+		`lunar_mirror_different_bytes{volume="M"} 4096`,
 		`lunar_volume_ios_total{operation="read",path="direct",volume="Volume1"} 5`,
 		`lunar_volume_io_bytes_total{operation="read",path="direct",volume="Volume1"} 20480`,
 		`lunar_volume_state{state="Direct",volume="Volume1"} 1`,
