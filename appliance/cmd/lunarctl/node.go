@@ -67,7 +67,11 @@ func (c nodeCommands) show(ctx context.Context, args []string) error {
 	}
 	_, _ = fmt.Fprintln(c.out)
 	return printList(c.cli, n.Volumes, "VOLUME PATH COORDINATES", func(v *api.NodePath) []string {
-		return []string{v.Volume, yesOrNo(v.Path), yesOrNo(v.Coordinates)}
+		path := yesOrNo(v.Path)
+		if v.Mirrored && v.Path {
+			path = "copy"
+		}
+		return []string{v.Volume, path, yesOrNo(v.Coordinates)}
 	})
 }
 

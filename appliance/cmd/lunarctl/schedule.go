@@ -47,7 +47,7 @@ func addScheduleFlags(cmd *cobra.Command, r *api.ScheduleSpec) {
 func (c scheduleCommands) createCommand() *cobra.Command {
 	var r api.ScheduleSpec
 	cmd := c.verb("create NAME TASK [VOLUME[/PATH]]... --when TIMES [--keep RETENTION] [--to DESTINATION]",
-		"Repeat a task: snapshot, backup, verify, check, repair, trim, or database (no volume)", 2,
+		"Repeat a task: snapshot, backup, verify, check, repair, trim, verify-mirror, or database (no volume)", 2,
 		func(ctx context.Context, args []string) error {
 			r.Name, r.Task, r.Sources = args[0], strings.ToLower(args[1]), args[2:]
 			if len(r.Sources) == 0 && r.Task != api.TaskDatabase {

@@ -60,6 +60,11 @@ func (c statusCommands) printStatus(s *api.Status) error {
 			return err
 		}
 	}
+	for i := range s.Mirrors {
+		if _, err := display.Fprintf(c.out, "Mirror %s: %s\n", s.Mirrors[i].Volume, s.Mirrors[i].Text()); err != nil {
+			return err
+		}
+	}
 	for i := range s.Replicas {
 		if _, err := display.Fprintf(c.out, "%s\n", display.ReplicaLine(&s.Replicas[i])); err != nil {
 			return err

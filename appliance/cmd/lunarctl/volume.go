@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"slices"
 
 	"github.com/spf13/cobra"
 
@@ -24,17 +25,19 @@ func (c volumeCommands) command() *cobra.Command {
 	return noun("volume", "Back-end LUNs with their file systems",
 		c.addCommand(), c.verb("list", "List the volumes as seen by this node", 0, c.list), c.approveCommand(),
 		show, rename, grow, c.moveCommand(), redirect, online, offline, repair, c.setCommand(), c.replaceCommand(),
-		drain, eject)
+		mirrorCommands(c).command(), drain, eject)
 }
 
 func (c volumeCommands) addCommand() *cobra.Command {
 	var r api.AddVolume
-	cmd := c.verb("add DEVICE [--name N] [--format xfs|ext4] [--force] [--allow-unfenced]",
-		"Add a block device as a volume", 1,
+	cmd := c.verb("add DEVICE [MIRROR-DEVICE] [--name N] [--format xfs|ext4] [--force] [--allow-unfenced]",
+		"Add a block device, or a mirror of two nodes' disks, as a volume", 1,
 		func(ctx context.Context, args []string) error {
-			r.Device = args[0]
+			if err := setDisks(&r, args); err != nil {
+				return err
+			}
 			var v api.Volume
-			err := c.withProgress(ctx, r.Device, func() (err error) {
+			err := c.withProgress(ctx, args[0], func() (err error) {
 				v, err = c.client.AddVolume(ctx, r)
 				return err
 			})
@@ -45,15 +48,27 @@ func (c volumeCommands) addCommand() *cobra.Command {
 				return err
 			}
 			line := display.Sprintf("%s: %s on %s, %s, %s free",
-				v.Name, v.FileSystem, v.Device, sizeCell(v.Size), sizeCell(v.Free))
+				v.Name, v.FileSystem, display.DisksCell(&v), sizeCell(v.Size), sizeCell(v.Free))
+			if v.Mirror != nil {
+				line += display.Sprintf("\ncopies: %s", v.Mirror.Text())
+			}
 			// the text says how long a takeover may pause I/O
 			if r.AllowUnfenced && v.Fencing != "" {
 				line += display.Sprintf("\nfencing by %s", v.Fencing)
 			}
 			return c.printOne(v, "%s%s", line, display.NoteLines(v.Notes))
 		})
+	oneDisk := cmd.Args
+	twoDisks := exactArgs(cmd.Use, 2)
+	cmd.Args = func(cmd *cobra.Command, args []string) error {
+		if len(args) < 2 {
+			return oneDisk(cmd, args)
+		}
+		return twoDisks(cmd, args)
+	}
 	cmd.Long = "Add a block device as a volume. An existing XFS or ext4 file system is used unchanged. " +
-		"--format\ncreates a new file system, and refuses a device that contains data unless --force is used."
+		"--format\ncreates a new file system, and refuses a device that contains data unless --force is used." +
+		"\n\nTwo devices, each written as NODE:DEVICE, make a mirrored volume on the local disks of two nodes."
 	cmd.Flags().StringVar(&r.Name, "name", "", "name (default: the next free VolumeN)")
 	cmd.Flags().StringVar(&r.Format, "format", "", "create a new file system, xfs or ext4")
 	cmd.Flags().BoolVar(&r.Force, "force", false,
@@ -84,8 +99,18 @@ func (c volumeCommands) list(ctx context.Context, _ []string) error {
 	if len(volumes) == 0 && c.isWitness(ctx) {
 		return nil
 	}
-	return printList(c.cli, volumes, "NAME STATE REASON COORDINATOR FILESYSTEM SIZE FREE DEVICE", func(v *api.Volume) []string {
-		return []string{v.Name, string(v.State), v.Reason, v.Coordinator, v.FileSystem, sizeCell(v.Size), sizeCell(v.Free), v.Device}
+	header := "NAME STATE REASON COORDINATOR FILESYSTEM SIZE FREE DEVICE"
+	mirrors := slices.ContainsFunc(volumes, func(v api.Volume) bool { return v.Mirror != nil })
+	if mirrors {
+		header += " COPIES"
+	}
+	return printList(c.cli, volumes, header, func(v *api.Volume) []string {
+		row := []string{v.Name, string(v.State), v.Reason, v.Coordinator, v.FileSystem, sizeCell(v.Size),
+			sizeCell(v.Free), display.DisksCell(v)}
+		if mirrors {
+			row = append(row, display.CopiesCell(v))
+		}
+		return row
 	})
 }
 

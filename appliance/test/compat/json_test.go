@@ -34,6 +34,8 @@ var jsonArguments = map[string]string{
 	"volume add": "x", "volume list": "", "volume show": "x", "volume rename": "x y", "volume move": "x", "volume grow": "x",
 	"volume redirect": "x on", "volume online": "x", "volume offline": "x", "volume eject": "x", "volume repair": "x",
 	"volume replace": "x x", "volume set": "x --allow-unfenced on", "volume approve": "x --yes",
+	"volume mirror add": "x x:x", "volume mirror remove": "x x", "volume mirror use": "x x --accept-loss",
+	"volume mirror verify": "x --no-wait", "volume mirror limit": "x default",
 	"image create": "x/x --size 1GiB", "image list": "", "image show": "x/x", "image resize": "x/x --size 1GiB",
 	"image rename": "x/x x/y", "image clone": "x/x x/y", "image delete": "x/x", "image hook": "x/x",
 	"image limit": "x/x --iops 100", "image limits": "",

@@ -11,12 +11,12 @@ import (
 // VolumeFields returns the names and values of a volume's properties, in turns.
 func VolumeFields(detail *api.VolumeDetail, space api.VolumeSpace, snapshots *api.SnapshotSpace) []string {
 	v := &detail.Volume
-	return []string{"Volume", v.Name, "LUN", v.WWID, "Device", v.Device, "File system", v.FileSystem,
+	return slices.Concat([]string{"Volume", v.Name}, diskFields(v), []string{"File system", v.FileSystem,
 		"Size", SizeCell(v.Size), "Free", SizeCell(v.Free), "Provisioned", promisedCell(space),
 		"Snapshots", SnapshotSummary(snapshots), "Snapshot format", snapshotFormatCell(v),
 		"Can grow by", growableCell(v), "Auto-grow", YesOrEmpty(v.AutoGrow), "Allocation unit", unitCell(v),
 		"Auto-defragment", defragmentCell(detail), "Coordinator", v.Coordinator, "Epoch", fmt.Sprint(v.Epoch),
-		"Fencing", v.Fencing, "Added", TimeCell(v.Created)}
+		"Fencing", v.Fencing, "Added", TimeCell(v.Created)})
 }
 
 // DefragmentSetting returns the setting of background defragmentation, or "" if the node lacks that feature.
@@ -77,8 +77,10 @@ func (screen Screen) VolumeTables(v *api.VolumeDetail, snapshots *api.SnapshotSp
 // Ejected says what has become of a volume that was as v, and what waits for it.
 func Ejected(name string, v *api.Volume, waiting []string) Text {
 	text := Sprintf("%s is ejected", name)
-	// Only a device that the node had open, without an alarm, is known to hold the volume.
-	if v.Device != "" && v.State != api.StateAbsent && len(v.Alarms) == 0 {
+	if v.Mirror != nil {
+		text += mountCommands(v)
+	} else if v.Device != "" && v.State != api.StateAbsent && len(v.Alarms) == 0 {
+		// Only a device that the node had open, without an alarm, is known to hold the volume.
 		// mount needs the type if the device has stale signatures
 		text += Sprintf("; its device can be mounted on any Linux system: mount -t %s %s /mnt", v.FileSystem, v.Device)
 	}

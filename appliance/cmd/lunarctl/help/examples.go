@@ -57,7 +57,14 @@ lunarctl alert add ops --type mail --smtp mail.example.org --from lunar@example.
 	"alert remove": "lunarctl alert remove ops",
 
 	"volume add": `lunarctl volume add /dev/disk/by-id/scsi-36001405abcdef --name Volume1 --format xfs
-lunarctl volume add /dev/sdb                # keeps the XFS or ext4 that is there`,
+lunarctl volume add /dev/sdb                # keeps the XFS or ext4 that is there
+lunarctl volume add node1:/dev/nvme1n1 node2:/dev/nvme1n1 --name Volume2 --format xfs`,
+	"volume mirror add":    "lunarctl volume mirror add Volume1 node3:/dev/nvme1n1",
+	"volume mirror remove": "lunarctl volume mirror remove Volume1 node2",
+	"volume mirror use":    "lunarctl volume mirror use Volume1 node2 --accept-loss",
+	"volume mirror verify": "lunarctl volume mirror verify Volume1",
+	"volume mirror limit":  "lunarctl volume mirror limit Volume1 200MiB",
+
 	"volume approve":  "lunarctl volume approve Volume1",
 	"volume list":     "lunarctl volume list",
 	"volume show":     "lunarctl volume show Volume1",
