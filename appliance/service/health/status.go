@@ -130,6 +130,8 @@ type statusBuilder struct {
 
 	forecast Forecast // may be nil
 
+	inMaintenance []string // names of the nodes that were drained within the last day
+
 	volumeNames []string
 	online      []string // those of them that this node can use
 	arrayPaused bool     // no node reaches the disk of some volume
@@ -178,6 +180,9 @@ func (a *statusBuilder) nodes(all []api.Node, err error) {
 	a.Nodes = len(all)
 	for i := range all {
 		a.Witness = a.Witness || all[i].Name == a.Node && all[i].Role == config.RoleWitness
+		if all[i].Maintenance {
+			a.inMaintenance = append(a.inMaintenance, all[i].Name)
+		}
 		switch n := &all[i]; n.State {
 		case api.NodeUp:
 			a.NodesUp++
@@ -223,6 +228,7 @@ func (a *statusBuilder) volumes(all []api.Volume, err error) {
 			a.Uncounted = append(a.Uncounted, v.Name)
 		}
 		a.volumeAccess(v)
+		a.mirror(v)
 		a.volumeSpace(v)
 		a.volumeForecast(v)
 	}
@@ -270,6 +276,9 @@ func (a *statusBuilder) explain(kind *problemkind.Kind, volume, lead string, sta
 		causeKind = problemkind.VolumeUnavailableCause
 	}
 	for _, c := range reason.Causes {
+		if c.Name == api.CauseMirror && (state == api.Redirected || len(reason.Causes) > 1 || alarms != "") {
+			continue // every node but a mirror's coordinator has this cause
+		}
 		subject := problemkind.Subject{Name: volume, ID: problemkind.IDOfText(c.What)}
 		p := causeKind.Newf(subject, "%s: %s", lead, c.What)
 		p.Advice = strings.ReplaceAll(c.Advice, "VOLUME", volume)

@@ -17,6 +17,7 @@ const (
 	oldBackup     = "a restore would lose more changes than the schedule allows for"
 	oldReplica    = "an unplanned failover would lose all writes since the standby's newest point"
 	corruptCopy   = "the images at one of the sites may be corrupt"
+	oneCopy       = "if the remaining copy's node fails, the volume stops; if its disk fails, data is lost"
 	unmonitored   = "other problems may go unreported"
 )
 
@@ -48,6 +49,13 @@ var impacts = map[*Kind]string{
 	VolumeFilling:          noSpace,
 	SetupWaiting:           "these hooks and schedules do not run, so backups may be missing or only crash-consistent",
 	AutoGrowFailed:         "the LUN's additional space cannot be used",
+
+	MirrorWaiting:    "hosts cannot use the volume's images",
+	MirrorDegraded:   oneCopy,
+	MirrorResyncing:  oneCopy,
+	MirrorDiskFailed: oneCopy,
+	MirrorOneCopy:    oneCopy,
+	MirrorDiffers:    "if the differing blocks are in use, hosts read different data after a failover",
 
 	ImageLoading:    "the VM that uses the image may stall",
 	HandoverWaiting: "the volume stays on its current coordinator, which also delays a drain",

@@ -31,6 +31,9 @@ const (
 	useRoom      = "run `lunarctl volume grow {name}` to use the rest of its LUN"
 	runLessOften = "run it less often: lunarctl schedule set {name} --when TIMES"
 
+	replaceCopy = "run `lunarctl volume mirror remove {name} {id}`, and then " +
+		"`lunarctl volume mirror add {name} NODE:DEVICE`"
+
 	repairSANPaths = "check the node's cables, switch ports and array ports; if the paths were removed on purpose: " +
 		"lunarctl node forget-paths {name}"
 	repairSANPortal = "the login is retried; `lunarctl node san show --node {name}` shows each portal"
@@ -148,6 +151,35 @@ var (
 	// A volume fails to grow with its LUN. See [growing a volume](../volumes.md#grow-a-volume).
 	AutoGrowFailed = define("auto-grow-failed", "auto-grow/{id}", warning, api.PageVolumes,
 		"{name}", "`lunarctl volume grow {name}` retries immediately")
+)
+
+// Mirrored volumes. All kinds but the last share a key, so one alert lasts until both copies are current.
+var (
+	// No copy of a mirrored volume is known to be current, so the volume
+	// [waits for a node](../mirror.md#when-a-volume-waits-for-a-node).
+	MirrorWaiting = define("mirror-waiting", "volume/{name}/mirror", critical, api.PageVolumes,
+		"{name}", "start node {id} and bring its copy online; if that copy is permanently lost, "+
+			"`lunarctl volume mirror use {name} NODE` shows what the other copy may lack")
+	// One copy is offline or cannot connect. See [mirror failures](../mirror.md#failures).
+	MirrorDegraded = define("mirror-degraded", "volume/{name}/mirror", warning, api.PageVolumes,
+		"{name}", "start node {id} or repair its network, and the copy resyncs; if the node is permanently lost, "+
+			replaceCopy)
+	// The copy on a drained node is not current. See [mirror failures](../mirror.md#failures).
+	MirrorMaintenance = define("mirror-maintenance", "volume/{name}/mirror", notice, api.PageVolumes,
+		"{name}", "the copy resyncs when node {id} is up")
+	// A copy [receives the writes that it has missed](../mirror.md#failures).
+	MirrorResyncing = define("mirror-resyncing", "volume/{name}/mirror", warning, api.PageVolumes,
+		"{name}", "keep both nodes running; `lunarctl volume show {name}` shows the progress")
+	// The disk of a copy is missing or has failed. See [replacement](../mirror.md#replace-a-disk-or-a-server).
+	MirrorDiskFailed = define("mirror-disk-failed", "volume/{name}/mirror", warning, api.PageVolumes,
+		"{name}", "replace the disk, "+replaceCopy)
+	// A mirrored volume has [no second copy](../mirror.md#replace-a-disk-or-a-server).
+	MirrorOneCopy = define("mirror-one-copy", "volume/{name}/mirror", warning, api.PageVolumes,
+		"{name}", "lunarctl volume mirror add {name} NODE:DEVICE")
+	// The last [verification](../mirror.md#verify-the-copies) found differences.
+	MirrorDiffers = define("mirror-differs", "volume/{name}/copies-differ", warning, api.PageVolumes,
+		"{name}", "check both disks for errors; to overwrite the suspect copy, remove it with "+
+			"`lunarctl volume mirror remove {name} NODE`, and add it again with --force")
 )
 
 // Images, targets and sessions.
