@@ -46,11 +46,22 @@ func (n Node) observe(ctx context.Context) (b baseline, _ error) {
 		v := &volumes[i]
 		b.known = append(b.known, v.Name)
 		reached := slices.ContainsFunc(self.Volumes, func(p api.NodePath) bool { return p.Volume == v.Name && p.Path })
+		if v.Mirror != nil {
+			reached = hasWorkingCopy(v.Mirror, c.Node)
+		}
 		if reached && (v.State == api.Direct || v.State == api.Redirected) {
 			b.Volumes = append(b.Volumes, v.Name)
 		}
 	}
 	return b, err
+}
+
+// hasWorkingCopy reports whether the node's copy is current or resyncing. A trial must not demand a current copy:
+// the resync after the reboot may outlast the trial.
+func hasWorkingCopy(m *api.Mirror, node string) bool {
+	return slices.ContainsFunc(m.Copies, func(c api.MirrorCopy) bool {
+		return c.Node == node && (c.State == api.CopyCurrent || c.State == api.CopyResyncing)
+	})
 }
 
 // BeginTrial records what this node can do, for the trial of the image with the given version. After an error, nothing

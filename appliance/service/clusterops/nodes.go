@@ -93,7 +93,8 @@ func (svc *Service) Node(ctx context.Context, name string) (api.NodeDetail, erro
 		r := v.Record()
 		c := view.Assignments[r.ID].Coordinator
 		out.Volumes = append(out.Volumes, api.NodePath{
-			Volume: r.Name, Path: view.Nodes[name].Paths[r.ID], Coordinates: c != nil && c.Node == name,
+			Volume: r.Name, Path: view.Eligible(name, r.ID), Coordinates: c != nil && c.Node == name,
+			Mirrored: r.Mirrored,
 		})
 	}
 	r, err := svc.readRedundancy(ctx, all, view)
@@ -273,6 +274,11 @@ func (svc *Service) checkCanEvict(ctx context.Context, name string, force bool) 
 	if name == svc.name {
 		return api.Errorf(api.Invalid, "node %s cannot evict itself", name).
 			WithHint("use `lunarctl cluster leave` there")
+	}
+	if !force {
+		if err := svc.checkNoLastCopy(ctx, name); err != nil {
+			return err
+		}
 	}
 	all, err := svc.Nodes(ctx)
 	if err != nil {

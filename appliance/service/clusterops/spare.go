@@ -23,16 +23,30 @@ type redundancy struct {
 	nodes    []api.Node
 	presence map[string]elections.Presence
 	paths    map[string][]string // by a volume's name: the nodes that reach its disk
+	copies   map[string][]string // by a mirrored volume's name: the nodes that can serve it from their copies
 	targets  map[string][]string // by a target's name: the IDs of its volumes
 	sessions api.Sessions
 }
 
+// newRedundancy takes the disk paths and the mirrors' copies from view. nameOf returns a volume's name.
+func newRedundancy(nodes []api.Node, view *elections.View, nameOf func(id string) string) *redundancy {
+	r := &redundancy{
+		nodes: nodes, presence: view.Nodes,
+		paths: map[string][]string{}, copies: map[string][]string{}, targets: map[string][]string{},
+	}
+	for id := range view.Assignments {
+		if _, mirrored := view.Mirrors[id]; mirrored {
+			r.copies[nameOf(id)] = view.Rank(id)
+		} else {
+			r.paths[nameOf(id)] = view.Rank(id)
+		}
+	}
+	return r
+}
+
 // readRedundancy takes the disk paths from view, and asks the nodes for their sessions.
 func (svc *Service) readRedundancy(ctx context.Context, nodes []api.Node, view *elections.View) (*redundancy, error) {
-	r := &redundancy{nodes: nodes, presence: view.Nodes, paths: map[string][]string{}, targets: map[string][]string{}}
-	for id := range view.Assignments {
-		r.paths[svc.volumes.NameOf(id)] = view.Rank(id)
-	}
+	r := newRedundancy(nodes, view, svc.volumes.NameOf)
 	targets, err := svc.db.Targets(ctx)
 	if err != nil {
 		return nil, err
@@ -69,7 +83,10 @@ func (r *redundancy) outagesWithout(name string) []string {
 		n := &r.nodes[i]
 		staying[n.Name] = n.Name != name && n.State == api.NodeUp && !r.presence[n.Name].Stopping
 	}
-	all := []string{r.quorumOutage(name, staying), r.volumeOutage(name, staying), r.hostOutage(name, staying)}
+	all := []string{
+		r.quorumOutage(name, staying), r.volumeOutage(name, staying), r.mirrorOutage(name, staying),
+		r.hostOutage(name, staying),
+	}
 	return slices.DeleteFunc(all, func(text string) bool { return text == "" })
 }
 
@@ -102,13 +119,18 @@ func (r *redundancy) quorumOutage(name string, staying map[string]bool) string {
 	return "the cluster would lose its quorum, since " + strings.Join(missing, " and ")
 }
 
-func (r *redundancy) volumeOutage(name string, staying map[string]bool) string {
-	var lost []string
-	for volume, nodes := range r.paths {
+// strandedVolumes returns the volumes that the named node can coordinate, and no staying node can.
+func strandedVolumes(candidates map[string][]string, name string, staying map[string]bool) (lost []string) {
+	for volume, nodes := range candidates {
 		if slices.Contains(nodes, name) && !slices.ContainsFunc(nodes, func(n string) bool { return staying[n] }) {
 			lost = append(lost, volume)
 		}
 	}
+	return lost
+}
+
+func (r *redundancy) volumeOutage(name string, staying map[string]bool) string {
+	lost := strandedVolumes(r.paths, name, staying)
 	if len(lost) == 0 {
 		return ""
 	}

@@ -157,7 +157,9 @@ func (s *Service) observeOwnTurn(
 	if f.Boot, err = maintenance.ReadBoot.Call(ctx, s.agent, struct{}{}); err != nil {
 		return err
 	}
-	f.Unhealthy = steps.Unhealthy(nodes, s.onlineVolumes(ctx), s.d.Node)
+	online := s.onlineVolumes(ctx)
+	f.Unhealthy = steps.Unhealthy(nodes, online, s.d.Node)
+	f.Resyncing = steps.Resyncing(online)
 	if err := s.checkSpare(ctx, s.d.Node, len(nodes)); err != nil {
 		f.Outage = refusalOf(err).Message
 	}

@@ -24,8 +24,9 @@ const (
 )
 
 const (
-	settling  = "the hosts are reinstating their paths"
-	maxReason = 1000 // characters
+	settling     = "the hosts are reinstating their paths"
+	awaitsResync = "waiting for the resync of volume" // begins a reason
+	maxReason    = 1000                               // characters
 )
 
 // Facts are what a node has observed after it read the record.
@@ -41,6 +42,7 @@ type Facts struct {
 	Boot      maintenance.Boot
 	Unknown   string // why the facts are incomplete
 	Unhealthy string // what is wrong in the cluster, apart from this node's own state
+	Resyncing string // the mirror whose second copy is not current yet
 	Outage    string // what would fail without this node
 	LostPaths string // the hosts that have not returned to this node
 	HasHosts  bool
@@ -164,6 +166,8 @@ func (d *stepDecision) proceed() Action {
 	case step == Pending:
 		d.advance(Verified)
 		return Verify
+	case d.Unhealthy == "" && d.Resyncing != "":
+		d.wait(StepLimit, d.Resyncing)
 	case obstacle != "":
 		d.wait(HealthLimit, obstacle)
 	case step == Verified:
@@ -205,6 +209,8 @@ func (d *stepDecision) awaitRecovery() {
 		d.advance(Recovering)
 	case obstacle != "":
 		d.wait(RecoveryLimit, obstacle)
+	case d.Resyncing != "":
+		d.wait(StepLimit, d.Resyncing)
 	case d.HasHosts && d.Settled < SettleTime:
 		d.wait(StepLimit, settling)
 	default:

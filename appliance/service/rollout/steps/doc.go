@@ -21,6 +21,6 @@
 // # Order and waits
 //
 // Every node stores a copy of the bundle. The copies remain until the update finishes or another starts. After each
-// reboot, Lunar waits for SAN paths and host sessions, plus 30 seconds for path checkers. Up-to-date nodes are skipped,
-// and the node that received the bundle is last.
+// reboot, Lunar waits for SAN paths and host sessions, plus 30 seconds for path checkers, and for up to StepLimit until
+// the mirrors have resynced. Up-to-date nodes are skipped, and the node that received the bundle is last.
 package steps

@@ -18,6 +18,9 @@ func Unhealthy(nodes []api.Node, volumes []api.VolumeDetail, except string) stri
 	}
 	for i := range volumes {
 		v := &volumes[i]
+		if c := copyBehind(v); c != nil && c.State == api.CopyFailed {
+			return withCause(fmt.Sprintf("the copy of volume %s on node %s has failed", v.Name, c.Node), c.Reason)
+		}
 		for j := range v.Nodes {
 			switch n := &v.Nodes[j]; {
 			case n.State == api.StateAbsent || n.State == api.Paused:
@@ -29,6 +32,32 @@ func Unhealthy(nodes []api.Node, volumes []api.VolumeDetail, except string) stri
 		}
 	}
 	return ""
+}
+
+// Resyncing describes the first mirror with a copy that has yet to become current, or returns "". A copy is briefly
+// offline or stale before and after its resync, so these states count too.
+func Resyncing(volumes []api.VolumeDetail) string {
+	for i := range volumes {
+		if v := &volumes[i]; copyBehind(v) != nil {
+			return fmt.Sprintf("%s %s: %s", awaitsResync, v.Name, v.Mirror.Text())
+		}
+	}
+	return ""
+}
+
+// copyBehind returns a copy that is not current, or nil. It ignores the nodes that v does not list.
+func copyBehind(v *api.VolumeDetail) *api.MirrorCopy {
+	if v.Mirror == nil {
+		return nil
+	}
+	for i := range v.Mirror.Copies {
+		c := &v.Mirror.Copies[i]
+		listed := slices.ContainsFunc(v.Nodes, func(n api.VolumeNode) bool { return n.Node == c.Node })
+		if listed && c.State != api.CopyCurrent {
+			return c
+		}
+	}
+	return nil
 }
 
 // Logins counts the sessions of each pair of initiator and target. It is stored across the reboot.

@@ -1,6 +1,7 @@
 package steps
 
 import (
+	"strings"
 	"time"
 
 	"lunar/appliance/cluster/records"
@@ -43,7 +44,8 @@ func (s *Stopwatch) Measure(r *records.Rollout, f *Facts, now time.Time) {
 	}
 	f.InStep = now.Sub(s.stepped)
 	f.Down = now.Sub(s.lastUp)
-	f.Blocked = s.blocked.observe(r.Reason != "" && r.Reason != settling, now)
+	expected := r.Reason == settling || strings.HasPrefix(r.Reason, awaitsResync)
+	f.Blocked = s.blocked.observe(r.Reason != "" && !expected, now)
 	f.Settled = s.settled.observe(f.recovered(), now)
 }
 

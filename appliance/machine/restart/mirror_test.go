@@ -1,0 +1,46 @@
+package restart
+
+import (
+	"encoding/json"
+	"net/http"
+	"testing"
+
+	"lunar/appliance/api"
+	"lunar/appliance/api/apitest"
+)
+
+// nodeWithCopy returns node n1, whose copy of the mirrored volume V is in the given state.
+func nodeWithCopy(t *testing.T, dir string, state api.CopyState) Node {
+	t.Helper()
+	mirror := &api.Mirror{Copies: []api.MirrorCopy{{MirrorDisk: api.MirrorDisk{Node: "n1"}, State: state}}}
+	answers := map[string]any{
+		"/v1/cluster":  api.Cluster{ID: "c", Node: "n1"},
+		"/v1/nodes/n1": api.NodeDetail{Volumes: []api.NodePath{{Volume: "V", Path: state == api.CopyCurrent}}},
+		"/v1/volumes":  []api.Volume{{Name: "V", State: api.Redirected, Mirror: mirror}},
+	}
+	return Node{Dir: dir, Client: serveFakeNode(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		_ = json.NewEncoder(w).Encode(answers[r.URL.Path])
+	}))}
+}
+
+func TestNoDowngradeWithAMirror(t *testing.T) {
+	node := nodeWithCopy(t, t.TempDir(), api.CopyCurrent)
+	apitest.WantRefusal(t, node.CheckVersion(t.Context(), "0.7"), api.Refused, "volume V, which is mirrored")
+	if err := node.CheckVersion(t.Context(), "0.8~dev"); err != nil {
+		t.Error(err)
+	}
+}
+
+func TestTrialAcceptsAResync(t *testing.T) {
+	dir := t.TempDir()
+	if err := nodeWithCopy(t, dir, api.CopyCurrent).BeginTrial(t.Context(), "1"); err != nil {
+		t.Fatal(err)
+	}
+	for state, passes := range map[api.CopyState]bool{
+		api.CopyCurrent: true, api.CopyResyncing: true, api.CopyStale: false, api.CopyFailed: false,
+	} {
+		if err := nodeWithCopy(t, dir, state).CheckTrial(t.Context(), "1"); (err == nil) != passes {
+			t.Errorf("%s: %v", state, err)
+		}
+	}
+}
