@@ -122,6 +122,9 @@ func (m *Monitor) count(periodic bool) {
 	}
 	all := m.d.Volumes.All()
 	for i, v := range all {
+		if v.Record().Mirrored { // only the coordinator's device leads to a disk, so each move would lose paths
+			continue
+		}
 		key := diskKey(v)
 		most := m.expected[key]
 		if att, release := v.TryBorrow(); att != nil {

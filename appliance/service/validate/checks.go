@@ -30,6 +30,8 @@ type clusterChecker struct {
 	view    network.View
 	volumes map[string]string // ID → name
 
+	mirrors map[string]*records.Mirror // by the volume's ID
+
 	expiring      []api.Problem // of the tokens and the authorities that all nodes share
 	expiryUnknown bool
 
@@ -48,7 +50,7 @@ func (ck *clusterChecker) checks() []api.Check {
 		ck.nodes, ck.versions, ck.clocksAgree, ck.networkRedundancy, ck.heartbeats, ck.mtu,
 		ck.duplicateAddresses, ck.networkSettings, ck.openToClients, ck.dedicatedNetwork,
 		ck.ipv6, ck.diskPaths, ck.multipath, ck.xfsFeatures, ck.reservations, ck.watchdogs, ck.stateDisks,
-		ck.expiry, ck.hypervisors,
+		ck.mirrorCopies, ck.expiry, ck.hypervisors,
 	} {
 		check()
 	}
@@ -242,7 +244,7 @@ func (ck *clusterChecker) dedicatedNetwork() {
 // diskPaths checks that all storage nodes reach the same LUN for each volume.
 func (ck *clusterChecker) diskPaths() {
 	var bad []api.Check
-	ck.eachVolume(func(id, name string) {
+	ck.eachSharedVolume(func(id, name string) {
 		wwids := map[string]string{}
 		for _, node := range ck.storageNodes() {
 			v, ok := ck.facts[node].Volumes[id]
@@ -269,11 +271,7 @@ func (ck *clusterChecker) diskPaths() {
 				"the nodes use different LUNs for %s: %s", name, describeWWIDs(wwids)))
 		}
 	})
-	good := "every node reaches the LUN of every volume"
-	if len(ck.volumes) == 0 {
-		good = "there are no volumes yet"
-	}
-	ck.add("disk-paths", good, bad)
+	ck.add("disk-paths", ck.ofSharedVolumes("every node reaches the LUN of every volume"), bad)
 }
 
 // sameLUN reports whether wwid names a LUN in wwids, either as a multipath map or as one of its
@@ -290,7 +288,7 @@ func (ck *clusterChecker) sameLUN(wwids map[string]string, wwid string) bool {
 // multipath finds maps with lost paths, and settings that make I/O hang or a takeover fail.
 func (ck *clusterChecker) multipath() {
 	bad := ck.degradedMaps()
-	ck.eachVolume(func(id, name string) {
+	ck.eachSharedVolume(func(id, name string) {
 		for _, node := range ck.storageNodes() {
 			v := ck.facts[node].Volumes[id]
 			if len(ck.members) > 1 {
@@ -345,7 +343,7 @@ func describeWWIDs(wwids map[string]string) string {
 
 func (ck *clusterChecker) reservations() {
 	var bad []api.Check
-	ck.eachVolume(func(id, name string) {
+	ck.eachSharedVolume(func(id, name string) {
 		methods := map[string]bool{}
 		for _, node := range ck.storageNodes() {
 			if m := ck.facts[node].Volumes[id].Method; m != "" {
@@ -366,11 +364,7 @@ func (ck *clusterChecker) reservations() {
 			bad = append(bad, warning(volumes.UnfencedAdvice(name), "no fencing is active for %s yet", name))
 		}
 	})
-	good := "every volume is fenced by reservations or an agent"
-	if len(ck.volumes) == 0 {
-		good = "there are no volumes yet"
-	}
-	ck.add("reservations", good, bad)
+	ck.add("reservations", ck.ofSharedVolumes("every volume is fenced by reservations or an agent"), bad)
 }
 
 // watchdogs finds watchdogs that restart the machine even after a clean stop of lunard.

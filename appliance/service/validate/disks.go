@@ -93,7 +93,7 @@ func (ck *clusterChecker) xfsFeatures() {
 		for _, node := range ck.storageNodes() {
 			features |= ck.facts[node].Volumes[id].XFSFeatures
 		}
-		for _, node := range ck.storageNodes() {
+		for _, node := range ck.mayCoordinate(id) {
 			kernel := ck.facts[node].Kernel
 			switch missing, certain := filesystem.MissingXFSFeatures(features, kernel); {
 			case len(missing) > 0:

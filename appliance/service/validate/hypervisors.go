@@ -213,6 +213,7 @@ func (ck *clusterChecker) firewallFindings(node string, h *hostFacts) (bad []api
 		if address, err := netip.ParseAddr(peer.Address); err == nil {
 			ports := append(members.DatabasePorts(), members.NodePort, lease.LayoutPort, guard.Port, lease.NBDPort)
 			try([]netip.Addr{address}, "tcp", ports...)
+			try([]netip.Addr{address}, "tcp", ck.mirrorPorts(node, peer.Name)...)
 		}
 		if len(closed) > 0 {
 			bad = append(bad, failure(advice, "Proxmox's firewall on %s blocks %s for %s, whose cluster address is %s",

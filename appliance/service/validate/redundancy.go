@@ -34,7 +34,7 @@ func (v *volumeFacts) queueFindings(node, volume string) []api.Check {
 func (ck *clusterChecker) degradedMaps() (bad []api.Check) {
 	for _, node := range ck.storageNodes() {
 		var devices []string
-		ck.eachVolume(func(id, _ string) {
+		ck.eachSharedVolume(func(id, _ string) {
 			if v := ck.facts[node].Volumes[id]; v.Multipath && v.Paths.Degraded() {
 				devices = append(devices, v.Device)
 			}

@@ -69,6 +69,7 @@ type Validator struct {
 	sanPaths     *sanpaths.Monitor
 	expiry       *expiry.Monitor
 	host         *hostReader
+	sharedKernel bool
 }
 
 // NewValidator returns a Validator. It starts no goroutine.
@@ -77,7 +78,7 @@ func NewValidator(d Deps) *Validator {
 		name: d.Node, log: d.Log, db: d.DB, fabric: d.Fabric, stateDir: d.StateDir, lease: d.Lease,
 		guardOptions: d.GuardOptions, membership: d.Membership, peers: d.Peers,
 		networks: d.Networks, volumes: d.Volumes, sessions: d.Sessions,
-		host: newHostReader(&d), sanPaths: d.SANPaths, expiry: d.Expiry,
+		host: newHostReader(&d), sanPaths: d.SANPaths, expiry: d.Expiry, sharedKernel: d.Storage.SharedKernel,
 	}
 }
 
@@ -100,6 +101,7 @@ type nodeFacts struct {
 	Volumes  map[string]volumeFacts `json:"volumes"`            // by ID
 	Probes   []probeResult          `json:"probes,omitempty"`
 	Watchdog string                 `json:"watchdog,omitempty"` // the device, if it is unstoppable
+	DRBD     string                 `json:"drbd,omitempty"`     // why the node cannot hold its copies of mirrors
 
 	StateDisk *stateDiskFacts `json:"stateDisk,omitempty"`
 	Host      *hostFacts      `json:"host,omitempty"`     // nil unless it is a hypervisor
@@ -141,7 +143,7 @@ type volumeFacts struct {
 // ValidateCluster implements server.Networks.
 func (val *Validator) ValidateCluster(ctx context.Context) (api.Validation, error) {
 	ck := clusterChecker{self: val.name, volumes: map[string]string{}, facts: map[string]nodeFacts{},
-		missing: map[string]error{}, clocks: map[string]clockOffset{}}
+		missing: map[string]error{}, clocks: map[string]clockOffset{}, mirrors: map[string]*records.Mirror{}}
 	if err := val.gather(ctx, &ck); err != nil {
 		return api.Validation{}, err
 	}
@@ -162,8 +164,12 @@ func (val *Validator) gather(ctx context.Context, ck *clusterChecker) error {
 		return operation.APIError(err)
 	}
 	ck.view = view
+	mirrors := val.membership.LastView(ctx).Mirrors
 	for _, v := range val.volumes.All() {
 		ck.volumes[v.ID] = v.Name()
+		if m, mirrored := mirrors[v.ID]; mirrored {
+			ck.mirrors[v.ID] = &m
+		}
 	}
 	expiring, unknown := val.expiry.ClusterProblems(ctx)
 	ck.expiring = expiring
@@ -211,6 +217,7 @@ func (val *Validator) ownFacts(ctx context.Context) nodeFacts {
 	if name := val.guardOptions.Watchdog; name != "" && guard.Unstoppable(name) {
 		out.Watchdog = name
 	}
+	out.DRBD = val.drbdFault(ctx)
 	out.Kernel = filesystem.KernelRelease()
 	out.StateDisk = measureStateDisk(val.stateDir, val.lease)
 	out.Host = val.host.facts(ctx, val.usesOwnLUNs(ctx))

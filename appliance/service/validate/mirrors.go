@@ -1,0 +1,107 @@
+package validate
+
+import (
+	"context"
+	"slices"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/datapath/drbd"
+)
+
+// firstMirrorPort is the TCP port of the mirror with the minor 0.
+const firstMirrorPort = 7800
+
+// drbdFault returns why this node cannot run DRBD, or "". It asks only if the node has a copy, because the question
+// loads kernel modules.
+func (val *Validator) drbdFault(ctx context.Context) string {
+	mirrors := val.membership.LastView(ctx).Mirrors
+	for id := range mirrors {
+		if m := mirrors[id]; m.Copy(val.name) == nil {
+			continue
+		}
+		if val.sharedKernel {
+			return "it shares its kernel with other nodes (storage.shared_kernel)"
+		}
+		if err := drbd.Check(ctx); err != nil {
+			return err.Error()
+		}
+		break
+	}
+	return ""
+}
+
+// eachSharedVolume is eachVolume without the mirrored volumes, which have no SAN paths and no reservations.
+func (ck *clusterChecker) eachSharedVolume(do func(id, name string)) {
+	ck.eachVolume(func(id, name string) {
+		if ck.mirrors[id] == nil {
+			do(id, name)
+		}
+	})
+}
+
+// ofSharedVolumes returns good, or why a check of shared disks has nothing to look at.
+func (ck *clusterChecker) ofSharedVolumes(good string) string {
+	switch {
+	case len(ck.volumes) == 0:
+		return "there are no volumes yet"
+	case len(ck.volumes) == len(ck.mirrors):
+		return "not applicable: all volumes are mirrored"
+	case len(ck.mirrors) > 0:
+		return good + ", apart from the mirrors"
+	}
+	return good
+}
+
+// mayCoordinate returns the storage nodes that could mount a volume.
+func (ck *clusterChecker) mayCoordinate(id string) []string {
+	m := ck.mirrors[id]
+	return slices.DeleteFunc(ck.storageNodes(), func(node string) bool { return m != nil && m.Copy(node) == nil })
+}
+
+// mirrorCopies checks DRBD on the nodes with a copy, and that each mirror is redundant. It adds no result to a
+// cluster without mirrors.
+func (ck *clusterChecker) mirrorCopies() {
+	if len(ck.mirrors) == 0 {
+		return
+	}
+	var bad []api.Check
+	for _, node := range ck.storageNodes() {
+		if fault := ck.facts[node].DRBD; fault != "" {
+			bad = append(bad, failure("", "%s cannot hold a mirror's copy: %s", node, fault))
+		}
+	}
+	ck.eachVolume(func(id, name string) {
+		if m := ck.mirrors[id]; m != nil {
+			bad = append(bad, ck.mirrorFindings(id, name, m)...)
+		}
+	})
+	ck.add("mirrors", "every mirrored volume has two current copies", bad)
+}
+
+func (ck *clusterChecker) mirrorFindings(id, name string, m *records.Mirror) (bad []api.Check) {
+	advice := "`lunarctl volume show " + name + "` shows the copies, and `lunarctl status` what to do"
+	switch len(m.Current) {
+	case 0:
+		bad = append(bad, failure(advice, "no copy of %s is known to be current", name))
+	case 1:
+		bad = append(bad, warning(advice, "%s has only one current copy, on %s", name, m.Current[0]))
+	}
+	for _, node := range ck.storageNodes() {
+		if v := ck.facts[node].Volumes[id]; v.State != api.Direct && v.State != api.Redirected {
+			bad = append(bad, failure(advice, "%s cannot serve %s: %s", node, name, orUnknown(v.Reason)))
+		}
+	}
+	return bad
+}
+
+// mirrorPorts returns the TCP ports of the mirrors that two nodes share.
+func (ck *clusterChecker) mirrorPorts(node, peer string) (ports []uint16) {
+	for _, m := range ck.mirrors {
+		if m.Copy(node) != nil && m.Copy(peer) != nil {
+			ports = append(ports, uint16(firstMirrorPort+m.Minor))
+		}
+	}
+	slices.Sort(ports)
+	return ports
+}
