@@ -184,6 +184,9 @@ func conflicts(a, b *records.Schedule) bool {
 	if a.Task == api.TaskVerify || b.Task == api.TaskVerify { // it needs no volume, and is safe beside a backup
 		return a.Task == b.Task && a.To == b.To
 	}
+	if a.Task == api.TaskVerifyMirror || b.Task == api.TaskVerifyMirror { // it reads beneath the file system
+		return a.Task == b.Task && a.VolumeID == b.VolumeID
+	}
 	if pair(api.TaskBackup, api.TaskBackup) {
 		return a.To == b.To
 	}

@@ -227,7 +227,7 @@ func suitability(s *records.Schedule, view *elections.View, node string) int {
 	switch {
 	case node == s.Node:
 		return 4
-	case p.Stopping || !p.Paths[s.VolumeID]:
+	case p.Stopping || !view.Eligible(node, s.VolumeID):
 		return 0
 	case p.Draining:
 		return 1

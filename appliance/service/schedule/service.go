@@ -76,6 +76,7 @@ type Deps struct {
 	Named     destination.Connector
 	Databases Databases
 	Repairs   Repairs
+	Mirrors   Mirrors // nil: mirrors are not verified
 	Alerts    Alerts
 
 	Require          func(ctx context.Context, feature string) error // refuses unless all nodes have it

@@ -36,6 +36,7 @@ func hasDestination(task string) bool {
 // knownTasks are those that this release runs. It leaves a schedule with another one to other nodes.
 var knownTasks = []string{
 	api.TaskSnapshot, api.TaskBackup, api.TaskVerify, api.TaskCheck, api.TaskRepair, api.TaskTrim, api.TaskDatabase,
+	api.TaskVerifyMirror,
 }
 
 // requireTask refuses a task while a node lacks it.
@@ -45,6 +46,8 @@ func (svc *Service) requireTask(ctx context.Context, task string) error {
 		return svc.deps.Require(ctx, api.FeatureBackupVerify)
 	case api.TaskDatabase:
 		return svc.deps.Require(ctx, api.FeatureDatabaseSchedules)
+	case api.TaskVerifyMirror:
+		return svc.deps.Require(ctx, api.FeatureMirrors)
 	}
 	return nil
 }
@@ -79,6 +82,8 @@ func (svc *Service) setSources(ctx context.Context, s *records.Schedule, sources
 	case makesCopies(s.Task) && fs != "xfs":
 		return invalid("volume %s uses %s, which does not support snapshots", name, fs).
 			WithHint("use a volume with XFS")
+	case s.Task == api.TaskVerifyMirror && !v.Record().Mirrored:
+		return invalid("volume %s is not mirrored", name)
 	case slices.Contains(s.Paths, ""):
 		s.Paths = nil
 		return nil

@@ -89,7 +89,13 @@ func (a *taskAttempt) work(ctx context.Context) error {
 		return a.verify(ctx)
 	case api.TaskCheck, api.TaskRepair, api.TaskTrim:
 		return a.repair(ctx)
+	case api.TaskVerifyMirror:
+		return a.verifyMirror(ctx)
 	}
+	return a.unsupported()
+}
+
+func (a *taskAttempt) unsupported() error {
 	return fmt.Errorf("node %s does not support the task %q", a.deps.Node, a.s.Task)
 }
 

@@ -1,0 +1,49 @@
+package schedule
+
+import (
+	"context"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/internal/clock"
+)
+
+// verificationPoll is how often an attempt asks whether a mirror's verification has ended.
+const verificationPoll = 5 * time.Second
+
+// Mirrors compares the copies of mirrored volumes.
+type Mirrors interface {
+	VerifyMirror(ctx context.Context, volume string) (api.Volume, error)
+	Volume(ctx context.Context, name string) (api.VolumeDetail, error)
+}
+
+// verifyMirror compares the volume's copies, and waits for the result.
+func (a *taskAttempt) verifyMirror(ctx context.Context) error {
+	if a.deps.Mirrors == nil {
+		return a.unsupported()
+	}
+	v, err := a.deps.Mirrors.VerifyMirror(ctx, a.volume)
+	for err == nil {
+		switch {
+		case v.Mirror == nil || v.Mirror.Verification == nil:
+			return api.Errorf(api.Failed, "the verification was canceled")
+		case v.Mirror.Verification.Finished.IsZero():
+			v, err = a.pollMirror(ctx)
+		case v.Mirror.Verification.Different > 0:
+			a.warnings = append(a.warnings, "the copies differ in "+api.RoundSize(v.Mirror.Verification.Different))
+			return nil
+		default:
+			a.done = append(a.done, "the copies are equal")
+			return nil
+		}
+	}
+	return err
+}
+
+func (a *taskAttempt) pollMirror(ctx context.Context) (api.Volume, error) {
+	if err := clock.Sleep(ctx, verificationPoll); err != nil {
+		return api.Volume{}, err
+	}
+	detail, err := a.deps.Mirrors.Volume(ctx, a.volume)
+	return detail.Volume, err
+}
