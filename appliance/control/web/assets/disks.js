@@ -4,6 +4,7 @@ import {
   h, fill, refill, pill, bytes, nanos, facts, table, section, button, ask, dialog, problem,
 } from './ui.js';
 import { askBeforeForce } from './pages/force.js';
+import { newMirrorButton } from './pages/mirror.js';
 import { bandwidthField } from './pages/quantities.js';
 import { rescanSAN } from './pages/node-san.js';
 
@@ -35,7 +36,10 @@ export function diskPanel(signal) {
     await scan();
     again.disabled = false;
   });
-  return { scan, el: section(`Disks of ${session.node}`, again, failure, body) };
+  const mirror = newMirrorButton();
+  const offerMirror = (possible) => { mirror.hidden = !possible; };
+  offerMirror(false);
+  return { scan, offerMirror, el: section(`Disks of ${session.node}`, [mirror, again], failure, body) };
 }
 
 function diskRow(d) {

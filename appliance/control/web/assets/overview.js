@@ -93,7 +93,7 @@ function problems(s) {
 
 const capacity = (volumes, forecasts) => section('Volumes', null,
   table('Volumes', ['Volume', `State on ${session.node}`, 'Used', 'Free', 'Size', 'Forecast'], volumes.map((v) => [
-    h('strong', {}, v.name), pill(v.state),
+    h('strong', {}, v.name), pill(v.state, v.reason),
     ...(v.size ? [[bar(v.size - v.free, v.size), ` ${bytes(v.size - v.free)}`], bytes(v.free), bytes(v.size)]
       : ['–', '–', '–']),
     h('a', { href: historyLink({ kind: 'volume', name: v.name }), 'data-key': `forecast ${v.name}` },

@@ -51,9 +51,11 @@ const two = (n) => String(n).padStart(2, '0');
 // The severity of each state. Its name is always shown beside the colour.
 const good = new Set(['Up', 'Direct', 'Online', 'up', 'healthy', 'PASS', 'No damage', 'Repaired']);
 const soft = new Set(['Redirected', 'Paused', 'Draining', 'Drained', 'Leaving', 'Partitioned', 'suspect', 'new', 'Silent', 'daemon stalled', 'WARNING']);
-export const tone = (s) => (good.has(s) ? 'good' : soft.has(s) ? 'warn' : s ? 'bad' : 'none');
+// Every node but the coordinator redirects the I/O of a mirrored volume, so that reason alone is no warning.
+const usual = (s, reason) => s === 'Redirected' && reason === 'Mirror';
+export const tone = (s, reason = '') => (good.has(s) || usual(s, reason) ? 'good' : soft.has(s) ? 'warn' : s ? 'bad' : 'none');
 export function pill(state, title = '') {
-  return h('span', { class: `pill ${tone(state)}`, title: title && explained(title) }, state || '–');
+  return h('span', { class: `pill ${tone(state, title)}`, title: title && explained(title) }, state || '–');
 }
 
 // bar turns amber and red as it fills, unless it is neutral.

@@ -7,6 +7,7 @@ import { grow, promised } from './capacity.js';
 import { drainVolume } from './pages/drain.js';
 import { chooseFormat, convertSnapshots } from './pages/snapshot-format.js';
 import { chooseDefragment, defragmentSetting, defragmentStatus } from './pages/auto-defragment.js';
+import { copyTable, mirrorActions, mirrorFacts } from './pages/mirror.js';
 import { backUpNow } from './pages/restore.js';
 
 export function show(main, signal) {
@@ -18,7 +19,8 @@ export function show(main, signal) {
   poll(2000, signal, async () => {
     const [volumes, backups, jobs, nodes] = await Promise.all([get('/volumes', { signal }), get('/backups', { signal }), get('/jobs', { signal }), get('/nodes', { signal })]);
     fill(notes);
-    const names = volumes.map((v) => [v.name, v.size, v.growable]).join();
+    const names = volumes.map((v) => [v.name, v.size, v.growable, v.mirror?.copies.length]).join();
+    disks?.offerMirror(nodes.filter((n) => n.role !== 'witness').length > 1);
     if (names !== scanned) disks?.scan();
     scanned = names;
     refill(body, volumes.length ? h('div', { class: 'cards' }, volumes.map((v) => card(v, nodes, signal)))
@@ -34,14 +36,17 @@ function card(v, nodes, signal) {
     h('span', { class: 'dim' }, nodes.length > 1 && `on ${session.node} `, pill(v.state, v.reason))),
     v.reason ? h('p', { class: 'about' }, reason(v, v.name, { advice: true })) : null,
     h('div', { class: 'space-left' }, bar(v.size - v.free, v.size, `${bytes(v.size - v.free)} of ${bytes(v.size)} used`), h('span', {}, v.size ? `${bytes(v.free)} free of ${bytes(v.size)}` : 'size unknown')),
-    facts('Coordinator', v.coordinator || 'currently none', 'File system', v.fileSystem, 'Fencing', v.fencing, `Disk on ${session.node}`, v.device,
+    copyTable(v),
+    facts('Coordinator', v.coordinator || 'currently none', 'File system', v.fileSystem, 'Fencing', v.fencing,
+      ...(v.mirror ? mirrorFacts(v) : [`Disk on ${session.node}`, v.device]),
       `SAN paths of ${session.node}`, v.paths?.total > 1 ? sanPaths(v.paths) : null,
       'Allocation unit', v.allocationUnit ? bytes(v.allocationUnit) : null,
       'Snapshot format', v.snapshotFormat, 'Auto-defragment', defragmentSetting(v),
       'Can grow by', v.growable ? bytes(v.growable) : null, 'Auto-grow', v.autoGrow ? 'on, when the disk is enlarged' : null),
     h('div', { class: 'buttons small' }, button('Details', () => details(v.name, signal), { key: `details ${v.name}` }),
       h('a', { class: 'button', href: `#/images?volume=${seg(v.name)}`, 'data-key': `images ${v.name}` }, 'Images'),
-      admin() && [nodes.length > 1 && action('Move', move), (nodes.length > 1 || v.state === 'Redirected') && action('Redirect', redirect),
+      admin() && [mirrorActions(v), nodes.length > 1 && action('Move', move),
+        !v.mirror && (nodes.length > 1 || v.state === 'Redirected') && action('Redirect', redirect),
         action('Grow', grow, v.growable ? 'primary' : ''), action('Back up', () => orToast(backUpNow(v.name))), action('Repair', repair), action('Rename', rename),
         v.snapshotFormat && action('Snapshot format', chooseFormat), v.needsCopyBeforeWrite && action('Convert snapshots', convertSnapshots),
         v.autoDefragment && action('Auto-defragment', chooseDefragment),
@@ -66,7 +71,7 @@ function details(name, signal) {
       refill(body, facts('Coordinator', v.coordinator || 'currently none', 'Epoch', String(v.epoch), `Disk on ${session.node}`, v.device, 'WWID', h('code', {}, v.wwid), 'Created', when(v.created), 'Provisioned', images,
         'Defragmentation', defragmentStatus(v)),
         table('Nodes', ['Node', 'State', 'Reason', 'SAN paths', 'Disk size', 'Direct I/Os read / write',
-          'Redirected I/Os read / write', 'Metadata'], v.nodes.map((n) => [h('strong', {}, n.node), pill(n.state),
+          'Redirected I/Os read / write', 'Metadata'], v.nodes.map((n) => [h('strong', {}, n.node), pill(n.state, n.reason),
           reason(n, name) || '–', sanPaths(n.paths) || '–', n.deviceSize ? bytes(n.deviceSize) : '–',
           `${count(n.directRead.ios)} / ${count(n.directWrite.ios)}`, `${count(n.redirectedRead.ios)} / ${count(n.redirectedWrite.ios)}`, count(n.metadata.ios)]), 'No node has this volume.'));
     }, (e) => { if (e) fill(body, problem(e)); });
@@ -74,9 +79,12 @@ function details(name, signal) {
   }, { wide: true, onclose: () => end.abort() });
 }
 
+const canTakeOver = (v, n) => n.role !== 'witness' && n.name !== v.coordinator
+  && (!v.mirror || v.mirror.copies.some((c) => c.node === n.name));
+
 const move = (v, nodes) => ask({ title: `Move ${v.name}`, about: `Another node becomes the coordinator of ${v.name}: it mounts the file system and makes all file system ` +
   'changes. Initiators notice a short pause at most.', verb: 'Move',
-  fields: [{ name: 'to', label: 'To', type: 'select', options: [['', 'best available node'], ...nodes.filter((n) => n.role !== 'witness' && n.name !== v.coordinator).map((n) => [n.name, `${n.name} (${n.state})`])] }],
+  fields: [{ name: 'to', label: 'To', type: 'select', options: [['', 'best available node'], ...nodes.filter((n) => canTakeOver(v, n)).map((n) => [n.name, `${n.name} (${n.state})`])] }],
   act: async ({ to }) => { const m = await change('POST', `${volumePath(v.name)}/move`, { to }); return `${m.volume} is coordinated by ${m.node} now, epoch ${m.epoch}`; } });
 
 const redirect = (v) => ask({ title: `Redirect ${v.name}`, about: 'Sends all I/O of this console’s node through the coordinator instead of directly to the LUN. Use this ' +

@@ -107,7 +107,7 @@ const volumeWires = (at, volume, i) =>
     const d = `M${from} ${top}C${from} ${middle} ${to} ${middle} ${to} ${at.volumeY}`;
     const why = p.reason ? ` (${explained(p.reason)})` : '';
     const title = h('title', {}, `${p.node} → ${volume.name}: ${p.state}${why}${chief ? ', coordinator' : ''}`);
-    return h('path', { d, class: `way ${tone(p.state)} ${chief ? 'chief' : ''}` }, title);
+    return h('path', { d, class: `way ${tone(p.state, p.reason)} ${chief ? 'chief' : ''}` }, title);
   });
 
 /** @type {(at: Layout, node: Member, i: number, volumes: Volume[]) => unknown} */
@@ -142,15 +142,15 @@ const volumeBox = (at, v, i, viewer) => {
 /**
  * @param {Layout} at
  * @param {{x: number, y: number, height: number}} place x is the middle
- * @param {{name: string, state: string, leader?: boolean}} subject
+ * @param {{name: string, state: string, reason?: string, leader?: boolean}} subject
  * @param {string[]} lines
  */
-function box({ boxWidth: width, compact }, { x, y, height }, { name, state, leader }, lines) {
+function box({ boxWidth: width, compact }, { x, y, height }, { name, state, reason, leader }, lines) {
   const edge = x - width / 2;
   const left = edge + (compact ? 12 : 18);
   return h(
     'g',
-    { class: `box ${tone(state)}` },
+    { class: `box ${tone(state, reason)}` },
     h('rect', { x: edge, y, width, height, rx: 9 }),
     h('rect', { x: edge, y, width: 5, height, rx: 2.5, class: 'edge' }),
     h('text', { x: left, y: y + 24, class: 'name' }, short(name, compact ? 10 : 16)),

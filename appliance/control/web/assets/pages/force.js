@@ -14,13 +14,14 @@ import { ask, h } from '../ui.js';
  * @property {string} title
  * @property {string} verb of the button that forces, such as "Unmap anyway"
  * @property {Form} form the one that the user has just sent
+ * @property {string} [flag] by which the node names the way, if that is not --force
  * @property {string} [loss] stands for a hint of the node that names other flags too
  * @property {string} [confirm] a name that has to be typed
  * @property {string} [unconfirmed] says what was left undone if another is typed
  */
 
 // A command in backquotes, or the flag with the word that recommends it.
-const commandOrFlag = /`[^`]*`|(give |use )?--force/g;
+const commandOrFlag = (/** @type {string} */ flag) => new RegExp(`\`[^\`]*\`|(give |use |add )?${flag}`, 'g');
 
 /**
  * askBeforeForce runs an attempt without force. If the node refuses and names force as the way, a dialog shows the
@@ -32,7 +33,7 @@ export async function askBeforeForce(question, attempt) {
   try {
     return await attempt(false, question.form);
   } catch (e) {
-    const forcible = e instanceof Refusal && e.hint.includes('--force');
+    const forcible = e instanceof Refusal && e.hint.includes(question.flag ?? '--force');
     if (!forcible || question.form.signal.aborted) throw e;
     offerForce(question, e, attempt);
     return undefined;
@@ -44,9 +45,10 @@ export async function askBeforeForce(question, attempt) {
  * @param {Refusal} refusal
  * @param {(force: boolean, form: Form) => Promise<string | undefined>} attempt
  */
-function offerForce({ title, verb, loss, confirm, unconfirmed = 'nothing was changed' }, refusal, attempt) {
-  const hint = String(refusal.hint).replace(commandOrFlag, (found, give) =>
-    found.includes('--force') ? `${give ? 'choose ' : ''}“${verb}”` : found,
+function offerForce(question, refusal, attempt) {
+  const { title, verb, loss, confirm, flag = '--force', unconfirmed = 'nothing was changed' } = question;
+  const hint = String(refusal.hint).replace(commandOrFlag(flag), (found, give) =>
+    found.includes(flag) ? `${give ? 'choose ' : ''}“${verb}”` : found,
   );
   ask({
     title,

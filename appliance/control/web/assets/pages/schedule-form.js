@@ -16,6 +16,7 @@ export const taskNames = {
   backup: 'Backup',
   snapshot: 'Snapshot',
   verify: 'Verify backups',
+  'verify-mirror': 'Verify a mirror',
   trim: 'Trim',
   check: 'Check the file system',
   repair: 'Repair the file system',

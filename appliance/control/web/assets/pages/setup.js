@@ -4,6 +4,7 @@ import { button, h, parameter } from '../ui.js';
 import { destinationsPanel } from './destinations-panel.js';
 import { fencingPanel } from './fencing.js';
 import { membershipPanel } from './membership.js';
+import { mirrorOffer } from './mirror.js';
 import { askNodeName } from './node-name.js';
 import { networkPanel } from './node-network.js';
 import { sanPanel } from './node-san.js';
@@ -38,7 +39,7 @@ const screens = [
     step: 'cluster',
     title: 'Cluster',
     about: 'Create a cluster on the first node, and join it from each other node. A single node needs no cluster.',
-    panels: membershipPanel,
+    panels: (signal) => [membershipPanel(signal), mirrorOffer(signal)],
   },
   {
     step: 'protection',

@@ -1,0 +1,268 @@
+// Mirrored volumes: the state of their copies, and the dialogs that create and maintain them.
+import { change, get, seg, session, volumePath } from '../api.js';
+import { sentence } from '../prose.js';
+import { ask, bar, button, bytes, fill, h, orToast, rate, section, table, when } from '../ui.js';
+import { askBeforeForce } from './force.js';
+import { bandwidthField } from './quantities.js';
+
+/** @typedef {Schema<'Volume'>} Volume */
+/** @typedef {Schema<'MirrorCopy'>} Copy */
+/** @typedef {Schema<'Disk'> & {node: string}} NodeDisk */
+
+/** @type {Record<string, string>} */
+const tones = { current: 'good', resyncing: 'warn', stale: 'warn' };
+
+const copiesOf = (/** @type {Volume} */ v) => v.mirror?.copies ?? [];
+const mirrorPath = (/** @type {Volume} */ v) => `${volumePath(v.name)}/mirror`;
+
+/** @param {number} seconds */
+function timeLeft(seconds) {
+  const minutes = Math.ceil(seconds / 60);
+  if (seconds < 60) return `${Math.max(Math.ceil(seconds), 1)} s`;
+  return minutes < 60 ? `${minutes} min` : `${Math.floor(minutes / 60)} h ${minutes % 60} min`;
+}
+
+/** @param {Copy} c */
+function copyDetail({ state, percent = 0, remaining = 0, rate: speed, reason, staleSince }) {
+  if (state === 'resyncing') {
+    const left = speed ? `, ${timeLeft(remaining / speed)} left` : '';
+    return [bar(percent, 100, '', { neutral: true }), ` ${percent} %${left}`];
+  }
+  return [reason && sentence(reason), staleSince && ` Lacks the writes since ${when(staleSince)}.`];
+}
+
+/** @param {Volume} v */
+export function copyTable(v) {
+  const rows = copiesOf(v).map((c) => [
+    [h('strong', {}, c.node), ' ', h('code', {}, c.device)],
+    [h('span', { class: `pill ${tones[c.state] ?? 'bad'}` }, c.state), ' ', copyDetail(c)],
+  ]);
+  if (rows.length === 1) rows.push([['No second copy'], [h('span', { class: 'pill warn' }, 'missing')]]);
+  return v.mirror && table(`Copies of ${v.name}`, ['Copy', 'State'], rows, 'The copies are unknown.');
+}
+
+/**
+ * mirrorFacts returns names and values, in turns.
+ * @param {Volume} v
+ */
+export function mirrorFacts({ mirror }) {
+  const last = mirror?.verification;
+  const outcome = last?.different ? `the copies differ in ${bytes(last.different)}` : 'the copies are equal';
+  const verified = last && (last.finished ? `${when(last.finished)}, ${outcome}` : 'in progress');
+  return ['Resync limit', mirror?.resyncLimit ? rate(mirror.resyncLimit) : null, 'Verification', verified];
+}
+
+/**
+ * mirrorActions returns the buttons that apply to the copies in their present state.
+ * @param {Volume} v
+ */
+export function mirrorActions(v) {
+  const copies = copiesOf(v);
+  const current = copies.filter((c) => c.state === 'current').length;
+  /** @type {(verb: string, open: (v: Volume) => unknown, kind?: string) => unknown} */
+  const action = (verb, open, kind) => button(`${verb} …`, () => open(v), { kind, key: `${verb} ${v.name}` });
+  return (
+    v.mirror && [
+      copies.length === 1 && action('Add a copy', () => orToast(addCopy(v)), 'primary'),
+      current === 2 && action('Verify', verify),
+      action('Resync limit', limitResync),
+      copies.length === 2 && current > 0 && action('Remove a copy', removeCopy),
+      current === 0 && action('Use a copy', useCopy, 'danger'),
+    ]
+  );
+}
+
+/**
+ * readDisks returns the unused disks of the storage nodes that are up.
+ * @param {string[]} [except] nodes
+ * @returns {Promise<NodeDisk[]>}
+ */
+async function readDisks(except = []) {
+  /** @type {Schema<'Node'>[]} */
+  const nodes = await get('/nodes');
+  const asked = nodes.filter((n) => n.role !== 'witness' && n.present && !except.includes(n.name));
+  const lists = asked.map(async ({ name }) => {
+    /** @type {Schema<'Disk'>[]} */
+    const disks = await get(`/nodes/${seg(name)}/disks`);
+    return disks.filter((d) => ['Free', 'HasData'].includes(d.state)).map((d) => ({ ...d, node: name }));
+  });
+  return (await Promise.all(lists)).flat().sort((a, b) => Number(b.state === 'Free') - Number(a.state === 'Free'));
+}
+
+const diskName = (/** @type {NodeDisk} */ d) => `${d.node}:${d.path}`;
+const mirrorDisk = (/** @type {NodeDisk} */ d) => ({ node: d.node, device: d.path });
+
+/**
+ * @param {string} name
+ * @param {string} label
+ * @param {NodeDisk[]} disks
+ * @param {NodeDisk} preset
+ */
+function diskField(name, label, disks, preset) {
+  const options = disks.map((d) => [diskName(d), `${diskName(d)}, ${bytes(d.size)}, ${d.detail || 'empty'}`]);
+  return { name, label, type: 'select', options, value: diskName(preset) };
+}
+
+/**
+ * checkUnchanged makes sure that the paths still name what the dialog shows: its list may be old.
+ * @param {NodeDisk[]} chosen
+ */
+async function checkUnchanged(chosen) {
+  const now = await readDisks();
+  for (const d of chosen) {
+    const same = now.some((o) => diskName(o) === diskName(d) && o.wwid === d.wwid && o.detail === d.detail);
+    if (!same) throw new Error(`${diskName(d)} has changed since it was listed; open the dialog again`);
+  }
+}
+
+/** @type {(disks: NodeDisk[], names: string[]) => NodeDisk[]} */
+const named = (disks, names) => names.flatMap((name) => disks.filter((d) => diskName(d) === name));
+
+const erasure = { loss: 'all of this data will be lost', unconfirmed: 'nothing was erased', confirm: 'erase' };
+
+async function newMirror() {
+  const disks = await readDisks();
+  const second = disks.find((d) => d.node !== disks[0].node);
+  if (!second) throw new Error('A mirror needs an unused disk on each of two nodes of a cluster');
+  ask({
+    title: 'New mirrored volume',
+    verb: 'Create',
+    about:
+      'Each write goes to both disks, and the volume has the size of the smaller disk. The cluster needs three ' +
+      'voters, such as two nodes and a witness. Use disks with power-loss protection.',
+    fields: [
+      { name: 'name', label: 'Name', hint: 'Default: Volume1, Volume2, …' },
+      diskField('first', 'First disk', disks, disks[0]),
+      diskField('second', 'Second disk', disks, second),
+      {
+        name: 'format',
+        label: 'File system',
+        type: 'select',
+        options: [
+          ['xfs', 'XFS, with snapshots and clones'],
+          ['ext4', 'ext4'],
+          ['', 'Keep: add an ejected mirror again'],
+        ],
+      },
+    ],
+    act: ({ name, format, ...values }, form) => {
+      const chosen = named(disks, [values.first, values.second]);
+      const add = async (/** @type {boolean} */ force) => {
+        await checkUnchanged(chosen);
+        const made = await change('POST', '/volumes', { name, format, force, mirror: chosen.map(mirrorDisk) });
+        return `${made.name} is online`;
+      };
+      if (!format) return add(false);
+      const title = `Erase ${chosen.map(diskName).join(' and ')}`;
+      return askBeforeForce({ ...erasure, title, verb: 'Erase and create', form }, add);
+    },
+  });
+}
+
+export const newMirrorButton = () => button('New mirrored volume …', () => orToast(newMirror()), { key: 'mirror' });
+
+/**
+ * mirrorOffer proposes a mirror, unless this node has a path to a SAN.
+ * @param {AbortSignal} signal
+ */
+export function mirrorOffer(signal) {
+  const offer = h('div', { hidden: true });
+  const about =
+    'This node has no SAN. For high availability, mirror a volume between the local disks of two nodes, ' +
+    'once the cluster has three members. One of them can be a witness.';
+  get(`/nodes/${seg(session.node)}/san`, { signal }).then(
+    (/** @type {Schema<'SAN'>} */ san) => {
+      offer.hidden = Boolean(san.paths?.length);
+      fill(offer, section('Storage without a SAN', newMirrorButton(), h('p', { class: 'about' }, about)));
+    },
+    () => {}, // the SAN step reports the fault
+  );
+  return offer;
+}
+
+/** @param {Volume} v */
+async function addCopy(v) {
+  const disks = await readDisks(copiesOf(v).map((c) => c.node));
+  if (!disks.length) throw new Error('No other node has an unused disk');
+  ask({
+    title: `Add a copy of ${v.name}`,
+    verb: 'Add',
+    about: 'The disk is overwritten. The volume stays in use while the new copy resyncs.',
+    fields: [diskField('disk', 'Disk', disks, disks[0])],
+    act: ({ disk }, form) => {
+      const chosen = named(disks, [disk]);
+      return askBeforeForce({ ...erasure, title: `Erase ${disk}`, verb: 'Erase and add', form }, async (force) => {
+        await checkUnchanged(chosen);
+        await change('POST', `${mirrorPath(v)}/copies`, { ...mirrorDisk(chosen[0]), force });
+        return `${v.name} has a new copy on ${chosen[0].node}`;
+      });
+    },
+  });
+}
+
+/**
+ * @param {Volume} v
+ * @param {(c: Copy) => boolean} preferred
+ */
+function copyField(v, preferred) {
+  const options = copiesOf(v).map((c) => [c.node, `${c.node} (${c.state})`]);
+  return { name: 'node', label: 'Copy on', type: 'select', options, value: copiesOf(v).find(preferred)?.node };
+}
+
+/** @param {Volume} v */
+const removeCopy = (v) =>
+  ask({
+    title: `Remove a copy of ${v.name}`,
+    verb: 'Remove',
+    danger: true,
+    about: 'The volume continues with the other copy, and has no redundancy until you add a copy.',
+    fields: [copyField(v, (c) => c.node !== v.coordinator)],
+    act: async ({ node }) => {
+      await change('DELETE', `${mirrorPath(v)}/copies/${seg(node)}`);
+      return `The copy of ${v.name} on ${node} is removed`;
+    },
+  });
+
+/** @param {Volume} v */
+const useCopy = (v) =>
+  ask({
+    title: `Use a copy of ${v.name}`,
+    verb: 'Continue',
+    about:
+      'Do this only if the other copy is permanently lost. The next step shows which writes may be missing, ' +
+      'and asks you to confirm.',
+    fields: [copyField(v, (c) => !['offline', 'failed'].includes(c.state))],
+    act: ({ node }, form) => {
+      const title = `Use the copy on ${node}`;
+      const question = { title, verb: 'Accept the loss', flag: '--accept-loss', confirm: v.name, form };
+      return askBeforeForce(question, async (acceptLoss) => {
+        await change('POST', `${mirrorPath(v)}/use`, { node, acceptLoss });
+        return `${v.name} uses the copy on ${node}`;
+      });
+    },
+  });
+
+/** @param {Volume} v */
+const verify = (v) =>
+  ask({
+    title: `Verify ${v.name}`,
+    verb: 'Start',
+    about: 'Both disks are read and compared in the background. The volume stays in use.',
+    act: async () => {
+      await change('POST', `${mirrorPath(v)}/verify`);
+      return `The verification of ${v.name} has started`;
+    },
+  });
+
+/** @param {Volume} v */
+const limitResync = (v) =>
+  ask({
+    title: `Resync limit of ${v.name}`,
+    verb: 'Set',
+    about: 'A lower limit leaves more bandwidth to hosts, but the volume has one current copy for longer.',
+    fields: [{ ...bandwidthField(v.mirror?.resyncLimit), hint: 'Leave empty for the default' }],
+    act: async ({ bandwidth }) => {
+      await change('PUT', `${mirrorPath(v)}/limit`, { bandwidth });
+      return `Resyncs of ${v.name} ${bandwidth ? `are limited to ${rate(bandwidth)}` : 'have the default limit'}`;
+    },
+  });
