@@ -54,6 +54,11 @@ var notRunHere = map[string][]string{
 	},
 	"reference/appliance.md": {"Build the image", "Update one node", "Add kernel arguments"}, // need the bootable image
 
+	"mirror.md": { // DRBD needs a kernel for each node; e2e/mirror does the same through the API
+		"Create a mirror", "Failures", "When a volume waits for a node", "Replace a disk or a server",
+		"Verify the copies",
+	},
+
 	"node-network.md": {"Change the network"}, // needs systemd-networkd; TestNodeNetwork of e2e/web has it
 }
 
@@ -76,6 +81,7 @@ var scenarios = map[string]pageScenario{
 	}},
 	"install.md":                 {setup: func(*exampleCluster) {}},
 	"installer.md":               {setup: func(*exampleCluster) {}},
+	"mirror.md":                  {setup: func(*exampleCluster) {}},
 	"node-network.md":            {setup: func(*exampleCluster) {}},
 	"maintenance.md":             {setup: (*exampleCluster).start},
 	"reference/configuration.md": {setup: (*exampleCluster).start},

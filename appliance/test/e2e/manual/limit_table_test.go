@@ -15,7 +15,7 @@ var limitTables = map[string][]limit{
 	"Volumes and images": {
 		{"volumes", asCount, "appliance/cluster/records.MaxVolumes",
 			"TestVolumeLimit appliance/test/e2e/scale.TestMostVolumes"},
-		{"smallest volume", asSize, "datapath/filesystem.minVolume", "appliance/daemon.TestLimitsOfVolumesAndImages"},
+		{"smallest volume", asSize, "datapath/filesystem.MinVolume", "appliance/daemon.TestLimitsOfVolumesAndImages"},
 		{"characters of a volume's name", asCount, "appliance/service/volumeops.maxVolumeName",
 			"appliance/daemon.TestLimitsOfVolumesAndImages"},
 		{"files that an image list covers", asCount, "datapath/filesystem.maxImages", "TestLimitOfListedFiles"},
