@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"strconv"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -36,16 +37,19 @@ func (r Resource) Verify(ctx context.Context) error {
 	return r.change(ctx, func(s State) error { return r.command(ctx, s, "verify", "--start=0") })
 }
 
-// DiskRoom returns DataSize for the present size of the attached disk.
-func (r Resource) DiskRoom() (int64, error) {
-	folder := fmt.Sprintf("/sys/block/drbd%d/slaves", r.Minor)
+// AttachedDisk returns the path and the present size of the disk beneath the resource.
+func (r Resource) AttachedDisk() (path string, size int64, err error) {
+	folder := fmt.Sprintf("/sys/block/drbd%d/slaves/", r.Minor)
 	disks, err := os.ReadDir(folder)
 	if err != nil || len(disks) == 0 {
-		return 0, errors.Join(fmt.Errorf("/dev/drbd%d has no disk", r.Minor), err)
+		return "", 0, errors.Join(fmt.Errorf("/dev/drbd%d has no disk", r.Minor), err)
 	}
-	sectors, err := strconv.ParseInt(readAttribute(folder+"/"+disks[0].Name()+"/size"), 10, 64)
-	return DataSize(sectors * sectorSize), err
+	sectors, err := strconv.ParseInt(readAttribute(folder+disks[0].Name()+"/size"), 10, 64)
+	return "/dev/" + disks[0].Name(), sectors * sectorSize, err
 }
+
+// resizeLimit bounds the wait for the peer, which rewrites its whole bitmap.
+const resizeLimit = time.Minute
 
 // Resize sets the size of the data on both nodes, and moves the metadata to the end of disks that have grown. New space
 // is resynced from this node, which must be the primary.
@@ -54,10 +58,18 @@ func (r Resource) Resize(ctx context.Context, size int64) error {
 		if err := r.command(ctx, s, "resize", fmt.Sprintf("--size=%ds", size/sectorSize)); err != nil {
 			return err
 		}
-		if now, _ := r.size(); now < size {
-			return fmt.Errorf("/dev/drbd%d has grown to only %d of %d bytes", r.Minor, now, size)
+		// The device grows only when the peer has reported the size of its disk.
+		ctx, cancel := context.WithTimeout(ctx, resizeLimit)
+		defer cancel()
+		for {
+			now, err := r.size()
+			if err != nil || now >= size {
+				return err
+			}
+			if err := pause(ctx); err != nil {
+				return fmt.Errorf("/dev/drbd%d has grown to only %d of %d bytes: %w", r.Minor, now, size, err)
+			}
 		}
-		return nil
 	})
 }
 

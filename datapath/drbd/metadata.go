@@ -30,10 +30,11 @@ func DataSize(diskSize int64) int64 {
 	if diskSize <= 0 {
 		return 0
 	}
-	bitmap := ((diskSize-1)/bytesPerBitmapBlock + 1) * metadataBlock
-	data := superblockOffset(diskSize) - activityLogSize - bitmap
+	data := superblockOffset(diskSize) - activityLogSize - bitmapSize(diskSize)
 	return max(data, 0) &^ (1<<20 - 1)
 }
+
+func bitmapSize(diskSize int64) int64 { return ((diskSize-1)/bytesPerBitmapBlock + 1) * metadataBlock }
 
 func superblockOffset(diskSize int64) int64 { return diskSize&^(metadataBlock-1) - metadataBlock }
 

@@ -1,0 +1,104 @@
+package drbd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"testing"
+	"time"
+
+	"lunar/datapath/device/loopdev"
+)
+
+// growDisk extends the side's disk to size bytes.
+func (s *side) growDisk(size int64) {
+	s.t.Helper()
+	file := readAttribute("/sys/block/" + s.disk.Path[len("/dev/"):] + "/loop/backing_file")
+	must(s.t, errors.Join(os.Truncate(file, size), s.disk.Grow()))
+}
+
+func TestMarkedCopiesResyncOnlyWhatWasWritten(t *testing.T) {
+	loopdev.NeedsDirect(t)
+	ctx := t.Context()
+	a, b := newPlainMirror(t)
+	for _, s := range []*side{a, b} {
+		must(t, errors.Join(s.Disconnect(ctx), s.Down(ctx), s.CreateMetadata(ctx, s.disk.Path)))
+		must(t, s.MarkEqual(ctx, s.disk.Path, 0x1235))
+		s.up()
+	}
+	a.agree.Store(true)
+	must(t, write(a.serve(), 1<<20, 7))
+	a.connect(false)
+	must(t, b.Outdate(ctx))
+	b.connect(true)
+	a.awaitInSync()
+	if got := b.state().Received; !b.holds(1<<20, 7) || got > 1<<20 {
+		t.Errorf("the second copy lacks the write, or has received %d bytes for it", got)
+	}
+}
+
+func TestVerifyCountsWhatDiffers(t *testing.T) {
+	loopdev.NeedsDirect(t)
+	a, b := newPlainMirror(t)
+	a.serve()
+	must(t, errors.Join(a.SetResyncLimit(t.Context(), MinResyncLimit), a.SetResyncLimit(t.Context(), MaxResyncLimit)))
+	for round, want := range []int64{0, 4096} {
+		must(t, a.Verify(t.Context()))
+		a.awaitInSync()
+		if got := a.state().OutOfSync; got != want {
+			t.Errorf("round %d: %d bytes differ, want %d", round, got, want)
+		}
+		must(t, write(openDevice(t, b.disk.Path), 2<<20, 9))
+	}
+}
+
+func TestGrowUnderAnOpenFront(t *testing.T) {
+	loopdev.NeedsDirect(t)
+	ctx := t.Context()
+	a, b := newPlainMirror(t)
+	front, closed := a.serve(), b.front()
+	const larger = 3 * diskSize
+	size := DataSize(larger)
+	a.growDisk(larger)
+	brief, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	if a.Resize(brief, size) == nil {
+		t.Error("the mirror has grown beyond the second disk")
+	}
+	b.growDisk(larger)
+	if _, got, err := b.AttachedDisk(); err != nil || got != larger {
+		t.Errorf("the disk has %d bytes: %v", got, err)
+	}
+	must(t, errors.Join(a.Resize(ctx, size), a.GrowFront(size), b.GrowFront(size), a.GrowFront(diskSize)))
+	must(t, write(front, size-4096, 3))
+	a.await("the resync of the new space", func(s State) bool { return s.Connection == Connected && s.OutOfSync == 0 })
+	if got, _ := closed.Size(); got != size || !b.holds(size-4096, 3) {
+		t.Errorf("the closed front has %d bytes, or the second copy lacks the write", got)
+	}
+	refused(t, write(closed, 0, 4), "input/output error")
+}
+
+func TestMetadataFollowsADiskThatGrewWhileDetached(t *testing.T) {
+	loopdev.NeedsDirect(t)
+	for _, larger := range []int64{diskSize + 8192, 300 << 20} { // the first overlaps, the second has a longer bitmap
+		t.Run(fmt.Sprint(larger), func(t *testing.T) {
+			ctx := t.Context()
+			a, b := newPlainMirror(t)
+			a.agree.Store(true)
+			front := a.serve()
+			must(t, errors.Join(b.Disconnect(ctx), write(front, 5<<20, 6), a.Abandon(ctx), a.Disconnect(ctx), a.Down(ctx)))
+			a.growDisk(larger)
+			disk := openDevice(t, a.disk.Path)
+			refused(t, MoveMetadata(disk, diskSize-4096), "no mirror metadata")
+			must(t, MoveMetadata(disk, diskSize))
+			a.up()
+			if got := a.state().OutOfSync; got != 4096 {
+				t.Errorf("the bitmap has %d bytes, want the one block that the peer lacks", got)
+			}
+			a.connect(false)
+			b.connect(false)
+			b.await("the resync", func(s State) bool { return s.Connection == Connected && b.holds(5<<20, 6) })
+		})
+	}
+}
