@@ -92,7 +92,8 @@ func TestExternalWentBack(t *testing.T) {
 	a, b := openNode(t, first), openNode(t, second)
 	must(t, a.Init(ctx))
 	must(t, b.Join(ctx, "", newTokenOf(t, a)))
-	v, err := a.catalog.AddVolume(ctx, records.Volume{Name: "Volume1", WWID: "w", Device: "/dev/x"})
+	v, err := a.catalog.AddMirroredVolume(ctx, records.Volume{Name: "Volume1", WWID: "w", Device: "/dev/x"},
+		records.Mirror{Current: []string{"a", "b"}})
 	must(t, err)
 	session := startSession(t, a)
 	session.Close()
@@ -140,6 +141,9 @@ func TestExternalWentBack(t *testing.T) {
 	is, err := a.catalog.Volume(ctx, v.ID)
 	if err != nil || is.Epoch < v.Epoch+epochBump {
 		t.Errorf("volume %+v: %v", is, err)
+	}
+	if m, err := a.catalog.Mirror(ctx, v.ID); err != nil || len(m.Current) > 0 {
+		t.Errorf("the restored database claims to know the current copies: %+v, %v", m, err)
 	}
 	if err := AcceptExternal(ctx, o.node("c")); !errors.Is(err, store.ErrInUse) ||
 		!strings.Contains(err.Error(), "node a is running") {

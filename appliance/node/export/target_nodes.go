@@ -56,8 +56,8 @@ func (svc *Service) nodesOfNewAttachment(ctx context.Context, volumeID, target s
 	if wanted && svc.peers.Require(ctx, api.FeatureTargetNodes) == nil {
 		var direct []string
 		if m := svc.table.membership.Current(); m != nil {
-			present := m.View().Nodes
-			direct = slices.DeleteFunc(slices.Clone(members), func(node string) bool { return !present[node].Paths[volumeID] })
+			view := m.View()
+			direct = slices.DeleteFunc(slices.Clone(members), func(node string) bool { return !view.Eligible(node, volumeID) })
 		}
 		return subsetOf(target, members, direct, svc.attachmentNodes)
 	}

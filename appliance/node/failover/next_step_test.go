@@ -56,7 +56,7 @@ func TestChooseStep(t *testing.T) {
 }
 
 func TestChooseStages(t *testing.T) {
-	unfenced := []takeoverStage{stageRecord, stageClaim, stageRepair}
+	unfenced := []takeoverStage{stageRecord, stageClaim, stagePromote, stageRepair}
 	for _, c := range []struct {
 		name     string
 		previous *elections.MountOwner

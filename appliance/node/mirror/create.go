@@ -25,6 +25,7 @@ import (
 type DiskInfo struct {
 	Path           string `json:"path"`
 	WWID           string `json:"wwid"`
+	DiskSize       int64  `json:"diskSize"`
 	Room           int64  `json:"room"` // bytes for data
 	SectorSize     int    `json:"sectorSize"`
 	PhysicalSector int    `json:"physicalSector"`
@@ -85,8 +86,8 @@ func describeDisk(dev *device.Device) (DiskInfo, error) {
 		return DiskInfo{}, err
 	}
 	info := DiskInfo{
-		Path: dev.Path, WWID: dev.WWID, Room: drbd.DataSize(size), SectorSize: dev.LogicalBlock,
-		PhysicalSector: dev.PhysicalBlock,
+		Path: dev.Path, WWID: dev.WWID, DiskSize: size, Room: drbd.DataSize(size),
+		SectorSize: dev.LogicalBlock, PhysicalSector: dev.PhysicalBlock,
 	}
 	found, err := dev.Probe()
 	if err != nil || len(found) == 0 {

@@ -73,21 +73,13 @@ func (h *Host) findDisk(own *records.MirrorCopy, uuid string) (string, error) {
 	problem := fmt.Errorf("its disk %s (%s) is missing", own.Device, own.WWID)
 	for _, path := range all.Find(own.WWID) {
 		// A copy has no file system before its first resync.
-		switch id, err := readCopyID(path); {
-		case err != nil:
-			problem = err
-		case id == uuid || id == "":
+		if problem = checkCopy(path, own.DiskSize, uuid, ""); problem == nil {
 			return path, nil
-		default:
-			problem = fmt.Errorf("%s holds another volume", path)
 		}
 	}
 	if device.NamedByKernel(own.WWID) { // such a name may change at each boot
-		for path, wwid := range all {
-			if !device.NamedByKernel(wwid) || device.LunarLUN(path) != "" {
-				continue
-			}
-			if id, err := readCopyID(path); err == nil && id == uuid {
+		for _, path := range h.Storage.Allowed(device.Paths()) {
+			if device.NamedByKernel(all[path]) && device.LunarLUN(path) == "" && checkCopy(path, own.DiskSize, uuid) == nil {
 				return path, nil
 			}
 		}
@@ -95,25 +87,32 @@ func (h *Host) findDisk(own *records.MirrorCopy, uuid string) (string, error) {
 	return "", problem
 }
 
-// readCopyID returns the UUID of the file system on an unused disk with DRBD's metadata.
-func readCopyID(path string) (uuid string, err error) {
+// checkCopy returns nil if path is an unused disk with DRBD's metadata and a file system with one of the UUIDs. If the
+// disk has grown from knownSize while it was detached, checkCopy moves the metadata to its end.
+func checkCopy(path string, knownSize int64, uuids ...string) (err error) {
 	dev, err := device.Open(path)
 	if err != nil {
-		return "", err
+		return err
 	}
 	defer func() { err = errors.Join(err, dev.Close()) }()
 	if err := dev.InUse(); err != nil {
-		return "", err
-	}
-	isCopy, err := dev.HasMirrorMetadata()
-	if err != nil {
-		return "", fmt.Errorf("%s cannot be read: %w", path, err)
-	}
-	if !isCopy {
-		return "", fmt.Errorf("%s has no mirror metadata at its end: it was overwritten or resized", path)
+		return err
 	}
 	head, err := readHead(dev)
-	return device.FileSystemID(head), err
+	if err != nil {
+		return err
+	}
+	if !slices.Contains(uuids, device.FileSystemID(head)) {
+		return fmt.Errorf("%s does not hold the volume's file system", path)
+	}
+	isCopy, err := dev.HasMirrorMetadata()
+	if err != nil || isCopy {
+		return err
+	}
+	if size, _ := dev.Size(); size > knownSize {
+		return drbd.MoveMetadata(dev, knownSize)
+	}
+	return fmt.Errorf("%s has no mirror metadata at its end: it was overwritten, or has shrunk", path)
 }
 
 // headSize covers the superblocks of XFS and ext4.

@@ -2,19 +2,22 @@ package mirror
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
+	"lunar/datapath/device"
 	"lunar/datapath/drbd"
 )
 
 // taskState is what a Keeper has done about the requests in the record.
 type taskState struct {
-	limit     int64     // the resync limit that DRBD has
-	limitFor  time.Time // the attachment of the disk to which limit applies
-	limitSet  bool
-	frontSize int64
+	limit       int64     // the resync limit that DRBD has
+	limitFor    time.Time // the attachment of the disk to which limit applies
+	limitSet    bool
+	frontSize   int64
+	sizeChecked time.Time
 
 	verifying  time.Time // the request of the running verification
 	peerLosses int64     // Keeper.peerLosses when it began
@@ -38,7 +41,41 @@ func (k *Keeper) runTasks(ctx context.Context, m *records.Mirror) error {
 		t.limitFor = k.disk.attached
 		t.limitSet = true
 	}
+	if err := k.followDiskSize(ctx, m); err != nil {
+		return err
+	}
 	return k.verify(ctx, f)
+}
+
+// diskSizeInterval is how often a keeper checks whether its disk has grown.
+const diskSizeInterval = 5 * time.Second
+
+// followDiskSize records the size of a disk that has grown, once DRBD's metadata lies at the new end. The next
+// attachment finds the metadata by that size, even if the disk has grown again.
+func (k *Keeper) followDiskSize(ctx context.Context, m *records.Mirror) error {
+	own := m.Copy(k.host.Node)
+	if own == nil || time.Since(k.tasks.sizeChecked) < diskSizeInterval {
+		return nil
+	}
+	k.tasks.sizeChecked = time.Now()
+	path, size, err := k.resource.AttachedDisk()
+	if err != nil || size == own.DiskSize {
+		return err
+	}
+	dev, err := device.Open(path)
+	if err != nil {
+		return err
+	}
+	moved, err := dev.HasMirrorMetadata()
+	if err := errors.Join(err, dev.Close()); err != nil || !moved {
+		return err
+	}
+	return k.host.DB.UpdateMirror(ctx, k.resource.VolumeID, func(m *records.Mirror) error {
+		if now := m.Copy(k.host.Node); now != nil && now.WWID == own.WWID {
+			now.DiskSize = size
+		}
+		return nil
+	})
 }
 
 func (k *Keeper) followSize(m *records.Mirror) error {
@@ -84,7 +121,8 @@ func (k *Keeper) DiskRoom() (int64, error) {
 	if m := k.record(); m.Copy(k.host.Node) == nil {
 		return 0, nil
 	}
-	return k.resource.DiskRoom()
+	_, size, err := k.resource.AttachedDisk()
+	return drbd.DataSize(size), err
 }
 
 // Grow extends DRBD's device to size, and then records that size for the fronts of all nodes. This node must be the

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"lunar/appliance/api"
+	"lunar/appliance/node/mirror"
 	"lunar/datapath/volume"
 )
 
@@ -11,7 +12,16 @@ import (
 func TestEveryReasonIsACause(t *testing.T) {
 	all := ^volume.Reason(0)
 	got := api.StateReason{Causes: api.CausesNamed(all.Names()...)}
-	if got.ReasonText() != all.String() || len(got.Causes) != len(api.Causes()) {
+	const onlyInAPI = 1 // CauseMirror
+	if got.ReasonText() != all.String() || len(got.Causes)+onlyInAPI != len(api.Causes()) {
 		t.Errorf("the data path has %s, the API %v", all, api.Causes())
+	}
+}
+
+func TestAMirrorHasNoLostPath(t *testing.T) {
+	att := &Attachment{Mirror: &mirror.Keeper{}}
+	got := api.StateReason{Causes: api.CausesNamed(att.causeNames(volume.NoDiskConnectivity | volume.Backup)...)}
+	if got.ReasonText() != "Mirror,Backup" {
+		t.Errorf("the causes are %s", got.ReasonText())
 	}
 }

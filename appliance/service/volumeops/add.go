@@ -270,7 +270,10 @@ func (svc *Service) checkNotCopy(dev *device.Device) error {
 		if att == nil {
 			continue
 		}
-		original := xfsUUID(att.Device)
+		original := att.FileSystemID() // only the coordinator of a mirror can read it
+		if att.Mirror == nil {
+			original = xfsUUID(att.Device)
+		}
 		release()
 		if original == id {
 			return api.Errorf(api.Refused, "%s is a copy of volume %s: both file systems have the UUID %s", dev.Path, v.Name(), id).

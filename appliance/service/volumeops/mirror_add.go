@@ -77,7 +77,7 @@ type nodeDisk struct {
 func (d *nodeDisk) String() string { return d.node + ":" + d.Path }
 
 func (d *nodeDisk) record() records.MirrorCopy {
-	return records.MirrorCopy{Node: d.node, WWID: d.WWID, Device: d.Path}
+	return records.MirrorCopy{Node: d.node, WWID: d.WWID, Device: d.Path, DiskSize: d.DiskSize}
 }
 
 func (svc *Service) inspectDisk(ctx context.Context, disk api.MirrorDisk) (*nodeDisk, error) {
