@@ -106,15 +106,22 @@ func TestAbandonThawsOnlyWhatWasInFlight(t *testing.T) {
 	front := a.serve()
 	a.freeze(b)
 	frozen := startWrite(t, front, 0, 1)
-	next := make(chan error, 1)
-	go func() {
-		<-frozen
-		next <- write(front, 4096, 1)
-	}()
-	known.Clear() // the guard knows only the front
 	r, _ := ResourceOfFront(front.Fd())
-	must(t, r.Abandon(ctx))
-	if err := <-next; err == nil || !a.holds(4096, 0) {
+	abandoned := make(chan error, 1)
+	var later <-chan error
+	// Abandon cannot thaw during another change, and must hold new I/O back before it tries.
+	must(t, a.change(ctx, func(State) error {
+		known.Clear() // the guard knows only the front
+		go func() { abandoned <- r.Abandon(ctx) }()
+		eventually.True(t, "the hold", func() bool {
+			c, found := closings.Load(r)
+			return found && c.(*closing).holdsNewIO()
+		})
+		later = startWrite(t, front, 4096, 1)
+		return nil
+	}))
+	must(t, errors.Join(<-abandoned, <-frozen))
+	if err := <-later; err == nil || !a.holds(4096, 0) {
 		t.Errorf("a later write reached the disk: %v", err)
 	}
 	if s := a.state(); s.Role != Secondary || s.Suspended || s.Connection != StandAlone {
@@ -148,8 +155,7 @@ func TestSignalsDoNotReopenAClosingFront(t *testing.T) {
 	frozen := startWrite(t, front, 0, 1)
 	c := a.beginClosing()
 	eventually.True(t, "the hold", c.holdsNewIO)
-	held := make(chan error, 1)
-	go func() { held <- write(front, 4096, 1) }()
+	held := startWrite(t, front, 4096, 1)
 	signal.Notify(make(chan os.Signal, 1), unix.SIGUSR1)
 	defer signal.Reset(unix.SIGUSR1)
 	must(t, unix.Tgkill(os.Getpid(), int(c.thread.Load()), unix.SIGUSR1))

@@ -7,9 +7,13 @@ import (
 	"net/netip"
 	"os"
 	"os/exec"
+	"runtime"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"lunar/datapath/device"
 	"lunar/datapath/device/loopdev"
@@ -144,15 +148,24 @@ func (s *side) freeze(peer *side) {
 	s.await("the refusal", func(state State) bool { return state.Suspended && s.asked.Load() > before })
 }
 
-// startWrite returns once a write to a front is in flight. The channel gets its result.
+// startWrite returns once a write to a front waits in the kernel. The channel gets its result.
 func startWrite(t *testing.T, front *device.Device, off int64, fill byte) <-chan error {
 	t.Helper()
+	_, err := front.Writer()
+	must(t, err)
+	data := block(fill)
+	thread := make(chan int, 1)
 	result := make(chan error, 1)
-	go func() { result <- write(front, off, fill) }()
-	eventually.True(t, "a write in flight", func() bool {
-		var reads, writes int
-		fmt.Sscan(readAttribute(fmt.Sprintf("/sys/dev/block/%d:%d/inflight", front.Major, front.Minor)), &reads, &writes)
-		return writes > 0 || len(result) > 0
+	go func() {
+		runtime.LockOSThread()
+		defer runtime.UnlockOSThread()
+		thread <- unix.Gettid()
+		_, err := front.WriteAt(data, off)
+		result <- err
+	}()
+	stat := fmt.Sprintf("/proc/self/task/%d/stat", <-thread)
+	eventually.True(t, "a waiting write", func() bool {
+		return strings.Contains(readAttribute(stat), ") D ") || len(result) > 0
 	})
 	return result
 }
