@@ -159,6 +159,12 @@ func TestSignalsDoNotReopenAClosingFront(t *testing.T) {
 	signal.Notify(make(chan os.Signal, 1), unix.SIGUSR1)
 	defer signal.Reset(unix.SIGUSR1)
 	must(t, unix.Tgkill(os.Getpid(), int(c.thread.Load()), unix.SIGUSR1))
+	eventually.True(t, "the hold", c.holdsNewIO)
+	// Whether a delivered signal lets the write through depends on a race within the kernel.
+	status := readAttribute(fmt.Sprintf("/proc/self/task/%d/status", c.thread.Load()))
+	if strings.Contains(status, "SigPnd:\t0000000000000000") {
+		t.Error("the signal interrupted the closing")
+	}
 	refused(t, a.OpenFront(), "being closed")
 	must(t, errors.Join(a.Abandon(t.Context()), <-frozen, c.err))
 	if err := <-held; err == nil || !a.holds(4096, 0) {
