@@ -94,7 +94,7 @@ var applianceLayers = []Layer{
 	}},
 	{"appliance/service", []string{
 		"appliance/api", "appliance/cluster", "appliance/config", "appliance/internal", "appliance/machine", "appliance/node",
-		"appliance/node/fence/guard", "appliance/service/transfer/diskfile", "bpf",
+		"appliance/node/fence/guard", "appliance/service/transfer/diskfile", "bpf", "datapath/drbd",
 		"datapath/coordinator", "datapath/device", "datapath/filesystem", "datapath/layout", "datapath/protocol",
 		"datapath/trace", "datapath/uring", "datapath/volume", "datapath/wire/nbd", "iscsi", "iscsi/scsi", "netft",
 	}},
