@@ -173,7 +173,7 @@ export function mirrorOffer(signal) {
   get(`/nodes/${seg(session.node)}/san`, { signal }).then(
     (/** @type {Schema<'SAN'>} */ san) => {
       offer.hidden = Boolean(san.paths?.length);
-      fill(offer, section('Storage without a SAN', newMirrorButton(), h('p', { class: 'about' }, about)));
+      fill(offer, section('Storage without a SAN', newMirrorButton(), h('p', { class: 'empty' }, about)));
     },
     () => {}, // the SAN step reports the fault
   );
