@@ -62,7 +62,7 @@ func (r Resource) Resize(ctx context.Context, size int64) error {
 		ctx, cancel := context.WithTimeout(ctx, resizeLimit)
 		defer cancel()
 		for {
-			now, err := r.size()
+			now, err := r.Size()
 			if err != nil || now >= size {
 				return err
 			}
@@ -73,7 +73,8 @@ func (r Resource) Resize(ctx context.Context, size int64) error {
 	})
 }
 
-func (r Resource) size() (int64, error) {
+// Size returns the size of the mirrored device.
+func (r Resource) Size() (int64, error) {
 	sectors, err := strconv.ParseInt(readAttribute(fmt.Sprintf("/sys/block/drbd%d/size", r.Minor)), 10, 64)
 	return sectors * sectorSize, err
 }
@@ -106,14 +107,4 @@ func (r Resource) FrontPath() string {
 		return ""
 	}
 	return fmt.Sprintf("/dev/dm-%d", unix.Minor(m.device))
-}
-
-// MarkEqual gives a disk with new metadata the data generation of all other disks that were marked with the same
-// number, and calls it Consistent. No first resync takes place between such disks, so they must have the same content.
-func (Resource) MarkEqual(ctx context.Context, disk string, generation uint64) error {
-	// The fields are the current, bitmap and two historical generations, and the flags Consistent and WasUpToDate. The
-	// lowest bit of a generation stands for the role.
-	identifiers := fmt.Sprintf("%016X:0:0:0:1:1", generation&^1|1<<63)
-	_, err := runTool(ctx, metaPaths, "set-gi", "--force", "-", "v08", disk, "internal", "set-gi", identifiers)
-	return err
 }

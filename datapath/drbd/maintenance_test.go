@@ -24,11 +24,14 @@ func TestMarkedCopiesResyncOnlyWhatWasWritten(t *testing.T) {
 	a, b := newPlainMirror(t)
 	for _, s := range []*side{a, b} {
 		must(t, errors.Join(s.Disconnect(ctx), s.Down(ctx), s.CreateMetadata(ctx, s.disk.Path)))
-		must(t, s.MarkEqual(ctx, s.disk.Path, 0x1235))
+		must(t, s.MarkEqual(ctx, s.disk.Path, s.size, 0x1235))
 		s.up()
 	}
 	a.agree.Store(true)
 	must(t, write(a.serve(), 1<<20, 7))
+	if own, other := a.state().OutOfSync, b.state().OutOfSync; own != 4096 || other != 0 {
+		t.Errorf("the bitmaps have %d and %d bytes, want only the block that was written", own, other)
+	}
 	a.connect(false)
 	must(t, b.Outdate(ctx))
 	b.connect(true)
@@ -88,11 +91,20 @@ func TestMetadataFollowsADiskThatGrewWhileDetached(t *testing.T) {
 			a.agree.Store(true)
 			front := a.serve()
 			must(t, errors.Join(b.Disconnect(ctx), write(front, 5<<20, 6), a.Abandon(ctx), a.Disconnect(ctx), a.Down(ctx)))
+			before, err := SuperblockOf(a.disk.Path)
+			behind, peerErr := SuperblockOf(b.disk.Path)
+			must(t, errors.Join(err, peerErr))
+			if !before.IsAheadOf(behind) || behind.IsAheadOf(before) || before.DiskID == behind.DiskID {
+				t.Errorf("the superblocks are %+v and %+v", before, behind)
+			}
 			a.growDisk(larger)
 			disk := openDevice(t, a.disk.Path)
 			refused(t, MoveMetadata(disk, diskSize-4096), "no mirror metadata")
 			must(t, MoveMetadata(disk, diskSize))
 			a.up()
+			if after, err := SuperblockOf(a.disk.Path); err != nil || after.DiskID != before.DiskID {
+				t.Errorf("the disk's ID has changed: %+v, %v", after, err)
+			}
 			if got := a.state().OutOfSync; got != 4096 {
 				t.Errorf("the bitmap has %d bytes, want the one block that the peer lacks", got)
 			}

@@ -2,15 +2,9 @@ package drbd
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
-	"fmt"
-	"io"
-	"os"
 	"os/exec"
 	"strconv"
-
-	"golang.org/x/sys/unix"
 
 	"lunar/datapath/device"
 )
@@ -48,13 +42,15 @@ func (r Resource) CreateMetadata(ctx context.Context, disk string) error {
 	options := []string{"--force", "--al-stripes=1", "--al-stripe-size-kB=" + strconv.Itoa(activityLogSize>>10)}
 	err := drbdmeta(ctx, disk, "create-md", options...)
 	var exit *exec.ExitError
-	if !errors.As(err, &exit) || exit.ExitCode() != exitNoRoom {
+	if errors.As(err, &exit) && exit.ExitCode() == exitNoRoom {
+		if err = changeUnused(disk, eraseHead); err == nil {
+			err = drbdmeta(ctx, disk, "create-md", options...)
+		}
+	}
+	if err != nil {
 		return err
 	}
-	if err := changeUnused(disk, eraseHead); err != nil {
-		return err
-	}
-	return drbdmeta(ctx, disk, "create-md", options...)
+	return assignDiskID(disk)
 }
 
 // drbdmeta looks for a file system in the first headSize bytes, and exits with exitNoRoom if the
@@ -87,22 +83,4 @@ func changeUnused(disk string, change func(*device.Device) error) error {
 		err = change(d)
 	}
 	return errors.Join(err, d.Close())
-}
-
-// StoredSize returns the size of the data that a disk's superblock records, or 0 before the first Up.
-func StoredSize(disk string) (int64, error) {
-	f, err := os.OpenFile(disk, os.O_RDONLY|unix.O_DIRECT, 0)
-	if err != nil {
-		return 0, err
-	}
-	defer func() { _ = f.Close() }()
-	size, err := f.Seek(0, io.SeekEnd)
-	if err != nil {
-		return 0, err
-	}
-	block := device.AlignedBuffer(metadataBlock)
-	if _, err := f.ReadAt(block, superblockOffset(size)); err != nil {
-		return 0, fmt.Errorf("read DRBD's metadata: %w", err)
-	}
-	return int64(binary.BigEndian.Uint64(block)) * sectorSize, nil
 }

@@ -8,20 +8,6 @@ import (
 	"lunar/datapath/device"
 )
 
-// Offsets of fields in DRBD's superblock. The two sizes are in sectors, and the bitmap's position is relative to the
-// superblock.
-const (
-	magicField        = 60
-	metadataSizeField = 64
-	bitmapOffsetField = 76
-)
-
-// The magic numbers of DRBD 8.4's superblock, with an applied and an unapplied activity log.
-const (
-	cleanMagic   = 0x8374026b
-	uncleanMagic = 0x8374026c
-)
-
 // MoveMetadata moves the metadata of a detached disk, which had oldSize bytes, to the disk's present end. DRBD looks
 // nowhere else, and follows a growing disk only while the disk is attached.
 //
@@ -71,9 +57,7 @@ func MoveMetadata(dev *device.Device, oldSize int64) (err error) {
 // not metadata of that length.
 func relocate(old []byte, size int) (moved []byte, ok bool) {
 	super := old[len(old)-metadataBlock:]
-	magic := binary.BigEndian.Uint32(super[magicField:])
-	if magic != cleanMagic && magic != uncleanMagic ||
-		int(binary.BigEndian.Uint32(super[metadataSizeField:]))*sectorSize != len(old) {
+	if _, ok := parseSuperblock(super); !ok || int(binary.BigEndian.Uint32(super[metadataSizeField:]))*sectorSize != len(old) {
 		return nil, false
 	}
 	const tail = activityLogSize + metadataBlock

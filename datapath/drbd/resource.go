@@ -24,6 +24,8 @@ const (
 )
 
 // diskOptions configure a local disk. There is no disk-timeout, which can crash the kernel.
+// Nor is there rs-discard-granularity: a resync would discard what reads as zeroes at its source, and
+// many disks do not return zeroes after a discard.
 var diskOptions = []string{
 	"--fencing=resource-and-stonith",
 	"--on-io-error=detach",
@@ -35,8 +37,6 @@ var diskOptions = []string{
 	"--c-max-rate=800M",
 	"--c-min-rate=40M",
 	"--resync-rate=100M",
-	// A resync discards what reads as zeroes at its source.
-	"--rs-discard-granularity=65536",
 }
 
 // Resource is this node's copy of a mirrored volume. Its methods are safe for concurrent use.
@@ -125,12 +125,12 @@ func (r Resource) attach(ctx context.Context, disk string, size int64) error {
 		return fmt.Errorf("disk %s: %w", disk, err)
 	}
 	// DRBD would cut the data off with only a warning.
-	agreed, err := StoredSize(disk)
+	stored, err := SuperblockOf(disk)
 	if err != nil {
 		return err
 	}
-	if agreed > size {
-		return fmt.Errorf("the copy on %s has %d bytes and cannot shrink to %d", disk, agreed, size)
+	if stored.Size > size {
+		return fmt.Errorf("the copy on %s has %d bytes and cannot shrink to %d", disk, stored.Size, size)
 	}
 	args := []string{"attach", strconv.Itoa(r.Minor), disk, disk, "internal", fmt.Sprintf("--size=%ds", size/sectorSize)}
 	_, err = drbdsetup(ctx, append(args, diskOptions...)...)
