@@ -36,6 +36,8 @@ type MirrorCopy struct {
 	Node   string `json:"node"`
 	WWID   string `json:"wwid"`
 	Device string `json:"device"` // where the disk was when it was added
+	// DiskID is in DRBD's metadata. It tells the copy from an earlier copy of the volume, which may look the same.
+	DiskID uint64 `json:"diskId,string"`
 	// DiskSize is the disk's size when DRBD last wrote its metadata there, at the end.
 	DiskSize int64 `json:"diskSize"`
 	// StaleSince is when the copy was removed from Mirror.Current; zero if it is current or has never been.

@@ -32,9 +32,9 @@ type DiskInfo struct {
 	Content        string `json:"content,omitempty"` // for users; empty if the disk is blank
 
 	// The rest is set only for a disk that is a copy of a mirror.
-	UUID       string `json:"uuid,omitempty"`       // of its file system
-	Size       int64  `json:"size,omitempty"`       // of the mirror
-	Superblock string `json:"superblock,omitempty"` // a hash of the file system's superblock
+	UUID string `json:"uuid,omitempty"` // of its file system
+	Head string `json:"head,omitempty"` // a hash that covers the file system's superblock
+	drbd.Superblock
 }
 
 // NewSecret returns a sealed secret for the link of a new mirror.
@@ -101,10 +101,14 @@ func describeDisk(dev *device.Device) (DiskInfo, error) {
 	if err != nil {
 		return info, err
 	}
-	sum := sha256.Sum256(head[:dev.LogicalBlock])
+	sum := sha256.Sum256(head)
 	info.UUID = device.FileSystemID(head)
-	info.Superblock = hex.EncodeToString(sum[:])
-	info.Size, err = drbd.StoredSize(dev.Path)
+	info.Head = hex.EncodeToString(sum[:])
+	info.Superblock, err = drbd.ReadSuperblock(dev, size)
+	if errors.Is(err, drbd.ErrNoMetadata) || err == nil && info.DiskID == 0 { // other software has made it
+		info.UUID = ""
+		return info, nil
+	}
 	return info, err
 }
 
@@ -124,7 +128,8 @@ type NewCopy struct {
 
 // CreatedCopy is the result of CreateCopy.
 type CreatedCopy struct {
-	Zeroed bool `json:"zeroed,omitempty"`
+	DiskID uint64 `json:"diskId,string"`
+	Zeroed bool   `json:"zeroed,omitempty"`
 }
 
 // CreateCopy turns a disk into a copy of a mirror, and leaves it detached. All its data is lost.
@@ -143,14 +148,19 @@ func (h *Host) CreateCopy(ctx context.Context, order NewCopy) (out CreatedCopy, 
 	}
 	if err = r.CreateMetadata(ctx, now.Path); err == nil && out.Zeroed {
 		sum := sha256.Sum256([]byte(order.VolumeID))
-		err = r.MarkEqual(ctx, now.Path, binary.BigEndian.Uint64(sum[:]))
+		err = r.MarkEqual(ctx, now.Path, order.Size, binary.BigEndian.Uint64(sum[:]))
 	}
 	if err == nil && order.Format != "" {
 		err = h.format(ctx, r, &order)
 	}
+	var created drbd.Superblock
+	if err == nil {
+		created, err = drbd.SuperblockOf(now.Path)
+	}
 	if err != nil {
 		return out, fmt.Errorf("node %s: create a copy on %s: %w", h.Node, now.Path, err)
 	}
+	out.DiskID = created.DiskID
 	return out, nil
 }
 

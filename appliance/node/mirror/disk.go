@@ -64,22 +64,21 @@ func (r linkedResource) endpoint(node string) (netip.AddrPort, error) {
 	return netip.AddrPortFrom(address, uint16(firstPort+r.Minor)), nil
 }
 
-// findDisk returns the device of this node's copy. uuid is that of the volume's file system.
-func (h *Host) findDisk(own *records.MirrorCopy, uuid string) (string, error) {
+// findDisk returns the device of this node's copy.
+func (h *Host) findDisk(own *records.MirrorCopy) (string, error) {
 	all, err := device.Scan(h.Storage.Allowed)
 	if err != nil {
 		return "", err
 	}
 	problem := fmt.Errorf("its disk %s (%s) is missing", own.Device, own.WWID)
 	for _, path := range all.Find(own.WWID) {
-		// A copy has no file system before its first resync.
-		if problem = checkCopy(path, own.DiskSize, uuid, ""); problem == nil {
+		if problem = checkCopy(path, own); problem == nil {
 			return path, nil
 		}
 	}
 	if device.NamedByKernel(own.WWID) { // such a name may change at each boot
 		for _, path := range h.Storage.Allowed(device.Paths()) {
-			if device.NamedByKernel(all[path]) && device.LunarLUN(path) == "" && checkCopy(path, own.DiskSize, uuid) == nil {
+			if device.NamedByKernel(all[path]) && device.LunarLUN(path) == "" && checkCopy(path, own) == nil {
 				return path, nil
 			}
 		}
@@ -87,32 +86,32 @@ func (h *Host) findDisk(own *records.MirrorCopy, uuid string) (string, error) {
 	return "", problem
 }
 
-// checkCopy returns nil if path is an unused disk with DRBD's metadata and a file system with one of the UUIDs. If the
-// disk has grown from knownSize while it was detached, checkCopy moves the metadata to its end.
-func checkCopy(path string, knownSize int64, uuids ...string) (err error) {
+// checkCopy returns nil if path is the disk of the given copy, and unused. If the disk has grown while it was detached,
+// checkCopy moves the metadata to its end.
+func checkCopy(path string, own *records.MirrorCopy) (err error) {
 	dev, err := device.Open(path)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, dev.Close()) }()
-	if err := dev.InUse(); err != nil {
+	size, err := dev.Size()
+	if err := errors.Join(err, dev.InUse()); err != nil {
 		return err
 	}
-	head, err := readHead(dev)
-	if err != nil {
+	found, err := drbd.ReadSuperblock(dev, size)
+	grown := errors.Is(err, drbd.ErrNoMetadata) && size > own.DiskSize
+	if grown {
+		found, err = drbd.ReadSuperblock(dev, own.DiskSize)
+	}
+	switch {
+	case err != nil:
 		return err
+	case found.DiskID != own.DiskID:
+		return fmt.Errorf("%s holds another copy than the volume's", path)
+	case grown:
+		return drbd.MoveMetadata(dev, own.DiskSize)
 	}
-	if !slices.Contains(uuids, device.FileSystemID(head)) {
-		return fmt.Errorf("%s does not hold the volume's file system", path)
-	}
-	isCopy, err := dev.HasMirrorMetadata()
-	if err != nil || isCopy {
-		return err
-	}
-	if size, _ := dev.Size(); size > knownSize {
-		return drbd.MoveMetadata(dev, knownSize)
-	}
-	return fmt.Errorf("%s has no mirror metadata at its end: it was overwritten, or has shrunk", path)
+	return nil
 }
 
 // headSize covers the superblocks of XFS and ext4.
@@ -134,7 +133,7 @@ const (
 
 // diskState is a Keeper's record of its attempts to attach the disk.
 type diskState struct {
-	wwid     string // of the copy that the attempts concern
+	diskID   uint64 // of the copy that the attempts concern
 	next     time.Time
 	pause    time.Duration
 	attached time.Time
@@ -152,15 +151,16 @@ func (k *Keeper) keepDisk(ctx context.Context, m *records.Mirror) error {
 	case own == nil && !k.ownsMinor.Load():
 		k.disk = diskState{}
 		return nil
-	case own == nil || k.disk.wwid != "" && k.disk.wwid != own.WWID:
+	case own == nil || k.disk.diskID != 0 && k.disk.diskID != own.DiskID:
 		if err := takeDown(ctx, k.resource); err != nil {
 			return err
 		}
 		k.ownsMinor.Store(false)
 		k.disk = diskState{}
 		return nil
+	case hasDisk(s.Disk) && k.disk.diskID == 0:
+		return k.adoptDisk(ctx, own)
 	case hasDisk(s.Disk):
-		k.disk.wwid = own.WWID
 		k.disk.problem = ""
 		return nil
 	case s.Configured && s.Disk != drbd.Diskless, time.Now().Before(k.disk.next):
@@ -169,7 +169,7 @@ func (k *Keeper) keepDisk(ctx context.Context, m *records.Mirror) error {
 	if time.Since(k.disk.attached) > 2*maxAttachPause { // only a disk that fails again and again waits longer
 		k.disk.pause = 0
 	}
-	k.disk.wwid = own.WWID
+	k.disk.diskID = own.DiskID
 	k.disk.next = time.Now().Add(firstAttachPause)
 	if err := k.attachDisk(ctx, m, own); err != nil {
 		k.disk.problem = err.Error()
@@ -187,7 +187,7 @@ func (k *Keeper) attachDisk(ctx context.Context, m *records.Mirror, own *records
 		return err
 	}
 	k.ownsMinor.Store(true)
-	path, err := k.host.findDisk(own, k.uuid)
+	path, err := k.host.findDisk(own)
 	if err != nil {
 		return err
 	}
@@ -195,10 +195,31 @@ func (k *Keeper) attachDisk(ctx context.Context, m *records.Mirror, own *records
 	if err := k.resource.Disconnect(ctx); err != nil {
 		return err
 	}
-	stored, err := drbd.StoredSize(path) // larger than the record says if a grow was interrupted
+	stored, err := drbd.SuperblockOf(path) // larger than the record says if a grow was interrupted
 	if err != nil {
 		return err
 	}
 	k.protocol.attachedAnew.Store(true)
-	return k.resource.Up(ctx, path, max(m.Size, stored))
+	return k.resource.Up(ctx, path, max(m.Size, stored.Size))
+}
+
+// adoptDisk takes over the disk that an earlier process has attached, unless the copy was replaced meanwhile.
+func (k *Keeper) adoptDisk(ctx context.Context, own *records.MirrorCopy) error {
+	path, size, err := k.resource.AttachedDisk()
+	if err != nil {
+		return err
+	}
+	dev, err := device.Open(path)
+	if err != nil {
+		return err
+	}
+	found, err := drbd.ReadSuperblock(dev, size)
+	if err != nil {
+		found, err = drbd.ReadSuperblock(dev, own.DiskSize)
+	}
+	if err := errors.Join(err, dev.Close()); err != nil || found.DiskID != own.DiskID {
+		return takeDown(ctx, k.resource) // the next step searches for the disk
+	}
+	k.disk.diskID = own.DiskID
+	return nil
 }

@@ -26,7 +26,8 @@
 //     freeze when the peer's disk fails, and a flush does not wait for the peer's disk. So such a copy may lack writes
 //     although the record names it.
 //  6. ThawAfterDeath: thawing reports frozen writes as done, although the peer lacks them. Only the guard thaws, after
-//     it has killed lunard, or lunard while it has neither a mount nor I/O to acknowledge.
+//     it has killed lunard, or lunard while it has neither a mount nor I/O to acknowledge. A primary that has
+//     followed rule 2 may thaw as well.
 //  7. StaleYields: a thaw causes a split brain. The copy that is not current discards its changes.
 //  8. RestoredKnowsNothing: after a restore of the database, or when ejected disks are added again, no copy counts as
 //     current until both have met and DRBD has compared them. Nothing is discarded.

@@ -24,6 +24,8 @@ const (
 	stepLimit = time.Minute
 	// retryPause follows a step that has failed, and a connection that DRBD keeps dropping.
 	retryPause = time.Second
+	// longFreeze is how long I/O may stay frozen before the keeper does the work of the kernel's helper.
+	longFreeze = 5 * time.Second
 	// closeLimit bounds the release of the devices.
 	closeLimit = 20 * time.Second
 )
@@ -44,7 +46,6 @@ type Keeper struct {
 	host     *Host
 	log      *slog.Logger
 	resource drbd.Resource
-	uuid     string // of the volume's file system
 	protocol protocol
 	hooks    Hooks
 	front    string
@@ -56,11 +57,12 @@ type Keeper struct {
 	stop       context.CancelFunc
 	running    sync.WaitGroup
 
-	interrupt atomic.Pointer[context.CancelFunc] // ends the running step
-	turn      chan struct{}                      // full while DRBD is being changed; guards what follows
-	disk      diskState
-	reporter  reporter
-	tasks     taskState
+	interrupt   atomic.Pointer[context.CancelFunc] // ends the running step
+	turn        chan struct{}                      // full while DRBD is being changed; guards what follows
+	disk        diskState
+	frozenSince time.Time
+	reporter    reporter
+	tasks       taskState
 }
 
 // Open creates the front of a mirrored volume, and attaches this node's copy. A disk that cannot be attached is no
@@ -75,9 +77,10 @@ func (h *Host) Open(ctx context.Context, v *records.Volume) (*Keeper, error) {
 	}
 	k := &Keeper{
 		host: h, log: h.Log.With("volume", v.Name), resource: drbd.Resource{VolumeID: v.ID, Minor: m.Minor},
-		uuid: v.UUID, opened: m, turn: make(chan struct{}, 1), stop: func() {},
+		opened: m, turn: make(chan struct{}, 1), stop: func() {},
 	}
 	k.protocol = protocol{self: h.Node, volumeID: v.ID, device: linkedResource{k.resource, h, &k.ownsMinor}, store: h.DB}
+	k.protocol.attachedAnew.Store(true) // also a disk that an earlier process has attached
 	exists, err := h.removeLeftovers(ctx, k.resource)
 	if err != nil {
 		return nil, err
@@ -191,6 +194,9 @@ func (k *Keeper) step(parent context.Context) time.Duration {
 	if err == nil {
 		done, err = k.protocol.step(ctx, m)
 	}
+	if err == nil {
+		err = k.endLongFreeze(ctx)
+	}
 	if err == nil && done == actionNone {
 		err = k.runTasks(ctx, &m)
 	}
@@ -202,6 +208,30 @@ func (k *Keeper) step(parent context.Context) time.Duration {
 		return retryPause
 	}
 	return stepInterval
+}
+
+// endLongFreeze asks the database again if the kernel's helper has failed or was refused. DRBD asks only once.
+func (k *Keeper) endLongFreeze(ctx context.Context) error {
+	s, err := k.protocol.device.State()
+	if err != nil || s.Role != drbd.Primary || !s.Suspended || s.Connection.Established() {
+		k.frozenSince = time.Time{}
+		return err
+	}
+	if k.frozenSince.IsZero() {
+		k.frozenSince = time.Now()
+	}
+	if time.Since(k.frozenSince) < longFreeze {
+		return nil
+	}
+	k.frozenSince = time.Time{}
+	// The peer cannot become current again between the record and the thaw, because only this goroutine adds it.
+	if err := k.resource.Disconnect(ctx); err != nil {
+		return err
+	}
+	if err := k.protocol.fencePeer(ctx); err != nil {
+		return fmt.Errorf("I/O stays frozen: %w", err)
+	}
+	return k.resource.ResumeIO(ctx)
 }
 
 // takeTurn waits until nothing else changes DRBD. It ends a step that may be waiting for the database.
@@ -231,7 +261,11 @@ func (k *Keeper) Promote(ctx context.Context, t *elections.Term) error {
 		return err
 	}
 	defer k.endTurn()
-	if err := k.protocol.promote(ctx, t.Key()); err != nil {
+	err := k.followSize(ctx, k.record())
+	if err == nil {
+		err = k.protocol.promote(ctx, t.Key())
+	}
+	if err != nil {
 		return fmt.Errorf("promote this node's copy of the mirror: %w", err)
 	}
 	return nil

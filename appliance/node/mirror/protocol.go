@@ -41,6 +41,7 @@ type protocol struct {
 
 	term         atomic.Int64 // elections.Term.Key of this node's latest term; 0: none yet
 	attachedAnew atomic.Bool  // see facts
+	compared     bool         // the last step has found the disks compared
 	linkedTo     atomic.Pointer[string]
 }
 
@@ -52,7 +53,6 @@ func (p *protocol) observe(m records.Mirror) (*facts, error) {
 	}
 	var err error
 	f.state, err = p.device.State()
-	f.attachedAnew = f.attachedAnew && !wasCompared(f.state)
 	return f, err
 }
 
@@ -70,11 +70,14 @@ func (p *protocol) setCurrent(ctx context.Context, f *facts, term int64, nodes .
 	return p.store.ReplaceMirror(ctx, p.volumeID, f.record.WithCurrent(time.Now(), nodes...), term)
 }
 
-// noteComparison remembers that the disk has been compared with the peer's disk, if it has.
+// noteComparison ends attachedAnew once two successive steps have found the disks compared. A frozen primary that meets
+// a restarted peer is connected for an instant, then drops the connection and acknowledges its frozen writes alone.
 func (p *protocol) noteComparison(f *facts) {
-	if !f.attachedAnew {
+	compared := wasCompared(f.state)
+	if compared && p.compared {
 		p.attachedAnew.Store(false)
 	}
+	p.compared = compared
 }
 
 // step carries out the next action, if there is one. cached is a recent record, which only spares needless reads.
@@ -108,8 +111,11 @@ func (p *protocol) act(ctx context.Context, next action, f *facts) error {
 		if err := p.device.Disconnect(ctx); err != nil {
 			return err
 		}
-		if err := p.device.Outdate(ctx); err != nil {
-			return err
+		// A frozen primary knows a peer that may have lost its cache only by the state Consistent.
+		if f.state.Disk != drbd.Consistent {
+			if err := p.device.Outdate(ctx); err != nil {
+				return err
+			}
 		}
 		return p.connect(ctx, f, true)
 	case actionDisconnect:
@@ -142,7 +148,6 @@ func (p *protocol) promote(ctx context.Context, term int64) error {
 	case !f.isComplete():
 		return errIncomplete
 	}
-	p.noteComparison(f)
 	if f.mustCut() {
 		if err := p.device.Disconnect(ctx); err != nil {
 			return err

@@ -26,7 +26,7 @@ type taskState struct {
 // runTasks applies the size and the resync limit in the record, and runs a requested verification. The caller holds
 // the keeper's turn.
 func (k *Keeper) runTasks(ctx context.Context, m *records.Mirror) error {
-	if err := k.followSize(m); err != nil {
+	if err := k.followSize(ctx, *m); err != nil {
 		return err
 	}
 	f, err := k.protocol.observe(*m)
@@ -71,14 +71,22 @@ func (k *Keeper) followDiskSize(ctx context.Context, m *records.Mirror) error {
 		return err
 	}
 	return k.host.DB.UpdateMirror(ctx, k.resource.VolumeID, func(m *records.Mirror) error {
-		if now := m.Copy(k.host.Node); now != nil && now.WWID == own.WWID {
+		if now := m.Copy(k.host.Node); now != nil && now.DiskID == own.DiskID {
 			now.DiskSize = size
 		}
 		return nil
 	})
 }
 
-func (k *Keeper) followSize(m *records.Mirror) error {
+// followSize extends the front to the recorded size. It first raises a size that is less than that of a current copy,
+// as after an interrupted grow or the restore of an older database.
+func (k *Keeper) followSize(ctx context.Context, m records.Mirror) error {
+	if actual, _ := k.resource.Size(); actual > m.Size && m.IsCurrent(k.host.Node) && k.ownsMinor.Load() {
+		if err := k.recordSize(ctx, actual); err != nil {
+			return err
+		}
+		m.Size = actual
+	}
 	if k.tasks.frontSize >= m.Size {
 		return nil
 	}
@@ -143,6 +151,10 @@ func (k *Keeper) Grow(ctx context.Context, size int64) error {
 	if err := k.resource.Resize(ctx, size); err != nil {
 		return err
 	}
+	return k.recordSize(ctx, size)
+}
+
+func (k *Keeper) recordSize(ctx context.Context, size int64) error {
 	return k.host.DB.UpdateMirror(ctx, k.resource.VolumeID, func(m *records.Mirror) error {
 		m.Size = max(m.Size, size)
 		return nil
@@ -159,5 +171,5 @@ func (k *Keeper) FollowSize(ctx context.Context) error {
 		return err
 	}
 	defer k.endTurn()
-	return k.followSize(&m)
+	return k.followSize(ctx, m)
 }

@@ -62,6 +62,10 @@ func (att *Attachment) Promote(ctx context.Context, t *elections.Term) error {
 	if att.Mirror == nil {
 		return nil
 	}
+	// The layouts that this node holds do not fit a stale copy that an administrator has forced online.
+	if err := att.IO.ReleaseDevice(ctx); err != nil {
+		return err
+	}
 	if err := att.Mirror.Promote(ctx, t); err != nil {
 		return err
 	}

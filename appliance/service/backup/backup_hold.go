@@ -84,8 +84,12 @@ func (b *activeBackup) awaitView(ctx context.Context, want bool) {
 // coordinate makes this node the coordinator, and redirects all I/O if that was requested. Unless
 // the request needs the role, it stays where another tool's backup has put it.
 func (b *activeBackup) coordinate(ctx context.Context) error {
+	needsRole := b.request.Node != "" || b.request.Redirect
+	if !needsRole && b.v.Record().Mirrored && !b.svc.membership.LastView(ctx).Eligible(b.svc.name, b.v.ID) {
+		return nil // only a node with a current copy can coordinate
+	}
 	for _, h := range volumes.Backups(b.svc.holds.Of(b.v.ID)) {
-		if h.Backup.ID != b.record.ID && h.Backup.To == "" && b.request.Node == "" && !b.request.Redirect {
+		if h.Backup.ID != b.record.ID && h.Backup.To == "" && !needsRole {
 			return nil
 		}
 	}

@@ -60,7 +60,8 @@ func (svc *Service) openDisk(ctx context.Context, path string) (*device.Device, 
 	if err != nil {
 		return nil, err
 	}
-	if err := cmp.Or(volumes.CheckSingleLUN(ctx, dev), checkNotMirrorDevice(dev)); err != nil {
+	err = cmp.Or(volumes.CheckSingleLUN(ctx, dev), checkNotMirrorDevice(dev), svc.checkNotRecordedCopy(dev))
+	if err != nil {
 		_ = dev.Close()
 		return nil, err
 	}

@@ -40,7 +40,7 @@ const (
 )
 
 func (svc *Service) registerMirrorRoutes(mux *http.ServeMux) {
-	inspectDiskCall.Serve(svc.peers, mux, svc.mirrors.Inspect)
+	inspectDiskCall.Serve(svc.peers, mux, svc.inspectLocalDisk)
 	createCopyCall.Serve(svc.peers, mux, svc.mirrors.CreateCopy)
 	useCopyCall.Serve(svc.peers, mux, svc.useLocalCopy)
 	diskRoomCall.Serve(svc.peers, mux, svc.localDiskRoom)
@@ -77,7 +77,7 @@ type nodeDisk struct {
 func (d *nodeDisk) String() string { return d.node + ":" + d.Path }
 
 func (d *nodeDisk) record() records.MirrorCopy {
-	return records.MirrorCopy{Node: d.node, WWID: d.WWID, Device: d.Path, DiskSize: d.DiskSize}
+	return records.MirrorCopy{Node: d.node, WWID: d.WWID, Device: d.Path, DiskID: d.DiskID, DiskSize: d.DiskSize}
 }
 
 func (svc *Service) inspectDisk(ctx context.Context, disk api.MirrorDisk) (*nodeDisk, error) {
@@ -90,13 +90,47 @@ func (svc *Service) inspectDisk(ctx context.Context, disk api.MirrorDisk) (*node
 	case members[i].Witness():
 		return nil, api.Errorf(api.Refused, "node %s is a witness, and cannot hold a copy", disk.Node)
 	}
-	info, err := callOn(ctx, svc, disk.Node, inspectDiskCall, svc.mirrors.Inspect, disk.Device)
+	info, err := callOn(ctx, svc, disk.Node, inspectDiskCall, svc.inspectLocalDisk, disk.Device)
 	return &nodeDisk{disk.Node, info}, err
 }
 
+// inspectLocalDisk also refuses a disk that a volume uses. Nothing on this node has to hold such a disk open.
+func (svc *Service) inspectLocalDisk(ctx context.Context, path string) (mirror.DiskInfo, error) {
+	info, err := svc.mirrors.Inspect(ctx, path)
+	if err != nil {
+		return info, err
+	}
+	dev, err := device.Open(info.Path)
+	if err != nil {
+		return info, err
+	}
+	defer func() { _ = dev.Close() }()
+	return info, cmp.Or(svc.volumes.CheckNotAnother(dev, ""), svc.checkNotRecordedCopy(dev))
+}
+
+// checkNotRecordedCopy refuses the disk of a mirror's copy, which may be detached at the moment.
+func (svc *Service) checkNotRecordedCopy(dev *device.Device) error {
+	size, _ := dev.Size()
+	for id, m := range svc.membership.Current().View().Mirrors {
+		for _, c := range m.Copies {
+			for _, end := range []int64{size, c.DiskSize} { // the disk may have grown
+				if found, err := drbd.ReadSuperblock(dev, end); err == nil && found.DiskID == c.DiskID {
+					name := svc.volumes.NameOf(id)
+					return api.Errorf(api.Exists, "%s is the copy of volume %s on node %s", dev.Path, name, c.Node).
+						WithHint("to reuse the disk, first run: lunarctl volume mirror remove %s %s", name, c.Node)
+				}
+			}
+		}
+	}
+	return nil
+}
+
+// createCopy overwrites d, and notes its new DiskID.
 func (svc *Service) createCopy(ctx context.Context, d *nodeDisk, order mirror.NewCopy) (mirror.CreatedCopy, error) {
 	order.Disk = d.DiskInfo
-	return callOn(ctx, svc, d.node, createCopyCall, svc.mirrors.CreateCopy, order)
+	created, err := callOn(ctx, svc, d.node, createCopyCall, svc.mirrors.CreateCopy, order)
+	d.DiskID = created.DiskID
+	return created, err
 }
 
 // checkMirrorRequest refuses a request that is wrong whatever the disks are.
@@ -181,21 +215,29 @@ func planMirror(a, b *nodeDisk, r *api.AddVolume) (p mirrorPlan, err error) {
 		return p, api.Errorf(api.Refused, "neither %s nor %s is a copy of a mirrored volume", b, a).
 			WithHint("add `--format xfs` to create a volume; a plain volume cannot become a mirror, but its images " +
 				"can be moved to one")
-	case b.UUID == "": // --force has another meaning without --format, so this disk must be blank
+	case b.UUID == "":
 		p.source = a
+		p.size = a.Size
 		p.overwrite = []*nodeDisk{b}
-		if b.Content != "" {
-			return p, api.Errorf(api.Refused, "%s holds %s", b, b.Content).
-				WithHint("to make it the second copy, erase it first: wipefs --all %s", b.Path)
-		}
-		return p, checkOverwrite(b, p.size, false)
+		return p, checkOverwrite(b, p.size, r.Force)
 	case a.UUID != b.UUID:
 		return p, api.Errorf(api.Refused, "%s and %s are copies of different volumes", a, b)
-	case a.Superblock != b.Superblock: // DRBD does not know of a mount of one bare copy
-		return p, api.Errorf(api.Refused, "%s and %s differ: one copy was stale at the eject, or has been mounted since",
-			a, b).WithHint("erase the copy that you do not want with `wipefs --all`, and repeat the command")
+	case a.Head != b.Head: // DRBD does not know of a mount of one bare copy
+		return p, refuseDifferentCopies(a, b)
 	}
 	return p, nil
+}
+
+func refuseDifferentCopies(a, b *nodeDisk) error {
+	if b.IsAheadOf(a.Superblock) {
+		a, b = b, a
+	}
+	cause := "one of them has been mounted since the eject, or both have gone on alone"
+	if a.IsAheadOf(b.Superblock) {
+		cause = b.String() + " was stale at the eject"
+	}
+	return api.Errorf(api.Refused, "%s and %s differ: %s", a, b, cause).
+		WithHint("erase the copy that you do not want with `wipefs --all`, and repeat the command with --force")
 }
 
 // newUUID returns a random UUID (RFC 9562, version 4).
@@ -235,7 +277,7 @@ func (svc *Service) addMirror(ctx context.Context, r api.AddVolume) (*volumes.Vo
 	}
 	m := records.Mirror{
 		Size: plan.size, SectorSize: a.SectorSize, PhysicalSector: max(a.PhysicalSector, b.PhysicalSector),
-		Secret: svc.mirrors.NewSecret(record.ID), Copies: []records.MirrorCopy{a.record(), b.record()},
+		Secret: svc.mirrors.NewSecret(record.ID),
 	}
 	if plan.source != nil {
 		m.Current = []string{plan.source.node}
@@ -246,6 +288,7 @@ func (svc *Service) addMirror(ctx context.Context, r api.AddVolume) (*volumes.Vo
 	if err := svc.writeCopies(ctx, &plan, mirror.NewCopy{VolumeID: record.ID, Minor: m.Minor}, r.Format); err != nil {
 		return nil, nil, err
 	}
+	m.Copies = []records.MirrorCopy{a.record(), b.record()}
 	if record, err = svc.db.AddMirroredVolume(ctx, record, m); err != nil {
 		return nil, nil, err
 	}

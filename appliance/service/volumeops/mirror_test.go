@@ -12,6 +12,7 @@ import (
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/mirror"
 	"lunar/appliance/node/volumes"
+	"lunar/datapath/drbd"
 )
 
 func TestPlanMirror(t *testing.T) {
@@ -22,7 +23,11 @@ func TestPlanMirror(t *testing.T) {
 	ejected := used
 	ejected.UUID = "u"
 	ejected.Size = gib
-	ejected.Superblock = "s"
+	ejected.Head = "s"
+	ejected.Generation = 2
+	ahead := ejected
+	ahead.Head = "t"
+	ahead.Superblock = drbd.Superblock{Generation: 4, Base: 2}
 	small := with(blank, func(d *mirror.DiskInfo) { d.Room = gib / 2 })
 	shared := with(blank, func(d *mirror.DiskInfo) { d.WWID = "naa.6001405abcdef0123456789abcdef012" })
 	format, force := api.AddVolume{Format: "xfs"}, api.AddVolume{Format: "xfs", Force: true}
@@ -41,10 +46,11 @@ func TestPlanMirror(t *testing.T) {
 		"no copy":    {blank, used, api.AddVolume{}, "neither n1:/dev/d nor n2:/dev/d is a copy"},
 		"ejected":    {ejected, ejected, api.AddVolume{}, "1024 MiB from <nil>, overwrite []"},
 		"one copy":   {blank, ejected, api.AddVolume{}, "from n2:/dev/d, overwrite [n1:/dev/d]"},
-		"copy, data": {ejected, used, api.AddVolume{Force: true}, "n2:/dev/d holds an LVM volume"},
+		"copy, data": {ejected, used, api.AddVolume{}, "n2:/dev/d holds an LVM volume"},
+		"stale":      {ejected, ahead, api.AddVolume{}, "n1:/dev/d was stale at the eject"},
 		"copy, tiny": {ejected, small, api.AddVolume{}, "n2:/dev/d has room for"},
 		"unrelated":  {ejected, with(ejected, func(d *mirror.DiskInfo) { d.UUID = "v" }), api.AddVolume{}, "different volumes"},
-		"mounted":    {ejected, with(ejected, func(d *mirror.DiskInfo) { d.Superblock = "t" }), api.AddVolume{}, "differ:"},
+		"mounted":    {ejected, with(ejected, func(d *mirror.DiskInfo) { d.Head = "t" }), api.AddVolume{}, "differ:"},
 	} {
 		c.a.WWID = cmp.Or(c.a.WWID, "t10.a")
 		c.b.WWID = cmp.Or(c.b.WWID, "t10.b")
