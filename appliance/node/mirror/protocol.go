@@ -1,6 +1,7 @@
 package mirror
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -170,6 +171,10 @@ func (p *protocol) promote(ctx context.Context, term int64) error {
 	p.term.Store(term)
 	if err := p.device.Promote(ctx); err != nil {
 		return err
+	}
+	// DRBD also promotes a node whose disk has just failed or become the target of a resync.
+	if s, err := p.device.State(); err != nil || s.Disk != drbd.UpToDate {
+		return cmp.Or(err, errIncomplete)
 	}
 	p.attachedAnew.Store(false)
 	return p.device.OpenFront()

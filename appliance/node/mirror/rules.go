@@ -72,10 +72,16 @@ func (f *facts) observedCurrent() []string {
 		return slices.Sorted(slices.Values([]string{f.self, f.peer()}))
 	case own && !other && f.record.IsCurrent(f.self):
 		return []string{f.self}
-	case !own && other && f.connected():
+	case !own && other && f.connected() && f.record.IsCurrent(f.peer()):
 		return []string{f.peer()} // the primary's disk has failed, and writes reach only the peer
 	}
 	return nil
+}
+
+// dependsOnStalePeer reports whether a primary without a disk could serve from a copy that is not current. DRBD calls
+// such a copy up to date if the primary's disk fails between the handshake and the start of the resync.
+func (f *facts) dependsOnStalePeer() bool {
+	return f.state.Role == drbd.Primary && !hasDisk(f.state.Disk) && !f.record.IsCurrent(f.peer())
 }
 
 // action names what a node does next for its copy.
@@ -87,7 +93,7 @@ const (
 	actionRecordBoth action = "record that the copies have met"
 	actionConnect    action = "connect"
 	actionYield      action = "connect and discard this copy's changes"
-	actionDisconnect action = "disconnect from a copy that was removed"
+	actionDisconnect action = "disconnect from a copy that must not be used"
 )
 
 // chooseAction returns the most urgent action.
@@ -101,7 +107,7 @@ func chooseAction(f *facts) action {
 		return actionRecord
 	case len(f.record.Current) == 0 && f.inSync() && !primary && f.state.PeerRole == drbd.Secondary:
 		return actionRecordBoth
-	case f.peer() == "" && !alone:
+	case !alone && (f.peer() == "" || f.dependsOnStalePeer()):
 		return actionDisconnect
 	case f.peer() == "" || !hasDisk(f.state.Disk) || !alone && f.linkedTo == f.peer():
 		return actionNone
