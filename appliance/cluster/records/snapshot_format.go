@@ -16,7 +16,7 @@ const (
 
 // NewSnapshotFormat returns the format that the volume's new snapshots should have, or "" if it can have no snapshots.
 func (v *Volume) NewSnapshotFormat() string {
-	if v.FileSystem != "xfs" {
+	if !v.Abilities().Snapshots {
 		return ""
 	}
 	return cmp.Or(v.SnapshotFormat, DefaultSnapshotFormat)

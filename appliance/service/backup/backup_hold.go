@@ -85,8 +85,9 @@ func (b *activeBackup) awaitView(ctx context.Context, want bool) {
 // the request needs the role, it stays where another tool's backup has put it.
 func (b *activeBackup) coordinate(ctx context.Context) error {
 	needsRole := b.request.Node != "" || b.request.Redirect
-	if !needsRole && b.v.Record().Mirrored && !b.svc.membership.LastView(ctx).Eligible(b.svc.name, b.v.ID) {
-		return nil // only a node with a current copy can coordinate
+	onlySomeNodes := !b.v.Record().Abilities().AnyCoordinator
+	if !needsRole && onlySomeNodes && !b.svc.membership.LastView(ctx).Eligible(b.svc.name, b.v.ID) {
+		return nil
 	}
 	for _, h := range volumes.Backups(b.svc.holds.Of(b.v.ID)) {
 		if h.Backup.ID != b.record.ID && h.Backup.To == "" && !needsRole {

@@ -69,7 +69,7 @@ func (r *volumeRestore) planClones() {
 		divergence[i] = c.Divergence()
 	}
 	slices.SortStableFunc(r.sequence, func(a, b int) int { return cmp.Compare(divergence[a], divergence[b]) })
-	if r.v.Record().FileSystem != "xfs" {
+	if !r.v.Record().Abilities().Snapshots {
 		return
 	}
 	relatives, paths := archive.Relatives{}, map[*archive.Copy]string{}

@@ -112,9 +112,10 @@ func (svc *Service) newRun(order api.RunBackup) (r *backupRun, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if fs := r.v.Record().FileSystem; fs != "xfs" {
+	if record := r.v.Record(); !record.Abilities().Snapshots {
 		return nil, api.Errorf(api.Invalid,
-			"volume %s uses %s, which does not support the snapshots that backups require", order.Volume, fs).
+			"volume %s uses %s, which does not support the snapshots that backups require",
+			order.Volume, record.FileSystem).
 			WithHint("move the images to a volume with XFS, or stop their VMs and use `lunarctl image export`")
 	}
 	r.source = r.activeBackup

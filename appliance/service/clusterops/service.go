@@ -167,7 +167,7 @@ func (svc *Service) entered(ctx context.Context) (api.Cluster, error) {
 	defer cancel()
 	all, _ := svc.db.Volumes(ctx) // the status tells the same later
 	for _, r := range all {
-		if ctx.Err() == nil && !r.Mirrored && svc.attacher.LacksFencing(ctx, r) {
+		if ctx.Err() == nil && svc.attacher.LacksFencing(ctx, r) {
 			out.Notes = append(out.Notes, fmt.Sprintf("volume %s is on a LUN without reservations; "+
 				"before a second node can use it, %s", r.Name, volumes.UnfencedAdvice(r.Name)))
 		}

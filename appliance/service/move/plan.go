@@ -18,9 +18,6 @@ import (
 	"lunar/datapath/protocol"
 )
 
-// maxExt4File is the size of the largest file on ext4 with blocks of 4 KiB.
-const maxExt4File = 16<<40 - 4096
-
 // imagePlan is the plan of one move, and what it was made from.
 type imagePlan struct {
 	api.MovePlan
@@ -199,7 +196,7 @@ func (p *imagePlan) checkImage() {
 			to.record.Name).
 			hint("if its hosts depend on that size, stop them, and unmap it for the move")
 	}
-	if to.record.FileSystem == "ext4" && p.Size > maxExt4File {
+	if p.Size > to.record.Abilities().MaxImage {
 		p.obstacle(api.NoteLimit, "", "%s uses ext4, which limits files to 16TiB", to.record.Name).
 			hint("choose a volume with XFS")
 	}

@@ -59,7 +59,7 @@ func (p *imagePlan) planSnapshots() {
 		}
 	}
 	from, to := p.source.record.Name, p.destination.record.Name
-	if len(p.Snapshots) > 0 && !hasSnapshots(&p.destination.record) {
+	if len(p.Snapshots) > 0 && !p.destination.record.Abilities().Snapshots {
 		p.obstacle(api.NoteNoSnapshots, "", "it has %s, but %s uses %s, which does not support snapshots",
 			words.Count(len(p.Snapshots), "snapshot"), to, p.destination.record.FileSystem).
 			hint("choose a volume with XFS, or delete %s", someOf(p.Snapshots))

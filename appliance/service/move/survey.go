@@ -169,13 +169,11 @@ func (v *volumeSurvey) setSnapshots(all []protocol.Snapshot) {
 
 // listSnapshots returns none for a file system that has none.
 func listSnapshots(ctx context.Context, v *volumes.Volume, att *volumes.Attachment) ([]protocol.Snapshot, error) {
-	if record := v.Record(); !hasSnapshots(&record) {
+	if !v.Record().Abilities().Snapshots {
 		return nil, nil
 	}
 	return att.IO.SnapshotEntries(ctx)
 }
-
-func hasSnapshots(v *records.Volume) bool { return v.FileSystem == "xfs" }
 
 func (svc *Service) surveyVolume(ctx context.Context, s *clusterSurvey, name string) (volumeSurvey, error) {
 	v, err := svc.deps.Volumes.ByName(name)

@@ -122,7 +122,8 @@ func (m *Monitor) count(periodic bool) {
 	}
 	all := m.d.Volumes.All()
 	for i, v := range all {
-		if v.Record().Mirrored { // only the coordinator's device leads to a disk, so each move would lose paths
+		// If only the coordinator's device leads to a disk, each move would lose paths.
+		if !v.Record().Abilities().AnyCoordinator {
 			continue
 		}
 		key := diskKey(v)

@@ -78,11 +78,11 @@ func (svc *Service) setSources(ctx context.Context, s *records.Schedule, sources
 		}
 		s.Paths = append(s.Paths, p)
 	}
-	switch fs := v.Record().FileSystem; {
-	case makesCopies(s.Task) && fs != "xfs":
-		return invalid("volume %s uses %s, which does not support snapshots", name, fs).
+	switch record := v.Record(); {
+	case makesCopies(s.Task) && !record.Abilities().Snapshots:
+		return invalid("volume %s uses %s, which does not support snapshots", name, record.FileSystem).
 			WithHint("use a volume with XFS")
-	case s.Task == api.TaskVerifyMirror && !v.Record().Mirrored:
+	case s.Task == api.TaskVerifyMirror && !record.Abilities().VerifiesCopies:
 		return invalid("volume %s is not mirrored", name)
 	case slices.Contains(s.Paths, ""):
 		s.Paths = nil

@@ -93,8 +93,9 @@ func (svc *Service) awaitKept(ctx context.Context, image, snapshot string) error
 
 // checkReplaceable refuses, before any data is copied, what would fail at the end.
 func (t *imageTransfer) checkReplaceable(ctx context.Context, att *volumes.Attachment) error {
-	if fs := t.v.Record().FileSystem; fs != "xfs" {
-		return api.Errorf(api.Refused, "volume %s uses %s, which cannot preserve the replaced data", t.v.Name(), fs).
+	if record := t.v.Record(); !record.Abilities().Snapshots {
+		return api.Errorf(api.Refused, "volume %s uses %s, which cannot preserve the replaced data",
+			record.Name, record.FileSystem).
 			WithHint("restore it under another name")
 	}
 	old, err := t.presentImage(ctx, att)

@@ -16,7 +16,6 @@ import (
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/volumes"
 	"lunar/datapath/coordinator"
-	"lunar/datapath/filesystem"
 	"lunar/datapath/protocol"
 	"lunar/datapath/volume"
 	"lunar/internal/clock"
@@ -68,7 +67,7 @@ type volumeSide struct {
 
 // sharesBlocks reports whether the volume can have clones and snapshots.
 func (s volumeSide) sharesBlocks() bool {
-	return s.volume.Record().FileSystem == string(filesystem.XFS)
+	return s.volume.Record().Abilities().Snapshots
 }
 
 // errEjected is the failure of a move whose volume is gone.

@@ -149,8 +149,9 @@ func (r *Replica) SectorSize() (int, error) {
 func (r *Replica) CheckVolume() error { return r.onVolume((*groupVolume).checkVolume) }
 
 func (g *groupVolume) checkVolume() error {
-	if fs := g.volume.Record().FileSystem; fs != string(filesystem.XFS) {
-		return api.Errorf(api.Refused, "volume %s uses %s, which does not support snapshots", g.volume.Name(), fs).
+	if record := g.volume.Record(); !record.Abilities().Snapshots {
+		return api.Errorf(api.Refused, "volume %s uses %s, which does not support snapshots",
+			record.Name, record.FileSystem).
 			WithHint("a replica needs a volume with XFS at both sites")
 	}
 	return nil
