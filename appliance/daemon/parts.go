@@ -367,7 +367,7 @@ func (d *Daemon) buildSchedules(p *nodeParts) {
 		Volumes: p.volumes, Images: p.images, Snapshots: p.snapshots, Exports: p.exports,
 		Backups: p.backups, Repairs: p.repairs, Alerts: p.alerts, CheckDestination: backup.CheckDestination,
 		Require: p.peers.Require, Databases: backup.DatabaseSaver{Backups: p.backups, Save: p.clusterOps.SaveCluster},
-		StateDir: d.config.StateDir, Named: p.destinations,
+		StateDir: d.config.StateDir, Named: p.destinations, Mirrors: p.volumeOps,
 	})
 	p.approver = &setup.Approver{Setups: p.setups, Hooks: p.hooks, Schedules: p.schedules}
 }

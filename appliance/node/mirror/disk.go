@@ -14,8 +14,8 @@ import (
 	"lunar/datapath/drbd"
 )
 
-// firstPort is the TCP port of the mirror with minor 0. Each further minor adds one.
-const firstPort = 7800
+// FirstPort is the TCP port of the mirror with minor 0. Each further minor adds one.
+const FirstPort = 7800
 
 // secretLabel binds the link's sealed secret to its volume.
 func secretLabel(volumeID string) string { return "mirror " + volumeID }
@@ -61,7 +61,7 @@ func (r linkedResource) endpoint(node string) (netip.AddrPort, error) {
 	if err != nil {
 		return netip.AddrPort{}, fmt.Errorf("a mirror needs an IP address as cluster.address of node %s: %w", node, err)
 	}
-	return netip.AddrPortFrom(address, uint16(firstPort+r.Minor)), nil
+	return netip.AddrPortFrom(address, uint16(FirstPort+r.Minor)), nil
 }
 
 // findDisk returns the device of this node's copy.

@@ -19,9 +19,6 @@ type Mirrors interface {
 
 // verifyMirror compares the volume's copies, and waits for the result.
 func (a *taskAttempt) verifyMirror(ctx context.Context) error {
-	if a.deps.Mirrors == nil {
-		return a.unsupported()
-	}
 	v, err := a.deps.Mirrors.VerifyMirror(ctx, a.volume)
 	for err == nil {
 		switch {

@@ -6,11 +6,9 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/mirror"
 	"lunar/datapath/drbd"
 )
-
-// firstMirrorPort is the TCP port of the mirror with the minor 0.
-const firstMirrorPort = 7800
 
 // drbdFault returns why this node cannot run DRBD, or "". It asks only if the node has a copy, because the question
 // loads kernel modules.
@@ -99,7 +97,7 @@ func (ck *clusterChecker) mirrorFindings(id, name string, m *records.Mirror) (ba
 func (ck *clusterChecker) mirrorPorts(node, peer string) (ports []uint16) {
 	for _, m := range ck.mirrors {
 		if m.Copy(node) != nil && m.Copy(peer) != nil {
-			ports = append(ports, uint16(firstMirrorPort+m.Minor))
+			ports = append(ports, uint16(mirror.FirstPort+m.Minor))
 		}
 	}
 	slices.Sort(ports)
