@@ -22,6 +22,11 @@ releases last-release: needs-go
 usermode: needs-go
 	@$(GO) build $(CHECKED) -o $(LAB)/ ./appliance/test/guest/usermode
 
+.PHONY: uml-trixie
+uml-trixie:
+	@$(PACKAGES) uml
+	appliance/test/uml.sh $(LUNAR_CACHE)/uml/trixie trixie
+
 .PHONY: release-image
 release-image: needs-go
 	$(FAST) appliance/test/e2e/image/release-image.sh $(LAST_RELEASE) $(LUNAR_CACHE)/releases/$(LAST_RELEASE).img

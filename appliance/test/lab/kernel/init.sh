@@ -6,7 +6,7 @@ mount -n -t tmpfs changes /run
 cd /run
 mkdir host upper work root
 mount -n -t hostfs -o ro host host
-insmod "/usr/lib/uml/modules/$release/kernel/fs/overlayfs/overlay.ko"
+insmod "$modules/$release/kernel/fs/overlayfs/overlay.ko"
 mount -n -t overlay -o lowerdir=host,upperdir=upper,workdir=work root root
 cd root
 mkdir -p .shm .old lib/modules
@@ -20,7 +20,7 @@ mount -n -t proc proc /proc
 mount -n -t sysfs sys /sys
 mount -n -t devpts -o ptmxmode=0666 devpts /dev/pts
 mount -n -t tmpfs -o mode=755 run /run
-mount -n --bind /usr/lib/uml/modules /lib/modules
+mount -n --bind "$modules" /lib/modules
 ln -s /proc/self/fd /dev/fd
 # The caller's programs and folders may lie in this machine's /dev/shm.
 find /.shm -mindepth 1 -maxdepth 1 -exec ln -s -t /dev/shm {} +

@@ -21,10 +21,19 @@ import (
 // Executable is the kernel's program, of the package user-mode-linux.
 const Executable = "linux.uml"
 
+// rootEnv names a folder from appliance/test/uml.sh, whose kernel is booted in place of the installed kernel.
+const rootEnv = "LUNAR_UML"
+
+func executable() string {
+	if root := os.Getenv(rootEnv); root != "" {
+		return filepath.Join(root, "usr/bin", Executable)
+	}
+	return Executable
+}
+
 const (
-	modulesDir = "/usr/lib/uml/modules"
-	bootLimit  = 2 * time.Minute
-	bootPoll   = 50 * time.Millisecond
+	bootLimit = 2 * time.Minute
+	bootPoll  = 50 * time.Millisecond
 )
 
 //go:embed init.sh
@@ -126,6 +135,7 @@ func (m *Machine) awaitAgent(ctx context.Context) error {
 }
 
 func (c *Config) writeInit() error {
+	modulesDir := os.Getenv(rootEnv) + "/usr/lib/uml/modules"
 	releases, _ := os.ReadDir(modulesDir)
 	if len(releases) != 1 {
 		return fmt.Errorf("%s does not hold one kernel's modules: run appliance/test/packages.sh client", modulesDir)
@@ -134,9 +144,9 @@ func (c *Config) writeInit() error {
 	if err != nil {
 		return err
 	}
-	script := fmt.Sprintf("#!/bin/sh\nagent=%s tick=%d ahead=%d release=%s address=%s/24\nset -- %s\n%s",
-		quote(agent), tickLength(), c.ClockAhead/time.Second, quote(releases[0].Name()), agentAddress,
-		quote(c.Shared...), initScript)
+	script := fmt.Sprintf("#!/bin/sh\nagent=%s tick=%d ahead=%d modules=%s release=%s address=%s/24\nset -- %s\n%s",
+		quote(agent), tickLength(), c.ClockAhead/time.Second, quote(modulesDir), quote(releases[0].Name()),
+		agentAddress, quote(c.Shared...), initScript)
 	return errors.Join(os.MkdirAll(c.Dir, 0o700), os.WriteFile(filepath.Join(c.Dir, "init"), []byte(script), 0o700))
 }
 
@@ -170,7 +180,8 @@ func (c *Config) makeAgentTap(ctx context.Context) error {
 func (c *Config) arguments() []string {
 	const virtioBlock = 2
 	args := []string{
-		"--net=/run/netns/" + c.Namespace, Executable, fmt.Sprintf("mem=%dM", c.MiB), "rootfstype=hostfs", "ro",
+		"--net=/run/netns/" + c.Namespace, executable(), fmt.Sprintf("mem=%dM", c.MiB),
+		"rootfstype=hostfs", "ro",
 		"devtmpfs.mount=0", "init=" + filepath.Join(c.Dir, "init"), "con=null", "con0=null,fd:1", "loglevel=5",
 		"printk.time=1", "uml_dir=" + c.Dir, fmt.Sprintf("umid=%d", time.Now().UnixNano()%1e9),
 	}
