@@ -10,7 +10,6 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -230,51 +229,6 @@ func (c *Cluster) startNodes(ctx context.Context, paths []*Loop) error {
 	c.Device = c.Copies[0].Device
 	return nil
 }
-
-// memoryFile returns a memfd of fixed size. A cut path points past its end, where writes fail.
-func memoryFile(size int64) (*os.File, error) {
-	if have := availableMemory(); have < 2*size {
-		return nil, fmt.Errorf("it needs up to %d bytes of memory, %d are free", size, have)
-	}
-	return newMemoryFile(size)
-}
-
-// newMemoryFile is memoryFile for a file that stays nearly empty.
-func newMemoryFile(size int64) (*os.File, error) {
-	fd, err := unix.MemfdCreate(fmt.Sprintf("lunar-lun-%d-%d", os.Getpid(), lunCounter.Add(1)), unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
-	if err != nil {
-		return nil, err
-	}
-	memory := os.NewFile(uintptr(fd), "memory")
-	defer memory.Close() //nolint:errcheck // it is opened once more
-	if err := memory.Truncate(size); err != nil {
-		return nil, err
-	}
-	if _, err := unix.FcntlInt(memory.Fd(), unix.F_ADD_SEALS, unix.F_SEAL_GROW|unix.F_SEAL_SHRINK); err != nil {
-		return nil, err
-	}
-	return os.OpenFile(fmt.Sprintf("/proc/self/fd/%d", fd), os.O_RDWR, 0) // reopened for direct I/O
-}
-
-// diskFile returns a file in the lab's folder, which is either sparse or fully allocated.
-func (l *Lab) diskFile(name string, size int64, sparse bool) (*os.File, error) {
-	file, err := os.OpenFile(l.Path(name), os.O_RDWR|os.O_CREATE, 0o600)
-	if err != nil {
-		return nil, err
-	}
-	if sparse {
-		err = file.Truncate(size)
-	} else {
-		err = unix.Fallocate(int(file.Fd()), 0, 0, size)
-	}
-	if err != nil {
-		return nil, errors.Join(err, file.Close())
-	}
-	return file, nil
-}
-
-// lunCounter numbers the LUNs of this process.
-var lunCounter atomic.Uint32
 
 // newNode makes the host of the i-th node, and joins it to the networks.
 func (c *Cluster) newNode(ctx context.Context, i int, path *Loop) (*ClusterNode, error) {
