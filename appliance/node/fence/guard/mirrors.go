@@ -29,10 +29,10 @@ const (
 func (s *server) abandonMirrors(killError error) (wait func()) {
 	var all sync.WaitGroup
 	for _, w := range s.devices {
-		if !strings.HasPrefix(device.Identity(w.path), device.MirrorFrontPrefix) {
-			continue // opening it could wait for a multipath queue
-		}
-		all.Go(func() {
+		all.Go(func() { // some drivers ask the disk for its identity, and the shutdown must not wait for that
+			if !strings.HasPrefix(device.Identity(w.path), device.MirrorFrontPrefix) {
+				return // opening it could wait for a multipath queue
+			}
 			if killError != nil {
 				s.awaitDeath()
 			}
