@@ -1,0 +1,116 @@
+package mirror
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"testing"
+
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/cluster/store"
+	"lunar/datapath/drbd"
+)
+
+// scriptedNode is a device and a database that keep their state, and list the changes that were requested.
+type scriptedNode struct {
+	*facts
+	calls        []string
+	termIsOver   bool
+	afterPromote change // may be nil
+}
+
+func (n *scriptedNode) note(call string) error {
+	n.calls = append(n.calls, call)
+	return nil
+}
+
+func (n *scriptedNode) State() (drbd.State, error)         { return n.state, nil }
+func (n *scriptedNode) Disconnect(context.Context) error   { return n.note("disconnect") }
+func (n *scriptedNode) Outdate(context.Context) error      { return n.note("outdate") }
+func (n *scriptedNode) ForcePromote(context.Context) error { return n.note("force") }
+func (n *scriptedNode) Demote(context.Context) error       { return n.note("demote") }
+func (n *scriptedNode) OpenFront() error                   { return n.note("open") }
+
+func (n *scriptedNode) ConnectTo(context.Context, *records.Mirror, string, bool) error {
+	return n.note("connect")
+}
+
+func (n *scriptedNode) Promote(context.Context) error {
+	if n.afterPromote != nil {
+		n.afterPromote(n.facts)
+	}
+	return n.note("promote")
+}
+
+func (n *scriptedNode) Mirror(context.Context, string) (records.Mirror, error) {
+	n.record.Revision = 1
+	return n.record, nil
+}
+
+func (n *scriptedNode) ReplaceMirror(_ context.Context, _ string, m records.Mirror, _ int64) error {
+	_ = n.note("record:" + strings.Join(m.Current, "+"))
+	if n.termIsOver && len(n.calls) < 3 { // a third attempt ends the test
+		return store.ErrConflict
+	}
+	return nil
+}
+
+// TestProtocol has the orders and refusals that a second safeguard hides from the simulation.
+func TestProtocol(t *testing.T) {
+	ctx := t.Context()
+	promote := func(p *protocol) error { return p.promote(ctx, 1) }
+	use := func(p *protocol) error { return p.use(ctx) }
+	fence := func(term int64) func(*protocol) error {
+		return func(p *protocol) error {
+			p.term.Store(term)
+			return p.fencePeer(ctx)
+		}
+	}
+	step := func(p *protocol) error {
+		m, _ := p.store.Mirror(ctx, "")
+		_, err := p.step(ctx, m)
+		return err
+	}
+	alone := connection(drbd.StandAlone)
+	with := func(changes ...change) scriptedNode { return scriptedNode{facts: factsWith(changes...)} }
+	for name, c := range map[string]struct {
+		node scriptedNode
+		do   func(*protocol) error
+		want string
+	}{
+		"move":            {with(), promote, "record:n1+n2 promote open"},
+		"takeover":        {with(alone), promote, "disconnect record:n1 promote open"},
+		"earlier primary": {with(asPrimary), promote, "refused"},
+		"disk fails in the promotion": {
+			scriptedNode{facts: factsWith(), afterPromote: ownDisk(drbd.Diskless)}, promote, "record:n1+n2 promote refused",
+		},
+		"alone without a term":  {with(asPrimary, alone), fence(0), "refused"},
+		"alone after the term":  {scriptedNode{facts: factsWith(alone), termIsOver: true}, fence(1), "record:n1 refused"},
+		"record without a term": {with(asPrimary, current("n1")), step, ""},
+		"yield":                 {with(current("n2"), alone), step, "disconnect outdate connect"},
+		"use":                   {with(alone, ownDisk(drbd.Outdated)), use, "disconnect record:n1 force demote"},
+		"use a primary":         {with(asPrimary), use, "refused"},
+		"use a removed copy":    {with(withoutCopy), use, "disconnect refused"},
+		"use a failed disk":     {with(ownDisk(drbd.Diskless)), use, "disconnect refused"},
+		"use a partial copy":    {with(ownDisk(drbd.Inconsistent)), use, "disconnect refused"},
+	} {
+		p := &protocol{self: c.node.self, device: &c.node, store: &c.node}
+		p.linkedTo.Store(&c.node.linkedTo)
+		if c.do(p) != nil {
+			_ = c.node.note("refused")
+		}
+		if !slices.Equal(c.node.calls, strings.Fields(c.want)) {
+			t.Errorf("wrong decision: %s: %q, want %q", name, c.node.calls, c.want)
+		}
+	}
+}
+
+func TestComparisonTakesTwoSteps(t *testing.T) {
+	var p protocol
+	p.attachedAnew.Store(true)
+	for i, f := range []*facts{factsWith(), factsWith(connection(drbd.WFConnection)), factsWith(), factsWith()} {
+		if p.noteComparison(f); p.attachedAnew.Load() != (i < 3) {
+			t.Errorf("wrong decision: after step %d, attachedAnew is %v", i, p.attachedAnew.Load())
+		}
+	}
+}

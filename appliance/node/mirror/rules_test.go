@@ -1,0 +1,73 @@
+package mirror
+
+import (
+	"testing"
+
+	"lunar/appliance/cluster/records"
+	"lunar/datapath/drbd"
+)
+
+// healthyFacts returns the facts of n1, the secondary of a mirror with two current copies.
+func healthyFacts() *facts {
+	return &facts{
+		self: "n1", linkedTo: "n2",
+		record: records.Mirror{Copies: []records.MirrorCopy{{Node: "n1"}, {Node: "n2"}}, Current: []string{"n1", "n2"}},
+		state: drbd.State{
+			Configured: true, Connection: drbd.Connected, Role: drbd.Secondary, PeerRole: drbd.Secondary,
+			Disk: drbd.UpToDate, PeerDisk: drbd.UpToDate,
+		},
+	}
+}
+
+// change is one difference from healthyFacts.
+type change func(*facts)
+
+func current(nodes ...string) change      { return func(f *facts) { f.record.Current = nodes } }
+func connection(c drbd.Connection) change { return func(f *facts) { f.state.Connection = c } }
+func ownDisk(d drbd.Disk) change          { return func(f *facts) { f.state.Disk = d } }
+func peerDisk(d drbd.Disk) change         { return func(f *facts) { f.state.PeerDisk = d } }
+func asPrimary(f *facts)                  { f.state.Role = drbd.Primary }
+func besidePrimary(f *facts)              { f.state.PeerRole = drbd.Primary }
+func unknownLink(f *facts)                { f.linkedTo = "" }
+func withoutCopy(f *facts)                { f.record.Copies[0].Node = "n3" }
+
+func factsWith(changes ...change) *facts {
+	f := healthyFacts()
+	for _, apply := range changes {
+		apply(f)
+	}
+	return f
+}
+
+// TestRules has the conditions that a second safeguard hides from the simulation.
+func TestRules(t *testing.T) {
+	alone := connection(drbd.StandAlone)
+	for name, c := range map[string]struct {
+		facts *facts
+		want  action
+	}{
+		"healthy":                   {factsWith(asPrimary), actionNone},
+		"resynced peer":             {factsWith(asPrimary, current("n1")), actionRecord},
+		"resync has not begun":      {factsWith(asPrimary, current("n1"), connection(drbd.WFBitMapS)), actionNone},
+		"peer is not up to date":    {factsWith(asPrimary, current("n1"), peerDisk(drbd.Diskless)), actionNone},
+		"peer's disk fails":         {factsWith(asPrimary, peerDisk(drbd.Diskless)), actionRecord},
+		"stale primary":             {factsWith(asPrimary, current("n2"), alone, peerDisk(drbd.UnknownDisk)), actionNone},
+		"no disk and no link":       {factsWith(asPrimary, ownDisk(drbd.Diskless), alone), actionNone},
+		"restored":                  {factsWith(current()), actionRecordBoth},
+		"restored beside a primary": {factsWith(current(), besidePrimary), actionNone},
+		"removed copy":              {factsWith(withoutCopy, alone), actionNone},
+		"no disk":                   {factsWith(ownDisk(drbd.Diskless), alone), actionNone},
+		"stale":                     {factsWith(current("n2"), alone), actionYield},
+		"stale, but connected":      {factsWith(current("n2"), unknownLink), actionConnect},
+	} {
+		if got := chooseAction(c.facts); got != c.want {
+			t.Errorf("wrong decision: %s: %q, want %q", name, got, c.want)
+		}
+	}
+	if factsWith().mustCut() || !factsWith(unknownLink).mustCut() {
+		t.Error("wrong decision: a promotion must keep exactly the link to a known secondary")
+	}
+	if !wasCompared(factsWith().state) || wasCompared(factsWith(alone, peerDisk(drbd.Inconsistent)).state) {
+		t.Error("wrong decision: only a connection compares the disks")
+	}
+}
