@@ -55,7 +55,7 @@ const resizeLimit = time.Minute
 // is resynced from this node, which must be the primary.
 func (r Resource) Resize(ctx context.Context, size int64) error {
 	return r.change(ctx, func(s State) error {
-		if err := r.command(ctx, s, "resize", fmt.Sprintf("--size=%ds", size/sectorSize)); err != nil {
+		if err := r.command(ctx, s, "resize", sizeOption(size)); err != nil {
 			return err
 		}
 		// The device grows only when the peer has reported the size of its disk.
@@ -72,6 +72,14 @@ func (r Resource) Resize(ctx context.Context, size int64) error {
 		}
 	})
 }
+
+// AllowSize lets an unconnected copy grow to size when it next meets its peer. DRBD otherwise insists on the smaller of
+// the two configured sizes, and a peer that has already grown refuses the connection.
+func (r Resource) AllowSize(ctx context.Context, size int64) error {
+	return r.change(ctx, func(s State) error { return r.command(ctx, s, "resize", sizeOption(size)) })
+}
+
+func sizeOption(size int64) string { return fmt.Sprintf("--size=%ds", size/sectorSize) }
 
 // Size returns the size of the mirrored device.
 func (r Resource) Size() (int64, error) {

@@ -50,7 +50,7 @@ func (r Resource) CreateMetadata(ctx context.Context, disk string) error {
 	if err != nil {
 		return err
 	}
-	return assignDiskID(disk)
+	return RenewDiskID(disk)
 }
 
 // drbdmeta looks for a file system in the first headSize bytes, and exits with exitNoRoom if the

@@ -132,7 +132,7 @@ func (r Resource) attach(ctx context.Context, disk string, size int64) error {
 	if stored.Size > size {
 		return fmt.Errorf("the copy on %s has %d bytes and cannot shrink to %d", disk, stored.Size, size)
 	}
-	args := []string{"attach", strconv.Itoa(r.Minor), disk, disk, "internal", fmt.Sprintf("--size=%ds", size/sectorSize)}
+	args := []string{"attach", strconv.Itoa(r.Minor), disk, disk, "internal", sizeOption(size)}
 	_, err = drbdsetup(ctx, append(args, diskOptions...)...)
 	return err
 }

@@ -117,8 +117,8 @@ func (Resource) MarkEqual(ctx context.Context, disk string, size int64, generati
 	})
 }
 
-// assignDiskID sets Superblock.DiskID. drbdmeta leaves it 0, and the kernel preserves it.
-func assignDiskID(disk string) error {
+// RenewDiskID sets Superblock.DiskID of a detached disk. drbdmeta leaves it 0, and the kernel preserves it.
+func RenewDiskID(disk string) error {
 	return changeSuperblock(disk, func(block []byte) {
 		binary.BigEndian.PutUint64(block[diskIDField:], rand.Uint64()|1)
 	})

@@ -168,7 +168,7 @@ func (t *Term) campaign(ctx context.Context) error {
 		return err
 	}
 	guards := append(s.unchanged(), volume.Unchanged(), store.CreatedAt(store.SessionKeys+t.db.kv.Node, t.inc.revision))
-	if volume.Value.Mirrored {
+	if volume.Value.Mirrored() {
 		current, err := t.db.requireCurrentCopy(ctx, t.Volume)
 		if err != nil {
 			return err

@@ -125,7 +125,7 @@ func (mgr *Manager) checkVolumes(ctx context.Context, req *joinRequest) error {
 	volumes, err := mgr.catalog.Volumes(ctx)
 	for i := range volumes {
 		switch v := &volumes[i]; {
-		case v.Mirrored && !req.Mirrors:
+		case v.Mirrored() && !req.Mirrors:
 			return fmt.Errorf("node %s lacks the feature mirrors, which volume %s needs: upgrade the node",
 				req.Node, v.Name)
 		case v.NeedsCopyBeforeWrite() && !hasChains:

@@ -17,7 +17,8 @@ const maxExt4File = 16<<40 - 4096
 // Abilities returns what the volume can do.
 func (v Volume) Abilities() Abilities {
 	a := Abilities{
-		Snapshots: v.FileSystem == "xfs", MaxImage: math.MaxInt64, AnyCoordinator: !v.Mirrored, VerifiesCopies: v.Mirrored,
+		Snapshots: v.FileSystem == "xfs", MaxImage: math.MaxInt64,
+		AnyCoordinator: !v.Mirrored(), VerifiesCopies: v.Mirrored(),
 	}
 	if v.FileSystem == "ext4" {
 		a.MaxImage = maxExt4File

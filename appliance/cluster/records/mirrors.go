@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -25,11 +26,21 @@ type Mirror struct {
 	// restore of the database.
 	Current []string `json:"current,omitempty"`
 
+	// GrowingTo is the size that the last grow has asked for. If that was interrupted, one copy may have it already.
+	GrowingTo int64 `json:"growingTo,omitempty"`
+
 	ResyncLimit  int64               `json:"resyncLimit,omitempty"` // bytes per second; 0: the default
 	Verification *MirrorVerification `json:"verification,omitempty"`
 
 	Revision int64 `json:"-"` // at which the record was last written
 }
+
+// mirrorWWIDPrefix is device.MirrorFrontPrefix.
+const mirrorWWIDPrefix = "lunar-mirror-"
+
+// Mirrored reports whether the volume lies on local disks, which its Mirror record names. The WWID says so, because an
+// older release would drop a new field when it rewrites the record.
+func (v Volume) Mirrored() bool { return strings.HasPrefix(v.WWID, mirrorWWIDPrefix) }
 
 // MirrorCopy is the disk of one node.
 type MirrorCopy struct {
@@ -50,6 +61,9 @@ type MirrorVerification struct {
 	Finished  time.Time `json:"finished,omitzero"`
 	Different int64     `json:"different,omitempty"` // bytes
 }
+
+// CopySize returns the size for which each copy needs room.
+func (m *Mirror) CopySize() int64 { return max(m.Size, m.GrowingTo) }
 
 // Copy returns a node's copy, or nil.
 func (m *Mirror) Copy(node string) *MirrorCopy {

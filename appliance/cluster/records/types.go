@@ -29,9 +29,6 @@ type Volume struct {
 	// Its files may have changed while no coordinator had them, so the next discards unfinished snapshots.
 	ChangedUnmounted bool `json:"changedUnmounted,omitempty"`
 
-	// It lies on local disks, which its Mirror record names. That needs the feature mirrors.
-	Mirrored bool `json:"mirrored,omitempty"`
-
 	VolumeSettings
 
 	// The last check found damage, and did not repair it. That stops background defragmentation.

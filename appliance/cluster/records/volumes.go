@@ -65,9 +65,10 @@ func (c *Catalog) AddVolume(ctx context.Context, v Volume) (Volume, error) {
 	return c.addVolume(ctx, v, nil)
 }
 
-// AddMirroredVolume is AddVolume for a volume with the mirror m. It returns ErrInUse if the minor is taken.
+// AddMirroredVolume is AddVolume for a volume with an ID and the mirror m. It sets the WWID, and returns ErrInUse if
+// the minor is taken.
 func (c *Catalog) AddMirroredVolume(ctx context.Context, v Volume, m Mirror) (Volume, error) {
-	v.Mirrored = true
+	v.WWID = mirrorWWIDPrefix + v.ID
 	return c.addVolume(ctx, v, &m)
 }
 

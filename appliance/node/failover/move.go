@@ -97,7 +97,7 @@ func (mgr *Manager) CoordinateHere(ctx context.Context, v *volumes.Volume) error
 	if c == nil || c.Node == mgr.name {
 		return nil
 	}
-	if v.Record().Mirrored && !view.Eligible(mgr.name, v.ID) {
+	if v.Record().Mirrored() && !view.Eligible(mgr.name, v.ID) {
 		return api.Errorf(api.Refused, "this operation requires a node with a current copy of volume %s", v.Name()).
 			WithHint("run the command on node %s", c.Node)
 	}

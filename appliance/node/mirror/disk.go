@@ -134,6 +134,7 @@ const (
 // diskState is a Keeper's record of its attempts to attach the disk.
 type diskState struct {
 	diskID   uint64 // of the copy that the attempts concern
+	size     int64  // which DRBD is known to allow
 	next     time.Time
 	pause    time.Duration
 	attached time.Time
@@ -146,23 +147,20 @@ func (k *Keeper) keepDisk(ctx context.Context, m *records.Mirror) error {
 	s, err := k.protocol.device.State()
 	own := m.Copy(k.host.Node)
 	switch {
-	case err != nil || s.Role == drbd.Primary:
+	case err != nil:
 		return err
+	case s.Role == drbd.Primary:
+		return k.allowGrowth(ctx, m, s)
 	case own == nil && !k.ownsMinor.Load():
 		k.disk = diskState{}
 		return nil
 	case own == nil || k.disk.diskID != 0 && k.disk.diskID != own.DiskID:
-		if err := takeDown(ctx, k.resource); err != nil {
-			return err
-		}
-		k.ownsMinor.Store(false)
-		k.disk = diskState{}
-		return nil
+		return k.releaseRemoved(ctx)
 	case hasDisk(s.Disk) && k.disk.diskID == 0:
 		return k.adoptDisk(ctx, own)
 	case hasDisk(s.Disk):
 		k.disk.problem = ""
-		return nil
+		return k.allowGrowth(ctx, m, s)
 	case s.Configured && s.Disk != drbd.Diskless, time.Now().Before(k.disk.next):
 		return nil
 	}
@@ -200,7 +198,42 @@ func (k *Keeper) attachDisk(ctx context.Context, m *records.Mirror, own *records
 		return err
 	}
 	k.protocol.attachedAnew.Store(true)
-	return k.resource.Up(ctx, path, max(m.Size, stored.Size))
+	k.disk.size = max(m.CopySize(), stored.Size)
+	return k.resource.Up(ctx, path, k.disk.size)
+}
+
+// allowGrowth prepares an unconnected copy for a peer that an interrupted grow has left larger.
+func (k *Keeper) allowGrowth(ctx context.Context, m *records.Mirror, s drbd.State) error {
+	if m.GrowingTo <= k.disk.size || s.Connection.Established() || s.Suspended || !hasDisk(s.Disk) {
+		return nil
+	}
+	if err := k.resource.AllowSize(ctx, m.CopySize()); err != nil {
+		return err
+	}
+	k.disk.size = m.CopySize()
+	return nil
+}
+
+// releaseRemoved detaches a disk that the record no longer names, and gives it another DiskID. The restore of an older
+// database would otherwise take it for the volume's copy.
+func (k *Keeper) releaseRemoved(ctx context.Context) error {
+	m, err := k.host.DB.Mirror(ctx, k.resource.VolumeID)
+	if err != nil {
+		return err
+	}
+	if own := m.Copy(k.host.Node); own != nil && own.DiskID == k.disk.diskID {
+		return nil // the caller's record is outdated
+	}
+	path, _, _ := k.resource.AttachedDisk() // "" after the disk has failed
+	if err := takeDown(ctx, k.resource); err != nil {
+		return err
+	}
+	k.ownsMinor.Store(false)
+	k.disk = diskState{}
+	if path == "" {
+		return nil
+	}
+	return drbd.RenewDiskID(path)
 }
 
 // adoptDisk takes over the disk that an earlier process has attached, unless the copy was replaced meanwhile.

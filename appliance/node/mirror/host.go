@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"lunar/appliance/cluster"
+	"lunar/appliance/cluster/store"
 	"lunar/appliance/config"
 	"lunar/appliance/node/events"
 	"lunar/appliance/node/lease"
@@ -137,6 +138,20 @@ func (h *Host) AbandonLeftovers(ctx context.Context) (fronts []string, err error
 		}
 	}
 	return fronts, err
+}
+
+// ReleaseEjected takes down the copies that the previous lunard has left, if their volumes were ejected meanwhile.
+func (h *Host) ReleaseEjected(ctx context.Context) error {
+	if h.Storage.SharedKernel {
+		return nil
+	}
+	all, err := drbd.Resources()
+	for _, r := range all {
+		if _, readErr := h.DB.Mirror(ctx, r.VolumeID); errors.Is(readErr, store.ErrNotFound) {
+			err = errors.Join(err, takeDown(ctx, r), r.RemoveFront(ctx))
+		}
+	}
+	return err
 }
 
 // removeLeftovers takes down what a killed lunard has left in the way of a resource, because a volume was ejected while

@@ -1,6 +1,7 @@
 package mirror
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -51,6 +52,7 @@ type Keeper struct {
 	front    string
 	opened   records.Mirror // the record when the keeper was opened
 
+	latest     atomic.Pointer[records.Mirror]
 	status     atomic.Pointer[elections.CopyStatus] // nil: this node has no copy
 	peerLosses atomic.Int64                         // counts the questions of the kernel's helper
 	ownsMinor  atomic.Bool                          // the resource may exist. Otherwise other software may use its minor.
@@ -80,6 +82,7 @@ func (h *Host) Open(ctx context.Context, v *records.Volume) (*Keeper, error) {
 		opened: m, turn: make(chan struct{}, 1), stop: func() {},
 	}
 	k.protocol = protocol{self: h.Node, volumeID: v.ID, device: linkedResource{k.resource, h, &k.ownsMinor}, store: h.DB}
+	k.latest.Store(&k.opened)
 	k.protocol.attachedAnew.Store(true) // also a disk that an earlier process has attached
 	exists, err := h.removeLeftovers(ctx, k.resource)
 	if err != nil {
@@ -161,14 +164,16 @@ func (k *Keeper) Close(ctx context.Context) error {
 // Status returns the status of this node's copy, or nil if it has none.
 func (k *Keeper) Status() *elections.CopyStatus { return k.status.Load() }
 
-// record returns a recent record of the mirror.
+// record returns the latest record of the mirror that this keeper has seen.
 func (k *Keeper) record() records.Mirror {
+	last := k.latest.Load()
 	if m := k.host.Membership.Current(); m != nil {
-		if seen := m.View().Mirrors[k.resource.VolumeID]; seen.Revision > k.opened.Revision {
+		if seen := m.View().Mirrors[k.resource.VolumeID]; seen.Revision > last.Revision {
+			k.latest.CompareAndSwap(last, &seen)
 			return seen
 		}
 	}
-	return k.opened
+	return *last
 }
 
 // step does the pending work, and returns the pause before the next step.
@@ -200,6 +205,7 @@ func (k *Keeper) step(parent context.Context) time.Duration {
 	if err == nil && done == actionNone {
 		err = k.runTasks(ctx, &m)
 	}
+	err = cmp.Or(err, k.followDiskSize(ctx, &m))
 	if errors.Is(err, store.ErrConflict) || errors.Is(ctx.Err(), context.Canceled) {
 		return stepInterval
 	}

@@ -41,9 +41,6 @@ func (k *Keeper) runTasks(ctx context.Context, m *records.Mirror) error {
 		t.limitFor = k.disk.attached
 		t.limitSet = true
 	}
-	if err := k.followDiskSize(ctx, m); err != nil {
-		return err
-	}
 	return k.verify(ctx, f)
 }
 
@@ -58,6 +55,9 @@ func (k *Keeper) followDiskSize(ctx context.Context, m *records.Mirror) error {
 		return nil
 	}
 	k.tasks.sizeChecked = time.Now()
+	if s, err := k.protocol.device.State(); err != nil || !hasDisk(s.Disk) {
+		return err
+	}
 	path, size, err := k.resource.AttachedDisk()
 	if err != nil || size == own.DiskSize {
 		return err
@@ -147,6 +147,13 @@ func (k *Keeper) Grow(ctx context.Context, size int64) error {
 	case f.state.Role != drbd.Primary || !f.inSync() || f.state.Connection != drbd.Connected:
 		return api.Errorf(api.Refused, "a mirrored volume grows only while both copies are current and idle").
 			WithHint("wait for the resync or verification: lunarctl volume show %s", k.hooks.Name())
+	}
+	err = k.host.DB.UpdateMirror(ctx, k.resource.VolumeID, func(m *records.Mirror) error {
+		m.GrowingTo = max(m.GrowingTo, size)
+		return nil
+	})
+	if err != nil {
+		return err
 	}
 	if err := k.resource.Resize(ctx, size); err != nil {
 		return err

@@ -76,7 +76,7 @@ func NewAttacher(d AttacherDeps) *Attacher {
 // Attach opens the best device of a volume. The caller passes the result to WatchDevice and then to
 // Volume.SetAttachment.
 func (attacher *Attacher) Attach(ctx context.Context, r records.Volume) (*Attachment, error) {
-	if r.Mirrored {
+	if r.Mirrored() {
 		return attacher.attachMirror(ctx, r)
 	}
 	finder := attacher.finder(r)

@@ -206,7 +206,7 @@ func CheckSingleLUN(ctx context.Context, dev *device.Device) error {
 
 // Finds reports whether this node has a device with the volume's LUN and file system.
 func (attacher *Attacher) Finds(ctx context.Context, r records.Volume) bool {
-	if r.Mirrored { // every node can create its front
+	if r.Mirrored() { // every node can create its front
 		return true
 	}
 	_, err := attacher.finder(r).paths(ctx)

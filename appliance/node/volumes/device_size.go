@@ -24,7 +24,7 @@ const RescanAdvice = "rescan each path (echo 1 >/sys/block/sdX/device/rescan, nv
 // Rescan makes the kernel notice a larger LUN and returns the device's size, or 0 while the volume
 // is off line. It does not borrow the attachment while it waits for the LUN.
 func (v *Volume) Rescan(ctx context.Context) (int64, error) {
-	if v.Record().Mirrored {
+	if v.Record().Mirrored() {
 		return v.followMirrorSize(ctx)
 	}
 	path, _, err := deviceSize(v.Borrow())

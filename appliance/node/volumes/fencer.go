@@ -115,7 +115,7 @@ func (attacher *Attacher) newFencer(r records.Volume, path string) (*Fencer, err
 			Late: func() device.LateWrites { return device.LateWritesOf(path) },
 		},
 	}}
-	if r.Mirrored {
+	if r.Mirrored() {
 		f.options.Method = fence.Mirror
 		return f, nil
 	}

@@ -21,7 +21,7 @@ func (f *Fencer) Alone() bool { return f == nil || f.alone.Load() }
 // Follow applies a changed AllowUnfenced and new fence devices. No I/O has to stop for that: lease and agent keep
 // nothing on the LUN, and a node stops at its deadline whatever its method.
 func (f *Fencer) Follow(ctx context.Context, r *records.Volume) error {
-	if f == nil || r.Mirrored {
+	if f == nil || r.Mirrored() {
 		return nil
 	}
 	f.allowUnfenced.Store(r.AllowUnfenced)
@@ -106,7 +106,7 @@ func (f *Fencer) byLease() bool { return f.Method() == string(fence.Lease) }
 
 // LacksFencing reports whether this node finds a volume's LUN, and no method to fence it. It writes nothing.
 func (attacher *Attacher) LacksFencing(ctx context.Context, r records.Volume) bool {
-	if r.AllowUnfenced || r.Mirrored {
+	if r.AllowUnfenced || r.Mirrored() {
 		return false
 	}
 	dev, err := attacher.finder(r).open(ctx)

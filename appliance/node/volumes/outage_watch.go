@@ -193,7 +193,7 @@ func (att *Attachment) CheckReachable() error {
 	}
 	if att.Mirror != nil {
 		return api.Errorf(api.Unavailable, "no current copy of volume %s is available", att.IO.Name()).
-			WithHint("`lunarctl volume show %s` shows the copies; the volume recovers automatically", att.IO.Name())
+			WithHint("`lunarctl volume show %s` shows the copies, and which node must return", att.IO.Name())
 	}
 	return api.Errorf(api.Unavailable, "no node reaches the disk of volume %s", att.IO.Name()).
 		WithHint("check the array and the SAN connections; the volume recovers automatically")

@@ -49,6 +49,9 @@ func (attacher *Attacher) AwaitPreviousProcess(ctx context.Context) (retired boo
 		attacher.log.Warn("cannot verify that this node's previous mounts are gone", "error", err)
 		return false, nil
 	}
+	if err := attacher.mirrors.ReleaseEjected(ctx); err != nil {
+		attacher.log.Warn("cannot release the disk of an ejected mirror", "error", err)
+	}
 	return true, nil
 }
 

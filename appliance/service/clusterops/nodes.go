@@ -94,7 +94,7 @@ func (svc *Service) Node(ctx context.Context, name string) (api.NodeDetail, erro
 		c := view.Assignments[r.ID].Coordinator
 		out.Volumes = append(out.Volumes, api.NodePath{
 			Volume: r.Name, Path: view.Eligible(name, r.ID), Coordinates: c != nil && c.Node == name,
-			Mirrored: r.Mirrored,
+			Mirrored: r.Mirrored(),
 		})
 	}
 	r, err := svc.readRedundancy(ctx, all, view)

@@ -152,9 +152,10 @@ func (svc *Service) prepare(ctx context.Context, peeked peekedDisk, r api.AddVol
 	if err := svc.checkNotCopy(dev); err != nil || r.Format != "" || r.Force {
 		return err
 	}
-	return svc.checkNotForeign(peeked,
-		"if you are sure that the other cluster no longer exists, use `volume add --force`")
+	return svc.checkNotForeign(dev.Path, peeked.owner(), forceAddHint)
 }
+
+const forceAddHint = "if you are sure that the other cluster no longer exists, use `volume add --force`"
 
 // start brings a volume online on a disk that is new to it, with force also one that another cluster owns.
 func (svc *Service) start(ctx context.Context, v *volumes.Volume, force bool) error {
@@ -163,7 +164,7 @@ func (svc *Service) start(ctx context.Context, v *volumes.Volume, force bool) er
 	if err := svc.failover.BringOnline(ctx, v); err != nil {
 		return err
 	}
-	if v.Record().Mirrored {
+	if v.Record().Mirrored() {
 		if err := svc.awaitCandidate(ctx, v); err != nil {
 			return err
 		}

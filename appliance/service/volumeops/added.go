@@ -59,7 +59,7 @@ func (av addedVolume) moveHere(ctx context.Context) error {
 		return err
 	}
 	view, err := lease.AwaitView(ctx, e, volumes.CoordinatorLimit, func(view *elections.View) bool {
-		return av.v.Record().Mirrored || view.Eligible(svc.name, av.v.ID) // a move here is refused before that
+		return av.v.Record().Mirrored() || view.Eligible(svc.name, av.v.ID) // a move here is refused before that
 	})
 	if err != nil || view.Nodes[svc.name].Draining || !view.Eligible(svc.name, av.v.ID) {
 		return err

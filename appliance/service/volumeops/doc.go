@@ -8,6 +8,7 @@
 //   - auto_defragment.go: the setting and the status of background defragmentation
 //   - snapshot_format.go, snapshot_convert.go: the format of new snapshots; conversion to plain files
 //   - online.go, redirect.go: online, offline and redirect
+//   - mirror_*.go: creation, copies, state and eject of a mirrored volume
 //
 // # Volume identity
 //

@@ -84,7 +84,7 @@ func (svc *Service) growLocal(ctx context.Context, id string) (out api.GrownVolu
 		return out, err
 	}
 	defer hold.End(ctx)
-	if v.Record().Mirrored {
+	if v.Record().Mirrored() {
 		if err := svc.growMirror(ctx, v); err != nil {
 			return out, err
 		}

@@ -79,13 +79,13 @@ func (d *diskFacts) history(match func(last *records.Volume) bool) *records.Volu
 // unseenEpochs bounds the terms that only the log of a file system knows of.
 const unseenEpochs = 1 << 20
 
-// firstEpoch returns an epoch beyond those in which this cluster has mounted dev, if the database has lost them.
-func (svc *Service) firstEpoch(dev peekedDisk, past *records.VolumeHistory) uint64 {
-	cluster, epoch := dev.owner()
-	if cluster == "" || cluster != svc.db.InCluster() || past != nil && epoch <= past.Last.Epoch {
+// firstEpoch returns an epoch beyond those in which this cluster has mounted a disk, if the database has lost
+// them.
+func (svc *Service) firstEpoch(owner diskOwner, past *records.VolumeHistory) uint64 {
+	if owner.Cluster == "" || owner.Cluster != svc.db.InCluster() || past != nil && owner.Epoch <= past.Last.Epoch {
 		return 0
 	}
-	return epoch + unseenEpochs
+	return owner.Epoch + unseenEpochs
 }
 
 // chooseID sets the ID and epoch of a volume that is being added, and returns what the user should know of it.
@@ -107,7 +107,7 @@ func (svc *Service) chooseID(
 	const own = "it is a separate volume, without the schedules, tokens and backups of "
 	found := d.identify()
 	if r.ID = found.id; r.ID != "" && !formatted {
-		r.Epoch = svc.firstEpoch(dev, found.past)
+		r.Epoch = svc.firstEpoch(dev.owner(), found.past)
 	}
 	switch {
 	case found.notOf != "":

@@ -24,7 +24,7 @@ import (
 
 // The calls between nodes about mirrors.
 const (
-	inspectDiskCall  peers.Route[string, mirror.DiskInfo]            = "/node/v1/mirror/inspect"
+	inspectDiskCall  peers.Route[string, inspectedDisk]              = "/node/v1/mirror/inspect"
 	createCopyCall   peers.Route[mirror.NewCopy, mirror.CreatedCopy] = "/node/v1/mirror/create"
 	useCopyCall      peers.Route[string, struct{}]                   = "/node/v1/mirror/use"
 	diskRoomCall     peers.Route[string, int64]                      = "/node/v1/mirror/room"
@@ -44,6 +44,7 @@ func (svc *Service) registerMirrorRoutes(mux *http.ServeMux) {
 	createCopyCall.Serve(svc.peers, mux, svc.mirrors.CreateCopy)
 	useCopyCall.Serve(svc.peers, mux, svc.useLocalCopy)
 	diskRoomCall.Serve(svc.peers, mux, svc.localDiskRoom)
+	ejectCall.Serve(svc.peers, mux, svc.serveEject)
 	awaitReleaseCall.Serve(svc.peers, mux, func(ctx context.Context, none struct{}) (struct{}, error) {
 		svc.mirrors.AwaitReleased(ctx)
 		return none, nil
@@ -68,10 +69,16 @@ func callOn[In, Out any](
 	return out, explainPeerError(node, api.FeatureMirrors, err)
 }
 
+// inspectedDisk is the answer to inspectDiskCall.
+type inspectedDisk struct {
+	mirror.DiskInfo
+	Owner diskOwner `json:"owner,omitzero"` // of a copy that was not ejected
+}
+
 // nodeDisk is a disk that its node has inspected.
 type nodeDisk struct {
 	node string
-	mirror.DiskInfo
+	inspectedDisk
 }
 
 func (d *nodeDisk) String() string { return d.node + ":" + d.Path }
@@ -95,9 +102,8 @@ func (svc *Service) inspectDisk(ctx context.Context, disk api.MirrorDisk) (*node
 }
 
 // inspectLocalDisk also refuses a disk that a volume uses. Nothing on this node has to hold such a disk open.
-func (svc *Service) inspectLocalDisk(ctx context.Context, path string) (mirror.DiskInfo, error) {
-	info, err := svc.mirrors.Inspect(ctx, path)
-	if err != nil {
+func (svc *Service) inspectLocalDisk(ctx context.Context, path string) (info inspectedDisk, err error) {
+	if info.DiskInfo, err = svc.mirrors.Inspect(ctx, path); err != nil {
 		return info, err
 	}
 	dev, err := device.Open(info.Path)
@@ -105,7 +111,11 @@ func (svc *Service) inspectLocalDisk(ctx context.Context, path string) (mirror.D
 		return info, err
 	}
 	defer func() { _ = dev.Close() }()
-	return info, cmp.Or(svc.volumes.CheckNotAnother(dev, ""), svc.checkNotRecordedCopy(dev))
+	err = cmp.Or(svc.volumes.CheckNotAnother(dev, ""), svc.checkNotRecordedCopy(dev))
+	if err == nil && info.UUID != "" {
+		info.Owner = svc.peekAt(ctx, dev).owner()
+	}
+	return info, err
 }
 
 // checkNotRecordedCopy refuses the disk of a mirror's copy, which may be detached at the moment.
@@ -194,6 +204,11 @@ type mirrorPlan struct {
 	notes     []string
 }
 
+// kept returns the disks whose data stays.
+func (p *mirrorPlan) kept(disks ...*nodeDisk) []*nodeDisk {
+	return slices.DeleteFunc(disks, func(d *nodeDisk) bool { return slices.Contains(p.overwrite, d) })
+}
+
 // planMirror decides how two disks become a mirror, or refuses them.
 func planMirror(a, b *nodeDisk, r *api.AddVolume) (p mirrorPlan, err error) {
 	if err := checkPair(a, b); err != nil {
@@ -271,8 +286,10 @@ func (svc *Service) addMirror(ctx context.Context, r api.AddVolume) (*volumes.Vo
 		ID: records.DeriveVolumeID(plan.uuid), Name: svc.volumes.NameOrDefault(r.Name), UUID: plan.uuid,
 		ChangedUnmounted: r.Format == "",
 	}
-	record.WWID = drbd.Resource{VolumeID: record.ID}.FrontWWID()
 	if err := svc.checkNewMirror(ctx, &record); err != nil {
+		return nil, nil, err
+	}
+	if record.Epoch, err = svc.checkOwners(ctx, record.ID, plan.kept(a, b), r.Force); err != nil {
 		return nil, nil, err
 	}
 	m := records.Mirror{
@@ -306,6 +323,33 @@ func (svc *Service) checkNewMirror(ctx context.Context, record *records.Volume) 
 		return api.Errorf(api.Exists, "volume %s already exists", record.Name).WithHint("choose another --name")
 	}
 	return svc.db.CheckRoomForVolume(ctx)
+}
+
+// checkOwners refuses copies that another cluster has not ejected, and returns the volume's first epoch.
+func (svc *Service) checkOwners(
+	ctx context.Context, volumeID string, copies []*nodeDisk, force bool,
+) (epoch uint64, err error) {
+	histories, err := svc.db.VolumeHistories(ctx)
+	if err != nil {
+		return 0, err
+	}
+	var past *records.VolumeHistory
+	if i := slices.IndexFunc(histories, func(h records.VolumeHistory) bool { return h.Last.ID == volumeID }); i >= 0 {
+		past = &histories[i]
+	}
+	// Only the node that runs the command takes a volume over, and it needs a current copy for that.
+	wayOut := forceAddHint
+	if !slices.ContainsFunc(copies, func(d *nodeDisk) bool { return d.node == svc.name }) && len(copies) > 0 {
+		force = false
+		wayOut += " on node " + copies[0].node
+	}
+	for _, d := range copies {
+		if err := svc.checkNotForeign(d.String(), d.Owner, wayOut); err != nil && !force {
+			return 0, err
+		}
+		epoch = max(epoch, svc.firstEpoch(d.Owner, past))
+	}
+	return epoch, nil
 }
 
 // writeCopies overwrites the disks that the plan names. The first gets the file system, if there is one to create.

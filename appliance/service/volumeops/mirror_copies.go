@@ -78,13 +78,12 @@ func (svc *Service) AddMirrorCopy(ctx context.Context, name string, r api.AddMir
 			return "", err
 		}
 		first := c.record.Copies[0]
-		existing := &nodeDisk{first.Node, mirror.DiskInfo{
-			Path: first.Device, WWID: first.WWID, SectorSize: c.record.SectorSize,
-		}}
+		existing := &nodeDisk{node: first.Node}
+		existing.DiskInfo = mirror.DiskInfo{Path: first.Device, WWID: first.WWID, SectorSize: c.record.SectorSize}
 		if err := checkPair(existing, disk); err != nil {
 			return "", err
 		}
-		if err := checkOverwrite(disk, c.record.Size, r.Force); err != nil {
+		if err := checkOverwrite(disk, c.record.CopySize(), r.Force); err != nil {
 			return "", err
 		}
 		if _, err := svc.createCopy(ctx, disk, mirror.NewCopy{VolumeID: c.v.ID, Minor: c.record.Minor}); err != nil {
@@ -295,9 +294,23 @@ func (svc *Service) growMirror(ctx context.Context, v *volumes.Volume) error {
 	return svc.withKeeper(v.ID, func(k *mirror.Keeper) error { return k.Grow(ctx, slices.Min(rooms)) })
 }
 
+// checkOtherCopyServes refuses to take this node's copy offline while no other node could coordinate the mirror.
+func (svc *Service) checkOtherCopyServes(ctx context.Context, v *volumes.Volume) error {
+	if !v.Record().Mirrored() {
+		return nil
+	}
+	view := svc.membership.LastView(ctx)
+	m := view.Mirrors[v.ID]
+	if other := m.PeerOf(svc.name); !m.IsCurrent(svc.name) || other != nil && view.Eligible(other.Node, v.ID) {
+		return nil
+	}
+	return api.Errorf(api.Refused, "node %s has the last available current copy of volume %s", svc.name, v.Name()).
+		WithHint("wait for a second current copy; --force stops the volume on all nodes")
+}
+
 // refuseMirror returns an error for a command that concerns only shared disks, if v is mirrored.
 func refuseMirror(v *volumes.Volume, hint string) error {
-	if !v.Record().Mirrored {
+	if !v.Record().Mirrored() {
 		return nil
 	}
 	return api.Errorf(api.Refused, "volume %s is mirrored", v.Name()).WithHint("%s", hint)

@@ -54,7 +54,7 @@ func TestPlanMirror(t *testing.T) {
 	} {
 		c.a.WWID = cmp.Or(c.a.WWID, "t10.a")
 		c.b.WWID = cmp.Or(c.b.WWID, "t10.b")
-		p, err := planMirror(&nodeDisk{"n1", c.a}, &nodeDisk{"n2", c.b}, &c.request)
+		p, err := planMirror(&nodeDisk{"n1", inspectedDisk{DiskInfo: c.a}}, &nodeDisk{"n2", inspectedDisk{DiskInfo: c.b}}, &c.request)
 		got := fmt.Sprintf("%d MiB from %v, overwrite %v", p.size>>20, p.source, p.overwrite)
 		if err != nil {
 			got = err.Error()

@@ -1,6 +1,7 @@
 package volumeops
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -69,7 +70,7 @@ func (svc *Service) OfflineVolume(ctx context.Context, name string, force bool) 
 	if err := svc.holds.CheckNone(ctx, v); err != nil {
 		return err
 	}
-	if err := svc.exports.CheckNoInitiators(v); err != nil && !force {
+	if err := cmp.Or(svc.exports.CheckNoInitiators(v), svc.checkOtherCopyServes(ctx, v)); err != nil && !force {
 		return err
 	}
 	ctx = context.WithoutCancel(ctx)

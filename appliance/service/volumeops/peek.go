@@ -28,10 +28,16 @@ func (svc *Service) peekAt(ctx context.Context, dev *device.Device) peekedDisk {
 	})}
 }
 
-// owner returns the cluster that has not ejected the disk, or "". An owner that it misses shows at the mount.
-func (d peekedDisk) owner() (cluster string, epoch uint64) {
+// diskOwner is the cluster that has not ejected a disk, or "", and its last epoch.
+type diskOwner struct {
+	Cluster string `json:"cluster"`
+	Epoch   uint64 `json:"epoch"`
+}
+
+// owner returns the disk's owner. An owner that it misses shows at the mount.
+func (d peekedDisk) owner() diskOwner {
 	marks, _ := d.marks()
-	return marks.Cluster, marks.Epoch
+	return diskOwner{marks.Cluster, marks.Epoch}
 }
 
 // labelID returns the ID that the file system, of that UUID, has been given, or "". It refuses a label that

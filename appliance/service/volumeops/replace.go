@@ -42,7 +42,7 @@ func (svc *Service) ReplaceVolume(ctx context.Context, name string, r api.Replac
 func (svc *Service) replaceDisk(
 	ctx context.Context, v *volumes.Volume, r api.ReplaceVolume,
 ) (out api.ReplacedVolume, err error) {
-	if err := refuseMirror(v, "`lunarctl volume mirror remove` and `add` replace a copy"); err != nil {
+	if err := refuseMirror(v, replaceMirrorHint); err != nil {
 		return out, err
 	}
 	if err := errors.Join(svc.peers.Require(ctx, api.FeatureVolumeReplace), svc.holds.CheckNone(ctx, v)); err != nil {
@@ -88,6 +88,9 @@ func (svc *Service) replaceDisk(
 	return out, err
 }
 
+const replaceMirrorHint = "`lunarctl volume mirror remove` and `add` replace one copy; if both are lost, eject the " +
+	"volume, create it again, and restore its backup"
+
 const takeOverHint = "if you are sure that the other cluster no longer exists, repeat the command with --take-over"
 
 // isDiskOf reports whether dev is the LUN and the file system that a volume has.
@@ -97,10 +100,10 @@ func isDiskOf(v *records.Volume, dev *device.Device) bool {
 
 // checkNotForeign refuses a disk that another cluster may have mounted. The mount would refuse it too, but
 // only after it has replayed that cluster's log.
-func (svc *Service) checkNotForeign(dev peekedDisk, wayOut string) error {
-	if cluster, _ := dev.owner(); cluster != "" && cluster != svc.db.InCluster() {
+func (svc *Service) checkNotForeign(disk string, owner diskOwner, wayOut string) error {
+	if owner.Cluster != "" && owner.Cluster != svc.db.InCluster() {
 		return api.Errorf(api.Refused, "%s belongs to another cluster, %s, which may have it mounted",
-			dev.Path, cluster).WithHint("eject it there; or, %s", wayOut)
+			disk, owner.Cluster).WithHint("eject it there; or, %s", wayOut)
 	}
 	return nil
 }
@@ -138,7 +141,7 @@ func (svc *Service) checkReplacement(
 		return false, err
 	}
 	if !blank && !r.TakeOver {
-		if err := svc.checkNotForeign(peeked, takeOverHint); err != nil {
+		if err := svc.checkNotForeign(dev.Path, peeked.owner(), takeOverHint); err != nil {
 			return false, err
 		}
 	}

@@ -160,7 +160,7 @@ func (svc *Service) describeWith(v *volumes.Volume, spaceOf spaceSource) api.Vol
 		SnapshotFormat: api.SnapshotFormat(r.NewSnapshotFormat()), NeedsCopyBeforeWrite: r.NeedsCopyBeforeWrite(),
 		AutoDefragment: &defragment,
 	}
-	if r.Mirrored {
+	if r.Mirrored() {
 		out.Mirror = describeMirror(svc.membership.Current().View(), v.ID)
 	}
 	att, release := v.Borrow()
@@ -207,6 +207,13 @@ func (svc *Service) RenameVolume(ctx context.Context, name, to string) error {
 // EjectVolume implements server.Volumes. It unmounts the volume and deletes its record, but keeps
 // its files. It refuses while a LUN maps one of its images. With force, copy-before-write snapshots stay as they are.
 func (svc *Service) EjectVolume(ctx context.Context, name string, force bool) error {
+	if v, node := svc.otherEjector(ctx, name); node != "" {
+		return svc.ejectOn(ctx, node, v, force)
+	}
+	return svc.ejectHere(ctx, name, force)
+}
+
+func (svc *Service) ejectHere(ctx context.Context, name string, force bool) error {
 	if err := svc.checkNoMoves(ctx, name); err != nil {
 		return err
 	}
@@ -266,7 +273,7 @@ func (svc *Service) EjectVolume(ctx context.Context, name string, force bool) er
 	if err := errors.Join(svc.volumes.Remove(v.ID), svc.awaitUnmounted(ctx, v.ID)); err != nil {
 		return operation.APIError(err)
 	}
-	if v.Record().Mirrored {
+	if v.Record().Mirrored() {
 		awaitReleaseCall.CallPresent(ctx, svc.peers, volumes.CoordinatorLimit, struct{}{})
 	}
 	svc.events.Record(ctx, records.Event{Kind: "volume.eject", Volume: name,

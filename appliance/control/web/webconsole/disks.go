@@ -88,7 +88,7 @@ func (w *Service) volumeDisks(ctx context.Context) (map[string]api.Disk, error) 
 
 // localDisk returns the WWID of the disk that holds a volume on this node, or "" if a mirror has no copy here.
 func (w *Service) localDisk(ctx context.Context, r *records.Volume) (string, error) {
-	if !r.Mirrored {
+	if !r.Mirrored() {
 		return r.WWID, nil
 	}
 	m, err := w.db.Mirror(ctx, r.ID)
