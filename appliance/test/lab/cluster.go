@@ -328,6 +328,12 @@ func (c *Cluster) join(ctx context.Context) error {
 			return err
 		}
 	}
+	return c.joinOthers(ctx)
+}
+
+// joinOthers joins all other members to the first.
+func (c *Cluster) joinOthers(ctx context.Context) error {
+	first := c.Nodes[0]
 	for _, n := range c.Members()[1:] {
 		token, err := first.API.NewToken(ctx, api.NewToken{})
 		if err != nil {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"strings"
 
 	"golang.org/x/sys/unix"
 )
@@ -24,12 +25,12 @@ type Mount struct {
 }
 
 // Mount mounts device with the plain kernel in a new folder; flags are mount(2)'s.
-func (l *Lab) Mount(device, name, fsType string, flags uintptr) (*Mount, error) {
+func (l *Lab) Mount(device, name, fsType string, flags uintptr, options ...string) (*Mount, error) {
 	m := &Mount{Path: l.Path(name)}
 	if err := os.MkdirAll(m.Path, 0o700); err != nil {
 		return nil, err
 	}
-	if err := unix.Mount(device, m.Path, fsType, flags, ""); err != nil {
+	if err := unix.Mount(device, m.Path, fsType, flags, strings.Join(options, ",")); err != nil {
 		return nil, fmt.Errorf("mount %s on %s: %w", device, m.Path, err)
 	}
 	m.mounted = true

@@ -7,6 +7,8 @@ import (
 
 const (
 	guestEnv = "LUNAR_GUEST_CACHE=$CACHE/guest"
+	// trixieEnv gives the nodes Debian 13's kernel, Linux 6.12.
+	trixieEnv = " LUNAR_UML=$CACHE/uml/trixie"
 	// soakTimeout is for tests whose duration LUNAR_MINUTES sets. They have deadlines of their own.
 	soakTimeout = 7 * 24 * time.Hour
 )
@@ -42,7 +44,7 @@ var longParts = inSuites([]Part{
 	{Name: "bars-web", Suite: "bars", Tests: "e2e/web:History|ManyImagesAndPoints", Debian: "web", Env: longWithBars,
 		About: "control/web"},
 	{Name: "chart", Make: "chart", About: "integrations/csi/chart integrations/csi/examples e2e/csi/chart.sh"},
-	{Name: "cluster", Tests: "e2e/cluster e2e/terms -e2e/cluster:Pauses.*|" + ownKernels,
+	{Name: "cluster", Tests: "e2e/cluster e2e/terms -e2e/cluster:Pauses.*|TortureOnMirror|" + ownKernels,
 		Env: longWithBars + " LUNAR_RUNS=10", OnDisk: true, About: "node/failover node/lease cluster/elections"},
 	{Name: "cluster-failover", Suite: "cluster", Tests: "e2e/cluster:CoordinatorDies.*|CoordinatorLosesPath.*|GuardDies.*",
 		Env: longWithBars + " LUNAR_RUNS=10", About: "node/failover node/lease cluster/elections"},
@@ -107,6 +109,22 @@ var longParts = inSuites([]Part{
 	{Name: "maintenance-clock", Suite: "install", Tests: "e2e/image:SlowClockCleanup", Debian: "deb image vm",
 		Needs: "test-image", Env: imageEnv, About: "e2e/image/slow_clock_test.go"},
 	{Name: "members", Tests: "e2e/members", Env: longWithBars, OnDisk: true, About: "cluster/members cluster/etcd"},
+
+	{Name: "mirror-seeds", Suite: "mirror", Tests: "node/mirror:Simulation", Env: "LUNAR_SEEDS=100000",
+		About: "node/mirror"},
+	{Name: "mirror-mutants", Suite: "mirror", Tests: "node/mirror:Mutants", Env: long, About: "node/mirror"},
+	{Name: "mirror-faults", Suite: "mirror", Tests: "e2e/mirror:Mirror|Faults|Outages", Env: longWithBars,
+		About: aboutMirrors + " " + aboutFailover},
+	{Name: "mirror-daytwo", Suite: "mirror", Tests: "e2e/mirror -e2e/mirror:Mirror|Faults|Outages", Env: longWithBars,
+		About: aboutMirrors + " node/volumes service/volumeops"},
+	{Name: "mirror-model", Suite: "mirror", Tests: "e2e/model:ModelOnMirror", Env: long + " LUNAR_MINUTES=5",
+		Timeout: soakTimeout, About: aboutMirrors},
+	{Name: "mirror-torture", Suite: "mirror", Tests: "e2e/cluster:TortureOnMirror", Env: long + " LUNAR_MINUTES=5",
+		Timeout: soakTimeout, About: aboutMirrors},
+	{Name: "mirror-faults-trixie", Suite: "mirror", Tests: "e2e/mirror:Faults|Outages", Needs: "uml-trixie",
+		Env: longWithBars + trixieEnv, About: aboutMirrors},
+	{Name: "mirror-soak-trixie", Suite: "mirror", Tests: "e2e/model:ModelOnMirror e2e/cluster:TortureOnMirror",
+		Needs: "uml-trixie", Env: long + " LUNAR_MINUTES=5" + trixieEnv, Timeout: soakTimeout, About: aboutMirrors},
 
 	{Name: "model-sectors", Suite: "model", Tests: "e2e/model:Model", Env: "LUNAR_MINUTES=10", OnDisk: true,
 		Timeout: soakTimeout, About: aboutDataPath + " service/snapshot service/repair"},

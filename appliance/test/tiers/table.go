@@ -42,6 +42,7 @@ const (
 	aboutDataPath = "datapath/coordinator datapath/volume datapath/layout datapath/protocol datapath/wire " +
 		"datapath/filesystem datapath/device"
 	aboutFailover = "node/failover node/fence node/lease cluster/elections"
+	aboutMirrors  = "datapath/drbd node/mirror"
 	aboutMoves    = "service/move node/swap"
 	aboutCopies   = "service/move service/transfer service/backup service/replica"
 	aboutManual   = "README.md docs cmd config"
@@ -64,7 +65,7 @@ var fixedParts = []Part{
 			" e2e:CHAP|FileSystemThereAndBack|Discard|RestartKeepsExports"},
 
 	{Name: "direct-fencing", Tier: Core, Seconds: 70, UserMode: true,
-		Tests: "unit -daemon -" + diskFaults + " -" + chainFaults},
+		Tests: "unit -daemon -datapath/drbd -" + diskFaults + " -" + chainFaults},
 	{Name: "core-proofs", Tier: Core, Seconds: 15, Jobs: 4, Tests: "e2e/fencing e2e:KillDuringWrites"},
 	{Name: "core-model", Tier: Core, Seconds: 195, Tests: "e2e/model -e2e/model:ImageMoves"},
 	{Name: "core-upgrade", Tier: Core, Seconds: 50, Needs: "last-release", Repeats: true,
@@ -84,6 +85,9 @@ var endToEndParts = []Part{
 		About: aboutCopies + " " + aboutDataPath},
 	{Name: "direct-daemon", Tier: Selected, Seconds: 60, UserMode: true, Tests: "daemon",
 		About: aboutFailover + " cluster/members service/volumeops"},
+	{Name: "direct-drbd", Tier: Selected, Seconds: 60, UserMode: true, Tests: "datapath/drbd", About: "datapath/drbd"},
+	{Name: "kernels-mirror", Tier: Selected, Seconds: 150, Tests: "e2e/mirror",
+		About: aboutMirrors + " " + aboutFailover + " node/volumes service/volumeops"},
 	{Name: "kernels-moves", Tier: Selected, Seconds: 120, Tests: "e2e/model", About: aboutMoves + " node/export"},
 	{Name: "kernels-torture", Tier: Selected, Seconds: 110, Tests: "e2e/cluster:TortureOnOwnKernels",
 		About: aboutFailover + " " + aboutDataPath},

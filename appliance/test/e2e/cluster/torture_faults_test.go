@@ -18,6 +18,7 @@ type nodeFault struct {
 	sparesCoordinator bool
 	harmless          bool // no node may lose its cluster session
 	hitsAll           bool // requests to any node may time out
+	needsCopy         bool // on a mirror, it hits only a node with a copy
 }
 
 func (t *tortureRun) faults() map[string]nodeFault {
@@ -34,7 +35,7 @@ func (t *tortureRun) faults() map[string]nodeFault {
 		"path":    lasting(t.losePath),
 		"network": lasting(t.unplug),
 		"power":   lasting(t.powerOff),
-		"move":    {run: t.moveUnderLocks, sparesCoordinator: true, harmless: true},
+		"move":    {run: t.moveUnderLocks, sparesCoordinator: true, harmless: true, needsCopy: true},
 		"cut":     {run: t.cutUnderLocks, sparesCoordinator: true},
 		"leave":   {run: t.leaveDuringCut, sparesCoordinator: true},
 		"stall":   {run: t.leaveDuringStop, sparesCoordinator: true},
@@ -55,6 +56,9 @@ func (t *tortureRun) faults() map[string]nodeFault {
 		// kernel does not stand still for a whole lease with a write in its hands.
 		faults["apart"] = nodeFault{run: t.keepIsolated, sparesCoordinator: true}
 		faults["suspend"] = nodeFault{run: t.suspendBriefly}
+	}
+	if t.options.mirror {
+		t.addMirrorFaults(faults)
 	}
 	return faults
 }

@@ -31,6 +31,7 @@ type tortureOptions struct {
 	faults   string        // LUNAR_FAULTS: those to choose from; "" is all
 	pace     time.Duration // LUNAR_PACE: the pause before each command
 	timings  labtest.Timings
+	mirror   bool // the volume lies on local disks
 }
 
 func readTortureOptions(t *testing.T) (o tortureOptions) {
@@ -50,14 +51,15 @@ func readTortureOptions(t *testing.T) (o tortureOptions) {
 	return o
 }
 
-func (o *tortureOptions) hasPowerSwitch() bool { return o.seed%2 == 0 }
+func (o *tortureOptions) hasPowerSwitch() bool { return o.seed%2 == 0 && !o.mirror }
 
 // TestTortureOnOwnKernels injects random faults, one at a time, while initiators write through all
 // nodes and images are created, cloned, resized and deleted. Nothing acknowledged may be lost, no
 // healthy node may be fenced, and most writes of the nodes without the mount must be direct.
-func TestTortureOnOwnKernels(t *testing.T) {
-	o := readTortureOptions(t)
-	config := lab.ClusterConfig{OwnKernels: true, Front: true, StateSize: 256 * mib}
+func TestTortureOnOwnKernels(t *testing.T) { torture(t, readTortureOptions(t)) }
+
+func torture(t *testing.T, o tortureOptions) {
+	config := lab.ClusterConfig{OwnKernels: true, Mirror: o.mirror, Front: true, StateSize: 256 * mib}
 	o.timings.Apply(&config)
 	if o.hasPowerSwitch() {
 		config.Agent = lab.PowerSwitch
@@ -81,6 +83,9 @@ func TestTortureOnOwnKernels(t *testing.T) {
 		counts: map[string]int{}, health: b.watchHealth(),
 	}
 	torture.run()
+	if o.mirror {
+		labtest.Check(t, b.AwaitCurrent(b.ctx, time.Minute))
+	}
 	b.finish()
 	for _, n := range b.Nodes {
 		if err := metadataLoad.Verify(b.ctx, n.API); err != nil {
@@ -92,7 +97,9 @@ func TestTortureOnOwnKernels(t *testing.T) {
 	t.Logf("COMPARE AND WRITE: %d done, %d said to be unknown", done, unknown)
 	t.Log(b.ioLoad.Record.Summary(torture.began, time.Now(), nil))
 	t.Logf("nodes fenced: %d, healthy ones among them: %d", len(b.fencings()), torture.health.check())
-	torture.writes.check(t)
+	if !o.mirror {
+		torture.writes.check(t)
+	}
 	b.ejectAndCheck()
 }
 
@@ -145,6 +152,12 @@ func (t *tortureRun) between(lower, upper time.Duration) time.Duration {
 func (t *tortureRun) inject(name string, f nodeFault) {
 	coordinator := t.coordinator()
 	n := t.Others(coordinator)[t.random.IntN(len(t.Nodes)-1)]
+	if t.options.mirror {
+		labtest.Check(t.t, t.AwaitCurrent(t.ctx, time.Minute))
+		if f.needsCopy {
+			n = t.otherCopy(coordinator)
+		}
+	}
 	if t.random.IntN(2) == 0 && !f.sparesCoordinator {
 		n = coordinator
 	}

@@ -51,12 +51,16 @@ func allDiskErrors() (all []diskErrorKind) {
 // failSingleRequests injects each kind of disk error once, and lets the cluster become whole after each.
 func failSingleRequests(w *worker, _ *node) error {
 	for _, e := range shuffled(w.random, allDiskErrors()) {
-		n, err := w.coordinator()
+		coordinator, err := w.coordinator()
 		if err != nil {
 			return err
 		}
+		n := coordinator
 		if !e.onCoordinator {
 			n = w.nodes[(slices.Index(w.nodes, n)+1+w.random.IntN(len(w.nodes)-1))%len(w.nodes)]
+		}
+		if !e.onCoordinator && w.mirrored {
+			n = w.otherCopy(coordinator)
 		}
 		if err := inTurn(func() error { return w.failOneRequest(n, e) }, w.awaitWhole); err != nil {
 			return err
@@ -77,7 +81,8 @@ func (w *worker) failOneRequest(n *node, e diskErrorKind) error {
 		},
 		Happened: func() {
 			for _, affected := range w.nodes {
-				if affected == n || e.onCoordinator { // all nodes redirect to the coordinator
+				// All nodes redirect to the coordinator. A mirror has another copy, and must hide the error.
+				if (affected == n || e.onCoordinator) && !w.mirrored {
 					affected.lastDiskError.Store(time.Now().UnixNano())
 				}
 			}

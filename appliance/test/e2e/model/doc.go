@@ -24,6 +24,9 @@
 //
 // TestImageMoves runs the hosts on two volumes, between which all images move to and fro: see movingRun.
 //
+// TestModelOnMirror has the volume on the local disks of two of the nodes. It adds the faults link, both-off and
+// resync-power, excuses no medium error, and demands equal copies after each eject.
+//
 // # Adding an operation
 //
 // Write a method of worker, and add a row to operations. The method changes sectors through

@@ -22,6 +22,7 @@ type fault struct {
 	serves      bool                       // it goes on serving hosts
 	spares      bool                       // the coordinator
 	aims        bool                       // at the coordinator
+	needsCopy   bool                       // on a mirror, it hits only a node with a copy
 	after       func(*worker) error        // runs when the cluster is whole again; may be nil
 	begin, end  func(*worker, *node) error // a daemon that has ended is started after end
 }
@@ -46,7 +47,8 @@ func faults(t labtest.Timings) []fault {
 		{name: "cut", most: 3 * t.Lease / 2, begin: isolate, end: reconnect},
 		// This fault can outlast fencing by lease, so that the others take over from a node that still runs.
 		{name: "unplug", most: 3 * (t.Lease + t.InFlight) / 2, begin: unplug, end: plugIn},
-		{name: "path", least: time.Second, most: 5 * time.Second, serves: true, begin: cutPath, end: restorePath},
+		{name: "path", least: time.Second, most: 5 * time.Second, serves: true, needsCopy: true,
+			begin: cutPath, end: restorePath},
 		{name: "slow", most: 4 * time.Second, harmless: true, serves: true, begin: slowDown, end: speedUp},
 		stall("stall", 3*time.Second),
 		stall("long-stall", 10*time.Second),
@@ -56,7 +58,7 @@ func faults(t labtest.Timings) []fault {
 		// Fencing by lease is not safe if a whole machine sleeps through its lease (cluster.md).
 		{name: "suspend", most: min(2*time.Second, t.Lease/4), harmless: true, serves: true,
 			begin: suspend, end: resume},
-		{name: "move", harmless: true, serves: true, spares: true, begin: moveTo},
+		{name: "move", harmless: true, serves: true, spares: true, needsCopy: true, begin: moveTo},
 	}
 }
 
@@ -66,7 +68,7 @@ func stall(name string, d time.Duration) fault {
 		w.stalledUntil.Store(time.Now().Add(d).UnixNano())
 		return n.StallPath(d)
 	}
-	return fault{name: name, least: d, most: d, harmless: true, serves: true, begin: begin}
+	return fault{name: name, least: d, most: d, harmless: true, serves: true, needsCopy: true, begin: begin}
 }
 
 func faultNamed(all []fault, name string) (fault, error) {
@@ -101,7 +103,11 @@ const (
 // same three, and calls startWorkers during the first. A long run adds disk errors.
 // It calls between after each later fault.
 func (w *worker) injectFaults(until time.Time, startWorkers func(), between func() error) error {
-	round, err := chosenFaults(faults(w.timings))
+	all := faults(w.timings)
+	if w.mirrored {
+		all = append(all, mirrorFaults(w.timings)...)
+	}
+	round, err := chosenFaults(all)
 	if err != nil {
 		return err
 	}
@@ -141,6 +147,9 @@ func (w *worker) inject(f fault, onCoordinator bool) error {
 	n := coordinator
 	if !onCoordinator {
 		n = w.nodes[(slices.Index(w.nodes, coordinator)+other)%len(w.nodes)]
+	}
+	if !onCoordinator && w.mirrored && f.needsCopy {
+		n = w.otherCopy(coordinator)
 	}
 	w.logf("%s of %s for %v; %s coordinates", f.name, n.Name, lasts.Round(time.Millisecond), coordinator.Name)
 	return inTurn(func() error { return w.strike(f, n, lasts) }, w.countWrites, func() error { return w.pass(calm) })

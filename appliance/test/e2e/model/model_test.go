@@ -27,6 +27,11 @@ func TestMain(m *testing.M) { labtest.Main(m) }
 func TestModel(t *testing.T) {
 	seed, duration := settings(t, shortRun)
 	r := newRun(t, seed, duration+extraLimit, labtest.FaultTimings(t, patientLease))
+	r.testModel(duration)
+}
+
+func (r *modelRun) testModel(duration time.Duration) {
+	t, seed := r.t, r.seed
 	r.logf("%v, LUNAR_SEED=%d", duration, seed)
 	w := r.newWorker(nil)
 	defer w.logOut()
@@ -46,7 +51,7 @@ func TestModel(t *testing.T) {
 		t.Fatalf("LUNAR_SEED=%d, after %v: %v", seed, r.failedAfter.Round(time.Millisecond), err)
 	}
 	for _, o := range operations {
-		if r.tally.successes(o.name) == 0 && takesPart(o.role) {
+		if r.tally.successes(o.name) == 0 && takesPart(o.role) && !slices.Contains(r.omitted, o.name) {
 			t.Errorf("LUNAR_SEED=%d: %s has never succeeded", seed, o.name)
 		}
 	}
@@ -56,7 +61,7 @@ func TestModel(t *testing.T) {
 	if r.formats.reflinks.Load() == 0 || r.formats.chained.Load() == 0 {
 		t.Errorf("LUNAR_SEED=%d: the run has compared %v", seed, &r.formats)
 	}
-	if r.writes.direct <= r.writes.redirected {
+	if r.writes.direct <= r.writes.redirected && !r.mirrored {
 		t.Errorf("LUNAR_SEED=%d: no more than half of the other nodes' writes were direct", seed)
 	}
 }
@@ -88,6 +93,7 @@ type modelRun struct {
 	tally   *resultCounts
 
 	sharedKernel bool // the nodes have this machine's, so all but the coordinator redirect
+	mirrored     bool // the volume lies on local disks, so all but the coordinator redirect
 
 	volumes []string // that each node must serve
 	// judge sees the result of each command that was answered, and returns it or a worse one.

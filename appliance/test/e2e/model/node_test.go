@@ -122,6 +122,9 @@ func (r *modelRun) serves(n *node) error {
 	if c.Voters < len(r.nodes) || c.Living < c.Voters || slices.ContainsFunc(c.Nodes, absent) {
 		return fmt.Errorf("%+v", c)
 	}
+	if r.mirrored {
+		return r.servesMirror(ctx, n)
+	}
 	for _, name := range r.volumes {
 		state, reason, err := n.StateOf(ctx, name)
 		if err != nil {

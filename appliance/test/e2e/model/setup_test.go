@@ -72,12 +72,19 @@ type volumeFiller func(ctx context.Context, folder string) error
 func (r *modelRun) startCluster(c lab.ClusterConfig, fillers ...volumeFiller) (err error) {
 	c.Front = true
 	r.timings.Apply(&c)
-	c.BeforeInit = func(ctx context.Context, c *lab.Cluster) error { return r.addVolume(ctx, c, fillers) }
+	if r.mirrored {
+		c.Mirror = true
+	} else {
+		c.BeforeInit = func(ctx context.Context, c *lab.Cluster) error { return r.addVolume(ctx, c, fillers) }
+	}
 	if r.cluster, err = r.lab.Cluster(r.ctx, c); err != nil {
 		return err
 	}
 	for _, n := range r.cluster.Nodes {
 		r.nodes = append(r.nodes, &node{ClusterNode: n, portal: n.Portal()})
+	}
+	if r.mirrored {
+		return r.addMirror(fillers)
 	}
 	return nil
 }

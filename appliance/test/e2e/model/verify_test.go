@@ -36,7 +36,11 @@ func (r *modelRun) checkDiskWith(plain []*snapshot) error {
 	if err := r.cluster.CheckFileSystem(r.ctx); err != nil {
 		return err
 	}
-	mount, err := r.lab.Mount(r.cluster.Device.Path, "after", "xfs", unix.MS_RDONLY)
+	var options []string
+	if r.mirrored { // even a read-only XFS writes its superblock, and the copies would differ
+		options = []string{"norecovery"}
+	}
+	mount, err := r.lab.Mount(r.cluster.Device.Path, "after", "xfs", unix.MS_RDONLY, options...)
 	if err != nil {
 		return err
 	}

@@ -29,7 +29,7 @@ const (
 // and late: restored images are all alike, whatever their origins were.
 func (w *worker) administer(duration time.Duration) error {
 	ran := time.Since(w.began)
-	replace := ran >= duration*3/4 && w.tally.successes(replaceName) == 0
+	replace := ran >= duration*3/4 && w.tally.successes(replaceName) == 0 && !w.mirrored
 	if takesPart(administrator) && (replace || int(ran/ejectInterval) > w.tally.successes(ejectName)) {
 		w.perform(operationNamed(ejectName)) // it checks the disk, before that is erased
 		if replace && w.ctx.Err() == nil {
@@ -108,7 +108,7 @@ func (w *worker) ejectAndAdd() error {
 		return err
 	}
 	add := func(ctx context.Context, c *api.Client) error {
-		_, err := c.AddVolume(ctx, api.AddVolume{Device: w.diskPath(), Name: lab.ClusterVolume, AllowUnfenced: true})
+		_, err := c.AddVolume(ctx, w.cluster.AddVolumeRequest())
 		return err
 	}
 	eject := func(ctx context.Context, c *api.Client) error { return c.EjectVolume(ctx, lab.ClusterVolume) }

@@ -1,0 +1,356 @@
+package mirror
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"io"
+	"testing"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/test/lab"
+	"lunar/appliance/test/lab/labtest"
+)
+
+// The spare disks of each node, by their index in Disks.
+const (
+	largerDisk  = 1
+	disk4K      = 2
+	smallDisk   = 3
+	largestDisk = 4
+)
+
+// threeServers have spare disks. The third server has no copy at first.
+func threeServers() lab.ClusterConfig {
+	return lab.ClusterConfig{
+		OtherSize: diskSize,
+		Spares: []lab.DiskConfig{
+			{Size: diskSize + 64*mib}, {Size: diskSize, SectorSize: 4096}, {Size: diskSize - 64*mib},
+			{Size: diskSize + 128*mib},
+		},
+	}
+}
+
+// TestDayTwo has the operator's work.
+func TestDayTwo(t *testing.T) {
+	skipUnlessLong(t)
+	s := newSite(t, threeServers(), 30*time.Minute)
+	s.serve()
+	s.run(
+		step{"refusals", (*site).refuseBadDisks},
+		step{"move", (*site).move},
+		step{"primary-off", (*site).powerOffPrimary},
+		step{"third-off", (*site).powerOffThird},
+		step{"changed-extents", (*site).sendOnlyChanges},
+		step{"hot-extents", (*site).sendOnlyHotExtents},
+		step{"snapshot", (*site).snapshotAndClone},
+		step{"image-move", (*site).moveImageToSANAndBack},
+		step{"verify", (*site).verifyCopies},
+		step{"replace-disk", (*site).replaceDisk},
+		step{"replace-server", (*site).replaceServer},
+		step{"grow", (*site).grow},
+		step{"eject", (*site).ejectAndAdd},
+		step{"other-disks", (*site).mirrorOtherDisks})
+	s.ejectAndCheck()
+}
+
+// TestTwoVoters shows that two servers without a witness get no mirror.
+func TestTwoVoters(t *testing.T) {
+	skipUnlessLong(t)
+	s := newSite(t, lab.ClusterConfig{Nodes: 2}, 5*time.Minute)
+	s.refuseMirror("two voters", "witness", s.Copies...)
+}
+
+// checksum returns a hash of the disks' content.
+func (s *site) checksum(disks ...*lab.LocalDisk) string {
+	s.t.Helper()
+	hash := sha256.New()
+	for _, d := range disks {
+		_, err := io.Copy(hash, io.NewSectionReader(d.File, 0, 2*diskSize))
+		s.check(err)
+	}
+	return string(hash.Sum(nil))
+}
+
+// refusedUnwritten demands a refusal that leaves the disks as they were.
+func (s *site) refusedUnwritten(what, pattern string, disks []*lab.LocalDisk, request func() (api.Volume, error)) {
+	s.t.Helper()
+	before := s.checksum(disks...)
+	_, err := request()
+	s.refused(what, err, pattern)
+	if s.checksum(disks...) != before {
+		s.t.Errorf("%s: a disk was written before the refusal", what)
+	}
+}
+
+func (s *site) refuseMirror(what, pattern string, disks ...*lab.LocalDisk) {
+	s.t.Helper()
+	s.refusedUnwritten(what, pattern, disks, func() (api.Volume, error) {
+		return s.Nodes[0].API.AddVolume(s.ctx, api.AddVolume{Name: "New", Format: "xfs", Mirror: lab.MirrorDisks(disks...)})
+	})
+}
+
+func (s *site) refuseBadDisks() {
+	a, b := s.Nodes[0].Disks, s.Nodes[1].Disks
+	s.refuseMirror("different sector sizes", "sector", a[largerDisk], b[disk4K])
+	s.refuseMirror("two disks of one node", "node", a[largerDisk], a[smallDisk])
+	_, err := s.Nodes[1].Run(s.ctx, "mkfs.ext4", "-q", b[smallDisk].Path)
+	s.check(err)
+	s.refuseMirror("a disk with data", "ext4", a[smallDisk], b[smallDisk])
+	_, err = s.Nodes[0].API.AddVolume(s.ctx, api.AddVolume{
+		Name: "New", Format: "xfs", Force: true, Mirror: lab.MirrorDisks(a[largerDisk], b[0]),
+	})
+	s.refused("a disk of another mirror", err, lab.ClusterVolume+"|in use")
+}
+
+func (s *site) third() *lab.ClusterNode {
+	for _, n := range s.Nodes {
+		if n != s.Copies[0].Node && n != s.Copies[1].Node {
+			return n
+		}
+	}
+	return nil
+}
+
+func (s *site) powerOffThird() {
+	third := s.third()
+	s.refused("a move to a node without a copy", s.Move(s.ctx, third), "copy")
+	s.keepingBothCurrent(func() {
+		s.pause("power-off of the server without a copy", lostServerBar, s.Others(third), func() { s.powerOff(third) })
+	})
+}
+
+// Of the data, a returning node may receive the changes and the file system's own blocks. In hot extents DRBD compares
+// pieces of up to 1 MiB, so there each such block can cost that much.
+const (
+	oldData       = 96 * mib
+	changedData   = 8 * mib
+	metadataSlack = 4 * mib
+	hotSlack      = 12 * mib
+)
+
+func (s *site) sendOnlyChanges() { s.checkReturn(0x71, s.secondary(), metadataSlack) }
+
+// sendOnlyHotExtents has all data in hot extents, whose checksums show that they need not be sent.
+func (s *site) sendOnlyHotExtents() { s.checkReturn(0x73, s.primary(), hotSlack) }
+
+func (s *site) checkReturn(pattern byte, n *lab.ClusterNode, slack int64) {
+	other := s.Others(n)[0]
+	if other == s.third() {
+		other = s.Others(n)[1]
+	}
+	s.stopAndVerify()
+	s.bulk(s.primary(), "write", pattern, oldData)
+	s.powerOff(n)
+	s.bulk(other, "write", pattern+1, changedData)
+	s.awaitStruckOut(other, n)
+	s.awaitWhole()
+	got := s.received(n)
+	s.logf("%s has received %d KiB; %d KiB of %d KiB had changed", n.Name, got>>10, changedData>>10, oldData>>10)
+	if got < changedData || got > changedData+slack {
+		s.t.Errorf("%s has received %d bytes for a change of %d", n.Name, got, changedData)
+	}
+}
+
+func (s *site) primary() *lab.ClusterNode {
+	primary, _ := s.roles()
+	return primary
+}
+
+func (s *site) secondary() *lab.ClusterNode {
+	_, secondary := s.roles()
+	return secondary
+}
+
+// snapshotAndClone takes a snapshot on one copy, and reads it on the other.
+func (s *site) snapshotAndClone() {
+	const before, after = 0x75, 0x76
+	primary, secondary := s.roles()
+	s.stopAndVerify()
+	s.bulk(primary, "write", before, changedData)
+	_, err := secondary.API.CreateSnapshot(s.ctx, api.CreateSnapshot{Images: []string{lab.ClusterImage}, Name: "s"})
+	s.check(err)
+	s.bulk(secondary, "write", after, changedData)
+	s.powerOff(primary)
+	s.bulk(secondary, "read", after, changedData)
+	s.awaitWhole()
+	const clone, target = lab.ClusterVolume + "/clone.img", lab.ClusterTarget + "-clone"
+	s.check(primary.Script(s.ctx, "image clone "+lab.ClusterImage+"@s "+clone))
+	s.mapImage(clone, target)
+	_, err = lab.QemuIO(s.ctx, primary.URL(target), fmt.Sprintf("read -P %d %d %d", before, bulkAt, changedData))
+	s.check(err)
+}
+
+func (s *site) moveImageToSANAndBack() {
+	first := s.Nodes[0]
+	_, err := first.API.AddVolume(s.ctx, api.AddVolume{
+		Device: first.OtherPath.Path, Name: lab.OtherVolume, Format: "xfs", AllowUnfenced: true,
+	})
+	s.check(err)
+	for _, way := range [][2]string{{lab.ClusterVolume, lab.OtherVolume}, {lab.OtherVolume, lab.ClusterVolume}} {
+		_, err := first.Ctl(s.ctx, "image", "move", way[0]+"/disk.img", way[1])
+		s.check(err)
+		_, err = first.API.Image(s.ctx, way[1]+"/disk.img")
+		s.check(err)
+		s.awaitWrites(s.Nodes...)
+	}
+	s.check(first.API.EjectVolume(s.ctx, lab.OtherVolume))
+}
+
+// verifyCopies compares equal copies, and then copies of which one has a rotten block.
+func (s *site) verifyCopies() {
+	const rottenAt = diskSize - 8*mib
+	if different := s.verification(); different != 0 {
+		s.t.Errorf("the verification of equal copies reports %d different bytes", different)
+	}
+	disk, good := s.diskOf(s.secondary()).File, make([]byte, 4096)
+	_, err := disk.ReadAt(good, rottenAt)
+	s.check(err)
+	_, err = disk.WriteAt(labtest.RandomBytes(len(good)), rottenAt)
+	s.check(err)
+	if different := s.verification(); different != int64(len(good)) {
+		s.t.Errorf("the verification reports %d different bytes, not %d", different, len(good))
+	}
+	_, err = disk.WriteAt(good, rottenAt)
+	s.check(err)
+}
+
+func (s *site) verification() (different int64) {
+	s.t.Helper()
+	client, asked := s.third().API, time.Now()
+	v, err := client.VerifyMirror(s.ctx, lab.ClusterVolume)
+	s.check(err)
+	requested := v.Mirror.Verification.Requested
+	s.await("the verification", func() error {
+		v, err := client.Volume(s.ctx, lab.ClusterVolume)
+		if err != nil {
+			return err
+		}
+		last := v.Mirror.Verification
+		if last == nil || !last.Requested.Equal(requested) || last.Finished.IsZero() {
+			return fmt.Errorf("%+v", last)
+		}
+		different = last.Different
+		return nil
+	})
+	s.logf("verified within %v: %d bytes differ", since(asked), different)
+	return different
+}
+
+// replaceCopy removes a node's copy, checks refusals, and adds another disk.
+func (s *site) replaceCopy(old *lab.ClusterNode, next *lab.LocalDisk) {
+	client := s.third().API
+	add := func(d *lab.LocalDisk) (api.Volume, error) {
+		return client.AddMirrorCopy(s.ctx, lab.ClusterVolume, api.AddMirrorCopy{MirrorDisk: lab.MirrorDisks(d)[0]})
+	}
+	s.pause("the removal of a copy", plannedBar, s.Others(old), func() {
+		_, err := client.RemoveMirrorCopy(s.ctx, lab.ClusterVolume, old.Name)
+		s.check(err)
+	})
+	_, err := client.RemoveMirrorCopy(s.ctx, lab.ClusterVolume, s.primary().Name)
+	s.refused("the removal of the last copy", err, "copy")
+	for pattern, i := range map[string]int{"sector": disk4K, "room": smallDisk} {
+		disks := next.Node.Disks[i : i+1]
+		s.refusedUnwritten("an unsuitable disk", pattern, disks, func() (api.Volume, error) { return add(disks[0]) })
+	}
+	_, err = add(next)
+	s.check(err)
+	if s.Copies[0].Node == old {
+		s.Copies[0] = next
+	} else {
+		s.Copies[1] = next
+	}
+}
+
+// replaceDisk exchanges a failed disk for a larger one, and then serves from that.
+func (s *site) replaceDisk() {
+	primary, secondary := s.roles()
+	s.diskOf(secondary).Fail(true)
+	s.awaitCopy(primary, secondary, api.CopyFailed)
+	s.replaceCopy(secondary, secondary.Disks[largerDisk])
+	s.awaitWhole()
+	s.move()
+}
+
+// replaceServer gives the copy of a server that is down to the third. The old server returns without a copy.
+func (s *site) replaceServer() {
+	_, old := s.makeStale()
+	s.replaceCopy(old, s.third().Disks[largerDisk])
+	s.awaitWhole()
+	s.move()
+}
+
+// grow needs the larger disks that the replacements have brought.
+func (s *site) grow() {
+	client := s.third().API
+	before, err := client.Volume(s.ctx, lab.ClusterVolume)
+	s.check(err)
+	s.pause("growth", plannedBar, s.Nodes, func() {
+		_, err := client.GrowVolume(s.ctx, lab.ClusterVolume)
+		s.check(err)
+	})
+	s.awaitWhole()
+	s.powerOffPrimary()
+	s.awaitWhole()
+	for _, n := range s.Nodes {
+		after, err := n.API.Volume(s.ctx, lab.ClusterVolume)
+		s.check(err)
+		if after.Size-before.Size < 60*mib {
+			s.t.Errorf("%s reports %d bytes after the growth, and there were %d", n.Name, after.Size, before.Size)
+		}
+	}
+}
+
+func (s *site) ejectAndAdd() {
+	s.stopAndVerify()
+	third := s.third().API
+	s.check(third.DeleteTarget(s.ctx, lab.ClusterTarget, true))
+	s.check(third.EjectVolume(s.ctx, lab.ClusterVolume))
+	s.check(s.CheckFileSystem(s.ctx))
+	for _, d := range s.Copies {
+		s.refusedUnwritten("one bare copy", "mirror", s.Copies, func() (api.Volume, error) {
+			return d.Node.API.AddVolume(s.ctx, api.AddVolume{Device: d.Path, AllowUnfenced: true})
+		})
+	}
+	s.addAgain()
+}
+
+// addAgain adds the volume from its two copies, through the node that has none.
+func (s *site) addAgain() {
+	_, err := s.third().API.AddVolume(s.ctx, s.AddVolumeRequest())
+	s.check(err)
+	s.mapImage(lab.ClusterImage, lab.ClusterTarget)
+	s.stopAndVerify(s.Nodes...)
+}
+
+// mapImage creates a target for an image, and waits until all nodes have it.
+func (s *site) mapImage(image, target string) {
+	client := s.Nodes[0].API
+	_, err := client.CreateTarget(s.ctx, target)
+	s.check(err)
+	_, err = client.Map(s.ctx, target, api.Map{Image: image})
+	s.check(err)
+	for _, n := range s.Nodes {
+		s.check(n.AwaitLUN(s.ctx, target))
+	}
+}
+
+// mirrorOtherDisks runs a second mirror beside the first, on disks with sectors of 4 KiB.
+func (s *site) mirrorOtherDisks() {
+	const name, target = "Large-Sectors", lab.ClusterTarget + "-4k"
+	a, b := s.Nodes[0], s.Nodes[2]
+	_, err := a.API.AddVolume(s.ctx, api.AddVolume{
+		Name: name, Format: "xfs", Mirror: lab.MirrorDisks(a.Disks[disk4K], b.Disks[disk4K]),
+	})
+	s.check(err)
+	s.check(s.Export(s.ctx, name+"/disk.img", target, 8*mib))
+	for i, n := range s.Nodes {
+		_, err := lab.QemuIO(s.ctx, n.URL(target), fmt.Sprintf("write -P 9 %dM 1M", i), fmt.Sprintf("read -P 9 0 %dM", i+1))
+		s.check(err)
+		v, err := n.API.Volume(s.ctx, name)
+		s.check(err)
+		if v.SectorSize != 4096 {
+			s.t.Errorf("%s reports sectors of %d bytes", n.Name, v.SectorSize)
+		}
+	}
+}

@@ -1,0 +1,157 @@
+package mirror
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/test/lab"
+)
+
+// TestFaults has the single faults, through which the volume must go on serving.
+func TestFaults(t *testing.T) {
+	skipUnlessLong(t)
+	c := twoServers()
+	c.Second = true
+	s := newSite(t, c, 30*time.Minute)
+	s.serve()
+	s.run(
+		step{"link", (*site).cutLink},
+		step{"one-network", (*site).cutEachNetwork},
+		step{"silent-network", (*site).silenceEachNetwork},
+		step{"isolate-primary", onPrimary((*site).isolate)},
+		step{"isolate-secondary", onSecondary((*site).isolate)},
+		step{"primary-disk", onPrimary((*site).failDisk)},
+		step{"secondary-disk", onSecondary((*site).failDisk)},
+		step{"secondary-off", (*site).powerOffSecondary},
+		step{"kill-secondary", onSecondary((*site).kill)},
+		step{"freeze-primary", onPrimary((*site).freeze)},
+		step{"suspend-primary", onPrimary((*site).suspend)},
+		step{"restart-primary", onPrimary((*site).restart)},
+		step{"restart-secondary", onSecondary((*site).restart)},
+		step{"restart-witness", func(s *site) { s.keepingBothCurrent(func() { s.restart(s.Witness) }) }},
+		step{"reboot-primary", onPrimary((*site).reboot)},
+		step{"reboot-secondary", onSecondary((*site).reboot)})
+	s.ejectAndCheck()
+}
+
+func onPrimary(fault func(*site, *lab.ClusterNode)) func(*site) {
+	return func(s *site) {
+		primary, _ := s.roles()
+		fault(s, primary)
+	}
+}
+
+func onSecondary(fault func(*site, *lab.ClusterNode)) func(*site) {
+	return func(s *site) {
+		_, secondary := s.roles()
+		fault(s, secondary)
+	}
+}
+
+// cutLink leaves the cluster whole, so the stale copy's node is present and must still not coordinate.
+func (s *site) cutLink() {
+	primary, secondary := s.roles()
+	promotions := s.kernelCount(secondary, promotion)
+	s.pause("a cut of the mirror's link", lostServerBar, s.Nodes, func() { s.check(secondary.CutMirrorLink(s.ctx)) })
+	s.awaitStruckOut(primary, secondary)
+	s.refused("a move to the stale copy", s.Move(s.ctx, secondary), "copy")
+	_, err := secondary.API.DrainNode(s.ctx, primary.Name)
+	s.refused("a drain of the last current copy", err, "copy")
+	s.awaitWrites(s.Nodes...)
+	if s.kernelCount(secondary, promotion) != promotions {
+		s.t.Error("the stale copy was promoted")
+	}
+	s.check(secondary.RestoreMirrorLink(s.ctx))
+}
+
+func (s *site) cutEachNetwork() { s.loseEachNetwork((*lab.Host).Cut, (*lab.Host).Restore) }
+
+// silenceEachNetwork leaves the carrier, so that only the heartbeats show the loss.
+func (s *site) silenceEachNetwork() {
+	s.loseEachNetwork((*lab.Host).DropInbound, (*lab.Host).RestoreInbound)
+}
+
+// loseEachNetwork takes both networks away in turn, since the link uses only one at a time.
+func (s *site) loseEachNetwork(cut, restore func(*lab.Host, context.Context, *lab.Network) error) {
+	primary, _ := s.roles()
+	for _, network := range []*lab.Network{s.Network, s.Second} {
+		s.keepingBothCurrent(func() {
+			s.pause("the loss of one of two networks", plannedBar, s.Nodes, func() {
+				s.check(cut(primary.Host, s.ctx, network))
+				time.Sleep(2 * s.lease) // longer than DRBD waits for its peer
+			})
+			s.check(restore(primary.Host, s.ctx, network))
+			time.Sleep(networkReturn)
+		})
+	}
+}
+
+// networkReturn is enough for the nodes to trust a network again.
+const networkReturn = 10 * time.Second
+
+// isolate cuts a node off from the others, while hosts still reach it.
+func (s *site) isolate(n *lab.ClusterNode) {
+	s.harmed[n] = true
+	other := s.Others(n)[0]
+	s.pause("isolation of "+n.Name, lostServerBar, s.Others(n), func() { s.check(n.Isolate(s.ctx)) })
+	s.awaitStruckOut(other, n)
+	before := s.hosts.acknowledgedThrough(n)
+	time.Sleep(s.lease)
+	s.awaitWrites(other)
+	if more := s.hosts.acknowledgedThrough(n) - before; more > 0 {
+		s.t.Errorf("the isolated node has acknowledged %d writes", more)
+	}
+	s.check(n.Reconnect(s.ctx))
+}
+
+// failDisk demands that hosts see no error through either node, and that the disk is used again once it works.
+func (s *site) failDisk(n *lab.ClusterNode) {
+	other := s.Others(n)[0]
+	s.pause("the failure of the disk of "+n.Name, lostServerBar, s.Nodes, func() {
+		s.diskOf(n).Fail(true)
+		s.awaitStruckOut(other, n)
+	})
+	s.awaitCopy(other, n, api.CopyFailed)
+	s.awaitWrites(s.Nodes...)
+	s.diskOf(n).Fail(false)
+}
+
+func (s *site) powerOffSecondary() {
+	primary, secondary := s.roles()
+	s.pause("power-off of the secondary", lostServerBar, s.Others(secondary), func() { s.powerOff(secondary) })
+	s.awaitStruckOut(primary, secondary)
+	s.awaitCopy(primary, secondary, api.CopyOffline)
+}
+
+func (s *site) kill(n *lab.ClusterNode) {
+	s.harmed[n] = true
+	s.pause("kill -9 of lunard on "+n.Name, lostServerBar, s.Others(n), n.Kill)
+}
+
+// freeze stops lunard, but neither its guard nor DRBD.
+func (s *site) freeze(n *lab.ClusterNode) {
+	s.harmed[n] = true
+	s.pause("SIGSTOP of lunard on "+n.Name, lostServerBar, s.Others(n), func() { s.check(n.Freeze(s.ctx)) })
+	n.Thaw()
+}
+
+// suspend stops a whole kernel until the other node has taken over. It then wakes up as a primary with writes in hand.
+func (s *site) suspend(n *lab.ClusterNode) {
+	s.harmed[n] = true
+	s.pause("a standstill of the kernel of "+n.Name, lostServerBar, s.Others(n), n.Suspend)
+	s.awaitStruckOut(s.Others(n)[0], n)
+	n.Resume()
+}
+
+// restart stops lunard in an orderly way. The step's end starts it again.
+func (s *site) restart(n *lab.ClusterNode) {
+	s.harmed[n] = true
+	s.pause("an orderly stop of "+n.Name, plannedBar, s.Others(n), func() { s.check(n.Stop()) })
+}
+
+func (s *site) reboot(n *lab.ClusterNode) {
+	s.restart(n)
+	s.pause("power-off after the orderly stop", plannedBar, s.Others(n), func() { s.powerOff(n) })
+}

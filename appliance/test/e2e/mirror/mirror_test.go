@@ -1,0 +1,39 @@
+package mirror
+
+import (
+	"testing"
+	"time"
+)
+
+// TestMirror is the main path, on two servers and a witness.
+func TestMirror(t *testing.T) {
+	s := newSite(t, twoServers(), 10*time.Minute)
+	s.serve()
+	s.run(
+		step{"move", (*site).move},
+		step{"kill", (*site).killPrimary},
+		step{"primary-off", (*site).powerOffPrimary})
+	s.ejectAndCheck()
+}
+
+func (s *site) move() {
+	_, secondary := s.roles()
+	s.keepingBothCurrent(func() {
+		s.pause("a planned move", plannedBar, s.Nodes, func() { s.check(s.Move(s.ctx, secondary)) })
+	})
+	if now, _ := s.roles(); now != secondary {
+		s.t.Errorf("%s coordinates after the move to %s", now.Name, secondary.Name)
+	}
+}
+
+func (s *site) killPrimary() {
+	primary, _ := s.roles()
+	s.harmed[primary] = true
+	s.pause("kill -9 of the primary's lunard", lostServerBar, s.Others(primary), primary.Kill)
+}
+
+func (s *site) powerOffPrimary() {
+	primary, secondary := s.roles()
+	s.pause("power-off of the primary", lostServerBar, s.Others(primary), func() { s.powerOff(primary) })
+	s.awaitStruckOut(secondary, primary)
+}

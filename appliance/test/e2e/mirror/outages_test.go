@@ -1,0 +1,196 @@
+package mirror
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/test/lab"
+	"lunar/appliance/test/load"
+)
+
+// TestOutages has the double faults, after which the volume must wait rather than lose a write.
+func TestOutages(t *testing.T) {
+	skipUnlessLong(t)
+	s := newSite(t, twoServers(), 30*time.Minute)
+	s.serve()
+	s.run(
+		step{"both-off", func(s *site) { s.powerOff(s.Nodes...) }},
+		step{"all-off", func(s *site) { s.powerOff(s.Members()...) }},
+		step{"only-primary-returns", onPrimary((*site).returnAlone)},
+		step{"only-secondary-returns", onSecondary((*site).returnAlone)},
+		step{"stale-alone", (*site).leaveStaleCopyAlone},
+		step{"only-current-returns", (*site).returnOnlyCurrentCopy},
+		step{"resync-source-off", (*site).loseSourceOfResync},
+		step{"resync-target-off", (*site).loseTargetOfResync},
+		step{"resync-link", (*site).cutLinkOfResync},
+		step{"resync-target-disk", (*site).failTargetOfResync},
+		step{"accept-loss", (*site).acceptLoss})
+	s.ejectAndCheck()
+}
+
+// checkWaits demands that a node which has booted and has a majority leaves its copy unused.
+func (s *site) checkWaits(n *lab.ClusterNode) {
+	s.t.Helper()
+	s.await("a majority", func() error {
+		c, err := n.API.Cluster(s.ctx)
+		for _, o := range c.Nodes {
+			if o.Present != (o.Name == n.Name) && o.Name != s.Witness.Name {
+				err = fmt.Errorf("%+v", o)
+			}
+		}
+		return err
+	})
+	before := s.hosts.acknowledged()
+	time.Sleep(2*s.lease + lostServerBar) // a takeover would have ended
+	session, err := load.Login(s.ctx, n.Portal(), lab.ClusterTarget, initiator+"-late", 1, plannedBar)
+	s.check(err)
+	defer session.Close()
+	s.check(session.DeclareMultipath())
+	if result, err := session.Do(load.Read(0, load.Block), nil, load.Block); err == nil && result.Err() == nil {
+		s.t.Errorf("a host has read through %s", n.Name)
+	}
+	if more := s.hosts.acknowledged() - before; more > 0 {
+		s.t.Errorf("%d writes were acknowledged", more)
+	}
+	if s.kernelCount(n, promotion+"|"+mounting) > 0 {
+		s.t.Fatalf("%s has promoted or mounted its copy", n.Name)
+	}
+	v, err := n.API.Volume(s.ctx, lab.ClusterVolume)
+	s.check(err)
+	s.logf("%s reports %s (%s), %+v", n.Name, v.State, v.Reason, v.Mirror.Copies)
+}
+
+// returnAlone cuts the power of both servers. Neither can know whether the other has a later write.
+func (s *site) returnAlone(n *lab.ClusterNode) {
+	s.powerOff(s.Nodes...)
+	s.start(n)
+	s.awaitCopy(n, n, api.CopyWaiting)
+	s.checkWaits(n)
+}
+
+// makeStale powers the secondary off, and lets the primary acknowledge writes alone.
+func (s *site) makeStale() (current, stale *lab.ClusterNode) {
+	s.t.Helper()
+	current, stale = s.roles()
+	s.powerOff(stale)
+	s.awaitStruckOut(current, stale)
+	s.awaitWrites(current)
+	return current, stale
+}
+
+func (s *site) leaveStaleCopyAlone() {
+	current, stale := s.makeStale()
+	s.powerOff(current)
+	s.start(stale)
+	s.awaitCopy(stale, stale, api.CopyStale)
+	s.checkWaits(stale)
+	_, err := stale.API.UseMirrorCopy(s.ctx, lab.ClusterVolume, api.UseMirrorCopy{Node: stale.Name})
+	s.refused("use of the stale copy without AcceptLoss", err, "writes")
+	s.checkWaits(stale)
+}
+
+// returnOnlyCurrentCopy shows that the only current copy needs no peer after a restart.
+func (s *site) returnOnlyCurrentCopy() {
+	current, _ := s.makeStale()
+	s.powerOff(current)
+	s.start(current)
+	s.awaitWrites(current)
+}
+
+// acceptLoss forces the stale copy online. When the other returns, it must give up its later writes.
+func (s *site) acceptLoss() {
+	const before, lost = 0x51, 0x52
+	current, stale := s.roles()
+	s.stopAndVerify()
+	s.bulk(current, "write", before, mib)
+	s.powerOff(stale)
+	s.awaitStruckOut(current, stale)
+	s.bulk(current, "write", lost, mib)
+	s.powerOff(current)
+	s.start(stale)
+	s.checkWaits(stale)
+	_, err := stale.API.UseMirrorCopy(s.ctx, lab.ClusterVolume, api.UseMirrorCopy{Node: stale.Name, AcceptLoss: true})
+	s.check(err)
+	s.hosts.start(s.ctx)
+	s.awaitWrites(stale)
+	s.bulk(stale, "read", before, mib)
+	s.awaitWhole()
+	s.move()
+	s.bulk(current, "read", before, mib)
+}
+
+// resyncBytes take half a minute at slowResync.
+const (
+	resyncBytes = 32 * mib
+	slowResync  = mib // per second
+)
+
+// duringResync causes a fault while the secondary catches up, and checks the writes that it had missed.
+func (s *site) duringResync(pattern byte, fault func(source, target *lab.ClusterNode)) {
+	source, target := s.roles()
+	s.limitResync(source, slowResync)
+	s.check(target.CutMirrorLink(s.ctx))
+	s.awaitStruckOut(source, target)
+	s.bulk(source, "write", pattern, resyncBytes)
+	s.check(target.RestoreMirrorLink(s.ctx))
+	first := s.awaitCopy(source, target, api.CopyResyncing)
+	s.await("progress", func() error {
+		c, err := source.Copy(s.ctx, target)
+		if err == nil && (c.State != api.CopyResyncing || c.Complete || c.Percent <= first.Percent || c.Remaining == 0) {
+			err = fmt.Errorf("%+v, then %+v", first, c)
+		}
+		return err
+	})
+	fault(source, target)
+	s.awaitWrites(source)
+	s.limitResync(source, 0)
+	s.awaitWhole()
+	s.bulk(target, "read", pattern, resyncBytes)
+}
+
+func (s *site) limitResync(through *lab.ClusterNode, bandwidth int64) {
+	s.t.Helper()
+	_, err := through.API.SetResyncLimit(s.ctx, lab.ClusterVolume, api.SetResyncLimit{Bandwidth: bandwidth})
+	s.check(err)
+}
+
+// loseSourceOfResync leaves only a half-written copy, which must not serve.
+func (s *site) loseSourceOfResync() {
+	s.duringResync(0x61, func(source, target *lab.ClusterNode) {
+		before := s.kernelCount(target, promotion+"|"+mounting)
+		s.powerOff(source)
+		s.awaitCopy(target, target, api.CopyStale)
+		time.Sleep(2*s.lease + lostServerBar)
+		if s.kernelCount(target, promotion+"|"+mounting) != before {
+			s.t.Fatalf("%s has promoted or mounted its half-written copy", target.Name)
+		}
+		s.start(source)
+	})
+}
+
+func (s *site) loseTargetOfResync() {
+	s.duringResync(0x62, func(_, target *lab.ClusterNode) {
+		s.pause("power-off of a resync's target", lostServerBar, s.Others(target), func() { s.powerOff(target) })
+	})
+}
+
+func (s *site) cutLinkOfResync() {
+	s.duringResync(0x63, func(_, target *lab.ClusterNode) {
+		s.pause("a cut of the link during a resync", lostServerBar, s.Nodes, func() {
+			s.check(target.CutMirrorLink(s.ctx))
+		})
+		s.check(target.RestoreMirrorLink(s.ctx))
+	})
+}
+
+func (s *site) failTargetOfResync() {
+	s.duringResync(0x64, func(source, target *lab.ClusterNode) {
+		s.pause("a disk's failure during its resync", lostServerBar, s.Nodes, func() {
+			s.diskOf(target).Fail(true)
+			s.awaitCopy(source, target, api.CopyFailed)
+		})
+		s.diskOf(target).Fail(false)
+	})
+}
