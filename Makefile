@@ -60,10 +60,10 @@ part: runner ## one part of the tests, or a group: NAME=race-daemon or NAME=race
 suite: runner ## one of the long tests: NAME=web; without a name, their list
 	@$(RUNNER) suite $(NAME)
 
-demo: build ## three nodes with a kernel each write to one LUN: a move, deaths and cuts under checked I/O, and what each costs; LEASE=6s on a busy machine; GROWTH=1: many images at rest
+demo: build ## three nodes with a kernel each write to one LUN: a move, deaths and cuts under checked I/O, and what each costs; LEASE=6s on a busy machine; MIRROR=1: two servers with local disks; GROWTH=1: many images at rest
 	@$(PACKAGES) client
 	@$(GO) build -o $(LAB)/ ./appliance/test/demo
-	@exec $(LAB)/demo -bin $(BIN) -dir $(CURDIR)/build/demo $(if $(GROWTH),-growth) $(if $(LEASE),-lease $(LEASE))
+	@exec $(LAB)/demo -bin $(BIN) -dir $(CURDIR)/build/demo $(if $(GROWTH),-growth) $(if $(MIRROR),-mirror) $(if $(LEASE),-lease $(LEASE))
 
 lint: golangci-lint ## golangci-lint with go vet's checks, and the table of layers
 	$(GO) test $(CHECKED) -vet=off -count=1 ./appliance/arch

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -15,6 +16,7 @@ import (
 // clusterDemo is the cluster and its load during one run.
 type clusterDemo struct {
 	lease       time.Duration
+	mirror      bool
 	cluster     *lab.Cluster
 	ioLoad      *load.ClusterLoad
 	failed      []error
@@ -28,6 +30,9 @@ const (
 )
 
 func (s *clusterDemo) start(ctx context.Context, l *lab.Lab) (err error) {
+	if s.mirror {
+		return s.startMirror(ctx, l)
+	}
 	fmt.Println("Three nodes, each with a kernel of its own (user-mode Linux) and its own path to one shared LUN …")
 	if s.cluster, err = l.Cluster(ctx, lab.ClusterConfig{OwnKernels: true, Lease: s.lease.String()}); err != nil {
 		return err
@@ -54,7 +59,7 @@ func (s *clusterDemo) checkSameLUN(ctx context.Context) error {
 		identities = append(identities, strings.TrimSpace(out))
 		fmt.Printf("  %s  %s\n", n.Name, n.URL(lab.ClusterTarget))
 	}
-	if identities[0] != identities[1] || identities[0] != identities[2] {
+	if slices.Min(identities) != slices.Max(identities) {
 		return fmt.Errorf("the nodes' LUNs have other serial numbers: %q", identities)
 	}
 	fmt.Printf("  the same LUN at each: %s\n\n", identities[0])
@@ -72,7 +77,10 @@ func (s *clusterDemo) run(ctx context.Context) error {
 		return err
 	}
 	defer s.ioLoad.Abandon()
-	if err := s.showDirectIO(ctx); err != nil {
+	events := s.events()
+	if s.mirror {
+		events = s.mirrorEvents()
+	} else if err := s.showDirectIO(ctx); err != nil {
 		return err
 	}
 	s.ioLoad.Go(ctx, s.metadataLoad().Run)
@@ -80,7 +88,7 @@ func (s *clusterDemo) run(ctx context.Context) error {
 	fmt.Println("cloned, resized and deleted. Longest time of one command at the initiators of the nodes that were not touched:")
 	fmt.Println()
 	fmt.Printf("  %-26s %-22s %9s %11s %10s %9s\n", "EVENT", "WHAT FOLLOWED", "OVERWRITE", "FIRST WRITE", "METADATA", "MACHINE")
-	for _, a := range s.events() {
+	for _, a := range events {
 		if err := s.runEvent(ctx, a); err != nil {
 			return fmt.Errorf("%s: %w", a.name, err)
 		}
@@ -131,6 +139,9 @@ func (s *clusterDemo) verify(ctx context.Context) error {
 		return err
 	}
 	fmt.Println("xfs_repair -n: clean")
+	if s.mirror {
+		fmt.Println("the two copies are equal, byte for byte")
+	}
 	return errors.Join(append(s.failed, s.ioLoad.Record.Errors()...)...)
 }
 

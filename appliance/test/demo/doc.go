@@ -3,4 +3,6 @@
 // through every node, it moves the volume, kills the coordinator, and cuts disk paths and networks. It
 // prints the stall that each event causes, and exits non-zero if anything was lost, failed or took too
 // long. With -growth it measures the idle cost of many images.
+//
+// With -mirror, two servers and a witness mirror the volume between local disks, and the events hit either copy.
 package main

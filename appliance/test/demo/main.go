@@ -17,10 +17,11 @@ func main() {
 	bin := flag.String("bin", "build/bin", "`folder` of lunard and lunarctl")
 	dir := flag.String("dir", "build/demo", "`folder` for the nodes' state and logs; emptied first")
 	growth := flag.Bool("growth", false, "measure memory and CPU at rest with many images instead")
+	mirror := flag.Bool("mirror", false, "mirror the volume between two servers' local disks")
 	lease := flag.Duration("lease", 2*time.Second, "the nodes' lease; a busy machine needs a longer one")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	err := run(ctx, *bin, *dir, *lease, *growth)
+	err := run(ctx, *bin, *dir, &clusterDemo{lease: *lease, mirror: *mirror}, *growth)
 	stop()
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "demo:", err)
@@ -28,7 +29,7 @@ func main() {
 	}
 }
 
-func run(ctx context.Context, bin, dir string, lease time.Duration, growth bool) (err error) {
+func run(ctx context.Context, bin, dir string, s *clusterDemo, growth bool) (err error) {
 	if err := os.RemoveAll(dir); err != nil {
 		return err
 	}
@@ -40,7 +41,6 @@ func run(ctx context.Context, bin, dir string, lease time.Duration, growth bool)
 	if growth {
 		return measureGrowth(ctx, l)
 	}
-	s := &clusterDemo{lease: lease}
 	if err := s.start(ctx, l); err != nil {
 		return err
 	}
