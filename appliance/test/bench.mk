@@ -1,5 +1,5 @@
 # The benchmarks beside `make bench`. appliance/docs/reference/figures.md has their methods.
-.PHONY: bench-engine bench-growth bench-api bench-program bench-snapshot bench-snapshot-holds bench-snapshot-direct
+.PHONY: bench-engine bench-growth bench-api bench-program bench-snapshot bench-snapshot-holds bench-snapshot-direct bench-mirror
 
 # The I/O engine alone: disk I/O beside fio, pread and giouring, and sockets beside Go's netpoll.
 bench-engine: needs-go
@@ -33,3 +33,9 @@ bench-snapshot-holds: bench-program
 bench-snapshot-direct: bench-program $(LAB)/beneath
 	@$(PACKAGES) build beneath
 	@exec $(LAB)/beneath $(KERNEL) $(LAB)/bench -bin $(BIN) -snapshot writes -rounds $(or $(ROUNDS),3) -seconds 2 -mib 32
+
+# A mirrored volume through its coordinator, beside a bare DRBD device and an unmirrored volume; wants an idle machine.
+bench-mirror: build
+	@$(PACKAGES) client
+	@$(GO) build -o $(LAB)/bench-mirror ./appliance/test/bench/mirror
+	@exec $(LAB)/bench-mirror -bin $(BIN) -dir $(CURDIR)/build/bench-mirror $(if $(ROUNDS),-rounds $(ROUNDS))
