@@ -111,7 +111,7 @@ func minorOf(name string) (minor int, found bool) {
 			return r.Minor, true
 		}
 	}
-	ours, _ := Resources()
+	ours, _ := Resources(context.Background())
 	for _, r := range ours {
 		if r.name() == name {
 			return r.Minor, true

@@ -126,12 +126,12 @@ func checkHelperPath(path string) error {
 }
 
 // Resources returns our resources in this kernel. It starts a program only if DRBD has a minor.
-func Resources() ([]Resource, error) {
+func Resources(ctx context.Context) ([]Resource, error) {
 	_, states, err := readProc()
 	if err != nil || len(states) == 0 {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), showLimit)
+	ctx, cancel := context.WithTimeout(ctx, showLimit)
 	defer cancel()
 	all, err := show(ctx)
 	var ours []Resource

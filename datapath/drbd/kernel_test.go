@@ -197,7 +197,7 @@ func TestNewProcessAdoptsWhatIsUp(t *testing.T) {
 	a, b := newPlainMirror(t)
 	front := a.serve()
 	known.Clear()
-	if all, err := Resources(); err != nil || !slices.Equal(all, []Resource{a.Resource, b.Resource}) {
+	if all, err := Resources(t.Context()); err != nil || !slices.Equal(all, []Resource{a.Resource, b.Resource}) {
 		t.Errorf("Resources: %v, %v", all, err)
 	}
 	a.up()
@@ -278,7 +278,7 @@ func TestResourcesOfOtherSoftwareAreLeftAlone(t *testing.T) {
 	refused(t, s.Up(ctx, s.disk.Path, s.size), "belongs to another resource, r0")
 	refused(t, s.ForcePromote(ctx), "belongs to another resource, r0")
 	must(t, s.Down(ctx))
-	if all, err := Resources(); len(all) > 0 || err != nil || hasHelper("/run/unused") || !exists("/dev/drbd7") {
+	if all, err := Resources(t.Context()); len(all) > 0 || err != nil || hasHelper("/run/unused") || !exists("/dev/drbd7") {
 		t.Errorf("our resources: %v, %v", all, err)
 	}
 }

@@ -242,7 +242,7 @@ func zeroQuickly(ctx context.Context, dev *device.Device) (zeroed bool, err erro
 			return false, ctx.Err()
 		}
 		if unix.Fallocate(int(f.Fd()), mode, at, min(zeroStep, size-at)) != nil {
-			return false, nil //nolint:nilerr // a disk that has failed shows at the next write
+			return false, nil // a disk that has failed shows at the next write
 		}
 	}
 	return true, f.Sync()

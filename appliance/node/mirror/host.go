@@ -130,7 +130,7 @@ func (h *Host) AbandonLeftovers(ctx context.Context) (fronts []string, err error
 	if h.Storage.SharedKernel {
 		return nil, nil
 	}
-	all, err := drbd.Resources()
+	all, err := drbd.Resources(ctx)
 	for _, r := range all {
 		err = errors.Join(err, r.Abandon(ctx))
 		if path := r.FrontPath(); path != "" {
@@ -145,7 +145,7 @@ func (h *Host) ReleaseEjected(ctx context.Context) error {
 	if h.Storage.SharedKernel {
 		return nil
 	}
-	all, err := drbd.Resources()
+	all, err := drbd.Resources(ctx)
 	for _, r := range all {
 		if _, readErr := h.DB.Mirror(ctx, r.VolumeID); errors.Is(readErr, store.ErrNotFound) {
 			err = errors.Join(err, takeDown(ctx, r), r.RemoveFront(ctx))
@@ -158,7 +158,7 @@ func (h *Host) ReleaseEjected(ctx context.Context) error {
 // this node was down. It reports whether the resource itself exists.
 func (h *Host) removeLeftovers(ctx context.Context, wanted drbd.Resource) (exists bool, err error) {
 	h.stopLingering(wanted.Minor)
-	all, err := drbd.Resources()
+	all, err := drbd.Resources(ctx)
 	for _, r := range all {
 		_, inUse := h.keeper(r.Minor)
 		if !inUse && r != wanted && (r.Minor == wanted.Minor || r.VolumeID == wanted.VolumeID) {

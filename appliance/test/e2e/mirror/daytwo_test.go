@@ -38,6 +38,8 @@ func TestDayTwo(t *testing.T) {
 	s.serve()
 	s.run(
 		step{"refusals", (*site).refuseBadDisks},
+		step{"kernels", (*site).refuseUnusableKernels},
+		step{"commands", (*site).runManualCommands},
 		step{"move", (*site).move},
 		step{"primary-off", (*site).powerOffPrimary},
 		step{"third-off", (*site).powerOffThird},
@@ -101,6 +103,21 @@ func (s *site) refuseBadDisks() {
 		Name: "New", Format: "xfs", Force: true, Mirror: lab.MirrorDisks(a[largerDisk], b[0]),
 	})
 	s.refused("a disk of another mirror", err, lab.ClusterVolume+"|in use")
+}
+
+// refuseUnusableKernels uses the third server, which does not need DRBD.
+func (s *site) refuseUnusableKernels() {
+	third := s.third()
+	shell := func(script string) {
+		_, err := third.Host.Shell(s.ctx, script)
+		s.check(err)
+	}
+	disks := []*lab.LocalDisk{third.Disks[largerDisk], s.primary().Disks[largerDisk]}
+	shell(`modprobe -r drbd; folder=$(dirname "$(modinfo -n drbd)"); mount -t tmpfs hidden-module "$folder"`)
+	s.refuseMirror("a kernel without DRBD", "module", disks...)
+	shell("umount hidden-module; modprobe drbd; drbdsetup new-resource other; drbdsetup new-minor other 7 0")
+	s.refuseMirror("DRBD of other software", "other software", disks...)
+	shell("drbdsetup down other")
 }
 
 func (s *site) third() *lab.ClusterNode {

@@ -26,7 +26,7 @@ const rootEnv = "LUNAR_UML"
 
 func executable() string {
 	if root := os.Getenv(rootEnv); root != "" {
-		return filepath.Join(root, "usr/bin", Executable)
+		return filepath.Join(root, "usr", "bin", Executable)
 	}
 	return Executable
 }
