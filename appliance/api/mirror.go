@@ -40,6 +40,8 @@ type MirrorCopy struct {
 	Complete bool `json:"complete"`
 	// StaleSince is when it ceased to be complete. It is absent if it never was complete, or if that is unknown.
 	StaleSince time.Time `json:"staleSince,omitzero"`
+	// WriteCache means that its disk reports a volatile write cache, which a mirror must not have.
+	WriteCache bool `json:"writeCache,omitempty"`
 
 	// The progress of a resync.
 	Percent   int   `json:"percent,omitempty"`

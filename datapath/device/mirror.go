@@ -29,6 +29,15 @@ func isMirrorLayerAt(sys string) bool {
 	return strings.HasPrefix(filepath.Base(sys), "drbd") || strings.HasPrefix(readAttr(sys, "dm/uuid"), MirrorFrontPrefix)
 }
 
+// CachesWrites reports whether the kernel sends flushes to the disk at path, or whether that is unknown.
+func CachesWrites(path string) bool {
+	sys := resolve(sysOf(path))
+	if readAttr(sys, "partition") != "" {
+		sys = filepath.Dir(sys)
+	}
+	return readAttr(sys, "queue/write_cache") != "write through\n"
+}
+
 // mirrorOffset returns the offset of DRBD's superblock. It is negative if the device is too small.
 func mirrorOffset(size int64) int64 { return size&^(mirrorBlock-1) - mirrorBlock }
 

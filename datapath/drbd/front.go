@@ -14,11 +14,30 @@ import (
 	"lunar/datapath/device"
 )
 
-// The targets of an open and a closed front.
+// The targets of a front. An open front passes flushes on only if the disk needs them: see the package's comment.
 const (
-	openTarget   = "linear"
-	closedTarget = "error"
+	flushingTarget  = "linear"
+	flushlessTarget = "switch" // with one path it maps like linear, but without flushes and WRITE ZEROES
+	closedTarget    = "error"
 )
+
+// targetParameters returns the parameters of one of those targets.
+func (r Resource) targetParameters(target string) string {
+	switch target {
+	case flushingTarget:
+		return fmt.Sprintf("%d:%d 0", major, r.Minor)
+	case flushlessTarget:
+		const regionSectors = 1 << 21
+		return fmt.Sprintf("1 %d 0 %d:%d 0", regionSectors, major, r.Minor)
+	}
+	return ""
+}
+
+// CachesWrites reports whether the resource has a disk that needs flushes.
+func (r Resource) CachesWrites() bool {
+	disk, _, err := r.AttachedDisk()
+	return err == nil && device.CachesWrites(disk)
+}
 
 // FrontWWID returns the identity of the front, which is the same on every node.
 func (r Resource) FrontWWID() string { return device.MirrorFrontPrefix + r.VolumeID }
@@ -86,13 +105,43 @@ func (r Resource) OpenFront() error {
 		return r.frontError("open", errors.New("it is being closed"))
 	}
 	m, err := readMapping(uuid)
-	if err != nil || m.is(openTarget) {
+	if err != nil || m.is(flushingTarget) || m.is(flushlessTarget) {
 		return r.frontError("open", err)
 	}
-	if err := loadTable(uuid, m.sectors, openTarget, fmt.Sprintf("%d:%d 0", major, r.Minor)); err != nil {
+	load := func(target string) error { return loadTable(uuid, m.sectors, target, r.targetParameters(target)) }
+	// A kernel may lack the module dm-switch.
+	if disk, _, err := r.AttachedDisk(); err == nil && !device.CachesWrites(disk) && load(flushlessTarget) == nil {
+		return r.frontError("open", activateTable(uuid))
+	}
+	if err := load(flushingTarget); err != nil {
 		return r.frontError("open", fmt.Errorf("/dev/drbd%d must be primary and large enough: %w", r.Minor, err))
 	}
 	return r.frontError("open", activateTable(uuid))
+}
+
+// RefreshFront reloads a flushless front if its disk has begun to need flushes, or if DRBD accepts larger requests.
+// DRBD allows only 4 KiB until it has met its peer, and that target splits requests by the limit at its loading. The
+// call must not overlap one that opens or closes the front.
+func (r Resource) RefreshFront() error {
+	uuid := r.FrontWWID()
+	m, err := readMapping(uuid)
+	if _, busy := closings.Load(r); err != nil || busy || m.target != flushlessTarget {
+		return r.frontError("read", err)
+	}
+	if r.CachesWrites() {
+		m.target = flushingTarget
+	} else if ioLimit(m.device) >= ioLimit(unix.Mkdev(major, uint32(r.Minor))) {
+		return nil
+	}
+	if err := loadTable(uuid, m.sectors, m.target, r.targetParameters(m.target)); err != nil {
+		return r.frontError("reload", err)
+	}
+	return r.frontError("reload", activateTable(uuid))
+}
+
+// ioLimit returns the size of a device's largest request, in KiB.
+func ioLimit(dev uint64) int64 {
+	return number(readAttribute(sysFolder(dev) + "/queue/max_hw_sectors_kb"))
 }
 
 // CloseFront makes the front fail all new I/O. It waits for the I/O in flight, and so for as long as

@@ -73,10 +73,15 @@ func (r Resource) Resize(ctx context.Context, size int64) error {
 	})
 }
 
-// AllowSize lets an unconnected copy grow to size when it next meets its peer. DRBD otherwise insists on the smaller of
-// the two configured sizes, and a peer that has already grown refuses the connection.
+// AllowSize lets an unconnected copy grow to size, at the latest when it meets its peer. DRBD otherwise insists on the
+// smaller of the two configured sizes, and a peer that has already grown refuses the connection. It never shrinks.
 func (r Resource) AllowSize(ctx context.Context, size int64) error {
-	return r.change(ctx, func(s State) error { return r.command(ctx, s, "resize", sizeOption(size)) })
+	return r.change(ctx, func(s State) error {
+		if now, err := r.Size(); err != nil || now >= size { // DRBD would cut the data off
+			return err
+		}
+		return r.command(ctx, s, "resize", sizeOption(size))
+	})
 }
 
 func sizeOption(size int64) string { return fmt.Sprintf("--size=%ds", size/sectorSize) }
@@ -98,11 +103,7 @@ func (r Resource) GrowFront(size int64) error {
 	if _, busy := closings.Load(r); busy {
 		return r.frontError("grow", errors.New("it is being closed"))
 	}
-	parameters := ""
-	if m.target == openTarget {
-		parameters = fmt.Sprintf("%d:%d 0", major, r.Minor)
-	}
-	if err := loadTable(uuid, sectors, m.target, parameters); err != nil {
+	if err := loadTable(uuid, sectors, m.target, r.targetParameters(m.target)); err != nil {
 		return r.frontError("grow", err)
 	}
 	return r.frontError("grow", activateTable(uuid))

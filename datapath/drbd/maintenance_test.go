@@ -5,8 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"testing"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"lunar/datapath/device/loopdev"
 )
@@ -80,6 +83,59 @@ func TestGrowUnderAnOpenFront(t *testing.T) {
 		t.Errorf("the closed front has %d bytes, or the second copy lacks the write", got)
 	}
 	refused(t, write(closed, 0, 4), "input/output error")
+}
+
+func TestFrontPassesFlushesOnlyToADiskWithACache(t *testing.T) {
+	loopdev.NeedsDirect(t)
+	a, b := newPlainMirror(t)
+	attribute := "/sys/block/" + filepath.Base(a.disk.Path) + "/queue/write_cache"
+	front := a.serve()
+	must(t, a.CloseFront())
+	for _, c := range [][2]string{{"write through", flushlessTarget}, {"write back", flushingTarget}} {
+		mode, target := c[0], c[1]
+		must(t, errors.Join(os.WriteFile(attribute, []byte(mode), 0), a.OpenFront(), a.RefreshFront()))
+		if m, err := readMapping(a.FrontWWID()); err != nil || !m.is(target) {
+			t.Errorf("the disk is %q, and the front %+v: %v", mode, m, err)
+		}
+		must(t, errors.Join(write(front, 0, 1), write(front, a.size-4096, 2), front.Discard(0, 1<<20)))
+		if !b.holds(0, 0) || !b.holds(a.size-4096, 2) {
+			t.Errorf("%s: the second copy lacks the write or the discard", mode)
+		}
+	}
+}
+
+func TestFrontFollowsTheRequestLimit(t *testing.T) {
+	loopdev.NeedsDirect(t)
+	ctx := t.Context()
+	a, b := newPlainMirror(t)
+	a.agree.Store(true)
+	must(t, os.WriteFile("/sys/block/"+filepath.Base(a.disk.Path)+"/queue/write_cache", []byte("write through"), 0))
+	must(t, errors.Join(a.Disconnect(ctx), b.Disconnect(ctx), a.Down(ctx), a.CreateMetadata(ctx, a.disk.Path)))
+	must(t, errors.Join(b.Down(ctx), b.CreateMetadata(ctx, b.disk.Path), b.Up(ctx, b.disk.Path, b.size)))
+	must(t, errors.Join(a.Up(ctx, a.disk.Path, a.size), a.ForcePromote(ctx)))
+	a.front()
+	must(t, a.OpenFront())
+	m, err := readMapping(a.FrontWWID())
+	must(t, err)
+	alone := ioLimit(m.device)
+	a.connect(false)
+	b.connect(false)
+	a.awaitInSync()
+	must(t, a.RefreshFront())
+	if now, limit := ioLimit(m.device), ioLimit(unix.Mkdev(major, uint32(a.Minor))); now <= alone || now != limit {
+		t.Errorf("the front takes %d KiB alone and %d KiB connected, and DRBD %d KiB", alone, now, limit)
+	}
+}
+
+func TestAllowSizeNeverShrinks(t *testing.T) {
+	loopdev.NeedsDirect(t)
+	ctx := t.Context()
+	_, b := newPlainMirror(t)
+	before, err := b.Size()
+	must(t, errors.Join(err, b.Disconnect(ctx), b.AllowSize(ctx, before-1<<20)))
+	if now, err := b.Size(); err != nil || now != before {
+		t.Errorf("the copy had %d bytes, and has %d: %v", before, now, err)
+	}
 }
 
 func TestMetadataFollowsADiskThatGrewWhileDetached(t *testing.T) {

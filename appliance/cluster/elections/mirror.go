@@ -19,6 +19,7 @@ type CopyStatus struct {
 	Promotable bool   `json:"promotable,omitempty"` // the node could make it the primary
 	Failed     bool   `json:"failed,omitempty"`     // its disk is missing or has failed
 	Connected  bool   `json:"connected,omitempty"`  // to the other copy
+	WriteCache bool   `json:"writeCache,omitempty"` // its disk needs flushes
 	Problem    string `json:"problem,omitempty"`    // why it has failed or cannot connect
 
 	Resyncing bool  `json:"resyncing,omitempty"` // it is the target of a resync

@@ -29,6 +29,7 @@ type DiskInfo struct {
 	Room           int64  `json:"room"` // bytes for data
 	SectorSize     int    `json:"sectorSize"`
 	PhysicalSector int    `json:"physicalSector"`
+	WriteCache     bool   `json:"writeCache,omitempty"`
 	Content        string `json:"content,omitempty"` // for users; empty if the disk is blank
 
 	// The rest is set only for a disk that is a copy of a mirror.
@@ -87,7 +88,7 @@ func describeDisk(dev *device.Device) (DiskInfo, error) {
 	}
 	info := DiskInfo{
 		Path: dev.Path, WWID: dev.WWID, DiskSize: size, Room: drbd.DataSize(size),
-		SectorSize: dev.LogicalBlock, PhysicalSector: dev.PhysicalBlock,
+		SectorSize: dev.LogicalBlock, PhysicalSector: dev.PhysicalBlock, WriteCache: device.CachesWrites(dev.Path),
 	}
 	found, err := dev.Probe()
 	if err != nil || len(found) == 0 {

@@ -134,7 +134,6 @@ const (
 // diskState is a Keeper's record of its attempts to attach the disk.
 type diskState struct {
 	diskID   uint64 // of the copy that the attempts concern
-	size     int64  // which DRBD is known to allow
 	next     time.Time
 	pause    time.Duration
 	attached time.Time
@@ -198,24 +197,22 @@ func (k *Keeper) attachDisk(ctx context.Context, m *records.Mirror, own *records
 		return err
 	}
 	k.protocol.attachedAnew.Store(true)
-	k.disk.size = max(m.CopySize(), stored.Size)
-	return k.resource.Up(ctx, path, k.disk.size)
+	return k.resource.Up(ctx, path, max(m.CopySize(), stored.Size))
 }
 
-// allowGrowth prepares an unconnected copy for a peer that an interrupted grow has left larger.
+// allowGrowth prepares an unconnected copy for a peer that an interrupted grow has left larger. It repeats that,
+// because each handshake with an unprepared peer lowers the configured size again.
 func (k *Keeper) allowGrowth(ctx context.Context, m *records.Mirror, s drbd.State) error {
-	if m.GrowingTo <= k.disk.size || s.Connection.Established() || s.Suspended || !hasDisk(s.Disk) {
+	if m.GrowingTo == 0 || s.Connection.Established() || s.Suspended || !hasDisk(s.Disk) ||
+		time.Since(k.tasks.growthAllowed) < diskSizeInterval {
 		return nil
 	}
-	if err := k.resource.AllowSize(ctx, m.CopySize()); err != nil {
-		return err
-	}
-	k.disk.size = m.CopySize()
-	return nil
+	k.tasks.growthAllowed = time.Now()
+	return k.resource.AllowSize(ctx, m.CopySize())
 }
 
 // releaseRemoved detaches a disk that the record no longer names, and gives it another DiskID. The restore of an older
-// database would otherwise take it for the volume's copy.
+// database would otherwise take it for the volume's copy. A disk that is not attached at its removal keeps its DiskID.
 func (k *Keeper) releaseRemoved(ctx context.Context) error {
 	m, err := k.host.DB.Mirror(ctx, k.resource.VolumeID)
 	if err != nil {
@@ -230,7 +227,7 @@ func (k *Keeper) releaseRemoved(ctx context.Context) error {
 	}
 	k.ownsMinor.Store(false)
 	k.disk = diskState{}
-	if path == "" {
+	if path == "" || len(m.Current) == 0 { // a restored record may be older than this copy
 		return nil
 	}
 	return drbd.RenewDiskID(path)

@@ -88,6 +88,7 @@ func (k *Keeper) report(ctx context.Context, done action, failure error) {
 	var status *elections.CopyStatus
 	if f.record.Copy(f.self) != nil {
 		status = new(k.reporter.status(f, done, k.disk.problem, time.Now()))
+		status.WriteCache = !status.Failed && k.resource.CachesWrites()
 	}
 	was := k.status.Swap(status)
 	if (was == nil) != (status == nil) || was != nil && *was != *status {

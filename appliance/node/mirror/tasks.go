@@ -13,11 +13,12 @@ import (
 
 // taskState is what a Keeper has done about the requests in the record.
 type taskState struct {
-	limit       int64     // the resync limit that DRBD has
-	limitFor    time.Time // the attachment of the disk to which limit applies
-	limitSet    bool
-	frontSize   int64
-	sizeChecked time.Time
+	limit         int64     // the resync limit that DRBD has
+	limitFor      time.Time // the attachment of the disk to which limit applies
+	limitSet      bool
+	frontSize     int64
+	sizeChecked   time.Time
+	growthAllowed time.Time
 
 	verifying  time.Time // the request of the running verification
 	peerLosses int64     // Keeper.peerLosses when it began
@@ -40,6 +41,11 @@ func (k *Keeper) runTasks(ctx context.Context, m *records.Mirror) error {
 		t.limit = m.ResyncLimit
 		t.limitFor = k.disk.attached
 		t.limitSet = true
+	}
+	if f.state.Role == drbd.Primary && !f.state.Suspended {
+		if err := k.resource.RefreshFront(); err != nil {
+			return err
+		}
 	}
 	return k.verify(ctx, f)
 }

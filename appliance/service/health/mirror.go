@@ -28,6 +28,12 @@ func (a *statusBuilder) mirror(v *api.Volume) {
 		a.addf(problemkind.MirrorOneCopy, named(v.Name), "volume %s has only one copy, on node %s",
 			v.Name, m.Copies[0].Node)
 	}
+	for _, c := range m.Copies {
+		if c.WriteCache {
+			a.addf(problemkind.MirrorWriteCache, problemkind.Subject{Name: v.Name, ID: c.Node},
+				"disk %s of node %s, a copy of volume %s, has a volatile write cache", c.Device, c.Node, v.Name)
+		}
+	}
 	if last := m.Verification; last != nil && last.Different > 0 {
 		a.addf(problemkind.MirrorDiffers, named(v.Name), "the last verification found that the copies of volume %s "+
 			"differ in %s", v.Name, api.RoundSize(last.Different))

@@ -56,6 +56,15 @@ func TestMirrorProblems(t *testing.T) {
 	}
 }
 
+func TestWriteCacheOfACopy(t *testing.T) {
+	m := mirrorOf("current! current!")
+	m.Copies[1].WriteCache = true
+	if got := problemsOfMirror(t, m); len(got) != 1 || !strings.Contains(got[0].Text, "node n2") ||
+		got[0].Kind != "mirror-write-cache" {
+		t.Errorf("got %+v", got)
+	}
+}
+
 func TestMaintenanceExcusesOnlyAWorkingDisk(t *testing.T) {
 	drained := api.Node{Name: "n2", State: api.NodeDown, Maintenance: true}
 	for states, want := range map[string]api.Health{

@@ -56,6 +56,7 @@ var impacts = map[*Kind]string{
 	MirrorDiskFailed: oneCopy,
 	MirrorOneCopy:    oneCopy,
 	MirrorDiffers:    "if the differing blocks are in use, hosts read different data after a failover",
+	MirrorWriteCache: "a power cut can lose writes, and the loss of the other copy can hang the volume until a reboot",
 
 	ImageLoading:    "the VM that uses the image may stall",
 	HandoverWaiting: "the volume stays on its current coordinator, which also delays a drain",

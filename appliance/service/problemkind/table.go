@@ -180,6 +180,9 @@ var (
 	MirrorDiffers = define("mirror-differs", "volume/{name}/copies-differ", warning, api.PageVolumes,
 		"{name}", "check both disks for errors; to overwrite the suspect copy, remove it with "+
 			"`lunarctl volume mirror remove {name} NODE`, and add it again with --force")
+	// A copy's disk reports a [write cache](../mirror.md#write-caches) again, as after a reboot.
+	MirrorWriteCache = define("mirror-write-cache", "volume/{name}/write-cache/{id}", warning, api.PageVolumes,
+		"{name}", "turn the disk's write cache off permanently, then drain and resume node {id}")
 )
 
 // Images, targets and sessions.

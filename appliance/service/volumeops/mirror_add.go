@@ -73,6 +73,8 @@ func callOn[In, Out any](
 type inspectedDisk struct {
 	mirror.DiskInfo
 	Owner diskOwner `json:"owner,omitzero"` // of a copy that was not ejected
+	// Unread says why the owner of a copy is unknown.
+	Unread *api.Error `json:"unread,omitempty"`
 }
 
 // nodeDisk is a disk that its node has inspected.
@@ -113,7 +115,10 @@ func (svc *Service) inspectLocalDisk(ctx context.Context, path string) (info ins
 	defer func() { _ = dev.Close() }()
 	err = cmp.Or(svc.volumes.CheckNotAnother(dev, ""), svc.checkNotRecordedCopy(dev))
 	if err == nil && info.UUID != "" {
-		info.Owner = svc.peekAt(ctx, dev).owner()
+		peeked := svc.peekAt(ctx, dev)
+		info.Owner = peeked.owner()
+		_, unread := peeked.labelID(info.UUID)
+		info.Unread, _ = errors.AsType[*api.Error](unread)
 	}
 	return info, err
 }
@@ -182,12 +187,16 @@ func checkPair(a, b *nodeDisk) error {
 	return nil
 }
 
-// checkOverwrite refuses a disk that is too small or, without force, holds data.
+// checkOverwrite refuses a disk that is too small, has a write cache or, without force, holds data.
 func checkOverwrite(d *nodeDisk, size int64, force bool) error {
 	switch {
 	case d.Room < size:
 		return api.Errorf(api.Refused, "%s has room for %s, but the volume needs %s",
 			d, api.FormatSize(d.Room), api.FormatSize(size))
+	case d.WriteCache: // see package drbd
+		return api.Errorf(api.Refused, "%s has a volatile write cache, with which a mirror can hang or lose writes", d).
+			WithHint("turn the cache off permanently, or declare a disk with power-loss protection as write-through; " +
+				"see \"Mirrored volumes\" in the manual")
 	case d.Content != "" && !force:
 		return api.Errorf(api.Refused, "%s holds %s", d, d.Content).
 			WithHint("--force overwrites it: all data on the disk is lost")
@@ -336,6 +345,11 @@ func (svc *Service) checkOwners(
 	var past *records.VolumeHistory
 	if i := slices.IndexFunc(histories, func(h records.VolumeHistory) bool { return h.Last.ID == volumeID }); i >= 0 {
 		past = &histories[i]
+	}
+	// A copy that was being resynced may be unreadable, but one copy has to show the owner.
+	if len(copies) > 0 && !force && !slices.ContainsFunc(copies, func(d *nodeDisk) bool { return d.Unread == nil }) {
+		return 0, api.Errorf(api.Refused, "node %s: %s", copies[0].node, copies[0].Unread.Message).
+			WithHint("--force adds the volume anyway, even from another cluster")
 	}
 	// Only the node that runs the command takes a volume over, and it needs a current copy for that.
 	wayOut := forceAddHint

@@ -21,7 +21,7 @@ func describeMirror(view *elections.View, volumeID string) *api.Mirror {
 		status, published := view.Nodes[c.Node].Copies[volumeID]
 		one := api.MirrorCopy{
 			MirrorDisk: api.MirrorDisk{Node: c.Node, Device: c.Device}, State: api.CopyOffline,
-			Complete: m.IsCurrent(c.Node), StaleSince: c.StaleSince,
+			Complete: m.IsCurrent(c.Node), StaleSince: c.StaleSince, WriteCache: status.WriteCache,
 			Reason: status.Problem, Percent: status.Percent, Remaining: status.Remaining, Rate: status.Rate,
 		}
 		if published {

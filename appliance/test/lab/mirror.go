@@ -21,6 +21,7 @@ import (
 type DiskConfig struct {
 	Size       int64 // bytes
 	SectorSize int   // 0 is 512
+	WriteCache bool  // it reports a volatile cache, which a mirror refuses
 }
 
 // LocalDisk is a disk that only one node has. Its faults are those of vdisk.Disk.
@@ -54,6 +55,9 @@ func (n *ClusterNode) addLocalDisk(k *ownKernel, config DiskConfig) error {
 		return err
 	}
 	c.lab.onClose(disk.Close)
+	if !config.WriteCache {
+		disk.DropWriteCache()
+	}
 	dev, err := attach(file, uint32(sectorSize))
 	if err != nil {
 		return fmt.Errorf("path to %s: %w", name, err)
@@ -135,14 +139,27 @@ func (c *Cluster) CheckCurrent(ctx context.Context) error {
 
 // AwaitCurrent waits until CheckCurrent succeeds.
 func (c *Cluster) AwaitCurrent(ctx context.Context, limit time.Duration) error {
-	return Poll(limit, func() error {
+	err := Poll(limit, func() error {
 		err := c.CheckCurrent(ctx)
 		if err != nil && ctx.Err() == nil {
 			time.Sleep(200 * time.Millisecond) // a query takes the nodes' processor time
 		}
 		return err
 	})
+	for i := 0; i < len(c.Copies) && err != nil; i++ {
+		n := c.Copies[i].Node
+		brief, cancel := context.WithTimeout(ctx, 10*time.Second)
+		state, _ := n.Host.Shell(brief, kernelState)
+		cancel()
+		err = fmt.Errorf("%w\n%s:\n%s", err, n.Name, state)
+	}
+	return err
 }
+
+// kernelState prints DRBD's state, the disks' requests in flight, and where DRBD's threads wait.
+const kernelState = `set +e; cat /proc/drbd; grep . /sys/block/vd*/inflight
+for task in $(pgrep drbd); do echo "$(cat /proc/$task/comm): $(cat /proc/$task/wchan)"; cat /proc/$task/stack; done
+cat /proc/interrupts; true`
 
 // CompareCopies returns an error unless the data areas of Copies are equal. A write in flight makes them differ.
 func (c *Cluster) CompareCopies() error {

@@ -2,7 +2,6 @@ package guard
 
 import (
 	"context"
-	"strings"
 	"sync"
 	"time"
 
@@ -29,10 +28,10 @@ const (
 func (s *server) abandonMirrors(killError error) (wait func()) {
 	var all sync.WaitGroup
 	for _, w := range s.devices {
-		all.Go(func() { // some drivers ask the disk for its identity, and the shutdown must not wait for that
-			if !strings.HasPrefix(device.Identity(w.path), device.MirrorFrontPrefix) {
-				return // opening it could wait for a multipath queue
-			}
+		if !device.IsMirrorLayer(w.path) {
+			continue // opening it, or asking for its identity, could wait for a stuck queue
+		}
+		all.Go(func() {
 			if killError != nil {
 				s.awaitDeath()
 			}

@@ -147,8 +147,6 @@ func awaitKernel(ctx context.Context, n *lab.ClusterNode, state string) error {
 
 // addVolumes gives the first node the three volumes, each with one image.
 func addVolumes(ctx context.Context, c *lab.Cluster) error {
-	// The node that has just joined would otherwise take the mirror from the first node.
-	time.Sleep(2 * time.Duration(config.Default().Cluster.RebalanceAfter))
 	first := c.Nodes[0]
 	add := c.AddVolumeRequest()
 	add.Format = "xfs"
@@ -158,6 +156,8 @@ func addVolumes(ctx context.Context, c *lab.Cluster) error {
 	if err := errors.Join(c.AwaitCurrent(ctx, waitLimit), c.Move(ctx, first), addBareDevice(ctx, c)); err != nil {
 		return err
 	}
+	// The second node has just become a candidate, and would take the mirror from a node with three volumes.
+	time.Sleep(2 * time.Duration(config.Default().Cluster.RebalanceAfter))
 	for volume, device := range map[int]string{bare: "/dev/drbd9", plain: first.Disks[plain].Path} {
 		add := api.AddVolume{Name: volumeNames[volume], Device: device, Format: "xfs", AllowUnfenced: true}
 		if _, err := first.API.AddVolume(ctx, add); err != nil {

@@ -18,6 +18,7 @@ const (
 	disk4K      = 2
 	smallDisk   = 3
 	largestDisk = 4
+	cachingDisk = 5
 )
 
 // threeServers have spare disks. The third server has no copy at first.
@@ -26,7 +27,7 @@ func threeServers() lab.ClusterConfig {
 		OtherSize: diskSize,
 		Spares: []lab.DiskConfig{
 			{Size: diskSize + 64*mib}, {Size: diskSize, SectorSize: 4096}, {Size: diskSize - 64*mib},
-			{Size: diskSize + 128*mib},
+			{Size: diskSize + 128*mib}, {Size: diskSize, WriteCache: true},
 		},
 	}
 }
@@ -95,6 +96,7 @@ func (s *site) refuseMirror(what, pattern string, disks ...*lab.LocalDisk) {
 func (s *site) refuseBadDisks() {
 	a, b := s.Nodes[0].Disks, s.Nodes[1].Disks
 	s.refuseMirror("different sector sizes", "sector", a[largerDisk], b[disk4K])
+	s.refuseMirror("a disk with a write cache", "write cache", a[largerDisk], b[cachingDisk])
 	s.refuseMirror("two disks of one node", "node", a[largerDisk], a[smallDisk])
 	_, err := s.Nodes[1].Run(s.ctx, "mkfs.ext4", "-q", b[smallDisk].Path)
 	s.check(err)

@@ -18,6 +18,7 @@ func TestFaults(t *testing.T) {
 	s.serve()
 	s.run(
 		step{"link", (*site).cutLink},
+		step{"flushes", (*site).stopSecondaryUnderFlushes},
 		step{"one-network", (*site).cutEachNetwork},
 		step{"silent-network", (*site).silenceEachNetwork},
 		step{"isolate-primary", onPrimary((*site).isolate)},
@@ -64,6 +65,25 @@ func (s *site) cutLink() {
 		s.t.Error("the stale copy was promoted")
 	}
 	s.check(secondary.RestoreMirrorLink(s.ctx))
+}
+
+// stopSecondaryUnderFlushes freezes the primary while flushes are in flight, which DRBD would never complete.
+func (s *site) stopSecondaryUnderFlushes() {
+	primary, secondary := s.roles()
+	s.diskOf(primary).Slow(20 * time.Millisecond)
+	defer s.diskOf(primary).Slow(0)
+	ctx, cancel := context.WithTimeout(s.ctx, waitLimit)
+	defer cancel()
+	flushed := make(chan error, 1)
+	go func() {
+		_, err := primary.Host.Shell(ctx, `while ((SECONDS < 5)); do sync $(yes /dev/dm-0 | head -n 100); done`)
+		flushed <- err
+	}()
+	s.awaitWrites(s.Nodes...)
+	s.harmed[secondary] = true
+	s.check(secondary.Stop())
+	s.awaitStruckOut(primary, secondary)
+	s.check(<-flushed)
 }
 
 func (s *site) cutEachNetwork() { s.loseEachNetwork((*lab.Host).Cut, (*lab.Host).Restore) }

@@ -48,9 +48,15 @@ func allDiskErrors() (all []diskErrorKind) {
 	return all
 }
 
+// disksGet reports whether the disks get a kind of request. A mirror's disks have no cache to flush.
+func (r *modelRun) disksGet(request string) bool { return !r.mirrored || request != "flush" }
+
 // failSingleRequests injects each kind of disk error once, and lets the cluster become whole after each.
 func failSingleRequests(w *worker, _ *node) error {
 	for _, e := range shuffled(w.random, allDiskErrors()) {
+		if !w.disksGet(e.request) {
+			continue
+		}
 		coordinator, err := w.coordinator()
 		if err != nil {
 			return err
@@ -103,7 +109,8 @@ func (w *worker) failOneRequest(n *node, e diskErrorKind) error {
 // requestsNeverFailed lists the kinds of request that no disk error has hit on any node.
 func (r *modelRun) requestsNeverFailed() (missed []string) {
 	for request := range diskRequests {
-		if r.diskErrors[diskErrorKind{request, true}]+r.diskErrors[diskErrorKind{request, false}] == 0 {
+		hits := r.diskErrors[diskErrorKind{request, true}] + r.diskErrors[diskErrorKind{request, false}]
+		if hits == 0 && r.disksGet(request) {
 			missed = append(missed, request)
 		}
 	}

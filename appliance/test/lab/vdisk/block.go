@@ -22,6 +22,23 @@ const (
 	statusOK, statusFailed                        = 0, 1
 )
 
+// DropWriteCache makes the disk report no write cache, so that a kernel which boots later sends no flushes.
+func (d *Disk) DropWriteCache() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.writeThrough = true
+}
+
+func (d *Disk) features() uint64 {
+	const flush = 1 << 9
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.writeThrough {
+		return blockFeatures &^ flush
+	}
+	return blockFeatures
+}
+
 // configuration returns struct virtio_blk_config.
 func (d *Disk) configuration() []byte {
 	c := make([]byte, 256)

@@ -27,12 +27,13 @@ type Disk struct {
 	access  sync.RWMutex
 	failing bool // guarded by access
 
-	mu      sync.Mutex    // guards the fields below
-	delay   time.Duration // of each I/O
-	stall   *Stall        // awaits its I/O
-	failure *Failure      // awaits its I/O
-	resumed chan struct{} // closed at the end of a pause; nil without one
-	session *session      // nil while no kernel is connected
+	mu           sync.Mutex    // guards the fields below
+	delay        time.Duration // of each I/O
+	writeThrough bool
+	stall        *Stall        // awaits its I/O
+	failure      *Failure      // awaits its I/O
+	resumed      chan struct{} // closed at the end of a pause; nil without one
+	session      *session      // nil while no kernel is connected
 }
 
 // Stall holds one I/O back.

@@ -119,7 +119,7 @@ func (s *session) receive() (m message, connected bool) {
 func (s *session) handle(m message) (reply []byte, err error) {
 	switch m.request {
 	case getFeatures:
-		return le.AppendUint64(nil, blockFeatures|hasProtocolFeatures), nil
+		return le.AppendUint64(nil, s.disk.features()|hasProtocolFeatures), nil
 	case getProtocolFeatures:
 		return le.AppendUint64(nil, protocolFeatures), nil
 	case getConfig:
