@@ -27,6 +27,7 @@
 //	packages.sh   installs Debian packages
 //	go.sh         installs Go
 //	linter.sh     installs the linter
+//	uml.sh        unpacks the user-mode Linux of another Debian suite
 //	sandbox.sh    keeps one test process from the others
 //	scratch.sh    chooses the folder for its files
 //	fuzz-overlay.sh corrects a race in Go's fuzzing

@@ -59,8 +59,6 @@ var fieldFeatures = map[string]string{
 	"volume.hasChains":      api.FeatureCopyBeforeWrite,
 	"volume.repaired":       api.FeatureCopyBeforeWrite,
 
-	"volume.mirrored": api.FeatureMirrors,
-
 	"volume.arriving[]": api.FeatureImageMove,
 	"volume.departed[]": api.FeatureImageMove,
 
