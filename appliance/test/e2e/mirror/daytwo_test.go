@@ -198,6 +198,7 @@ func (s *site) snapshotAndClone() {
 	s.mapImage(clone, target)
 	_, err = lab.QemuIO(s.ctx, primary.URL(target), fmt.Sprintf("read -P %d %d %d", before, bulkAt, changedData))
 	s.check(err)
+	s.check(primary.API.DeleteTarget(s.ctx, target, true))
 }
 
 func (s *site) moveImageToSANAndBack() {
