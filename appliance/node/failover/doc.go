@@ -23,7 +23,7 @@
 //   - next_step.go: the choice of the next step, as pure functions
 //   - takeover.go, handover.go, follow.go: the steps
 //   - followed.go: which volumes have just got a coordinator
-//   - mirror.go: demoting the copy of a mirror before a term ends
+//   - mirror.go: which nodes can coordinate a mirror, and demoting its copy before a term ends
 //   - confirm.go: making sure that a term belongs to the disk that is open
 //   - unused_terms.go: releasing terms that were won and not used
 //   - fencing.go, fence_request.go, keys.go: fencing others, and keeping this node's keys

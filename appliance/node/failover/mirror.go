@@ -4,9 +4,19 @@ import (
 	"context"
 	"fmt"
 
+	"lunar/appliance/api"
 	"lunar/appliance/node/lease"
 	"lunar/appliance/node/volumes"
 )
+
+// CheckCanCoordinate refuses a volume that only other nodes can coordinate, because this node has no current copy.
+func (mgr *Manager) CheckCanCoordinate(ctx context.Context, v *volumes.Volume) error {
+	if v.Record().Abilities().AnyCoordinator || mgr.membership.LastView(ctx).Eligible(mgr.name, v.ID) {
+		return nil
+	}
+	return api.Errorf(api.Refused, "node %s has no current copy of volume %s", mgr.name, v.Name()).
+		WithHint("run the command on a node with a current copy; `lunarctl volume show %s` lists the copies", v.Name())
+}
 
 // demoteAndEnd demotes this node's copy of a mirror before a term is released. If that fails, the node can still read
 // its disk directly, so the term is abandoned instead and the successor fences this node. att may be nil.

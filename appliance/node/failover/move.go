@@ -92,14 +92,12 @@ func (mgr *Manager) Rebalance(ctx context.Context, m *lease.Membership) {
 // cleanly: a remote coordinator whose assignment is deleted shuts the file system down without
 // flushing its log.
 func (mgr *Manager) CoordinateHere(ctx context.Context, v *volumes.Volume) error {
-	view := mgr.membership.LastView(ctx)
-	c := view.Assignments[v.ID].Coordinator
+	c := mgr.membership.LastView(ctx).Assignments[v.ID].Coordinator
 	if c == nil || c.Node == mgr.name {
 		return nil
 	}
-	if v.Record().Mirrored() && !view.Eligible(mgr.name, v.ID) {
-		return api.Errorf(api.Refused, "this operation requires a node with a current copy of volume %s", v.Name()).
-			WithHint("run the command on node %s", c.Node)
+	if err := mgr.CheckCanCoordinate(ctx, v); err != nil {
+		return err
 	}
 	if _, err := mgr.MoveVolume(ctx, v.Name(), mgr.name); err != nil {
 		return fmt.Errorf("this operation requires this node to coordinate the volume: %w", err)

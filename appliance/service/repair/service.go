@@ -150,9 +150,8 @@ func (svc *Service) RepairVolume(
 	if peer, ok := svc.remoteCoordinator(v); ok {
 		return svc.repairRemote(ctx, peer, v, r, report)
 	}
-	if !v.Record().Abilities().AnyCoordinator && !svc.membership.LastView(ctx).Eligible(svc.name, v.ID) {
-		return api.RepairResult{}, api.Errorf(api.Refused, "node %s has no current copy of volume %s", svc.name, name).
-			WithHint("run the command on a node with a current copy; `lunarctl volume show %s` lists the copies", name)
+	if err := svc.failover.CheckCanCoordinate(ctx, v); err != nil {
+		return api.RepairResult{}, err
 	}
 	return svc.repairLocal(ctx, v, r, report)
 }

@@ -22,11 +22,10 @@ type ejectRequest struct {
 // otherEjector returns the node that has to eject a volume, or "" if this node can.
 func (svc *Service) otherEjector(ctx context.Context, name string) (v *volumes.Volume, node string) {
 	v, _ = svc.volumes.ByName(name)
-	if v == nil || v.Record().Abilities().AnyCoordinator {
+	if v == nil || svc.failover.CheckCanCoordinate(ctx, v) == nil {
 		return nil, ""
 	}
-	view := svc.membership.LastView(ctx)
-	if c := view.Assignments[v.ID].Coordinator; c != nil && c.Node != svc.name && !view.Eligible(svc.name, v.ID) {
+	if c := svc.membership.LastView(ctx).Assignments[v.ID].Coordinator; c != nil && c.Node != svc.name {
 		return v, c.Node
 	}
 	return nil, ""
