@@ -1,0 +1,142 @@
+package volumeops
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"strings"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/mirror"
+	"lunar/datapath/device"
+	"lunar/datapath/drbd"
+)
+
+// inspectedDisk is the answer to inspectDiskCall.
+type inspectedDisk struct {
+	mirror.DiskInfo
+	Owner diskOwner `json:"owner,omitzero"` // of a copy that was not ejected
+	// Unread says why the owner of a copy is unknown.
+	Unread *api.Error `json:"unread,omitempty"`
+}
+
+// nodeDisk is a disk that its node has inspected.
+type nodeDisk struct {
+	node string
+	inspectedDisk
+}
+
+func (d *nodeDisk) String() string { return d.node + ":" + d.Path }
+
+func (d *nodeDisk) record() records.MirrorCopy {
+	return records.MirrorCopy{Node: d.node, WWID: d.WWID, Device: d.Path, DiskID: d.DiskID, DiskSize: d.DiskSize}
+}
+
+func (svc *Service) inspectDisk(ctx context.Context, disk api.MirrorDisk) (*nodeDisk, error) {
+	members := svc.membership.Current().Members()
+	i := slices.IndexFunc(members, func(m records.Member) bool { return m.Name == disk.Node })
+	switch {
+	case i < 0:
+		return nil, api.Errorf(api.NotFound, "there is no node %q", disk.Node).
+			WithHint("`lunarctl node list` shows the nodes")
+	case members[i].Witness():
+		return nil, api.Errorf(api.Refused, "node %s is a witness, and cannot hold a copy", disk.Node)
+	}
+	info, err := callOn(ctx, svc, disk.Node, inspectDiskCall, svc.inspectLocalDisk, disk.Device)
+	return &nodeDisk{disk.Node, info}, err
+}
+
+// inspectLocalDisk also refuses a disk that a volume uses. Nothing on this node has to hold such a disk open.
+func (svc *Service) inspectLocalDisk(ctx context.Context, path string) (info inspectedDisk, err error) {
+	if info.DiskInfo, err = svc.mirrors.Inspect(ctx, path); err != nil {
+		return info, err
+	}
+	dev, err := device.Open(info.Path)
+	if err != nil {
+		return info, err
+	}
+	defer func() { _ = dev.Close() }()
+	err = cmp.Or(svc.volumes.CheckNotAnother(dev, ""), svc.checkNotRecordedCopy(dev))
+	if err == nil && info.UUID != "" {
+		peeked := svc.peekAt(ctx, dev)
+		info.Owner = peeked.owner()
+		_, unread := peeked.labelID(info.UUID)
+		info.Unread, _ = errors.AsType[*api.Error](unread)
+	}
+	return info, err
+}
+
+// checkNotRecordedCopy refuses the disk of a mirror's copy, which may be detached at the moment.
+func (svc *Service) checkNotRecordedCopy(dev *device.Device) error {
+	size, _ := dev.Size()
+	for id, m := range svc.membership.Current().View().Mirrors {
+		for _, c := range m.Copies {
+			for _, end := range []int64{size, c.DiskSize} { // the disk may have grown
+				if found, err := drbd.ReadSuperblock(dev, end); err == nil && found.DiskID == c.DiskID {
+					name := svc.volumes.NameOf(id)
+					return api.Errorf(api.Exists, "%s is the copy of volume %s on node %s", dev.Path, name, c.Node).
+						WithHint("to reuse the disk, first run: lunarctl volume mirror remove %s %s", name, c.Node)
+				}
+			}
+		}
+	}
+	return nil
+}
+
+// createCopy overwrites d, and notes its new DiskID.
+func (svc *Service) createCopy(ctx context.Context, d *nodeDisk, order mirror.NewCopy) (mirror.CreatedCopy, error) {
+	order.Disk = d.DiskInfo
+	created, err := callOn(ctx, svc, d.node, createCopyCall, svc.mirrors.CreateCopy, order)
+	d.DiskID = created.DiskID
+	return created, err
+}
+
+// checkPair refuses two disks that cannot mirror each other.
+func checkPair(a, b *nodeDisk) error {
+	switch {
+	case a.SectorSize != b.SectorSize:
+		return api.Errorf(api.Refused, "%s has sectors of %d bytes, but %s has sectors of %d bytes",
+			a, a.SectorSize, b, b.SectorSize).WithHint("use disks with the same logical sector size")
+	case !device.NamedByPath(a.WWID) && device.SameLUN(a.WWID, b.WWID):
+		return api.Errorf(api.Refused, "%s and %s are the same disk (%s)", a, b, a.WWID).
+			WithHint("a shared disk needs no mirror: lunarctl volume add %s", a.Path)
+	}
+	return nil
+}
+
+// checkOverwrite refuses a disk that is too small, has a write cache or, without force, holds data.
+func checkOverwrite(d *nodeDisk, size int64, force bool) error {
+	switch {
+	case d.Room < size:
+		return api.Errorf(api.Refused, "%s has room for %s, but the volume needs %s",
+			d, api.FormatSize(d.Room), api.FormatSize(size))
+	case d.WriteCache: // see package drbd
+		return api.Errorf(api.Refused, "%s has a volatile write cache, with which a mirror can hang or lose writes", d).
+			WithHint("turn the cache off permanently, or declare a disk with power-loss protection as write-through; " +
+				"see \"Mirrored volumes\" in the manual")
+	case d.Content != "" && !force:
+		return api.Errorf(api.Refused, "%s holds %s", d, d.Content).
+			WithHint("--force overwrites it: all data on the disk is lost")
+	}
+	return nil
+}
+
+// checkNotBareCopy refuses one copy of a mirror as a volume's disk, unless it is to be overwritten. DRBD would not know
+// of the writes, and could later take the two copies for equal.
+func checkNotBareCopy(dev *device.Device, overwrite bool) error {
+	if isCopy, err := dev.HasMirrorMetadata(); err != nil || !isCopy || overwrite {
+		return nil //nolint:nilerr // an unreadable disk is refused later, with better advice
+	}
+	return api.Errorf(api.Refused, "%s is one copy of a mirrored volume", dev.Path).
+		WithHint("add it together with the other copy or a blank disk: lunarctl volume add NODE:%s NODE:DEVICE", dev.Path)
+}
+
+// checkNotMirrorDevice refuses the device through which a node reaches a mirrored volume.
+func checkNotMirrorDevice(dev *device.Device) error {
+	if !strings.HasPrefix(dev.WWID, device.MirrorFrontPrefix) {
+		return nil
+	}
+	return api.Errorf(api.Refused, "%s belongs to a mirrored volume", dev.Path)
+}
