@@ -70,21 +70,21 @@ func (r Resource) thaw(ctx context.Context) error {
 	return r.ResumeIO(ctx)
 }
 
-// closing is the switch of a front to its error target.
-type closing struct {
+// frontClosing is the switch of a front to its error target.
+type frontClosing struct {
 	uuid   string
 	thread atomic.Int64 // the ID of the thread that activates the table; 0 until that is loaded
 	done   chan struct{}
 	err    error // valid after done
 }
 
-// closings maps a Resource to its closing, while that runs.
+// closings maps a Resource to its frontClosing, while that runs.
 var closings sync.Map
 
 // beginClosing starts to close the front, or returns the closing that is under way.
-func (r Resource) beginClosing() *closing {
-	stored, running := closings.LoadOrStore(r, &closing{uuid: r.FrontWWID(), done: make(chan struct{})})
-	c, _ := stored.(*closing)
+func (r Resource) beginClosing() *frontClosing {
+	stored, running := closings.LoadOrStore(r, &frontClosing{uuid: r.FrontWWID(), done: make(chan struct{})})
+	c, _ := stored.(*frontClosing)
 	if !running {
 		go func() {
 			c.err = r.frontError("close", c.run())
@@ -95,7 +95,7 @@ func (r Resource) beginClosing() *closing {
 	return c
 }
 
-func (c *closing) run() error {
+func (c *frontClosing) run() error {
 	m, err := readMapping(c.uuid)
 	if isAbsent(err) {
 		return nil
@@ -125,12 +125,13 @@ func (c *closing) run() error {
 
 // holdsNewIO reports whether device-mapper has begun to hold new I/O back. It has no flag for that.
 // But it first takes the loaded table, and does not sleep between that and the start of the hold.
-func (c *closing) holdsNewIO() bool {
+func (c *frontClosing) holdsNewIO() bool {
 	thread := c.thread.Load()
 	if thread == 0 {
 		return false
 	}
-	if m, err := readMapping(c.uuid); err != nil || m.loaded {
+	// Another table may be loaded: the kernel puts back the table of a process that was killed while it swapped.
+	if target, err := loadedTarget(c.uuid); err != nil || target == closedTarget {
 		return false
 	}
 	stat := readAttribute(fmt.Sprintf("/proc/self/task/%d/stat", thread))

@@ -62,35 +62,35 @@ func parseShow(text string) (all []config) {
 	return all
 }
 
-// knowledge is what this process has learnt about a resource whose minor is its own. It saves a call
-// of show before each command.
-type knowledge struct {
+// knownLink is what this process has learnt about the link of a resource whose minor is its own. It saves a
+// call of show before each command.
+type knownLink struct {
 	local, peer netip.AddrPort
 	link        Link // of the latest Connect, if this process made it
 	discard     bool // likewise
 }
 
-// known maps a Resource to its knowledge.
+// known maps a Resource to its knownLink.
 var known sync.Map
 
 // learn checks that the resource's minor, which must exist, is its own.
-func (r Resource) learn(ctx context.Context) (knowledge, error) {
+func (r Resource) learn(ctx context.Context) (knownLink, error) {
 	if stored, found := known.Load(r); found {
-		k, _ := stored.(knowledge)
+		k, _ := stored.(knownLink)
 		return k, nil
 	}
 	all, err := show(ctx)
 	if err != nil {
-		return knowledge{}, err
+		return knownLink{}, err
 	}
 	at := slices.IndexFunc(all, func(c config) bool { return slices.Contains(c.minors, r.Minor) })
 	if at < 0 {
-		return knowledge{}, r.notUp()
+		return knownLink{}, r.notUp()
 	}
 	if all[at].name != r.name() {
-		return knowledge{}, fmt.Errorf("/dev/drbd%d %w, %s", r.Minor, errForeignMinor, all[at].name)
+		return knownLink{}, fmt.Errorf("/dev/drbd%d %w, %s", r.Minor, errForeignMinor, all[at].name)
 	}
-	k := knowledge{local: all[at].local, peer: all[at].peer}
+	k := knownLink{local: all[at].local, peer: all[at].peer}
 	known.Store(r, k)
 	return k, nil
 }

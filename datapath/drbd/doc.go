@@ -6,7 +6,7 @@
 //
 // A secondary cannot be opened, a primary that is open cannot be demoted, and /dev/drbdN has no
 // identity. Programs therefore open the front, which has the same identity on all nodes and fails
-// all I/O except between [Resource.OpenFront] and [Resource.CloseFront].
+// all I/O except between [Resource.OpenFront] and [Resource.Abandon].
 //
 // The package decides nothing: its caller knows which copy is current. A primary that loses its peer
 // freezes its I/O until the function given to [ListenHelper] allows it to go on alone.

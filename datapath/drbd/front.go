@@ -92,39 +92,41 @@ func (r Resource) createFront(sectors uint64) (mapping, error) {
 	if err != nil || m.target != "" {
 		return m, err
 	}
-	if err := loadTable(uuid, sectors, closedTarget, ""); err != nil {
-		return m, err
+	return m, r.switchFront(sectors, closedTarget)
+}
+
+// switchFront replaces the front's table.
+func (r Resource) switchFront(sectors uint64, target string) error {
+	if err := loadTable(r.FrontWWID(), sectors, target, r.targetParameters(target)); err != nil {
+		return err
 	}
-	return m, activateTable(uuid)
+	return activateTable(r.FrontWWID())
 }
 
 // OpenFront passes the front's I/O on to DRBD, which must be primary.
 func (r Resource) OpenFront() error {
-	uuid := r.FrontWWID()
 	if _, busy := closings.Load(r); busy {
 		return r.frontError("open", errors.New("it is being closed"))
 	}
-	m, err := readMapping(uuid)
+	m, err := readMapping(r.FrontWWID())
 	if err != nil || m.is(flushingTarget) || m.is(flushlessTarget) {
 		return r.frontError("open", err)
 	}
-	load := func(target string) error { return loadTable(uuid, m.sectors, target, r.targetParameters(target)) }
-	// A kernel may lack the module dm-switch.
-	if disk, _, err := r.AttachedDisk(); err == nil && !device.CachesWrites(disk) && load(flushlessTarget) == nil {
-		return r.frontError("open", activateTable(uuid))
+	target := flushingTarget
+	if disk, _, err := r.AttachedDisk(); err == nil && !device.CachesWrites(disk) {
+		target = flushlessTarget
 	}
-	if err := load(flushingTarget); err != nil {
+	if err := r.switchFront(m.sectors, target); err != nil {
 		return r.frontError("open", fmt.Errorf("/dev/drbd%d must be primary and large enough: %w", r.Minor, err))
 	}
-	return r.frontError("open", activateTable(uuid))
+	return nil
 }
 
 // RefreshFront reloads a flushless front if its disk has begun to need flushes, or if DRBD accepts larger requests.
 // DRBD allows only 4 KiB until it has met its peer, and that target splits requests by the limit at its loading. The
 // call must not overlap one that opens or closes the front.
 func (r Resource) RefreshFront() error {
-	uuid := r.FrontWWID()
-	m, err := readMapping(uuid)
+	m, err := readMapping(r.FrontWWID())
 	if _, busy := closings.Load(r); err != nil || busy || m.target != flushlessTarget {
 		return r.frontError("read", err)
 	}
@@ -133,23 +135,12 @@ func (r Resource) RefreshFront() error {
 	} else if ioLimit(m.device) >= ioLimit(unix.Mkdev(major, uint32(r.Minor))) {
 		return nil
 	}
-	if err := loadTable(uuid, m.sectors, m.target, r.targetParameters(m.target)); err != nil {
-		return r.frontError("reload", err)
-	}
-	return r.frontError("reload", activateTable(uuid))
+	return r.frontError("reload", r.switchFront(m.sectors, m.target))
 }
 
 // ioLimit returns the size of a device's largest request, in KiB.
 func ioLimit(dev uint64) int64 {
 	return number(readAttribute(sysFolder(dev) + "/queue/max_hw_sectors_kb"))
-}
-
-// CloseFront makes the front fail all new I/O. It waits for the I/O in flight, and so for as long as
-// that is frozen; Abandon ends such a wait. It returns nil if there is no front.
-func (r Resource) CloseFront() error {
-	c := r.beginClosing()
-	<-c.done
-	return c.err
 }
 
 // RemoveFront deletes the front, if there is one. It waits until nobody has it open, or ctx ends.

@@ -37,7 +37,7 @@ func refused(t *testing.T, err error, cause string) {
 
 func TestHelperAgreesOnlyWhenTold(t *testing.T) {
 	for _, r := range []Resource{{"yes", 901}, {"no", 902}, {"hangs", 903}} {
-		known.Store(r, knowledge{})
+		known.Store(r, knownLink{})
 		defer known.Delete(r)
 	}
 	asked := make(chan struct{})

@@ -44,6 +44,9 @@ func Check(ctx context.Context) error {
 	if err := loadModule(ctx, "dm_mod", mapperControl); err != nil {
 		return err
 	}
+	if err := checkTarget(flushlessTarget); err != nil {
+		return missingModule("dm_switch", err)
+	}
 	if len(states) == 0 {
 		return nil
 	}
@@ -70,10 +73,14 @@ func loadModule(ctx context.Context, module, provides string) error {
 		_, err = os.Stat(provides)
 	}
 	if err != nil {
-		return fmt.Errorf("the kernel module %s cannot be loaded: %w; boot a kernel that has it, such as Debian's "+
-			"standard kernel", module, err)
+		return missingModule(module, err)
 	}
 	return nil
+}
+
+func missingModule(module string, cause error) error {
+	return fmt.Errorf("the kernel module %s cannot be loaded: %w; boot a kernel that has it, such as Debian's "+
+		"standard kernel", module, cause)
 }
 
 // modprobe asks systemd for a module, or else runs the program that the kernel itself would use.

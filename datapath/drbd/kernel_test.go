@@ -47,14 +47,14 @@ func TestFrontPassesIOOnlyOnThePrimary(t *testing.T) {
 			}
 			last := a.size - 4096
 			must(t, errors.Join(write(front, 0, 2), write(front, last, 3), front.Discard(0, 1<<20)))
-			for _, s := range []*side{a, b} {
+			for _, s := range []*testNode{a, b} {
 				if !s.holds(0, 0) || !s.holds(last, 3) {
 					t.Errorf("%s lacks the write or the discard", s.VolumeID)
 				}
 			}
 			refused(t, a.Demote(ctx), "held by dm-")
 
-			must(t, errors.Join(a.CloseFront(), a.CloseFront(), a.Demote(ctx), a.Demote(ctx)))
+			must(t, errors.Join(a.closeFront(), a.closeFront(), a.Demote(ctx), a.Demote(ctx)))
 			refused(t, write(front, 0, 4), "input/output error")
 			must(t, write(b.serve(), 0, 5))
 			if !a.holds(0, 5) || a.asked.Load()+b.asked.Load() != 0 {
@@ -90,7 +90,6 @@ func TestPrimaryGoesOnAloneOnlyIfTheHelperAgrees(t *testing.T) {
 	}
 	a.await("a new attempt", func(s State) bool { return s.Connection == WFConnection })
 	must(t, a.Disconnect(t.Context()))
-	refused(t, a.SkipInitialSync(t.Context()), "only while Connected")
 	a.connect(false)
 	b.connect(false)
 	b.awaitInSync()
@@ -115,7 +114,7 @@ func TestAbandonThawsOnlyWhatWasInFlight(t *testing.T) {
 		go func() { abandoned <- r.Abandon(ctx) }()
 		eventually.True(t, "the hold", func() bool {
 			c, found := closings.Load(r)
-			return found && c.(*closing).holdsNewIO()
+			return found && c.(*frontClosing).holdsNewIO()
 		})
 		later = startWrite(t, front, 4096, 1)
 		return nil
@@ -172,6 +171,21 @@ func TestSignalsDoNotReopenAClosingFront(t *testing.T) {
 	}
 }
 
+func TestAbandonThawsBesideTheTableOfAKilledProcess(t *testing.T) {
+	loopdev.NeedsDirect(t)
+	a, b := newPlainMirror(t)
+	front := a.serve()
+	a.freeze(b)
+	frozen := startWrite(t, front, 0, 1)
+	c := a.beginClosing()
+	eventually.True(t, "the hold", c.holdsNewIO)
+	must(t, loadTable(a.FrontWWID(), uint64(a.size/sectorSize), flushingTarget, a.targetParameters(flushingTarget)))
+	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	defer cancel()
+	refused(t, a.Abandon(ctx), "held by dm-") // the loaded table holds DRBD open, until the guard's next attempt
+	must(t, errors.Join(<-frozen, a.Abandon(ctx)))
+}
+
 func TestAbandonKeepsAHealthyConnection(t *testing.T) {
 	loopdev.NeedsDirect(t)
 	a, b := newPlainMirror(t)
@@ -202,7 +216,7 @@ func TestNewProcessAdoptsWhatIsUp(t *testing.T) {
 	}
 	a.up()
 	a.connect(false)
-	must(t, errors.Join(a.SkipInitialSync(ctx), write(a.serve(), 0, 1)))
+	must(t, write(a.serve(), 0, 1))
 	if a.asked.Load() != 0 || !b.holds(0, 1) {
 		t.Error("the adoption disturbed the connection")
 	}
@@ -251,7 +265,7 @@ func TestDataSizeIsWhatDRBDAccepts(t *testing.T) {
 	const fits = 99<<20 + activityLogSize + 2*4096
 	for _, size := range []int64{fits, fits - 512, 1<<30 + 512, 100 << 30} {
 		t.Run(fmt.Sprint(size), func(t *testing.T) {
-			s := newSide(t, 1, size, loopdev.Options{})
+			s := newTestNode(t, 1, size, loopdev.Options{})
 			refused(t, s.Up(t.Context(), s.disk.Path, s.size+1<<20), "(111)") // the disk is too small
 			s.up()
 			if got := number(readAttribute("/sys/block/drbd1/size")) * 512; got != s.size {
@@ -267,7 +281,7 @@ func TestDataSizeIsWhatDRBDAccepts(t *testing.T) {
 func TestResourcesOfOtherSoftwareAreLeftAlone(t *testing.T) {
 	loopdev.NeedsDirect(t)
 	ctx := t.Context()
-	s := newSide(t, 7, diskSize, loopdev.Options{})
+	s := newTestNode(t, 7, diskSize, loopdev.Options{})
 	for _, args := range [][]string{{"new-resource", "r0"}, {"new-minor", "r0", "7", "0"}} {
 		_, err := drbdsetup(ctx, args...)
 		must(t, err)
@@ -286,7 +300,7 @@ func TestResourcesOfOtherSoftwareAreLeftAlone(t *testing.T) {
 func TestNoLayerOfAMirrorIsAnUnusedDisk(t *testing.T) {
 	loopdev.NeedsDirect(t)
 	ctx := t.Context()
-	s := newSide(t, 1, 320<<20, loopdev.Options{})
+	s := newTestNode(t, 1, 320<<20, loopdev.Options{})
 	disk := openDevice(t, s.disk.Path)
 	expectMetadata := func(want bool) {
 		t.Helper()
@@ -304,8 +318,8 @@ func TestNoLayerOfAMirrorIsAnUnusedDisk(t *testing.T) {
 		}
 	}
 	refused(t, s.CreateMetadata(ctx, s.disk.Path), "held by drbd1")
-	refused(t, s.WipeMetadata(ctx, s.disk.Path), "held by drbd1")
-	must(t, errors.Join(s.Down(ctx), s.WipeMetadata(ctx, s.disk.Path), s.WipeMetadata(ctx, s.disk.Path)))
+	refused(t, wipeMetadata(s.disk.Path), "held by drbd1")
+	must(t, errors.Join(s.Down(ctx), wipeMetadata(s.disk.Path), wipeMetadata(s.disk.Path)))
 	expectMetadata(false)
 	refused(t, s.Up(ctx, s.disk.Path, s.size), "No valid meta data")
 

@@ -90,7 +90,7 @@ func (r Resource) Connect(ctx context.Context, l Link, discardMyData bool) error
 		if err != nil {
 			return err
 		}
-		want := knowledge{local: l.Local, peer: l.Peer, link: l, discard: discardMyData}
+		want := knownLink{local: l.Local, peer: l.Peer, link: l, discard: discardMyData}
 		sameEnds := endpoint(k.local) == endpoint(l.Local) && endpoint(k.peer) == endpoint(l.Peer)
 		trying := s.Connection != StandAlone && s.Connection != Disconnecting
 		if s.Connection.Established() && sameEnds || trying && k == want {

@@ -95,18 +95,15 @@ func (r Resource) Size() (int64, error) {
 // GrowFront extends the front to size bytes, whether it is open or closed. It never shrinks the front. The call must
 // not overlap one that opens or closes the front.
 func (r Resource) GrowFront(size int64) error {
-	uuid, sectors := r.FrontWWID(), uint64(size/sectorSize)
-	m, err := readMapping(uuid)
+	sectors := uint64(size / sectorSize)
+	m, err := readMapping(r.FrontWWID())
 	if err != nil || m.sectors >= sectors {
 		return r.frontError("grow", err)
 	}
 	if _, busy := closings.Load(r); busy {
 		return r.frontError("grow", errors.New("it is being closed"))
 	}
-	if err := loadTable(uuid, sectors, m.target, r.targetParameters(m.target)); err != nil {
-		return r.frontError("grow", err)
-	}
-	return r.frontError("grow", activateTable(uuid))
+	return r.frontError("grow", r.switchFront(sectors, m.target))
 }
 
 // FrontPath returns the path of the front, or "" if there is none.

@@ -14,8 +14,8 @@ import (
 	"lunar/datapath/device/loopdev"
 )
 
-// growDisk extends the side's disk to size bytes.
-func (s *side) growDisk(size int64) {
+// growDisk extends the node's disk to size bytes.
+func (s *testNode) growDisk(size int64) {
 	s.t.Helper()
 	file := readAttribute("/sys/block/" + s.disk.Path[len("/dev/"):] + "/loop/backing_file")
 	must(s.t, errors.Join(os.Truncate(file, size), s.disk.Grow()))
@@ -25,7 +25,7 @@ func TestMarkedCopiesResyncOnlyWhatWasWritten(t *testing.T) {
 	loopdev.NeedsDirect(t)
 	ctx := t.Context()
 	a, b := newPlainMirror(t)
-	for _, s := range []*side{a, b} {
+	for _, s := range []*testNode{a, b} {
 		must(t, errors.Join(s.Disconnect(ctx), s.Down(ctx), s.CreateMetadata(ctx, s.disk.Path)))
 		must(t, s.MarkEqual(ctx, s.disk.Path, s.size, 0x1235))
 		s.up()
@@ -90,7 +90,7 @@ func TestFrontPassesFlushesOnlyToADiskWithACache(t *testing.T) {
 	a, b := newPlainMirror(t)
 	attribute := "/sys/block/" + filepath.Base(a.disk.Path) + "/queue/write_cache"
 	front := a.serve()
-	must(t, a.CloseFront())
+	must(t, a.closeFront())
 	for _, c := range [][2]string{{"write through", flushlessTarget}, {"write back", flushingTarget}} {
 		mode, target := c[0], c[1]
 		must(t, errors.Join(os.WriteFile(attribute, []byte(mode), 0), a.OpenFront(), a.RefreshFront()))

@@ -59,8 +59,16 @@ type mapping struct {
 // is reports whether the device has target, and no change of it is half done.
 func (m mapping) is(target string) bool { return m.target == target && !m.loaded && !m.suspended }
 
-func readMapping(uuid string) (mapping, error) {
-	m := newMessage(uuid, unix.DM_STATUS_TABLE_FLAG)
+func readMapping(uuid string) (mapping, error) { return readTable(uuid, 0) }
+
+// loadedTarget returns the target of the table that waits to become live, or "".
+func loadedTarget(uuid string) (string, error) {
+	m, err := readTable(uuid, unix.DM_QUERY_INACTIVE_TABLE_FLAG)
+	return m.target, err
+}
+
+func readTable(uuid string, flags uint32) (mapping, error) {
+	m := newMessage(uuid, unix.DM_STATUS_TABLE_FLAG|flags)
 	if err := m.send(unix.DM_TABLE_STATUS); err != nil {
 		return mapping{}, err
 	}
@@ -75,6 +83,13 @@ func readMapping(uuid string) (mapping, error) {
 		found.sectors = m.target.Length
 	}
 	return found, nil
+}
+
+// checkTarget returns an error unless the kernel has a type of target. The kernel loads its module if necessary.
+func checkTarget(target string) error {
+	m := newMessage("", 0)
+	copy(m.Name[:], target)
+	return m.send(unix.DM_GET_TARGET_VERSION)
 }
 
 // loadTable prepares a table, which activateTable makes live.

@@ -36,7 +36,7 @@ func superblockOffset(diskSize int64) int64 { return diskSize&^(metadataBlock-1)
 // must have checked the content: it erases a file system that leaves no room for the metadata.
 func (r Resource) CreateMetadata(ctx context.Context, disk string) error {
 	// drbdmeta would convert or keep older metadata, and with --force it writes to a disk in use.
-	if err := r.WipeMetadata(ctx, disk); err != nil {
+	if err := wipeMetadata(disk); err != nil {
 		return err
 	}
 	options := []string{"--force", "--al-stripes=1", "--al-stripe-size-kB=" + strconv.Itoa(activityLogSize>>10)}
@@ -65,14 +65,9 @@ func eraseHead(d *device.Device) error {
 	return err
 }
 
-// WipeMetadata erases DRBD's superblock, if disk has one, and leaves the data. It refuses a disk that
+// wipeMetadata erases DRBD's superblock, if disk has one, and leaves the data. It refuses a disk that
 // is in use.
-func (Resource) WipeMetadata(ctx context.Context, disk string) error {
-	if err := ctx.Err(); err != nil {
-		return err
-	}
-	return changeUnused(disk, (*device.Device).WipeMirrorMetadata)
-}
+func wipeMetadata(disk string) error { return changeUnused(disk, (*device.Device).WipeMirrorMetadata) }
 
 func changeUnused(disk string, change func(*device.Device) error) error {
 	d, err := device.Open(disk)

@@ -116,7 +116,7 @@ func (r Resource) create(ctx context.Context) error {
 	if _, err := drbdsetup(ctx, "new-minor", r.name(), strconv.Itoa(r.Minor), "0"); err != nil {
 		return err
 	}
-	known.Store(r, knowledge{})
+	known.Store(r, knownLink{})
 	return nil
 }
 
@@ -211,21 +211,6 @@ func (r Resource) ResumeIO(ctx context.Context) error {
 			return nil
 		}
 		return r.command(ctx, s, "resume-io")
-	})
-}
-
-// SkipInitialSync declares two new copies equal. They must be Connected, and one node calls it. It
-// returns nil if both are UpToDate already.
-func (r Resource) SkipInitialSync(ctx context.Context) error {
-	return r.change(ctx, func(s State) error {
-		// Without a connection the command would succeed, and forget which blocks the peer lacks.
-		if s.Configured && s.Connection != Connected {
-			return fmt.Errorf("the first resync can be skipped only while %s, not %s", Connected, s.Connection)
-		}
-		if s.Disk == UpToDate && s.PeerDisk == UpToDate {
-			return nil
-		}
-		return r.command(ctx, s, "new-current-uuid", "--clear-bitmap")
 	})
 }
 

@@ -22,8 +22,8 @@ import (
 
 const diskSize = 16 << 20
 
-// side is one copy of a mirror. Both sides live in one kernel, so each has a volume ID of its own.
-type side struct {
+// testNode is one copy of a mirror. Both nodes live in one kernel, so each has a volume ID of its own.
+type testNode struct {
 	Resource
 	t     *testing.T
 	disk  *loopdev.Loop
@@ -33,9 +33,9 @@ type side struct {
 	asked atomic.Int64 // answers so far
 }
 
-// newSide returns a side with metadata that is not up yet.
-func newSide(t *testing.T, minor int, size int64, o loopdev.Options) *side {
-	s := &side{Resource: Resource{fmt.Sprint("test", minor), minor}, t: t, size: DataSize(size)}
+// newTestNode returns a node with metadata that is not up yet.
+func newTestNode(t *testing.T, minor int, size int64, o loopdev.Options) *testNode {
+	s := &testNode{Resource: Resource{fmt.Sprint("test", minor), minor}, t: t, size: DataSize(size)}
 	s.disk = loopdev.Scratch(t, size, o)
 	must(t, Check(t.Context()))
 	t.Cleanup(func() {
@@ -54,11 +54,11 @@ func newSide(t *testing.T, minor int, size int64, o loopdev.Options) *side {
 }
 
 // newMirror returns two connected, UpToDate secondaries.
-func newMirror(t *testing.T, o loopdev.Options, host string) (a, b *side) {
-	a = newSide(t, 1, diskSize, o)
-	b = newSide(t, 1002, diskSize, o)
+func newMirror(t *testing.T, o loopdev.Options, host string) (a, b *testNode) {
+	a = newTestNode(t, 1, diskSize, o)
+	b = newTestNode(t, 1002, diskSize, o)
 	path, stop, err := ListenHelper(shortDir(t), func(minor int) bool {
-		s := map[int]*side{a.Minor: a, b.Minor: b}[minor]
+		s := map[int]*testNode{a.Minor: a, b.Minor: b}[minor]
 		defer s.asked.Add(1)
 		return s.agree.Load()
 	})
@@ -68,59 +68,61 @@ func newMirror(t *testing.T, o loopdev.Options, host string) (a, b *side) {
 	ip := netip.MustParseAddr(host)
 	a.link = Link{netip.AddrPortFrom(ip, 7801), netip.AddrPortFrom(ip, 7802), "secret", 30 * time.Second}
 	b.link = Link{a.link.Peer, a.link.Local, a.link.Secret, a.link.Timeout}
-	for _, s := range []*side{a, b} {
+	for _, s := range []*testNode{a, b} {
 		s.up()
 		s.connect(false)
 	}
 	a.await("the first connection", func(s State) bool { return s.Connection == Connected })
 	b.await("the first connection", func(s State) bool { return s.Connection == Connected })
-	must(t, a.SkipInitialSync(t.Context()))
+	must(t, a.skipInitialSync())
 	a.awaitInSync()
 	b.awaitInSync()
 	return a, b
 }
 
-func newPlainMirror(t *testing.T) (a, b *side) { return newMirror(t, loopdev.Options{}, "127.0.0.1") }
+func newPlainMirror(t *testing.T) (a, b *testNode) {
+	return newMirror(t, loopdev.Options{}, "127.0.0.1")
+}
 
-func (s *side) up() {
+func (s *testNode) up() {
 	s.t.Helper()
 	must(s.t, s.Up(s.t.Context(), s.disk.Path, s.size))
 }
 
-func (s *side) connect(discard bool) {
+func (s *testNode) connect(discard bool) {
 	s.t.Helper()
 	must(s.t, s.Connect(s.t.Context(), s.link, discard))
 }
 
-func (s *side) state() State {
+func (s *testNode) state() State {
 	s.t.Helper()
 	state, err := s.State()
 	must(s.t, err)
 	return state
 }
 
-func (s *side) await(what string, holds func(State) bool) {
+func (s *testNode) await(what string, holds func(State) bool) {
 	s.t.Helper()
 	eventually.True(s.t, what, func() bool { return holds(s.state()) })
 }
 
-func (s *side) awaitInSync() {
+func (s *testNode) awaitInSync() {
 	s.t.Helper()
 	s.await("two current copies", func(s State) bool {
 		return s.Connection == Connected && s.Disk == UpToDate && s.PeerDisk == UpToDate
 	})
 }
 
-// front opens the side's front, which it creates if necessary.
-func (s *side) front() *device.Device {
+// front opens the node's front, which it creates if necessary.
+func (s *testNode) front() *device.Device {
 	s.t.Helper()
 	path, err := s.CreateFront(s.size)
 	must(s.t, err)
 	return openDevice(s.t, path)
 }
 
-// serve promotes the side and returns its front, which was opened while it was closed.
-func (s *side) serve() *device.Device {
+// serve promotes the node and returns its front, which was opened while it was closed.
+func (s *testNode) serve() *device.Device {
 	s.t.Helper()
 	front := s.front()
 	must(s.t, s.Promote(s.t.Context()))
@@ -128,8 +130,21 @@ func (s *side) serve() *device.Device {
 	return front
 }
 
-// holds reports whether the side's disk has a block of fill at off.
-func (s *side) holds(off int64, fill byte) bool {
+// skipInitialSync declares two new, connected copies equal.
+func (s *testNode) skipInitialSync() error {
+	ctx := s.t.Context()
+	return s.change(ctx, func(now State) error { return s.command(ctx, now, "new-current-uuid", "--clear-bitmap") })
+}
+
+// closeFront is the first step of Abandon.
+func (s *testNode) closeFront() error {
+	c := s.beginClosing()
+	<-c.done
+	return c.err
+}
+
+// holds reports whether the node's disk has a block of fill at off.
+func (s *testNode) holds(off int64, fill byte) bool {
 	s.t.Helper()
 	d, err := device.Open(s.disk.Path)
 	must(s.t, err)
@@ -141,7 +156,7 @@ func (s *side) holds(off int64, fill byte) bool {
 }
 
 // freeze takes the peer away from a primary whose helper refuses.
-func (s *side) freeze(peer *side) {
+func (s *testNode) freeze(peer *testNode) {
 	s.t.Helper()
 	before := s.asked.Load()
 	must(s.t, peer.Disconnect(s.t.Context()))
