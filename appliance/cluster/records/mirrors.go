@@ -27,6 +27,7 @@ type Mirror struct {
 	Current []string `json:"current,omitempty"`
 
 	// GrowingTo is the size that the last grow has asked for. If that was interrupted, one copy may have it already.
+	// It is never cleared, because the other copy may learn the new size only long after Size has been raised.
 	GrowingTo int64 `json:"growingTo,omitempty"`
 
 	ResyncLimit  int64               `json:"resyncLimit,omitempty"` // bytes per second; 0: the default

@@ -30,6 +30,7 @@
 //     followed rule 2 may thaw as well.
 //  7. StaleYields: a thaw causes a split brain. The copy that is not current discards its changes.
 //  8. RestoredKnowsNothing: after a restore of the database, or when ejected disks are added again, no copy counts as
-//     current until both have met and DRBD has compared them. Nothing is discarded.
+//     current until both have met and DRBD has compared them. Nothing is discarded. The same holds when the disk of the
+//     only current copy fails between the end of a resync and rule 4.
 //  9. NoBareCopy: a copy's disk shows the volume's file system, but is never taken for a volume (package device).
 package mirror

@@ -205,7 +205,7 @@ func (k *Keeper) step(parent context.Context) time.Duration {
 	if err == nil && done == actionNone {
 		err = k.runTasks(ctx, &m)
 	}
-	err = cmp.Or(err, k.followDiskSize(ctx, &m))
+	err = cmp.Or(err, k.refreshFront(ctx), k.followDiskSize(ctx, &m))
 	if errors.Is(err, store.ErrConflict) || errors.Is(ctx.Err(), context.Canceled) {
 		return stepInterval
 	}

@@ -41,14 +41,15 @@ type protocol struct {
 	store    recordStore
 
 	term         atomic.Int64 // elections.Term.Key of this node's latest term; 0: none yet
-	attachedAnew atomic.Bool  // see facts
+	attachedAnew atomic.Bool  // see copyFacts
+	bypassed     atomic.Bool  // see copyFacts
 	compared     bool         // the last step has found the disks compared
 	linkedTo     atomic.Pointer[string]
 }
 
 // observe combines a record with the present state.
-func (p *protocol) observe(m records.Mirror) (*facts, error) {
-	f := &facts{self: p.self, record: m, attachedAnew: p.attachedAnew.Load()}
+func (p *protocol) observe(m records.Mirror) (*copyFacts, error) {
+	f := &copyFacts{self: p.self, record: m, attachedAnew: p.attachedAnew.Load(), bypassed: p.bypassed.Load()}
 	if node := p.linkedTo.Load(); node != nil {
 		f.linkedTo = *node
 	}
@@ -58,7 +59,7 @@ func (p *protocol) observe(m records.Mirror) (*facts, error) {
 }
 
 // read returns the facts with the record as the database has it now.
-func (p *protocol) read(ctx context.Context) (*facts, error) {
+func (p *protocol) read(ctx context.Context) (*copyFacts, error) {
 	m, err := p.store.Mirror(ctx, p.volumeID)
 	if err != nil {
 		return nil, err
@@ -67,13 +68,13 @@ func (p *protocol) read(ctx context.Context) (*facts, error) {
 }
 
 // setCurrent records the current copies, unless the record has changed since f was read, or the term is over.
-func (p *protocol) setCurrent(ctx context.Context, f *facts, term int64, nodes ...string) error {
+func (p *protocol) setCurrent(ctx context.Context, f *copyFacts, term int64, nodes ...string) error {
 	return p.store.ReplaceMirror(ctx, p.volumeID, f.record.WithCurrent(time.Now(), nodes...), term)
 }
 
 // noteComparison ends attachedAnew once two successive steps have found the disks compared. A frozen primary that meets
 // a restarted peer is connected for an instant, then drops the connection and acknowledges its frozen writes alone.
-func (p *protocol) noteComparison(f *facts) {
+func (p *protocol) noteComparison(f *copyFacts) {
 	compared := wasCompared(f.state)
 	if compared && p.compared {
 		p.attachedAnew.Store(false)
@@ -98,7 +99,7 @@ func (p *protocol) step(ctx context.Context, cached records.Mirror) (action, err
 	return next, p.act(ctx, next, f)
 }
 
-func (p *protocol) act(ctx context.Context, next action, f *facts) error {
+func (p *protocol) act(ctx context.Context, next action, f *copyFacts) error {
 	switch next {
 	case actionRecord:
 		if term := p.term.Load(); term != 0 {
@@ -121,12 +122,30 @@ func (p *protocol) act(ctx context.Context, next action, f *facts) error {
 		return p.connect(ctx, f, true)
 	case actionDisconnect:
 		return p.device.Disconnect(ctx)
+	case actionForget:
+		return p.forget(ctx, f)
 	case actionNone:
 	}
 	return nil
 }
 
-func (p *protocol) connect(ctx context.Context, f *facts, discardMyData bool) error {
+// forget records that no copy is known to be current, after wroteOnlyToStalePeer. The disconnection ends the term, so
+// the term is no condition. Until the record is written, each step repeats the attempt and the copy is not promoted.
+func (p *protocol) forget(ctx context.Context, f *copyFacts) error {
+	if f.record.IsOnlyCurrent(p.self) {
+		p.bypassed.Store(true)
+		if err := p.device.Disconnect(ctx); err != nil {
+			return err
+		}
+		if err := p.setCurrent(ctx, f, records.AnyTerm); err != nil {
+			return err
+		}
+	}
+	p.bypassed.Store(false)
+	return nil
+}
+
+func (p *protocol) connect(ctx context.Context, f *copyFacts, discardMyData bool) error {
 	p.linkedTo.Store(nil)
 	err := p.device.ConnectTo(ctx, &f.record, f.peer(), discardMyData)
 	if err == nil {
@@ -222,8 +241,12 @@ func (p *protocol) use(ctx context.Context) error {
 		return api.Errorf(api.Refused, "the copy on node %s is unusable, because its resync has not finished", p.self).
 			WithHint("bring the other copy back, or restore the images from a backup")
 	}
-	if err := p.setCurrent(ctx, f, 0, p.self); err != nil || f.state.Disk != drbd.Outdated {
+	if err := p.setCurrent(ctx, f, 0, p.self); err != nil {
 		return err
+	}
+	p.bypassed.Store(false)
+	if f.state.Disk != drbd.Outdated {
+		return nil
 	}
 	if err := p.device.ForcePromote(ctx); err != nil {
 		return fmt.Errorf("declare the copy up to date: %w", err)

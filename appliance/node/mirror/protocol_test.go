@@ -13,10 +13,10 @@ import (
 
 // scriptedNode is a device and a database that keep their state, and list the changes that were requested.
 type scriptedNode struct {
-	*facts
+	*copyFacts
 	calls        []string
 	termIsOver   bool
-	afterPromote change // may be nil
+	afterPromote factsEdit // may be nil
 }
 
 func (n *scriptedNode) note(call string) error {
@@ -37,7 +37,7 @@ func (n *scriptedNode) ConnectTo(context.Context, *records.Mirror, string, bool)
 
 func (n *scriptedNode) Promote(context.Context) error {
 	if n.afterPromote != nil {
-		n.afterPromote(n.facts)
+		n.afterPromote(n.copyFacts)
 	}
 	return n.note("promote")
 }
@@ -72,7 +72,7 @@ func TestProtocol(t *testing.T) {
 		return err
 	}
 	alone := connection(drbd.StandAlone)
-	with := func(changes ...change) scriptedNode { return scriptedNode{facts: factsWith(changes...)} }
+	with := func(changes ...factsEdit) scriptedNode { return scriptedNode{copyFacts: factsWith(changes...)} }
 	for name, c := range map[string]struct {
 		node scriptedNode
 		do   func(*protocol) error
@@ -82,17 +82,23 @@ func TestProtocol(t *testing.T) {
 		"takeover":        {with(alone), promote, "disconnect record:n1 promote open"},
 		"earlier primary": {with(asPrimary), promote, "refused"},
 		"disk fails in the promotion": {
-			scriptedNode{facts: factsWith(), afterPromote: ownDisk(drbd.Diskless)}, promote, "record:n1+n2 promote refused",
+			scriptedNode{copyFacts: factsWith(), afterPromote: ownDisk(drbd.Diskless)}, promote,
+			"record:n1+n2 promote refused",
 		},
-		"alone without a term":  {with(asPrimary, alone), fence(0), "refused"},
-		"alone after the term":  {scriptedNode{facts: factsWith(alone), termIsOver: true}, fence(1), "record:n1 refused"},
+		"alone without a term": {with(asPrimary, alone), fence(0), "refused"},
+		"alone after the term": {
+			scriptedNode{copyFacts: factsWith(alone), termIsOver: true}, fence(1), "record:n1 refused",
+		},
 		"record without a term": {with(asPrimary, current("n1")), step, ""},
-		"yield":                 {with(current("n2"), alone), step, "disconnect outdate connect"},
-		"use":                   {with(alone, ownDisk(drbd.Outdated)), use, "disconnect record:n1 force demote"},
-		"use a primary":         {with(asPrimary), use, "refused"},
-		"use a removed copy":    {with(withoutCopy), use, "disconnect refused"},
-		"use a failed disk":     {with(ownDisk(drbd.Diskless)), use, "disconnect refused"},
-		"use a partial copy":    {with(ownDisk(drbd.Inconsistent)), use, "disconnect refused"},
+		"only current disk fails": {
+			with(asPrimary, current("n1"), ownDisk(drbd.Diskless)), step, "disconnect record:",
+		},
+		"yield":              {with(current("n2"), alone), step, "disconnect outdate connect"},
+		"use":                {with(alone, ownDisk(drbd.Outdated)), use, "disconnect record:n1 force demote"},
+		"use a primary":      {with(asPrimary), use, "refused"},
+		"use a removed copy": {with(withoutCopy), use, "disconnect refused"},
+		"use a failed disk":  {with(ownDisk(drbd.Diskless)), use, "disconnect refused"},
+		"use a partial copy": {with(ownDisk(drbd.Inconsistent)), use, "disconnect refused"},
 	} {
 		p := &protocol{self: c.node.self, device: &c.node, store: &c.node}
 		p.linkedTo.Store(&c.node.linkedTo)
@@ -108,9 +114,26 @@ func TestProtocol(t *testing.T) {
 func TestComparisonTakesTwoSteps(t *testing.T) {
 	var p protocol
 	p.attachedAnew.Store(true)
-	for i, f := range []*facts{factsWith(), factsWith(connection(drbd.WFConnection)), factsWith(), factsWith()} {
+	for i, f := range []*copyFacts{factsWith(), factsWith(connection(drbd.WFConnection)), factsWith(), factsWith()} {
 		if p.noteComparison(f); p.attachedAnew.Load() != (i < 3) {
 			t.Errorf("wrong decision: after step %d, attachedAnew is %v", i, p.attachedAnew.Load())
 		}
+	}
+}
+
+func TestFailedDiskStaysUnusedUntilRecorded(t *testing.T) {
+	n := &scriptedNode{copyFacts: factsWith(asPrimary, current("n1"), ownDisk(drbd.Diskless)), termIsOver: true}
+	p := &protocol{self: n.self, device: n, store: n}
+	p.linkedTo.Store(&n.linkedTo)
+	if _, err := p.step(t.Context(), n.record); err == nil {
+		t.Fatal("the conflict was not reported")
+	}
+	n.state = factsWith(connection(drbd.StandAlone), peerDisk(drbd.UnknownDisk)).state // the disk has returned
+	if p.promote(t.Context(), 2) == nil {
+		t.Error("wrong decision: the disk was promoted")
+	}
+	_, err := p.step(t.Context(), n.record)
+	if want := strings.Fields("disconnect record: disconnect record:"); err != nil || !slices.Equal(n.calls, want) {
+		t.Errorf("wrong decision: %q, %v; want %q", n.calls, err, want)
 	}
 }

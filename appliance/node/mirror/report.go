@@ -35,7 +35,7 @@ type reporter struct {
 func (r *reporter) isRejected() bool { return r.rejections > maxRejections }
 
 // status returns the status of a copy, after the step done. diskProblem explains a missing disk.
-func (r *reporter) status(f *facts, done action, diskProblem string, now time.Time) elections.CopyStatus {
+func (r *reporter) status(f *copyFacts, done action, diskProblem string, now time.Time) elections.CopyStatus {
 	switch {
 	case f.state.Connection.Established():
 		r.rejections = 0
@@ -112,7 +112,7 @@ func (k *Keeper) logStep(done action, failure error) {
 }
 
 // recordChange lets the primary write each change of the current copies to the cluster's log.
-func (k *Keeper) recordChange(ctx context.Context, f *facts) {
+func (k *Keeper) recordChange(ctx context.Context, f *copyFacts) {
 	was := k.reporter.current
 	k.reporter.current = strings.Join(f.record.Current, " and ")
 	if was == "" || was == k.reporter.current || f.state.Role != drbd.Primary {
@@ -120,7 +120,10 @@ func (k *Keeper) recordChange(ctx context.Context, f *facts) {
 	}
 	name := k.hooks.Name()
 	text := fmt.Sprintf("volume %s has current copies on nodes %s", name, k.reporter.current)
-	if len(f.record.Current) == 1 {
+	switch len(f.record.Current) {
+	case 0:
+		text = fmt.Sprintf("it is unknown which copy of volume %s is current: its disk on node %s has failed", name, f.self)
+	case 1:
 		text = fmt.Sprintf("volume %s has only one current copy, on node %s", name, k.reporter.current)
 	}
 	k.host.Events.RecordAsync(ctx, records.Event{Kind: "volume.mirror", Volume: name, Text: text})

@@ -7,19 +7,21 @@ import (
 	"lunar/datapath/drbd"
 )
 
-// facts is what a node knows of its copy. The record must have been read before the state.
-type facts struct {
+// copyFacts is what a node knows of its copy. The record must have been read before the state.
+type copyFacts struct {
 	self   string
 	record records.Mirror
 	state  drbd.State
 	// attachedAnew means that the disk has not been compared with the peer's disk since it was attached.
 	attachedAnew bool
+	// bypassed means that writes may have reached only the peer, and that the record does not say so yet.
+	bypassed bool
 	// linkedTo is the node for which this process has configured DRBD's link, or "".
 	linkedTo string
 }
 
 // peer returns the node of the other copy, or "".
-func (f *facts) peer() string {
+func (f *copyFacts) peer() string {
 	if other := f.record.PeerOf(f.self); other != nil {
 		return other.Node
 	}
@@ -27,12 +29,12 @@ func (f *facts) peer() string {
 }
 
 // connected reports whether DRBD is connected to the copy that the record names.
-func (f *facts) connected() bool {
+func (f *copyFacts) connected() bool {
 	return f.state.Connection.Established() && f.linkedTo != "" && f.linkedTo == f.peer()
 }
 
 // inSync reports whether both copies are connected and equal.
-func (f *facts) inSync() bool {
+func (f *copyFacts) inSync() bool {
 	return f.connected() && isIdle(f.state.Connection) && f.state.Disk == drbd.UpToDate &&
 		f.state.PeerDisk == drbd.UpToDate
 }
@@ -55,7 +57,10 @@ func wasCompared(s drbd.State) bool {
 }
 
 // isComplete reports whether this copy certainly has every acknowledged write (rules 1 and 5).
-func (f *facts) isComplete() bool {
+func (f *copyFacts) isComplete() bool {
+	if f.bypassed {
+		return false
+	}
 	if f.record.IsOnlyCurrent(f.self) {
 		return f.state.Disk == drbd.UpToDate || f.state.Disk == drbd.Consistent
 	}
@@ -63,10 +68,10 @@ func (f *facts) isComplete() bool {
 }
 
 // mustCut reports whether a promotion has to disconnect first, because the peer may be primary (rule 3).
-func (f *facts) mustCut() bool { return !f.connected() || f.state.PeerRole != drbd.Secondary }
+func (f *copyFacts) mustCut() bool { return !f.connected() || f.state.PeerRole != drbd.Secondary }
 
 // observedCurrent returns the current copies as the primary sees them, or nil if it sees no reason for a change.
-func (f *facts) observedCurrent() []string {
+func (f *copyFacts) observedCurrent() []string {
 	switch own, other := f.state.Disk == drbd.UpToDate, f.state.PeerDisk == drbd.UpToDate; {
 	case f.inSync():
 		return slices.Sorted(slices.Values([]string{f.self, f.peer()}))
@@ -80,8 +85,15 @@ func (f *facts) observedCurrent() []string {
 
 // dependsOnStalePeer reports whether a primary without a disk could serve from a copy that is not current. DRBD calls
 // such a copy up to date if the primary's disk fails between the handshake and the start of the resync.
-func (f *facts) dependsOnStalePeer() bool {
+func (f *copyFacts) dependsOnStalePeer() bool {
 	return f.state.Role == drbd.Primary && !hasDisk(f.state.Disk) && !f.record.IsCurrent(f.peer())
+}
+
+// wroteOnlyToStalePeer reports whether the disk of the only current copy has failed while DRBD takes the other copy for
+// up to date, as just after a resync. Acknowledged writes may then have reached only that copy, so the failed disk must
+// not serve by itself when it returns. Neither may the other copy, since the resync may not even have begun.
+func (f *copyFacts) wroteOnlyToStalePeer() bool {
+	return f.dependsOnStalePeer() && f.connected() && f.state.PeerDisk == drbd.UpToDate && f.record.IsOnlyCurrent(f.self)
 }
 
 // action names what a node does next for its copy.
@@ -94,15 +106,18 @@ const (
 	actionConnect    action = "connect"
 	actionYield      action = "connect and discard this copy's changes"
 	actionDisconnect action = "disconnect from a copy that must not be used"
+	actionForget     action = "disconnect and record that the current copy is unknown"
 )
 
 // chooseAction returns the most urgent action.
-func chooseAction(f *facts) action {
+func chooseAction(f *copyFacts) action {
 	primary := f.state.Role == drbd.Primary
 	alone := f.state.Connection == drbd.StandAlone
 	switch seen := f.observedCurrent(); {
 	case !f.state.Configured || f.record.Copy(f.self) == nil:
 		return actionNone
+	case f.bypassed || f.wroteOnlyToStalePeer():
+		return actionForget
 	case primary && seen != nil && !slices.Equal(seen, f.record.Current):
 		return actionRecord
 	case len(f.record.Current) == 0 && f.inSync() && !primary && f.state.PeerRole == drbd.Secondary:

@@ -8,8 +8,8 @@ import (
 )
 
 // healthyFacts returns the facts of n1, the secondary of a mirror with two current copies.
-func healthyFacts() *facts {
-	return &facts{
+func healthyFacts() *copyFacts {
+	return &copyFacts{
 		self: "n1", linkedTo: "n2",
 		record: records.Mirror{Copies: []records.MirrorCopy{{Node: "n1"}, {Node: "n2"}}, Current: []string{"n1", "n2"}},
 		state: drbd.State{
@@ -19,19 +19,19 @@ func healthyFacts() *facts {
 	}
 }
 
-// change is one difference from healthyFacts.
-type change func(*facts)
+// factsEdit is one difference from healthyFacts.
+type factsEdit func(*copyFacts)
 
-func current(nodes ...string) change      { return func(f *facts) { f.record.Current = nodes } }
-func connection(c drbd.Connection) change { return func(f *facts) { f.state.Connection = c } }
-func ownDisk(d drbd.Disk) change          { return func(f *facts) { f.state.Disk = d } }
-func peerDisk(d drbd.Disk) change         { return func(f *facts) { f.state.PeerDisk = d } }
-func asPrimary(f *facts)                  { f.state.Role = drbd.Primary }
-func besidePrimary(f *facts)              { f.state.PeerRole = drbd.Primary }
-func unknownLink(f *facts)                { f.linkedTo = "" }
-func withoutCopy(f *facts)                { f.record.Copies[0].Node = "n3" }
+func current(nodes ...string) factsEdit      { return func(f *copyFacts) { f.record.Current = nodes } }
+func connection(c drbd.Connection) factsEdit { return func(f *copyFacts) { f.state.Connection = c } }
+func ownDisk(d drbd.Disk) factsEdit          { return func(f *copyFacts) { f.state.Disk = d } }
+func peerDisk(d drbd.Disk) factsEdit         { return func(f *copyFacts) { f.state.PeerDisk = d } }
+func asPrimary(f *copyFacts)                 { f.state.Role = drbd.Primary }
+func besidePrimary(f *copyFacts)             { f.state.PeerRole = drbd.Primary }
+func unknownLink(f *copyFacts)               { f.linkedTo = "" }
+func withoutCopy(f *copyFacts)               { f.record.Copies[0].Node = "n3" }
 
-func factsWith(changes ...change) *facts {
+func factsWith(changes ...factsEdit) *copyFacts {
 	f := healthyFacts()
 	for _, apply := range changes {
 		apply(f)
@@ -43,16 +43,20 @@ func factsWith(changes ...change) *facts {
 func TestRules(t *testing.T) {
 	alone := connection(drbd.StandAlone)
 	for name, c := range map[string]struct {
-		facts *facts
-		want  action
+		copyFacts *copyFacts
+		want      action
 	}{
-		"healthy":                   {factsWith(asPrimary), actionNone},
-		"resynced peer":             {factsWith(asPrimary, current("n1")), actionRecord},
-		"resync has not begun":      {factsWith(asPrimary, current("n1"), connection(drbd.WFBitMapS)), actionNone},
-		"peer is not up to date":    {factsWith(asPrimary, current("n1"), peerDisk(drbd.Diskless)), actionNone},
-		"peer's disk fails":         {factsWith(asPrimary, peerDisk(drbd.Diskless)), actionRecord},
-		"stale primary":             {factsWith(asPrimary, current("n2"), alone, peerDisk(drbd.UnknownDisk)), actionNone},
-		"no disk and no link":       {factsWith(asPrimary, ownDisk(drbd.Diskless), alone), actionNone},
+		"healthy":                 {factsWith(asPrimary), actionNone},
+		"resynced peer":           {factsWith(asPrimary, current("n1")), actionRecord},
+		"resync has not begun":    {factsWith(asPrimary, current("n1"), connection(drbd.WFBitMapS)), actionNone},
+		"peer is not up to date":  {factsWith(asPrimary, current("n1"), peerDisk(drbd.Diskless)), actionNone},
+		"peer's disk fails":       {factsWith(asPrimary, peerDisk(drbd.Diskless)), actionRecord},
+		"stale primary":           {factsWith(asPrimary, current("n2"), alone, peerDisk(drbd.UnknownDisk)), actionNone},
+		"no disk and no link":     {factsWith(asPrimary, ownDisk(drbd.Diskless), alone), actionNone},
+		"only current disk fails": {factsWith(asPrimary, current("n1"), ownDisk(drbd.Diskless)), actionForget},
+		"it fails in a resync": {
+			factsWith(asPrimary, current("n1"), ownDisk(drbd.Diskless), peerDisk(drbd.Inconsistent)), actionDisconnect,
+		},
 		"restored":                  {factsWith(current()), actionRecordBoth},
 		"restored beside a primary": {factsWith(current(), besidePrimary), actionNone},
 		"removed copy":              {factsWith(withoutCopy, alone), actionNone},
@@ -60,7 +64,7 @@ func TestRules(t *testing.T) {
 		"stale":                     {factsWith(current("n2"), alone), actionYield},
 		"stale, but connected":      {factsWith(current("n2"), unknownLink), actionConnect},
 	} {
-		if got := chooseAction(c.facts); got != c.want {
+		if got := chooseAction(c.copyFacts); got != c.want {
 			t.Errorf("wrong decision: %s: %q, want %q", name, got, c.want)
 		}
 	}

@@ -14,7 +14,7 @@ import (
 // start of the resync (dependsOnStalePeer).
 //
 // The volume needs an operator, although the faults have ended, in these cases (operate):
-//   - After a restore, the copies have diverged or there is only one.
+//   - The current copies are unknown (rule 8), and the copies have diverged or there is only one.
 //   - Both copies are current but have diverged, because the primary's disk has failed and its peer has restarted.
 //   - `volume mirror use` was interrupted, and has left the copy Outdated.
 //   - The primary rejects a stale copy that outranks it. That copy has to be replaced.
@@ -38,8 +38,9 @@ const (
 
 // A working disk still has the write.
 const (
-	// The disk of the only current copy fails while the peer is in sync but not recorded. Until the next step, writes
-	// reach only the peer. The failed disk returns, and serves before it has met the peer.
+	// The disk of the only current copy fails while the peer is in sync but not recorded, so writes reach only the peer.
+	// The node or the link fails as well, before the next step (wroteOnlyToStalePeer). The failed disk returns, and serves
+	// before it has met the peer.
 	failedWhileOnlyCurrent window = "failedWhileOnlyCurrent"
 	// The primary's disk fails, and the secondary's link or disk fails before the news arrives. The secondary starts no
 	// generation, so DRBD prefers the failed disk when that returns.
@@ -93,6 +94,7 @@ func (w *simWorld) excuseWrite(k *simKernel, r request) {
 	}
 	if w.db.mayBecomeOnlyCurrent(k.node.name) {
 		w.excuse(failedWhileOnlyCurrent, r.write)
+		w.sinceRecord |= r.write
 	}
 	switch peer := k.target; {
 	case peer.node.heardOfFailure == k.link:
@@ -101,6 +103,12 @@ func (w *simWorld) excuseWrite(k *simKernel, r request) {
 	default:
 		w.excuse(failedUnannounced, r.write)
 	}
+}
+
+// noteUnknownCopies is called when a primary has recorded that its failed disk may lack writes. That ends the window.
+func (w *simWorld) noteUnknownCopies() {
+	w.tally["unknown copies after a disk failure"]++
+	w.excused[slices.Index(windows[:], failedWhileOnlyCurrent)] &^= w.sinceRecord
 }
 
 func (w *simWorld) noteLostLink(k *simKernel) {
@@ -198,7 +206,7 @@ func (w *simWorld) operate() {
 	reason := ""
 	switch outdated := m.IsOnlyCurrent(n.name) && n.kernel.Disk == drbd.Outdated; {
 	case len(m.Current) == 0 && (w.splitBrain || len(m.Copies) == 1):
-		reason = "after a restore" // rule 8 leaves the choice to a person
+		reason = "when none is known to be current" // rule 8 leaves the choice to a person
 	case len(m.Current) == 2 && w.splitBrain && slices.ContainsFunc(w.disks, hasEverFailed):
 		reason = "after a split brain of two current copies"
 	case outdated && n == w.unfinished:

@@ -9,16 +9,17 @@ import (
 // firstWrite stands for the file system, which a new copy lacks.
 const firstWrite writeSet = 1
 
-// ledger knows what hosts have been told.
-type ledger struct {
-	used      writeSet
-	owed      writeSet // acknowledged
-	excused   [len(windows)]writeSet
-	lastMount *simDaemon
-	lastTerm  int64    // of lastMount
-	forcedAt  int64    // the revision of the last `volume mirror use`
-	keptAlone *simDisk // by the last removal
-	failure   error
+// writeLedger knows what hosts have been told.
+type writeLedger struct {
+	used        writeSet
+	owed        writeSet // acknowledged
+	excused     [len(windows)]writeSet
+	sinceRecord writeSet // what failedWhileOnlyCurrent has excused since the record was last written
+	lastMount   *simDaemon
+	lastTerm    int64    // of lastMount
+	forcedAt    int64    // the revision of the last `volume mirror use`
+	keptAlone   *simDisk // by the last removal
+	failure     error
 }
 
 // newWrite returns an unused bit, or 0.
@@ -36,7 +37,7 @@ func (w *simWorld) newWrite() writeSet {
 
 // mergeWrites frees bits: of the finished writes that are in the same sets, one stands for all.
 func (w *simWorld) mergeWrites() {
-	sets := []*writeSet{&w.owed}
+	sets := []*writeSet{&w.owed, &w.sinceRecord}
 	for i := range w.excused {
 		sets = append(sets, &w.excused[i])
 	}

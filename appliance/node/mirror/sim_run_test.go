@@ -38,7 +38,7 @@ func TestSimulation(t *testing.T) {
 	t.Log(tally)
 	wanted := []string{
 		"mounts", "resyncs", "thaws", "discarded copies", "forced copies", "added copies", "lost answers", "survivors",
-		"faults during a resync", "handshakes with a restarted peer",
+		"faults during a resync", "handshakes with a restarted peer", "unknown copies after a disk failure",
 	}
 	for _, f := range simFaults {
 		wanted = append(wanted, f.name)

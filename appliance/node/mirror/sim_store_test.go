@@ -31,6 +31,7 @@ func (db *simDatabase) put(m records.Mirror) {
 	db.revision++
 	m.Revision = db.revision
 	db.record = m
+	db.w.sinceRecord = 0
 	db.w.trace("record: %v of %d copies", m.Current, len(m.Copies))
 }
 
@@ -40,6 +41,9 @@ func (db *simDatabase) commit(t *transaction) {
 	if t.record.Revision != db.record.Revision || t.term != records.AnyTerm && t.term != db.term {
 		t.err = store.ErrConflict
 		return
+	}
+	if len(t.record.Current) == 0 {
+		db.w.noteUnknownCopies()
 	}
 	db.put(t.record)
 	if t.forced {

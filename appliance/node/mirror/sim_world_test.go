@@ -77,7 +77,7 @@ type simWorld struct {
 	outranking   *simDisk // which the primary refuses as the source of a resync
 	unfinished   *simNode // on which `volume mirror use` has to be repeated
 
-	ledger
+	writeLedger
 }
 
 func newSimWorld(ctx context.Context, seed uint64, tally map[string]int) *simWorld {

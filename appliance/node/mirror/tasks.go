@@ -42,12 +42,34 @@ func (k *Keeper) runTasks(ctx context.Context, m *records.Mirror) error {
 		t.limitFor = k.disk.attached
 		t.limitSet = true
 	}
-	if f.state.Role == drbd.Primary && !f.state.Suspended {
-		if err := k.resource.RefreshFront(); err != nil {
-			return err
-		}
-	}
 	return k.verify(ctx, f)
+}
+
+// refreshFront keeps the front of a primary in line with its disk. The caller holds the keeper's turn.
+func (k *Keeper) refreshFront(ctx context.Context) error {
+	if s, err := k.protocol.device.State(); err != nil || s.Role != drbd.Primary || s.Suspended {
+		return err
+	}
+	return k.reloadFront(ctx, k.resource.RefreshFront)
+}
+
+// reloadFront calls reload, which waits for the front's I/O in flight. DRBD may freeze that I/O meanwhile, and only the
+// holder of the keeper's turn can end a long freeze.
+func (k *Keeper) reloadFront(ctx context.Context, reload func() error) error {
+	done := make(chan error, 1)
+	go func() { done <- reload() }()
+	for {
+		select {
+		case err := <-done:
+			return err
+		case <-time.After(stepInterval):
+		}
+		limited, cancel := context.WithTimeout(context.WithoutCancel(ctx), stepLimit)
+		if err := k.endLongFreeze(limited); err != nil {
+			k.logStep(actionNone, err)
+		}
+		cancel()
+	}
 }
 
 // diskSizeInterval is how often a keeper checks whether its disk has grown.
@@ -96,7 +118,7 @@ func (k *Keeper) followSize(ctx context.Context, m records.Mirror) error {
 	if k.tasks.frontSize >= m.Size {
 		return nil
 	}
-	if err := k.resource.GrowFront(m.Size); err != nil {
+	if err := k.reloadFront(ctx, func() error { return k.resource.GrowFront(m.Size) }); err != nil {
 		return err
 	}
 	k.tasks.frontSize = m.Size
@@ -104,7 +126,7 @@ func (k *Keeper) followSize(ctx context.Context, m records.Mirror) error {
 }
 
 // verify lets the primary compare the copies. A verification that is interrupted starts again.
-func (k *Keeper) verify(ctx context.Context, f *facts) error {
+func (k *Keeper) verify(ctx context.Context, f *copyFacts) error {
 	request := f.record.Verification
 	if request == nil || !request.Finished.IsZero() || f.state.Role != drbd.Primary || !f.inSync() {
 		k.tasks.verifying = time.Time{}

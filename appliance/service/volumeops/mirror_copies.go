@@ -207,6 +207,8 @@ func (svc *Service) UseMirrorCopy(ctx context.Context, name string, r api.UseMir
 // describeLoss says which writes a copy may lack.
 func describeLoss(m *records.Mirror, c *records.MirrorCopy) string {
 	switch {
+	case len(m.Current) == 0 && !c.StaleSince.IsZero(): // the only current disk has failed around a resync
+		return "the writes since " + c.StaleSince.UTC().Format(time.DateTime) + " UTC may be missing"
 	case len(m.Current) == 0:
 		return "it is unknown which copy is current, so any number of writes may be missing"
 	case m.IsCurrent(c.Node):

@@ -113,6 +113,7 @@ func TestLossIsStated(t *testing.T) {
 	for want, m := range map[string]records.Mirror{
 		"last seconds":                  both,
 		"since 2026-05-06 07:08:09 UTC": both.WithCurrent(time.Date(2026, 5, 6, 7, 8, 9, 0, time.UTC), "n1"),
+		"07:08:09 UTC may be missing":   both.WithCurrent(time.Date(2026, 5, 6, 7, 8, 9, 0, time.UTC)),
 		"unknown which copy":            mirrorOf(),
 		"not known to have been":        mirrorOf("n1"),
 	} {
