@@ -1,94 +1,108 @@
 package web
 
 import (
+	"fmt"
+	"os"
 	"testing"
 
+	"lunar/appliance/api"
+	"lunar/appliance/test/lab"
 	"lunar/appliance/test/lab/labtest"
 )
 
-// mirrorNodeScript answers in the place of a cluster of n1 and n2, because DRBD needs a kernel for each node. The
-// volume has the copies in window.copies, and window.sent has the changes that the console has requested.
-const mirrorNodeScript = `((real) => {
-	window.sent = [];
-	window.copies = null;
-	const disk = (node) => ({ path: '/dev/nvme1n1', size: 2 ** 40, wwid: node, state: 'Free' });
-	const volume = () => ({ name: 'Volume1', state: 'Redirected', reason: 'Mirror', coordinator: 'n2', fileSystem: 'xfs',
-		size: 2 ** 40, free: 2 ** 39, mirror: { copies: window.copies.map((c) => ({ device: '/dev/nvme1n1', ...c })) } });
-	const reads = {
-		'/nodes': () => ['n1', 'n2'].map((name) => ({ name, role: 'node', state: 'Up', present: true })),
-		'/nodes/n1/san': () => ({}),
-		'/nodes/n1/disks': () => [disk('n1')],
-		'/nodes/n2/disks': () => [disk('n2')],
-		'/volumes': () => (window.copies ? [volume()] : []),
-	};
-	window.fetch = async (url, options) => {
-		const path = String(url).replace('/api/v1', '');
-		if (options.method === 'GET') return reads[path] ? Response.json(reads[path]()) : real(url, options);
-		window.sent.push([options.method, path, options.body].join(' ').trim());
-		if (path.endsWith('/use') && !JSON.parse(options.body).acceptLoss) {
-			const refusal = { code: 'refused', message: 'writes since noon may be lost', hint: 'use --accept-loss' };
-			return Response.json(refusal, { status: 412 });
+// TestOnMirror creates, maintains and recovers a mirror in the console of one of two servers.
+func TestOnMirror(t *testing.T) {
+	if os.Getenv("LUNAR_LONG") == "" {
+		t.Skip("needs a kernel for each node: make suite NAME=mirror")
+	}
+	ctx, l := openLab(t)
+	c, err := l.Cluster(ctx, lab.ClusterConfig{
+		Nodes: 2, Witness: true, Mirror: true, Size: 512 * mib,
+		Extra: fmt.Sprintf("\n[web]\naddress = \"0.0.0.0:%s\"\n", port),
+	})
+	labtest.Check(t, err)
+	first, second := c.Nodes[0], c.Nodes[1]
+	_, err = first.CtlInput(ctx, password+"\n", "web", "user", "add", "operator", "--role", "admin")
+	labtest.Check(t, err)
+	b := &testCluster{Cluster: c, t: t, ctx: ctx, browser: startBrowser(t)}
+	p := b.signIn(second, "operator")
+	p.awaitText("First steps")
+
+	p.navigate("setup?step=cluster")
+	p.awaitText("Storage without a SAN")
+	p.screenshotVariants("mirror-setup")
+	p.clickButtons("New mirrored volume …")
+	p.awaitText("Second disk")
+	p.screenshotVariants("mirror-new")
+	p.clickButtons("Create")
+	p.awaitText(lab.ClusterVolume + " is online")
+	labtest.Check(t, c.AwaitCurrent(ctx, pageLimit))
+	labtest.Check(t, c.Move(ctx, first))
+
+	p.navigate("volumes")
+	p.waitFor("no warning for the secondary", "document.querySelector('.card header .pill.good')")
+	p.clickButtons("Verify …", "Start")
+	p.awaitText("The verification of " + lab.ClusterVolume + " has started")
+	b.awaitMirror("equal copies", func(m *api.Mirror) bool {
+		return m.Verification != nil && !m.Verification.Finished.IsZero() && m.Verification.Different == 0
+	})
+	b.replaceCopy(p)
+	b.useStaleCopy(p)
+	p.checkNoErrors()
+}
+
+func (b *testCluster) awaitMirror(what string, is func(*api.Mirror) bool) {
+	b.t.Helper()
+	labtest.Check(b.t, lab.Poll(pageLimit, func() error {
+		v, err := b.Nodes[1].API.Volume(b.ctx, lab.ClusterVolume)
+		if err == nil && !is(v.Mirror) {
+			err = fmt.Errorf("waiting for %s: %+v", what, v.Mirror)
 		}
-		return Response.json({ name: 'Volume1' });
-	};
-})(window.fetch.bind(window))`
-
-func (s *singleNode) setCopies(copies string) {
-	s.t.Helper()
-	labtest.Check(s.t, s.eval("void (window.copies = "+copies+")", nil))
+		return err
+	}))
 }
 
-// awaitRequest waits until the console has sent a request, and has closed its dialogs.
-func (s *singleNode) awaitRequest(request string) {
-	s.t.Helper()
-	s.waitFor(request, "window.sent.includes('"+request+"') && !document.querySelector('dialog')")
+func (b *testCluster) limitResync(p *browserTab, mibPerSecond int64) {
+	p.clickButtons("Resync limit …")
+	p.typeInto("bandwidth", fmt.Sprint(mibPerSecond))
+	p.clickButtons("Set")
+	b.awaitMirror("the limit", func(m *api.Mirror) bool { return m.ResyncLimit == mibPerSecond*mib })
+	p.awaitNoDialog()
 }
 
-// TestMirrorPages checks what the console shows of a mirror's copies, and which requests its dialogs send.
-func TestMirrorPages(t *testing.T) {
-	const mirror = " /volumes/Volume1/mirror/"
-	s := newSingleNode(t)
-	s.signIn("operator", password)
-	s.awaitText("First steps")
-	labtest.Check(t, s.eval(mirrorNodeScript, nil))
+// replaceCopy removes the second node's copy, and adds its disk again.
+func (b *testCluster) replaceCopy(p *browserTab) {
+	b.limitResync(p, 2)
+	p.clickButtons("Remove a copy …")
+	p.choose("node", b.Nodes[1].Name)
+	p.clickButtons("Remove")
+	p.awaitText("No second copy")
+	labtest.Check(b.t, lab.Poll(pageLimit, func() error {
+		_, err := b.Nodes[1].Run(b.ctx, "test", "!", "-e", "/sys/block/drbd0")
+		return err
+	}))
+	p.clickButtons("Add a copy …", "Add")
+	p.awaitText("Erase and add")
+	p.typeInto("confirm", "erase")
+	p.clickButtons("Erase and add")
+	p.awaitText("min left")
+	p.screenshotVariants("mirror-resync")
+	b.limitResync(p, 500)
+	labtest.Check(b.t, b.AwaitCurrent(b.ctx, pageLimit))
+}
 
-	s.navigate("setup?step=cluster")
-	s.awaitText("Storage without a SAN")
-	s.screenshotVariants("mirror-setup")
-	s.clickButtons("New mirrored volume …")
-	s.awaitText("Second disk")
-	s.screenshotVariants("mirror-new")
-	s.clickButtons("Create")
-	s.awaitRequest(`POST /volumes {"name":"","format":"xfs","force":false,` +
-		`"mirror":[{"node":"n1","device":"/dev/nvme1n1"},{"node":"n2","device":"/dev/nvme1n1"}]}`)
-
-	s.setCopies(`[{ node: 'n1', state: 'resyncing', percent: 62, remaining: 1800, rate: 10 },
-		{ node: 'n2', state: 'current' }]`)
-	s.navigate("volumes")
-	s.awaitText("62 %, 3 min left")
-	s.waitFor("no warning for the secondary", "document.querySelector('.card header .pill.good')")
-	s.screenshotVariants("mirror-resync")
-	s.clickButtons("Resync limit …")
-	s.typeInto("bandwidth", "100")
-	s.clickButtons("Set")
-	s.awaitRequest("PUT" + mirror + `limit {"bandwidth":104857600}`)
-	s.clickButtons("Remove a copy …", "Remove")
-	s.awaitRequest("DELETE" + mirror + "copies/n1")
-
-	s.setCopies(`[{ node: 'n2', state: 'current' }]`)
-	s.clickButtons("Add a copy …", "Add")
-	s.awaitRequest("POST" + mirror + `copies {"node":"n1","device":"/dev/nvme1n1","force":false}`)
-
-	s.setCopies(`[{ node: 'n1', state: 'current' }, { node: 'n2', state: 'current' }]`)
-	s.clickButtons("Verify …", "Start")
-	s.awaitRequest("POST" + mirror + "verify")
-
-	s.setCopies(`[{ node: 'n1', state: 'stale', staleSince: '2026-01-02T12:00:00Z' }, { node: 'n2', state: 'offline' }]`)
-	s.clickButtons("Use a copy …", "Continue")
-	s.awaitText("since noon may be lost")
-	s.screenshotVariants("mirror-use")
-	s.typeInto("confirm", "Volume1")
-	s.clickButtons("Accept the loss")
-	s.awaitRequest("POST" + mirror + `use {"node":"n1","acceptLoss":true}`)
-	s.checkNoErrors()
+// useStaleCopy loses the first node after the second node's copy has become stale.
+func (b *testCluster) useStaleCopy(p *browserTab) {
+	first, second := b.Nodes[0], b.Nodes[1]
+	labtest.Check(b.t, b.Move(b.ctx, first))
+	labtest.Check(b.t, second.CutMirrorLink(b.ctx))
+	p.awaitText("Lacks the writes since")
+	first.Host.PowerOff()
+	b.awaitMirror("the loss of the first node", func(m *api.Mirror) bool { return m.Copies[0].State == api.CopyOffline })
+	p.clickButtons("Use a copy …", "Continue")
+	p.awaitText("UTC are missing")
+	p.screenshotVariants("mirror-use")
+	p.typeInto("confirm", lab.ClusterVolume)
+	p.clickButtons("Accept the loss")
+	p.awaitText(lab.ClusterVolume + " uses the copy on " + second.Name)
 }

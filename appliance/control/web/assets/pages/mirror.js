@@ -149,7 +149,8 @@ async function newMirror() {
       const chosen = named(disks, [values.first, values.second]);
       const add = async (/** @type {boolean} */ force) => {
         await checkUnchanged(chosen);
-        const made = await change('POST', '/volumes', { name, format, force, mirror: chosen.map(mirrorDisk) });
+        const mirror = chosen.map(mirrorDisk);
+        const made = await change('POST', '/volumes', { device: '', name, format, force, mirror });
         return `${made.name} is online`;
       };
       if (!format) return add(false);
@@ -162,20 +163,22 @@ async function newMirror() {
 export const newMirrorButton = () => button('New mirrored volume …', () => orToast(newMirror()), { key: 'mirror' });
 
 /**
- * mirrorOffer proposes a mirror, unless this node has a path to a SAN.
+ * mirrorOffer proposes a mirror, unless this node is known to have a path to a SAN.
  * @param {AbortSignal} signal
  */
 export function mirrorOffer(signal) {
   const offer = h('div', { hidden: true });
   const about =
-    'This node has no SAN. For high availability, mirror a volume between the local disks of two nodes, ' +
+    'For high availability without a SAN, mirror a volume between the local disks of two nodes, ' +
     'once the cluster has three members. One of them can be a witness.';
+  fill(offer, section('Storage without a SAN', newMirrorButton(), h('p', { class: 'empty' }, about)));
   get(`/nodes/${seg(session.node)}/san`, { signal }).then(
     (/** @type {Schema<'SAN'>} */ san) => {
       offer.hidden = Boolean(san.paths?.length);
-      fill(offer, section('Storage without a SAN', newMirrorButton(), h('p', { class: 'empty' }, about)));
     },
-    () => {}, // the SAN step reports the fault
+    () => {
+      offer.hidden = false; // the SAN step reports the fault
+    },
   );
   return offer;
 }
