@@ -101,7 +101,7 @@ type ClusterConfig struct {
 	PoolMiB int
 	// Format is the volume's file system; the default is xfs.
 	Format string
-	Extra  string // added to each node's configuration file
+	Extra  string // added to the configuration file of each node but the witness
 	// Second adds a second network. The cluster then assigns the nodes addresses that are reachable
 	// over both.
 	Second bool
@@ -273,15 +273,17 @@ func (n *ClusterNode) start(ctx context.Context, i int) (err error) {
 	if c.Second == nil { // else the cluster assigns it
 		own = fmt.Sprintf("address = %q\n", c.Network.Address(byte(i+1)))
 	}
+	config := c.config
 	if n == c.Witness {
 		own += "role = \"witness\"\n"
+		config.Extra = ""
 	}
 	if i == 0 {
 		bin = cmp.Or(c.config.FirstBin, bin)
 	}
 	n.Lunard, err = c.lab.Lunard(ctx, Config{
 		Name: n.Name, Host: n.Host, Address: cmp.Or(c.Front, c.Network).Address(byte(i + 1)).String(), Port: portalPort,
-		Bin: bin, Extra: c.config.sections(own, n.deviceList()),
+		Bin: bin, Extra: config.sections(own, n.deviceList()),
 	})
 	if err == nil {
 		n.API = api.NewClient(n.Socket)

@@ -116,7 +116,12 @@ var longParts = inSuites([]Part{
 	{Name: "mirror-faults", Suite: "mirror", Tests: "e2e/mirror:Mirror|Faults|Outages", Env: longWithBars,
 		About: aboutMirrors + " " + aboutFailover},
 	{Name: "mirror-daytwo", Suite: "mirror", Tests: "e2e/mirror -e2e/mirror:Mirror|Faults|Outages", Env: longWithBars,
-		About: aboutMirrors + " node/volumes service/volumeops"},
+		Needs: "releases", About: aboutMirrors + " node/volumes service/volumeops"},
+	{Name: "mirror-services", Suite: "mirror", Tests: "e2e/csi:OnMirror e2e/replication:OnMirror e2e/web:OnMirror",
+		Debian: "link web", Env: long + " LUNAR_SHOTS=$ROOT/build/web",
+		About: aboutMirrors + " control/web/assets/pages/mirror.js"},
+	{Name: "mirror-image", Suite: "mirror", Tests: "e2e/image:OnMirror", Debian: "deb image vm", Needs: "test-image",
+		Env: imageEnv, HostNetwork: true, OnDisk: true, About: "datapath/drbd systemd/lunar-drbd-helper@.service"},
 	{Name: "mirror-model", Suite: "mirror", Tests: "e2e/model:ModelOnMirror", Env: long + " LUNAR_MINUTES=5",
 		Timeout: soakTimeout, About: aboutMirrors},
 	{Name: "mirror-torture", Suite: "mirror", Tests: "e2e/cluster:TortureOnMirror", Env: long + " LUNAR_MINUTES=5",
@@ -176,7 +181,8 @@ var longParts = inSuites([]Part{
 		About: "datapath/filesystem/scrub.go datapath/filesystem/xfs_survey.go " +
 			"datapath/coordinator/check.go service/repair/online.go"},
 
-	{Name: "replication", Tests: "e2e/replication service/replica/roles", Debian: "initiator link", Needs: "releases",
+	{Name: "replication", Tests: "e2e/replication -e2e/replication:OnMirror service/replica/roles",
+		Debian: "initiator link", Needs: "releases",
 		Env: longWithBars, OnDisk: true, Jobs: 3, About: "service/replica service/site"},
 	{Name: "replication-model", Suite: "replication", Tests: "e2e/model:Replication.*", Debian: "initiator link",
 		Env: longWithBars, OnDisk: true, Timeout: soakTimeout, About: "service/replica"},

@@ -123,8 +123,8 @@ var endToEndParts = []Part{
 	// Most of these tests skip. The runner checks that the suite which each skip names includes the test.
 	{Name: "e2e-other", Tier: Selected, Seconds: 10, Jobs: 4, About: "images integrations/csi/chart",
 		Tests: "e2e/daytwo e2e/destinations e2e/hypervisors e2e/image e2e/kubernetes e2e/outages e2e/san e2e/scale e2e/size " +
-			"e2e/connect e2e/web:SANPanel|FencingPanel " +
-			"e2e/maintenance e2e/csi:NodeUnderKubelet|SanityOfController"},
+			"e2e/connect e2e/web:SANPanel|FencingPanel|OnMirror " +
+			"e2e/maintenance e2e/csi:NodeUnderKubelet|SanityOfController|OnMirror"},
 
 	{Name: "peer", Tier: Selected, Seconds: 5, Build: Peer, Tests: "datapath/uring", About: "datapath/uring"},
 	{Name: "conformance", Tier: Selected, Suite: "conformance", Seconds: 55, Make: "conformance",
@@ -148,14 +148,15 @@ var endToEndParts = []Part{
 	{Name: "web-cluster", Tier: Selected, Suite: "web", Seconds: 200, Jobs: 2,
 		Tests:  "e2e/web:Console|DayTwo|Members|Replication|DisasterInTheConsole|ManyImagesAndPoints",
 		Debian: "web", Needs: "openid-provider", Env: webEnv, About: "control/web"},
-	{Name: "web-pages", Tier: Selected, Suite: "web", Seconds: 175, Jobs: 2, Tests: "e2e/web",
+	{Name: "web-pages", Tier: Selected, Suite: "web", Seconds: 175, Jobs: 2, Tests: "e2e/web -e2e/web:OnMirror",
 		Debian: "web", Needs: "openid-provider", Env: webEnv, About: "control/web e2e/web/provider service/rollout"},
 
 	{Name: "csi-node", Tier: Selected, Suite: "csi", Seconds: 110, Tests: "e2e/csi:Node", SkipSubtests: csiFaults,
 		Debian: "initiator", Env: long, About: aboutCSI},
 	{Name: "csi-faults", Tier: Selected, Suite: "csi", Seconds: 205, Tests: "e2e/csi:Node", Subtests: csiFaults,
 		Repeats: true, Debian: "initiator", Env: long, About: aboutCSI},
-	{Name: "csi-controller", Tier: Selected, Suite: "csi", Seconds: 35, Jobs: 2, Tests: "e2e/csi",
+	{Name: "csi-controller", Tier: Selected, Suite: "csi", Seconds: 35, Jobs: 2,
+		Tests:  "e2e/csi -e2e/csi:OnMirror",
 		Debian: "initiator", Needs: "releases", Env: long, About: aboutCSI + " api"},
 }
 

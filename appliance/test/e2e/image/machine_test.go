@@ -41,7 +41,8 @@ func requireImage(t *testing.T) string {
 	t.Helper()
 	image := os.Getenv("LUNAR_IMAGE")
 	if image == "" {
-		t.Skip("needs LUNAR_IMAGE: make suite NAME=image, make suite NAME=image-faults or make suite NAME=install")
+		t.Skip("needs LUNAR_IMAGE: make suite NAME=image, make suite NAME=image-faults, make suite NAME=install or " +
+			"make suite NAME=mirror")
 	}
 	return image
 }

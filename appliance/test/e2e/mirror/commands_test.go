@@ -9,7 +9,7 @@ import (
 )
 
 // awaitOutput waits until lunarctl prints a text, whatever its exit code.
-func (s *site) awaitOutput(n *lab.ClusterNode, command, pattern string) {
+func (s *testCluster) awaitOutput(n *lab.ClusterNode, command, pattern string) {
 	s.t.Helper()
 	s.await("the output of "+command, func() error {
 		out, err := n.Ctl(s.ctx, strings.Fields(command)...)
@@ -22,7 +22,7 @@ func (s *site) awaitOutput(n *lab.ClusterNode, command, pattern string) {
 }
 
 // runManualCommands has the commands of the manual's page, on the server without a copy.
-func (s *site) runManualCommands() {
+func (s *testCluster) runManualCommands() {
 	const name = lab.ClusterVolume
 	primary, secondary := s.roles()
 	third := s.third()

@@ -4,6 +4,8 @@ import (
 	"crypto/sha256"
 	"fmt"
 	"io"
+	"os"
+	"path/filepath"
 	"testing"
 	"time"
 
@@ -35,37 +37,38 @@ func threeServers() lab.ClusterConfig {
 // TestDayTwo has the operator's work.
 func TestDayTwo(t *testing.T) {
 	skipUnlessLong(t)
-	s := newSite(t, threeServers(), 30*time.Minute)
+	s := newTestCluster(t, threeServers(), 30*time.Minute)
 	s.serve()
 	s.run(
-		step{"refusals", (*site).refuseBadDisks},
-		step{"kernels", (*site).refuseUnusableKernels},
-		step{"commands", (*site).runManualCommands},
-		step{"move", (*site).move},
-		step{"primary-off", (*site).powerOffPrimary},
-		step{"third-off", (*site).powerOffThird},
-		step{"changed-extents", (*site).sendOnlyChanges},
-		step{"hot-extents", (*site).sendOnlyHotExtents},
-		step{"snapshot", (*site).snapshotAndClone},
-		step{"image-move", (*site).moveImageToSANAndBack},
-		step{"verify", (*site).verifyCopies},
-		step{"replace-disk", (*site).replaceDisk},
-		step{"replace-server", (*site).replaceServer},
-		step{"grow", (*site).grow},
-		step{"eject", (*site).ejectAndAdd},
-		step{"other-disks", (*site).mirrorOtherDisks})
+		step{"refusals", (*testCluster).refuseBadDisks},
+		step{"kernels", (*testCluster).refuseUnusableKernels},
+		step{"commands", (*testCluster).runManualCommands},
+		step{"move", (*testCluster).move},
+		step{"primary-off", (*testCluster).powerOffPrimary},
+		step{"third-off", (*testCluster).powerOffThird},
+		step{"changed-extents", (*testCluster).sendOnlyChanges},
+		step{"hot-extents", (*testCluster).sendOnlyHotExtents},
+		step{"snapshot", (*testCluster).snapshotAndClone},
+		step{"backup", (*testCluster).backUpAndRestore},
+		step{"image-move", (*testCluster).moveImageToSANAndBack},
+		step{"verify", (*testCluster).verifyCopies},
+		step{"replace-disk", (*testCluster).replaceDisk},
+		step{"replace-server", (*testCluster).replaceServer},
+		step{"grow", (*testCluster).grow},
+		step{"eject", (*testCluster).ejectAndAdd},
+		step{"other-disks", (*testCluster).mirrorOtherDisks})
 	s.ejectAndCheck()
 }
 
 // TestTwoVoters shows that two servers without a witness get no mirror.
 func TestTwoVoters(t *testing.T) {
 	skipUnlessLong(t)
-	s := newSite(t, lab.ClusterConfig{Nodes: 2}, 5*time.Minute)
+	s := newTestCluster(t, lab.ClusterConfig{Nodes: 2}, 5*time.Minute)
 	s.refuseMirror("two voters", "witness", s.Copies...)
 }
 
 // checksum returns a hash of the disks' content.
-func (s *site) checksum(disks ...*lab.LocalDisk) string {
+func (s *testCluster) checksum(disks ...*lab.LocalDisk) string {
 	s.t.Helper()
 	hash := sha256.New()
 	for _, d := range disks {
@@ -76,7 +79,9 @@ func (s *site) checksum(disks ...*lab.LocalDisk) string {
 }
 
 // refusedUnwritten demands a refusal that leaves the disks as they were.
-func (s *site) refusedUnwritten(what, pattern string, disks []*lab.LocalDisk, request func() (api.Volume, error)) {
+func (s *testCluster) refusedUnwritten(
+	what, pattern string, disks []*lab.LocalDisk, request func() (api.Volume, error),
+) {
 	s.t.Helper()
 	before := s.checksum(disks...)
 	_, err := request()
@@ -86,14 +91,14 @@ func (s *site) refusedUnwritten(what, pattern string, disks []*lab.LocalDisk, re
 	}
 }
 
-func (s *site) refuseMirror(what, pattern string, disks ...*lab.LocalDisk) {
+func (s *testCluster) refuseMirror(what, pattern string, disks ...*lab.LocalDisk) {
 	s.t.Helper()
 	s.refusedUnwritten(what, pattern, disks, func() (api.Volume, error) {
 		return s.Nodes[0].API.AddVolume(s.ctx, api.AddVolume{Name: "New", Format: "xfs", Mirror: lab.MirrorDisks(disks...)})
 	})
 }
 
-func (s *site) refuseBadDisks() {
+func (s *testCluster) refuseBadDisks() {
 	a, b := s.Nodes[0].Disks, s.Nodes[1].Disks
 	s.refuseMirror("different sector sizes", "sector", a[largerDisk], b[disk4K])
 	s.refuseMirror("a disk with a write cache", "write cache", a[largerDisk], b[cachingDisk])
@@ -108,7 +113,7 @@ func (s *site) refuseBadDisks() {
 }
 
 // refuseUnusableKernels uses the third server, which does not need DRBD.
-func (s *site) refuseUnusableKernels() {
+func (s *testCluster) refuseUnusableKernels() {
 	third := s.third()
 	shell := func(script string) {
 		_, err := third.Host.Shell(s.ctx, script)
@@ -117,12 +122,15 @@ func (s *site) refuseUnusableKernels() {
 	disks := []*lab.LocalDisk{third.Disks[largerDisk], s.primary().Disks[largerDisk]}
 	shell(`modprobe -r drbd; folder=$(dirname "$(modinfo -n drbd)"); mount -t tmpfs hidden-module "$folder"`)
 	s.refuseMirror("a kernel without DRBD", "module", disks...)
-	shell("umount hidden-module; modprobe drbd; drbdsetup new-resource other; drbdsetup new-minor other 7 0")
+	shell("umount hidden-module; modprobe drbd; modprobe -r dm-switch")
+	shell(`mount -t tmpfs hidden-module "$(dirname "$(modinfo -n dm-switch)")"`)
+	s.refuseMirror("a kernel without dm-switch", "module dm_switch", disks...)
+	shell("umount hidden-module; drbdsetup new-resource other; drbdsetup new-minor other 7 0")
 	s.refuseMirror("DRBD of other software", "other software", disks...)
 	shell("drbdsetup down other")
 }
 
-func (s *site) third() *lab.ClusterNode {
+func (s *testCluster) third() *lab.ClusterNode {
 	for _, n := range s.Nodes {
 		if n != s.Copies[0].Node && n != s.Copies[1].Node {
 			return n
@@ -131,7 +139,7 @@ func (s *site) third() *lab.ClusterNode {
 	return nil
 }
 
-func (s *site) powerOffThird() {
+func (s *testCluster) powerOffThird() {
 	third := s.third()
 	s.refused("a move to a node without a copy", s.Move(s.ctx, third), "copy")
 	s.keepingBothCurrent(func() {
@@ -148,12 +156,12 @@ const (
 	hotSlack      = 12 * mib
 )
 
-func (s *site) sendOnlyChanges() { s.checkReturn(0x71, s.secondary(), metadataSlack) }
+func (s *testCluster) sendOnlyChanges() { s.checkReturn(0x71, s.secondary(), metadataSlack) }
 
 // sendOnlyHotExtents has all data in hot extents, whose checksums show that they need not be sent.
-func (s *site) sendOnlyHotExtents() { s.checkReturn(0x73, s.primary(), hotSlack) }
+func (s *testCluster) sendOnlyHotExtents() { s.checkReturn(0x73, s.primary(), hotSlack) }
 
-func (s *site) checkReturn(pattern byte, n *lab.ClusterNode, slack int64) {
+func (s *testCluster) checkReturn(pattern byte, n *lab.ClusterNode, slack int64) {
 	other := s.Others(n)[0]
 	if other == s.third() {
 		other = s.Others(n)[1]
@@ -171,18 +179,18 @@ func (s *site) checkReturn(pattern byte, n *lab.ClusterNode, slack int64) {
 	}
 }
 
-func (s *site) primary() *lab.ClusterNode {
+func (s *testCluster) primary() *lab.ClusterNode {
 	primary, _ := s.roles()
 	return primary
 }
 
-func (s *site) secondary() *lab.ClusterNode {
+func (s *testCluster) secondary() *lab.ClusterNode {
 	_, secondary := s.roles()
 	return secondary
 }
 
 // snapshotAndClone takes a snapshot on one copy, and reads it on the other.
-func (s *site) snapshotAndClone() {
+func (s *testCluster) snapshotAndClone() {
 	const before, after = 0x75, 0x76
 	primary, secondary := s.roles()
 	s.stopAndVerify()
@@ -201,7 +209,26 @@ func (s *site) snapshotAndClone() {
 	s.check(primary.API.DeleteTarget(s.ctx, target, true))
 }
 
-func (s *site) moveImageToSANAndBack() {
+// backUpAndRestore gives both commands to the server without a copy, and moves the volume in between.
+func (s *testCluster) backUpAndRestore() {
+	const saved, later = 0x77, 0x78
+	folder := filepath.Join(filepath.Dir(s.Nodes[0].ConfigPath), "backups")
+	s.check(os.Mkdir(folder, 0o700))
+	s.stopAndVerify()
+	s.bulk(s.third(), "write", saved, changedData)
+	s.check(s.third().Script(s.ctx, "backup run "+lab.ClusterVolume+" --to "+folder))
+	s.bulk(s.third(), "write", later, changedData)
+	s.check(s.Move(s.ctx, s.secondary()))
+	const restored, target = lab.ClusterVolume + "/restored.img", lab.ClusterTarget + "-restored"
+	s.check(s.third().Script(s.ctx, "backup restore "+lab.ClusterImage+" --from "+folder+" --as "+restored))
+	s.mapImage(restored, target)
+	_, err := lab.QemuIO(s.ctx, s.third().URL(target), fmt.Sprintf("read -P %d %d %d", saved, bulkAt, changedData))
+	s.check(err)
+	s.check(s.third().API.DeleteTarget(s.ctx, target, true))
+	s.check(s.third().Script(s.ctx, "image delete "+restored+" --force"))
+}
+
+func (s *testCluster) moveImageToSANAndBack() {
 	first := s.Nodes[0]
 	_, err := first.API.AddVolume(s.ctx, api.AddVolume{
 		Device: first.OtherPath.Path, Name: lab.OtherVolume, Format: "xfs", AllowUnfenced: true,
@@ -218,7 +245,7 @@ func (s *site) moveImageToSANAndBack() {
 }
 
 // verifyCopies compares equal copies, and then copies of which one has a rotten block.
-func (s *site) verifyCopies() {
+func (s *testCluster) verifyCopies() {
 	const rottenAt = diskSize - 8*mib
 	if different := s.verification(); different != 0 {
 		s.t.Errorf("the verification of equal copies reports %d different bytes", different)
@@ -235,7 +262,7 @@ func (s *site) verifyCopies() {
 	s.check(err)
 }
 
-func (s *site) verification() (different int64) {
+func (s *testCluster) verification() (different int64) {
 	s.t.Helper()
 	client, asked := s.third().API, time.Now()
 	v, err := client.VerifyMirror(s.ctx, lab.ClusterVolume)
@@ -258,7 +285,7 @@ func (s *site) verification() (different int64) {
 }
 
 // replaceCopy removes a node's copy, checks refusals, and adds another disk.
-func (s *site) replaceCopy(old *lab.ClusterNode, next *lab.LocalDisk) {
+func (s *testCluster) replaceCopy(old *lab.ClusterNode, next *lab.LocalDisk) {
 	client := s.third().API
 	add := func(d *lab.LocalDisk) (api.Volume, error) {
 		return client.AddMirrorCopy(s.ctx, lab.ClusterVolume, api.AddMirrorCopy{MirrorDisk: lab.MirrorDisks(d)[0]})
@@ -283,7 +310,7 @@ func (s *site) replaceCopy(old *lab.ClusterNode, next *lab.LocalDisk) {
 }
 
 // replaceDisk exchanges a failed disk for a larger one, and then serves from that.
-func (s *site) replaceDisk() {
+func (s *testCluster) replaceDisk() {
 	primary, secondary := s.roles()
 	s.diskOf(secondary).Fail(true)
 	s.awaitCopy(primary, secondary, api.CopyFailed)
@@ -293,7 +320,7 @@ func (s *site) replaceDisk() {
 }
 
 // replaceServer gives the copy of a server that is down to the third. The old server returns without a copy.
-func (s *site) replaceServer() {
+func (s *testCluster) replaceServer() {
 	_, old := s.makeStale()
 	s.replaceCopy(old, s.third().Disks[largerDisk])
 	s.awaitWhole()
@@ -301,7 +328,7 @@ func (s *site) replaceServer() {
 }
 
 // grow needs the larger disks that the replacements have brought.
-func (s *site) grow() {
+func (s *testCluster) grow() {
 	client := s.third().API
 	before, err := client.Volume(s.ctx, lab.ClusterVolume)
 	s.check(err)
@@ -321,7 +348,7 @@ func (s *site) grow() {
 	}
 }
 
-func (s *site) ejectAndAdd() {
+func (s *testCluster) ejectAndAdd() {
 	s.stopAndVerify()
 	third := s.third().API
 	s.check(third.DeleteTarget(s.ctx, lab.ClusterTarget, true))
@@ -336,7 +363,7 @@ func (s *site) ejectAndAdd() {
 }
 
 // addAgain adds the volume from its two copies, through the node that has none.
-func (s *site) addAgain() {
+func (s *testCluster) addAgain() {
 	_, err := s.third().API.AddVolume(s.ctx, s.AddVolumeRequest())
 	s.check(err)
 	s.mapImage(lab.ClusterImage, lab.ClusterTarget)
@@ -344,7 +371,7 @@ func (s *site) addAgain() {
 }
 
 // mapImage creates a target for an image, and waits until all nodes have it.
-func (s *site) mapImage(image, target string) {
+func (s *testCluster) mapImage(image, target string) {
 	client := s.Nodes[0].API
 	_, err := client.CreateTarget(s.ctx, target)
 	s.check(err)
@@ -356,7 +383,7 @@ func (s *site) mapImage(image, target string) {
 }
 
 // mirrorOtherDisks runs a second mirror beside the first, on disks with sectors of 4 KiB.
-func (s *site) mirrorOtherDisks() {
+func (s *testCluster) mirrorOtherDisks() {
 	const name, target = "Large-Sectors", lab.ClusterTarget + "-4k"
 	a, b := s.Nodes[0], s.Nodes[2]
 	_, err := a.API.AddVolume(s.ctx, api.AddVolume{

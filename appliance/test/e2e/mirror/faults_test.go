@@ -14,45 +14,45 @@ func TestFaults(t *testing.T) {
 	skipUnlessLong(t)
 	c := twoServers()
 	c.Second = true
-	s := newSite(t, c, 30*time.Minute)
+	s := newTestCluster(t, c, 30*time.Minute)
 	s.serve()
 	s.run(
-		step{"link", (*site).cutLink},
-		step{"flushes", (*site).stopSecondaryUnderFlushes},
-		step{"one-network", (*site).cutEachNetwork},
-		step{"silent-network", (*site).silenceEachNetwork},
-		step{"isolate-primary", onPrimary((*site).isolate)},
-		step{"isolate-secondary", onSecondary((*site).isolate)},
-		step{"primary-disk", onPrimary((*site).failDisk)},
-		step{"secondary-disk", onSecondary((*site).failDisk)},
-		step{"secondary-off", (*site).powerOffSecondary},
-		step{"kill-secondary", onSecondary((*site).kill)},
-		step{"freeze-primary", onPrimary((*site).freeze)},
-		step{"suspend-primary", onPrimary((*site).suspend)},
-		step{"restart-primary", onPrimary((*site).restart)},
-		step{"restart-secondary", onSecondary((*site).restart)},
-		step{"restart-witness", func(s *site) { s.keepingBothCurrent(func() { s.restart(s.Witness) }) }},
-		step{"reboot-primary", onPrimary((*site).reboot)},
-		step{"reboot-secondary", onSecondary((*site).reboot)})
+		step{"link", (*testCluster).cutLink},
+		step{"flushes", (*testCluster).stopSecondaryUnderFlushes},
+		step{"one-network", (*testCluster).cutEachNetwork},
+		step{"silent-network", (*testCluster).silenceEachNetwork},
+		step{"isolate-primary", onPrimary((*testCluster).isolate)},
+		step{"isolate-secondary", onSecondary((*testCluster).isolate)},
+		step{"primary-disk", onPrimary((*testCluster).failDisk)},
+		step{"secondary-disk", onSecondary((*testCluster).failDisk)},
+		step{"secondary-off", (*testCluster).powerOffSecondary},
+		step{"kill-secondary", onSecondary((*testCluster).kill)},
+		step{"freeze-primary", onPrimary((*testCluster).freeze)},
+		step{"suspend-primary", onPrimary((*testCluster).suspend)},
+		step{"restart-primary", onPrimary((*testCluster).restart)},
+		step{"restart-secondary", onSecondary((*testCluster).restart)},
+		step{"restart-witness", func(s *testCluster) { s.keepingBothCurrent(func() { s.restart(s.Witness) }) }},
+		step{"reboot-primary", onPrimary((*testCluster).reboot)},
+		step{"reboot-secondary", onSecondary((*testCluster).reboot)})
 	s.ejectAndCheck()
 }
 
-func onPrimary(fault func(*site, *lab.ClusterNode)) func(*site) {
-	return func(s *site) {
+func onPrimary(fault func(*testCluster, *lab.ClusterNode)) func(*testCluster) {
+	return func(s *testCluster) {
 		primary, _ := s.roles()
 		fault(s, primary)
 	}
 }
 
-func onSecondary(fault func(*site, *lab.ClusterNode)) func(*site) {
-	return func(s *site) {
+func onSecondary(fault func(*testCluster, *lab.ClusterNode)) func(*testCluster) {
+	return func(s *testCluster) {
 		_, secondary := s.roles()
 		fault(s, secondary)
 	}
 }
 
 // cutLink leaves the cluster whole, so the stale copy's node is present and must still not coordinate.
-func (s *site) cutLink() {
+func (s *testCluster) cutLink() {
 	primary, secondary := s.roles()
 	promotions := s.kernelCount(secondary, promotion)
 	s.pause("a cut of the mirror's link", lostServerBar, s.Nodes, func() { s.check(secondary.CutMirrorLink(s.ctx)) })
@@ -68,7 +68,7 @@ func (s *site) cutLink() {
 }
 
 // stopSecondaryUnderFlushes freezes the primary while flushes are in flight, which DRBD would never complete.
-func (s *site) stopSecondaryUnderFlushes() {
+func (s *testCluster) stopSecondaryUnderFlushes() {
 	primary, secondary := s.roles()
 	s.diskOf(primary).Slow(20 * time.Millisecond)
 	defer s.diskOf(primary).Slow(0)
@@ -86,15 +86,15 @@ func (s *site) stopSecondaryUnderFlushes() {
 	s.check(<-flushed)
 }
 
-func (s *site) cutEachNetwork() { s.loseEachNetwork((*lab.Host).Cut, (*lab.Host).Restore) }
+func (s *testCluster) cutEachNetwork() { s.loseEachNetwork((*lab.Host).Cut, (*lab.Host).Restore) }
 
 // silenceEachNetwork leaves the carrier, so that only the heartbeats show the loss.
-func (s *site) silenceEachNetwork() {
+func (s *testCluster) silenceEachNetwork() {
 	s.loseEachNetwork((*lab.Host).DropInbound, (*lab.Host).RestoreInbound)
 }
 
 // loseEachNetwork takes both networks away in turn, since the link uses only one at a time.
-func (s *site) loseEachNetwork(cut, restore func(*lab.Host, context.Context, *lab.Network) error) {
+func (s *testCluster) loseEachNetwork(cut, restore func(*lab.Host, context.Context, *lab.Network) error) {
 	primary, _ := s.roles()
 	for _, network := range []*lab.Network{s.Network, s.Second} {
 		s.keepingBothCurrent(func() {
@@ -112,7 +112,7 @@ func (s *site) loseEachNetwork(cut, restore func(*lab.Host, context.Context, *la
 const networkReturn = 10 * time.Second
 
 // isolate cuts a node off from the others, while hosts still reach it.
-func (s *site) isolate(n *lab.ClusterNode) {
+func (s *testCluster) isolate(n *lab.ClusterNode) {
 	s.harmed[n] = true
 	other := s.Others(n)[0]
 	s.pause("isolation of "+n.Name, lostServerBar, s.Others(n), func() { s.check(n.Isolate(s.ctx)) })
@@ -127,7 +127,7 @@ func (s *site) isolate(n *lab.ClusterNode) {
 }
 
 // failDisk demands that hosts see no error through either node, and that the disk is used again once it works.
-func (s *site) failDisk(n *lab.ClusterNode) {
+func (s *testCluster) failDisk(n *lab.ClusterNode) {
 	other := s.Others(n)[0]
 	s.pause("the failure of the disk of "+n.Name, lostServerBar, s.Nodes, func() {
 		s.diskOf(n).Fail(true)
@@ -138,27 +138,27 @@ func (s *site) failDisk(n *lab.ClusterNode) {
 	s.diskOf(n).Fail(false)
 }
 
-func (s *site) powerOffSecondary() {
+func (s *testCluster) powerOffSecondary() {
 	primary, secondary := s.roles()
 	s.pause("power-off of the secondary", lostServerBar, s.Others(secondary), func() { s.powerOff(secondary) })
 	s.awaitStruckOut(primary, secondary)
 	s.awaitCopy(primary, secondary, api.CopyOffline)
 }
 
-func (s *site) kill(n *lab.ClusterNode) {
+func (s *testCluster) kill(n *lab.ClusterNode) {
 	s.harmed[n] = true
 	s.pause("kill -9 of lunard on "+n.Name, lostServerBar, s.Others(n), n.Kill)
 }
 
 // freeze stops lunard, but neither its guard nor DRBD.
-func (s *site) freeze(n *lab.ClusterNode) {
+func (s *testCluster) freeze(n *lab.ClusterNode) {
 	s.harmed[n] = true
 	s.pause("SIGSTOP of lunard on "+n.Name, lostServerBar, s.Others(n), func() { s.check(n.Freeze(s.ctx)) })
 	n.Thaw()
 }
 
 // suspend stops a whole kernel until the other node has taken over. It then wakes up as a primary with writes in hand.
-func (s *site) suspend(n *lab.ClusterNode) {
+func (s *testCluster) suspend(n *lab.ClusterNode) {
 	s.harmed[n] = true
 	s.pause("a standstill of the kernel of "+n.Name, lostServerBar, s.Others(n), n.Suspend)
 	s.awaitStruckOut(s.Others(n)[0], n)
@@ -166,12 +166,12 @@ func (s *site) suspend(n *lab.ClusterNode) {
 }
 
 // restart stops lunard in an orderly way. The step's end starts it again.
-func (s *site) restart(n *lab.ClusterNode) {
+func (s *testCluster) restart(n *lab.ClusterNode) {
 	s.harmed[n] = true
 	s.pause("an orderly stop of "+n.Name, plannedBar, s.Others(n), func() { s.check(n.Stop()) })
 }
 
-func (s *site) reboot(n *lab.ClusterNode) {
+func (s *testCluster) reboot(n *lab.ClusterNode) {
 	s.restart(n)
 	s.pause("power-off after the orderly stop", plannedBar, s.Others(n), func() { s.powerOff(n) })
 }

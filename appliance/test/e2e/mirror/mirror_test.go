@@ -7,16 +7,16 @@ import (
 
 // TestMirror is the main path, on two servers and a witness.
 func TestMirror(t *testing.T) {
-	s := newSite(t, twoServers(), 10*time.Minute)
+	s := newTestCluster(t, twoServers(), 10*time.Minute)
 	s.serve()
 	s.run(
-		step{"move", (*site).move},
-		step{"kill", (*site).killPrimary},
-		step{"primary-off", (*site).powerOffPrimary})
+		step{"move", (*testCluster).move},
+		step{"kill", (*testCluster).killPrimary},
+		step{"primary-off", (*testCluster).powerOffPrimary})
 	s.ejectAndCheck()
 }
 
-func (s *site) move() {
+func (s *testCluster) move() {
 	_, secondary := s.roles()
 	s.keepingBothCurrent(func() {
 		s.pause("a planned move", plannedBar, s.Nodes, func() { s.check(s.Move(s.ctx, secondary)) })
@@ -26,13 +26,13 @@ func (s *site) move() {
 	}
 }
 
-func (s *site) killPrimary() {
+func (s *testCluster) killPrimary() {
 	primary, _ := s.roles()
 	s.harmed[primary] = true
 	s.pause("kill -9 of the primary's lunard", lostServerBar, s.Others(primary), primary.Kill)
 }
 
-func (s *site) powerOffPrimary() {
+func (s *testCluster) powerOffPrimary() {
 	primary, secondary := s.roles()
 	s.pause("power-off of the primary", lostServerBar, s.Others(primary), func() { s.powerOff(primary) })
 	s.awaitStruckOut(secondary, primary)

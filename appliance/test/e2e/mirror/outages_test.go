@@ -13,25 +13,27 @@ import (
 // TestOutages has the double faults, after which the volume must wait rather than lose a write.
 func TestOutages(t *testing.T) {
 	skipUnlessLong(t)
-	s := newSite(t, twoServers(), 30*time.Minute)
+	s := newTestCluster(t, twoServers(), 30*time.Minute)
 	s.serve()
 	s.run(
-		step{"both-off", func(s *site) { s.powerOff(s.Nodes...) }},
-		step{"all-off", func(s *site) { s.powerOff(s.Members()...) }},
-		step{"only-primary-returns", onPrimary((*site).returnAlone)},
-		step{"only-secondary-returns", onSecondary((*site).returnAlone)},
-		step{"stale-alone", (*site).leaveStaleCopyAlone},
-		step{"only-current-returns", (*site).returnOnlyCurrentCopy},
-		step{"resync-source-off", (*site).loseSourceOfResync},
-		step{"resync-target-off", (*site).loseTargetOfResync},
-		step{"resync-link", (*site).cutLinkOfResync},
-		step{"resync-target-disk", (*site).failTargetOfResync},
-		step{"accept-loss", (*site).acceptLoss})
+		step{"both-off", func(s *testCluster) { s.powerOff(s.Nodes...) }},
+		step{"all-off", func(s *testCluster) { s.powerOff(s.Members()...) }},
+		step{"only-primary-returns", onPrimary((*testCluster).returnAlone)},
+		step{"only-secondary-returns", onSecondary((*testCluster).returnAlone)},
+		step{"stop-primary-with-quorum", onPrimary((*testCluster).stopWithQuorum)},
+		step{"stop-one-by-one", (*testCluster).stopOneByOne},
+		step{"stale-alone", (*testCluster).leaveStaleCopyAlone},
+		step{"only-current-returns", (*testCluster).returnOnlyCurrentCopy},
+		step{"resync-source-off", (*testCluster).loseSourceOfResync},
+		step{"resync-target-off", (*testCluster).loseTargetOfResync},
+		step{"resync-link", (*testCluster).cutLinkOfResync},
+		step{"resync-target-disk", (*testCluster).failTargetOfResync},
+		step{"accept-loss", (*testCluster).acceptLoss})
 	s.ejectAndCheck()
 }
 
 // checkWaits demands that a node which has booted and has a majority leaves its copy unused.
-func (s *site) checkWaits(n *lab.ClusterNode) {
+func (s *testCluster) checkWaits(n *lab.ClusterNode) {
 	s.t.Helper()
 	s.await("a majority", func() error {
 		c, err := n.API.Cluster(s.ctx)
@@ -63,15 +65,42 @@ func (s *site) checkWaits(n *lab.ClusterNode) {
 }
 
 // returnAlone cuts the power of both servers. Neither can know whether the other has a later write.
-func (s *site) returnAlone(n *lab.ClusterNode) {
+func (s *testCluster) returnAlone(n *lab.ClusterNode) {
 	s.powerOff(s.Nodes...)
 	s.start(n)
 	s.awaitCopy(n, n, api.CopyWaiting)
 	s.checkWaits(n)
 }
 
+// stopWithQuorum stops a server whose vote the quorum needs. The other server must keep its lunard, and serve alone once
+// the witness is back.
+func (s *testCluster) stopWithQuorum(n *lab.ClusterNode) {
+	survivor := s.Others(n)[0]
+	s.harmed[s.Witness] = true
+	s.check(s.Witness.Stop())
+	s.awaitWrites(s.Nodes...)
+	s.harmed[n] = true
+	s.check(n.Stop())
+	time.Sleep(2 * s.lease)
+	s.check(s.checkDaemons())
+	s.harmed[survivor] = true // it loses its session
+	s.start(s.Witness)
+	s.awaitStruckOut(survivor, n)
+	s.awaitWrites(survivor)
+}
+
+// stopOneByOne stops the last server after the quorum has gone. Its guard must have no reason to kill it.
+func (s *testCluster) stopOneByOne() {
+	primary, secondary := s.roles()
+	s.stopAndVerify()
+	for _, n := range []*lab.ClusterNode{s.Witness, primary, secondary} {
+		s.harmed[n] = true
+		s.check(n.Stop())
+	}
+}
+
 // makeStale powers the secondary off, and lets the primary acknowledge writes alone.
-func (s *site) makeStale() (current, stale *lab.ClusterNode) {
+func (s *testCluster) makeStale() (current, stale *lab.ClusterNode) {
 	s.t.Helper()
 	current, stale = s.roles()
 	s.powerOff(stale)
@@ -80,7 +109,7 @@ func (s *site) makeStale() (current, stale *lab.ClusterNode) {
 	return current, stale
 }
 
-func (s *site) leaveStaleCopyAlone() {
+func (s *testCluster) leaveStaleCopyAlone() {
 	current, stale := s.makeStale()
 	s.powerOff(current)
 	s.start(stale)
@@ -92,7 +121,7 @@ func (s *site) leaveStaleCopyAlone() {
 }
 
 // returnOnlyCurrentCopy shows that the only current copy needs no peer after a restart.
-func (s *site) returnOnlyCurrentCopy() {
+func (s *testCluster) returnOnlyCurrentCopy() {
 	current, _ := s.makeStale()
 	s.powerOff(current)
 	s.start(current)
@@ -100,7 +129,7 @@ func (s *site) returnOnlyCurrentCopy() {
 }
 
 // acceptLoss forces the stale copy online. When the other returns, it must give up its later writes.
-func (s *site) acceptLoss() {
+func (s *testCluster) acceptLoss() {
 	const before, lost = 0x51, 0x52
 	current, stale := s.roles()
 	s.stopAndVerify()
@@ -128,7 +157,7 @@ const (
 )
 
 // duringResync causes a fault while the secondary catches up, and checks the writes that it had missed.
-func (s *site) duringResync(pattern byte, fault func(source, target *lab.ClusterNode)) {
+func (s *testCluster) duringResync(pattern byte, fault func(source, target *lab.ClusterNode)) {
 	source, target := s.roles()
 	s.limitResync(source, slowResync)
 	s.check(target.CutMirrorLink(s.ctx))
@@ -150,14 +179,14 @@ func (s *site) duringResync(pattern byte, fault func(source, target *lab.Cluster
 	s.bulk(target, "read", pattern, resyncBytes)
 }
 
-func (s *site) limitResync(through *lab.ClusterNode, bandwidth int64) {
+func (s *testCluster) limitResync(through *lab.ClusterNode, bandwidth int64) {
 	s.t.Helper()
 	_, err := through.API.SetResyncLimit(s.ctx, lab.ClusterVolume, api.SetResyncLimit{Bandwidth: bandwidth})
 	s.check(err)
 }
 
 // loseSourceOfResync leaves only a half-written copy, which must not serve.
-func (s *site) loseSourceOfResync() {
+func (s *testCluster) loseSourceOfResync() {
 	s.duringResync(0x61, func(source, target *lab.ClusterNode) {
 		before := s.kernelCount(target, promotion+"|"+mounting)
 		s.powerOff(source)
@@ -170,13 +199,13 @@ func (s *site) loseSourceOfResync() {
 	})
 }
 
-func (s *site) loseTargetOfResync() {
+func (s *testCluster) loseTargetOfResync() {
 	s.duringResync(0x62, func(_, target *lab.ClusterNode) {
 		s.pause("power-off of a resync's target", lostServerBar, s.Others(target), func() { s.powerOff(target) })
 	})
 }
 
-func (s *site) cutLinkOfResync() {
+func (s *testCluster) cutLinkOfResync() {
 	s.duringResync(0x63, func(_, target *lab.ClusterNode) {
 		s.pause("a cut of the link during a resync", lostServerBar, s.Nodes, func() {
 			s.check(target.CutMirrorLink(s.ctx))
@@ -185,7 +214,7 @@ func (s *site) cutLinkOfResync() {
 	})
 }
 
-func (s *site) failTargetOfResync() {
+func (s *testCluster) failTargetOfResync() {
 	s.duringResync(0x64, func(source, target *lab.ClusterNode) {
 		s.pause("a disk's failure during its resync", lostServerBar, s.Nodes, func() {
 			s.diskOf(target).Fail(true)

@@ -13,19 +13,19 @@ import (
 // TestRecovery has the operator's work when it is interrupted, or follows a restore of the database.
 func TestRecovery(t *testing.T) {
 	skipUnlessLong(t)
-	s := newSite(t, threeServers(), 30*time.Minute)
+	s := newTestCluster(t, threeServers(), 30*time.Minute)
 	s.serve()
 	s.run(
-		step{"offline", (*site).refuseOfflineOfLastCopy},
-		step{"restore-stale", (*site).restoreBesideStaleCopy},
-		step{"restore-replaced", (*site).restoreAfterReplacement},
-		step{"grow-link", (*site).cutLinkOfGrow},
-		step{"grow-power", (*site).cutPowerOfGrow},
-		step{"eject-killed", (*site).ejectBesideKilledDaemon})
+		step{"offline", (*testCluster).refuseOfflineOfLastCopy},
+		step{"restore-stale", (*testCluster).restoreBesideStaleCopy},
+		step{"restore-replaced", (*testCluster).restoreAfterReplacement},
+		step{"grow-link", (*testCluster).cutLinkOfGrow},
+		step{"grow-power", (*testCluster).cutPowerOfGrow},
+		step{"eject-killed", (*testCluster).ejectBesideKilledDaemon})
 	s.ejectAndCheck()
 }
 
-func (s *site) refuseOfflineOfLastCopy() {
+func (s *testCluster) refuseOfflineOfLastCopy() {
 	primary, secondary := s.roles()
 	s.check(secondary.CutMirrorLink(s.ctx))
 	s.awaitStruckOut(primary, secondary)
@@ -35,7 +35,7 @@ func (s *site) refuseOfflineOfLastCopy() {
 }
 
 // saveDatabase returns a function that restores the present database.
-func (s *site) saveDatabase() (restore func()) {
+func (s *testCluster) saveDatabase() (restore func()) {
 	file := filepath.Join(filepath.Dir(s.Nodes[0].ConfigPath), fmt.Sprint("saved-", time.Now().UnixNano()))
 	s.check(s.Nodes[0].Script(s.ctx, "cluster save "+file))
 	return func() {
@@ -48,7 +48,7 @@ func (s *site) saveDatabase() (restore func()) {
 }
 
 // checkNoMount demands that no node mounts the volume after do.
-func (s *site) checkNoMount(do func()) {
+func (s *testCluster) checkNoMount(do func()) {
 	s.t.Helper()
 	count := func() (mounts int) {
 		for _, n := range s.Nodes {
@@ -67,7 +67,7 @@ func (s *site) checkNoMount(do func()) {
 }
 
 // restoreBesideStaleCopy restores a database in which a stale copy is still current (rule 8).
-func (s *site) restoreBesideStaleCopy() {
+func (s *testCluster) restoreBesideStaleCopy() {
 	const pattern = 0x81
 	primary, secondary := s.roles()
 	restore := s.saveDatabase()
@@ -82,7 +82,7 @@ func (s *site) restoreBesideStaleCopy() {
 }
 
 // replaceBoth moves both copies to other disks of their nodes.
-func (s *site) replaceBoth(disk int) {
+func (s *testCluster) replaceBoth(disk int) {
 	for range s.Copies {
 		secondary := s.secondary()
 		s.replaceCopy(secondary, secondary.Disks[disk])
@@ -93,7 +93,7 @@ func (s *site) replaceBoth(disk int) {
 
 // restoreAfterReplacement restores a database that names two removed disks. The volume is then ejected without a copy,
 // and added again from disks that were never ejected.
-func (s *site) restoreAfterReplacement() {
+func (s *testCluster) restoreAfterReplacement() {
 	restore := s.saveDatabase()
 	s.replaceBoth(largerDisk)
 	s.checkNoMount(restore)
@@ -104,7 +104,7 @@ func (s *site) restoreAfterReplacement() {
 }
 
 // interruptGrow lets the primary grow, while the secondary does not hear of it.
-func (s *site) interruptGrow(fault func(primary, secondary *lab.ClusterNode)) {
+func (s *testCluster) interruptGrow(fault func(primary, secondary *lab.ClusterNode)) {
 	primary, secondary := s.roles()
 	s.stopAndVerify()
 	before, err := primary.API.Volume(s.ctx, lab.ClusterVolume)
@@ -137,9 +137,9 @@ func (s *site) interruptGrow(fault func(primary, secondary *lab.ClusterNode)) {
 
 const resizing = `drbd\d+: size = `
 
-func (s *site) cutLinkOfGrow() { s.interruptGrow(s.awaitStruckOut) }
+func (s *testCluster) cutLinkOfGrow() { s.interruptGrow(s.awaitStruckOut) }
 
-func (s *site) cutPowerOfGrow() {
+func (s *testCluster) cutPowerOfGrow() {
 	s.replaceBoth(largestDisk)
 	s.interruptGrow(func(primary, secondary *lab.ClusterNode) {
 		s.powerOff(primary)
@@ -148,7 +148,7 @@ func (s *site) cutPowerOfGrow() {
 }
 
 // ejectBesideKilledDaemon leaves a copy attached, which the next lunard has to release.
-func (s *site) ejectBesideKilledDaemon() {
+func (s *testCluster) ejectBesideKilledDaemon() {
 	primary, secondary := s.roles()
 	s.stopAndVerify()
 	s.harmed[secondary] = true

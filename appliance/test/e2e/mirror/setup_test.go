@@ -46,11 +46,12 @@ func skipUnlessLong(t *testing.T) {
 	}
 }
 
-// site is a cluster with one mirrored volume, and its hosts.
-type site struct {
+// testCluster is a cluster with one mirrored volume, and its hosts.
+type testCluster struct {
 	*lab.Cluster
 	t     *testing.T      // of the step that runs
 	ctx   context.Context //nolint:containedctx // of the test, whose helpers all need it
+	lab   *lab.Lab
 	lease time.Duration
 	hosts *hosts
 
@@ -61,8 +62,8 @@ type site struct {
 // twoServers is the smallest cluster that can have a mirror.
 func twoServers() lab.ClusterConfig { return lab.ClusterConfig{Nodes: 2, Witness: true} }
 
-// newSite starts a cluster without a volume.
-func newSite(t *testing.T, c lab.ClusterConfig, limit time.Duration) *site {
+// newTestCluster starts a cluster without a volume.
+func newTestCluster(t *testing.T, c lab.ClusterConfig, limit time.Duration) *testCluster {
 	t.Helper()
 	ctx, l := labtest.Open(t, limit, "drbdsetup", "nft", "qemu-io", "mkfs.xfs", "xfs_repair", "ip")
 	l.PinKernels = true
@@ -72,7 +73,7 @@ func newSite(t *testing.T, c lab.ClusterConfig, limit time.Duration) *site {
 	c.Mirror = true
 	c.Front = true
 	c.Size = diskSize
-	s := &site{t: t, ctx: ctx, lease: timings.Lease, harmed: map[*lab.ClusterNode]bool{}}
+	s := &testCluster{t: t, ctx: ctx, lab: l, lease: timings.Lease, harmed: map[*lab.ClusterNode]bool{}}
 	var err error
 	s.Cluster, err = l.Cluster(ctx, c)
 	labtest.Check(t, err)
@@ -92,7 +93,7 @@ func newSite(t *testing.T, c lab.ClusterConfig, limit time.Duration) *site {
 }
 
 // serve creates the mirror and its image.
-func (s *site) serve() {
+func (s *testCluster) serve() {
 	s.t.Helper()
 	began := time.Now()
 	s.check(s.Serve(s.ctx, imageSize))
@@ -103,10 +104,10 @@ func (s *site) serve() {
 // step is a part of a test. It begins with a whole cluster and running hosts.
 type step struct {
 	name string
-	run  func(*site)
+	run  func(*testCluster)
 }
 
-func (s *site) run(steps ...step) {
+func (s *testCluster) run(steps ...step) {
 	test := s.t
 	for _, st := range steps {
 		passed := test.Run(st.name, func(t *testing.T) {
@@ -123,12 +124,12 @@ func (s *site) run(steps ...step) {
 	test.Logf("%d writes were acknowledged, and read back through each server", s.hosts.acknowledged())
 }
 
-func (s *site) check(err error) {
+func (s *testCluster) check(err error) {
 	s.t.Helper()
 	labtest.Check(s.t, err)
 }
 
-func (s *site) logf(format string, args ...any) {
+func (s *testCluster) logf(format string, args ...any) {
 	s.t.Helper()
 	s.t.Log(time.Now().Format("15:04:05.000"), fmt.Sprintf(format, args...))
 }
@@ -136,7 +137,7 @@ func (s *site) logf(format string, args ...any) {
 func since(began time.Time) time.Duration { return time.Since(began).Round(time.Millisecond) }
 
 // await waits for a condition. A host's error or a crash ends the test at once.
-func (s *site) await(what string, ready func() error) {
+func (s *testCluster) await(what string, ready func() error) {
 	s.t.Helper()
 	for began := time.Now(); ; time.Sleep(pollPause) {
 		s.check(errors.Join(s.hosts.err(), s.checkDaemons(), s.ctx.Err()))
@@ -151,7 +152,7 @@ func (s *site) await(what string, ready func() error) {
 }
 
 // describe returns each server's view of the mirror.
-func (s *site) describe() (text string) {
+func (s *testCluster) describe() (text string) {
 	for _, n := range s.Nodes {
 		ctx, cancel := context.WithTimeout(s.ctx, 10*time.Second)
 		kernel, _ := n.Run(ctx, "cat", "/proc/drbd")
@@ -173,7 +174,7 @@ func hasExited(n *lab.ClusterNode) bool {
 }
 
 // checkDaemons fails if a daemon has crashed, or has ended without a fault that explains it.
-func (s *site) checkDaemons() error {
+func (s *testCluster) checkDaemons() error {
 	for _, n := range s.Members() {
 		if !hasExited(n) {
 			continue
@@ -189,7 +190,7 @@ func (s *site) checkDaemons() error {
 }
 
 // awaitWhole starts the daemons and kernels that have ended, and waits for all members and two current copies.
-func (s *site) awaitWhole() (incarnations map[string]uint64) {
+func (s *testCluster) awaitWhole() (incarnations map[string]uint64) {
 	s.t.Helper()
 	incarnations = map[string]uint64{}
 	s.await("a whole cluster", func() error {
@@ -214,7 +215,7 @@ func (s *site) awaitWhole() (incarnations map[string]uint64) {
 }
 
 // settle makes the cluster whole, stops the hosts, and checks all that must hold after each step.
-func (s *site) settle() {
+func (s *testCluster) settle() {
 	s.t.Helper()
 	began := time.Now()
 	s.awaitWhole()
@@ -234,7 +235,7 @@ func (s *site) settle() {
 }
 
 // stopAndVerify stops the hosts, and reads all their writes through these nodes.
-func (s *site) stopAndVerify(through ...*lab.ClusterNode) {
+func (s *testCluster) stopAndVerify(through ...*lab.ClusterNode) {
 	s.t.Helper()
 	s.hosts.stop()
 	s.check(s.hosts.err())
@@ -244,7 +245,7 @@ func (s *site) stopAndVerify(through ...*lab.ClusterNode) {
 }
 
 // awaitWrites returns when several new writes have been acknowledged through each of the nodes.
-func (s *site) awaitWrites(nodes ...*lab.ClusterNode) {
+func (s *testCluster) awaitWrites(nodes ...*lab.ClusterNode) {
 	s.t.Helper()
 	const several = 8
 	goals := map[*lab.ClusterNode]int64{}
@@ -262,7 +263,7 @@ func (s *site) awaitWrites(nodes ...*lab.ClusterNode) {
 }
 
 // pause causes an event, and holds the longest command through the given nodes against a bar.
-func (s *site) pause(what string, bar time.Duration, through []*lab.ClusterNode, event func()) {
+func (s *testCluster) pause(what string, bar time.Duration, through []*lab.ClusterNode, event func()) {
 	s.t.Helper()
 	s.logf("%s", what)
 	from := time.Now()
@@ -280,7 +281,7 @@ func (s *site) pause(what string, bar time.Duration, through []*lab.ClusterNode,
 }
 
 // roles returns the coordinator and the node of the other copy.
-func (s *site) roles() (primary, secondary *lab.ClusterNode) {
+func (s *testCluster) roles() (primary, secondary *lab.ClusterNode) {
 	s.t.Helper()
 	s.await("a coordinator", func() (err error) {
 		primary, err = s.Coordinator(s.ctx)
@@ -296,12 +297,12 @@ func (s *site) roles() (primary, secondary *lab.ClusterNode) {
 	return nil, nil
 }
 
-func (s *site) diskOf(n *lab.ClusterNode) *lab.LocalDisk {
+func (s *testCluster) diskOf(n *lab.ClusterNode) *lab.LocalDisk {
 	return s.Copies[slices.IndexFunc(s.Copies, func(d *lab.LocalDisk) bool { return d.Node == n })]
 }
 
 // awaitCopy waits until the node asked reports a copy in one of the states.
-func (s *site) awaitCopy(asked, of *lab.ClusterNode, states ...api.CopyState) (c api.MirrorCopy) {
+func (s *testCluster) awaitCopy(asked, of *lab.ClusterNode, states ...api.CopyState) (c api.MirrorCopy) {
 	s.t.Helper()
 	s.await(fmt.Sprintf("the copy on %s to be %v", of.Name, states), func() (err error) {
 		if c, err = asked.Copy(s.ctx, of); err == nil && !slices.Contains(states, c.State) {
@@ -313,7 +314,7 @@ func (s *site) awaitCopy(asked, of *lab.ClusterNode, states ...api.CopyState) (c
 }
 
 // awaitStruckOut waits until the node asked reports that a copy no longer has every write.
-func (s *site) awaitStruckOut(asked, of *lab.ClusterNode) {
+func (s *testCluster) awaitStruckOut(asked, of *lab.ClusterNode) {
 	s.t.Helper()
 	s.await("the copy on "+of.Name+" to be incomplete", func() error {
 		c, err := asked.Copy(s.ctx, of)
@@ -324,7 +325,7 @@ func (s *site) awaitStruckOut(asked, of *lab.ClusterNode) {
 	})
 }
 
-func (s *site) powerOff(nodes ...*lab.ClusterNode) {
+func (s *testCluster) powerOff(nodes ...*lab.ClusterNode) {
 	for _, n := range nodes { // so that none outlives another
 		s.harmed[n] = true
 		n.Suspend()
@@ -336,7 +337,7 @@ func (s *site) powerOff(nodes ...*lab.ClusterNode) {
 }
 
 // start starts daemons that have ended, and boots the kernels that are off. They may need each other's votes.
-func (s *site) start(nodes ...*lab.ClusterNode) {
+func (s *testCluster) start(nodes ...*lab.ClusterNode) {
 	s.t.Helper()
 	errs := make([]error, len(nodes))
 	var starting sync.WaitGroup
@@ -349,7 +350,7 @@ func (s *site) start(nodes ...*lab.ClusterNode) {
 }
 
 // kernelCount counts the matches of a pattern in the messages of a node's kernel since its boot.
-func (s *site) kernelCount(n *lab.ClusterNode, pattern string) int {
+func (s *testCluster) kernelCount(n *lab.ClusterNode, pattern string) int {
 	s.t.Helper()
 	out, err := n.Run(s.ctx, "dmesg")
 	s.check(err)
@@ -365,7 +366,7 @@ const (
 )
 
 // keepingBothCurrent runs do, which must neither break the mirror's link nor cost a copy its state.
-func (s *site) keepingBothCurrent(do func()) {
+func (s *testCluster) keepingBothCurrent(do func()) {
 	s.t.Helper()
 	n := s.Copies[0].Node
 	before := s.kernelCount(n, divergence)
@@ -377,7 +378,7 @@ func (s *site) keepingBothCurrent(do func()) {
 }
 
 // received returns the bytes that DRBD has received from its peer since the resource came up.
-func (s *site) received(n *lab.ClusterNode) int64 {
+func (s *testCluster) received(n *lab.ClusterNode) int64 {
 	s.t.Helper()
 	out, err := n.Run(s.ctx, "cat", "/proc/drbd")
 	s.check(err)
@@ -391,7 +392,7 @@ func (s *site) received(n *lab.ClusterNode) int64 {
 }
 
 // bulk reads or writes a pattern through a node, beyond the hosts' shares.
-func (s *site) bulk(n *lab.ClusterNode, verb string, pattern byte, length int64) {
+func (s *testCluster) bulk(n *lab.ClusterNode, verb string, pattern byte, length int64) {
 	s.t.Helper()
 	var commands []string
 	for at := int64(0); at < length; at += 4 * mib {
@@ -402,7 +403,7 @@ func (s *site) bulk(n *lab.ClusterNode, verb string, pattern byte, length int64)
 }
 
 // refused demands that a request has failed with a message that matches a pattern.
-func (s *site) refused(what string, err error, pattern string) {
+func (s *testCluster) refused(what string, err error, pattern string) {
 	s.t.Helper()
 	var refusal *api.Error
 	if !errors.As(err, &refusal) || !regexp.MustCompile(pattern).MatchString(refusal.Error()) {
@@ -412,7 +413,7 @@ func (s *site) refused(what string, err error, pattern string) {
 }
 
 // ejectAndCheck ejects the volume, and checks both copies without DRBD.
-func (s *site) ejectAndCheck() {
+func (s *testCluster) ejectAndCheck() {
 	s.t.Helper()
 	s.check(s.Eject(s.ctx))
 	s.check(s.CheckFileSystem(s.ctx))

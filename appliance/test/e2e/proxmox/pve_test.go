@@ -28,17 +28,24 @@ func (n pveNode) asHost(path string) string {
 // TestPVECluster runs three Proxmox nodes with QEMU's initiator on three Lunar nodes.
 func TestPVECluster(t *testing.T) {
 	needCheckouts(t)
-	s := clusterOf(t, 3)
+	clusterOf(t, 3).runOnThreeNodes([]clusterPart{
+		{"pvesm", testPvesm}, {"qm", testQm}, {"migration", testMigration},
+		{"fifty", testFiftyAtOnce}, {"deaths", testDeaths}, {"failover", testLunarNodeAway},
+	})
+}
+
+// clusterPart is a subtest for three Proxmox nodes.
+type clusterPart struct {
+	name string
+	run  func(t *testing.T, a, b, c pveNode)
+}
+
+func (s *testSite) runOnThreeNodes(parts []clusterPart) {
+	t := s.t
 	nodes := s.startPVE(3)
 	t.Log(nodes[0].addStorage())
 	nodes[0].sh("pvesm set san --lunar-initiator qemu")
-	for _, part := range []struct {
-		name string
-		run  func(t *testing.T, a, b, c pveNode)
-	}{
-		{"pvesm", testPvesm}, {"qm", testQm}, {"migration", testMigration},
-		{"fifty", testFiftyAtOnce}, {"deaths", testDeaths}, {"failover", testLunarNodeAway},
-	} {
+	for _, part := range parts {
 		t.Run(part.name, func(t *testing.T) {
 			s.t = t
 			part.run(t, nodes[0], nodes[1], nodes[2])

@@ -55,7 +55,8 @@ func (s *site) start(c lab.ClusterConfig) *site {
 	var err error
 	s.Cluster, err = s.lab.Cluster(s.ctx, c)
 	s.check(err)
-	add := api.AddVolume{Device: s.Nodes[0].Path.Path, Name: volume, Format: cmp.Or(c.Format, "xfs"), AllowUnfenced: true}
+	add := s.AddVolumeRequest()
+	add.Format = cmp.Or(c.Format, "xfs")
 	_, err = s.Nodes[0].API.AddVolume(s.ctx, add)
 	s.check(err)
 	return s
