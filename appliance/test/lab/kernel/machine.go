@@ -181,6 +181,7 @@ func (c *Config) arguments() []string {
 	const virtioBlock = 2
 	args := []string{
 		"--net=/run/netns/" + c.Namespace, executable(), fmt.Sprintf("mem=%dM", c.MiB),
+		"log_buf_len=1M", // tests count messages, and the default of 16 KiB soon drops some
 		"rootfstype=hostfs", "ro",
 		"devtmpfs.mount=0", "init=" + filepath.Join(c.Dir, "init"), "con=null", "con0=null,fd:1", "loglevel=5",
 		"printk.time=1", "uml_dir=" + c.Dir, fmt.Sprintf("umid=%d", time.Now().UnixNano()%1e9),
