@@ -70,6 +70,9 @@ func (s *testCluster) cutLink() {
 // stopSecondaryUnderFlushes freezes the primary while flushes are in flight, which DRBD would never complete.
 func (s *testCluster) stopSecondaryUnderFlushes() {
 	primary, secondary := s.roles()
+	// The hang needs a flush that completes just during the freeze, so the load below seldom meets it.
+	_, err := primary.Run(s.ctx, "grep", "-x", "write through", "/sys/block/dm-0/queue/write_cache")
+	s.check(err)
 	s.diskOf(primary).Slow(20 * time.Millisecond)
 	defer s.diskOf(primary).Slow(0)
 	ctx, cancel := context.WithTimeout(s.ctx, waitLimit)
