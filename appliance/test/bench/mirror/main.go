@@ -106,8 +106,9 @@ func run(ctx context.Context, bin, dir string, rounds int) (err error) {
 		}
 		missed = errors.Join(missed, report(w, seconds))
 	}
-	// A mirror that had lost a copy would have been measured without its second write.
-	return errors.Join(missed, c.CheckCurrent(ctx), awaitBare(ctx, c.Nodes[0]))
+	// A mirror that had lost a copy would have been measured without its second write. The nodes stop together, because a
+	// last node would wait for the database at each of its volumes.
+	return errors.Join(missed, c.CheckCurrent(ctx), awaitBare(ctx, c.Nodes[0]), c.Stop())
 }
 
 // bareSetUp makes /dev/drbd9 of the disk $1, between the addresses $2 and $3. The options are those of package drbd
