@@ -148,6 +148,8 @@ func (k *Keeper) keepDisk(ctx context.Context, m *records.Mirror) error {
 	switch {
 	case err != nil:
 		return err
+	case k.protocol.bypassed.Load(): // attempts on a failing disk must not delay protocol.forget
+		return nil
 	case s.Role == drbd.Primary:
 		return k.allowGrowth(ctx, m, s)
 	case own == nil && !k.ownsMinor.Load():

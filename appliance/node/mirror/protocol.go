@@ -89,6 +89,9 @@ func (p *protocol) step(ctx context.Context, cached records.Mirror) (action, err
 		return actionNone, err
 	}
 	p.noteComparison(f)
+	if f.wroteOnlyToStalePeer() { // the link may be gone by the time the database has answered
+		p.bypassed.Store(true)
+	}
 	if chooseAction(f) == actionNone {
 		return actionNone, nil
 	}

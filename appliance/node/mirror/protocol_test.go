@@ -16,6 +16,7 @@ type scriptedNode struct {
 	*copyFacts
 	calls        []string
 	termIsOver   bool
+	readError    error
 	afterPromote factsEdit // may be nil
 }
 
@@ -44,7 +45,7 @@ func (n *scriptedNode) Promote(context.Context) error {
 
 func (n *scriptedNode) Mirror(context.Context, string) (records.Mirror, error) {
 	n.record.Revision = 1
-	return n.record, nil
+	return n.record, n.readError
 }
 
 func (n *scriptedNode) ReplaceMirror(_ context.Context, _ string, m records.Mirror, _ int64) error {
@@ -125,8 +126,11 @@ func TestFailedDiskStaysUnusedUntilRecorded(t *testing.T) {
 	n := &scriptedNode{copyFacts: factsWith(asPrimary, current("n1"), ownDisk(drbd.Diskless)), termIsOver: true}
 	p := &protocol{self: n.self, device: n, store: n}
 	p.linkedTo.Store(&n.linkedTo)
-	if _, err := p.step(t.Context(), n.record); err == nil {
-		t.Fatal("the conflict was not reported")
+	for _, n.readError = range []error{store.ErrUnavailable, nil} { // then the write has a conflict
+		if _, err := p.step(t.Context(), n.record); err == nil {
+			t.Fatal("wrong decision: the step has reported no failure")
+		}
+		n.state.Connection = drbd.WFConnection
 	}
 	n.state = factsWith(connection(drbd.StandAlone), peerDisk(drbd.UnknownDisk)).state // the disk has returned
 	if p.promote(t.Context(), 2) == nil {

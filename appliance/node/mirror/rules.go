@@ -114,10 +114,10 @@ func chooseAction(f *copyFacts) action {
 	primary := f.state.Role == drbd.Primary
 	alone := f.state.Connection == drbd.StandAlone
 	switch seen := f.observedCurrent(); {
-	case !f.state.Configured || f.record.Copy(f.self) == nil:
-		return actionNone
 	case f.bypassed || f.wroteOnlyToStalePeer():
 		return actionForget
+	case !f.state.Configured || f.record.Copy(f.self) == nil:
+		return actionNone
 	case primary && seen != nil && !slices.Equal(seen, f.record.Current):
 		return actionRecord
 	case len(f.record.Current) == 0 && f.inSync() && !primary && f.state.PeerRole == drbd.Secondary:

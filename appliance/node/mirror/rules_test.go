@@ -54,7 +54,8 @@ func TestRules(t *testing.T) {
 		"stale primary":           {factsWith(asPrimary, current("n2"), alone, peerDisk(drbd.UnknownDisk)), actionNone},
 		"no disk and no link":     {factsWith(asPrimary, ownDisk(drbd.Diskless), alone), actionNone},
 		"only current disk fails": {factsWith(asPrimary, current("n1"), ownDisk(drbd.Diskless)), actionForget},
-		"it fails in a resync": {
+		"no disk after a restore": {factsWith(asPrimary, current(), ownDisk(drbd.Diskless)), actionDisconnect},
+		"source of a resync fails": {
 			factsWith(asPrimary, current("n1"), ownDisk(drbd.Diskless), peerDisk(drbd.Inconsistent)), actionDisconnect,
 		},
 		"restored":                  {factsWith(current()), actionRecordBoth},

@@ -39,8 +39,8 @@ const (
 // A working disk still has the write.
 const (
 	// The disk of the only current copy fails while the peer is in sync but not recorded, so writes reach only the peer.
-	// The node or the link fails as well, before the next step (wroteOnlyToStalePeer). The failed disk returns, and serves
-	// before it has met the peer.
+	// The link fails as well before the next step, or lunard ends before protocol.forget has written the record. The
+	// failed disk returns, and serves before it has met the peer.
 	failedWhileOnlyCurrent window = "failedWhileOnlyCurrent"
 	// The primary's disk fails, and the secondary's link or disk fails before the news arrives. The secondary starts no
 	// generation, so DRBD prefers the failed disk when that returns.

@@ -340,6 +340,7 @@ func (d *simDaemon) keepDisk(ctx context.Context, m *records.Mirror) {
 	n := d.node
 	k := &n.kernel
 	switch own := m.Copy(n.name); {
+	case d.protocol.bypassed.Load():
 	case k.isPrimary() || own == nil && !k.Configured:
 	case own == nil || k.disk != nil && k.disk.wwid != own.WWID:
 		if n.Disconnect(ctx) == nil && n.w.await(nil) {
