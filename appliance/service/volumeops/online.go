@@ -70,7 +70,8 @@ func (svc *Service) OfflineVolume(ctx context.Context, name string, force bool) 
 	if err := svc.holds.CheckNone(ctx, v); err != nil {
 		return err
 	}
-	if err := cmp.Or(svc.exports.CheckNoInitiators(v), svc.checkOtherCopyServes(ctx, v)); err != nil && !force {
+	// The last copy comes first: the other refusal promises that I/O continues through other nodes.
+	if err := cmp.Or(svc.checkOtherCopyServes(ctx, v), svc.exports.CheckNoInitiators(v)); err != nil && !force {
 		return err
 	}
 	ctx = context.WithoutCancel(ctx)

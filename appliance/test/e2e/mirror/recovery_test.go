@@ -29,7 +29,6 @@ func (s *testCluster) refuseOfflineOfLastCopy() {
 	primary, secondary := s.roles()
 	s.check(secondary.CutMirrorLink(s.ctx))
 	s.awaitStruckOut(primary, secondary)
-	s.stopAndVerify()
 	s.refused("taking the last current copy offline", primary.API.OfflineVolume(s.ctx, lab.ClusterVolume, false), "copy")
 	s.check(secondary.RestoreMirrorLink(s.ctx))
 }
