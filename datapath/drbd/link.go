@@ -14,7 +14,7 @@ type Link struct {
 	// Secret authenticates the peers to each other. It has 1 to 63 bytes. The data is not encrypted.
 	Secret string
 	// Timeout is the silence after which the peer counts as lost, between 1.1 s and 31 s. A node that
-	// was receiving data may take a second longer. A peer that answers but whose disk hangs gets 20 s.
+	// was receiving data may take a second longer. The peer's disk has as long for each write.
 	Timeout time.Duration
 }
 
@@ -40,9 +40,6 @@ var linkOptions = []string{
 	"--ping-int=1",
 	// Each handshake waits this long. The default is the ping's time-out.
 	"--socket-check-timeout=2",
-	// The peer's disk has 4 × 5 s for a write, which is within the default deadline of a host's I/O.
-	"--timeout=50",
-	"--ko-count=4",
 	"--max-buffers=8000",
 	"--max-epoch-size=8000",
 }
@@ -63,6 +60,18 @@ func (l Link) check() error {
 // pingTimeout returns the part of Timeout that is left for the answer to a ping.
 func (l Link) pingTimeout() time.Duration {
 	return min(max(l.Timeout-pingInterval, tenth), maxPingTimeout)
+}
+
+// sendTimeout returns DRBD's timeout for one attempt to send, and how many attempts make up Timeout.
+//
+// Under large writes the link's send buffer is full when the peer is lost. The connection then ends only after up to
+// three more attempts have timed out, so they must be short. But each of them also restarts the wait for the answer to
+// a ping. So the count of attempts has to detect the loss, and DRBD applies the same product to a slow disk.
+func (l Link) sendTimeout() (timeout time.Duration, attempts int) {
+	const wanted = 15
+	total := l.pingTimeout() + pingInterval
+	timeout = max((total / wanted).Truncate(tenth), tenth)
+	return timeout, int((total + timeout - 1) / timeout)
 }
 
 // endpoint formats an address for drbdsetup.
@@ -99,9 +108,11 @@ func (r Resource) Connect(ctx context.Context, l Link, discardMyData bool) error
 		if err := r.disconnect(ctx, s); err != nil {
 			return err
 		}
+		timeout, attempts := l.sendTimeout()
 		args := append([]string{
 			"connect", r.name(), endpoint(l.Local), endpoint(l.Peer), "--shared-secret=" + l.Secret,
 			fmt.Sprintf("--ping-timeout=%d", l.pingTimeout()/tenth),
+			fmt.Sprintf("--timeout=%d", timeout/tenth), fmt.Sprintf("--ko-count=%d", attempts),
 		}, linkOptions...)
 		if discardMyData {
 			args = append(args, "--discard-my-data")

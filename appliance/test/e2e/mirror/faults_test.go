@@ -2,6 +2,10 @@ package mirror
 
 import (
 	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
 	"testing"
 	"time"
 
@@ -18,6 +22,8 @@ func TestFaults(t *testing.T) {
 	s.serve()
 	s.run(
 		step{"link", (*testCluster).cutLink},
+		step{"link-under-load", (*testCluster).cutLinkWithFullBuffer},
+		step{"slow-secondary", (*testCluster).slowSecondaryDown},
 		step{"flushes", (*testCluster).stopSecondaryUnderFlushes},
 		step{"one-network", (*testCluster).cutEachNetwork},
 		step{"silent-network", (*testCluster).silenceEachNetwork},
@@ -177,4 +183,58 @@ func (s *testCluster) restart(n *lab.ClusterNode) {
 func (s *testCluster) reboot(n *lab.ClusterNode) {
 	s.restart(n)
 	s.pause("power-off after the orderly stop", plannedBar, s.Others(n), func() { s.powerOff(n) })
+}
+
+// cutLinkWithFullBuffer queues more writes than the link's send buffer holds, so DRBD's sender blocks.
+func (s *testCluster) cutLinkWithFullBuffer() {
+	const (
+		blocked = `sock_sendmsg time expired`
+		region  = 16 * mib
+		streams = 4
+	)
+	primary, secondary := s.roles()
+	s.bulk(primary, "write", 0x40, streams*region) // an allocation would wait for the log
+	blockages, received := s.kernelCount(primary, blocked), s.received(secondary)
+	ctx, cancel := context.WithCancel(s.ctx)
+	var writing sync.WaitGroup
+	defer writing.Wait()
+	defer cancel()
+	for i := range int64(streams) {
+		var round []string
+		for at := i * region; at < (i+1)*region; at += 2 * mib {
+			round = append(round, fmt.Sprintf("aio_write -q -P 0x41 %d 2M", bulkAt+at))
+		}
+		commands := slices.Repeat(append(round, "aio_flush"), 200)
+		writing.Go(func() { _, _ = lab.QemuIO(ctx, primary.URL(lab.ClusterTarget), commands...) }) // until cancelled
+	}
+	s.await("the large writes", func() error {
+		if s.received(secondary) < received+region {
+			return errors.New("they have not begun")
+		}
+		return nil
+	})
+	s.pause("a cut of the link under large writes", lostServerBar, s.Nodes, func() {
+		s.check(secondary.CutMirrorLink(s.ctx))
+		s.awaitStruckOut(primary, secondary)
+		cancel()
+	})
+	if s.kernelCount(primary, blocked) == blockages {
+		s.t.Error("the writes have not blocked DRBD's sender")
+	}
+	s.check(secondary.RestoreMirrorLink(s.ctx))
+}
+
+// slowSecondaryDown has a slow disk, whose copy must stay current, and then a disk that hangs.
+func (s *testCluster) slowSecondaryDown() {
+	primary, secondary := s.roles()
+	s.keepingBothCurrent(func() {
+		s.diskOf(secondary).Slow(s.lease / 4)
+		defer s.diskOf(secondary).Slow(0)
+		s.bulk(primary, "write", 0x42, 4*mib)
+	})
+	s.pause("a hang of the secondary's disk", lostServerBar, s.Nodes, func() {
+		s.diskOf(secondary).Slow(4 * s.lease)
+		defer s.diskOf(secondary).Slow(0)
+		s.awaitStruckOut(primary, secondary)
+	})
 }
