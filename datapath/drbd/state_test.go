@@ -93,3 +93,16 @@ func TestPingTimeout(t *testing.T) {
 		}
 	}
 }
+
+func TestSendTimeout(t *testing.T) {
+	const maxKOCount = 200 // DRBD's limit
+	for total := pingInterval + tenth; total <= pingInterval+maxPingTimeout; total += tenth / 2 {
+		timeout, attempts := (Link{Timeout: total}).sendTimeout()
+		if timeout < tenth || timeout%tenth != 0 || attempts > maxKOCount {
+			t.Fatalf("%v: DRBD cannot use %d attempts of %v", total, attempts, timeout)
+		}
+		if sum := time.Duration(attempts) * timeout; sum < total || sum >= total+timeout || timeout > total/10 {
+			t.Fatalf("%v: got %d attempts of %v, want at least 10 that just cover the total", total, attempts, timeout)
+		}
+	}
+}
