@@ -43,8 +43,8 @@ func factsWith(changes ...factsEdit) *copyFacts {
 func TestRules(t *testing.T) {
 	alone := connection(drbd.StandAlone)
 	for name, c := range map[string]struct {
-		copyFacts *copyFacts
-		want      action
+		facts *copyFacts
+		want  action
 	}{
 		"healthy":                 {factsWith(asPrimary), actionNone},
 		"resynced peer":           {factsWith(asPrimary, current("n1")), actionRecord},
@@ -65,7 +65,7 @@ func TestRules(t *testing.T) {
 		"stale":                     {factsWith(current("n2"), alone), actionYield},
 		"stale, but connected":      {factsWith(current("n2"), unknownLink), actionConnect},
 	} {
-		if got := chooseAction(c.copyFacts); got != c.want {
+		if got := chooseAction(c.facts); got != c.want {
 			t.Errorf("wrong decision: %s: %q, want %q", name, got, c.want)
 		}
 	}
