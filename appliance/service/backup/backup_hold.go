@@ -85,7 +85,7 @@ func (b *activeBackup) awaitView(ctx context.Context, want bool) {
 // the request needs the role, it stays where another tool's backup has put it.
 func (b *activeBackup) coordinate(ctx context.Context) error {
 	needsRole := b.request.Node != "" || b.request.Redirect
-	if canMove := b.svc.failover.CheckCanCoordinate(ctx, b.v) == nil; !needsRole && !canMove {
+	if !needsRole && b.svc.failover.CheckCanCoordinate(ctx, b.v) != nil {
 		return nil
 	}
 	for _, h := range volumes.Backups(b.svc.holds.Of(b.v.ID)) {
