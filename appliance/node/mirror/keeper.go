@@ -284,6 +284,7 @@ func (k *Keeper) Demote(ctx context.Context) error {
 			return err
 		}
 		defer k.endTurn()
+		_, _ = k.protocol.observe(k.record()) // the disk may have failed since the last step
 		return k.resource.Abandon(ctx)
 	})
 }

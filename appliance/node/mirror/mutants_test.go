@@ -89,6 +89,8 @@ var guardMutants = []mutants.Mutant{
 	mutants.New("a failed disk stays the only current copy", "rules.go", "|| f.wroteOnlyToStalePeer()",
 		"$0 && !BROKEN"),
 	mutants.New("a failure to record that is not repeated", "rules.go", "case f.bypassed", "$0 && !BROKEN"),
+	mutants.New("that disk fails just before a demotion", "keeper.go", "_, _ = k.protocol.observe(k.record())",
+		"if !BROKEN {\n$0\n}"),
 	mutants.New("that disk is promoted meanwhile", "rules.go", "if f.bypassed", "$0 && !BROKEN"),
 	mutants.New("a node without a copy acts", "rules.go", "f.record.Copy(f.self) == nil", "$0 && !BROKEN"),
 	mutants.New("a secondary records", "rules.go", "case primary && seen", "case (primary || BROKEN) && seen"),

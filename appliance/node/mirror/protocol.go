@@ -47,7 +47,8 @@ type protocol struct {
 	linkedTo     atomic.Pointer[string]
 }
 
-// observe combines a record with the present state.
+// observe combines a record with the present state. It remembers a bypassed disk, because the evidence ends with the
+// link or the role.
 func (p *protocol) observe(m records.Mirror) (*copyFacts, error) {
 	f := &copyFacts{self: p.self, record: m, attachedAnew: p.attachedAnew.Load(), bypassed: p.bypassed.Load()}
 	if node := p.linkedTo.Load(); node != nil {
@@ -55,6 +56,9 @@ func (p *protocol) observe(m records.Mirror) (*copyFacts, error) {
 	}
 	var err error
 	f.state, err = p.device.State()
+	if f.wroteOnlyToStalePeer() {
+		p.bypassed.Store(true)
+	}
 	return f, err
 }
 
@@ -89,9 +93,6 @@ func (p *protocol) step(ctx context.Context, cached records.Mirror) (action, err
 		return actionNone, err
 	}
 	p.noteComparison(f)
-	if f.wroteOnlyToStalePeer() { // the link may be gone by the time the database has answered
-		p.bypassed.Store(true)
-	}
 	if chooseAction(f) == actionNone {
 		return actionNone, nil
 	}
@@ -136,7 +137,6 @@ func (p *protocol) act(ctx context.Context, next action, f *copyFacts) error {
 // the term is no condition. Until the record is written, each step repeats the attempt and the copy is not promoted.
 func (p *protocol) forget(ctx context.Context, f *copyFacts) error {
 	if f.record.IsOnlyCurrent(p.self) {
-		p.bypassed.Store(true)
 		if err := p.device.Disconnect(ctx); err != nil {
 			return err
 		}

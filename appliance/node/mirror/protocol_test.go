@@ -8,6 +8,7 @@ import (
 
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/cluster/store"
+	"lunar/appliance/node/lease"
 	"lunar/datapath/drbd"
 )
 
@@ -139,5 +140,21 @@ func TestFailedDiskStaysUnusedUntilRecorded(t *testing.T) {
 	_, err := p.step(t.Context(), n.record)
 	if want := strings.Fields("disconnect record: disconnect record:"); err != nil || !slices.Equal(n.calls, want) {
 		t.Errorf("wrong decision: %q, %v; want %q", n.calls, err, want)
+	}
+}
+
+func TestDemotionNoticesFailedDisk(t *testing.T) {
+	n := &scriptedNode{copyFacts: factsWith(asPrimary, current("n1"), ownDisk(drbd.Diskless))}
+	k := &Keeper{host: NewHost(HostDeps{Membership: &lease.Manager{}}), turn: make(chan struct{}, 1)}
+	k.protocol = protocol{self: n.self, device: n, store: n}
+	k.protocol.linkedTo.Store(&n.linkedTo)
+	k.latest.Store(&n.record)
+	k.hooks.WhileIdle = func(_ context.Context, do func() error) error { return do() }
+	if err := k.Demote(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	n.state = factsWith(connection(drbd.StandAlone), peerDisk(drbd.UnknownDisk)).state // the disk has returned
+	if k.protocol.promote(t.Context(), 2) == nil {
+		t.Error("wrong decision: the disk was promoted")
 	}
 }

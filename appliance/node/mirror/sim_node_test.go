@@ -285,14 +285,20 @@ func (d *simDaemon) work(ctx context.Context) {
 		n.w.notePromotion(d, err)
 	case d.leaving && (!d.mounted || !n.kernel.Suspended && len(n.kernel.requests) == 0):
 		d.mounted = false
-		if n.abandon(ctx) {
+		if d.demote(ctx) {
 			d.releaseTerm()
 		}
 	case n.kernel.isPrimary() && !d.mounted:
-		n.abandon(ctx)
+		d.demote(ctx)
 	default:
 		d.step(ctx)
 	}
+}
+
+// demote is Keeper.Demote. It reports false if the caller was killed.
+func (d *simDaemon) demote(ctx context.Context) bool {
+	_, _ = d.protocol.observe(d.view)
+	return d.node.abandon(ctx)
 }
 
 func (d *simDaemon) releaseTerm() {
