@@ -23,6 +23,7 @@ type config struct {
 	name        string
 	minors      []int
 	local, peer netip.AddrPort // invalid without a link
+	attempts    int            // the link's ko-count; 0 if that has DRBD's default
 }
 
 // show asks the kernel for all resources.
@@ -53,6 +54,8 @@ func parseShow(text string) (all []config) {
 			} else {
 				c.local, _ = netip.ParseAddrPort(last)
 			}
+		case "ko-count":
+			c.attempts, _ = strconv.Atoi(last)
 		case "device":
 			if minor, err := strconv.Atoi(last); err == nil {
 				c.minors = append(c.minors, minor)
@@ -66,6 +69,7 @@ func parseShow(text string) (all []config) {
 // call of show before each command.
 type knownLink struct {
 	local, peer netip.AddrPort
+	attempts    int
 	link        Link // of the latest Connect, if this process made it
 	discard     bool // likewise
 }
@@ -90,7 +94,7 @@ func (r Resource) learn(ctx context.Context) (knownLink, error) {
 	if all[at].name != r.name() {
 		return knownLink{}, fmt.Errorf("/dev/drbd%d %w, %s", r.Minor, errForeignMinor, all[at].name)
 	}
-	k := knownLink{local: all[at].local, peer: all[at].peer}
+	k := knownLink{local: all[at].local, peer: all[at].peer, attempts: all[at].attempts}
 	known.Store(r, k)
 	return k, nil
 }

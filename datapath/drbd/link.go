@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"slices"
 	"time"
 )
 
@@ -14,7 +15,7 @@ type Link struct {
 	// Secret authenticates the peers to each other. It has 1 to 63 bytes. The data is not encrypted.
 	Secret string
 	// Timeout is the silence after which the peer counts as lost, between 1.1 s and 31 s. A node that
-	// was receiving data may take a second longer. The peer's disk has as long for each write.
+	// was receiving data may take a second longer. The peer's disk has as long for each request, but at most 20 s.
 	Timeout time.Duration
 }
 
@@ -25,6 +26,8 @@ const (
 	// tenth is the unit of DRBD's time-outs.
 	tenth          = 100 * time.Millisecond
 	maxPingTimeout = 300 * tenth
+	// maxDiskTimeout is within the default deadline of a host's I/O.
+	maxDiskTimeout = 20 * time.Second
 )
 
 // linkOptions are the same for all links. The after-sb policies keep their default, which is to
@@ -69,9 +72,40 @@ func (l Link) pingTimeout() time.Duration {
 // a ping. So the count of attempts has to detect the loss, and DRBD applies the same product to a slow disk.
 func (l Link) sendTimeout() (timeout time.Duration, attempts int) {
 	const wanted = 15
-	total := l.pingTimeout() + pingInterval
+	total := min(l.pingTimeout()+pingInterval, maxDiskTimeout)
 	timeout = max((total / wanted).Truncate(tenth), tenth)
 	return timeout, int((total + timeout - 1) / timeout)
+}
+
+func sendOptions(timeout time.Duration, attempts int) []string {
+	return []string{fmt.Sprintf("--timeout=%d", timeout/tenth), fmt.Sprintf("--ko-count=%d", attempts)}
+}
+
+// AllowSlowDisk gives the peer's disk 20 s for each request, or with false again the given Link.Timeout. The loss of the
+// peer can then take as long to detect. It does nothing while the connection is not established, because DRBD would free
+// the hash that a handshake is using.
+func (r Resource) AllowSlowDisk(ctx context.Context, linkTimeout time.Duration, allow bool) error {
+	timeout, attempts := Link{Timeout: linkTimeout}.sendTimeout()
+	if allow {
+		attempts = max(attempts, int(maxDiskTimeout/timeout))
+	}
+	return r.change(ctx, func(s State) error {
+		if !s.Connection.Established() {
+			return nil
+		}
+		k, err := r.learn(ctx)
+		if err != nil || k.attempts == attempts {
+			return err
+		}
+		args := append([]string{"net-options", endpoint(k.local), endpoint(k.peer)}, sendOptions(timeout, attempts)...)
+		if _, err := drbdsetup(ctx, args...); err != nil {
+			known.Delete(r) // a program that was killed may have succeeded
+			return err
+		}
+		k.attempts = attempts
+		known.Store(r, k)
+		return nil
+	})
 }
 
 // endpoint formats an address for drbdsetup.
@@ -99,7 +133,8 @@ func (r Resource) Connect(ctx context.Context, l Link, discardMyData bool) error
 		if err != nil {
 			return err
 		}
-		want := knownLink{local: l.Local, peer: l.Peer, link: l, discard: discardMyData}
+		timeout, attempts := l.sendTimeout()
+		want := knownLink{local: l.Local, peer: l.Peer, attempts: attempts, link: l, discard: discardMyData}
 		sameEnds := endpoint(k.local) == endpoint(l.Local) && endpoint(k.peer) == endpoint(l.Peer)
 		trying := s.Connection != StandAlone && s.Connection != Disconnecting
 		if s.Connection.Established() && sameEnds || trying && k == want {
@@ -108,12 +143,10 @@ func (r Resource) Connect(ctx context.Context, l Link, discardMyData bool) error
 		if err := r.disconnect(ctx, s); err != nil {
 			return err
 		}
-		timeout, attempts := l.sendTimeout()
-		args := append([]string{
+		args := slices.Concat([]string{
 			"connect", r.name(), endpoint(l.Local), endpoint(l.Peer), "--shared-secret=" + l.Secret,
 			fmt.Sprintf("--ping-timeout=%d", l.pingTimeout()/tenth),
-			fmt.Sprintf("--timeout=%d", timeout/tenth), fmt.Sprintf("--ko-count=%d", attempts),
-		}, linkOptions...)
+		}, sendOptions(timeout, attempts), linkOptions)
 		if discardMyData {
 			args = append(args, "--discard-my-data")
 		}

@@ -54,6 +54,7 @@ const showSample = `resource lunar-a {
     options {
     }
     net {
+        ko-count        	15;
         shared-secret   	"device minor 9";
     }
     _remote_host {
@@ -76,7 +77,7 @@ resource other {
 
 func TestParseShow(t *testing.T) {
 	want := []config{
-		{"lunar-a", []int{1000}, netip.MustParseAddrPort("[fd00::1]:7790"), netip.MustParseAddrPort("[fd00::2]:7790")},
+		{"lunar-a", []int{1000}, netip.MustParseAddrPort("[fd00::1]:7790"), netip.MustParseAddrPort("[fd00::2]:7790"), 15},
 		{name: "other"},
 	}
 	if got := parseShow(showSample); !reflect.DeepEqual(got, want) {
@@ -96,8 +97,9 @@ func TestPingTimeout(t *testing.T) {
 
 func TestSendTimeout(t *testing.T) {
 	const maxKOCount = 200 // DRBD's limit
-	for total := pingInterval + tenth; total <= pingInterval+maxPingTimeout; total += tenth / 2 {
-		timeout, attempts := (Link{Timeout: total}).sendTimeout()
+	for asked := pingInterval + tenth; asked <= time.Minute+time.Second; asked += tenth / 2 {
+		timeout, attempts := (Link{Timeout: asked}).sendTimeout()
+		total := min(asked, 20*time.Second)
 		if timeout < tenth || timeout%tenth != 0 || attempts > maxKOCount {
 			t.Fatalf("%v: DRBD cannot use %d attempts of %v", total, attempts, timeout)
 		}

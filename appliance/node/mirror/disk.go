@@ -46,10 +46,12 @@ func (r linkedResource) ConnectTo(ctx context.Context, m *records.Mirror, peer s
 	if err := errors.Join(localErr, remoteErr); err != nil {
 		return err
 	}
-	// The link outlasts a change of the network, as the node's lease does.
-	timeout := r.host.Membership.Current().TTL + time.Second
-	return r.Connect(ctx, drbd.Link{Local: local, Peer: remote, Secret: string(secret), Timeout: timeout}, discardMyData)
+	link := drbd.Link{Local: local, Peer: remote, Secret: string(secret), Timeout: r.host.linkTimeout()}
+	return r.Connect(ctx, link, discardMyData)
 }
+
+// linkTimeout lets a link outlast a change of the network, as the node's lease does.
+func (h *Host) linkTimeout() time.Duration { return h.Membership.Current().TTL + time.Second }
 
 func (r linkedResource) endpoint(node string) (netip.AddrPort, error) {
 	all := r.host.Membership.Current().Members()

@@ -55,6 +55,7 @@ type Keeper struct {
 	latest     atomic.Pointer[records.Mirror]
 	status     atomic.Pointer[elections.CopyStatus] // nil: this node has no copy
 	peerLosses atomic.Int64                         // counts the questions of the kernel's helper
+	trims      atomic.Int32                         // that are running
 	ownsMinor  atomic.Bool                          // the resource may exist. Otherwise other software may use its minor.
 	stop       context.CancelFunc
 	running    sync.WaitGroup

@@ -95,6 +95,16 @@ func (v *Volume) followMirrorSize(ctx context.Context) (int64, error) {
 	return att.Device.Size()
 }
 
+// BeginTrim prepares the volume's disks for a trim by this node. Unless it fails, the caller calls end after the trim.
+func (v *Volume) BeginTrim(ctx context.Context) (end func(), err error) {
+	att, release := v.Borrow()
+	defer release()
+	if att == nil || att.Mirror == nil {
+		return func() {}, nil
+	}
+	return att.Mirror.BeginTrim(ctx)
+}
+
 // CopyStatus returns the status of this node's copy of a mirrored volume, or nil if there is none.
 func (att *Attachment) CopyStatus() *elections.CopyStatus {
 	if att.Mirror == nil {

@@ -11,6 +11,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/test/lab"
+	"lunar/appliance/test/lab/vdisk"
 )
 
 // TestFaults has the single faults, through which the volume must go on serving.
@@ -23,6 +24,7 @@ func TestFaults(t *testing.T) {
 	s.run(
 		step{"link", (*testCluster).cutLink},
 		step{"link-under-load", (*testCluster).cutLinkWithFullBuffer},
+		step{"slow-trim", (*testCluster).trimSlowly},
 		step{"slow-secondary", (*testCluster).slowSecondaryDown},
 		step{"flushes", (*testCluster).stopSecondaryUnderFlushes},
 		step{"one-network", (*testCluster).cutEachNetwork},
@@ -222,6 +224,23 @@ func (s *testCluster) cutLinkWithFullBuffer() {
 		s.t.Error("the writes have not blocked DRBD's sender")
 	}
 	s.check(secondary.RestoreMirrorLink(s.ctx))
+}
+
+// trimSlowly has a discard that takes longer on the secondary than a write may.
+func (s *testCluster) trimSlowly() {
+	primary, secondary := s.roles()
+	began := make(chan struct{})
+	isDiscard := func(io vdisk.IO) bool { return !io.Flush && io.Length == 0 }
+	s.diskOf(secondary).Stall(vdisk.Stall{For: 3 * s.lease, Match: isDiscard, Began: began})
+	s.keepingBothCurrent(func() {
+		_, err := primary.Ctl(s.ctx, "volume", "repair", lab.ClusterVolume, "--no-check", "--trim")
+		s.check(err)
+	})
+	select {
+	case <-began:
+	default:
+		s.t.Error("no discard has reached the secondary's disk")
+	}
 }
 
 // slowSecondaryDown has a slow disk, whose copy must stay current, and then a disk that hangs.
