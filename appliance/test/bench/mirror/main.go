@@ -20,7 +20,6 @@ import (
 	"time"
 
 	"lunar/appliance/api"
-	"lunar/appliance/config"
 	"lunar/appliance/test/lab"
 )
 
@@ -29,6 +28,8 @@ const (
 	imageSize = 64 << 20
 	waitLimit = 3 * time.Minute
 	bareGoal  = 0.9
+
+	rebalanceWait = 30 * time.Second // twice the default of cluster.rebalance_after
 )
 
 // The volumes, in the order of a node's disks.
@@ -158,7 +159,7 @@ func addVolumes(ctx context.Context, c *lab.Cluster) error {
 		return err
 	}
 	// The second node has just become a candidate, and would take the mirror from a node with three volumes.
-	time.Sleep(2 * time.Duration(config.Default().Cluster.RebalanceAfter))
+	time.Sleep(rebalanceWait)
 	for volume, device := range map[int]string{bare: "/dev/drbd9", plain: first.Disks[plain].Path} {
 		add := api.AddVolume{Name: volumeNames[volume], Device: device, Format: "xfs", AllowUnfenced: true}
 		if _, err := first.API.AddVolume(ctx, add); err != nil {
