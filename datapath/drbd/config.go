@@ -23,7 +23,7 @@ type config struct {
 	name        string
 	minors      []int
 	local, peer netip.AddrPort // invalid without a link
-	attempts    int            // the link's ko-count; 0 if that has DRBD's default
+	send        sendTimeout    // zero where DRBD's default applies
 }
 
 // show asks the kernel for all resources.
@@ -55,7 +55,9 @@ func parseShow(text string) (all []config) {
 				c.local, _ = netip.ParseAddrPort(last)
 			}
 		case "ko-count":
-			c.attempts, _ = strconv.Atoi(last)
+			c.send.attempts = int(number(last))
+		case "timeout": // a comment follows it
+			c.send.each = time.Duration(number(strings.TrimSuffix(words[1], ";"))) * tenth
 		case "device":
 			if minor, err := strconv.Atoi(last); err == nil {
 				c.minors = append(c.minors, minor)
@@ -69,7 +71,7 @@ func parseShow(text string) (all []config) {
 // call of show before each command.
 type knownLink struct {
 	local, peer netip.AddrPort
-	attempts    int
+	send        sendTimeout
 	link        Link // of the latest Connect, if this process made it
 	discard     bool // likewise
 }
@@ -94,7 +96,7 @@ func (r Resource) learn(ctx context.Context) (knownLink, error) {
 	if all[at].name != r.name() {
 		return knownLink{}, fmt.Errorf("/dev/drbd%d %w, %s", r.Minor, errForeignMinor, all[at].name)
 	}
-	k := knownLink{local: all[at].local, peer: all[at].peer, attempts: all[at].attempts}
+	k := knownLink{local: all[at].local, peer: all[at].peer, send: all[at].send}
 	known.Store(r, k)
 	return k, nil
 }

@@ -5,8 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
-	"slices"
+	"strings"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // Link describes the connection to the peer.
@@ -15,7 +17,7 @@ type Link struct {
 	// Secret authenticates the peers to each other. It has 1 to 63 bytes. The data is not encrypted.
 	Secret string
 	// Timeout is the silence after which the peer counts as lost, between 1.1 s and 31 s. A node that
-	// was receiving data may take a second longer. The peer's disk has as long for each request, but at most 20 s.
+	// was receiving data may take a second longer. The peer's disk has as long for each request, up to MaxDiskTimeout.
 	Timeout time.Duration
 }
 
@@ -26,9 +28,10 @@ const (
 	// tenth is the unit of DRBD's time-outs.
 	tenth          = 100 * time.Millisecond
 	maxPingTimeout = 300 * tenth
-	// maxDiskTimeout is within the default deadline of a host's I/O.
-	maxDiskTimeout = 20 * time.Second
 )
+
+// MaxDiskTimeout is the most that the peer's disk gets for a request. It is within the default deadline of a host's I/O.
+const MaxDiskTimeout = 20 * time.Second
 
 // linkOptions are the same for all links. The after-sb policies keep their default, which is to
 // disconnect.
@@ -65,47 +68,59 @@ func (l Link) pingTimeout() time.Duration {
 	return min(max(l.Timeout-pingInterval, tenth), maxPingTimeout)
 }
 
-// sendTimeout returns DRBD's timeout for one attempt to send, and how many attempts make up Timeout.
+// sendTimeout is DRBD's timeout for one attempt to send, and the number of attempts.
 //
 // Under large writes the link's send buffer is full when the peer is lost. The connection then ends only after up to
 // three more attempts have timed out, so they must be short. But each of them also restarts the wait for the answer to
 // a ping. So the count of attempts has to detect the loss, and DRBD applies the same product to a slow disk.
-func (l Link) sendTimeout() (timeout time.Duration, attempts int) {
+type sendTimeout struct {
+	each     time.Duration
+	attempts int
+}
+
+// covering returns t with as many attempts as make up total.
+func (t sendTimeout) covering(total time.Duration) sendTimeout {
+	t.attempts = int((min(total, MaxDiskTimeout) + t.each - 1) / t.each)
+	return t
+}
+
+func (l Link) sendTimeout() sendTimeout {
 	const wanted = 15
-	total := min(l.pingTimeout()+pingInterval, maxDiskTimeout)
-	timeout = max((total / wanted).Truncate(tenth), tenth)
-	return timeout, int((total + timeout - 1) / timeout)
+	total := min(l.pingTimeout()+pingInterval, MaxDiskTimeout)
+	return sendTimeout{each: max((total / wanted).Truncate(tenth), tenth)}.covering(total)
 }
 
-func sendOptions(timeout time.Duration, attempts int) []string {
-	return []string{fmt.Sprintf("--timeout=%d", timeout/tenth), fmt.Sprintf("--ko-count=%d", attempts)}
-}
-
-// AllowSlowDisk gives the peer's disk 20 s for each request, or with false again the given Link.Timeout. The loss of the
-// peer can then take as long to detect. It does nothing while the connection is not established, because DRBD would free
-// the hash that a handshake is using.
-func (r Resource) AllowSlowDisk(ctx context.Context, linkTimeout time.Duration, allow bool) error {
-	timeout, attempts := Link{Timeout: linkTimeout}.sendTimeout()
-	if allow {
-		attempts = max(attempts, int(maxDiskTimeout/timeout))
-	}
+// SetDiskTimeout changes the time that the peer's disk has for each request, up to MaxDiskTimeout. The loss of the peer
+// can take as long to detect. It does nothing while the connection is not established, because DRBD would free the hash
+// that a handshake is using.
+func (r Resource) SetDiskTimeout(ctx context.Context, timeout time.Duration) error {
 	return r.change(ctx, func(s State) error {
 		if !s.Connection.Established() {
 			return nil
 		}
 		k, err := r.learn(ctx)
-		if err != nil || k.attempts == attempts {
+		if err != nil || k.send.each == 0 || k.send == k.send.covering(timeout) {
 			return err
 		}
-		args := append([]string{"net-options", endpoint(k.local), endpoint(k.peer)}, sendOptions(timeout, attempts)...)
-		if _, err := drbdsetup(ctx, args...); err != nil {
+		k.send = k.send.covering(timeout) // an open socket keeps its own timeout
+		attempts := fmt.Sprintf("--ko-count=%d", k.send.attempts)
+		if _, err := drbdsetup(ctx, "net-options", endpoint(k.local), endpoint(k.peer), attempts); err != nil {
 			known.Delete(r) // a program that was killed may have succeeded
 			return err
 		}
-		k.attempts = attempts
 		known.Store(r, k)
 		return nil
 	})
+}
+
+// Discards returns a count that changes whenever the resource completes a discard.
+func (r Resource) Discards() int64 {
+	const completed = 11 // the index of that field
+	fields := strings.Fields(readAttribute(sysFolder(unix.Mkdev(major, uint32(r.Minor))) + "/stat"))
+	if len(fields) <= completed {
+		return 0
+	}
+	return number(fields[completed])
 }
 
 // endpoint formats an address for drbdsetup.
@@ -133,8 +148,7 @@ func (r Resource) Connect(ctx context.Context, l Link, discardMyData bool) error
 		if err != nil {
 			return err
 		}
-		timeout, attempts := l.sendTimeout()
-		want := knownLink{local: l.Local, peer: l.Peer, attempts: attempts, link: l, discard: discardMyData}
+		want := knownLink{local: l.Local, peer: l.Peer, send: l.sendTimeout(), link: l, discard: discardMyData}
 		sameEnds := endpoint(k.local) == endpoint(l.Local) && endpoint(k.peer) == endpoint(l.Peer)
 		trying := s.Connection != StandAlone && s.Connection != Disconnecting
 		if s.Connection.Established() && sameEnds || trying && k == want {
@@ -143,10 +157,11 @@ func (r Resource) Connect(ctx context.Context, l Link, discardMyData bool) error
 		if err := r.disconnect(ctx, s); err != nil {
 			return err
 		}
-		args := slices.Concat([]string{
+		args := append([]string{
 			"connect", r.name(), endpoint(l.Local), endpoint(l.Peer), "--shared-secret=" + l.Secret,
 			fmt.Sprintf("--ping-timeout=%d", l.pingTimeout()/tenth),
-		}, sendOptions(timeout, attempts), linkOptions)
+			fmt.Sprintf("--timeout=%d", want.send.each/tenth), fmt.Sprintf("--ko-count=%d", want.send.attempts),
+		}, linkOptions...)
 		if discardMyData {
 			args = append(args, "--discard-my-data")
 		}

@@ -54,6 +54,7 @@ const showSample = `resource lunar-a {
     options {
     }
     net {
+        timeout         	2; # 1/10 seconds
         ko-count        	15;
         shared-secret   	"device minor 9";
     }
@@ -77,7 +78,10 @@ resource other {
 
 func TestParseShow(t *testing.T) {
 	want := []config{
-		{"lunar-a", []int{1000}, netip.MustParseAddrPort("[fd00::1]:7790"), netip.MustParseAddrPort("[fd00::2]:7790"), 15},
+		{
+			"lunar-a", []int{1000}, netip.MustParseAddrPort("[fd00::1]:7790"), netip.MustParseAddrPort("[fd00::2]:7790"),
+			sendTimeout{2 * tenth, 15},
+		},
 		{name: "other"},
 	}
 	if got := parseShow(showSample); !reflect.DeepEqual(got, want) {
@@ -98,9 +102,10 @@ func TestPingTimeout(t *testing.T) {
 func TestSendTimeout(t *testing.T) {
 	const maxKOCount = 200 // DRBD's limit
 	for asked := pingInterval + tenth; asked <= time.Minute+time.Second; asked += tenth / 2 {
-		timeout, attempts := (Link{Timeout: asked}).sendTimeout()
+		send := (Link{Timeout: asked}).sendTimeout()
+		timeout, attempts := send.each, send.attempts
 		total := min(asked, 20*time.Second)
-		if timeout < tenth || timeout%tenth != 0 || attempts > maxKOCount {
+		if timeout < tenth || timeout%tenth != 0 || send.covering(time.Hour).attempts > maxKOCount {
 			t.Fatalf("%v: DRBD cannot use %d attempts of %v", total, attempts, timeout)
 		}
 		if sum := time.Duration(attempts) * timeout; sum < total || sum >= total+timeout || timeout > total/10 {

@@ -3,7 +3,6 @@ package mirror
 import (
 	"context"
 	"errors"
-	"fmt"
 	"time"
 
 	"lunar/appliance/api"
@@ -20,6 +19,9 @@ type taskState struct {
 	frontSize     int64
 	sizeChecked   time.Time
 	growthAllowed time.Time
+
+	discards  int64     // drbd.Resource.Discards
+	discarded time.Time // when a trim or its discards were last seen running
 
 	verifying  time.Time // the request of the running verification
 	peerLosses int64     // Keeper.peerLosses when it began
@@ -49,27 +51,6 @@ func (k *Keeper) runTasks(ctx context.Context, m *records.Mirror) error {
 		}
 	}
 	return k.verify(ctx, f)
-}
-
-// BeginTrim gives the peer's disk more time until the caller calls end. A trim can queue gigabytes of discards, which
-// the peer executes one at a time.
-func (k *Keeper) BeginTrim(ctx context.Context) (end func(), err error) {
-	if err := k.takeTurn(ctx); err != nil {
-		return nil, err
-	}
-	defer k.endTurn()
-	k.trims.Add(1)
-	end = func() { k.trims.Add(-1) }
-	if err := k.followTrims(ctx); err != nil {
-		end()
-		return nil, fmt.Errorf("prepare the mirror for a trim: %w", err)
-	}
-	return end, nil
-}
-
-// followTrims sets the timeout of the peer's disk. The caller holds the keeper's turn.
-func (k *Keeper) followTrims(ctx context.Context) error {
-	return k.resource.AllowSlowDisk(ctx, k.host.linkTimeout(), k.trims.Load() > 0)
 }
 
 // refreshFront keeps the front of a primary in line with its disk. The caller holds the keeper's turn.

@@ -232,9 +232,17 @@ func (s *testCluster) trimSlowly() {
 	began := make(chan struct{})
 	isDiscard := func(io vdisk.IO) bool { return !io.Flush && io.Length == 0 }
 	s.diskOf(secondary).Stall(vdisk.Stall{For: 3 * s.lease, Match: isDiscard, Began: began})
+	options, err := primary.Run(s.ctx, "drbdsetup", "show", "all")
+	s.check(err)
 	s.keepingBothCurrent(func() {
 		_, err := primary.Ctl(s.ctx, "volume", "repair", lab.ClusterVolume, "--no-check", "--trim")
 		s.check(err)
+		s.await("DRBD's usual timeout", func() error { // the discards can outlast the command
+			if now, err := primary.Run(s.ctx, "drbdsetup", "show", "all"); err != nil || now != options {
+				return errors.Join(err, errors.New(now))
+			}
+			return nil
+		})
 	})
 	select {
 	case <-began:
