@@ -56,8 +56,8 @@ const (
 	// not begun. Then the stale copy starts a generation. DRBD sees no split brain, and overwrites the current copy as
 	// soon as that is a secondary.
 	outranked window = "outranked"
-	// A frozen primary outlives its term and its guard's deadline, and meets its successor, whose disk has failed. DRBD
-	// thaws it.
+	// A frozen primary outlives its term and its guard's deadline, and meets its successor. DRBD thaws it. The
+	// successor's disk fails before or after they meet.
 	thawedByDisklessPeer window = "thawedByDisklessPeer"
 	// The operator removes a copy before the failure of the other copy, or the end of its coordinator, is known.
 	removedUnnoticed window = "removedUnnoticed"
@@ -86,7 +86,8 @@ func (w *simWorld) excuseWrite(k *simKernel, r request) {
 	if k.PeerDisk == drbd.Inconsistent && !k.isConnected() && k.target.copied && m.IsCurrent(k.target.node.name) {
 		w.excuse(comparedTooEarly, r.write)
 	}
-	if r.issuer.term != w.db.term && k.metDiskless && !m.IsCurrent(k.node.name) {
+	withoutPeerDisk := k.metDiskless || k.metFrozen && k.PeerDisk == drbd.Diskless
+	if r.issuer.term != w.db.term && withoutPeerDisk && !m.IsCurrent(k.node.name) {
 		w.excuse(thawedByDisklessPeer, r.write)
 	}
 	if r.stored {
@@ -105,9 +106,16 @@ func (w *simWorld) excuseWrite(k *simKernel, r request) {
 	}
 }
 
-// noteUnknownCopies is called when a primary has recorded that its failed disk may lack writes. That ends the window.
+// noteUnknownCopies is called before the database records that a primary's failed disk may lack writes. That ends the
+// window, unless the request has outlived the process that knew of the failure.
 func (w *simWorld) noteUnknownCopies() {
 	w.tally["unknown copies after a disk failure"]++
+	if slices.ContainsFunc(w.db.record.Current, func(name string) bool {
+		d := w.node(name).daemon
+		return d == nil || !d.protocol.bypassed.Load()
+	}) {
+		return
+	}
 	w.excused[slices.Index(windows[:], failedWhileOnlyCurrent)] &^= w.sinceRecord
 }
 
@@ -136,6 +144,7 @@ func (w *simWorld) noteDisklessPrimaries() {
 
 // noteHandshake is called before a handshake changes the state.
 func (w *simWorld) noteHandshake(k *simKernel, next drbd.Connection, peer drbd.Disk) {
+	k.metFrozen = k.Suspended
 	k.metDiskless = k.Suspended && peer == drbd.Diskless
 	if k.Disk == drbd.Consistent && next == drbd.Connected {
 		w.excuse(lostCacheUnnoticed, k.disk.lost)

@@ -99,7 +99,8 @@ type simKernel struct {
 	fenceDue       bool
 	exposed        int      // the generation that a primary without a disk insists on
 	copied         bool     // the running resync has fetched all blocks
-	metDiskless    bool     // the last handshake, with a peer without a disk, has thawed this node
+	metFrozen      bool     // the last handshake has thawed this node
+	metDiskless    bool     // and the peer had no disk then
 	peerLacked     writeSet // when this node's disk failed
 }
 

@@ -104,7 +104,7 @@ func (c simClient) Mirror(context.Context, string) (records.Mirror, error) {
 func (c simClient) ReplaceMirror(_ context.Context, _ string, m records.Mirror, term int64) error {
 	w := c.node.w
 	task := w.running
-	forced := task == c.node.main && !task.patient && c.node.daemon != nil && c.node.daemon.mustUse
+	forced := term == 0 && len(m.Current) == 1 // only protocol.use writes such a record
 	for !task.killed {
 		t := &transaction{record: m, term: term, forced: forced}
 		w.db.underWay = append(w.db.underWay, t)
