@@ -146,6 +146,7 @@ func (k *Keeper) Close(ctx context.Context) error {
 	defer k.host.releaseMinor(k.resource.Minor)
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeLimit)
 	defer cancel()
+	k.recordBypass(ctx)
 	if k.hooks.Mounted != nil && k.hooks.Mounted() {
 		return errors.New("the mirror stays attached, because the volume is still mounted")
 	}
@@ -160,6 +161,19 @@ func (k *Keeper) Close(ctx context.Context) error {
 		return k.resource.RemoveFront(ctx)
 	}
 	return errors.Join(takeDown(ctx, k.resource), k.resource.RemoveFront(ctx))
+}
+
+// recordBypass makes a last attempt at protocol.forget, because the next process will not know of a bypassed disk.
+func (k *Keeper) recordBypass(ctx context.Context) {
+	m := k.record()
+	if _, _ = k.protocol.observe(m); !k.protocol.bypassed.Load() {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, closeLimit/4)
+	defer cancel()
+	if _, err := k.protocol.step(ctx, m); err != nil {
+		k.log.Error("cannot record that this node's copy of the mirror may lack the latest writes", "error", err)
+	}
 }
 
 // Status returns the status of this node's copy, or nil if it has none.

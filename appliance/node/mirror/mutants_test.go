@@ -91,7 +91,9 @@ var guardMutants = []mutants.Mutant{
 	mutants.New("a failure to record that is not repeated", "rules.go", "case f.bypassed", "$0 && !BROKEN"),
 	mutants.New("that disk fails just before a demotion", "keeper.go", "_, _ = k.protocol.observe(k.record())",
 		"if !BROKEN {\n$0\n}"),
+	mutants.New("a keeper is closed without recording that", "keeper.go", "k.recordBypass(ctx)", "if !BROKEN {\n$0\n}"),
 	mutants.New("that disk is promoted meanwhile", "rules.go", "if f.bypassed", "$0 && !BROKEN"),
+	mutants.New("a copy still yields when no copy is current", "rules.go", "case f.yielding", "$0 && !BROKEN"),
 	mutants.New("a node without a copy acts", "rules.go", "f.record.Copy(f.self) == nil", "$0 && !BROKEN"),
 	mutants.New("a secondary records", "rules.go", "case primary && seen", "case (primary || BROKEN) && seen"),
 	mutants.New("the copies meet while the peer is primary", "rules.go", "f.state.PeerRole == drbd.Secondary",
@@ -143,7 +145,7 @@ func TestMutants(t *testing.T) {
 	if os.Getenv("LUNAR_LONG") == "" {
 		t.Skip("it builds a program: make suite NAME=mirror")
 	}
-	count := fmt.Sprint("LUNAR_SEEDS=", len(seeds.List(t, 20000)))
+	count := fmt.Sprint("LUNAR_SEEDS=", len(seeds.List(t, 100000)))
 	t.Run("rules", func(t *testing.T) {
 		mutants.Hunt(t, ruleMutants, `LUNAR_SEED=.*`, count, "-test.run=^TestSimulation$")
 	})

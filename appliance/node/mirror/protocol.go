@@ -43,6 +43,7 @@ type protocol struct {
 	term         atomic.Int64 // elections.Term.Key of this node's latest term; 0: none yet
 	attachedAnew atomic.Bool  // see copyFacts
 	bypassed     atomic.Bool  // see copyFacts
+	yielding     atomic.Bool  // see copyFacts
 	compared     bool         // the last step has found the disks compared
 	linkedTo     atomic.Pointer[string]
 }
@@ -50,7 +51,9 @@ type protocol struct {
 // observe combines a record with the present state. It remembers a bypassed disk, because the evidence ends with the
 // link or the role.
 func (p *protocol) observe(m records.Mirror) (*copyFacts, error) {
-	f := &copyFacts{self: p.self, record: m, attachedAnew: p.attachedAnew.Load(), bypassed: p.bypassed.Load()}
+	f := &copyFacts{
+		self: p.self, record: m, attachedAnew: p.attachedAnew.Load(), bypassed: p.bypassed.Load(), yielding: p.yielding.Load(),
+	}
 	if node := p.linkedTo.Load(); node != nil {
 		f.linkedTo = *node
 	}
@@ -150,6 +153,7 @@ func (p *protocol) forget(ctx context.Context, f *copyFacts) error {
 
 func (p *protocol) connect(ctx context.Context, f *copyFacts, discardMyData bool) error {
 	p.linkedTo.Store(nil)
+	p.yielding.Store(discardMyData)
 	err := p.device.ConnectTo(ctx, &f.record, f.peer(), discardMyData)
 	if err == nil {
 		p.linkedTo.Store(new(f.peer()))

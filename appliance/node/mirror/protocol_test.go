@@ -143,12 +143,18 @@ func TestFailedDiskStaysUnusedUntilRecorded(t *testing.T) {
 	}
 }
 
-func TestDemotionNoticesFailedDisk(t *testing.T) {
+// keeperOfBypassedDisk returns a keeper whose only current disk has failed since the last step.
+func keeperOfBypassedDisk() (*Keeper, *scriptedNode) {
 	n := &scriptedNode{copyFacts: factsWith(asPrimary, current("n1"), ownDisk(drbd.Diskless))}
-	k := &Keeper{host: NewHost(HostDeps{Membership: &lease.Manager{}}), turn: make(chan struct{}, 1)}
+	k := &Keeper{host: NewHost(HostDeps{Membership: &lease.Manager{}}), turn: make(chan struct{}, 1), stop: func() {}}
 	k.protocol = protocol{self: n.self, device: n, store: n}
 	k.protocol.linkedTo.Store(&n.linkedTo)
 	k.latest.Store(&n.record)
+	return k, n
+}
+
+func TestDemotionNoticesBypassedDisk(t *testing.T) {
+	k, n := keeperOfBypassedDisk()
 	k.hooks.WhileIdle = func(_ context.Context, do func() error) error { return do() }
 	if err := k.Demote(t.Context()); err != nil {
 		t.Fatal(err)
@@ -156,5 +162,13 @@ func TestDemotionNoticesFailedDisk(t *testing.T) {
 	n.state = factsWith(connection(drbd.StandAlone), peerDisk(drbd.UnknownDisk)).state // the disk has returned
 	if k.protocol.promote(t.Context(), 2) == nil {
 		t.Error("wrong decision: the disk was promoted")
+	}
+}
+
+func TestCloseRecordsBypassedDisk(t *testing.T) {
+	k, n := keeperOfBypassedDisk()
+	k.hooks.Mounted = func() bool { return true } // so Close leaves the devices alone
+	if err := k.Close(t.Context()); err == nil || !slices.Equal(n.calls, strings.Fields("disconnect record:")) {
+		t.Errorf("wrong decision: %q, %v", n.calls, err)
 	}
 }

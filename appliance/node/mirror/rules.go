@@ -16,6 +16,8 @@ type copyFacts struct {
 	attachedAnew bool
 	// bypassed means that writes may have reached only the peer, and that the record does not say so yet.
 	bypassed bool
+	// yielding means that this process has last configured DRBD's link to discard this copy's changes.
+	yielding bool
 	// linkedTo is the node for which this process has configured DRBD's link, or "".
 	linkedTo string
 }
@@ -124,6 +126,8 @@ func chooseAction(f *copyFacts) action {
 		return actionRecordBoth
 	case !alone && (f.peer() == "" || f.dependsOnStalePeer()):
 		return actionDisconnect
+	case f.yielding && len(f.record.Current) == 0 && !alone && !f.state.Connection.Established():
+		return actionDisconnect // nothing may be discarded any more (rule 8)
 	case f.peer() == "" || !hasDisk(f.state.Disk) || !alone && f.linkedTo == f.peer():
 		return actionNone
 	case !f.record.IsStale(f.self) || f.state.Connection.Established():

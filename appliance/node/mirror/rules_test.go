@@ -29,6 +29,7 @@ func peerDisk(d drbd.Disk) factsEdit         { return func(f *copyFacts) { f.sta
 func asPrimary(f *copyFacts)                 { f.state.Role = drbd.Primary }
 func besidePrimary(f *copyFacts)             { f.state.PeerRole = drbd.Primary }
 func unknownLink(f *copyFacts)               { f.linkedTo = "" }
+func yielding(f *copyFacts)                  { f.yielding = true }
 func withoutCopy(f *copyFacts)               { f.record.Copies[0].Node = "n3" }
 
 func factsWith(changes ...factsEdit) *copyFacts {
@@ -55,6 +56,7 @@ func TestRules(t *testing.T) {
 		"no disk and no link":     {factsWith(asPrimary, ownDisk(drbd.Diskless), alone), actionNone},
 		"only current disk fails": {factsWith(asPrimary, current("n1"), ownDisk(drbd.Diskless)), actionForget},
 		"no disk after a restore": {factsWith(asPrimary, current(), ownDisk(drbd.Diskless)), actionDisconnect},
+		"yield after a restore":   {factsWith(current(), connection(drbd.WFConnection), yielding), actionDisconnect},
 		"source of a resync fails": {
 			factsWith(asPrimary, current("n1"), ownDisk(drbd.Diskless), peerDisk(drbd.Inconsistent)), actionDisconnect,
 		},
