@@ -56,8 +56,8 @@ const (
 	// not begun. Then the stale copy starts a generation. DRBD sees no split brain, and overwrites the current copy as
 	// soon as that is a secondary.
 	outranked window = "outranked"
-	// A frozen primary outlives its term and its guard's deadline, and meets its successor. DRBD thaws it. The
-	// successor's disk fails before or after they meet.
+	// A frozen primary outlives its term and its guard's deadline, and meets its successor, whose disk has failed. DRBD
+	// thaws it. Or the successor's promotion fails after the record, it connects again, and then its disk fails.
 	thawedByDisklessPeer window = "thawedByDisklessPeer"
 	// The operator removes a copy before the failure of the other copy, or the end of its coordinator, is known.
 	removedUnnoticed window = "removedUnnoticed"
@@ -86,7 +86,7 @@ func (w *simWorld) excuseWrite(k *simKernel, r request) {
 	if k.PeerDisk == drbd.Inconsistent && !k.isConnected() && k.target.copied && m.IsCurrent(k.target.node.name) {
 		w.excuse(comparedTooEarly, r.write)
 	}
-	withoutPeerDisk := k.metDiskless || k.metFrozen && k.PeerDisk == drbd.Diskless
+	withoutPeerDisk := k.metDiskless || k.metSuccessor && k.PeerDisk == drbd.Diskless
 	if r.issuer.term != w.db.term && withoutPeerDisk && !m.IsCurrent(k.node.name) {
 		w.excuse(thawedByDisklessPeer, r.write)
 	}
@@ -144,7 +144,8 @@ func (w *simWorld) noteDisklessPrimaries() {
 
 // noteHandshake is called before a handshake changes the state.
 func (w *simWorld) noteHandshake(k *simKernel, next drbd.Connection, peer drbd.Disk) {
-	k.metFrozen = k.Suspended
+	m := &w.db.record
+	k.metSuccessor = k.Suspended && m.IsOnlyCurrent(k.target.node.name) && k.target.linkedAt == m.Revision
 	k.metDiskless = k.Suspended && peer == drbd.Diskless
 	if k.Disk == drbd.Consistent && next == drbd.Connected {
 		w.excuse(lostCacheUnnoticed, k.disk.lost)

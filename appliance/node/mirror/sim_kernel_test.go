@@ -99,8 +99,9 @@ type simKernel struct {
 	fenceDue       bool
 	exposed        int      // the generation that a primary without a disk insists on
 	copied         bool     // the running resync has fetched all blocks
-	metFrozen      bool     // the last handshake has thawed this node
-	metDiskless    bool     // and the peer had no disk then
+	linkedAt       int64    // the record's revision when the link was configured
+	metDiskless    bool     // the last handshake, with a peer without a disk, has thawed this node
+	metSuccessor   bool     // likewise with a peer that has configured its link since it became the only current copy
 	peerLacked     writeSet // when this node's disk failed
 }
 

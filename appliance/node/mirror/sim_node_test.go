@@ -95,6 +95,7 @@ func (n *simNode) ConnectTo(_ context.Context, _ *records.Mirror, peer string, d
 		}
 		k.target = &target.kernel
 		k.discard = discardMyData
+		k.linkedAt = n.w.db.record.Revision
 		k.change(func() { k.Connection = drbd.WFConnection })
 		return nil
 	})
