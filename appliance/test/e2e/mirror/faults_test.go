@@ -24,8 +24,8 @@ func TestFaults(t *testing.T) {
 	s.run(
 		step{"link", (*testCluster).cutLink},
 		step{"link-under-load", (*testCluster).cutLinkWithFullBuffer},
-		step{"slow-trim", (*testCluster).trimSlowly},
 		step{"slow-secondary", (*testCluster).slowSecondaryDown},
+		step{"slow-trim", (*testCluster).trimSlowly}, // DRBD's timer stays armed for the long timeout once more
 		step{"flushes", (*testCluster).stopSecondaryUnderFlushes},
 		step{"one-network", (*testCluster).cutEachNetwork},
 		step{"silent-network", (*testCluster).silenceEachNetwork},
