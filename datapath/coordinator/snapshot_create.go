@@ -180,8 +180,9 @@ func (s *snapshotBuilder) take(ctx context.Context, paths []string, source snaps
 // announce durably gives the snapshot its name. A snapshot without clones is finished then.
 func (s *snapshotBuilder) announce() error {
 	c := s.c
+	s.made.hidden = len(s.made.clones) == 0
 	c.unfinished.add(s.made) // lists see the name before it is durable
-	if len(s.made.clones) > 0 {
+	if !s.made.hidden {
 		if err := c.snapshots.Announce(s.folder(), s.name); err != nil {
 			return s.withdraw(err)
 		}

@@ -30,6 +30,7 @@ type unfinishedSnapshot struct {
 	name     string
 	clones   []*liveClone // fixed once it is in the set
 	hasStubs bool         // it is a copy of a snapshot with both formats
+	hidden   bool         // it has no clones, so it is finished as soon as its name is durable
 	stalled  error        // of the last try; guarded by unfinishedSet.mu
 }
 
@@ -95,15 +96,20 @@ func (set *unfinishedSet) whyStalled(name string) string {
 
 // mark sets Unfinished and Stalled in the listed images of a snapshot. A list sees the rename that finishes a snapshot
 // before that is durable, and a power cut could still undo the rename. So the snapshot is unfinished while it is in the set.
-func (set *unfinishedSet) mark(name string, images []protocol.Snapshot) {
-	if set.named(name) == nil {
-		return
+// A hidden snapshot does not exist yet, and mark returns none of its images.
+func (set *unfinishedSet) mark(name string, images []protocol.Snapshot) []protocol.Snapshot {
+	switch s := set.named(name); {
+	case s == nil:
+		return images
+	case s.hidden:
+		return nil
 	}
 	why := set.whyStalled(name)
 	for i := range images {
 		images[i].Unfinished = true
 		images[i].Stalled = why
 	}
+	return images
 }
 
 // close stops the clones and closes their files. Unless the snapshot is finished or gone, nothing may

@@ -99,11 +99,7 @@ func TestSuccessorFinishesSnapshot(t *testing.T) {
 // A restore relies on a finished snapshot as the only copy of what it has replaced.
 func TestSnapshotIsUnfinishedUntilDurable(t *testing.T) {
 	t.Parallel()
-	t.Run("reflink", func(t *testing.T) { wantUnfinishedAtLastRename(t, earlyVolume(t)) })
-	t.Run("copy-before-write", func(t *testing.T) { wantUnfinishedAtLastRename(t, newChainVolume(t).volume) })
-}
-
-func wantUnfinishedAtLastRename(t *testing.T, v *volume) {
+	v := earlyVolume(t)
 	v.halfWritten(t, "a")
 	var listed []string
 	var awaited []protocol.Snapshot
@@ -122,6 +118,28 @@ func wantUnfinishedAtLastRename(t *testing.T, v *volume) {
 	}
 	if got := v.unfinished(t); got != nil {
 		t.Errorf("unfinished afterwards: %q", got)
+	}
+}
+
+// The CSI driver reports a listed copy-before-write snapshot as ready.
+func TestChainedSnapshotIsUnlistedUntilDurable(t *testing.T) {
+	t.Parallel()
+	v := newChainVolume(t).volume
+	v.halfWritten(t, "a")
+	var early []protocol.Snapshot
+	err := errors.New("there was no rename")
+	v.OnStep(func(step string) {
+		if step == "renamed" {
+			early, err = v.SnapshotEntries(ctx)
+		}
+	})
+	v.takeSnapshot(t, "s", "a")
+	v.OnStep(nil)
+	if len(early) != 0 || err != nil {
+		t.Errorf("listed before the rename is durable: %+v, %v", early, err)
+	}
+	if all, err := v.SnapshotEntries(ctx); err != nil || len(all) != 1 || all[0].Unfinished {
+		t.Errorf("listed afterwards: %+v, %v", all, err)
 	}
 }
 

@@ -54,8 +54,7 @@ func (c *Coordinator) listSnapshots(
 		if err != nil && !errors.Is(err, unix.ENOENT) { // ENOENT: deleted concurrently
 			return nil, fmt.Errorf("list snapshot %s: %w", name, err)
 		}
-		c.unfinished.mark(name, some)
-		all = append(all, c.examinePoints(some)...)
+		all = append(all, c.examinePoints(c.unfinished.mark(name, some))...)
 	}
 	if len(all) > 0 { // the commit of a listed name may have failed between List and mark
 		if err := filesystem.CheckLog(c.fs.Root()); err != nil {
