@@ -137,7 +137,7 @@ func (rc *remoteCall) tryContext(t *term) (ctx context.Context, done func()) {
 	if rc.im.refusal(rc.limit) != nil { // it may have been refused before the Store
 		abandon(protocol.ErrAbandoned)
 	}
-	ctx, left := t.begin(context.WithValue(limited, parentContextKey{}, limited))
+	ctx, left := t.beginCall(context.WithValue(limited, parentContextKey{}, limited), true)
 	return ctx, func() {
 		left()
 		end()

@@ -83,6 +83,6 @@
 // Metadata changes also run once. The coordinator remembers 16,384 request keys, and stores the last 64 in
 // trusted.lunar.done for its successor. An older retry fails with an unknown outcome.
 //
-// A plain write may run twice if the coordinator's reply is lost. It can then overwrite another host's newer write, as
-// on an array whose controller fails.
+// A plain write may run twice if the coordinator's reply is lost, or outlasts the wait in OrphanAfterAnswers. It can then
+// overwrite another host's newer write, as on an array whose controller fails.
 package volume

@@ -61,8 +61,29 @@ func (v *Volume) HasFollowed() bool { return v.hasFollowed.Load() }
 func (v *Volume) Orphan() {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if was := v.term.Load(); was.c != nil {
+	was := v.term.Load()
+	was.abandonPrevious()
+	if was.c != nil {
 		v.vacate(false)
+		v.opts.Log.Info("no coordinator", "volume", v.opts.Name, "epoch", was.epoch)
+	}
+}
+
+// answerGrace is how long OrphanAfterAnswers lets I/O wait.
+const answerGrace = 250 * time.Millisecond
+
+// OrphanAfterAnswers is Orphan for a coordinator that may be handing over, and so completes the I/O that it has
+// begun. A resent write would run twice, so I/O in flight waits for its answers: until the next Follow or Orphan, and for
+// answerGrace at most. The call does not block.
+func (v *Volume) OrphanAfterAnswers() {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if was := v.term.Load(); was.c != nil {
+		vacancy := newTerm(nil, was.epoch)
+		vacancy.previous = was
+		v.term.Store(vacancy)
+		was.endAfterAnswers()
+		time.AfterFunc(answerGrace, was.abandon)
 		v.opts.Log.Info("no coordinator", "volume", v.opts.Name, "epoch", was.epoch)
 	}
 }

@@ -21,6 +21,11 @@ var senderMutants = []mutants.Mutant{
 	mutants.New("a write needs a flush", "sent.go", "im.recordTransfer(lane, r.Write", "$0 && !BROKEN"),
 	mutants.New("a transfer is reused", "sent.go", "free.sent = x\n", "if !BROKEN { $0 }\n"),
 	mutants.New("the end of a term sweeps", "term.go", "t.sender != nil", "!BROKEN && $0"),
+	mutants.New("a handover awaits answers", "sent.go", "rc.tried.abandoned.Load()", "BROKEN || $0"),
+	mutants.New("an abort ends that wait", "sent.go", "cmp.Or(t.previous, t)",
+		"map[bool]*term{false: $0, true: t}[BROKEN]"),
+	mutants.New("a lost lease ends that wait", "follow.go", "was.abandonPrevious()", "if !BROKEN { $0 }"),
+	mutants.New("the next term ends that wait", "term.go", "t.previous != nil", "!BROKEN && $0"),
 }
 
 func TestMutantsFit(t *testing.T) {

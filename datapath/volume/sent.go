@@ -1,6 +1,7 @@
 package volume
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -55,7 +56,9 @@ func (req *ioRequest) trySend(buf []byte, off int64) bool {
 func (x *sentTransfer) Abandoned(now time.Time, sent bool) error {
 	rc := &x.call
 	switch {
-	case rc.tried.hasEnded(), rc.im.refusal(rc.limit) != nil && (!sent || now.Sub(x.began) >= rc.cancelAge()):
+	case rc.tried.hasEnded() && (!sent || rc.tried.abandoned.Load()):
+		return context.Canceled
+	case rc.im.refusal(rc.limit) != nil && (!sent || now.Sub(x.began) >= rc.cancelAge()):
 		return context.Canceled
 	case !sent && rc.im.lockLosses.Load() != rc.lockLosses: // the retry fails with ErrLockLost
 		return context.Canceled
@@ -94,7 +97,8 @@ func (x *sentTransfer) Done(err error) {
 
 // sweepSent ends the lane's sentTransfers that are cancelled or rejected, each when it has reached its cancelAge.
 func (im *Image) sweepSent(lane int) {
-	if sender := im.v.term.Load().sender; sender != nil && im.lanes[lane].sent > 0 {
+	t := im.v.term.Load()
+	if sender := cmp.Or(t.previous, t).sender; sender != nil && im.lanes[lane].sent > 0 {
 		sender.Sweep()
 		time.AfterFunc(cancelChangeAt, sender.Sweep)
 		time.AfterFunc(cancelReadAt, sender.Sweep)

@@ -20,6 +20,7 @@ type fakeSender struct {
 	*fakeCoordinator
 	im                        *Image
 	blocking, flushes, drains atomic.Int32
+	sweeps                    atomic.Int32
 	declines, drained         atomic.Bool
 	unsent                    atomic.Bool         // the requests are still queued
 	requests                  []*protocol.Request // only the lane uses it
@@ -53,6 +54,7 @@ func (s *fakeSender) Send(_ int, r *protocol.Request) bool {
 }
 
 func (s *fakeSender) Sweep() {
+	s.sweeps.Add(1)
 	_ = s.im.v.opts.Lanes[0].Post(func() {
 		failure := protocol.ErrUnreachable
 		if s.unsent.Load() {
@@ -204,6 +206,67 @@ func TestSentWriteIsSweptAtTheEndOfItsTerm(t *testing.T) {
 	}
 	s.answer(nil)
 	s.expect(t, result, nil, 1)
+}
+
+func TestSentWriteAwaitsItsAnswerInAHandover(t *testing.T) {
+	s := openSender(t, Options{})
+	result := s.write()
+	s.onLane(func() {
+		s.im.v.OrphanAfterAnswers()
+		owner, now := s.requests[0].Owner, time.Now()
+		if queued, sent := owner.Abandoned(now, false), owner.Abandoned(now, true); queued == nil || sent != nil {
+			t.Errorf("queued: %v, sent: %v; want only a queued write to be abandoned", queued, sent)
+		}
+		s.answerOnLane(nil)
+	})
+	s.expect(t, result, nil, 0)
+}
+
+func TestSentWriteIsSweptAfterAHandover(t *testing.T) {
+	s := openSender(t, Options{})
+	result := s.write()
+	s.im.v.OrphanAfterAnswers()
+	eventually.True(t, "the sweep", func() (swept bool) {
+		s.onLane(func() { swept = len(s.requests) == 0 })
+		return swept
+	})
+	if err := s.im.v.Follow(t.Context(), s); err != nil {
+		t.Fatal(err)
+	}
+	s.expect(t, result, nil, 1)
+	result = s.write()
+	s.im.v.OrphanAfterAnswers()
+	if err := s.im.v.Follow(t.Context(), successor{s.fakeCoordinator}); err != nil {
+		t.Fatal(err)
+	}
+	s.answer(unix.EIO) // the next term has swept it
+	s.expect(t, result, nil, 1)
+}
+
+func TestSentWriteIsSweptEarlyInAHandover(t *testing.T) {
+	for name, event := range map[string]func(*fakeSender, *atomic.Bool){
+		"lost lease": func(s *fakeSender, _ *atomic.Bool) { s.im.v.Orphan() },
+		"abort": func(s *fakeSender, aborted *atomic.Bool) {
+			aborted.Store(true)
+			Unit{s.im}.Cancel(0)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := openSender(t, Options{})
+			result, u, aborted := make(chan error, 1), Unit{s.im}, new(atomic.Bool)
+			s.onLane(func() {
+				u.For(0, aborted)
+				u.Write(0, make([]byte, 512), 0, false, func(err error) { result <- err })
+				s.im.v.OrphanAfterAnswers()
+				before := s.sweeps.Load()
+				if event(s, aborted); s.sweeps.Load() == before {
+					t.Error("the write still waits for the old coordinator")
+				}
+			})
+			s.im.v.GoOffline()
+			eventually.True(t, "the result", func() bool { return len(result) > 0 })
+		})
+	}
 }
 
 func TestSentWriteOutlastsAnArrayOutage(t *testing.T) {

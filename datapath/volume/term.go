@@ -26,13 +26,16 @@ type term struct {
 
 	claimed atomic.Bool // the coordinator knows what this node's programs have locked
 
-	mu    sync.Mutex // guards calls; held for moments only
-	calls map[*context.CancelFunc]struct{}
+	previous  *term       // of a vacancy: the term whose I/O may still be answered
+	abandoned atomic.Bool // the term has ended, and its I/O no longer waits for answers
+
+	mu    sync.Mutex                   // guards calls; held for moments only
+	calls map[*context.CancelFunc]bool // true for a remoteCall
 }
 
 func newTerm(c protocol.Coordinator, epoch uint64) *term {
 	sender, _ := c.(protocol.Sender)
-	return &term{c: c, sender: sender, epoch: epoch, began: time.Now(), ended: make(chan struct{}), calls: map[*context.CancelFunc]struct{}{}}
+	return &term{c: c, sender: sender, epoch: epoch, began: time.Now(), ended: make(chan struct{}), calls: map[*context.CancelFunc]bool{}}
 }
 
 // OrphanFor returns how long the volume has had no coordinator, or 0 if it has one.
@@ -45,13 +48,40 @@ func (v *Volume) OrphanFor() time.Duration {
 
 // end cancels the calls in progress.
 func (t *term) end() {
+	t.abandoned.Store(true)
+	close(t.ended)
+	t.cancelCalls()
+	t.abandonPrevious()
+}
+
+func (t *term) abandonPrevious() {
+	if t.previous != nil {
+		t.previous.abandon()
+	}
+}
+
+// endAfterAnswers is end, but I/O may wait for its answers until abandon. That includes reads, because abandoned reads
+// can reset the stream that carries the writes.
+func (t *term) endAfterAnswers() {
+	close(t.ended)
+	t.cancelCalls()
+}
+
+// abandon cancels the I/O of a term that has ended. It may be repeated.
+func (t *term) abandon() {
+	if !t.abandoned.Swap(true) {
+		t.cancelCalls()
+	}
+}
+
+func (t *term) cancelCalls() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	close(t.ended)
-	for cancel := range t.calls {
-		(*cancel)()
+	for cancel, isIO := range t.calls {
+		if !isIO || t.abandoned.Load() {
+			(*cancel)()
+		}
 	}
-	clear(t.calls)
 	if t.sender != nil {
 		t.sender.Sweep()
 	}
@@ -68,6 +98,11 @@ func (t *term) hasEnded() bool {
 
 // begin registers a call and returns a context that also ends with the term. The caller calls done.
 func (t *term) begin(ctx context.Context) (_ context.Context, done func()) {
+	return t.beginCall(ctx, false)
+}
+
+// beginCall is begin. isIO spares the call from endAfterAnswers.
+func (t *term) beginCall(ctx context.Context, isIO bool) (_ context.Context, done func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	key := &cancel
 	t.mu.Lock()
@@ -75,7 +110,7 @@ func (t *term) begin(ctx context.Context) (_ context.Context, done func()) {
 	if t.hasEnded() {
 		cancel()
 	} else {
-		t.calls[key] = struct{}{}
+		t.calls[key] = isIO
 	}
 	return ctx, func() {
 		cancel()

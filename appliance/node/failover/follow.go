@@ -90,12 +90,12 @@ func (pt *Participant) follow(ctx context.Context) error {
 	switch chooseFollow(followFacts{self: pt.mgr.name, mounted: own != nil, seen: c}) {
 	case followOwn:
 	case followNobody:
-		att.IO.Orphan()
+		att.IO.OrphanAfterAnswers()
 	case followLater:
 		if c.Epoch > att.IO.Status().Epoch {
 			// The vacancy may have passed unseen. Writes should wait for the new coordinator, not
 			// time out on the old one: each BUSY uses up one of an initiator's few retries.
-			att.IO.Orphan()
+			att.IO.OrphanAfterAnswers()
 		}
 	case followOther:
 		if !pt.remote.serves(att.IO, *c, pt.mgr.membership.Incarnation()) {

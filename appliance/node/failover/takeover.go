@@ -29,7 +29,7 @@ func (pt *Participant) takeOver(ctx context.Context, t *elections.Term) (err err
 		return pt.release(ctx, t, "")
 	}
 	defer release()
-	att.IO.Orphan() // see follow
+	att.IO.OrphanAfterAnswers() // see follow
 	began := time.Now()
 	step, cancel := context.WithCancel(ctx)
 	defer cancel()
