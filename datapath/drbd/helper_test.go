@@ -73,9 +73,9 @@ func TestHelperAgreesOnlyWhenTold(t *testing.T) {
 	expect(1, "fence-peer", "lunar-hangs")
 	expect(1, "fence-peer", "lunar-yes")
 
-	_, stop, err = ListenHelper(dir, func(int) bool { return true })
+	_, stopSecond, err := ListenHelper(dir, func(int) bool { return true })
 	must(t, err)
-	defer stop()
+	defer stopSecond()
 	expect(4, "fence-peer", "lunar-no")
 }
 
