@@ -108,15 +108,11 @@ func (w *simWorld) excuseWrite(k *simKernel, r request) {
 
 // noteUnknownCopies is called before the database records that a primary's failed disk may lack writes. That ends the
 // window, unless the request has outlived the process that knew of the failure.
-func (w *simWorld) noteUnknownCopies() {
+func (w *simWorld) noteUnknownCopies(issuer *simDaemon) {
 	w.tally["unknown copies after a disk failure"]++
-	if slices.ContainsFunc(w.db.record.Current, func(name string) bool {
-		d := w.node(name).daemon
-		return d == nil || !d.protocol.bypassed.Load()
-	}) {
-		return
+	if issuer.node.daemon == issuer {
+		w.excused[slices.Index(windows[:], failedWhileOnlyCurrent)] &^= w.sinceRecord
 	}
-	w.excused[slices.Index(windows[:], failedWhileOnlyCurrent)] &^= w.sinceRecord
 }
 
 func (w *simWorld) noteLostLink(k *simKernel) {

@@ -22,6 +22,7 @@ type simDatabase struct {
 type transaction struct {
 	record records.Mirror
 	term   int64
+	issuer *simDaemon
 	forced bool // by `volume mirror use`
 	done   bool
 	err    error
@@ -43,7 +44,7 @@ func (db *simDatabase) commit(t *transaction) {
 		return
 	}
 	if len(t.record.Current) == 0 {
-		db.w.noteUnknownCopies()
+		db.w.noteUnknownCopies(t.issuer)
 	}
 	db.put(t.record)
 	if t.forced {
@@ -104,9 +105,10 @@ func (c simClient) Mirror(context.Context, string) (records.Mirror, error) {
 func (c simClient) ReplaceMirror(_ context.Context, _ string, m records.Mirror, term int64) error {
 	w := c.node.w
 	task := w.running
-	forced := term == 0 && len(m.Current) == 1 // only protocol.use writes such a record
+	issuer := c.node.daemon
+	forced := issuer != nil && issuer.mustUse && term == 0 && len(m.Current) == 1
 	for !task.killed {
-		t := &transaction{record: m, term: term, forced: forced}
+		t := &transaction{record: m, term: term, issuer: issuer, forced: forced}
 		w.db.underWay = append(w.db.underWay, t)
 		if err := c.reach(); err != nil {
 			return err
