@@ -131,6 +131,25 @@ func TestKillsAStoppedDaemonAtItsDeadline(t *testing.T) {
 	readUntil(t, lines, "the daemon is gone")
 }
 
+// A stopped daemon with a stopped guard stands for a paused machine.
+func TestLogsHowLateTheKillIs(t *testing.T) {
+	t.Parallel()
+	const pause = 300 * time.Millisecond
+	cmd, lines, deadline := startDaemon(t, shortLease, noKillTimer+"=1")
+	if err := cmd.Process.Signal(syscall.SIGSTOP); err != nil {
+		t.Fatal(err)
+	}
+	signalGuard(t, cmd.Process.Pid, unix.SIGSTOP)
+	time.Sleep(deadline + pause - Now())
+	signalGuard(t, cmd.Process.Pid, unix.SIGCONT)
+	line := readUntil(t, lines, string(reasonDeadline))
+	most := Now() - deadline
+	_, value, _ := strings.Cut(strings.TrimSpace(line), " late=")
+	if late, err := time.ParseDuration(value); err != nil || late < pause || late > most {
+		t.Errorf("want late between %v and %v: %s", pause, most, line)
+	}
+}
+
 // The kernel's timer kills a stopped daemon whose guard has died.
 func TestStoppedWithoutAGuard(t *testing.T) {
 	t.Parallel()
@@ -162,18 +181,27 @@ func expectKilledAt(t *testing.T, cmd *exec.Cmd, deadline time.Duration) {
 // killGuards ends the children of a process.
 func killGuards(t *testing.T, pid int) {
 	t.Helper()
+	signalGuard(t, pid, unix.SIGKILL)
+}
+
+// signalGuard lists the daemon's children before it signals, because they move between the threads of a dying daemon.
+func signalGuard(t *testing.T, pid int, signal unix.Signal) {
+	t.Helper()
 	files, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/children", pid))
-	killed := 0
+	var guards []string
 	for _, f := range files {
 		text, _ := os.ReadFile(f)
-		for _, word := range strings.Fields(string(text)) {
-			if n, err := strconv.Atoi(word); err == nil && unix.Kill(n, unix.SIGKILL) == nil {
-				killed++
-			}
-		}
+		guards = append(guards, strings.Fields(string(text))...)
 	}
-	if killed != 1 {
-		t.Fatalf("process %d had %d guards", pid, killed)
+	if len(guards) != 1 {
+		t.Fatalf("process %d has the guards %v", pid, guards)
+	}
+	guard, err := strconv.Atoi(guards[0])
+	if err == nil {
+		err = unix.Kill(guard, signal)
+	}
+	if err != nil {
+		t.Fatal(err)
 	}
 }
 

@@ -78,7 +78,7 @@ func (s *server) terminate(reason shutdownReason) error {
 			results <- shutdownResult{volume, Now(), err}
 		}()
 	}
-	s.log.Error("shutting volumes down", "reason", string(reason), "volumes", len(s.mounts), "at", int64(began), "kill", errorText(killed))
+	s.logTermination(reason, began, killed)
 	err := s.collect(began, results)
 	s.awaitDeath()
 	awaitMirrors()
@@ -90,6 +90,16 @@ func (s *server) terminate(reason shutdownReason) error {
 		return err
 	}
 	return s.watchdog.disarm()
+}
+
+// logTermination also says how late the guard acted on a deadline. A hung daemon does not delay the guard, so a long
+// delay suggests that the whole machine was paused.
+func (s *server) logTermination(reason shutdownReason, began time.Duration, killed error) {
+	fields := []any{"reason", string(reason), "volumes", len(s.mounts), "at", int64(began), "kill", errorText(killed)}
+	if deadline := (graceEnd{s.shared}).deadline(); reason == reasonDeadline && deadline != 0 {
+		fields = append(fields, "late", max(began-deadline, 0))
+	}
+	s.log.Error("shutting volumes down", fields...)
 }
 
 func (s *server) collect(began time.Duration, results <-chan shutdownResult) (err error) {
