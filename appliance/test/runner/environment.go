@@ -90,6 +90,7 @@ func (e *testEnvironment) environ(p *tiers.Part) []string {
 	env := slices.Concat(os.Environ(), []string{
 		"LUNAR_BIN=" + filepath.Join(e.root, "build", "test-bin"),
 		"LUNAR_RELEASE_BIN=" + filepath.Join(e.cacheFolder, "releases"),
+		"LUNAR_KEEP_FAILED=" + filepath.Join(e.root, failedLogsFolder(p.Name)),
 		"GORACE=atexit_sleep_ms=0", // the race detector would sleep for a second at the exit of each child process
 	})
 	for setting := range strings.FieldsSeq(p.Env) {

@@ -16,6 +16,9 @@ import (
 // logFolder gets each part's output as NAME.log, and its results as NAME.tests.
 const logFolder = "build/test"
 
+// failedLogsFolder gets the whole logs of the programs in a part's failed labs.
+func failedLogsFolder(part string) string { return filepath.Join(logFolder, part+".failed") }
+
 // planRunner runs parts one after the other, and collects their results.
 type planRunner struct {
 	runOptions
@@ -90,7 +93,7 @@ func (r *planRunner) finish(ctx context.Context) error {
 }
 
 func (r *planRunner) runStep(ctx context.Context, s tiers.Step) (err error) {
-	if err := os.MkdirAll(logFolder, 0o750); err != nil {
+	if err := errors.Join(os.MkdirAll(logFolder, 0o750), os.RemoveAll(failedLogsFolder(s.Name))); err != nil {
 		return err
 	}
 	file, err := os.Create(filepath.Join(logFolder, s.Name+".log"))

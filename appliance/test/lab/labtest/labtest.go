@@ -12,7 +12,6 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"runtime/pprof"
 	"strings"
 	"testing"
@@ -124,23 +123,5 @@ func CheckRecording(t *testing.T, l *lab.Lab) {
 	t.Helper()
 	if _, err := apicheck.File(l.Recording); err != nil {
 		t.Errorf("the API differs from its description, which `make openapi` refreshes:\n%v", err)
-	}
-}
-
-// showLogs prints the end of each program's output if the test failed, and keeps all of it in the
-// folder LUNAR_KEEP.
-func showLogs(t *testing.T, dir string) {
-	const maxBytes = 12 << 10
-	keep := os.Getenv("LUNAR_KEEP")
-	logs, _ := filepath.Glob(filepath.Join(dir, "*.log"))
-	for _, path := range logs {
-		text, _ := os.ReadFile(path)
-		if keep != "" {
-			name := strings.ReplaceAll(t.Name(), "/", "-") + "-" + filepath.Base(path)
-			_ = os.WriteFile(filepath.Join(keep, name), text, 0o600)
-		}
-		if t.Failed() {
-			t.Logf("%s:\n%s", filepath.Base(path), text[max(0, len(text)-maxBytes):])
-		}
 	}
 }
