@@ -46,7 +46,7 @@ func TestLUNGrowth(t *testing.T) {
 				}
 			}
 			inTurns(31, (*growthCluster).measureChanges)
-			inTurns(3, (*growthCluster).measureQueries)
+			inTurns(33, (*growthCluster).measureQueries) // 11 through each node
 			inTurns(labtest.Runs(9), (*growthCluster).measureResume)
 			inTurns(labtest.Runs(5), (*growthCluster).measureTakeoverAndStartup)
 		})
