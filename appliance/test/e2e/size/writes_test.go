@@ -87,8 +87,8 @@ func TestFirstWritesBesideRelease(t *testing.T) {
 // Once a snapshot has saved a unit, the unit is overwritten as fast as in an image without snapshots.
 func TestOverwritesUnderSnapshot(t *testing.T) {
 	const bar, workingSet = 0.95, 1000
-	// A round with a deep queue varies by 20 %. The median needs this many rounds to resolve the bar's 5 %.
-	const deepRounds = 80
+	// A round varies by 15 %, or 20 % with a deep queue. The median needs this many rounds to resolve the bar's 5 %.
+	const shallowRounds, deepRounds = 30, 80
 	s := newSite(t)
 	images := s.createAllocated("protected", "plain")
 	protected, plain := images[0], images[1]
@@ -101,7 +101,7 @@ func TestOverwritesUnderSnapshot(t *testing.T) {
 		role string
 		node *lab.ClusterNode
 	}{{"the coordinator", s.coordinator()}, {"another node", s.follower()}} {
-		for _, burst := range []struct{ depth, passes, rounds int }{{1, 1, ratioRounds}, {deepQueue, 4, deepRounds}} {
+		for _, burst := range []struct{ depth, passes, rounds int }{{1, 1, shallowRounds}, {deepQueue, 4, deepRounds}} {
 			measure := func(im *image) func() time.Duration {
 				return func() time.Duration {
 					return s.writeOnce(through.node, im, burst.depth, slices.Repeat(offsets, burst.passes))
@@ -111,5 +111,10 @@ func TestOverwritesUnderSnapshot(t *testing.T) {
 			what := fmt.Sprintf("overwrites through %s at depth %d ÷ an image without snapshots", through.role, burst.depth)
 			s.judgeSpeed(what, took, reference, bar)
 		}
+	}
+	before := s.ioCounters(s.follower())
+	s.writeOnce(s.follower(), protected, 1, offsets)
+	if direct := s.ioCounters(s.follower()).DirectWrites - before.DirectWrites; int(direct) != len(offsets) {
+		t.Errorf("%d of %d overwrites of saved units were direct", direct, len(offsets))
 	}
 }
