@@ -3,6 +3,7 @@ package size
 import (
 	"errors"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -18,15 +19,33 @@ const unit = int64(protocol.DefaultAllocationUnit)
 
 const ratioRounds = 5
 
-// inTurns calls both measurements in each round, in changing order, and returns their medians. A first round warms up
-// and does not count.
-func inTurns(rounds int, first, second func() time.Duration) (a, b time.Duration) {
+// interleave calls both measurements in each round, in changing order, and returns their results by round. A first round
+// warms up and does not count.
+func interleave(rounds int, first, second func() time.Duration) (a, b []time.Duration) {
 	var results [2][]time.Duration
 	for turn := range 2 * (1 + labtest.Runs(rounds)) {
 		which := (turn + turn/2) % 2
 		results[which] = append(results[which], []func() time.Duration{first, second}[which]())
 	}
-	return labtest.Median(results[0][1:]), labtest.Median(results[1][1:])
+	return results[0][1:], results[1][1:]
+}
+
+// inTurns returns the medians of interleaved measurements.
+func inTurns(rounds int, first, second func() time.Duration) (a, b time.Duration) {
+	as, bs := interleave(rounds, first, second)
+	return labtest.Median(as), labtest.Median(bs)
+}
+
+// medianRound returns the results of the round with the median ratio. If rounds are short, a change in the machine's
+// speed affects both results of a round, and so cancels out.
+func medianRound(rounds int, first, second func() time.Duration) (a, b time.Duration) {
+	as, bs := interleave(rounds, first, second)
+	ratios := make([]float64, len(as))
+	for i := range ratios {
+		ratios[i] = as[i].Seconds() / bs[i].Seconds()
+	}
+	median := slices.Index(ratios, labtest.Median(ratios))
+	return as[median], bs[median]
 }
 
 func timed(do func()) time.Duration {
@@ -106,9 +125,22 @@ func (s *site) writeAll(hosts []*host, offsets []int64) time.Duration {
 func (s *site) writeOnce(n *lab.ClusterNode, im *image, depth int, offsets []int64) time.Duration {
 	s.t.Helper()
 	hosts := s.connectMany(n, im, depth)
-	took := s.writeAll(hosts, offsets)
+	defer disconnect(hosts)
+	return s.writeAll(hosts, offsets)
+}
+
+// nextWrites returns a measurement that writes at the next count offsets, cyclically. count divides their number.
+func (s *site) nextWrites(hosts []*host, offsets []int64, count int) func() time.Duration {
+	next := 0
+	return func() time.Duration {
+		part := offsets[next : next+count]
+		next = (next + count) % len(offsets)
+		return s.writeAll(hosts, part)
+	}
+}
+
+func disconnect(hosts []*host) {
 	for _, h := range hosts {
 		h.session.Close()
 	}
-	return took
 }

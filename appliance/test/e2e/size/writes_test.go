@@ -3,7 +3,6 @@ package size
 import (
 	"fmt"
 	"math/rand/v2"
-	"slices"
 	"testing"
 	"time"
 
@@ -87,8 +86,9 @@ func TestFirstWritesBesideRelease(t *testing.T) {
 // Once a snapshot has saved a unit, the unit is overwritten as fast as in an image without snapshots.
 func TestOverwritesUnderSnapshot(t *testing.T) {
 	const bar, workingSet = 0.95, 1000
-	// A round varies by 15 %, or 20 % with a deep queue. The median needs this many rounds to resolve the bar's 5 %.
-	const shallowRounds, deepRounds = 30, 80
+	// The machine's speed varies severalfold within seconds. With this many short rounds, the standard error of the
+	// ratio is about 1 %, which resolves the bar's 5 %.
+	const rounds = 1000
 	s := newSite(t)
 	images := s.createAllocated("protected", "plain")
 	protected, plain := images[0], images[1]
@@ -101,13 +101,13 @@ func TestOverwritesUnderSnapshot(t *testing.T) {
 		role string
 		node *lab.ClusterNode
 	}{{"the coordinator", s.coordinator()}, {"another node", s.follower()}} {
-		for _, burst := range []struct{ depth, passes, rounds int }{{1, 1, shallowRounds}, {deepQueue, 4, deepRounds}} {
-			measure := func(im *image) func() time.Duration {
-				return func() time.Duration {
-					return s.writeOnce(through.node, im, burst.depth, slices.Repeat(offsets, burst.passes))
-				}
-			}
-			took, reference := inTurns(burst.rounds, measure(protected), measure(plain))
+		for _, burst := range []struct{ depth, writes int }{{1, 10}, {deepQueue, 250}} {
+			toProtected := s.connectMany(through.node, protected, burst.depth)
+			toPlain := s.connectMany(through.node, plain, burst.depth)
+			took, reference := medianRound(rounds,
+				s.nextWrites(toProtected, offsets, burst.writes), s.nextWrites(toPlain, offsets, burst.writes))
+			disconnect(toProtected)
+			disconnect(toPlain)
 			what := fmt.Sprintf("overwrites through %s at depth %d ÷ an image without snapshots", through.role, burst.depth)
 			s.judgeSpeed(what, took, reference, bar)
 		}
