@@ -9,7 +9,8 @@
 // all I/O except between [Resource.OpenFront] and [Resource.Abandon].
 //
 // The package decides nothing: its caller knows which copy is current. A primary that loses its peer
-// freezes its I/O until the function given to [ListenHelper] allows it to go on alone.
+// freezes its I/O until the function given to [ListenHelper] allows it to go on alone. It cannot reconnect
+// before that, because a handshake with a frozen primary can crash the kernel (port.go).
 //
 // A flush that the local disk completes during such a freeze never completes in DRBD 8.4, because the thaw wakes only
 // the requests in the transfer log, which has no empty flushes. The file system then hangs until a reboot. So a copy's

@@ -78,9 +78,9 @@ func readLine(r io.Reader) string {
 // ListenHelper installs the helper in dir, which only its owner may enter, and answers its questions
 // until stop is called. Pass helperPath to Prepare.
 //
-// DRBD calls fencePeer once when a primary loses its peer, and up to four times during a promotion
+// DRBD calls fencePeer once or twice when a primary loses its peer, and up to four times during a promotion
 // without a peer. True lets the node go on alone. False, or no answer within five minutes, fails the
-// promotion or leaves I/O frozen until the peer returns or ResumeIO is called. Calls are concurrent.
+// promotion or leaves I/O frozen until ResumeIO is called. Calls are concurrent.
 // fencePeer may call State, but no method that changes the resource: a promotion holds its locks.
 //
 // stop refuses the open questions, and does not wait for their calls of fencePeer.

@@ -75,11 +75,13 @@ func TestPrimaryGoesOnAloneOnlyIfTheHelperAgrees(t *testing.T) {
 	front := a.serve()
 	a.freeze(b)
 	frozen := startWrite(t, front, 0, 1)
-	b.connect(false)
-	must(t, <-frozen)
-	if !b.holds(0, 1) {
+	a.await("the end of DRBD's attempts", func(s State) bool { return s.Connection == StandAlone })
+	if len(frozen) > 0 {
 		t.Fatal("a write was acknowledged without the peer, although the helper had refused")
 	}
+	must(t, errors.Join(a.ResumeIO(t.Context()), <-frozen))
+	a.connect(false)
+	b.connect(false)
 	a.awaitInSync()
 
 	a.agree.Store(true)
@@ -88,8 +90,7 @@ func TestPrimaryGoesOnAloneOnlyIfTheHelperAgrees(t *testing.T) {
 	if s := a.state(); s.Suspended || s.PeerDisk != Outdated || s.OutOfSync != 4096 {
 		t.Errorf("alone: %+v", s)
 	}
-	a.await("a new attempt", func(s State) bool { return s.Connection == WFConnection })
-	must(t, a.Disconnect(t.Context()))
+	a.await("the end of DRBD's attempts", func(s State) bool { return s.Connection == StandAlone })
 	a.connect(false)
 	b.connect(false)
 	b.awaitInSync()

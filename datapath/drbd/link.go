@@ -131,8 +131,11 @@ func endpoint(a netip.AddrPort) string {
 	return "ipv6:" + a.String()
 }
 
-// Connect makes DRBD connect to the peer, and again after each loss. It does not wait for the
-// handshake. With discardMyData, this copy yields if the next handshake finds a split brain.
+// Connect makes DRBD connect to the peer. It does not wait for the handshake. With discardMyData, this
+// copy yields if the next handshake finds a split brain.
+//
+// A secondary connects again after each loss. A primary becomes StandAlone instead, and Connect returns
+// ErrFrozen until its I/O has been thawed (port.go).
 //
 // An established connection between the same addresses is left as it is. So is an attempt that this
 // process began with the same arguments. Any other is replaced.
@@ -157,21 +160,30 @@ func (r Resource) Connect(ctx context.Context, l Link, discardMyData bool) error
 		if err := r.disconnect(ctx, s); err != nil {
 			return err
 		}
-		args := append([]string{
-			"connect", r.name(), endpoint(l.Local), endpoint(l.Peer), "--shared-secret=" + l.Secret,
-			fmt.Sprintf("--ping-timeout=%d", l.pingTimeout()/tenth),
-			fmt.Sprintf("--timeout=%d", want.send.each/tenth), fmt.Sprintf("--ko-count=%d", want.send.attempts),
-		}, linkOptions...)
-		if discardMyData {
-			args = append(args, "--discard-my-data")
+		if s.Role == Primary {
+			return r.connectOnce(ctx, l.Local, func() error { return r.configureLink(ctx, want) })
 		}
-		if _, err := drbdsetup(ctx, args...); err != nil {
-			known.Delete(r) // a program that was killed may have succeeded
-			return err
-		}
-		known.Store(r, want)
-		return nil
+		r.releasePort() // if another process has demoted the resource
+		return r.configureLink(ctx, want)
 	})
+}
+
+func (r Resource) configureLink(ctx context.Context, want knownLink) error {
+	l := want.link
+	args := append([]string{
+		"connect", r.name(), endpoint(l.Local), endpoint(l.Peer), "--shared-secret=" + l.Secret,
+		fmt.Sprintf("--ping-timeout=%d", l.pingTimeout()/tenth),
+		fmt.Sprintf("--timeout=%d", want.send.each/tenth), fmt.Sprintf("--ko-count=%d", want.send.attempts),
+	}, linkOptions...)
+	if want.discard {
+		args = append(args, "--discard-my-data")
+	}
+	if _, err := drbdsetup(ctx, args...); err != nil {
+		known.Delete(r) // a program that was killed may have succeeded
+		return err
+	}
+	known.Store(r, want)
+	return nil
 }
 
 // Disconnect drops the connection without asking the peer, and makes the resource StandAlone. A

@@ -70,6 +70,7 @@ func (r Resource) change(ctx context.Context, fn func(State) error) error {
 	}
 	if !s.Configured {
 		forgetMinor(r.Minor)
+		r.releasePort()
 	} else if _, err := r.learn(ctx); err != nil {
 		return err
 	}
@@ -151,7 +152,8 @@ func (r Resource) checkAttached(disk string) error {
 
 // Promote makes this node the primary. Without a connection, and unless the peer is already known to
 // be Outdated, it waits for the function given to ListenHelper and fails if that refuses. While
-// the peer is primary, it fails only after the ping's time-out.
+// the peer is primary, it fails only after the ping's time-out. It keeps an established connection, but
+// ends an attempt to connect.
 func (r Resource) Promote(ctx context.Context) error { return r.promote(ctx) }
 
 // ForcePromote is Promote for a copy that is Inconsistent or Outdated: it declares the copy UpToDate.
@@ -162,6 +164,9 @@ func (r Resource) promote(ctx context.Context, options ...string) error {
 	return r.change(ctx, func(s State) error {
 		if s.Role == Primary {
 			return nil
+		}
+		if err := r.preventReconnect(ctx, s); err != nil {
+			return err
 		}
 		return r.command(ctx, s, "primary", options...)
 	})
@@ -175,6 +180,7 @@ const probeGrace = 2 * time.Second
 func (r Resource) Demote(ctx context.Context) error {
 	return r.change(ctx, func(s State) error {
 		if s.Role != Primary {
+			r.releasePort()
 			return nil
 		}
 		if holders, _ := os.ReadDir(fmt.Sprintf("/sys/block/drbd%d/holders", r.Minor)); len(holders) > 0 {
@@ -183,7 +189,11 @@ func (r Resource) Demote(ctx context.Context) error {
 		const heldOpen = "State change failed: (-12)"
 		for end := time.Now().Add(probeGrace); ; {
 			err := r.command(ctx, s, "secondary")
-			if err == nil || !strings.Contains(err.Error(), heldOpen) || time.Now().After(end) {
+			if err == nil {
+				r.releasePort()
+				return nil
+			}
+			if !strings.Contains(err.Error(), heldOpen) || time.Now().After(end) {
 				return err
 			}
 			if ended := pause(ctx); ended != nil {
@@ -222,6 +232,9 @@ func (r Resource) Down(ctx context.Context) error {
 		}
 		known.Delete(r)
 		_, err := drbdsetup(ctx, "down", r.name())
+		if err == nil {
+			r.releasePort()
+		}
 		return err
 	})
 	if errors.Is(err, errForeignMinor) {

@@ -99,6 +99,9 @@ type State struct {
 	Sent, Received int64
 }
 
+// IsFrozenPrimary reports whether the resource has lost its peer, and holds I/O back until it may go on alone.
+func (s State) IsFrozenPrimary() bool { return s.Role == Primary && s.Suspended }
+
 // State reads the state of the resource's minor. It starts no program, and works while I/O is frozen.
 func (r Resource) State() (State, error) {
 	_, states, err := readProc()

@@ -85,7 +85,7 @@ var endToEndParts = []Part{
 		About: aboutCopies + " " + aboutDataPath},
 	{Name: "direct-daemon", Tier: Selected, Seconds: 60, UserMode: true, Tests: "daemon",
 		About: aboutFailover + " cluster/members service/volumeops"},
-	{Name: "direct-drbd", Tier: Selected, Seconds: 60, UserMode: true, Tests: "datapath/drbd", About: "datapath/drbd"},
+	{Name: "direct-drbd", Tier: Selected, Seconds: 90, UserMode: true, Tests: "datapath/drbd", About: "datapath/drbd"},
 	{Name: "kernels-mirror", Tier: Selected, Seconds: 150, Tests: "e2e/mirror",
 		About: aboutMirrors + " " + aboutFailover + " node/volumes service/volumeops"},
 	{Name: "kernels-moves", Tier: Selected, Seconds: 120, Tests: "e2e/model", About: aboutMoves + " node/export"},
