@@ -33,4 +33,6 @@
 //     current until both have met and DRBD has compared them. Nothing is discarded. The same holds when the disk of the
 //     only current copy fails between the end of a resync and rule 4.
 //  9. NoBareCopy: a copy's disk shows the volume's file system, but is never taken for a volume (package device).
+//  10. ThawBeforeConnect: a primary that has lost its peer does not connect again until it has been thawed. DRBD's thaw
+//     by a handshake bypasses rule 2, and can crash the kernel. Package drbd prevents DRBD's own attempts.
 package mirror

@@ -221,7 +221,7 @@ func (k *Keeper) step(parent context.Context) time.Duration {
 		err = k.runTasks(ctx, &m)
 	}
 	err = cmp.Or(err, k.refreshFront(ctx), k.followDiskSize(ctx, &m))
-	if errors.Is(err, store.ErrConflict) || errors.Is(ctx.Err(), context.Canceled) {
+	if errors.Is(err, store.ErrConflict) || errors.Is(err, drbd.ErrFrozen) || errors.Is(ctx.Err(), context.Canceled) {
 		return stepInterval
 	}
 	k.report(parent, done, err)
@@ -231,10 +231,10 @@ func (k *Keeper) step(parent context.Context) time.Duration {
 	return stepInterval
 }
 
-// endLongFreeze asks the database again if the kernel's helper has failed or was refused. DRBD asks only once.
+// endLongFreeze asks the database again if the kernel's helper has failed or was refused. DRBD does not ask again.
 func (k *Keeper) endLongFreeze(ctx context.Context) error {
 	s, err := k.protocol.device.State()
-	if err != nil || s.Role != drbd.Primary || !s.Suspended || s.Connection.Established() {
+	if err != nil || !s.IsFrozenPrimary() || s.Connection.Established() {
 		k.frozenSince = time.Time{}
 		return err
 	}

@@ -9,8 +9,9 @@ import (
 	"lunar/internal/seeds"
 )
 
-// ruleMutants break rules 1 to 8. Rule 6 lives in the guard and part of rule 8 in package records, so those mutants
-// change the simulated environment instead. Package elections has the other half of rule 1, which some runs omit.
+// ruleMutants break rules 1 to 8 and 10. Rule 6 lives in the guard, part of rule 8 in package records and rule 10 in
+// package drbd, so those mutants change the simulated environment instead. Package elections has the other half of
+// rule 1, which some runs omit.
 var ruleMutants = []mutants.Mutant{
 	mutants.New("rule 1: a stale copy is promoted", "rules.go", "return f.record.IsCurrent(f.self) &&",
 		"return (f.record.IsCurrent(f.self) || BROKEN) &&"),
@@ -49,6 +50,10 @@ var ruleMutants = []mutants.Mutant{
 		"== 0 && (BROKEN || f.inSync() && !primary && f.state.PeerRole == drbd.Secondary):"),
 	mutants.New("rule 8: an unknown copy yields", "rules.go", "!f.record.IsStale(f.self)",
 		"!f.record.IsStale(f.self) && (!BROKEN || f.record.IsCurrent(f.self))"),
+	mutants.New("rule 10: a primary reconnects by itself", "sim_node_test.go",
+		"return n.daemon != nil && n.kernel.isPrimary()", "$0 && !BROKEN"),
+	mutants.New("rule 10: a primary connects after it has cut its link", "sim_node_test.go", "if k.IsFrozenPrimary()",
+		"$0 && !BROKEN"),
 }
 
 // guardMutants break the other conditions in rules.go and protocol.go. The unit tests may notice these too.
@@ -104,6 +109,7 @@ var guardMutants = []mutants.Mutant{
 		"!alone && (f.linkedTo == f.peer() || BROKEN)"),
 	mutants.New("a connected copy yields", "rules.go", "|| f.state.Connection.Established():",
 		"|| f.state.Connection.Established() && !BROKEN:"),
+	mutants.New("a frozen primary connects", "rules.go", "case f.state.IsFrozenPrimary()", "$0 && !BROKEN"),
 	mutants.New("a primary yields", "rules.go", "case primary: //", "case primary && !BROKEN: //"),
 	mutants.New("a primary records without a term", "protocol.go", "term != 0 {", "term != 0 || BROKEN {"),
 	mutants.New("a copy yields without a disconnection", "protocol.go",

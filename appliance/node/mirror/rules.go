@@ -130,6 +130,8 @@ func chooseAction(f *copyFacts) action {
 		return actionDisconnect // nothing may be discarded any more (rule 8)
 	case f.peer() == "" || !hasDisk(f.state.Disk) || !alone && f.linkedTo == f.peer():
 		return actionNone
+	case f.state.IsFrozenPrimary(): // rule 10
+		return actionNone
 	case !f.record.IsStale(f.self) || f.state.Connection.Established():
 		return actionConnect
 	case primary: // its term is over, and it has to be demoted first

@@ -27,6 +27,7 @@ func connection(c drbd.Connection) factsEdit { return func(f *copyFacts) { f.sta
 func ownDisk(d drbd.Disk) factsEdit          { return func(f *copyFacts) { f.state.Disk = d } }
 func peerDisk(d drbd.Disk) factsEdit         { return func(f *copyFacts) { f.state.PeerDisk = d } }
 func asPrimary(f *copyFacts)                 { f.state.Role = drbd.Primary }
+func frozen(f *copyFacts)                    { f.state.Suspended = true }
 func besidePrimary(f *copyFacts)             { f.state.PeerRole = drbd.Primary }
 func unknownLink(f *copyFacts)               { f.linkedTo = "" }
 func yielding(f *copyFacts)                  { f.yielding = true }
@@ -53,6 +54,8 @@ func TestRules(t *testing.T) {
 		"peer is not up to date":  {factsWith(asPrimary, current("n1"), peerDisk(drbd.Diskless)), actionNone},
 		"peer's disk fails":       {factsWith(asPrimary, peerDisk(drbd.Diskless)), actionRecord},
 		"stale primary":           {factsWith(asPrimary, current("n2"), alone, peerDisk(drbd.UnknownDisk)), actionNone},
+		"frozen primary":          {factsWith(asPrimary, frozen, current("n1"), alone, peerDisk(drbd.UnknownDisk)), actionNone},
+		"thawed primary":          {factsWith(asPrimary, current("n1"), alone, peerDisk(drbd.Outdated)), actionConnect},
 		"no disk and no link":     {factsWith(asPrimary, ownDisk(drbd.Diskless), alone), actionNone},
 		"only current disk fails": {factsWith(asPrimary, current("n1"), ownDisk(drbd.Diskless)), actionForget},
 		"no disk after a restore": {factsWith(asPrimary, current(), ownDisk(drbd.Diskless)), actionDisconnect},

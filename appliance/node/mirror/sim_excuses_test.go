@@ -56,16 +56,13 @@ const (
 	// not begun. Then the stale copy starts a generation. DRBD sees no split brain, and overwrites the current copy as
 	// soon as that is a secondary.
 	outranked window = "outranked"
-	// A frozen primary outlives its term and its guard's deadline, and meets its successor, whose disk has failed. DRBD
-	// thaws it. Or the successor's promotion fails after the record, it connects again, and then its disk fails.
-	thawedByDisklessPeer window = "thawedByDisklessPeer"
 	// The operator removes a copy before the failure of the other copy, or the end of its coordinator, is known.
 	removedUnnoticed window = "removedUnnoticed"
 )
 
 var windows = [...]window{
 	lostWithCache, failedInFlight, failedAfterPeer, failedWhileOnlyCurrent, failedUnannounced, lostCacheUnnoticed,
-	comparedTooEarly, outranked, thawedByDisklessPeer, removedUnnoticed,
+	comparedTooEarly, outranked, removedUnnoticed,
 }
 
 func (w *simWorld) excuse(why window, writes writeSet) {
@@ -85,10 +82,6 @@ func (w *simWorld) excuseWrite(k *simKernel, r request) {
 	}
 	if k.PeerDisk == drbd.Inconsistent && !k.isConnected() && k.target.copied && m.IsCurrent(k.target.node.name) {
 		w.excuse(comparedTooEarly, r.write)
-	}
-	withoutPeerDisk := k.metDiskless || k.metSuccessor && k.PeerDisk == drbd.Diskless
-	if r.issuer.term != w.db.term && withoutPeerDisk && !m.IsCurrent(k.node.name) {
-		w.excuse(thawedByDisklessPeer, r.write)
 	}
 	if r.stored {
 		return
@@ -139,10 +132,7 @@ func (w *simWorld) noteDisklessPrimaries() {
 }
 
 // noteHandshake is called before a handshake changes the state.
-func (w *simWorld) noteHandshake(k *simKernel, next drbd.Connection, peer drbd.Disk) {
-	m := &w.db.record
-	k.metSuccessor = k.Suspended && m.IsOnlyCurrent(k.target.node.name) && k.target.linkedAt == m.Revision
-	k.metDiskless = k.Suspended && peer == drbd.Diskless
+func (w *simWorld) noteHandshake(k *simKernel, next drbd.Connection) {
 	if k.Disk == drbd.Consistent && next == drbd.Connected {
 		w.excuse(lostCacheUnnoticed, k.disk.lost)
 	}
@@ -152,9 +142,6 @@ func (w *simWorld) noteAbortedHandshake(k *simKernel) {
 	w.tally["handshakes with a restarted peer"]++
 	if peer := k.target; peer.disk != nil && w.db.record.IsCurrent(peer.node.name) {
 		w.excuse(lostCacheUnnoticed, peer.disk.lost)
-		for _, r := range k.requests {
-			w.excuse(comparedTooEarly, r.write)
-		}
 	}
 }
 

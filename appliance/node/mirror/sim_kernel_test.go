@@ -96,12 +96,9 @@ type simKernel struct {
 	requests       []request
 	crashedPrimary bool
 	generationDue  bool // NEW_CUR_UUID
-	fenceDue       bool
+	fencesDue      int
 	exposed        int      // the generation that a primary without a disk insists on
 	copied         bool     // the running resync has fetched all blocks
-	linkedAt       int64    // the record's revision when the link was configured
-	metDiskless    bool     // the last handshake, with a peer without a disk, has thawed this node
-	metSuccessor   bool     // likewise with a peer that has configured its link since it became the only current copy
 	peerLacked     writeSet // when this node's disk failed
 }
 
@@ -285,7 +282,12 @@ func (k *simKernel) dropLink(next drbd.Connection) {
 	if !k.Suspended {
 		k.completeRequests()
 	}
-	k.fenceDue = needsFence(k.State)
+	if needsFence(k.State) {
+		k.fencesDue++
+	}
+	if next == drbd.WFConnection && k.node.reservesPort() { // prepare_listen_socket fails
+		k.dropLink(drbd.StandAlone)
+	}
 }
 
 // reset is a power cut, or the removal of the resource.
@@ -440,6 +442,9 @@ func (k *simKernel) receiveHello(p *packet) {
 		k.dropLink(next)
 		return
 	}
+	if k.IsFrozenPrimary() && k.node.daemon != nil {
+		k.w.fail("a handshake reaches the frozen primary %s, whose kernel may crash", k.node.name)
+	}
 	if next == drbd.Connected && k.Suspended && k.generationDue && p.state.Disk == drbd.Consistent {
 		// The peer has restarted, and may have lost its cache. The frozen writes succeed, although I/O stays frozen.
 		k.w.noteAbortedHandshake(k)
@@ -449,7 +454,7 @@ func (k *simKernel) receiveHello(p *packet) {
 		return
 	}
 	k.connects++
-	k.w.noteHandshake(k, next, p.state.Disk)
+	k.w.noteHandshake(k, next)
 	frozen := k.Suspended
 	k.generationDue = false
 	k.change(func() {

@@ -57,6 +57,9 @@ type simDaemon struct {
 
 func (n *simNode) has(t trouble) bool { return n.troubles&t != 0 }
 
+// reservesPort reports whether lunard keeps DRBD from reconnecting by itself (rule 10).
+func (n *simNode) reservesPort() bool { return n.daemon != nil && n.kernel.isPrimary() }
+
 // call lets the other tasks run, and then runs a command unless the caller was killed meanwhile.
 func (n *simNode) call(command func(k *simKernel) error) error {
 	if !n.w.await(nil) {
@@ -93,9 +96,11 @@ func (n *simNode) ConnectTo(_ context.Context, _ *records.Mirror, peer string, d
 		if k.Connection != drbd.StandAlone {
 			k.dropLink(drbd.StandAlone)
 		}
+		if k.IsFrozenPrimary() {
+			return drbd.ErrFrozen
+		}
 		k.target = &target.kernel
 		k.discard = discardMyData
-		k.linkedAt = n.w.db.record.Revision
 		k.change(func() { k.Connection = drbd.WFConnection })
 		return nil
 	})

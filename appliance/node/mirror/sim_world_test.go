@@ -239,7 +239,7 @@ func (w *simWorld) listEvents(n *simNode) {
 			w.events = append(w.events, event{n, eventHelper, i})
 		}
 	}
-	add(eventFence, k.fenceDue)
+	add(eventFence, k.fencesDue > 0)
 	add(eventPacket, len(k.inbox) > 0)
 	add(eventMeet, k.canMeet())
 	add(eventCopy, k.canCopy())
@@ -273,7 +273,7 @@ func (w *simWorld) happen(e event) {
 			n.fences = slices.Delete(n.fences, e.index, e.index+1)
 		}
 	case eventFence:
-		k.fenceDue = false
+		k.fencesDue--
 		n.fences = append(n.fences, w.newTask(func() { k.outdatePeer() }))
 	case eventPacket:
 		k.receive()
