@@ -17,7 +17,6 @@ import (
 	"lunar/appliance/config"
 	"lunar/appliance/node/fence/guard"
 	"lunar/appliance/service/snapshot/hook"
-	"lunar/datapath/drbd"
 )
 
 // The exit codes of lunard.
@@ -47,7 +46,6 @@ type commandOptions struct {
 func Command(args []string, stdout, stderr io.Writer) int {
 	guard.Main() // returns, unless this process is the guard
 	hook.Main()  // returns, unless this process is a hook's keeper
-	drbd.RunHelperIfCalled()
 	o, err := parseFlags(args, stderr)
 	switch {
 	case errors.Is(err, flag.ErrHelp):

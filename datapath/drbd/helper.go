@@ -13,58 +13,16 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"lunar/datapath/drbd/helper"
 )
 
-// HelperName is the name under which the kernel starts this program at DRBD's events.
-const HelperName = "lunar-drbd-helper"
-
-// The helper sends the resource's name and a line break. The only positive answer is answerOutdated.
+// The limits of the helper's questions.
 const (
-	socketName     = "helper.sock"
-	answerOutdated = "outdated\n"
-	maxRequest     = 256
-	maxRequests    = 256 // at a time
-	requestLimit   = 10 * time.Second
-	answerLimit    = 5 * time.Minute
+	maxRequest   = 256
+	maxRequests  = 256 // at a time
+	requestLimit = 10 * time.Second
 )
-
-// The helper's exit codes for fence-peer. After exitRefused DRBD stays frozen and does not ask again.
-const (
-	exitRefused  = 1
-	exitOutdated = 4
-)
-
-// RunHelperIfCalled handles an event of DRBD and exits, if the program was started as HelperName.
-// Call it first in main.
-func RunHelperIfCalled() {
-	if len(os.Args) > 0 && filepath.Base(os.Args[0]) == HelperName {
-		os.Exit(runHelper(os.Args))
-	}
-}
-
-// runHelper returns the exit code for the arguments: the helper's path, the event and, for
-// fence-peer, the resource's name.
-func runHelper(args []string) int {
-	if len(args) < 2 || args[1] != "fence-peer" {
-		return 0
-	}
-	if len(args) < 3 {
-		return exitRefused
-	}
-	conn, err := net.DialTimeout("unix", filepath.Join(filepath.Dir(args[0]), socketName), requestLimit)
-	if err != nil {
-		return exitRefused
-	}
-	defer func() { _ = conn.Close() }()
-	_ = conn.SetDeadline(time.Now().Add(answerLimit))
-	if _, err := io.WriteString(conn, args[2]+"\n"); err != nil {
-		return exitRefused
-	}
-	if readLine(conn) != answerOutdated {
-		return exitRefused
-	}
-	return exitOutdated
-}
 
 // readLine returns a line with its line break, or "" if it is incomplete or too long.
 func readLine(r io.Reader) string {
@@ -81,18 +39,19 @@ func readLine(r io.Reader) string {
 // DRBD calls fencePeer once or twice when a primary loses its peer, and up to four times during a promotion
 // without a peer. True lets the node go on alone. False, or no answer within five minutes, fails the
 // promotion or leaves I/O frozen until ResumeIO is called. Calls are concurrent.
+// Each needs its own answer, because DRBD ignores an answer that arrives while it is disconnecting.
 // fencePeer may call State, but no method that changes the resource: a promotion holds its locks.
 //
 // stop refuses the open questions, and does not wait for their calls of fencePeer.
 func ListenHelper(dir string, fencePeer func(minor int) (outdated bool)) (helperPath string, stop func(), err error) {
-	helperPath = filepath.Join(dir, HelperName)
+	helperPath = filepath.Join(dir, helper.Name)
 	if err := checkHelperPath(helperPath); err != nil {
 		return "", nil, err
 	}
 	if err := installHelper(helperPath); err != nil {
 		return "", nil, fmt.Errorf("install the helper of DRBD: %w", err)
 	}
-	listener, err := net.Listen("unix", filepath.Join(dir, socketName))
+	listener, err := net.Listen("unix", filepath.Join(dir, helper.SocketName))
 	if err != nil {
 		return "", nil, fmt.Errorf("listen for the helper of DRBD: %w", err)
 	}
@@ -123,7 +82,7 @@ func installHelper(path string) error {
 		return err
 	}
 	next := path + ".new"
-	for _, old := range []string{next, filepath.Join(dir, socketName)} {
+	for _, old := range []string{next, filepath.Join(dir, helper.SocketName)} {
 		if err := os.Remove(old); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
@@ -182,7 +141,7 @@ func (s *helperServer) answer(conn net.Conn) {
 		return
 	}
 	if minor, found := minorOf(name); found && s.fencePeer(minor) {
-		_, _ = io.WriteString(conn, answerOutdated) // a helper that is gone has refused
+		_, _ = io.WriteString(conn, helper.AnswerOutdated) // a helper that is gone has refused
 	}
 }
 

@@ -8,11 +8,6 @@ import (
 	"testing"
 )
 
-func TestMain(m *testing.M) {
-	RunHelperIfCalled()
-	os.Exit(m.Run())
-}
-
 // shortDir returns a folder whose path leaves room for the helper's name.
 func shortDir(t *testing.T) string {
 	dir, err := os.MkdirTemp("/tmp", "drbd")
