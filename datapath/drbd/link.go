@@ -134,8 +134,8 @@ func endpoint(a netip.AddrPort) string {
 // Connect makes DRBD connect to the peer. It does not wait for the handshake. With discardMyData, this
 // copy yields if the next handshake finds a split brain.
 //
-// A secondary connects again after each loss. A primary becomes StandAlone instead, and Connect returns
-// ErrFrozen until its I/O has been thawed (port.go).
+// DRBD connects again after each loss, unless the resource has been primary since Connect. Then it becomes
+// StandAlone instead (port.go). Connect returns ErrFrozen until a primary's I/O has been thawed.
 //
 // An established connection between the same addresses is left as it is. So is an attempt that this
 // process began with the same arguments. Any other is replaced.
@@ -160,10 +160,12 @@ func (r Resource) Connect(ctx context.Context, l Link, discardMyData bool) error
 		if err := r.disconnect(ctx, s); err != nil {
 			return err
 		}
-		if s.Role == Primary {
-			return r.connectOnce(ctx, l.Local, func() error { return r.configureLink(ctx, want) })
+		if err := r.prepareNewLink(ctx); err != nil {
+			return err
 		}
-		r.releasePort() // if another process has demoted the resource
+		if s.Role == Primary {
+			return r.connectOnce(ctx, want)
+		}
 		return r.configureLink(ctx, want)
 	})
 }

@@ -66,7 +66,13 @@ func (r Resource) Resize(ctx context.Context, size int64) error {
 			if err != nil || now >= size {
 				return err
 			}
-			if err := pause(ctx); err != nil {
+			if s, err = r.State(); err == nil && !s.Connection.Established() { // a primary does not reconnect by itself
+				err = errors.New("the peer is not connected")
+			}
+			if err == nil {
+				err = pause(ctx)
+			}
+			if err != nil {
 				return fmt.Errorf("/dev/drbd%d has grown to only %d of %d bytes: %w", r.Minor, now, size, err)
 			}
 		}

@@ -6,12 +6,14 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/device/loopdev"
+	"lunar/internal/eventually"
 )
 
 // growDisk extends the node's disk to size bytes.
@@ -125,6 +127,22 @@ func TestFrontFollowsTheRequestLimit(t *testing.T) {
 	if now, limit := ioLimit(m.device), ioLimit(unix.Mkdev(major, uint32(a.Minor))); now <= alone || now != limit {
 		t.Errorf("the front takes %d KiB alone and %d KiB connected, and DRBD %d KiB", alone, now, limit)
 	}
+}
+
+func TestResizeDoesNotWaitForALostPeer(t *testing.T) {
+	loopdev.NeedsDirect(t)
+	a, b := newPlainMirror(t)
+	a.agree.Store(true)
+	a.serve()
+	a.growDisk(2 * diskSize) // the peer's disk stays small, so Resize waits
+	resized := make(chan error, 1)
+	go func() { resized <- a.Resize(t.Context(), DataSize(2*diskSize)) }()
+	eventually.True(t, "the new size", func() bool {
+		text, _ := drbdsetup(t.Context(), "show", fmt.Sprint(a.Minor))
+		return len(resized) > 0 || strings.Contains(text, fmt.Sprintf("%ds;", DataSize(2*diskSize)/sectorSize))
+	})
+	must(t, b.Disconnect(t.Context()))
+	refused(t, <-resized, "the peer is not connected")
 }
 
 func TestAllowSizeNeverShrinks(t *testing.T) {

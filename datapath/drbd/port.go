@@ -18,9 +18,10 @@ import (
 // had refused it. And it hangs a write until the next reboot if that write was meant for the local disk only.
 //
 // DRBD reconnects by itself within a fraction of a second, and has no option against that. But each attempt opens a
-// listening socket, and DRBD goes StandAlone if that fails. So this process reserves the port while the resource is
-// primary: a bound socket without SO_REUSEADDR prevents the next listen(2), but disturbs neither an established
-// connection nor a socket that is already listening. The reservation ends with the process.
+// listening socket, and DRBD goes StandAlone if that fails. So this process reserves the port of a primary's link:
+// a bound socket without SO_REUSEADDR prevents the next listen(2), but disturbs neither an established connection nor
+// a socket that is already listening. The reservation lasts until the next link, because a freeze can outlast a
+// demotion. It also ends with the process, whose guard then disconnects a frozen primary.
 
 // ErrFrozen means that a primary cannot connect until its I/O has been thawed.
 var ErrFrozen = errors.New("the primary's I/O is frozen")
@@ -113,26 +114,36 @@ func (r Resource) preventReconnect(ctx context.Context, s State) error {
 	return r.reservePort(ctx, port)
 }
 
-// connectOnce lets configure give a StandAlone primary a link, which then lasts for one connection.
-func (r Resource) connectOnce(ctx context.Context, local netip.AddrPort, configure func() error) error {
+// prepareNewLink readies a StandAlone resource for a handshake.
+func (r Resource) prepareNewLink(ctx context.Context) error {
 	s, err := r.State()
 	switch {
 	case err != nil:
 		return err
 	case s.IsFrozenPrimary():
 		return ErrFrozen
-	case r.hasReservedPort():
+	case s.Suspended: // a freeze has outlasted the demotion, and no I/O waits for it
+		if err := r.command(ctx, s, "resume-io"); err != nil {
+			return err
+		}
+	}
+	if r.hasReservedPort() {
 		if err := clock.Sleep(ctx, receiverExit); err != nil {
 			return err
 		}
 		r.releasePort()
 	}
-	port, err := bindPort(local)
+	return nil
+}
+
+// connectOnce configures a link that lasts for one connection.
+func (r Resource) connectOnce(ctx context.Context, want knownLink) error {
+	port, err := bindPort(want.local)
 	if err != nil {
 		return err
 	}
-	if err = configure(); err == nil {
-		err = r.awaitListener(ctx, local)
+	if err = r.configureLink(ctx, want); err == nil {
+		err = r.awaitListener(ctx, want.local)
 	}
 	return errors.Join(err, r.reservePort(ctx, port)) // a program that was killed may have succeeded
 }

@@ -106,11 +106,26 @@ func TestPrimaryFreezesInsteadOfChangingItsLink(t *testing.T) {
 	}
 }
 
-func TestDemotedNodeReconnectsByItself(t *testing.T) {
+func TestFreezeThatOutlastsADemotionEndsBeforeTheHandshake(t *testing.T) {
 	loopdev.NeedsDirect(t)
+	ctx := t.Context()
 	a, b := newPlainMirror(t)
-	a.serve()
-	must(t, errors.Join(a.Abandon(t.Context()), b.Disconnect(t.Context())))
+	must(t, a.Promote(ctx))
+	a.freeze(b)
+	must(t, a.Demote(ctx))
+	if !a.state().Suspended {
+		t.Fatal("the demotion has ended the freeze")
+	}
+	a.await("the end of DRBD's attempts", func(s State) bool { return s.Connection == StandAlone })
+	a.connect(false)
+	if s := a.state(); s.Suspended {
+		t.Errorf("before the handshake: %+v", s)
+	}
+	b.connect(false)
+	b.awaitInSync()
+
+	// The new link is that of a secondary.
+	must(t, b.Disconnect(ctx))
 	b.connect(false)
 	b.awaitInSync()
 }

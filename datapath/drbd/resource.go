@@ -180,7 +180,6 @@ const probeGrace = 2 * time.Second
 func (r Resource) Demote(ctx context.Context) error {
 	return r.change(ctx, func(s State) error {
 		if s.Role != Primary {
-			r.releasePort()
 			return nil
 		}
 		if holders, _ := os.ReadDir(fmt.Sprintf("/sys/block/drbd%d/holders", r.Minor)); len(holders) > 0 {
@@ -189,11 +188,7 @@ func (r Resource) Demote(ctx context.Context) error {
 		const heldOpen = "State change failed: (-12)"
 		for end := time.Now().Add(probeGrace); ; {
 			err := r.command(ctx, s, "secondary")
-			if err == nil {
-				r.releasePort()
-				return nil
-			}
-			if !strings.Contains(err.Error(), heldOpen) || time.Now().After(end) {
+			if err == nil || !strings.Contains(err.Error(), heldOpen) || time.Now().After(end) {
 				return err
 			}
 			if ended := pause(ctx); ended != nil {

@@ -32,7 +32,7 @@ var ruleMutants = []mutants.Mutant{
 		"if BROKEN {\nf, err := p.observe(records.Mirror{})\n"+
 			"if err == nil { f.record, err = p.store.Mirror(ctx, p.volumeID) }\nreturn f, err\n}\n$0"),
 	mutants.New("rule 4: rule 2 does not write an unchanged record", "protocol.go",
-		"if err := p.setCurrent(ctx, f, term, p.self);",
+		"switch err := p.setCurrent(ctx, f, term, p.self);",
 		"if BROKEN && f.record.IsOnlyCurrent(p.self) { return nil }\n$0"),
 	mutants.New("rule 5: a copy that was attached anew serves alone", "rules.go", "!f.attachedAnew",
 		"(!f.attachedAnew || BROKEN)"),
@@ -51,7 +51,9 @@ var ruleMutants = []mutants.Mutant{
 	mutants.New("rule 8: an unknown copy yields", "rules.go", "!f.record.IsStale(f.self)",
 		"!f.record.IsStale(f.self) && (!BROKEN || f.record.IsCurrent(f.self))"),
 	mutants.New("rule 10: a primary reconnects by itself", "sim_node_test.go",
-		"return n.daemon != nil && n.kernel.isPrimary()", "$0 && !BROKEN"),
+		"k.reserved = k.isPrimary()", "$0 && !BROKEN"),
+	mutants.New("rule 10: a promoted secondary reconnects by itself", "sim_node_test.go",
+		"k.reserved = k.Connection != drbd.StandAlone", "$0 && !BROKEN"),
 	mutants.New("rule 10: a primary connects after it has cut its link", "sim_node_test.go", "if k.IsFrozenPrimary()",
 		"$0 && !BROKEN"),
 }
@@ -132,6 +134,7 @@ var guardMutants = []mutants.Mutant{
 		"$0 && !BROKEN"),
 	mutants.New("an incomplete copy goes on alone", "protocol.go", "coordinator\")\n\t\tcase !f.isComplete()",
 		"$0 && !BROKEN"),
+	mutants.New("a disk that fails during the record is thawed", "protocol.go", "|| !hasDisk(s.Disk)", "$0 && !BROKEN"),
 	mutants.New("use accepts a primary", "protocol.go", "|| s.Role == drbd.Primary", "$0 && !BROKEN"),
 	mutants.New("use does not disconnect", "protocol.go", "if err := p.device.Disconnect(ctx); err != nil { // ends",
 		"if BROKEN {} else $0"),

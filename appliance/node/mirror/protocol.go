@@ -79,8 +79,8 @@ func (p *protocol) setCurrent(ctx context.Context, f *copyFacts, term int64, nod
 	return p.store.ReplaceMirror(ctx, p.volumeID, f.record.WithCurrent(time.Now(), nodes...), term)
 }
 
-// noteComparison ends attachedAnew once two successive steps have found the disks compared. A frozen primary that meets
-// a restarted peer is connected for an instant, then drops the connection and acknowledges its frozen writes alone.
+// noteComparison ends attachedAnew once two successive steps have found the disks compared. One look is not enough,
+// because a handshake can succeed here while the peer drops the connection and goes on alone.
 func (p *protocol) noteComparison(f *copyFacts) {
 	compared := wasCompared(f.state)
 	if compared && p.compared {
@@ -120,7 +120,7 @@ func (p *protocol) act(ctx context.Context, next action, f *copyFacts) error {
 		if err := p.device.Disconnect(ctx); err != nil {
 			return err
 		}
-		// A frozen primary knows a peer that may have lost its cache only by the state Consistent.
+		// A primary that is frozen without its lunard knows a peer that may have lost its cache only as Consistent.
 		if f.state.Disk != drbd.Consistent {
 			if err := p.device.Outdate(ctx); err != nil {
 				return err
@@ -223,11 +223,23 @@ func (p *protocol) fencePeer(ctx context.Context) error {
 		case !f.isComplete():
 			return errIncomplete
 		}
-		if err := p.setCurrent(ctx, f, term, p.self); !errors.Is(err, store.ErrConflict) {
+		switch err := p.setCurrent(ctx, f, term, p.self); {
+		case err == nil:
+			return p.checkAttached()
+		case !errors.Is(err, store.ErrConflict):
 			return err
 		}
 		refusedAt = f.record.Revision
 	}
+}
+
+// checkAttached refuses a thaw if the disk has failed meanwhile. DRBD would start a new generation on the missing disk,
+// and crash.
+func (p *protocol) checkAttached() error {
+	if s, err := p.device.State(); err != nil || !hasDisk(s.Disk) {
+		return cmp.Or(err, errIncomplete)
+	}
+	return nil
 }
 
 // use makes this copy the only current copy, whatever it lacks. The volume must have no coordinator.

@@ -19,6 +19,7 @@ type scriptedNode struct {
 	termIsOver   bool
 	readError    error
 	afterPromote factsEdit // may be nil
+	afterRecord  factsEdit // may be nil
 }
 
 func (n *scriptedNode) note(call string) error {
@@ -51,6 +52,9 @@ func (n *scriptedNode) Mirror(context.Context, string) (records.Mirror, error) {
 
 func (n *scriptedNode) ReplaceMirror(_ context.Context, _ string, m records.Mirror, _ int64) error {
 	_ = n.note("record:" + strings.Join(m.Current, "+"))
+	if n.afterRecord != nil {
+		n.afterRecord(n.copyFacts)
+	}
 	if n.termIsOver && len(n.calls) < 3 { // a third attempt ends the test
 		return store.ErrConflict
 	}
@@ -90,6 +94,10 @@ func TestProtocol(t *testing.T) {
 		"alone without a term": {with(asPrimary, alone), fence(0), "refused"},
 		"alone after the term": {
 			scriptedNode{copyFacts: factsWith(alone), termIsOver: true}, fence(1), "record:n1 refused",
+		},
+		"disk fails before the thaw": {
+			scriptedNode{copyFacts: factsWith(asPrimary, alone), afterRecord: ownDisk(drbd.Diskless)}, fence(1),
+			"record:n1 refused",
 		},
 		"record without a term": {with(asPrimary, current("n1")), step, ""},
 		"only current disk fails": {

@@ -18,8 +18,8 @@ import (
 //   - Both copies are current but have diverged, because the primary's disk has failed and its peer has restarted.
 //   - `volume mirror use` was interrupted, and has left the copy Outdated.
 //   - The primary rejects a stale copy that outranks it. That copy has to be replaced.
-//   - The disk of a frozen primary fails after the kernel has decided to ask the helper, and the link is not
-//     configured. The primary stays frozen until lunard restarts.
+//   - The disk of a frozen primary fails after the kernel has decided to ask the helper. The primary stays frozen
+//     until lunard restarts.
 //   - The operator has removed the source of a resync towards the only current copy. If the resync had begun, no usable
 //     copy is left (hasLostItsSource).
 
@@ -48,9 +48,9 @@ const (
 	// The secondary loses its cache, and DRBD connects it again without a resync: the primary was demoted before it
 	// noticed, or has no disk, or only one end has completed a handshake. Power-loss protection prevents this.
 	lostCacheUnnoticed window = "lostCacheUnnoticed"
-	// A primary that has not yet removed its restarted peer from the record goes on alone without asking: it has aborted
-	// the handshake, or has missed the end of the resync. The link fails at that instant, so the peer believes until
-	// its time-out that it is connected and equal.
+	// A primary that has not yet removed its restarted peer from the record goes on alone without asking, because it has
+	// missed the end of the resync. The link fails at that instant, so the peer believes until its timeout that it is
+	// connected and equal.
 	comparedTooEarly window = "comparedTooEarly"
 	// Two different copies have the same generation, because the source has missed the end of a resync or a resync has
 	// not begun. Then the stale copy starts a generation. DRBD sees no split brain, and overwrites the current copy as
@@ -85,6 +85,9 @@ func (w *simWorld) excuseWrite(k *simKernel, r request) {
 	}
 	if r.stored {
 		return
+	}
+	if m.Copy(k.target.node.name) == nil { // only the removed copy has the write
+		w.excuse(removedUnnoticed, r.write)
 	}
 	if w.db.mayBecomeOnlyCurrent(k.node.name) {
 		w.excuse(failedWhileOnlyCurrent, r.write)

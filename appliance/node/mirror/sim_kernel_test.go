@@ -90,6 +90,7 @@ type simKernel struct {
 	link     *simLink
 	inbox    []packet
 	connects int
+	reserved bool // lunard holds the port (rule 10)
 	discard  bool // for the next handshake only
 	yielding bool // discard, during that handshake
 
@@ -285,7 +286,7 @@ func (k *simKernel) dropLink(next drbd.Connection) {
 	if needsFence(k.State) {
 		k.fencesDue++
 	}
-	if next == drbd.WFConnection && k.node.reservesPort() { // prepare_listen_socket fails
+	if next == drbd.WFConnection && k.reserved { // prepare_listen_socket fails
 		k.dropLink(drbd.StandAlone)
 	}
 }
@@ -310,6 +311,14 @@ func (k *simKernel) thaw() {
 	k.completeRequests()
 }
 
+// resume is a thaw that starts the generation that is due.
+func (k *simKernel) resume() {
+	if k.generationDue {
+		k.newGeneration()
+	}
+	k.thaw()
+}
+
 // outdatePeer asks the helper (conn_try_outdate_peer), and reports whether the node may go on alone.
 func (k *simKernel) outdatePeer() bool {
 	if k.link != nil {
@@ -326,10 +335,7 @@ func (k *simKernel) outdatePeer() bool {
 	if k.link == nil && k.connects == connects {
 		k.change(func() { k.PeerDisk = drbd.Outdated })
 		if k.Suspended { // w_after_conn_state_ch
-			if k.generationDue {
-				k.newGeneration()
-			}
-			k.thaw()
+			k.resume()
 		}
 	}
 	return k.PeerDisk == drbd.Outdated || k.PeerDisk == drbd.Inconsistent

@@ -57,9 +57,6 @@ type simDaemon struct {
 
 func (n *simNode) has(t trouble) bool { return n.troubles&t != 0 }
 
-// reservesPort reports whether lunard keeps DRBD from reconnecting by itself (rule 10).
-func (n *simNode) reservesPort() bool { return n.daemon != nil && n.kernel.isPrimary() }
-
 // call lets the other tasks run, and then runs a command unless the caller was killed meanwhile.
 func (n *simNode) call(command func(k *simKernel) error) error {
 	if !n.w.await(nil) {
@@ -99,6 +96,10 @@ func (n *simNode) ConnectTo(_ context.Context, _ *records.Mirror, peer string, d
 		if k.IsFrozenPrimary() {
 			return drbd.ErrFrozen
 		}
+		if k.Suspended {
+			k.resume()
+		}
+		k.reserved = k.isPrimary()
 		k.target = &target.kernel
 		k.discard = discardMyData
 		k.change(func() { k.Connection = drbd.WFConnection })
@@ -142,6 +143,12 @@ func (n *simNode) ForcePromote(context.Context) error {
 // setPrimary is drbd_set_role.
 func (n *simNode) setPrimary(force bool) error {
 	k := &n.kernel
+	if !k.isPrimary() && !k.reserved { // drbd.Resource.preventReconnect
+		if !k.isConnected() && k.Connection != drbd.StandAlone {
+			k.dropLink(drbd.StandAlone)
+		}
+		k.reserved = k.Connection != drbd.StandAlone
+	}
 	answered := func() bool { // the peer has heard all that came before the request
 		return k.link == nil ||
 			k.isLinked() && k.isConnected() && len(k.inbox)+len(k.target.inbox) == 0 && !k.target.node.has(paused)
@@ -210,11 +217,8 @@ func (n *simNode) resumeIO(ctx context.Context) {
 		return
 	}
 	_ = n.call(func(k *simKernel) error {
-		if k.generationDue {
-			k.newGeneration()
-		}
 		n.w.tally["thaws"]++
-		k.thaw()
+		k.resume()
 		return nil
 	})
 }
@@ -247,6 +251,7 @@ func (n *simNode) askHelper() bool {
 // kill ends lunard. Its guard then demotes the node, and another lunard starts.
 func (n *simNode) kill() {
 	n.daemon = nil
+	n.kernel.reserved = false
 	n.stopTasks()
 	n.main = n.w.newTask(n.run)
 }
