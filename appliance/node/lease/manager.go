@@ -201,7 +201,13 @@ func (mgr *Manager) ForgetPath(volumeID string) {
 // node was fenced, or one of its paths has come back without its key.
 func (mgr *Manager) ReportFenced(volumeID string, cause error) {
 	mgr.log.Error("the LUN refuses this node's writes", "volume", volumeID, "error", cause)
+	mgr.EndIncarnation("a LUN refuses this node's writes: it was fenced")
+}
+
+// EndIncarnation gives up this node's session and starts another. The guard kills lunard unless all I/O of the old
+// session ends in time.
+func (mgr *Manager) EndIncarnation(reason string) {
 	if m := mgr.Current(); m != nil && m.Session != nil {
-		m.Session.Renew("a LUN refuses this node's writes: it was fenced")
+		m.Session.Renew(reason)
 	}
 }

@@ -249,10 +249,13 @@ func (k *Keeper) endLongFreeze(ctx context.Context) error {
 	if err := k.resource.Disconnect(ctx); err != nil {
 		return err
 	}
-	if err := k.protocol.fencePeer(ctx); err != nil {
-		return fmt.Errorf("I/O stays frozen: %w", err)
+	if err = k.protocol.fencePeer(ctx); err == nil {
+		return k.resource.ResumeIO(ctx)
 	}
-	return k.resource.ResumeIO(ctx)
+	if isFinalRefusal(err) && k.hooks.Mounted() { // the volume cannot be unmounted, so only the guard can thaw (rule 6)
+		k.host.Membership.EndIncarnation(fmt.Sprintf("the I/O of volume %s is frozen, and %v", k.hooks.Name(), err))
+	}
+	return fmt.Errorf("I/O stays frozen: %w", err)
 }
 
 // takeTurn waits until nothing else changes DRBD. It ends a step that may be waiting for the database.

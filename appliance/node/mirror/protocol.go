@@ -161,8 +161,16 @@ func (p *protocol) connect(ctx context.Context, f *copyFacts, discardMyData bool
 	return err
 }
 
-// errIncomplete refuses the promotion of a copy that may lack acknowledged writes.
-var errIncomplete = errors.New("this node's copy may lack writes")
+var (
+	// errIncomplete refuses the promotion of a copy that may lack acknowledged writes.
+	errIncomplete = errors.New("this node's copy may lack writes")
+	errNoTerm     = errors.New("this node is not the coordinator")
+)
+
+// isFinalRefusal reports whether an error of fencePeer lasts as long as the freeze.
+func isFinalRefusal(err error) bool {
+	return errors.Is(err, errIncomplete) || errors.Is(err, errNoTerm)
+}
 
 // promote makes this node the primary in the given term, and opens the front.
 func (p *protocol) promote(ctx context.Context, term int64) error {
@@ -211,7 +219,7 @@ func (p *protocol) promote(ctx context.Context, term int64) error {
 func (p *protocol) fencePeer(ctx context.Context) error {
 	term := p.term.Load()
 	if term == 0 {
-		return errors.New("this node is not the coordinator")
+		return errNoTerm
 	}
 	for refusedAt := int64(0); ; {
 		f, err := p.read(ctx)
@@ -219,7 +227,7 @@ func (p *protocol) fencePeer(ctx context.Context) error {
 		case err != nil:
 			return err
 		case f.record.Revision == refusedAt: // so the other condition has failed
-			return errors.New("this node is no longer the coordinator")
+			return errNoTerm
 		case !f.isComplete():
 			return errIncomplete
 		}

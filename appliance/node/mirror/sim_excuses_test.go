@@ -18,8 +18,6 @@ import (
 //   - Both copies are current but have diverged, because the primary's disk has failed and its peer has restarted.
 //   - `volume mirror use` was interrupted, and has left the copy Outdated.
 //   - The primary rejects a stale copy that outranks it. That copy has to be replaced.
-//   - The disk of a frozen primary fails after the kernel has decided to ask the helper. The primary stays frozen
-//     until lunard restarts.
 //   - The operator has removed the source of a resync towards the only current copy. If the resync had begun, no usable
 //     copy is left (hasLostItsSource).
 
@@ -192,10 +190,6 @@ func (w *simWorld) operate() {
 	for _, n := range w.nodes {
 		if d := w.diskOf(n.name); d != nil && d == w.outranking && w.removeCopy(n) {
 			w.tally["operator: replaces an outranking copy"]++
-		}
-		if d := n.daemon; d != nil && d.stuck && n.kernel.Suspended && n.kernel.Connection == drbd.StandAlone {
-			w.tally["operator: restarts a frozen primary without a disk"]++
-			n.kill()
 		}
 	}
 	n := w.node(m.Copies[w.random.IntN(len(m.Copies))].Node)

@@ -50,7 +50,6 @@ type simDaemon struct {
 	mounted    bool
 	leaving    bool // it is about to unmount
 	mustUse    bool
-	stuck      bool
 	readStale  bool
 	served     bool // a write has succeeded since the faults have ended
 }
@@ -347,8 +346,9 @@ func (d *simDaemon) endLongFreeze(ctx context.Context) {
 	case err == nil:
 		n.w.trace("%s: ends a long freeze", n.name)
 		n.resumeIO(ctx)
-	case errors.Is(err, errIncomplete) && n.kernel.disk == nil:
-		d.stuck = true
+	case isFinalRefusal(err) && d.mounted && d.term == n.w.db.term: // the guard kills lunard after the session's end
+		n.w.tally["sessions ended by a freeze"]++
+		n.w.db.endTerm()
 	}
 }
 

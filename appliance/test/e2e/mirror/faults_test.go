@@ -34,6 +34,7 @@ func TestFaults(t *testing.T) {
 		step{"primary-disk", onPrimary((*testCluster).failDisk)},
 		step{"secondary-disk", onSecondary((*testCluster).failDisk)},
 		step{"quick-return", (*testCluster).returnBeforeTheThaw},
+		step{"frozen-disk", (*testCluster).failDiskWhileFrozen},
 		step{"secondary-off", (*testCluster).powerOffSecondary},
 		step{"kill-secondary", onSecondary((*testCluster).kill)},
 		step{"freeze-primary", onPrimary((*testCluster).freeze)},
@@ -148,35 +149,6 @@ func (s *testCluster) failDisk(n *lab.ClusterNode) {
 	s.awaitCopy(other, n, api.CopyFailed)
 	s.awaitWrites(s.Nodes...)
 	s.diskOf(n).Fail(false)
-}
-
-// returnBeforeTheThaw lets a secondary without a disk reconnect while the primary still waits for DRBD's helper. A
-// handshake would then crash the primary's kernel or hang its writes.
-func (s *testCluster) returnBeforeTheThaw() {
-	const (
-		parameter   = "/sys/module/drbd/parameters/usermode_helper"
-		handshake   = `pdsk\( DUnknown -> (Consistent|UpToDate|Diskless|Inconsistent)`
-		delayHelper = `helper=$(<"$1")
-printf '#!/bin/sh\n[ "$1" != fence-peer ] || sleep 3\nexec %s "$@"\n' "$helper" >"$helper.slow"
-chmod +x "$helper.slow"
-printf %s "$helper.slow" >"$1"`
-		restoreHelper = `helper=$(<"$1"); printf %s "${helper%.slow}" >"$1"`
-	)
-	primary, secondary := s.roles()
-	handshakes := s.kernelCount(primary, handshake)
-	_, err := primary.Host.Shell(s.ctx, delayHelper, parameter)
-	s.check(err)
-	s.diskOf(primary).Slow(20 * time.Millisecond) // so that writes are in flight
-	s.diskOf(secondary).Fail(true)
-	s.awaitStruckOut(primary, secondary)
-	s.diskOf(secondary).Fail(false)
-	s.await("the resync", func() error { return s.CheckCurrent(s.ctx) })
-	s.diskOf(primary).Slow(0)
-	_, err = primary.Host.Shell(s.ctx, restoreHelper, parameter)
-	s.check(err)
-	if s.kernelCount(primary, handshake) != handshakes {
-		s.t.Error("a handshake has reached the frozen primary")
-	}
 }
 
 func (s *testCluster) powerOffSecondary() {

@@ -362,6 +362,7 @@ const (
 	// Each begins a time in which the copies may differ.
 	divergence = `conn\( Connected -> |new current UUID`
 	promotion  = `role\( Secondary -> Primary \)`
+	freezing   = `susp\( 0 -> 1 \)`
 	mounting   = `XFS \(\S+\): Mounting`
 )
 
