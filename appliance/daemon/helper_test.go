@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"lunar/datapath/drbd/helper"
+	"lunar/datapath/drbd/fencepeer"
 )
 
 // A mirror's I/O is frozen until the helper has started and answered.
@@ -16,7 +16,7 @@ func TestDRBDHelperRunsBeforeTheLargePackages(t *testing.T) {
 		t.Fatal(err)
 	}
 	cmd := exec.Command(self, "-test.run=^$") // an event that the helper ignores
-	cmd.Args[0] = "/run/drbd/" + helper.Name
+	cmd.Args[0] = "/run/drbd/" + fencepeer.Name
 	cmd.Env = []string{"GODEBUG=inittrace=1"}
 	out, err := cmd.CombinedOutput()
 	if trace := string(out); err != nil || !strings.Contains(trace, "init os @") || strings.Contains(trace, "init net @") {

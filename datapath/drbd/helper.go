@@ -14,7 +14,7 @@ import (
 	"syscall"
 	"time"
 
-	"lunar/datapath/drbd/helper"
+	"lunar/datapath/drbd/fencepeer"
 )
 
 // The limits of the helper's questions.
@@ -44,14 +44,14 @@ func readLine(r io.Reader) string {
 //
 // stop refuses the open questions, and does not wait for their calls of fencePeer.
 func ListenHelper(dir string, fencePeer func(minor int) (outdated bool)) (helperPath string, stop func(), err error) {
-	helperPath = filepath.Join(dir, helper.Name)
+	helperPath = filepath.Join(dir, fencepeer.Name)
 	if err := checkHelperPath(helperPath); err != nil {
 		return "", nil, err
 	}
 	if err := installHelper(helperPath); err != nil {
 		return "", nil, fmt.Errorf("install the helper of DRBD: %w", err)
 	}
-	listener, err := net.Listen("unix", filepath.Join(dir, helper.SocketName))
+	listener, err := net.Listen("unix", filepath.Join(dir, fencepeer.SocketName))
 	if err != nil {
 		return "", nil, fmt.Errorf("listen for the helper of DRBD: %w", err)
 	}
@@ -82,7 +82,7 @@ func installHelper(path string) error {
 		return err
 	}
 	next := path + ".new"
-	for _, old := range []string{next, filepath.Join(dir, helper.SocketName)} {
+	for _, old := range []string{next, filepath.Join(dir, fencepeer.SocketName)} {
 		if err := os.Remove(old); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
@@ -141,7 +141,7 @@ func (s *helperServer) answer(conn net.Conn) {
 		return
 	}
 	if minor, found := minorOf(name); found && s.fencePeer(minor) {
-		_, _ = io.WriteString(conn, helper.AnswerOutdated) // a helper that is gone has refused
+		_, _ = io.WriteString(conn, fencepeer.AnswerOutdated) // a helper that is gone has refused
 	}
 }
 

@@ -103,12 +103,13 @@ func TestProtocol(t *testing.T) {
 		"only current disk fails": {
 			with(asPrimary, current("n1"), ownDisk(drbd.Diskless)), step, "disconnect record:",
 		},
-		"yield":              {with(current("n2"), alone), step, "disconnect outdate connect"},
-		"use":                {with(alone, ownDisk(drbd.Outdated)), use, "disconnect record:n1 force demote"},
-		"use a primary":      {with(asPrimary), use, "refused"},
-		"use a removed copy": {with(withoutCopy), use, "disconnect refused"},
-		"use a failed disk":  {with(ownDisk(drbd.Diskless)), use, "disconnect refused"},
-		"use a partial copy": {with(ownDisk(drbd.Inconsistent)), use, "disconnect refused"},
+		"yield":                 {with(current("n2"), alone), step, "disconnect outdate connect"},
+		"yield after a restart": {with(current("n2"), alone, ownDisk(drbd.Consistent)), step, "disconnect connect"},
+		"use":                   {with(alone, ownDisk(drbd.Outdated)), use, "disconnect record:n1 force demote"},
+		"use a primary":         {with(asPrimary), use, "refused"},
+		"use a removed copy":    {with(withoutCopy), use, "disconnect refused"},
+		"use a failed disk":     {with(ownDisk(drbd.Diskless)), use, "disconnect refused"},
+		"use a partial copy":    {with(ownDisk(drbd.Inconsistent)), use, "disconnect refused"},
 	} {
 		p := &protocol{self: c.node.self, device: &c.node, store: &c.node}
 		p.linkedTo.Store(&c.node.linkedTo)

@@ -74,7 +74,7 @@ func TestRules(t *testing.T) {
 			t.Errorf("wrong decision: %s: %q, want %q", name, got, c.want)
 		}
 	}
-	if factsWith().mustCut() || !factsWith(unknownLink).mustCut() {
+	if factsWith().mustCut() || !factsWith(unknownLink).mustCut() || !factsWith(besidePrimary).mustCut() {
 		t.Error("wrong decision: a promotion must keep exactly the link to a known secondary")
 	}
 	if !wasCompared(factsWith().state) || wasCompared(factsWith(alone, peerDisk(drbd.Inconsistent)).state) {

@@ -448,9 +448,6 @@ func (k *simKernel) receiveHello(p *packet) {
 		k.dropLink(next)
 		return
 	}
-	if k.IsFrozenPrimary() && k.node.daemon != nil {
-		k.w.fail("a handshake reaches the frozen primary %s, whose kernel may crash", k.node.name)
-	}
 	if next == drbd.Connected && k.Suspended && k.generationDue && p.state.Disk == drbd.Consistent {
 		// The peer has restarted, and may have lost its cache. The frozen writes succeed, although I/O stays frozen.
 		k.w.noteAbortedHandshake(k)

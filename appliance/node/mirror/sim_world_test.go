@@ -215,6 +215,11 @@ func (w *simWorld) tick() {
 	}
 	w.noteDisklessPrimaries()
 	w.checkReads()
+	for _, n := range w.nodes { // rule 10
+		if k := &n.kernel; n.daemon != nil && k.IsFrozenPrimary() && k.Connection != drbd.StandAlone {
+			w.fail("a handshake can reach the frozen primary %s, and crash its kernel", n.name)
+		}
+	}
 }
 
 func (w *simWorld) listEvents(n *simNode) {

@@ -1,10 +1,11 @@
-// Package helper is the program that the kernel starts at DRBD's events. Any program that imports the package becomes
-// the helper when it is started as Name. The helper passes fence-peer to the socket beside it, and ignores other events.
+// Package fencepeer is the helper that the kernel starts at DRBD's events. Any program that imports the package
+// becomes the helper when it is started as Name. The helper passes fence-peer to the socket beside it, and ignores
+// other events.
 //
 // I/O is frozen while the helper runs, and most of lunard's start is the initialization of packages. So the helper runs
 // in init, and imports only what lets it run before the large packages: Go initializes them in the order of their paths,
 // as soon as their imports are ready.
-package helper
+package fencepeer
 
 import (
 	"os"
