@@ -214,9 +214,7 @@ func (k *Keeper) step(parent context.Context) time.Duration {
 	if err == nil {
 		done, err = k.protocol.step(ctx, m)
 	}
-	if err == nil {
-		err = k.endLongFreeze(ctx)
-	}
+	err = cmp.Or(k.endLongFreeze(ctx), err) // after the end of the term, each step fails to write the record
 	if err == nil && done == actionNone {
 		err = k.runTasks(ctx, &m)
 	}

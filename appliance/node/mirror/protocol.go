@@ -242,7 +242,7 @@ func (p *protocol) fencePeer(ctx context.Context) error {
 }
 
 // checkAttached refuses a thaw if the disk has failed meanwhile. DRBD would start a new generation on the missing disk,
-// and crash.
+// and crash. It still does if the disk fails in the milliseconds until the helper has exited.
 func (p *protocol) checkAttached() error {
 	if s, err := p.device.State(); err != nil || !hasDisk(s.Disk) {
 		return cmp.Or(err, errIncomplete)

@@ -95,7 +95,7 @@ func (n *simNode) ConnectTo(_ context.Context, _ *records.Mirror, peer string, d
 		if k.IsFrozenPrimary() {
 			return drbd.ErrFrozen
 		}
-		if k.Suspended {
+		if k.Suspended && !k.isPrimary() {
 			k.resume()
 		}
 		k.reserved = k.isPrimary()
