@@ -89,7 +89,8 @@ func (r Resource) reservePort(ctx context.Context, port boundPort) error {
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), showLimit)
 	defer cancel()
-	return errors.Join(err, r.disconnect(ctx, State{Configured: true, Connection: s.Connection}))
+	s.Configured = true // also if the state could not be read, so that disconnect does not skip the resource
+	return errors.Join(err, r.disconnect(ctx, s))
 }
 
 // preventReconnect makes the present connection the last one of the link. It ends an attempt to connect.
