@@ -2,9 +2,11 @@ package mirror
 
 import (
 	"context"
+	"log/slog"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/cluster/store"
@@ -179,5 +181,24 @@ func TestCloseRecordsBypassedDisk(t *testing.T) {
 	k.hooks.Mounted = func() bool { return true } // so Close leaves the devices alone
 	if err := k.Close(t.Context()); err == nil || !slices.Equal(n.calls, strings.Fields("disconnect record:")) {
 		t.Errorf("wrong decision: %q, %v", n.calls, err)
+	}
+}
+
+// After the end of the term, each step of a frozen primary fails to write the record. The keeper must still ask whether
+// it may thaw, because only that refusal ends the session.
+func TestFailedStepEndsLongFreeze(t *testing.T) {
+	k, n := keeperOfBypassedDisk()
+	*n.copyFacts = *factsWith(asPrimary, frozen, connection(drbd.StandAlone), peerDisk(drbd.UnknownDisk))
+	n.termIsOver = true
+	k.protocol.term.Store(1)
+	k.resource.Minor = 1 << 19 // the kernel has no such resource
+	k.tasks.sizeChecked = time.Now()
+	k.frozenSince = time.Now().Add(-longFreeze)
+	var log strings.Builder
+	k.log = slog.New(slog.NewTextHandler(&log, nil))
+	k.hooks = Hooks{Mounted: func() bool { return true }, Changed: func() {}, Name: func() string { return "Volume1" }}
+	k.step(t.Context())
+	if want := "I/O stays frozen: " + errNoTerm.Error(); !strings.Contains(log.String(), want) {
+		t.Errorf("wrong decision: %q; the log lacks %q:\n%s", n.calls, want, &log)
 	}
 }
