@@ -32,7 +32,7 @@ var supportedCalls = []string{"chmod", "chown", "ftruncate", "mkdir", "mkfifo", 
 // failure.
 func TestPOSIX(t *testing.T) {
 	source := os.Getenv(pjdfstest)
-	if source == "" {
+	if source == "" || os.Getenv("LUNAR_LONG") == "" {
 		t.Skip("it takes minutes: make suite NAME=namespace runs it, with a checkout of pjdfstest at " + pjdfstest)
 	}
 	b := newTestCluster(t)

@@ -33,7 +33,7 @@ const (
 // results with xfsExpected.
 func TestXFSTests(t *testing.T) {
 	source := os.Getenv(xfstests)
-	if source == "" {
+	if source == "" || os.Getenv("LUNAR_LONG") == "" {
 		t.Skip("it takes minutes: make suite NAME=namespace runs it, with a checkout of xfstests at " + xfstests)
 	}
 	b := newTestCluster(t)
