@@ -56,6 +56,9 @@ type Schedule struct {
 	Last      ScheduleRun   `json:"last,omitzero"` // also a failed attempt of Current
 	LastOK    time.Time     `json:"lastOk,omitzero"`
 
+	// ReservedNumber is the highest number that an attempt has chosen for a snapshot, whether or not it took the snapshot.
+	ReservedNumber int `json:"reservedNumber,omitempty"`
+
 	Revision int64 `json:"-"` // changes with every update
 }
 
@@ -82,6 +85,9 @@ type ScheduleRun struct {
 	Node      string `json:"node,omitempty"`
 	Failures  int    `json:"failures,omitempty"`  // attempts that failed or were interrupted
 	Postponed int    `json:"postponed,omitempty"` // attempts that found something busy or away
+
+	// NumberFloor is the schedule's ReservedNumber when the run began. The run's snapshots have higher numbers.
+	NumberFloor int `json:"numberFloor,omitempty"`
 
 	Ended   time.Time `json:"ended,omitzero"`
 	Overran bool      `json:"overran,omitempty"` // it ended after the next run was due

@@ -108,7 +108,7 @@ func beginRun(s *records.Schedule, c *calendar, now time.Time) {
 	if s.Current.Number != 0 {
 		previous = s.Current
 	}
-	run := records.ScheduleRun{Number: previous.Number + 1, Due: now, Started: now}
+	run := records.ScheduleRun{Number: previous.Number + 1, Due: now, Started: now, NumberFloor: s.ReservedNumber}
 	if passed := c.count(s.Cursor, now, maxMissed+1); passed > 0 {
 		run.Due, run.Missed, s.Cursor = c.next(s.Cursor), passed-1, now
 		if previous.Number > s.Last.Number { // it has no result, which would have had its own alert

@@ -21,7 +21,7 @@ import (
 // A schedule's snapshots are named NAME-TIME-NUMBER-CHECK:
 //
 //	TIME    the start of the run in UTC
-//	NUMBER  one more than the highest on the volume; it orders them whatever the clock did
+//	NUMBER  one more than the highest on the volume or reserved by an earlier run; it orders them whatever the clock did
 //	CHECK   a hash of the rest and of the schedule's ID, which similar names lack
 //
 // The volume alone thus says what a schedule has made. That stays true if a node dies before it
@@ -96,11 +96,15 @@ func seriesOf(s *records.Schedule, all []protocol.Snapshot, taken ...string) sna
 	})
 }
 
-// missing returns the snapshots that the current run of s must still take to cover paths.
-func (series snapshotSeries) missing(s *records.Schedule, paths []string) (take snapshotSeries) {
-	started, number := s.Current.Started, 0
+// reserveMissing returns the snapshots that the current run of s must still take to cover paths, and reserves their
+// numbers in s. The caller stores s before it takes them.
+//
+// A node that has stalled may take a snapshot of an earlier run between the listings of two attempts. The number of that
+// snapshot is not above the run's floor, so both attempts still choose the same names, and the late snapshot is older.
+func (series snapshotSeries) reserveMissing(s *records.Schedule, paths []string) (take snapshotSeries) {
+	started, number := s.Current.Started, s.Current.NumberFloor
 	if len(series) > 0 {
-		number = series[len(series)-1].number
+		number = max(number, series[len(series)-1].number)
 	}
 	paths = slices.Clone(paths)
 	for _, one := range slices.Backward(series) {
@@ -114,6 +118,7 @@ func (series snapshotSeries) missing(s *records.Schedule, paths []string) (take 
 		name := snapshotName(s, started, number)
 		take = append(take, &seriesSnapshot{name: name, number: number, started: started, paths: part})
 	}
+	s.ReservedNumber = max(s.ReservedNumber, number)
 	return take
 }
 

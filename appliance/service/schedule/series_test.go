@@ -31,7 +31,7 @@ func TestRunOfSeveralSnapshots(t *testing.T) {
 	for run := range 3 {
 		s.Current.Started = time.Unix(int64(run), 0)
 		for left := 2; left > 0; left-- {
-			missing := seriesOf(s, volume).missing(s, paths[min(run, 1):])
+			missing := seriesOf(s, volume).reserveMissing(s, paths[min(run, 1):])
 			if len(missing) != left {
 				t.Fatalf("%d snapshots are missing, want %d", len(missing), left)
 			}
@@ -45,6 +45,44 @@ func TestRunOfSeveralSnapshots(t *testing.T) {
 	got, lastCopies := seriesOf(s, volume).expired(retention.Policy{Last: 2}, time.UTC)
 	if !slices.Equal(got, append(want, expiredCopy{names[1], ""})) || lastCopies != 1 {
 		t.Errorf("expired: %v; last copies: %d", got, lastCopies)
+	}
+}
+
+// A stalled node takes the snapshots of an earlier run late, and its clock is ahead.
+func TestLateSnapshotsChangeNoRun(t *testing.T) {
+	hourly, now := must(parseCalendar("hourly", "UTC")), utc("2026-01-05T14:00")
+	for _, images := range []int{1, protocol.MaxSnapshotImages + 1} {
+		var paths []string
+		for i := range images {
+			paths = append(paths, fmt.Sprint(i))
+		}
+		s := &records.Schedule{ID: "1", Name: "s", Cursor: now}
+		var volume []protocol.Snapshot
+		choose := func() (entries []protocol.Snapshot) {
+			for _, one := range seriesOf(s, volume).reserveMissing(s, paths) {
+				entries = append(entries, one.entries()...)
+			}
+			return entries
+		}
+		beginRun(s, hourly, now.Add(time.Hour))
+		late := choose()
+		beginRun(s, hourly, now)
+		first := choose()
+		volume = late
+		if second := choose(); !slices.Equal(first, second) {
+			t.Fatalf("%d images: one attempt takes %s, and the next takes %s", images, first[0].Name, second[0].Name)
+		}
+		volume = slices.Concat(late, first)
+		if third := choose(); len(third) > 0 {
+			t.Errorf("%d images: the run also takes %s", images, third[0].Name)
+		}
+		var want []expiredCopy
+		for _, one := range seriesOf(s, late) {
+			want = append(want, expiredCopy{one.name, ""})
+		}
+		if got, _ := seriesOf(s, volume).expired(retention.Policy{Last: 1}, time.UTC); !slices.Equal(got, want) {
+			t.Errorf("%d images: %v expire, want %v", images, got, want)
+		}
 	}
 }
 

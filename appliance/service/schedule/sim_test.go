@@ -107,8 +107,16 @@ func (w *simCluster) start(n *simNode, s *records.Schedule) {
 			n.steps = nil
 		}
 	}
+	var missing snapshotSeries
+	reserve := func() {
+		if confirm(); n.steps == nil {
+			return
+		}
+		missing = series.reserveMissing(&w.record, []string{"a"})
+		w.record.Revision++
+	}
 	take := func() {
-		for _, one := range series.missing(s, []string{"a"}) {
+		for _, one := range missing {
 			earlier := w.takenBy[s.Current.Number]
 			w.require(earlier == "" || earlier == one.name, "one run takes %s and %s", earlier, one.name)
 			if w.takenBy[s.Current.Number] = one.name; !w.has(one.name) {
@@ -127,7 +135,7 @@ func (w *simCluster) start(n *simNode, s *records.Schedule) {
 		w.require(w.has(w.foreign), "another schedule's snapshot is deleted")
 		w.require(len(w.volume) > min(simKeep, len(w.made)), "too few snapshots remain")
 	}
-	n.steps = []func(){list, confirm, take, list, confirm, prune, func() { n.result = &attemptResult{run: s.Current.Number, result: api.RunOK} }}
+	n.steps = []func(){list, reserve, take, list, confirm, prune, func() { n.result = &attemptResult{run: s.Current.Number, result: api.RunOK} }}
 }
 
 // move lets a node take one step, or suffer one fault. An even incarnation follows a stall, in

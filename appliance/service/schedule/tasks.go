@@ -188,22 +188,23 @@ func (a *taskAttempt) snapshotAndPrune(ctx context.Context) error {
 	return err
 }
 
-// series lists the schedule's snapshots, and then confirms the claim. A node that stalls afterwards
-// acts on this list, and so does only what the next owner does too.
+// series lists the schedule's snapshots. The caller confirms the claim afterwards, and before it acts. A node that then
+// stalls acts on this list, and so does only what the next owner does too.
 func (a *taskAttempt) series(ctx context.Context) (series snapshotSeries, err error) {
 	err = a.deps.Volumes.With(a.volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
 		all, err := att.IO.SnapshotEntries(ctx)
 		series = seriesOf(a.s, all, a.taken...)
 		return err
 	})
-	if err != nil {
-		return nil, err
-	}
-	now, err := a.deps.Store.Get(ctx, a.s.Name)
-	if err == nil && (now.ID != a.s.ID || now.Keep != a.s.Keep || !isClaimed(&now, a.s.Owner, a.s.Current.Number)) {
-		err = api.Errorf(api.Busy, "the schedule changed during its run")
-	}
 	return series, err
+}
+
+// confirmClaim fails unless the stored record still entitles this attempt to work.
+func (a *taskAttempt) confirmClaim(stored *records.Schedule) error {
+	if stored.ID != a.s.ID || stored.Keep != a.s.Keep || !isClaimed(stored, a.s.Owner, a.s.Current.Number) {
+		return api.Errorf(api.Busy, "the schedule changed during its run")
+	}
+	return nil
 }
 
 func (a *taskAttempt) snapshot(ctx context.Context, paths []string) error {
@@ -214,8 +215,15 @@ func (a *taskAttempt) snapshot(ctx context.Context, paths []string) error {
 	if err != nil {
 		return err
 	}
+	var missing snapshotSeries
+	_, err = a.deps.Store.Update(ctx, a.s.Name, func(s *records.Schedule) error {
+		missing = series.reserveMissing(s, paths)
+		return a.confirmClaim(s)
+	})
+	if err != nil {
+		return err
+	}
 	a.unconfirmed = series.checkConfirmed(a.s)
-	missing := series.missing(a.s, paths)
 	if len(missing) == 0 {
 		a.done = append(a.done, "took "+series[len(series)-1].name)
 	}
@@ -248,6 +256,13 @@ func (a *taskAttempt) prune(ctx context.Context) error {
 		return err
 	}
 	series, err := a.series(ctx)
+	if err != nil {
+		return err
+	}
+	stored, err := a.deps.Store.Get(ctx, a.s.Name)
+	if err == nil {
+		err = a.confirmClaim(&stored)
+	}
 	if err != nil {
 		return err
 	}

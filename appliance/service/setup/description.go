@@ -231,7 +231,7 @@ func (t *Target) check() error {
 func definitionOf(s records.Schedule) records.Schedule {
 	var none records.Schedule
 	s.Paused, s.AwaitsRestore = s.Paused && !s.AwaitsRestore, false
-	s.ID, s.VolumeID, s.Revision, s.Requested = "", "", 0, false
+	s.ID, s.VolumeID, s.Revision, s.Requested, s.ReservedNumber = "", "", 0, false, 0
 	s.Owner, s.Cursor, s.Current, s.Last, s.LastOK = none.Owner, none.Cursor, none.Current, none.Last, none.LastOK
 	return s
 }

@@ -82,6 +82,9 @@ var restoredFields = map[string]string{
 	"volume.destinations{}":          "the next run writes it again",
 	"volume.changedUnmounted":        "an older node discards unfinished snapshots at every mount",
 	"schedule.formerPaths[]":         "the renamed image stays a source, and backup-uncovered names a mapped successor",
+	"schedule.reservedNumber":        fromTheVolume,
+	"schedule.current.numberFloor":   fromTheVolume,
+	"schedule.last.numberFloor":      "nothing reads it",
 	"member.features[]":              "the nodes copy it from the sessions again",
 	"alert-journal.active[].kind":    fromTheKey,
 	"alert-journal.active[].page":    fromTheKey,
@@ -91,7 +94,10 @@ var restoredFields = map[string]string{
 	"alert-journal.changes[].impact": fromTheKey,
 }
 
-const fromTheKey = "a reader of the journal finds it by the key"
+const (
+	fromTheKey    = "a reader of the journal finds it by the key"
+	fromTheVolume = "the run numbers its snapshots by those on the volume, as that release does"
+)
 
 // TestNewRecordFieldsHaveAFeature compares the records with those of release 5f3984c. That list is
 // a fact about the release, so -update leaves it alone.
