@@ -202,6 +202,13 @@ func TestSchedulesAtOneMoment(t *testing.T) {
 	b.awaitAlert("3 runs since")
 	wantHooks(5)
 
+	// Number 3 stays reserved, although the volume no longer shows it.
+	newest := b.await("a", "it has a result", func(s api.Schedule) bool { return s.Last != nil }).Last.Text
+	must(t, b.client.DeleteSnapshot(ctx, "Volume1@"+strings.TrimPrefix(newest, "took "), true))
+	if run, err := b.client.RunSchedule(ctx, "a"); err != nil || !strings.Contains(run.Text, "Z-4-") {
+		t.Fatalf("%+v, %v; want snapshot number 4", run, err)
+	}
+
 	pause("a", true)
 	pause("b", false)
 	b.runAt(7, "b", api.RunOK, "deleted 1")

@@ -96,7 +96,7 @@ var restoredFields = map[string]string{
 
 const (
 	fromTheKey    = "a reader of the journal finds it by the key"
-	fromTheVolume = "the run numbers its snapshots by those on the volume, as that release does"
+	fromTheVolume = "the run numbers its snapshots by those on the volume; reserveMissing in package schedule has the limit"
 )
 
 // TestNewRecordFieldsHaveAFeature compares the records with those of release 5f3984c. That list is
