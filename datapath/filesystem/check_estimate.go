@@ -29,6 +29,9 @@ const (
 	maxCheckEstimate   = 1000 * time.Hour
 )
 
+// maxSampleSpan bounds the time over which an estimate samples the disk, and then the processor.
+const maxSampleSpan = time.Second
+
 // mapBlocks returns about how many blocks hold the map of that many extents.
 func (s *xfsSurvey) mapBlocks(extents int64) int64 {
 	return extents / int64(s.geometry.blockSize/mapBytesPerExtent)
@@ -66,10 +69,11 @@ func (m *Mount) EstimateCheck(ctx context.Context) (e CheckEstimate, err error) 
 	if err != nil {
 		return e, err
 	}
-	if e.ReadLatency, err = s.readLatency(ctx); err != nil {
+	span := min(times(e.Extents, checkTimePerExtent), maxSampleSpan) // a short check needs no precise estimate
+	if e.ReadLatency, err = s.readLatency(ctx, span); err != nil {
 		return e, err
 	}
-	fault, err := pageFaultTime()
+	fault, err := pageFaultTime(ctx, span)
 	if err != nil {
 		return e, err
 	}
@@ -80,22 +84,22 @@ func (m *Mount) EstimateCheck(ctx context.Context) (e CheckEstimate, err error) 
 }
 
 // pageFaultTime returns how long this machine typically takes to give a process a new page.
-func pageFaultTime() (time.Duration, error) {
+func pageFaultTime(ctx context.Context, span time.Duration) (time.Duration, error) {
 	const rounds, pages = 9, 32 // too few for a huge page
 	var samples []time.Duration
-	for range rounds {
+	err := spreadSamples(ctx, rounds, span, func() error {
 		memory, err := unix.Mmap(-1, 0, pages*os.Getpagesize(), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE)
 		if err != nil {
-			return 0, fmt.Errorf("time a page fault: %w", err)
+			return fmt.Errorf("time a page fault: %w", err)
 		}
 		began := time.Now()
 		for page := range pages {
 			memory[page*os.Getpagesize()] = 1
 		}
 		samples = append(samples, time.Since(began)/pages)
-		_ = unix.Munmap(memory)
-	}
-	return median(samples), nil
+		return unix.Munmap(memory)
+	})
+	return median(samples), err
 }
 
 // groupTreeReads returns how many reads in a row xfs_repair needs for the trees of all allocation groups.
