@@ -139,6 +139,8 @@ func (attacher *Attacher) WhileIdle(ctx context.Context, v *Volume, att *Attachm
 		return errors.New("the volume is still mounted here")
 	}
 	was := att.IO.Status().Reason & volume.Fenced
+	att.changingDevice.Store(was == 0)
+	defer att.changingDevice.Store(false)
 	err := att.IO.Suspend(ctx, volume.Fenced)
 	if err == nil {
 		err = do()

@@ -26,9 +26,10 @@ type Attachment struct {
 	size    int64          // of the device, when it was opened
 	unguard func()         // unregisters the device from the guard
 
-	lun          *lunCheck
-	stopWatching func() // ends the deviceWatcher
-	outage       atomic.Pointer[outageVerdict]
+	lun            *lunCheck
+	stopWatching   func() // ends the deviceWatcher
+	outage         atomic.Pointer[outageVerdict]
+	changingDevice atomic.Bool // Attacher.WhileIdle has suspended I/O as fenced, although no reservation blocks it
 
 	space           atomic.Pointer[protocol.Space] // the coordinator's last answer
 	sizeAlarm       atomic.Pointer[string]         // set while the device is too small
@@ -62,6 +63,9 @@ func (att *Attachment) Redirect(ctx context.Context, on bool) error {
 // State returns how this node reaches the volume, and why.
 func (att *Attachment) State() (api.State, api.StateReason) {
 	s := att.IO.Status()
+	if s.Reason&volume.Fenced != 0 && att.changingDevice.Load() {
+		s.Reason = s.Reason&^volume.Fenced | volume.NoDiskConnectivity
+	}
 	reason := api.StateReason{Causes: api.CausesNamed(att.causeNames(s.Reason)...)}
 	for _, alarm := range []*string{att.lun.alarm(), att.sizeAlarm.Load(), att.FileSystemAlarm.Load()} {
 		if alarm != nil {

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/mirror"
 	"lunar/datapath/volume"
 )
@@ -23,5 +24,36 @@ func TestAMirrorHasNoLostPath(t *testing.T) {
 	got := api.StateReason{Causes: api.CausesNamed(att.causeNames(volume.NoDiskConnectivity | volume.Backup)...)}
 	if got.ReasonText() != "Mirror,Backup" {
 		t.Errorf("the causes are %s", got.ReasonText())
+	}
+}
+
+func TestChangeOfDeviceIsNotReportedAsFencing(t *testing.T) {
+	for _, c := range []struct {
+		name   string
+		mirror *mirror.Keeper
+		fenced bool
+		want   api.CauseName
+	}{
+		{"demotion of a mirror", &mirror.Keeper{}, false, api.CauseMirror},
+		{"new path", nil, false, api.CauseNoDiskConnectivity},
+		{"new path of a fenced node", nil, true, api.CauseFenced},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			att := &Attachment{IO: openScratchVolume(t), Mirror: c.mirror, lun: &lunCheck{}}
+			if c.fenced {
+				if err := att.IO.Suspend(t.Context(), volume.Fenced); err != nil {
+					t.Fatal(err)
+				}
+			}
+			var during api.StateReason
+			v := NewTable(TableDeps{}).Add(records.Volume{Name: "V"})
+			err := new(Attacher).WhileIdle(t.Context(), v, att, func() error {
+				_, during = att.State()
+				return nil
+			})
+			if err != nil || !during.HasCause(c.want) || during.HasCause(api.CauseFenced) != c.fenced {
+				t.Errorf("the causes are %s, want %s; error: %v", during.ReasonText(), c.want, err)
+			}
+		})
 	}
 }

@@ -26,18 +26,25 @@ func (deadCoordinator) ClaimLocks(context.Context, protocol.NodeID, uint64, prot
 	return protocol.Claimed{}, syscall.EHOSTDOWN
 }
 
-func TestOpeningAnImageDoesNotOutwaitASlowFencing(t *testing.T) {
+// openScratchVolume opens the data path of an empty loop device, without a coordinator.
+func openScratchVolume(t *testing.T) *volume.Volume {
+	t.Helper()
 	engine := uringtest.Open(t, uring.Options{})
 	dev, err := device.Open(loopdev.Scratch(t, 1<<20, loopdev.Options{}).Path)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer dev.Close()
+	t.Cleanup(func() { _ = dev.Close() })
 	io, err := volume.Open(t.Context(), volume.Options{Device: dev, Engine: engine, Redirected: time.Hour})
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer io.Close()
+	t.Cleanup(func() { _ = io.Close() })
+	return io
+}
+
+func TestOpeningAnImageDoesNotOutwaitASlowFencing(t *testing.T) {
+	io := openScratchVolume(t)
 	ctx, cancel := context.WithTimeout(t.Context(), eventually.Limit)
 	defer cancel()
 	if err := io.Follow(ctx, deadCoordinator{}); err == nil {
@@ -45,7 +52,7 @@ func TestOpeningAnImageDoesNotOutwaitASlowFencing(t *testing.T) {
 	}
 	io.Orphan()
 	v := NewTable(TableDeps{}).Add(records.Volume{Name: "V"})
-	err = v.UnlessVacant(ctx, &Attachment{IO: io}, func(ctx context.Context) error {
+	err := v.UnlessVacant(ctx, &Attachment{IO: io}, func(ctx context.Context) error {
 		v.fencingSince.Store(new(time.Now().Add(-longFencing)))
 		_, err := io.OpenImage(ctx, "a")
 		return err
