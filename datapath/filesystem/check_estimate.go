@@ -1,8 +1,10 @@
 package filesystem
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"math"
 	"os"
 	"time"
 
@@ -29,8 +31,10 @@ const (
 	maxCheckEstimate   = 1000 * time.Hour
 )
 
-// maxSampleSpan bounds the time over which an estimate samples the disk, and then the processor.
-const maxSampleSpan = time.Second
+const (
+	maxFaultSpan    = 3 * time.Second      // bounds the time for which an estimate samples page faults
+	negligibleFault = 5 * time.Microsecond // adds little to checkTimePerExtent; a fault on real hardware is faster
+)
 
 // mapBlocks returns about how many blocks hold the map of that many extents.
 func (s *xfsSurvey) mapBlocks(extents int64) int64 {
@@ -69,11 +73,11 @@ func (m *Mount) EstimateCheck(ctx context.Context) (e CheckEstimate, err error) 
 	if err != nil {
 		return e, err
 	}
-	span := min(times(e.Extents, checkTimePerExtent), maxSampleSpan) // a short check needs no precise estimate
-	if e.ReadLatency, err = s.readLatency(ctx, span); err != nil {
+	if e.ReadLatency, err = s.readLatency(ctx); err != nil {
 		return e, err
 	}
-	fault, err := pageFaultTime(ctx, span)
+	span := min(times(e.Extents, checkTimePerExtent), maxFaultSpan) // a short check needs no precise estimate
+	fault, err := fastestFault(ctx, span, pageFaultTime)
 	if err != nil {
 		return e, err
 	}
@@ -83,23 +87,34 @@ func (m *Mount) EstimateCheck(ctx context.Context) (e CheckEstimate, err error) 
 	return e, nil
 }
 
-// pageFaultTime returns how long this machine typically takes to give a process a new page.
-func pageFaultTime(ctx context.Context, span time.Duration) (time.Duration, error) {
-	const rounds, pages = 9, 32 // too few for a huge page
-	var samples []time.Duration
-	err := spreadSamples(ctx, rounds, span, func() error {
-		memory, err := unix.Mmap(-1, 0, pages*os.Getpagesize(), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE)
-		if err != nil {
-			return fmt.Errorf("time a page fault: %w", err)
+// fastestFault samples page faults without a pause, for up to span, and returns the fastest sample. Under emulation a
+// fault can be five times slower for a second or more, mostly after a sleep. A check runs close to the faster speed.
+func fastestFault(ctx context.Context, span time.Duration, sample func() (time.Duration, error)) (time.Duration, error) {
+	fastest := time.Duration(math.MaxInt64)
+	for began := time.Now(); ; {
+		took, err := sample()
+		if err = cmp.Or(err, ctx.Err()); err != nil {
+			return 0, err
 		}
-		began := time.Now()
-		for page := range pages {
-			memory[page*os.Getpagesize()] = 1
+		if fastest = min(fastest, took); fastest <= negligibleFault || time.Since(began) >= span {
+			return fastest, nil
 		}
-		samples = append(samples, time.Since(began)/pages)
-		return unix.Munmap(memory)
-	})
-	return median(samples), err
+	}
+}
+
+// pageFaultTime returns how long this machine takes to give a process a new page.
+func pageFaultTime() (time.Duration, error) {
+	const pages = 32 // too few for a huge page
+	memory, err := unix.Mmap(-1, 0, pages*os.Getpagesize(), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE)
+	if err != nil {
+		return 0, fmt.Errorf("time a page fault: %w", err)
+	}
+	began := time.Now()
+	for page := range pages {
+		memory[page*os.Getpagesize()] = 1
+	}
+	took := time.Since(began) / pages
+	return took, unix.Munmap(memory)
 }
 
 // groupTreeReads returns how many reads in a row xfs_repair needs for the trees of all allocation groups.

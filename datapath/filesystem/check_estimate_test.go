@@ -12,6 +12,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -186,6 +187,32 @@ func TestEstimateStopsOnRequest(t *testing.T) {
 	cancel()
 	if _, err := m.EstimateCheck(ctx); !errors.Is(err, context.Canceled) {
 		t.Error(err)
+	}
+}
+
+func TestFastestFault(t *testing.T) {
+	const slow, emulated, native = 300 * time.Microsecond, 60 * time.Microsecond, time.Microsecond
+	for name, c := range map[string]struct{ slowFor, usual, want, wantSpent time.Duration }{
+		"slow at first":   {time.Second, emulated, emulated, maxFaultSpan},
+		"slow throughout": {time.Hour, emulated, slow, maxFaultSpan},
+		"real hardware":   {0, native, native, 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				began := time.Now()
+				got, err := fastestFault(t.Context(), maxFaultSpan, func() (time.Duration, error) {
+					took := c.usual
+					if time.Since(began) < c.slowFor {
+						took = slow
+					}
+					time.Sleep(took)
+					return took, nil
+				})
+				if spent := time.Since(began); err != nil || got != c.want || spent > c.wantSpent+slow {
+					t.Errorf("%v after %v, want %v after %v; error: %v", got, spent, c.want, c.wantSpent, err)
+				}
+			})
+		})
 	}
 }
 

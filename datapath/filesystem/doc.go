@@ -6,7 +6,7 @@
 // with O_DIRECT, because other nodes write to their blocks without this node's page cache.
 //
 //   - format.go, check.go: mkfs, and the check and repair tools
-//   - check_estimate.go, scrub.go, xfs_survey.go, samples.go: how long a check would take; the online check of XFS
+//   - check_estimate.go, scrub.go, xfs_survey.go: how long a check would take; the online check of XFS
 //   - mount.go, superblock.go: mount, shutdown and unmount; which devices are accepted
 //   - log_replay.go: keeping the log short, for a fast failover
 //   - grow.go, features.go: growing while mounted; which kernels can mount an XFS

@@ -232,7 +232,7 @@ func (s *scrubber) surveyGroups(ctx context.Context) (treeBlocks []int64, err er
 			return nil, err
 		}
 	}
-	s.latency, err = s.readLatency(ctx, 0)
+	s.latency, err = s.readLatency(ctx)
 	return treeBlocks, err
 }
 
@@ -252,7 +252,7 @@ func (s *scrubber) fileLockTime(ctx context.Context, extents int64) (time.Durati
 				return 0, err
 			}
 		}
-		current, err := s.readLatency(ctx, 0)
+		current, err := s.readLatency(ctx)
 		if err != nil {
 			return 0, err
 		}

@@ -8,6 +8,7 @@ import (
 	"iter"
 	"math/bits"
 	"math/rand/v2"
+	"slices"
 	"time"
 	"unsafe"
 )
@@ -143,17 +144,25 @@ func (s *xfsSurvey) treeBlocksOf(group uint32) (int64, error) {
 
 // readLatency returns the typical duration of one read. An array may have the metadata that was read so far in its
 // cache, and a thin LUN answers at once for unused blocks. Both errors make reads look fast, so the slower median counts.
-func (s *xfsSurvey) readLatency(ctx context.Context, span time.Duration) (time.Duration, error) {
+func (s *xfsSurvey) readLatency(ctx context.Context) (time.Duration, error) {
 	metadata := median(s.reads)
 	s.reads = nil
-	err := spreadSamples(ctx, latencySamples, span, func() error {
-		_, err := s.read(rand.Int64N(s.m.Size()/alignment)*alignment, alignment)
-		return err
-	})
-	if err != nil {
-		return 0, err
+	for range latencySamples {
+		if err := ctx.Err(); err != nil {
+			return 0, err
+		}
+		if _, err := s.read(rand.Int64N(s.m.Size()/alignment)*alignment, alignment); err != nil {
+			return 0, err
+		}
 	}
 	return max(metadata, median(s.reads)), nil
+}
+
+func median(values []time.Duration) time.Duration {
+	if len(values) == 0 {
+		return 0
+	}
+	return slices.Sorted(slices.Values(values))[len(values)/2]
 }
 
 // parseInodeExtents returns the extent count of an inode's data fork (struct xfs_dinode of xfs_format.h). It returns 0
