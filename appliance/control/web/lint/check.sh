@@ -9,10 +9,11 @@ shift
 
 cp "$here/package.json" "$here/package-lock.json" "$here/biome.json" "$here/tsconfig.json" "$here/globals.d.ts" .
 if ! cmp -s package-lock.json node_modules/installed; then
-	npm ci --ignore-scripts --no-audit --no-fund
+	npm ci --engine-strict --ignore-scripts --no-audit --no-fund
 	cp package-lock.json node_modules/installed
 fi
-PATH=$PWD/node_modules/.bin:$PATH
+# TypeScript 5 is installed only for openapi-typescript, which needs its compiler API.
+PATH=$PWD/node_modules/typescript-7/bin:$PWD/node_modules/.bin:$PATH
 
 rm -rf assets
 mkdir assets
@@ -23,7 +24,7 @@ biome check --error-on-warnings --max-diagnostics=100 "$@" assets/pages || faile
 
 # The modules beside the folder give their declarations, and are not checked themselves.
 openapi-typescript "$here/../../openapi/openapi.json" --default-non-nullable=false -o openapi.d.ts >/dev/null
-tsc --allowJs --noCheck --declaration --emitDeclarationOnly --target esnext --outDir assets "$assets"/*.js
+tsc --ignoreConfig --allowJs --noCheck --declaration --emitDeclarationOnly --target esnext --outDir assets "$assets"/*.js
 rm -f assets/pages/*.d.ts
 tsc || failed=1
 exit $failed
