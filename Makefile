@@ -5,7 +5,7 @@ SHELL := /bin/bash
 .DEFAULT_GOAL := help
 
 GO       ?= go
-GO_VERSION := 1.26.8
+GO_VERSION := 1.27.5
 # The underscore keeps the toolchain's sources out of ./...
 GO_DIR   := $(CURDIR)/build/_go
 export PATH := $(GO_DIR)/bin:$(PATH)

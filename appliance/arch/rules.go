@@ -141,7 +141,7 @@ var libraryUsers = map[string][]string{
 	"github.com/pawelgaczynski/giouring":     {"datapath/uring"},
 	"github.com/coreos/go-oidc":              {"appliance/control/web/openid"},
 	"github.com/emersion/go-smtp":            {"appliance/service/alerts/alerttest"},
-	"github.com/yuin/goldmark":               {"appliance/control/web/manual"},
+	"github.com/yuin/goldmark/v2":            {"appliance/control/web/manual"},
 	"github.com/ulikunitz/xz":                {"appliance/service/transfer/diskfile"},
 	"github.com/spf13/cobra":                 {"appliance/cmd/lunarctl"},
 	"github.com/prometheus/client_golang":    {"appliance/internal/metrics"},

@@ -30,7 +30,6 @@
 //	uml.sh        unpacks the user-mode Linux of another Debian suite
 //	sandbox.sh    keeps one test process from the others
 //	scratch.sh    chooses the folder for its files
-//	fuzz-overlay.sh corrects a race in Go's fuzzing
 //	leftovers.sh  finds what it left behind
 //
 // # Rules for tests

@@ -1,6 +1,6 @@
 #!/bin/sh
 # packages.sh SET...: installs those Debian packages of the named sets that this machine lacks.
-# Sets: build, client, go, bench, guest, beneath, initiator, san, manual, backup, shares, link, uml, peers, proxmox, libvirt, kubernetes, deb, release, oci, nspawn, bmc, dhcp, image, vm, npm, web, xfstests.
+# Sets: build, client, go, bench, guest, beneath, initiator, san, manual, backup, shares, link, uml, peers, proxmox, libvirt, kubernetes, deb, release, oci, nspawn, bmc, dhcp, image, vm, web, xfstests.
 set -eu
 
 packages_of() {
@@ -37,7 +37,6 @@ packages_of() {
 	image) echo mmdebstrap apt-utils curl squashfs-tools grub-pc-bin grub-efi-amd64-bin grub-common mtools dosfstools fdisk \
 		cpio kmod zstd bc xorriso iucode-tool qemu-utils openssl debian-archive-keyring ;;
 	vm) echo qemu-system-x86 qemu-utils ovmf gnupg libfaketime ;;
-	npm) echo nodejs npm ;;
 	web) echo chromium fonts-inter nginx-light openssl prometheus ;;
 	xfstests) echo git gcc make autoconf automake libtool xfslibs-dev uuid-dev libacl1-dev libaio-dev libcap-dev liburing-dev \
 		libgdbm-dev libgdbm-compat-dev attr acl bc file gawk perl psmisc ;;

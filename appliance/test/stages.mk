@@ -51,12 +51,16 @@ network-root:
 	DEBIAN_SUITE=trixie flock $(LUNAR_CACHE)/systemd systemd/deb/root.sh $(LUNAR_CACHE)/systemd/network-root \
 		systemd-resolved,systemd-timesyncd
 
-openid-provider:
-	@command -v npm >/dev/null || $(PACKAGES) npm
-	@mkdir -p build/oidc && cp appliance/test/e2e/web/provider/* build/oidc/
-	cd build/oidc && npm ci --ignore-scripts --no-audit --no-fund
+# Debian's Node.js is too old, so no target installs it. npm checks the version against package.json.
+.PHONY: needs-node
+needs-node:
+	@command -v npm >/dev/null || { echo 'this target needs Node.js 26 or newer, with npm' >&2; exit 1; }
 
-LINT_VERSION := v2.12.2
+openid-provider: needs-node
+	@mkdir -p build/oidc && cp appliance/test/e2e/web/provider/* build/oidc/
+	cd build/oidc && npm ci --engine-strict --ignore-scripts --no-audit --no-fund
+
+LINT_VERSION := v2.16.0
 LINT     := $(TOOLS)/golangci-lint-$(LINT_VERSION)
 
 $(LINT): | needs-go
@@ -78,8 +82,7 @@ vet: needs-go
 	$(GO) vet -tags giouring,invariants ./...
 
 # The formatter, the linter and the types of the console's pages. FIX=1 rewrites what it can.
-console:
-	@command -v npm >/dev/null || $(PACKAGES) npm
+console: needs-node
 	@appliance/control/web/lint/check.sh build/console $(if $(FIX),--write)
 
 # It works on a copy, so a check never changes the tree.

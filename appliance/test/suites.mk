@@ -41,11 +41,10 @@ fence-lio: test-programs
 
 # The runner sets TEST_PACKAGES and TEST_NAMES. Without -fuzzminimizetime, one new input can take a target's whole time.
 fuzz-targets: needs-go
-	@mkdir -p $(LAB) && GO=$(GO) appliance/test/fuzz-overlay.sh $(LAB) >$(LAB)/fuzz-overlay.json
 	@failed=; for dir in $(TEST_PACKAGES); do \
 	  for target in $$(sed -nE 's/^func ($(TEST_NAMES))\(.*/\1/p' $$dir/*_test.go); do \
 	    echo "== $$dir $$target"; \
-	    $(GO) test $(CHECKED) -vet=off -overlay $(LAB)/fuzz-overlay.json ./$$dir -run '^$$' \
+	    $(GO) test $(CHECKED) -vet=off ./$$dir -run '^$$' \
 	      -fuzz "^$$target\$$" -fuzztime $(FUZZTIME) -fuzzminimizetime 100x || failed+=" $$target"; \
 	  done; \
 	done; [ -z "$$failed" ] || { echo "failed:$$failed"; exit 1; }

@@ -164,7 +164,7 @@ func attemptWhileSilent(ctx context.Context, silent func() bool, suspect func(co
 		}
 		if !silent() {
 			cancel()
-			<-done
+			<-done //nolint:errcheck // canceled
 			return nil
 		}
 	}

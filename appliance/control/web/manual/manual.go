@@ -12,10 +12,9 @@ import (
 	"path"
 	"strings"
 
-	"github.com/yuin/goldmark"
-	"github.com/yuin/goldmark/extension"
-	"github.com/yuin/goldmark/parser"
-	"github.com/yuin/goldmark/renderer/html"
+	"github.com/yuin/goldmark/v2/extension"
+	"github.com/yuin/goldmark/v2/parser"
+	"github.com/yuin/goldmark/v2/renderer/html"
 )
 
 // URLPrefix is the path below which the console serves the manual's pictures.
@@ -57,9 +56,9 @@ func (e *Element) UnmarshalXML(d *xml.Decoder, start xml.StartElement) error {
 
 // Pages returns an article for each Markdown file, by path. It omits raw HTML.
 func Pages(files fs.FS) (map[string]*Element, error) {
-	markdown := goldmark.New(
-		goldmark.WithExtensions(extension.NewTable(extension.WithTableCellAlignMethod(extension.TableCellAlignNone))),
-		goldmark.WithParserOptions(parser.WithAutoHeadingID()), goldmark.WithRendererOptions(html.WithXHTML()))
+	markdown := parser.New(parser.WithExtensions(extension.NewTableParser()), parser.WithAutoHeadingID())
+	tables := extension.NewTableHTMLRenderer(extension.WithTableCellAlignMethod(extension.TableCellAlignNone))
+	renderer := html.New(html.WithExtensions(tables), html.WithXHTML())
 	pages := map[string]*Element{}
 	err := fs.WalkDir(files, ".", func(name string, _ fs.DirEntry, err error) error {
 		if err != nil || path.Ext(name) != ".md" {
@@ -70,7 +69,7 @@ func Pages(files fs.FS) (map[string]*Element, error) {
 			return err
 		}
 		article := bytes.NewBufferString("<article>")
-		if err := markdown.Convert(source, article); err != nil {
+		if err := renderer.Render(article, source, markdown.Parse(source)); err != nil {
 			return fmt.Errorf("manual: %s: %w", name, err)
 		}
 		article.WriteString("</article>")
