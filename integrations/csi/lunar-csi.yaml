@@ -183,28 +183,28 @@ spec:
             - {name: token, mountPath: /etc/lunar-csi, readOnly: true}
 #CHAP             - {name: chap, mountPath: /etc/lunar-csi-chap, readOnly: true}
         - name: attacher
-          image: "registry.k8s.io/sig-storage/csi-attacher:v4.12.0"
+          image: "registry.k8s.io/sig-storage/csi-attacher:v4.13.1"
           args: ["--csi-address=/csi/csi.sock","--leader-election","--timeout=150s"]
           resources: {"requests":{"cpu":"10m","memory":"32Mi"}}
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
           volumeMounts:
             - {name: socket, mountPath: /csi}
         - name: provisioner
-          image: "registry.k8s.io/sig-storage/csi-provisioner:v6.3.0"
+          image: "registry.k8s.io/sig-storage/csi-provisioner:v6.4.1"
           args: ["--csi-address=/csi/csi.sock","--leader-election","--timeout=150s"]
           resources: {"requests":{"cpu":"10m","memory":"32Mi"}}
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
           volumeMounts:
             - {name: socket, mountPath: /csi}
         - name: resizer
-          image: "registry.k8s.io/sig-storage/csi-resizer:v2.2.0"
+          image: "registry.k8s.io/sig-storage/csi-resizer:v2.3.1"
           args: ["--csi-address=/csi/csi.sock","--leader-election","--timeout=150s","--handle-volume-inuse-error=false"]
           resources: {"requests":{"cpu":"10m","memory":"32Mi"}}
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
           volumeMounts:
             - {name: socket, mountPath: /csi}
         - name: snapshotter
-          image: "registry.k8s.io/sig-storage/csi-snapshotter:v8.6.0"
+          image: "registry.k8s.io/sig-storage/csi-snapshotter:v8.7.1"
           args: ["--csi-address=/csi/csi.sock","--leader-election","--timeout=150s"]
           resources: {"requests":{"cpu":"10m","memory":"32Mi"}}
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}

@@ -58,8 +58,8 @@ resources:
   requests: {cpu: 10m, memory: 32Mi}
 
 sidecars:
-  provisioner: registry.k8s.io/sig-storage/csi-provisioner:v6.3.0
-  attacher: registry.k8s.io/sig-storage/csi-attacher:v4.12.0
-  resizer: registry.k8s.io/sig-storage/csi-resizer:v2.2.0
-  snapshotter: registry.k8s.io/sig-storage/csi-snapshotter:v8.6.0
+  provisioner: registry.k8s.io/sig-storage/csi-provisioner:v6.4.1
+  attacher: registry.k8s.io/sig-storage/csi-attacher:v4.13.1
+  resizer: registry.k8s.io/sig-storage/csi-resizer:v2.3.1
+  snapshotter: registry.k8s.io/sig-storage/csi-snapshotter:v8.7.1
   registrar: registry.k8s.io/sig-storage/csi-node-driver-registrar:v2.17.0
