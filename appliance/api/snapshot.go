@@ -84,12 +84,9 @@ type ByteRange struct {
 
 // SplitSnapshot cuts VOLUME/PATH@NAME, or VOLUME@NAME for all of a snapshot, at its last @.
 func SplitSnapshot(name string) (volume, path, snapshot string, err error) {
-	i := strings.LastIndexByte(name, '@')
-	if i > 0 && i < len(name)-1 {
-		volume, path, _ = strings.Cut(name[:i], "/")
-		snapshot = name[i+1:]
-	}
-	if volume == "" || strings.HasSuffix(name[:max(0, i)], "/") {
+	source, snapshot, _ := strings.CutLast(name, "@")
+	volume, path, _ = strings.Cut(source, "/")
+	if volume == "" || snapshot == "" || strings.HasSuffix(source, "/") {
 		return "", "", "", Errorf(Invalid, "%q does not name a snapshot", name).
 			WithHint("write it as VOLUME/PATH@SNAPSHOT, such as Volume1/web.img@monday")
 	}

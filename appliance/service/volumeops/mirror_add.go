@@ -3,12 +3,12 @@ package volumeops
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"slices"
 	"strings"
 	"time"
+	"uuid"
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
@@ -70,7 +70,7 @@ func planMirror(a, b *nodeDisk, r *api.AddVolume) (p mirrorPlan, err error) {
 		return p, err
 	}
 	if r.Format != "" {
-		p = mirrorPlan{uuid: newUUID(), size: min(a.Room, b.Room), source: a, overwrite: []*nodeDisk{a, b}}
+		p = mirrorPlan{uuid: uuid.NewV4().String(), size: min(a.Room, b.Room), source: a, overwrite: []*nodeDisk{a, b}}
 		if a.Room != b.Room {
 			p.notes = []string{"the disks differ in size, so the volume has the size of the smaller disk"}
 		}
@@ -108,15 +108,6 @@ func refuseDifferentCopies(a, b *nodeDisk) error {
 	}
 	return api.Errorf(api.Refused, "%s and %s differ: %s", a, b, cause).
 		WithHint("erase the copy that you do not want with `wipefs --all`, and repeat the command with --force")
-}
-
-// newUUID returns a random UUID (RFC 9562, version 4).
-func newUUID() string {
-	var b [16]byte
-	_, _ = rand.Read(b[:]) // never fails
-	b[6] = b[6]&0x0f | 0x40
-	b[8] = b[8]&0x3f | 0x80
-	return fmt.Sprintf("%x-%x-%x-%x-%x", b[:4], b[4:6], b[6:8], b[8:10], b[10:])
 }
 
 // addMirror is addVolume for two local disks.
