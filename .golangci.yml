@@ -85,6 +85,14 @@ linters:
       - path: datapath/uring/internal/sys/
         linters: [govet]
         text: "unsafeptr"
+      # These receives only wait: the function has already chosen its result, or the channel holds its initial nil.
+      - path: appliance/(machine/support/system|node/networks/verdicts|node/swap/hold|service/backup/destination/folder)\.go$
+        linters: [errcheck]
+        source: '^\s*(case )?<-(ended|done|lastCopy|result):?$'
+      # LimitLayouts returns a probe, not a cleanup function.
+      - path: datapath/coordinator/layout_forget_test\.go$
+        linters: [staticcheck]
+        text: SA9010
     paths:
       - build$
 

@@ -21,7 +21,7 @@ func TestLayoutsKeepTheirLimit(t *testing.T) { // not parallel: the limit is tha
 		o.write(t, content, 0)
 	}
 	v.takeSnapshot(t, "s", "a", "b")
-	t.Cleanup(func() { coordinator.LimitLayouts(coordinator.MaxLayoutMemory) })
+	defer coordinator.LimitLayouts(coordinator.MaxLayoutMemory)
 	kept := coordinator.LimitLayouts(limit)
 	for off := int64(0); off < size; off += step {
 		copy(content[off:], pattern(4096, 2))

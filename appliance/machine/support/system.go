@@ -101,7 +101,7 @@ func (c commandSource) run(ctx context.Context) File {
 	case <-ctx.Done():
 		err = ctx.Err()
 		select {
-		case <-ended: //nolint:errcheck // the context's error is the cause
+		case <-ended:
 		case <-time.After(cmd.WaitDelay):
 		}
 	}

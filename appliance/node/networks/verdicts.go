@@ -164,7 +164,7 @@ func attemptWhileSilent(ctx context.Context, silent func() bool, suspect func(co
 		}
 		if !silent() {
 			cancel()
-			<-done //nolint:errcheck // canceled
+			<-done
 			return nil
 		}
 	}

@@ -80,7 +80,7 @@ func (l *Leader) hold(ctx context.Context, c Copier, ballot int64, limit time.Du
 		return err
 	}
 	ranges := l.backlog.Take()
-	<-lastCopy  //nolint:errcheck // the initial nil
+	<-lastCopy
 	go func() { // try waits for it
 		err := c.Copy(ctx, ranges, false)
 		if err == nil {

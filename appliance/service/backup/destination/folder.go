@@ -131,7 +131,7 @@ func (s *folderStore) await(ctx context.Context, result <-chan error) error {
 			s.failed = cmp.Or(reason, stalledError(s.label, s.timeout))
 			hungFolders.Store(s.path, true)
 			go func() {
-				<-result //nolint:errcheck // the caller already has an error
+				<-result
 				s.release()
 				hungFolders.Delete(s.path)
 			}()
