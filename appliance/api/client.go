@@ -5,13 +5,14 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"encoding/json/jsontext"
+	jsonv2 "encoding/json/v2"
 	"errors"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
 	"net/url"
-	"regexp"
 	"strings"
 )
 
@@ -107,8 +108,19 @@ func (c *requestSender) exchange(ctx context.Context, method, path string, in an
 	return c.receive(ctx, method, path, in, func(resp *http.Response) error { return use(resp.Body) })
 }
 
-// replacedByte matches what json.Marshal writes for a byte that is not UTF-8. It does not escape a real U+FFFD.
-var replacedByte = regexp.MustCompile(`[^\\](\\\\)*\\ufffd`)
+// encodeRequest is like json.Marshal, but refuses text that is not UTF-8 instead of replacing its bytes.
+func encodeRequest(in any) ([]byte, error) {
+	data, err := jsonv2.Marshal(in, json.DefaultOptionsV1(), jsontext.AllowInvalidUTF8(false))
+	if err == nil {
+		return data, nil
+	}
+	// Invalid UTF-8 has no error value of its own, but it is the only error that json.Marshal does not share.
+	if _, err := json.Marshal(in); err != nil {
+		return nil, fmt.Errorf("api: encode request: %w", err)
+	}
+	return nil, Errorf(Invalid, "a name or a secret is not in UTF-8, and would be altered in transit").
+		WithHint("convert it: iconv -f WINDOWS-1252 -t UTF-8")
+}
 
 // receive is like exchange, but passes the whole response. If in is an io.Reader, it is sent as it is.
 func (c *requestSender) receive(ctx context.Context, method, path string, in any, use func(*http.Response) error) error {
@@ -116,13 +128,9 @@ func (c *requestSender) receive(ctx context.Context, method, path string, in any
 	mediaType := "application/octet-stream"
 	if in != nil && !raw {
 		mediaType = "application/json"
-		data, err := json.Marshal(in)
+		data, err := encodeRequest(in)
 		if err != nil {
-			return fmt.Errorf("api: encode request: %w", err)
-		}
-		if replacedByte.Match(data) {
-			return Errorf(Invalid, "a name or a secret is not in UTF-8, and would be altered in transit").
-				WithHint("convert it: iconv -f WINDOWS-1252 -t UTF-8")
+			return err
 		}
 		body = bytes.NewReader(data)
 	}
