@@ -47,12 +47,15 @@ func startWriters(t *testing.T, front *device.Device) (stop func()) {
 // The secondary returns while the primary still waits for its helper.
 func TestNoHandshakeReachesAFrozenPrimary(t *testing.T) {
 	loopdev.NeedsDirect(t)
+	nothing := func(*testing.T, *testNode, *testNode) {}
 	faults := []struct {
-		name   string
-		inject func(t *testing.T, a, b *testNode)
+		name                    string
+		whileIdle, whileWriting func(t *testing.T, a, b *testNode)
 	}{
-		{"the link fails", func(*testing.T, *testNode, *testNode) {}},
-		{"the secondary's disk fails", func(t *testing.T, _, b *testNode) {
+		{"the link fails", nothing, nothing},
+		// This fault can end the link by itself. A secondary without a disk acknowledges a barrier at once, possibly before
+		// an earlier barrier (receive_Data in drbd_receiver.c), and the primary treats that order as a protocol error.
+		{"the secondary's disk fails", nothing, func(t *testing.T, _, b *testNode) {
 			must(t, b.disk.Limit(4096))
 			b.await("the failure", func(s State) bool { return s.Disk == Diskless })
 			must(t, b.disk.Limit(0))
@@ -61,7 +64,7 @@ func TestNoHandshakeReachesAFrozenPrimary(t *testing.T) {
 			_, err := drbdsetup(t.Context(), "detach", strconv.Itoa(b.Minor))
 			must(t, err)
 			a.await("the detach", func(s State) bool { return s.PeerDisk == Diskless })
-		}},
+		}, nothing},
 	}
 	for _, host := range []string{"127.0.0.1", "::1"} {
 		t.Run(host, func(t *testing.T) {
@@ -70,10 +73,12 @@ func TestNoHandshakeReachesAFrozenPrimary(t *testing.T) {
 			// The first connection predates the promotion. The primary begins the others.
 			for _, fault := range faults {
 				t.Log(fault.name)
+				fault.whileIdle(t, a, b)
 				stop := startWriters(t, front)
-				fault.inject(t, a, b)
-				a.agree.Store(false)
-				a.freeze(b)
+				asked := a.asked.Load()
+				fault.whileWriting(t, a, b)
+				must(t, b.Disconnect(t.Context()))
+				a.awaitRefusal(asked)
 				b.up()
 				b.connect(false)
 				a.await("the end of DRBD's attempts", func(s State) bool { return s.Connection == StandAlone || !s.Suspended })

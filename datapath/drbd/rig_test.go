@@ -42,7 +42,7 @@ func newTestNode(t *testing.T, minor int, size int64, o loopdev.Options) *testNo
 		ctx, cancel := context.WithTimeout(context.Background(), eventually.Limit)
 		defer cancel()
 		if t.Failed() {
-			out, _ := exec.Command("sh", "-c", "cat /proc/drbd; dmesg | tail -25").CombinedOutput()
+			out, _ := exec.Command("sh", "-c", "cat /proc/drbd; dmesg | tail -100").CombinedOutput()
 			t.Logf("%s", out)
 		}
 		must(t, s.Abandon(ctx))
@@ -160,7 +160,13 @@ func (s *testNode) freeze(peer *testNode) {
 	s.t.Helper()
 	before := s.asked.Load()
 	must(s.t, peer.Disconnect(s.t.Context()))
-	s.await("the refusal", func(state State) bool { return state.Suspended && s.asked.Load() > before })
+	s.awaitRefusal(before)
+}
+
+// awaitRefusal returns once the node is frozen, and its helper has answered more than the given number of times.
+func (s *testNode) awaitRefusal(answers int64) {
+	s.t.Helper()
+	s.await("the refusal", func(state State) bool { return state.Suspended && s.asked.Load() > answers })
 }
 
 // startWrite returns once a write to a front waits in the kernel. The channel gets its result.
