@@ -140,6 +140,18 @@ func TestAbandonThawsOnlyWhatWasInFlight(t *testing.T) {
 	refused(t, a.Promote(ctx), "UpToDate data")
 	a.connect(false)
 	a.connect(true)
+
+	// A new secret on the other node revokes that order.
+	b.link.Secret += " renewed"
+	b.connect(false)
+	eventually.True(t, "the failed authentication", func() bool { return a.standsAlone() || b.standsAlone() })
+	if s := a.state(); s.Disk != Outdated || !a.holds(0, 1) || !a.holds(8192, 0) {
+		t.Errorf("the copy has yielded to a peer with another secret: %+v", s)
+	}
+
+	must(t, errors.Join(a.Disconnect(ctx), b.Disconnect(ctx)))
+	a.link.Secret = b.link.Secret
+	a.connect(true)
 	b.connect(false)
 	a.awaitInSync()
 	if !a.holds(0, 0) || !a.holds(8192, 2) {

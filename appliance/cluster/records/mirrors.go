@@ -2,6 +2,7 @@ package records
 
 import (
 	"context"
+	"crypto/rand"
 	"fmt"
 	"slices"
 	"strings"
@@ -20,6 +21,9 @@ type Mirror struct {
 	SectorSize     int    `json:"sectorSize"`     // logical
 	PhysicalSector int    `json:"physicalSector"` // as reported to hosts
 	Secret         []byte `json:"secret"`         // sealed; authenticates the link
+	// LinkNonce extends the secret, and changes whenever Current becomes empty. A copy that was told to discard its
+	// changes before then can no longer connect.
+	LinkNonce string `json:"linkNonce,omitempty"`
 
 	Copies []MirrorCopy `json:"copies"` // one or two
 	// Current has the nodes whose copies have every acknowledged write. It is empty if that is unknown, as after a
@@ -104,6 +108,9 @@ func (m Mirror) WithCurrent(now time.Time, nodes ...string) Mirror {
 		}
 	}
 	m.Current = slices.Sorted(slices.Values(nodes))
+	if len(nodes) == 0 {
+		m.LinkNonce = rand.Text()
+	}
 	return m
 }
 
@@ -165,7 +172,7 @@ func (c *Catalog) ForgetCurrentCopies(ctx context.Context) error {
 	all, _, err := store.List[Mirror](ctx, c.kv, store.MirrorKeys)
 	for i := 0; i < len(all) && err == nil; i++ {
 		_, err = store.Update(ctx, c.kv, all[i].Key, func(m *Mirror) ([]clientv3.Cmp, error) {
-			m.Current = nil
+			*m = m.WithCurrent(time.Time{})
 			for j := range m.Copies {
 				m.Copies[j].StaleSince = time.Time{}
 			}

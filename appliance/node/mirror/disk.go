@@ -46,7 +46,7 @@ func (r linkedResource) ConnectTo(ctx context.Context, m *records.Mirror, peer s
 	if err := errors.Join(localErr, remoteErr); err != nil {
 		return err
 	}
-	link := drbd.Link{Local: local, Peer: remote, Secret: string(secret), Timeout: r.host.linkTimeout()}
+	link := drbd.Link{Local: local, Peer: remote, Secret: string(secret) + m.LinkNonce, Timeout: r.host.linkTimeout()}
 	return r.Connect(ctx, link, discardMyData)
 }
 

@@ -43,19 +43,16 @@ type protocol struct {
 	term         atomic.Int64 // elections.Term.Key of this node's latest term; 0: none yet
 	attachedAnew atomic.Bool  // see copyFacts
 	bypassed     atomic.Bool  // see copyFacts
-	yielding     atomic.Bool  // see copyFacts
 	compared     bool         // the last step has found the disks compared
-	linkedTo     atomic.Pointer[string]
+	link         atomic.Pointer[configuredLink]
 }
 
 // observe combines a record with the present state. It remembers a bypassed disk, because the evidence ends with the
 // link or the role.
 func (p *protocol) observe(m records.Mirror) (*copyFacts, error) {
-	f := &copyFacts{
-		self: p.self, record: m, attachedAnew: p.attachedAnew.Load(), bypassed: p.bypassed.Load(), yielding: p.yielding.Load(),
-	}
-	if node := p.linkedTo.Load(); node != nil {
-		f.linkedTo = *node
+	f := &copyFacts{self: p.self, record: m, attachedAnew: p.attachedAnew.Load(), bypassed: p.bypassed.Load()}
+	if link := p.link.Load(); link != nil {
+		f.link = *link
 	}
 	var err error
 	f.state, err = p.device.State()
@@ -152,11 +149,10 @@ func (p *protocol) forget(ctx context.Context, f *copyFacts) error {
 }
 
 func (p *protocol) connect(ctx context.Context, f *copyFacts, discardMyData bool) error {
-	p.linkedTo.Store(nil)
-	p.yielding.Store(discardMyData)
+	p.link.Store(nil)
 	err := p.device.ConnectTo(ctx, &f.record, f.peer(), discardMyData)
 	if err == nil {
-		p.linkedTo.Store(new(f.peer()))
+		p.link.Store(&configuredLink{peer: f.peer(), nonce: f.record.LinkNonce})
 	}
 	return err
 }

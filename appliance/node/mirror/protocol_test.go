@@ -114,7 +114,7 @@ func TestProtocol(t *testing.T) {
 		"use a partial copy":    {with(ownDisk(drbd.Inconsistent)), use, "disconnect refused"},
 	} {
 		p := &protocol{self: c.node.self, device: &c.node, store: &c.node}
-		p.linkedTo.Store(&c.node.linkedTo)
+		p.link.Store(&c.node.link)
 		if c.do(p) != nil {
 			_ = c.node.note("refused")
 		}
@@ -137,7 +137,7 @@ func TestComparisonTakesTwoSteps(t *testing.T) {
 func TestFailedDiskStaysUnusedUntilRecorded(t *testing.T) {
 	n := &scriptedNode{copyFacts: factsWith(asPrimary, current("n1"), ownDisk(drbd.Diskless)), termIsOver: true}
 	p := &protocol{self: n.self, device: n, store: n}
-	p.linkedTo.Store(&n.linkedTo)
+	p.link.Store(&n.link)
 	for _, n.readError = range []error{store.ErrUnavailable, nil} { // then the write has a conflict
 		if _, err := p.step(t.Context(), n.record); err == nil {
 			t.Fatal("wrong decision: the step has reported no failure")
@@ -159,7 +159,7 @@ func keeperOfBypassedDisk() (*Keeper, *scriptedNode) {
 	n := &scriptedNode{copyFacts: factsWith(asPrimary, current("n1"), ownDisk(drbd.Diskless))}
 	k := &Keeper{host: NewHost(HostDeps{Membership: &lease.Manager{}}), turn: make(chan struct{}, 1), stop: func() {}}
 	k.protocol = protocol{self: n.self, device: n, store: n}
-	k.protocol.linkedTo.Store(&n.linkedTo)
+	k.protocol.link.Store(&n.link)
 	k.latest.Store(&n.record)
 	return k, n
 }

@@ -16,10 +16,13 @@ type copyFacts struct {
 	attachedAnew bool
 	// bypassed means that writes may have reached only the peer, and that the record does not say so yet.
 	bypassed bool
-	// yielding means that this process has last configured DRBD's link to discard this copy's changes.
-	yielding bool
-	// linkedTo is the node for which this process has configured DRBD's link, or "".
-	linkedTo string
+	link     configuredLink
+}
+
+// configuredLink is what this process has configured DRBD's link with. It is zero if that is unknown.
+type configuredLink struct {
+	peer  string
+	nonce string // records.Mirror.LinkNonce
 }
 
 // peer returns the node of the other copy, or "".
@@ -32,7 +35,12 @@ func (f *copyFacts) peer() string {
 
 // connected reports whether DRBD is connected to the copy that the record names.
 func (f *copyFacts) connected() bool {
-	return f.state.Connection.Established() && f.linkedTo != "" && f.linkedTo == f.peer()
+	return f.state.Connection.Established() && f.link.peer != "" && f.link.peer == f.peer()
+}
+
+// connecting reports whether DRBD is trying to connect as the record demands.
+func (f *copyFacts) connecting() bool {
+	return f.state.Connection != drbd.StandAlone && f.link.peer == f.peer() && f.link.nonce == f.record.LinkNonce
 }
 
 // inSync reports whether both copies are connected and equal.
@@ -126,9 +134,7 @@ func chooseAction(f *copyFacts) action {
 		return actionRecordBoth
 	case !alone && (f.peer() == "" || f.dependsOnStalePeer()):
 		return actionDisconnect
-	case f.yielding && len(f.record.Current) == 0 && !alone && !f.state.Connection.Established():
-		return actionDisconnect // nothing may be discarded any more (rule 8)
-	case f.peer() == "" || !hasDisk(f.state.Disk) || !alone && f.linkedTo == f.peer():
+	case f.peer() == "" || !hasDisk(f.state.Disk) || f.connected() || f.connecting():
 		return actionNone
 	case f.state.IsFrozenPrimary(): // rule 10
 		return actionNone

@@ -2,6 +2,7 @@ package mirror
 
 import (
 	"testing"
+	"time"
 
 	"lunar/appliance/cluster/records"
 	"lunar/datapath/drbd"
@@ -10,7 +11,7 @@ import (
 // healthyFacts returns the facts of n1, the secondary of a mirror with two current copies.
 func healthyFacts() *copyFacts {
 	return &copyFacts{
-		self: "n1", linkedTo: "n2",
+		self: "n1", link: configuredLink{peer: "n2"},
 		record: records.Mirror{Copies: []records.MirrorCopy{{Node: "n1"}, {Node: "n2"}}, Current: []string{"n1", "n2"}},
 		state: drbd.State{
 			Configured: true, Connection: drbd.Connected, Role: drbd.Secondary, PeerRole: drbd.Secondary,
@@ -29,8 +30,8 @@ func peerDisk(d drbd.Disk) factsEdit         { return func(f *copyFacts) { f.sta
 func asPrimary(f *copyFacts)                 { f.state.Role = drbd.Primary }
 func frozen(f *copyFacts)                    { f.state.Suspended = true }
 func besidePrimary(f *copyFacts)             { f.state.PeerRole = drbd.Primary }
-func unknownLink(f *copyFacts)               { f.linkedTo = "" }
-func yielding(f *copyFacts)                  { f.yielding = true }
+func unknownLink(f *copyFacts)               { f.link = configuredLink{} }
+func forgotten(f *copyFacts)                 { f.record = f.record.WithCurrent(time.Time{}) }
 func withoutCopy(f *copyFacts)               { f.record.Copies[0].Node = "n3" }
 
 func factsWith(changes ...factsEdit) *copyFacts {
@@ -59,7 +60,9 @@ func TestRules(t *testing.T) {
 		"no disk and no link":     {factsWith(asPrimary, ownDisk(drbd.Diskless), alone), actionNone},
 		"only current disk fails": {factsWith(asPrimary, current("n1"), ownDisk(drbd.Diskless)), actionForget},
 		"no disk after a restore": {factsWith(asPrimary, current(), ownDisk(drbd.Diskless)), actionDisconnect},
-		"yield after a restore":   {factsWith(current(), connection(drbd.WFConnection), yielding), actionDisconnect},
+		"waiting for the peer":    {factsWith(current(), connection(drbd.WFConnection)), actionNone},
+		"waiting with old secret": {factsWith(forgotten, connection(drbd.WFConnection)), actionConnect},
+		"link with an old secret": {factsWith(forgotten, besidePrimary), actionNone},
 		"source of a resync fails": {
 			factsWith(asPrimary, current("n1"), ownDisk(drbd.Diskless), peerDisk(drbd.Inconsistent)), actionDisconnect,
 		},

@@ -142,7 +142,7 @@ func (w *simWorld) restore(*simNode) bool {
 	}
 	w.db.underWay = nil
 	w.db.endTerm()
-	m.Current = nil // rule 8: records.Catalog.ForgetCurrentCopies
+	m = m.WithCurrent(time.Time{}) // rule 8: records.Catalog.ForgetCurrentCopies
 	w.db.put(m)
 	return true
 }

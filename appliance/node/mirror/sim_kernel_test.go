@@ -87,6 +87,7 @@ type simKernel struct {
 	disk *simDisk // nil unless attached
 
 	target   *simKernel // the configured peer
+	secret   string
 	link     *simLink
 	inbox    []packet
 	connects int
@@ -379,6 +380,14 @@ func (k *simKernel) canMeet() bool {
 
 // meet begins the handshake (conn_connect). Each end completes it on its own.
 func (k *simKernel) meet() {
+	if k.secret != k.target.secret { // drbd_do_auth; the other end may see only that the connection has closed
+		k.w.tally["wrong secrets"]++
+		k.dropLink(drbd.StandAlone)
+		if k.w.oneIn(2) {
+			k.target.dropLink(drbd.StandAlone)
+		}
+		return
+	}
 	ends := []*simKernel{k, k.target}
 	link := &simLink{}
 	for _, end := range ends {

@@ -80,7 +80,7 @@ func (n *simNode) State() (drbd.State, error) {
 	return n.kernel.State, nil
 }
 
-func (n *simNode) ConnectTo(_ context.Context, _ *records.Mirror, peer string, discardMyData bool) error {
+func (n *simNode) ConnectTo(_ context.Context, m *records.Mirror, peer string, discardMyData bool) error {
 	return n.call(func(k *simKernel) error {
 		target := n.w.node(peer)
 		if target == nil || discardMyData && k.isPrimary() {
@@ -100,6 +100,7 @@ func (n *simNode) ConnectTo(_ context.Context, _ *records.Mirror, peer string, d
 		}
 		k.reserved = k.isPrimary()
 		k.target = &target.kernel
+		k.secret = m.LinkNonce
 		k.discard = discardMyData
 		k.change(func() { k.Connection = drbd.WFConnection })
 		return nil

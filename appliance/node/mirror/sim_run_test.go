@@ -39,7 +39,7 @@ func TestSimulation(t *testing.T) {
 	wanted := []string{
 		"mounts", "resyncs", "thaws", "discarded copies", "forced copies", "added copies", "lost answers", "survivors",
 		"faults during a resync", "handshakes with a restarted peer", "unknown copies after a disk failure",
-		"sessions ended by a freeze",
+		"sessions ended by a freeze", "wrong secrets",
 	}
 	for _, f := range simFaults {
 		wanted = append(wanted, f.name)

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"regexp"
 	"testing"
 	"time"
 
@@ -65,10 +66,18 @@ func (s *testCluster) checkNoMount(do func()) {
 	}
 }
 
+// linkSecret returns the line with which a node's kernel authenticates the mirror's link.
+func (s *testCluster) linkSecret(n *lab.ClusterNode) string {
+	options, err := n.Run(s.ctx, "drbdsetup", "show", "all")
+	s.check(err)
+	return regexp.MustCompile(`shared-secret.*`).FindString(options)
+}
+
 // restoreBesideStaleCopy restores a database in which a stale copy is still current (rule 8).
 func (s *testCluster) restoreBesideStaleCopy() {
 	const pattern = 0x81
 	primary, secondary := s.roles()
+	secret := s.linkSecret(secondary)
 	restore := s.saveDatabase()
 	s.check(secondary.CutMirrorLink(s.ctx))
 	s.awaitStruckOut(primary, secondary)
@@ -76,6 +85,9 @@ func (s *testCluster) restoreBesideStaleCopy() {
 	s.checkNoMount(restore)
 	s.check(secondary.RestoreMirrorLink(s.ctx))
 	s.awaitWhole()
+	if s.linkSecret(secondary) == secret {
+		s.t.Error("the link has kept its secret, so an earlier order to discard changes would still work")
+	}
 	s.check(s.Move(s.ctx, secondary))
 	s.bulk(secondary, "read", pattern, changedData)
 }
