@@ -138,7 +138,6 @@ func TestAbandonThawsOnlyWhatWasInFlight(t *testing.T) {
 	eventually.True(t, "the split brain", func() bool { return a.standsAlone() || b.standsAlone() })
 	must(t, errors.Join(a.Disconnect(ctx), b.Disconnect(ctx), a.Outdate(ctx), a.Outdate(ctx)))
 	refused(t, a.Promote(ctx), "UpToDate data")
-	a.connect(false)
 	a.connect(true)
 
 	// A new secret on the other node revokes that order.
@@ -149,8 +148,16 @@ func TestAbandonThawsOnlyWhatWasInFlight(t *testing.T) {
 		t.Errorf("the copy has yielded to a peer with another secret: %+v", s)
 	}
 
+	// Connect replaces an attempt that has another secret, or another order.
 	must(t, errors.Join(a.Disconnect(ctx), b.Disconnect(ctx)))
+	a.connect(true)
 	a.link.Secret = b.link.Secret
+	a.connect(true)
+	if shown, err := drbdsetup(ctx, "show", a.name()); err != nil || !strings.Contains(shown, b.link.Secret) {
+		t.Errorf("the attempt has kept its secret: %v\n%s", err, shown)
+	}
+	must(t, a.Disconnect(ctx))
+	a.connect(false)
 	a.connect(true)
 	b.connect(false)
 	a.awaitInSync()

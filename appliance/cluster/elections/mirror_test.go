@@ -45,6 +45,9 @@ func TestOnlyACurrentCopyWinsOrChangesTheRecord(t *testing.T) {
 	wantErr(t, err, store.ErrInUse)
 
 	must(t, catalog.ForgetCurrentCopies(ctx))
+	if unknown, err := catalog.Mirror(ctx, v.ID); err != nil || unknown.LinkNonce == alone.LinkNonce {
+		t.Errorf("the link's secret is unchanged: %+v, %v", unknown, err)
+	}
 	_, err = c1.Campaign(ctx, v.ID)
 	wantErr(t, err, store.ErrInUse)
 	must(t, catalog.RemoveVolume(ctx, v.ID))

@@ -22,7 +22,7 @@ type Mirror struct {
 	PhysicalSector int    `json:"physicalSector"` // as reported to hosts
 	Secret         []byte `json:"secret"`         // sealed; authenticates the link
 	// LinkNonce extends the secret, and changes whenever Current becomes empty. A copy that was told to discard its
-	// changes before then can no longer connect.
+	// changes before then cannot connect to a peer that has the new secret.
 	LinkNonce string `json:"linkNonce,omitempty"`
 
 	Copies []MirrorCopy `json:"copies"` // one or two

@@ -19,7 +19,8 @@ type copyFacts struct {
 	link     configuredLink
 }
 
-// configuredLink is what this process has configured DRBD's link with. It is zero if that is unknown.
+// configuredLink is what this process has last requested for DRBD's link, or zero. A connection that was already
+// established keeps its old secret until an authentication fails.
 type configuredLink struct {
 	peer  string
 	nonce string // records.Mirror.LinkNonce

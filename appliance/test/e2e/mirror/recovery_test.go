@@ -70,7 +70,11 @@ func (s *testCluster) checkNoMount(do func()) {
 func (s *testCluster) linkSecret(n *lab.ClusterNode) string {
 	options, err := n.Run(s.ctx, "drbdsetup", "show", "all")
 	s.check(err)
-	return regexp.MustCompile(`shared-secret.*`).FindString(options)
+	line := regexp.MustCompile(`shared-secret.*`).FindString(options)
+	if line == "" {
+		s.t.Fatalf("the link has no secret:\n%s", options)
+	}
+	return line
 }
 
 // restoreBesideStaleCopy restores a database in which a stale copy is still current (rule 8).
