@@ -36,6 +36,7 @@ type simNode struct {
 	fences   []*simTask // the kernel's threads that wait for the helper
 	speeds   [eventKinds]int
 
+	oldPrimary     *simLink // the connection to a node that has been primary since the running promotion began
 	heardOfFailure *simLink // the connection on which the peer was last reported to be without a disk
 	unannounced    writeSet // stored for a primary whose disk has failed, which this node has not heard yet
 }
@@ -162,6 +163,9 @@ func (n *simNode) setPrimary(force bool) error {
 		case k.isPrimary():
 			return nil
 		case k.isConnected() && k.target.isPrimary():
+			if n.oldPrimary == k.link { // rule 3
+				n.w.fail("the old primary is still connected, and blocks the takeover by %s", n.name)
+			}
 			return errRefused
 		case k.Disk != drbd.UpToDate && k.Disk != drbd.Consistent && k.PeerDisk != drbd.UpToDate && !forced:
 			return errRefused
@@ -183,6 +187,7 @@ func (n *simNode) setPrimary(force bool) error {
 			}
 		})
 		if k.isConnected() {
+			k.target.node.oldPrimary = nil
 			k.target.receive()
 		}
 		if k.disk != nil && (forced || k.disk.bitmap == 0 && (!k.isConnected() || k.PeerDisk == drbd.Diskless)) {
@@ -289,7 +294,11 @@ func (d *simDaemon) work(ctx context.Context) {
 		d.mustUse = false
 		n.w.noteUse(n, err)
 	case d.term != 0 && !d.mounted && !d.leaving:
+		if k := &n.kernel; k.isConnected() && k.PeerRole == drbd.Primary && k.target.isPrimary() {
+			n.oldPrimary = k.link
+		}
 		err := d.protocol.promote(ctx, d.term)
+		n.oldPrimary = nil
 		n.w.trace("%s: promote: %v", n.name, err)
 		d.mounted = err == nil
 		d.leaving = err != nil
