@@ -31,8 +31,8 @@
 //  7. StaleYields: a thaw causes a split brain. The copy that is not current discards its changes.
 //  8. RestoredKnowsNothing: after a restore of the database, or when ejected disks are added again, no copy counts as
 //     current until both have met and DRBD has compared them. Nothing is discarded. The same holds when the disk of the
-//     only current copy fails between a handshake and rule 4. The link's secret changes in the same write of the record,
-//     so a copy that has already begun to follow rule 7 fails the handshake with a peer that has read the new record.
+//     only current copy fails between a handshake and rule 4. The link's secret changes in the same write of the
+//     record. A copy that has already begun to follow rule 7 then fails the handshake with a peer that has read it.
 //  9. NoBareCopy: a copy's disk shows the volume's file system, but is never taken for a volume (package device).
 //  10. ThawBeforeConnect: a primary that has lost its peer does not connect again until it has been thawed. DRBD's thaw
 //     by a handshake bypasses rule 2, and can crash the kernel. Package drbd prevents DRBD's own attempts.
