@@ -20,8 +20,9 @@ type taskState struct {
 	sizeChecked   time.Time
 	growthAllowed time.Time
 
-	discards  int64     // drbd.Resource.Discards
-	discarded time.Time // when a trim or its discards were last seen running
+	discards    int64     // drbd.Resource.Discards
+	discarded   time.Time // when a trim or its discards were last seen running
+	longTimeout bool      // the link may have the timeout of a trim
 
 	verifying  time.Time // the request of the running verification
 	peerLosses int64     // Keeper.peerLosses when it began
@@ -46,7 +47,10 @@ func (k *Keeper) runTasks(ctx context.Context, m *records.Mirror) error {
 		t.limitSet = true
 	}
 	if f.connected() {
-		if err := k.followTrims(ctx); err != nil {
+		if k.tasks.longTimeout && f.state.Role == drbd.Primary && !k.hasSession(f.peer()) {
+			return k.cutLostPeer(ctx, f.peer())
+		}
+		if err := k.followTrims(ctx, f.peer()); err != nil {
 			return err
 		}
 	}

@@ -17,7 +17,11 @@ func (k *Keeper) BeginTrim(ctx context.Context) (end func(), err error) {
 	defer k.endTurn()
 	k.trims.Add(1)
 	end = func() { k.trims.Add(-1) }
-	if err := k.followTrims(ctx); err != nil {
+	f, err := k.protocol.observe(k.record())
+	if err == nil {
+		err = k.followTrims(ctx, f.peer())
+	}
+	if err != nil {
 		end()
 		return nil, fmt.Errorf("prepare the mirror for a trim: %w", err)
 	}
@@ -28,15 +32,45 @@ func (k *Keeper) BeginTrim(ctx context.Context) (end func(), err error) {
 //
 // Recent kernels return from FITRIM before its discards are complete, and do not count pending discards. So the timeout
 // stays long until no discard has been completed for the whole of that timeout.
-func (k *Keeper) followTrims(ctx context.Context) error {
+func (k *Keeper) followTrims(ctx context.Context, peer string) error {
 	t := &k.tasks
-	draining := time.Since(t.discarded) < drbd.MaxDiskTimeout
-	if k.trims.Load() == 0 && !draining {
-		return k.resource.SetDiskTimeout(ctx, k.host.linkTimeout())
+	if k.trims.Load() == 0 && time.Since(t.discarded) >= drbd.MaxDiskTimeout {
+		return k.restoreTimeout(ctx, peer)
 	}
 	if discards := k.resource.Discards(); k.trims.Load() > 0 || discards != t.discards {
 		t.discards = discards
 		t.discarded = time.Now()
 	}
+	if !k.hasSession(peer) { // nothing else would report the loss of its server
+		return nil
+	}
+	t.longTimeout = true
 	return k.resource.SetDiskTimeout(ctx, drbd.MaxDiskTimeout)
+}
+
+// restoreTimeout ends the timeout of a trim. That change waits for DRBD's sender, which a lost peer can block. So a
+// silent peer first gets time to lose its session.
+func (k *Keeper) restoreTimeout(ctx context.Context, peer string) error {
+	t, usual := &k.tasks, k.host.linkTimeout()
+	if t.longTimeout && !k.host.Membership.Hears(peer) && time.Since(t.discarded) < drbd.MaxDiskTimeout+2*usual {
+		return nil
+	}
+	t.longTimeout = false
+	return k.resource.SetDiskTimeout(ctx, usual)
+}
+
+// cutLostPeer disconnects from a node that has lost its session during the timeout of a trim. Under large writes, DRBD
+// would take that whole timeout to detect a lost server. The next connection has the usual timeout.
+func (k *Keeper) cutLostPeer(ctx context.Context, peer string) error {
+	if err := k.resource.Disconnect(ctx); err != nil {
+		return fmt.Errorf("disconnect from the lost node %s: %w", peer, err)
+	}
+	k.tasks.longTimeout = false
+	k.log.Info("disconnected the mirror's link, because the other node was lost during a trim", "peer", peer)
+	return nil
+}
+
+func (k *Keeper) hasSession(node string) bool {
+	_, found := k.host.Membership.Current().View().Nodes[node]
+	return found
 }

@@ -43,7 +43,8 @@ func TestFaults(t *testing.T) {
 		step{"restart-secondary", onSecondary((*testCluster).restart)},
 		step{"restart-witness", func(s *testCluster) { s.keepingBothCurrent(func() { s.restart(s.Witness) }) }},
 		step{"reboot-primary", onPrimary((*testCluster).reboot)},
-		step{"reboot-secondary", onSecondary((*testCluster).reboot)})
+		step{"reboot-secondary", onSecondary((*testCluster).reboot)},
+		step{"off-after-trim", (*testCluster).powerOffAfterTrim})
 	s.ejectAndCheck()
 }
 
@@ -189,8 +190,38 @@ func (s *testCluster) reboot(n *lab.ClusterNode) {
 	s.pause("power-off after the orderly stop", plannedBar, s.Others(n), func() { s.powerOff(n) })
 }
 
-// cutLinkWithFullBuffer queues more writes than the link's send buffer holds, so DRBD's sender blocks.
 func (s *testCluster) cutLinkWithFullBuffer() {
+	_, secondary := s.roles()
+	cut := func() { s.check(secondary.CutMirrorLink(s.ctx)) }
+	s.loseSecondaryWithFullBuffer("a cut of the link under large writes", s.Nodes, func() {}, cut)
+	s.check(secondary.RestoreMirrorLink(s.ctx))
+}
+
+// powerOffAfterTrim loses the secondary while DRBD still has the long timeout of a trim.
+func (s *testCluster) powerOffAfterTrim() {
+	primary, secondary := s.roles()
+	options := func() string {
+		shown, err := primary.Run(s.ctx, "drbdsetup", "show", "all")
+		s.check(err)
+		return shown
+	}
+	usual := options()
+	trim := func() {
+		_, err := primary.Ctl(s.ctx, "volume", "repair", lab.ClusterVolume, "--no-check", "--trim")
+		s.check(err)
+	}
+	off := func() {
+		if options() == usual {
+			s.t.Error("DRBD has its usual timeout again")
+		}
+		s.powerOff(secondary)
+	}
+	s.loseSecondaryWithFullBuffer("power-off of the secondary after a trim", s.Others(secondary), trim, off)
+}
+
+// loseSecondaryWithFullBuffer calls prepare, and measures the pause that fault causes. It queues more writes than the
+// link's send buffer holds, so DRBD's sender blocks.
+func (s *testCluster) loseSecondaryWithFullBuffer(what string, through []*lab.ClusterNode, prepare, fault func()) {
 	const (
 		blocked = `sock_sendmsg time expired`
 		region  = 16 * mib
@@ -198,6 +229,7 @@ func (s *testCluster) cutLinkWithFullBuffer() {
 	)
 	primary, secondary := s.roles()
 	s.bulk(primary, "write", 0x40, streams*region) // an allocation would wait for the log
+	prepare()
 	blockages, received := s.kernelCount(primary, blocked), s.received(secondary)
 	ctx, cancel := context.WithCancel(s.ctx)
 	var writing sync.WaitGroup
@@ -217,15 +249,14 @@ func (s *testCluster) cutLinkWithFullBuffer() {
 		}
 		return nil
 	})
-	s.pause("a cut of the link under large writes", lostServerBar, s.Nodes, func() {
-		s.check(secondary.CutMirrorLink(s.ctx))
+	s.pause(what, lostServerBar, through, func() {
+		fault()
 		s.awaitStruckOut(primary, secondary)
 		cancel()
 	})
 	if s.kernelCount(primary, blocked) == blockages {
 		s.t.Error("the writes have not blocked DRBD's sender")
 	}
-	s.check(secondary.RestoreMirrorLink(s.ctx))
 }
 
 // trimSlowly has a discard that takes longer on the secondary than a write may.
