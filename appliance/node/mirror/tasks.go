@@ -47,7 +47,7 @@ func (k *Keeper) runTasks(ctx context.Context, m *records.Mirror) error {
 		t.limitSet = true
 	}
 	if f.connected() {
-		if k.tasks.longTimeout && f.state.Role == drbd.Primary && !k.hasSession(f.peer()) {
+		if k.tasks.longTimeout && f.state.Role == drbd.Primary && k.isLost(ctx, f.peer()) {
 			return k.cutLostPeer(ctx, f.peer())
 		}
 		if err := k.followTrims(ctx, f.peer()); err != nil {

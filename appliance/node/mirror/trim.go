@@ -8,6 +8,9 @@ import (
 	"lunar/datapath/drbd"
 )
 
+// refusalLimit is how long a node without a session has to show that its kernel still runs.
+const refusalLimit = 400 * time.Millisecond
+
 // BeginTrim gives the peer's disk more time until the caller has called end and the discards are complete. A trim can
 // queue gigabytes of discards, which the peer executes one at a time.
 func (k *Keeper) BeginTrim(ctx context.Context) (end func(), err error) {
@@ -41,7 +44,7 @@ func (k *Keeper) followTrims(ctx context.Context, peer string) error {
 		t.discards = discards
 		t.discarded = time.Now()
 	}
-	if !k.hasSession(peer) { // nothing else would report the loss of its server
+	if k.isLost(ctx, peer) { // otherwise each new connection would be cut
 		return nil
 	}
 	t.longTimeout = true
@@ -49,18 +52,22 @@ func (k *Keeper) followTrims(ctx context.Context, peer string) error {
 }
 
 // restoreTimeout ends the timeout of a trim. That change waits for DRBD's sender, which a lost peer can block. So a
-// silent peer first gets time to lose its session.
+// silent peer first gets time to lose its session. A loss within the last heartbeat's validity still takes the long
+// timeout to detect.
 func (k *Keeper) restoreTimeout(ctx context.Context, peer string) error {
 	t, usual := &k.tasks, k.host.linkTimeout()
 	if t.longTimeout && !k.host.Membership.Hears(peer) && time.Since(t.discarded) < drbd.MaxDiskTimeout+2*usual {
 		return nil
 	}
+	if err := k.resource.SetDiskTimeout(ctx, usual); err != nil {
+		return err
+	}
 	t.longTimeout = false
-	return k.resource.SetDiskTimeout(ctx, usual)
+	return nil
 }
 
-// cutLostPeer disconnects from a node that has lost its session during the timeout of a trim. Under large writes, DRBD
-// would take that whole timeout to detect a lost server. The next connection has the usual timeout.
+// cutLostPeer disconnects from a node that is lost during the timeout of a trim. Under large writes, DRBD would take
+// that whole timeout to detect the loss. The next connection has the usual timeout.
 func (k *Keeper) cutLostPeer(ctx context.Context, peer string) error {
 	if err := k.resource.Disconnect(ctx); err != nil {
 		return fmt.Errorf("disconnect from the lost node %s: %w", peer, err)
@@ -70,7 +77,14 @@ func (k *Keeper) cutLostPeer(ctx context.Context, peer string) error {
 	return nil
 }
 
-func (k *Keeper) hasSession(node string) bool {
-	_, found := k.host.Membership.Current().View().Nodes[node]
-	return found
+// isLost reports whether a node has neither a session nor a kernel that answers. Without eBPF, its heartbeats end with
+// lunard, but its kernel still refuses connections.
+func (k *Keeper) isLost(ctx context.Context, node string) bool {
+	membership := k.host.Membership
+	if _, hasSession := membership.Current().View().Nodes[node]; hasSession {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, refusalLimit)
+	defer cancel()
+	return membership.AwaitRefusal(ctx, node) != nil && !membership.Hears(node)
 }

@@ -44,7 +44,8 @@ func TestFaults(t *testing.T) {
 		step{"restart-witness", func(s *testCluster) { s.keepingBothCurrent(func() { s.restart(s.Witness) }) }},
 		step{"reboot-primary", onPrimary((*testCluster).reboot)},
 		step{"reboot-secondary", onSecondary((*testCluster).reboot)},
-		step{"off-after-trim", (*testCluster).powerOffAfterTrim})
+		step{"off-after-trim", (*testCluster).powerOffAfterTrim},
+		step{"kill-after-trim", (*testCluster).killAfterTrim})
 	s.ejectAndCheck()
 }
 
@@ -197,6 +198,23 @@ func (s *testCluster) cutLinkWithFullBuffer() {
 	s.check(secondary.RestoreMirrorLink(s.ctx))
 }
 
+func (s *testCluster) trim() {
+	_, err := s.primary().Ctl(s.ctx, "volume", "repair", lab.ClusterVolume, "--no-check", "--trim")
+	s.check(err)
+}
+
+// killAfterTrim ends only the secondary's session. Its kernel keeps the copy current.
+func (s *testCluster) killAfterTrim() {
+	secondary := s.secondary()
+	s.keepingBothCurrent(func() {
+		s.trim()
+		s.kill(secondary)
+		time.Sleep(2 * s.lease)
+		s.start(secondary)
+		s.awaitWhole()
+	})
+}
+
 // powerOffAfterTrim loses the secondary while DRBD still has the long timeout of a trim.
 func (s *testCluster) powerOffAfterTrim() {
 	primary, secondary := s.roles()
@@ -206,17 +224,13 @@ func (s *testCluster) powerOffAfterTrim() {
 		return shown
 	}
 	usual := options()
-	trim := func() {
-		_, err := primary.Ctl(s.ctx, "volume", "repair", lab.ClusterVolume, "--no-check", "--trim")
-		s.check(err)
-	}
 	off := func() {
 		if options() == usual {
 			s.t.Error("DRBD has its usual timeout again")
 		}
 		s.powerOff(secondary)
 	}
-	s.loseSecondaryWithFullBuffer("power-off of the secondary after a trim", s.Others(secondary), trim, off)
+	s.loseSecondaryWithFullBuffer("power-off of the secondary after a trim", s.Others(secondary), s.trim, off)
 }
 
 // loseSecondaryWithFullBuffer calls prepare, and measures the pause that fault causes. It queues more writes than the
@@ -268,8 +282,7 @@ func (s *testCluster) trimSlowly() {
 	options, err := primary.Run(s.ctx, "drbdsetup", "show", "all")
 	s.check(err)
 	s.keepingBothCurrent(func() {
-		_, err := primary.Ctl(s.ctx, "volume", "repair", lab.ClusterVolume, "--no-check", "--trim")
-		s.check(err)
+		s.trim()
 		s.await("DRBD's usual timeout", func() error { // the discards can outlast the command
 			if now, err := primary.Run(s.ctx, "drbdsetup", "show", "all"); err != nil || now != options {
 				return errors.Join(err, errors.New(now))
