@@ -81,7 +81,7 @@ func (k *Keeper) cutLostPeer(ctx context.Context, peer string) error {
 // lunard, but its kernel still refuses connections.
 func (k *Keeper) isLost(ctx context.Context, node string) bool {
 	membership := k.host.Membership
-	if _, hasSession := membership.Current().View().Nodes[node]; hasSession {
+	if membership.HasSession(node) {
 		return false
 	}
 	ctx, cancel := context.WithTimeout(ctx, refusalLimit)

@@ -218,14 +218,9 @@ func (s *testCluster) killAfterTrim() {
 // powerOffAfterTrim loses the secondary while DRBD still has the long timeout of a trim.
 func (s *testCluster) powerOffAfterTrim() {
 	primary, secondary := s.roles()
-	options := func() string {
-		shown, err := primary.Run(s.ctx, "drbdsetup", "show", "all")
-		s.check(err)
-		return shown
-	}
-	usual := options()
+	usual := s.drbdOptions(primary)
 	off := func() {
-		if options() == usual {
+		if s.drbdOptions(primary) == usual {
 			s.t.Error("DRBD has its usual timeout again")
 		}
 		s.powerOff(secondary)
@@ -279,8 +274,7 @@ func (s *testCluster) trimSlowly() {
 	began := make(chan struct{})
 	isDiscard := func(io vdisk.IO) bool { return !io.Flush && io.Length == 0 }
 	s.diskOf(secondary).Stall(vdisk.Stall{For: 3 * s.lease, Match: isDiscard, Began: began})
-	options, err := primary.Run(s.ctx, "drbdsetup", "show", "all")
-	s.check(err)
+	options := s.drbdOptions(primary)
 	s.keepingBothCurrent(func() {
 		s.trim()
 		s.await("DRBD's usual timeout", func() error { // the discards can outlast the command

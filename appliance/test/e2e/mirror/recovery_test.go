@@ -68,8 +68,7 @@ func (s *testCluster) checkNoMount(do func()) {
 
 // linkSecret returns the line with which a node's kernel authenticates the mirror's link.
 func (s *testCluster) linkSecret(n *lab.ClusterNode) string {
-	options, err := n.Run(s.ctx, "drbdsetup", "show", "all")
-	s.check(err)
+	options := s.drbdOptions(n)
 	line := regexp.MustCompile(`shared-secret.*`).FindString(options)
 	if line == "" {
 		s.t.Fatalf("the link has no secret:\n%s", options)

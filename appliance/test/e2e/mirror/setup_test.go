@@ -357,6 +357,14 @@ func (s *testCluster) kernelCount(n *lab.ClusterNode, pattern string) int {
 	return len(regexp.MustCompile(pattern).FindAllString(out, -1))
 }
 
+// drbdOptions returns the configuration that a node's DRBD has now.
+func (s *testCluster) drbdOptions(n *lab.ClusterNode) string {
+	s.t.Helper()
+	options, err := n.Run(s.ctx, "drbdsetup", "show", "all")
+	s.check(err)
+	return options
+}
+
 // Messages of the kernel.
 const (
 	// Each begins a time in which the copies may differ.
