@@ -3,37 +3,28 @@ package manual
 import (
 	"io/fs"
 	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 
 	"lunar/appliance/test/lab/readme"
 )
 
-// maxWords bounds the hand-written words of all Markdown files together, as wc counts them.
-const maxWords = 45_000
+// maxGuideWords bounds the words of the guide, as wc counts them. An administrator reads the guide whole, whereas the
+// reference and development pages are for look-up and have no limit.
+const maxGuideWords = 20_000
 
-// TestWordLimit exempts only the parts that TestGeneratedReference compares with the code.
 func TestWordLimit(t *testing.T) {
-	words, project := 0, os.DirFS(readme.Root)
-	check(t, fs.WalkDir(project, ".", func(path string, entry fs.DirEntry, err error) error {
-		switch {
-		case err != nil:
-			return err
-		case entry.IsDir() && (path == "build" || path != "." && strings.HasPrefix(entry.Name(), ".")):
-			return fs.SkipDir
-		case filepath.Ext(path) != ".md":
-			return nil
-		}
-		text, err := fs.ReadFile(project, path)
-		if generators[strings.TrimPrefix(path, "appliance/docs/")] != nil {
-			text = generatedPart.ReplaceAll(text, nil)
-		}
+	project := os.DirFS(readme.Root)
+	pages, err := fs.Glob(project, "appliance/docs/*.md")
+	check(t, err)
+	words := 0
+	for _, page := range pages {
+		text, err := fs.ReadFile(project, page)
+		check(t, err)
 		words += len(strings.Fields(string(text)))
-		return err
-	}))
-	t.Logf("the documentation has %d hand-written words", words)
-	if words >= maxWords {
-		t.Errorf("the limit is below %d words: remove repetition, or explain a design beside its code", maxWords)
+	}
+	t.Logf("the guide has %d words on %d pages", words, len(pages))
+	if words == 0 || words > maxGuideWords {
+		t.Errorf("the guide must have between 1 and %d words: remove repetition, or move details to the reference", maxGuideWords)
 	}
 }
