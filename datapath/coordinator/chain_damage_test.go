@@ -216,3 +216,25 @@ func TestChainDamageSparesAConvertedSnapshot(t *testing.T) {
 	v.wantSnapshot(t, "s", pattern(mib, 1))
 	mustSucceed(t, v.ConvertSnapshots(ctx, nil))
 }
+
+// An unverified snapshot is read only by those who ask for it, even while it is open.
+func TestUnverifiedSnapshotOnRequest(t *testing.T) {
+	t.Parallel()
+	v := newChainVolume(t)
+	a := v.filledImage(t, pattern(mib, 1))
+	v.takeSnapshot(t, "s", "a")
+	a.write(t, pattern(4096, 2), 0)
+	v.inRoot(t, func(root string) error { return unix.Setxattr(root, ownerAttribute, []byte("c 1"), 0) })
+	v.nextTerm(t)
+	if s := v.listed(t, "s"); !s.Unverified {
+		t.Errorf("the snapshot is listed as %+v", s)
+	}
+	accepted := protocol.AcceptUnverified("s")
+	wantBytes(t, "the snapshot", v.attach(t, protocol.SnapshotPath(accepted, "a")).read(t, 0, mib), pattern(mib, 1))
+	if _, _, err := v.Attach(ctx, "n1", protocol.SnapshotPath("s", "a"), noopHolder{}); !errors.Is(err, coordinator.ErrUnverified) {
+		t.Error("a second holder that has not accepted it:", err)
+	}
+	v.wantDamaged(t, "s", "older release")
+	mustSucceed(t, v.CloneSnapshot(ctx, v.meta(), accepted, "a", "b"))
+	wantBytes(t, "the clone", v.plainFile(t, "b"), pattern(mib, 1))
+}

@@ -27,7 +27,7 @@ func (c *Coordinator) saveUnit() int64 { return max(c.allocationUnit(), c.fs.Pag
 // openChain finds the view of a stub, or the chain of an image, that is being opened.
 func (im *image) openChain(st protocol.Stat) (err error) {
 	if im.readOnly {
-		im.view, err = im.c.chains.OpenView(im.file, st)
+		im.view, err = im.c.chains.OpenAcceptedView(im.file, st, true) // each holder is checked when it joins
 		return err
 	}
 	w, err := im.c.chains.NewWriter(im.id, im.file, st.Size, im.c.saveUnit())

@@ -17,7 +17,8 @@ var (
 	ErrStaleEpoch = fmt.Errorf("not of this coordinator's term: %w: %w", protocol.ErrStale, unix.ESTALE)
 	ErrRecall     = filesystem.NewSentinel("a layout could not be recalled", unix.EBUSY)
 	ErrClosed     = filesystem.NewSentinel("the volume is closed", unix.ESHUTDOWN)
-	ErrDamaged    = chain.ErrDamaged // of a copy-before-write snapshot; it also matches ErrNotFound
+	ErrDamaged    = chain.ErrDamaged    // of a copy-before-write snapshot; it also matches ErrNotFound
+	ErrUnverified = chain.ErrUnverified // of a copy-before-write snapshot; it also matches ErrDamaged
 
 	ErrTooManyRanges = filesystem.NewSentinel("the image has too many separate ranges of data or changes", unix.E2BIG)
 )
@@ -76,5 +77,6 @@ func explainOf(what, operation string, err error) error {
 // Sentinels returns the errors that keep their identity when sent between nodes.
 func Sentinels() []error {
 	return []error{ErrNoSpace, ErrExists, ErrNotFound, ErrInUse, ErrPath, ErrSize, ErrHoldsData, ErrStaleEpoch, ErrRecall,
-		ErrClosed, ErrUnsupported, ErrShrunk, ErrNoVolume, ErrForeign, ErrSuspended, ErrDamaged, ErrTooManyRanges}
+		ErrClosed, ErrUnsupported, ErrShrunk, ErrNoVolume, ErrForeign, ErrSuspended, ErrDamaged, ErrTooManyRanges,
+		ErrUnverified}
 }

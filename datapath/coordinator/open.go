@@ -63,6 +63,12 @@ func (c *Coordinator) beginJoin(ctx context.Context, path string) (*image, error
 	if err != nil {
 		return nil, err
 	}
+	name, _, _ := protocol.CutSnapshotPath(path)
+	if _, accepted := protocol.CutAccepted(name); !accepted {
+		if err := im.view.CheckVerified(); err != nil {
+			return nil, errors.Join(err, c.closeIfUnused(ctx, im))
+		}
+	}
 	if im.shrunk != nil {
 		return nil, fmt.Errorf("%w: it is being shrunk: try again afterwards", ErrInUse)
 	}

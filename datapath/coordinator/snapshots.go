@@ -90,8 +90,10 @@ func (c *Coordinator) DeleteSnapshot(ctx context.Context, m protocol.Meta, name,
 	})
 }
 
-// CloneSnapshot makes a new image at to, equal to an image of a snapshot, which shares its blocks.
+// CloneSnapshot makes a new image at to, equal to an image of a snapshot, which shares its blocks. The name may come
+// from protocol.AcceptUnverified.
 func (c *Coordinator) CloneSnapshot(ctx context.Context, m protocol.Meta, name, p, to string) error {
+	name, accepted := protocol.CutAccepted(name)
 	return c.changeImage(ctx, m, to, "clone of "+p+"@"+name, func() error {
 		f, st, err := c.snapshots.OpenImage(name, p)
 		if err != nil {
@@ -99,7 +101,7 @@ func (c *Coordinator) CloneSnapshot(ctx context.Context, m protocol.Meta, name, 
 		}
 		defer func() { _ = f.Close() }()
 		return c.tree.BuildFile(m, to, func(target *os.File) error {
-			if err := c.cloneSnapshotFile(ctx, f, st, target); err != nil {
+			if err := c.cloneSnapshotFile(ctx, f, st, target, accepted); err != nil {
 				return err
 			}
 			if err := c.awaitOrphans(c.term.ctx, to); err != nil { //nolint:contextcheck // a clone goes on if its caller gives up
@@ -114,9 +116,9 @@ func (c *Coordinator) CloneSnapshot(ctx context.Context, m protocol.Meta, name, 
 }
 
 // cloneSnapshotFile is cloneFile for an image of a snapshot, which may be unfinished or a stub.
-func (c *Coordinator) cloneSnapshotFile(ctx context.Context, f *os.File, st protocol.Stat, target *os.File) error {
+func (c *Coordinator) cloneSnapshotFile(ctx context.Context, f *os.File, st protocol.Stat, target *os.File, accepted bool) error {
 	protocol.ReportLongWork(ctx)
-	view, err := c.chains.OpenView(f, st)
+	view, err := c.chains.OpenAcceptedView(f, st, accepted)
 	if err != nil {
 		return err
 	}
@@ -163,7 +165,7 @@ func (c *Coordinator) Revert(ctx context.Context, m protocol.Meta, name, p strin
 		defer c.cleanChainSoon(c.tree.IDAt(p))
 		return c.tree.Replace(m, p, func(old protocol.ImageID, target *os.File) error {
 			return c.unlessJoined(old, func() error {
-				if err := c.cloneSnapshotFile(ctx, f, st, target); err != nil {
+				if err := c.cloneSnapshotFile(ctx, f, st, target, false); err != nil {
 					return err
 				}
 				return untilDone(func() error { return c.awaitRemovable(c.term.ctx, p) })

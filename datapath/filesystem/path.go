@@ -18,9 +18,6 @@ import (
 // HiddenFolder holds the volume's snapshots and unfinished files. No image has a path in it.
 const HiddenFolder = ".lunar"
 
-// lostAndFound is ext4's own folder.
-const lostAndFound = "lost+found"
-
 // CheckPath returns ErrPath, with the reason, if no image may have the path p.
 func CheckPath(p string) error {
 	reason := ""
@@ -33,7 +30,7 @@ func CheckPath(p string) error {
 		reason = "it begins with a slash"
 	case path.Clean(p) != p || p == "." || p == ".." || strings.HasPrefix(p, "../"):
 		reason = "it leaves the volume, or has empty or dot parts"
-	case p == lostAndFound || strings.HasPrefix(p, lostAndFound+"/"):
+	case p == LostAndFound || strings.HasPrefix(p, LostAndFound+"/"):
 		reason = "the file system keeps that name"
 	case p == HiddenFolder || strings.HasPrefix(p, HiddenFolder+"/"):
 		reason = "the volume keeps its snapshots there"
@@ -109,7 +106,7 @@ func (m *Mount) walk(dir string, found []protocol.Stat, stop <-chan struct{}) ([
 		}
 		at := path.Join(dir, e.Name())
 		switch {
-		case e.IsDir() && at != lostAndFound && at != HiddenFolder:
+		case e.IsDir() && at != LostAndFound && at != HiddenFolder:
 			found, err = m.walk(at, found, stop)
 			switch damaged := errors.Is(err, unix.EUCLEAN) || errors.Is(err, unix.EBADMSG); {
 			case damaged && !strings.HasPrefix(at, HiddenFolder+"/"):

@@ -30,6 +30,18 @@ func CheckSnapshotName(name string) error {
 		name, ErrSnapshotName, MaxSnapshotName)
 }
 
+// acceptedSuffix follows a snapshot's name, and is no part of any valid name.
+const acceptedSuffix = "+unverified"
+
+// AcceptUnverified returns the name with which a clone of a snapshot, or the opening of its SnapshotPath, succeeds even
+// if the snapshot is unverified.
+func AcceptUnverified(name string) string { return name + acceptedSuffix }
+
+// CutAccepted is the inverse of AcceptUnverified, and returns any other name as it is.
+func CutAccepted(name string) (plain string, accepted bool) {
+	return strings.CutSuffix(name, acceptedSuffix)
+}
+
 // SnapshotOwner says who takes the snapshots with some names, and how they are treated.
 type SnapshotOwner struct {
 	Name string
@@ -110,8 +122,10 @@ type Snapshot struct {
 
 	// CopyBeforeWrite means that the snapshot has only the data that its image has overwritten since.
 	CopyBeforeWrite bool `json:"copy_before_write,omitempty"`
-	// Damaged says why such a snapshot cannot be read any more. It can only be deleted.
+	// Damaged says why such a snapshot cannot be trusted. Unless it is Unverified, it can only be deleted.
 	Damaged string `json:"damaged,omitempty"`
+	// Unverified means that no harm is proven: the snapshot may be intact, and AcceptUnverified makes it readable.
+	Unverified bool `json:"unverified,omitempty"`
 	// Unexamined means that a read error hides whether such a snapshot is damaged.
 	Unexamined bool `json:"unexamined,omitempty"`
 

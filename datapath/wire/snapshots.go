@@ -287,7 +287,7 @@ func snapshotOut(s protocol.Snapshot) *wirepb.ImageSnapshot {
 		Size: s.Size, Exclusive: s.Exclusive, TakenNs: s.Taken, HoldNs: s.Hold,
 		Unfinished: s.Unfinished, Stalled: []byte(s.Stalled), Unmeasured: s.Unmeasured,
 		LastExclusive: s.LastExclusive, LastMeasuredNs: s.LastMeasured,
-		CopyBeforeWrite: s.CopyBeforeWrite, Damaged: []byte(s.Damaged), Unexamined: s.Unexamined}
+		CopyBeforeWrite: s.CopyBeforeWrite, Damaged: []byte(s.Damaged), Unexamined: s.Unexamined, Unverified: s.Unverified}
 }
 
 func snapshotIn(m *wirepb.ImageSnapshot) protocol.Snapshot {
@@ -295,5 +295,6 @@ func snapshotIn(m *wirepb.ImageSnapshot) protocol.Snapshot {
 		Set: protocol.ImageID(m.GetSet()), Size: m.GetSize(), Exclusive: m.GetExclusive(), Taken: m.GetTakenNs(),
 		Hold: m.GetHoldNs(), Unfinished: m.GetUnfinished(), Stalled: string(m.GetStalled()),
 		Unmeasured: m.GetUnmeasured(), LastExclusive: m.GetLastExclusive(), LastMeasured: m.GetLastMeasuredNs(),
-		CopyBeforeWrite: m.GetCopyBeforeWrite(), Damaged: string(m.GetDamaged()), Unexamined: m.GetUnexamined()}
+		CopyBeforeWrite: m.GetCopyBeforeWrite(), Damaged: string(m.GetDamaged()), Unexamined: m.GetUnexamined(),
+		Unverified: m.GetUnverified()}
 }

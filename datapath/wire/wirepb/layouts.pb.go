@@ -3130,6 +3130,7 @@ type ImageSnapshot struct {
 	CopyBeforeWrite bool                   `protobuf:"varint,14,opt,name=copy_before_write,json=copyBeforeWrite,proto3" json:"copy_before_write,omitempty"`
 	Damaged         []byte                 `protobuf:"bytes,15,opt,name=damaged,proto3" json:"damaged,omitempty"`        // why it cannot be read
 	Unexamined      bool                   `protobuf:"varint,16,opt,name=unexamined,proto3" json:"unexamined,omitempty"` // a read error hides whether it is damaged
+	Unverified      bool                   `protobuf:"varint,17,opt,name=unverified,proto3" json:"unverified,omitempty"` // damaged holds only a reason for doubt
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -3272,6 +3273,13 @@ func (x *ImageSnapshot) GetDamaged() []byte {
 func (x *ImageSnapshot) GetUnexamined() bool {
 	if x != nil {
 		return x.Unexamined
+	}
+	return false
+}
+
+func (x *ImageSnapshot) GetUnverified() bool {
+	if x != nil {
+		return x.Unverified
 	}
 	return false
 }
@@ -4684,7 +4692,7 @@ const file_layouts_proto_rawDesc = "" +
 	"\x0eexclusive_name\x18\x05 \x01(\fR\rexclusiveName\x12%\n" +
 	"\x0eexclusive_path\x18\x06 \x01(\fR\rexclusivePath\"J\n" +
 	"\fSnapshotPage\x12:\n" +
-	"\tsnapshots\x18\x01 \x03(\v2\x1c.lunar.wire.v1.ImageSnapshotR\tsnapshots\"\xd0\x03\n" +
+	"\tsnapshots\x18\x01 \x03(\v2\x1c.lunar.wire.v1.ImageSnapshotR\tsnapshots\"\xf0\x03\n" +
 	"\rImageSnapshot\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\fR\x04name\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\fR\x04path\x12\x0e\n" +
@@ -4708,7 +4716,10 @@ const file_layouts_proto_rawDesc = "" +
 	"\adamaged\x18\x0f \x01(\fR\adamaged\x12\x1e\n" +
 	"\n" +
 	"unexamined\x18\x10 \x01(\bR\n" +
-	"unexamined\"h\n" +
+	"unexamined\x12\x1e\n" +
+	"\n" +
+	"unverified\x18\x11 \x01(\bR\n" +
+	"unverified\"h\n" +
 	"\x15DeleteSnapshotRequest\x12'\n" +
 	"\x04meta\x18\x01 \x01(\v2\x13.lunar.wire.v1.MetaR\x04meta\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\x12\x12\n" +

@@ -57,6 +57,7 @@ func (tr *Tree) IDAt(p string) protocol.ImageID {
 // OpenImageOrSnapshot opens an image for writing, or an image of a snapshot for reading.
 func (tr *Tree) OpenImageOrSnapshot(p string) (*os.File, protocol.Stat, error) {
 	if name, image, ok := protocol.CutSnapshotPath(p); ok {
+		name, _ = protocol.CutAccepted(name)
 		return tr.snapshots.OpenImage(name, image)
 	}
 	return tr.fs.OpenImage(p)

@@ -16,10 +16,6 @@ import (
 	"lunar/datapath/protocol"
 )
 
-// ErrDamaged means that a snapshot's content is lost or cannot be trusted. It also matches filesystem.ErrNotFound, so
-// that callers treat the snapshot as they treat a deleted snapshot.
-var ErrDamaged = filesystem.NewSentinel("is damaged", filesystem.ErrNotFound)
-
 // Host is what a Store needs from the coordinator.
 type Host interface {
 	// Copy copies whole blocks between two files, at the same offsets. Blocks beyond the end of from are zeroes.

@@ -36,9 +36,14 @@ type View struct {
 
 // OpenView returns the View of a snapshot's file, or nil if that is no stub. It does not wait for an extent map.
 func (s *Store) OpenView(stub *os.File, st protocol.Stat) (*View, error) {
+	return s.OpenAcceptedView(stub, st, false)
+}
+
+// OpenAcceptedView is OpenView that also opens an unverified point, if the user has accepted that.
+func (s *Store) OpenAcceptedView(stub *os.File, st protocol.Stat, accepted bool) (*View, error) {
 	p, damage, err := s.pin(stub, st.ID)
 	if damage != "" {
-		err = fmt.Errorf("the snapshot %w: %s: it can only be deleted", ErrDamaged, damage)
+		err = refusal(damage, accepted && p != nil)
 	}
 	if p == nil {
 		return nil, err

@@ -1,0 +1,45 @@
+package chain
+
+import (
+	"fmt"
+	"slices"
+
+	"lunar/datapath/filesystem"
+)
+
+// ErrDamaged means that a snapshot's content is lost or cannot be trusted. It also matches filesystem.ErrNotFound, so
+// that callers treat the snapshot as they treat a deleted snapshot.
+var ErrDamaged = filesystem.NewSentinel("is damaged", filesystem.ErrNotFound)
+
+// ErrUnverified means that a snapshot may be intact, but that nothing proves it. It also matches ErrDamaged.
+var ErrUnverified = filesystem.NewSentinel("is unverified", ErrDamaged)
+
+// provenHarm lists the reasons that make a point damaged. Any other reason makes it unverified.
+var provenHarm = []string{changedOutside, fileMissing}
+
+// IsUnverified reports whether the reason that Examine has returned is only a doubt.
+func IsUnverified(reason string) bool { return reason != "" && !slices.Contains(provenHarm, reason) }
+
+// refusal returns the error for reading a point with that reason, or nil if there is none.
+func refusal(reason string, acceptUnverified bool) error {
+	switch {
+	case reason == "" || acceptUnverified && IsUnverified(reason):
+		return nil
+	case IsUnverified(reason):
+		return fmt.Errorf("the snapshot %w: %s", ErrUnverified, reason)
+	}
+	return fmt.Errorf("the snapshot %w: %s: it can only be deleted", ErrDamaged, reason)
+}
+
+// CheckVerified returns ErrUnverified for a View that only OpenAcceptedView would return. v may be nil.
+func (v *View) CheckVerified() error {
+	if v == nil {
+		return nil
+	}
+	v.point.chain.mu.Lock()
+	defer v.point.chain.mu.Unlock()
+	if !IsUnverified(v.point.damage) {
+		return nil
+	}
+	return refusal(v.point.damage, false)
+}
