@@ -53,7 +53,7 @@ func PeekMarks(ctx context.Context, dev *device.Device) (VolumeMarks, error) {
 func (c *Coordinator) SetLabel(l VolumeLabel) error {
 	return c.readEntry(".", "label", func() error {
 		root, buf := int(c.fs.Root().Fd()), make([]byte, maxOwner)
-		if n, err := unix.Fgetxattr(root, labelAttribute, buf); err == nil && parseLabel(buf[:n]) == l {
+		if n, err := filesystem.GetXattr(c.fs.Root(), labelAttribute, buf); err == nil && parseLabel(buf[:n]) == l {
 			return nil
 		}
 		if err := unix.Fsetxattr(root, labelAttribute, []byte(l.ID+" "+l.UUID), 0); err != nil {

@@ -67,7 +67,7 @@ func parseOwner(s string) (volumeOwner, error) {
 
 func readOwner(m *filesystem.Mount, attribute string) (volumeOwner, error) {
 	buf := make([]byte, maxOwner)
-	n, err := unix.Fgetxattr(int(m.Root().Fd()), attribute, buf)
+	n, err := filesystem.GetXattr(m.Root(), attribute, buf)
 	if errors.Is(err, unix.ENODATA) || errors.Is(err, unix.EOPNOTSUPP) {
 		return volumeOwner{}, nil
 	}
@@ -109,7 +109,7 @@ func (c *Coordinator) claimVolume() error {
 func (c *Coordinator) writeOwner(o volumeOwner) (err error) {
 	root := c.fs.Root()
 	if o.cluster == "" && o.token == "" {
-		err = unix.Fremovexattr(int(root.Fd()), ownerAttribute)
+		err = filesystem.RemoveXattr(root, ownerAttribute)
 		if errors.Is(err, unix.ENODATA) || errors.Is(err, unix.EOPNOTSUPP) {
 			c.chains.SetToken("")
 			return nil

@@ -52,7 +52,7 @@ func (c *Coordinator) ChangeAttribute(ctx context.Context, m protocol.Meta, p st
 	}
 	return c.changeInode(ctx, m, p, "change an attribute of", func(f *os.File) error {
 		if a.Remove {
-			err := unix.Removexattr(filesystem.ProcPath(f), a.Name)
+			err := filesystem.RemoveXattrNow(f, a.Name)
 			if m.Retry && errors.Is(err, unix.ENODATA) {
 				return nil // an earlier try did it
 			}

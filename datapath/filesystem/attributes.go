@@ -74,7 +74,7 @@ const MaxXattr = 64 << 10
 func (m *Mount) ReadXattrs(p string, read func(f *os.File, buf []byte) (int, error)) ([]byte, error) {
 	f, err := m.OpenEntry(p)
 	if err != nil {
-		return nil, err
+		return nil, mediumError(err)
 	}
 	defer func() { _ = f.Close() }()
 	buf := make([]byte, MaxXattr)

@@ -226,7 +226,8 @@ func UnlessLocked(f *os.File, change func() error) error {
 	})
 }
 
-// GetXattr is getxattr(2) for an open file, and does not wait for its extent map. buf may be nil.
+// GetXattr is getxattr(2) for an open file, and does not wait for its extent map. buf may be nil. ENODATA proves that
+// the file lacks the attribute, which the system call's does not.
 func GetXattr(f *os.File, name string, buf []byte) (n int, err error) {
 	err = withInode(f, func(record *inodeRecord) (err error) {
 		if record != nil && record.names != nil {
@@ -239,7 +240,7 @@ func GetXattr(f *os.File, name string, buf []byte) (n int, err error) {
 				return err
 			}
 		}
-		n, err = unix.Getxattr(ProcPath(f), name, buf)
+		n, err = getXattr(f, name, buf)
 		return err
 	})
 	return n, err
@@ -251,7 +252,7 @@ func ListXattrs(f *os.File, buf []byte) (n int, err error) {
 		if record != nil && record.names != nil {
 			n, err = copyXattr(buf, record.names)
 		} else {
-			n, err = unix.Listxattr(ProcPath(f), buf)
+			n, err = listXattrs(f, buf)
 		}
 		return err
 	})
@@ -276,7 +277,7 @@ func RemoveXattr(f *os.File, name string) error {
 				done = record.done
 				return nil
 			}
-			return unix.Fremovexattr(int(f.Fd()), name)
+			return RemoveXattrNow(f, name)
 		})
 		if done == nil {
 			return err

@@ -108,7 +108,7 @@ func readRootAttributes(dev *device.Device, fs Type, names []string) (map[string
 	defer func() { _ = tree.Close() }()
 	return readEach(names, func(name string) ([]byte, error) {
 		buf := make([]byte, MaxXattr)
-		n, err := unix.Getxattr(ProcPath(tree), name, buf)
+		n, err := getXattr(tree, name, buf)
 		if err != nil {
 			return nil, err
 		}

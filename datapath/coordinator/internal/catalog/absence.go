@@ -10,8 +10,8 @@ import (
 	"lunar/datapath/protocol"
 )
 
-// A failed read does not prove that a file or a mark is absent. Only these errors do. ENODATA is also the block
-// layer's medium error, which XFS passes on for an attribute block in kernels without the fix that install.md names.
+// A failed read does not prove that a file or a mark is absent. Only these errors do. ENODATA does so only if
+// it comes from filesystem.GetXattr.
 var (
 	absentErrors = []error{
 		unix.ENOENT, unix.ENOTDIR, unix.ELOOP, unix.ENAMETOOLONG, filesystem.ErrPath, filesystem.ErrUnsupported,

@@ -62,7 +62,7 @@ type DoneChanges struct {
 func (d *DoneChanges) Load(fs *filesystem.Mount) error {
 	d.memory.Limit, d.disk.Limit = doneInMemory, doneOnDisk
 	buf := make([]byte, doneBytes)
-	n, err := unix.Fgetxattr(int(fs.Root().Fd()), doneAttribute, buf)
+	n, err := filesystem.GetXattr(fs.Root(), doneAttribute, buf)
 	if err != nil {
 		return unlessUnset(err)
 	}

@@ -56,7 +56,7 @@ func SetTaken(folder *os.File, at time.Time, hold time.Duration) error {
 
 func takenAt(folder *os.File) (at int64, hold time.Duration, err error) {
 	buf := make([]byte, 64)
-	n, err := unix.Fgetxattr(int(folder.Fd()), takenAttribute, buf)
+	n, err := filesystem.GetXattr(folder, takenAttribute, buf)
 	if err == nil {
 		_, err = fmt.Sscanf(string(buf[:n]), "%d %d", &at, &hold)
 	}

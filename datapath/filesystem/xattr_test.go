@@ -1,0 +1,80 @@
+package filesystem
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/hanwen/go-fuse/v2/fs"
+	"github.com/hanwen/go-fuse/v2/fuse"
+	"golang.org/x/sys/unix"
+)
+
+// badAttributes is a folder that answers as XFS does in a kernel that passes medium errors on. No current kernel does.
+type badAttributes struct {
+	fs.Inode
+
+	listErr syscall.Errno // 0 if only the value's block is bad
+}
+
+func (*badAttributes) Getxattr(context.Context, string, []byte) (uint32, syscall.Errno) {
+	return 0, syscall.ENODATA
+}
+
+func (*badAttributes) Removexattr(context.Context, string) syscall.Errno { return syscall.ENODATA }
+
+func (b *badAttributes) Listxattr(_ context.Context, dest []byte) (uint32, syscall.Errno) {
+	return uint32(copy(dest, "user.a\x00")), b.listErr
+}
+
+func TestMediumErrorIsNoAbsentAttribute(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("needs root: mounts")
+	}
+	for _, listErr := range []syscall.Errno{0, syscall.ENODATA} {
+		dir := t.TempDir()
+		server, err := fs.Mount(dir, &badAttributes{listErr: listErr},
+			&fs.Options{MountOptions: fuse.MountOptions{DirectMountStrict: true}})
+		check(t, err)
+		fd, err := unix.Open(dir, unix.O_PATH|unix.O_CLOEXEC, 0)
+		check(t, err)
+		f := os.NewFile(uintptr(fd), dir)
+		_, readErr := GetXattr(f, "user.a", nil)
+		failures := map[string]error{"read": readErr, "remove": RemoveXattr(f, "user.a")}
+		if listErr != 0 {
+			_, failures["list"] = ListXattrs(f, make([]byte, 64))
+		}
+		for call, err := range failures {
+			if errors.Is(err, unix.ENODATA) || !errors.Is(err, unix.EIO) {
+				t.Errorf("%s, while the list returns %d: %v", call, listErr, err)
+			}
+		}
+		check(t, f.Close())
+		check(t, server.Unmount())
+	}
+}
+
+// The names exceed first the usual buffer, and then what Linux can list.
+func TestAttributesAmongManyNames(t *testing.T) {
+	_, f := newImageFile(t, XFS)
+	check(t, unix.Fsetxattr(int(f.Fd()), "user.a", []byte("1"), 0))
+	for i := range 300 {
+		if i%100 == 0 || i == 299 {
+			if n, err := GetXattr(f, "user.a", nil); n != 1 || err != nil {
+				t.Fatalf("beside %d names: %d bytes, %v", i, n, err)
+			}
+			if _, err := GetXattr(f, "user.b", nil); !errors.Is(err, unix.ENODATA) {
+				t.Fatalf("an absent attribute beside %d names: %v", i, err)
+			}
+		}
+		check(t, unix.Fsetxattr(int(f.Fd()), fmt.Sprint("user.", strings.Repeat("x", 240), i), nil, 0))
+	}
+	check(t, RemoveXattr(f, "user.a"))
+	if err := RemoveXattr(f, "user.a"); !errors.Is(err, unix.ENODATA) {
+		t.Errorf("a second removal: %v", err)
+	}
+}
