@@ -106,7 +106,7 @@ type imageTransfer struct {
 	point    api.TransferPoint
 	v        *volumes.Volume
 	path     string // of request.Image within the volume
-	workPath string // of the temporary image; "" if the image itself is served
+	workPath string // of the temporary image; "" if the image or snapshot itself is served
 	job      *operation.Job
 	endJob   func() // may be repeated
 
@@ -308,11 +308,17 @@ func (svc *Service) openTransfer(
 
 // servedPath returns the path of the image behind the NBD export.
 func (t *imageTransfer) servedPath() string {
-	if t.workPath == "" {
+	switch {
+	case t.snapshot != nil:
+		return protocol.SnapshotPath(t.snapshot.Name, t.snapshot.Path)
+	case t.workPath == "":
 		return t.path
 	}
 	return t.workPath
 }
+
+// servesLiveImage reports whether hosts could change what is exported.
+func (t *imageTransfer) servesLiveImage() bool { return t.workPath == "" && t.snapshot == nil }
 
 // openImport creates the temporary image, after checking the final name and the free space.
 func (t *imageTransfer) openImport(ctx context.Context, att *volumes.Attachment) error {
@@ -379,20 +385,23 @@ func (t *imageTransfer) checkNameFree(ctx context.Context, att *volumes.Attachme
 	return t.svc.exports.CheckNotMapped(t.v, t.path)
 }
 
-// openExport clones the image or snapshot, so that the export shows one point in time. If the file
-// system cannot clone, the image itself is served, provided that no initiator is logged in to it.
+// openExport makes the export show one point in time. A snapshot is served itself, which needs no space, and an image
+// is cloned. If the file system cannot clone, the image itself is served, provided that no initiator is logged in to it.
 func (t *imageTransfer) openExport(ctx context.Context, att *volumes.Attachment) error {
-	if _, err := att.ResolveImage(ctx, t.v.Name(), t.path); err != nil {
+	_, err := att.ResolveImage(ctx, t.v.Name(), t.path)
+	if err != nil {
 		return err
 	}
-	err := att.Clone(ctx, t.path, t.workPath)
+	if t.snapshot, err = att.SnapshotAt(ctx, t.path); err != nil {
+		return err
+	}
+	if t.snapshot != nil {
+		t.workPath = ""
+		t.point.Taken = time.Unix(0, t.snapshot.Taken).UTC()
+		return nil
+	}
+	err = att.IO.Clone(ctx, t.path, t.workPath)
 	t.point.Taken = time.Now().UTC()
-	if err == nil {
-		if t.snapshot, err = att.SnapshotAt(ctx, t.path); t.snapshot != nil {
-			t.point.Taken = time.Unix(0, t.snapshot.Taken).UTC()
-		}
-		return err
-	}
 	if !errors.Is(err, coordinator.ErrUnsupported) {
 		return err
 	}

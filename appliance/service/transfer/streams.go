@@ -58,7 +58,7 @@ func (svc *Service) Download(ctx context.Context, image string, begin func(int64
 		if err != nil {
 			return err
 		}
-		if t.workPath == "" {
+		if t.servesLiveImage() {
 			p.Taken = time.Time{}
 		}
 		to := begin(p.Size, p.Taken)
@@ -88,7 +88,7 @@ func (t *imageTransfer) send(ctx context.Context, to io.Writer) error {
 	defer func() { _ = r.Close(); reading.Wait() }()
 	last := min(1, p.Size)
 	_, err := io.CopyN(to, r, p.Size-last)
-	if err == nil && t.workPath == "" {
+	if err == nil && t.servesLiveImage() {
 		err = t.checkUnused(ctx)
 	}
 	if err == nil {

@@ -221,7 +221,8 @@ func (ss *SnapshotStore) Remove(m protocol.Meta, name, p string) error {
 		return fmt.Errorf("image %q: %w there", p, filesystem.ErrNotFound)
 	case slices.ContainsFunc(all, isOpen):
 		at := all[slices.IndexFunc(all, isOpen)]
-		return fmt.Errorf("image %s@%s: %w: unmap it from its targets first", at.Path, name, filesystem.ErrInUse)
+		return fmt.Errorf("image %s@%s: %w: unmap it from its targets first, or let its export end",
+			at.Path, name, filesystem.ErrInUse)
 	case p != "" && !isLast:
 		defer ss.deleted(all[i : i+1])
 		defer ss.listed.forget(name)
