@@ -99,6 +99,7 @@ func (c *Coordinator) startChainCleanup() {
 		return
 	}
 	c.cleaner.add(c.chains.IDs()...)
+	c.term.background.Go(func() { c.recordSnapshotOrigins(c.term.ctx) })
 	c.term.background.Go(func() {
 		ctx := c.term.ctx
 		recheck := time.NewTicker(chainRecheck)
@@ -160,13 +161,6 @@ func unlessClosed(err error) error {
 	return err
 }
 
-// cleanChainSoon follows the deletion or replacement of an image.
-func (c *Coordinator) cleanChainSoon(id protocol.ImageID) {
-	if c.chains.Has(id) {
-		c.cleaner.add(id)
-	}
-}
-
 // snapshotsDeleted follows each try to delete snapshots. A chain that is not loaded yet is still queued from the mount.
 func (c *Coordinator) snapshotsDeleted(deleted []protocol.Snapshot) {
 	c.unshare.recheck(deleted)
@@ -218,6 +212,9 @@ type chainHost struct{ c *Coordinator }
 
 // AwaitMap implements chain.Host.
 func (h chainHost) AwaitMap(ctx context.Context, f *os.File) error { return h.c.loadExtentMap(ctx, f) }
+
+// HasMap implements chain.Host.
+func (h chainHost) HasMap(f *os.File) bool { return h.c.hasExtentMap(f) }
 
 // Step implements chain.Host.
 func (h chainHost) Step(ctx context.Context) error {

@@ -3,6 +3,7 @@ package coordinator_test
 import (
 	"errors"
 	"os"
+	"path"
 	"strings"
 	"testing"
 	"time"
@@ -10,7 +11,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/coordinator"
-	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 )
@@ -36,6 +36,16 @@ func stripStub(p string) error {
 	return errors.Join(unix.Removexattr(p, "trusted.lunar.point"), unix.Removexattr(p, "trusted.lunar.incomplete"))
 }
 
+// writeOutside changes the image "a" as another program would.
+func writeOutside(root string) error {
+	f, err := os.OpenFile(root+"/a", os.O_WRONLY, 0)
+	if err != nil {
+		return err
+	}
+	_, err = f.WriteAt([]byte("x"), mib/2)
+	return errors.Join(err, f.Close())
+}
+
 func TestDamagedChains(t *testing.T) {
 	t.Parallel()
 	remove := func(pattern string, i int) func(*testing.T, *chainVolume, string) error {
@@ -44,30 +54,28 @@ func TestDamagedChains(t *testing.T) {
 		}
 	}
 	for name, c := range map[string]struct {
-		damage   func(t *testing.T, v *chainVolume, root string) error
-		repaired bool
-		reason   string
-		onlyOld  bool
+		damage     func(t *testing.T, v *chainVolume, root string) error
+		reason     string
+		onlyOld    bool
+		unverified bool
 	}{
 		"outside write": {reason: "outside Lunar", damage: func(_ *testing.T, _ *chainVolume, root string) error {
-			f, err := os.OpenFile(root+"/a", os.O_WRONLY, 0)
-			if err == nil {
-				_, err = f.WriteAt([]byte("x"), mib/2)
-			}
-			return errors.Join(err, f.Close())
+			return writeOutside(root)
 		}},
-		"older release": {reason: "older release", damage: func(_ *testing.T, _ *chainVolume, root string) error {
+		"time restored": {reason: "outside Lunar", unverified: true, damage: func(t *testing.T, _ *chainVolume, root string) error {
+			before, err := os.Stat(root + "/a")
+			mustSucceed(t, err, writeOutside(root))
+			return os.Chtimes(root+"/a", time.Time{}, before.ModTime())
+		}},
+		"older release": {reason: "older release", unverified: true, damage: func(_ *testing.T, _ *chainVolume, root string) error {
 			return unix.Setxattr(root, ownerAttribute, []byte("c 1"), 0)
 		}},
-		"repair": {reason: "repaired", repaired: true, damage: func(*testing.T, *chainVolume, string) error { return nil }},
-		"attributes lost": {reason: "repaired", repaired: true, damage: func(_ *testing.T, _ *chainVolume, root string) error {
-			return stripStub(root + "/.lunar/chained/old/a")
+		"record lost": {reason: "record", unverified: true, damage: func(t *testing.T, v *chainVolume, root string) error {
+			return unix.Removexattr(root+path.Dir(v.chainFiles(t, "base")[0]), "trusted.lunar.chain")
 		}},
-		"old layer lost":   {reason: "missing", onlyOld: true, damage: remove("layer-*", 0)},
-		"new layer lost":   {reason: "missing", damage: remove("layer-*", 1)},
-		"marker lost":      {reason: "missing", damage: remove("repair-marker", 0)},
-		"link to the base": {reason: "missing", damage: remove("base", 0)},
-		"chain lost": {reason: "missing", damage: func(_ *testing.T, _ *chainVolume, root string) error {
+		"old layer lost": {reason: "lost", onlyOld: true, damage: remove("layer-*", 0)},
+		"new layer lost": {reason: "lost", damage: remove("layer-*", 1)},
+		"chain lost": {reason: "lost", damage: func(_ *testing.T, _ *chainVolume, root string) error {
 			return os.RemoveAll(root + "/.lunar/chains")
 		}},
 	} {
@@ -78,10 +86,12 @@ func TestDamagedChains(t *testing.T) {
 			a.write(t, pattern(mib, 2), 0)
 			v.takeSnapshot(t, "new", "a")
 			a.write(t, pattern(4096, 3), 0)
+			v.detach(t, a)
 			mustSucceed(t, v.AwaitChainCleanup(ctx))
 			nextTick()
 			v.inRoot(t, func(root string) error { return c.damage(t, v, root) })
-			v.nextTerm(t, func(o *coordinator.Options) { o.Repaired = c.repaired })
+			mustSucceed(t, v.SyncAndShutDown()) // a clean end would record the chain again
+			v.nextTerm(t)
 
 			a = v.attach(t, "a")
 			a.write(t, pattern(mib, 4), 0)
@@ -90,6 +100,9 @@ func TestDamagedChains(t *testing.T) {
 			v.nextTerm(t) // the damage is remembered, and does not spread
 			v.wantSnapshot(t, "later", pattern(mib, 4))
 			v.wantDamaged(t, "old", c.reason)
+			if s := v.listed(t, "old"); s.Unverified != c.unverified {
+				t.Errorf("the snapshot is listed as %+v", s)
+			}
 			if c.onlyOld {
 				v.wantSnapshot(t, "new", pattern(mib, 2))
 			} else {
@@ -104,37 +117,6 @@ func TestDamagedChains(t *testing.T) {
 			mustSucceed(t, v.ConvertSnapshots(ctx, nil))
 		})
 	}
-}
-
-// The administrator runs xfs_repair -L, of which Lunar has no record. One stub loses its attributes.
-func TestChainAfterARepairByHand(t *testing.T) {
-	t.Parallel()
-	v := newChainVolume(t)
-	a := v.filledImage(t, pattern(mib, 1))
-	v.takeSnapshot(t, "old", "a")
-	a.write(t, pattern(4096, 2), 0)
-	v.takeSnapshot(t, "bare", "a")
-	v.nextTerm(t)
-	v.attach(t, "a").write(t, pattern(mib, 3), 0)
-	mustSucceed(t, v.AwaitChainCleanup(ctx))
-	v.inRoot(t, func(root string) error { return stripStub(root + "/.lunar/chained/bare/a") })
-	v.nextTerm(t, func(o *coordinator.Options) {
-		o.Members = []protocol.NodeID{"n9"} // until it says hello, no chain is loaded in the background
-		mustSucceed(t, v.dev.WaitUnused(ctx))
-		_, err := filesystem.Repair(ctx, v.dev, true, func(string) {})
-		mustSucceed(t, err)
-	})
-	if s := v.listed(t, "bare"); !strings.Contains(s.Damaged, "repaired") {
-		t.Errorf("a stub without attributes is listed as %+v", s)
-	}
-	v.nextTerm(t)
-	v.wantDamaged(t, "old", "repaired")
-
-	v.takeSnapshot(t, "later", "a")
-	v.attach(t, "a").write(t, pattern(mib, 4), 0)
-	v.nextTerm(t)
-	v.wantDamaged(t, "old", "repaired")
-	v.wantSnapshot(t, "later", pattern(mib, 3))
 }
 
 func (v *chainVolume) wantDamaged(t *testing.T, name, reason string) {
@@ -176,6 +158,19 @@ func TestChainStaysSealed(t *testing.T) {
 		"copy":          func() error { return v.Copy(ctx, a.call, 14*mib, a.call, layout.Range{Off: 16 * mib, Len: mib}) },
 		"times":         func() error { return v.ChangeFile(ctx, v.meta(), "a", protocol.FileChange{Modified: &modified}) },
 		"clone":         func() error { return v.Clone(ctx, v.meta(), "a", "b") },
+		"identity": func() error {
+			identity := protocol.AttributeChange{Name: coordinator.DiskAttribute, Value: []byte("x")}
+			return v.ChangeAttribute(ctx, v.meta(), "a", identity)
+		},
+		"rename": func() error {
+			v.detach(t, a)
+			return errors.Join(v.Rename(ctx, v.meta(), "a", "c"), v.MoveFile(ctx, v.meta(), "c", "a", true))
+		},
+		"reflink snapshot": func() error {
+			v.reflink.Store(true)
+			v.takeSnapshot(t, "plain", "a")
+			return v.AwaitSnapshots(ctx)
+		},
 		"resize": func() error {
 			st, err := v.Stat(ctx, "a")
 			return errors.Join(err, v.Resize(ctx, v.meta(), "a", st.Size+mib, false))
@@ -183,11 +178,7 @@ func TestChainStaysSealed(t *testing.T) {
 	} {
 		nextTick()
 		mustSucceed(t, change())
-		v.inRoot(t, func(root string) error {
-			f, err := os.Open(root)
-			return errors.Join(err, unix.Syncfs(int(f.Fd())), f.Close())
-		})
-		mustSucceed(t, v.Shutdown())
+		mustSucceed(t, v.SyncAndShutDown())
 		v.nextTerm(t, func(o *coordinator.Options) {
 			o.Cluster = strings.ReplaceAll(name, " ", "-")
 			o.TakeOver = true

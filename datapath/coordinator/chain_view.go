@@ -229,5 +229,8 @@ func (c *Coordinator) endConversion(ctx context.Context, damaged []string) error
 	case c.chains.Token() == "":
 		return nil
 	}
+	if err := c.chains.RemoveVolumeFiles(); err != nil {
+		return err
+	}
 	return c.changeToken("")
 }

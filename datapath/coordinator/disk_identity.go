@@ -34,6 +34,7 @@ func (c *Coordinator) setDiskIdentity(ctx context.Context, m protocol.Meta, p st
 		if err := c.admitChange(ctx, p, st.ID); err != nil {
 			return err
 		}
-		return errors.Join(unix.Fsetxattr(int(f.Fd()), DiskAttribute, value, 0), filesystem.SyncFile(f))
+		set := func() error { return unix.Fsetxattr(int(f.Fd()), DiskAttribute, value, 0) }
+		return errors.Join(c.fs.Unsealed(f, set), filesystem.SyncFile(f))
 	})
 }

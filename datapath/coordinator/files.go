@@ -183,7 +183,8 @@ func (c *Coordinator) MoveFile(ctx context.Context, m protocol.Meta, from, to st
 func (c *Coordinator) renameToNew(from, to string) error {
 	rename := func() error { return c.fs.Rename(from, to, unix.RENAME_NOREPLACE) }
 	if strings.HasPrefix(to, protocol.MoveFolder) {
-		return c.fs.WithReserve(rename)
+		// The seal is lifted first, because nothing may wait for a chain while it has the reserve.
+		return c.chains.Unsealed(c.tree.IDAt(from), func() error { return c.fs.WithReserve(rename) })
 	}
 	return rename()
 }

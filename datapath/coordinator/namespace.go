@@ -108,7 +108,6 @@ func (c *Coordinator) Delete(ctx context.Context, m protocol.Meta, p string) err
 			return err
 		}
 		defer c.unshare.recheck(nil) // it may have shared blocks with an open image
-		defer c.cleanChainSoon(c.tree.IDAt(p))
 		return c.tree.Unlink(m, p)
 	})
 }

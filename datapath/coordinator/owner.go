@@ -18,7 +18,7 @@ import (
 //
 // While the volume has chains, their token follows as a third word. Release 0.7 would overwrite images without saving
 // anything, but cannot parse that and refuses the volume. If it is forced to mount it, it drops the token, and the
-// snapshots count as damaged from then on.
+// snapshots are unverified from then on. The fourth word is the generation, which release 0.8 ignores and drops.
 const ownerAttribute = "trusted.lunar.owner"
 
 // tokenAdvice follows the token, since release 0.7 prints the attribute when it refuses the volume.
@@ -38,13 +38,15 @@ type volumeOwner struct {
 	cluster string
 	epoch   uint64 // of the last term that mounted it
 	token   string
+
+	generation string // of the chains' status; see chain.Store.SetToken
 }
 
 func (o volumeOwner) String() string {
 	if o.token == "" {
 		return o.cluster + " " + strconv.FormatUint(o.epoch, 10)
 	}
-	return fmt.Sprintf("%s %d %s", cmp.Or(o.cluster, noCluster), o.epoch, o.token) + tokenAdvice
+	return fmt.Sprintf("%s %d %s %s", cmp.Or(o.cluster, noCluster), o.epoch, o.token, o.generation) + tokenAdvice
 }
 
 var tokenPattern = regexp.MustCompile(`^[0-9a-f]{16}$`)
@@ -54,7 +56,10 @@ func newToken() string { return fmt.Sprintf("%016x", rand.Uint64()) }
 func parseOwner(s string) (volumeOwner, error) {
 	cluster, number, ok := strings.Cut(s, " ")
 	number, token, hasToken := strings.Cut(number, " ")
-	token, _, _ = strings.Cut(token, " ")
+	token, generation, _ := strings.Cut(token, " ")
+	if generation, _, _ = strings.Cut(generation, " "); !tokenPattern.MatchString(generation) {
+		generation = ""
+	}
 	epoch, err := strconv.ParseUint(number, 10, 64)
 	if !ok || cluster == "" || err != nil || hasToken && !tokenPattern.MatchString(token) {
 		return volumeOwner{}, fmt.Errorf("the owner of the volume, %q, is not readable: %w", s, ErrForeign)
@@ -62,7 +67,7 @@ func parseOwner(s string) (volumeOwner, error) {
 	if hasToken && cluster == noCluster {
 		cluster = ""
 	}
-	return volumeOwner{cluster, epoch, token}, nil
+	return volumeOwner{cluster, epoch, token, generation}, nil
 }
 
 func readOwner(m *filesystem.Mount, attribute string) (volumeOwner, error) {
@@ -77,30 +82,37 @@ func readOwner(m *filesystem.Mount, attribute string) (volumeOwner, error) {
 	return parseOwner(string(buf[:n]))
 }
 
-// claimVolume records this cluster and epoch as the volume's owner. It returns ErrForeign if
-// another cluster has not ejected the volume, and ErrStaleEpoch if the volume is newer than the
-// cluster's database.
-func (c *Coordinator) claimVolume() error {
-	is, err := readOwner(c.fs, ownerAttribute)
-	mine := volumeOwner{cluster: c.opts.Cluster, epoch: c.opts.Epoch}
+// checkOwner takes the result of readOwner. It returns ErrForeign if another cluster has not ejected the volume, and
+// ErrStaleEpoch if the volume is newer than the cluster's database.
+func (c *Coordinator) checkOwner(is volumeOwner, readErr error) error {
 	switch {
-	case c.opts.TakeOver && (err == nil || errors.Is(err, ErrForeign) || c.chains.Empty()): // a failed read must not lose the token
-	case err != nil:
-		return err
-	case is.cluster != "" && is.cluster != mine.cluster:
+	case c.opts.TakeOver:
+	case readErr != nil:
+		return readErr
+	case is.cluster != "" && is.cluster != c.opts.Cluster:
 		return fmt.Errorf("volume on %s: %w, %s: eject it there, or take it over by force", c.dev.Path, ErrForeign, is.cluster)
-	case is.cluster != "" && is.epoch >= mine.epoch:
+	case is.cluster != "" && is.epoch >= c.opts.Epoch:
 		return fmt.Errorf("volume on %s: it was mounted in epoch %d, and this is epoch %d: the cluster's "+
 			"database was restored to an older state: %w",
-			c.dev.Path, is.epoch, mine.epoch, ErrStaleEpoch)
+			c.dev.Path, is.epoch, c.opts.Epoch, ErrStaleEpoch)
 	}
-	if err := c.claimInheritance(is); err != nil {
+	return nil
+}
+
+// claimVolume records this cluster and epoch as the volume's owner. distrust replaces the token, which leaves all
+// copy-before-write snapshots unverified.
+func (c *Coordinator) claimVolume(previous volumeOwner, distrust bool) error {
+	if err := c.claimInheritance(previous); err != nil {
 		return err
 	}
-	if !c.chains.Empty() {
-		if mine.token = is.token; mine.token == "" || c.opts.Repaired {
-			mine.token = newToken()
-		}
+	mine := volumeOwner{cluster: c.opts.Cluster, epoch: c.opts.Epoch}
+	switch {
+	case c.chains.Empty():
+	case previous.token == "" || distrust:
+		mine.token = newToken()
+	default:
+		mine.token = previous.token
+		mine.generation = previous.generation
 	}
 	return c.writeOwner(mine)
 }
@@ -108,10 +120,13 @@ func (c *Coordinator) claimVolume() error {
 // writeOwner durably replaces the owner. The caller holds ownerMu, or opens the volume.
 func (c *Coordinator) writeOwner(o volumeOwner) (err error) {
 	root := c.fs.Root()
+	if o.token != "" && o.generation == "" {
+		o.generation = newToken()
+	}
 	if o.cluster == "" && o.token == "" {
 		err = filesystem.RemoveXattr(root, ownerAttribute)
 		if errors.Is(err, unix.ENODATA) || errors.Is(err, unix.EOPNOTSUPP) {
-			c.chains.SetToken("")
+			c.chains.SetToken("", "")
 			return nil
 		}
 	} else {
@@ -120,7 +135,7 @@ func (c *Coordinator) writeOwner(o volumeOwner) (err error) {
 	if err != nil {
 		return fmt.Errorf("record the volume's owner: %w", err)
 	}
-	c.chains.SetToken(o.token)
+	c.chains.SetToken(o.token, o.generation)
 	return root.Sync()
 }
 
@@ -133,6 +148,7 @@ func (c *Coordinator) changeToken(token string) error {
 		return err
 	}
 	o.token = token
+	o.generation = ""
 	return c.writeOwner(o)
 }
 
@@ -147,5 +163,5 @@ func (c *Coordinator) Disown() error {
 	if idle && c.chains.Empty() {
 		return c.writeOwner(volumeOwner{})
 	}
-	return c.writeOwner(volumeOwner{token: c.chains.Token()})
+	return c.writeOwner(volumeOwner{token: c.chains.Token(), generation: c.chains.Generation()})
 }

@@ -230,7 +230,7 @@ func (s *snapshotBuilder) add(p string, open snapshotSource, chained bool) error
 			return errors.Join(err, source.Close(), target.Close())
 		}
 	}
-	if chained {
+	if chained && (s.copies || !c.chains.IsUnreadable(st.ID)) { // else a clone keeps backups going
 		return s.addPoint(source, st, target)
 	}
 	k, err := c.newClone(source, target)
@@ -258,6 +258,7 @@ func (s *snapshotBuilder) makeTarget(p string) (*os.File, error) {
 	if err != nil {
 		return nil, errors.Join(err, f.Close())
 	}
+	_ = catalog.SetSnapshotOrigin(f, s.name, p) // only a hint
 	return f, nil
 }
 
@@ -271,6 +272,7 @@ func (s *snapshotBuilder) describe() error {
 	defer func() { _ = folder.Close() }()
 	st, err := filesystem.StatAt(int(folder.Fd()), "", "")
 	s.set = st.ID
+	_ = catalog.SetSnapshotOrigin(folder, s.name, "") // only a hint
 	if err := errors.Join(err, catalog.SetKey(folder, catalog.KeyAttribute, s.m.Key),
 		catalog.SetTaken(folder, s.taken, s.paused), filesystem.SyncFile(folder)); err != nil {
 		return err

@@ -162,7 +162,6 @@ func (c *Coordinator) Revert(ctx context.Context, m protocol.Meta, name, p strin
 			return fmt.Errorf("the snapshot %w for this image: it is of an earlier image of that name, which was deleted or replaced; "+
 				"clone the snapshot to get at its content", ErrNotFound)
 		}
-		defer c.cleanChainSoon(c.tree.IDAt(p))
 		return c.tree.Replace(m, p, func(old protocol.ImageID, target *os.File) error {
 			return c.unlessJoined(old, func() error {
 				if err := c.cloneSnapshotFile(ctx, f, st, target, false); err != nil {

@@ -21,7 +21,8 @@ func (m *Mount) MkdirAll(dir string) error {
 	at := ""
 	for _, part := range strings.Split(dir, "/") {
 		err := unix.Mkdirat(int(folder.Fd()), part, 0o700)
-		if err == nil {
+		made := err == nil
+		if made {
 			err = SyncFile(folder)
 		}
 		_ = folder.Close()
@@ -31,6 +32,9 @@ func (m *Mount) MkdirAll(dir string) error {
 		at = path.Join(at, part)
 		if folder, err = m.Open(at, unix.O_RDONLY|unix.O_DIRECTORY, 0); err != nil {
 			return err
+		}
+		if made && IsFixedFolder(at) {
+			_ = SetOrigin(folder, at) // only a hint
 		}
 	}
 	return folder.Close()
@@ -57,7 +61,7 @@ func (m *Mount) RemoveIn(folder *os.File, name string, flags int) error {
 		return err
 	}
 	defer release()
-	if err := unix.Unlinkat(int(folder.Fd()), name, flags); err != nil {
+	if err := m.deleting(folder, name, func() error { return unix.Unlinkat(int(folder.Fd()), name, flags) }); err != nil {
 		return err
 	}
 	m.CrashPoint("unlinked")
@@ -80,7 +84,7 @@ func (m *Mount) RemoveAll(dir string) error {
 	if err != nil {
 		return err
 	}
-	m.removeLargeFiles(root, dir)
+	m.removeFiles(root, dir)
 	return errors.Join(root.RemoveAll(dir), root.Close())
 }
 
@@ -118,7 +122,12 @@ func (m *Mount) RenameNew(from, to string) error {
 // RenameBetween durably renames from, in the open folder source, to to, in target, with the flags
 // of renameat2(2).
 func (m *Mount) RenameBetween(source, target *os.File, from, to string, flags uint) error {
+	rename := func() error {
+		return unix.Renameat2(int(source.Fd()), path.Base(from), int(target.Fd()), path.Base(to), flags)
+	}
+	change := rename
 	if flags&unix.RENAME_NOREPLACE == 0 {
+		change = func() error { return m.deleting(target, path.Base(to), rename) }
 		if err := awaitNextTick(target, path.Base(to)); err != nil {
 			return err
 		}
@@ -129,7 +138,7 @@ func (m *Mount) RenameBetween(source, target *os.File, from, to string, flags ui
 		}
 		defer release()
 	}
-	if err := unix.Renameat2(int(source.Fd()), path.Base(from), int(target.Fd()), path.Base(to), flags); err != nil {
+	if err := m.unsealed(source, path.Base(from), change); err != nil {
 		return err
 	}
 	m.CrashPoint("renamed")

@@ -59,6 +59,8 @@ type Mount struct {
 
 	awaitMap func(context.Context, *os.File) error // see UseTrash
 
+	seals SealKeeper // see UseSeals; may be nil
+
 	hook atomic.Pointer[func(step string)] // see OnCrashPoint
 }
 

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path"
 
 	"golang.org/x/sys/unix"
 )
@@ -37,4 +38,27 @@ func Origin(f *os.File) (string, error) {
 		return "", AsReadError(fmt.Errorf("read %s: %w", originAttribute, err))
 	}
 	return string(buf[:n]), nil
+}
+
+// IsFixedFolder reports whether a folder at p is the hidden folder or lies directly in it. Those are never renamed.
+func IsFixedFolder(p string) bool { return p == HiddenFolder || path.Dir(p) == HiddenFolder }
+
+// RecordFixedOrigins gives the fixed folders their origins, unless they have them.
+func (m *Mount) RecordFixedOrigins() error {
+	names, err := m.Names(HiddenFolder)
+	if len(names) == 0 {
+		return err
+	}
+	for _, name := range append(names, ".") {
+		p := path.Join(HiddenFolder, name)
+		f, openErr := m.Open(p, unix.O_PATH|unix.O_DIRECTORY, 0)
+		if openErr != nil {
+			continue // a file, which may be replaced at any time
+		}
+		if origin, _ := Origin(f); origin != p {
+			err = errors.Join(err, SetOrigin(f, p))
+		}
+		_ = f.Close()
+	}
+	return err
 }

@@ -148,7 +148,7 @@ func (m *Mount) LimitCopyOnWrite(f *os.File) (wide bool, err error) {
 	}
 	if want != x {
 		// an XFS without reflink refuses it
-		err = UnlessLocked(f, func() error { return setFsxattr(f, want) })
+		err = m.Unsealed(f, func() error { return UnlessLocked(f, func() error { return setFsxattr(f, want) }) })
 		if errors.Is(err, ErrInodeLocked) && errors.Is(m.ProbeReflink(), ErrUnsupported) {
 			err = nil
 		}

@@ -66,7 +66,7 @@ func (m *Mount) keepInTrash(folder *os.File, name string) (done func()) {
 	}
 	trashed := trashPath(id)
 	m.trashMu.RLock()
-	_ = unix.Linkat(int(folder.Fd()), name, int(m.root.Fd()), trashed, 0)
+	_ = m.unsealed(folder, name, func() error { return unix.Linkat(int(folder.Fd()), name, int(m.root.Fd()), trashed, 0) })
 	m.CrashPoint("trashed")
 	return func() {
 		m.trashMu.RUnlock()
@@ -98,15 +98,15 @@ func (m *Mount) deservesTrash(folder *os.File, name string) bool {
 	return many
 }
 
-// removeLargeFiles removes the files at and below dir that go through the trash.
-func (m *Mount) removeLargeFiles(root *os.Root, dir string) {
+// removeFiles removes the regular files at and below dir, each through the trash if it is large, and under its seal.
+func (m *Mount) removeFiles(root *os.Root, dir string) {
 	_ = fs.WalkDir(root.FS(), dir, func(p string, entry fs.DirEntry, err error) error {
 		if err != nil || !entry.Type().IsRegular() {
 			return nil //nolint:nilerr // RemoveAll reports it
 		}
 		if folder, err := root.Open(path.Dir(p)); err == nil {
 			done := m.keepInTrash(folder, entry.Name())
-			_ = unix.Unlinkat(int(folder.Fd()), entry.Name(), 0)
+			_ = m.unsealed(folder, entry.Name(), func() error { return unix.Unlinkat(int(folder.Fd()), entry.Name(), 0) })
 			done()
 			_ = folder.Close()
 		}
@@ -170,7 +170,7 @@ func (m *Mount) dropTrashed(p string) error {
 	f, err := m.Open(p, unix.O_PATH|unix.O_NOFOLLOW, 0)
 	if err == nil {
 		defer func() { _ = f.Close() }()
-		err = UnlessLocked(f, unlink)
+		err = m.Unsealed(f, func() error { return UnlessLocked(f, unlink) })
 	} else {
 		err = unlink()
 	}
@@ -188,6 +188,7 @@ func (m *Mount) freeIfUnused(ctx context.Context, f *os.File) error {
 	if err := errors.Join(checkSoleUser(f), unix.Fstat(int(f.Fd()), &st)); err != nil || st.Nlink != 1 {
 		return err // whoever had it open may have given it another name
 	}
+	_ = SetOrigin(f, f.Name()) // so that a repair's lost+found does not offer the rest as an image
 	for rest := (layout.Range{Len: st.Size}).Align(m.block); rest.Len > 0 && ctx.Err() == nil; {
 		_, front, err := FirstExtents(f, rest, trashStep)
 		if err == nil {

@@ -95,5 +95,6 @@ func (tr *Tree) moveIntoNewSnapshot(m protocol.Meta, from, folder, p string, tak
 	if err != nil {
 		return errors.Join(err, tr.fs.RemoveAll(staged))
 	}
+	_ = tr.snapshots.RecordOrigins(path.Base(folder)) // the next mount tries again
 	return nil
 }

@@ -303,5 +303,9 @@ func (ss *SnapshotStore) moveSnapshotFile(from, to string) error {
 			return err
 		}
 	}
-	return ss.fs.RenameNew(from, to)
+	if err := ss.fs.RenameNew(from, to); err != nil {
+		return err
+	}
+	_ = ss.recordOrigin(to) // only a hint
+	return nil
 }

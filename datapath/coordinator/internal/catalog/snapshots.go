@@ -57,6 +57,10 @@ func SetTaken(folder *os.File, at time.Time, hold time.Duration) error {
 func takenAt(folder *os.File) (at int64, hold time.Duration, err error) {
 	buf := make([]byte, 64)
 	n, err := filesystem.GetXattr(folder, takenAttribute, buf)
+	if errors.Is(err, unix.ENODATA) { // a repair has dropped the attribute
+		born, err := birthTime(int(folder.Fd()), "")
+		return born.UnixNano(), 0, err
+	}
 	if err == nil {
 		_, err = fmt.Sscanf(string(buf[:n]), "%d %d", &at, &hold)
 	}

@@ -403,8 +403,10 @@ func (tr *Tree) prepareMove(m protocol.Meta, from, p string) error {
 		return err
 	}
 	defer func() { _ = f.Close() }()
-	if m.Image != 0 {
-		err = tr.copyMetadata(f, p)
-	}
-	return errors.Join(err, SetKey(f, KeyAttribute, m.Key), filesystem.SyncFile(f))
+	return tr.fs.Unsealed(f, func() (err error) {
+		if m.Image != 0 {
+			err = tr.copyMetadata(f, p)
+		}
+		return errors.Join(err, SetKey(f, KeyAttribute, m.Key), filesystem.SyncFile(f))
+	})
 }

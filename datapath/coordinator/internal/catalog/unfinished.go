@@ -64,8 +64,10 @@ func (ss *SnapshotStore) KeepSource(source, target *os.File, id protocol.ImageID
 		return err
 	}
 	defer func() { _ = folder.Close() }()
-	return unix.Linkat(unix.AT_FDCWD, filesystem.ProcPath(source), int(folder.Fd()), path.Base(sourceLink(id)),
-		unix.AT_SYMLINK_FOLLOW)
+	return ss.fs.Unsealed(source, func() error {
+		return unix.Linkat(unix.AT_FDCWD, filesystem.ProcPath(source), int(folder.Fd()), path.Base(sourceLink(id)),
+			unix.AT_SYMLINK_FOLLOW)
+	})
 }
 
 // OpenUnfinished opens an image of an unfinished snapshot for its clone.

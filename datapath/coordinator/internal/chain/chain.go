@@ -21,18 +21,29 @@ type chain struct {
 	id     protocol.ImageID
 	folder string
 
+	assumed bool // the list of chains could not be read, so the folder need not exist
+
 	dropped    atomic.Bool   // the folder is durably gone; set under mu
 	generation atomic.Uint64 // counts the changes of layers; changed under mu
+	lifts      atomic.Int32  // running calls of Unsealed; raised from 0 under mu
 
-	mu      sync.Mutex // guards the fields below, and those of the points
-	loaded  bool
-	hasBase bool
-	marked  bool // the repair marker is set
-	record  record
-	layers  []layer // oldest first
-	points  []*point
-	lifts   int   // running calls of Unsealed
-	trimmed int64 // the number of the newest point when base was last trimmed, plus 1
+	digested map[layer]bool // belongs to Store.Clean, and after its last call to Store.End
+
+	mu        sync.Mutex // guards the fields below, and those of the points
+	judged    bool       // the stubs bear this mount's verdict
+	loaded    bool
+	folderID  protocol.ImageID // does not change once the chain is loaded
+	hasBase   bool
+	marked    bool // the repair marker is set
+	foreign   bool // a release that keeps no status has had the chain
+	described bool // see describeOlderFiles
+	record    record
+	status    status
+	stored    storedSeal
+	overflow  overflow
+	layers    []layer // oldest first
+	points    []*point
+	trimmed   int64 // the number of the newest point when base was last trimmed, plus 1
 
 	activeLostPoint bool // see Writer.LostItsPoint
 }
@@ -99,16 +110,19 @@ func (ch *chain) layersFrom(number int64) (layers []layer, generation uint64) {
 // errDropped means that the chain's last point has ended.
 var errDropped = errors.New("the snapshot chain is gone")
 
-// addLayer durably makes the next layer, which is active until sealLayer.
-func (ch *chain) addLayer(span int64) (*os.File, layer, error) {
+// addLayer durably makes the next layer of the image base, which is active until sealLayer.
+func (ch *chain) addLayer(base *os.File, span int64) (*os.File, layer, error) {
 	ch.mu.Lock()
 	defer ch.mu.Unlock()
 	if ch.dropped.Load() {
 		return nil, layer{}, errDropped
 	}
-	fs := ch.store.fs
+	if ch.load() != nil {
+		f, err := ch.addOverflowLayer(base, span)
+		return f, layer{first: overflowNumber}, err
+	}
 	l := layer{first: ch.record.next, last: ch.record.next, span: span}
-	f, err := fs.Open(ch.pathOf(l.name()), unix.O_CREAT|unix.O_EXCL|unix.O_RDWR|unix.O_DIRECT, 0o600)
+	f, err := ch.createLayer(ch.pathOf(l.name()))
 	if err != nil {
 		return nil, l, err
 	}
@@ -120,6 +134,14 @@ func (ch *chain) addLayer(span int64) (*os.File, layer, error) {
 		return nil, l, errors.Join(err, f.Close())
 	}
 	return f, l, nil
+}
+
+func (ch *chain) createLayer(p string) (*os.File, error) {
+	f, err := ch.store.fs.Open(p, unix.O_CREAT|unix.O_EXCL|unix.O_RDWR|unix.O_DIRECT, 0o600)
+	if err == nil {
+		_ = filesystem.SetOrigin(f, p) // its digest brings another try
+	}
+	return f, err
 }
 
 // prepareLayer durably gives a layer's file its size, so that no write extends it.
@@ -136,6 +158,10 @@ func (ch *chain) bitmapLayoutOf(l layer) bitmapLayout {
 func (ch *chain) sealLayer(number int64) {
 	ch.mu.Lock()
 	defer ch.mu.Unlock()
+	if number == overflowNumber {
+		ch.overflow.writing = false
+		number = ch.overflow.adoptedAs
+	}
 	layers := slices.Clone(ch.layers)
 	for i := range layers {
 		if layers[i].first == number {
@@ -145,14 +171,11 @@ func (ch *chain) sealLayer(number int64) {
 	ch.setLayers(layers)
 }
 
-// writeRecord stores the record. The caller holds mu.
-func (ch *chain) writeRecord() error {
-	folder, err := ch.store.fs.OpenDir(ch.folder)
-	if err != nil {
-		return err
-	}
-	defer func() { _ = folder.Close() }()
-	return setAttribute(folder, recordAttribute, ch.record.String())
+// setMarker sets the repair marker. The stubs that a repair has harmed are marked earlier in the log. The caller holds mu.
+func (ch *chain) setMarker() error {
+	err := ch.store.setMarker(ch.pathOf(markerName))
+	ch.marked = err == nil
+	return err
 }
 
 // describe describes an entry of the chain's folder.
@@ -170,6 +193,11 @@ func (ch *chain) link(f *os.File, name string) error {
 	return ch.inFolder(func(folder int) error {
 		return unix.Linkat(unix.AT_FDCWD, filesystem.ProcPath(f), folder, name, unix.AT_SYMLINK_FOLLOW)
 	})
+}
+
+// linkWithReserve is link that also works on a full volume.
+func (ch *chain) linkWithReserve(f *os.File, name string) error {
+	return ch.store.fs.WithReserve(func() error { return ch.link(f, name) })
 }
 
 func (ch *chain) inFolder(change func(folder int) error) error {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"os"
 	"path"
 	"slices"
 
@@ -14,12 +15,22 @@ import (
 	"lunar/datapath/protocol"
 )
 
+var errFrozen = errors.New("nothing is freed until the next mount, because the recovery after a repair has failed")
+
 // Clean frees what no point of an image's chain needs any more, and removes a chain without points. It merges at most
 // two layers, and asks for another call if there may be more to do. Calls must not overlap.
 func (s *Store) Clean(ctx context.Context, id protocol.ImageID) error {
+	isRead := s.host.IsRead(id)
 	ch, err := s.lock(id)
 	if ch == nil {
 		return err
+	}
+	if !isRead { // a snapshot in progress holds a name of its own
+		ch.withdrawDeletion()
+	}
+	if s.frozen.Load() {
+		ch.mu.Unlock()
+		return errFrozen
 	}
 	garbage, err := ch.prune()
 	ch.mu.Unlock()
@@ -31,8 +42,11 @@ func (s *Store) Clean(ctx context.Context, id protocol.ImageID) error {
 		return err
 	}
 	for _, pair := range ch.mergeable() { // a pair with a bad block must not hold up the others
+		delete(ch.digested, pair[0])
 		mergeErr := ch.merge(ctx, pair[0], pair[1])
 		if mergeErr == nil {
+			merged := ch.pathOf(layer{first: pair[0].first, last: pair[1].last, span: pair[0].span}.name())
+			_ = s.withFile(merged, func(f *os.File) error { return filesystem.SetOrigin(f, merged) })
 			s.host.CleanupDue(id)
 			return err
 		}
@@ -41,7 +55,19 @@ func (s *Store) Clean(ctx context.Context, id protocol.ImageID) error {
 			return err
 		}
 	}
+	_ = ch.digestLayers(s.warmOnly(ctx)) // Store.End tries again
 	return errors.Join(err, ch.trimBase(ctx))
+}
+
+// withdrawDeletion drops the record of a deletion that has failed, or has left the image another name. The caller holds mu.
+func (ch *chain) withdrawDeletion() {
+	if !ch.status.deleted || ch.lifts.Load() > 0 {
+		return
+	}
+	if base, err := ch.describe(baseName); err == nil && !ch.isNameless(base) {
+		ch.status.deleted = false
+		_ = ch.writeRecord() // the next change of the seal tries again
+	}
 }
 
 // prune forgets the points that have ended and the layers before the oldest point. It returns the paths to remove. The
@@ -52,9 +78,13 @@ func (ch *chain) prune() (garbage []string, err error) {
 			return nil, err
 		}
 	}
+	if err := ch.rescueBase(); err != nil {
+		return nil, err
+	}
 	if len(ch.points) == 0 {
 		return ch.drop()
 	}
+	_ = ch.describeOlderFiles() // the next call tries again
 	oldest := slices.MinFunc(ch.points, byNumber).number
 	kept := slices.DeleteFunc(slices.Clone(ch.layers), func(l layer) bool { return l.last < oldest && !l.active })
 	if len(kept) < len(ch.layers) {
@@ -82,7 +112,7 @@ func (ch *chain) removeIfEnded(p *point) error {
 		}
 		defer func() { _ = stub.Close() }()
 		st, statErr := filesystem.DescribeAt(stub, "", "")
-		isStub, err := hasStubAttribute(stub)
+		isStub, err := HasStubAttribute(stub)
 		if err := errors.Join(statErr, err); err != nil || isStub && st.Links > 1 {
 			return err
 		}
@@ -119,7 +149,7 @@ func (ch *chain) trimBase(ctx context.Context) error {
 	s := ch.store
 	ch.mu.Lock()
 	newest := slices.MaxFunc(ch.points, byNumber).number
-	due := ch.hasBase && ch.trimmed != newest+1
+	due := ch.hasBase && ch.status.deleted && ch.trimmed != newest+1
 	ch.mu.Unlock()
 	if !due {
 		return nil
@@ -147,6 +177,9 @@ func (ch *chain) trimBase(ctx context.Context) error {
 	if err := s.host.AwaitMap(ctx, f); err != nil {
 		return err
 	}
+	if err := ch.beginTrim(f); err != nil {
+		return err
+	}
 	whole := layout.Range{Len: st.Size}.Align(s.fs.BlockSize())
 	punch := func(e layout.Extent, _ *layerReader) error { return s.punch(ctx, base, e.Range()) }
 	if err := s.eachSaved(ctx, readers, whole, punch); err != nil {
@@ -156,6 +189,14 @@ func (ch *chain) trimBase(ctx context.Context) error {
 	defer ch.mu.Unlock()
 	ch.trimmed = newest + 1
 	return nil
+}
+
+// beginTrim records that base is no complete image any more, so that a repair's lost+found does not offer it as one.
+func (ch *chain) beginTrim(base *os.File) error {
+	ch.mu.Lock()
+	defer ch.mu.Unlock()
+	ch.forgetBaseDigest()
+	return ch.whileLifted(func() error { return filesystem.SetOrigin(base, base.Name()) })
 }
 
 // DeletedImages returns the loaded chains whose images have been deleted since they were last cleaned.

@@ -11,6 +11,8 @@
 //     of the first layer after the snapshot's instant. A point has ended when its stub has no other name.
 //   - repair-marker shows whether xfs_repair has written to the volume (filesystem.Mount.RepairedSince).
 //
+// The volume has a repair marker too, the record of a clean end (mount.go), and overflow folders (overflow.go).
+//
 // The content of a point is, for each block, that of the first layer from its number on that has the block, or else that
 // of base. These invariants keep it so:
 //
@@ -25,10 +27,16 @@
 //   - LayersAfterBase: whatever a View has learned from base counts only if the layers lack that block afterwards.
 //   - MergeAddsOnly: a merge gives the older layer only what a reader would have found in the younger layer. So it can be
 //     interrupted, and readers may use either state.
-//   - Sealed: a chain records the time and size of base, and the volume's token. If those differ when the chain is
-//     loaded, or a file is missing, the affected stubs are marked as damaged before anything else happens.
-//   - NotRepaired: so are all stubs after a repair. xfs_repair may discard the log, and with it the extents of saved data
-//     whose blocks in base are already overwritten. A reader would take the new data for the old.
+//   - Sealed: a chain records the times and the size of base, and the volume's token. If those differ when the chain is
+//     loaded, or a file is missing, the affected stubs are marked before anything else happens (judge.go). A point is
+//     damaged only if harm is proven, and otherwise unverified. A failed read marks nothing.
+//   - Validated: after a repair, a point stays good only if the last mount ended cleanly, and base and the point's layers
+//     match their digests. xfs_repair may discard the log, and with it the extents of saved data whose blocks in base are
+//     already overwritten. A reader would take the new data for the old.
+//   - NamesFirst: after a repair, a stub gets its lost names back before the chain's marker is set again. So while the
+//     marker is set, only a committed unlink can have taken a stub's name, and that is the record of its deletion.
+//   - DeletionRecorded: blocks of base are freed only if the chain has recorded the image's deletion, before the unlink.
+//     Any other image without a name is linked into lost+found (recover.go).
 //
 // The order of XFS's log makes each change of a chain's folder durable before any later change, so few need a commit.
 //
@@ -53,6 +61,6 @@
 // A layer needs as much metadata as the same change would add to an image with a reflink snapshot. A Writer needs one
 // bit for each unit near a write, at most 2 MiB per TiB with the default unit.
 //
-// Lunar's own writes preserve the image's modification time or record the new time, so a different time means that
-// another program has written (Sealed). A program that restores the time, or writes to the device, goes unnoticed.
+// Lunar's own changes preserve the image's times or record the new times, so a different time means that another program
+// has been at work (Sealed). A write to the device goes unnoticed, and so does a change after a crash during Unsealed.
 package chain

@@ -3,91 +3,160 @@ package chain
 import (
 	"cmp"
 	"errors"
+	"os"
 	"slices"
 
 	"golang.org/x/sys/unix"
+
+	"lunar/datapath/filesystem"
+	"lunar/datapath/protocol"
 )
 
-// Why a snapshot is damaged.
-const (
-	changedOutside = "its image was changed outside Lunar"
-	tokenChanged   = "the volume was repaired, or mounted by an older release"
-	repaired       = "the volume was repaired"
-	fileMissing    = "a file that it needs is missing"
-)
+// storedChain is what a chain's folder holds on the disk.
+type storedChain struct {
+	points []*point
+	layers []layer
 
-// load reads the chain's folder once, and marks the damaged points (Sealed). After an error it can be repeated. The
-// caller holds mu.
+	record    record
+	hasRecord bool
+	status    status // the zero value if there is none
+
+	base     protocol.File // its ID is 0 if the image is lost
+	unlinked *os.File      // the image, if the folder has lost its link to it
+}
+
+// next returns the number of the next layer. A crash may have come between a layer and the record, and a repair may
+// have dropped the record.
+func (found *storedChain) next() int64 {
+	next := found.record.next
+	if n := len(found.layers); n > 0 {
+		next = max(next, found.layers[n-1].last+1)
+	}
+	for _, p := range found.points {
+		next = max(next, p.number)
+	}
+	return next
+}
+
+// load reads the chain's folder once, and marks the points that cannot be trusted before it records the present state
+// (Sealed). After an error it can be repeated. The caller holds mu.
 func (ch *chain) load() error {
 	if ch.loaded {
 		return nil
 	}
-	names, stored, err := ch.readFolder()
+	found, err := ch.readStored()
 	if err != nil {
 		return err
 	}
-	base, err := ch.describe(baseName)
-	if err != nil && !isAbsent(err) {
-		return err
+	if found.unlinked != nil {
+		defer func() { _ = found.unlinked.Close() }()
 	}
-	ch.hasBase = err == nil && base.ID == ch.id
-	found := seal{base.Modified, base.Size}
-	old, hasRecord := parseRecord(stored)
-	points, layers := ch.parseEntries(names)
-	ch.record = record{next: old.next, token: ch.store.Token(), seal: found}
-	if len(layers) > 0 { // a crash may have come between the layer and the record
-		ch.record.next = max(old.next, layers[len(layers)-1].last+1)
+	if !ch.judged {
+		if err := ch.judge(found); err != nil {
+			return err
+		}
+		ch.judged = true
 	}
-	hasMarker, err := ch.readMarker()
-	if err != nil {
-		return err
-	}
-	var all string
-	switch {
-	case !ch.hasBase || !hasRecord || !hasMarker:
-		all = fileMissing
-	case !ch.marked:
-		all = repaired
-	case old.token != ch.record.token:
-		all = tokenChanged
-	case old.seal != liftedSeal && old.seal != found:
-		all = changedOutside
-	}
-	if err := ch.markDamaged(points, all, wholeFrom(layers, ch.record.next)); err != nil {
-		return err
-	}
-	if ch.record != old {
-		if err := ch.writeRecord(); err != nil {
+	ch.hasBase = found.base.ID != 0
+	ch.record = record{next: found.next(), token: ch.store.Token(), seal: found.record.seal}
+	if found.unlinked != nil {
+		if err := ch.whileLifted(func() error { return ch.linkWithReserve(found.unlinked, baseName) }); err != nil {
 			return err
 		}
 	}
+	layers, err := ch.adoptOverflow(found.layers)
+	if err != nil {
+		return err
+	}
+	ch.stored = storedSeal{found.record, found.status}
+	if err := ch.reseal(); err != nil {
+		return err
+	}
 	ch.setLayers(layers)
-	for _, p := range points {
+	for _, p := range found.points {
 		ch.addPoint(p)
 	}
 	ch.loaded = true
+	ch.endOverflow()
+	if !ch.marked && len(found.points) > 0 {
+		_ = ch.setMarker() // else the next mount validates the chain again
+	}
 	return nil
 }
 
-// readMarker sets marked. A chain is loaded before this mount can have set its marker. The caller holds mu.
-func (ch *chain) readMarker() (exists bool, err error) {
-	cleared, err := ch.store.fs.RepairedSince(ch.pathOf(markerName))
-	ch.marked = err == nil && !cleared
-	if isAbsent(err) {
-		return false, nil
+// readTries bounds the attempts at a read whose failure would have lasting consequences.
+const readTries = 3
+
+// Retry calls read until it succeeds, at most readTries times.
+func Retry(read func() error) (err error) {
+	for range readTries {
+		if err = read(); err == nil {
+			break
+		}
 	}
-	return true, err
+	return err
 }
 
-func (ch *chain) readFolder() (names []string, stored string, err error) {
+func (ch *chain) readStored() (*storedChain, error) {
+	if ch.overflow.exists || ch.assumed { // a repair may have removed the folder, or the image may never have had one
+		if err := ch.store.fs.MkdirAll(ch.folder); err != nil {
+			return nil, err
+		}
+	}
 	folder, err := ch.store.fs.OpenDir(ch.folder)
 	if err != nil {
-		return nil, "", err
+		return nil, err
 	}
 	defer func() { _ = folder.Close() }()
+	st, err := filesystem.StatAt(int(folder.Fd()), "", "")
+	if err != nil {
+		return nil, err
+	}
+	ch.folderID = st.ID
 	names, listErr := folder.Readdirnames(-1)
-	stored, err = attribute(folder, recordAttribute)
-	return names, stored, errors.Join(listErr, err)
+	recordText, recordErr := attribute(folder, recordAttribute)
+	statusText, statusErr := attribute(folder, statusAttribute)
+	if err := errors.Join(listErr, recordErr, statusErr); err != nil {
+		return nil, err
+	}
+	found := &storedChain{}
+	found.points, found.layers = ch.parseEntries(names)
+	if r, ok := parseRecord(recordText); ok {
+		found.record = r
+		found.hasRecord = true
+	}
+	if s, ok := parseStatus(statusText); ok {
+		found.status = s
+	}
+	return found, ch.findBase(found)
+}
+
+// findBase describes the image. If the folder has lost its link, it searches the volume.
+func (ch *chain) findBase(found *storedChain) error {
+	base, err := ch.describe(baseName)
+	if err == nil && base.ID == ch.id {
+		found.base = base
+	}
+	if !isAbsent(err) {
+		return err
+	}
+	if len(found.points) == 0 {
+		return nil
+	}
+	p, err := ch.store.findImage(ch.id)
+	if p == "" {
+		return err
+	}
+	f, err := ch.store.fs.Open(p, unix.O_PATH, 0)
+	if err != nil {
+		return err
+	}
+	if found.base, err = filesystem.DescribeAt(f, "", p); err != nil {
+		return errors.Join(err, f.Close())
+	}
+	found.base.Links++ // as if it had the link
+	found.unlinked = f
+	return nil
 }
 
 // parseEntries returns the points and the sorted layers. It leaves out a layer whose merge was complete.
@@ -118,30 +187,4 @@ func wholeFrom(layers []layer, next int64) int64 {
 		next = l.first
 	}
 	return next
-}
-
-// markDamaged marks all points if there is a reason for all, and otherwise those that lack a layer. A point keeps its
-// first reason.
-func (ch *chain) markDamaged(points []*point, all string, whole int64) error {
-	for _, p := range points {
-		reason := all
-		if reason == "" && (p.number < whole || p.number > ch.record.next) {
-			reason = fileMissing
-		}
-		if reason == "" {
-			continue
-		}
-		stub, err := ch.store.fs.Open(p.path(), unix.O_PATH, 0)
-		if err != nil {
-			return err
-		}
-		before, err := attribute(stub, damageAttribute)
-		if before == "" && err == nil {
-			err = setAttribute(stub, damageAttribute, reason)
-		}
-		if err := errors.Join(err, stub.Close()); err != nil {
-			return err
-		}
-	}
-	return nil
 }

@@ -14,6 +14,9 @@ const Folder = filesystem.HiddenFolder + "/chains"
 // StubFolder has the snapshots with stubs.
 const StubFolder = filesystem.HiddenFolder + "/chained"
 
+// overflowFolder has a folder for each chain whose image was changed while the chain could not be read.
+const overflowFolder = filesystem.HiddenFolder + "/overflow"
+
 // Entries of a chain's folder.
 const (
 	baseName   = "base"
@@ -23,8 +26,11 @@ const (
 // Extended attributes.
 const (
 	recordAttribute = "trusted.lunar.chain"   // of a chain's folder: a record
+	statusAttribute = "trusted.lunar.status"  // of a chain's folder: a status
+	digestAttribute = "trusted.lunar.digest"  // of a layer: its version and its digest
+	placeAttribute  = "trusted.lunar.place"   // of a stub: its number, and the ID of its chain's folder
 	pointAttribute  = "trusted.lunar.point"   // of a stub: the name of its chain's folder
-	damageAttribute = "trusted.lunar.damaged" // of a stub: one of the reasons in load.go
+	damageAttribute = "trusted.lunar.damaged" // of a stub: one of the reasons in verdict.go
 	maxAttribute    = 256
 )
 
@@ -83,6 +89,39 @@ func (r record) String() string {
 func parseRecord(text string) (r record, ok bool) {
 	_, err := fmt.Sscanf(text, "%d %s %d %d", &r.next, &r.token, &r.seal.modified, &r.seal.size)
 	return r, err == nil && r.String() == text && 0 <= r.next && r.next < maxNumber
+}
+
+// status is the rest of what a chain's folder stores, also with a fixed length. Release 0.8 keeps the record but not the
+// status, so the change time and the digest count only while the volume has the same generation.
+type status struct {
+	generation string
+	changed    int64  // the change time of base, which completes the seal
+	deleted    bool   // a user has removed the image's name
+	digest     uint64 // of base; 0 if it may have changed since
+}
+
+func (s status) String() string {
+	deleted := 0
+	if s.deleted {
+		deleted = 1
+	}
+	return fmt.Sprintf("%s %016x %d %016x", s.generation, uint64(s.changed), deleted, s.digest)
+}
+
+func parseStatus(text string) (s status, ok bool) {
+	var changed uint64
+	_, err := fmt.Sscanf(text, "%s %x %t %x", &s.generation, &changed, &s.deleted, &s.digest)
+	s.changed = int64(changed)
+	return s, err == nil && s.String() == text
+}
+
+func placeText(number int64, folder protocol.ImageID) string {
+	return fmt.Sprintf("%d %016x", number, uint64(folder))
+}
+
+func parsePlace(text string) (number int64, folder protocol.ImageID, ok bool) {
+	_, err := fmt.Sscanf(text, "%d %x", &number, &folder)
+	return number, folder, err == nil && placeText(number, folder) == text && 0 <= number && number < maxNumber
 }
 
 // bitmapLayout gives the place of a layer's bitmap of holes. A page is one block of that bitmap.

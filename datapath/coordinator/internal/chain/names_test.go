@@ -13,10 +13,12 @@ func TestStoredNames(t *testing.T) {
 	got := []string{
 		chainName(0xabc), layer{first: 3, last: 5, span: 65536}.name(), pointName(3, 0xdef),
 		record{next: 6, token: "0123456789abcdef", seal: seal{-7, 8}}.String(),
+		status{generation: "fedcba9876543210", changed: 255, deleted: true, digest: 16}.String(), placeText(3, 0xabc),
 	}
 	want := []string{
 		"0000000000000abc", "layer-3-5-65536", "point-3-0000000000000def",
 		"0000000000000000006 0123456789abcdef -0000000000000000007 00000000000000000008",
+		"fedcba9876543210 00000000000000ff 1 0000000000000010", "3 0000000000000abc",
 	}
 	if !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
@@ -29,7 +31,14 @@ func TestStoredNames(t *testing.T) {
 func FuzzChainFolder(f *testing.F) {
 	f.Add("layer-0-2-65536", "layer-2-2-65536", "point-3-0000000000000def", record{next: 3, token: "a", seal: liftedSeal}.String())
 	f.Add("layer-1-1-1152921504606846976", "layer-03-3-512", "0000000000000abc", "-1 x 0 -1")
+	f.Add(placeText(3, 0xabc), "", "", status{generation: "a", changed: -1, deleted: true}.String())
 	f.Fuzz(func(t *testing.T, a, b, c, stored string) {
+		if s, ok := parseStatus(stored); ok && s.String() != stored {
+			t.Errorf("%q is read as %+v", stored, s)
+		}
+		if number, folder, ok := parsePlace(a); ok && (placeText(number, folder) != a || number < 0) {
+			t.Errorf("%q is read as %d in %d", a, number, folder)
+		}
 		if id, ok := parseChainName(c); ok && chainName(id) != c {
 			t.Errorf("%q is read as %d", c, id)
 		}

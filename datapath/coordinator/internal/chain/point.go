@@ -38,6 +38,7 @@ func (s *Store) Prepare(base, stub *os.File) (*Pending, error) {
 		s.host.CleanupDue(ch.id)
 		return nil, err
 	}
+	ch.forgetBaseDigest()
 	p := &point{chain: ch, stub: st.ID, number: ch.record.next, pins: 1, examined: true}
 	ch.addPoint(p)
 	return &Pending{point: p, stub: stub}, nil
@@ -53,12 +54,12 @@ func (ch *chain) addMissingFiles(base *os.File) error {
 		ch.hasBase = true
 	}
 	if !ch.marked {
-		if err := ch.store.fs.SetRepairMarker(ch.pathOf(markerName)); err != nil {
+		if err := ch.setMarker(); err != nil {
 			return err
 		}
-		ch.marked = true
 	}
-	return nil
+	ch.status.deleted = false
+	return ch.reseal() // the link has changed the image's time
 }
 
 // PrepareCopy is Prepare for a second point with the content of the View.
@@ -91,7 +92,10 @@ func (p *Pending) Start(size int64) {
 // Record writes the point. It is durable with the next commit.
 func (p *Pending) Record() error {
 	ch := p.point.chain
-	if err := errors.Join(p.stub.Truncate(p.size), setAttribute(p.stub, pointAttribute, chainName(ch.id))); err != nil {
+	if err := p.stub.Truncate(p.size); err != nil {
+		return err
+	}
+	if err := p.point.describe(p.stub); err != nil {
 		return err
 	}
 	ch.mu.Lock()
@@ -109,11 +113,14 @@ func (p *Pending) Release() { p.point.unpin() }
 // IsStub reports whether a file of a snapshot stands for a point.
 //
 // A repair may have removed the attributes of a stub, which would pass for a file of zeroes until its chain is loaded and
-// marks it as damaged. So a file in StubFolder counts as plain only after all chains have been loaded.
+// restores them. So a file in StubFolder that has a second name counts as plain only after all chains have been loaded.
 func (s *Store) IsStub(f *os.File) (bool, error) {
-	isStub, err := hasStubAttribute(f)
+	isStub, err := HasStubAttribute(f)
 	if isStub || err != nil {
 		return isStub, err
+	}
+	if st, err := filesystem.DescribeAt(f, "", ""); err != nil || st.Links == 1 {
+		return false, err
 	}
 	name, err := os.Readlink(filesystem.ProcPath(f))
 	if err == nil && strings.Contains(name, "/"+StubFolder+"/") {
@@ -122,10 +129,11 @@ func (s *Store) IsStub(f *os.File) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	return hasStubAttribute(f)
+	return HasStubAttribute(f)
 }
 
-func hasStubAttribute(f *os.File) (bool, error) {
+// HasStubAttribute is IsStub for a caller that knows the attributes to be intact.
+func HasStubAttribute(f *os.File) (bool, error) {
 	value, err := attribute(f, pointAttribute)
 	if value == "" && err == nil {
 		value, err = attribute(f, damageAttribute)
@@ -169,8 +177,7 @@ func (s *Store) pin(stub *os.File, id protocol.ImageID) (p *point, damage string
 		return nil, "", err
 	}
 	if name == "" {
-		damage, err = attribute(stub, damageAttribute)
-		return nil, damage, err
+		return nil, fileLost, nil // it has only the mark of its damage
 	}
 	chainID, _ := parseChainName(name)
 	ch, err := s.lock(chainID)
@@ -185,7 +192,7 @@ func (s *Store) pin(stub *os.File, id protocol.ImageID) (p *point, damage string
 		if name, err = attribute(stub, pointAttribute); name == "" { // it has just been detached
 			return nil, "", err
 		}
-		return nil, fileMissing, nil
+		return nil, fileLost, nil
 	}
 	if !p.examined {
 		if p.damage, err = attribute(stub, damageAttribute); err != nil {

@@ -22,6 +22,8 @@ type Host interface {
 	Copy(from, to *os.File, ranges []layout.Range) error
 	// AwaitMap returns once the kernel has the extent map of f.
 	AwaitMap(ctx context.Context, f *os.File) error
+	// HasMap reports whether AwaitMap would return at once.
+	HasMap(f *os.File) bool
 	// Step reports progress of long work, and fails if that work has to end.
 	Step(ctx context.Context) error
 	// Remove removes the file or folder at p, without waiting for an extent map under a lock.
@@ -38,44 +40,102 @@ type Store struct {
 	host Host
 
 	allLoaded atomic.Bool // loadAll has succeeded
+	frozen    atomic.Bool // see Freeze
 
-	mu     sync.Mutex // guards the fields below; taken after chain.mu
-	token  string
-	chains map[protocol.ImageID]*chain
-	points map[protocol.ImageID]*point // of the loaded chains, by stub
+	// Set while the volume is mounted, before any chain is loaded.
+	endedCleanly   bool // see EndedCleanly
+	historyUnknown bool // a failed read hides whether the volume was repaired
+
+	mu         sync.Mutex // guards the fields below; taken after chain.mu
+	token      string
+	generation string
+	listErr    error // why the list of chains is incomplete
+	chains     map[protocol.ImageID]*chain
+	points     map[protocol.ImageID]*point // of the loaded chains, by stub
 }
 
-// Open lists the chains of a mount. The caller then sets the token.
+// Open lists the chains of a mount. The caller then sets the token. If Folder cannot be read, any file with a second
+// name counts as an image whose chain cannot be read.
 func Open(fs *filesystem.Mount, host Host) (*Store, error) {
 	s := &Store{fs: fs, host: host, chains: map[protocol.ImageID]*chain{}, points: map[protocol.ImageID]*point{}}
 	if fs.Type() != filesystem.XFS {
 		return s, nil
 	}
-	names, err := fs.Names(Folder)
-	if err != nil && !isAbsent(err) {
+	var overflowing []protocol.ImageID
+	err := Retry(func() (err error) {
+		overflowing, err = s.idsIn(overflowFolder)
+		return err
+	})
+	if err != nil {
 		return nil, fmt.Errorf("list the snapshot chains: %w", err)
+	}
+	for _, id := range overflowing {
+		s.chains[id] = s.newChain(id)
+		s.chains[id].overflow.exists = true
+	}
+	s.listErr = errNotListed
+	_ = Retry(s.completeList) // it has set listErr
+	return s, nil
+}
+
+var errNotListed = errors.New("the snapshot chains have not been listed")
+
+func (s *Store) idsIn(folder string) (ids []protocol.ImageID, err error) {
+	names, err := s.fs.Names(folder)
+	if err != nil && !isAbsent(err) {
+		return nil, err
 	}
 	for _, name := range names {
 		if id, ok := parseChainName(name); ok {
+			ids = append(ids, id)
+		}
+	}
+	return ids, nil
+}
+
+// completeList lists the chains, unless that has been done.
+func (s *Store) completeList() error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.listErr == nil {
+		return nil
+	}
+	ids, err := s.idsIn(Folder)
+	if err != nil {
+		s.listErr = filesystem.AsReadError(fmt.Errorf("list the snapshot chains: %w", err))
+		return s.listErr
+	}
+	s.listErr = nil
+	for _, id := range ids {
+		if s.chains[id] == nil {
 			s.chains[id] = s.newChain(id)
 		}
 	}
-	return s, nil
+	return nil
 }
 
 func (s *Store) newChain(id protocol.ImageID) *chain {
 	return &chain{store: s, id: id, folder: path.Join(Folder, chainName(id))}
 }
 
-// SetToken sets the word that proves that only this format's rules have been applied to the volume. A chain with another
-// token is damaged. No chain may be loaded yet.
-func (s *Store) SetToken(token string) {
+// SetToken sets the word that proves that only this format's rules have been applied to the volume, and the word that
+// changes whenever a release without a status has mounted it. The points of a chain with another token are unverified.
+// No chain may be loaded yet.
+func (s *Store) SetToken(token, generation string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.token = token
+	s.generation = generation
 }
 
-// Token returns the argument of SetToken.
+// Generation returns the second argument of SetToken.
+func (s *Store) Generation() string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.generation
+}
+
+// Token returns the first argument of SetToken.
 func (s *Store) Token() string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -87,6 +147,7 @@ func (s *Store) loadAll() (err error) {
 	if s.allLoaded.Load() {
 		return nil
 	}
+	err = s.completeList()
 	for _, id := range s.IDs() {
 		ch, loadErr := s.lock(id)
 		if ch != nil {
@@ -105,15 +166,44 @@ func (s *Store) IDs() []protocol.ImageID {
 	return slices.Collect(maps.Keys(s.chains))
 }
 
-// Empty reports whether there is no chain.
+// loadedChains returns the chains that are loaded and not dropped.
+func (s *Store) loadedChains() (loaded []*chain) {
+	for _, id := range s.IDs() {
+		if ch := s.find(id); ch != nil {
+			ch.mu.Lock()
+			if ch.loaded && !ch.dropped.Load() {
+				loaded = append(loaded, ch)
+			}
+			ch.mu.Unlock()
+		}
+	}
+	return loaded
+}
+
+// Empty reports whether there is certainly no chain.
 func (s *Store) Empty() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return len(s.chains) == 0
+	return len(s.chains) == 0 && s.listErr == nil
 }
 
-// Has reports whether an image has a chain.
-func (s *Store) Has(id protocol.ImageID) bool { return s.find(id) != nil }
+// Has reports whether an image has a chain, or may have one.
+func (s *Store) Has(id protocol.ImageID) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.chains[id] != nil || s.listErr != nil
+}
+
+// IsUnreadable reports whether an image may have a chain that cannot be read, and so cannot get another point.
+func (s *Store) IsUnreadable(id protocol.ImageID) bool {
+	return Retry(func() error {
+		ch, err := s.lock(id)
+		if ch != nil {
+			ch.mu.Unlock()
+		}
+		return err
+	}) != nil
+}
 
 func (s *Store) find(id protocol.ImageID) *chain {
 	s.mu.Lock()
@@ -137,6 +227,9 @@ func (s *Store) findPoint(stub protocol.ImageID) *point {
 
 // lock returns the chain of an image, loaded and locked, or nil if there is none.
 func (s *Store) lock(id protocol.ImageID) (*chain, error) {
+	if err := s.completeList(); err != nil {
+		return nil, err
+	}
 	ch := s.find(id)
 	if ch == nil {
 		return nil, nil
@@ -153,6 +246,29 @@ func (s *Store) lock(id protocol.ImageID) (*chain, error) {
 	return ch, nil
 }
 
+// lockForChange returns the locked chain of an image that is about to change, or nil if it has none. The chain need not
+// be loaded.
+func (s *Store) lockForChange(id protocol.ImageID) *chain {
+	_ = s.completeList() // it sets listErr
+	s.mu.Lock()
+	ch := s.chains[id]
+	if ch == nil && s.listErr != nil {
+		ch = s.newChain(id)
+		ch.assumed = true
+		s.chains[id] = ch
+	}
+	s.mu.Unlock()
+	if ch == nil {
+		return nil
+	}
+	ch.mu.Lock()
+	if ch.dropped.Load() {
+		ch.mu.Unlock()
+		return nil
+	}
+	return ch
+}
+
 // lockOrCreate is lock that makes a missing chain. Calls for one image do not overlap.
 func (s *Store) lockOrCreate(id protocol.ImageID) (*chain, error) {
 	ch, err := s.lock(id)
@@ -166,8 +282,15 @@ func (s *Store) lockOrCreate(id protocol.ImageID) (*chain, error) {
 	ch.mu.Lock()
 	s.mu.Lock()
 	s.chains[id] = ch
+	first := len(s.chains) == 1
 	s.mu.Unlock()
-	if err := ch.load(); err != nil {
+	if err = ch.load(); err == nil {
+		err = ch.describeOlderFiles()
+	}
+	if err == nil && first {
+		err = s.MarkVolume()
+	}
+	if err != nil {
 		ch.mu.Unlock()
 		s.host.CleanupDue(id)
 		return nil, err

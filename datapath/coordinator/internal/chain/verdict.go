@@ -14,8 +14,26 @@ var ErrDamaged = filesystem.NewSentinel("is damaged", filesystem.ErrNotFound)
 // ErrUnverified means that a snapshot may be intact, but that nothing proves it. It also matches ErrDamaged.
 var ErrUnverified = filesystem.NewSentinel("is unverified", ErrDamaged)
 
-// provenHarm lists the reasons that make a point damaged. Any other reason makes it unverified.
-var provenHarm = []string{changedOutside, fileMissing}
+// Why a point is damaged. Stubs store these texts, so they must not change.
+const (
+	changedOutside = "its image was changed outside Lunar"
+	fileLost       = "a file that it needs is lost"
+	layerChanged   = "a repair has changed a file that it needs"
+)
+
+// provenHarm lists the reasons that make a point damaged. Any other reason makes it unverified, including those with
+// which release 0.8 condemned all points after a repair.
+var provenHarm = []string{changedOutside, fileLost, layerChanged}
+
+// Why a point is unverified.
+const (
+	tokenChanged      = "the volume was repaired after an unclean shutdown, or mounted by an older release"
+	noDigest          = "the volume was repaired, and there is no digest to validate it"
+	imageRepaired     = "the volume was repaired, which has changed its image"
+	recordLost        = "the volume was repaired, and the record of its chain was lost"
+	touchedOutside    = "its image may have been changed outside Lunar"
+	changedUnreadable = "its image was changed while its chain could not be read"
+)
 
 // IsUnverified reports whether the reason that Examine has returned is only a doubt.
 func IsUnverified(reason string) bool { return reason != "" && !slices.Contains(provenHarm, reason) }

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"sync"
 
+	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 )
@@ -43,11 +44,20 @@ func (k *unitClaim) overlaps(r layout.Range) bool { return slices.ContainsFunc(k
 // NewWriter returns the Writer for the image id of that size, or nil if it has no chain. base must stay open until Close.
 // unit is a power of 2, and at least a block and a page of memory.
 func (s *Store) NewWriter(id protocol.ImageID, base *os.File, size, unit int64) (*Writer, error) {
-	ch, err := s.lock(id)
+	if s.find(id) == nil && s.Has(id) { // the list of chains cannot be read
+		if st, err := filesystem.DescribeAt(base, "", ""); err != nil || st.Links == 1 {
+			return nil, err
+		}
+	}
+	ch := s.lockForChange(id)
 	if ch == nil {
-		return nil, err
+		return nil, nil
 	}
 	defer ch.mu.Unlock()
+	if Retry(ch.load) != nil && !ch.overflow.exists {
+		s.host.CleanupDue(id) // it reports the error, and repeats the load
+	}
+	ch.forgetBaseDigest()
 	return ch.newWriter(base, size, unit), nil
 }
 
@@ -219,7 +229,7 @@ func (w *Writer) openLayer() (*os.File, error) {
 	if f := w.layerFile(); f != nil {
 		return f, nil
 	}
-	f, l, err := w.chain.addLayer(w.span)
+	f, l, err := w.chain.addLayer(w.base, w.span)
 	if err != nil {
 		return nil, err
 	}

@@ -1,0 +1,135 @@
+package coordinator
+
+import (
+	"context"
+	"errors"
+	"os"
+	"time"
+
+	"lunar/datapath/coordinator/internal/catalog"
+	"lunar/datapath/coordinator/internal/chain"
+	"lunar/datapath/filesystem"
+)
+
+// A term begins by recovering the snapshots from a repair, if there was one, and ends by recording the digests with which
+// the next term validates them. Package chain explains both.
+
+// openChains claims the volume and opens its chains. Nothing else uses the volume yet.
+func (c *Coordinator) openChains() error {
+	previous, ownerErr := readOwner(c.fs, ownerAttribute)
+	if err := c.checkOwner(previous, ownerErr); err != nil {
+		return err
+	}
+	marked := !c.opts.Repaired && chain.IsMarkedUnrepaired(c.fs)
+	var restoreErr error
+	if !marked {
+		restoreErr = chain.Retry(c.snapshots.RestoreHiddenFiles)
+	}
+	var err error
+	if c.chains, err = chain.Open(c.fs, chainHost{c}); err != nil {
+		return err
+	}
+	if ownerErr != nil && !errors.Is(ownerErr, ErrForeign) && !c.chains.Empty() {
+		return ownerErr // a failed read must not lose the token
+	}
+	c.fs.UseSeals(c.chains)
+	repaired := c.opts.Repaired || !marked && c.chains.ShowsRepair()
+	// A chain that is still in lost+found misses this term's writes, so it must never be trusted again.
+	trusted := c.chains.EndedCleanly(previous.generation) && restoreErr == nil
+	if err := c.claimVolume(previous, repaired && !trusted); err != nil {
+		return err
+	}
+	if repaired {
+		c.recoverChains(restoreErr)
+	}
+	if !marked {
+		_ = c.chains.MarkVolume() // else the next mount looks at the chains' markers
+	}
+	err = c.chains.Begin()
+	c.chainsBegun = err == nil
+	return err
+}
+
+// recoverChains follows a repair. A failure leaves the images usable.
+func (c *Coordinator) recoverChains(restoreErr error) {
+	began := time.Now()
+	if restoreErr != nil {
+		c.chains.Freeze()
+	}
+	err := c.chains.Recover(catalog.StubFolders()...)
+	if restoreErr == nil {
+		restoreErr = chain.Retry(c.snapshots.RestoreHiddenFiles) // the stubs that only their chains have kept
+	}
+	if err = errors.Join(err, restoreErr); err != nil {
+		c.opts.Log.Error("cannot recover all snapshots after the repair", "device", c.dev.Path, "err", err)
+		return
+	}
+	c.opts.Log.Info("snapshots validated after a repair", "device", c.dev.Path, "took", time.Since(began))
+}
+
+// recordSnapshotOrigins lets a recovery find the places of the snapshots that an older release has taken.
+func (c *Coordinator) recordSnapshotOrigins(ctx context.Context) {
+	if c.term.awaitBarrier(ctx) != nil {
+		return
+	}
+	_ = c.fs.RecordFixedOrigins()
+	names, _ := c.snapshots.Names() // the next mount tries again
+	for _, name := range names {
+		if ctx.Err() != nil {
+			return
+		}
+		c.namesMu.Lock()
+		_ = c.snapshots.RecordOrigins(name)
+		c.namesMu.Unlock()
+	}
+}
+
+// PrepareForRepair precedes a Handover that a repair may follow. That handover then records the digests of all chains,
+// so that their snapshots can be validated. Images stay in use while this call reads the extent maps.
+func (c *Coordinator) PrepareForRepair(ctx context.Context) (err error) {
+	if err := c.term.enter(); err != nil {
+		return err
+	}
+	defer c.exit(&err)
+	c.repairFollows.Store(true)
+	return filesystem.AsReadError(c.chains.PrepareForRepair(ctx)) // it may concern one chain alone
+}
+
+const (
+	// handoverExtents bounds the extents that are digested while hosts wait for the next term. They take about 50 ms.
+	handoverExtents = 1 << 17
+	// extentsPerFile is the cost of a file without extents, in extents.
+	extentsPerFile = 256
+	// maxDigestTime bounds the digests if no host waits, or a repair follows.
+	maxDigestTime = 10 * time.Second
+)
+
+// endChains records the clean end of a term whose calls and Writers have ended. A chain that gets no digest costs
+// nothing unless a repair follows.
+func (c *Coordinator) endChains(ctx context.Context) {
+	if !c.chainsBegun || c.down.Load() {
+		return
+	}
+	limit := maxDigestTime
+	if deadline, ok := ctx.Deadline(); ok {
+		limit = min(limit, time.Until(deadline)/2) // the unmount needs the rest
+	}
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	hurry, budget := c.images.countUsed() > 0 && !c.repairFollows.Load(), handoverExtents
+	admit := func(f *os.File) bool {
+		n, err := filesystem.MappedExtents(f)
+		if hurry && budget < extentsPerFile {
+			cancel()
+		}
+		if err != nil || hurry && n+extentsPerFile > budget || !c.hasExtentMap(f) {
+			return false
+		}
+		budget -= n + extentsPerFile
+		return true
+	}
+	if err := c.chains.End(chain.DigestPolicy{Admit: admit, Step: ctx.Err}); err != nil && ctx.Err() == nil {
+		c.opts.Log.Warn("cannot record the digests of snapshots: a repair would leave them unverified",
+			"device", c.dev.Path, "err", err)
+	}
+}
