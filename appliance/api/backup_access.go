@@ -22,14 +22,25 @@ type PinnedBackup struct {
 	Warnings []string `json:"warnings,omitempty"`
 }
 
-// MapBackup asks the node to serve an image of a restore point as a read-only LUN.
+// Bounds and default of MapBackup.OverlaySize.
+const (
+	MinOverlaySize     = 1 << 20
+	DefaultOverlaySize = 2 << 30
+	MaxOverlaySize     = 16 << 30
+)
+
+// MapBackup asks the node to serve an image of a restore point as a LUN. Writes go to a temporary overlay, so that the
+// journal of a file system can replay. They never reach the backup, and are discarded when the mapping ends.
 type MapBackup struct {
 	Image   string   `json:"image"` // like RestoreBackup.Image
-	From    string   `json:"from"`  // a folder, or dest:NAME on NFS or SMB
+	From    string   `json:"from"`  // like RunBackup.To, but not restic
 	EnvFile string   `json:"env_file,omitempty"`
 	Point   string   `json:"point,omitempty"`
-	Allow   []string `json:"allow"`              // the initiators that may log in
+	Allow   []string `json:"allow"`              // the initiators, hosts or host groups that may log in
 	LimitNS int64    `json:"limit_ns,omitempty"` // the mapping ends then; default BackupLimit
+
+	ReadOnly    bool  `json:"read_only,omitempty"`    // refuse writes, as release 0.8 always does
+	OverlaySize int64 `json:"overlay_size,omitempty"` // in bytes; default DefaultOverlaySize
 }
 
 // BackupMapping is LUN 0 of a target that exists only on one node, until that node stops.
@@ -42,7 +53,10 @@ type BackupMapping struct {
 	Target   string    `json:"target"`
 	Allow    []string  `json:"allow"`
 	Until    time.Time `json:"until"`
-	Warnings []string  `json:"warnings,omitempty"`
+	Warnings []string  `json:"warnings,omitempty"` // also the causes of failed reads and writes
+
+	OverlaySize int64 `json:"overlay_size,omitempty"` // 0: the LUN is read-only
+	OverlayUsed int64 `json:"overlay_used,omitempty"`
 }
 
 // PinBackup pins a restore point. Like the mappings, it needs the feature backup-access.
@@ -55,7 +69,7 @@ func (c *backupClient) UnpinBackup(ctx context.Context, r PinBackup) (PinnedBack
 	return call[PinnedBackup](ctx, &c.requestSender, http.MethodPost, "/v1/backup-points/unpin", r)
 }
 
-// MapBackup returns when hosts can read the LUN.
+// MapBackup returns when hosts can read the LUN. It first verifies the whole of each file that has no checksums.
 func (c *backupClient) MapBackup(ctx context.Context, r MapBackup) (BackupMapping, error) {
 	return call[BackupMapping](ctx, &c.requestSender, http.MethodPost, "/v1/backup-mappings", r)
 }

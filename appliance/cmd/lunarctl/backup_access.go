@@ -42,14 +42,21 @@ func (c backupCommands) pinCommand(verb, short string) *cobra.Command {
 func (c backupCommands) mapCommand() *cobra.Command {
 	var r api.MapBackup
 	var from destinationFlags
-	cmd := c.verb("map VOLUME/PATH --from DESTINATION --allow INITIATOR... [--point POINT] [--limit D] [--env-file FILE]",
-		"Serve an image of a restore point as a read-only LUN", 1, func(ctx context.Context, args []string) (err error) {
+	var overlaySize string
+	cmd := c.verb("map VOLUME/PATH --from DESTINATION --allow HOST... [--point POINT] [--limit D] "+
+		"[--read-only | --overlay-size SIZE] [--env-file FILE]",
+		"Serve an image of a restore point as a temporary LUN", 1, func(ctx context.Context, args []string) (err error) {
 			r.Image = args[0]
 			if r.From, r.EnvFile, err = from.resolve(); err != nil {
 				return err
 			}
 			if len(r.Allow) == 0 {
 				return usagef("--allow is required")
+			}
+			if overlaySize != "" {
+				if r.OverlaySize, err = api.ParseSize(overlaySize); err != nil || r.OverlaySize == 0 {
+					return usagef("--overlay-size needs a size, such as 4GiB")
+				}
 			}
 			m, err := c.client.MapBackup(ctx, r)
 			if err != nil {
@@ -58,17 +65,27 @@ func (c backupCommands) mapCommand() *cobra.Command {
 			for _, w := range m.Warnings {
 				c.notice("%s", w)
 			}
-			return c.printOne(m, "%s of point %s is LUN 0 of %s on node %s\nafterwards: lunarctl backup unmap %s",
-				m.Image, m.Point, m.Target, m.Node, m.ID)
+			writes := "it is read-only, so files can be outdated until their file system's journal is replayed on a copy"
+			if m.OverlaySize > 0 {
+				writes = "writes are temporary: up to " + api.RoundSize(m.OverlaySize) + ", discarded when the mapping ends"
+			}
+			return c.printOne(m, "%s of point %s is LUN 0 of %s on node %s\n%s\nafterwards: lunarctl backup unmap %s",
+				m.Image, m.Point, m.Target, m.Node, writes, m.ID)
 		})
-	cmd.Long = `Serve a backup directly from a folder, NFS or SMB, to recover single files without restoring the image.
+	cmd.Long = `Serve a backup directly from any destination but restic, to recover single files without restoring the image.
 The LUN has a new identity, and exists only on this node. Its point is pinned until the mapping ends: with
-'lunarctl backup unmap', at --limit, or when the node stops. Reads are not verified; 'lunarctl backup verify --read all'
-checks the files.`
+'lunarctl backup unmap', at --limit, or when the node stops.
+
+Writes go to a temporary overlay, so that mounting a file system replays its journal. They never reach the backup, and
+are discarded when the mapping ends. Reads are verified, and a damaged block gives an I/O error. Files that release 0.8
+or earlier wrote are read completely before their first mapping.`
 	from.add(cmd, "from")
 	fl := cmd.Flags()
 	fl.StringVar(&r.Point, "point", "", pointUsage)
-	fl.StringArrayVar(&r.Allow, "allow", nil, "an initiator that may log in; may be repeated")
+	fl.StringArrayVar(&r.Allow, "allow", nil, "an initiator, host or host group that may log in; may be repeated")
+	fl.BoolVar(&r.ReadOnly, "read-only", false, "refuse writes, which also prevents the replay of a journal")
+	fl.StringVar(&overlaySize, "overlay-size", "",
+		"the most that hosts may write; default: "+api.RoundSize(api.DefaultOverlaySize))
 	fl.DurationVar((*time.Duration)(&r.LimitNS), "limit", api.BackupLimit, "end the mapping after this time")
 	return cmd
 }
@@ -91,7 +108,16 @@ func (c backupCommands) mappings(ctx context.Context, _ []string) error {
 	if err != nil {
 		return err
 	}
-	return printList(c.cli, all, "ID IMAGE POINT NODE UNTIL TARGET", func(m *api.BackupMapping) []string {
-		return []string{m.ID, m.Image, m.Point, m.Node, timeCell(m.Until), m.Target}
+	for _, m := range all {
+		for _, w := range m.Warnings {
+			c.notice("mapping %s: %s", m.ID, w)
+		}
+	}
+	return printList(c.cli, all, "ID IMAGE POINT NODE UNTIL TARGET OVERLAY", func(m *api.BackupMapping) []string {
+		overlay := "read-only"
+		if m.OverlaySize > 0 {
+			overlay = api.RoundSize(m.OverlayUsed) + "/" + api.RoundSize(m.OverlaySize)
+		}
+		return []string{m.ID, m.Image, m.Point, m.Node, timeCell(m.Until), m.Target, overlay}
 	})
 }

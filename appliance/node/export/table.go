@@ -59,7 +59,7 @@ type Table struct {
 	directory      *unitDirectory
 	reservations   *reservationStore
 	lineage        unitLineage
-	temporaryBytes atomic.Int64  // of the reads that wait for temporary targets
+	temporaryBytes atomic.Int64  // of the requests that wait for temporary targets
 	statesMu       sync.Mutex    // orders the changes of access states; taken before mu
 	states         appliedStates // guarded by statesMu
 

@@ -26,43 +26,72 @@ func TemporaryID(target string) (id string, ok bool) {
 	return strings.CutPrefix(target, temporaryPrefix)
 }
 
-// Waiting reads hold buffers that all LUNs share, so a slow source may take only a part of them. Further reads get
-// BUSY.
+// Waiting requests hold buffers that all LUNs share, so a slow source may take only a part of them. Further requests
+// get BUSY.
 const (
-	temporaryPoolShare = 8
-	maxTemporaryReads  = 256
+	temporaryPoolShare   = 8
+	maxTemporaryRequests = 256
 )
 
-// TemporaryTarget serves one read-only LUN whose source may block.
+// TemporaryTarget serves one LUN whose source may block.
 type TemporaryTarget struct {
 	Name string
 	svc  *Service
 	disk *queuedDisk
 }
 
-// AddTemporary offers a target to some initiators. The caller must call Serve.
-func (svc *Service) AddTemporary(id string, size int64, allow []string) (*TemporaryTarget, error) {
+// TemporaryInitiators returns the initiators that a list of initiators, hosts and host groups stands for.
+func (svc *Service) TemporaryInitiators(ctx context.Context, allow []string) (initiators []string, _ error) {
+	for _, name := range allow {
+		if iscsi.ValidName(strings.ToLower(name)) == nil {
+			initiators = append(initiators, name)
+			continue
+		}
+		members, err := svc.initiatorsOfHost(ctx, name)
+		if err != nil {
+			return nil, err
+		}
+		initiators = append(initiators, members...)
+	}
+	if len(initiators) == 0 || len(initiators) > records.MaxAllow {
+		return nil, api.Errorf(api.Invalid, "name 1 to %d initiators that may log in", records.MaxAllow)
+	}
+	return initiators, nil
+}
+
+// initiatorsOfHost prefers a host to a host group of the same name, since that admits fewer initiators.
+func (svc *Service) initiatorsOfHost(ctx context.Context, name string) ([]string, error) {
+	ctx, cancel := context.WithTimeout(ctx, operation.DatabaseTimeout)
+	defer cancel()
+	hosts, err := svc.table.db.HostDirectory(ctx)
+	if err != nil {
+		return nil, operation.APIError(err)
+	}
+	entry := cmp.Or(hosts.Find(records.KindHost, name), hosts.Find(records.KindGroup, name))
+	if entry == nil {
+		return nil, api.Errorf(api.Invalid, "%.80q is not an initiator name, a host or a host group", name).
+			WithHint("see `lunarctl host list`")
+	}
+	return hosts.Initiators(entry), nil
+}
+
+// AddTemporary offers a target to the result of TemporaryInitiators. The caller must call Serve.
+func (svc *Service) AddTemporary(id string, size int64, initiators []string, readOnly bool) (*TemporaryTarget, error) {
 	if svc.witness {
 		return nil, errWitness
 	}
-	if len(allow) == 0 || len(allow) > records.MaxAllow {
-		return nil, api.Errorf(api.Invalid, "name 1 to %d initiators that may log in", records.MaxAllow)
-	}
-	policy := &iscsi.Policy{}
-	for _, name := range allow {
-		if err := iscsi.ValidName(strings.ToLower(name)); err != nil {
-			return nil, operation.APIError(err)
-		}
+	policy := &iscsi.Policy{Initiators: []string{}}
+	for _, name := range initiators {
 		policy.Initiators = append(policy.Initiators, strings.ToLower(name))
 	}
 	tbl := svc.table
 	t := &TemporaryTarget{temporaryPrefix + id, svc, &queuedDisk{
-		table: tbl, size: size, reads: make(chan queuedRead, maxTemporaryReads),
+		table: tbl, size: size, requests: make(chan queuedRequest, maxTemporaryRequests),
 	}}
 	identity := records.NewDiskID()
 	naa, _ := hex.DecodeString(identity.NAA) // it was just made
 	lu, err := scsi.NewLogicalUnit(t.disk,
-		scsi.UnitOptions{NAA: naa, Serial: identity.Serial, ReadOnly: true, PhysicalBlock: layout.Sector})
+		scsi.UnitOptions{NAA: naa, Serial: identity.Serial, ReadOnly: readOnly, PhysicalBlock: layout.Sector})
 	if err != nil {
 		return nil, err
 	}
@@ -83,21 +112,28 @@ func (tbl *Table) ownGroup() uint16 {
 // CheckUnused refuses while a host is logged in.
 func (t *TemporaryTarget) CheckUnused() error { return t.svc.checkLoggedOutHere(t.Name) }
 
-// Serve answers the reads one at a time until ctx ends, and then removes the target.
-func (t *TemporaryTarget) Serve(ctx context.Context, read func(p []byte, off int64) error) {
+// Serve answers the requests one at a time until ctx ends, and then removes the target. Hosts see unix.ENOSPC from
+// write as a lack of space, and every other failure as a medium error. A flush has no effect.
+func (t *TemporaryTarget) Serve(ctx context.Context, read, write func(p []byte, off int64) error) {
 	d := t.disk
+	d.read, d.write = read, write
 	context.AfterFunc(ctx, func() {
 		d.mu.Lock()
 		defer d.mu.Unlock()
 		d.closed = true
-		close(d.reads)
+		close(d.requests)
 	})
-	for r := range d.reads {
-		var result error
-		if ctx.Err() != nil || read(r.p, r.off) != nil {
+	for r := range d.requests {
+		result := ctx.Err()
+		if result == nil {
+			result = r.run()
+		}
+		if errors.Is(result, unix.ENOSPC) {
+			result = unix.ENOSPC
+		} else if result != nil {
 			result = unix.EIO
 		}
-		d.table.temporaryBytes.Add(-int64(len(r.p)))
+		d.table.temporaryBytes.Add(-r.bytes)
 		_ = d.table.post(r.lane, func() { r.done(result) }) // it fails only if the lane has ended
 	}
 	ending, cancel := context.WithTimeout(context.WithoutCancel(ctx), abortLimit)
@@ -110,44 +146,73 @@ func (t *TemporaryTarget) Serve(ctx context.Context, read func(p []byte, off int
 	}
 }
 
-// queuedDisk is a scsi.Backend that hands its reads to another goroutine.
+// queuedDisk is a scsi.Backend that hands its requests to the goroutine of Serve.
 type queuedDisk struct {
-	table *Table
-	size  int64
+	table       *Table
+	size        int64
+	read, write func(p []byte, off int64) error // only for that goroutine
 
-	mu     sync.Mutex // orders the sends to reads, which never block, and its closing
-	closed bool
-	reads  chan queuedRead
+	mu       sync.Mutex // orders the sends to requests, which never block, and its closing
+	closed   bool
+	requests chan queuedRequest
 }
 
-type queuedRead struct {
-	lane int
-	p    []byte
-	off  int64
-	done func(error)
+type queuedRequest struct {
+	lane  int
+	bytes int64
+	run   func() error
+	done  func(error)
 }
 
 // Read implements scsi.Backend.
 func (d *queuedDisk) Read(lane int, p []byte, off int64, done func(error)) {
-	n := int64(len(p))
+	d.submit(queuedRequest{lane, int64(len(p)), func() error { return d.read(p, off) }, done})
+}
+
+// Write implements scsi.Backend.
+func (d *queuedDisk) Write(lane int, p []byte, off int64, _ bool, done func(error)) {
+	d.submit(queuedRequest{lane, int64(len(p)), func() error { return d.write(p, off) }, done})
+}
+
+// CompareAndWrite implements scsi.Backend.
+func (d *queuedDisk) CompareAndWrite(lane int, expect, data []byte, off int64, _ bool, done func(int, error)) {
+	miscompare := -1
+	run := func() error {
+		present := make([]byte, len(expect))
+		if err := d.read(present, off); err != nil {
+			return err
+		}
+		for i := range present {
+			if present[i] != expect[i] {
+				miscompare = i
+				return nil
+			}
+		}
+		return d.write(data, off)
+	}
+	d.submit(queuedRequest{lane, int64(len(expect) + len(data)), run, func(err error) { done(miscompare, err) }})
+}
+
+func (d *queuedDisk) submit(r queuedRequest) {
 	var err error = unix.EBUSY
-	if waiting := d.table.temporaryBytes.Add(n) - n; waiting < d.table.engine.Pool().Size()/temporaryPoolShare {
-		err = d.enqueue(queuedRead{lane, p, off, done})
+	waiting := d.table.temporaryBytes.Add(r.bytes) - r.bytes
+	if waiting < d.table.engine.Pool().Size()/temporaryPoolShare {
+		err = d.enqueue(r)
 	}
 	if err != nil {
-		d.table.temporaryBytes.Add(-n)
-		done(err)
+		d.table.temporaryBytes.Add(-r.bytes)
+		r.done(err)
 	}
 }
 
-func (d *queuedDisk) enqueue(r queuedRead) error {
+func (d *queuedDisk) enqueue(r queuedRequest) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.closed {
 		return unix.EIO
 	}
 	select {
-	case d.reads <- r:
+	case d.requests <- r:
 		return nil
 	default:
 		return unix.EBUSY
@@ -166,13 +231,5 @@ func (d *queuedDisk) Space() (used, free int64) { return d.size, 0 }
 // Flush implements scsi.Backend.
 func (*queuedDisk) Flush(_ int, done func(error)) { done(nil) }
 
-// Write implements scsi.Backend.
-func (*queuedDisk) Write(_ int, _ []byte, _ int64, _ bool, done func(error)) { done(unix.EROFS) }
-
-// Unmap implements scsi.Backend.
+// Unmap implements scsi.Backend. The LUN is not thin, so hosts cannot ask for it.
 func (*queuedDisk) Unmap(_ int, _, _ int64, done func(error)) { done(unix.EROFS) }
-
-// CompareAndWrite implements scsi.Backend.
-func (*queuedDisk) CompareAndWrite(_ int, _, _ []byte, _ int64, _ bool, done func(int, error)) {
-	done(-1, unix.EROFS)
-}

@@ -5,7 +5,7 @@
 //   - run.go, run_point.go, restore.go: backups that Lunar writes itself, through package archive
 //   - delete.go, cleanup.go: deleting and pruning those; owner.go: which cluster may
 //   - backup_nbd.go, backup_changes.go, backup_tls.go: serving it, with its changed blocks
-//   - mappings.go, mapped_reader.go, pins.go: a restore point as a read-only LUN, and keeping a point
+//   - mappings.go, mapped_*.go, pins.go: a restore point as a temporary LUN, and keeping a point
 //   - backup_sweep.go: removing what an interrupted backup left
 //
 // # Success means restorable

@@ -16,15 +16,17 @@ const (
 	reopenPause       = 5 * time.Second  // reads fail at once meanwhile, so that a dead server collects no queue
 )
 
-// mappedReader reads a mapped copy. After a failure of the destination it opens the files again, because the server
-// may have restarted, or a merge that was already running may have replaced a file.
+// mappedReader reads a mapped copy. After a failure it opens the files again, because the server may have restarted, or
+// a merge that was already running may have replaced a file. A wrong checksum counts as damage only if it recurs then.
 type mappedReader struct {
-	log     *slog.Logger
-	options destination.Options
-	source  *archive.Copy
+	log      *slog.Logger
+	options  destination.Options
+	source   *archive.Copy
+	onDamage func(error) // is called once for each damaged file
 
 	store   destination.Store // nil while closed
-	chain   archive.OpenChain
+	chain   *archive.OpenChain
+	damaged map[string]bool // by file
 	failure error
 	retryAt time.Time
 }
@@ -33,12 +35,12 @@ func (r *mappedReader) read(ctx context.Context, p []byte, off int64) error {
 	if r.store != nil {
 		began := time.Now()
 		err := r.chain.Read(p, off)
-		stalled := time.Since(began) >= mappedReadTimeout
+		stalled, damage := time.Since(began) >= mappedReadTimeout, errors.Is(err, qcow2.ErrDamaged)
 		switch {
-		case err == nil, !stalled && began.Before(r.retryAt):
+		case err == nil, damage && r.damaged[archive.Unreadable(err)], !damage && !stalled && began.Before(r.retryAt):
 			return err
-		case errors.Is(err, qcow2.ErrDamaged):
-			return r.pause(err)
+		case damage:
+			r.retryAt = time.Time{}
 		}
 		r.close()
 		if stalled {
@@ -52,8 +54,18 @@ func (r *mappedReader) read(ctx context.Context, p []byte, off int64) error {
 		r.close()
 		return r.pause(err)
 	}
+	err := r.chain.Read(p, off)
+	r.noteDamage(ctx, err)
 	r.retryAt = time.Now().Add(reopenPause) // a bad sector must not reopen the files for every read
-	return r.chain.Read(p, off)
+	return err
+}
+
+// noteDamage records the result of a read from files that were just opened, if it is new damage.
+func (r *mappedReader) noteDamage(ctx context.Context, err error) {
+	if file := archive.Unreadable(err); errors.Is(err, qcow2.ErrDamaged) && !r.damaged[file] {
+		r.damaged[file] = true
+		r.onDamage(r.chain.MarkDamage(ctx, err))
+	}
 }
 
 func (r *mappedReader) pause(err error) error {
@@ -67,8 +79,7 @@ func (r *mappedReader) open(ctx context.Context) (err error) {
 	if r.store, err = destination.Open(ctx, r.options); err != nil {
 		return err
 	}
-	r.chain, err = r.source.OpenRandom(ctx, r.store)
-	return err
+	return r.chain.Reopen(ctx, r.store)
 }
 
 func (r *mappedReader) close() {

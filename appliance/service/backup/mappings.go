@@ -13,11 +13,12 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/cluster/store"
-	"lunar/appliance/node/export"
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/peers"
 	"lunar/appliance/service/backup/archive"
 	"lunar/appliance/service/backup/destination"
+	"lunar/appliance/service/backup/overlay"
+	"lunar/appliance/service/backup/qcow2"
 	"lunar/datapath/layout"
 )
 
@@ -39,31 +40,24 @@ type mappingTable struct {
 	byID  sync.Map
 }
 
-// pointMapping is an image of a restore point that is served as a LUN.
-type pointMapping struct {
-	api.BackupMapping
-	reader mappedReader
-	target *export.TemporaryTarget
-	end    context.CancelFunc
-	done   chan struct{}
-}
-
 // MapBackup implements server.BackupPoints.
 func (svc *Service) MapBackup(ctx context.Context, r api.MapBackup) (api.BackupMapping, error) {
-	limit := cmp.Or(time.Duration(r.LimitNS), api.BackupLimit)
-	if limit < time.Second || limit > api.MaxBackupLimit {
-		return api.BackupMapping{}, api.Errorf(api.Invalid, "the duration of a mapping must be from 1s to %v",
-			api.MaxBackupLimit)
+	m, err := svc.newMapping(ctx, r)
+	if err != nil {
+		return api.BackupMapping{}, err
 	}
 	lifetime, leave, err := svc.registry.admit(context.WithoutCancel(ctx))
 	if err != nil {
 		return api.BackupMapping{}, err
 	}
-	m := &pointMapping{done: make(chan struct{})}
-	m.BackupMapping = api.BackupMapping{ID: store.NewID(), Node: svc.name, Allow: r.Allow, Until: time.Now().Add(limit).UTC()}
-	lifetime, m.end = context.WithTimeout(lifetime, limit)
+	lifetime, m.end = context.WithDeadlineCause(lifetime, m.Until,
+		api.Errorf(api.Unavailable, "the mapping has reached its time limit").WithHint("use a longer --limit"))
+	m.reader.onDamage = func(err error) { svc.reportFault(lifetime, m, "reads of a damaged part fail: "+err.Error()) }
+	read := func(p []byte, off int64) error { return m.reader.read(lifetime, p, off) }
+	m.overlay = overlay.New(read, svc.stateDir, m.OverlaySize)
 	finish := func() {
 		m.end()
+		m.overlay.Close()
 		m.reader.close()
 		svc.unpinMapping(lifetime, m)
 		svc.mappings.byID.Delete(m.ID)
@@ -71,12 +65,14 @@ func (svc *Service) MapBackup(ctx context.Context, r api.MapBackup) (api.BackupM
 		close(m.done)
 		leave()
 	}
+	ctx, job := svc.jobs.Start(ctx, "backup.map", r.Image, 0)
+	defer svc.jobs.End(job)
 	detach := context.AfterFunc(ctx, m.end)
 	defer detach()
 	if svc.mappings.count.Add(1) > maxMappings {
 		err = api.Errorf(api.Full, "a node maps at most %d backups", maxMappings).WithHint("see `lunarctl backup mappings`")
-	} else if err = svc.openMapping(lifetime, m, r); err == nil {
-		m.target, err = svc.targets.AddTemporary(m.ID, m.Size, r.Allow)
+	} else if err = svc.openMapping(lifetime, m, r, job); err == nil {
+		m.target, err = svc.targets.AddTemporary(m.ID, m.Size, m.Allow, r.ReadOnly)
 	}
 	if err != nil {
 		finish()
@@ -88,19 +84,35 @@ func (svc *Service) MapBackup(ctx context.Context, r api.MapBackup) (api.BackupM
 		m.Image, m.Point, r.From, m.Target)})
 	go func() {
 		defer finish()
-		m.target.Serve(lifetime, func(p []byte, off int64) error { return m.reader.read(lifetime, p, off) })
+		svc.serveMapping(lifetime, m)
 	}()
-	return m.BackupMapping, nil
+	return m.describe(), nil
+}
+
+// newMapping checks a request before the destination is read, which can take hours.
+func (svc *Service) newMapping(ctx context.Context, r api.MapBackup) (_ *pointMapping, err error) {
+	limit := cmp.Or(time.Duration(r.LimitNS), api.BackupLimit)
+	if limit < time.Second || limit > api.MaxBackupLimit {
+		return nil, api.Errorf(api.Invalid, "the duration of a mapping must be from 1s to %v", api.MaxBackupLimit)
+	}
+	m := &pointMapping{done: make(chan struct{}), reader: mappedReader{log: svc.log, damaged: map[string]bool{}}}
+	m.BackupMapping = api.BackupMapping{ID: store.NewID(), Node: svc.name, Until: time.Now().Add(limit).UTC()}
+	if m.OverlaySize, err = overlaySizeOf(r); err != nil {
+		return nil, err
+	}
+	if m.Allow, err = svc.targets.TemporaryInitiators(ctx, r.Allow); err != nil {
+		return nil, err
+	}
+	return m, nil
 }
 
 // openMapping finds the copy as a restore does, pins its point, and opens its files.
-func (svc *Service) openMapping(ctx context.Context, m *pointMapping, r api.MapBackup) error {
+func (svc *Service) openMapping(ctx context.Context, m *pointMapping, r api.MapBackup, job *operation.Job) error {
 	volume, image, err := api.SplitImage(r.Image)
 	if err != nil {
 		return err
 	}
 	reader := &m.reader
-	reader.log = svc.log
 	if reader.options, err = svc.destinationOptions(r.From, r.EnvFile, int64(mappedReadTimeout)); err != nil {
 		return err
 	}
@@ -115,7 +127,7 @@ func (svc *Service) openMapping(ctx context.Context, m *pointMapping, r api.MapB
 	search := &imageSearch{volume: volume, path: image, point: r.Point}
 	search.store = s
 	search.live, _ = svc.readLiveDisks(ctx) // the destination alone tells the newest copy under an old name
-	return archive.WithCopy(ctx, s, volume, search.chooser(ctx), func(c *archive.Copy) (err error) {
+	err = archive.WithCopy(ctx, s, volume, search.chooser(ctx), func(c *archive.Copy) (err error) {
 		warnings, refusal := svc.checkPlain(ctx, s, r.From, r.EnvFile, c.Folder())
 		if refusal != nil {
 			return refusal
@@ -128,11 +140,19 @@ func (svc *Service) openMapping(ctx context.Context, m *pointMapping, r api.MapB
 			return err
 		}
 		if c.Damaged() {
-			m.Warnings = append(m.Warnings, "this copy is known to be damaged: some of its data may be wrong")
+			m.Warnings = append(m.Warnings, "this copy is known to be damaged: reads of its damaged parts fail")
 		}
-		reader.chain, err = c.OpenRandom(ctx, s)
+		progress := func(done, total int64) { svc.jobs.SetTotal(job, total); job.SetDone(done) }
+		if reader.chain, err = c.OpenRandom(ctx, s, progress); err == nil {
+			reader.noteDamage(ctx, reader.chain.Incomplete())
+		}
 		return err
 	})
+	if errors.Is(err, qcow2.ErrDamaged) {
+		return api.Errorf(api.Failed, "no part of this copy can be verified: %v", err).
+			WithHint("map another point with --point; qemu-img can read the file without verification")
+	}
+	return err
 }
 
 // pinMapping only warns of a failure, since a read-only or full destination is still worth reading.
@@ -195,7 +215,7 @@ func (svc *Service) ownMappings(context.Context, struct{}) ([]api.BackupMapping,
 	all := []api.BackupMapping{}
 	for _, value := range svc.mappings.byID.Range {
 		if m, ok := value.(*pointMapping); ok {
-			all = append(all, m.BackupMapping)
+			all = append(all, m.describe())
 		}
 	}
 	return all, nil

@@ -74,10 +74,14 @@ func (w *Writer) Add(ctx context.Context, p *Point, s Source) error {
 		return err
 	}
 	plan.LUKS = encrypted
-	version, found, err := w.findWritten(ctx, s.File, plan)
+	sums := qcow2.NewChecksums(plan.FileSize())
+	verify := func(r io.Reader) error { return verifyFile(s.File, plan, sums.Tee(r)) }
+	version, found, err := w.findWritten(ctx, s.File, plan, verify)
 	if err == nil && !found {
-		version, err = w.store.Put(ctx, w.folder+"/"+s.File, qcow2.NewEncoder(s.File, plan, s.fill),
-			func(r io.Reader) error { return verifyFile(s.File, plan, r) })
+		version, err = w.store.Put(ctx, w.folder+"/"+s.File, qcow2.NewEncoder(s.File, plan, s.fill), verify)
+	}
+	if err == nil {
+		err = w.putChecksums(ctx, w.store, s.File, version, sums)
 	}
 	if err != nil {
 		return err
@@ -108,7 +112,9 @@ func fileOf(p qcow2.Plan, version string) *storedFile {
 }
 
 // findWritten looks for a version of a file that is complete and has the plan.
-func (w *Writer) findWritten(ctx context.Context, name string, plan qcow2.Plan) (version string, found bool, err error) {
+func (w *Writer) findWritten(
+	ctx context.Context, name string, plan qcow2.Plan, verify func(io.Reader) error,
+) (version string, found bool, err error) {
 	for _, e := range w.byName[name] {
 		if e.Size >= 0 && e.Size != plan.FileSize() {
 			continue
@@ -117,7 +123,7 @@ func (w *Writer) findWritten(ctx context.Context, name string, plan qcow2.Plan) 
 		if err != nil {
 			return "", false, err
 		}
-		if errors.Join(verifyFile(name, plan, r), r.Close()) == nil {
+		if errors.Join(verify(r), r.Close()) == nil {
 			return e.Version, true, nil
 		}
 	}

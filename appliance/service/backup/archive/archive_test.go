@@ -64,7 +64,7 @@ func TestCrashAtEveryStep(t *testing.T) {
 			t.Fatalf("no point is left after %d steps", steps)
 		}
 		must(t, m.run(keepOne, noCrash))
-		if files := m.files("[^.]*"); len(m.verify()) != 1 || len(files) != 2 {
+		if files := m.files("[^.]*"); len(m.verify()) != 1 || len(files) != 3 { // catalog, image, checksums
 			t.Fatalf("after a crash at step %d: %q", steps, files)
 		}
 	}

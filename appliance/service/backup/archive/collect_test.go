@@ -53,7 +53,7 @@ func TestLockIsReportedOnlyIfItLasts(t *testing.T) {
 		t.Errorf("%d runs were quiet", runs)
 	}
 	m.wrap = nil
-	if must(t, m.run(keepOne, noCrash)); len(m.files("[^.]*")) != 2 {
+	if must(t, m.run(keepOne, noCrash)); len(m.files("[^.]*")) != 3 {
 		t.Errorf("left over: %q", m.files("*"))
 	}
 }

@@ -174,7 +174,7 @@ func TestGoneImageKeepsNewestCopyToo(t *testing.T) {
 	for range 3 {
 		m.addPoint(keepAll, nil, "a1")
 	}
-	newest := m.files("a@*")[2]
+	newest := m.files("a@*.qcow2")[2]
 	must(t, os.Rename(newest, newest+".away"))
 	m.addPoint(keepOne, func(im *Image) bool { return im.Path == "a" }, "b2")
 	must(t, os.Rename(newest+".away", newest))
@@ -187,7 +187,7 @@ func TestGoneImageKeepsNewestCopyToo(t *testing.T) {
 func TestUnlistedCopyDoesNotExpire(t *testing.T) {
 	m := newModel(t, 1, block)
 	m.addPoint(keepAll, nil, "a1", "b2")
-	older := m.files("a@*")[0]
+	older := m.files("a@*.qcow2")[0]
 	m.addPoint(keepAll, nil, "b2")
 	aside := filepath.Join(t.TempDir(), "aside")
 	must(t, os.Rename(older, aside))
@@ -231,7 +231,7 @@ func TestGoneImageKeepsItsUnlistedCopy(t *testing.T) {
 	for range 2 {
 		m.addPoint(keepAll, nil, "a1")
 	}
-	files, first := m.files("a@*"), m.pointNames()[0]
+	files, first := m.files("a@*.qcow2"), m.pointNames()[0]
 	must(t, errors.Join(os.Remove(files[0]), os.Remove(files[1])))
 	m.addPoint(keepOne, func(im *Image) bool { return im.Path == "a" }, "b2")
 	if m.pointNames()[0] != first {

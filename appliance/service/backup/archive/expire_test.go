@@ -196,7 +196,7 @@ func TestNewestCopyOutlastsItsFilesAbsence(t *testing.T) {
 	m := newModel(t, 1, 0)
 	m.addPoint(keepAll, nil, "a1")
 	m.addPoint(keepAll, nil, "a1")
-	newest := m.files("a@*")[1]
+	newest := m.files("a@*.qcow2")[1]
 	must(t, os.Rename(newest, newest+".away"))
 	m.addPoint(keepOne, nil, "b2")
 	must(t, os.Rename(newest+".away", newest))

@@ -193,12 +193,12 @@ func TestEncryptedChain(t *testing.T) {
 	}
 	m.encrypt = true
 	all := m.verify()
-	if len(all) != 1 || len(m.files("*.qcow2.luks")) != 2 || len(m.files("[^.]*")) != 4 {
+	if len(all) != 1 || len(m.files("*.qcow2.luks")) != 2 || len(m.files("[^.]*")) != 6 {
 		t.Fatalf("%+v in %q", all, m.files("*"))
 	}
 	m.checkWithQEMU(all[0])
 	for name, data := range m.stored() {
-		for _, plain := range []string{"QFI\xfb", "disk.img", string(m.content[1<<20:][:32])} {
+		for _, plain := range []string{"QFI\xfb", "LUNARCRC", "disk.img", string(m.content[1<<20:][:32])} {
 			if strings.Contains(data, plain) {
 				t.Errorf("%s has %q", name, plain)
 			}

@@ -6,6 +6,7 @@ import (
 	"io"
 	"sync"
 
+	"lunar/appliance/api"
 	"lunar/appliance/service/backup/qcow2"
 	"lunar/datapath/layout"
 )
@@ -62,10 +63,17 @@ func (w *Writer) merge(ctx context.Context, name string) (*storedFile, error) {
 	}
 	closePair := sync.OnceFunc(pair.close)
 	defer closePair()
+	sums := qcow2.NewChecksums(plan.FileSize())
 	version, err := w.store.Put(ctx, w.pathOf(name), qcow2.NewEncoder(name, plan, pair.fill), func(r io.Reader) error {
 		defer closePair() // NFS and SMB cannot replace an open file atomically
-		return errors.Join(pair.finish(), verifyFile(name, plan, r))
+		return errors.Join(pair.finish(), verifyFile(name, plan, sums.Tee(r)))
 	})
+	if err != nil {
+		return nil, err
+	}
+	if err = w.putChecksums(ctx, w.store, name, version, sums); api.CodeOf(err) == api.Full {
+		err = nil // the merge is about to free space, and a mapping can compute the checksums
+	}
 	return fileOf(plan, version), err
 }
 

@@ -32,7 +32,7 @@ func TestMergesShareOneCatalog(t *testing.T) {
 
 func TestCrashInBatchOfMerges(t *testing.T) {
 	images := []string{"a1", "b2"}
-	for steps, err := 12, errCrash; err != nil; steps++ { // the earlier steps write the point
+	for steps, err := 18, errCrash; err != nil; steps++ { // the earlier steps write the point
 		m := newModel(t, 1, 0)
 		m.addPoint(keepAll, nil, images...)
 		if err = m.tryPoint(keepOne, steps, nil, images...); !errors.Is(err, errCrash) {
@@ -41,7 +41,7 @@ func TestCrashInBatchOfMerges(t *testing.T) {
 		m.listCopies()
 		m.checkAsOlderRelease()
 		m.addPoint(keepOne, nil, images...)
-		if got := m.listCopies(); got != "3:a,b" || len(m.files("[^.]*")) != 3 {
+		if got := m.listCopies(); got != "3:a,b" || len(m.files("[^.]*")) != 5 {
 			t.Fatalf("after a crash at step %d: %s, %q", steps, got, m.files("*"))
 		}
 	}

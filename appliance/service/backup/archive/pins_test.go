@@ -197,7 +197,7 @@ func TestPinComesAfterThePointWasTrimmed(t *testing.T) {
 	if left, err := CheckPin(ctx, s, w.folder, pin); err != nil || len(left) > 0 {
 		t.Errorf("the pin keeps %v, %v", left, err)
 	}
-	if _, err := selected.OpenRandom(ctx, s); api.CodeOf(err) != api.NotFound {
+	if _, err := selected.OpenRandom(ctx, s, nil); api.CodeOf(err) != api.NotFound {
 		t.Errorf("mapping the expired copy: %v", err)
 	}
 }

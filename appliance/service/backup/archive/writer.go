@@ -264,18 +264,22 @@ func (w *Writer) garbage() (catalogs, images []destination.Entry) {
 			if e.Partial() || e.Name != w.current && generation(e) < w.newest {
 				catalogs = append(catalogs, e)
 			}
-		case w.isStaleSetup(e), w.isStaleClearance(e), isStalePin(e):
+		case w.isStaleSetup(e), w.isStaleClearance(e), w.isStaleChecksums(e), isStalePin(e):
 			images = append(images, e)
 		case strings.HasSuffix(name, markSuffix):
 			if marked := strings.TrimSuffix(name, markSuffix); imageName.MatchString(marked) && w.Files[marked] == nil {
 				images = append(images, e)
 			}
 		case point == "", f != nil && !e.Partial() && (f.Version == e.Version || !w.present(name)):
-		case !slices.ContainsFunc(w.Points, func(p *Point) bool { return p.Pending && p.Name == point }):
+		case !w.isPending(point):
 			images = append(images, e)
 		}
 	}
 	return catalogs, images
+}
+
+func (c *Catalog) isPending(point string) bool {
+	return slices.ContainsFunc(c.Points, func(p *Point) bool { return p.Pending && p.Name == point })
 }
 
 // Orphans returns the number of images' files that no point needs, and their length as far as it is listed.

@@ -2,6 +2,7 @@ package destination
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -20,13 +21,24 @@ func (f readAtFunc) ReadAt(p []byte, off int64) (int, error) { return f(p, off) 
 // CheckRandomAccess refuses a store that can only stream whole files.
 func CheckRandomAccess(s Store) error {
 	switch s := s.(type) {
-	case *folderStore:
+	case *folderStore, *rcloneStore:
 		return nil
 	case *encryptingStore:
 		return CheckRandomAccess(s.Store)
 	}
-	return api.Errorf(api.Invalid, "only a backup in a folder, on NFS or on SMB can be mapped").
+	return api.Errorf(api.Invalid, "a backup in restic cannot be mapped, because restic reads only whole files").
 		WithHint("restore the image under another name: lunarctl backup restore VOLUME/PATH --as VOLUME/PATH")
+}
+
+// ReadAhead returns how much of a file is worth reading at once, or 0 if small reads are cheap.
+func ReadAhead(s Store) int64 {
+	switch s := s.(type) {
+	case *rcloneStore:
+		return minRange
+	case *encryptingStore:
+		return ReadAhead(s.Store)
+	}
+	return 0
 }
 
 // OpenRandom opens an image's file for reads at any offset. The file stays open until the store is closed, and its
@@ -35,6 +47,8 @@ func OpenRandom(ctx context.Context, s Store, name string) (io.ReaderAt, error) 
 	switch s := s.(type) {
 	case *folderStore:
 		return s.openRandom(ctx, name)
+	case *rcloneStore:
+		return s.openRandom(ctx, name), nil
 	case *encryptingStore:
 		return s.openRandom(ctx, name)
 	}
@@ -48,10 +62,12 @@ func (s *folderStore) openRandom(ctx context.Context, name string) (io.ReaderAt,
 	}
 	return readAtFunc(func(p []byte, off int64) (int, error) {
 		own := make([]byte, len(p)) // an abandoned read must not reach the caller's buffer
-		if err := s.do(ctx, func() error { _, err := f.ReadAt(own, off); return err }); err != nil {
+		var n int
+		err := s.do(ctx, func() (err error) { n, err = f.ReadAt(own, off); return err })
+		if err != nil && !errors.Is(err, io.EOF) {
 			return 0, err
 		}
-		return copy(p, own), nil
+		return copy(p, own[:n]), err
 	}), nil
 }
 
@@ -75,10 +91,9 @@ func (s *encryptingStore) openRandom(ctx context.Context, name string) (io.Reade
 	return readAtFunc(func(p []byte, off int64) (int, error) {
 		sectors := layout.Range{Off: off, Len: int64(len(p))}.Align(encryption.SectorSize)
 		buf := make([]byte, sectors.Len)
-		if _, err := stored.ReadAt(buf, encryption.LUKSHeaderSize+sectors.Off); err != nil {
-			return 0, err
-		}
+		n, err := stored.ReadAt(buf, encryption.LUKSHeaderSize+sectors.Off)
+		buf = buf[:n-n%encryption.SectorSize]
 		container.Decrypt(buf, buf, sectors.Off)
-		return copy(p, buf[off-sectors.Off:]), nil
+		return copy(p, buf[min(off-sectors.Off, int64(len(buf))):]), err
 	}), nil
 }

@@ -26,6 +26,7 @@ type rcloneStore struct {
 	program *helperProgram
 	remote  string
 	sizes   map[string]int64 // of the files that exist; -1: unknown
+	ranges  []*rangeStream   // the most recently used last
 }
 
 // headSize is how much of a moved file is compared. It covers a qcow2 header with its backing file's name.
@@ -204,6 +205,10 @@ func (s *rcloneStore) StoredName(name string) string { return name }
 
 // Close implements Store.
 func (s *rcloneStore) Close() {
+	for _, r := range s.ranges {
+		r.close()
+	}
+	s.ranges = nil
 	if c := s.program.named; c != nil {
 		c.Close()
 	}

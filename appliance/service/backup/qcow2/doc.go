@@ -13,4 +13,7 @@
 //
 // In a compressed file each cluster of data is one zstd frame, and the frames follow each other without
 // gaps. Its clusters are larger, unless that would hide parts of the backing file.
+//
+// The trailer verifies only a whole file. A RandomReader needs Checksums, which are stored apart: release 0.8 derives
+// a file's length from its tables, and would call a longer file damaged.
 package qcow2

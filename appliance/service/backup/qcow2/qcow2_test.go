@@ -169,7 +169,7 @@ func FuzzRandomReader(f *testing.F) {
 	f.Add(encode(compressed(smallPlan)), uint32(3))
 	f.Fuzz(func(t *testing.T, file []byte, sector uint32) {
 		p := Piece{Off: int64(sector) * sectorSize, Buf: make([]byte, 64<<10)}
-		r, err := NewRandomReader("f", bytes.NewReader(file))
+		r, err := NewRandomReader("f", bytes.NewReader(file), checksumsOf(file), NewBlockCache(1<<20, 0))
 		if err == nil {
 			_, err = r.Read(p, layout.Span(p.Off, p.Off+int64(len(p.Buf))))
 		}

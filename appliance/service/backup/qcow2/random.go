@@ -12,8 +12,8 @@ import (
 	"lunar/datapath/layout"
 )
 
-// RandomReader reads any part of a file by its tables, so opening it does not depend on its size. It cannot verify the
-// file's checksum. One goroutine uses it.
+// RandomReader reads any part of a file by its tables. It verifies every byte that it uses, so a damaged block costs
+// only the data that it holds or leads to. One goroutine uses it.
 type RandomReader struct {
 	Size    int64
 	Backing string
@@ -22,8 +22,10 @@ type RandomReader struct {
 	layout  *fileLayout // of an empty file: only its sizes count
 }
 
-// NewRandomReader reads the header of the file name.
-func NewRandomReader(name string, in io.ReaderAt) (*RandomReader, error) {
+// NewRandomReader reads the header of the file name. A merge changes the header, so checksums from before the merge
+// give ErrDamaged.
+func NewRandomReader(name string, file io.ReaderAt, sums *Checksums, cache *BlockCache) (*RandomReader, error) {
+	in := &verifiedFile{Checksums: sums, name: name, in: file, cache: cache}
 	d := &Decoder{name: name, in: io.NewSectionReader(in, 0, minCluster), sum: newSum(name)}
 	if _, err := d.readHeader(); err != nil {
 		return nil, err

@@ -30,7 +30,7 @@ func TestMappedPoint(t *testing.T) {
 	n.run(dir, "--compress")
 	n.write("write -P 2 1M 4k", "discard 4M 1M")
 	point, want := n.run(dir).Point.Name, n.export("V/disk.img")
-	m, url := n.mapBackup(dir)
+	m, url := n.mapBackup(dir, "--read-only")
 	for range 2 {
 		n.write("write -P 3 0 16M")
 		n.run(dir, "--keep", "1")
@@ -39,7 +39,7 @@ func TestMappedPoint(t *testing.T) {
 	n.refused("backup delete V --all --force --from "+dir, "is mapped")
 	n.compare(want, url)
 	if _, err := lab.QemuIO(n.ctx, url, "write 0 4k"); err == nil {
-		t.Error("a backup was written")
+		t.Error("a read-only mapping was written")
 	}
 	if _, err := lab.Run(n.ctx, "iscsi-inq", "-i", "iqn.2026-01.lunar.test:other", url); err == nil {
 		t.Error("another initiator has logged in")

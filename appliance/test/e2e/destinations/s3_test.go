@@ -3,7 +3,9 @@ package destinations
 import (
 	"os"
 	"testing"
+	"time"
 
+	"lunar/appliance/api"
 	"lunar/appliance/test/lab"
 	"lunar/appliance/test/lab/backupserver"
 )
@@ -24,6 +26,7 @@ func TestS3(t *testing.T) {
 	r.ctl(n1, "backup run Volume1 --to dest:s3")
 	r.ctl(n1, "backup prune Volume1 --keep 1 --from dest:s3")
 	r.ctl(n2, "backup verify --from dest:s3")
+	r.readMapped(n2, "s3")
 	r.ctl(n1, "schedule create db database --keep 2 --when monthly --encrypt --to dest:s3 --env-file "+envFile)
 	r.ctl(n1, "schedule run db")
 	r.ctl(n1, "schedule delete db")
@@ -41,4 +44,17 @@ func TestS3(t *testing.T) {
 
 	// Root may use a loopback address. TLS works there only if rclone does not bypass the relay.
 	r.check(r.add(n, "local", backupserver.StartS3WithTLS(t, "127.0.0.1:9000").Spec("127.0.0.1")))
+}
+
+// readMapped maps the newest point, and compares its content.
+func (r *rig) readMapped(n *lab.ClusterNode, name string) {
+	r.t.Helper()
+	began := time.Now()
+	m, err := n.API.MapBackup(r.ctx, api.MapBackup{Image: lab.ClusterImage, From: "dest:" + name,
+		Allow: []string{"iqn.2008-11.org.linux-kvm"}})
+	r.check(err)
+	opened := time.Now()
+	r.check(lab.Equal(r.ctx, string(r.twin), n.URL(m.Target)))
+	r.t.Logf("mapped in %v, and read in %v", opened.Sub(began), time.Since(opened))
+	r.check(n.API.UnmapBackup(r.ctx, m.ID, true))
 }

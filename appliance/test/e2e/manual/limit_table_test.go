@@ -162,6 +162,8 @@ var limitTables = map[string][]limit{
 		{"backup shares mounted on a node at once", asCount, "appliance/machine/shares.MaxMounts", "TestLimitOfMounts"},
 		{"mapped backups of a node", asCount, "appliance/service/backup.maxMappings",
 			"appliance/test/e2e/backup.TestMappedPoint"},
+		{"overlay of a mapped backup", asSize, "appliance/api.MaxOverlaySize",
+			"appliance/test/e2e/backup.TestOverlayOfAMappedPoint"},
 		{"time of a backup by NBD", asTime, "appliance/api.MaxBackupLimit", "appliance/daemon.TestLimitsOfBackups"},
 		{"files in a chain; then a full copy follows", asCount, "appliance/service/backup/archive.maxChain",
 			"TestLimitOfAChain"},

@@ -219,6 +219,7 @@ func (s *protectedNode) restoreDeleted() {
 	s.awaitText("Volume1/db.img is restored")
 	s.closeDialogs()
 	s.awaitText("Pinned")
+	s.awaitText("0 B of 2 GiB")
 	s.screenshotVariants("points-mapped")
 	s.clickButtons("Unmap …", "Unmap")
 	s.waitFor("no mapping", "!document.querySelector('main').innerText.includes('lunar.backup:')")

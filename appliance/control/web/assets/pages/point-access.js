@@ -1,6 +1,6 @@
-// Pins of restore points, and restore points as read-only LUNs.
+// Pins of restore points, and restore points as temporary LUNs.
 import { change, get } from '../api.js';
-import { ask, button, fill, h, problem, table, when } from '../ui.js';
+import { ask, button, bytes, fill, h, problem, table, when } from '../ui.js';
 import { askBeforeForce } from './force.js';
 import { listOf } from './replica-words.js';
 import { folderOf, report } from './restore.js';
@@ -37,11 +37,18 @@ export const mapCopy = (d, point, copy, done) =>
   ask({
     title: `Map ${copy.image}`,
     verb: 'Map',
-    about: 'This node serves the backup as a read-only LUN for 24 hours, so that you can copy single files.',
-    fields: [{ name: 'allow', label: 'Initiators', type: 'textarea', required: true, hint: 'one per line' }],
-    act: async ({ allow }) => {
+    about:
+      'This node serves the backup as a LUN for 24 hours, so that you can copy single files. ' +
+      'Writes never reach the backup, and are discarded when the mapping ends.',
+    fields: [
+      { name: 'allow', label: 'Hosts or initiators', type: 'textarea', required: true, hint: 'one per line' },
+      { name: 'overlay', label: 'Space for writes', type: 'size', required: true, value: 2 ** 31 },
+      { name: 'readOnly', label: 'Read-only', type: 'check', hint: 'no journal can replay, so files may be outdated' },
+    ],
+    act: async ({ allow, overlay, readOnly }) => {
       const image = folderOf(copy) + copy.image.slice(copy.image.indexOf('/'));
-      const request = { image, from: d.to, env_file: d.envFile, point: point.name, allow: listOf(allow) };
+      const writes = readOnly ? { read_only: true } : { overlay_size: overlay };
+      const request = { image, from: d.to, env_file: d.envFile, point: point.name, allow: listOf(allow), ...writes };
       /** @type {Schema<'BackupMapping'>} */
       const m = await change('POST', '/backup-mappings', request);
       done();
@@ -58,7 +65,7 @@ function unmap(m, done) {
   ask({
     title,
     verb: 'Unmap',
-    about: 'The target is removed, and the restore point can expire again.',
+    about: 'The target is removed, its writes are discarded, and the restore point can expire again.',
     act: (_, form) =>
       askBeforeForce({ title, verb: 'Unmap anyway', form }, async (force) => {
         await change('DELETE', `/backup-mappings/${m.id}?force=${force}`);
@@ -83,12 +90,17 @@ export async function showMappings(place, signal, changed) {
       m.target,
       m.node,
       when(m.until),
+      m.overlay_size ? `${bytes(m.overlay_used)} of ${bytes(m.overlay_size)}` : 'read-only',
       button('Unmap …', () => unmap(m, changed)),
     ]);
-    const columns = ['Mapped image', 'Point', 'Target', 'Node', 'Until', ''];
+    const columns = ['Mapped image', 'Point', 'Target', 'Node', 'Until', 'Temporary writes', ''];
+    const notices = all.flatMap((m) =>
+      (m.warnings ?? []).map((text) => h('p', { class: 'notice' }, `${m.image}: ${text}`)),
+    );
     fill(
       place,
-      rows.length > 0 && h('div', { class: 'panel mappings' }, table('Mapped restore points', columns, rows, '')),
+      rows.length > 0 &&
+        h('div', { class: 'panel mappings' }, table('Mapped restore points', columns, rows, ''), notices),
     );
   } catch (e) {
     if (!signal.aborted) fill(place, problem(e));

@@ -1,0 +1,87 @@
+package archive
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"path"
+	"strings"
+
+	"lunar/appliance/service/backup/destination"
+	"lunar/appliance/service/backup/qcow2"
+)
+
+// The checksums of NAME.qcow2 lie beside it, in NAME.sums. They are computed while the file is read back and verified.
+//
+// Only mappings need them, and the catalog does not list them. They can be missing, damaged, or outdated by a merge
+// that was interrupted or done by release 0.8. None of that is damage of the backup: a mapping then verifies the whole
+// file, and so computes them again.
+const (
+	imageExtension     = ".qcow2"
+	checksumsExtension = ".sums"
+)
+
+func checksumsOf(file string) string {
+	return strings.TrimSuffix(file, imageExtension) + checksumsExtension
+}
+
+// putChecksums stores the checksums of a file's version. Only restic has versions, and its files cannot be mapped.
+func (c *Catalog) putChecksums(
+	ctx context.Context, s destination.Store, file, version string, sums *qcow2.Checksums,
+) error {
+	if version != "" {
+		return nil
+	}
+	_, err := destination.PutBytes(ctx, s, c.pathOf(checksumsOf(file)), sums.Encode(file))
+	return err
+}
+
+// storedChecksums returns nil unless the destination has readable checksums of a file.
+func (c *Catalog) storedChecksums(ctx context.Context, s destination.Store, file string) *qcow2.Checksums {
+	if len(c.byName[checksumsOf(file)]) == 0 {
+		return nil
+	}
+	r, err := s.Open(ctx, c.pathOf(checksumsOf(file)), "")
+	if err != nil {
+		return nil
+	}
+	defer func() { _ = r.Close() }()
+	data, _ := io.ReadAll(io.LimitReader(r, qcow2.MaxChecksumsSize)) // a part does not decode
+	sums, _ := qcow2.DecodeChecksums(file, data)
+	return sums
+}
+
+// computeChecksums verifies a whole file of that length, and reports each read to progress.
+func (c *Catalog) computeChecksums(
+	ctx context.Context, s destination.Store, file string, length int64, progress io.Writer,
+) (*qcow2.Checksums, error) {
+	r, err := s.Open(ctx, c.pathOf(file), "")
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = r.Close() }()
+	sums := qcow2.NewChecksums(length)
+	d, err := qcow2.NewDecoder(file, io.TeeReader(sums.Tee(r), progress))
+	if err != nil {
+		return nil, err
+	}
+	if d.FileSize() != length {
+		return nil, fmt.Errorf("%s %w: its length is wrong", file, qcow2.ErrDamaged)
+	}
+	if err := d.Finish(); err != nil {
+		return nil, err
+	}
+	return sums, nil
+}
+
+// isStaleChecksums reports whether an entry has the checksums of a file that has left the catalog, or is the rest of
+// an unfinished Put of checksums.
+func (w *Writer) isStaleChecksums(e destination.Entry) bool {
+	stem, ok := strings.CutSuffix(path.Base(e.Name), checksumsExtension)
+	if !ok {
+		return false
+	}
+	file := stem + imageExtension
+	point := pointOfFile(file)
+	return point != "" && !w.isPending(point) && (w.Files[file] == nil || e.Partial())
+}
