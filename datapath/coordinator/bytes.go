@@ -38,7 +38,7 @@ func (im *image) writeUnaligned(ctx context.Context, r layout.Range, p []byte) e
 			return im.writePartialBlocks(p, r, op.Range, true)
 		}
 		did := effectNone
-		err := im.c.chains.Unsealed(im.id, func() (err error) {
+		err := im.c.unsealed(im.id, func() (err error) {
 			did, err = im.writeThroughCache(r, p)
 			return err
 		})

@@ -14,6 +14,24 @@ import (
 // A term begins by recovering the snapshots from a repair, if there was one, and ends by recording the digests with which
 // the next term validates them. Package chain explains both.
 
+// mountHistory is what Open has learned about the time before its term.
+type mountHistory struct {
+	previous volumeOwner
+	repaired bool
+	marked   bool // the volume's repair marker is set; guarded by namesMu
+}
+
+// markVolume sets the volume's repair marker. All that a repair has left without a name has one again by then. The caller
+// holds namesMu, or opens the volume.
+func (c *Coordinator) markVolume() error {
+	if c.history.marked {
+		return nil
+	}
+	err := c.chains.MarkVolume()
+	c.history.marked = err == nil
+	return err
+}
+
 // openChains claims the volume and opens its chains. Nothing else uses the volume yet.
 func (c *Coordinator) openChains() error {
 	previous, ownerErr := readOwner(c.fs, ownerAttribute)
@@ -32,7 +50,7 @@ func (c *Coordinator) openChains() error {
 	if ownerErr != nil && !errors.Is(ownerErr, ErrForeign) && !c.chains.Empty() {
 		return ownerErr // a failed read must not lose the token
 	}
-	c.fs.UseSeals(c.chains)
+	c.fs.UseSeals(sealKeeper{c})
 	repaired := c.opts.Repaired || !marked && c.chains.ShowsRepair()
 	// A chain that is still in lost+found misses this term's writes, so it must never be trusted again.
 	trusted := c.chains.EndedCleanly(previous.generation) && restoreErr == nil
@@ -42,9 +60,7 @@ func (c *Coordinator) openChains() error {
 	if repaired {
 		c.recoverChains(restoreErr)
 	}
-	if !marked {
-		_ = c.chains.MarkVolume() // else the next mount looks at the chains' markers
-	}
+	c.history = mountHistory{previous: previous, repaired: repaired, marked: marked}
 	err = c.chains.Begin()
 	c.chainsBegun = err == nil
 	return err

@@ -31,7 +31,7 @@ func (im *image) openChain(st protocol.Stat) (err error) {
 		return err
 	}
 	w, err := im.c.chains.NewWriter(im.id, im.file, st.Size, im.c.saveUnit())
-	if w == nil {
+	if w == nil && (err != nil || !im.isCloned()) { // the source of an unfinished snapshot has a seal too
 		return err
 	}
 	im.saver.Store(w) // it has nothing to close before the first change

@@ -229,7 +229,7 @@ func (c *Coordinator) endConversion(ctx context.Context, damaged []string) error
 	case c.chains.Token() == "":
 		return nil
 	}
-	if err := c.chains.RemoveVolumeFiles(); err != nil {
+	if err := c.chains.RemoveCleanEnd(); err != nil {
 		return err
 	}
 	return c.changeToken("")

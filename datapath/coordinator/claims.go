@@ -206,7 +206,7 @@ func (im *image) giveUp(r layout.Range, change func() error) error {
 // setSize durably changes a file's size from one to another, under a claim. XFS also writes the block in
 // which the shorter size ends.
 func (c *Coordinator) setSize(id protocol.ImageID, f *os.File, from, to int64, key protocol.Key) error {
-	resize := func() error { return c.chains.Unsealed(id, func() error { return c.tree.SetSize(f, to, key) }) }
+	resize := func() error { return c.unsealed(id, func() error { return c.tree.SetSize(f, to, key) }) }
 	if c.fs.Type() != filesystem.XFS {
 		return resize()
 	}
@@ -309,5 +309,5 @@ func (im *image) writeBufferedClaimed(p []byte, off int64) error {
 		return im.writeBufferedClaimed(p[half:], off+half)
 	}
 	write := func() error { return filesystem.WriteBuffered(im.file, p, off) }
-	return im.c.withClaim(k, func() error { return im.c.chains.Unsealed(im.id, write) })
+	return im.c.withClaim(k, func() error { return im.c.unsealed(im.id, write) })
 }

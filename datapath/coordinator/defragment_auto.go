@@ -305,8 +305,8 @@ func readPassRecord(f *os.File) (r passRecord) {
 	return r
 }
 
-func (r passRecord) write(fs *filesystem.Mount, f *os.File) error {
+func (r passRecord) write(c *Coordinator, id protocol.ImageID, f *os.File) error {
 	value := fmt.Append(nil, r.next, r.extents, r.moved, r.limited, r.retry)
 	set := func() error { return unix.Fsetxattr(int(f.Fd()), passAttribute, value, 0) }
-	return filesystem.AsReadError(fs.Unsealed(f, set)) // it may concern one sector
+	return filesystem.AsReadError(c.unsealed(id, set)) // it may concern one sector
 }

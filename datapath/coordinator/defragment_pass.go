@@ -166,7 +166,7 @@ func (p *defragmentPass) begin(ctx context.Context) (worthwhile bool, err error)
 		p.begun = true
 		return true, nil
 	}
-	return false, p.record.write(p.a.c.fs, p.file)
+	return false, p.record.write(p.a.c, p.ID, p.file)
 }
 
 // completeSurvey starts or continues a survey, and sets Extents.
@@ -250,7 +250,7 @@ func (p *defragmentPass) finish(ctx context.Context) error {
 	m := DefragmentProgress{Before: p.record.extents, Now: p.Extents, Looked: p.Size, Moved: p.record.moved}
 	p.record.next = 0
 	p.record.extents = p.Extents
-	err := p.record.write(p.a.c.fs, p.file)
+	err := p.record.write(p.a.c, p.ID, p.file)
 	if err == nil && m.Moved > 0 && p.a.Finished != nil {
 		p.a.Finished(p.Path, m)
 	}
@@ -436,7 +436,7 @@ func (p *defragmentPass) step(ctx context.Context, first joinRun, window layout.
 	}
 	p.record.limited = p.record.limited || limited
 	p.report()
-	if err := errors.Join(err, p.record.write(p.a.c.fs, p.file)); err != nil {
+	if err := errors.Join(err, p.record.write(p.a.c, p.ID, p.file)); err != nil {
 		return 0, err
 	}
 	return next, p.pay(ctx, cost, 0)

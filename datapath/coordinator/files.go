@@ -184,7 +184,7 @@ func (c *Coordinator) renameToNew(from, to string) error {
 	rename := func() error { return c.fs.Rename(from, to, unix.RENAME_NOREPLACE) }
 	if strings.HasPrefix(to, protocol.MoveFolder) {
 		// The seal is lifted first, because nothing may wait for a chain while it has the reserve.
-		return c.chains.Unsealed(c.tree.IDAt(from), func() error { return c.fs.WithReserve(rename) })
+		return c.unsealed(c.tree.IDAt(from), func() error { return c.fs.WithReserve(rename) })
 	}
 	return rename()
 }
@@ -246,7 +246,7 @@ func (c *Coordinator) changeInode(ctx context.Context, m protocol.Meta, p, opera
 			return err
 		}
 		defer func() { _ = f.Close() }()
-		if err := c.chains.Unsealed(st.ID, func() error { return fn(f) }); err != nil {
+		if err := c.unsealed(st.ID, func() error { return fn(f) }); err != nil {
 			return err
 		}
 		c.fs.CrashPoint("changed")

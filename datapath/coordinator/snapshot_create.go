@@ -164,6 +164,9 @@ func (s *snapshotBuilder) take(ctx context.Context, paths []string, source snaps
 		err = s.recordPoints()
 	}
 	if err == nil {
+		err = s.sealSources()
+	}
+	if err == nil {
 		err = s.describe()
 	}
 	if err != nil {
@@ -174,6 +177,19 @@ func (s *snapshotBuilder) take(ctx context.Context, paths []string, source snaps
 		return err
 	}
 	c.opts.Log.Info("snapshot taken", "name", s.name, "images", len(paths), "hold", s.paused)
+	return nil
+}
+
+// sealSources follows the instant, from which the images keep their times. Nobody changes the file of another snapshot.
+func (s *snapshotBuilder) sealSources() error {
+	if s.copies {
+		return nil
+	}
+	for _, k := range s.made.clones {
+		if err := s.c.snapshots.SealSource(k.from, k.into, s.c.opts.Epoch); err != nil {
+			return explain(k.source.Name(), "seal", err)
+		}
+	}
 	return nil
 }
 
@@ -204,6 +220,9 @@ func (s *snapshotBuilder) begin(paths []string, source snapshotSource) error {
 		return err
 	}
 	if err := errors.Join(fs.RemoveAll(s.folder()), fs.MkdirAll(catalog.SnapshotFolder), fs.MkdirAll(s.folder())); err != nil {
+		return err
+	}
+	if err := s.c.markVolume(); err != nil {
 		return err
 	}
 	chained := s.chained && s.c.wantsChains() // a conversion may have begun since

@@ -87,13 +87,22 @@ func (c *Coordinator) inheritSnapshots() error {
 			return err
 		}
 	}
-	if err := c.snapshots.ReleaseOtherSources(targets); err != nil {
+	if err := c.snapshots.ReleaseOtherSources(targets, c.keepNamelessSource); err != nil {
 		c.opts.Log.Warn("cannot release the source files of snapshots", "device", c.dev.Path, "err", err)
 	}
 	for _, s := range c.unfinished.all() {
 		c.finishInBackground(s)
 	}
 	return nil
+}
+
+// keepNamelessSource saves an image that only an unfinished snapshot has kept from a repair's lost+found. Without a
+// repair, a user has deleted it.
+func (c *Coordinator) keepNamelessSource(f *os.File) error {
+	if !c.history.repaired {
+		return nil
+	}
+	return c.chains.LinkAsLost(f)
 }
 
 // DiscardedSnapshots names the unfinished snapshots that Open has removed instead of taking them over.
@@ -148,8 +157,30 @@ func (c *Coordinator) inheritClone(s *unfinishedSnapshot, image protocol.Snapsho
 	if err == nil && !complete {
 		err = k.cover(image.Size)
 	}
+	if err == nil && !complete {
+		err = c.inheritSeal(k)
+	}
 	if err == nil {
 		c.clones.add(k)
 	}
 	return k, err
+}
+
+// inheritSeal checks that nothing but Lunar has changed the source of a clone, and seals it for this term.
+func (c *Coordinator) inheritSeal(k *liveClone) error {
+	if c.history.repaired {
+		return fmt.Errorf("%w: the volume was repaired", errUnfinishable)
+	}
+	var previous uint64
+	if c.history.previous.cluster != "" {
+		previous = c.history.previous.epoch
+	}
+	sealed, broken, err := c.snapshots.CheckSeal(k.into, previous)
+	switch {
+	case broken:
+		return fmt.Errorf("%w: its image was changed outside Lunar", errUnfinishable)
+	case !sealed:
+		return err
+	}
+	return c.snapshots.SealSource(k.from, k.into, c.opts.Epoch)
 }

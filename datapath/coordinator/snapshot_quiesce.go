@@ -157,6 +157,9 @@ func (m *heldImage) startClones(ctx context.Context, h *quiesceGroup) error {
 			err = m.im.startPoints(m.points)
 		}
 		for _, k := range m.clones {
+			if k.pledge != nil {
+				err = errors.Join(err, m.im.keepTimes())
+			}
 			err = errors.Join(err, k.start())
 		}
 		if err == nil {

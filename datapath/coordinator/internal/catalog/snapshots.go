@@ -24,12 +24,16 @@ type SnapshotStore struct {
 	isOpen  func(protocol.ImageID) bool
 	deleted func([]protocol.Snapshot)
 	listed  listCache
+	seals   sourceSeals
 }
 
 // NewSnapshotStore returns the store of a mount. isOpen reports whether a node has an image open.
 // deleted is called with the snapshots that Remove has tried to delete.
 func NewSnapshotStore(fs *filesystem.Mount, isOpen func(protocol.ImageID) bool, deleted func([]protocol.Snapshot)) *SnapshotStore {
-	return &SnapshotStore{fs: fs, isOpen: isOpen, deleted: deleted}
+	ss := &SnapshotStore{fs: fs, isOpen: isOpen, deleted: deleted}
+	ss.seals.sourceOf = map[protocol.ImageID]protocol.ImageID{}
+	ss.seals.changes = map[protocol.ImageID]int{}
+	return ss
 }
 
 // Folders within the volume's hidden folder.

@@ -83,11 +83,17 @@ func (ss *SnapshotStore) OpenSource(target protocol.ImageID) (*os.File, error) {
 
 // ReleaseSource undoes KeepSource, if that is necessary. It is durable with the next commit.
 func (ss *SnapshotStore) ReleaseSource(target protocol.ImageID) error {
-	return ss.fs.RemoveAll(sourceLink(target))
+	return ss.releaseLink(sourceLink(target))
 }
 
-// ReleaseOtherSources releases the sources of all files but these.
-func (ss *SnapshotStore) ReleaseOtherSources(targets []protocol.ImageID) error {
+func (ss *SnapshotStore) releaseLink(link string) error {
+	_ = ss.forgetSeal(link) // a seal without its link is never read
+	return ss.fs.RemoveAll(link)
+}
+
+// ReleaseOtherSources releases the sources of all files but these. It first passes a source that has no other name to
+// keep, and leaves the link if that fails.
+func (ss *SnapshotStore) ReleaseOtherSources(targets []protocol.ImageID, keep func(*os.File) error) error {
 	needed := map[string]bool{}
 	for _, id := range targets {
 		needed[sourceLink(id)] = true
@@ -95,10 +101,25 @@ func (ss *SnapshotStore) ReleaseOtherSources(targets []protocol.ImageID) error {
 	names, err := ss.fs.Names(sourceFolder)
 	for _, name := range names {
 		if link := path.Join(sourceFolder, name); !needed[link] {
-			err = errors.Join(err, ss.fs.RemoveAll(link))
+			err = errors.Join(err, ss.releaseOtherSource(link, keep))
 		}
 	}
 	return err
+}
+
+func (ss *SnapshotStore) releaseOtherSource(link string, keep func(*os.File) error) error {
+	f, err := ss.fs.Open(link, unix.O_PATH, 0)
+	if err != nil {
+		return err
+	}
+	st, err := filesystem.DescribeAt(f, "", link)
+	if err == nil && st.Links == 1 {
+		err = keep(f)
+	}
+	if err := errors.Join(err, f.Close()); err != nil {
+		return err
+	}
+	return ss.releaseLink(link)
 }
 
 // SetIncomplete records that a snapshot's file lacks blocks.

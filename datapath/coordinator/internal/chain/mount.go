@@ -105,10 +105,10 @@ func (s *Store) Begin() error {
 	return nil
 }
 
-// MarkVolume sets the volume's repair marker, unless it has no chain or its recovery may be incomplete. It is durable with the
+// MarkVolume sets the volume's repair marker, unless its recovery may be incomplete. It is durable with the
 // next commit.
 func (s *Store) MarkVolume() error {
-	if s.Empty() || s.frozen.Load() || s.historyUnknown {
+	if s.frozen.Load() || s.historyUnknown {
 		return nil
 	}
 	return s.setMarker(volumeMarker)
@@ -171,7 +171,7 @@ func (s *Store) End(policy DigestPolicy) error {
 	return errors.Join(err, s.fs.WithReserve(func() error { return s.withCleanEnd(unix.O_CREAT, record) }))
 }
 
-// RemoveVolumeFiles removes what a volume needs only while it has chains.
-func (s *Store) RemoveVolumeFiles() error {
-	return errors.Join(s.fs.RemoveAll(cleanEndFile), s.fs.RemoveAll(volumeMarker))
+// RemoveCleanEnd removes the record that a volume needs only while it has chains.
+func (s *Store) RemoveCleanEnd() error {
+	return s.fs.RemoveAll(cleanEndFile)
 }

@@ -30,7 +30,11 @@ func (s *Store) Deleting(id protocol.ImageID, remove func() error) error {
 func (s *Store) lift(id protocol.ImageID, deleting bool, change func() error) error {
 	ch := s.lockForChange(id)
 	if ch == nil {
-		return change()
+		err := change()
+		if ch := s.find(id); ch != nil && !ch.dropped.Load() { // a first snapshot may have sealed the image just before the change
+			_ = s.lift(id, false, func() error { return nil })
+		}
+		return err
 	}
 	if Retry(ch.load) != nil {
 		err := ch.beginOverflow(nil)

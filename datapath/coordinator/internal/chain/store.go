@@ -282,13 +282,9 @@ func (s *Store) lockOrCreate(id protocol.ImageID) (*chain, error) {
 	ch.mu.Lock()
 	s.mu.Lock()
 	s.chains[id] = ch
-	first := len(s.chains) == 1
 	s.mu.Unlock()
 	if err = ch.load(); err == nil {
 		err = ch.describeOlderFiles()
-	}
-	if err == nil && first {
-		err = s.MarkVolume()
 	}
 	if err != nil {
 		ch.mu.Unlock()

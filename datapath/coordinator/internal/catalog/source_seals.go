@@ -1,0 +1,136 @@
+package catalog
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path"
+	"sync"
+
+	"golang.org/x/sys/unix"
+
+	"lunar/datapath/filesystem"
+	"lunar/datapath/protocol"
+)
+
+// An unfinished snapshot takes what it lacks from its source, so it is wrong if another program has changed the source.
+// A seal detects that. It is an attribute of sourceFolder, named after the snapshot's file, with the source's change time.
+// Lunar writes a sealed source without changing that time, and removes the seal during any other change. A crash may
+// leave a source without a seal, which is accepted.
+
+// sourceSeals tracks the seals of one term.
+type sourceSeals struct {
+	mu       sync.Mutex // guards the fields below, and is held while seals are written
+	epoch    uint64
+	sourceOf map[protocol.ImageID]protocol.ImageID // by the ID of the snapshot's file
+	changes  map[protocol.ImageID]int              // running calls of Unsealed, by source
+}
+
+func sealName(link string) string { return "trusted.lunar.seal." + path.Base(link) }
+
+func sealText(epoch uint64, changed int64) string { return fmt.Sprintf("%d %d", epoch, changed) }
+
+// SealSource seals the source that KeepSource has kept for a snapshot's file, in the term of that epoch. It is durable
+// with the next commit.
+func (ss *SnapshotStore) SealSource(source, target protocol.ImageID, epoch uint64) error {
+	seals := &ss.seals
+	seals.mu.Lock()
+	defer seals.mu.Unlock()
+	seals.epoch = epoch
+	seals.sourceOf[target] = source
+	if seals.changes[source] > 0 {
+		return ss.removeSeal(sourceLink(target)) // the change seals it when it ends
+	}
+	return ss.writeSeal(target)
+}
+
+// CheckSeal reports whether the source of a snapshot's file has a seal, and whether another program has changed it. A
+// seal counts only if the previous term has written it, because release 0.8 changes sources without regard to seals. That
+// term's epoch is 0 if it is not known.
+func (ss *SnapshotStore) CheckSeal(target protocol.ImageID, previous uint64) (sealed, broken bool, err error) {
+	err = ss.withSource(target, func(folder *os.File, source protocol.File) error {
+		buf := make([]byte, 64)
+		n, err := filesystem.GetXattr(folder, sealName(sourceLink(target)), buf)
+		if err != nil {
+			return unlessUnset(err)
+		}
+		var epoch uint64
+		var changed int64
+		_, err = fmt.Sscanf(string(buf[:n]), "%d %d", &epoch, &changed)
+		sealed = err == nil
+		broken = sealed && (previous == 0 || epoch == previous) && changed != source.Changed
+		return nil
+	})
+	return sealed, broken, err
+}
+
+// Unsealed runs a change that alters the change time of a file, which may be a sealed source.
+func (ss *SnapshotStore) Unsealed(source protocol.ImageID, change func() error) error {
+	err := ss.countChange(source, 1, func(target protocol.ImageID) error { return ss.removeSeal(sourceLink(target)) })
+	if err == nil {
+		err = change()
+	}
+	_ = ss.countChange(source, -1, ss.writeSeal) // a source without a seal is accepted
+	return err
+}
+
+// countChange adds delta to the running changes of a source. At the start of the first and at the end of the last, it
+// calls update for each seal of that source.
+func (ss *SnapshotStore) countChange(source protocol.ImageID, delta int, update func(protocol.ImageID) error) (err error) {
+	seals := &ss.seals
+	seals.mu.Lock()
+	defer seals.mu.Unlock()
+	seals.changes[source] += delta
+	if seals.changes[source] == 0 {
+		delete(seals.changes, source)
+	} else if delta < 0 {
+		return nil
+	}
+	for target, sealed := range seals.sourceOf {
+		if sealed == source {
+			err = errors.Join(err, update(target))
+		}
+	}
+	return err
+}
+
+// forgetSeal removes the seal of a link that is about to be released.
+func (ss *SnapshotStore) forgetSeal(link string) error {
+	seals := &ss.seals
+	seals.mu.Lock()
+	defer seals.mu.Unlock()
+	var target protocol.ImageID
+	if _, err := fmt.Sscanf(path.Base(link), "%x", &target); err == nil {
+		delete(seals.sourceOf, target)
+	}
+	return ss.removeSeal(link)
+}
+
+func (ss *SnapshotStore) writeSeal(target protocol.ImageID) error {
+	return ss.withSource(target, func(folder *os.File, source protocol.File) error {
+		text := sealText(ss.seals.epoch, source.Changed)
+		return unix.Fsetxattr(int(folder.Fd()), sealName(sourceLink(target)), []byte(text), 0)
+	})
+}
+
+func (ss *SnapshotStore) removeSeal(link string) error {
+	folder, err := ss.fs.OpenDir(sourceFolder)
+	if err != nil {
+		return unlessAbsent(err)
+	}
+	defer func() { _ = folder.Close() }()
+	return unlessUnset(filesystem.RemoveXattr(folder, sealName(link)))
+}
+
+func (ss *SnapshotStore) withSource(target protocol.ImageID, use func(folder *os.File, source protocol.File) error) error {
+	folder, err := ss.fs.OpenDir(sourceFolder)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = folder.Close() }()
+	source, err := filesystem.DescribeAt(folder, path.Base(sourceLink(target)), "")
+	if err != nil {
+		return err
+	}
+	return use(folder, source)
+}
