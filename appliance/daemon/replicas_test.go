@@ -23,11 +23,16 @@ import (
 )
 
 // newSiteNode starts a node with an empty Volume1, at an address of its own.
-func newSiteNode(t *testing.T, last int) *testNode {
+func startSiteNode(t *testing.T, last int) *testNode {
 	b := newTestNode(t)
 	b.config.Engine.Rings = 1
 	b.config.Replication.Address = fmt.Sprintf("127.0.1.%d:3347", last)
 	b.start()
+	return b
+}
+
+func newSiteNode(t *testing.T, last int) *testNode {
+	b := startSiteNode(t, last)
 	_, err := b.client.AddVolume(t.Context(), api.AddVolume{Device: b.disk(), Format: "xfs"})
 	must(t, err)
 	return b

@@ -21,7 +21,7 @@ func (c *Coordinator) WriteBytes(ctx context.Context, call protocol.Call, p []by
 		err = ErrSize
 	}
 	if err == nil && r.Len > 0 {
-		err = im.writeUnaligned(ctx, r, p)
+		err = im.despiteSnapshots(ctx, r, false, func(ctx context.Context) error { return im.writeUnaligned(ctx, r, p) })
 	}
 	return im.explain(err, "write", off, len(p))
 }

@@ -57,12 +57,19 @@ func (c *Coordinator) compareAndWrite(
 		return -1, im.explain(err, "compare and write", off, len(data))
 	}
 	miscompare = -1
-	around, held := im.pageRange(r), im.pageRange(im.rangeToHold(r))
-	err = im.changeInTime(ctx, call.Once.Node != "", held, func() (mappingEffect, error) {
-		at, did, err := im.compareAndWrite(t, expect, data, r, held, fua)
-		miscompare = at
-		im.keepRange(around)
-		return did, err
+	remote := call.Once.Node != ""
+	err = im.despiteSnapshots(ctx, r, remote, func(ctx context.Context) error {
+		if t.partial { // the earlier try has changed what would be compared
+			return errPartlyWritten
+		}
+		t.decided = false
+		around, held := im.pageRange(r), im.pageRange(im.rangeToHold(r))
+		return im.changeInTime(ctx, remote, held, func() (mappingEffect, error) {
+			at, did, err := im.compareAndWrite(t, expect, data, r, held, fua)
+			miscompare = at
+			im.keepRange(around)
+			return did, err
+		})
 	})
 	if r, many := im.idleRange(time.Time{}); many {
 		im.releaseRange(r, time.Time{})

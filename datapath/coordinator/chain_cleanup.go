@@ -109,6 +109,7 @@ func (c *Coordinator) startChainCleanup() {
 			case <-c.cleaner.wake:
 				c.cleanQueuedChains(ctx)
 			case <-recheck.C:
+				c.cleaner.add(c.chains.Unreadable()...)
 				failed, _ := c.cleaner.failures()
 				c.cleaner.add(append(failed, c.chains.DeletedImages()...)...)
 			case <-ctx.Done():
@@ -137,6 +138,7 @@ func (c *Coordinator) cleanQueuedChains(ctx context.Context) {
 
 func (c *Coordinator) cleanChain(ctx context.Context, id protocol.ImageID) error {
 	err := c.chains.Clean(ctx, id)
+	c.chains.RecheckLayers(ctx, id)
 	if c.chains.Has(id) {
 		// A new layer makes each unit be saved again, which is worth it only when space is short.
 		if im := c.images.find(id); im != nil && im.saver.Load().LostItsPoint() && c.snapshots.CheckSpace() != nil {

@@ -89,6 +89,7 @@ func (c *Coordinator) examinePoints(all []protocol.Snapshot) []protocol.Snapshot
 		if err == nil {
 			s.CopyBeforeWrite = isStub
 			s.Damaged = damage
+			s.BadBlock, s.Unexamined = c.chains.Faults(s.ID)
 			s.Unverified = chain.IsUnverified(damage)
 		}
 	}

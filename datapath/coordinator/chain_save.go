@@ -3,7 +3,6 @@ package coordinator
 import (
 	"context"
 	"errors"
-	"fmt"
 	"os"
 	"slices"
 	"sync"
@@ -108,7 +107,7 @@ func (im *image) save(ranges ...layout.Range) error {
 		return nil
 	}
 	if err := w.Save(ranges...); err != nil {
-		return unsaved(err)
+		return &saveError{w, err}
 	}
 	im.c.fs.CrashPoint("saved")
 	im.mu.Lock()
@@ -140,10 +139,6 @@ func (im *image) grantAllSaved(ranges ...layout.Range) {
 	for _, r := range ranges {
 		im.grantSaved(r)
 	}
-}
-
-func unsaved(err error) error {
-	return fmt.Errorf("the old data cannot be saved for the image's snapshots: %w", err)
 }
 
 // grantSaved describes the written blocks of r to the local holders. The caller holds mu.
@@ -239,7 +234,7 @@ func (im *image) saveData(ctx context.Context, r layout.Range, clone bool) error
 		}
 	}
 	if err := w.SaveData(context.WithoutCancel(ctx), r, clone); err != nil {
-		return unsaved(err)
+		return &saveError{w, err}
 	}
 	im.c.fs.CrashPoint("saved")
 	return nil
@@ -251,10 +246,13 @@ const maxSavers = 4
 
 // saveQueue batches the transfers that wait for a save. The callers' limits bound its length.
 type saveQueue struct {
-	mu      sync.Mutex // guards the fields below
+	mu      sync.Mutex // guards the next three fields
 	waiting []*activeTransfer
 	savers  int
 	idle    bool // a saver has been started, and has not taken a batch yet
+
+	replaceMu sync.Mutex // held during replaceLayer, and so taken before any range; guards replaced
+	replaced  time.Time
 }
 
 // enqueueSave saves the range of f, and then continues its write.
@@ -386,7 +384,7 @@ func (h chainHost) copyPieces(from, to *os.File, pieces []*mappingWrite) error {
 	for _, piece := range pieces {
 		if !piece.done {
 			if err := filesystem.ReadPadded(from, piece.p, piece.off); err != nil {
-				return filesystem.AsReadError(err)
+				return filesystem.AsReadError(&unreadableError{piece.data(), err})
 			}
 		}
 		piece.done = false

@@ -38,7 +38,7 @@ func (c *Coordinator) Copy(ctx context.Context, to protocol.Call, off int64, fro
 	s := rangeCopy{target: target, source: source, r: r, at: layout.Range{Off: off, Len: r.Len}}
 	s.remote = to.Once.Node != ""
 	if err = s.check(); err == nil && r.Len > 0 {
-		err = s.run(ctx)
+		err = target.despiteSnapshots(ctx, s.at, s.remote, s.run)
 	}
 	return target.explain(err, "copy from "+source.name(), off, int(r.Len))
 }

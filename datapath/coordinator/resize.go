@@ -78,7 +78,8 @@ func (c *Coordinator) Resize(ctx context.Context, m protocol.Meta, p string, siz
 		im.shrunk = make(chan struct{})
 		im.shrinking.Store(true)
 		defer func() { im.shrinking.Store(false); close(im.shrunk); im.shrunk = nil }()
-		return c.besideNamespace(ctx, im, func() error { return im.shrink(ctx, size, m.Key, force) })
+		shrink := func(ctx context.Context) error { return im.shrink(ctx, size, m.Key, force) }
+		return c.besideNamespace(ctx, im, func() error { return im.despiteSnapshots(ctx, im.tailRange(size), false, shrink) })
 	})
 }
 

@@ -23,7 +23,9 @@ func (c *Coordinator) Write(ctx context.Context, call protocol.Call, p []byte, o
 	defer c.exit(&err)
 	r := layout.Range{Off: off, Len: int64(len(p))}
 	if err = errors.Join(im.checkWritable(), im.checkRange(r)); err == nil && r.Len > 0 {
-		if err = im.write(ctx, r, p, fua, call.Once.Node != ""); err == nil {
+		remote := call.Once.Node != ""
+		write := func(ctx context.Context) error { return im.write(ctx, r, p, fua, remote) }
+		if err = im.despiteSnapshots(ctx, r, remote, write); err == nil {
 			im.recordDemand(call, r)
 		}
 	}
@@ -162,18 +164,35 @@ func (im *image) writePartialBlocks(p []byte, r, held layout.Range, fua bool) (m
 	if blocks.End() > im.size() || !inPlace {
 		im.recordAllocation(r)
 	}
-	if blocks.End() > im.size() || !inPlace && held == im.pageRange(r) { // there is no unit to fill
+	if blocks.End() > im.size() {
 		return effectRemapped, im.writeBuffered(p, r.Off)
 	}
 	whole := filesystem.AlignedBuffer(int(blocks.Len))
-	if err := im.pread(whole, blocks.Off); err != nil {
-		return effectNone, err
+	if err := im.pread(whole, blocks.Off); err != nil { // r may be about to replace a bad sector
+		if err := im.readAround(whole, blocks.Off, r); err != nil {
+			return effectNone, err
+		}
+	} else if !inPlace && held == im.pageRange(r) { // there is no unit to fill
+		return effectRemapped, im.writeBuffered(p, r.Off)
 	}
 	copy(whole[r.Off-blocks.Off:], p)
 	if inPlace {
 		return effectNone, im.overwrite(whole, blocks.Off, fua)
 	}
 	return effectNone, im.writeAndCommit(whole, blocks.Off, held)
+}
+
+// readAround fills p, which begins at off, except for the range r within it.
+func (im *image) readAround(p []byte, off int64, r layout.Range) error {
+	if head := p[:r.Off-off]; len(head) > 0 {
+		if err := im.pread(head, off); err != nil {
+			return err
+		}
+	}
+	if tail := p[r.End()-off:]; len(tail) > 0 {
+		return im.pread(tail, r.End())
+	}
+	return nil
 }
 
 // recordAllocation keeps the regions of r from being granted for settleTime.

@@ -18,6 +18,9 @@ import (
 // A file system frees a deleted file in one go. ext4 does that within the removal. XFS does it in the
 // background, but an unmount waits for it, and after a crash the next mount does. So a file with many
 // extents gets another name, in TrashFolder, before it loses its own, and is freed in steps.
+//
+// XFS shuts down if it has to free a file whose extent map it cannot read. Such a file stays in the trash until the
+// map can be read, at the latest after a repair.
 
 // TrashFolder holds deleted files. It lies in a folder that older releases empty when they mount.
 const TrashFolder = StagingFolder + "/trash"
@@ -58,7 +61,7 @@ func (m *Mount) UseTrash(filled func(), awaitMap func(context.Context, *os.File)
 func (m *Mount) keepInTrash(folder *os.File, name string) (done func()) {
 	st, id, err := statx(int(folder.Fd()), name)
 	if err != nil || m.trashFilled == nil || st.Mode&unix.S_IFMT != unix.S_IFREG ||
-		int64(st.Blocks)*layout.Sector <= FewExtents*m.block || !m.deservesTrash(folder, name) {
+		!m.deservesTrash(folder, name, int64(st.Blocks)*layout.Sector) {
 		return func() {}
 	}
 	if m.MkdirAll(TrashFolder) != nil {
@@ -84,8 +87,8 @@ func (m *Mount) IsTrashed(id protocol.ImageID) bool {
 	return err == nil
 }
 
-func (m *Mount) deservesTrash(folder *os.File, name string) bool {
-	if size, free, err := m.Space(); err != nil || free < min(trashSpare, size/trashSpareShare) {
+func (m *Mount) deservesTrash(folder *os.File, name string, used int64) bool {
+	if used == 0 || m.fs != XFS && used <= FewExtents*m.block {
 		return false
 	}
 	fd, err := unix.Openat(int(folder.Fd()), name, unix.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
@@ -94,8 +97,21 @@ func (m *Mount) deservesTrash(folder *os.File, name string) bool {
 	}
 	f := os.NewFile(uintptr(fd), name)
 	defer func() { _ = f.Close() }()
-	many, _ := m.HasManyExtents(f)
-	return many
+	if many, _ := m.HasManyExtents(f); !many {
+		return m.checkExtentMap(f) != nil
+	}
+	size, free, err := m.Space()
+	return err == nil && free >= min(trashSpare, size/trashSpareShare)
+}
+
+// checkExtentMap returns the error of an extent map that XFS cannot read. The file has few extents, or its map has been
+// awaited.
+func (m *Mount) checkExtentMap(f *os.File) error {
+	if m.fs != XFS {
+		return nil
+	}
+	_, _, err := FirstExtents(f, layout.Range{Len: layout.MaxSize}, 1) // XFS reads the whole map for this
+	return err
 }
 
 // removeFiles removes the regular files at and below dir, each through the trash if it is large, and under its seal.
@@ -141,6 +157,12 @@ func (m *Mount) freeTrashed(ctx context.Context, p string) error {
 	if err == nil {
 		defer func() { _ = f.Close() }()
 		if err = m.awaitMap(ctx, f); err == nil {
+			err = m.checkExtentMap(f)
+		}
+		if err != nil && ctx.Err() == nil {
+			return AsReadError(fmt.Errorf("keep %s: %w", p, err))
+		}
+		if err == nil {
 			err = m.freeIfUnused(ctx, f)
 		}
 	}

@@ -128,6 +128,8 @@ type Snapshot struct {
 	Unverified bool `json:"unverified,omitempty"`
 	// Unexamined means that a read error hides whether such a snapshot is damaged.
 	Unexamined bool `json:"unexamined,omitempty"`
+	// BadBlock means that the disk has failed to return a block of such a snapshot. Its other blocks can be read.
+	BadBlock bool `json:"bad_block,omitempty"`
 
 	// Unmeasured means that Exclusive is not known: see SetUnmeasured.
 	Unmeasured bool `json:"unmeasured,omitempty"`

@@ -287,7 +287,7 @@ func snapshotOut(s protocol.Snapshot) *wirepb.ImageSnapshot {
 		Size: s.Size, Exclusive: s.Exclusive, TakenNs: s.Taken, HoldNs: s.Hold,
 		Unfinished: s.Unfinished, Stalled: []byte(s.Stalled), Unmeasured: s.Unmeasured,
 		LastExclusive: s.LastExclusive, LastMeasuredNs: s.LastMeasured,
-		CopyBeforeWrite: s.CopyBeforeWrite, Damaged: []byte(s.Damaged), Unexamined: s.Unexamined, Unverified: s.Unverified}
+		CopyBeforeWrite: s.CopyBeforeWrite, Damaged: []byte(s.Damaged), Unexamined: s.Unexamined, Unverified: s.Unverified, BadBlock: s.BadBlock}
 }
 
 func snapshotIn(m *wirepb.ImageSnapshot) protocol.Snapshot {
@@ -296,5 +296,5 @@ func snapshotIn(m *wirepb.ImageSnapshot) protocol.Snapshot {
 		Hold: m.GetHoldNs(), Unfinished: m.GetUnfinished(), Stalled: string(m.GetStalled()),
 		Unmeasured: m.GetUnmeasured(), LastExclusive: m.GetLastExclusive(), LastMeasured: m.GetLastMeasuredNs(),
 		CopyBeforeWrite: m.GetCopyBeforeWrite(), Damaged: string(m.GetDamaged()), Unexamined: m.GetUnexamined(),
-		Unverified: m.GetUnverified()}
+		Unverified: m.GetUnverified(), BadBlock: m.GetBadBlock()}
 }

@@ -13,6 +13,7 @@ import (
 	"lunar/appliance/node/peers"
 	"lunar/appliance/node/volumes"
 	"lunar/datapath/coordinator"
+	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 	"lunar/internal/clock"
@@ -137,7 +138,7 @@ func (svc *Service) serveSnapshotCall(ctx context.Context, call snapshotCall) (o
 	case call.Sample:
 		out.Sample, err = c.SampleSnapshot(ctx, call.Image.snapshot())
 	case call.CopyTo == "":
-		out.SnapshotMap, err = c.MapAroundChanges(ctx, call.Image.snapshot(), call.Base.snapshot(), call.DataUnit)
+		out.SnapshotMap, err = mapSnapshot(ctx, c, call)
 	default:
 		err = c.CopySnapshot(ctx, protocol.Meta{Key: protocol.NewKey(), Epoch: c.Epoch()}, call.Image.Name, call.CopyTo)
 		if errors.Is(err, coordinator.ErrExists) { // the name is random: an earlier try made it
@@ -145,4 +146,16 @@ func (svc *Service) serveSnapshotCall(ctx context.Context, call snapshotCall) (o
 		}
 	}
 	return out, operation.APIError(err)
+}
+
+// mapSnapshot refuses a comparison that meets a read error twice, so that the caller does not wait for it to pass, and
+// tries without the base.
+func mapSnapshot(ctx context.Context, c *coordinator.Coordinator, call snapshotCall) (m coordinator.SnapshotMap, err error) {
+	for range 2 {
+		m, err = c.MapAroundChanges(ctx, call.Image.snapshot(), call.Base.snapshot(), call.DataUnit)
+		if call.Base.Name == "" || !filesystem.IsReadError(err) || ctx.Err() != nil || errors.Is(err, coordinator.ErrStaleEpoch) {
+			return m, err
+		}
+	}
+	return m, api.Errorf(api.Refused, "%v", err)
 }

@@ -86,7 +86,7 @@ func (im *backupImage) open(ctx context.Context, s, base protocol.Snapshot) (m c
 // everywhere.
 func (im *backupImage) prepareExport(ctx context.Context, s, base protocol.Snapshot) error {
 	m, err := im.open(ctx, s, base)
-	if api.CodeOf(err) == api.NotFound && base.Name != "" { // it was renamed just now
+	if err != nil && base.Name != "" && mayConcernBase(ctx, err) { // it is unreadable, or was renamed just now
 		return im.prepareExport(ctx, s, protocol.Snapshot{})
 	}
 	if err != nil {

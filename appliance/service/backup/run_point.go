@@ -4,11 +4,13 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"time"
 
 	"lunar/appliance/api"
+	"lunar/appliance/node/operation"
 	"lunar/appliance/service/backup/archive"
 	"lunar/datapath/coordinator"
 	"lunar/datapath/protocol"
@@ -167,9 +169,12 @@ func (r *backupRun) writeImage(ctx context.Context, p *archive.Point, c plannedC
 		r.warn("the snapshot of "+s.Path+" stays open", im.close(ctx))
 	}()
 	m, err := im.open(ctx, s, base)
-	if err != nil && c.base == nil && source.Base != nil { // another image's trouble must not cost this image its copy
+	if err != nil && source.Base != nil && (c.base == nil || mayConcernBase(ctx, err)) {
+		cause := fmt.Errorf("it cannot be compared with the snapshot of its last backup: %w", err)
 		source.Base = nil
-		m, err = im.open(ctx, s, protocol.Snapshot{})
+		if m, err = im.open(ctx, s, protocol.Snapshot{}); err == nil && c.base != nil {
+			r.warn(s.Path+" is copied in full", cause)
+		}
 	}
 	if err != nil {
 		return err
@@ -192,6 +197,12 @@ func (r *backupRun) writeImage(ctx context.Context, p *archive.Point, c plannedC
 	}
 	r.svc.jobs.SetTotal(r.job, r.total)
 	return r.writer.Add(ctx, p, source)
+}
+
+// mayConcernBase reports whether a copy without a base might avoid the error of a comparison. A volume that is
+// unavailable for a moment is not worth a full copy.
+func mayConcernBase(ctx context.Context, err error) bool {
+	return ctx.Err() == nil && api.CodeOf(operation.APIError(err)) != api.Unavailable
 }
 
 // deleteOldSnapshots deletes what no later run to the destination can use. An older snapshot keeps

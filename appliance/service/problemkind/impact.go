@@ -69,6 +69,8 @@ var impacts = map[*Kind]string{
 	LUNUnavailable:  "hosts cannot use this disk through this node",
 	SessionsSilent:  "the lists of sessions and host paths are incomplete",
 
+	SnapshotUnreadable: "reads of the affected blocks fail, also in clones of these snapshots",
+
 	SANPaths:      fewerSANPaths,
 	SANPortal:     fewerSANPaths,
 	HostPaths:     fewerPaths,

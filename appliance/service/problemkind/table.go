@@ -204,6 +204,9 @@ var (
 	// A volume has [damaged snapshots](storage.md#damaged-snapshots), which cannot be read.
 	SnapshotDamaged = define("snapshot-damaged", "snapshots/{name}/damaged", warning, api.PageImages,
 		"{name}", "`lunarctl snapshot list {name}` shows them; delete each: lunarctl snapshot delete {name}/PATH@NAME --force")
+	// The disk [cannot read](storage.md#bad-blocks) a part of some snapshots.
+	SnapshotUnreadable = define("snapshot-unreadable", "snapshots/{name}/unreadable", warning, api.PageImages,
+		"{name}", "check the disk of volume {name}, and take new snapshots and backups of the affected images")
 	// A node [cannot use a volume](releases.md#copy-before-write-snapshots) that has copy-before-write snapshots.
 	NodeTooOld = define("node-too-old", "snapshots/{name}/node/{id}", critical, api.PageVolumes,
 		"{name}", "upgrade node {id}, or: lunarctl snapshot convert {name}")

@@ -4,6 +4,7 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -53,29 +54,58 @@ func (s *soundVolumes) add(id string, epoch uint64) {
 // snapshots, and reads no extents.
 func (svc *Service) Problems(ctx context.Context) (problems []api.Problem, unknown []string) {
 	all := slices.DeleteFunc(svc.volumes.All(), func(v *volumes.Volume) bool { return !v.Record().HasChains })
-	damaged, failures := make([][]protocol.Snapshot, len(all)), make([]error, len(all))
+	faulty, failures := make([][]protocol.Snapshot, len(all)), make([]error, len(all))
 	ctx, cancel := context.WithTimeout(ctx, damageQueryLimit)
 	defer cancel()
 	var asked sync.WaitGroup
 	for i, v := range all {
-		asked.Go(func() { damaged[i], failures[i] = svc.damagedOn(ctx, v) })
+		asked.Go(func() { faulty[i], failures[i] = svc.faultyOn(ctx, v) })
 	}
 	asked.Wait()
 	for i, v := range all {
 		subject := problemkind.Subject{Name: v.Name()}
 		if failures[i] != nil {
-			unknown = append(unknown, problemkind.SnapshotDamaged.Key(subject))
-		} else if len(damaged[i]) > 0 {
-			first := &damaged[i][0]
-			problems = append(problems, problemkind.SnapshotDamaged.Newf(subject, "volume %s has %s, such as %s@%s: %s",
-				v.Name(), words.Count(len(damaged[i]), "damaged snapshot"), first.Path, first.Name, first.Damaged))
+			unknown = append(unknown, problemkind.SnapshotDamaged.Key(subject), problemkind.SnapshotUnreadable.Key(subject))
+			continue
 		}
+		damaged := slices.DeleteFunc(slices.Clone(faulty[i]), func(s protocol.Snapshot) bool { return s.Damaged == "" })
+		if len(damaged) > 0 {
+			first := &damaged[0]
+			problems = append(problems, problemkind.SnapshotDamaged.Newf(subject, "volume %s has %s, such as %s@%s: %s",
+				v.Name(), words.Count(len(damaged), "damaged snapshot"), first.Path, first.Name, first.Damaged))
+		} else if slices.ContainsFunc(faulty[i], func(s protocol.Snapshot) bool { return s.Unexamined }) {
+			unknown = append(unknown, problemkind.SnapshotDamaged.Key(subject))
+		}
+		problems = append(problems, unreadableProblem(subject, faulty[i])...)
 	}
 	return problems, unknown
 }
 
-// damagedOn leaves out the snapshots of replicas. No list shows them, and their replica replaces a lost point.
-func (svc *Service) damagedOn(ctx context.Context, v *volumes.Volume) ([]protocol.Snapshot, error) {
+// maxNamedUnreadable bounds the snapshots that a problem names.
+const maxNamedUnreadable = 10
+
+// unreadableProblem returns the problem of the snapshots with read errors, if there are any.
+func unreadableProblem(volume problemkind.Subject, faulty []protocol.Snapshot) []api.Problem {
+	var names []string
+	for _, s := range faulty {
+		if s.BadBlock || s.Unexamined {
+			names = append(names, s.Path+"@"+s.Name)
+		}
+	}
+	count := len(names)
+	if count == 0 {
+		return nil
+	}
+	if count > maxNamedUnreadable {
+		names = append(names[:maxNamedUnreadable], "and others")
+	}
+	return []api.Problem{problemkind.SnapshotUnreadable.Newf(volume, "the disk of volume %s cannot read a part of %s: %s",
+		volume.Name, words.Count(count, "snapshot"), strings.Join(names, ", "))}
+}
+
+// faultyOn returns the snapshots that are damaged or have read errors. It leaves out those of replicas: no list shows
+// them, and their replica replaces a lost point.
+func (svc *Service) faultyOn(ctx context.Context, v *volumes.Volume) ([]protocol.Snapshot, error) {
 	att, release := v.TryBorrow()
 	defer release()
 	if att == nil {
@@ -86,13 +116,10 @@ func (svc *Service) damagedOn(ctx context.Context, v *volumes.Volume) ([]protoco
 		return nil, nil
 	}
 	all, err := att.IO.SnapshotEntries(ctx)
-	all = slices.DeleteFunc(all, func(s protocol.Snapshot) bool { return protocol.OwnerOf(s.Name).Hidden })
-	unexamined := slices.ContainsFunc(all, func(s protocol.Snapshot) bool { return s.Unexamined })
-	all = slices.DeleteFunc(all, func(s protocol.Snapshot) bool { return s.Damaged == "" })
+	all = slices.DeleteFunc(all, func(s protocol.Snapshot) bool {
+		return protocol.OwnerOf(s.Name).Hidden || s.Damaged == "" && !s.Unexamined && !s.BadBlock
+	})
 	if err == nil && len(all) == 0 {
-		if unexamined {
-			return nil, api.Errorf(api.Unavailable, "a snapshot of volume %s cannot be checked for damage", v.Name())
-		}
 		svc.sound.add(v.ID, epoch)
 	}
 	return all, err

@@ -37,6 +37,10 @@ type Faults struct {
 	Fail      Request
 	FailAt    int
 	BadSector bool
+	// Medium makes those requests fail with a medium error, which unlike EIO does not suggest a failed path.
+	Medium bool
+	// Unless Unreadable is 0, reads of the sector at that offset fail with a medium error until it is written.
+	Unreadable int64
 	// The power fails at the CutAt-th write or flush. Each sector then has any content that it has had since the last
 	// flush or Set, chosen by Seed, and all requests fail.
 	CutAt int

@@ -106,13 +106,25 @@ func (s *diskState) admit(r Request, off int64) syscall.Errno {
 		if s.faults.FailAt == 0 {
 			s.outcome.Failed = true
 			s.failed = off
-			return syscall.EIO
+			return s.faults.errno()
 		}
 		if s.faults.BadSector && s.outcome.Failed && off == s.failed {
-			return syscall.EIO
+			return s.faults.errno()
 		}
 	}
 	return 0
+}
+
+func (f Faults) errno() syscall.Errno {
+	if f.Medium {
+		return syscall.ENODATA
+	}
+	return syscall.EIO
+}
+
+// touchesUnreadable reports whether a request includes the sector of Faults.Unreadable.
+func (f Faults) touchesUnreadable(p []byte, off int64) bool {
+	return f.Unreadable != 0 && off <= f.Unreadable && f.Unreadable < off+int64(len(p))
 }
 
 // cutPower drops a part of the cache. Sectors are lost in groups of a random size, as the pages or segments of a real
@@ -143,6 +155,9 @@ func (s *diskState) read(p []byte, off int64) (int, syscall.Errno) {
 	if errno := s.admit(Read, off); errno != 0 {
 		return 0, errno
 	}
+	if s.faults.touchesUnreadable(p, off) {
+		return 0, syscall.ENODATA
+	}
 	return copy(p, s.data[min(off, Size):]), 0
 }
 
@@ -160,6 +175,9 @@ func (s *diskState) write(p []byte, off int64) syscall.Errno {
 	}
 	for at := off; s.faults != (Faults{}) && at < end; at += sectorSize {
 		s.cached[at] = append(s.cached[at], bytes.Clone(s.data[at:at+sectorSize]))
+	}
+	if s.faults.touchesUnreadable(p, off) {
+		s.faults.Unreadable = 0
 	}
 	copy(s.data[off:], p)
 	return 0

@@ -3128,9 +3128,10 @@ type ImageSnapshot struct {
 	Unmeasured      bool                   `protobuf:"varint,12,opt,name=unmeasured,proto3" json:"unmeasured,omitempty"`                                 // exclusive is the size, as an upper bound
 	LastExclusive   int64                  `protobuf:"varint,13,opt,name=last_exclusive,json=lastExclusive,proto3" json:"last_exclusive,omitempty"`      // of an unmeasured snapshot, from an earlier measurement
 	CopyBeforeWrite bool                   `protobuf:"varint,14,opt,name=copy_before_write,json=copyBeforeWrite,proto3" json:"copy_before_write,omitempty"`
-	Damaged         []byte                 `protobuf:"bytes,15,opt,name=damaged,proto3" json:"damaged,omitempty"`        // why it cannot be read
-	Unexamined      bool                   `protobuf:"varint,16,opt,name=unexamined,proto3" json:"unexamined,omitempty"` // a read error hides whether it is damaged
-	Unverified      bool                   `protobuf:"varint,17,opt,name=unverified,proto3" json:"unverified,omitempty"` // damaged holds only a reason for doubt
+	Damaged         []byte                 `protobuf:"bytes,15,opt,name=damaged,proto3" json:"damaged,omitempty"`                    // why it cannot be read
+	Unexamined      bool                   `protobuf:"varint,16,opt,name=unexamined,proto3" json:"unexamined,omitempty"`             // a read error hides whether it is damaged
+	Unverified      bool                   `protobuf:"varint,17,opt,name=unverified,proto3" json:"unverified,omitempty"`             // damaged holds only a reason for doubt
+	BadBlock        bool                   `protobuf:"varint,18,opt,name=bad_block,json=badBlock,proto3" json:"bad_block,omitempty"` // a block of it cannot be read
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -3280,6 +3281,13 @@ func (x *ImageSnapshot) GetUnexamined() bool {
 func (x *ImageSnapshot) GetUnverified() bool {
 	if x != nil {
 		return x.Unverified
+	}
+	return false
+}
+
+func (x *ImageSnapshot) GetBadBlock() bool {
+	if x != nil {
+		return x.BadBlock
 	}
 	return false
 }
@@ -4692,7 +4700,7 @@ const file_layouts_proto_rawDesc = "" +
 	"\x0eexclusive_name\x18\x05 \x01(\fR\rexclusiveName\x12%\n" +
 	"\x0eexclusive_path\x18\x06 \x01(\fR\rexclusivePath\"J\n" +
 	"\fSnapshotPage\x12:\n" +
-	"\tsnapshots\x18\x01 \x03(\v2\x1c.lunar.wire.v1.ImageSnapshotR\tsnapshots\"\xf0\x03\n" +
+	"\tsnapshots\x18\x01 \x03(\v2\x1c.lunar.wire.v1.ImageSnapshotR\tsnapshots\"\x8d\x04\n" +
 	"\rImageSnapshot\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\fR\x04name\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\fR\x04path\x12\x0e\n" +
@@ -4719,7 +4727,8 @@ const file_layouts_proto_rawDesc = "" +
 	"unexamined\x12\x1e\n" +
 	"\n" +
 	"unverified\x18\x11 \x01(\bR\n" +
-	"unverified\"h\n" +
+	"unverified\x12\x1b\n" +
+	"\tbad_block\x18\x12 \x01(\bR\bbadBlock\"h\n" +
 	"\x15DeleteSnapshotRequest\x12'\n" +
 	"\x04meta\x18\x01 \x01(\v2\x13.lunar.wire.v1.MetaR\x04meta\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\x12\x12\n" +

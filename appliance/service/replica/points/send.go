@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"slices"
 	"strings"
 
@@ -46,7 +47,7 @@ type Outgoing struct {
 func (o *Outgoing) Close(ctx context.Context) error { return o.files.closeUnused(ctx) }
 
 // Send prepares p for the receiver whose Receive has returned plan. It needs the volume's coordinator on this
-// node. Where base is nil, gone, or not what the receiver has, the two sides compare sums.
+// node. Where base is nil, gone, unreadable, or not what the receiver has, the two sides compare sums.
 func (r *Replica) Send(ctx context.Context, p roles.Point, base *roles.Point, plan json.RawMessage) (*Outgoing, error) {
 	return resultOn(r, func(g *groupVolume) (*Outgoing, error) {
 		snapshots := g.newSnapshotIndex()
@@ -202,7 +203,8 @@ func (g *groupVolume) mapImage(
 		return basis, m, api.Errorf(api.Unavailable, "this node no longer coordinates volume %s", g.volume.Name())
 	}
 	if holds == holdsBase && base.Name != "" {
-		if m, err = c.MapChanges(ctx, f, base); !isAbsent(err) {
+		m, err = c.MapChanges(ctx, f, base)
+		if err == nil || ctx.Err() != nil || errors.Is(err, coordinator.ErrStaleEpoch) { // else base may be unreadable
 			return stream.Base, m, err
 		}
 	}

@@ -1,6 +1,7 @@
 package chain
 
 import (
+	"context"
 	"fmt"
 	"os"
 	"slices"
@@ -118,9 +119,11 @@ func (f *sharedFile) release() {
 // layerReader finds out what a layer has. It is not safe for concurrent use.
 type layerReader struct {
 	layer
+	chain    *chain
 	geometry bitmapLayout
 	file     *sharedFile
-	warm     bool // the kernel has its extent map
+	warm     bool  // the kernel has its extent map
+	mapErr   error // why it has not; kept until a question has failed for it
 
 	data, bitmap extentWindow
 	page         int64
@@ -140,6 +143,44 @@ const absent = layout.Withheld
 // at returns what the layer has from r.Off on, within r: an extent that is Shared, a Hole or absent. With ahead it
 // prepares for questions about what follows r.
 func (l *layerReader) at(r layout.Range, ahead bool) (layout.Extent, error) {
+	if err := l.mapErr; err != nil {
+		l.mapErr = nil
+		return layout.Extent{}, err
+	}
+	e, err := l.lookUp(r, ahead)
+	if err != nil { // a single error says nothing about the layer
+		if e, err = l.lookUp(r, ahead); err != nil {
+			l.noteUnreadable()
+		}
+	}
+	return e, err
+}
+
+func (l *layerReader) noteUnreadable() { l.chain.store.faults.setUnreadable(l.chain.id, l.layer, true) }
+
+// awaitMap waits for the layer's extent map. If that cannot be read, only the questions to this layer fail, because
+// older layers may have all that a reader needs.
+func (l *layerReader) awaitMap(ctx context.Context) error {
+	if l.warm || l.mapErr != nil {
+		return nil
+	}
+	host := l.chain.store.host
+	var err error
+	for range 2 {
+		if err = host.AwaitMap(ctx, l.file.File); err == nil {
+			l.warm = true
+			return nil
+		}
+		if host.Step(ctx) != nil {
+			return err
+		}
+	}
+	l.mapErr = err
+	l.noteUnreadable()
+	return nil
+}
+
+func (l *layerReader) lookUp(r layout.Range, ahead bool) (layout.Extent, error) {
 	if r.Off >= l.span {
 		return layout.Extent{FileOff: r.Off, Len: r.Len, State: layout.Hole}, nil
 	}

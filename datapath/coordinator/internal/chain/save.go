@@ -139,6 +139,9 @@ func (w *Writer) SaveData(ctx context.Context, r layout.Range, clone bool) error
 	if clone {
 		inner.Off = layout.Range{Len: r.Off}.Align(w.unit).Len
 		inner.Len = max(0, r.End()/w.unit*w.unit-inner.Off)
+		if r.End() == st.Size { // the caller has all that exists of the last unit
+			inner.Len = max(0, r.End()-inner.Off)
+		}
 	}
 	confirmed := r.Off
 	for rest := r; rest.Len > 0; {
@@ -181,14 +184,36 @@ func (w *Writer) saveParts(data []layout.Range, inner layout.Range) error {
 		}
 	}
 	if len(cloned) > 0 {
-		if err := w.save(cloned, w.chain.store.clone); err != nil {
+		if err := w.save(cloned, w.cloneWholeBlocks); err != nil {
 			return err
 		}
 	}
 	return w.Save(data...)
 }
 
-// clone is a saveMethod that shares the blocks.
+// cloneWholeBlocks is a saveMethod that shares the blocks. It copies a partial last block, which XFS cannot share.
+func (w *Writer) cloneWholeBlocks(source, target *os.File, ranges []layout.Range) error {
+	st, err := filesystem.StatAt(int(source.Fd()), "", "")
+	if err != nil {
+		return err
+	}
+	end := st.Size / w.block * w.block
+	var whole, rest []layout.Range
+	for _, r := range ranges {
+		if part := r.Intersect(layout.Range{Len: end}); part.Len > 0 {
+			whole = append(whole, part)
+		}
+		if r.End() > end {
+			rest = append(rest, from(r, max(r.Off, end)))
+		}
+	}
+	if err := w.chain.store.clone(source, target, whole); err != nil || len(rest) == 0 {
+		return err
+	}
+	return w.chain.store.host.Copy(source, target, rest)
+}
+
+// clone makes target share the blocks of the ranges.
 func (s *Store) clone(source, target *os.File, ranges []layout.Range) (err error) {
 	for _, r := range ranges {
 		s.fs.Allocate(func() { err = s.fs.CloneOver(target, source, r) })

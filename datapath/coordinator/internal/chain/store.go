@@ -41,6 +41,7 @@ type Store struct {
 
 	allLoaded atomic.Bool // loadAll has succeeded
 	frozen    atomic.Bool // see Freeze
+	faults    faultSet
 
 	// Set while the volume is mounted, before any chain is loaded.
 	endedCleanly   bool // see EndedCleanly

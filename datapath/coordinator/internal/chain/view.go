@@ -147,11 +147,8 @@ func (v *View) refresh(ctx context.Context) error {
 		return err
 	}
 	for _, l := range v.layers {
-		if !l.warm {
-			if err := host.AwaitMap(ctx, l.file.File); err != nil {
-				return err
-			}
-			l.warm = true
+		if err := l.awaitMap(ctx); err != nil {
+			return err
 		}
 	}
 	return nil
@@ -188,7 +185,8 @@ func (ch *chain) changedSince(generation uint64) bool {
 // openReaders returns new readers of the layers. It shares the files that old has open.
 func (ch *chain) openReaders(layers []layer, old []*layerReader) (readers []*layerReader, err error) {
 	for _, l := range layers {
-		reader := &layerReader{layer: l, geometry: ch.bitmapLayoutOf(l), warm: l.active} // its Writer has made it
+		reader := &layerReader{layer: l, chain: ch, geometry: ch.bitmapLayoutOf(l)}
+		reader.warm = l.active // its Writer has made it
 		for len(old) > 0 && old[0].first < l.first {
 			old = old[1:]
 		}

@@ -1,0 +1,132 @@
+package coordinator
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"lunar/datapath/coordinator/internal/chain"
+	"lunar/datapath/filesystem"
+	"lunar/datapath/layout"
+	"lunar/datapath/protocol"
+)
+
+// A change that would succeed without snapshots should not fail because of them. If it does, it releases its range,
+// removes the obstacle, and runs again:
+//
+//   - Old data that cannot be read is shared with the layer instead of copied. The change then gets new blocks, as it
+//     would after a reflink snapshot, and the snapshots keep exactly what they had, bad sectors included. So nothing has
+//     to be recorded as lost, and a passing error costs no data.
+//   - A layer that takes no more data is replaced.
+
+// saveError is the failure of a Writer. The change that needed the save has not begun.
+type saveError struct {
+	writer *chain.Writer
+	err    error
+}
+
+// Error implements error.
+func (e *saveError) Error() string {
+	return "the old data cannot be saved for the image's snapshots: " + e.err.Error()
+}
+
+// Unwrap returns the cause.
+func (e *saveError) Unwrap() error { return e.err }
+
+// unreadableError is a failed read of old data.
+type unreadableError struct {
+	r layout.Range
+	error
+}
+
+// Unwrap returns the cause.
+func (e *unreadableError) Unwrap() error { return e.error }
+
+// newLayerInterval bounds the layers that failing saves add to a chain.
+const newLayerInterval = 10 * time.Second
+
+// despiteSnapshots runs change, which alters r, and repeats it after each obstacle that it can remove. The repeats count
+// as a part of the change's wait. The caller holds no lock and no range.
+func (im *image) despiteSnapshots(
+	ctx context.Context, r layout.Range, remote bool, change func(context.Context) error,
+) error {
+	wait := waitOf(ctx).shortenedFor(remote)
+	err := change(ctx)
+	var cloned, replaced bool
+	for err != nil {
+		failed, isSave := errors.AsType[*saveError](err)
+		unreadable, isRead := errors.AsType[*unreadableError](err)
+		var remedyErr error
+		switch {
+		case isSave && isRead && !cloned:
+			cloned = true
+			remedyErr = im.saveByCloning(ctx, r, unreadable.r)
+		case isSave && !replaced && im.c.concernsLayer(err):
+			replaced = true
+			remedyErr = im.replaceLayer(ctx, failed)
+		default:
+			return err
+		}
+		if remedyErr != nil {
+			return remedyErr
+		}
+		err = change(protocol.WithLimit(ctx, wait.limit))
+	}
+	return nil
+}
+
+// saveByCloning saves the units of r without reading them, and then looks for a bad block in suspect.
+func (im *image) saveByCloning(ctx context.Context, r, suspect layout.Range) error {
+	w := im.saver.Load()
+	if !w.Needs(r) {
+		return nil
+	}
+	done, err := im.prepareSharing(ctx)
+	defer im.c.unshare.recheckImage(im)
+	defer done()
+	if err != nil {
+		return err
+	}
+	units := w.Units(r).Intersect(protocol.Everywhere)
+	err = im.change(ctx, units, func() (mappingEffect, error) {
+		w = im.saver.Load()
+		return effectRemapped, im.saveData(ctx, units, true)
+	})
+	if err == nil && !w.Obsolete() {
+		im.c.term.background.Go(func() { im.reportBadBlock(w, suspect) })
+	}
+	return err
+}
+
+func (im *image) reportBadBlock(w *chain.Writer, suspect layout.Range) {
+	c := im.c
+	marked, err := w.MarkBadBlock(c.term.ctx, suspect)
+	if marked > 0 || err != nil && c.term.ctx.Err() == nil {
+		c.opts.Log.Error("old data of an image cannot be read; its snapshots keep the unreadable blocks",
+			"device", c.dev.Path, "image", im.name(), "offset", suspect.Off, "snapshots", marked, "err", err)
+	}
+}
+
+// concernsLayer reports whether another layer might not have the error of a save. A fatal error ends the term, and the
+// next term has a new layer anyway.
+func (c *Coordinator) concernsLayer(err error) bool {
+	return !filesystem.IsReadError(err) && !errors.Is(err, unix.ENOSPC) && c.term.ctx.Err() == nil && !c.isFatal(err)
+}
+
+// replaceLayer gives the image a new layer, unless it has just got one.
+func (im *image) replaceLayer(ctx context.Context, failed *saveError) error {
+	im.saves.replaceMu.Lock()
+	defer im.saves.replaceMu.Unlock()
+	if im.saver.Load() != failed.writer || time.Since(im.saves.replaced) < newLayerInterval {
+		return nil
+	}
+	im.c.opts.Log.Warn("cannot write to a snapshot layer; starting a new one",
+		"device", im.c.dev.Path, "image", im.name(), "err", failed.err)
+	if err := im.restartSaving(ctx); err != nil {
+		return errors.Join(failed, err)
+	}
+	im.saves.replaced = time.Now()
+	return nil
+}
