@@ -275,6 +275,9 @@ func (c *Coordinator) checkNoTransit(p string) error {
 
 // openSettled opens an image, but no file in transit.
 func (c *Coordinator) openSettled(p string) (*os.File, protocol.Stat, error) {
+	if err := c.checkRecovered(p); err != nil {
+		return nil, protocol.Stat{}, err
+	}
 	f, st, err := c.fs.OpenImage(p)
 	if err == nil && c.inTransit(st.ID) {
 		return nil, protocol.Stat{}, errors.Join(fmt.Errorf("%w: it is on another volume", ErrNotFound), f.Close())

@@ -171,3 +171,31 @@ func (c *Coordinator) RecordFailedWrite(call protocol.Call, r layout.Range) {
 	failed := &mappingWrite{p: make([]byte, r.Len), off: r.Off, err: unix.EIO}
 	c.images.find(call.Image).recordWritten([]*mappingWrite{failed}, nil)
 }
+
+// SweepOrigins runs the sweep that follows a mount after a delay.
+func (c *Coordinator) SweepOrigins() { c.sweepOrigins(c.term.ctx, ".") }
+
+// LoseName moves an entry to lost+found as a repair does, which leaves its snapshots and its chain's seal alone.
+func (c *Coordinator) LoseName(p, name string) error {
+	return c.chains.Unsealed(c.tree.IDAt(p), func() error { return c.fs.RenameNew(p, filesystem.LostAndFound+"/"+name) })
+}
+
+// SetOrigin replaces the origin of an entry, as an older release leaves it behind.
+func (c *Coordinator) SetOrigin(p, origin string) error {
+	f, err := c.fs.OpenEntry(p)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	return c.chains.Unsealed(c.tree.IDAt(p), func() error { return filesystem.SetOrigin(f, origin) })
+}
+
+// OriginOf returns the origin of an entry.
+func (c *Coordinator) OriginOf(p string) (string, error) {
+	f, err := c.fs.OpenEntry(p)
+	if err != nil {
+		return "", err
+	}
+	defer f.Close()
+	return filesystem.Origin(f)
+}

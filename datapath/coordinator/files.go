@@ -165,7 +165,7 @@ func (c *Coordinator) MoveFile(ctx context.Context, m protocol.Meta, from, to st
 			return err
 		}
 		if !replace {
-			return c.snapshots.FollowRename(from, to, func() error { return c.renameToNew(from, to) })
+			return c.renamed(to, c.snapshots.FollowRename(from, to, func() error { return c.renameToNew(from, to) }))
 		}
 		if g, there, err := catalog.LookUp(c.fs, protocol.Meta{}, to); there {
 			if err := cmp.Or(c.images.checkUnused(&g), c.checkNoTransit(to)); err != nil {
@@ -174,7 +174,7 @@ func (c *Coordinator) MoveFile(ctx context.Context, m protocol.Meta, from, to st
 		} else if !errors.Is(err, unix.ENOENT) {
 			return err
 		}
-		return c.snapshots.FollowRename(from, to, func() error { return c.fs.Rename(from, to, 0) })
+		return c.renamed(to, c.snapshots.FollowRename(from, to, func() error { return c.fs.Rename(from, to, 0) }))
 	})
 }
 

@@ -14,7 +14,7 @@ import (
 
 // withNamesLocked runs fn as a call that holds namesMu, and explains its error.
 func (c *Coordinator) withNamesLocked(p, operation string, fn func() error) (err error) {
-	if err := filesystem.CheckPath(p); err != nil {
+	if err := filesystem.CheckPathOrRecovered(p); err != nil {
 		return err
 	}
 	if err := c.term.enter(); err != nil {
@@ -103,7 +103,7 @@ func (c *Coordinator) Create(ctx context.Context, m protocol.Meta, p string, o p
 
 // Delete removes an image permanently. It returns ErrInUse while the image is open.
 func (c *Coordinator) Delete(ctx context.Context, m protocol.Meta, p string) error {
-	return c.changeImage(ctx, m, p, "delete", func() error {
+	return c.changeSource(ctx, m, p, "delete", func() error {
 		if err := c.awaitRemovable(ctx, p); err != nil {
 			return err
 		}
@@ -113,19 +113,22 @@ func (c *Coordinator) Delete(ctx context.Context, m protocol.Meta, p string) err
 }
 
 // Rename gives an image another path on the same volume. It returns ErrInUse while it is open,
-// ErrExists when the new path is taken.
+// ErrExists when the new path is taken. It also puts a recovered image back.
 func (c *Coordinator) Rename(ctx context.Context, m protocol.Meta, from, to string) error {
 	if err := filesystem.CheckPath(to); err != nil {
 		return err
 	}
-	return c.changeImage(ctx, m, from, "rename to "+to, func() error {
+	return c.changeSource(ctx, m, from, "rename to "+to, func() error {
+		if filesystem.IsRecovered(from) {
+			return c.putBack(ctx, m, from, to)
+		}
 		if err := c.checkNoTransit(from); err != nil {
 			return err
 		}
 		if err := c.awaitRenamable(ctx, from, to); err != nil {
 			return err
 		}
-		return c.tree.Rename(m, from, to)
+		return c.renamed(to, c.tree.Rename(m, from, to))
 	})
 }
 
@@ -135,7 +138,7 @@ func (c *Coordinator) Clone(ctx context.Context, m protocol.Meta, from, to strin
 	if err := filesystem.CheckPath(to); err != nil {
 		return err
 	}
-	return c.changeImage(ctx, m, from, "clone to "+to, func() error {
+	return c.changeSource(ctx, m, from, "clone to "+to, func() error {
 		if err := c.awaitSeals(ctx, from); err != nil {
 			return err
 		}

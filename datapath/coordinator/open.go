@@ -86,6 +86,11 @@ func (im *image) inUse() bool {
 
 // openImage finds or opens the image at path. The caller holds namesMu.
 func (c *Coordinator) openImage(path string) (*image, error) {
+	if err := c.checkRecovered(path); errors.Is(err, unix.ENOENT) {
+		return nil, filesystem.CheckPath(path)
+	} else if err != nil {
+		return nil, err
+	}
 	f, st, err := c.tree.OpenImageOrSnapshot(path)
 	if err != nil {
 		return nil, err
@@ -95,6 +100,9 @@ func (c *Coordinator) openImage(path string) (*image, error) {
 	}
 	if im := c.images.find(st.ID); im != nil {
 		return im, f.Close()
+	}
+	if !protocol.IsWorkFile(path) {
+		c.noteOrigin(path)
 	}
 	im, err := c.newImage(path, f, st)
 	if err == nil {

@@ -212,7 +212,7 @@ func (c *Coordinator) ReplaceImage(ctx context.Context, m protocol.Meta, from, p
 		if err := c.awaitRemovable(ctx, from, p); err != nil {
 			return err
 		}
-		return c.tree.MoveOver(m, from, p, keep)
+		return c.renamed(p, c.tree.MoveOver(m, from, p, keep))
 	})
 }
 

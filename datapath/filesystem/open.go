@@ -94,7 +94,7 @@ func mountID(fd int) (uint64, error) {
 // OpenImage opens an image's file for direct I/O. An image is a regular file that holds its content
 // in plain blocks.
 func (m *Mount) OpenImage(p string) (*os.File, protocol.Stat, error) {
-	if err := CheckPath(p); err != nil {
+	if err := CheckPathOrRecovered(p); err != nil {
 		return nil, protocol.Stat{}, err
 	}
 	return m.OpenFile(p, unix.O_RDWR)
@@ -130,7 +130,7 @@ func (m *Mount) checkFile(p string) error {
 
 // OpenEntry opens the entry at p, of any type, with O_PATH.
 func (m *Mount) OpenEntry(p string) (*os.File, error) {
-	if err := CheckPathOrRoot(p); err != nil {
+	if err := CheckPathOrRoot(p); err != nil && !IsRecovered(p) {
 		return nil, err
 	}
 	return m.Open(cmp.Or(p, "."), unix.O_PATH|unix.O_NOFOLLOW, 0)

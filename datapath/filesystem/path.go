@@ -31,7 +31,7 @@ func CheckPath(p string) error {
 	case path.Clean(p) != p || p == "." || p == ".." || strings.HasPrefix(p, "../"):
 		reason = "it leaves the volume, or has empty or dot parts"
 	case p == LostAndFound || strings.HasPrefix(p, LostAndFound+"/"):
-		reason = "the file system keeps that name"
+		reason = "repairs keep recovered images there, which `lunarctl image recover` puts back"
 	case p == HiddenFolder || strings.HasPrefix(p, HiddenFolder+"/"):
 		reason = "the volume keeps its snapshots there"
 	}
@@ -39,6 +39,19 @@ func CheckPath(p string) error {
 		return nil
 	}
 	return fmt.Errorf("image %q: %w: %s: give NAME or DIR/NAME within the volume", p, ErrPath, reason)
+}
+
+// IsRecovered reports whether p is a well-formed path below LostAndFound.
+func IsRecovered(p string) bool {
+	return strings.HasPrefix(p, LostAndFound+"/") && path.Clean(p) == p && !strings.ContainsRune(p, 0)
+}
+
+// CheckPathOrRecovered is like CheckPath but also accepts a path below LostAndFound.
+func CheckPathOrRecovered(p string) error {
+	if IsRecovered(p) {
+		return nil
+	}
+	return CheckPath(p)
 }
 
 // statImage describes the regular file at p.

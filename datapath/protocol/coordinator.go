@@ -69,6 +69,8 @@ type ControlPath interface {
 	Resize(ctx context.Context, m Meta, path string, size int64, force bool) error
 	Clone(ctx context.Context, m Meta, from, to string) error
 	List(ctx context.Context) ([]Stat, error)
+	// Recovered describes the images in lost+found, which List leaves out.
+	Recovered(ctx context.Context) ([]RecoveredImage, error)
 	Stat(ctx context.Context, path string) (Stat, error)
 	Space(ctx context.Context) (Space, error)
 	// Steps returns a number that changes while long work on one of the files, or without any on the volume, makes

@@ -135,6 +135,13 @@ type Stat struct {
 // Unreadable reports whether a listing has found the image's name, but could not read its inode.
 func (s Stat) Unreadable() bool { return s.ID == 0 }
 
+// RecoveredImage is an image that a repair has moved to lost+found. Rename puts it back.
+type RecoveredImage struct {
+	Stat
+	Origin string // the path that it had, or "" if that is unknown; it may be outdated
+	Disk   string // the attribute with the identity by which hosts know it, if it has one
+}
+
 // Space is a volume's size and free space in bytes.
 type Space struct {
 	Size int64 `json:"size"`

@@ -26,6 +26,16 @@ func (v *Volume) Folder(ctx context.Context, path string) (all []protocol.File, 
 	return all, err
 }
 
+// Recovered describes the images that a repair has moved to lost+found. Rename puts such an image back.
+func (v *Volume) Recovered(ctx context.Context) (all []protocol.RecoveredImage, err error) {
+	v.countMetadata(0)
+	err = v.call(ctx, func(ctx context.Context, t *term, _ bool) error {
+		all, err = t.c.Recovered(ctx)
+		return err
+	})
+	return all, err
+}
+
 // MakeFile makes an empty image, a folder or a symbolic link in an existing folder.
 func (v *Volume) MakeFile(ctx context.Context, path string, n protocol.NewFile) error {
 	return v.changeOnce(ctx, protocol.Meta{}, func(ctx context.Context, c protocol.Coordinator, m protocol.Meta) error {

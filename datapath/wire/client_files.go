@@ -2,6 +2,9 @@ package wire
 
 import (
 	"context"
+	"errors"
+
+	"golang.org/x/sys/unix"
 
 	"lunar/datapath/protocol"
 	"lunar/datapath/wire/wirepb"
@@ -31,6 +34,24 @@ func (c *Client) Folder(ctx context.Context, path string) (all []protocol.File, 
 		})
 	})
 	if err != nil {
+		return nil, err
+	}
+	return all, nil
+}
+
+// Recovered describes the images in lost+found.
+func (c *Client) Recovered(ctx context.Context) (all []protocol.RecoveredImage, err error) {
+	err = c.do(ctx, "list the recovered images", func(ctx context.Context, api wirepb.LayoutsClient) error {
+		stream, err := api.ListRecovered(ctx, &wirepb.ListRequest{})
+		if err != nil {
+			return err
+		}
+		return drain(stream.Recv, func(m *wirepb.RecoveredImage) {
+			all = append(all,
+				protocol.RecoveredImage{Stat: statIn(m.GetStat()), Origin: string(m.GetOrigin()), Disk: string(m.GetDisk())})
+		})
+	})
+	if err != nil && !errors.Is(err, unix.EOPNOTSUPP) { // Until 0.10: a 0.8 coordinator lacks the call.
 		return nil, err
 	}
 	return all, nil

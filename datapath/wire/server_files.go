@@ -43,6 +43,25 @@ func (sv *Server) ListFolder(m *wirepb.FileRequest, stream wirepb.Layouts_ListFo
 	return nil
 }
 
+// ListRecovered implements the service.
+func (sv *Server) ListRecovered(_ *wirepb.ListRequest, stream wirepb.Layouts_ListRecoveredServer) error {
+	s, err := sessionOf(stream.Context())
+	if err != nil {
+		return err
+	}
+	all, err := s.coord.Recovered(stream.Context())
+	if err != nil {
+		return err
+	}
+	for _, r := range all {
+		m := &wirepb.RecoveredImage{Stat: statOut(r.Stat), Origin: []byte(r.Origin), Disk: []byte(r.Disk)}
+		if err := stream.Send(m); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // MakeFile implements the service.
 func (sv *Server) MakeFile(ctx context.Context, m *wirepb.MakeFileRequest) (*wirepb.Done, error) {
 	return runChange(ctx, m.GetMeta(), func(s *nodeSession, meta protocol.Meta) error {

@@ -305,6 +305,12 @@ func (c *fakeCoordinator) UnfinishedSnapshots(ctx context.Context) ([]protocol.S
 	return []protocol.Snapshot{{Name: "finished"}, {Name: "not", Unfinished: true}}, c.enter(ctx, "unfinished snapshots")
 }
 
+var fakeRecovered = protocol.RecoveredImage{Stat: protocol.Stat{Path: "lost+found/7", ID: 7}, Origin: "a\xff", Disk: "d"}
+
+func (c *fakeCoordinator) Recovered(ctx context.Context) ([]protocol.RecoveredImage, error) {
+	return []protocol.RecoveredImage{fakeRecovered}, c.enter(ctx, "recovered")
+}
+
 func (c *fakeCoordinator) AwaitSnapshots(ctx context.Context) error {
 	return c.enter(ctx, "await snapshots")
 }

@@ -68,6 +68,13 @@ func TestCallsArriveWhole(t *testing.T) {
 			return c.WriteBytes(ctx, protocol.Call{Image: 4, Epoch: 5, Retry: true}, []byte("a\xff"), 7)
 		},
 		"await snapshots": func() error { return c.AwaitSnapshots(ctx) },
+		"recovered": func() error {
+			all, err := c.Recovered(ctx)
+			if len(all) != 1 || all[0] != fakeRecovered {
+				t.Error(all)
+			}
+			return err
+		},
 		"mapped 4 512": func() error {
 			mapped, n, err := c.Mapped(ctx, protocol.Call{Image: 4, Epoch: 5}, 512)
 			if mapped || n != 1024 {

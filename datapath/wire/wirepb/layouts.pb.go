@@ -2739,6 +2739,67 @@ func (x *ImageStat) GetExtents() int64 {
 	return 0
 }
 
+// RecoveredImage is an image in lost+found.
+type RecoveredImage struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Stat          *ImageStat             `protobuf:"bytes,1,opt,name=stat,proto3" json:"stat,omitempty"`
+	Origin        []byte                 `protobuf:"bytes,2,opt,name=origin,proto3" json:"origin,omitempty"` // the path that it had; empty: unknown
+	Disk          []byte                 `protobuf:"bytes,3,opt,name=disk,proto3" json:"disk,omitempty"`     // the attribute with its identity
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RecoveredImage) Reset() {
+	*x = RecoveredImage{}
+	mi := &file_layouts_proto_msgTypes[42]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RecoveredImage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RecoveredImage) ProtoMessage() {}
+
+func (x *RecoveredImage) ProtoReflect() protoreflect.Message {
+	mi := &file_layouts_proto_msgTypes[42]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RecoveredImage.ProtoReflect.Descriptor instead.
+func (*RecoveredImage) Descriptor() ([]byte, []int) {
+	return file_layouts_proto_rawDescGZIP(), []int{42}
+}
+
+func (x *RecoveredImage) GetStat() *ImageStat {
+	if x != nil {
+		return x.Stat
+	}
+	return nil
+}
+
+func (x *RecoveredImage) GetOrigin() []byte {
+	if x != nil {
+		return x.Origin
+	}
+	return nil
+}
+
+func (x *RecoveredImage) GetDisk() []byte {
+	if x != nil {
+		return x.Disk
+	}
+	return nil
+}
+
 type SpaceRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	StepsOnly     bool                   `protobuf:"varint,1,opt,name=steps_only,json=stepsOnly,proto3" json:"steps_only,omitempty"`  // only steps is needed; otherwise that is 0
@@ -2749,7 +2810,7 @@ type SpaceRequest struct {
 
 func (x *SpaceRequest) Reset() {
 	*x = SpaceRequest{}
-	mi := &file_layouts_proto_msgTypes[42]
+	mi := &file_layouts_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2761,7 +2822,7 @@ func (x *SpaceRequest) String() string {
 func (*SpaceRequest) ProtoMessage() {}
 
 func (x *SpaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[42]
+	mi := &file_layouts_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2774,7 +2835,7 @@ func (x *SpaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SpaceRequest.ProtoReflect.Descriptor instead.
 func (*SpaceRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{42}
+	return file_layouts_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *SpaceRequest) GetStepsOnly() bool {
@@ -2803,7 +2864,7 @@ type SpaceReply struct {
 
 func (x *SpaceReply) Reset() {
 	*x = SpaceReply{}
-	mi := &file_layouts_proto_msgTypes[43]
+	mi := &file_layouts_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2815,7 +2876,7 @@ func (x *SpaceReply) String() string {
 func (*SpaceReply) ProtoMessage() {}
 
 func (x *SpaceReply) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[43]
+	mi := &file_layouts_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2828,7 +2889,7 @@ func (x *SpaceReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SpaceReply.ProtoReflect.Descriptor instead.
 func (*SpaceReply) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{43}
+	return file_layouts_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *SpaceReply) GetSize() int64 {
@@ -2871,7 +2932,7 @@ type SnapshotRequest struct {
 
 func (x *SnapshotRequest) Reset() {
 	*x = SnapshotRequest{}
-	mi := &file_layouts_proto_msgTypes[44]
+	mi := &file_layouts_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2883,7 +2944,7 @@ func (x *SnapshotRequest) String() string {
 func (*SnapshotRequest) ProtoMessage() {}
 
 func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[44]
+	mi := &file_layouts_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2896,7 +2957,7 @@ func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{44}
+	return file_layouts_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *SnapshotRequest) GetMeta() *Meta {
@@ -2937,7 +2998,7 @@ type SnapshotReply struct {
 
 func (x *SnapshotReply) Reset() {
 	*x = SnapshotReply{}
-	mi := &file_layouts_proto_msgTypes[45]
+	mi := &file_layouts_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2949,7 +3010,7 @@ func (x *SnapshotReply) String() string {
 func (*SnapshotReply) ProtoMessage() {}
 
 func (x *SnapshotReply) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[45]
+	mi := &file_layouts_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2962,7 +3023,7 @@ func (x *SnapshotReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotReply.ProtoReflect.Descriptor instead.
 func (*SnapshotReply) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{45}
+	return file_layouts_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *SnapshotReply) GetHoldNs() int64 {
@@ -2997,7 +3058,7 @@ type SnapshotsRequest struct {
 
 func (x *SnapshotsRequest) Reset() {
 	*x = SnapshotsRequest{}
-	mi := &file_layouts_proto_msgTypes[46]
+	mi := &file_layouts_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3009,7 +3070,7 @@ func (x *SnapshotsRequest) String() string {
 func (*SnapshotsRequest) ProtoMessage() {}
 
 func (x *SnapshotsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[46]
+	mi := &file_layouts_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3022,7 +3083,7 @@ func (x *SnapshotsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotsRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotsRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{46}
+	return file_layouts_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *SnapshotsRequest) GetEntriesOnly() bool {
@@ -3076,7 +3137,7 @@ type SnapshotPage struct {
 
 func (x *SnapshotPage) Reset() {
 	*x = SnapshotPage{}
-	mi := &file_layouts_proto_msgTypes[47]
+	mi := &file_layouts_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3088,7 +3149,7 @@ func (x *SnapshotPage) String() string {
 func (*SnapshotPage) ProtoMessage() {}
 
 func (x *SnapshotPage) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[47]
+	mi := &file_layouts_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3101,7 +3162,7 @@ func (x *SnapshotPage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotPage.ProtoReflect.Descriptor instead.
 func (*SnapshotPage) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{47}
+	return file_layouts_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *SnapshotPage) GetSnapshots() []*ImageSnapshot {
@@ -3138,7 +3199,7 @@ type ImageSnapshot struct {
 
 func (x *ImageSnapshot) Reset() {
 	*x = ImageSnapshot{}
-	mi := &file_layouts_proto_msgTypes[48]
+	mi := &file_layouts_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3150,7 +3211,7 @@ func (x *ImageSnapshot) String() string {
 func (*ImageSnapshot) ProtoMessage() {}
 
 func (x *ImageSnapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[48]
+	mi := &file_layouts_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3163,7 +3224,7 @@ func (x *ImageSnapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImageSnapshot.ProtoReflect.Descriptor instead.
 func (*ImageSnapshot) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{48}
+	return file_layouts_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ImageSnapshot) GetName() []byte {
@@ -3303,7 +3364,7 @@ type DeleteSnapshotRequest struct {
 
 func (x *DeleteSnapshotRequest) Reset() {
 	*x = DeleteSnapshotRequest{}
-	mi := &file_layouts_proto_msgTypes[49]
+	mi := &file_layouts_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3315,7 +3376,7 @@ func (x *DeleteSnapshotRequest) String() string {
 func (*DeleteSnapshotRequest) ProtoMessage() {}
 
 func (x *DeleteSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[49]
+	mi := &file_layouts_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3328,7 +3389,7 @@ func (x *DeleteSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*DeleteSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{49}
+	return file_layouts_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *DeleteSnapshotRequest) GetMeta() *Meta {
@@ -3364,7 +3425,7 @@ type CloneSnapshotRequest struct {
 
 func (x *CloneSnapshotRequest) Reset() {
 	*x = CloneSnapshotRequest{}
-	mi := &file_layouts_proto_msgTypes[50]
+	mi := &file_layouts_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3376,7 +3437,7 @@ func (x *CloneSnapshotRequest) String() string {
 func (*CloneSnapshotRequest) ProtoMessage() {}
 
 func (x *CloneSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[50]
+	mi := &file_layouts_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3389,7 +3450,7 @@ func (x *CloneSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*CloneSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{50}
+	return file_layouts_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *CloneSnapshotRequest) GetMeta() *Meta {
@@ -3432,7 +3493,7 @@ type ReplaceImageRequest struct {
 
 func (x *ReplaceImageRequest) Reset() {
 	*x = ReplaceImageRequest{}
-	mi := &file_layouts_proto_msgTypes[51]
+	mi := &file_layouts_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3444,7 +3505,7 @@ func (x *ReplaceImageRequest) String() string {
 func (*ReplaceImageRequest) ProtoMessage() {}
 
 func (x *ReplaceImageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[51]
+	mi := &file_layouts_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3457,7 +3518,7 @@ func (x *ReplaceImageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceImageRequest.ProtoReflect.Descriptor instead.
 func (*ReplaceImageRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{51}
+	return file_layouts_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ReplaceImageRequest) GetMeta() *Meta {
@@ -3501,7 +3562,7 @@ type AdoptSnapshotRequest struct {
 
 func (x *AdoptSnapshotRequest) Reset() {
 	*x = AdoptSnapshotRequest{}
-	mi := &file_layouts_proto_msgTypes[52]
+	mi := &file_layouts_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3513,7 +3574,7 @@ func (x *AdoptSnapshotRequest) String() string {
 func (*AdoptSnapshotRequest) ProtoMessage() {}
 
 func (x *AdoptSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[52]
+	mi := &file_layouts_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3526,7 +3587,7 @@ func (x *AdoptSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdoptSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*AdoptSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{52}
+	return file_layouts_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *AdoptSnapshotRequest) GetMeta() *Meta {
@@ -3575,7 +3636,7 @@ type RevertRequest struct {
 
 func (x *RevertRequest) Reset() {
 	*x = RevertRequest{}
-	mi := &file_layouts_proto_msgTypes[53]
+	mi := &file_layouts_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3587,7 +3648,7 @@ func (x *RevertRequest) String() string {
 func (*RevertRequest) ProtoMessage() {}
 
 func (x *RevertRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[53]
+	mi := &file_layouts_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3600,7 +3661,7 @@ func (x *RevertRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevertRequest.ProtoReflect.Descriptor instead.
 func (*RevertRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{53}
+	return file_layouts_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *RevertRequest) GetMeta() *Meta {
@@ -3635,7 +3696,7 @@ type DiffRequest struct {
 
 func (x *DiffRequest) Reset() {
 	*x = DiffRequest{}
-	mi := &file_layouts_proto_msgTypes[54]
+	mi := &file_layouts_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3647,7 +3708,7 @@ func (x *DiffRequest) String() string {
 func (*DiffRequest) ProtoMessage() {}
 
 func (x *DiffRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[54]
+	mi := &file_layouts_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3660,7 +3721,7 @@ func (x *DiffRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffRequest.ProtoReflect.Descriptor instead.
 func (*DiffRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{54}
+	return file_layouts_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *DiffRequest) GetPath() []byte {
@@ -3693,7 +3754,7 @@ type DiffPage struct {
 
 func (x *DiffPage) Reset() {
 	*x = DiffPage{}
-	mi := &file_layouts_proto_msgTypes[55]
+	mi := &file_layouts_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3705,7 +3766,7 @@ func (x *DiffPage) String() string {
 func (*DiffPage) ProtoMessage() {}
 
 func (x *DiffPage) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[55]
+	mi := &file_layouts_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3718,7 +3779,7 @@ func (x *DiffPage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffPage.ProtoReflect.Descriptor instead.
 func (*DiffPage) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{55}
+	return file_layouts_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *DiffPage) GetChanged() []*Range {
@@ -3737,7 +3798,7 @@ type FileRequest struct {
 
 func (x *FileRequest) Reset() {
 	*x = FileRequest{}
-	mi := &file_layouts_proto_msgTypes[56]
+	mi := &file_layouts_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3749,7 +3810,7 @@ func (x *FileRequest) String() string {
 func (*FileRequest) ProtoMessage() {}
 
 func (x *FileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[56]
+	mi := &file_layouts_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3762,7 +3823,7 @@ func (x *FileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FileRequest.ProtoReflect.Descriptor instead.
 func (*FileRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{56}
+	return file_layouts_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *FileRequest) GetPath() []byte {
@@ -3792,7 +3853,7 @@ type File struct {
 
 func (x *File) Reset() {
 	*x = File{}
-	mi := &file_layouts_proto_msgTypes[57]
+	mi := &file_layouts_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3804,7 +3865,7 @@ func (x *File) String() string {
 func (*File) ProtoMessage() {}
 
 func (x *File) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[57]
+	mi := &file_layouts_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3817,7 +3878,7 @@ func (x *File) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use File.ProtoReflect.Descriptor instead.
 func (*File) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{57}
+	return file_layouts_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *File) GetPath() []byte {
@@ -3913,7 +3974,7 @@ type FilePage struct {
 
 func (x *FilePage) Reset() {
 	*x = FilePage{}
-	mi := &file_layouts_proto_msgTypes[58]
+	mi := &file_layouts_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3925,7 +3986,7 @@ func (x *FilePage) String() string {
 func (*FilePage) ProtoMessage() {}
 
 func (x *FilePage) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[58]
+	mi := &file_layouts_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3938,7 +3999,7 @@ func (x *FilePage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FilePage.ProtoReflect.Descriptor instead.
 func (*FilePage) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{58}
+	return file_layouts_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *FilePage) GetFiles() []*File {
@@ -3962,7 +4023,7 @@ type MakeFileRequest struct {
 
 func (x *MakeFileRequest) Reset() {
 	*x = MakeFileRequest{}
-	mi := &file_layouts_proto_msgTypes[59]
+	mi := &file_layouts_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3974,7 +4035,7 @@ func (x *MakeFileRequest) String() string {
 func (*MakeFileRequest) ProtoMessage() {}
 
 func (x *MakeFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[59]
+	mi := &file_layouts_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3987,7 +4048,7 @@ func (x *MakeFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MakeFileRequest.ProtoReflect.Descriptor instead.
 func (*MakeFileRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{59}
+	return file_layouts_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *MakeFileRequest) GetMeta() *Meta {
@@ -4042,7 +4103,7 @@ type RemoveFileRequest struct {
 
 func (x *RemoveFileRequest) Reset() {
 	*x = RemoveFileRequest{}
-	mi := &file_layouts_proto_msgTypes[60]
+	mi := &file_layouts_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4054,7 +4115,7 @@ func (x *RemoveFileRequest) String() string {
 func (*RemoveFileRequest) ProtoMessage() {}
 
 func (x *RemoveFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[60]
+	mi := &file_layouts_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4067,7 +4128,7 @@ func (x *RemoveFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveFileRequest.ProtoReflect.Descriptor instead.
 func (*RemoveFileRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{60}
+	return file_layouts_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *RemoveFileRequest) GetMeta() *Meta {
@@ -4096,7 +4157,7 @@ type MoveFileRequest struct {
 
 func (x *MoveFileRequest) Reset() {
 	*x = MoveFileRequest{}
-	mi := &file_layouts_proto_msgTypes[61]
+	mi := &file_layouts_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4108,7 +4169,7 @@ func (x *MoveFileRequest) String() string {
 func (*MoveFileRequest) ProtoMessage() {}
 
 func (x *MoveFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[61]
+	mi := &file_layouts_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4121,7 +4182,7 @@ func (x *MoveFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveFileRequest.ProtoReflect.Descriptor instead.
 func (*MoveFileRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{61}
+	return file_layouts_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *MoveFileRequest) GetMeta() *Meta {
@@ -4168,7 +4229,7 @@ type ChangeFileRequest struct {
 
 func (x *ChangeFileRequest) Reset() {
 	*x = ChangeFileRequest{}
-	mi := &file_layouts_proto_msgTypes[62]
+	mi := &file_layouts_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4180,7 +4241,7 @@ func (x *ChangeFileRequest) String() string {
 func (*ChangeFileRequest) ProtoMessage() {}
 
 func (x *ChangeFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[62]
+	mi := &file_layouts_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4193,7 +4254,7 @@ func (x *ChangeFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeFileRequest.ProtoReflect.Descriptor instead.
 func (*ChangeFileRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{62}
+	return file_layouts_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ChangeFileRequest) GetMeta() *Meta {
@@ -4255,7 +4316,7 @@ type AttributeRequest struct {
 
 func (x *AttributeRequest) Reset() {
 	*x = AttributeRequest{}
-	mi := &file_layouts_proto_msgTypes[63]
+	mi := &file_layouts_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4267,7 +4328,7 @@ func (x *AttributeRequest) String() string {
 func (*AttributeRequest) ProtoMessage() {}
 
 func (x *AttributeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[63]
+	mi := &file_layouts_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4280,7 +4341,7 @@ func (x *AttributeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttributeRequest.ProtoReflect.Descriptor instead.
 func (*AttributeRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{63}
+	return file_layouts_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *AttributeRequest) GetPath() []byte {
@@ -4306,7 +4367,7 @@ type AttributeReply struct {
 
 func (x *AttributeReply) Reset() {
 	*x = AttributeReply{}
-	mi := &file_layouts_proto_msgTypes[64]
+	mi := &file_layouts_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4318,7 +4379,7 @@ func (x *AttributeReply) String() string {
 func (*AttributeReply) ProtoMessage() {}
 
 func (x *AttributeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[64]
+	mi := &file_layouts_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4331,7 +4392,7 @@ func (x *AttributeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttributeReply.ProtoReflect.Descriptor instead.
 func (*AttributeReply) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{64}
+	return file_layouts_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *AttributeReply) GetValue() []byte {
@@ -4350,7 +4411,7 @@ type AttributesReply struct {
 
 func (x *AttributesReply) Reset() {
 	*x = AttributesReply{}
-	mi := &file_layouts_proto_msgTypes[65]
+	mi := &file_layouts_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4362,7 +4423,7 @@ func (x *AttributesReply) String() string {
 func (*AttributesReply) ProtoMessage() {}
 
 func (x *AttributesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[65]
+	mi := &file_layouts_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4375,7 +4436,7 @@ func (x *AttributesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttributesReply.ProtoReflect.Descriptor instead.
 func (*AttributesReply) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{65}
+	return file_layouts_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *AttributesReply) GetNames() [][]byte {
@@ -4400,7 +4461,7 @@ type ChangeAttributeRequest struct {
 
 func (x *ChangeAttributeRequest) Reset() {
 	*x = ChangeAttributeRequest{}
-	mi := &file_layouts_proto_msgTypes[66]
+	mi := &file_layouts_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4412,7 +4473,7 @@ func (x *ChangeAttributeRequest) String() string {
 func (*ChangeAttributeRequest) ProtoMessage() {}
 
 func (x *ChangeAttributeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[66]
+	mi := &file_layouts_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4425,7 +4486,7 @@ func (x *ChangeAttributeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeAttributeRequest.ProtoReflect.Descriptor instead.
 func (*ChangeAttributeRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{66}
+	return file_layouts_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ChangeAttributeRequest) GetMeta() *Meta {
@@ -4672,7 +4733,11 @@ const file_layouts_proto_rawDesc = "" +
 	"\x04used\x18\x04 \x01(\x03R\x04used\x12\x19\n" +
 	"\bmod_time\x18\x05 \x01(\x03R\amodTime\x12\x14\n" +
 	"\x05opens\x18\x06 \x01(\x03R\x05opens\x12\x18\n" +
-	"\aextents\x18\a \x01(\x03R\aextents\"H\n" +
+	"\aextents\x18\a \x01(\x03R\aextents\"j\n" +
+	"\x0eRecoveredImage\x12,\n" +
+	"\x04stat\x18\x01 \x01(\v2\x18.lunar.wire.v1.ImageStatR\x04stat\x12\x16\n" +
+	"\x06origin\x18\x02 \x01(\fR\x06origin\x12\x12\n" +
+	"\x04disk\x18\x03 \x01(\fR\x04disk\"H\n" +
 	"\fSpaceRequest\x12\x1d\n" +
 	"\n" +
 	"steps_only\x18\x01 \x01(\bR\tstepsOnly\x12\x19\n" +
@@ -4824,7 +4889,7 @@ const file_layouts_proto_rawDesc = "" +
 	"\x05value\x18\x04 \x01(\fR\x05value\x12\x16\n" +
 	"\x06remove\x18\x05 \x01(\bR\x06remove\x12\x16\n" +
 	"\x06create\x18\x06 \x01(\bR\x06create\x12\x16\n" +
-	"\x06exists\x18\a \x01(\bR\x06exists2\x9e\x14\n" +
+	"\x06exists\x18\a \x01(\bR\x06exists2\xec\x14\n" +
 	"\aLayouts\x12<\n" +
 	"\x04Link\x12\x17.lunar.wire.v1.LinkPing\x1a\x17.lunar.wire.v1.LinkPong(\x010\x01\x12=\n" +
 	"\aSession\x12\x17.lunar.wire.v1.FromNode\x1a\x15.lunar.wire.v1.ToNode(\x010\x01\x12B\n" +
@@ -4846,7 +4911,8 @@ const file_layouts_proto_rawDesc = "" +
 	"\x06Rename\x12\x1c.lunar.wire.v1.RenameRequest\x1a\x13.lunar.wire.v1.Done\x12;\n" +
 	"\x06Resize\x12\x1c.lunar.wire.v1.ResizeRequest\x1a\x13.lunar.wire.v1.Done\x129\n" +
 	"\x05Clone\x12\x1b.lunar.wire.v1.CloneRequest\x1a\x13.lunar.wire.v1.Done\x12=\n" +
-	"\x04List\x12\x1a.lunar.wire.v1.ListRequest\x1a\x17.lunar.wire.v1.StatPage0\x01\x12<\n" +
+	"\x04List\x12\x1a.lunar.wire.v1.ListRequest\x1a\x17.lunar.wire.v1.StatPage0\x01\x12L\n" +
+	"\rListRecovered\x12\x1a.lunar.wire.v1.ListRequest\x1a\x1d.lunar.wire.v1.RecoveredImage0\x01\x12<\n" +
 	"\x04Stat\x12\x1a.lunar.wire.v1.StatRequest\x1a\x18.lunar.wire.v1.ImageStat\x12?\n" +
 	"\x05Space\x12\x1b.lunar.wire.v1.SpaceRequest\x1a\x19.lunar.wire.v1.SpaceReply\x12J\n" +
 	"\bSnapshot\x12\x1e.lunar.wire.v1.SnapshotRequest\x1a\x1c.lunar.wire.v1.SnapshotReply0\x01\x12K\n" +
@@ -4882,7 +4948,7 @@ func file_layouts_proto_rawDescGZIP() []byte {
 	return file_layouts_proto_rawDescData
 }
 
-var file_layouts_proto_msgTypes = make([]protoimpl.MessageInfo, 67)
+var file_layouts_proto_msgTypes = make([]protoimpl.MessageInfo, 68)
 var file_layouts_proto_goTypes = []any{
 	(*Done)(nil),                   // 0: lunar.wire.v1.Done
 	(*FromNode)(nil),               // 1: lunar.wire.v1.FromNode
@@ -4926,31 +4992,32 @@ var file_layouts_proto_goTypes = []any{
 	(*StatPage)(nil),               // 39: lunar.wire.v1.StatPage
 	(*StatRequest)(nil),            // 40: lunar.wire.v1.StatRequest
 	(*ImageStat)(nil),              // 41: lunar.wire.v1.ImageStat
-	(*SpaceRequest)(nil),           // 42: lunar.wire.v1.SpaceRequest
-	(*SpaceReply)(nil),             // 43: lunar.wire.v1.SpaceReply
-	(*SnapshotRequest)(nil),        // 44: lunar.wire.v1.SnapshotRequest
-	(*SnapshotReply)(nil),          // 45: lunar.wire.v1.SnapshotReply
-	(*SnapshotsRequest)(nil),       // 46: lunar.wire.v1.SnapshotsRequest
-	(*SnapshotPage)(nil),           // 47: lunar.wire.v1.SnapshotPage
-	(*ImageSnapshot)(nil),          // 48: lunar.wire.v1.ImageSnapshot
-	(*DeleteSnapshotRequest)(nil),  // 49: lunar.wire.v1.DeleteSnapshotRequest
-	(*CloneSnapshotRequest)(nil),   // 50: lunar.wire.v1.CloneSnapshotRequest
-	(*ReplaceImageRequest)(nil),    // 51: lunar.wire.v1.ReplaceImageRequest
-	(*AdoptSnapshotRequest)(nil),   // 52: lunar.wire.v1.AdoptSnapshotRequest
-	(*RevertRequest)(nil),          // 53: lunar.wire.v1.RevertRequest
-	(*DiffRequest)(nil),            // 54: lunar.wire.v1.DiffRequest
-	(*DiffPage)(nil),               // 55: lunar.wire.v1.DiffPage
-	(*FileRequest)(nil),            // 56: lunar.wire.v1.FileRequest
-	(*File)(nil),                   // 57: lunar.wire.v1.File
-	(*FilePage)(nil),               // 58: lunar.wire.v1.FilePage
-	(*MakeFileRequest)(nil),        // 59: lunar.wire.v1.MakeFileRequest
-	(*RemoveFileRequest)(nil),      // 60: lunar.wire.v1.RemoveFileRequest
-	(*MoveFileRequest)(nil),        // 61: lunar.wire.v1.MoveFileRequest
-	(*ChangeFileRequest)(nil),      // 62: lunar.wire.v1.ChangeFileRequest
-	(*AttributeRequest)(nil),       // 63: lunar.wire.v1.AttributeRequest
-	(*AttributeReply)(nil),         // 64: lunar.wire.v1.AttributeReply
-	(*AttributesReply)(nil),        // 65: lunar.wire.v1.AttributesReply
-	(*ChangeAttributeRequest)(nil), // 66: lunar.wire.v1.ChangeAttributeRequest
+	(*RecoveredImage)(nil),         // 42: lunar.wire.v1.RecoveredImage
+	(*SpaceRequest)(nil),           // 43: lunar.wire.v1.SpaceRequest
+	(*SpaceReply)(nil),             // 44: lunar.wire.v1.SpaceReply
+	(*SnapshotRequest)(nil),        // 45: lunar.wire.v1.SnapshotRequest
+	(*SnapshotReply)(nil),          // 46: lunar.wire.v1.SnapshotReply
+	(*SnapshotsRequest)(nil),       // 47: lunar.wire.v1.SnapshotsRequest
+	(*SnapshotPage)(nil),           // 48: lunar.wire.v1.SnapshotPage
+	(*ImageSnapshot)(nil),          // 49: lunar.wire.v1.ImageSnapshot
+	(*DeleteSnapshotRequest)(nil),  // 50: lunar.wire.v1.DeleteSnapshotRequest
+	(*CloneSnapshotRequest)(nil),   // 51: lunar.wire.v1.CloneSnapshotRequest
+	(*ReplaceImageRequest)(nil),    // 52: lunar.wire.v1.ReplaceImageRequest
+	(*AdoptSnapshotRequest)(nil),   // 53: lunar.wire.v1.AdoptSnapshotRequest
+	(*RevertRequest)(nil),          // 54: lunar.wire.v1.RevertRequest
+	(*DiffRequest)(nil),            // 55: lunar.wire.v1.DiffRequest
+	(*DiffPage)(nil),               // 56: lunar.wire.v1.DiffPage
+	(*FileRequest)(nil),            // 57: lunar.wire.v1.FileRequest
+	(*File)(nil),                   // 58: lunar.wire.v1.File
+	(*FilePage)(nil),               // 59: lunar.wire.v1.FilePage
+	(*MakeFileRequest)(nil),        // 60: lunar.wire.v1.MakeFileRequest
+	(*RemoveFileRequest)(nil),      // 61: lunar.wire.v1.RemoveFileRequest
+	(*MoveFileRequest)(nil),        // 62: lunar.wire.v1.MoveFileRequest
+	(*ChangeFileRequest)(nil),      // 63: lunar.wire.v1.ChangeFileRequest
+	(*AttributeRequest)(nil),       // 64: lunar.wire.v1.AttributeRequest
+	(*AttributeReply)(nil),         // 65: lunar.wire.v1.AttributeReply
+	(*AttributesReply)(nil),        // 66: lunar.wire.v1.AttributesReply
+	(*ChangeAttributeRequest)(nil), // 67: lunar.wire.v1.ChangeAttributeRequest
 }
 var file_layouts_proto_depIdxs = []int32{
 	2,  // 0: lunar.wire.v1.FromNode.hello:type_name -> lunar.wire.v1.Hello
@@ -4980,101 +5047,104 @@ var file_layouts_proto_depIdxs = []int32{
 	14, // 24: lunar.wire.v1.ResizeRequest.meta:type_name -> lunar.wire.v1.Meta
 	14, // 25: lunar.wire.v1.CloneRequest.meta:type_name -> lunar.wire.v1.Meta
 	41, // 26: lunar.wire.v1.StatPage.images:type_name -> lunar.wire.v1.ImageStat
-	14, // 27: lunar.wire.v1.SnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
-	48, // 28: lunar.wire.v1.SnapshotPage.snapshots:type_name -> lunar.wire.v1.ImageSnapshot
-	14, // 29: lunar.wire.v1.DeleteSnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
-	14, // 30: lunar.wire.v1.CloneSnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
-	14, // 31: lunar.wire.v1.ReplaceImageRequest.meta:type_name -> lunar.wire.v1.Meta
-	14, // 32: lunar.wire.v1.AdoptSnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
-	14, // 33: lunar.wire.v1.RevertRequest.meta:type_name -> lunar.wire.v1.Meta
-	9,  // 34: lunar.wire.v1.DiffPage.changed:type_name -> lunar.wire.v1.Range
-	57, // 35: lunar.wire.v1.FilePage.files:type_name -> lunar.wire.v1.File
-	14, // 36: lunar.wire.v1.MakeFileRequest.meta:type_name -> lunar.wire.v1.Meta
-	14, // 37: lunar.wire.v1.RemoveFileRequest.meta:type_name -> lunar.wire.v1.Meta
-	14, // 38: lunar.wire.v1.MoveFileRequest.meta:type_name -> lunar.wire.v1.Meta
-	14, // 39: lunar.wire.v1.ChangeFileRequest.meta:type_name -> lunar.wire.v1.Meta
-	14, // 40: lunar.wire.v1.ChangeAttributeRequest.meta:type_name -> lunar.wire.v1.Meta
-	3,  // 41: lunar.wire.v1.Layouts.Link:input_type -> lunar.wire.v1.LinkPing
-	1,  // 42: lunar.wire.v1.Layouts.Session:input_type -> lunar.wire.v1.FromNode
-	15, // 43: lunar.wire.v1.Layouts.Attach:input_type -> lunar.wire.v1.AttachRequest
-	17, // 44: lunar.wire.v1.Layouts.Detach:input_type -> lunar.wire.v1.DetachRequest
-	18, // 45: lunar.wire.v1.Layouts.Regrant:input_type -> lunar.wire.v1.RegrantRequest
-	19, // 46: lunar.wire.v1.Layouts.Acknowledge:input_type -> lunar.wire.v1.AcknowledgeRequest
-	21, // 47: lunar.wire.v1.Layouts.Lock:input_type -> lunar.wire.v1.LockRequest
-	21, // 48: lunar.wire.v1.Layouts.AwaitLock:input_type -> lunar.wire.v1.LockRequest
-	24, // 49: lunar.wire.v1.Layouts.ClaimLocks:input_type -> lunar.wire.v1.ClaimRequest
-	26, // 50: lunar.wire.v1.Layouts.WriteBytes:input_type -> lunar.wire.v1.WriteBytesRequest
-	27, // 51: lunar.wire.v1.Layouts.CompareAndWrite:input_type -> lunar.wire.v1.CompareAndWriteRequest
-	29, // 52: lunar.wire.v1.Layouts.Copy:input_type -> lunar.wire.v1.CopyRequest
-	30, // 53: lunar.wire.v1.Layouts.Mapped:input_type -> lunar.wire.v1.MappedRequest
-	32, // 54: lunar.wire.v1.Layouts.Create:input_type -> lunar.wire.v1.CreateRequest
-	34, // 55: lunar.wire.v1.Layouts.Delete:input_type -> lunar.wire.v1.DeleteRequest
-	35, // 56: lunar.wire.v1.Layouts.Rename:input_type -> lunar.wire.v1.RenameRequest
-	36, // 57: lunar.wire.v1.Layouts.Resize:input_type -> lunar.wire.v1.ResizeRequest
-	37, // 58: lunar.wire.v1.Layouts.Clone:input_type -> lunar.wire.v1.CloneRequest
-	38, // 59: lunar.wire.v1.Layouts.List:input_type -> lunar.wire.v1.ListRequest
-	40, // 60: lunar.wire.v1.Layouts.Stat:input_type -> lunar.wire.v1.StatRequest
-	42, // 61: lunar.wire.v1.Layouts.Space:input_type -> lunar.wire.v1.SpaceRequest
-	44, // 62: lunar.wire.v1.Layouts.Snapshot:input_type -> lunar.wire.v1.SnapshotRequest
-	46, // 63: lunar.wire.v1.Layouts.Snapshots:input_type -> lunar.wire.v1.SnapshotsRequest
-	49, // 64: lunar.wire.v1.Layouts.DeleteSnapshot:input_type -> lunar.wire.v1.DeleteSnapshotRequest
-	50, // 65: lunar.wire.v1.Layouts.CloneSnapshot:input_type -> lunar.wire.v1.CloneSnapshotRequest
-	53, // 66: lunar.wire.v1.Layouts.Revert:input_type -> lunar.wire.v1.RevertRequest
-	51, // 67: lunar.wire.v1.Layouts.ReplaceImage:input_type -> lunar.wire.v1.ReplaceImageRequest
-	52, // 68: lunar.wire.v1.Layouts.AdoptSnapshot:input_type -> lunar.wire.v1.AdoptSnapshotRequest
-	54, // 69: lunar.wire.v1.Layouts.Diff:input_type -> lunar.wire.v1.DiffRequest
-	56, // 70: lunar.wire.v1.Layouts.GetFile:input_type -> lunar.wire.v1.FileRequest
-	56, // 71: lunar.wire.v1.Layouts.ListFolder:input_type -> lunar.wire.v1.FileRequest
-	59, // 72: lunar.wire.v1.Layouts.MakeFile:input_type -> lunar.wire.v1.MakeFileRequest
-	60, // 73: lunar.wire.v1.Layouts.RemoveFile:input_type -> lunar.wire.v1.RemoveFileRequest
-	61, // 74: lunar.wire.v1.Layouts.MoveFile:input_type -> lunar.wire.v1.MoveFileRequest
-	62, // 75: lunar.wire.v1.Layouts.ChangeFile:input_type -> lunar.wire.v1.ChangeFileRequest
-	63, // 76: lunar.wire.v1.Layouts.GetAttribute:input_type -> lunar.wire.v1.AttributeRequest
-	56, // 77: lunar.wire.v1.Layouts.ListAttributes:input_type -> lunar.wire.v1.FileRequest
-	66, // 78: lunar.wire.v1.Layouts.ChangeAttribute:input_type -> lunar.wire.v1.ChangeAttributeRequest
-	4,  // 79: lunar.wire.v1.Layouts.Link:output_type -> lunar.wire.v1.LinkPong
-	7,  // 80: lunar.wire.v1.Layouts.Session:output_type -> lunar.wire.v1.ToNode
-	16, // 81: lunar.wire.v1.Layouts.Attach:output_type -> lunar.wire.v1.AttachReply
-	0,  // 82: lunar.wire.v1.Layouts.Detach:output_type -> lunar.wire.v1.Done
-	0,  // 83: lunar.wire.v1.Layouts.Regrant:output_type -> lunar.wire.v1.Done
-	0,  // 84: lunar.wire.v1.Layouts.Acknowledge:output_type -> lunar.wire.v1.Done
-	22, // 85: lunar.wire.v1.Layouts.Lock:output_type -> lunar.wire.v1.LockReply
-	0,  // 86: lunar.wire.v1.Layouts.AwaitLock:output_type -> lunar.wire.v1.Done
-	25, // 87: lunar.wire.v1.Layouts.ClaimLocks:output_type -> lunar.wire.v1.ClaimReply
-	0,  // 88: lunar.wire.v1.Layouts.WriteBytes:output_type -> lunar.wire.v1.Done
-	28, // 89: lunar.wire.v1.Layouts.CompareAndWrite:output_type -> lunar.wire.v1.CompareAndWriteReply
-	0,  // 90: lunar.wire.v1.Layouts.Copy:output_type -> lunar.wire.v1.Done
-	31, // 91: lunar.wire.v1.Layouts.Mapped:output_type -> lunar.wire.v1.MappedReply
-	33, // 92: lunar.wire.v1.Layouts.Create:output_type -> lunar.wire.v1.Progress
-	0,  // 93: lunar.wire.v1.Layouts.Delete:output_type -> lunar.wire.v1.Done
-	0,  // 94: lunar.wire.v1.Layouts.Rename:output_type -> lunar.wire.v1.Done
-	0,  // 95: lunar.wire.v1.Layouts.Resize:output_type -> lunar.wire.v1.Done
-	0,  // 96: lunar.wire.v1.Layouts.Clone:output_type -> lunar.wire.v1.Done
-	39, // 97: lunar.wire.v1.Layouts.List:output_type -> lunar.wire.v1.StatPage
-	41, // 98: lunar.wire.v1.Layouts.Stat:output_type -> lunar.wire.v1.ImageStat
-	43, // 99: lunar.wire.v1.Layouts.Space:output_type -> lunar.wire.v1.SpaceReply
-	45, // 100: lunar.wire.v1.Layouts.Snapshot:output_type -> lunar.wire.v1.SnapshotReply
-	47, // 101: lunar.wire.v1.Layouts.Snapshots:output_type -> lunar.wire.v1.SnapshotPage
-	0,  // 102: lunar.wire.v1.Layouts.DeleteSnapshot:output_type -> lunar.wire.v1.Done
-	0,  // 103: lunar.wire.v1.Layouts.CloneSnapshot:output_type -> lunar.wire.v1.Done
-	0,  // 104: lunar.wire.v1.Layouts.Revert:output_type -> lunar.wire.v1.Done
-	0,  // 105: lunar.wire.v1.Layouts.ReplaceImage:output_type -> lunar.wire.v1.Done
-	0,  // 106: lunar.wire.v1.Layouts.AdoptSnapshot:output_type -> lunar.wire.v1.Done
-	55, // 107: lunar.wire.v1.Layouts.Diff:output_type -> lunar.wire.v1.DiffPage
-	57, // 108: lunar.wire.v1.Layouts.GetFile:output_type -> lunar.wire.v1.File
-	58, // 109: lunar.wire.v1.Layouts.ListFolder:output_type -> lunar.wire.v1.FilePage
-	0,  // 110: lunar.wire.v1.Layouts.MakeFile:output_type -> lunar.wire.v1.Done
-	0,  // 111: lunar.wire.v1.Layouts.RemoveFile:output_type -> lunar.wire.v1.Done
-	0,  // 112: lunar.wire.v1.Layouts.MoveFile:output_type -> lunar.wire.v1.Done
-	0,  // 113: lunar.wire.v1.Layouts.ChangeFile:output_type -> lunar.wire.v1.Done
-	64, // 114: lunar.wire.v1.Layouts.GetAttribute:output_type -> lunar.wire.v1.AttributeReply
-	65, // 115: lunar.wire.v1.Layouts.ListAttributes:output_type -> lunar.wire.v1.AttributesReply
-	0,  // 116: lunar.wire.v1.Layouts.ChangeAttribute:output_type -> lunar.wire.v1.Done
-	79, // [79:117] is the sub-list for method output_type
-	41, // [41:79] is the sub-list for method input_type
-	41, // [41:41] is the sub-list for extension type_name
-	41, // [41:41] is the sub-list for extension extendee
-	0,  // [0:41] is the sub-list for field type_name
+	41, // 27: lunar.wire.v1.RecoveredImage.stat:type_name -> lunar.wire.v1.ImageStat
+	14, // 28: lunar.wire.v1.SnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
+	49, // 29: lunar.wire.v1.SnapshotPage.snapshots:type_name -> lunar.wire.v1.ImageSnapshot
+	14, // 30: lunar.wire.v1.DeleteSnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
+	14, // 31: lunar.wire.v1.CloneSnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
+	14, // 32: lunar.wire.v1.ReplaceImageRequest.meta:type_name -> lunar.wire.v1.Meta
+	14, // 33: lunar.wire.v1.AdoptSnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
+	14, // 34: lunar.wire.v1.RevertRequest.meta:type_name -> lunar.wire.v1.Meta
+	9,  // 35: lunar.wire.v1.DiffPage.changed:type_name -> lunar.wire.v1.Range
+	58, // 36: lunar.wire.v1.FilePage.files:type_name -> lunar.wire.v1.File
+	14, // 37: lunar.wire.v1.MakeFileRequest.meta:type_name -> lunar.wire.v1.Meta
+	14, // 38: lunar.wire.v1.RemoveFileRequest.meta:type_name -> lunar.wire.v1.Meta
+	14, // 39: lunar.wire.v1.MoveFileRequest.meta:type_name -> lunar.wire.v1.Meta
+	14, // 40: lunar.wire.v1.ChangeFileRequest.meta:type_name -> lunar.wire.v1.Meta
+	14, // 41: lunar.wire.v1.ChangeAttributeRequest.meta:type_name -> lunar.wire.v1.Meta
+	3,  // 42: lunar.wire.v1.Layouts.Link:input_type -> lunar.wire.v1.LinkPing
+	1,  // 43: lunar.wire.v1.Layouts.Session:input_type -> lunar.wire.v1.FromNode
+	15, // 44: lunar.wire.v1.Layouts.Attach:input_type -> lunar.wire.v1.AttachRequest
+	17, // 45: lunar.wire.v1.Layouts.Detach:input_type -> lunar.wire.v1.DetachRequest
+	18, // 46: lunar.wire.v1.Layouts.Regrant:input_type -> lunar.wire.v1.RegrantRequest
+	19, // 47: lunar.wire.v1.Layouts.Acknowledge:input_type -> lunar.wire.v1.AcknowledgeRequest
+	21, // 48: lunar.wire.v1.Layouts.Lock:input_type -> lunar.wire.v1.LockRequest
+	21, // 49: lunar.wire.v1.Layouts.AwaitLock:input_type -> lunar.wire.v1.LockRequest
+	24, // 50: lunar.wire.v1.Layouts.ClaimLocks:input_type -> lunar.wire.v1.ClaimRequest
+	26, // 51: lunar.wire.v1.Layouts.WriteBytes:input_type -> lunar.wire.v1.WriteBytesRequest
+	27, // 52: lunar.wire.v1.Layouts.CompareAndWrite:input_type -> lunar.wire.v1.CompareAndWriteRequest
+	29, // 53: lunar.wire.v1.Layouts.Copy:input_type -> lunar.wire.v1.CopyRequest
+	30, // 54: lunar.wire.v1.Layouts.Mapped:input_type -> lunar.wire.v1.MappedRequest
+	32, // 55: lunar.wire.v1.Layouts.Create:input_type -> lunar.wire.v1.CreateRequest
+	34, // 56: lunar.wire.v1.Layouts.Delete:input_type -> lunar.wire.v1.DeleteRequest
+	35, // 57: lunar.wire.v1.Layouts.Rename:input_type -> lunar.wire.v1.RenameRequest
+	36, // 58: lunar.wire.v1.Layouts.Resize:input_type -> lunar.wire.v1.ResizeRequest
+	37, // 59: lunar.wire.v1.Layouts.Clone:input_type -> lunar.wire.v1.CloneRequest
+	38, // 60: lunar.wire.v1.Layouts.List:input_type -> lunar.wire.v1.ListRequest
+	38, // 61: lunar.wire.v1.Layouts.ListRecovered:input_type -> lunar.wire.v1.ListRequest
+	40, // 62: lunar.wire.v1.Layouts.Stat:input_type -> lunar.wire.v1.StatRequest
+	43, // 63: lunar.wire.v1.Layouts.Space:input_type -> lunar.wire.v1.SpaceRequest
+	45, // 64: lunar.wire.v1.Layouts.Snapshot:input_type -> lunar.wire.v1.SnapshotRequest
+	47, // 65: lunar.wire.v1.Layouts.Snapshots:input_type -> lunar.wire.v1.SnapshotsRequest
+	50, // 66: lunar.wire.v1.Layouts.DeleteSnapshot:input_type -> lunar.wire.v1.DeleteSnapshotRequest
+	51, // 67: lunar.wire.v1.Layouts.CloneSnapshot:input_type -> lunar.wire.v1.CloneSnapshotRequest
+	54, // 68: lunar.wire.v1.Layouts.Revert:input_type -> lunar.wire.v1.RevertRequest
+	52, // 69: lunar.wire.v1.Layouts.ReplaceImage:input_type -> lunar.wire.v1.ReplaceImageRequest
+	53, // 70: lunar.wire.v1.Layouts.AdoptSnapshot:input_type -> lunar.wire.v1.AdoptSnapshotRequest
+	55, // 71: lunar.wire.v1.Layouts.Diff:input_type -> lunar.wire.v1.DiffRequest
+	57, // 72: lunar.wire.v1.Layouts.GetFile:input_type -> lunar.wire.v1.FileRequest
+	57, // 73: lunar.wire.v1.Layouts.ListFolder:input_type -> lunar.wire.v1.FileRequest
+	60, // 74: lunar.wire.v1.Layouts.MakeFile:input_type -> lunar.wire.v1.MakeFileRequest
+	61, // 75: lunar.wire.v1.Layouts.RemoveFile:input_type -> lunar.wire.v1.RemoveFileRequest
+	62, // 76: lunar.wire.v1.Layouts.MoveFile:input_type -> lunar.wire.v1.MoveFileRequest
+	63, // 77: lunar.wire.v1.Layouts.ChangeFile:input_type -> lunar.wire.v1.ChangeFileRequest
+	64, // 78: lunar.wire.v1.Layouts.GetAttribute:input_type -> lunar.wire.v1.AttributeRequest
+	57, // 79: lunar.wire.v1.Layouts.ListAttributes:input_type -> lunar.wire.v1.FileRequest
+	67, // 80: lunar.wire.v1.Layouts.ChangeAttribute:input_type -> lunar.wire.v1.ChangeAttributeRequest
+	4,  // 81: lunar.wire.v1.Layouts.Link:output_type -> lunar.wire.v1.LinkPong
+	7,  // 82: lunar.wire.v1.Layouts.Session:output_type -> lunar.wire.v1.ToNode
+	16, // 83: lunar.wire.v1.Layouts.Attach:output_type -> lunar.wire.v1.AttachReply
+	0,  // 84: lunar.wire.v1.Layouts.Detach:output_type -> lunar.wire.v1.Done
+	0,  // 85: lunar.wire.v1.Layouts.Regrant:output_type -> lunar.wire.v1.Done
+	0,  // 86: lunar.wire.v1.Layouts.Acknowledge:output_type -> lunar.wire.v1.Done
+	22, // 87: lunar.wire.v1.Layouts.Lock:output_type -> lunar.wire.v1.LockReply
+	0,  // 88: lunar.wire.v1.Layouts.AwaitLock:output_type -> lunar.wire.v1.Done
+	25, // 89: lunar.wire.v1.Layouts.ClaimLocks:output_type -> lunar.wire.v1.ClaimReply
+	0,  // 90: lunar.wire.v1.Layouts.WriteBytes:output_type -> lunar.wire.v1.Done
+	28, // 91: lunar.wire.v1.Layouts.CompareAndWrite:output_type -> lunar.wire.v1.CompareAndWriteReply
+	0,  // 92: lunar.wire.v1.Layouts.Copy:output_type -> lunar.wire.v1.Done
+	31, // 93: lunar.wire.v1.Layouts.Mapped:output_type -> lunar.wire.v1.MappedReply
+	33, // 94: lunar.wire.v1.Layouts.Create:output_type -> lunar.wire.v1.Progress
+	0,  // 95: lunar.wire.v1.Layouts.Delete:output_type -> lunar.wire.v1.Done
+	0,  // 96: lunar.wire.v1.Layouts.Rename:output_type -> lunar.wire.v1.Done
+	0,  // 97: lunar.wire.v1.Layouts.Resize:output_type -> lunar.wire.v1.Done
+	0,  // 98: lunar.wire.v1.Layouts.Clone:output_type -> lunar.wire.v1.Done
+	39, // 99: lunar.wire.v1.Layouts.List:output_type -> lunar.wire.v1.StatPage
+	42, // 100: lunar.wire.v1.Layouts.ListRecovered:output_type -> lunar.wire.v1.RecoveredImage
+	41, // 101: lunar.wire.v1.Layouts.Stat:output_type -> lunar.wire.v1.ImageStat
+	44, // 102: lunar.wire.v1.Layouts.Space:output_type -> lunar.wire.v1.SpaceReply
+	46, // 103: lunar.wire.v1.Layouts.Snapshot:output_type -> lunar.wire.v1.SnapshotReply
+	48, // 104: lunar.wire.v1.Layouts.Snapshots:output_type -> lunar.wire.v1.SnapshotPage
+	0,  // 105: lunar.wire.v1.Layouts.DeleteSnapshot:output_type -> lunar.wire.v1.Done
+	0,  // 106: lunar.wire.v1.Layouts.CloneSnapshot:output_type -> lunar.wire.v1.Done
+	0,  // 107: lunar.wire.v1.Layouts.Revert:output_type -> lunar.wire.v1.Done
+	0,  // 108: lunar.wire.v1.Layouts.ReplaceImage:output_type -> lunar.wire.v1.Done
+	0,  // 109: lunar.wire.v1.Layouts.AdoptSnapshot:output_type -> lunar.wire.v1.Done
+	56, // 110: lunar.wire.v1.Layouts.Diff:output_type -> lunar.wire.v1.DiffPage
+	58, // 111: lunar.wire.v1.Layouts.GetFile:output_type -> lunar.wire.v1.File
+	59, // 112: lunar.wire.v1.Layouts.ListFolder:output_type -> lunar.wire.v1.FilePage
+	0,  // 113: lunar.wire.v1.Layouts.MakeFile:output_type -> lunar.wire.v1.Done
+	0,  // 114: lunar.wire.v1.Layouts.RemoveFile:output_type -> lunar.wire.v1.Done
+	0,  // 115: lunar.wire.v1.Layouts.MoveFile:output_type -> lunar.wire.v1.Done
+	0,  // 116: lunar.wire.v1.Layouts.ChangeFile:output_type -> lunar.wire.v1.Done
+	65, // 117: lunar.wire.v1.Layouts.GetAttribute:output_type -> lunar.wire.v1.AttributeReply
+	66, // 118: lunar.wire.v1.Layouts.ListAttributes:output_type -> lunar.wire.v1.AttributesReply
+	0,  // 119: lunar.wire.v1.Layouts.ChangeAttribute:output_type -> lunar.wire.v1.Done
+	81, // [81:120] is the sub-list for method output_type
+	42, // [42:81] is the sub-list for method input_type
+	42, // [42:42] is the sub-list for extension type_name
+	42, // [42:42] is the sub-list for extension extendee
+	0,  // [0:42] is the sub-list for field type_name
 }
 
 func init() { file_layouts_proto_init() }
@@ -5092,14 +5162,14 @@ func file_layouts_proto_init() {
 		(*ToNode_Recall)(nil),
 		(*ToNode_Grant)(nil),
 	}
-	file_layouts_proto_msgTypes[62].OneofWrappers = []any{}
+	file_layouts_proto_msgTypes[63].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_layouts_proto_rawDesc), len(file_layouts_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   67,
+			NumMessages:   68,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

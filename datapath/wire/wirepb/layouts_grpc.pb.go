@@ -43,6 +43,7 @@ const (
 	Layouts_Resize_FullMethodName          = "/lunar.wire.v1.Layouts/Resize"
 	Layouts_Clone_FullMethodName           = "/lunar.wire.v1.Layouts/Clone"
 	Layouts_List_FullMethodName            = "/lunar.wire.v1.Layouts/List"
+	Layouts_ListRecovered_FullMethodName   = "/lunar.wire.v1.Layouts/ListRecovered"
 	Layouts_Stat_FullMethodName            = "/lunar.wire.v1.Layouts/Stat"
 	Layouts_Space_FullMethodName           = "/lunar.wire.v1.Layouts/Space"
 	Layouts_Snapshot_FullMethodName        = "/lunar.wire.v1.Layouts/Snapshot"
@@ -97,6 +98,7 @@ type LayoutsClient interface {
 	Resize(ctx context.Context, in *ResizeRequest, opts ...grpc.CallOption) (*Done, error)
 	Clone(ctx context.Context, in *CloneRequest, opts ...grpc.CallOption) (*Done, error)
 	List(ctx context.Context, in *ListRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[StatPage], error)
+	ListRecovered(ctx context.Context, in *ListRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[RecoveredImage], error)
 	Stat(ctx context.Context, in *StatRequest, opts ...grpc.CallOption) (*ImageStat, error)
 	Space(ctx context.Context, in *SpaceRequest, opts ...grpc.CallOption) (*SpaceReply, error)
 	Snapshot(ctx context.Context, in *SnapshotRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[SnapshotReply], error)
@@ -341,6 +343,25 @@ func (c *layoutsClient) List(ctx context.Context, in *ListRequest, opts ...grpc.
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Layouts_ListClient = grpc.ServerStreamingClient[StatPage]
 
+func (c *layoutsClient) ListRecovered(ctx context.Context, in *ListRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[RecoveredImage], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &Layouts_ServiceDesc.Streams[4], Layouts_ListRecovered_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[ListRequest, RecoveredImage]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Layouts_ListRecoveredClient = grpc.ServerStreamingClient[RecoveredImage]
+
 func (c *layoutsClient) Stat(ctx context.Context, in *StatRequest, opts ...grpc.CallOption) (*ImageStat, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ImageStat)
@@ -363,7 +384,7 @@ func (c *layoutsClient) Space(ctx context.Context, in *SpaceRequest, opts ...grp
 
 func (c *layoutsClient) Snapshot(ctx context.Context, in *SnapshotRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[SnapshotReply], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Layouts_ServiceDesc.Streams[4], Layouts_Snapshot_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &Layouts_ServiceDesc.Streams[5], Layouts_Snapshot_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -382,7 +403,7 @@ type Layouts_SnapshotClient = grpc.ServerStreamingClient[SnapshotReply]
 
 func (c *layoutsClient) Snapshots(ctx context.Context, in *SnapshotsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[SnapshotPage], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Layouts_ServiceDesc.Streams[5], Layouts_Snapshots_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &Layouts_ServiceDesc.Streams[6], Layouts_Snapshots_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -451,7 +472,7 @@ func (c *layoutsClient) AdoptSnapshot(ctx context.Context, in *AdoptSnapshotRequ
 
 func (c *layoutsClient) Diff(ctx context.Context, in *DiffRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[DiffPage], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Layouts_ServiceDesc.Streams[6], Layouts_Diff_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &Layouts_ServiceDesc.Streams[7], Layouts_Diff_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -480,7 +501,7 @@ func (c *layoutsClient) GetFile(ctx context.Context, in *FileRequest, opts ...gr
 
 func (c *layoutsClient) ListFolder(ctx context.Context, in *FileRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[FilePage], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Layouts_ServiceDesc.Streams[7], Layouts_ListFolder_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &Layouts_ServiceDesc.Streams[8], Layouts_ListFolder_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -600,6 +621,7 @@ type LayoutsServer interface {
 	Resize(context.Context, *ResizeRequest) (*Done, error)
 	Clone(context.Context, *CloneRequest) (*Done, error)
 	List(*ListRequest, grpc.ServerStreamingServer[StatPage]) error
+	ListRecovered(*ListRequest, grpc.ServerStreamingServer[RecoveredImage]) error
 	Stat(context.Context, *StatRequest) (*ImageStat, error)
 	Space(context.Context, *SpaceRequest) (*SpaceReply, error)
 	Snapshot(*SnapshotRequest, grpc.ServerStreamingServer[SnapshotReply]) error
@@ -686,6 +708,9 @@ func (UnimplementedLayoutsServer) Clone(context.Context, *CloneRequest) (*Done, 
 }
 func (UnimplementedLayoutsServer) List(*ListRequest, grpc.ServerStreamingServer[StatPage]) error {
 	return status.Error(codes.Unimplemented, "method List not implemented")
+}
+func (UnimplementedLayoutsServer) ListRecovered(*ListRequest, grpc.ServerStreamingServer[RecoveredImage]) error {
+	return status.Error(codes.Unimplemented, "method ListRecovered not implemented")
 }
 func (UnimplementedLayoutsServer) Stat(context.Context, *StatRequest) (*ImageStat, error) {
 	return nil, status.Error(codes.Unimplemented, "method Stat not implemented")
@@ -1070,6 +1095,17 @@ func _Layouts_List_Handler(srv interface{}, stream grpc.ServerStream) error {
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Layouts_ListServer = grpc.ServerStreamingServer[StatPage]
+
+func _Layouts_ListRecovered_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(ListRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(LayoutsServer).ListRecovered(m, &grpc.GenericServerStream[ListRequest, RecoveredImage]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Layouts_ListRecoveredServer = grpc.ServerStreamingServer[RecoveredImage]
 
 func _Layouts_Stat_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(StatRequest)
@@ -1534,6 +1570,11 @@ var Layouts_ServiceDesc = grpc.ServiceDesc{
 		{
 			StreamName:    "List",
 			Handler:       _Layouts_List_Handler,
+			ServerStreams: true,
+		},
+		{
+			StreamName:    "ListRecovered",
+			Handler:       _Layouts_ListRecovered_Handler,
 			ServerStreams: true,
 		},
 		{

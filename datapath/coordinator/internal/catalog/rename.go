@@ -156,6 +156,9 @@ func (ss *SnapshotStore) OrphanAt(p string) error {
 	if _, taken, err := Find(ss.fs, protocol.Meta{}, p); taken || err != nil {
 		return err // if the path is taken, the new image will be refused
 	}
+	if err := ss.checkNotAwaited(files, 0); err != nil {
+		return err
+	}
 	return ss.markOrphans(files)
 }
 
@@ -176,12 +179,24 @@ func (ss *SnapshotStore) FollowRename(from, to string, rename func() error) erro
 	if err := ss.FinishRename(); err != nil {
 		return err
 	}
-	r, err := ss.planRename(from, to)
+	f, _, err := LookUp(ss.fs, protocol.Meta{}, from)
 	if err != nil {
 		return err
 	}
+	r := &renameIntent{From: from, To: to, ID: f.ID}
+	if err := ss.planSnapshots(r); err != nil {
+		return err
+	}
+	return ss.carryOut(r, rename)
+}
+
+// carryOut records r, runs rename, and then moves the snapshots.
+func (ss *SnapshotStore) carryOut(r *renameIntent, rename func() error) error {
 	if len(r.Move)+len(r.Orphan) == 0 {
 		return rename()
+	}
+	if err := ss.checkNotAwaited(r.Orphan, r.ID); err != nil {
+		return err
 	}
 	f, err := ss.fs.Open(renameRecord, unix.O_CREAT|unix.O_EXCL|unix.O_WRONLY, 0o600)
 	if err != nil {
@@ -194,39 +209,38 @@ func (ss *SnapshotStore) FollowRename(from, to string, rename func() error) erro
 	return errors.Join(err, ss.FinishRename())
 }
 
-// planRename refuses a rename whose snapshots cannot follow.
-func (ss *SnapshotStore) planRename(from, to string) (*renameIntent, error) {
-	f, _, err := LookUp(ss.fs, protocol.Meta{}, from)
-	r := &renameIntent{From: from, To: to, ID: f.ID}
-	if err != nil || from == to {
-		return r, err
+// planSnapshots sets Move and Orphan. It refuses a rename whose snapshots cannot follow.
+func (ss *SnapshotStore) planSnapshots(r *renameIntent) (err error) {
+	from, to := r.From, r.To
+	if from == to {
+		return nil
 	}
 	if r.Move, err = ss.filesAt(from); err != nil {
-		return nil, err
+		return err
 	}
 	r.Move = slices.DeleteFunc(r.Move, func(s snapshotFile) bool { return staysBehind(s, to) })
 	if r.Move, err = ss.withoutOrphans(r.Move); err != nil {
-		return nil, err
+		return err
 	}
 	for _, s := range r.Move {
 		if ss.isOpen(s.ID) {
-			return nil, fmt.Errorf("snapshot %s@%s: %w: unmap it from its targets first", s.Path, s.Name, filesystem.ErrInUse)
+			return fmt.Errorf("snapshot %s@%s: %w: unmap it from its targets first", s.Path, s.Name, filesystem.ErrInUse)
 		}
 		at, err := ss.destination(r, s)
 		if err != nil {
-			return nil, err
+			return err
 		}
 		others, err := ss.fs.FilesAt(at)
 		if len(others) > 0 || errors.Is(err, unix.ENOTDIR) {
-			return nil, fmt.Errorf("another image of that name %w in snapshot %s: choose another name, "+
+			return fmt.Errorf("another image of that name %w in snapshot %s: choose another name, "+
 				"or delete that image from the snapshot", filesystem.ErrExists, s.Name)
 		}
 		if err != nil {
-			return nil, err
+			return err
 		}
 	}
 	r.Orphan, err = ss.filesAt(to)
-	return r, err
+	return err
 }
 
 // staysBehind reports whether a snapshot's file keeps its path when its image moves to the path to.

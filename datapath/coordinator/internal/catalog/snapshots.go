@@ -20,6 +20,9 @@ import (
 // SnapshotStore finds, lists, moves and deletes the snapshots in the volume's hidden folder.
 // Callers of methods that change something hold the namespace lock.
 type SnapshotStore struct {
+	// CheckNotAwaited refuses paths that a recovered image other than except has lost. It may be nil.
+	CheckNotAwaited func(paths []string, except protocol.ImageID) error
+
 	fs      *filesystem.Mount
 	isOpen  func(protocol.ImageID) bool
 	deleted func([]protocol.Snapshot)

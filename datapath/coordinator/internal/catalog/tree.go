@@ -93,7 +93,13 @@ func (tr *Tree) BuildFile(m protocol.Meta, p string, fn func(*os.File) error) er
 	if _, err := tr.fs.LimitCopyOnWrite(f); err != nil { // it may have its folder's hints
 		return err
 	}
-	if err := errors.Join(fn(f), SetKey(f, KeyAttribute, m.Key), filesystem.SyncFile(f)); err != nil {
+	if err := errors.Join(fn(f), SetKey(f, KeyAttribute, m.Key)); err != nil {
+		return err
+	}
+	if filesystem.CheckPath(p) == nil {
+		_ = filesystem.SetOrigin(f, p) // it is only a hint, for which a full volume may have no room
+	}
+	if err := filesystem.SyncFile(f); err != nil {
 		return err
 	}
 	tr.fs.CrashPoint("file made")
@@ -350,7 +356,9 @@ func (tr *Tree) Replace(m protocol.Meta, p string, fill func(old protocol.ImageI
 		if err != nil {
 			return err
 		}
-		return errors.Join(tr.copyMetadata(f, p), folder.Close())
+		err = errors.Join(tr.copyMetadata(f, p), folder.Close())
+		_ = filesystem.SetOrigin(f, p) // as in BuildFile
+		return err
 	}
 	if err := tr.BuildFile(m, at, shape); err != nil {
 		return err

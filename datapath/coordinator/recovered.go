@@ -1,0 +1,169 @@
+package coordinator
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"path"
+	"slices"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"lunar/datapath/coordinator/internal/catalog"
+	"lunar/datapath/filesystem"
+	"lunar/datapath/protocol"
+)
+
+// A recovered image is a file that a repair has moved to lost+found. No list of images has it, so nothing snapshots, backs
+// up or replicates it under that name. It can be described, opened, cloned and deleted, and Rename puts it back. Its
+// snapshots stay at its former path meanwhile, and no other image can take that path from them.
+
+// Recovered describes the recovered images, in the order of their paths.
+func (c *Coordinator) Recovered(context.Context) (_ []protocol.RecoveredImage, err error) {
+	if err := c.term.enter(); err != nil {
+		return nil, err
+	}
+	defer c.exit(&err)
+	all, err := c.listRecovered()
+	if err != nil {
+		return nil, fmt.Errorf("list %s: %w", filesystem.LostAndFound, filesystem.AsReadError(err))
+	}
+	return all, nil
+}
+
+func (c *Coordinator) listRecovered() (all []protocol.RecoveredImage, err error) {
+	files, err := c.fs.Walk(filesystem.LostAndFound)
+	if errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ENOTDIR) || errors.Is(err, unix.ELOOP) {
+		err = nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	for _, f := range files {
+		switch r, err := c.describeRecovered(f.Path); {
+		case err == nil:
+			all = append(all, r)
+		case !errors.Is(err, unix.ENOENT):
+			all = append(all, protocol.RecoveredImage{Stat: protocol.Stat{Path: f.Path}})
+		}
+	}
+	slices.SortFunc(all, func(a, b protocol.RecoveredImage) int { return strings.Compare(a.Path, b.Path) })
+	return all, c.askSnapshotsForOrigins(all)
+}
+
+// describeRecovered returns ErrNotFound for a file in lost+found that is no image.
+func (c *Coordinator) describeRecovered(p string) (protocol.RecoveredImage, error) {
+	r, isImage, err := c.tree.DescribeRecovered(p, c.chains.Has)
+	if err == nil && (!isImage || c.inTransit(r.ID)) {
+		err = fmt.Errorf("%w: the file there is no recovered image", ErrNotFound)
+	}
+	return r, err
+}
+
+// checkRecovered refuses a path in lost+found that names no recovered image, and accepts any other path.
+func (c *Coordinator) checkRecovered(p string) error {
+	if !filesystem.IsRecovered(p) {
+		return nil
+	}
+	_, err := c.describeRecovered(p)
+	return err
+}
+
+// askSnapshotsForOrigins corrects the origins of images that have a chain. A user's snapshot follows each rename of its
+// image, in every release, so its path is more reliable than the attribute. The snapshots of backups and replicas keep
+// their paths, so the newest of these only stands in for a missing origin.
+func (c *Coordinator) askSnapshotsForOrigins(all []protocol.RecoveredImage) error {
+	if !slices.ContainsFunc(all, func(r protocol.RecoveredImage) bool { return c.chains.Has(r.ID) }) {
+		return nil
+	}
+	names, err := c.snapshots.Names()
+	if err != nil {
+		return err
+	}
+	followed, newest := map[protocol.ImageID]string{}, map[protocol.ImageID]protocol.Snapshot{}
+	for _, name := range names {
+		some, _ := c.snapshots.List(name) // an unreadable snapshot tells nothing
+		for _, s := range c.examinePoints(some) {
+			switch id, known := c.chains.ChainOf(s.ID); {
+			case !known:
+			case !protocol.OwnerOf(name).Base:
+				followed[id] = s.Path
+			case s.Taken > newest[id].Taken:
+				newest[id] = s
+			}
+		}
+	}
+	for i, r := range all {
+		all[i].Origin = cmp.Or(followed[r.ID], r.Origin, newest[r.ID].Path)
+	}
+	return nil
+}
+
+// checkNotAwaited refuses to make orphans of the snapshots at paths while a recovered image other than except has lost one
+// of these paths. The caller holds namesMu.
+func (c *Coordinator) checkNotAwaited(paths []string, except protocol.ImageID) error {
+	all, err := c.listRecovered()
+	if err != nil {
+		return filesystem.AsReadError(err)
+	}
+	for _, r := range all {
+		if r.ID != except && slices.Contains(paths, r.Origin) && c.tree.IDAt(r.Origin) == 0 {
+			return fmt.Errorf("the name %s %w: a repair has moved that image to %s: put it back with "+
+				"`lunarctl image recover`, or delete it", r.Origin, ErrInUse, r.Path)
+		}
+	}
+	return nil
+}
+
+// changeSource is changeImage for a change that also accepts a recovered image.
+func (c *Coordinator) changeSource(ctx context.Context, m protocol.Meta, p, operation string, fn func() error) error {
+	if !filesystem.IsRecovered(p) {
+		return c.changeImage(ctx, m, p, operation, fn)
+	}
+	if err := c.gate.wait(ctx, ""); err != nil {
+		return explain(p, operation, err)
+	}
+	return c.changeAndExplain(ctx, m, "image "+p, operation, func() error {
+		if c.tree.IDAt(p) == 0 { // fn refuses the call, or recognizes a retry
+			return fn()
+		}
+		if err := c.checkRecovered(p); err != nil {
+			return err
+		}
+		return fn()
+	})
+}
+
+// putBack is Rename for a recovered image. The caller holds namesMu.
+func (c *Coordinator) putBack(ctx context.Context, m protocol.Meta, from, to string) error {
+	if _, there, err := catalog.LookUp(c.fs, m, from); err != nil {
+		return err
+	} else if !there { // a retry; the folder of from may be gone
+		return c.tree.ConfirmMoved(m, to, to)
+	}
+	r, err := c.describeRecovered(from)
+	if err != nil {
+		return err
+	}
+	found := []protocol.RecoveredImage{r}
+	if err := c.askSnapshotsForOrigins(found); err != nil {
+		return err
+	}
+	home := cmp.Or(found[0].Origin, to)
+	if err := c.awaitRemovable(ctx, from); err != nil {
+		return err
+	}
+	if err := c.awaitSnapshotsAt(ctx, home, to); err != nil {
+		return err
+	}
+	if err := c.chains.Unsealed(r.ID, func() error { return c.tree.PutBack(r.ID, from, home, to) }); err != nil {
+		return err
+	}
+	c.noteOrigin(to)
+	for dir := path.Dir(from); dir != filesystem.LostAndFound && c.fs.Remove(dir, unix.AT_REMOVEDIR) == nil; {
+		dir = path.Dir(dir)
+	}
+	return nil
+}
