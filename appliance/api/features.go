@@ -98,6 +98,11 @@ const (
 	// FeatureAutoDefragment means that a coordinator defragments images in the background, and SetAutoDefragment.
 	FeatureAutoDefragment = "auto-defragment"
 
+	// FeatureRecoveredImages means the routes of the images that a repair has moved to lost+found.
+	FeatureRecoveredImages = "recovered-images"
+	// FeatureUnverified means that a node keeps unverified snapshots and points, and uses them on request.
+	FeatureUnverified = "unverified-snapshots"
+
 	// FeatureMirrors means AddVolume.Mirror, the routes of a volume's mirror, and a node's part in a mirrored volume.
 	FeatureMirrors = "mirrors"
 
@@ -159,6 +164,8 @@ var abilities = map[string]string{
 	FeatureVolumeGrow:         "grow a volume",
 
 	FeatureImageSnapshotStates: "report which snapshots of one image are unfinished",
+	FeatureRecoveredImages:     "list or put back recovered images",
+	FeatureUnverified:          "use an unverified snapshot",
 	FeatureAutoDefragment:      "defragment images in the background",
 	FeatureCopyBeforeWrite:     "keep copy-before-write snapshots",
 	FeatureAttachmentCHAP:      "require a CHAP secret from an attached host",

@@ -15,6 +15,8 @@ type CreateImage struct {
 	Size  int64  `json:"size,omitempty"`  // bytes
 	Thick bool   `json:"thick,omitempty"` // allocate everything now
 	From  string `json:"from,omitempty"`  // VOLUME/PATH to clone, with its Size and Thick
+
+	Unverified bool `json:"unverified,omitempty"` // From may be an unverified snapshot
 }
 
 // Image is a raw file on a volume.
@@ -54,6 +56,7 @@ type ImageSnapshot struct {
 	Stalled    string `json:"stalled,omitempty"`
 
 	Damaged    string `json:"damaged,omitempty"`    // as in Snapshot
+	Unverified bool   `json:"unverified,omitempty"` // as in Snapshot
 	Unreadable bool   `json:"unreadable,omitempty"` // as in Snapshot
 }
 

@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
 	"net/http"
 	"time"
@@ -57,6 +58,11 @@ type RepairResult struct {
 	Trimmed      int64          `json:"trimmed,omitempty"` // bytes discarded
 	TookNS       int64          `json:"tookNs"`
 
+	// These count what the volume has after a repair. The snapshots exclude the points of replicas.
+	RecoveredImages     int `json:"recoveredImages,omitempty"` // in lost+found
+	DamagedSnapshots    int `json:"damagedSnapshots,omitempty"`
+	UnverifiedSnapshots int `json:"unverifiedSnapshots,omitempty"`
+
 	Estimate *CheckEstimate `json:"estimate,omitempty"` // made before an offline check, if possible
 	Online   *OnlineCheck   `json:"online,omitempty"`   // present if the volume stayed mounted for its check
 }
@@ -73,6 +79,19 @@ type CheckEstimate struct {
 type OnlineCheck struct {
 	NotCovered    []string `json:"notCovered"`    // what only an offline check verifies
 	LongestLockNS int64    `json:"longestLockNs"` // no file or allocation group was locked for longer at a time
+}
+
+// Aftermath says in words what a repair has left for the administrator.
+func (r *RepairResult) Aftermath() (out []string) {
+	add := func(n int, what, command string) {
+		if n > 0 {
+			out = append(out, fmt.Sprintf("%s: %d (lunarctl %s %s)", what, n, command, r.Volume))
+		}
+	}
+	add(r.RecoveredImages, "images in lost+found", "image recover")
+	add(r.DamagedSnapshots, "damaged snapshots", "snapshot list")
+	add(r.UnverifiedSnapshots, "unverified snapshots", "snapshot list")
+	return out
 }
 
 // Waited returns the longest time that I/O may have waited.

@@ -146,6 +146,9 @@ type ReplicaPoint struct {
 	// Diverged means that no later point builds on it although replication has gone on. It may have
 	// writes that exist nowhere else, so it never expires.
 	Diverged bool `json:"diverged,omitempty"`
+	// Unverified means that nothing proves it intact after a repair. It never expires, does not count as the newest
+	// point, and is tested or failed over to only on request.
+	Unverified bool `json:"unverified,omitempty"`
 
 	Pins []ReplicaPin `json:"pins,omitempty"` // a pinned point does not expire
 }
@@ -196,6 +199,8 @@ func (v *ReplicaVerification) Summary() string {
 type TestReplica struct {
 	Point string   `json:"point,omitempty"` // default: the newest
 	Allow []string `json:"allow,omitempty"` // the initiators that may log in to the test target; none: nobody yet
+
+	Unverified bool `json:"unverified,omitempty"` // the point may be unverified
 }
 
 // ReplicaTest describes the clones of a point. They have identities of their own.
@@ -214,6 +219,7 @@ type FailoverReplica struct {
 	// NewIdentity gives the disks new NAAs and serial numbers, so that no host can take the other site's disks for
 	// paths to them. It needs Unplanned, and a standby.
 	NewIdentity bool `json:"newIdentity,omitempty"`
+	Unverified  bool `json:"unverified,omitempty"` // only if Unplanned: the point may be unverified
 }
 
 // ReleaseReplica makes a primary or stale site a standby. What its images hold stays as a point.

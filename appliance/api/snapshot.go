@@ -44,8 +44,12 @@ type Snapshot struct {
 	Stalled    string `json:"stalled,omitempty"`    // why it cannot be finished for now
 
 	CopyBeforeWrite bool   `json:"copy_before_write,omitempty"` // its format; otherwise reflink
-	Damaged         string `json:"damaged,omitempty"`           // why it cannot be read; it can only be deleted
+	Damaged         string `json:"damaged,omitempty"`           // why it is damaged, or Unverified
 	Unreadable      bool   `json:"unreadable,omitempty"`        // a read error, which may be temporary, hides its state
+
+	// Unverified means that nothing proves it intact or damaged. It never expires, and can be cloned and exported on
+	// request. Damaged has the reason, so that older programs do not take it for good.
+	Unverified bool `json:"unverified,omitempty"`
 
 	// Unmeasured means that Exclusive is not known, and is Size as an upper bound.
 	Unmeasured bool `json:"unmeasured,omitempty"`

@@ -15,6 +15,8 @@ type Transfer struct {
 	Image  string `json:"image"`            // VOLUME/PATH
 	Export bool   `json:"export,omitempty"` // read a point-in-time copy; false: fill a new image
 
+	Unverified bool `json:"unverified,omitempty"` // an export may read an unverified snapshot
+
 	// The remaining fields apply to imports.
 	Size  int64 `json:"size,omitempty"`  // bytes that a guest sees
 	Data  int64 `json:"data,omitempty"`  // estimate of the bytes that will be written

@@ -62,7 +62,7 @@ func (b *testNode) download(image string) []byte {
 	b.t.Helper()
 	var content bytes.Buffer
 	begin := func(int64, time.Time) io.Writer { return &content }
-	must(b.t, b.daemon.parts.transfers.Download(b.t.Context(), image, begin))
+	must(b.t, b.daemon.parts.transfers.Download(b.t.Context(), image, false, begin))
 	return content.Bytes()
 }
 

@@ -83,7 +83,7 @@ func (d *Daemon) problemSources() health.Sources {
 		Forecast: p.history.Forecast,
 		Backups:  p.schedules.BackupProblems,
 		Cluster: []health.ClusterSource{
-			p.approver.Problems, p.replicas.Problems, p.moves.Problems,
+			p.approver.Problems, p.replicas.Problems, p.moves.Problems, p.images.Problems,
 			p.hosts.Problems, p.expiry.ClusterProblems, d.olderNodeProblems, p.snapshots.Problems, p.rollout.Problems,
 		},
 	}

@@ -27,10 +27,10 @@ var whoMayCall = map[string]string{
 		GET volumes, GET volumes/*, GET volumes/*/follow, GET volumes/*/attachments, GET images, GET images/*/*,
 		GET images/*/*/attachment, GET images/*/*/snapshots, GET snapshots, GET snapshots/*/diff, GET backups,
 		GET targets, GET sessions, GET jobs, GET jobs/*, GET log, GET volumes/*/space, GET limits, GET limits/*,
-		GET moves, GET moves/*, GET forwards, GET replica-places`,
+		GET moves, GET moves/*, GET forwards, GET replica-places, GET recovered-images`,
 	"volume-operator volume-admin operator admin": `
 		POST images, PATCH images/*/*, DELETE images/*/*, POST images/*/*/attachment, DELETE images/*/*/attachment,
-		POST moves, DELETE moves/*,
+		POST moves, DELETE moves/*, POST volumes/*/recover,
 		POST snapshots, DELETE snapshots/*/*, POST snapshots/*/*/revert, DELETE jobs/*,
 		POST transfers, GET transfers/*/nbd, POST transfers/*/finish, DELETE transfers/*, PUT uploads/*/*, GET downloads/*/*,
 		POST targets, DELETE targets/*, POST targets/*/luns, DELETE targets/*/luns/*,

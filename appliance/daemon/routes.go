@@ -48,6 +48,7 @@ func (p *nodeParts) backends() server.Options {
 		Targets:        p.targets,
 		ImageSnapshots: p.images,
 		ImageLimits:    p.images,
+		Recovered:      p.images,
 		SnapshotSpace:  p.snapshotSpace,
 		Attachments:    p.targets,
 		Sessions:       p.sessions,

@@ -60,7 +60,7 @@ func TestScheduleSparesSnapshotBeforeUnreadableChain(t *testing.T) {
 	run(api.FormatReflink)
 	run(api.FormatCopyBeforeWrite)
 	b.deleteImageAndDamageChain(device, "db.img")
-	if _, unknown := b.daemon.parts.snapshots.Problems(ctx); len(unknown) != 1 {
+	if _, unknown := b.daemon.parts.snapshots.Problems(ctx); len(unknown) != 2 { // damaged and unverified
 		t.Errorf("the snapshots count as sound; unknown problems: %q", unknown)
 	}
 	run(api.FormatReflink)

@@ -111,8 +111,8 @@ func (c *Coordinator) ConvertSnapshots(ctx context.Context, progress func(done, 
 	return fmt.Errorf("convert snapshots: the volume %w: new copy-before-write snapshots keep appearing", ErrInUse)
 }
 
-// listStubs returns the stubs that can be converted, and the names of the others. It publishes snapshots without stubs.
-func (c *Coordinator) listStubs(ctx context.Context) (stubs []protocol.Snapshot, damaged []string, err error) {
+// listStubs returns the stubs that can be converted, and the others. It publishes snapshots without stubs.
+func (c *Coordinator) listStubs(ctx context.Context) (stubs, damaged []protocol.Snapshot, err error) {
 	for _, s := range c.unfinished.all() {
 		if s.hasStubs {
 			if err := c.finishSnapshot(ctx, s); err != nil {
@@ -128,7 +128,7 @@ func (c *Coordinator) listStubs(ctx context.Context) (stubs []protocol.Snapshot,
 		}
 		for _, s := range own {
 			if s.Damaged != "" {
-				damaged = append(damaged, s.Path+"@"+s.Name)
+				damaged = append(damaged, s)
 			} else {
 				stubs = append(stubs, s)
 			}
@@ -213,10 +213,18 @@ func (c *Coordinator) fillStub(ctx context.Context, plain, stub *os.File) error 
 const maxNamedSnapshots = 5
 
 // endConversion waits until the chains are gone, and then removes their token.
-func (c *Coordinator) endConversion(ctx context.Context, damaged []string) error {
-	if n := len(damaged); n > 0 {
+func (c *Coordinator) endConversion(ctx context.Context, damaged []protocol.Snapshot) error {
+	names := map[bool][]string{}
+	for _, s := range damaged {
+		names[s.Unverified] = append(names[s.Unverified], s.Path+"@"+s.Name)
+	}
+	if n := len(names[false]); n > 0 {
 		return fmt.Errorf("a snapshot %w and cannot be converted: delete %s (%d in all)",
-			ErrDamaged, strings.Join(damaged[:min(n, maxNamedSnapshots)], ", "), n)
+			ErrDamaged, strings.Join(names[false][:min(n, maxNamedSnapshots)], ", "), n)
+	}
+	if n := len(names[true]); n > 0 {
+		return fmt.Errorf("a snapshot %w, and would pass for good after a conversion: %s (%d in all)",
+			ErrUnverified, strings.Join(names[true][:min(n, maxNamedSnapshots)], ", "), n)
 	}
 	if err := c.cleanAllChains(ctx); err != nil {
 		return fmt.Errorf("remove the snapshot chains: %w", err)

@@ -36,6 +36,8 @@ type ReplicaPoint struct {
 	Broken bool   `json:"broken,omitempty"` // the volume lacks some of it
 	AtPeer bool   `json:"atPeer,omitempty"` // the other site had it at the last contact
 
+	Unverified bool `json:"unverified,omitempty"` // it is Broken only because snapshots are unverified
+
 	Taken   time.Time `json:"taken"`            // not after its instant
 	Arrived time.Time `json:"arrived,omitzero"` // at the standby
 	Images  int       `json:"images,omitempty"`
@@ -52,6 +54,7 @@ type ReplicaPromotion struct {
 
 	Unplanned   bool `json:"unplanned,omitempty"`   // the other site may still serve disks of the same identities
 	NewIdentity bool `json:"newIdentity,omitempty"` // the disks get new identities
+	Unverified  bool `json:"unverified,omitempty"`  // the administrator has accepted an unverified point
 	Aborted     bool `json:"aborted,omitempty"`     // the site becomes a standby once the LUNs are unmapped
 }
 

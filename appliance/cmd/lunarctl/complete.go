@@ -47,6 +47,7 @@ func (c shellCompleter) arguments() map[string][]candidateFunc {
 		"image rename": {image, c.sameVolumePrefix}, "image clone": {c.mappableNames, c.sameVolumePrefix}, "image hook": {image},
 		"image import": {nil, c.volumePrefixes}, "image export": {c.mappableNames, nil},
 		"image limit": {image}, "image limits": {volume},
+		"image recovered": {volume}, "image recover": {volume, c.sameVolumePrefix},
 		"snapshot list": {volume}, "snapshot create": {image}, "snapshot delete": {snapshot}, "snapshot revert": {snapshot},
 		"snapshot diff": {snapshot, c.snapshotsOfImage}, "backup delete": {image}, "backup prune": {volume},
 		"backup begin": {volume}, "backup end": {volume}, "backup run": {volume}, "backup points": {volume}, "backup restore": {image},

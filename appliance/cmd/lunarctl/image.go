@@ -23,12 +23,10 @@ func (c imageCommands) command() *cobra.Command {
 	}
 	show := c.verb("show VOLUME/PATH", "Show an image", 1, c.show)
 	rename := c.verb("rename VOLUME/PATH VOLUME/NEWPATH", "Move an unexported image within its volume", 2, c.rename)
-	clone := c.verb("clone VOLUME/PATH[@SNAPSHOT] VOLUME/NEWPATH",
-		"Create a copy that shares its blocks with the source", 2, c.clone)
-	resize, remove := c.resizeCommand(), c.deleteCommand()
+	clone, resize, remove := c.cloneCommand(), c.resizeCommand(), c.deleteCommand()
 	return noun("image", "Raw files on volumes that back LUNs", c.createCommand(), list, show, resize, rename, clone, remove,
 		c.hookCommand(), c.limitCommand(), c.limitsCommand(),
-		c.importCommand(), c.exportCommand(), c.moveCommand(), c.movesCommand())
+		c.importCommand(), c.exportCommand(), c.moveCommand(), c.movesCommand(), c.recoveredCommand(), c.recoverCommand())
 }
 
 // sizeFlag adds a required --size flag and returns a function that parses it.
@@ -75,6 +73,7 @@ func (c imageCommands) createCommand() *cobra.Command {
 }
 
 func (c imageCommands) list(ctx context.Context, args []string) error {
+	defer c.noteRecovered(ctx, parseListScope(args).volume)
 	images, err := listInScope(ctx, c.cli, args, c.client.Images, listScope.hasImage)
 	if err != nil {
 		return err
@@ -152,13 +151,22 @@ func (c imageCommands) rename(ctx context.Context, args []string) error {
 	return c.printOne(i, "%s is now %s", args[0], i.Name())
 }
 
-func (c imageCommands) clone(ctx context.Context, args []string) error {
-	i, err := c.client.CreateImage(ctx, api.CreateImage{From: args[0], Image: args[1]})
-	if err != nil {
-		return err
-	}
-	c.warnOfOvercommit(ctx, &i)
-	return c.printOne(i, "%s: a clone of %s, %s", i.Name(), args[0], api.FormatSize(i.Size))
+// unverifiedUsage describes the flag --unverified of a command that reads a snapshot.
+const unverifiedUsage = "accept a snapshot that could not be verified after a repair"
+
+func (c imageCommands) cloneCommand() *cobra.Command {
+	var unverified bool
+	cmd := c.verb("clone VOLUME/PATH[@SNAPSHOT] VOLUME/NEWPATH [--unverified]",
+		"Create a copy that shares its blocks with the source", 2, func(ctx context.Context, args []string) error {
+			i, err := c.client.CreateImage(ctx, api.CreateImage{From: args[0], Image: args[1], Unverified: unverified})
+			if err != nil {
+				return err
+			}
+			c.warnOfOvercommit(ctx, &i)
+			return c.printOne(i, "%s: a clone of %s, %s", i.Name(), args[0], api.FormatSize(i.Size))
+		})
+	cmd.Flags().BoolVar(&unverified, "unverified", false, unverifiedUsage)
+	return cmd
 }
 
 func (c imageCommands) deleteCommand() *cobra.Command {

@@ -160,18 +160,20 @@ func (c imageCommands) transfer(ctx context.Context, r api.Transfer, use func(co
 
 func (c imageCommands) exportCommand() *cobra.Command {
 	var force bool
+	r := api.Transfer{Export: true}
 	var format func() (diskfile.Format, error)
-	cmd := c.verb("export VOLUME/PATH[@SNAPSHOT] FILE|- [--format F] [--force]",
+	cmd := c.verb("export VOLUME/PATH[@SNAPSHOT] FILE|- [--format F] [--force] [--unverified]",
 		"Copy an image to a new local file, or into a pipe", 2,
 		func(ctx context.Context, args []string) error {
 			as, err := format()
 			if err != nil {
 				return err
 			}
+			r.Image = args[0]
 			if diskfile.IsStream(args[1]) {
-				return c.exportStream(ctx, args[0], args[1], as)
+				return c.exportStream(ctx, r, args[1], as)
 			}
-			return c.exportFile(ctx, args[0], args[1], as, force)
+			return c.exportFile(ctx, r, args[1], as, force)
 		})
 	cmd.Long = `Copy an image, or a snapshot of it, to a new local raw, qcow2, VDI, VHD, VHDX or VMDK file. Holes
 are preserved.
@@ -183,10 +185,11 @@ If FILE is -, the raw image is written to standard output. To make the shell rep
 earlier in a pipeline, use: set -o pipefail.`
 	format = formatFlag(cmd, "the file's format")
 	cmd.Flags().BoolVar(&force, "force", false, "replace an existing file")
+	cmd.Flags().BoolVar(&r.Unverified, "unverified", false, unverifiedUsage)
 	return cmd
 }
 
-func (c imageCommands) exportFile(ctx context.Context, name, path string, as diskfile.Format, force bool) error {
+func (c imageCommands) exportFile(ctx context.Context, r api.Transfer, path string, as diskfile.Format, force bool) error {
 	if as == "" {
 		as = diskfile.ByName(path)
 	}
@@ -200,27 +203,29 @@ func (c imageCommands) exportFile(ctx context.Context, name, path string, as dis
 	if err := diskfile.CheckDestination(path, force); err != nil {
 		return err
 	}
-	return c.exportTo(ctx, name, fmt.Sprintf("%s (%s)", path, as), func(ctx context.Context, p api.TransferPoint) error {
+	return c.exportTo(ctx, r, fmt.Sprintf("%s (%s)", path, as), func(ctx context.Context, p api.TransferPoint) error {
 		return tool.Export(ctx, endpoint(p), path, as, force)
 	})
 }
 
 // exportTo calls save to read the image and prints the result.
-func (c imageCommands) exportTo(ctx context.Context, name, to string, save func(context.Context, api.TransferPoint) error) error {
+func (c imageCommands) exportTo(
+	ctx context.Context, r api.Transfer, to string, save func(context.Context, api.TransferPoint) error,
+) error {
 	began, taken := time.Now(), time.Time{}
-	image, err := c.transfer(ctx, api.Transfer{Image: name, Export: true}, func(ctx context.Context, p api.TransferPoint) error {
+	image, err := c.transfer(ctx, r, func(ctx context.Context, p api.TransferPoint) error {
 		taken = p.Taken
 		return save(ctx, p)
 	})
 	if err != nil {
 		return err
 	}
-	return c.printOne(image, "%s: %s of %s as it was at %s, in %v", to, api.FormatSize(image.Size), name,
+	return c.printOne(image, "%s: %s of %s as it was at %s, in %v", to, api.FormatSize(image.Size), r.Image,
 		timeCell(taken), time.Since(began).Round(time.Millisecond))
 }
 
 // exportStream writes an image to a pipe and the summary to standard error.
-func (c imageCommands) exportStream(ctx context.Context, name, path string, as diskfile.Format) error {
+func (c imageCommands) exportStream(ctx context.Context, r api.Transfer, path string, as diskfile.Format) error {
 	if as != "" && as != diskfile.Raw {
 		return usagef("--format %s: only raw images can be written to a pipe; specify a file name for other formats",
 			as)
@@ -236,7 +241,7 @@ func (c imageCommands) exportStream(ctx context.Context, name, path string, as d
 	} else if terminal.Is(c.out) {
 		return usagef("standard output is a terminal; send the image into a pipe or a file")
 	}
-	return imageCommands{c.onStderr()}.exportTo(ctx, name, to, func(ctx context.Context, p api.TransferPoint) error {
+	return imageCommands{c.onStderr()}.exportTo(ctx, r, to, func(ctx context.Context, p api.TransferPoint) error {
 		return diskfile.StreamOut(ctx, endpoint(p), p.Size, out)
 	})
 }

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -15,7 +16,7 @@ import (
 func (c replicaCommands) testCommand() *cobra.Command {
 	var r api.TestReplica
 	var end, force bool
-	cmd := c.verb("test NAME [--point POINT] [--allow INITIATOR]... [--end [--force]]",
+	cmd := c.verb("test NAME [--point POINT] [--unverified] [--allow INITIATOR]... [--end [--force]]",
 		"Test a failover: map clones of a point to a test target", 1, func(ctx context.Context, args []string) error {
 			switch {
 			case end && (r.Point != "" || len(r.Allow) > 0):
@@ -35,6 +36,7 @@ replication continues, and no point changes. --end deletes the target and the cl
 	f := cmd.Flags()
 	f.StringVar(&r.Point, "point", "", "the point to clone, by name or time (default: the newest)")
 	f.StringArrayVar(&r.Allow, "allow", nil, "initiator that may log in to the test target; may be repeated")
+	f.BoolVar(&r.Unverified, "unverified", false, "accept a point that could not be verified after a repair")
 	f.BoolVar(&end, "end", false, "end the test")
 	f.BoolVar(&force, "force", false, "with --end: even if a host is logged in")
 	return cmd
@@ -64,13 +66,16 @@ func (c replicaCommands) beginTest(ctx context.Context, name string, r api.TestR
 func (c replicaCommands) failoverCommand() *cobra.Command {
 	var r api.FailoverReplica
 	var yes bool
-	cmd := c.verb("failover NAME [--unplanned [--point POINT] [--new-identity]] [--yes]",
+	cmd := c.verb("failover NAME [--unplanned [--point POINT] [--unverified] [--new-identity]] [--yes]",
 		"Make this site the primary", 1, func(ctx context.Context, args []string) error {
 			if r.Point != "" && !r.Unplanned {
 				return usagef("--point needs --unplanned: a planned failover includes the primary's last write")
 			}
 			if r.NewIdentity && !r.Unplanned {
 				return usagef("--new-identity needs --unplanned: after a planned failover only one site has the disks")
+			}
+			if r.Unverified && !r.Unplanned {
+				return usagef("--unverified needs --unplanned: a planned failover sends an intact point")
 			}
 			if err := c.resolvePoint(ctx, args[0], &r.Point); err != nil {
 				return err
@@ -96,6 +101,8 @@ the hosts, or use --new-identity.`
 	f := cmd.Flags()
 	f.BoolVar(&r.Unplanned, "unplanned", false, "fail over without the other site")
 	f.StringVar(&r.Point, "point", "", "with --unplanned: the point to use, by name or time (default: the newest)")
+	f.BoolVar(&r.Unverified, "unverified", false,
+		"with --unplanned: accept a point that could not be verified after a repair")
 	f.BoolVar(&r.NewIdentity, "new-identity", false, "with --unplanned: give the disks new NAAs and serial numbers")
 	f.BoolVar(&yes, "yes", false, "do not ask for confirmation")
 	return cmd
@@ -131,8 +138,29 @@ func failoverEffects(r *api.Replica, order api.FailoverReplica) ([]string, error
 			splitBrain, merging,
 		}, nil
 	}
-	loss, err := failoverLoss(r, order.Point)
-	return []string{loss, fmt.Sprintf("This site then serves the images as %s.", images), splitBrain, merging}, err
+	point, doubt := unverifiedEffects(r, order)
+	loss, err := failoverLoss(r, point)
+	return append(doubt, loss, fmt.Sprintf("This site then serves the images as %s.", images), splitBrain, merging), err
+}
+
+// unverifiedEffects returns the point that an unplanned failover would use, or "" for the newest intact point. It says so
+// if that point, or a newer point, is unverified.
+func unverifiedEffects(r *api.Replica, order api.FailoverReplica) (point string, effects []string) {
+	chosen := cmp.Or(order.Point, r.Newest)
+	for _, p := range slices.Backward(r.Points) {
+		switch {
+		case !p.Unverified && p.Name == chosen:
+			return order.Point, effects
+		case !p.Unverified:
+		case order.Unverified && (order.Point == p.Name || order.Point == ""):
+			return p.Name, append(effects, "Point "+p.Name+" is unverified: a repair may have changed its data.")
+		case p.Name == chosen:
+			return order.Point, effects
+		case len(effects) == 0:
+			effects = []string{"The newer point " + p.Name + " is unverified, and may be intact: --unverified accepts it."}
+		}
+	}
+	return order.Point, effects
 }
 
 // failoverLoss says what a standby lacks after an unplanned failover to a point; "" is the newest.
@@ -140,7 +168,7 @@ func failoverLoss(r *api.Replica, point string) (string, error) {
 	const missing = "Data that site %s has written since point %s (%s) will be missing here."
 	if point == "" || point == r.Newest {
 		if r.Newest == "" {
-			return "No point has arrived from site " + r.Site + ".", nil
+			return "No intact point has arrived from site " + r.Site + ".", nil
 		}
 		return fmt.Sprintf(missing, r.Site, r.Newest, "at most the last "+display.AgeCell(r.BehindNS)), nil
 	}

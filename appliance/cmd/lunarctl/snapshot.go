@@ -136,6 +136,10 @@ func (c snapshotCommands) list(ctx context.Context, args []string, exact bool) e
 	return printList(c.cli, all, header, func(s *api.Snapshot) []string {
 		exclusive := api.RoundSize(s.Exclusive)
 		switch {
+		case s.Unverified:
+			exclusive = "unverified"
+			c.notice("%s is unverified: %s; `image clone` and `image export` accept it with --unverified",
+				s.FullName(), s.Damaged)
 		case s.Damaged != "":
 			exclusive = "damaged"
 			c.notice("%s is damaged, and can only be deleted: %s", s.FullName(), s.Damaged)

@@ -28,8 +28,8 @@ checked, repaired, and mounted again; I/O is paused during that time, and the co
 duration. I/O waits for 40 seconds at most, unless --wait is given. The command estimates the pause
 first, and refuses a check that would take longer. It also aborts a check that reaches the limit,
 and does not begin a repair that would. A repair that has begun to write is always completed: by
-this node, or by the next coordinator. After a repair, all copy-before-write snapshots of the volume
-are reported as damaged, and can only be deleted. A check that finds no damage leaves them intact.
+this node, or by the next coordinator. Afterwards, Lunar validates the copy-before-write snapshots.
+The result counts those that are damaged or unverified, and the images that were moved to lost+found.
 
 If the coordinator's kernel has XFS online scrub, --check-only leaves the volume mounted and locks
 only one file or allocation group at a time. This online check is less thorough. If it cannot cover
@@ -117,6 +117,9 @@ func repairFields(r *api.RepairResult) []string {
 	}
 	if r.More > 0 {
 		out = append(out, "Found", fmt.Sprintf("%d lines more", r.More))
+	}
+	for _, text := range r.Aftermath() {
+		out = append(out, "Afterwards", text)
 	}
 	if r.Online != nil {
 		out = append(out, "Not checked", strings.Join(r.Online.NotCovered, ", ")+"; --offline checks these too",

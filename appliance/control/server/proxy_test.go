@@ -48,7 +48,7 @@ func TestOpenTransferPassesProxy(t *testing.T) {
 // brokenDownloads ends each download after half of it.
 type brokenDownloads struct{ Streams }
 
-func (brokenDownloads) Download(_ context.Context, _ string, begin func(int64, time.Time) io.Writer) error {
+func (brokenDownloads) Download(_ context.Context, _ string, _ bool, begin func(int64, time.Time) io.Writer) error {
 	begin(1<<20, time.Now()).Write(make([]byte, 1<<19))
 	return api.Errorf(api.Failed, "the disk is gone")
 }

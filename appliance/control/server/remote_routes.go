@@ -44,7 +44,7 @@ type Streams interface {
 	DialTransfer(ctx context.Context, id string) (net.Conn, error)
 	// Download writes an image to the writer that begin returns, unless that is nil. taken is the
 	// instant that it shows, or zero if it may show several.
-	Download(ctx context.Context, image string, begin func(size int64, taken time.Time) io.Writer) error
+	Download(ctx context.Context, image string, unverified bool, begin func(size int64, taken time.Time) io.Writer) error
 }
 
 // remoteRoutes returns the routes that exist for the sake of remote callers.
@@ -90,13 +90,14 @@ func createToken(b Tokens) func(context.Context, api.CreateAPIToken) (api.Create
 // downloadImage sends an image in raw format. Content-Length lets a client notice a break.
 func downloadImage(pattern string, b Streams) Route {
 	dryRun := input[string](InQuery, "dry-run")
-	inputs := slices.Concat(volumeArg.inputs, pathArg.inputs, []Input{dryRun})
+	unverified := queryBool("unverified")
+	inputs := slices.Concat(volumeArg.inputs, pathArg.inputs, []Input{dryRun}, unverified.inputs)
 	return newRoute(pattern, Response{MediaType: mediaBinary}, inputs, func(x *routeCall) error {
 		if x.r.Method == http.MethodHead {
 			return api.Errorf(api.Invalid, "HEAD would read the whole image").WithHint("GET /v1/images has its size")
 		}
 		image := volumeArg.read(x) + "/" + pathArg.read(x)
-		return b.Download(x.r.Context(), image, func(size int64, taken time.Time) io.Writer {
+		return b.Download(x.r.Context(), image, unverified.read(x), func(size int64, taken time.Time) io.Writer {
 			h := x.w.Header()
 			h.Set("Content-Type", mediaBinary)
 			if taken.IsZero() {

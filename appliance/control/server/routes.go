@@ -60,7 +60,7 @@ func (s *Server) Routes() []Route {
 		snapshotFormatRoutes(o.SnapshotFormats), browserSetupRoutes(o.BrowserSetup),
 		sanRoutes(o.SAN), fenceDeviceRoutes(o.FenceDevices),
 		volumeDiskRoutes(o.VolumeDisks), siteRoutes(o.Sites), imageLimitRoutes(o.ImageLimits),
-		mirrorRoutes(o.Mirrors, o.NodeDisks),
+		mirrorRoutes(o.Mirrors, o.NodeDisks), recoveredImageRoutes(o.Recovered),
 		webRoutes(o.Web), remoteRoutes(o), pathRoutes(o.Hosts, o.SANPaths), hostRoutes(o.HostAccess),
 	)
 }

@@ -45,6 +45,7 @@ type Options struct {
 	Capacity       Capacity             // nil: no routes for space and automatic growth
 	ImageSnapshots ImageSnapshots       // nil: no route for them
 	ImageLimits    ImageLimits          // nil: no routes for them
+	Recovered      RecoveredImages      // nil: no routes for them
 	SnapshotSpace  SnapshotSpace        // nil: no route for it
 	Attachments    Attachments          // nil: no routes for them
 	Tokens         Tokens               // nil: no routes for remote callers

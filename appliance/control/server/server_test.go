@@ -286,7 +286,7 @@ func TestEveryCall(t *testing.T) {
 		{func() error { _, err := c.ValidateCluster(ctx); return err }, "validate"},
 		{func() error { _, err := c.Images(ctx, "A&B"); return err }, `images "A&B"`},
 		{func() error { _, err := c.Image(ctx, "A/x/../y z.img"); return err }, "image A x/../y z.img"},
-		{func() error { _, err := c.CreateImage(ctx, api.CreateImage{Image: "A/b", Size: 5}); return err }, "create {Image:A/b Size:5 Thick:false From:}"},
+		{func() error { _, err := c.CreateImage(ctx, api.CreateImage{Image: "A/b", Size: 5}); return err }, "create {Image:A/b Size:5 Thick:false From: Unverified:false}"},
 		{func() error { _, err := c.ChangeImage(ctx, "A/b", api.ChangeImage{Size: 9}); return err }, "change A b {Size:9 Name: Force:false GrowOnly:false BackupExempt:<nil>}"},
 		{func() error { return c.DeleteImage(ctx, "A/b", true) }, "delete A b true"},
 		{func() error { _, err := c.Targets(ctx); return err }, "targets"},

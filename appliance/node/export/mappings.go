@@ -42,6 +42,25 @@ func (tbl *Table) mappingsWhere(match func(*records.LUN) bool) []api.Mapping {
 	return out
 }
 
+// FindOrigins gives each recovered image of a volume whose identity a LUN has the path of that LUN.
+func (tbl *Table) FindOrigins(volumeID string, all []protocol.RecoveredImage) {
+	paths := map[string]string{}
+	tbl.mu.RLock()
+	defer tbl.mu.RUnlock()
+	for _, t := range tbl.targets {
+		for _, l := range t.luns {
+			if l.record.VolumeID == volumeID {
+				paths[l.record.NAA] = l.record.Path
+			}
+		}
+	}
+	for i, r := range all {
+		if id, _ := parseDiskID(r.Disk, r.ID); id.NAA != "" {
+			all[i].Origin = cmp.Or(paths[id.NAA], r.Origin)
+		}
+	}
+}
+
 // CheckNotMapped refuses an image that a LUN maps, and a folder that contains one. The change lock
 // keeps this node from mapping it afterwards.
 func (tbl *Table) CheckNotMapped(v *volumes.Volume, path string) error {

@@ -18,6 +18,8 @@ import (
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/peers"
 	"lunar/appliance/node/volumes"
+	"lunar/datapath/coordinator"
+	"lunar/datapath/filesystem"
 	"lunar/iscsi"
 )
 
@@ -396,7 +398,14 @@ func (svc *Service) Unmap(ctx context.Context, name string, number uint16, force
 
 // resolvePath borrows the volume and calls Attachment.ResolveImage.
 func (svc *Service) resolvePath(ctx context.Context, volume, path string) (string, error) {
+	if filesystem.IsRecovered(path) {
+		return "", api.Errorf(api.Invalid, "a recovered image cannot be mapped").
+			WithHint("put it back first: lunarctl image recover %s", volume)
+	}
 	err := svc.volumes.With(volume, func(_ *volumes.Volume, att *volumes.Attachment) (err error) {
+		if s, _ := att.SnapshotAt(ctx, path); s != nil && s.Unverified { // ResolveImage reports an error
+			return fmt.Errorf("snapshot %s/%s %w: %s", volume, path, coordinator.ErrUnverified, s.Damaged)
+		}
 		path, err = att.ResolveImage(ctx, volume, path)
 		return err
 	})

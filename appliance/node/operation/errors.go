@@ -43,6 +43,8 @@ var errorCodes = []struct {
 	{fence.ErrForeign, api.Refused,
 		"the LUN has reservation keys of other hosts: stop those hosts from using it first"},
 	{coordinator.ErrNoVolume, api.Refused, checkDisk},
+	{coordinator.ErrUnverified, api.Refused,
+		"it may be intact: `lunarctl image clone` and `lunarctl image export` accept it with --unverified"},
 	{coordinator.ErrDamaged, api.NotFound, "a damaged snapshot can only be deleted: lunarctl snapshot delete VOLUME/PATH@NAME"},
 	{coordinator.ErrNoSpace, api.Full, ""},
 	{coordinator.ErrExists, api.Exists, ""},

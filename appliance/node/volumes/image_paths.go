@@ -63,13 +63,22 @@ func (att *Attachment) SnapshotAt(ctx context.Context, path string) (*protocol.S
 	return nil, err
 }
 
-// Clone clones an image or PATH@SNAPSHOT. An image with that literal name takes precedence.
-func (att *Attachment) Clone(ctx context.Context, from, to string) error {
+// Clone clones an image or PATH@SNAPSHOT. An image with that literal name takes precedence. With unverified, the
+// snapshot may be unverified.
+func (att *Attachment) Clone(ctx context.Context, from, to string, unverified bool) error {
 	at := strings.LastIndexByte(from, '@')
 	if at > 0 && protocol.CheckSnapshotName(from[at+1:]) == nil {
 		if _, err := att.IO.Stat(ctx, from); errors.Is(err, coordinator.ErrNotFound) {
-			return att.IO.CloneSnapshot(ctx, from[at+1:], from[:at], to)
+			return att.IO.CloneSnapshot(ctx, NameToRead(from[at+1:], unverified), from[:at], to)
 		}
 	}
 	return att.IO.Clone(ctx, from, to)
+}
+
+// NameToRead returns the name by which a snapshot is cloned or opened. With unverified, the user has accepted that state.
+func NameToRead(snapshot string, unverified bool) string {
+	if unverified {
+		return protocol.AcceptUnverified(snapshot)
+	}
+	return snapshot
 }

@@ -62,6 +62,8 @@ func (r *backupRun) chooseBase(im archive.Image, l volumeListing) *archive.Image
 		}
 	} else if last := r.bases.Find(im, func(*archive.Image) bool { return true }); last != nil {
 		switch s := l.byID[last.SnapshotID]; {
+		case s.Unverified:
+			reason = errors.New("the snapshot of its last backup is unverified: " + s.Damaged)
 		case s.Damaged != "":
 			reason = errors.New("the snapshot of its last backup is damaged: " + s.Damaged)
 		case s.Unexamined:

@@ -221,6 +221,11 @@ func (r *backupRun) deleteOldSnapshots(ctx context.Context, l volumeListing) (er
 		}
 	}
 	for _, s := range l.snapshots {
+		if s.Unverified && !r.writer.HasCopyOf(uint64(s.ID)) { // it may be the only copy of its instant
+			isBase[uint64(s.ID)], hasBase[s.Name] = true, true
+		}
+	}
+	for _, s := range l.snapshots {
 		switch {
 		case spared[s.Name] || isBase[uint64(s.ID)]:
 		case hasBase[s.Name]:

@@ -7,6 +7,7 @@ import (
 	"lunar/appliance/service/backup/archive"
 	"lunar/appliance/service/setup"
 	"lunar/datapath/coordinator"
+	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 )
@@ -31,13 +32,25 @@ type snapshotReader interface {
 	close(ctx context.Context) error
 }
 
-// liveIDs returns the IDs of the volume's images by archive.StoredPath.
+// liveIDs returns the IDs of the volume's images by archive.StoredPath. A recovered image still exists, so it has its
+// origin, or else its path in lost+found. The ID of an unreadable entry is 0.
 func (b *activeBackup) liveIDs(ctx context.Context) (map[string]uint64, error) {
 	ids := map[string]uint64{}
 	return ids, b.withAttachment(func(att *volumes.Attachment) error {
+		recovered, err := att.IO.Recovered(ctx) // first, so that an image that is put back meanwhile is not missed
+		if err != nil {
+			ids[filesystem.LostAndFound] = 0
+		}
 		all, err := att.IO.List(ctx)
 		for _, s := range all {
 			ids[archive.StoredPath(s.Path)] = uint64(s.ID)
+		}
+		for _, r := range recovered {
+			at := archive.StoredPath(r.Origin)
+			if _, taken := ids[at]; taken || r.Origin == "" {
+				at = archive.StoredPath(r.Path)
+			}
+			ids[at] = uint64(r.ID)
 		}
 		return err
 	})

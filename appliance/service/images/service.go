@@ -17,6 +17,7 @@ import (
 	"lunar/appliance/node/export"
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/volumes"
+	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 )
@@ -51,6 +52,8 @@ type Service struct {
 	followers *Followers
 
 	latestMove MoveFunc
+
+	recovered Findings[protocol.RecoveredImage]
 }
 
 // NewService returns a Service. It starts no goroutine.
@@ -95,7 +98,7 @@ func (svc *Service) OnVolume(ctx context.Context, volume string) ([]api.Image, e
 // Image implements server.Images.
 func (svc *Service) Image(ctx context.Context, volume, path string) (out api.Image, err error) {
 	err = svc.volumes.With(volume, func(v *volumes.Volume, att *volumes.Attachment) error {
-		s, err := att.IO.Stat(ctx, path)
+		s, err := svc.stat(ctx, v, att, path)
 		out = svc.imageOf(v, s)
 		return err
 	})
@@ -130,14 +133,20 @@ func (svc *Service) CreateImage(ctx context.Context, r api.CreateImage) (api.Ima
 				WithHint("%s", svc.copyHint(ctx, from, source, r.Image))
 		}
 		build = func(_ *volumes.Volume, att *volumes.Attachment) error {
-			err := att.Clone(ctx, source, path)
+			err := att.Clone(ctx, source, path, r.Unverified)
 			if err == nil && !r.Thick {
 				markClone(ctx, att, source, path)
 			}
 			return err
 		}
 	}
-	if err := svc.volumes.With(volume, build); err != nil {
+	err = svc.volumes.With(volume, func(v *volumes.Volume, att *volumes.Attachment) error {
+		if err := svc.CheckNotRecovered(ctx, v, att, path); api.CodeOf(err) == api.Busy {
+			return err
+		}
+		return build(v, att)
+	})
+	if err != nil {
 		return api.Image{}, err
 	}
 	svc.events.Record(ctx, records.Event{Kind: "image.create", Volume: volume, Text: fmt.Sprintf("image %s was created",
@@ -229,6 +238,9 @@ func (svc *Service) renameImage(ctx context.Context, volume, path, name string) 
 			volume, toVolume).
 			WithHint("lunarctl image move %s %s", terminal.ShellWord(volume+"/"+path), terminal.ShellWord(name))
 	}
+	if filesystem.IsRecovered(path) {
+		return svc.recoverAs(ctx, volume, path, to)
+	}
 	if err := svc.holds.AwaitBackupEnd(ctx, volume); err != nil {
 		return api.Image{}, operation.APIError(err)
 	}
@@ -238,14 +250,7 @@ func (svc *Service) renameImage(ctx context.Context, volume, path, name string) 
 	}
 	defer end()
 	err = svc.WithImage(ctx, volume, path, func(v *volumes.Volume, att *volumes.Attachment) error {
-		if err := cmp.Or(svc.exports.CheckNotMapped(v, path), svc.exports.CheckNoSnapshotMapped(v, path)); err != nil {
-			return err
-		}
-		if err := att.IO.Rename(ctx, path, to); err != nil {
-			return err
-		}
-		svc.followers.Renamed(ctx, Rename{Volume: v, From: path, To: to})
-		return nil
+		return svc.renameUnmapped(ctx, v, att, path, Rename{Volume: v, From: path, To: to})
 	})
 	if err != nil {
 		return api.Image{}, err
@@ -255,6 +260,20 @@ func (svc *Service) renameImage(ctx context.Context, volume, path, name string) 
 		Text: fmt.Sprintf("image %s/%s is now %s", volume, path, name),
 	})
 	return svc.Image(ctx, volume, to)
+}
+
+// renameUnmapped renames the file at path, which the cluster knows as r.From. The caller holds the change lock.
+func (svc *Service) renameUnmapped(
+	ctx context.Context, v *volumes.Volume, att *volumes.Attachment, path string, r Rename,
+) error {
+	if err := cmp.Or(svc.exports.CheckNotMapped(v, r.From), svc.exports.CheckNoSnapshotMapped(v, r.From)); err != nil {
+		return err
+	}
+	if err := att.IO.Rename(ctx, path, r.To); err != nil {
+		return err
+	}
+	svc.followers.Renamed(ctx, r)
+	return nil
 }
 
 // copyHint returns a hint with the command that copies an image to another volume.
@@ -278,7 +297,7 @@ func (svc *Service) DeleteImage(ctx context.Context, volume, path string, force 
 	}
 	defer end()
 	err = svc.WithImage(ctx, volume, path, func(v *volumes.Volume, att *volumes.Attachment) error {
-		s, err := att.IO.Stat(ctx, path)
+		s, err := svc.stat(ctx, v, att, path)
 		if err != nil {
 			return err
 		}

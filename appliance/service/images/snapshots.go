@@ -19,6 +19,7 @@ func (svc *Service) ImageSnapshots(ctx context.Context, volume, path string) ([]
 				out = append(out, api.ImageSnapshot{
 					Name: s.Name, Size: s.Size, Taken: time.Unix(0, s.Taken).UTC(),
 					Unfinished: s.Unfinished, Stalled: s.Stalled, Damaged: s.Damaged, Unreadable: s.Unexamined,
+					Unverified: s.Unverified,
 				})
 			}
 		}

@@ -84,6 +84,9 @@ func (svc *Service) isGone(ctx context.Context, place records.ImagePlace) (gone 
 	table := svc.deps.Volumes
 	err := table.With(table.NameOf(place.VolumeID), func(v *volumes.Volume, att *volumes.Attachment) error {
 		_, missing := att.IO.Stat(ctx, place.Path)
+		if recovered, err := att.IO.Recovered(ctx); len(recovered) > 0 || err != nil { // it may be one of these
+			return err
+		}
 		all, err := listSnapshots(ctx, v, att)
 		gone = api.CodeOf(operation.APIError(missing)) == api.NotFound &&
 			!slices.ContainsFunc(all, func(s protocol.Snapshot) bool { return s.Path == place.Path && goesAlong(&s) })

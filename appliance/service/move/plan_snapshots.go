@@ -30,7 +30,7 @@ func goesAlong(s *protocol.Snapshot) bool { return !protocol.OwnerOf(s.Name).Bas
 func (p *imagePlan) planSnapshots() {
 	var conflicts, split, stay, unmeasured []string
 	for _, s := range p.source.snapshots[p.image.Path] {
-		if !goesAlong(&s) {
+		if !goesAlong(&s) || s.Unverified { // a copy of an unverified snapshot would pass for good
 			if !protocol.OwnerOf(s.Name).Hidden {
 				stay = append(stay, s.Name)
 			}

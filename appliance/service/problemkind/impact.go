@@ -58,10 +58,14 @@ var impacts = map[*Kind]string{
 	MirrorDiffers:    "if the differing blocks are in use, hosts read different data after a failover",
 	MirrorWriteCache: "a power cut can lose writes, and the loss of the other copy can hang the volume until a reboot",
 
+	SnapshotUnverified: "these snapshots are used only on request, and take space until you delete them",
+	ReplicaUnverified:  "these points are used only on request, and take space until you delete them",
+
 	ImageLoading:    "the VM that uses the image may stall",
 	HandoverWaiting: "the volume stays on its current coordinator, which also delays a drain",
 	SnapshotStalled: "writes to the image may fail",
 	SnapshotDamaged: "these snapshots cannot be restored, cloned or backed up",
+	ImagesRecovered: "hosts cannot use these images, and they are not backed up or replicated",
 	NodeTooOld:      noVolumeIO,
 	MoveFailed:      "the image remains on its original volume",
 	MoveWaiting:     "the image takes space on both volumes until the move ends",

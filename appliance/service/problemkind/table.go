@@ -207,6 +207,13 @@ var (
 	// The disk [cannot read](storage.md#bad-blocks) a part of some snapshots.
 	SnapshotUnreadable = define("snapshot-unreadable", "snapshots/{name}/unreadable", warning, api.PageImages,
 		"{name}", "check the disk of volume {name}, and take new snapshots and backups of the affected images")
+	// A volume has [unverified snapshots](storage.md#unverified-snapshots), which may be intact and never expire.
+	SnapshotUnverified = define("snapshot-unverified", "snapshots/{name}/unverified", warning, api.PageImages,
+		"{name}", "`lunarctl snapshot list {name}` shows them; to check or keep the content: lunarctl image clone "+
+			"{name}/PATH@NAME {name}/NEWPATH --unverified")
+	// A repair has moved images to lost+found. See [recovered images](../repair.md#recovered-images).
+	ImagesRecovered = define("images-recovered", "recovered/{name}", warning, api.PageImages,
+		"{name}", "`lunarctl image recovered {name}` shows them; put them back: lunarctl image recover {name}")
 	// A node [cannot use a volume](releases.md#copy-before-write-snapshots) that has copy-before-write snapshots.
 	NodeTooOld = define("node-too-old", "snapshots/{name}/node/{id}", critical, api.PageVolumes,
 		"{name}", "upgrade node {id}, or: lunarctl snapshot convert {name}")
@@ -426,6 +433,10 @@ var (
 	// A volume has points of a replica that cannot be adopted. See [adoption](replication.md#adoption).
 	ReplicaLeftover = define("replica-leftover", "replica-leftover/{id}", warning, api.PageVolumes,
 		"{name}", "remove the cause; or, to free their space: lunarctl replica delete ID --force")
+	// A replica has [unverified points](storage.md#unverified-snapshots), which may be intact and never expire.
+	ReplicaUnverified = define("replica-unverified", "replica/{name}/unverified", warning, api.PageReplicas,
+		"replica {name}", "`lunarctl replica show {name}` shows them; to check one: lunarctl replica test {name} "+
+			"--point POINT --unverified")
 	// A point may have writes that exist nowhere else, and never expires.
 	// See [unreplicated writes](../replication.md#recover-unreplicated-writes).
 	ReplicaDiverged = define("replica-diverged", "replica/{name}/diverged", notice, api.PageReplicas,

@@ -251,6 +251,7 @@ func (r *repairRun) run(ctx context.Context) (err error) {
 		if err := r.checkFileSystem(ctx); err != nil {
 			return err
 		}
+		r.countAftermath(ctx)
 	}
 	if !r.request.Trim && len(r.request.Defragment) == 0 {
 		return nil
@@ -324,6 +325,7 @@ func (r *repairRun) summary() string {
 	case r.result.Checked:
 		parts = append(parts, "no damage was found")
 	}
+	parts = append(parts, r.result.Aftermath()...)
 	if r.result.WaitedNS > 0 {
 		parts = append(parts, fmt.Sprintf("I/O waited for at most %v", r.result.Waited().Round(time.Millisecond)))
 	}

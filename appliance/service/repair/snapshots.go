@@ -8,9 +8,8 @@ import (
 	"lunar/appliance/node/failover"
 )
 
-// repairDamagesSnapshots precedes a check that may lead to a repair.
-const repairDamagesSnapshots = "if damage is found, the repair leaves all copy-before-write snapshots of the volume " +
-	"marked as damaged; `--check-only` leaves them intact"
+// forceLeavesUnverified precedes a check that may lead to a forced repair.
+const forceLeavesUnverified = "if the log is discarded, the copy-before-write snapshots of the volume become unverified"
 
 // finishSnapshots comes before a check that may lead to a repair, which discards unfinished snapshots.
 // It does not fail: the damage may be what keeps them from being finished. Until the caller calls done, new
@@ -19,8 +18,8 @@ func (r *repairRun) finishSnapshots(ctx context.Context) (done func()) {
 	if r.request.CheckOnly {
 		return func() {}
 	}
-	if r.v.Record().HasChains {
-		r.report(api.RepairStep{Phase: failover.PhaseEstimate, Text: repairDamagesSnapshots})
+	if r.request.Force && r.v.Record().HasChains {
+		r.report(api.RepairStep{Phase: failover.PhaseEstimate, Text: forceLeavesUnverified})
 	}
 	done = r.v.ExpectUnmount()
 	if err := r.svc.failover.FinishSnapshots(ctx, r.v); err != nil {

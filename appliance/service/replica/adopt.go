@@ -105,7 +105,7 @@ func (svc *Service) adopt(ctx context.Context, v *volumes.Volume, id string) (no
 	if err != nil {
 		return nil, operation.APIError(err)
 	}
-	_, _ = svc.engine(r, nil).Find(ctx, "") // it enters the points; or the loop does
+	_, _ = svc.engine(r, nil).Find(ctx, "", false) // it enters the points; or the loop does
 	notes = append([]string{fmt.Sprintf("replica %s was adopted: lunarctl replica show %[1]s", r.Name)}, r.Warnings...)
 	svc.recordEvent(ctx, r, "create", " was adopted from its volume")
 	for _, text := range r.Warnings {

@@ -78,6 +78,11 @@ func (svc *Service) FailoverReplica(ctx context.Context, name string, order api.
 		if err := svc.requireGuard(ctx, order.NewIdentity); err != nil {
 			return err
 		}
+		if order.Unverified { // Until 0.10: a 0.8 coordinator would refuse the point halfway.
+			if err := svc.requireOfCoordinator(ctx, r, api.FeatureUnverified, "use an unverified point"); err != nil {
+				return err
+			}
+		}
 		if err := e.Failover(ctx, order); err != nil {
 			return err
 		}

@@ -22,7 +22,7 @@ func (svc *Service) PinReplicaPoint(ctx context.Context, name, point string) err
 		if err := svc.deps.Peers.Require(ctx, api.FeatureReplicaRecovery); err != nil {
 			return err
 		}
-		p, err := e.Find(ctx, point)
+		p, err := e.Find(ctx, point, true)
 		if err == nil {
 			err = e.Pin(ctx, roles.Pin{Stored: p.Stored, Reason: string(api.PinManual)})
 		}

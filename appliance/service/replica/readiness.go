@@ -34,7 +34,7 @@ func (l *replicaLoop) checkReadiness(ctx context.Context) {
 // noteObstacle stores why a failover to the newest point would be refused, if that can be told now.
 func (svc *Service) noteObstacle(ctx context.Context, r *records.Replica) {
 	e := svc.engine(r, nil)
-	p, err := e.Find(ctx, "")
+	p, err := e.Find(ctx, "", false)
 	if err != nil {
 		return
 	}

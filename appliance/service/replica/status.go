@@ -158,11 +158,18 @@ func problemsOf(r *records.Replica, d *api.Replica) (problems []api.Problem) {
 		problems = append(problems, problemkind.ReplicaSpace.Newf(subject,
 			"points were deleted before their retention expired, because volume %s is short of space", d.Volume))
 	}
-	diverged := 0
+	diverged, unverified := 0, 0
 	for _, p := range d.Points {
 		if p.Diverged {
 			diverged++
 		}
+		if p.Unverified {
+			unverified++
+		}
+	}
+	if unverified > 0 {
+		problems = append(problems, problemkind.ReplicaUnverified.Newf(subject,
+			"it keeps %s, whose data a repair may have changed", words.Count(unverified, "unverified point")))
 	}
 	if diverged > 0 && d.Role != api.ReplicaStale {
 		problems = append(problems, problemkind.ReplicaDiverged.Newf(subject,
@@ -201,7 +208,7 @@ func troubleOf(r *records.Replica, d *api.Replica) (*problemkind.Kind, string) {
 	case behind > 2*every+lateAfter: // also in a pause there, which this site's administrator may not know of
 		return problemkind.ReplicaBehind, "the standby is " + behind.Round(time.Minute).String() + " behind"
 	case d.Newest == "" && d.Role == api.ReplicaStandby && len(d.Points) > 0:
-		return problemkind.ReplicaBehind, "the standby has no point of the current primary"
+		return problemkind.ReplicaBehind, "the standby has no intact point of the current primary"
 	case r.Far.Paused:
 		return problemkind.ReplicaPaused, "it is paused at site " + r.Site
 	case d.Newest == "":

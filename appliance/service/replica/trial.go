@@ -19,7 +19,7 @@ func (svc *Service) TestReplica(ctx context.Context, name string, order api.Test
 	if err != nil {
 		return api.ReplicaTest{}, err
 	}
-	point, err := svc.engine(r, nil).Find(ctx, order.Point)
+	point, err := svc.engine(r, nil).Find(ctx, order.Point, order.Unverified)
 	if err != nil {
 		return api.ReplicaTest{}, explain(name, err)
 	}

@@ -36,7 +36,7 @@ type seriesSnapshot struct {
 	paths   []string
 	damaged []string // those of paths whose copy cannot be read
 
-	unexamined []string // those of damaged that may be readable again later, and so do not expire
+	undecided []string // those of damaged that are unreadable for now or unverified, and so do not expire
 
 	// unconfirmed means unfinished, and not taken by this attempt. The coordinator may still withdraw such a snapshot,
 	// so the newest confirmed copy of each image stays too.
@@ -84,8 +84,8 @@ func seriesOf(s *records.Schedule, all []protocol.Snapshot, taken ...string) sna
 		own[image.Name] = one
 		one.paths = append(one.paths, image.Path)
 		one.unconfirmed = one.unconfirmed || image.Unfinished && !slices.Contains(taken, image.Name)
-		if image.Unexamined {
-			one.unexamined = append(one.unexamined, image.Path)
+		if image.Unexamined || image.Unverified {
+			one.undecided = append(one.undecided, image.Path)
 		}
 		if image.Damaged != "" || image.Unexamined {
 			one.damaged = append(one.damaged, image.Path)
@@ -207,7 +207,7 @@ func (series snapshotSeries) expired(
 		}
 		due := slices.DeleteFunc(slices.Clone(one.paths), func(p string) bool {
 			isFallback := newestConfirmed[p] == one && newest[p] != one
-			return isFallback || isSpared(p) || slices.Contains(one.unexamined, p) || len(keepInstead[p]) > 0 && keepInstead[p][i]
+			return isFallback || isSpared(p) || slices.Contains(one.undecided, p) || len(keepInstead[p]) > 0 && keepInstead[p][i]
 		})
 		replaced := slices.DeleteFunc(slices.Clone(due), func(p string) bool { return newest[p] == one })
 		lastCopies += len(due) - len(replaced)

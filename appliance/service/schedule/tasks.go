@@ -14,6 +14,7 @@ import (
 	"lunar/appliance/node/volumes"
 	"lunar/appliance/service/backup/retention"
 	"lunar/appliance/service/images"
+	"lunar/datapath/protocol"
 )
 
 const (
@@ -249,6 +250,24 @@ func (a *taskAttempt) take(ctx context.Context, name string, paths []string) err
 	return err
 }
 
+// maybeRecovered returns the paths of the series that have no image now, unless the volume is known to have no recovered
+// image. Any of these may be in lost+found, since an origin can be missing or outdated.
+func (a *taskAttempt) maybeRecovered(ctx context.Context, series snapshotSeries) (paths []string) {
+	var recovered []protocol.RecoveredImage
+	err := a.deps.Volumes.With(a.volume, func(_ *volumes.Volume, att *volumes.Attachment) (err error) {
+		recovered, err = att.IO.Recovered(ctx)
+		return err
+	})
+	if err == nil && len(recovered) == 0 {
+		return nil
+	}
+	for _, one := range series {
+		paths = append(paths, one.paths...)
+	}
+	slices.Sort(paths)
+	return without(slices.Compact(paths), a.listed)
+}
+
 // prune deletes the expired snapshots. Those in use stay for a later run.
 func (a *taskAttempt) prune(ctx context.Context) error {
 	policy, err := retention.ParseStored(a.s.Keep)
@@ -266,7 +285,7 @@ func (a *taskAttempt) prune(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	expired, lastCopies := series.expired(policy, a.zone, slices.Concat(a.leftOut, a.unreadable)...)
+	expired, lastCopies := series.expired(policy, a.zone, slices.Concat(a.leftOut, a.unreadable, a.maybeRecovered(ctx, series))...)
 	deleted, inUse := 0, 0
 	for _, one := range expired {
 		if err = a.deps.Exports.CheckSnapshotNotMapped(a.volume, one.snapshot, ""); err == nil {
@@ -304,6 +323,7 @@ func (a *taskAttempt) repair(ctx context.Context) error {
 		a.done = append(a.done, "trimmed "+api.RoundSize(result.Trimmed))
 	case result.Repaired:
 		a.warnings = append(a.warnings, "damage was found and repaired; see: lunarctl log --volume "+a.volume)
+		a.warnings = append(a.warnings, result.Aftermath()...)
 	case result.Damaged:
 		a.warnings = append(a.warnings, "damage was found; repair it: lunarctl volume repair "+a.volume)
 	case err == nil:

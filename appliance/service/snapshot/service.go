@@ -37,7 +37,7 @@ type Service struct {
 	images  *images.Service
 	hooks   *HookService
 
-	sound soundVolumes
+	untrusted images.Findings[protocol.Snapshot]
 }
 
 // NewService returns a Service. It starts no goroutine.
@@ -90,7 +90,7 @@ func describe(volume string, s protocol.Snapshot) api.Snapshot {
 	out := api.Snapshot{Volume: volume, Path: s.Path, Name: s.Name, Size: s.Size, Exclusive: s.Exclusive,
 		Taken: time.Unix(0, s.Taken).UTC(), HoldNS: s.Hold, Unfinished: s.Unfinished, Stalled: s.Stalled,
 		Unmeasured: s.Unmeasured, LastExclusive: s.LastExclusive, CopyBeforeWrite: s.CopyBeforeWrite, Damaged: s.Damaged,
-		Unreadable: s.Unexamined}
+		Unverified: s.Unverified, Unreadable: s.Unexamined}
 	if s.LastMeasured != 0 {
 		out.LastMeasured = time.Unix(0, s.LastMeasured).UTC()
 	}

@@ -310,7 +310,7 @@ func (svc *Service) openTransfer(
 func (t *imageTransfer) servedPath() string {
 	switch {
 	case t.snapshot != nil:
-		return protocol.SnapshotPath(t.snapshot.Name, t.snapshot.Path)
+		return protocol.SnapshotPath(volumes.NameToRead(t.snapshot.Name, t.request.Unverified), t.snapshot.Path)
 	case t.workPath == "":
 		return t.path
 	}

@@ -52,8 +52,11 @@ func (svc *Service) DialTransfer(ctx context.Context, id string) (net.Conn, erro
 }
 
 // Download implements server.Streams.
-func (svc *Service) Download(ctx context.Context, image string, begin func(int64, time.Time) io.Writer) error {
-	return svc.Transfer(ctx, api.Transfer{Image: image, Export: true}, func(p api.TransferPoint) error {
+func (svc *Service) Download(
+	ctx context.Context, image string, unverified bool, begin func(int64, time.Time) io.Writer,
+) error {
+	order := api.Transfer{Image: image, Export: true, Unverified: unverified}
+	return svc.Transfer(ctx, order, func(p api.TransferPoint) error {
 		t, err := svc.registry.find(p.ID)
 		if err != nil {
 			return err

@@ -38,7 +38,7 @@ var jsonArguments = map[string]string{
 	"volume mirror verify": "x --no-wait", "volume mirror limit": "x default",
 	"image create": "x/x --size 1GiB", "image list": "", "image show": "x/x", "image resize": "x/x --size 1GiB",
 	"image rename": "x/x x/y", "image clone": "x/x x/y", "image delete": "x/x", "image hook": "x/x",
-	"image limit": "x/x --iops 100", "image limits": "",
+	"image limit": "x/x --iops 100", "image limits": "", "image recovered": "", "image recover": "x",
 	"snapshot create": "x/x", "snapshot list": "", "snapshot delete": "x/x@x", "snapshot revert": "x/x@x",
 	"image move": "x/x y --no-wait", "image moves": "--all", "volume drain": "x --no-wait",
 	"snapshot measure": "x", "snapshot convert": "x",
@@ -157,7 +157,7 @@ func (p programRunner) jsonFields(t *testing.T) (entries []string) {
 	for _, command := range slices.Sorted(maps.Keys(jsonArguments)) {
 		stdout, stderr, code := p.run(t, "lunarctl --json "+command+" "+jsonArguments[command])
 		// Their samples have left an image out, missed a folder, and failed a test or a verification.
-		failing := []string{"backup run", "backup points", "backup destination test", "replica verify"}
+		failing := []string{"backup run", "backup points", "backup destination test", "replica verify", "image recover"}
 		if code != 0 && !slices.Contains(failing, command) {
 			t.Errorf("%s: exit code %d: %s", command, code, stderr)
 			continue

@@ -155,6 +155,7 @@ func snapshotLister(image string) func(*api.Client, context.Context, string) ([]
 			out = append(out, api.Snapshot{
 				Volume: pool, Path: path, Name: s.Name, Size: s.Size, Taken: s.Taken,
 				Unfinished: s.Unfinished, Stalled: s.Stalled, Damaged: s.Damaged, Unreadable: s.Unreadable,
+				Unverified: s.Unverified,
 			})
 		}
 		return out, err

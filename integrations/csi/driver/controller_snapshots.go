@@ -51,6 +51,9 @@ func (c *Controller) CreateSnapshot(ctx context.Context, r *csi.CreateSnapshotRe
 		switch {
 		case err != nil:
 			return err
+		case s.Unverified:
+			return status.Errorf(codes.FailedPrecondition, "snapshot %s is unverified: %s; to use its content: "+
+				"lunarctl image clone --unverified", id, s.Damaged)
 		case s.Damaged != "":
 			return status.Errorf(codes.Internal, "snapshot %s is damaged, and can only be deleted: %s", id, s.Damaged)
 		case s.Unreadable:

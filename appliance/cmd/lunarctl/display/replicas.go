@@ -3,6 +3,7 @@ package display
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -92,14 +93,22 @@ func (screen Screen) Replica(r *api.Replica) error {
 		return err
 	}
 	_, _ = Fprintf(screen.Out, "\n")
-	const header = "POINT TAKEN IMAGES SIZE CHANGED ON-LINK DIVERGED"
+	header := "POINT TAKEN IMAGES SIZE CHANGED ON-LINK DIVERGED"
+	anyUnverified := slices.ContainsFunc(r.Points, func(p api.ReplicaPoint) bool { return p.Unverified })
+	if anyUnverified {
+		header += " UNVERIFIED"
+	}
 	return printRows(screen, r.Points, header, func(p *api.ReplicaPoint) []string {
 		changed := ""
 		if p.Wire > 0 { // only a transfer measures it
 			changed = api.RoundSize(p.Changed)
 		}
-		return []string{p.Name, TimeCell(p.Taken), strconv.Itoa(p.Images), api.RoundSize(p.Size),
+		row := []string{p.Name, TimeCell(p.Taken), strconv.Itoa(p.Images), api.RoundSize(p.Size),
 			changed, SizeCell(p.Wire), YesOrEmpty(p.Diverged)}
+		if anyUnverified {
+			row = append(row, YesOrEmpty(p.Unverified))
+		}
+		return row
 	})
 }
 

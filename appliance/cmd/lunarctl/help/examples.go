@@ -98,6 +98,9 @@ lunarctl image move Volume1/vm1.img --cancel`,
 	"image moves": "lunarctl image moves Volume1 --all",
 	"volume drain": `lunarctl volume drain Volume1 --dry-run
 lunarctl volume drain Volume1 --to Volume2 --to Volume3`,
+	"image recovered": "lunarctl image recovered Volume1",
+	"image recover": `lunarctl image recover Volume1
+lunarctl image recover Volume1/lost+found/1043 Volume1/vm1.img`,
 	"image delete": "lunarctl image delete Volume1/vm1.img --force",
 	"image hook": `lunarctl image hook Volume1/vm1.img --agent /run/qga-vm1.sock
 lunarctl image hook Volume1/db.img --before 'systemctl stop db' --after 'systemctl start db'

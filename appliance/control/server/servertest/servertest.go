@@ -49,6 +49,7 @@ type serverBackends interface {
 	server.Console
 	server.ImageSnapshots
 	server.ImageLimits
+	server.RecoveredImages
 	server.Attachments
 	server.Tokens
 	server.Audit

@@ -109,7 +109,7 @@ const canCheckOnline = async (signal) => (await get('/version', { signal })).fea
 export const repair = (v) => ask({
   title: `Check or repair ${v.name}`, verb: 'Start',
   about: 'Hosts stay connected. Their I/O waits while the file system is checked, unless the kernel can check it online.'
-    + (v.needsCopyBeforeWrite ? ' If damage is repaired, all copy-before-write snapshots are reported as damaged.' : ''),
+    + (v.needsCopyBeforeWrite ? ' After a repair, Lunar validates the copy-before-write snapshots.' : ''),
   fields: [
     { name: 'task', label: 'Task', type: 'select', options: [['check', 'Check only'],
       ['offline', 'Check only, offline (more thorough)'],
@@ -131,6 +131,8 @@ function showRepair(r) {
   const outcome = r.repaired ? 'Repaired' : r.damaged ? 'Damaged' : 'No damage';
   dialog(`Result for ${r.volume}`, () => [
     facts('File system', r.checked ? pill(outcome) : 'not checked', 'Trimmed', r.trimmed && bytes(r.trimmed),
+      'Images in lost+found', r.recoveredImages && h('a', { href: '#/images' }, `${r.recoveredImages}, to be put back`),
+      'Damaged snapshots', r.damagedSnapshots, 'Unverified snapshots', r.unverifiedSnapshots,
       'Not checked online', r.online?.notCovered.join(', '), 'Longest lock', r.online && nanos(r.online.longestLockNs),
       'Estimated check', r.estimate && `${nanos(r.estimate.checkNs)} for ${r.estimate.extents} extents`,
       'Duration', nanos(r.tookNs), 'I/O paused', r.waitedNs && `${nanos(r.waitedNs)} at most`),

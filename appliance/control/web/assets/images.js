@@ -12,9 +12,10 @@ import { askBeforeForce } from './pages/force.js';
 import { editLimit, limitText, showLimits } from './pages/limits.js';
 import { gapsOfList } from './pages/partial.js';
 import { moveImage, movesPanel } from './pages/moves.js';
+import { recoveredPanel } from './pages/recovered.js';
 import { agesEvery, backupButtons, lastSaved, readAges } from './pages/saved.js';
 import { snapshotRow } from './pages/snapshot-actions.js';
-import { download, uploadImage, volumeField } from './pages/transfer.js';
+import { download, unverifiedNotice, uploadImage, volumeField } from './pages/transfer.js';
 
 const nameOf = (i) => `${i.volume}/${i.path}`;
 
@@ -70,7 +71,7 @@ export function show(main, signal) {
     admin() ? button('Upload …', () => uploadImage(volume).catch((e) => fill(notes, problem(e)))) : null,
     admin() ? button('New image …', () => create(volume, again).catch((e) => fill(notes, problem(e))), { kind: 'primary', key: 'new' }) : null), list.el);
   if (list.selection) main.append(list.selection.bar);
-  gaps.after(movesPanel(signal, again));
+  gaps.after(recoveredPanel(signal, again), movesPanel(signal, again));
   draw();
   poll(agesEvery, signal, async () => { ages = await readAges(signal); draw(); }, (e) => { if (e) ages = null; });
   poll(5000, signal, async () => { await load(); fill(notes); }, (e) => { if (e) fill(notes, problem(e)); });
@@ -150,9 +151,10 @@ const resize = (image, done) => ask({ title: `Resize ${nameOf(image)}`, verb: 'R
     return withOvercommit(image.volume, `${nameOf(image)} was resized to ${bytes(size)}`);
   }) });
 
-export const clone = (from, done) => ask({ title: `Clone ${from}`, verb: 'Clone', about: 'The clone shares blocks with its source until one of them is written.',
+export const clone = (from, done, unverified = false) => ask({ title: `Clone ${from}`, verb: unverified ? 'Clone unverified snapshot' : 'Clone',
+  about: `${unverified ? `${unverifiedNotice} ` : ''}The clone shares blocks with its source until one of them is written.`,
   fields: [{ name: 'image', label: 'New image', value: `${from.split('@')[0].replace(/(\.[^./]*)?$/, '-copy$1')}`, required: true }],
-  act: async ({ image }) => { await change('POST', '/images', { image, from }); done(); return withOvercommit(image.split('/')[0], `${image} is a clone of ${from}`); } });
+  act: async ({ image }) => { await change('POST', '/images', { image, from, unverified: unverified || undefined }); done(); return withOvercommit(image.split('/')[0], `${image} is a clone of ${from}`); } });
 
 export async function map(image, done) {
   let targets = [];

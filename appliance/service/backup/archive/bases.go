@@ -39,3 +39,10 @@ func (x BaseIndex) Find(of Image, usable func(*Image) bool) *Image {
 
 // Has reports whether the image with that ID has a copy.
 func (x BaseIndex) Has(liveID uint64) bool { return len(x.byID[liveID]) > 0 }
+
+// HasCopyOf reports whether a written point has a copy of that snapshot's file, and no damage of the copy is known.
+func (c *Catalog) HasCopyOf(snapshotID uint64) bool {
+	dead := c.deadFiles()
+	isCopy := func(im Image) bool { return im.SnapshotID == snapshotID && !dead[im.File] }
+	return slices.ContainsFunc(c.Points, func(p *Point) bool { return !p.Pending && slices.ContainsFunc(p.Images, isCopy) })
+}

@@ -71,6 +71,7 @@ func (a *moveAttempt) copyPoints(ctx context.Context) ([]sourcePoint, error) {
 	if err != nil {
 		return nil, err
 	}
+	snapshots = slices.DeleteFunc(snapshots, func(s protocol.Snapshot) bool { return s.Unverified }) // they stay
 	if len(snapshots) > 0 && !a.to.sharesBlocks() {
 		return nil, fatal("the image has snapshots, which volume %s does not support", a.to.volume.Name())
 	}

@@ -63,6 +63,9 @@ func (g *groupVolume) captureSources(ctx context.Context) (*storedPoint, error) 
 	if err := g.checkNoneMissed(s, before); err != nil {
 		return nil, err
 	}
+	if err := g.checkNoneRecovered(ctx, s); err != nil {
+		return nil, err
+	}
 	if err := g.describeFolders(ctx, s); err != nil {
 		return nil, err
 	}

@@ -20,7 +20,7 @@
 //   - send.go: a point as the source of a transfer
 //   - receive.go, work.go, reserve.go, seed.go: a point from the other site
 //   - release.go, promote.go, targets.go, test_clones.go: from images to a point, and back
-//   - manifest.go, stored.go, list.go, marks.go, files.go, open_files.go: what all of these use
+//   - manifest.go, stored.go, list.go, marks.go, files.go, open_files.go, recovered.go: what all of these use
 //
 // # Ordering
 //

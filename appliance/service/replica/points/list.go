@@ -75,6 +75,9 @@ func (r *Replica) List(ctx context.Context) (map[string]roles.Condition, error) 
 // list looks at releases, manifests and snapshots in this order, so that a point that is being made is
 // neither missed nor taken for broken.
 func (g *groupVolume) list(ctx context.Context) (map[string]roles.Condition, error) {
+	if err := g.putBackOwnFiles(ctx); err != nil {
+		return nil, err
+	}
 	found, err := g.listReleases(ctx)
 	if err != nil {
 		return nil, err
@@ -94,8 +97,8 @@ func (g *groupVolume) list(ctx context.Context) (map[string]roles.Condition, err
 	}
 	for stored, s := range summaries {
 		if s != nil {
-			if _, whole := snapshots.find(s.files); whole {
-				found[stored] = roles.Whole
+			if _, condition := snapshots.find(s.files); condition != roles.Broken {
+				found[stored] = condition
 				continue
 			}
 		}

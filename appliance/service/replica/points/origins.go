@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"lunar/appliance/service/replica/roles"
 	"lunar/appliance/service/snapshot"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
@@ -73,8 +74,8 @@ func (g *groupVolume) findOrigins(ctx context.Context, s *storedPoint) error {
 	if err := snapshots.load(ctx); err != nil {
 		return err
 	}
-	files, whole := snapshots.find(s.Files)
-	if !whole {
+	files, condition := snapshots.find(s.Files)
+	if condition != roles.Whole {
 		return errBroken
 	}
 	var copied, fresh []protocol.Snapshot

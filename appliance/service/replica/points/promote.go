@@ -35,7 +35,7 @@ type pointClones struct {
 }
 
 func (g *groupVolume) newClones(ctx context.Context, p roles.Point, folder, purpose string) (*pointClones, error) {
-	point, err := g.readWhole(ctx, g.newSnapshotIndex(), p.Stored)
+	point, err := g.readAccepted(ctx, g.newSnapshotIndex(), p.Stored, p.Unverified)
 	if err != nil {
 		return nil, err
 	}
@@ -114,7 +114,7 @@ func (c *pointClones) makeAll(ctx context.Context) error {
 
 // stage makes a clone at tmp, with all that it must have before it gets its name.
 func (c *pointClones) stage(ctx context.Context, im *pointImage, from protocol.Snapshot, tmp string) error {
-	if err := c.io.CloneSnapshot(ctx, from.Name, from.Path, tmp); err != nil {
+	if err := c.io.CloneSnapshot(ctx, volumes.NameToRead(from.Name, from.Unverified), from.Path, tmp); err != nil {
 		return err
 	}
 	f, err := c.io.File(ctx, tmp)
@@ -249,6 +249,9 @@ func (g *groupVolume) planPromotion(
 		return nil, nil, err
 	}
 	plan.Warnings = slices.Concat(c.point.farWarnings(), plan.Warnings, warnings)
+	if slices.ContainsFunc(c.point.files, func(f protocol.Snapshot) bool { return f.Unverified }) {
+		plan.Warnings = append(plan.Warnings, "point "+p.Name()+" is unverified: check the guests' data")
+	}
 	for _, at := range c.incomplete {
 		plan.Warnings = append(plan.Warnings, g.imageName(g.pathOf(at))+" is left out: its first copy is incomplete")
 	}

@@ -49,16 +49,26 @@ func (x *snapshotIndex) load(ctx context.Context) error {
 	return nil
 }
 
-// find returns the files with these IDs, and reports whether all are there and can be read.
-func (x *snapshotIndex) find(ids []protocol.ImageID) (files []protocol.Snapshot, whole bool) {
+// find returns the files with these IDs, and their condition: Whole, Unverified or Broken. A point with an unverified file
+// is not Broken while another file is merely unreadable, since it would then expire.
+func (x *snapshotIndex) find(ids []protocol.ImageID) (files []protocol.Snapshot, _ roles.Condition) {
+	unverified, unreadable := false, false
 	for _, id := range ids {
 		s, ok := x.byID[id]
-		if !ok || id == 0 || s.Unfinished || s.Unexamined || s.Damaged != "" {
-			return nil, false
+		if !ok || id == 0 || s.Unfinished || s.Damaged != "" && !s.Unverified {
+			return nil, roles.Broken
 		}
+		unverified = unverified || s.Unverified
+		unreadable = unreadable || s.Unexamined
 		files = append(files, s)
 	}
-	return files, true
+	switch {
+	case unverified:
+		return files, roles.Unverified
+	case unreadable:
+		return nil, roles.Broken
+	}
+	return files, roles.Whole
 }
 
 // remove deletes the snapshots of a point, except those that have one of the files to keep.

@@ -3,6 +3,7 @@ package points
 import (
 	"testing"
 
+	"lunar/appliance/service/replica/roles"
 	"lunar/datapath/protocol"
 )
 
@@ -12,8 +13,21 @@ func TestWholePointIsReadable(t *testing.T) {
 		1: {}, 2: {Unfinished: true}, 3: {Damaged: "by a repair"}, 4: {Unexamined: true},
 	}}
 	for id := range protocol.ImageID(6) {
-		if _, whole := x.find([]protocol.ImageID{1, id}); whole != (id == 1) {
-			t.Errorf("a point with the file %d, %+v, is whole: %v", id, x.byID[id], whole)
+		if _, condition := x.find([]protocol.ImageID{1, id}); (condition == roles.Whole) != (id == 1) {
+			t.Errorf("a point with the file %d, %+v, has the condition %v", id, x.byID[id], condition)
+		}
+	}
+}
+
+func TestUnverifiedPointLacksNothing(t *testing.T) {
+	x := snapshotIndex{byID: map[protocol.ImageID]protocol.Snapshot{
+		1: {Damaged: "a reason", Unverified: true}, 2: {}, 3: {Unexamined: true}, 4: {Damaged: "a reason"},
+	}}
+	for id, want := range map[protocol.ImageID]roles.Condition{
+		2: roles.Unverified, 3: roles.Unverified, 4: roles.Broken, 5: roles.Broken,
+	} {
+		if _, got := x.find([]protocol.ImageID{1, id}); got != want {
+			t.Errorf("a point with the file %d, %+v, has the condition %v", id, x.byID[id], got)
 		}
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/members"
 	"lunar/appliance/service/replica/roles"
+	"lunar/datapath/filesystem"
 	"lunar/datapath/protocol"
 )
 
@@ -125,11 +126,21 @@ type wholePoint struct {
 // errBroken is why a point that has a manifest cannot be used.
 var errBroken = fmt.Errorf("one of its snapshots was deleted or is damaged: %w", fs.ErrNotExist)
 
+// errUnverified is errBroken for a point that an administrator can still test or fail over to.
+var errUnverified = filesystem.NewSentinel("it is unverified; a test or a failover accepts it with --unverified", errBroken)
+
 // isLost reports whether err says that a point is gone or broken for good.
 func isLost(err error) bool { return isAbsent(err) || errors.Is(err, errDamaged) }
 
 // readWhole reads a point, and finds its files among the snapshots.
 func (g *groupVolume) readWhole(ctx context.Context, snapshots *snapshotIndex, stored string) (*wholePoint, error) {
+	return g.readAccepted(ctx, snapshots, stored, false)
+}
+
+// readAccepted is readWhole that can also accept an unverified point.
+func (g *groupVolume) readAccepted(
+	ctx context.Context, snapshots *snapshotIndex, stored string, unverified bool,
+) (*wholePoint, error) {
 	s, err := g.readStored(ctx, pointsFolder, stored)
 	if err != nil {
 		return nil, err
@@ -137,9 +148,12 @@ func (g *groupVolume) readWhole(ctx context.Context, snapshots *snapshotIndex, s
 	if err := snapshots.load(ctx); err != nil {
 		return nil, err
 	}
-	files, whole := snapshots.find(s.Files)
-	if !whole {
+	files, condition := snapshots.find(s.Files)
+	switch {
+	case condition == roles.Broken:
 		return nil, fmt.Errorf("point %s: %w", s.Label.Name(), errBroken)
+	case condition == roles.Unverified && !unverified:
+		return nil, fmt.Errorf("point %s: %w", s.Label.Name(), errUnverified)
 	}
 	return &wholePoint{s, files}, nil
 }

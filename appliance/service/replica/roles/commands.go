@@ -69,24 +69,45 @@ func (e *Engine) Run(ctx context.Context) (point api.ReplicaPoint, err error) {
 	return point, err
 }
 
-// Find returns the whole point of that name, or for "" the newest of the present history.
-func (e *Engine) Find(ctx context.Context, name string) (Point, error) {
+// Find returns the whole point of that name, or for "" the newest of the present history. With unverified, an unverified
+// point counts too.
+func (e *Engine) Find(ctx context.Context, name string, unverified bool) (Point, error) {
 	r, err := e.look(ctx)
 	if err != nil {
 		return Point{}, err
 	}
-	return r.find(name)
+	return r.find(name, unverified)
 }
 
-func (r *Record) find(name string) (Point, error) {
+func (r *Record) find(name string, unverified bool) (Point, error) {
 	matches, what := hasName(name), "no intact point "+oneLine(name)
 	if name == "" {
 		matches, what = r.current, "no point of the current primary yet"
 	}
-	if p := r.lastWhole(matches); p != nil {
+	p := r.lastWhole(matches)
+	doubted := r.last(func(q *Point) bool { return q.Unverified && matches(q) })
+	if name == "" {
+		doubted = r.newerUnverified()
+	}
+	switch {
+	case doubted != nil && unverified && (p == nil || name == ""):
+		return *doubted, nil
+	case p != nil:
 		return *p, nil
+	case doubted != nil:
+		return Point{}, api.Errorf(api.Refused, "point %s is unverified: a repair may have changed its data", doubted.Name()).
+			WithHint("it may be intact; --unverified tests it or fails over to it")
 	}
 	return Point{}, r.lacks(what)
+}
+
+// newerUnverified returns the newest unverified point of the present history, unless a whole point is newer.
+func (r *Record) newerUnverified() *Point {
+	p := r.last(func(p *Point) bool { return r.current(p) && (p.Unverified || !p.Broken) })
+	if p == nil || !p.Unverified {
+		return nil
+	}
+	return p
 }
 
 func (r *Record) lacks(what string) error {

@@ -24,8 +24,12 @@ func (r *Record) Describe(now time.Time) api.Replica {
 	if p, _ := r.UnderWay(); p != nil {
 		d.Sending = p.Name()
 	}
+	if p := r.newerUnverified(); p != nil && r.Role == standby {
+		d.Warnings = append(d.Warnings, "point "+p.Name()+" is unverified, and newer than any intact point; "+
+			"a failover uses it only with --unverified")
+	}
 	for i := range r.Points {
-		if p := &r.Points[i]; p.Broken {
+		if p := &r.Points[i]; p.Broken && !p.Unverified {
 			d.Warnings = append(d.Warnings, "point "+p.Name()+
 				" cannot be used: one of its snapshots is missing or unreadable")
 		} else {
@@ -65,6 +69,7 @@ func (r *Record) describePoint(p *Point) api.ReplicaPoint {
 	d := api.ReplicaPoint{
 		Name: p.Name(), Taken: p.Taken, Images: p.Images, Size: p.Size, Joining: p.Joining,
 		Changed: p.Changed, Sent: p.Sent, Wire: p.Wire, Diverged: r.diverged(p), Pins: r.pinsOf(p),
+		Unverified: p.Unverified,
 	}
 	if !p.Arrived.IsZero() {
 		d.DurationNS = int64(max(p.Arrived.Sub(p.Taken), 0))
@@ -127,7 +132,7 @@ func (r *Record) CheckDelete(force bool) error {
 	var unique []string
 	for i := range r.Points {
 		// The images have all that the points of their own history have.
-		if p := &r.Points[i]; r.pinned(p) || !r.covered(p) && !(r.hasImages() && r.current(p)) {
+		if p := &r.Points[i]; r.awaitsDecision(p) || !r.covered(p) && !(r.hasImages() && r.current(p)) {
 			unique = append(unique, p.Name())
 		}
 	}

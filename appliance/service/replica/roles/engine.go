@@ -71,9 +71,10 @@ type Condition int
 
 // The conditions. The manifest is written last, and deleted first.
 const (
-	Partial Condition = iota + 1 // snapshots or a release's plan, but no manifest
-	Moving                       // a release has moved an image, but there is no manifest yet
-	Broken                       // a manifest, which is damaged or lacks snapshots
+	Partial    Condition = iota + 1 // snapshots or a release's plan, but no manifest
+	Moving                          // a release has moved an image, but there is no manifest yet
+	Broken                          // a manifest, which is damaged or lacks snapshots
+	Unverified                      // all of it, but some snapshots are unverified
 	Whole
 )
 
@@ -121,6 +122,8 @@ type Volume interface {
 	// Release unmaps the planned files, logged in or not, moves them away and makes p of them. It touches no
 	// other file, and none if the plan is gone or p has a manifest. No session may get the files before that.
 	Release(ctx context.Context, p Point) (Point, error)
+
+	// A promotion uses unverified snapshots only if p.Unverified is set.
 
 	// CheckPromote tells why Promote would fail, and changes nothing.
 	CheckPromote(ctx context.Context, p Point) error

@@ -41,16 +41,28 @@ func CheckKeep(text string) error {
 
 // checkRoom refuses another point if so many cannot expire, or cannot be deleted.
 func (r *Record) checkRoom() error {
-	if len(r.Points) < MaxPoints+sparePoints+len(r.Pins) && len(r.Garbage) < maxKnown {
+	unverified := 0 // they never expire, and must not stop the replication
+	for i := range r.Points {
+		if r.Points[i].Unverified {
+			unverified++
+		}
+	}
+	if len(r.Points) < MaxPoints+sparePoints+len(r.Pins)+min(unverified, MaxPoints) && len(r.Garbage) < maxKnown {
 		return nil
 	}
 	return api.Errorf(api.Full, "replica %s has too many points", r.Name).
-		WithHint("delete the diverged points: lunarctl replica delete %s --point POINT --force", r.Name)
+		WithHint("delete diverged or unverified points: lunarctl replica delete %s --point POINT --force", r.Name)
 }
 
-// needed reports whether a transfer or a promotion builds on p, or p is pinned or was lately released.
+// awaitsDecision reports whether only an administrator may delete p: it is pinned, or it is unverified and has not been
+// sent again.
+func (r *Record) awaitsDecision(p *Point) bool {
+	return r.pinned(p) || p.Unverified && r.lastWhole(hasName(p.Name())) == nil
+}
+
+// needed reports whether a transfer or a promotion builds on p, or p awaits a decision or was lately released.
 func (r *Record) needed(p *Point, now time.Time) bool {
-	if r.pinned(p) || p.Local && p.Final && now.Sub(p.Taken) < keepFinal {
+	if r.awaitsDecision(p) || p.Local && p.Final && now.Sub(p.Taken) < keepFinal {
 		return true
 	}
 	return p.Stored == r.Shared || p.Stored == r.Sending || p.Stored == r.Promotion.From
@@ -64,7 +76,7 @@ func (r *Record) expire(now time.Time) {
 	}
 	kept := r.keptByRule(now.Location())
 	for i := range r.Points {
-		if p := &r.Points[i]; p.Broken && r.lastWhole(hasName(p.Name())) != nil { // it was sent again
+		if p := &r.Points[i]; p.Unverified || p.Broken && r.lastWhole(hasName(p.Name())) != nil { // or sent again
 			delete(kept, p.Stored)
 		}
 	}

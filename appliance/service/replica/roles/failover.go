@@ -27,6 +27,10 @@ func (e *Engine) Failover(ctx context.Context, req api.FailoverReplica) error {
 		return api.Errorf(api.Invalid, "a planned failover keeps the identities of the disks").
 			WithHint("--new-identity needs --unplanned")
 	}
+	if req.Unverified && !req.Unplanned {
+		return api.Errorf(api.Invalid, "a planned failover never uses an unverified point").
+			WithHint("--unverified needs --unplanned")
+	}
 	r, _, err := e.survey(ctx, func(r *Record) error { return r.failOverInPlace(req, e.Clock) })
 	if err == nil && r.Role == standby {
 		r, err = e.beginPromotion(ctx, r, req)
@@ -63,6 +67,7 @@ func (r *Record) failOverInPlace(req api.FailoverReplica, c Clock) error {
 		r.lead(c.Random(), r.Head, r.Past)
 		r.Takeover = Takeover{Term: r.Head.Term, At: c.Now()}
 	case r.Role == promoting && (req.Point == "" || from != nil && req.Point == from.Name()):
+		r.Promotion.Unverified = r.Promotion.Unverified || req.Unverified
 		r.ring()
 	case req.Point != "":
 		return r.wrongRole("to fail over to a point, first make it a standby: lunarctl replica release %s")
@@ -103,6 +108,7 @@ func (e *Engine) beginPromotion(ctx context.Context, r *Record, req api.Failover
 		r.Promotion.From, r.Promotion.Term = from.Stored, term
 		r.Promotion.Unplanned = req.Unplanned && !req.NewIdentity
 		r.Promotion.NewIdentity = req.NewIdentity
+		r.Promotion.Unverified = req.Unverified
 		return nil
 	})
 }
@@ -110,8 +116,14 @@ func (e *Engine) beginPromotion(ctx context.Context, r *Record, req api.Failover
 // choose returns the point for a failover. It passes over a broken one only on request, since that loses more than
 // the status may have said.
 func (r *Record) choose(req api.FailoverReplica) (Point, error) {
-	p, err := r.find(req.Point)
-	if newest := r.last(r.current); err == nil && req.Unplanned && req.Point == "" && newest.Broken {
+	p, err := r.find(req.Point, req.Unverified)
+	if newer := r.newerUnverified(); err == nil && req.Unplanned && req.Point == "" && !req.Unverified && newer != nil {
+		return p, api.Errorf(api.Refused, "point %s is unverified, and newer than the intact point %s", newer.Name(), p.Name()).
+			WithHint("choose: lunarctl replica failover %s --unplanned --unverified; or: lunarctl replica failover "+
+				"%[1]s --unplanned --point %s", r.Name, p.Name())
+	}
+	newest := r.last(r.current)
+	if err == nil && req.Unplanned && req.Point == "" && newest.Broken && !newest.Unverified {
 		return p, api.Errorf(api.Refused, "the newest point, %s, is damaged or currently unreadable", newest.Name()).
 			WithHint("try again, or: lunarctl replica failover %s --unplanned --point %s", r.Name, p.Name())
 	}

@@ -60,7 +60,7 @@ func (r *Record) reclaim(pressure spacePressure, inContact bool, now time.Time) 
 func (r *Record) isStuckOn(p *Point, now time.Time) bool {
 	age := now.Sub(p.Taken)
 	noRoom := api.Code(r.ProblemCode) == api.Full && age > r.Every
-	return !r.pinned(p) && (noRoom || r.Problem != "" && r.covered(p) && age > 2*r.Every+baseGrace)
+	return !r.awaitsDecision(p) && (noRoom || r.Problem != "" && r.covered(p) && age > 2*r.Every+baseGrace)
 }
 
 // Reclaim frees space right after an answer of the standby, or during a transfer.

@@ -168,3 +168,40 @@ func TestAdoptedSiteKeepsItsFinalPoint(t *testing.T) {
 	s.refused(s.b, planned, "at the adopting site")
 	s.must(s.a, planned)
 }
+
+func TestFailoverChoosesAnUnverifiedPointOnlyOnRequest(t *testing.T) {
+	s := newScenario(t)
+	s.b.record.Keep = "5"
+	older, newer := s.show(s.b).Newest, s.replicate(s.a)
+	s.cut = true
+	s.b.points[s.b.record.Newest().Stored].condition = Unverified
+	s.refused(s.b, failOverTo(""), "point "+newer+" is unverified, and newer than the intact point "+older)
+	s.refused(s.b, failOverTo(newer), "--unverified")
+	s.pass(time.Minute)
+	s.expect(s.show(s.b).Newest == older, "it does not count as the newest")
+	s.must(s.b, func(ctx context.Context, e *Engine) error {
+		return e.Failover(ctx, api.FailoverReplica{Unplanned: true, Unverified: true})
+	})
+	s.expect(s.b.liveContent() == s.a.liveContent(), "the newer point is served")
+}
+
+func TestUnverifiedPointsNeverExpire(t *testing.T) {
+	s := newScenario(t)
+	first := map[*simSite]string{}
+	for _, site := range s.sites {
+		first[site] = site.record.Points[0].Stored
+		site.points[first[site]].condition = Unverified
+	}
+	s.cut = true
+	s.write(s.a)
+	s.refused(s.a, runNow, "injected")
+	s.cut = false
+	s.replicate(s.a)
+	s.replicate(s.a)
+	s.a.used, s.cut = 101, true
+	s.pass(5 * time.Hour)
+	for site, stored := range first {
+		s.expect(site.points[stored] != nil, "it outlasts the retention and a full volume")
+	}
+	s.expect(s.a.record.CheckDelete(false) != nil, "the replica is deleted only by force")
+}

@@ -48,7 +48,7 @@ func verifyNow(ctx context.Context, e *Engine) error {
 
 func pinPoint(name string) func(context.Context, *Engine) error {
 	return func(ctx context.Context, e *Engine) error {
-		p, err := e.Find(ctx, name)
+		p, err := e.Find(ctx, name, false)
 		if err != nil {
 			return err
 		}

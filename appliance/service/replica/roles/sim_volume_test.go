@@ -257,7 +257,8 @@ func (t *simTask) Release(_ context.Context, p Point) (Point, error) {
 }
 
 func (t *simTask) checkPromote(p Point, term string) error {
-	if t.site.whole(p.Stored) == nil {
+	found := t.site.points[p.Stored]
+	if accepted := found != nil && found.condition == Unverified && p.Unverified; !accepted && t.site.whole(p.Stored) == nil {
 		return errGone
 	}
 	if slices.ContainsFunc(t.site.live[:], func(im *simImage) bool { return im != nil && im.term != term }) {
@@ -282,8 +283,8 @@ func (t *simTask) Promote(_ context.Context, p Point, term string) error {
 			return err
 		}
 		if t.site.live[i] == nil {
-			t.site.live[i] = &simImage{content: t.site.whole(p.Stored).content & ofImage[i], term: term}
-			t.site.rot = t.site.whole(p.Stored).rot
+			t.site.live[i] = &simImage{content: t.site.points[p.Stored].content & ofImage[i], term: term}
+			t.site.rot = t.site.points[p.Stored].rot
 		}
 	}
 	if t.site.record.Promotion.UnderWay(term) {

@@ -179,7 +179,9 @@ func (e *Engine) finishPromotion(ctx context.Context, r *Record) error {
 	if from == nil {
 		return api.Errorf(api.Failed, "the point to be promoted no longer exists")
 	}
-	if err := e.Volume.Promote(ctx, *from, promotion.Term); err != nil {
+	accepted := *from
+	accepted.Unverified = promotion.Unverified
+	if err := e.Volume.Promote(ctx, accepted, promotion.Term); err != nil {
 		return err
 	}
 	_, err := e.update(ctx, func(r *Record) error {

@@ -159,6 +159,7 @@ func (r *Record) reconcile(unknown []Point, found map[string]Condition, c Clock)
 	}
 	for i := range r.Points {
 		r.Points[i].Broken = found[r.Points[i].Stored] != Whole
+		r.Points[i].Unverified = found[r.Points[i].Stored] == Unverified
 	}
 	if n := len(r.Garbage) - keptGarbage; n > 0 {
 		left := slices.DeleteFunc(r.Garbage[:n], func(name string) bool { return found[name] == 0 })

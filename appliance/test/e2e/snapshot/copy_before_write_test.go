@@ -262,7 +262,7 @@ func TestCopyBeforeWriteWithoutItsCluster(t *testing.T) {
 	c.expectContent(lab.ClusterImage)
 }
 
-// TestCopyBeforeWriteDamage repairs a volume, and then uses the snapshots that the repair has damaged.
+// TestCopyBeforeWriteDamage repairs a volume, and then uses the snapshots that a write outside Lunar has damaged.
 func TestCopyBeforeWriteDamage(t *testing.T) {
 	c := newChainedImage(t, lab.ClusterConfig{OtherSize: volumeSize})
 	c.ctl("volume add %s --name %s --format xfs --allow-unfenced", c.node.OtherPath.Path, lab.OtherVolume)
@@ -279,13 +279,26 @@ func TestCopyBeforeWriteDamage(t *testing.T) {
 	c.add()
 	c.expectChained(2, 0)
 	c.expectContent(lab.ClusterImage)
-	var warned bool
-	result, err := c.node.API.RepairVolume(c.ctx, lab.ClusterVolume, api.Repair{Wait: true}, func(s api.RepairStep) {
-		warned = warned || strings.Contains(s.Text, "copy-before-write")
-	})
-	if err != nil || !result.Repaired || !warned {
-		t.Fatalf("repair: %+v, %v; warned: %t", result, err, warned)
+	result, err := c.node.API.RepairVolume(c.ctx, lab.ClusterVolume, api.Repair{Wait: true}, func(api.RepairStep) {})
+	if err != nil || !result.Repaired || len(result.Aftermath()) > 0 {
+		t.Fatalf("repair: %+v, %v", result, err)
 	}
+	c.expectChained(2, 0) // it has changed no file
+	c.expectContent(lab.ClusterImage)
+
+	c.ctl("volume eject %s --force", lab.ClusterVolume)
+	c.byHand(func(root string) error { // it writes the same byte, since the test knows the content
+		f, err := os.OpenFile(root+"/disk.img", os.O_RDWR, 0)
+		if err != nil {
+			return err
+		}
+		first := make([]byte, 1)
+		if _, err = f.ReadAt(first, 0); err == nil {
+			_, err = f.WriteAt(first, 0)
+		}
+		return errors.Join(err, f.Close())
+	})
+	c.add()
 	c.expectChained(2, 2)
 	c.awaitProblem("snapshot-damaged", true)
 	for _, line := range []string{
@@ -309,7 +322,7 @@ func TestCopyBeforeWriteDamage(t *testing.T) {
 	c.awaitProblem("snapshot-damaged", false)
 	c.take("b")
 	c.must(c.Move(c.ctx, c.otherThanCoordinator()))
-	c.expectChained(2, 0) // the repair counts for one mount
+	c.expectChained(2, 0) // the damage does not spread
 	c.expectContent(lab.ClusterImage)
 }
 

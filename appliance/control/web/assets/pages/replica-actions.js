@@ -144,9 +144,21 @@ const pause = (r) =>
  */
 function pointField(r, value) {
   const points = (r.points ?? []).toReversed();
-  const options = points.map((p) => [p.name, `${p.name}, ${when(p.taken)}${p.diverged ? ', diverged' : ''}`]);
+  const options = points.map((p) => [
+    p.name,
+    [p.name, when(p.taken), p.diverged && 'diverged', p.unverified && 'unverified'].filter(Boolean).join(', '),
+  ]);
   return { name: 'point', label: 'Point', type: 'select', value, options: [['', 'latest'], ...options] };
 }
+
+/** @param {Replica} r */
+const unverifiedField = (r) =>
+  Boolean(r.points?.some((p) => p.unverified)) && {
+    name: 'unverified',
+    label: 'Accept an unverified point',
+    type: 'check',
+    hint: 'A repair may have changed its data.',
+  };
 
 /**
  * @param {Replica} r
@@ -161,11 +173,13 @@ const test = (r, point) =>
       'continues.',
     fields: [
       pointField(r, point),
+      unverifiedField(r),
       { name: 'allow', label: 'Initiators', type: 'textarea', hint: 'Initiators allowed to log in, one per line' },
     ],
     act: async (v) => {
+      const order = { point: v.point, allow: listOf(v.allow), unverified: v.unverified };
       /** @type {Schema<'ReplicaTest'>} */
-      const begun = await change('POST', `${replicaPath(r)}/test`, { point: v.point, allow: listOf(v.allow) });
+      const begun = await change('POST', `${replicaPath(r)}/test`, order);
       return `Target ${begun.target} has clones of point ${begun.point}`;
     },
   });
@@ -229,10 +243,12 @@ function failoverEffects(r, v) {
     const text = `Site ${r.site} stops serving the images, sends their last changes and becomes the standby.`;
     return h('p', { class: 'about' }, `${text} Its hosts must be logged out. No write is lost.`);
   }
-  const chosen = r.points?.find((p) => p.name === (v.point || r.newest));
+  const newest = r.points?.findLast((p) => p.name === r.newest || p.unverified);
+  const chosen = v.unverified && !v.point ? newest : r.points?.find((p) => p.name === (v.point || r.newest));
+  const newer = newest?.unverified && newest !== chosen ? ` The newer point ${newest.name} is unverified.` : '';
   let since = chosen ? `since ${when(chosen.taken)}` : 'so far';
   if (r.role === 'stale') since = 'since it took over';
-  const loss = `Data that ${other} has written ${since} will be missing here.`;
+  const loss = `Data that ${other} has written ${since} will be missing here.${newer}`;
   const merging = v.newIdentity
     ? 'The disks get new identities, so hosts find them under new names.'
     : `A host that reaches both sites treats their disks as the same disk: remove ${other}'s portals from the ` +
@@ -253,6 +269,7 @@ async function failOver(listed) {
   const planned = ['planned', `planned: site ${r.site} hands over`];
   const unplanned = ['unplanned', `unplanned: without site ${r.site}`];
   const stale = r.role === 'stale';
+  const unverified = !stale && unverifiedField(r);
   ask({
     title: `Fail ${r.name} over to this site`,
     verb: 'Fail over',
@@ -261,6 +278,7 @@ async function failOver(listed) {
     fields: [
       { name: 'kind', label: 'Kind', type: 'select', options: stale ? [unplanned] : [planned, unplanned] },
       r.role === 'standby' && { ...pointField(r, ''), shown: isUnplanned },
+      unverified && { ...unverified, shown: isUnplanned },
       r.role === 'standby' && {
         name: 'newIdentity',
         label: 'Give the disks new identities',
@@ -273,7 +291,8 @@ async function failOver(listed) {
     act: async (v) => {
       if (isUnplanned(v) && v.confirm !== r.name)
         throw new Error(`the entry does not match ${r.name}; nothing was changed`);
-      const order = isUnplanned(v) ? { unplanned: true, point: v.point, newIdentity: v.newIdentity } : {};
+      const choices = { point: v.point, newIdentity: v.newIdentity, unverified: v.unverified };
+      const order = isUnplanned(v) ? { unplanned: true, ...choices } : {};
       return roleNow(await change('POST', `${replicaPath(r)}/failover`, order));
     },
   });

@@ -126,8 +126,14 @@ function pointsTable(r) {
     class: 'pill warn',
     title: 'This point may contain writes that exist nowhere else. It never expires.',
   };
+  const unverified = { class: 'pill warn', title: 'A repair may have changed its data. It never expires.' };
   const rows = (r.points ?? []).toReversed().map((p) => [
-    [p.name, p.diverged && [' ', h('span', diverged, 'Diverged')], p.pins?.map(pinNote)],
+    [
+      p.name,
+      p.diverged && [' ', h('span', diverged, 'Diverged')],
+      p.unverified && [' ', h('span', unverified, 'Unverified')],
+      p.pins?.map(pinNote),
+    ],
     when(p.taken),
     `${plural(p.images, 'image')}, ${bytes(p.size)}`,
     p.wire ? bytes(p.changed) : '–', // only a transfer measures it

@@ -49,6 +49,7 @@ export function originOf({ name, image_now: now }, owner) {
  * @param {Snapshot} s
  */
 export function occupiedBy(s) {
+  if (s.unverified) return `unverified: ${s.damaged}`;
   if (s.damaged) return `damaged: ${s.damaged}`;
   if (s.unreadable) return 'unreadable';
   if (s.stalled) return `cannot be finished: ${s.stalled}`;
@@ -140,6 +141,10 @@ export function snapshotButtons(s, deleted, done) {
   /** @type {(verb: string, open: () => unknown, kind?: string) => HTMLElement} */
   const action = (verb, open, kind) => button(`${verb} …`, open, { kind, key: `${verb} ${s.name}` });
   const deletion = action('Delete', () => remove(s, done), 'danger');
+  if (s.unverified) {
+    const copy = action('Clone', () => clone(fullNameOf(s), done, true));
+    return [copy, action('Download', () => download(fullNameOf(s), true)), deletion];
+  }
   if (s.damaged) return [deletion];
   return [
     deleted && action('Recover', () => bringBack(s, done), 'primary'),

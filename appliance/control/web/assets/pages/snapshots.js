@@ -17,6 +17,7 @@ const imageCell = (/** @type {Row} */ { s, deleted }) => [
 
 /** @param {Schema<'Snapshot'>} s */
 function ownDataCell(s) {
+  if (s.unverified) return h('span', { class: 'pill warn' }, 'Unverified');
   if (s.damaged) return h('span', { class: 'pill bad' }, 'Damaged');
   if (s.unreadable) return h('span', { class: 'pill bad' }, 'Unreadable');
   return s.stalled ? 'stalled' : occupiedBy(s);

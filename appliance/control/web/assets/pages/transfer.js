@@ -134,19 +134,25 @@ export async function uploadImage(volume) {
   });
 }
 
+export const unverifiedNotice =
+  'The snapshot is unverified: its data may have changed. Check the copy before you use it.';
+
 /**
  * download offers an image or a snapshot's image as a raw file. The browser fetches it, and marks it
  * as failed if it is shorter than announced.
  * @param {string} name VOLUME/PATH or VOLUME/PATH@SNAPSHOT
+ * @param {boolean} [unverified] the snapshot is unverified
  */
-export function download(name) {
+export function download(name, unverified = false) {
   const path = imagePath(name).replace('/images/', '/downloads/');
+  const command = ['lunarctl', 'image', 'export', name, 'disk.qcow2', ...(unverified ? ['--unverified'] : [])];
   /**
    * @param {Headers} headers of the dry run, since a browser would not show a refusal's words
    * @param {() => void} close
    */
   const offer = (headers, close) => {
-    const warning = headers.get('Lunar-Warning');
+    const warning = unverified ? unverifiedNotice : headers.get('Lunar-Warning');
+    const href = `/api/v1${path}${unverified ? '?unverified=true' : ''}`;
     const instant = name.includes('@')
       ? 'as of the snapshot'
       : 'as of the start of the download, while hosts continue to write';
@@ -155,17 +161,17 @@ export function download(name) {
         ? h('p', { class: 'notice', role: 'alert' }, sentence(warning))
         : h('p', { class: 'about' }, `The file contains the image ${instant}.`),
       h('p', { class: 'about' }, 'The file is raw and has the full size of the image, with zeroes for unused blocks.'),
-      rootCommand(['lunarctl', 'image', 'export', name, 'disk.qcow2'], 'For a smaller file, or another format:'),
+      rootCommand(command, 'For a smaller file, or another format:'),
       h(
         'div',
         { class: 'buttons' },
         button('Cancel', close),
-        h('a', { class: 'button primary', href: `/api/v1${path}`, download: true, onclick: close }, 'Download'),
+        h('a', { class: 'button primary', href, download: true, onclick: close }, 'Download'),
       ),
     ];
   };
   dialog(`Download ${name}`, (/** @type {() => void} */ close, /** @type {HTMLElement} */ body) => {
-    headersOf(`${path}?dry-run`).then(
+    headersOf(`${path}?dry-run${unverified ? '&unverified=true' : ''}`).then(
       (headers) => fill(body, offer(headers, close)),
       (e) => fill(body, problem(e)),
     );
