@@ -72,7 +72,7 @@ const (
 )
 
 func e2Status(code int) (bool, error) {
-	if code >= e2Failed {
+	if code >= e2Failed && code != e2Left|e2Failed { // a check aborts at damage that it must not fix, as in a folder
 		return false, errTool
 	}
 	return code != 0, nil
