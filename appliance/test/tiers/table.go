@@ -31,6 +31,7 @@ const (
 		"RecoveryAdopts.*|RecoveryFollows.*"
 	diskFaults    = "datapath/coordinator:DiskErrors|PowerCutsWithAVolatileCache"
 	chainFaults   = "datapath/coordinator:DiskErrorsAmongChains"
+	repairSweep   = "datapath/coordinator:RepairSweep"
 	serviceFaults = "daemon:.*UnderDiskErrors"
 	chainServices = "daemon:.*OfChainsUnderDiskErrors"
 	monitoring    = "daemon:HistoryOfACluster|ForecastAndSilences|MuteDelaysAnAlert|TOTP"
@@ -65,7 +66,7 @@ var fixedParts = []Part{
 			" e2e:CHAP|FileSystemThereAndBack|Discard|RestartKeepsExports"},
 
 	{Name: "direct-fencing", Tier: Core, Seconds: 70, UserMode: true,
-		Tests: "unit -daemon -datapath/drbd -" + diskFaults + " -" + chainFaults},
+		Tests: "unit -daemon -datapath/drbd -" + diskFaults + " -" + chainFaults + " -" + repairSweep},
 	{Name: "core-proofs", Tier: Core, Seconds: 15, Jobs: 4, Tests: "e2e/fencing e2e:KillDuringWrites"},
 	{Name: "core-model", Tier: Core, Seconds: 195, Tests: "e2e/model -e2e/model:ImageMoves"},
 	{Name: "core-upgrade", Tier: Core, Seconds: 50, Needs: "last-release", Repeats: true,
@@ -76,6 +77,8 @@ var endToEndParts = []Part{
 	{Name: "direct-datapath", Tier: Selected, Seconds: 130, UserMode: true, Tests: "e2e/...", About: aboutDataPath},
 	{Name: "direct-disk-faults", Tier: Selected, Seconds: 150, UserMode: true, Tests: diskFaults, About: aboutDataPath},
 	{Name: "direct-chain-faults", Tier: Selected, Seconds: 270, UserMode: true, Tests: chainFaults,
+		About: "datapath/coordinator datapath/filesystem"},
+	{Name: "direct-repairs", Tier: Selected, Seconds: 50, UserMode: true, Tests: repairSweep,
 		About: "datapath/coordinator datapath/filesystem"},
 	// These tests mostly wait for elections and remounts, so they do set Jobs.
 	{Name: "direct-service-faults", Tier: Selected, Seconds: 180, UserMode: true, Jobs: 3,
@@ -180,6 +183,8 @@ var fullParts = []Part{
 	{Name: "defaults-model", Tier: Full, Seconds: 300, Tests: "e2e/model:Model", Env: "LUNAR_MINUTES=1",
 		Timeout: 30 * time.Minute},
 	{Name: "defaults-torture", Tier: Full, Seconds: 120, Tests: "e2e/cluster:TortureOnOwnKernels", Env: "LUNAR_MINUTES=1"},
+	{Name: "new-repairs", Tier: Full, Seconds: 180, UserMode: true, Tests: repairSweep, Timeout: 30 * time.Minute,
+		Env: "LUNAR_FIRST_SEED=$COMMIT_SEED LUNAR_SEEDS=5"},
 	{Name: "new-seeds", Tier: Full, Seconds: 45, Jobs: 2, Tests: "unit -internal/seeds", Uses: "seeds.List",
 		Env: "LUNAR_FIRST_SEED=$COMMIT_SEED"},
 }
