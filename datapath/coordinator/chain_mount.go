@@ -32,6 +32,18 @@ func (c *Coordinator) markVolume() error {
 	return err
 }
 
+// needsMarker reports whether the marker spares the next mount some work, such as the search in lost+found.
+func (c *Coordinator) needsMarker() bool {
+	if c.history.marked || c.fs.Type() != filesystem.XFS {
+		return false
+	}
+	if c.history.repaired || !c.chains.Empty() {
+		return true
+	}
+	lost, _ := c.fs.Names(filesystem.LostAndFound) // the next mount tries again
+	return len(lost) > 0 && c.fs.ProbeReflink() == nil
+}
+
 // openChains claims the volume and opens its chains. Nothing else uses the volume yet.
 func (c *Coordinator) openChains() error {
 	previous, ownerErr := readOwner(c.fs, ownerAttribute)
@@ -40,7 +52,7 @@ func (c *Coordinator) openChains() error {
 	}
 	marked := !c.opts.Repaired && chain.IsMarkedUnrepaired(c.fs)
 	var restoreErr error
-	if !marked {
+	if !marked && (c.fs.Type() == filesystem.XFS || c.opts.Repaired) { // ext4 has no marker, and no snapshots
 		restoreErr = chain.Retry(c.snapshots.RestoreHiddenFiles)
 	}
 	var err error
@@ -52,9 +64,15 @@ func (c *Coordinator) openChains() error {
 	}
 	c.fs.UseSeals(sealKeeper{c})
 	repaired := c.opts.Repaired || !marked && c.chains.ShowsRepair()
-	// A chain that is still in lost+found misses this term's writes, so it must never be trusted again.
-	trusted := c.chains.EndedCleanly(previous.generation) && restoreErr == nil
-	if err := c.claimVolume(previous, repaired && !trusted); err != nil {
+	endedCleanly := c.chains.EndedCleanly(previous.generation)
+	if repaired {
+		if restoreErr != nil {
+			c.chains.Freeze()
+		}
+		restoreErr = errors.Join(restoreErr, c.chains.RelinkStubs(catalog.StubFolders()...))
+	}
+	// Each chain's own marker shows a repair. The volume's marker may be older than the chain, and so condemns nothing.
+	if err := c.claimVolume(previous, c.opts.Repaired && !endedCleanly); err != nil {
 		return err
 	}
 	if repaired {
@@ -69,12 +87,11 @@ func (c *Coordinator) openChains() error {
 // recoverChains follows a repair. A failure leaves the images usable.
 func (c *Coordinator) recoverChains(restoreErr error) {
 	began := time.Now()
-	if restoreErr != nil {
+	err := c.chains.Recover()
+	// This restores the stubs that only their chains have kept.
+	if lastErr := chain.Retry(c.snapshots.RestoreHiddenFiles); lastErr != nil {
 		c.chains.Freeze()
-	}
-	err := c.chains.Recover(catalog.StubFolders()...)
-	if restoreErr == nil {
-		restoreErr = chain.Retry(c.snapshots.RestoreHiddenFiles) // the stubs that only their chains have kept
+		restoreErr = lastErr
 	}
 	if err = errors.Join(err, restoreErr); err != nil {
 		c.opts.Log.Error("cannot recover all snapshots after the repair", "device", c.dev.Path, "err", err)

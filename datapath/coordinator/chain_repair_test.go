@@ -117,7 +117,7 @@ func TestChainSurvivesRepairs(t *testing.T) {
 	v.wantHistory(t, 3, 4)
 }
 
-// A repair drops the attributes of a stub, which must not pass for a file of zeroes.
+// A repair drops the attributes of a stub, which must not pass for a file of zeroes. They may have had a verdict.
 func TestChainRestoresABareStub(t *testing.T) {
 	t.Parallel()
 	v := newChainVolume(t).withHistory(t, 2)
@@ -125,7 +125,8 @@ func TestChainRestoresABareStub(t *testing.T) {
 	v.nextTerm(t, withoutCleanup)
 	v.inRoot(t, func(root string) error { return stripStub(root + "/.lunar/chained/s1/a") })
 	v.repairByHand(t, nil)
-	v.wantHistory(t, 0, 2)
+	v.wantHistory(t, 0, 1)
+	v.wantUnverified(t, "s1", pattern(mib, 1))
 }
 
 // After a crash, the repair may have discarded the log. The digests on the disk then prove nothing, even if they match.
@@ -138,7 +139,7 @@ func TestChainIsUnverifiedAfterACrashAndARepair(t *testing.T) {
 	v.takeSnapshot(t, "later", "a")
 	v.attach(t, "a").write(t, pattern(mib, 2), 0)
 	v.repairByHand(t, nil) // it settles nothing, and spares the later snapshot
-	v.wantDamaged(t, "s0", "unclean")
+	v.wantDamaged(t, "s0", "repaired")
 	v.wantSnapshot(t, "later", pattern(mib, 1))
 	mustSucceed(t, v.CloneSnapshot(ctx, v.meta(), protocol.AcceptUnverified("s0"), "a", "b"))
 	wantBytes(t, "the clone", v.plainFile(t, "b"), pattern(mib, 0))
@@ -211,13 +212,9 @@ func TestChainSurvivesTheLossOfItsFolders(t *testing.T) {
 			if now := v.listed(t, "s1").Taken; max(now-taken, taken-now) > 60e9 {
 				t.Errorf("the snapshot's time has changed from %d to %d", taken, now)
 			}
-			if path.IsAbs(folder) {
-				v.wantHistory(t, 0, snapshots)
-				return
-			}
-			v.wantDamaged(t, "s0", "record") // the image's digest has gone with the folder
-			mustSucceed(t, v.CloneSnapshot(ctx, v.meta(), protocol.AcceptUnverified("s0"), "a", "b"))
-			wantBytes(t, "the clone", v.plainFile(t, "b"), pattern(mib, 0))
+			v.wantHistory(t, 0, snapshots)
+			v.repairByHand(t, nil) // the files of a new folder have new digests
+			v.wantHistory(t, 0, snapshots)
 		})
 	}
 }
@@ -314,7 +311,7 @@ func TestImageOutlivesItsChainFolder(t *testing.T) {
 		t.Errorf("the snapshot is listed as %+v", s)
 	}
 	v.repairByHand(t, nil)
-	v.wantDamaged(t, "s0", "repaired")
+	v.wantDamaged(t, "s0", "could not be read")
 	for i := range 7 {
 		name := fmt.Sprint("s", i)
 		mustSucceed(t, v.CloneSnapshot(ctx, v.meta(), protocol.AcceptUnverified(name), "a", name))

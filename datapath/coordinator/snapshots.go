@@ -6,15 +6,18 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 
 	"golang.org/x/sys/unix"
 
+	"lunar/datapath/coordinator/internal/chain"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/protocol"
 )
 
 // Snapshots describes every image of every snapshot on the volume, by name and path. It reads only few extents, so
-// Exclusive may be unmeasured. It leaves Exclusive at 0 for those of replicas, which are many, and are not shown.
+// Exclusive may be unmeasured. It leaves Exclusive at 0 for those of replicas, which are many, and are not shown. A
+// snapshot whose folder cannot be read has one entry, which is Unexamined and has only a name.
 func (c *Coordinator) Snapshots(ctx context.Context) ([]protocol.Snapshot, error) {
 	return c.listSnapshots(ctx, c.snapshots.Names, c.quickExclusive())
 }
@@ -46,15 +49,19 @@ func (c *Coordinator) listSnapshots(
 	if err != nil {
 		return nil, fmt.Errorf("list snapshots: %w", err)
 	}
+	var unreadable []protocol.Snapshot
 	for _, name := range names {
 		if err := ctx.Err(); err != nil {
 			return nil, fmt.Errorf("list snapshots: %w", err)
 		}
-		some, err := c.snapshots.List(name)
-		if err != nil && !errors.Is(err, unix.ENOENT) { // ENOENT: deleted concurrently
+		some, readable, err := c.listSnapshot(name)
+		if err != nil {
 			return nil, fmt.Errorf("list snapshot %s: %w", name, err)
 		}
-		all = append(all, c.examinePoints(c.unfinished.mark(name, some))...)
+		if !readable {
+			unreadable = append(unreadable, protocol.Snapshot{Name: name, Unexamined: true})
+		}
+		all = append(all, some...)
 	}
 	if len(all) > 0 { // the commit of a listed name may have failed between List and mark
 		if err := filesystem.CheckLog(c.fs.Root()); err != nil {
@@ -66,7 +73,24 @@ func (c *Coordinator) listSnapshots(
 			return nil, fmt.Errorf("list snapshots: %w", err)
 		}
 	}
+	all = append(all, unreadable...)
+	slices.SortStableFunc(all, func(a, b protocol.Snapshot) int { return cmp.Compare(a.Name, b.Name) })
 	return all, nil
+}
+
+// listSnapshot describes the images of a snapshot. An error that concerns only its folder must not fail the list, on
+// which each backup depends.
+func (c *Coordinator) listSnapshot(name string) (images []protocol.Snapshot, readable bool, err error) {
+	err = chain.Retry(func() (err error) {
+		if images, err = c.snapshots.List(name); errors.Is(err, unix.ENOENT) { // deleted concurrently
+			return nil
+		}
+		return err
+	})
+	if err != nil {
+		return nil, false, c.probe()
+	}
+	return c.examinePoints(c.unfinished.mark(name, images)), true, nil
 }
 
 // DeleteSnapshot removes one image of a snapshot, or all of them if p is empty. It returns ErrInUse

@@ -28,50 +28,46 @@ const maxLostEntries = 1 << 20
 type lostEntry struct{ at, origin string }
 
 // RestoreHiddenFiles moves the entries of lost+found that belong in the hidden folder back. It replaces and deletes no
-// file, so an entry whose place is taken stays where it is. It can be repeated after a crash.
+// file, so an entry whose place is taken stays where it is, unless it has stubs. It restores all that it can before it
+// returns an error, and can be repeated after a crash.
 func (ss *SnapshotStore) RestoreHiddenFiles() error {
 	budget := maxLostEntries
-	lost, err := ss.findHidden(filesystem.LostAndFound, nil, &budget)
-	if err != nil {
-		return fmt.Errorf("search %s: %w", filesystem.LostAndFound, err)
+	lost, failure := ss.findHidden(filesystem.LostAndFound, nil, &budget)
+	if failure != nil {
+		failure = fmt.Errorf("search %s: %w", filesystem.LostAndFound, failure)
 	}
 	slices.SortFunc(lost, func(a, b lostEntry) int { return cmp.Compare(a.origin, b.origin) }) // a folder before its content
 	for _, e := range lost {
 		if err := ss.fs.WithReserve(func() error { return ss.restore(e) }); err != nil {
-			return fmt.Errorf("move %s back to %s: %w", e.at, e.origin, err)
+			failure = fmt.Errorf("move %s back to %s: %w", e.at, e.origin, err)
 		}
-		ss.fs.CrashPoint("file restored")
 		for at := path.Dir(e.at); at != filesystem.LostAndFound && ss.fs.Remove(at, unix.AT_REMOVEDIR) == nil; {
 			at = path.Dir(at)
 		}
 	}
-	return nil
+	return failure
 }
 
-// findHidden appends the entries below dir that belong in the hidden folder.
-func (ss *SnapshotStore) findHidden(dir string, lost []lostEntry, budget *int) ([]lostEntry, error) {
+// findHidden appends the entries below dir that belong in the hidden folder. It goes on after an entry's error.
+func (ss *SnapshotStore) findHidden(dir string, lost []lostEntry, budget *int) (_ []lostEntry, failure error) {
 	names, err := ss.fs.Names(dir)
 	if err != nil {
 		return lost, unlessAbsent(err) // it is no folder
 	}
 	if *budget -= len(names); *budget < 0 {
-		return nil, fmt.Errorf("more than %d entries: %w", maxLostEntries, filesystem.ErrUnsupported)
+		return lost, fmt.Errorf("more than %d entries: %w", maxLostEntries, filesystem.ErrUnsupported)
 	}
 	for _, name := range names {
 		at := path.Join(dir, name)
 		origin, err := ss.originOf(at)
-		switch {
-		case err != nil:
-			return nil, err
-		case belongsInHiddenFolder(origin):
+		if belongsInHiddenFolder(origin) {
 			lost = append(lost, lostEntry{at, origin})
-		default:
-			if lost, err = ss.findHidden(at, lost, budget); err != nil {
-				return nil, err
-			}
+		} else if err == nil {
+			lost, err = ss.findHidden(at, lost, budget)
 		}
+		failure = cmp.Or(failure, err)
 	}
-	return lost, nil
+	return lost, failure
 }
 
 func (ss *SnapshotStore) originOf(p string) (string, error) {
@@ -93,9 +89,25 @@ func belongsInHiddenFolder(origin string) bool {
 func (ss *SnapshotStore) restore(e lostEntry) error {
 	if rest, ok := strings.CutPrefix(e.origin, SnapshotFolder+"/"); ok {
 		name, image, _ := strings.Cut(rest, "/")
-		return ss.restoreSnapshot(e.at, name, image)
+		if err := ss.restoreSnapshot(e.at, name, image); err != nil {
+			return err
+		}
+		return ss.restoreUnderNewName(e.at, image)
 	}
 	return ss.moveBack(e.at, e.origin)
+}
+
+// restoreUnderNewName makes a snapshot of the stubs that are still at from. They keep their layers, and could otherwise
+// be neither read nor deleted.
+func (ss *SnapshotStore) restoreUnderNewName(from, image string) error {
+	files, err := ss.fs.FilesAt(from)
+	if err != nil || len(files) == 0 {
+		return err
+	}
+	if home, err := ss.folderFor(files); home != chainedFolder {
+		return err
+	}
+	return ss.restoreSnapshot(from, chain.RecoveredName(files[0].ID), image)
 }
 
 // moveBack renames an entry, unless its place is taken. One of the fixed folders is merged with its successor.

@@ -34,9 +34,10 @@ type chain struct {
 	loaded    bool
 	folderID  protocol.ImageID // does not change once the chain is loaded
 	hasBase   bool
-	marked    bool // the repair marker is set
-	foreign   bool // a release that keeps no status has had the chain
-	described bool // see describeOlderFiles
+	baseSize  int64 // when it was last sealed
+	marked    bool  // the repair marker is set
+	foreign   bool  // a release that keeps no status has had the chain
+	described bool  // see describeOlderFiles
 	record    record
 	status    status
 	stored    storedSeal
@@ -121,6 +122,7 @@ func (ch *chain) addLayer(base *os.File, span int64) (*os.File, layer, error) {
 		f, err := ch.addOverflowLayer(base, span)
 		return f, layer{first: overflowNumber}, err
 	}
+	ch.noteInUse()
 	l := layer{first: ch.record.next, last: ch.record.next, span: span}
 	f, err := ch.createLayer(ch.pathOf(l.name()))
 	if err != nil {

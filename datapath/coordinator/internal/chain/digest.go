@@ -12,6 +12,7 @@ import (
 
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
+	"lunar/datapath/protocol"
 )
 
 // A repair writes no data block. If the log was replayed, it can therefore harm a file only by removing it or by changing
@@ -72,10 +73,10 @@ func (s *Store) withFile(p string, use func(*os.File) error) error {
 
 // layerVersion identifies the state of a layer that its digest describes. Every write to a layer and every merge,
 // also by a release that knows no digests, changes the version, and so withdraws the digest.
-func (ch *chain) layerVersion(f *os.File, l layer) (string, error) {
+func layerVersion(folder protocol.ImageID, f *os.File, l layer) (string, error) {
 	st, err := filesystem.DescribeAt(f, "", "")
 	hash := fnv.New64a()
-	fmt.Fprintln(hash, ch.folderID, l.name(), st.Modified)
+	fmt.Fprintln(hash, folder, l.name(), st.Modified)
 	return fmt.Sprintf("%016x ", hash.Sum64()), err
 }
 
@@ -89,8 +90,8 @@ const (
 )
 
 // storedDigest returns the layer's version, and the digest of that version or "".
-func (ch *chain) storedDigest(f *os.File, l layer) (version, digest string, err error) {
-	if version, err = ch.layerVersion(f, l); err != nil {
+func storedDigest(folder protocol.ImageID, f *os.File, l layer) (version, digest string, err error) {
+	if version, err = layerVersion(folder, f, l); err != nil {
 		return "", "", err
 	}
 	text, err := attribute(f, digestAttribute)
@@ -102,10 +103,10 @@ func (ch *chain) storedDigest(f *os.File, l layer) (version, digest string, err 
 
 func digestText(digest uint64) string { return fmt.Sprintf("%016x", digest) }
 
-// checkLayer compares a layer with its digest.
-func (ch *chain) checkLayer(l layer) (state digestState, err error) {
+// checkLayer compares a layer with the digest that it got in that folder.
+func (ch *chain) checkLayer(folder protocol.ImageID, l layer) (state digestState, err error) {
 	err = ch.store.withFile(ch.pathOf(l.name()), func(f *os.File) error {
-		_, want, err := ch.storedDigest(f, l)
+		_, want, err := storedDigest(folder, f, l)
 		if want == "" {
 			return err
 		}
@@ -153,7 +154,7 @@ func (ch *chain) digestLayers(policy DigestPolicy) (err error) {
 }
 
 func (ch *chain) digestLayer(f *os.File, l layer, policy DigestPolicy) (done bool, err error) {
-	version, stored, err := ch.storedDigest(f, l)
+	version, stored, err := storedDigest(ch.folderID, f, l)
 	if stored != "" || err != nil {
 		return err == nil, err
 	}
@@ -184,6 +185,13 @@ func (ch *chain) digestBase(policy DigestPolicy) error {
 		}
 		return ch.writeRecord()
 	})
+}
+
+// noteInUse precedes writes to base. It withdraws the record of a deletion that a crash has interrupted. The caller
+// holds mu.
+func (ch *chain) noteInUse() {
+	ch.status.deleted = false
+	ch.forgetBaseDigest()
 }
 
 // forgetBaseDigest precedes changes of the extents of base. The caller holds mu.

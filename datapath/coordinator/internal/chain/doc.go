@@ -11,7 +11,7 @@
 //     of the first layer after the snapshot's instant. A point has ended when its stub has no other name.
 //   - repair-marker shows whether xfs_repair has written to the volume (filesystem.Mount.RepairedSince).
 //
-// The volume has a repair marker too, the record of a clean end (mount.go), and overflow folders (overflow.go).
+// The volume has a repair marker too, the record of a clean end (clean_end.go), and overflow folders (overflow.go).
 //
 // The content of a point is, for each block, that of the first layer from its number on that has the block, or else that
 // of base. These invariants keep it so:

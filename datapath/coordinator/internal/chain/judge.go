@@ -1,6 +1,7 @@
 package chain
 
 import (
+	"cmp"
 	"os"
 	"slices"
 
@@ -47,7 +48,11 @@ func (ch *chain) judge(found *storedChain) error {
 	}
 	namesIntact := ch.marked && found.record.token == ch.store.Token()
 	for _, p := range found.points {
-		if reason := v.of(p.number); reason != "" || !namesIntact {
+		reason := v.of(p.number)
+		if reason == fileLost && ch.store.frozen.Load() {
+			reason = notFound
+		}
+		if reason != "" || !namesIntact {
 			if err := p.withStub(func(stub *os.File) error { return p.restore(stub, reason, namesIntact) }); err != nil {
 				return err
 			}
@@ -77,6 +82,8 @@ func (ch *chain) checkSeal(found *storedChain) string {
 		return ""
 	case found.record.seal != seal{base.Modified, base.Size}:
 		return changedOutside
+	case found.replaced && found.status.deleted: // its return from lost+found has changed its time
+		return ""
 	case found.status.generation == ch.store.Generation() && found.status.changed != base.Changed:
 		return touchedOutside
 	}
@@ -85,8 +92,9 @@ func (ch *chain) checkSeal(found *storedChain) string {
 
 // validate compares the files of a repaired chain with their digests (Validated). It reads all their extent maps.
 func (ch *chain) validate(found *storedChain, v *chainVerdict) error {
+	last, endedCleanly := ch.store.summaries[ch.id]
 	for _, l := range slices.Backward(found.layers) {
-		state, err := ch.checkLayer(l)
+		state, err := ch.checkLayer(cmp.Or(last.folderID, ch.folderID), l)
 		if err != nil {
 			return err
 		}
@@ -101,8 +109,8 @@ func (ch *chain) validate(found *storedChain, v *chainVerdict) error {
 	if v.all != "" {
 		return nil
 	}
-	known := found.status
-	if !ch.store.endedCleanly || known.generation != ch.store.Generation() || known.digest == 0 || ch.overflow.exists {
+	known := last.status // a validation that a crash has interrupted may have withdrawn the digest in the folder
+	if !endedCleanly || known.generation != ch.store.Generation() || known.digest == 0 || ch.overflow.exists {
 		v.all = noDigest
 		return nil
 	}
@@ -122,7 +130,8 @@ func (ch *chain) validate(found *storedChain, v *chainVerdict) error {
 // inheritStatus returns the status with which this mount begins.
 func (ch *chain) inheritStatus(found *storedChain, namesIntact bool) status {
 	s := found.status
-	if s.generation != ch.store.Generation() || !ch.marked || ch.overflow.exists {
+	resized := found.record.seal.size != found.base.Size
+	if s.generation != ch.store.Generation() || !ch.marked || ch.overflow.exists || resized {
 		s.digest = 0
 	}
 	if s.generation != ch.store.Generation() && namesIntact && ch.isNameless(found.base) {
@@ -157,6 +166,9 @@ func (p *point) restore(stub *os.File, reason string, namesIntact bool) error {
 		return err
 	}
 	if chainName == "" {
+		if err := markStub(stub, verdictLost); err != nil { // the stub may have had the only record of its damage
+			return err
+		}
 		if err := p.describe(stub); err != nil {
 			return err
 		}

@@ -17,6 +17,10 @@ type storedChain struct {
 	points []*point
 	layers []layer
 
+	folderID protocol.ImageID
+	stored   storedSeal // without what a summary has replaced
+	replaced bool       // the record and the status are those of the summary
+
 	record    record
 	hasRecord bool
 	status    status // the zero value if there is none
@@ -51,6 +55,8 @@ func (ch *chain) load() error {
 	if found.unlinked != nil {
 		defer func() { _ = found.unlinked.Close() }()
 	}
+	ch.folderID = found.folderID
+	ch.stored = found.stored
 	if !ch.judged {
 		if err := ch.judge(found); err != nil {
 			return err
@@ -58,6 +64,7 @@ func (ch *chain) load() error {
 		ch.judged = true
 	}
 	ch.hasBase = found.base.ID != 0
+	ch.baseSize = found.base.Size
 	ch.record = record{next: found.next(), token: ch.store.Token(), seal: found.record.seal}
 	if found.unlinked != nil {
 		if err := ch.whileLifted(func() error { return ch.linkWithReserve(found.unlinked, baseName) }); err != nil {
@@ -68,7 +75,6 @@ func (ch *chain) load() error {
 	if err != nil {
 		return err
 	}
-	ch.stored = storedSeal{found.record, found.status}
 	if err := ch.reseal(); err != nil {
 		return err
 	}
@@ -112,14 +118,13 @@ func (ch *chain) readStored() (*storedChain, error) {
 	if err != nil {
 		return nil, err
 	}
-	ch.folderID = st.ID
 	names, listErr := folder.Readdirnames(-1)
 	recordText, recordErr := attribute(folder, recordAttribute)
 	statusText, statusErr := attribute(folder, statusAttribute)
 	if err := errors.Join(listErr, recordErr, statusErr); err != nil {
 		return nil, err
 	}
-	found := &storedChain{}
+	found := &storedChain{folderID: st.ID}
 	found.points, found.layers = ch.parseEntries(names)
 	if r, ok := parseRecord(recordText); ok {
 		found.record = r
@@ -127,6 +132,13 @@ func (ch *chain) readStored() (*storedChain, error) {
 	}
 	if s, ok := parseStatus(statusText); ok {
 		found.status = s
+	}
+	found.stored = storedSeal{found.record, found.status}
+	if last, ok := ch.store.summaries[ch.id]; ok && !found.hasRecord {
+		found.record = last.record
+		found.status = last.status
+		found.hasRecord = true
+		found.replaced = true
 	}
 	return found, ch.findBase(found)
 }

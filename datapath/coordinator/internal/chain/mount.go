@@ -1,7 +1,6 @@
 package chain
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -10,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/filesystem"
+	"lunar/datapath/layout"
 )
 
 // Digests prove nothing if a repair has discarded the log: the disk may then show an earlier state of a chain, with the
@@ -23,11 +23,11 @@ const (
 	cleanEndFile = filesystem.HiddenFolder + "/clean-end"
 )
 
-// cleanEndBlock returns the content of cleanEndFile after a clean end with that generation.
-func (s *Store) cleanEndBlock(generation string) []byte {
-	block := filesystem.AlignedBuffer(int(s.fs.BlockSize()))
-	copy(block, generation)
-	return block
+// cleanEndBlocks returns whole blocks that begin with text.
+func (s *Store) cleanEndBlocks(text string) []byte {
+	blocks := filesystem.AlignedBuffer(int(layout.Range{Len: int64(len(text)) + 1}.Align(s.fs.BlockSize()).Len))
+	copy(blocks, text)
+	return blocks
 }
 
 // IsMarkedUnrepaired reports whether the volume's marker proves that no repair has written since the last mount.
@@ -62,15 +62,24 @@ func (s *Store) ShowsRepair() bool {
 // EndedCleanly reports whether the last mount, which had that generation, has recorded its end. It must be called before
 // a chain is loaded.
 func (s *Store) EndedCleanly(generation string) bool {
-	if s.Empty() {
+	var content []byte
+	read := func(f *os.File) error {
+		st, err := f.Stat()
+		if err != nil {
+			return err
+		}
+		content = filesystem.AlignedBuffer(int(min(st.Size(), maxCleanEnd)))
+		return filesystem.ReadPadded(f, content, 0)
+	}
+	if generation == "" || Retry(func() error { return s.withCleanEnd(0, read) }) != nil {
 		return false
 	}
-	block := s.cleanEndBlock("")
-	err := Retry(func() error {
-		return s.withCleanEnd(0, func(f *os.File) error { return filesystem.ReadPadded(f, block, 0) })
-	})
-	s.endedCleanly = err == nil && generation != "" && bytes.Equal(block, s.cleanEndBlock(generation))
-	return s.endedCleanly
+	end, ok := parseCleanEnd(string(content))
+	if !ok || end.generation != generation {
+		return false
+	}
+	s.summaries = end.chains
+	return true
 }
 
 func (s *Store) withCleanEnd(flags uint64, use func(*os.File) error) error {
@@ -99,7 +108,7 @@ func (s *Store) Begin() error {
 	if st, err := f.Stat(); err == nil && st.Size() == 0 {
 		return nil // the volume was too full for its block
 	}
-	if err := filesystem.WriteFull(int(f.Fd()), s.cleanEndBlock(""), 0, true); err != nil {
+	if err := filesystem.WriteFull(int(f.Fd()), s.cleanEndBlocks(""), 0, true); err != nil {
 		return fmt.Errorf("record the mount in %s: %w", cleanEndFile, err)
 	}
 	return nil
@@ -108,8 +117,11 @@ func (s *Store) Begin() error {
 // MarkVolume sets the volume's repair marker, unless its recovery may be incomplete. It is durable with the
 // next commit.
 func (s *Store) MarkVolume() error {
-	if s.frozen.Load() || s.historyUnknown {
+	if s.frozen.Load() || s.historyUnknown || s.stubsLost.Load() {
 		return nil
+	}
+	if err := s.fs.MkdirAll(filesystem.HiddenFolder); err != nil {
+		return err
 	}
 	return s.setMarker(volumeMarker)
 }
@@ -134,7 +146,7 @@ func (s *Store) PrepareForRepair(ctx context.Context) error {
 		}
 		for _, l := range layers {
 			err = errors.Join(err, s.withFile(ch.pathOf(l.name()), func(f *os.File) error {
-				if _, digest, err := ch.storedDigest(f, l); digest != "" || err != nil {
+				if _, digest, err := storedDigest(ch.folderID, f, l); digest != "" || err != nil {
 					return err
 				}
 				return await(f)
@@ -161,12 +173,13 @@ func (s *Store) End(policy DigestPolicy) error {
 		layersErr := ch.digestLayers(policy)
 		err = errors.Join(err, layersErr, ch.digestBase(policy))
 	}
+	end := cleanEnd{generation: s.Generation(), chains: s.summarize()}
 	record := func(f *os.File) error {
 		_ = filesystem.SetOrigin(f, cleanEndFile)
 		if err := filesystem.SyncFile(f); err != nil { // this commits the digests too
 			return err
 		}
-		return filesystem.WriteFull(int(f.Fd()), s.cleanEndBlock(s.Generation()), 0, true)
+		return filesystem.WriteFull(int(f.Fd()), s.cleanEndBlocks(end.String()), 0, true)
 	}
 	return errors.Join(err, s.fs.WithReserve(func() error { return s.withCleanEnd(unix.O_CREAT, record) }))
 }

@@ -1,11 +1,13 @@
 package chain
 
 import (
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"testing"
 
 	"lunar/datapath/layout"
+	"lunar/datapath/protocol"
 )
 
 // The names and the record are stored on volumes, so their spelling must not change.
@@ -26,6 +28,26 @@ func TestStoredNames(t *testing.T) {
 	if g := (bitmapLayout{block: 4096, span: 129 << 20}); g.offsetOf(1) != 256<<20+4096 || g.fileSize() != 256<<20+8192 {
 		t.Errorf("the bitmap lies at %d, and the file has %d bytes", g.offsetOf(0), g.fileSize())
 	}
+}
+
+func FuzzCleanEnd(f *testing.F) {
+	stored := storedSeal{record{next: 6, token: "a", seal: liftedSeal}, status{generation: "b", deleted: true}}
+	end := cleanEnd{generation: "b", chains: map[protocol.ImageID]summary{1: {2, stored}, 3: {4, stored}}}
+	if got, ok := parseCleanEnd(end.String() + "\x00rest"); !ok || !maps.Equal(got.chains, end.chains) {
+		f.Fatalf("%q is read as %+v", end, got)
+	}
+	f.Add(end.String(), 20)
+	f.Fuzz(func(t *testing.T, text string, torn int) {
+		e, ok := parseCleanEnd(text)
+		if !ok {
+			return
+		}
+		if text = e.String(); torn >= 0 && torn < len(text) {
+			if _, ok := parseCleanEnd(text[:torn]); ok {
+				t.Errorf("a part of %q passes for the whole", text)
+			}
+		}
+	})
 }
 
 func FuzzChainFolder(f *testing.F) {

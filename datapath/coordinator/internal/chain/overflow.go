@@ -52,6 +52,45 @@ func (ch *chain) beginOverflow(base *os.File) error {
 	return nil
 }
 
+// liftUnreadable is lift for a chain that cannot be loaded. The caller holds mu, which it releases.
+func (ch *chain) liftUnreadable(deleting bool, change func() error) error {
+	var base *os.File // without it, the points become unverified, and the image is kept
+	if deleting || !ch.overflow.exists {
+		if p, _ := ch.store.findImage(ch.id); p != "" {
+			base, _ = ch.store.fs.Open(p, unix.O_PATH, 0)
+		}
+	}
+	if base != nil {
+		defer func() { _ = base.Close() }()
+	}
+	err := ch.beginOverflow(base)
+	if err == nil {
+		ch.lifts.Add(1)
+	}
+	ch.mu.Unlock()
+	if err != nil {
+		return err
+	}
+	if err = change(); err == nil && deleting && base != nil {
+		ch.recordLateDeletion(base)
+	}
+	return ch.endLift(err)
+}
+
+// recordLateDeletion follows the removal of a name during liftUnreadable. A failure only keeps the image.
+func (ch *chain) recordLateDeletion(base *os.File) {
+	ch.mu.Lock()
+	defer ch.mu.Unlock()
+	if st, err := filesystem.DescribeAt(base, "", ""); err != nil || !ch.isNameless(st) {
+		return
+	}
+	if ch.loaded {
+		ch.status.deleted = true // endLift stores it
+		return
+	}
+	_ = ch.store.withFile(ch.overflowFolder(), func(f *os.File) error { return setAttribute(f, deletedAttribute, "1") })
+}
+
 // addOverflowLayer is addLayer for a chain that cannot be loaded. The caller holds mu.
 func (ch *chain) addOverflowLayer(base *os.File, span int64) (*os.File, error) {
 	if err := ch.beginOverflow(base); err != nil {
@@ -99,6 +138,14 @@ func (ch *chain) adoptOverflow(layers []layer) ([]layer, error) {
 		return layers, nil
 	}
 	waiting, err := ch.overflowLayers()
+	if err != nil {
+		return nil, err
+	}
+	err = ch.store.withFile(ch.overflowFolder(), func(f *os.File) error {
+		deleted, err := attribute(f, deletedAttribute)
+		ch.status.deleted = ch.status.deleted || deleted != ""
+		return err
+	})
 	if err != nil {
 		return nil, err
 	}

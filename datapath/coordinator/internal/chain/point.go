@@ -167,6 +167,8 @@ func (p *point) unlink() error {
 	return err
 }
 
+var errChainNotFound = filesystem.AsReadError(fmt.Errorf("a read error may hide the snapshot's chain: %w", unix.EIO))
+
 // pin finds and pins the point of a snapshot's file. It returns nil without damage if the file is no stub.
 func (s *Store) pin(stub *os.File, id protocol.ImageID) (p *point, damage string, err error) {
 	if isStub, err := s.IsStub(stub); !isStub {
@@ -191,6 +193,9 @@ func (s *Store) pin(stub *os.File, id protocol.ImageID) (p *point, damage string
 	if p == nil || p.chain != ch {
 		if name, err = attribute(stub, pointAttribute); name == "" { // it has just been detached
 			return nil, "", err
+		}
+		if s.frozen.Load() {
+			return nil, "", errChainNotFound
 		}
 		return nil, fileLost, nil
 	}

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/filesystem"
+	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 )
 
@@ -21,22 +22,31 @@ import (
 // maxValidations bounds the chains that are validated at once. Each has one request at the disk.
 const maxValidations = 16
 
-// Recover follows a repair, before any other use of the chains. It links the stubs in the folders that have lost their
-// points, and validates all chains. A chain that cannot be read is validated by its first successful load.
-func (s *Store) Recover(folders ...string) error {
+// RelinkStubs follows a repair, before any other use of the chains. It links the stubs in the folders that have lost
+// their points, and makes the chains that have lost all their files but base.
+func (s *Store) RelinkStubs(folders ...string) (err error) {
 	for _, folder := range folders {
-		if err := Retry(func() error { return s.relinkStubs(folder) }); err != nil {
+		if relinkErr := Retry(func() error { return s.relinkStubs(folder) }); relinkErr != nil {
 			s.Freeze()
-			return fmt.Errorf("look for the snapshots of repaired chains: %w", err)
+			err = fmt.Errorf("look for the snapshots of repaired chains: %w", relinkErr)
 		}
 	}
-	s.fs.CrashPoint("stubs relinked")
+	return err
+}
+
+// Recover durably validates all chains. A chain that cannot be read is validated by its first successful load. The
+// caller then restores the stubs in lost+found.
+func (s *Store) Recover() error {
+	s.recovering.Store(true)
+	defer s.recovering.Store(false)
 	var all errgroup.Group
 	all.SetLimit(maxValidations)
 	for _, id := range s.IDs() {
 		all.Go(func() error { return Retry(func() error { return s.loadAndRescue(id) }) })
 	}
-	return all.Wait()
+	err := all.Wait()
+	// Begin does not go through the log. After a crash, a chain whose marker is not durable would lack its summary.
+	return errors.Join(err, s.fs.Sync())
 }
 
 // Freeze keeps this mount from freeing anything, because a file that a chain needs may not have been found.
@@ -48,21 +58,23 @@ func (s *Store) loadAndRescue(id protocol.ImageID) error {
 		return err
 	}
 	defer ch.mu.Unlock()
-	s.fs.CrashPoint("chain validated")
 	return ch.rescueBase()
 }
 
 func (s *Store) relinkStubs(folder string) error {
-	files, err := s.fs.Walk(folder)
-	if err != nil && !isAbsent(err) {
+	if err := s.completeList(); err != nil {
 		return err
 	}
+	files, err := s.fs.Walk(folder)
+	if isAbsent(err) {
+		err = nil
+	}
 	for _, file := range files {
-		if err := s.withFile(file.Path, s.relinkStub); err != nil {
-			return err
+		if relinkErr := s.withFile(file.Path, s.relinkStub); relinkErr != nil {
+			err = relinkErr
 		}
 	}
-	return nil
+	return err
 }
 
 // relinkStub gives a stub that has only its snapshot's name its link in the chain again.
@@ -73,11 +85,14 @@ func (s *Store) relinkStub(stub *os.File) error {
 	if err := errors.Join(statErr, nameErr, placeErr); err != nil || name == "" || st.Links > 1 {
 		return err
 	}
-	id, _ := parseChainName(name)
+	id, isName := parseChainName(name)
 	number, folderID, ok := parsePlace(place)
-	ch := s.find(id)
-	if ch == nil || !ok {
+	if !isName || !ok {
 		return markStub(stub, fileLost) // for good: the image may get a new chain
+	}
+	ch, err := s.findOrMake(id)
+	if err != nil {
+		return err
 	}
 	folder, err := ch.describe(".")
 	if err != nil {
@@ -87,12 +102,28 @@ func (s *Store) relinkStub(stub *os.File) error {
 	if err != nil && !isAbsent(err) {
 		return err
 	}
-	if validated := err == nil && !repaired; validated || folder.ID != folderID {
+	sameChain := folderID == folder.ID || folderID == s.summaries[id].folderID
+	if validated := err == nil && !repaired; validated || !sameChain {
 		if err := markStub(stub, recordLost); err != nil {
 			return err
 		}
 	}
 	return ch.linkWithReserve(stub, pointName(number, st.ID))
+}
+
+// findOrMake returns the chain of an image, without loading it.
+func (s *Store) findOrMake(id protocol.ImageID) (*chain, error) {
+	if ch := s.find(id); ch != nil {
+		return ch, nil
+	}
+	ch := s.newChain(id)
+	if err := s.fs.WithReserve(func() error { return s.fs.MkdirAll(ch.folder) }); err != nil {
+		return nil, err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.chains[id] = ch
+	return ch, nil
 }
 
 // findImage returns a path of the file with that ID, or "" if the volume does not have it.
@@ -128,8 +159,43 @@ func (ch *chain) rescueBase() error {
 	if err != nil || st.Links > 1 {
 		return err
 	}
-	return ch.whileLifted(func() error { return ch.store.LinkAsLost(base) })
+	suffix := ""
+	if ch.foreign && ch.mayBeTrimmed() { // Until 0.10: release 0.8 trims a deleted image without any record
+		suffix = incompleteSuffix
+	}
+	return ch.whileLifted(func() error { return ch.store.linkAsLost(base, suffix) })
 }
+
+// incompleteSuffix ends the name in lost+found of an image that may lack the blocks which only its snapshots have.
+const incompleteSuffix = ".may-be-incomplete"
+
+// mayBeTrimmed reports whether base has a hole where a layer has data. The caller holds mu.
+func (ch *chain) mayBeTrimmed() bool {
+	readers, err := ch.openReaders(ch.layers, nil)
+	if err != nil {
+		return true
+	}
+	defer releaseAll(readers)
+	errHole := errors.New("hole")
+	return ch.store.withFile(ch.pathOf(baseName), func(base *os.File) error {
+		for r := (layout.Range{Len: ch.baseSize}).Align(ch.store.fs.BlockSize()); r.Len > 0; {
+			e, _, err := firstOf(readers, r, true)
+			if err != nil {
+				return err
+			}
+			if e.State == layout.Shared {
+				if extents, _, err := filesystem.FirstExtents(base, e.Range(), 1); len(extents) == 0 {
+					return errors.Join(errHole, err)
+				}
+			}
+			r = from(r, e.End())
+		}
+		return nil
+	}) != nil
+}
+
+// RecoveredName returns the name for the snapshot of a stub whose own name is unknown or taken.
+func RecoveredName(stub protocol.ImageID) string { return "recovered-" + chainName(stub) }
 
 // rescue puts a stub that has lost its snapshot's name into lost+found, from where its origin leads back.
 func (p *point) rescue(stub *os.File) error {
@@ -138,21 +204,30 @@ func (p *point) rescue(stub *os.File) error {
 		return err
 	}
 	if origin == "" {
-		origin = protocol.SnapshotPath(fmt.Sprintf("recovered-%016x", uint64(p.stub)), chainName(p.chain.id))
+		origin = protocol.SnapshotPath(RecoveredName(p.stub), chainName(p.chain.id))
 		if err := filesystem.SetOrigin(stub, origin); err != nil {
 			return err
 		}
 	}
-	return p.chain.store.LinkAsLost(stub)
+	s := p.chain.store
+	if !s.recovering.Load() { // only a mount without the volume's marker searches lost+found
+		s.stubsLost.Store(true)
+		if err := s.fs.RemoveAll(volumeMarker); err != nil {
+			return err
+		}
+	}
+	return s.LinkAsLost(stub)
 }
 
 // LinkAsLost durably gives f a name in lost+found, also on a full volume.
-func (s *Store) LinkAsLost(f *os.File) error {
+func (s *Store) LinkAsLost(f *os.File) error { return s.linkAsLost(f, "") }
+
+func (s *Store) linkAsLost(f *os.File, suffix string) error {
 	var st unix.Stat_t
 	if err := unix.Fstat(int(f.Fd()), &st); err != nil {
 		return err
 	}
-	p := path.Join(filesystem.LostAndFound, strconv.FormatUint(st.Ino, 10))
+	p := path.Join(filesystem.LostAndFound, strconv.FormatUint(st.Ino, 10)+suffix)
 	link := func() error {
 		if err := s.fs.MkdirAll(filesystem.LostAndFound); err != nil {
 			return err

@@ -37,12 +37,7 @@ func (s *Store) lift(id protocol.ImageID, deleting bool, change func() error) er
 		return err
 	}
 	if Retry(ch.load) != nil {
-		err := ch.beginOverflow(nil)
-		ch.mu.Unlock()
-		if err != nil {
-			return err
-		}
-		return change()
+		return ch.liftUnreadable(deleting, change)
 	}
 	ch.status.deleted = ch.status.deleted || deleting
 	ch.record.seal = liftedSeal
@@ -74,9 +69,9 @@ func (ch *chain) endLift(changeErr error) error {
 		return changeErr
 	}
 	ch.mu.Lock()
-	err := ch.reseal()
+	sealed := ch.loaded && ch.reseal() == nil
 	ch.mu.Unlock()
-	if err == nil {
+	if sealed {
 		_ = ch.store.fs.SyncParent(ch.pathOf(baseName)) // the chain may have been dropped
 	}
 	return changeErr
@@ -94,16 +89,22 @@ func (ch *chain) whileLifted(change func() error) error {
 
 // reseal records the state of base, unless that is changing. The caller holds mu.
 func (ch *chain) reseal() error {
-	if ch.lifts.Load() > 0 || ch.dropped.Load() {
+	if ch.dropped.Load() {
 		return nil
 	}
-	if ch.hasBase {
+	if ch.lifts.Load() > 0 { // the change may have begun before the chain was loaded
+		ch.record.seal = liftedSeal
+	} else if ch.hasBase {
 		base, err := ch.describe(baseName)
 		if err != nil {
 			return err
 		}
 		ch.record.seal = seal{base.Modified, base.Size}
 		ch.status.changed = base.Changed
+		if base.Size != ch.baseSize { // a closed image is resized without a Writer
+			ch.status.digest = 0
+			ch.baseSize = base.Size
+		}
 	}
 	return ch.writeRecord()
 }

@@ -39,13 +39,15 @@ type Store struct {
 	fs   *filesystem.Mount
 	host Host
 
-	allLoaded atomic.Bool // loadAll has succeeded
-	frozen    atomic.Bool // see Freeze
-	faults    faultSet
+	allLoaded  atomic.Bool // loadAll has succeeded
+	frozen     atomic.Bool // see Freeze
+	recovering atomic.Bool // Recover is running
+	stubsLost  atomic.Bool // a stub was linked into lost+found after Recover
+	faults     faultSet
 
 	// Set while the volume is mounted, before any chain is loaded.
-	endedCleanly   bool // see EndedCleanly
-	historyUnknown bool // a failed read hides whether the volume was repaired
+	summaries      map[protocol.ImageID]summary // of the last mount, if it has ended cleanly
+	historyUnknown bool                         // a failed read hides whether the volume was repaired
 
 	mu         sync.Mutex // guards the fields below; taken after chain.mu
 	token      string

@@ -31,6 +31,8 @@ const (
 	noDigest          = "the volume was repaired, and there is no digest to validate it"
 	imageRepaired     = "the volume was repaired, which has changed its image"
 	recordLost        = "the volume was repaired, and the record of its chain was lost"
+	verdictLost       = "the volume was repaired, and the record of its state was lost"
+	notFound          = "the volume was repaired, and a read error may hide a file that it needs"
 	touchedOutside    = "its image may have been changed outside Lunar"
 	changedUnreadable = "its image was changed while its chain could not be read"
 )

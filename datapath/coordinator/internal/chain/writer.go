@@ -57,7 +57,7 @@ func (s *Store) NewWriter(id protocol.ImageID, base *os.File, size, unit int64) 
 	if Retry(ch.load) != nil && !ch.overflow.exists {
 		s.host.CleanupDue(id) // it reports the error, and repeats the load
 	}
-	ch.forgetBaseDigest()
+	ch.noteInUse()
 	return ch.newWriter(base, size, unit), nil
 }
 
