@@ -78,12 +78,13 @@ func build(t *testing.T, all []Mutant) string {
 }
 
 // Hunt runs the package's tests with each mutant, with the flags and one more variable such as LUNAR_SEEDS=9.
-// They must pass without a mutant, and with each print something that matches verdict.
+// They must pass without a mutant, and with each print something that matches verdict. The seeds are always the same.
 func Hunt(t *testing.T, all []Mutant, verdict, setting string, flags ...string) {
 	program, killed := build(t, all), regexp.MustCompile(verdict)
 	runWith := func(mutant any) ([]byte, error) {
 		run := exec.Command(program, flags...)
-		run.Env = append(os.Environ(), fmt.Sprint(Variable, "=", mutant), "LUNAR_SEED=", setting)
+		run.Env = append(os.Environ(), fmt.Sprint(Variable, "=", mutant), "LUNAR_SEED=", "LUNAR_FIRST_SEED=",
+			setting)
 		return run.CombinedOutput()
 	}
 	t.Run("no mutant", func(t *testing.T) {
