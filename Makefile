@@ -19,7 +19,7 @@ FAST     := GOGC=400
 # They also do without inlining in appliance/, which saves a third of its compile time.
 export TEST_GCFLAGS := -gcflags=lunar/appliance/...=-dwarf=false -l
 CHECKED  := -tags invariants '$(TEST_GCFLAGS)'
-# Build results that all clones of this user share. No test result is kept there.
+# Build results that all clones of this user share. Only `make full` keeps test results there, each with its commit.
 LUNAR_CACHE ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/lunar
 TOOLS    := $(LUNAR_CACHE)/tools
 BIN      := $(CURDIR)/build/bin
@@ -48,10 +48,10 @@ test: runner ## all unit tests, and the main paths with real clients
 check: runner ## what CI runs: static checks, make test, the safety tests, and the tests that the change selects; PLAN=1 only lists the parts
 	@$(RUNNER) check
 
-full: runner ## all parts that CI can select, and the suites that the change touches; resumes an unfinished run unless RESTART=1; ALL=1 for every suite
+full: runner ## judge this commit within 120 minutes, by the parts closest to the change; reuses passes unless RESTART=1; PLAN=1 only lists the parts; ALL=1 for every part
 	@$(RUNNER) $(if $(ALL),-all) $(if $(RESTART),-restart) full $(FIRST)
 
-stress: runner ## repeat the new and changed tests beside busy loops; takes BASE=COMMIT, RUN=PATTERN and COUNT=N
+stress: runner ## repeat the new and changed unit tests beside busy loops, within ten minutes; takes BASE=COMMIT and RUN=PATTERN; COUNT=N lifts the limit
 	@$(RUNNER) -count $(or $(COUNT),0) stress
 
 part: runner ## one part of the tests, or a group: NAME=race-daemon or NAME=race; without a name, their list

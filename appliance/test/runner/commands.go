@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -12,7 +13,7 @@ import (
 	"lunar/appliance/test/tiers"
 )
 
-// baseFile names the commit on which the last successful `make full` began.
+// baseFile names the last commit that passed `make full`.
 const baseFile = ".ci/base"
 
 func (r *planRunner) command(ctx context.Context, verb string, names []string) error {
@@ -25,8 +26,10 @@ func (r *planRunner) command(ctx context.Context, verb string, names []string) e
 	case verb == "check":
 		return r.check(ctx)
 	case verb == "full":
+		r.limits = cmp.Or(r.limits, fullLimits)
 		return r.full(ctx, names)
 	case verb == "stress":
+		r.limits = cmp.Or(r.limits, stressLimits)
 		return r.stress(ctx)
 	case verb == "suite" && len(names) == 0:
 		for _, name := range slices.Sorted(maps.Keys(tiers.SuiteSummaries)) {

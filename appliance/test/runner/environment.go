@@ -27,6 +27,7 @@ type testEnvironment struct {
 	scratch           string            // the folder for scratch files that may be in memory
 	variables         map[string]string // for Part.Env
 	made              map[string]bool   // the make targets that this run has built
+	setupTime         time.Duration     // spent on those targets
 }
 
 func newTestEnvironment(ctx context.Context, tree *tiers.Tree, cache string) (*testEnvironment, error) {
@@ -75,7 +76,9 @@ func (e *testEnvironment) makeOnce(ctx context.Context, log io.Writer, target st
 	if e.made[target] {
 		return nil
 	}
+	began := time.Now()
 	err := runMake(ctx, log, target)
+	e.setupTime += time.Since(began)
 	e.made[target] = err == nil
 	return err
 }

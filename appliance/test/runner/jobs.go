@@ -65,11 +65,12 @@ func interleave(a, b []testJob) (jobs []testJob) {
 // jobRunner runs the processes of one part.
 type jobRunner struct {
 	*testEnvironment
-	part     *tiers.Part
-	programs map[string]string // by package
-	subtests string            // a pattern that replaces the part's choice of subtests
-	log      io.Writer
-	report   *testReport
+	part      *tiers.Part
+	programs  map[string]string // by package
+	subtests  string            // a pattern that replaces the part's choice of subtests
+	log       io.Writer
+	report    *testReport
+	lastStart time.Time // if set, no job but the first starts later
 }
 
 // runAll runs the jobs until ctx ends. atOnce is the number of processes on two cores.
@@ -79,9 +80,9 @@ func (r *jobRunner) runAll(ctx context.Context, jobs []testJob, atOnce int) {
 	}
 	var running sync.WaitGroup
 	slots := make(chan struct{}, max(atOnce, 1))
-	for _, j := range jobs {
+	for i, j := range jobs {
 		slots <- struct{}{}
-		if ctx.Err() != nil {
+		if ctx.Err() != nil || i > 0 && !r.lastStart.IsZero() && time.Now().After(r.lastStart) {
 			break
 		}
 		running.Go(func() {

@@ -29,12 +29,12 @@ type runOptions struct {
 
 func main() {
 	var o runOptions
-	flag.StringVar(&o.cache, "cache", "build/cache", "the folder for build results that clones share")
+	flag.StringVar(&o.cache, "cache", "build/cache", "the folder that clones share, for builds and the records of full")
 	flag.StringVar(&o.base, "base", "", "compare with this commit, not with the commit in "+baseFile)
 	flag.StringVar(&o.run, "run", "", "suite, part, stress: as for go test")
-	flag.IntVar(&o.count, "count", 0, "stress: run each test this often")
-	flag.BoolVar(&o.all, "all", false, "full: run every suite")
-	flag.BoolVar(&o.restart, "restart", false, "full: discard the results of an unfinished run")
+	flag.IntVar(&o.count, "count", 0, "stress: run each test this often, without a time limit")
+	flag.BoolVar(&o.all, "all", false, "full: run every part, without a time limit")
+	flag.BoolVar(&o.restart, "restart", false, "full: discard the passes of earlier runs")
 	flag.BoolVar(&o.planOnly, "plan", false, "print the plan, and stop")
 	flag.Parse()
 	if flag.NArg() == 0 {

@@ -16,6 +16,8 @@ import (
 // logFolder gets each part's output as NAME.log, and its results as NAME.tests.
 const logFolder = "build/test"
 
+func logFile(part string) string { return filepath.Join(logFolder, part+".log") }
+
 // failedLogsFolder gets the whole logs of the programs in a part's failed labs.
 func failedLogsFolder(part string) string { return filepath.Join(logFolder, part+".failed") }
 
@@ -25,10 +27,12 @@ type planRunner struct {
 	*testEnvironment
 	tree      *tiers.Tree
 	out       io.Writer
-	verbose   bool          // print all output as it comes
-	summaries bool          // print each part's skips and slowest tests
-	stressed  bool          // repeat the tests beside busy loops
-	progress  *fullProgress // nil except in `make full`
+	verbose   bool                  // print all output as it comes
+	summaries bool                  // print each part's skips and slowest tests
+	stressed  bool                  // repeat the tests beside busy loops
+	limits    timeLimits            // of `make full` or `make stress`
+	jobPassed func(jobResult) error // called for each process without a failure; may be nil
+	stepShare float64               // the share of the remaining time that `make stress` gives to the current step
 
 	began    time.Time
 	results  []*testResult
@@ -64,20 +68,22 @@ func (r *planRunner) runSteps(ctx context.Context, plan tiers.Plan) {
 		if ctx.Err() != nil {
 			return
 		}
-		if err == nil && r.progress != nil {
-			err = r.progress.record(s)
-		}
-		verdict, remark := "ok", ""
-		if err != nil {
-			verdict = verdictFail
-			r.failures = append(r.failures, fmt.Errorf("part %s: %w", s.Name, err))
-		}
-		seconds := int(time.Since(began).Seconds())
-		if s.Seconds > 0 && seconds > s.Seconds*3/2+10 && !r.stressed {
-			remark = fmt.Sprintf("; the table says %d s with warm caches", s.Seconds)
-		}
-		r.printf("%-4s  %-20s %4d s%s\n", verdict, s.Name, seconds, remark)
+		r.reportStep(s, time.Since(began), err)
 	}
+}
+
+// reportStep prints a step's verdict, and keeps its failure for the end.
+func (r *planRunner) reportStep(s tiers.Step, took time.Duration, err error) {
+	verdict, remark := "ok", ""
+	if err != nil {
+		verdict = verdictFail
+		r.failures = append(r.failures, fmt.Errorf("part %s: %w", s.Name, err))
+	}
+	seconds := int(took.Seconds())
+	if s.Seconds > 0 && seconds > s.Seconds*3/2+10 && !r.stressed {
+		remark = fmt.Sprintf("; the table says %d s with warm caches", s.Seconds)
+	}
+	r.printf("%-4s  %-20s %4d s%s\n", verdict, s.Name, seconds, remark)
 }
 
 // finish prints the totals, and returns all failures.
@@ -96,7 +102,7 @@ func (r *planRunner) runStep(ctx context.Context, s tiers.Step) (err error) {
 	if err := errors.Join(os.MkdirAll(logFolder, 0o750), os.RemoveAll(failedLogsFolder(s.Name))); err != nil {
 		return err
 	}
-	file, err := os.Create(filepath.Join(logFolder, s.Name+".log"))
+	file, err := os.Create(logFile(s.Name))
 	if err != nil {
 		return err
 	}
@@ -127,24 +133,18 @@ func (r *planRunner) runStep(ctx context.Context, s tiers.Step) (err error) {
 
 func (r *planRunner) runTests(ctx context.Context, s tiers.Step, programs map[string]string, log io.Writer) error {
 	report := &testReport{out: r.out, judgeSkip: func(t *testResult) error { return judgeSkip(r.tree, s.Part, t) }}
-	if r.progress != nil && s.Tier == tiers.Long {
-		report.passed = func(j jobResult) error { return r.progress.recordTests(s.Name, j) }
-		if s = r.progress.pendingTests(s); len(s.Run) == 0 {
-			return nil
-		}
-	}
+	report.passed = r.jobPassed
 	jobs := &jobRunner{testEnvironment: r.testEnvironment, part: s.Part, programs: programs, log: log, report: report}
 	_, jobs.subtests, _ = strings.Cut(r.run, "/")
 	isAlone := func(t *tiers.Test) bool { return s.RunsAlone(t) || s.Tier == tiers.Long && r.stressed }
 	together := planJobs(s.Only(func(t *tiers.Test) bool { return !isAlone(t) }))
 	alone := planJobs(s.Only(isAlone))
 	if r.stressed {
-		besideBusyLoops(func() { jobs.runAll(ctx, repeatJobs(together, s.Part, r.count), min(s.Jobs, 2)) })
-		alone = repeatJobs(alone, s.Part, r.count)
+		r.repeat(ctx, jobs, together, alone)
 	} else {
 		jobs.runAll(ctx, together, s.Jobs)
+		jobs.runAll(ctx, alone, 1)
 	}
-	jobs.runAll(ctx, alone, 1)
 	r.results = append(r.results, report.results...)
 	report.out = log
 	if r.summaries {

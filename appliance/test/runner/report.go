@@ -17,6 +17,8 @@ import (
 // slowestShown is the length of the list of slow tests.
 const slowestShown = 10
 
+var errTestsFailed = errors.New("failed")
+
 // jobResult is the outcome of one process.
 type jobResult struct {
 	folder       string
@@ -103,7 +105,7 @@ func (r *testReport) finish() error {
 	}
 	switch {
 	case len(r.failures) > 0:
-		return fmt.Errorf("failed:\n  %s", strings.Join(r.failures, "\n  "))
+		return fmt.Errorf("%w:\n  %s", errTestsFailed, strings.Join(r.failures, "\n  "))
 	case len(tests) == 0:
 		return errors.New("no test ran")
 	}

@@ -1,7 +1,7 @@
 // Package tiers decides which tests run when. It only reads the source tree; the runner executes its plans.
 //
-// One table (table.go and suites.go) divides all checks into parts and gives each part a tier. A plan depends on that
-// table and on the change, never on the clock, so a developer and CI run the same tests.
+// One table (table.go and suites.go) divides all checks into parts and gives each part a tier. CI's plan depends on
+// that table and on the change, never on the clock, so a developer and CI run the same tests.
 //
 // # Tiers
 //
@@ -22,17 +22,15 @@
 // whose About or own packages changed, and then parts that import or run a changed package. Within a rank, more changed
 // lines per second come first. If the clone lacks the base commit, all files count as changed.
 //
-// `make full` runs all tiers but long. It runs a long part if its About changed, and otherwise only the part's changed
-// tests. It fuzzes changed packages and enforces their bars. FIRST='race web' runs those parts first. Commit
-// .ci/full.json to resume in another clone. The new base is the commit on which the run began, so corrections count
-// toward the next change.
+// `make full` ranks parts in the same way, within its own budget. A long part is a candidate if its About changed, and
+// its changed tests are candidates by themselves. appliance/docs/development/testing.md describes the whole procedure.
 //
 // `make stress` runs two busy loops, except beside aloneTests and the long tier. RUN also selects unchanged tests.
 //
 // # Builds
 //
 // Tests and build/test-bin have the tag invariants, and no inlining in appliance. Benchmarks and the suites pauses,
-// scale, size and aging use the normal build. No test runs beside a build, and no result is cached. Clones share test
+// scale, size and aging use the normal build. No test runs beside a build, and CI reuses no result. Clones share test
 // programs only within one file system.
 //
 // # Disk error sweeps
@@ -54,7 +52,7 @@ import (
 // Tier says when a part runs. Plans run the tiers in this order.
 type Tier int
 
-// `make full` runs every tier, but of Long only what the change touches.
+// The tiers. `make full` always runs Static, Quick, Core and Full, and selects among the others.
 const (
 	Static   Tier = iota + 1 // in CI; a part with About only if its inputs changed
 	Quick                    // in CI and in `make test`
@@ -85,7 +83,7 @@ type Part struct {
 	Name    string
 	Tier    Tier
 	Suite   string // the suite that includes the part
-	Seconds int    // the duration on two cores, including the build of the part's tests
+	Seconds int    // the duration on two cores, including the build of the part's tests; for Long, see longMinutes
 	About   string // the files and folders whose change selects the part
 
 	// Tests lists packages as FOLDER, FOLDER/... or "unit", each with an optional :REGEXP for the whole name after
@@ -100,6 +98,10 @@ type Part struct {
 	Repeats bool
 	// PerPackage makes `make full` run a Long part's tests for the changed packages only.
 	PerPackage bool
+	// Timed marks a Long part that judges speed by the clock. Without ALL=1, `make full` runs only its changed tests.
+	Timed bool
+	// Reduced is set by Step.Reduce, not in the table.
+	Reduced bool
 	// Make is a target that runs in place of test programs. It gets the part's packages in TEST_PACKAGES.
 	Make string
 

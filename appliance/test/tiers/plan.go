@@ -47,8 +47,8 @@ func (p Plan) Seconds() (seconds int) {
 	return seconds
 }
 
-// setupSeconds returns what the plan's downloads and builds add on a machine with empty caches.
-func (p Plan) setupSeconds() (seconds int) {
+// SetupSeconds returns what the plan's downloads and builds add on a machine with empty caches.
+func (p Plan) SetupSeconds() (seconds int) {
 	counted := map[string]bool{}
 	for _, s := range p {
 		for name := range strings.FieldsSeq(s.Debian + " " + s.Needs + " " + string(s.Build)) {
@@ -76,26 +76,33 @@ const (
 	rankChangedTest = iota
 	rankAbout
 	rankImport
+	rankUnrelated
+	rankTimed // concerned, but left to `make full ALL=1`
 )
 
-// rankedStep is a part that competes for CI's budget.
+// rankedStep is a part that competes for a budget.
 type rankedStep struct {
 	Step
-	rank, lines int
+	rank, lines, seconds int
+}
+
+// compareCloseness orders by rank, and within a rank by changed lines per second.
+func compareCloseness(a, b rankedStep) int {
+	return cmp.Or(a.rank-b.rank, b.lines*a.seconds-a.lines*b.seconds)
 }
 
 func (tree *Tree) rank(s Step, c *Change) rankedStep {
 	lines := c.linesAbout(s.Part) + c.linesOfPackages(s.Folders()...)
 	switch {
 	case s.Build != Race && slices.ContainsFunc(s.Run, func(t *Test) bool { return c.Tests[t] }):
-		return rankedStep{s, rankChangedTest, lines}
+		return rankedStep{s, rankChangedTest, lines, s.Seconds}
 	case lines > 0:
-		return rankedStep{s, rankAbout, lines}
+		return rankedStep{s, rankAbout, lines, s.Seconds}
 	}
 	dependencies := tree.dependencies(s)
 	return rankedStep{s, rankImport, c.linesIn(func(file string) bool {
 		return file == "go.mod" || dependencies[path.Dir(file)] && !strings.HasSuffix(file, "_test.go")
-	})}
+	}), s.Seconds}
 }
 
 // PlanCI returns what CI runs for a change, and the parts that the change concerns but the budget leaves out. It fills
@@ -112,34 +119,17 @@ func (tree *Tree) PlanCI(c *Change) (plan, deferred Plan) {
 		}
 	}
 	candidates = keep(candidates, func(s rankedStep) bool { return s.lines > 0 })
-	slices.SortStableFunc(candidates, func(a, b rankedStep) int {
-		return cmp.Or(a.rank-b.rank, b.lines*a.Seconds-a.lines*b.Seconds)
-	})
+	slices.SortStableFunc(candidates, compareCloseness)
 	var chosen Plan
 	for _, s := range candidates {
 		with := slices.Concat(chosen, Plan{s.Step})
-		if with.Seconds() <= selectionSeconds && with.Seconds()+with.setupSeconds() <= coldSelectionSeconds {
+		if with.Seconds() <= selectionSeconds && with.Seconds()+with.SetupSeconds() <= coldSelectionSeconds {
 			chosen = with
 		} else {
 			deferred = append(deferred, s.Step)
 		}
 	}
 	return append(plan, chosen...), deferred
-}
-
-// PlanFull returns what `make full` runs. A Long part runs whole if the change touches its About, and otherwise runs
-// only its changed tests.
-func (tree *Tree) PlanFull(c *Change) (plan Plan) {
-	for _, s := range tree.Steps {
-		if s.Tier < Long || c.linesAbout(s.Part) > 0 {
-			plan = append(plan, s)
-			continue
-		}
-		plan = append(plan, Plan{s}.Only(func(t *Test) bool {
-			return c.Tests[t] || s.PerPackage && c.linesOfPackages(t.Folder) > 0
-		})...)
-	}
-	return plan
 }
 
 // PlanStress returns the new and changed tests, each in the part that owns the test.

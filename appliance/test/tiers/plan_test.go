@@ -99,9 +99,10 @@ func TestPlans(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			tree, change := sampleChange(t, "HEAD", c.edits)
 			ci, deferred := tree.PlanCI(change)
+			full, _ := tree.PlanFull(change, nil, Budget{Seconds: 1000, Estimate: tableSeconds})
 			got := []string{
 				strings.Join(ci.Names(), " "), strings.Join(deferred.Names(), " "),
-				describe(tree.PlanFull(change).Where(func(s Step) bool { return s.Tier == Long })),
+				describe(full.Where(func(s Step) bool { return s.Tier == Long })),
 				describe(tree.PlanStress(change)),
 			}
 			if want := []string{c.ci, c.deferred, c.long, c.stress}; !slices.Equal(got, want) {

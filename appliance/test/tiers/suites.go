@@ -9,6 +9,8 @@ const (
 	guestEnv = "LUNAR_GUEST_CACHE=$CACHE/guest"
 	// trixieEnv gives the nodes Debian 13's kernel, Linux 6.12.
 	trixieEnv = " LUNAR_UML=$CACHE/uml/trixie"
+	// aboutSecondKernel is the code that depends on the version of DRBD.
+	aboutSecondKernel = "datapath/drbd test/uml.sh"
 	// soakTimeout is for tests whose duration LUNAR_MINUTES sets. They have deadlines of their own.
 	soakTimeout = 7 * 24 * time.Hour
 )
@@ -36,13 +38,14 @@ var longParts = inSuites([]Part{
 		Debian: "shares web", Needs: "minio", Env: long + " LUNAR_MINIO=$ROOT/build/minio/bin/minio", OnDisk: true,
 		About: "service/backup/named service/backup/destination machine/shares test/lab/backupserver"},
 	{Name: "backup-seeds", Suite: "backup", Tests: "service/backup:MisbehavingDestination|RacingClusters",
-		Env: "LUNAR_SEEDS=10000", About: "service/backup"},
+		Env: "LUNAR_SEEDS=10000 " + newSeeds, About: "service/backup"},
 
-	{Name: "bars-unit", Suite: "bars", Tests: "unit", Uses: "bars", PerPackage: true, Debian: "build", Env: "LUNAR_BARS=1"},
+	{Name: "bars-unit", Suite: "bars", Tests: "unit", Uses: "bars", PerPackage: true, Debian: "build", Env: "LUNAR_BARS=1",
+		Timed: true},
 	{Name: "bars-e2e", Suite: "bars", Tests: "e2e/hostile e2e/snapshot -e2e/snapshot:CopyBeforeWrite.* e2e/terms", Uses: "bars",
-		Env: "LUNAR_BARS=1", About: "datapath iscsi service/snapshot"},
+		Env: "LUNAR_BARS=1", About: "datapath iscsi service/snapshot", Timed: true},
 	{Name: "bars-web", Suite: "bars", Tests: "e2e/web:History|ManyImagesAndPoints", Debian: "web", Env: longWithBars,
-		About: "control/web"},
+		About: "control/web", Timed: true},
 	{Name: "chart", Make: "chart", About: "integrations/csi/chart integrations/csi/examples e2e/csi/chart.sh"},
 	{Name: "cluster", Tests: "e2e/cluster e2e/terms -e2e/cluster:Pauses.*|TortureOnMirror|" + ownKernels,
 		Env: longWithBars + " LUNAR_RUNS=10", OnDisk: true, About: "node/failover node/lease cluster/elections"},
@@ -61,7 +64,8 @@ var longParts = inSuites([]Part{
 		Env: "LUNAR_BARS=1 LUNAR_RUNS=50", About: "node/fence"},
 	{Name: "fence-proofs", Suite: "fence", Tests: "e2e/fencing", Env: "LUNAR_BARS=1 LUNAR_RUNS=50", OnDisk: true,
 		About: "node/fence"},
-	{Name: "fence-seeds", Suite: "fence", Tests: "node/fence:Simulation", Env: "LUNAR_SEEDS=100000", About: "node/fence"},
+	{Name: "fence-seeds", Suite: "fence", Tests: "node/fence:Simulation", Env: "LUNAR_SEEDS=100000 " + newSeeds,
+		About: "node/fence"},
 	{Name: "fence-mutants", Suite: "fence", Tests: "node/fence/...:Mutants", Env: long, About: "node/fence"},
 	{Name: "fence-bmc", Suite: "fence", Tests: "e2e/systemd:FenceByBMC", Debian: "deb nspawn bmc",
 		Needs: "test-debs fencing-root", HostNetwork: true, OnDisk: true, About: "node/fence appliance/internal/rootcmd",
@@ -87,7 +91,7 @@ var longParts = inSuites([]Part{
 
 	{Name: "install-browser", Suite: "install", Tests: "e2e/image:BrowserSetup", Debian: "deb dhcp image shares vm web",
 		Needs: "test-image", Env: imageEnv, OnDisk: true, About: "machine/console machine/firstboot"},
-	{Name: "imports", Tests: "service/transfer/diskfile:CutAnywhere", Env: "LUNAR_SEEDS=100",
+	{Name: "imports", Tests: "service/transfer/diskfile:CutAnywhere", Env: "LUNAR_SEEDS=100 " + newSeeds,
 		About: "service/transfer/diskfile"},
 	{Name: "install-iso", Suite: "install", Tests: "e2e/image:ISO.*", Debian: "deb image vm", Needs: "test-image",
 		Env: imageEnv, HostNetwork: true, OnDisk: true, About: "images/iso machine/install"},
@@ -96,13 +100,13 @@ var longParts = inSuites([]Part{
 			"integrations/csi/driver integrations/csi/host"},
 	{Name: "libvirt", Tests: "e2e/proxmox:Libvirt", Debian: "libvirt", Env: long, HostNetwork: true, OnDisk: true,
 		About: "docs/reference/libvirt.md"},
-	{Name: "limits", Tests: "e2e/limits node/throttle", Env: longWithBars + " LUNAR_SEEDS=2000", OnDisk: true,
-		About: "node/throttle"},
+	{Name: "limits", Tests: "e2e/limits node/throttle", Env: longWithBars + " LUNAR_SEEDS=2000 " + newSeeds,
+		OnDisk: true, About: "node/throttle"},
 	{Name: "maintenance", Suite: "install", Tests: "e2e/maintenance", Debian: "shares", Needs: "releases minio",
 		Env: long + " LUNAR_MINIO=$ROOT/build/minio/bin/minio", OnDisk: true,
 		About: "service/rollout service/machines machine/maintenance machine/support machine/slot machine/restart"},
-	{Name: "maintenance-seeds", Suite: "install", Tests: "service/rollout/steps", Env: long + " LUNAR_SEEDS=10000",
-		About: "service/rollout/steps"},
+	{Name: "maintenance-seeds", Suite: "install", Tests: "service/rollout/steps",
+		Env: long + " LUNAR_SEEDS=10000 " + newSeeds, About: "service/rollout/steps"},
 	{Name: "maintenance-machines", Suite: "install", Tests: "e2e/image:RollingUpdate", Debian: "deb image vm",
 		Needs: "test-image", Env: imageEnv, HostNetwork: true, OnDisk: true, Timeout: 3 * time.Hour,
 		About: "service/rollout machine/maintenance"},
@@ -110,7 +114,7 @@ var longParts = inSuites([]Part{
 		Needs: "test-image", Env: imageEnv, About: "e2e/image/slow_clock_test.go"},
 	{Name: "members", Tests: "e2e/members", Env: longWithBars, OnDisk: true, About: "cluster/members cluster/etcd"},
 
-	{Name: "mirror-seeds", Suite: "mirror", Tests: "node/mirror:Simulation", Env: "LUNAR_SEEDS=100000",
+	{Name: "mirror-seeds", Suite: "mirror", Tests: "node/mirror:Simulation", Env: "LUNAR_SEEDS=100000 " + newSeeds,
 		About: "node/mirror"},
 	{Name: "mirror-mutants", Suite: "mirror", Tests: "node/mirror:Mutants", Env: long, About: "node/mirror"},
 	{Name: "mirror-faults", Suite: "mirror", Tests: "e2e/mirror:Mirror|Faults|Outages", Env: longWithBars,
@@ -127,9 +131,10 @@ var longParts = inSuites([]Part{
 	{Name: "mirror-torture", Suite: "mirror", Tests: "e2e/cluster:TortureOnMirror", Env: long + " LUNAR_MINUTES=5",
 		Timeout: soakTimeout, About: aboutMirrors},
 	{Name: "mirror-faults-trixie", Suite: "mirror", Tests: "e2e/mirror:Faults|Outages", Needs: "uml-trixie",
-		Env: longWithBars + trixieEnv, About: aboutMirrors},
+		Env: longWithBars + trixieEnv, About: aboutSecondKernel},
 	{Name: "mirror-soak-trixie", Suite: "mirror", Tests: "e2e/model:ModelOnMirror e2e/cluster:TortureOnMirror",
-		Needs: "uml-trixie", Env: long + " LUNAR_MINUTES=5" + trixieEnv, Timeout: soakTimeout, About: aboutMirrors},
+		Needs: "uml-trixie", Env: long + " LUNAR_MINUTES=5" + trixieEnv, Timeout: soakTimeout,
+		About: aboutSecondKernel},
 
 	{Name: "model-sectors", Suite: "model", Tests: "e2e/model:Model", Env: "LUNAR_MINUTES=10", OnDisk: true,
 		Timeout: soakTimeout, About: aboutDataPath + " service/snapshot service/repair"},
@@ -142,7 +147,8 @@ var longParts = inSuites([]Part{
 
 	{Name: "move", Tests: "e2e/move daemon:MoveKeepsOutOfANewReplica", Needs: "releases", Env: longWithBars,
 		OnDisk: true, Jobs: 3, About: aboutMoves},
-	{Name: "move-seeds", Suite: "move", Tests: "node/swap:Simulation", Env: "LUNAR_SEEDS=100000", About: "node/swap"},
+	{Name: "move-seeds", Suite: "move", Tests: "node/swap:Simulation", Env: "LUNAR_SEEDS=100000 " + newSeeds,
+		About: "node/swap"},
 	{Name: "move-mutants", Suite: "move", Tests: "node/swap:Mutants datapath/volume:Mutants", Env: long, PerPackage: true},
 
 	{Name: "namespace", Tests: "e2e/namespace:POSIX|XFSTests|LiveMigration", Debian: "build guest xfstests",
@@ -150,19 +156,20 @@ var longParts = inSuites([]Part{
 		HostNetwork: true, OnDisk: true, About: "service/clusterfs"},
 	// The product misses this bar, as figures.md says, so the part reports the figure.
 	{Name: "namespace-speed", Suite: "namespace", Tests: "e2e/namespace:Speed", Env: "LUNAR_RUNS=3",
-		OnDisk: true, About: "service/clusterfs"},
+		OnDisk: true, About: "service/clusterfs", Timed: true},
 	{Name: "networks", Tests: "e2e/networks", Env: longWithBars, About: "netft node/networks bpf/heartbeat"},
 	{Name: "node-network", Suite: "install", Tests: "e2e/web:NodeNetwork.*", Debian: "web dhcp",
 		Needs: "network-root releases", About: "machine/netconfig",
 		Env: "LUNAR_NETWORK_ROOT=$CACHE/systemd/network-root LUNAR_UPGRADE_FROM=$CACHE/releases/612151b"},
-	{Name: "node-network-seeds", Suite: "install", Tests: "machine/netconfig:Simulation", Env: "LUNAR_SEEDS=3000",
-		About: "machine/netconfig"},
+	{Name: "node-network-seeds", Suite: "install", Tests: "machine/netconfig:Simulation",
+		Env: "LUNAR_SEEDS=3000 " + newSeeds, About: "machine/netconfig"},
 	{Name: "outages", Tests: "e2e/outages", Debian: "initiator", Needs: "releases", Env: longWithBars,
 		About: "node/volumes node/failover node/reconcile node/lease cluster/elections datapath/volume"},
 	{Name: "own-kernels", Tests: "e2e/cluster:" + ownKernels + " -e2e/cluster:Torture.* e2e/upgrade:" + ownKernels,
 		Debian: "initiator", Needs: "releases", Env: long, About: "datapath/coordinator datapath/device node/volumes"},
 	{Name: "pauses", Tests: "e2e/cluster:Pauses.*", Build: Production, Needs: "build", OnDisk: true,
-		Env: "LUNAR_BARS=1 LUNAR_PAUSES=10 LUNAR_BIN=$ROOT/build/bin", About: "node/failover node/lease"},
+		Env: "LUNAR_BARS=1 LUNAR_PAUSES=10 LUNAR_BIN=$ROOT/build/bin", About: "node/failover node/lease",
+		Timed: true},
 	{Name: "proxmox", Tests: "e2e/proxmox -e2e/proxmox:Libvirt", Debian: "initiator proxmox",
 		Needs: "proxmox-checkouts releases", Env: long, HostNetwork: true, OnDisk: true, About: "integrations/proxmox"},
 	{Name: "readme", Tests: "e2e/operator:Readme.*", Debian: "guest", Env: guestEnv, HostNetwork: true, OnDisk: true,
@@ -187,7 +194,7 @@ var longParts = inSuites([]Part{
 	{Name: "replication-model", Suite: "replication", Tests: "e2e/model:Replication.*", Debian: "initiator link",
 		Env: longWithBars, OnDisk: true, Timeout: soakTimeout, About: "service/replica"},
 	{Name: "replication-seeds", Suite: "replication", Tests: "service/replica/roles:Simulation",
-		Env: "LUNAR_SEEDS=100000 GOGC=800", About: "service/replica/roles"},
+		Env: "LUNAR_SEEDS=100000 GOGC=800 " + newSeeds, About: "service/replica/roles"},
 
 	{Name: "san-paths", Suite: "san", Make: "san-paths", Tests: "e2e/san datapath/device/loopdev:ProtectedMounts",
 		About: "datapath/device node/fence service/sanpaths e2e/san"},
@@ -198,21 +205,23 @@ var longParts = inSuites([]Part{
 		About: "datapath/filesystem/ext4grow"},
 	{Name: "scale-mutants", Suite: "scale", Tests: "node/export:Mutants", Env: long, About: "node/export cluster/elections"},
 	{Name: "scale", Tests: "e2e/scale", Build: Production, Needs: "build releases", Env: longWithBars + " LUNAR_BIN=$ROOT/build/bin",
-		About: "datapath/wire node/export node/reconcile e2e/scale"},
+		About: "datapath/wire node/export node/reconcile e2e/scale", Timed: true},
 	{Name: "scale-limits", Suite: "scale", Tests: "unit", Uses: "limittest.Long", Debian: "build", Env: long,
 		About: "docs/reference/limits.md cluster/records cluster/store internal/limittest"},
 	{Name: "size", Tests: "e2e/size", Build: Production, Needs: "build releases", Debian: "link", OnDisk: true,
 		Env:   longWithBars + " LUNAR_BIN=$ROOT/build/bin",
-		About: "datapath/coordinator datapath/layout datapath/filesystem service/snapshotspace service/repair e2e/size"},
+		About: "datapath/coordinator datapath/layout datapath/filesystem service/snapshotspace service/repair e2e/size",
+		Timed: true},
 	{Name: "torture", Tests: "e2e/cluster:TortureOnOwnKernels", Env: "LUNAR_MINUTES=10", OnDisk: true,
 		Timeout: soakTimeout, About: aboutFailover},
 	{Name: "trace", Tests: "e2e/trace", Debian: "bench", Env: longWithBars, OnDisk: true,
-		About: "bpf/iotrace datapath/trace"},
+		About: "bpf/iotrace datapath/trace", Timed: true},
 })
 
 // agingPart returns the part that runs one measurement of `bench aging`.
 func agingPart(name string) Part {
-	return Part{Name: "aging-" + name, Suite: "aging", Make: "aging-" + name, About: "datapath/coordinator test/bench/aging.go"}
+	return Part{Name: "aging-" + name, Suite: "aging", Make: "aging-" + name, Timed: true,
+		About: "datapath/coordinator test/bench/aging.go"}
 }
 
 // inSuites puts parts into the tier Long. By default a part's suite has the part's name.
@@ -221,6 +230,7 @@ func inSuites(parts []Part) []Part {
 		p := &parts[i]
 		p.Tier = Long
 		p.Suite = cmp.Or(p.Suite, p.Name)
+		p.Seconds = cmp.Or(p.Seconds, longMinutes[p.Name]*60)
 		p.Timeout = cmp.Or(p.Timeout, 2*time.Hour)
 	}
 	return parts

@@ -17,6 +17,9 @@ const (
 var setupCosts = map[string]int{
 	string(Race): 180, "releases": 100, "test-image": 130, "test-debs": 90, "openid-provider": 10,
 	"deb": 30, "image": 20, "vm": 20, "nspawn": 10, "web": 40, "manual": 20, "initiator": 15,
+	// Only the tier Long needs these. They are estimates.
+	string(Production): 240, "release-image": 400, "test-release": 400, "kubernetes-programs": 600, "old-debs": 100,
+	"debian-roots": 240, "fencing-root": 120, "network-root": 120, "uml-trixie": 60, "minio": 60,
 }
 
 // Table returns all parts.
@@ -25,6 +28,7 @@ func Table() []Part { return slices.Concat(fixedParts, endToEndParts, raceParts,
 const (
 	long         = "LUNAR_LONG=1"
 	longWithBars = "LUNAR_LONG=1 LUNAR_BARS=1"
+	newSeeds     = "LUNAR_FIRST_SEED=$COMMIT_SEED"
 	ownKernels   = ".*OnOwnKernels"
 	slowDaemon   = "daemon:PointsFollow.*|PointsStay.*|PointWithout.*|PointIsRefused.*|PointOfSeveral.*|" +
 		"PointSessions.*|PointGives.*|PointsBring.*|PointsSkip.*|PointsCross.*|RecoveryFrom.*|" +
@@ -186,5 +190,5 @@ var fullParts = []Part{
 	{Name: "new-repairs", Tier: Full, Seconds: 180, UserMode: true, Tests: repairSweep, Timeout: 30 * time.Minute,
 		Env: "LUNAR_FIRST_SEED=$COMMIT_SEED LUNAR_SEEDS=5"},
 	{Name: "new-seeds", Tier: Full, Seconds: 45, Jobs: 2, Tests: "unit -internal/seeds", Uses: "seeds.List",
-		Env: "LUNAR_FIRST_SEED=$COMMIT_SEED"},
+		Env: newSeeds},
 }

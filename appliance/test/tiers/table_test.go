@@ -8,6 +8,8 @@ import (
 	"strings"
 	"sync"
 	"testing"
+
+	"lunar/internal/seeds"
 )
 
 const moduleRoot = "../../.."
@@ -23,13 +25,13 @@ func realTree(t *testing.T) *Tree {
 	return tree
 }
 
-// Each test runs in every `make full`, whatever has changed. If it skips there in favor of a suite, the runner checks
-// that the suite includes the test, and fails a second skip in that suite.
+// Each test runs in a tier below Long. If it skips there in favor of a suite, the runner checks that the suite includes
+// the test, and fails a second skip in that suite.
 func TestEveryTestBelongsToATier(t *testing.T) {
 	tree := realTree(t)
 	owners := map[*Test][]string{}
 	raced := map[*Test]bool{}
-	for _, s := range tree.PlanFull(&Change{}) {
+	for _, s := range tree.Steps.Where(func(s Step) bool { return s.Tier < Long }) {
 		for _, test := range s.Run {
 			if s.ownsTests() || s.Build == Peer {
 				owners[test] = append(owners[test], s.Name)
@@ -126,7 +128,7 @@ func TestPartsAreConsistent(t *testing.T) {
 			t.Errorf("two parts are named %s", p.Name)
 		case p.Tier == Selected && (p.Seconds <= 0 || p.Seconds > selectionSeconds):
 			t.Errorf("%s takes %d s; divide a part that takes more than %d s", p.Name, p.Seconds, selectionSeconds)
-		case p.Tier == Selected && p.Seconds+(Plan{{Part: &p}}).setupSeconds() > coldSelectionSeconds:
+		case p.Tier == Selected && p.Seconds+(Plan{{Part: &p}}).SetupSeconds() > coldSelectionSeconds:
 			t.Errorf("%s never fits the budget of CI", p.Name)
 		case p.Tier == Long && p.About == "" && !p.PerPackage:
 			t.Errorf("no change of the product selects %s", p.Name)
@@ -160,5 +162,44 @@ func TestCIKeepsItsBudgetWhenEverythingChanges(t *testing.T) {
 	fixed := realTree(t).Steps.Where(func(s Step) bool { return s.Tier < Selected })
 	if total := fixed.Seconds() + selectionSeconds; total > limitSeconds {
 		t.Errorf("CI may take %d s by the table; the limit is %d s", total, limitSeconds)
+	}
+}
+
+func TestEveryPartHasADuration(t *testing.T) {
+	parts := map[string]Part{}
+	for _, p := range Table() {
+		parts[p.Name] = p
+		if p.Seconds <= 0 {
+			t.Errorf("%s has no duration; add an estimate to longMinutes in durations.go, or Seconds to its row", p.Name)
+		}
+		if strings.Contains(p.Env, "LUNAR_SEEDS=") && !strings.Contains(p.Env, newSeeds) {
+			t.Errorf("%s repeats the same seeds in every run; add newSeeds to its Env", p.Name)
+		}
+	}
+	for name := range longMinutes {
+		if parts[name].Tier != Long {
+			t.Errorf("longMinutes lists %s, which is no part of the tier Long", name)
+		}
+	}
+	for name := range reducedMinutes {
+		if !strings.Contains(parts[name].Env, "LUNAR_RUNS=") {
+			t.Errorf("reducedMinutes lists %s, which sets no LUNAR_RUNS", name)
+		}
+	}
+}
+
+func TestKeptSeedsNameSimulations(t *testing.T) {
+	tree := realTree(t)
+	for folder := range tree.packages {
+		kept, err := seeds.Kept(path.Join(moduleRoot, folder))
+		if err != nil {
+			t.Error(err)
+		}
+		for name := range kept {
+			runsThem := func(test *Test) bool { return test.Folder == folder && test.Name == name && test.uses("seeds.List") }
+			if !slices.ContainsFunc(tree.Tests, runsThem) {
+				t.Errorf("%s keeps seeds for %s, but has no such test that calls seeds.List", folder, name)
+			}
+		}
 	}
 }
