@@ -55,9 +55,8 @@
 // CI always runs static checks, `make test` and the safety tests. It fills its remaining time budget according to the
 // changes since `.ci/base` (or `BASE=COMMIT`).
 //
-// `make stress` repeats new and changed tests under CPU load: unit tests 100 times, others 3 times, or `COUNT=N`.
+// Clones share builds in `~/.cache/lunar` (`LUNAR_CACHE`), which you can delete between runs. `make full` then
+// forgets its passes, failures and measured durations.
 //
-// Clones share builds in `~/.cache/lunar` (`LUNAR_CACHE`), which you can delete between runs.
-//
-// `make full` resumes from .ci/full.json unless you set RESTART=1, and updates .ci/base on success.
+// appliance/docs/development/testing.md describes `make full` and `make stress`.
 package test

@@ -62,6 +62,10 @@ func (tree *Tree) rankForFull(c *Change, estimate func(Step) int) (candidates []
 	}
 	for i, s := range candidates {
 		candidates[i].seconds = estimate(s.Step)
+		// A small change of a helper marks many slow tests as changed, which must not crowd out the change's subject.
+		if s.rank == rankChangedTest && s.Tier == Long && candidates[i].seconds > selectionSeconds {
+			candidates[i].rank = rankAbout
+		}
 	}
 	slices.SortStableFunc(candidates, compareCloseness)
 	return candidates

@@ -41,6 +41,18 @@ func TestFullFillsItsBudgetByCloseness(t *testing.T) {
 	}
 }
 
+func TestSlowChangedTestsCompeteByLines(t *testing.T) {
+	slow := &Test{Folder: "e2e", Name: "TestSlow"}
+	tree := &Tree{Steps: Plan{
+		{Part: &Part{Name: "slow", Tier: Long, Seconds: 1000}, Run: []*Test{slow}},
+		{Part: &Part{Name: "subject", Tier: Long, Seconds: 1000, About: "disk"}},
+	}}
+	change := &Change{Lines: map[string]int{"disk/a.go": 9, "e2e/a_test.go": 1}, Tests: map[*Test]bool{slow: true}}
+	if plan, _ := tree.PlanFull(change, nil, Budget{1000, tableSeconds}); !slices.Equal(plan.Names(), []string{"subject"}) {
+		t.Errorf("the plan is %v", plan.Names())
+	}
+}
+
 func TestCorrectionSelects(t *testing.T) {
 	for file, want := range map[string]string{
 		"README.md":                      "pages quick",
