@@ -52,13 +52,15 @@ type Faults struct {
 	ReadLatency time.Duration
 	// Hold makes the reads of blocks that begin with these bytes wait until the next Heal or Set.
 	Hold string
+	// HoldWrites does the same for the writes whose data begins with these bytes. Other requests overtake them.
+	HoldWrites string
 }
 
 // Outcome says what the previous Faults have caused.
 type Outcome struct {
 	Failed      bool // the request of FailAt has come while the power was on
 	LostSectors int
-	Matched     int // reads that Hold has matched, also after Heal
+	Matched     int // requests that Hold or HoldWrites has matched, also after Heal
 }
 
 // controlMessage is a message to the child, which answers with an Outcome.

@@ -95,6 +95,7 @@ func (f *diskFile) Read(_ context.Context, _ fs.FileHandle, p []byte, off int64)
 
 // Write implements fs.NodeWriter.
 func (f *diskFile) Write(_ context.Context, _ fs.FileHandle, p []byte, off int64) (uint32, syscall.Errno) {
+	f.state.awaitWriteRelease(p)
 	return uint32(len(p)), f.state.write(p, off)
 }
 

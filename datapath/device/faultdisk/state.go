@@ -26,7 +26,7 @@ type diskState struct {
 	outcome Outcome
 	failed  int64 // the offset of the request that has failed
 	off     bool
-	held    chan struct{} // closed when held reads may go on; nil if none has to wait
+	held    chan struct{} // closed when held requests may go on; nil if none has to wait
 }
 
 // awaitRelease waits if the block at off is to be held.
@@ -43,7 +43,21 @@ func (s *diskState) awaitRelease(off int64) {
 	}
 }
 
-// release lets the held reads go on. The caller holds mu.
+// awaitWriteRelease waits if the write of p is to be held.
+func (s *diskState) awaitWriteRelease(p []byte) {
+	s.mu.Lock()
+	held := s.held
+	matches := s.faults.HoldWrites != "" && bytes.HasPrefix(p, []byte(s.faults.HoldWrites))
+	if matches {
+		s.outcome.Matched++
+	}
+	s.mu.Unlock()
+	if matches && held != nil {
+		<-held
+	}
+}
+
+// release lets the held requests go on. The caller holds mu.
 func (s *diskState) release() {
 	if s.held != nil {
 		close(s.held)
@@ -81,7 +95,7 @@ func (s *diskState) obey(c controlMessage) Outcome {
 	previous := s.outcome
 	s.faults = c.Faults
 	s.release()
-	if c.Faults.Hold != "" {
+	if c.Faults.Hold != "" || c.Faults.HoldWrites != "" {
 		s.held = make(chan struct{})
 	}
 	s.outcome = Outcome{}
