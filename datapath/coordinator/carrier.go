@@ -78,6 +78,7 @@ type activeTransfer struct {
 	t       *protocol.Transfer
 	im      *image
 	rangeOp protocol.Op
+	pending protocol.PendingIO // of a write
 	io      uring.Op
 	write   mappingWrite // instead of io
 	batch   bool         // write is in use
@@ -213,6 +214,9 @@ func (im *image) prepareTransfer(t *protocol.Transfer) *activeTransfer {
 		im.wake(im.table.End(&f.rangeOp))
 		return nil
 	}
+	if t.Write {
+		im.beginSharedWrite(&f.pending, r, t.Limit)
+	}
 	f.im, f.batch = im, mode == writeBatched
 	f.saving = t.Write && im.saver.Load().Needs(f.rangeOp.Range)
 	if f.batch {
@@ -326,7 +330,12 @@ func (f *activeTransfer) ioReleased() {
 // finish releases the transfer's range and ends its call.
 func (f *activeTransfer) finish(done bool) *protocol.Transfer {
 	c := f.carrier.c
-	f.im.release(&f.rangeOp)
+	f.im.mu.Lock()
+	if f.t.Write {
+		f.im.writes.pending.End(&f.pending)
+	}
+	f.im.releaseLocked(&f.rangeOp)
+	f.im.mu.Unlock()
 	f.im, f.carrier, f.io.Buf, f.io.File, f.write.p = nil, nil, nil, nil, nil
 	f.t.Done = done
 	c.term.calls.Done()

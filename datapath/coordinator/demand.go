@@ -2,6 +2,7 @@ package coordinator
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"time"
 
@@ -57,7 +58,7 @@ func (im *image) grantOnDemand(r layout.Range) {
 		im.table.MarkMissing(protocol.Everywhere)
 	}
 	if im.regions.granting || im.view != nil || c.opts.SharedKernel || c.withheld.Load() || !im.table.NeedsGrant(r) ||
-		!im.regions.settled(protocol.Regions(r).Off, time.Now()) {
+		!im.regions.settled(protocol.Regions(r).Off, time.Now()) || im.writes.timer.HasStalled() {
 		return
 	}
 	im.regions.granting = true
@@ -70,7 +71,9 @@ func (im *image) grantOnDemand(r layout.Range) {
 		im.regions.granting = false
 		if err != nil && c.term.ctx.Err() == nil && !im.closed {
 			im.regions.all = time.Now() // delay the next try
-			c.opts.Log.Warn("cannot grant a layout to other nodes", "image", im.path, "off", window.Off, "err", err)
+			if !errors.Is(err, context.DeadlineExceeded) {
+				c.opts.Log.Warn("cannot grant a layout to other nodes", "image", im.path, "off", window.Off, "err", err)
+			}
 		}
 	})
 }
@@ -98,7 +101,8 @@ func (c *Coordinator) Regrant(
 	return nil
 }
 
-// grantInSteps grants a window to the remote holders, and lets waiting I/O run between the steps.
+// grantInSteps grants a window to the remote holders, and lets waiting I/O run between the steps. All redirected I/O
+// of the window queues behind a step, so the grant is given up if a step would wait for a stalled write.
 func (im *image) grantInSteps(ctx context.Context, window layout.Range) (err error) {
 	err = im.loadRange(ctx, window)
 	for at := window.Off; err == nil; {
@@ -106,10 +110,12 @@ func (im *image) grantInSteps(ctx context.Context, window layout.Range) (err err
 		if rest.Len <= 0 {
 			break
 		}
-		err = im.freezeMapping(ctx, rest, func() (err error) {
+		step, cancel := context.WithTimeout(ctx, protocol.StallAge)
+		err = im.freezeMapping(step, rest, func() (err error) {
 			at, err = im.grantFront(rest)
 			return err
 		})
+		cancel()
 	}
 	return err
 }

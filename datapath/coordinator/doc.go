@@ -13,6 +13,7 @@
 //   - audit.go, invariants_*.go: checks against FIEMAP, under the build tag invariants
 //   - redirect.go, write.go, bytes.go, copy.go, cas*.go: blocking I/O
 //   - limit.go, places.go: changes that are late, and the locks that are kept for their retries
+//   - stalls.go: passing stalled writes on to all nodes, under the rules of protocol/stall.go
 //   - carrier.go, batch.go, aio.go: I/O on lanes; batches of allocating writes
 //   - unit.go, fill_log.go: first writes fill their allocation units, which bounds the extents
 //   - namespace.go, resize.go, files.go, xattr.go, disk_identity.go, locks.go: calls on images and files

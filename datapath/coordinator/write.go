@@ -88,10 +88,10 @@ func (im *image) writeByMode(ctx context.Context, wait changeWait, r layout.Rang
 				return errWriteWaited
 			case mode == writeInPlace:
 				made = true
-				return im.overwriteInTime(wait, p, r.Off, held, fua)
+				return im.asSharedWrite(ctx, r, func() error { return im.overwriteInTime(wait, p, r.Off, held, fua) })
 			case mode == writeBatched && im.c.term.barrierPassed():
 				made = true
-				return im.writeInTime(waitOf(ctx), p, r.Off, held)
+				return im.asSharedWrite(ctx, r, func() error { return im.writeInTime(waitOf(ctx), p, r.Off, held) })
 			}
 			return nil
 		})

@@ -16,6 +16,8 @@
 //   - LockTable and OwnLocks are the coordinator's and a node's side of file locks.
 //   - View is a holder's side of one image: an immutable value that lanes read without a lock.
 //   - PendingSet tracks one lane's I/O in flight, so that a recalled range can be drained.
+//   - StallTable and WriteGate are the coordinator's and a node's side of stalled writes. StallTimer, which has a
+//     clock, schedules the search for them.
 //
 // Callers serialise access to all mutable types: Term and the locks under a mutex of the volume,
 // RangeTable and updates of the View under one of the image, PendingSet on its lane's thread.

@@ -1,12 +1,19 @@
 package protocol
 
-import "lunar/datapath/layout"
+import (
+	"sync/atomic"
+	"time"
+
+	"lunar/datapath/layout"
+)
 
 // PendingIO is one I/O in flight. Its owner embeds it and may reuse it after End.
 type PendingIO struct {
 	layout.Range
 	next, prev *PendingIO
 	seq        uint64
+	stallsAt   time.Time    // zero unless it is a write
+	aborted    *atomic.Bool // of a write; may be nil
 }
 
 // PendingSet tracks the I/Os in flight on one lane. Only the lane's thread may use it. Begin and
@@ -38,10 +45,19 @@ func (fs *PendingSet) Begin(f *PendingIO, r layout.Range) {
 	f.prev.next, fs.root.prev = f, f
 }
 
+// BeginWrite is Begin for a write, which counts as stalled from stallsAt, or once aborted is set. aborted may be nil.
+func (fs *PendingSet) BeginWrite(f *PendingIO, r layout.Range, stallsAt time.Time, aborted *atomic.Bool) {
+	fs.Begin(f, r)
+	f.stallsAt = stallsAt
+	f.aborted = aborted
+}
+
 // End removes f and completes the drains that waited only for it.
 func (fs *PendingSet) End(f *PendingIO) {
 	f.prev.next, f.next.prev = f.next, f.prev
 	f.prev, f.next = nil, nil
+	f.stallsAt = time.Time{}
+	f.aborted = nil
 	fs.count--
 	if len(fs.drains) > 0 {
 		fs.completeDrains(f)
@@ -81,6 +97,38 @@ func (fs *PendingSet) Drain(r layout.Range, done func()) {
 		return
 	}
 	fs.drains = append(fs.drains, d)
+}
+
+// Stalled returns the ranges of the writes that are stalled at now. next is the earliest time from which one of the
+// writes counts as stalled, or zero if no write is in flight.
+func (fs *PendingSet) Stalled(now time.Time) (stalled layout.Ranges, next time.Time) {
+	set := layout.RangeSet{Limit: maxStalledRanges}
+	for f := fs.root.next; f != nil && f != &fs.root; f = f.next {
+		at := f.stallsAt
+		if at.IsZero() {
+			continue
+		}
+		if f.aborted != nil && f.aborted.Load() {
+			at = now
+		}
+		if !at.After(now) {
+			set.Add(f.Range)
+		}
+		if next.IsZero() || at.Before(next) {
+			next = at
+		}
+	}
+	return set.Take(), next
+}
+
+// Overlaps reports whether an I/O in r is in flight.
+func (fs *PendingSet) Overlaps(r layout.Range) bool {
+	for f := fs.root.next; f != nil && f != &fs.root; f = f.next {
+		if f.Overlaps(r) {
+			return true
+		}
+	}
+	return false
 }
 
 // Count returns the number of I/Os in flight.

@@ -87,6 +87,13 @@ func (t *RangeTable) Changing() bool {
 	return slices.ContainsFunc(t.ops, func(op *Op) bool { return op.Change })
 }
 
+// Changes reports whether a Change that may alter the content of r has its range.
+func (t *RangeTable) Changes(r layout.Range) bool {
+	return slices.ContainsFunc(t.ops, func(op *Op) bool {
+		return op.Change && op.admitted && op.Recalls == FromAll && op.Range.Overlaps(r)
+	})
+}
+
 // NextGeneration numbers a grant.
 func (t *RangeTable) NextGeneration() uint64 {
 	t.generation++

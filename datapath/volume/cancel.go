@@ -46,9 +46,10 @@ func (u Unit) continueWait(lane int, waited waitLimit) {
 
 // Cancel ends the lane's operations whose flag is set. Those that wait on this node end at once.
 // Those that were sent end when they can have no later effect: see unanswered.go. Direct I/O in
-// flight runs to completion.
+// flight runs to completion, and a write counts as stalled until then.
 func (u Unit) Cancel(lane int) {
 	im := u.Image
+	im.scanStalls(lane)
 	im.unpark(lane, time.Time{})
 	im.lanes[lane].unmaps.cancel()
 	im.v.retryIf(func(rc *remoteCall) bool { return rc.im == im && rc.limit.cancelled() })

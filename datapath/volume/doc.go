@@ -19,6 +19,7 @@
 //   - layout_cache.go, window_table.go: the limit on the memory of layouts
 //   - flush.go, unmap.go, cas.go, copy.go, mapped.go, bytes.go, blocking.go: the other operations
 //   - unit.go, cancel.go, unanswered.go: wait limits and cancellation for initiators
+//   - stalls.go: reporting stalled writes, and the writes that wait for them
 //   - movable.go, changelog.go, exclusive.go: what a move to another volume needs of each node
 //   - follow.go, term.go, attachment.go, remotecall.go, offline.go: takeovers, and retries across them
 //   - monitor.go, path.go, disk_state.go, device.go, writer.go: the disk path
@@ -72,6 +73,8 @@
 //     redirected change fails, and its abort completes, only when the coordinator has ended it or has been replaced. A
 //     node that is cut off, paused or without a coordinator waits for the attempt's deadline instead. Either wait is
 //     limited to 60 s, except during an array pause.
+//   - A write that stalls after its submission blocks later writes and unmaps of its range on all nodes. Package
+//     protocol has the rules, in stall.go.
 //
 // # Retries
 //

@@ -26,7 +26,7 @@ func (v *Volume) Follow(ctx context.Context, c protocol.Coordinator) error {
 // FollowAndNotify is Follow, and calls answered when c has answered for the first time, before it attaches the images.
 func (v *Volume) FollowAndNotify(ctx context.Context, c protocol.Coordinator, answered func()) error {
 	began := time.Now()
-	t, images, err := v.beginTerm(c)
+	t, images, err := v.beginTerm(ctx, c)
 	if err != nil {
 		return err
 	}
@@ -56,8 +56,8 @@ func (v *Volume) FollowAndNotify(ctx context.Context, c protocol.Coordinator, an
 // HasFollowed reports whether a Follow has ever succeeded. The epoch does not tell, since Follow sets it first.
 func (v *Volume) HasFollowed() bool { return v.hasFollowed.Load() }
 
-// Orphan records that there is no coordinator. Direct I/O continues. Other operations wait for the
-// next Follow, for Options.Redirected at most.
+// Orphan records that there is no coordinator. Direct I/O continues, but writes only for
+// protocol.UnknownGrace. Other operations wait for the next Follow, for Options.Redirected at most.
 func (v *Volume) Orphan() {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -90,7 +90,7 @@ func (v *Volume) OrphanAfterAnswers() {
 
 // beginTerm makes c the coordinator and returns the images open at that moment. Images opened later
 // attach to c themselves.
-func (v *Volume) beginTerm(c protocol.Coordinator) (*term, []*Image, error) {
+func (v *Volume) beginTerm(ctx context.Context, c protocol.Coordinator) (*term, []*Image, error) {
 	t := newTerm(c, c.Epoch())
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -105,6 +105,7 @@ func (v *Volume) beginTerm(c protocol.Coordinator) (*term, []*Image, error) {
 	}
 	v.term.Store(t)
 	was.end()
+	v.stalls.follow(ctx, t)
 	images := make([]*Image, 0, len(v.images))
 	for _, im := range v.images {
 		images = append(images, im)

@@ -43,6 +43,12 @@ func (im *Image) unmap(lane int, off, n int64, limit waitLimit, done func(error)
 		done(err)
 		return
 	}
+	if n > 0 && im.blocksWrite(r) { // the stalled write may be filling what the view shows as a hole
+		waits := limit.started()
+		im.park(lane, parkedIO{span: r, write: true, limit: waits,
+			restart: func() { im.unmap(lane, off, n, waits, done) }, fail: done})
+		return
+	}
 	if n == 0 || !view.Waits(r) && view.Layout.Is(r, func(s layout.State) bool { return s == layout.Hole }) {
 		done(nil)
 		return

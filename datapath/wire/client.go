@@ -39,6 +39,7 @@ type Client struct {
 
 	running atomic.Int64 // recalls that holders execute
 	clock   coordinatorClock
+	link    atomic.Pointer[link] // of the latest turn
 
 	mu         sync.Mutex  // guards what follows
 	conn       *clientConn // the current connection, or nil

@@ -92,6 +92,7 @@ func (cc *clientConn) run() error {
 		return err
 	}
 	cc.link = l
+	cc.c.link.Store(l)
 	err = cc.runSession(l)
 	if _, refused := failureOf(err); refused && l.id != 0 && !cc.accepted.Load() {
 		cc.refused.Store(true)

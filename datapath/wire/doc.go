@@ -48,7 +48,7 @@
 //	server_calls.go, server_files.go          the Server's handlers
 //	outbox.go, merge.go                       resending and merging
 //	deadline.go                               deadlines of changes; unanswered changes
-//	locks.go, snapshots.go                    both sides of these calls
+//	locks.go, snapshots.go, stalls.go         both sides of these calls
 //	codec.go, errors.go                       encoding of messages and errors
 //	options.go, limits.go, socket.go          configuration
 package wire

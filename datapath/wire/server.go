@@ -254,6 +254,10 @@ func (sv *Server) execute(ctx context.Context, method string, run func(ctx conte
 }
 
 func (sv *Server) interceptUnary(ctx context.Context, req any, info *grpc.UnaryServerInfo, next grpc.UnaryHandler) (res any, err error) {
+	if info.FullMethod == wirepb.Layouts_ExchangeStalls_FullMethodName {
+		res, err = next(ctx, req)
+		return res, sv.errs.status(err)
+	}
 	err = sv.execute(ctx, info.FullMethod, func(ctx context.Context) (err error) {
 		res, err = next(ctx, req)
 		return err

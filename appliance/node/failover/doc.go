@@ -87,5 +87,5 @@
 //   - It stops its own sector I/O, mounts the volume and passes the mount to the guard.
 //   - Every node reclaims its file locks, attaches its images under the new epoch, waits for its I/O under the old
 //     layouts, and acknowledges the term. Direct I/O continues, but no extent changes and no lock is granted until all
-//     nodes have acknowledged or are fenced.
+//     nodes have acknowledged or are fenced. Writes also wait if a node stays silent for protocol.UnknownGrace.
 package failover

@@ -1323,6 +1323,218 @@ func (x *RegrantRequest) GetRange() *Range {
 	return nil
 }
 
+type ImageStalls struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Image         uint64                 `protobuf:"varint,1,opt,name=image,proto3" json:"image,omitempty"`
+	Ranges        []*Range               `protobuf:"bytes,2,rep,name=ranges,proto3" json:"ranges,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ImageStalls) Reset() {
+	*x = ImageStalls{}
+	mi := &file_layouts_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ImageStalls) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ImageStalls) ProtoMessage() {}
+
+func (x *ImageStalls) ProtoReflect() protoreflect.Message {
+	mi := &file_layouts_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ImageStalls.ProtoReflect.Descriptor instead.
+func (*ImageStalls) Descriptor() ([]byte, []int) {
+	return file_layouts_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *ImageStalls) GetImage() uint64 {
+	if x != nil {
+		return x.Image
+	}
+	return 0
+}
+
+func (x *ImageStalls) GetRanges() []*Range {
+	if x != nil {
+		return x.Ranges
+	}
+	return nil
+}
+
+type StallReport struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	Epoch         uint64                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	Incarnation   uint64                 `protobuf:"varint,3,opt,name=incarnation,proto3" json:"incarnation,omitempty"` // of the node's last Hello
+	Link          uint64                 `protobuf:"varint,4,opt,name=link,proto3" json:"link,omitempty"`
+	Number        uint64                 `protobuf:"varint,5,opt,name=number,proto3" json:"number,omitempty"` // grows
+	Stalls        []*ImageStalls         `protobuf:"bytes,6,rep,name=stalls,proto3" json:"stalls,omitempty"`  // all that the node has
+	Known         uint64                 `protobuf:"varint,7,opt,name=known,proto3" json:"known,omitempty"`   // the version of its last notice, or 0
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StallReport) Reset() {
+	*x = StallReport{}
+	mi := &file_layouts_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StallReport) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StallReport) ProtoMessage() {}
+
+func (x *StallReport) ProtoReflect() protoreflect.Message {
+	mi := &file_layouts_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StallReport.ProtoReflect.Descriptor instead.
+func (*StallReport) Descriptor() ([]byte, []int) {
+	return file_layouts_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *StallReport) GetVolume() string {
+	if x != nil {
+		return x.Volume
+	}
+	return ""
+}
+
+func (x *StallReport) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+func (x *StallReport) GetIncarnation() uint64 {
+	if x != nil {
+		return x.Incarnation
+	}
+	return 0
+}
+
+func (x *StallReport) GetLink() uint64 {
+	if x != nil {
+		return x.Link
+	}
+	return 0
+}
+
+func (x *StallReport) GetNumber() uint64 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+func (x *StallReport) GetStalls() []*ImageStalls {
+	if x != nil {
+		return x.Stalls
+	}
+	return nil
+}
+
+func (x *StallReport) GetKnown() uint64 {
+	if x != nil {
+		return x.Known
+	}
+	return 0
+}
+
+type StallNotice struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Version       uint64                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
+	Stalls        []*ImageStalls         `protobuf:"bytes,2,rep,name=stalls,proto3" json:"stalls,omitempty"`                            // of the coordinator and the other nodes
+	Unknown       []uint64               `protobuf:"varint,3,rep,packed,name=unknown,proto3" json:"unknown,omitempty"`                  // images that a silent node may write
+	AllUnknown    bool                   `protobuf:"varint,4,opt,name=all_unknown,json=allUnknown,proto3" json:"all_unknown,omitempty"` // a silent node may have layouts of an older term
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StallNotice) Reset() {
+	*x = StallNotice{}
+	mi := &file_layouts_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StallNotice) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StallNotice) ProtoMessage() {}
+
+func (x *StallNotice) ProtoReflect() protoreflect.Message {
+	mi := &file_layouts_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StallNotice.ProtoReflect.Descriptor instead.
+func (*StallNotice) Descriptor() ([]byte, []int) {
+	return file_layouts_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *StallNotice) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *StallNotice) GetStalls() []*ImageStalls {
+	if x != nil {
+		return x.Stalls
+	}
+	return nil
+}
+
+func (x *StallNotice) GetUnknown() []uint64 {
+	if x != nil {
+		return x.Unknown
+	}
+	return nil
+}
+
+func (x *StallNotice) GetAllUnknown() bool {
+	if x != nil {
+		return x.AllUnknown
+	}
+	return false
+}
+
 type AcknowledgeRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Epoch         uint64                 `protobuf:"varint,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
@@ -1332,7 +1544,7 @@ type AcknowledgeRequest struct {
 
 func (x *AcknowledgeRequest) Reset() {
 	*x = AcknowledgeRequest{}
-	mi := &file_layouts_proto_msgTypes[19]
+	mi := &file_layouts_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1344,7 +1556,7 @@ func (x *AcknowledgeRequest) String() string {
 func (*AcknowledgeRequest) ProtoMessage() {}
 
 func (x *AcknowledgeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[19]
+	mi := &file_layouts_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1357,7 +1569,7 @@ func (x *AcknowledgeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcknowledgeRequest.ProtoReflect.Descriptor instead.
 func (*AcknowledgeRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{19}
+	return file_layouts_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *AcknowledgeRequest) GetEpoch() uint64 {
@@ -1382,7 +1594,7 @@ type Held struct {
 
 func (x *Held) Reset() {
 	*x = Held{}
-	mi := &file_layouts_proto_msgTypes[20]
+	mi := &file_layouts_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1394,7 +1606,7 @@ func (x *Held) String() string {
 func (*Held) ProtoMessage() {}
 
 func (x *Held) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[20]
+	mi := &file_layouts_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1407,7 +1619,7 @@ func (x *Held) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Held.ProtoReflect.Descriptor instead.
 func (*Held) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{20}
+	return file_layouts_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Held) GetFlock() bool {
@@ -1464,7 +1676,7 @@ type LockRequest struct {
 
 func (x *LockRequest) Reset() {
 	*x = LockRequest{}
-	mi := &file_layouts_proto_msgTypes[21]
+	mi := &file_layouts_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1476,7 +1688,7 @@ func (x *LockRequest) String() string {
 func (*LockRequest) ProtoMessage() {}
 
 func (x *LockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[21]
+	mi := &file_layouts_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1489,7 +1701,7 @@ func (x *LockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockRequest.ProtoReflect.Descriptor instead.
 func (*LockRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{21}
+	return file_layouts_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *LockRequest) GetCall() *Call {
@@ -1536,7 +1748,7 @@ type LockReply struct {
 
 func (x *LockReply) Reset() {
 	*x = LockReply{}
-	mi := &file_layouts_proto_msgTypes[22]
+	mi := &file_layouts_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1548,7 +1760,7 @@ func (x *LockReply) String() string {
 func (*LockReply) ProtoMessage() {}
 
 func (x *LockReply) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[22]
+	mi := &file_layouts_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1561,7 +1773,7 @@ func (x *LockReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockReply.ProtoReflect.Descriptor instead.
 func (*LockReply) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{22}
+	return file_layouts_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *LockReply) GetGranted() bool {
@@ -1623,7 +1835,7 @@ type FileHeld struct {
 
 func (x *FileHeld) Reset() {
 	*x = FileHeld{}
-	mi := &file_layouts_proto_msgTypes[23]
+	mi := &file_layouts_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1635,7 +1847,7 @@ func (x *FileHeld) String() string {
 func (*FileHeld) ProtoMessage() {}
 
 func (x *FileHeld) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[23]
+	mi := &file_layouts_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1648,7 +1860,7 @@ func (x *FileHeld) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FileHeld.ProtoReflect.Descriptor instead.
 func (*FileHeld) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{23}
+	return file_layouts_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *FileHeld) GetImage() uint64 {
@@ -1677,7 +1889,7 @@ type ClaimRequest struct {
 
 func (x *ClaimRequest) Reset() {
 	*x = ClaimRequest{}
-	mi := &file_layouts_proto_msgTypes[24]
+	mi := &file_layouts_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1689,7 +1901,7 @@ func (x *ClaimRequest) String() string {
 func (*ClaimRequest) ProtoMessage() {}
 
 func (x *ClaimRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[24]
+	mi := &file_layouts_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1702,7 +1914,7 @@ func (x *ClaimRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClaimRequest.ProtoReflect.Descriptor instead.
 func (*ClaimRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{24}
+	return file_layouts_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ClaimRequest) GetEpoch() uint64 {
@@ -1743,7 +1955,7 @@ type ClaimReply struct {
 
 func (x *ClaimReply) Reset() {
 	*x = ClaimReply{}
-	mi := &file_layouts_proto_msgTypes[25]
+	mi := &file_layouts_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1755,7 +1967,7 @@ func (x *ClaimReply) String() string {
 func (*ClaimReply) ProtoMessage() {}
 
 func (x *ClaimReply) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[25]
+	mi := &file_layouts_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1768,7 +1980,7 @@ func (x *ClaimReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClaimReply.ProtoReflect.Descriptor instead.
 func (*ClaimReply) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{25}
+	return file_layouts_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ClaimReply) GetSince() uint64 {
@@ -1796,7 +2008,7 @@ type WriteBytesRequest struct {
 
 func (x *WriteBytesRequest) Reset() {
 	*x = WriteBytesRequest{}
-	mi := &file_layouts_proto_msgTypes[26]
+	mi := &file_layouts_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1808,7 +2020,7 @@ func (x *WriteBytesRequest) String() string {
 func (*WriteBytesRequest) ProtoMessage() {}
 
 func (x *WriteBytesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[26]
+	mi := &file_layouts_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1821,7 +2033,7 @@ func (x *WriteBytesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteBytesRequest.ProtoReflect.Descriptor instead.
 func (*WriteBytesRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{26}
+	return file_layouts_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *WriteBytesRequest) GetCall() *Call {
@@ -1862,7 +2074,7 @@ type CompareAndWriteRequest struct {
 
 func (x *CompareAndWriteRequest) Reset() {
 	*x = CompareAndWriteRequest{}
-	mi := &file_layouts_proto_msgTypes[27]
+	mi := &file_layouts_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1874,7 +2086,7 @@ func (x *CompareAndWriteRequest) String() string {
 func (*CompareAndWriteRequest) ProtoMessage() {}
 
 func (x *CompareAndWriteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[27]
+	mi := &file_layouts_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1887,7 +2099,7 @@ func (x *CompareAndWriteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompareAndWriteRequest.ProtoReflect.Descriptor instead.
 func (*CompareAndWriteRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{27}
+	return file_layouts_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *CompareAndWriteRequest) GetCall() *Call {
@@ -1948,7 +2160,7 @@ type CompareAndWriteReply struct {
 
 func (x *CompareAndWriteReply) Reset() {
 	*x = CompareAndWriteReply{}
-	mi := &file_layouts_proto_msgTypes[28]
+	mi := &file_layouts_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1960,7 +2172,7 @@ func (x *CompareAndWriteReply) String() string {
 func (*CompareAndWriteReply) ProtoMessage() {}
 
 func (x *CompareAndWriteReply) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[28]
+	mi := &file_layouts_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1973,7 +2185,7 @@ func (x *CompareAndWriteReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompareAndWriteReply.ProtoReflect.Descriptor instead.
 func (*CompareAndWriteReply) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{28}
+	return file_layouts_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *CompareAndWriteReply) GetMiscompare() int64 {
@@ -1995,7 +2207,7 @@ type CopyRequest struct {
 
 func (x *CopyRequest) Reset() {
 	*x = CopyRequest{}
-	mi := &file_layouts_proto_msgTypes[29]
+	mi := &file_layouts_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2007,7 +2219,7 @@ func (x *CopyRequest) String() string {
 func (*CopyRequest) ProtoMessage() {}
 
 func (x *CopyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[29]
+	mi := &file_layouts_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2020,7 +2232,7 @@ func (x *CopyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyRequest.ProtoReflect.Descriptor instead.
 func (*CopyRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{29}
+	return file_layouts_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *CopyRequest) GetTo() *Call {
@@ -2061,7 +2273,7 @@ type MappedRequest struct {
 
 func (x *MappedRequest) Reset() {
 	*x = MappedRequest{}
-	mi := &file_layouts_proto_msgTypes[30]
+	mi := &file_layouts_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2073,7 +2285,7 @@ func (x *MappedRequest) String() string {
 func (*MappedRequest) ProtoMessage() {}
 
 func (x *MappedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[30]
+	mi := &file_layouts_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2086,7 +2298,7 @@ func (x *MappedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MappedRequest.ProtoReflect.Descriptor instead.
 func (*MappedRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{30}
+	return file_layouts_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *MappedRequest) GetCall() *Call {
@@ -2113,7 +2325,7 @@ type MappedReply struct {
 
 func (x *MappedReply) Reset() {
 	*x = MappedReply{}
-	mi := &file_layouts_proto_msgTypes[31]
+	mi := &file_layouts_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2125,7 +2337,7 @@ func (x *MappedReply) String() string {
 func (*MappedReply) ProtoMessage() {}
 
 func (x *MappedReply) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[31]
+	mi := &file_layouts_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2138,7 +2350,7 @@ func (x *MappedReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MappedReply.ProtoReflect.Descriptor instead.
 func (*MappedReply) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{31}
+	return file_layouts_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *MappedReply) GetHole() bool {
@@ -2169,7 +2381,7 @@ type CreateRequest struct {
 
 func (x *CreateRequest) Reset() {
 	*x = CreateRequest{}
-	mi := &file_layouts_proto_msgTypes[32]
+	mi := &file_layouts_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2181,7 +2393,7 @@ func (x *CreateRequest) String() string {
 func (*CreateRequest) ProtoMessage() {}
 
 func (x *CreateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[32]
+	mi := &file_layouts_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2194,7 +2406,7 @@ func (x *CreateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateRequest.ProtoReflect.Descriptor instead.
 func (*CreateRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{32}
+	return file_layouts_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *CreateRequest) GetMeta() *Meta {
@@ -2248,7 +2460,7 @@ type Progress struct {
 
 func (x *Progress) Reset() {
 	*x = Progress{}
-	mi := &file_layouts_proto_msgTypes[33]
+	mi := &file_layouts_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2260,7 +2472,7 @@ func (x *Progress) String() string {
 func (*Progress) ProtoMessage() {}
 
 func (x *Progress) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[33]
+	mi := &file_layouts_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2273,7 +2485,7 @@ func (x *Progress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Progress.ProtoReflect.Descriptor instead.
 func (*Progress) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{33}
+	return file_layouts_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Progress) GetBytes() int64 {
@@ -2293,7 +2505,7 @@ type DeleteRequest struct {
 
 func (x *DeleteRequest) Reset() {
 	*x = DeleteRequest{}
-	mi := &file_layouts_proto_msgTypes[34]
+	mi := &file_layouts_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2305,7 +2517,7 @@ func (x *DeleteRequest) String() string {
 func (*DeleteRequest) ProtoMessage() {}
 
 func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[34]
+	mi := &file_layouts_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2318,7 +2530,7 @@ func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{34}
+	return file_layouts_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *DeleteRequest) GetMeta() *Meta {
@@ -2346,7 +2558,7 @@ type RenameRequest struct {
 
 func (x *RenameRequest) Reset() {
 	*x = RenameRequest{}
-	mi := &file_layouts_proto_msgTypes[35]
+	mi := &file_layouts_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2358,7 +2570,7 @@ func (x *RenameRequest) String() string {
 func (*RenameRequest) ProtoMessage() {}
 
 func (x *RenameRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[35]
+	mi := &file_layouts_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2371,7 +2583,7 @@ func (x *RenameRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenameRequest.ProtoReflect.Descriptor instead.
 func (*RenameRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{35}
+	return file_layouts_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *RenameRequest) GetMeta() *Meta {
@@ -2407,7 +2619,7 @@ type ResizeRequest struct {
 
 func (x *ResizeRequest) Reset() {
 	*x = ResizeRequest{}
-	mi := &file_layouts_proto_msgTypes[36]
+	mi := &file_layouts_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2419,7 +2631,7 @@ func (x *ResizeRequest) String() string {
 func (*ResizeRequest) ProtoMessage() {}
 
 func (x *ResizeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[36]
+	mi := &file_layouts_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2432,7 +2644,7 @@ func (x *ResizeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResizeRequest.ProtoReflect.Descriptor instead.
 func (*ResizeRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{36}
+	return file_layouts_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ResizeRequest) GetMeta() *Meta {
@@ -2474,7 +2686,7 @@ type CloneRequest struct {
 
 func (x *CloneRequest) Reset() {
 	*x = CloneRequest{}
-	mi := &file_layouts_proto_msgTypes[37]
+	mi := &file_layouts_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2486,7 +2698,7 @@ func (x *CloneRequest) String() string {
 func (*CloneRequest) ProtoMessage() {}
 
 func (x *CloneRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[37]
+	mi := &file_layouts_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2499,7 +2711,7 @@ func (x *CloneRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneRequest.ProtoReflect.Descriptor instead.
 func (*CloneRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{37}
+	return file_layouts_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *CloneRequest) GetMeta() *Meta {
@@ -2531,7 +2743,7 @@ type ListRequest struct {
 
 func (x *ListRequest) Reset() {
 	*x = ListRequest{}
-	mi := &file_layouts_proto_msgTypes[38]
+	mi := &file_layouts_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2543,7 +2755,7 @@ func (x *ListRequest) String() string {
 func (*ListRequest) ProtoMessage() {}
 
 func (x *ListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[38]
+	mi := &file_layouts_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2556,7 +2768,7 @@ func (x *ListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRequest.ProtoReflect.Descriptor instead.
 func (*ListRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{38}
+	return file_layouts_proto_rawDescGZIP(), []int{41}
 }
 
 type StatPage struct {
@@ -2568,7 +2780,7 @@ type StatPage struct {
 
 func (x *StatPage) Reset() {
 	*x = StatPage{}
-	mi := &file_layouts_proto_msgTypes[39]
+	mi := &file_layouts_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2580,7 +2792,7 @@ func (x *StatPage) String() string {
 func (*StatPage) ProtoMessage() {}
 
 func (x *StatPage) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[39]
+	mi := &file_layouts_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2593,7 +2805,7 @@ func (x *StatPage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatPage.ProtoReflect.Descriptor instead.
 func (*StatPage) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{39}
+	return file_layouts_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *StatPage) GetImages() []*ImageStat {
@@ -2612,7 +2824,7 @@ type StatRequest struct {
 
 func (x *StatRequest) Reset() {
 	*x = StatRequest{}
-	mi := &file_layouts_proto_msgTypes[40]
+	mi := &file_layouts_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2624,7 +2836,7 @@ func (x *StatRequest) String() string {
 func (*StatRequest) ProtoMessage() {}
 
 func (x *StatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[40]
+	mi := &file_layouts_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2637,7 +2849,7 @@ func (x *StatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatRequest.ProtoReflect.Descriptor instead.
 func (*StatRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{40}
+	return file_layouts_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *StatRequest) GetPath() []byte {
@@ -2662,7 +2874,7 @@ type ImageStat struct {
 
 func (x *ImageStat) Reset() {
 	*x = ImageStat{}
-	mi := &file_layouts_proto_msgTypes[41]
+	mi := &file_layouts_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2674,7 +2886,7 @@ func (x *ImageStat) String() string {
 func (*ImageStat) ProtoMessage() {}
 
 func (x *ImageStat) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[41]
+	mi := &file_layouts_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2687,7 +2899,7 @@ func (x *ImageStat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImageStat.ProtoReflect.Descriptor instead.
 func (*ImageStat) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{41}
+	return file_layouts_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ImageStat) GetPath() []byte {
@@ -2751,7 +2963,7 @@ type RecoveredImage struct {
 
 func (x *RecoveredImage) Reset() {
 	*x = RecoveredImage{}
-	mi := &file_layouts_proto_msgTypes[42]
+	mi := &file_layouts_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2763,7 +2975,7 @@ func (x *RecoveredImage) String() string {
 func (*RecoveredImage) ProtoMessage() {}
 
 func (x *RecoveredImage) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[42]
+	mi := &file_layouts_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2776,7 +2988,7 @@ func (x *RecoveredImage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoveredImage.ProtoReflect.Descriptor instead.
 func (*RecoveredImage) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{42}
+	return file_layouts_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *RecoveredImage) GetStat() *ImageStat {
@@ -2810,7 +3022,7 @@ type SpaceRequest struct {
 
 func (x *SpaceRequest) Reset() {
 	*x = SpaceRequest{}
-	mi := &file_layouts_proto_msgTypes[43]
+	mi := &file_layouts_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2822,7 +3034,7 @@ func (x *SpaceRequest) String() string {
 func (*SpaceRequest) ProtoMessage() {}
 
 func (x *SpaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[43]
+	mi := &file_layouts_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2835,7 +3047,7 @@ func (x *SpaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SpaceRequest.ProtoReflect.Descriptor instead.
 func (*SpaceRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{43}
+	return file_layouts_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *SpaceRequest) GetStepsOnly() bool {
@@ -2864,7 +3076,7 @@ type SpaceReply struct {
 
 func (x *SpaceReply) Reset() {
 	*x = SpaceReply{}
-	mi := &file_layouts_proto_msgTypes[44]
+	mi := &file_layouts_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2876,7 +3088,7 @@ func (x *SpaceReply) String() string {
 func (*SpaceReply) ProtoMessage() {}
 
 func (x *SpaceReply) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[44]
+	mi := &file_layouts_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2889,7 +3101,7 @@ func (x *SpaceReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SpaceReply.ProtoReflect.Descriptor instead.
 func (*SpaceReply) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{44}
+	return file_layouts_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *SpaceReply) GetSize() int64 {
@@ -2932,7 +3144,7 @@ type SnapshotRequest struct {
 
 func (x *SnapshotRequest) Reset() {
 	*x = SnapshotRequest{}
-	mi := &file_layouts_proto_msgTypes[45]
+	mi := &file_layouts_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2944,7 +3156,7 @@ func (x *SnapshotRequest) String() string {
 func (*SnapshotRequest) ProtoMessage() {}
 
 func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[45]
+	mi := &file_layouts_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2957,7 +3169,7 @@ func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{45}
+	return file_layouts_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *SnapshotRequest) GetMeta() *Meta {
@@ -2998,7 +3210,7 @@ type SnapshotReply struct {
 
 func (x *SnapshotReply) Reset() {
 	*x = SnapshotReply{}
-	mi := &file_layouts_proto_msgTypes[46]
+	mi := &file_layouts_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3010,7 +3222,7 @@ func (x *SnapshotReply) String() string {
 func (*SnapshotReply) ProtoMessage() {}
 
 func (x *SnapshotReply) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[46]
+	mi := &file_layouts_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3023,7 +3235,7 @@ func (x *SnapshotReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotReply.ProtoReflect.Descriptor instead.
 func (*SnapshotReply) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{46}
+	return file_layouts_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *SnapshotReply) GetHoldNs() int64 {
@@ -3058,7 +3270,7 @@ type SnapshotsRequest struct {
 
 func (x *SnapshotsRequest) Reset() {
 	*x = SnapshotsRequest{}
-	mi := &file_layouts_proto_msgTypes[47]
+	mi := &file_layouts_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3070,7 +3282,7 @@ func (x *SnapshotsRequest) String() string {
 func (*SnapshotsRequest) ProtoMessage() {}
 
 func (x *SnapshotsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[47]
+	mi := &file_layouts_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3083,7 +3295,7 @@ func (x *SnapshotsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotsRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotsRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{47}
+	return file_layouts_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *SnapshotsRequest) GetEntriesOnly() bool {
@@ -3137,7 +3349,7 @@ type SnapshotPage struct {
 
 func (x *SnapshotPage) Reset() {
 	*x = SnapshotPage{}
-	mi := &file_layouts_proto_msgTypes[48]
+	mi := &file_layouts_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3149,7 +3361,7 @@ func (x *SnapshotPage) String() string {
 func (*SnapshotPage) ProtoMessage() {}
 
 func (x *SnapshotPage) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[48]
+	mi := &file_layouts_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3162,7 +3374,7 @@ func (x *SnapshotPage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotPage.ProtoReflect.Descriptor instead.
 func (*SnapshotPage) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{48}
+	return file_layouts_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *SnapshotPage) GetSnapshots() []*ImageSnapshot {
@@ -3199,7 +3411,7 @@ type ImageSnapshot struct {
 
 func (x *ImageSnapshot) Reset() {
 	*x = ImageSnapshot{}
-	mi := &file_layouts_proto_msgTypes[49]
+	mi := &file_layouts_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3211,7 +3423,7 @@ func (x *ImageSnapshot) String() string {
 func (*ImageSnapshot) ProtoMessage() {}
 
 func (x *ImageSnapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[49]
+	mi := &file_layouts_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3224,7 +3436,7 @@ func (x *ImageSnapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImageSnapshot.ProtoReflect.Descriptor instead.
 func (*ImageSnapshot) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{49}
+	return file_layouts_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ImageSnapshot) GetName() []byte {
@@ -3364,7 +3576,7 @@ type DeleteSnapshotRequest struct {
 
 func (x *DeleteSnapshotRequest) Reset() {
 	*x = DeleteSnapshotRequest{}
-	mi := &file_layouts_proto_msgTypes[50]
+	mi := &file_layouts_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3376,7 +3588,7 @@ func (x *DeleteSnapshotRequest) String() string {
 func (*DeleteSnapshotRequest) ProtoMessage() {}
 
 func (x *DeleteSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[50]
+	mi := &file_layouts_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3389,7 +3601,7 @@ func (x *DeleteSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*DeleteSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{50}
+	return file_layouts_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *DeleteSnapshotRequest) GetMeta() *Meta {
@@ -3425,7 +3637,7 @@ type CloneSnapshotRequest struct {
 
 func (x *CloneSnapshotRequest) Reset() {
 	*x = CloneSnapshotRequest{}
-	mi := &file_layouts_proto_msgTypes[51]
+	mi := &file_layouts_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3437,7 +3649,7 @@ func (x *CloneSnapshotRequest) String() string {
 func (*CloneSnapshotRequest) ProtoMessage() {}
 
 func (x *CloneSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[51]
+	mi := &file_layouts_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3450,7 +3662,7 @@ func (x *CloneSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*CloneSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{51}
+	return file_layouts_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *CloneSnapshotRequest) GetMeta() *Meta {
@@ -3493,7 +3705,7 @@ type ReplaceImageRequest struct {
 
 func (x *ReplaceImageRequest) Reset() {
 	*x = ReplaceImageRequest{}
-	mi := &file_layouts_proto_msgTypes[52]
+	mi := &file_layouts_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3505,7 +3717,7 @@ func (x *ReplaceImageRequest) String() string {
 func (*ReplaceImageRequest) ProtoMessage() {}
 
 func (x *ReplaceImageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[52]
+	mi := &file_layouts_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3518,7 +3730,7 @@ func (x *ReplaceImageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceImageRequest.ProtoReflect.Descriptor instead.
 func (*ReplaceImageRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{52}
+	return file_layouts_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ReplaceImageRequest) GetMeta() *Meta {
@@ -3562,7 +3774,7 @@ type AdoptSnapshotRequest struct {
 
 func (x *AdoptSnapshotRequest) Reset() {
 	*x = AdoptSnapshotRequest{}
-	mi := &file_layouts_proto_msgTypes[53]
+	mi := &file_layouts_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3574,7 +3786,7 @@ func (x *AdoptSnapshotRequest) String() string {
 func (*AdoptSnapshotRequest) ProtoMessage() {}
 
 func (x *AdoptSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[53]
+	mi := &file_layouts_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3587,7 +3799,7 @@ func (x *AdoptSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdoptSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*AdoptSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{53}
+	return file_layouts_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *AdoptSnapshotRequest) GetMeta() *Meta {
@@ -3636,7 +3848,7 @@ type RevertRequest struct {
 
 func (x *RevertRequest) Reset() {
 	*x = RevertRequest{}
-	mi := &file_layouts_proto_msgTypes[54]
+	mi := &file_layouts_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3648,7 +3860,7 @@ func (x *RevertRequest) String() string {
 func (*RevertRequest) ProtoMessage() {}
 
 func (x *RevertRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[54]
+	mi := &file_layouts_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3661,7 +3873,7 @@ func (x *RevertRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevertRequest.ProtoReflect.Descriptor instead.
 func (*RevertRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{54}
+	return file_layouts_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *RevertRequest) GetMeta() *Meta {
@@ -3696,7 +3908,7 @@ type DiffRequest struct {
 
 func (x *DiffRequest) Reset() {
 	*x = DiffRequest{}
-	mi := &file_layouts_proto_msgTypes[55]
+	mi := &file_layouts_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3708,7 +3920,7 @@ func (x *DiffRequest) String() string {
 func (*DiffRequest) ProtoMessage() {}
 
 func (x *DiffRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[55]
+	mi := &file_layouts_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3721,7 +3933,7 @@ func (x *DiffRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffRequest.ProtoReflect.Descriptor instead.
 func (*DiffRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{55}
+	return file_layouts_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *DiffRequest) GetPath() []byte {
@@ -3754,7 +3966,7 @@ type DiffPage struct {
 
 func (x *DiffPage) Reset() {
 	*x = DiffPage{}
-	mi := &file_layouts_proto_msgTypes[56]
+	mi := &file_layouts_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3766,7 +3978,7 @@ func (x *DiffPage) String() string {
 func (*DiffPage) ProtoMessage() {}
 
 func (x *DiffPage) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[56]
+	mi := &file_layouts_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3779,7 +3991,7 @@ func (x *DiffPage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffPage.ProtoReflect.Descriptor instead.
 func (*DiffPage) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{56}
+	return file_layouts_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *DiffPage) GetChanged() []*Range {
@@ -3798,7 +4010,7 @@ type FileRequest struct {
 
 func (x *FileRequest) Reset() {
 	*x = FileRequest{}
-	mi := &file_layouts_proto_msgTypes[57]
+	mi := &file_layouts_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3810,7 +4022,7 @@ func (x *FileRequest) String() string {
 func (*FileRequest) ProtoMessage() {}
 
 func (x *FileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[57]
+	mi := &file_layouts_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3823,7 +4035,7 @@ func (x *FileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FileRequest.ProtoReflect.Descriptor instead.
 func (*FileRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{57}
+	return file_layouts_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *FileRequest) GetPath() []byte {
@@ -3853,7 +4065,7 @@ type File struct {
 
 func (x *File) Reset() {
 	*x = File{}
-	mi := &file_layouts_proto_msgTypes[58]
+	mi := &file_layouts_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3865,7 +4077,7 @@ func (x *File) String() string {
 func (*File) ProtoMessage() {}
 
 func (x *File) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[58]
+	mi := &file_layouts_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3878,7 +4090,7 @@ func (x *File) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use File.ProtoReflect.Descriptor instead.
 func (*File) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{58}
+	return file_layouts_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *File) GetPath() []byte {
@@ -3974,7 +4186,7 @@ type FilePage struct {
 
 func (x *FilePage) Reset() {
 	*x = FilePage{}
-	mi := &file_layouts_proto_msgTypes[59]
+	mi := &file_layouts_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3986,7 +4198,7 @@ func (x *FilePage) String() string {
 func (*FilePage) ProtoMessage() {}
 
 func (x *FilePage) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[59]
+	mi := &file_layouts_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3999,7 +4211,7 @@ func (x *FilePage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FilePage.ProtoReflect.Descriptor instead.
 func (*FilePage) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{59}
+	return file_layouts_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *FilePage) GetFiles() []*File {
@@ -4023,7 +4235,7 @@ type MakeFileRequest struct {
 
 func (x *MakeFileRequest) Reset() {
 	*x = MakeFileRequest{}
-	mi := &file_layouts_proto_msgTypes[60]
+	mi := &file_layouts_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4035,7 +4247,7 @@ func (x *MakeFileRequest) String() string {
 func (*MakeFileRequest) ProtoMessage() {}
 
 func (x *MakeFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[60]
+	mi := &file_layouts_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4048,7 +4260,7 @@ func (x *MakeFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MakeFileRequest.ProtoReflect.Descriptor instead.
 func (*MakeFileRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{60}
+	return file_layouts_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *MakeFileRequest) GetMeta() *Meta {
@@ -4103,7 +4315,7 @@ type RemoveFileRequest struct {
 
 func (x *RemoveFileRequest) Reset() {
 	*x = RemoveFileRequest{}
-	mi := &file_layouts_proto_msgTypes[61]
+	mi := &file_layouts_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4115,7 +4327,7 @@ func (x *RemoveFileRequest) String() string {
 func (*RemoveFileRequest) ProtoMessage() {}
 
 func (x *RemoveFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[61]
+	mi := &file_layouts_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4128,7 +4340,7 @@ func (x *RemoveFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveFileRequest.ProtoReflect.Descriptor instead.
 func (*RemoveFileRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{61}
+	return file_layouts_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *RemoveFileRequest) GetMeta() *Meta {
@@ -4157,7 +4369,7 @@ type MoveFileRequest struct {
 
 func (x *MoveFileRequest) Reset() {
 	*x = MoveFileRequest{}
-	mi := &file_layouts_proto_msgTypes[62]
+	mi := &file_layouts_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4169,7 +4381,7 @@ func (x *MoveFileRequest) String() string {
 func (*MoveFileRequest) ProtoMessage() {}
 
 func (x *MoveFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[62]
+	mi := &file_layouts_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4182,7 +4394,7 @@ func (x *MoveFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveFileRequest.ProtoReflect.Descriptor instead.
 func (*MoveFileRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{62}
+	return file_layouts_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *MoveFileRequest) GetMeta() *Meta {
@@ -4229,7 +4441,7 @@ type ChangeFileRequest struct {
 
 func (x *ChangeFileRequest) Reset() {
 	*x = ChangeFileRequest{}
-	mi := &file_layouts_proto_msgTypes[63]
+	mi := &file_layouts_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4241,7 +4453,7 @@ func (x *ChangeFileRequest) String() string {
 func (*ChangeFileRequest) ProtoMessage() {}
 
 func (x *ChangeFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[63]
+	mi := &file_layouts_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4254,7 +4466,7 @@ func (x *ChangeFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeFileRequest.ProtoReflect.Descriptor instead.
 func (*ChangeFileRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{63}
+	return file_layouts_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ChangeFileRequest) GetMeta() *Meta {
@@ -4316,7 +4528,7 @@ type AttributeRequest struct {
 
 func (x *AttributeRequest) Reset() {
 	*x = AttributeRequest{}
-	mi := &file_layouts_proto_msgTypes[64]
+	mi := &file_layouts_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4328,7 +4540,7 @@ func (x *AttributeRequest) String() string {
 func (*AttributeRequest) ProtoMessage() {}
 
 func (x *AttributeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[64]
+	mi := &file_layouts_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4341,7 +4553,7 @@ func (x *AttributeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttributeRequest.ProtoReflect.Descriptor instead.
 func (*AttributeRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{64}
+	return file_layouts_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *AttributeRequest) GetPath() []byte {
@@ -4367,7 +4579,7 @@ type AttributeReply struct {
 
 func (x *AttributeReply) Reset() {
 	*x = AttributeReply{}
-	mi := &file_layouts_proto_msgTypes[65]
+	mi := &file_layouts_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4379,7 +4591,7 @@ func (x *AttributeReply) String() string {
 func (*AttributeReply) ProtoMessage() {}
 
 func (x *AttributeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[65]
+	mi := &file_layouts_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4392,7 +4604,7 @@ func (x *AttributeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttributeReply.ProtoReflect.Descriptor instead.
 func (*AttributeReply) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{65}
+	return file_layouts_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *AttributeReply) GetValue() []byte {
@@ -4411,7 +4623,7 @@ type AttributesReply struct {
 
 func (x *AttributesReply) Reset() {
 	*x = AttributesReply{}
-	mi := &file_layouts_proto_msgTypes[66]
+	mi := &file_layouts_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4423,7 +4635,7 @@ func (x *AttributesReply) String() string {
 func (*AttributesReply) ProtoMessage() {}
 
 func (x *AttributesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[66]
+	mi := &file_layouts_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4436,7 +4648,7 @@ func (x *AttributesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttributesReply.ProtoReflect.Descriptor instead.
 func (*AttributesReply) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{66}
+	return file_layouts_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *AttributesReply) GetNames() [][]byte {
@@ -4461,7 +4673,7 @@ type ChangeAttributeRequest struct {
 
 func (x *ChangeAttributeRequest) Reset() {
 	*x = ChangeAttributeRequest{}
-	mi := &file_layouts_proto_msgTypes[67]
+	mi := &file_layouts_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4473,7 +4685,7 @@ func (x *ChangeAttributeRequest) String() string {
 func (*ChangeAttributeRequest) ProtoMessage() {}
 
 func (x *ChangeAttributeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[67]
+	mi := &file_layouts_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4486,7 +4698,7 @@ func (x *ChangeAttributeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeAttributeRequest.ProtoReflect.Descriptor instead.
 func (*ChangeAttributeRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{67}
+	return file_layouts_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *ChangeAttributeRequest) GetMeta() *Meta {
@@ -4634,7 +4846,24 @@ const file_layouts_proto_rawDesc = "" +
 	"\x06holder\x18\x01 \x01(\rR\x06holder\"T\n" +
 	"\x0eRegrantRequest\x12\x16\n" +
 	"\x06holder\x18\x01 \x01(\rR\x06holder\x12*\n" +
-	"\x05range\x18\x02 \x01(\v2\x14.lunar.wire.v1.RangeR\x05range\"*\n" +
+	"\x05range\x18\x02 \x01(\v2\x14.lunar.wire.v1.RangeR\x05range\"Q\n" +
+	"\vImageStalls\x12\x14\n" +
+	"\x05image\x18\x01 \x01(\x04R\x05image\x12,\n" +
+	"\x06ranges\x18\x02 \x03(\v2\x14.lunar.wire.v1.RangeR\x06ranges\"\xd3\x01\n" +
+	"\vStallReport\x12\x16\n" +
+	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x14\n" +
+	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12 \n" +
+	"\vincarnation\x18\x03 \x01(\x04R\vincarnation\x12\x12\n" +
+	"\x04link\x18\x04 \x01(\x04R\x04link\x12\x16\n" +
+	"\x06number\x18\x05 \x01(\x04R\x06number\x122\n" +
+	"\x06stalls\x18\x06 \x03(\v2\x1a.lunar.wire.v1.ImageStallsR\x06stalls\x12\x14\n" +
+	"\x05known\x18\a \x01(\x04R\x05known\"\x96\x01\n" +
+	"\vStallNotice\x12\x18\n" +
+	"\aversion\x18\x01 \x01(\x04R\aversion\x122\n" +
+	"\x06stalls\x18\x02 \x03(\v2\x1a.lunar.wire.v1.ImageStallsR\x06stalls\x12\x18\n" +
+	"\aunknown\x18\x03 \x03(\x04R\aunknown\x12\x1f\n" +
+	"\vall_unknown\x18\x04 \x01(\bR\n" +
+	"allUnknown\"*\n" +
 	"\x12AcknowledgeRequest\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\"\x90\x01\n" +
 	"\x04Held\x12\x14\n" +
@@ -4889,10 +5118,11 @@ const file_layouts_proto_rawDesc = "" +
 	"\x05value\x18\x04 \x01(\fR\x05value\x12\x16\n" +
 	"\x06remove\x18\x05 \x01(\bR\x06remove\x12\x16\n" +
 	"\x06create\x18\x06 \x01(\bR\x06create\x12\x16\n" +
-	"\x06exists\x18\a \x01(\bR\x06exists2\xec\x14\n" +
+	"\x06exists\x18\a \x01(\bR\x06exists2\xb6\x15\n" +
 	"\aLayouts\x12<\n" +
 	"\x04Link\x12\x17.lunar.wire.v1.LinkPing\x1a\x17.lunar.wire.v1.LinkPong(\x010\x01\x12=\n" +
-	"\aSession\x12\x17.lunar.wire.v1.FromNode\x1a\x15.lunar.wire.v1.ToNode(\x010\x01\x12B\n" +
+	"\aSession\x12\x17.lunar.wire.v1.FromNode\x1a\x15.lunar.wire.v1.ToNode(\x010\x01\x12H\n" +
+	"\x0eExchangeStalls\x12\x1a.lunar.wire.v1.StallReport\x1a\x1a.lunar.wire.v1.StallNotice\x12B\n" +
 	"\x06Attach\x12\x1c.lunar.wire.v1.AttachRequest\x1a\x1a.lunar.wire.v1.AttachReply\x12;\n" +
 	"\x06Detach\x12\x1c.lunar.wire.v1.DetachRequest\x1a\x13.lunar.wire.v1.Done\x12=\n" +
 	"\aRegrant\x12\x1d.lunar.wire.v1.RegrantRequest\x1a\x13.lunar.wire.v1.Done\x12E\n" +
@@ -4948,7 +5178,7 @@ func file_layouts_proto_rawDescGZIP() []byte {
 	return file_layouts_proto_rawDescData
 }
 
-var file_layouts_proto_msgTypes = make([]protoimpl.MessageInfo, 68)
+var file_layouts_proto_msgTypes = make([]protoimpl.MessageInfo, 71)
 var file_layouts_proto_goTypes = []any{
 	(*Done)(nil),                   // 0: lunar.wire.v1.Done
 	(*FromNode)(nil),               // 1: lunar.wire.v1.FromNode
@@ -4969,55 +5199,58 @@ var file_layouts_proto_goTypes = []any{
 	(*AttachReply)(nil),            // 16: lunar.wire.v1.AttachReply
 	(*DetachRequest)(nil),          // 17: lunar.wire.v1.DetachRequest
 	(*RegrantRequest)(nil),         // 18: lunar.wire.v1.RegrantRequest
-	(*AcknowledgeRequest)(nil),     // 19: lunar.wire.v1.AcknowledgeRequest
-	(*Held)(nil),                   // 20: lunar.wire.v1.Held
-	(*LockRequest)(nil),            // 21: lunar.wire.v1.LockRequest
-	(*LockReply)(nil),              // 22: lunar.wire.v1.LockReply
-	(*FileHeld)(nil),               // 23: lunar.wire.v1.FileHeld
-	(*ClaimRequest)(nil),           // 24: lunar.wire.v1.ClaimRequest
-	(*ClaimReply)(nil),             // 25: lunar.wire.v1.ClaimReply
-	(*WriteBytesRequest)(nil),      // 26: lunar.wire.v1.WriteBytesRequest
-	(*CompareAndWriteRequest)(nil), // 27: lunar.wire.v1.CompareAndWriteRequest
-	(*CompareAndWriteReply)(nil),   // 28: lunar.wire.v1.CompareAndWriteReply
-	(*CopyRequest)(nil),            // 29: lunar.wire.v1.CopyRequest
-	(*MappedRequest)(nil),          // 30: lunar.wire.v1.MappedRequest
-	(*MappedReply)(nil),            // 31: lunar.wire.v1.MappedReply
-	(*CreateRequest)(nil),          // 32: lunar.wire.v1.CreateRequest
-	(*Progress)(nil),               // 33: lunar.wire.v1.Progress
-	(*DeleteRequest)(nil),          // 34: lunar.wire.v1.DeleteRequest
-	(*RenameRequest)(nil),          // 35: lunar.wire.v1.RenameRequest
-	(*ResizeRequest)(nil),          // 36: lunar.wire.v1.ResizeRequest
-	(*CloneRequest)(nil),           // 37: lunar.wire.v1.CloneRequest
-	(*ListRequest)(nil),            // 38: lunar.wire.v1.ListRequest
-	(*StatPage)(nil),               // 39: lunar.wire.v1.StatPage
-	(*StatRequest)(nil),            // 40: lunar.wire.v1.StatRequest
-	(*ImageStat)(nil),              // 41: lunar.wire.v1.ImageStat
-	(*RecoveredImage)(nil),         // 42: lunar.wire.v1.RecoveredImage
-	(*SpaceRequest)(nil),           // 43: lunar.wire.v1.SpaceRequest
-	(*SpaceReply)(nil),             // 44: lunar.wire.v1.SpaceReply
-	(*SnapshotRequest)(nil),        // 45: lunar.wire.v1.SnapshotRequest
-	(*SnapshotReply)(nil),          // 46: lunar.wire.v1.SnapshotReply
-	(*SnapshotsRequest)(nil),       // 47: lunar.wire.v1.SnapshotsRequest
-	(*SnapshotPage)(nil),           // 48: lunar.wire.v1.SnapshotPage
-	(*ImageSnapshot)(nil),          // 49: lunar.wire.v1.ImageSnapshot
-	(*DeleteSnapshotRequest)(nil),  // 50: lunar.wire.v1.DeleteSnapshotRequest
-	(*CloneSnapshotRequest)(nil),   // 51: lunar.wire.v1.CloneSnapshotRequest
-	(*ReplaceImageRequest)(nil),    // 52: lunar.wire.v1.ReplaceImageRequest
-	(*AdoptSnapshotRequest)(nil),   // 53: lunar.wire.v1.AdoptSnapshotRequest
-	(*RevertRequest)(nil),          // 54: lunar.wire.v1.RevertRequest
-	(*DiffRequest)(nil),            // 55: lunar.wire.v1.DiffRequest
-	(*DiffPage)(nil),               // 56: lunar.wire.v1.DiffPage
-	(*FileRequest)(nil),            // 57: lunar.wire.v1.FileRequest
-	(*File)(nil),                   // 58: lunar.wire.v1.File
-	(*FilePage)(nil),               // 59: lunar.wire.v1.FilePage
-	(*MakeFileRequest)(nil),        // 60: lunar.wire.v1.MakeFileRequest
-	(*RemoveFileRequest)(nil),      // 61: lunar.wire.v1.RemoveFileRequest
-	(*MoveFileRequest)(nil),        // 62: lunar.wire.v1.MoveFileRequest
-	(*ChangeFileRequest)(nil),      // 63: lunar.wire.v1.ChangeFileRequest
-	(*AttributeRequest)(nil),       // 64: lunar.wire.v1.AttributeRequest
-	(*AttributeReply)(nil),         // 65: lunar.wire.v1.AttributeReply
-	(*AttributesReply)(nil),        // 66: lunar.wire.v1.AttributesReply
-	(*ChangeAttributeRequest)(nil), // 67: lunar.wire.v1.ChangeAttributeRequest
+	(*ImageStalls)(nil),            // 19: lunar.wire.v1.ImageStalls
+	(*StallReport)(nil),            // 20: lunar.wire.v1.StallReport
+	(*StallNotice)(nil),            // 21: lunar.wire.v1.StallNotice
+	(*AcknowledgeRequest)(nil),     // 22: lunar.wire.v1.AcknowledgeRequest
+	(*Held)(nil),                   // 23: lunar.wire.v1.Held
+	(*LockRequest)(nil),            // 24: lunar.wire.v1.LockRequest
+	(*LockReply)(nil),              // 25: lunar.wire.v1.LockReply
+	(*FileHeld)(nil),               // 26: lunar.wire.v1.FileHeld
+	(*ClaimRequest)(nil),           // 27: lunar.wire.v1.ClaimRequest
+	(*ClaimReply)(nil),             // 28: lunar.wire.v1.ClaimReply
+	(*WriteBytesRequest)(nil),      // 29: lunar.wire.v1.WriteBytesRequest
+	(*CompareAndWriteRequest)(nil), // 30: lunar.wire.v1.CompareAndWriteRequest
+	(*CompareAndWriteReply)(nil),   // 31: lunar.wire.v1.CompareAndWriteReply
+	(*CopyRequest)(nil),            // 32: lunar.wire.v1.CopyRequest
+	(*MappedRequest)(nil),          // 33: lunar.wire.v1.MappedRequest
+	(*MappedReply)(nil),            // 34: lunar.wire.v1.MappedReply
+	(*CreateRequest)(nil),          // 35: lunar.wire.v1.CreateRequest
+	(*Progress)(nil),               // 36: lunar.wire.v1.Progress
+	(*DeleteRequest)(nil),          // 37: lunar.wire.v1.DeleteRequest
+	(*RenameRequest)(nil),          // 38: lunar.wire.v1.RenameRequest
+	(*ResizeRequest)(nil),          // 39: lunar.wire.v1.ResizeRequest
+	(*CloneRequest)(nil),           // 40: lunar.wire.v1.CloneRequest
+	(*ListRequest)(nil),            // 41: lunar.wire.v1.ListRequest
+	(*StatPage)(nil),               // 42: lunar.wire.v1.StatPage
+	(*StatRequest)(nil),            // 43: lunar.wire.v1.StatRequest
+	(*ImageStat)(nil),              // 44: lunar.wire.v1.ImageStat
+	(*RecoveredImage)(nil),         // 45: lunar.wire.v1.RecoveredImage
+	(*SpaceRequest)(nil),           // 46: lunar.wire.v1.SpaceRequest
+	(*SpaceReply)(nil),             // 47: lunar.wire.v1.SpaceReply
+	(*SnapshotRequest)(nil),        // 48: lunar.wire.v1.SnapshotRequest
+	(*SnapshotReply)(nil),          // 49: lunar.wire.v1.SnapshotReply
+	(*SnapshotsRequest)(nil),       // 50: lunar.wire.v1.SnapshotsRequest
+	(*SnapshotPage)(nil),           // 51: lunar.wire.v1.SnapshotPage
+	(*ImageSnapshot)(nil),          // 52: lunar.wire.v1.ImageSnapshot
+	(*DeleteSnapshotRequest)(nil),  // 53: lunar.wire.v1.DeleteSnapshotRequest
+	(*CloneSnapshotRequest)(nil),   // 54: lunar.wire.v1.CloneSnapshotRequest
+	(*ReplaceImageRequest)(nil),    // 55: lunar.wire.v1.ReplaceImageRequest
+	(*AdoptSnapshotRequest)(nil),   // 56: lunar.wire.v1.AdoptSnapshotRequest
+	(*RevertRequest)(nil),          // 57: lunar.wire.v1.RevertRequest
+	(*DiffRequest)(nil),            // 58: lunar.wire.v1.DiffRequest
+	(*DiffPage)(nil),               // 59: lunar.wire.v1.DiffPage
+	(*FileRequest)(nil),            // 60: lunar.wire.v1.FileRequest
+	(*File)(nil),                   // 61: lunar.wire.v1.File
+	(*FilePage)(nil),               // 62: lunar.wire.v1.FilePage
+	(*MakeFileRequest)(nil),        // 63: lunar.wire.v1.MakeFileRequest
+	(*RemoveFileRequest)(nil),      // 64: lunar.wire.v1.RemoveFileRequest
+	(*MoveFileRequest)(nil),        // 65: lunar.wire.v1.MoveFileRequest
+	(*ChangeFileRequest)(nil),      // 66: lunar.wire.v1.ChangeFileRequest
+	(*AttributeRequest)(nil),       // 67: lunar.wire.v1.AttributeRequest
+	(*AttributeReply)(nil),         // 68: lunar.wire.v1.AttributeReply
+	(*AttributesReply)(nil),        // 69: lunar.wire.v1.AttributesReply
+	(*ChangeAttributeRequest)(nil), // 70: lunar.wire.v1.ChangeAttributeRequest
 }
 var file_layouts_proto_depIdxs = []int32{
 	2,  // 0: lunar.wire.v1.FromNode.hello:type_name -> lunar.wire.v1.Hello
@@ -5030,121 +5263,126 @@ var file_layouts_proto_depIdxs = []int32{
 	9,  // 7: lunar.wire.v1.Recall.range:type_name -> lunar.wire.v1.Range
 	9,  // 8: lunar.wire.v1.Grant.range:type_name -> lunar.wire.v1.Range
 	9,  // 9: lunar.wire.v1.RegrantRequest.range:type_name -> lunar.wire.v1.Range
-	13, // 10: lunar.wire.v1.LockRequest.call:type_name -> lunar.wire.v1.Call
-	20, // 11: lunar.wire.v1.LockRequest.want:type_name -> lunar.wire.v1.Held
-	20, // 12: lunar.wire.v1.FileHeld.held:type_name -> lunar.wire.v1.Held
-	23, // 13: lunar.wire.v1.ClaimRequest.held:type_name -> lunar.wire.v1.FileHeld
-	23, // 14: lunar.wire.v1.ClaimReply.lost:type_name -> lunar.wire.v1.FileHeld
-	13, // 15: lunar.wire.v1.WriteBytesRequest.call:type_name -> lunar.wire.v1.Call
-	13, // 16: lunar.wire.v1.CompareAndWriteRequest.call:type_name -> lunar.wire.v1.Call
-	13, // 17: lunar.wire.v1.CopyRequest.to:type_name -> lunar.wire.v1.Call
-	13, // 18: lunar.wire.v1.CopyRequest.from:type_name -> lunar.wire.v1.Call
-	9,  // 19: lunar.wire.v1.CopyRequest.range:type_name -> lunar.wire.v1.Range
-	13, // 20: lunar.wire.v1.MappedRequest.call:type_name -> lunar.wire.v1.Call
-	14, // 21: lunar.wire.v1.CreateRequest.meta:type_name -> lunar.wire.v1.Meta
-	14, // 22: lunar.wire.v1.DeleteRequest.meta:type_name -> lunar.wire.v1.Meta
-	14, // 23: lunar.wire.v1.RenameRequest.meta:type_name -> lunar.wire.v1.Meta
-	14, // 24: lunar.wire.v1.ResizeRequest.meta:type_name -> lunar.wire.v1.Meta
-	14, // 25: lunar.wire.v1.CloneRequest.meta:type_name -> lunar.wire.v1.Meta
-	41, // 26: lunar.wire.v1.StatPage.images:type_name -> lunar.wire.v1.ImageStat
-	41, // 27: lunar.wire.v1.RecoveredImage.stat:type_name -> lunar.wire.v1.ImageStat
-	14, // 28: lunar.wire.v1.SnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
-	49, // 29: lunar.wire.v1.SnapshotPage.snapshots:type_name -> lunar.wire.v1.ImageSnapshot
-	14, // 30: lunar.wire.v1.DeleteSnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
-	14, // 31: lunar.wire.v1.CloneSnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
-	14, // 32: lunar.wire.v1.ReplaceImageRequest.meta:type_name -> lunar.wire.v1.Meta
-	14, // 33: lunar.wire.v1.AdoptSnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
-	14, // 34: lunar.wire.v1.RevertRequest.meta:type_name -> lunar.wire.v1.Meta
-	9,  // 35: lunar.wire.v1.DiffPage.changed:type_name -> lunar.wire.v1.Range
-	58, // 36: lunar.wire.v1.FilePage.files:type_name -> lunar.wire.v1.File
-	14, // 37: lunar.wire.v1.MakeFileRequest.meta:type_name -> lunar.wire.v1.Meta
-	14, // 38: lunar.wire.v1.RemoveFileRequest.meta:type_name -> lunar.wire.v1.Meta
-	14, // 39: lunar.wire.v1.MoveFileRequest.meta:type_name -> lunar.wire.v1.Meta
-	14, // 40: lunar.wire.v1.ChangeFileRequest.meta:type_name -> lunar.wire.v1.Meta
-	14, // 41: lunar.wire.v1.ChangeAttributeRequest.meta:type_name -> lunar.wire.v1.Meta
-	3,  // 42: lunar.wire.v1.Layouts.Link:input_type -> lunar.wire.v1.LinkPing
-	1,  // 43: lunar.wire.v1.Layouts.Session:input_type -> lunar.wire.v1.FromNode
-	15, // 44: lunar.wire.v1.Layouts.Attach:input_type -> lunar.wire.v1.AttachRequest
-	17, // 45: lunar.wire.v1.Layouts.Detach:input_type -> lunar.wire.v1.DetachRequest
-	18, // 46: lunar.wire.v1.Layouts.Regrant:input_type -> lunar.wire.v1.RegrantRequest
-	19, // 47: lunar.wire.v1.Layouts.Acknowledge:input_type -> lunar.wire.v1.AcknowledgeRequest
-	21, // 48: lunar.wire.v1.Layouts.Lock:input_type -> lunar.wire.v1.LockRequest
-	21, // 49: lunar.wire.v1.Layouts.AwaitLock:input_type -> lunar.wire.v1.LockRequest
-	24, // 50: lunar.wire.v1.Layouts.ClaimLocks:input_type -> lunar.wire.v1.ClaimRequest
-	26, // 51: lunar.wire.v1.Layouts.WriteBytes:input_type -> lunar.wire.v1.WriteBytesRequest
-	27, // 52: lunar.wire.v1.Layouts.CompareAndWrite:input_type -> lunar.wire.v1.CompareAndWriteRequest
-	29, // 53: lunar.wire.v1.Layouts.Copy:input_type -> lunar.wire.v1.CopyRequest
-	30, // 54: lunar.wire.v1.Layouts.Mapped:input_type -> lunar.wire.v1.MappedRequest
-	32, // 55: lunar.wire.v1.Layouts.Create:input_type -> lunar.wire.v1.CreateRequest
-	34, // 56: lunar.wire.v1.Layouts.Delete:input_type -> lunar.wire.v1.DeleteRequest
-	35, // 57: lunar.wire.v1.Layouts.Rename:input_type -> lunar.wire.v1.RenameRequest
-	36, // 58: lunar.wire.v1.Layouts.Resize:input_type -> lunar.wire.v1.ResizeRequest
-	37, // 59: lunar.wire.v1.Layouts.Clone:input_type -> lunar.wire.v1.CloneRequest
-	38, // 60: lunar.wire.v1.Layouts.List:input_type -> lunar.wire.v1.ListRequest
-	38, // 61: lunar.wire.v1.Layouts.ListRecovered:input_type -> lunar.wire.v1.ListRequest
-	40, // 62: lunar.wire.v1.Layouts.Stat:input_type -> lunar.wire.v1.StatRequest
-	43, // 63: lunar.wire.v1.Layouts.Space:input_type -> lunar.wire.v1.SpaceRequest
-	45, // 64: lunar.wire.v1.Layouts.Snapshot:input_type -> lunar.wire.v1.SnapshotRequest
-	47, // 65: lunar.wire.v1.Layouts.Snapshots:input_type -> lunar.wire.v1.SnapshotsRequest
-	50, // 66: lunar.wire.v1.Layouts.DeleteSnapshot:input_type -> lunar.wire.v1.DeleteSnapshotRequest
-	51, // 67: lunar.wire.v1.Layouts.CloneSnapshot:input_type -> lunar.wire.v1.CloneSnapshotRequest
-	54, // 68: lunar.wire.v1.Layouts.Revert:input_type -> lunar.wire.v1.RevertRequest
-	52, // 69: lunar.wire.v1.Layouts.ReplaceImage:input_type -> lunar.wire.v1.ReplaceImageRequest
-	53, // 70: lunar.wire.v1.Layouts.AdoptSnapshot:input_type -> lunar.wire.v1.AdoptSnapshotRequest
-	55, // 71: lunar.wire.v1.Layouts.Diff:input_type -> lunar.wire.v1.DiffRequest
-	57, // 72: lunar.wire.v1.Layouts.GetFile:input_type -> lunar.wire.v1.FileRequest
-	57, // 73: lunar.wire.v1.Layouts.ListFolder:input_type -> lunar.wire.v1.FileRequest
-	60, // 74: lunar.wire.v1.Layouts.MakeFile:input_type -> lunar.wire.v1.MakeFileRequest
-	61, // 75: lunar.wire.v1.Layouts.RemoveFile:input_type -> lunar.wire.v1.RemoveFileRequest
-	62, // 76: lunar.wire.v1.Layouts.MoveFile:input_type -> lunar.wire.v1.MoveFileRequest
-	63, // 77: lunar.wire.v1.Layouts.ChangeFile:input_type -> lunar.wire.v1.ChangeFileRequest
-	64, // 78: lunar.wire.v1.Layouts.GetAttribute:input_type -> lunar.wire.v1.AttributeRequest
-	57, // 79: lunar.wire.v1.Layouts.ListAttributes:input_type -> lunar.wire.v1.FileRequest
-	67, // 80: lunar.wire.v1.Layouts.ChangeAttribute:input_type -> lunar.wire.v1.ChangeAttributeRequest
-	4,  // 81: lunar.wire.v1.Layouts.Link:output_type -> lunar.wire.v1.LinkPong
-	7,  // 82: lunar.wire.v1.Layouts.Session:output_type -> lunar.wire.v1.ToNode
-	16, // 83: lunar.wire.v1.Layouts.Attach:output_type -> lunar.wire.v1.AttachReply
-	0,  // 84: lunar.wire.v1.Layouts.Detach:output_type -> lunar.wire.v1.Done
-	0,  // 85: lunar.wire.v1.Layouts.Regrant:output_type -> lunar.wire.v1.Done
-	0,  // 86: lunar.wire.v1.Layouts.Acknowledge:output_type -> lunar.wire.v1.Done
-	22, // 87: lunar.wire.v1.Layouts.Lock:output_type -> lunar.wire.v1.LockReply
-	0,  // 88: lunar.wire.v1.Layouts.AwaitLock:output_type -> lunar.wire.v1.Done
-	25, // 89: lunar.wire.v1.Layouts.ClaimLocks:output_type -> lunar.wire.v1.ClaimReply
-	0,  // 90: lunar.wire.v1.Layouts.WriteBytes:output_type -> lunar.wire.v1.Done
-	28, // 91: lunar.wire.v1.Layouts.CompareAndWrite:output_type -> lunar.wire.v1.CompareAndWriteReply
-	0,  // 92: lunar.wire.v1.Layouts.Copy:output_type -> lunar.wire.v1.Done
-	31, // 93: lunar.wire.v1.Layouts.Mapped:output_type -> lunar.wire.v1.MappedReply
-	33, // 94: lunar.wire.v1.Layouts.Create:output_type -> lunar.wire.v1.Progress
-	0,  // 95: lunar.wire.v1.Layouts.Delete:output_type -> lunar.wire.v1.Done
-	0,  // 96: lunar.wire.v1.Layouts.Rename:output_type -> lunar.wire.v1.Done
-	0,  // 97: lunar.wire.v1.Layouts.Resize:output_type -> lunar.wire.v1.Done
-	0,  // 98: lunar.wire.v1.Layouts.Clone:output_type -> lunar.wire.v1.Done
-	39, // 99: lunar.wire.v1.Layouts.List:output_type -> lunar.wire.v1.StatPage
-	42, // 100: lunar.wire.v1.Layouts.ListRecovered:output_type -> lunar.wire.v1.RecoveredImage
-	41, // 101: lunar.wire.v1.Layouts.Stat:output_type -> lunar.wire.v1.ImageStat
-	44, // 102: lunar.wire.v1.Layouts.Space:output_type -> lunar.wire.v1.SpaceReply
-	46, // 103: lunar.wire.v1.Layouts.Snapshot:output_type -> lunar.wire.v1.SnapshotReply
-	48, // 104: lunar.wire.v1.Layouts.Snapshots:output_type -> lunar.wire.v1.SnapshotPage
-	0,  // 105: lunar.wire.v1.Layouts.DeleteSnapshot:output_type -> lunar.wire.v1.Done
-	0,  // 106: lunar.wire.v1.Layouts.CloneSnapshot:output_type -> lunar.wire.v1.Done
-	0,  // 107: lunar.wire.v1.Layouts.Revert:output_type -> lunar.wire.v1.Done
-	0,  // 108: lunar.wire.v1.Layouts.ReplaceImage:output_type -> lunar.wire.v1.Done
-	0,  // 109: lunar.wire.v1.Layouts.AdoptSnapshot:output_type -> lunar.wire.v1.Done
-	56, // 110: lunar.wire.v1.Layouts.Diff:output_type -> lunar.wire.v1.DiffPage
-	58, // 111: lunar.wire.v1.Layouts.GetFile:output_type -> lunar.wire.v1.File
-	59, // 112: lunar.wire.v1.Layouts.ListFolder:output_type -> lunar.wire.v1.FilePage
-	0,  // 113: lunar.wire.v1.Layouts.MakeFile:output_type -> lunar.wire.v1.Done
-	0,  // 114: lunar.wire.v1.Layouts.RemoveFile:output_type -> lunar.wire.v1.Done
-	0,  // 115: lunar.wire.v1.Layouts.MoveFile:output_type -> lunar.wire.v1.Done
-	0,  // 116: lunar.wire.v1.Layouts.ChangeFile:output_type -> lunar.wire.v1.Done
-	65, // 117: lunar.wire.v1.Layouts.GetAttribute:output_type -> lunar.wire.v1.AttributeReply
-	66, // 118: lunar.wire.v1.Layouts.ListAttributes:output_type -> lunar.wire.v1.AttributesReply
-	0,  // 119: lunar.wire.v1.Layouts.ChangeAttribute:output_type -> lunar.wire.v1.Done
-	81, // [81:120] is the sub-list for method output_type
-	42, // [42:81] is the sub-list for method input_type
-	42, // [42:42] is the sub-list for extension type_name
-	42, // [42:42] is the sub-list for extension extendee
-	0,  // [0:42] is the sub-list for field type_name
+	9,  // 10: lunar.wire.v1.ImageStalls.ranges:type_name -> lunar.wire.v1.Range
+	19, // 11: lunar.wire.v1.StallReport.stalls:type_name -> lunar.wire.v1.ImageStalls
+	19, // 12: lunar.wire.v1.StallNotice.stalls:type_name -> lunar.wire.v1.ImageStalls
+	13, // 13: lunar.wire.v1.LockRequest.call:type_name -> lunar.wire.v1.Call
+	23, // 14: lunar.wire.v1.LockRequest.want:type_name -> lunar.wire.v1.Held
+	23, // 15: lunar.wire.v1.FileHeld.held:type_name -> lunar.wire.v1.Held
+	26, // 16: lunar.wire.v1.ClaimRequest.held:type_name -> lunar.wire.v1.FileHeld
+	26, // 17: lunar.wire.v1.ClaimReply.lost:type_name -> lunar.wire.v1.FileHeld
+	13, // 18: lunar.wire.v1.WriteBytesRequest.call:type_name -> lunar.wire.v1.Call
+	13, // 19: lunar.wire.v1.CompareAndWriteRequest.call:type_name -> lunar.wire.v1.Call
+	13, // 20: lunar.wire.v1.CopyRequest.to:type_name -> lunar.wire.v1.Call
+	13, // 21: lunar.wire.v1.CopyRequest.from:type_name -> lunar.wire.v1.Call
+	9,  // 22: lunar.wire.v1.CopyRequest.range:type_name -> lunar.wire.v1.Range
+	13, // 23: lunar.wire.v1.MappedRequest.call:type_name -> lunar.wire.v1.Call
+	14, // 24: lunar.wire.v1.CreateRequest.meta:type_name -> lunar.wire.v1.Meta
+	14, // 25: lunar.wire.v1.DeleteRequest.meta:type_name -> lunar.wire.v1.Meta
+	14, // 26: lunar.wire.v1.RenameRequest.meta:type_name -> lunar.wire.v1.Meta
+	14, // 27: lunar.wire.v1.ResizeRequest.meta:type_name -> lunar.wire.v1.Meta
+	14, // 28: lunar.wire.v1.CloneRequest.meta:type_name -> lunar.wire.v1.Meta
+	44, // 29: lunar.wire.v1.StatPage.images:type_name -> lunar.wire.v1.ImageStat
+	44, // 30: lunar.wire.v1.RecoveredImage.stat:type_name -> lunar.wire.v1.ImageStat
+	14, // 31: lunar.wire.v1.SnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
+	52, // 32: lunar.wire.v1.SnapshotPage.snapshots:type_name -> lunar.wire.v1.ImageSnapshot
+	14, // 33: lunar.wire.v1.DeleteSnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
+	14, // 34: lunar.wire.v1.CloneSnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
+	14, // 35: lunar.wire.v1.ReplaceImageRequest.meta:type_name -> lunar.wire.v1.Meta
+	14, // 36: lunar.wire.v1.AdoptSnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
+	14, // 37: lunar.wire.v1.RevertRequest.meta:type_name -> lunar.wire.v1.Meta
+	9,  // 38: lunar.wire.v1.DiffPage.changed:type_name -> lunar.wire.v1.Range
+	61, // 39: lunar.wire.v1.FilePage.files:type_name -> lunar.wire.v1.File
+	14, // 40: lunar.wire.v1.MakeFileRequest.meta:type_name -> lunar.wire.v1.Meta
+	14, // 41: lunar.wire.v1.RemoveFileRequest.meta:type_name -> lunar.wire.v1.Meta
+	14, // 42: lunar.wire.v1.MoveFileRequest.meta:type_name -> lunar.wire.v1.Meta
+	14, // 43: lunar.wire.v1.ChangeFileRequest.meta:type_name -> lunar.wire.v1.Meta
+	14, // 44: lunar.wire.v1.ChangeAttributeRequest.meta:type_name -> lunar.wire.v1.Meta
+	3,  // 45: lunar.wire.v1.Layouts.Link:input_type -> lunar.wire.v1.LinkPing
+	1,  // 46: lunar.wire.v1.Layouts.Session:input_type -> lunar.wire.v1.FromNode
+	20, // 47: lunar.wire.v1.Layouts.ExchangeStalls:input_type -> lunar.wire.v1.StallReport
+	15, // 48: lunar.wire.v1.Layouts.Attach:input_type -> lunar.wire.v1.AttachRequest
+	17, // 49: lunar.wire.v1.Layouts.Detach:input_type -> lunar.wire.v1.DetachRequest
+	18, // 50: lunar.wire.v1.Layouts.Regrant:input_type -> lunar.wire.v1.RegrantRequest
+	22, // 51: lunar.wire.v1.Layouts.Acknowledge:input_type -> lunar.wire.v1.AcknowledgeRequest
+	24, // 52: lunar.wire.v1.Layouts.Lock:input_type -> lunar.wire.v1.LockRequest
+	24, // 53: lunar.wire.v1.Layouts.AwaitLock:input_type -> lunar.wire.v1.LockRequest
+	27, // 54: lunar.wire.v1.Layouts.ClaimLocks:input_type -> lunar.wire.v1.ClaimRequest
+	29, // 55: lunar.wire.v1.Layouts.WriteBytes:input_type -> lunar.wire.v1.WriteBytesRequest
+	30, // 56: lunar.wire.v1.Layouts.CompareAndWrite:input_type -> lunar.wire.v1.CompareAndWriteRequest
+	32, // 57: lunar.wire.v1.Layouts.Copy:input_type -> lunar.wire.v1.CopyRequest
+	33, // 58: lunar.wire.v1.Layouts.Mapped:input_type -> lunar.wire.v1.MappedRequest
+	35, // 59: lunar.wire.v1.Layouts.Create:input_type -> lunar.wire.v1.CreateRequest
+	37, // 60: lunar.wire.v1.Layouts.Delete:input_type -> lunar.wire.v1.DeleteRequest
+	38, // 61: lunar.wire.v1.Layouts.Rename:input_type -> lunar.wire.v1.RenameRequest
+	39, // 62: lunar.wire.v1.Layouts.Resize:input_type -> lunar.wire.v1.ResizeRequest
+	40, // 63: lunar.wire.v1.Layouts.Clone:input_type -> lunar.wire.v1.CloneRequest
+	41, // 64: lunar.wire.v1.Layouts.List:input_type -> lunar.wire.v1.ListRequest
+	41, // 65: lunar.wire.v1.Layouts.ListRecovered:input_type -> lunar.wire.v1.ListRequest
+	43, // 66: lunar.wire.v1.Layouts.Stat:input_type -> lunar.wire.v1.StatRequest
+	46, // 67: lunar.wire.v1.Layouts.Space:input_type -> lunar.wire.v1.SpaceRequest
+	48, // 68: lunar.wire.v1.Layouts.Snapshot:input_type -> lunar.wire.v1.SnapshotRequest
+	50, // 69: lunar.wire.v1.Layouts.Snapshots:input_type -> lunar.wire.v1.SnapshotsRequest
+	53, // 70: lunar.wire.v1.Layouts.DeleteSnapshot:input_type -> lunar.wire.v1.DeleteSnapshotRequest
+	54, // 71: lunar.wire.v1.Layouts.CloneSnapshot:input_type -> lunar.wire.v1.CloneSnapshotRequest
+	57, // 72: lunar.wire.v1.Layouts.Revert:input_type -> lunar.wire.v1.RevertRequest
+	55, // 73: lunar.wire.v1.Layouts.ReplaceImage:input_type -> lunar.wire.v1.ReplaceImageRequest
+	56, // 74: lunar.wire.v1.Layouts.AdoptSnapshot:input_type -> lunar.wire.v1.AdoptSnapshotRequest
+	58, // 75: lunar.wire.v1.Layouts.Diff:input_type -> lunar.wire.v1.DiffRequest
+	60, // 76: lunar.wire.v1.Layouts.GetFile:input_type -> lunar.wire.v1.FileRequest
+	60, // 77: lunar.wire.v1.Layouts.ListFolder:input_type -> lunar.wire.v1.FileRequest
+	63, // 78: lunar.wire.v1.Layouts.MakeFile:input_type -> lunar.wire.v1.MakeFileRequest
+	64, // 79: lunar.wire.v1.Layouts.RemoveFile:input_type -> lunar.wire.v1.RemoveFileRequest
+	65, // 80: lunar.wire.v1.Layouts.MoveFile:input_type -> lunar.wire.v1.MoveFileRequest
+	66, // 81: lunar.wire.v1.Layouts.ChangeFile:input_type -> lunar.wire.v1.ChangeFileRequest
+	67, // 82: lunar.wire.v1.Layouts.GetAttribute:input_type -> lunar.wire.v1.AttributeRequest
+	60, // 83: lunar.wire.v1.Layouts.ListAttributes:input_type -> lunar.wire.v1.FileRequest
+	70, // 84: lunar.wire.v1.Layouts.ChangeAttribute:input_type -> lunar.wire.v1.ChangeAttributeRequest
+	4,  // 85: lunar.wire.v1.Layouts.Link:output_type -> lunar.wire.v1.LinkPong
+	7,  // 86: lunar.wire.v1.Layouts.Session:output_type -> lunar.wire.v1.ToNode
+	21, // 87: lunar.wire.v1.Layouts.ExchangeStalls:output_type -> lunar.wire.v1.StallNotice
+	16, // 88: lunar.wire.v1.Layouts.Attach:output_type -> lunar.wire.v1.AttachReply
+	0,  // 89: lunar.wire.v1.Layouts.Detach:output_type -> lunar.wire.v1.Done
+	0,  // 90: lunar.wire.v1.Layouts.Regrant:output_type -> lunar.wire.v1.Done
+	0,  // 91: lunar.wire.v1.Layouts.Acknowledge:output_type -> lunar.wire.v1.Done
+	25, // 92: lunar.wire.v1.Layouts.Lock:output_type -> lunar.wire.v1.LockReply
+	0,  // 93: lunar.wire.v1.Layouts.AwaitLock:output_type -> lunar.wire.v1.Done
+	28, // 94: lunar.wire.v1.Layouts.ClaimLocks:output_type -> lunar.wire.v1.ClaimReply
+	0,  // 95: lunar.wire.v1.Layouts.WriteBytes:output_type -> lunar.wire.v1.Done
+	31, // 96: lunar.wire.v1.Layouts.CompareAndWrite:output_type -> lunar.wire.v1.CompareAndWriteReply
+	0,  // 97: lunar.wire.v1.Layouts.Copy:output_type -> lunar.wire.v1.Done
+	34, // 98: lunar.wire.v1.Layouts.Mapped:output_type -> lunar.wire.v1.MappedReply
+	36, // 99: lunar.wire.v1.Layouts.Create:output_type -> lunar.wire.v1.Progress
+	0,  // 100: lunar.wire.v1.Layouts.Delete:output_type -> lunar.wire.v1.Done
+	0,  // 101: lunar.wire.v1.Layouts.Rename:output_type -> lunar.wire.v1.Done
+	0,  // 102: lunar.wire.v1.Layouts.Resize:output_type -> lunar.wire.v1.Done
+	0,  // 103: lunar.wire.v1.Layouts.Clone:output_type -> lunar.wire.v1.Done
+	42, // 104: lunar.wire.v1.Layouts.List:output_type -> lunar.wire.v1.StatPage
+	45, // 105: lunar.wire.v1.Layouts.ListRecovered:output_type -> lunar.wire.v1.RecoveredImage
+	44, // 106: lunar.wire.v1.Layouts.Stat:output_type -> lunar.wire.v1.ImageStat
+	47, // 107: lunar.wire.v1.Layouts.Space:output_type -> lunar.wire.v1.SpaceReply
+	49, // 108: lunar.wire.v1.Layouts.Snapshot:output_type -> lunar.wire.v1.SnapshotReply
+	51, // 109: lunar.wire.v1.Layouts.Snapshots:output_type -> lunar.wire.v1.SnapshotPage
+	0,  // 110: lunar.wire.v1.Layouts.DeleteSnapshot:output_type -> lunar.wire.v1.Done
+	0,  // 111: lunar.wire.v1.Layouts.CloneSnapshot:output_type -> lunar.wire.v1.Done
+	0,  // 112: lunar.wire.v1.Layouts.Revert:output_type -> lunar.wire.v1.Done
+	0,  // 113: lunar.wire.v1.Layouts.ReplaceImage:output_type -> lunar.wire.v1.Done
+	0,  // 114: lunar.wire.v1.Layouts.AdoptSnapshot:output_type -> lunar.wire.v1.Done
+	59, // 115: lunar.wire.v1.Layouts.Diff:output_type -> lunar.wire.v1.DiffPage
+	61, // 116: lunar.wire.v1.Layouts.GetFile:output_type -> lunar.wire.v1.File
+	62, // 117: lunar.wire.v1.Layouts.ListFolder:output_type -> lunar.wire.v1.FilePage
+	0,  // 118: lunar.wire.v1.Layouts.MakeFile:output_type -> lunar.wire.v1.Done
+	0,  // 119: lunar.wire.v1.Layouts.RemoveFile:output_type -> lunar.wire.v1.Done
+	0,  // 120: lunar.wire.v1.Layouts.MoveFile:output_type -> lunar.wire.v1.Done
+	0,  // 121: lunar.wire.v1.Layouts.ChangeFile:output_type -> lunar.wire.v1.Done
+	68, // 122: lunar.wire.v1.Layouts.GetAttribute:output_type -> lunar.wire.v1.AttributeReply
+	69, // 123: lunar.wire.v1.Layouts.ListAttributes:output_type -> lunar.wire.v1.AttributesReply
+	0,  // 124: lunar.wire.v1.Layouts.ChangeAttribute:output_type -> lunar.wire.v1.Done
+	85, // [85:125] is the sub-list for method output_type
+	45, // [45:85] is the sub-list for method input_type
+	45, // [45:45] is the sub-list for extension type_name
+	45, // [45:45] is the sub-list for extension extendee
+	0,  // [0:45] is the sub-list for field type_name
 }
 
 func init() { file_layouts_proto_init() }
@@ -5162,14 +5400,14 @@ func file_layouts_proto_init() {
 		(*ToNode_Recall)(nil),
 		(*ToNode_Grant)(nil),
 	}
-	file_layouts_proto_msgTypes[63].OneofWrappers = []any{}
+	file_layouts_proto_msgTypes[66].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_layouts_proto_rawDesc), len(file_layouts_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   68,
+			NumMessages:   71,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

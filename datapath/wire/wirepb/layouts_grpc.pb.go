@@ -26,6 +26,7 @@ const _ = grpc.SupportPackageIsVersion9
 const (
 	Layouts_Link_FullMethodName            = "/lunar.wire.v1.Layouts/Link"
 	Layouts_Session_FullMethodName         = "/lunar.wire.v1.Layouts/Session"
+	Layouts_ExchangeStalls_FullMethodName  = "/lunar.wire.v1.Layouts/ExchangeStalls"
 	Layouts_Attach_FullMethodName          = "/lunar.wire.v1.Layouts/Attach"
 	Layouts_Detach_FullMethodName          = "/lunar.wire.v1.Layouts/Detach"
 	Layouts_Regrant_FullMethodName         = "/lunar.wire.v1.Layouts/Regrant"
@@ -75,6 +76,9 @@ type LayoutsClient interface {
 	// Session carries what the coordinator tells its holders. When it breaks, the node opens the next one
 	// and both go on where they were: messages to the node are numbered, and kept until acknowledged.
 	Session(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[FromNode, ToNode], error)
+	// ExchangeStalls reports the node's stalled writes, and waits for news of the others'. It bears no turn, and ends with
+	// the link that it names. The node keeps one call waiting.
+	ExchangeStalls(ctx context.Context, in *StallReport, opts ...grpc.CallOption) (*StallNotice, error)
 	// Attach opens an image; the grant of all of it comes on the session, before anything else about it.
 	Attach(ctx context.Context, in *AttachRequest, opts ...grpc.CallOption) (*AttachReply, error)
 	Detach(ctx context.Context, in *DetachRequest, opts ...grpc.CallOption) (*Done, error)
@@ -154,6 +158,16 @@ func (c *layoutsClient) Session(ctx context.Context, opts ...grpc.CallOption) (g
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Layouts_SessionClient = grpc.BidiStreamingClient[FromNode, ToNode]
+
+func (c *layoutsClient) ExchangeStalls(ctx context.Context, in *StallReport, opts ...grpc.CallOption) (*StallNotice, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(StallNotice)
+	err := c.cc.Invoke(ctx, Layouts_ExchangeStalls_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
 
 func (c *layoutsClient) Attach(ctx context.Context, in *AttachRequest, opts ...grpc.CallOption) (*AttachReply, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
@@ -598,6 +612,9 @@ type LayoutsServer interface {
 	// Session carries what the coordinator tells its holders. When it breaks, the node opens the next one
 	// and both go on where they were: messages to the node are numbered, and kept until acknowledged.
 	Session(grpc.BidiStreamingServer[FromNode, ToNode]) error
+	// ExchangeStalls reports the node's stalled writes, and waits for news of the others'. It bears no turn, and ends with
+	// the link that it names. The node keeps one call waiting.
+	ExchangeStalls(context.Context, *StallReport) (*StallNotice, error)
 	// Attach opens an image; the grant of all of it comes on the session, before anything else about it.
 	Attach(context.Context, *AttachRequest) (*AttachReply, error)
 	Detach(context.Context, *DetachRequest) (*Done, error)
@@ -657,6 +674,9 @@ func (UnimplementedLayoutsServer) Link(grpc.BidiStreamingServer[LinkPing, LinkPo
 }
 func (UnimplementedLayoutsServer) Session(grpc.BidiStreamingServer[FromNode, ToNode]) error {
 	return status.Error(codes.Unimplemented, "method Session not implemented")
+}
+func (UnimplementedLayoutsServer) ExchangeStalls(context.Context, *StallReport) (*StallNotice, error) {
+	return nil, status.Error(codes.Unimplemented, "method ExchangeStalls not implemented")
 }
 func (UnimplementedLayoutsServer) Attach(context.Context, *AttachRequest) (*AttachReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Attach not implemented")
@@ -803,6 +823,24 @@ func _Layouts_Session_Handler(srv interface{}, stream grpc.ServerStream) error {
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Layouts_SessionServer = grpc.BidiStreamingServer[FromNode, ToNode]
+
+func _Layouts_ExchangeStalls_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(StallReport)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LayoutsServer).ExchangeStalls(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Layouts_ExchangeStalls_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LayoutsServer).ExchangeStalls(ctx, req.(*StallReport))
+	}
+	return interceptor(ctx, in, info, handler)
+}
 
 func _Layouts_Attach_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(AttachRequest)
@@ -1428,6 +1466,10 @@ var Layouts_ServiceDesc = grpc.ServiceDesc{
 	ServiceName: "lunar.wire.v1.Layouts",
 	HandlerType: (*LayoutsServer)(nil),
 	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "ExchangeStalls",
+			Handler:    _Layouts_ExchangeStalls_Handler,
+		},
 		{
 			MethodName: "Attach",
 			Handler:    _Layouts_Attach_Handler,

@@ -18,6 +18,7 @@ import (
 
 	"lunar/datapath/coordinator"
 	"lunar/datapath/device"
+	"lunar/datapath/device/faultdisk"
 	"lunar/datapath/device/loopdev"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
@@ -32,6 +33,7 @@ const mib = 1 << 20
 var ctx = context.Background()
 
 func TestMain(m *testing.M) {
+	faultdisk.Main()
 	// Each node's ring keeps a P while it waits, as if it were alone in the process.
 	runtime.GOMAXPROCS(8)
 	goleak.VerifyTestMain(m)
@@ -85,6 +87,13 @@ func newSANOf(t testing.TB, nodes int, fs filesystem.Type, kind loopdev.Options,
 	s := &testSAN{t: t, kind: kind, file: filepath.Join(memoryDir(t), "lun")}
 	f, err := os.Create(s.file)
 	s.must(errors.Join(err, f.Truncate(640*mib), f.Close()))
+	s.startNodes(nodes, fs, settings...)
+	return s
+}
+
+// startNodes formats the LUN and starts the nodes.
+func (s *testSAN) startNodes(nodes int, fs filesystem.Type, settings ...nodeOption) {
+	s.t.Helper()
 	for i := range nodes {
 		s.nodes = append(s.nodes, s.newNode(i))
 	}
@@ -93,11 +102,11 @@ func newSANOf(t testing.TB, nodes int, fs filesystem.Type, kind loopdev.Options,
 		for _, set := range settings {
 			set(n)
 		}
+		var err error
 		n.vol, err = volume.Open(ctx, n.options)
 		s.must(err)
 	}
-	t.Cleanup(s.stop)
-	return s
+	s.t.Cleanup(s.stop)
 }
 
 // memoryDir returns a folder in memory, so that a busy disk does not distort measurements.
@@ -230,6 +239,12 @@ func (d remoteCoordinator) Write(ctx context.Context, call protocol.Call, p []by
 		return nil
 	}
 	return d.Coordinator.Write(ctx, call, p, off, fua)
+}
+
+func (d remoteCoordinator) ExchangeStalls(
+	ctx context.Context, node protocol.NodeID, r protocol.StallReport,
+) (protocol.StallNotice, error) {
+	return d.lead.ExchangeStalls(ctx, node, r)
 }
 
 // execute runs a transfer and reports whether it was executed.

@@ -72,6 +72,7 @@ func TestNothingNeedsACoordinatorAtOnce(t *testing.T) {
 	s.beginTerm(0)
 	s.must(<-created)
 	ims := s.openAll("a")
+	s.must(s.nodes[1].write(ims[1], pattern(4096, 1), mib/2)) // the node knows now that no write is stalled
 	s.kill()
 	if st := s.nodes[1].vol.Status(); st.State != volume.Direct && loopdev.OwnKernel() || !st.Orphan || st.Epoch != 1 {
 		t.Fatalf("%+v", st)

@@ -1,0 +1,121 @@
+package wire
+
+import (
+	"context"
+	"errors"
+	"reflect"
+	"testing"
+
+	"golang.org/x/sys/unix"
+	"google.golang.org/protobuf/proto"
+
+	"lunar/datapath/layout"
+	"lunar/datapath/protocol"
+	"lunar/datapath/wire/wirepb"
+	"lunar/internal/eventually"
+)
+
+// echoingCoordinator answers a report with the report's own stalls, unless the node knows a notice.
+type echoingCoordinator struct {
+	*fakeCoordinator
+	waiting chan context.Context
+}
+
+func (c *echoingCoordinator) ExchangeStalls(
+	ctx context.Context, _ protocol.NodeID, r protocol.StallReport,
+) (protocol.StallNotice, error) {
+	if r.Known != 0 {
+		c.waiting <- ctx
+		<-ctx.Done()
+	}
+	notice := protocol.StallNotice{Version: r.Number, Stalls: r.Stalls, Unknown: []protocol.ImageID{3}, AllUnknown: true}
+	return notice, ctx.Err()
+}
+
+func newEchoingServer(t *testing.T) (*testServer, *echoingCoordinator) {
+	c := &echoingCoordinator{fakeCoordinator: newFakeCoordinator(5), waiting: make(chan context.Context, 1)}
+	return newTestServer(t, func(o *ServerOptions) {
+		o.Lookup = func(string, uint64) (Backend, error) { return c, nil }
+	}), c
+}
+
+var someStalls = protocol.Stalls{1: {{Off: 512, Len: 1024}, {Off: 1 << 40, Len: 512}}, 2: {{Len: 4096}}}
+
+// TestStallsPassAStalledTurn exchanges stalls while the next turn waits for a call that is stalled on the disk.
+func TestStallsPassAStalledTurn(t *testing.T) {
+	p, coordinator := newEchoingServer(t)
+	entered, released := make(chan struct{}), make(chan struct{})
+	defer close(released)
+	coordinator.called = func(context.Context, string) error {
+		close(entered)
+		<-released
+		return nil
+	}
+	c := p.client()
+	failed := make(chan error, 1)
+	go func() { failed <- c.WriteBytes(ctx, protocol.Call{}, []byte("x"), 0) }()
+	<-entered
+	c.link.Load().reset(errBroken)
+	if err := <-failed; !errors.Is(err, protocol.ErrUnreachable) {
+		t.Fatal(err)
+	}
+	var got protocol.StallNotice
+	eventually.NoError(t, "a notice", func() (err error) {
+		got, err = c.ExchangeStalls(ctx, "n2", protocol.StallReport{Epoch: 5, Number: 7, Stalls: someStalls})
+		return err
+	})
+	want := protocol.StallNotice{Version: 7, Stalls: someStalls, Unknown: []protocol.ImageID{3}, AllUnknown: true}
+	if !reflect.DeepEqual(got, want) {
+		t.Errorf("got %+v", got)
+	}
+}
+
+// TestStallExchangeEndsWithItsLink checks that both ends notice the silence of the other.
+func TestStallExchangeEndsWithItsLink(t *testing.T) {
+	p, coordinator := newEchoingServer(t)
+	c := p.client()
+	failed := make(chan error, 1)
+	go func() {
+		_, err := c.ExchangeStalls(ctx, "n2", protocol.StallReport{Epoch: 5, Known: 1})
+		failed <- err
+	}()
+	call := <-coordinator.waiting
+	p.sv.mu.Lock()
+	p.sv.links[c.link.Load().id].end(errSilent)
+	p.sv.mu.Unlock()
+	<-call.Done()
+	if err := <-failed; err == nil {
+		t.Error("the call has outlasted its link")
+	}
+}
+
+// TestStallsOfAnOlderCoordinator checks the error by which a node knows that nobody passes stalls on.
+func TestStallsOfAnOlderCoordinator(t *testing.T) {
+	c := newTestServer(t).client()
+	if _, err := c.ExchangeStalls(ctx, "n2", protocol.StallReport{Epoch: 5}); !errors.Is(err, unix.EOPNOTSUPP) {
+		t.Error(err)
+	}
+}
+
+func FuzzStallNotice(f *testing.F) {
+	b, err := proto.Marshal(noticeOut(protocol.StallNotice{Version: 1, Stalls: someStalls}))
+	if err != nil {
+		f.Fatal(err)
+	}
+	f.Add(b)
+	f.Fuzz(func(t *testing.T, b []byte) {
+		var m wirepb.StallNotice
+		if proto.Unmarshal(b, &m) != nil {
+			return
+		}
+		n, err := noticeIn(&m)
+		if err != nil {
+			return
+		}
+		for _, ranges := range n.Stalls {
+			if !reflect.DeepEqual(ranges, ranges.Union(nil).Intersect(layout.Ranges{protocol.Everywhere})) {
+				t.Fatalf("%v is not a set of an image's ranges", ranges)
+			}
+		}
+	})
+}
