@@ -7,6 +7,7 @@
 //   - An acknowledged change stays, flushed or not: the lab's disk has no cache to lose.
 //   - After a change that failed or was aborted, a sector may hold the old or the new content, until
 //     a later change of it is acknowledged. From then on it may hold neither.
+//   - That also holds for a write that stalls in the disk while its host changes paths: see lateWriteFault.
 //   - A host gets a medium error only if a disk has failed a request during that command.
 //   - A LUN reset through any node ends the changes that all nodes have received.
 //   - A read may see a change that runs beside it. Two changes of one sector never run at once, so a

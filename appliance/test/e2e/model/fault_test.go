@@ -41,6 +41,7 @@ func faults(t labtest.Timings) []fault {
 		recallFault,
 		unfinishedFault,
 		diskErrorsFault,
+		lateWriteFault,
 		duringSnapshot("unfinished-power", powerOff),
 		{name: "kill", most: 3 * time.Second, begin: kill},
 		{name: "stop", most: 3 * t.Lease / 2, begin: freeze, end: thaw},
@@ -64,10 +65,7 @@ func faults(t labtest.Timings) []fault {
 
 // stall returns the fault of a disk that answers one I/O after d.
 func stall(name string, d time.Duration) fault {
-	begin := func(w *worker, n *node) error {
-		w.stalledUntil.Store(time.Now().Add(d).UnixNano())
-		return n.StallPath(d)
-	}
+	begin := func(_ *worker, n *node) error { return n.StallPath(d) }
 	return fault{name: name, least: d, most: d, harmless: true, serves: true, needsCopy: true, begin: begin}
 }
 

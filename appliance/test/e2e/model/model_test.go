@@ -118,7 +118,6 @@ type modelRun struct {
 	workers         atomic.Uint32
 	versions, links atomic.Int64
 	copying         atomic.Int64 // copies that want a dense chain
-	stalledUntil    atomic.Int64 // the end of the last stall of a disk, in Unix nanoseconds
 
 	// The rest belongs to the goroutine that injects the faults.
 	injected   map[string]int

@@ -183,13 +183,10 @@ func (w *worker) change(im *image, what string, first int, contents [][]string, 
 	return err
 }
 
-// giveUp waits until a change that got no answer may no longer land (design.md, "Late writes").
+// giveUp waits as long as a host does before it takes another path (design.md, "Order of writes").
 func (w *worker) giveUp(cause error) {
 	if !errors.Is(cause, os.ErrDeadlineExceeded) { // else that time has passed in waiting for a ping's reply
 		w.sleep(giveUpTime)
-	}
-	if left := time.Until(time.Unix(0, w.stalledUntil.Load())); left > 0 { // the disk may have it
-		w.sleep(left + giveUpTime)
 	}
 }
 

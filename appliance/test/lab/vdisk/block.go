@@ -98,7 +98,7 @@ func (s *session) begin(r *request) (answered bool) {
 		s.queue.answer(r.head, len(r.data[0])+1)
 		return true
 	}
-	hold, resumed := s.disk.holdFor(r.IO), s.disk.pause()
+	hold, resumed := s.disk.holdFor(r), s.disk.pause()
 	if hold == 0 && resumed == nil {
 		s.finish(r)
 		return true

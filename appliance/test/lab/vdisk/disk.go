@@ -1,10 +1,12 @@
 package vdisk
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"net"
 	"os"
+	"slices"
 	"sync"
 	"time"
 )
@@ -42,6 +44,10 @@ type Stall struct {
 	For time.Duration
 	// Match chooses the I/O; nil takes the next one.
 	Match func(IO) bool
+	// Containing, if not nil, chooses only a write that has these bytes within one sector.
+	Containing []byte
+	// Arrived, if not nil, is called when the I/O has arrived. It must not call the Disk.
+	Arrived func()
 	// Began, if not nil, is closed when the I/O has arrived.
 	Began chan struct{}
 }
@@ -185,15 +191,26 @@ func (d *Disk) pause() <-chan struct{} {
 	return d.resumed
 }
 
+func (s *Stall) matches(r *request) bool {
+	contains := func(data []byte) bool { return bytes.Contains(data, s.Containing) }
+	if s.Containing != nil && (!r.Write || !slices.ContainsFunc(r.data, contains)) {
+		return false
+	}
+	return s.Match == nil || s.Match(r.IO)
+}
+
 // holdFor returns how long an I/O that has just arrived is held back.
-func (d *Disk) holdFor(io IO) time.Duration {
+func (d *Disk) holdFor(r *request) time.Duration {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	s := d.stall
-	if s == nil || s.Match != nil && !s.Match(io) {
+	if s == nil || !s.matches(r) {
 		return d.delay
 	}
 	d.stall = nil
+	if s.Arrived != nil {
+		s.Arrived()
+	}
 	if s.Began != nil {
 		close(s.Began)
 	}
