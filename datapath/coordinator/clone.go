@@ -151,9 +151,12 @@ func (k *liveClone) excuse(err error) error {
 // The caller holds mu.
 func (k *liveClone) preserve(r layout.Range, filling bool, budget int) (more bool, err error) {
 	r = r.Align(k.c.fs.PageSize())
-	if more, err = k.step(r, budget); !more && err == nil && filling && k.pledge != nil {
-		err = k.pledge.markHoles(k, r)
-	}
+	k.c.fs.Allocate(func() {
+		if more, err = k.step(r, budget); !more && err == nil && filling && k.pledge != nil {
+			err = k.pledge.markHoles(k, r)
+		}
+	})
+	// Not within Allocate: releasing the source locks its chain, whose cleanup may hold that lock and wait for the reserve.
 	return more, k.excuse(err)
 }
 

@@ -102,10 +102,7 @@ func (im *image) preserveAhead(ctx context.Context, r layout.Range) error {
 
 func (im *image) preserve(r layout.Range, filling bool) error {
 	for _, k := range im.c.clones.of(im.id).all {
-		err := k.inSteps(func(budget int) (more bool, err error) {
-			im.c.fs.Allocate(func() { more, err = k.preserve(r, filling, budget) })
-			return more, err
-		})
+		err := k.inSteps(func(budget int) (more bool, err error) { return k.preserve(r, filling, budget) })
 		if err != nil {
 			return unpreserved(err)
 		}
@@ -126,18 +123,16 @@ func (im *image) preserveAndWrite(writes []*mappingWrite, write func()) {
 		clones.mu.Lock()
 		defer clones.mu.Unlock()
 	}
-	im.c.fs.Allocate(func() {
-		for _, w := range writes {
-			err := clones.preserveNow(w.blocks())
-			if err != nil && w.holdsMore() { // its own blocks may fit
-				w.forgoFills()
-				err = clones.preserveNow(w.blocks())
-			}
-			if err != nil {
-				w.p, w.err = nil, unpreserved(err)
-			}
+	for _, w := range writes {
+		err := clones.preserveNow(w.blocks())
+		if err != nil && w.holdsMore() { // its own blocks may fit
+			w.forgoFills()
+			err = clones.preserveNow(w.blocks())
 		}
-	})
+		if err != nil {
+			w.p, w.err = nil, unpreserved(err)
+		}
+	}
 	write()
 }
 
