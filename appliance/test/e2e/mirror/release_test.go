@@ -4,18 +4,17 @@ import (
 	"testing"
 	"time"
 
-	"lunar/appliance/test/e2e/upgrade"
 	"lunar/appliance/test/lab"
 	"lunar/appliance/test/lab/labtest"
 )
 
-// TestLastRelease has a node of the last release. A mirror is refused until that node is upgraded, and keeps serving
-// if the node is downgraded again.
+// TestLastRelease has a node of 0.7, the last release without mirrors. A mirror is refused until that node is upgraded,
+// and keeps serving if the node is downgraded again.
 func TestLastRelease(t *testing.T) {
 	skipUnlessLong(t)
 	s := newTestCluster(t, lab.ClusterConfig{}, 15*time.Minute)
-	releases, third := upgrade.Releases(), s.third()
-	own, old := third.Bin, labtest.ReleaseDir(s.ctx, t, s.lab, releases[len(releases)-1].Commit)
+	third := s.third()
+	own, old := third.Bin, labtest.ReleaseDir(s.ctx, t, s.lab, "612151b")
 	restart := func(bin string) {
 		s.harmed[third] = true
 		s.check(third.Stop())

@@ -29,6 +29,7 @@ func testRollingUpgrade(t *testing.T, commit string) {
 	m.writeFromAllNodes("a new node coordinates", others[0])
 	m.writeFromAllNodes("the old node coordinates again", old)
 	m.backUp(commit, old, others[0])
+	m.keepSnapshotAcrossReleases(old, others[0])
 
 	old.Kill()
 	m.awaitSuccessor(old)
@@ -93,6 +94,22 @@ func (m *mixedCluster) writeFromAllNodes(role string, coordinator *lab.ClusterNo
 	m.t.Logf("%s: all as written, %v", role, time.Since(began).Round(time.Millisecond))
 }
 
+// keepSnapshotAcrossReleases lets each release write under a snapshot that the other has taken, and read it afterwards.
+func (m *mixedCluster) keepSnapshotAcrossReleases(old, recent *lab.ClusterNode) {
+	for _, taker := range []*lab.ClusterNode{recent, old} {
+		m.move(taker)
+		r := m.newRange()
+		r.write(0, 0, share)
+		before := r.snapshot(taker)
+		for i, coordinator := range []*lab.ClusterNode{old, recent, old, recent, taker} {
+			m.move(coordinator)
+			r.write(i%len(m.Nodes), i*share/2, share/2)
+		}
+		r.compareSnapshot("a snapshot of node "+taker.Name, before)
+		r.close()
+	}
+}
+
 // move makes a node the coordinator unless it already is.
 func (m *mixedCluster) move(to *lab.ClusterNode) {
 	m.t.Helper()
@@ -133,9 +150,11 @@ func (r *verifiedRange) snapshot(through *lab.ClusterNode) []byte {
 	labtest.Check(r.m.t, err)
 	all, err := r.m.Nodes[1].API.Snapshots(r.m.ctx, lab.ClusterVolume)
 	labtest.Check(r.m.t, err)
-	isUpgraded := r.m.Nodes[0].Bin == r.m.lab.Bin
-	if !slices.ContainsFunc(all, func(s api.Snapshot) bool { return s.Name == snapshotName && s.CopyBeforeWrite == isUpgraded }) {
-		r.m.t.Errorf("the default format must start with the last node's upgrade (upgraded: %t): %+v", isUpgraded, all)
+	oldest, err := r.m.Nodes[0].API.Version(r.m.ctx)
+	labtest.Check(r.m.t, err)
+	hasFormat := slices.Contains(oldest.Features, api.FeatureCopyBeforeWrite)
+	if !slices.ContainsFunc(all, func(s api.Snapshot) bool { return s.Name == snapshotName && s.CopyBeforeWrite == hasFormat }) {
+		r.m.t.Errorf("the default format must start after the last node that lacked it (all have it: %t): %+v", hasFormat, all)
 	}
 	return append([]byte{}, r.want...)
 }
