@@ -33,10 +33,15 @@ type FatalHook struct {
 func NewFatalHook() *FatalHook { return &FatalHook{Died: make(chan struct{})} }
 
 // OnWrite implements zapcore.CheckWriteHook.
-func (w *FatalHook) OnWrite(e *zapcore.CheckedEntry, _ []zapcore.Field) {
+func (w *FatalHook) OnWrite(e *zapcore.CheckedEntry, fields []zapcore.Field) {
 	if w.Running.Load() {
 		w.once.Do(func() { close(w.Died) })
 		runtime.Goexit()
+	}
+	for _, f := range fields {
+		if cause, ok := f.Interface.(error); ok {
+			panic(fmt.Errorf("%s: %w", e.Message, cause))
+		}
 	}
 	panic(e.Message)
 }

@@ -5,10 +5,12 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"runtime/debug"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -21,17 +23,18 @@ import (
 	"go.etcd.io/etcd/server/v3/embed"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3client"
 	"go.etcd.io/etcd/server/v3/storage/wal"
+	"go.uber.org/zap"
 
 	"lunar/appliance/cluster/store"
 )
 
-const (
-	walSegmentBytes  = 8 << 20 // etcd's own default of 64 MB is preallocated at once
-	backendLockLimit = 2 * time.Second
-)
+// SegmentBytes is the size of a file of the write-ahead log. etcd's own default of 64 MB is preallocated at once.
+const SegmentBytes = 8 << 20
+
+const backendLockLimit = 2 * time.Second
 
 // Every etcd server of the process reads this variable without a lock.
-func init() { wal.SegmentSizeBytes = walSegmentBytes }
+func init() { wal.SegmentSizeBytes = SegmentBytes }
 
 // Member is an etcd member that runs in this process.
 type Member struct {
@@ -144,6 +147,7 @@ func (m *Member) Stop() error {
 	return errors.Join(err, stopServer(m.Embed))
 }
 
+// describeFailure explains why a member has not started. It claims damage only if the files show it.
 func describeFailure(dir string, err error) error {
 	if strings.Contains(fmt.Sprint(err), syscall.ENOSPC.Error()) { // etcd does not always wrap it
 		return fmt.Errorf("database in %s: %w; free some space on that disk", dir, err)
@@ -151,20 +155,58 @@ func describeFailure(dir string, err error) error {
 	if errors.Is(err, bolterrors.ErrTimeout) {
 		return fmt.Errorf("database in %s: %w: another process has it open; stop that process", dir, err)
 	}
-	var errno interface{ Timeout() bool }
-	if errors.Is(err, fs.ErrPermission) || (errors.As(err, &errno) && errno.Timeout()) {
-		return fmt.Errorf("database in %s: %w", dir, err)
+	if !errors.Is(err, store.ErrDamaged) && !isSystemError(err) {
+		if damage := checkLog(filepath.Join(dir, "member", "wal")); damage != nil {
+			err = fmt.Errorf("%w: %w", damage, err)
+		}
 	}
-	return fmt.Errorf("database in %s: %w: %w; restore that directory from a backup, or move it away to start empty "+
-		"(volumes and images are not touched; volumes and targets must be added again)", dir, store.ErrDamaged, err)
+	if !errors.Is(err, store.ErrDamaged) {
+		return fmt.Errorf("database in %s: %w; nothing shows that it is damaged, so keep that directory: check its "+
+			"disk, the disk's free space and the earlier messages of lunard", dir, err)
+	}
+	return fmt.Errorf("database in %s: %w; restore that directory from a backup, or move it away to start empty "+
+		"(volumes and images are not touched; volumes and targets must be added again)", dir, err)
+}
+
+// isSystemError reports whether a system call has failed, which says nothing about the content of a file.
+func isSystemError(err error) bool { return errors.As(err, new(syscall.Errno)) }
+
+// checkLog returns ErrDamaged if the write-ahead log in dir can be read, and is invalid. Otherwise it returns nil.
+func checkLog(dir string) error {
+	if !wal.Exist(dir) {
+		return nil
+	}
+	starts, err := wal.ValidSnapshotEntries(zap.NewNop(), dir)
+	if err == nil && len(starts) == 0 {
+		err = errors.New("it has no starting point")
+	}
+	files, _ := filepath.Glob(filepath.Join(dir, "*.wal"))
+	if err == nil || isSystemError(err) || slices.ContainsFunc(files, func(f string) bool { return readFile(f) != nil }) {
+		return nil
+	}
+	return fmt.Errorf("%w: its log is invalid: %w", store.ErrDamaged, err)
+}
+
+// readFile returns the error of reading a whole file.
+func readFile(path string) error {
+	f, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	_, err = io.Copy(io.Discard, f)
+	return errors.Join(err, f.Close())
 }
 
 // startServer starts etcd and turns its panics on unreadable files into errors.
 func startServer(cfg *embed.Config) (server *embed.Etcd, err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
-		if p := recover(); p != nil {
-			server, err = nil, fmt.Errorf("etcd cannot read its files: %v", p)
+		switch p := recover().(type) {
+		case nil:
+		case error:
+			server, err = nil, fmt.Errorf("etcd cannot start: %w", p)
+		default:
+			server, err = nil, fmt.Errorf("etcd cannot start: %v", p)
 		}
 	}()
 	return embed.StartEtcd(cfg)
@@ -234,6 +276,14 @@ func checkBackend(member string) (err error) {
 		if p := recover(); p != nil {
 			err = fmt.Errorf("%s: %v", path, p)
 		}
+		if err == nil || isSystemError(err) || errors.Is(err, bolterrors.ErrTimeout) {
+			return
+		}
+		if unread := readFile(path); unread != nil { // a failed read of the mapped file looks like a broken page
+			err = unread
+			return
+		}
+		err = fmt.Errorf("%w: %w", store.ErrDamaged, err)
 	}()
 	db, err := bolt.Open(path, 0o600, &bolt.Options{ReadOnly: true, Timeout: backendLockLimit})
 	if err != nil {

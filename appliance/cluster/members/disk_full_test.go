@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/appliance/cluster/elections"
+	"lunar/appliance/cluster/etcd"
 	"lunar/appliance/cluster/store"
 	"lunar/internal/eventually"
 )
@@ -175,4 +176,30 @@ func TestFullDisksOfMostVoters(t *testing.T) {
 	emptyB()
 	eventually.True(t, "the end of b's suspension", func() bool { return !b.Engine.suspended.Load() })
 	waitVoters(t, c, "a", "b", "c")
+}
+
+// The disk fills up while the node is down, and takes the room of the log's next file.
+func TestStartOnFullDisk(t *testing.T) {
+	t.Parallel()
+	o := nodeOptions(t, "n")
+	smallDisk(t, &o, "128m")
+	db, err := Open(t.Context(), o)
+	must(t, err)
+	must(t, db.Close())
+	f, err := os.Create(filepath.Join(o.Dir, "filler"))
+	must(t, err)
+	for block := make([]byte, 64<<10); err == nil; {
+		_, err = f.Write(block)
+	}
+	must(t, f.Close())
+	db = openNode(t, o)
+	spare := func() bool {
+		found, _ := filepath.Glob(filepath.Join(o.Dir, "etcd", "member", "wal", "*.tmp"))
+		return slices.ContainsFunc(found, func(path string) bool {
+			info, err := os.Stat(path)
+			return err == nil && info.Size() >= etcd.SegmentBytes
+		})
+	}
+	eventually.True(t, "the next file of the log is allocated", spare)
+	must(t, db.Engine.Ping(t.Context()))
 }

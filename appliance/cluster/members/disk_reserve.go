@@ -5,6 +5,8 @@ import (
 	"path/filepath"
 
 	"golang.org/x/sys/unix"
+
+	"lunar/appliance/cluster/etcd"
 )
 
 // spaceReserve allocates space in the state directory while there is plenty and frees it when the
@@ -22,6 +24,22 @@ const (
 
 func newSpaceReserve(o *Options) *spaceReserve {
 	return &spaceReserve{dir: o.Dir, size: int64(o.minFreeSpace() / 4)}
+}
+
+// startRoom is what a start of etcd allocates: the rest of the log's last file, the next file, and some pages.
+const startRoom = 2*etcd.SegmentBytes + reserveStep
+
+// releaseForStart frees as much of the reserve as a start lacks.
+func (r *spaceReserve) releaseForStart() {
+	var st unix.Statfs_t
+	path := filepath.Join(r.dir, "reserve")
+	info, err := os.Stat(path)
+	if err != nil || unix.Statfs(r.dir, &st) != nil {
+		return
+	}
+	if lacks := startRoom - int64(st.Bavail)*st.Bsize; lacks > 0 {
+		_ = os.Truncate(path, max(0, info.Size()-lacks)) // the start reports a lack of space
+	}
 }
 
 func (r *spaceReserve) adjust() {

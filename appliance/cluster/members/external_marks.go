@@ -64,10 +64,10 @@ func (eng *Engine) loadMarks() (*highWaterMarks, error) {
 	if errors.Is(err, fs.ErrNotExist) {
 		return l, nil
 	}
-	if err == nil {
-		err = json.Unmarshal(text, &l.mark)
-	}
 	if err != nil {
+		return nil, err
+	}
+	if err := json.Unmarshal(text, &l.mark); err != nil {
 		return nil, fmt.Errorf("%s, which records the last state of cluster.endpoints seen by this node: %w: %w",
 			l.path, store.ErrDamaged, err)
 	}

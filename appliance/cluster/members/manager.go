@@ -105,7 +105,7 @@ func newManager(ctx context.Context, o Options) *Manager {
 }
 
 // Open starts the database, or reconnects to the node's cluster, and waits until it serves. It
-// returns ErrDamaged for unreadable files, ErrLocked if the state directory is in use,
+// returns ErrDamaged for invalid files, ErrLocked if the state directory is in use,
 // ErrUnavailable without a quorum or an answer from an external etcd, and ErrEvicted if the cluster
 // has evicted this node.
 func Open(ctx context.Context, o Options) (_ *Manager, err error) {
@@ -121,7 +121,7 @@ func Open(ctx context.Context, o Options) (_ *Manager, err error) {
 	if mgr.lock, err = lockDir(o.Dir); err != nil {
 		return nil, fmt.Errorf("cluster: %w", err)
 	}
-	newSpaceReserve(&o).adjust() // on a full disk this makes room for the start
+	newSpaceReserve(&o).releaseForStart()
 	if err := mgr.openUnlessEvicted(ctx); err != nil {
 		return nil, fmt.Errorf("cluster: %w", err)
 	}

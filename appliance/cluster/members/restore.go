@@ -159,7 +159,7 @@ func (o *RestoreOptions) installFiles(head *saveHeader, body string) error {
 		InitialCluster: o.Node + "=" + peer, InitialClusterToken: "lunar", RevisionBump: revisionBump, MarkCompacted: true,
 	})
 	if err != nil {
-		return fmt.Errorf("%w: %w", store.ErrDamaged, err)
+		return damagedUnlessIO(err)
 	}
 	suffix := ".before-" + time.Now().UTC().Format("20060102T150405.000")
 	for _, name := range []string{"etcd", identityDir, secretFile} {

@@ -14,6 +14,8 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
+	"syscall"
 	"time"
 
 	"lunar/appliance/cluster/store"
@@ -168,12 +170,20 @@ func readSave(r io.Reader, body io.Writer) (*saveHeader, error) {
 	in := io.TeeReader(r, sum)
 	head, err := readSaveHeader(in)
 	if err != nil {
-		return nil, fmt.Errorf("%w: %w", store.ErrDamaged, err)
+		return nil, damagedUnlessIO(err)
 	}
 	if _, err := io.CopyN(body, in, head.Size); err != nil {
-		return nil, fmt.Errorf("%w: its database: %w", store.ErrDamaged, err)
+		return nil, damagedUnlessIO(fmt.Errorf("its database: %w", err))
 	}
 	return head, checkEnd(r, sum)
+}
+
+// damagedUnlessIO adds ErrDamaged to err, unless a system call has failed, as on a full disk.
+func damagedUnlessIO(err error) error {
+	if errors.As(err, new(syscall.Errno)) || strings.Contains(err.Error(), syscall.ENOSPC.Error()) {
+		return err
+	}
+	return fmt.Errorf("%w: %w", store.ErrDamaged, err)
 }
 
 func checkEnd(r io.Reader, sum hash.Hash) error {
@@ -189,7 +199,11 @@ func checkEnd(r io.Reader, sum hash.Hash) error {
 
 func readSaveHeader(r io.Reader) (*saveHeader, error) {
 	front := make([]byte, len(saveMagic)+4)
-	if _, err := io.ReadFull(r, front); err != nil || string(front[:len(saveMagic)]) != saveMagic {
+	_, err := io.ReadFull(r, front)
+	if errors.As(err, new(syscall.Errno)) {
+		return nil, err
+	}
+	if err != nil || string(front[:len(saveMagic)]) != saveMagic {
 		return nil, errors.New("it is not a file that `lunarctl cluster save` wrote")
 	}
 	size := binary.BigEndian.Uint32(front[len(saveMagic):])

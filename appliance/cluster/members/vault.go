@@ -48,7 +48,7 @@ func openVault(dir string, s *nodeIdentity) (*secretVault, error) {
 	path := filepath.Join(dir, secretFile)
 	if s != nil {
 		path = s.path(secretFile)
-		if _, err := os.Stat(path); err != nil {
+		if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
 			return nil, fmt.Errorf("%w; restore it from a backup or another node of the cluster", err)
 		}
 	}
