@@ -39,6 +39,7 @@ type Mount struct {
 	id    uint64   // the kernel's mount ID
 
 	alwaysCopies bool
+	logOrigin    string // before this mount; see LogDiscarded
 
 	closeMu sync.Mutex // orders close and Shutdown
 	closed  bool
@@ -82,10 +83,15 @@ func Open(dev *device.Device, twin bool) (*Mount, error) {
 	if err != nil {
 		return nil, err
 	}
+	origin, err := readLogOrigin(dev)
+	if err != nil {
+		return nil, err
+	}
 	m, err := mountDetached(dev, fs, twin)
 	if err != nil {
 		return nil, err
 	}
+	m.logOrigin = origin
 	m.alwaysCopies = fs == XFS && alwaysCOW()
 	m.size.Store(end)
 	_ = m.refreshSize() // the log may have held a growth; a failing device shows at the next call
