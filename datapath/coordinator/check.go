@@ -3,9 +3,17 @@ package coordinator
 import (
 	"cmp"
 	"context"
+	"errors"
+	"slices"
+
+	"golang.org/x/sys/unix"
 
 	"lunar/datapath/filesystem"
 )
+
+// ErrCheckStopped ends a check before a planned handover. The unmount would wait for the kernel's current step, with all
+// I/O paused, so StopMapReads waits for it instead.
+var ErrCheckStopped = filesystem.NewSentinel("the check was stopped, because the volume's coordinator changes", unix.EBUSY)
 
 // EstimateCheck predicts how long an offline check of the file system would take. It waits for no extent map.
 func (c *Coordinator) EstimateCheck(ctx context.Context) (e filesystem.CheckEstimate, err error) {
@@ -36,9 +44,40 @@ func (c *Coordinator) inspect(ctx context.Context, look func(context.Context) er
 		return err
 	}
 	defer c.term.calls.Done()
-	inTerm, cancel := context.WithCancel(ctx)
-	defer cancel()
-	defer context.AfterFunc(c.term.ctx, cancel)() //nolint:contextcheck // a second cause for the end of ctx
+	inTerm, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	defer context.AfterFunc(c.term.ctx, func() { cancel(nil) })() //nolint:contextcheck // a second cause for the end of ctx
+	if !c.maps.beginInspection(&cancel) {
+		return cmp.Or(c.term.checkActive(ctx), ErrCheckStopped)
+	}
+	defer c.maps.endInspection(&cancel)
 	err := look(inTerm)
+	if err != nil && errors.Is(context.Cause(inTerm), ErrCheckStopped) {
+		err = ErrCheckStopped
+	}
 	return cmp.Or(c.term.checkActive(ctx), err)
+}
+
+// beginInspection registers a call of inspect, unless a handover is being prepared.
+func (reads *mapReads) beginInspection(cancel *context.CancelCauseFunc) bool {
+	reads.mu.Lock()
+	defer reads.mu.Unlock()
+	if reads.stopped != stopNoReads {
+		return false
+	}
+	reads.inspections = append(reads.inspections, cancel)
+	return true
+}
+
+func (reads *mapReads) endInspection(cancel *context.CancelCauseFunc) {
+	reads.mu.Lock()
+	reads.inspections = slices.DeleteFunc(reads.inspections, func(c *context.CancelCauseFunc) bool { return c == cancel })
+	reads.mu.Unlock()
+	reads.announce()
+}
+
+func (reads *mapReads) isInspected() bool {
+	reads.mu.Lock()
+	defer reads.mu.Unlock()
+	return len(reads.inspections) > 0
 }

@@ -67,6 +67,8 @@ type mapReads struct {
 	running map[protocol.ImageID]*mapRead
 	stopped MapReadStop
 	changed chan struct{} // closed and replaced when reads resume, a read ends, or an image begins a long wait
+
+	inspections []*context.CancelCauseFunc // of running checks, which read maps too; guarded by mu
 }
 
 func (reads *mapReads) init() {
@@ -314,6 +316,9 @@ func (reads *mapReads) stop(which MapReadStop) (running []*mapRead) {
 	reads.mu.Lock()
 	defer reads.mu.Unlock()
 	reads.stopped = max(reads.stopped, which)
+	for _, cancel := range reads.inspections {
+		(*cancel)(ErrCheckStopped)
+	}
 	for _, read := range reads.running {
 		read.abandon()
 		running = append(running, read)
@@ -336,9 +341,14 @@ func (read *mapRead) isRunning() bool {
 //
 // The wait also ends as soon as an open image needs a long read. The successor has to read that map anyway, so the
 // image's hosts would wait twice.
+//
+// A running check is stopped too, and always awaited.
 func (c *Coordinator) StopMapReads(which MapReadStop) (wait func(ctx context.Context) error) {
 	running := c.maps.stop(which)
 	over := func() bool {
+		if c.maps.isInspected() {
+			return false
+		}
 		return !slices.ContainsFunc(running, (*mapRead).isRunning) ||
 			slices.ContainsFunc(c.images.all(), func(im *image) bool { return im.longWaits.Load() > 0 })
 	}

@@ -12,7 +12,8 @@ import (
 )
 
 // An unmount has to wait for XFS's reads of extent maps, or interrupt them by a shutdown, after which the successor
-// replays the log. So a planned handover waits for those reads first, while the volume still serves I/O.
+// replays the log. So a planned handover waits for those reads first, while the volume still serves I/O. The
+// same holds for the current step of an online check.
 
 // offlineMapWait bounds that wait for a volume that goes offline, since the node's change lock is held meanwhile.
 const offlineMapWait = 10 * time.Second
@@ -61,7 +62,7 @@ func (pt *Participant) postponeHandOver(own *mountedTerm, req *handOverRequest) 
 	if wait == nil {
 		return false
 	}
-	pt.log.Info("the handover waits for extent maps", "files", own.coord.AwaitedMapReads())
+	pt.log.Info("the handover waits for extent maps or a check", "files", own.coord.AwaitedMapReads())
 	ctx, cancel := context.WithCancel(own.ctx)
 	own.maps.cancel = cancel
 	own.tasks.Go(func() {

@@ -44,6 +44,9 @@ func (r *repairRun) checkOnline(ctx context.Context) error {
 		return nil
 	}
 	if err := planOnline(ctx, c); err != nil {
+		if errors.Is(err, coordinator.ErrCheckStopped) {
+			return r.termEnded("")
+		}
 		if !errors.Is(err, filesystem.ErrUnsupported) {
 			r.report(api.RepairStep{Phase: failover.PhaseEstimate, Text: fmt.Sprintf("the check cannot run online: %v", err)})
 		}
