@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/coordinator/internal/catalog"
+	"lunar/datapath/filesystem"
 	"lunar/datapath/protocol"
 	"lunar/internal/clock"
 )
@@ -158,6 +159,35 @@ func (c *Coordinator) EndDeparture(move string, id protocol.ImageID, departed bo
 		d.unsealLocked()
 		delete(t.watched, id)
 	}
+}
+
+// SupersededAttribute marks a departed file on its own disk, for the case that the file outlives its move or the
+// database forgets that move. The value is DiskPrefix of the file's ID, and the image's new name.
+const SupersededAttribute = "user.lunar.superseded"
+
+// MarkSuperseded durably gives the departed file at p its SupersededAttribute. It does nothing if that file is gone.
+func (c *Coordinator) MarkSuperseded(ctx context.Context, p string, id protocol.ImageID, by string) error {
+	return c.changeEntry(ctx, protocol.Meta{Epoch: c.opts.Epoch}, p, "mark as superseded", func() error {
+		found, there, err := catalog.Find(c.fs, protocol.Meta{}, p)
+		if err != nil || !there || found.ID != id {
+			return err
+		}
+		if err := c.awaitUnlocked(ctx, id); err != nil {
+			return err
+		}
+		f, _, err := c.fs.OpenImage(p)
+		if err != nil {
+			return err
+		}
+		defer func() { _ = f.Close() }()
+		err = c.chains.Unsealed(id, func() error {
+			return unix.Fsetxattr(int(f.Fd()), SupersededAttribute, []byte(DiskPrefix(id)+by), 0)
+		})
+		if err != nil {
+			return err
+		}
+		return filesystem.SyncFile(f)
+	})
 }
 
 // ForgetDeparted follows the deletion of a departed file.

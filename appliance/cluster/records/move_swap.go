@@ -130,6 +130,28 @@ func (ms *MoveStore) swapVolumes(ctx context.Context, txn *moveTransaction, m *M
 	return errors.Join(putBack(txn, &from), putBack(txn, &to), ms.swapForward(ctx, txn, m, &from.Value, &to.Value))
 }
 
+// BeginEjecting sets Ejecting, which prevents every swap of the volume. Without force it returns ErrInUse while a move
+// from or to the volume is between its swap and its end, unless that move is canceled. A swap changes the records of both
+// volumes, so none comes between the check and the change.
+func (c *Catalog) BeginEjecting(ctx context.Context, id string, force bool) (Volume, error) {
+	return c.UpdateVolume(ctx, id, func(v *Volume) error {
+		v.Ejecting = true
+		if force {
+			return nil
+		}
+		moves, err := c.MoveStore().List(ctx)
+		if err != nil {
+			return err
+		}
+		for i := range moves {
+			if m := &moves[i]; m.State == MoveFinishing && !m.Cancel && m.Involves(id) {
+				return fmt.Errorf("volume %s is %w: the move of image %s is finishing", v.Name, store.ErrInUse, m.From.Path)
+			}
+		}
+		return nil
+	})
+}
+
 // CarryImageSettings moves the settings of an image from one volume's record to another's. A limit that it
 // had from a folder becomes its own, unless the new folder has the same. It returns ErrFull if there is no room.
 func CarryImageSettings(from *Volume, fromPath string, to *Volume, toPath string) error {

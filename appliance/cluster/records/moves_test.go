@@ -1,6 +1,7 @@
 package records
 
 import (
+	"errors"
 	"slices"
 	"testing"
 	"time"
@@ -161,4 +162,28 @@ func TestSwapStaysMadeWithoutItsDestination(t *testing.T) {
 	if got := r.settle(p); got != 9 {
 		t.Errorf("the image is file %d of the destination", got)
 	}
+}
+
+// Whichever of a swap and an eject comes first refuses the other.
+func TestEjectAndSwapExcludeEachOther(t *testing.T) {
+	t.Parallel()
+	r, ctx := newSwapRig(t), t.Context()
+	p := r.propose(1)
+	_, err := r.BeginEjecting(ctx, r.move.To.VolumeID, false)
+	must(t, err)
+	if made, err := p.Commit(ctx); made || err != nil {
+		t.Fatalf("a swap into a volume that is being ejected: %t, %v", made, err)
+	}
+	_, err = r.UpdateVolume(ctx, r.move.To.VolumeID, func(v *Volume) error { v.Ejecting = false; return nil })
+	must(t, err)
+	if made, err := r.propose(1).Commit(ctx); !made {
+		t.Fatalf("the swap is not made: %v", err)
+	}
+	for _, id := range []string{r.move.From.VolumeID, r.move.To.VolumeID} {
+		if _, err := r.BeginEjecting(ctx, id, false); !errors.Is(err, store.ErrInUse) {
+			t.Errorf("an eject after the swap: %v", err)
+		}
+	}
+	_, err = r.BeginEjecting(ctx, r.move.To.VolumeID, true)
+	must(t, err)
 }

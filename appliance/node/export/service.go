@@ -278,6 +278,12 @@ func (svc *Service) Map(ctx context.Context, name string, r api.Map) (api.LUN, e
 	if err != nil {
 		return api.LUN{}, err
 	}
+	err = svc.volumes.With(volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
+		return checkNotSuperseded(ctx, att, path)
+	})
+	if err != nil {
+		return api.LUN{}, err
+	}
 	if none := (records.DiskID{}); stored == none && wanted == none {
 		stored = diskIDStore{svc}.storeFirst(ctx, volume, path)
 	}

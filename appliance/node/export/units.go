@@ -14,6 +14,7 @@ import (
 	"lunar/appliance/node/volumes"
 	"lunar/datapath/device"
 	"lunar/datapath/layout"
+	"lunar/datapath/protocol"
 	"lunar/datapath/volume"
 	"lunar/iscsi/scsi"
 )
@@ -101,6 +102,9 @@ func (tbl *Table) OpenUnit(ctx context.Context, att *volumes.Attachment, l recor
 		return nil, errors.Join(api.Errorf(api.Refused, "image %s is smaller than one sector: resize it first",
 			l.Path), image.Close(ctx))
 	}
+	if err := checkNotSuperseded(ctx, att, l.Path); err != nil {
+		return nil, errors.Join(err, image.Close(ctx))
+	}
 	o := tbl.unitOptions(l, naa)
 	o.PhysicalBlock = physicalBlock(att.Device)
 	movable := volume.NewMovableUnit(image)
@@ -119,6 +123,18 @@ func (tbl *Table) OpenUnit(ctx context.Context, att *volumes.Attachment, l recor
 	u.place.Store(&key)
 	u.size.Store(image.Size())
 	return u, nil
+}
+
+// checkNotSuperseded refuses the old file of an image that has moved. An unreadable mark does not keep hosts from a disk.
+func checkNotSuperseded(ctx context.Context, att *volumes.Attachment, path string) error {
+	if _, _, snapshot := protocol.CutSnapshotPath(path); snapshot {
+		return nil
+	}
+	if by, _ := att.SupersededBy(ctx, path); by != "" {
+		return api.Errorf(api.Refused, "image %s has moved to %s, and this file lacks the writes since then", path, by).
+			WithHint("%s", volumes.SupersededHint)
+	}
+	return nil
 }
 
 func (tbl *Table) unitOptions(l records.LUN, naa []byte) scsi.UnitOptions {

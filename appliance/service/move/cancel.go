@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"slices"
 	"time"
 
@@ -13,6 +14,9 @@ import (
 	"lunar/appliance/internal/terminal"
 	"lunar/appliance/internal/words"
 	"lunar/appliance/node/operation"
+	"lunar/appliance/node/volumes"
+	"lunar/datapath/coordinator"
+	"lunar/datapath/protocol"
 	"lunar/internal/clock"
 )
 
@@ -58,6 +62,11 @@ func (svc *Service) CancelImageMove(ctx context.Context, id string, force bool) 
 	}
 	err = svc.cancel(ctx, m, force)
 	out := svc.describe(m)
+	if force && m.State == records.MoveFailed && (err == nil || errors.Is(err, errUnchanged)) {
+		if err := svc.acceptSource(ctx, m); err != nil {
+			return out, operation.APIError(err)
+		}
+	}
 	switch {
 	case errors.Is(err, errUnchanged):
 		return out, nil
@@ -81,8 +90,29 @@ func (svc *Service) CancelImageMove(ctx context.Context, id string, force bool) 
 	return out, nil
 }
 
+// acceptSource makes the old file of a move that has failed after its swap the image again.
+func (svc *Service) acceptSource(ctx context.Context, m *records.Move) error {
+	volume, id := svc.deps.Volumes.NameOf(m.From.VolumeID), protocol.ImageID(m.File)
+	return svc.deps.Volumes.With(volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
+		by, err := att.SupersededBy(ctx, m.From.Path)
+		if errors.Is(err, fs.ErrNotExist) {
+			return nil
+		}
+		if by == "" {
+			return err
+		}
+		removal := protocol.AttributeChange{Name: coordinator.SupersededAttribute, Remove: true}
+		if err := att.IO.ChangeAttribute(ctx, m.From.Path, id, removal); err != nil {
+			return err
+		}
+		svc.deps.Events.Record(ctx, records.Event{Kind: "image.move", Volume: volume, Text: fmt.Sprintf(
+			"image %s/%s was accepted without the writes since its move to %s", volume, m.From.Path, by)})
+		return nil
+	})
+}
+
 // CancelDrain implements server.Moves. It begins with the newest, so that none starts in the place of a canceled one.
-// It gives up failed moves too, but not a lost one: only its warning tells that the source's file is stale.
+// It gives up failed moves too, but not a lost one, whose source is stale.
 func (svc *Service) CancelDrain(ctx context.Context, volume string) ([]api.ImageMove, error) {
 	v, err := svc.deps.Volumes.ByName(volume)
 	if err != nil {

@@ -228,7 +228,7 @@ func (svc *Service) adoptLUN(ctx context.Context, v *volumes.Volume, dev *device
 	ctx = context.WithoutCancel(ctx) // each step has its limit, and none may be left half done
 	defer svc.exports.UpdateAccessStates()
 	var record records.Volume
-	if err = svc.releaseDisk(ctx, v); err == nil {
+	if err = svc.releaseDisk(ctx, v, true); err == nil {
 		record, err = svc.db.SetVolumeLUN(ctx, v.ID, dev.WWID, dev.Path)
 	}
 	if err != nil {

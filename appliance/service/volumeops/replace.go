@@ -207,8 +207,8 @@ func (svc *Service) checkDiskLost(ctx context.Context, v *volumes.Volume) error 
 }
 
 // releaseDisk takes a volume's disk from all nodes, and leaves it Ejecting, so that no term begins.
-func (svc *Service) releaseDisk(ctx context.Context, v *volumes.Volume) error {
-	if err := svc.awaitOthersDetached(ctx, v); err != nil {
+func (svc *Service) releaseDisk(ctx context.Context, v *volumes.Volume, despiteMoves bool) error {
+	if err := svc.awaitOthersDetached(ctx, v, despiteMoves); err != nil {
 		return err
 	}
 	// A lost disk fails its unmount. It is enough that the mount is gone.
@@ -221,7 +221,7 @@ func (svc *Service) releaseDisk(ctx context.Context, v *volumes.Volume) error {
 
 // keepDisk undoes releaseDisk.
 func (svc *Service) keepDisk(ctx context.Context, v *volumes.Volume) {
-	if svc.setEjecting(ctx, v, false) == nil {
+	if svc.endEjecting(ctx, v) == nil {
 		_ = svc.failover.BringOnline(ctx, v) // a failure becomes the volume's reason
 	}
 }
@@ -230,7 +230,7 @@ func (svc *Service) keepDisk(ctx context.Context, v *volumes.Volume) {
 func (svc *Service) switchDisk(
 	ctx context.Context, v *volumes.Volume, dev *device.Device, r api.ReplaceVolume, blank bool,
 ) (paused []string, err error) {
-	if err := svc.releaseDisk(ctx, v); err != nil {
+	if err := svc.releaseDisk(ctx, v, r.Force); err != nil {
 		return nil, err
 	}
 	if blank {

@@ -245,14 +245,14 @@ func (svc *Service) ejectHere(ctx context.Context, name string, force bool) erro
 				Text: fmt.Sprintf("volume %s: another cluster would find an older setup on its disk: %v", name, err)})
 		}
 	}
-	if err = svc.awaitOthersDetached(ctx, v); err == nil {
+	if err = svc.awaitOthersDetached(ctx, v, false); err == nil {
 		err = svc.failover.FinishSnapshots(ctx, v) // those taken since; later ones are answered when finished
 	}
 	if err == nil && !force {
 		err = svc.convertForEject(ctx, v) // those taken since; later ones are reflinks
 	}
 	if err != nil {
-		return operation.APIError(errors.Join(err, svc.setEjecting(context.WithoutCancel(ctx), v, false)))
+		return operation.APIError(errors.Join(err, svc.endEjecting(context.WithoutCancel(ctx), v)))
 	}
 	if att, release := v.Borrow(); att != nil {
 		att.Fencer.PrepareEject(ctx)
@@ -266,7 +266,7 @@ func (svc *Service) ejectHere(ctx context.Context, name string, force bool) erro
 	}
 	if err != nil {
 		ctx = context.WithoutCancel(ctx)
-		return operation.APIError(errors.Join(err, svc.setEjecting(ctx, v, false), svc.failover.BringOnline(ctx, v)))
+		return operation.APIError(errors.Join(err, svc.endEjecting(ctx, v), svc.failover.BringOnline(ctx, v)))
 	}
 	svc.alerts.Resolve(ctx, growAlertKey(v.ID))
 	svc.alerts.Resolve(ctx, problemkind.ReplicaLeftover.Key(problemkind.Subject{ID: v.ID}))
@@ -281,9 +281,9 @@ func (svc *Service) ejectHere(ctx context.Context, name string, force bool) erro
 	return nil
 }
 
-// setEjecting sets or clears the flag that keeps nodes from attaching v.
-func (svc *Service) setEjecting(ctx context.Context, v *volumes.Volume, on bool) error {
-	record, err := svc.db.UpdateVolume(ctx, v.ID, func(r *records.Volume) error { r.Ejecting = on; return nil })
+// endEjecting clears the flag that keeps nodes from attaching v.
+func (svc *Service) endEjecting(ctx context.Context, v *volumes.Volume) error {
+	record, err := svc.db.UpdateVolume(ctx, v.ID, func(r *records.Volume) error { r.Ejecting = false; return nil })
 	if err != nil {
 		return err
 	}
@@ -292,13 +292,15 @@ func (svc *Service) setEjecting(ctx context.Context, v *volumes.Volume, on bool)
 }
 
 // awaitOthersDetached marks v as being ejected and waits until all other nodes have detached it, so
-// that none mounts it after this one.
-func (svc *Service) awaitOthersDetached(ctx context.Context, v *volumes.Volume) error {
-	if err := svc.setEjecting(ctx, v, true); err != nil {
+// that none mounts it after this one. Only with despiteMoves may a move of v be finishing.
+func (svc *Service) awaitOthersDetached(ctx context.Context, v *volumes.Volume, despiteMoves bool) error {
+	record, err := svc.db.BeginEjecting(ctx, v.ID, despiteMoves)
+	if err != nil {
 		return err
 	}
+	v.SetRecord(record)
 	other := ""
-	_, err := lease.AwaitView(ctx, svc.membership.Current().Elections, volumes.CoordinatorLimit, func(view *elections.View) bool {
+	_, err = lease.AwaitView(ctx, svc.membership.Current().Elections, volumes.CoordinatorLimit, func(view *elections.View) bool {
 		other = ""
 		for _, p := range view.Nodes {
 			if _, takesPart := p.Paths[v.ID]; takesPart && p.Node != svc.name {

@@ -231,7 +231,7 @@ func nanoseconds(t *time.Time) *int64 {
 // isOwnAttribute reports whether programs can neither see nor set an attribute.
 func isOwnAttribute(name string) bool {
 	return name == coordinator.DiskAttribute || name == images.ThinAttribute || name == images.RestoredAttribute ||
-		name == images.PlacesAttribute
+		name == images.PlacesAttribute || name == coordinator.SupersededAttribute
 }
 
 // Attribute implements clusterfs.Tree.

@@ -67,6 +67,9 @@ func (a *moveAttempt) copyAndSwap(ctx context.Context) (err error) {
 
 // prepare clears away what an earlier attempt has left, and finds what would fail the move after a long copy.
 func (a *moveAttempt) prepare(ctx context.Context, source *volume.Image) error {
+	if err := a.checkNotSuperseded(ctx); err != nil {
+		return err
+	}
 	if err := a.takeWork(ctx); err != nil {
 		return err
 	}

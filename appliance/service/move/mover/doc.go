@@ -30,7 +30,8 @@
 //
 // Until the swap, the copy is hidden under its new name, so that no backup mistakes it for the image. The old file is
 // deleted after the swap's transaction, and a snapshot once the destination lists it. A failed move deletes its copy
-// only while the source still has the image, because a restored database may not know of a swap.
+// only while the source still has the image, because a restored database may not know of a swap. For the same reason,
+// the old file is marked as superseded right after the swap.
 //
 // An image that is open in /ClusterStorage is not moved, because the program could not follow it to its new path.
 //

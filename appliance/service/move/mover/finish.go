@@ -21,7 +21,7 @@ import (
 const cleanTries = 4
 
 const lostDestination = "the destination was ejected or replaced after the cutover: the image's LUNs refer to the " +
-	"new location, and the source may still have the image as it was at the cutover"
+	"new location, and the source may still have the image as it was at the cutover, which cannot be mapped"
 
 // undo removes all that a move has made before its swap, and ends it.
 func (a *moveAttempt) undo(ctx context.Context) error {
@@ -36,7 +36,7 @@ func (a *moveAttempt) undo(ctx context.Context) error {
 		if f, err = a.from.io.File(ctx, a.move.From.Path); isUnreachable(err) || err == nil && uint64(f.ID) != a.move.File {
 			warning, err = leftCopy, nil
 		} else if err == nil {
-			err = a.removeArrival(ctx)
+			err = a.removeUnlessLive(ctx)
 		}
 	}
 	switch {
@@ -47,6 +47,15 @@ func (a *moveAttempt) undo(ctx context.Context) error {
 		return err // the copy must stay hidden
 	}
 	return a.conclude(ctx, warning)
+}
+
+// removeUnlessLive is removeArrival, but keeps a copy that hosts have used.
+func (a *moveAttempt) removeUnlessLive(ctx context.Context) error {
+	by, err := a.from.att.SupersededBy(ctx, a.move.From.Path)
+	if err != nil || by != "" {
+		return err
+	}
+	return a.removeArrival(ctx)
 }
 
 // conclude removes the work files and ends the move, with these warnings.
@@ -84,7 +93,12 @@ func (a *moveAttempt) finish(ctx context.Context) error {
 	a.hasClone.Store(false) // no host writes to the source any more
 	a.svc.syncNodes(ctx)
 	err := a.findVolumes(ctx)
+	// The old file stays hidden until the move ends, so only a move that leaves it behind has to wait for its mark.
+	marked := a.coordinator.MarkSuperseded(ctx, a.move.From.Path, protocol.ImageID(a.move.File), a.destinationName())
 	if a.lost = errors.Is(err, errEjected) && a.from.io != nil; a.lost {
+		if marked != nil {
+			return marked
+		}
 		return a.conclude(ctx)
 	}
 	if err == nil {
@@ -101,6 +115,20 @@ func (a *moveAttempt) finish(ctx context.Context) error {
 		return err
 	}
 	return a.conclude(ctx, warnings...)
+}
+
+func (a *moveAttempt) destinationName() string {
+	return cmp.Or(a.svc.deps.Volumes.Names()[a.move.To.VolumeID], "?") + "/" + a.move.To.Path
+}
+
+// checkNotSuperseded fails a move whose source has moved before. If it was this move, a restored database has forgotten
+// the swap, and the copy at the destination has the later writes.
+func (a *moveAttempt) checkNotSuperseded(ctx context.Context) error {
+	by, err := a.from.att.SupersededBy(ctx, a.move.From.Path)
+	if by != "" {
+		return fatal("the image has already moved to %s, and this file lacks the writes since then", by)
+	}
+	return err
 }
 
 // removeSource deletes the old file once the destination's disk has taken a change. Without that disk, the file is

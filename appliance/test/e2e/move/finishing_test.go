@@ -106,7 +106,7 @@ func TestDestinationDiesAfterSwap(t *testing.T) {
 	l.finish(append(l.compareSnapshots(), m.To)...)
 }
 
-// The source's file is all that is left then. It is an image again, as it was at the swap, and can move anew.
+// The source's file is all that is left then. It lacks the later writes, so it is an image again only on request.
 func TestDestinationIsReplacedAfterSwap(t *testing.T) {
 	l := newLateSnapshots(t)
 	l.ctl("target unmap %s 0 --force", l.disk.target)
@@ -124,6 +124,14 @@ func TestDestinationIsReplacedAfterSwap(t *testing.T) {
 	l.awaitVolume(other)
 	l.await("the source's file", func() error { _, err := l.api.Image(l.ctx, l.disk.image); return err })
 	l.compareSnapshots()
+	for _, force := range []bool{false, true} {
+		_, err = l.api.Map(l.ctx, l.disk.target, api.Map{Image: l.disk.image})
+		if api.CodeOf(err) != api.Refused || !strings.Contains(err.Error(), "lacks the writes") {
+			t.Fatalf("mapping the stale file: %v", err)
+		}
+		_, err = l.api.CancelImageMove(l.ctx, l.moved.ID, force)
+		l.check(err)
+	}
 	l.export(l.disk)
 	l.write(l.disk, l.lastWrite, mib)
 	l.serves(l.disk)
