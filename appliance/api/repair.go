@@ -63,6 +63,8 @@ type RepairResult struct {
 	DamagedSnapshots    int `json:"damagedSnapshots,omitempty"`
 	UnverifiedSnapshots int `json:"unverifiedSnapshots,omitempty"`
 
+	UnreadableBytes int64 `json:"unreadableBytes,omitempty"` // of metadata in bad sectors; they are part of the damage
+
 	Estimate *CheckEstimate `json:"estimate,omitempty"` // made before an offline check, if possible
 	Online   *OnlineCheck   `json:"online,omitempty"`   // present if the volume stayed mounted for its check
 }
@@ -91,6 +93,9 @@ func (r *RepairResult) Aftermath() (out []string) {
 	add(r.RecoveredImages, "images in lost+found", "image recover")
 	add(r.DamagedSnapshots, "damaged snapshots", "snapshot list")
 	add(r.UnverifiedSnapshots, "unverified snapshots", "snapshot list")
+	if r.UnreadableBytes > 0 {
+		out = append(out, "bad sectors: "+FormatSize(r.UnreadableBytes)+" of metadata (check the disk)")
+	}
 	return out
 }
 

@@ -81,3 +81,27 @@ func TestRepairDiscardsLogOnlyWithForce(t *testing.T) {
 	b.stop()
 	must(t, exec.CommandContext(b.ctx, "xfs_repair", "-n", b.device).Run())
 }
+
+// --force only allows the log to be discarded. A log that was replayed is kept.
+func TestForcedRepairKeepsReplayableLog(t *testing.T) {
+	b := newRepairFixture(t, "xfs")
+	b.createThick()
+	b.stop()
+	origin := func() string {
+		out, err := exec.CommandContext(b.ctx, "xfs_db", "-r", "-c", "sb 0", "-c", "addr logstart", "-c", "type data",
+			"-c", "print", b.device).Output()
+		must(t, err)
+		return string(out[:200])
+	}
+	before := origin()
+	damage(t, b.device, "agi 3", "write -d freecount 3")
+	b.start()
+	done, err := b.repair(api.Repair{Force: true})
+	if must(t, err); !done.Repaired {
+		t.Errorf("%+v", done)
+	}
+	b.stop()
+	if after := origin(); after != before {
+		t.Errorf("the log began with\n%s\nand now with\n%s", before, after)
+	}
+}

@@ -12,11 +12,14 @@ import (
 	"slices"
 	"strings"
 	"syscall"
+	"time"
 
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/device"
 	"lunar/datapath/device/asfile"
+	"lunar/datapath/layout"
+	"lunar/internal/clock"
 )
 
 // ErrDirtyLog means that a repair needs the log replayed first, and the log cannot be replayed.
@@ -27,6 +30,21 @@ type Findings struct {
 	Damaged bool
 	Lines   []string // the tool's complaints, at most maxFindings lines
 	More    int      // lines that were left out
+
+	// Unreadable is the metadata on the device that lies in bad sectors.
+	Unreadable []layout.Range
+	// DirtyLog means that XFS's log holds changes. The check has ignored them, so Damaged is no verdict.
+	DirtyLog bool
+
+	brokenLog  bool // the tool cannot make sense of XFS's log
+	readFailed bool // so the findings may not be real
+	toolFailed bool // for a reason that the exit code does not tell from damage
+}
+
+// BlocksReplay reports whether there is evidence that damage has caused mountErr, the error of a Replay. Anything else,
+// such as a failed path, a full array or a kernel that lacks a feature, can pass and is no reason to discard a log.
+func (f *Findings) BlocksReplay(mountErr error) bool {
+	return mountErr != nil && (isDamage(mountErr) || f.brokenLog || len(f.Unreadable) > 0)
 }
 
 const (
@@ -43,6 +61,7 @@ type fsckTool struct {
 	ignored []string // prefixes of lines to ignore
 	step    string   // prefix of lines that announce a step
 	status  func(code int) (damaged bool, err error)
+	writes  bool
 	cached  bool // it writes through the page cache unless given a file
 }
 
@@ -88,6 +107,13 @@ func e2RepairStatus(code int) (bool, error) {
 var (
 	xfsQuiet = []string{"        - ", "done", "No modify flag set", "Maximum metadata LSN", "Format log to cycle"}
 	e2Quiet  = []string{"e2fsck ", "/dev/", extraFilePath}
+
+	// The tools' words for a failed read, and for other failures that xfs_repair's exit code reports as damage.
+	readFailures = []string{
+		"read failed", "error - read only", "Error reading block", "resulted in short read",
+		"Input/output error", "No data available",
+	}
+	toolFailures = []string{"couldn't initialize XFS library", "Cannot allocate memory", "malloc failed", "calloc failed"}
 )
 
 // Each tool opens the device exclusively or fails. A repair tool leaves no writes pending when it
@@ -98,8 +124,11 @@ var (
 		Ext4: {args: []string{"e2fsck", "-f", "-n"}, ignored: e2Quiet, step: "Pass ", status: e2Status},
 	}
 	repairTools = map[Type]fsckTool{
-		XFS:  {args: []string{"xfs_repair"}, ignored: xfsQuiet, step: "Phase ", status: xfsRepairStatus},
-		Ext4: {args: []string{"e2fsck", "-f", "-y"}, ignored: e2Quiet, step: "Pass ", status: e2RepairStatus, cached: true},
+		XFS: {args: []string{"xfs_repair"}, ignored: xfsQuiet, step: "Phase ", status: xfsRepairStatus, writes: true},
+		Ext4: {
+			args: []string{"e2fsck", "-f", "-y"}, ignored: e2Quiet, step: "Pass ", status: e2RepairStatus,
+			writes: true, cached: true,
+		},
 	}
 )
 
@@ -107,10 +136,51 @@ var (
 // would be written later. That always holds for XFS, and for ext4 where FUSE is available.
 func (fs Type) RepairsUncached() bool { return fs == XFS || asfile.Supported() }
 
+// A check, a repair or a mount that meets an I/O error is tried this often, with this pause.
+const (
+	ioTries = 3
+	ioPause = 500 * time.Millisecond
+)
+
 // Check looks for damage in the unmounted file system on dev. It writes nothing and may be
-// cancelled at any time.
+// cancelled at any time. A failed read counts as damage only if its sector is bad; see Findings.Unreadable.
 func Check(ctx context.Context, dev *device.Device, progress ProgressFunc) (Findings, error) {
-	return runTool(ctx, dev, checkTools, progress)
+	for try := 1; ; try++ {
+		found, err := runTool(ctx, dev, checkTools, progress)
+		if found.readFailed && try > 1 || found.DirtyLog && err == nil && asfile.Supported() {
+			progress("searching for bad sectors")
+			unreadable, err := findUnreadable(ctx, dev, found.DirtyLog)
+			if err != nil {
+				return Findings{}, err
+			}
+			if len(unreadable) > 0 {
+				return found.withUnreadable(unreadable), nil
+			}
+		}
+		if !found.readFailed {
+			return found, err
+		}
+		if try == ioTries {
+			return Findings{}, fmt.Errorf("check %s: reads have failed in %d attempts, but no sector is bad; "+
+				"check the disk and its paths: %w", dev.Path, try, unix.EIO)
+		}
+		progress("a read has failed: repeating the check")
+		if err := clock.Sleep(ctx, ioPause); err != nil {
+			return Findings{}, err
+		}
+	}
+}
+
+// withUnreadable returns f with bad sectors as its first findings.
+func (f *Findings) withUnreadable(unreadable []layout.Range) Findings {
+	all := Findings{Damaged: true, More: f.More, Unreadable: unreadable, DirtyLog: f.DirtyLog}
+	for _, r := range unreadable {
+		all.add(fmt.Sprintf("bad sectors: the disk cannot read %d bytes of metadata at byte %d", r.Len, r.Off))
+	}
+	for _, line := range f.Lines {
+		all.add(line)
+	}
+	return all
 }
 
 // Repair repairs the file system on dev, checks the result, and returns what it found and changed.
@@ -118,20 +188,13 @@ func Check(ctx context.Context, dev *device.Device, progress ProgressFunc) (Find
 // process or ctx ends; only another Repair makes the file system usable then. After ErrDirtyLog,
 // call Replay, or set force to discard the log.
 func Repair(ctx context.Context, dev *device.Device, force bool, progress ProgressFunc) (Findings, error) {
-	all := repairTools
-	if force {
-		all = map[Type]fsckTool{Ext4: repairTools[Ext4], XFS: repairTools[XFS]}
-		zero := all[XFS]
-		zero.args = append(slices.Clone(zero.args), "-L")
-		all[XFS] = zero
-	}
-	found, err := runTool(ctx, dev, all, progress)
+	found, err := runRepair(ctx, dev, force, progress)
 	if err != nil {
 		return found, err
 	}
 	after, err := Check(ctx, dev, progress)
 	if err == nil && after.Damaged {
-		after, err = runTool(ctx, dev, repairTools, progress) // one repair may uncover more damage
+		after, err = runRepair(ctx, dev, false, progress) // one repair may uncover more damage
 		if err == nil {
 			after, err = Check(ctx, dev, progress)
 		}
@@ -143,8 +206,43 @@ func Repair(ctx context.Context, dev *device.Device, force bool, progress Progre
 	return found, err
 }
 
-// Replay mounts the volume and unmounts it, so that its log is empty.
+// runRepair runs the repair tool, and again if a failed read has stopped it.
+func runRepair(ctx context.Context, dev *device.Device, force bool, progress ProgressFunc) (Findings, error) {
+	all := repairTools
+	if force {
+		all = map[Type]fsckTool{Ext4: repairTools[Ext4], XFS: repairTools[XFS]}
+		zero := all[XFS]
+		zero.args = append(slices.Clone(zero.args), "-L")
+		all[XFS] = zero
+	}
+	for try := 1; ; try++ {
+		found, err := runTool(ctx, dev, all, progress)
+		if !found.readFailed || try == ioTries {
+			return found, err
+		}
+		progress("a read has failed: repeating the repair")
+		checked, err := Check(ctx, dev, progress)
+		if err != nil {
+			return found, err
+		}
+		if err := ClearUnreadable(dev, checked.Unreadable, force); err != nil {
+			return found, err
+		}
+	}
+}
+
+// Replay mounts the volume and unmounts it, so that its log is empty. It tries again after an error, since the kernel
+// may report a failed read as damage.
 func Replay(ctx context.Context, dev *device.Device, twin bool) error {
+	for try := 1; ; try++ {
+		err := replay(ctx, dev, twin)
+		if err == nil || try == ioTries || clock.Sleep(ctx, ioPause) != nil {
+			return err
+		}
+	}
+}
+
+func replay(ctx context.Context, dev *device.Device, twin bool) error {
 	if err := dev.InUse(); err != nil {
 		return err
 	}
@@ -159,13 +257,15 @@ func Replay(ctx context.Context, dev *device.Device, twin bool) error {
 	return m.Unmount(ctx, false)
 }
 
-// runTool runs the tool for the file system that is on dev.
+// runTool runs the tool for the file system that is on dev. A failed read is an error. It stops a tool that writes,
+// which would drop the metadata that it could not read.
 func runTool(ctx context.Context, dev *device.Device, all map[Type]fsckTool, progress ProgressFunc) (found Findings, err error) {
 	if err := dev.InUse(); err != nil {
 		return found, err
 	}
 	fs, err := detectType(dev)
 	if err != nil {
+		found.readFailed = errors.Is(err, unix.EIO) || errors.Is(err, unix.ENODATA)
 		return found, err
 	}
 	t := all[fs]
@@ -173,13 +273,24 @@ func runTool(ctx context.Context, dev *device.Device, all map[Type]fsckTool, pro
 	if err := dropDeviceCache(dev); err != nil {
 		return found, err
 	}
-	code, err := t.runOn(ctx, dev, func(line string) { t.parseLine(line, &found, progress) })
+	running, stop := context.WithCancel(ctx)
+	defer stop()
+	code, err := t.runOn(running, dev, func(line string) {
+		t.parseLine(line, &found, progress)
+		if found.readFailed && t.writes {
+			stop()
+		}
+	})
 	err = errors.Join(err, dropDeviceCache(dev))
-	if ctx.Err() != nil {
-		return found, fmt.Errorf("%s: %w", name, ctx.Err())
-	}
-	if err != nil {
+	switch {
+	case ctx.Err() != nil:
+		return Findings{}, fmt.Errorf("%s: %w", name, ctx.Err())
+	case found.readFailed:
+		return found, fmt.Errorf("%s: %w: %s", name, unix.EIO, strings.Join(found.Lines, "; "))
+	case err != nil:
 		return found, fmt.Errorf("%s: %w", name, err)
+	case found.toolFailed && code != 0:
+		return found, fmt.Errorf("%s: %w: %s", name, errTool, strings.Join(found.Lines, "; "))
 	}
 	found.Damaged, err = t.status(code)
 	if err != nil {
@@ -203,10 +314,20 @@ func (t *fsckTool) parseLine(line string, found *Findings, progress ProgressFunc
 		progress(line)
 		return
 	}
+	has := func(words string) bool { return strings.Contains(line, words) }
+	found.readFailed = found.readFailed || slices.ContainsFunc(readFailures, has) && !quotesName(line)
+	found.toolFailed = found.toolFailed || slices.ContainsFunc(toolFailures, has)
+	found.DirtyLog = found.DirtyLog || has("valuable metadata changes in a log")
+	found.brokenLog = found.brokenLog || has("cannot find log head/tail")
 	if strings.TrimSpace(line) == "" || slices.ContainsFunc(t.ignored, func(q string) bool { return strings.HasPrefix(line, q) }) {
 		return
 	}
 	found.add(line)
+}
+
+// quotesName reports whether a line is about a directory entry, whose name may look like any message.
+func quotesName(line string) bool {
+	return strings.Contains(line, `entry "`) || strings.HasPrefix(line, "Entry '")
 }
 
 func (f *Findings) add(line string) {

@@ -5,13 +5,13 @@
 // Paths are resolved beneath its root, without symbolic links or other mounts. Images are opened
 // with O_DIRECT, because other nodes write to their blocks without this node's page cache.
 //
-//   - format.go, check.go: mkfs, and the check and repair tools
+//   - format.go, check.go, unreadable.go: mkfs; the check and repair tools; bad sectors in metadata
 //   - check_estimate.go, scrub.go, xfs_survey.go: how long a check would take; the online check of XFS
 //   - mount.go, superblock.go: mount, shutdown and unmount; which devices are accepted
-//   - log_replay.go: keeping the log short, for a fast failover
+//   - log_replay.go, log_origin.go: keeping the log short, for a fast failover; noticing that it was discarded
 //   - grow.go, features.go: growing while mounted; which kernels can mount an XFS
 //   - open.go, path.go, change.go: opening, listing, renaming and removing files
-//   - identity.go, attributes.go: a file's permanent ID; which files can be images
+//   - identity.go, attributes.go, xattr.go: a file's permanent ID; which files can be images; extended attributes
 //   - io.go, sync.go: reads and writes; syncs that notice a failed log
 //   - extents.go, reflink.go, trim.go: FIEMAP, shared blocks, FITRIM
 //   - find_data.go: a second way to tell data from holes, without FIEMAP

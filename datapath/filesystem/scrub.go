@@ -10,6 +10,8 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"lunar/internal/clock"
 )
 
 // ScrubLockLimit bounds the estimated time for which Scrub locks one file or one allocation group.
@@ -183,8 +185,8 @@ func (m *Mount) planScrub(ctx context.Context, lockLimit time.Duration) error {
 func isDamage(err error) bool { return errors.Is(err, unix.EUCLEAN) || errors.Is(err, unix.EBADMSG) }
 
 // Scrub checks the mounted file system with XFS's online scrub, and changes nothing. After an error, such as the end of
-// ctx, the result has only the findings so far. These can also stem from a failed disk, because the kernel reports a
-// failed read as corruption.
+// ctx, the result has only the findings so far. A bad sector counts as damage, but a read that fails only for a
+// moment does not.
 //
 // Scrub finds less than Check. It supports only file systems without reverse mappings, where the kernel cannot verify
 // reference counts, or find blocks that have two owners. It skips link counts, the primary superblock and the summary
@@ -340,17 +342,40 @@ func (s *scrubber) check(ctx context.Context, subject *scrubSubject, kinds ...sc
 		}
 		request := subject.request
 		request.kind = kind.code
-		began := time.Now()
-		err := s.m.rootIoctl(iocScrub, unsafe.Pointer(&request))
-		s.result.LongestCall = max(s.result.LongestCall, time.Since(began))
-		if errors.Is(err, unix.ESHUTDOWN) {
-			return fmt.Errorf("check %s: the file system has shut down: %w", subject.name, err)
-		}
-		if !errors.Is(err, unix.ENOENT) {
-			s.record(subject.name+": "+kind.name, request.flags, err)
+		if err := s.checkKind(ctx, request, subject.name+": "+kind.name); err != nil {
+			return err
 		}
 	}
 	return nil
+}
+
+// checkKind makes one call, and repeats it while it reports damage, because the kernel reports a failed read as damage.
+func (s *scrubber) checkKind(ctx context.Context, request scrubRequest, what string) error {
+	for try := 1; ; try++ {
+		answer := request
+		began := time.Now()
+		err := s.m.rootIoctl(iocScrub, unsafe.Pointer(&answer))
+		s.result.LongestCall = max(s.result.LongestCall, time.Since(began))
+		switch {
+		case errors.Is(err, unix.ESHUTDOWN):
+			return fmt.Errorf("check %s: the file system has shut down: %w", what, err)
+		case errors.Is(err, unix.ENOENT):
+			return nil
+		}
+		suspect := err == nil && answer.flags&(scrubCorrupt|scrubInconsistent) != 0
+		if suspect {
+			if err := probeEnds(s.m.dev, s.m.Size()); err != nil {
+				return fmt.Errorf("check %s: %w", what, err)
+			}
+		}
+		if !suspect || try == ioTries || s.result.Damaged { // one confirmed finding settles the verdict
+			s.record(what, answer.flags, err)
+			return nil
+		}
+		if err := clock.Sleep(ctx, ioPause); err != nil {
+			return err
+		}
+	}
 }
 
 // record classifies the outcome of one call. The flags for metadata that is only suboptimal or unusual do not count.

@@ -23,9 +23,9 @@ type fsChecker struct {
 	recordEvent func(ctx context.Context, kind string, epoch uint64, text string)
 }
 
-// repairTimeFactor estimates the longest duration of a repair and its final check, as a multiple of
-// the first check's. The value is empirical.
-const repairTimeFactor = 4
+// repairTimeFactor estimates the longest duration of the confirming check, the repair and its final check, as a
+// multiple of the first check's. The value is empirical.
+const repairTimeFactor = 5
 
 // RepairTime returns the longest expected duration of a repair that follows a check of the given duration.
 func RepairTime(check time.Duration) time.Duration { return repairTimeFactor*check + time.Second }
@@ -35,12 +35,77 @@ func RepairTime(check time.Duration) time.Duration { return repairTimeFactor*che
 func (c *fsChecker) check(
 	ctx context.Context, att *volumes.Attachment, t *elections.Term, req *RepairRequest, pending *records.PendingRepair,
 ) error {
-	req.Result.Checked = true
 	if pending != nil {
+		req.Result.Checked = true
 		req.Result.Damaged = true
-		return c.repair(ctx, att, t, req.Request.Force || pending.Force, req)
+		return c.repair(ctx, att, t, req, &checkOutcome{discardLog: pending.Force})
 	}
-	dirty := c.replayLog(ctx, att)
+	out, err := c.examine(ctx, att, req)
+	if err != nil {
+		return err
+	}
+	repairs := !req.Request.CheckOnly && (out.Damaged || out.mountErr != nil)
+	var tooLong error
+	if repairs {
+		tooLong = c.checkDuration(req, out.took)
+	}
+	if repairs && tooLong == nil && out.Damaged && len(out.Unreadable) == 0 { // bad sectors are confirmed already
+		req.progressOf(PhaseCheck)("confirming the damage")
+		if out, err = c.examine(ctx, att, req); err != nil {
+			return err
+		}
+	}
+	out.report(&req.Result)
+	switch {
+	case !repairs || !out.Damaged && out.mountErr == nil:
+		return nil
+	case !out.Damaged && !req.Request.Force:
+		return c.refuseUndamaged(out)
+	case tooLong != nil:
+		return tooLong
+	}
+	return c.repair(ctx, att, t, req, out)
+}
+
+// checkOutcome is what a repair needs to know about the check before it.
+type checkOutcome struct {
+	filesystem.Findings
+
+	took       time.Duration
+	mountErr   error // why the log could not be replayed
+	discardLog bool  // an interrupted repair has begun to discard the log
+}
+
+func (out *checkOutcome) report(r *api.RepairResult) {
+	r.Checked = true
+	r.Damaged = out.Damaged
+	r.Findings = out.Lines
+	r.More = out.More
+	for _, bad := range out.Unreadable {
+		r.UnreadableBytes += bad.Len
+	}
+}
+
+// examine replays the log and checks the file system. It returns an error unless it has a verdict.
+func (c *fsChecker) examine(ctx context.Context, att *volumes.Attachment, req *RepairRequest) (*checkOutcome, error) {
+	out := &checkOutcome{mountErr: c.replayLog(ctx, att)}
+	if err := c.runCheck(ctx, att, req, out); err != nil {
+		return nil, err
+	}
+	if out.mountErr == nil {
+		return out, nil
+	}
+	if out.mountErr = c.replayLog(ctx, att); out.mountErr == nil { // the cause has passed, and the check is outdated
+		return out, c.runCheck(ctx, att, req, out)
+	}
+	if out.DirtyLog && !out.BlocksReplay(out.mountErr) {
+		return nil, c.refuseReplayable(out.mountErr)
+	}
+	return out, nil
+}
+
+// runCheck runs the check tool within the limit of the pause.
+func (c *fsChecker) runCheck(ctx context.Context, att *volumes.Attachment, req *RepairRequest, out *checkOutcome) (err error) {
 	checkCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(req.Ctx, cancel)() //nolint:contextcheck // the client may cancel the check too
@@ -50,52 +115,36 @@ func (c *fsChecker) check(
 		defer end()
 	}
 	began := time.Now()
-	found, err := filesystem.Check(checkCtx, att.Device, req.progressOf(PhaseCheck))
-	took := time.Since(began)
+	out.Findings, err = filesystem.Check(checkCtx, att.Device, req.progressOf(PhaseCheck))
+	out.took = time.Since(began)
 	switch {
 	case err != nil && ctx.Err() == nil && req.Ctx.Err() != nil:
 		return api.Errorf(api.Failed, "the check was stopped before it completed: nothing was changed")
 	case err != nil && ctx.Err() == nil && checkCtx.Err() != nil:
 		return api.Errorf(api.Refused, "the check timed out after %v: I/O can be paused for at most %v",
-			took.Round(time.Second), req.Limit).
+			out.took.Round(time.Second), req.Limit).
 			WithHint(
 				"--wait pauses I/O for as long as needed: stop the VMs first, because their I/O fails after a minute")
-	case err != nil:
-		return err
 	}
-	req.Result.Damaged, req.Result.Findings, req.Result.More = found.Damaged, found.Lines, found.More
-	if req.Request.CheckOnly {
-		return nil
-	}
-	if needed, err := c.needsRepair(ctx, att, req, dirty); !needed {
-		return err
-	}
-	if err := c.checkDuration(req, took); err != nil {
-		return err
-	}
-	return c.repair(ctx, att, t, req.Request.Force, req)
+	return err
 }
 
-// needsRepair follows a check. dirty is the error of the mount before it, whose cause may have passed. A needless repair
-// would damage the copy-before-write snapshots.
-func (c *fsChecker) needsRepair(ctx context.Context, att *volumes.Attachment, req *RepairRequest, dirty error) (bool, error) {
-	damaged, name := req.Result.Damaged, c.v.Name()
-	if dirty == nil {
-		return damaged, nil
+// mountHint follows a failed mount that nothing attributes to damage.
+const mountHint = "nothing was repaired; check the disk's paths, the array's free space and the kernel's log, " +
+	"and repeat the command"
+
+func (c *fsChecker) refuseUndamaged(out *checkOutcome) error {
+	err := api.Errorf(api.Refused, "volume %s does not mount, but the check has found no damage: %v",
+		c.v.Name(), out.mountErr)
+	if out.BlocksReplay(out.mountErr) {
+		return err.WithHint("the kernel reports damage; `lunarctl volume repair %s --force` repairs it anyway", c.v.Name())
 	}
-	switch mounts := c.replayLog(ctx, att) == nil; {
-	case mounts && damaged:
-		return false, api.Errorf(api.Refused,
-			"volume %s was mounted only after the check, so its latest changes were not checked", name).
-			WithHint("nothing was repaired; repeat the command")
-	case mounts:
-		return false, nil
-	case !damaged && !req.Request.Force && c.v.Record().HasChains:
-		return false, api.Errorf(api.Refused, "volume %s does not mount, but the check has found no damage: %v", name, dirty).
-			WithHint("`lunarctl volume repair %s --force` repairs it anyway, which damages its copy-before-write "+
-				"snapshots", name)
-	}
-	return true, nil
+	return err.WithHint(mountHint)
+}
+
+func (c *fsChecker) refuseReplayable(mountErr error) error {
+	return api.Errorf(api.Unavailable, "volume %s has changes in its log and does not mount, but nothing shows that "+
+		"the log is damaged: %v", c.v.Name(), mountErr).WithHint(mountHint)
 }
 
 // replayLog replays the log left by a coordinator that died or failed to mount. If it fails, the
@@ -132,22 +181,55 @@ func (c *fsChecker) checkFenceable(att *volumes.Attachment, fs filesystem.Type, 
 		WithHint("modprobe fuse; or eject the volume, run e2fsck -f on one node, and add it again")
 }
 
-// repair runs the repair tool. It first records the repair as pending, so that no node mounts the
-// volume before it is complete.
-func (c *fsChecker) repair(ctx context.Context, att *volumes.Attachment, t *elections.Term, force bool, req *RepairRequest) error {
+// repair repairs the file system. It discards the log only on request, and only after a last attempt has shown that
+// damage prevents its replay.
+func (c *fsChecker) repair(
+	ctx context.Context, att *volumes.Attachment, t *elections.Term, req *RepairRequest, out *checkOutcome,
+) error {
 	fs := filesystem.Type(c.v.Record().FileSystem)
 	if err := c.checkFenceable(att, fs, fs.RepairsUncached()); err != nil {
 		return err
 	}
+	c.recordEvent(ctx, "volume.repair", t.Epoch, fmt.Sprintf("the repair of volume %s started on node %s",
+		c.v.Name(), c.mgr.name))
+	err := c.runRepair(ctx, att, t, req, out)
+	if !errors.Is(err, filesystem.ErrDirtyLog) {
+		return err
+	}
+	mountErr := c.replayLog(ctx, att)
+	if mountErr == nil { // for example, because a bad sector was replaced
+		if err = c.runRepair(ctx, att, t, req, out); !errors.Is(err, filesystem.ErrDirtyLog) {
+			return err
+		}
+	} else if !out.BlocksReplay(mountErr) {
+		return c.refuseReplayable(mountErr)
+	}
+	if !req.Request.Force {
+		return api.Errorf(api.Refused, "volume %s: %v", c.v.Name(), err).
+			WithHint("`lunarctl volume repair %s --force` discards the log: the recent changes that it holds are lost",
+				c.v.Name())
+	}
+	out.discardLog = true
+	return c.runRepair(ctx, att, t, req, out)
+}
+
+// runRepair runs the repair tool. It first records the repair as pending, so that no node mounts the
+// volume before it is complete. After filesystem.ErrDirtyLog the tool has written nothing.
+func (c *fsChecker) runRepair(
+	ctx context.Context, att *volumes.Attachment, t *elections.Term, req *RepairRequest, out *checkOutcome,
+) error {
+	force := out.discardLog
 	record := repairRecord{own: records.PendingRepair{Node: c.mgr.name, Epoch: t.Epoch,
 		Since: time.Now().UTC(), Force: force}}
 	if err := c.updateRecord(ctx, record.begin); err != nil {
 		return err
 	}
 	req.Unfinished = true
-	c.recordEvent(ctx, "volume.repair", t.Epoch, fmt.Sprintf("the repair of volume %s started on node %s",
-		c.v.Name(), c.mgr.name))
-	found, err := filesystem.Repair(ctx, att.Device, force, req.progressOf(phaseRepair))
+	var found filesystem.Findings
+	err := filesystem.ClearUnreadable(att.Device, out.Unreadable, force)
+	if err == nil {
+		found, err = filesystem.Repair(ctx, att.Device, force, req.progressOf(phaseRepair))
+	}
 	if len(req.Result.Findings) == 0 {
 		req.Result.Findings, req.Result.More = found.Lines, found.More
 	}
@@ -159,20 +241,15 @@ func (c *fsChecker) repair(ctx context.Context, att *volumes.Attachment, t *elec
 		return err
 	}
 	req.Unfinished = false
-	if !wrote {
-		return api.Errorf(api.Refused, "volume %s: %v", c.v.Name(), err).
-			WithHint("`lunarctl volume repair %s --force` discards the log: the recent changes that it holds are lost",
-				c.v.Name())
-	}
-	req.Result.Repaired = true
-	return nil
+	req.Result.Repaired = wrote
+	return err
 }
 
 // resumeRepair completes an interrupted repair.
 func (c *fsChecker) resumeRepair(ctx context.Context, att *volumes.Attachment, t *elections.Term, pending records.PendingRepair) error {
 	req := &RepairRequest{Ctx: ctx, Progress: func(r api.RepairStep) { c.log.Info("repair", "phase", r.Phase, "step", r.Text) }}
 	began := time.Now()
-	err := c.repair(ctx, att, t, pending.Force, req)
+	err := c.repair(ctx, att, t, req, &checkOutcome{discardLog: pending.Force})
 	if err != nil {
 		return fmt.Errorf("volume %s: the repair that was interrupted on node %s could not be completed: %w",
 			c.v.Name(), pending.Node, err)

@@ -37,9 +37,9 @@ func TestRepairsThatAreNotBegun(t *testing.T) {
 		words []string // expected in the refusal; nil if the repair may begin
 	}{
 		"a short one":                           {began(0), time.Second, nil},
-		"the longest":                           {began(0), 9 * time.Second, nil},
-		"one that takes too long":               {began(0), 10 * time.Second, []string{"its repair may take 41s", "40s", "--wait"}},
-		"one whose check took most of the time": {began(35 * time.Second), 2 * time.Second, []string{"its repair may take 9s", "--wait"}},
+		"the longest":                           {began(0), 7 * time.Second, nil},
+		"one that takes too long":               {began(0), 8 * time.Second, []string{"its repair may take 41s", "40s", "--wait"}},
+		"one whose check took most of the time": {began(35 * time.Second), 2 * time.Second, []string{"its repair may take 11s", "--wait"}},
 		"one that may wait":                     {waiting, time.Hour, nil},
 		"one where nothing was served":          {&RepairRequest{Limit: RepairWaitLimit}, time.Hour, nil},
 	} {
@@ -76,13 +76,11 @@ xfs_io -x -c 'shutdown -f' "$2"
 umount "$2"
 `
 
-// A dirty log is not damage. It is replayed before the check even if no coordinator has to be
-// fenced, because a failed mount also leaves one.
-func TestLogThatWasLeftIsNoDamage(t *testing.T) {
+func newDirtyVolume(t *testing.T) *device.Device {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root: loop devices, mounts")
 	}
-	s, path := newChecker(), loopdev.Scratch(t, 400<<20, loopdev.Options{}).Path
+	path := loopdev.Scratch(t, 400<<20, loopdev.Options{}).Path
 	blank, err := device.Open(path)
 	must(t, err)
 	must(t, errors.Join(filesystem.Format(t.Context(), blank, filesystem.FormatOptions{FS: filesystem.XFS}), blank.Close()))
@@ -93,10 +91,31 @@ func TestLogThatWasLeftIsNoDamage(t *testing.T) {
 	}
 	dev, err := device.Open(path)
 	must(t, err)
-	defer func() { must(t, dev.Close()) }()
+	t.Cleanup(func() { must(t, dev.Close()) })
+	return dev
+}
+
+// A dirty log is not damage. It is replayed before the check even if no coordinator has to be
+// fenced, because a failed mount also leaves one.
+func TestLogThatWasLeftIsNoDamage(t *testing.T) {
+	s, dev := newChecker(), newDirtyVolume(t)
 	req := &RepairRequest{Request: api.Repair{CheckOnly: true}, Progress: func(api.RepairStep) {}, Ctx: t.Context(), Limit: RepairWaitLimit}
 	must(t, s.check(t.Context(), &volumes.Attachment{Device: dev}, &elections.Term{}, req, nil))
 	if !req.Result.Checked || req.Result.Damaged {
+		t.Errorf("%+v", req.Result)
+	}
+}
+
+// A log that cannot be replayed only because the disk refuses writes is no damage, and --force does not discard it.
+func TestIntactLogIsKept(t *testing.T) {
+	s, dev := newChecker(), newDirtyVolume(t)
+	readOnly := func(option string) { must(t, exec.Command("blockdev", option, dev.Path).Run()) }
+	readOnly("--setro")
+	defer readOnly("--setrw")
+	req := &RepairRequest{Request: api.Repair{Force: true}, Progress: func(api.RepairStep) {}, Ctx: t.Context()}
+	err := s.check(t.Context(), &volumes.Attachment{Device: dev}, &elections.Term{}, req, nil)
+	apitest.WantRefusal(t, err, api.Unavailable, "nothing shows that the log is damaged")
+	if req.Result.Checked || req.Result.Damaged {
 		t.Errorf("%+v", req.Result)
 	}
 }

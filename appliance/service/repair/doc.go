@@ -12,5 +12,5 @@
 //
 // A locked image's I/O through the coordinator waits about 10 s per million extents at 1 ms. In a locked group,
 // allocations and writes to images with snapshots wait. Direct I/O from other nodes continues. The check cannot
-// distinguish damaged from unreadable metadata.
+// distinguish damaged metadata from a bad sector.
 package repair

@@ -484,6 +484,8 @@ func (r *repairRun) whileCoordinating(
 	defer context.AfterFunc(term, cancel)() //nolint:contextcheck // a second cause for the end of ctx
 	err := do(ctx, c)
 	switch {
+	case errors.Is(err, coordinator.ErrCheckStopped):
+		return r.termEnded("")
 	case err == nil || term.Err() == nil:
 		return err
 	case errors.Is(err, context.Canceled):

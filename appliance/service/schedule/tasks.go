@@ -323,11 +323,11 @@ func (a *taskAttempt) repair(ctx context.Context) error {
 		a.done = append(a.done, "trimmed "+api.RoundSize(result.Trimmed))
 	case result.Repaired:
 		a.warnings = append(a.warnings, "damage was found and repaired; see: lunarctl log --volume "+a.volume)
-		a.warnings = append(a.warnings, result.Aftermath()...)
 	case result.Damaged:
 		a.warnings = append(a.warnings, "damage was found; repair it: lunarctl volume repair "+a.volume)
 	case err == nil:
 		a.done = append(a.done, "no damage was found")
 	}
+	a.warnings = append(a.warnings, result.Aftermath()...)
 	return err
 }

@@ -30,6 +30,8 @@ type deviceFS struct {
 	buffer      []byte
 	failedReads []byteRange // failed reads that may have been read-ahead
 	failed      error       // the first error; see fail
+
+	bad map[int64]bool // the offsets of bad sectors; nil unless this is a survey
 }
 
 // byteRange is a part of the device.
@@ -50,7 +52,7 @@ func (fs *deviceFS) close() error {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
 	err := fs.failed
-	if err == nil {
+	if err == nil && fs.bad == nil {
 		err = fs.dev.Sync()
 	}
 	fs.failed = errClosed
@@ -65,7 +67,12 @@ func (fs *deviceFS) GetAttr(_ <-chan struct{}, _ *fuse.GetAttrIn, out *fuse.Attr
 }
 
 // Open implements fuse.RawFileSystem. The kernel may cache reads, since there is no other writer.
-func (fs *deviceFS) Open(<-chan struct{}, *fuse.OpenIn, *fuse.OpenOut) fuse.Status { return fuse.OK }
+func (fs *deviceFS) Open(_ <-chan struct{}, _ *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
+	if fs.bad != nil {
+		out.OpenFlags |= fuse.FOPEN_DIRECT_IO
+	}
+	return fuse.OK
+}
 
 // Read implements fuse.RawFileSystem.
 func (fs *deviceFS) Read(_ <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.ReadResult, fuse.Status) {
@@ -74,6 +81,9 @@ func (fs *deviceFS) Read(_ <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.R
 	off := int64(in.Offset)
 	buf = buf[:max(0, min(int64(len(buf)), int64(in.Size), fs.size-off))]
 	whole, _, err := fs.readSectors(off, len(buf))
+	if err != nil && fs.bad != nil {
+		return fs.salvage(buf, off)
+	}
 	if err != nil && fs.mayBeReadAhead(byteRange{off, off + int64(len(buf))}) {
 		return nil, fuse.EIO
 	}
@@ -97,7 +107,7 @@ func (fs *deviceFS) Write(_ <-chan struct{}, in *fuse.WriteIn, data []byte) (uin
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
 	off, sector := int64(in.Offset), int64(fs.dev.LogicalBlock)
-	if fs.failed != nil || off+int64(len(data)) > fs.size {
+	if fs.failed != nil || fs.bad != nil || off+int64(len(data)) > fs.size {
 		return 0, fuse.EIO
 	}
 	whole, begin := fs.buffer[:len(data)], off

@@ -47,12 +47,15 @@ type File struct {
 }
 
 // Open creates the file and claims the device exclusively until Close.
-func Open(dev *device.Device) (f *File, err error) {
+func Open(dev *device.Device) (*File, error) { return open(dev, nil) }
+
+func open(dev *device.Device, bad map[int64]bool) (f *File, err error) {
 	size, err := dev.Size()
 	if err != nil {
 		return nil, err
 	}
 	f = &File{fs: newDeviceFS(dev, size), served: make(chan struct{})}
+	f.fs.bad = bad
 	if f.claim, err = dev.Claim(); err != nil {
 		return nil, err
 	}
