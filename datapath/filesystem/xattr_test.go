@@ -1,7 +1,6 @@
 package filesystem
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -9,37 +8,17 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/hanwen/go-fuse/v2/fs"
-	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
+
+	"lunar/datapath/device/faultdisk"
 )
-
-// badAttributes is a folder that answers as XFS does in a kernel that passes medium errors on. No current kernel does.
-type badAttributes struct {
-	fs.Inode
-
-	listErr syscall.Errno // 0 if only the value's block is bad
-}
-
-func (*badAttributes) Getxattr(context.Context, string, []byte) (uint32, syscall.Errno) {
-	return 0, syscall.ENODATA
-}
-
-func (*badAttributes) Removexattr(context.Context, string) syscall.Errno { return syscall.ENODATA }
-
-func (b *badAttributes) Listxattr(_ context.Context, dest []byte) (uint32, syscall.Errno) {
-	return uint32(copy(dest, "user.a\x00")), b.listErr
-}
 
 func TestMediumErrorIsNoAbsentAttribute(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root: mounts")
 	}
 	for _, listErr := range []syscall.Errno{0, syscall.ENODATA} {
-		dir := t.TempDir()
-		server, err := fs.Mount(dir, &badAttributes{listErr: listErr},
-			&fs.Options{MountOptions: fuse.MountOptions{DirectMountStrict: true}})
-		check(t, err)
+		dir := faultdisk.BadAttribute(t, listErr)
 		fd, err := unix.Open(dir, unix.O_PATH|unix.O_CLOEXEC, 0)
 		check(t, err)
 		f := os.NewFile(uintptr(fd), dir)
@@ -54,7 +33,6 @@ func TestMediumErrorIsNoAbsentAttribute(t *testing.T) {
 			}
 		}
 		check(t, f.Close())
-		check(t, server.Unmount())
 	}
 }
 
