@@ -50,7 +50,8 @@ func (c *Coordinator) openChains() error {
 	if err := c.checkOwner(previous, ownerErr); err != nil {
 		return err
 	}
-	marked := !c.opts.Repaired && chain.IsMarkedUnrepaired(c.fs)
+	logDiscarded, logErr := c.fs.LogDiscarded() // an interrupted xfs_repair -L leaves the markers intact
+	marked := !c.opts.Repaired && !logDiscarded && chain.IsMarkedUnrepaired(c.fs)
 	var restoreErr error
 	if !marked && (c.fs.Type() == filesystem.XFS || c.opts.Repaired) { // ext4 has no marker, and no snapshots
 		restoreErr = chain.Retry(c.snapshots.RestoreHiddenFiles)
@@ -62,8 +63,11 @@ func (c *Coordinator) openChains() error {
 	if ownerErr != nil && !errors.Is(ownerErr, ErrForeign) && !c.chains.Empty() {
 		return ownerErr // a failed read must not lose the token
 	}
+	if logErr != nil && !c.chains.Empty() {
+		return logErr
+	}
 	c.fs.UseSeals(sealKeeper{c})
-	repaired := c.opts.Repaired || !marked && c.chains.ShowsRepair()
+	repaired := c.opts.Repaired || logDiscarded || !marked && c.chains.ShowsRepair()
 	endedCleanly := c.chains.EndedCleanly(previous.generation)
 	if repaired {
 		if restoreErr != nil {
@@ -72,11 +76,14 @@ func (c *Coordinator) openChains() error {
 		restoreErr = errors.Join(restoreErr, c.chains.RelinkStubs(catalog.StubFolders()...))
 	}
 	// Each chain's own marker shows a repair. The volume's marker may be older than the chain, and so condemns nothing.
-	if err := c.claimVolume(previous, c.opts.Repaired && !endedCleanly); err != nil {
+	if err := c.claimVolume(previous, (c.opts.Repaired || logDiscarded) && !endedCleanly); err != nil {
 		return err
 	}
 	if repaired {
 		c.recoverChains(restoreErr)
+	}
+	if err := c.fs.AcceptLog(); err != nil { // a full volume must mount; the next term tries again
+		c.opts.Log.Warn("cannot record the origin of the volume's log", "device", c.dev.Path, "err", err)
 	}
 	c.history = mountHistory{previous: previous, repaired: repaired, marked: marked}
 	err = c.chains.Begin()
