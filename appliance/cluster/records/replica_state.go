@@ -102,6 +102,7 @@ type ReplicaState struct {
 	Points    []ReplicaPoint   `json:"points,omitempty"`   // by Serial
 	Making    ReplicaPoint     `json:"making,omitzero"`    // being taken, received or released
 	Garbage   []string         `json:"garbage,omitempty"`  // Stored of expired and abandoned points
+	Stray     []string         `json:"stray,omitempty"`    // Stored of points that have neither a manifest nor an entry
 	Serial    int64            `json:"serial,omitempty"`   // the last one that was given out
 	Wanted    int64            `json:"wanted,omitempty"`   // a point of at least this Serial is due, even in a pause
 	Promotion ReplicaPromotion `json:"promotion,omitzero"` // while the role is promoting

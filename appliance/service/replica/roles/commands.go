@@ -3,6 +3,7 @@ package roles
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"lunar/appliance/api"
@@ -186,8 +187,11 @@ func (e *Engine) DeletePoint(ctx context.Context, name string, force bool) error
 	_, _, err := e.survey(ctx, func(r *Record) error {
 		p := r.last(hasName(name))
 		switch {
-		case stored != "" && r.stored(stored) == nil:
+		case stored != "" && r.stored(stored) == nil && !slices.Contains(r.Stray, stored):
 			return nil
+		case slices.Contains(r.Stray, name):
+			stored = name
+			return r.discardStray(name, force)
 		case p == nil:
 			return r.lacks("no point " + oneLine(name))
 		case p.Stored == r.Promotion.From:
@@ -208,4 +212,14 @@ func (e *Engine) DeletePoint(ctx context.Context, name string, force bool) error
 		return err
 	}
 	return e.Volume.Drop(ctx, stored)
+}
+
+func (r *Record) discardStray(stored string, force bool) error {
+	if !force {
+		return api.Errorf(api.Refused, "point %s has no manifest, and may have data that no other point has", stored).
+			WithHint("--force deletes it anyway")
+	}
+	r.Stray = slices.DeleteFunc(r.Stray, func(name string) bool { return name == stored })
+	r.discard(stored)
+	return nil
 }

@@ -36,6 +36,10 @@ func (r *Record) Describe(now time.Time) api.Replica {
 			d.Points = append(d.Points, r.describePoint(p))
 		}
 	}
+	for _, stored := range r.Stray {
+		d.Warnings = append(d.Warnings, fmt.Sprintf("point %[1]s was never finished or has lost its manifest, and is "+
+			"kept; to free its space: lunarctl replica delete %[2]s --point %[1]s --force", stored, r.Name))
+	}
 	if len(r.Points) >= MaxPoints {
 		d.Warnings = append(d.Warnings, fmt.Sprintf(
 			"it has %d points, so each new point replaces the previous point; shorten its retention", len(r.Points)))

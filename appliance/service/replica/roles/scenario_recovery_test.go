@@ -3,6 +3,7 @@ package roles
 import (
 	"context"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -204,4 +205,18 @@ func TestUnverifiedPointsNeverExpire(t *testing.T) {
 		s.expect(site.points[stored] != nil, "it outlasts the retention and a full volume")
 	}
 	s.expect(s.a.record.CheckDelete(false) != nil, "the replica is deleted only by force")
+}
+
+// A repair has dropped a manifest, and a restored database does not know the point.
+func TestPointWithoutManifestIsKept(t *testing.T) {
+	s := newScenario(t)
+	const stray = "1.1_lost"
+	s.b.points[stray] = &simPoint{condition: Partial}
+	s.replicate(s.a)
+	s.pass(2 * time.Hour)
+	named := func(text string) bool { return strings.Contains(text, "--point "+stray) }
+	s.expect(s.b.points[stray] != nil && slices.ContainsFunc(s.show(s.b).Warnings, named), "it is kept and reported")
+	s.refused(s.b, deletePoint(stray, false), "--force")
+	s.must(s.b, deletePoint(stray, true))
+	s.expect(s.b.points[stray] == nil && len(s.b.record.Stray) == 0, "it is deleted on request")
 }

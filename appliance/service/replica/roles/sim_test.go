@@ -405,7 +405,7 @@ func (w *simWorld) checkHealed(first *simSite) {
 		w.seen["diverged"] += len(d.Points)
 		d.Points = slices.DeleteFunc(d.Points, func(p api.ReplicaPoint) bool { return p.Diverged })
 		w.seen["diverged"] -= len(d.Points)
-		if d.Problem != "" || len(d.Points) > 6 || len(s.points) > len(s.record.Points)+1 {
+		if d.Problem != "" || len(d.Points) > 6 || len(s.points) > len(s.record.Points)+len(s.record.Stray)+1 {
 			w.fail("%s is not tidy: %d points on the volume, and %s", s.name, len(s.points), summary(&s.record))
 		}
 	}

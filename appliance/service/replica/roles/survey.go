@@ -12,6 +12,9 @@ import (
 // given up may still make such a point.
 const keptGarbage = 16
 
+// maxStray bounds the names in Stray. Further ones take their place when these are deleted.
+const maxStray = 16
+
 // errOvertaken means that another call has changed the replica while a point was being made.
 var errOvertaken error = api.Errorf(api.Unavailable, "another command changed the replica during the operation").
 	WithHint("try again")
@@ -108,7 +111,8 @@ func (e *Engine) look(ctx context.Context) (*Record, error) {
 }
 
 // unknownPoints returns those that are neither entered nor garbage, the oldest first. One whose label is
-// damaged is left alone. What a restored record does not know to have been begun, and is no point, it abandons.
+// damaged is left alone. So is one without a manifest, which it lists in Stray: after a restore of the database, nothing
+// tells a point that was never finished from one whose manifest a repair has dropped.
 func (e *Engine) unknownPoints(ctx context.Context, r *Record, found map[string]Condition) ([]Point, error) {
 	var names []string
 	for name := range found {
@@ -118,10 +122,11 @@ func (e *Engine) unknownPoints(ctx context.Context, r *Record, found map[string]
 	}
 	slices.Sort(names)
 	var unknown []Point
+	r.Stray = nil
 	for _, name := range names {
 		if found[name] == Partial {
-			if name != r.Making.Stored {
-				r.Garbage = append(r.Garbage, name)
+			if name != r.Making.Stored && len(r.Stray) < maxStray {
+				r.Stray = append(r.Stray, name)
 			}
 			continue
 		}
