@@ -70,7 +70,7 @@ func APIError(err error) error {
 			WithHint("`lunarctl system rollback` returns to the previous version; --force installs this update anyway")
 	case errors.Is(err, ErrState):
 		return api.Errorf(api.Unavailable, "%v", err).
-			WithHint("fix it on the machine's console first: key m, then c to check it or x to erase it")
+			WithHint("fix it on the machine's console first: its screen shows the cause; key m, then c, checks it")
 	case errors.Is(err, ErrBusy), errors.Is(err, ErrTrial):
 		return api.Errorf(api.Busy, "%v", err)
 	}

@@ -186,7 +186,7 @@ func (svc *Service) checkOwners(
 	// A copy that was being resynced may be unreadable, but one copy has to show the owner.
 	if len(copies) > 0 && !force && !slices.ContainsFunc(copies, func(d *nodeDisk) bool { return d.Unread == nil }) {
 		return 0, api.Errorf(api.Refused, "node %s: %s", copies[0].node, copies[0].Unread.Message).
-			WithHint("--force adds the volume anyway, even from another cluster")
+			WithHint("check the disks, and try again; --force adds the volume anyway, even from another cluster")
 	}
 	// Only the node that runs the command takes a volume over, and it needs a current copy for that.
 	wayOut := forceAddHint

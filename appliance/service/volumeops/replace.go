@@ -132,7 +132,7 @@ func (svc *Service) checkReplacement(
 			WithHint("`lunarctl volume repair %s` repairs its file system; --erase creates an empty file system",
 				old.Name)
 	default:
-		if err := checkCopyOf(old, peeked, fmt.Sprint(found[0])); err != nil {
+		if err := checkCopyOf(old, peeked, found[0].UUID, fmt.Sprint(found[0])); err != nil {
 			return false, err
 		}
 	}
@@ -149,9 +149,9 @@ func (svc *Service) checkReplacement(
 	return blank, svc.attacher.CheckFenceable(ctx, asNew, dev.Path)
 }
 
-// checkCopyOf refuses a disk that is not a copy of a volume. holds says what is on it.
-func checkCopyOf(v *records.Volume, dev peekedDisk, holds string) error {
-	if uuid := volumes.FileSystemID(dev.Device); uuid != "" {
+// checkCopyOf refuses a disk that is not a copy of a volume. uuid and holds say what a successful probe has found on it.
+func checkCopyOf(v *records.Volume, dev peekedDisk, uuid, holds string) error {
+	if uuid != "" {
 		if uuid == v.UUID {
 			return nil
 		}
