@@ -2,6 +2,7 @@ package roles
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -133,7 +134,7 @@ func (r *Record) problem() string {
 
 // CheckDelete says why the replica and its points should not be deleted at this site.
 func (r *Record) CheckDelete(force bool) error {
-	var unique []string
+	unique := slices.Clone(r.Stray)
 	for i := range r.Points {
 		// The images have all that the points of their own history have.
 		if p := &r.Points[i]; r.awaitsDecision(p) || !r.covered(p) && !(r.hasImages() && r.current(p)) {

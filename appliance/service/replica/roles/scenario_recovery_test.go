@@ -216,6 +216,7 @@ func TestPointWithoutManifestIsKept(t *testing.T) {
 	s.pass(2 * time.Hour)
 	named := func(text string) bool { return strings.Contains(text, "--point "+stray) }
 	s.expect(s.b.points[stray] != nil && slices.ContainsFunc(s.show(s.b).Warnings, named), "it is kept and reported")
+	s.expect(s.b.record.CheckDelete(false) != nil, "the replica is deleted only by force")
 	s.refused(s.b, deletePoint(stray, false), "--force")
 	s.must(s.b, deletePoint(stray, true))
 	s.expect(s.b.points[stray] == nil && len(s.b.record.Stray) == 0, "it is deleted on request")
