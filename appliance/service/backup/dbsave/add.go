@@ -90,9 +90,12 @@ func (dest Destination) Add(ctx context.Context, series Series, data []byte, tak
 }
 
 // findDamaged reads the newest earlier files, back to a good one. A failed run may have left one that was
-// never verified, and that must not take a good one's place in the retention.
-func (dest Destination) findDamaged(ctx context.Context, earlier []savedFile, r *Result) (damaged []savedFile) {
+// never verified, and that must not take a good one's place in the retention. It marks what it finds, for later runs.
+func (dest Destination) findDamaged(ctx context.Context, earlier []savedFile, r *Result) (damaged []string) {
 	for _, f := range slices.Backward(earlier[max(0, len(earlier)-maxChecked):]) {
+		if len(f.marks) > 0 {
+			continue
+		}
 		_, err := dest.read(ctx, f)
 		if err != nil {
 			r.Warnings = append(r.Warnings, fmt.Sprintf("the earlier %s cannot be restored: %v", f.Name, err))
@@ -100,13 +103,33 @@ func (dest Destination) findDamaged(ctx context.Context, earlier []savedFile, r 
 		if !isDamage(err) {
 			break
 		}
-		damaged = append(damaged, f)
+		damaged = append(damaged, f.Name)
+		if _, err := destination.PutBytes(ctx, dest.Store, f.Name+markSuffix, []byte(markText)); err != nil {
+			r.Warnings = append(r.Warnings, fmt.Sprintf("the damage of %s cannot be recorded: %v", f.Name, err))
+		}
 	}
 	return damaged
 }
 
-// expire deletes what the retention does not keep of the files up to r.File, and the damaged ones.
-func (dest Destination) expire(ctx context.Context, series Series, folder string, damaged []savedFile, r *Result) error {
+// keptOf returns the files that the retention keeps among all files, or among the good ones. One bad read may have
+// condemned a good file, so damage never makes a file expire sooner.
+func (series Series) keptOf(files []savedFile, damaged []string) map[destination.Entry]bool {
+	isDamaged := func(f savedFile) bool { return len(f.marks) > 0 || slices.Contains(damaged, f.Name) }
+	kept := map[destination.Entry]bool{}
+	for _, counted := range [][]savedFile{files, slices.DeleteFunc(slices.Clone(files), isDamaged)} {
+		var made []time.Time
+		for _, f := range counted {
+			made = append(made, f.taken)
+		}
+		for i, keep := range series.Keep.Keep(made, series.Zone) {
+			kept[counted[i].Entry] = kept[counted[i].Entry] || keep
+		}
+	}
+	return kept
+}
+
+// expire deletes what the retention does not keep of the files up to r.File.
+func (dest Destination) expire(ctx context.Context, series Series, folder string, damaged []string, r *Result) error {
 	files, unwanted, err := dest.list(ctx, folder)
 	if err != nil {
 		return err
@@ -116,17 +139,11 @@ func (dest Destination) expire(ctx context.Context, series Series, folder string
 		return api.Errorf(api.Failed, "destination %s does not list %s, although it accepted the file",
 			dest.Options.Location, r.File)
 	}
-	var made []time.Time
-	files = slices.DeleteFunc(files[:own+1], func(f savedFile) bool { return slices.Contains(damaged, f) })
-	for _, f := range files {
-		made = append(made, f.taken)
-	}
-	for _, f := range damaged {
-		unwanted = append(unwanted, f.Entry)
-	}
-	for i, kept := range series.Keep.Keep(made, series.Zone) {
-		if !kept {
-			unwanted, r.Expired = append(unwanted, files[i].Entry), r.Expired+1
+	kept := series.keptOf(files[:own+1], damaged)
+	for _, f := range files[:own+1] {
+		if !kept[f.Entry] {
+			unwanted = append(append(unwanted, f.Entry), f.marks...)
+			r.Expired++
 		}
 	}
 	if err = dest.Store.Delete(ctx, unwanted); err != nil {

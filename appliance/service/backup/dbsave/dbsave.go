@@ -36,6 +36,8 @@ const (
 	timeLayout   = "20060102-150405"
 	plainSuffix  = ".db"
 	sealedSuffix = ".db.enc"
+	markSuffix   = ".damaged"
+	markText     = "This saved database was read with a wrong checksum, and does not count in the retention.\n"
 )
 
 var fileName = regexp.MustCompile(`^` + folderPrefix + `[0-9a-f]{16}/(\d{8}-\d{6})-(\d{1,15})\.db(\.enc)?$`)
@@ -45,6 +47,7 @@ type savedFile struct {
 	destination.Entry
 	taken  time.Time
 	number int64
+	marks  []destination.Entry // of damage
 }
 
 func parseEntry(e destination.Entry) (f savedFile, ok bool) {
@@ -54,7 +57,7 @@ func parseEntry(e destination.Entry) (f savedFile, ok bool) {
 	}
 	taken, err := time.Parse(timeLayout, m[1])
 	number, _ := strconv.ParseInt(m[2], 10, 64) // it has few digits
-	return savedFile{e, taken, number}, err == nil
+	return savedFile{Entry: e, taken: taken, number: number}, err == nil
 }
 
 // Destination is an open store, with the options that opened it.
@@ -66,12 +69,19 @@ type Destination struct {
 // list returns the files whose names start with prefix, by folder and number, and what is left of unfinished ones.
 func (dest Destination) list(ctx context.Context, prefix string) (files []savedFile, partial []destination.Entry, err error) {
 	entries, err := dest.Store.List(ctx)
+	marks := map[string][]destination.Entry{}
+	for _, e := range entries {
+		if name, ok := strings.CutSuffix(e.Name, markSuffix); ok {
+			marks[name] = append(marks[name], e)
+		}
+	}
 	for _, e := range entries {
 		switch f, ok := parseEntry(e); {
 		case !ok || !strings.HasPrefix(e.Name, prefix):
 		case e.Partial():
 			partial = append(partial, e)
 		default:
+			f.marks = marks[f.Name]
 			files = append(files, f)
 		}
 	}
@@ -131,7 +141,8 @@ func (dest Destination) Fetch(ctx context.Context, wanted string) ([]byte, error
 		return data, err
 	}
 	failure := api.Errorf(api.Failed, "%s at destination %s: %v", f.Name, dest.Options.Location, err)
-	if i := slices.Index(all, f); i > 0 && path.Dir(all[i-1].Name) == path.Dir(f.Name) {
+	i := slices.IndexFunc(all, func(other savedFile) bool { return other.Entry == f.Entry })
+	if i > 0 && path.Dir(all[i-1].Name) == path.Dir(f.Name) {
 		return nil, failure.WithHint("the previous saved database is %s", all[i-1].Name)
 	}
 	return nil, failure

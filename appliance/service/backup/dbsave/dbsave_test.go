@@ -127,11 +127,28 @@ func TestRetentionCountsGoodFilesInTheirOrder(t *testing.T) {
 	f.check(os.Truncate(damaged, 100))
 	f.wantRefused(Newest, filepath.Base(good))
 	f.check(os.WriteFile(damaged+".part", nil, 0o600))
-	f.add(0, 1) // the clock has gone back
-	f.wantDays(2, 0)
+	f.add(0, 1)                                       // the clock has gone back
+	f.check(os.WriteFile(damaged, savedOn(3), 0o600)) // as if only a read had been wrong
+	f.check(os.Remove(damaged + markSuffix))
+	f.wantDays(2, 3, 0)
 	if data, err := f.fetch(Newest); !bytes.Equal(data, savedOn(0)) {
 		t.Errorf("%q, %v", data, err)
 	}
+}
+
+func TestDamagedFileExpiresOnlyByTheRetention(t *testing.T) {
+	f := newTestFolder(t)
+	f.series.Keep.Last = 3
+	good, damaged := f.add(1, 0), f.add(2, 0)
+	f.check(os.Truncate(damaged, 100))
+	f.add(3, 1)
+	f.add(4, 0)
+	for _, file := range []string{good, damaged} {
+		_, err := os.Stat(file)
+		f.check(err)
+	}
+	f.add(5, 0)
+	f.wantDays(3, 4, 5)
 }
 
 // TestEnvelopes tells another password from damage. Each envelope that it seals or opens costs a derivation.
@@ -156,7 +173,11 @@ func TestEnvelopes(t *testing.T) {
 	f.check(os.Truncate(f.add(3, 0), 100))
 	f.options.Encrypt = false
 	f.add(4, 1)
-	f.wantDays(2, 4)
+	if data, err := f.fetch("20260103"); !bytes.Equal(data, savedOn(2)) {
+		t.Errorf("a damaged envelope has displaced a good file: %v", err)
+	}
+	f.add(5, 0)
+	f.wantDays(4, 5)
 }
 
 // encryptingStore says that it encrypts, as restic does.
