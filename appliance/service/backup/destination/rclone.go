@@ -131,12 +131,20 @@ func (s *rcloneStore) Open(ctx context.Context, name, version string) (io.ReadCl
 func (s *rcloneStore) Claim(ctx context.Context, folder string) error {
 	for at := range s.sizes {
 		if name := strings.TrimSuffix(at, partSuffix); path.Dir(name) == folder && s.halfMoved(name) {
-			if err := s.replace(ctx, name); err != nil {
+			if err := s.completeMove(ctx, name); err != nil {
 				return err
 			}
 		}
 	}
 	return nil
+}
+
+// completeMove first tries to read NAME. If the listing has merely omitted it, NAME.part may be an unfinished upload.
+func (s *rcloneStore) completeMove(ctx context.Context, name string) error {
+	if head, _ := s.head(ctx, name); len(head) > 0 {
+		return s.notDoneError("it has not listed %s", name)
+	}
+	return s.replace(ctx, name)
 }
 
 func (s *rcloneStore) head(ctx context.Context, name string) ([]byte, error) {
