@@ -145,6 +145,7 @@ func (c *folderCleanup) open(ctx context.Context, store destination.Store) error
 		return err
 	}
 	by.Folder, by.ReadOnly, by.LostCatalog = c.folder.Name, c.order.DryRun, c.order.All && c.order.Force
+	by.DeletesAll = c.order.All
 	w, err := by.OpenWriter(ctx, store, c.folder.VolumeID, c.folder.Volume, false)
 	if err != nil {
 		return err
@@ -163,6 +164,14 @@ func (c *folderCleanup) clean(ctx context.Context, store destination.Store) erro
 	if err := c.open(ctx, store); err != nil {
 		return err
 	}
+	if c.selectsUncataloged() {
+		return c.deleteUncataloged(ctx, store)
+	}
+	c.result.Warnings = append(c.result.Warnings, uncatalogedWarnings(c.writer)...)
+	return c.cleanCatalog(ctx, store)
+}
+
+func (c *folderCleanup) cleanCatalog(ctx context.Context, store destination.Store) error {
 	if err := c.resolveNames(); err != nil {
 		return err
 	}

@@ -47,9 +47,13 @@ func (d *realDestination) addPoint() {
 	d.must(d.withStore(func(s destination.Store) error { return d.cluster.run.writeTo(d.ctx, s) }))
 }
 
-func (d *realDestination) deleteAll(folder string, dryRun bool) (result api.BackupDeletion, err error) {
+func (d *realDestination) deleteAll(folder string, dryRun bool) (api.BackupDeletion, error) {
+	return d.delete(api.DeleteBackup{Volume: folder, All: true, Force: true, DryRun: dryRun})
+}
+
+func (d *realDestination) delete(order api.DeleteBackup) (result api.BackupDeletion, err error) {
 	err = d.withStore(func(s destination.Store) error {
-		c, err := d.cluster.run.svc.newDeletion(api.DeleteBackup{Volume: folder, All: true, Force: true, DryRun: dryRun})
+		c, err := d.cluster.run.svc.newDeletion(order)
 		d.must(err)
 		all, err := archive.Folders(d.ctx, s)
 		d.must(err)
@@ -91,6 +95,32 @@ func TestDeleteWithoutCatalogTellsWhatGoes(t *testing.T) {
 		if err != nil || done.Freed == 0 ||
 			!strings.Contains(fmt.Sprint(done.Warnings), "includes all 2 of its image files") {
 			t.Errorf("dry run %t: %+v, %v", dryRun, done, err)
+		}
+	}
+}
+
+func TestUncatalogedPointStaysUntilItIsDeleted(t *testing.T) {
+	const point = "20000101-000000-abcd"
+	to := t.TempDir()
+	d, file := newRealDestination(t, to), filepath.Join(to, "V-"+simVolumeID, "a@"+point+".00000001.qcow2")
+	d.addPoint()
+	for _, order := range []api.DeleteBackup{{Points: []string{point}}, {All: true, Force: true}} {
+		d.must(os.WriteFile(file, nil, 0o600))
+		d.addPoint()
+		if warnings := fmt.Sprint(d.cluster.run.result.Warnings); !strings.Contains(warnings, point) {
+			t.Errorf("the run's warnings are %s", warnings)
+		}
+		before := len(filesLike(to, "*", "*.qcow2"))
+		order.Volume = "V"
+		for _, order.DryRun = range []bool{true, false} {
+			_, err := d.delete(order)
+			d.must(err)
+			if stays := len(filesLike(file)) == 1; stays != order.DryRun {
+				t.Errorf("%+v: the file stays: %t", order, stays)
+			}
+		}
+		if left := filesLike(to, "*", "*.qcow2"); !order.All && len(left) != before-1 {
+			t.Errorf("of %d files, these are left: %q", before, left)
 		}
 	}
 }

@@ -477,6 +477,7 @@ func (r *backupRun) openArchive(ctx context.Context, store destination.Store) (*
 	if err := r.writer.Sweep(ctx); err != nil {
 		return nil, err
 	}
+	r.result.Warnings = append(r.result.Warnings, uncatalogedWarnings(r.writer)...)
 	for _, p := range r.writer.Points {
 		if p.Pending && p.Series == r.order.Series {
 			return p, nil

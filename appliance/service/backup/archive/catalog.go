@@ -42,6 +42,10 @@ type Catalog struct {
 	MergingToo []string `json:"merging_too,omitempty"`
 	Shielded   []string `json:"shielded,omitempty"`
 
+	// Removed has the points that have left the catalog, and whose files may be deleted; see uncataloged.go. It is nil
+	// in a catalog of release 0.8.
+	Removed []string `json:"removed"`
+
 	Owner *folderOwner `json:"owner,omitempty"`
 
 	folder string
@@ -66,6 +70,8 @@ type Point struct {
 	Full     bool      `json:"full,omitempty"`    // it was requested to depend on no earlier run
 	Pending  bool      `json:"pending,omitempty"` // it is not written yet
 	Images   []Image   `json:"images"`
+
+	MayBeComplete bool `json:"may_be_complete,omitempty"` // it is pending, but a damaged catalog may have committed it
 
 	HasSetup bool `json:"setup,omitempty"` // tells a lost setup from none; older releases drop it
 

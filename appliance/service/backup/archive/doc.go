@@ -6,6 +6,7 @@
 //  1. A catalog is never overwritten. The next one gets a higher number.
 //  2. A file enters the catalog after it was read back, and is deleted after it has left it. Only where
 //     that catalog finds no room does the file go first: a copy that lacks a file is never listed as good.
+//     A file that the catalog has never known stays (uncataloged.go).
 //  3. What a guest sees in a file never changes. A merge replaces the file atomically by one that
 //     includes its backing file, so the files above it stay valid.
 //  4. The catalog names the files that are being merged. The next writer reads from their headers

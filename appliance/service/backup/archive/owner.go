@@ -28,6 +28,7 @@ type Claimant struct {
 	Folder string // if it may be another than the one that runs use
 
 	ReadOnly    bool // claim nothing; the Writer may only Plan
+	DeletesAll  bool // the files of uncataloged points go too
 	LostCatalog bool // take a folder whose catalog is lost for one without points
 }
 

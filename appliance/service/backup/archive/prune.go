@@ -78,6 +78,7 @@ func (p *pruneRun) pass(ctx context.Context) error {
 		}
 		// The last save has listed the folder, and may have found the pin of a new mapping.
 		maps.Copy(unmerged, p.mappedFiles())
+		maps.Copy(unmerged, p.deadFiles()) // rclone would overwrite a file in place that this listing omits
 		p.setMerging(slices.DeleteFunc(p.merging(), func(name string) bool { return unmerged[name] }))
 		if err := p.mergeBatch(ctx); err != nil {
 			// The half-written file may fill the destination.

@@ -36,7 +36,7 @@ func TestWriterNoticesAReplacedCatalog(t *testing.T) {
 	}
 }
 
-// Files that appear during a command are a rival's. For the next command they are garbage.
+// Files that appear during a command are a rival's. The rival may have committed them, so they stay.
 func TestWriterSparesARivalsFiles(t *testing.T) {
 	const point = "20000101-000000-abcd"
 	for _, name := range []string{"disk@" + point + ".00000001.qcow2", setupFileOf(point)} {
@@ -51,8 +51,8 @@ func TestWriterSparesARivalsFiles(t *testing.T) {
 			}
 		})
 		must(t, m.run(keepAll, noCrash))
-		if len(m.files(name)) != 0 {
-			t.Errorf("the next run has left %s", name)
+		if len(m.files(name)) != 1 {
+			t.Errorf("the next run has deleted %s", name)
 		}
 	}
 }

@@ -42,6 +42,7 @@ type Writer struct {
 	saved   [sha256.Size]byte // the digest of the last
 
 	knownPoints  map[string]bool // by name; see checkRival
+	accounted    map[string]bool // by name; see uncataloged.go
 	storedPoints []*Point        // see checkPinsKept
 	pinsAtOpen   map[string][]Pin
 
@@ -109,6 +110,7 @@ func (w *Writer) loadFrom(ctx context.Context, entries []destination.Entry, fold
 	w.Catalog, w.current, w.saves, w.settled = c, current, 0, c.Merging != ""
 	w.Volume, w.newest = w.volume, w.setEntries(entries)
 	w.noteKnownPoints()
+	w.noteAccountedPoints()
 	w.storedPoints = w.clone().Points
 	if err := w.checkStillPending(ctx); err != nil {
 		return err
@@ -194,6 +196,7 @@ func (w *Writer) putCatalog(ctx context.Context) error {
 	if err := w.checkPinsKept(); err != nil {
 		return err
 	}
+	w.recordRemovedPoints()
 	data, err := w.encode()
 	if err != nil {
 		return err
@@ -230,6 +233,7 @@ func (w *Writer) Begin(ctx context.Context, p *Point) error {
 	}
 	p.Pending = true
 	w.knownPoints[p.Name] = true
+	w.accounted[p.Name] = true
 	w.Points = append(w.Points, p)
 	return w.save(ctx)
 }
@@ -238,6 +242,8 @@ func (w *Writer) Begin(ctx context.Context, p *Point) error {
 func (w *Writer) Commit(ctx context.Context, p *Point, taken time.Time) error {
 	w.carryFirstSaved(p)
 	p.Pending, p.Taken = false, taken
+	p.MayBeComplete = false
+	w.accounted[p.Name] = true
 	return w.save(ctx)
 }
 
@@ -264,6 +270,7 @@ func (w *Writer) garbage() (catalogs, images []destination.Entry) {
 			if e.Partial() || e.Name != w.current && generation(e) < w.newest {
 				catalogs = append(catalogs, e)
 			}
+		case w.isUncataloged(e):
 		case w.isStaleSetup(e), w.isStaleClearance(e), w.isStaleChecksums(e), isStalePin(e):
 			images = append(images, e)
 		case strings.HasSuffix(name, markSuffix):
