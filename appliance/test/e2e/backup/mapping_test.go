@@ -76,6 +76,33 @@ func TestOverlayOfAMappedPoint(t *testing.T) {
 	n.wantIO(other, "Target not found", "read 0 4k")
 }
 
+// These scripts make an ext4 whose file has its new content only in the journal, and read that file from a LUN before
+// and after a replay.
+const (
+	makeJournaled = `cd $0; mkdir tree; echo old >tree/file; echo new >block; truncate -s 4k block
+mkfs.ext4 -q -b 4096 -d tree disk 16M
+printf 'jo\njw -b %d block\njc\n' $(debugfs -R 'bmap file 0' disk) | debugfs -w disk
+qemu-img convert -n -f raw disk $1`
+	readJournaled = `cd $0; touch lun; nbdfuse -P ready lun [ qemu-nbd -f raw $1 ] &
+trap 'umount lun; wait' EXIT; timeout 60 sh -c 'until [ -s ready ]; do sleep 0.1; done'
+before=$(debugfs -R 'cat file' lun); e2fsck -p -E journal_only lun
+echo "file: $before $(debugfs -R 'cat file' lun)"`
+)
+
+func TestJournalReplaysOnAMappedPoint(t *testing.T) {
+	if !long {
+		t.Skip("needs FUSE: make suite NAME=backup")
+	}
+	n, dir, work := newSingleNode(t, 16*mib), t.TempDir(), t.TempDir()
+	runTool(n.ctx, t, "bash", "-ec", makeJournaled, work, n.url)
+	n.run(dir)
+	_, url := n.mapBackup(dir)
+	if out := runTool(n.ctx, t, "bash", "-ec", readJournaled, work, url); !strings.Contains(out, "file: old new") {
+		t.Error(out)
+	}
+	n.checkRestore(work+"/disk", "V/disk.img", dir)
+}
+
 func TestMappedPointWithDamage(t *testing.T) {
 	n, dir := newSingleNode(t, 16*mib), t.TempDir()
 	n.write("write -P 1 0 2M", "write -P 2 1M 4k")
