@@ -67,12 +67,13 @@ func (c backupCommands) mapCommand() *cobra.Command {
 			}
 			writes := "it is read-only, so files can be outdated until their file system's journal is replayed on a copy"
 			if m.OverlaySize > 0 {
-				writes = "writes are temporary: up to " + api.RoundSize(m.OverlaySize) + ", discarded when the mapping ends"
+				writes = "writes are temporary: up to " + api.RoundSize(m.OverlaySize) +
+					", discarded when the mapping ends"
 			}
 			return c.printOne(m, "%s of point %s is LUN 0 of %s on node %s\n%s\nafterwards: lunarctl backup unmap %s",
 				m.Image, m.Point, m.Target, m.Node, writes, m.ID)
 		})
-	cmd.Long = `Serve a backup directly from any destination but restic, to recover single files without restoring the image.
+	cmd.Long = `Serve a backup from any destination but restic, to recover single files without restoring the image.
 The LUN has a new identity, and exists only on this node. Its point is pinned until the mapping ends: with
 'lunarctl backup unmap', at --limit, or when the node stops.
 

@@ -65,11 +65,11 @@ func (c *Catalog) computeChecksums(
 	if err != nil {
 		return nil, err
 	}
-	if d.FileSize() != length {
-		return nil, fmt.Errorf("%s %w: its length is wrong", file, qcow2.ErrDamaged)
-	}
 	if err := d.Finish(); err != nil {
 		return nil, err
+	}
+	if d.FileSize() != length { // the file is intact, so a merge has replaced it
+		return nil, fmt.Errorf("%s has changed since it was listed", file)
 	}
 	return sums, nil
 }

@@ -5,8 +5,10 @@ import (
 	"errors"
 	"os"
 	"testing"
+	"time"
 
 	"lunar/appliance/service/backup/qcow2"
+	"lunar/appliance/service/backup/retention"
 )
 
 // mapNewest reads the newest point block by block. It returns the number of blocks that it could not read, and the
@@ -114,7 +116,7 @@ func TestChecksumsAfterAnOlderRelease(t *testing.T) {
 	s := m.open()
 	w, err := OpenWriter(t.Context(), s, volumeID, "V", false)
 	must(t, err)
-	_, err = w.Prune(t.Context(), "", keepOne, m.clock.Location())
+	_, err = w.Prune(t.Context(), "", keepOne, time.UTC)
 	must(t, err)
 	s.Close()
 	for file, data := range old {
@@ -126,4 +128,30 @@ func TestChecksumsAfterAnOlderRelease(t *testing.T) {
 	if len(m.files("*.sums")) != 2 {
 		t.Errorf("left over: %q", m.files("*"))
 	}
+}
+
+// A merge that replaces a file while a mapping opens it is no damage, and the mapping starts again.
+func TestMergeWhileAMappingOpens(t *testing.T) {
+	m := newModel(t, 1, 64*block)
+	m.addPoints(3)
+	m.removeChecksums()
+	s, merged := m.open(), false
+	defer s.Close()
+	mergeOnce := func(int64, int64) {
+		if !merged {
+			merged = true
+			m.withWriter(func(w *Writer) {
+				_, err := w.Prune(t.Context(), "", retention.Policy{Last: 2}, time.UTC)
+				must(t, err)
+			})
+		}
+	}
+	must(t, WithCopy(t.Context(), s, "V", ByName(imagePath, ""), func(c *Copy) error {
+		chain, err := c.OpenRandom(t.Context(), s, mergeOnce)
+		if err == nil && chain.Incomplete() != nil {
+			t.Error(chain.Incomplete())
+		}
+		return err
+	}))
+	m.wantPoints("Fi")
 }

@@ -36,7 +36,8 @@ func TestRcloneRanges(t *testing.T) {
 	t.Setenv("PATH", bin+":"+os.Getenv("PATH"))
 	ranges := func() int { count, _ := os.ReadFile(bin + "/count"); return len(count) }
 
-	s, err := Open(t.Context(), Options{Location: "rclone:" + dir, EnvFile: bin + "/env", Home: bin, Timeout: time.Minute})
+	options := Options{Location: "rclone:" + dir, EnvFile: bin + "/env", Home: bin, Timeout: time.Minute}
+	s, err := Open(t.Context(), options)
 	check(err)
 	defer s.Close()
 	_, err = s.List(t.Context())

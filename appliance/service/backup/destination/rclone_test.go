@@ -23,7 +23,8 @@ func TestUnlistedFileIsNotReplacedByItsPart(t *testing.T) {
 	}
 	write(env, "")
 	write(file+partSuffix, "unfinished")
-	s, err := Open(t.Context(), Options{Location: "rclone:" + dir, EnvFile: env, Home: t.TempDir(), Timeout: time.Minute})
+	options := Options{Location: "rclone:" + dir, EnvFile: env, Home: t.TempDir(), Timeout: time.Minute}
+	s, err := Open(t.Context(), options)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -79,7 +79,8 @@ func TestDamageCostsOnlyItsPart(t *testing.T) {
 				damaged := slices.Clone(file)
 				clear(damaged[at:][:8]) // in a table, that looks like a hole
 				lost := lostClusters(t, disk, damaged, sums, readAhead)
-				if i := at / minCluster; i < len(want) && lost != want[i] || i >= len(want) && (lost < 1 || lost > perBlock) {
+				i := at / minCluster
+				if i < len(want) && lost != want[i] || i >= len(want) && (lost < 1 || lost > perBlock) {
 					t.Errorf("compress=%t: damage at %d costs %d clusters", compress, at, lost)
 				}
 			}
