@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// RecoveredImage is an image that a repair has moved to the folder lost+found. Under its Name it can be shown, exported,
-// cloned, deleted, and renamed to any free path.
+// RecoveredImage is an image that a repair has moved to the folder lost+found. Under its Name it can be shown,
+// exported, cloned, deleted, and renamed to any free path.
 type RecoveredImage struct {
 	Volume    string    `json:"volume"`
 	Path      string    `json:"path"`      // begins with lost+found/

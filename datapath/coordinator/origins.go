@@ -15,9 +15,9 @@ import (
 )
 
 // Each image records its path as its origin (filesystem.SetOrigin), so that it can go back if a repair moves it to
-// lost+found. A new file has its origin before it has its name. Any other file gets it after a rename, when it is opened,
-// and from a sweep in each term, which also corrects what a crash, a full volume or an older release has left. An origin
-// is only a hint, so no call fails for lack of it.
+// lost+found. A new file has its origin before it has its name. Any other file gets it after a rename, when it is
+// opened, and from a sweep in each term, which also corrects what a crash, a full volume or an older release has left.
+// An origin is only a hint, so no call fails for lack of it.
 
 const (
 	originSweepDelay = 30 * time.Second // keeps the sweep of the whole volume away from a takeover
@@ -84,7 +84,7 @@ func (c *Coordinator) sweepOrigins(ctx context.Context, folder string) {
 		if clock.Sleep(ctx, originPause) != nil {
 			return
 		}
-		if f.ID != 0 && !protocol.IsWorkFile(f.Path) {
+		if f.ID != 0 {
 			c.namesMu.Lock()
 			c.noteOrigin(f.Path)
 			c.namesMu.Unlock()

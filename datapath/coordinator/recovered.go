@@ -16,9 +16,9 @@ import (
 	"lunar/datapath/protocol"
 )
 
-// A recovered image is a file that a repair has moved to lost+found. No list of images has it, so nothing snapshots, backs
-// up or replicates it under that name. It can be described, opened, cloned and deleted, and Rename puts it back. Its
-// snapshots stay at its former path meanwhile, and no other image can take that path from them.
+// A recovered image is a file that a repair has moved to lost+found. No list of images has it, so nothing snapshots,
+// backs up or replicates it under that name. It can be described, opened, cloned and deleted, and Rename puts it back.
+// Its snapshots stay at its former path meanwhile, and no other image can take that path from them.
 
 // Recovered describes the recovered images, in the order of their paths.
 func (c *Coordinator) Recovered(context.Context) (_ []protocol.RecoveredImage, err error) {
@@ -101,8 +101,8 @@ func (c *Coordinator) askSnapshotsForOrigins(all []protocol.RecoveredImage) erro
 	return nil
 }
 
-// checkNotAwaited refuses to make orphans of the snapshots at paths while a recovered image other than except has lost one
-// of these paths. The caller holds namesMu.
+// checkNotAwaited refuses to make orphans of the snapshots at paths while a recovered image other than except has lost
+// one of these paths. The caller holds namesMu.
 func (c *Coordinator) checkNotAwaited(paths []string, except protocol.ImageID) error {
 	all, err := c.listRecovered()
 	if err != nil {

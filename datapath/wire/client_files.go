@@ -47,8 +47,9 @@ func (c *Client) Recovered(ctx context.Context) (all []protocol.RecoveredImage, 
 			return err
 		}
 		return drain(stream.Recv, func(m *wirepb.RecoveredImage) {
-			all = append(all,
-				protocol.RecoveredImage{Stat: statIn(m.GetStat()), Origin: string(m.GetOrigin()), Disk: string(m.GetDisk())})
+			all = append(all, protocol.RecoveredImage{
+				Stat: statIn(m.GetStat()), Origin: string(m.GetOrigin()), Disk: string(m.GetDisk()),
+			})
 		})
 	})
 	if err != nil && !errors.Is(err, unix.EOPNOTSUPP) { // Until 0.10: a 0.8 coordinator lacks the call.

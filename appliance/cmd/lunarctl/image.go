@@ -26,7 +26,8 @@ func (c imageCommands) command() *cobra.Command {
 	clone, resize, remove := c.cloneCommand(), c.resizeCommand(), c.deleteCommand()
 	return noun("image", "Raw files on volumes that back LUNs", c.createCommand(), list, show, resize, rename, clone, remove,
 		c.hookCommand(), c.limitCommand(), c.limitsCommand(),
-		c.importCommand(), c.exportCommand(), c.moveCommand(), c.movesCommand(), c.recoveredCommand(), c.recoverCommand())
+		c.importCommand(), c.exportCommand(), c.moveCommand(), c.movesCommand(),
+		c.recoveredCommand(), c.recoverCommand())
 }
 
 // sizeFlag adds a required --size flag and returns a function that parses it.

@@ -51,7 +51,8 @@ func (c imageCommands) noteRecovered(ctx context.Context, volume string) {
 
 func (c imageCommands) recoverCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "recover VOLUME[/lost+found/NAME [VOLUME/PATH]]", Short: "Put images back that a repair has moved to lost+found",
+		Use:   "recover VOLUME[/lost+found/NAME [VOLUME/PATH]]",
+		Short: "Put images back that a repair has moved to lost+found",
 		Long: `Put the recovered images of a volume, or only one, back at their former paths. They keep their
 snapshots and identities, and their LUNs work again. No file is ever replaced.
 

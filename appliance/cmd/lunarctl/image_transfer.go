@@ -189,7 +189,9 @@ earlier in a pipeline, use: set -o pipefail.`
 	return cmd
 }
 
-func (c imageCommands) exportFile(ctx context.Context, r api.Transfer, path string, as diskfile.Format, force bool) error {
+func (c imageCommands) exportFile(
+	ctx context.Context, r api.Transfer, path string, as diskfile.Format, force bool,
+) error {
 	if as == "" {
 		as = diskfile.ByName(path)
 	}

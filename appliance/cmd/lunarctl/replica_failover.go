@@ -143,8 +143,8 @@ func failoverEffects(r *api.Replica, order api.FailoverReplica) ([]string, error
 	return append(doubt, loss, fmt.Sprintf("This site then serves the images as %s.", images), splitBrain, merging), err
 }
 
-// unverifiedEffects returns the point that an unplanned failover would use, or "" for the newest intact point. It says so
-// if that point, or a newer point, is unverified.
+// unverifiedEffects returns the point that an unplanned failover would use, or "" for the newest intact point. It says
+// so if that point, or a newer point, is unverified.
 func unverifiedEffects(r *api.Replica, order api.FailoverReplica) (point string, effects []string) {
 	chosen := cmp.Or(order.Point, r.Newest)
 	for _, p := range slices.Backward(r.Points) {
@@ -157,7 +157,7 @@ func unverifiedEffects(r *api.Replica, order api.FailoverReplica) (point string,
 		case p.Name == chosen:
 			return order.Point, effects
 		case len(effects) == 0:
-			effects = []string{"The newer point " + p.Name + " is unverified, and may be intact: --unverified accepts it."}
+			effects = []string{"The newer point " + p.Name + " is unverified: --unverified accepts it."}
 		}
 	}
 	return order.Point, effects

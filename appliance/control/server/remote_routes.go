@@ -44,7 +44,9 @@ type Streams interface {
 	DialTransfer(ctx context.Context, id string) (net.Conn, error)
 	// Download writes an image to the writer that begin returns, unless that is nil. taken is the
 	// instant that it shows, or zero if it may show several.
-	Download(ctx context.Context, image string, unverified bool, begin func(size int64, taken time.Time) io.Writer) error
+	Download(
+		ctx context.Context, image string, unverified bool, begin func(size int64, taken time.Time) io.Writer,
+	) error
 }
 
 // remoteRoutes returns the routes that exist for the sake of remote callers.

@@ -75,7 +75,8 @@ func (att *Attachment) Clone(ctx context.Context, from, to string, unverified bo
 	return att.IO.Clone(ctx, from, to)
 }
 
-// NameToRead returns the name by which a snapshot is cloned or opened. With unverified, the user has accepted that state.
+// NameToRead returns the name by which a snapshot is cloned or opened. With unverified, the user has accepted that
+// state.
 func NameToRead(snapshot string, unverified bool) string {
 	if unverified {
 		return protocol.AcceptUnverified(snapshot)

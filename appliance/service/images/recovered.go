@@ -166,9 +166,11 @@ func (svc *Service) retryLUNs(ctx context.Context) {
 	}
 }
 
-// CheckNotRecovered refuses the former path of a recovered image while no other file has it. A program that is told
+// checkNotRecovered refuses the former path of a recovered image while no other file has it. A program that is told
 // that such an image is missing would take it for deleted, or make an empty image in its place.
-func (svc *Service) CheckNotRecovered(ctx context.Context, v *volumes.Volume, att *volumes.Attachment, path string) error {
+func (svc *Service) checkNotRecovered(
+	ctx context.Context, v *volumes.Volume, att *volumes.Attachment, path string,
+) error {
 	all, err := svc.listRecovered(ctx, v, att)
 	if err != nil {
 		return err
@@ -188,7 +190,7 @@ func (svc *Service) stat(
 ) (protocol.Stat, error) {
 	s, err := att.IO.Stat(ctx, path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return s, cmp.Or(svc.CheckNotRecovered(ctx, v, att, path), err)
+		return s, cmp.Or(svc.checkNotRecovered(ctx, v, att, path), err)
 	}
 	return s, err
 }

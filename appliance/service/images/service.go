@@ -141,7 +141,7 @@ func (svc *Service) CreateImage(ctx context.Context, r api.CreateImage) (api.Ima
 		}
 	}
 	err = svc.volumes.With(volume, func(v *volumes.Volume, att *volumes.Attachment) error {
-		if err := svc.CheckNotRecovered(ctx, v, att, path); api.CodeOf(err) == api.Busy {
+		if err := svc.checkNotRecovered(ctx, v, att, path); api.CodeOf(err) == api.Busy {
 			return err
 		}
 		return build(v, att)

@@ -207,7 +207,8 @@ func (series snapshotSeries) expired(
 		}
 		due := slices.DeleteFunc(slices.Clone(one.paths), func(p string) bool {
 			isFallback := newestConfirmed[p] == one && newest[p] != one
-			return isFallback || isSpared(p) || slices.Contains(one.undecided, p) || len(keepInstead[p]) > 0 && keepInstead[p][i]
+			return isFallback || isSpared(p) || slices.Contains(one.undecided, p) ||
+				len(keepInstead[p]) > 0 && keepInstead[p][i]
 		})
 		replaced := slices.DeleteFunc(slices.Clone(due), func(p string) bool { return newest[p] == one })
 		lastCopies += len(due) - len(replaced)

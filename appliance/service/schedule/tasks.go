@@ -250,8 +250,8 @@ func (a *taskAttempt) take(ctx context.Context, name string, paths []string) err
 	return err
 }
 
-// maybeRecovered returns the paths of the series that have no image now, unless the volume is known to have no recovered
-// image. Any of these may be in lost+found, since an origin can be missing or outdated.
+// maybeRecovered returns the paths of the series that have no image now, unless the volume is known to have no
+// recovered image. Any of these may be in lost+found, since an origin can be missing or outdated.
 func (a *taskAttempt) maybeRecovered(ctx context.Context, series snapshotSeries) (paths []string) {
 	var recovered []protocol.RecoveredImage
 	err := a.deps.Volumes.With(a.volume, func(_ *volumes.Volume, att *volumes.Attachment) (err error) {
@@ -285,7 +285,8 @@ func (a *taskAttempt) prune(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	expired, lastCopies := series.expired(policy, a.zone, slices.Concat(a.leftOut, a.unreadable, a.maybeRecovered(ctx, series))...)
+	spared := slices.Concat(a.leftOut, a.unreadable, a.maybeRecovered(ctx, series))
+	expired, lastCopies := series.expired(policy, a.zone, spared...)
 	deleted, inUse := 0, 0
 	for _, one := range expired {
 		if err = a.deps.Exports.CheckSnapshotNotMapped(a.volume, one.snapshot, ""); err == nil {

@@ -19,6 +19,7 @@ func (svc *Service) Problems(ctx context.Context) (problems []api.Problem, unkno
 	found, failures := svc.untrusted.Ask(ctx, all, listUntrusted)
 	for i, v := range all {
 		subject := problemkind.Subject{Name: v.Name()}
+		unexamined := slices.ContainsFunc(found[i], func(s protocol.Snapshot) bool { return s.Unexamined })
 		report := func(kind *problemkind.Kind, what string, unverified bool) {
 			some := slices.DeleteFunc(slices.Clone(found[i]), func(s protocol.Snapshot) bool {
 				return s.Damaged == "" || s.Unverified != unverified
@@ -26,7 +27,7 @@ func (svc *Service) Problems(ctx context.Context) (problems []api.Problem, unkno
 			if len(some) > 0 {
 				problems = append(problems, kind.Newf(subject, "volume %s has %s, such as %s@%s: %s",
 					v.Name(), words.Count(len(some), what), some[0].Path, some[0].Name, some[0].Damaged))
-			} else if failures[i] != nil || slices.ContainsFunc(found[i], func(s protocol.Snapshot) bool { return s.Unexamined }) {
+			} else if failures[i] != nil || unexamined {
 				unknown = append(unknown, kind.Key(subject))
 			}
 		}
@@ -62,8 +63,8 @@ func unreadableProblem(volume problemkind.Subject, faulty []protocol.Snapshot) [
 		volume.Name, words.Count(count, "snapshot"), strings.Join(names, ", "))}
 }
 
-// listUntrusted returns the snapshots that are damaged, unverified or unreadable. It leaves out those of replicas, which
-// report their own points.
+// listUntrusted returns the snapshots that are damaged, unverified or unreadable. It leaves out those of replicas,
+// which report their own points.
 func listUntrusted(ctx context.Context, att *volumes.Attachment) ([]protocol.Snapshot, error) {
 	all, err := att.IO.SnapshotEntries(ctx)
 	return slices.DeleteFunc(all, func(s protocol.Snapshot) bool {

@@ -44,5 +44,6 @@ func (x BaseIndex) Has(liveID uint64) bool { return len(x.byID[liveID]) > 0 }
 func (c *Catalog) HasCopyOf(snapshotID uint64) bool {
 	dead := c.deadFiles()
 	isCopy := func(im Image) bool { return im.SnapshotID == snapshotID && !dead[im.File] }
-	return slices.ContainsFunc(c.Points, func(p *Point) bool { return !p.Pending && slices.ContainsFunc(p.Images, isCopy) })
+	hasCopy := func(p *Point) bool { return !p.Pending && slices.ContainsFunc(p.Images, isCopy) }
+	return slices.ContainsFunc(c.Points, hasCopy)
 }

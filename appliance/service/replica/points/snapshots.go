@@ -49,8 +49,8 @@ func (x *snapshotIndex) load(ctx context.Context) error {
 	return nil
 }
 
-// find returns the files with these IDs, and their condition: Whole, Unverified or Broken. A point with an unverified file
-// is not Broken while another file is merely unreadable, since it would then expire.
+// find returns the files with these IDs, and their condition: Whole, Unverified or Broken. A point with an unverified
+// file is not Broken while another file is merely unreadable, since it would then expire.
 func (x *snapshotIndex) find(ids []protocol.ImageID) (files []protocol.Snapshot, _ roles.Condition) {
 	unverified, unreadable := false, false
 	for _, id := range ids {

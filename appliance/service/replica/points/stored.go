@@ -127,7 +127,7 @@ type wholePoint struct {
 var errBroken = fmt.Errorf("one of its snapshots was deleted or is damaged: %w", fs.ErrNotExist)
 
 // errUnverified is errBroken for a point that an administrator can still test or fail over to.
-var errUnverified = filesystem.NewSentinel("it is unverified; a test or a failover accepts it with --unverified", errBroken)
+var errUnverified = filesystem.NewSentinel("it is unverified; a test or failover needs --unverified", errBroken)
 
 // isLost reports whether err says that a point is gone or broken for good.
 func isLost(err error) bool { return isAbsent(err) || errors.Is(err, errDamaged) }

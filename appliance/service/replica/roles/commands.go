@@ -70,8 +70,8 @@ func (e *Engine) Run(ctx context.Context) (point api.ReplicaPoint, err error) {
 	return point, err
 }
 
-// Find returns the whole point of that name, or for "" the newest of the present history. With unverified, an unverified
-// point counts too.
+// Find returns the whole point of that name, or for "" the newest of the present history. With unverified, an
+// unverified point counts too.
 func (e *Engine) Find(ctx context.Context, name string, unverified bool) (Point, error) {
 	r, err := e.look(ctx)
 	if err != nil {
@@ -96,7 +96,8 @@ func (r *Record) find(name string, unverified bool) (Point, error) {
 	case p != nil:
 		return *p, nil
 	case doubted != nil:
-		return Point{}, api.Errorf(api.Refused, "point %s is unverified: a repair may have changed its data", doubted.Name()).
+		return Point{}, api.Errorf(api.Refused, "point %s is unverified: a repair may have changed its data",
+			doubted.Name()).
 			WithHint("it may be intact; --unverified tests it or fails over to it")
 	}
 	return Point{}, r.lacks(what)

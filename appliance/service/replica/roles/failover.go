@@ -118,7 +118,8 @@ func (e *Engine) beginPromotion(ctx context.Context, r *Record, req api.Failover
 func (r *Record) choose(req api.FailoverReplica) (Point, error) {
 	p, err := r.find(req.Point, req.Unverified)
 	if newer := r.newerUnverified(); err == nil && req.Unplanned && req.Point == "" && !req.Unverified && newer != nil {
-		return p, api.Errorf(api.Refused, "point %s is unverified, and newer than the intact point %s", newer.Name(), p.Name()).
+		return p, api.Errorf(api.Refused, "point %s is unverified, and newer than the intact point %s",
+			newer.Name(), p.Name()).
 			WithHint("choose: lunarctl replica failover %s --unplanned --unverified; or: lunarctl replica failover "+
 				"%[1]s --unplanned --point %s", r.Name, p.Name())
 	}

@@ -72,12 +72,14 @@ func (tr *Tree) isInternal(f *os.File, entry *protocol.File, origin string) (boo
 	case origin != "" || slices.Contains(names, KeyAttribute) || slices.Contains(names, DiskAttribute):
 		return false, nil
 	}
-	// Release 0.8 gives layers and markers no attribute, and a repair may take those of a stub. Markers and stubs have no data.
+	// Release 0.8 gives layers and markers no attribute, and a repair may take those of a stub. Markers and stubs have
+	// no data.
 	return tr.fs.Type() == filesystem.XFS && (entry.Used == 0 || chain.IsLayerSize(entry.Size, tr.fs.BlockSize())), nil
 }
 
-// PutBack durably renames the recovered image id to a path that is free. home is the path that it had. The snapshots there
-// follow it. If there are none, home may be wrong, so the image becomes the owner of the snapshots at its new path.
+// PutBack durably renames the recovered image id to a path that is free. home is the path that it had. The snapshots
+// there follow it. If there are none, home may be wrong, so the image becomes the owner of the snapshots at its new
+// path.
 func (tr *Tree) PutBack(id protocol.ImageID, from, home, to string) error {
 	source, err := tr.sourceFolder(protocol.Meta{Image: id}, from)
 	if err != nil {
@@ -113,8 +115,8 @@ func (tr *Tree) PutBack(id protocol.ImageID, from, home, to string) error {
 	return ss.carryOut(r, rename)
 }
 
-// makeFolderLike makes a missing folder and its parents. They get the owners and permissions of the recovered folder like and
-// its parents, so that the same users reach their files.
+// makeFolderLike makes a missing folder and its parents. They get the owners and permissions of the recovered folder
+// like and its parents, so that the same users reach their files.
 func (tr *Tree) makeFolderLike(dir, like string) error {
 	if dir == "." || like == filesystem.LostAndFound || tr.IDAt(dir) != 0 {
 		return nil

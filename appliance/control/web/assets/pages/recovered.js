@@ -86,12 +86,12 @@ function recoveredTable(all, done) {
       admin() && h('span', { class: 'buttons small' }, buttons(r)),
     ]);
   const ready = all.filter((r) => !r.obstacle);
-  return section(
+  const panel = section(
     'Recovered images',
     admin() && ready.length > 0 && button('Put all back …', () => putAllBack(ready, done), { key: 'put all back' }),
-    h('p', { class: 'notice' }, `A repair has moved ${plural(all.length, 'image')} to lost+found.`),
     table('Recovered images', ['Image', 'Former path', 'Size', ''], rows, ''),
   );
+  return [h('p', { class: 'notice' }, `A repair has moved ${plural(all.length, 'image')} to lost+found.`), panel];
 }
 
 /**
