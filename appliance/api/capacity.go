@@ -12,6 +12,8 @@ type VolumeSpace struct {
 	// Promised is the total size of the images, without snapshots. If it exceeds Size, the volume
 	// is overcommitted.
 	Promised int64 `json:"promised"`
+	// SnapshotReserve is the used space that is held for the writes to thick images with snapshots.
+	SnapshotReserve int64 `json:"snapshot_reserve,omitempty"`
 }
 
 // Overcommitted reports whether the images cannot all be filled.

@@ -28,6 +28,7 @@ func (d *Daemon) startTasks(ctx context.Context) {
 	d.tasks.Go(func() { d.parts.allJobs.RunSweeper(ctx) })
 	for _, work := range []failover.TermWork{
 		d.parts.backups.RunSweeper, d.parts.volumeOps.RunAutoGrow, d.parts.carrier.Run, d.parts.mover.RunSweeper,
+		d.parts.backups.YieldSpace,
 	} {
 		d.tasks.Go(func() { d.parts.failover.WhileCoordinating(ctx, work) })
 	}

@@ -169,6 +169,7 @@ func (im *image) writeBatch(writes []*mappingWrite) writeBatch {
 			w.forgoFills()
 		}
 	}
+	im.refuseBelowFloor(writes)
 	im.saveBatch(writes)
 	im.preserveAndWrite(writes, func() {
 		dropLate(writes)

@@ -166,6 +166,7 @@ func unlessClosed(err error) error {
 // snapshotsDeleted follows each try to delete snapshots. A chain that is not loaded yet is still queued from the mount.
 func (c *Coordinator) snapshotsDeleted(deleted []protocol.Snapshot) {
 	c.unshare.recheck(deleted)
+	c.reserve.recheck()
 	q := &c.cleaner
 	for _, s := range deleted {
 		if id, ok := c.chains.ChainOf(s.ID); ok {

@@ -102,7 +102,8 @@ func TestChangesGetPastABadSector(t *testing.T) {
 		"compare and write": func(t *testing.T, v *badSectorVolume, want []byte) []byte {
 			const off = block - faultyBlock
 			data := pattern(layout.Sector, 4)
-			if at, err := v.CompareAndWrite(ctx, v.a.call, want[off:][:layout.Sector], data, off, true); at >= 0 || err != nil {
+			at, err := v.CompareAndWrite(ctx, v.a.call, want[off:][:layout.Sector], data, off, true)
+			if at >= 0 || err != nil {
 				t.Fatal(at, err)
 			}
 			copy(want[off:], data)
@@ -181,7 +182,8 @@ func TestUnwritableLayerIsReplaced(t *testing.T) {
 func (v *chainVolume) breakExtentMap(t *testing.T, p string) {
 	v.nextTerm(t, func(*coordinator.Options) {
 		must(t, v.dev.WaitUnused(ctx))
-		out, err := exec.Command("xfs_db", "-r", "-c", "path "+p, "-c", "addr u3.bmbt.ptrs[1]", "-c", "daddr", v.dev.Path).Output()
+		find := exec.Command("xfs_db", "-r", "-c", "path "+p, "-c", "addr u3.bmbt.ptrs[1]", "-c", "daddr", v.dev.Path)
+		out, err := find.Output()
 		var sector int64
 		if _, scanErr := fmt.Sscanf(string(out), "current daddr is %d", &sector); err != nil || scanErr != nil {
 			t.Fatalf("xfs_db: %v: %s", err, out)

@@ -20,6 +20,7 @@ import (
 //     would after a reflink snapshot, and the snapshots keep exactly what they had, bad sectors included. So nothing has
 //     to be recorded as lost, and a passing error costs no data.
 //   - A layer that takes no more data is replaced.
+//   - A full volume is left to thick_shortage.go.
 
 // saveError is the failure of a Writer. The change that needed the save has not begun.
 type saveError struct {
@@ -53,6 +54,7 @@ func (im *image) despiteSnapshots(
 	ctx context.Context, r layout.Range, remote bool, change func(context.Context) error,
 ) error {
 	wait := waitOf(ctx).shortenedFor(remote)
+	steps := im.shortage.steps.Load()
 	err := change(ctx)
 	var cloned, replaced bool
 	for err != nil {
@@ -60,18 +62,20 @@ func (im *image) despiteSnapshots(
 		unreadable, isRead := errors.AsType[*unreadableError](err)
 		var remedyErr error
 		switch {
+		case errors.Is(err, unix.ENOSPC) && im.makeRoom(r, steps):
 		case isSave && isRead && !cloned:
-			cloned = true
 			remedyErr = im.saveByCloning(ctx, r, unreadable.r)
+			cloned = !errors.Is(remedyErr, unix.ENOSPC)
 		case isSave && !replaced && im.c.concernsLayer(err):
 			replaced = true
 			remedyErr = im.replaceLayer(ctx, failed)
 		default:
 			return err
 		}
-		if remedyErr != nil {
-			return remedyErr
+		if err = remedyErr; err != nil {
+			continue
 		}
+		steps = im.shortage.steps.Load()
 		err = change(protocol.WithLimit(ctx, wait.limit))
 	}
 	return nil

@@ -106,6 +106,9 @@ func (im *image) save(ranges ...layout.Range) error {
 	if !slices.ContainsFunc(ranges, w.Needs) {
 		return nil
 	}
+	if err := im.checkFloor(); err != nil {
+		return &saveError{w, err}
+	}
 	if err := w.Save(ranges...); err != nil {
 		return &saveError{w, err}
 	}

@@ -154,7 +154,8 @@ func (c *Coordinator) changeToken(token string) error {
 
 // Disown removes the volume's owner, as part of ejecting it. Snapshots that were not converted stay valid for this release.
 func (c *Coordinator) Disown() error {
-	idle := c.namesMu.TryLock() // else a snapshot may be about to make the first chain
+	_, _ = c.shrinkReserve(c.reserve.size.Load(), 0) // nothing else could use that space; it only wastes room
+	idle := c.namesMu.TryLock()                      // else a snapshot may be about to make the first chain
 	if idle {
 		defer c.namesMu.Unlock()
 	}

@@ -79,7 +79,9 @@ func (c *Coordinator) Resize(ctx context.Context, m protocol.Meta, p string, siz
 		im.shrinking.Store(true)
 		defer func() { im.shrinking.Store(false); close(im.shrunk); im.shrunk = nil }()
 		shrink := func(ctx context.Context) error { return im.shrink(ctx, size, m.Key, force) }
-		return c.besideNamespace(ctx, im, func() error { return im.despiteSnapshots(ctx, im.tailRange(size), false, shrink) })
+		return c.besideNamespace(ctx, im, func() error {
+			return im.despiteSnapshots(ctx, im.tailRange(size), false, shrink)
+		})
 	})
 }
 

@@ -143,6 +143,11 @@ func (s *snapshotBuilder) takeImages(ctx context.Context, paths []string) error 
 	if err := s.c.awaitSeals(ctx, paths...); err != nil {
 		return err
 	}
+	if !s.locked { // an image that is about to be replaced is not overwritten
+		if err := s.c.reserveFor(s.name, paths); err != nil {
+			return err
+		}
+	}
 	return s.take(ctx, paths, s.c.openSettled)
 }
 

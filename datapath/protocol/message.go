@@ -146,6 +146,8 @@ type RecoveredImage struct {
 type Space struct {
 	Size int64 `json:"size"`
 	Free int64 `json:"free"`
+	// SnapshotReserve is the used space that is held for the writes to thick images with snapshots.
+	SnapshotReserve int64 `json:"snapshot_reserve,omitempty"`
 
 	// Sealed means that other nodes share the coordinator's kernel and may not write beneath its
 	// mount, so they redirect all I/O.

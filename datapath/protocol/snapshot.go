@@ -149,3 +149,9 @@ func (s *Snapshot) SetUnmeasured() {
 func OnlyUnfinished(all []Snapshot) []Snapshot {
 	return slices.DeleteFunc(all, func(s Snapshot) bool { return !s.Unfinished })
 }
+
+// Attributes that say how an image is provisioned. An image with neither counts as thick if it is wholly allocated.
+const (
+	ThinAttribute  = "user.lunar.thin" // takes precedence
+	ThickAttribute = "user.lunar.thick"
+)

@@ -278,7 +278,8 @@ func (c *Client) Stat(ctx context.Context, path string) (s protocol.Stat, err er
 func (c *Client) Space(ctx context.Context) (s protocol.Space, err error) {
 	err = c.do(ctx, "space", func(ctx context.Context, api wirepb.LayoutsClient) error {
 		m, err := api.Space(ctx, &wirepb.SpaceRequest{})
-		s = protocol.Space{Size: m.GetSize(), Free: m.GetFree(), Sealed: m.GetSealed()}
+		s = protocol.Space{Size: m.GetSize(), Free: m.GetFree(), Sealed: m.GetSealed(),
+			SnapshotReserve: m.GetSnapshotReserve()}
 		return err
 	})
 	return s, err

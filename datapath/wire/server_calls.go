@@ -317,5 +317,6 @@ func (sv *Server) Space(ctx context.Context, r *wirepb.SpaceRequest) (*wirepb.Sp
 	if err != nil {
 		return nil, err
 	}
-	return &wirepb.SpaceReply{Size: space.Size, Free: space.Free, Sealed: space.Sealed}, nil
+	return &wirepb.SpaceReply{Size: space.Size, Free: space.Free, Sealed: space.Sealed,
+		SnapshotReserve: space.SnapshotReserve}, nil
 }

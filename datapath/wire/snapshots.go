@@ -287,7 +287,8 @@ func snapshotOut(s protocol.Snapshot) *wirepb.ImageSnapshot {
 		Size: s.Size, Exclusive: s.Exclusive, TakenNs: s.Taken, HoldNs: s.Hold,
 		Unfinished: s.Unfinished, Stalled: []byte(s.Stalled), Unmeasured: s.Unmeasured,
 		LastExclusive: s.LastExclusive, LastMeasuredNs: s.LastMeasured,
-		CopyBeforeWrite: s.CopyBeforeWrite, Damaged: []byte(s.Damaged), Unexamined: s.Unexamined, Unverified: s.Unverified, BadBlock: s.BadBlock}
+		CopyBeforeWrite: s.CopyBeforeWrite, Damaged: []byte(s.Damaged), Unexamined: s.Unexamined,
+		Unverified: s.Unverified, BadBlock: s.BadBlock}
 }
 
 func snapshotIn(m *wirepb.ImageSnapshot) protocol.Snapshot {

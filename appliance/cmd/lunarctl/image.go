@@ -69,9 +69,11 @@ func (c imageCommands) createCommand() *cobra.Command {
 			return c.printOne(i, "%s: %s, %s allocated", i.Name(), api.FormatSize(i.Size), api.FormatSize(i.Allocated))
 		})
 	bytes = sizeFlag(cmd, "size, such as 10GiB")
-	cmd.Flags().BoolVar(&r.Thick, "thick", false, "allocate all space now (thick provisioning)")
+	cmd.Flags().BoolVar(&r.Thick, "thick", false, thickUsage)
 	return cmd
 }
+
+const thickUsage = "allocate all space now (thick provisioning); snapshots then reserve as much again"
 
 func (c imageCommands) list(ctx context.Context, args []string) error {
 	defer c.noteRecovered(ctx, parseListScope(args).volume)

@@ -67,7 +67,7 @@ interrupted stream ends just like a complete stream. If the stream is shorter, n
 	format = formatFlag(cmd, "the file's format, overriding detection")
 	cmd.Flags().IntVar(&disk, "disk", 0, "import only this disk of an OVA or OVF, starting at 1")
 	cmd.Flags().StringVar(&size, "size", "", "size of an image read from a pipe, such as 10GiB or a number of bytes")
-	cmd.Flags().BoolVar(&r.Thick, "thick", false, "allocate all space now (thick provisioning)")
+	cmd.Flags().BoolVar(&r.Thick, "thick", false, thickUsage)
 	cmd.Flags().BoolVar(&r.Force, "force", false, "replace an existing image: its data is lost")
 	return cmd
 }

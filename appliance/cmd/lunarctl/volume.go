@@ -129,8 +129,9 @@ func (c volumeCommands) show(ctx context.Context, args []string) error {
 		return c.printJSON(struct {
 			api.VolumeDetail
 			Promised  int64             `json:"promised,omitempty"`
+			Reserve   int64             `json:"snapshot_reserve,omitempty"`
 			Snapshots api.SnapshotSpace `json:"snapshots,omitzero"`
-		}{v, space.Promised, snapshots})
+		}{v, space.Promised, space.SnapshotReserve, snapshots})
 	}
 	if err := c.printFields(display.VolumeFields(&v, space, &snapshots)...); err != nil {
 		return err

@@ -171,6 +171,7 @@ func (pt *Participant) mount(ctx context.Context, att *volumes.Attachment, t *el
 		},
 		Failed: func(err error) { pt.stopOwnTerm("the coordinator cannot continue: " + err.Error()) },
 
+		ProtectThick:    true,
 		CopyBeforeWrite: func() bool { return pt.mgr.useCopyBeforeWrite(own.ctx, pt.v) },
 		Repaired:        record.Repaired,
 		Defragment:      pt.mgr.autoDefragment(own.ctx, pt.v, att), //nolint:contextcheck // it lasts for the term

@@ -150,10 +150,13 @@ func (svc *Service) serveSnapshotCall(ctx context.Context, call snapshotCall) (o
 
 // mapSnapshot refuses a comparison that meets a read error twice, so that the caller does not wait for it to pass, and
 // tries without the base.
-func mapSnapshot(ctx context.Context, c *coordinator.Coordinator, call snapshotCall) (m coordinator.SnapshotMap, err error) {
+func mapSnapshot(
+	ctx context.Context, c *coordinator.Coordinator, call snapshotCall,
+) (m coordinator.SnapshotMap, err error) {
 	for range 2 {
 		m, err = c.MapAroundChanges(ctx, call.Image.snapshot(), call.Base.snapshot(), call.DataUnit)
-		if call.Base.Name == "" || !filesystem.IsReadError(err) || ctx.Err() != nil || errors.Is(err, coordinator.ErrStaleEpoch) {
+		if call.Base.Name == "" || !filesystem.IsReadError(err) || ctx.Err() != nil ||
+			errors.Is(err, coordinator.ErrStaleEpoch) {
 			return m, err
 		}
 	}

@@ -118,8 +118,8 @@ func (svc *Service) CreateImage(ctx context.Context, r api.CreateImage) (api.Ima
 		ctx, job := svc.jobs.Start(ctx, "image.create", r.Image, r.Size)
 		defer svc.jobs.End(job)
 		err := att.IO.Create(ctx, path, protocol.CreateOptions{Size: r.Size, Thick: r.Thick, Eager: r.Thick, Progress: job.SetDone})
-		if err == nil && !r.Thick {
-			MarkThin(ctx, att, path)
+		if err == nil {
+			MarkNew(ctx, att, path, r.Thick)
 		}
 		return ExplainTooLarge(r.Image, r.Size, err)
 	}

@@ -13,11 +13,21 @@ import (
 
 // ThinAttribute marks an image that Lunar has made thin. Once all of it is written, nothing else tells it
 // from a thick one.
-const ThinAttribute = "user.lunar.thin"
+const ThinAttribute = protocol.ThinAttribute
 
 // MarkThin marks a new image. A failure is not worth the image: at worst it is restored thick.
 func MarkThin(ctx context.Context, att *volumes.Attachment, path string) {
 	_ = att.IO.ChangeAttribute(ctx, path, 0, protocol.AttributeChange{Name: ThinAttribute, Value: []byte("1")})
+}
+
+// MarkNew records how a new image is provisioned. Without the mark, a thick image is still protected as far as the
+// volume has room.
+func MarkNew(ctx context.Context, att *volumes.Attachment, path string, thick bool) {
+	if !thick {
+		MarkThin(ctx, att, path)
+		return
+	}
+	_ = att.IO.ChangeAttribute(ctx, path, 0, protocol.AttributeChange{Name: protocol.ThickAttribute, Value: []byte("1")})
 }
 
 // markClone marks a new clone, unless it is wholly allocated and its source has no mark. For a snapshot, which

@@ -13,6 +13,7 @@ import (
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/volumes"
 	"lunar/datapath/coordinator"
+	"lunar/datapath/protocol"
 	"lunar/internal/clock"
 )
 
@@ -125,6 +126,7 @@ func (n *nodeRunner) termOf(volumeID string) *coordinator.Coordinator {
 
 // runLoops runs a loop for each replica on a volume. It is a failover.TermWork.
 func (n *nodeRunner) runLoops(ctx context.Context, v *volumes.Volume, term *coordinator.Coordinator) {
+	term.OnShortage(protocol.ReplicaSnapshots, n.releasePoint)
 	for ctx.Err() == nil && n.termOf(v.ID) == term {
 		changed := n.changed.Next()
 		n.mu.Lock()

@@ -356,8 +356,8 @@ func (t *imageTransfer) openImport(ctx context.Context, att *volumes.Attachment)
 		err = att.IO.Create(ctx, t.workPath, protocol.CreateOptions{Size: r.Size, Thick: r.Thick,
 			Eager: r.Thick, Progress: t.job.SetDone})
 	}
-	if err == nil && !r.Thick {
-		images.MarkThin(ctx, att, t.workPath)
+	if err == nil {
+		images.MarkNew(ctx, att, t.workPath, r.Thick)
 	}
 	return images.ExplainTooLarge(r.Image, r.Size, err)
 }

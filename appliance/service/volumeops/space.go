@@ -17,6 +17,7 @@ func (svc *Service) VolumeSpace(ctx context.Context, name string) (out api.Volum
 			return err
 		}
 		out.Size, out.Free = space.Size, space.Free
+		out.SnapshotReserve = space.SnapshotReserve
 		files, err := att.IO.List(ctx)
 		for _, f := range files {
 			if !images.IsReserved(f.Path) {

@@ -3065,13 +3065,14 @@ func (x *SpaceRequest) GetStepsOf() []uint64 {
 }
 
 type SpaceReply struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Size          int64                  `protobuf:"varint,1,opt,name=size,proto3" json:"size,omitempty"`
-	Free          int64                  `protobuf:"varint,2,opt,name=free,proto3" json:"free,omitempty"`
-	Sealed        bool                   `protobuf:"varint,3,opt,name=sealed,proto3" json:"sealed,omitempty"`
-	Steps         uint64                 `protobuf:"varint,4,opt,name=steps,proto3" json:"steps,omitempty"` // changes while long work makes progress; older coordinators leave it at 0
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	Size            int64                  `protobuf:"varint,1,opt,name=size,proto3" json:"size,omitempty"`
+	Free            int64                  `protobuf:"varint,2,opt,name=free,proto3" json:"free,omitempty"`
+	Sealed          bool                   `protobuf:"varint,3,opt,name=sealed,proto3" json:"sealed,omitempty"`
+	Steps           uint64                 `protobuf:"varint,4,opt,name=steps,proto3" json:"steps,omitempty"` // changes while long work makes progress; older coordinators leave it at 0
+	SnapshotReserve int64                  `protobuf:"varint,5,opt,name=snapshot_reserve,json=snapshotReserve,proto3" json:"snapshot_reserve,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *SpaceReply) Reset() {
@@ -3128,6 +3129,13 @@ func (x *SpaceReply) GetSealed() bool {
 func (x *SpaceReply) GetSteps() uint64 {
 	if x != nil {
 		return x.Steps
+	}
+	return 0
+}
+
+func (x *SpaceReply) GetSnapshotReserve() int64 {
+	if x != nil {
+		return x.SnapshotReserve
 	}
 	return 0
 }
@@ -4970,13 +4978,14 @@ const file_layouts_proto_rawDesc = "" +
 	"\fSpaceRequest\x12\x1d\n" +
 	"\n" +
 	"steps_only\x18\x01 \x01(\bR\tstepsOnly\x12\x19\n" +
-	"\bsteps_of\x18\x02 \x03(\x04R\astepsOf\"b\n" +
+	"\bsteps_of\x18\x02 \x03(\x04R\astepsOf\"\x8d\x01\n" +
 	"\n" +
 	"SpaceReply\x12\x12\n" +
 	"\x04size\x18\x01 \x01(\x03R\x04size\x12\x12\n" +
 	"\x04free\x18\x02 \x01(\x03R\x04free\x12\x16\n" +
 	"\x06sealed\x18\x03 \x01(\bR\x06sealed\x12\x14\n" +
-	"\x05steps\x18\x04 \x01(\x04R\x05steps\"\x8b\x01\n" +
+	"\x05steps\x18\x04 \x01(\x04R\x05steps\x12)\n" +
+	"\x10snapshot_reserve\x18\x05 \x01(\x03R\x0fsnapshotReserve\"\x8b\x01\n" +
 	"\x0fSnapshotRequest\x12'\n" +
 	"\x04meta\x18\x01 \x01(\v2\x13.lunar.wire.v1.MetaR\x04meta\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\x12\x14\n" +

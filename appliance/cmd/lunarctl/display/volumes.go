@@ -99,6 +99,9 @@ func promisedCell(s api.VolumeSpace) string {
 	if s.Overcommitted() {
 		text += ": overcommitted by " + api.RoundSize(s.Promised-s.Size)
 	}
+	if s.SnapshotReserve > 0 {
+		text += "; " + api.RoundSize(s.SnapshotReserve) + " reserved for snapshots of thick images"
+	}
 	return text
 }
 

@@ -25,6 +25,13 @@ func (g *groupVolume) newSnapshotIndex() *snapshotIndex { return &snapshotIndex{
 
 func (g *Group) snapshotPrefix() string { return "replica-" + g.ID + "-" }
 
+// PointOf returns the replica and the point that a snapshot of protocol.ReplicaSnapshots belongs to.
+func PointOf(snapshot string) (id, stored string) {
+	id, rest, _ := strings.Cut(strings.TrimPrefix(snapshot, "replica-"), "-")
+	stored, _, _ = strings.Cut(rest, "-")
+	return id, stored
+}
+
 // newSnapshotName is random, so that two tries at one point do not meet.
 func (g *Group) newSnapshotName(stored string) string {
 	return fmt.Sprintf("%s%s-%.4s", g.snapshotPrefix(), stored, store.NewID())

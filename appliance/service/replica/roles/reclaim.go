@@ -2,6 +2,7 @@ package roles
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"lunar/appliance/api"
@@ -76,4 +77,13 @@ func (e *Engine) Reclaim(ctx context.Context) error {
 		return err
 	}
 	return e.dropGarbage(ctx, r, found)
+}
+
+// CanSpare reports whether a point may be deleted at once, because a host could not write otherwise. That holds for the
+// unpinned points that the primary has taken of its present images, and even for the base of the next transfer.
+func (r *Record) CanSpare(stored string) bool {
+	if p := r.stored(stored); p != nil {
+		return r.hasImages() && r.own(p) && !r.pinned(p)
+	}
+	return r.Role == primary && r.Making.Stored == stored || slices.Contains(r.Garbage, stored)
 }

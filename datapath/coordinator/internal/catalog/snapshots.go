@@ -44,8 +44,10 @@ const (
 	SnapshotFolder = filesystem.HiddenFolder + "/snapshots" // NAME/PATH
 	// The same for snapshots with stubs of package chain, which nobody must take for their images' content.
 	chainedFolder = chain.StubFolder
-	// half made or half removed; emptied at each mount, but for unfinishedFolder
+	// half made or half removed; emptied at each mount, but for unfinishedFolder and ReserveFile
 	StagingFolder = filesystem.StagingFolder
+	// ReserveFile holds space for thick images. Release 0.8 cannot use that space, and frees it with the staging folder.
+	ReserveFile = StagingFolder + "/snapshot-reserve"
 )
 
 // takenAttribute, on a snapshot's folder, holds when it was taken (since 1970) and how long I/O was
@@ -126,7 +128,8 @@ func (ss *SnapshotStore) CleanUp() error {
 	names, err := ss.fs.Names(StagingFolder)
 	err = errors.Join(renameErr, err)
 	for _, name := range names {
-		if at := path.Join(StagingFolder, name); at != filesystem.TrashFolder && at != unfinishedFolder {
+		if at := path.Join(StagingFolder, name); at != filesystem.TrashFolder && at != unfinishedFolder &&
+			at != ReserveFile {
 			err = errors.Join(err, ss.fs.RemoveAll(at))
 		}
 	}

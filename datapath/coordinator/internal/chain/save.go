@@ -81,7 +81,7 @@ func (w *Writer) saveHoles(f *os.File, r layout.Range) error {
 			return err
 		}
 		w.holesSaved.add(page, page+1)
-		w.markEmptyUnits(holes)
+		w.markUnclaimed(holes)
 	}
 	return nil
 }
@@ -106,15 +106,22 @@ func (w *Writer) unsavedHoles(r layout.Range) (holes []layout.Range, err error) 
 	return holes, nil
 }
 
-// markEmptyUnits counts the units within saved holes as saved. It leaves out claimed units: a write could fill such a unit
+// markUnclaimed counts the units within the ranges as saved. It leaves out claimed units: a write could change such a unit
 // before its claimant has looked at it, which would then save the new data.
-func (w *Writer) markEmptyUnits(holes []layout.Range) {
+func (w *Writer) markUnclaimed(ranges []layout.Range) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for _, hole := range holes {
-		for unit := (hole.Off + w.unit - 1) / w.unit; unit < hole.End()/w.unit; unit++ {
-			r := layout.Range{Off: unit * w.unit, Len: w.unit}
-			if !slices.ContainsFunc(w.claims, func(k *unitClaim) bool { return k.overlaps(r) }) {
+	isClaimed := func(r layout.Range) bool {
+		return slices.ContainsFunc(w.claims, func(k *unitClaim) bool { return k.overlaps(r) })
+	}
+	for _, r := range ranges {
+		first, end := (r.Off+w.unit-1)/w.unit, r.End()/w.unit
+		if !isClaimed(r) {
+			w.saved.add(first, end)
+			continue
+		}
+		for unit := first; unit < end; unit++ {
+			if !isClaimed(layout.Range{Off: unit * w.unit, Len: w.unit}) {
 				w.saved.add(unit, unit+1)
 			}
 		}

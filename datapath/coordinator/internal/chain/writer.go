@@ -6,6 +6,7 @@ import (
 	"os"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
@@ -22,6 +23,8 @@ type Writer struct {
 	base  *os.File
 	unit  int64
 	bitmapLayout
+
+	skippedFrom atomic.Int64 // the number of the oldest layer that SkipSaved has read, plus 1
 
 	layerMu    sync.Mutex // held while the layer is made and while holes are saved; guards holesSaved
 	holesSaved unitSet    // pages

@@ -1,0 +1,191 @@
+package coordinator
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"lunar/datapath/layout"
+	"lunar/datapath/protocol"
+	"lunar/internal/clock"
+)
+
+// A change that has found the volume full is repeated after each of these steps, until none is left:
+//
+//  1. The image's chain stops saving what earlier terms have saved.
+//  2. A thick image gives up its snapshots of backups and replicas, as far as their owners agree. Those only shorten the
+//     next copy, since the image has all of its data. A user's snapshot is never deleted.
+//  3. A thick image draws on the snapshot reserve (thick_reserve.go), which has no space for the snapshots of step 2.
+
+const (
+	// giveUpLimit bounds the wait for an owner to close its snapshots.
+	giveUpLimit = 20 * time.Second
+	// An owner's work needs a moment to close a snapshot. One that stays open longer is mapped by a user.
+	maxDeleteTries = 30
+	deleteRetry    = 100 * time.Millisecond
+	// These bound how often an image looks for snapshots to give up: while it has a reserve, and while its changes fail.
+	drawingInterval = time.Minute
+	failingInterval = time.Second
+	// Deleted snapshots are freed in the background. Changes wait for that at least and at most this long.
+	minFreeingTime = 3 * time.Second
+	maxFreeingTime = time.Minute
+	shortagePoll   = 20 * time.Millisecond
+	// maxChangeSpace bounds the space that one step of a change allocates.
+	maxChangeSpace = 64 << 20
+)
+
+// SnapshotRelease asks an owner for one image of a snapshot, because a thick image needs the space. It reports whether
+// the image may be deleted, and then ends the work that has it open. It may be called repeatedly and concurrently.
+type SnapshotRelease func(context.Context, protocol.Snapshot) bool
+
+// OnShortage sets the SnapshotRelease of an owner other than protocol.UserSnapshots. An owner without one keeps its
+// snapshots.
+func (c *Coordinator) OnShortage(owner *protocol.SnapshotOwner, release SnapshotRelease) {
+	if !isUsers(owner) {
+		c.releases.Store(owner, release)
+	}
+}
+
+// shortageState orders the steps for one image.
+type shortageState struct {
+	steps atomic.Uint64 // counts the steps that were taken; raised under mu
+
+	mu      sync.Mutex // held during a step, and so taken before any range; guards the fields below
+	asked   time.Time  // when the owners were last asked
+	deleted time.Time  // when they last gave a snapshot up
+}
+
+// makeRoom takes the next step for a change of r, and reports whether to repeat the change. seen is the number of steps
+// before its last try.
+func (im *image) makeRoom(r layout.Range, seen uint64) bool {
+	c, s := im.c, &im.shortage
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.steps.Load() != seen {
+		return true
+	}
+	ctx := c.term.ctx                                                 // other changes wait for the result too
+	isFull := c.fs.FreeBytes() < c.floor()+min(r.Len, maxChangeSpace) // else it is the array that is full
+	if !im.awaitFreeing(ctx) && (!isFull || !im.skipSaved(ctx) && !im.makeThickRoom(ctx)) {
+		return false
+	}
+	s.steps.Add(1)
+	return true
+}
+
+// skipSaved ensures SavedOnce.
+func (im *image) skipSaved(ctx context.Context) bool {
+	found, _ := im.saver.Load().SkipSaved(ctx) // the next failed change tries again
+	if found {
+		im.c.term.background.Go(func() { _ = im.endSaving(ctx) }) // grants those units
+	}
+	return found
+}
+
+func (im *image) makeThickRoom(ctx context.Context) bool {
+	c := im.c
+	if !c.protectsThick() {
+		return false
+	}
+	if kind, _, _ := provisioningOf(im.file); kind == thin {
+		return false
+	}
+	if im.giveUpUnlessAsked(ctx, drawingInterval) {
+		return true
+	}
+	released, err := c.drawReserve(im.id)
+	if err != nil {
+		c.opts.Log.Warn("cannot release the snapshot reserve", "device", c.dev.Path, "err", err)
+	}
+	return released || im.giveUpUnlessAsked(ctx, failingInterval)
+}
+
+// giveUpUnlessAsked is giveUpSnapshots, unless that has run within the interval.
+func (im *image) giveUpUnlessAsked(ctx context.Context, interval time.Duration) bool {
+	s := &im.shortage
+	if time.Since(s.asked) < interval {
+		return false
+	}
+	deleted := im.giveUpSnapshots(ctx)
+	if s.asked = time.Now(); deleted {
+		s.deleted = s.asked
+	}
+	return deleted
+}
+
+// awaitFreeing pauses and returns true while the snapshots that the image has given up may still take space.
+func (im *image) awaitFreeing(ctx context.Context) bool {
+	q := &im.c.cleaner
+	q.mu.Lock()
+	cleaning := q.idle != nil
+	q.mu.Unlock()
+	since := time.Since(im.shortage.deleted)
+	return (since < minFreeingTime || cleaning && since < maxFreeingTime) && clock.Sleep(ctx, shortagePoll) == nil
+}
+
+// giveUpSnapshots deletes the image from the snapshots that their owners can spare, and reports whether there were any.
+func (im *image) giveUpSnapshots(ctx context.Context) (deleted bool) {
+	c := im.c
+	ctx, cancel := context.WithTimeout(ctx, giveUpLimit)
+	defer cancel()
+	var all []protocol.Snapshot
+	hasRelease := func(owner *protocol.SnapshotOwner) bool { _, ok := c.releases.Load(owner); return ok }
+	_ = c.eachSnapshot(hasRelease, func(s protocol.Snapshot) { all = append(all, s) }) // the others may suffice
+	for _, s := range slices.DeleteFunc(all, func(s protocol.Snapshot) bool { return !im.mayHoldSpaceFor(s) }) {
+		gone, err := c.giveUpSnapshot(ctx, s)
+		if gone || err != nil {
+			c.opts.Log.Warn("the volume is full: giving up a snapshot for the writes to a thick image",
+				"device", c.dev.Path, "image", im.name(), "snapshot", s.Name, "err", err)
+		}
+		deleted = deleted || gone
+	}
+	return deleted
+}
+
+// mayHoldSpaceFor reports whether a write to the image may need space because of s. Such a snapshot keeps its path when
+// its image is renamed, so a reflink snapshot whose path is vacant may be of this image.
+func (im *image) mayHoldSpaceFor(s protocol.Snapshot) bool {
+	if id, isPoint := im.c.chains.ChainOf(s.ID); isPoint {
+		return id == im.id
+	}
+	if !im.shares.Load() || protocol.IsWorkFile(s.Path) {
+		return false
+	}
+	_, st, err := im.c.provisioningAt(s.Path)
+	return err == nil && (st.ID == im.id || st.ID == 0 && s.Size == im.size())
+}
+
+func (c *Coordinator) giveUpSnapshot(ctx context.Context, s protocol.Snapshot) (gone bool, err error) {
+	stored, _ := c.releases.Load(protocol.OwnerOf(s.Name))
+	release, ok := stored.(SnapshotRelease)
+	for tries := 0; ok && tries < maxDeleteTries && release(ctx, s); tries++ {
+		m := protocol.Meta{Key: protocol.NewKey(), Epoch: c.Epoch(), Image: s.ID}
+		err = c.DeleteSnapshot(ctx, m, s.Name, s.Path)
+		if err == nil || errors.Is(err, ErrNotFound) { // its owner may have deleted it
+			return true, nil
+		}
+		if !errors.Is(err, ErrInUse) || clock.Sleep(ctx, deleteRetry) != nil {
+			break
+		}
+	}
+	return false, err
+}
+
+// refuseBelowFloor empties the writes of a batch that need space which their image may not have. They fail when the
+// batch is committed.
+func (im *image) refuseBelowFloor(writes []*mappingWrite) {
+	err := im.checkFloor()
+	if err == nil {
+		return
+	}
+	hasBlock := func(s layout.State) bool { return s == layout.Written || s == layout.Unwritten }
+	for _, w := range writes {
+		if len(w.p) > 0 && !im.currentLayout().Is(w.data(), hasBlock) {
+			w.p = nil
+			w.err = err
+		}
+	}
+}
