@@ -8,6 +8,8 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"golang.org/x/sys/unix"
+
 	"lunar/datapath/coordinator"
 	"lunar/datapath/protocol"
 )
@@ -87,5 +89,29 @@ func TestReserveServesOnlyItsThickImage(t *testing.T) {
 			v.dropSnapshot(t, "newer")
 			v.wantSnapshot(t, "older", old)
 		})
+	}
+}
+
+func TestShortageSparesAnUnverifiedSnapshot(t *testing.T) {
+	const size, name = 64 * mib, "backup-00000000"
+	v := newChainVolume(t)
+	v.filledImage(t, pattern(size, 1))
+	mark := protocol.AttributeChange{Name: protocol.ThickAttribute, Value: []byte("1")}
+	must(t, v.ChangeAttribute(ctx, v.meta(), "a", mark))
+	v.takeSnapshot(t, name, "a")
+	v.inRoot(t, func(root string) error { return unix.Setxattr(root, ownerAttribute, []byte("c 1"), 0) })
+	v.nextTerm(t, protectThick)
+	v.OnShortage(protocol.BackupSnapshots, func(context.Context, protocol.Snapshot) bool { return true })
+	v.takeSnapshot(t, "backup-00000001", "a")
+	space, err := v.Space(ctx)
+	must(t, err)
+	large := protocol.CreateOptions{Size: (space.Free - 24*mib) &^ (mib - 1), Thick: true}
+	must(t, v.Create(ctx, v.meta(), "large", large))
+	a := v.attach(t, "a")
+	for off := int64(0); off < size && err == nil; off += mib {
+		err = v.Write(ctx, a.call, aligned(pattern(mib, 2)), off, false)
+	}
+	if all, listErr := v.SnapshotEntries(ctx); listErr != nil || len(all) != 1 || !all[0].Unverified {
+		t.Errorf("only the good snapshot should be given up: %+v, %v; the writes: %v", all, listErr, err)
 	}
 }

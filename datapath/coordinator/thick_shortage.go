@@ -134,7 +134,11 @@ func (im *image) giveUpSnapshots(ctx context.Context) (deleted bool) {
 	var all []protocol.Snapshot
 	hasRelease := func(owner *protocol.SnapshotOwner) bool { _, ok := c.releases.Load(owner); return ok }
 	_ = c.eachSnapshot(hasRelease, func(s protocol.Snapshot) { all = append(all, s) }) // the others may suffice
-	for _, s := range slices.DeleteFunc(all, func(s protocol.Snapshot) bool { return !im.mayHoldSpaceFor(s) }) {
+	all = slices.DeleteFunc(all, func(s protocol.Snapshot) bool { return !im.mayHoldSpaceFor(s) })
+	for _, s := range c.examinePoints(all) {
+		if s.Unverified { // it may be the only good copy, so only an administrator deletes it
+			continue
+		}
 		gone, err := c.giveUpSnapshot(ctx, s)
 		if gone || err != nil {
 			c.opts.Log.Warn("the volume is full: giving up a snapshot for the writes to a thick image",

@@ -83,7 +83,7 @@ func (e *Engine) Reclaim(ctx context.Context) error {
 // unpinned points that the primary has taken of its present images, and even for the base of the next transfer.
 func (r *Record) CanSpare(stored string) bool {
 	if p := r.stored(stored); p != nil {
-		return r.hasImages() && r.own(p) && !r.pinned(p)
+		return r.hasImages() && r.own(p) && !r.awaitsDecision(p)
 	}
 	return r.Role == primary && r.Making.Stored == stored || slices.Contains(r.Garbage, stored)
 }

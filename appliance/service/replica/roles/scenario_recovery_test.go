@@ -204,6 +204,7 @@ func TestUnverifiedPointsNeverExpire(t *testing.T) {
 	for site, stored := range first {
 		s.expect(site.points[stored] != nil, "it outlasts the retention and a full volume")
 	}
+	s.expect(!s.a.record.CanSpare(first[s.a]), "a thick image does not get its space")
 	s.expect(s.a.record.CheckDelete(false) != nil, "the replica is deleted only by force")
 }
 
