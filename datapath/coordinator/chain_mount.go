@@ -124,14 +124,15 @@ func (c *Coordinator) recordSnapshotOrigins(ctx context.Context) {
 	}
 }
 
-// PrepareForRepair precedes a Handover that a repair may follow. That handover then records the digests of all chains,
-// so that their snapshots can be validated. Images stay in use while this call reads the extent maps.
+// PrepareForRepair precedes a Handover that a repair may follow. Until ctx ends, a handover records the digests of
+// all chains, so that their snapshots can be validated. Images stay in use while this call reads the extent maps.
 func (c *Coordinator) PrepareForRepair(ctx context.Context) (err error) {
 	if err := c.term.enter(); err != nil {
 		return err
 	}
 	defer c.exit(&err)
 	c.repairFollows.Store(true)
+	context.AfterFunc(ctx, func() { c.repairFollows.Store(false) })
 	return filesystem.AsReadError(c.chains.PrepareForRepair(ctx)) // it may concern one chain alone
 }
 

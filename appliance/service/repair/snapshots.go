@@ -26,5 +26,19 @@ func (r *repairRun) finishSnapshots(ctx context.Context) (done func()) {
 		r.report(api.RepairStep{Phase: failover.PhaseRedirect,
 			Text: fmt.Sprintf("%v; if damage is found, the repair discards unfinished snapshots", err)})
 	}
+	r.prepareValidation(ctx)
 	return done
+}
+
+// prepareValidation lets the unmount before the repair record the digests that validate the snapshots afterwards. It
+// does not fail either.
+func (r *repairRun) prepareValidation(ctx context.Context) {
+	c, _ := r.svc.failover.CoordinatorUntil(r.v)
+	if c == nil || !c.HasChains() {
+		return
+	}
+	if err := c.PrepareForRepair(ctx); err != nil {
+		r.report(api.RepairStep{Phase: failover.PhaseRedirect,
+			Text: fmt.Sprintf("%v; if damage is found, some snapshots may be unverified after the repair", err)})
+	}
 }

@@ -102,7 +102,7 @@ func (s *Store) Begin() error {
 		return err
 	}
 	if s.Empty() || Retry(open) != nil || f == nil {
-		return nil //nolint:nilerr // a repair drops a file that cannot be opened
+		return nil // a discarded log, which alone could revive this record, ends the trust by itself
 	}
 	defer func() { _ = f.Close() }()
 	if st, err := f.Stat(); err == nil && st.Size() == 0 {
