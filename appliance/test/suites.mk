@@ -1,6 +1,6 @@
 # The parts of suites that are no Go tests, and what suites need. appliance/test/tiers has the suites themselves.
 AGING := $(addprefix aging-,workload holes healed beside first many increment growth)
-.PHONY: $(AGING) generated-client chart conformance fence-lio fuzz-targets guest-commands san-paths san-ext4
+.PHONY: $(AGING) aging-counts generated-client chart conformance fence-lio fuzz-targets guest-commands san-paths san-ext4
 .PHONY: kubernetes-programs posix-tests proxmox-checkouts repair-online
 
 FUZZTIME ?= 10s
@@ -13,8 +13,10 @@ XFSTESTS ?= 63a29724
 %-test: runner
 	@$(RUNNER) suite $*
 
-$(AGING): aging-%: bench-program
-	@exec appliance/test/bench/network.sh $(LAB)/bench aging -bin $(BIN) -parts $* \
+$(AGING): AGING_FLAGS = -parts $*
+aging-counts: AGING_FLAGS = -parts workload,healed -counts
+$(AGING) aging-counts: aging-%: bench-program
+	@exec appliance/test/bench/network.sh $(LAB)/bench aging -bin $(BIN) $(AGING_FLAGS) \
 		$(if $(SNAPSHOT_FORMAT),-snapshot-format $(SNAPSHOT_FORMAT))
 
 GENERATED_CLIENT := appliance/test/run/testdata/generated

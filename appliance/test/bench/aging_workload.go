@@ -186,6 +186,9 @@ const barRoundsFactor = 5
 // compareReads adds the reads with bars, each followed by a row that explains it: fio shows what
 // the files allow, and the batching client what libiscsi hides.
 func (r *agingRun) compareReads(ctx context.Context, label string, t twinImages, bars agedBars) error {
+	if r.countsOnly {
+		return nil
+	}
 	sequential := Workload{Block: 1 << 20, Depth: 4, Connections: 1}
 	random := Workload{Random: true, Block: smallBlock, Depth: 32, Connections: 1}
 	for _, row := range []struct {
@@ -238,6 +241,9 @@ func (r *agingRun) compareOrders(ctx context.Context, label string, t twinImages
 // compareSnapshots adds the times until a snapshot is answered, and until it is finished. The second
 // is that of a snapshot that is waited for, since a listing reads extents itself.
 func (r *agingRun) compareSnapshots(ctx context.Context, label string, t twinImages, rounds int) error {
+	if r.countsOnly {
+		return nil
+	}
 	for _, row := range []struct {
 		name string
 		take func(agingImage, context.Context, string) error

@@ -203,13 +203,12 @@ func (f *fullRun) runPart(ctx context.Context, s tiers.Step) error {
 	failure := f.runStep(limited, s)
 	took := time.Since(began)
 	ownTime := took - (f.setupTime - setup)
-	stopped, interrupted := limited.Err() != nil, ctx.Err() != nil
 	switch {
-	case !stopped:
+	case limited.Err() == nil:
 	case hasFailedTest(s, failure):
 		failure = errors.Join(errors.New("a test had failed when the part was stopped"), failure)
-	case interrupted:
-		return nil
+	case ctx.Err() != nil:
+		return fmt.Errorf("part %s was interrupted: %w", s.Name, ctx.Err())
 	case ownTime < 2*estimate+f.limits.overrun:
 		f.leave(s, "it was stopped at the time limit")
 		return nil

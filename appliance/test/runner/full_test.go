@@ -34,8 +34,8 @@ func runFullSteps(t *testing.T, steps []fullStep) {
 		r := sampleRunner(t, step.options)
 		r.limits = step.limits
 		ran, output, err := runCommand(t, r, "full "+step.first, step.interruptAt)
-		if ran != step.ran || (err == nil) != (step.err == "") || err != nil && !strings.Contains(err.Error(), step.err) ||
-			!regexp.MustCompile(step.prints).MatchString(output) {
+		if ran != step.ran || (err == nil) != (step.err == "") ||
+			err != nil && !strings.Contains(err.Error(), step.err) || !regexp.MustCompile(step.prints).MatchString(output) {
 			t.Fatalf("step %d ran %q: %v\n%s", i, ran, err, output)
 		}
 		if err == nil && !step.options.planOnly {
@@ -103,7 +103,8 @@ func TestFullStopsAPartAtTheLimit(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			last.ran = "d"
 			runFullSteps(t, []fullStep{
-				{commit: "touch dd/1; echo '. build/hook; sleep 600' >d.sh", interruptAt: "ok    c", ran: "abc", err: "canceled"},
+				{commit: "touch dd/1; echo '. build/hook; sleep 600' >d.sh",
+					interruptAt: "ok    c", ran: "abc", err: "canceled"},
 				last,
 			})
 		})

@@ -5,6 +5,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -128,5 +129,22 @@ func TestStressKeepsItsTimeLimit(t *testing.T) {
 		if want := []string{"TestA", "TestB"}[i%2]; result.name != want {
 			t.Errorf("run %d was %s; the tests must take turns", i, result.name)
 		}
+	}
+}
+
+func TestStressStopsATestThatOutlastsTheLimit(t *testing.T) {
+	enterRepository(t)
+	fakeSandbox(t)
+	shell(t, `echo 'debian-packages test-programs:' >>Makefile; echo 'module lunar' >go.mod; mkdir p
+		echo 'package p; import "testing"; func TestA(*testing.T) {}' >p/a_test.go; echo 'sleep 600' >p/TestA.sh`)
+	r := sampleRunner(t, runOptions{})
+	r.made = map[string]bool{}
+	r.limits = timeLimits{plan: time.Second, stop: 2 * time.Second}
+	var err error
+	r.tree, err = tiers.Load(".", []tiers.Part{{Name: "quick", Tier: tiers.Quick, Tests: "unit"}})
+	check(t, err)
+	_, output, err := runCommand(t, r, "stress", "")
+	if err == nil || !regexp.MustCompile(`(?s)left  quick.*passed 0 times: +TestA`).MatchString(output) {
+		t.Errorf("%v\n%s", err, output)
 	}
 }

@@ -32,7 +32,8 @@ func (r *planRunner) stress(ctx context.Context) error {
 		return err
 	}
 	for _, t := range r.tree.Tests {
-		change.Tests[t] = r.run != "" || change.Tests[t] && t.IsUnit() // a test that fails by chance need not have changed
+		// RUN selects unchanged tests too, since a test that fails by chance need not have changed.
+		change.Tests[t] = r.run != "" || change.Tests[t] && t.IsUnit()
 	}
 	plan, err := narrowPlan(r.tree.PlanStress(change), r.run)
 	if err != nil {

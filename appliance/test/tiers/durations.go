@@ -4,8 +4,8 @@ package tiers
 // from configured run times and from the intervals in which earlier runs finished groups of parts. They are no
 // measurements. The runner measures each part in `make full`, and then prefers its measurement.
 var longMinutes = map[string]int{
-	"aging-workload": 4, "aging-holes": 3, "aging-healed": 4, "aging-beside": 15, "aging-first": 15, "aging-many": 2,
-	"aging-increment": 15, "aging-growth": 5,
+	"aging-workload": 4, "aging-holes": 3, "aging-healed": 4, "aging-beside": 25, "aging-first": 15, "aging-many": 2,
+	"aging-increment": 4, "aging-counts": 4, "aging-growth": 5,
 	"alert": 5, "api": 2,
 	"backup": 30, "backup-full-disk": 2, "backup-seeds": 5,
 	"bars-unit": 8, "bars-e2e": 10, "bars-web": 4,
@@ -26,7 +26,8 @@ var longMinutes = map[string]int{
 	"release-packages": 15, "release-directory": 15, "repair": 15, "repair-online": 6,
 	"replication": 40, "replication-model": 30, "replication-seeds": 8,
 	"san-paths": 22, "san-connect": 8, "san-ext4": 5,
-	"scale": 30, "scale-mutants": 2, "scale-limits": 6, "size": 90, "torture": 12, "trace": 4,
+	"scale": 30, "scale-mutants": 2, "scale-limits": 6, "scale-counts": 10,
+	"size": 90, "size-counts": 25, "torture": 12, "trace": 4,
 }
 
 // reducedMinutes estimates the parts that repeat a fault, with reducedRuns in place of their own LUNAR_RUNS.

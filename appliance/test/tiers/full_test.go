@@ -33,7 +33,8 @@ func TestFullFillsItsBudgetByCloseness(t *testing.T) {
 		{6, nil, "quick defaults soak near far", "soak:TestNew soak:TestOld", "setup timed"},
 		{999, nil, "quick defaults soak near setup far unrelated", "soak:TestNew soak:TestOld", "timed"},
 	} {
-		plan, deferred := tree.PlanFull(change, c.first, Budget{c.seconds, func(s Step) int { return max(len(s.Run), 1) }})
+		budget := Budget{c.seconds, func(s Step) int { return max(len(s.Run), 1) }}
+		plan, deferred := tree.PlanFull(change, c.first, budget)
 		got := []string{strings.Join(plan.Names(), " "), describe(plan), strings.Join(deferred.Names(), " ")}
 		if want := []string{c.plan, c.soak, c.deferred}; !slices.Equal(got, want) {
 			t.Errorf("in %d s: got %q, want %q", c.seconds, got, want)
@@ -48,7 +49,8 @@ func TestSlowChangedTestsCompeteByLines(t *testing.T) {
 		{Part: &Part{Name: "subject", Tier: Long, Seconds: 1000, About: "disk"}},
 	}}
 	change := &Change{Lines: map[string]int{"disk/a.go": 9, "e2e/a_test.go": 1}, Tests: map[*Test]bool{slow: true}}
-	if plan, _ := tree.PlanFull(change, nil, Budget{1000, tableSeconds}); !slices.Equal(plan.Names(), []string{"subject"}) {
+	plan, _ := tree.PlanFull(change, nil, Budget{1000, tableSeconds})
+	if !slices.Equal(plan.Names(), []string{"subject"}) {
 		t.Errorf("the plan is %v", plan.Names())
 	}
 }

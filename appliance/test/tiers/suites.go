@@ -11,6 +11,9 @@ const (
 	trixieEnv = " LUNAR_UML=$CACHE/uml/trixie"
 	// aboutSecondKernel is the code that depends on the version of DRBD.
 	aboutSecondKernel = "datapath/drbd test/uml.sh"
+	aboutScale        = "datapath/wire node/export node/reconcile e2e/scale"
+	aboutSize         = "datapath/coordinator datapath/layout datapath/filesystem " +
+		"service/snapshotspace service/repair e2e/size"
 	// soakTimeout is for tests whose duration LUNAR_MINUTES sets. They have deadlines of their own.
 	soakTimeout = 7 * 24 * time.Hour
 )
@@ -18,14 +21,15 @@ const (
 // longParts holds the parts that only suites have. About names the code that a part examines in depth. Code that the
 // part merely runs through is covered by the other tiers.
 var longParts = inSuites([]Part{
-	agingPart("workload"),
+	agingPart("counts"),
 	agingPart("holes"),
-	agingPart("healed"),
-	agingPart("beside"),
-	agingPart("first"),
-	agingPart("many"),
 	agingPart("increment"),
-	agingPart("growth"),
+	timed(agingPart("workload")),
+	timed(agingPart("healed")),
+	timed(agingPart("beside")),
+	timed(agingPart("first")),
+	timed(agingPart("many")),
+	timed(agingPart("growth")),
 
 	{Name: "alert", Tests: "e2e/alerts", Env: longWithBars, About: "service/alerts"},
 	{Name: "api", Make: "generated-client", About: "control/openapi test/run"},
@@ -40,8 +44,8 @@ var longParts = inSuites([]Part{
 	{Name: "backup-seeds", Suite: "backup", Tests: "service/backup:MisbehavingDestination|RacingClusters",
 		Env: "LUNAR_SEEDS=10000 " + newSeeds, About: "service/backup"},
 
-	{Name: "bars-unit", Suite: "bars", Tests: "unit", Uses: "bars", PerPackage: true, Debian: "build", Env: "LUNAR_BARS=1",
-		Timed: true},
+	{Name: "bars-unit", Suite: "bars", Tests: "unit", Uses: "bars", PerPackage: true, Debian: "build",
+		Env: "LUNAR_BARS=1", Timed: true},
 	{Name: "bars-e2e", Suite: "bars", Tests: "e2e/hostile e2e/snapshot -e2e/snapshot:CopyBeforeWrite.* e2e/terms", Uses: "bars",
 		Env: "LUNAR_BARS=1", About: "datapath iscsi service/snapshot", Timed: true},
 	{Name: "bars-web", Suite: "bars", Tests: "e2e/web:History|ManyImagesAndPoints", Debian: "web", Env: longWithBars,
@@ -205,13 +209,18 @@ var longParts = inSuites([]Part{
 		About: "datapath/filesystem/ext4grow"},
 	{Name: "scale-mutants", Suite: "scale", Tests: "node/export:Mutants", Env: long, About: "node/export cluster/elections"},
 	{Name: "scale", Tests: "e2e/scale", Build: Production, Needs: "build releases", Env: longWithBars + " LUNAR_BIN=$ROOT/build/bin",
-		About: "datapath/wire node/export node/reconcile e2e/scale", Timed: true},
+		About: aboutScale, Timed: true},
+	// Parts named *-counts repeat the tests of a Timed part that assert counts. They only report the timed figures.
+	{Name: "scale-counts", Suite: "scale", Tests: "e2e/scale:BusyImages|NodeSubset|LimitOfRegistrations",
+		Build: Production, Needs: "build", Env: long + " LUNAR_BIN=$ROOT/build/bin", About: aboutScale},
 	{Name: "scale-limits", Suite: "scale", Tests: "unit", Uses: "limittest.Long", Debian: "build", Env: long,
 		About: "docs/reference/limits.md cluster/records cluster/store internal/limittest"},
 	{Name: "size", Tests: "e2e/size", Build: Production, Needs: "build releases", Debian: "link", OnDisk: true,
 		Env:   longWithBars + " LUNAR_BIN=$ROOT/build/bin",
-		About: "datapath/coordinator datapath/layout datapath/filesystem service/snapshotspace service/repair e2e/size",
-		Timed: true},
+		About: aboutSize, Timed: true},
+	{Name: "size-counts", Suite: "size", Build: Production, Needs: "build", Debian: "link", OnDisk: true,
+		Tests: "e2e/size:ExtentsUnderSnapshots|Memory.*|CostOfSnapshot.*|CostOfIncrementalBackup|CostOfReplicationPoint",
+		Env:   long + " LUNAR_RUNS=1 LUNAR_BIN=$ROOT/build/bin", About: aboutSize},
 	{Name: "torture", Tests: "e2e/cluster:TortureOnOwnKernels", Env: "LUNAR_MINUTES=10", OnDisk: true,
 		Timeout: soakTimeout, About: aboutFailover},
 	{Name: "trace", Tests: "e2e/trace", Debian: "bench", Env: longWithBars, OnDisk: true,
@@ -220,8 +229,13 @@ var longParts = inSuites([]Part{
 
 // agingPart returns the part that runs one measurement of `bench aging`.
 func agingPart(name string) Part {
-	return Part{Name: "aging-" + name, Suite: "aging", Make: "aging-" + name, Timed: true,
+	return Part{Name: "aging-" + name, Suite: "aging", Make: "aging-" + name,
 		About: "datapath/coordinator test/bench/aging.go"}
+}
+
+func timed(p Part) Part {
+	p.Timed = true
+	return p
 }
 
 // inSuites puts parts into the tier Long. By default a part's suite has the part's name.

@@ -196,7 +196,9 @@ func TestKeptSeedsNameSimulations(t *testing.T) {
 			t.Error(err)
 		}
 		for name := range kept {
-			runsThem := func(test *Test) bool { return test.Folder == folder && test.Name == name && test.uses("seeds.List") }
+			runsThem := func(test *Test) bool {
+				return test.Folder == folder && test.Name == name && test.uses("seeds.List")
+			}
 			if !slices.ContainsFunc(tree.Tests, runsThem) {
 				t.Errorf("%s keeps seeds for %s, but has no such test that calls seeds.List", folder, name)
 			}

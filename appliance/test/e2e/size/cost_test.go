@@ -58,6 +58,14 @@ func (m *costMeter) judge(what string, measure func(*image) time.Duration) {
 	bars.AtMost(m.t, what+" of the large image", large, costBar*small)
 }
 
+// judgeBytes fails if the work after a change has handled more than the changed units, whatever the image's size.
+func (m *costMeter) judgeBytes(what string, im *image, bytes int64) {
+	m.t.Helper()
+	if bytes < changeWrites*load.Block || bytes > changeWrites*unit {
+		m.t.Fatalf("after %d writes to %s, %s %d bytes", changeWrites, im.path, what, bytes)
+	}
+}
+
 func (s *site) freeSpace() int64 {
 	s.t.Helper()
 	space, err := s.Nodes[0].API.VolumeSpace(s.ctx, lab.ClusterVolume)
@@ -83,9 +91,7 @@ func TestCostOfSnapshotDiffAndExpiry(t *testing.T) {
 			snapshot(im)
 			diff, err := client.Diff(m.ctx, older, last[im])
 			m.check(err)
-			if diff.Bytes < changeWrites*load.Block || diff.Bytes > changeWrites*unit {
-				t.Fatalf("%d writes have changed %d bytes", changeWrites, diff.Bytes)
-			}
+			m.judgeBytes("the diff has", im, diff.Bytes)
 			m.check(client.DeleteSnapshot(m.ctx, older, true))
 			eventually.True(t, "the snapshot's space", func() bool { return m.freeSpace() >= free+diff.Bytes*3/4 })
 		})
@@ -109,9 +115,10 @@ func TestCostOfIncrementalBackup(t *testing.T) {
 		m.change(m.site, im)
 		return timed(func() {
 			run := backUp(im)
-			if len(run.Point.Images) != 1 || run.Point.Images[0].Full || run.Read < changeWrites*load.Block {
-				t.Fatalf("the point is no increment with the change: %+v", run)
+			if len(run.Point.Images) != 1 || run.Point.Images[0].Full {
+				t.Fatalf("the point is no increment: %+v", run)
 			}
+			m.judgeBytes("the backup has read", im, run.Read)
 		})
 	})
 }
@@ -134,17 +141,18 @@ func newReplicas(t *testing.T) (near *costMeter, far *site) {
 	return near, far
 }
 
-func (s *site) sendPoint(im *image) {
+func (s *site) sendPoint(im *image) api.ReplicaPoint {
 	s.t.Helper()
-	_, err := s.Nodes[0].API.RunReplica(s.ctx, im.path)
+	point, err := s.Nodes[0].API.RunReplica(s.ctx, im.path)
 	s.check(err)
+	return point
 }
 
 func TestCostOfReplicationPoint(t *testing.T) {
 	near, _ := newReplicas(t)
 	near.judge("a replication point", func(im *image) time.Duration {
 		near.change(near.site, im)
-		return timed(func() { near.sendPoint(im) })
+		return timed(func() { near.judgeBytes("the point differs in", im, near.sendPoint(im).Changed) })
 	})
 }
 

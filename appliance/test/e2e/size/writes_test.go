@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"lunar/appliance/test/lab"
-	"lunar/internal/bars"
 	"lunar/internal/seeds"
 )
 
@@ -55,7 +54,7 @@ func TestExtentsUnderSnapshots(t *testing.T) {
 	added := extents() - before
 	t.Logf("%d writes under %d snapshots have added %d extents to %d", writes, snapshots, added, before)
 	if 100*added >= writes {
-		bars.Missed(t, "%d writes have added %d extents; the bar is under 1 %%", writes, added)
+		t.Errorf("%d writes have added %d extents; the limit is under 1 %%", writes, added)
 	}
 }
 
