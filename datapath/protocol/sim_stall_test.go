@@ -269,7 +269,8 @@ func (s *stallSim) recordSilence(n *stallNode) {
 }
 
 func (s *stallSim) report(n *stallNode) {
-	if stalled, _ := s.shared.Stalled(s.now); n == s.leader && !s.sharedUnseen && !slices.Equal(stalled, s.table.own[1]) {
+	stalled, _ := s.shared.Stalled(s.now)
+	if n == s.leader && !s.sharedUnseen && !slices.Equal(stalled, s.table.own[1]) {
 		s.table.SetOwn(1, stalled)
 	}
 	s.reports++

@@ -28,7 +28,9 @@ func (c *echoingCoordinator) ExchangeStalls(
 		c.waiting <- ctx
 		<-ctx.Done()
 	}
-	notice := protocol.StallNotice{Version: r.Number, Stalls: r.Stalls, Unknown: []protocol.ImageID{3}, AllUnknown: true}
+	notice := protocol.StallNotice{
+		Version: r.Number, Stalls: r.Stalls, Unknown: []protocol.ImageID{3}, AllUnknown: true,
+	}
 	return notice, ctx.Err()
 }
 

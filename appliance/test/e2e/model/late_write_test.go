@@ -9,7 +9,9 @@ import (
 )
 
 // lateWriteFault stalls a host's write in the disk, while that host changes paths and writes newer data.
-var lateWriteFault = fault{name: "late-write", harmless: true, serves: true, needsCopy: true, begin: overtakeStalledWrite}
+var lateWriteFault = fault{
+	name: "late-write", harmless: true, serves: true, needsCopy: true, begin: overtakeStalledWrite,
+}
 
 const (
 	mostStall      = 40 * time.Second
@@ -87,7 +89,8 @@ func (w *worker) abandonWrite(n *node, im *image, s sectorRange, stall time.Dura
 	version := w.nextVersion()
 	data := stamps(im.name, s, version)
 	began := make(chan struct{}, len(w.nodes))
-	err = w.stallDisks(n, vdisk.Stall{For: stall, Containing: data[:stampSize], Arrived: func() { began <- struct{}{} }})
+	arrived := func() { began <- struct{}{} }
+	err = w.stallDisks(n, vdisk.Stall{For: stall, Containing: data[:stampSize], Arrived: arrived})
 	defer func() { err = errors.Join(err, w.stallDisks(n, vdisk.Stall{})) }()
 	if err != nil {
 		return lands, err
@@ -97,7 +100,8 @@ func (w *worker) abandonWrite(n *node, im *image, s sectorRange, stall time.Dura
 	}
 	what := fmt.Sprintf("WRITE of version %d through %s, stalled for %v", version, n.Name, stall)
 	im.begin(what, s.first, sectorsOf(data)).finish(errPathLost)
-	err = w.exchange(n, func(session *session) error { return session.start(im.lun, writeCommand(s, data, w.oneIn(4))) })
+	write := writeCommand(s, data, w.oneIn(4))
+	err = w.exchange(n, func(session *session) error { return session.start(im.lun, write) })
 	if err != nil {
 		return lands, err
 	}

@@ -106,7 +106,9 @@ type newerChange struct {
 }
 
 var newerChanges = map[string]newerChange{
-	"write": {func(n *node, im *volume.Image) error { return n.write(im, pattern(block, 3), stalledAt) }, pattern(block, 3)},
+	"write": {func(n *node, im *volume.Image) error {
+		return n.write(im, pattern(block, 3), stalledAt)
+	}, pattern(block, 3)},
 	"unmap": {func(_ *node, im *volume.Image) error { return im.Discard(stalledAt, block) }, make([]byte, block)},
 	"swap": {func(n *node, im *volume.Image) error {
 		_, err := n.swap(im, stalledData(), pattern(block, 3), stalledAt)
