@@ -128,7 +128,9 @@ func (s *repairSweep) begin(t *testing.T, b metadataBlock, seed uint64) *repairT
 // destroyAndRepair also takes the reference. The images are then expected as the reference has them.
 func (r *repairTrial) destroyAndRepair(t *testing.T, force bool) {
 	r.sweep.disk.destroy(t, r.block, r.seed)
-	r.sweep.disk.repair(t, force)
+	if discarded := r.sweep.disk.repair(t, force); discarded {
+		r.clean = false
+	}
 	r.kept = r.inspectRepaired(t)
 }
 
@@ -212,8 +214,12 @@ func (r *repairTrial) useBeforeRepair(t *testing.T) {
 func (r *repairTrial) useDamaged(t *testing.T, readable volumeFiles) {
 	isReadable := func(paths ...string) bool {
 		return !slices.ContainsFunc(paths, func(p string) bool {
-			_, all := r.before.keptIn(readable, r.before.at(p))
-			return !all
+			id := r.before.at(p)
+			if id == 0 {
+				t.Fatal("the volume has no", p)
+			}
+			_, all := r.before.keptIn(readable, id)
+			return !all || readable.at(p) != id
 		})
 	}
 	ofFiles := r.block.owner != "" || r.block.kind == inodeBlockKind

@@ -188,7 +188,7 @@ var fullParts = []Part{
 		Timeout: 30 * time.Minute},
 	{Name: "defaults-torture", Tier: Full, Seconds: 120, Tests: "e2e/cluster:TortureOnOwnKernels", Env: "LUNAR_MINUTES=1"},
 	{Name: "new-repairs", Tier: Full, Seconds: 180, UserMode: true, Tests: repairSweep, Timeout: 30 * time.Minute,
-		Env: "LUNAR_FIRST_SEED=$COMMIT_SEED LUNAR_SEEDS=5"},
+		Env: newSeeds + " LUNAR_SEEDS=5"},
 	{Name: "new-seeds", Tier: Full, Seconds: 45, Jobs: 2, Tests: "unit -internal/seeds", Uses: "seeds.List",
 		Env: newSeeds},
 }
