@@ -139,6 +139,31 @@ func TestChainIsUnreadableDuringAChangeAndADeletion(t *testing.T) {
 	}
 }
 
+// The overflow folder keeps the seal through any number of terms, and shows a change by another program.
+func TestChainIsUnreadableForSeveralTerms(t *testing.T) {
+	t.Parallel()
+	for _, outside := range []bool{false, true} {
+		v := newChainVolume(t).withHistory(t, 1)
+		v.takeSnapshot(t, "s1", "a")
+		heal := v.hideChain(t)
+		for i := range 2 {
+			v.nextTerm(t, withoutCleanup)
+			v.attach(t, "a").write(t, pattern(mib/2, 9), int64(i)*mib/2)
+			if nextTick(); outside && i == 0 {
+				v.inRoot(t, writeOutside)
+			}
+		}
+		v.nextTerm(t, withoutCleanup)
+		heal()
+		v.nextTerm(t)
+		if outside {
+			v.wantDamaged(t, "s1", "could not be read")
+		} else {
+			v.wantHistory(t, 0, 2)
+		}
+	}
+}
+
 // The chain is first read long after the repair that has dropped a snapshot's folder. Its name is taken by then.
 func TestChainRestoresAStubLate(t *testing.T) {
 	t.Parallel()

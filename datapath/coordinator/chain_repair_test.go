@@ -311,7 +311,7 @@ func TestImageOutlivesItsChainFolder(t *testing.T) {
 		t.Errorf("the snapshot is listed as %+v", s)
 	}
 	v.repairByHand(t, nil)
-	v.wantDamaged(t, "s0", "could not be read")
+	v.wantDamaged(t, "s0", "repaired")
 	for i := range 7 {
 		name := fmt.Sprint("s", i)
 		mustSucceed(t, v.CloneSnapshot(ctx, v.meta(), protocol.AcceptUnverified(name), "a", name))

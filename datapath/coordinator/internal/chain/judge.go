@@ -66,9 +66,6 @@ func (ch *chain) judge(found *storedChain) error {
 // checkSeal returns the reason that applies to all points whether or not there was a repair.
 func (ch *chain) checkSeal(found *storedChain) string {
 	base := found.base
-	if ch.overflow.exists {
-		base = ch.overflow.before
-	}
 	switch {
 	case found.base.ID == 0:
 		return fileLost
@@ -76,9 +73,9 @@ func (ch *chain) checkSeal(found *storedChain) string {
 		return recordLost
 	case found.record.token != ch.store.Token():
 		return tokenChanged
-	case base.ID == 0:
+	case ch.overflow.exists && !ch.continuesSeal(found):
 		return changedUnreadable
-	case found.record.seal == liftedSeal:
+	case ch.overflow.exists || found.record.seal == liftedSeal:
 		return ""
 	case found.record.seal != seal{base.Modified, base.Size}:
 		return changedOutside

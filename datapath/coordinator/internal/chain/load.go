@@ -25,6 +25,8 @@ type storedChain struct {
 	hasRecord bool
 	status    status // the zero value if there is none
 
+	overflowSeal []string
+
 	base     protocol.File // its ID is 0 if the image is lost
 	unlinked *os.File      // the image, if the folder has lost its link to it
 }
@@ -139,6 +141,11 @@ func (ch *chain) readStored() (*storedChain, error) {
 		found.status = last.status
 		found.hasRecord = true
 		found.replaced = true
+	}
+	if ch.overflow.exists {
+		if found.overflowSeal, err = ch.overflowSeal(); err != nil {
+			return nil, err
+		}
 	}
 	return found, ch.findBase(found)
 }

@@ -25,14 +25,15 @@ const (
 
 // Extended attributes.
 const (
-	recordAttribute  = "trusted.lunar.chain"   // of a chain's folder: a record
-	statusAttribute  = "trusted.lunar.status"  // of a chain's folder: a status
-	digestAttribute  = "trusted.lunar.digest"  // of a layer: its version and its digest
-	placeAttribute   = "trusted.lunar.place"   // of a stub: its number, and the ID of its chain's folder
-	pointAttribute   = "trusted.lunar.point"   // of a stub: the name of its chain's folder
-	damageAttribute  = "trusted.lunar.damaged" // of a stub: one of the reasons in verdict.go
-	deletedAttribute = "trusted.lunar.deleted" // of an overflow folder: a user has deleted the image
-	maxAttribute     = 256
+	recordAttribute   = "trusted.lunar.chain"   // of a chain's folder: a record
+	statusAttribute   = "trusted.lunar.status"  // of a chain's folder: a status
+	digestAttribute   = "trusted.lunar.digest"  // of a layer: its version and its digest
+	placeAttribute    = "trusted.lunar.place"   // of a stub: its number, and the ID of its chain's folder
+	pointAttribute    = "trusted.lunar.point"   // of a stub: the name of its chain's folder
+	damageAttribute   = "trusted.lunar.damaged" // of a stub: one of the reasons in verdict.go
+	overflowAttribute = "trusted.lunar.seal"    // of an overflow folder: see overflow.go
+	deletedAttribute  = "trusted.lunar.deleted" // of an overflow folder: a user has deleted the image
+	maxAttribute      = 256
 )
 
 func chainName(id protocol.ImageID) string { return fmt.Sprintf("%016x", uint64(id)) }

@@ -3,9 +3,11 @@ package chain
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"os"
 	"path"
 	"slices"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -17,8 +19,9 @@ import (
 // overflow folder, which are numbered from 0. The first successful load appends them to the chain. No point begins
 // meanwhile, so they follow all points. A read error that passes therefore costs nothing.
 //
-// The seal cannot be kept meanwhile. A load in the same mount checks it against the state before the first change. Any
-// later load finds the overflow folder, and leaves the points unverified.
+// The overflow folder continues the seal. It records the volume's generation, the state of the image before its first
+// change, and the state after its last. If these do not lead from the chain's seal to the image, the points are
+// unverified.
 
 // overflowNumber stands for the number of an overflow layer in its Writer.
 const overflowNumber = -1
@@ -26,44 +29,117 @@ const overflowNumber = -1
 // overflow is the state of a chain's overflow folder. The chain's mu guards it.
 type overflow struct {
 	exists    bool
-	before    protocol.File // the image before its first change, unless the ID is 0
-	writing   bool          // the newest overflow layer has a Writer
-	adoptedAs int64         // the number that the newest adopted layer has got
+	origin    string // the generation and the first state; "" until this mount has checked the seal
+	imagePath string // where the image was last found
+	writing   bool   // the newest overflow layer has a Writer
+	adoptedAs int64  // the number that the newest adopted layer has got
 }
 
 func (ch *chain) overflowFolder() string { return path.Join(overflowFolder, chainName(ch.id)) }
 
-// beginOverflow durably makes the overflow folder. base may be nil. The caller holds mu.
-func (ch *chain) beginOverflow(base *os.File) error {
-	if ch.overflow.exists {
-		return nil
+// Words of an overflow folder's seal.
+const (
+	anyState      = "*"
+	unknownOrigin = "? ?"
+)
+
+func stateText(modified, size, changed int64) string {
+	return fmt.Sprintf("%x/%x/%x", modified, size, changed)
+}
+
+func stateOf(f protocol.File) string { return stateText(f.Modified, f.Size, f.Changed) }
+
+// overflowSeal returns the words of the overflow folder's seal. It has none before the first change.
+func (ch *chain) overflowSeal() (words []string, err error) {
+	err = ch.store.withFile(ch.overflowFolder(), func(f *os.File) error {
+		text, err := attribute(f, overflowAttribute)
+		words = strings.Fields(text)
+		return err
+	})
+	return words, err
+}
+
+// leadsTo reports whether only Lunar has changed the image since the overflow folder got that seal.
+func (ch *chain) leadsTo(words []string, image protocol.File) bool {
+	return len(words) == 3 && words[0] == ch.store.Generation() && (words[2] == anyState || words[2] == stateOf(image))
+}
+
+// continuesSeal reports whether only Lunar has changed the image of a chain with an overflow folder.
+func (ch *chain) continuesSeal(found *storedChain) bool {
+	sealed, words := found.record.seal, found.overflowSeal
+	hasStatus := found.status.generation == ch.store.Generation()
+	matches := func(state string) bool {
+		want := stateText(sealed.modified, sealed.size, found.status.changed)
+		return sealed == liftedSeal || state == want || !hasStatus && path.Dir(state) == path.Dir(want)
 	}
-	if base != nil {
-		var err error
-		if ch.overflow.before, err = filesystem.DescribeAt(base, "", ""); err != nil {
+	if len(words) == 0 {
+		return hasStatus && matches(stateOf(found.base))
+	}
+	// A crash may have come between the adoption of the layers and the removal of their folder.
+	return ch.leadsTo(words, found.base) && (matches(words[1]) || matches(stateOf(found.base)))
+}
+
+// liftOverflow makes the overflow folder, and lifts its seal. base may be nil. The caller holds mu.
+func (ch *chain) liftOverflow(base *os.File) error {
+	if !ch.overflow.exists {
+		if err := ch.store.fs.MkdirAll(ch.overflowFolder()); err != nil {
 			return err
 		}
+		ch.overflow.exists = true
+		ch.store.host.CleanupDue(ch.id) // it repeats the load
 	}
-	if err := ch.store.fs.MkdirAll(ch.overflowFolder()); err != nil {
-		return err
+	if ch.overflow.origin == "" {
+		ch.overflow.origin = ch.overflowOrigin(base)
 	}
-	ch.overflow.exists = true
-	ch.store.host.CleanupDue(ch.id) // it repeats the load
-	return nil
+	return ch.writeOverflowSeal(anyState)
+}
+
+func (ch *chain) overflowOrigin(base *os.File) string {
+	words, err := ch.overflowSeal()
+	if base == nil || err != nil {
+		return unknownOrigin
+	}
+	switch image, err := filesystem.DescribeAt(base, "", ""); {
+	case err == nil && len(words) == 0:
+		return ch.store.Generation() + " " + stateOf(image)
+	case err == nil && ch.leadsTo(words, image):
+		return words[0] + " " + words[1]
+	}
+	return unknownOrigin
+}
+
+func (ch *chain) writeOverflowSeal(state string) error {
+	return ch.store.withFile(ch.overflowFolder(), func(f *os.File) error {
+		return setAttribute(f, overflowAttribute, ch.overflow.origin+" "+state)
+	})
+}
+
+// resealOverflow is reseal for a chain that is not loaded. After a failure the seal stays lifted. The caller holds mu.
+func (ch *chain) resealOverflow(base *os.File) {
+	if image, err := filesystem.DescribeAt(base, "", ""); err == nil && ch.lifts.Load() == 0 {
+		_ = ch.writeOverflowSeal(stateOf(image))
+	}
+}
+
+// openImage opens the image without its chain's link, or returns nil. The caller holds mu.
+func (ch *chain) openImage() *os.File {
+	if there, _ := ch.store.fs.IsAt(ch.id, ch.overflow.imagePath); !there {
+		ch.overflow.imagePath, _ = ch.store.findImage(ch.id)
+	}
+	if ch.overflow.imagePath == "" {
+		return nil
+	}
+	f, _ := ch.store.fs.Open(ch.overflow.imagePath, unix.O_PATH, 0)
+	return f
 }
 
 // liftUnreadable is lift for a chain that cannot be loaded. The caller holds mu, which it releases.
 func (ch *chain) liftUnreadable(deleting bool, change func() error) error {
-	var base *os.File // without it, the points become unverified, and the image is kept
-	if deleting || !ch.overflow.exists {
-		if p, _ := ch.store.findImage(ch.id); p != "" {
-			base, _ = ch.store.fs.Open(p, unix.O_PATH, 0)
-		}
-	}
+	base := ch.openImage() // without it, the points become unverified, and the image is kept
 	if base != nil {
 		defer func() { _ = base.Close() }()
 	}
-	err := ch.beginOverflow(base)
+	err := ch.liftOverflow(base)
 	if err == nil {
 		ch.lifts.Add(1)
 	}
@@ -74,7 +150,13 @@ func (ch *chain) liftUnreadable(deleting bool, change func() error) error {
 	if err = change(); err == nil && deleting && base != nil {
 		ch.recordLateDeletion(base)
 	}
-	return ch.endLift(err)
+	err = ch.endLift(err)
+	ch.mu.Lock()
+	defer ch.mu.Unlock()
+	if !ch.loaded && base != nil {
+		ch.resealOverflow(base)
+	}
+	return err
 }
 
 // recordLateDeletion follows the removal of a name during liftUnreadable. A failure only keeps the image.
@@ -93,7 +175,7 @@ func (ch *chain) recordLateDeletion(base *os.File) {
 
 // addOverflowLayer is addLayer for a chain that cannot be loaded. The caller holds mu.
 func (ch *chain) addOverflowLayer(base *os.File, span int64) (*os.File, error) {
-	if err := ch.beginOverflow(base); err != nil {
+	if err := ch.liftOverflow(base); err != nil {
 		return nil, err
 	}
 	// Until 0.10: a 0.8 coordinator ignores overflow layers, but distrusts the points of an image with another time.
@@ -101,6 +183,7 @@ func (ch *chain) addOverflowLayer(base *os.File, span int64) (*os.File, error) {
 	if err := unix.UtimesNanoAt(unix.AT_FDCWD, filesystem.ProcPath(base), now, 0); err != nil {
 		return nil, err
 	}
+	ch.resealOverflow(base)
 	others, err := ch.overflowLayers()
 	if err != nil {
 		return nil, err
