@@ -51,7 +51,8 @@ func (c *Coordinator) openChains() error {
 		return err
 	}
 	logDiscarded, logErr := c.fs.LogDiscarded() // an interrupted xfs_repair -L leaves the markers intact
-	marked := !c.opts.Repaired && !logDiscarded && chain.IsMarkedUnrepaired(c.fs)
+	markerIntact := !c.opts.Repaired && chain.IsMarkedUnrepaired(c.fs)
+	marked := markerIntact && !logDiscarded
 	var restoreErr error
 	if !marked && (c.fs.Type() == filesystem.XFS || c.opts.Repaired) { // ext4 has no marker, and no snapshots
 		restoreErr = chain.Retry(c.snapshots.RestoreHiddenFiles)
@@ -76,7 +77,10 @@ func (c *Coordinator) openChains() error {
 		restoreErr = errors.Join(restoreErr, c.chains.RelinkStubs(catalog.StubFolders()...))
 	}
 	// Each chain's own marker shows a repair. The volume's marker may be older than the chain, and so condemns nothing.
-	if err := c.claimVolume(previous, (c.opts.Repaired || logDiscarded) && !endedCleanly); err != nil {
+	// A clean end proves nothing after xfs_repair -L, since the log may have held a later term of release 0.8, which
+	// leaves that record alone. It still counts after xfs_admin -U, which replaces only a clean log.
+	distrust := (c.opts.Repaired || logDiscarded) && !endedCleanly || logDiscarded && !markerIntact
+	if err := c.claimVolume(previous, distrust); err != nil {
 		return err
 	}
 	if repaired {

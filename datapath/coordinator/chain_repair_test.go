@@ -46,7 +46,7 @@ func (v *chainVolume) repairByHand(t *testing.T, damage func(), changes ...func(
 		if damage != nil {
 			damage()
 		}
-		if out, err := exec.Command("xfs_repair", "-L", v.dev.Path).CombinedOutput(); err != nil {
+		if out, err := exec.Command("xfs_repair", v.dev.Path).CombinedOutput(); err != nil {
 			t.Fatalf("xfs_repair: %v: %s", err, out)
 		}
 	})...)
