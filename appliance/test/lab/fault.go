@@ -86,6 +86,16 @@ func (n *ClusterNode) FailOneIO(f *vdisk.Failure) error {
 	return n.onDisk(func(d *vdisk.Disk) { d.FailOne(f) })
 }
 
+// SetBadSector gives the LUN a bad sector on all nodes' paths; nil removes it. It needs OwnKernels.
+func (c *Cluster) SetBadSector(b *vdisk.BadSector) error {
+	for _, n := range c.Nodes {
+		if err := n.onDisk(func(d *vdisk.Disk) { d.SetBadSector(b) }); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 func (n *ClusterNode) onDisk(do func(*vdisk.Disk)) error {
 	if n.disk == nil {
 		return fmt.Errorf("node %s has no kernel of its own with a path to the LUN", n.Name)

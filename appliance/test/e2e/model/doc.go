@@ -8,7 +8,7 @@
 //   - After a change that failed or was aborted, a sector may hold the old or the new content, until
 //     a later change of it is acknowledged. From then on it may hold neither.
 //   - That also holds for a write that stalls in the disk while its host changes paths: see lateWriteFault.
-//   - A host gets a medium error only if a disk has failed a request during that command.
+//   - A host gets a medium error only if a disk has failed a request during that command, or from a bad sector.
 //   - A LUN reset through any node ends the changes that all nodes have received.
 //   - A read may see a change that runs beside it. Two changes of one sector never run at once, so a
 //     write that the cluster repeats (design.md, "Retries") cannot be told from one that ran once.
@@ -47,6 +47,17 @@
 // settings, and its next backup must be incremental. After three quarters of the run, its disk is erased beneath the
 // mapped LUNs and restored from a backup.
 //
+// Two more faults take part, except on a mirror. Each damages an image of its own, so the other workers get no excuse.
+//
+//   - repair: a folder loses its block while the volume is offline. `volume repair` runs under load, or every third
+//     time xfs_repair runs by hand. After `image recover`, all images, snapshots and restore points must match, no
+//     snapshot may be damaged or unverified, and the recovered image's next backup must be incremental.
+//   - bad-sector: a sector beneath two snapshots fails each read until it is written. No other sector may fail, in the
+//     image or in a snapshot. Changes of the sector and of the blocks beside it must succeed, as must the next backup.
+//
+// A run of more than five minutes, or with LUNAR_FAULTS, goes on until it has had those of repair, bad-sector and
+// late-write that take part.
+//
 // # Demands on image moves
 //
 //   - No move fails. The image and its snapshots, with their times, end on one volume only.
@@ -75,7 +86,7 @@
 //   - Every read, allocation map, snapshot, clone and restore point matches, as do the final files without Lunar.
 //   - A failed change may or may not be visible, until a later change is acknowledged.
 //   - A copy shows all its images at one instant. No snapshot is damaged.
-//   - A host gets a medium error only during a disk error on its node or the coordinator.
+//   - A host gets a medium error only during a disk error on its node or the coordinator, or from a bad sector.
 //   - No daemon crashes, no healthy node is fenced, and every kind of operation succeeds at least once.
 //   - More than half of the non-coordinators' writes are direct.
 //

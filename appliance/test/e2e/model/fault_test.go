@@ -23,6 +23,7 @@ type fault struct {
 	spares      bool                       // the coordinator
 	aims        bool                       // at the coordinator
 	needsCopy   bool                       // on a mirror, it hits only a node with a copy
+	required    bool                       // see injectMissing
 	after       func(*worker) error        // runs when the cluster is whole again; may be nil
 	begin, end  func(*worker, *node) error // a daemon that has ended is started after end
 }
@@ -104,7 +105,10 @@ func (w *worker) injectFaults(until time.Time, startWorkers func(), between func
 	all := faults(w.timings)
 	if w.mirrored {
 		all = append(all, mirrorFaults(w.timings)...)
+	} else if isLongRun() {
+		all = append(all, repairFault, badSectorFault)
 	}
+	thorough := time.Until(until) > thoroughRun || os.Getenv("LUNAR_FAULTS") != ""
 	round, err := chosenFaults(all)
 	if err != nil {
 		return err
@@ -129,7 +133,25 @@ func (w *worker) injectFaults(until time.Time, startWorkers func(), between func
 		}
 		err = cmp.Or(err, w.pass(retryPause))
 	}
+	if err == nil && thorough {
+		return w.injectMissing(round)
+	}
 	return err
+}
+
+// thoroughRun is the duration beyond which a run must have had the required faults.
+const thoroughRun = 5 * time.Minute
+
+// injectMissing injects the required faults that have not had their turn, since a run can end within its first round.
+func (w *worker) injectMissing(round []fault) error {
+	for _, f := range round {
+		if f.required && w.injected[f.name] == 0 {
+			if err := w.inject(f, w.oneIn(2)); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 // inject runs a fault on a whole cluster, and the calm after it.

@@ -97,7 +97,7 @@ func (w *worker) listSnapshots() (listed []api.Snapshot, err error) {
 	return listed, checkStates(listed)
 }
 
-// checkStates demands that no snapshot is damaged: only Lunar writes the images, and no fault needs a repair. A
+// checkStates demands that no snapshot is damaged: only Lunar writes the images, and no repair loses a file. A
 // copy-before-write snapshot is never unfinished or unmeasured.
 func checkStates(listed []api.Snapshot) error {
 	for _, l := range listed {

@@ -10,7 +10,7 @@ import (
 
 // lateWriteFault stalls a host's write in the disk, while that host changes paths and writes newer data.
 var lateWriteFault = fault{
-	name: "late-write", harmless: true, serves: true, needsCopy: true, begin: overtakeStalledWrite,
+	name: "late-write", harmless: true, serves: true, needsCopy: true, required: true, begin: overtakeStalledWrite,
 }
 
 const (

@@ -245,19 +245,29 @@ func (w *worker) deleteSomeSnapshot() error {
 	return w.deleteSnapshot(oneOf(w.random, all))
 }
 
+// compareSnapshots makes sure that snapshots have not changed.
+func (w *worker) compareSnapshots(all []*snapshot) error {
+	for _, s := range all {
+		for k := range s.images {
+			data, err := w.readSnapshot(s, k)
+			if err == nil {
+				err = s.check(k, data)
+			}
+			if err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
 // deleteSnapshot first makes sure that the snapshot has not changed.
 func (w *worker) deleteSnapshot(s *snapshot) error {
 	if !w.snapshots.take(s) {
 		return errSkipped
 	}
-	for k := range s.images {
-		data, err := w.readSnapshot(s, k)
-		if err == nil {
-			err = s.check(k, data)
-		}
-		if err != nil {
-			return err
-		}
+	if err := w.compareSnapshots([]*snapshot{s}); err != nil {
+		return err
 	}
 	defer s.images[0].note("snapshot "+s.name+" deleted", time.Now())
 	return w.demand("delete snapshot "+s.name, func(ctx context.Context, c *api.Client) error {

@@ -135,7 +135,7 @@ func (s *session) finish(r *request) {
 func (d *Disk) carryOut(r *request) error {
 	d.access.RLock()
 	defer d.access.RUnlock()
-	if d.failing || d.takeFailure(r.IO) {
+	if d.failing || d.takeFailure(r.IO) || d.bad.fails(d.file, r.IO) {
 		return unix.EIO
 	}
 	fd, transfer := int(d.file.Fd()), unix.Preadv

@@ -27,7 +27,8 @@ type Disk struct {
 
 	// access is held for reading by each I/O, so that Fail returns only when none is under way.
 	access  sync.RWMutex
-	failing bool // guarded by access
+	failing bool       // guarded by access
+	bad     *BadSector // guarded by access
 
 	mu           sync.Mutex    // guards the fields below
 	delay        time.Duration // of each I/O
