@@ -214,9 +214,12 @@ func (d *memoryDisk) repair(t *testing.T, force bool) (discarded bool) {
 			return false
 		}
 	}
-	if run("-L") != nil && run("-L") != nil {
-		t.Skipf("xfs_repair cannot repair the volume: %s", out[max(0, len(out)-300):])
+	for range 2 { // one run may uncover more damage
+		if run("-L") == nil {
+			return true
+		}
 	}
+	t.Skipf("xfs_repair cannot repair the volume: %s", out[max(0, len(out)-300):])
 	return true
 }
 

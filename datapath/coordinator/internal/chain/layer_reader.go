@@ -162,7 +162,7 @@ func (l *layerReader) noteUnreadable() { l.chain.store.faults.setUnreadable(l.ch
 // older layers may have all that a reader needs.
 func (l *layerReader) awaitMap(ctx context.Context) error {
 	if l.warm || l.mapErr != nil {
-		return nil
+		return nil //nolint:nilerr // the questions to this layer return it
 	}
 	host := l.chain.store.host
 	var err error
