@@ -27,7 +27,7 @@ var auditedArguments = []string{
 	"erase", "discard", "unplanned", "newIdentity", "confirm", "takeOver", "take_over", "insecure", "unencrypted",
 	"problem", "durationNs", "target", "site", "series", "points", "sources", "nodes", "count", "type",
 	"task", "when", "zone", "keep", "paused", "strict", "everyNs", "verifyEveryNs", "rate", "burst_ns", "level",
-	"unverified",
+	"unverified", "read_only", "overlay_size",
 	"full", "compress", "noCompress", "encrypt", "noHooks", "no_hooks", "readPercent", "read_percent", "backupExempt",
 	"as_of_point", "images_only", "skip_damaged", "since", "listen", "redirect", "allNodes", "kubernetes",
 	"thick", "growOnly", "exclusive", "alias", "mutual", "naa", "serial", "ifIdle", "file", "digest",
