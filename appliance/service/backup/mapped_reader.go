@@ -19,14 +19,15 @@ const (
 // mappedReader reads a mapped copy. After a failure it opens the files again, because the server may have restarted, or
 // a merge that was already running may have replaced a file. A wrong checksum counts as damage only if it recurs then.
 type mappedReader struct {
-	log      *slog.Logger
-	options  destination.Options
-	source   *archive.Copy
-	onDamage func(error) // is called once for each damaged file
+	log     *slog.Logger
+	options destination.Options
+	source  *archive.Copy
+	onFault func(text string) // explains failed reads
 
 	store   destination.Store // nil while closed
 	chain   *archive.OpenChain
 	damaged map[string]bool // by file
+	outage  bool            // has been reported
 	failure error
 	retryAt time.Time
 }
@@ -55,7 +56,13 @@ func (r *mappedReader) read(ctx context.Context, p []byte, off int64) error {
 		return r.pause(err)
 	}
 	err := r.chain.Read(p, off)
-	r.noteDamage(ctx, err)
+	if err != nil && !r.damaged[archive.Unreadable(err)] {
+		err = r.chain.Diagnose(ctx, p, off, err)
+		if err != nil && !errors.Is(err, qcow2.ErrDamaged) {
+			r.noteFailure(err)
+		}
+		r.noteDamage(ctx, err)
+	}
 	r.retryAt = time.Now().Add(reopenPause) // a bad sector must not reopen the files for every read
 	return err
 }
@@ -64,12 +71,25 @@ func (r *mappedReader) read(ctx context.Context, p []byte, off int64) error {
 func (r *mappedReader) noteDamage(ctx context.Context, err error) {
 	if file := archive.Unreadable(err); errors.Is(err, qcow2.ErrDamaged) && !r.damaged[file] {
 		r.damaged[file] = true
-		r.onDamage(r.chain.MarkDamage(ctx, err))
+		r.onFault("reads of a damaged part fail: " + r.chain.MarkDamage(ctx, err).Error())
 	}
 }
 
-func (r *mappedReader) pause(err error) error {
+// noteFailure reports a failure that is no damage. It only logs all outages but the first, because their messages vary
+// and would use up maxMappingFaults.
+func (r *mappedReader) noteFailure(err error) {
 	r.log.Warn("a mapped backup cannot be read", "image", nameOf(r.source), "point", r.source.Point, "error", err)
+	if destination.Inconclusive(err) {
+		if r.outage {
+			return
+		}
+		r.outage = true
+	}
+	r.onFault("reads have failed: " + err.Error())
+}
+
+func (r *mappedReader) pause(err error) error {
+	r.noteFailure(err)
 	r.failure = err
 	r.retryAt = time.Now().Add(reopenPause)
 	return err

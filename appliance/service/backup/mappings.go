@@ -52,7 +52,7 @@ func (svc *Service) MapBackup(ctx context.Context, r api.MapBackup) (api.BackupM
 	}
 	lifetime, m.end = context.WithDeadlineCause(lifetime, m.Until,
 		api.Errorf(api.Unavailable, "the mapping has reached its time limit").WithHint("use a longer --limit"))
-	m.reader.onDamage = func(err error) { svc.reportFault(lifetime, m, "reads of a damaged part fail: "+err.Error()) }
+	m.reader.onFault = func(text string) { svc.reportFault(lifetime, m, text) }
 	read := func(p []byte, off int64) error { return m.reader.read(lifetime, p, off) }
 	m.overlay = overlay.New(read, svc.stateDir, m.OverlaySize)
 	finish := func() {

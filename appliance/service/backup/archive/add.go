@@ -81,7 +81,7 @@ func (w *Writer) Add(ctx context.Context, p *Point, s Source) error {
 		version, err = w.store.Put(ctx, w.folder+"/"+s.File, qcow2.NewEncoder(s.File, plan, s.fill), verify)
 	}
 	if err == nil {
-		err = w.putChecksums(ctx, w.store, s.File, version, sums)
+		err = w.addChecksums(ctx, s.File, version, sums)
 	}
 	if err != nil {
 		return err

@@ -1,6 +1,7 @@
 package archive
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"io"
@@ -36,19 +37,42 @@ func (c *Catalog) putChecksums(
 	return err
 }
 
-// storedChecksums returns nil unless the destination has readable checksums of a file.
-func (c *Catalog) storedChecksums(ctx context.Context, s destination.Store, file string) *qcow2.Checksums {
-	if len(c.byName[checksumsOf(file)]) == 0 {
+// addChecksums stores the checksums of a file that Add has written or found, unless an interrupted run has done so.
+// A failure counts only if other checksums may remain: they could fit the header, and make the data look damaged.
+func (w *Writer) addChecksums(ctx context.Context, file, version string, sums *qcow2.Checksums) error {
+	old, readErr := w.storedChecksums(ctx, w.store, file)
+	if old != nil && bytes.Equal(old.Encode(file), sums.Encode(file)) {
 		return nil
 	}
+	err := w.putChecksums(ctx, w.store, file, version, sums)
+	if err != nil && old == nil && readErr == nil {
+		return context.Cause(ctx)
+	}
+	return err
+}
+
+// storedChecksums returns nil if the checksums of a file are missing, lost or invalid. It returns an error only for a
+// failure that says nothing about them.
+func (c *Catalog) storedChecksums(
+	ctx context.Context, s destination.Store, file string,
+) (sums *qcow2.Checksums, _ error) {
+	if len(c.byName[checksumsOf(file)]) > 0 {
+		data, err := c.readChecksums(ctx, s, file)
+		if destination.Inconclusive(err) {
+			return nil, err
+		}
+		sums, _ = qcow2.DecodeChecksums(file, data) // a part does not decode
+	}
+	return sums, nil
+}
+
+func (c *Catalog) readChecksums(ctx context.Context, s destination.Store, file string) ([]byte, error) {
 	r, err := s.Open(ctx, c.pathOf(checksumsOf(file)), "")
 	if err != nil {
-		return nil
+		return nil, err
 	}
 	defer func() { _ = r.Close() }()
-	data, _ := io.ReadAll(io.LimitReader(r, qcow2.MaxChecksumsSize)) // a part does not decode
-	sums, _ := qcow2.DecodeChecksums(file, data)
-	return sums
+	return io.ReadAll(io.LimitReader(r, qcow2.MaxChecksumsSize))
 }
 
 // computeChecksums verifies a whole file of that length, and reports each read to progress.
@@ -75,7 +99,7 @@ func (c *Catalog) computeChecksums(
 }
 
 // isStaleChecksums reports whether an entry has the checksums of a file that has left the catalog, or is the rest of
-// an unfinished Put of checksums.
+// an unfinished Put of checksums. A mapping stores checksums without the lock, so its Put may still be running.
 func (w *Writer) isStaleChecksums(e destination.Entry) bool {
 	stem, ok := strings.CutSuffix(path.Base(e.Name), checksumsExtension)
 	if !ok {
@@ -83,5 +107,5 @@ func (w *Writer) isStaleChecksums(e destination.Entry) bool {
 	}
 	file := stem + imageExtension
 	point := pointOfFile(file)
-	return point != "" && !w.isPending(point) && (w.Files[file] == nil || e.Partial())
+	return point != "" && !w.isPending(point) && (w.Files[file] == nil || e.Partial() && !w.mappedFiles()[file])
 }

@@ -111,8 +111,13 @@ func (c *Catalog) diagnose(ctx context.Context, s destination.Store, err error) 
 		return err
 	}
 	c.Files[failed.file].Damaged = true
-	why := messageOf(again) // its hint is about a destination that does not answer
-	return &readError{failed.file, fmt.Errorf("%s %w: it cannot be read: %s", failed.file, qcow2.ErrDamaged, why)}
+	return unreadableDamage(failed.file, again)
+}
+
+// unreadableDamage is the damage of a file that a working destination cannot read.
+func unreadableDamage(file string, cause error) error {
+	why := messageOf(cause) // its hint is about a destination that does not answer
+	return &readError{file, fmt.Errorf("%s %w: it cannot be read: %s", file, qcow2.ErrDamaged, why)}
 }
 
 // remember diagnoses the failure of a restore, and leaves a mark beside a damaged file. A missing file

@@ -6,7 +6,6 @@ import (
 	"io"
 	"sync"
 
-	"lunar/appliance/api"
 	"lunar/appliance/service/backup/qcow2"
 	"lunar/datapath/layout"
 )
@@ -71,8 +70,8 @@ func (w *Writer) merge(ctx context.Context, name string) (*storedFile, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err = w.putChecksums(ctx, w.store, name, version, sums); api.CodeOf(err) == api.Full {
-		err = nil // the merge is about to free space, and a mapping can compute the checksums
+	if w.putChecksums(ctx, w.store, name, version, sums) != nil {
+		err = context.Cause(ctx) // a mapping can compute the checksums, and the old ones do not fit the new header
 	}
 	return fileOf(plan, version), err
 }

@@ -6,14 +6,21 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"time"
 
 	"lunar/appliance/api"
 	"lunar/appliance/service/backup/destination"
 	"lunar/appliance/service/backup/qcow2"
 	"lunar/datapath/layout"
+	"lunar/internal/clock"
 )
 
-const mappedCacheSize = 64 << 20 // of one OpenChain
+const (
+	mappedCacheSize = 64 << 20 // of one OpenChain
+
+	checksumsAttempts = 3 // to read a file's stored checksums in OpenRandom
+	checksumsPause    = 500 * time.Millisecond
+)
 
 // OpenChain is a copy's files, open for verified reads at any offset. One goroutine uses it.
 type OpenChain struct {
@@ -21,6 +28,7 @@ type OpenChain struct {
 	progress scanProgress
 	sums     map[string]*qcow2.Checksums
 	rejected map[string]error // the files without checksums that have failed their verification
+	serving  bool             // OpenRandom has returned, so a host waits for every call
 
 	cache *qcow2.BlockCache
 	files []chainFile // from the top
@@ -54,11 +62,12 @@ func (c *Copy) OpenRandom(
 	chain := &OpenChain{source: *c, sums: map[string]*qcow2.Checksums{}, rejected: map[string]error{}}
 	chain.progress.report = progress
 	err := chain.Reopen(ctx, s)
-	chain.progress.report = nil
+	chain.serving = true
 	return chain, err
 }
 
 // Reopen opens the files again, and empties the cache. It reads the catalog again, since a merge may have run.
+// Unlike OpenRandom, it never reads a whole file.
 func (chain *OpenChain) Reopen(ctx context.Context, s destination.Store) error {
 	if err := chain.source.reload(ctx, s); err != nil {
 		return err
@@ -69,7 +78,8 @@ func (chain *OpenChain) Reopen(ctx context.Context, s destination.Store) error {
 		f, err := chain.openFile(ctx, name)
 		if err != nil {
 			chain.rest = &readError{name, err}
-			if lost := errors.Is(err, qcow2.ErrDamaged) || errors.Is(err, errUnlisted); !lost || len(chain.files) == 0 {
+			lost := errors.Is(err, qcow2.ErrDamaged) || errors.Is(err, errUnlisted) || errors.Is(err, errChanged)
+			if !lost || len(chain.files) == 0 {
 				return chain.rest
 			}
 			break
@@ -104,7 +114,10 @@ func (c *Copy) reload(ctx context.Context, s destination.Store) error {
 	return nil
 }
 
-var errUnlisted = errors.New("is missing at the destination")
+var (
+	errUnlisted = errors.New("is missing at the destination")
+	errChanged  = errors.New("has changed and lacks matching checksums; if reads keep failing, map the point again")
+)
 
 func (chain *OpenChain) openFile(ctx context.Context, name string) (*qcow2.RandomReader, error) {
 	c := chain.source.catalog
@@ -130,10 +143,13 @@ func (chain *OpenChain) openFile(ctx context.Context, name string) (*qcow2.Rando
 
 // openVerified uses the first checksums that fit the file's header: those in memory, the stored ones, or new ones.
 func (chain *OpenChain) openVerified(ctx context.Context, name string, in io.ReaderAt) (*qcow2.RandomReader, error) {
-	known := func() *qcow2.Checksums { return chain.sums[name] }
-	stored := func() *qcow2.Checksums { return chain.source.catalog.storedChecksums(ctx, chain.source.store, name) }
-	for _, load := range []func() *qcow2.Checksums{known, stored} {
-		sums := load()
+	known := func() (*qcow2.Checksums, error) { return chain.sums[name], nil }
+	stored := func() (*qcow2.Checksums, error) { return chain.loadChecksums(ctx, name) }
+	for _, load := range []func() (*qcow2.Checksums, error){known, stored} {
+		sums, err := load()
+		if err != nil {
+			return nil, err
+		}
 		if sums == nil {
 			continue
 		}
@@ -147,13 +163,35 @@ func (chain *OpenChain) openVerified(ctx context.Context, name string, in io.Rea
 		return nil, err
 	}
 	chain.sums[name] = sums
-	return qcow2.NewRandomReader(name, in, sums, chain.cache)
+	f, err := qcow2.NewRandomReader(name, in, sums, chain.cache)
+	if errors.Is(err, qcow2.ErrDamaged) { // the scan has found the file intact, so a merge has replaced it
+		return nil, fmt.Errorf("%s has changed while it was verified", name)
+	}
+	return f, err
+}
+
+// loadChecksums is storedChecksums with retries, unless a host is waiting.
+func (chain *OpenChain) loadChecksums(ctx context.Context, name string) (*qcow2.Checksums, error) {
+	c := chain.source.catalog
+	for attempt := 1; ; attempt++ {
+		sums, err := c.storedChecksums(ctx, chain.source.store, name)
+		if err == nil {
+			return sums, nil
+		}
+		if chain.serving || attempt == checksumsAttempts || clock.Sleep(ctx, checksumsPause) != nil {
+			return nil, adviseMoving(chain.source.store.StoredName(c.pathOf(checksumsOf(name))), err, hintOf(err),
+				"move it away, and the next mapping computes the checksums again")
+		}
+	}
 }
 
 // scan verifies a whole file, and stores its checksums for later mappings.
 func (chain *OpenChain) scan(ctx context.Context, name string) (*qcow2.Checksums, error) {
 	if err := chain.rejected[name]; err != nil {
 		return nil, err
+	}
+	if chain.serving {
+		return nil, fmt.Errorf("%s %w", name, errChanged)
 	}
 	c, s := chain.source.catalog, chain.source.store
 	length := c.byName[name][0].Size // the catalog lags behind a merge
@@ -190,8 +228,25 @@ func (chain *OpenChain) Read(p []byte, off int64) (err error) {
 	return chain.rest
 }
 
-// MarkDamage notes at the destination the damage that Read or Incomplete has returned, so that the next backup does not
-// build on that file. It returns the damage, with advice if the destination has refused the note.
+// Diagnose turns the failure of a Read into qcow2.ErrDamaged if that Read fails again while the destination answers:
+// rclone and a disk notice damage before our checksum can. It returns nil if it has filled p after all.
+func (chain *OpenChain) Diagnose(ctx context.Context, p []byte, off int64, err error) error {
+	file := Unreadable(err)
+	suspect := func(err error) bool {
+		return Unreadable(err) == file && !errors.Is(err, qcow2.ErrDamaged) && !destination.Inconclusive(err) &&
+			ctx.Err() == nil && chain.source.catalog.answers(ctx, chain.source.store)
+	}
+	if file == "" || file == Unreadable(chain.rest) || !suspect(err) {
+		return err
+	}
+	if err = chain.Read(p, off); !suspect(err) {
+		return err
+	}
+	return unreadableDamage(file, err)
+}
+
+// MarkDamage notes at the destination the damage that Diagnose or Incomplete has returned, so that the next backup does
+// not build on that file. It returns the damage, with advice if the destination has refused the note.
 func (chain *OpenChain) MarkDamage(ctx context.Context, damage error) error {
 	return chain.source.remember(ctx, damage)
 }
