@@ -20,6 +20,10 @@ func (w *Writer) SkipSaved(ctx context.Context) (found bool, err error) {
 	if len(layers) == 0 || w.skippedFrom.Load() == layers[0].first+1 {
 		return false, nil
 	}
+	// A crash must not bring back a newer point, which would find the skipped units in no layer.
+	if err := ch.store.fs.SyncParent(ch.pathOf(baseName)); err != nil {
+		return false, err
+	}
 	readers, err := ch.openWarm(ctx, layers...)
 	if err != nil {
 		return false, err
