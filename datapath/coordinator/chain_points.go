@@ -73,27 +73,32 @@ func (s *snapshotBuilder) releasePoints() {
 // file cannot be read now.
 func (c *Coordinator) examinePoints(all []protocol.Snapshot) []protocol.Snapshot {
 	for i := range all {
-		s := &all[i]
-		if !s.CopyBeforeWrite {
-			continue
-		}
-		open := func() (*os.File, error) {
-			f, st, err := c.snapshots.OpenImage(s.Name, s.Path)
-			if err == nil && st.ID != s.ID {
-				return nil, errors.Join(ErrNotFound, f.Close())
-			}
-			return f, err
-		}
-		isStub, damage, err := c.chains.Examine(s.ID, open)
-		s.Unexamined = err != nil
-		if err == nil {
-			s.CopyBeforeWrite = isStub
-			s.Damaged = damage
-			s.BadBlock, s.Unexamined = c.chains.Faults(s.ID)
-			s.Unverified = chain.IsUnverified(damage)
-		}
+		c.examinePoint(&all[i])
 	}
 	return all
+}
+
+// examinePoint is examinePoints for one image. It reports whether Damaged and Unverified are known.
+func (c *Coordinator) examinePoint(s *protocol.Snapshot) (known bool) {
+	if !s.CopyBeforeWrite {
+		return true
+	}
+	open := func() (*os.File, error) {
+		f, st, err := c.snapshots.OpenImage(s.Name, s.Path)
+		if err == nil && st.ID != s.ID {
+			return nil, errors.Join(ErrNotFound, f.Close())
+		}
+		return f, err
+	}
+	isStub, damage, err := c.chains.Examine(s.ID, open)
+	s.Unexamined = err != nil
+	if err == nil {
+		s.CopyBeforeWrite = isStub
+		s.Damaged = damage
+		s.BadBlock, s.Unexamined = c.chains.Faults(s.ID)
+		s.Unverified = chain.IsUnverified(damage)
+	}
+	return err == nil
 }
 
 // pointExclusive returns the space of a point, or 0 if another snapshot of the same instant holds it too.

@@ -32,6 +32,7 @@ func (c *Coordinator) AdoptSnapshot(ctx context.Context, m protocol.Meta, from, 
 		if err := c.awaitRemovable(ctx, from); err != nil {
 			return err
 		}
+		defer c.reserveForAdopted(name, p)
 		return c.tree.MoveIntoSnapshot(m, from, name, p, time.Unix(0, taken))
 	})
 }

@@ -13,7 +13,11 @@ func (c *Coordinator) SampleSnapshot(ctx context.Context, image protocol.Snapsho
 		return s, err
 	}
 	defer c.exit(&err)
-	file, err := c.snapshotVersion(image)(ctx)
+	return c.sampleVersion(ctx, c.snapshotVersion(image))
+}
+
+func (c *Coordinator) sampleVersion(ctx context.Context, open versionOpener) (s layout.Sample, err error) {
+	file, err := open(ctx)
 	if err != nil {
 		return s, err
 	}

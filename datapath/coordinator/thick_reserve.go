@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"slices"
 	"sync"
@@ -57,7 +58,10 @@ const (
 type snapshotReserve struct {
 	size    atomic.Int64                  // changed under mu
 	covered atomic.Pointer[reserveDemand] // the result of the last survey; may be nil
+	owed    atomic.Bool                   // marked images may have snapshots for which nothing was reserved
 	wake    chan struct{}                 // capacity 1
+
+	warned bool // of the shortfall of what is owed; guarded by namesMu
 
 	mu sync.Mutex // held while the file changes; taken after namesMu
 }
@@ -65,6 +69,7 @@ type snapshotReserve struct {
 // reserveDemand describes the thick images that have snapshots of users.
 type reserveDemand struct {
 	images           map[protocol.ImageID]provisioning
+	sizes            map[protocol.ImageID]int64
 	required, wanted int64 // bytes for the marked images, and for all
 }
 
@@ -73,6 +78,27 @@ func (r *snapshotReserve) coverOf(id protocol.ImageID) provisioning {
 		return demand.images[id]
 	}
 	return thin
+}
+
+// widenCover covers the images of demand in addition to those that are covered.
+func (r *snapshotReserve) widenCover(demand *reserveDemand) {
+	wider := &reserveDemand{images: map[protocol.ImageID]provisioning{}, required: demand.required}
+	if had := r.covered.Load(); had != nil {
+		maps.Copy(wider.images, had.images)
+		wider.required = max(wider.required, had.required)
+	}
+	maps.Copy(wider.images, demand.images)
+	r.covered.Store(wider)
+}
+
+// serves reports whether the reserve has space for the image.
+func (r *snapshotReserve) serves(id protocol.ImageID) bool {
+	demand := r.covered.Load()
+	if demand == nil {
+		return false
+	}
+	kind := demand.images[id]
+	return kind == markedThick || kind == looksThick && r.size.Load() > demand.required
 }
 
 func (r *snapshotReserve) recheck() {
@@ -139,14 +165,14 @@ func (c *Coordinator) eachSnapshot(match func(*protocol.SnapshotOwner) bool, vis
 func isUsers(owner *protocol.SnapshotOwner) bool { return owner == protocol.UserSnapshots }
 
 // surveyReserve finds the images that the reserve is for, with those at the paths of a new snapshot. The result is not
-// whole if something cannot be read.
+// whole if something cannot be read, and then no image loses its cover.
 func (c *Coordinator) surveyReserve(paths ...string) (demand *reserveDemand, whole bool) {
 	snapshotted := map[string]bool{}
 	for _, p := range paths {
 		snapshotted[p] = true
 	}
 	whole = c.eachSnapshot(isUsers, func(s protocol.Snapshot) { snapshotted[s.Path] = true }) == nil
-	demand = &reserveDemand{images: map[protocol.ImageID]provisioning{}}
+	demand = &reserveDemand{images: map[protocol.ImageID]provisioning{}, sizes: map[protocol.ImageID]int64{}}
 	for p := range snapshotted {
 		kind, st, err := c.provisioningAt(p)
 		whole = whole && err == nil
@@ -154,13 +180,18 @@ func (c *Coordinator) surveyReserve(paths ...string) (demand *reserveDemand, who
 			continue
 		}
 		demand.images[st.ID] = kind
+		demand.sizes[st.ID] = st.Size
 		need := st.Size + st.Size/metadataShare
 		demand.wanted += need
 		if kind == markedThick {
 			demand.required += need
 		}
 	}
-	c.reserve.covered.Store(demand)
+	if whole {
+		c.reserve.covered.Store(demand)
+	} else {
+		c.reserve.widenCover(demand)
+	}
 	return demand, whole
 }
 
@@ -174,15 +205,13 @@ func (c *Coordinator) reserveFor(name string, paths []string) error {
 		return nil
 	}
 	demand, _ := c.surveyReserve(paths...)
-	marked := slices.IndexFunc(paths, func(p string) bool { return demand.images[c.tree.IDAt(p)] == markedThick })
-	if marked >= 0 {
+	if marked := c.largestMarked(demand, paths); marked != "" {
 		err := c.growReserve(demand.required, c.floor())
 		if errors.Is(err, unix.ENOSPC) {
 			const mib = 1 << 20
 			lacking := demand.required - c.reserve.size.Load() + c.floor() - c.fs.FreeBytes()
-			return fmt.Errorf("%w for a snapshot of the thick image %s, which needs space to be overwritten once: "+
-				"free another %d MiB, or enlarge the LUN and run `lunarctl volume grow`",
-				errNoReserve, paths[marked], max(1, (lacking+mib-1)/mib))
+			return fmt.Errorf("%w %s: free another %d MiB, or enlarge the LUN and run `lunarctl volume grow`",
+				errNoReserve, protocol.NoReserveFor(marked), max(1, (lacking+mib-1)/mib))
 		}
 		if err != nil {
 			return err
@@ -190,6 +219,25 @@ func (c *Coordinator) reserveFor(name string, paths []string) error {
 	}
 	c.growReserveIfAmple(demand)
 	return nil
+}
+
+// largestMarked returns the path of the largest image that is marked thick, or "". A schedule leaves that one out first.
+func (c *Coordinator) largestMarked(demand *reserveDemand, paths []string) (largest string) {
+	var size int64
+	for _, p := range paths {
+		if id := c.tree.IDAt(p); demand.images[id] == markedThick && demand.sizes[id] > size {
+			largest, size = p, demand.sizes[id]
+		}
+	}
+	return largest
+}
+
+// reserveForAdopted follows the arrival of a snapshot of the image at p, which cannot be refused.
+func (c *Coordinator) reserveForAdopted(name, p string) {
+	if kind, _, _ := c.provisioningAt(p); kind == markedThick && isUsers(protocol.OwnerOf(name)) {
+		c.reserve.owed.Store(true)
+		c.reserve.recheck()
+	}
 }
 
 var errNoReserve = filesystem.NewSentinel("the volume has too little space", ErrNoSpace)
@@ -260,12 +308,14 @@ func (c *Coordinator) shrinkReserve(n, keep int64) (released bool, err error) {
 }
 
 // drawReserve releases one step for an image that has found the volume full (DrawnLast).
-func (c *Coordinator) drawReserve(id protocol.ImageID) (released bool, err error) {
+func (c *Coordinator) drawReserve(id protocol.ImageID, kind provisioning) (released bool, err error) {
 	if c.reserve.size.Load() == 0 {
 		return false, nil
 	}
 	if c.reserve.coverOf(id) == thin {
-		c.surveyReserve()
+		if _, whole := c.surveyReserve(); !whole && kind == markedThick { // the unreadable snapshot may be its own
+			c.reserve.widenCover(&reserveDemand{images: map[protocol.ImageID]provisioning{id: kind}})
+		}
 	}
 	demand := c.reserve.covered.Load()
 	switch demand.images[id] {
@@ -280,7 +330,7 @@ func (c *Coordinator) drawReserve(id protocol.ImageID) (released bool, err error
 // checkFloor returns ENOSPC if the image may not allocate now (FloorIsTheirs).
 func (im *image) checkFloor() error {
 	c := im.c
-	if c.reserve.size.Load() > 0 && c.reserve.coverOf(im.id) == thin && c.fs.FreeBytes() < c.floor() {
+	if c.reserve.size.Load() > 0 && !c.reserve.serves(im.id) && c.fs.FreeBytes() < c.floor() {
 		return unix.ENOSPC
 	}
 	return nil
@@ -297,6 +347,7 @@ func (c *Coordinator) startReserve() {
 		}
 		_ = f.Close()
 	}
+	c.reserve.owed.Store(c.reserve.size.Load() == 0) // an eject or a term of release 0.8 leaves no reserve
 	c.term.background.Go(func() { c.followSnapshots(c.term.ctx) })
 }
 
@@ -306,8 +357,8 @@ func (c *Coordinator) followSnapshots(ctx context.Context) {
 	}
 	recheck := time.NewTicker(reserveRecheck)
 	defer recheck.Stop()
-	for first := true; ; first = false { // a term of release 0.8 leaves no reserve
-		if first || c.reserve.size.Load() > 0 {
+	for first := true; ; first = false {
+		if first || c.reserve.owed.Load() || c.reserve.size.Load() > 0 {
 			c.fitReserve(first)
 		}
 		select {
@@ -319,10 +370,25 @@ func (c *Coordinator) followSnapshots(ctx context.Context) {
 	}
 }
 
+// reserveOwed reserves what the snapshots of marked images would have reserved. The caller holds namesMu.
+func (c *Coordinator) reserveOwed(demand *reserveDemand, whole bool) {
+	r := &c.reserve
+	err := c.growReserve(demand.required, c.floor())
+	if err != nil && !r.warned {
+		c.opts.Log.Warn("cannot reserve space for the snapshots of thick images yet, so writes to them can fail",
+			"device", c.dev.Path, "lacking", demand.required-r.size.Load(), "err", err)
+	}
+	r.warned = err != nil
+	r.owed.Store(err != nil || !whole && r.size.Load() == 0)
+}
+
 func (c *Coordinator) fitReserve(grow bool) {
 	c.namesMu.Lock() // else it could miss a snapshot for which the reserve has just grown
 	defer c.namesMu.Unlock()
 	demand, whole := c.surveyReserve()
+	if c.reserve.owed.Load() {
+		c.reserveOwed(demand, whole)
+	}
 	if grow {
 		c.growReserveIfAmple(demand)
 	}

@@ -7,11 +7,13 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/coordinator"
 	"lunar/datapath/protocol"
+	"lunar/internal/eventually"
 )
 
 func protectThick(o *coordinator.Options) { o.ProtectThick = true }
@@ -54,8 +56,7 @@ func TestReserveServesOnlyItsThickImage(t *testing.T) {
 			v.nextTerm(t, protectThick)
 			old := pattern(size, 1)
 			a, want := v.filledImage(t, old), slices.Clone(old)
-			mark := protocol.AttributeChange{Name: protocol.ThickAttribute, Value: []byte("1")}
-			must(t, v.ChangeAttribute(ctx, v.meta(), "a", mark))
+			v.markThick(t, "a")
 			v.takeSnapshot(t, "older", "a")
 			a.writeBoth(t, want, pattern(8*mib, 2), 0)
 			v.takeSnapshot(t, "newer", "a")
@@ -70,7 +71,7 @@ func TestReserveServesOnlyItsThickImage(t *testing.T) {
 
 			var filled atomic.Int64
 			for term := range int64(3) {
-				v.OnShortage(protocol.BackupSnapshots, func(context.Context, protocol.Snapshot) bool { return true })
+				v.OnShortage(protocol.BackupSnapshots, agree)
 				stop := v.keepFilling(t, &filled)
 				a = v.attach(t, "a")
 				for off := int64(0); off < (term+1)*size/3 && err == nil; off += mib {
@@ -96,12 +97,11 @@ func TestShortageSparesAnUnverifiedSnapshot(t *testing.T) {
 	const size, name = 64 * mib, "backup-00000000"
 	v := newChainVolume(t)
 	v.filledImage(t, pattern(size, 1))
-	mark := protocol.AttributeChange{Name: protocol.ThickAttribute, Value: []byte("1")}
-	must(t, v.ChangeAttribute(ctx, v.meta(), "a", mark))
+	v.markThick(t, "a")
 	v.takeSnapshot(t, name, "a")
 	v.inRoot(t, func(root string) error { return unix.Setxattr(root, ownerAttribute, []byte("c 1"), 0) })
 	v.nextTerm(t, protectThick)
-	v.OnShortage(protocol.BackupSnapshots, func(context.Context, protocol.Snapshot) bool { return true })
+	v.OnShortage(protocol.BackupSnapshots, agree)
 	v.takeSnapshot(t, "backup-00000001", "a")
 	space, err := v.Space(ctx)
 	must(t, err)
@@ -114,4 +114,109 @@ func TestShortageSparesAnUnverifiedSnapshot(t *testing.T) {
 	if all, listErr := v.SnapshotEntries(ctx); listErr != nil || len(all) != 1 || !all[0].Unverified {
 		t.Errorf("only the good snapshot should be given up: %+v, %v; the writes: %v", all, listErr, err)
 	}
+}
+
+func (v *chainVolume) markThick(t *testing.T, p string) {
+	must(t, v.ChangeAttribute(ctx, v.meta(), p, protocol.AttributeChange{Name: protocol.ThickAttribute, Value: []byte("1")}))
+}
+
+func agree(context.Context, protocol.Snapshot) bool { return true }
+
+// Once units count as saved because a point has ended, a power cut does not bring that point back.
+func TestSkippingCommitsTheEndOfAPoint(t *testing.T) {
+	v := newChainVolume(t)
+	a := v.filledImage(t, pattern(4*mib, 1))
+	v.image(t, "b", mib)
+	v.takeSnapshot(t, "older", "a")
+	a.write(t, pattern(mib, 2), 0)
+	v.takeSnapshot(t, "newer", "a", "b")
+	a.write(t, pattern(mib, 3), 2*mib)
+	must(t, v.AwaitChainCleanup(ctx))
+	var cut atomic.Bool
+	v.OnStep(func(step string) {
+		if step == "unlinked" && !cut.Swap(true) {
+			if found, err := v.CleanAndSkipSaved(ctx, a.call); !found || err != nil {
+				t.Errorf("nothing was skipped: %v", err)
+			}
+			_ = v.Shutdown()
+		}
+	})
+	if v.DeleteSnapshot(ctx, v.meta(), "newer", "a") == nil {
+		t.Fatal("the deletion has not noticed the cut")
+	}
+	v.OnStep(nil)
+	v.nextTerm(t)
+	if s := v.listed(t, "newer"); s.Path != "b" {
+		t.Errorf("the point is back: %+v", s)
+	}
+}
+
+func TestShortageSparesSnapshotsOfOtherImages(t *testing.T) {
+	const size, replica = 4 * mib, "replica-0123456789abcdef-"
+	v := newChainVolume(t)
+	v.reflink.Store(true)
+	v.detach(t, v.filledImage(t, pattern(size, 1)))
+	v.closedImage(t, "b", size, 2)
+	v.takeSnapshot(t, "backup-00000000", "a", "b")
+	v.takeSnapshot(t, replica+"0", "a", "b")
+	mustSucceed(t, v.Delete(ctx, v.meta(), "a"), v.Delete(ctx, v.meta(), "b"))
+	a := v.filledImage(t, pattern(size, 3))
+	v.takeSnapshot(t, "backup-00000001", "a")
+	v.takeSnapshot(t, replica+"1", "a")
+	v.OnShortage(protocol.BackupSnapshots, agree)
+	v.OnShortage(protocol.ReplicaSnapshots, agree)
+	v.GiveUpSnapshots(ctx, a.call)
+	all, err := v.SnapshotEntries(ctx)
+	must(t, err)
+	var left []string
+	for _, s := range all {
+		left = append(left, s.Name)
+	}
+	if !slices.Equal(left, []string{"backup-00000000", "backup-00000000", replica + "0", replica + "0"}) {
+		t.Errorf("left: %v", left)
+	}
+}
+
+func TestShortageSparesASnapshotThatCannotBeExamined(t *testing.T) {
+	v := newChainVolume(t)
+	v.filledImage(t, pattern(mib, 1))
+	v.takeSnapshot(t, "backup-00000000", "a")
+	s := v.listed(t, "backup-00000000")
+	v.nextTerm(t)
+	a := v.attach(t, "a")
+	a.write(t, pattern(4096, 2), 0)
+	unopenable := s
+	unopenable.Path = "missing"
+	if v.MayGiveUp(ctx, a.call, unopenable) {
+		t.Error("it is given up without a verdict")
+	}
+	if !v.MayGiveUp(ctx, a.call, s) {
+		t.Error("it is kept although it is good")
+	}
+}
+
+func TestShortageAwaitsTheOwners(t *testing.T) {
+	v := newChainVolume(t)
+	a := v.filledImage(t, pattern(mib, 1))
+	v.takeSnapshot(t, "backup-00000000", "a")
+	defer time.AfterFunc(100*time.Millisecond, func() { v.OnShortage(protocol.BackupSnapshots, agree) }).Stop()
+	if !v.GiveUpSnapshots(ctx, a.call) {
+		t.Error("nothing was given up")
+	}
+}
+
+// The reserve leaves less than a quarter of the volume free.
+func TestMissingReserveIsMadeUp(t *testing.T) {
+	const size = 128 * mib
+	v := newChainVolume(t)
+	must(t, v.Create(ctx, v.meta(), "a", protocol.CreateOptions{Size: size, Thick: true}))
+	v.markThick(t, "a")
+	v.takeSnapshot(t, "s", "a")
+	other := protocol.CreateOptions{Size: (v.freeBytes(t) - size - 32*mib) &^ (mib - 1), Thick: true}
+	must(t, v.Create(ctx, v.meta(), "other", other))
+	v.nextTerm(t, protectThick)
+	eventually.True(t, "the reserve is made", func() bool {
+		space, err := v.Space(ctx)
+		return err == nil && space.SnapshotReserve >= size
+	})
 }

@@ -23,6 +23,8 @@ import (
 const (
 	// giveUpLimit bounds the wait for an owner to close its snapshots.
 	giveUpLimit = 20 * time.Second
+	// ownerLimit bounds the wait for the owners' calls of OnShortage, once in a term.
+	ownerLimit = 5 * time.Second
 	// An owner's work needs a moment to close a snapshot. One that stays open longer is mapped by a user.
 	maxDeleteTries = 30
 	deleteRetry    = 100 * time.Millisecond
@@ -90,13 +92,14 @@ func (im *image) makeThickRoom(ctx context.Context) bool {
 	if !c.protectsThick() {
 		return false
 	}
-	if kind, _, _ := provisioningOf(im.file); kind == thin {
+	kind, _, _ := provisioningOf(im.file)
+	if kind == thin {
 		return false
 	}
 	if im.giveUpUnlessAsked(ctx, drawingInterval) {
 		return true
 	}
-	released, err := c.drawReserve(im.id)
+	released, err := c.drawReserve(im.id, kind)
 	if err != nil {
 		c.opts.Log.Warn("cannot release the snapshot reserve", "device", c.dev.Path, "err", err)
 	}
@@ -129,14 +132,13 @@ func (im *image) awaitFreeing(ctx context.Context) bool {
 // giveUpSnapshots deletes the image from the snapshots that their owners can spare, and reports whether there were any.
 func (im *image) giveUpSnapshots(ctx context.Context) (deleted bool) {
 	c := im.c
+	c.awaitOwners(ctx)
 	ctx, cancel := context.WithTimeout(ctx, giveUpLimit)
 	defer cancel()
 	var all []protocol.Snapshot
-	hasRelease := func(owner *protocol.SnapshotOwner) bool { _, ok := c.releases.Load(owner); return ok }
-	_ = c.eachSnapshot(hasRelease, func(s protocol.Snapshot) { all = append(all, s) }) // the others may suffice
-	all = slices.DeleteFunc(all, func(s protocol.Snapshot) bool { return !im.mayHoldSpaceFor(s) })
-	for _, s := range c.examinePoints(all) {
-		if s.Unverified { // it may be the only good copy, so only an administrator deletes it
+	_ = c.eachSnapshot(c.hasRelease, func(s protocol.Snapshot) { all = append(all, s) }) // the others may suffice
+	for _, s := range all {
+		if !im.mayGiveUp(ctx, s) {
 			continue
 		}
 		gone, err := c.giveUpSnapshot(ctx, s)
@@ -149,17 +151,56 @@ func (im *image) giveUpSnapshots(ctx context.Context) (deleted bool) {
 	return deleted
 }
 
-// mayHoldSpaceFor reports whether a write to the image may need space because of s. Such a snapshot keeps its path when
-// its image is renamed, so a reflink snapshot whose path is vacant may be of this image.
-func (im *image) mayHoldSpaceFor(s protocol.Snapshot) bool {
-	if id, isPoint := im.c.chains.ChainOf(s.ID); isPoint {
+// awaitOwners gives the owners of snapshots time to call OnShortage, which they do concurrently with a term's first I/O.
+func (c *Coordinator) awaitOwners(ctx context.Context) {
+	if c.ownersAwaited.Load() {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, ownerLimit)
+	defer cancel()
+	names, _ := c.snapshots.Names()
+	for _, owner := range []*protocol.SnapshotOwner{protocol.BackupSnapshots, protocol.ReplicaSnapshots} {
+		for slices.ContainsFunc(names, owner.Owns) && !c.hasRelease(owner) {
+			if clock.Sleep(ctx, shortagePoll) != nil {
+				break
+			}
+		}
+	}
+	c.ownersAwaited.Store(true)
+}
+
+func (c *Coordinator) hasRelease(owner *protocol.SnapshotOwner) bool {
+	_, ok := c.releases.Load(owner)
+	return ok
+}
+
+// mayGiveUp reports whether s is known to be a snapshot of this image, and not to be unverified. An unverified one may be
+// the only good copy, so only an administrator deletes it.
+func (im *image) mayGiveUp(ctx context.Context, s protocol.Snapshot) bool {
+	return im.isSourceOf(ctx, s) && im.c.examinePoint(&s) && !s.Unverified
+}
+
+// isSourceOf reports whether s is known to be a snapshot of this image. A reflink snapshot with another path is not,
+// even if the image was renamed: it could as well be the last copy of a deleted clone.
+func (im *image) isSourceOf(ctx context.Context, s protocol.Snapshot) bool {
+	c := im.c
+	if id, isPoint := c.chains.ChainOf(s.ID); isPoint {
 		return id == im.id
 	}
-	if !im.shares.Load() || protocol.IsWorkFile(s.Path) {
+	if !im.shares.Load() || protocol.IsWorkFile(s.Path) || c.tree.IDAt(s.Path) != im.id {
 		return false
 	}
-	_, st, err := im.c.provisioningAt(s.Path)
-	return err == nil && (st.ID == im.id || st.ID == 0 && s.Size == im.size())
+	if !protocol.ReplicaSnapshots.Owns(s.Name) {
+		owns, _ := c.snapshots.Owns(s.Path, s.Name, s.ID)
+		return owns
+	}
+	// The snapshots of replicas get no orphan mark when another image takes their path.
+	then, err := c.sampleVersion(ctx, c.snapshotVersion(s))
+	if err != nil {
+		return false
+	}
+	now, err := c.sampleVersion(ctx, c.fileVersion(FileRef{Path: s.Path, ID: im.id}, false))
+	return err == nil && now.Shared(&then) > 0
 }
 
 func (c *Coordinator) giveUpSnapshot(ctx context.Context, s protocol.Snapshot) (gone bool, err error) {

@@ -145,9 +145,18 @@ func (s *Snapshot) SetUnmeasured() {
 	s.Unmeasured = true
 }
 
+// IsPlaceholder reports whether s stands for a snapshot whose folder cannot be read. It has only a name then.
+func (s *Snapshot) IsPlaceholder() bool { return s.Unexamined && s.ID == 0 }
+
 // OnlyUnfinished removes the finished ones from all.
 func OnlyUnfinished(all []Snapshot) []Snapshot {
 	return slices.DeleteFunc(all, func(s Snapshot) bool { return !s.Unfinished })
+}
+
+// NoReserveFor is the part of a snapshot's error that names the thick image for which space is lacking. Callers on other
+// nodes recognize the image by it.
+func NoReserveFor(path string) string {
+	return "for a snapshot of the thick image " + path + ", which needs space to be overwritten once"
 }
 
 // Attributes that say how an image is provisioned. An image with neither counts as thick if it is wholly allocated.
