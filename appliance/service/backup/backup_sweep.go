@@ -3,6 +3,7 @@ package backup
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"time"
 
@@ -105,10 +106,12 @@ func (svc *Service) sweepUnfinished(
 		if !slices.Contains(before.UnfinishedBackups, u) {
 			continue
 		}
-		matches := func(s protocol.Snapshot) bool {
-			return s.Name == u.Snapshot && uint64(s.Set) == u.Set && s.Taken == u.Taken
+		left, err := hasSnapshotLeftBy(u, snapshots)
+		if err != nil {
+			errs = append(errs, err)
+			continue
 		}
-		if slices.ContainsFunc(snapshots, matches) {
+		if left {
 			if err := ignoreNotFound(operation.APIError(att.IO.DeleteSnapshot(ctx, u.Snapshot, ""))); err != nil {
 				errs = append(errs, err)
 				continue
@@ -118,6 +121,21 @@ func (svc *Service) sweepUnfinished(
 		errs = append(errs, svc.clearUnfinished(ctx, v, u.ID))
 	}
 	return errors.Join(errs...)
+}
+
+// hasSnapshotLeftBy reports whether the snapshot of an interrupted backup is among all. It fails if that is unknown:
+// without its record, the snapshot would pass for that of a completed backup.
+func hasSnapshotLeftBy(u records.UnfinishedBackup, all []protocol.Snapshot) (bool, error) {
+	for _, s := range all {
+		switch {
+		case s.Name != u.Snapshot:
+		case s.IsPlaceholder():
+			return false, fmt.Errorf("snapshot %s cannot be read", s.Name)
+		case uint64(s.Set) == u.Set && s.Taken == u.Taken:
+			return true, nil
+		}
+	}
+	return false, nil
 }
 
 // RecordUnfinished records that a backup's snapshot is to be deleted unless the backup completes.
