@@ -43,6 +43,10 @@ func (a *taskAttempt) leftOutError() error {
 		parts = append(parts, "left out "+someOf(a.unreadable)+", which cannot be read")
 		hints = append(hints, "repair the volume: lunarctl volume repair "+a.volume)
 	}
+	if len(a.noReserve) > 0 {
+		parts = append(parts, "left out "+someOf(a.noReserve)+", whose snapshot reserve does not fit")
+		hints = append(hints, "free space, or enlarge the LUN and run: lunarctl volume grow "+a.volume)
+	}
 	if len(a.notCopied) > 0 {
 		parts = append(parts, "left out "+someOf(a.notCopied)+", which could not be copied")
 	}

@@ -42,6 +42,7 @@ type taskAttempt struct {
 	leftOut    []string // paths of the images whose hooks failed
 	hookCauses []string
 	unreadable []string // paths of the images whose inodes are damaged
+	noReserve  []string // paths of the thick images whose snapshot reserve does not fit
 	notCopied  []string // paths of the images that a point lacks for another reason; warnings has it
 }
 
@@ -50,7 +51,7 @@ func (a *taskAttempt) run(ctx context.Context) *attemptResult {
 	if a.s.Task == api.TaskBackup {
 		a.recordAges(ctx)
 	}
-	hopeless := err == nil && len(a.leftOut)+len(a.notCopied) == 0 // at most for inodes, which no retry mends
+	hopeless := err == nil && len(a.leftOut)+len(a.notCopied)+len(a.noReserve) == 0 // no retry mends inodes
 	if err == nil {
 		err = a.leftOutError()
 	}
@@ -229,12 +230,33 @@ func (a *taskAttempt) snapshot(ctx context.Context, paths []string) error {
 		a.done = append(a.done, "took "+series[len(series)-1].name)
 	}
 	for _, one := range missing {
-		err := a.aroundFailedHooks(one.paths, func(paths []string) error { return a.take(ctx, one.name, paths) })
+		err := a.aroundFailedHooks(one.paths, func(paths []string) error { return a.takeFitting(ctx, one.name, paths) })
 		if err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// takeFitting is take without the thick images whose reserve does not fit. leftOutError reports them.
+func (a *taskAttempt) takeFitting(ctx context.Context, name string, paths []string) error {
+	rest, err := withoutRefused(paths, func(paths []string) error { return a.take(ctx, name, paths) })
+	a.noReserve = append(a.noReserve, without(paths, slices.Concat(rest, a.noReserve))...)
+	return err
+}
+
+// withoutRefused calls take with paths, and again without each thick image that it refuses. It returns the last paths.
+func withoutRefused(paths []string, take func([]string) error) (rest []string, err error) {
+	for {
+		if err = take(paths); api.CodeOf(err) != api.Full || len(paths) == 1 {
+			return paths, err
+		}
+		i := slices.IndexFunc(paths, func(p string) bool { return strings.Contains(err.Error(), protocol.NoReserveFor(p)) })
+		if i < 0 {
+			return paths, err
+		}
+		paths = without(paths, paths[i:i+1])
+	}
 }
 
 func (a *taskAttempt) take(ctx context.Context, name string, paths []string) error {
@@ -285,7 +307,7 @@ func (a *taskAttempt) prune(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	spared := slices.Concat(a.leftOut, a.unreadable, a.maybeRecovered(ctx, series))
+	spared := slices.Concat(a.leftOut, a.noReserve, a.unreadable, a.maybeRecovered(ctx, series))
 	expired, lastCopies := series.expired(policy, a.zone, spared...)
 	deleted, inUse := 0, 0
 	for _, one := range expired {
