@@ -221,7 +221,8 @@ func (r *backupRun) deleteOldSnapshots(ctx context.Context, l volumeListing) (er
 		}
 	}
 	for _, s := range l.snapshots {
-		if s.Unverified && !r.writer.HasCopyOf(uint64(s.ID)) { // it may be the only copy of its instant
+		// It may be the only copy of its instant. A read error hides whether it is unverified.
+		if (s.Unverified || s.Unexamined) && (s.ID == 0 || !r.writer.HasCopyOf(uint64(s.ID))) {
 			isBase[uint64(s.ID)], hasBase[s.Name] = true, true
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"path"
+	"slices"
 	"testing"
 	"time"
 
@@ -12,6 +13,7 @@ import (
 	"lunar/appliance/service/backup/archive"
 	"lunar/appliance/service/backup/destination"
 	"lunar/appliance/service/backup/retention"
+	"lunar/datapath/protocol"
 )
 
 // stallingStore opens no image.
@@ -58,5 +60,35 @@ func TestUnreadableImageMayBeAnyRenamedOne(t *testing.T) {
 		if gone := (volumeListing{liveIDs: map[string]uint64{"b": id}}).goneFunc()(copied); gone != want {
 			t.Errorf("beside an image with ID %d: gone is %v", id, gone)
 		}
+	}
+}
+
+// recordingSource notes the snapshots that are deleted.
+type recordingSource struct {
+	runSource
+	deleted []string
+}
+
+func (r *recordingSource) deleteListed(_ context.Context, s protocol.Snapshot, _ bool) error {
+	r.deleted = append(r.deleted, s.Name)
+	return nil
+}
+
+func TestUnreadableSnapshotWithoutACopyIsKept(t *testing.T) {
+	s, err := destination.Open(t.Context(), destination.Options{Location: t.TempDir(), Timeout: time.Hour})
+	if err != nil {
+		t.Fatal(err)
+	}
+	w, err := archive.OpenWriter(t.Context(), s, "0123456789abcdef", "V", false)
+	if err != nil {
+		t.Fatal(err)
+	}
+	source := &recordingSource{}
+	r := &backupRun{activeBackup: &activeBackup{}, source: source, writer: w}
+	err = r.deleteOldSnapshots(t.Context(), volumeListing{snapshots: []protocol.Snapshot{
+		{Name: "unreadable", ID: 1, Unexamined: true}, {Name: "no inode", Unexamined: true}, {Name: "old", ID: 2},
+	}})
+	if err != nil || !slices.Equal(source.deleted, []string{"old"}) {
+		t.Errorf("it deletes %q: %v", source.deleted, err)
 	}
 }
