@@ -37,6 +37,8 @@ type ReplicaPoint struct {
 	AtPeer bool   `json:"atPeer,omitempty"` // the other site had it at the last contact
 
 	Unverified bool `json:"unverified,omitempty"` // it is Broken only because snapshots are unverified
+	// Inconclusive means that it is Broken, but has unverified snapshots or files that cannot be read now.
+	Inconclusive bool `json:"inconclusive,omitempty"`
 
 	Taken   time.Time `json:"taken"`            // not after its instant
 	Arrived time.Time `json:"arrived,omitzero"` // at the standby

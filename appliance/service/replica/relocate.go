@@ -70,7 +70,7 @@ func checkRelocatable(r *records.Replica) error {
 		return api.Errorf(api.Refused, "replica %s is %s, and cannot change its volume", r.Name, r.Role)
 	}
 	for i := range r.Points {
-		if p := &r.Points[i]; !p.AtPeer && (!p.Broken || p.Unverified) && p.Term != r.Head.Term {
+		if p := &r.Points[i]; !p.AtPeer && (!p.Broken || p.Unverified || p.Inconclusive) && p.Term != r.Head.Term {
 			return api.Errorf(api.Refused, "only this site has point %s from before the last failover, and a "+
 				"primary's points do not move to the new volume", p.Name()).
 				WithHint("delete such points, or let them expire")

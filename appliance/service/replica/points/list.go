@@ -75,12 +75,13 @@ func (r *Replica) List(ctx context.Context) (map[string]roles.Condition, error) 
 // list looks at releases, manifests and snapshots in this order, so that a point that is being made is
 // neither missed nor taken for broken.
 func (g *groupVolume) list(ctx context.Context) (map[string]roles.Condition, error) {
-	if err := g.putBackOwnFiles(ctx); err != nil {
-		return nil, err
-	}
+	left := g.putBackOwnFiles(ctx)
 	found, err := g.listReleases(ctx)
 	if err != nil {
 		return nil, err
+	}
+	for stored, condition := range left {
+		found[stored] = max(found[stored], condition)
 	}
 	summaries, err := g.summaries(ctx)
 	if err != nil {
@@ -105,7 +106,7 @@ func (g *groupVolume) list(ctx context.Context) (map[string]roles.Condition, err
 		if there, err := g.exists(ctx, g.own(pointsFolder, stored)); err != nil {
 			return nil, err
 		} else if there { // else it is being dropped
-			found[stored] = roles.Broken
+			found[stored] = snapshots.conditionOfBroken(stored)
 		}
 	}
 	return found, nil

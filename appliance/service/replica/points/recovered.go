@@ -9,6 +9,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/internal/terminal"
+	"lunar/appliance/service/replica/roles"
 )
 
 // checkNoneRecovered refuses a point while a repair has moved an image of the group to lost+found: at the other site it
@@ -36,16 +37,23 @@ func (g *groupVolume) checkNoneRecovered(ctx context.Context, s *storedPoint) er
 
 // putBackOwnFiles returns the replica's manifests and notes from lost+found. These files never become images, so an
 // outdated origin cannot take an image from its user. The work files stay: a transfer makes them anew.
-func (g *groupVolume) putBackOwnFiles(ctx context.Context) error {
-	all, _ := g.io.Recovered(ctx) // an unreadable lost+found must not prevent a failover
+// A failure must not prevent a failover or an expiry, so it only returns the points whose files are left there.
+func (g *groupVolume) putBackOwnFiles(ctx context.Context) map[string]roles.Condition {
+	all, _ := g.io.Recovered(ctx)
+	left := map[string]roles.Condition{}
 	folders := []string{g.own(), g.own(pointsFolder), g.own(plansFolder), g.own(promotedFolder)}
 	for _, r := range all {
-		if !slices.Contains(folders, path.Dir(r.Origin)) {
+		folder, stored := path.Dir(r.Origin), path.Base(r.Origin)
+		if !slices.Contains(folders, folder) {
 			continue
 		}
-		if err := ignoreAbsent(g.io.Rename(ctx, r.Path, r.Origin)); err != nil && !errors.Is(err, fs.ErrExist) {
-			return err
+		switch err := ignoreAbsent(g.io.Rename(ctx, r.Path, r.Origin)); {
+		case err == nil || errors.Is(err, fs.ErrExist) || checkStored(stored) != nil:
+		case folder == g.own(pointsFolder):
+			left[stored] = roles.Inconclusive
+		case folder == g.own(plansFolder):
+			left[stored] = max(left[stored], roles.Partial)
 		}
 	}
-	return nil
+	return left
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"slices"
 	"strings"
 
 	"lunar/appliance/api"
@@ -57,7 +58,7 @@ func (x *snapshotIndex) load(ctx context.Context) error {
 }
 
 // find returns the files with these IDs, and their condition: Whole, Unverified or Broken. A point with an unverified
-// file is not Broken while another file is merely unreadable, since it would then expire.
+// file is not Broken while another file is merely unreadable.
 func (x *snapshotIndex) find(ids []protocol.ImageID) (files []protocol.Snapshot, _ roles.Condition) {
 	unverified, unreadable := false, false
 	for _, id := range ids {
@@ -76,6 +77,16 @@ func (x *snapshotIndex) find(ids []protocol.ImageID) (files []protocol.Snapshot,
 		return nil, roles.Broken
 	}
 	return files, roles.Whole
+}
+
+// conditionOfBroken returns Broken or Inconclusive for a point that cannot be used. It goes by the names of the
+// snapshots, because a file that cannot be read has no ID.
+func (x *snapshotIndex) conditionOfBroken(stored string) roles.Condition {
+	mayBeIntact := func(s protocol.Snapshot) bool { return s.Unverified || s.Unexamined || s.ID == 0 }
+	if slices.ContainsFunc(x.byPoint[stored], mayBeIntact) {
+		return roles.Inconclusive
+	}
+	return roles.Broken
 }
 
 // remove deletes the snapshots of a point, except those that have one of the files to keep.

@@ -31,3 +31,21 @@ func TestUnverifiedPointLacksNothing(t *testing.T) {
 		}
 	}
 }
+
+func TestBrokenPointNeedsEvidence(t *testing.T) {
+	damaged := protocol.Snapshot{ID: 1, Damaged: "a reason"}
+	for _, c := range []struct {
+		other protocol.Snapshot
+		want  roles.Condition
+	}{
+		{protocol.Snapshot{ID: 2}, roles.Broken},
+		{protocol.Snapshot{ID: 2, Damaged: "a reason", Unverified: true}, roles.Inconclusive},
+		{protocol.Snapshot{ID: 2, Unexamined: true}, roles.Inconclusive},
+		{protocol.Snapshot{}, roles.Inconclusive},
+	} {
+		x := snapshotIndex{byPoint: map[string][]protocol.Snapshot{"p": {damaged, c.other}}}
+		if got := x.conditionOfBroken("p"); got != c.want {
+			t.Errorf("a point with the file %+v has the condition %v", c.other, got)
+		}
+	}
+}

@@ -31,8 +31,7 @@ func (r *Record) Describe(now time.Time) api.Replica {
 	}
 	for i := range r.Points {
 		if p := &r.Points[i]; p.Broken && !p.Unverified {
-			d.Warnings = append(d.Warnings, "point "+p.Name()+
-				" cannot be used: one of its snapshots is missing or unreadable")
+			d.Warnings = append(d.Warnings, r.brokenWarning(p))
 		} else {
 			d.Points = append(d.Points, r.describePoint(p))
 		}
@@ -46,6 +45,15 @@ func (r *Record) Describe(now time.Time) api.Replica {
 			"it has %d points, so each new point replaces the previous point; shorten its retention", len(r.Points)))
 	}
 	return d
+}
+
+func (r *Record) brokenWarning(p *Point) string {
+	text := "point " + p.Name() + " cannot be used: one of its snapshots is missing or unreadable"
+	if p.Inconclusive {
+		text += fmt.Sprintf("; it may still hold intact data, so it is kept unless you delete it: "+
+			"lunarctl replica delete %s --point %s --force", r.Name, p.Name())
+	}
+	return text
 }
 
 // clockSlack is how much the clocks of one site's nodes may differ.

@@ -71,10 +71,11 @@ type Condition int
 
 // The conditions. The manifest is written last, and deleted first.
 const (
-	Partial    Condition = iota + 1 // snapshots or a release's plan, but no manifest
-	Moving                          // a release has moved an image, but there is no manifest yet
-	Broken                          // a manifest, which is damaged or lacks snapshots
-	Unverified                      // all of it, but some snapshots are unverified
+	Partial      Condition = iota + 1 // snapshots or a release's plan, but no manifest
+	Moving                            // a release has moved an image, but there is no manifest yet
+	Broken                            // a manifest, which is damaged or lacks snapshots
+	Inconclusive                      // as Broken, but a snapshot is unverified, or a file cannot be read now
+	Unverified                        // all of it, but some snapshots are unverified
 	Whole
 )
 
@@ -85,7 +86,7 @@ const (
 // it when the point is whole and durable.
 type Volume interface {
 	// List returns all that the volume has of the replica's points. It fails rather than leave one out.
-	// One that is Broken because a file could not be read may be Whole the next time.
+	// One that is Inconclusive may be Whole the next time.
 	List(ctx context.Context) (map[string]Condition, error)
 	// Label returns the label of a point that is not Partial. If it is damaged, ok is false.
 	Label(ctx context.Context, stored string) (p Point, ok bool, err error)

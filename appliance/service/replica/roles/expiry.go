@@ -43,7 +43,7 @@ func CheckKeep(text string) error {
 func (r *Record) checkRoom() error {
 	unverified := 0 // they never expire, and must not stop the replication
 	for i := range r.Points {
-		if r.Points[i].Unverified {
+		if mayBeIntact(&r.Points[i]) {
 			unverified++
 		}
 	}
@@ -54,10 +54,13 @@ func (r *Record) checkRoom() error {
 		WithHint("delete diverged or unverified points: lunarctl replica delete %s --point POINT --force", r.Name)
 }
 
-// awaitsDecision reports whether only an administrator may delete p: it is pinned, or it is unverified and has not been
+// mayBeIntact reports whether p is Broken without proof that its data is lost.
+func mayBeIntact(p *Point) bool { return p.Unverified || p.Inconclusive }
+
+// awaitsDecision reports whether only an administrator may delete p: it is pinned, or it may be intact and has not been
 // sent again.
 func (r *Record) awaitsDecision(p *Point) bool {
-	return r.pinned(p) || p.Unverified && r.lastWhole(hasName(p.Name())) == nil
+	return r.pinned(p) || mayBeIntact(p) && r.lastWhole(hasName(p.Name())) == nil
 }
 
 // needed reports whether a transfer or a promotion builds on p, or p awaits a decision or was lately released.

@@ -97,3 +97,14 @@ func TestGarbageIsNamedUntilItIsGone(t *testing.T) {
 		t.Error(r.Garbage)
 	}
 }
+
+func TestPointExpiresOnlyOnEvidence(t *testing.T) {
+	r := &Record{Keep: "1", Role: standby}
+	arrive(r, 1, 2, time.Hour)
+	for _, condition := range []Condition{Inconclusive, Unverified, Inconclusive, Unverified, Partial, Partial, Broken} {
+		r.reconcile(nil, map[string]Condition{"1": condition, "2": Whole}, SystemClock{})
+		if r.expire(time.Time{}); (len(r.Points) == 1) != (condition == Broken) {
+			t.Fatalf("the condition %v leaves %s", condition, summary(r))
+		}
+	}
+}

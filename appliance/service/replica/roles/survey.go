@@ -164,7 +164,10 @@ func (r *Record) reconcile(unknown []Point, found map[string]Condition, c Clock)
 	}
 	for i := range r.Points {
 		r.Points[i].Broken = found[r.Points[i].Stored] != Whole
-		r.Points[i].Unverified = found[r.Points[i].Stored] == Unverified
+		p, condition := &r.Points[i], found[r.Points[i].Stored]
+		// The manifest of a Partial point may lie in a lost+found that cannot be read now.
+		p.Inconclusive = condition == Inconclusive || condition == Partial && mayBeIntact(p)
+		p.Unverified = condition == Unverified
 	}
 	if n := len(r.Garbage) - keptGarbage; n > 0 {
 		left := slices.DeleteFunc(r.Garbage[:n], func(name string) bool { return found[name] == 0 })
