@@ -48,7 +48,12 @@ func (s *snapshotBuilder) preparePoint(source *os.File, st protocol.Stat, stub *
 			return nil, err
 		}
 	}
-	return c.chains.Prepare(source, stub)
+	var pending *chain.Pending
+	err := c.snapshots.Unsealed(st.ID, func() (err error) { // a new chain links the image, and seals only itself
+		pending, err = c.chains.Prepare(source, stub)
+		return err
+	})
+	return pending, err
 }
 
 func (s *snapshotBuilder) recordPoints() error {

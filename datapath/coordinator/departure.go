@@ -180,7 +180,7 @@ func (c *Coordinator) MarkSuperseded(ctx context.Context, p string, id protocol.
 			return err
 		}
 		defer func() { _ = f.Close() }()
-		err = c.chains.Unsealed(id, func() error {
+		err = c.unsealed(id, func() error {
 			return unix.Fsetxattr(int(f.Fd()), SupersededAttribute, []byte(DiskPrefix(id)+by), 0)
 		})
 		if err != nil {

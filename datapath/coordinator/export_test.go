@@ -177,7 +177,7 @@ func (c *Coordinator) SweepOrigins() { c.sweepOrigins(c.term.ctx, ".") }
 
 // LoseName moves an entry to lost+found as a repair does, which leaves its snapshots and its chain's seal alone.
 func (c *Coordinator) LoseName(p, name string) error {
-	return c.chains.Unsealed(c.tree.IDAt(p), func() error { return c.fs.RenameNew(p, filesystem.LostAndFound+"/"+name) })
+	return c.unsealed(c.tree.IDAt(p), func() error { return c.fs.RenameNew(p, filesystem.LostAndFound+"/"+name) })
 }
 
 // SetOrigin replaces the origin of an entry, as an older release leaves it behind.
@@ -187,7 +187,7 @@ func (c *Coordinator) SetOrigin(p, origin string) error {
 		return err
 	}
 	defer f.Close()
-	return c.chains.Unsealed(c.tree.IDAt(p), func() error { return filesystem.SetOrigin(f, origin) })
+	return c.unsealed(c.tree.IDAt(p), func() error { return filesystem.SetOrigin(f, origin) })
 }
 
 // OriginOf returns the origin of an entry.

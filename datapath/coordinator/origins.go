@@ -122,7 +122,7 @@ func (c *Coordinator) correctOrigin(f *os.File, id protocol.ImageID, p string) e
 	if filesystem.CheckPath(origin) == nil && c.tree.IDAt(origin) == id { // another name of the same file
 		return nil
 	}
-	return c.chains.Unsealed(id, func() error { return filesystem.SetOrigin(f, p) })
+	return c.unsealed(id, func() error { return filesystem.SetOrigin(f, p) })
 }
 
 // renamed passes on the result of a rename, and records the new path after a success.

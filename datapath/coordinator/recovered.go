@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/coordinator/internal/catalog"
+	"lunar/datapath/coordinator/internal/chain"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/protocol"
 )
@@ -50,7 +51,8 @@ func (c *Coordinator) listRecovered() (all []protocol.RecoveredImage, err error)
 		}
 	}
 	slices.SortFunc(all, func(a, b protocol.RecoveredImage) int { return strings.Compare(a.Path, b.Path) })
-	return all, c.askSnapshotsForOrigins(all)
+	_, err = c.askSnapshotsForOrigins(all)
+	return all, err
 }
 
 // describeRecovered returns ErrNotFound for a file in lost+found that is no image.
@@ -74,22 +76,31 @@ func (c *Coordinator) checkRecovered(p string) error {
 // askSnapshotsForOrigins corrects the origins of images that have a chain. A user's snapshot follows each rename of its
 // image, in every release, so its path is more reliable than the attribute. The snapshots of backups and replicas keep
 // their paths, so the newest of these only stands in for a missing origin.
-func (c *Coordinator) askSnapshotsForOrigins(all []protocol.RecoveredImage) error {
-	if !slices.ContainsFunc(all, func(r protocol.RecoveredImage) bool { return c.chains.Has(r.ID) }) {
-		return nil
+// It returns the origins that users' snapshots prove.
+func (c *Coordinator) askSnapshotsForOrigins(all []protocol.RecoveredImage) (map[protocol.ImageID]string, error) {
+	followed, newest := map[protocol.ImageID]string{}, map[protocol.ImageID]protocol.Snapshot{}
+	chained := map[protocol.ImageID]bool{}
+	for _, r := range all {
+		if c.chains.Has(r.ID) {
+			chained[r.ID] = true
+		}
+	}
+	if len(chained) == 0 {
+		return followed, nil
 	}
 	names, err := c.snapshots.Names()
 	if err != nil {
-		return err
+		return nil, err
 	}
-	followed, newest := map[protocol.ImageID]string{}, map[protocol.ImageID]protocol.Snapshot{}
-	for _, name := range names {
+	for _, name := range slices.DeleteFunc(names, chain.IsRecoveredName) { // their paths may be made up
 		some, _ := c.snapshots.List(name) // an unreadable snapshot tells nothing
 		for _, s := range c.examinePoints(some) {
 			switch id, known := c.chains.ChainOf(s.ID); {
-			case !known:
+			case !known || !chained[id]:
 			case !protocol.OwnerOf(name).Base:
-				followed[id] = s.Path
+				if owned, _ := c.snapshots.Owns(s.Path, name, s.ID); owned { // an orphan follows no rename
+					followed[id] = s.Path
+				}
 			case s.Taken > newest[id].Taken:
 				newest[id] = s
 			}
@@ -98,7 +109,39 @@ func (c *Coordinator) askSnapshotsForOrigins(all []protocol.RecoveredImage) erro
 	for i, r := range all {
 		all[i].Origin = cmp.Or(followed[r.ID], r.Origin, newest[r.ID].Path)
 	}
-	return nil
+	return followed, nil
+}
+
+// findHome returns the path whose snapshots belong to a recovered image that is put back at to. An origin that no
+// snapshot proves may be outdated, and the snapshots there a later image's. So it counts only if there are no snapshots
+// at to, and no other recovered image may have had that path. The caller holds namesMu.
+func (c *Coordinator) findHome(r protocol.RecoveredImage, to string) (string, error) {
+	found := []protocol.RecoveredImage{r}
+	proven, err := c.askSnapshotsForOrigins(found)
+	origin := found[0].Origin
+	if err != nil || origin == to || proven[r.ID] != "" {
+		return origin, err
+	}
+	owned, err := c.snapshots.OwnedPathsAt(to)
+	if err != nil {
+		return "", err
+	}
+	if len(owned) > 0 {
+		return to, c.checkNotAwaited(owned, r.ID)
+	}
+	if origin == "" {
+		return to, nil
+	}
+	all, err := c.listRecovered()
+	if err != nil {
+		return "", filesystem.AsReadError(err)
+	}
+	for _, other := range all {
+		if other.ID != r.ID && (other.Origin == origin || other.Origin == "") {
+			return to, nil
+		}
+	}
+	return origin, nil
 }
 
 // checkNotAwaited refuses to make orphans of the snapshots at paths while a recovered image other than except has lost
@@ -147,18 +190,17 @@ func (c *Coordinator) putBack(ctx context.Context, m protocol.Meta, from, to str
 	if err != nil {
 		return err
 	}
-	found := []protocol.RecoveredImage{r}
-	if err := c.askSnapshotsForOrigins(found); err != nil {
+	home, err := c.findHome(r, to)
+	if err != nil {
 		return err
 	}
-	home := cmp.Or(found[0].Origin, to)
 	if err := c.awaitRemovable(ctx, from); err != nil {
 		return err
 	}
 	if err := c.awaitSnapshotsAt(ctx, home, to); err != nil {
 		return err
 	}
-	if err := c.chains.Unsealed(r.ID, func() error { return c.tree.PutBack(r.ID, from, home, to) }); err != nil {
+	if err := c.unsealed(r.ID, func() error { return c.tree.PutBack(r.ID, from, home, to) }); err != nil {
 		return err
 	}
 	c.noteOrigin(to)

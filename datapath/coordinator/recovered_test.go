@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"os"
+	"path"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -69,6 +70,10 @@ func TestEveryImageHasItsOrigin(t *testing.T) {
 		mustSucceed(t, v.checkOrigin("f/e/a"), v.SetOrigin("f/e/a", "outdated"))
 		o := v.attach(t, "f/e/a")
 		mustSucceed(t, v.checkOrigin("f/e/a"), v.Detach(ctx, o.call, o.id))
+		manifest := protocol.ReplicaFolder + "id/points/p"
+		mustSucceed(t, v.Create(ctx, v.meta(), manifest, protocol.CreateOptions{Size: mib}), v.SetOrigin(manifest, ""))
+		v.SweepOrigins()
+		mustSucceed(t, v.checkOrigin(manifest))
 		if v.FS() != filesystem.XFS {
 			return
 		}
@@ -187,4 +192,56 @@ func TestFilesOfChainsAreNoRecoveredImages(t *testing.T) {
 		}
 	}
 	v.wantRecovered(t, nil)
+}
+
+// An older release has renamed db to old, and made a new db. It has recorded neither path.
+func TestOutdatedOriginTakesNoSnapshots(t *testing.T) {
+	t.Parallel()
+	for _, name := range []string{"old first", "db first", "old elsewhere"} {
+		t.Run(name, func(t *testing.T) {
+			v := scratch(t, filesystem.XFS).withFormat(false)
+			for i, p := range []string{"old", "db"} {
+				v.patternImage(t, p, byte(i))
+				v.takeSnapshot(t, "of-"+p, p)
+			}
+			mustSucceed(t, v.AwaitSnapshots(ctx), v.SetOrigin("old", "db"), v.SetOrigin("db", ""))
+			mustSucceed(t, v.LoseName("old", "1"), v.LoseName("db", "2"))
+			if err := v.Rename(ctx, v.meta(), "lost+found/2", "db"); !errors.Is(err, coordinator.ErrInUse) {
+				t.Fatal("an image without an origin takes a path that another one awaits:", err)
+			}
+			to := "old"
+			switch name {
+			case "db first":
+				mustSucceed(t, v.SetOrigin("lost+found/2", "db"), v.Rename(ctx, v.meta(), "lost+found/2", "db"))
+			case "old elsewhere":
+				to = "elsewhere"
+			}
+			mustSucceed(t, v.Rename(ctx, v.meta(), "lost+found/1", to))
+			if name != "db first" {
+				mustSucceed(t, v.Rename(ctx, v.meta(), "lost+found/2", "db"))
+			}
+			mustSucceed(t, v.Revert(ctx, v.meta(), "of-db", "db"))
+			v.wantPattern(t, "db", 1)
+			if to == "old" {
+				mustSucceed(t, v.Revert(ctx, v.meta(), "of-old", "old"))
+				v.wantPattern(t, "old", 0)
+			}
+		})
+	}
+}
+
+func TestRescuedSnapshotTellsNoOrigin(t *testing.T) {
+	t.Parallel()
+	v := newChainVolume(t)
+	v.patternImage(t, "a", 1)
+	v.takeSnapshot(t, "s", "a")
+	id := path.Base(path.Dir(v.chainFiles(t, "base")[0]))
+	v.inRoot(t, func(root string) error {
+		folder := root + "/.lunar/chained/"
+		mustSucceed(t, os.Rename(folder+"s/a", folder+"s/"+id))
+		return os.Rename(folder+"s", folder+"recovered-"+id)
+	})
+	v.nextTerm(t)
+	mustSucceed(t, v.LoseName("a", "7"))
+	v.wantRecovered(t, map[string]string{"7": "a"})
 }

@@ -89,6 +89,9 @@ func (c *Coordinator) inheritSnapshots() error {
 	}
 	if err := c.snapshots.ReleaseOtherSources(targets, c.keepNamelessSource); err != nil {
 		c.opts.Log.Warn("cannot release the source files of snapshots", "device", c.dev.Path, "err", err)
+		if c.history.repaired {
+			c.chains.Freeze() // the next mount must see the repair too, or it takes a nameless source for deleted
+		}
 	}
 	for _, s := range c.unfinished.all() {
 		c.finishInBackground(s)

@@ -2,7 +2,10 @@ package coordinator_test
 
 import (
 	"os"
+	"os/exec"
+	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -81,4 +84,84 @@ func TestUnfinishedSnapshotKeepsAnImageThatLostItsName(t *testing.T) {
 		t.Fatalf("lost+found has %d files", len(lost))
 	}
 	wantBytes(t, "the recovered image", lost[0], want)
+}
+
+func TestUnfinishedSnapshotStaysSealedUnderOwnRecords(t *testing.T) {
+	t.Parallel()
+	for name, change := range map[string]func(*testing.T, *chainVolume, protocol.ImageID){
+		"origin": func(t *testing.T, v *chainVolume, _ protocol.ImageID) {
+			mustSucceed(t, v.SetOrigin("a", ""))
+			nextTick()
+			v.SweepOrigins()
+			mustSucceed(t, v.checkOrigin("a"))
+		},
+		"superseded": func(t *testing.T, v *chainVolume, id protocol.ImageID) {
+			mustSucceed(t, v.MarkSuperseded(ctx, "a", id, "other/a"))
+		},
+		"new chain": func(t *testing.T, v *chainVolume, _ protocol.ImageID) {
+			v.reflink.Store(false)
+			v.takeSnapshot(t, "chained", "a")
+		},
+		"removed chain": func(t *testing.T, v *chainVolume, _ protocol.ImageID) {
+			v.reflink.Store(false)
+			v.takeSnapshot(t, "chained", "a")
+			nextTick()
+			v.dropSnapshot(t, "chained")
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			v, a := withUnfinishedSnapshot(t, "a")
+			change(t, v, a.call.Image)
+			mustSucceed(t, v.SyncAndShutDown())
+			v.nextTerm(t, finishingOnDemand)
+			if got := v.unfinished(t); !slices.Contains(got, "a@s") {
+				t.Fatalf("the unfinished snapshots are %q, and the discarded ones %q", got, v.DiscardedSnapshots())
+			}
+			v.wantSnapshot(t, "s", pattern(mib, 1))
+		})
+	}
+}
+
+// A change that lifts only the seal of the chain breaks that of an unfinished snapshot.
+func TestSealsAreLiftedTogether(t *testing.T) {
+	t.Parallel()
+	files, err := filepath.Glob("*.go")
+	if err != nil || !slices.Contains(files, "seals.go") {
+		t.Fatal("the sources are missing:", err)
+	}
+	for _, name := range files {
+		source, err := os.ReadFile(name)
+		mustSucceed(t, err)
+		if name != "seals.go" && strings.Contains(string(source), "chains."+"Unsealed") {
+			t.Errorf("%s lifts only the seal of the chain: use Coordinator.unsealed", name)
+		}
+	}
+}
+
+func TestImageOfAnUnfinishedSnapshotOutlastsAFailedRescue(t *testing.T) {
+	t.Parallel()
+	v, _ := withUnfinishedSnapshot(t, "vms/a")
+	changeFolder := func(flag string) {
+		root, err := v.MountFD()
+		mustSucceed(t, err)
+		defer root.Close()
+		cmd := exec.Command("chattr", flag, "/proc/self/fd/3/lost+found")
+		cmd.ExtraFiles = []*os.File{root}
+		if out, err := cmd.CombinedOutput(); err != nil {
+			t.Fatalf("chattr: %v: %s", err, out)
+		}
+	}
+	v.inRoot(t, func(root string) error { return os.Mkdir(root+"/lost+found", 0o700) })
+	changeFolder("+i")
+	v.repairByHand(t, func() { v.wipeInode(t, "/vms") })
+	v.wantRecovered(t, nil)
+	changeFolder("-i")
+	v.image(t, "b", mib)
+	v.takeSnapshot(t, "later", "b") // a snapshot sets the volume's marker too
+	v.nextTerm(t)
+	lost := v.lostFiles(t)
+	if len(lost) != 1 {
+		t.Fatalf("lost+found has %d files", len(lost))
+	}
+	wantBytes(t, "the recovered image", lost[0], pattern(mib, 1))
 }

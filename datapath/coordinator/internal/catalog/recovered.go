@@ -77,9 +77,8 @@ func (tr *Tree) isInternal(f *os.File, entry *protocol.File, origin string) (boo
 	return tr.fs.Type() == filesystem.XFS && (entry.Used == 0 || chain.IsLayerSize(entry.Size, tr.fs.BlockSize())), nil
 }
 
-// PutBack durably renames the recovered image id to a path that is free. home is the path that it had. The snapshots
-// there follow it. If there are none, home may be wrong, so the image becomes the owner of the snapshots at its new
-// path.
+// PutBack durably renames the recovered image id to a path that is free. The snapshots at home follow it, unless
+// another image is there. If home is to, the image becomes the owner of the snapshots at that path.
 func (tr *Tree) PutBack(id protocol.ImageID, from, home, to string) error {
 	source, err := tr.sourceFolder(protocol.Meta{Image: id}, from)
 	if err != nil {
@@ -103,11 +102,8 @@ func (tr *Tree) PutBack(id protocol.ImageID, from, home, to string) error {
 	r := &renameIntent{From: home, To: to, ID: id}
 	if tr.IDAt(home) != 0 { // the snapshots there are another image's
 		r.Orphan, err = ss.filesAt(to)
-	} else if err = ss.planSnapshots(r); err == nil && len(r.Move) == 0 {
-		if err := ss.checkNotAwaited(r.Orphan, id); err != nil {
-			return err
-		}
-		return rename()
+	} else {
+		err = ss.planSnapshots(r)
 	}
 	if err != nil {
 		return err
@@ -139,15 +135,31 @@ func (tr *Tree) makeFolderLike(dir, like string) error {
 	return filesystem.SetOwnerAndMode(folder, protocol.NewFile{Mode: model.Mode, UID: model.UID, GID: model.GID})
 }
 
-// checkNotAwaited refuses to take files from the recovered image whose snapshots they are, unless that image is except.
-func (ss *SnapshotStore) checkNotAwaited(files []snapshotFile, except protocol.ImageID) error {
-	files, err := ss.withoutOrphans(files)
-	if err != nil || len(files) == 0 || ss.CheckNotAwaited == nil {
-		return err
+// OwnedPathsAt returns the paths of the snapshots' files at or below p that are no orphans.
+func (ss *SnapshotStore) OwnedPathsAt(p string) ([]string, error) {
+	if err := ss.FinishRename(); err != nil {
+		return nil, err
 	}
-	var paths []string
+	files, err := ss.filesAt(p)
+	if err != nil {
+		return nil, err
+	}
+	return ss.ownedPaths(files)
+}
+
+func (ss *SnapshotStore) ownedPaths(files []snapshotFile) (paths []string, err error) {
+	files, err = ss.withoutOrphans(files)
 	for _, s := range files {
 		paths = append(paths, s.Path)
+	}
+	return paths, err
+}
+
+// checkNotAwaited refuses to take files from the recovered image whose snapshots they are, unless that image is except.
+func (ss *SnapshotStore) checkNotAwaited(files []snapshotFile, except protocol.ImageID) error {
+	paths, err := ss.ownedPaths(files)
+	if err != nil || len(paths) == 0 || ss.CheckNotAwaited == nil {
+		return err
 	}
 	return ss.CheckNotAwaited(paths, except)
 }

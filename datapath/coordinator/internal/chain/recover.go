@@ -7,6 +7,7 @@ import (
 	"path"
 	"slices"
 	"strconv"
+	"strings"
 
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
@@ -195,7 +196,16 @@ func (ch *chain) mayBeTrimmed() bool {
 }
 
 // RecoveredName returns the name for the snapshot of a stub whose own name is unknown or taken.
-func RecoveredName(stub protocol.ImageID) string { return "recovered-" + chainName(stub) }
+func RecoveredName(stub protocol.ImageID) string { return recoveredPrefix + chainName(stub) }
+
+const recoveredPrefix = "recovered-"
+
+// IsRecoveredName reports whether a snapshot's name is a RecoveredName.
+func IsRecoveredName(name string) bool {
+	rest, hasPrefix := strings.CutPrefix(name, recoveredPrefix)
+	_, isID := parseChainName(rest)
+	return hasPrefix && isID
+}
 
 // rescue puts a stub that has lost its snapshot's name into lost+found, from where its origin leads back.
 func (p *point) rescue(stub *os.File) error {
