@@ -217,7 +217,7 @@ func (a *moveAttempt) withCopy(
 // shares only with the points before it.
 func (a *moveAttempt) restartForSnapshots(ctx context.Context) error {
 	snapshots, err := a.coordinator.OwnSnapshots(ctx, a.move.From.Path)
-	lacksCopy := func(s protocol.Snapshot) bool { return a.copies[a.copyPath(s.ID)] == 0 }
+	lacksCopy := func(s protocol.Snapshot) bool { return !s.Unverified && a.copies[a.copyPath(s.ID)] == 0 }
 	if err != nil || !slices.ContainsFunc(snapshots, lacksCopy) || a.restarts == maxRestarts {
 		return err
 	}
