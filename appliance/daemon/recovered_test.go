@@ -215,3 +215,58 @@ func TestReplicaWaitsForARecoveredImage(t *testing.T) {
 		t.Errorf("the next point: %+v", point)
 	}
 }
+
+// The LUN of new.img has the identity of old.img. stale.img records the path of the LUN of gone.img.
+func TestRecoveredImageDoesNotGoToAnotherLUN(t *testing.T) {
+	b, device := newBackupNode(t, "old.img", "new.img", "stale.img", "gone.img")
+	ctx := t.Context()
+	_, err := b.client.CreateTarget(ctx, iqn)
+	must(t, err)
+	const naa = "60014051111111111111111111111111"
+	_, err = b.client.Map(ctx, iqn, api.Map{Image: "Volume1/old.img", NAA: naa})
+	must(t, err)
+	must(t, b.client.Unmap(ctx, iqn, 0))
+	for _, m := range []api.Map{{Image: "Volume1/new.img", NAA: naa}, {Image: "Volume1/gone.img"}} {
+		_, err = b.client.Map(ctx, iqn, m)
+		must(t, err)
+	}
+	b.whileStopped(device, func(root string) {
+		must(t, os.Remove(root+"/new.img"))
+		must(t, os.Remove(root+"/gone.img"))
+		must(t, unix.Setxattr(root+"/stale.img", "trusted.lunar.origin", []byte("gone.img"), 0))
+		moveToLostAndFound(t, root, "*.img")
+	})
+	all := b.wantRecovered("gone.img", "old.img")
+	if done, err := b.client.RecoverImages(ctx, "Volume1", api.RecoverImages{}); err != nil || len(done.Left) != 2 {
+		t.Fatalf("%+v, %v", done, err)
+	}
+	for _, name := range []string{"Volume1/old.img", "Volume1/new.img"} {
+		_, err = b.client.Image(ctx, name)
+		apitest.WantRefusal(t, err, api.Busy, "image recover")
+	}
+	_, err = b.client.ChangeImage(ctx, all[1].Name(), api.ChangeImage{Name: "Volume1/old.img"})
+	must(t, err)
+}
+
+func TestFailoverBesideAManifestThatCannotGoBack(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
+	near, far := newSites(t)
+	near.createReplica(pausedReplica())
+	older := near.runReplica()
+	near.runReplica()
+	far.whileStopped(far.volumeDevice(), func(root string) {
+		if moved := moveToLostAndFound(t, root, ".lunar-replicas/*/points/"+older.Name+"_*"); len(moved) != 1 {
+			t.Fatal("the manifests of the older point are", moved)
+		}
+		if out, err := exec.Command("chattr", "+i", root+"/lost+found").CombinedOutput(); err != nil {
+			t.Fatalf("chattr: %v: %s", err, out)
+		}
+	})
+	r, err := far.client.FailoverReplica(t.Context(), "vm", api.FailoverReplica{Unplanned: true})
+	must(t, err)
+	if !strings.Contains(fmt.Sprint(r.Warnings), "--point "+older.Name) {
+		t.Errorf("the older point is not reported as kept: %q", r.Warnings)
+	}
+}

@@ -42,23 +42,40 @@ func (tbl *Table) mappingsWhere(match func(*records.LUN) bool) []api.Mapping {
 	return out
 }
 
-// FindOrigins gives each recovered image of a volume whose identity a LUN has the path of that LUN.
-func (tbl *Table) FindOrigins(volumeID string, all []protocol.RecoveredImage) {
-	paths := map[string]string{}
+// RecoveredImage is a recovered image with what the LUNs tell about it.
+type RecoveredImage struct {
+	protocol.RecoveredImage
+
+	LUNPath string // the path of the LUN that has its identity, if there is one
+	// Disputed means that the LUNs contradict Origin. Either may be wrong: an origin can be outdated, and an identity
+	// can be given to another image.
+	Disputed bool
+}
+
+// FindOrigins compares the recovered images of a volume with its LUNs. An image without an origin gets its LUNPath.
+func (tbl *Table) FindOrigins(volumeID string, all []protocol.RecoveredImage) []RecoveredImage {
+	paths, mapped := map[string]string{}, map[string]bool{}
 	tbl.mu.RLock()
 	defer tbl.mu.RUnlock()
 	for _, t := range tbl.targets {
 		for _, l := range t.luns {
 			if l.record.VolumeID == volumeID {
 				paths[l.record.NAA] = l.record.Path
+				mapped[l.record.Path] = true
 			}
 		}
 	}
-	for i, r := range all {
+	out := make([]RecoveredImage, len(all))
+	for i := range all {
+		r := &out[i]
+		r.RecoveredImage = all[i]
 		if id, _ := parseDiskID(r.Disk, r.ID); id.NAA != "" {
-			all[i].Origin = cmp.Or(paths[id.NAA], r.Origin)
+			r.LUNPath = paths[id.NAA]
 		}
+		r.Origin = cmp.Or(r.Origin, r.LUNPath)
+		r.Disputed = r.Origin != r.LUNPath && (r.LUNPath != "" || mapped[r.Origin])
 	}
+	return out
 }
 
 // CheckNotMapped refuses an image that a LUN maps, and a folder that contains one. The change lock

@@ -13,6 +13,7 @@ import (
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/internal/terminal"
 	"lunar/appliance/internal/words"
+	"lunar/appliance/node/export"
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/volumes"
 	"lunar/appliance/service/problemkind"
@@ -45,19 +46,19 @@ func (svc *Service) recoveredOn(ctx context.Context, volume string) ([]api.Recov
 	return out, err
 }
 
-// listRecovered prefers the path in the record of a LUN that has the image's identity to the origin on the volume.
+// listRecovered adds what the LUNs tell about the recovered images.
 func (svc *Service) listRecovered(
 	ctx context.Context, v *volumes.Volume, att *volumes.Attachment,
-) ([]protocol.RecoveredImage, error) {
+) ([]export.RecoveredImage, error) {
 	all, err := att.IO.Recovered(ctx)
-	if len(all) > 0 {
-		svc.exports.FindOrigins(v.ID, all)
+	if len(all) == 0 {
+		return nil, err
 	}
-	return all, err
+	return svc.exports.FindOrigins(v.ID, all), err
 }
 
 // obstacleOf says why an image cannot simply go back to its origin, which that many recovered images have.
-func obstacleOf(ctx context.Context, att *volumes.Attachment, r protocol.RecoveredImage, claims int) string {
+func obstacleOf(ctx context.Context, att *volumes.Attachment, r export.RecoveredImage, claims int) string {
 	switch {
 	case r.Unreadable():
 		return "it cannot be read"
@@ -69,6 +70,10 @@ func obstacleOf(ctx context.Context, att *volumes.Attachment, r protocol.Recover
 		return "another recovered image has had the same path"
 	case isTaken(ctx, att, r.Origin):
 		return "another file has its former path"
+	case r.Disputed && r.LUNPath != "":
+		return "the LUN with its identity has another path, " + r.LUNPath
+	case r.Disputed:
+		return "it lacks the identity of the LUN at its former path"
 	}
 	return ""
 }
@@ -175,7 +180,7 @@ func (svc *Service) checkNotRecovered(
 	if err != nil {
 		return err
 	}
-	i := slices.IndexFunc(all, func(r protocol.RecoveredImage) bool { return r.Origin == path })
+	i := slices.IndexFunc(all, func(r export.RecoveredImage) bool { return r.Origin == path || r.LUNPath == path })
 	if i < 0 || path == "" || isTaken(ctx, att, path) {
 		return nil
 	}
