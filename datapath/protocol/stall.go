@@ -190,22 +190,22 @@ func (g *WriteGate) Notify(n StallNotice, now time.Time) {
 }
 
 // Blocked returns where writes must wait at now, given the node's own stalls, or nil if nowhere. Unless until is
-// zero, more is blocked from then on.
+// zero, more is blocked from then on. The result shares own.
 func (g *WriteGate) Blocked(own Stalls, now time.Time) (b *BlockedWrites, until time.Time) {
-	b = &BlockedWrites{ranges: Stalls{}}
-	b.ranges.AddAll(own)
-	b.ranges.AddAll(g.stalls)
+	b = &BlockedWrites{own: own, others: g.stalls}
 	switch {
 	case g.informed && len(g.unknown) == 0:
 	case now.Before(g.graceEnd):
 		until = g.graceEnd
 	default:
 		b.all = !g.informed
+		b.others = Stalls{}
+		maps.Copy(b.others, g.stalls)
 		for _, id := range g.unknown {
-			b.ranges[id] = layout.Ranges{Everywhere}
+			b.others[id] = layout.Ranges{Everywhere}
 		}
 	}
-	if !b.all && len(b.ranges) == 0 {
+	if !b.all && len(b.own) == 0 && len(b.others) == 0 {
 		return nil, until
 	}
 	return b, until
@@ -213,16 +213,17 @@ func (g *WriteGate) Blocked(own Stalls, now time.Time) (b *BlockedWrites, until 
 
 // BlockedWrites says where a node must not begin a write or an unmap. It is immutable.
 type BlockedWrites struct {
-	all    bool
-	ranges Stalls
+	all         bool
+	own, others Stalls
 }
 
 // Blocks reports whether a write to r of an image must wait. b may be nil. It does not allocate.
 func (b *BlockedWrites) Blocks(id ImageID, r layout.Range) bool {
-	if b == nil {
-		return false
-	}
-	ranges := b.ranges[id]
+	return b != nil && (b.all || b.own.overlaps(id, r) || b.others.overlaps(id, r))
+}
+
+func (s Stalls) overlaps(id ImageID, r layout.Range) bool {
+	ranges := s[id]
 	i := ranges.IndexAfter(r.Off)
-	return b.all || i < len(ranges) && ranges[i].Overlaps(r)
+	return i < len(ranges) && ranges[i].Overlaps(r)
 }

@@ -3,6 +3,7 @@ package volume
 import (
 	"context"
 	"errors"
+	"maps"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -27,6 +28,7 @@ var stallReports atomic.Uint64
 type stallTracker struct {
 	v         *Volume
 	blocked   atomic.Pointer[protocol.BlockedWrites] // nil while no write must wait
+	resuming  atomic.Bool                            // resumeImages is about to run
 	exchanges sync.WaitGroup
 
 	mu         sync.Mutex // guards the fields below; lanes take it, so nothing waits under it
@@ -86,10 +88,15 @@ func (s *stallTracker) setOwn(at imageLane, stalled layout.Ranges) {
 	if len(stalled) == 0 {
 		delete(s.byLane, at)
 	}
-	s.own = protocol.Stalls{}
-	for at, ranges := range s.byLane {
-		s.own.Add(at.im.id, ranges...)
+	own := make(protocol.Stalls, len(s.own)) // reports and lanes share the previous map
+	maps.Copy(own, s.own)
+	delete(own, at.im.id)
+	for other, ranges := range s.byLane {
+		if other.im.id == at.im.id {
+			own.Add(at.im.id, ranges...)
+		}
 	}
+	s.own = own
 	s.publish()
 	s.unreported = true
 	s.restart()
@@ -98,8 +105,8 @@ func (s *stallTracker) setOwn(at imageLane, stalled layout.Ranges) {
 // publish stores what is blocked now, and restarts the writes that need not wait any more. The caller holds mu.
 func (s *stallTracker) publish() {
 	blocked, until := s.gate.Blocked(s.own, time.Now())
-	if s.blocked.Swap(blocked) != nil && s.v.parked.Load() > 0 {
-		go s.v.resumeImages()
+	if s.blocked.Swap(blocked) != nil && s.v.parked.Load() > 0 && !s.resuming.Swap(true) {
+		go s.resumeImages()
 	}
 	if s.grace != nil {
 		s.grace.Stop()
@@ -117,8 +124,9 @@ func (s *stallTracker) endGrace() {
 	s.publish()
 }
 
-func (v *Volume) resumeImages() {
-	for _, im := range v.openImages() {
+func (s *stallTracker) resumeImages() {
+	s.resuming.Store(false) // first, so that a later change starts another run
+	for _, im := range s.v.openImages() {
 		im.resume()
 	}
 }
