@@ -88,7 +88,7 @@ func (x *stallExchange) recordSilence(node protocol.NodeID, number uint64, h hel
 		case !h.any && !x.table.Awaits(node):
 			x.table.Forget(node)
 		default:
-			x.table.SetSilent(node, h.granted)
+			x.table.SetSilent(node, h.writable)
 			silent = true
 		}
 	})
@@ -125,15 +125,22 @@ func (c *Coordinator) ExchangeStalls(
 	}
 }
 
+// ExpectNoStalls records that a node's process reports no stalled writes, so that no write waits for its report.
+// Until 0.10: nodes of release 0.8 report none.
+func (c *Coordinator) ExpectNoStalls(node protocol.NodeID) { c.stalls.acknowledge(node) }
+
 // watchSilence follows the end of a node's call, until its next call (SilenceIsUnknown). A node whose silence blocks
-// the other nodes' writes is fenced like one that answers no recall.
+// the other nodes' writes is fenced like one that answers no recall. Fencing would free no write during a handover, for
+// which healthy nodes fall silent, or while the array is down.
 func (c *Coordinator) watchSilence(node protocol.NodeID, number uint64) {
 	for began := time.Now(); clock.Sleep(c.term.ctx, silenceCheck) == nil && c.stalls.isLatest(node, number); {
 		held := c.images.heldBy(node)
 		if !c.stalls.recordSilence(node, number, held) {
 			return
 		}
-		if len(held.granted) > 0 && c.opts.Fence != nil && time.Since(began) >= c.opts.RecallTimeout {
+		if c.term.handingOver.Load() || c.opts.arrayDown() {
+			began = time.Now()
+		} else if held.granted && c.opts.Fence != nil && time.Since(began) >= c.opts.RecallTimeout {
 			c.fencer.fence(node)
 		}
 	}
@@ -141,32 +148,36 @@ func (c *Coordinator) watchSilence(node protocol.NodeID, number uint64) {
 
 // heldImages says which images a node has open.
 type heldImages struct {
-	any     bool
-	granted []protocol.ImageID // sorted; the node is remote, and may write them directly
+	any      bool
+	writable []protocol.ImageID // sorted; the node may write them without a call to the coordinator
+	granted  bool               // it may do so as a remote node
 }
 
 func (set *imageSet) heldBy(node protocol.NodeID) (held heldImages) {
 	for _, im := range set.all() {
-		open, granted := im.isHeldBy(node)
+		open, writable, remote := im.isHeldBy(node)
 		held.any = held.any || open
-		if granted {
-			held.granted = append(held.granted, im.id)
+		if writable {
+			held.writable = append(held.writable, im.id)
+			held.granted = held.granted || remote
 		}
 	}
-	slices.Sort(held.granted)
+	slices.Sort(held.writable)
 	return held
 }
 
-// isHeldBy reports whether a node has the image open, and whether it is a remote node that may have write access.
-func (im *image) isHeldBy(node protocol.NodeID) (open, granted bool) {
+// isHeldBy reports whether a node has the image open, whether it may write without a call to the coordinator, and
+// whether it is remote. A local holder writes to the file, and only its own node knows of those writes.
+func (im *image) isHeldBy(node protocol.NodeID) (open, writable, remote bool) {
 	im.mu.Lock()
 	defer im.mu.Unlock()
 	for _, h := range im.holders {
 		if h.node == node {
-			return true, h.local == nil && !im.readOnly && im.table.Granted(protocol.Everywhere)
+			remote = h.local == nil
+			return true, !im.readOnly && (!remote || im.table.Granted(protocol.Everywhere)), remote
 		}
 	}
-	return false, false
+	return false, false, false
 }
 
 // sharedWrites tracks an image's writes that only share their range, so that a newer write could overtake them.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 
 	"lunar/datapath/protocol"
 )
@@ -17,6 +18,8 @@ type termState struct {
 	cancel     context.CancelFunc
 	barrier    chan struct{}  // closed when changes may run
 	background sync.WaitGroup // goroutines that end with ctx
+
+	handingOver atomic.Bool // see AnnounceHandover
 
 	mu     sync.Mutex // guards the fields below
 	nodes  *protocol.Term

@@ -47,7 +47,7 @@ func (v *Volume) FollowAndNotify(ctx context.Context, c protocol.Coordinator, an
 		return fmt.Errorf("volume %s: acknowledge epoch %d: %w", v.opts.Name, t.epoch, err)
 	}
 	v.hasFollowed.Store(true)
-	v.sendDetaches(ctx, t)
+	v.SendDetaches(ctx, c)
 	_, _ = v.Space(ctx) // learns whether I/O can be direct; later calls repeat it
 	v.opts.Log.Info("coordinator followed", "volume", v.opts.Name, "epoch", t.epoch, "images", len(images), "took", time.Since(began))
 	return nil
@@ -113,20 +113,22 @@ func (v *Volume) beginTerm(ctx context.Context, c protocol.Coordinator) (*term, 
 	return t, images, nil
 }
 
-// sendDetaches detaches the images that were closed without a coordinator, if the same one is back.
-func (v *Volume) sendDetaches(ctx context.Context, t *term) {
+// SendDetaches detaches the images that were attached at c and closed without a coordinator, and forgets those of other
+// coordinators. Call it before leaving c for good, or the other nodes' writes to these images wait for this node.
+func (v *Volume) SendDetaches(ctx context.Context, c protocol.Coordinator) {
 	v.mu.Lock()
 	all := v.unsentDetaches
 	v.unsentDetaches = nil
 	v.mu.Unlock()
-	for _, a := range all {
-		if a.epoch != t.epoch || a.coordinator != t.c {
-			continue
+	inParallel(len(all), func(i int) {
+		a := all[i]
+		if a.epoch != c.Epoch() || a.coordinator != c {
+			return
 		}
-		if err := t.c.Detach(ctx, a.call, a.holder); err != nil {
+		if err := c.Detach(ctx, a.call, a.holder); err != nil {
 			v.opts.Log.Warn("image not closed at the coordinator", "image", a.im.path, "err", err)
 		}
-	}
+	})
 }
 
 // follow attaches an image under t. If it returns nil, no I/O uses an older view any more.

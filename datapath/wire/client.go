@@ -121,7 +121,7 @@ func (c *Client) hello(linkID uint64) *wirepb.FromNode {
 	defer c.mu.Unlock()
 	return &wirepb.FromNode{Received: c.received, Body: &wirepb.FromNode_Hello{Hello: &wirepb.Hello{
 		Volume: c.opts.Volume, Epoch: c.opts.Epoch, Node: string(c.opts.Node), Incarnation: c.opts.Incarnation,
-		Holders: slices.Sorted(maps.Keys(c.attached)), Session: c.session, Link: linkID,
+		Holders: slices.Sorted(maps.Keys(c.attached)), Session: c.session, Link: linkID, ReportsStalls: true,
 	}}}
 }
 

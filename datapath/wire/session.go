@@ -77,6 +77,9 @@ func (s *nodeSession) switchTurn(ctx context.Context, t *sessionTurn, hello *wir
 	if err := s.coord.Hello(ctx, s.key.node, hello.GetIncarnation()); err != nil {
 		return err
 	}
+	if c, ok := s.coord.(stallAwaiter); ok && !hello.GetReportsStalls() {
+		c.ExpectNoStalls(s.key.node)
+	}
 	s.pruneHolders(ctx, hello)
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
 	"google.golang.org/protobuf/proto"
 
 	"lunar/datapath/layout"
@@ -96,6 +98,42 @@ func TestStallsOfAnOlderCoordinator(t *testing.T) {
 	c := newTestServer(t).client()
 	if _, err := c.ExchangeStalls(ctx, "n2", protocol.StallReport{Epoch: 5}); !errors.Is(err, unix.EOPNOTSUPP) {
 		t.Error(err)
+	}
+}
+
+// awaitingCoordinator records the nodes of which it expects no report.
+type awaitingCoordinator struct {
+	*fakeCoordinator
+	excused chan protocol.NodeID
+}
+
+func (c *awaitingCoordinator) ExpectNoStalls(node protocol.NodeID) { c.excused <- node }
+
+// TestStallsOfAnOlderNode checks that only the Hello of release 0.8 ends the wait for a node's report.
+func TestStallsOfAnOlderNode(t *testing.T) {
+	c := &awaitingCoordinator{fakeCoordinator: newFakeCoordinator(5), excused: make(chan protocol.NodeID, 8)}
+	p := newTestServer(t, func(o *ServerOptions) {
+		o.Lookup = func(string, uint64) (Backend, error) { return c, nil }
+	})
+	if _, err := p.client().Space(ctx); err != nil {
+		t.Fatal(err)
+	}
+	conn, err := grpc.NewClient(p.addr, grpc.WithTransportCredentials(credentials.NewTLS(p.ca.Config(t, "n3"))))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	stream, err := wirepb.NewLayoutsClient(conn).Session(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	hello := &wirepb.Hello{Volume: "v", Epoch: 5, Node: "n3", Incarnation: 1}
+	if err := stream.Send(&wirepb.FromNode{Body: &wirepb.FromNode_Hello{Hello: hello}}); err != nil {
+		t.Fatal(err)
+	}
+	eventually.True(t, "the end of a wait", func() bool { return len(c.excused) > 0 })
+	if node := <-c.excused; node != "n3" {
+		t.Errorf("no report is expected of %s", node)
 	}
 }
 

@@ -224,6 +224,22 @@ func (pt *Participant) renewIfExpelled(err error, c elections.Coordinator) {
 	}
 }
 
+// detachLimit bounds the wait of a volume that goes offline for a coordinator that does not answer.
+const detachLimit = time.Second
+
+// sendDetaches tells a remote coordinator of the images that were closed while the volume did not follow it. ctx may
+// have ended.
+func (pt *Participant) sendDetaches(ctx context.Context) {
+	att, release := pt.v.TryBorrow()
+	defer release()
+	if att == nil || pt.remote == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), detachLimit)
+	defer cancel()
+	att.IO.SendDetaches(ctx, pt.remote.calls)
+}
+
 // unfollow closes the connections to a remote coordinator.
 func (pt *Participant) unfollow() {
 	if pt.remote == nil {

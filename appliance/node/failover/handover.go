@@ -19,6 +19,7 @@ import (
 func (pt *Participant) handOver(ctx context.Context, own *mountedTerm, req *handOverRequest) error {
 	began := time.Now()
 	pt.markIOPaused(began)
+	own.coord.AnnounceHandover()
 	recorded := make(chan error, 1) // the unmount is safe without waiting for this record
 	go func() { recorded <- recordStep(ctx, operation.RecordTimeout, own.term.Closing) }()
 	if att, release := pt.v.Borrow(); att != nil {

@@ -123,6 +123,7 @@ func (pt *Participant) run(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
+			pt.sendDetaches(ctx)
 			pt.unfollow()
 			return
 		case <-pt.wake:

@@ -178,8 +178,9 @@ type Hello struct {
 	Incarnation uint64                 `protobuf:"varint,4,opt,name=incarnation,proto3" json:"incarnation,omitempty"` // greater with each start of the node's process
 	// Holders are those that the node has attached or is attaching; it holds nothing by any other.
 	Holders       []uint32 `protobuf:"varint,5,rep,packed,name=holders,proto3" json:"holders,omitempty"`
-	Session       uint64   `protobuf:"varint,6,opt,name=session,proto3" json:"session,omitempty"` // that the node knows from a Welcome, or 0; numbers received are of that one
-	Link          uint64   `protobuf:"varint,7,opt,name=link,proto3" json:"link,omitempty"`       // the stream ends with this link; 0: the node pings on the stream
+	Session       uint64   `protobuf:"varint,6,opt,name=session,proto3" json:"session,omitempty"`                                  // that the node knows from a Welcome, or 0; numbers received are of that one
+	Link          uint64   `protobuf:"varint,7,opt,name=link,proto3" json:"link,omitempty"`                                        // the stream ends with this link; 0: the node pings on the stream
+	ReportsStalls bool     `protobuf:"varint,8,opt,name=reports_stalls,json=reportsStalls,proto3" json:"reports_stalls,omitempty"` // the node calls ExchangeStalls; release 0.8 does not
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -261,6 +262,13 @@ func (x *Hello) GetLink() uint64 {
 		return x.Link
 	}
 	return 0
+}
+
+func (x *Hello) GetReportsStalls() bool {
+	if x != nil {
+		return x.ReportsStalls
+	}
+	return false
 }
 
 type LinkPing struct {
@@ -4769,7 +4777,7 @@ const file_layouts_proto_rawDesc = "" +
 	"\x05hello\x18\x02 \x01(\v2\x14.lunar.wire.v1.HelloH\x00R\x05hello\x125\n" +
 	"\breturned\x18\x03 \x01(\v2\x17.lunar.wire.v1.ReturnedH\x00R\breturned\x12)\n" +
 	"\x04ping\x18\x04 \x01(\v2\x13.lunar.wire.v1.PingH\x00R\x04pingB\x06\n" +
-	"\x04body\"\xb3\x01\n" +
+	"\x04body\"\xda\x01\n" +
 	"\x05Hello\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x12\n" +
@@ -4777,7 +4785,8 @@ const file_layouts_proto_rawDesc = "" +
 	"\vincarnation\x18\x04 \x01(\x04R\vincarnation\x12\x18\n" +
 	"\aholders\x18\x05 \x03(\rR\aholders\x12\x18\n" +
 	"\asession\x18\x06 \x01(\x04R\asession\x12\x12\n" +
-	"\x04link\x18\a \x01(\x04R\x04link\":\n" +
+	"\x04link\x18\a \x01(\x04R\x04link\x12%\n" +
+	"\x0ereports_stalls\x18\b \x01(\bR\rreportsStalls\":\n" +
 	"\bLinkPing\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x16\n" +
 	"\x06sparse\x18\x02 \x01(\bR\x06sparse\"L\n" +

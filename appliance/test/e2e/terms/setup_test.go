@@ -47,6 +47,8 @@ type testSAN struct {
 	nodes []*node
 	epoch uint64
 
+	configure func(*coordinator.Options) // may be nil
+
 	mu      sync.Mutex // guards elected
 	elected *electedCoordinator
 }
@@ -196,6 +198,9 @@ func (s *testSAN) elect(on int) *electedCoordinator {
 		RecallTimeout: 10 * time.Second, Quiet: 100 * time.Millisecond, Log: testLogger(), Failed: func(err error) { l.failed <- err }}
 	for _, lane := range n.options.Lanes {
 		o.Lanes = append(o.Lanes, lane)
+	}
+	if s.configure != nil {
+		s.configure(&o)
 	}
 	c, err := coordinator.Open(ctx, n.dev, o)
 	s.must(err)

@@ -154,7 +154,8 @@ func TestStalledDirectWrites(t *testing.T) {
 	s := newStallingSAN(t, 3)
 	s.checkNewerChanges(clusterRoutes)
 	s.checkOtherIO()
-	s.checkSilentNode()
+	s.checkSilentNode(1)
+	s.checkSilentNode(0)
 	s.checkVacancy()
 	s.checkTakeover()
 }
@@ -244,16 +245,17 @@ func (s *stallingSAN) checkTakeover() {
 	s.must(<-followed)
 }
 
-// checkSilentNode stalls a direct write on a node that has lost its coordinator.
-func (s *stallingSAN) checkSilentNode() {
-	images := s.image("silent", false)
-	s.nodes[0].create("unshared", mib)
-	unshared := s.nodes[0].open("unshared")
-	stalled := s.stall(s.nodes[1], images[1], nil)
-	s.nodes[1].vol.Orphan()
+// checkSilentNode stalls a direct write on a node that has lost its coordinator. The coordinator's own node does so at
+// the start of a handover.
+func (s *stallingSAN) checkSilentNode(silent int) {
+	images := s.image(fmt.Sprint("silent", silent), false)
+	s.nodes[2].create(fmt.Sprint("unshared", silent), mib)
+	unshared := s.nodes[2].open(fmt.Sprint("unshared", silent))
+	stalled := s.stall(s.nodes[silent], images[silent], nil)
+	s.nodes[silent].vol.Orphan()
 	time.Sleep(protocol.UnknownGrace + retryAfter)
 	s.expectBlock(images, elsewhere, pattern(block, 1))
-	s.must(s.nodes[0].write(unshared, pattern(block, 4), 0))
+	s.must(s.nodes[2].write(unshared, pattern(block, 4), 0))
 
 	newer := inBackground(func() error { return newerChanges["write"].do(s.nodes[2], images[2]) })
 	time.Sleep(overtakeTime)
@@ -261,7 +263,7 @@ func (s *stallingSAN) checkSilentNode() {
 	s.must(<-stalled)
 	limit, cancel := context.WithTimeout(ctx, eventually.Limit)
 	defer cancel()
-	s.must(s.nodes[1].vol.Follow(limit, s.elected.linkFor(1)))
+	s.must(s.nodes[silent].vol.Follow(limit, s.elected.linkFor(silent)))
 	s.must(<-newer)
 	s.expectBlock(images, stalledAt, newerChanges["write"].want)
 }
