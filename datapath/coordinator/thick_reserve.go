@@ -221,7 +221,7 @@ func (c *Coordinator) reserveFor(name string, paths []string) error {
 	return nil
 }
 
-// largestMarked returns the path of the largest image that is marked thick, or "". A schedule leaves that one out first.
+// largestMarked returns the path of the largest image that is marked thick, or "". Schedules leave it out first.
 func (c *Coordinator) largestMarked(demand *reserveDemand, paths []string) (largest string) {
 	var size int64
 	for _, p := range paths {

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/coordinator"
+	"lunar/datapath/device/loopdev"
 	"lunar/datapath/protocol"
 	"lunar/internal/eventually"
 )
@@ -117,7 +118,8 @@ func TestShortageSparesAnUnverifiedSnapshot(t *testing.T) {
 }
 
 func (v *chainVolume) markThick(t *testing.T, p string) {
-	must(t, v.ChangeAttribute(ctx, v.meta(), p, protocol.AttributeChange{Name: protocol.ThickAttribute, Value: []byte("1")}))
+	mark := protocol.AttributeChange{Name: protocol.ThickAttribute, Value: []byte("1")}
+	must(t, v.ChangeAttribute(ctx, v.meta(), p, mark))
 }
 
 func agree(context.Context, protocol.Snapshot) bool { return true }
@@ -219,4 +221,29 @@ func TestMissingReserveIsMadeUp(t *testing.T) {
 		space, err := v.Space(ctx)
 		return err == nil && space.SnapshotReserve >= size
 	})
+}
+
+func TestReserveServesAnImageWhoseSnapshotIsUnreadable(t *testing.T) {
+	loopdev.NeedsDirect(t)
+	const size = 32 * mib
+	v := newChainVolume(t)
+	v.nextTerm(t, protectThick)
+	v.filledImage(t, pattern(size, 1))
+	v.markThick(t, "a")
+	v.image(t, "b"+padding, mib)
+	v.image(t, "c"+padding, mib)
+	v.takeSnapshot(t, "broken", "a", "b"+padding, "c"+padding)
+	large := protocol.CreateOptions{Size: (v.freeBytes(t) - 24*mib) &^ (mib - 1), Thick: true}
+	must(t, v.Create(ctx, v.meta(), "large", large))
+	v.nextTerm(t, protectThick, func(*coordinator.Options) {
+		mustSucceed(t, v.dev.WaitUnused(ctx))
+		v.wipeFolderBlock(t, "/.lunar/chained/broken")
+	})
+	a := v.attach(t, "a")
+	for off := int64(0); off < size; off += mib {
+		a.write(t, pattern(mib, 2), off)
+	}
+	if space, err := v.Space(ctx); err != nil || space.SnapshotReserve >= size {
+		t.Errorf("the reserve was not drawn on: %+v, %v", space, err)
+	}
 }

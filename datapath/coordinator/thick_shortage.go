@@ -151,7 +151,7 @@ func (im *image) giveUpSnapshots(ctx context.Context) (deleted bool) {
 	return deleted
 }
 
-// awaitOwners gives the owners of snapshots time to call OnShortage, which they do concurrently with a term's first I/O.
+// awaitOwners gives the owners of snapshots time to call OnShortage, which may follow a term's first I/O.
 func (c *Coordinator) awaitOwners(ctx context.Context) {
 	if c.ownersAwaited.Load() {
 		return
@@ -174,8 +174,8 @@ func (c *Coordinator) hasRelease(owner *protocol.SnapshotOwner) bool {
 	return ok
 }
 
-// mayGiveUp reports whether s is known to be a snapshot of this image, and not to be unverified. An unverified one may be
-// the only good copy, so only an administrator deletes it.
+// mayGiveUp reports whether s is known to be a snapshot of this image, and not to be unverified. An unverified one may
+// be the only good copy, so only an administrator deletes it.
 func (im *image) mayGiveUp(ctx context.Context, s protocol.Snapshot) bool {
 	return im.isSourceOf(ctx, s) && im.c.examinePoint(&s) && !s.Unverified
 }

@@ -153,8 +153,8 @@ func OnlyUnfinished(all []Snapshot) []Snapshot {
 	return slices.DeleteFunc(all, func(s Snapshot) bool { return !s.Unfinished })
 }
 
-// NoReserveFor is the part of a snapshot's error that names the thick image for which space is lacking. Callers on other
-// nodes recognize the image by it.
+// NoReserveFor is the part of a snapshot's error that names the thick image for which space is lacking. Callers on
+// other nodes recognize the image by it.
 func NoReserveFor(path string) string {
 	return "for a snapshot of the thick image " + path + ", which needs space to be overwritten once"
 }

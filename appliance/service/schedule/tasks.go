@@ -251,7 +251,8 @@ func withoutRefused(paths []string, take func([]string) error) (rest []string, e
 		if err = take(paths); api.CodeOf(err) != api.Full || len(paths) == 1 {
 			return paths, err
 		}
-		i := slices.IndexFunc(paths, func(p string) bool { return strings.Contains(err.Error(), protocol.NoReserveFor(p)) })
+		isNamed := func(p string) bool { return strings.Contains(err.Error(), protocol.NoReserveFor(p)) }
+		i := slices.IndexFunc(paths, isNamed)
 		if i < 0 {
 			return paths, err
 		}
