@@ -257,6 +257,9 @@ func (s *snapshotBuilder) add(p string, open snapshotSource, chained bool) error
 	if chained && (s.copies || !c.chains.IsUnreadable(st.ID)) { // else a clone keeps backups going
 		return s.addPoint(source, st, target)
 	}
+	if !isUsers(protocol.OwnerOf(s.name)) {
+		noteSource(target, st.ID)
+	}
 	k, err := c.newClone(source, target)
 	k.pledge = &clonePledge{}
 	if s.made.clones = append(s.made.clones, k); err != nil {

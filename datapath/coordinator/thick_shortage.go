@@ -2,11 +2,15 @@ package coordinator
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
+	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
@@ -180,14 +184,20 @@ func (im *image) mayGiveUp(ctx context.Context, s protocol.Snapshot) bool {
 	return im.isSourceOf(ctx, s) && im.c.examinePoint(&s) && !s.Unverified
 }
 
-// isSourceOf reports whether s is known to be a snapshot of this image. A reflink snapshot with another path is not,
-// even if the image was renamed: it could as well be the last copy of a deleted clone.
+// isSourceOf reports whether s is known to be a snapshot of this image. Neither an equal size nor shared blocks
+// prove that for a reflink snapshot with another path: it could be the last copy of a deleted clone.
 func (im *image) isSourceOf(ctx context.Context, s protocol.Snapshot) bool {
 	c := im.c
 	if id, isPoint := c.chains.ChainOf(s.ID); isPoint {
 		return id == im.id
 	}
-	if !im.shares.Load() || protocol.IsWorkFile(s.Path) || c.tree.IDAt(s.Path) != im.id {
+	if !im.shares.Load() || protocol.IsWorkFile(s.Path) {
+		return false
+	}
+	if c.notedSource(s) == im.id {
+		return true
+	}
+	if c.tree.IDAt(s.Path) != im.id {
 		return false
 	}
 	if !protocol.ReplicaSnapshots.Owns(s.Name) {
@@ -201,6 +211,29 @@ func (im *image) isSourceOf(ctx context.Context, s protocol.Snapshot) bool {
 	}
 	now, err := c.sampleVersion(ctx, c.fileVersion(FileRef{Path: s.Path, ID: im.id}, false))
 	return err == nil && now.Shared(&then) > 0
+}
+
+// sourceAttribute has the ID of the image of a reflink snapshot of a backup or replica, which keeps its path when the
+// image is renamed. Converted snapshots and those of release 0.8 lack it.
+const sourceAttribute = "trusted.lunar.of"
+
+func noteSource(target *os.File, id protocol.ImageID) {
+	value := binary.BigEndian.AppendUint64(nil, uint64(id))
+	_ = unix.Fsetxattr(int(target.Fd()), sourceAttribute, value, 0) // without it, the snapshot is at worst kept
+}
+
+// notedSource returns the ID that noteSource has stored, or 0.
+func (c *Coordinator) notedSource(s protocol.Snapshot) protocol.ImageID {
+	f, st, err := c.snapshots.OpenImage(s.Name, s.Path)
+	if err != nil {
+		return 0
+	}
+	defer func() { _ = f.Close() }()
+	var value [8]byte
+	if n, err := unix.Fgetxattr(int(f.Fd()), sourceAttribute, value[:]); err != nil || n != len(value) || st.ID != s.ID {
+		return 0
+	}
+	return protocol.ImageID(binary.BigEndian.Uint64(value[:]))
 }
 
 func (c *Coordinator) giveUpSnapshot(ctx context.Context, s protocol.Snapshot) (gone bool, err error) {
