@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -56,7 +57,10 @@ const logBlock = 512
 func readLogBlock(dev *device.Device, off int64) (block logHeader, err error) {
 	p := AlignedBuffer(max(dev.LogicalBlock, logBlock))
 	within := off % int64(len(p))
-	for range ioTries {
+	for try := range ioTries {
+		if try > 0 {
+			time.Sleep(ioPause)
+		}
 		if _, err = dev.ReadAt(p, off-within); err == nil {
 			return p[within:][:logBlock], nil
 		}
@@ -123,8 +127,10 @@ func originOf(first, other logHeader) string {
 
 // LogDiscarded reports whether XFS's log was replaced by an empty one since the last AcceptLog, so that committed changes
 // may be lost. That includes an interrupted xfs_repair -L, and xfs_admin -U. Call it before the volume is changed.
+//
+// An unreadable origin is no evidence, and is never accepted: the next mount that can read it decides.
 func (m *Mount) LogDiscarded() (bool, error) {
-	if m.logOrigin == noOrigin {
+	if m.logOrigin == noOrigin || m.logOrigin == unknownOrigin {
 		return false, nil
 	}
 	accepted, err := m.acceptedOrigin()
@@ -159,24 +165,23 @@ func (m *Mount) acceptedOrigin() (string, error) {
 
 // AcceptLog makes LogDiscarded false for later mounts. The caller has durably acted on its result.
 func (m *Mount) AcceptLog() error {
-	if m.fs != XFS {
+	if m.fs != XFS || m.logOrigin == unknownOrigin {
 		return nil
 	}
 	accepted, err := m.acceptedOrigin()
 	if err != nil || accepted != "" && m.logOrigin == noOrigin {
 		return err
 	}
-	origin := m.logOrigin
-	if origin == unusedOrigin { // this change makes the kernel write its first record
-		if err := m.storeOrigin(origin); err != nil {
-			return err
-		}
-		if origin, err = readLogOrigin(m.dev); err != nil {
-			return err
-		}
-	}
-	if origin == accepted {
+	if accepted == m.logOrigin && accepted != unusedOrigin {
 		return nil
+	}
+	// This change makes the kernel write its first record, if there was none or the recovery has dropped a torn one.
+	if err := m.storeOrigin(m.logOrigin); err != nil {
+		return err
+	}
+	origin, err := readLogOrigin(m.dev)
+	if err != nil || origin == m.logOrigin || origin == unknownOrigin {
+		return err
 	}
 	return m.storeOrigin(origin)
 }

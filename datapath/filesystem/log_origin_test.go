@@ -129,6 +129,29 @@ func TestLogSurvivesPowerCutsAndWraps(t *testing.T) {
 	v.end(v.term("xfs_repair -L", true), true, false)
 }
 
+func TestUnreadableOriginIsNoDiscard(t *testing.T) {
+	disk := faultdisk.New(t)
+	v := newLogVolume(t, disk.Path)
+	v.end(v.term("mkfs", false), true, false)
+	log, err := logRange(v.dev)
+	check(t, err)
+	first, err := readLogBlock(v.dev, log.Off)
+	check(t, err)
+	disk.Set(t, faultdisk.Faults{Unreadable: log.Off + first.neighbour(log.Len)})
+	origin, err := readLogOrigin(v.dev)
+	if origin != unknownOrigin || err != nil {
+		t.Fatalf("the origin is %q: %v", origin, err)
+	}
+	disk.Set(t, faultdisk.Faults{})
+	m := v.mount()
+	m.logOrigin = origin
+	if discarded, err := m.LogDiscarded(); discarded || err != nil {
+		t.Errorf("the log counts as discarded: %t, %v", discarded, err)
+	}
+	v.end(m, true, false)
+	v.end(v.term("a failed read", false), true, false)
+}
+
 func FuzzLogOrigin(f *testing.F) {
 	f.Add([]byte("XFSB"), []byte{0xfe, 0xed, 0xba, 0xbe}, []byte{})
 	f.Fuzz(func(t *testing.T, super, first, next []byte) {
