@@ -19,7 +19,7 @@ type Repair struct {
 	Defragment []string `json:"defragment,omitempty"` // images: VOLUME/PATH
 	Trim       bool     `json:"trim,omitempty"`       // discard the file system's free blocks
 	Wait       bool     `json:"wait,omitempty"`       // I/O may wait for as long as it takes
-	Force      bool     `json:"force,omitempty"`      // discard a log that cannot be replayed
+	Force      bool     `json:"force,omitempty"`      // discard a log that cannot be replayed, and zero bad sectors
 
 	Unshare bool `json:"unshare,omitempty"` // Defragment also copies crowded regions that are shared, which takes space
 

@@ -25,6 +25,9 @@ import (
 // ErrDirtyLog means that a repair needs the log replayed first, and the log cannot be replayed.
 var ErrDirtyLog = errors.New("the file system's log has changes that cannot be replayed")
 
+// ErrBadSectors means that a repair has stopped at Findings.Unreadable. It cannot go on without ClearUnreadable.
+var ErrBadSectors = errors.New("the disk cannot read a part of the metadata")
+
 // Findings is the result of a check or repair.
 type Findings struct {
 	Damaged bool
@@ -37,14 +40,25 @@ type Findings struct {
 	DirtyLog bool
 
 	brokenLog  bool // the tool cannot make sense of XFS's log
+	logRead    bool // all of the dirty log is readable
+	corrupt    bool // a block of XFS's metadata has failed its verifier
 	readFailed bool // so the findings may not be real
 	toolFailed bool // for a reason that the exit code does not tell from damage
 }
 
 // BlocksReplay reports whether there is evidence that damage has caused mountErr, the error of a Replay. Anything else,
 // such as a failed path, a full array or a kernel that lacks a feature, can pass and is no reason to discard a log.
+//
+// XFS also reports EIO if it meets damage in the last steps of its recovery, since it then shuts down.
 func (f *Findings) BlocksReplay(mountErr error) bool {
-	return mountErr != nil && (isDamage(mountErr) || f.brokenLog || len(f.Unreadable) > 0)
+	if isReadError(mountErr) && (len(f.Unreadable) > 0 || f.corrupt && f.logRead) {
+		return true
+	}
+	return mountErr != nil && (isDamage(mountErr) || f.brokenLog)
+}
+
+func isReadError(err error) bool {
+	return errors.Is(err, unix.EIO) || errors.Is(err, unix.ENODATA) || errors.Is(err, unix.EILSEQ)
 }
 
 const (
@@ -158,6 +172,7 @@ func Check(ctx context.Context, dev *device.Device, progress ProgressFunc) (Find
 			}
 		}
 		if !found.readFailed {
+			found.logRead = found.DirtyLog && found.corrupt && isLogReadable(ctx, dev)
 			return found, err
 		}
 		if try == ioTries {
@@ -186,7 +201,7 @@ func (f *Findings) withUnreadable(unreadable []layout.Range) Findings {
 // Repair repairs the file system on dev, checks the result, and returns what it found and changed.
 // As for a mount, the caller ensures that no other node accesses dev. The tool is killed when this
 // process or ctx ends; only another Repair makes the file system usable then. After ErrDirtyLog,
-// call Replay, or set force to discard the log.
+// call Replay, or set force to discard the log. Repair overwrites no bad sector: see ErrBadSectors.
 func Repair(ctx context.Context, dev *device.Device, force bool, progress ProgressFunc) (Findings, error) {
 	found, err := runRepair(ctx, dev, force, progress)
 	if err != nil {
@@ -195,6 +210,7 @@ func Repair(ctx context.Context, dev *device.Device, force bool, progress Progre
 	after, err := Check(ctx, dev, progress)
 	if err == nil && after.Damaged {
 		after, err = runRepair(ctx, dev, false, progress) // one repair may uncover more damage
+		found.Unreadable = after.Unreadable
 		if err == nil {
 			after, err = Check(ctx, dev, progress)
 		}
@@ -225,8 +241,8 @@ func runRepair(ctx context.Context, dev *device.Device, force bool, progress Pro
 		if err != nil {
 			return found, err
 		}
-		if err := ClearUnreadable(dev, checked.Unreadable, force); err != nil {
-			return found, err
+		if len(checked.Unreadable) > 0 {
+			return checked, fmt.Errorf("repair %s: %w", dev.Path, ErrBadSectors)
 		}
 	}
 }
@@ -319,6 +335,8 @@ func (t *fsckTool) parseLine(line string, found *Findings, progress ProgressFunc
 	found.toolFailed = found.toolFailed || slices.ContainsFunc(toolFailures, has)
 	found.DirtyLog = found.DirtyLog || has("valuable metadata changes in a log")
 	found.brokenLog = found.brokenLog || has("cannot find log head/tail")
+	found.corrupt = found.corrupt ||
+		(has("Metadata CRC error") || has("Metadata corruption detected")) && !quotesName(line)
 	if strings.TrimSpace(line) == "" || slices.ContainsFunc(t.ignored, func(q string) bool { return strings.HasPrefix(line, q) }) {
 		return
 	}

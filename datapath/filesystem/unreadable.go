@@ -16,8 +16,11 @@ import (
 
 // The check tools take a failed read for damage, and the repair tools then drop what they could not read, or give up.
 // They do not say which sector has failed. So a check whose reads keep failing runs once more on a file that tests each
-// failed sector. Only sectors that the tool has asked for can be found that way, and it asks only for metadata. A repair
-// overwrites them with zeroes, which makes the disk replace them, and then treats them as any other damage.
+// failed sector. Only sectors that the tool has asked for can be found that way, and it asks only for metadata.
+// Overwriting them with zeroes makes the disk replace them, and a repair then treats them as any other damage.
+//
+// That needs the administrator's consent. No test tells a bad sector from one that will return, and a block that the
+// tool takes for metadata may hold an image's data according to a log that is not replayed yet.
 
 // surveyTools read nothing ahead, which could include images' data.
 var surveyTools = map[Type]fsckTool{
@@ -42,7 +45,7 @@ func findUnreadable(ctx context.Context, dev *device.Device, wholeLog bool) ([]l
 	tool := surveyTools[fs]
 	_, _ = tool.run(ctx, extraFilePath, func(string) {}, f.Tree()) // only its reads count, even if it aborts
 	if wholeLog {
-		err = readThrough(ctx, f, log)
+		err = surveyRange(ctx, f, log)
 	}
 	if err := errors.Join(err, f.Close(), ctx.Err()); err != nil {
 		return nil, fmt.Errorf("search for bad sectors on %s: %w", dev.Path, err)
@@ -58,19 +61,28 @@ func findUnreadable(ctx context.Context, dev *device.Device, wholeLog bool) ([]l
 	return ranges, nil
 }
 
-func readThrough(ctx context.Context, survey *asfile.File, r layout.Range) error {
+func surveyRange(ctx context.Context, survey *asfile.File, r layout.Range) error {
 	f, err := os.Open(ProcPath(survey.Tree()))
 	if err != nil {
 		return err
 	}
 	defer func() { _ = f.Close() }()
-	buf := make([]byte, 128<<10)
+	return readThrough(ctx, f, r)
+}
+
+func isLogReadable(ctx context.Context, dev *device.Device) bool {
+	log, err := logRange(dev)
+	return err == nil && readThrough(ctx, dev, log) == nil
+}
+
+func readThrough(ctx context.Context, f io.ReaderAt, r layout.Range) error {
+	buf := AlignedBuffer(128 << 10)
 	for at := r.Off; at < r.End() && ctx.Err() == nil; at += int64(len(buf)) {
 		if _, err := f.ReadAt(buf[:min(int64(len(buf)), r.End()-at)], at); err != nil && !errors.Is(err, io.EOF) {
 			return err
 		}
 	}
-	return nil
+	return ctx.Err()
 }
 
 // logRange returns where the internal log of an XFS lies. It is empty for anything else.
@@ -129,10 +141,23 @@ func clearRange(dev *device.Device, r layout.Range) error {
 	for at := 0; at < len(p); at += len(sector) {
 		if _, err := dev.ReadAt(sector, r.Off+int64(at)); err == nil {
 			copy(p[at:], sector)
-		} else if _, err := dev.ReadAt(sector, 0); err != nil { // the path has failed, so the sector may be good
+		} else if !isReadError(err) {
+			return err
+		} else if err := probeAround(dev, r); err != nil {
 			return err
 		}
 	}
 	_, err := dev.WriteAt(p, r.Off)
 	return err
+}
+
+// probeAround fails if the path has failed or r lies in a larger part of the disk that is missing. r may be good then.
+func probeAround(dev *device.Device, r layout.Range) error {
+	sector := AlignedBuffer(dev.LogicalBlock)
+	for _, at := range []int64{0, max(0, r.Off-asfile.MaxBadBytes), r.End() + asfile.MaxBadBytes} {
+		if _, err := dev.ReadAt(sector, at); err != nil && !errors.Is(err, io.EOF) {
+			return fmt.Errorf("byte %d is unreadable too, so a part of the disk may be missing: %w", at, err)
+		}
+	}
+	return nil
 }

@@ -106,6 +106,11 @@ func TestBadSectorIsRepaired(t *testing.T) {
 				!hasLine(found, "bad sectors") {
 				t.Fatalf("the sector at %d is bad: %+v, %v", bad, found, err)
 			}
+			stopped, err := Repair(t.Context(), v.dev, false, noProgress)
+			if !errors.Is(err, ErrBadSectors) || !slices.Equal(stopped.Unreadable, found.Unreadable) {
+				t.Fatalf("a repair alone: %+v, %v", stopped, err)
+			}
+			check(t, ClearUnreadable(v.dev, found.Unreadable, false))
 			if _, err := Repair(t.Context(), v.dev, false, noProgress); err != nil {
 				t.Fatal(err)
 			}
@@ -136,11 +141,32 @@ func TestBadSectorOfTheLogNeedsForce(t *testing.T) {
 	log, err := logRange(v.dev)
 	check(t, err)
 	disk.Set(t, faultdisk.Faults{Unreadable: log.Off})
-	if _, err := Repair(t.Context(), v.dev, false, noProgress); !errors.Is(err, ErrDirtyLog) {
+	found, err := Check(t.Context(), v.dev, noProgress)
+	check(t, err)
+	if !found.BlocksReplay(unix.EIO) || found.BlocksReplay(unix.ENOSPC) {
+		t.Errorf("a bad sector must explain EIO, but not ENOSPC: %+v", found)
+	}
+	if err := ClearUnreadable(v.dev, found.Unreadable, false); !errors.Is(err, ErrDirtyLog) {
 		t.Fatal(err)
 	}
+	check(t, ClearUnreadable(v.dev, found.Unreadable, true))
 	_, err = Repair(t.Context(), v.dev, true, noProgress)
 	check(t, err)
+}
+
+func TestMissingPartOfTheDiskIsNotOverwritten(t *testing.T) {
+	v, disk := newFaultyVolume(t, XFS)
+	r := layout.Range{Off: v.offsetOf("agf 1"), Len: 512}
+	for _, other := range []int64{r.Off - 256<<10, r.End() + 256<<10} {
+		disk.Set(t, faultdisk.Faults{Fail: faultdisk.Read, FailAt: 1, Unreadable: other})
+		if err := clearRange(v.dev, r); err == nil {
+			t.Errorf("the sector was overwritten although byte %d is unreadable too", other)
+		}
+	}
+	disk.Set(t, faultdisk.Faults{})
+	if found, err := Check(t.Context(), v.dev, noProgress); err != nil || found.Damaged {
+		t.Errorf("after the disk has returned: %+v, %v", found, err)
+	}
 }
 
 func TestScrubRepeatsFailedRead(t *testing.T) {

@@ -50,7 +50,7 @@ I/O.`
 	addBandwidthFlag(f, &r.Bandwidth, "that --defragment moves and --trim covers")
 	f.BoolVar(&r.Wait, "wait", false, "pause I/O for as long as necessary: I/O fails after a minute")
 	f.BoolVar(&r.Force, "force", false,
-		"repair even if the log cannot be replayed: the latest changes in the log are lost")
+		"discard a log that cannot be replayed, and zero metadata in bad sectors: recent changes or images can be lost")
 	return cmd
 }
 

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"strings"
 	"time"
 
 	"lunar/appliance/api"
@@ -13,6 +14,7 @@ import (
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/volumes"
 	"lunar/datapath/filesystem"
+	"lunar/datapath/layout"
 )
 
 // fsChecker checks and repairs the file system of a volume that no node has mounted.
@@ -49,7 +51,7 @@ func (c *fsChecker) check(
 	if repairs {
 		tooLong = c.checkDuration(req, out.took)
 	}
-	if repairs && tooLong == nil && out.Damaged && len(out.Unreadable) == 0 { // bad sectors are confirmed already
+	if repairs && tooLong == nil && out.Damaged && len(out.Unreadable) == 0 { // bad sectors need --force
 		req.progressOf(PhaseCheck)("confirming the damage")
 		if out, err = c.examine(ctx, att, req); err != nil {
 			return err
@@ -61,6 +63,8 @@ func (c *fsChecker) check(
 		return nil
 	case !out.Damaged && !req.Request.Force:
 		return c.refuseUndamaged(out)
+	case len(out.Unreadable) > 0 && !req.Request.Force:
+		return c.refuseBadSectors(out.Unreadable)
 	case tooLong != nil:
 		return tooLong
 	}
@@ -74,6 +78,7 @@ type checkOutcome struct {
 	took       time.Duration
 	mountErr   error // why the log could not be replayed
 	discardLog bool  // an interrupted repair has begun to discard the log
+	cleared    bool  // bad sectors were overwritten since the check
 }
 
 func (out *checkOutcome) report(r *api.RepairResult) {
@@ -147,6 +152,26 @@ func (c *fsChecker) refuseReplayable(mountErr error) error {
 		"the log is damaged: %v", c.v.Name(), mountErr).WithHint(mountHint)
 }
 
+func (c *fsChecker) refuseBadSectors(bad []layout.Range) error {
+	return api.Errorf(api.Refused, "volume %s cannot be repaired while its disk cannot read %s",
+		c.v.Name(), describeSectors(bad)).
+		WithHint("check the disk and its paths, because the error may be temporary; "+
+			"`lunarctl volume repair %s --force` overwrites these sectors with zeroes: "+
+			"the images that depend on them can be lost", c.v.Name())
+}
+
+func describeSectors(bad []layout.Range) string {
+	const most = 8
+	var parts []string
+	for _, r := range bad[:min(len(bad), most)] {
+		parts = append(parts, fmt.Sprintf("%d bytes at byte %d", r.Len, r.Off))
+	}
+	if len(bad) > most {
+		parts = append(parts, fmt.Sprintf("and %d more", len(bad)-most))
+	}
+	return strings.Join(parts, ", ")
+}
+
 // replayLog replays the log left by a coordinator that died or failed to mount. If it fails, the
 // check sees the file system without the logged changes.
 func (c *fsChecker) replayLog(ctx context.Context, att *volumes.Attachment) error {
@@ -201,8 +226,8 @@ func (c *fsChecker) repair(
 		if err = c.runRepair(ctx, att, t, req, out); !errors.Is(err, filesystem.ErrDirtyLog) {
 			return err
 		}
-	} else if !out.BlocksReplay(mountErr) {
-		return c.refuseReplayable(mountErr)
+	} else if err := c.checkBlocked(ctx, att, req, out, mountErr); err != nil {
+		return err
 	}
 	if !req.Request.Force {
 		return api.Errorf(api.Refused, "volume %s: %v", c.v.Name(), err).
@@ -213,9 +238,42 @@ func (c *fsChecker) repair(
 	return c.runRepair(ctx, att, t, req, out)
 }
 
-// runRepair runs the repair tool. It first records the repair as pending, so that no node mounts the
-// volume before it is complete. After filesystem.ErrDirtyLog the tool has written nothing.
+// checkBlocked refuses to discard the log unless damage explains mountErr.
+func (c *fsChecker) checkBlocked(
+	ctx context.Context, att *volumes.Attachment, req *RepairRequest, out *checkOutcome, mountErr error,
+) (err error) {
+	if out.cleared {
+		if out.Findings, err = filesystem.Check(ctx, att.Device, req.progressOf(PhaseCheck)); err != nil {
+			return err
+		}
+	}
+	if !out.BlocksReplay(mountErr) {
+		return c.refuseReplayable(mountErr)
+	}
+	return nil
+}
+
+// badSectorRounds limits how often a repair starts again because it has met more bad sectors.
+const badSectorRounds = 3
+
+// runRepair overwrites bad sectors, if req has Force, and runs the repair tool. After filesystem.ErrDirtyLog the tool
+// has written nothing.
 func (c *fsChecker) runRepair(
+	ctx context.Context, att *volumes.Attachment, t *elections.Term, req *RepairRequest, out *checkOutcome,
+) error {
+	for round := 1; ; round++ {
+		if len(out.Unreadable) > 0 && !req.Request.Force {
+			return c.refuseBadSectors(out.Unreadable)
+		}
+		err := c.runRecorded(ctx, att, t, req, out)
+		if !errors.Is(err, filesystem.ErrBadSectors) || round == badSectorRounds {
+			return err
+		}
+	}
+}
+
+// runRecorded first records the repair as pending, so that no node mounts the volume before it is complete.
+func (c *fsChecker) runRecorded(
 	ctx context.Context, att *volumes.Attachment, t *elections.Term, req *RepairRequest, out *checkOutcome,
 ) error {
 	force := out.discardLog
@@ -225,15 +283,17 @@ func (c *fsChecker) runRepair(
 		return err
 	}
 	req.Unfinished = true
-	var found filesystem.Findings
-	err := filesystem.ClearUnreadable(att.Device, out.Unreadable, force)
+	halfDone := record.resumed
+	err := c.clearBadSectors(ctx, att, t, out, &record)
 	if err == nil {
+		var found filesystem.Findings
 		found, err = filesystem.Repair(ctx, att.Device, force, req.progressOf(phaseRepair))
+		halfDone, out.Unreadable = true, found.Unreadable
+		if len(req.Result.Findings) == 0 {
+			req.Result.Findings, req.Result.More = found.Lines, found.More
+		}
 	}
-	if len(req.Result.Findings) == 0 {
-		req.Result.Findings, req.Result.More = found.Lines, found.More
-	}
-	if err != nil && !errors.Is(err, filesystem.ErrDirtyLog) {
+	if err != nil && halfDone && !errors.Is(err, filesystem.ErrDirtyLog) {
 		return err
 	}
 	wrote := err == nil
@@ -242,6 +302,22 @@ func (c *fsChecker) runRepair(
 	}
 	req.Unfinished = false
 	req.Result.Repaired = wrote
+	return err
+}
+
+// clearBadSectors overwrites out.Unreadable. Even an attempt that fails may have changed the volume.
+func (c *fsChecker) clearBadSectors(
+	ctx context.Context, att *volumes.Attachment, t *elections.Term, out *checkOutcome, record *repairRecord,
+) error {
+	err := filesystem.ClearUnreadable(att.Device, out.Unreadable, out.discardLog)
+	if len(out.Unreadable) == 0 || errors.Is(err, filesystem.ErrDirtyLog) {
+		return err
+	}
+	out.cleared, record.changedBefore, record.repairedBefore = true, true, true
+	if err == nil {
+		c.recordEvent(ctx, "volume.repair", t.Epoch, fmt.Sprintf("volume %s: bad sectors were overwritten: %s",
+			c.v.Name(), describeSectors(out.Unreadable)))
+	}
 	return err
 }
 
@@ -265,6 +341,7 @@ type repairRecord struct {
 	own            records.PendingRepair
 	changedBefore  bool // also by an interrupted repair that this one resumes
 	repairedBefore bool
+	resumed        bool
 }
 
 // begin sets Repaired before the tool writes, so that the mark survives this node. The repair markers on the volume do
@@ -272,7 +349,8 @@ type repairRecord struct {
 func (rec *repairRecord) begin(r *records.Volume) {
 	rec.repairedBefore = r.Repaired
 	r.Repaired = true
-	rec.changedBefore = r.ChangedUnmounted || r.PendingRepair != nil
+	rec.resumed = r.PendingRepair != nil
+	rec.changedBefore = r.ChangedUnmounted || rec.resumed
 	r.PendingRepair, r.ChangedUnmounted = &rec.own, true
 }
 

@@ -1,7 +1,9 @@
 package failover
 
 import (
+	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"os"
 	"os/exec"
@@ -10,13 +12,21 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/api/apitest"
+	"lunar/appliance/cluster"
 	"lunar/appliance/cluster/elections"
+	"lunar/appliance/cluster/etcdtest"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/volumes"
 	"lunar/datapath/device"
+	"lunar/datapath/device/faultdisk"
 	"lunar/datapath/device/loopdev"
 	"lunar/datapath/filesystem"
 )
+
+func TestMain(m *testing.M) {
+	faultdisk.Main()
+	os.Exit(etcdtest.Run(m))
+}
 
 func newChecker() *fsChecker {
 	v := volumes.NewTable(volumes.TableDeps{}).Add(records.Volume{Name: "Volume1"})
@@ -80,7 +90,10 @@ func newDirtyVolume(t *testing.T) *device.Device {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root: loop devices, mounts")
 	}
-	path := loopdev.Scratch(t, 400<<20, loopdev.Options{}).Path
+	return formatDirty(t, loopdev.Scratch(t, 400<<20, loopdev.Options{}).Path)
+}
+
+func formatDirty(t *testing.T, path string) *device.Device {
 	blank, err := device.Open(path)
 	must(t, err)
 	must(t, errors.Join(filesystem.Format(t.Context(), blank, filesystem.FormatOptions{FS: filesystem.XFS}), blank.Close()))
@@ -118,4 +131,83 @@ func TestIntactLogIsKept(t *testing.T) {
 	if req.Result.Checked || req.Result.Damaged {
 		t.Errorf("%+v", req.Result)
 	}
+}
+
+// repairRig is a checker with a database, and a volume with a dirty log on a faulty disk.
+type repairRig struct {
+	*fsChecker
+
+	t    *testing.T
+	disk *faultdisk.Disk
+	dev  *device.Device
+}
+
+func newRepairRig(t *testing.T) *repairRig {
+	r := &repairRig{fsChecker: newChecker(), t: t, disk: faultdisk.New(t)}
+	r.dev = formatDirty(t, r.disk.Path)
+	r.mgr.db = &cluster.DB{Catalog: records.NewCatalog(etcdtest.Start(t))}
+	r.recordEvent = func(context.Context, string, uint64, string) {}
+	record, err := r.mgr.db.AddVolume(t.Context(), records.Volume{Name: "Volume1", WWID: "disk", FileSystem: "xfs"})
+	must(t, err)
+	r.v = volumes.NewTable(volumes.TableDeps{}).Add(record)
+	return r
+}
+
+// rootOf returns the offset of a B-tree's root in an allocation group that the log does not change.
+func (r *repairRig) rootOf(tree string) (off int64) {
+	out, err := exec.Command("xfs_db", "-r", "-c", "agf 1", "-c", "addr "+tree, "-c", "daddr", r.dev.Path).Output()
+	must(r.t, err)
+	_, err = fmt.Sscanf(string(out), "current daddr is %d", &off)
+	must(r.t, err)
+	return off * 512
+}
+
+// run returns the volume's record after a repair that must not stay pending.
+func (r *repairRig) run(force bool) (records.Volume, error) {
+	ctx := r.t.Context()
+	req := &RepairRequest{Request: api.Repair{Force: force}, Progress: func(api.RepairStep) {}, Ctx: ctx}
+	failure := r.check(ctx, &volumes.Attachment{Device: r.dev}, &elections.Term{Epoch: 1}, req, nil)
+	record, err := r.mgr.db.Volume(ctx, r.v.ID)
+	must(r.t, err)
+	if req.Unfinished || record.PendingRepair != nil {
+		r.t.Fatalf("the repair stays pending after: %v", failure)
+	}
+	return record, failure
+}
+
+func TestBadSectorIsZeroedOnlyByForce(t *testing.T) {
+	r := newRepairRig(t)
+	must(t, filesystem.Replay(t.Context(), r.dev, false))
+	bad := r.rootOf("cntroot")
+	r.disk.Set(t, faultdisk.Faults{Unreadable: bad})
+	record, err := r.run(false)
+	apitest.WantRefusal(t, err, api.Refused, fmt.Sprint("512 bytes at byte ", bad), "--force")
+	if _, err := r.dev.ReadAt(filesystem.AlignedBuffer(512), bad); err == nil || record.Repaired {
+		t.Fatalf("the sector was overwritten: %+v", record)
+	}
+
+	// A disk without spare sectors must not keep the volume offline.
+	r.disk.Set(t, faultdisk.Faults{Unreadable: bad, Unwritable: true})
+	if record, err = r.run(true); err == nil || !record.Repaired || !record.ChangedUnmounted {
+		t.Fatalf("after a failed overwrite: %+v, %v", record, err)
+	}
+
+	r.disk.Set(t, faultdisk.Faults{Unreadable: bad})
+	_, err = r.run(true)
+	must(t, err)
+}
+
+// XFS reports this damage with EIO, and leaves the log dirty.
+func TestDamageThatEndsRecovery(t *testing.T) {
+	loopdev.NeedsDirect(t)
+	r := newRepairRig(t)
+	_, err := r.dev.WriteAt(filesystem.AlignedBuffer(4096), r.rootOf("refcntroot"))
+	must(t, err)
+	must(t, r.dev.StopWriting())
+	t.Log("the replay returns", filesystem.Replay(t.Context(), r.dev, false))
+	_, err = r.run(false)
+	apitest.WantRefusal(t, err, api.Refused, "--force")
+	_, err = r.run(true)
+	must(t, err)
+	must(t, filesystem.Replay(t.Context(), r.dev, false))
 }

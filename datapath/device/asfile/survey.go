@@ -18,8 +18,8 @@ const (
 	badSectorReads = 3
 	badSectorPause = 500 * time.Millisecond
 
-	// maxBadBytes separates bad sectors from a part of the disk that is missing, and may return.
-	maxBadBytes = 256 << 10
+	// MaxBadBytes separates bad sectors from a part of the disk that is missing, and may return.
+	MaxBadBytes = 256 << 10
 )
 
 // OpenSurvey creates a read-only file that finds out which of the sectors that a program needs are bad. The program
@@ -55,8 +55,8 @@ func (fs *deviceFS) salvage(buf []byte, off int64) (fuse.ReadResult, fuse.Status
 	for _, at := range missing {
 		fs.bad[at] = true
 	}
-	if int64(len(fs.bad))*sector > maxBadBytes {
-		return nil, fs.fail(fmt.Errorf("more than %d KiB cannot be read: %w", maxBadBytes>>10, unix.EIO))
+	if int64(len(fs.bad))*sector > MaxBadBytes {
+		return nil, fs.fail(fmt.Errorf("more than %d KiB cannot be read: %w", MaxBadBytes>>10, unix.EIO))
 	}
 	return fuse.ReadResultData(buf), fuse.OK
 }

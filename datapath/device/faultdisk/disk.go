@@ -41,6 +41,8 @@ type Faults struct {
 	Medium bool
 	// Unless Unreadable is 0, reads of the sector at that offset fail with a medium error until it is written.
 	Unreadable int64
+	// Unwritable makes writes of that sector fail too, as on a disk without spare sectors.
+	Unwritable bool
 	// The power fails at the CutAt-th write or flush. Each sector then has any content that it has had since the last
 	// flush or Set, chosen by Seed, and all requests fail.
 	CutAt int

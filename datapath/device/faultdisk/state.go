@@ -181,6 +181,9 @@ func (s *diskState) write(p []byte, off int64) syscall.Errno {
 	if errno := s.admit(Write, off); errno != 0 {
 		return errno
 	}
+	if s.faults.Unwritable && s.faults.touchesUnreadable(p, off) {
+		return syscall.ENODATA
+	}
 	end := off + int64(len(p))
 	for at := off - off%undoUnit; s.undo != nil && at < end; at += undoUnit {
 		if s.undo[at] == nil {
