@@ -180,10 +180,8 @@ func (c *Coordinator) MarkSuperseded(ctx context.Context, p string, id protocol.
 			return err
 		}
 		defer func() { _ = f.Close() }()
-		err = c.unsealed(id, func() error {
-			return unix.Fsetxattr(int(f.Fd()), SupersededAttribute, []byte(DiskPrefix(id)+by), 0)
-		})
-		if err != nil {
+		mark := func() error { return unix.Fsetxattr(int(f.Fd()), SupersededAttribute, []byte(DiskPrefix(id)+by), 0) }
+		if err := c.unsealed(id, func() error { return c.fs.WithReserve(mark) }); err != nil {
 			return err
 		}
 		return filesystem.SyncFile(f)

@@ -95,11 +95,17 @@ func (a *moveAttempt) finish(ctx context.Context) error {
 	err := a.findVolumes(ctx)
 	// The old file stays hidden until the move ends, so only a move that leaves it behind has to wait for its mark.
 	marked := a.coordinator.MarkSuperseded(ctx, a.move.From.Path, protocol.ImageID(a.move.File), a.destinationName())
+	if marked != nil {
+		a.svc.deps.Log.Warn("cannot mark the old file of a moved image", "image", a.move.From.Path, "error", marked)
+	}
 	if a.lost = errors.Is(err, errEjected) && a.from.io != nil; a.lost {
-		if marked != nil {
-			return marked
+		switch {
+		case marked == nil:
+			return a.conclude(ctx)
+		case a.record.Cancel:
+			return a.conclude(ctx, "the source file could not be marked as outdated: "+marked.Error())
 		}
-		return a.conclude(ctx)
+		return marked
 	}
 	if err == nil {
 		err = a.listSnapshots(ctx)
