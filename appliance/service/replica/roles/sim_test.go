@@ -180,6 +180,7 @@ func (w *simWorld) restore(s *simSite) {
 	s.record.Revision++
 	w.log("%s is restored to %s", s.name, summary(&s.record))
 	w.seen["restored"]++
+	s.restored = true
 	w.expectNothing()
 	// A site remembers what it has acknowledged only by the points that it still has.
 	clear(s.acknowledged)
@@ -392,7 +393,19 @@ func (w *simWorld) heal() {
 	}
 	w.skipWeek(first)
 	w.settle()
+	for _, s := range w.sites {
+		w.deleteStrays(s)
+	}
 	w.checkHealed(first)
+}
+
+func (w *simWorld) deleteStrays(s *simSite) {
+	if len(s.record.Stray) > 0 && !s.restored {
+		w.fail("%s has lost track of %v", s.name, s.record.Stray)
+	}
+	for _, name := range slices.Clone(s.record.Stray) {
+		w.must(s, deletePoint(name, true))
+	}
 }
 
 func (w *simWorld) checkHealed(first *simSite) {
@@ -405,7 +418,7 @@ func (w *simWorld) checkHealed(first *simSite) {
 		w.seen["diverged"] += len(d.Points)
 		d.Points = slices.DeleteFunc(d.Points, func(p api.ReplicaPoint) bool { return p.Diverged })
 		w.seen["diverged"] -= len(d.Points)
-		if d.Problem != "" || len(d.Points) > 6 || len(s.points) > len(s.record.Points)+len(s.record.Stray)+1 {
+		if d.Problem != "" || len(d.Points) > 6 || len(s.points) > len(s.record.Points)+1 {
 			w.fail("%s is not tidy: %d points on the volume, and %s", s.name, len(s.points), summary(&s.record))
 		}
 	}

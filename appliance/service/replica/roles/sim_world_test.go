@@ -61,6 +61,7 @@ type simSite struct {
 	entered      map[string]bool  // Stored of those that a record has had
 	pinned       []string         // Stored of those that had diverged when the other site began to lie
 	released     []Point          // since then
+	restored     bool             // its record may have forgotten points
 }
 
 // simTask is a call of the engine, and its Store, Volume, Peer and Clock.
