@@ -79,8 +79,13 @@ func compileTests(ctx context.Context, build tiers.Build, dir string, folders []
 	for _, folder := range folders {
 		argv = append(argv, "./"+folder)
 	}
+	work, err := os.MkdirTemp("", "go-work") // an interrupted go command leaves its files behind
+	if err != nil {
+		return err
+	}
+	defer func() { _ = os.RemoveAll(work) }()
 	cmd := groupCommand(ctx, log, argv)
-	cmd.Env = append(os.Environ(), "GOGC=400") // trades memory for a quarter of the time
+	cmd.Env = append(os.Environ(), "GOTMPDIR="+work, "GOGC=400") // GOGC trades memory for a quarter of the time
 	if build == tiers.Race {
 		cmd.Env = append(cmd.Env, "CGO_ENABLED=1")
 	}
