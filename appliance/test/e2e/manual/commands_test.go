@@ -39,7 +39,6 @@ var notRunHere = map[string][]string{
 	"installer.md": {"Boot the installer", "Install unattended"}, // make suite NAME=install
 
 	"development/library.md": {"Use them in your module"}, // TestLibraryInAnotherModule
-	"development/testing.md": {"The repair sweep"},        // the parts direct-repairs and new-repairs run samples
 
 	"reference/hypervisors.md": {
 		"Install", "Connect the hosts", // e2e/hypervisors has the package's files, e2e/systemd the package
