@@ -143,7 +143,7 @@
 //
 // A coordinator discards unfinished snapshots if their images may have changed in violation of TargetTells. That is the
 // case if the volume comes from another cluster or from a term that did not follow the rule, if the volume was just
-// added or its disk replaced, and after a repair that writes.
+// added or its disk replaced, after a repair that writes, and if an image's seal is broken (seals.go).
 //
 // Only the units that are written are unshared. XFS takes the file's lock twice for each such write, which bounds their
 // rate; more writers would only contend for the lock.

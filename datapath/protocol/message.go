@@ -142,6 +142,9 @@ type RecoveredImage struct {
 	Disk   string // the attribute with the identity by which hosts know it, if it has one
 }
 
+// IncompleteSuffix ends the name in lost+found of an image that may lack the blocks which only its snapshots have.
+const IncompleteSuffix = ".may-be-incomplete"
+
 // Space is a volume's size and free space in bytes.
 type Space struct {
 	Size int64 `json:"size"`

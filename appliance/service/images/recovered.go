@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io/fs"
 	"slices"
+	"strings"
 	"time"
 
 	"lunar/appliance/api"
@@ -62,6 +63,8 @@ func obstacleOf(ctx context.Context, att *volumes.Attachment, r export.Recovered
 	switch {
 	case r.Unreadable():
 		return "it cannot be read"
+	case strings.HasSuffix(r.Path, protocol.IncompleteSuffix):
+		return "it was probably deleted, and may lack data; clone one of its snapshots instead"
 	case r.Origin == "":
 		return "its former path is unknown"
 	case IsReserved(r.Origin):

@@ -162,13 +162,10 @@ func (ch *chain) rescueBase() error {
 	}
 	suffix := ""
 	if ch.foreign && ch.mayBeTrimmed() { // Until 0.10: release 0.8 trims a deleted image without any record
-		suffix = incompleteSuffix
+		suffix = protocol.IncompleteSuffix
 	}
 	return ch.whileLifted(func() error { return ch.store.linkAsLost(base, suffix) })
 }
-
-// incompleteSuffix ends the name in lost+found of an image that may lack the blocks which only its snapshots have.
-const incompleteSuffix = ".may-be-incomplete"
 
 // mayBeTrimmed reports whether base has a hole where a layer has data. The caller holds mu.
 func (ch *chain) mayBeTrimmed() bool {
