@@ -260,6 +260,20 @@ func TestChainKeepsAnImageWhoseDeletionRecordIsLost(t *testing.T) {
 	}
 }
 
+// Without a repair, only a user can have removed the image's name.
+func TestChainAcceptsADeletionByHand(t *testing.T) {
+	t.Parallel()
+	v := newChainVolume(t).withHistory(t, 1)
+	v.nextTerm(t, withoutCleanup)
+	nextTick()
+	v.inRoot(t, func(root string) error { return os.Remove(root + "/a") })
+	v.nextTerm(t)
+	v.dropSnapshot(t, "s0")
+	if lost := v.lostFiles(t); len(lost) > 0 {
+		t.Error("the deleted image has come back")
+	}
+}
+
 // asOfRelease08 leaves the volume as a mount by release 0.8 does, after change.
 func (v *chainVolume) asOfRelease08(t *testing.T, change func(root string) error) {
 	v.nextTerm(t, withoutCleanup)

@@ -35,8 +35,9 @@
 //     already overwritten. A reader would take the new data for the old.
 //   - NamesFirst: after a repair, a stub gets its lost names back before the chain's marker is set again. So while the
 //     marker is set, only a committed unlink can have taken a stub's name, and that is the record of its deletion.
-//   - DeletionRecorded: blocks of base are freed only if the chain has recorded the image's deletion, before the unlink.
-//     Any other image without a name is linked into lost+found (recover.go).
+//   - DeletionRecorded: blocks of base are freed only if the chain has recorded the image's deletion, before the unlink,
+//     or if another program has unlinked it on a volume without a repair. Any other image without a name is linked
+//     into lost+found (recover.go).
 //
 // The order of XFS's log makes each change of a chain's folder durable before any later change, so few need a commit.
 //

@@ -131,8 +131,11 @@ func (ch *chain) inheritStatus(found *storedChain, namesIntact bool) status {
 	if s.generation != ch.store.Generation() || !ch.marked || ch.overflow.exists || resized {
 		s.digest = 0
 	}
-	if s.generation != ch.store.Generation() && namesIntact && ch.isNameless(found.base) {
-		s.deleted = true // release 0.8 keeps no record, but without a repair only an unlink takes a name away
+	// Release 0.8 and an administrator's rm keep no record, but without a repair only an unlink takes a name away. An
+	// unlink also alters the change time, which tells it from an earlier repair whose rescue of base has failed.
+	byOthers := s.generation != ch.store.Generation() || ch.checkSeal(found) == touchedOutside
+	if byOthers && namesIntact && ch.isNameless(found.base) {
+		s.deleted = true
 	}
 	s.generation = ch.store.Generation()
 	return s
