@@ -12,9 +12,5 @@
 //   - LUNAR_PACE (100ms) is each initiator's pause before a command.
 //   - LUNAR_LEASE (2s) should be 6s on a busy machine.
 //
-// # Pauses
-//
-// Every second lost node is the database leader. Nodes that share a kernel hold no grants. With own kernels, two nodes
-// overwrite granted blocks at most 100 times a second, and after the event one unmaps a block granted to the third. The
-// lab's power switch takes 0.15 to 0.4 s. Mounting XFS takes 15 to 225 ms, and causes most of a move's spread.
+// appliance/docs/development/benchmarks.md describes how the pauses are measured.
 package cluster

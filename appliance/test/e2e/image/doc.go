@@ -3,9 +3,4 @@
 //
 // `make suite NAME=image` builds the image and runs the tests; without an image those that boot are
 // skipped. QEMU runs in software emulation, so all time limits are generous.
-//
-// # Length of the setup
-//
-//   - `make part NAME=install-browser`: setting up two servers and restoring a LUN takes 41 distinct screens (goal 45)
-//     and 34 typed fields (goal 34).
 package image

@@ -158,6 +158,17 @@ func TestReleasesStandOnOnePage(t *testing.T) {
 	}
 }
 
+// TestUserPagesNeedNoSource keeps administrators, who have neither Go nor the source tree, out of Go comments and
+// files. The development pages are for Go programmers.
+func TestUserPagesNeedNoSource(t *testing.T) {
+	for _, page := range append(pages(t), "../../SECURITY.md") {
+		found := matches(t, page, `(\bgo\s+doc\b|[\w/.-]+\.go\b|package\s+comment)`)
+		if len(found) > 0 && !strings.HasPrefix(page, "development/") {
+			t.Errorf("%s sends its reader to %q: state the fact on the page, or link to another page", page, found)
+		}
+	}
+}
+
 // TestFoldersOfTestsAreListed compares the comment of package test with the folders and scripts beside it.
 func TestFoldersOfTestsAreListed(t *testing.T) {
 	entries, err := os.ReadDir("../..")

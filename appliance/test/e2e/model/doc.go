@@ -8,7 +8,8 @@
 //   - After a change that failed or was aborted, a sector may hold the old or the new content, until
 //     a later change of it is acknowledged. From then on it may hold neither.
 //   - That also holds for a write that stalls in the disk while its host changes paths: see lateWriteFault.
-//   - A host gets a medium error only if a disk has failed a request during that command, or from a bad sector.
+//   - A host gets a medium error only from a bad sector, or if the disk of its node or of the coordinator has failed a
+//     request during that command.
 //   - A LUN reset through any node ends the changes that all nodes have received.
 //   - A read may see a change that runs beside it. Two changes of one sector never run at once, so a
 //     write that the cluster repeats (design.md, "Retries") cannot be told from one that ran once.
@@ -16,8 +17,12 @@
 //   - A pinned restore point outlasts its retention, and a host reads the same content when the point is mapped.
 //   - Snapshots of both formats obey the same rules, also through a conversion. No snapshot is ever damaged.
 //
-// LUNAR_SEED chooses the operations and faults, but not their timing. LUNAR_MINUTES sets the
-// duration, and LUNAR_FAULTS the faults to choose from, as in "kill,power". With LUNAR_MINUTES,
+// In every run, the allocation maps must match too, as must the final files when they are read without Lunar. No daemon
+// may crash, no healthy node may be fenced, and every kind of operation must succeed at least once. More than half of
+// the non-coordinators' writes must be direct.
+//
+// LUNAR_SEED chooses the operations and faults, but not their timing, so reproducing a failure may take several runs.
+// LUNAR_MINUTES sets the duration, and LUNAR_FAULTS the faults to choose from, as in "kill,power". With LUNAR_MINUTES,
 // TestModel and TestImageMoves use the product's default timings; LUNAR_LEASE sets another lease.
 //
 // TestReplication runs the same workers at one of two sites, and compares what the other has with the model: see
@@ -78,17 +83,4 @@
 //   - An unplanned failover yields such an instant. The old site becomes stale and keeps its writes, after
 //     `replica release` as a point.
 //   - Some points arrive at a non-coordinator. With own kernels, a fifth of those nodes' writes are direct.
-//
-// # Demands on every run
-//
-// The model demands:
-//
-//   - Every read, allocation map, snapshot, clone and restore point matches, as do the final files without Lunar.
-//   - A failed change may or may not be visible, until a later change is acknowledged.
-//   - A copy shows all its images at one instant. No snapshot is damaged.
-//   - A host gets a medium error only during a disk error on its node or the coordinator, or from a bad sector.
-//   - No daemon crashes, no healthy node is fenced, and every kind of operation succeeds at least once.
-//   - More than half of the non-coordinators' writes are direct.
-//
-// A seed does not fix the timing, so reproducing a failure may take several runs.
 package model

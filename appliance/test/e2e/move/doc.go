@@ -4,7 +4,6 @@
 // Lunar, which must have no file but the expected ones. Moves under faults are in the package model.
 //
 // Hosts treat any status but GOOD as a failure, except notices of a new best path or low space. A cancelled move must
-// leave the image unchanged and free the destination's space. In TestSpeed the nodes share a kernel, so writes to
-// another node's volume are redirected; qemu-img is fastest with -W -m 16. The simulation in appliance/node/swap covers
-// lost, late and repeated messages, but only models reservations.
+// leave the image unchanged and free the destination's space. The simulation in appliance/node/swap covers lost, late
+// and repeated messages, but only models reservations.
 package move

@@ -4,10 +4,9 @@
 // To add a measure, write a test that calls newSite, and then site.eachSize with the measurement for one image.
 // A measure that is a ratio takes both of its figures in turns, by inTurns or medianRound.
 //
-// The suite needs about 6 GiB of memory and 7 GiB of disk. Nodes have the default lease and fencing, one ring and a
-// small buffer pool. Package agedxfs writes shuffled extent maps into the unmounted XFS. Unlike real aging, this leaves
-// the trees of free space and reference counts small. The tests of stalls, lists, memory and the check use reflink
-// snapshots, direct reads use both formats, and the others use the default. The variables are:
+// appliance/docs/development/benchmarks.md has the method, and package agedxfs ages the images.
+//
+// The suite needs about 6 GiB of memory and 7 GiB of disk. The variables are:
 //   - LUNAR_GIB (1024) sizes the large image. The small image has at most a quarter of that size.
 //   - LUNAR_EXTENT_KIB (256), LUNAR_LATENCY_US (1000) and LUNAR_LEASE (2s).
 //   - LUNAR_RUNS (1 for stalls, 5 for ratios, 1000 for overwrites) is the number of rounds for a median.
