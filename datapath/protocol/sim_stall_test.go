@@ -37,6 +37,7 @@ type stallMutant struct {
 	startsKnown   bool // TermsStartUnknown
 	dropsStalls   bool // a node forgets the stalls that it knows when it loses its coordinator
 	graceRestarts bool // each notice begins the grace period again
+	lateGrace     bool // GraceFromLastContact
 	neverEnds     bool // a node does not report the end of a stall
 }
 
@@ -65,7 +66,8 @@ type stallNode struct {
 	own     Stalls
 	gate    WriteGate
 	blocked *BlockedWrites
-	known   uint64 // version of the last notice
+	known   uint64    // version of the last notice
+	heard   time.Time // from its coordinator
 
 	cutAt, cutUntil time.Time // it cannot reach the others
 	dead            bool      // its writes still land until it is fenced
@@ -160,7 +162,7 @@ func (s *stallSim) remove(w *stallWrite) {
 // harm begins and ends the faults of a node. One that stays away is fenced and restarted.
 func (s *stallSim) harm(n *stallNode) {
 	switch {
-	case !n.isCut() && s.oneIn(500):
+	case !n.isCut() && (s.oneIn(500) || n == s.leader && s.isAboutToTell() && s.oneIn(10)):
 		n.cutAt = s.now
 		n.cutUntil = s.within(12 * time.Second)
 		n.dead = s.oneIn(2)
@@ -175,6 +177,13 @@ func (s *stallSim) harm(n *stallNode) {
 	default:
 		n.cutAt = time.Time{}
 	}
+}
+
+// isAboutToTell reports whether the coordinator will soon announce a silent node.
+func (s *stallSim) isAboutToTell() bool {
+	return slices.ContainsFunc(s.nodes, func(n *stallNode) bool {
+		return n.isCut() && s.now.Sub(n.cutAt) > linkSilence-2*stallTick && s.now.Sub(n.cutAt) <= silentAfter
+	})
 }
 
 func (s *stallSim) fence(n *stallNode) {
@@ -273,6 +282,7 @@ func (s *stallSim) report(n *stallNode) {
 	if n == s.leader && !s.sharedUnseen && !slices.Equal(stalled, s.table.own[1]) {
 		s.table.SetOwn(1, stalled)
 	}
+	n.heard = s.now
 	s.reports++
 	r := StallReport{Number: s.reports, Stalls: n.own}
 	if s.noReport {
@@ -298,7 +308,10 @@ func (s *stallSim) notify(n *stallNode, notice StallNotice) {
 	if s.graceRestarts {
 		n.gate.graceEnd = s.now.Add(UnknownGrace)
 	}
-	n.gate.Notify(notice, s.now)
+	if s.lateGrace {
+		n.heard = s.now
+	}
+	n.gate.Notify(notice, n.heard)
 }
 
 // stepHost lets a host give up its path or its session, or write the next version.
@@ -385,6 +398,7 @@ func TestStallMutants(t *testing.T) {
 		"start of a term":          {startsKnown: true},
 		"stalls outlast a term":    {dropsStalls: true},
 		"one grace period":         {graceRestarts: true},
+		"grace from last contact":  {lateGrace: true},
 		"end of a stall: Progress": {neverEnds: true},
 	} {
 		name, want, _ := strings.Cut(name, ": ")

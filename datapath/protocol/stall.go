@@ -19,15 +19,17 @@ import (
 //   - SilenceIsUnknown: a node that does not report may have a stalled write wherever it may write. After UnknownGrace
 //     the other nodes block those images, until that node reports or is fenced.
 //   - NoNoticeIsUnknown: a node that does not hear its coordinator, or has not heard any yet, knows nothing.
+//   - GraceFromLastContact: its UnknownGrace counts from when it last heard the coordinator. Otherwise the times to
+//     notice a silent node and a silent coordinator would add up, if the coordinator is lost just before it tells.
 //   - TermsStartUnknown: a new coordinator knows nothing until each member has reported, acknowledged or been fenced.
 //     Nodes keep the stalls that they know until then.
 
 // StallAge is the age at which a write counts as stalled.
-const StallAge = time.Second
+const StallAge = 500 * time.Millisecond
 
 // UnknownGrace is how long writes continue while a stall may be unreported. Together with StallAge and the time to
 // notice a silent peer, it is less than the 5 s in which a host gives up a path. It outlasts a usual takeover.
-const UnknownGrace = 2500 * time.Millisecond
+const UnknownGrace = 3 * time.Second
 
 // maxStalledRanges bounds the stalled ranges of an image. More are widened until they merge.
 const maxStalledRanges = 1024
@@ -73,6 +75,12 @@ type StallExchanger interface {
 	// ExchangeStalls records a node's report, and returns a notice as soon as there is another than r.Known. The node
 	// is silent unless it keeps a call waiting. A coordinator of release 0.8 fails with EOPNOTSUPP.
 	ExchangeStalls(ctx context.Context, node NodeID, r StallReport) (StallNotice, error)
+}
+
+// RemoteExchanger is a StallExchanger on another node, whose loss takes time to notice.
+type RemoteExchanger interface {
+	// LastHeard returns when a message of that node last arrived.
+	LastHeard() time.Time
 }
 
 // StallTable is the coordinator's record of the stalled writes of a term.
@@ -174,10 +182,11 @@ type WriteGate struct {
 	graceEnd time.Time // of the present period in which something is unknown
 }
 
-// Notify applies a notice. A node that has lost its coordinator applies one that has only AllUnknown.
-func (g *WriteGate) Notify(n StallNotice, now time.Time) {
+// Notify applies a notice of a coordinator that was last heard at that time. A node that has lost its coordinator
+// applies one that has only AllUnknown.
+func (g *WriteGate) Notify(n StallNotice, heard time.Time) {
 	if g.informed && len(g.unknown) == 0 {
-		g.graceEnd = now.Add(UnknownGrace)
+		g.graceEnd = heard.Add(UnknownGrace)
 	}
 	stalls := Stalls{}
 	stalls.AddAll(n.Stalls)

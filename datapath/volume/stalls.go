@@ -36,6 +36,7 @@ type stallTracker struct {
 	own        protocol.Stalls // the union of byLane
 	unreported bool            // own has changed since the last report
 	gate       protocol.WriteGate
+	lastHeard  func() time.Time   // from the coordinator of the gate's last notice
 	grace      *time.Timer        // nil unless more will be blocked
 	term       *term              // only its notices count; nil after close
 	stop       context.CancelFunc // ends the exchange with that term
@@ -50,6 +51,7 @@ type imageLane struct {
 
 func newStallTracker(v *Volume) *stallTracker {
 	s := &stallTracker{v: v, byLane: map[imageLane]layout.Ranges{}, stop: func() {}, restart: func() {}}
+	s.lastHeard = time.Now
 	s.publish()
 	return s
 }
@@ -135,8 +137,23 @@ func (s *stallTracker) resumeImages() {
 func (s *stallTracker) notify(t *term, n protocol.StallNotice) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if s.term != t {
+		return
+	}
+	s.lastHeard = time.Now
+	if remote, ok := t.c.(protocol.RemoteExchanger); ok {
+		s.lastHeard = remote.LastHeard
+	}
+	s.gate.Notify(n, time.Now())
+	s.publish()
+}
+
+// expire records that the last notice no longer holds in term t (NoNoticeIsUnknown, GraceFromLastContact).
+func (s *stallTracker) expire(t *term) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	if s.term == t {
-		s.gate.Notify(n, time.Now())
+		s.gate.Notify(protocol.StallNotice{AllUnknown: true}, s.lastHeard())
 		s.publish()
 	}
 }
@@ -146,13 +163,17 @@ func (s *stallTracker) follow(ctx context.Context, t *term) {
 	ctx, stop := t.begin(context.WithoutCancel(ctx))
 	s.setTerm(t, stop)
 	c, exchanges := t.c.(protocol.StallExchanger)
-	s.notify(t, protocol.StallNotice{AllUnknown: exchanges})
+	if exchanges {
+		s.expire(t)
+	} else {
+		s.notify(t, protocol.StallNotice{})
+	}
 	s.exchanges.Go(func() {
 		if exchanges {
 			s.exchange(ctx, t, c)
 		}
 		<-ctx.Done()
-		s.notify(t, protocol.StallNotice{AllUnknown: true})
+		s.expire(t)
 	})
 }
 
@@ -187,9 +208,9 @@ func (s *stallTracker) exchange(ctx context.Context, t *term, c protocol.StallEx
 			return
 		case err == nil:
 			s.notify(t, notice)
-		case !restarted: // NoNoticeIsUnknown
+		case !restarted:
 			pause = exchangeRetry
-			s.notify(t, protocol.StallNotice{AllUnknown: true})
+			s.expire(t)
 		}
 	}
 }

@@ -37,6 +37,7 @@ type link struct {
 	cancel    context.CancelCauseFunc
 	resetOnce sync.Once
 	socket    atomic.Pointer[net.Conn]
+	lastHeard atomic.Pointer[time.Time]
 	watchdog  *time.Timer   // resets the link when the server is silent
 	sparse    atomic.Bool   // see manyLinks
 	wakeup    chan struct{} // requests a ping at once; capacity 1
@@ -175,7 +176,10 @@ func (l *link) awaitPong(number uint64, within time.Duration) bool {
 }
 
 // heard records a sign of life from the server.
-func (l *link) heard() { l.watchdog.Reset(l.opts.Timing.silenceLimit(l.sparse.Load())) }
+func (l *link) heard() {
+	l.lastHeard.Store(new(time.Now()))
+	l.watchdog.Reset(l.opts.Timing.silenceLimit(l.sparse.Load()))
+}
 
 // dial connects only once, because reset would miss the calls on a second connection.
 func (l *link) dial(ctx context.Context, address string) (net.Conn, error) {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -44,6 +45,17 @@ func (c *Client) ExchangeStalls(
 		return none, c.errs.fromCall(ctx, operation, err)
 	}
 	return noticeIn(reply)
+}
+
+// LastHeard implements protocol.RemoteExchanger. A link that has heard nothing yet may have replaced one that was
+// silent for as long as a link can be.
+func (c *Client) LastHeard() time.Time {
+	if l := c.link.Load(); l != nil {
+		if at := l.lastHeard.Load(); at != nil {
+			return *at
+		}
+	}
+	return time.Now().Add(-c.opts.Timing.silenceLimit(true))
 }
 
 // awaitLink returns the link of the latest turn. Only the first turn must have been welcomed.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"reflect"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 	"google.golang.org/grpc"
@@ -90,6 +91,27 @@ func TestStallExchangeEndsWithItsLink(t *testing.T) {
 	<-call.Done()
 	if err := <-failed; err == nil {
 		t.Error("the call has outlasted its link")
+	}
+}
+
+func TestLastHeardStopsWithTheLink(t *testing.T) {
+	p, _ := newEchoingServer(t)
+	c := p.client()
+	before := time.Now()
+	if _, err := c.ExchangeStalls(ctx, "n2", protocol.StallReport{Epoch: 5}); err != nil {
+		t.Fatal(err)
+	}
+	if heard := c.LastHeard(); heard.Before(before) {
+		t.Errorf("a coordinator that has just answered was last heard %v ago", time.Since(heard))
+	}
+	l := c.link.Load()
+	if err := p.sv.Stop(ctx); err != nil {
+		t.Fatal(err)
+	}
+	<-l.done
+	ended := time.Now()
+	if heard := c.LastHeard(); heard.After(ended) {
+		t.Errorf("a coordinator is heard %v after the end of its link", heard.Sub(ended))
 	}
 }
 

@@ -129,3 +129,33 @@ func TestNoWriteWaitsForANodeThatWentOffline(t *testing.T) {
 	s.must(stays.write(orphan, pattern(block, 2), 0))
 	s.must(stays.write(offline, pattern(block, 2), 0))
 }
+
+// longSilentCoordinator has answered, but its node was last heard a whole grace period ago.
+type longSilentCoordinator struct{ remoteCoordinator }
+
+func (longSilentCoordinator) LastHeard() time.Time { return time.Now().Add(-protocol.UnknownGrace) }
+
+// TestGraceCountsFromTheLastContact loses a coordinator that may have known of a silent node for all of that time.
+func TestGraceCountsFromTheLastContact(t *testing.T) {
+	loopdev.NeedsDirect(t)
+	s := newSAN(t, 2, filesystem.XFS)
+	s.beginTerm(0)
+	n := s.nodes[1]
+	n.create("a", mib)
+	im := n.open("a")
+	s.must(s.elected.Handover(ctx))
+	next := s.elect(0)
+	s.must(s.nodes[0].vol.Follow(ctx, next.linkFor(0)))
+	s.must(n.vol.Follow(ctx, longSilentCoordinator{remoteCoordinator{next.Coordinator, next.Coordinator}}))
+	n.untilDirect(im, pattern(block, 1), 0)
+	n.vol.Orphan()
+	time.Sleep(overtakeTime)
+	written := inBackground(func() error { return n.write(im, pattern(block, 2), 0) })
+	select {
+	case err := <-written:
+		t.Fatal("a write has not waited for a coordinator:", err)
+	case <-time.After(overtakeTime):
+	}
+	s.must(n.vol.Follow(ctx, next.linkFor(1)))
+	s.must(<-written)
+}

@@ -25,7 +25,7 @@ const (
 	stalledAt, elsewhere = mib, 3 * mib
 
 	// retryAfter is when a host in these tests writes again. A real host takes 5 s.
-	retryAfter = 2 * protocol.StallAge
+	retryAfter = protocol.StallAge + time.Second
 	// overtakeTime is what a newer change gets to overtake a stalled write.
 	overtakeTime = 500 * time.Millisecond
 )
