@@ -44,17 +44,47 @@ func (c *Coordinator) needsMarker() bool {
 	return len(lost) > 0 && c.fs.ProbeReflink() == nil
 }
 
+// repairEvidence is what a mount can learn about repairs since the last term.
+type repairEvidence struct {
+	reported     bool // Options.Repaired
+	logDiscarded bool // an interrupted xfs_repair -L leaves the markers intact
+	markerIntact bool // the volume's marker shows that no repair has written
+	markersShow  bool // the volume's marker, or else a chain's, shows a repair
+	endedCleanly bool // the last term has recorded its end
+}
+
+// excludesRepair reports whether there was certainly no repair. It does not depend on markersShow and endedCleanly.
+func (e repairEvidence) excludesRepair() bool {
+	return e.markerIntact && !e.reported && !e.logDiscarded
+}
+
+// showsRepair reports whether there was one. A volume of release 0.8 without chains may give no evidence either way.
+func (e repairEvidence) showsRepair() bool { return e.reported || e.logDiscarded || e.markersShow }
+
+// voidsDigests reports whether the disk may show an earlier state of a chain, which its digests would accept.
+//
+// The markers never say so: the volume's may be older than a chain, and each chain is judged by its own. A clean end
+// proves nothing after xfs_repair -L, since the log may have held a later term of release 0.8, which leaves that record
+// alone. It still counts after xfs_admin -U, which replaces only a clean log and leaves the marker intact.
+func (e repairEvidence) voidsDigests() bool {
+	if e.logDiscarded && (e.reported || !e.markerIntact) {
+		return true
+	}
+	return (e.reported || e.logDiscarded) && !e.endedCleanly
+}
+
 // openChains claims the volume and opens its chains. Nothing else uses the volume yet.
 func (c *Coordinator) openChains() error {
 	previous, ownerErr := readOwner(c.fs, ownerAttribute)
 	if err := c.checkOwner(previous, ownerErr); err != nil {
 		return err
 	}
-	logDiscarded, logErr := c.fs.LogDiscarded() // an interrupted xfs_repair -L leaves the markers intact
-	markerIntact := !c.opts.Repaired && chain.IsMarkedUnrepaired(c.fs)
-	marked := markerIntact && !logDiscarded
+	logDiscarded, logErr := c.fs.LogDiscarded()
+	e := repairEvidence{
+		reported: c.opts.Repaired, logDiscarded: logDiscarded, markerIntact: chain.IsMarkedUnrepaired(c.fs),
+	}
 	var restoreErr error
-	if !marked && (c.fs.Type() == filesystem.XFS || c.opts.Repaired) { // ext4 has no marker, and no snapshots
+	if !e.excludesRepair() && (c.fs.Type() == filesystem.XFS || e.reported) { // ext4 has no marker, and no snapshots
 		restoreErr = chain.Retry(c.snapshots.RestoreHiddenFiles)
 	}
 	var err error
@@ -64,35 +94,36 @@ func (c *Coordinator) openChains() error {
 	if ownerErr != nil && !errors.Is(ownerErr, ErrForeign) && !c.chains.Empty() {
 		return ownerErr // a failed read must not lose the token
 	}
-	if logErr != nil && !c.chains.Empty() {
+	if logErr != nil && c.dependsOnLog() {
 		return logErr
 	}
 	c.fs.UseSeals(sealKeeper{c})
-	repaired := c.opts.Repaired || logDiscarded || !marked && c.chains.ShowsRepair()
-	endedCleanly := c.chains.EndedCleanly(previous.generation)
-	if repaired {
+	if !e.excludesRepair() && !e.showsRepair() {
+		e.markersShow = c.chains.ShowsRepair()
+	}
+	e.endedCleanly = c.chains.EndedCleanly(previous.generation)
+	if e.showsRepair() {
 		if restoreErr != nil {
 			c.chains.Freeze()
 		}
 		restoreErr = errors.Join(restoreErr, c.chains.RelinkStubs(catalog.StubFolders()...))
 	}
-	// Each chain's own marker shows a repair. The volume's marker may be older than the chain, and so condemns nothing.
-	// A clean end proves nothing after xfs_repair -L, since the log may have held a later term of release 0.8, which
-	// leaves that record alone. It still counts after xfs_admin -U, which replaces only a clean log.
-	distrust := (c.opts.Repaired || logDiscarded) && !endedCleanly || logDiscarded && !markerIntact
-	if err := c.claimVolume(previous, distrust); err != nil {
+	if err := c.claimVolume(previous, e.voidsDigests()); err != nil {
 		return err
 	}
-	if repaired {
+	if e.showsRepair() {
 		c.recoverChains(restoreErr)
 	}
-	if err := c.fs.AcceptLog(); err != nil { // a full volume must mount; the next term tries again
-		c.opts.Log.Warn("cannot record the origin of the volume's log", "device", c.dev.Path, "err", err)
-	}
-	c.history = mountHistory{previous: previous, repaired: repaired, marked: marked}
+	c.history = mountHistory{previous: previous, repaired: e.showsRepair(), marked: e.excludesRepair()}
 	err = c.chains.Begin()
 	c.chainsBegun = err == nil
 	return err
+}
+
+// dependsOnLog reports whether the volume may have snapshots that are wrong if its log was discarded.
+func (c *Coordinator) dependsOnLog() bool {
+	unfinished, err := c.snapshots.UnfinishedNames()
+	return err != nil || len(unfinished) > 0 || !c.chains.Empty()
 }
 
 // recoverChains follows a repair. A failure leaves the images usable.

@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"cmp"
 	"errors"
 	"os"
 	"slices"
@@ -99,9 +100,9 @@ func (c *Coordinator) examinePoint(s *protocol.Snapshot) (known bool) {
 	s.Unexamined = err != nil
 	if err == nil {
 		s.CopyBeforeWrite = isStub
-		s.Damaged = damage
+		s.Damaged = cmp.Or(damage, s.Damaged) // a plain file may be unverified too
 		s.BadBlock, s.Unexamined = c.chains.Faults(s.ID)
-		s.Unverified = chain.IsUnverified(damage)
+		s.Unverified = chain.IsUnverified(s.Damaged)
 	}
 	return err == nil
 }

@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"lunar/datapath/coordinator/internal/catalog"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
@@ -35,6 +36,14 @@ func (im *image) openChain(st protocol.Stat) (err error) {
 	}
 	im.saver.Store(w) // it has nothing to close before the first change
 	return im.keepTimes()
+}
+
+// checkVerified returns ErrUnverified for an image of a snapshot that a holder must accept as such.
+func (im *image) checkVerified() error {
+	if im.readOnly && im.view == nil {
+		return catalog.CheckVerified(im.file)
+	}
+	return im.view.CheckVerified()
 }
 
 func (im *image) closeChain() {

@@ -463,7 +463,7 @@ func (s *errorSweep) wantRecordDiscarded(t *testing.T, cause error) {
 		t.Errorf("this error would end every term: %v", cause)
 	}
 	must(t, s.last.Handover(ctx))
-	o := coordinator.Options{Epoch: s.last.Epoch() + 1, Engine: s.last.engine, DiscardUnfinished: true}
+	o := coordinator.Options{Epoch: s.last.Epoch() + 1, Engine: s.last.engine, ChangedUnmounted: true}
 	v := mountWith(t, s.dev, o)
 	s.last = v
 	must(t, v.Rename(ctx, v.meta(), "renamed", "again"), v.Handover(ctx))

@@ -17,7 +17,7 @@ var (
 	ErrStaleEpoch = fmt.Errorf("not of this coordinator's term: %w: %w", protocol.ErrStale, unix.ESTALE)
 	ErrRecall     = filesystem.NewSentinel("a layout could not be recalled", unix.EBUSY)
 	ErrClosed     = filesystem.NewSentinel("the volume is closed", unix.ESHUTDOWN)
-	ErrDamaged    = chain.ErrDamaged    // of a copy-before-write snapshot; it also matches ErrNotFound
+	ErrDamaged    = chain.ErrDamaged    // of a snapshot; it also matches ErrNotFound
 	ErrUnverified = chain.ErrUnverified // of a copy-before-write snapshot; it also matches ErrDamaged
 
 	ErrTooManyRanges = filesystem.NewSentinel("the image has too many separate ranges of data or changes", unix.E2BIG)

@@ -65,7 +65,7 @@ func (c *Coordinator) beginJoin(ctx context.Context, path string) (*image, error
 	}
 	name, _, _ := protocol.CutSnapshotPath(path)
 	if _, accepted := protocol.CutAccepted(name); !accepted {
-		if err := im.view.CheckVerified(); err != nil {
+		if err := im.checkVerified(); err != nil {
 			return nil, errors.Join(err, c.closeIfUnused(ctx, im))
 		}
 	}

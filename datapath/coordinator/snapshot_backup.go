@@ -6,6 +6,7 @@ import (
 	"os"
 	"time"
 
+	"lunar/datapath/coordinator/internal/catalog"
 	"lunar/datapath/protocol"
 )
 
@@ -38,7 +39,7 @@ func (c *Coordinator) CopySnapshot(ctx context.Context, m protocol.Meta, from, t
 			}
 			isStub, err := c.chains.IsStub(f)
 			if !isStub && err == nil {
-				err = checkComplete(f)
+				err = errors.Join(checkComplete(f), catalog.CheckVerified(f))
 			}
 			if err != nil {
 				return nil, st, errors.Join(err, f.Close())

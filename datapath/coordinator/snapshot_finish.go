@@ -225,9 +225,14 @@ func (c *Coordinator) AwaitSnapshots(ctx context.Context) (err error) {
 	return err
 }
 
-// completeFile finishes one image of a snapshot, which is open as f, and waits for its extent map. The
-// caller holds no lock.
-func (c *Coordinator) completeFile(ctx context.Context, f *os.File, id protocol.ImageID) error {
+// completeFile finishes one image of a snapshot, which is open as f, and waits for its extent map. It refuses an
+// unverified image unless the user has accepted that. The caller holds no lock.
+func (c *Coordinator) completeFile(ctx context.Context, f *os.File, id protocol.ImageID, accepted bool) error {
+	if !accepted {
+		if err := catalog.CheckVerified(f); err != nil {
+			return err
+		}
+	}
 	if k := c.clones.into(id); k != nil {
 		if err := c.term.awaitBarrier(ctx); err != nil {
 			return err

@@ -25,16 +25,16 @@ func (c *Coordinator) claimInheritance(previous volumeOwner) error {
 	if err != nil && !errors.Is(err, ErrForeign) {
 		return err
 	}
-	c.disinherited = c.opts.TakeOver || c.opts.DiscardUnfinished ||
+	c.disinherited = c.opts.TakeOver || c.opts.ChangedUnmounted ||
 		previous.cluster != "" && (heir.cluster != previous.cluster || heir.epoch < previous.epoch)
 	if c.disinherited {
-		return nil // recordHeir follows when the snapshots are gone
+		return nil // recordHeir follows when the snapshots are marked as unverified
 	}
 	return c.recordHeir()
 }
 
 // recordHeir is durable with the next commit, and so before any snapshot of this term. A volume that
-// is too full for it is mounted all the same, unless the successor would discard an answered snapshot.
+// is too full for it is mounted all the same, unless the successor would distrust an answered snapshot.
 func (c *Coordinator) recordHeir() error {
 	if c.opts.Cluster == "" || c.fs.Type() != filesystem.XFS {
 		return nil
@@ -61,6 +61,7 @@ func (c *Coordinator) inheritSnapshots() error {
 	if err != nil {
 		return fmt.Errorf("list unfinished snapshots: %w", err)
 	}
+	c.rescueSources()
 	var targets []protocol.ImageID
 	for _, name := range names {
 		s := &unfinishedSnapshot{name: name}
@@ -87,11 +88,8 @@ func (c *Coordinator) inheritSnapshots() error {
 			return err
 		}
 	}
-	if err := c.snapshots.ReleaseOtherSources(targets, c.keepNamelessSource); err != nil {
+	if err := c.snapshots.ReleaseOtherSources(targets); err != nil {
 		c.opts.Log.Warn("cannot release the source files of snapshots", "device", c.dev.Path, "err", err)
-		if c.history.repaired {
-			c.chains.Freeze() // the next mount must see the repair too, or it takes a nameless source for deleted
-		}
 	}
 	for _, s := range c.unfinished.all() {
 		c.finishInBackground(s)
@@ -99,23 +97,22 @@ func (c *Coordinator) inheritSnapshots() error {
 	return nil
 }
 
-// keepNamelessSource saves an image that only an unfinished snapshot has kept from a repair's lost+found. Without a
-// repair, a user has deleted it.
-func (c *Coordinator) keepNamelessSource(f *os.File) error {
-	if !c.history.repaired {
-		return nil
+// rescueSources saves the images that only unfinished snapshots have kept from a repair's lost+found. Only the volume's
+// marker proves that there was no repair, and so that a user has deleted such an image.
+func (c *Coordinator) rescueSources() {
+	if c.history.marked {
+		return
 	}
-	return c.chains.LinkAsLost(f)
+	if err := c.snapshots.RescueSources(c.chains.LinkAsLost); err != nil {
+		c.opts.Log.Warn("cannot recover the image of an unfinished snapshot", "device", c.dev.Path, "err", err)
+		c.chains.Freeze() // the marker stays unset, so that the next mount tries again
+	}
 }
 
 // DiscardedSnapshots names the unfinished snapshots that Open has removed instead of taking them over.
 func (c *Coordinator) DiscardedSnapshots() []string { return c.discarded }
 
 func (c *Coordinator) inheritSnapshot(s *unfinishedSnapshot) error {
-	if c.disinherited {
-		return fmt.Errorf("%w: another cluster, an older release or another program has used the volume",
-			errUnfinishable)
-	}
 	images, err := c.snapshots.List(s.name)
 	if err != nil {
 		return err
@@ -160,8 +157,8 @@ func (c *Coordinator) inheritClone(s *unfinishedSnapshot, image protocol.Snapsho
 	if err == nil && !complete {
 		err = k.cover(image.Size)
 	}
-	if err == nil && !complete {
-		err = c.inheritSeal(k)
+	if err == nil {
+		err = c.judgeClone(s.name, k)
 	}
 	if err == nil {
 		c.clones.add(k)
@@ -169,20 +166,32 @@ func (c *Coordinator) inheritClone(s *unfinishedSnapshot, image protocol.Snapsho
 	return k, err
 }
 
-// inheritSeal checks that nothing but Lunar has changed the source of a clone, and seals it for this term.
-func (c *Coordinator) inheritSeal(k *liveClone) error {
-	if c.history.repaired {
-		return fmt.Errorf("%w: the volume was repaired", errUnfinishable)
-	}
+// Why an inherited snapshot is unverified.
+const (
+	repairedUnfinished = "the volume was repaired before the snapshot was finished"
+	absentUnfinished   = "the volume was used outside this cluster before the snapshot was finished"
+	touchedUnfinished  = "its image may have been changed outside Lunar before the snapshot was finished"
+)
+
+// judgeClone leaves the target of an inherited clone unverified if anything but Lunar may have changed the source, and
+// seals the source for this term. A repair may also remove the attribute that says that the target lacks blocks.
+func (c *Coordinator) judgeClone(name string, k *liveClone) error {
 	var previous uint64
 	if c.history.previous.cluster != "" {
 		previous = c.history.previous.epoch
 	}
 	sealed, broken, err := c.snapshots.CheckSeal(k.into, previous)
 	switch {
+	case err != nil:
+	case c.history.repaired:
+		err = c.snapshots.SetUnverified(name, k.target, repairedUnfinished)
+	case k.pledge.complete:
+	case c.disinherited:
+		err = c.snapshots.SetUnverified(name, k.target, absentUnfinished)
 	case broken:
-		return fmt.Errorf("%w: its image was changed outside Lunar", errUnfinishable)
-	case !sealed:
+		err = c.snapshots.SetUnverified(name, k.target, touchedUnfinished)
+	}
+	if err != nil || !sealed || k.pledge.complete {
 		return err
 	}
 	return c.snapshots.SealSource(k.from, k.into, c.opts.Epoch)

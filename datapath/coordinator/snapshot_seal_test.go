@@ -1,6 +1,7 @@
 package coordinator_test
 
 import (
+	"errors"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -8,6 +9,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"lunar/datapath/coordinator"
 	"lunar/datapath/layout"
@@ -28,24 +31,57 @@ func withUnfinishedSnapshot(t *testing.T, p string) (*chainVolume, *attachedImag
 	return v, o
 }
 
-func (v *chainVolume) wantDiscarded(t *testing.T) {
+// wantOnlyOnRequest checks that the snapshot "s" of the image at p is unverified, also once it is finished.
+func (v *chainVolume) wantOnlyOnRequest(t *testing.T, p string, want []byte) {
 	t.Helper()
-	if got := v.DiscardedSnapshots(); !slices.Equal(got, []string{"s"}) {
-		t.Errorf("the discarded snapshots are %q", got)
+	for range 2 {
+		v.wantUnverified(t, "s", want)
+		_, diffErr := v.MapSnapshot(ctx, v.listed(t, "s"), protocol.Snapshot{})
+		_, openErr := v.tryAttach(protocol.SnapshotPath("s", p))
+		for _, err := range []error{
+			openErr, diffErr, v.CloneSnapshot(ctx, v.meta(), "s", p, "clone"), v.Revert(ctx, v.meta(), "s", p),
+		} {
+			if !errors.Is(err, coordinator.ErrUnverified) {
+				t.Errorf("an unverified snapshot is used without a request: %v", err)
+			}
+		}
+		mustSucceed(t, v.AwaitSnapshots(ctx))
+		v.nextTerm(t)
 	}
+	if err := v.CopySnapshot(ctx, v.meta(), "s", "copy"); !errors.Is(err, coordinator.ErrUnverified) {
+		t.Errorf("a copy would pass for good: %v", err)
+	}
+	v.inRoot(t, func(root string) error { // this attribute makes release 0.8 refuse the file
+		_, err := unix.Getxattr(filepath.Join(root, ".lunar/snapshots/s", p), "trusted.lunar.incomplete", nil)
+		return err
+	})
+	mustSucceed(t, v.CloneSnapshot(ctx, v.meta(), protocol.AcceptUnverified("s"), p, "clone"))
+	wantBytes(t, "the clone", v.readWhole(t, "clone"), want)
+	v.dropSnapshot(t, "s")
+}
+
+func TestUnfinishedSnapshotSurvivesARepair(t *testing.T) {
+	t.Parallel()
+	v, a := withUnfinishedSnapshot(t, "a")
+	a.write(t, pattern(mib/2, 2), 0)
+	v.repairByHand(t, nil, finishingOnDemand)
+	v.wantOnlyOnRequest(t, "a", pattern(mib, 1))
 }
 
 func TestUnfinishedSnapshotOfAnImageChangedOutside(t *testing.T) {
 	t.Parallel()
 	v, _ := withUnfinishedSnapshot(t, "a")
 	v.nextTerm(t, finishingOnDemand) // the seal passes from term to term
+	var changed []byte
 	v.inRoot(t, func(root string) error {
 		before, err := os.Stat(root + "/a")
 		mustSucceed(t, err, writeOutside(root))
+		changed, err = os.ReadFile(root + "/a")
+		mustSucceed(t, err)
 		return os.Chtimes(root+"/a", time.Time{}, before.ModTime())
 	})
-	v.nextTerm(t)
-	v.wantDiscarded(t)
+	v.nextTerm(t, finishingOnDemand)
+	v.wantOnlyOnRequest(t, "a", changed)
 }
 
 func TestUnfinishedSnapshotStaysSealed(t *testing.T) {
@@ -78,7 +114,8 @@ func TestUnfinishedSnapshotKeepsAnImageThatLostItsName(t *testing.T) {
 	a.write(t, pattern(mib/2, 2), 0)
 	want := a.read(t, 0, mib)
 	v.repairByHand(t, func() { v.wipeInode(t, "/vms") })
-	v.wantDiscarded(t)
+	mustSucceed(t, v.AwaitSnapshots(ctx))
+	v.wantUnverified(t, "s", pattern(mib, 1))
 	lost := v.lostFiles(t)
 	if len(lost) != 1 {
 		t.Fatalf("lost+found has %d files", len(lost))
@@ -156,9 +193,24 @@ func TestImageOfAnUnfinishedSnapshotOutlastsAFailedRescue(t *testing.T) {
 	v.repairByHand(t, func() { v.wipeInode(t, "/vms") })
 	v.wantRecovered(t, nil)
 	changeFolder("-i")
+	mustSucceed(t, v.AwaitSnapshots(ctx))
 	v.image(t, "b", mib)
 	v.takeSnapshot(t, "later", "b") // a snapshot sets the volume's marker too
 	v.nextTerm(t)
+	lost := v.lostFiles(t)
+	if len(lost) != 1 {
+		t.Fatalf("lost+found has %d files", len(lost))
+	}
+	wantBytes(t, "the recovered image", lost[0], pattern(mib, 1))
+}
+
+// A volume of release 0.8 has no marker, so nothing tells a deleted image from one that a repair has left nameless.
+func TestNamelessImageIsKeptOnAVolumeWithoutAMarker(t *testing.T) {
+	t.Parallel()
+	v, _ := withUnfinishedSnapshot(t, "vms/a")
+	v.inRoot(t, func(root string) error { return os.Remove(root + "/.lunar/repair-marker") })
+	v.repairByHand(t, func() { v.wipeInode(t, "/vms") })
+	mustSucceed(t, v.AwaitSnapshots(ctx))
 	lost := v.lostFiles(t)
 	if len(lost) != 1 {
 		t.Fatalf("lost+found has %d files", len(lost))

@@ -278,7 +278,7 @@ func TestVolumeFillsUpUnderUnfinishedSnapshot(t *testing.T) {
 	}
 }
 
-func TestTakeOverDiscardsUnfinishedSnapshots(t *testing.T) {
+func TestTakeOverLeavesUnfinishedSnapshotsUnverified(t *testing.T) {
 	t.Parallel()
 	v := earlyVolume(t)
 	v.halfWritten(t, "a")
@@ -286,13 +286,26 @@ func TestTakeOverDiscardsUnfinishedSnapshots(t *testing.T) {
 	must(t, v.AwaitSnapshots(ctx))
 	v.takeSnapshot(t, "unfinished", "a")
 	v = v.cutPower(t, coordinator.Options{TakeOver: true})
-	if f, err := v.File(ctx, "a"); err != nil || f.Links != 1 || !slices.Equal(v.snapshots(t), []string{"a@finished"}) {
-		t.Error(v.snapshots(t), f.Links, err)
+	must(t, v.AwaitSnapshots(ctx))
+	if f, err := v.File(ctx, "a"); err != nil || f.Links != 1 || !slices.Equal(v.unverified(t), []string{"unfinished"}) {
+		t.Error(v.unverified(t), f.Links, err)
 	}
 }
 
+func (v *volume) unverified(t *testing.T) (names []string) {
+	t.Helper()
+	all, err := v.SnapshotEntries(ctx)
+	must(t, err)
+	for _, s := range all {
+		if s.Unverified {
+			names = append(names, s.Name)
+		}
+	}
+	return names
+}
+
 // An older release records its term as the owner, and may have failed to remove the snapshot.
-func TestSnapshotIsNotInheritedFromAnOlderRelease(t *testing.T) {
+func TestSnapshotIsUnverifiedAfterAnOlderRelease(t *testing.T) {
 	t.Parallel()
 	options := coordinator.Options{Epoch: 1, Cluster: "c"}.FinishingOnDemand()
 	v := mountWith(t, format(t, filesystem.XFS, 400*mib, loopdev.Options{}), options)
@@ -305,12 +318,12 @@ func TestSnapshotIsNotInheritedFromAnOlderRelease(t *testing.T) {
 	must(t, err)
 	must(t, unix.Fsetxattr(int(root.Fd()), "trusted.lunar.owner", []byte("c 3"), 0), root.Close(), v.Handover(ctx))
 	options.Epoch = 4
-	if v = mountWith(t, v.dev, options); v.snapshots(t) != nil {
-		t.Fatal("inherited:", v.snapshots(t))
+	if v = mountWith(t, v.dev, options); !slices.Equal(v.unverified(t), []string{"s"}) {
+		t.Fatal("unverified:", v.unverified(t))
 	}
 	v.takeSnapshot(t, "t", "a")
-	if v = v.cutPower(t, options); v.unfinished(t) == nil {
-		t.Error("the next snapshot was not inherited")
+	if v = v.cutPower(t, options); len(v.unfinished(t)) != 2 || len(v.unverified(t)) != 1 {
+		t.Error("the next snapshot was not inherited as a good one")
 	}
 }
 

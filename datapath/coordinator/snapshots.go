@@ -151,7 +151,7 @@ func (c *Coordinator) cloneSnapshotFile(ctx context.Context, f *os.File, st prot
 		c.tree.Stage(target)
 		return c.cloneView(ctx, view, target)
 	}
-	if err := c.withoutNames(func() error { return c.completeFile(c.term.ctx, f, st.ID) }); err != nil {
+	if err := c.withoutNames(func() error { return c.completeFile(c.term.ctx, f, st.ID, accepted) }); err != nil {
 		return err
 	}
 	return c.cloneFile(ctx, f, target)

@@ -49,7 +49,7 @@ func (c *Coordinator) fileVersion(ref FileRef, unchanging bool) versionOpener {
 // openSnapshot opens the view of a stub, or finishes a plain file of a snapshot.
 func (v *versionCursor) openSnapshot(ctx context.Context, st protocol.Stat) (err error) {
 	if v.view, err = v.c.chains.OpenView(v.f, st); v.view == nil && err == nil {
-		err = v.c.completeFile(ctx, v.f, st.ID)
+		err = v.c.completeFile(ctx, v.f, st.ID, false)
 	}
 	return explain(v.path, "compare", err)
 }

@@ -26,7 +26,7 @@ type Volume struct {
 	Created time.Time `json:"created"` // when it was last added, or its disk replaced
 	// If set, the volume must not be mounted until the repair is complete.
 	PendingRepair *PendingRepair `json:"mending,omitempty"`
-	// Its files may have changed while no coordinator had them, so the next discards unfinished snapshots.
+	// Its files may have changed while no coordinator had them, so the next leaves unfinished snapshots unverified.
 	ChangedUnmounted bool `json:"changedUnmounted,omitempty"`
 
 	VolumeSettings

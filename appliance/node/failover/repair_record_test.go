@@ -6,7 +6,7 @@ import (
 	"lunar/appliance/cluster/records"
 )
 
-func TestOnlyRepairThatWroteDiscardsSnapshots(t *testing.T) {
+func TestOnlyRepairThatWroteLeavesSnapshotsUnverified(t *testing.T) {
 	for name, c := range map[string]struct {
 		before                 records.Volume
 		wrote, overtaken, want bool

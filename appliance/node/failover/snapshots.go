@@ -22,7 +22,7 @@ func (mgr *Manager) snapshotsInheritable(ctx context.Context, v *volumes.Volume)
 func (mgr *Manager) reportDiscarded(ctx context.Context, v *volumes.Volume, c *coordinator.Coordinator) {
 	for _, name := range c.DiscardedSnapshots() {
 		mgr.events.Record(ctx, records.Event{Kind: "snapshot.discard", Volume: v.Name(), Text: fmt.Sprintf(
-			"snapshot %s@%s was discarded: it was unfinished, and its images may have been changed or lost",
+			"snapshot %s@%s was discarded: it was unfinished, and a file that it needs is lost or damaged",
 			v.Name(), name)})
 	}
 }

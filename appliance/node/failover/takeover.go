@@ -161,7 +161,7 @@ func (pt *Participant) mount(ctx context.Context, att *volumes.Attachment, t *el
 		Epoch: t.Epoch, Cluster: pt.mgr.db.InCluster(), TakeOver: pt.v.AllowForeign.Load(),
 		Log: pt.log, Members: append(pt.mgr.membership.LayoutHolders(), protocol.NodeID(pt.mgr.name)),
 		Twin: pt.mgr.sharesKernel, SharedKernel: pt.mgr.sharesKernel, Engine: pt.mgr.engine,
-		Withheld: own.withheld, AllocationUnit: pt.v.AllocationUnit, DiscardUnfinished: record.ChangedUnmounted,
+		Withheld: own.withheld, AllocationUnit: pt.v.AllocationUnit, ChangedUnmounted: record.ChangedUnmounted,
 		Inheritable: func() bool { return pt.mgr.snapshotsInheritable(own.ctx, pt.v) },
 		ArrayDown:   att.ArrayDown,
 		Departed:    imageIDs(record.Departed), // a record that is read after the election has them all

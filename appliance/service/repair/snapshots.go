@@ -11,7 +11,7 @@ import (
 // forceLeavesUnverified precedes a check that may lead to a forced repair.
 const forceLeavesUnverified = "if the log is discarded, the copy-before-write snapshots of the volume become unverified"
 
-// finishSnapshots comes before a check that may lead to a repair, which discards unfinished snapshots.
+// finishSnapshots comes before a check that may lead to a repair, which leaves unfinished snapshots unverified.
 // It does not fail: the damage may be what keeps them from being finished. Until the caller calls done, new
 // snapshots are answered only when they are finished.
 func (r *repairRun) finishSnapshots(ctx context.Context) (done func()) {
@@ -24,7 +24,7 @@ func (r *repairRun) finishSnapshots(ctx context.Context) (done func()) {
 	done = r.v.ExpectUnmount()
 	if err := r.svc.failover.FinishSnapshots(ctx, r.v); err != nil {
 		r.report(api.RepairStep{Phase: failover.PhaseRedirect,
-			Text: fmt.Sprintf("%v; if damage is found, the repair discards unfinished snapshots", err)})
+			Text: fmt.Sprintf("%v; if damage is found, the repair leaves unfinished snapshots unverified", err)})
 	}
 	r.prepareValidation(ctx)
 	return done

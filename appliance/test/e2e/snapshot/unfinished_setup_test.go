@@ -143,13 +143,18 @@ func (a *agedImage) expectWhole(name string, want lab.TwinFile) {
 	a.expectContent(lab.ClusterImage, a.twin)
 }
 
-// expectDiscarded requires that a snapshot is gone, and that the log says so.
-func (a *agedImage) expectDiscarded(name string) {
+// expectUnverified requires that a snapshot has stayed as unverified, and that it is read only on request.
+func (a *agedImage) expectUnverified(name string, want lab.TwinFile) {
 	a.t.Helper()
-	if s, exists := a.find(name); exists {
-		a.t.Fatalf("the snapshot has stayed: %+v", s)
+	if s, exists := a.find(name); !exists || !s.Unverified {
+		a.t.Fatalf("snapshot %s: listed %t, %+v", name, exists, s)
 	}
-	if log := a.ctl("log"); !strings.Contains(log, "@"+name+" was discarded") {
-		a.t.Errorf("the log does not tell of snapshot %s:\n%s", name, log)
+	if err := want.CompareExport(a.ctx, a.node, lab.ClusterImage+"@"+name); err == nil {
+		a.t.Error("an unverified snapshot is exported without a request")
 	}
+	clone := lab.ClusterVolume + "/" + name + ".img"
+	a.ctl("image clone " + lab.ClusterImage + "@" + name + " " + clone + " --unverified")
+	a.expectContent(clone, want)
+	a.ctl("image delete " + clone + " --force")
+	a.ctl("snapshot delete " + lab.ClusterImage + "@" + name + " --force")
 }

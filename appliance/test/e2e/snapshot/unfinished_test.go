@@ -126,11 +126,11 @@ func TestUnfinishedSnapshotsAndTheirVolume(t *testing.T) {
 	a.repair()
 	a.expectWhole("repaired", instant)
 
-	a.take("unmountable")
+	instant = a.take("unmountable")
 	a.ctl(unmap) // or the node would wait for its LUN at the start
 	a.damage(device, "agf 3", "magicnum 0")
 	a.repair()
-	a.expectDiscarded("unmountable")
+	a.expectUnverified("unmountable", instant)
 	a.ctl(remap)
 
 	instant = a.take("ejected")
@@ -178,7 +178,7 @@ func (a *agedImage) byHand(device *lab.Loop, do func(root string) error) {
 }
 
 // TestUnfinishedSnapshotOfAChangedImage adds a volume that left its node with an unfinished snapshot.
-// Finishing that would give it what was written by hand.
+// Finishing that may give it what was written by hand.
 func TestUnfinishedSnapshotOfAChangedImage(t *testing.T) {
 	a := newAgedImage(t)
 	device := a.alone()
@@ -191,7 +191,9 @@ func TestUnfinishedSnapshotOfAChangedImage(t *testing.T) {
 	a.node, err = a.lab.Lunard(a.ctx, lab.Config{Name: "other"})
 	a.must(err)
 	a.ctl("volume add " + device.Path + " --name " + lab.ClusterVolume)
-	a.expectDiscarded("outdated")
+	if s, exists := a.find("outdated"); !exists || !s.Unverified {
+		t.Errorf("the snapshot: listed %t, %+v", exists, s)
+	}
 	a.expectContent(lab.ClusterImage, a.twin)
 }
 

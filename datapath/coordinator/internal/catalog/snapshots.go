@@ -28,6 +28,9 @@ type SnapshotStore struct {
 	deleted func([]protocol.Snapshot)
 	listed  listCache
 	seals   sourceSeals
+
+	heldSources     map[string]bool // links that are not released; see RescueSources
+	holdsAllSources bool
 }
 
 // NewSnapshotStore returns the store of a mount. isOpen reports whether a node has an image open.
@@ -189,12 +192,22 @@ func (ss *SnapshotStore) listFolder(at string) (all []protocol.Snapshot, err err
 	if err != nil {
 		return nil, err
 	}
+	doubt, err := whyUnverified(folder)
+	if err != nil {
+		return nil, err
+	}
 	files, err := ss.fs.Walk(at)
 	for _, f := range files {
 		p := strings.TrimPrefix(f.Path, at+"/")
 		s := protocol.Snapshot{Name: name, Path: p, ID: f.ID, Set: st.ID, Size: f.Size, Taken: taken, Hold: int64(hold)}
 		s.Unfinished = path.Dir(at) == unfinishedFolder
 		s.CopyBeforeWrite = path.Dir(at) == chainedFolder // or converted already: the caller finds that out
+		if doubt != "" {
+			if own, err := ss.whyUnverifiedAt(f.Path); own != "" || err != nil {
+				s.Damaged = cmp.Or(own, doubt)
+				s.Unverified = true
+			}
+		}
 		all = append(all, s)
 	}
 	slices.SortFunc(all, func(a, b protocol.Snapshot) int { return strings.Compare(a.Path, b.Path) })

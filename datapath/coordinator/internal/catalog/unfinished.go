@@ -87,13 +87,50 @@ func (ss *SnapshotStore) ReleaseSource(target protocol.ImageID) error {
 }
 
 func (ss *SnapshotStore) releaseLink(link string) error {
+	if ss.holdsAllSources || ss.heldSources[link] {
+		return nil
+	}
 	_ = ss.forgetSeal(link) // a seal without its link is never read
 	return ss.fs.RemoveAll(link)
 }
 
-// ReleaseOtherSources releases the sources of all files but these. It first passes a source that has no other name to
-// keep, and leaves the link if that fails.
-func (ss *SnapshotStore) ReleaseOtherSources(targets []protocol.ImageID, keep func(*os.File) error) error {
+// RescueSources passes each source that has no other name to rescue. If that fails, or the source cannot be examined,
+// its links stay for the rest of this mount. Nothing else uses the store yet.
+func (ss *SnapshotStore) RescueSources(rescue func(*os.File) error) error {
+	names, failure := ss.fs.Names(sourceFolder)
+	ss.holdsAllSources = failure != nil
+	ss.heldSources = map[string]bool{}
+	links := map[protocol.ImageID]int{}
+	for _, name := range names {
+		link := path.Join(sourceFolder, name)
+		if err := ss.rescueSource(link, links, rescue); err != nil {
+			failure = errors.Join(failure, err)
+			ss.heldSources[link] = true // one link keeps the file
+		}
+	}
+	return failure
+}
+
+// rescueSource counts link among the links of its file, and rescues the file if those are all its names.
+func (ss *SnapshotStore) rescueSource(link string, links map[protocol.ImageID]int, rescue func(*os.File) error) error {
+	f, err := ss.fs.Open(link, unix.O_PATH, 0)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = f.Close() }()
+	st, err := filesystem.DescribeAt(f, "", link)
+	if err != nil {
+		return err
+	}
+	links[st.ID]++
+	if int(st.Links) > links[st.ID] {
+		return nil
+	}
+	return rescue(f)
+}
+
+// ReleaseOtherSources releases the sources of all files but these.
+func (ss *SnapshotStore) ReleaseOtherSources(targets []protocol.ImageID) error {
 	needed := map[string]bool{}
 	for _, id := range targets {
 		needed[sourceLink(id)] = true
@@ -101,25 +138,10 @@ func (ss *SnapshotStore) ReleaseOtherSources(targets []protocol.ImageID, keep fu
 	names, err := ss.fs.Names(sourceFolder)
 	for _, name := range names {
 		if link := path.Join(sourceFolder, name); !needed[link] {
-			err = errors.Join(err, ss.releaseOtherSource(link, keep))
+			err = errors.Join(err, ss.releaseLink(link))
 		}
 	}
 	return err
-}
-
-func (ss *SnapshotStore) releaseOtherSource(link string, keep func(*os.File) error) error {
-	f, err := ss.fs.Open(link, unix.O_PATH, 0)
-	if err != nil {
-		return err
-	}
-	st, err := filesystem.DescribeAt(f, "", link)
-	if err == nil && st.Links == 1 {
-		err = keep(f)
-	}
-	if err := errors.Join(err, f.Close()); err != nil {
-		return err
-	}
-	return ss.releaseLink(link)
 }
 
 // SetIncomplete records that a snapshot's file lacks blocks.
@@ -132,6 +154,13 @@ func SetIncomplete(f *os.File) error {
 
 // SetComplete records that a snapshot's file has all its blocks. It is durable with the next commit.
 func (ss *SnapshotStore) SetComplete(f *os.File) error {
+	reason, err := whyUnverified(f)
+	if err != nil {
+		return err
+	}
+	if reason != "" { // Until 0.10: release 0.8 refuses a file that has the attribute, and would take any other for good.
+		return unix.Fsetxattr(int(f.Fd()), incompleteAttribute, []byte("no"), 0)
+	}
 	if err := filesystem.RemoveXattr(f, incompleteAttribute); err != nil && !errors.Is(err, unix.ENODATA) {
 		return fmt.Errorf("remove %s: %w", incompleteAttribute, err)
 	}
@@ -140,11 +169,11 @@ func (ss *SnapshotStore) SetComplete(f *os.File) error {
 
 // IsComplete reports whether a snapshot's file has all its blocks.
 func IsComplete(f *os.File) (bool, error) {
-	_, err := filesystem.GetXattr(f, incompleteAttribute, nil)
+	n, err := filesystem.GetXattr(f, incompleteAttribute, nil)
 	if errors.Is(err, unix.ENODATA) || errors.Is(err, unix.EOPNOTSUPP) {
 		return true, nil
 	}
-	return false, err
+	return err == nil && n > 0, err // see SetComplete
 }
 
 // Announce durably makes the staging folder the unfinished snapshot of that name.

@@ -40,8 +40,8 @@ const (
 // IsUnverified reports whether the reason that Examine has returned is only a doubt.
 func IsUnverified(reason string) bool { return reason != "" && !slices.Contains(provenHarm, reason) }
 
-// refusal returns the error for reading a point with that reason, or nil if there is none.
-func refusal(reason string, acceptUnverified bool) error {
+// Refusal returns the error for reading a point with that reason, or nil if there is none.
+func Refusal(reason string, acceptUnverified bool) error {
 	switch {
 	case reason == "" || acceptUnverified && IsUnverified(reason):
 		return nil
@@ -61,5 +61,5 @@ func (v *View) CheckVerified() error {
 	if !IsUnverified(v.point.damage) {
 		return nil
 	}
-	return refusal(v.point.damage, false)
+	return Refusal(v.point.damage, false)
 }

@@ -43,7 +43,7 @@ func (s *Store) OpenView(stub *os.File, st protocol.Stat) (*View, error) {
 func (s *Store) OpenAcceptedView(stub *os.File, st protocol.Stat, accepted bool) (*View, error) {
 	p, damage, err := s.pin(stub, st.ID)
 	if damage != "" {
-		err = refusal(damage, accepted && p != nil)
+		err = Refusal(damage, accepted && p != nil)
 	}
 	if p == nil {
 		return nil, err
