@@ -30,7 +30,7 @@ type BeginBackup struct {
 	Listen   string   `json:"listen,omitempty"`   // ADDRESS:PORT to serve NBD over TLS too
 
 	LimitNS int64  `json:"limit_ns,omitempty"` // default BackupLimit
-	WaitNS  *int64 `json:"wait_ns,omitempty"`  // used by nodes of older releases only
+	WaitNS  *int64 `json:"wait_ns,omitempty"`  // has no effect
 
 	Bandwidth int64 `json:"bandwidth,omitempty"` // bytes per second that all NBD clients together read; 0: no limit
 }

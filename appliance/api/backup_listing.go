@@ -20,7 +20,7 @@ type UnreadFolder struct {
 }
 
 // BackupListing is BackupPoints, but goes on after a folder that cannot be read. It fails if no folder
-// can. It needs FeatureBackupListing.
+// can.
 func (c *backupClient) BackupListing(ctx context.Context, from, envFile, volume string) (BackupListing, error) {
 	q := url.Values{"from": {from}, "env_file": {envFile}, "volume": {volume}}
 	return call[BackupListing](ctx, &c.requestSender, http.MethodGet, "/v1/backup-points/listing?"+q.Encode(), nil)

@@ -19,7 +19,7 @@ type RunBackup struct {
 	Full    bool     `json:"full,omitempty"`     // depend on nothing that the destination has
 	NoHooks bool     `json:"no_hooks,omitempty"` // skip the images' hooks
 
-	// Both need FeatureBackupFormats, and change nothing for restic, which does this itself.
+	// Both change nothing for restic, which does this itself.
 	Compress bool `json:"compress,omitempty"` // the files that this run writes
 	Encrypt  bool `json:"encrypt,omitempty"`  // the volume's folder, for good, with the password in EnvFile
 

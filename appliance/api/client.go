@@ -14,6 +14,7 @@ import (
 	"net/http"
 	"net/url"
 	"strings"
+	"sync/atomic"
 )
 
 // DefaultSocket is the default path of a node's control socket.
@@ -59,6 +60,8 @@ type requestSender struct {
 	socket string // or the servers, for messages
 	remote bool
 	http   http.Client
+
+	unchecked *atomic.Bool // see RequireSupported
 }
 
 // NewClient makes a client for the node that listens on the unix socket at path. It connects with
@@ -72,6 +75,7 @@ func NewClient(path string) *Client {
 }
 
 func newClient(t requestSender) *Client {
+	t.unchecked = new(atomic.Bool)
 	return &Client{
 		t, volumeClient{t}, imageClient{t}, snapshotClient{t}, backupClient{t},
 		targetClient{t}, clusterClient{t}, networkClient{t}, monitorClient{t}, webClient{t},
@@ -133,6 +137,9 @@ func (c *requestSender) receive(ctx context.Context, method, path string, in any
 			return err
 		}
 		body = bytes.NewReader(data)
+	}
+	if err := c.checkSupported(ctx, path); err != nil {
+		return err
 	}
 	req, err := http.NewRequestWithContext(ctx, method, "http://lunard"+path, body)
 	if err != nil {

@@ -95,7 +95,7 @@ type Stopped struct {
 	Notes  []string `json:"notes,omitempty"` // about the nodes that have not, in sentences
 }
 
-// ShutDownCluster stops all nodes in order. It needs FeatureClusterShutdown.
+// ShutDownCluster stops all nodes in order.
 func (c *clusterClient) ShutDownCluster(ctx context.Context, r ShutDown) (Stopped, error) {
 	return call[Stopped](ctx, &c.requestSender, http.MethodPost, "/v1/cluster/shutdown", r)
 }

@@ -34,7 +34,7 @@ func (c *webClient) Disks(ctx context.Context) ([]Disk, error) {
 	return call[[]Disk](ctx, &c.requestSender, http.MethodGet, "/v1/disks", nil)
 }
 
-// NodeDisks is Disks for any node of the cluster. It needs FeatureMirrors.
+// NodeDisks is Disks for any node of the cluster.
 func (c *webClient) NodeDisks(ctx context.Context, node string) ([]Disk, error) {
 	return call[[]Disk](ctx, &c.requestSender, http.MethodGet, nodePath(node)+"/disks", nil)
 }

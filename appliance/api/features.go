@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 )
@@ -128,63 +129,26 @@ const (
 	FeatureVolumeGrow = "volume-grow"
 )
 
-// abilities has the features of this build. Each text completes "the node cannot".
-var abilities = map[string]string{
-	FeaturePlaceholderSerials: "find a volume on a disk whose serial number is a placeholder",
-	FeatureClusterShutdown:    "stop together with the whole cluster",
-	FeatureQueueWait:          "wait for another node's multipath queue",
-	FeatureCommandTests:       "test a hook or a fence agent",
-	FeaturePathHealth:         "report lost paths",
-	FeatureAlertEditing:       "block webhooks to local addresses",
-	FeatureNamedDestinations:  "use a named backup destination",
-	FeatureKeepAges:           "apply retention by age",
-	FeatureBackupFormats:      "compress or encrypt a backup",
-	FeatureUploadFormats:      "convert an uploaded file",
-	FeatureWebEnable:          "turn its console on or off while it runs",
-	FeatureCronRules:          "interpret these times as cron does",
-	FeatureBackupVerify:       "verify backups",
-	FeatureBackupListing:      "list restore points when a folder is unreadable",
-	FeatureBackupIdentity:     "list the restore points of one image",
-	FeatureBackupExempt:       "exempt an image from backups",
-	FeatureRestoreInPlace:     "restore an image in place",
-	FeatureDatabaseSchedules:  "save the database on a schedule",
-	FeatureBackupPrune:        "prune or delete restore points, or take over a folder",
-	FeatureVolumeReplace:      "follow a volume to another disk",
-	FeatureFencingChange:      "change the fencing of a volume in use",
-	FeatureFenceDevices:       "use the cluster's fence devices",
-	FeatureTargetNodes:        "offer a target on a subset of the nodes",
-	FeatureHostGroups:         "manage hosts and host groups",
-	FeatureOnlineCheck:        "check a volume online",
-	FeatureAllocationUnit:     "write in allocation units, or defragment shared blocks",
-	FeatureInstantSnapshots:   "finish a snapshot in the background",
-	FeatureAttachments:        "attach hosts to an image",
-	FeatureGrowOnly:           "grow an image without the risk of shrinking it",
-	FeatureImageSnapshots:     "list the snapshots of an image",
-	FeatureImageStreams:       "upload or download an image",
-	FeatureVolumeGrow:         "grow a volume",
+// baseFeatures has the features of release 0.8, the oldest that this build works with. They need no check, but
+// nodes and clients of 0.8 look for them.
+var baseFeatures = []string{
+	FeaturePlaceholderSerials, FeatureClusterShutdown, FeatureQueueWait, FeatureCommandTests, FeaturePathHealth,
+	FeatureNamedDestinations, FeatureAlertEditing, FeatureKeepAges, FeatureBackupFormats, FeatureUploadFormats,
+	FeatureWebEnable, FeatureCronRules, FeatureBackupPrune, FeatureBackupVerify, FeatureBackupListing,
+	FeatureBackupIdentity, FeatureBackupExempt, FeatureRestoreInPlace, FeatureDatabaseSchedules, FeatureVolumeReplace,
+	FeatureFencingChange, FeatureFenceDevices, FeatureAllocationUnit, FeatureInstantSnapshots,
+	FeatureImageSnapshotStates, FeatureAttachmentCHAP, FeatureReplication, FeatureImageLimits, FeatureTaskBandwidth,
+	FeatureNBDBandwidth, FeatureImageMove, FeatureClusterResets, FeatureLargeReservations, FeatureReplicaGuard,
+	FeatureReplicaRecovery, FeatureBackupAccess, FeatureSnapshotMeasure, FeatureTargetNodes, FeatureHostGroups,
+	FeatureOnlineCheck, FeatureCopyBeforeWrite, FeatureAutoDefragment, FeatureMirrors, FeatureHistory,
+	FeatureAlertSilences, FeatureTOTP, FeatureMachineManagement, FeatureAttachments, FeatureGrowOnly,
+	FeatureImageSnapshots, FeatureImageStreams, FeatureVolumeGrow,
+}
 
-	FeatureImageSnapshotStates: "report which snapshots of one image are unfinished",
-	FeatureRecoveredImages:     "list or put back recovered images",
-	FeatureUnverified:          "use an unverified snapshot",
-	FeatureAutoDefragment:      "defragment images in the background",
-	FeatureCopyBeforeWrite:     "keep copy-before-write snapshots",
-	FeatureAttachmentCHAP:      "require a CHAP secret from an attached host",
-	FeatureReplication:         "replicate to another site",
-	FeatureImageLimits:         "limit an image's I/O",
-	FeatureTaskBandwidth:       "limit the bandwidth of a backup or a repair",
-	FeatureNBDBandwidth:        "limit the bandwidth of a backup over NBD",
-	FeatureImageMove:           "move an image to another volume",
-	FeatureClusterResets:       "abort its commands when a LUN is reset through another node",
-	FeatureLargeReservations:   "read compact reservation records",
-	FeatureReplicaGuard:        "prevent hosts from writing to both sites of a replica",
-	FeatureReplicaRecovery:     "pin, verify, adopt or relocate a replica",
-	FeatureBackupAccess:        "pin or map a restore point",
-	FeatureMirrors:             "use a mirrored volume",
-	FeatureHistory:             "record the history of I/O and capacity",
-	FeatureAlertSilences:       "acknowledge or mute alerts",
-	FeatureTOTP:                "check TOTP codes",
-	FeatureMachineManagement:   "manage its machine",
-	FeatureSnapshotMeasure:     "measure snapshots on request",
+// abilities has the other features of this build. Each text completes "the node cannot".
+var abilities = map[string]string{
+	FeatureRecoveredImages: "list or put back recovered images",
+	FeatureUnverified:      "use an unverified snapshot",
 }
 
 // ImpliedFeatures returns the features of release 5f3984c, which has them but names none. It is the first
@@ -194,13 +158,29 @@ func ImpliedFeatures() []string {
 }
 
 // Features returns the features of this build, sorted.
-func Features() []string { return slices.Sorted(maps.Keys(abilities)) }
+func Features() []string {
+	all := slices.AppendSeq(slices.Clone(baseFeatures), maps.Keys(abilities))
+	slices.Sort(all)
+	return all
+}
 
 // RequireFeature refuses a node that has only those features, unless wanted is among them.
 func RequireFeature(node string, has []string, wanted string) error {
 	if slices.Contains(has, wanted) {
 		return nil
 	}
-	return Errorf(Refused, "node %s cannot %s: it lacks the feature %s", node, abilities[wanted], wanted).
-		WithHint("upgrade it first")
+	return Errorf(Refused, "node %s cannot %s: it lacks the feature %s", node, cmp.Or(abilities[wanted], "do that"),
+		wanted).WithHint("upgrade it first")
+}
+
+// CheckSupported refuses a node that is too old for the clients of this build. Such a node may ignore or misread
+// parts of a request.
+func (v Version) CheckSupported() error {
+	for _, feature := range baseFeatures {
+		if !slices.Contains(v.Features, feature) {
+			return Errorf(Refused, "node %s runs Lunar %s, and this client needs 0.8 or later", v.Node, v.Version).
+				WithHint("upgrade the cluster first: to 0.8 one node at a time, or to any release with all nodes stopped")
+		}
+	}
+	return nil
 }

@@ -22,7 +22,6 @@ type FenceTest struct {
 }
 
 // TestFenceAgent tests the agent by which the asked node would fence the named node. It fences nothing.
-// It needs FeatureCommandTests.
 func (c *clusterClient) TestFenceAgent(ctx context.Context, name string) (FenceTest, error) {
 	return call[FenceTest](ctx, &c.requestSender, http.MethodPost, nodePath(name)+"/fence/test", nil)
 }

@@ -48,7 +48,7 @@ func (c *clusterClient) FenceDevices(ctx context.Context) ([]FenceDevice, error)
 	return call[[]FenceDevice](ctx, &c.requestSender, http.MethodGet, "/v1/fence-devices", nil)
 }
 
-// SetFenceDevice tests a node's fence device and stores it for the cluster. It needs FeatureFenceDevices.
+// SetFenceDevice tests a node's fence device and stores it for the cluster.
 func (c *clusterClient) SetFenceDevice(ctx context.Context, node string, r SetFenceDevice) (FenceDeviceTest, error) {
 	return call[FenceDeviceTest](ctx, &c.requestSender, http.MethodPut, nodePath(node)+"/fence-device", r)
 }

@@ -60,7 +60,6 @@ type HookStep struct {
 }
 
 // TestHook runs both steps of an image's hook, and takes no snapshot. A failed step is not an error.
-// It needs FeatureCommandTests.
 func (c *imageClient) TestHook(ctx context.Context, image string) (HookTest, error) {
 	p, err := hookPath(image)
 	if err != nil {

@@ -128,39 +128,26 @@ type SetResyncLimit struct {
 
 // AddMirrorCopy adds the second copy. It returns before the copy's resync has ended.
 func (c *volumeClient) AddMirrorCopy(ctx context.Context, volume string, r AddMirrorCopy) (Volume, error) {
-	return c.callMirror(ctx, http.MethodPost, volumePath(volume)+"/mirror/copies", r)
+	return call[Volume](ctx, &c.requestSender, http.MethodPost, volumePath(volume)+"/mirror/copies", r)
 }
 
 // RemoveMirrorCopy removes a node's copy. The volume continues with the other copy.
 func (c *volumeClient) RemoveMirrorCopy(ctx context.Context, volume, node string) (Volume, error) {
-	return c.callMirror(ctx, http.MethodDelete, volumePath(volume)+"/mirror/copies/"+url.PathEscape(node), nil)
+	path := volumePath(volume) + "/mirror/copies/" + url.PathEscape(node)
+	return call[Volume](ctx, &c.requestSender, http.MethodDelete, path, nil)
 }
 
 // UseMirrorCopy brings a volume online from a copy that may lack writes.
 func (c *volumeClient) UseMirrorCopy(ctx context.Context, volume string, r UseMirrorCopy) (Volume, error) {
-	return c.callMirror(ctx, http.MethodPost, volumePath(volume)+"/mirror/use", r)
+	return call[Volume](ctx, &c.requestSender, http.MethodPost, volumePath(volume)+"/mirror/use", r)
 }
 
 // VerifyMirror starts a comparison of the copies. It has ended when Mirror.Verification has a time in Finished.
 func (c *volumeClient) VerifyMirror(ctx context.Context, volume string) (Volume, error) {
-	return c.callMirror(ctx, http.MethodPost, volumePath(volume)+"/mirror/verify", nil)
+	return call[Volume](ctx, &c.requestSender, http.MethodPost, volumePath(volume)+"/mirror/verify", nil)
 }
 
 // SetResyncLimit limits the bandwidth of a mirror's resyncs and verifications.
 func (c *volumeClient) SetResyncLimit(ctx context.Context, volume string, r SetResyncLimit) (Volume, error) {
-	return c.callMirror(ctx, http.MethodPut, volumePath(volume)+"/mirror/limit", r)
-}
-
-// callMirror sends a request only to a node that has FeatureMirrors.
-func (c *volumeClient) callMirror(ctx context.Context, method, path string, in any) (Volume, error) {
-	node, err := call[Version](ctx, &c.requestSender, http.MethodGet, "/v1/version", nil)
-	if err == nil {
-		err = RequireFeature(node.Node, node.Features, FeatureMirrors)
-	}
-	if err != nil {
-		return Volume{}, err
-	}
-	v, err := call[Volume](ctx, &c.requestSender, method, path, in)
-	v.completeReason()
-	return v, err
+	return call[Volume](ctx, &c.requestSender, http.MethodPut, volumePath(volume)+"/mirror/limit", r)
 }

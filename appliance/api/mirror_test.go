@@ -1,13 +1,6 @@
 package api
 
-import (
-	"encoding/json"
-	"net"
-	"net/http"
-	"net/http/httptest"
-	"path/filepath"
-	"testing"
-)
+import "testing"
 
 func TestMirrorText(t *testing.T) {
 	for want, second := range map[string][]MirrorCopy{
@@ -25,31 +18,5 @@ func TestMirrorText(t *testing.T) {
 		if got := m.Text(); got != "n1 current; "+want {
 			t.Errorf("got %q, want %q", got, want)
 		}
-	}
-}
-
-func TestMirrorIsNotSentToAnOlderNode(t *testing.T) {
-	socket := filepath.Join(t.TempDir(), "s")
-	listener, err := net.Listen("unix", socket)
-	if err != nil {
-		t.Fatal(err)
-	}
-	node := &httptest.Server{Listener: listener, Config: &http.Server{Handler: http.HandlerFunc(
-		func(w http.ResponseWriter, r *http.Request) {
-			if r.URL.Path != "/v1/version" {
-				t.Errorf("the node has received %s %s", r.Method, r.URL.Path)
-			}
-			_ = json.NewEncoder(w).Encode(Version{Node: "n1", Features: ImpliedFeatures()})
-		})}}
-	node.Start()
-	defer node.Close()
-	c := NewClient(socket)
-	defer c.Close()
-	_, err = c.AddVolume(t.Context(), AddVolume{Mirror: []MirrorDisk{{"n1", "/dev/a"}, {"n2", "/dev/a"}}})
-	if CodeOf(err) != Refused {
-		t.Errorf("AddVolume: %v", err)
-	}
-	if _, err := c.VerifyMirror(t.Context(), "V"); CodeOf(err) != Refused {
-		t.Errorf("VerifyMirror: %v", err)
 	}
 }

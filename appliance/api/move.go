@@ -23,8 +23,7 @@ type MoveOptions struct {
 	DryRun    bool  `json:"dryRun,omitempty"`    // only plan; obstacles are notes then, and no error
 	Force     bool  `json:"force,omitempty"`     // accept the notes whose effect is a loss
 
-	// Kubernetes lets the CSI driver's disks move. It vouches that the driver follows a Forward, which one of an
-	// older release does not. In MoveImage it also says that a PersistentVolume may name that image.
+	// Kubernetes says that a PersistentVolume may name the image of a MoveImage. It has no effect on a drain.
 	Kubernetes bool `json:"kubernetes,omitempty"`
 }
 

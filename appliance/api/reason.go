@@ -44,9 +44,7 @@ var causes = []Cause{
 		"`lunarctl cluster status` and `lunarctl trace heartbeat` show which nodes it cannot reach", CauseLeaseLost},
 	{"this node may share a kernel with the coordinator, and must not write beneath its mount; " +
 		"redirected I/O is safe but slower",
-		"run each node on its own machine, without storage.shared_kernel; update the coordinator if it runs an " +
-			"older release",
-		CauseSharedKernel},
+		"run each node on its own machine, without storage.shared_kernel", CauseSharedKernel},
 	{"no node reaches the LUN, so I/O is queued",
 		"check the array and the SAN; I/O resumes automatically, or fails after storage.array_pause", CauseArrayPause},
 	{"only the coordinator of a mirrored volume reaches its disks", "", CauseMirror},

@@ -17,7 +17,7 @@ const (
 	TaskVerify   = "verify"   // of the volume's backups at a destination
 	TaskDatabase = "database" // saves the cluster's database; it has no sources
 
-	TaskVerifyMirror = "verify-mirror" // compares the copies of a mirrored volume; needs FeatureMirrors
+	TaskVerifyMirror = "verify-mirror" // compares the copies of a mirrored volume
 )
 
 // The results of a schedule's run.

@@ -37,7 +37,7 @@ type SnapshotOwner struct {
 	LastHeld    *int64   `json:"last_held,omitempty"`   // Held at the volume's LastMeasured, if it had snapshots then
 }
 
-// SnapshotSpaceLimit is the longest time for which a coordinator without FeatureSnapshotMeasure measures a volume.
+// SnapshotSpaceLimit is a time limit that suffices for SnapshotSpace.
 const SnapshotSpaceLimit = 30 * time.Second
 
 // SnapshotSpace returns what a volume's snapshots hold. If the volume has many extents, it has at most the dated figures

@@ -46,7 +46,28 @@ type Version struct {
 	Features []string `json:"features,omitempty"`
 }
 
+const versionPath = "/v1/version"
+
 // Version asks a node for its version.
 func (c *monitorClient) Version(ctx context.Context) (Version, error) {
-	return call[Version](ctx, &c.requestSender, http.MethodGet, "/v1/version", nil)
+	return call[Version](ctx, &c.requestSender, http.MethodGet, versionPath, nil)
+}
+
+// RequireSupported makes all calls but Version fail until the node has passed Version.CheckSupported. The check
+// is made with the next call.
+func (c *Client) RequireSupported() { c.unchecked.Store(true) }
+
+func (c *requestSender) checkSupported(ctx context.Context, path string) error {
+	if path == versionPath || !c.unchecked.Load() {
+		return nil
+	}
+	v, err := call[Version](ctx, c, http.MethodGet, versionPath, nil)
+	if err != nil {
+		return err
+	}
+	if err := v.CheckSupported(); err != nil {
+		return err
+	}
+	c.unchecked.Store(false)
+	return nil
 }

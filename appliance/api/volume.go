@@ -26,7 +26,7 @@ type AddVolume struct {
 	Force  bool   `json:"force,omitempty"`  // format a device that holds something
 	// AllowUnfenced lets several nodes use a device that has no reservations.
 	AllowUnfenced bool `json:"allowUnfenced,omitempty"`
-	// Mirror names the local disks of two nodes, in place of Device. It needs FeatureMirrors.
+	// Mirror names the local disks of two nodes, in place of Device.
 	Mirror []MirrorDisk `json:"mirror,omitempty"`
 }
 
@@ -141,9 +141,6 @@ func (c *volumeClient) Volumes(ctx context.Context) ([]Volume, error) {
 
 // AddVolume makes a device a volume and brings it online.
 func (c *volumeClient) AddVolume(ctx context.Context, r AddVolume) (Volume, error) {
-	if len(r.Mirror) > 0 {
-		return c.callMirror(ctx, http.MethodPost, "/v1/volumes", r)
-	}
 	v, err := call[Volume](ctx, &c.requestSender, http.MethodPost, "/v1/volumes", r)
 	v.completeReason()
 	return v, err

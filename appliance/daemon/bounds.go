@@ -3,9 +3,8 @@ package daemon
 import "lunar/appliance/service/health"
 
 const (
-	findClients  = "`ss -tn` on that node shows the clients"
-	onlyNodes    = findClients + "; only the cluster's nodes should reach its cluster ports"
-	upgradeNodes = "upgrade the nodes of older releases, which need more connections; " + findClients
+	findClients = "`ss -tn` on that node shows the clients"
+	onlyNodes   = findClients + "; only the cluster's nodes should reach its cluster ports"
 )
 
 // bounds lists the internal bounds that the status reports. The counters are read only after all parts are built.
@@ -17,7 +16,7 @@ func (d *Daemon) bounds() []health.Bound {
 		{
 			ID: "reservation-space", What: "space for the registrations of SCSI reservations",
 			Remedy: "if the cluster database was awaiting compaction (see the voters' logs), repeat the change; otherwise " +
-				"have the hosts remove the registrations that they no longer need, and upgrade all nodes",
+				"have the hosts remove the registrations that they no longer need",
 			Hits: func() uint64 { return d.parts.exports.RefusedReservations() },
 		},
 		// A host's connection was refused or closed at `iscsi.max_connections` or `iscsi.max_pending`.
@@ -45,12 +44,12 @@ func (d *Daemon) bounds() []health.Bound {
 		},
 		// The layout port closed a connection beyond its limit of 1,024.
 		{
-			ID: "layout-connections", What: "connections for layouts", Remedy: upgradeNodes,
+			ID: "layout-connections", What: "connections for layouts", Remedy: onlyNodes,
 			Hits: func() uint64 { return d.parts.membership.Refusals().Layout },
 		},
 		// The port for redirected I/O closed an NBD connection beyond its limit of 1,024.
 		{
-			ID: "nbd-connections", What: "NBD connections for redirected I/O", Remedy: upgradeNodes,
+			ID: "nbd-connections", What: "NBD connections for redirected I/O", Remedy: onlyNodes,
 			Hits: func() uint64 { return d.parts.membership.Refusals().NBD },
 		},
 		// A coordinator refused redirected I/O for lack of memory, streams or connections.

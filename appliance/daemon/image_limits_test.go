@@ -102,23 +102,3 @@ func TestImageLimits(t *testing.T) {
 	}
 	b.expectLimits("Volume1/=10")
 }
-
-// checkLimitsBesideOlderNode needs a schedule of backups, and a limit of Volume1/later/ from before that node's time.
-func (b *testNode) checkLimitsBesideOlderNode(node, schedule string) {
-	t, ctx := b.t, b.t.Context()
-	_, err := b.client.SetImageLimit(ctx, "Volume1", api.SetImageLimit{Exempt: true})
-	apitest.WantRefusal(t, err, api.Refused, "node "+node, api.FeatureImageLimits)
-	l, err := b.client.ImageLimit(ctx, "Volume1/later/")
-	if err != nil || len(l.Warnings) != 1 || !strings.Contains(l.Warnings[0], "node "+node) {
-		t.Errorf("%+v, %v", l, err)
-	}
-	_, err = b.client.ClearImageLimit(ctx, "Volume1/later/")
-	must(t, err)
-	b.expectLimits("")
-
-	_, err = b.client.ChangeSchedule(ctx, schedule, api.ChangeSchedule{Bandwidth: new(int64(1 << 30))})
-	apitest.WantRefusal(t, err, api.Refused, "node "+node, api.FeatureTaskBandwidth)
-	trim := api.Repair{NoCheck: true, Trim: true, Bandwidth: 1 << 30}
-	_, err = b.client.RepairVolume(ctx, "Volume1", trim, func(api.RepairStep) {})
-	apitest.WantRefusal(t, err, api.Refused, "node "+node, api.FeatureTaskBandwidth)
-}

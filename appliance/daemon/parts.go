@@ -148,8 +148,7 @@ func (d *Daemon) newParts() *nodeParts {
 	d.buildMaintenance(p)
 	d.buildRemote(p)
 	p.moves = move.NewService(move.Deps{
-		Catalog: d.db.Catalog, Events: p.events, Volumes: p.volumes, Require: p.peers.Require,
-		NodeStates: p.volumeOps.NodeStates,
+		Catalog: d.db.Catalog, Events: p.events, Volumes: p.volumes, NodeStates: p.volumeOps.NodeStates,
 	})
 	p.allJobs.Register(p.moves)
 	p.volumeOps.AdoptReplicas = p.replicas.AdoptReplicas
@@ -251,7 +250,7 @@ func (d *Daemon) buildImages(p *nodeParts) {
 	p.followers = append(p.followers, settings.Renamed)
 	p.images = images.NewService(images.Deps{
 		Jobs: p.jobs, Changes: p.changes, Events: p.events, Volumes: p.volumes, Holds: p.holds,
-		Exports: p.exports, Settings: settings, Require: p.peers.Require,
+		Exports: p.exports, Settings: settings,
 		LatestMove: func(ctx context.Context, from records.ImagePlace) (records.Move, error) {
 			return d.db.MoveStore().Get(ctx, from)
 		},
@@ -275,7 +274,6 @@ func (d *Daemon) buildImages(p *nodeParts) {
 	})
 	p.setups = setup.NewService(setup.Deps{
 		DB: d.db, Events: p.events, Volumes: p.volumes, Targets: export.NewSetupAccess(p.targets),
-		Require: p.peers.Require,
 	})
 	p.destinations = d.newDestinations(p)
 	p.backups = backup.NewService(backup.Deps{
@@ -346,8 +344,8 @@ func (d *Daemon) buildAdmin(p *nodeParts) {
 		Node: d.config.Node.Name, Log: d.log, DB: d.db, StateDir: d.config.StateDir,
 		Storage: d.config.Storage, Config: d.config.Web, Settings: webconsole.SettingsOf(d.config),
 		Changes: p.changes, Events: p.events, Volumes: p.volumes, Transfers: p.transfers,
-		ConvertSocket: os.Getenv(convertSocketEnv), Require: p.peers.Require,
 		Profiler: p.profiler, OIDC: d.config.OIDC, API: d.config.API, OneTime: d.webSetup,
+		ConvertSocket: os.Getenv(convertSocketEnv),
 	})
 	p.collector = stats.NewCollector(stats.CollectorDeps{
 		Node: d.config.Node.Name, DB: d.db, Engine: d.engine, Front: d.front, Tracing: d.tracing,
@@ -366,8 +364,8 @@ func (d *Daemon) buildSchedules(p *nodeParts) {
 		Store: d.db.ScheduleStore(), Shutdown: d.shutdown, Events: p.events, Peers: p.peers,
 		Volumes: p.volumes, Images: p.images, Snapshots: p.snapshots, Exports: p.exports,
 		Backups: p.backups, Repairs: p.repairs, Alerts: p.alerts, CheckDestination: backup.CheckDestination,
-		Require: p.peers.Require, Databases: backup.DatabaseSaver{Backups: p.backups, Save: p.clusterOps.SaveCluster},
 		StateDir: d.config.StateDir, Named: p.destinations, Mirrors: p.volumeOps,
+		Databases: backup.DatabaseSaver{Backups: p.backups, Save: p.clusterOps.SaveCluster},
 	})
 	p.approver = &setup.Approver{Setups: p.setups, Hooks: p.hooks, Schedules: p.schedules}
 }

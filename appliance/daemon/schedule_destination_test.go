@@ -76,34 +76,15 @@ func TestScheduleConsidersOtherNodes(t *testing.T) {
 	_, err = one.ChangeSchedule(ctx, "n", api.ChangeSchedule{Node: new("")})
 	apitest.WantRefusal(t, err, api.Refused, "would fail on node n2")
 
-	c.all[0].limitIOPS("Volume1/later/", 100)
 	c.all[2].stop()
-	eventually.True(t, "n3 is down, and counts as a node of release 5f3984c", func() bool {
-		must(t, c.all[0].daemon.db.SetFeatures(ctx, "n3", nil))
+	eventually.True(t, "n3 is down", func() bool {
 		n, err := one.Node(ctx, "n3")
-		return err == nil && !n.Present && c.all[0].daemon.parts.peers.Require(ctx, api.FeatureKeepAges) != nil
+		return err == nil && !n.Present
 	})
 	s, err = one.ChangeSchedule(ctx, "n", api.ChangeSchedule{To: &r.To, When: new("0 0 29 2 7"), Keep: new("2 weekly")})
 	if err != nil || !strings.Contains(strings.Join(s.Warnings, ""), "not tested from node n3") {
 		t.Fatalf("%+v, %v", s, err)
 	}
-	for feature, change := range map[string]api.ChangeSchedule{
-		api.FeatureKeepAges:  {Keep: new("2 weeks"), When: &r.When},
-		api.FeatureCronRules: {Keep: &r.Keep, When: new("0 3 1-7 * */7")},
-	} {
-		_, err = one.ChangeSchedule(ctx, "n", change)
-		apitest.WantRefusal(t, err, api.Refused, "node n3", feature)
-		other := r
-		other.Name, other.Keep, other.When = "other", *change.Keep, *change.When
-		_, err = one.CreateSchedule(ctx, other)
-		apitest.WantRefusal(t, err, api.Refused, "node n3", feature)
-	}
-	_, err = one.ChangeSchedule(ctx, "n", api.ChangeSchedule{Encrypt: new(true)})
-	apitest.WantRefusal(t, err, api.Refused, "node n3", api.FeatureBackupFormats)
-	r.Name, r.Compress = "other", true
-	_, err = one.CreateSchedule(ctx, r)
-	apitest.WantRefusal(t, err, api.Refused, "node n3", api.FeatureBackupFormats)
-	c.all[0].checkLimitsBesideOlderNode("n3", "n")
 }
 
 // The hook of one image does not begin. Its copies stay, and the other gets new ones.

@@ -50,12 +50,6 @@ func isFiller(serial string) bool {
 		slices.Contains(placeholderWords, text)
 }
 
-// ReportsPlaceholder reports whether the best identity that the device at path reports is a placeholder.
-func ReportsPlaceholder(path string) bool {
-	reported, _ := identifyWithout(sysOf(path), func(string) bool { return false })
-	return HasPlaceholder(path, reported)
-}
-
 // HasPlaceholder reports whether wwid is a placeholder that the device at path reports. No device has
 // one as its identity, but a volume that an older release has added may be stored under one.
 func HasPlaceholder(path, wwid string) bool { return hasPlaceholderAt(sysOf(path), wwid) }

@@ -88,6 +88,7 @@ type ReplicaNotice struct {
 	Every  time.Duration `json:"everyNs"`
 	Paused bool          `json:"paused,omitempty"`
 	// Recovery means that all nodes of the site have the feature replica-recovery.
+	// Until 0.10: a site of 0.8 needs to be told, and may itself have an older node.
 	Recovery bool `json:"recovery,omitempty"`
 }
 

@@ -36,8 +36,8 @@ func (c backupCommands) command() *cobra.Command {
 
 // backupFlags holds the flags of `backup begin` that do not map directly to the request.
 type backupFlags struct {
-	limit, wait time.Duration
-	keys        string
+	limit time.Duration
+	keys  string
 }
 
 func (c backupCommands) beginCommand() *cobra.Command {
@@ -52,13 +52,7 @@ func (c backupCommands) beginCommand() *cobra.Command {
 			if err := rejectPipe(f.keys, "--keys"); err != nil {
 				return err
 			}
-			if r.Bandwidth != 0 {
-				if err := requireFeature(ctx, c.client, api.FeatureNBDBandwidth); err != nil {
-					return err
-				}
-			}
-			wait := f.wait.Nanoseconds()
-			r.Volume, r.LimitNS, r.WaitNS = args[0], f.limit.Nanoseconds(), &wait
+			r.Volume, r.LimitNS = args[0], f.limit.Nanoseconds()
 			return c.beginBackup(ctx, r, f.keys)
 		})
 	cmd.Long = `Take a point-in-time snapshot of a volume's images and serve it read-only over NBD, for nbdcopy,
@@ -80,7 +74,7 @@ qemu:dirty-bitmap:SNAPSHOT then reports the changed blocks.`
 	fl.BoolVar(&r.Attached, "attached", false, "stay in the foreground: the backup ends with this command")
 	fl.DurationVar(&f.limit, "limit", api.BackupLimit, "end the backup after this time, even if it is still in use")
 	addBandwidthFlag(fl, &r.Bandwidth, "read over NBD by all clients combined")
-	fl.DurationVar(&f.wait, "wait", api.BackupWait, "has no effect: image changes do not wait for a backup")
+	fl.Duration("wait", api.BackupWait, "has no effect: image changes do not wait for a backup")
 	fl.BoolVar(&r.Redirect, "redirect", false, "send all nodes' I/O through the coordinator during the backup")
 	fl.BoolVar(&r.NoHooks, "no-hooks", false, "skip the images' hooks: applications are not quiesced for the snapshot")
 	fl.StringVar(&r.Listen, "listen", "", "also serve over TLS at this address")

@@ -13,14 +13,6 @@ func addTakeOver(cmd *cobra.Command, to *bool) {
 	cmd.Flags().BoolVar(to, "take-over", false, "even if another cluster was the last to write to the volume's folder")
 }
 
-// requirePrune refuses a node that would ignore a request's fields, if the request uses them.
-func (c backupCommands) requirePrune(ctx context.Context, uses bool) error {
-	if !uses {
-		return nil
-	}
-	return requireFeature(ctx, c.client, api.FeatureBackupPrune)
-}
-
 func (c backupCommands) deleteCommand() *cobra.Command {
 	var r api.DeleteBackup
 	var from destinationFlags
@@ -37,9 +29,6 @@ func (c backupCommands) deleteCommand() *cobra.Command {
 			narrowed := len(r.Points)+len(r.Series) > 0
 			if r.All == (narrowed || r.Image != "") {
 				return usagef("specify an image, --point or --series; or only the volume, with --all")
-			}
-			if err := c.requirePrune(ctx, narrowed || r.All || r.TakeOver); err != nil {
-				return err
 			}
 			done, err := c.client.DeleteBackup(ctx, r)
 			if err = firstError(err, func() error { return c.showDeletion(done, r.DryRun) }); err != nil {
@@ -79,9 +68,6 @@ func (c backupCommands) pruneCommand() *cobra.Command {
 				return usagef("--keep is required")
 			}
 			if r.From, r.EnvFile, err = from.resolve(); err != nil {
-				return err
-			}
-			if err := c.requirePrune(ctx, true); err != nil {
 				return err
 			}
 			done, err := c.client.PruneBackups(ctx, r)

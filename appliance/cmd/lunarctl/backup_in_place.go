@@ -8,9 +8,6 @@ import (
 )
 
 func (c backupCommands) restoreInPlace(ctx context.Context, r api.RestoreInPlace) error {
-	if err := requireFeature(ctx, c.client, api.FeatureRestoreInPlace); err != nil {
-		return err
-	}
 	var done api.ReplacedImage
 	err := c.withProgress(ctx, r.Image, func() (err error) { done, err = c.client.RestoreInPlace(ctx, r); return err })
 	if err != nil {

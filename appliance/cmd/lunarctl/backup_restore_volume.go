@@ -33,9 +33,7 @@ func (c backupCommands) restoreVolume(ctx context.Context, of *api.RestoreBackup
 	r := api.RestoreVolume{Volume: of.Image, From: of.From, EnvFile: of.EnvFile, Point: of.Point, As: of.As,
 		TimeoutNS: of.TimeoutNS, Bandwidth: of.Bandwidth,
 		ImagesOnly: f.imagesOnly, SkipDamaged: f.skipDamaged, DryRun: true}
-	if requireFeature(ctx, c.client, api.FeatureBackupIdentity) == nil { // an older node refuses the field
-		r.AsOfPoint = new(of.Point != "") // a backup between the plan and the restore must not change it
-	}
+	r.AsOfPoint = new(of.Point != "") // a backup between the plan and the restore must not change it
 	plan, err := c.client.RestoreVolume(ctx, r)
 	if err == nil {
 		err = c.showPlan(&plan)
@@ -111,12 +109,4 @@ func closedTargetAdvice(t *api.RestoredTarget) display.Text {
 		text += display.Sprintf(command+" --mutual", t.Name, terminal.ShellWord(t.CHAP.MutualUser))
 	}
 	return text
-}
-
-// originOf ends the sentence about a restored image. A node of an older release does not tell the point.
-func originOf(image *api.Image) string {
-	if image.RestoredFrom == "" {
-		return ""
-	}
-	return ", from " + image.RestoredFrom
 }

@@ -54,18 +54,6 @@ func (c backupCommands) runCommand() *cobra.Command {
 			if r.To, r.EnvFile, err = to.resolve(); err != nil {
 				return err
 			}
-			if err := requireAges(ctx, c.client, r.Keep); err != nil {
-				return err
-			}
-			if err := c.requirePrune(ctx, r.TakeOver); err != nil {
-				return err
-			}
-			if err := requireFormats(ctx, c.client, r.Compress, r.Encrypt); err != nil {
-				return err
-			}
-			if err := requireBandwidth(ctx, c.client, r.Bandwidth); err != nil {
-				return err
-			}
 			var done api.BackupRun
 			err = c.withProgress(ctx, r.Volume, func() (err error) { done, err = c.client.RunBackup(ctx, r); return err })
 			if err = firstError(err, func() error { return c.showRun(done) }); err != nil || len(done.LeftOut) == 0 {
@@ -153,26 +141,12 @@ func (c backupCommands) pointsCommand() *cobra.Command {
 func (c backupCommands) listPointsInScope(ctx context.Context, from, envFile, name string) (api.BackupListing, error) {
 	scope := parseListScope([]string{name})
 	if scope.path != "" && !strings.HasSuffix(name, "/") {
-		if l, err := c.listPoints(ctx, from, envFile, name); err != nil || len(l.Points) > 0 {
+		if l, err := c.client.BackupListing(ctx, from, envFile, name); err != nil || len(l.Points) > 0 {
 			return l, err
 		}
 	}
-	l, err := c.listPoints(ctx, from, envFile, scope.volume)
+	l, err := c.client.BackupListing(ctx, from, envFile, scope.volume)
 	l.Points = scope.filterPoints(l.Points)
-	return l, err
-}
-
-// listPoints takes the list of an older node, which is whole or fails.
-func (c backupCommands) listPoints(ctx context.Context, from, envFile, volume string) (l api.BackupListing, err error) {
-	if strings.Contains(volume, "/") {
-		if err := requireFeature(ctx, c.client, api.FeatureBackupIdentity); err != nil {
-			return l, err
-		}
-	}
-	if err = requireFeature(ctx, c.client, api.FeatureBackupListing); err == nil {
-		return c.client.BackupListing(ctx, from, envFile, volume)
-	}
-	l.Points, err = c.client.BackupPoints(ctx, from, envFile, volume)
 	return l, err
 }
 
@@ -235,9 +209,6 @@ func (c backupCommands) restoreCommand() *cobra.Command {
 			if r.From, r.EnvFile, err = from.resolve(); err != nil {
 				return err
 			}
-			if err := requireBandwidth(ctx, c.client, r.Bandwidth); err != nil {
-				return err
-			}
 			switch isImage := strings.Contains(r.Image, "/"); {
 			case force && !inPlace:
 				return usagef("--force requires --in-place")
@@ -261,7 +232,7 @@ func (c backupCommands) restoreCommand() *cobra.Command {
 			case c.json:
 				return c.printJSON(image)
 			}
-			return c.printDone("%s is restored as %s%s", r.Image, image.Name(), originOf(&image))
+			return c.printDone("%s is restored as %s, from %s", r.Image, image.Name(), image.RestoredFrom)
 		})
 	whole.add(cmd)
 	addBandwidthFlag(cmd.Flags(), &r.Bandwidth, "written to the volume")

@@ -55,9 +55,6 @@ func (c backupCommands) verifyCommand() *cobra.Command {
 			if r.From, r.EnvFile, err = from.resolve(); err != nil {
 				return err
 			}
-			if err := requireBandwidth(ctx, c.client, r.Bandwidth); err != nil {
-				return err
-			}
 			var v api.BackupVerification
 			err = c.withProgress(ctx, cmp.Or(r.Volume, r.From), func() (err error) {
 				v, err = c.client.VerifyBackup(ctx, r)

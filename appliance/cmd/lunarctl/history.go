@@ -82,7 +82,7 @@ func (c historyCommands) io(ctx context.Context, q api.IOHistoryQuery) error {
 		c.notice("%s", note)
 	}
 	if len(h.Silent) > 0 {
-		c.notice("the I/O through %s is missing: down, unreachable or not upgraded", strings.Join(h.Silent, ", "))
+		c.notice("the I/O through %s is missing: down or unreachable", strings.Join(h.Silent, ", "))
 	}
 	const columns = " READ-IOPS WRITE-IOPS READ WRITE LATENCY PEAK"
 	switch {

@@ -29,7 +29,7 @@ func (c *moveRun) addFlags(f *pflag.FlagSet, cancelUsage string) {
 	f.BoolVar(&c.options.DryRun, "dry-run", false, "only show what would happen")
 	f.BoolVar(&c.options.Force, "force", false, "even if an image loses a schedule, a replica or a token")
 	f.BoolVar(&c.options.Kubernetes, "kubernetes", false,
-		"allow moving a Kubernetes volume; the CSI driver must run this release")
+		"the image has a Kubernetes handle that you wrote yourself; no effect on a drain")
 	f.BoolVar(&c.noWait, "no-wait", false, "return without waiting")
 	f.BoolVar(&c.cancel, "cancel", false, cancelUsage)
 }

@@ -41,6 +41,7 @@ func slowNode(t *testing.T, shown <-chan struct{}) (socket string) {
 		t.Fatal(err)
 	}
 	mux := http.NewServeMux()
+	mux.HandleFunc("GET /v1/version", serveVersion)
 	mux.HandleFunc("GET /v1/jobs", func(w http.ResponseWriter, _ *http.Request) {
 		fmt.Fprintf(w, `[{"object":"V/other"},{"object":"V/a","done":50,"total":100,"since":%q}]`, time.Now().Format(time.RFC3339))
 	})

@@ -65,6 +65,9 @@ func (f remoteFlags) resolve(cmd *cobra.Command) (_ *profile.Profile, err error)
 var (
 	localCommand   = regexp.MustCompile(`^lunarctl (system|cluster (leave|restore))\b`)
 	offlineCommand = regexp.MustCompile(`^lunarctl (system bundle|profile (list|remove))$`)
+	// upgradeCommand matches the commands that may call a node of any release, because its upgrade needs them.
+	upgradeCommand = regexp.MustCompile(`^lunarctl (status|log|support|system|profile|job|` +
+		`node (list|show|drain|resume)|cluster (status|save|shutdown)|volume (list|show|move|offline|online))\b`)
 )
 
 // connect creates the client for a command.
@@ -83,6 +86,9 @@ func (c *cli) connect(cmd *cobra.Command) (err error) {
 		if c.client, err = c.remote.Client(); err != nil {
 			err = usagef("%v", err)
 		}
+	}
+	if err == nil && !upgradeCommand.MatchString(cmd.CommandPath()) {
+		c.client.RequireSupported()
 	}
 	return err
 }

@@ -53,15 +53,6 @@ func (c scheduleCommands) createCommand() *cobra.Command {
 			if len(r.Sources) == 0 && r.Task != api.TaskDatabase {
 				return usagef("a %s needs a volume", r.Task)
 			}
-			if err := requireAges(ctx, c.client, r.Keep); err != nil {
-				return err
-			}
-			if err := requireFormats(ctx, c.client, r.Compress, r.Encrypt); err != nil {
-				return err
-			}
-			if err := requireBandwidth(ctx, c.client, r.Bandwidth); err != nil {
-				return err
-			}
 			return c.printNext(c.client.CreateSchedule(ctx, r))
 		})
 	cmd.Args = cobra.MinimumNArgs(2)
@@ -84,15 +75,6 @@ func (c scheduleCommands) setCommand() *cobra.Command {
 		change.Bandwidth = ifFlagGiven(cmd, "bandwidth", r.Bandwidth)
 		if reflect.ValueOf(change).IsZero() {
 			return usagef("specify at least one setting to change")
-		}
-		if err := requireAges(ctx, c.client, r.Keep); err != nil {
-			return err
-		}
-		if err := requireFormats(ctx, c.client, r.Compress, r.Encrypt); err != nil {
-			return err
-		}
-		if err := requireBandwidth(ctx, c.client, r.Bandwidth); err != nil {
-			return err
 		}
 		change.Force = r.Force
 		return c.printNext(c.client.ChangeSchedule(ctx, args[0], change))

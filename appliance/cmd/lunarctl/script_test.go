@@ -21,7 +21,8 @@ func TestMain(m *testing.M) { testscript.Main(m, map[string]func(){"lunarctl": m
 
 // TestScripts runs testdata/*.txtar, each with a fake node on $LUNAR_SOCKET. The node answers
 // "METHOD /path" with the file node/METHOD_path ('/' written as '_'). It refuses if that file is
-// missing or METHOD_path.error exists. It appends every request to the file requests.
+// missing or METHOD_path.error exists. It appends every request to the file requests. Without a file
+// for its version, it is a node of this build, and does not record that request.
 func TestScripts(t *testing.T) {
 	testscript.Run(t, testscript.Params{Dir: "testdata", Setup: startNode, RequireExplicitExec: true,
 		Cmds: map[string]func(*testscript.TestScript, bool, []string){"exitcode": exitCode}})
@@ -76,8 +77,12 @@ type fakeNode struct {
 
 func (n *fakeNode) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	body, _ := io.ReadAll(r.Body)
-	n.record(strings.TrimSpace(fmt.Sprintf("%s %s %s", r.Method, r.URL.RequestURI(), body)))
 	file := filepath.Join(n.dir, "node", r.Method+strings.ReplaceAll(r.URL.Path, "/", "_"))
+	if own, _ := filepath.Glob(file + "*"); len(own) == 0 && r.URL.Path == "/v1/version" {
+		serveVersion(w, r)
+		return
+	}
+	n.record(strings.TrimSpace(fmt.Sprintf("%s %s %s", r.Method, r.URL.RequestURI(), body)))
 	if refusal, err := os.ReadFile(file + ".error"); err == nil {
 		w.WriteHeader(http.StatusConflict)
 		_, _ = w.Write(refusal)
@@ -90,6 +95,10 @@ func (n *fakeNode) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	_, _ = w.Write(answer)
+}
+
+func serveVersion(w http.ResponseWriter, _ *http.Request) {
+	_ = json.NewEncoder(w).Encode(api.Version{Version: "1.0", Go: "go1.26", Node: "n1", Features: api.Features()})
 }
 
 func (n *fakeNode) record(line string) {

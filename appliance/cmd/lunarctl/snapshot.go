@@ -40,7 +40,8 @@ func (c snapshotCommands) createCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			s, err := c.create(ctx, api.CreateSnapshot{Images: images, Name: name, NoHooks: noHooks, Wait: wait})
+			s, err := c.client.CreateSnapshot(ctx,
+				api.CreateSnapshot{Images: images, Name: name, NoHooks: noHooks, Wait: wait})
 			if err != nil {
 				return err
 			}
@@ -63,18 +64,6 @@ func (c snapshotCommands) createCommand() *cobra.Command {
 		"skip the images' hooks: applications are not quiesced for the snapshot")
 	cmd.Flags().BoolVar(&wait, "wait", false, "return only when the snapshot is finished")
 	return cmd
-}
-
-// create leaves Wait out for an older node, which knows no such field and always waits.
-func (c snapshotCommands) create(ctx context.Context, r api.CreateSnapshot) (api.SnapshotSet, error) {
-	if r.Wait {
-		v, err := c.client.Version(ctx)
-		if err != nil {
-			return api.SnapshotSet{}, err
-		}
-		r.Wait = slices.Contains(v.Features, api.FeatureInstantSnapshots)
-	}
-	return c.client.CreateSnapshot(ctx, r)
 }
 
 // expandVolumes replaces each VOLUME and VOLUME/FOLDER/ in args by its images.
@@ -169,9 +158,6 @@ func (c snapshotCommands) list(ctx context.Context, args []string, exact bool) e
 }
 
 func (c snapshotCommands) convert(ctx context.Context, args []string) error {
-	if err := requireFeature(ctx, c.client, api.FeatureCopyBeforeWrite); err != nil {
-		return err
-	}
 	var result api.ConvertedSnapshots
 	err := c.withProgress(ctx, args[0], func() (err error) {
 		result, err = c.client.ConvertSnapshots(ctx, args[0])
@@ -195,9 +181,6 @@ func (c snapshotCommands) measure(ctx context.Context, args []string) error {
 		return err
 	case space.Snapshots == 0:
 		return c.printOne(space, "%s has no snapshots", args[0])
-	case space.Measured.IsZero():
-		return api.Errorf(api.Refused, "the coordinator of %s runs an older release, and timed out after %v",
-			args[0], api.SnapshotSpaceLimit).WithHint("upgrade it first")
 	}
 	return c.printOne(space, "%s", display.SnapshotLine(&space))
 }

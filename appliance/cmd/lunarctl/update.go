@@ -70,15 +70,6 @@ func (c updateCommands) start(ctx context.Context, name string, o api.UpdateOpti
 	if err != nil {
 		return none, err
 	}
-	version, err := c.client.Version(ctx)
-	if err != nil {
-		return none, err
-	}
-	if api.RequireFeature(version.Node, version.Features, api.FeatureMachineManagement) != nil {
-		return none, api.Errorf(api.Refused, "node %s is too old for a rolling update", version.Node).
-			WithHint("on one node at a time, run `lunarctl system update FILE --reboot`, " +
-				"or drain it and upgrade its package")
-	}
 	dryRun := o
 	dryRun.DryRun = true
 	if _, err := c.client.StartUpdate(ctx, dryRun, bytes.NewReader(head)); err != nil {

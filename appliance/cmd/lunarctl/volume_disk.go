@@ -83,9 +83,6 @@ func (c volumeCommands) setAutoDefragment(ctx context.Context, volume, value str
 			return usagef("--auto-defragment: use on, off, or bytes per second, such as 50MiB")
 		}
 	}
-	if err := requireFeature(ctx, c.client, api.FeatureAutoDefragment); err != nil {
-		return err
-	}
 	v, err := c.client.SetAutoDefragment(ctx, volume, setting)
 	if err != nil {
 		return err
@@ -96,9 +93,6 @@ func (c volumeCommands) setAutoDefragment(ctx context.Context, volume, value str
 func (c volumeCommands) setSnapshotFormat(ctx context.Context, volume string, format api.SnapshotFormat) error {
 	if format.Check() != nil {
 		return usagef("--snapshot-format: use %s or %s", api.FormatReflink, api.FormatCopyBeforeWrite)
-	}
-	if err := requireFeature(ctx, c.client, api.FeatureCopyBeforeWrite); err != nil {
-		return err
 	}
 	v, err := c.client.SetSnapshotFormat(ctx, volume, api.SetSnapshotFormat{Format: format})
 	if err != nil {

@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
@@ -55,16 +54,7 @@ I/O.`
 }
 
 func (c volumeCommands) repair(ctx context.Context, volume string, r api.Repair, offline bool) error {
-	if err := requireBandwidth(ctx, c.client, r.Bandwidth); err != nil {
-		return err
-	}
-	if r.CheckOnly && !offline && !r.Wait {
-		node, err := c.client.Version(ctx)
-		if err != nil {
-			return err
-		}
-		r.Online = slices.Contains(node.Features, api.FeatureOnlineCheck)
-	}
+	r.Online = r.CheckOnly && !offline && !r.Wait
 	line := repairProgress{c: c.cli, terminal: terminal.Is(c.err), began: time.Now()}
 	result, err := c.client.RepairVolume(ctx, volume, r, line.show)
 	line.end()

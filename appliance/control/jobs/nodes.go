@@ -56,7 +56,7 @@ func (p PeerNodes) RunningOn(ctx context.Context, node string) ([]operation.Owne
 	defer cancel()
 	jobs, err := peers.Call[[]operation.OwnedJob](ctx, p.Peers, m, http.MethodGet, listPath, nil)
 	present := slices.ContainsFunc(p.Peers.Present(), func(m records.Member) bool { return m.Name == node })
-	if !present || errors.Is(err, peers.ErrUnknownCall) { // lost, or restarted with an older release
+	if !present {
 		return jobs, nil
 	}
 	return jobs, err

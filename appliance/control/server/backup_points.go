@@ -107,7 +107,7 @@ func runBackupOptions(c *checkedRequest, r api.RunBackup) error {
 }
 
 // checkFormat limits a token to what the volume's schedules write to the destination, or without one, the
-// others. A folder's first run decides its encryption and password for good, and compression locks older nodes out.
+// others. A folder's first run decides its encryption and password for good.
 func (c *checkedRequest) checkFormat(r api.RunBackup) error {
 	all, err := c.s.o.Schedules.Schedules(c.r.Context())
 	all = slices.DeleteFunc(all, func(s api.Schedule) bool { return s.Task != api.TaskBackup || s.To != r.To })

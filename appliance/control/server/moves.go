@@ -44,8 +44,8 @@ func moveRoutes(b Moves) []Route {
 
 func moveInScope(c *checkedRequest, r api.MoveImage) error { return c.checkObjects(r.Image, r.To) }
 
-// imagesWithForwards does not call an image or a snapshot missing that has moved. A CSI driver of an older release
-// would take it for deleted.
+// imagesWithForwards does not call an image or a snapshot missing that has moved. The CSI driver would take it for
+// deleted if it moves during a call.
 type imagesWithForwards struct {
 	imageBackend
 	moves Moves

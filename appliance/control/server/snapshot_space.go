@@ -2,15 +2,14 @@ package server
 
 import (
 	"context"
-	"time"
 
 	"lunar/appliance/api"
 )
 
 // SnapshotSpace tells what snapshots hold.
 type SnapshotSpace interface {
-	// SnapshotSpace always names the owners. limit bounds the measurement of an older coordinator.
-	SnapshotSpace(ctx context.Context, volume string, limit time.Duration) (api.SnapshotSpace, error)
+	// SnapshotSpace always names the owners.
+	SnapshotSpace(ctx context.Context, volume string) (api.SnapshotSpace, error)
 	MeasureSnapshots(ctx context.Context, volume string) (api.SnapshotSpace, error)
 }
 
@@ -19,7 +18,7 @@ func snapshotSpaceRoutes(b SnapshotSpace) []Route {
 		return nil
 	}
 	describe := func(ctx context.Context, volume string) (api.SnapshotSpace, error) {
-		return b.SnapshotSpace(ctx, volume, api.SnapshotSpaceLimit)
+		return b.SnapshotSpace(ctx, volume)
 	}
 	return []Route{
 		value1("GET /v1/volumes/{volume}/snapshot-space", describe, volumeArg).token(viewer).console(api.WebReadOnly),

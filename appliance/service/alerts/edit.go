@@ -41,14 +41,11 @@ func (s *Service) resolveOptions(ctx context.Context, name string, r *api.SetAle
 			return api.Errorf(api.Invalid, "alert channel %s: %v", name, err)
 		}
 	}
-	if !r.RemoteOnly {
-		return nil
-	}
-	if namesLocalHost(r.URL) {
+	if r.RemoteOnly && namesLocalHost(r.URL) {
 		return api.Errorf(api.Invalid, "alert channel %s: %v", name, errLocalAddress).
 			WithHint("root can add it on a node: lunarctl alert add %s --type %s", name, r.Type)
 	}
-	return s.deps.Peers.Require(ctx, api.FeatureAlertEditing) // any node may be the one that sends
+	return nil
 }
 
 // keepSecret copies the secret from stored to r, unless r would send it elsewhere or less safely.

@@ -69,9 +69,6 @@ func (s *Service) SilenceAlert(ctx context.Context, r api.SilenceAlert, current 
 	if err != nil {
 		return api.Silence{}, err
 	}
-	if err := s.deps.Peers.Require(ctx, api.FeatureAlertSilences); err != nil {
-		return api.Silence{}, err
-	}
 	record.By = api.AuthorOf(ctx)
 	if !s.deps.Witness { // a witness does not watch problems
 		record.Node = s.deps.Node

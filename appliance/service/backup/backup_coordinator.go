@@ -49,8 +49,8 @@ type snapshotCall struct {
 	VolumeID    string
 	Image, Base snapshotRef
 	CopyTo      string
-	DataUnit    int64 `json:",omitempty"` // an older coordinator returns all of Data
-	Sample      bool  `json:",omitempty"` // an older coordinator returns a map instead
+	DataUnit    int64 `json:",omitempty"`
+	Sample      bool  `json:",omitempty"`
 }
 
 // snapshotAnswer is the result of a snapshotCall.
@@ -68,7 +68,7 @@ func (call snapshotCall) files() []protocol.ImageID {
 }
 
 // awaitFinished waits for those of the images that were listed as unfinished. A snapshotCall would wait for
-// them too, but an older coordinator reports no progress, so its limit would not grow with an image.
+// them too, but would not report a stalled snapshot as such.
 func (b *activeBackup) awaitFinished(ctx context.Context, images ...protocol.Snapshot) error {
 	unfinished := map[protocol.ImageID]bool{}
 	for _, s := range images {
@@ -84,8 +84,7 @@ func (b *activeBackup) awaitFinished(ctx context.Context, images ...protocol.Sna
 	})
 }
 
-// callCoordinator runs call on the volume's coordinator, and follows it if it moves. It takes the
-// role from a node whose release lacks the call.
+// callCoordinator runs call on the volume's coordinator, and follows it if it moves.
 func (svc *Service) callCoordinator(
 	ctx context.Context, v *volumes.Volume, call snapshotCall,
 ) (out snapshotAnswer, err error) {
@@ -100,9 +99,6 @@ func (svc *Service) callCoordinator(
 		} else {
 			out, err = readSnapshotMap(peer.Name, resp)
 			_ = resp.Body.Close()
-		}
-		if errors.Is(err, peers.ErrUnknownCall) {
-			err = errors.Join(err, svc.failover.CoordinateHere(ctx, v))
 		}
 		if end.IsZero() { // from the first failure, which may come after long work
 			end = time.Now().Add(coordinatorWait)

@@ -162,9 +162,6 @@ func (svc *Service) pinMapping(ctx context.Context, m *pointMapping) error {
 	if api.CodeOf(err) == api.NotFound {
 		return err
 	}
-	if err == nil {
-		err = svc.peers.Require(ctx, api.FeatureBackupAccess)
-	}
 	if err != nil {
 		m.Warnings = append(m.Warnings, "the point is not pinned, and reads may fail once it expires: "+err.Error())
 	} else if svc.mayBeWriting(ctx, m.reader.source.Folder()) {
@@ -202,7 +199,7 @@ func (svc *Service) EndMappings() {
 func (svc *Service) BackupMappings(ctx context.Context) ([]api.BackupMapping, error) {
 	all, _ := svc.ownMappings(ctx, struct{}{})
 	for _, r := range listMappings.CallPresent(ctx, svc.peers, peers.Timeout, struct{}{}) {
-		if r.Err != nil && !errors.Is(r.Err, peers.ErrUnknownCall) {
+		if r.Err != nil {
 			return nil, operation.APIError(r.Err)
 		}
 		all = append(all, r.Value...)
@@ -233,7 +230,7 @@ func (svc *Service) UnmapBackup(ctx context.Context, id string, force bool) erro
 		if r.Value {
 			return nil
 		}
-		if r.Err != nil && !errors.Is(r.Err, peers.ErrUnknownCall) {
+		if r.Err != nil {
 			err = r.Err
 		}
 	}

@@ -17,9 +17,6 @@ import (
 
 // PinBackup implements server.BackupPoints.
 func (svc *Service) PinBackup(ctx context.Context, r api.PinBackup) (out api.PinnedBackup, err error) {
-	if err := svc.peers.Require(ctx, api.FeatureBackupAccess); err != nil {
-		return out, err
-	}
 	out.Point, err = svc.changePins(ctx, r, "pinned", func(s destination.Store, p *archive.VolumePoint) error {
 		pin := archive.Pin{Point: p.Name}
 		if err := archive.AddPin(ctx, s, p.Folder, pin); err != nil {

@@ -33,9 +33,6 @@ func (svc *Service) RestoreInPlace(ctx context.Context, r api.RestoreInPlace) (o
 	if err != nil {
 		return out, err
 	}
-	if err := svc.peers.Require(ctx, api.FeatureRestoreInPlace); err != nil {
-		return out, err
-	}
 	ctx, job := svc.jobs.Start(ctx, "backup.restore", r.Image, 0)
 	defer svc.jobs.End(job)
 	search := &imageSearch{volume: volume, path: image, point: r.Point}
@@ -177,7 +174,7 @@ func savedImageOf(ctx context.Context, c *archive.Copy) (setup.Image, error) {
 
 // locate sets the image that a copy replaces: its disk, wherever that is now, or else the image of the name that
 // was asked for. If the name and the disk are two images, it refuses to choose. Within a volume, a point and Force
-// together confirm the name, as scripts for 0.7 expect.
+// together confirm the name.
 func (svc *Service) locate(
 	ctx context.Context, c *archive.Copy, s *imageSearch, order *transfer.ImageReplacement,
 ) error {

@@ -227,9 +227,6 @@ func (svc *Service) BeginBackup(ctx context.Context, r api.BeginBackup) (api.Bac
 		return b, operation.APIError(err)
 	}
 	peer, err := svc.peers.Find(r.Node)
-	if err == nil && r.Bandwidth != 0 {
-		err = svc.peers.RequireOf(ctx, peer, api.FeatureNBDBandwidth)
-	}
 	if err != nil {
 		return api.Backup{}, err
 	}

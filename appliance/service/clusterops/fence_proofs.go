@@ -78,7 +78,7 @@ func (svc *Service) collectProofs(
 			break
 		}
 	}
-	for id := range proofs { // an older node fences all its volumes in every round, and one proof is enough
+	for id := range proofs { // one proof is enough
 		delete(failed, id)
 	}
 	for id, reason := range failed {

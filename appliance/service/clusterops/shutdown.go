@@ -66,11 +66,6 @@ func (svc *Service) checkCanShutDown(ctx context.Context, r api.ShutDown) error 
 	if err := svc.stopper.CheckStop(r.PowerOff); err != nil {
 		return err
 	}
-	for _, member := range svc.peers.Present() {
-		if err := svc.peers.RequireOf(ctx, member, api.FeatureClusterShutdown); err != nil {
-			return err
-		}
-	}
 	if r.Force {
 		return nil
 	}

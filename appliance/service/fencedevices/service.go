@@ -124,7 +124,7 @@ func (svc *Service) newRecord(ctx context.Context, node string, r api.SetFenceDe
 		Cipher: r.Cipher, Insecure: r.Insecure,
 	}
 	d.Sealed = db.Seal(members.Secret(r.Password), sealingUse(d))
-	return d, svc.Peers.Require(ctx, api.FeatureFenceDevices)
+	return d, nil
 }
 
 func (svc *Service) changed(ctx context.Context, text string) error {

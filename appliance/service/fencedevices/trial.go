@@ -108,9 +108,6 @@ func (svc *Service) readFrom(ctx context.Context, tester string, d records.Fence
 		return svc.read(ctx, d)
 	}
 	peer, err := svc.Peers.Find(tester)
-	if err == nil {
-		err = svc.Peers.RequireOf(ctx, peer, api.FeatureFenceDevices)
-	}
 	if err != nil {
 		return bmcStatus{}, err
 	}

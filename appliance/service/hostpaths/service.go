@@ -98,7 +98,7 @@ func (s *Service) Problems(ctx context.Context) (problems []api.Problem, unknown
 	return problems, unknown
 }
 
-// collect returns the result of History.report by node, without empty results. Nodes of older releases are not asked.
+// collect returns the result of History.report by node, without empty results.
 func (s *Service) collect(
 	ctx context.Context, initiators map[string]bool,
 ) (all map[string][]sessionRecord, silent []string) {
@@ -107,12 +107,11 @@ func (s *Service) collect(
 		all[s.d.Node] = own
 	}
 	c := s.d.Peers
-	others := c.PresentWith(api.FeaturePathHealth)
 	method := http.MethodGet // the frequent call, which reuses its connection
 	if len(initiators) > 0 {
 		method = http.MethodPost
 	}
-	for _, r := range peers.CallAll[[]sessionRecord](ctx, c, others, peers.Timeout, method, pathRecords, initiators) {
+	for _, r := range peers.CallAll[[]sessionRecord](ctx, c, c.Present(), peers.Timeout, method, pathRecords, initiators) {
 		if r.Err != nil {
 			silent = append(silent, r.Peer.Name)
 		} else if len(r.Value) > 0 {
@@ -165,8 +164,7 @@ func (s *Service) ForgetHostPaths(ctx context.Context, name string) error {
 func (s *Service) forgetInitiator(ctx context.Context, initiator string) error {
 	dropped, _ := s.forgetLocal(ctx, initiator)
 	c := s.d.Peers
-	others := c.PresentWith(api.FeaturePathHealth)
-	for _, r := range peers.CallAll[int](ctx, c, others, peers.Timeout, http.MethodPost, pathForget, initiator) {
+	for _, r := range peers.CallAll[int](ctx, c, c.Present(), peers.Timeout, http.MethodPost, pathForget, initiator) {
 		if r.Err != nil {
 			return api.Errorf(api.Unavailable, "node %s does not answer: %v", r.Peer.Name, r.Err).
 				WithHint("repeat the command when `lunarctl node list` shows the node as up")

@@ -15,9 +15,6 @@ func (svc *Service) exemptImage(ctx context.Context, volume, path string, exempt
 		return image, err
 	}
 	v, err := svc.volumes.ByName(volume)
-	if err == nil && exempt {
-		err = svc.require(ctx, api.FeatureBackupExempt)
-	}
 	if err == nil {
 		err = svc.settings.Change(ctx, v, image.Path, func(s *records.ImageSettings) { s.BackupExempt = exempt })
 	}

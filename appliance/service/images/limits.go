@@ -85,12 +85,6 @@ func (svc *Service) ImageLimit(ctx context.Context, volume, path string) (api.Im
 	}
 	r := svc.settings.latestRecord(ctx, v)
 	out, _ := describeLimit(&r, path)
-	if out.IOLimit != (api.IOLimit{}) { // a node may have joined or gone back to an older release since
-		var lacks *api.Error
-		if errors.As(svc.require(ctx, api.FeatureImageLimits), &lacks) && lacks.Code == api.Refused {
-			out.Warnings = []string{lacks.Message}
-		}
-	}
 	return out, nil
 }
 
@@ -129,9 +123,6 @@ func (svc *Service) SetImageLimit(
 	v, err := svc.volumes.ByName(volume)
 	if err == nil {
 		err = svc.checkLimitable(ctx, volume, path)
-	}
-	if err == nil {
-		err = svc.require(ctx, api.FeatureImageLimits)
 	}
 	if err != nil {
 		return api.ImageLimit{}, operation.APIError(err)

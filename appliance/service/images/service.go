@@ -32,7 +32,6 @@ type Deps struct {
 	Exports *export.Table
 
 	Settings  *SettingsStore
-	Require   func(ctx context.Context, feature string) error // refuses unless all nodes have it
 	Followers *Followers
 
 	LatestMove MoveFunc
@@ -48,7 +47,6 @@ type Service struct {
 	exports *export.Table
 
 	settings  *SettingsStore
-	require   func(ctx context.Context, feature string) error
 	followers *Followers
 
 	latestMove MoveFunc
@@ -60,7 +58,7 @@ type Service struct {
 func NewService(d Deps) *Service {
 	return &Service{
 		jobs: d.Jobs, changes: d.Changes, events: d.Events, volumes: d.Volumes, holds: d.Holds,
-		exports: d.Exports, settings: d.Settings, require: d.Require, followers: d.Followers, latestMove: d.LatestMove,
+		exports: d.Exports, settings: d.Settings, followers: d.Followers, latestMove: d.LatestMove,
 	}
 }
 

@@ -58,9 +58,6 @@ func (p peerAgent) Send(ctx context.Context, operation string, arguments json.Ra
 	if err != nil {
 		return nil, err
 	}
-	if err := p.peers.RequireOf(ctx, member, api.FeatureMachineManagement); err != nil {
-		return nil, err
-	}
 	return peers.Call[json.RawMessage](ctx, p.peers, member, http.MethodPost, relayPath, request)
 }
 
@@ -71,9 +68,6 @@ func callMember[Out any](ctx context.Context, c *peers.Client, node, path string
 		return out, err
 	}
 	out, err = peers.Call[Out](ctx, c, member, http.MethodPost, path, in)
-	if errors.Is(err, peers.ErrUnknownCall) {
-		return out, api.RequireFeature(node, nil, api.FeatureMachineManagement)
-	}
 	if err != nil && !errors.As(err, new(*api.Error)) {
 		return out, api.Errorf(api.Unavailable, "no answer from %v", err)
 	}

@@ -13,7 +13,6 @@ func TestLimitsOfAPlan(t *testing.T) {
 	forwards := func(count int) func(*testWorld) {
 		return func(w *testWorld) {
 			w.rename("k8s/pvc-1.img")
-			w.cluster.newDriver = true
 			w.cluster.setForwards(make([]records.Forward, count))
 		}
 	}

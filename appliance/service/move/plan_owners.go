@@ -59,10 +59,6 @@ func (p *imagePlan) planForward(movedBefore bool) {
 	case p.toPath != p.image.Path:
 		p.obstacle(api.NoteKubernetes, "", "it is a Kubernetes volume, which has to keep its path").
 			hint("specify only the volume %s", p.destination.record.Name)
-	case !movedBefore && !p.cluster.newDriver:
-		p.obstacle(api.NoteKubernetes, "",
-			"it is a Kubernetes volume, which a CSI driver of an older release would not find").
-			hint("upgrade the driver to this release, and then use --kubernetes")
 	case !movedBefore && p.cluster.forwardCount >= records.MaxForwards:
 		p.obstacle(api.NoteLimit, "", "%d Kubernetes volumes have moved, which is the limit", records.MaxForwards).
 			hint("for deleted Kubernetes volumes: lunarctl image move VOLUME/PATH --forget")

@@ -315,7 +315,7 @@ func TestPlanOfOwners(t *testing.T) {
 	owns := func(w *testWorld, created time.Time) {
 		w.cluster.owners = map[string]records.TargetOwner{"t": {Token: "k", Created: created}}
 	}
-	claim := func(w *testWorld) { w.rename("k8s/pvc-1.img"); w.cluster.newDriver = true }
+	claim := func(w *testWorld) { w.rename("k8s/pvc-1.img") }
 	attach := func(w *testWorld, initiator string) {
 		w.mapAs(store.AttachedPrefix+"a", "a", w.to)
 		w.targets[0].Allow = []string{initiator}
@@ -325,10 +325,10 @@ func TestPlanOfOwners(t *testing.T) {
 		w.cluster.setForwards([]records.Forward{{ImagePlace: place, Former: []records.FormerVolume{former}}})
 	}
 	checkPlans(t, []planCase{
-		{"a claim and a new driver", "remark kubernetes", claim},
+		{"a claim", "remark kubernetes", claim},
 		{"to another path", "obstacle kubernetes", func(w *testWorld) { claim(w); w.to = "pvc-1.img" }},
 		{"its token", "loss token, remark kubernetes", func(w *testWorld) { claim(w); token(w, "a") }},
-		{"a handle of any name", "obstacle kubernetes", func(w *testWorld) { attach(w, csiInitiator+"n") }},
+		{"a handle of any name", "remark kubernetes", func(w *testWorld) { attach(w, csiInitiator+"n") }},
 		{"back again", "remark kubernetes", func(w *testWorld) { forward(w, "a", records.FormerVolume{ID: "b"}) }},
 		{"to another's handle", "obstacle name-taken", func(w *testWorld) {
 			forward(w, "c", records.FormerVolume{Name: "B"})
@@ -338,8 +338,8 @@ func TestPlanOfOwners(t *testing.T) {
 			forward(w, "c", records.FormerVolume{ID: "a"})
 		}},
 		{"Proxmox's", "obstacle proxmox", func(w *testWorld) { w.rename("pve/base-100-disk-0.raw") }},
-		{"a claim", "obstacle kubernetes", func(w *testWorld) { w.rename("k8s/pvc-1a-2b.img") }},
-		{"a claim with a limit", "obstacle kubernetes", func(w *testWorld) { w.rename("k8s/limit-500iops/pvc-1.img") }},
+		{"a claim with dashes", "remark kubernetes", func(w *testWorld) { w.rename("k8s/pvc-1a-2b.img") }},
+		{"a claim with a limit", "remark kubernetes", func(w *testWorld) { w.rename("k8s/limit-500iops/pvc-1.img") }},
 		{"a like name", "", func(w *testWorld) { w.rename("pve/vm-web-disk.raw") }},
 		{"attached", "obstacle attached", func(w *testWorld) { attach(w, "iqn.2026-01.example:host") }},
 		{"a token's target", "loss token", func(w *testWorld) { token(w, "a"); owns(w, time.Time{}) }},

@@ -24,7 +24,6 @@ type Deps struct {
 	Events  *events.Recorder
 	Volumes *volumes.Table
 
-	Require    func(ctx context.Context, feature string) error // refuses unless all nodes have it
 	NodeStates func(ctx context.Context, v *volumes.Volume) []api.VolumeNode
 }
 
@@ -102,9 +101,6 @@ func (svc *Service) begin(ctx context.Context, o api.MoveOptions) (_ *clusterSur
 	if err := api.CheckBandwidth(o.Bandwidth); err != nil {
 		return nil, nil, err
 	}
-	if err := svc.deps.Require(ctx, api.FeatureImageMove); err != nil {
-		return nil, nil, err
-	}
 	if end, err = svc.planning.Acquire(ctx); err != nil {
 		return nil, nil, err
 	}
@@ -113,7 +109,6 @@ func (svc *Service) begin(ctx context.Context, o api.MoveOptions) (_ *clusterSur
 		end()
 		return nil, nil, operation.APIError(err)
 	}
-	survey.newDriver = o.Kubernetes
 	return survey, end, nil
 }
 

@@ -32,7 +32,6 @@ type clusterSurvey struct {
 	forwardCount int                          // with those that moves will add
 
 	namesTokens bool // the caller may list tokens
-	newDriver   bool // the caller vouches that the CSI driver follows forwards
 	anyHandle   bool // and says that Kubernetes may know an image whatever its name
 }
 

@@ -131,12 +131,6 @@ func (svc *Service) RepairVolume(
 	if err == nil {
 		err = checkRepair(name, r)
 	}
-	if err == nil && r.Unshare {
-		err = svc.peers.Require(ctx, api.FeatureAllocationUnit)
-	}
-	if err == nil && r.Bandwidth != 0 {
-		err = svc.peers.Require(ctx, api.FeatureTaskBandwidth)
-	}
 	if err != nil {
 		return api.RepairResult{}, err
 	}

@@ -36,21 +36,12 @@ func accessNote(r *records.Replica, access api.ReplicaAccess) string {
 	}
 }
 
-// describeAccess adds what this node offers to hosts, and which protection an older release lacks.
-func (svc *Service) describeAccess(ctx context.Context, r *records.Replica, out *api.Replica) {
-	access, oldSite := svc.guard.accessOf(r)
+// describeAccess adds what this node offers to hosts.
+func (svc *Service) describeAccess(r *records.Replica, out *api.Replica) {
+	access := svc.guard.accessOf(r)
 	out.Strict, out.Access, out.AccessNote = r.Strict, access, accessNote(r, access)
 	if err := svc.placedRecord(r).CheckHome(); err != nil {
 		out.Displaced, out.Problem = true, err.Error()
-	}
-	if oldSite && out.Role == api.ReplicaPrimary {
-		out.Warnings = append(out.Warnings, fmt.Sprintf("site %s has a node of an older release, which serves all "+
-			"hosts when it is stale: after an unplanned failover, remove the old site's portals from them", r.Site))
-	}
-	if access == api.ReplicaUnbroken || access == api.ReplicaClosed {
-		if err := svc.deps.Peers.RequireOfStarted(ctx, api.FeatureReplicaGuard); err != nil {
-			out.AccessNote += "; but a node of an older release serves all hosts: " + err.Error()
-		}
 	}
 }
 
@@ -63,7 +54,7 @@ func (g *hostGuard) held() (ids []string) {
 	}
 	g.mu.Unlock()
 	for _, r := range all {
-		if access, _ := g.accessOf(r); access == api.ReplicaWaiting {
+		if g.accessOf(r) == api.ReplicaWaiting {
 			ids = append(ids, r.ID)
 		}
 	}
@@ -76,8 +67,7 @@ func (svc *Service) heldElsewhere(ctx context.Context, all []records.Replica) ma
 		return nil
 	}
 	p, nodes := svc.deps.Peers, map[string]string{}
-	asked := p.PresentWith(api.FeatureReplicaGuard)
-	for _, reply := range peers.CallAll[[]string](ctx, p, asked, peers.Timeout, http.MethodGet, pathHeld, nil) {
+	for _, reply := range peers.CallAll[[]string](ctx, p, p.Present(), peers.Timeout, http.MethodGet, pathHeld, nil) {
 		for _, id := range reply.Value {
 			nodes[id] = reply.Peer.Name
 		}

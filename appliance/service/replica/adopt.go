@@ -86,9 +86,6 @@ func (svc *Service) adopt(ctx context.Context, v *volumes.Volume, id string) (no
 	if err != nil {
 		return nil, err
 	}
-	if err := svc.deps.Peers.Require(ctx, api.FeatureReplicaRecovery); err != nil {
-		return nil, err
-	}
 	r.VolumeID = v.ID
 	name := r.Name
 	err = svc.deps.Store.Add(ctx, r, func(others []records.Replica) error {

@@ -21,9 +21,6 @@ func (svc *Service) ChangeReplica(ctx context.Context, name string, order api.Ch
 	if err != nil {
 		return api.Replica{}, err
 	}
-	if err := svc.requireGuard(ctx, order.Strict != nil && *order.Strict); err != nil {
-		return api.Replica{}, err
-	}
 	sources, err := svc.changePlaces(ctx, old, &order)
 	if err != nil {
 		return api.Replica{}, explain(name, err)

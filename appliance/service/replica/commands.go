@@ -33,9 +33,7 @@ func (svc *Service) whileCoordinated(ctx context.Context, r *records.Replica, ru
 			stopping = nil
 			cancel(operation.ErrStopping)
 		case <-tick.C:
-			if err := svc.checkCoordinator(ctx, r); err != nil {
-				cancel(err)
-			} else if svc.coordinator(r) != "" {
+			if svc.coordinator(r) != "" {
 				seen = time.Now()
 			} else if time.Since(seen) > coordinatorPatience {
 				cancel(api.Errorf(api.Unavailable, "this node cannot find a coordinator of volume %s",
@@ -55,9 +53,6 @@ func (svc *Service) command(
 	if err != nil {
 		return err
 	}
-	if err := svc.checkCoordinator(ctx, r); err != nil {
-		return err
-	}
 	far := &farSite{record: replicaRecord{svc, r.ID, r.VolumeID}}
 	defer far.close()
 	return svc.whileCoordinated(ctx, r, func(ctx context.Context) error { return run(ctx, r, svc.engine(r, far)) })
@@ -75,9 +70,6 @@ func (svc *Service) RunReplica(ctx context.Context, name string) (point api.Repl
 // FailoverReplica implements server.Replicas.
 func (svc *Service) FailoverReplica(ctx context.Context, name string, order api.FailoverReplica) (api.Replica, error) {
 	err := svc.command(ctx, name, func(ctx context.Context, r *records.Replica, e *roles.Engine) error {
-		if err := svc.requireGuard(ctx, order.NewIdentity); err != nil {
-			return err
-		}
 		if order.Unverified { // Until 0.10: a 0.8 coordinator would refuse the point halfway.
 			if err := svc.requireOfCoordinator(ctx, r, api.FeatureUnverified, "use an unverified point"); err != nil {
 				return err
@@ -97,28 +89,12 @@ func (svc *Service) FailoverReplica(ctx context.Context, name string, order api.
 	}
 	out := svc.describe(ctx, r)
 	out.Warnings = append(out.Warnings, svc.points(r).PromotionWarnings(ctx, r.Head.Term)...)
-	if err := svc.requireGuard(ctx, order.Unplanned); err != nil {
-		out.Warnings = append(out.Warnings, "remove the old site's portals from the hosts: "+err.Error())
-	}
 	return out, nil
-}
-
-// requireGuard fails if the feature is needed and a node lacks it.
-func (svc *Service) requireGuard(ctx context.Context, needed bool) error {
-	if !needed {
-		return nil
-	}
-	return svc.deps.Peers.Require(ctx, api.FeatureReplicaGuard)
 }
 
 // ReleaseReplica implements server.Replicas.
 func (svc *Service) ReleaseReplica(ctx context.Context, name string, order api.ReleaseReplica) (api.Replica, error) {
-	err := svc.command(ctx, name, func(ctx context.Context, r *records.Replica, e *roles.Engine) error {
-		if r.Role == string(api.ReplicaPromoting) { // a coordinator of release 0.7 would go on promoting
-			if err := svc.requireOfCoordinator(ctx, r, api.FeatureReplicaGuard, "unmap the LUNs of a failover"); err != nil {
-				return err
-			}
-		}
+	err := svc.command(ctx, name, func(ctx context.Context, _ *records.Replica, e *roles.Engine) error {
 		return e.Release(ctx, order.Force)
 	})
 	if err != nil {

@@ -24,7 +24,7 @@ type replicaRequest struct {
 	Name       string                `json:"name"`
 	To         string                `json:"to"`
 	Sources    []string              `json:"sources,omitempty"`
-	SectorSize int                   `json:"sectorSize"` // release 0.7 needs equal sectors
+	SectorSize int                   `json:"sectorSize"` // Until 0.10: unused, but 0.8 refuses a request without it
 	From       records.ReplicaNotice `json:"from"`
 
 	// The standby begins with these, for the time after a failover.
@@ -104,11 +104,8 @@ func (svc *Service) newPrimary(ctx context.Context, order *api.CreateReplica) (*
 	if err := svc.points(r).CheckVolume(); err != nil {
 		return nil, err
 	}
-	if err := svc.deps.Peers.Require(ctx, api.FeatureReplication); err != nil {
-		return nil, err
-	}
 	svc.recordHome(r)
-	return r, svc.requireGuard(ctx, r.Strict)
+	return r, nil
 }
 
 func standbyKeep(of site.Peer) string { return cmp.Or(of.Keep, roles.DefaultStandbyKeep) }
@@ -167,7 +164,7 @@ func (svc *Service) requestStandby(ctx context.Context, r *records.Replica, rejo
 
 // answerCreate makes this site the standby of another's new replica.
 func (svc *Service) answerCreate(ctx context.Context, from site.Peer, request replicaRequest) (string, error) {
-	r, err := svc.newStandby(ctx, from, &request)
+	r, err := svc.newStandby(from, &request)
 	if err != nil {
 		return "", err
 	}
@@ -194,7 +191,7 @@ func isUnused(r, old *records.Replica) bool {
 		slices.Equal(old.Sources, r.Sources) && old.Role == r.Role && old.Head == r.Head && len(old.Points) == 0
 }
 
-func (svc *Service) newStandby(ctx context.Context, from site.Peer, request *replicaRequest) (*records.Replica, error) {
+func (svc *Service) newStandby(from site.Peer, request *replicaRequest) (*records.Replica, error) {
 	volume, folder, _ := strings.Cut(request.To, "/")
 	r := &records.Replica{
 		ID: request.ID, Name: request.Name, Site: from.Name, Guest: true, Folder: folder, Far: request.From,
@@ -204,8 +201,8 @@ func (svc *Service) newStandby(ctx context.Context, from site.Peer, request *rep
 			Rate: request.Rate, NoHooks: request.NoHooks, NoCompress: request.NoCompress,
 		},
 	}
-	if !validID.MatchString(r.ID) || request.SectorSize <= 0 {
-		return nil, api.Errorf(api.Invalid, "the request has an invalid ID or sector size")
+	if !validID.MatchString(r.ID) {
+		return nil, api.Errorf(api.Invalid, "the request has an invalid ID")
 	}
 	err := cmp.Or(checkName(r.Name), checkNotice(r.Far), cleanSettings(&r.ReplicaSettings), setSources(r, request.Sources))
 	for _, area := range areasOf(r) { // before anything that tells what exists here
@@ -219,8 +216,5 @@ func (svc *Service) newStandby(ctx context.Context, from site.Peer, request *rep
 		return nil, err
 	}
 	r.VolumeID = v.ID
-	if err := svc.deps.Peers.Require(ctx, api.FeatureReplication); err != nil {
-		return nil, err
-	}
 	return r, svc.points(r).CheckVolume()
 }

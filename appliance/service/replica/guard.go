@@ -31,7 +31,6 @@ type hostGuard struct {
 
 	mu       sync.Mutex                 // guards the rest; it is taken before the locks of the exports
 	replicas map[string]*guardedReplica // by ID; nil before the first read
-	oldSites map[string]bool            // by name: the sites that have a node of an older release
 	rules    []export.SiteRule          // as last published
 }
 
@@ -48,7 +47,7 @@ func (guarded *guardedReplica) asks() bool {
 }
 
 func newHostGuard(svc *Service) *hostGuard {
-	return &hostGuard{svc: svc, reading: make(chan struct{}, 1), oldSites: map[string]bool{}}
+	return &hostGuard{svc: svc, reading: make(chan struct{}, 1)}
 }
 
 // RefreshAccess reads the replicas, and puts their rules for hosts in force. A node calls it before it opens its
@@ -154,15 +153,15 @@ func (svc *Service) hasLostDisk(r *records.Replica) bool {
 	return (att == nil || v.PathLost.Load()) && slices.Contains([]string{"", svc.deps.Node}, svc.coordinator(r))
 }
 
-// accessOf returns what this node offers to the hosts of a replica, and whether the other site has an older release.
-func (g *hostGuard) accessOf(r *records.Replica) (access api.ReplicaAccess, oldSite bool) {
+// accessOf returns what this node offers to the hosts of a replica.
+func (g *hostGuard) accessOf(r *records.Replica) api.ReplicaAccess {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	guarded := g.replicas[r.ID]
 	if guarded == nil {
-		return "", false
+		return ""
 	}
-	return guarded.contact.Access(g.svc.placedRecord(guarded.record), time.Now()), g.oldSites[r.Site]
+	return guarded.contact.Access(g.svc.placedRecord(guarded.record), time.Now())
 }
 
 // run keeps the rules current, and has each site asked, until ctx ends.

@@ -19,9 +19,6 @@ const lossPinTime = 14 * 24 * time.Hour
 // PinReplicaPoint implements server.Replicas.
 func (svc *Service) PinReplicaPoint(ctx context.Context, name, point string) error {
 	return svc.command(ctx, name, func(ctx context.Context, r *records.Replica, e *roles.Engine) error {
-		if err := svc.deps.Peers.Require(ctx, api.FeatureReplicaRecovery); err != nil {
-			return err
-		}
 		p, err := e.Find(ctx, point, true)
 		if err == nil {
 			err = e.Pin(ctx, roles.Pin{Stored: p.Stored, Reason: string(api.PinManual)})

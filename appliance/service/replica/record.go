@@ -2,7 +2,6 @@ package replica
 
 import (
 	"context"
-	"slices"
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
@@ -21,7 +20,7 @@ func engineRecord(r *records.Replica) *roles.Record {
 	return &roles.Record{
 		State: r.ReplicaState, Revision: r.Revision, Name: r.Name, Site: r.Site, Tested: r.Test.Point,
 		Every: r.Every, Keep: r.Keep, Paused: r.Paused, Strict: r.Strict, Confirmations: r.Confirmations,
-		CanVerify: r.Far.Recovery, VerifyEvery: verifyInterval(r),
+		VerifyEvery: verifyInterval(r),
 	}
 }
 
@@ -102,13 +101,6 @@ func pauseNote(paused bool) string {
 
 func (svc *Service) notice(r *records.Replica) records.ReplicaNotice {
 	return records.ReplicaNotice{
-		Place: join(svc.volumeName(r), r.Folder), Every: r.Every, Paused: r.Paused, Recovery: svc.allHaveRecovery(),
+		Place: join(svc.volumeName(r), r.Folder), Every: r.Every, Paused: r.Paused, Recovery: true,
 	}
-}
-
-// allHaveRecovery answers from memory, and may lag behind an upgrade.
-func (svc *Service) allHaveRecovery() bool {
-	return !slices.ContainsFunc(svc.deps.Peers.All(), func(m records.Member) bool {
-		return !slices.Contains(m.Features, api.FeatureReplicaRecovery)
-	})
 }

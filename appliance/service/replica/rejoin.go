@@ -39,9 +39,7 @@ func (svc *Service) rejoin(ctx context.Context, r *records.Replica) error {
 			return err
 		}
 	}
-	if _, err := svc.requestStandby(ctx, r, terms); site.IsUnknownCall(err) {
-		return api.Errorf(api.Refused, "site %s cannot take over an existing replica", r.Site).WithHint("upgrade it first")
-	} else if err != nil {
+	if _, err := svc.requestStandby(ctx, r, terms); err != nil {
 		return err
 	}
 	_, err = svc.deps.Store.Update(ctx, r.ID, func(now *records.Replica) error {
@@ -101,10 +99,7 @@ func (svc *Service) changeSite(ctx context.Context, r records.Replica, order *ap
 
 // answerRejoin makes this site the standby of an existing replica.
 func (svc *Service) answerRejoin(ctx context.Context, from site.Peer, request replicaRequest) (string, error) {
-	r, err := svc.newStandby(ctx, from, &request)
-	if err == nil {
-		err = svc.deps.Peers.Require(ctx, api.FeatureReplicaRecovery)
-	}
+	r, err := svc.newStandby(from, &request)
 	if err != nil {
 		return "", err
 	}

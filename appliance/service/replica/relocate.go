@@ -28,9 +28,6 @@ func (svc *Service) relocate(ctx context.Context, old *records.Replica, sources 
 	if err := cmp.Or(checkRelocatable(old), svc.points(&moved).CheckVolume()); err != nil {
 		return err
 	}
-	if err := svc.deps.Peers.Require(ctx, api.FeatureReplicaRecovery); err != nil {
-		return err
-	}
 	prepare := svc.followImages
 	if old.Role == string(api.ReplicaStandby) {
 		prepare = svc.copyPoints

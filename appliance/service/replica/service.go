@@ -146,11 +146,6 @@ func (svc *Service) coordinator(r *records.Replica) string {
 	return ""
 }
 
-// checkCoordinator refuses a replica whose volume is coordinated by a node that runs no loop.
-func (svc *Service) checkCoordinator(ctx context.Context, r *records.Replica) error {
-	return svc.requireOfCoordinator(ctx, r, api.FeatureReplication, "replicate")
-}
-
 // requireOfCoordinator fails if the coordinator of a replica's volume lacks the feature that it needs for action.
 func (svc *Service) requireOfCoordinator(ctx context.Context, r *records.Replica, feature, action string) error {
 	node, absent := svc.deps.Peers.Find(svc.coordinator(r))

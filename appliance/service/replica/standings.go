@@ -3,12 +3,10 @@ package replica
 import (
 	"context"
 	"errors"
-	"slices"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
-	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/service/replica/roles"
 	"lunar/appliance/service/site"
@@ -18,9 +16,6 @@ import (
 // pathStandings is the route by which each node of a primary asks the other site whether that has taken over. One
 // call covers all replicas, and needs no volume at either site.
 const pathStandings = "/replica/standings"
-
-// maxGreetings bounds the calls at once to a site that has no pathStandings.
-const maxGreetings = 8
 
 // siteRoleAnswers is the body of a call to pathStandings, and its answer. The keys are the IDs of replicas.
 type siteRoleAnswers map[string]siteRoleAnswer
@@ -38,7 +33,6 @@ func (svc *Service) answerStandings(ctx context.Context, from site.Peer, theirs 
 		return nil, err
 	}
 	ours, changed := siteRoleAnswers{}, false
-	unguarded := svc.deps.Peers.RequireOfStarted(ctx, api.FeatureReplicaGuard) != nil
 	var contested []*records.Replica // whose images both sites have
 	for i := range all {
 		r := &all[i]
@@ -53,9 +47,7 @@ func (svc *Service) answerStandings(ctx context.Context, from site.Peer, theirs 
 			}
 			changed = true
 		}
-		answer := siteRoleAnswer{Standing: record.Standing()}
-		answer.Unguarded = unguarded
-		ours[r.ID] = answer
+		ours[r.ID] = siteRoleAnswer{Standing: record.Standing()}
 		if asked && record.Contests(far.Standing) {
 			contested = append(contested, r)
 		}
@@ -76,10 +68,9 @@ type siteAsker struct {
 
 // standingQuestion is one replica's part of a question.
 type standingQuestion struct {
-	record    *records.Replica
-	asker     *roles.Record
-	inContact bool
-	answer    siteRoleAnswer // zero: none
+	record *records.Replica
+	asker  *roles.Record
+	answer siteRoleAnswer // zero: none
 }
 
 func (a *siteAsker) run(ctx context.Context) {
@@ -107,18 +98,15 @@ func (a *siteAsker) ask(ctx context.Context) {
 	limited, cancel := context.WithTimeout(ctx, roles.AskLimit)
 	defer cancel()
 	answers, err := a.call(limited, questions)
-	switch {
-	case site.IsUnknownCall(err):
-		a.greet(limited, questions)
-	case err != nil:
+	if err != nil {
 		a.closeLink()
 		svc.deps.Log.Debug("a site does not tell its roles", "site", a.site, "error", err)
-	default:
+	} else {
 		for _, q := range questions {
 			q.answer = answers[q.record.ID]
 		}
 	}
-	a.note(questions, asked, err)
+	a.note(questions, asked)
 	var heeding errgroup.Group
 	for _, q := range questions {
 		if q.answer.Check() == nil {
@@ -140,9 +128,7 @@ func (a *siteAsker) questions() (questions []*standingQuestion) {
 	defer g.mu.Unlock()
 	for _, guarded := range g.replicas {
 		if r := guarded.record; r.Site == a.site && guarded.asks() {
-			questions = append(questions, &standingQuestion{
-				record: r, asker: g.svc.placedRecord(r), inContact: guarded.contact.InContact(time.Now()),
-			})
+			questions = append(questions, &standingQuestion{record: r, asker: g.svc.placedRecord(r)})
 		}
 	}
 	return questions
@@ -163,42 +149,11 @@ func (a *siteAsker) call(ctx context.Context, questions []*standingQuestion) (_ 
 	return site.Call[siteRoleAnswers](ctx, a.link, pathStandings, ours)
 }
 
-// greet asks a site of release 0.7. A greeting makes that list its volume, so it is sent only to make contact.
-// While the site stays within reach, its own loop tells of a failover, provided that this site has its volume.
-func (a *siteAsker) greet(ctx context.Context, questions []*standingQuestion) {
-	var calls errgroup.Group
-	calls.SetLimit(maxGreetings)
-	svc := a.guard.svc
-	for _, q := range questions {
-		if !q.asker.InCharge() { // such a site names no hosts
-			continue
-		}
-		hears := svc.coordinator(q.record) != "" && !svc.hasLostDisk(q.record)
-		if hears && q.inContact && q.record.Takeover.Term != q.record.Head.Term {
-			q.answer.Standing = roles.Standing{Role: string(api.ReplicaStandby), Head: q.record.Head}
-			continue
-		}
-		calls.Go(func() (err error) {
-			far := &farSite{record: replicaRecord{svc, q.record.ID, q.record.VolumeID}}
-			defer far.close()
-			q.answer.Standing, err = svc.engine(q.record, far).Greet(ctx)
-			return err
-		})
-	}
-	_ = calls.Wait() // a question that has failed has no answer
-}
-
-// note tells the replicas' contacts of the answers. err is the result of the call to pathStandings.
-func (a *siteAsker) note(questions []*standingQuestion, asked time.Time, err error) {
+// note tells the replicas' contacts of the answers.
+func (a *siteAsker) note(questions []*standingQuestion, asked time.Time) {
 	g := a.guard
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	unguarded := slices.ContainsFunc(questions, func(q *standingQuestion) bool { return q.answer.Unguarded })
-	if unguarded || site.IsUnknownCall(err) {
-		g.oldSites[a.site] = true
-	} else if err == nil {
-		delete(g.oldSites, a.site)
-	}
 	for _, q := range questions {
 		switch guarded := g.replicas[q.record.ID]; {
 		case guarded == nil:

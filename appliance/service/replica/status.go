@@ -86,10 +86,8 @@ func (svc *Service) describe(ctx context.Context, r *records.Replica) api.Replic
 	if r.Far.Paused {
 		out.Warnings = append(out.Warnings, "it is paused at site "+r.Site)
 	}
-	svc.describeAccess(ctx, r, &out)
-	switch err := svc.checkCoordinator(ctx, r); {
-	case err != nil:
-		out.Problem = err.Error()
+	svc.describeAccess(r, &out)
+	switch {
 	case svc.deps.Volumes.Ejected(r.VolumeID):
 		out.Problem = svc.errEjected(r).Error()
 	case r.Deleting:

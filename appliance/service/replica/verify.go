@@ -34,9 +34,6 @@ func setVerifyInterval(r *records.Replica, every time.Duration) error {
 // VerifyReplica implements server.Replicas.
 func (svc *Service) VerifyReplica(ctx context.Context, name string) (out api.ReplicaVerification, err error) {
 	err = svc.command(ctx, name, func(ctx context.Context, _ *records.Replica, e *roles.Engine) error {
-		if err := svc.requireRecoveryOfBoth(ctx, e); err != nil {
-			return err
-		}
 		result, err := e.Verify(ctx)
 		if err == nil {
 			out = *roles.DescribeVerification(result)
@@ -44,20 +41,6 @@ func (svc *Service) VerifyReplica(ctx context.Context, name string) (out api.Rep
 		return err
 	})
 	return out, err
-}
-
-func (svc *Service) requireRecoveryOfBoth(ctx context.Context, e *roles.Engine) error {
-	if err := svc.deps.Peers.Require(ctx, api.FeatureReplicaRecovery); err != nil {
-		return err
-	}
-	if _, err := e.Greet(ctx); err != nil { // it brings the other site's notice
-		return err
-	}
-	r, err := e.Store.Load(ctx)
-	if err == nil && !r.CanVerify {
-		return api.Errorf(api.Refused, "site %s has a node that cannot verify replicas", r.Site).WithHint("upgrade it first")
-	}
-	return err
 }
 
 // problemsOfVerifications reports the findings of the running verification, or else of the last verification.

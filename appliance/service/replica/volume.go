@@ -3,7 +3,6 @@ package replica
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -41,10 +40,8 @@ func (v *replicaVolume) Take(ctx context.Context, p roles.Point) (roles.Point, e
 		return p, err
 	}
 	part := svc.points(r)
-	if svc.allHaveRecovery() {
-		part.Joining = joiningOf(r)
-		p.Budget = part.Joining.Budget
-	}
+	part.Joining = joiningOf(r)
+	p.Budget = part.Joining.Budget
 	if p, err = part.Take(ctx, p); err != nil {
 		return p, err
 	}
@@ -212,10 +209,9 @@ func (v *replicaVolume) Promote(ctx context.Context, p roles.Point, term string)
 	if err != nil {
 		return err
 	}
-	allGuard := svc.deps.Peers.Require(ctx, api.FeatureReplicaGuard) == nil
 	r, err := svc.deps.Store.UpdateAmong(ctx, v.record.id, func(r *records.Replica, others []records.Replica) error {
 		r.Warnings = nil
-		r.OwnPortGroups = r.IsSecondSite() && allGuard // the nodes of a site must agree on the IDs
+		r.OwnPortGroups = r.IsSecondSite()
 		if !r.Promotion.UnderWay(term) {
 			return api.Errorf(api.Busy, "the failover of replica %s has ended", r.Name)
 		}
@@ -227,17 +223,7 @@ func (v *replicaVolume) Promote(ctx context.Context, p roles.Point, term string)
 	if err != nil {
 		return err
 	}
-	part := svc.points(&r)
-	err = part.Promote(records.WithPromotion(ctx, r.ID, term), p, term)
-	if allGuard {
-		return err
-	}
-	// A node of release 0.7 ends a promotion by making the site a standby at once, and unmaps nothing.
-	now, readErr := v.record.read(ctx)
-	if readErr == nil && now.Role == string(api.ReplicaStandby) {
-		return errors.Join(err, part.UnmapPromoted(ctx, term))
-	}
-	return errors.Join(err, readErr)
+	return svc.points(&r).Promote(records.WithPromotion(ctx, r.ID, term), p, term)
 }
 
 // whileBusy repeats a call that finds files open, for busyPatience.

@@ -81,7 +81,7 @@ func (s *Service) plan(ctx context.Context, o api.UpdateOptions, head []byte) (r
 	return r, nil
 }
 
-// readyMembers returns the members if no update is in progress, and all are healthy and know rolling updates.
+// readyMembers returns the members if no update is in progress, and all are healthy.
 func (s *Service) readyMembers(ctx context.Context) ([]api.Node, error) {
 	old, err := s.d.Store.Get(ctx)
 	if err != nil {
@@ -89,12 +89,6 @@ func (s *Service) readyMembers(ctx context.Context) ([]api.Node, error) {
 	}
 	if err := steps.CheckReplace(&old.Value); err != nil {
 		return nil, err
-	}
-	if err := s.d.Peers.Require(ctx, api.FeatureMachineManagement); err != nil {
-		return nil, api.Errorf(api.Refused, "a rolling update needs version 0.8 on all nodes: %s",
-			refusalOf(err).Message).
-			WithHint("on one older node at a time, run `lunarctl system update FILE --reboot`, " +
-				"or drain the node and upgrade its package")
 	}
 	nodes, err := s.members(ctx)
 	if err != nil {

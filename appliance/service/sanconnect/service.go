@@ -113,7 +113,7 @@ func (svc *Service) DisconnectSAN(ctx context.Context, node, name string, all bo
 func (svc *Service) RescanSAN(ctx context.Context, node string, all bool) (api.SANChange, error) {
 	nodes := []string{node}
 	if all {
-		nodes = svc.selfAnd(svc.Peers.PresentWith(api.FeatureMachineManagement))
+		nodes = svc.selfAnd(svc.Peers.Present())
 	}
 	err := onEach(nodes, "", func(i int) error {
 		_, err := san.Rescan.Call(ctx, svc.Machines.To(nodes[i]), struct{}{})

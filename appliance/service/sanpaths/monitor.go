@@ -205,9 +205,6 @@ func (m *Monitor) forgetOn(ctx context.Context, node string) error {
 	if err != nil {
 		return err
 	}
-	if err := m.d.Peers.RequireOf(ctx, peer, api.FeaturePathHealth); err != nil {
-		return err
-	}
 	ctx, cancel := context.WithTimeout(ctx, peers.Timeout)
 	defer cancel()
 	_, err = peers.Call[struct{}](ctx, m.d.Peers, peer, http.MethodPost, pathForget, struct{}{})

@@ -33,10 +33,7 @@ func (svc *Service) Adopt(ctx context.Context, s records.Schedule, force bool) e
 		err = svc.checkNode(s.Node)
 	}
 	if err == nil {
-		err = svc.requireFeatures(ctx, &s)
-	}
-	if err == nil && s.CronRules {
-		err = svc.deps.Require(ctx, api.FeatureCronRules)
+		err = checkFormats(&s)
 	}
 	if err == nil {
 		_, err = svc.tryDestination(ctx, &s, force)

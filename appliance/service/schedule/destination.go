@@ -44,7 +44,7 @@ type trialResult struct {
 	Failure       string `json:"failure,omitempty"`
 	PasswordCheck string `json:"passwordCheck,omitempty"`
 
-	Probes    bool     `json:"probes,omitempty"`    // the node serves pathProbes, which older releases do not
+	Probes    bool     `json:"probes,omitempty"`    // Until 0.10: 0.8 sends probes only to a node that sets it
 	OnOwnDisk bool     `json:"onOwnDisk,omitempty"` // the destination is a folder on the node's system or state disk
 	Warnings  []string `json:"warnings,omitempty"`
 }

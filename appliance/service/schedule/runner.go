@@ -221,7 +221,7 @@ func (r *nodeRunner) stateOf(t *trackedSchedule, self records.ScheduleOwner, vie
 }
 
 // suitability ranks a node as the owner of s. Even the lowest rank owns a schedule that nobody else
-// takes, in order to raise its alert. Nodes of older releases never ask for one.
+// takes, in order to raise its alert.
 func suitability(s *records.Schedule, view *elections.View, node string) int {
 	p, coordinator := view.Nodes[node], view.Assignments[s.VolumeID].Coordinator
 	switch {

@@ -79,8 +79,7 @@ type Deps struct {
 	Mirrors   Mirrors // nil: mirrors are not verified
 	Alerts    Alerts
 
-	Require          func(ctx context.Context, feature string) error // refuses unless all nodes have it
-	CheckDestination func(to string) error                           // checks the form of a backup's destination
+	CheckDestination func(to string) error // checks the form of a backup's destination
 }
 
 // Service implements server.Schedules.
@@ -189,14 +188,8 @@ func (svc *Service) CreateSchedule(ctx context.Context, r api.ScheduleSpec) (api
 	if old, ok := equal(); ok && sourcesErr == nil {
 		return old, nil
 	}
-	whenErr := svc.setWhen(ctx, &s, r.When)
-	err = cmp.Or(whenErr, svc.checkSpec(&s), sourcesErr, svc.checkNode(s.Node))
-	if err == nil {
-		err = svc.requireFeatures(ctx, &s)
-	}
-	if err == nil {
-		err = svc.requireBandwidth(ctx, s.Bandwidth)
-	}
+	whenErr := setWhen(&s, r.When)
+	err = cmp.Or(whenErr, svc.checkSpec(&s), sourcesErr, svc.checkNode(s.Node), checkFormats(&s))
 	if err != nil {
 		return api.Schedule{}, operation.APIError(err)
 	}
@@ -270,25 +263,21 @@ func (svc *Service) applyChange(ctx context.Context, s *records.Schedule, r *api
 	setIfGiven(&s.NoHooks, r.NoHooks)
 	setIfGiven(&s.ReadPercent, r.ReadPercent)
 	setIfGiven(&s.Compress, r.Compress)
-	if setIfGiven(&s.Bandwidth, r.Bandwidth); s.Bandwidth != was.Bandwidth {
-		if err := svc.requireBandwidth(ctx, s.Bandwidth); err != nil {
-			return err
-		}
-	}
+	setIfGiven(&s.Bandwidth, r.Bandwidth)
 	setIfGiven(&s.Encrypt, r.Encrypt)
 	s.Unencrypted = s.Unencrypted && s.To == was.To && !s.Encrypt // it was allowed for that destination
 	setIfGiven(&s.Unencrypted, r.Unencrypted)
 	if s.Task == api.TaskDatabase && r.To != nil {
 		s.LastOK = time.Time{} // so the destination may be empty
 	}
-	if err := svc.requireFormats(ctx, s, &was); err != nil {
+	if err := checkFormats(s); err != nil {
 		return err
 	}
 	if s.Zone, err = svc.zoneOrLocal(s.Zone); err != nil {
 		return err
 	}
 	if r.When != nil {
-		if err := svc.setWhen(ctx, s, *r.When); err != nil {
+		if err := setWhen(s, *r.When); err != nil {
 			return err
 		}
 	}
@@ -306,9 +295,6 @@ func (svc *Service) applyChange(ctx context.Context, s *records.Schedule, r *api
 	}
 	if r.Keep != nil {
 		s.Keep = storedKeep(*r.Keep)
-		if err := svc.requireAges(ctx, s.Keep); err != nil {
-			return err
-		}
 	}
 	if r.Node != nil {
 		if err := svc.checkNode(s.Node); err != nil {

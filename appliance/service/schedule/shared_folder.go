@@ -55,13 +55,8 @@ func checkSharedFolder(
 	var nodes []*peers.Result[trialResult]
 	var onOwnDisk []string
 	for i := range results {
-		switch r := &results[i]; {
-		case r.Err != nil || r.Value.Failure != "":
-		case r.Value.Probes:
+		if r := &results[i]; r.Err == nil && r.Value.Failure == "" {
 			nodes = append(nodes, r)
-		case len(results) > 1:
-			warnings = append(warnings, fmt.Sprintf("node %s runs an older release, so check manually that %s is "+
-				"the same folder there", r.Peer.Name, folder))
 		}
 		if results[i].Value.OnOwnDisk {
 			onOwnDisk = append(onOwnDisk, results[i].Peer.Name)

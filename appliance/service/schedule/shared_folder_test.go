@@ -11,16 +11,14 @@ import (
 	"lunar/appliance/service/backup/destination"
 )
 
-// tryFolders tries a destination on nodes a, b and so on, where its path leads to those folders. A node without
-// a folder runs a release that knows no probes. It returns the names of the nodes that fail.
+// tryFolders tries a destination on nodes a, b and so on, where its path leads to those folders.
+// It returns the names of the nodes that fail.
 func tryFolders(t *testing.T, kind string, folders ...string) (failed, warnings string) {
 	svc := &Service{deps: Deps{Backups: emptyDestination{}, StateDir: t.TempDir()}}
 	var results []peers.Result[trialResult]
 	for i, folder := range folders {
 		r := peers.Result[trialResult]{Peer: records.Member{Name: string(rune('a' + i))}}
-		if folder != "" {
-			r.Value = svc.tryHere(t.Context(), destinationTrial{To: kind + folder})
-		}
+		r.Value = svc.tryHere(t.Context(), destinationTrial{To: kind + folder})
 		results = append(results, r)
 	}
 	probe := func(ctx context.Context, node records.Member, p folderProbe) (bool, error) {
@@ -48,10 +46,6 @@ func TestTrialComparesFolders(t *testing.T) {
 		if failed, _ := tryFolders(t, kind, share, local, share); failed != "b" {
 			t.Errorf("%q, a local folder on b: %q fail", kind, failed)
 		}
-	}
-	if failed, warnings := tryFolders(t, "", share, "", share); failed != "" ||
-		!strings.Contains(warnings, "node b runs an older release") {
-		t.Errorf("an older node: %q fail, %q", failed, warnings)
 	}
 	if failed, warnings := tryFolders(t, "rclone:remote:", share, local); failed != "" || warnings != "" {
 		t.Errorf("a remote: %q fail, %q", failed, warnings)

@@ -39,19 +39,6 @@ var knownTasks = []string{
 	api.TaskVerifyMirror,
 }
 
-// requireTask refuses a task while a node lacks it.
-func (svc *Service) requireTask(ctx context.Context, task string) error {
-	switch task {
-	case api.TaskVerify:
-		return svc.deps.Require(ctx, api.FeatureBackupVerify)
-	case api.TaskDatabase:
-		return svc.deps.Require(ctx, api.FeatureDatabaseSchedules)
-	case api.TaskVerifyMirror:
-		return svc.deps.Require(ctx, api.FeatureMirrors)
-	}
-	return nil
-}
-
 // setSources stores the volume and paths that sources name. Each path must have an image.
 func (svc *Service) setSources(ctx context.Context, s *records.Schedule, sources []string) error {
 	if s.Task == api.TaskDatabase {
@@ -143,14 +130,6 @@ func checkBandwidth(s *records.Schedule) error {
 	return api.CheckBandwidth(s.Bandwidth)
 }
 
-// requireBandwidth refuses a limit while a node could run the schedule without it.
-func (svc *Service) requireBandwidth(ctx context.Context, bytesPerSecond int64) error {
-	if bytesPerSecond == 0 {
-		return nil
-	}
-	return svc.deps.Require(ctx, api.FeatureTaskBandwidth)
-}
-
 // checkNode refuses a node that can have no volumes. The empty name means any node.
 func (svc *Service) checkNode(name string) error {
 	named := func(m records.Member) bool { return m.Name == name }
@@ -178,44 +157,20 @@ func keepWarnings(s *records.Schedule) []string {
 		"to keep every copy up to that age: lunarctl schedule set %s --keep '%s'", stored, s.Name, s.Keep)}
 }
 
-// requireAges refuses a retention by age while a node could run it that knows no ages.
-func (svc *Service) requireAges(ctx context.Context, keep string) error {
-	if policy, _ := retention.Parse(keep); policy.WithinHours > 0 { // checkSpec reports the error
-		return svc.deps.Require(ctx, api.FeatureKeepAges)
+// checkFormats refuses compression and encryption for another task than a backup.
+func checkFormats(s *records.Schedule) error {
+	if (s.Compress || s.Encrypt) && s.Task != api.TaskBackup && s.Task != api.TaskDatabase {
+		return invalid("only a backup can be compressed or encrypted")
 	}
 	return nil
 }
 
-// requireFormats refuses compression and encryption for another task than a backup, and to turn them on
-// while a node could not read the result.
-func (svc *Service) requireFormats(ctx context.Context, s, was *records.Schedule) error {
-	switch {
-	case (!s.Compress || was.Compress) && (!s.Encrypt || was.Encrypt):
-		return nil
-	case s.Task != api.TaskBackup && s.Task != api.TaskDatabase:
-		return invalid("only a backup can be compressed or encrypted")
-	}
-	return svc.deps.Require(ctx, api.FeatureBackupFormats)
-}
-
-// setWhen gives s times that are read as in cron. It refuses them while a node would read others.
-func (svc *Service) setWhen(ctx context.Context, s *records.Schedule, when string) error {
+// setWhen gives s times that are read as in cron.
+func setWhen(s *records.Schedule, when string) error {
 	if _, err := parseCalendar(when, s.Zone); err != nil {
 		return invalid("%v", err)
 	}
-	if s.When, s.CronRules = when, needsCronRules(when); s.CronRules {
-		return svc.deps.Require(ctx, api.FeatureCronRules)
-	}
+	s.When = when
+	s.CronRules = needsCronRules(when)
 	return nil
-}
-
-// requireFeatures refuses a new schedule unless all nodes support its retention, its task and its formats.
-func (svc *Service) requireFeatures(ctx context.Context, s *records.Schedule) error {
-	if err := svc.requireAges(ctx, s.Keep); err != nil {
-		return err
-	}
-	if err := svc.requireTask(ctx, s.Task); err != nil {
-		return err
-	}
-	return svc.requireFormats(ctx, s, &records.Schedule{})
 }

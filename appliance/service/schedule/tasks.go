@@ -73,8 +73,7 @@ func (a *taskAttempt) work(ctx context.Context) error {
 	v := a.deps.Volumes.ByID(a.s.VolumeID)
 	switch {
 	case a.s.Node != "" && a.s.Node != a.deps.Node:
-		return api.Errorf(api.Unavailable, "it runs only on node %s, which is absent or runs an older release",
-			a.s.Node)
+		return api.Errorf(api.Unavailable, "it runs only on node %s, which is absent", a.s.Node)
 	case a.s.Task == api.TaskDatabase:
 		return a.saveDatabase(ctx)
 	case v == nil:

@@ -28,8 +28,6 @@ type Deps struct {
 	Events  *events.Recorder
 	Volumes *volumes.Table
 	Targets export.SetupAccess
-
-	Require func(ctx context.Context, feature string) error // refuses unless all nodes have it
 }
 
 // Service captures, plans and applies setups. Only Disks and Targets need the volume to be online, and

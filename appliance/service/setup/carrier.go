@@ -74,11 +74,7 @@ func (c *Carrier) Sync(ctx context.Context, v *volumes.Volume) (waiting bool, er
 	}
 	ctx, cancel := context.WithTimeout(ctx, carryLimit)
 	defer cancel()
-	waiting, err = peers.Call[bool](ctx, c.Peers, peer, http.MethodPost, pathCarry, v.ID)
-	if errors.Is(err, peers.ErrUnknownCall) {
-		return false, nil // the first coordinator of this release does it
-	}
-	return waiting, err
+	return peers.Call[bool](ctx, c.Peers, peer, http.MethodPost, pathCarry, v.ID)
 }
 
 // RegisterPeerRoutes serves pathCarry.

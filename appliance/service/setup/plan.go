@@ -43,7 +43,7 @@ func (svc *Service) Plan(ctx context.Context, volumeID string, d *Description, p
 	}
 	p := &Plan{volume: record}
 	if parts&Settings != 0 {
-		svc.planSettings(ctx, p, d)
+		p.planSettings(d)
 	}
 	if parts&Targets != 0 {
 		p.forwards = d.Forwards
@@ -61,31 +61,24 @@ func (p *Plan) warn(format string, args ...any) {
 	p.Warnings = append(p.Warnings, fmt.Sprintf(format, args...))
 }
 
-// planSettings leaves out the settings that a node would drop. Nothing is lost without them.
-func (svc *Service) planSettings(ctx context.Context, p *Plan, d *Description) {
-	allHave := func(feature, what string) bool {
-		err := svc.deps.Require(ctx, feature)
-		if err != nil {
-			p.warn("%s left out: %v", what, err)
-		}
-		return err == nil
-	}
+// planSettings adds the settings that the volume lacks, and warns of those that it cannot have.
+func (p *Plan) planSettings(d *Description) {
 	for _, setting := range volumeSettings {
-		if v := p.volume; setting.fill(&v.VolumeSettings, d.VolumeSettings) {
-			if feature, err := setting.check(&v); err != nil {
+		v := p.volume
+		if !setting.fill(&v.VolumeSettings, d.VolumeSettings) {
+			continue
+		}
+		if setting.check != nil {
+			if err := setting.check(&v); err != nil {
 				p.warn("%s is left out: %v", setting.title, err)
-			} else if feature == "" || allHave(feature, setting.title+" is") {
-				setting.fill(&p.settings, d.VolumeSettings)
+				continue
 			}
 		}
+		setting.fill(&p.settings, d.VolumeSettings)
 	}
 	p.AutoGrow = p.settings.AutoGrow
-	if len(d.BackupExempt) > 0 && allHave(api.FeatureBackupExempt, "exemptions from backups are") {
-		p.exempt = d.BackupExempt
-	}
-	if limits := p.missingLimits(d); len(limits) > 0 && allHave(api.FeatureImageLimits, "the limits of images are") {
-		p.limits = limits
-	}
+	p.exempt = d.BackupExempt
+	p.limits = p.missingLimits(d)
 }
 
 func (svc *Service) planDisks(ctx context.Context, p *Plan, d *Description, parts Parts) error {
@@ -121,12 +114,6 @@ func (svc *Service) planDisks(ctx context.Context, p *Plan, d *Description, part
 	}
 	for i := 0; parts&Targets != 0 && i < len(d.Targets); i++ {
 		wanted := svc.wantedTarget(p, &d.Targets[i], disks, parts)
-		if len(wanted.Nodes) > 0 {
-			if err := svc.deps.Require(ctx, api.FeatureTargetNodes); err != nil {
-				p.warn("target %s is offered on all nodes: %v", wanted.Name, err)
-				wanted.Nodes = nil
-			}
-		}
 		if all, err = p.addTarget(all, wanted); err != nil {
 			return err
 		}

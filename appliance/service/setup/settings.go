@@ -11,29 +11,23 @@ import (
 // volumeSetting describes a field of records.VolumeSettings.
 type volumeSetting struct {
 	field, title string
-	// check refuses the volume's value, or returns the feature that all nodes need for it, if any.
-	check func(v *records.Volume) (feature string, err error)
+	check        func(v *records.Volume) error // refuses the volume's value; may be nil
 }
 
 var volumeSettings = []volumeSetting{
-	{"AutoGrow", "auto-grow", func(*records.Volume) (string, error) { return api.FeatureVolumeGrow, nil }},
-	{"AllocationUnit", "the allocation unit", func(*records.Volume) (string, error) {
-		return api.FeatureAllocationUnit, nil // Decode has checked it
-	}},
-	{"SnapshotFormat", "the snapshot format", func(v *records.Volume) (string, error) {
-		switch format := api.SnapshotFormat(v.SnapshotFormat); {
-		case format.Check() != nil || v.NewSnapshotFormat() == "":
-			return "", fmt.Errorf("volume %s cannot have the format %.70q", v.Name, format)
-		case format == api.FormatReflink:
-			return "", nil
+	{"AutoGrow", "auto-grow", nil},
+	{"AllocationUnit", "the allocation unit", nil}, // Decode has checked it
+	{"SnapshotFormat", "the snapshot format", func(v *records.Volume) error {
+		if format := api.SnapshotFormat(v.SnapshotFormat); format.Check() != nil || v.NewSnapshotFormat() == "" {
+			return fmt.Errorf("volume %s cannot have the format %.70q", v.Name, format)
 		}
-		return api.FeatureCopyBeforeWrite, nil
+		return nil
 	}},
-	{"DefragmentRate", "the setting of automatic defragmentation", func(v *records.Volume) (string, error) {
+	{"DefragmentRate", "the setting of automatic defragmentation", func(v *records.Volume) error {
 		if rate := v.DefragmentRate; rate != records.DefragmentOff && api.CheckBandwidth(rate) != nil {
-			return "", fmt.Errorf("%d bytes per second is out of range", rate)
+			return fmt.Errorf("%d bytes per second is out of range", rate)
 		}
-		return api.FeatureAutoDefragment, nil
+		return nil
 	}},
 }
 

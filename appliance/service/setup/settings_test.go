@@ -1,7 +1,6 @@
 package setup
 
 import (
-	"context"
 	"reflect"
 	"testing"
 
@@ -18,10 +17,9 @@ func TestEveryVolumeSettingIsRestored(t *testing.T) {
 			t.Errorf("the test lacks a value for %s", field.Name)
 		}
 	}
-	svc := NewService(Deps{Require: func(context.Context, string) error { return nil }})
 	for present, want := range map[records.VolumeSettings]records.VolumeSettings{{}: saved, saved: {}} {
 		p := &Plan{volume: records.Volume{FileSystem: "xfs", VolumeSettings: present}}
-		svc.planSettings(t.Context(), p, &Description{VolumeSettings: saved})
+		p.planSettings(&Description{VolumeSettings: saved})
 		if p.settings != want || len(p.Warnings) > 0 {
 			t.Errorf("a volume with %+v gets %+v, with %q", present, p.settings, p.Warnings)
 		}

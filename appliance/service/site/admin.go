@@ -75,9 +75,6 @@ func (s *Service) describe(ctx context.Context, names []string, callBack bool) (
 
 func (s *Service) warnings(view *pairingView, site *records.Site, answer *helloAnswer) []string {
 	warnings, _ := s.listenerProblems(view)
-	if answer.Outdated != "" {
-		warnings = append(warnings, fmt.Sprintf("at site %s, %s", site.Name, farText(answer.Outdated)))
-	}
 	if answer.CallError != "" {
 		warnings = append(warnings, fmt.Sprintf("site %s cannot connect to this cluster, which a failover requires: %s",
 			site.Name, farText(answer.CallError)))

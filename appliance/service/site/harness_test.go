@@ -32,10 +32,9 @@ type testCluster struct {
 	ahead    atomic.Int64 // its clock's error
 	holding  chan context.Context
 
-	mu       sync.Mutex // guards what follows
-	nodes    []*testNode
-	outdated error
-	events   []string
+	mu     sync.Mutex // guards what follows
+	nodes  []*testNode
+	events []string
 }
 
 type testNode struct {
@@ -66,18 +65,6 @@ func (o otherNodes) All() (all []records.Member) {
 		}
 	}
 	return all
-}
-
-func (o otherNodes) Require(context.Context, string) error {
-	o.c.mu.Lock()
-	defer o.c.mu.Unlock()
-	return o.c.outdated
-}
-
-func (c *testCluster) setOutdated(err error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.outdated = err
 }
 
 func (c *testCluster) Record(_ context.Context, e records.Event) {

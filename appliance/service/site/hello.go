@@ -33,7 +33,6 @@ type helloCall struct {
 type helloAnswer struct {
 	Node      string                `json:"node"`
 	Addresses []records.SiteAddress `json:"addresses"`
-	Outdated  string                `json:"outdated,omitempty"`  // names a node of a release without replication
 	CallError string                `json:"callError,omitempty"` // the call back has failed
 }
 
@@ -93,9 +92,6 @@ func (s *Service) answerHello(ctx context.Context, from Peer, hello helloCall) (
 	}
 	s.learn(ctx, site, usableAddresses(hello.Addresses, callerOf(ctx).remote))
 	answer := helloAnswer{Node: s.deps.Node, Addresses: s.ownAddresses(view, &site.SiteTerms)}
-	if err := s.deps.Nodes.Require(ctx, api.FeatureReplication); err != nil {
-		answer.Outdated = err.Error()
-	}
 	if hello.CallBack {
 		turns := callerOf(ctx).share.callsBack
 		if err := turns.Acquire(ctx, 1); err != nil {

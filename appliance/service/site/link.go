@@ -152,7 +152,6 @@ type linkError struct {
 	public *api.Error
 	cause  error // nil: the site has refused
 
-	unknownCall bool
 }
 
 func (e *linkError) Error() string { return e.public.Error() }
@@ -168,12 +167,6 @@ func (e *linkError) Unwrap() []error {
 func IsRefusal(err error) bool {
 	failure, ok := errors.AsType[*linkError](err)
 	return ok && failure.cause == nil
-}
-
-// IsUnknownCall reports whether err is the answer of a site whose release lacks the route.
-func IsUnknownCall(err error) bool {
-	failure, ok := errors.AsType[*linkError](err)
-	return ok && failure.unknownCall
 }
 
 func (l *Link) broken(err error) error {
@@ -192,8 +185,7 @@ func (l *Link) Refusal(resp *http.Response) error {
 	if err != nil {
 		return l.broken(err)
 	}
-	unknownCall := resp.StatusCode == http.StatusNotFound && !json.Valid(data)
-	return &linkError{public: parseRefusal(l.site, resp.StatusCode, data), unknownCall: unknownCall}
+	return &linkError{public: parseRefusal(l.site, resp.StatusCode, data)}
 }
 
 // parseRefusal makes a site's error fit to be shown here.

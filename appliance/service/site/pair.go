@@ -176,7 +176,7 @@ func (s *Service) answerPair(w http.ResponseWriter, r *http.Request, fingerprint
 		p.Sites[added] = &records.Site{
 			SiteTerms: token.SiteTerms, Fingerprint: fingerprint, Paired: s.now().UTC(), TokenHash: hash,
 		}
-		return s.deps.Nodes.Require(ctx, api.FeatureReplication)
+		return nil
 	})
 	if _, told := errors.AsType[*api.Error](err); err != nil && !told {
 		s.deps.Log.Debug("a pairing has failed", "from", r.RemoteAddr, "error", err)

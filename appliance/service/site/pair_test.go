@@ -219,12 +219,6 @@ func TestPairingSaysWhatIsInTheWay(t *testing.T) {
 	}
 
 	token := b.token("a")
-	b.setOutdated(api.RequireFeature("old", nil, api.FeatureReplication))
-	_, err = a.pair("b", token)
-	if err == nil || !strings.Contains(err.Error(), "site b: node old") {
-		t.Fatal(err)
-	}
-	b.setOutdated(nil)
 	site, err := a.pair("b", token)
 	if said := fmt.Sprint(site.Warnings); err != nil ||
 		!strings.Contains(said, "site b cannot connect to this cluster") {

@@ -10,8 +10,7 @@ import (
 	"lunar/internal/progress"
 )
 
-// progressHeader asks for an interim response, 102 Processing, for each progress.Report of the call's work. Sites of
-// release 0.7 neither ask nor send any.
+// progressHeader asks for an interim response, 102 Processing, for each progress.Report of the call's work.
 const progressHeader = "Lunar-Site-Progress"
 
 // hearProgress returns r with the header, and reports the other site's progress to the context of r.

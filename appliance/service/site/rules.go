@@ -88,10 +88,8 @@ func (s *Service) parseTerms(
 	if terms.Advertise, err = parseAddresses(addresses); err != nil {
 		return terms, err
 	}
-	if terms.Allow, err = s.parseAllow(ctx, rules.Allow); err != nil {
-		return terms, err
-	}
-	return terms, s.deps.Nodes.Require(ctx, api.FeatureReplication)
+	terms.Allow, err = s.parseAllow(ctx, rules.Allow)
+	return terms, err
 }
 
 func (s *Service) parseKeep(text string) (string, error) {

@@ -43,7 +43,6 @@ type Sealer interface {
 type OtherNodes interface {
 	All() []records.Member
 	Present() []records.Member
-	Require(ctx context.Context, feature string) error
 }
 
 // EventLog is the cluster's log of operations.

@@ -185,7 +185,7 @@ func (sh *snapshotHooks) blame(err error) error {
 	return e
 }
 
-// takeAndThaw takes the snapshot, and thaws guests at its instant: beside an older node the answer comes
+// takeAndThaw takes the snapshot, and thaws guests at its instant: the answer may come
 // only when all blocks are shared. Commands wait for the answer, since they may use the snapshot.
 func (sh *snapshotHooks) takeAndThaw(ctx context.Context, take func(atInstant func()) error) error {
 	isAgent := func(b *imageHook) bool { return b.hook.Agent != "" }

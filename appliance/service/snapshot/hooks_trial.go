@@ -46,9 +46,6 @@ func (svc *HookService) TestHook(ctx context.Context, volume, path string) (api.
 
 func (svc *HookService) testRemote(ctx context.Context, node string, request hookRequest) (api.HookTest, error) {
 	peer, err := svc.peers.Find(node)
-	if err == nil {
-		err = svc.peers.RequireOf(ctx, peer, api.FeatureCommandTests)
-	}
 	if err != nil {
 		return api.HookTest{}, err
 	}

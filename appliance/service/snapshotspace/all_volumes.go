@@ -2,7 +2,6 @@ package snapshotspace
 
 import (
 	"context"
-	"errors"
 	"maps"
 	"net/http"
 	"slices"
@@ -19,9 +18,8 @@ const pathSpaces = "/node/v1/snapshot-spaces"
 
 // Time limits of SnapshotSpaces.
 const (
-	olderMeasurement = time.Second             // for the measurement by an older coordinator
-	volumeLimit      = 1500 * time.Millisecond // for a volume's answer
-	nodeLimit        = 2 * time.Second         // for a node's answer
+	volumeLimit = 1500 * time.Millisecond // for a volume's answer
+	nodeLimit   = 2 * time.Second         // for a node's answer
 )
 
 // SnapshotSpaces describes those of the named volumes that have snapshots and answer in time. It makes one query to each
@@ -64,40 +62,24 @@ func (svc *Service) askMany(ctx context.Context, node string, ids []string) (map
 	if absent != nil {
 		return svc.serveMany(ctx, ids)
 	}
-	spaces, err := peers.Call[map[string]api.SnapshotSpace](ctx, svc.deps.Peers, peer, http.MethodPost, pathSpaces, ids)
-	if !errors.Is(err, peers.ErrUnknownCall) {
-		return spaces, err
-	}
-	return svc.gather(ctx, ids, nodeLimit, func(ctx context.Context, v *volumes.Volume) api.SnapshotSpace {
-		space, _ := svc.SnapshotSpace(ctx, v.Name(), olderMeasurement)
-		return space
-	}), nil
-}
-
-// serveMany describes the snapshots of volumes that this node coordinates, by volume ID.
-func (svc *Service) serveMany(ctx context.Context, ids []string) (map[string]api.SnapshotSpace, error) {
-	return svc.gather(ctx, ids, volumeLimit, func(ctx context.Context, v *volumes.Volume) api.SnapshotSpace {
-		space, _ := svc.serve(ctx, spaceCall{VolumeID: v.ID, Limit: olderMeasurement})
-		return space
-	}), nil
+	return peers.Call[map[string]api.SnapshotSpace](ctx, svc.deps.Peers, peer, http.MethodPost, pathSpaces, ids)
 }
 
 // maxVolumeQueries bounds the volumes of one coordinator that are described at once.
 const maxVolumeQueries = 16
 
-// gather is volumes.Gather for the volumes with those IDs, a few at a time.
-func (svc *Service) gather(
-	ctx context.Context, ids []string, limit time.Duration, ask func(context.Context, *volumes.Volume) api.SnapshotSpace,
-) map[string]api.SnapshotSpace {
+// serveMany describes the snapshots of volumes that this node coordinates, by volume ID.
+func (svc *Service) serveMany(ctx context.Context, ids []string) (map[string]api.SnapshotSpace, error) {
 	known := slices.DeleteFunc(svc.deps.Volumes.All(), func(v *volumes.Volume) bool { return !slices.Contains(ids, v.ID) })
 	slots := make(chan struct{}, maxVolumeQueries)
-	return volumes.Gather(ctx, known, limit, func(ctx context.Context, v *volumes.Volume) api.SnapshotSpace {
+	return volumes.Gather(ctx, known, volumeLimit, func(ctx context.Context, v *volumes.Volume) api.SnapshotSpace {
 		select {
 		case slots <- struct{}{}:
 			defer func() { <-slots }()
-			return ask(ctx, v)
+			space, _ := svc.serve(ctx, spaceCall{VolumeID: v.ID, Limit: volumeLimit})
+			return space
 		case <-ctx.Done():
 			return api.SnapshotSpace{}
 		}
-	})
+	}), nil
 }

@@ -33,7 +33,7 @@ type Service struct {
 // spaceCall asks a volume's coordinator.
 type spaceCall struct {
 	VolumeID string
-	Limit    time.Duration // of an older coordinator's measurement; 0 only asks for a sign of life
+	Limit    time.Duration // 0 only asks for a sign of life; other values do not differ
 	Measure  bool          // read all extents, however long that takes
 }
 
@@ -46,9 +46,9 @@ func (svc *Service) RegisterPeerRoutes(mux *http.ServeMux) {
 	peers.Serve(svc.deps.Peers, mux, "POST "+pathSpaces, svc.serveMany)
 }
 
-// SnapshotSpace describes the snapshots of a volume at once. Only an older coordinator measures them for up to limit.
-func (svc *Service) SnapshotSpace(ctx context.Context, volume string, limit time.Duration) (api.SnapshotSpace, error) {
-	return svc.ask(ctx, volume, spaceCall{Limit: limit})
+// SnapshotSpace describes the snapshots of a volume at once.
+func (svc *Service) SnapshotSpace(ctx context.Context, volume string) (api.SnapshotSpace, error) {
+	return svc.ask(ctx, volume, spaceCall{Limit: api.SnapshotSpaceLimit})
 }
 
 // MeasureSnapshots is SnapshotSpace with a new measurement, whatever the number of extents.
@@ -114,7 +114,7 @@ func (svc *Service) describe(
 	return space, err
 }
 
-// setFigures keeps dated figures out of the fields that clients of release 0.7 take for current.
+// setFigures keeps dated figures out of the fields that clients take for current.
 func setFigures(space *api.SnapshotSpace, keys []string, held coordinator.HeldSpace) {
 	if held.Cached {
 		space.LastHeld = held.Total

@@ -55,7 +55,7 @@ func (ck *clusterChecker) stateDisks() {
 	var worst time.Duration
 	for _, name := range slices.Sorted(maps.Keys(ck.facts)) {
 		switch d := ck.facts[name].StateDisk; {
-		case d == nil: // a node of an older release
+		case d == nil:
 		case d.Err != "":
 			bad = append(bad, failure("free some space there, or replace the disk",
 				"%s cannot write to its state directory: %s", name, d.Err))

@@ -68,14 +68,6 @@ func (svc *Service) openDisk(ctx context.Context, path string) (*device.Device, 
 	return dev, nil
 }
 
-// requirePlaceholders refuses a device whose serial number is a placeholder while a node would take it for an identity.
-func (svc *Service) requirePlaceholders(ctx context.Context, dev *device.Device) error {
-	if !device.ReportsPlaceholder(dev.Path) {
-		return nil
-	}
-	return svc.peers.Require(ctx, api.FeaturePlaceholderSerials)
-}
-
 func (svc *Service) addVolume(ctx context.Context, r api.AddVolume) (v *volumes.Volume, notes []string, err error) {
 	if len(r.Mirror) > 0 {
 		return svc.addMirror(ctx, r)
@@ -85,9 +77,6 @@ func (svc *Service) addVolume(ctx context.Context, r api.AddVolume) (v *volumes.
 		return nil, nil, err
 	}
 	defer func() { _ = dev.Close() }()
-	if err := svc.requirePlaceholders(ctx, dev); err != nil {
-		return nil, nil, err
-	}
 	if err := checkNotBareCopy(dev, r.Format != "" && r.Force); err != nil {
 		return nil, nil, err
 	}

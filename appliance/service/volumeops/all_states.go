@@ -2,13 +2,10 @@ package volumeops
 
 import (
 	"context"
-	"errors"
 	"net/http"
-	"net/url"
 	"sync"
 
 	"lunar/appliance/api"
-	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/peers"
 	"lunar/appliance/node/volumes"
 	"lunar/datapath/protocol"
@@ -16,9 +13,6 @@ import (
 
 // pathStates is the peer route that returns localReports.
 const pathStates = "/node/v1/volume-states"
-
-// maxSingleQueries bounds the concurrent queries to a node that lacks pathStates.
-const maxSingleQueries = 16
 
 // volumeReport is what a node knows about one volume.
 type volumeReport struct {
@@ -38,13 +32,6 @@ func (svc *Service) VolumeDetails(ctx context.Context) []api.VolumeDetail {
 	answers := peers.CallAll[map[string]volumeReport](ctx, svc.peers, svc.peers.Present(), peers.Timeout,
 		http.MethodGet, pathStates, nil)
 	var asked sync.WaitGroup
-	for i := range answers {
-		if a := &answers[i]; errors.Is(a.Err, peers.ErrUnknownCall) {
-			a.Err = nil
-			asked.Go(func() { a.Value = svc.askSingly(ctx, a.Peer, all) })
-		}
-	}
-	asked.Wait()
 	out := make([]api.VolumeDetail, len(all))
 	for i, v := range all {
 		asked.Go(func() { out[i] = svc.detailFrom(ctx, v, answers) })
@@ -71,30 +58,6 @@ func (svc *Service) detailFrom(ctx context.Context, v *volumes.Volume, answers [
 		}
 	}
 	return api.VolumeDetail{Volume: svc.describeWith(v, space), Nodes: svc.withOtherRows(v, rows)}
-}
-
-// askSingly asks a node of release 0.7 or older about each volume.
-func (svc *Service) askSingly(ctx context.Context, peer records.Member, all []*volumes.Volume) map[string]volumeReport {
-	rows := make([]api.VolumeNode, len(all))
-	slots := make(chan struct{}, maxSingleQueries)
-	var asked sync.WaitGroup
-	for i, v := range all {
-		slots <- struct{}{}
-		asked.Go(func() {
-			defer func() { <-slots }()
-			limited, cancel := context.WithTimeout(ctx, stateLimit)
-			defer cancel()
-			path := pathVolume + url.PathEscape(v.ID)
-			row, err := peers.Call[api.VolumeNode](limited, svc.peers, peer, http.MethodGet, path, nil)
-			rows[i] = peerRow(peer.Name, row, err)
-		})
-	}
-	asked.Wait()
-	reports := make(map[string]volumeReport, len(all))
-	for i, v := range all {
-		reports[v.ID] = volumeReport{State: rows[i]}
-	}
-	return reports
 }
 
 // localReports returns this node's report on each volume, by its ID.

@@ -24,8 +24,6 @@ func (svc *Service) SetAllocationUnit(ctx context.Context, name string, r api.Se
 	stored := r.Bytes
 	if stored == protocol.DefaultAllocationUnit {
 		stored = 0
-	} else if err := svc.peers.Require(ctx, api.FeatureAllocationUnit); err != nil {
-		return api.Volume{}, err
 	}
 	end, err := svc.changes.Acquire(ctx)
 	if err != nil {

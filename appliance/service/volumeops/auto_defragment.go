@@ -23,9 +23,6 @@ func (svc *Service) SetAutoDefragment(ctx context.Context, name string, r api.Au
 		return api.Volume{}, api.Errorf(api.Invalid, "a bandwidth limit cannot be set when defragmentation is off").
 			WithHint("turn it on, or omit the bandwidth")
 	}
-	if err := svc.peers.Require(ctx, api.FeatureAutoDefragment); err != nil {
-		return api.Volume{}, err
-	}
 	end, err := svc.changes.Acquire(ctx)
 	if err != nil {
 		return api.Volume{}, err

@@ -37,11 +37,6 @@ func (svc *Service) SetAutoGrow(ctx context.Context, name string, r api.SetAutoG
 	if err != nil {
 		return err
 	}
-	if r.On && !v.Record().AutoGrow { // a node without the feature would drop the setting
-		if err := svc.peers.Require(ctx, api.FeatureVolumeGrow); err != nil {
-			return err
-		}
-	}
 	end, err := svc.changes.Acquire(ctx)
 	if err != nil {
 		return err

@@ -55,9 +55,6 @@ func (svc *Service) setFencing(ctx context.Context, v *volumes.Volume, allow boo
 
 // checkFencingChange refuses a change after which nodes would use different methods, or none.
 func (svc *Service) checkFencingChange(ctx context.Context, v *volumes.Volume, allow bool) error {
-	if err := svc.peers.Require(ctx, api.FeatureFencingChange); err != nil {
-		return err
-	}
 	view, err := svc.membership.Current().Elections.View(ctx)
 	if err != nil {
 		return err
@@ -86,7 +83,7 @@ func (svc *Service) checkFencingChange(ctx context.Context, v *volumes.Volume, a
 	return nil
 }
 
-// allHaveFenceDevices reports whether every storage node has a confirmed fence device, and can use such devices.
+// allHaveFenceDevices reports whether every storage node has a confirmed fence device.
 func (svc *Service) allHaveFenceDevices(ctx context.Context) (bool, error) {
 	agents := svc.attacher.FenceAgents()
 	if err := agents.Stored.Refresh(ctx); err != nil {
@@ -95,5 +92,5 @@ func (svc *Service) allHaveFenceDevices(ctx context.Context) (bool, error) {
 	missing := slices.ContainsFunc(svc.membership.Current().Members(), func(m records.Member) bool {
 		return !m.Witness() && !agents.HasConfirmedDevice(ctx, m.Name)
 	})
-	return !missing && svc.peers.Require(ctx, api.FeatureFenceDevices) == nil, nil
+	return !missing, nil
 }

@@ -45,16 +45,13 @@ func (svc *Service) GrowVolume(ctx context.Context, name string) (out api.GrownV
 		return out, err
 	}
 	out, err = peers.Call[api.GrownVolume](ctx, svc.peers, peer, http.MethodPost, pathGrow, v.ID)
-	return out, explainPeerError(peer.Name, api.FeatureVolumeGrow, err)
+	return out, explainPeerError(peer.Name, err)
 }
 
 // explainPeerError adds a remedy to an error that is not the node's own refusal.
-func explainPeerError(node, feature string, err error) error {
-	switch {
-	case err == nil || errors.As(err, new(*api.Error)):
+func explainPeerError(node string, err error) error {
+	if err == nil || errors.As(err, new(*api.Error)) {
 		return err
-	case errors.Is(err, peers.ErrUnknownCall):
-		return api.RequireFeature(node, nil, feature)
 	}
 	return api.Errorf(api.Unavailable, "node %s does not answer: %v", node, err).
 		WithHint("see `lunarctl node list`, then run the command again")
@@ -129,7 +126,7 @@ func (svc *Service) commonSize(ctx context.Context, v *volumes.Volume) (int64, e
 	sizes := map[string]int64{svc.name: largest}
 	for _, r := range peers.CallAll[int64](ctx, svc.peers, svc.peers.Present(), rescanCallLimit, http.MethodPost, pathRescan, v.ID) {
 		if r.Err != nil {
-			return 0, explainPeerError(r.Peer.Name, api.FeatureVolumeGrow, r.Err)
+			return 0, explainPeerError(r.Peer.Name, r.Err)
 		}
 		if r.Value > 0 {
 			sizes[r.Peer.Name], largest = r.Value, max(largest, r.Value)

@@ -8,7 +8,6 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
-	"lunar/appliance/cluster/store"
 	"lunar/datapath/device"
 )
 
@@ -120,11 +119,6 @@ func (svc *Service) chooseID(
 	note := fmt.Sprintf("it was volume %s, and keeps its schedules, tokens, settings and backups", last.Name)
 	if device.SameLUN(last.WWID, r.WWID) {
 		return append(notes, note), nil
-	}
-	// An older node that missed the eject would keep the old LUN open under that ID.
-	if err := svc.peers.Require(ctx, api.FeatureVolumeReplace); err != nil {
-		r.ID = store.NewID()
-		return append(notes, fmt.Sprintf("%v; so on another LUN %s", err, own+last.Name)), nil
 	}
 	return append(notes, note+"; its LUN was "+last.WWID), nil
 }

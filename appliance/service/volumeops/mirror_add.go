@@ -40,14 +40,14 @@ func checkMirrorRequest(r *api.AddVolume) error {
 }
 
 // checkMirrorCluster refuses a cluster that could not fail a mirror over.
-func (svc *Service) checkMirrorCluster(ctx context.Context) error {
+func (svc *Service) checkMirrorCluster() error {
 	m := svc.membership.Current()
 	embedded := slices.ContainsFunc(m.Members(), func(m records.Member) bool { return m.EtcdID != 0 })
 	if !m.Shared || embedded && len(m.Members()) < minVoters {
 		return api.Errorf(api.Refused, "a mirrored volume needs a cluster with %d voters, because the majority decides "+
 			"which copy is current", minVoters).WithHint("join another server or a witness first")
 	}
-	return svc.peers.Require(ctx, api.FeatureMirrors)
+	return nil
 }
 
 // mirrorPlan says what becomes of two disks.
@@ -115,7 +115,7 @@ func (svc *Service) addMirror(ctx context.Context, r api.AddVolume) (*volumes.Vo
 	if err := checkMirrorRequest(&r); err != nil {
 		return nil, nil, err
 	}
-	if err := svc.checkMirrorCluster(ctx); err != nil {
+	if err := svc.checkMirrorCluster(); err != nil {
 		return nil, nil, err
 	}
 	a, errA := svc.inspectDisk(ctx, r.Mirror[0])

@@ -5,7 +5,6 @@ import (
 	"net/http"
 	"time"
 
-	"lunar/appliance/api"
 	"lunar/appliance/node/mirror"
 	"lunar/appliance/node/peers"
 )
@@ -49,5 +48,5 @@ func callOn[In, Out any](
 		return out, err
 	}
 	out, err = peers.Call[Out](ctx, svc.peers, peer, http.MethodPost, string(route), in)
-	return out, explainPeerError(node, api.FeatureMirrors, err)
+	return out, explainPeerError(node, err)
 }

@@ -70,9 +70,6 @@ func (svc *Service) AddMirrorCopy(ctx context.Context, name string, r api.AddMir
 		if err := checkRoomForCopy(&c.record, name, r.Node); err != nil {
 			return "", err
 		}
-		if err := svc.peers.Require(ctx, api.FeatureMirrors); err != nil {
-			return "", err
-		}
 		disk, err := svc.inspectDisk(ctx, r.MirrorDisk)
 		if err != nil {
 			return "", err

@@ -4,7 +4,6 @@ import (
 	"context"
 	"net/http"
 
-	"lunar/appliance/api"
 	"lunar/appliance/node/peers"
 	"lunar/appliance/node/volumes"
 	"lunar/internal/clock"
@@ -39,7 +38,7 @@ func (svc *Service) ejectOn(ctx context.Context, node string, v *volumes.Volume,
 	}
 	_, err = peers.Call[struct{}](ctx, svc.peers, peer, http.MethodPost, string(ejectCall), ejectRequest{v.ID, force})
 	if err != nil {
-		return explainPeerError(node, api.FeatureMirrors, err)
+		return explainPeerError(node, err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, volumes.CoordinatorLimit)
 	defer cancel()

@@ -45,7 +45,7 @@ func (svc *Service) replaceDisk(
 	if err := refuseMirror(v, replaceMirrorHint); err != nil {
 		return out, err
 	}
-	if err := errors.Join(svc.peers.Require(ctx, api.FeatureVolumeReplace), svc.holds.CheckNone(ctx, v)); err != nil {
+	if err := svc.holds.CheckNone(ctx, v); err != nil {
 		return out, err
 	}
 	dev, err := svc.openDisk(ctx, r.Device)
@@ -113,8 +113,8 @@ func (svc *Service) checkNotForeign(disk string, owner diskOwner, wayOut string)
 func (svc *Service) checkReplacement(
 	ctx context.Context, old *records.Volume, dev *device.Device, r api.ReplaceVolume,
 ) (blank bool, err error) {
-	if err := svc.checkUsable(ctx, dev); err != nil {
-		return false, err
+	if dev.ReadOnly {
+		return false, api.Errorf(api.Refused, "device %s is read-only", dev.Path)
 	}
 	if err := svc.volumes.CheckNotAnother(dev, old.ID); err != nil {
 		return false, err
@@ -161,14 +161,6 @@ func checkCopyOf(v *records.Volume, dev peekedDisk, uuid, holds string) error {
 	}
 	return api.Errorf(api.Refused, "%s is neither blank nor a copy of volume %s: it holds %s", dev.Path, v.Name, holds).
 		WithHint("--erase creates a new file system: all data on the device is lost")
-}
-
-// checkUsable refuses a device that not every node could use.
-func (svc *Service) checkUsable(ctx context.Context, dev *device.Device) error {
-	if dev.ReadOnly {
-		return api.Errorf(api.Refused, "device %s is read-only", dev.Path)
-	}
-	return svc.requirePlaceholders(ctx, dev)
 }
 
 // checkDiskLost refuses unless every node either says that it cannot reach the volume's disk, or has left in order.

@@ -155,7 +155,7 @@ func (svc *Service) serveConvert(w http.ResponseWriter, r *http.Request) {
 	send(last)
 }
 
-// convertLocal converts the snapshots of a volume that this node coordinates, and then lets older nodes in again.
+// convertLocal converts the snapshots of a volume that this node coordinates, and then clears its HasChains.
 func (svc *Service) convertLocal(ctx context.Context, order conversionOrder, report func(conversionStep)) error {
 	v := svc.volumes.ByID(order.VolumeID)
 	noCoordinator := api.Errorf(api.Unavailable, "volume %s has no coordinator now", svc.volumes.NameOf(order.VolumeID)).

@@ -31,11 +31,6 @@ func (svc *Service) setSnapshotFormat(ctx context.Context, v *volumes.Volume, fo
 			record.Name, record.FileSystem).
 			WithHint("snapshots need a volume with XFS")
 	}
-	if format == api.FormatCopyBeforeWrite {
-		if err := svc.peers.Require(ctx, api.FeatureCopyBeforeWrite); err != nil {
-			return err
-		}
-	}
 	end, err := svc.changes.Acquire(ctx)
 	if err != nil {
 		return err

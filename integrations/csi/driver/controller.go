@@ -84,22 +84,26 @@ func (c *Controller) currentClient() (*api.Client, error) {
 // answerLimit is how long a server may take to tell its version.
 const answerLimit = 8 * time.Second
 
-// connect returns the client once a server has answered it. A server that hangs would otherwise hold
+// connect returns the client once a supported server has answered it. A server that hangs would otherwise hold
 // a call and its volume's lock for controllerLimit, and could execute the request much later.
 func (c *Controller) connect(ctx context.Context) (*api.Client, error) {
 	client, err := c.currentClient()
 	if err != nil {
 		return nil, err
 	}
+	var node api.Version
 	for range c.options.Servers { // after a failure the client turns to the next
 		limited, cancel := context.WithTimeout(ctx, answerLimit)
-		_, err = client.Version(limited)
+		node, err = client.Version(limited)
 		cancel()
 		if api.CodeOf(err) != api.Unreachable {
 			break
 		}
 	}
-	return client, err
+	if err != nil {
+		return nil, err
+	}
+	return client, node.CheckSupported()
 }
 
 // change calls do with the lock of id.
@@ -142,10 +146,7 @@ func ignoreMissing(ctx context.Context, client *api.Client, id string, err error
 	if !slices.ContainsFunc(pools, func(v api.Volume) bool { return v.Name == poolOf(id) }) {
 		return status.Errorf(codes.FailedPrecondition, "Lunar has no volume %q: if it was renamed or ejected, undo that", poolOf(id))
 	}
-	if err := checkNotStandby(ctx, client, id); err != nil {
-		return err
-	}
-	return checkNotMoved(ctx, client, id, pools)
+	return checkNotStandby(ctx, client, id)
 }
 
 // ControllerGetCapabilities implements csi.ControllerServer.

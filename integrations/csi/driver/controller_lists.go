@@ -108,7 +108,7 @@ func (c *Controller) ListSnapshots(ctx context.Context, r *csi.ListSnapshotsRequ
 	return out, err
 }
 
-// snapshotsByID lists at least the snapshots of a volume, or with "" all, each with the pool that its ID has.
+// snapshotsByID lists the snapshots of a volume, or with "" all, each with the pool that its ID has.
 func (c *Controller) snapshotsByID(ctx context.Context, id string) ([]api.Snapshot, error) {
 	client, err := c.connect(ctx)
 	if err != nil {
@@ -134,21 +134,12 @@ func (c *Controller) snapshotsByID(ctx context.Context, id string) ([]api.Snapsh
 	return all, err
 }
 
-// snapshotLister returns a function that lists at least the snapshots of an image, or with "" all of a
-// pool. For the list of all, an older node reads every extent of every snapshot, so it is avoided.
+// snapshotLister returns a function that lists at least the snapshots of an image, or with "" all of a pool.
 func snapshotLister(image string) func(*api.Client, context.Context, string) ([]api.Snapshot, error) {
 	if checkVolumeID(image) != nil {
 		return (*api.Client).SnapshotEntries
 	}
 	return func(client *api.Client, ctx context.Context, pool string) (out []api.Snapshot, err error) {
-		_, has, err := featuresOf(ctx, client)
-		if err != nil {
-			return nil, err
-		}
-		if !slices.Contains(has, api.FeatureImageSnapshots) ||
-			slices.Contains(has, api.FeatureInstantSnapshots) && !slices.Contains(has, api.FeatureImageSnapshotStates) {
-			return client.SnapshotEntries(ctx, pool)
-		}
 		all, err := client.ImageSnapshots(ctx, image)
 		for _, s := range all {
 			path := strings.TrimPrefix(image, pool+"/")

@@ -48,9 +48,6 @@ func (c *Controller) ControllerPublishVolume(ctx context.Context, r *csi.Control
 	}
 	out := &csi.ControllerPublishVolumeResponse{}
 	return out, c.changeAt(ctx, id, locate, func(client *api.Client, id string) error {
-		if err := requireFeature(ctx, client, api.FeatureAttachments); err != nil {
-			return err
-		}
 		a, err := client.Attachment(ctx, id)
 		if err != nil {
 			return err
@@ -81,11 +78,6 @@ func (c *Controller) ControllerPublishVolume(ctx context.Context, r *csi.Control
 func (c *Controller) attach(
 	ctx context.Context, client *api.Client, a api.Attachment, r api.AttachImage,
 ) (_ api.Attachment, err error) {
-	if c.options.CHAPKeys != "" {
-		if err := requireFeature(ctx, client, api.FeatureAttachmentCHAP); err != nil {
-			return a, err
-		}
-	}
 	if r.CHAP, err = chapKeyFile(c.options.CHAPKeys).forAttachment(a); err != nil {
 		return a, err
 	}
@@ -120,9 +112,6 @@ func (c *Controller) ControllerUnpublishVolume(ctx context.Context, r *csi.Contr
 		return out, required("volume ID", id)
 	}
 	return out, c.changeAt(ctx, id, locateAttached, func(client *api.Client, id string) error {
-		if err := requireFeature(ctx, client, api.FeatureAttachments); err != nil {
-			return err
-		}
 		a, err := client.Attachment(ctx, id)
 		if err == nil && len(a.Hosts) == 0 {
 			err = c.checkNotAttachedElsewhere(ctx, client, r.GetVolumeId(), id)

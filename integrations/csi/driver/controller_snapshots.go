@@ -34,15 +34,11 @@ func (c *Controller) CreateSnapshot(ctx context.Context, r *csi.CreateSnapshotRe
 	id, out := source+"@"+name, &csi.CreateSnapshotResponse{}
 	return out, c.changeAt(ctx, id, locateSettled, func(client *api.Client, present string) error {
 		source := strings.TrimSuffix(present, "@"+name)
-		if err := requireFeature(ctx, client, api.FeatureImageSnapshots); err != nil {
-			return err
-		}
 		// An earlier call's snapshot counts, even if the source is gone or the pool is full now.
 		s, err := findSnapshot(ctx, client, source, name)
 		if s == nil && err == nil {
-			wait := requireFeature(ctx, client, api.FeatureInstantSnapshots) == nil
 			_, refusal := client.CreateSnapshot(ctx,
-				api.CreateSnapshot{Images: []string{source}, Name: name, Wait: wait})
+				api.CreateSnapshot{Images: []string{source}, Name: name, Wait: true})
 			if s, err = findSnapshot(ctx, client, source, name); s == nil {
 				return cmp.Or(err, refusal, status.Errorf(codes.Aborted,
 					"snapshot %s was deleted immediately after its creation", id))

@@ -24,7 +24,7 @@ func TestOnlyAnIntactSnapshotIsReady(t *testing.T) {
 		{api.ImageSnapshot{Damaged: "a layer is missing"}, codes.Internal},
 	} {
 		c.state.Name = storedName("s")
-		controller := controllerAt(t, []string{api.FeatureImageSnapshots, api.FeatureImageMove}, func(r *http.Request) any {
+		controller := controllerAt(t, api.Features(), func(r *http.Request) any {
 			switch {
 			case r.URL.Path == "/v1/volumes":
 				return []api.Volume{{Name: "A"}}

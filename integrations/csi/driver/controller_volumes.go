@@ -165,9 +165,6 @@ func (p *volumePlan) create(ctx context.Context) (api.Image, error) {
 }
 
 func grow(ctx context.Context, client *api.Client, id string, size int64) (api.Image, error) {
-	if err := requireFeature(ctx, client, api.FeatureGrowOnly); err != nil {
-		return api.Image{}, err
-	}
 	return client.ChangeImage(ctx, id, api.ChangeImage{Size: size, GrowOnly: true})
 }
 

@@ -55,41 +55,33 @@ func controllerAt(t *testing.T, features []string, answer func(*http.Request) an
 	return c
 }
 
-func TestMissingFeatureIsRefusedByName(t *testing.T) {
+func TestOldNodeIsRefused(t *testing.T) {
 	const id, node = "Volume1/k8s/a.img", nodePrefix + "a"
 	ctx := t.Context()
 	capability := &csi.VolumeCapability{
 		AccessType: &csi.VolumeCapability_Block{Block: &csi.VolumeCapability_BlockVolume{}},
 		AccessMode: &csi.VolumeCapability_AccessMode{Mode: csi.VolumeCapability_AccessMode_SINGLE_NODE_WRITER},
 	}
-	for _, use := range []struct {
-		feature string
-		call    func(*Controller) (any, error)
-	}{
-		{api.FeatureAttachments, func(c *Controller) (any, error) {
+	for name, call := range map[string]func(*Controller) (any, error){
+		"publish": func(c *Controller) (any, error) {
 			r := &csi.ControllerPublishVolumeRequest{VolumeId: id, NodeId: node, VolumeCapability: capability}
 			return c.ControllerPublishVolume(ctx, r)
-		}},
-		{api.FeatureAttachments, func(c *Controller) (any, error) {
-			return c.ControllerUnpublishVolume(ctx, &csi.ControllerUnpublishVolumeRequest{VolumeId: id, NodeId: node})
-		}},
-		{api.FeatureImageSnapshots, func(c *Controller) (any, error) {
-			return c.CreateSnapshot(ctx, &csi.CreateSnapshotRequest{SourceVolumeId: id, Name: "s"})
-		}},
-		{api.FeatureGrowOnly, func(c *Controller) (any, error) { return grow(ctx, c.client, id, 1<<20) }},
+		},
+		"delete": func(c *Controller) (any, error) { return c.DeleteVolume(ctx, &csi.DeleteVolumeRequest{VolumeId: id}) },
+		"list":   func(c *Controller) (any, error) { return c.ListVolumes(ctx, &csi.ListVolumesRequest{}) },
 	} {
-		c, calls := controllerOf(t, []string{"another"})
-		_, err := use.call(c)
-		s := status.Convert(toStatus(err))
-		named := strings.Contains(s.Message(), "node n2") && strings.Contains(s.Message(), use.feature)
-		if s.Code() != codes.FailedPrecondition || !named || calls.Load() > 0 {
-			t.Errorf("without %s: %v, after %d calls", use.feature, err, calls.Load())
-		}
-		for _, features := range [][]string{{use.feature}, nil} { // release 5f3984c names none
-			c, _ := controllerOf(t, features)
-			if _, err := use.call(c); api.CodeOf(err) != api.Busy {
-				t.Errorf("%s, of a node that names %q: %v", use.feature, features, err)
+		for _, features := range [][]string{nil, {api.FeatureAttachments, api.FeatureImageMove}} {
+			c, calls := controllerOf(t, features)
+			_, err := call(c)
+			s := status.Convert(toStatus(err))
+			named := strings.Contains(s.Message(), "node n2") && strings.Contains(s.Message(), "upgrade")
+			if s.Code() != codes.FailedPrecondition || !named || calls.Load() > 0 {
+				t.Errorf("%s at a node with %q: %v, after %d calls", name, features, err, calls.Load())
 			}
+		}
+		c, _ := controllerOf(t, api.Features())
+		if _, err := call(c); api.CodeOf(err) != api.Busy {
+			t.Errorf("%s at a current node: %v", name, err)
 		}
 	}
 }

@@ -15,15 +15,6 @@ import (
 // An ID names the pool on which a volume was made, also after `lunarctl image move`. So each call asks where the
 // image is. If it moves after the answer, lunard refuses the old name, and Kubernetes repeats the call.
 
-// listForwards returns the forwards of a path, or with "" all. A node that cannot move images tells of none.
-func listForwards(ctx context.Context, client *api.Client, path string) ([]api.Forward, error) {
-	_, has, err := featuresOf(ctx, client)
-	if err != nil || !slices.Contains(has, api.FeatureImageMove) {
-		return nil, err
-	}
-	return client.Forwards(ctx, path)
-}
-
 // findForward returns the present name of a volume or a snapshot, and whether its move is still finishing.
 func findForward(ctx context.Context, client *api.Client, id string) (name string, finishing bool, _ error) {
 	image, _, _ := strings.Cut(id, "@")
@@ -31,7 +22,7 @@ func findForward(ctx context.Context, client *api.Client, id string) (name strin
 		return id, false, nil
 	}
 	_, path, _ := strings.Cut(image, "/")
-	all, err := listForwards(ctx, client, path)
+	all, err := client.Forwards(ctx, path)
 	for _, f := range all {
 		if f.Image == image || slices.Contains(f.Names, image) {
 			return f.Image + strings.TrimPrefix(id, image), f.Finishing, nil
@@ -59,32 +50,6 @@ func checkNameVacant(ctx context.Context, client *api.Client, id, name string) e
 		return status.Errorf(codes.Unavailable, "%s has moved, but another image may have that name now: %v; if "+
 			"Lunar volume %s is permanently lost, eject it", left, err, poolOf(id))
 	}
-}
-
-// checkNotMoved refuses to take an object for deleted if the node cannot tell of forwards, and another pool has an
-// image of its path. It may have moved there before the node went back to an older release.
-func checkNotMoved(ctx context.Context, client *api.Client, id string, pools []api.Volume) error {
-	node, has, err := featuresOf(ctx, client)
-	if err != nil || slices.Contains(has, api.FeatureImageMove) {
-		return err
-	}
-	image, _, _ := strings.Cut(id, "@")
-	for _, pool := range pools {
-		other := pool.Name + strings.TrimPrefix(image, poolOf(id))
-		if other == image {
-			continue
-		}
-		switch _, err := client.Image(ctx, other); {
-		case err == nil:
-			return status.Errorf(codes.FailedPrecondition, "%s may have moved to %s, and node %s lacks the "+
-				"feature %s: upgrade the node, or rename that image if it is "+
-				"unrelated", id, other, node, api.FeatureImageMove)
-		case !isNotFound(err) && api.CodeOf(err) != api.Forbidden:
-			return status.Errorf(codes.Unavailable, "%s may have moved to Lunar volume %s, which cannot be "+
-				"queried: %v; bring that volume online, or upgrade node %s", id, pool.Name, err, node)
-		}
-	}
-	return nil
 }
 
 // locateAttached returns the present name of a volume for a detach. lunard attaches no image under a name that
@@ -128,7 +93,7 @@ func (c *Controller) firstPools(ctx context.Context) (map[string]string, error) 
 	if err != nil {
 		return nil, err
 	}
-	all, err := listForwards(ctx, client, "")
+	all, err := client.Forwards(ctx, "")
 	pools := map[string]string{}
 	for _, f := range all {
 		if len(f.Names) > 0 {

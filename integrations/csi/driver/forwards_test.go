@@ -18,19 +18,17 @@ func TestDeleteOfAMovedVolume(t *testing.T) {
 	const id = "A/k8s/a.img"
 	missing := api.Errorf(api.NotFound, "missing")
 	for _, c := range []struct {
-		name, feature string
-		atOldName     any
-		want          codes.Code
+		name      string
+		atOldName any
+		want      codes.Code
 	}{
-		{"its old name is vacant", api.FeatureImageMove, missing, codes.OK},
-		{"the token is only for B", api.FeatureImageMove, api.Errorf(api.Forbidden, "no"), codes.OK},
-		{"another has its old name", api.FeatureImageMove, api.Image{}, codes.FailedPrecondition},
-		{"A does not tell", api.FeatureImageMove, api.Errorf(api.Failed, "I/O error"), codes.Unavailable},
-		{"the node has gone back", "another", missing, codes.FailedPrecondition},
-		{"the node has gone back, and B does not tell", "silent", missing, codes.Unavailable},
+		{"its old name is vacant", missing, codes.OK},
+		{"the token is only for B", api.Errorf(api.Forbidden, "no"), codes.OK},
+		{"another has its old name", api.Image{}, codes.FailedPrecondition},
+		{"A does not tell", api.Errorf(api.Failed, "I/O error"), codes.Unavailable},
 	} {
 		var deleted atomic.Bool
-		controller := controllerAt(t, []string{c.feature}, func(r *http.Request) any {
+		controller := controllerAt(t, api.Features(), func(r *http.Request) any {
 			switch {
 			case r.URL.Path == "/v1/forwards":
 				return []api.Forward{{Image: "B/k8s/a.img", Names: []string{id}}}
@@ -38,8 +36,6 @@ func TestDeleteOfAMovedVolume(t *testing.T) {
 				return []api.Volume{{Name: "A"}, {Name: "B"}}
 			case strings.Contains(r.URL.Path, "/A/"):
 				return c.atOldName
-			case c.feature == "silent" && strings.Contains(r.URL.Path, "/B/"):
-				return api.Errorf(api.Failed, "I/O error")
 			case r.Method == http.MethodDelete:
 				deleted.Store(true)
 			}
@@ -54,7 +50,7 @@ func TestDeleteOfAMovedVolume(t *testing.T) {
 
 func TestSourceOfAFinishingMoveIsNotTakenForAnotherImage(t *testing.T) {
 	const id = "A/k8s/a.img"
-	c := controllerAt(t, []string{api.FeatureImageMove}, func(r *http.Request) any {
+	c := controllerAt(t, api.Features(), func(r *http.Request) any {
 		if r.URL.Path == "/v1/forwards" {
 			return []api.Forward{{Image: "B/k8s/a.img", Names: []string{id}, Finishing: true}}
 		}

@@ -69,9 +69,6 @@ func ensureLimit(ctx context.Context, client *api.Client, folder string, limit a
 	if limit == (api.IOLimit{}) {
 		return nil
 	}
-	if err := requireFeature(ctx, client, api.FeatureImageLimits); err != nil {
-		return err
-	}
 	has, err := client.ImageLimit(ctx, folder)
 	if err == nil && (has.From != "" || !has.Exempt && has.IOLimit == api.IOLimit{}) {
 		_, err = client.SetImageLimit(ctx, folder, api.SetImageLimit{IOLimit: limit})

@@ -6,8 +6,6 @@ import (
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
-
-	"lunar/appliance/api"
 )
 
 func TestClassLimit(t *testing.T) {
@@ -33,16 +31,5 @@ func TestClassLimit(t *testing.T) {
 		if got != want {
 			t.Errorf("%s: %q, %v; want %q", text, got, err, want)
 		}
-	}
-}
-
-func TestLimitNeedsItsFeature(t *testing.T) {
-	c, calls := controllerOf(t, nil)
-	if err := ensureLimit(t.Context(), c.client, "V/k8s/", api.IOLimit{}); err != nil {
-		t.Errorf("without a limit: %v", err)
-	}
-	err := toStatus(ensureLimit(t.Context(), c.client, "V/k8s/limit-10iops/", api.IOLimit{IOPS: 10}))
-	if status.Code(err) != codes.FailedPrecondition || !strings.Contains(err.Error(), "node n2") || calls.Load() > 0 {
-		t.Errorf("%v, after %d calls", err, calls.Load())
 	}
 }

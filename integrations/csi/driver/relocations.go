@@ -78,7 +78,7 @@ func relocate(ctx context.Context, client *api.Client, all []relocation, id stri
 			continue
 		}
 		image, _, _ := strings.Cut(name, "@")
-		forwards, err := listForwards(ctx, client, strings.TrimPrefix(image, poolOf(image)+"/"))
+		forwards, err := client.Forwards(ctx, strings.TrimPrefix(image, poolOf(image)+"/"))
 		leads := func(f api.Forward) bool {
 			return (f.Image == image || slices.Contains(f.Names, image)) && slices.Contains(f.Names, inPool(poolOf(id), image))
 		}
@@ -87,14 +87,6 @@ func relocate(ctx context.Context, client *api.Client, all []relocation, id stri
 		}
 	}
 	return presentName(all, id), nil
-}
-
-func replicaPlaces(ctx context.Context, client *api.Client) ([]api.ReplicaPlace, error) {
-	_, has, err := featuresOf(ctx, client)
-	if err != nil || !slices.Contains(has, api.FeatureReplicaRecovery) {
-		return nil, err
-	}
-	return client.ReplicaPlaces(ctx)
 }
 
 // imageLocator follows the moves within a site.
@@ -121,7 +113,7 @@ func (c *Controller) resolve(
 
 // findReplicated returns the image that a failover has brought for a missing volume, or else the ID.
 func findReplicated(ctx context.Context, client *api.Client, id string) (string, error) {
-	places, err := replicaPlaces(ctx, client)
+	places, err := client.ReplicaPlaces(ctx)
 	if err != nil {
 		return "", err
 	}
@@ -155,7 +147,7 @@ func hasImages(p api.ReplicaPlace) bool {
 // checkNotStandby refuses a name whose image would be at the other site. Such an image is not deleted, and a new image
 // there would block the next failover.
 func checkNotStandby(ctx context.Context, client *api.Client, name string) error {
-	places, err := replicaPlaces(ctx, client)
+	places, err := client.ReplicaPlaces(ctx)
 	for _, p := range places {
 		if _, within := rebase(name, p.Local, ""); within && !hasImages(p) {
 			return status.Errorf(codes.FailedPrecondition,

@@ -104,8 +104,6 @@ export const eject = (v) => ask({
 
 const tasks = { check: { checkOnly: true }, offline: { checkOnly: true }, repair: {}, trim: { noCheck: true, trim: true } };
 
-const canCheckOnline = async (signal) => (await get('/version', { signal })).features?.includes('online-check');
-
 export const repair = (v) => ask({
   title: `Check or repair ${v.name}`, verb: 'Start',
   about: 'Hosts stay connected. Their I/O waits while the file system is checked, unless the kernel can check it online.'
@@ -119,7 +117,7 @@ export const repair = (v) => ask({
   act: ({ task, wait, ...values }, form) => {
     const request = { ...tasks[task], wait, bandwidth: (task === 'trim' && values.bandwidth) || undefined };
     const run = async (force, { signal, progress }) => {
-      const online = (task === 'check' && !wait && await canCheckOnline(signal)) || undefined;
+      const online = (task === 'check' && !wait) || undefined;
       showRepair(await changeInSteps(`${volumePath(v.name)}/repair`, { ...request, online, force }, signal,
         (step) => progress(step.text || step.phase, step.done, step.total)));
     };

@@ -26,9 +26,6 @@ func (n NodeDisks) NodeDisks(ctx context.Context, node string) ([]api.Disk, erro
 	if err != nil {
 		return nil, err
 	}
-	if err := n.Peers.RequireOf(ctx, member, api.FeatureMirrors); err != nil {
-		return nil, err
-	}
 	return peers.Call[[]api.Disk](ctx, n.Peers, member, http.MethodPost, pathDisks, struct{}{})
 }
 

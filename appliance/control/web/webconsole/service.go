@@ -56,7 +56,6 @@ type Deps struct {
 	ConvertSocket string
 	Profiler      Profiler
 	OneTime       web.OneTimePasswords
-	Require       func(ctx context.Context, feature string) error
 }
 
 // Service runs the console. A fault of it never stops lunard: it is logged, reported by Web, and
@@ -78,7 +77,6 @@ type Service struct {
 	convertSocket string
 	profiler      Profiler
 	oneTime       web.OneTimePasswords
-	require       func(ctx context.Context, feature string) error
 	refused       atomic.Uint64
 
 	history history.Store
@@ -106,7 +104,7 @@ func NewService(d Deps) *Service {
 		config: d.Config, settings: d.Settings, changes: d.Changes, events: d.Events,
 		volumes: d.Volumes, transfers: d.Transfers, profiler: d.Profiler, oidc: d.OIDC,
 		convertSocket: d.ConvertSocket, oneTime: d.OneTime, apiMoves: make(chan apiMove),
-		api: d.API, switches: make(chan addressSwitch), require: d.Require,
+		api: d.API, switches: make(chan addressSwitch),
 	}
 	w.SetAPIAddress(d.API.Address)
 	w.address.Store(new(w.addressAtStart()))

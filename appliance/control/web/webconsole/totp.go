@@ -25,9 +25,6 @@ func totpUse(user string) string { return "totp " + user }
 
 // EnableTOTP implements web.SecondFactors.
 func (w *Service) EnableTOTP(ctx context.Context, user, secret, code string) error {
-	if err := w.require(ctx, api.FeatureTOTP); err != nil {
-		return err
-	}
 	step, ok := totp.Match(secret, code, time.Now(), 0)
 	if !ok {
 		return web.ErrWrongCode

@@ -36,11 +36,9 @@ type Catalog struct {
 	Files   map[string]*storedFile `json:"files"`
 	Merging string                 `json:"merging,omitempty"`
 
-	// MergingToo has the further merges of a batch. Older releases drop it. They would then take a merged
-	// file's former backing file for needed, and merge away the one that is. So the stored catalog calls
-	// those files damaged, which no release merges, and Shielded names the ones that are not.
-	MergingToo []string `json:"merging_too,omitempty"`
-	Shielded   []string `json:"shielded,omitempty"`
+	MergingToo []string `json:"merging_too,omitempty"` // the further merges of a batch
+	// Shielded names intact files that a catalog of release 0.8 or earlier calls damaged, to keep them from a merge.
+	Shielded []string `json:"shielded,omitempty"`
 
 	// Removed has the points that have left the catalog, and whose files may be deleted; see uncataloged.go. It is nil
 	// in a catalog of release 0.8.
@@ -162,14 +160,6 @@ func (c *Catalog) setMerging(names []string) {
 	}
 }
 
-func (c *Catalog) shield() {
-	for _, name := range c.MergingToo {
-		if lower := c.Files[name].Backing; !c.Files[lower].Damaged {
-			c.Files[lower].Damaged, c.Shielded = true, append(c.Shielded, lower)
-		}
-	}
-}
-
 func (c *Catalog) unshield() {
 	for _, name := range c.Shielded {
 		if f := c.Files[name]; f != nil {
@@ -193,9 +183,7 @@ func (c *Catalog) encode() ([]byte, error) {
 	if !c.consistent() { // no reader would take it, and the last good one would be deleted
 		return nil, fmt.Errorf("the new catalog of %s refers to files that it does not list", c.folder)
 	}
-	c.shield()
 	body, err := json.Marshal(c)
-	c.unshield()
 	if err != nil {
 		return nil, err
 	}

@@ -1,7 +1,6 @@
 package archive
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -39,7 +38,6 @@ func TestCrashInBatchOfMerges(t *testing.T) {
 			must(t, err)
 		}
 		m.listCopies()
-		m.checkAsOlderRelease()
 		m.addPoint(keepOne, nil, images...)
 		if got := m.listCopies(); got != "3:a,b" || len(m.files("[^.]*")) != 5 {
 			t.Fatalf("after a crash at step %d: %s, %q", steps, got, m.files("*"))
@@ -47,28 +45,19 @@ func TestCrashInBatchOfMerges(t *testing.T) {
 	}
 }
 
-// checkAsOlderRelease reads the fields that all releases know. Where they name another backing file
-// than a header does, they must keep that file from being merged.
-func (m *modelImage) checkAsOlderRelease() {
-	m.t.Helper()
-	file, _ := m.newestCatalog()
-	data, err := os.ReadFile(file)
-	must(m.t, err)
-	var old struct {
-		Catalog struct {
-			Files   map[string]*storedFile
-			Merging string
-		}
+// Release 0.8 stores the lower files of a batch of merges as damaged.
+func TestShieldedFileIsReadAsIntact(t *testing.T) {
+	const shielded, damaged = "a@20260101-000000-0000.00000001.qcow2", "b@20260101-000000-0000.00000001.qcow2"
+	stored := &Catalog{
+		Files:    map[string]*storedFile{shielded: {Damaged: true}, damaged: {Damaged: true}},
+		Shielded: []string{shielded},
 	}
-	must(m.t, json.Unmarshal(data, &old))
-	s, c := m.open(), Catalog{Files: old.Catalog.Files, folder: "V-" + volumeID}
-	defer s.Close()
-	for name, record := range c.Files {
-		f, err := c.openFile(m.t.Context(), s, name)
-		must(m.t, err)
-		if f.close(); f.Backing != record.Backing && name != old.Catalog.Merging && !c.Files[record.Backing].Damaged {
-			m.t.Errorf("an older release would not notice that %s was merged", name)
-		}
+	data, err := stored.encode()
+	must(t, err)
+	c, err := decodeCatalog(data)
+	must(t, err)
+	if c.Files[shielded].Damaged || !c.Files[damaged].Damaged || len(c.Shielded) > 0 {
+		t.Errorf("%s is read as %+v and %+v", data, c.Files[shielded], c.Files[damaged])
 	}
 }
 

@@ -109,9 +109,6 @@ func (s *Service) AddBackupDestination(
 	if err := normalize(&r); err != nil {
 		return out, err
 	}
-	if err := s.Peers.Require(ctx, api.FeatureNamedDestinations); err != nil {
-		return out, err
-	}
 	d, err := seal(s.DB.Keyring, r)
 	if err != nil {
 		return out, err

@@ -66,7 +66,7 @@ func (s *Service) checkUnused(ctx context.Context, name string, schedules []reco
 	if s.uses.inUse(name) {
 		nodes = append(nodes, s.Node)
 	}
-	others := s.Peers.PresentWith(api.FeatureNamedDestinations)
+	others := s.Peers.Present()
 	for _, r := range peers.CallAll[bool](ctx, s.Peers, others, usesTimeout, http.MethodPost, usesPath, name) {
 		if r.Err != nil {
 			return r.Err

@@ -33,9 +33,6 @@ func (a *moveAttempt) copyAndSwap(ctx context.Context) (err error) {
 	if err := cmp.Or(a.watchClones(ctx), err); err != nil {
 		return err
 	}
-	if err := a.svc.deps.Peers.Require(ctx, api.FeatureImageMove); err != nil {
-		return err
-	}
 	source, err := a.from.open(ctx, a.move.From.Path, protocol.ImageID(a.move.File))
 	if isUnreachable(err) {
 		return fatal("the image was deleted, renamed or replaced")

@@ -40,8 +40,9 @@ type Standing struct {
 	Role string `json:"role"`
 	Head Mark   `json:"head"`
 
-	Disowned  bool `json:"disowned,omitempty"`  // it is stale, but serves like a primary
-	Unguarded bool `json:"unguarded,omitempty"` // it has a node of an older release, which serves even if it is stale
+	Disowned bool `json:"disowned,omitempty"` // it is stale, but serves like a primary
+	// Until 0.10: a site of 0.8 sets Unguarded while it has an older node, which serves even if it is stale.
+	Unguarded bool `json:"unguarded,omitempty"`
 }
 
 // Standing returns what this site tells the other.
@@ -126,12 +127,6 @@ func (e *Engine) HeedAnswer(ctx context.Context, asker *Record, far Standing) (e
 		})
 	}
 	return err
-}
-
-// Greet exchanges greetings with the other site. It is the question for a site that knows no Standing.
-func (e *Engine) Greet(ctx context.Context) (Standing, error) {
-	_, g, err := e.greet(ctx, e.Peer.Hello)
-	return Standing{Role: g.Role, Head: g.Head, Unguarded: true}, err
 }
 
 // Contact is what one node remembers of its questions about one replica. It is not stored, so a node that starts

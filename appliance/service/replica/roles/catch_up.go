@@ -46,7 +46,7 @@ func (e *Engine) prepareHandover(ctx context.Context, r *Record, g Greeting) (*R
 }
 
 // catchUpWithPrimary returns when a new point has arrived and could be promoted. It returns at once if the other site
-// is no primary, or runs release 0.7.
+// is no primary.
 func (e *Engine) catchUpWithPrimary(ctx context.Context) error {
 	var asked Mark // the primary's Head when it has accepted the request
 	ask := func(ctx context.Context, g Greeting) (Greeting, error) {

@@ -49,7 +49,6 @@ type Record struct {
 	Paused     bool   // a primary takes and sends no point by the clock; a standby accepts none
 	Tested     string // the name of the point that is being tested
 
-	CanVerify   bool          // the other site has the feature
 	VerifyEvery time.Duration // not positive: only on request
 
 	Strict        bool // see Contact

@@ -29,7 +29,6 @@ type Greeting struct {
 	Final   bool     `json:"final,omitempty"`  // it has the final point of Head's term
 	Problem string   `json:"problem,omitempty"`
 
-	// Release 0.7 ignores the rest.
 	Refused    bool `json:"refused,omitempty"`    // Problem will not pass by itself
 	Prepare    bool `json:"prepare,omitempty"`    // a standby asks for a point ahead of a planned failover
 	CatchingUp bool `json:"catchingUp,omitempty"` // that point has yet to arrive

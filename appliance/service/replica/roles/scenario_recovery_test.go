@@ -13,7 +13,7 @@ import (
 
 func TestFailbackRepairsACorruptPrimary(t *testing.T) {
 	s := newScenario(t)
-	s.a.record.CanVerify, s.a.record.Keep = true, "5"
+	s.a.record.Keep = "5"
 	s.corrupt(s.a)
 	s.must(s.a, verifyNow)
 	s.expect(s.a.record.Verified.Differed == 1 && len(s.b.record.Pins) == 1, "one difference, and one pin")
@@ -27,7 +27,7 @@ func TestFailbackRepairsACorruptPrimary(t *testing.T) {
 
 func TestScheduledVerificationRepairsWithTheNextPoint(t *testing.T) {
 	s := newScenario(t)
-	s.a.record.CanVerify, s.a.record.VerifyEvery = true, 90*time.Minute
+	s.a.record.VerifyEvery = 90 * time.Minute
 	s.corrupt(s.b)
 	s.pass(80 * time.Minute)
 	s.expect(len(s.b.record.Pins) == 0, "nothing is compared before its time")
@@ -152,7 +152,7 @@ func TestAdoptedSiteRemembersItsRelease(t *testing.T) {
 
 func TestCorruptPointIsNoBaseAfterItsRepair(t *testing.T) {
 	s := newScenario(t)
-	s.a.record.CanVerify, s.a.record.Keep = true, "5"
+	s.a.record.Keep = "5"
 	s.corrupt(s.b)
 	s.must(s.a, verifyNow)
 	s.onlyDifferencesTravelled()

@@ -22,7 +22,6 @@ func TestRecoverySimulation(t *testing.T) {
 
 func (w *simWorld) recoveryEvents() []func(*simSite) {
 	for _, s := range w.sites {
-		s.record.CanVerify = true
 		s.record.VerifyEvery = time.Duration(w.rand.IntN(3)) * time.Minute
 	}
 	all := []func(*simSite){w.corrupt, w.verify, w.pin, w.fillVolume, w.reinstall, w.rebuild, w.relocate}

@@ -47,7 +47,7 @@ func (e *Engine) Verify(ctx context.Context) (result Verification, err error) {
 // planVerification begins a verification that is due, and asks for the point that a verification waits for.
 func (r *Record) planVerification(now time.Time) {
 	switch {
-	case r.Role != primary || !r.CanVerify:
+	case r.Role != primary:
 		r.Verifying = Verification{}
 	case r.Verifying.Requested:
 		r.Wanted = max(r.Wanted, r.Verifying.After)

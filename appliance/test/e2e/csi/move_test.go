@@ -39,8 +39,6 @@ func TestMovedVolume(t *testing.T) {
 	first, path := v.published, strings.TrimPrefix(v.id, pool)
 
 	s.addPools("Second", "Third")
-	_, err := s.api.MoveImage(s.ctx, api.MoveImage{Image: v.id, To: "Second"})
-	apitest.WantRefusal(t, err, api.Refused, "--kubernetes")
 	ctl("image", "move", v.id, "Second", "--kubernetes")
 	ctl("volume", "drain", "Second", "--to", "Third")
 	s.must(s.qemuIO(first, "read -P 2 0 1M", "read -P 1 1M 3M"))

@@ -6,16 +6,13 @@ import (
 	"testing"
 	"time"
 
-	"google.golang.org/grpc/codes"
-
-	"lunar/appliance/api"
 	"lunar/appliance/test/lab/labtest"
 )
 
-// firstRelease is the first with the driver.
-const firstRelease = "5f3984c"
+// lastRelease is 0.8.
+const lastRelease = "f757200e"
 
-func (s *testSite) releaseDir() string { return labtest.ReleaseDir(s.ctx, s.t, s.lab, firstRelease) }
+func (s *testSite) releaseDir() string { return labtest.ReleaseDir(s.ctx, s.t, s.lab, lastRelease) }
 
 func TestWithOldLunar(t *testing.T) {
 	s := openSite(t, 10*time.Minute)
@@ -23,13 +20,6 @@ func TestWithOldLunar(t *testing.T) {
 	s.testAccess()
 	s.testClones()
 	s.testAnswers()
-
-	s.flags = nil
-	s.useKeys(firstKey)
-	v := s.volume("pvc-chap", "", mib)
-	s.must(v.create())
-	s.refused(v.attach("a"), codes.FailedPrecondition, api.FeatureAttachmentCHAP)
-	s.must(v.delete())
 	s.checkEmpty()
 }
 

@@ -184,19 +184,3 @@ func TestPackageNodeIsRefused(t *testing.T) {
 	}
 	labtest.Check(t, n.Script(ctx, "node machine n1"))
 }
-
-func TestOlderNodeIsRefused(t *testing.T) {
-	ctx, l := openLab(t)
-	const release07 = "612151b"
-	c, err := l.Cluster(ctx, lab.ClusterConfig{
-		Nodes: 2, Size: 512 << 20, FirstBin: labtest.ReleaseDir(ctx, t, l, release07),
-	})
-	labtest.Check(t, err)
-	bundle := fileslots.NewPublisher(t).Bundle(t, "2.0")
-	for _, n := range c.Nodes {
-		_, err := lab.Run(ctx, l.Bin+"/lunarctl", "--socket", n.Socket, "update", "start", bundle)
-		limittest.Refused(t, err, "lunarctl system update FILE --reboot")
-	}
-	limittest.Refused(t, c.Nodes[1].Script(ctx, "node machine n1"), "upgrade it first")
-	labtest.Check(t, c.Nodes[1].Stop())
-}

@@ -8,7 +8,6 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/test/lab"
-	"lunar/appliance/test/lab/labtest"
 	"lunar/internal/bars"
 )
 
@@ -201,47 +200,6 @@ func TestVolumeIsEjected(t *testing.T) {
 
 	c.move(d, other)
 	c.export(d)
-	c.serves(d)
-	c.finish(d.image)
-}
-
-// A node of an older release would go on writing to the old file. So no move begins beside it, and none swaps.
-func TestOlderRelease(t *testing.T) {
-	skipUnlessLong(t)
-	const before = "5f3984c" // the last release without moves
-	c := newLab(t)
-	older := labtest.ReleaseDir(c.ctx, t, c.lab, before)
-	c.start(lab.ClusterConfig{Nodes: 3})
-	n := c.Nodes[1] // it coordinates neither volume
-	d := c.createDisk(first+"/a.img", 16*mib, 16*mib, "")
-	change := func(bin string) {
-		c.check(n.Stop())
-		n.Bin = bin
-		c.check(n.StartServing(c.ctx, d.target))
-	}
-	change(older)
-	c.refuses("upgrade", "image move %s %s --force", d.image, other)
-	c.refuses("upgrade", "volume drain %s --force", first)
-	if moves, err := c.api.ImageMoves(c.ctx, ""); err != nil || len(moves) > 0 {
-		t.Fatalf("the moves are %+v, %v", moves, err)
-	}
-
-	change(c.lab.Bin)
-	m := c.beginSlowly(d.image, other)
-	change(older) // the upgrade is taken back
-	w := c.startWriters(d, workload{span: mib, pause: 20 * time.Millisecond})
-	m = c.awaitMove(m, func(m api.ImageMove) bool { return strings.Contains(m.Waiting, n.Name) })
-	if t.Logf("beside the older node: %+v", m); m.State != api.MoveCopying {
-		t.Fatal("the move does not wait")
-	}
-	w.stop()
-	c.serves(d)
-	change(c.lab.Bin)
-	d.image = c.ends(m, api.MoveDone).To
-	c.serves(d)
-
-	change(older) // it finds the image at its new place
-	c.startWriters(d, calmWork).stop()
 	c.serves(d)
 	c.finish(d.image)
 }

@@ -13,15 +13,15 @@ import (
 	"lunar/appliance/test/lab"
 )
 
-// TestFeatures calls nodes that name their features, or none, and refuse everything else.
-func TestFeatures(t *testing.T) {
+// TestOldNodeIsPassedOver calls nodes that name their features, or none, and refuse everything else.
+func TestOldNodeIsPassedOver(t *testing.T) {
 	t.Parallel()
 	var calls atomic.Int32
 	var fingerprint string // all of httptest's servers have one certificate
 	node := func(name string, features ...string) string {
 		s := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if r.URL.Path == "/v1/version" {
-				json.NewEncoder(w).Encode(api.Version{Node: name, Features: features})
+				json.NewEncoder(w).Encode(api.Version{Node: name, Version: "0.7", Features: features})
 				return
 			}
 			calls.Add(1)
@@ -40,19 +40,16 @@ func TestFeatures(t *testing.T) {
 			"-e", script, strings.Join(servers, ","), fingerprint)
 		return err
 	}
-	lacking, unnamed, current := node("n1", "another"), node("n2"), node("n3", api.Features()...)
-	for feature, code := range map[string]string{
-		api.FeatureAttachments:    `$d->detach('vm-1-a.raw', 'iqn.2026-01.example:a')`,
-		api.FeatureGrowOnly:       `no warnings; *{ref($d) . '::_round'} = sub { 512 }; $d->grow('vm-1-a', 512)`,
-		api.FeatureImageSnapshots: `$d->snapshots('vm-1-a')`,
-		api.FeatureImageStreams:   `$c->download('/v1/downloads/Volume1/a', sub {}, sub {})`,
+	old, unnamed, current := node("n1", api.FeatureAttachments), node("n2"), node("n3", api.Features()...)
+	for _, code := range []string{
+		`$d->detach('vm-1-a.raw', 'iqn.2026-01.example:a')`,
+		`$d->snapshots('vm-1-a')`,
+		`$c->download('/v1/downloads/Volume1/a', sub {}, sub {})`,
 	} {
 		calls.Store(0)
-		wantError(t, run(code, lacking), "node n1 lacks the feature "+feature)
-		equal(t, "calls without "+feature, calls.Load(), 0)
-		wantError(t, run(code, unnamed), "n2 got the call")
-		wantError(t, run(code, lacking, current), "n3 got the call")
+		wantError(t, run(code, old), "node n1 runs Lunar 0.7, and this plugin needs 0.8 or later")
+		wantError(t, run(code, unnamed), "needs 0.8 or later")
+		equal(t, "calls of old nodes", calls.Load(), 0)
+		wantError(t, run(code, old, current), "n3 got the call")
 	}
-	implied := fmt.Sprintf(`"@{$c->IMPLIED_FEATURES}" eq %q or die`, strings.Join(api.ImpliedFeatures(), " "))
-	check(t, run(implied, current))
 }

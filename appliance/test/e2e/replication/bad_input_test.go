@@ -3,13 +3,11 @@ package replication
 import (
 	"fmt"
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
 	"lunar/appliance/api"
 	"lunar/appliance/test/lab"
-	"lunar/appliance/test/lab/labtest"
 )
 
 // hasNoReplica fails if a refused command has left one.
@@ -176,53 +174,6 @@ func TestBaseIsDeleted(t *testing.T) {
 	}
 	far.failOver("vm", near)
 	far.serves(d)
-}
-
-// TestOlderRelease has a release without replication at the far site: on all nodes, then on one, which is upgraded.
-func TestOlderRelease(t *testing.T) {
-	skipUnlessLong(t)
-	near, far := newSite(t, "near").start(lab.ClusterConfig{}), newSite(t, "far")
-	const before = "5f3984c" // the last release without replication
-	older := labtest.ReleaseDir(far.ctx, t, far.lab, before)
-	far.start(lab.ClusterConfig{Nodes: 3, Bin: older})
-	near.link(far)
-	change := func(n *lab.ClusterNode, bin string) {
-		far.check(n.Stop())
-		n.Bin = bin
-		far.restart()
-	}
-	d := near.createDisk("vm/disk.img", 8*mib)
-	near.write(d, mib, 0)
-
-	token := strings.TrimSpace(near.ctl("site token far"))
-	_, err := far.node().API.PairSite(far.ctx, api.PairSite{Name: "near", Token: token})
-	if t.Logf("the older release: %v", err); err == nil {
-		t.Fatal("it has paired")
-	}
-	change(far.Nodes[2], far.lab.Bin)
-	change(far.Nodes[1], far.lab.Bin)
-	far.refuses("upgrade", "site pair near --token %s", token)
-	far.refuses("upgrade", "site token near")
-	if sites := ask[[]api.Site](near, "site list"); slices.ContainsFunc(sites, isPaired) {
-		t.Fatalf("near has %+v", sites)
-	}
-
-	change(far.Nodes[0], far.lab.Bin)
-	far.await(func() error { _, err := far.try("site pair near --token %s --allow %s", token, volume); return err })
-	near.replicate("vm", far)
-
-	for _, n := range far.Nodes { // the upgrade is taken back
-		change(n, older)
-	}
-	near.write(d, mib, mib)
-	near.refuses("release", "replica run vm")
-	near.awaitProblem("vm", api.HealthWarning, api.HealthCritical)
-	near.serves(d)
-	for _, n := range far.Nodes {
-		change(n, far.lab.Bin)
-	}
-	near.runAgain("vm")
-	far.holds("vm", "", d)
 }
 
 func isPaired(s api.Site) bool { return !s.Paired.IsZero() }

@@ -403,11 +403,11 @@ func TestMultipathHostInPartition(t *testing.T) {
 	far.check(run(failedPath))
 }
 
-// TestSiteOfRelease07 replicates between this release and 0.7, in both directions.
-func TestSiteOfRelease07(t *testing.T) {
+// TestSiteOfLastRelease replicates between this release and 0.8, in both directions.
+func TestSiteOfLastRelease(t *testing.T) {
 	skipUnlessLong(t)
 	near, far := newSite(t, "near").start(oneNode), newSite(t, "far")
-	far.start(lab.ClusterConfig{Nodes: 1, Bin: labtest.ReleaseDir(far.ctx, t, far.lab, "612151b")})
+	far.start(lab.ClusterConfig{Nodes: 1, Bin: labtest.ReleaseDir(far.ctx, t, far.lab, "f757200e")})
 	near.pair(far)
 	d := near.guardedDisk(far)
 	near.ctl("replica set vm --strict")
@@ -415,8 +415,8 @@ func TestSiteOfRelease07(t *testing.T) {
 	near.restart()
 	near.serves(d)
 	r := near.replica("vm")
-	if r.Access != api.ReplicaServing || !strings.Contains(strings.Join(r.Warnings, " "), "older release") {
-		t.Errorf("beside a site of 0.7: %+v", r)
+	if r.Access != api.ReplicaServing {
+		t.Errorf("beside a site of 0.8: %+v", r)
 	}
 	far.failOver("vm", near)
 	far.write(d, mib, mib)
@@ -428,10 +428,8 @@ func TestSiteOfRelease07(t *testing.T) {
 	near.restart()
 	expectPaths(near.login(d), scsi.Unavailable)
 
-	// The site of 0.7 goes on serving when it is stale, so the warning has to stay.
 	near.ctl("replica failover vm --unplanned --yes")
 	far.awaitRole("vm", api.ReplicaStale)
-	near.awaitKind("replica-failing", "remove its portals")
 	far.ctl("replica release vm --yes")
 	near.awaitReplica("vm", func(r api.Replica) bool { return r.Access == api.ReplicaServing })
 	near.runAgain("vm")
@@ -441,34 +439,4 @@ func TestSiteOfRelease07(t *testing.T) {
 	near.check(near.Nodes[0].API.OfflineVolume(near.ctx, volume, true))
 	far.ctl("replica failover vm --unplanned --yes")
 	near.awaitRole("vm", api.ReplicaStale)
-}
-
-// TestNodeOfRelease07 fails over to a site with a node of each release, and back.
-func TestNodeOfRelease07(t *testing.T) {
-	skipUnlessLong(t)
-	near, far := newSite(t, "near").start(oneNode), newSite(t, "far")
-	far.start(lab.ClusterConfig{FirstBin: labtest.ReleaseDir(far.ctx, t, far.lab, "612151b")})
-	near.pair(far)
-	d := near.guardedDisk(far)
-	near.awaitReplica("vm", func(r api.Replica) bool {
-		return strings.Contains(strings.Join(r.Warnings, " "), "older release")
-	})
-	far.refuses(api.FeatureReplicaGuard, "replica set vm --strict")
-	far.refuses(api.FeatureReplicaGuard, "replica failover vm --unplanned --new-identity --yes")
-	r := ask[api.Replica](far, "replica failover vm --unplanned --yes")
-	if !strings.Contains(strings.Join(r.Warnings, " "), "remove the old site's portals") {
-		t.Errorf("the failover warns of %q", r.Warnings)
-	}
-	far.write(d, mib, mib)
-	near.awaitRole("vm", api.ReplicaStale)
-	near.ctl("replica release vm --yes")
-	far.runAgain("vm")
-	near.failOver("vm", far)
-	near.serves(d)
-
-	// As the old site, it names the node that goes on serving.
-	far.failOver("vm", near)
-	near.ctl("replica failover vm --unplanned --yes")
-	far.awaitKind("replica-stale", api.FeatureReplicaGuard)
-	near.awaitKind("replica-failing", "remove its portals")
 }

@@ -158,12 +158,12 @@ func TestNewImageDelaysNoOtherImage(t *testing.T) {
 // Release 0.7 stores no record on the volume.
 func TestStandbyOfRelease07IsAdopted(t *testing.T) {
 	skipUnlessLong(t)
-	near, far := newSite(t, "near").start(oneNode), newSite(t, "far")
-	far.start(lab.ClusterConfig{Nodes: 1, Bin: labtest.ReleaseDir(far.ctx, t, far.lab, "612151b")})
+	near, far := newSite(t, "near"), newSite(t, "far")
+	old := lab.ClusterConfig{Nodes: 1, Bin: labtest.ReleaseDir(far.ctx, t, far.lab, "612151b")}
+	near.start(old)
+	far.start(old)
 	near.pair(far)
 	d, n := near.guardedDisk(far), far.Nodes[0]
-	near.refuses("upgrade it first", "replica verify vm")
-	near.refuses("upgrade it first", "replica set vm --to %s", volume)
 	near.kill()
 	n.Bin = far.lab.Bin
 	far.check(n.Reinstall(far.ctx))

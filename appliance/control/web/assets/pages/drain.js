@@ -1,7 +1,7 @@
 // Draining a volume: the plan for all that it has, and the start of the moves.
 import { change, get, volumePath } from '../api.js';
 import { ask, bytes, h, plural } from '../ui.js';
-import { hasNote, kubernetesField, maxRows, moveOptions, noteItem, volumeChoices } from './moves.js';
+import { hasNote, maxRows, noteItem, volumeChoices } from './moves.js';
 import { bandwidthField } from './quantities.js';
 
 /** @typedef {Schema<'DrainPlan'>} Drain */
@@ -114,7 +114,6 @@ export async function drainVolume(name) {
         options: [['', 'any volume with enough space'], ...choices],
       },
       { ...bandwidthField(), hint: 'Per move. Leave empty for no limit' },
-      { ...kubernetesField, label: 'Include Kubernetes volumes' },
       {
         name: 'force',
         label: 'Accept losses',
@@ -123,7 +122,7 @@ export async function drainVolume(name) {
       },
     ],
     act: async (/** @type {import('../ui.js').Values} */ v) => {
-      const request = { to: v.volume ? [v.volume] : [], force: v.force, ...moveOptions(v) };
+      const request = { to: v.volume ? [v.volume] : [], force: v.force, bandwidth: v.bandwidth };
       /** @type {Drain} */
       const planned = await change('POST', `${volumePath(name)}/drain`, { ...request, dryRun: true });
       return planned.empty ? `${name} is empty` : confirmDrain(planned, request);

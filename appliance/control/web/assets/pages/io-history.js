@@ -105,7 +105,7 @@ class HistoryView {
       this.notes,
       notices([
         ...(whole.notes ?? []),
-        silent && `the I/O through ${silent} is missing: down, unreachable or not upgraded`,
+        silent && `the I/O through ${silent} is missing: down or unreachable`,
       ]),
     );
     this.stepMs = whole.stepNs / 1e6;

@@ -15,19 +15,6 @@ const effectWords = new Map([
   ['obstacle', 'Obstacle: '],
 ]);
 
-export const kubernetesField = {
-  name: 'kubernetes',
-  label: 'Kubernetes volume',
-  type: 'check',
-  hint: 'The CSI driver must run this release.',
-};
-
-/**
- * moveOptions turns the values of bandwidthField and kubernetesField into those of a request.
- * @param {Values} v
- */
-export const moveOptions = (v) => ({ bandwidth: v.bandwidth, kubernetes: v.kubernetes });
-
 /**
  * volumeChoices lists the destinations for a select, the emptiest first. It throws if there is none.
  * @param {Schema<'Volume'>[]} volumes
@@ -93,10 +80,10 @@ export async function moveImage(image, started) {
       { name: 'volume', label: 'Destination volume', type: 'select', options: choices },
       { name: 'path', label: 'Destination name', value: image.path, required: true },
       bandwidthField(),
-      kubernetesField,
+      { name: 'kubernetes', label: 'Kubernetes volume', type: 'check', hint: 'Only for a handle that you wrote yourself.' },
     ],
     act: async (/** @type {Values} */ v) => {
-      const request = { image: name, to: `${v.volume}/${v.path}`, ...moveOptions(v) };
+      const request = { image: name, to: `${v.volume}/${v.path}`, bandwidth: v.bandwidth, kubernetes: v.kubernetes };
       /** @type {Plan} */
       const plan = await change('POST', '/moves', { ...request, dryRun: true });
       if (hasNote(plan, 'obstacle')) {

@@ -115,7 +115,7 @@ class SnapshotsView {
   }
 
   /**
-   * An older coordinator reads all extents for the answer, so only volumes with new snapshots are asked about.
+   * Asks only about volumes with new snapshots.
    * @param {Schema<'Snapshot'>[]} snapshots
    */
   async askForOwners(snapshots) {

@@ -147,7 +147,7 @@ my sub configure($storeid, $scfg, %sensitive) {
 
     my $disks = disks($storeid, $scfg, token => $token, timeout => STATUS_SECONDS);
     my $used_here = !$scfg->{disable} && (!$scfg->{nodes} || $scfg->{nodes}{ PVE::INotify::nodename() });
-    $disks->check($secret ? 'attachment-chap' : ()) if $used_here && ($secret || exists($sensitive{password}));
+    $disks->check if $used_here && ($secret || exists($sensitive{password}));
     $secrets->set_token($token) if exists($sensitive{password});
     $secrets->set_chap($secret) if exists($sensitive{'lunar-chap-secret'});
 }

@@ -27,9 +27,6 @@ use constant {
     UPLOAD_BYTES => 1 << 20,
 };
 
-# What a node can do that names no features: release 5f3984c, the first with a remote API.
-use constant IMPLIED_FEATURES => [qw(attachments grow-only image-snapshots image-streams volume-grow)];
-
 my %failed_at; # by server, so that a daemon does not begin each call at a dead node
 my %outages; # by the list of servers: since when calls fail, and when the last one did
 
@@ -112,22 +109,20 @@ my sub read_answer($connection, $status) {
     };
 }
 
-# Returns a refusal unless the node has the feature. It is asked once per connection, which an
-# upgrade ends.
-sub _lacks($self, $connection, $feature) {
-    return undef if !defined($feature);
-    if (!$connection->{version}) {
-        $self->_send_head($connection, GET => '/v1/version');
-        my $answer = read_answer($connection, $connection->read_head);
-        return $answer if $answer->{code};
-        $connection->{version} = $answer->{value};
-    }
-    my ($node, $features) = $connection->{version}->@{qw(node features)};
-    return undef if grep { $_ eq $feature } ($features // IMPLIED_FEATURES)->@*;
+# Returns a refusal if the node is older than 0.8, and so may ignore parts of a request. It is asked
+# once per connection, which an upgrade ends.
+sub _too_old($self, $connection) {
+    return undef if $connection->{supported};
+    $self->_send_head($connection, GET => '/v1/version');
+    my $answer = read_answer($connection, $connection->read_head);
+    return $answer if $answer->{code};
+    my ($node, $version, $features) = $answer->{value}->@{qw(node version features)};
+    $connection->{supported} = grep { $_ eq 'copy-before-write' } ($features // [])->@*; # new in 0.8
+    return undef if $connection->{supported};
     return {
         code => 'incompatible',
-        message => "node $node lacks the feature $feature",
-        hint => 'upgrade it first',
+        message => "node $node runs Lunar $version, and this plugin needs 0.8 or later",
+        hint => 'upgrade the cluster first',
     };
 }
 
@@ -178,7 +173,6 @@ my sub new_key() {
 
 # Returns the decoded answer. The options are
 #   body      sent as JSON
-#   needs     a feature; a node that lacks it is passed over
 #   once      the change must not be made twice if an answer is lost
 #   tolerate  an error code for which the result is undef
 #   busy      for how many seconds the call is repeated while its object is in use
@@ -191,7 +185,7 @@ sub call($self, $method, $path, %options) {
         // ($options{brief} ? BRIEF_SECONDS : $options{slow} ? SLOW_ANSWER_SECONDS : ANSWER_SECONDS);
     my $exchange = sub ($connection) {
         $connection->set_timeout($seconds);
-        my $refusal = $self->_lacks($connection, $options{needs});
+        my $refusal = $self->_too_old($connection);
         return $refusal if $refusal;
         my @headers = $options{once} ? ('Idempotency-Key' => $key //= new_key()) : ();
         push @headers, 'Content-Type' => 'application/json', 'Content-Length' => length($body)
@@ -228,7 +222,7 @@ sub call($self, $method, $path, %options) {
 
 # A stream cannot be repeated, so a short call first finds a node that answers.
 sub _stream($self, $exchange) {
-    $self->call(GET => '/v1/version', needs => 'image-streams');
+    $self->call(GET => '/v1/version');
     my $answer = $self->_connected($exchange);
     delete $self->{connection};
     die 'Lunar: ' . describe($answer) . "\n" if $answer->{code};

@@ -82,10 +82,9 @@ sub expiry_warning($self) {
 
 sub in_outage($self) { $self->{client}->in_outage }
 
-# Fails unless the token, the node and the volume can do what the plugin needs.
-sub check($self, @features) {
+# Fails unless the token and the volume can do what the plugin needs.
+sub check($self) {
     my $token = $self->token;
-    $self->_call(GET => '/v1/version', needs => $_) for @features;
     die "Lunar: token $token->{name} may only read; make one with --role operator\n"
         if $token->{role} eq 'viewer';
     $self->attachments;
@@ -159,7 +158,7 @@ sub clone($self, $name, $snapshot, $vmid) {
 sub grow($self, $name, $bytes) {
     my $body = { size => $self->_round($bytes), growOnly => JSON::true };
     my $url = $self->_url($self->file($name));
-    my $size = $self->_call(PATCH => $url, body => $body, needs => 'grow-only')->{size};
+    my $size = $self->_call(PATCH => $url, body => $body)->{size};
     die "disk '$name' has $size bytes and cannot shrink\n" if $size > $body->{size};
     return $size;
 }
@@ -190,7 +189,7 @@ sub free($self, $name) {
 # Omits the snapshots of Lunar's schedules, backups and administrators.
 sub _own_snapshots($self, $name) {
     my $url = $self->_url($self->file($name)) . '/snapshots';
-    my $all = $self->_call(GET => $url, needs => 'image-snapshots');
+    my $all = $self->_call(GET => $url);
     return grep { $_->{name} =~ /^pve\.[\w-]+\.[\da-f]{16}\z/ } @$all;
 }
 
@@ -290,25 +289,20 @@ my sub checked($attachment) {
     return $attachment;
 }
 
-sub _call_attachments($self, $method, $url, @options) {
-    return $self->_call($method, $url, needs => 'attachments', @options);
-}
-
 # Returns the attachments by file.
 sub attachments($self) {
     my $prefix = $self->_image('');
-    my $all = $self->_call_attachments(GET => "/v1/volumes/$self->{volume}/attachments");
+    my $all = $self->_call(GET => "/v1/volumes/$self->{volume}/attachments");
     my %found = map { $_->{image} =~ m{^\Q$prefix\E([^/]+)\z} ? ("$1" => $_) : () } @$all;
     return { %found{ grep { eval { checked($found{$_}); name_of($_); 1 } } keys %found } };
 }
 
 sub attachment($self, $file, @options) {
-    return checked($self->_call_attachments(GET => $self->_url($file) . '/attachment', @options));
+    return checked($self->_call(GET => $self->_url($file) . '/attachment', @options));
 }
 
 sub attach($self, $file, $host) {
-    my @options = (body => $host, busy => 0, $host->{chap} ? (needs => 'attachment-chap') : ());
-    return checked($self->_call_attachments(POST => $self->_url($file) . '/attachment', @options));
+    return checked($self->_call(POST => $self->_url($file) . '/attachment', body => $host, busy => 0));
 }
 
 sub _detach_url($self, $file, $initiator) {
@@ -317,13 +311,13 @@ sub _detach_url($self, $file, $initiator) {
 
 # Ends the host's sessions.
 sub detach($self, $file, $initiator) {
-    return $self->_call_attachments(DELETE => $self->_detach_url($file, $initiator));
+    return $self->_call(DELETE => $self->_detach_url($file, $initiator));
 }
 
 # Returns false if the host still has a session after $seconds.
 sub detach_idle($self, $file, $initiator, $seconds) {
     my $url = $self->_detach_url($file, $initiator) . '&ifIdle=true';
-    return $self->_call_attachments(DELETE => $url, busy => $seconds, tolerate => 'busy');
+    return $self->_call(DELETE => $url, busy => $seconds, tolerate => 'busy');
 }
 
 1;
