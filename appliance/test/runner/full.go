@@ -148,7 +148,12 @@ func (f *fullRun) plan(ctx context.Context, first []string) (plan, deferred tier
 	for _, s := range named {
 		f.required = append(f.required, s.Reduce())
 	}
-	budget := tiers.Budget{Seconds: int(f.limits.plan.Seconds()), Estimate: f.records.estimate}
+	base, _ := os.ReadFile(baseFile) // without one, the whole history is the change
+	planned, err := f.records.asFirstPlanned(string(base), f.restart, f.planOnly)
+	if err != nil {
+		return nil, nil, err
+	}
+	budget := tiers.Budget{Seconds: int(f.limits.plan.Seconds()), Estimate: planned.estimate}
 	plan, deferred = f.tree.PlanFull(change, f.required, budget)
 	return plan.BeginningWith(order), deferred, nil
 }

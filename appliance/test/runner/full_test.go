@@ -92,6 +92,15 @@ func TestFullKeepsItsBudget(t *testing.T) {
 	})
 }
 
+func TestFullPlansACorrectionLikeItsFirstRun(t *testing.T) {
+	small := timeLimits{plan: 5 * time.Minute, stop: time.Hour}
+	runFullSteps(t, []fullStep{
+		{commit: "touch ee/1 b.broken", ran: "abce", err: "part b"},
+		{commit: "touch ee/2", limits: small, ran: "bac", err: "part b", prints: "not run: +b e\n"},
+		{options: runOptions{restart: true}, limits: small, ran: "bace", err: "part b"},
+	})
+}
+
 func TestFullStopsAPartAtTheLimit(t *testing.T) {
 	const limit = 5 * time.Second
 	patient := timeLimits{plan: time.Hour, stop: limit, overrun: time.Hour}

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"encoding/json"
 	"errors"
@@ -111,15 +112,42 @@ func loadRecords(folder string, steps tiers.Plan) (*recordStore, error) {
 
 func (st *recordStore) file(part string) string { return filepath.Join(st.folder, part+".json") }
 
-func (st *recordStore) save(part string) error {
-	text, err := json.MarshalIndent(st.parts[part], "", "\t")
+func (st *recordStore) save(part string) error { return st.write(st.file(part), st.parts[part]) }
+
+func (st *recordStore) write(file string, record any) error {
+	text, err := json.MarshalIndent(record, "", "\t")
 	if err != nil {
 		return err
 	}
 	if err := os.MkdirAll(st.folder, 0o750); err != nil {
 		return err
 	}
-	return durable.ReplaceFile(st.file(part), append(text, '\n'), 0o644)
+	return durable.ReplaceFile(file, append(text, '\n'), 0o644)
+}
+
+// firstEstimates holds the durations that were known when the first run since Base began.
+type firstEstimates struct {
+	Base  string
+	Parts map[string]*partRecord
+}
+
+// asFirstPlanned returns the store with the durations that the first run since base has planned with. A repetition
+// would otherwise fill the time that faster parts have saved with further parts, and so not end with the correction.
+// If this is that first run, or restart is set, the present durations count, and are kept unless planOnly is set.
+func (st *recordStore) asFirstPlanned(base string, restart, planOnly bool) (*recordStore, error) {
+	var first firstEstimates
+	file := filepath.Join(st.folder, "first.estimates")
+	text, err := os.ReadFile(file)
+	if err == nil && json.Unmarshal(text, &first) == nil && first.Base == base && !restart {
+		for name, record := range st.parts {
+			first.Parts[name] = cmp.Or(first.Parts[name], record)
+		}
+		return &recordStore{parts: first.Parts, whole: st.whole}, nil
+	}
+	if planOnly {
+		return st, nil
+	}
+	return st, st.write(file, firstEstimates{Base: base, Parts: st.parts})
 }
 
 // estimate returns the seconds that a step takes. A test without a measurement gets an equal share of the table's.
