@@ -222,6 +222,23 @@ func TestSnapshotsAreListedBesideAnUnreadableOne(t *testing.T) {
 	}
 }
 
+// A sweep would forget the record of a backup whose snapshot is not listed.
+func TestSnapshotWithoutAReadableImageIsListed(t *testing.T) {
+	loopdev.NeedsDirect(t)
+	v := newChainVolume(t)
+	v.reflink.Store(true)
+	v.image(t, "a", mib)
+	v.takeSnapshot(t, "broken", "a")
+	mustSucceed(t, v.AwaitSnapshots(ctx))
+	v.nextTerm(t, func(*coordinator.Options) {
+		mustSucceed(t, v.dev.WaitUnused(ctx))
+		v.editInode(t, "/.lunar/snapshots/broken/a", "write -d core.format 7")
+	})
+	if s := v.listed(t, "broken"); !s.IsPlaceholder() {
+		t.Errorf("the snapshot is listed as %+v", s)
+	}
+}
+
 // Hosts wait for each mount, so only the first after a repair searches lost+found.
 func TestVolumeWithoutChainsIsMarked(t *testing.T) {
 	t.Parallel()

@@ -17,7 +17,7 @@ import (
 
 // Snapshots describes every image of every snapshot on the volume, by name and path. It reads only few extents, so
 // Exclusive may be unmeasured. It leaves Exclusive at 0 for those of replicas, which are many, and are not shown. A
-// snapshot whose folder cannot be read has one entry, which is Unexamined and has only a name.
+// snapshot whose folder or all of whose images cannot be read has one entry, which is Unexamined and has only a name.
 func (c *Coordinator) Snapshots(ctx context.Context) ([]protocol.Snapshot, error) {
 	return c.listSnapshots(ctx, c.snapshots.Names, c.quickExclusive())
 }
@@ -82,7 +82,10 @@ func (c *Coordinator) listSnapshots(
 // which each backup depends.
 func (c *Coordinator) listSnapshot(name string) (images []protocol.Snapshot, readable bool, err error) {
 	err = chain.Retry(func() (err error) {
-		if images, err = c.snapshots.List(name); errors.Is(err, unix.ENOENT) { // deleted concurrently
+		if images, err = c.snapshots.List(name); err == nil && len(images) == 0 {
+			images, err = c.snapshots.ListWhole(name) // a snapshot without a readable image has not been deleted
+		}
+		if errors.Is(err, unix.ENOENT) { // deleted concurrently
 			return nil
 		}
 		return err
