@@ -9,7 +9,7 @@ import (
 )
 
 // laneNiceSteps is how far the lanes' nice value lies below lunard's. The scheduler then weighs a lane
-// as about nine other threads. "Lane priority" in doc.go says why that starves none of them.
+// as about nine other threads. docs/development/io-path.md says why that starves none of them.
 const laneNiceSteps = 10
 
 // schedulingRoom is what decides whether "auto" raises the lanes.

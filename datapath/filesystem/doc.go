@@ -19,19 +19,12 @@
 // The caller ensures that no other node has the device mounted, orders conflicting changes, closes
 // all files before Unmount, and keeps the Device open until then.
 //
-// # A failed read is not a hole
-//
-// Snapshots, backups, replicas and moves skip whatever FIEMAP does not list, and Linux can hide a metadata read error
-// from FIEMAP's caller (see FirstExtents). Before content is dropped for being a hole, the range is therefore checked
-// again with XFS_IOC_GETBMAPX, or SEEK_DATA on ext4, and by reading. The check covers clones, reverts, a shrink without
-// force, the maps of backups and replicas, and each copy of a move. It finds missing data, but does not compare the
-// bytes that were copied.
+// A failed read of extents must never pass for a hole; appliance/docs/development/snapshots.md explains the second
+// check.
 //
 // # Tools
 //
 // e2fsck writes through the page cache, which could be flushed after the next coordinator has mounted the volume. Where
 // FUSE is available, e2fsck therefore gets a file of package asfile, which writes with direct I/O and stops at the
 // first error.
-//
-// xfs_fsr and e4defrag are not used, because they give up on files that are being written and need a visible mount.
 package filesystem

@@ -4,6 +4,8 @@
 // submitted on it completes by a callback on that thread, in batches, without a goroutine or an
 // allocation per I/O.
 //
+// The design decisions are in appliance/docs/development/io-path.md.
+//
 // # The caller's duties
 //
 // Submit, Cancel, Attach and all methods of a Socket must be called on the ring's thread, that is,
@@ -43,21 +45,4 @@
 //	socket.go, pages.go, watch.go        sockets, zero-copy sends, polled descriptors
 //	pool.go, cache.go                    the buffer pool and its cache for each ring
 //	clock.go, faulty.go                  timing hooks and fault injection
-//
-// # Design decisions
-//
-// The engine has its own binding because giouring needs a linker override, leaves stale fields in reused entries, and
-// gives the kernel pointers that the garbage collector cannot see. This engine passes slot numbers, and buffers outside
-// the Go heap. A differential test compares the two bindings.
-//
-// In a VM, waking a thread costs several times as much as an I/O request. Most decisions follow from that cost:
-//
-//   - Sockets share the disk's ring, which saves a thread switch between the network and the disk.
-//   - Receives poll first and sends try sendmsg first, which saves failed attempts and ring entries.
-//   - One periodic timer serves all deadlines, and only a sleeping ring is woken through its eventfd.
-//   - A ring submits early when the device runs low, and submits a lone request at once, so the device does not idle.
-//   - Spinning (spin.go) saves half of the wake-ups. Eight hosts at depth 1 gain a tenth for almost 50% more CPU time.
-//     A queue of 32 would gain only 6% for 25% more, so a ring does not spin at that depth.
-//   - A ring never waits for several completions, because a slow LUN would delay the others.
-//   - SQPOLL, COOP_TASKRUN, CPU affinity and scheduling classes were slower, or gave no consistent gain, on two cores.
 package uring

@@ -3,6 +3,9 @@
 // target. It knows neither sockets nor disks: a transport hands it Commands, and a Backend stores
 // the blocks.
 //
+// WRITE ATOMIC is not implemented. Neither is SANITIZE, which could not reach shared or freed blocks.
+// appliance/docs/development/io-path.md has the design, and CONTRIBUTING.md says how to add a command or a page.
+//
 // # Duties of the caller
 //
 // Use a Nexus (Decode, Execute, task management, Close) on the same lane for its whole life. A
@@ -41,31 +44,4 @@
 //	reservation*, alua*, xcopy*  reservations, port groups, EXTENDED COPY
 //
 // The other files are named after the commands that they implement.
-//
-// # Adding a mode page
-//
-// Add the page code and an entry to modePages in modepages.go, in ascending order. MODE SENSE and
-// MODE SELECT both work from that table, and a constant page needs only its bytes in fixed.
-//
-// For a changeable bit, also add a field to modeState and a modeBit to the entry. Add the field to
-// modeRecord and its two conversions in moderecord.go, so that it survives a restart and reaches
-// the other nodes; existing records yield its zero value. Commands read it through lu.modes(). A
-// page with computed or wider fields sets render and apply instead, as that of threshold.go does.
-// TestModePages and TestModeSelect cover the pages.
-//
-// # Adding a command or a VPD page
-//
-// A command is a commandSpec in one of the lists that init joins in opcode.go. A VPD page is an
-// entry of vpdPages in vpd.go.
-//
-// # Commands of several steps
-//
-// With the write cache off, UNMAP, WRITE SAME and EXTENDED COPY flush before they return GOOD. For a copy, the
-// destination's setting applies.
-//
-// An EXTENDED COPY that may have changed its own source is aborted and never gets BUSY, because a retry would copy
-// different data. A copy checks the reservations of both units before each step. PREEMPT AND ABORT, a reset, CLEAR TASK
-// SET or its sender's ABORT TASK SET at a destination ends it with COPY ABORTED (xcopy_destination.go).
-//
-// WRITE ATOMIC is not implemented. Neither is SANITIZE, which could not reach shared or freed blocks.
 package scsi

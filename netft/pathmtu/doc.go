@@ -17,11 +17,4 @@
 // Call Next at least twice per interval and send its probes in order. Authenticate answers before
 // passing them to Answer. Make a new Prober when the size changes, and call it from one goroutine at
 // a time.
-//
-// # Timing
-//
-// Nodes probe each other at full MTU five times a second. If the probes are dropped, cluster traffic changes networks
-// within a second, or else uses smaller packets. It returns after one second without loss. Each relapse within five
-// minutes doubles that time, up to 32 s. A fixed cluster.address doubles the probe traffic on a network with both IP
-// versions.
 package pathmtu

@@ -19,19 +19,5 @@
 //
 // A node calls Client.StartSession, Client.Coordinators and then Coordinators.Run.
 //
-// # Leases
-//
-// A node renews its lease with a database write that a quorum confirms. etcd's own leases serve only for cleanup,
-// because a deposed leader still answers keep-alives and a new leader extends every lease. Observers count from the
-// last renewal that they saw, on their own clocks, whose rates may differ by up to 1%.
-//
-// # Nodes that return together
-//
-// After a loss of quorum, nodes wait up to 2 s for each other and mount their shares in parallel.
-//
-// # Rebalancing
-//
-// A node that starts, joins, is resumed or regains its lease or disk takes volumes from the busiest node after
-// cluster.rebalance_after, until no node has two more than the returning node. Volumes in a backup or repair move
-// later. A failed mount ends rebalancing.
+// The design is in appliance/docs/development/failover.md.
 package elections

@@ -12,19 +12,8 @@
 //     and evicted.go for entering and leaving; nodeapi.go for calls between nodes; restore.go.
 //   - Which nodes vote: voter_plan.go decides and reconciler.go acts.
 //   - Engine: engine.go, etcd_config.go, dial.go, stopping.go, save.go; leader.go and candidacy.go for a lost leader;
-//     disk_*.go for a full or failing state disk; external_*.go for an external etcd that was rolled back.
+//     disk_*.go for a full or failing state disk; external_*.go for an external etcd that was rolled back,
+//     which nodes detect through external.json in the state directory and through each volume's epoch.
 //   - Registry: registry.go, and network.go for addresses and interfaces.
 //   - Keyring: keyring.go, identity.go, tls.go, vault.go.
-//
-// # A full or failing state disk
-//
-// Below 64 MiB free, a node refuses new volumes, targets, tokens and log entries, frees a 16 MiB reserve and hands over
-// its vote if another node can take it. The new voter can need 7 s. If the disk fails or hangs for 0.65 s, the node
-// uses the other voters, and after a 5 s hang it stops its database member. It recovers automatically; stop lunard only
-// to remount the disk.
-//
-// # An external etcd that was restored
-//
-// Nodes detect an outdated external etcd through external.json in the state directory and each volume's epoch, which
-// --accept-database raises.
 package members

@@ -20,13 +20,5 @@
 //	complete.go           shell completion for every argument
 //	testdata/*.txtar      expected output, against a fake node
 //
-// # Adding a column
-//
-// A table is one call of printList, with a header and a function that returns a row's cells. For
-// `lunarctl volume show`, extend both in volumeCommands.show in volume.go, and the expected output
-// in testdata/volume.txtar. Add the column to optionalColumns in display/table.go if a narrow
-// terminal may drop it.
-// A value that the node does not send yet needs a field in the row's type, api.VolumeNode, set by
-// the implementation of server.Volumes; --json then prints it too. Record new commands, flags and
-// JSON fields as appliance/test/compat describes.
+// CONTRIBUTING.md says how to add a command, a flag or a column.
 package main

@@ -8,13 +8,5 @@
 // The caller implements Users, supplies the control API's handler, and serves Handler over TLS or
 // on a loopback address.
 //
-// # Adding a page
-//
-// Export page from a module in appliance/control/web/assets/pages, add it to index.js, and link its style sheet in
-// index.html. There is no framework or build step. Create elements with h, never from text. Give each part a function
-// with JSDoc types, such as Schema<'Image'>. Show root-only actions with rootCommand.
-//
-// # Rate limits
-//
-// An address gets 10 sign-in attempts plus one every 6 s, and a user gets 20 plus one every 3 s.
+// CONTRIBUTING.md says how to add a page.
 package web

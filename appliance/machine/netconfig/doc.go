@@ -7,9 +7,6 @@
 // A boot setting that is entered on the screen, or gets a new value at boot, discards the overrides. That is the way
 // back into a machine whose confirmed settings no longer work.
 //
-// A new ntp boot setting replaces the time servers. Removing a boot setting, or restoring it unchanged, deletes
-// nothing.
-//
 // # Changes
 //
 // A change is a trial until it is confirmed. Three rules make sure that an unconfirmed change ends:
@@ -22,14 +19,4 @@
 //     time server cannot step, and systemd calls [Manager.Recover] whenever the agent ends.
 //
 // TestSimulation checks these rules with a crash, a power failure or an error at any step.
-//
-// # Bonds and renamed interfaces
-//
-// LACP uses the fast rate and hashes by address and port. Settings follow a renamed NIC by MAC address, except back to
-// an ethN name. A replacement NIC is matched by name.
-//
-// # Links in use
-//
-// Removing an address or link that carries traffic needs --force. Changing a bond mode, a VLAN ID or a DHCP interface
-// counts as removing the link. Other interfaces are not reconfigured.
 package netconfig

@@ -9,9 +9,4 @@
 //
 // Each session is marked with its connection before it is created. Sessions without a mark belong to the host, and are
 // only listed. The exception is an appliance with the setting san, where they form the connection "boot".
-//
-// # Portals and secrets
-//
-// Every selected node probes every portal before a change. Lunar logs in only at the listed portals, and never changes,
-// scans or ends sessions that it did not create. Working sessions adopt new secrets at their next failure.
 package san

@@ -7,14 +7,4 @@
 // When a lease ends, the agent forces the unmount until it succeeds. Each attempt aborts the mount's pending requests.
 // Without that, lunard could not exit while an NFS server hangs: closing a file waits for the server, and NFS 4 never
 // times a request out while the TCP connection is up, even on a soft mount.
-//
-// # Stale NFS locks
-//
-// After an outage of a named destination, the node unlocks the folder when the server answers. A stale lock can remain
-// if:
-//
-//   - the machine agent restarts during the backup or outage, as in a package upgrade;
-//   - the outage exceeds seven days;
-//   - the server stalls during the unlock; or
-//   - kernel.yama.ptrace_scope is 3.
 package shares

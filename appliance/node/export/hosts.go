@@ -15,7 +15,7 @@ import (
 	"lunar/appliance/node/operation"
 )
 
-// HostService implements server.HostAccess. See "Hosts and host groups" in the package comment.
+// HostService implements server.HostAccess. See "Hosts and host groups" in docs/development/exports.md.
 type HostService struct{ svc *Service }
 
 // NewHostService returns a HostService.

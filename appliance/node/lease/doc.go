@@ -14,9 +14,5 @@
 //   - eviction.go: this node is evicted, or evicts one whose lunard has ended
 //   - servers.go: the ports on which other nodes reach this node's coordinators
 //
-// # What hosts see of an isolated node
-//
-// An isolated node reports the ALUA state unavailable after 0.6 s, stops I/O within 1.75 s by default, and 0.5 s later
-// answers multipath hosts with NOT READY (02h/04h/0Ch). It accepts logins and aborts, but no resets. A node with
-// neither a disk path nor a coordinator answers NOT READY after 10 s.
+// The design is in appliance/docs/development/failover.md.
 package lease

@@ -9,6 +9,8 @@
 //   - create.go turns a disk into a copy, and eject.go releases it after an eject.
 //   - report.go publishes the state of a copy, and tasks.go verifies, limits and grows it.
 //
+// The design is in appliance/docs/development/mirrors.md.
+//
 // # The rules
 //
 // records.Mirror names the current copies: those with every acknowledged write. DRBD's own opinion is not enough,

@@ -11,13 +11,4 @@
 //
 // journal.go and planner.go decide what is sent when, without clock or I/O. mail.go and webhook.go
 // deliver it.
-//
-// # Timing
-//
-//   - With the default alerts.delay, a problem is resolved after a minute's absence. Each recurrence within a day
-//     doubles this time, up to 64 minutes.
-//   - Multiple problems are batched into one message per minute.
-//   - After a refusal or a 30 s timeout, nodes retry at most 5 minutes apart and keep the last 160 changes. The status
-//     and the other channels report the failure. A deferred recipient (4xx) is retried for 24 hours, or until the
-//     sender restarts.
 package alerts

@@ -7,10 +7,4 @@
 // A lost session is a problem only if the host still has a session to the same target on a path that it has used at
 // the same time as the lost path. That rule excludes a host that is switched off, and an initiator with a single
 // session that has moved to another node. It includes a host that has crashed and returned with fewer paths.
-//
-// # When a warning begins and ends
-//
-// Host paths raise no warning after a logout, detach, target deletion or loss of all sessions, on down or drained
-// nodes, when a single session changes nodes, or for QEMU's default initiator name. A warning ends when the path
-// returns, at logout, or after 7 days.
 package hostpaths

@@ -16,27 +16,5 @@
 // The other site is not trusted. It reaches only the replicas that it shares with this one; areas.go
 // says which paths those may cover, and pace.go how often it may call.
 //
-// # What the other site may do
-//
-// The paths of each point must lie in the folders that the site is allowed, or in the sources of a replica that was
-// created here. The other site names no file, deletes no point and promotes nothing. It can ask a primary to release
-// its images, which the primary does only while they are unused. Ages cross the link as durations, and retention uses
-// the local time of arrival (expiry.go in package roles).
-//
-// Open images keep a volume online, so a node ends its transfers before it leaves a volume.
-//
-// After a rename, a former source path stays allowed while a point contains it and no image occupies it.
-//
-// # What hosts see of the two sites
-//
-//   - A starting node delays logins and /ClusterStorage until the standby answers, for about 5 seconds at most.
-//   - Without an answer since startup or for 10 seconds, all paths are active/non-optimized, even if the replica is
-//     paused or was deleted at the standby.
-//   - After an unplanned failover, the new primary serves once the old site knows, or after 12 seconds. Until the old
-//     site is released, all new paths are active/optimized with the PREF bit. The bit is off while a site known to be
-//     stale does not answer.
-//
-// A stale site cuts off the initiators that log in at the new primary within 3 seconds, if it can connect to the new
-// primary. The cutoff misses shorter sessions, initiators beyond about 3,000 (128 KiB of names), and the hosts of a
-// node that does not reply within a second.
+// The design is in appliance/docs/development/replication.md.
 package replica

@@ -17,27 +17,5 @@
 //   - ages.go, coverage.go: how old the backups of images are, and what a status says about that
 //   - clock.go, zone.go: the time and the default time zone
 //
-// # Clock steps
-//
-// The running node's clock counts, normally the coordinator's. Setting it back by up to 2 hours repeats no run; after a
-// larger step, the schedule follows the new time.
-//
-// # Database backups
-//
-// Each run writes and verifies cluster_database-ID/TIME-NUMBER.db, readable only by root if the file system supports
-// modes, and deletes the previous file if it is damaged.
-//
-// # Retries
-//
-//   - Failed runs are retried after 1, 4, 16 and 64 minutes, except checks, repairs, verifications that found damage,
-//     and runs that met a damaged inode. A retry saves only the missing images, unless a backup's node restarted or
-//     changed.
-//   - If a node dies, another node completes the run, within five attempts in total. A backup may add an extra point.
-//   - A busy or offline volume is retried at least every 10 minutes.
-//
-// # Overdue backups
-//
-// A backup is overdue after the next run, but no sooner than an hour and no later than two days. A new image counts
-// from the last run before its creation. Manual backups to the same destination count, and damaged copies do not.
-// Exemptions follow renames. New exemptions and mappings affect alerts within five minutes.
+// The design is in appliance/docs/development/schedules.md.
 package schedule

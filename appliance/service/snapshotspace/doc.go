@@ -4,13 +4,4 @@
 // The space is counted as the disk blocks that a snapshot has and no image has. A sum of each snapshot's exclusive
 // bytes would miss the blocks that two snapshots share. A snapshot's owner follows from its name, so no record can
 // disagree.
-//
-// # Measurements
-//
-// A node measures one volume at a time; Ctrl-C, canceling the job or a coordinator change ends the measurement. Results
-// last until the coordinator changes, and the volume's total until a measured snapshot is deleted. Above 65,536
-// extents, blocks shared by copy offload may be overcounted.
-//
-// `snapshot delete` without --force waits for deleted files that are still being freed, and fails after a minute
-// without progress.
 package snapshotspace

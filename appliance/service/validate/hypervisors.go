@@ -63,7 +63,7 @@ func (ck *clusterChecker) hypervisors() {
 const installAdvice = "install the package lunar-hypervisor there"
 
 // minFailSeconds keeps a host from repeating a write on another path while the first node may still execute it.
-// design.md has the sum, under "Order of writes".
+// docs/development/write-order.md has the sum.
 const minFailSeconds = 5
 
 func multipathFindings(node string, h *hostFacts) (bad []api.Check) {

@@ -1,6 +1,8 @@
 // Package mux carries the redirected I/O of all volumes and images between two nodes on a few connections. Both ends
 // of a connection run on lanes, so a read or write needs no goroutine.
 //
+// The design is in appliance/docs/development/io-path.md.
+//
 // # Connections
 //
 // A node connects to its peer's NBD port, authenticates with TLS and sends a private option. If the peer does not know
@@ -39,10 +41,4 @@
 //	server.go, server_conn.go             the server's end of a connection
 //	served.go, server_request.go          its streams and their requests
 //	memory.go                             the server's budget and buffers
-//
-// # Placement
-//
-// A node has up to MaxLinks connections to each coordinating node, on different lanes. They open on demand and close
-// after an idle minute. A stream uses the lane of its first request if possible. Both ends send the requests or replies
-// of a batch together. After a reset, the requests of the connection's other images are sent again.
 package mux

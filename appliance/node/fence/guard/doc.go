@@ -17,22 +17,5 @@
 // proof.go in the guard. message.go, shared.go and grace.go connect the two. ask.go, line.go and network.go hold the
 // protocol between nodes.
 //
-// # Grace period
-//
-// The guard spares a daemon that has unmounted everything by its deadline. XFS begins no write after a shutdown, so a
-// daemon that has only XFS unmounts left gets UnmountGrace (grace.go), which a watchdog can cut short. ext4 writes
-// during its unmount and gets no grace period. Neither does a mount or a repair in progress.
-//
-// # After the daemon has ended
-//
-// The guard answers "ended" only when the daemon's last thread is gone, including io_uring workers, and waitIdle has
-// its three proofs for every device that the daemon had open. The in-flight counters alone would miss queued requests.
-// Until the devices are idle, the guard fails their multipath queues (queues.go), whether or not another node asks.
-//
-// The guard outlives the daemon for as long as a takeover could wait, which is at most about 15 minutes. A restarted
-// daemon waits up to 30 s for its predecessor's I/O.
-//
-// If the guard did not fail the multipath queues, a returning path would deliver their I/O. Another node can ask the
-// guard to end an incarnation early. The guard's proof does not cover a command that the SAN executes after the node's
-// initiator has abandoned the command.
+// The grace period and the guard's proof are explained in appliance/docs/development/failover.md.
 package guard

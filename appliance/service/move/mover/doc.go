@@ -23,23 +23,5 @@
 //   - arrive.go, metadata.go: from the last point to the swap
 //   - finish.go: after the swap, or instead of it
 //
-// # Space and cleanup
-//
-// A clone makes the hosts' writes allocate new blocks. On ext4, and when less than twice the reserve is free, a move
-// therefore reads the image itself, and starts over after a takeover.
-//
-// Until the swap, the copy is hidden under its new name, so that no backup mistakes it for the image. The old file is
-// deleted after the swap's transaction, and a snapshot once the destination lists it. A failed move deletes its copy
-// only while the source still has the image, because a restored database may not know of a swap. For the same reason,
-// the old file is marked as superseded right after the swap.
-//
-// An image that is open in /ClusterStorage is not moved, because the program could not follow it to its new path.
-//
-// An unthrottled move keeps up to 32 MiB in flight.
-//
-// # After the swap
-//
-// In the state finishing, hosts already use the destination, and only snapshots remain to be copied, in addition to the
-// two active moves. Canceling then requires --force. Canceling, a full destination or a late obstacle leaves uncopied
-// snapshots on the source.
+// The design is in appliance/docs/development/moves.md.
 package mover

@@ -22,16 +22,5 @@
 //   - release.go, promote.go, targets.go, test_clones.go: from images to a point, and back
 //   - manifest.go, stored.go, list.go, marks.go, files.go, open_files.go, recovered.go: what all of these use
 //
-// # Ordering
-//
-// A point's snapshots are made first, then its manifest, and last its entry in the replica's record. Renaming or
-// deleting an image affects only the next manifest.
-//
-// A new transfer takes the work files over by renaming their folder. The coordinator refuses the rename while any node
-// has one of the files open, so no late write reaches a later point. The work files record which point they equal, or
-// how far a transfer has come. Without a common point, or after seeding from a backup, the sites compare SHA-256 sums.
-//
-// No write is lost between two primaries. A release first moves the images out of their paths, which the coordinator
-// refuses while an image is open, and only then takes the final point. A promotion clones a point and replaces no file.
-// The clones share the point's blocks, so a failback sends only the differences.
+// The design is in appliance/docs/development/replication.md.
 package points

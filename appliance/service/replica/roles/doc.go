@@ -21,14 +21,5 @@
 //     primary, if the images do (reclaim.go);
 //   - a point that the record does not know is adopted, never deleted (survey.go).
 //
-// # Terms
-//
-// Each promotion begins a term, which forks from one point. The rule that a point without a descendant never expires
-// therefore keeps the newest point, the last writes of a former primary, and whatever followed the point that a
-// failover chose.
-//
-// A primary that meets another term that is not older is stale: it sends nothing and serves no new session. It serves
-// its unbroken sessions until their hosts log in at the other site, because a failover must not take the disks from
-// running hosts. A primary whose volume has lost its points, through a new disk or an old copy, is stale too, but
-// serves all hosts unless the other site takes over.
+// Terms and stale primaries are explained in appliance/docs/development/replication.md.
 package roles

@@ -17,10 +17,4 @@
 //   - After a stop or a cancellation, a node withdraws an image that it has written but not booted. Otherwise a later
 //     power cut would update the node by surprise.
 //   - Every wait has a limit, which each node measures on its own monotonic clock.
-//
-// # Order and waits
-//
-// Every node stores a copy of the bundle. The copies remain until the update finishes or another starts. After each
-// reboot, Lunar waits for SAN paths and host sessions, plus 30 seconds for path checkers, and for up to StepLimit until
-// the mirrors have resynced. Up-to-date nodes are skipped, and the node that received the bundle is last.
 package steps

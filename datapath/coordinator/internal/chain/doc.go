@@ -41,27 +41,5 @@
 //
 // The order of XFS's log makes each change of a chain's folder durable before any later change, so few need a commit.
 //
-// # Reasons and costs
-//
-// Under a reflink snapshot each first write moves its unit, so the image fragments, and every further snapshot has to
-// clone all extents. A chain avoids both costs:
-//
-//   - Taking a snapshot revokes write access and creates the stub, without reading any extents. Stubs are kept in
-//     StubFolder, so that no program mistakes a stub for an image.
-//   - A first write copies the old unit to the layer, commits the layer, and overwrites in place. Holes are recorded
-//     128 MiB at a time. EXTENDED COPY, and a large UNMAP or shrink, share their blocks with the layer instead.
-//   - Only the coordinator reads a snapshot. Other nodes are granted nothing of it.
-//   - Deleting a snapshot removes its stub. In the background, layers before the oldest point are dropped, and layers
-//     without a point between them are merged by cloning. A deleted image remains as long as its snapshots do, without
-//     the blocks that the layers replace.
-//   - A takeover does not depend on the size of the layers (FirstLayerWins). The new coordinator saves each unit again,
-//     and a merge frees these duplicates once the layer is complete.
-//   - A clone, revert or conversion clones the image and puts the saved blocks back. The result shares blocks by
-//     reflinks, so first writes fragment both files while the sharing lasts.
-//
-// A layer needs as much metadata as the same change would add to an image with a reflink snapshot. A Writer needs one
-// bit for each unit near a write, at most 2 MiB per TiB with the default unit.
-//
-// Lunar's own changes preserve the image's times or record the new times, so a different time means that another program
-// has been at work (Sealed). A write to the device goes unnoticed, and so does a change after a crash during Unsealed.
+// The design and its costs are in appliance/docs/development/snapshots.md.
 package chain
