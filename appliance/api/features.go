@@ -117,6 +117,9 @@ const (
 	// FeatureMachineManagement means that a node relays requests to its machine agent.
 	FeatureMachineManagement = "machine-management"
 
+	// FeatureDatabaseFormat5 means that the node writes records in format 5 of the cluster database.
+	FeatureDatabaseFormat5 = "database-format-5"
+
 	// FeatureAttachments means the routes of an image's attachment, and their list per volume.
 	FeatureAttachments = "attachments"
 	// FeatureGrowOnly means ChangeImage.GrowOnly.
@@ -147,6 +150,7 @@ var baseFeatures = []string{
 
 // abilities has the other features of this build. Each text completes "the node cannot".
 var abilities = map[string]string{
+	FeatureDatabaseFormat5: "write format 5 of the cluster database",
 	FeatureRecoveredImages: "list or put back recovered images",
 	FeatureUnverified:      "use an unverified snapshot",
 }

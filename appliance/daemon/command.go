@@ -182,6 +182,9 @@ func run(c config.Config, log *slog.Logger) error {
 	case <-stop:
 	case <-d.stopper.requested:
 	}
+	if failure := d.stopper.failure.Load(); failure != nil {
+		return errors.Join(*failure, d.Close(ctx))
+	}
 	return d.Close(ctx)
 }
 

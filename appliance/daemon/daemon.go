@@ -104,7 +104,8 @@ func openUntil(ctx context.Context, c config.Config, log *slog.Logger, stop <-ch
 		name string
 		open func(context.Context) error
 	}{
-		{"cluster database", start.openDatabase}, {"io_uring engine", d.openEngine}, {"iSCSI server", d.openFront},
+		{"cluster database", start.openDatabase}, {"database format", d.migrateDatabase},
+		{"io_uring engine", d.openEngine}, {"iSCSI server", d.openFront},
 		{"sockets", d.openSockets}, {"browser setup", d.openWebSetup},
 		{"cluster", d.openMembership}, {"exports", d.openExports}, {"control API", d.openAPI},
 	} {

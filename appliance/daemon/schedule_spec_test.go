@@ -71,15 +71,13 @@ func TestScheduleKeepsItsStoredCounts(t *testing.T) {
 			return nil
 		})
 		must(t, err)
-		r.Keep = keep
-		b.addHourly(r, "Volume1") // a repeated command changes nothing
+		must(t, b.daemon.migrateDatabase(ctx))
 		for range 3 {
 			_, err = b.client.RunSchedule(ctx, r.Name)
 			must(t, err)
 		}
 		s, err := b.client.ChangeSchedule(ctx, r.Name, api.ChangeSchedule{NoHooks: new(true)})
-		if err != nil || s.Keep != keep || !strings.Contains(strings.Join(s.Warnings, ""), "as '2 daily'") ||
-			strings.Contains(s.Keeps, "every copy") {
+		if err != nil || s.Keep != "2 daily" || strings.Contains(s.Keeps, "every copy") {
 			t.Errorf("%+v, %v", s, err)
 		}
 		s, err = b.client.ChangeSchedule(ctx, r.Name, api.ChangeSchedule{Keep: &keep})

@@ -15,13 +15,20 @@ import (
 // start a lunard that merely exits again at the next connection of a host.
 type selfStopper struct {
 	packaged  bool
-	requested chan struct{} // closed when a lunard outside that unit is to stop
+	requested chan struct{} // closed after a failure, or when a lunard outside that unit is to stop
 	once      sync.Once
-	ordered   atomic.Bool // the whole cluster stops
+	failure   atomic.Pointer[error] // why the daemon cannot go on
+	ordered   atomic.Bool           // the whole cluster stops
 }
 
 func newSelfStopper() *selfStopper {
 	return &selfStopper{packaged: os.Getenv(volumeUnitEnv) != "", requested: make(chan struct{})}
+}
+
+// fail makes the daemon stop in order, and then exit with err.
+func (s *selfStopper) fail(err error) {
+	s.failure.Store(&err)
+	s.once.Do(func() { close(s.requested) })
 }
 
 // CheckStop implements clusterops.Stopper.

@@ -50,6 +50,8 @@ func (d *Daemon) startMembershipTasks(ctx context.Context, m *lease.Membership) 
 	repeat("elections", func() error {
 		return m.Elections.Run(ctx, p.failover.ElectionCallbacks(m)) //nolint:contextcheck // their work outlives Run
 	})
+	repeat("database format", func() error { return d.watchFormat(ctx) })
+	repeat("migration", func() error { return d.finishMigration(ctx) })
 	repeat("configuration", func() error { return d.db.WatchExports(ctx, p.reconciler.RecordsChanged) })
 	repeat("setups", func() error { return d.db.WatchSetups(ctx, p.carrier.Changed) })
 	repeat("moves", func() error { return d.db.MoveStore().Watch(ctx, p.mover.Changed) })

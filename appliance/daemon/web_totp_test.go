@@ -35,11 +35,6 @@ func TestTOTP(t *testing.T) {
 	_, err = b.client.InitCluster(ctx)
 	must(t, err)
 
-	stored, err := b.daemon.db.WebUser(ctx, "ada")
-	must(t, err)
-	if ok, _ := web.Verify(stored.Hash, password); ok { // what release 0.7 does
-		t.Error("a node without TOTP accepts the password alone")
-	}
 	next := totp.Code(secret, step+1)
 	if admits(password, "") || admits(password, totp.Code(secret, step)) || admits("wrong password", next) {
 		t.Error("signed in without a code, with a used code, or with a wrong password")

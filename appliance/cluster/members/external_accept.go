@@ -53,6 +53,9 @@ func (mgr *Manager) accept(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if _, err := mgr.KV.StoredFormat(ctx); err != nil {
+		return err
+	}
 	if err := elections.CheckNoneRunning(ctx, mgr.KV); err != nil {
 		return err
 	}

@@ -106,8 +106,8 @@ func newManager(ctx context.Context, o Options) *Manager {
 
 // Open starts the database, or reconnects to the node's cluster, and waits until it serves. It
 // returns ErrDamaged for invalid files, ErrLocked if the state directory is in use,
-// ErrUnavailable without a quorum or an answer from an external etcd, and ErrEvicted if the cluster
-// has evicted this node.
+// ErrUnavailable without a quorum or an answer from an external etcd, ErrEvicted if the cluster
+// has evicted this node, and ErrNewerFormat for the database of a newer release.
 func Open(ctx context.Context, o Options) (_ *Manager, err error) {
 	if err := o.Validate(); err != nil {
 		return nil, err
@@ -161,7 +161,11 @@ func (mgr *Manager) open(ctx context.Context) error {
 	defer cancel()
 	for { // a read that was lost in an election, or before the leader has dialled again, says nothing about this node
 		err := mgr.Engine.Ping(starting)
-		if !errors.Is(err, rpctypes.ErrTimeout) || starting.Err() != nil {
+		if err == nil {
+			_, err = mgr.KV.StoredFormat(starting)
+		}
+		lost := errors.Is(err, rpctypes.ErrTimeout) || errors.Is(err, context.DeadlineExceeded)
+		if !lost || starting.Err() != nil {
 			return err
 		}
 	}

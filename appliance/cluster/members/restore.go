@@ -44,8 +44,8 @@ type RestoreOptions struct {
 // this node is the only member, with volumes, targets, reservations and secrets as saved, but no
 // attached hosts. The replaced database is kept under another name.
 //
-// It returns ErrLocked if a lunard runs, ErrDamaged for a damaged file, and ErrExists if it would
-// replace another cluster's database without Force.
+// It returns ErrLocked if a lunard runs, ErrDamaged for a damaged file, ErrNewerFormat for a file of a newer
+// release, and ErrExists if it would replace another cluster's database without Force.
 func Restore(ctx context.Context, o RestoreOptions) (SaveInfo, error) {
 	saved, err := restore(ctx, &o)
 	if err != nil {
@@ -67,6 +67,9 @@ func restore(ctx context.Context, o *RestoreOptions) (SaveInfo, error) {
 	defer func() { _ = os.Remove(body) }()
 	head, size, err := unpack(o.File, body)
 	if err != nil {
+		return SaveInfo{}, err
+	}
+	if err := store.CheckFormat(head.Format); err != nil {
 		return SaveInfo{}, err
 	}
 	if err := o.checkReplace(head); err != nil {

@@ -40,8 +40,9 @@ type saveHeader struct {
 	Node     string        `json:"node"`
 	Time     time.Time     `json:"time"`
 	Revision int64         `json:"revision"`
-	Size     int64         `json:"size"`   // of the database
-	Secret   []byte        `json:"secret"` // the key of sealed secrets, the CA's key among them
+	Size     int64         `json:"size"`             // of the database
+	Format   int           `json:"format,omitempty"` // of the database; releases up to 0.8 omit it
+	Secret   []byte        `json:"secret"`           // the key of sealed secrets, the CA's key among them
 }
 
 // SaveInfo describes a saved file.
@@ -131,6 +132,10 @@ func (eng *Engine) snapshot(ctx context.Context, file *os.File, head *saveHeader
 	head.Size, err = io.Copy(file, stream)
 	if err = errors.Join(err, stream.Close()); err != nil {
 		return store.Unavailable(err)
+	}
+	// The number never falls, so it is at least that in the snapshot.
+	if head.Format, err = eng.kv.StoredFormat(ctx); err != nil {
+		return err
 	}
 	_, err = file.Seek(0, io.SeekStart)
 	return err

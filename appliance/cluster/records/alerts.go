@@ -19,7 +19,7 @@ type RaisedAlert struct {
 	About  string `json:"about"`
 	Text   string `json:"text"`
 	Advice string `json:"advice,omitempty"`
-	Kind   string `json:"kind,omitempty"` // empty if its node names no kinds
+	Kind   string `json:"kind,omitempty"`
 }
 
 // AlertStore reads and writes the records of package alerts.

@@ -7,8 +7,6 @@ import (
 	"sync"
 	"testing"
 
-	clientv3 "go.etcd.io/etcd/client/v3"
-
 	"lunar/appliance/cluster/etcdtest"
 	"lunar/appliance/cluster/store"
 )
@@ -210,27 +208,20 @@ func TestEventsAreTrimmed(t *testing.T) {
 	}
 }
 
-// A volume that returns skips an epoch, also if a release that keeps no history has ejected it.
+// A volume that returns skips an epoch. Package migrations tests one that was ejected without a history.
 func TestEpochOfAVolumeThatReturns(t *testing.T) {
 	t.Parallel()
 	db, ctx := NewCatalog(etcdtest.Start(t)), t.Context()
 	v, err := db.AddVolume(ctx, Volume{Name: "V", WWID: "w"})
 	must(t, err)
-	for _, eject := range []func() error{
-		func() error { return db.RemoveVolume(ctx, v.ID) },
-		func() error {
-			_, err := db.kv.Commit(ctx, nil, clientv3.OpDelete(store.VolumeKeys+v.ID),
-				clientv3.OpDelete(store.VolumeNameKeys+"V"), clientv3.OpDelete(store.WWIDKeys+"w"))
-			return err
-		},
-	} {
+	for range 2 {
 		for range 3 {
 			v, err = db.UpdateVolume(ctx, v.ID, func(v *Volume) error { v.Epoch++; return nil })
 			must(t, err)
 		}
 		_, err = db.AddVolume(ctx, Volume{ID: v.ID, Name: "Clone", WWID: "x"})
 		wantErr(t, err, store.ErrExists)
-		must(t, eject())
+		must(t, db.RemoveVolume(ctx, v.ID))
 		back, err := db.AddVolume(ctx, Volume{ID: v.ID, Name: "V", WWID: "w"})
 		if err != nil || back.Epoch <= v.Epoch {
 			t.Fatalf("epoch %d after %d, %v", back.Epoch, v.Epoch, err)

@@ -26,7 +26,7 @@ const (
 // It has a key of its own, which older releases leave alone.
 type VolumeHistory struct {
 	Last    Volume    `json:"last"`              // the record when the history was written
-	Ejected time.Time `json:"ejected,omitzero"`  // zero also if an older release has ejected it
+	Ejected time.Time `json:"ejected,omitzero"`  // zero while the cluster has the volume
 	Retired []string  `json:"retired,omitempty"` // the WWIDs of its replaced LUNs
 
 	Written []string `json:"written,omitempty"` // hashes of the last setups stored on its disk
@@ -92,22 +92,15 @@ func (c *Catalog) UpdateVolumeHistory(ctx context.Context, id string, change fun
 }
 
 // resume gives a volume that returns its settings, and an epoch beyond all that it has had.
-func (c *Catalog) resume(ctx context.Context, v *Volume, h *store.Record[VolumeHistory]) error {
-	last := &h.Value.Last
-	if !h.Value.Ejected.IsZero() {
-		v.Epoch = max(v.Epoch, last.Epoch+epochGap)
-		v.VolumeSettings = last.VolumeSettings
-		v.Images, v.FolderLimits = last.Images, last.FolderLimits
-		v.Redirected = last.Redirected
-		v.UnfinishedBackups = last.UnfinishedBackups
-		v.DamageFound = last.DamageFound
-		v.Repaired = last.Repaired
-		return nil
-	}
-	// An older release has ejected it. Each term since the history was written took a revision.
-	_, now, err := store.List[struct{}](ctx, c.kv, store.VolumeKeys)
-	v.Epoch = max(v.Epoch, last.Epoch+uint64(max(0, now-h.Revision))+epochGap)
-	return err
+func (h *VolumeHistory) resume(v *Volume) {
+	last := &h.Last
+	v.Epoch = max(v.Epoch, last.Epoch+epochGap)
+	v.VolumeSettings = last.VolumeSettings
+	v.Images, v.FolderLimits = last.Images, last.FolderLimits
+	v.Redirected = last.Redirected
+	v.UnfinishedBackups = last.UnfinishedBackups
+	v.DamageFound = last.DamageFound
+	v.Repaired = last.Repaired
 }
 
 // RaiseHistoryEpochs adds to the epoch in each history, and keeps their order.

@@ -81,11 +81,11 @@ func (c *Catalog) addVolume(ctx context.Context, v Volume, m *Mirror) (Volume, e
 			return false, err
 		}
 		h, err := c.storedHistory(ctx, v.ID)
-		if err == nil && h.Revision != 0 {
-			err = c.resume(ctx, &v, &h)
-		}
 		if err != nil {
 			return false, err
+		}
+		if h.Revision != 0 {
+			h.Value.resume(&v)
 		}
 		h.Value.Last, h.Value.Ejected = v, time.Time{}
 		record, err := store.PutOp(key, &v)

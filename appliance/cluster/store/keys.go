@@ -78,6 +78,9 @@ const (
 	AckActiveKeys = AckLeaseKeys + "active/" // node → true; has the session's lease
 )
 
+// FormatKey holds the format number of the database. Releases up to 0.8 neither write nor read it.
+const FormatKey = Root + "format"
+
 // HostsKey holds records.HostDirectory.
 const HostsKey = Root + "hosts"
 

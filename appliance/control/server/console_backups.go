@@ -114,6 +114,6 @@ func givenOr[T any](given *T, otherwise T) T {
 // keepsAsMuch is true of a given retention that cannot be read, which the schedule then refuses with the cause.
 func keepsAsMuch(given, stored string) bool {
 	next, err := retention.Parse(given)
-	was, storedErr := retention.ParseStored(stored)
+	was, storedErr := retention.Parse(stored)
 	return err != nil || storedErr == nil && next.Covers(was)
 }

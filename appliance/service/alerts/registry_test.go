@@ -9,12 +9,14 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/etcdtest"
 	"lunar/appliance/cluster/records"
+	"lunar/appliance/service/migrations"
 	"lunar/appliance/service/problemkind"
 )
 
 // A stored problem has a kind and a page, also if a released node has raised it.
 func TestStoredProblemsHaveKinds(t *testing.T) {
-	ctx, alerts := t.Context(), records.NewCatalog(etcdtest.Start(t)).AlertStore()
+	ctx, kv := t.Context(), etcdtest.Start(t)
+	alerts := records.NewCatalog(kv).AlertStore()
 	released := problemkind.AutoGrowFailed.Newf(problemkind.Subject{Name: "V", ID: "01"}, "no room")
 	if err := alerts.Raise(ctx, records.RaisedAlert{
 		Key: "auto-grow/01", Health: "warning", About: "V", Text: "no room", Advice: released.Advice,
@@ -26,6 +28,9 @@ func TestStoredProblemsHaveKinds(t *testing.T) {
 	registry := NewRegistry(slog.New(slog.DiscardHandler), alerts)
 	registry.Raise(ctx, raised)
 	registry.flush(ctx)
+	if _, err := migrations.Run(ctx, kv, 4, slog.New(slog.DiscardHandler)); err != nil {
+		t.Fatal(err)
+	}
 	got, err := (&Service{store: alerts}).StoredProblems(ctx)
 	if want := []api.Problem{released, raised}; err != nil || !slices.Equal(got, want) {
 		t.Errorf("%+v, %v, want %+v", got, err, want)

@@ -111,13 +111,7 @@ func (s *Service) readJournal(ctx context.Context) (j *alertJournal, revision in
 		return nil, 0, err
 	}
 	j = &alertJournal{}
-	err = json.Unmarshal(data, j)
-	for _, alerts := range [][]api.Alert{j.Active, j.Changes} { // a sender of an earlier release drops kind and page
-		for i := range alerts {
-			alerts[i].Problem = problemkind.Complete(alerts[i].Problem)
-		}
-	}
-	return j, revision, err
+	return j, revision, json.Unmarshal(data, j)
 }
 
 // encode returns the JSON of one of this package's values, which all have one.

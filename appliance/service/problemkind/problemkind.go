@@ -54,35 +54,45 @@ func (k *Kind) Newf(s Subject, format string, args ...any) api.Problem {
 	}
 }
 
-// Complete adds the kind, page and impact that a problem from the database or from another node may lack. A
-// problem that fits no row gets the cluster's page.
+// Complete adds the page and impact of a problem's kind. A kind of a newer release gets those of the row with its key,
+// or else the cluster's page.
 func Complete(p api.Problem) api.Problem {
 	if k := kindOf(p); k != nil {
-		p.Kind, p.Page = cmp.Or(p.Kind, k.name), cmp.Or(p.Page, k.page)
+		p.Page = cmp.Or(p.Page, k.page)
 		p.Impact = cmp.Or(p.Impact, impacts[k])
 	}
 	p.Page = cmp.Or(p.Page, api.PageCluster)
 	return p
 }
 
-// kindOf returns the row that p names, or else one with its key, or nil. Among the rows that share a
-// key it prefers that with p's advice, and then that with its health.
-func kindOf(p api.Problem) (found *Kind) {
-	if i := slices.IndexFunc(table, func(k *Kind) bool { return k.name == p.Kind }); i >= 0 {
-		return table[i]
+// kindOf returns the row that p names, or else the first with its key, or nil.
+func kindOf(p api.Problem) *Kind {
+	i := slices.IndexFunc(table, func(k *Kind) bool { return k.name == p.Kind })
+	if i < 0 {
+		i = slices.IndexFunc(table, func(k *Kind) bool { _, ok := k.subjectOf(p.Key); return ok })
 	}
+	if i < 0 {
+		return nil
+	}
+	return table[i]
+}
+
+// Recognize returns the kind of a problem that was stored without one, or "". It is for package migrations. Among the
+// rows that share a key it prefers that with p's advice, and then that with its health.
+func Recognize(p api.Problem) string {
+	var found Kind
 	advised := false
 	for _, k := range table {
 		s, ok := k.subjectOf(p.Key)
 		switch {
 		case !ok:
 		case p.Advice != "" && s.expand(k.advice) == p.Advice && (!advised || k.health == p.Health):
-			found, advised = k, true
-		case found == nil, !advised && found.health != p.Health && k.health == p.Health:
-			found = k
+			found, advised = *k, true
+		case found.name == "", !advised && found.health != p.Health && k.health == p.Health:
+			found = *k
 		}
 	}
-	return found
+	return found.name
 }
 
 // subjectOf reverses Key. A key has at most one placeholder, or ends with "/{id}" after one.

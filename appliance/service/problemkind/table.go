@@ -22,7 +22,7 @@ const (
 // DefaultAdvice is what an alert advises if its problem has no advice.
 const DefaultAdvice = "`lunarctl status` shows the current state, and `lunarctl log` shows the events that led to it"
 
-// Advice that several kinds share. The advice for schedule/{name} must keep its wording: kindOf tells the stored
+// Advice that several kinds share. The advice for schedule/{name} must keep its wording: Recognize tells the stored
 // problems of released nodes apart by their advice.
 const (
 	readVolumeLog = "`lunarctl log --volume {name}` shows what happened"

@@ -55,7 +55,7 @@ func (a *taskAttempt) saved(ctx context.Context, paths []string) ([]string, erro
 
 // backup writes a point of the images that the run has not saved yet.
 func (a *taskAttempt) backup(ctx context.Context, paths []string) error {
-	policy, err := retention.ParseStored(a.s.Keep)
+	policy, err := retention.Parse(a.s.Keep)
 	if err != nil {
 		return err
 	}

@@ -118,21 +118,6 @@ func TestAgesOfManyImagesAreBounded(t *testing.T) {
 	}
 }
 
-// Release 5f3984c leaves a schedule alone whose times it cannot read.
-func TestFirstReleaseCannotReadTimesOfLaterTask(t *testing.T) {
-	for task, readable := range map[string]bool{api.TaskBackup: true, api.TaskVerify: false} {
-		stored, err := json.Marshal(records.Schedule{Task: task, When: "02:30"})
-		must(0, err)
-		var old struct{ When string }
-		var now records.Schedule
-		must(0, json.Unmarshal(stored, &old))
-		must(0, json.Unmarshal(stored, &now))
-		if _, err := parseByLibrary(old.When); (err == nil) != readable || now.When != "02:30" {
-			t.Errorf("%s: %v", stored, err)
-		}
-	}
-}
-
 func FuzzBackupAges(f *testing.F) {
 	f.Add([]byte(`{"listed":1767580200,"seen":1,"groups":[{"t":1767580200,"ok":true,"i":[1,2]}]}`))
 	f.Add(fmt.Appendf(nil, `{"groups":[{"t":-9223372036854775808,"i":[%d]}]}`, imageKey("a")))

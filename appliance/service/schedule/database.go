@@ -48,7 +48,7 @@ func (a *taskAttempt) saveDatabase(ctx context.Context) error {
 	if err := checkDatabaseSpec(a.s); err != nil { // an older node may have dropped Encrypt from the record
 		return err
 	}
-	policy, err := retention.ParseStored(a.s.Keep)
+	policy, err := retention.Parse(a.s.Keep)
 	if err != nil {
 		return err
 	}

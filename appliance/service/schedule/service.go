@@ -140,9 +140,9 @@ func (svc *Service) describe(s *records.Schedule) api.Schedule {
 		ScheduleSpec: SpecOf(s, volume),
 		Volume:       volume, State: api.ScheduleIdle, Owner: s.Owner.Node,
 		Current: describeRun(&s.Current), Last: describeRun(&s.Last), LastOK: s.LastOK,
-		Warnings: append(calendarWarnings(s), keepWarnings(s)...),
+		Warnings: calendarWarnings(s),
 	}
-	if policy, err := retention.ParseStored(s.Keep); err == nil && makesCopies(s.Task) {
+	if policy, err := retention.Parse(s.Keep); err == nil && makesCopies(s.Task) {
 		out.Keeps = policy.Describe()
 	}
 	switch {
@@ -181,9 +181,7 @@ func (svc *Service) CreateSchedule(ctx context.Context, r api.ScheduleSpec) (api
 	spec := svc.describe(&s).ScheduleSpec
 	equal := func() (api.Schedule, bool) {
 		old, err := svc.Schedule(ctx, s.Name)
-		found := old.ScheduleSpec
-		found.Keep = storedKeep(found.Keep) // the same command may have made it in an earlier release
-		return old, err == nil && reflect.DeepEqual(found, spec)
+		return old, err == nil && reflect.DeepEqual(old.ScheduleSpec, spec)
 	}
 	if old, ok := equal(); ok && sourcesErr == nil {
 		return old, nil

@@ -3,7 +3,6 @@ package schedule
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"path"
 	"regexp"
 	"slices"
@@ -139,22 +138,12 @@ func (svc *Service) checkNode(name string) error {
 	return api.Errorf(api.NotFound, "there is no node %q in the cluster", name).WithHint("`lunarctl node list` shows the nodes")
 }
 
-// storedKeep returns a retention that a user gives in the form for retention.ParseStored.
+// storedKeep spells out the age in a retention. In a record, words such as "2 weeks" are an old form of a count.
 func storedKeep(given string) string {
 	if policy, _ := retention.Parse(given); policy.WithinHours > 0 { // checkSpec reports the error
 		return policy.String()
 	}
 	return given
-}
-
-// keepWarnings tells of a stored retention that looks like an age, and is none.
-func keepWarnings(s *records.Schedule) []string {
-	stored, _ := retention.ParseStored(s.Keep)
-	if anew, _ := retention.Parse(s.Keep); anew == stored {
-		return nil
-	}
-	return []string{fmt.Sprintf("its retention is from an earlier release, and is read as '%s', not as an age; "+
-		"to keep every copy up to that age: lunarctl schedule set %s --keep '%s'", stored, s.Name, s.Keep)}
 }
 
 // checkFormats refuses compression and encryption for another task than a backup.

@@ -292,7 +292,7 @@ func (a *taskAttempt) maybeRecovered(ctx context.Context, series snapshotSeries)
 
 // prune deletes the expired snapshots. Those in use stay for a later run.
 func (a *taskAttempt) prune(ctx context.Context) error {
-	policy, err := retention.ParseStored(a.s.Keep)
+	policy, err := retention.Parse(a.s.Keep)
 	if err != nil {
 		return err
 	}

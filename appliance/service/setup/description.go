@@ -15,6 +15,7 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/export"
+	"lunar/appliance/service/migrations"
 	"lunar/appliance/service/snapshot/hook"
 	"lunar/datapath/protocol"
 	"lunar/iscsi"
@@ -58,7 +59,7 @@ type Description struct {
 	Images    []Image                 `json:"images,omitempty"` // sorted by path
 	Targets   []Target                `json:"targets,omitempty"`
 	Hooks     map[string]records.Hook `json:"hooks,omitempty"`     // by the image's path
-	Schedules []records.Schedule      `json:"schedules,omitempty"` // without their volume and their runs
+	Schedules ScheduleList            `json:"schedules,omitempty"` // without their volume and their runs
 
 	// Forwards has, by path, the volumes that Kubernetes volumes have left. It comes with Targets.
 	Forwards map[string][]records.FormerVolume `json:"forwards,omitempty"`
@@ -76,6 +77,18 @@ type Description struct {
 	PartlyRead []string `json:"partlyRead,omitempty"`
 	// Searched says that a disk with copies which is in none of these lists is deleted.
 	Searched bool `json:"searched,omitempty"`
+}
+
+// ScheduleList is a list of schedules that any release may have written.
+type ScheduleList []records.Schedule
+
+// UnmarshalJSON implements json.Unmarshaler. It returns the schedules in their current form.
+func (l *ScheduleList) UnmarshalJSON(data []byte) error {
+	err := json.Unmarshal(data, (*[]records.Schedule)(l))
+	for i := range *l {
+		migrations.Schedule(&(*l)[i])
+	}
+	return err
 }
 
 // DepartedDisk is a disk that has moved to another volume.

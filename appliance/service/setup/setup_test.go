@@ -121,3 +121,21 @@ func TestNameOfATakenSchedule(t *testing.T) {
 		}
 	}
 }
+
+// Backups and volumes keep their setups in the form of the release that wrote them.
+func TestSchedulesOfOlderSetupsAreConverted(t *testing.T) {
+	const stored = `{"version":1,"volume":"v","schedules":[{"when":"needs a later release: 02:30","keep":"2 weeks"}]}`
+	inBackup, err := Decode([]byte(stored))
+	if err != nil {
+		t.Fatal(err)
+	}
+	onDisk, err := decodeDiskSetup([]byte(stored))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, s := range []records.Schedule{inBackup.Schedules[0], onDisk.Schedules[0]} {
+		if s.When != "02:30" || s.Keep != "2 weekly" {
+			t.Errorf("%+v", s)
+		}
+	}
+}

@@ -124,7 +124,7 @@ var endToEndParts = []Part{
 			"service/expiry service/hostpaths service/machines service/sanpaths service/stats " +
 			"service/fencedevices service/sanconnect service/problemkind service/volumeops"},
 	{Name: "e2e-upgrade", Tier: Selected, Seconds: 110, Jobs: 4, Tests: "e2e/upgrade", Needs: "releases",
-		About: "api cluster/records cluster/store node/peers datapath/wire"},
+		About: "api cluster/records cluster/store node/peers datapath/wire service/migrations"},
 	{Name: "e2e-proxmox", Tier: Selected, Seconds: 35, Jobs: 4, Tests: "e2e/proxmox", Needs: "releases",
 		About: "integrations/proxmox api"},
 	// Most of these tests skip. The runner checks that the suite which each skip names includes the test.

@@ -251,8 +251,8 @@ func (w *Service) WebUser(ctx context.Context, name string) (web.User, error) {
 		return web.User{}, web.ErrNoUser
 	}
 	// The revision would not do as the version, because each TOTP code changes it.
-	version := strconv.FormatInt(u.Changed.UnixNano(), 10) + u.PasswordHash()
-	return web.User{Name: u.Name, Role: u.Role, Hash: u.PasswordHash(), Version: version, TOTP: u.HasTOTP()}, err
+	version := strconv.FormatInt(u.Changed.UnixNano(), 10) + u.Hash
+	return web.User{Name: u.Name, Role: u.Role, Hash: u.Hash, Version: version, TOTP: u.HasTOTP()}, err
 }
 
 // WebUsers implements server.Web.

@@ -95,13 +95,13 @@ func TestDescribe(t *testing.T) {
 	}
 }
 
-func TestParseStored(t *testing.T) {
+func TestParseAsCounts(t *testing.T) {
 	for text, want := range map[string]Policy{
 		"24 hours, 7 days, 12 months":    {Hourly: 24, Daily: 7, Monthly: 12},
 		"keep-week=2":                    {Weekly: 2},
 		mustParse(t, "2 weeks").String(): {Weekly: 2, WithinHours: 14 * 24},
 	} {
-		if got, err := ParseStored(text); err != nil || got != want {
+		if got, err := ParseAsCounts(text); err != nil || got != want {
 			t.Errorf("%s: %v, %v", text, got, err)
 		}
 	}

@@ -68,9 +68,8 @@ func Parse(text string) (Policy, error) {
 	return p, err
 }
 
-// ParseStored is Parse for a schedule's record. There "2 weeks" is only "2 weekly", as for release 5f3984c,
-// which has stored it. An age must be stored as String writes it, which that release refuses.
-func ParseStored(text string) (Policy, error) {
+// ParseAsCounts is Parse for package migrations. It reads "2 weeks" as "2 weekly" only, as release 5f3984c did.
+func ParseAsCounts(text string) (Policy, error) {
 	p, _, err := parse(text)
 	return p, err
 }

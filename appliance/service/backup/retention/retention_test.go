@@ -105,7 +105,7 @@ func FuzzParse(f *testing.F) {
 		if err != nil {
 			return
 		}
-		if stored, err := ParseStored(p.String()); err != nil || stored != p {
+		if stored, err := ParseAsCounts(p.String()); err != nil || stored != p {
 			t.Fatalf("%q is %v, which is stored as %v, %v", text, p, stored, err)
 		}
 		if again, err := Parse(p.String()); err != nil || again != p {
