@@ -249,3 +249,26 @@ func TestVolumeWithoutChainsIsMarked(t *testing.T) {
 		t.Error("the volume has no marker")
 	}
 }
+
+// A layer has stayed in lost+found after a read error, or under release 0.8, and the image has a new chain by now.
+func TestChainRefusesALayerOfAnEarlierChain(t *testing.T) {
+	t.Parallel()
+	v := newChainVolume(t)
+	a := v.filledImage(t, pattern(mib, 1))
+	v.takeSnapshot(t, "old", "a")
+	a.write(t, pattern(mib, 2), 0)
+	v.detach(t, a)
+	layer := v.chainFiles(t, "layer-*")[0]
+	v.inRoot(t, func(root string) error {
+		mustSucceed(t, os.Mkdir(root+"/lost+found", 0o700))
+		return os.Rename(root+layer, root+"/lost+found/7")
+	})
+	v.dropSnapshot(t, "old")
+	v.takeSnapshot(t, "new", "a")
+	v.inRoot(t, func(root string) error { return os.Remove(root + "/.lunar/repair-marker") })
+	v.nextTerm(t)
+	v.wantSnapshot(t, "new", pattern(mib, 2))
+	v.repairByHand(t, nil)
+	v.wantSnapshot(t, "new", pattern(mib, 2))
+	v.wantRecovered(t, nil)
+}

@@ -94,7 +94,24 @@ func (ss *SnapshotStore) restore(e lostEntry) error {
 		}
 		return ss.restoreUnderNewName(e.at, image)
 	}
+	stale, err := chain.IsStaleLayer(ss.fs, e.origin)
+	if err != nil {
+		return err
+	}
+	if stale {
+		return ss.leaveForGood(e)
+	}
 	return ss.moveBack(e.at, e.origin)
+}
+
+// leaveForGood gives an entry an origin to which nothing returns, and which no recovered image has.
+func (ss *SnapshotStore) leaveForGood(e lostEntry) error {
+	f, err := ss.fs.Open(e.at, unix.O_PATH, 0)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = f.Close() }()
+	return filesystem.SetOrigin(f, path.Join(StagingFolder, e.origin))
 }
 
 // restoreUnderNewName makes a snapshot of the stubs that are still at from. They keep their layers, and could otherwise

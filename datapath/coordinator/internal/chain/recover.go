@@ -289,3 +289,40 @@ func (ch *chain) describeOlderFiles() error {
 		return err
 	})
 }
+
+// IsStaleLayer reports whether origin is that of a layer that must not return from lost+found. A good point of a chain
+// that has been validated since the repair has all its layers. If it would read this one, the chain has lost its record
+// and used the numbers again, and the point would get the data of an earlier time.
+func IsStaleLayer(fs *filesystem.Mount, origin string) (bool, error) {
+	folder := path.Dir(origin)
+	l, isLayer := parseLayerName(path.Base(origin))
+	if !isLayer || path.Dir(folder) != Folder {
+		return false, nil
+	}
+	repaired, err := fs.RepairedSince(path.Join(folder, markerName))
+	if repaired || isAbsent(err) {
+		return false, nil
+	}
+	if err != nil {
+		return false, err
+	}
+	names, err := fs.Names(folder)
+	if err != nil {
+		return false, err
+	}
+	for _, name := range names {
+		if number, _, isPoint := parsePointName(name); !isPoint || number > l.last {
+			continue
+		}
+		stub, err := fs.Open(path.Join(folder, name), unix.O_PATH, 0)
+		if err != nil {
+			return false, err
+		}
+		damage, err := attribute(stub, damageAttribute)
+		_ = stub.Close()
+		if damage == "" {
+			return err == nil, err
+		}
+	}
+	return false, nil
+}
