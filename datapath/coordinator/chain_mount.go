@@ -108,6 +108,7 @@ func (c *Coordinator) openChains() error {
 		}
 		restoreErr = errors.Join(restoreErr, c.chains.RelinkStubs(catalog.StubFolders()...))
 	}
+	_ = c.snapshots.CarrySeals(previous.knownEpoch(), c.opts.Epoch) // they count in this term all the same
 	if err := c.claimVolume(previous, e.voidsDigests()); err != nil {
 		return err
 	}

@@ -7,6 +7,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"lunar/datapath/device"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
@@ -198,4 +199,17 @@ func (c *Coordinator) OriginOf(p string) (string, error) {
 	}
 	defer f.Close()
 	return filesystem.Origin(f)
+}
+
+// ClaimAndCrash is an Open that loses power once it has recorded its term on the volume.
+func ClaimAndCrash(ctx context.Context, dev *device.Device, o Options) error {
+	m, err := filesystem.Open(dev, o.Twin)
+	if err != nil {
+		return err
+	}
+	c := newCoordinator(dev, m, o.withDefaults())
+	if err := c.openChains(); err != nil {
+		return errors.Join(err, c.Close(ctx))
+	}
+	return errors.Join(c.Shutdown(), c.Handover(ctx))
 }

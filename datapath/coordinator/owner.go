@@ -49,6 +49,14 @@ func (o volumeOwner) String() string {
 	return fmt.Sprintf("%s %d %s %s", cmp.Or(o.cluster, noCluster), o.epoch, o.token, o.generation) + tokenAdvice
 }
 
+// knownEpoch returns the epoch of the last term, or 0 if no cluster has recorded it.
+func (o volumeOwner) knownEpoch() uint64 {
+	if o.cluster == "" {
+		return 0
+	}
+	return o.epoch
+}
+
 var tokenPattern = regexp.MustCompile(`^[0-9a-f]{16}$`)
 
 func newToken() string { return fmt.Sprintf("%016x", rand.Uint64()) }

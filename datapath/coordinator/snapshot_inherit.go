@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/coordinator/internal/catalog"
+	"lunar/datapath/coordinator/internal/chain"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/protocol"
 )
@@ -62,6 +63,7 @@ func (c *Coordinator) inheritSnapshots() error {
 		return fmt.Errorf("list unfinished snapshots: %w", err)
 	}
 	c.rescueSources()
+	c.restoreUnverified()
 	var targets []protocol.ImageID
 	for _, name := range names {
 		s := &unfinishedSnapshot{name: name}
@@ -105,6 +107,17 @@ func (c *Coordinator) rescueSources() {
 	}
 	if err := c.snapshots.RescueSources(c.chains.LinkAsLost); err != nil {
 		c.opts.Log.Warn("cannot recover the image of an unfinished snapshot", "device", c.dev.Path, "err", err)
+		c.chains.Freeze() // the marker stays unset, so that the next mount tries again
+	}
+}
+
+// restoreUnverified follows a repair, which may have dropped the marks of unverified snapshots.
+func (c *Coordinator) restoreUnverified() {
+	if !c.history.repaired {
+		return
+	}
+	if err := chain.Retry(c.snapshots.RestoreUnverified); err != nil {
+		c.opts.Log.Warn("cannot check the marks of unverified snapshots", "device", c.dev.Path, "err", err)
 		c.chains.Freeze() // the marker stays unset, so that the next mount tries again
 	}
 }
@@ -176,20 +189,16 @@ const (
 // judgeClone leaves the target of an inherited clone unverified if anything but Lunar may have changed the source, and
 // seals the source for this term. A repair may also remove the attribute that says that the target lacks blocks.
 func (c *Coordinator) judgeClone(name string, k *liveClone) error {
-	var previous uint64
-	if c.history.previous.cluster != "" {
-		previous = c.history.previous.epoch
-	}
-	sealed, broken, err := c.snapshots.CheckSeal(k.into, previous)
+	sealed, broken, err := c.snapshots.CheckSeal(k.into, c.history.previous.knownEpoch())
 	switch {
 	case err != nil:
 	case c.history.repaired:
-		err = c.snapshots.SetUnverified(name, k.target, repairedUnfinished)
+		err = c.snapshots.SetUnverified(name, k.target, k.into, repairedUnfinished)
 	case k.pledge.complete:
 	case c.disinherited:
-		err = c.snapshots.SetUnverified(name, k.target, absentUnfinished)
+		err = c.snapshots.SetUnverified(name, k.target, k.into, absentUnfinished)
 	case broken:
-		err = c.snapshots.SetUnverified(name, k.target, touchedUnfinished)
+		err = c.snapshots.SetUnverified(name, k.target, k.into, touchedUnfinished)
 	}
 	if err != nil || !sealed || k.pledge.complete {
 		return err

@@ -2,6 +2,7 @@ package coordinator_test
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -52,7 +53,11 @@ func (v *chainVolume) wantOnlyOnRequest(t *testing.T, p string, want []byte) {
 		t.Errorf("a copy would pass for good: %v", err)
 	}
 	v.inRoot(t, func(root string) error { // this attribute makes release 0.8 refuse the file
-		_, err := unix.Getxattr(filepath.Join(root, ".lunar/snapshots/s", p), "trusted.lunar.incomplete", nil)
+		files, err := filepath.Glob(filepath.Join(root, ".lunar/*/s", p))
+		if len(files) != 1 {
+			t.Fatal("the snapshot's files are", files, err)
+		}
+		_, err = unix.Getxattr(files[0], "trusted.lunar.incomplete", nil)
 		return err
 	})
 	mustSucceed(t, v.CloneSnapshot(ctx, v.meta(), protocol.AcceptUnverified("s"), p, "clone"))
@@ -210,6 +215,96 @@ func TestNamelessImageIsKeptOnAVolumeWithoutAMarker(t *testing.T) {
 	v, _ := withUnfinishedSnapshot(t, "vms/a")
 	v.inRoot(t, func(root string) error { return os.Remove(root + "/.lunar/repair-marker") })
 	v.repairByHand(t, func() { v.wipeInode(t, "/vms") })
+	mustSucceed(t, v.AwaitSnapshots(ctx))
+	lost := v.lostFiles(t)
+	if len(lost) != 1 {
+		t.Fatalf("lost+found has %d files", len(lost))
+	}
+	wantBytes(t, "the recovered image", lost[0], pattern(mib, 1))
+}
+
+func TestUnverifiedSnapshotOutlastsAnotherRepair(t *testing.T) {
+	t.Parallel()
+	for _, lost := range []string{"folder", "attributes"} {
+		t.Run(lost, func(t *testing.T) {
+			v, _ := withUnfinishedSnapshot(t, "a")
+			v.repairByHand(t, nil)
+			mustSucceed(t, v.AwaitSnapshots(ctx))
+			if lost == "folder" {
+				v.repairByHand(t, func() { v.wipeInode(t, "/.lunar/snapshots/s") })
+			} else {
+				v.inRoot(t, func(root string) error { return stripAttributes(root + "/.lunar/snapshots/s/a") })
+				v.repairByHand(t, nil)
+			}
+			v.wantOnlyOnRequest(t, "a", pattern(mib, 1))
+		})
+	}
+}
+
+// stripAttributes does what a repair does to a file whose attribute block is damaged.
+func stripAttributes(p string) error {
+	names := make([]byte, 4096)
+	n, err := unix.Listxattr(p, names)
+	if err != nil {
+		return err
+	}
+	for name := range strings.SplitSeq(string(names[:n]), "\x00") {
+		if strings.HasPrefix(name, "trusted.lunar.") {
+			err = errors.Join(err, unix.Removexattr(p, name))
+		}
+	}
+	return err
+}
+
+// The file lacks all its blocks, and has lost the attribute that says so.
+func TestUnfinishedSnapshotWithoutAttributesIsUnverified(t *testing.T) {
+	t.Parallel()
+	v, _ := withUnfinishedSnapshot(t, "a")
+	v.inRoot(t, func(root string) error { return stripAttributes(root + "/.lunar/making/unfinished/s/a") })
+	v.repairByHand(t, nil, finishingOnDemand)
+	v.wantOnlyOnRequest(t, "a", make([]byte, mib))
+}
+
+// Release 0.8 would finish the snapshot as a good one if it found the source under the ID of the snapshot's file.
+func TestOlderReleaseCannotFinishAnUnverifiedSnapshot(t *testing.T) {
+	t.Parallel()
+	v, _ := withUnfinishedSnapshot(t, "a")
+	v.repairByHand(t, nil, finishingOnDemand)
+	const sources = ".lunar/making/unfinished/.sources"
+	if v.exists(t, fmt.Sprintf("%s/%016x", sources, uint64(v.listed(t, "s").ID))) {
+		t.Error("release 0.8 would find the source")
+	}
+	v.nextTerm(t, finishingOnDemand)
+	v.wantOnlyOnRequest(t, "a", pattern(mib, 1))
+	v.inRoot(t, func(root string) error { return os.Remove(filepath.Join(root, sources)) }) // it is empty
+}
+
+func TestChangeOutsideOutlastsAnInterruptedMount(t *testing.T) {
+	t.Parallel()
+	v, _ := withUnfinishedSnapshot(t, "a")
+	var changed []byte
+	v.inRoot(t, func(root string) (err error) {
+		mustSucceed(t, writeOutside(root))
+		changed, err = os.ReadFile(root + "/a")
+		return err
+	})
+	v.nextTerm(t, finishingOnDemand, func(o *coordinator.Options) {
+		mustSucceed(t, v.dev.WaitUnused(ctx), coordinator.ClaimAndCrash(ctx, v.dev, *o))
+		o.Epoch++
+	})
+	v.wantOnlyOnRequest(t, "a", changed)
+}
+
+// The chain and the unfinished snapshot must not each take the other's link for the image's name.
+func TestNamelessImageWithAChainAndAnUnfinishedSnapshot(t *testing.T) {
+	t.Parallel()
+	v, _ := withUnfinishedSnapshot(t, "vms/a")
+	v.reflink.Store(false)
+	v.takeSnapshot(t, "chained", "vms/a")
+	v.repairByHand(t, func() { v.wipeInode(t, "/vms") }, finishingOnDemand)
+	v.nextTerm(t, finishingOnDemand)
+	v.wantSnapshot(t, "chained", pattern(mib, 1))
+	v.dropSnapshot(t, "chained")
 	mustSucceed(t, v.AwaitSnapshots(ctx))
 	lost := v.lostFiles(t)
 	if len(lost) != 1 {

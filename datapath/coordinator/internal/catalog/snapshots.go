@@ -31,6 +31,7 @@ type SnapshotStore struct {
 
 	heldSources     map[string]bool // links that are not released; see RescueSources
 	holdsAllSources bool
+	hiddenSources   map[protocol.ImageID]bool // by target; see hideSource; changes only while the volume is opened
 }
 
 // NewSnapshotStore returns the store of a mount. isOpen reports whether a node has an image open.
@@ -39,6 +40,7 @@ func NewSnapshotStore(fs *filesystem.Mount, isOpen func(protocol.ImageID) bool, 
 	ss := &SnapshotStore{fs: fs, isOpen: isOpen, deleted: deleted}
 	ss.seals.sourceOf = map[protocol.ImageID]protocol.ImageID{}
 	ss.seals.changes = map[protocol.ImageID]int{}
+	ss.hiddenSources = map[protocol.ImageID]bool{}
 	return ss
 }
 

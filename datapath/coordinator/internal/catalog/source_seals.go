@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path"
+	"strings"
 	"sync"
 
 	"golang.org/x/sys/unix"
@@ -26,7 +27,9 @@ type sourceSeals struct {
 	changes  map[protocol.ImageID]int              // running calls of Unsealed, by source
 }
 
-func sealName(link string) string { return "trusted.lunar.seal." + path.Base(link) }
+func sealName(link string) string {
+	return "trusted.lunar.seal." + strings.TrimSuffix(path.Base(link), hiddenSuffix)
+}
 
 func sealText(epoch uint64, changed int64) string { return fmt.Sprintf("%d %d", epoch, changed) }
 
@@ -45,23 +48,45 @@ func (ss *SnapshotStore) SealSource(source, target protocol.ImageID, epoch uint6
 }
 
 // CheckSeal reports whether the source of a snapshot's file has a seal, and whether another program has changed it. A
-// seal counts only if the previous term has written it, because release 0.8 changes sources without regard to seals. That
-// term's epoch is 0 if it is not known.
+// seal counts only if it is not older than the previous term, because release 0.8 changes sources without regard to
+// seals. That term's epoch is 0 if it is not known.
 func (ss *SnapshotStore) CheckSeal(target protocol.ImageID, previous uint64) (sealed, broken bool, err error) {
 	err = ss.withSource(target, func(folder *os.File, source protocol.File) error {
-		buf := make([]byte, 64)
-		n, err := filesystem.GetXattr(folder, sealName(sourceLink(target)), buf)
-		if err != nil {
-			return unlessUnset(err)
-		}
-		var epoch uint64
-		var changed int64
-		_, err = fmt.Sscanf(string(buf[:n]), "%d %d", &epoch, &changed)
-		sealed = err == nil
-		broken = sealed && (previous == 0 || epoch == previous) && changed != source.Changed
-		return nil
+		epoch, changed, found, err := readSeal(folder, sourceLink(target))
+		sealed = found
+		broken = sealed && epoch >= previous && changed != source.Changed
+		return err
 	})
 	return sealed, broken, err
+}
+
+func readSeal(folder *os.File, link string) (epoch uint64, changed int64, found bool, err error) {
+	buf := make([]byte, 64)
+	n, err := filesystem.GetXattr(folder, sealName(link), buf)
+	if err != nil {
+		return 0, 0, false, unlessUnset(err)
+	}
+	_, parseErr := fmt.Sscanf(string(buf[:n]), "%d %d", &epoch, &changed)
+	return epoch, changed, parseErr == nil, nil
+}
+
+// CarrySeals passes the seals that count on to the term of that epoch, before the volume records that term. Otherwise a
+// crash between that record and CheckSeal would void a broken seal. It is durable with the next commit.
+func (ss *SnapshotStore) CarrySeals(previous, epoch uint64) error {
+	folder, err := ss.fs.OpenDir(sourceFolder)
+	if err != nil {
+		return unlessAbsent(err)
+	}
+	defer func() { _ = folder.Close() }()
+	names, failure := folder.Readdirnames(-1)
+	for _, name := range names {
+		sealedIn, changed, found, err := readSeal(folder, name)
+		if found && sealedIn >= previous {
+			err = unix.Fsetxattr(int(folder.Fd()), sealName(name), []byte(sealText(epoch, changed)), 0)
+		}
+		failure = errors.Join(failure, err)
+	}
+	return failure
 }
 
 // Unsealed runs a change that alters the change time of a file, which may be a sealed source.
@@ -128,7 +153,7 @@ func (ss *SnapshotStore) withSource(target protocol.ImageID, use func(folder *os
 		return err
 	}
 	defer func() { _ = folder.Close() }()
-	source, err := filesystem.DescribeAt(folder, path.Base(sourceLink(target)), "")
+	source, err := filesystem.DescribeAt(folder, path.Base(ss.linkOf(target)), "")
 	if err != nil {
 		return err
 	}

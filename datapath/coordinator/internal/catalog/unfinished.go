@@ -34,6 +34,14 @@ func sourceLink(target protocol.ImageID) string {
 	return fmt.Sprintf("%s/%016x", sourceFolder, uint64(target))
 }
 
+// linkOf returns the present path of the link that KeepSource has made.
+func (ss *SnapshotStore) linkOf(target protocol.ImageID) string {
+	if ss.hiddenSources[target] {
+		return sourceLink(target) + hiddenSuffix
+	}
+	return sourceLink(target)
+}
+
 // DisplayPath returns the name that users know for the file at a path of the file system.
 func DisplayPath(p string) string {
 	switch path.Dir(p) {
@@ -75,15 +83,19 @@ func (ss *SnapshotStore) OpenUnfinished(name, p string) (*os.File, protocol.Stat
 	return ss.fs.OpenFile(path.Join(unfinishedFolder, name, p), unix.O_RDWR)
 }
 
-// OpenSource opens what KeepSource has kept for a snapshot's file.
+// OpenSource opens what KeepSource has kept for a snapshot's file. Nothing else uses the store yet.
 func (ss *SnapshotStore) OpenSource(target protocol.ImageID) (*os.File, error) {
 	f, _, err := ss.fs.OpenFile(sourceLink(target), unix.O_RDONLY)
+	if errors.Is(err, os.ErrNotExist) {
+		f, _, err = ss.fs.OpenFile(sourceLink(target)+hiddenSuffix, unix.O_RDONLY)
+		ss.hiddenSources[target] = err == nil
+	}
 	return f, err
 }
 
 // ReleaseSource undoes KeepSource, if that is necessary. It is durable with the next commit.
 func (ss *SnapshotStore) ReleaseSource(target protocol.ImageID) error {
-	return ss.releaseLink(sourceLink(target))
+	return ss.releaseLink(ss.linkOf(target))
 }
 
 func (ss *SnapshotStore) releaseLink(link string) error {
@@ -123,17 +135,26 @@ func (ss *SnapshotStore) rescueSource(link string, links map[protocol.ImageID]in
 		return err
 	}
 	links[st.ID]++
-	if int(st.Links) > links[st.ID] {
+	names := int(st.Links) - links[st.ID]
+	if names == 1 { // a chain would take this link for the image's name in turn
+		switch base, err := ss.fs.IsAt(st.ID, chain.BasePath(st.ID)); {
+		case unlessAbsent(err) != nil:
+			return err
+		case base:
+			names--
+		}
+	}
+	if names > 0 {
 		return nil
 	}
-	return rescue(f)
+	return ss.fs.Unsealed(f, func() error { return rescue(f) })
 }
 
 // ReleaseOtherSources releases the sources of all files but these.
 func (ss *SnapshotStore) ReleaseOtherSources(targets []protocol.ImageID) error {
 	needed := map[string]bool{}
 	for _, id := range targets {
-		needed[sourceLink(id)] = true
+		needed[ss.linkOf(id)] = true
 	}
 	names, err := ss.fs.Names(sourceFolder)
 	for _, name := range names {

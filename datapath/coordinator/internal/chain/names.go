@@ -38,6 +38,9 @@ const (
 
 func chainName(id protocol.ImageID) string { return fmt.Sprintf("%016x", uint64(id)) }
 
+// BasePath returns the path of the link that an image's chain has to it.
+func BasePath(id protocol.ImageID) string { return Folder + "/" + chainName(id) + "/" + baseName }
+
 func parseChainName(name string) (id protocol.ImageID, ok bool) {
 	_, err := fmt.Sscanf(name, "%x", &id)
 	return id, err == nil && chainName(id) == name
