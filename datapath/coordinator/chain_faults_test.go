@@ -114,6 +114,19 @@ func TestChangesGetPastABadSector(t *testing.T) {
 			clear(want[block:][:faultyBlock])
 			return want
 		},
+		"unmap of the sector": func(t *testing.T, v *badSectorVolume, want []byte) []byte {
+			must(t, v.Unmap(ctx, v.a.call, ranges(bad, layout.Sector)))
+			clear(want[bad:][:layout.Sector])
+			return want
+		},
+		// The image and its snapshots cannot both keep the bad sector, and neither may return made-up data for it.
+		"beside the sector": func(t *testing.T, v *badSectorVolume, want []byte) []byte {
+			_ = v.Write(ctx, v.a.call, aligned(pattern(layout.Sector, 4)), block, true)
+			if v.Read(ctx, v.a.call, make([]byte, layout.Sector), bad) == nil {
+				t.Error("the image returns data for the bad sector")
+			}
+			return write(block, faultyBlock)(t, v, want)
+		},
 		"copy": func(t *testing.T, v *badSectorVolume, want []byte) []byte {
 			must(t, v.Copy(ctx, v.a.call, block, v.a.call, layout.Range{Len: faultyBlock}))
 			copy(want[block:], want[:faultyBlock])
