@@ -178,14 +178,25 @@ func TestThickImageOutranksUnpinnedPoints(t *testing.T) {
 	near.createThick("vm/a", api.FormatCopyBeforeWrite)
 	near.createReplica(pausedReplica())
 	point := near.runReplica()
-	must(t, near.client.PinReplicaPoint(ctx, "vm", point.Name))
 	near.fillVolume()
-	if err := near.overwrite("vm/a", thickSize, 2); !errors.Is(err, unix.ENOSPC) {
-		t.Fatal("with a pinned point:", err)
-	}
+	apitest.WantRefusal(t, near.client.PinReplicaPoint(ctx, "vm", point.Name), api.Full, "thick image vm/a")
+	near.deleteFillers()
+	must(t, near.client.PinReplicaPoint(ctx, "vm", point.Name))
+	near.stop()
+	near.start()
+	eventually.NoError(t, "the volume", func() error { _, err := near.client.Images(ctx, "Volume1"); return err })
+	near.fillVolume()
+	must(t, near.overwrite("vm/a", thickSize, 3))
+	near.deleteFillers()
 	must(t, near.client.UnpinReplicaPoint(ctx, "vm", point.Name))
-	eventually.NoError(t, "the write", func() error { return near.overwrite("vm/a", thickSize, 2) })
+	eventually.True(t, "the reserve is freed", func() bool {
+		space, err := near.client.VolumeSpace(ctx, "Volume1")
+		return err == nil && space.SnapshotReserve == 0
+	})
 
+	near.runReplica()
+	near.fillVolume()
+	must(t, near.overwrite("vm/a", thickSize, 2))
 	near.deleteFillers()
 	near.runReplica()
 	test, err := far.client.TestReplica(ctx, "vm", api.TestReplica{})

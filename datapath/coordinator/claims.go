@@ -206,7 +206,14 @@ func (im *image) giveUp(r layout.Range, change func() error) error {
 // setSize durably changes a file's size from one to another, under a claim. XFS also writes the block in
 // which the shorter size ends.
 func (c *Coordinator) setSize(id protocol.ImageID, f *os.File, from, to int64, key protocol.Key) error {
-	resize := func() error { return c.unsealed(id, func() error { return c.tree.SetSize(f, to, key) }) }
+	resize := func() error {
+		return c.unsealed(id, func() error {
+			if err := c.allocateGrowth(f, from, to); err != nil {
+				return err
+			}
+			return c.tree.SetSize(f, to, key)
+		})
+	}
 	if c.fs.Type() != filesystem.XFS {
 		return resize()
 	}
@@ -252,9 +259,13 @@ func (im *image) giveUpInSteps(r layout.Range, change func(part layout.Range) er
 	}
 }
 
-// punchHole frees the whole blocks of r.
+// punchHole frees the whole blocks of r. A thick image gets unwritten blocks instead.
 func (im *image) punchHole(r layout.Range) error {
-	return im.giveUpInSteps(r, func(part layout.Range) error { return im.c.fs.PunchHole(im.file, part) })
+	punch := im.c.fs.PunchHole
+	if im.c.isMarkedThick(im.file) {
+		punch = im.c.fs.PunchAndPreallocate
+	}
+	return im.giveUpInSteps(r, func(part layout.Range) error { return punch(im.file, part) })
 }
 
 // writeClaimed is writeFilling under a claim. Writes to several owners of one block are made one after

@@ -22,7 +22,7 @@
 //   - departure.go, snapshot_move.go: an image that moves to another volume
 //   - extents.go, progress.go: walks over the extents of whole files; the progress of long work
 //   - internal/chain, chain_*.go: copy-before-write snapshots
-//   - thick_reserve.go, thick_shortage.go: the space that thick images need after a snapshot
+//   - thick_*.go: the space that thick images need after a snapshot, a clone, a discard or a resize
 //   - version_cursor.go, change_guide.go: the extents of images and snapshots of either format, for comparisons
 //   - snapshot*.go, clone*.go, defragment*.go, crowded.go, trim.go, trash.go: snapshots and maintenance
 //

@@ -58,6 +58,12 @@ func (set *imageSet) find(id protocol.ImageID) *image {
 
 func (set *imageSet) isOpen(id protocol.ImageID) bool { return set.find(id) != nil }
 
+// isReadable is isOpen, but false for a snapshot whose readers have been revoked.
+func (set *imageSet) isReadable(id protocol.ImageID) bool {
+	im := set.find(id)
+	return im != nil && !im.view.Closed()
+}
+
 // checkUnused refuses an open image and a folder that contains one.
 func (set *imageSet) checkUnused(f *protocol.File) error {
 	for _, im := range set.all() {

@@ -152,6 +152,11 @@ func (c *Coordinator) Clone(ctx context.Context, m protocol.Meta, from, to strin
 		}
 		begun := false
 		err = c.tree.BuildImage(m, to, func(target *os.File) error {
+			cloned, err := c.reserveForClone(from, to)
+			if err != nil {
+				return err
+			}
+			defer cloned()
 			begun = true
 			if err := c.cloneFile(ctx, f, target); err != nil {
 				return err

@@ -128,6 +128,11 @@ func (c *Coordinator) CloneSnapshot(ctx context.Context, m protocol.Meta, name, 
 		}
 		defer func() { _ = f.Close() }()
 		return c.tree.BuildFile(m, to, func(target *os.File) error {
+			cloned, err := c.reserveForClone(p, to)
+			if err != nil {
+				return err
+			}
+			defer cloned()
 			if err := c.cloneSnapshotFile(ctx, f, st, target, accepted); err != nil {
 				return err
 			}
@@ -194,6 +199,7 @@ func (c *Coordinator) Revert(ctx context.Context, m protocol.Meta, name, p strin
 				if err := c.cloneSnapshotFile(ctx, f, st, target, false); err != nil {
 					return err
 				}
+				c.allocateReverted(p, target)
 				return untilDone(func() error { return c.awaitRemovable(c.term.ctx, p) })
 			})
 		})

@@ -21,7 +21,7 @@ import (
 // After a snapshot of either format, overwriting an image once takes as much space as the image has. With
 // Options.ProtectThick, a write to a thick image still does not fail for lack of that space. The snapshots of users are
 // covered by the snapshot reserve, a file of unwritten blocks. Lunar's own snapshots are given up instead
-// (thick_shortage.go).
+// (thick_shortage.go), unless they have to be kept. The reserve covers those, and clones, too (thick_kept.go).
 //
 //   - ReservedOrRefused: when a user's snapshot of a thick image is taken, the reserve has the size of all thick images
 //     with such snapshots. An image that only looks thick, as those of release 0.8 do, is included if there is ample room.
@@ -30,8 +30,8 @@ import (
 //     smaller than that floor, so they get nothing of it.
 //   - SavedOnce: before the reserve is drawn on, a chain stops saving what an earlier term has saved.
 //
-// The file's size is the only state, and the file has no content. So a power cut or a lost file can cost the promise until
-// the next snapshot, but never data.
+// The file has no content, and the only state is its size and the list of cloned images. So a power cut or a lost file
+// can cost the promise until the next snapshot or clone, but never data.
 
 const (
 	// The floor is a hundredth of the volume, within these bounds.
@@ -61,12 +61,14 @@ type snapshotReserve struct {
 	owed    atomic.Bool                   // marked images may have snapshots for which nothing was reserved
 	wake    chan struct{}                 // capacity 1
 
+	kept keptData
+
 	warned bool // of the shortfall of what is owed; guarded by namesMu
 
 	mu sync.Mutex // held while the file changes; taken after namesMu
 }
 
-// reserveDemand describes the thick images that have snapshots of users.
+// reserveDemand describes the thick images that have clones, or snapshots that cannot be given up.
 type reserveDemand struct {
 	images           map[protocol.ImageID]provisioning
 	sizes            map[protocol.ImageID]int64
@@ -144,11 +146,11 @@ func (c *Coordinator) provisioningAt(p string) (provisioning, protocol.Stat, err
 	return provisioningOf(f)
 }
 
-// eachSnapshot visits the images of the snapshots whose owners match. After an error it goes on with the others.
-func (c *Coordinator) eachSnapshot(match func(*protocol.SnapshotOwner) bool, visit func(protocol.Snapshot)) error {
+// eachSnapshot visits the images of the snapshots whose names match. After an error it goes on with the others.
+func (c *Coordinator) eachSnapshot(match func(name string) bool, visit func(protocol.Snapshot)) error {
 	names, err := c.snapshots.Names()
 	for _, name := range names {
-		if !match(protocol.OwnerOf(name)) {
+		if !match(name) {
 			continue
 		}
 		images, listErr := c.snapshots.List(name)
@@ -171,7 +173,15 @@ func (c *Coordinator) surveyReserve(paths ...string) (demand *reserveDemand, who
 	for _, p := range paths {
 		snapshotted[p] = true
 	}
-	whole = c.eachSnapshot(isUsers, func(s protocol.Snapshot) { snapshotted[s.Path] = true }) == nil
+	finder := imageFinder{c: c}
+	mustKeep := func(name string) bool {
+		kept, known := c.reserve.kept.has(name)
+		whole = whole && known
+		return kept || protocol.UserSnapshots.Owns(name)
+	}
+	whole = true
+	err := c.eachSnapshot(mustKeep, func(s protocol.Snapshot) { snapshotted[finder.sourceOf(s)] = true })
+	whole = whole && err == nil
 	demand = &reserveDemand{images: map[protocol.ImageID]provisioning{}, sizes: map[protocol.ImageID]int64{}}
 	for p := range snapshotted {
 		kind, st, err := c.provisioningAt(p)
@@ -187,7 +197,8 @@ func (c *Coordinator) surveyReserve(paths ...string) (demand *reserveDemand, who
 			demand.required += need
 		}
 	}
-	if whole {
+	c.addClones(demand, &finder)
+	if whole = whole && !finder.failed; whole {
 		c.reserve.covered.Store(demand)
 	} else {
 		c.reserve.widenCover(demand)
@@ -206,19 +217,24 @@ func (c *Coordinator) reserveFor(name string, paths []string) error {
 	}
 	demand, _ := c.surveyReserve(paths...)
 	if marked := c.largestMarked(demand, paths); marked != "" {
-		err := c.growReserve(demand.required, c.floor())
-		if errors.Is(err, unix.ENOSPC) {
-			const mib = 1 << 20
-			lacking := demand.required - c.reserve.size.Load() + c.floor() - c.fs.FreeBytes()
-			return fmt.Errorf("%w %s: free another %d MiB, or enlarge the LUN and run `lunarctl volume grow`",
-				errNoReserve, protocol.NoReserveFor(marked), max(1, (lacking+mib-1)/mib))
-		}
-		if err != nil {
+		if err := c.requireReserve(demand, protocol.NoReserveFor(marked)); err != nil {
 			return err
 		}
 	}
 	c.growReserveIfAmple(demand)
 	return nil
+}
+
+// requireReserve reserves what the marked images need, or returns an error that names the purpose.
+func (c *Coordinator) requireReserve(demand *reserveDemand, purpose string) error {
+	err := c.growReserve(demand.required, c.floor())
+	if !errors.Is(err, unix.ENOSPC) {
+		return err
+	}
+	const mib = 1 << 20
+	lacking := demand.required - c.reserve.size.Load() + c.floor() - c.fs.FreeBytes()
+	return fmt.Errorf("%w %s: free another %d MiB, or enlarge the LUN and run `lunarctl volume grow`",
+		errNoReserve, purpose, max(1, (lacking+mib-1)/mib))
 }
 
 // largestMarked returns the path of the largest image that is marked thick, or "". Schedules leave it out first.
@@ -280,6 +296,9 @@ func (c *Coordinator) growReserve(size, spare int64) error {
 		return errors.Join(err, f.Truncate(had))
 	}
 	r.size.Store(size) // the snapshot's commit makes it durable
+	if had == 0 {
+		_ = c.storeCloned() // the next clone tries again
+	}
 	return nil
 }
 
@@ -345,6 +364,7 @@ func (c *Coordinator) startReserve() {
 		if st, err := filesystem.StatAt(int(f.Fd()), "", ""); err == nil {
 			c.reserve.size.Store(st.Size)
 		}
+		c.reserve.kept.loadCloned(f)
 		_ = f.Close()
 	}
 	c.reserve.owed.Store(c.reserve.size.Load() == 0) // an eject or a term of release 0.8 leaves no reserve
@@ -357,12 +377,17 @@ func (c *Coordinator) followSnapshots(ctx context.Context) {
 	}
 	recheck := time.NewTicker(reserveRecheck)
 	defer recheck.Stop()
-	for first := true; ; first = false {
-		if first || c.reserve.owed.Load() || c.reserve.size.Load() > 0 {
+	c.findUnverified()
+	for first, due := true, true; ; first = false {
+		due = c.followKept() || due
+		if first || due && (c.reserve.owed.Load() || c.reserve.size.Load() > 0) {
 			c.fitReserve(first)
 		}
+		due = true
 		select {
 		case <-c.reserve.wake:
+		case <-c.reserve.kept.pinsRead:
+			due = false
 		case <-recheck.C:
 		case <-ctx.Done():
 			return

@@ -104,6 +104,7 @@ func TestShortageSparesAnUnverifiedSnapshot(t *testing.T) {
 	v.nextTerm(t, protectThick)
 	v.OnShortage(protocol.BackupSnapshots, agree)
 	v.takeSnapshot(t, "backup-00000001", "a")
+	v.awaitReserve(t, true)
 	space, err := v.Space(ctx)
 	must(t, err)
 	large := protocol.CreateOptions{Size: (space.Free - 24*mib) &^ (mib - 1), Thick: true}

@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 	"lunar/internal/clock"
@@ -29,7 +30,9 @@ const (
 	giveUpLimit = 20 * time.Second
 	// ownerLimit bounds the wait for the owners' calls of OnShortage, once in a term.
 	ownerLimit = 5 * time.Second
-	// An owner's work needs a moment to close a snapshot. One that stays open longer is mapped by a user.
+	// An owner's work needs a moment to close a snapshot. One that stays open longer is mapped or being exported, and
+	// its readers are revoked. That is not possible for a reflink snapshot, which other nodes read directly.
+	revokeAtTry    = 10
 	maxDeleteTries = 30
 	deleteRetry    = 100 * time.Millisecond
 	// These bound how often an image looks for snapshots to give up: while it has a reserve, and while its changes fail.
@@ -140,7 +143,8 @@ func (im *image) giveUpSnapshots(ctx context.Context) (deleted bool) {
 	ctx, cancel := context.WithTimeout(ctx, giveUpLimit)
 	defer cancel()
 	var all []protocol.Snapshot
-	_ = c.eachSnapshot(c.hasRelease, func(s protocol.Snapshot) { all = append(all, s) }) // the others may suffice
+	releasable := func(name string) bool { return c.hasRelease(protocol.OwnerOf(name)) }
+	_ = c.eachSnapshot(releasable, func(s protocol.Snapshot) { all = append(all, s) }) // the others may suffice
 	for _, s := range all {
 		if !im.mayGiveUp(ctx, s) {
 			continue
@@ -236,10 +240,16 @@ func (c *Coordinator) notedSource(s protocol.Snapshot) protocol.ImageID {
 	return protocol.ImageID(binary.BigEndian.Uint64(value[:]))
 }
 
+var errGivenUp = filesystem.NewSentinel(
+	"the snapshot was deleted, because the volume is full and its thick image needs the space", ErrDamaged)
+
 func (c *Coordinator) giveUpSnapshot(ctx context.Context, s protocol.Snapshot) (gone bool, err error) {
 	stored, _ := c.releases.Load(protocol.OwnerOf(s.Name))
 	release, ok := stored.(SnapshotRelease)
 	for tries := 0; ok && tries < maxDeleteTries && release(ctx, s); tries++ {
+		if im := c.images.find(s.ID); im != nil && tries >= revokeAtTry {
+			im.view.Revoke(errGivenUp)
+		}
 		m := protocol.Meta{Key: protocol.NewKey(), Epoch: c.Epoch(), Image: s.ID}
 		err = c.DeleteSnapshot(ctx, m, s.Name, s.Path)
 		if err == nil || errors.Is(err, ErrNotFound) { // its owner may have deleted it

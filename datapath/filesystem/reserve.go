@@ -29,9 +29,43 @@ type reservePool struct{ size, available uint64 }
 
 // PunchHole frees the blocks of r, also on a full volume.
 func (m *Mount) PunchHole(f *os.File, r layout.Range) error {
-	return m.WithReserve(func() error {
-		return unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, r.Off, r.Len)
-	})
+	return m.WithReserve(func() error { return punch(f, r) })
+}
+
+func punch(f *os.File, r layout.Range) error {
+	return unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, r.Off, r.Len)
+}
+
+// Preallocate gives the holes of r unwritten blocks, and keeps the file's size. XFS may demand free space for all of r.
+func Preallocate(f *os.File, r layout.Range) error {
+	return unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_KEEP_SIZE, r.Off, r.Len)
+}
+
+// contestedSpace is the free space below which other files could take all that a punch has just freed.
+const contestedSpace = 256 << 20
+
+// PunchAndPreallocate is PunchHole for XFS that takes the freed space back before a caller of Allocate can get it. It
+// may leave a hole, above all if r has shared blocks, which a punch does not free.
+func (m *Mount) PunchAndPreallocate(f *os.File, r layout.Range) error {
+	replace := func() error {
+		before := m.FreeBytes()
+		if err := punch(f, r); err != nil {
+			return err
+		}
+		if m.FreeBytes()-before < r.Len/2 {
+			return nil
+		}
+		if err := Preallocate(f, r); !errors.Is(err, unix.ENOSPC) {
+			return err
+		}
+		return nil
+	}
+	if m.FreeBytes() < contestedSpace {
+		if err := m.tryWithReserve(replace); !errors.Is(err, unix.ENOSPC) {
+			return err
+		}
+	}
+	return m.WithReserve(replace)
 }
 
 // Allocate calls write, which may allocate blocks, and keeps it from those of WithReserve.

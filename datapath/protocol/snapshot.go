@@ -80,6 +80,9 @@ const ReplicaFolder = ".lunar-replicas/"
 // MoveFolder has the files of moves between volumes, in a folder for each.
 const MoveFolder = ".lunar-moves/"
 
+// TransferFolder holds the temporary images of imports and exports.
+const TransferFolder = ".transfer/"
+
 // IsWorkFile reports whether a path lies in ReplicaFolder or MoveFolder, whose folders come and go.
 func IsWorkFile(path string) bool {
 	return strings.HasPrefix(path, ReplicaFolder) || strings.HasPrefix(path, MoveFolder)

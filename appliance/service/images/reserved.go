@@ -9,7 +9,7 @@ import (
 
 // TransferFolder holds the temporary images of transfers, as VOLUME/.transfer/NODE/ID. Listings
 // omit them. An import renames its image once it is complete; an export reads from a clone.
-const TransferFolder = ".transfer/"
+const TransferFolder = protocol.TransferFolder
 
 // TransferPath returns the path of the temporary image of a node's transfer.
 func TransferPath(node, id string) string { return TransferFolder + node + "/" + id }

@@ -21,6 +21,9 @@ func (svc *Service) PinReplicaPoint(ctx context.Context, name, point string) err
 	return svc.command(ctx, name, func(ctx context.Context, r *records.Replica, e *roles.Engine) error {
 		p, err := e.Find(ctx, point, true)
 		if err == nil {
+			err = svc.runner.reserveForPin(ctx, r, p.Stored)
+		}
+		if err == nil {
 			err = e.Pin(ctx, roles.Pin{Stored: p.Stored, Reason: string(api.PinManual)})
 		}
 		if err == nil {

@@ -138,6 +138,9 @@ func (n *nodeRunner) runLoops(ctx context.Context, v *volumes.Volume, term *coor
 			}
 		}
 		n.mu.Unlock()
+		if n.known.Load() != nil {
+			term.SetPinned(n.isPinned)
+		}
 		select {
 		case <-changed:
 		case <-ctx.Done():

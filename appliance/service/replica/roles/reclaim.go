@@ -79,11 +79,17 @@ func (e *Engine) Reclaim(ctx context.Context) error {
 	return e.dropGarbage(ctx, r, found)
 }
 
+// ProtectsImages reports whether a point keeps old data of images that hosts write to at this site.
+func (r *Record) ProtectsImages(stored string) bool {
+	p := r.stored(stored)
+	return p != nil && r.hasImages() && r.own(p)
+}
+
 // CanSpare reports whether a point may be deleted at once, because a host could not write otherwise. That holds for the
 // unpinned points that the primary has taken of its present images, and even for the base of the next transfer.
 func (r *Record) CanSpare(stored string) bool {
 	if p := r.stored(stored); p != nil {
-		return r.hasImages() && r.own(p) && !r.awaitsDecision(p)
+		return r.ProtectsImages(stored) && !r.awaitsDecision(p)
 	}
 	return r.Role == primary && r.Making.Stored == stored || slices.Contains(r.Garbage, stored)
 }

@@ -68,7 +68,7 @@ func TestImagesFollow(t *testing.T) {
 	})
 	far.holds("vm", first.Name, atFirst...)
 
-	reserved := near.createDisk("vm/reserved.img", 8*mib, "--thick") // the other one has grown thin
+	reserved := near.createDisk("vm/reserved.img", 8*mib, "--thick")
 	if r := far.failOver("vm", near); !strings.Contains(fmt.Sprint(r.Warnings), "thick") {
 		t.Errorf("no warning says that the thick image has no space reserved: %q", r.Warnings)
 	}

@@ -24,7 +24,7 @@ type View struct {
 
 	usersMu sync.Mutex // guards users and closed
 	users   int        // running calls
-	closed  bool
+	closed  error      // what later calls return
 
 	mu         sync.Mutex // guards the fields below; not held while data is read
 	generation uint64
@@ -69,12 +69,27 @@ func (v *View) Base() *os.File { return v.base }
 func (v *View) BaseID() protocol.ImageID { return v.point.chain.id }
 
 // Close releases the View once the running calls have ended. It does not wait for those, and may be repeated. v may be nil.
-func (v *View) Close() {
+func (v *View) Close() { v.Revoke(errClosed) }
+
+var errClosed = fmt.Errorf("the snapshot was closed: %w", filesystem.ErrNotFound)
+
+// Closed reports whether the View has been closed or revoked. It is false for nil.
+func (v *View) Closed() bool {
+	if v == nil {
+		return false
+	}
+	v.usersMu.Lock()
+	defer v.usersMu.Unlock()
+	return v.closed != nil
+}
+
+// Revoke is Close for a View that still has readers. Their running calls return the point's data, and later ones cause.
+func (v *View) Revoke(cause error) {
 	if v == nil || v.enter() != nil {
 		return
 	}
 	v.usersMu.Lock()
-	v.closed = true
+	v.closed = cause
 	v.usersMu.Unlock()
 	v.leave()
 }
@@ -82,8 +97,8 @@ func (v *View) Close() {
 func (v *View) enter() error {
 	v.usersMu.Lock()
 	defer v.usersMu.Unlock()
-	if v.closed {
-		return fmt.Errorf("the snapshot was closed: %w", filesystem.ErrNotFound)
+	if v.closed != nil {
+		return v.closed
 	}
 	v.users++
 	return nil
@@ -92,7 +107,7 @@ func (v *View) enter() error {
 func (v *View) leave() {
 	v.usersMu.Lock()
 	v.users--
-	last := v.closed && v.users == 0
+	last := v.closed != nil && v.users == 0
 	v.usersMu.Unlock()
 	if last {
 		releaseAll(v.layers)
@@ -123,6 +138,10 @@ func (v *View) locked(ctx context.Context, fn func() error) error {
 
 // HasMaps reports whether hasMap accepts all files that the View reads. It does not wait. No other call may be running.
 func (v *View) HasMaps(hasMap func(*os.File) bool) bool {
+	if v.enter() != nil {
+		return true // no call will wait
+	}
+	defer v.leave()
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	isCold := func(l *layerReader) bool { return !l.warm && !hasMap(l.file.File) }
