@@ -183,7 +183,7 @@ func (v Version) CheckSupported() error {
 	for _, feature := range baseFeatures {
 		if !slices.Contains(v.Features, feature) {
 			return Errorf(Refused, "node %s runs Lunar %s, and this client needs 0.8 or later", v.Node, v.Version).
-				WithHint("upgrade the cluster first: to 0.8 one node at a time, or to any release with all nodes stopped")
+				WithHint("upgrade the cluster first: to 0.8 node by node, or further with all nodes stopped")
 		}
 	}
 	return nil

@@ -39,9 +39,7 @@ func (l *VolumeLine) String() string {
 
 // OnlineVolume brings a volume online on the node, and waits until the node follows a coordinator.
 func (c *volumeClient) OnlineVolume(ctx context.Context, name string) (Volume, error) {
-	v, err := call[Volume](ctx, &c.requestSender, http.MethodPost, volumePath(name)+"/online", nil)
-	v.completeReason()
-	return v, err
+	return call[Volume](ctx, &c.requestSender, http.MethodPost, volumePath(name)+"/online", nil)
 }
 
 // OfflineVolume takes a volume offline on the node until OnlineVolume: the node hands it over and

@@ -79,9 +79,6 @@ type Volume struct {
 	StateReason
 }
 
-// completeReason gives v the values of its Reason if the node has sent none.
-func (v *Volume) completeReason() { v.StateReason = v.OrParsed(v.Reason) }
-
 // Count is a number of I/Os and their bytes.
 type Count struct {
 	IOs   uint64 `json:"ios"`
@@ -132,29 +129,17 @@ type RedirectVolume struct {
 
 // Volumes lists the volumes, ordered by name.
 func (c *volumeClient) Volumes(ctx context.Context) ([]Volume, error) {
-	all, err := call[[]Volume](ctx, &c.requestSender, http.MethodGet, "/v1/volumes", nil)
-	for i := range all {
-		all[i].completeReason()
-	}
-	return all, err
+	return call[[]Volume](ctx, &c.requestSender, http.MethodGet, "/v1/volumes", nil)
 }
 
 // AddVolume makes a device a volume and brings it online.
 func (c *volumeClient) AddVolume(ctx context.Context, r AddVolume) (Volume, error) {
-	v, err := call[Volume](ctx, &c.requestSender, http.MethodPost, "/v1/volumes", r)
-	v.completeReason()
-	return v, err
+	return call[Volume](ctx, &c.requestSender, http.MethodPost, "/v1/volumes", r)
 }
 
 // Volume returns a volume and its state on each node.
 func (c *volumeClient) Volume(ctx context.Context, name string) (VolumeDetail, error) {
-	v, err := call[VolumeDetail](ctx, &c.requestSender, http.MethodGet, volumePath(name), nil)
-	v.completeReason()
-	for i := range v.Nodes {
-		n := &v.Nodes[i]
-		n.StateReason = n.OrParsed(n.Reason)
-	}
-	return v, err
+	return call[VolumeDetail](ctx, &c.requestSender, http.MethodGet, volumePath(name), nil)
 }
 
 // RenameVolume gives a volume another name; exports follow.

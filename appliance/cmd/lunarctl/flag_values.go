@@ -89,9 +89,6 @@ func (c *cli) normalizePoint(text string) (string, error) {
 	case err != nil && !partialTime.MatchString(text) && strings.ContainsAny(text, " :/."):
 		return "", err
 	case period.Zoned:
-		if period.Length <= time.Minute {
-			period.Start = period.Start.UTC() // older nodes read no offsets
-		}
 		return period.String(), nil
 	case offset != 0 && !c.json:
 		c.notice("--point %s is read as UTC; for local time, write '%s'", text, period.String())

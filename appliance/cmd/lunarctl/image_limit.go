@@ -63,9 +63,6 @@ images created later. An image's own limit takes precedence, followed by the nea
 }
 
 func (c imageCommands) printLimit(l *api.ImageLimit) error {
-	for _, warning := range l.Warnings {
-		_, _ = display.Fprintf(c.err, "lunarctl: warning: %s\n", warning)
-	}
 	if strings.HasSuffix(l.Name(), "/") {
 		return c.printOne(l, "each image in %s: %s", l.Name(), l.Summary())
 	}

@@ -24,7 +24,7 @@ const (
 type sendRequest struct {
 	Channel records.AlertChannel `json:"channel"`
 	Message api.AlertMessage     `json:"message"`
-	Only    []string             `json:"only,omitempty"` // recipients; a release without it sends to all
+	Only    []string             `json:"only,omitempty"` // recipients
 }
 
 // RegisterPeerRoutes serves pathOutage, pathProblems and pathSend.

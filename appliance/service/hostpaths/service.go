@@ -111,7 +111,8 @@ func (s *Service) collect(
 	if len(initiators) > 0 {
 		method = http.MethodPost
 	}
-	for _, r := range peers.CallAll[[]sessionRecord](ctx, c, c.Present(), peers.Timeout, method, pathRecords, initiators) {
+	answers := peers.CallAll[[]sessionRecord](ctx, c, c.Present(), peers.Timeout, method, pathRecords, initiators)
+	for _, r := range answers {
 		if r.Err != nil {
 			silent = append(silent, r.Peer.Name)
 		} else if len(r.Value) > 0 {

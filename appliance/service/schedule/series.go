@@ -101,8 +101,6 @@ func seriesOf(s *records.Schedule, all []protocol.Snapshot, taken ...string) sna
 //
 // A node that has stalled may take a snapshot of an earlier run between the listings of two attempts. The number of that
 // snapshot is not above the run's floor, so both attempts still choose the same names, and the late snapshot is older.
-// Older releases ignore reserved numbers. While they own the schedule, a late snapshot can count as the newest, and
-// replace the snapshot of a later run.
 func (series snapshotSeries) reserveMissing(s *records.Schedule, paths []string) (take snapshotSeries) {
 	started, number := s.Current.Started, s.Current.NumberFloor
 	if len(series) > 0 {

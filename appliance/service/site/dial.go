@@ -143,8 +143,7 @@ func explainFailures(to *farSite, failures []dialFailure) error {
 				refusal = f.err
 			}
 		case errors.Is(f.err, syscall.ECONNREFUSED):
-			hint = "its lunard is stopped, is from a release without replication, or has neither a paired site " +
-				"nor a valid token"
+			hint = "its lunard is stopped, or has neither a paired site nor a valid token"
 		case errors.Is(f.err, errOtherKey) && len(failures) == 1:
 			hint = "check the address; a cluster that has removed its last site has a new key, and must be paired again"
 		}

@@ -228,7 +228,7 @@ func TestPairingSaysWhatIsInTheWay(t *testing.T) {
 	must(t, b.RemoveSite(ctx, "a", false))
 	eventually.True(t, "the port is closed", func() bool { return len(b.records().Listeners) == 0 })
 	_, err = a.Connect(ctx, "b", "")
-	apitest.WantRefusal(t, err, api.Unavailable, "connection refused", "a release without replication")
+	apitest.WantRefusal(t, err, api.Unavailable, "connection refused", "its lunard is stopped")
 
 	for i := range maxSites {
 		b.token(fmt.Sprint("s", i))

@@ -33,7 +33,7 @@ type Service struct {
 // spaceCall asks a volume's coordinator.
 type spaceCall struct {
 	VolumeID string
-	Limit    time.Duration // 0 only asks for a sign of life; other values do not differ
+	Limit    time.Duration // 0 only asks for a sign of life. Until 0.10: a duration, not a flag.
 	Measure  bool          // read all extents, however long that takes
 }
 

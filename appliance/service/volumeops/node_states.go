@@ -42,7 +42,7 @@ func (svc *Service) withOtherRows(v *volumes.Volume, asked []api.VolumeNode) []a
 	return out
 }
 
-// peerRow returns the row for another node's answer, in which a reason may be only a text.
+// peerRow returns the row for another node's answer.
 func peerRow(node string, row api.VolumeNode, err error) api.VolumeNode {
 	var refused *api.Error
 	switch {
@@ -51,7 +51,7 @@ func peerRow(node string, row api.VolumeNode, err error) api.VolumeNode {
 	case err != nil:
 		return absentRow(node, noAnswer)
 	}
-	row.Node, row.StateReason = node, row.OrParsed(row.Reason)
+	row.Node = node
 	return row
 }
 

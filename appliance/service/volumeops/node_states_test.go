@@ -17,8 +17,6 @@ func TestPeerRowHasReasonValues(t *testing.T) {
 		want api.StateReason
 	}{
 		{api.VolumeNode{Reason: "Maintenance; a; b", StateReason: values}, nil, values},
-		{api.VolumeNode{Reason: "Maintenance"}, nil, api.StateReason{Causes: values.Causes}},
-		{api.VolumeNode{Reason: "Maintenance is offline"}, nil, api.ReasonInWords("Maintenance is offline")},
 		{api.VolumeNode{}, api.Errorf(api.NotFound, "not yet"), api.ReasonInWords("not yet")},
 		{api.VolumeNode{}, context.DeadlineExceeded, api.ReasonInWords("the node does not answer")},
 	} {

@@ -129,7 +129,7 @@ func (p *volumePlan) ensure(ctx context.Context) (api.Image, error) {
 	case err != nil:
 		return image, err
 	case p.source != "" && image.Size < p.size:
-		return grow(ctx, p.client, p.id, p.size)
+		return p.client.ChangeImage(ctx, p.id, api.ChangeImage{Size: p.size, GrowOnly: true})
 	case image.Size < p.capacity.GetRequiredBytes() || image.Size > sizeLimit(p.capacity):
 		return image, status.Errorf(codes.AlreadyExists, "volume %s exists with %d bytes", p.id, image.Size)
 	}
@@ -153,7 +153,7 @@ func (p *volumePlan) create(ctx context.Context) (api.Image, error) {
 	case image.Size > sizeLimit(p.capacity):
 		err = status.Errorf(codes.OutOfRange, "%s has %d bytes, which exceeds the limit", p.source, image.Size)
 	case image.Size < p.size:
-		image, err = grow(ctx, p.client, p.id, p.size)
+		image, err = p.client.ChangeImage(ctx, p.id, api.ChangeImage{Size: p.size, GrowOnly: true})
 	}
 	if err != nil && status.Code(toStatus(err)) != codes.Unavailable {
 		// After a refusal, Kubernetes assumes that there is no volume.
@@ -162,10 +162,6 @@ func (p *volumePlan) create(ctx context.Context) (api.Image, error) {
 		}
 	}
 	return image, err
-}
-
-func grow(ctx context.Context, client *api.Client, id string, size int64) (api.Image, error) {
-	return client.ChangeImage(ctx, id, api.ChangeImage{Size: size, GrowOnly: true})
 }
 
 // DeleteVolume implements csi.ControllerServer. The volume's snapshots and clones stay. lunard
@@ -211,7 +207,7 @@ func (c *Controller) ControllerExpandVolume(ctx context.Context, r *csi.Controll
 		if err := cmp.Or(err, checkSpace(pool)); err != nil {
 			return err
 		}
-		image, err = grow(ctx, client, id, size)
+		image, err = client.ChangeImage(ctx, id, api.ChangeImage{Size: size, GrowOnly: true})
 		out.CapacityBytes = image.Size
 		return err
 	})

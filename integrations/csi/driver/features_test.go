@@ -67,8 +67,10 @@ func TestOldNodeIsRefused(t *testing.T) {
 			r := &csi.ControllerPublishVolumeRequest{VolumeId: id, NodeId: node, VolumeCapability: capability}
 			return c.ControllerPublishVolume(ctx, r)
 		},
-		"delete": func(c *Controller) (any, error) { return c.DeleteVolume(ctx, &csi.DeleteVolumeRequest{VolumeId: id}) },
-		"list":   func(c *Controller) (any, error) { return c.ListVolumes(ctx, &csi.ListVolumesRequest{}) },
+		"delete": func(c *Controller) (any, error) {
+			return c.DeleteVolume(ctx, &csi.DeleteVolumeRequest{VolumeId: id})
+		},
+		"list": func(c *Controller) (any, error) { return c.ListVolumes(ctx, &csi.ListVolumesRequest{}) },
 	} {
 		for _, features := range [][]string{nil, {api.FeatureAttachments, api.FeatureImageMove}} {
 			c, calls := controllerOf(t, features)

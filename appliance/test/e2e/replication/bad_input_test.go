@@ -176,8 +176,6 @@ func TestBaseIsDeleted(t *testing.T) {
 	far.serves(d)
 }
 
-func isPaired(s api.Site) bool { return !s.Paired.IsZero() }
-
 // The sender's administrator must not get beyond what the far one allows, nor at the points that it keeps.
 func TestPeerIsConfined(t *testing.T) {
 	skipUnlessLong(t)

@@ -80,7 +80,7 @@ export async function moveImage(image, started) {
       { name: 'volume', label: 'Destination volume', type: 'select', options: choices },
       { name: 'path', label: 'Destination name', value: image.path, required: true },
       bandwidthField(),
-      { name: 'kubernetes', label: 'Kubernetes volume', type: 'check', hint: 'Only for a handle that you wrote yourself.' },
+      { name: 'kubernetes', label: 'Kubernetes volume', type: 'check', hint: 'Only if you wrote its handle.' },
     ],
     act: async (/** @type {Values} */ v) => {
       const request = { image: name, to: `${v.volume}/${v.path}`, bandwidth: v.bandwidth, kubernetes: v.kubernetes };

@@ -1,6 +1,6 @@
 // How grave an event is. Its kind decides, and the node's words for the outcome where a kind has several. The names
 // that users give to images and schedules have no say.
-// Stored events and nodes of release 0.7 use older wording, which must match too.
+// Stored events use older wording, which must match too.
 
 /** @typedef {'error' | 'warning' | 'info'} Severity */
 
