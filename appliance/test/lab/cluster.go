@@ -129,6 +129,12 @@ type ClusterConfig struct {
 	FirstBin string
 	// Bin is like FirstBin, for all nodes.
 	Bin string
+	// FixedSubnet, if not 0, is N in the first network's subnet, 10.213.N.0/24, and must be at least FirstFixedSubnet.
+	// It also fixes the identities of the LUNs, so that the stored state of the cluster fits a later cluster.
+	FixedSubnet int
+	// BeforeStart, if not nil, is called for each node in turn, before its daemon first starts. The daemons then start
+	// side by side, because a member with stored state waits for a quorum.
+	BeforeStart func(context.Context, *ClusterNode) error
 	// BeforeInit, if not nil, is called when all nodes run, each by itself.
 	BeforeInit func(context.Context, *Cluster) error
 	// Apart leaves it at that: the nodes form no cluster.
@@ -165,7 +171,7 @@ func (l *Lab) Cluster(ctx context.Context, c ClusterConfig) (*Cluster, error) {
 	if c.OwnKernels {
 		c.Profile = cmp.Or(c.Profile, "default")
 	}
-	network, err := l.NetworkOf(ctx, c.Family)
+	network, err := l.firstNetwork(ctx, &c)
 	if err != nil {
 		return nil, err
 	}
@@ -209,7 +215,7 @@ func (c *Cluster) startNodes(ctx context.Context, paths []*Loop) error {
 			break
 		}
 		starting.Go(func() { errs[i] = n.start(ctx, i) })
-		if !c.config.OwnKernels {
+		if !c.config.OwnKernels && c.config.BeforeStart == nil {
 			starting.Wait()
 		}
 	}
@@ -263,6 +269,9 @@ func (c *Cluster) newNode(ctx context.Context, i int, path *Loop) (*ClusterNode,
 		if network != nil && err == nil {
 			_, err = host.Join(ctx, network, byte(i+1))
 		}
+	}
+	if err == nil && c.config.BeforeStart != nil {
+		err = c.config.BeforeStart(ctx, n)
 	}
 	return n, err
 }

@@ -60,6 +60,8 @@ func (c *Cluster) attachFirstLUN() (paths []*Loop, err error) {
 
 func (c *Cluster) newLUN(name string, size int64) (file *os.File, err error) {
 	switch {
+	case c.config.FixedSubnet != 0: // the identity of a loop device derives from the name of its file
+		file, err = namedMemoryFile(fmt.Sprintf("lunar-fixed-%d-%s", c.config.FixedSubnet, name), size)
 	case c.config.Disk:
 		file, err = c.lab.diskFile(name, size, c.config.Sparse)
 	case c.config.Sparse:

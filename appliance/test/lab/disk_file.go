@@ -19,7 +19,11 @@ func memoryFile(size int64) (*os.File, error) {
 
 // newMemoryFile is memoryFile for a file that stays nearly empty.
 func newMemoryFile(size int64) (*os.File, error) {
-	fd, err := unix.MemfdCreate(fmt.Sprintf("lunar-lun-%d-%d", os.Getpid(), lunCounter.Add(1)), unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
+	return namedMemoryFile(fmt.Sprintf("lunar-lun-%d-%d", os.Getpid(), lunCounter.Add(1)), size)
+}
+
+func namedMemoryFile(name string, size int64) (*os.File, error) {
+	fd, err := unix.MemfdCreate(name, unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
 	if err != nil {
 		return nil, err
 	}

@@ -53,7 +53,12 @@ func (l *Lab) Network(ctx context.Context) (*Network, error) { return l.NetworkO
 
 // NetworkOf is Network for the given family. IPv6 subnets are 2001:db8:213:N::/120.
 func (l *Lab) NetworkOf(ctx context.Context, f Family) (*Network, error) {
-	for i := range maxNetworks {
+	return l.networkAmong(ctx, f, 0, maxNetworks)
+}
+
+// networkAmong makes a segment with the first free subnet among count subnets.
+func (l *Lab) networkAmong(ctx context.Context, f Family, first, count int) (*Network, error) {
+	for i := first; i < first+count; i++ {
 		n := &Network{Bridge: fmt.Sprintf("lunar-br%d", i), Subnet: netip.MustParsePrefix(fmt.Sprintf("10.213.%d.0/24", i)), lab: l}
 		if f == IPv6 {
 			n.Subnet = netip.MustParsePrefix(fmt.Sprintf("2001:db8:213:%x::/120", i+1))
