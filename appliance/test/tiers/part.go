@@ -8,7 +8,7 @@
 //   - static: format, layers, compatibility, the manual's references and lint. CI checks the console's types and
 //     generated code only if their inputs changed.
 //   - quick: `make test`.
-//   - core: fencing, the model and a rolling upgrade. CI always runs these first three tiers.
+//   - core: fencing, the model, stored data and a rolling upgrade. CI always runs these first three tiers.
 //   - selected: other end-to-end tests, the race detector and short suites, at most 5 minutes per part.
 //   - full: the model and the torture with default settings, and simulations seeded by the commit. CI never runs them.
 //   - long: the other suites, with their bars, mutants and fuzz targets.

@@ -52,6 +52,8 @@ const (
 	aboutCopies   = "service/move service/transfer service/backup service/replica"
 	aboutManual   = "README.md docs cmd config"
 	aboutCSI      = "integrations/csi node/export"
+
+	aboutStoredData = "cluster/records cluster/store cluster/members service/migrations datapath/coordinator go.mod"
 )
 
 // The Seconds of lint and quick include compiling after a change that every package imports.
@@ -73,6 +75,7 @@ var fixedParts = []Part{
 		Tests: "unit -daemon -datapath/drbd -" + diskFaults + " -" + chainFaults + " -" + repairSweep},
 	{Name: "core-proofs", Tier: Core, Seconds: 15, Jobs: 4, Tests: "e2e/fencing e2e:KillDuringWrites"},
 	{Name: "core-model", Tier: Core, Seconds: 195, Tests: "e2e/model -e2e/model:ImageMoves"},
+	{Name: "core-fixtures", Tier: Core, Seconds: 15, Jobs: 4, Tests: "e2e/fixtures:Node"},
 	{Name: "core-upgrade", Tier: Core, Seconds: 50, Needs: "last-release", Repeats: true,
 		Tests: "e2e/upgrade:RollingUpgrade", Subtests: "$LAST_RELEASE"},
 }
@@ -95,6 +98,8 @@ var endToEndParts = []Part{
 	{Name: "direct-drbd", Tier: Selected, Seconds: 90, UserMode: true, Tests: "datapath/drbd", About: "datapath/drbd"},
 	{Name: "kernels-mirror", Tier: Selected, Seconds: 150, Tests: "e2e/mirror",
 		About: aboutMirrors + " " + aboutFailover + " node/volumes service/volumeops"},
+	{Name: "kernels-fixtures", Tier: Selected, Seconds: 45, Tests: "e2e/fixtures:" + ownKernels,
+		About: aboutMirrors + " " + aboutStoredData},
 	{Name: "kernels-moves", Tier: Selected, Seconds: 120, Tests: "e2e/model", About: aboutMoves + " node/export"},
 	{Name: "kernels-torture", Tier: Selected, Seconds: 110, Tests: "e2e/cluster:TortureOnOwnKernels",
 		About: aboutFailover + " " + aboutDataPath},
@@ -125,6 +130,8 @@ var endToEndParts = []Part{
 			"service/fencedevices service/sanconnect service/problemkind service/volumeops"},
 	{Name: "e2e-upgrade", Tier: Selected, Seconds: 110, Jobs: 4, Tests: "e2e/upgrade", Needs: "releases",
 		About: "api cluster/records cluster/store node/peers datapath/wire service/migrations"},
+	{Name: "e2e-fixtures", Tier: Selected, Seconds: 60, Jobs: 4, Tests: "e2e/fixtures:Cluster",
+		About: aboutStoredData + " service/replica service/site"},
 	{Name: "e2e-proxmox", Tier: Selected, Seconds: 35, Jobs: 4, Tests: "e2e/proxmox", Needs: "releases",
 		About: "integrations/proxmox api"},
 	// Most of these tests skip. The runner checks that the suite which each skip names includes the test.

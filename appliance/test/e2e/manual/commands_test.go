@@ -35,6 +35,7 @@ var notRunHere = map[string][]string{
 	"development/release.md": {
 		"Create the keys", "Build a release", "Verify a release", "Install from the repository", // e2e/systemd
 		"Use the CSI driver", // e2e/systemd copies the image to a folder instead of a registry
+		"Add the fixtures",   // e2e/fixtures
 	},
 	"installer.md": {"Boot the installer", "Install unattended"}, // make suite NAME=install
 
