@@ -16,7 +16,6 @@
 //	demo          make demo: three nodes survive failures
 //	conformance   runs libiscsi's test suite
 //	bench         compares the speed with other targets
-//	redirected    compares redirected I/O with qemu-nbd
 //
 // Parts of the Makefile, and its scripts:
 //

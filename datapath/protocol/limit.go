@@ -38,7 +38,7 @@ func (l Limit) Passed() bool {
 func (l Limit) IsAborted() bool { return l.Aborted != nil && l.Aborted.Load() }
 
 // UnstatedWait is how long a node's change may wait at the coordinator if it arrives without a
-// deadline, as from a node that knows no Limit.
+// deadline.
 const UnstatedWait = time.Second
 
 type limitKey struct{}

@@ -94,7 +94,7 @@ func (cc *clientConn) run() error {
 	cc.link = l
 	cc.c.link.Store(l)
 	err = cc.runSession(l)
-	if _, refused := failureOf(err); refused && l.id != 0 && !cc.accepted.Load() {
+	if _, refused := failureOf(err); refused && !cc.accepted.Load() {
 		cc.refused.Store(true)
 		cc.c.refusedTurn = cc
 	} else {
@@ -164,18 +164,11 @@ func (cc *clientConn) receive(stream wirepb.Layouts_SessionClient) error {
 	}
 }
 
-// send sends acknowledgements and answers to recalls until the turn ends. It pings only if the link does not, so
-// an idle session on a shared link has no timer.
+// send sends acknowledgements and answers to recalls until the turn ends. An idle session has no timer.
 func (cc *clientConn) send(stream wirepb.Layouts_SessionClient) error {
-	var ping, delayedAck <-chan time.Time
-	if cc.link.id == 0 {
-		ticker := time.NewTicker(cc.c.opts.Timing.Ping)
-		defer ticker.Stop()
-		ping = ticker.C
-	}
+	var delayedAck <-chan time.Time
 	ackDue := cc.ackDue
 	for {
-		var beat bool
 		select {
 		case <-cc.ctx.Done():
 			return context.Cause(cc.ctx)
@@ -186,8 +179,6 @@ func (cc *clientConn) send(stream wirepb.Layouts_SessionClient) error {
 		case <-delayedAck:
 			ackDue = cc.ackDue
 		case <-cc.wakeup:
-		case <-ping:
-			beat = true
 		}
 		answers, received := cc.c.takeAnswers()
 		for _, a := range answers {
@@ -196,11 +187,7 @@ func (cc *clientConn) send(stream wirepb.Layouts_SessionClient) error {
 				return fmt.Errorf("%w: %w", protocol.ErrUnreachable, err)
 			}
 		}
-		m := &wirepb.FromNode{Received: received}
-		if beat {
-			m.Body = &wirepb.FromNode_Ping{Ping: &wirepb.Ping{}}
-		}
-		if err := stream.Send(m); err != nil {
+		if err := stream.Send(&wirepb.FromNode{Received: received}); err != nil {
 			return fmt.Errorf("%w: %w", protocol.ErrUnreachable, err)
 		}
 	}

@@ -66,10 +66,10 @@ func TestDeadlineTravelsWithAChange(t *testing.T) {
 		if got := <-deadlines; got.Before(deadline.Add(-lag)) || got.After(deadline) {
 			t.Errorf("%s: the deadline has moved by %v", name, got.Sub(deadline))
 		}
-		if name == "write" || name == "unmap" { // package nbd does the rest
+		if name == "write" || name == "unmap" { // package mux does the rest
 			continue
 		}
-		if err := change(ctx); err != nil { // as from a node of an older release
+		if err := change(ctx); err != nil {
 			t.Fatal(name, err)
 		}
 		if got := <-deadlines; got.IsZero() || time.Until(got) > protocol.UnstatedWait {

@@ -31,8 +31,6 @@
 // its turns end. The end of a turn leaves the link and its other turns alone, unless a cancelled call may still be in
 // transit: see link.flush. Each session has its own flow control window and its own slots for calls.
 //
-// Release 0.7 has no links. A session with such a node, in either role, has its own connection and its own pings.
-//
 // # The caller's duties
 //
 // Provide certificates of the cluster's CA whose common names are the nodes' names. Call Server.End

@@ -9,7 +9,7 @@ import (
 
 // Limits bound the resources that one peer can occupy. Zero values take the defaults.
 type Limits struct {
-	Connections int // to the server: one per node, or one per session of an older release; default 1024
+	Connections int // to the server: one per node; default 1024
 	Calls       int // in flight per session; default 256
 	Waits       int // for locks per session, in addition to Calls; default 256
 	Attaches    int // per session whose grant is not sent yet; default 4

@@ -11,9 +11,7 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
-	"google.golang.org/grpc/status"
 
 	"lunar/datapath/protocol"
 	"lunar/datapath/wire/nbd"
@@ -45,7 +43,7 @@ type link struct {
 
 	ready chan struct{} // closed when api and id are set
 	api   wirepb.LayoutsClient
-	id    uint64 // assigned by the server; 0 if the server needs a connection for each session
+	id    uint64 // assigned by the server
 
 	mu       sync.Mutex // guards what follows
 	users    map[*clientConn]struct{}
@@ -128,7 +126,7 @@ func (l *link) flush(cc *clientConn, limit time.Duration) {
 	l.mu.Lock()
 	shared := l.isShared(cc)
 	l.mu.Unlock()
-	if l.id == 0 || !shared || !l.awaitPong(l.mark(), limit) {
+	if !shared || !l.awaitPong(l.mark(), limit) {
 		l.reset(protocol.ErrAbandoned)
 	}
 }
@@ -217,19 +215,15 @@ func (l *link) run() {
 	defer func() { _ = conn.Close() }()
 	l.api = wirepb.NewLayoutsClient(conn)
 	stream, err := l.handshake()
-	switch {
-	case status.Code(err) == codes.Unimplemented: // release 0.7 or older: the session pings
-		close(l.ready)
-		<-l.ctx.Done()
-	case err != nil:
+	if err != nil {
 		l.reset(err)
-	default:
-		close(l.ready)
-		var sender sync.WaitGroup
-		sender.Go(func() { l.reset(l.sendPings(stream)) })
-		l.reset(l.receivePongs(stream))
-		sender.Wait()
+		return
 	}
+	close(l.ready)
+	var sender sync.WaitGroup
+	sender.Go(func() { l.reset(l.sendPings(stream)) })
+	l.reset(l.receivePongs(stream))
+	sender.Wait()
 }
 
 // handshake opens the stream of pings and reads the link's ID.

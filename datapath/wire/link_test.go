@@ -6,7 +6,6 @@ import (
 	"errors"
 	"math/rand/v2"
 	"net"
-	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -14,12 +13,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials"
-
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
-	"lunar/datapath/wire/wirepb"
 	"lunar/datapath/wire/wiretest"
 	"lunar/internal/clock"
 )
@@ -52,18 +47,6 @@ func newSimCluster(t *testing.T, ca *wiretest.Authority, seed uint64, volumes in
 		t.Fatal(err)
 	}
 	return s
-}
-
-// removeLinkCall gives the server the service of release 0.7.
-func (s *simCluster) removeLinkCall() {
-	service := wirepb.Layouts_ServiceDesc
-	service.Streams = slices.DeleteFunc(slices.Clone(service.Streams), func(d grpc.StreamDesc) bool {
-		return d.StreamName == "Link"
-	})
-	s.sv.grpc.Stop()
-	s.sv.grpc = grpc.NewServer(grpc.Creds(credentials.NewTLS(s.sv.opts.TLS)), grpc.WaitForHandlers(true),
-		grpc.UnaryInterceptor(s.sv.interceptUnary), grpc.StreamInterceptor(s.sv.interceptStream))
-	s.sv.grpc.RegisterService(&service, s.sv)
 }
 
 func (s *simCluster) serve() {
@@ -159,20 +142,6 @@ func TestVolumesShareAConnectionAndItsPings(t *testing.T) {
 			t.Errorf("%d packets in 10 s, on %d connections", writes, s.net.dials.Load())
 		}
 		s.checkUndisturbed(clients[2], 2)
-	})
-}
-
-func TestServerWithoutLinks(t *testing.T) {
-	inSimCluster(t, 4, func(t *testing.T, s *simCluster) {
-		s.removeLinkCall()
-		clients := s.connect()
-		time.Sleep(10 * time.Second)
-		for volume, c := range clients {
-			s.checkUndisturbed(c, volume)
-		}
-		if dials := s.net.dials.Load(); dials != 4 {
-			t.Errorf("%d connections for 4 volumes", dials)
-		}
 	})
 }
 

@@ -19,13 +19,6 @@ type serverLink struct {
 	sparse   atomic.Bool // as the last ping announced
 }
 
-func (sv *Server) newLink(ctx context.Context, node protocol.NodeID) *serverLink {
-	l := &serverLink{node: node}
-	l.ctx, l.end = context.WithCancelCause(ctx)
-	l.watchdog = time.AfterFunc(sv.opts.Timing.Silence, func() { l.end(errSilent) })
-	return l
-}
-
 // heard records a sign of life from the node.
 func (l *serverLink) heard(t Timing) { l.watchdog.Reset(t.silenceLimit(l.sparse.Load())) }
 
@@ -40,7 +33,9 @@ func (sv *Server) Link(stream wirepb.Layouts_LinkServer) error {
 	if err != nil {
 		return err
 	}
-	l := sv.newLink(context.WithoutCancel(stream.Context()), node)
+	l := &serverLink{node: node}
+	l.ctx, l.end = context.WithCancelCause(context.WithoutCancel(stream.Context()))
+	l.watchdog = time.AfterFunc(sv.opts.Timing.Silence, func() { l.end(errSilent) })
 	defer l.close()
 	id := randomID() | 1 // never 0
 	sv.mu.Lock()
@@ -70,26 +65,20 @@ func (sv *Server) answerPings(stream wirepb.Layouts_LinkServer, l *serverLink, i
 	}
 }
 
-// linkOf returns the link of a session's stream. The caller calls release when the stream ends. A node of release
-// 0.7 or older names no link and pings on each stream, which therefore gets a link of its own.
-func (sv *Server) linkOf(ctx context.Context, hello *wirepb.Hello) (l *serverLink, release func(), err error) {
-	node := protocol.NodeID(hello.GetNode())
-	if hello.GetLink() == 0 {
-		l = sv.newLink(context.WithoutCancel(ctx), node)
-		return l, l.close, nil
-	}
+// linkOf returns the link of a session's stream.
+func (sv *Server) linkOf(ctx context.Context, hello *wirepb.Hello) (*serverLink, error) {
 	sv.mu.Lock()
-	l = sv.links[hello.GetLink()]
+	l := sv.links[hello.GetLink()]
 	sv.mu.Unlock()
-	if l == nil || l.node != node {
-		return nil, nil, errBroken
+	if l == nil || l.node != protocol.NodeID(hello.GetNode()) {
+		return nil, errBroken
 	}
 	if err := sv.verifyAgain(ctx); err != nil {
 		err = fmt.Errorf("%w: %w", errBroken, err)
 		l.end(err) // the node may have a renewed certificate for its next connection
-		return nil, nil, err
+		return nil, err
 	}
-	return l, func() {}, nil
+	return l, nil
 }
 
 // verifyAgain repeats the check of the peer's certificate, which may have been revoked since the handshake.

@@ -324,21 +324,12 @@ type sessionTurn struct {
 
 	mu       sync.Mutex // guards what follows
 	welcomed bool
-	pong     bool // a ping was not answered yet
 	calls    int
 	ended    bool
 	idle     chan struct{} // closed when ended and no call runs
 }
 
 func (t *sessionTurn) wake() { signal(t.wakeup) }
-
-// requestPong makes the sender send a reading of the clock.
-func (t *sessionTurn) requestPong() {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.pong = true
-	t.wake()
-}
 
 func (t *sessionTurn) welcome() {
 	t.mu.Lock()

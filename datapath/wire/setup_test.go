@@ -300,9 +300,8 @@ func (c *fakeCoordinator) SnapshotEntries(ctx context.Context) ([]protocol.Snaps
 	return []protocol.Snapshot{{Name: "entry"}}, c.enter(ctx, "snapshot entries")
 }
 
-// UnfinishedSnapshots also lists a finished one, as an older coordinator does.
 func (c *fakeCoordinator) UnfinishedSnapshots(ctx context.Context) ([]protocol.Snapshot, error) {
-	return []protocol.Snapshot{{Name: "finished"}, {Name: "not", Unfinished: true}}, c.enter(ctx, "unfinished snapshots")
+	return []protocol.Snapshot{{Name: "not", Unfinished: true}}, c.enter(ctx, "unfinished snapshots")
 }
 
 var fakeRecovered = protocol.RecoveredImage{Stat: protocol.Stat{Path: "lost+found/7", ID: 7}, Origin: "a\xff", Disk: "d"}

@@ -154,9 +154,6 @@ type wireSim struct {
 // simulate runs three volumes on three nodes. Each node's sessions share a link.
 func simulate(t *testing.T, ca *wiretest.Authority, seed uint64) {
 	cluster := newSimCluster(t, ca, seed, 3, func(o *ServerOptions) { o.Limits.Window = 2000 })
-	if seed%4 == 3 {
-		cluster.removeLinkCall()
-	}
 	if seed%4 == 1 {
 		cluster.pool.pinging.Store(manyLinks) // as in a large cluster, where idle links send sparse pings
 	}

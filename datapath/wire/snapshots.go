@@ -172,14 +172,7 @@ func (c *Client) ExactSnapshots(ctx context.Context) ([]protocol.Snapshot, error
 // HasExclusive reports whether an image of a snapshot, or any of its images, may have a block that no other file has.
 func (c *Client) HasExclusive(ctx context.Context, name, path string) (bool, error) {
 	all, err := c.listSnapshots(ctx, &wirepb.SnapshotsRequest{ExclusiveName: []byte(name), ExclusivePath: []byte(path)})
-	return listsExclusive(all, name, path), err
-}
-
-// listsExclusive reads the answer to HasExclusive, which from an older coordinator is the list of all snapshots.
-func listsExclusive(all []protocol.Snapshot, name, path string) bool {
-	return slices.ContainsFunc(all, func(s protocol.Snapshot) bool {
-		return s.Name == name && (path == "" || s.Path == path) && (s.Exclusive > 0 || s.Unfinished)
-	})
+	return len(all) > 0, err
 }
 
 // SnapshotEntries is Snapshots for callers that do not need Exclusive.
@@ -189,8 +182,7 @@ func (c *Client) SnapshotEntries(ctx context.Context) ([]protocol.Snapshot, erro
 
 // UnfinishedSnapshots is SnapshotEntries for those alone.
 func (c *Client) UnfinishedSnapshots(ctx context.Context) ([]protocol.Snapshot, error) {
-	all, err := c.listSnapshots(ctx, &wirepb.SnapshotsRequest{EntriesOnly: true, UnfinishedOnly: true})
-	return protocol.OnlyUnfinished(all), err
+	return c.listSnapshots(ctx, &wirepb.SnapshotsRequest{EntriesOnly: true, UnfinishedOnly: true})
 }
 
 // AwaitSnapshots waits until the unfinished snapshots are finished.

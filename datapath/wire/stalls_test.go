@@ -145,11 +145,13 @@ func TestStallsOfAnOlderNode(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	stream, err := wirepb.NewLayoutsClient(conn).Session(t.Context())
+	api := wirepb.NewLayoutsClient(conn)
+	link := openRawLink(t, api)
+	stream, err := api.Session(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
-	hello := &wirepb.Hello{Volume: "v", Epoch: 5, Node: "n3", Incarnation: 1}
+	hello := &wirepb.Hello{Volume: "v", Epoch: 5, Node: "n3", Incarnation: 1, Link: link}
 	if err := stream.Send(&wirepb.FromNode{Body: &wirepb.FromNode_Hello{Hello: hello}}); err != nil {
 		t.Fatal(err)
 	}

@@ -18,18 +18,16 @@ func (sv *Server) Session(stream wirepb.Layouts_SessionServer) error {
 	if err != nil {
 		return err
 	}
-	l, release, err := sv.linkOf(stream.Context(), hello)
+	l, err := sv.linkOf(stream.Context(), hello)
 	if err != nil {
 		return err
 	}
-	defer release()
 	s, err := sv.openSession(sessionKey{hello.GetVolume(), hello.GetEpoch(), protocol.NodeID(hello.GetNode())})
 	if err != nil {
 		return err
 	}
 	t := sv.newTurn(stream.Context(), s, l)
 	defer sv.removeTurn(t)
-	t.requestPong() // confirms the Hello, since the Welcome may have to wait
 	sv.group.Go(func() { t.end(sv.receive(stream, t)) })
 	sv.group.Go(func() { t.end(sv.send(stream, t)) })
 	if err := s.switchTurn(t.ctx, t, hello, received); err != nil {
@@ -105,8 +103,6 @@ func (sv *Server) handleMessage(t *sessionTurn, m *wirepb.FromNode) error {
 	switch body := m.GetBody().(type) {
 	case *wirepb.FromNode_Hello:
 		return fmt.Errorf("%w: a second Hello: %w", errMalformed, unix.EPROTO)
-	case *wirepb.FromNode_Ping:
-		t.requestPong()
 	case *wirepb.FromNode_Returned:
 		var answer error
 		if f := body.Returned.GetFailure(); f != nil {
@@ -125,8 +121,11 @@ func (sv *Server) handleMessage(t *sessionTurn, m *wirepb.FromNode) error {
 	return nil
 }
 
-// send sends pongs, the Welcome and the outbox's entries until the turn ends.
+// send sends a confirmation of the Hello, the Welcome and the outbox's entries until the turn ends.
 func (sv *Server) send(stream wirepb.Layouts_SessionServer, t *sessionTurn) error {
+	if err := stream.Send(&wirepb.ToNode{Clock: clockReading()}); err != nil { // the Welcome may have to wait
+		return fmt.Errorf("%w: %w", errBroken, err)
+	}
 	welcome := &wirepb.ToNode{Body: &wirepb.ToNode_Welcome{Welcome: &wirepb.Welcome{Turn: t.id, Session: t.s.id}}}
 	for {
 		select {
@@ -134,12 +133,9 @@ func (sv *Server) send(stream wirepb.Layouts_SessionServer, t *sessionTurn) erro
 		case <-t.ctx.Done():
 			return context.Cause(t.ctx)
 		}
-		pong, welcomed := t.takePending()
-		if pong {
-			if err := stream.Send(&wirepb.ToNode{Clock: clockReading()}); err != nil {
-				return fmt.Errorf("%w: %w", errBroken, err)
-			}
-		}
+		t.mu.Lock()
+		welcomed := t.welcomed
+		t.mu.Unlock()
 		if !welcomed {
 			continue
 		}
@@ -154,13 +150,6 @@ func (sv *Server) send(stream wirepb.Layouts_SessionServer, t *sessionTurn) erro
 			return fmt.Errorf("%w: %w", errBroken, err)
 		}
 	}
-}
-
-func (t *sessionTurn) takePending() (pong, welcomed bool) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	pong, t.pong = t.pong, false
-	return pong, t.welcomed
 }
 
 // flushOutbox sends entries until the outbox is empty or its window is full.

@@ -515,6 +515,20 @@ func TestForeignNodes(t *testing.T) {
 	}
 }
 
+// openRawLink returns the ID of a new link, which sends no pings.
+func openRawLink(t *testing.T, api wirepb.LayoutsClient) uint64 {
+	t.Helper()
+	pings, err := api.Link(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	first, err := pings.Recv()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return first.GetLink()
+}
+
 // TestHostileNode sends invalid messages with a valid certificate.
 func TestHostileNode(t *testing.T) {
 	p := newTestServer(t)
@@ -533,15 +547,19 @@ func TestHostileNode(t *testing.T) {
 	if _, err := victim.Space(ctx); err != nil {
 		t.Fatal(err)
 	}
-	hello := func(node string) *wirepb.FromNode {
+	link := openRawLink(t, mallory)
+	helloOn := func(link uint64, node string) *wirepb.FromNode {
 		return &wirepb.FromNode{Received: 1 << 60,
-			Body: &wirepb.FromNode_Hello{Hello: &wirepb.Hello{Volume: "v", Epoch: 5, Node: node, Incarnation: 9}}}
+			Body: &wirepb.FromNode_Hello{Hello: &wirepb.Hello{Volume: "v", Epoch: 5, Node: node, Incarnation: 9, Link: link}}}
 	}
+	hello := func(node string) *wirepb.FromNode { return helloOn(link, node) }
 	sessions := map[string][]*wirepb.FromNode{
-		"no Hello":   {{}},
-		"another's":  {hello("n2")},
-		"two Hellos": {hello("mallory"), hello("mallory")},
-		"huge":       {{Body: &wirepb.FromNode_Hello{Hello: &wirepb.Hello{Volume: strings.Repeat("v", 5<<20)}}}},
+		"no Hello":       {{}},
+		"no link":        {helloOn(0, "mallory")},
+		"another's link": {helloOn(victim.link.Load().id, "mallory")},
+		"another's":      {hello("n2")},
+		"two Hellos":     {hello("mallory"), hello("mallory")},
+		"huge":           {{Body: &wirepb.FromNode_Hello{Hello: &wirepb.Hello{Volume: strings.Repeat("v", 5<<20)}}}},
 		"too many": {{Body: &wirepb.FromNode_Hello{Hello: &wirepb.Hello{Volume: "v",
 			Epoch: 5, Node: "mallory", Incarnation: 1, Holders: make([]uint32, 1<<17)}}}},
 		"bad returns": {hello("mallory"),

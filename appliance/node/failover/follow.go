@@ -19,7 +19,6 @@ import (
 	"lunar/datapath/volume"
 	"lunar/datapath/wire"
 	"lunar/datapath/wire/mux"
-	"lunar/datapath/wire/nbd"
 	"lunar/netft/peerconn"
 )
 
@@ -42,9 +41,9 @@ func (mgr *Manager) dial(volumeID string, c elections.Coordinator, address strin
 		return nil, err
 	}
 	serverID := fmt.Sprint(c.Node, " ", c.Incarnation)
-	r.data, err = mgr.redirector.DataPath(serverID, nbd.DataPathOptions{
+	r.data, err = mgr.redirector.DataPath(serverID, mux.DataPathOptions{
 		Address: net.JoinHostPort(address, strconv.Itoa(lease.NBDPort)), TLS: tls, Volume: volumeID,
-		Node: self, Incarnation: incarnation, Log: mgr.log, Wrap: peerconn.Outgoing,
+		Node: self, Incarnation: incarnation, Wrap: peerconn.Outgoing,
 	})
 	if err != nil {
 		return nil, err

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"lunar/datapath/protocol"
-	"lunar/datapath/wire/nbd"
 )
 
 func TestRetryAndDrainWaitForAnUnansweredWrite(t *testing.T) {
@@ -195,20 +194,6 @@ func TestEndWaitsForTheNodesOperations(t *testing.T) {
 		c.roundTrip(otherVolume, 1)
 		c.roundTrip(otherNode, 1)
 	})
-}
-
-func TestNBDWaitsForAStreamOfItsNode(t *testing.T) {
-	c := realCluster(t, setup{})
-	d, g := c.path("n2", "v"), c.stall(everything)
-	c.write(d, 1, pattern(1, sector))
-	g.await(1)
-	plain := must(nbd.NewDataPath(d.opts))
-	defer plain.Close()
-	drained := background(func() error { return plain.Drain(t.Context(), image(1)) })
-	c.await("the second export", func() bool { return c.store.opened.Load() >= 2 })
-	expectPending(t, drained)
-	g.open()
-	expect(t, receive(drained), nil)
 }
 
 func TestCancelledOperationNeedsNoWorker(t *testing.T) {

@@ -16,7 +16,7 @@ const MaxLinks = 4
 // DataPath that uses them. It is safe for concurrent use.
 type Client struct {
 	lanes func() []lane
-	dial  func(context.Context, nbd.ClientOptions) (*nbd.Upgraded, error)
+	dial  func(context.Context, nbd.DialOptions) (*nbd.Upgraded, error)
 
 	mu       sync.Mutex // guards what follows
 	peers    map[peerKey]*peer

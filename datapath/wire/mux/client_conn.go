@@ -25,7 +25,7 @@ type clientConn struct {
 	conn       *conn        // nil while there is no connection
 	dropQueued func() error // see nbd.Discard; may be nil
 	cancelDial func()       // nil unless a dial runs
-	backoff    nbd.Backoff
+	backoff    dialBackoff
 	stopped    bool
 
 	streams map[*stream]struct{}
@@ -57,11 +57,35 @@ func (cc *clientConn) wake(s *stream) {
 	}
 }
 
+// The delay between two dials grows within these bounds while they fail.
+const (
+	minBackoff = 10 * time.Millisecond
+	maxBackoff = 250 * time.Millisecond
+)
+
+// dialBackoff paces the dials to one server. The zero value allows a dial at once.
+type dialBackoff struct {
+	step time.Duration
+	next time.Time
+}
+
+// delay returns how long the next dial has to wait.
+func (b *dialBackoff) delay() time.Duration { return max(time.Until(b.next), 0) }
+
+// record notes the result of a dial.
+func (b *dialBackoff) record(err error) {
+	b.step = min(max(2*b.step, minBackoff), maxBackoff)
+	if err == nil {
+		b.step = 0
+	}
+	b.next = time.Now().Add(max(b.step, minBackoff))
+}
+
 // startDial connects in the background.
 //
 //nolint:contextcheck,nolintlint // all requests share the dial; contextcheck reads this line itself, unseen by nolintlint
 func (cc *clientConn) startDial(d *DataPath) {
-	delay := cc.backoff.Delay()
+	delay := cc.backoff.delay()
 	ctx, cancel := context.WithTimeout(context.Background(), delay+d.opts.DialTimeout)
 	cc.cancelDial = cancel
 	cc.background.Go(func() {
@@ -70,7 +94,7 @@ func (cc *clientConn) startDial(d *DataPath) {
 		case <-time.After(delay):
 		case <-ctx.Done():
 		}
-		u, err := d.client.dial(ctx, nbd.ClientOptions{Address: d.opts.Address, TLS: d.opts.TLS, Wrap: d.opts.Wrap})
+		u, err := d.client.dial(ctx, nbd.DialOptions{Address: d.opts.Address, TLS: d.opts.TLS, Wrap: d.opts.Wrap})
 		_ = runOn(cc.lane, func() error { // fails only if the engine has closed
 			cc.dialed(u, err)
 			return nil
@@ -91,7 +115,7 @@ func (cc *clientConn) dialed(u *nbd.Upgraded, err error) {
 	if err == nil {
 		s, err = cc.lane.attach(u.Conn)
 	}
-	cc.backoff.Record(err)
+	cc.backoff.record(err)
 	if err != nil {
 		cc.resetStreams(err)
 		return
@@ -106,9 +130,6 @@ func (cc *clientConn) dialed(u *nbd.Upgraded, err error) {
 // resetStreams fails all requests while there is no connection.
 func (cc *clientConn) resetStreams(cause error) {
 	for s := range cc.streams {
-		if errors.Is(cause, nbd.ErrNoUpgrade) {
-			s.path.onlyNBD.Store(true)
-		}
 		s.reset(cause)
 		s.failQueued(unsent(cause))
 		s.ready = false

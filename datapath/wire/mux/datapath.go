@@ -1,9 +1,11 @@
 package mux
 
 import (
+	"cmp"
 	"context"
-	"errors"
+	"crypto/tls"
 	"fmt"
+	"net"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -16,16 +18,33 @@ import (
 	"lunar/datapath/wire/nbd"
 )
 
-// DataPath carries a volume's redirected I/O to one coordinator. It has the methods and errors of nbd.DataPath, and is
-// also a protocol.Sender.
+// DataPathOptions configures a DataPath. Zero values take the defaults, where one is named.
+type DataPathOptions struct {
+	Address     string // of the coordinator's nbd.Server, HOST:PORT
+	TLS         *tls.Config
+	Volume      string
+	Node        protocol.NodeID         // this node
+	Incarnation uint64                  // of this process
+	Idle        time.Duration           // until an unused image's stream closes; default 1 min
+	DialTimeout time.Duration           // default 5 s
+	CallTimeout time.Duration           // default 60 s
+	Wrap        func(net.Conn) net.Conn // is applied to each new connection; may be nil
+}
+
+// DataPath carries a volume's redirected I/O to one coordinator. It is a protocol.DataPath and a protocol.Sender, and
+// is safe for concurrent use. A process uses one DataPath per volume at a time: the streams of a second supersede
+// those of the first.
+//
+// An error wraps protocol.ErrUnreachable if the reply was lost (the call may have taken effect, unless the error is
+// protocol.ErrUnsent), protocol.ErrStale if the server no longer serves the image or returns a late change, and
+// otherwise the server's errno.
 type DataPath struct {
-	client   *Client
-	peer     *peer
-	opts     nbd.DataPathOptions
-	fallback *nbd.DataPath
-	onlyNBD  atomic.Bool // the peer has refused the upgrade
-	closed   atomic.Bool
-	used     [MaxLinks]int64 // of the window on each connection; only that connection's lane uses it
+	client *Client
+	peer   *peer
+	opts   DataPathOptions
+	set    atomic.Uint64 // the nbd.Name.Set of the last stream
+	closed atomic.Bool
+	used   [MaxLinks]int64 // of the window on each connection; only that connection's lane uses it
 
 	mu      sync.RWMutex // guards streams
 	streams map[imageKey]*stream
@@ -37,19 +56,37 @@ type imageKey struct {
 }
 
 // DataPath returns a data path to a node. serverID names that node and its incarnation.
-// Connections and Window of o apply only to NBD.
-func (c *Client) DataPath(serverID string, o nbd.DataPathOptions) (*DataPath, error) {
-	if o.TLS == nil {
-		return nil, fmt.Errorf("mux: a data path needs TLS: %w", unix.EINVAL)
+func (c *Client) DataPath(serverID string, o DataPathOptions) (*DataPath, error) {
+	if o.Address == "" || o.TLS == nil || o.Volume == "" || o.Node == "" {
+		return nil, fmt.Errorf("mux: a data path needs an address, TLS, a volume and a node: %w", unix.EINVAL)
 	}
-	fallback, err := nbd.NewDataPath(o)
-	if err != nil {
-		return nil, err
-	}
+	o.Idle = cmp.Or(o.Idle, time.Minute)
+	o.DialTimeout = cmp.Or(o.DialTimeout, 5*time.Second)
+	o.CallTimeout = cmp.Or(o.CallTimeout, time.Minute)
 	return &DataPath{
-		client: c, peer: c.acquire(peerKey{serverID, o.Address, o.Incarnation}), opts: fallback.Options(), fallback: fallback,
-		streams: map[imageKey]*stream{},
+		client: c, peer: c.acquire(peerKey{serverID, o.Address, o.Incarnation}), opts: o, streams: map[imageKey]*stream{},
 	}, nil
+}
+
+// nextName returns the export name for a new stream.
+func (d *DataPath) nextName(key imageKey) string {
+	o := &d.opts
+	return nbd.Name{
+		Volume: o.Volume, Image: key.image, Node: o.Node, Epoch: key.epoch, Incarnation: o.Incarnation, Set: d.nextSet(),
+	}.String()
+}
+
+// nextSet returns the number for a new stream. It follows the monotonic clock, so it
+// also exceeds the numbers of an earlier DataPath in this process.
+func (d *DataPath) nextSet() uint64 {
+	var now unix.Timespec
+	_ = unix.ClockGettime(unix.CLOCK_MONOTONIC, &now) // never fails
+	for {
+		last := d.set.Load()
+		if next := max(last+1, uint64(now.Nano())); d.set.CompareAndSwap(last, next) {
+			return next
+		}
+	}
 }
 
 // pendingRequest is a request on its way through a stream.
@@ -82,7 +119,7 @@ func (req *pendingRequest) finish(err error) {
 
 // Send implements protocol.Sender.
 func (d *DataPath) Send(laneIndex int, r *protocol.Request) bool {
-	if len(r.Buf) > maxPayload || r.Off < 0 || d.onlyNBD.Load() {
+	if len(r.Buf) > maxPayload || r.Off < 0 {
 		return false
 	}
 	req, ok := r.Executor.(*pendingRequest)
@@ -151,8 +188,6 @@ func (caller blockingCaller) Done(err error) {
 // do makes a blocking call.
 func (d *DataPath) do(ctx context.Context, kind frameKind, r *protocol.Request, length int) error {
 	switch {
-	case d.onlyNBD.Load():
-		return nbd.ErrNoUpgrade
 	case ctx.Err() != nil:
 		return ctx.Err()
 	case r.Off < 0:
@@ -188,26 +223,17 @@ func (d *DataPath) transfer(ctx context.Context, kind frameKind, at protocol.Cal
 
 // Read fills p from off.
 func (d *DataPath) Read(ctx context.Context, at protocol.Call, p []byte, off int64) error {
-	if err := d.transfer(ctx, kindRead, at, p, off, false); !errors.Is(err, nbd.ErrNoUpgrade) {
-		return err
-	}
-	return d.fallback.Read(ctx, at, p, off)
+	return d.transfer(ctx, kindRead, at, p, off, false)
 }
 
 // Write stores p at off; with fua it is durable on return.
 func (d *DataPath) Write(ctx context.Context, at protocol.Call, p []byte, off int64, fua bool) error {
-	if err := d.transfer(ctx, kindWrite, at, p, off, fua); !errors.Is(err, nbd.ErrNoUpgrade) {
-		return err
-	}
-	return d.fallback.Write(ctx, at, p, off, fua)
+	return d.transfer(ctx, kindWrite, at, p, off, fua)
 }
 
 // Flush makes earlier writes and changes durable.
 func (d *DataPath) Flush(ctx context.Context, at protocol.Call) error {
-	if err := d.do(ctx, kindFlush, &protocol.Request{Call: at}, 0); !errors.Is(err, nbd.ErrNoUpgrade) {
-		return err
-	}
-	return d.fallback.Flush(ctx, at)
+	return d.do(ctx, kindFlush, &protocol.Request{Call: at}, 0)
 }
 
 // Unmap deallocates ranges, which then read as zeroes.
@@ -215,9 +241,6 @@ func (d *DataPath) Unmap(ctx context.Context, at protocol.Call, ranges []layout.
 	for _, r := range ranges {
 		for off := r.Off; off < r.End(); off += maxUnmap {
 			err := d.do(ctx, kindUnmap, &protocol.Request{Call: at, Off: off}, int(min(r.End()-off, maxUnmap)))
-			if errors.Is(err, nbd.ErrNoUpgrade) {
-				return d.fallback.Unmap(ctx, at, ranges)
-			}
 			if err != nil {
 				return err
 			}
@@ -229,10 +252,7 @@ func (d *DataPath) Unmap(ctx context.Context, at protocol.Call, ranges []layout.
 // Drain implements protocol.Drainer. An unanswered change has closed its stream, and the server confirms the next
 // stream only after the operations of the closed stream have ended.
 func (d *DataPath) Drain(ctx context.Context, at protocol.Call) error {
-	if err := d.do(ctx, kindDrain, &protocol.Request{Call: at}, 0); !errors.Is(err, nbd.ErrNoUpgrade) {
-		return err
-	}
-	return d.fallback.Drain(ctx, at)
+	return d.do(ctx, kindDrain, &protocol.Request{Call: at}, 0)
 }
 
 // Close fails every call. The last DataPath to a peer also closes the connections.
@@ -253,5 +273,5 @@ func (d *DataPath) Close() error {
 			cc.background.Wait()
 		}
 	}
-	return d.fallback.Close()
+	return nil
 }

@@ -68,27 +68,23 @@ func TestCallsReachTheExport(t *testing.T) {
 	}
 }
 
-func TestErrorsAreThoseOfNBD(t *testing.T) {
-	for name, o := range map[string]setup{"mux": {}, "NBD": {nbd: withoutUpgrade}} {
-		t.Run(name, func(t *testing.T) {
-			c, ctx, p := realCluster(t, o), t.Context(), make([]byte, sector)
-			d := c.path("n2", "v")
-			expect(t, d.Flush(ctx, image(missingImage)), unix.ENOENT)
-			for _, off := range []int64{-sector, 1, imageSize, 1<<63 - sector} {
-				expect(t, d.Read(ctx, image(1), p, off), unix.EINVAL)
-			}
-			expect(t, d.Write(ctx, image(1), p, imageSize, false), unix.ENOSPC)
-			c.store.size.Add(sector)
-			expect(t, d.Write(ctx, image(1), p, imageSize, false), nil)
-			for _, err := range []error{unix.EIO, unix.ENOSPC, unix.EPERM, protocol.ErrStale, protocol.ErrLoading} {
-				c.store.before(func(context.Context, access) error { return err })
-				expect(t, d.Read(ctx, image(1), p, 0), err)
-				expect(t, d.Write(ctx, image(2), p, 0, false), err)
-			}
-			if n := c.dials.Load(); n != 1 {
-				t.Errorf("%d dials", n)
-			}
-		})
+func TestErrorsKeepTheirCause(t *testing.T) {
+	c, ctx, p := realCluster(t, setup{}), t.Context(), make([]byte, sector)
+	d := c.path("n2", "v")
+	expect(t, d.Flush(ctx, image(missingImage)), unix.ENOENT)
+	for _, off := range []int64{-sector, 1, imageSize, 1<<63 - sector} {
+		expect(t, d.Read(ctx, image(1), p, off), unix.EINVAL)
+	}
+	expect(t, d.Write(ctx, image(1), p, imageSize, false), unix.ENOSPC)
+	c.store.size.Add(sector)
+	expect(t, d.Write(ctx, image(1), p, imageSize, false), nil)
+	for _, err := range []error{unix.EIO, unix.ENOSPC, unix.EPERM, protocol.ErrStale, protocol.ErrLoading} {
+		c.store.before(func(context.Context, access) error { return err })
+		expect(t, d.Read(ctx, image(1), p, 0), err)
+		expect(t, d.Write(ctx, image(2), p, 0, false), err)
+	}
+	if n := c.dials.Load(); n != 1 {
+		t.Errorf("%d dials", n)
 	}
 }
 
@@ -121,28 +117,12 @@ func TestImagesShareConnections(t *testing.T) {
 func TestNewIncarnationDialsAgain(t *testing.T) {
 	simulate(t, setup{}, func(t *testing.T, c *cluster) {
 		for _, incarnation := range []uint64{1, 1, 2} {
-			c.roundTrip(c.path("n2", "v", func(o *nbd.DataPathOptions) { o.Incarnation = incarnation }), 1)
+			c.roundTrip(c.path("n2", "v", func(o *DataPathOptions) { o.Incarnation = incarnation }), 1)
 			if dials := uint64(c.dials.Load()); dials != incarnation {
 				t.Errorf("%d dials after a request of incarnation %d", dials, incarnation)
 			}
 		}
 	})
-}
-
-func withoutUpgrade(o *nbd.Options) { o.Upgrade = nil }
-
-func TestFallbackToNBD(t *testing.T) {
-	c, ctx := realCluster(t, setup{nbd: withoutUpgrade}), t.Context()
-	d := c.path("n2", "v")
-	expect(t, c.read(d, 1, sector).wait(), protocol.ErrUnsent)
-	expect(t, c.read(d, 1, sector).wait(), errDeclined)
-	c.roundTrip(d, 1)
-	// Each kind of call can be the first of its DataPath.
-	c.roundTrip(c.path("n2", "v"), 1)
-	expect(t, c.path("n2", "v").Flush(ctx, image(1)), nil)
-	expect(t, c.path("n2", "v").Drain(ctx, image(1)), nil)
-	expect(t, c.path("n2", "v").Unmap(ctx, image(1), []layout.Range{{Len: 4096}}), nil)
-	c.expectData(c.path("n2", "v"), 1, make([]byte, 4096))
 }
 
 func TestIdleStreamsAndConnectionsClose(t *testing.T) {
@@ -188,7 +168,6 @@ func TestCloseEndsADial(t *testing.T) {
 }
 
 func TestDialsBackOff(t *testing.T) {
-	const maxBackoff = 250 * time.Millisecond
 	simulate(t, setup{}, func(t *testing.T, c *cluster) {
 		d, began := c.path("n2", "v"), time.Now()
 		c.network.down.Store(true)

@@ -5,14 +5,14 @@
 //
 // # Connections
 //
-// A node connects to its peer's NBD port, authenticates with TLS and sends a private option. If the peer does not know
-// the option, the DataPath uses NBD. Otherwise both ends derive keys from the TLS session, and exchange frames that
-// are encrypted with AES-GCM. crypto/tls would copy each payload twice more at each end.
+// A node connects to its peer's NBD port, authenticates with TLS and sends a private option. Both ends then derive keys
+// from the TLS session, and exchange frames that are encrypted with AES-GCM. crypto/tls would copy each payload twice
+// more at each end.
 //
 // # Streams
 //
-// A stream carries one image's requests. It is what package nbd calls a set: it has a node's export name, and shares
-// the server's registry with NBD connections.
+// A stream carries one image's requests. It has a node's export name, by which nbd.Server.Admit orders it after the
+// node's earlier streams to that image.
 //
 // An unanswered change may still be executed and overwrite a newer write. So a client that abandons a change closes its
 // stream, which fails the stream's other requests and leaves other images alone. The server confirms the next stream

@@ -115,7 +115,7 @@ func FuzzClient(f *testing.F) {
 		header{kind: kindReply, stream: 1, cookie: 4, payload: 1}, header{kind: kindClosed, stream: 1}, header{kind: kindFlush})
 	f.Fuzz(func(t *testing.T, script []byte) {
 		simulate(t, setup{}, func(t *testing.T, c *cluster) {
-			c.client("n2").dial = func(context.Context, nbd.ClientOptions) (*nbd.Upgraded, error) {
+			c.client("n2").dial = func(context.Context, nbd.DialOptions) (*nbd.Upgraded, error) {
 				return c.network.connect().upgraded(), nil
 			}
 			d := c.path("n2", "v")

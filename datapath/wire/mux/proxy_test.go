@@ -5,8 +5,6 @@ import (
 	"net"
 	"sync"
 	"sync/atomic"
-
-	"lunar/datapath/wire/nbd"
 )
 
 const (
@@ -43,7 +41,7 @@ func (c *cluster) proxy() *proxy {
 	return p
 }
 
-func (p *proxy) route(o *nbd.DataPathOptions) { o.Address = p.address }
+func (p *proxy) route(o *DataPathOptions) { o.Address = p.address }
 
 func (p *proxy) filter(direction int, f func([]byte) []byte) { p.filters[direction].Store(&f) }
 

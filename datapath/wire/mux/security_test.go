@@ -19,8 +19,8 @@ import (
 
 func TestOnlyTheCertifiedNodeIsServed(t *testing.T) {
 	c := realCluster(t, setup{nbd: func(o *nbd.Options) { o.TLS.ClientAuth = tls.VerifyClientCertIfGiven }})
-	otherName := c.path("n2", "v", func(o *nbd.DataPathOptions) { o.Node = "n3" })
-	anonymous := c.path("n4", "v", func(o *nbd.DataPathOptions) { o.TLS.Certificates = nil })
+	otherName := c.path("n2", "v", func(o *DataPathOptions) { o.Node = "n3" })
+	anonymous := c.path("n4", "v", func(o *DataPathOptions) { o.TLS.Certificates = nil })
 	expect(t, c.read(otherName, 1, sector).wait(), unix.EACCES)
 	expect(t, c.read(anonymous, 1, sector).wait(), unix.EACCES)
 }
@@ -44,7 +44,7 @@ func TestRevokedNodeOpensNoImage(t *testing.T) {
 	c.roundTrip(c.path("n3", "v"), 1)
 }
 
-func TestRefusalBeforeTLSCausesNoFallback(t *testing.T) {
+func TestRefusalOfTLSIsNotFinal(t *testing.T) {
 	c := realCluster(t, setup{})
 	p := c.proxy()
 	p.filter(toClient, func(data []byte) []byte { // NBD_OPT_STARTTLS gets NBD_REP_ERR_UNSUP in place of NBD_REP_ACK
@@ -81,7 +81,7 @@ func TestNoPlaintextOnTheWire(t *testing.T) {
 
 func TestEachConnectionHasItsOwnSecret(t *testing.T) {
 	c := realCluster(t, setup{})
-	o := nbd.ClientOptions{Address: c.address, TLS: c.ca.Config(t, "n2")}
+	o := nbd.DialOptions{Address: c.address, TLS: c.ca.Config(t, "n2")}
 	first, second := must(nbd.DialUpgraded(t.Context(), o)), must(nbd.DialUpgraded(t.Context(), o))
 	defer first.Conn.Close()
 	defer second.Conn.Close()

@@ -114,9 +114,9 @@ func (c *cluster) client(node string) *Client {
 		dial := client.dial
 		if c.network != nil {
 			client.lanes = func() []lane { return c.lanes }
-			dial = func(context.Context, nbd.ClientOptions) (*nbd.Upgraded, error) { return c.dialSimulated(node) }
+			dial = func(context.Context, nbd.DialOptions) (*nbd.Upgraded, error) { return c.dialSimulated(node) }
 		}
-		client.dial = func(ctx context.Context, o nbd.ClientOptions) (*nbd.Upgraded, error) {
+		client.dial = func(ctx context.Context, o nbd.DialOptions) (*nbd.Upgraded, error) {
 			c.dials.Add(1)
 			return dial(ctx, o)
 		}
@@ -126,8 +126,8 @@ func (c *cluster) client(node string) *Client {
 }
 
 // path returns a node's DataPath for a volume.
-func (c *cluster) path(node, volume string, changes ...func(*nbd.DataPathOptions)) *DataPath {
-	o := nbd.DataPathOptions{Address: c.address, TLS: unusedTLS, Volume: volume, Node: protocol.NodeID(node), Log: quiet}
+func (c *cluster) path(node, volume string, changes ...func(*DataPathOptions)) *DataPath {
+	o := DataPathOptions{Address: c.address, TLS: unusedTLS, Volume: volume, Node: protocol.NodeID(node)}
 	if c.ca != nil {
 		o.TLS = c.ca.Config(c.t, node)
 		o.DialTimeout = eventually.Limit

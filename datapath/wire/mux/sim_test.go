@@ -12,7 +12,6 @@ import (
 
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
-	"lunar/datapath/wire/nbd"
 	"lunar/internal/seeds"
 )
 
@@ -60,7 +59,7 @@ func TestSimulation(t *testing.T) {
 
 func (s *simulation) run() {
 	var images []simImage
-	short := func(o *nbd.DataPathOptions) {
+	short := func(o *DataPathOptions) {
 		o.Idle = 50 * time.Millisecond
 		o.DialTimeout = time.Second
 		o.CallTimeout = time.Second

@@ -71,7 +71,7 @@ func (s *stream) writeNext(now time.Time) bool {
 		s.id = cc.serial
 		s.active = now
 		cc.byID[s.id] = s
-		cc.conn.write(&header{kind: kindOpen, stream: s.id}, []byte(s.path.fallback.NextName(s.key.image, s.key.epoch)))
+		cc.conn.write(&header{kind: kindOpen, stream: s.id}, []byte(s.path.nextName(s.key)))
 	}
 	cost := costOf(len(s.queue.first().Buf))
 	if !s.open || s.used > 0 && s.used+cost > window-s.path.used[cc.index]-cost {

@@ -4,118 +4,63 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"math/rand/v2"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
-	"time"
 
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/protocol"
 	"lunar/datapath/wire/nbd"
-	"lunar/internal/eventually"
 )
 
 func TestThereAndBack(t *testing.T) {
-	keys := newPKI(t)
-	for _, secure := range []bool{false, true} {
-		m := newMemoryExport(64 << 20)
-		so, co := nbd.Options{Open: openAlways(m)}, nbd.ClientOptions{}
-		if secure {
-			so.TLS, so.RequireTLS, co.TLS = keys.config("server"), true, keys.config("client")
+	m := newMemoryExport(64 << 20)
+	c := dial(t, serve(t, nbd.Options{Open: openAlways(m)}).addr, "disk")
+	for _, n := range []int{0, 1, 512, 4096, 70000, 1 << 20, nbd.MaxPayload} {
+		want := pattern(n, byte(n))
+		if err := c.Write(ctx, want, 512); err != nil || !bytes.Equal(m.data[512:][:n], want) {
+			t.Fatalf("write of %d bytes: %v", n, err)
 		}
-		s := serve(t, so)
-		co.Address = s.addr
-		c := dial(t, co)
-		for _, n := range []int{1, 512, 4096, 70000, 1 << 20, 33 << 20} {
-			want := pattern(n, byte(n))
-			if err := c.Write(ctx, want, 512, true); err != nil {
-				t.Fatal(err)
-			}
-			got := make([]byte, n)
-			if err := c.Read(ctx, got, 512); err != nil || !bytes.Equal(got, want) {
-				t.Fatalf("%d bytes: %v, equal %v", n, err, bytes.Equal(got, want))
-			}
-		}
-		if m.fua.Load() == 0 {
-			t.Error("FUA did not arrive")
-		}
-		if err := c.Flush(ctx); err != nil || m.flushes.Load() == 0 {
-			t.Error("flush", err)
-		}
-		if err := c.Unmap(ctx, 512, 8192); err != nil || !bytes.Equal(m.data[512:512+8192], make([]byte, 8192)) {
-			t.Error("unmap", err)
-		}
-		if size, flags, err := c.Connect(ctx); size != 64<<20 || flags&nbd.CanMultiConn == 0 || err != nil {
-			t.Error(size, flags, err)
+		got := make([]byte, n)
+		if err := c.Read(ctx, got, 512); err != nil || !bytes.Equal(got, want) {
+			t.Fatalf("read of %d bytes: %v", n, err)
 		}
 	}
 }
 
-// TestManyCallers runs many goroutines on separate blocks while connections break. Each must read
-// its last write, however often calls are retried.
+// TestManyCallers runs more goroutines on separate blocks than the server's window. Each must read its last write.
 func TestManyCallers(t *testing.T) {
-	const callers, rounds, block = 32, 60, 4096
-	m := newMemoryExport(callers * block)
-	s := serve(t, nbd.Options{Open: openAlways(m)})
-	p := newProxy(t, s.addr)
-	set := uint64(0)
-	c := dial(t, nbd.ClientOptions{Address: p.addr(), Window: 8, Export: func() string {
-		set++
-		return nbd.Name{Volume: "v", Image: 1, Node: "n", Epoch: 1, Incarnation: 1, Set: set}.String()
-	}})
-	again := func(do func() error) error {
-		for {
-			err := do()
-			if err == nil || !errors.Is(err, protocol.ErrUnreachable) && !errors.Is(err, protocol.ErrStale) {
-				return err
-			}
-		}
-	}
-	stop := make(chan struct{})
-	var cutter, wg sync.WaitGroup
-	cutter.Go(func() {
-		for {
-			select {
-			case <-stop:
-				return
-			case <-time.After(30 * time.Millisecond):
-				p.cut()
-			}
-		}
-	})
+	const callers, rounds, block = 32, 60, 64 << 10
+	s := serve(t, nbd.Options{Open: openAlways(newMemoryExport(callers * block)), Limits: nbd.Limits{Window: 8}})
+	c := dial(t, s.addr, "disk")
+	var wg sync.WaitGroup
 	for i := range callers {
 		wg.Go(func() {
-			rng := rand.New(rand.NewPCG(1, uint64(i)))
-			buf := make([]byte, block)
+			got := make([]byte, block)
 			for round := range rounds {
-				want := pattern(block, byte(rng.Uint32()))
-				if err := again(func() error { return c.Write(ctx, want, int64(i*block), round%8 == 0) }); err != nil {
+				want := pattern(block, byte(i+round))
+				if err := c.Write(ctx, want, int64(i*block)); err != nil {
 					t.Error(err)
 					return
 				}
-				if err := again(func() error { return c.Read(ctx, buf, int64(i*block)) }); err != nil || !bytes.Equal(buf, want) {
-					t.Errorf("caller %d, round %d: %v, equal %v", i, round, err, bytes.Equal(buf, want))
+				if err := c.Read(ctx, got, int64(i*block)); err != nil || !bytes.Equal(got, want) {
+					t.Errorf("caller %d, round %d: %v", i, round, err)
 					return
 				}
-				time.Sleep(time.Duration(rng.IntN(3)) * time.Millisecond)
 			}
 		})
 	}
 	wg.Wait()
-	close(stop)
-	cutter.Wait()
-	if set < 3 {
-		t.Errorf("only %d sets of connections: the line did not break", set)
+	if n := s.Connections(); n != 1 {
+		t.Errorf("%d connections", n)
 	}
 }
 
 func TestErrorsFromTheServer(t *testing.T) {
 	m := newMemoryExport(1 << 20)
 	s := serve(t, nbd.Options{Open: openAlways(m)})
-	c := dial(t, nbd.ClientOptions{Address: s.addr})
+	c := dial(t, s.addr, "disk")
 	for _, x := range []struct{ is, want error }{
 		{unix.ENOSPC, unix.ENOSPC}, {unix.EDQUOT, unix.ENOSPC}, {unix.EROFS, unix.EPERM}, {unix.EBADE, unix.EIO},
 		{protocol.ErrStale, protocol.ErrStale}, {errors.New("odd"), unix.EIO}, {unix.EOPNOTSUPP, unix.EINVAL},
@@ -123,8 +68,7 @@ func TestErrorsFromTheServer(t *testing.T) {
 	} {
 		m.fail.Store(&x.is)
 		for what, err := range map[string]error{
-			"read": c.Read(ctx, make([]byte, 512), 0), "write": c.Write(ctx, make([]byte, 512), 0, false),
-			"flush": c.Flush(ctx), "unmap": c.Unmap(ctx, 0, 512),
+			"read": c.Read(ctx, make([]byte, 512), 0), "write": c.Write(ctx, make([]byte, 512), 0),
 		} {
 			if !errors.Is(err, x.want) {
 				t.Errorf("%s with %v: got %v, want %v", what, x.is, err, x.want)
@@ -134,7 +78,8 @@ func TestErrorsFromTheServer(t *testing.T) {
 	m.fail.Store(nil)
 	for what, x := range map[string]struct{ err, want error }{
 		"read beyond":  {c.Read(ctx, make([]byte, 1024), 1<<20-512), unix.EINVAL},
-		"write beyond": {c.Write(ctx, make([]byte, 1024), 1<<20-512, false), unix.ENOSPC},
+		"write beyond": {c.Write(ctx, make([]byte, 1024), 1<<20-512), unix.ENOSPC},
+		"too long":     {c.Write(ctx, make([]byte, nbd.MaxPayload+1), 0), unix.EINVAL},
 		"negative":     {c.Read(ctx, make([]byte, 1024), -1), unix.EINVAL},
 	} {
 		if !errors.Is(x.err, x.want) {
@@ -165,17 +110,16 @@ func (m *memoryExport) block(method string) (entered chan struct{}, release func
 	return entered, sync.OnceFunc(func() { m.before.Store(nil); close(gate) })
 }
 
-// TestLateAnswer abandons a read. The late reply must not touch its buffer or break the connection.
-func TestLateAnswer(t *testing.T) {
+// TestCancelledCall checks that a cancelled call ends its connection, and that the next call opens another.
+func TestCancelledCall(t *testing.T) { synctest.Test(t, testCancelledCall) }
+
+func testCancelledCall(t *testing.T) {
 	m := newMemoryExport(1 << 20)
 	copy(m.data, pattern(1<<20, 3))
-	s := serve(t, nbd.Options{Open: openAlways(m)})
-	sets := 0
-	c := dial(t, nbd.ClientOptions{Address: s.addr, Connections: 1, Export: func() string { sets++; return "x" }})
+	c := dial(t, serveInMemory(t, nbd.Options{Open: openAlways(m)}).addr, "disk")
 	entered, release := m.block("read")
-	defer release()
 	short, cancel := context.WithCancel(ctx)
-	buf := make([]byte, 256<<10)
+	buf := make([]byte, 4096)
 	failed := make(chan error, 1)
 	go func() { failed <- c.Read(short, buf, 0) }()
 	<-entered
@@ -183,115 +127,31 @@ func TestLateAnswer(t *testing.T) {
 	if err := <-failed; !errors.Is(err, context.Canceled) || !errors.Is(err, protocol.ErrUnreachable) {
 		t.Fatal(err)
 	}
-	mine := pattern(len(buf), 77)
-	copy(buf, mine)
 	release()
-	other := make([]byte, 4096)
-	if err := c.Read(ctx, other, 4096); err != nil || !bytes.Equal(other, m.data[4096:8192]) {
-		t.Fatal("the connection after it:", err)
+	synctest.Wait()
+	if m.closed.Load() != 1 || !bytes.Equal(buf, make([]byte, 4096)) {
+		t.Fatal("the connection has outlived its cancelled call")
 	}
-	if !bytes.Equal(buf, mine) {
-		t.Fatal("a late answer reached a buffer that was its caller's again")
-	}
-	if sets != 1 {
-		t.Errorf("%d sets of connections for a read that was given up", sets)
+	if err := c.Read(ctx, buf, 4096); err != nil || !bytes.Equal(buf, m.data[4096:8192]) {
+		t.Fatal("the next call:", err)
 	}
 }
 
-// TestAbandonedWrite checks that the retry of a write waits for the abandoned attempt.
-func TestAbandonedWrite(t *testing.T) { synctest.Test(t, testAbandonedWrite) }
+func TestCloseFailsCalls(t *testing.T) { synctest.Test(t, testCloseFailsCalls) }
 
-func testAbandonedWrite(t *testing.T) {
+func testCloseFailsCalls(t *testing.T) {
 	m := newMemoryExport(1 << 20)
-	s := serveInMemory(t, nbd.Options{Open: openAlways(m)})
-	d, err := nbd.NewDataPath(nbd.DataPathOptions{Address: s.addr, Volume: "v", Node: "n", Incarnation: 1})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer d.Close()
-	call := protocol.Call{Image: 5, Epoch: 1}
-	entered, gate := make(chan struct{}, 10), make(chan struct{})
-	var log []string
-	var mu sync.Mutex
-	say := func(s string) { mu.Lock(); defer mu.Unlock(); log = append(log, s) }
-	n := 0
-	stubborn := func(ctx context.Context, what string) error {
-		mu.Lock()
-		n++
-		mine := n
-		mu.Unlock()
-		if mine > 1 {
-			say("second")
-			return nil
-		}
-		entered <- struct{}{}
-		<-gate // ignores ctx, like a system call
-		say("first")
-		return nil
-	}
-	m.before.Store(&stubborn)
-	short, cancel := context.WithCancel(ctx)
+	c := dial(t, serveInMemory(t, nbd.Options{Open: openAlways(m)}).addr, "disk")
+	entered, release := m.block("write")
+	defer release()
 	failed := make(chan error, 1)
-	go func() { failed <- d.Write(short, call, pattern(4096, 1), 0, false) }()
+	go func() { failed <- c.Write(ctx, pattern(512, 1), 0) }()
 	<-entered
-	cancel()
-	if err := <-failed; !errors.Is(err, protocol.ErrUnreachable) {
-		t.Fatal(err)
+	c.Close()
+	if err := <-failed; !errors.Is(err, nbd.ErrClosed) {
+		t.Error("a call in flight:", err)
 	}
-	done := make(chan error, 1)
-	go func() { done <- d.Write(ctx, call, pattern(4096, 2), 0, false) }()
-	select {
-	case err := <-done:
-		t.Fatal("the second try did not wait for the first:", err)
-	case <-time.After(50 * time.Millisecond):
-	}
-	close(gate)
-	if err := <-done; err != nil {
-		t.Fatal(err)
-	}
-	mu.Lock()
-	defer mu.Unlock()
-	if len(log) != 2 || log[0] != "first" || log[1] != "second" {
-		t.Fatal("order:", log)
-	}
-	m.mu.RLock()
-	defer m.mu.RUnlock()
-	if !bytes.Equal(m.data[:4096], pattern(4096, 2)) {
-		t.Fatal("the abandoned try won")
-	}
-}
-
-// TestGivenUpIsNotDelivered checks that the undelivered data of an abandoned call never reaches the
-// server, even when the path recovers.
-func TestGivenUpIsNotDelivered(t *testing.T) {
-	const calls = 8
-	m := newMemoryExport(calls << 20)
-	m.blocking = true
-	free := make(chan struct{})
-	var begun atomic.Int32
-	wait := func(context.Context, string) error { begun.Add(1); <-free; return nil }
-	m.before.Store(&wait)
-	s := serve(t, nbd.Options{Open: openAlways(m), Limits: nbd.Limits{Window: 1}})
-	c := dial(t, nbd.ClientOptions{Address: s.addr, Connections: 1, Window: calls})
-	given, giveUp := context.WithCancel(ctx)
-	var all sync.WaitGroup
-	for i := range int64(calls) {
-		all.Go(func() {
-			err := c.Write(given, pattern(1<<20, 1), i<<20, false)
-			// sent, or not yet
-			if !errors.Is(err, protocol.ErrUnreachable) && !errors.Is(err, context.Canceled) {
-				t.Error(err)
-			}
-		})
-	}
-	eventually.True(t, "the first write", func() bool { return begun.Load() > 0 })
-	time.Sleep(50 * time.Millisecond) // the others are in the kernels' buffers
-	giveUp()
-	all.Wait()
-	time.Sleep(10 * time.Millisecond)
-	close(free)
-	time.Sleep(100 * time.Millisecond)
-	if n := begun.Load(); n != 1 {
-		t.Errorf("%d writes were begun after they had been given up", n-1)
+	if err := c.Write(ctx, pattern(512, 1), 0); !errors.Is(err, nbd.ErrClosed) {
+		t.Error("a later call:", err)
 	}
 }

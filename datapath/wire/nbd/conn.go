@@ -9,23 +9,16 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"lunar/datapath/protocol"
 )
 
 // serverConn is a connection to the server. Its own goroutine reads requests and workers execute
 // them. A worker that finishes one sends all replies that are ready.
 type serverConn struct {
-	srv                   *Server
-	raw                   net.Conn
-	ctx                   context.Context // of its operations
-	cancel                context.CancelFunc
-	idle                  chan struct{} // closed after the last operation
-	replied               chan struct{} // closed after the last reply
-	idleOnce, repliedOnce sync.Once
-	unregister            func()      // from the setRegistry; may be nil
-	readStopped           atomic.Bool // superseded, or the server is stopping
-	abandoned             atomic.Bool // ctx has ended; for transfers, which have no context
+	srv         *Server
+	raw         net.Conn
+	ctx         context.Context // of its operations
+	cancel      context.CancelFunc
+	readStopped atomic.Bool // the server is stopping
 
 	// Set by the handshake.
 	stream     *bufferedConn
@@ -34,24 +27,17 @@ type serverConn struct {
 	structured bool
 	contexts   []string // selected metadata contexts; the ID is the index plus 1
 	block      int64
-	ofNode     bool // the export's name has a node
 
-	window      chan struct{}  // a slot per request, from its header until its reply is sent
-	running     sync.WaitGroup // operations
+	window      chan struct{} // a slot per request, from its header until its reply is sent
 	workers     sync.WaitGroup
 	work        chan *serverOp // to idle workers; closed at the end
 	idleWorkers atomic.Int32   // idle workers minus the operations in work
 	out         replyQueue
-
-	carrier   Carrier              // nil: every request blocks a worker
-	batch     []*protocol.Transfer // owned by the reader
-	doneBatch []*serverOp          // owned by transfersDone
 }
 
 func newServerConn(s *Server, c net.Conn) *serverConn {
 	n := s.opts.Limits.Window
-	sc := &serverConn{srv: s, raw: c, idle: make(chan struct{}), replied: make(chan struct{}),
-		window: make(chan struct{}, n), work: make(chan *serverOp, n)}
+	sc := &serverConn{srv: s, raw: c, window: make(chan struct{}, n), work: make(chan *serverOp, n)}
 	sc.ctx, sc.cancel = context.WithCancel(s.ctx)
 	return sc
 }
@@ -83,57 +69,19 @@ func (c *serverConn) close() {
 		_ = c.stream.Close()
 	}
 	_ = c.raw.Close()
-	c.markIdle()
-	c.markReplied()
-	if c.unregister != nil {
-		c.unregister()
-	}
 }
-
-// markIdle signals that no operation runs any more.
-func (c *serverConn) markIdle() { c.idleOnce.Do(func() { close(c.idle) }) }
-
-// markReplied signals that no more replies will be sent.
-func (c *serverConn) markReplied() { c.repliedOnce.Do(func() { close(c.replied) }) }
 
 // transmit serves requests until the client disconnects or an error occurs, and waits for all
 // operations.
 func (c *serverConn) transmit() error {
 	c.out.c = c
-	defer context.AfterFunc(c.ctx, func() { c.abandoned.Store(true) })()
-	if x, ok := c.export.(AsyncExport); ok {
-		c.carrier = x.Carrier(protocol.AnyLane, c.transfersDone)
-	}
-	if c.carrier != nil {
-		c.out.start()
-	}
 	err := c.read()
 	if !errors.Is(err, errDone) && !c.readStopped.Load() {
 		c.cancel() // nobody waits for the answers
 	}
-	c.running.Wait()
-	c.markIdle()
 	close(c.work)
 	c.workers.Wait()
-	c.out.stop()
-	c.markReplied()
-	if c.srv.isStopped() { // a close would break the set while others still reply
-		select {
-		case <-c.srv.drained:
-		case <-c.ctx.Done():
-		}
-	}
 	return errors.Join(err, c.export.Close())
-}
-
-// Idle implements SetMember.
-func (c *serverConn) Idle() <-chan struct{} { return c.idle }
-
-// Supersede cancels the operations of a connection that its client has replaced, and ends it.
-func (c *serverConn) Supersede() {
-	c.cancel()
-	c.stopReading()
-	_ = c.raw.SetWriteDeadline(time.Now().Add(closeGrace))
 }
 
 // closeGrace is the time that a closing connection has to send its last messages.
@@ -159,9 +107,7 @@ var longAgo = time.Unix(1, 0)
 // read receives and dispatches requests.
 func (c *serverConn) read() error {
 	var head [requestSize]byte
-	defer c.startBatch()
 	for {
-		c.beforeRead(requestSize)
 		if _, err := io.ReadFull(c.stream.r, head[:]); err != nil {
 			return c.readError(err)
 		}
@@ -176,20 +122,7 @@ func (c *serverConn) read() error {
 		if err != nil {
 			return c.readError(err)
 		}
-		if c.carrier != nil && op.buf != nil && op.errno == 0 {
-			c.addToBatch(op)
-			continue
-		}
-		c.running.Add(1)
-		c.srv.depth.inFlight.Add(1)
 		c.dispatch(op)
-	}
-}
-
-// beforeRead starts the batch if a read of n bytes might block.
-func (c *serverConn) beforeRead(n int) {
-	if c.stream.r.Buffered() < n {
-		c.startBatch()
 	}
 }
 
@@ -205,18 +138,18 @@ func (c *serverConn) admit(r requestHeader) (*serverOp, error) {
 	if r.command == cmdWrite && r.length > MaxPayload {
 		return nil, violation("a write of %d bytes", r.length)
 	}
-	limit := c.limitOf(r)
-	if err := c.awaitSlot(); err != nil {
-		return nil, err
+	select {
+	case c.window <- struct{}{}:
+	case <-c.ctx.Done():
+		return nil, c.ctx.Err()
 	}
 	op := newServerOp(r)
-	op.limit = limit
 	if op.errno, op.message = c.check(r); op.errno != 0 && r.command != cmdWrite {
 		return op, nil
 	}
 	if r.command == cmdRead || r.command == cmdWrite {
 		var err error
-		if op.buf, err = c.awaitBuffer(int(r.length)); err != nil {
+		if op.buf, err = c.srv.pool.get(c.ctx, int(r.length)); err != nil {
 			return nil, err
 		}
 	}
@@ -229,46 +162,19 @@ func (c *serverConn) admit(r requestHeader) (*serverOp, error) {
 	return op, nil
 }
 
-// awaitSlot waits for a slot in the window.
-func (c *serverConn) awaitSlot() error {
-	select {
-	case c.window <- struct{}{}:
-		return nil
-	default:
-	}
-	c.startBatch()
-	select {
-	case c.window <- struct{}{}:
-		return nil
-	case <-c.ctx.Done():
-		return c.ctx.Err()
-	}
-}
-
-// awaitBuffer waits for a buffer of n bytes.
-func (c *serverConn) awaitBuffer(n int) (*poolBuffer, error) {
-	if b := c.srv.pool.tryGet(n); b != nil {
-		return b, nil
-	}
-	c.startBatch()
-	return c.srv.pool.get(c.ctx, n)
-}
-
 // readPayload reads the data of a WRITE. It fails if that takes longer than Limits.Stall.
 func (c *serverConn) readPayload(p []byte) error {
 	if c.stream.r.Buffered() >= len(p) {
 		_, err := io.ReadFull(c.stream.r, p)
 		return err
 	}
-	c.startBatch()
 	c.setReadDeadline(time.Now().Add(c.srv.opts.Limits.Stall))
 	_, err := io.ReadFull(c.stream.r, p)
 	c.setReadDeadline(time.Time{})
 	return err
 }
 
-// dispatch gives an operation, already counted in running, to an idle or a new worker. The window
-// bounds the number of workers. It does not block.
+// dispatch gives an operation to an idle or a new worker. The window bounds the number of workers. It does not block.
 func (c *serverConn) dispatch(op *serverOp) {
 	if c.idleWorkers.Add(-1) >= 0 {
 		c.work <- op
@@ -290,8 +196,6 @@ func (c *serverConn) handle(op *serverOp) {
 	if op.errno == 0 {
 		c.execute(c.ctx, op)
 	}
-	c.srv.depth.inFlight.Add(-1)
-	c.running.Done()
 	c.out.send(op)
 }
 

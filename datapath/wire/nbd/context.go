@@ -115,7 +115,7 @@ func (h *serverHandshake) contexts(m metaRequest, listing bool) ([]string, error
 	if m.ignoresExport(listing) {
 		return []string{metaAllocation}, nil
 	}
-	x, err := h.open(m.name, false)
+	x, err := h.open(m.name)
 	if err != nil {
 		return nil, err
 	}

@@ -1,8 +1,6 @@
-// Package nbd serves images to tools, and carries redirected I/O to and from nodes that lack the
-// multiplexed connections of package mux. It implements standard NBD
-// (NetworkBlockDevice/nbd, doc/proto.md), so nbdinfo, nbdcopy, qemu-img and QEMU can test and debug
-// it. A Server serves Exports, a Client accesses one, and a DataPath keeps a Client per image of a
-// volume.
+// Package nbd serves images to tools, and admits the connections of nodes for package mux. It implements standard NBD
+// (NetworkBlockDevice/nbd, doc/proto.md), so nbdinfo, nbdcopy, qemu-img and QEMU can use it. A Server serves Exports,
+// and a Client reads and writes one for imports and exports.
 //
 // It supports the fixed newstyle handshake, STARTTLS, simple and structured replies, block sizes,
 // FUA, FLUSH, TRIM, CACHE, WRITE_ZEROES, multiple connections, and BLOCK_STATUS for base:allocation
@@ -11,27 +9,16 @@
 // Extended headers are refused with NBD_REP_ERR_UNSUP, as the standard allows. libnbd and QEMU then
 // use structured replies.
 //
-// # Abandoned requests
+// # Nodes
 //
-// An unanswered request may still be executed at any later time and overwrite a newer write. The
-// connections of a Client therefore form a set that fails as a whole. If one is lost, or a
-// modifying call is abandoned after it was sent, all are closed and the next call opens a new set.
-// A node's export name contains its incarnation and the number of the set (see Name). Before the
-// server executes a new set's first request, it cancels and waits for every operation of the node's
-// earlier sets on that image.
-//
-// A change also carries the protocol.Limit of its context. The Client does not send it after that,
-// and the server passes the stated deadline on to the Export.
-//
-// # Buffers
-//
-// The Client uses a call's buffer only until the call returns. It discards a late reply to an
-// abandoned read. If data is moving into or out of the buffer when a call is abandoned, the set is
-// closed and the call returns once that has stopped.
+// A node upgrades its connection after STARTTLS, and opens each image as a stream of package mux. An unanswered
+// request may still be executed at any later time and overwrite a newer write. The export name of a stream therefore
+// contains the node's incarnation and the number of a set (see Name). Before Server.Admit admits a new set, it cancels
+// and waits for every operation of the node's earlier sets on that image.
 //
 // # The caller's duties
 //
-// Call Server.Stop and Client.Close or DataPath.Close, and wait for them. Options.Open must refuse
+// Call Server.Stop and Client.Close, and wait for them. Options.Open must refuse
 // outdated nodes and epochs; this package only orders the requests of one node. Exports are called
 // from many goroutines and must return soon after their ctx ends.
 //
@@ -40,10 +27,9 @@
 //	proto.go, option.go, errno.go, name.go      wire formats
 //	transport.go, tcp.go                        buffering, TLS and socket options
 //	server.go, handshake.go, registry.go        accepting connections, superseding sets
-//	conn.go, operation.go, batch.go, outbox.go  executing requests and sending replies
+//	conn.go, operation.go, outbox.go            executing requests and sending replies
 //	context.go, pool.go                         BLOCK_STATUS and payload buffers
 //	upgrade.go                                  handing a connection to package mux
-//	limit.go                                    deadlines of changes
 //	export.go, image.go                         what a Server serves
-//	client*.go, dial.go, datapath.go            the client
+//	client.go, clientread.go, dial.go           the client
 package nbd

@@ -52,10 +52,10 @@ type Extent struct {
 	Zero bool  // reads as zeroes
 }
 
-// AsyncExport is the optional interface of an Export that executes READs and WRITEs without a
+// AsyncExport is the optional interface of an Export that executes the reads and writes of package mux without a
 // goroutine each.
 type AsyncExport interface {
-	// Carrier returns a Carrier for one connection, or nil if none is available. done receives
+	// Carrier returns a Carrier for one stream, or nil if none is available. done receives
 	// batches of finished transfers on the given lane, which may be protocol.AnyLane. It neither
 	// blocks nor retains the slice.
 	Carrier(lane int, done func([]*protocol.Transfer)) Carrier

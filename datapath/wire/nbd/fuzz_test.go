@@ -84,29 +84,26 @@ func FuzzServer(f *testing.F) {
 func FuzzClient(f *testing.F) {
 	seeds(f, "server")
 	f.Fuzz(func(t *testing.T, said []byte) {
-		o := ClientOptions{Address: "x", Export: Plain("x"), Window: 8}.withDefaults()
-		x := &negotiatedConn{raw: replayConn{bytes.NewReader(said)}}
-		if x.handshake(context.Background(), o, "x") != nil {
+		raw := replayConn{bytes.NewReader(said)}
+		if greet(raw) != nil || requestOption(raw, optStructuredReply, nil) != nil || requestOption(raw, optGo, nil) != nil {
 			return
 		}
-		set := &connSet{opts: o}
-		c := newClientConn(set, x)
-		set.conns = append(set.conns, c)
+		c := newClientConn(raw)
+		var calls []*pendingCall
 		for i := range 4 {
-			k := newCall(requestHeader{command: uint16(i % 2), length: 4096, off: uint64(i) << 12}, make([]byte, 4096))
-			if !c.enqueue(k) {
-				t.Fatal("not taken")
+			r := requestHeader{command: uint16(i % 2), length: 4096, off: uint64(i) << 12}
+			k := &pendingCall{requestHeader: r, buf: make([]byte, 4096), done: make(chan error, 1)}
+			if err := c.register(k); err != nil {
+				t.Fatal(err)
+			}
+			calls = append(calls, k)
+		}
+		c.receive()
+		for _, k := range calls {
+			if len(k.done) != 1 {
+				t.Fatal("a call has not ended")
 			}
 		}
-		b := &sendBatch{}
-		c.takeQueue(b)
-		c.markSent(b)
-		if err := c.read(); err == nil {
-			t.Fatal("the reader ended without an error")
-		} else {
-			set.fail(err)
-		}
-		c.failCalls()
 	})
 }
 

@@ -181,13 +181,12 @@ func (h *serverHandshake) info(o optionRequest) (bool, error) {
 	if !ok {
 		return false, h.reply(o, repInvalid, "malformed")
 	}
-	going := o.kind == optGo
-	x, err := h.open(g.name, going)
+	x, err := h.open(g.name)
 	if err != nil {
 		return false, h.reply(o, refusal(err), err.Error())
 	}
 	flags := h.flags(x.Info())
-	if _, err = h.wire.Write(h.infoReplies(o, g, x, flags)); err != nil || !going {
+	if _, err = h.wire.Write(h.infoReplies(o, g, x, flags)); err != nil || o.kind != optGo {
 		return false, errors.Join(err, x.Close())
 	}
 	h.begin(x, g.name, flags)
@@ -218,7 +217,7 @@ func (i Info) preferred() uint32 { return max(i.Preferred, i.Block, alignment) }
 
 // exportName handles EXPORT_NAME, which can only be refused by closing the connection.
 func (h *serverHandshake) exportName(o optionRequest) (bool, error) {
-	x, err := h.open(string(o.data), true)
+	x, err := h.open(string(o.data))
 	if err != nil {
 		return false, err
 	}
@@ -246,38 +245,21 @@ func (h *serverHandshake) flags(i Info) Flags {
 	return f | SendTrim | SendWriteZeroes | SendFastZero
 }
 
-// open opens the named export. If a node is about to transmit (going), open also ends the
-// operations of its earlier sets.
-func (h *serverHandshake) open(text string, going bool) (Export, error) {
+// open opens the named export. It refuses the name of a node's stream, because only package mux orders a
+// node's requests.
+func (h *serverHandshake) open(text string) (Export, error) {
 	if h.srv.isStopped() {
 		return nil, fmt.Errorf("nbd: the server is being stopped: %w", unix.ESHUTDOWN)
 	}
 	if len(text) > maxString {
 		return nil, fmt.Errorf("nbd: a name of %d bytes: %w", len(text), unix.EINVAL)
 	}
-	name, err := ParseName(text)
-	if err == nil && name.Node != "" {
-		if going {
-			x, release, err := h.srv.Admit(h.ctx, text, h.peer, h.serverConn)
-			h.ofNode = err == nil
-			h.unregister = release
-			return x, err
-		}
-		if err := h.peer.checkNode(name); err != nil {
-			return nil, err
-		}
+	if name, err := ParseName(text); err == nil && name.Node != "" && h.srv.opts.Upgrade != nil {
+		return nil, fmt.Errorf("nbd: node %s must use a multiplexed connection: %w", name.Node, unix.EACCES)
 	}
 	ctx, cancel := context.WithTimeout(h.ctx, h.srv.opts.Limits.Handshake)
 	defer cancel()
 	return h.srv.opts.Open(ctx, text, h.peer)
-}
-
-// checkNode refuses an export name that belongs to another node.
-func (p Peer) checkNode(name Name) error {
-	if p.Name != "" && string(name.Node) != p.Name {
-		return fmt.Errorf("nbd: the certificate of %q does not let it connect as node %q: %w", p.Name, name.Node, unix.EACCES)
-	}
-	return nil
 }
 
 // begin makes the connection ready for transmission.

@@ -1,6 +1,7 @@
 package nbd_test
 
 import (
+	"bytes"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -110,7 +111,7 @@ func TestHostileClients(t *testing.T) {
 			if !r.closed() {
 				t.Error("the connection is still there")
 			}
-			if err := dial(t, nbd.ClientOptions{Address: s.addr}).Read(ctx, make([]byte, 512), 0); err != nil {
+			if err := dial(t, s.addr, "disk").Read(ctx, make([]byte, 512), 0); err != nil {
 				t.Error("after that:", err)
 			}
 		})
@@ -209,8 +210,8 @@ func testOddRequests(t *testing.T) {
 func TestCrowd(t *testing.T) {
 	m := newMemoryExport(1 << 20)
 	s := serve(t, nbd.Options{Open: openAlways(m), Limits: nbd.Limits{Handshakes: 32, Connections: 400, Handshake: 2 * time.Second}})
-	good := dial(t, nbd.ClientOptions{Address: s.addr})
-	if err := good.Flush(ctx); err != nil {
+	good := dial(t, s.addr, "disk")
+	if err := good.Read(ctx, make([]byte, 512), 0); err != nil {
 		t.Fatal(err)
 	}
 	var before, after runtime.MemStats
@@ -234,7 +235,7 @@ func TestCrowd(t *testing.T) {
 	}
 	wg.Wait()
 	for range 100 {
-		if err := good.Write(ctx, pattern(4096, 1), 0, false); err != nil {
+		if err := good.Write(ctx, pattern(4096, 1), 0); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -248,7 +249,7 @@ func TestCrowd(t *testing.T) {
 }
 
 // dialScripted returns a client of a server in memory that replies by calling answer.
-func dialScripted(t testing.TB, structured bool, answer func(c *rawConn, header []byte)) *nbd.Client {
+func dialScripted(t testing.TB, answer func(c *rawConn, header []byte)) *nbd.Client {
 	t.Helper()
 	l := memnet.Listen()
 	var wg sync.WaitGroup
@@ -260,16 +261,15 @@ func dialScripted(t testing.TB, structured bool, answer func(c *rawConn, header 
 			}
 			wg.Go(func() {
 				defer nc.Close()
-				serveScripted(&rawConn{nc, t}, structured, answer)
+				serveScripted(&rawConn{nc, t}, answer)
 			})
 		}
 	})
 	t.Cleanup(func() { l.Close(); wg.Wait() })
-	return dial(t, nbd.ClientOptions{Address: l.Addr().String(), Connections: 1, DialTimeout: time.Second, CallTimeout: 2 * time.Second})
+	return dial(t, l.Addr().String(), "disk")
 }
 
-func serveScripted(c *rawConn, structured bool, answer func(c *rawConn, header []byte)) {
-	c.SetDeadline(time.Now().Add(5 * time.Second))
+func serveScripted(c *rawConn, answer func(c *rawConn, header []byte)) {
 	c.send("NBDMAGIC", option, uint16(3))
 	flags := make([]byte, 4)
 	io.ReadFull(c, flags)
@@ -283,10 +283,8 @@ func serveScripted(c *rawConn, structured bool, answer func(c *rawConn, header [
 		ok := func(reply uint32, data ...byte) {
 			c.send(uint64(0x3e889045565a9), kind, reply, uint32(len(data)), data)
 		}
-		switch {
-		case kind == 8 && !structured:
-			ok(0x80000001)
-		case kind == 8:
+		switch kind {
+		case 8:
 			ok(1)
 		default:
 			info := be.AppendUint64([]byte{0, 0}, 1<<20)
@@ -312,80 +310,82 @@ func TestHostileServers(t *testing.T) {
 	chunk := func(c *rawConn, h []byte, flags, kind uint16, length uint32) {
 		c.send(structured, flags, kind, h[8:16], length)
 	}
-	for name, x := range map[string]struct {
-		structured bool
-		answer     func(c *rawConn, h []byte)
-	}{
-		"garbage":             {false, func(c *rawConn, h []byte) { c.send(make([]byte, 64)) }},
-		"unknown cookie":      {false, func(c *rawConn, h []byte) { c.send(simple, uint32(0), uint64(1<<40|9)) }},
-		"cookie out of range": {false, func(c *rawConn, h []byte) { c.send(simple, uint32(0), uint64(0xffff)) }},
-		"half an answer":      {false, func(c *rawConn, h []byte) { c.send(simple, uint32(0), h[8:16], "abc"); c.Close() }},
-		"twice": {false, func(c *rawConn, h []byte) {
-			c.send(simple, uint32(5), h[8:16], simple, uint32(5), h[8:16])
-			broken.Store(c.closed())
-		}},
-		"simple read":       {true, func(c *rawConn, h []byte) { c.send(simple, uint32(0), h[8:16], make([]byte, 4096)) }},
-		"unasked structure": {false, func(c *rawConn, h []byte) { chunk(c, h, 1, 0, 0) }},
-		"chunk too long":    {true, func(c *rawConn, h []byte) { chunk(c, h, 1, 1, 0xffffffff); c.send(be.Uint64(h[16:])) }},
-		"chunk of nothing":  {true, func(c *rawConn, h []byte) { chunk(c, h, 1, 1, 8); c.send(be.Uint64(h[16:])) }},
-		"chunk before": {true, func(c *rawConn,
-			h []byte) {
-			chunk(c, h, 1, 1, 520)
-			c.send(be.Uint64(h[16:])-512, make([]byte, 512))
-		}},
-		"too little":     {true, func(c *rawConn, h []byte) { chunk(c, h, 1, 1, 520); c.send(be.Uint64(h[16:]), make([]byte, 512)) }},
-		"nothing":        {true, func(c *rawConn, h []byte) { chunk(c, h, 1, 0, 0) }},
-		"none, not done": {true, func(c *rawConn, h []byte) { chunk(c, h, 0, 0, 0) }},
-		"overlap": {true, func(c *rawConn, h []byte) {
+	for name, answer := range map[string]func(c *rawConn, h []byte){
+		"garbage":        func(c *rawConn, h []byte) { c.send(make([]byte, 64)) },
+		"unknown cookie": func(c *rawConn, h []byte) { c.send(simple, uint32(0), uint64(1<<40|9)) },
+		"half an answer": func(c *rawConn, h []byte) { chunk(c, h, 1, 1, 4104); c.send(h[16:24], "abc"); c.Close() },
+		"twice": func(c *rawConn, h []byte) {
 			for range 2 {
-				chunk(c, h, 0, 2, 12)
-				c.send(be.Uint64(h[16:]), uint32(2048))
+				chunk(c, h, 1, 0x8001, 6)
+				c.send(uint32(5), uint16(0))
 			}
-			chunk(c, h, 1, 0, 0)
-		}},
-		"hole too long":    {true, func(c *rawConn, h []byte) { chunk(c, h, 1, 2, 12); c.send(be.Uint64(h[16:]), uint32(1<<20)) }},
-		"unknown chunk":    {true, func(c *rawConn, h []byte) { chunk(c, h, 1, 99, 0) }},
-		"error without":    {true, func(c *rawConn, h []byte) { chunk(c, h, 1, 0x8001, 6); c.send(uint32(0), uint16(0)) }},
-		"error too long":   {true, func(c *rawConn, h []byte) { chunk(c, h, 1, 0x8001, 1<<30) }},
-		"message too long": {true, func(c *rawConn, h []byte) { chunk(c, h, 1, 0x8001, 6); c.send(uint32(5), uint16(100)) }},
-		"silence":          {true, func(c *rawConn, h []byte) {}},
+			broken.Store(c.closed())
+		},
+		"simple read":      func(c *rawConn, h []byte) { c.send(simple, uint32(0), h[8:16], make([]byte, 4096)) },
+		"chunk too long":   func(c *rawConn, h []byte) { chunk(c, h, 1, 1, 0xffffffff); c.send(h[16:24]) },
+		"chunk of nothing": func(c *rawConn, h []byte) { chunk(c, h, 1, 1, 8); c.send(h[16:24]) },
+		"chunk elsewhere":  func(c *rawConn, h []byte) { chunk(c, h, 1, 1, 4104); c.send(uint64(0), make([]byte, 4096)) },
+		"too little":       func(c *rawConn, h []byte) { chunk(c, h, 1, 1, 520); c.send(h[16:24], make([]byte, 512)) },
+		"nothing":          func(c *rawConn, h []byte) { chunk(c, h, 1, 0, 0) },
+		"none, not done":   func(c *rawConn, h []byte) { chunk(c, h, 0, 0, 0) },
+		"data twice": func(c *rawConn, h []byte) {
+			for flags := range uint16(2) {
+				chunk(c, h, flags, 1, 4104)
+				c.send(h[16:24], make([]byte, 4096))
+			}
+		},
+		"unknown chunk":    func(c *rawConn, h []byte) { chunk(c, h, 1, 99, 0) },
+		"error without":    func(c *rawConn, h []byte) { chunk(c, h, 1, 0x8001, 6); c.send(uint32(0), uint16(0)) },
+		"error too long":   func(c *rawConn, h []byte) { chunk(c, h, 1, 0x8001, 1<<30) },
+		"message too long": func(c *rawConn, h []byte) { chunk(c, h, 1, 0x8001, 6); c.send(uint32(5), uint16(100)) },
+		"silence":          func(c *rawConn, h []byte) {},
 	} {
 		runOnFakeClock(t, name, func(t *testing.T) {
-			c := dialScripted(t, x.structured, x.answer)
+			c := dialScripted(t, answer)
 			p := pattern(4096, 3)
-			short, cancel := context.WithTimeout(ctx, 30*time.Second)
+			short, cancel := context.WithTimeout(ctx, 2*time.Minute)
 			defer cancel()
 			err := c.Read(short, p, 8192)
 			if name == "twice" {
 				eventually.True(t, "a second answer breaks the connection", broken.Load)
 				return
 			}
-			if !errors.Is(err, protocol.ErrUnreachable) || short.Err() != nil {
+			if !errors.Is(err, protocol.ErrUnreachable) || short.Err() != nil ||
+				errors.Is(err, nbd.ErrProtocol) == (name == "silence" || name == "half an answer") {
 				t.Errorf("got %v", err)
 			}
 		})
 	}
 }
 
-// TestChunks reads an answer that comes in pieces, in the wrong order, some of them holes.
-func TestChunks(t *testing.T) { synctest.Test(t, testChunks) }
+// TestRequestsBeforeTheLast sends requests followed by DISC or garbage in one write. The requests
+// before DISC must be executed and all buffers freed.
+func TestRequestsBeforeTheLast(t *testing.T) { synctest.Test(t, testRequestsBeforeTheLast) }
 
-func testChunks(t *testing.T) {
-	c := dialScripted(t, true, func(c *rawConn, h []byte) {
-		off := be.Uint64(h[16:])
-		for _, at := range []uint64{2048, 0, 3072} {
-			c.send(uint32(0x668e33ef), uint16(0), uint16(1), h[8:16], uint32(1032), off+at, pattern(1024, byte(at>>10)))
+func testRequestsBeforeTheLast(t *testing.T) {
+	m := newMemoryExport(1 << 20)
+	s := serveInMemory(t, nbd.Options{Open: openAlways(m)})
+	for last, magic := range map[string]uint32{"DISC": request, "nonsense": 1} {
+		r := dialRaw(t, s.addr).begin()
+		want := pattern(8192, byte(magic))
+		var all bytes.Buffer
+		for i := range 2 {
+			for _, v := range []any{request, uint16(0), uint16(1), uint64(7), uint64(i * 4096), uint32(4096), want[i*4096:][:4096]} {
+				binary.Write(&all, be, v)
+			}
 		}
-		c.send(uint32(0x668e33ef), uint16(0), uint16(2), h[8:16], uint32(12), off+1024, uint32(1024))
-		c.send(uint32(0x668e33ef), uint16(1), uint16(0), h[8:16], uint32(0))
-	})
-	p := pattern(4096, 99)
-	if err := c.Read(ctx, p, 4096); err != nil {
-		t.Fatal(err)
-	}
-	for i, want := range [][]byte{pattern(1024, 0), make([]byte, 1024), pattern(1024, 2), pattern(1024, 3)} {
-		if string(p[i*1024:(i+1)*1024]) != string(want) {
-			t.Error("part", i)
+		for _, v := range []any{magic, uint16(0), uint16(2), uint64(0), uint64(0), uint32(0)} {
+			binary.Write(&all, be, v)
 		}
+		r.send(all.Bytes())
+		if !r.closed() {
+			t.Error("the connection stays")
+		}
+		eventually.True(t, "the end", func() bool { return s.Connections() == 0 })
+		m.mu.Lock()
+		if magic == request && !bytes.Equal(m.data[:8192], want) {
+			t.Errorf("before %s: not executed", last)
+		}
+		m.mu.Unlock()
 	}
 }

@@ -18,7 +18,7 @@ type Image struct {
 	// Layout returns the current layout, which provides the size and BLOCK_STATUS.
 	Layout func() *layout.Layout
 	About  Info
-	// Carry, if set, returns a Carrier for a connection, or nil.
+	// Carry, if set, returns a Carrier for a stream, or nil.
 	Carry  func(lane int, done func([]*protocol.Transfer)) Carrier
 	Closed func() error // called by Close; may be nil
 }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"flag"
 	"fmt"
 	"io"
@@ -157,54 +158,25 @@ func checkQemu(t *testing.T, m *memoryExport, addr string, k *pki) {
 
 // TestServersOfOthers lets our client work with qemu-nbd.
 func TestServersOfOthers(t *testing.T) {
-	keys := newPKI(t)
-	for _, k := range []*pki{nil, keys} {
-		dir := t.TempDir()
-		file, socket := filepath.Join(dir, "disk"), filepath.Join(dir, "socket")
-		if err := os.WriteFile(file, make([]byte, 64<<20), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		o := nbd.ClientOptions{Export: nbd.Plain("disk")}
-		argv := []string{"-f", "raw", "-t", "-e", "8", "-x", "disk"}
-		if k == nil {
-			argv, o.Address = append(argv, "-k", socket), "unix:"+socket
-		} else {
-			l, err := net.Listen("tcp", "127.0.0.1:0")
-			if err != nil {
-				t.Fatal(err)
-			}
-			o.Address, o.TLS = l.Addr().String(), k.config("client")
-			_, port, _ := net.SplitHostPort(o.Address)
-			l.Close()
-			argv = append(argv, "-b", "127.0.0.1", "-p", port, "--tls-creds", "tls0",
-				"--object", "tls-creds-x509,id=tls0,endpoint=server,verify-peer=yes,dir="+k.folder("peer", "server", "cert.pem", "key.pem"))
-		}
-		server := exec.Command("qemu-nbd", append(argv, file)...)
-		if err := server.Start(); err != nil {
-			t.Fatal(err)
-		}
-		c := dial(t, o)
-		eventually.True(t, "qemu-nbd listens", func() bool { _, _, err := c.Connect(ctx); return err == nil })
-		exercise(t, c)
-		c.Close()
-		server.Process.Kill()
-		server.Wait()
+	dir := t.TempDir()
+	file, socket := filepath.Join(dir, "disk"), filepath.Join(dir, "socket")
+	if err := errors.Join(os.WriteFile(file, nil, 0o600), os.Truncate(file, 8<<20)); err != nil {
+		t.Fatal(err)
 	}
-}
-
-// exercise writes, reads back and unmaps.
-func exercise(t *testing.T, c *nbd.Client) {
-	t.Helper()
-	want := pattern(40<<20, 5)
-	got := make([]byte, len(want))
-	for _, err := range []error{c.Write(ctx, want, 1<<20, true), c.Flush(ctx), c.Unmap(ctx, 2<<20, 1<<20), c.Read(ctx, got, 1<<20)} {
-		if err != nil {
-			t.Fatal(err)
-		}
+	server := exec.Command("qemu-nbd", "-f", "raw", "-t", "-x", "disk", "-k", socket, file)
+	if err := server.Start(); err != nil {
+		t.Fatal(err)
 	}
-	clear(want[1<<20 : 2<<20])
-	if !bytes.Equal(got, want) {
-		t.Fatal("read back another content")
+	defer server.Wait()
+	defer server.Process.Kill()
+	c := nbd.NewClient(func(context.Context) (net.Conn, error) { return net.Dial("unix", socket) }, "disk")
+	defer c.Close()
+	data := pattern(2<<20, 5)
+	eventually.True(t, "qemu-nbd listens", func() bool { return c.Write(ctx, data, 1<<20) == nil })
+	hole := make([]byte, 1<<20)
+	got := pattern(4<<20, 6)
+	if err := c.Read(ctx, got, 0); err != nil || !bytes.Equal(got, slices.Concat(hole, data, hole)) {
+		t.Fatal("read back another content:", err)
 	}
 }
 

@@ -20,7 +20,7 @@ type Name struct {
 	Node        protocol.NodeID
 	Epoch       uint64 // of the expected coordinator
 	Incarnation uint64 // of the node's process
-	Set         uint64 // of connections; grows within an incarnation
+	Set         uint64 // numbers the streams; grows within an incarnation
 }
 
 // String returns the name as it is sent.

@@ -5,21 +5,16 @@ import (
 	"errors"
 	"fmt"
 	"sync"
-
-	"lunar/datapath/protocol"
 )
 
 // serverOp is a request in flight at the server, and then its reply.
 type serverOp struct {
 	requestHeader
-	buf     *poolBuffer    // payload in or out; nil without
-	limit   protocol.Limit // of a change
+	buf     *poolBuffer // payload in or out; nil without
 	errno   Errno
 	message string // explains errno to the client
 	chunks  []byte // an encoded BLOCK_STATUS reply, or nil
 	head    [structuredSize + 8]byte
-
-	transfer protocol.Transfer // for a Carrier
 }
 
 var operations = sync.Pool{New: func() any { return new(serverOp) }}
@@ -30,10 +25,9 @@ func newServerOp(r requestHeader) *serverOp {
 	return op
 }
 
-// free recycles an operation that is no longer referenced. It keeps the Carrier's Executor for
-// reuse.
+// free recycles an operation that is no longer referenced.
 func (op *serverOp) free() {
-	*op = serverOp{transfer: protocol.Transfer{Executor: op.transfer.Executor}}
+	*op = serverOp{}
 	operations.Put(op)
 }
 
@@ -96,7 +90,7 @@ func (c *serverConn) check(r requestHeader) (Errno, string) {
 func (c *serverConn) execute(ctx context.Context, op *serverOp) {
 	err := ctx.Err()
 	if err == nil {
-		err = commands[op.command].do(op.withLimit(ctx), c, op)
+		err = commands[op.command].do(ctx, c, op)
 	}
 	if err == nil {
 		return

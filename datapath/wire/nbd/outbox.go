@@ -15,9 +15,6 @@ type replyQueue struct {
 	sending bool
 	err     error
 
-	wake chan struct{} // wakes the goroutine of start; nil without a Carrier
-	done chan struct{} // closed when that goroutine has ended
-
 	// The current sender owns these.
 	batch  []*serverOp
 	pieces [][]byte
@@ -35,40 +32,6 @@ func (q *replyQueue) send(op *serverOp) {
 	q.mu.Unlock()
 	runtime.Gosched() // lets other finished workers queue first, for a larger batch
 	q.drain()
-}
-
-// start starts the goroutine that sends for post. stop ends it.
-func (q *replyQueue) start() {
-	q.wake, q.done = make(chan struct{}, 1), make(chan struct{})
-	go func() {
-		defer close(q.done)
-		for range q.wake {
-			q.drain()
-		}
-	}()
-}
-
-// stop waits until the posted replies are sent. post must not be called any more.
-func (q *replyQueue) stop() {
-	if q.wake == nil {
-		return
-	}
-	close(q.wake)
-	<-q.done
-}
-
-// post queues the replies of ops without blocking.
-func (q *replyQueue) post(ops []*serverOp) {
-	if len(ops) == 0 {
-		return
-	}
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	q.ready = append(q.ready, ops...)
-	if !q.sending {
-		q.sending = true
-		q.wake <- struct{}{} // cannot block: the last drain consumed its token
-	}
 }
 
 // drain sends until the queue is empty. The caller has set sending.

@@ -43,26 +43,13 @@ func (p *bufferPool) get(ctx context.Context, n int) (*poolBuffer, error) {
 	if err := p.budget.Acquire(ctx, int64(sizeOf(class))); err != nil {
 		return nil, err
 	}
-	return p.take(class), nil
-}
-
-// tryGet is like get but returns nil instead of waiting.
-func (p *bufferPool) tryGet(n int) *poolBuffer {
-	class := classOf(n)
-	if !p.budget.TryAcquire(int64(sizeOf(class))) {
-		return nil
+	if b, ok := p.free[class].Get().(*poolBuffer); ok {
+		return b, nil
 	}
-	return p.take(class)
+	return &poolBuffer{whole: AlignedBuffer(sizeOf(class)), class: class}, nil
 }
 
 func sizeOf(class int) int { return 1 << (class + minClass) }
-
-func (p *bufferPool) take(class int) *poolBuffer {
-	if b, ok := p.free[class].Get().(*poolBuffer); ok {
-		return b
-	}
-	return &poolBuffer{whole: AlignedBuffer(sizeOf(class)), class: class}
-}
 
 func (p *bufferPool) put(b *poolBuffer) {
 	if b == nil {

@@ -112,7 +112,6 @@ const (
 	chunkDone        = 1 << 0 // flag
 	chunkNone        = 0
 	chunkData        = 1
-	chunkHole        = 2
 	chunkStatus      = 5
 	chunkErrorBit    = 1 << 15
 	chunkError       = chunkErrorBit + 1

@@ -9,14 +9,14 @@ import (
 	"lunar/datapath/protocol"
 )
 
-// setRegistry tracks each node's sets of connections to each image, so that a newer set is not
+// setRegistry tracks each node's sets of streams to each image, so that a newer set is not
 // served before the operations of the older ones have ended.
 type setRegistry struct {
 	mu   sync.Mutex // guards what follows
 	sets map[setKey]*nodeSets
 }
 
-// SetMember is a connection of a set, or a stream of an upgraded connection.
+// SetMember is a stream of an upgraded connection.
 type SetMember interface {
 	// Supersede cancels the member's operations and refuses further requests. It does not block.
 	Supersede()
@@ -30,7 +30,7 @@ type setKey struct {
 	node   protocol.NodeID
 }
 
-// nodeSets holds a node's newest set for an image and the remaining connections of older ones.
+// nodeSets holds a node's newest set for an image and the remaining members of older ones.
 type nodeSets struct {
 	name  Name
 	conns []SetMember
@@ -50,7 +50,7 @@ func (n Name) sameSet(m Name) bool {
 	return n.Epoch == m.Epoch && n.Incarnation == m.Incarnation && n.Set == m.Set
 }
 
-// admit registers a node's connection and waits until no operation of an older set runs. Every
+// admit registers a node's stream and waits until no operation of an older set runs. Every
 // admit needs a remove, even after an error.
 func (r *setRegistry) admit(ctx context.Context, name Name, c SetMember) error {
 	old, err := r.add(name, c)
@@ -92,7 +92,7 @@ func (r *setRegistry) add(name Name, c SetMember) (old []SetMember, err error) {
 	return slices.Clone(m.old), nil
 }
 
-// remove unregisters a connection whose operations have all ended.
+// remove unregisters a stream whose operations have all ended.
 func (r *setRegistry) remove(name Name, c SetMember) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

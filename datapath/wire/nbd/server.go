@@ -25,7 +25,7 @@ type Limits struct {
 	Handshakes  int           // in progress; one more closes the oldest; default 128
 	Window      int           // requests of a connection under way; default 64
 	Memory      int64         // bytes of payload in all; default 256 MiB, at least MaxPayload
-	Handshake   time.Duration // including the wait for earlier sets; default 10 s
+	Handshake   time.Duration // also bounds Admit; default 10 s
 	Stall       time.Duration // without progress in the middle of a message; default 30 s
 }
 
@@ -39,7 +39,7 @@ func (l Limits) withDefaults() Limits {
 	return l
 }
 
-func setDefault[T int | int64 | uint64 | time.Duration](v *T, to T) {
+func setDefault[T int | int64 | time.Duration](v *T, to T) {
 	if *v == 0 {
 		*v = to
 	}
@@ -80,16 +80,12 @@ var ErrStopped = errors.New("nbd: the server was stopped")
 
 // Server serves exports. Its methods are safe from any goroutine.
 type Server struct {
-	opts    Options
-	pool    *bufferPool
-	sets    setRegistry
-	depth   depthTracker
-	ctx     context.Context // parent of all connections; cancelled by Stop
-	cancel  context.CancelFunc
-	wg      sync.WaitGroup // counts the connections
-	drained chan struct{}  // closed by Stop after the last reply
-
-	drainedOnce sync.Once
+	opts   Options
+	pool   *bufferPool
+	sets   setRegistry
+	ctx    context.Context // parent of all connections; cancelled by Stop
+	cancel context.CancelFunc
+	wg     sync.WaitGroup // counts the connections
 
 	mu          sync.Mutex // guards what follows
 	stopped     bool
@@ -111,7 +107,7 @@ func NewServer(o Options) (*Server, error) {
 		o.TLS = forThroughput(o.TLS)
 	}
 	o.Limits = o.Limits.withDefaults()
-	s := &Server{opts: o, drained: make(chan struct{}), pool: newPool(o.Limits.Memory),
+	s := &Server{opts: o, pool: newPool(o.Limits.Memory),
 		listeners: map[net.Listener]struct{}{}, conns: map[*serverConn]struct{}{}}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	return s, nil
@@ -234,17 +230,12 @@ func (s *Server) Refused() uint64 {
 // Stop takes no more requests, waits until those under way have been answered, and closes. When ctx
 // ends first they are cancelled; Stop still waits for them, because they use Exports.
 func (s *Server) Stop(ctx context.Context) error {
-	conns := s.stopAccepting()
-	for _, sc := range conns {
+	for _, sc := range s.stopAccepting() {
 		sc.stopReading()
 	}
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		for _, sc := range conns {
-			<-sc.replied
-		}
-		s.drainedOnce.Do(func() { close(s.drained) })
 		s.wg.Wait()
 	}()
 	select {
@@ -276,7 +267,7 @@ func (s *Server) stopAccepting() []*serverConn {
 	return conns
 }
 
-// End ends every connection of an expelled node to a volume's images, and waits for their
+// End ends every stream of an expelled node to a volume's images, and waits for their
 // operations.
 func (s *Server) End(ctx context.Context, volume, node string) error {
 	return s.sets.end(ctx, volume, node)

@@ -2,7 +2,6 @@ package nbd_test
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"crypto/ecdsa"
 	"crypto/elliptic"
@@ -12,7 +11,6 @@ import (
 	"crypto/x509/pkix"
 	"encoding/pem"
 	"errors"
-	"io"
 	"log/slog"
 	"math/big"
 	"net"
@@ -28,7 +26,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/wire/nbd"
-	"lunar/internal/eventually"
 	"lunar/internal/memnet"
 )
 
@@ -48,10 +45,6 @@ type memoryExport struct {
 	flushes atomic.Int32
 	fua     atomic.Int32
 	closed  atomic.Int32
-
-	blocking bool                          // it has no Carrier
-	carried  atomic.Int32                  // transfers that its Carriers began
-	gate     atomic.Pointer[chan struct{}] // blocks those transfers
 }
 
 func newMemoryExport(size int) *memoryExport { return &memoryExport{data: make([]byte, size)} }
@@ -190,16 +183,10 @@ func openAlways(m *memoryExport) func(context.Context, string, nbd.Peer) (nbd.Ex
 	return func(context.Context, string, nbd.Peer) (nbd.Export, error) { return m, nil }
 }
 
-func dial(t testing.TB, o nbd.ClientOptions) *nbd.Client {
-	t.Helper()
-	if o.Export == nil {
-		o.Export = nbd.Plain("disk")
-	}
-	o.DialTimeout = cmp.Or(o.DialTimeout, eventually.Limit)
-	c, err := nbd.NewClient(o)
-	if err != nil {
-		t.Fatal(err)
-	}
+// dial returns a client of an export at a TCP address or one in memory.
+func dial(t testing.TB, addr, export string) *nbd.Client {
+	connect := memnet.Or(new(net.Dialer).DialContext)
+	c := nbd.NewClient(func(ctx context.Context) (net.Conn, error) { return connect(ctx, "tcp", addr) }, export)
 	t.Cleanup(func() { c.Close() })
 	return c
 }
@@ -277,61 +264,4 @@ func (p *pki) config(name string) *tls.Config {
 	pool.AppendCertsFromPEM(ca)
 	return &tls.Config{Certificates: []tls.Certificate{cert}, RootCAs: pool, ClientCAs: pool, ClientAuth: tls.RequireAndVerifyClientCert,
 		ServerName: "127.0.0.1", MinVersion: tls.VersionTLS12}
-}
-
-// proxy forwards connections and breaks them on demand.
-type proxy struct {
-	l     net.Listener
-	mu    sync.Mutex
-	conns []net.Conn
-	wg    sync.WaitGroup
-}
-
-func newProxy(t testing.TB, to string) *proxy {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	p := &proxy{l: l}
-	p.wg.Go(func() {
-		for {
-			a, err := l.Accept()
-			if err != nil {
-				return
-			}
-			b, err := net.Dial("tcp", to)
-			if err != nil {
-				a.Close()
-				continue
-			}
-			p.mu.Lock()
-			p.conns = append(p.conns, a, b)
-			p.mu.Unlock()
-			for _, way := range [][2]net.Conn{{a, b}, {b, a}} {
-				p.wg.Go(func() {
-					io.Copy(way[0], way[1])
-					way[0].Close()
-					way[1].Close()
-				})
-			}
-		}
-	})
-	t.Cleanup(func() {
-		l.Close()
-		p.cut()
-		p.wg.Wait()
-	})
-	return p
-}
-
-func (p *proxy) addr() string { return p.l.Addr().String() }
-
-// cut breaks every connection there is.
-func (p *proxy) cut() {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	for _, c := range p.conns {
-		c.Close()
-	}
-	p.conns = nil
 }

@@ -4,7 +4,12 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"fmt"
 	"net"
+
+	"golang.org/x/sys/unix"
+
+	"lunar/datapath/protocol"
 )
 
 // optMultiplex is a private option, "LMX1". After its acknowledgement the connection speaks the protocol of package mux.
@@ -27,36 +32,42 @@ func exportSecret(state *tls.ConnectionState) ([]byte, error) {
 	return state.ExportKeyingMaterial(secretLabel, nil, 32)
 }
 
-// ErrNoUpgrade means that a server only speaks NBD.
-var ErrNoUpgrade = errors.New("nbd: the server has no multiplexed connections")
+// DialOptions configures DialUpgraded.
+type DialOptions struct {
+	Address string // HOST:PORT
+	TLS     *tls.Config
+	Wrap    func(net.Conn) net.Conn // is applied to the new connection; may be nil
+}
 
-// DialUpgraded connects and upgrades the connection. It uses the Address, TLS and Wrap of o.
-func DialUpgraded(ctx context.Context, o ClientOptions) (*Upgraded, error) {
-	var secret []byte
-	var unsupported bool // only an answer within TLS counts
-	raw, err := o.connect(ctx, func(raw net.Conn) error {
-		if _, err := greet(raw); err != nil {
+// DialUpgraded connects and upgrades the connection.
+func DialUpgraded(ctx context.Context, o DialOptions) (*Upgraded, error) {
+	raw, err := (&net.Dialer{KeepAlive: -1}).DialContext(ctx, "tcp", o.Address)
+	if err != nil {
+		return nil, fmt.Errorf("nbd: connect to %s: %w: %w", o.Address, protocol.ErrUnreachable, err)
+	}
+	if o.Wrap != nil {
+		raw = o.Wrap(raw)
+	}
+	setSocketOptions(raw)
+	u := &Upgraded{Conn: raw}
+	err = negotiate(ctx, raw, func() error {
+		if err := requestOption(raw, optStartTLS, nil); err != nil {
+			return fmt.Errorf("STARTTLS: %w", err)
+		}
+		c := tls.Client(raw, o.TLS)
+		if err := c.HandshakeContext(ctx); err != nil {
+			return fmt.Errorf("TLS: %w", err)
+		}
+		if err := requestOption(c, optMultiplex, nil); err != nil {
 			return err
 		}
-		c, _, err := startClientTLS(ctx, raw, o.TLS)
-		if err != nil {
-			return err
-		}
-		if _, err := requestOption(c, optMultiplex, nil, nil); err != nil {
-			refusal, ok := errors.AsType[*optionError](err)
-			unsupported = ok && refusal.reply == repUnsup
-			return err
-		}
-		secret, err = exportSecret(new(c.ConnectionState()))
+		u.Secret, err = exportSecret(new(c.ConnectionState()))
 		return err
 	})
-	if unsupported {
-		return nil, ErrNoUpgrade
-	}
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("server %s: %w", o.Address, err)
 	}
-	return &Upgraded{Conn: raw, Secret: secret}, nil
+	return u, nil
 }
 
 // upgrade handles optMultiplex.
@@ -98,8 +109,9 @@ func (s *Server) Admit(ctx context.Context, text string, peer Peer, m SetMember)
 	if err != nil {
 		return nil, nil, err
 	}
-	if err := peer.checkNode(name); err != nil {
-		return nil, nil, err
+	if peer.Name != "" && string(name.Node) != peer.Name {
+		return nil, nil, fmt.Errorf("nbd: the certificate of %q does not let it connect as node %q: %w",
+			peer.Name, name.Node, unix.EACCES)
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.opts.Limits.Handshake)
 	defer cancel()

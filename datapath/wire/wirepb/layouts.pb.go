@@ -71,7 +71,6 @@ type FromNode struct {
 	//
 	//	*FromNode_Hello
 	//	*FromNode_Returned
-	//	*FromNode_Ping
 	Body          isFromNode_Body `protobuf_oneof:"body"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -139,15 +138,6 @@ func (x *FromNode) GetReturned() *Returned {
 	return nil
 }
 
-func (x *FromNode) GetPing() *Ping {
-	if x != nil {
-		if x, ok := x.Body.(*FromNode_Ping); ok {
-			return x.Ping
-		}
-	}
-	return nil
-}
-
 type isFromNode_Body interface {
 	isFromNode_Body()
 }
@@ -160,15 +150,9 @@ type FromNode_Returned struct {
 	Returned *Returned `protobuf:"bytes,3,opt,name=returned,proto3,oneof"`
 }
 
-type FromNode_Ping struct {
-	Ping *Ping `protobuf:"bytes,4,opt,name=ping,proto3,oneof"`
-}
-
 func (*FromNode_Hello) isFromNode_Body() {}
 
 func (*FromNode_Returned) isFromNode_Body() {}
-
-func (*FromNode_Ping) isFromNode_Body() {}
 
 type Hello struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
@@ -179,7 +163,7 @@ type Hello struct {
 	// Holders are those that the node has attached or is attaching; it holds nothing by any other.
 	Holders       []uint32 `protobuf:"varint,5,rep,packed,name=holders,proto3" json:"holders,omitempty"`
 	Session       uint64   `protobuf:"varint,6,opt,name=session,proto3" json:"session,omitempty"`                                  // that the node knows from a Welcome, or 0; numbers received are of that one
-	Link          uint64   `protobuf:"varint,7,opt,name=link,proto3" json:"link,omitempty"`                                        // the stream ends with this link; 0: the node pings on the stream
+	Link          uint64   `protobuf:"varint,7,opt,name=link,proto3" json:"link,omitempty"`                                        // the stream ends with this link
 	ReportsStalls bool     `protobuf:"varint,8,opt,name=reports_stalls,json=reportsStalls,proto3" json:"reports_stalls,omitempty"` // the node calls ExchangeStalls; release 0.8 does not
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -383,43 +367,6 @@ func (x *LinkPong) GetClock() int64 {
 	return 0
 }
 
-// Ping is answered by a ToNode without a body.
-type Ping struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Ping) Reset() {
-	*x = Ping{}
-	mi := &file_layouts_proto_msgTypes[5]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Ping) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Ping) ProtoMessage() {}
-
-func (x *Ping) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[5]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Ping.ProtoReflect.Descriptor instead.
-func (*Ping) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{5}
-}
-
 // Returned answers a Recall.
 type Returned struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -432,7 +379,7 @@ type Returned struct {
 
 func (x *Returned) Reset() {
 	*x = Returned{}
-	mi := &file_layouts_proto_msgTypes[6]
+	mi := &file_layouts_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -444,7 +391,7 @@ func (x *Returned) String() string {
 func (*Returned) ProtoMessage() {}
 
 func (x *Returned) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[6]
+	mi := &file_layouts_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -457,7 +404,7 @@ func (x *Returned) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Returned.ProtoReflect.Descriptor instead.
 func (*Returned) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{6}
+	return file_layouts_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Returned) GetHolder() uint32 {
@@ -490,14 +437,14 @@ type ToNode struct {
 	//	*ToNode_Recall
 	//	*ToNode_Grant
 	Body          isToNode_Body `protobuf_oneof:"body"`
-	Clock         int64         `protobuf:"varint,5,opt,name=clock,proto3" json:"clock,omitempty"` // the coordinator's, in milliseconds, in a Welcome and the answer to a Ping; else 0
+	Clock         int64         `protobuf:"varint,5,opt,name=clock,proto3" json:"clock,omitempty"` // the coordinator's, in milliseconds, in a Welcome and the empty answer to a Hello; else 0
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ToNode) Reset() {
 	*x = ToNode{}
-	mi := &file_layouts_proto_msgTypes[7]
+	mi := &file_layouts_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -509,7 +456,7 @@ func (x *ToNode) String() string {
 func (*ToNode) ProtoMessage() {}
 
 func (x *ToNode) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[7]
+	mi := &file_layouts_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -522,7 +469,7 @@ func (x *ToNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ToNode.ProtoReflect.Descriptor instead.
 func (*ToNode) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{7}
+	return file_layouts_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ToNode) GetNumber() uint64 {
@@ -606,7 +553,7 @@ type Welcome struct {
 
 func (x *Welcome) Reset() {
 	*x = Welcome{}
-	mi := &file_layouts_proto_msgTypes[8]
+	mi := &file_layouts_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -618,7 +565,7 @@ func (x *Welcome) String() string {
 func (*Welcome) ProtoMessage() {}
 
 func (x *Welcome) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[8]
+	mi := &file_layouts_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -631,7 +578,7 @@ func (x *Welcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Welcome.ProtoReflect.Descriptor instead.
 func (*Welcome) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{8}
+	return file_layouts_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Welcome) GetTurn() uint64 {
@@ -658,7 +605,7 @@ type Range struct {
 
 func (x *Range) Reset() {
 	*x = Range{}
-	mi := &file_layouts_proto_msgTypes[9]
+	mi := &file_layouts_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -670,7 +617,7 @@ func (x *Range) String() string {
 func (*Range) ProtoMessage() {}
 
 func (x *Range) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[9]
+	mi := &file_layouts_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -683,7 +630,7 @@ func (x *Range) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Range.ProtoReflect.Descriptor instead.
 func (*Range) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{9}
+	return file_layouts_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Range) GetOff() int64 {
@@ -714,7 +661,7 @@ type Recall struct {
 
 func (x *Recall) Reset() {
 	*x = Recall{}
-	mi := &file_layouts_proto_msgTypes[10]
+	mi := &file_layouts_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -726,7 +673,7 @@ func (x *Recall) String() string {
 func (*Recall) ProtoMessage() {}
 
 func (x *Recall) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[10]
+	mi := &file_layouts_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -739,7 +686,7 @@ func (x *Recall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recall.ProtoReflect.Descriptor instead.
 func (*Recall) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{10}
+	return file_layouts_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Recall) GetHolder() uint32 {
@@ -810,7 +757,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_layouts_proto_msgTypes[11]
+	mi := &file_layouts_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -822,7 +769,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[11]
+	mi := &file_layouts_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -835,7 +782,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{11}
+	return file_layouts_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Grant) GetHolder() uint32 {
@@ -962,7 +909,7 @@ type Failure struct {
 
 func (x *Failure) Reset() {
 	*x = Failure{}
-	mi := &file_layouts_proto_msgTypes[12]
+	mi := &file_layouts_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -974,7 +921,7 @@ func (x *Failure) String() string {
 func (*Failure) ProtoMessage() {}
 
 func (x *Failure) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[12]
+	mi := &file_layouts_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -987,7 +934,7 @@ func (x *Failure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failure.ProtoReflect.Descriptor instead.
 func (*Failure) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{12}
+	return file_layouts_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Failure) GetText() string {
@@ -1022,7 +969,7 @@ type Call struct {
 
 func (x *Call) Reset() {
 	*x = Call{}
-	mi := &file_layouts_proto_msgTypes[13]
+	mi := &file_layouts_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1034,7 +981,7 @@ func (x *Call) String() string {
 func (*Call) ProtoMessage() {}
 
 func (x *Call) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[13]
+	mi := &file_layouts_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1047,7 +994,7 @@ func (x *Call) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Call.ProtoReflect.Descriptor instead.
 func (*Call) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{13}
+	return file_layouts_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Call) GetImage() uint64 {
@@ -1083,7 +1030,7 @@ type Meta struct {
 
 func (x *Meta) Reset() {
 	*x = Meta{}
-	mi := &file_layouts_proto_msgTypes[14]
+	mi := &file_layouts_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1095,7 +1042,7 @@ func (x *Meta) String() string {
 func (*Meta) ProtoMessage() {}
 
 func (x *Meta) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[14]
+	mi := &file_layouts_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1108,7 +1055,7 @@ func (x *Meta) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Meta.ProtoReflect.Descriptor instead.
 func (*Meta) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{14}
+	return file_layouts_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Meta) GetKey() []byte {
@@ -1149,7 +1096,7 @@ type AttachRequest struct {
 
 func (x *AttachRequest) Reset() {
 	*x = AttachRequest{}
-	mi := &file_layouts_proto_msgTypes[15]
+	mi := &file_layouts_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1161,7 +1108,7 @@ func (x *AttachRequest) String() string {
 func (*AttachRequest) ProtoMessage() {}
 
 func (x *AttachRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[15]
+	mi := &file_layouts_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1174,7 +1121,7 @@ func (x *AttachRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttachRequest.ProtoReflect.Descriptor instead.
 func (*AttachRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{15}
+	return file_layouts_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *AttachRequest) GetHolder() uint32 {
@@ -1200,7 +1147,7 @@ type AttachReply struct {
 
 func (x *AttachReply) Reset() {
 	*x = AttachReply{}
-	mi := &file_layouts_proto_msgTypes[16]
+	mi := &file_layouts_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1212,7 +1159,7 @@ func (x *AttachReply) String() string {
 func (*AttachReply) ProtoMessage() {}
 
 func (x *AttachReply) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[16]
+	mi := &file_layouts_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1225,7 +1172,7 @@ func (x *AttachReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttachReply.ProtoReflect.Descriptor instead.
 func (*AttachReply) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{16}
+	return file_layouts_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *AttachReply) GetImage() uint64 {
@@ -1244,7 +1191,7 @@ type DetachRequest struct {
 
 func (x *DetachRequest) Reset() {
 	*x = DetachRequest{}
-	mi := &file_layouts_proto_msgTypes[17]
+	mi := &file_layouts_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1256,7 +1203,7 @@ func (x *DetachRequest) String() string {
 func (*DetachRequest) ProtoMessage() {}
 
 func (x *DetachRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[17]
+	mi := &file_layouts_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1269,7 +1216,7 @@ func (x *DetachRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DetachRequest.ProtoReflect.Descriptor instead.
 func (*DetachRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{17}
+	return file_layouts_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *DetachRequest) GetHolder() uint32 {
@@ -1289,7 +1236,7 @@ type RegrantRequest struct {
 
 func (x *RegrantRequest) Reset() {
 	*x = RegrantRequest{}
-	mi := &file_layouts_proto_msgTypes[18]
+	mi := &file_layouts_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1301,7 +1248,7 @@ func (x *RegrantRequest) String() string {
 func (*RegrantRequest) ProtoMessage() {}
 
 func (x *RegrantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[18]
+	mi := &file_layouts_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1314,7 +1261,7 @@ func (x *RegrantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegrantRequest.ProtoReflect.Descriptor instead.
 func (*RegrantRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{18}
+	return file_layouts_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *RegrantRequest) GetHolder() uint32 {
@@ -1341,7 +1288,7 @@ type ImageStalls struct {
 
 func (x *ImageStalls) Reset() {
 	*x = ImageStalls{}
-	mi := &file_layouts_proto_msgTypes[19]
+	mi := &file_layouts_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1353,7 +1300,7 @@ func (x *ImageStalls) String() string {
 func (*ImageStalls) ProtoMessage() {}
 
 func (x *ImageStalls) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[19]
+	mi := &file_layouts_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1366,7 +1313,7 @@ func (x *ImageStalls) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImageStalls.ProtoReflect.Descriptor instead.
 func (*ImageStalls) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{19}
+	return file_layouts_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ImageStalls) GetImage() uint64 {
@@ -1398,7 +1345,7 @@ type StallReport struct {
 
 func (x *StallReport) Reset() {
 	*x = StallReport{}
-	mi := &file_layouts_proto_msgTypes[20]
+	mi := &file_layouts_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1410,7 +1357,7 @@ func (x *StallReport) String() string {
 func (*StallReport) ProtoMessage() {}
 
 func (x *StallReport) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[20]
+	mi := &file_layouts_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1423,7 +1370,7 @@ func (x *StallReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StallReport.ProtoReflect.Descriptor instead.
 func (*StallReport) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{20}
+	return file_layouts_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *StallReport) GetVolume() string {
@@ -1487,7 +1434,7 @@ type StallNotice struct {
 
 func (x *StallNotice) Reset() {
 	*x = StallNotice{}
-	mi := &file_layouts_proto_msgTypes[21]
+	mi := &file_layouts_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1499,7 +1446,7 @@ func (x *StallNotice) String() string {
 func (*StallNotice) ProtoMessage() {}
 
 func (x *StallNotice) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[21]
+	mi := &file_layouts_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1512,7 +1459,7 @@ func (x *StallNotice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StallNotice.ProtoReflect.Descriptor instead.
 func (*StallNotice) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{21}
+	return file_layouts_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *StallNotice) GetVersion() uint64 {
@@ -1552,7 +1499,7 @@ type AcknowledgeRequest struct {
 
 func (x *AcknowledgeRequest) Reset() {
 	*x = AcknowledgeRequest{}
-	mi := &file_layouts_proto_msgTypes[22]
+	mi := &file_layouts_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1564,7 +1511,7 @@ func (x *AcknowledgeRequest) String() string {
 func (*AcknowledgeRequest) ProtoMessage() {}
 
 func (x *AcknowledgeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[22]
+	mi := &file_layouts_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1577,7 +1524,7 @@ func (x *AcknowledgeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcknowledgeRequest.ProtoReflect.Descriptor instead.
 func (*AcknowledgeRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{22}
+	return file_layouts_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *AcknowledgeRequest) GetEpoch() uint64 {
@@ -1602,7 +1549,7 @@ type Held struct {
 
 func (x *Held) Reset() {
 	*x = Held{}
-	mi := &file_layouts_proto_msgTypes[23]
+	mi := &file_layouts_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1614,7 +1561,7 @@ func (x *Held) String() string {
 func (*Held) ProtoMessage() {}
 
 func (x *Held) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[23]
+	mi := &file_layouts_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1627,7 +1574,7 @@ func (x *Held) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Held.ProtoReflect.Descriptor instead.
 func (*Held) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{23}
+	return file_layouts_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Held) GetFlock() bool {
@@ -1684,7 +1631,7 @@ type LockRequest struct {
 
 func (x *LockRequest) Reset() {
 	*x = LockRequest{}
-	mi := &file_layouts_proto_msgTypes[24]
+	mi := &file_layouts_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1696,7 +1643,7 @@ func (x *LockRequest) String() string {
 func (*LockRequest) ProtoMessage() {}
 
 func (x *LockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[24]
+	mi := &file_layouts_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1709,7 +1656,7 @@ func (x *LockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockRequest.ProtoReflect.Descriptor instead.
 func (*LockRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{24}
+	return file_layouts_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *LockRequest) GetCall() *Call {
@@ -1756,7 +1703,7 @@ type LockReply struct {
 
 func (x *LockReply) Reset() {
 	*x = LockReply{}
-	mi := &file_layouts_proto_msgTypes[25]
+	mi := &file_layouts_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1768,7 +1715,7 @@ func (x *LockReply) String() string {
 func (*LockReply) ProtoMessage() {}
 
 func (x *LockReply) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[25]
+	mi := &file_layouts_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1781,7 +1728,7 @@ func (x *LockReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockReply.ProtoReflect.Descriptor instead.
 func (*LockReply) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{25}
+	return file_layouts_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *LockReply) GetGranted() bool {
@@ -1843,7 +1790,7 @@ type FileHeld struct {
 
 func (x *FileHeld) Reset() {
 	*x = FileHeld{}
-	mi := &file_layouts_proto_msgTypes[26]
+	mi := &file_layouts_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1855,7 +1802,7 @@ func (x *FileHeld) String() string {
 func (*FileHeld) ProtoMessage() {}
 
 func (x *FileHeld) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[26]
+	mi := &file_layouts_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1868,7 +1815,7 @@ func (x *FileHeld) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FileHeld.ProtoReflect.Descriptor instead.
 func (*FileHeld) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{26}
+	return file_layouts_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *FileHeld) GetImage() uint64 {
@@ -1897,7 +1844,7 @@ type ClaimRequest struct {
 
 func (x *ClaimRequest) Reset() {
 	*x = ClaimRequest{}
-	mi := &file_layouts_proto_msgTypes[27]
+	mi := &file_layouts_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1909,7 +1856,7 @@ func (x *ClaimRequest) String() string {
 func (*ClaimRequest) ProtoMessage() {}
 
 func (x *ClaimRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[27]
+	mi := &file_layouts_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1922,7 +1869,7 @@ func (x *ClaimRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClaimRequest.ProtoReflect.Descriptor instead.
 func (*ClaimRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{27}
+	return file_layouts_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ClaimRequest) GetEpoch() uint64 {
@@ -1963,7 +1910,7 @@ type ClaimReply struct {
 
 func (x *ClaimReply) Reset() {
 	*x = ClaimReply{}
-	mi := &file_layouts_proto_msgTypes[28]
+	mi := &file_layouts_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1975,7 +1922,7 @@ func (x *ClaimReply) String() string {
 func (*ClaimReply) ProtoMessage() {}
 
 func (x *ClaimReply) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[28]
+	mi := &file_layouts_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1988,7 +1935,7 @@ func (x *ClaimReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClaimReply.ProtoReflect.Descriptor instead.
 func (*ClaimReply) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{28}
+	return file_layouts_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ClaimReply) GetSince() uint64 {
@@ -2016,7 +1963,7 @@ type WriteBytesRequest struct {
 
 func (x *WriteBytesRequest) Reset() {
 	*x = WriteBytesRequest{}
-	mi := &file_layouts_proto_msgTypes[29]
+	mi := &file_layouts_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2028,7 +1975,7 @@ func (x *WriteBytesRequest) String() string {
 func (*WriteBytesRequest) ProtoMessage() {}
 
 func (x *WriteBytesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[29]
+	mi := &file_layouts_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2041,7 +1988,7 @@ func (x *WriteBytesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteBytesRequest.ProtoReflect.Descriptor instead.
 func (*WriteBytesRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{29}
+	return file_layouts_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *WriteBytesRequest) GetCall() *Call {
@@ -2082,7 +2029,7 @@ type CompareAndWriteRequest struct {
 
 func (x *CompareAndWriteRequest) Reset() {
 	*x = CompareAndWriteRequest{}
-	mi := &file_layouts_proto_msgTypes[30]
+	mi := &file_layouts_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2094,7 +2041,7 @@ func (x *CompareAndWriteRequest) String() string {
 func (*CompareAndWriteRequest) ProtoMessage() {}
 
 func (x *CompareAndWriteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[30]
+	mi := &file_layouts_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2107,7 +2054,7 @@ func (x *CompareAndWriteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompareAndWriteRequest.ProtoReflect.Descriptor instead.
 func (*CompareAndWriteRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{30}
+	return file_layouts_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *CompareAndWriteRequest) GetCall() *Call {
@@ -2168,7 +2115,7 @@ type CompareAndWriteReply struct {
 
 func (x *CompareAndWriteReply) Reset() {
 	*x = CompareAndWriteReply{}
-	mi := &file_layouts_proto_msgTypes[31]
+	mi := &file_layouts_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2180,7 +2127,7 @@ func (x *CompareAndWriteReply) String() string {
 func (*CompareAndWriteReply) ProtoMessage() {}
 
 func (x *CompareAndWriteReply) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[31]
+	mi := &file_layouts_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2193,7 +2140,7 @@ func (x *CompareAndWriteReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompareAndWriteReply.ProtoReflect.Descriptor instead.
 func (*CompareAndWriteReply) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{31}
+	return file_layouts_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *CompareAndWriteReply) GetMiscompare() int64 {
@@ -2215,7 +2162,7 @@ type CopyRequest struct {
 
 func (x *CopyRequest) Reset() {
 	*x = CopyRequest{}
-	mi := &file_layouts_proto_msgTypes[32]
+	mi := &file_layouts_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2227,7 +2174,7 @@ func (x *CopyRequest) String() string {
 func (*CopyRequest) ProtoMessage() {}
 
 func (x *CopyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[32]
+	mi := &file_layouts_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2240,7 +2187,7 @@ func (x *CopyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyRequest.ProtoReflect.Descriptor instead.
 func (*CopyRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{32}
+	return file_layouts_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *CopyRequest) GetTo() *Call {
@@ -2281,7 +2228,7 @@ type MappedRequest struct {
 
 func (x *MappedRequest) Reset() {
 	*x = MappedRequest{}
-	mi := &file_layouts_proto_msgTypes[33]
+	mi := &file_layouts_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2293,7 +2240,7 @@ func (x *MappedRequest) String() string {
 func (*MappedRequest) ProtoMessage() {}
 
 func (x *MappedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[33]
+	mi := &file_layouts_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2306,7 +2253,7 @@ func (x *MappedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MappedRequest.ProtoReflect.Descriptor instead.
 func (*MappedRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{33}
+	return file_layouts_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *MappedRequest) GetCall() *Call {
@@ -2333,7 +2280,7 @@ type MappedReply struct {
 
 func (x *MappedReply) Reset() {
 	*x = MappedReply{}
-	mi := &file_layouts_proto_msgTypes[34]
+	mi := &file_layouts_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2345,7 +2292,7 @@ func (x *MappedReply) String() string {
 func (*MappedReply) ProtoMessage() {}
 
 func (x *MappedReply) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[34]
+	mi := &file_layouts_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2358,7 +2305,7 @@ func (x *MappedReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MappedReply.ProtoReflect.Descriptor instead.
 func (*MappedReply) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{34}
+	return file_layouts_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *MappedReply) GetHole() bool {
@@ -2389,7 +2336,7 @@ type CreateRequest struct {
 
 func (x *CreateRequest) Reset() {
 	*x = CreateRequest{}
-	mi := &file_layouts_proto_msgTypes[35]
+	mi := &file_layouts_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2401,7 +2348,7 @@ func (x *CreateRequest) String() string {
 func (*CreateRequest) ProtoMessage() {}
 
 func (x *CreateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[35]
+	mi := &file_layouts_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2414,7 +2361,7 @@ func (x *CreateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateRequest.ProtoReflect.Descriptor instead.
 func (*CreateRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{35}
+	return file_layouts_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *CreateRequest) GetMeta() *Meta {
@@ -2468,7 +2415,7 @@ type Progress struct {
 
 func (x *Progress) Reset() {
 	*x = Progress{}
-	mi := &file_layouts_proto_msgTypes[36]
+	mi := &file_layouts_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2480,7 +2427,7 @@ func (x *Progress) String() string {
 func (*Progress) ProtoMessage() {}
 
 func (x *Progress) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[36]
+	mi := &file_layouts_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2493,7 +2440,7 @@ func (x *Progress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Progress.ProtoReflect.Descriptor instead.
 func (*Progress) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{36}
+	return file_layouts_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Progress) GetBytes() int64 {
@@ -2513,7 +2460,7 @@ type DeleteRequest struct {
 
 func (x *DeleteRequest) Reset() {
 	*x = DeleteRequest{}
-	mi := &file_layouts_proto_msgTypes[37]
+	mi := &file_layouts_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2525,7 +2472,7 @@ func (x *DeleteRequest) String() string {
 func (*DeleteRequest) ProtoMessage() {}
 
 func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[37]
+	mi := &file_layouts_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2538,7 +2485,7 @@ func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{37}
+	return file_layouts_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *DeleteRequest) GetMeta() *Meta {
@@ -2566,7 +2513,7 @@ type RenameRequest struct {
 
 func (x *RenameRequest) Reset() {
 	*x = RenameRequest{}
-	mi := &file_layouts_proto_msgTypes[38]
+	mi := &file_layouts_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2578,7 +2525,7 @@ func (x *RenameRequest) String() string {
 func (*RenameRequest) ProtoMessage() {}
 
 func (x *RenameRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[38]
+	mi := &file_layouts_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2591,7 +2538,7 @@ func (x *RenameRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenameRequest.ProtoReflect.Descriptor instead.
 func (*RenameRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{38}
+	return file_layouts_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *RenameRequest) GetMeta() *Meta {
@@ -2627,7 +2574,7 @@ type ResizeRequest struct {
 
 func (x *ResizeRequest) Reset() {
 	*x = ResizeRequest{}
-	mi := &file_layouts_proto_msgTypes[39]
+	mi := &file_layouts_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2639,7 +2586,7 @@ func (x *ResizeRequest) String() string {
 func (*ResizeRequest) ProtoMessage() {}
 
 func (x *ResizeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[39]
+	mi := &file_layouts_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2652,7 +2599,7 @@ func (x *ResizeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResizeRequest.ProtoReflect.Descriptor instead.
 func (*ResizeRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{39}
+	return file_layouts_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ResizeRequest) GetMeta() *Meta {
@@ -2694,7 +2641,7 @@ type CloneRequest struct {
 
 func (x *CloneRequest) Reset() {
 	*x = CloneRequest{}
-	mi := &file_layouts_proto_msgTypes[40]
+	mi := &file_layouts_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2706,7 +2653,7 @@ func (x *CloneRequest) String() string {
 func (*CloneRequest) ProtoMessage() {}
 
 func (x *CloneRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[40]
+	mi := &file_layouts_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2719,7 +2666,7 @@ func (x *CloneRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneRequest.ProtoReflect.Descriptor instead.
 func (*CloneRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{40}
+	return file_layouts_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *CloneRequest) GetMeta() *Meta {
@@ -2751,7 +2698,7 @@ type ListRequest struct {
 
 func (x *ListRequest) Reset() {
 	*x = ListRequest{}
-	mi := &file_layouts_proto_msgTypes[41]
+	mi := &file_layouts_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2763,7 +2710,7 @@ func (x *ListRequest) String() string {
 func (*ListRequest) ProtoMessage() {}
 
 func (x *ListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[41]
+	mi := &file_layouts_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2776,7 +2723,7 @@ func (x *ListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRequest.ProtoReflect.Descriptor instead.
 func (*ListRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{41}
+	return file_layouts_proto_rawDescGZIP(), []int{40}
 }
 
 type StatPage struct {
@@ -2788,7 +2735,7 @@ type StatPage struct {
 
 func (x *StatPage) Reset() {
 	*x = StatPage{}
-	mi := &file_layouts_proto_msgTypes[42]
+	mi := &file_layouts_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2800,7 +2747,7 @@ func (x *StatPage) String() string {
 func (*StatPage) ProtoMessage() {}
 
 func (x *StatPage) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[42]
+	mi := &file_layouts_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2813,7 +2760,7 @@ func (x *StatPage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatPage.ProtoReflect.Descriptor instead.
 func (*StatPage) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{42}
+	return file_layouts_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *StatPage) GetImages() []*ImageStat {
@@ -2832,7 +2779,7 @@ type StatRequest struct {
 
 func (x *StatRequest) Reset() {
 	*x = StatRequest{}
-	mi := &file_layouts_proto_msgTypes[43]
+	mi := &file_layouts_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2844,7 +2791,7 @@ func (x *StatRequest) String() string {
 func (*StatRequest) ProtoMessage() {}
 
 func (x *StatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[43]
+	mi := &file_layouts_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2857,7 +2804,7 @@ func (x *StatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatRequest.ProtoReflect.Descriptor instead.
 func (*StatRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{43}
+	return file_layouts_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *StatRequest) GetPath() []byte {
@@ -2882,7 +2829,7 @@ type ImageStat struct {
 
 func (x *ImageStat) Reset() {
 	*x = ImageStat{}
-	mi := &file_layouts_proto_msgTypes[44]
+	mi := &file_layouts_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2894,7 +2841,7 @@ func (x *ImageStat) String() string {
 func (*ImageStat) ProtoMessage() {}
 
 func (x *ImageStat) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[44]
+	mi := &file_layouts_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2907,7 +2854,7 @@ func (x *ImageStat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImageStat.ProtoReflect.Descriptor instead.
 func (*ImageStat) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{44}
+	return file_layouts_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ImageStat) GetPath() []byte {
@@ -2971,7 +2918,7 @@ type RecoveredImage struct {
 
 func (x *RecoveredImage) Reset() {
 	*x = RecoveredImage{}
-	mi := &file_layouts_proto_msgTypes[45]
+	mi := &file_layouts_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2983,7 +2930,7 @@ func (x *RecoveredImage) String() string {
 func (*RecoveredImage) ProtoMessage() {}
 
 func (x *RecoveredImage) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[45]
+	mi := &file_layouts_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2996,7 +2943,7 @@ func (x *RecoveredImage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoveredImage.ProtoReflect.Descriptor instead.
 func (*RecoveredImage) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{45}
+	return file_layouts_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *RecoveredImage) GetStat() *ImageStat {
@@ -3030,7 +2977,7 @@ type SpaceRequest struct {
 
 func (x *SpaceRequest) Reset() {
 	*x = SpaceRequest{}
-	mi := &file_layouts_proto_msgTypes[46]
+	mi := &file_layouts_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3042,7 +2989,7 @@ func (x *SpaceRequest) String() string {
 func (*SpaceRequest) ProtoMessage() {}
 
 func (x *SpaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[46]
+	mi := &file_layouts_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3055,7 +3002,7 @@ func (x *SpaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SpaceRequest.ProtoReflect.Descriptor instead.
 func (*SpaceRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{46}
+	return file_layouts_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *SpaceRequest) GetStepsOnly() bool {
@@ -3077,7 +3024,7 @@ type SpaceReply struct {
 	Size            int64                  `protobuf:"varint,1,opt,name=size,proto3" json:"size,omitempty"`
 	Free            int64                  `protobuf:"varint,2,opt,name=free,proto3" json:"free,omitempty"`
 	Sealed          bool                   `protobuf:"varint,3,opt,name=sealed,proto3" json:"sealed,omitempty"`
-	Steps           uint64                 `protobuf:"varint,4,opt,name=steps,proto3" json:"steps,omitempty"` // changes while long work makes progress; older coordinators leave it at 0
+	Steps           uint64                 `protobuf:"varint,4,opt,name=steps,proto3" json:"steps,omitempty"` // changes while long work makes progress
 	SnapshotReserve int64                  `protobuf:"varint,5,opt,name=snapshot_reserve,json=snapshotReserve,proto3" json:"snapshot_reserve,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
@@ -3085,7 +3032,7 @@ type SpaceReply struct {
 
 func (x *SpaceReply) Reset() {
 	*x = SpaceReply{}
-	mi := &file_layouts_proto_msgTypes[47]
+	mi := &file_layouts_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3097,7 +3044,7 @@ func (x *SpaceReply) String() string {
 func (*SpaceReply) ProtoMessage() {}
 
 func (x *SpaceReply) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[47]
+	mi := &file_layouts_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3110,7 +3057,7 @@ func (x *SpaceReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SpaceReply.ProtoReflect.Descriptor instead.
 func (*SpaceReply) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{47}
+	return file_layouts_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *SpaceReply) GetSize() int64 {
@@ -3153,14 +3100,14 @@ type SnapshotRequest struct {
 	Meta          *Meta                  `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
 	Name          []byte                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	Paths         [][]byte               `protobuf:"bytes,3,rep,name=paths,proto3" json:"paths,omitempty"`
-	ReportInstant bool                   `protobuf:"varint,4,opt,name=report_instant,json=reportInstant,proto3" json:"report_instant,omitempty"` // older nodes take exactly one reply
+	ReportInstant bool                   `protobuf:"varint,4,opt,name=report_instant,json=reportInstant,proto3" json:"report_instant,omitempty"` // ask for a reply at the instant, before the last reply
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SnapshotRequest) Reset() {
 	*x = SnapshotRequest{}
-	mi := &file_layouts_proto_msgTypes[48]
+	mi := &file_layouts_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3172,7 +3119,7 @@ func (x *SnapshotRequest) String() string {
 func (*SnapshotRequest) ProtoMessage() {}
 
 func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[48]
+	mi := &file_layouts_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3185,7 +3132,7 @@ func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{48}
+	return file_layouts_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *SnapshotRequest) GetMeta() *Meta {
@@ -3226,7 +3173,7 @@ type SnapshotReply struct {
 
 func (x *SnapshotReply) Reset() {
 	*x = SnapshotReply{}
-	mi := &file_layouts_proto_msgTypes[49]
+	mi := &file_layouts_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3238,7 +3185,7 @@ func (x *SnapshotReply) String() string {
 func (*SnapshotReply) ProtoMessage() {}
 
 func (x *SnapshotReply) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[49]
+	mi := &file_layouts_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3251,7 +3198,7 @@ func (x *SnapshotReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotReply.ProtoReflect.Descriptor instead.
 func (*SnapshotReply) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{49}
+	return file_layouts_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *SnapshotReply) GetHoldNs() int64 {
@@ -3269,15 +3216,14 @@ func (x *SnapshotReply) GetInstant() bool {
 }
 
 type SnapshotsRequest struct {
-	state       protoimpl.MessageState `protogen:"open.v1"`
-	EntriesOnly bool                   `protobuf:"varint,1,opt,name=entries_only,json=entriesOnly,proto3" json:"entries_only,omitempty"` // exclusive need not be set; older coordinators set it regardless
-	// Older coordinators list all snapshots for these two, and none of them is unfinished.
-	AwaitOnly      bool `protobuf:"varint,2,opt,name=await_only,json=awaitOnly,proto3" json:"await_only,omitempty"` // list nothing, and end when the unfinished ones are finished
-	UnfinishedOnly bool `protobuf:"varint,3,opt,name=unfinished_only,json=unfinishedOnly,proto3" json:"unfinished_only,omitempty"`
-	// Without this, all extents are read: older nodes delete snapshots and refuse moves by the figures.
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	EntriesOnly    bool                   `protobuf:"varint,1,opt,name=entries_only,json=entriesOnly,proto3" json:"entries_only,omitempty"` // exclusive need not be set
+	AwaitOnly      bool                   `protobuf:"varint,2,opt,name=await_only,json=awaitOnly,proto3" json:"await_only,omitempty"`       // list nothing, and end when the unfinished ones are finished
+	UnfinishedOnly bool                   `protobuf:"varint,3,opt,name=unfinished_only,json=unfinishedOnly,proto3" json:"unfinished_only,omitempty"`
+	// Without this, all extents are read.
 	AcceptsUnmeasured bool `protobuf:"varint,4,opt,name=accepts_unmeasured,json=acceptsUnmeasured,proto3" json:"accepts_unmeasured,omitempty"`
 	// Asks whether that snapshot has exclusive blocks. If it has, the answer is one entry with this name and path and
-	// with an exclusive above 0. Older coordinators list and measure all snapshots.
+	// with an exclusive above 0.
 	ExclusiveName []byte `protobuf:"bytes,5,opt,name=exclusive_name,json=exclusiveName,proto3" json:"exclusive_name,omitempty"`
 	ExclusivePath []byte `protobuf:"bytes,6,opt,name=exclusive_path,json=exclusivePath,proto3" json:"exclusive_path,omitempty"` // empty: any image
 	unknownFields protoimpl.UnknownFields
@@ -3286,7 +3232,7 @@ type SnapshotsRequest struct {
 
 func (x *SnapshotsRequest) Reset() {
 	*x = SnapshotsRequest{}
-	mi := &file_layouts_proto_msgTypes[50]
+	mi := &file_layouts_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3298,7 +3244,7 @@ func (x *SnapshotsRequest) String() string {
 func (*SnapshotsRequest) ProtoMessage() {}
 
 func (x *SnapshotsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[50]
+	mi := &file_layouts_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3311,7 +3257,7 @@ func (x *SnapshotsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotsRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotsRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{50}
+	return file_layouts_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *SnapshotsRequest) GetEntriesOnly() bool {
@@ -3365,7 +3311,7 @@ type SnapshotPage struct {
 
 func (x *SnapshotPage) Reset() {
 	*x = SnapshotPage{}
-	mi := &file_layouts_proto_msgTypes[51]
+	mi := &file_layouts_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3377,7 +3323,7 @@ func (x *SnapshotPage) String() string {
 func (*SnapshotPage) ProtoMessage() {}
 
 func (x *SnapshotPage) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[51]
+	mi := &file_layouts_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3390,7 +3336,7 @@ func (x *SnapshotPage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotPage.ProtoReflect.Descriptor instead.
 func (*SnapshotPage) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{51}
+	return file_layouts_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *SnapshotPage) GetSnapshots() []*ImageSnapshot {
@@ -3427,7 +3373,7 @@ type ImageSnapshot struct {
 
 func (x *ImageSnapshot) Reset() {
 	*x = ImageSnapshot{}
-	mi := &file_layouts_proto_msgTypes[52]
+	mi := &file_layouts_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3439,7 +3385,7 @@ func (x *ImageSnapshot) String() string {
 func (*ImageSnapshot) ProtoMessage() {}
 
 func (x *ImageSnapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[52]
+	mi := &file_layouts_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3452,7 +3398,7 @@ func (x *ImageSnapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImageSnapshot.ProtoReflect.Descriptor instead.
 func (*ImageSnapshot) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{52}
+	return file_layouts_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ImageSnapshot) GetName() []byte {
@@ -3592,7 +3538,7 @@ type DeleteSnapshotRequest struct {
 
 func (x *DeleteSnapshotRequest) Reset() {
 	*x = DeleteSnapshotRequest{}
-	mi := &file_layouts_proto_msgTypes[53]
+	mi := &file_layouts_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3604,7 +3550,7 @@ func (x *DeleteSnapshotRequest) String() string {
 func (*DeleteSnapshotRequest) ProtoMessage() {}
 
 func (x *DeleteSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[53]
+	mi := &file_layouts_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3617,7 +3563,7 @@ func (x *DeleteSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*DeleteSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{53}
+	return file_layouts_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *DeleteSnapshotRequest) GetMeta() *Meta {
@@ -3653,7 +3599,7 @@ type CloneSnapshotRequest struct {
 
 func (x *CloneSnapshotRequest) Reset() {
 	*x = CloneSnapshotRequest{}
-	mi := &file_layouts_proto_msgTypes[54]
+	mi := &file_layouts_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3665,7 +3611,7 @@ func (x *CloneSnapshotRequest) String() string {
 func (*CloneSnapshotRequest) ProtoMessage() {}
 
 func (x *CloneSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[54]
+	mi := &file_layouts_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3678,7 +3624,7 @@ func (x *CloneSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*CloneSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{54}
+	return file_layouts_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *CloneSnapshotRequest) GetMeta() *Meta {
@@ -3721,7 +3667,7 @@ type ReplaceImageRequest struct {
 
 func (x *ReplaceImageRequest) Reset() {
 	*x = ReplaceImageRequest{}
-	mi := &file_layouts_proto_msgTypes[55]
+	mi := &file_layouts_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3733,7 +3679,7 @@ func (x *ReplaceImageRequest) String() string {
 func (*ReplaceImageRequest) ProtoMessage() {}
 
 func (x *ReplaceImageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[55]
+	mi := &file_layouts_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3746,7 +3692,7 @@ func (x *ReplaceImageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceImageRequest.ProtoReflect.Descriptor instead.
 func (*ReplaceImageRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{55}
+	return file_layouts_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ReplaceImageRequest) GetMeta() *Meta {
@@ -3790,7 +3736,7 @@ type AdoptSnapshotRequest struct {
 
 func (x *AdoptSnapshotRequest) Reset() {
 	*x = AdoptSnapshotRequest{}
-	mi := &file_layouts_proto_msgTypes[56]
+	mi := &file_layouts_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3802,7 +3748,7 @@ func (x *AdoptSnapshotRequest) String() string {
 func (*AdoptSnapshotRequest) ProtoMessage() {}
 
 func (x *AdoptSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[56]
+	mi := &file_layouts_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3815,7 +3761,7 @@ func (x *AdoptSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdoptSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*AdoptSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{56}
+	return file_layouts_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *AdoptSnapshotRequest) GetMeta() *Meta {
@@ -3864,7 +3810,7 @@ type RevertRequest struct {
 
 func (x *RevertRequest) Reset() {
 	*x = RevertRequest{}
-	mi := &file_layouts_proto_msgTypes[57]
+	mi := &file_layouts_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3876,7 +3822,7 @@ func (x *RevertRequest) String() string {
 func (*RevertRequest) ProtoMessage() {}
 
 func (x *RevertRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[57]
+	mi := &file_layouts_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3889,7 +3835,7 @@ func (x *RevertRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevertRequest.ProtoReflect.Descriptor instead.
 func (*RevertRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{57}
+	return file_layouts_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *RevertRequest) GetMeta() *Meta {
@@ -3924,7 +3870,7 @@ type DiffRequest struct {
 
 func (x *DiffRequest) Reset() {
 	*x = DiffRequest{}
-	mi := &file_layouts_proto_msgTypes[58]
+	mi := &file_layouts_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3936,7 +3882,7 @@ func (x *DiffRequest) String() string {
 func (*DiffRequest) ProtoMessage() {}
 
 func (x *DiffRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[58]
+	mi := &file_layouts_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3949,7 +3895,7 @@ func (x *DiffRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffRequest.ProtoReflect.Descriptor instead.
 func (*DiffRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{58}
+	return file_layouts_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *DiffRequest) GetPath() []byte {
@@ -3982,7 +3928,7 @@ type DiffPage struct {
 
 func (x *DiffPage) Reset() {
 	*x = DiffPage{}
-	mi := &file_layouts_proto_msgTypes[59]
+	mi := &file_layouts_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3994,7 +3940,7 @@ func (x *DiffPage) String() string {
 func (*DiffPage) ProtoMessage() {}
 
 func (x *DiffPage) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[59]
+	mi := &file_layouts_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4007,7 +3953,7 @@ func (x *DiffPage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffPage.ProtoReflect.Descriptor instead.
 func (*DiffPage) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{59}
+	return file_layouts_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *DiffPage) GetChanged() []*Range {
@@ -4026,7 +3972,7 @@ type FileRequest struct {
 
 func (x *FileRequest) Reset() {
 	*x = FileRequest{}
-	mi := &file_layouts_proto_msgTypes[60]
+	mi := &file_layouts_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4038,7 +3984,7 @@ func (x *FileRequest) String() string {
 func (*FileRequest) ProtoMessage() {}
 
 func (x *FileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[60]
+	mi := &file_layouts_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4051,7 +3997,7 @@ func (x *FileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FileRequest.ProtoReflect.Descriptor instead.
 func (*FileRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{60}
+	return file_layouts_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *FileRequest) GetPath() []byte {
@@ -4081,7 +4027,7 @@ type File struct {
 
 func (x *File) Reset() {
 	*x = File{}
-	mi := &file_layouts_proto_msgTypes[61]
+	mi := &file_layouts_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4093,7 +4039,7 @@ func (x *File) String() string {
 func (*File) ProtoMessage() {}
 
 func (x *File) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[61]
+	mi := &file_layouts_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4106,7 +4052,7 @@ func (x *File) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use File.ProtoReflect.Descriptor instead.
 func (*File) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{61}
+	return file_layouts_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *File) GetPath() []byte {
@@ -4202,7 +4148,7 @@ type FilePage struct {
 
 func (x *FilePage) Reset() {
 	*x = FilePage{}
-	mi := &file_layouts_proto_msgTypes[62]
+	mi := &file_layouts_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4214,7 +4160,7 @@ func (x *FilePage) String() string {
 func (*FilePage) ProtoMessage() {}
 
 func (x *FilePage) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[62]
+	mi := &file_layouts_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4227,7 +4173,7 @@ func (x *FilePage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FilePage.ProtoReflect.Descriptor instead.
 func (*FilePage) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{62}
+	return file_layouts_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *FilePage) GetFiles() []*File {
@@ -4251,7 +4197,7 @@ type MakeFileRequest struct {
 
 func (x *MakeFileRequest) Reset() {
 	*x = MakeFileRequest{}
-	mi := &file_layouts_proto_msgTypes[63]
+	mi := &file_layouts_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4263,7 +4209,7 @@ func (x *MakeFileRequest) String() string {
 func (*MakeFileRequest) ProtoMessage() {}
 
 func (x *MakeFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[63]
+	mi := &file_layouts_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4276,7 +4222,7 @@ func (x *MakeFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MakeFileRequest.ProtoReflect.Descriptor instead.
 func (*MakeFileRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{63}
+	return file_layouts_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *MakeFileRequest) GetMeta() *Meta {
@@ -4331,7 +4277,7 @@ type RemoveFileRequest struct {
 
 func (x *RemoveFileRequest) Reset() {
 	*x = RemoveFileRequest{}
-	mi := &file_layouts_proto_msgTypes[64]
+	mi := &file_layouts_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4343,7 +4289,7 @@ func (x *RemoveFileRequest) String() string {
 func (*RemoveFileRequest) ProtoMessage() {}
 
 func (x *RemoveFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[64]
+	mi := &file_layouts_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4356,7 +4302,7 @@ func (x *RemoveFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveFileRequest.ProtoReflect.Descriptor instead.
 func (*RemoveFileRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{64}
+	return file_layouts_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *RemoveFileRequest) GetMeta() *Meta {
@@ -4385,7 +4331,7 @@ type MoveFileRequest struct {
 
 func (x *MoveFileRequest) Reset() {
 	*x = MoveFileRequest{}
-	mi := &file_layouts_proto_msgTypes[65]
+	mi := &file_layouts_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4397,7 +4343,7 @@ func (x *MoveFileRequest) String() string {
 func (*MoveFileRequest) ProtoMessage() {}
 
 func (x *MoveFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[65]
+	mi := &file_layouts_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4410,7 +4356,7 @@ func (x *MoveFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveFileRequest.ProtoReflect.Descriptor instead.
 func (*MoveFileRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{65}
+	return file_layouts_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *MoveFileRequest) GetMeta() *Meta {
@@ -4457,7 +4403,7 @@ type ChangeFileRequest struct {
 
 func (x *ChangeFileRequest) Reset() {
 	*x = ChangeFileRequest{}
-	mi := &file_layouts_proto_msgTypes[66]
+	mi := &file_layouts_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4469,7 +4415,7 @@ func (x *ChangeFileRequest) String() string {
 func (*ChangeFileRequest) ProtoMessage() {}
 
 func (x *ChangeFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[66]
+	mi := &file_layouts_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4482,7 +4428,7 @@ func (x *ChangeFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeFileRequest.ProtoReflect.Descriptor instead.
 func (*ChangeFileRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{66}
+	return file_layouts_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ChangeFileRequest) GetMeta() *Meta {
@@ -4544,7 +4490,7 @@ type AttributeRequest struct {
 
 func (x *AttributeRequest) Reset() {
 	*x = AttributeRequest{}
-	mi := &file_layouts_proto_msgTypes[67]
+	mi := &file_layouts_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4556,7 +4502,7 @@ func (x *AttributeRequest) String() string {
 func (*AttributeRequest) ProtoMessage() {}
 
 func (x *AttributeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[67]
+	mi := &file_layouts_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4569,7 +4515,7 @@ func (x *AttributeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttributeRequest.ProtoReflect.Descriptor instead.
 func (*AttributeRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{67}
+	return file_layouts_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *AttributeRequest) GetPath() []byte {
@@ -4595,7 +4541,7 @@ type AttributeReply struct {
 
 func (x *AttributeReply) Reset() {
 	*x = AttributeReply{}
-	mi := &file_layouts_proto_msgTypes[68]
+	mi := &file_layouts_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4607,7 +4553,7 @@ func (x *AttributeReply) String() string {
 func (*AttributeReply) ProtoMessage() {}
 
 func (x *AttributeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[68]
+	mi := &file_layouts_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4620,7 +4566,7 @@ func (x *AttributeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttributeReply.ProtoReflect.Descriptor instead.
 func (*AttributeReply) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{68}
+	return file_layouts_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *AttributeReply) GetValue() []byte {
@@ -4639,7 +4585,7 @@ type AttributesReply struct {
 
 func (x *AttributesReply) Reset() {
 	*x = AttributesReply{}
-	mi := &file_layouts_proto_msgTypes[69]
+	mi := &file_layouts_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4651,7 +4597,7 @@ func (x *AttributesReply) String() string {
 func (*AttributesReply) ProtoMessage() {}
 
 func (x *AttributesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[69]
+	mi := &file_layouts_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4664,7 +4610,7 @@ func (x *AttributesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttributesReply.ProtoReflect.Descriptor instead.
 func (*AttributesReply) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{69}
+	return file_layouts_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *AttributesReply) GetNames() [][]byte {
@@ -4689,7 +4635,7 @@ type ChangeAttributeRequest struct {
 
 func (x *ChangeAttributeRequest) Reset() {
 	*x = ChangeAttributeRequest{}
-	mi := &file_layouts_proto_msgTypes[70]
+	mi := &file_layouts_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4701,7 +4647,7 @@ func (x *ChangeAttributeRequest) String() string {
 func (*ChangeAttributeRequest) ProtoMessage() {}
 
 func (x *ChangeAttributeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[70]
+	mi := &file_layouts_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4714,7 +4660,7 @@ func (x *ChangeAttributeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeAttributeRequest.ProtoReflect.Descriptor instead.
 func (*ChangeAttributeRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{70}
+	return file_layouts_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ChangeAttributeRequest) GetMeta() *Meta {
@@ -4771,13 +4717,12 @@ var File_layouts_proto protoreflect.FileDescriptor
 const file_layouts_proto_rawDesc = "" +
 	"\n" +
 	"\rlayouts.proto\x12\rlunar.wire.v1\"\x06\n" +
-	"\x04Done\"\xbe\x01\n" +
+	"\x04Done\"\x99\x01\n" +
 	"\bFromNode\x12\x1a\n" +
 	"\breceived\x18\x01 \x01(\x04R\breceived\x12,\n" +
 	"\x05hello\x18\x02 \x01(\v2\x14.lunar.wire.v1.HelloH\x00R\x05hello\x125\n" +
-	"\breturned\x18\x03 \x01(\v2\x17.lunar.wire.v1.ReturnedH\x00R\breturned\x12)\n" +
-	"\x04ping\x18\x04 \x01(\v2\x13.lunar.wire.v1.PingH\x00R\x04pingB\x06\n" +
-	"\x04body\"\xda\x01\n" +
+	"\breturned\x18\x03 \x01(\v2\x17.lunar.wire.v1.ReturnedH\x00R\breturnedB\x06\n" +
+	"\x04bodyJ\x04\b\x04\x10\x05\"\xda\x01\n" +
 	"\x05Hello\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x12\n" +
@@ -4793,8 +4738,7 @@ const file_layouts_proto_rawDesc = "" +
 	"\bLinkPong\x12\x12\n" +
 	"\x04link\x18\x01 \x01(\x04R\x04link\x12\x16\n" +
 	"\x06number\x18\x02 \x01(\x04R\x06number\x12\x14\n" +
-	"\x05clock\x18\x03 \x01(\x03R\x05clock\"\x06\n" +
-	"\x04Ping\"l\n" +
+	"\x05clock\x18\x03 \x01(\x03R\x05clock\"l\n" +
 	"\bReturned\x12\x16\n" +
 	"\x06holder\x18\x01 \x01(\rR\x06holder\x12\x16\n" +
 	"\x06number\x18\x02 \x01(\x04R\x06number\x120\n" +
@@ -5196,211 +5140,209 @@ func file_layouts_proto_rawDescGZIP() []byte {
 	return file_layouts_proto_rawDescData
 }
 
-var file_layouts_proto_msgTypes = make([]protoimpl.MessageInfo, 71)
+var file_layouts_proto_msgTypes = make([]protoimpl.MessageInfo, 70)
 var file_layouts_proto_goTypes = []any{
 	(*Done)(nil),                   // 0: lunar.wire.v1.Done
 	(*FromNode)(nil),               // 1: lunar.wire.v1.FromNode
 	(*Hello)(nil),                  // 2: lunar.wire.v1.Hello
 	(*LinkPing)(nil),               // 3: lunar.wire.v1.LinkPing
 	(*LinkPong)(nil),               // 4: lunar.wire.v1.LinkPong
-	(*Ping)(nil),                   // 5: lunar.wire.v1.Ping
-	(*Returned)(nil),               // 6: lunar.wire.v1.Returned
-	(*ToNode)(nil),                 // 7: lunar.wire.v1.ToNode
-	(*Welcome)(nil),                // 8: lunar.wire.v1.Welcome
-	(*Range)(nil),                  // 9: lunar.wire.v1.Range
-	(*Recall)(nil),                 // 10: lunar.wire.v1.Recall
-	(*Grant)(nil),                  // 11: lunar.wire.v1.Grant
-	(*Failure)(nil),                // 12: lunar.wire.v1.Failure
-	(*Call)(nil),                   // 13: lunar.wire.v1.Call
-	(*Meta)(nil),                   // 14: lunar.wire.v1.Meta
-	(*AttachRequest)(nil),          // 15: lunar.wire.v1.AttachRequest
-	(*AttachReply)(nil),            // 16: lunar.wire.v1.AttachReply
-	(*DetachRequest)(nil),          // 17: lunar.wire.v1.DetachRequest
-	(*RegrantRequest)(nil),         // 18: lunar.wire.v1.RegrantRequest
-	(*ImageStalls)(nil),            // 19: lunar.wire.v1.ImageStalls
-	(*StallReport)(nil),            // 20: lunar.wire.v1.StallReport
-	(*StallNotice)(nil),            // 21: lunar.wire.v1.StallNotice
-	(*AcknowledgeRequest)(nil),     // 22: lunar.wire.v1.AcknowledgeRequest
-	(*Held)(nil),                   // 23: lunar.wire.v1.Held
-	(*LockRequest)(nil),            // 24: lunar.wire.v1.LockRequest
-	(*LockReply)(nil),              // 25: lunar.wire.v1.LockReply
-	(*FileHeld)(nil),               // 26: lunar.wire.v1.FileHeld
-	(*ClaimRequest)(nil),           // 27: lunar.wire.v1.ClaimRequest
-	(*ClaimReply)(nil),             // 28: lunar.wire.v1.ClaimReply
-	(*WriteBytesRequest)(nil),      // 29: lunar.wire.v1.WriteBytesRequest
-	(*CompareAndWriteRequest)(nil), // 30: lunar.wire.v1.CompareAndWriteRequest
-	(*CompareAndWriteReply)(nil),   // 31: lunar.wire.v1.CompareAndWriteReply
-	(*CopyRequest)(nil),            // 32: lunar.wire.v1.CopyRequest
-	(*MappedRequest)(nil),          // 33: lunar.wire.v1.MappedRequest
-	(*MappedReply)(nil),            // 34: lunar.wire.v1.MappedReply
-	(*CreateRequest)(nil),          // 35: lunar.wire.v1.CreateRequest
-	(*Progress)(nil),               // 36: lunar.wire.v1.Progress
-	(*DeleteRequest)(nil),          // 37: lunar.wire.v1.DeleteRequest
-	(*RenameRequest)(nil),          // 38: lunar.wire.v1.RenameRequest
-	(*ResizeRequest)(nil),          // 39: lunar.wire.v1.ResizeRequest
-	(*CloneRequest)(nil),           // 40: lunar.wire.v1.CloneRequest
-	(*ListRequest)(nil),            // 41: lunar.wire.v1.ListRequest
-	(*StatPage)(nil),               // 42: lunar.wire.v1.StatPage
-	(*StatRequest)(nil),            // 43: lunar.wire.v1.StatRequest
-	(*ImageStat)(nil),              // 44: lunar.wire.v1.ImageStat
-	(*RecoveredImage)(nil),         // 45: lunar.wire.v1.RecoveredImage
-	(*SpaceRequest)(nil),           // 46: lunar.wire.v1.SpaceRequest
-	(*SpaceReply)(nil),             // 47: lunar.wire.v1.SpaceReply
-	(*SnapshotRequest)(nil),        // 48: lunar.wire.v1.SnapshotRequest
-	(*SnapshotReply)(nil),          // 49: lunar.wire.v1.SnapshotReply
-	(*SnapshotsRequest)(nil),       // 50: lunar.wire.v1.SnapshotsRequest
-	(*SnapshotPage)(nil),           // 51: lunar.wire.v1.SnapshotPage
-	(*ImageSnapshot)(nil),          // 52: lunar.wire.v1.ImageSnapshot
-	(*DeleteSnapshotRequest)(nil),  // 53: lunar.wire.v1.DeleteSnapshotRequest
-	(*CloneSnapshotRequest)(nil),   // 54: lunar.wire.v1.CloneSnapshotRequest
-	(*ReplaceImageRequest)(nil),    // 55: lunar.wire.v1.ReplaceImageRequest
-	(*AdoptSnapshotRequest)(nil),   // 56: lunar.wire.v1.AdoptSnapshotRequest
-	(*RevertRequest)(nil),          // 57: lunar.wire.v1.RevertRequest
-	(*DiffRequest)(nil),            // 58: lunar.wire.v1.DiffRequest
-	(*DiffPage)(nil),               // 59: lunar.wire.v1.DiffPage
-	(*FileRequest)(nil),            // 60: lunar.wire.v1.FileRequest
-	(*File)(nil),                   // 61: lunar.wire.v1.File
-	(*FilePage)(nil),               // 62: lunar.wire.v1.FilePage
-	(*MakeFileRequest)(nil),        // 63: lunar.wire.v1.MakeFileRequest
-	(*RemoveFileRequest)(nil),      // 64: lunar.wire.v1.RemoveFileRequest
-	(*MoveFileRequest)(nil),        // 65: lunar.wire.v1.MoveFileRequest
-	(*ChangeFileRequest)(nil),      // 66: lunar.wire.v1.ChangeFileRequest
-	(*AttributeRequest)(nil),       // 67: lunar.wire.v1.AttributeRequest
-	(*AttributeReply)(nil),         // 68: lunar.wire.v1.AttributeReply
-	(*AttributesReply)(nil),        // 69: lunar.wire.v1.AttributesReply
-	(*ChangeAttributeRequest)(nil), // 70: lunar.wire.v1.ChangeAttributeRequest
+	(*Returned)(nil),               // 5: lunar.wire.v1.Returned
+	(*ToNode)(nil),                 // 6: lunar.wire.v1.ToNode
+	(*Welcome)(nil),                // 7: lunar.wire.v1.Welcome
+	(*Range)(nil),                  // 8: lunar.wire.v1.Range
+	(*Recall)(nil),                 // 9: lunar.wire.v1.Recall
+	(*Grant)(nil),                  // 10: lunar.wire.v1.Grant
+	(*Failure)(nil),                // 11: lunar.wire.v1.Failure
+	(*Call)(nil),                   // 12: lunar.wire.v1.Call
+	(*Meta)(nil),                   // 13: lunar.wire.v1.Meta
+	(*AttachRequest)(nil),          // 14: lunar.wire.v1.AttachRequest
+	(*AttachReply)(nil),            // 15: lunar.wire.v1.AttachReply
+	(*DetachRequest)(nil),          // 16: lunar.wire.v1.DetachRequest
+	(*RegrantRequest)(nil),         // 17: lunar.wire.v1.RegrantRequest
+	(*ImageStalls)(nil),            // 18: lunar.wire.v1.ImageStalls
+	(*StallReport)(nil),            // 19: lunar.wire.v1.StallReport
+	(*StallNotice)(nil),            // 20: lunar.wire.v1.StallNotice
+	(*AcknowledgeRequest)(nil),     // 21: lunar.wire.v1.AcknowledgeRequest
+	(*Held)(nil),                   // 22: lunar.wire.v1.Held
+	(*LockRequest)(nil),            // 23: lunar.wire.v1.LockRequest
+	(*LockReply)(nil),              // 24: lunar.wire.v1.LockReply
+	(*FileHeld)(nil),               // 25: lunar.wire.v1.FileHeld
+	(*ClaimRequest)(nil),           // 26: lunar.wire.v1.ClaimRequest
+	(*ClaimReply)(nil),             // 27: lunar.wire.v1.ClaimReply
+	(*WriteBytesRequest)(nil),      // 28: lunar.wire.v1.WriteBytesRequest
+	(*CompareAndWriteRequest)(nil), // 29: lunar.wire.v1.CompareAndWriteRequest
+	(*CompareAndWriteReply)(nil),   // 30: lunar.wire.v1.CompareAndWriteReply
+	(*CopyRequest)(nil),            // 31: lunar.wire.v1.CopyRequest
+	(*MappedRequest)(nil),          // 32: lunar.wire.v1.MappedRequest
+	(*MappedReply)(nil),            // 33: lunar.wire.v1.MappedReply
+	(*CreateRequest)(nil),          // 34: lunar.wire.v1.CreateRequest
+	(*Progress)(nil),               // 35: lunar.wire.v1.Progress
+	(*DeleteRequest)(nil),          // 36: lunar.wire.v1.DeleteRequest
+	(*RenameRequest)(nil),          // 37: lunar.wire.v1.RenameRequest
+	(*ResizeRequest)(nil),          // 38: lunar.wire.v1.ResizeRequest
+	(*CloneRequest)(nil),           // 39: lunar.wire.v1.CloneRequest
+	(*ListRequest)(nil),            // 40: lunar.wire.v1.ListRequest
+	(*StatPage)(nil),               // 41: lunar.wire.v1.StatPage
+	(*StatRequest)(nil),            // 42: lunar.wire.v1.StatRequest
+	(*ImageStat)(nil),              // 43: lunar.wire.v1.ImageStat
+	(*RecoveredImage)(nil),         // 44: lunar.wire.v1.RecoveredImage
+	(*SpaceRequest)(nil),           // 45: lunar.wire.v1.SpaceRequest
+	(*SpaceReply)(nil),             // 46: lunar.wire.v1.SpaceReply
+	(*SnapshotRequest)(nil),        // 47: lunar.wire.v1.SnapshotRequest
+	(*SnapshotReply)(nil),          // 48: lunar.wire.v1.SnapshotReply
+	(*SnapshotsRequest)(nil),       // 49: lunar.wire.v1.SnapshotsRequest
+	(*SnapshotPage)(nil),           // 50: lunar.wire.v1.SnapshotPage
+	(*ImageSnapshot)(nil),          // 51: lunar.wire.v1.ImageSnapshot
+	(*DeleteSnapshotRequest)(nil),  // 52: lunar.wire.v1.DeleteSnapshotRequest
+	(*CloneSnapshotRequest)(nil),   // 53: lunar.wire.v1.CloneSnapshotRequest
+	(*ReplaceImageRequest)(nil),    // 54: lunar.wire.v1.ReplaceImageRequest
+	(*AdoptSnapshotRequest)(nil),   // 55: lunar.wire.v1.AdoptSnapshotRequest
+	(*RevertRequest)(nil),          // 56: lunar.wire.v1.RevertRequest
+	(*DiffRequest)(nil),            // 57: lunar.wire.v1.DiffRequest
+	(*DiffPage)(nil),               // 58: lunar.wire.v1.DiffPage
+	(*FileRequest)(nil),            // 59: lunar.wire.v1.FileRequest
+	(*File)(nil),                   // 60: lunar.wire.v1.File
+	(*FilePage)(nil),               // 61: lunar.wire.v1.FilePage
+	(*MakeFileRequest)(nil),        // 62: lunar.wire.v1.MakeFileRequest
+	(*RemoveFileRequest)(nil),      // 63: lunar.wire.v1.RemoveFileRequest
+	(*MoveFileRequest)(nil),        // 64: lunar.wire.v1.MoveFileRequest
+	(*ChangeFileRequest)(nil),      // 65: lunar.wire.v1.ChangeFileRequest
+	(*AttributeRequest)(nil),       // 66: lunar.wire.v1.AttributeRequest
+	(*AttributeReply)(nil),         // 67: lunar.wire.v1.AttributeReply
+	(*AttributesReply)(nil),        // 68: lunar.wire.v1.AttributesReply
+	(*ChangeAttributeRequest)(nil), // 69: lunar.wire.v1.ChangeAttributeRequest
 }
 var file_layouts_proto_depIdxs = []int32{
 	2,  // 0: lunar.wire.v1.FromNode.hello:type_name -> lunar.wire.v1.Hello
-	6,  // 1: lunar.wire.v1.FromNode.returned:type_name -> lunar.wire.v1.Returned
-	5,  // 2: lunar.wire.v1.FromNode.ping:type_name -> lunar.wire.v1.Ping
-	12, // 3: lunar.wire.v1.Returned.failure:type_name -> lunar.wire.v1.Failure
-	8,  // 4: lunar.wire.v1.ToNode.welcome:type_name -> lunar.wire.v1.Welcome
-	10, // 5: lunar.wire.v1.ToNode.recall:type_name -> lunar.wire.v1.Recall
-	11, // 6: lunar.wire.v1.ToNode.grant:type_name -> lunar.wire.v1.Grant
-	9,  // 7: lunar.wire.v1.Recall.range:type_name -> lunar.wire.v1.Range
-	9,  // 8: lunar.wire.v1.Grant.range:type_name -> lunar.wire.v1.Range
-	9,  // 9: lunar.wire.v1.RegrantRequest.range:type_name -> lunar.wire.v1.Range
-	9,  // 10: lunar.wire.v1.ImageStalls.ranges:type_name -> lunar.wire.v1.Range
-	19, // 11: lunar.wire.v1.StallReport.stalls:type_name -> lunar.wire.v1.ImageStalls
-	19, // 12: lunar.wire.v1.StallNotice.stalls:type_name -> lunar.wire.v1.ImageStalls
-	13, // 13: lunar.wire.v1.LockRequest.call:type_name -> lunar.wire.v1.Call
-	23, // 14: lunar.wire.v1.LockRequest.want:type_name -> lunar.wire.v1.Held
-	23, // 15: lunar.wire.v1.FileHeld.held:type_name -> lunar.wire.v1.Held
-	26, // 16: lunar.wire.v1.ClaimRequest.held:type_name -> lunar.wire.v1.FileHeld
-	26, // 17: lunar.wire.v1.ClaimReply.lost:type_name -> lunar.wire.v1.FileHeld
-	13, // 18: lunar.wire.v1.WriteBytesRequest.call:type_name -> lunar.wire.v1.Call
-	13, // 19: lunar.wire.v1.CompareAndWriteRequest.call:type_name -> lunar.wire.v1.Call
-	13, // 20: lunar.wire.v1.CopyRequest.to:type_name -> lunar.wire.v1.Call
-	13, // 21: lunar.wire.v1.CopyRequest.from:type_name -> lunar.wire.v1.Call
-	9,  // 22: lunar.wire.v1.CopyRequest.range:type_name -> lunar.wire.v1.Range
-	13, // 23: lunar.wire.v1.MappedRequest.call:type_name -> lunar.wire.v1.Call
-	14, // 24: lunar.wire.v1.CreateRequest.meta:type_name -> lunar.wire.v1.Meta
-	14, // 25: lunar.wire.v1.DeleteRequest.meta:type_name -> lunar.wire.v1.Meta
-	14, // 26: lunar.wire.v1.RenameRequest.meta:type_name -> lunar.wire.v1.Meta
-	14, // 27: lunar.wire.v1.ResizeRequest.meta:type_name -> lunar.wire.v1.Meta
-	14, // 28: lunar.wire.v1.CloneRequest.meta:type_name -> lunar.wire.v1.Meta
-	44, // 29: lunar.wire.v1.StatPage.images:type_name -> lunar.wire.v1.ImageStat
-	44, // 30: lunar.wire.v1.RecoveredImage.stat:type_name -> lunar.wire.v1.ImageStat
-	14, // 31: lunar.wire.v1.SnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
-	52, // 32: lunar.wire.v1.SnapshotPage.snapshots:type_name -> lunar.wire.v1.ImageSnapshot
-	14, // 33: lunar.wire.v1.DeleteSnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
-	14, // 34: lunar.wire.v1.CloneSnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
-	14, // 35: lunar.wire.v1.ReplaceImageRequest.meta:type_name -> lunar.wire.v1.Meta
-	14, // 36: lunar.wire.v1.AdoptSnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
-	14, // 37: lunar.wire.v1.RevertRequest.meta:type_name -> lunar.wire.v1.Meta
-	9,  // 38: lunar.wire.v1.DiffPage.changed:type_name -> lunar.wire.v1.Range
-	61, // 39: lunar.wire.v1.FilePage.files:type_name -> lunar.wire.v1.File
-	14, // 40: lunar.wire.v1.MakeFileRequest.meta:type_name -> lunar.wire.v1.Meta
-	14, // 41: lunar.wire.v1.RemoveFileRequest.meta:type_name -> lunar.wire.v1.Meta
-	14, // 42: lunar.wire.v1.MoveFileRequest.meta:type_name -> lunar.wire.v1.Meta
-	14, // 43: lunar.wire.v1.ChangeFileRequest.meta:type_name -> lunar.wire.v1.Meta
-	14, // 44: lunar.wire.v1.ChangeAttributeRequest.meta:type_name -> lunar.wire.v1.Meta
-	3,  // 45: lunar.wire.v1.Layouts.Link:input_type -> lunar.wire.v1.LinkPing
-	1,  // 46: lunar.wire.v1.Layouts.Session:input_type -> lunar.wire.v1.FromNode
-	20, // 47: lunar.wire.v1.Layouts.ExchangeStalls:input_type -> lunar.wire.v1.StallReport
-	15, // 48: lunar.wire.v1.Layouts.Attach:input_type -> lunar.wire.v1.AttachRequest
-	17, // 49: lunar.wire.v1.Layouts.Detach:input_type -> lunar.wire.v1.DetachRequest
-	18, // 50: lunar.wire.v1.Layouts.Regrant:input_type -> lunar.wire.v1.RegrantRequest
-	22, // 51: lunar.wire.v1.Layouts.Acknowledge:input_type -> lunar.wire.v1.AcknowledgeRequest
-	24, // 52: lunar.wire.v1.Layouts.Lock:input_type -> lunar.wire.v1.LockRequest
-	24, // 53: lunar.wire.v1.Layouts.AwaitLock:input_type -> lunar.wire.v1.LockRequest
-	27, // 54: lunar.wire.v1.Layouts.ClaimLocks:input_type -> lunar.wire.v1.ClaimRequest
-	29, // 55: lunar.wire.v1.Layouts.WriteBytes:input_type -> lunar.wire.v1.WriteBytesRequest
-	30, // 56: lunar.wire.v1.Layouts.CompareAndWrite:input_type -> lunar.wire.v1.CompareAndWriteRequest
-	32, // 57: lunar.wire.v1.Layouts.Copy:input_type -> lunar.wire.v1.CopyRequest
-	33, // 58: lunar.wire.v1.Layouts.Mapped:input_type -> lunar.wire.v1.MappedRequest
-	35, // 59: lunar.wire.v1.Layouts.Create:input_type -> lunar.wire.v1.CreateRequest
-	37, // 60: lunar.wire.v1.Layouts.Delete:input_type -> lunar.wire.v1.DeleteRequest
-	38, // 61: lunar.wire.v1.Layouts.Rename:input_type -> lunar.wire.v1.RenameRequest
-	39, // 62: lunar.wire.v1.Layouts.Resize:input_type -> lunar.wire.v1.ResizeRequest
-	40, // 63: lunar.wire.v1.Layouts.Clone:input_type -> lunar.wire.v1.CloneRequest
-	41, // 64: lunar.wire.v1.Layouts.List:input_type -> lunar.wire.v1.ListRequest
-	41, // 65: lunar.wire.v1.Layouts.ListRecovered:input_type -> lunar.wire.v1.ListRequest
-	43, // 66: lunar.wire.v1.Layouts.Stat:input_type -> lunar.wire.v1.StatRequest
-	46, // 67: lunar.wire.v1.Layouts.Space:input_type -> lunar.wire.v1.SpaceRequest
-	48, // 68: lunar.wire.v1.Layouts.Snapshot:input_type -> lunar.wire.v1.SnapshotRequest
-	50, // 69: lunar.wire.v1.Layouts.Snapshots:input_type -> lunar.wire.v1.SnapshotsRequest
-	53, // 70: lunar.wire.v1.Layouts.DeleteSnapshot:input_type -> lunar.wire.v1.DeleteSnapshotRequest
-	54, // 71: lunar.wire.v1.Layouts.CloneSnapshot:input_type -> lunar.wire.v1.CloneSnapshotRequest
-	57, // 72: lunar.wire.v1.Layouts.Revert:input_type -> lunar.wire.v1.RevertRequest
-	55, // 73: lunar.wire.v1.Layouts.ReplaceImage:input_type -> lunar.wire.v1.ReplaceImageRequest
-	56, // 74: lunar.wire.v1.Layouts.AdoptSnapshot:input_type -> lunar.wire.v1.AdoptSnapshotRequest
-	58, // 75: lunar.wire.v1.Layouts.Diff:input_type -> lunar.wire.v1.DiffRequest
-	60, // 76: lunar.wire.v1.Layouts.GetFile:input_type -> lunar.wire.v1.FileRequest
-	60, // 77: lunar.wire.v1.Layouts.ListFolder:input_type -> lunar.wire.v1.FileRequest
-	63, // 78: lunar.wire.v1.Layouts.MakeFile:input_type -> lunar.wire.v1.MakeFileRequest
-	64, // 79: lunar.wire.v1.Layouts.RemoveFile:input_type -> lunar.wire.v1.RemoveFileRequest
-	65, // 80: lunar.wire.v1.Layouts.MoveFile:input_type -> lunar.wire.v1.MoveFileRequest
-	66, // 81: lunar.wire.v1.Layouts.ChangeFile:input_type -> lunar.wire.v1.ChangeFileRequest
-	67, // 82: lunar.wire.v1.Layouts.GetAttribute:input_type -> lunar.wire.v1.AttributeRequest
-	60, // 83: lunar.wire.v1.Layouts.ListAttributes:input_type -> lunar.wire.v1.FileRequest
-	70, // 84: lunar.wire.v1.Layouts.ChangeAttribute:input_type -> lunar.wire.v1.ChangeAttributeRequest
-	4,  // 85: lunar.wire.v1.Layouts.Link:output_type -> lunar.wire.v1.LinkPong
-	7,  // 86: lunar.wire.v1.Layouts.Session:output_type -> lunar.wire.v1.ToNode
-	21, // 87: lunar.wire.v1.Layouts.ExchangeStalls:output_type -> lunar.wire.v1.StallNotice
-	16, // 88: lunar.wire.v1.Layouts.Attach:output_type -> lunar.wire.v1.AttachReply
-	0,  // 89: lunar.wire.v1.Layouts.Detach:output_type -> lunar.wire.v1.Done
-	0,  // 90: lunar.wire.v1.Layouts.Regrant:output_type -> lunar.wire.v1.Done
-	0,  // 91: lunar.wire.v1.Layouts.Acknowledge:output_type -> lunar.wire.v1.Done
-	25, // 92: lunar.wire.v1.Layouts.Lock:output_type -> lunar.wire.v1.LockReply
-	0,  // 93: lunar.wire.v1.Layouts.AwaitLock:output_type -> lunar.wire.v1.Done
-	28, // 94: lunar.wire.v1.Layouts.ClaimLocks:output_type -> lunar.wire.v1.ClaimReply
-	0,  // 95: lunar.wire.v1.Layouts.WriteBytes:output_type -> lunar.wire.v1.Done
-	31, // 96: lunar.wire.v1.Layouts.CompareAndWrite:output_type -> lunar.wire.v1.CompareAndWriteReply
-	0,  // 97: lunar.wire.v1.Layouts.Copy:output_type -> lunar.wire.v1.Done
-	34, // 98: lunar.wire.v1.Layouts.Mapped:output_type -> lunar.wire.v1.MappedReply
-	36, // 99: lunar.wire.v1.Layouts.Create:output_type -> lunar.wire.v1.Progress
-	0,  // 100: lunar.wire.v1.Layouts.Delete:output_type -> lunar.wire.v1.Done
-	0,  // 101: lunar.wire.v1.Layouts.Rename:output_type -> lunar.wire.v1.Done
-	0,  // 102: lunar.wire.v1.Layouts.Resize:output_type -> lunar.wire.v1.Done
-	0,  // 103: lunar.wire.v1.Layouts.Clone:output_type -> lunar.wire.v1.Done
-	42, // 104: lunar.wire.v1.Layouts.List:output_type -> lunar.wire.v1.StatPage
-	45, // 105: lunar.wire.v1.Layouts.ListRecovered:output_type -> lunar.wire.v1.RecoveredImage
-	44, // 106: lunar.wire.v1.Layouts.Stat:output_type -> lunar.wire.v1.ImageStat
-	47, // 107: lunar.wire.v1.Layouts.Space:output_type -> lunar.wire.v1.SpaceReply
-	49, // 108: lunar.wire.v1.Layouts.Snapshot:output_type -> lunar.wire.v1.SnapshotReply
-	51, // 109: lunar.wire.v1.Layouts.Snapshots:output_type -> lunar.wire.v1.SnapshotPage
-	0,  // 110: lunar.wire.v1.Layouts.DeleteSnapshot:output_type -> lunar.wire.v1.Done
-	0,  // 111: lunar.wire.v1.Layouts.CloneSnapshot:output_type -> lunar.wire.v1.Done
-	0,  // 112: lunar.wire.v1.Layouts.Revert:output_type -> lunar.wire.v1.Done
-	0,  // 113: lunar.wire.v1.Layouts.ReplaceImage:output_type -> lunar.wire.v1.Done
-	0,  // 114: lunar.wire.v1.Layouts.AdoptSnapshot:output_type -> lunar.wire.v1.Done
-	59, // 115: lunar.wire.v1.Layouts.Diff:output_type -> lunar.wire.v1.DiffPage
-	61, // 116: lunar.wire.v1.Layouts.GetFile:output_type -> lunar.wire.v1.File
-	62, // 117: lunar.wire.v1.Layouts.ListFolder:output_type -> lunar.wire.v1.FilePage
-	0,  // 118: lunar.wire.v1.Layouts.MakeFile:output_type -> lunar.wire.v1.Done
-	0,  // 119: lunar.wire.v1.Layouts.RemoveFile:output_type -> lunar.wire.v1.Done
-	0,  // 120: lunar.wire.v1.Layouts.MoveFile:output_type -> lunar.wire.v1.Done
-	0,  // 121: lunar.wire.v1.Layouts.ChangeFile:output_type -> lunar.wire.v1.Done
-	68, // 122: lunar.wire.v1.Layouts.GetAttribute:output_type -> lunar.wire.v1.AttributeReply
-	69, // 123: lunar.wire.v1.Layouts.ListAttributes:output_type -> lunar.wire.v1.AttributesReply
-	0,  // 124: lunar.wire.v1.Layouts.ChangeAttribute:output_type -> lunar.wire.v1.Done
-	85, // [85:125] is the sub-list for method output_type
-	45, // [45:85] is the sub-list for method input_type
-	45, // [45:45] is the sub-list for extension type_name
-	45, // [45:45] is the sub-list for extension extendee
-	0,  // [0:45] is the sub-list for field type_name
+	5,  // 1: lunar.wire.v1.FromNode.returned:type_name -> lunar.wire.v1.Returned
+	11, // 2: lunar.wire.v1.Returned.failure:type_name -> lunar.wire.v1.Failure
+	7,  // 3: lunar.wire.v1.ToNode.welcome:type_name -> lunar.wire.v1.Welcome
+	9,  // 4: lunar.wire.v1.ToNode.recall:type_name -> lunar.wire.v1.Recall
+	10, // 5: lunar.wire.v1.ToNode.grant:type_name -> lunar.wire.v1.Grant
+	8,  // 6: lunar.wire.v1.Recall.range:type_name -> lunar.wire.v1.Range
+	8,  // 7: lunar.wire.v1.Grant.range:type_name -> lunar.wire.v1.Range
+	8,  // 8: lunar.wire.v1.RegrantRequest.range:type_name -> lunar.wire.v1.Range
+	8,  // 9: lunar.wire.v1.ImageStalls.ranges:type_name -> lunar.wire.v1.Range
+	18, // 10: lunar.wire.v1.StallReport.stalls:type_name -> lunar.wire.v1.ImageStalls
+	18, // 11: lunar.wire.v1.StallNotice.stalls:type_name -> lunar.wire.v1.ImageStalls
+	12, // 12: lunar.wire.v1.LockRequest.call:type_name -> lunar.wire.v1.Call
+	22, // 13: lunar.wire.v1.LockRequest.want:type_name -> lunar.wire.v1.Held
+	22, // 14: lunar.wire.v1.FileHeld.held:type_name -> lunar.wire.v1.Held
+	25, // 15: lunar.wire.v1.ClaimRequest.held:type_name -> lunar.wire.v1.FileHeld
+	25, // 16: lunar.wire.v1.ClaimReply.lost:type_name -> lunar.wire.v1.FileHeld
+	12, // 17: lunar.wire.v1.WriteBytesRequest.call:type_name -> lunar.wire.v1.Call
+	12, // 18: lunar.wire.v1.CompareAndWriteRequest.call:type_name -> lunar.wire.v1.Call
+	12, // 19: lunar.wire.v1.CopyRequest.to:type_name -> lunar.wire.v1.Call
+	12, // 20: lunar.wire.v1.CopyRequest.from:type_name -> lunar.wire.v1.Call
+	8,  // 21: lunar.wire.v1.CopyRequest.range:type_name -> lunar.wire.v1.Range
+	12, // 22: lunar.wire.v1.MappedRequest.call:type_name -> lunar.wire.v1.Call
+	13, // 23: lunar.wire.v1.CreateRequest.meta:type_name -> lunar.wire.v1.Meta
+	13, // 24: lunar.wire.v1.DeleteRequest.meta:type_name -> lunar.wire.v1.Meta
+	13, // 25: lunar.wire.v1.RenameRequest.meta:type_name -> lunar.wire.v1.Meta
+	13, // 26: lunar.wire.v1.ResizeRequest.meta:type_name -> lunar.wire.v1.Meta
+	13, // 27: lunar.wire.v1.CloneRequest.meta:type_name -> lunar.wire.v1.Meta
+	43, // 28: lunar.wire.v1.StatPage.images:type_name -> lunar.wire.v1.ImageStat
+	43, // 29: lunar.wire.v1.RecoveredImage.stat:type_name -> lunar.wire.v1.ImageStat
+	13, // 30: lunar.wire.v1.SnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
+	51, // 31: lunar.wire.v1.SnapshotPage.snapshots:type_name -> lunar.wire.v1.ImageSnapshot
+	13, // 32: lunar.wire.v1.DeleteSnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
+	13, // 33: lunar.wire.v1.CloneSnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
+	13, // 34: lunar.wire.v1.ReplaceImageRequest.meta:type_name -> lunar.wire.v1.Meta
+	13, // 35: lunar.wire.v1.AdoptSnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
+	13, // 36: lunar.wire.v1.RevertRequest.meta:type_name -> lunar.wire.v1.Meta
+	8,  // 37: lunar.wire.v1.DiffPage.changed:type_name -> lunar.wire.v1.Range
+	60, // 38: lunar.wire.v1.FilePage.files:type_name -> lunar.wire.v1.File
+	13, // 39: lunar.wire.v1.MakeFileRequest.meta:type_name -> lunar.wire.v1.Meta
+	13, // 40: lunar.wire.v1.RemoveFileRequest.meta:type_name -> lunar.wire.v1.Meta
+	13, // 41: lunar.wire.v1.MoveFileRequest.meta:type_name -> lunar.wire.v1.Meta
+	13, // 42: lunar.wire.v1.ChangeFileRequest.meta:type_name -> lunar.wire.v1.Meta
+	13, // 43: lunar.wire.v1.ChangeAttributeRequest.meta:type_name -> lunar.wire.v1.Meta
+	3,  // 44: lunar.wire.v1.Layouts.Link:input_type -> lunar.wire.v1.LinkPing
+	1,  // 45: lunar.wire.v1.Layouts.Session:input_type -> lunar.wire.v1.FromNode
+	19, // 46: lunar.wire.v1.Layouts.ExchangeStalls:input_type -> lunar.wire.v1.StallReport
+	14, // 47: lunar.wire.v1.Layouts.Attach:input_type -> lunar.wire.v1.AttachRequest
+	16, // 48: lunar.wire.v1.Layouts.Detach:input_type -> lunar.wire.v1.DetachRequest
+	17, // 49: lunar.wire.v1.Layouts.Regrant:input_type -> lunar.wire.v1.RegrantRequest
+	21, // 50: lunar.wire.v1.Layouts.Acknowledge:input_type -> lunar.wire.v1.AcknowledgeRequest
+	23, // 51: lunar.wire.v1.Layouts.Lock:input_type -> lunar.wire.v1.LockRequest
+	23, // 52: lunar.wire.v1.Layouts.AwaitLock:input_type -> lunar.wire.v1.LockRequest
+	26, // 53: lunar.wire.v1.Layouts.ClaimLocks:input_type -> lunar.wire.v1.ClaimRequest
+	28, // 54: lunar.wire.v1.Layouts.WriteBytes:input_type -> lunar.wire.v1.WriteBytesRequest
+	29, // 55: lunar.wire.v1.Layouts.CompareAndWrite:input_type -> lunar.wire.v1.CompareAndWriteRequest
+	31, // 56: lunar.wire.v1.Layouts.Copy:input_type -> lunar.wire.v1.CopyRequest
+	32, // 57: lunar.wire.v1.Layouts.Mapped:input_type -> lunar.wire.v1.MappedRequest
+	34, // 58: lunar.wire.v1.Layouts.Create:input_type -> lunar.wire.v1.CreateRequest
+	36, // 59: lunar.wire.v1.Layouts.Delete:input_type -> lunar.wire.v1.DeleteRequest
+	37, // 60: lunar.wire.v1.Layouts.Rename:input_type -> lunar.wire.v1.RenameRequest
+	38, // 61: lunar.wire.v1.Layouts.Resize:input_type -> lunar.wire.v1.ResizeRequest
+	39, // 62: lunar.wire.v1.Layouts.Clone:input_type -> lunar.wire.v1.CloneRequest
+	40, // 63: lunar.wire.v1.Layouts.List:input_type -> lunar.wire.v1.ListRequest
+	40, // 64: lunar.wire.v1.Layouts.ListRecovered:input_type -> lunar.wire.v1.ListRequest
+	42, // 65: lunar.wire.v1.Layouts.Stat:input_type -> lunar.wire.v1.StatRequest
+	45, // 66: lunar.wire.v1.Layouts.Space:input_type -> lunar.wire.v1.SpaceRequest
+	47, // 67: lunar.wire.v1.Layouts.Snapshot:input_type -> lunar.wire.v1.SnapshotRequest
+	49, // 68: lunar.wire.v1.Layouts.Snapshots:input_type -> lunar.wire.v1.SnapshotsRequest
+	52, // 69: lunar.wire.v1.Layouts.DeleteSnapshot:input_type -> lunar.wire.v1.DeleteSnapshotRequest
+	53, // 70: lunar.wire.v1.Layouts.CloneSnapshot:input_type -> lunar.wire.v1.CloneSnapshotRequest
+	56, // 71: lunar.wire.v1.Layouts.Revert:input_type -> lunar.wire.v1.RevertRequest
+	54, // 72: lunar.wire.v1.Layouts.ReplaceImage:input_type -> lunar.wire.v1.ReplaceImageRequest
+	55, // 73: lunar.wire.v1.Layouts.AdoptSnapshot:input_type -> lunar.wire.v1.AdoptSnapshotRequest
+	57, // 74: lunar.wire.v1.Layouts.Diff:input_type -> lunar.wire.v1.DiffRequest
+	59, // 75: lunar.wire.v1.Layouts.GetFile:input_type -> lunar.wire.v1.FileRequest
+	59, // 76: lunar.wire.v1.Layouts.ListFolder:input_type -> lunar.wire.v1.FileRequest
+	62, // 77: lunar.wire.v1.Layouts.MakeFile:input_type -> lunar.wire.v1.MakeFileRequest
+	63, // 78: lunar.wire.v1.Layouts.RemoveFile:input_type -> lunar.wire.v1.RemoveFileRequest
+	64, // 79: lunar.wire.v1.Layouts.MoveFile:input_type -> lunar.wire.v1.MoveFileRequest
+	65, // 80: lunar.wire.v1.Layouts.ChangeFile:input_type -> lunar.wire.v1.ChangeFileRequest
+	66, // 81: lunar.wire.v1.Layouts.GetAttribute:input_type -> lunar.wire.v1.AttributeRequest
+	59, // 82: lunar.wire.v1.Layouts.ListAttributes:input_type -> lunar.wire.v1.FileRequest
+	69, // 83: lunar.wire.v1.Layouts.ChangeAttribute:input_type -> lunar.wire.v1.ChangeAttributeRequest
+	4,  // 84: lunar.wire.v1.Layouts.Link:output_type -> lunar.wire.v1.LinkPong
+	6,  // 85: lunar.wire.v1.Layouts.Session:output_type -> lunar.wire.v1.ToNode
+	20, // 86: lunar.wire.v1.Layouts.ExchangeStalls:output_type -> lunar.wire.v1.StallNotice
+	15, // 87: lunar.wire.v1.Layouts.Attach:output_type -> lunar.wire.v1.AttachReply
+	0,  // 88: lunar.wire.v1.Layouts.Detach:output_type -> lunar.wire.v1.Done
+	0,  // 89: lunar.wire.v1.Layouts.Regrant:output_type -> lunar.wire.v1.Done
+	0,  // 90: lunar.wire.v1.Layouts.Acknowledge:output_type -> lunar.wire.v1.Done
+	24, // 91: lunar.wire.v1.Layouts.Lock:output_type -> lunar.wire.v1.LockReply
+	0,  // 92: lunar.wire.v1.Layouts.AwaitLock:output_type -> lunar.wire.v1.Done
+	27, // 93: lunar.wire.v1.Layouts.ClaimLocks:output_type -> lunar.wire.v1.ClaimReply
+	0,  // 94: lunar.wire.v1.Layouts.WriteBytes:output_type -> lunar.wire.v1.Done
+	30, // 95: lunar.wire.v1.Layouts.CompareAndWrite:output_type -> lunar.wire.v1.CompareAndWriteReply
+	0,  // 96: lunar.wire.v1.Layouts.Copy:output_type -> lunar.wire.v1.Done
+	33, // 97: lunar.wire.v1.Layouts.Mapped:output_type -> lunar.wire.v1.MappedReply
+	35, // 98: lunar.wire.v1.Layouts.Create:output_type -> lunar.wire.v1.Progress
+	0,  // 99: lunar.wire.v1.Layouts.Delete:output_type -> lunar.wire.v1.Done
+	0,  // 100: lunar.wire.v1.Layouts.Rename:output_type -> lunar.wire.v1.Done
+	0,  // 101: lunar.wire.v1.Layouts.Resize:output_type -> lunar.wire.v1.Done
+	0,  // 102: lunar.wire.v1.Layouts.Clone:output_type -> lunar.wire.v1.Done
+	41, // 103: lunar.wire.v1.Layouts.List:output_type -> lunar.wire.v1.StatPage
+	44, // 104: lunar.wire.v1.Layouts.ListRecovered:output_type -> lunar.wire.v1.RecoveredImage
+	43, // 105: lunar.wire.v1.Layouts.Stat:output_type -> lunar.wire.v1.ImageStat
+	46, // 106: lunar.wire.v1.Layouts.Space:output_type -> lunar.wire.v1.SpaceReply
+	48, // 107: lunar.wire.v1.Layouts.Snapshot:output_type -> lunar.wire.v1.SnapshotReply
+	50, // 108: lunar.wire.v1.Layouts.Snapshots:output_type -> lunar.wire.v1.SnapshotPage
+	0,  // 109: lunar.wire.v1.Layouts.DeleteSnapshot:output_type -> lunar.wire.v1.Done
+	0,  // 110: lunar.wire.v1.Layouts.CloneSnapshot:output_type -> lunar.wire.v1.Done
+	0,  // 111: lunar.wire.v1.Layouts.Revert:output_type -> lunar.wire.v1.Done
+	0,  // 112: lunar.wire.v1.Layouts.ReplaceImage:output_type -> lunar.wire.v1.Done
+	0,  // 113: lunar.wire.v1.Layouts.AdoptSnapshot:output_type -> lunar.wire.v1.Done
+	58, // 114: lunar.wire.v1.Layouts.Diff:output_type -> lunar.wire.v1.DiffPage
+	60, // 115: lunar.wire.v1.Layouts.GetFile:output_type -> lunar.wire.v1.File
+	61, // 116: lunar.wire.v1.Layouts.ListFolder:output_type -> lunar.wire.v1.FilePage
+	0,  // 117: lunar.wire.v1.Layouts.MakeFile:output_type -> lunar.wire.v1.Done
+	0,  // 118: lunar.wire.v1.Layouts.RemoveFile:output_type -> lunar.wire.v1.Done
+	0,  // 119: lunar.wire.v1.Layouts.MoveFile:output_type -> lunar.wire.v1.Done
+	0,  // 120: lunar.wire.v1.Layouts.ChangeFile:output_type -> lunar.wire.v1.Done
+	67, // 121: lunar.wire.v1.Layouts.GetAttribute:output_type -> lunar.wire.v1.AttributeReply
+	68, // 122: lunar.wire.v1.Layouts.ListAttributes:output_type -> lunar.wire.v1.AttributesReply
+	0,  // 123: lunar.wire.v1.Layouts.ChangeAttribute:output_type -> lunar.wire.v1.Done
+	84, // [84:124] is the sub-list for method output_type
+	44, // [44:84] is the sub-list for method input_type
+	44, // [44:44] is the sub-list for extension type_name
+	44, // [44:44] is the sub-list for extension extendee
+	0,  // [0:44] is the sub-list for field type_name
 }
 
 func init() { file_layouts_proto_init() }
@@ -5411,21 +5353,20 @@ func file_layouts_proto_init() {
 	file_layouts_proto_msgTypes[1].OneofWrappers = []any{
 		(*FromNode_Hello)(nil),
 		(*FromNode_Returned)(nil),
-		(*FromNode_Ping)(nil),
 	}
-	file_layouts_proto_msgTypes[7].OneofWrappers = []any{
+	file_layouts_proto_msgTypes[6].OneofWrappers = []any{
 		(*ToNode_Welcome)(nil),
 		(*ToNode_Recall)(nil),
 		(*ToNode_Grant)(nil),
 	}
-	file_layouts_proto_msgTypes[66].OneofWrappers = []any{}
+	file_layouts_proto_msgTypes[65].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_layouts_proto_rawDesc), len(file_layouts_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   71,
+			NumMessages:   70,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -70,8 +70,7 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 type LayoutsClient interface {
-	// Link carries the pings of a connection, for all sessions that name it. The server speaks first. A server that lacks
-	// this call needs a connection for each session, and pings on the session.
+	// Link carries the pings of a connection, for all sessions that name it. The server speaks first.
 	Link(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[LinkPing, LinkPong], error)
 	// Session carries what the coordinator tells its holders. When it breaks, the node opens the next one
 	// and both go on where they were: messages to the node are numbered, and kept until acknowledged.
@@ -606,8 +605,7 @@ func (c *layoutsClient) ChangeAttribute(ctx context.Context, in *ChangeAttribute
 // All implementations must embed UnimplementedLayoutsServer
 // for forward compatibility.
 type LayoutsServer interface {
-	// Link carries the pings of a connection, for all sessions that name it. The server speaks first. A server that lacks
-	// this call needs a connection for each session, and pings on the session.
+	// Link carries the pings of a connection, for all sessions that name it. The server speaks first.
 	Link(grpc.BidiStreamingServer[LinkPing, LinkPong]) error
 	// Session carries what the coordinator tells its holders. When it breaks, the node opens the next one
 	// and both go on where they were: messages to the node are numbered, and kept until acknowledged.

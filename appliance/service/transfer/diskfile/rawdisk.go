@@ -182,11 +182,9 @@ func (s *sourceDisk) warnOfSectors(ctx context.Context, image Endpoint, size int
 
 // isLaidOutForLargeSectors reports whether an image's partitions make sense only with large sectors.
 func isLaidOutForLargeSectors(ctx context.Context, at Endpoint, size int64) (bool, error) {
-	image, err := dial(at)
-	if err != nil {
-		return false, err
-	}
+	image := newClient(at)
 	defer func() { _ = image.Close() }()
+	var err error
 	headAt := func(off uint64) fileHead {
 		start := min(int64(off)&^(largeSector-1), size) // the volume's disk may have large sectors itself
 		p := make([]byte, min(headSize+largeSector, size-start))

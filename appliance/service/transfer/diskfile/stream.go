@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"os"
 	"sync"
 
@@ -39,10 +40,7 @@ const (
 // StreamOut writes an image of size bytes to w in raw format. It returns when ctx ends even if w
 // blocks; the pending write then lasts until w is closed or the process exits.
 func StreamOut(ctx context.Context, from Endpoint, size int64, w io.Writer) error {
-	image, err := dial(from)
-	if err != nil {
-		return err
-	}
+	image := newClient(from)
 	defer func() { _ = image.Close() }()
 	ctx, cancel := context.WithCancel(ctx)
 	var readers sync.WaitGroup
@@ -99,8 +97,11 @@ func interruptible(ctx context.Context, call func() error) error {
 	}
 }
 
-func dial(at Endpoint) (*nbd.Client, error) {
-	return nbd.NewClient(nbd.ClientOptions{Address: "unix:" + at.Socket, Export: nbd.Plain(at.Name), Window: streamAhead})
+func newClient(at Endpoint) *nbd.Client {
+	dial := func(ctx context.Context) (net.Conn, error) {
+		return new(net.Dialer).DialContext(ctx, "unix", at.Socket)
+	}
+	return nbd.NewClient(dial, at.Name)
 }
 
 // Stream is a raw image that comes through a pipe.
@@ -178,16 +179,13 @@ func (s *Stream) Import(ctx context.Context, size, imageSize int64, to Endpoint)
 func (s *Stream) Warnings() []string { return s.warnings }
 
 func (s *Stream) fill(ctx context.Context, size, imageSize int64, to Endpoint) error {
-	image, err := dial(to)
-	if err != nil {
-		return err
-	}
+	image := newClient(to)
 	defer func() { _ = image.Close() }()
 	w := imageWriter{image: image, size: imageSize, free: make(chan []byte, streamAhead)}
 	for range streamAhead {
 		w.free <- nil
 	}
-	err = s.copy(ctx, size, &w)
+	err := s.copy(ctx, size, &w)
 	w.inFlight.Wait()
 	if w.failed != nil {
 		return w.failed
@@ -296,7 +294,7 @@ func (w *imageWriter) writeAll(ctx context.Context, p []byte, off int64) error {
 	if len(p) == 0 {
 		return nil
 	}
-	if err := w.image.Write(ctx, p, off, false); err != nil {
+	if err := w.image.Write(ctx, p, off); err != nil {
 		return fmt.Errorf("write the image at %d: %w", off, err)
 	}
 	return nil

@@ -137,8 +137,8 @@ func (n *node) serveData(ca *wiretest.Authority) (stop func(context.Context) err
 		n.t.Fatal(err)
 	}
 	l, served := listen(n.t, sv.Serve)
-	d, err = mux.NewClient(n.engine).DataPath("n1", nbd.DataPathOptions{Address: l, TLS: ca.Config(n.t, "n2"),
-		Volume: n.options.Name, Node: "n2", Incarnation: 1, Log: discardLogger()})
+	d, err = mux.NewClient(n.engine).DataPath("n1", mux.DataPathOptions{Address: l, TLS: ca.Config(n.t, "n2"),
+		Volume: n.options.Name, Node: "n2", Incarnation: 1})
 	if err != nil {
 		n.t.Fatal(err)
 	}

@@ -313,9 +313,9 @@ func TestMostVolumes(t *testing.T) {
 	w.coldStart()
 }
 
-// TestVolumesBesideRelease runs volumes on a node of release 0.7, which shares no connection and no query.
+// TestVolumesBesideRelease runs volumes on a node of the previous release, which shares its links with the others.
 func TestVolumesBesideRelease(t *testing.T) {
-	w := startWideCluster(t, 3, 6, "612151b")
+	w := startWideCluster(t, 3, 6, "f757200e")
 	w.addVolumes(6, "xfs")
 	for range w.Nodes {
 		w.verifyAndWrite(w.Nodes, "beside the release")
@@ -323,7 +323,7 @@ func TestVolumesBesideRelease(t *testing.T) {
 	for i := range w.volumes {
 		labtest.Check(t, w.Nodes[1].Script(w.ctx, fmt.Sprintf("snapshot create V%d --name s", i)))
 	}
-	time.Sleep(3 * wire.DefaultSilence) // a session without pings would end
+	time.Sleep(3 * wire.DefaultSilence) // a link without pings would end
 	for _, n := range w.Nodes {
 		if s, err := n.API.Status(w.ctx); err != nil || len(s.Snapshots) != w.volumes {
 			t.Errorf("node %s knows the snapshots of %d volumes: %v", n.Name, len(s.Snapshots), err)

@@ -1,5 +1,0 @@
-package nbd
-
-import "lunar/internal/memnet"
-
-func init() { dialStream = memnet.Or(dialStream) }
