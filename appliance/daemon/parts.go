@@ -185,7 +185,7 @@ func (d *Daemon) buildCore(p *nodeParts) {
 		Registry: p.alerts, Events: p.events, Membership: p.membership, Peers: p.peers,
 	})
 	p.volumes = volumes.NewTable(volumes.TableDeps{Log: d.log, DB: d.db})
-	p.holds = volumes.NewHolds(volumes.HoldsDeps{Membership: p.membership, Volumes: p.volumes})
+	p.holds = volumes.NewHolds(p.membership)
 	p.fenceStore = fencedevices.NewStore(d.db, p.membership)
 	p.mirrors = mirror.NewHost(mirror.HostDeps{
 		Node: d.config.Node.Name, Log: d.log, DB: d.db, Storage: d.config.Storage, Events: p.events,
@@ -204,7 +204,7 @@ func (d *Daemon) buildCore(p *nodeParts) {
 func (d *Daemon) buildServing(p *nodeParts) {
 	p.exports = export.NewTable(export.TableDeps{
 		Log: d.log, DB: d.db, Engine: d.engine, Front: d.front, Shutdown: d.shutdown,
-		Membership: p.membership, Volumes: p.volumes, Require: p.peers.RequireOfStarted,
+		Membership: p.membership, Volumes: p.volumes,
 		SinglePathHold:   time.Duration(d.config.Storage.ArrayPause),
 		RefreshSiteRules: func(ctx context.Context) error { return p.replicas.RefreshAccess(ctx) }, // built later
 	})
@@ -231,7 +231,7 @@ func (d *Daemon) buildServing(p *nodeParts) {
 		SharesKernel:   d.config.Storage.SharedKernel,
 		RebalanceAfter: time.Duration(d.config.Cluster.RebalanceAfter), Events: p.events,
 		Membership: p.membership, Volumes: p.volumes, Holds: p.holds, Attacher: p.attacher,
-		Exports: p.exports, Require: p.peers.Require, BootGrace: time.Duration(d.config.Fence.BootGrace),
+		Exports: p.exports, BootGrace: time.Duration(d.config.Fence.BootGrace),
 	})
 	p.reconciler = reconcile.NewReconciler(reconcile.Deps{
 		Node: d.config.Node.Name, Log: d.log, DB: d.db, Shutdown: d.shutdown,
@@ -249,7 +249,7 @@ func (d *Daemon) buildImages(p *nodeParts) {
 	settings := images.NewSettingsStore(d.db, p.events)
 	p.followers = append(p.followers, settings.Renamed)
 	p.images = images.NewService(images.Deps{
-		Jobs: p.jobs, Changes: p.changes, Events: p.events, Volumes: p.volumes, Holds: p.holds,
+		Jobs: p.jobs, Changes: p.changes, Events: p.events, Volumes: p.volumes,
 		Exports: p.exports, Settings: settings,
 		LatestMove: func(ctx context.Context, from records.ImagePlace) (records.Move, error) {
 			return d.db.MoveStore().Get(ctx, from)
@@ -270,7 +270,7 @@ func (d *Daemon) buildImages(p *nodeParts) {
 	p.transfers = transfer.NewService(transfer.Deps{
 		Node: d.config.Node.Name, Log: d.log, Jobs: p.jobs, Socket: d.config.Socket,
 		Changes: p.changes, Events: p.events, Membership: p.membership, Volumes: p.volumes,
-		Holds: p.holds, Exports: p.exports, Targets: p.targets, Sessions: p.sessions, Images: p.images,
+		Exports: p.exports, Targets: p.targets, Sessions: p.sessions, Images: p.images,
 	})
 	p.setups = setup.NewService(setup.Deps{
 		DB: d.db, Events: p.events, Volumes: p.volumes, Targets: export.NewSetupAccess(p.targets),

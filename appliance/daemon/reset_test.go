@@ -4,14 +4,13 @@ import (
 	"testing"
 	"time"
 
-	"lunar/appliance/api"
 	"lunar/appliance/cluster/store"
 	"lunar/appliance/test/load"
 	"lunar/internal/eventually"
 	"lunar/iscsi/pdu"
 )
 
-// A member that was admitted but never started has no commands, and no features either.
+// A member that was admitted but never started has no commands.
 func TestResetBesideAMemberThatNeverStarted(t *testing.T) {
 	if !inOwnProcess(t) {
 		return
@@ -29,10 +28,5 @@ func TestResetBesideAMemberThatNeverStarted(t *testing.T) {
 	defer s.Close()
 	if result, err := s.Manage(pdu.LUNReset); err != nil || result != pdu.TaskComplete {
 		t.Errorf("LOGICAL UNIT RESET: result %d, %v", result, err)
-	}
-	_, err = database.Put(ctx, store.IncarnationKeys+"n2", "1")
-	must(t, err)
-	if peers.RequireOfStarted(ctx, api.FeatureClusterResets) == nil {
-		t.Error("a member that has had a session needs no feature")
 	}
 }

@@ -51,9 +51,8 @@ type AutoDefragment struct {
 
 // DefragmentPolicy says whether background defragmentation may run now, and how fast.
 type DefragmentPolicy struct {
-	Rate     int64  // bytes per second
-	Pause    string // why it must not run; "" lets it run
-	Postpone bool   // AutoDefragment.Delay starts again when the pause ends
+	Rate  int64  // bytes per second
+	Pause string // why it must not run; "" lets it run
 }
 
 func (o AutoDefragment) withDefaults() AutoDefragment {
@@ -151,9 +150,6 @@ func (a *autoDefragmenter) whyPaused(need int64) string {
 	c := a.c
 	policy := a.Policy()
 	a.pacer.SetRate(policy.Rate)
-	if policy.Postpone {
-		a.notBefore = time.Now().Add(a.Delay)
-	}
 	switch {
 	case policy.Pause != "":
 		return policy.Pause
@@ -163,7 +159,7 @@ func (a *autoDefragmenter) whyPaused(need int64) string {
 		return a.stopped.why
 	case c.opts.arrayDown():
 		return "no node reaches the disk"
-	case c.withheld.Load() || c.Suspended() != "":
+	case c.withheld.Load():
 		return "the volume is held"
 	case !c.maps.admits(true):
 		return "the volume is moving to another node"

@@ -13,7 +13,7 @@ import (
 
 // DiskAttribute is the extended attribute in which an image keeps the identity that hosts know it
 // by. The value begins with DiskPrefix of the image's ID, so that it does not hold for a copy of
-// the file; the rest is the caller's. It can be set during a Suspension, and Revert keeps it. Its
+// the file; the rest is the caller's. Revert keeps it. Its
 // namespace is user because coordinators of every release serve that one.
 const DiskAttribute = catalog.DiskAttribute
 

@@ -17,7 +17,7 @@
 //   - carrier.go, batch.go, aio.go: I/O on lanes; batches of allocating writes
 //   - unit.go, fill_log.go: first writes fill their allocation units, which bounds the extents
 //   - namespace.go, resize.go, files.go, xattr.go, disk_identity.go, locks.go: calls on images and files
-//   - internal/catalog, change_turns.go, suspend.go: how namespace changes are made, retried and suspended
+//   - internal/catalog, change_turns.go: how namespace changes are made and retried
 //   - origins.go, recovered.go: the images that a repair has moved to lost+found, and how they find their way back
 //   - departure.go, snapshot_move.go: an image that moves to another volume
 //   - extents.go, progress.go: walks over the extents of whole files; the progress of long work

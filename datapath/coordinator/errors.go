@@ -77,6 +77,5 @@ func explainOf(what, operation string, err error) error {
 // Sentinels returns the errors that keep their identity when sent between nodes.
 func Sentinels() []error {
 	return []error{ErrNoSpace, ErrExists, ErrNotFound, ErrInUse, ErrPath, ErrSize, ErrHoldsData, ErrStaleEpoch, ErrRecall,
-		ErrClosed, ErrUnsupported, ErrShrunk, ErrNoVolume, ErrForeign, ErrSuspended, ErrDamaged, ErrTooManyRanges,
-		ErrUnverified}
+		ErrClosed, ErrUnsupported, ErrShrunk, ErrNoVolume, ErrForeign, ErrDamaged, ErrTooManyRanges, ErrUnverified}
 }

@@ -19,13 +19,6 @@ func (c *Coordinator) OnStep(fn func(step string)) { c.fs.OnCrashPoint(fn) }
 // IsFatal reports whether err would fail the term.
 func (c *Coordinator) IsFatal(err error) bool { return c.isFatal(err) }
 
-// SuspendedChanges returns how many changes wait for the end of a suspension.
-func (c *Coordinator) SuspendedChanges() int {
-	c.gate.mu.Lock()
-	defer c.gate.mu.Unlock()
-	return c.gate.waiting
-}
-
 // Settle forgets recent allocations, as if settleTime had passed.
 func (c *Coordinator) Settle() {
 	for _, im := range c.images.all() {

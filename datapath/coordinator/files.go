@@ -77,11 +77,7 @@ func (c *Coordinator) Folder(_ context.Context, p string) (out []protocol.File, 
 
 // changeEntry runs a change of the namespace at p and keeps its errno.
 func (c *Coordinator) changeEntry(ctx context.Context, m protocol.Meta, p, operation string, fn func() error) error {
-	err := c.gate.wait(ctx, "")
-	if err == nil {
-		err = c.runChange(ctx, m, fn)
-	}
-	if err != nil {
+	if err := c.runChange(ctx, m, fn); err != nil {
 		return fmt.Errorf("%s %q: %w", operation, p, err)
 	}
 	return nil

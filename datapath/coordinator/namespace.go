@@ -26,13 +26,10 @@ func (c *Coordinator) withNamesLocked(p, operation string, fn func() error) (err
 	return explain(p, operation, fn())
 }
 
-// changeImage runs a change of the image at p once no Suspension prevents it.
+// changeImage runs a change of the image at p.
 func (c *Coordinator) changeImage(ctx context.Context, m protocol.Meta, p, operation string, fn func() error) error {
 	if err := filesystem.CheckPath(p); err != nil {
 		return err
-	}
-	if err := c.gate.wait(ctx, ""); err != nil {
-		return explain(p, operation, err)
 	}
 	return c.changeAndExplain(ctx, m, "image "+p, operation, fn)
 }
@@ -73,9 +70,6 @@ func (c *Coordinator) Create(ctx context.Context, m protocol.Meta, p string, o p
 	}
 	if err := filesystem.CheckPath(p); err != nil {
 		return err
-	}
-	if err := c.gate.wait(ctx, ""); err != nil {
-		return explain(p, "create", err)
 	}
 	if err := c.term.enterEpoch(m.Epoch); err != nil {
 		return explain(p, "create", err)

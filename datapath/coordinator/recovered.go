@@ -165,9 +165,6 @@ func (c *Coordinator) changeSource(ctx context.Context, m protocol.Meta, p, oper
 	if !filesystem.IsRecovered(p) {
 		return c.changeImage(ctx, m, p, operation, fn)
 	}
-	if err := c.gate.wait(ctx, ""); err != nil {
-		return explain(p, operation, err)
-	}
 	return c.changeAndExplain(ctx, m, "image "+p, operation, func() error {
 		if c.tree.IDAt(p) == 0 { // fn refuses the call, or recognizes a retry
 			return fn()

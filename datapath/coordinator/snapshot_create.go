@@ -79,9 +79,6 @@ func (c *Coordinator) changeSnapshot(ctx context.Context, m protocol.Meta, name,
 	if err := protocol.CheckSnapshotName(name); err != nil {
 		return explainOf(what, operation, err)
 	}
-	if err := c.gate.wait(ctx, name); err != nil {
-		return explainOf(what, operation, err)
-	}
 	return c.changeAndExplain(ctx, m, what, operation, fn)
 }
 

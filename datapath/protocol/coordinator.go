@@ -42,7 +42,6 @@ type ControlPath interface {
 	Attach(ctx context.Context, node NodeID, path string, h Holder) (Grant, HolderID, error)
 	Detach(ctx context.Context, call Call, h HolderID) error
 	// Regrant reports that the holder has forgotten its grants in r, and wants them again. It does not wait for them.
-	// A coordinator of an older release fails with EOPNOTSUPP.
 	Regrant(ctx context.Context, call Call, h HolderID, r layout.Range) error
 	// Acknowledge reports that the node has attached all its open images under epoch.
 	Acknowledge(ctx context.Context, node NodeID, epoch uint64) error
@@ -74,7 +73,7 @@ type ControlPath interface {
 	Stat(ctx context.Context, path string) (Stat, error)
 	Space(ctx context.Context) (Space, error)
 	// Steps returns a number that changes while long work on one of the files, or without any on the volume, makes
-	// progress: a clone, a snapshot, a comparison, or the read of an extent map. An older coordinator returns 0.
+	// progress: a clone, a snapshot, a comparison, or the read of an extent map.
 	Steps(ctx context.Context, files ...ImageID) (uint64, error)
 
 	Snapshot(ctx context.Context, m Meta, name string, paths []string) (hold time.Duration, err error)

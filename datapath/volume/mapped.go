@@ -19,7 +19,7 @@ func (im *Image) Mapped(off int64) (mapped bool, n int64) {
 }
 
 // queryMapped is Mapped, but asks the coordinator about a range that is not granted. Without an
-// answer, as from a coordinator of an older release, the range counts as allocated.
+// answer, the range counts as allocated.
 func (im *Image) queryMapped(lane int, off int64, limit waitLimit, done func(mapped bool, n int64)) {
 	granted := func(s layout.State) bool { return s != layout.Withheld }
 	if l := im.Layout(); l == nil || l.Is(layout.Range{Off: off, Len: 1}, granted) {

@@ -138,8 +138,8 @@ func (im *Image) recordUse(view *imageView, off int64) {
 	}
 }
 
-// requestWindow asks the coordinator to grant a forgotten window again, if there is room for it. After a failure, as
-// with a coordinator of an older release, the window stays forgotten.
+// requestWindow asks the coordinator to grant a forgotten window again, if there is room for it. After a failure,
+// the window stays forgotten.
 //
 //nolint:contextcheck,nolintlint // it outlives its I/O; contextcheck applies this line to all callers
 func (im *Image) requestWindow(off int64) {

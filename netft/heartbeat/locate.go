@@ -14,7 +14,7 @@ import (
 // querySize is the length of a query of package locate, and of its answer. Both are signed like a
 // probe and name the network 0, since the two nodes may not agree on the networks. The answer echoes
 // the query's sequence and incarnation, and has its own source address in the fields Sent and Hold, so
-// that a copy from another address is no next hop. Release 0.7 counts a query as misplaced and ignores it.
+// that a copy from another address is no next hop.
 const querySize = beat.Size + 2
 
 // allMachines are the addresses that reach every machine on a link.

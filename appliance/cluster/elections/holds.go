@@ -136,36 +136,16 @@ const BackupPrefix = "backup-"
 
 // Backup describes a running backup to the other nodes.
 type Backup struct {
-	ID       string    `json:"id"`              // 8 hex digits
-	Snapshot string    `json:"snapshot"`        // the snapshot that it takes
-	Since    string    `json:"since,omitempty"` // base snapshot of an incremental backup
-	To       string    `json:"to,omitempty"`    // the destination of a `backup run`
-	Ends     time.Time `json:"ends,omitzero"`   // the backup ends by this time at the latest
-
-	// Older releases set Until instead of Ends. Coordinators of all releases suspend changes to the
-	// images until then, and let each change wait for Wait.
-	Wait  time.Duration `json:"wait,omitempty"`
-	Until time.Time     `json:"until"`
-}
-
-// Suspends reports whether the backup is one of an older release, which needs changes suspended.
-func (b *Backup) Suspends() bool { return !b.Until.IsZero() }
-
-// Deadline returns when the backup ends at the latest.
-func (b *Backup) Deadline() time.Time {
-	if b.Suspends() {
-		return b.Until
-	}
-	return b.Ends
+	ID       string        `json:"id"`              // 8 hex digits
+	Snapshot string        `json:"snapshot"`        // the snapshot that it takes
+	Since    string        `json:"since,omitempty"` // base snapshot of an incremental backup
+	To       string        `json:"to,omitempty"`    // the destination of a `backup run`
+	Ends     time.Time     `json:"ends,omitzero"`   // the backup ends by this time at the latest
+	Wait     time.Duration `json:"wait,omitempty"`  // has no effect; the API reports it
 }
 
 // Served returns the name of the snapshot that tools read.
-func (b *Backup) Served() string {
-	if b.Suspends() {
-		return b.Snapshot
-	}
-	return BackupPrefix + b.ID
-}
+func (b *Backup) Served() string { return BackupPrefix + b.ID }
 
 // Uses reports whether the backup needs a snapshot. The names of a destination's snapshots differ
 // only in the ID at their end.

@@ -22,13 +22,9 @@ import (
 //
 // Writing the active key thus has the effect of writing every acknowledgement again.
 //
-// Releases up to 0.7 know neither key, and wait for dormant acknowledgements too. That is safe whenever such a node
-// appears, but a dead node would block its reservation commands. While such a node is a member, the other nodes
-// therefore use their sessions' leases, and discard dormant acknowledgements.
-//
 // Active acknowledgements must never vanish, or a change would complete without a node that serves the unit. So a
-// session ends long before the long lease can expire, and another node revokes that lease only after it has made the
-// activation impossible. TestAcknowledgementSimulation in package export checks these rules.
+// session ends long before the long lease can expire, and an activation checks that the lease still exists.
+// TestAcknowledgementSimulation in package export checks these rules.
 const (
 	retainedTTL       = 15 * time.Minute
 	retainedKeepAlive = time.Minute
@@ -39,8 +35,7 @@ type AckLease int64
 
 // retainedLease is the state of a Session's long lease.
 type retainedLease struct {
-	lock      chan struct{} // guards what follows; it is held during calls to the database
-	wanted    bool
+	lock      chan struct{}    // guards what follows; it is held during calls to the database
 	id        clientv3.LeaseID // 0: none
 	confirmed int64            // the Boottime before the last successful keep-alive
 }
@@ -56,17 +51,12 @@ func (r *retainedLease) acquire(ctx context.Context) error {
 
 func (r *retainedLease) release() { <-r.lock }
 
-// BindAcknowledgements chooses whether later acknowledgements are retained, and returns their lease. All
-// acknowledgements that were stored under that lease count from now on; the caller has to repeat the others.
-// After a call with retain, it must be called every few seconds, since it keeps the long lease alive.
-func (s *Session) BindAcknowledgements(ctx context.Context, retain bool) (AckLease, error) {
+// BindAcknowledgements returns the long lease. All acknowledgements that were stored under it count from now on; the
+// caller has to repeat the others. A session that has acknowledged anything must call it every few seconds, since it
+// keeps the long lease alive.
+func (s *Session) BindAcknowledgements(ctx context.Context) (AckLease, error) {
 	ctx, cancel := context.WithTimeout(ctx, store.CallTimeout)
 	defer cancel()
-	if err := s.retained.acquire(ctx); err != nil {
-		return 0, fmt.Errorf("cluster: bind acknowledgements: %w", err)
-	}
-	s.retained.wanted = retain
-	s.retained.release()
 	_, lease, err := s.acknowledgementLease(ctx)
 	if err != nil {
 		return 0, fmt.Errorf("cluster: bind acknowledgements: %w", err)
@@ -85,16 +75,10 @@ func (s *Session) acknowledgementLease(ctx context.Context) (*incarnationState, 
 	if l == nil {
 		return nil, 0, ErrSessionLost
 	}
-	// An active lease is kept alive even if it is no longer wanted, since acknowledgements may still be under it.
-	if r.wanted || l.retainedUntil.Load() != 0 {
-		if err := s.db.kv.Retry(ctx, func(ctx context.Context) error { return s.keepActive(ctx, l) }); err != nil {
-			return nil, 0, err
-		}
+	if err := s.db.kv.Retry(ctx, func(ctx context.Context) error { return s.keepActive(ctx, l) }); err != nil {
+		return nil, 0, err
 	}
-	if r.wanted {
-		return l, r.id, nil
-	}
-	return l, l.lease, nil
+	return l, r.id, nil
 }
 
 // keepActive makes sure that there is a long lease, and that it is active in l. Usually it makes no request.
@@ -133,11 +117,12 @@ func (l *incarnationState) checkRetained() error {
 	return nil
 }
 
-// reactivate makes the acknowledgements of earlier incarnations count again, unless another node has discarded them.
+// reactivate makes the acknowledgements of earlier incarnations count again, unless their lease has ended.
 func (s *Session) reactivate(ctx context.Context, l *incarnationState) error {
 	owner := store.AckOwnerKeys + s.db.kv.Node
 	err := s.activate(ctx, l, []clientv3.Cmp{
 		clientv3.Compare(clientv3.LeaseValue(owner), "=", s.retained.id),
+		// Until 0.10: a 0.8 node that sees a member of 0.7 raises this version before it revokes a dormant lease.
 		clientv3.Compare(clientv3.Version(owner), "=", 1),
 	})
 	if errors.Is(err, store.ErrRetry) {
@@ -204,36 +189,6 @@ func (s *Session) releaseRetained(ctx context.Context) {
 	if s.retained.id != 0 {
 		_ = s.db.revoke(ctx, s.retained.id)
 	}
-}
-
-// DiscardDormant deletes the dormant acknowledgements of all nodes, for which a node of an older release would wait.
-func (s *Session) DiscardDormant(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, store.CallTimeout)
-	defer cancel()
-	found, err := s.db.kv.Etcd.Get(ctx, store.AckLeaseKeys, clientv3.WithPrefix())
-	if err != nil {
-		return fmt.Errorf("cluster: discard acknowledgements: %w", store.Unavailable(err))
-	}
-	for node, lease := range dormantLeases(found.Kvs) {
-		disabled, err := s.db.preventActivation(ctx, node, lease)
-		if disabled {
-			err = s.db.revokeOnce(ctx, lease)
-		}
-		if err != nil {
-			return fmt.Errorf("cluster: discard the acknowledgements of %s: %w", node, err)
-		}
-	}
-	return nil
-}
-
-// preventActivation raises the version of the owner key, if the lease is still dormant. A revocation cannot have
-// that condition.
-func (db *Client) preventActivation(ctx context.Context, node string, lease clientv3.LeaseID) (bool, error) {
-	owner := store.AckOwnerKeys + node
-	dormant := []clientv3.Cmp{
-		store.Absent(store.AckActiveKeys + node), clientv3.Compare(clientv3.LeaseValue(owner), "=", lease),
-	}
-	return db.kv.Commit(ctx, dormant, clientv3.OpPut(owner, "false", clientv3.WithIgnoreLease()))
 }
 
 // dormantLeases returns the long leases that are not active, by node. keys are all of store.AckLeaseKeys.

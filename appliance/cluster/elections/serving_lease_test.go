@@ -8,6 +8,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"lunar/appliance/cluster/store"
 	"lunar/internal/eventually"
 )
 
@@ -19,7 +20,7 @@ func acknowledge(t *testing.T, s *Session, ack Acknowledgement) {
 
 func retain(t *testing.T, s *Session) clientv3.LeaseID {
 	t.Helper()
-	lease, err := s.BindAcknowledgements(t.Context(), true)
+	lease, err := s.BindAcknowledgements(t.Context())
 	must(t, err)
 	return clientv3.LeaseID(lease)
 }
@@ -31,8 +32,8 @@ func awaitNextIncarnation(t *testing.T, s *Session, cause func()) {
 	eventually.True(t, "a new incarnation", func() bool { return s.Incarnation() > before })
 }
 
-// Of a node's return and the discarding of its acknowledgements, only the earlier takes effect.
-func TestDiscardingRacesWithActivation(t *testing.T) {
+// Until 0.10: a 0.8 node rewrites the owner key before it revokes a dormant lease.
+func TestDiscardedLeaseIsNotActivated(t *testing.T) {
 	t.Parallel()
 	db := startDatabase(t)
 	s, _ := startSession(t, db, MaxTTL)
@@ -41,13 +42,9 @@ func TestDiscardingRacesWithActivation(t *testing.T) {
 	if retain(t, s) != lease {
 		t.Fatal("the lease was not retained")
 	}
-	if ok, err := db.preventActivation(t.Context(), "n1", lease); ok || err != nil {
-		t.Fatalf("an active lease may be revoked: %t, %v", ok, err)
-	}
 	awaitNextIncarnation(t, s, func() { s.Renew("test") })
-	if ok, err := db.preventActivation(t.Context(), "n1", lease); !ok || err != nil {
-		t.Fatalf("a dormant lease may not be revoked: %t, %v", ok, err)
-	}
+	_, err := db.kv.Etcd.Put(t.Context(), store.AckOwnerKeys+"n1", "false", clientv3.WithIgnoreLease())
+	must(t, err)
 	if retain(t, s) == lease {
 		t.Fatal("a lease is activated that another node is about to revoke")
 	}
@@ -70,7 +67,7 @@ func TestSessionDoesNotOutliveItsAcknowledgements(t *testing.T) {
 	must(t, db.revoke(t.Context(), retain(t, s)))
 	awaitNextIncarnation(t, s, func() {
 		s.retained.confirmed -= int64(2 * retainedKeepAlive)
-		_, err := s.BindAcknowledgements(t.Context(), true)
+		_, err := s.BindAcknowledgements(t.Context())
 		wantErr(t, err, ErrSessionLost)
 	})
 }

@@ -55,7 +55,7 @@ type Presence struct {
 	Coordinates int               `json:"-"`                  // volumes coordinated, counted by View
 	Session     int64             `json:"-"`                  // CreateRevision of the session's key
 
-	// WildcardPorts are the iSCSI ports that listen on all addresses. Release 0.7 names none.
+	// WildcardPorts are the iSCSI ports that listen on all addresses.
 	WildcardPorts []uint16 `json:"wildcardPorts,omitempty"`
 }
 

@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/embed"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3client"
 	"go.etcd.io/etcd/server/v3/storage/wal"
@@ -139,5 +140,17 @@ func WantErr(t *testing.T, err, want error) {
 	t.Helper()
 	if !errors.Is(err, want) {
 		t.Fatalf("error %v, want %v", err, want)
+	}
+}
+
+// ExpireKey revokes the lease of a key, if that exists.
+func ExpireKey(t testing.TB, client *clientv3.Client, key string) {
+	t.Helper()
+	found, err := client.Get(t.Context(), key)
+	if err == nil && len(found.Kvs) > 0 {
+		_, err = client.Revoke(t.Context(), clientv3.LeaseID(found.Kvs[0].Lease))
+	}
+	if err != nil {
+		t.Fatal(err)
 	}
 }

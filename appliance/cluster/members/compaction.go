@@ -23,8 +23,6 @@ const (
 	compactionShare = 16
 	// maxCompactionStep bounds that growth, which keeps the file of a small cluster small.
 	maxCompactionStep = 16 << 20
-	// olderQuota is the quota of releases up to 0.7, which do not compact by size.
-	olderQuota = 256 << 20
 )
 
 // sizeCompactor follows the size of one member's database.
@@ -52,11 +50,9 @@ func (eng *Engine) compactBySize(ctx context.Context) {
 
 func (c *sizeCompactor) isDue(used, quota int64, backpressure bool) bool {
 	grown := used-c.baseline > min(max(0, quota-c.baseline)/compactionShare, maxCompactionStep)
-	// Each request makes every voter scan all keys, so the leader makes one at a time. The other voters step in for a
-	// leader of an older release.
-	stepsIn := used >= min(quota, olderQuota)/2 && used <= olderQuota
+	// Each request makes every voter scan all keys, so the leader makes one at a time.
 	// Backpressure stops the growth, and only a compaction ends the backpressure.
-	return backpressure || grown && (c.member.IsLeader() || stepsIn)
+	return backpressure || grown && c.member.IsLeader()
 }
 
 func (c *sizeCompactor) check(ctx context.Context, quota int64, backpressure bool) error {

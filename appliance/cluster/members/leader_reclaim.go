@@ -41,7 +41,6 @@ func (eng *Engine) reclaimLeadership(ctx context.Context, m *etcd.Member) {
 }
 
 // quorumLacksLeader reports whether a majority of the voters answers a ping, and no voter follows another leader.
-// A node of release 0.7 does not report its leader.
 func (eng *Engine) quorumLacksLeader(ctx context.Context, self uint64) bool {
 	identity := eng.keyring.identity.Load()
 	if identity == nil {

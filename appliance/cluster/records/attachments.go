@@ -92,7 +92,7 @@ func (c *Catalog) ensureFirstLUN(ctx context.Context, t *Target, disk Disk) ([]c
 	}
 	_, err = t.insert(LUN{VolumeID: disk.VolumeID, Path: disk.Path, NAA: id.NAA, Serial: id.Serial}, 0)
 	return []clientv3.Cmp{
-		disk.identityGuard(revision), store.Present(store.VolumeKeys + disk.VolumeID), stays,
+		identityGuard(revision), store.Present(store.VolumeKeys + disk.VolumeID), stays,
 	}, err
 }
 

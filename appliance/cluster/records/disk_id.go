@@ -41,7 +41,6 @@ type Disk struct {
 	VolumeID, Path string
 	Stored         DiskID // stored with the image; zero if none
 	Wanted         DiskID // requested by the user; an empty field accepts any value
-	Versioned      bool   // all nodes write store.LUNVersionKey; see identityGuard
 	Listed         bool   // this command has listed the targets already
 }
 

@@ -12,11 +12,6 @@ func lunVersionOp() clientv3.Op { return clientv3.OpPut(store.LUNVersionKey, "{}
 // identityGuard is the condition under which an identity that was chosen from the targets at revision is still valid.
 //
 // Without it, two nodes could give two images the same identity at once, and multipath would take them for one disk.
-// Comparing the revisions of all targets makes every voter read them all. That is needed only beside a node of an
-// older release, which does not write store.LUNVersionKey. TestConcurrentLUNsKeepIdentitiesApart covers both cases.
-func (d *Disk) identityGuard(revision int64) clientv3.Cmp {
-	if d.Versioned {
-		return clientv3.Compare(clientv3.ModRevision(store.LUNVersionKey), "<", revision+1)
-	}
-	return store.UnchangedSince(store.TargetKeys, revision)
+func identityGuard(revision int64) clientv3.Cmp {
+	return clientv3.Compare(clientv3.ModRevision(store.LUNVersionKey), "<", revision+1)
 }

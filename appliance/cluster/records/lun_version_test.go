@@ -35,19 +35,13 @@ func TestConcurrentLUNsKeepIdentitiesApart(t *testing.T) {
 		"restore": func(d Disk) error {
 			return db.MergeTarget(ctx, d.Path, v.ID, func([]Target) (Target, error) { return targetOf(d), nil })
 		},
-		"older release": func(d Disk) error {
-			op, err := store.PutOp(store.TargetKeys+d.Path, targetOf(d))
-			must(t, err)
-			_, err = kv.Commit(ctx, nil, op)
-			return err
-		},
 	}
 	for _, loser := range []string{"map", "attach"} {
 		for winner, write := range writers {
 			id := NewDiskID()
 			var disks [2]Disk
 			for i := range disks {
-				disks[i] = Disk{VolumeID: v.ID, Path: store.NewID(), Wanted: id, Versioned: winner != "older release"}
+				disks[i] = Disk{VolumeID: v.ID, Path: store.NewID(), Wanted: id}
 				_, err := db.CreateTarget(ctx, disks[i].Path)
 				must(t, err)
 			}

@@ -175,7 +175,7 @@ func (c *Catalog) Map(ctx context.Context, name string, disk Disk, number int) (
 			return false, err
 		}
 		guards := []clientv3.Cmp{
-			r.Unchanged(), disk.identityGuard(revision), store.Present(store.VolumeKeys + volumeID),
+			r.Unchanged(), identityGuard(revision), store.Present(store.VolumeKeys + volumeID),
 		}
 		return c.kv.Commit(ctx, guards, op, lunVersionOp())
 	})

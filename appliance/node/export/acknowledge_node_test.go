@@ -27,37 +27,27 @@ type databaseNode struct {
 // sessionLink implements otherNodes as clusterNodes does, with faults.
 type sessionLink struct {
 	*fakeCluster
-	session   *elections.Session
-	seesOlder atomic.Bool // a member lacks the feature
-	cutOff    atomic.Bool
-	timesOut  atomic.Bool                 // the next acknowledgement
-	late      atomic.Pointer[lateRequest] // the acknowledgement that has timed out
-	writes    atomic.Int32
-}
-
-type lateRequest struct {
-	acks   []elections.Acknowledgement
-	retain bool
+	session  *elections.Session
+	cutOff   atomic.Bool
+	timesOut atomic.Bool                                 // the next acknowledgement
+	late     atomic.Pointer[[]elections.Acknowledgement] // the acknowledgement that has timed out
+	writes   atomic.Int32
 }
 
 func (l *sessionLink) incarnation() sessionIncarnation {
 	return sessionIncarnation{l.session, l.session.Incarnation()}
 }
 
-func (l *sessionLink) upgraded(context.Context) bool { return !l.seesOlder.Load() }
-
 func (l *sessionLink) bind(ctx context.Context) (elections.AckLease, error) {
-	return l.session.BindAcknowledgements(ctx, l.upgraded(ctx))
+	return l.session.BindAcknowledgements(ctx)
 }
-
-func (l *sessionLink) discardDormant(ctx context.Context) error { return l.session.DiscardDormant(ctx) }
 
 func (l *sessionLink) acknowledge(ctx context.Context, acks ...elections.Acknowledgement) (elections.AckLease, error) {
 	if l.cutOff.Load() {
 		return 0, elections.ErrSessionLost
 	}
 	if l.timesOut.Swap(false) {
-		l.late.Store(&lateRequest{acks, l.upgraded(ctx)})
+		l.late.Store(&acks)
 		return 0, store.ErrUnavailable
 	}
 	l.writes.Add(1)

@@ -19,10 +19,10 @@ const (
 
 // TestAcknowledgementSimulation runs stores and sessions on a real database, in steps that a seed chooses. Units are
 // announced, served and withdrawn; records arrive late; sessions are lost; acknowledgements commit after their
-// timeout; and the nodes disagree on whether an older node is a member.
+// timeout; and the long lease of a lost node expires.
 //
-// After each step, every node that serves I/O must be awaited, by this release and by release 0.7, and must have
-// acknowledged nothing that it has not applied. In the end no node may be awaited without need.
+// After each step, every node that serves I/O must be awaited, and must have acknowledged
+// nothing that it has not applied. In the end no node may be awaited without need.
 func TestAcknowledgementSimulation(t *testing.T) {
 	database := etcdtest.Start(t)
 	for i, seed := range seeds.List(t, 12) {
@@ -74,7 +74,7 @@ func (w *ackWorld) step() {
 	ctx := w.t.Context()
 	n := w.nodes[w.random.IntN(simNodes)]
 	unit := w.random.IntN(simUnits)
-	actions := strings.Fields("open open close change change deliver announce lose resume resume upgrade timeout")
+	actions := strings.Fields("open open close change change deliver announce lose resume resume maintain expire timeout")
 	action := actions[w.random.IntN(len(actions))]
 	w.history = append(w.history, fmt.Sprint(n.kv.Node, " ", action, " ", unit))
 	switch action {
@@ -105,9 +105,11 @@ func (w *ackWorld) step() {
 		w.lose(n)
 	case "resume":
 		w.resume(n)
-	case "upgrade": // or the reverse
+	case "expire":
+		w.lose(n)
+		etcdtest.ExpireKey(w.t, n.kv.Etcd, store.AckOwnerKeys+n.kv.Node)
+	case "maintain":
 		n.link.cutOff.Store(false)
-		n.link.seesOlder.Store(unit == 0)
 		must(w.t, n.maintain(ctx))
 	}
 	n.awaitPublished()
@@ -117,9 +119,7 @@ func (w *ackWorld) step() {
 // lose ends a node's incarnation. An acknowledgement that has timed out commits at the last moment.
 func (w *ackWorld) lose(n *ackNode) {
 	if late := n.link.late.Swap(nil); late != nil {
-		_, err := n.link.session.BindAcknowledgements(w.t.Context(), late.retain)
-		must(w.t, err)
-		_, err = n.link.session.AckReservations(w.t.Context(), late.acks...)
+		_, err := n.link.session.AckReservations(w.t.Context(), *late...)
 		must(w.t, err)
 	}
 	n.link.cutOff.Store(true)
@@ -134,23 +134,16 @@ func (w *ackWorld) resume(n *ackNode) {
 	n.resumed = true
 }
 
-// awaited returns the acknowledgements by node, as this release and release 0.7 see them.
-func (w *ackWorld) awaited(unit int) (current, older map[string]int64) {
+// awaited returns the acknowledgements that count, by node.
+func (w *ackWorld) awaited(unit int) map[string]int64 {
 	current, err := w.nodes[0].client.Acknowledged(w.t.Context(), w.naa(unit), false)
 	must(w.t, err)
-	prefix := store.ServingKeys + w.naa(unit) + "/"
-	keys, _, err := store.List[int64](w.t.Context(), w.nodes[0].kv, prefix)
-	must(w.t, err)
-	older = map[string]int64{}
-	for _, r := range keys {
-		older[strings.TrimPrefix(r.Key, prefix)] = r.Value
-	}
-	return current, older
+	return current
 }
 
 func (w *ackWorld) checkSafety() {
 	for unit := range simUnits {
-		current, older := w.awaited(unit)
+		current := w.awaited(unit)
 		reached := w.newest[unit]
 		for _, revision := range current {
 			reached = min(reached, revision)
@@ -163,15 +156,14 @@ func (w *ackWorld) checkSafety() {
 			if n.units[unit] == nil || !n.resumed && !n.fresh[unit] {
 				continue
 			}
-			_, byOlder := older[name]
-			w.require(awaited && byOlder, "%s serves unit %d, and is not awaited", name, unit)
-			promised := max(current[name], older[name], w.completed[unit])
+			w.require(awaited, "%s serves unit %d, and is not awaited", name, unit)
+			promised := max(current[name], w.completed[unit])
 			w.require(n.isApplied(w.naa(unit), promised), "%s serves unit %d with an old record", name, unit)
 		}
 	}
 }
 
-// checkLiveness lets all nodes catch up. Then an older node appears while one node is lost.
+// checkLiveness lets all nodes catch up. Then none may be awaited.
 func (w *ackWorld) checkLiveness() {
 	for _, n := range w.nodes {
 		w.resume(n)
@@ -181,19 +173,9 @@ func (w *ackWorld) checkLiveness() {
 		n.awaitPublished()
 	}
 	for unit := range simUnits {
-		current, _ := w.awaited(unit)
+		current := w.awaited(unit)
 		for name, revision := range current {
 			w.require(revision >= w.newest[unit], "unit %d waits for %s forever", unit, name)
 		}
-	}
-	w.lose(w.nodes[0])
-	w.nodes[1].link.seesOlder.Store(true)
-	must(w.t, w.nodes[1].maintain(w.t.Context()))
-	w.nodes[1].awaitPublished()
-	w.checkSafety()
-	w.nodes[1].loseSession()
-	for unit := range simUnits {
-		_, older := w.awaited(unit)
-		w.require(len(older) == 0, "an older node waits for lost nodes: %v", older)
 	}
 }

@@ -20,8 +20,7 @@ import (
 	"lunar/iscsi"
 )
 
-// attachedPrefix begins the names of the targets that AttachImage makes. Only the name marks them,
-// since a node of an older release drops unknown fields of a record.
+// attachedPrefix begins the names of the targets that AttachImage makes. Only the name marks them.
 const attachedPrefix = store.AttachedPrefix
 
 const (
@@ -175,7 +174,6 @@ func (svc *Service) recordHost(ctx context.Context, v *volumes.Volume, path stri
 	if disk.Stored, err = (diskIDStore{svc}).load(ctx, v.Name(), disk.Path); err != nil {
 		return t, false, err
 	}
-	disk.Versioned = svc.versioned(ctx)
 	t, err = svc.db.Attach(ctx, name, disk, func(t *records.Target) error {
 		if len(t.LUNs) == 0 && svc.attachedCount() >= maxAttached {
 			return api.Errorf(api.Full, "hosts are attached to %d images, which is the limit", maxAttached)
@@ -187,7 +185,7 @@ func (svc *Service) recordHost(ctx context.Context, v *volumes.Volume, path stri
 			return err
 		}
 		if len(t.LUNs) == 0 {
-			t.Nodes = svc.nodesOfNewAttachment(ctx, v.ID, name)
+			t.Nodes = svc.nodesOfNewAttachment(v.ID, name)
 		}
 		added = !slices.Contains(t.Allow, r.Initiator)
 		t.AddHost(r.Initiator, host)
@@ -244,7 +242,6 @@ func (svc *Service) DetachImage(ctx context.Context, volume, path string, r api.
 	if err != nil {
 		return err
 	}
-	remaining := &iscsi.Policy{Initiators: []string{}}
 	removed, err := svc.db.Detach(ctx, name, func(t *records.Target) error {
 		if err := checkOnlyLUN(t, v, path); err != nil {
 			return err
@@ -253,8 +250,8 @@ func (svc *Service) DetachImage(ctx context.Context, volume, path string, r api.
 		if t.Restricted = true; initiator == api.AllInitiators {
 			t.Allow = nil
 		}
-		if remaining = allowList(t); r.IfIdle {
-			return svc.checkIdle(ctx, name, volume+"/"+path, remaining)
+		if r.IfIdle {
+			return svc.checkIdle(ctx, name, volume+"/"+path, allowList(t))
 		}
 		return nil
 	})
@@ -266,7 +263,7 @@ func (svc *Service) DetachImage(ctx context.Context, volume, path string, r api.
 			Text: fmt.Sprintf("image %s/%s was detached from %s", volume, path, initiator)})
 	}
 	// Also if nothing was removed: an earlier call may have ended before this point.
-	if err := errors.Join(svc.syncTarget(ctx, name), svc.confirmDetach(ctx, name, remaining)); err != nil {
+	if err := errors.Join(svc.syncTarget(ctx, name), svc.confirmDetach(ctx, name)); err != nil {
 		return api.Errorf(api.Unavailable, "image %s/%s may still have sessions of %s: %v", volume, path, initiator, err).
 			WithHint("try again")
 	}

@@ -3,7 +3,6 @@ package export
 import (
 	"context"
 	"errors"
-	"fmt"
 	"net/http"
 	"slices"
 	"time"
@@ -62,34 +61,27 @@ func (svc *Service) syncTarget(ctx context.Context, name string) error {
 	return errors.Join(err, svc.table.Apply(ctx, stored), svc.table.dropForbidden(ctx, name))
 }
 
-// confirmDetach fails unless the other nodes have ended the sessions that remaining does not admit.
-func (svc *Service) confirmDetach(ctx context.Context, name string, remaining *iscsi.Policy) error {
-	var older []records.Member
+// confirmDetach fails unless the other nodes have ended the sessions that the target no longer admits.
+func (svc *Service) confirmDetach(ctx context.Context, name string) error {
 	for _, reply := range svc.syncPeers(ctx, name) {
-		if errors.Is(reply.Err, peers.ErrUnknownCall) {
-			older = append(older, reply.Peer)
-		} else if reply.Err != nil {
+		if reply.Err != nil {
 			return reply.Err
 		}
 	}
-	sessions, err := svc.sessionsOn(ctx, older)
-	if s := firstForbidden(sessions, name, remaining); s != nil {
-		return fmt.Errorf("node %s runs an older release, which ends sessions only when the last host is detached",
-			s.Node)
-	}
-	return err
+	return nil
 }
 
 // checkIdle refuses a detach that would end a session on any node.
 func (svc *Service) checkIdle(ctx context.Context, name, image string, remaining *iscsi.Policy) error {
-	sessions, err := svc.sessionsOn(ctx, svc.peers.Present())
+	sessions, err := svc.peerSessions(ctx)
 	if s := firstForbidden(append(sessions, svc.sessions.Local()...), name, remaining); s != nil {
 		return api.Errorf(api.Busy, "image %s is in use by %s at %s", image, s.Initiator, host(s.Remote))
 	}
 	return err
 }
 
-func (svc *Service) sessionsOn(ctx context.Context, nodes []records.Member) (all []api.Session, err error) {
+func (svc *Service) peerSessions(ctx context.Context) (all []api.Session, err error) {
+	nodes := svc.peers.Present()
 	for _, reply := range peers.CallAll[[]api.Session](ctx, svc.peers, nodes, syncLimit, http.MethodGet, pathSessions, nil) {
 		if all = append(all, reply.Value...); reply.Err != nil {
 			err = api.Errorf(api.Unavailable, "the sessions of a node cannot be listed: %v", reply.Err).

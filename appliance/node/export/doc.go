@@ -10,7 +10,7 @@
 //   - reservations.go: persistent reservations, shared by all nodes
 //   - acknowledge.go, other_nodes.go: how far this node has followed a record, and the wait for the others
 //   - announce.go, renew.go: the acknowledgements of many units, at startup and after a lost session
-//   - record_space.go, record_rate.go, record_form.go: the size, rate and form of these records
+//   - record_space.go, record_rate.go: the size and rate of these records
 //   - resets.go: resets and CLEAR TASK SET, which reach all nodes in the record of the reservations
 //   - temporary.go: the read-only target of a mapped backup
 //   - move.go: a unit whose image moves to another volume

@@ -23,9 +23,6 @@ func NewHostService(svc *Service) HostService { return HostService{svc} }
 
 // CreateHost implements server.HostAccess.
 func (h HostService) CreateHost(ctx context.Context, r api.CreateHost) error {
-	if err := h.svc.peers.Require(ctx, api.FeatureHostGroups); err != nil {
-		return err
-	}
 	event := hostEvent(records.KindHost, r.Name, "create", "defined with "+describeMembers(r.Initiators))
 	return h.change(ctx, event, func(x *records.HostChange) error {
 		return createEntry(x, records.KindHost, r.Name, r.Initiators, r.Adopt)
@@ -34,9 +31,6 @@ func (h HostService) CreateHost(ctx context.Context, r api.CreateHost) error {
 
 // CreateHostGroup implements server.HostAccess.
 func (h HostService) CreateHostGroup(ctx context.Context, r api.CreateHostGroup) error {
-	if err := h.svc.peers.Require(ctx, api.FeatureHostGroups); err != nil {
-		return err
-	}
 	members := slices.Clone(r.Hosts)
 	for _, n := range r.NewHosts {
 		members = append(members, n.Name)
@@ -164,7 +158,7 @@ func (h HostService) mapDisk(
 		if stored := x.Target(e.Target); stored.Revision != 0 {
 			if !stored.Value.Restricted || !slices.Equal(stored.Value.Allow, x.Initiators(e)) ||
 				!reflect.DeepEqual(stored.Value.CHAP, e.CHAP) {
-				return api.Errorf(api.Busy, "a node of an older release has changed the access rules of %s", e.Target).
+				return api.Errorf(api.Busy, "the access rules of %s differ from those of %s", e.Target, e).
 					WithHint("see `lunarctl target show`; then set the members or CHAP of %s, which replaces them", e)
 			}
 			return x.WriteTarget(e, false)
@@ -210,14 +204,11 @@ func (h HostService) change(ctx context.Context, event records.Event, edit func(
 	h.svc.events.Record(ctx, event)
 	for i := range written {
 		t := &written[i]
-		err = errors.Join(err, h.svc.syncTarget(ctx, t.Name), h.svc.confirmDetach(ctx, t.Name, allowList(t)))
-	}
-	if err == nil && h.svc.peers.Require(ctx, api.FeatureHostGroups) != nil {
-		err = h.checkAllAdmitted(ctx, written) // a node that was rolled back refuses logins, but ends no session
+		err = errors.Join(err, h.svc.syncTarget(ctx, t.Name), h.svc.confirmDetach(ctx, t.Name))
 	}
 	if err != nil {
 		return api.Errorf(api.Unavailable, "the change is saved, but not yet in force on every node: %v", err).
-			WithHint("check `lunarctl session list`; a node of an older release does not end sessions")
+			WithHint("check `lunarctl session list`")
 	}
 	return nil
 }

@@ -11,7 +11,6 @@ var acknowledgementMutants = []mutants.Mutant{
 	mutants.New("a new lease repeats no acknowledgement", "renew.go", "id != current", "$0 && (id == 0 || !BROKEN)"),
 	mutants.New("a late acknowledgement is forgotten", "renew.go", "s.storedUnder[naa] = 0", "if !BROKEN { $0 }"),
 	mutants.New("missed records are not applied", "renew.go", "len(missed) == 0", "$0 || BROKEN"),
-	mutants.New("dormant acknowledgements block older nodes", "renew.go", "!s.allUpgraded.Load()", "$0 && !BROKEN"),
 	mutants.New("an announcement outlives its incarnation", "announce.go", "a.publishedIn == now", "($0 || BROKEN)"),
 	mutants.New("an announced unit delays changes", "announce.go", "a.revision < revision", "$0 && !BROKEN"),
 	mutants.New("a failed withdrawal is forgotten", "acknowledge.go",

@@ -3,11 +3,8 @@ package export
 import (
 	"context"
 	"errors"
-	"slices"
 
-	"lunar/appliance/api"
 	"lunar/appliance/cluster/elections"
-	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/lease"
 	"lunar/datapath/volume"
 )
@@ -19,15 +16,10 @@ type otherNodes interface {
 	inContact() bool
 	// incarnation has the number 0 while there is no session.
 	incarnation() sessionIncarnation
-	// upgraded reports whether all members have api.FeatureLargeReservations.
-	upgraded(ctx context.Context) bool
-	// olderPresent reports whether a node without that feature has a session.
-	olderPresent() bool
 	// count returns the number of members that serve units, including this node.
 	count() int
 	// bind returns the lease of the acknowledgements that count, and that need not be repeated.
 	bind(ctx context.Context) (elections.AckLease, error)
-	discardDormant(ctx context.Context) error
 	acknowledge(ctx context.Context, acks ...elections.Acknowledgement) (elections.AckLease, error)
 	leave(ctx context.Context, naa string) error
 	// awaitApplied waits until the record is in force on the nodes that have a session.
@@ -48,7 +40,6 @@ type sessionIncarnation struct {
 // tell or to wait for.
 type clusterNodes struct {
 	membership *lease.Manager
-	require    func(ctx context.Context, feature string) error
 }
 
 // ifShared calls do if this node is in a cluster.
@@ -78,18 +69,6 @@ func (c clusterNodes) incarnation() (now sessionIncarnation) {
 	return now
 }
 
-func (c clusterNodes) upgraded(ctx context.Context) bool {
-	return c.ifShared(func(*lease.Membership) error { return c.require(ctx, api.FeatureLargeReservations) }) == nil
-}
-
-func (c clusterNodes) olderPresent() bool {
-	m := c.membership.Current()
-	return m != nil && slices.ContainsFunc(m.Others(), func(member records.Member) bool {
-		session, present := m.View().Nodes[member.Name]
-		return present && !slices.Contains(session.Features, api.FeatureLargeReservations)
-	})
-}
-
 func (c clusterNodes) count() int {
 	if m := c.membership.Current(); m != nil {
 		return 1 + len(m.Others())
@@ -99,14 +78,10 @@ func (c clusterNodes) count() int {
 
 func (c clusterNodes) bind(ctx context.Context) (id elections.AckLease, err error) {
 	err = c.ifShared(func(m *lease.Membership) (err error) {
-		id, err = m.Session.BindAcknowledgements(ctx, c.upgraded(ctx))
+		id, err = m.Session.BindAcknowledgements(ctx)
 		return err
 	})
 	return id, err
-}
-
-func (c clusterNodes) discardDormant(ctx context.Context) error {
-	return c.ifShared(func(m *lease.Membership) error { return m.Session.DiscardDormant(ctx) })
 }
 
 func (c clusterNodes) acknowledge(
@@ -132,11 +107,7 @@ func (c clusterNodes) awaitPreemption(ctx context.Context, naa string, revision 
 }
 
 func (c clusterNodes) awaitReset(ctx context.Context, naa string, revision int64) error {
-	if err := c.awaitAbort(ctx, elections.Abort{NAA: naa, Revision: revision, Reset: true}); err != nil {
-		return err
-	}
-	// An older node acknowledges the record, but aborts nothing.
-	return c.require(ctx, api.FeatureClusterResets)
+	return c.awaitAbort(ctx, elections.Abort{NAA: naa, Revision: revision, Reset: true})
 }
 
 func (c clusterNodes) awaitAbort(ctx context.Context, a elections.Abort) error {

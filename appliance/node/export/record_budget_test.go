@@ -19,7 +19,7 @@ import (
 )
 
 // largestRecord is a full record in which each of 4,096 registrations has then got its own key and a unit attention.
-const largestRecord = maxCompactRecord + 4096*11
+const largestRecord = maxRecordSize + 4096*11
 
 // measureAcknowledgement returns the bytes that etcd uses for an acknowledgement of a node with the longest name.
 func measureAcknowledgement(t *testing.T) int {

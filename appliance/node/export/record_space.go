@@ -12,9 +12,8 @@ import (
 // Hosts decide how large the units' records are. These bounds keep them from filling the
 // database, which would stop all elections. The database stores 4 bytes for every 3 bytes counted here.
 const (
-	// A new registration must leave its record within these sizes. Both leave room for any other change.
-	maxCompactRecord = 256 << 10
-	maxPlainRecord   = 600 << 10
+	// A new registration must leave its record within this size, which leaves room for any other change.
+	maxRecordSize = 256 << 10
 	// maxRegistrationSpace is the size of all records up to which new registrations are accepted.
 	maxRegistrationSpace = 40 << 20
 	// maxRecordSpace is the size of all records up to which other changes may enlarge a record. Preemptions and
@@ -34,10 +33,8 @@ type recordSpace struct {
 }
 
 type recordSize struct {
-	revision   int64
-	bytes      int
-	compact    bool
-	expandable bool // it is compact, and not known to be too large for the plain form
+	revision int64
+	bytes    int
 }
 
 // reset forgets all records, since the next watch may follow another database.
@@ -61,7 +58,7 @@ func (sp *recordSpace) note(naa string, saved scsi.Saved) {
 		delete(sp.sizes, naa)
 		return
 	}
-	sp.sizes[naa] = recordSize{saved.Revision, len(saved.Record), saved.IsCompact(), saved.IsCompact()}
+	sp.sizes[naa] = recordSize{saved.Revision, len(saved.Record)}
 }
 
 // fits reports whether a unit's new record keeps the total within limit, or at least does not raise the total.
@@ -70,12 +67,6 @@ func (sp *recordSpace) fits(naa string, record []byte, limit int) bool {
 	defer sp.mu.Unlock()
 	growth := len(record) - sp.sizes[naa].bytes
 	return growth <= 0 || sp.total+growth <= limit
-}
-
-func (sp *recordSpace) isCompact(naa string) bool {
-	sp.mu.Lock()
-	defer sp.mu.Unlock()
-	return sp.sizes[naa].compact
 }
 
 // changeKind selects the bounds and the rate of a change.
@@ -98,16 +89,19 @@ func kindOf(c scsi.RecordChange) changeKind {
 	return otherChange
 }
 
+var _ scsi.CompactStore = (*reservationStore)(nil)
+
+// AllReadCompact implements scsi.CompactStore.
+func (*reservationStore) AllReadCompact() bool { return true }
+
 // admit refuses a record for which there is no room.
 func (s *reservationStore) admit(naa string, record []byte, kind changeKind) error {
-	compact := scsi.Saved{Record: record}.IsCompact()
-	// An older node that serves the unit would go on under the previous record.
-	refused := compact && !s.AllReadCompact() && !s.space.isCompact(naa)
+	refused := false
 	refusal := error(syscall.EAGAIN)
 	full := kind == otherChange && !s.space.fits(naa, record, maxRecordSpace)
 	if kind == registrationChange {
 		refusal = scsi.ErrNoRegistrationSpace
-		refused = refused || len(record) > maxPlainRecord || compact && len(record) > maxCompactRecord
+		refused = len(record) > maxRecordSize
 		full = !s.space.fits(naa, record, maxRegistrationSpace)
 	}
 	if full {

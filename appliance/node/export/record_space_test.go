@@ -51,20 +51,16 @@ func TestLimitsOfReservationRecords(t *testing.T) {
 				t.Fatalf("record %d of %d bytes: %v, want %v", units, len(record), err, want)
 			}
 		}
-		largest := compactRecord(maxCompactRecord)
-		add(largest, true, scsi.ErrNoRegistrationSpace) // an older node could not read it
-		add(largest, false, syscall.EAGAIN)
-		add(make([]byte, maxPlainRecord+1), true, scsi.ErrNoRegistrationSpace)
-		must(t, r.maintain(t.Context()))
-		add(compactRecord(maxCompactRecord+1), true, scsi.ErrNoRegistrationSpace)
-		for range maxRegistrationSpace / maxCompactRecord {
+		largest := compactRecord(maxRecordSize)
+		add(compactRecord(maxRecordSize+1), true, scsi.ErrNoRegistrationSpace)
+		for range maxRegistrationSpace / maxRecordSize {
 			add(largest, true, nil)
 		}
 		add([]byte{1}, true, scsi.ErrNoRegistrationSpace)
 		if c := r.serve(1).register(); c.Status != scsi.CheckCondition || c.Sense[12] != 0x55 || c.Sense[13] != 0x04 {
 			t.Errorf("a registration without room gets %v, % x", c.Status, c.Sense)
 		}
-		for range (maxRecordSpace - maxRegistrationSpace) / maxCompactRecord {
+		for range (maxRecordSpace - maxRegistrationSpace) / maxRecordSize {
 			add(largest, false, nil)
 		}
 		last := fmt.Sprint(units)
@@ -73,7 +69,7 @@ func TestLimitsOfReservationRecords(t *testing.T) {
 		must(t, r.admit("reset", []byte{1}, resetChange))
 		must(t, r.saveAndWait(scsi.RecordChange{Unit: last, Record: largest[:1], After: 1}))
 		add([]byte{1}, false, nil)
-		if got := r.tbl.RefusedReservations(); got != 7 {
+		if got := r.tbl.RefusedReservations(); got != 4 {
 			t.Errorf("%d refusals are counted", got)
 		}
 	})
@@ -114,13 +110,12 @@ func TestFullDatabaseGivesBusy(t *testing.T) {
 func TestFloodOfChangesIsPacedAndDelaysNoFencing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newStoreRig(t)
-		must(t, r.maintain(t.Context()))
-		record := compactRecord(maxCompactRecord)
+		record := compactRecord(maxRecordSize)
 		var written atomic.Int64
 		for range maxPendingSaves - 1 {
 			r.Save(0, "flooded", record, 0, func(_ int64, err error) {
 				if err == nil {
-					written.Add(maxCompactRecord)
+					written.Add(maxRecordSize)
 				} else if !errors.Is(err, syscall.EAGAIN) {
 					t.Error(err)
 				}

@@ -12,11 +12,11 @@ import (
 	"lunar/iscsi/scsi"
 )
 
-// maintenanceInterval is how soon the reservations follow a change of the members' releases.
+// maintenanceInterval is the pause between two rounds of MaintainReservations.
 const maintenanceInterval = 2 * time.Second
 
-// MaintainReservations keeps this node's acknowledgements alive, and keeps them and the records in a form that all
-// members understand, until ctx ends.
+// MaintainReservations keeps this node's acknowledgements alive, and frees the space of unused records when it
+// runs out, until ctx ends.
 func (tbl *Table) MaintainReservations(ctx context.Context) {
 	for {
 		if err := tbl.reservations.maintain(ctx); err != nil {
@@ -31,20 +31,13 @@ func (tbl *Table) MaintainReservations(ctx context.Context) {
 func (s *reservationStore) maintain(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, operation.DatabaseTimeout)
 	defer cancel()
-	s.allUpgraded.Store(s.nodes.upgraded(ctx))
 	try, end := context.WithTimeout(ctx, publishTry) // it holds locks for which renew may wait
 	defer end()
-	errs := []error{s.restoreAcknowledgements(try)}
-	if !s.allUpgraded.Load() {
-		errs = append(errs, s.nodes.discardDormant(ctx))
-	}
+	err := s.restoreAcknowledgements(try)
 	if s.space.sweepDue.Swap(false) {
-		errs = append(errs, s.db.SweepReservations(ctx))
+		err = errors.Join(err, s.db.SweepReservations(ctx))
 	}
-	if s.nodes.olderPresent() {
-		errs = append(errs, s.expandRecords(ctx))
-	}
-	return errors.Join(errs...)
+	return err
 }
 
 // renew applies the records that were saved while this node had no session, and so aborts the commands of the units

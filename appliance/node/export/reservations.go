@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -52,8 +51,7 @@ type reservationStore struct {
 	writes   chan struct{} // has an element for each save that writes
 	resets   chan resetRequest
 
-	allUpgraded atomic.Bool
-	space       recordSpace
+	space recordSpace
 	// Preemptions and resets have their own rates, so that a flood of other changes delays no fencing.
 	changePace, preemptionPace, resetPace recordPacer
 

@@ -93,9 +93,6 @@ func (c *fakeCluster) leave(_ context.Context, naa string) error {
 
 func (c *fakeCluster) bind(context.Context) (elections.AckLease, error) { return c.lease, nil }
 
-func (*fakeCluster) upgraded(context.Context) bool                     { return true }
-func (*fakeCluster) discardDormant(context.Context) error              { return nil }
-func (*fakeCluster) olderPresent() bool                                { return false }
 func (*fakeCluster) count() int                                        { return 1 }
 func (*fakeCluster) inContact() bool                                   { return true }
 func (*fakeCluster) incarnation() sessionIncarnation                   { return sessionIncarnation{} }

@@ -287,20 +287,12 @@ func (svc *Service) Map(ctx context.Context, name string, r api.Map) (api.LUN, e
 	if none := (records.DiskID{}); stored == none && wanted == none {
 		stored = diskIDStore{svc}.storeFirst(ctx, volume, path)
 	}
-	disk := records.Disk{
-		VolumeID: v.ID, Path: path, Stored: stored, Wanted: wanted, Versioned: svc.versioned(ctx), Listed: true,
-	}
+	disk := records.Disk{VolumeID: v.ID, Path: path, Stored: stored, Wanted: wanted, Listed: true}
 	record, err := svc.db.Map(ctx, t.name, disk, number)
 	if err != nil {
 		return api.LUN{}, mapRefusal(err, t.name, r.Image, number)
 	}
 	return svc.mapNew(ctx, t, record)
-}
-
-// versioned returns records.Disk.Versioned. It is false while a node is absent, since that node may be
-// starting with an older release.
-func (svc *Service) versioned(ctx context.Context) bool {
-	return len(svc.peers.Present()) == len(svc.peers.All()) && svc.peers.Require(ctx, api.FeatureTargetNodes) == nil
 }
 
 // mapRefusal explains why the database has refused a LUN.

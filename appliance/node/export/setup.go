@@ -11,8 +11,7 @@ import (
 	"lunar/appliance/node/operation"
 )
 
-// errNoSecret is why a target is closed that was restored without a secret. A node of an older release
-// closes it too, since it cannot unseal nothing.
+// errNoSecret is why a target is closed that was restored without a secret.
 var errNoSecret = errors.New("it was restored without its CHAP secret; " +
 	"set that with `lunarctl target chap IQN --user USER`")
 

@@ -35,8 +35,6 @@ type TableDeps struct {
 	Volumes    *volumes.Table
 	// SinglePathHold is how long the I/O of hosts without multipath waits while this node cannot serve a volume.
 	SinglePathHold time.Duration
-	// Require fails unless every other node that has ever had a session has the feature.
-	Require func(ctx context.Context, feature string) error
 	// RefreshSiteRules calls SetSiteRules with what the database has now. It may be nil.
 	RefreshSiteRules func(ctx context.Context) error
 }
@@ -94,7 +92,7 @@ func NewTable(d TableDeps) *Table {
 		applied:      map[*records.Target]bool{},
 	}
 	tbl.Gate = newAccessGate(d.Front, tbl.directory)
-	tbl.reservations = newReservationStore(tbl, d.DB, clusterNodes{d.Membership, d.Require})
+	tbl.reservations = newReservationStore(tbl, d.DB, clusterNodes{d.Membership})
 	return tbl
 }
 

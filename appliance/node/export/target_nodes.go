@@ -33,11 +33,6 @@ func (svc *Service) SetTargetNodes(ctx context.Context, name string, r api.Targe
 	case r.Count > 0:
 		what = fmt.Sprintf("it is offered on %d of the nodes", r.Count)
 	}
-	if r.Count > 0 || len(named) > 0 {
-		if err := svc.peers.Require(ctx, api.FeatureTargetNodes); err != nil {
-			return err
-		}
-	}
 	return svc.changeAccess(ctx, name, "target.nodes", what, func(t *records.Target) error {
 		if r.Count > 0 {
 			t.Nodes = subsetOf(t.Name, members, t.Nodes, r.Count)
@@ -50,10 +45,9 @@ func (svc *Service) SetTargetNodes(ctx context.Context, name string, r api.Targe
 
 // nodesOfNewAttachment returns the nodes for the new target of an attached image, or nil for all nodes. It prefers
 // the nodes that reach the volume's disk.
-func (svc *Service) nodesOfNewAttachment(ctx context.Context, volumeID, target string) []string {
+func (svc *Service) nodesOfNewAttachment(volumeID, target string) []string {
 	members := svc.table.memberNames()
-	wanted := svc.attachmentNodes > 0 && len(members) > svc.attachmentNodes
-	if wanted && svc.peers.Require(ctx, api.FeatureTargetNodes) == nil {
+	if svc.attachmentNodes > 0 && len(members) > svc.attachmentNodes {
 		var direct []string
 		if m := svc.table.membership.Current(); m != nil {
 			view := m.View()

@@ -34,9 +34,6 @@ func (mgr *Manager) defragmentPolicy(
 		policy.Pause = "it is turned off"
 	case ctx.Err() != nil:
 		policy.Pause = "the volume is moving to another node"
-	case mgr.require(ctx, api.FeatureAutoDefragment) != nil: // it cannot be turned off yet
-		policy.Pause = "a node lacks the feature " + api.FeatureAutoDefragment
-		policy.Postpone = true
 	case v.Record().DamageFound || att.FileSystemAlarm.Load() != nil:
 		policy.Pause = "the file system is damaged: run `lunarctl volume repair " + v.Name() + "`"
 	case len(mgr.holds.Of(v.ID)) > 0:

@@ -18,7 +18,7 @@ type FenceRequest struct {
 	Number      uint16        `json:"number"`
 	Incarnation uint64        `json:"incarnation"`
 	Spent       time.Duration `json:"spent"` // see SpentTTL
-	// Volumes limits the request to these IDs, unless it is empty. Older nodes ignore the limit.
+	// Volumes limits the request to these IDs, unless it is empty.
 	Volumes []string `json:"volumes,omitempty"`
 }
 

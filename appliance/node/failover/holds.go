@@ -145,7 +145,7 @@ func (mgr *Manager) applyHolds(m *lease.Membership, v *elections.View) {
 	}
 }
 
-// ApplyHolds redirects the volume's I/O and suspends changes as holds require. It does not block:
+// ApplyHolds redirects the volume's I/O as holds require. It does not block:
 // the coordinator recalls layouts in the background.
 func (pt *Participant) ApplyHolds(holds map[string]elections.VolumeHold) {
 	reason := volumes.RedirectReason(holds)
@@ -159,7 +159,6 @@ func (pt *Participant) ApplyHolds(holds map[string]elections.VolumeHold) {
 	if !own.isServing() || own.tasksStopped {
 		return
 	}
-	own.coord.Suspend(volumes.SuspensionOf(holds))
 	own.wantWithheld = reason != 0
 	if (own.grantsUnknown || own.wantWithheld != own.withheld) && !own.regranting {
 		own.regranting = true

@@ -45,8 +45,6 @@ type Deps struct {
 	Holds          *volumes.Holds
 	Attacher       *volumes.Attacher
 	Exports        Exports
-	Require        func(ctx context.Context, feature string) error // of all other nodes
-
 }
 
 // Manager brings volumes online and offline, and runs a Participant for each that is online.
@@ -68,7 +66,6 @@ type Manager struct {
 	holds          *volumes.Holds
 	attacher       *volumes.Attacher
 	exports        Exports
-	require        func(ctx context.Context, feature string) error
 
 	links    wire.Pool // to the coordinators on other nodes
 	ownHolds ownHolds
@@ -89,7 +86,6 @@ func NewManager(d Deps) *Manager {
 		sharesKernel: d.SharesKernel, rebalanceAfter: d.RebalanceAfter, events: d.Events,
 		membership: d.Membership, volumes: d.Volumes, holds: d.Holds, attacher: d.Attacher,
 		exports: d.Exports, bootGrace: d.BootGrace,
-		require:      d.Require,
 		ends:         newEndQueue(),
 		followed:     followedVolumes{wake: make(chan struct{}, 1)},
 		participants: map[*volumes.Volume]*Participant{},

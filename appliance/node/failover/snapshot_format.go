@@ -19,7 +19,7 @@ const chainRecordLimit = 2 * time.Second
 func (mgr *Manager) useCopyBeforeWrite(ctx context.Context, v *volumes.Volume) bool {
 	wanted := func(r *records.Volume) bool { return r.NewSnapshotFormat() == records.FormatCopyBeforeWrite }
 	record := v.Record()
-	if !wanted(&record) || v.UnmountExpected() || mgr.require(ctx, api.FeatureCopyBeforeWrite) != nil {
+	if !wanted(&record) || v.UnmountExpected() {
 		return false
 	}
 	if record.HasChains {

@@ -13,11 +13,6 @@ import (
 	"lunar/datapath/protocol"
 )
 
-// snapshotsInheritable reports whether whoever coordinates v next would finish its snapshots. It only reads memory.
-func (mgr *Manager) snapshotsInheritable(ctx context.Context, v *volumes.Volume) bool {
-	return !v.UnmountExpected() && mgr.require(ctx, api.FeatureInstantSnapshots) == nil
-}
-
 // reportDiscarded tells the user of the snapshots that a new coordinator has not inherited.
 func (mgr *Manager) reportDiscarded(ctx context.Context, v *volumes.Volume, c *coordinator.Coordinator) {
 	for _, name := range c.DiscardedSnapshots() {

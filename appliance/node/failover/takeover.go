@@ -162,7 +162,7 @@ func (pt *Participant) mount(ctx context.Context, att *volumes.Attachment, t *el
 		Log: pt.log, Members: append(pt.mgr.membership.LayoutHolders(), protocol.NodeID(pt.mgr.name)),
 		Twin: pt.mgr.sharesKernel, SharedKernel: pt.mgr.sharesKernel, Engine: pt.mgr.engine,
 		Withheld: own.withheld, AllocationUnit: pt.v.AllocationUnit, ChangedUnmounted: record.ChangedUnmounted,
-		Inheritable: func() bool { return pt.mgr.snapshotsInheritable(own.ctx, pt.v) },
+		Inheritable: func() bool { return !pt.v.UnmountExpected() },
 		ArrayDown:   att.ArrayDown,
 		Departed:    imageIDs(record.Departed), // a record that is read after the election has them all
 		Arriving:    func() []protocol.ImageID { return imageIDs(pt.v.Record().Arriving) },

@@ -50,8 +50,6 @@ var errorCodes = []struct {
 	{coordinator.ErrExists, api.Exists, ""},
 	{coordinator.ErrNotFound, api.NotFound, ""},
 	{coordinator.ErrInUse, api.Busy, ""},
-	{coordinator.ErrSuspended, api.Busy,
-		"wait for the backup to finish, or end it: lunarctl backup list, lunarctl backup end VOLUME"},
 	{coordinator.ErrPath, api.Invalid, ""},
 	{coordinator.ErrSize, api.Invalid, ""},
 	{coordinator.ErrHoldsData, api.Refused, "`--force` proceeds anyway: that data is lost"},

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/peers"
 	"lunar/internal/clock"
@@ -41,7 +40,7 @@ func (s sharingNodes) even() float64 { return 1 / float64(len(s.names)) }
 
 func (l *Limiter) sharers() sharingNodes {
 	s, first := sharingNodes{names: []string{l.name}}, l.name
-	for _, m := range l.peers.PresentWith(api.FeatureImageLimits) {
+	for _, m := range l.peers.Present() {
 		if s.names = append(s.names, m.Name); m.Name < first {
 			s.keeper, first = &m, m.Name
 		}

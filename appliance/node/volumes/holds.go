@@ -3,7 +3,6 @@ package volumes
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -11,26 +10,17 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/elections"
 	"lunar/appliance/node/lease"
-	"lunar/datapath/coordinator"
 	"lunar/datapath/volume"
-	"lunar/internal/clock"
 )
-
-// HoldsDeps holds the arguments of NewHolds.
-type HoldsDeps struct {
-	Membership *lease.Manager
-	Volumes    *Table
-}
 
 // Holds reports which backups and repairs, on any node, hold a volume in the last known view.
 type Holds struct {
 	membership *lease.Manager
-	volumes    *Table
 }
 
 // NewHolds returns a view of the holds.
-func NewHolds(d HoldsDeps) *Holds {
-	return &Holds{membership: d.Membership, volumes: d.Volumes}
+func NewHolds(membership *lease.Manager) *Holds {
+	return &Holds{membership: membership}
 }
 
 // Of returns a volume's holds by name.
@@ -93,21 +83,6 @@ func RedirectReason(holds map[string]elections.VolumeHold) (reason volume.Reason
 	return reason
 }
 
-// SuspensionOf returns the suspension that a backup among holds requires of the coordinator, or
-// nil. Only a backup on a node of an older release requires one.
-func SuspensionOf(holds map[string]elections.VolumeHold) *coordinator.Suspension {
-	h, ok := holds[volume.Backup.String()]
-	if !ok || h.Backup == nil || !h.Backup.Suspends() {
-		return nil
-	}
-	b := h.Backup
-	return &coordinator.Suspension{
-		ID: b.ID, Wait: b.Wait, Until: b.Until, Snapshot: b.Snapshot,
-		Why: fmt.Sprintf("backup %s on node %s since %s, until %s at the latest",
-			b.ID, h.Node, h.Since.Format(time.TimeOnly), b.Until.UTC().Format(time.DateTime)),
-	}
-}
-
 // Backups returns those of a volume's holds that are backups, the oldest first.
 func Backups(holds map[string]elections.VolumeHold) (out []elections.VolumeHold) {
 	for _, h := range holds {
@@ -124,32 +99,4 @@ func Backups(holds map[string]elections.VolumeHold) (out []elections.VolumeHold)
 // CurrentBackups returns a volume's backups as the database has them now, if it answers.
 func (hs *Holds) CurrentBackups(ctx context.Context, volumeID string) []elections.VolumeHold {
 	return Backups(hs.membership.LastView(ctx).Holds[volumeID])
-}
-
-// AwaitBackupEnd waits for a backup that suspends changes, and fails after its Wait. Renames
-// and deletions call it first, so that they do not wait while holding the change lock. The check is
-// advisory: the coordinator enforces the suspension.
-func (hs *Holds) AwaitBackupEnd(ctx context.Context, name string) error {
-	v, err := hs.volumes.ByName(name)
-	if err != nil {
-		return err
-	}
-	return hs.AwaitBackupEndByID(ctx, v.ID)
-}
-
-// AwaitBackupEndByID is like AwaitBackupEnd, but takes the volume's ID.
-func (hs *Holds) AwaitBackupEndByID(ctx context.Context, volumeID string) error {
-	began := time.Now()
-	for {
-		s := SuspensionOf(hs.Of(volumeID))
-		if s == nil || !time.Now().Before(s.Until) {
-			return nil
-		}
-		if time.Since(began) >= s.Wait {
-			return s.Refuse()
-		}
-		if err := clock.Sleep(ctx, lease.ViewPoll); err != nil {
-			return fmt.Errorf("%w: %s: %w", coordinator.ErrSuspended, s.Why, err)
-		}
-	}
 }

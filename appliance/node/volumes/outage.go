@@ -51,7 +51,6 @@ type outageFacts struct {
 	stopping        bool // the daemon stops, or the volume goes offline
 	exiting         bool // the daemon stops
 	coordinates     bool // this node's calls go to a coordinator on this node
-	shortLeaseWait  bool // a node could fence this one by lease without waiting for its multipath queue
 }
 
 // outageVerdict is what a node does about the facts.
@@ -134,7 +133,7 @@ func (t *outageTracker) step(now time.Duration, f outageFacts) outageVerdict {
 	}
 	t.drained = t.reached.holds && (t.drained || f.drained)
 	behind := t.paused && !t.drained && t.reached.lasted(t.timing.drainGrace)
-	v.stopQueue = t.gaveUp || behind || f.stopping || f.shortLeaseWait
+	v.stopQueue = t.gaveUp || behind || f.stopping
 	if t.paused {
 		t.checkUntil = now + t.timing.recheckPeriod
 	}

@@ -3,12 +3,10 @@ package volumes
 import (
 	"context"
 	"fmt"
-	"slices"
 	"time"
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/elections"
-	"lunar/appliance/cluster/records"
 	"lunar/datapath/device"
 	"lunar/datapath/volume"
 	"lunar/internal/clock"
@@ -44,22 +42,17 @@ func (w *deviceWatcher) newOutageWatcher() *outageWatcher {
 
 // outageInputs is all that the verdict depends on while no node has lost the disk.
 type outageInputs struct {
-	disk                           volume.DiskState
-	view                           *elections.View // nil without a membership
-	members                        *records.Member // identifies the list, which each change replaces
-	closing, goingOffline, byLease bool
+	disk                  volume.DiskState
+	view                  *elections.View // nil without a membership
+	closing, goingOffline bool
 }
 
 func (w *outageWatcher) inputs() outageInputs {
 	in := outageInputs{
 		disk: w.att.IO.Disk(), closing: w.attacher.shutdown.ClosingIO(), goingOffline: w.att.IO.GoingOffline(),
-		byLease: w.fencer.Load().byLease(),
 	}
 	if m := w.attacher.membership.Current(); m != nil {
 		in.view = m.View()
-		if all := m.Members(); len(all) > 0 {
-			in.members = &all[0]
-		}
 	}
 	return in
 }
@@ -95,7 +88,6 @@ func (w *outageWatcher) step(ctx context.Context) {
 		view := m.View()
 		facts.addCluster(view, w.attacher.name, w.v.ID)
 		facts.othersLost = w.absent.update(at, view, w.attacher.name, w.v.ID, was.arrayDown()) || facts.othersLost
-		facts.shortLeaseWait = w.fencer.Load().byLease() && anyIgnoresQueues(m.Others(), view)
 	}
 	now := w.judge(at, facts)
 	// First, so that no queued write follows one that is resumed. A node without a session must end its I/O.
@@ -138,17 +130,6 @@ func (f *outageFacts) addCluster(view *elections.View, self, volumeID string) {
 		f.othersLost = f.othersLost || name != self && lost
 		f.coordinatorLost = f.coordinatorLost || lost && coordinator != nil && coordinator.Node == name
 	}
-}
-
-// anyIgnoresQueues reports whether one of the members lacks api.FeatureQueueWait. One that is down counts with what it
-// could do last.
-func anyIgnoresQueues(members []records.Member, view *elections.View) bool {
-	return slices.ContainsFunc(members, func(m records.Member) bool {
-		if session, present := view.Nodes[m.Name]; present {
-			m.Features = session.Features
-		}
-		return !slices.Contains(m.Features, api.FeatureQueueWait)
-	})
 }
 
 // awaitIO reports whether the I/O that this node has in flight ends within drainLimit.

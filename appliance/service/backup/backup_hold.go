@@ -55,7 +55,7 @@ func (b *activeBackup) checkOtherHolds(ctx context.Context, name string) error {
 				b.v.Name(), h.Operation, h.Node, h.Since.Format(time.TimeOnly)).
 				WithHint("start the backup when that operation has finished; see lunarctl log --volume %s", b.v.Name())
 		case h.Backup.ID == b.record.ID:
-		case h.Reason == name || h.Backup.Suspends():
+		case h.Reason == name:
 			return snapshot.BackupInProgress(b.v, h)
 		default:
 			others++

@@ -36,9 +36,6 @@ func (svc *Service) RunSweeper(ctx context.Context, v *volumes.Volume, _ *coordi
 func (svc *Service) sweepIfChanged(ctx context.Context, v *volumes.Volume, was sweepState) sweepState {
 	now := sweepState{swept: true}
 	for _, h := range volumes.Backups(svc.holds.Of(v.ID)) {
-		if h.Backup.Suspends() {
-			return sweepState{}
-		}
 		now.running += h.Backup.ID
 	}
 	if now == was {

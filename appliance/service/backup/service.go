@@ -257,7 +257,7 @@ func (svc *Service) describeBackup(ctx context.Context, v *volumes.Volume, h ele
 	}
 	return api.Backup{ID: h.Backup.ID, Volume: v.Name(), Node: h.Node, Snapshot: h.Backup.Snapshot,
 		Since: h.Backup.Since, Redirect: h.Redirect, To: h.Backup.To,
-		Begun: h.Since, Until: h.Backup.Deadline(), WaitNS: int64(h.Backup.Wait), Images: []api.BackupImage{}, Silent: err.Error()}
+		Begun: h.Since, Until: h.Backup.Ends, WaitNS: int64(h.Backup.Wait), Images: []api.BackupImage{}, Silent: err.Error()}
 }
 
 // backupOn requests the description of a backup from the node that serves it.

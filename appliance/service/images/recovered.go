@@ -15,7 +15,6 @@ import (
 	"lunar/appliance/internal/terminal"
 	"lunar/appliance/internal/words"
 	"lunar/appliance/node/export"
-	"lunar/appliance/node/operation"
 	"lunar/appliance/node/volumes"
 	"lunar/appliance/service/problemkind"
 	"lunar/datapath/protocol"
@@ -145,9 +144,6 @@ func (svc *Service) recoverAs(ctx context.Context, volume, path, to string) (api
 
 // putBack moves an image out of lost+found. If to is not its origin, that is also a rename from the origin.
 func (svc *Service) putBack(ctx context.Context, volume, path, origin, to string) error {
-	if err := svc.holds.AwaitBackupEnd(ctx, volume); err != nil {
-		return operation.APIError(err)
-	}
 	end, err := svc.changes.Acquire(ctx)
 	if err != nil {
 		return err

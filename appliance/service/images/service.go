@@ -28,7 +28,6 @@ type Deps struct {
 	Changes *operation.ChangeLock
 	Events  *events.Recorder
 	Volumes *volumes.Table
-	Holds   *volumes.Holds
 	Exports *export.Table
 
 	Settings  *SettingsStore
@@ -43,7 +42,6 @@ type Service struct {
 	changes *operation.ChangeLock
 	events  *events.Recorder
 	volumes *volumes.Table
-	holds   *volumes.Holds
 	exports *export.Table
 
 	settings  *SettingsStore
@@ -57,7 +55,7 @@ type Service struct {
 // NewService returns a Service. It starts no goroutine.
 func NewService(d Deps) *Service {
 	return &Service{
-		jobs: d.Jobs, changes: d.Changes, events: d.Events, volumes: d.Volumes, holds: d.Holds,
+		jobs: d.Jobs, changes: d.Changes, events: d.Events, volumes: d.Volumes,
 		exports: d.Exports, settings: d.Settings, followers: d.Followers, latestMove: d.LatestMove,
 	}
 }
@@ -239,9 +237,6 @@ func (svc *Service) renameImage(ctx context.Context, volume, path, name string) 
 	if filesystem.IsRecovered(path) {
 		return svc.recoverAs(ctx, volume, path, to)
 	}
-	if err := svc.holds.AwaitBackupEnd(ctx, volume); err != nil {
-		return api.Image{}, operation.APIError(err)
-	}
 	end, err := svc.changes.Acquire(ctx)
 	if err != nil {
 		return api.Image{}, err
@@ -286,9 +281,6 @@ func (svc *Service) copyHint(ctx context.Context, volume, path, to string) strin
 
 // DeleteImage implements server.Images.
 func (svc *Service) DeleteImage(ctx context.Context, volume, path string, force bool) error {
-	if err := svc.holds.AwaitBackupEnd(ctx, volume); err != nil {
-		return operation.APIError(err)
-	}
 	end, err := svc.changes.Acquire(ctx)
 	if err != nil {
 		return err

@@ -12,7 +12,6 @@ import (
 	"lunar/appliance/internal/terminal"
 	"lunar/appliance/node/events"
 	"lunar/appliance/node/export"
-	"lunar/appliance/node/operation"
 	"lunar/appliance/node/volumes"
 	"lunar/appliance/service/images"
 	"lunar/datapath/protocol"
@@ -190,9 +189,6 @@ func (svc *Service) Revert(ctx context.Context, volume, path, name string, force
 	if protocol.OwnerOf(name).Hidden {
 		return api.Image{}, api.Errorf(api.Invalid, "snapshot %s is a part of a replica's point", name).
 			WithHint("to access its content: lunarctl replica test NAME --point POINT")
-	}
-	if err := svc.holds.AwaitBackupEnd(ctx, volume); err != nil {
-		return api.Image{}, operation.APIError(err)
 	}
 	// It takes no change lock, which would be held for as long as the image has extents. If the image
 	// is mapped meanwhile, on any node, the coordinator refuses to replace it.

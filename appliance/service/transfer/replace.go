@@ -141,9 +141,6 @@ func (t *imageTransfer) checkNoHost(ctx context.Context) error {
 func (t *imageTransfer) replace(ctx context.Context) error {
 	ctx, cancel := t.v.WithProgressLimit(ctx, replaceLimit, t.replacing.old)
 	defer cancel()
-	if err := t.svc.holds.AwaitBackupEnd(ctx, t.v.Name()); err != nil {
-		return err
-	}
 	// An import has whole sectors, which only a mapped image needs.
 	if size := t.replacing.Size; size != t.request.Size && len(t.svc.exports.Mappings(t.v.ID, t.path)) == 0 {
 		shrink := func(att *volumes.Attachment) error { return att.IO.Resize(ctx, t.workPath, size, true) }

@@ -42,7 +42,6 @@ type Deps struct {
 	Events     *events.Recorder
 	Membership *lease.Manager
 	Volumes    *volumes.Table
-	Holds      *volumes.Holds
 	Exports    *export.Table
 	Targets    *export.Service
 	Sessions   *export.SessionList
@@ -59,7 +58,6 @@ type Service struct {
 	events     *events.Recorder
 	membership *lease.Manager
 	volumes    *volumes.Table
-	holds      *volumes.Holds
 	exports    *export.Table
 	targets    *export.Service
 	sessions   *export.SessionList
@@ -72,7 +70,7 @@ type Service struct {
 func NewService(d Deps) *Service {
 	return &Service{
 		name: d.Node, log: d.Log, jobs: d.Jobs, socket: d.Socket, changes: d.Changes,
-		events: d.Events, membership: d.Membership, volumes: d.Volumes, holds: d.Holds,
+		events: d.Events, membership: d.Membership, volumes: d.Volumes,
 		exports: d.Exports, targets: d.Targets, sessions: d.Sessions, images: d.Images,
 	}
 }
@@ -542,9 +540,6 @@ func (t *imageTransfer) closeImage(ctx context.Context) error {
 
 // rename gives the temporary image its final name. It replaces an existing image atomically.
 func (t *imageTransfer) rename(ctx context.Context) error {
-	if err := t.svc.holds.AwaitBackupEnd(ctx, t.v.Name()); err != nil {
-		return err
-	}
 	end, err := t.svc.changes.Acquire(ctx)
 	if err != nil {
 		return err

@@ -280,9 +280,6 @@ func (t *Tree) changeUnmapped(
 	if images.IsReserved(path) {
 		return errHidden
 	}
-	if err := t.holds.AwaitBackupEndByID(ctx, volume); err != nil {
-		return err
-	}
 	end, err := t.changes.Acquire(ctx)
 	if err != nil {
 		return errors.Join(err, syscall.EBUSY)

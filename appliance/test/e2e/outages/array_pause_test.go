@@ -41,17 +41,6 @@ func TestArrayPauses(t *testing.T) {
 	labtest.Check(t, s.CheckFileSystem(s.ctx))
 }
 
-// TestArrayPauseBesideOlderNode has a node of release 0.7, which does not queue its own hosts' I/O.
-func TestArrayPauseBesideOlderNode(t *testing.T) {
-	const release07 = "612151b"
-	s := openArraySite(t)
-	s.serve(lab.ClusterConfig{FirstBin: labtest.ReleaseDir(s.ctx, t, s.lab, release07)})
-	labtest.Check(t, s.Move(s.ctx, s.Nodes[1]))
-	s.startQEMUWriters(s.Nodes[1:]...)
-	s.survive(s.pause(30))
-	s.finish()
-}
-
 // TestArrayPathLostByOneNode cuts the path of one node, whose hosts must not wait as they do for a paused array.
 func TestArrayPathLostByOneNode(t *testing.T) {
 	const redirectLimit = 5 * time.Second

@@ -77,23 +77,3 @@ func TestNodeSubset(t *testing.T) {
 	labtest.Check(t, n1.Script(ctx, "target offer "+target+" --all"))
 	awaitOffered(t, n2, target, n1, n2, n3)
 }
-
-// A node that goes back to release 0.7 keeps a subset when it changes the target, and the new nodes see its change.
-func TestNodeSubsetBesideRelease(t *testing.T) {
-	skipUnlessLong(t)
-	ctx, l := labtest.Open(t, 5*time.Minute, "iscsi-ls")
-	release := labtest.ReleaseDir(ctx, t, l, "612151b")
-	c, err := l.Cluster(ctx, lab.ClusterConfig{Sparse: true})
-	labtest.Check(t, err)
-	n1, n2, n3 := c.Nodes[0], c.Nodes[1], c.Nodes[2]
-	const target = lab.ClusterTarget
-	labtest.Check(t, n1.Script(ctx, "target create "+target, "target offer "+target+" --nodes n2,n3",
-		"target allow "+target+" "+growthHost+"-other"))
-	labtest.Check(t, n3.Stop())
-	n3.Bin = release
-	labtest.Check(t, n3.Start(ctx))
-	labtest.Check(t, n3.API.Allow(ctx, target, growthHost))
-	awaitOffered(t, n1, target, n2, n3)
-	awaitOffered(t, n3, target, n1, n2, n3)
-	apitest.WantRefusal(t, n1.API.SetTargetNodes(ctx, target, api.TargetNodes{Count: 1}), api.Refused, "target-nodes")
-}
