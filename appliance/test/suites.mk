@@ -1,7 +1,8 @@
 # The parts of suites that are no Go tests, and what suites need. appliance/test/tiers has the suites themselves.
 AGING := $(addprefix aging-,workload holes healed beside first many increment growth)
-.PHONY: $(AGING) aging-counts generated-client chart conformance fence-lio fuzz-targets guest-commands san-paths san-ext4
-.PHONY: kubernetes-programs posix-tests proxmox-checkouts repair-online
+AGING_COUNTS := aging-counts $(addprefix aging-counts-,first many growth)
+.PHONY: $(AGING) $(AGING_COUNTS) generated-client chart conformance fence-lio fuzz-targets guest-commands
+.PHONY: san-paths san-ext4 kubernetes-programs posix-tests proxmox-checkouts repair-online
 
 FUZZTIME ?= 10s
 # The version of github.com/pjd/pjdfstest.
@@ -15,7 +16,8 @@ XFSTESTS ?= 63a29724
 
 $(AGING): AGING_FLAGS = -parts $*
 aging-counts: AGING_FLAGS = -parts workload,healed -counts
-$(AGING) aging-counts: aging-%: bench-program
+$(filter aging-counts-%,$(AGING_COUNTS)): AGING_FLAGS = -parts $(*:counts-%=%) -counts
+$(AGING) $(AGING_COUNTS): aging-%: bench-program
 	@exec appliance/test/bench/network.sh $(LAB)/bench aging -bin $(BIN) $(AGING_FLAGS) \
 		$(if $(SNAPSHOT_FORMAT),-snapshot-format $(SNAPSHOT_FORMAT))
 

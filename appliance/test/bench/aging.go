@@ -83,7 +83,7 @@ func parseAging(args []string) (o agingOptions, err error) {
 	flags.IntVar(&o.images, "images", 100, "`number` of images of the part many")
 	flags.IntVar(&o.rounds, "rounds", 5, "`number` of rounds; reads with a bar get 5 times as many, first writes 3 times")
 	flags.Float64Var(&o.seconds, "seconds", 0.5, "`length` of each run of reads")
-	flags.BoolVar(&o.countsOnly, "counts", false, "omit the timed reads and snapshots of workload, healed and growth")
+	flags.BoolVar(&o.countsOnly, "counts", false, "judge only the counts of workload, healed, first, many and growth")
 	format := flags.String("snapshot-format", "", "`name`: reflink or copy-before-write; otherwise the default")
 	_ = flags.Parse(args) // exits by itself
 	o.format = api.SnapshotFormat(*format)

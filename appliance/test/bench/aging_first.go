@@ -75,6 +75,9 @@ func (r *agingRun) measureBesideQEMU(ctx context.Context) error {
 	if err := base.close(ctx); err != nil {
 		return err
 	}
+	if err := r.countFirstWrites(ctx, base); err != nil || r.countsOnly {
+		return err
+	}
 	writers, samples := append([]string{defaultUnitWriter, smallUnitWriter}, qemuModes...), SampleSet{}
 	rounds := 3 * r.rounds // a burst at depth 1 lasts under a second, so it varies with the disk's flushes
 	for round := range rounds {
@@ -108,6 +111,33 @@ func (r *agingRun) measureBesideQEMU(ctx context.Context) error {
 		r.addFirstWrites(burst.depth, results[Workload{Depth: burst.depth}])
 	}
 	return nil
+}
+
+// firstWriteBars bound what one first write costs the disk. They allow the level of depth 1, where nothing is batched:
+// the unit is read once and written once, and one more request or flush for each write misses a bar.
+var firstWriteBars = struct{ readKiB, writtenKiB, requests, flushes figureBar }{
+	atMost(66), atMost(88), atMost(5.75), atMost(3.5),
+}
+
+// countFirstWrites adds the disk's work for each first write after a snapshot, which decides their rate.
+func (r *agingRun) countFirstWrites(ctx context.Context, base agingImage) error {
+	return withSnapshot(ctx, base, clusterSize, func(url string) error {
+		for _, burst := range firstBursts(base.size) {
+			c, err := lab.CountRequests(func() error { return errorOf(burst.run(ctx, url, base.size)) }, base.node.device)
+			if err != nil {
+				return err
+			}
+			add := func(name string, total int64, bar figureBar) {
+				r.table.add(fmt.Sprintf("first write at depth %d: %s", burst.depth, name),
+					float64(total)/float64(burst.count), bar, "%d for %d writes", total, burst.count)
+			}
+			add("KiB read", c.BytesRead>>10, firstWriteBars.readKiB)
+			add("KiB written", c.BytesWritten>>10, firstWriteBars.writtenKiB)
+			add("disk reads and writes", c.Reads+c.Writes, firstWriteBars.requests)
+			add("flushes", c.Flushes, firstWriteBars.flushes)
+		}
+		return nil
+	})
 }
 
 func (r *agingRun) addFirstWrites(depth int, rates map[string]Sample) {

@@ -50,6 +50,7 @@ type agingNode struct {
 	*lab.Lunard
 	api    *api.Client
 	client string // the program that fills images
+	device string // of the volume; "" in a cluster
 	mount  string // a second mount of the volume; "" in a cluster
 }
 
@@ -68,7 +69,7 @@ func (r *agingRun) startNode(ctx context.Context, room int64) (*agingNode, error
 	if err != nil {
 		return nil, err
 	}
-	n.mount = mount.Path
+	n.device, n.mount = device, mount.Path
 	return n, nil
 }
 

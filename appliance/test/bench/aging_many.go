@@ -18,8 +18,13 @@ const linearSlack = 1.25
 // linearBar bounds the ratio of a cost with many images to that with few.
 func linearBar(few, many int) figureBar { return atMost(linearSlack * float64(many) / float64(few)) }
 
-// manyCosts names what fleetCost holds.
-var manyCosts = [...]string{"opening, ms", "move, ms", "takeover after a kill, ms", "lunard's memory, MiB"}
+// manyCosts names what fleetCost holds. The first manyTimes of them are times, and the others are counts.
+var manyCosts = [...]string{
+	"opening, ms", "move, ms", "takeover after a kill, ms",
+	"lunard's memory, MiB", "lunard's descriptors", "disk reads of a move", "disk reads of a takeover",
+}
+
+const manyTimes = 3
 
 type fleetCost [len(manyCosts)]float64
 
@@ -64,10 +69,14 @@ func (r *agingRun) compareFleets(ctx context.Context, aged, fresh *imageFleet) e
 		}
 	}
 	for i, name := range manyCosts {
+		bar := linearBar(counts[0], r.images)
+		if r.countsOnly && i < manyTimes {
+			bar = noBar
+		}
 		r.table.add(fmt.Sprintf("%s: %d aged ÷ fresh", name, r.images), old[2][i]/young[2][i], noBar,
 			"fresh %.0f, %.0f, %.0f with %v", young[0][i], young[1][i], young[2][i], counts)
 		r.table.add(fmt.Sprintf("%s: %d aged ÷ %d", name, r.images, counts[0]), old[2][i]/old[0][i],
-			linearBar(counts[0], r.images), "aged %.0f, %.0f, %.0f", old[0][i], old[1][i], old[2][i])
+			bar, "aged %.0f, %.0f, %.0f", old[0][i], old[1][i], old[2][i])
 	}
 	return nil
 }
@@ -117,20 +126,39 @@ func (f *imageFleet) costWith(ctx context.Context, count int) (cost fleetCost, e
 	if err := f.dies.AwaitLUN(ctx, last.target); err != nil {
 		return cost, err
 	}
-	move, err := timed(func() error { return errors.Join(f.cluster.Move(ctx, f.dies), f.readAll()) })
+	move, moveReads, err := f.measure(func() error { return errors.Join(f.cluster.Move(ctx, f.dies), f.readAll()) })
 	if err != nil {
 		return cost, fmt.Errorf("move: %w", err)
 	}
-	takeover, err := timed(func() error { f.dies.Kill(); return f.readAll() })
+	takeover, takeoverReads, err := f.measure(func() error { f.dies.Kill(); return f.readAll() })
 	if err != nil {
 		return cost, fmt.Errorf("takeover: %w", err)
 	}
 	memory, err := residentMiB(f.stays.PID())
-	if err = errors.Join(err, f.dies.Start(ctx)); err != nil {
+	if err != nil {
 		return cost, err
 	}
-	cost = fleetCost{milliseconds(f.opening), milliseconds(move), milliseconds(takeover), memory}
+	descriptors, err := os.ReadDir(fmt.Sprintf("/proc/%d/fd", f.stays.PID()))
+	if err != nil {
+		return cost, err
+	}
+	if err := f.dies.Start(ctx); err != nil {
+		return cost, err
+	}
+	cost = fleetCost{
+		milliseconds(f.opening), milliseconds(move), milliseconds(takeover),
+		memory, float64(len(descriptors)), moveReads, takeoverReads,
+	}
 	return cost, f.dies.AwaitLUN(ctx, last.target)
+}
+
+// measure returns the duration of work, and the read requests of both nodes.
+func (f *imageFleet) measure(work func() error) (took time.Duration, reads float64, err error) {
+	c, err := lab.CountRequests(func() (err error) {
+		took, err = timed(work)
+		return err
+	}, f.stays.Path.Path, f.dies.Path.Path)
+	return took, float64(c.Reads), err
 }
 
 func (f *imageFleet) add(ctx context.Context, im agingImage) error {

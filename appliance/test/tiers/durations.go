@@ -6,6 +6,7 @@ package tiers
 var longMinutes = map[string]int{
 	"aging-workload": 4, "aging-holes": 3, "aging-healed": 4, "aging-beside": 25, "aging-first": 15, "aging-many": 2,
 	"aging-increment": 4, "aging-counts": 4, "aging-growth": 5,
+	"aging-counts-first": 1, "aging-counts-many": 2, "aging-counts-growth": 4,
 	"alert": 5, "api": 2,
 	"backup": 30, "backup-full-disk": 2, "backup-seeds": 5,
 	"bars-unit": 8, "bars-e2e": 10, "bars-web": 4,

@@ -22,6 +22,9 @@ const (
 // part merely runs through is covered by the other tiers.
 var longParts = inSuites([]Part{
 	agingPart("counts"),
+	agingPart("counts-first"),
+	agingPart("counts-many"),
+	agingPart("counts-growth"),
 	agingPart("holes"),
 	agingPart("increment"),
 	timed(agingPart("workload")),
@@ -158,7 +161,7 @@ var longParts = inSuites([]Part{
 	{Name: "namespace", Tests: "e2e/namespace:POSIX|XFSTests|LiveMigration", Debian: "build guest xfstests",
 		Needs: "posix-tests", Env: long + " LUNAR_PJDFSTEST=$ROOT/build/_pjdfstest LUNAR_XFSTESTS=$ROOT/build/_xfstests",
 		HostNetwork: true, OnDisk: true, About: "service/clusterfs"},
-	// The product misses this bar, as figures.md says, so the part reports the figure.
+	// The product misses its goal, as figures.md says, so the part enforces the level that it reaches.
 	{Name: "namespace-speed", Suite: "namespace", Tests: "e2e/namespace:Speed", Env: "LUNAR_RUNS=3",
 		OnDisk: true, About: "service/clusterfs", Timed: true},
 	{Name: "networks", Tests: "e2e/networks", Env: longWithBars, About: "netft node/networks bpf/heartbeat"},

@@ -125,6 +125,7 @@ func (s *singleNode) timeHistory() {
 		slices.Sort(times)
 		s.t.Logf("history of %s: %v", span, times)
 		bars.AtMost(s.t, "showing the history of "+span, times[1], pageBar)
+		s.checkPageCost("history of " + span)
 	}
 	s.waitFor("all 30 days", pointsDrawn+" >= 720")
 }

@@ -22,11 +22,33 @@ const (
 
 // showTimeScript opens a page, and returns the milliseconds until a frame shows what an expression looks for.
 const showTimeScript = `new Promise((done) => {
+	performance.clearResourceTimings();
 	const begun = performance.now();
 	location.hash = %q;
 	const look = () => requestAnimationFrame(() => ((%s) ? done(performance.now() - begun) : look()));
 	setTimeout(look);
 })`
+
+// A page is slow if it has an element or a request for each of thousands of objects.
+const (
+	maxPageElements = 1500
+	maxPageRequests = 20
+)
+
+// checkPageCost counts what showTimeScript has timed. A repeated request counts once, because pages poll.
+func (s *singleNode) checkPageCost(page string) {
+	s.t.Helper()
+	var cost struct{ Elements, Requests int }
+	labtest.Check(s.t, s.eval(`({
+		elements: document.querySelectorAll('*').length,
+		requests: new Set(performance.getEntriesByType('resource').map((r) => new URL(r.name).pathname)).size,
+	})`, &cost))
+	s.t.Logf("%s: %+v", page, cost)
+	if cost.Elements > maxPageElements || cost.Requests > maxPageRequests {
+		s.t.Errorf("%s has %d elements and %d requests; the limits are %d and %d", page, cost.Elements, cost.Requests,
+			maxPageElements, maxPageRequests)
+	}
+}
 
 // TestManyImagesAndPoints times the pages of a node with many of both.
 func TestManyImagesAndPoints(t *testing.T) {
@@ -51,6 +73,7 @@ func TestManyImagesAndPoints(t *testing.T) {
 		slices.Sort(times)
 		t.Logf("%s: %v", page.path, times)
 		bars.AtMost(t, "showing "+page.path, times[1], pageBar)
+		s.checkPageCost(page.path)
 		s.screenshotVariants("many-" + page.name)
 	}
 	s.navigate("protection?view=points")
