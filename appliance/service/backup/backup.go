@@ -199,6 +199,9 @@ func (b *activeBackup) snapshot(ctx context.Context) (err error) {
 	err = b.svc.RecordUnfinished(ctx, b.v, records.UnfinishedBackup{ID: b.record.ID,
 		Snapshot: b.record.Snapshot, Set: uint64(named[0].Set), Taken: named[0].Taken})
 	if err == nil {
+		err = b.awaitFinished(ctx, named...)
+	}
+	if err == nil {
 		_, err = b.svc.callCoordinator(ctx, b.v, snapshotCall{Image: refOf(named[0]), CopyTo: b.record.Served()})
 	}
 	return err

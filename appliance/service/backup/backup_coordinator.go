@@ -67,6 +67,23 @@ func (call snapshotCall) files() []protocol.ImageID {
 	return []protocol.ImageID{call.Image.ID, call.Base.ID}
 }
 
+// awaitFinished waits for those of the images that were listed as unfinished. A snapshotCall would wait for
+// them too, but fails with api.Full if one stalls, which a run would take for a full destination.
+func (b *activeBackup) awaitFinished(ctx context.Context, images ...protocol.Snapshot) error {
+	unfinished := map[protocol.ImageID]bool{}
+	for _, s := range images {
+		if s.Unfinished {
+			unfinished[s.ID] = true
+		}
+	}
+	if len(unfinished) == 0 {
+		return nil
+	}
+	return b.withAttachment(func(att *volumes.Attachment) error {
+		return att.IO.AwaitSnapshots(ctx, func(s protocol.Snapshot) bool { return unfinished[s.ID] })
+	})
+}
+
 // callCoordinator runs call on the volume's coordinator, and follows it if it moves.
 func (svc *Service) callCoordinator(
 	ctx context.Context, v *volumes.Volume, call snapshotCall,

@@ -71,6 +71,9 @@ func (im *backupImage) open(ctx context.Context, s, base protocol.Snapshot) (m c
 			return err
 		})
 	}
+	if err == nil {
+		err = im.b.awaitFinished(ctx, s, base)
+	}
 	if err != nil {
 		return m, err
 	}

@@ -222,6 +222,30 @@ func TestVolumeFillsUnderAnUnfinishedSnapshot(t *testing.T) {
 	a.expectWhole("stalled", instant)
 }
 
+// A run that reported api.Full would take the destination for full, and apply the retention without a new point.
+func TestVolumeFillsUnderTheSnapshotOfABackup(t *testing.T) {
+	a := newAgedImage(t)
+	a.alone()
+	a.ctl(unmap)
+	waiting := a.lab.Path("waiting")
+	_, err := a.api().SetHook(a.ctx, api.Hook{
+		Image: lab.ClusterImage, Before: "true", LimitNS: int64(limit),
+		After: fmt.Sprintf("touch %[1]q; while [ -e %[1]q ]; do sleep 0.1; done", waiting),
+	})
+	a.must(err)
+	to := a.lab.Path("backups")
+	a.must(os.Mkdir(to, 0o700))
+	ended := make(chan error, 1)
+	go func() {
+		_, err := a.api().RunBackup(a.ctx, api.RunBackup{Volume: lab.ClusterVolume, To: to})
+		ended <- err
+	}()
+	eventually.NoError(t, "the snapshot is taken", func() error { _, err := os.Stat(waiting); return err })
+	a.fillVolume()
+	a.must(os.Remove(waiting))
+	apitest.WantRefusal(t, <-ended, api.Busy, "cannot be finished")
+}
+
 // fillVolume makes thick images for as long as they fit, and then writes to a thin one. It ends with a
 // round in which no block fits, so what XFS frees after a failure or a close has been taken too.
 func (a *agedImage) fillVolume() {
