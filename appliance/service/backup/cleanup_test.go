@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"context"
 	"fmt"
 	"os"
 	"os/exec"
@@ -12,6 +13,7 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/service/backup/archive"
 	"lunar/appliance/service/backup/destination"
+	"lunar/appliance/service/backup/retention"
 )
 
 // realDestination takes the backups of a simulated volume.
@@ -176,5 +178,30 @@ exec %[2]s "$@"
 	}
 	if left := filesLike(dir, "repo/data/*/*"); len(left) >= len(packs) {
 		t.Errorf("%d packs are left of %d", len(left), len(packs))
+	}
+}
+
+// fullVolume has no room for a snapshot.
+type fullVolume struct{ runSource }
+
+func (fullVolume) takeSnapshot(context.Context) (takenSnapshot, error) {
+	return takenSnapshot{}, api.Errorf(api.Full, "the volume is full")
+}
+
+// Expiring points before the new one exists is the remedy for a full destination, and frees nothing on the volume.
+func TestFullVolumeExpiresNoPoint(t *testing.T) {
+	d := newRealDestination(t, t.TempDir())
+	for range 3 {
+		d.addPoint()
+	}
+	err := d.withStore(func(s destination.Store) (err error) {
+		run := d.cluster.run
+		run.source = fullVolume{run.source}
+		run.policy, err = retention.Parse("1")
+		d.must(err)
+		return run.writeTo(d.ctx, s)
+	})
+	if expired := d.cluster.run.result.Expired; api.CodeOf(err) != api.Full || len(expired) > 0 {
+		t.Errorf("%q have expired: %v", expired, err)
 	}
 }

@@ -46,6 +46,7 @@ type backupRun struct {
 
 	raised   []string        // the keys of all alerts when the run began
 	instant  *takenSnapshot  // nil until the run has its snapshot
+	refused  bool            // the volume has refused that snapshot
 	retrying bool            // an earlier run has failed to write its point
 	fresh    map[string]bool // the files of a full point that this run has completed
 
@@ -308,7 +309,7 @@ func (r *backupRun) write(ctx context.Context) error {
 // writeTo adds a point. If the destination is full, it applies the retention first, and tries once more.
 func (r *backupRun) writeTo(ctx context.Context, store destination.Store) error {
 	err := r.addPoint(ctx, store)
-	if api.CodeOf(err) != api.Full || r.policy.KeepsAll() || r.writer == nil {
+	if api.CodeOf(err) != api.Full || r.refused || r.policy.KeepsAll() || r.writer == nil {
 		return err
 	}
 	freed, failed := r.makeRoom(ctx, store)
@@ -351,6 +352,7 @@ func (r *backupRun) beginPoint(ctx context.Context, interrupted *archive.Point) 
 	}
 	taken, err := r.source.takeSnapshot(ctx)
 	if r.result.FailedHooks = taken.failedHooks; err != nil {
+		r.refused = true
 		return nil, err
 	}
 	r.instant = &taken
