@@ -2,6 +2,7 @@ package coordinator_test
 
 import (
 	"errors"
+	"os"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -198,4 +199,27 @@ func TestUnverifiedSnapshotGetsAReserve(t *testing.T) {
 	v.wantWritable(t, thickSize)
 	kept := v.attach(t, protocol.SnapshotPath(protocol.AcceptUnverified(name), "a"))
 	wantBytes(t, "the snapshot", kept.read(t, 0, thickSize), v.old)
+}
+
+// One survey reads only some of the extents.
+func TestReserveOfFragmentedImageEndsWithItsClone(t *testing.T) {
+	v := newThickVolume(t)
+	v.inRoot(t, func(root string) error {
+		f, err := os.OpenFile(root+"/a", os.O_RDWR, 0)
+		if err != nil {
+			return err
+		}
+		for off := int64(0); off < thickSize && err == nil; off += 8 << 10 {
+			err = unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, off, 4<<10)
+		}
+		return errors.Join(err, f.Close())
+	})
+	v.restart(t)
+	must(t, v.Clone(ctx, v.meta(), "a", "b"))
+	v.awaitReserve(t, true)
+	must(t, v.Delete(ctx, v.meta(), "b"))
+	v.freeBytes(t) // waits for the deletion
+	v.takeSnapshot(t, "backup-00000000", "a")
+	v.dropSnapshot(t, "backup-00000000") // starts a survey
+	v.awaitReserve(t, false)
 }

@@ -25,7 +25,8 @@ const (
 	// clonedAttribute of the reserve's file has the IDs of the marked images that may share blocks with a clone.
 	clonedAttribute = "trusted.lunar.cloned"
 	maxAttribute    = 64 << 10
-	// maxSurveyedExtents bounds the work of a survey for one cloned image. The rest of it counts as shared.
+	// maxSurveyedExtents bounds the work of a survey for one cloned image. The rest of it counts as shared. If these
+	// extents share nothing, the next survey continues after them.
 	maxSurveyedExtents = 4096
 )
 
@@ -36,8 +37,15 @@ type keptData struct {
 
 	mu         sync.Mutex // guards the fields below; no other lock is taken under it
 	pinned     func(name string) bool
-	unverified map[string]bool          // by name; nil until they have been looked for
-	cloned     map[protocol.ImageID]int // the number of each image's clones that are being made
+	unverified map[string]bool // by name; nil until they have been looked for
+	cloned     map[protocol.ImageID]clonedImage
+}
+
+// clonedImage is what is known of an image that may share blocks with a clone.
+type clonedImage struct {
+	running  int    // clones that are being made
+	changes  uint64 // of running; a survey that overlaps one is outdated
+	unshared int64  // the image shares nothing with a clone below this offset
 }
 
 // has reports whether a snapshot of a backup or replica must be kept, and whether that is known yet.
@@ -182,9 +190,10 @@ func (k *keptData) countClone(id protocol.ImageID, delta int) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.cloned == nil {
-		k.cloned = map[protocol.ImageID]int{}
+		k.cloned = map[protocol.ImageID]clonedImage{}
 	}
-	k.cloned[id] += delta
+	was := k.cloned[id]
+	k.cloned[id] = clonedImage{running: was.running + delta, changes: was.changes + 1}
 }
 
 // storeCloned writes clonedAttribute. The clone's commit makes it durable.
@@ -221,25 +230,31 @@ func (c *Coordinator) addClones(demand *reserveDemand, finder *imageFinder) {
 	k.mu.Lock()
 	cloned := maps.Clone(k.cloned)
 	k.mu.Unlock()
-	for id, running := range cloned {
-		shared, err := c.sharedBytes(finder.pathOf(id), running > 0)
+	for id, was := range cloned {
+		now := was
+		shared, err := c.sharedBytes(finder.pathOf(id), &now)
 		if finder.failed = finder.failed || err != nil; shared > 0 {
 			need := shared + shared/metadataShare
 			demand.images[id] = markedThick
 			demand.required += need
 			demand.wanted += need
-			continue
 		}
 		k.mu.Lock()
-		if !finder.failed && k.cloned[id] == 0 {
+		switch {
+		case k.cloned[id] != was:
+		case shared == 0 && !finder.failed && was.running == 0:
 			delete(k.cloned, id)
+		case now != was:
+			k.cloned[id] = now
+			c.reserve.recheck()
 		}
 		k.mu.Unlock()
 	}
 }
 
-// sharedBytes returns at least what a marked image shares, and 0 for any other path. It waits for no extent map.
-func (c *Coordinator) sharedBytes(p string, beingCloned bool) (shared int64, err error) {
+// sharedBytes returns at least what a marked image shares, and 0 for any other path. It waits for no extent map. It
+// advances known.unshared.
+func (c *Coordinator) sharedBytes(p string, known *clonedImage) (shared int64, err error) {
 	if p == "" {
 		return 0, nil
 	}
@@ -252,10 +267,11 @@ func (c *Coordinator) sharedBytes(p string, beingCloned bool) (shared int64, err
 		return st.Size, err
 	}
 	defer func() { _ = f.Close() }()
-	if beingCloned || !c.hasExtentMap(f) {
+	if known.running > 0 || !c.hasExtentMap(f) {
 		return st.Size, nil
 	}
-	extents, front, err := filesystem.FirstExtents(f, layout.Range{Len: st.Size}, maxSurveyedExtents)
+	rest := layout.Range{Off: known.unshared, Len: max(0, st.Size-known.unshared)}
+	extents, front, err := filesystem.FirstExtents(f, rest, maxSurveyedExtents)
 	if err != nil {
 		return st.Size, err
 	}
@@ -263,6 +279,9 @@ func (c *Coordinator) sharedBytes(p string, beingCloned bool) (shared int64, err
 		if isShared(e) {
 			shared += e.Len
 		}
+	}
+	if shared == 0 {
+		known.unshared = front.End()
 	}
 	return shared + max(0, st.Size-front.End()), nil
 }
