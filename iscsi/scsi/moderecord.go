@@ -5,10 +5,8 @@ type modeRecord struct {
 	WriteCache      bool `json:"writeCache"`
 	DescriptorSense bool `json:"descriptorSense,omitempty"`
 	SoftwareProtect bool `json:"softwareProtect,omitempty"`
-	// TaskAbortedStatus is written for older releases only. Their default is TAS 0, so its absence does
-	// not show that a host has chosen that value. SilentAborts does, and those releases drop it.
-	TaskAbortedStatus bool `json:"taskAbortedStatus,omitempty"`
-	SilentAborts      bool `json:"silentAborts,omitempty"`
+	// SilentAborts is TAS 0. It is inverted, so that a record without the field has the default.
+	SilentAborts bool `json:"silentAborts,omitempty"`
 	// in page order; empty: defaults
 	Thresholds []thresholdRecord `json:"thresholds,omitempty"`
 }
@@ -24,7 +22,7 @@ func (m *modeState) record() *modeRecord {
 	}
 	rec := &modeRecord{
 		WriteCache: m.writeCache, DescriptorSense: m.descriptorSense,
-		SoftwareProtect: m.softwareProtect, TaskAbortedStatus: m.taskAbortedStatus, SilentAborts: !m.taskAbortedStatus,
+		SoftwareProtect: m.softwareProtect, SilentAborts: !m.taskAbortedStatus,
 	}
 	if m.ownThresholds {
 		for _, t := range m.thresholds {

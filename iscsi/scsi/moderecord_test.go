@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// An older release stores TAS 0 although no host has chosen it. Its records and those of this release may alternate.
+// Releases before 0.8 stored TAS 0 although no host had chosen it.
 func TestStoredTAS(t *testing.T) {
 	const older = `{"version":2,"after":%d,"modes":{"writeCache":true}}`
 	x := newResetCluster(t, 2)
@@ -19,15 +19,12 @@ func TestStoredTAS(t *testing.T) {
 		if got := far.pending(far.nexus); got != nil || !far.target.TaskAbortedStatus(0) {
 			t.Fatalf("unit attentions %04X, TAS %v", got, far.target.TaskAbortedStatus(0))
 		}
-		if !bytes.Contains(x.saved.Record, []byte(`"taskAbortedStatus":true`)) {
-			t.Fatalf("an older release reads TAS 0 from %s", x.saved.Record)
-		}
 		near.pending(near.nexus)
 	}
 	list := controlPage(0, 0, 0)
 	near.start(near.nexus, 0, Simple, 1, cdb(0x15, 0x10, 0, 0, byte(len(list))), list, 0)
 	x.settle()
-	if far.target.TaskAbortedStatus(0) || bytes.Contains(x.saved.Record, []byte("taskAbortedStatus")) {
+	if far.target.TaskAbortedStatus(0) || !bytes.Contains(x.saved.Record, []byte(`"silentAborts":true`)) {
 		t.Errorf("a host's choice of TAS 0 is lost in %s", x.saved.Record)
 	}
 }

@@ -191,9 +191,6 @@ func (m *Manager) admit(s *state, r Request, links linkSet) (overrides, error) {
 }
 
 func (m *Manager) startTrial(s *state, t *pendingChange, links linkSet) error {
-	if err := m.installBootHook(); err != nil {
-		return err
-	}
 	before := interfaceList(s.Confirmed.effective(s.Boot, links).Interfaces)
 	for name, l := range links {
 		if l.Kind == api.InterfaceEthernet && s.DefaultMTU[name] == 0 {

@@ -45,24 +45,23 @@ func render(boot BootSettings, o overrides) map[string]string {
 	if len(boot.NTP) > 0 {
 		files[bootNTPFile] = "[Time]\n" + assignments("NTP", boot.NTP)
 	}
-	maps.Copy(files, o.render(nil))
+	maps.Copy(files, o.render())
 	return files
 }
 
-// render returns the files of the overrides. They match a card by its address in cardMACs, or else by name.
-func (o overrides) render(cardMACs map[string]string) map[string]string {
+// render returns the files of the overrides.
+func (o overrides) render() map[string]string {
 	files := map[string]string{}
 	list := interfaceList(o.Interfaces)
 	for _, s := range list {
-		match := matchSection(s.Name, cardMACs[s.Name])
+		match := matchSection(s.Name, "")
 		if kindOf(s) != api.InterfaceEthernet {
-			match = matchSection(s.Name, "")
 			files[overridePrefix+s.Name+".netdev"] = netdevFile(s, o.MACs[s.Name])
 		}
 		s.MTU = list.mtuOf(s.Name)
 		files[overridePrefix+s.Name+".network"] = match + linkSections(s, list.vlansOn(s.Name))
 		for _, member := range membersOf(s) {
-			files[overridePrefix+member+".network"] = matchSection(member, cardMACs[member]) +
+			files[overridePrefix+member+".network"] = matchSection(member, "") +
 				"\n[Link]\nRequiredForOnline=no\n\n[Network]\nBond=" + s.Name + "\n"
 		}
 	}

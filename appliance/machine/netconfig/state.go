@@ -6,10 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"maps"
 	"path/filepath"
 	"slices"
-	"strings"
 	"time"
 
 	"lunar/appliance/api"
@@ -115,33 +113,14 @@ func (m *Manager) store(s *state) error { return m.writeIfChanged(m.statePath(),
 // savedPrefix starts the line of the saved file that holds the savedState.
 const savedPrefix = "# "
 
-// save writes the savedState to the disk.
-//
-// Release 0.7 knows only the boot settings, but must keep the network after a rollback of the image. The saved file is
-// therefore in the format of tmpfiles.d(5): its first line is a comment with the state, and the other lines create the
-// confirmed files. Being one file, the two cannot disagree after a power failure. Those files match cards by MAC
-// address, because another kernel may name the cards differently.
+// save writes the savedState to the disk. The line is a comment of tmpfiles.d(5), because a machine that has run release
+// 0.8 passes the file to systemd-tmpfiles at every boot.
 func (m *Manager) save(s *state) error {
 	if s.LastID == "" {
 		return nil
 	}
 	text := fmt.Appendf(nil, "%s%s\n", savedPrefix, encode(s.savedState))
-	files := s.Confirmed.render(s.Confirmed.MACs)
-	for _, name := range slices.Sorted(maps.Keys(files)) {
-		content := strings.NewReplacer("\n", `\n`, `\`, `\\`, "%", "%%").Replace(files[name])
-		text = fmt.Appendf(text, "f %s 0644 - - - %s\n", filepath.Join(m.dirs.Systemd, name), content)
-	}
 	if err := m.writeIfChanged(m.savedPath(), text); err != nil {
-		return fmt.Errorf("the network settings cannot be saved: %w", err)
-	}
-	return nil
-}
-
-// installBootHook makes every release create the files of the saved state at boot.
-func (m *Manager) installBootHook() error {
-	text := "# Keeps the network settings when the machine boots Lunar 0.7.\n" +
-		"[Service]\nExecStartPre=-systemd-tmpfiles --create " + m.savedPath() + "\n"
-	if err := m.writeIfChanged("/etc/systemd/system/lunar-configure.service.d/network.conf", []byte(text)); err != nil {
 		return fmt.Errorf("the network settings cannot be saved: %w", err)
 	}
 	return nil

@@ -23,11 +23,15 @@ func nodeWithCopy(t *testing.T, dir string, state api.CopyState) Node {
 	}))}
 }
 
-func TestNoDowngradeWithAMirror(t *testing.T) {
+func TestDowngradeOnlyToThePreviousRelease(t *testing.T) {
 	node := nodeWithCopy(t, t.TempDir(), api.CopyCurrent)
-	apitest.WantRefusal(t, node.CheckVersion(t.Context(), "0.7"), api.Refused, "volume V, which is mirrored")
+	apitest.WantRefusal(t, node.CheckVersion(t.Context(), "0.7"), api.Refused, "version 0.7", "only to release 0.8")
 	if err := node.CheckVersion(t.Context(), "0.8~dev"); err != nil {
 		t.Error(err)
+	}
+	stopped := Node{Client: api.NewClient(t.TempDir() + "/sock")}
+	if err := stopped.CheckVersion(t.Context(), "0.7"); err != nil {
+		t.Errorf("without lunard: %v", err)
 	}
 }
 

@@ -142,41 +142,27 @@ func TestPurge(t *testing.T) {
 	}
 }
 
-// TestDowngradeWarning runs the package's script as dpkg does. The test needs no machine.
-func TestDowngradeWarning(t *testing.T) {
+// TestScriptsGuardOldReleases runs the package's scripts as dpkg does. The test needs no machine.
+func TestScriptsGuardOldReleases(t *testing.T) {
+	const old, previous = "0.7~20261229.012713.g612151bb01", "0.8~20261230.012713.g929a534100"
 	for _, c := range []struct {
-		version, volumes string
-		warns            bool
+		script, version string
+		running         int // nodes
+		says            string
+		fails           bool
 	}{
-		{"0.7~20261229.012713.g612151bb01", `[{"needsCopyBeforeWrite": true}]`, true},
-		{"0.7~20261229.012713.g612151bb01", `[{"name": "V"}]`, false},
-		{"0.8~20261230.012713.g929a534100", `[{"needsCopyBeforeWrite": true}]`, false},
+		{"prerm", old, 1, "is not supported", false},
+		{"prerm", previous, 1, "", false},
+		{"preinst", old, 2, "stop lunard on all nodes", true},
+		{"preinst", old, 1, "", false},
+		{"preinst", old, 0, "", false},
+		{"preinst", previous, 2, "", false},
 	} {
-		bin := t.TempDir()
-		labtest.Check(t, os.WriteFile(bin+"/lunarctl", []byte("#!/bin/sh\necho '"+c.volumes+"'\n"), 0o700))
-		out, err := execute("sh", "-c", "PATH="+bin+":$PATH sh ../../../../systemd/deb/lunar.prerm upgrade "+c.version+" 2>&1")
-		if err != nil || strings.Contains(out, "lunarctl snapshot convert") != c.warns {
-			t.Errorf("%+v: %q, %v", c, out, err)
-		}
-	}
-}
-
-func TestDowngradeWarningAboutSAN(t *testing.T) {
-	for _, c := range []struct {
-		version, settings string
-		warns             bool
-	}{
-		{"0.7", `{"connections": [{"name": "array1"}]}`, true},
-		{"0.7", `{"connections": null}`, false},
-		{"0.8", `{"connections": [{"name": "array1"}]}`, false},
-	} {
-		root := t.TempDir()
-		labtest.Check(t, os.MkdirAll(root+"/var/lib/lunar-machine", 0o700))
-		labtest.Check(t, os.WriteFile(root+"/var/lib/lunar-machine/san.json", []byte(c.settings), 0o600))
-		labtest.Check(t, os.WriteFile(root+"/lunarctl", []byte("#!/bin/sh\n"), 0o700))
-		out, err := execute("sh", "-c", "DPKG_ROOT="+root+" PATH="+root+":$PATH "+
-			"sh ../../../../systemd/deb/lunar.prerm upgrade "+c.version+" 2>&1")
-		if err != nil || strings.Contains(out, "SAN connections") != c.warns {
+		bin, nodes := t.TempDir(), strings.Repeat(`echo '"present": true,'; `, c.running)
+		labtest.Check(t, os.WriteFile(bin+"/lunarctl", []byte("#!/bin/sh\n"+nodes+"\n"), 0o700))
+		out, err := execute("sh", "-c",
+			"PATH="+bin+":$PATH sh ../../../../systemd/deb/lunar."+c.script+" upgrade "+c.version+" 2>&1")
+		if (err != nil) != c.fails || !strings.Contains(out, c.says) || c.says == "" && out != "" {
 			t.Errorf("%+v: %q, %v", c, out, err)
 		}
 	}

@@ -71,9 +71,11 @@ func TestMakeDeb(t *testing.T) {
 				})
 			}
 			t.Run("identical", func(t *testing.T) { runIn(t, builder, "diff -x work {archive,clone}/build/deb") })
-			t.Run("upgrade", func(t *testing.T) {
-				checkUpgradeFromRelease(t, root, oldPackages, builder+"/clone/build/deb")
-			})
+			for _, order := range []string{allPackages, "lunar-hypervisor lunar-appliance lunar"} {
+				t.Run("upgrade", func(t *testing.T) {
+					checkUpgradeFromRelease(t, root, oldPackages, builder+"/clone/build/deb", order)
+				})
+			}
 			t.Run("lintian", func(t *testing.T) {
 				runInDebian(t, builder, `apt-get install -qy lintian >/dev/null
 					lintian --allow-root --fail-on error,warning /clone/build/deb/*.deb`)
@@ -101,31 +103,28 @@ func checkInstallation(t *testing.T, root, packages string) {
 	m.sh("test -e /mnt/backup")
 }
 
-// checkUpgradeFromRelease upgrades from packages with their units below /lib, goes back, and upgrades in another order.
-func checkUpgradeFromRelease(t *testing.T, root, oldPackages, packages string) {
+const allPackages = "lunar lunar-appliance lunar-hypervisor"
+
+// checkUpgradeFromRelease upgrades, in the given order, from packages with their units below /lib.
+func checkUpgradeFromRelease(t *testing.T, root, oldPackages, packages, order string) {
 	dev := disk(t)
 	m := bootRoot(t, "upgrade", root, packages, "--private-network", "--bind="+dev, "--bind-ro="+oldPackages+":/old")
-	const all = "lunar lunar-appliance lunar-hypervisor"
 	install := func(dir, names string) {
 		t.Helper()
 		// The machine has no network from which to get sshd and the initiator.
 		m.sh("cd " + dir + " && dpkg --force-depends -i " + strings.ReplaceAll(names+" ", " ", "_*.deb "))
-		m.expectNoOutput("dpkg --verify " + all + " | sed '\\|/usr/share/doc/|d'") // the root excludes that folder
+		m.expectNoOutput("dpkg --verify " + allPackages + " | sed '\\|/usr/share/doc/|d'") // the root excludes that folder
 		m.checkEnabled("lunard.service", "lunard-iscsi.socket", "lunar.target",
 			"lunar-configure.service", "lunar-slot-good.service")
 	}
-	install("/old", all)
+	install("/old", allPackages)
 	m.exportDisk(dev)
 	units := m.sh("find /usr/lib/systemd -name 'lunar*' -printf '%p '")
-	for _, order := range []string{all, "lunar-hypervisor lunar-appliance lunar"} {
-		install("/old", all)
-		m.expectNoOutput(agentRemains)
-		install("/deb", order)
-		m.sh("ls -d " + units)
-		m.checkReadable()
-		m.callAgent()
-	}
-	m.purge(all)
+	install("/deb", order)
+	m.sh("ls -d " + units)
+	m.checkReadable()
+	m.callAgent()
+	m.purge(allPackages)
 }
 
 const agentRemains = "pgrep -af 'lunarctl system [a]gent'; find /run -maxdepth 1 -name lunar-machine.sock"

@@ -162,7 +162,7 @@ func (m *networkMachine) loseLunardAndAgent() {
 	m.sh(showNetwork, "agent stopped before the change was confirmed")
 }
 
-// losePower boots release 0.7 and then this tree, after a power failure during a trial.
+// losePower boots the previous release and then this tree, after a power failure during a trial.
 func (m *networkMachine) losePower() {
 	m.cutOff("30m")
 	for _, programs := range []string{os.Getenv("LUNAR_UPGRADE_FROM"), m.lab.Bin} {
