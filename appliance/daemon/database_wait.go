@@ -36,6 +36,8 @@ type databaseWait struct {
 	stop    <-chan struct{} // closed at the first signal
 	evicted atomic.Bool
 
+	oldNodes atomic.Pointer[error] // why awaitOldNodes waits
+
 	api      *http.Server // nil if the wait was shorter than slowStart
 	listener net.Listener
 	serving  sync.WaitGroup
@@ -49,6 +51,9 @@ func (s *databaseWait) openDatabase(ctx context.Context) error {
 	var attending sync.WaitGroup
 	attending.Go(func() { s.serveWhileWaiting(waiting, interrupt) })
 	err := s.d.openDatabase(waiting)
+	if err == nil {
+		err = s.awaitOldNodes(waiting)
+	}
 	if errors.Is(err, members.ErrEvicted) {
 		s.stayEvicted(waiting)
 	} else if err != nil {
@@ -105,6 +110,9 @@ func (s *databaseWait) refusal() error {
 	if s.evicted.Load() {
 		return api.Errorf(api.Unreachable, "node %s was evicted from its cluster and serves nothing", name).
 			WithHint(lease.EvictedAdvice)
+	}
+	if cause := s.oldNodes.Load(); cause != nil {
+		return api.Errorf(api.Unreachable, "node %s serves nothing: %v", name, *cause)
 	}
 	hint := "quorum is required: a majority of the voters must be up and able to reach each other"
 	if change := networks.NewFabric(&s.d.config, s.d.log).AddressChange(context.Background()); change != "" {

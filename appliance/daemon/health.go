@@ -84,7 +84,7 @@ func (d *Daemon) problemSources() health.Sources {
 		Backups:  p.schedules.BackupProblems,
 		Cluster: []health.ClusterSource{
 			p.approver.Problems, p.replicas.Problems, p.moves.Problems, p.images.Problems,
-			p.hosts.Problems, p.expiry.ClusterProblems, d.olderNodeProblems, p.snapshots.Problems, p.rollout.Problems,
+			p.hosts.Problems, p.expiry.ClusterProblems, d.oldNodeProblems, p.snapshots.Problems, p.rollout.Problems,
 		},
 	}
 }

@@ -3,7 +3,7 @@
 .PHONY: format golangci-lint console vet generated direct beneath
 
 SOURCES  := appliance bpf datapath integrations internal iscsi netft
-# The commits of the releases, oldest first. appliance/test/e2e/upgrade runs a node of each.
+# The commits of the releases, oldest first. appliance/test/e2e/upgrade upgrades from each.
 RELEASES := $(shell awk '{ print $$1 }' appliance/test/e2e/upgrade/releases.txt)
 export LAST_RELEASE := $(lastword $(RELEASES))
 # TMPDIR is ours alone, so that what is left behind can be told from what others do here.

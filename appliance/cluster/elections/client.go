@@ -1,7 +1,9 @@
 package elections
 
 import (
+	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 
@@ -16,6 +18,14 @@ type IncarnationLog interface {
 	CheckIncarnation(counter uint64) error
 	// RecordIncarnation receives the number of a new session before it is used.
 	RecordIncarnation(incarnation uint64) error
+}
+
+// Counter is the number of a node's latest session. It is stored as a string while package members locks the node out.
+type Counter uint64
+
+// UnmarshalJSON implements json.Unmarshaler.
+func (c *Counter) UnmarshalJSON(data []byte) error {
+	return json.Unmarshal(bytes.Trim(data, `"`), (*uint64)(c))
 }
 
 // Client is one node's access to sessions and elections. It is safe for concurrent use.
@@ -61,12 +71,12 @@ func CheckNoneRunning(ctx context.Context, kv *store.KV) error {
 // LastIncarnation returns the number of a node's latest session, live or ended, or 0 if it had
 // none.
 func (db *Client) LastIncarnation(ctx context.Context, node string) (uint64, error) {
-	r, err := store.Get[uint64](ctx, db.kv, store.IncarnationKeys+node)
+	r, err := store.Get[Counter](ctx, db.kv, store.IncarnationKeys+node)
 	if errors.Is(err, store.ErrNotFound) {
 		return 0, nil
 	}
 	if err != nil {
 		return 0, fmt.Errorf("cluster: last session of node %q: %w", node, err)
 	}
-	return r.Value, nil
+	return uint64(r.Value), nil
 }

@@ -106,7 +106,7 @@ func (c *Coordinators) remainingOfEnded(ctx context.Context, node string) (time.
 func (c *Coordinators) noteEndedWithoutRecord(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, store.LongestTry)
 	defer cancel()
-	counters, _, err := store.List[uint64](ctx, c.db.kv, store.IncarnationKeys)
+	counters, _, err := store.List[Counter](ctx, c.db.kv, store.IncarnationKeys)
 	for i := 0; i < len(counters) && err == nil; i++ {
 		if node := strings.TrimPrefix(counters[i].Key, store.IncarnationKeys); c.seen.last(node).revision == 0 {
 			_, err = c.remainingOfEnded(ctx, node)

@@ -503,12 +503,12 @@ func (s *Session) findWritten(ctx context.Context, l *incarnationState, sent int
 // returns the time from which the first deadline counts. With an error it returns both if the
 // session may exist.
 func (s *Session) newIncarnation(
-	ctx context.Context, old *incarnationState, counter store.Record[uint64],
+	ctx context.Context, old *incarnationState, counter store.Record[Counter],
 ) (*incarnationState, int64, error) {
-	if err := s.db.incarnations.CheckIncarnation(counter.Value); err != nil {
+	if err := s.db.incarnations.CheckIncarnation(uint64(counter.Value)); err != nil {
 		return nil, 0, err
 	}
-	if err := s.endPrevious(ctx, old, counter.Value); err != nil {
+	if err := s.endPrevious(ctx, old, uint64(counter.Value)); err != nil {
 		return nil, 0, err
 	}
 	previous, err := s.db.lastRenewal(ctx, s.db.kv.Node) // before the lease begins to run out
@@ -521,7 +521,7 @@ func (s *Session) newIncarnation(
 		return nil, 0, store.Unavailable(err)
 	}
 	l := &incarnationState{
-		incarnation: counter.Value + 1, lease: grant.ID, ttl: min(time.Duration(grant.TTL)*time.Second, MaxTTL),
+		incarnation: uint64(counter.Value) + 1, lease: grant.ID, ttl: min(time.Duration(grant.TTL)*time.Second, MaxTTL),
 		previous: previous, lost: make(chan struct{}), endRequest: make(chan string, 1),
 	}
 	l.retired.Store(new(s.inheritRetired(l, old)))
@@ -533,7 +533,7 @@ func (s *Session) newIncarnation(
 
 // writeKeys writes the session's key, the incarnation counter and the first renewal in one
 // transaction.
-func (s *Session) writeKeys(ctx context.Context, l *incarnationState, counter store.Record[uint64]) (int64, error) {
+func (s *Session) writeKeys(ctx context.Context, l *incarnationState, counter store.Record[Counter]) (int64, error) {
 	s.mu.Lock()
 	value := s.presence(l)
 	s.dirty = false
@@ -581,10 +581,10 @@ func (s *Session) endPrevious(ctx context.Context, old *incarnationState, incarn
 }
 
 // incarnationCounter reads this node's counter.
-func (db *Client) incarnationCounter(ctx context.Context) (store.Record[uint64], error) {
-	r, err := store.Get[uint64](ctx, db.kv, store.IncarnationKeys+db.kv.Node)
+func (db *Client) incarnationCounter(ctx context.Context) (store.Record[Counter], error) {
+	r, err := store.Get[Counter](ctx, db.kv, store.IncarnationKeys+db.kv.Node)
 	if errors.Is(err, store.ErrNotFound) {
-		return store.Record[uint64]{Key: store.IncarnationKeys + db.kv.Node}, nil
+		return store.Record[Counter]{Key: store.IncarnationKeys + db.kv.Node}, nil
 	}
 	return r, err
 }

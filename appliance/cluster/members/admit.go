@@ -40,6 +40,9 @@ func (reg *Registry) putExpiring(ctx context.Context, key string, value any, sec
 	return err
 }
 
+// unreadableRequest is a text that joining nodes compare; see checkMemberRelease.
+const unreadableRequest = "the request cannot be read"
+
 // handleJoin admits a node that presents a valid token.
 func (mgr *Manager) handleJoin(w http.ResponseWriter, r *http.Request) {
 	deadline := time.Now().Add(joinTimeout)
@@ -50,7 +53,7 @@ func (mgr *Manager) handleJoin(w http.ResponseWriter, r *http.Request) {
 	}
 	var req joinRequest
 	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxJoinBody)).Decode(&req); err != nil {
-		refuse(w, http.StatusBadRequest, "damaged", "the request cannot be read")
+		refuse(w, http.StatusBadRequest, "damaged", unreadableRequest)
 		return
 	}
 	ctx, cancel := context.WithDeadline(r.Context(), deadline)
@@ -107,32 +110,13 @@ func (req *joinRequest) checkFamily(family AddressFamily) error {
 
 // checkCompatible refuses a node that could not work in this cluster.
 func (mgr *Manager) checkCompatible(ctx context.Context, cluster *clusterRecord, req *joinRequest) error {
+	if err := mgr.Registry.checkRelease(ctx, req); err != nil {
+		return err
+	}
 	if err := req.checkFamily(cluster.Family); err != nil {
 		return err
 	}
-	if err := mgr.checkRoutable(ctx, cluster, req); err != nil {
-		return err
-	}
-	return mgr.checkVolumes(ctx, req)
-}
-
-// checkVolumes refuses a node that could not use one of the volumes. A witness uses no volume.
-func (mgr *Manager) checkVolumes(ctx context.Context, req *joinRequest) error {
-	hasChains := slices.Contains(req.SnapshotFormats, records.FormatCopyBeforeWrite)
-	if req.Role == config.RoleWitness || hasChains && req.Mirrors {
-		return nil
-	}
-	volumes, err := mgr.catalog.Volumes(ctx)
-	for i := range volumes {
-		switch v := &volumes[i]; {
-		case v.Mirrored() && !req.Mirrors:
-			return fmt.Errorf("node %s lacks the feature mirrors, which volume %s needs: upgrade the node",
-				req.Node, v.Name)
-		case v.NeedsCopyBeforeWrite() && !hasChains:
-			return v.RefuseOlderNode(req.Node)
-		}
-	}
-	return err
+	return mgr.checkRoutable(ctx, cluster, req)
 }
 
 // admit checks a join request, issues the node's certificate and adds it as a member.
@@ -205,7 +189,7 @@ func (reg *Registry) writeMember(
 	if err != nil {
 		return false, err
 	}
-	m, op, err := newMember(r, &id, serial)
+	m, op, err := newMember(r, &id, serial, req.features())
 	if err != nil {
 		return false, err
 	}

@@ -14,6 +14,6 @@
 //   - Engine: engine.go, etcd_config.go, dial.go, stopping.go, save.go; leader.go and candidacy.go for a lost leader;
 //     disk_*.go for a full or failing state disk; external_*.go for an external etcd that was rolled back,
 //     which nodes detect through external.json in the state directory and through each volume's epoch.
-//   - Registry: registry.go, and network.go for addresses and interfaces.
+//   - Registry: registry.go, network.go for addresses and interfaces, and old_nodes.go for nodes that are too old.
 //   - Keyring: keyring.go, identity.go, tls.go, vault.go.
 package members

@@ -91,12 +91,12 @@ func (mgr *Manager) raiseCounters(ctx context.Context) error {
 	if err := mgr.catalog.ForgetCurrentCopies(ctx); err != nil {
 		return err
 	}
-	counters, _, err := store.List[uint64](ctx, mgr.KV, store.IncarnationKeys)
+	counters, _, err := store.List[elections.Counter](ctx, mgr.KV, store.IncarnationKeys)
 	if err != nil {
 		return err
 	}
 	for i := range counters {
-		_, err := store.Update(ctx, mgr.KV, counters[i].Key, func(n *uint64) ([]clientv3.Cmp, error) { *n += incarnationBump; return nil, nil })
+		_, err := store.Update(ctx, mgr.KV, counters[i].Key, func(n *elections.Counter) ([]clientv3.Cmp, error) { *n += incarnationBump; return nil, nil })
 		if err != nil {
 			return err
 		}

@@ -19,6 +19,7 @@ import (
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/cluster/store"
 	"lunar/appliance/config"
+	"lunar/internal/release"
 )
 
 // DefaultTokenLife is how long a join token is valid by default.
@@ -48,6 +49,8 @@ type joinRequest struct {
 	Role    string `json:"role"`
 	Request []byte `json:"request"` // PEM, RFC 2986
 
+	Release string `json:"release,omitempty"`
+	// Until 0.10: a 0.8 member needs these to admit a node.
 	SnapshotFormats []string `json:"snapshotFormats,omitempty"` // besides reflink
 	Mirrors         bool     `json:"mirrors,omitempty"`         // it can use mirrored volumes
 
@@ -134,6 +137,9 @@ func (mgr *Manager) join(ctx context.Context, address, text string) error {
 	if err := mgr.checkEmpty(ctx); err != nil {
 		return err
 	}
+	if err := checkMemberRelease(ctx, address, &t); err != nil {
+		return err
+	}
 	n, nodes, err := mgr.requestJoin(ctx, address, &t)
 	if err != nil {
 		return err
@@ -183,7 +189,7 @@ func (mgr *Manager) requestJoin(ctx context.Context, address string, t *joinToke
 	}
 	req := joinRequest{
 		Cluster: t.cluster[:], Secret: t.secret[:], Node: mgr.node, Address: mgr.options.Config.Address, Role: role, Request: csr,
-		SnapshotFormats: []string{records.FormatCopyBeforeWrite}, Mirrors: true,
+		Release: release.Current, SnapshotFormats: []string{records.FormatCopyBeforeWrite}, Mirrors: true,
 	}
 	if net := mgr.options.Network; net != nil {
 		req.IPv6 = net.IPv6()
@@ -211,7 +217,7 @@ func (mgr *Manager) requestJoin(ctx context.Context, address string, t *joinToke
 }
 
 // postJoin sends a join request to a member whose CA matches the token, and returns that CA.
-func postJoin(ctx context.Context, address string, t *joinToken, req *joinRequest, a *joinResponse) (*x509.Certificate, error) {
+func postJoin(ctx context.Context, address string, t *joinToken, req any, a *joinResponse) (*x509.Certificate, error) {
 	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()
 	var ca *x509.Certificate

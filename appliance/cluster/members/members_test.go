@@ -436,7 +436,7 @@ func TestTokenLetsOneIn(t *testing.T) {
 		must(t, err)
 		go func() {
 			_, err := a.admit(t.Context(), &joinRequest{
-				Cluster: token.cluster[:], Secret: token.secret[:], Node: name, Address: etcdtest.NewAddress(), Role: config.RoleNode, Request: csr,
+				Cluster: token.cluster[:], Secret: token.secret[:], Node: name, Address: etcdtest.NewAddress(), Role: config.RoleNode, Mirrors: true, Request: csr,
 			})
 			results <- err
 		}()

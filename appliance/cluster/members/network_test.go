@@ -170,7 +170,7 @@ func TestJoinSideBySide(t *testing.T) {
 			must(t, err)
 			all.Go(func() {
 				answer, err := a.admit(t.Context(), &joinRequest{
-					Cluster: token.cluster[:], Secret: token.secret[:], Node: name, Role: config.RoleNode, Request: csr, IPv6: true,
+					Cluster: token.cluster[:], Secret: token.secret[:], Node: name, Role: config.RoleNode, Request: csr, Mirrors: true, IPv6: true,
 				})
 				if err != nil {
 					t.Errorf("%s: %v", name, err)

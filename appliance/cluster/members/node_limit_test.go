@@ -25,7 +25,7 @@ func TestNodeLimit(t *testing.T) {
 		csr, err := pki.NewRequest(name, pki.NewKey())
 		must(t, err)
 		r := &joinRequest{Cluster: token.cluster[:], Secret: token.secret[:], Node: name,
-			Address: etcdtest.NewAddress(), Role: config.RoleNode, Request: csr}
+			Address: etcdtest.NewAddress(), Role: config.RoleNode, Mirrors: true, Request: csr}
 		if i >= MaxNodes-3 {
 			requests = append(requests, r)
 			continue

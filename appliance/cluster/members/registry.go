@@ -1,11 +1,10 @@
 package members
 
 import (
-	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -49,13 +48,28 @@ type revocationRecord struct {
 
 // Members returns the members sorted by name, or none outside a cluster.
 func (reg *Registry) Members(ctx context.Context) ([]records.Member, error) {
-	stored, _, err := store.List[records.Member](ctx, reg.kv, store.MemberKeys)
+	members, _, err := reg.listMembers(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("cluster: members: %w", err)
 	}
-	members := store.Values(stored)
-	slices.SortFunc(members, func(a, b records.Member) int { return cmp.Compare(a.Name, b.Name) })
 	return members, nil
+}
+
+// listMembers also reports whether lockoutKey is among the members.
+func (reg *Registry) listMembers(ctx context.Context) (members []records.Member, locked bool, err error) {
+	stored, _, err := store.List[json.RawMessage](ctx, reg.kv, store.MemberKeys)
+	for _, r := range stored {
+		if r.Key == lockoutKey {
+			locked = true
+			continue
+		}
+		var m records.Member
+		if err := json.Unmarshal(r.Value, &m); err != nil {
+			return nil, false, fmt.Errorf("record %s: %w: %w", r.Key, store.ErrDamaged, err)
+		}
+		members = append(members, m)
+	}
+	return members, locked, err
 }
 
 // Member returns the named member, or ErrNotFound.
@@ -100,7 +114,7 @@ func (reg *Registry) changeMembership(ctx context.Context, r *store.Record[clust
 
 // addFirstMember writes the first member's record, replacing that of an interrupted Init.
 func (reg *Registry) addFirstMember(ctx context.Context, r *store.Record[clusterRecord], id *localMembership, serial string) (records.Member, error) {
-	m, op, err := newMember(r, id, serial)
+	m, op, err := newMember(r, id, serial, currentFeatures())
 	if err != nil {
 		return m, err
 	}
@@ -112,10 +126,12 @@ func (reg *Registry) addFirstMember(ctx context.Context, r *store.Record[cluster
 }
 
 // newMember assigns the next node number and returns the record with the operation that stores it.
-func newMember(r *store.Record[clusterRecord], id *localMembership, serial string) (records.Member, clientv3.Op, error) {
+func newMember(
+	r *store.Record[clusterRecord], id *localMembership, serial string, features []string,
+) (records.Member, clientv3.Op, error) {
 	m := records.Member{
 		Name: id.Node, Number: r.Value.Next, Address: id.Address, Role: id.Role,
-		Serials: []string{serial}, Joined: time.Now().UTC(),
+		Serials: []string{serial}, Joined: time.Now().UTC(), Features: features,
 	}
 	if r.Value.Next++; r.Value.Next == 0 {
 		return m, clientv3.Op{}, fmt.Errorf("%w: all node numbers have been used", store.ErrFull)

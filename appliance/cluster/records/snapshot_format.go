@@ -1,9 +1,6 @@
 package records
 
-import (
-	"cmp"
-	"fmt"
-)
+import "cmp"
 
 // The values of Volume.SnapshotFormat. The API has the same names.
 const (
@@ -22,15 +19,7 @@ func (v *Volume) NewSnapshotFormat() string {
 	return cmp.Or(v.SnapshotFormat, DefaultSnapshotFormat)
 }
 
-// NeedsCopyBeforeWrite reports whether a node without that feature must stay out of the cluster. The default format
-// alone keeps no node out: while such a node is a member, the volume takes reflink snapshots.
+// NeedsCopyBeforeWrite reports whether the volume may have such snapshots, or the user has chosen that format.
 func (v *Volume) NeedsCopyBeforeWrite() bool {
 	return v.HasChains || v.SnapshotFormat == FormatCopyBeforeWrite
-}
-
-// RefuseOlderNode returns the error for a node that lacks the feature copy-before-write. The advice is a part of the
-// text, since an older node shows nothing else.
-func (v *Volume) RefuseOlderNode(node string) error {
-	return fmt.Errorf("node %s lacks the feature copy-before-write, which the snapshots of volume %s need: "+
-		"upgrade the node, or run `lunarctl snapshot convert %[2]s` on an upgraded node", node, v.Name)
 }

@@ -2,13 +2,10 @@ package failover
 
 import (
 	"context"
-	"slices"
 	"time"
 
-	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/volumes"
-	"lunar/datapath/protocol"
 )
 
 // chainRecordLimit bounds the database call that precedes a volume's first copy-before-write snapshot.
@@ -38,22 +35,4 @@ func (mgr *Manager) useCopyBeforeWrite(ctx context.Context, v *volumes.Volume) b
 	}
 	v.SetRecord(record)
 	return wanted(&record)
-}
-
-// MayAttach refuses the images of a volume with copy-before-write snapshots to a node that has gone back to an older
-// release. That node shows the error as the state of its LUNs. It cannot mount the volume either, because it cannot read
-// the volume's owner. An incarnation whose session is not known here yet is not refused.
-func (mgr *Manager) MayAttach(volumeID string, node protocol.NodeID, incarnation uint64) error {
-	v, m := mgr.volumes.ByID(volumeID), mgr.membership.Current()
-	if v == nil || m == nil {
-		return nil
-	}
-	session, present := m.View().Nodes[string(node)]
-	if !present || session.Incarnation != incarnation || slices.Contains(session.Features, api.FeatureCopyBeforeWrite) {
-		return nil
-	}
-	if record := v.Record(); record.HasChains {
-		return record.RefuseOlderNode(string(node))
-	}
-	return nil
 }

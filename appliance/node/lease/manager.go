@@ -13,7 +13,6 @@ import (
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/config"
 	"lunar/appliance/node/fence/guard"
-	"lunar/datapath/protocol"
 	"lunar/datapath/wire"
 	"lunar/datapath/wire/mux"
 	"lunar/datapath/wire/nbd"
@@ -39,7 +38,6 @@ type Failover interface {
 	AllDetached() bool
 	HandOverAll(ctx context.Context, reason string)
 	Lookup(volumeID string, epoch uint64) (wire.Backend, error)
-	MayAttach(volumeID string, node protocol.NodeID, incarnation uint64) error
 	MayQueueIO() bool
 	MountedByAnother(incarnation uint64) error
 	MountsMayWrite() bool

@@ -85,6 +85,7 @@ func (m *Membership) Start(ctx context.Context) context.Context {
 		m.Go(func() { m.refreshCredentials(ctx) })
 		m.Go(func() { m.superviseGuard(ctx) })
 		m.Go(func() { m.watchIsolation(ctx) })
+		m.Go(func() { m.keepOldNodesOut(ctx) })
 		m.Go(func() {
 			m.Repeat(ctx, "members", func() error {
 				return m.mgr.db.WatchMembers(ctx, func(members []records.Member) error { return m.membersChanged(ctx, members) })

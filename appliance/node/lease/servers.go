@@ -8,6 +8,7 @@ import (
 	"strconv"
 
 	"lunar/datapath/coordinator"
+	"lunar/datapath/protocol"
 	"lunar/datapath/wire"
 	"lunar/datapath/wire/mux"
 	"lunar/datapath/wire/nbd"
@@ -28,14 +29,15 @@ func (m *Membership) serve(ctx context.Context) error {
 	}
 	m.layoutServer, err = wire.NewServer(wire.ServerOptions{
 		TLS: tls, Lookup: m.mgr.failover.Lookup, Sentinels: coordinator.Sentinels(), Disconnected: m.mgr.checkDisconnected, Log: m.mgr.log,
-		Timing: m.mgr.WireTiming(), MayAttach: m.mgr.failover.MayAttach,
+		Timing:    m.mgr.WireTiming(),
+		MayAttach: func(_ string, node protocol.NodeID, _ uint64) error { return m.mgr.RefuseOldNode(string(node)) },
 	})
 	if err != nil {
 		return err
 	}
 	m.muxServer = mux.NewServer(m.mgr.redirected)
 	m.nbdServer, err = nbd.NewServer(nbd.Options{
-		TLS: tls, RequireTLS: true, Open: m.mgr.failover.OpenNBDExport, Upgrade: m.muxServer.Accept, Log: m.mgr.log,
+		TLS: tls, RequireTLS: true, Open: m.mgr.openForNode, Upgrade: m.muxServer.Accept, Log: m.mgr.log,
 	})
 	if err != nil {
 		return err
@@ -45,6 +47,13 @@ func (m *Membership) serve(ctx context.Context) error {
 		return err
 	}
 	return m.listen(ctx, NBDPort, m.nbdServer.Serve)
+}
+
+func (mgr *Manager) openForNode(ctx context.Context, name string, peer nbd.Peer) (nbd.Export, error) {
+	if err := mgr.RefuseOldNode(peer.Name); err != nil {
+		return nil, err
+	}
+	return mgr.failover.OpenNBDExport(ctx, name, peer)
 }
 
 // listen opens a port on the cluster address and runs serve as a task of the membership.

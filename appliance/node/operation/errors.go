@@ -66,6 +66,7 @@ var errorCodes = []struct {
 	{members.ErrAddress, api.Invalid, ""},
 	{members.ErrAlone, api.NotFound,
 		"`lunarctl cluster init` creates a cluster on this node; `lunarctl cluster join` joins an existing cluster"},
+	{members.ErrTooOld, api.Refused, ""},
 	{members.ErrMember, api.Exists, ""},
 	{members.ErrNotEmpty, api.Busy, ""},
 	{pki.ErrCertificate, api.Refused, ""},

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 
 	"lunar/appliance/api"
+	"lunar/appliance/cluster/members"
 	"lunar/appliance/node/lease"
 	"lunar/appliance/node/operation"
 )
@@ -40,6 +41,10 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	routes := h.routes.Load()
 	if routes == nil || routes.membership.Current() == nil {
 		h.starting.Reply(w, nil, api.Errorf(api.Unavailable, "node %s is still starting", h.starting.name))
+		return
+	}
+	if err := routes.membership.RefuseOldNode(members.Caller(r)); err != nil {
+		h.starting.Reply(w, nil, api.Errorf(api.Refused, "%v", err))
 		return
 	}
 	routes.mux.ServeHTTP(w, r)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"lunar/appliance/node/lease"
 	"lunar/iscsi"
 )
 
@@ -47,7 +48,11 @@ func (svc *Service) switchCluster(ctx context.Context, stopTargets, change func(
 // busy cluster may briefly lack a leader, and a node without a membership serves nothing.
 func (svc *Service) rejoin(ctx context.Context) error {
 	for {
-		m, err := svc.membership.Open(ctx)
+		var m *lease.Membership
+		err := svc.db.CheckReleases(ctx) // the member that admitted this node may tolerate older releases
+		if err == nil {
+			m, err = svc.membership.Open(ctx)
+		}
 		if err == nil {
 			if !m.Shared {
 				svc.front.SetGroup(iscsi.DefaultGroup)

@@ -66,7 +66,7 @@ var impacts = map[*Kind]string{
 	SnapshotStalled: "writes to the image may fail",
 	SnapshotDamaged: "these snapshots cannot be restored, cloned or backed up",
 	ImagesRecovered: "hosts cannot use these images, and they are not backed up or replicated",
-	NodeTooOld:      noVolumeIO,
+	NodeTooOld:      "hosts cannot use any disk through this node",
 	MoveFailed:      "the image remains on its original volume",
 	MoveWaiting:     "the image takes space on both volumes until the move ends",
 	TargetClosed:    "hosts that reconnect lose the target's disks",

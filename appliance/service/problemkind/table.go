@@ -214,9 +214,9 @@ var (
 	// A repair has moved images to lost+found. See [recovered images](../repair.md#recovered-images).
 	ImagesRecovered = define("images-recovered", "recovered/{name}", warning, api.PageImages,
 		"{name}", "`lunarctl image recovered {name}` shows them; put them back: lunarctl image recover {name}")
-	// A node [cannot use a volume](releases.md#copy-before-write-snapshots) that has copy-before-write snapshots.
-	NodeTooOld = define("node-too-old", "snapshots/{name}/node/{id}", critical, api.PageVolumes,
-		"{name}", "upgrade node {id}, or: lunarctl snapshot convert {name}")
+	// A member last ran a release that is [too old](../upgrade.md#nodes-that-are-too-old) for the cluster.
+	NodeTooOld = define("node-too-old", "node/{name}/too-old", critical, api.PageCluster,
+		"{name}", "upgrade node {name} to the release of the other nodes, or: lunarctl node evict {name}")
 	// The [move](storage.md#failed-moves) of an image off a volume has failed within the last day, and was neither
 	// retried nor canceled.
 	MoveFailed = define("move-failed", "moves/{name}/failed", warning, api.PageImages,

@@ -161,7 +161,7 @@ func TestStrangersCauseFewReads(t *testing.T) {
 	s, now := NewService(Deps{Catalog: records.NewCatalog(etcdtest.Start(t))}), time.Now()
 	s.now = func() time.Time { return now }
 	request := func() *http.Request {
-		return httptest.NewRequestWithContext(t.Context(), http.MethodPost, pathPair, strings.NewReader("{}"))
+		return hearProgress(httptest.NewRequestWithContext(t.Context(), http.MethodPost, pathPair, strings.NewReader("{}")))
 	}
 	for _, want := range []int{strangerBurst, strangerReads} {
 		reads := 0

@@ -11,6 +11,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
+	"lunar/internal/release"
 )
 
 // pathHello is the first call of each Link.
@@ -32,6 +33,7 @@ type helloCall struct {
 // helloAnswer says who has answered.
 type helloAnswer struct {
 	Node      string                `json:"node"`
+	Release   string                `json:"release,omitempty"`
 	Addresses []records.SiteAddress `json:"addresses"`
 	CallError string                `json:"callError,omitempty"` // the call back has failed
 }
@@ -51,6 +53,9 @@ func (s *Service) greet(ctx context.Context, name, prefer string, callBack bool)
 	r := dialAny(ctx, id, to, func(ctx context.Context, l *Link) (helloAnswer, error) {
 		answer, err := Call[helloAnswer](ctx, l, pathHello, hello)
 		l.node = farText(fmt.Sprintf("%.*s", maxNodeName, answer.Node))
+		if err == nil && answer.Release == "" { // Until 0.10: 0.8 names no release.
+			err = l.checkRelease(ctx)
+		}
 		return answer, err
 	})
 	if refused, ok := errors.AsType[*api.Error](r.err); ok {
@@ -91,7 +96,7 @@ func (s *Service) answerHello(ctx context.Context, from Peer, hello helloCall) (
 		return helloAnswer{}, errUnknownSite
 	}
 	s.learn(ctx, site, usableAddresses(hello.Addresses, callerOf(ctx).remote))
-	answer := helloAnswer{Node: s.deps.Node, Addresses: s.ownAddresses(view, &site.SiteTerms)}
+	answer := helloAnswer{Node: s.deps.Node, Release: release.Current, Addresses: s.ownAddresses(view, &site.SiteTerms)}
 	if hello.CallBack {
 		turns := callerOf(ctx).share.callsBack
 		if err := turns.Acquire(ctx, 1); err != nil {

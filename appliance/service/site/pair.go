@@ -142,6 +142,9 @@ func nameTaken(name string) error {
 // answerPair turns a token into a site.
 func (s *Service) answerPair(w http.ResponseWriter, r *http.Request, fingerprint string) error {
 	var call pairCall
+	if err := checkCallerRelease(r); err != nil {
+		return err
+	}
 	if err := checkLength(r, maxPairCall); err != nil {
 		return err
 	}
@@ -219,6 +222,9 @@ func (s *Service) PairSite(ctx context.Context, r api.PairSite) (api.Site, error
 	}
 	to := &farSite{name: site.Name, fingerprint: site.Fingerprint, addresses: site.Addresses}
 	presented := dialAny(ctx, id, to, func(ctx context.Context, l *Link) (struct{}, error) {
+		if err := l.checkRelease(ctx); err != nil {
+			return struct{}{}, err
+		}
 		return Call[struct{}](ctx, l, pathPair, pairCall{token.Secret})
 	})
 	if failure, ok := errors.AsType[*api.Error](presented.err); ok && !IsRefusal(presented.err) {

@@ -127,18 +127,19 @@ func newRelay(t *testing.T) *lossyRelay {
 	var tasks sync.WaitGroup
 	t.Cleanup(func() { l.Close(); tasks.Wait() })
 	tasks.Go(func() {
-		for {
+		for first := true; ; first = false {
 			near, err := l.Accept()
 			if err != nil {
 				return
 			}
-			tasks.Go(func() { r.forward(t.Context(), near) })
+			tasks.Go(func() { r.forward(t.Context(), near, first) })
 		}
 	})
 	return r
 }
 
-func (r *lossyRelay) forward(ctx context.Context, near net.Conn) {
+// forward loses nothing on the first connection, which only checks the release.
+func (r *lossyRelay) forward(ctx context.Context, near net.Conn, first bool) {
 	defer near.Close()
 	defer context.AfterFunc(ctx, func() { near.Close() })()
 	far, err := net.Dial("tcp", *r.to.Load())
@@ -154,7 +155,7 @@ func (r *lossyRelay) forward(ctx context.Context, near net.Conn) {
 		_, _ = io.Copy(writerFunc(func(p []byte) (int, error) { reads.Add(1); return far.Write(p) }), near)
 	})
 	_, _ = io.Copy(writerFunc(func(p []byte) (int, error) {
-		if reads.Load() > 1 && r.lose.Load() {
+		if !first && reads.Load() > 1 && r.lose.Load() {
 			return 0, io.ErrClosedPipe
 		}
 		return near.Write(p)

@@ -48,6 +48,9 @@ func HandleCall[In, Out any](s *Service, path string, call func(ctx context.Cont
 		if err := checkLength(r, s.large.limit(path)); err != nil {
 			return out, err
 		}
+		if err := checkCallerRelease(r); err != nil {
+			return out, err
+		}
 		held := memoryFor(r.ContentLength, r.ContentLength) // the worst case, until the values are counted
 		if err := caller.share.memory.Acquire(ctx, held); err != nil {
 			return out, err

@@ -12,15 +12,14 @@
 //
 // # Unknown fields of records
 //
-// Releases without features drop the fields of a record that they do not know. Later releases preserve them through
-// store.Update and Record.PutOp, except in elections, jobs, join tokens, token uses, networks, reservations and the
-// alert journal.
+// A node preserves the fields of a record that it does not know through store.Update and Record.PutOp, except in
+// elections, jobs, join tokens, token uses, networks, reservations and the alert journal.
 //
 // # Adding a feature or a record field
 //
 // Name a feature that older nodes lack in `appliance/api/features.go`. Call `peers.Client.Require` before storing
 // anything; plugins use `requireFeature` (CSI) or `needs` (Proxmox).
 //
-// List a new record field with a feature in `appliance/test/compat/records_test.go`, because releases without features
-// drop unknown fields, as do the records named above.
+// List a new record field with a feature in `appliance/test/compat/records_test.go`, because the previous release
+// ignores the field, and drops it from the records named above.
 package compat

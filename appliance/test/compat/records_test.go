@@ -36,115 +36,41 @@ var rewrittenRecords = map[string]string{
 	"web-user":      "records.WebUser",
 }
 
-// fieldFeatures has, for each field that release 5f3984c drops, the feature that a command requires
-// before it sets the field.
-var fieldFeatures = map[string]string{
-	"schedule.compress":    api.FeatureBackupFormats,
-	"schedule.encrypt":     api.FeatureBackupFormats,
-	"schedule.unencrypted": api.FeatureDatabaseSchedules,
-	"schedule.cronRules":   api.FeatureCronRules,
+// fieldFeatures has, for each field that the previous release ignores, the feature that a command requires before it
+// sets the field.
+var fieldFeatures = map[string]string{}
 
-	"web-user.totp.sealed[]": api.FeatureTOTP,
-	"web-user.totp.lastStep": api.FeatureTOTP,
-	"web-user.totp.failures": api.FeatureTOTP,
-	"web-user.totp.failed":   api.FeatureTOTP,
+// harmlessFields has the new fields that the previous release may ignore or drop, and why nothing is lost.
+var harmlessFields = map[string]string{}
 
-	"target.nodes[]":    api.FeatureTargetNodes,
-	"target.released[]": api.FeatureHostGroups,
-	"target.managedBy":  api.FeatureHostGroups,
-
-	"volume.damageFound":    api.FeatureAutoDefragment,
-	"volume.defragmentRate": api.FeatureAutoDefragment,
-	"volume.snapshotFormat": api.FeatureCopyBeforeWrite,
-	"volume.hasChains":      api.FeatureCopyBeforeWrite,
-	"volume.repaired":       api.FeatureCopyBeforeWrite,
-
-	"volume.arriving[]": api.FeatureImageMove,
-	"volume.departed[]": api.FeatureImageMove,
-
-	"schedule.readPercent":        api.FeatureBackupVerify,
-	"volume.hooks{}.backupExempt": api.FeatureBackupExempt,
-	"volume.allocationUnit":       api.FeatureAllocationUnit,
-	"schedule.awaitsRestore":      api.FeatureVolumeReplace,
-
-	"schedule.bandwidth":               api.FeatureTaskBandwidth,
-	"volume.hooks{}.ioLimit.iops":      api.FeatureImageLimits,
-	"volume.hooks{}.ioLimit.bandwidth": api.FeatureImageLimits,
-	"volume.hooks{}.ioLimit.burst":     api.FeatureImageLimits,
-	"volume.hooks{}.limitExempt":       api.FeatureImageLimits,
-	"volume.folderLimits{}.iops":       api.FeatureImageLimits,
-	"volume.folderLimits{}.bandwidth":  api.FeatureImageLimits,
-	"volume.folderLimits{}.burst":      api.FeatureImageLimits,
-}
-
-// restoredFields has the fields that release 5f3984c may drop, and why nothing is lost.
-var restoredFields = map[string]string{
-	"volume.destinations{}":          "the next run writes it again",
-	"volume.changedUnmounted":        "an older node discards unfinished snapshots at every mount",
-	"schedule.formerPaths[]":         "the renamed image stays a source, and backup-uncovered names a mapped successor",
-	"schedule.reservedNumber":        fromTheVolume,
-	"schedule.current.numberFloor":   fromTheVolume,
-	"schedule.last.numberFloor":      "nothing reads it",
-	"member.features[]":              "the nodes copy it from the sessions again",
-	"alert-journal.active[].kind":    fromTheKey,
-	"alert-journal.active[].page":    fromTheKey,
-	"alert-journal.changes[].kind":   fromTheKey,
-	"alert-journal.changes[].page":   fromTheKey,
-	"alert-journal.active[].impact":  fromTheKey,
-	"alert-journal.changes[].impact": fromTheKey,
-}
-
-const (
-	fromTheKey    = "a reader of the journal finds it by the key"
-	fromTheVolume = "the run numbers its snapshots by those on the volume; reserveMissing in package schedule has the limit"
-)
-
-// TestNewRecordFieldsHaveAFeature compares the records with those of release 5f3984c. That list is
-// a fact about the release, so -update leaves it alone.
+// TestNewRecordFieldsHaveAFeature compares the records and features with those of the previous release. It keeps most
+// fields that it does not know, but does not act on them, so a feature that it has cannot guard one. The lists are facts
+// about the release, so -update leaves them alone.
 func TestNewRecordFieldsHaveAFeature(t *testing.T) {
-	gone, added := compareList(t, "testdata/records-5f3984c.txt", recordFields(t, repository), false)
-	for _, field := range gone {
-		t.Errorf("release 5f3984c stores a field that is gone or changed: %s", field)
+	release := upgrade.Previous().Commit
+	for _, list := range []string{"records", "features"} { // compareList takes a missing list for an empty one
+		_, err := os.Stat("testdata/" + list + "-" + release + ".txt")
+		must(t, err)
 	}
-	gating := without(api.Features(), api.ImpliedFeatures())
+	gone, added := compareList(t, "testdata/records-"+release+".txt", recordFields(t, repository), false)
+	for _, field := range gone {
+		t.Errorf("release %s stores a field that is gone or changed: %s", release, field)
+	}
+	lost, gating := compareList(t, "testdata/features-"+release+".txt", api.Features(), false)
+	if len(lost) > 0 {
+		t.Errorf("release %s has features that are gone: %q", release, lost)
+	}
 	var paths []string
 	for _, field := range added {
 		path, _, _ := strings.Cut(field, " ")
 		paths = append(paths, path)
-		if restoredFields[path] == "" && !slices.Contains(gating, fieldFeatures[path]) {
-			t.Errorf("release 5f3984c drops %s: require a feature that it lacks, and name that in fieldFeatures", path)
+		if harmlessFields[path] == "" && !slices.Contains(gating, fieldFeatures[path]) {
+			t.Errorf("release %s ignores %s: name a feature that it lacks in fieldFeatures", release, path)
 		}
 	}
-	listed := slices.AppendSeq(slices.Collect(maps.Keys(fieldFeatures)), maps.Keys(restoredFields))
+	listed := slices.AppendSeq(slices.Collect(maps.Keys(fieldFeatures)), maps.Keys(harmlessFields))
 	for _, path := range without(listed, paths) {
 		t.Errorf("%s is listed as a new field, but is none", path)
-	}
-}
-
-// TestRecordsOfLaterReleases does the same for the releases that name their features. They keep most fields that
-// they do not know, but do not act on them, so a feature that they have cannot guard one.
-func TestRecordsOfLaterReleases(t *testing.T) {
-	fields := recordFields(t, repository)
-	for _, later := range upgrade.Releases()[2:] { // the first two name no features
-		release := later.Commit
-		for _, list := range []string{"records", "features"} { // compareList takes a missing list for an empty one
-			_, err := os.Stat("testdata/" + list + "-" + release + ".txt")
-			must(t, err)
-		}
-		gone, added := compareList(t, "testdata/records-"+release+".txt", fields, false)
-		for _, field := range gone {
-			t.Errorf("release %s stores a field that is gone or changed: %s", release, field)
-		}
-		lost, gating := compareList(t, "testdata/features-"+release+".txt", api.Features(), false)
-		if len(lost) > 0 {
-			t.Errorf("release %s has features that are gone: %q", release, lost)
-		}
-		for _, field := range added {
-			path, _, _ := strings.Cut(field, " ")
-			if restoredFields[path] == "" && !slices.Contains(gating, fieldFeatures[path]) {
-				t.Errorf("release %s ignores %s: name a feature that it lacks in fieldFeatures", release, path)
-			}
-		}
 	}
 }
 

@@ -77,7 +77,7 @@ var fixedParts = []Part{
 	{Name: "core-model", Tier: Core, Seconds: 195, Tests: "e2e/model -e2e/model:ImageMoves"},
 	{Name: "core-fixtures", Tier: Core, Seconds: 15, Jobs: 4, Tests: "e2e/fixtures:Node"},
 	{Name: "core-upgrade", Tier: Core, Seconds: 50, Needs: "last-release", Repeats: true,
-		Tests: "e2e/upgrade:RollingUpgrade", Subtests: "$LAST_RELEASE"},
+		Tests: "e2e/upgrade:RollingUpgrade"},
 }
 
 var endToEndParts = []Part{
@@ -105,6 +105,8 @@ var endToEndParts = []Part{
 		About: aboutFailover + " " + aboutDataPath},
 	{Name: "kernels-failover", Tier: Selected, Seconds: 120, Tests: "e2e/cluster:Coordinator" + ownKernels,
 		About: aboutFailover},
+	{Name: "kernels-upgrade", Tier: Selected, Seconds: 200, Tests: "e2e/upgrade:" + ownKernels, Needs: "releases",
+		About: "cluster/members node/lease datapath/wire"},
 	{Name: "kernels-repair", Tier: Selected, Seconds: 70, Tests: "e2e/repair:" + ownKernels, About: "service/repair"},
 	{Name: "kernels-cluster", Tier: Selected, Seconds: 240, Tests: "e2e/cluster:" + ownKernels,
 		About: aboutFailover + " " + aboutDataPath + " node/volumes"},
@@ -128,8 +130,9 @@ var endToEndParts = []Part{
 		About: "api cmd control appliance/internal node/events node/operation service/alerts service/health " +
 			"service/expiry service/hostpaths service/machines service/sanpaths service/stats " +
 			"service/fencedevices service/sanconnect service/problemkind service/volumeops"},
-	{Name: "e2e-upgrade", Tier: Selected, Seconds: 110, Jobs: 4, Tests: "e2e/upgrade", Needs: "releases",
-		About: "api cluster/records cluster/store node/peers datapath/wire service/migrations"},
+	{Name: "e2e-upgrade", Tier: Selected, Seconds: 170, Jobs: 4, Tests: "e2e/upgrade -e2e/upgrade:" + ownKernels,
+		Needs: "releases",
+		About: "api cluster/records cluster/store cluster/members node/peers datapath/wire service/migrations"},
 	{Name: "e2e-fixtures", Tier: Selected, Seconds: 60, Jobs: 4, Tests: "e2e/fixtures:Cluster",
 		About: aboutStoredData + " service/replica service/site"},
 	{Name: "e2e-proxmox", Tier: Selected, Seconds: 35, Jobs: 4, Tests: "e2e/proxmox", Needs: "releases",
@@ -194,6 +197,8 @@ var fullParts = []Part{
 	{Name: "defaults-model", Tier: Full, Seconds: 300, Tests: "e2e/model:Model", Env: "LUNAR_MINUTES=1",
 		Timeout: 30 * time.Minute},
 	{Name: "defaults-torture", Tier: Full, Seconds: 120, Tests: "e2e/cluster:TortureOnOwnKernels", Env: "LUNAR_MINUTES=1"},
+	{Name: "defaults-upgrade", Tier: Full, Seconds: 120, Tests: "e2e/upgrade:UpgradeOnOwnKernels",
+		Needs: "last-release", Env: "LUNAR_DEFAULTS=1"},
 	{Name: "new-repairs", Tier: Full, Seconds: 180, UserMode: true, Tests: repairSweep, Timeout: 30 * time.Minute,
 		Env: newSeeds + " LUNAR_SEEDS=5"},
 	{Name: "new-seeds", Tier: Full, Seconds: 45, Jobs: 2, Tests: "unit -internal/seeds", Uses: "seeds.List",

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"testing"
 
+	"golang.org/x/sync/errgroup"
+
 	"lunar/appliance/api"
 	"lunar/appliance/test/lab"
 	"lunar/appliance/test/lab/labtest"
@@ -63,6 +65,7 @@ func TestCopyBeforeWriteReplica(t *testing.T) {
 
 // TestCopyBeforeWriteAfterAnUpgrade continues a snapshot, a backup chain and a replica of release 0.7 without a full copy.
 func TestCopyBeforeWriteAfterAnUpgrade(t *testing.T) {
+	const releaseWithout = "612151b" // the last that lacks copy-before-write snapshots
 	ctx, l := labtest.Open(t, chainLimit, "wirefilter")
 	released := lab.ClusterConfig{Nodes: 3, Bin: labtest.ReleaseDir(ctx, t, l, releaseWithout)}
 	near, far := newChainedImage(t, released), newChainedImage(t, released)
@@ -71,12 +74,13 @@ func TestCopyBeforeWriteAfterAnUpgrade(t *testing.T) {
 	near.replicateTo(far)
 	near.expectChained(0, 0)
 	for _, site := range []*chainedImage{far, near} {
+		site.must(site.Stop())
+		var starts errgroup.Group
 		for _, n := range site.Nodes {
-			site.must(n.Stop())
 			n.Bin = site.lab.Bin
-			site.must(n.Restart(site.ctx))
-			site.must(n.AwaitLUN(site.ctx, lab.ClusterTarget))
+			starts.Go(func() error { return n.Restart(site.ctx) })
 		}
+		site.must(starts.Wait())
 	}
 	for range 2 {
 		near.sendPoint(far)

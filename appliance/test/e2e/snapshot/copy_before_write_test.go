@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"lunar/appliance/api"
-	"lunar/appliance/api/apitest"
 	"lunar/appliance/test/lab"
 	"lunar/appliance/test/lab/labtest"
 	"lunar/internal/eventually"
@@ -23,7 +22,6 @@ const (
 	chainLimit     = 10 * time.Minute
 	chainImageSize = 16 * mib
 	convert        = "snapshot convert " + lab.ClusterVolume
-	releaseWithout = "612151b" // the last that lacks copy-before-write snapshots
 )
 
 // chainedImage is the image of a cluster of two nodes whose volume has the default snapshot format. Commands and
@@ -345,69 +343,4 @@ func TestCopyBeforeWriteMove(t *testing.T) {
 	c.change()
 	c.expectContent(lab.OtherVolume + "/disk.img")
 	c.expectChained(0, 0)
-}
-
-// TestCopyBeforeWriteAndAnOlderNode lets a node of release 0.7 join, and takes a member back to that release.
-func TestCopyBeforeWriteAndAnOlderNode(t *testing.T) {
-	c := newChainedImage(t, lab.ClusterConfig{Nodes: 3})
-	release := labtest.ReleaseDir(c.ctx, t, c.lab, releaseWithout)
-	goBack := func(n *lab.ClusterNode) {
-		t.Helper()
-		c.must(n.Stop())
-		n.Bin = release
-		c.must(n.Start(c.ctx))
-	}
-	c.take("a")
-	c.ctl("volume set %s --snapshot-format reflink", lab.ClusterVolume)
-
-	stranger, err := c.StartNonMember(c.ctx, 0)
-	c.must(err)
-	goBack(stranger)
-	token, err := c.node.API.NewToken(c.ctx, api.NewToken{})
-	c.must(err)
-	join := api.Join{Address: c.Network.Address(1).String(), Token: token.Token}
-	if _, err := stranger.API.JoinCluster(c.ctx, join); err == nil || !strings.Contains(err.Error(), convert) {
-		t.Fatalf("the join: %v", err)
-	}
-
-	coordinator, err := c.Coordinator(c.ctx)
-	c.must(err)
-	old := slices.DeleteFunc(c.Others(coordinator), func(n *lab.ClusterNode) bool { return n == c.node })[0]
-	goBack(old)
-	c.awaitProblem("node-too-old", true)
-	eventually.NoError(t, "the older node names the command", func() error {
-		all, err := old.API.Targets(c.ctx)
-		if err == nil && !strings.Contains(fmt.Sprintf("%+v", all), convert) {
-			err = fmt.Errorf("its targets are %+v", all)
-		}
-		return err
-	})
-	if _, err := c.node.API.MoveVolume(c.ctx, lab.ClusterVolume, old.Name); err == nil {
-		t.Fatal("the older node coordinates the volume")
-	}
-	_, err = c.node.API.SetSnapshotFormat(c.ctx, lab.ClusterVolume, api.SetSnapshotFormat{Format: api.FormatCopyBeforeWrite})
-	apitest.WantRefusal(t, err, api.Refused, old.Name, api.FeatureCopyBeforeWrite)
-	c.change()
-	c.expectChained(1, 0)
-
-	coordinator.Kill()
-	eventually.NoError(t, "the newer node takes over", func() error {
-		v, err := c.node.API.Volume(c.ctx, lab.ClusterVolume)
-		if err == nil && v.Coordinator != c.node.Name {
-			err = fmt.Errorf("the coordinator is %q", v.Coordinator)
-		}
-		return err
-	})
-	c.must(coordinator.Restart(c.ctx))
-	c.change()
-	c.expectChained(1, 0)
-
-	c.ctl(convert)
-	c.awaitProblem("node-too-old", false)
-	c.must(old.AwaitLUN(c.ctx, lab.ClusterTarget))
-	c.must(c.Move(c.ctx, old))
-	c.change()
-	c.expectContent(lab.ClusterImage)
-	_, err = stranger.API.JoinCluster(c.ctx, join)
-	c.must(err)
 }

@@ -2,57 +2,43 @@ package upgrade
 
 import (
 	"fmt"
-	"os"
 	"slices"
 	"testing"
 	"time"
 
-	"lunar/appliance/api"
-	"lunar/appliance/api/apitest"
 	"lunar/appliance/test/lab"
 	"lunar/appliance/test/lab/labtest"
+	"lunar/internal/release"
 )
 
-// TestMissingFeatureOnOwnKernels adds a volume that a node of release 5f3984c would not find. That is
-// refused while the node is old, up or down, and works once it is upgraded, even if it is down then.
-func TestMissingFeatureOnOwnKernels(t *testing.T) {
-	if os.Getenv("LUNAR_LONG") == "" {
-		t.Skip("make suite NAME=own-kernels runs it")
+// TestFeaturesOfAStoppedNode checks that a member counts with the features of its last session, on which the gates of
+// new features and the lockout of old nodes depend.
+func TestFeaturesOfAStoppedNode(t *testing.T) {
+	if Previous().Version != release.Previous {
+		t.Errorf("releases.txt ends with %s, but package release names %s", Previous().Version, release.Previous)
 	}
-	ctx, l := labtest.Open(t, testLimit, "mkfs.xfs", "ip")
-	m := &mixedCluster{t: t, ctx: ctx, lab: l}
-	c, err := l.Cluster(ctx, lab.ClusterConfig{
-		OwnKernels: true, Serial: new("(null)"), FirstBin: m.releaseDir("5f3984c"), Lease: lease,
-	})
+	m := openLab(t)
+	c, err := m.lab.Cluster(m.ctx, lab.ClusterConfig{Size: lunSize, FirstBin: m.releaseDir(Previous().Commit)})
 	labtest.Check(t, err)
 	old, recent := c.Nodes[0], c.Nodes[1]
-	if v, err := recent.API.Version(ctx); err != nil || !slices.Contains(v.Features, api.FeaturePlaceholderSerials) {
-		t.Fatalf("version %+v, %v", v, err)
+	for _, upgraded := range []bool{false, true} {
+		v, err := old.API.Version(m.ctx)
+		labtest.Check(t, err)
+		if release.TooOld(v.Features) || release.IsCurrent(v.Features) != upgraded {
+			t.Fatalf("package release misjudges %+v", v)
+		}
+		await := func(present bool) {
+			labtest.Check(t, lab.Poll(time.Minute, func() error {
+				n, err := recent.API.Node(m.ctx, old.Name)
+				if err == nil && (n.Present != present || !slices.Equal(n.Features, v.Features)) {
+					err = fmt.Errorf("the node is still %+v", n.Node)
+				}
+				return err
+			}))
+		}
+		await(true)
+		m.stop(old)
+		await(false)
+		m.startAs(m.lab.Bin, old)
 	}
-	add := func() error {
-		_, err := recent.API.AddVolume(ctx, api.AddVolume{Device: recent.Path.Path, Format: "xfs", AllowUnfenced: true})
-		return err
-	}
-	awaitOld := func(done func(api.Node) bool) {
-		labtest.Check(t, lab.Poll(time.Minute, func() error {
-			n, err := recent.API.Node(ctx, old.Name)
-			if err == nil && !done(n.Node) {
-				err = fmt.Errorf("the node is still %+v", n.Node)
-			}
-			return err
-		}))
-	}
-	stopOld := func() {
-		labtest.Check(t, old.Stop())
-		awaitOld(func(n api.Node) bool { return !n.Present })
-	}
-	apitest.WantRefusal(t, add(), api.Refused, "node "+old.Name, api.FeaturePlaceholderSerials)
-	stopOld()
-	apitest.WantRefusal(t, add(), api.Refused, "node "+old.Name, api.FeaturePlaceholderSerials)
-
-	old.Bin = l.Bin
-	labtest.Check(t, old.Start(ctx))
-	awaitOld(func(n api.Node) bool { return len(n.Features) > 0 })
-	stopOld()
-	labtest.Check(t, add())
 }

@@ -7,8 +7,8 @@ release=$1
 out=$(realpath -m "$2")
 programs=(lunarctl lunard)
 packages=(./appliance/cmd/...)
-# Only the first release that has lunar-csi is tested with it.
-if [ "$release" = 5f3984c ]; then
+# Only the previous release is tested with lunar-csi.
+if [ "$release" = "$(awk 'END { print $1 }' "$(dirname "$0")/releases.txt")" ]; then
 	programs+=(lunar-csi)
 	packages+=(./integrations/csi/cmd/...)
 fi

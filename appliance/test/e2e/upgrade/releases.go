@@ -16,7 +16,7 @@ type Release struct {
 	DataFormat int
 }
 
-// Releases returns the releases whose nodes must work beside those of this tree, oldest first.
+// Releases returns the releases whose stored data this tree must open, oldest first.
 func Releases() []Release {
 	var all []Release
 	for line := range strings.Lines(releaseLines) {
@@ -27,4 +27,10 @@ func Releases() []Release {
 		all = append(all, r)
 	}
 	return all
+}
+
+// Previous returns the only release whose nodes share a cluster with those of this tree.
+func Previous() Release {
+	all := Releases()
+	return all[len(all)-1]
 }

@@ -24,15 +24,10 @@ type settingsCluster struct {
 	volume             string
 }
 
-func newSettingsCluster(t *testing.T, commit string) *settingsCluster {
-	ctx, l := labtest.Open(t, testLimit, "mkfs.xfs", "ip")
-	m := &mixedCluster{t: t, ctx: ctx, lab: l}
-	release := m.releaseDir(commit)
-	var err error
-	m.Cluster, err = l.Cluster(ctx, lab.ClusterConfig{Size: lunSize, FirstBin: release, Lease: "30s"})
-	labtest.Check(t, err)
-	m.expectProgram(m.Nodes[0], release)
-	labtest.Check(t, m.Serve(ctx, mib))
+func newSettingsCluster(t *testing.T) *settingsCluster {
+	m := openLab(t)
+	m.serve(lab.ClusterConfig{FirstBin: m.releaseDir(Previous().Commit), Lease: "30s"})
+	m.expectRelease(m.Nodes[0], Previous().Version)
 	return &settingsCluster{m, m.Nodes[0], m.Nodes[1], m.Nodes[2], lab.ClusterVolume}
 }
 
@@ -67,26 +62,18 @@ func (c *settingsCluster) renameVolume(by *lab.ClusterNode, to string) {
 	}
 }
 
-// TestSettingsSurviveAnOldNode has new nodes store settings, and a node of a release rewrite their
+// TestSettingsSurviveAnOldNode has new nodes store settings, and a node of the previous release rewrite their
 // records. Tokens and alert channels are only ever replaced as a whole.
 func TestSettingsSurviveAnOldNode(t *testing.T) {
-	t.Run("23fff06", func(t *testing.T) {
-		c := newSettingsCluster(t, "23fff06")
-		err := c.recent.API.SetAutoGrow(c.ctx, c.volume, true) // this release would drop it
-		apitest.WantRefusal(t, err, api.Refused, "node "+c.old.Name, api.FeatureVolumeGrow)
-		c.checkHooks()
-	})
-	t.Run("5f3984c", func(t *testing.T) {
-		c := newSettingsCluster(t, "5f3984c")
-		c.checkHooks()
-		c.checkTarget()
-		c.checkAttachment()
-		c.checkSchedule()
-		c.checkUser()
-		c.checkNetwork()
-		c.checkVolume()
-		c.checkMembers()
-	})
+	c := newSettingsCluster(t)
+	c.checkHooks()
+	c.checkTarget()
+	c.checkAttachment()
+	c.checkSchedule()
+	c.checkUser()
+	c.checkNetwork()
+	c.checkVolume()
+	c.checkMembers()
 }
 
 // checkHooks has the old node move, run and delete hooks that a new one has set.

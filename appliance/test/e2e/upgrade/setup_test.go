@@ -2,9 +2,7 @@ package upgrade
 
 import (
 	"context"
-	"fmt"
-	"os"
-	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -23,8 +21,7 @@ const (
 
 func TestMain(m *testing.M) { labtest.Main(m) }
 
-// mixedCluster is a cluster whose first node runs an earlier release. Initiators write through all
-// nodes to its one image.
+// mixedCluster is a cluster with nodes of earlier releases. Initiators write through all nodes to its one image.
 type mixedCluster struct {
 	*lab.Cluster
 	t      *testing.T
@@ -34,7 +31,8 @@ type mixedCluster struct {
 	used   int64 // bytes that newRange has handed out
 }
 
-func newMixedCluster(t *testing.T, commit string) *mixedCluster {
+// openLab returns a mixedCluster without nodes.
+func openLab(t *testing.T) *mixedCluster {
 	t.Helper()
 	ctx, l := labtest.Open(t, testLimit, "qemu-io", "mkfs.xfs", "xfs_repair", "ip")
 	m := &mixedCluster{t: t, ctx: ctx, lab: l}
@@ -43,16 +41,24 @@ func newMixedCluster(t *testing.T, commit string) *mixedCluster {
 			m.ioLoad.Abandon()
 		}
 	})
-	release := m.releaseDir(commit)
-	var err error
-	m.Cluster, err = l.Cluster(ctx, lab.ClusterConfig{Size: lunSize, FirstBin: release, Lease: lease})
-	labtest.Check(t, err)
-	m.expectProgram(m.Nodes[0], release)
-	m.expectProgram(m.Nodes[1], l.Bin)
-	labtest.Check(t, m.Serve(ctx, imageSize))
-	m.ioLoad, err = load.StartClusterLoad(ctx, m.Cluster)
-	labtest.Check(t, err)
 	return m
+}
+
+// serve starts the nodes and exports the image.
+func (m *mixedCluster) serve(c lab.ClusterConfig) {
+	m.t.Helper()
+	c.Size = lunSize
+	var err error
+	m.Cluster, err = m.lab.Cluster(m.ctx, c)
+	labtest.Check(m.t, err)
+	labtest.Check(m.t, m.Serve(m.ctx, imageSize))
+}
+
+func (m *mixedCluster) startLoad() {
+	m.t.Helper()
+	var err error
+	m.ioLoad, err = load.StartClusterLoad(m.ctx, m.Cluster)
+	labtest.Check(m.t, err)
 }
 
 // releaseDir returns the folder of a release's programs.
@@ -61,12 +67,10 @@ func (m *mixedCluster) releaseDir(commit string) string {
 	return labtest.ReleaseDir(m.ctx, m.t, m.lab, commit)
 }
 
-// expectProgram fails the test unless the node's daemon is the program of that folder.
-func (m *mixedCluster) expectProgram(n *lab.ClusterNode, dir string) {
+// expectRelease fails the test unless the node's daemon reports that release.
+func (m *mixedCluster) expectRelease(n *lab.ClusterNode, want string) {
 	m.t.Helper()
-	program, err := os.Readlink(fmt.Sprintf("/proc/%d/exe", n.PID()))
-	labtest.Check(m.t, err)
-	if filepath.Dir(program) != dir {
-		m.t.Fatalf("node %s runs %s, not that of %s", n.Name, program, dir)
+	if v, err := n.API.Version(m.ctx); err != nil || !strings.HasPrefix(v.Version, want) {
+		m.t.Fatalf("node %s runs %q, not %s: %v", n.Name, v.Version, want, err)
 	}
 }

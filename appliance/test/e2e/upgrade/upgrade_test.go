@@ -2,33 +2,34 @@ package upgrade
 
 import (
 	"fmt"
+	"os"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"lunar/appliance/api"
+	"lunar/appliance/config"
 	"lunar/appliance/test/lab"
 	"lunar/appliance/test/lab/labtest"
+	"lunar/internal/release"
 )
 
-// TestRollingUpgrade moves the volume between a node of an earlier release and new nodes, under
+// TestRollingUpgrade moves the volume between a node of the previous release and new nodes, under
 // verified I/O through all of them. The old node is killed as coordinator, and finally upgraded as
 // coordinator.
 func TestRollingUpgrade(t *testing.T) {
-	for _, release := range Releases() {
-		t.Run(release.Commit, func(t *testing.T) { testRollingUpgrade(t, release.Commit) })
-	}
-}
-
-func testRollingUpgrade(t *testing.T, commit string) {
-	m := newMixedCluster(t, commit)
+	m := openLab(t)
+	m.serve(lab.ClusterConfig{FirstBin: m.releaseDir(Previous().Commit), Lease: lease})
 	old, others := m.Nodes[0], m.Nodes[1:]
+	m.expectRelease(old, release.Previous)
+	m.expectRelease(others[0], release.Current)
+	m.startLoad()
 	m.writeFromAllNodes("the old node coordinates", old)
 	m.attachThrough(old, others[0])
 	m.writeFromAllNodes("a new node coordinates", others[0])
 	m.writeFromAllNodes("the old node coordinates again", old)
-	m.backUp(commit, old, others[0])
+	m.continueBackupChain(old, others[0])
 	m.keepSnapshotAcrossReleases(old, others[0])
 
 	old.Kill()
@@ -43,10 +44,38 @@ func testRollingUpgrade(t *testing.T, commit string) {
 	old.Bin = m.lab.Bin
 	labtest.Check(t, old.Restart(m.ctx))
 	m.ioLoad.FailBack()
-	m.expectProgram(old, m.lab.Bin)
+	m.expectRelease(old, release.Current)
 	t.Logf("%s was updated within %v", old.Name, time.Since(began).Round(time.Millisecond))
 	m.writeFromAllNodes("the updated node coordinates", old)
 
+	m.finish()
+}
+
+// TestUpgradeOnOwnKernels upgrades a cluster of the previous release one node at a time, under verified I/O. In each
+// mixed state, both releases coordinate while the other nodes write directly. With LUNAR_DEFAULTS, the nodes have the
+// product's timing, which needs a machine that is otherwise idle.
+func TestUpgradeOnOwnKernels(t *testing.T) {
+	m := openLab(t)
+	c := lab.ClusterConfig{OwnKernels: true, Bin: m.releaseDir(Previous().Commit)}
+	if defaults := config.Default(); os.Getenv("LUNAR_DEFAULTS") != "" {
+		c.Lease, c.InFlight = time.Duration(defaults.Cluster.Lease).String(), time.Duration(defaults.Fence.InFlight)
+	}
+	m.serve(c)
+	m.startLoad()
+	for i, n := range m.Nodes {
+		m.expectRelease(n, release.Previous)
+		m.writeFromAllNodes(n.Name+" coordinates before its upgrade", n)
+		m.stop(n)
+		m.startAs(m.lab.Bin, n)
+		m.awaitLUN(n)
+		m.ioLoad.FailBack()
+		m.expectRelease(n, release.Current)
+		m.writeFromAllNodes(n.Name+" coordinates after its upgrade", n)
+		other := m.Nodes[(i+1)%len(m.Nodes)]
+		if c, err := other.IOCounters(m.ctx); err != nil || c.DirectWrites == 0 {
+			t.Errorf("node %s has not written directly: %+v, %v", other.Name, c, err)
+		}
+	}
 	m.finish()
 }
 
@@ -150,11 +179,8 @@ func (r *verifiedRange) snapshot(through *lab.ClusterNode) []byte {
 	labtest.Check(r.m.t, err)
 	all, err := r.m.Nodes[1].API.Snapshots(r.m.ctx, lab.ClusterVolume)
 	labtest.Check(r.m.t, err)
-	oldest, err := r.m.Nodes[0].API.Version(r.m.ctx)
-	labtest.Check(r.m.t, err)
-	hasFormat := slices.Contains(oldest.Features, api.FeatureCopyBeforeWrite)
-	if !slices.ContainsFunc(all, func(s api.Snapshot) bool { return s.Name == snapshotName && s.CopyBeforeWrite == hasFormat }) {
-		r.m.t.Errorf("the default format must start after the last node that lacked it (all have it: %t): %+v", hasFormat, all)
+	if !slices.ContainsFunc(all, func(s api.Snapshot) bool { return s.Name == snapshotName && s.CopyBeforeWrite }) {
+		r.m.t.Errorf("the snapshot lacks the default format: %+v", all)
 	}
 	return append([]byte{}, r.want...)
 }
