@@ -58,7 +58,7 @@ func (im *image) unmapThick(ctx context.Context, r layout.Range, remote bool, un
 		}
 	}
 	if kept > 0 && im.c.fs.FreeBytes() < kept+im.c.floor() {
-		im.giveUpAndAwaitFreeing() //nolint:contextcheck // other changes wait for the result too
+		im.giveUpAndAwaitFreeing()
 	}
 	if err := im.despiteSnapshots(protocol.WithLimit(ctx, wait.limit), r, remote, unmap); err != nil {
 		return err

@@ -53,7 +53,7 @@ func (svc *Service) ChangeReplica(ctx context.Context, name string, order api.Ch
 		svc.recordEvent(ctx, &r, "change", " was changed: every %v, retention %q%s",
 			r.Every, r.Keep, pauseNote(r.Paused))
 	}
-	return svc.describe(ctx, &r), nil
+	return svc.describe(&r), nil
 }
 
 // changePlaces changes the standby and the volume. It returns new sources on the same volume, for the caller to store.

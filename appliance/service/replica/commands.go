@@ -87,7 +87,7 @@ func (svc *Service) FailoverReplica(ctx context.Context, name string, order api.
 	if err != nil {
 		return api.Replica{}, err
 	}
-	out := svc.describe(ctx, r)
+	out := svc.describe(r)
 	out.Warnings = append(out.Warnings, svc.points(r).PromotionWarnings(ctx, r.Head.Term)...)
 	return out, nil
 }

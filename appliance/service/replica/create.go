@@ -58,7 +58,7 @@ func (svc *Service) CreateReplica(ctx context.Context, order api.CreateReplica) 
 	}
 	svc.recordEvent(ctx, r, "create", " was created: it replicates to %s at site %s every %v",
 		r.Far.Place, r.Site, r.Every)
-	return svc.describe(ctx, r), nil
+	return svc.describe(r), nil
 }
 
 func (svc *Service) newPrimary(ctx context.Context, order *api.CreateReplica) (*records.Replica, error) {

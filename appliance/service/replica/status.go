@@ -64,7 +64,7 @@ func isUnderWay(r records.Replica) bool {
 }
 
 // describe leaves Waiting out.
-func (svc *Service) describe(ctx context.Context, r *records.Replica) api.Replica {
+func (svc *Service) describe(r *records.Replica) api.Replica {
 	out := engineRecord(r).Describe(time.Now())
 	out.Name, out.Site, out.Volume, out.Remote = r.Name, r.Site, svc.volumeName(r), r.Far.Place
 	out.EveryNS, out.RemoteEveryNS, out.Keep, out.Rate = int64(r.Every), int64(r.Far.Every), r.Keep, r.Rate
@@ -106,7 +106,7 @@ func (svc *Service) Replica(ctx context.Context, name string) (api.Replica, erro
 		return api.Replica{}, err
 	}
 	waiting := svc.waiting(ctx, []records.Replica{*r})
-	out := svc.describe(ctx, r)
+	out := svc.describe(r)
 	out.Waiting = waiting[r.ID]
 	noteHeld(r, &out, svc.heldElsewhere(ctx, []records.Replica{*r})[r.ID])
 	return out, nil
@@ -131,7 +131,7 @@ func (svc *Service) assess(ctx context.Context) (out []api.Replica, problems []a
 	held := svc.heldElsewhere(ctx, all)
 	out = make([]api.Replica, len(all))
 	for i := range all {
-		out[i] = svc.describe(ctx, &all[i])
+		out[i] = svc.describe(&all[i])
 		noteHeld(&all[i], &out[i], held[all[i].ID])
 		problems = append(problems, problemsOf(&all[i], &out[i])...)
 		out[i].Points, out[i].Waiting = nil, waiting[all[i].ID]

@@ -147,7 +147,8 @@ func (st *recordStore) asFirstPlanned(base string, restart, planOnly bool) (*rec
 	if planOnly {
 		return st, nil
 	}
-	return st, st.write(file, firstEstimates{Base: base, Parts: st.parts})
+	err = st.write(file, firstEstimates{Base: base, Parts: st.parts})
+	return st, err
 }
 
 // estimate returns the seconds that a step takes. A test without a measurement gets an equal share of the table's.

@@ -129,7 +129,7 @@ var limitTables = map[string][]limit{
 		{"wait of a reset for the other nodes", asTime, "appliance/node/export.resetLimit", "TestLimitOfAResetsWait"},
 		{"registrations for a LUN's reservation", asCount, "iscsi/scsi.maxRegistrants",
 			"TestRegistrationsAreBounded appliance/test/e2e/scale.TestLimitOfRegistrations"},
-		{"stored registrations of a LUN", asSize, "appliance/node/export.maxCompactRecord",
+		{"stored registrations of a LUN", asSize, "appliance/node/export.maxRecordSize",
 			"TestLimitsOfReservationRecords"},
 		{"stored registrations of all LUNs", asSize, "appliance/node/export.maxRegistrationSpace",
 			"TestLimitsOfReservationRecords"},
