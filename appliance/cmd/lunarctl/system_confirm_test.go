@@ -16,11 +16,11 @@ import (
 	"lunar/appliance/api/apitest"
 )
 
-func TestTrialContinuesIfTheFallbackCannotUseAVolume(t *testing.T) {
+func TestTrialContinuesIfTheFallbackIsTooOld(t *testing.T) {
 	t.Setenv("PATH", t.TempDir()) // without systemctl
 	routes := http.NewServeMux()
-	routes.HandleFunc("GET /v1/volumes", func(w http.ResponseWriter, _ *http.Request) {
-		_, _ = io.WriteString(w, `[{"name":"V","needsCopyBeforeWrite":true}]`)
+	routes.HandleFunc("GET /v1/version", func(w http.ResponseWriter, _ *http.Request) {
+		_, _ = io.WriteString(w, `{"version":"0.9~dev"}`)
 	})
 	socket := filepath.Join(t.TempDir(), "socket")
 	listener, err := net.Listen("unix", socket)
@@ -33,7 +33,7 @@ func TestTrialContinuesIfTheFallbackCannotUseAVolume(t *testing.T) {
 	c := systemCommands{&cli{err: io.Discard, client: api.NewClient(socket)}}
 	defer c.client.Close()
 	err = c.endTrial(t.Context(), nil, "0.7~1", errors.New("the node no longer serves W"))
-	apitest.WantRefusal(t, err, api.Refused, "lunarctl snapshot convert V")
+	apitest.WantRefusal(t, err, api.Refused, "the trial continues", "only to release 0.8")
 }
 
 func TestAwaitLunardQueriesOncePerPeriod(t *testing.T) {

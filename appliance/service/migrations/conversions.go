@@ -1,6 +1,7 @@
 package migrations
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -76,14 +77,11 @@ func completeEjection(ctx context.Context, kv *store.KV, r record) error {
 
 // completedProblem returns a stored problem with the kind, page and impact that it may lack.
 func completedProblem(o store.Object) api.Problem {
-	p := api.Problem{
-		Kind: text(o, "kind"), Key: text(o, "key"), Health: api.Health(text(o, "health")), Advice: text(o, "advice"),
-		Page: api.ConsolePage(text(o, "page")), Impact: text(o, "impact"),
-	}
-	if p.Kind == "" {
-		p.Kind = problemkind.Recognize(p)
-	}
-	return problemkind.Complete(p)
+	key, health, advice := text(o, "key"), api.Health(text(o, "health")), text(o, "advice")
+	return problemkind.Complete(api.Problem{
+		Kind: cmp.Or(text(o, "kind"), problemkind.Recognize(key, health, advice)), Key: key, Health: health,
+		Advice: advice, Page: api.ConsolePage(text(o, "page")), Impact: text(o, "impact"),
+	})
 }
 
 // nameRaisedAlert adds the kind, which 0.6 did not store.

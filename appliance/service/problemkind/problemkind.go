@@ -78,17 +78,17 @@ func kindOf(p api.Problem) *Kind {
 }
 
 // Recognize returns the kind of a problem that was stored without one, or "". It is for package migrations. Among the
-// rows that share a key it prefers that with p's advice, and then that with its health.
-func Recognize(p api.Problem) string {
+// rows that share a key it prefers that with the same advice, and then that with the same health.
+func Recognize(key string, health api.Health, advice string) string {
 	var found Kind
 	advised := false
 	for _, k := range table {
-		s, ok := k.subjectOf(p.Key)
+		s, ok := k.subjectOf(key)
 		switch {
 		case !ok:
-		case p.Advice != "" && s.expand(k.advice) == p.Advice && (!advised || k.health == p.Health):
+		case advice != "" && s.expand(k.advice) == advice && (!advised || k.health == health):
 			found, advised = *k, true
-		case found.name == "", !advised && found.health != p.Health && k.health == p.Health:
+		case found.name == "", !advised && found.health != health && k.health == health:
 			found = *k
 		}
 	}

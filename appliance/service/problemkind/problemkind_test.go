@@ -92,7 +92,7 @@ func TestReleasedProblemsAreCompleted(t *testing.T) {
 		released := api.Problem{Key: c.key, Health: c.kind.health, About: c.about, Text: "x", Advice: c.advice}
 		want := c.kind.Newf(Subject{Name: "N", Target: "iqn.a", ID: "01ab"}, "x")
 		want.Advice = c.advice // the released wording stays
-		released.Kind = Recognize(released)
+		released.Kind = Recognize(released.Key, released.Health, released.Advice)
 		if got := Complete(released); got != want {
 			t.Errorf("%+v, want %+v", got, want)
 		}

@@ -103,10 +103,7 @@ class HistoryView {
     const silent = whole.silent?.join(', ');
     fill(
       this.notes,
-      notices([
-        ...(whole.notes ?? []),
-        silent && `the I/O through ${silent} is missing: down or unreachable`,
-      ]),
+      notices([...(whole.notes ?? []), silent && `the I/O through ${silent} is missing: down or unreachable`]),
     );
     this.stepMs = whole.stepNs / 1e6;
     const now = Date.parse(whole.until);
