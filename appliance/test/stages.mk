@@ -3,7 +3,7 @@
 .PHONY: format golangci-lint console vet generated direct beneath
 
 SOURCES  := appliance bpf datapath integrations internal iscsi netft
-# The commits of the releases, oldest first. appliance/test/e2e/upgrade upgrades from each.
+# The commits of the releases, oldest first.
 RELEASES := $(shell awk '{ print $$1 }' appliance/test/e2e/upgrade/releases.txt)
 export LAST_RELEASE := $(lastword $(RELEASES))
 # TMPDIR is ours alone, so that what is left behind can be told from what others do here.
@@ -36,9 +36,9 @@ test-image: needs-go
 
 # The second version is the first one under another number: what is tested is the way from one to the other.
 test-debs: needs-go
-	$(FAST) systemd/deb/build.sh build/deb/first 0.7~1
+	$(FAST) systemd/deb/build.sh build/deb/first 0.9~1
 	@rm -rf build/deb/second && mkdir -p build/deb/second && cd build/deb/second && dpkg-deb -R ../first/lunar_*.deb tree && \
-	sed -i 's/^Version: .*/Version: 0.7~2/' tree/DEBIAN/control && dpkg-deb --root-owner-group -Zgzip -b tree ../first/next.deb
+	sed -i 's/^Version: .*/Version: 0.9~2/' tree/DEBIAN/control && dpkg-deb --root-owner-group -Zgzip -b tree ../first/next.deb
 	@mkdir -p $(LUNAR_CACHE)/systemd
 	flock $(LUNAR_CACHE)/systemd systemd/deb/root.sh $(LUNAR_CACHE)/systemd/root
 

@@ -73,8 +73,8 @@ func (c *Coordinator) HasChains() bool { return !c.chains.Empty() || c.chains.To
 // maxConversionRounds bounds how often ConvertSnapshots looks for snapshots that have been copied or renamed meanwhile.
 const maxConversionRounds = 8
 
-// ConvertSnapshots makes each copy-before-write snapshot a plain file with the same ID, so that release 0.7 can mount the
-// volume. Images and snapshots stay in use, and an interrupted conversion can be repeated. Options.CopyBeforeWrite must
+// ConvertSnapshots makes each copy-before-write snapshot a plain file with the same ID, as an eject requires.
+// Images and snapshots stay in use, and an interrupted conversion can be repeated. Options.CopyBeforeWrite must
 // return false. It returns ErrDamaged if damaged snapshots are left, and ErrInUse if a converted snapshot is still open.
 // progress may be nil.
 func (c *Coordinator) ConvertSnapshots(ctx context.Context, progress func(done, total int)) (err error) {

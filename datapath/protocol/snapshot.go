@@ -141,7 +141,7 @@ type Snapshot struct {
 	LastMeasured  int64 `json:"last_measured,omitempty"`
 }
 
-// SetUnmeasured replaces Exclusive by its upper bound, Size. Programs for release 0.7 do not know Unmeasured, and
+// SetUnmeasured replaces Exclusive by its upper bound, Size. A script that does not know Unmeasured may
 // delete a snapshot if Exclusive is 0.
 func (s *Snapshot) SetUnmeasured() {
 	s.Exclusive = s.Size

@@ -73,7 +73,8 @@ type StallNotice struct {
 // StallExchanger is a Coordinator that passes stalled writes on.
 type StallExchanger interface {
 	// ExchangeStalls records a node's report, and returns a notice as soon as there is another than r.Known. The node
-	// is silent unless it keeps a call waiting. A coordinator of release 0.8 fails with EOPNOTSUPP.
+	// is silent unless it keeps a call waiting.
+	// Until 0.10: a coordinator of release 0.8 fails with EOPNOTSUPP.
 	ExchangeStalls(ctx context.Context, node NodeID, r StallReport) (StallNotice, error)
 }
 

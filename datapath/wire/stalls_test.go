@@ -116,6 +116,7 @@ func TestLastHeardStopsWithTheLink(t *testing.T) {
 }
 
 // TestStallsOfAnOlderCoordinator checks the error by which a node knows that nobody passes stalls on.
+// Until 0.10: only release 0.8 behaves that way.
 func TestStallsOfAnOlderCoordinator(t *testing.T) {
 	c := newTestServer(t).client()
 	if _, err := c.ExchangeStalls(ctx, "n2", protocol.StallReport{Epoch: 5}); !errors.Is(err, unix.EOPNOTSUPP) {
@@ -132,6 +133,7 @@ type awaitingCoordinator struct {
 func (c *awaitingCoordinator) ExpectNoStalls(node protocol.NodeID) { c.excused <- node }
 
 // TestStallsOfAnOlderNode checks that only the Hello of release 0.8 ends the wait for a node's report.
+// Until 0.10: only release 0.8 behaves that way.
 func TestStallsOfAnOlderNode(t *testing.T) {
 	c := &awaitingCoordinator{fakeCoordinator: newFakeCoordinator(5), excused: make(chan protocol.NodeID, 8)}
 	p := newTestServer(t, func(o *ServerOptions) {

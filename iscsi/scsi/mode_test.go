@@ -83,8 +83,8 @@ func TestModeRecord(t *testing.T) {
 	}
 }
 
-// A server of an older release saves its reservations without the mode parameters.
-func TestModeParametersBesideAnOlderServer(t *testing.T) {
+// The records that release 0.5 has stored have no mode parameters.
+func TestStoredRecordWithoutModeParameters(t *testing.T) {
 	b := newTestbed(t, 64, nil)
 	b.modeSelect(b.nexus, cachingPage(0))
 	older := encodeRecord((&reservationState{generation: 3}).sharedRecord(&reservationEffects{}))

@@ -86,14 +86,10 @@ const allNodes = "*"
 // RedirectedOnAll reports whether the user asked for redirected I/O on the whole volume.
 func (v *Volume) RedirectedOnAll() bool { return slices.Contains(v.Redirected, allNodes) }
 
-// SetRedirectedOnAll turns redirected I/O on or off for every node. It lists the members too, since
-// a node of an older release only looks for its own name.
-func (v *Volume) SetRedirectedOnAll(members []Member, on bool) {
+// SetRedirectedOnAll turns redirected I/O on or off for every node.
+func (v *Volume) SetRedirectedOnAll(on bool) {
 	v.Redirected = nil
 	v.SetRedirected(allNodes, on)
-	for i := range members {
-		v.SetRedirected(members[i].Name, on)
-	}
 }
 
 // SetRedirected records or withdraws the user's request for redirected I/O on a node.
@@ -211,7 +207,7 @@ type Member struct {
 	Joined  time.Time `json:"joined"`
 	Leaving bool      `json:"leaving,omitempty"` // it is handing its vote over
 	EtcdID  uint64    `json:"etcdId,omitempty"`  // its etcd member, 0: none
-	// What it could do in its last session. Older releases drop it, and other nodes restore it.
+	// What it could do in its last session. See peers.Client.RecordFeatures.
 	Features []string `json:"features,omitempty"`
 }
 

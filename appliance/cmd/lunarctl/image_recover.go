@@ -44,7 +44,7 @@ func (c imageCommands) noteRecovered(ctx context.Context, volume string) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, spaceLimit)
 	defer cancel()
-	if all, _ := c.client.RecoveredImages(ctx, volume); len(all) > 0 { // a node of 0.8 lacks the route
+	if all, _ := c.client.RecoveredImages(ctx, volume); len(all) > 0 { // Until 0.10: a node of 0.8 lacks the route
 		c.notice("a repair has moved %s to lost+found: lunarctl image recovered", words.Count(len(all), "image"))
 	}
 }

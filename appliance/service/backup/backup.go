@@ -469,7 +469,7 @@ func (b *activeBackup) keepOrDeleteSnapshot(ctx context.Context, completed bool)
 		return fmt.Errorf("snapshot %s may be removed as a leftover of an interrupted backup: %w",
 			b.record.Snapshot, err)
 	}
-	_, err := b.imagesIn(ctx, b.record.Snapshot) // a node of an older release may have swept it
+	_, err := b.imagesIn(ctx, b.record.Snapshot) // a sweep may have come before the record was cleared
 	return cmp.Or(err, served)
 }
 

@@ -43,8 +43,7 @@ func (r *repairRun) estimatePause(ctx context.Context) error {
 	}
 	hint := "stop the VMs and add --wait, or first delete snapshots or defragment images"
 	if !r.request.Online && planOnline(ctx, c) == nil {
-		hint += "; with lunarctl 0.8 or later, --check-only without --offline checks this volume online, which is " +
-			"less thorough"
+		hint += "; --check-only without --offline checks this volume online, which is less thorough"
 	}
 	return api.Errorf(api.Refused, "volume %s was not checked: %s, and the limit is %v",
 		r.v.Name(), describeEstimate(e), failover.RepairWaitLimit).WithHint("%s", hint)

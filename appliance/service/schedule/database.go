@@ -45,7 +45,7 @@ func checkDatabaseSpec(s *records.Schedule) error {
 }
 
 func (a *taskAttempt) saveDatabase(ctx context.Context) error {
-	if err := checkDatabaseSpec(a.s); err != nil { // an older node may have dropped Encrypt from the record
+	if err := checkDatabaseSpec(a.s); err != nil {
 		return err
 	}
 	policy, err := retention.Parse(a.s.Keep)

@@ -47,7 +47,7 @@ func (svc *Service) setRedirected(ctx context.Context, v *volumes.Volume, r api.
 	record, err := svc.db.UpdateVolume(ctx, v.ID, func(record *records.Volume) error {
 		switch {
 		case r.AllNodes:
-			record.SetRedirectedOnAll(svc.peers.All(), r.On)
+			record.SetRedirectedOnAll(r.On)
 		case record.RedirectedOnAll() && !r.On:
 			return api.Errorf(api.Refused, "volume %s is redirected on all nodes", record.Name).
 				WithHint("`lunarctl volume redirect %s off --all-nodes` ends that", record.Name)

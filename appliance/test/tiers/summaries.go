@@ -48,7 +48,7 @@ var SuiteSummaries = map[string]string{
 	"model": "LUNAR_MINUTES=10 of all that changes data or extents, under faults, against a model of each " +
 		"sector, and as long of images that move between two volumes; takes LUNAR_SEED; " +
 		"RUN=TestImageMoves for a part",
-	"move": "moves of images in full: a slow destination, a node of an older release, the speed beside " +
+	"move": "moves of images in full: a slow destination, the speed beside " +
 		"qemu-img, the swap's 100,000 seeds and mutants; wants an idle machine and 4 GiB",
 	"namespace": "/ClusterStorage in full: pjdfstest and xfstests (checkouts in LUNAR_PJDFSTEST and " +
 		"LUNAR_XFSTESTS, else cloned), and a guest migrated live between nodes",

@@ -7,7 +7,7 @@
 // longer timeouts. The test writes through QEMU's monitor and gives QEMU the initiator name. A script translates the
 // options that only Proxmox's qemu-img has.
 //
-// Without Proxmox, the plugin's modules run against this lunard and the first release with a remote API, and that
+// Without Proxmox, the plugin's modules run against this lunard and the previous release, and that
 // release's plugin runs against this lunard.
 //
 // # Substitutes and coverage

@@ -89,6 +89,7 @@ func TestSilentNodeIsFencedAfterAnArrayPause(t *testing.T) {
 }
 
 // TestNoWriteWaitsForANodeThatReportsNoStalls has a member of release 0.8 that is slow to acknowledge a term.
+// Until 0.10: only release 0.8 behaves that way.
 func TestNoWriteWaitsForANodeThatReportsNoStalls(t *testing.T) {
 	s := newSAN(t, 2, filesystem.XFS)
 	s.beginTerm(0)

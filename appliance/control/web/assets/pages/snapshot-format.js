@@ -25,9 +25,7 @@ export const convertSnapshots = (v) =>
   ask({
     title: `Convert the snapshots of ${v.name}`,
     verb: 'Convert',
-    about:
-      'All copy-before-write snapshots become plain files, and new snapshots are reflinks. Images stay in use. ' +
-      'Do this before a node goes back to release 0.7.',
+    about: 'All copy-before-write snapshots become plain files, and new snapshots are reflinks. Images stay in use.',
     act: async () => {
       /** @type {Schema<'ConvertedSnapshots'>} */
       const result = await change('POST', `${volumePath(v.name)}/convert-snapshots`);
