@@ -97,13 +97,13 @@ func TestHostGroupAccess(t *testing.T) {
 func TestMappingKeepsReleasedNumbersAndManualRules(t *testing.T) {
 	b, ctx := newAttachNode(t), t.Context()
 	target := b.mapToGroup(attachedImage)
-	stored, err := b.daemon.db.UpdateTarget(ctx, target, func(r *records.Target) error { // as through release 0.7
+	stored, err := b.daemon.db.UpdateTarget(ctx, target, func(r *records.Target) error {
 		r.RemoveHost(initiatorOf("b"))
 		return nil
 	})
 	must(t, err)
 	_, err = b.client.MapToHostGroup(ctx, "pve", api.Map{Image: attachedImage})
-	apitest.WantRefusal(t, err, api.Busy, "has changed the access rules")
+	apitest.WantRefusal(t, err, api.Busy, "differ from those of host-group pve")
 
 	release := func([]records.Target) (records.Target, error) {
 		emptied := stored
