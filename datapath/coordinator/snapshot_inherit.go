@@ -58,32 +58,74 @@ func (c *Coordinator) recordHeir() error {
 // inheritSnapshots takes over the snapshots that earlier terms left unfinished. It runs before any
 // image is opened, and reads no extents. After an error no image may be changed.
 func (c *Coordinator) inheritSnapshots() error {
-	names, err := c.snapshots.UnfinishedNames()
-	if err != nil {
-		return fmt.Errorf("list unfinished snapshots: %w", err)
+	var names []string
+	failure := chain.Retry(func() (err error) {
+		names, err = c.snapshots.UnfinishedNames()
+		return err
+	})
+	if failure != nil {
+		failure = fmt.Errorf("list unfinished snapshots: %w", failure)
 	}
 	c.rescueSources()
 	c.restoreUnverified()
 	var targets []protocol.ImageID
 	for _, name := range names {
-		s := &unfinishedSnapshot{name: name}
-		err := c.inheritSnapshot(s)
-		if err == nil {
-			c.unfinished.add(s)
-			for _, k := range s.clones {
-				targets = append(targets, k.into)
-			}
-			continue
-		}
-		s.close()
-		if errors.Is(err, errUnfinishable) || errors.Is(err, unix.EUCLEAN) || errors.Is(err, unix.EBADMSG) {
-			c.opts.Log.Error("unfinished snapshot discarded", "name", name, "err", err)
-			c.discarded = append(c.discarded, name)
-			err = c.snapshots.Discard(protocol.NewKey(), name)
-		}
+		own, err := c.inheritOrDiscard(name)
+		targets = append(targets, own...)
 		if err != nil {
-			return explainOf("unfinished snapshot "+name, "take over", err)
+			failure = errors.Join(failure, explainOf("unfinished snapshot "+name, "take over", err))
 		}
+	}
+	if err := c.concludeInheritance(targets, failure); err != nil {
+		return err
+	}
+	for _, s := range c.unfinished.all() {
+		c.finishInBackground(s)
+	}
+	return nil
+}
+
+// inheritOrDiscard returns the files of the snapshot that still need their sources.
+func (c *Coordinator) inheritOrDiscard(name string) (targets []protocol.ImageID, err error) {
+	var s *unfinishedSnapshot
+	err = chain.Retry(func() error {
+		s = &unfinishedSnapshot{name: name}
+		err := c.inheritSnapshot(s)
+		if err != nil {
+			s.close()
+		}
+		return err
+	})
+	if errors.Is(err, errUnfinishable) || errors.Is(err, unix.EUCLEAN) || errors.Is(err, unix.EBADMSG) {
+		c.opts.Log.Error("unfinished snapshot discarded", "name", name, "err", err)
+		c.discarded = append(c.discarded, name)
+		return nil, c.snapshots.Discard(protocol.NewKey(), name)
+	}
+	if err != nil {
+		return nil, err
+	}
+	c.unfinished.add(s)
+	for _, k := range s.clones {
+		targets = append(targets, k.into)
+	}
+	return targets, nil
+}
+
+// concludeInheritance records whether this term keeps TargetTells. failure says why a snapshot was not taken over. Its
+// images must stay usable, so this term is no heir then: the snapshot keeps its sources, and the first term that can
+// read it finishes it as unverified.
+func (c *Coordinator) concludeInheritance(targets []protocol.ImageID, failure error) error {
+	if failure != nil {
+		if c.opts.Cluster == "" || c.probe() != nil { // without a cluster, terms record no heir
+			return failure
+		}
+		c.opts.Log.Error("unfinished snapshots stay unreadable until the volume is repaired",
+			"device", c.dev.Path, "err", failure)
+		c.noHeir = true
+		if err := filesystem.RemoveXattr(c.fs.Root(), heirAttribute); err != nil && !errors.Is(err, unix.ENODATA) {
+			return errors.Join(failure, err)
+		}
+		return filesystem.SyncFile(c.fs.Root())
 	}
 	if c.disinherited {
 		if err := c.recordHeir(); err != nil {
@@ -92,9 +134,6 @@ func (c *Coordinator) inheritSnapshots() error {
 	}
 	if err := c.snapshots.ReleaseOtherSources(targets); err != nil {
 		c.opts.Log.Warn("cannot release the source files of snapshots", "device", c.dev.Path, "err", err)
-	}
-	for _, s := range c.unfinished.all() {
-		c.finishInBackground(s)
 	}
 	return nil
 }

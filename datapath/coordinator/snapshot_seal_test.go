@@ -14,6 +14,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/coordinator"
+	"lunar/datapath/device/loopdev"
+	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 )
@@ -311,4 +313,26 @@ func TestNamelessImageWithAChainAndAnUnfinishedSnapshot(t *testing.T) {
 		t.Fatalf("lost+found has %d files", len(lost))
 	}
 	wantBytes(t, "the recovered image", lost[0], pattern(mib, 1))
+}
+
+// The folder of the unfinished snapshots is unreadable for one term, in which their image is overwritten.
+func TestImageOutlivesTheFolderOfItsUnfinishedSnapshot(t *testing.T) {
+	loopdev.NeedsDirect(t)
+	v, _ := withUnfinishedSnapshot(t, "a")
+	var folder unix.Stat_t
+	v.inRoot(t, func(root string) error {
+		return unix.Stat(filepath.Join(root, filesystem.StagingFolder, "unfinished"), &folder)
+	})
+	setFormat := func(format string) func(*coordinator.Options) {
+		return func(*coordinator.Options) {
+			mustSucceed(t, v.dev.WaitUnused(ctx))
+			v.editInode(t, "/", fmt.Sprint("inode ", folder.Ino), "write -d core.format "+format)
+		}
+	}
+	v.nextTerm(t, finishingOnDemand, setFormat("9"))
+	a := v.attach(t, "a")
+	a.write(t, pattern(mib, 2), 0)
+	wantBytes(t, "the image", a.read(t, 0, mib), pattern(mib, 2))
+	v.nextTerm(t, finishingOnDemand, setFormat("1"))
+	v.wantOnlyOnRequest(t, "a", pattern(mib, 2))
 }
