@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
+	"golang.org/x/sys/unix"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -169,6 +170,7 @@ func (s *testSite) testAnswers() {
 	s.must(v.create())
 	s.must(v.attach("a"))
 	s.lunard.Signal(syscall.SIGSTOP)
+	s.must(unix.Waitid(unix.P_PID, s.lunard.PID(), nil, unix.WSTOPPED|unix.WNOWAIT, nil)) // until all threads have stopped
 	expect(v, "does not answer")
 	s.lunard.Signal(syscall.SIGCONT)
 	restarted := make(chan error, 1)
@@ -181,11 +183,7 @@ func (s *testSite) testAnswers() {
 	s.must(<-restarted)
 	former := *v
 	eventually.NoError(s.t, "the API is back", func() error { return v.detach("a") })
-	if s.lunard.Bin == s.lab.Bin {
-		expect(v, notAttached+" to any node")
-	} else {
-		expect(v, "does not know the volume")
-	}
+	expect(v, notAttached+" to any node")
 	s.must(v.attach("b"))
 	expect(&former, notAttached+" to this node")
 	s.must(v.detach("b"))
