@@ -1,6 +1,7 @@
 package upgrade
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -228,7 +229,10 @@ func TestNodeDowngradedTooFar(t *testing.T) {
 	n3.Bin = m.releaseDir(lastTooOld().Commit)
 	_ = n3.Start(m.ctx) // it may be stopped before it is ready
 	m.awaitLog(n3, "session established")
-	if _, err := lab.QemuIO(m.ctx, n3.URL(lab.ClusterTarget), fmt.Sprintf("write -P 9 %d 4k", imageSize-mib)); err == nil {
+	patience, cancel := context.WithTimeout(m.ctx, 5*time.Second) // qemu reconnects forever to a paused node
+	defer cancel()
+	write := fmt.Sprintf("write -P 9 %d 4k", imageSize-mib)
+	if _, err := lab.QemuIO(patience, n3.URL(lab.ClusterTarget), write); err == nil {
 		t.Error("the old node has served a write")
 	}
 	m.awaitProblem(n1, true)
