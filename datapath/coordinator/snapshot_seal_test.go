@@ -336,3 +336,14 @@ func TestImageOutlivesTheFolderOfItsUnfinishedSnapshot(t *testing.T) {
 	v.nextTerm(t, finishingOnDemand, setFormat("1"))
 	v.wantOnlyOnRequest(t, "a", pattern(mib, 2))
 }
+
+// A crash during the removal of a chain leaves its link to the image in the staging folder, which the mount empties.
+func TestUnfinishedSnapshotStaysSealedWhileAMountCleansUp(t *testing.T) {
+	t.Parallel()
+	v, _ := withUnfinishedSnapshot(t, "a")
+	v.inRoot(t, func(root string) error { return os.Link(root+"/a", filepath.Join(root, filesystem.StagingFolder, "base")) })
+	mustSucceed(t, v.SetOrigin("a", "a")) // this seals the image again
+	nextTick()
+	v.nextTerm(t, finishingOnDemand)
+	v.wantSnapshot(t, "s", pattern(mib, 1))
+}

@@ -71,7 +71,8 @@ func readSeal(folder *os.File, link string) (epoch uint64, changed int64, found 
 }
 
 // CarrySeals passes the seals that count on to the term of that epoch, before the volume records that term. Otherwise a
-// crash between that record and CheckSeal would void a broken seal. It is durable with the next commit.
+// crash between that record and CheckSeal would void a broken seal. It is durable with the next commit. From then on
+// Unsealed keeps the intact seals, since the mount's own cleanup may remove a link to a source.
 func (ss *SnapshotStore) CarrySeals(previous, epoch uint64) error {
 	folder, err := ss.fs.OpenDir(sourceFolder)
 	if err != nil {
@@ -82,11 +83,25 @@ func (ss *SnapshotStore) CarrySeals(previous, epoch uint64) error {
 	for _, name := range names {
 		sealedIn, changed, found, err := readSeal(folder, name)
 		if found && sealedIn >= previous {
-			err = unix.Fsetxattr(int(folder.Fd()), sealName(name), []byte(sealText(epoch, changed)), 0)
+			err = ss.carrySeal(folder, name, epoch, changed)
 		}
 		failure = errors.Join(failure, err)
 	}
 	return failure
+}
+
+func (ss *SnapshotStore) carrySeal(folder *os.File, name string, epoch uint64, changed int64) error {
+	source, err := filesystem.DescribeAt(folder, name, "")
+	if target, ok := targetOf(name); ok && err == nil && source.Changed == changed {
+		return ss.SealSource(source.ID, target, epoch)
+	}
+	return unix.Fsetxattr(int(folder.Fd()), sealName(name), []byte(sealText(epoch, changed)), 0)
+}
+
+// targetOf is the inverse of sourceLink.
+func targetOf(link string) (target protocol.ImageID, ok bool) {
+	_, err := fmt.Sscanf(path.Base(link), "%x", &target)
+	return target, err == nil
 }
 
 // Unsealed runs a change that alters the change time of a file, which may be a sealed source.
@@ -124,8 +139,7 @@ func (ss *SnapshotStore) forgetSeal(link string) error {
 	seals := &ss.seals
 	seals.mu.Lock()
 	defer seals.mu.Unlock()
-	var target protocol.ImageID
-	if _, err := fmt.Sscanf(path.Base(link), "%x", &target); err == nil {
+	if target, ok := targetOf(link); ok {
 		delete(seals.sourceOf, target)
 	}
 	return ss.removeSeal(link)
