@@ -33,7 +33,8 @@ var pathRanks = map[api.ReplicaAccess]int{
 // TestAccessSimulation checks that a host which reaches both sites writes only to the site that has taken over last,
 // through failovers, partitions, restarts, and calls that are lost or late.
 func TestAccessSimulation(t *testing.T) {
-	list, seen := seeds.List(t, 40), map[string]int{}
+	const enough = 160 // about one seed in eight has a planned failover
+	list, seen := seeds.List(t, enough), map[string]int{}
 	for _, seed := range list {
 		w := &accessWorld{simWorld: newWorld(seed), nodes: map[*simSite]*simNode{}}
 		if w.seen = seen; len(list) == 1 {
@@ -48,7 +49,7 @@ func TestAccessSimulation(t *testing.T) {
 	for _, what := range []string{
 		"both serve", "must ask", "closed", "unbroken", "waiting", "taking-over", "planned failover",
 	} {
-		if len(list) >= 40 && seen[what] == 0 {
+		if len(list) >= enough && seen[what] == 0 {
 			t.Errorf("%q has never happened", what)
 		}
 	}
