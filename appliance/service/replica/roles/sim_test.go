@@ -19,7 +19,8 @@ func TestSimulation(t *testing.T) {
 }
 
 func simulateSeeds(t *testing.T, recovery bool, expected ...string) {
-	list, seen := seeds.List(t, 300), map[string]int{}
+	const enough = 600 // the rarest expected event occurs in about one seed in fifty
+	list, seen := seeds.List(t, enough), map[string]int{}
 	for _, seed := range list {
 		w := newWorld(seed)
 		w.recovery = recovery
@@ -34,7 +35,7 @@ func simulateSeeds(t *testing.T, recovery bool, expected ...string) {
 	}
 	t.Log(seen)
 	for _, what := range expected {
-		if len(list) >= 300 && seen[what] == 0 {
+		if len(list) >= enough && seen[what] == 0 {
 			t.Errorf("%q has never happened", what)
 		}
 	}
