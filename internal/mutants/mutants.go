@@ -81,26 +81,41 @@ func build(t *testing.T, all []Mutant) string {
 // They must pass without a mutant, and with each print something that matches verdict. The seeds are always the same.
 func Hunt(t *testing.T, all []Mutant, verdict, setting string, flags ...string) {
 	program, killed := build(t, all), regexp.MustCompile(verdict)
-	runWith := func(mutant any) ([]byte, error) {
+	runWith := func(mutant any, folder string) ([]byte, error) {
 		run := exec.Command(program, flags...)
 		run.Env = append(os.Environ(), fmt.Sprint(Variable, "=", mutant), "LUNAR_SEED=", "LUNAR_FIRST_SEED=",
-			setting)
+			"TMPDIR="+folder, setting)
 		return run.CombinedOutput()
 	}
 	t.Run("no mutant", func(t *testing.T) {
 		t.Parallel()
-		if out, err := runWith("none"); err != nil {
+		if out, err := runWith("none", os.TempDir()); err != nil {
 			t.Fatalf("a seed that fails by itself would kill each mutant: %v\n%s", err, out)
 		}
 	})
 	for i, m := range all {
 		t.Run(m.rule, func(t *testing.T) {
 			t.Parallel()
-			out, err := runWith(i)
+			out, err := runWith(i, scratchFolder(t))
 			if !killed.Match(out) {
 				t.Fatalf("it has survived: %v\n%s", err, out)
 			}
 			t.Logf("%s", killed.Find(out))
 		})
 	}
+}
+
+// scratchFolder returns a folder for a mutant, which may crash before it has removed its files. The path is shorter than
+// that of t.TempDir, because a socket's path is limited.
+func scratchFolder(t *testing.T) string {
+	folder, err := os.MkdirTemp("", "m")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		if err := os.RemoveAll(folder); err != nil {
+			t.Error(err)
+		}
+	})
+	return folder
 }
