@@ -19,7 +19,11 @@ func TestThereAndBack(t *testing.T) {
 	c := dial(t, serve(t, nbd.Options{Open: openAlways(m)}).addr, "disk")
 	for _, n := range []int{0, 1, 512, 4096, 70000, 1 << 20, nbd.MaxPayload} {
 		want := pattern(n, byte(n))
-		if err := c.Write(ctx, want, 512); err != nil || !bytes.Equal(m.data[512:][:n], want) {
+		err := c.Write(ctx, want, 512)
+		m.mu.RLock() // the race detector does not know that the reply orders this read
+		stored := bytes.Equal(m.data[512:][:n], want)
+		m.mu.RUnlock()
+		if err != nil || !stored {
 			t.Fatalf("write of %d bytes: %v", n, err)
 		}
 		got := make([]byte, n)
