@@ -341,7 +341,9 @@ func TestImageOutlivesTheFolderOfItsUnfinishedSnapshot(t *testing.T) {
 func TestUnfinishedSnapshotStaysSealedWhileAMountCleansUp(t *testing.T) {
 	t.Parallel()
 	v, _ := withUnfinishedSnapshot(t, "a")
-	v.inRoot(t, func(root string) error { return os.Link(root+"/a", filepath.Join(root, filesystem.StagingFolder, "base")) })
+	v.inRoot(t, func(root string) error {
+		return os.Link(root+"/a", filepath.Join(root, filesystem.StagingFolder, "base"))
+	})
 	mustSucceed(t, v.SetOrigin("a", "a")) // this seals the image again
 	nextTick()
 	v.nextTerm(t, finishingOnDemand)
