@@ -112,7 +112,7 @@ func TestMappingKeepsReleasedNumbersAndManualRules(t *testing.T) {
 	}
 	must(t, b.daemon.db.MergeTarget(ctx, target, stored.LUNs[0].VolumeID, release))
 	_, err = b.client.MapToHostGroup(ctx, "pve", api.Map{Image: attachedImage})
-	apitest.WantRefusal(t, err, api.Busy, "has changed the access rules")
+	apitest.WantRefusal(t, err, api.Busy, "differ from those of host-group pve")
 	must(t, b.client.ChangeHostGroup(ctx, "pve", api.ChangeMembers{Remove: []string{"b"}}))
 	disk, err := b.client.MapToHostGroup(ctx, "pve", api.Map{Image: attachedImage})
 	if err != nil || disk.LUN.Number != 1 {
