@@ -68,15 +68,12 @@ func (c *Coordinator) inheritSnapshots() error {
 	}
 	c.rescueSources()
 	c.restoreUnverified()
-	var targets []protocol.ImageID
 	for _, name := range names {
-		own, err := c.inheritOrDiscard(name)
-		targets = append(targets, own...)
-		if err != nil {
+		if err := c.inheritOrDiscard(name); err != nil {
 			failure = errors.Join(failure, explainOf("unfinished snapshot "+name, "take over", err))
 		}
 	}
-	if err := c.concludeInheritance(targets, failure); err != nil {
+	if err := c.concludeInheritance(failure); err != nil {
 		return err
 	}
 	for _, s := range c.unfinished.all() {
@@ -85,10 +82,10 @@ func (c *Coordinator) inheritSnapshots() error {
 	return nil
 }
 
-// inheritOrDiscard returns the files of the snapshot that still need their sources.
-func (c *Coordinator) inheritOrDiscard(name string) (targets []protocol.ImageID, err error) {
+// inheritOrDiscard adds a snapshot to the unfinished set, or removes it if a file that it needs is lost or damaged.
+func (c *Coordinator) inheritOrDiscard(name string) error {
 	var s *unfinishedSnapshot
-	err = chain.Retry(func() error {
+	err := chain.Retry(func() error {
 		s = &unfinishedSnapshot{name: name}
 		err := c.inheritSnapshot(s)
 		if err != nil {
@@ -99,22 +96,19 @@ func (c *Coordinator) inheritOrDiscard(name string) (targets []protocol.ImageID,
 	if errors.Is(err, errUnfinishable) || errors.Is(err, unix.EUCLEAN) || errors.Is(err, unix.EBADMSG) {
 		c.opts.Log.Error("unfinished snapshot discarded", "name", name, "err", err)
 		c.discarded = append(c.discarded, name)
-		return nil, c.snapshots.Discard(protocol.NewKey(), name)
+		return c.snapshots.Discard(protocol.NewKey(), name)
 	}
 	if err != nil {
-		return nil, err
+		return err
 	}
 	c.unfinished.add(s)
-	for _, k := range s.clones {
-		targets = append(targets, k.into)
-	}
-	return targets, nil
+	return nil
 }
 
 // concludeInheritance records whether this term keeps TargetTells. failure says why a snapshot was not taken over. Its
 // images must stay usable, so this term is no heir then: the snapshot keeps its sources, and the first term that can
 // read it finishes it as unverified.
-func (c *Coordinator) concludeInheritance(targets []protocol.ImageID, failure error) error {
+func (c *Coordinator) concludeInheritance(failure error) error {
 	if failure != nil {
 		if c.opts.Cluster == "" || c.probe() != nil { // without a cluster, terms record no heir
 			return failure
@@ -130,6 +124,12 @@ func (c *Coordinator) concludeInheritance(targets []protocol.ImageID, failure er
 	if c.disinherited {
 		if err := c.recordHeir(); err != nil {
 			return err
+		}
+	}
+	var targets []protocol.ImageID
+	for _, s := range c.unfinished.all() {
+		for _, k := range s.clones {
+			targets = append(targets, k.into)
 		}
 	}
 	if err := c.snapshots.ReleaseOtherSources(targets); err != nil {
