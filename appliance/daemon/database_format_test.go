@@ -2,6 +2,7 @@ package daemon
 
 import (
 	"errors"
+	"fmt"
 	"log/slog"
 	"strings"
 	"testing"
@@ -39,11 +40,12 @@ func TestFormatRisesWithTheLastMember(t *testing.T) {
 	if got := b.storedFormat(); got != 4 {
 		t.Fatalf("format %d beside a member that writes format 4", got)
 	}
-	b.putRecord(store.WebUserKeys+"ada", store.Object{"hash": "totp:h"})
+	b.putRecord(store.WaitingKeys+"v", store.Object{"schedules": []store.Object{{"keep": "1 day"}}})
 	must(t, b.daemon.db.SetFeatures(ctx, "old", api.Features()))
 	eventually.True(t, "the current format", func() bool { return b.storedFormat() == store.Format })
-	if u, err := store.Get[store.Object](ctx, b.daemon.db.KV, store.WebUserKeys+"ada"); err != nil || u.Value["hash"] != "h" {
-		t.Errorf("%v, %v", u.Value, err)
+	waiting, err := store.Get[store.Object](ctx, b.daemon.db.KV, store.WaitingKeys+"v")
+	if err != nil || !strings.Contains(fmt.Sprint(waiting.Value), "1 daily") {
+		t.Errorf("%v, %v", waiting.Value, err)
 	}
 }
 

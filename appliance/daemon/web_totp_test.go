@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"lunar/appliance/api"
+	"lunar/appliance/cluster/store"
 	"lunar/appliance/control/web"
 	"lunar/appliance/control/web/totp"
 )
@@ -35,6 +36,11 @@ func TestTOTP(t *testing.T) {
 	_, err = b.client.InitCluster(ctx)
 	must(t, err)
 
+	stored, err := store.Get[struct{ Hash string }](ctx, b.daemon.db.KV, store.WebUserKeys+"ada")
+	must(t, err)
+	if ok, _ := web.Verify(stored.Value.Hash, password); ok || stored.Value.Hash == "" {
+		t.Error("a node without TOTP accepts the password alone")
+	}
 	next := totp.Code(secret, step+1)
 	if admits(password, "") || admits(password, totp.Code(secret, step)) || admits("wrong password", next) {
 		t.Error("signed in without a code, with a used code, or with a wrong password")

@@ -2,13 +2,43 @@ package records
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
+	"strings"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"lunar/appliance/cluster/store"
 )
+
+// totpMark precedes the stored password hash of an account with TOTP. A node that ignores the TOTP field cannot parse
+// such a hash, so it refuses the sign-in instead of accepting the password alone.
+//
+// Until 0.10: a 0.8 member still lets such a node join. Replace the mark and both JSON methods with a migration then.
+const totpMark = "totp:"
+
+// MarshalJSON implements json.Marshaler.
+func (u WebUser) MarshalJSON() ([]byte, error) {
+	type plain WebUser
+	if u.HasTOTP() {
+		u.Hash = totpMark + u.Hash
+	}
+	return json.Marshal(plain(u))
+}
+
+// UnmarshalJSON implements json.Unmarshaler. A marked account whose secret was dropped gets an empty secret, so that it
+// admits nobody until its TOTP is reset.
+func (u *WebUser) UnmarshalJSON(data []byte) error {
+	type plain WebUser
+	err := json.Unmarshal(data, (*plain)(u))
+	hash, marked := strings.CutPrefix(u.Hash, totpMark)
+	u.Hash = hash
+	if marked && u.TOTP == nil {
+		u.TOTP = &WebTOTP{}
+	}
+	return err
+}
 
 // WebTOTP is the second factor of an account.
 type WebTOTP struct {

@@ -16,11 +16,8 @@ import (
 	"lunar/appliance/service/problemkind"
 )
 
-// Up to format 4, these prefixes hid a schedule's times and a password hash from nodes that lacked a feature.
-const (
-	scheduleMark = "needs a later release: "
-	totpMark     = "totp:"
-)
+// Up to format 4, this prefix hid a schedule's times from nodes that lacked a feature.
+const scheduleMark = "needs a later release: "
 
 type record = store.Record[store.Object]
 
@@ -127,20 +124,6 @@ func convertSchedule(_ context.Context, _ *store.KV, r record) error {
 func convertWaitingSchedules(_ context.Context, _ *store.KV, r record) error {
 	for _, s := range objects(r.Value, "schedules") {
 		convertScheduleFields(s)
-	}
-	return nil
-}
-
-// unmarkPasswordHash removes totpMark. A marked account whose secret was dropped gets an empty secret, so that it
-// admits nobody until its TOTP is reset.
-func unmarkPasswordHash(_ context.Context, _ *store.KV, r record) error {
-	hash, marked := strings.CutPrefix(text(r.Value, "hash"), totpMark)
-	if !marked {
-		return nil
-	}
-	r.Value["hash"] = hash
-	if r.Value["totp"] == nil {
-		r.Value["totp"] = store.Object{}
 	}
 	return nil
 }

@@ -27,7 +27,6 @@ var all = []migration{
 	{4, store.AlertJournalKey, completeJournal},
 	{5, store.ScheduleKeys, convertSchedule},
 	{5, store.WaitingKeys, convertWaitingSchedules},
-	{5, store.WebUserKeys, unmarkPasswordHash},
 }
 
 // FormatOf returns the format that all members write. A member that is down counts, because it may return.

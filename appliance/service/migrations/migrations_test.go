@@ -8,7 +8,6 @@ import (
 	"log/slog"
 	"os"
 	"reflect"
-	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -40,8 +39,6 @@ var oldForms = []struct{ key, old, current string }{
 		`{"when":"02:30","keep":"24 hourly, 2 weekly"}`},
 	{store.WaitingKeys + "v", `{"schedules":[{"when":"needs a later release: daily","keep":"1 day","later":1}]}`,
 		`{"schedules":[{"when":"daily","keep":"1 daily","later":1}]}`},
-	{store.WebUserKeys + "ada", `{"hash":"totp:h","totp":{"lastStep":7}}`, `{"hash":"h","totp":{"lastStep":7}}`},
-	{store.WebUserKeys + "bob", `{"hash":"totp:h"}`, `{"hash":"h","totp":{}}`},
 	{store.RaisedAlertKeys + "schedule/N", `{` + slowAlert + `}`, `{` + slowAlert + `,"kind":"schedule-slow"}`},
 	{store.AlertJournalKey, `{"active":[{` + slowAlert + `}],"changes":[{"key":"unknown/N"}]}`,
 		fmt.Sprintf(`{"active":[{%s,"kind":"schedule-slow","page":%q,"impact":%q}],"changes":[{"key":"unknown/N","page":%q}]}`,
@@ -138,13 +135,15 @@ func TestFormsThatFormat4WritesAgain(t *testing.T) {
 	if s, err := db.ScheduleStore().Get(ctx, "marked"); err != nil || s.When != "02:30" {
 		t.Errorf("%+v, %v", s, err)
 	}
+	put(t, kv, store.WebUserKeys+"ada", `{"hash":"totp:h","totp":{"lastStep":7}}`)
+	put(t, kv, store.WebUserKeys+"bob", `{"hash":"totp:h"}`)
 	for _, name := range []string{"ada", "bob"} {
 		if u, err := db.WebUser(ctx, name); err != nil || u.Hash != "h" || !u.HasTOTP() {
 			t.Errorf("%+v, %v", u, err)
 		}
 	}
 	must(t, db.SetWebUserHash(ctx, "bob", "new"))
-	if stored := parse(get(t, kv, store.WebUserKeys+"bob")); stored["hash"] != "new" || stored["totp"] == nil {
+	if stored := parse(get(t, kv, store.WebUserKeys+"bob")); stored["hash"] != "totp:new" || stored["totp"] == nil {
 		t.Errorf("after a change of the password: %v", stored)
 	}
 	for _, format := range []int{FormatOf([]records.Member{upgraded}), mixed} {
@@ -232,9 +231,9 @@ func TestUnreadableRecordsAreKept(t *testing.T) {
 	kv := etcdtest.Start(t)
 	logged := map[string]string{
 		store.VolumeHistoryKeys + "0": `{"last":{"epoch":"x"}}`,
-		store.WebUserKeys + "0":       `{"hash":"totp:` + strings.Repeat("x", store.MaxRecordSize) + `"}`,
+		store.ScheduleKeys + "0":      `{"when":"` + scheduleMark + strings.Repeat("x", store.MaxRecordSize) + `"}`,
 	}
-	for _, prefix := range []string{store.VolumeHistoryKeys, store.RaisedAlertKeys, store.ScheduleKeys, store.WebUserKeys} {
+	for _, prefix := range []string{store.VolumeHistoryKeys, store.RaisedAlertKeys, store.ScheduleKeys} {
 		for i, value := range []string{``, `null`, `[]`, `{"when":"needs a later release: `} {
 			logged[fmt.Sprint(prefix, "0-", i)] = value
 		}
@@ -298,11 +297,11 @@ func FuzzConversions(f *testing.F) {
 	for _, form := range oldForms {
 		f.Add(form.old)
 	}
-	doubleMark := regexp.MustCompile(scheduleMark + scheduleMark + "|" + totpMark + totpMark) // no release writes that
+	const doubleMark = scheduleMark + scheduleMark // no release writes that
 	f.Fuzz(func(t *testing.T, stored string) {
 		for _, m := range all {
 			r := record{Value: parse(stored)}
-			if r.Value == nil || m.prefix == store.VolumeHistoryKeys || doubleMark.MatchString(fmt.Sprint(r.Value)) {
+			if r.Value == nil || m.prefix == store.VolumeHistoryKeys || strings.Contains(fmt.Sprint(r.Value), doubleMark) {
 				continue
 			}
 			policy, keepErr := retention.ParseAsCounts(text(r.Value, "keep"))
