@@ -198,29 +198,33 @@ func (d *memoryDisk) destroy(t *testing.T, b metadataBlock, seed uint64) {
 }
 
 // repair runs xfs_repair as an administrator would: it discards the log only if forced, or if no mount can replay it.
-func (d *memoryDisk) repair(t *testing.T, force bool) (discarded bool) {
+//
+// Without -L, xfs_repair still formats a clean log if garbage in a block reads as a later log sequence number. That loses
+// nothing. But it leaves the same metadata as a mount that wrote to the images and crashed, followed by xfs_repair -L.
+func (d *memoryDisk) repair(t *testing.T, force bool) (discarded, formatted bool) {
 	var out []byte
 	run := func(args ...string) (err error) {
 		out, err = exec.Command("xfs_repair", append(args, "-P", "-o", "bhash=1024", d.dev.Path)...).CombinedOutput()
+		formatted = formatted || bytes.Contains(out, []byte("Format log to cycle"))
 		return err
 	}
 	if !force {
 		if run() == nil {
-			return false
+			return false, formatted
 		}
 		_ = filesystem.Replay(ctx, d.dev, true)
 		must(t, d.dev.WaitUnused(ctx))
 		if run() == nil {
-			return false
+			return false, formatted
 		}
 	}
 	for range 2 { // one run may uncover more damage
 		if run("-L") == nil {
-			return true
+			return true, true
 		}
 	}
 	t.Skipf("xfs_repair cannot repair the volume: %s", out[max(0, len(out)-300):])
-	return true
+	return true, true
 }
 
 // volumeFile is a file or folder as the kernel shows it, without Lunar.

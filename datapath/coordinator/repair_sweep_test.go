@@ -36,7 +36,7 @@ type repairTrial struct {
 
 	before volumeFiles
 	kept   volumeFiles
-	clean  bool // the last term ended cleanly and without damage, so snapshots can be validated
+	clean  bool // the last term ended cleanly and undamaged, and its log remains, so snapshots can be validated
 }
 
 // repairScenarios lists the orders of damage, crash and repair. With LUNAR_LONG each takes every block that it accepts,
@@ -128,7 +128,7 @@ func (s *repairSweep) begin(t *testing.T, b metadataBlock, seed uint64) *repairT
 // destroyAndRepair also takes the reference. The images are then expected as the reference has them.
 func (r *repairTrial) destroyAndRepair(t *testing.T, force bool) {
 	r.sweep.disk.destroy(t, r.block, r.seed)
-	if discarded := r.sweep.disk.repair(t, force); discarded {
+	if _, formatted := r.sweep.disk.repair(t, force); formatted {
 		r.clean = false
 	}
 	r.kept = r.inspectRepaired(t)
@@ -195,7 +195,7 @@ func (r *repairTrial) useBeforeRepair(t *testing.T) {
 	r.useDamaged(t, readable)
 	must(t, r.dev.WaitUnused(ctx))
 	written := maps.Clone(r.images)
-	discarded := disk.repair(t, false)
+	discarded, _ := disk.repair(t, false)
 	r.inspectRepaired(t)
 	for id, want := range written {
 		intact, _ := r.before.keptIn(r.kept, id)
