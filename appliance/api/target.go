@@ -8,9 +8,10 @@ import (
 	"time"
 )
 
-// CreateTarget makes an iSCSI target without LUNs.
+// CreateTarget makes an iSCSI target without LUNs. It admits only the initiators of Allow.
 type CreateTarget struct {
-	Name string `json:"name"` // iSCSI name
+	Name  string   `json:"name"`            // iSCSI name
+	Allow []string `json:"allow,omitempty"` // initiator names, or only "all"; empty: nobody may log in yet
 }
 
 // Target is an iSCSI target.
@@ -24,6 +25,8 @@ type Target struct {
 	Silent     []string  `json:"silent,omitempty"` // nodes that did not answer, so that Sessions lacks theirs
 	Reason     string    `json:"reason,omitempty"` // why nobody may log in now
 	Created    time.Time `json:"created"`
+
+	AllowAll bool `json:"allowAll,omitempty"` // it is not Restricted, because an administrator has allowed "all"
 
 	Nodes []string `json:"nodes,omitempty"` // on which hosts are offered it; empty: all
 
@@ -112,9 +115,15 @@ func (c *targetClient) Targets(ctx context.Context) ([]Target, error) {
 	return call[[]Target](ctx, &c.requestSender, http.MethodGet, "/v1/targets", nil)
 }
 
-// CreateTarget makes a target and offers it on every portal.
+// CreateTarget makes a target to which no initiator may log in until Allow admits it.
 func (c *targetClient) CreateTarget(ctx context.Context, name string) (Target, error) {
-	return call[Target](ctx, &c.requestSender, http.MethodPost, "/v1/targets", CreateTarget{name})
+	return c.CreateTargetFor(ctx, name)
+}
+
+// CreateTargetFor makes a target that admits these initiators, or with AllInitiators every initiator.
+func (c *targetClient) CreateTargetFor(ctx context.Context, name string, initiators ...string) (Target, error) {
+	r := CreateTarget{Name: name, Allow: initiators}
+	return call[Target](ctx, &c.requestSender, http.MethodPost, "/v1/targets", r)
 }
 
 // DeleteTarget removes a target. It needs force if the target has sessions or LUNs.

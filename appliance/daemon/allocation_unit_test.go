@@ -15,7 +15,7 @@ func TestCrowdedImageIsHealed(t *testing.T) {
 	b.useReflinks()
 	_, err := b.client.CreateImage(b.ctx, api.CreateImage{Image: image, Size: 8 << 20})
 	must(t, err)
-	_, err = b.client.CreateTarget(b.ctx, iqn)
+	_, err = b.client.CreateTargetFor(b.ctx, iqn, api.AllInitiators)
 	must(t, err)
 	_, err = b.client.Map(b.ctx, iqn, api.Map{Image: image})
 	must(t, err)

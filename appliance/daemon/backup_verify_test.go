@@ -98,7 +98,7 @@ func TestScheduledVerifyAndAgesOfBackups(t *testing.T) {
 	must(t, err)
 	b.createImages("vm/db.img", "swap.img", "idle.img")
 	ctx, to := t.Context(), t.TempDir()
-	_, err = b.client.CreateTarget(ctx, iqn)
+	_, err = b.client.CreateTargetFor(ctx, iqn, api.AllInitiators)
 	must(t, err)
 	_, err = b.client.Map(ctx, iqn, api.Map{Image: "Volume1/swap.img"})
 	must(t, err)

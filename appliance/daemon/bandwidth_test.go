@@ -32,7 +32,7 @@ func TestBackupsKeepToTheirBandwidth(t *testing.T) {
 	b, _ := newBackupNode(t, "a.img")
 	ctx, to := t.Context(), t.TempDir()
 	errorOf := func(_ any, err error) error { return err }
-	must(t, errorOf(b.client.CreateTarget(ctx, iqn)))
+	must(t, errorOf(b.client.CreateTargetFor(ctx, iqn, api.AllInitiators)))
 	must(t, errorOf(b.client.Map(ctx, iqn, api.Map{Image: "Volume1/a.img"})))
 	must(t, qemuIO(t, b.portal(), "", "write -P 7 0 1M"))
 	must(t, b.client.DeleteTarget(ctx, iqn, true))

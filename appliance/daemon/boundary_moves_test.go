@@ -41,7 +41,7 @@ func TestLimitOfAMovingImagesTargets(t *testing.T) {
 	must(t, qemuIO(t, b.portal(), "", "write -P 7 0 4k"))
 	targets := limittest.Names(iqnPrefix, records.MaxMovedTargets, 40) // the node's first target maps the image too
 	mapIn := func(target, image string) {
-		must(t, errorOf(b.client.CreateTarget(ctx, target)))
+		must(t, errorOf(b.client.CreateTargetFor(ctx, target, api.AllInitiators)))
 		must(t, errorOf(b.client.Map(ctx, target, api.Map{Image: image})))
 	}
 	for _, target := range targets[1:] {

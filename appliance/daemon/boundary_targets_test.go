@@ -30,7 +30,7 @@ func TestLimitsOfATarget(t *testing.T) {
 	var target string
 	limittest.Max(t, iscsi.MaxNameLen, "at most 223", func(n int) error {
 		target = limittest.Name(iqnPrefix, 0, n)
-		return errorOf(c.CreateTarget(ctx, target))
+		return errorOf(c.CreateTargetFor(ctx, target, api.AllInitiators))
 	})
 	names := b.createNamedImages(limittest.Names("Volume1/", records.MaxLUNs+1, longImageName))
 	limittest.Fill(t, records.MaxLUNs, "0 to 255", func(i int) error { return errorOf(c.Map(ctx, target, api.Map{Image: names[i]})) })
@@ -74,8 +74,8 @@ func TestLimitsOfAllTargets(t *testing.T) {
 	t.Logf("the restart took %v", time.Since(began))
 
 	const lastTarget = iqnPrefix + "last"
-	must(t, errorOf(c.CreateTarget(ctx, lastTarget)))
-	limittest.Refused(t, errorOf(c.CreateTarget(ctx, iqnPrefix+"more")), "at most 1024 targets")
+	must(t, errorOf(c.CreateTargetFor(ctx, lastTarget, api.AllInitiators)))
+	limittest.Refused(t, errorOf(c.CreateTargetFor(ctx, iqnPrefix+"more", api.AllInitiators)), "at most 1024 targets")
 	names := b.createNamedImages(limittest.Names("Volume1/last", 3, longImageName))
 	attach := func(i int) error {
 		return errorOf(c.AttachImage(ctx, names[i], api.AttachImage{AttachedHost: api.AttachedHost{Initiator: limitHost}}))

@@ -145,7 +145,7 @@ func TestSaveAndRestore(t *testing.T) {
 	c, ctx := b.start(), t.Context()
 	_, err := c.InitCluster(ctx)
 	must(t, err)
-	_, err = c.CreateTarget(ctx, iqn)
+	_, err = c.CreateTargetFor(ctx, iqn, api.AllInitiators)
 	must(t, err)
 	var saved bytes.Buffer
 	about, err := c.SaveCluster(ctx, &saved)
@@ -335,7 +335,7 @@ func (c *testCluster) exportImage(t *testing.T) {
 	must(t, err)
 	_, err = first.CreateImage(ctx, api.CreateImage{Image: "Volume1/disk.img", Size: 64 << 20})
 	must(t, err)
-	_, err = first.CreateTarget(ctx, iqn)
+	_, err = first.CreateTargetFor(ctx, iqn, api.AllInitiators)
 	must(t, err)
 	_, err = first.Map(ctx, iqn, api.Map{Image: "Volume1/disk.img"})
 	must(t, err)

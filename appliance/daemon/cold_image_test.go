@@ -67,7 +67,7 @@ func runOnColdCluster(t *testing.T, test func(c coldCluster)) {
 	must(t, err)
 	d.Set(t, held) // the first map must store the identity all the same
 	_, imageErr := first.client.CreateImage(ctx, api.CreateImage{Image: "Volume1/small", Size: 64 << 20})
-	_, targetErr := first.client.CreateTarget(ctx, iqn)
+	_, targetErr := first.client.CreateTargetFor(ctx, iqn, api.AllInitiators)
 	_, mapErr := first.client.Map(ctx, iqn, api.Map{Image: "Volume1/disk.img"})
 	must(t, errors.Join(imageErr, targetErr, mapErr, first.withAttachment(func(att *volumes.Attachment) error {
 		_, err := att.IO.Attribute(ctx, "disk.img", coordinator.DiskAttribute)

@@ -44,7 +44,7 @@ func onBothDisks(op sweptService, first, second string) []sweptService {
 func (r *diskErrorRig) prepareMove() {
 	ctx := r.t.Context()
 	r.addVolume(r.nodes[0], r.disks[1])
-	_, err := r.client().CreateTarget(ctx, iqn)
+	_, err := r.client().CreateTargetFor(ctx, iqn, api.AllInitiators)
 	must(r.t, err)
 	_, err = r.client().Map(ctx, iqn, api.Map{Image: sweptImage})
 	must(r.t, err)

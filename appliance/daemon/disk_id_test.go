@@ -25,7 +25,7 @@ func TestIdentityOfOlderLUNIsKept(t *testing.T) {
 		must(t, err)
 		must(t, n.reconciler.Reconcile(ctx))
 		must(t, remove())
-		_, _ = c.CreateTarget(ctx, iqn)
+		_, _ = c.CreateTargetFor(ctx, iqn, api.AllInitiators)
 		l, err := c.Map(ctx, iqn, api.Map{Image: "Volume1/" + naa})
 		if err != nil || l.NAA != naa || l.Serial != old.Serial {
 			t.Errorf("%+v, %v; was %+v", l, err, old)

@@ -78,7 +78,7 @@ func testGrow(t *testing.T, fs, fsck, readOnly string) {
 	must(t, err)
 	awaitLogout(t, c)
 	must(t, c.DeleteTarget(ctx, iqn, true))
-	_, err = c.CreateTarget(ctx, iqn)
+	_, err = c.CreateTargetFor(ctx, iqn, api.AllInitiators)
 	must(t, err)
 	_, err = c.Map(ctx, iqn, api.Map{Image: "Volume1/large.img"})
 	must(t, err)

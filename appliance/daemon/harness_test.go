@@ -180,7 +180,7 @@ func (b *testNode) exportImageOn(device, fs string) {
 	must(b.t, err)
 	_, err = b.client.CreateImage(ctx, api.CreateImage{Image: "Volume1/disk.img", Size: 64 << 20})
 	must(b.t, err)
-	_, err = b.client.CreateTarget(ctx, iqn)
+	_, err = b.client.CreateTargetFor(ctx, iqn, api.AllInitiators)
 	must(b.t, err)
 	_, err = b.client.Map(ctx, iqn, api.Map{Image: "Volume1/disk.img"})
 	must(b.t, err)

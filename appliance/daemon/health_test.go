@@ -188,7 +188,7 @@ func TestHostPathsInCluster(t *testing.T) {
 	c := newTestCluster(t, 3)
 	defer c.stop()
 	ctx, n1, n3 := t.Context(), c.all[0], c.all[2]
-	_, err := n1.client.CreateTarget(ctx, iqn)
+	_, err := n1.client.CreateTargetFor(ctx, iqn, api.AllInitiators)
 	must(t, err)
 	const cut, orderly, off = "iqn.2026-01.test:cut", "iqn.2026-01.test:orderly", "iqn.2026-01.test:off"
 	keyOf := func(host string) string { return "host/" + host + "/paths" }

@@ -50,7 +50,7 @@ func TestResumedMoveKeepsTheImageThatHasMoved(t *testing.T) {
 	})
 
 	const target = "iqn.2026-01.example:stale"
-	_, err = b.client.CreateTarget(b.ctx, target)
+	_, err = b.client.CreateTargetFor(b.ctx, target, api.AllInitiators)
 	must(t, err)
 	_, err = b.client.Map(b.ctx, target, api.Map{Image: "Volume1/a.img"})
 	apitest.WantRefusal(t, err, api.Refused, "lacks the writes", "--cancel --force")

@@ -96,7 +96,7 @@ func TestThreeNodes(t *testing.T) {
 	must(t, err)
 	_, err = first.client.CreateImage(ctx, api.CreateImage{Image: "Volume1/disk.img", Size: 64 << 20})
 	must(t, err)
-	_, err = first.client.CreateTarget(ctx, iqn)
+	_, err = first.client.CreateTargetFor(ctx, iqn, api.AllInitiators)
 	must(t, err)
 	_, err = first.client.Map(ctx, iqn, api.Map{Image: "Volume1/disk.img"})
 	must(t, err)

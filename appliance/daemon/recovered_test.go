@@ -78,7 +78,7 @@ func testRecoveredImagesGoBack(t *testing.T, fs string) {
 		paths = append(paths, "vms/"+strings.Repeat(string(letter), 120))
 	}
 	b.createImages(paths...)
-	_, err = b.client.CreateTarget(ctx, iqn)
+	_, err = b.client.CreateTargetFor(ctx, iqn, api.AllInitiators)
 	must(t, err)
 	_, err = b.client.Map(ctx, iqn, api.Map{Image: "Volume1/vms/a.img"})
 	must(t, err)
@@ -155,7 +155,7 @@ func TestRecoveredImageIsNotTakenForDeleted(t *testing.T) {
 	ctx := t.Context()
 	_, err := b.client.SetSnapshotFormat(ctx, "Volume1", api.SetSnapshotFormat{Format: api.FormatReflink})
 	must(t, err)
-	_, err = b.client.CreateTarget(ctx, iqn)
+	_, err = b.client.CreateTargetFor(ctx, iqn, api.AllInitiators)
 	must(t, err)
 	_, err = b.client.Map(ctx, iqn, api.Map{Image: "Volume1/db.img"})
 	must(t, err)
@@ -220,7 +220,7 @@ func TestReplicaWaitsForARecoveredImage(t *testing.T) {
 func TestRecoveredImageDoesNotGoToAnotherLUN(t *testing.T) {
 	b, device := newBackupNode(t, "old.img", "new.img", "stale.img", "gone.img")
 	ctx := t.Context()
-	_, err := b.client.CreateTarget(ctx, iqn)
+	_, err := b.client.CreateTargetFor(ctx, iqn, api.AllInitiators)
 	must(t, err)
 	const naa = "60014051111111111111111111111111"
 	_, err = b.client.Map(ctx, iqn, api.Map{Image: "Volume1/old.img", NAA: naa})

@@ -79,7 +79,7 @@ func TestRepairOfAnExportedVolume(t *testing.T) {
 	b := newRepairFixture(t, "xfs")
 	_, err := b.client.CreateImage(b.ctx, api.CreateImage{Image: "Volume1/disk.img", Size: 32 << 20})
 	must(t, err)
-	_, err = b.client.CreateTarget(b.ctx, iqn)
+	_, err = b.client.CreateTargetFor(b.ctx, iqn, api.AllInitiators)
 	must(t, err)
 	_, err = b.client.Map(b.ctx, iqn, api.Map{Image: "Volume1/disk.img"})
 	must(t, err)

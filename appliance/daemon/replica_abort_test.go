@@ -88,7 +88,7 @@ func TestUnfinishedFailoverServesNoHost(t *testing.T) {
 		t.Errorf("a late promotion: %v", err)
 	}
 
-	_, err = far.client.CreateTarget(ctx, iqn)
+	_, err = far.client.CreateTargetFor(ctx, iqn, api.AllInitiators)
 	must(t, err)
 	kept, err := far.client.Map(ctx, iqn, api.Map{Image: made.Image})
 	if err != nil || kept.NAA == near.onlyLUN().NAA {

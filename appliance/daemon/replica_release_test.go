@@ -29,7 +29,7 @@ func (s *pointsSide) release(force bool) roles.Point {
 
 func (r *pointsRig) mapImage(target, image string) api.LUN {
 	r.t.Helper()
-	if _, err := r.client.CreateTarget(r.t.Context(), target); api.CodeOf(err) != api.Exists {
+	if _, err := r.client.CreateTargetFor(r.t.Context(), target, api.AllInitiators); api.CodeOf(err) != api.Exists {
 		must(r.t, err)
 	}
 	l, err := r.client.Map(r.t.Context(), target, api.Map{Image: image})

@@ -62,7 +62,7 @@ func (b *testNode) exportTo(far *testNode) {
 	b.pairAs("near", far, "Volume1/dr")
 	_, err := b.client.CreateImage(ctx, api.CreateImage{Image: "Volume1/vm/disk.img", Size: 64 << 20})
 	must(t, err)
-	_, err = b.client.CreateTarget(ctx, iqn)
+	_, err = b.client.CreateTargetFor(ctx, iqn, api.AllInitiators)
 	must(t, err)
 	_, err = b.client.Map(ctx, iqn, api.Map{Image: "Volume1/vm/disk.img"})
 	must(t, err)
@@ -399,7 +399,7 @@ func TestReplicaFailsOverPastFirstCopies(t *testing.T) {
 	eventually.True(t, "a point waits", func() bool { return near.replicaRecord().Sending != "" || len(ran) > 0 })
 
 	near.createImages("vm/other.img")
-	_, err := near.client.CreateTarget(ctx, reserved)
+	_, err := near.client.CreateTargetFor(ctx, reserved, api.AllInitiators)
 	must(t, err)
 	_, err = near.client.Map(ctx, reserved, api.Map{Image: "Volume1/vm/other.img"})
 	must(t, err)

@@ -26,7 +26,7 @@ type savedVolume struct {
 func newSavedVolume(t *testing.T, before func(*testNode)) *savedVolume {
 	b, _ := newBackupNode(t, "a.img", "b.img")
 	ctx := t.Context()
-	_, err := b.client.CreateTarget(ctx, iqn)
+	_, err := b.client.CreateTargetFor(ctx, iqn, api.AllInitiators)
 	must(t, err)
 	_, err = b.client.Map(ctx, iqn, api.Map{Image: "Volume1/a.img"})
 	must(t, err)

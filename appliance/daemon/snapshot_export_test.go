@@ -22,7 +22,7 @@ func TestSnapshotAsLUN(t *testing.T) {
 	must(t, err)
 	must(t, qemuIO(t, b.portal(), "", "write -P 2 0 64k"))
 	b.refusedMaps()
-	_, err = b.client.CreateTarget(ctx, snapshotIQN)
+	_, err = b.client.CreateTargetFor(ctx, snapshotIQN, api.AllInitiators)
 	must(t, err)
 	lun, err := b.client.Map(ctx, snapshotIQN, api.Map{Image: "Volume1/disk.img@monday"})
 	must(t, err)

@@ -66,7 +66,7 @@ func TestLargeSnapshotIsMeasuredOnRequest(t *testing.T) {
 	must(t, err)
 	_, err = b.client.CreateImage(ctx, api.CreateImage{Image: image, Size: blocks * 8 << 10})
 	must(t, err)
-	_, err = b.client.CreateTarget(ctx, iqn)
+	_, err = b.client.CreateTargetFor(ctx, iqn, api.AllInitiators)
 	must(t, err)
 	_, err = b.client.Map(ctx, iqn, api.Map{Image: image})
 	must(t, err)

@@ -72,7 +72,7 @@ func TestStaleNodeServesAnImageUnderItsNewIdentity(t *testing.T) {
 	ctx := t.Context()
 	d, targets := newStaleNode(t)
 	const other, naa = iqn + "2", "60014055555555555555555555555555"
-	_, err := targets.CreateTarget(ctx, other)
+	_, err := targets.CreateTarget(ctx, api.CreateTarget{Name: other, Allow: []string{api.AllInitiators}})
 	must(t, err)
 	_, err = d.db.Unmap(ctx, iqn, 0)
 	must(t, err)

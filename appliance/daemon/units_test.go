@@ -69,7 +69,7 @@ func TestUnitLetsItWork(t *testing.T) {
 	must(t, err)
 	_, err = c.CreateImage(ctx, api.CreateImage{Image: "Volume1/disk.img", Size: 64 << 20, Thick: true})
 	must(t, err)
-	_, err = c.CreateTarget(ctx, iqn)
+	_, err = c.CreateTargetFor(ctx, iqn, api.AllInitiators)
 	must(t, err)
 	_, err = c.Map(ctx, iqn, api.Map{Image: "Volume1/disk.img"})
 	must(t, err)

@@ -119,7 +119,7 @@ func TestExtendedCopyBetweenTargets(t *testing.T) {
 	const other = iqn + "-2"
 	_, err := b.client.CreateImage(ctx, api.CreateImage{Image: "Volume1/copy.img", Size: 64 << 20})
 	must(t, err)
-	_, err = b.client.CreateTarget(ctx, other)
+	_, err = b.client.CreateTargetFor(ctx, other, api.AllInitiators)
 	must(t, err)
 	to, err := b.client.Map(ctx, other, api.Map{Image: "Volume1/copy.img"})
 	must(t, err)

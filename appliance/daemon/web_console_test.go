@@ -59,7 +59,7 @@ func TestWebUpload(t *testing.T) {
 	must(t, upload("a.img", data[:4096], true))
 	must(t, upload("a.img", data, false)) // proves that the earlier uploads left no image
 	apitest.WantRefusal(t, upload("a.img", data, true), api.Exists, "another name")
-	_, err = client.CreateTarget(ctx, iqn)
+	_, err = client.CreateTargetFor(ctx, iqn, api.AllInitiators)
 	must(t, err)
 	_, err = client.Map(ctx, iqn, api.Map{Image: "Volume1/up.img"})
 	must(t, err)

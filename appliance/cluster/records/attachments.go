@@ -22,10 +22,7 @@ type Host struct {
 
 // AddHost restricts the target to its allow list and puts an initiator on it.
 func (t *Target) AddHost(initiator string, h Host) {
-	t.Restricted = true
-	if i, found := slices.BinarySearch(t.Allow, initiator); !found {
-		t.Allow = slices.Insert(t.Allow, i, initiator)
-	}
+	t.AllowInitiator(initiator)
 	if t.Hosts == nil {
 		t.Hosts = map[string]Host{}
 	}

@@ -71,9 +71,30 @@ func (c *Catalog) Target(ctx context.Context, name string) (Target, error) {
 	return r.Value, nil
 }
 
-// CreateTarget stores an empty target. It returns ErrExists if the name is taken.
-func (c *Catalog) CreateTarget(ctx context.Context, name string) (Target, error) {
-	t := Target{Name: name, Created: time.Now().UTC()}
+// AllowInitiator restricts the target to its allow list and puts an initiator on it.
+func (t *Target) AllowInitiator(initiator string) {
+	t.Restricted = true
+	t.AllowAll = false
+	if i, found := slices.BinarySearch(t.Allow, initiator); !found {
+		t.Allow = slices.Insert(t.Allow, i, initiator)
+	}
+}
+
+// AllowEveryone opens the target to all initiators, and notes that this was requested.
+func (t *Target) AllowEveryone() {
+	t.Allow = nil
+	t.Hosts = nil
+	t.Restricted = false
+	t.AllowAll = true
+}
+
+// CreateTarget stores an empty target that admits no initiator, unless grants change that. It returns ErrExists if
+// the name is taken.
+func (c *Catalog) CreateTarget(ctx context.Context, name string, grants ...func(*Target)) (Target, error) {
+	t := Target{Name: name, Created: time.Now().UTC(), Restricted: true}
+	for _, grant := range grants {
+		grant(&t)
+	}
 	op, err := store.PutOp(store.TargetKeys+name, &t)
 	if err != nil {
 		return t, fmt.Errorf("cluster: create target: %w", err)

@@ -108,6 +108,7 @@ type Target struct {
 	Created time.Time `json:"created"`
 
 	Restricted bool     `json:"restricted,omitempty"` // only the initiators of Allow may log in
+	AllowAll   bool     `json:"allowAll,omitempty"`   // an administrator has chosen that it is not Restricted
 	Allow      []string `json:"allow,omitempty"`      // initiator names, sorted
 	CHAP       *CHAP    `json:"chap,omitempty"`       // nil: no authentication
 

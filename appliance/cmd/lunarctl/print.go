@@ -53,7 +53,7 @@ func emptyListHint(values any) string {
 	case []api.Replica:
 		return "There is no replica yet. Create one: lunarctl replica create --help"
 	case []targetRow:
-		return "There is no target yet. Create one: lunarctl target create iqn.2026-01.example:vms"
+		return "There is no target yet. Create one: lunarctl target create iqn.2026-01.example:vms --allow INITIATOR-IQN"
 	case []api.BackupDestination:
 		return "No named destinations yet. Add one: lunarctl backup destination add --help"
 	case []api.AlertChannel:

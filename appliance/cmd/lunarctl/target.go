@@ -21,26 +21,58 @@ type targetCommands struct{ *cli }
 
 func (c targetCommands) command() *cobra.Command {
 	return noun("target", "iSCSI targets and their LUNs",
-		c.verb("create IQN", "Make a target", 1, c.create),
+		c.createCommand(),
 		c.verb("list", "List the targets, and their LUNs as seen by this node", 0, c.list),
 		c.verb("show IQN", "Show a target, its LUNs, who may log in and who is logged in", 1, c.show),
 		c.deleteCommand(), c.mapCommand(), c.unmapCommand(), c.allowCommand(), c.chapCommand(), c.offerCommand())
 }
 
-// create succeeds if the target exists, because a name is all that it sets.
-func (c targetCommands) create(ctx context.Context, args []string) error {
-	t, err := c.client.CreateTarget(ctx, args[0])
+func (c targetCommands) createCommand() *cobra.Command {
+	var allow []string
+	cmd := c.verb("create IQN [--allow INITIATOR-IQN|all]", "Make a target that admits only the allowed initiators", 1,
+		func(ctx context.Context, args []string) error { return c.create(ctx, args[0], allow) })
+	cmd.Flags().StringSliceVar(&allow, "allow", nil, "initiators that may log in, separated by commas, or all")
+	return cmd
+}
+
+// create succeeds if the target exists and has the initiators on its list.
+func (c targetCommands) create(ctx context.Context, name string, allow []string) error {
+	t, err := c.client.CreateTargetFor(ctx, name, allow...)
 	if api.CodeOf(err) == api.Exists {
-		existing, findErr := c.findTarget(ctx, args[0])
+		existing, findErr := c.findTarget(ctx, name)
 		if findErr != nil {
 			return err
+		}
+		if slices.ContainsFunc(allow, func(initiator string) bool { return !isListed(existing, initiator) }) {
+			return api.Errorf(api.Exists, "target %s already exists, and admits %s", existing.Name, admitted(existing)).
+				WithHint("change that with `lunarctl target allow`")
 		}
 		return c.printOne(existing, "%s already exists, with %s", existing.Name, plural(len(existing.LUNs), "LUN"))
 	}
 	if err != nil {
 		return err
 	}
-	return c.printOne(t, "%s is offered, without LUNs", t.Name)
+	if t.Restricted && len(t.Allow) == 0 {
+		_, _ = fmt.Fprintln(c.err,
+			display.Sprintf("No initiator may log in yet. Allow one: lunarctl target allow %s INITIATOR-IQN", t.Name))
+	}
+	return c.printOne(t, "%s is offered to %s, without LUNs", t.Name, admitted(&t))
+}
+
+// isListed reports whether the target's allow list has the initiator. An open target has only "all".
+func isListed(t *api.Target, initiator string) bool {
+	if !t.Restricted {
+		return strings.EqualFold(initiator, api.AllInitiators)
+	}
+	return slices.Contains(t.Allow, strings.ToLower(initiator))
+}
+
+// admitted says who may log in to a target.
+func admitted(t *api.Target) string {
+	if !t.Restricted {
+		return "everyone"
+	}
+	return cmp.Or(strings.Join(t.Allow, ", "), "nobody")
 }
 
 // findTarget returns the target with that name, ignoring case.
@@ -75,11 +107,7 @@ func (c targetCommands) show(ctx context.Context, args []string) error {
 			chap += ", back as " + t.CHAP.MutualUser
 		}
 	}
-	allowed := "everyone"
-	if t.Restricted {
-		allowed = cmp.Or(strings.Join(t.Allow, ", "), "nobody")
-	}
-	fields := []string{"Target", t.Name, "Wrong", t.Reason, "May log in", allowed, "CHAP", chap}
+	fields := []string{"Target", t.Name, "Wrong", t.Reason, "May log in", admitted(t), "CHAP", chap}
 	if t.ManagedBy != "" {
 		fields = append(fields, "Managed by", t.ManagedBy)
 	}
@@ -243,7 +271,7 @@ func (c targetCommands) unmapCommand() *cobra.Command {
 func (c targetCommands) allowCommand() *cobra.Command {
 	var remove bool
 	cmd := c.verb("allow IQN INITIATOR-IQN|all [--remove]",
-		"Allow an initiator; once one is listed, unlisted ones are refused", 2,
+		"Allow an initiator to log in; unlisted ones are refused", 2,
 		func(ctx context.Context, args []string) error {
 			if remove {
 				return c.disallow(ctx, args[0], args[1])

@@ -92,7 +92,7 @@ type Backups interface {
 // Targets manages iSCSI targets.
 type Targets interface {
 	Targets(ctx context.Context) ([]api.Target, error)
-	CreateTarget(ctx context.Context, name string) (api.Target, error)
+	CreateTarget(ctx context.Context, r api.CreateTarget) (api.Target, error)
 	DeleteTarget(ctx context.Context, name string, force bool) error
 	Map(ctx context.Context, target string, r api.Map) (api.LUN, error)
 	Unmap(ctx context.Context, target string, lun uint16, force bool) error

@@ -200,11 +200,10 @@ func (o clusterTargets) Targets(ctx context.Context) ([]api.Target, error) {
 
 func targetRoutes(o *Options) []Route {
 	b := o.Targets
-	newName := bodyField(func(r api.CreateTarget) string { return r.Name })
 	return []Route{
 		value0("GET /v1/targets", clusterTargets{o}.Targets).
 			token(viewer).volumeToken(findTargets, ownTargets).console(api.WebReadOnly),
-		value1("POST /v1/targets", b.CreateTarget, newName).
+		value1("POST /v1/targets", b.CreateTarget, body[api.CreateTarget]()).
 			token(operator).volumeToken(unchecked, unfiltered).console(api.WebAdmin),
 		action2("DELETE /v1/targets/{target}", b.DeleteTarget, targetArg, forceArg).
 			token(operator).volumeToken(ownTarget, unfiltered).console(api.WebAdmin),

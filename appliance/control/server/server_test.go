@@ -129,8 +129,8 @@ func (f *fakeBackend) DeleteImage(_ context.Context, volume, path string, force 
 	return f.record("delete %s %s %t", volume, path, force)
 }
 func (f *fakeBackend) Targets(context.Context) ([]api.Target, error) { return nil, f.record("targets") }
-func (f *fakeBackend) CreateTarget(_ context.Context, name string) (api.Target, error) {
-	return api.Target{Name: name}, f.record("create-target %s", name)
+func (f *fakeBackend) CreateTarget(_ context.Context, r api.CreateTarget) (api.Target, error) {
+	return api.Target{Name: r.Name}, f.record("create-target %s", r.Name)
 }
 func (f *fakeBackend) DeleteTarget(_ context.Context, name string, force bool) error {
 	return f.record("delete-target %s %t", name, force)

@@ -19,23 +19,41 @@ import (
 func chapSealLabel(target, user string) string   { return "chap " + target + " " + user }
 func mutualSealLabel(target, user string) string { return "mutual " + target + " " + user }
 
-// Allow implements server.Targets. The first entry restricts the target to its allow list.
-func (svc *Service) Allow(ctx context.Context, name, initiator string) error {
-	initiator = strings.ToLower(initiator)
-	if initiator == api.AllInitiators {
-		return svc.changeAdmission(ctx, name, "target.allow", "every initiator may log in", func(t *records.Target) error {
-			t.Allow, t.Hosts, t.Restricted = nil, nil, false
-			return nil
-		})
+// parseGrant checks a list of initiators, and returns the change that admits them to a target.
+func parseGrant(initiators ...string) (func(*records.Target), error) {
+	names := normalizeMembers(initiators)
+	switch {
+	case slices.Equal(names, []string{api.AllInitiators}):
+		return (*records.Target).AllowEveryone, nil
+	case slices.Contains(names, api.AllInitiators):
+		return nil, api.Errorf(api.Invalid, "allow either %s or named initiators", api.AllInitiators)
+	case len(names) > records.MaxAllow:
+		return nil, api.Errorf(api.Full, "a target allows at most %d initiators", records.MaxAllow)
 	}
-	if err := iscsi.ValidName(initiator); err != nil {
-		return operation.APIError(err)
-	}
-	return svc.changeAdmission(ctx, name, "target.allow", initiator+" may log in", func(t *records.Target) error {
-		t.Restricted = true
-		if i, found := slices.BinarySearch(t.Allow, initiator); !found {
-			t.Allow = slices.Insert(t.Allow, i, initiator)
+	for _, name := range names {
+		if err := iscsi.ValidName(name); err != nil {
+			return nil, operation.APIError(err)
 		}
+	}
+	return func(t *records.Target) {
+		for _, name := range names {
+			t.AllowInitiator(name)
+		}
+	}, nil
+}
+
+// Allow implements server.Targets. The first entry restricts an open target to its allow list.
+func (svc *Service) Allow(ctx context.Context, name, initiator string) error {
+	grant, err := parseGrant(initiator)
+	if err != nil {
+		return err
+	}
+	who := strings.ToLower(initiator)
+	if who == api.AllInitiators {
+		who = "every initiator"
+	}
+	return svc.changeAdmission(ctx, name, "target.allow", who+" may log in", func(t *records.Target) error {
+		grant(t)
 		return nil
 	})
 }

@@ -97,6 +97,7 @@ func describeTarget(t *exportedTarget, names map[string]string) api.Target {
 	out := api.Target{
 		Name: t.name, LUNs: []api.LUN{}, Allow: t.record.Allow, Restricted: t.record.Restricted,
 		Created: t.record.Created, Reason: t.reason, ManagedBy: t.record.ManagedBy,
+		AllowAll: t.record.AllowAll && !t.record.Restricted,
 	}
 	if c := t.record.CHAP; c != nil {
 		out.CHAP = &api.CHAP{User: c.User, MutualUser: c.MutualUser}
@@ -125,11 +126,11 @@ func describeLUN(l *mappedLUN, names map[string]string) api.LUN {
 }
 
 // CreateTarget implements server.Targets.
-func (svc *Service) CreateTarget(ctx context.Context, name string) (api.Target, error) {
+func (svc *Service) CreateTarget(ctx context.Context, r api.CreateTarget) (api.Target, error) {
 	if svc.witness {
 		return api.Target{}, errWitness
 	}
-	name = strings.ToLower(name)
+	name := strings.ToLower(r.Name)
 	if err := iscsi.ValidName(name); err != nil {
 		return api.Target{}, operation.APIError(err)
 	}
@@ -144,6 +145,10 @@ func (svc *Service) CreateTarget(ctx context.Context, name string) (api.Target, 
 		return api.Target{}, api.Errorf(api.Invalid, "names that begin with %s are reserved for attached images",
 			attachedPrefix)
 	}
+	grant, err := parseGrant(r.Allow...)
+	if err != nil {
+		return api.Target{}, err
+	}
 	end, err := svc.changes.Acquire(ctx)
 	if err != nil {
 		return api.Target{}, err
@@ -152,7 +157,7 @@ func (svc *Service) CreateTarget(ctx context.Context, name string) (api.Target, 
 	if err := svc.checkRoomForTarget(); err != nil {
 		return api.Target{}, err
 	}
-	record, err := svc.db.CreateTarget(ctx, name)
+	record, err := svc.db.CreateTarget(ctx, name, grant)
 	if errors.Is(err, store.ErrExists) {
 		return api.Target{}, api.Errorf(api.Exists, "target %s already exists", name)
 	}

@@ -178,7 +178,7 @@ func roundOffsets(size int64, round int) []int64 {
 
 // open returns when the image has answered a read.
 func (im agingImage) open(ctx context.Context) error {
-	if _, err := im.node.api.CreateTarget(ctx, im.target); err != nil {
+	if _, err := lab.CreateOpenTarget(ctx, im.node.api, im.target); err != nil {
 		return err
 	}
 	if _, err := im.node.api.Map(ctx, im.target, api.Map{Image: im.name}); err != nil {

@@ -88,7 +88,7 @@ func serveMany(ctx context.Context, node *lab.Lunard, device string, luns int) (
 	var urls []string
 	for first := 0; first < luns; first += lunsPerTarget {
 		target := fmt.Sprintf("%s-%d", iqn, first)
-		if _, err := c.CreateTarget(ctx, target); err != nil {
+		if _, err := lab.CreateOpenTarget(ctx, c, target); err != nil {
 			return nil, err
 		}
 		urls = append(urls, node.Export(target, 0).URLs...)

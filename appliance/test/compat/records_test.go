@@ -41,7 +41,9 @@ var rewrittenRecords = map[string]string{
 var fieldFeatures = map[string]string{}
 
 // harmlessFields has the new fields that the previous release may ignore or drop, and why nothing is lost.
-var harmlessFields = map[string]string{}
+var harmlessFields = map[string]string{
+	"target.allowAll": "it only turns the warning about an open target into a notice",
+}
 
 // TestNewRecordFieldsHaveAFeature compares the records and features with those of the previous release. It keeps most
 // fields that it does not know, but does not act on them, so a feature that it has cannot guard one. The lists are facts

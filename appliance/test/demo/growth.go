@@ -66,7 +66,7 @@ func addImage(ctx context.Context, c *lab.Cluster, i int) error {
 		return err
 	}
 	if i%perTarget == 0 || i == 1 {
-		if _, err := first.CreateTarget(ctx, target); err != nil {
+		if _, err := first.CreateTargetFor(ctx, target, api.AllInitiators); err != nil {
 			return err
 		}
 	}

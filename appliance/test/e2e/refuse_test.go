@@ -93,7 +93,7 @@ func TestExistingFileSystem(t *testing.T) {
 			labtest.Check(t, err)
 			want := writeFiles(t, l, device, fs)
 			ctl(ctx, t, node, "volume add "+device.Path+" --name Old")
-			ctl(ctx, t, node, "target create "+iqn)
+			ctl(ctx, t, node, "target create --allow all "+iqn)
 			ctl(ctx, t, node, "target map "+iqn+" Old/vm/disk.img --lun 0")
 			url := node.Export(iqn, 0).URLs[0]
 			_, err = lab.QemuIO(ctx, url, "read -P 0x41 0 1M", "write -P 0x42 2M 1M", "flush")
@@ -150,7 +150,7 @@ func TestPathOutsideVolume(t *testing.T) {
 	for _, path := range []string{"Volume1/../outside/x", "Volume1/link/x", "Volume1//etc/passwd", "Volume1/a/../../x", "Volume1/", "Volume1"} {
 		expectRefusal(ctx, t, node, "image create "+path+" --size 1MiB")
 	}
-	ctl(ctx, t, node, "target create "+iqn)
+	ctl(ctx, t, node, "target create --allow all "+iqn)
 	expectRefusal(ctx, t, node, "target map "+iqn+" Volume1/link/x --lun 0")
 	if entries, _ := os.ReadDir(outside); len(entries) != 0 {
 		t.Errorf("a file was made outside the volume: %v", entries)

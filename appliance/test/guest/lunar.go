@@ -26,7 +26,8 @@ func StartLunar(ctx context.Context, l *lab.Lab, sizes ...int64) (Target, error)
 	if err != nil {
 		return nil, err
 	}
-	commands := []string{"volume add " + disk.Path + " --name Volume1 --format xfs", "target create " + targetIQN}
+	commands := []string{"volume add " + disk.Path + " --name Volume1 --format xfs",
+		"target create --allow all " + targetIQN}
 	for i, size := range sizes {
 		commands = append(commands,
 			fmt.Sprintf("image create %s --size %d", image(i+1), size),

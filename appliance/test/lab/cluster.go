@@ -407,7 +407,7 @@ func (c *Cluster) Export(ctx context.Context, image, target string, size int64) 
 	if _, err := first.API.CreateImage(ctx, api.CreateImage{Image: image, Size: size}); err != nil {
 		return err
 	}
-	if _, err := first.API.CreateTarget(ctx, target); err != nil {
+	if _, err := CreateOpenTarget(ctx, first.API, target); err != nil {
 		return err
 	}
 	if _, err := first.API.Map(ctx, target, api.Map{Image: image}); err != nil {

@@ -186,6 +186,7 @@ func (n *Lunard) ServeImageOn(ctx context.Context, volume, device, size, iqn str
 		"volume add "+device+" --name "+volume+" --format xfs",
 		"image create "+image+" --size "+size,
 		"target create "+iqn,
+		"target allow "+iqn+" all", // earlier releases lack --allow
 		"target map "+iqn+" "+image+" --lun 0")
 	if err != nil {
 		return nil, err
@@ -200,4 +201,13 @@ func (n *Lunard) Reinstall(ctx context.Context) error {
 		return err
 	}
 	return n.Start(ctx)
+}
+
+// CreateOpenTarget makes a target that admits every initiator, on a node of any release.
+func CreateOpenTarget(ctx context.Context, c *api.Client, name string) (api.Target, error) {
+	t, err := c.CreateTarget(ctx, name)
+	if err != nil || !t.Restricted {
+		return t, err
+	}
+	return t, c.Allow(ctx, name, api.AllInitiators)
 }

@@ -69,7 +69,7 @@ func (s *nodeDemo) publish(ctx context.Context) error {
 	return s.control(ctx, "publish",
 		"volume add "+s.device.Path+" --name Volume1 --format xfs",
 		fmt.Sprint("image create Volume1/disk.img --size ", imageSize),
-		"target create "+iqn,
+		"target create --allow all "+iqn,
 		"target map "+iqn+" Volume1/disk.img --lun 0")
 }
 

@@ -5,7 +5,7 @@ package help
 var Examples = map[string]string{
 	"lunarctl": `lunarctl volume add /dev/sdb --name Volume1 --format xfs
 lunarctl image create Volume1/vm1.img --size 100G
-lunarctl target create iqn.2026-01.example:vms
+lunarctl target create iqn.2026-01.example:vms --allow iqn.1993-08.org.debian:01:host1
 lunarctl target map iqn.2026-01.example:vms Volume1/vm1.img
 lunarctl status`,
 	"status": `lunarctl status
@@ -188,7 +188,7 @@ lunarctl replica test vms --end`,
 	"replica release":  "lunarctl replica release vms",
 	"replica delete":   "lunarctl replica delete vms",
 
-	"target create": "lunarctl target create iqn.2026-01.example:vms",
+	"target create": "lunarctl target create iqn.2026-01.example:vms --allow iqn.1993-08.org.debian:01:host1",
 	"target list":   "lunarctl target list",
 	"target show":   "lunarctl target show iqn.2026-01.example:vms",
 	"target delete": "lunarctl target delete iqn.2026-01.example:vms",

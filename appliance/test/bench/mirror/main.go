@@ -169,7 +169,7 @@ func addVolumes(ctx context.Context, c *lab.Cluster) error {
 	for volume, name := range volumeNames {
 		image, target := name+"/bench.img", targetOf(volume)
 		_, createErr := first.API.CreateImage(ctx, api.CreateImage{Image: image, Size: imageSize})
-		_, targetErr := first.API.CreateTarget(ctx, target)
+		_, targetErr := lab.CreateOpenTarget(ctx, first.API, target)
 		_, mapErr := first.API.Map(ctx, target, api.Map{Image: image})
 		if err := errors.Join(createErr, targetErr, mapErr); err != nil {
 			return err

@@ -34,7 +34,7 @@ func newVolumesNode(t *testing.T, volumes ...string) *singleNode {
 
 // createDisks maps new images from LUN 0 on, and fills each with 10 plus its number.
 func (n *singleNode) createDisks(images ...string) {
-	n.script("target create " + movedTarget)
+	n.script("target create --allow all " + movedTarget)
 	for lun, name := range images {
 		n.script("image create "+name+" --size 1MiB", fmt.Sprintf("target map %s %s --lun %d", movedTarget, name, lun))
 		n.onLUN("write", lun, 10+lun)
@@ -306,7 +306,8 @@ func checkTrialIsSpared(n *singleNode) {
 	n.script("image create V/other.img --size 1MiB")
 	n.backUp(to, "V")
 	n.refused("backup restore V/db.img --in-place --force --from "+to, "show no move")
-	n.script("target create "+trialTarget, "target map "+trialTarget+" W/db.img", "image delete --force V/other.img")
+	n.script("target create --allow all "+trialTarget, "target map "+trialTarget+" W/db.img",
+		"image delete --force V/other.img")
 	n.refused("backup restore V --from "+to, "W/db.img")
 	n.script("target delete --force " + trialTarget)
 	folders, _ := filepath.Glob(to + "/V-*")

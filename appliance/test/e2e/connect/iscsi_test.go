@@ -73,7 +73,7 @@ func TestISCSI(t *testing.T) {
 	before := s.sessions()
 	s.ctl(false, "a wrong secret", plain+" --user node", "rejected the CHAP", "nothing was changed")
 	s.ctl(false, "", "node san disconnect array1 --node n2", "carries volume Volume1")
-	s.must(a.Script(s.Ctx, "target create "+sanlab.Target+"2"))
+	s.must(a.Script(s.Ctx, "target create --allow all "+sanlab.Target+"2"))
 	s.ctl(false, "", plain+" --target "+sanlab.Target+"2", "last working path to volume Volume1")
 	s.must(a.Script(s.Ctx, "target delete "+sanlab.Target+"2"))
 	s.Shell(n1.Host, `"$1/lunarctl" system san --logout`, s.Lab.Bin) // as in a restart of the unit

@@ -32,7 +32,7 @@ func TestOne(t *testing.T) {
 	for _, setup := range []struct{ there, make string }{
 		{"volume show Volume1", "volume add /dev/loop0 --format xfs --force"},
 		{"image list Volume1 | grep vm.img", "image create Volume1/vm.img --size 64MiB"},
-		{"target list | grep " + target, "target create " + target},
+		{"target list | grep " + target, "target create --allow all " + target},
 		{"target show " + target + " | grep vm.img", "target map " + target + " Volume1/vm.img"},
 	} {
 		m.wait(setup.make, func() bool {

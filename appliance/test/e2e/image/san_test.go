@@ -170,7 +170,7 @@ func (s *sanSite) createCluster(first *virtualMachine) {
 	first.retryUntilApplied("lunarctl cluster status | grep '^Cluster' | grep -v none", "lunarctl cluster init")
 	first.retryUntilApplied("lunarctl volume show Volume1", "lunarctl volume add "+lun+" --format xfs --force")
 	first.retryUntilApplied("lunarctl image list Volume1 | grep vm.img", "lunarctl image create Volume1/vm.img --size 64MiB")
-	first.retryUntilApplied("lunarctl target list | grep "+target, "lunarctl target create "+target)
+	first.retryUntilApplied("lunarctl target list | grep "+target, "lunarctl target create --allow all "+target)
 	first.retryUntilApplied("lunarctl target show "+target+" | grep vm.img", "lunarctl target map "+target+" Volume1/vm.img")
 }
 

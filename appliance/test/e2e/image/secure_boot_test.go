@@ -73,7 +73,7 @@ func checkKernelTracing(m *virtualMachine) {
 	m.t.Helper()
 	m.sh("lunarctl volume add " + spareDevice + " --format xfs --force")
 	m.sh("lunarctl image create Volume1/vm.img --size 64MiB")
-	m.sh("lunarctl target create " + target + " && lunarctl target map " + target + " Volume1/vm.img")
+	m.sh("lunarctl target create --allow all " + target + " && lunarctl target map " + target + " Volume1/vm.img")
 	record := "iscsiadm -m node -T " + target + " -p 127.0.0.1 "
 	m.sh(record + "-o new && " + record + "--login")
 	m.wait("the LUN", func() bool { _, err := m.try("test -b /dev/sda"); return err == nil })

@@ -107,7 +107,8 @@ func (s *exampleCluster) join(nodes []*readme.Shell) {
 func (s *exampleCluster) addVolume() {
 	s.nodes[0].Run("lunarctl volume add /dev/disk/by-id/SOME-DISK --name Volume1 --format xfs --allow-unfenced",
 		"lunarctl image create Volume1/vm1.img --size 100GiB", "lunarctl image create Volume1/db.img --size 64MiB",
-		"qemu-io -f raw -c 'write -P 7 1M 4M' files/Volume1/db.img", "lunarctl target create "+iqn)
+		"qemu-io -f raw -c 'write -P 7 1M 4M' files/Volume1/db.img",
+		"lunarctl target create "+iqn+" --allow "+hostName)
 	for _, node := range s.nodes {
 		node.Await("test -e files/Volume1/db.img")
 	}

@@ -40,7 +40,7 @@ type storySite struct {
 }
 
 func newStorySite(t *testing.T) *storySite {
-	ctx, l := labtest.Open(t, storyLimit, "mkfs.xfs", "iscsid", "multipathd")
+	ctx, l := labtest.Open(t, storyLimit, "mkfs.xfs", "iscsid", "multipathd", "iscsi-inq")
 	l.PinKernels = true
 	c, err := l.Cluster(ctx, lab.ClusterConfig{
 		OwnKernels: true, Apart: true, Size: 4 << 30, Agent: lab.PowerSwitch, Lease: "30s",
@@ -137,6 +137,17 @@ func (s *storySite) awaitFailover() {
 	}
 }
 
+// expectOnlyHostAdmitted logs in to every node with the host's initiator name, and with another.
+func (s *storySite) expectOnlyHostAdmitted() {
+	for i, n := range s.cluster.Nodes {
+		inquire := fmt.Sprintf("iscsi-inq iscsi://%s/%s/0 -i ", s.cluster.Network.Address(byte(i+1)), iqn)
+		s.await(n.Name, inquire+hostName)
+		if out, err := s.shell(n.Name)(inquire + "iqn.2026-01.example:stranger"); err == nil {
+			s.t.Errorf("node %s admits an initiator that nobody has allowed: %s", n.Name, out)
+		}
+	}
+}
+
 // storySteps has what happens before the block with a command: what the reader does by hand, or waits for.
 var storySteps = map[string]func(*storySite){
 	"lunarctl cluster status": func(s *storySite) {
@@ -184,6 +195,7 @@ func TestFirstHour(t *testing.T) {
 	if steps != len(storySteps) {
 		t.Errorf("the page has %d of the %d commands in storySteps", steps, len(storySteps))
 	}
+	s.expectOnlyHostAdmitted()
 	s.awaitMail("a test of alert channel ops")
 	s.awaitMail("RESOLVED")
 	s.await(storyHost, `umount /mnt/vm1; mount /dev/mapper/mpatha /mnt/vm1; test "$(xargs </mnt/vm1/notes)" = "one two"`)

@@ -373,7 +373,7 @@ func (s *testCluster) addAgain() {
 // mapImage creates a target for an image, and waits until all nodes have it.
 func (s *testCluster) mapImage(image, target string) {
 	client := s.Nodes[0].API
-	_, err := client.CreateTarget(s.ctx, target)
+	_, err := client.CreateTargetFor(s.ctx, target, api.AllInitiators)
 	s.check(err)
 	_, err = client.Map(s.ctx, target, api.Map{Image: image})
 	s.check(err)

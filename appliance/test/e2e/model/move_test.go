@@ -155,7 +155,7 @@ func (m *movingRun) addOtherVolume() error {
 
 func (m *movingRun) mapSteadily() error {
 	err := m.admin.demand("create the steady target", func(ctx context.Context, c *api.Client) error {
-		_, err := c.CreateTarget(ctx, steadyTarget)
+		_, err := c.CreateTargetFor(ctx, steadyTarget, api.AllInitiators)
 		return err
 	}, api.Exists)
 	for _, im := range m.everyImage() {

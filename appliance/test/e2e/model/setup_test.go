@@ -136,7 +136,7 @@ func addBallast(ctx context.Context, folder string) error {
 
 func (w *worker) createImages() error {
 	err := w.demand("create the target", func(ctx context.Context, c *api.Client) error {
-		_, err := c.CreateTarget(ctx, lab.ClusterTarget)
+		_, err := c.CreateTargetFor(ctx, lab.ClusterTarget, api.AllInitiators)
 		return err
 	}, api.Exists)
 	for i := 0; i < len(w.chain) && err == nil; i++ {

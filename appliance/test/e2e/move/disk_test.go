@@ -35,7 +35,7 @@ func (c *twoVolumes) createDisk(image string, size, written int64, flags string)
 	c.check(err)
 	d := &disk{image: image, target: lab.InitiatorPrefix + path.Base(image), twin: twin}
 	c.ctl("image create %s --size %d %s", image, size, flags)
-	c.ctl("target create %s", d.target)
+	c.ctl("target create --allow all %s", d.target)
 	c.export(d)
 	if written > 0 {
 		c.write(d, 0, written)

@@ -37,7 +37,7 @@ func TestSpeed(t *testing.T) {
 	r.source.twin = lab.TwinFile(file)
 	r.run("qemu-img", "convert", "-n", "--target-is-zero", "-t", "none", "-f", "raw", "-O", "raw", file,
 		c.Nodes[0].URL(r.source.target))
-	c.ctl("target create %s", copyTarget)
+	c.ctl("target create --allow all %s", copyTarget)
 
 	r.compareSpeed("two coordinators")
 	c.coordinate(other, c.Nodes[0])

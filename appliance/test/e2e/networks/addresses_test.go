@@ -60,7 +60,7 @@ func (b *testCluster) awaitDiscovery(asked *lab.Network, wanted ...*lab.Network)
 // TestDiscovery asks on two networks without a gateway, and then on a management and a storage network.
 func TestDiscovery(t *testing.T) {
 	b := newTestClusterOf(t, lab.ClusterConfig{Second: true, BeforeInit: listenEverywhere})
-	_, err := b.Nodes[0].API.CreateTarget(b.ctx, lab.ClusterTarget)
+	_, err := b.Nodes[0].API.CreateTargetFor(b.ctx, lab.ClusterTarget, api.AllInitiators)
 	labtest.Check(t, err)
 	management, storage := b.Network, b.Second
 	b.awaitDiscovery(management, management, storage)

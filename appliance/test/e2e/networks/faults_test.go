@@ -154,7 +154,7 @@ func TestIPv6OffAtInit(t *testing.T) {
 	b.awaitNetwork(b.Second, api.NetworkUp, b.Nodes...)
 	labtest.Check(t, b.Nodes[1].Host.Cut(b.ctx, b.Network))
 	b.awaitRoutes(b.networkName(b.Second), b.Nodes...)
-	_, err = b.Nodes[1].API.CreateTarget(b.ctx, lab.ClusterTarget)
+	_, err = b.Nodes[1].API.CreateTargetFor(b.ctx, lab.ClusterTarget, api.AllInitiators)
 	labtest.Check(t, err)
 	labtest.Check(t, b.Stop())
 }

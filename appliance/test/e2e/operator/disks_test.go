@@ -158,7 +158,8 @@ func TestCommandsRunTwice(t *testing.T) {
 		s.refused("lunarctl "+line, words)
 	}
 	for _, line := range []string{
-		"volume add $DISK --name V --format xfs", "target create $T", "image create V/b --size 8M", "image resize V/b --size 9M",
+		"volume add $DISK --name V --format xfs", "target create --allow all $T",
+		"image create V/b --size 8M", "image resize V/b --size 9M",
 		"target map $T V/b", "target allow $T $T:h", "target allow $T $T:h --remove", "target chap $T --user u <<<twelve-letters",
 		"target chap $T --remove", "image hook V/b --clear", "volume redirect V on", "volume redirect V off", "volume offline V",
 		"volume online V", "target unmap $T 0", "target delete $T", "image delete V/b", "snapshot revert V/a@s --force",

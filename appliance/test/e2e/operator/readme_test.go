@@ -48,6 +48,8 @@ func firstNode(t *testing.T, limit time.Duration) (*readme.Shell, readerLab) {
 	if out := node.Run(readme.Commands(t, readme.Front, "Export a disk")...); !strings.Contains(out, "Lun:0") {
 		t.Fatalf("the initiator sees no LUN: %s", out)
 	}
+	const inquire = "iscsi-inq iscsi://192.0.2.10/" + iqn + "/0 -i "
+	node.Run(inquire+initiator, "if "+inquire+"iqn.2026-01.example:stranger; then false; fi")
 	node.Run(readme.Commands(t, "connect.md", "Restrict access")...)
 	return node, r
 }

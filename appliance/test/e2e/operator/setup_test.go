@@ -47,7 +47,8 @@ func newShell(t *testing.T, fs string, tools ...string) *shell {
 	check(t, err)
 	s.node, err = s.lab.Lunard(s.ctx, lab.Config{Extra: smallEngine + fmt.Sprintf("[namespace]\nmount = %q\n", s.lab.Path("files"))})
 	check(t, err)
-	s.run("lunarctl volume add $DISK --name V --format " + fs + "; lunarctl target create $T; lunarctl image create V/a --size 8M")
+	s.run("lunarctl volume add $DISK --name V --format " + fs +
+		"; lunarctl target create --allow all $T; lunarctl image create V/a --size 8M")
 	return s
 }
 

@@ -37,7 +37,8 @@ func (r *room) startArray(reservations bool) {
 	labtest.Check(r.t, err)
 	r.array = &roomArray{Lunard: array}
 	r.t.Cleanup(func() { array.Signal(syscall.SIGCONT) })
-	lines := []string{"volume add " + disk.Path + " --name Pool --format xfs", "target create " + roomArrayTarget}
+	lines := []string{"volume add " + disk.Path + " --name Pool --format xfs",
+		"target create --allow all " + roomArrayTarget}
 	for i := range roomVolumes {
 		lines = append(lines, fmt.Sprintf("image create Pool/%d.img --size 320MiB", i),
 			fmt.Sprintf("target map %s Pool/%d.img --lun %[2]d", roomArrayTarget, i))

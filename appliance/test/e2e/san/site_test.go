@@ -160,7 +160,7 @@ func (s *sanSite) serve(volume, dev, format string) {
 	s.t.Logf("%s on %s: %s", volume, dev, s.volume(s.nodes[0], volume).Fencing)
 	_, err := c.CreateImage(s.ctx, api.CreateImage{Image: volume + "/disk.img", Size: 16 << 20})
 	s.must(err)
-	_, err = c.CreateTarget(s.ctx, targetOf(volume))
+	_, err = c.CreateTargetFor(s.ctx, targetOf(volume), api.AllInitiators)
 	s.must(err)
 	_, err = c.Map(s.ctx, targetOf(volume), api.Map{Image: volume + "/disk.img"})
 	s.must(err)

@@ -90,7 +90,7 @@ func startGrowthCluster(t *testing.T, luns int, attached bool) *growthCluster {
 		}
 		target := fmt.Sprint(lab.ClusterTarget, i/perTarget)
 		if i%perTarget == 0 {
-			g.check(c.Nodes[0].API.CreateTarget(ctx, target))
+			g.check(c.Nodes[0].API.CreateTargetFor(ctx, target, api.AllInitiators))
 		}
 		g.check(c.Nodes[0].API.Map(ctx, target, api.Map{Image: image}))
 	}

@@ -63,7 +63,7 @@ func (w *wideCluster) logf(format string, args ...any) {
 }
 
 func (w *wideCluster) addVolumes(count int, format string) {
-	_, err := w.Nodes[0].API.CreateTarget(w.ctx, lab.ClusterTarget)
+	_, err := w.Nodes[0].API.CreateTargetFor(w.ctx, lab.ClusterTarget, api.AllInitiators)
 	labtest.Check(w.t, err)
 	for i := range count {
 		n := w.Nodes[i%len(w.Nodes)]

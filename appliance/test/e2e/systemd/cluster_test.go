@@ -44,7 +44,8 @@ func bootCluster(t *testing.T, prepare func(*nspawnMachine)) []*nspawnMachine {
 		all = append(all, m)
 		if i == 0 {
 			m.sh("lunarctl cluster init && lunarctl volume add " + loop.Path + " --format xfs --allow-unfenced")
-			m.sh("lunarctl image create Volume1/vm.img --size 64MiB && lunarctl target create " + iqn + " && lunarctl target map " + iqn + " Volume1/vm.img")
+			m.sh("lunarctl image create Volume1/vm.img --size 64MiB && lunarctl target create " + iqn)
+			m.sh("lunarctl target allow " + iqn + " all && lunarctl target map " + iqn + " Volume1/vm.img")
 		}
 		m.awaitProperty(unit, "ActiveState", "active")
 		m.wait("the LUN is served", func() bool { return m.initiator(address, "read 0 4k") == nil })

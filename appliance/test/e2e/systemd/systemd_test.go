@@ -45,7 +45,8 @@ func installAndServe(m *nspawnMachine, dev string) {
 func (m *nspawnMachine) exportDisk(dev string) {
 	m.t.Helper()
 	m.sh("lunarctl volume add " + dev + " --format xfs")
-	m.sh("lunarctl image create Volume1/vm.img --size 64MiB && lunarctl target create " + iqn + " && lunarctl target map " + iqn + " Volume1/vm.img")
+	m.sh("lunarctl image create Volume1/vm.img --size 64MiB && lunarctl target create " + iqn)
+	m.sh("lunarctl target allow " + iqn + " all && lunarctl target map " + iqn + " Volume1/vm.img")
 	labtest.Check(m.t, m.initiator("127.0.0.1", "write -P 7 0 4M", "flush"))
 }
 

@@ -192,7 +192,7 @@ func TestUploadIsBounded(t *testing.T) {
 func TestDownloadWithoutClone(t *testing.T) {
 	n := newUploadNode(t, "ext4")
 	const target = "iqn.2026-01.lunar.test:t"
-	labtest.Check(t, n.Script(n.ctx, "image create V/a.img --size 64MiB", "target create "+target,
+	labtest.Check(t, n.Script(n.ctx, "image create V/a.img --size 64MiB", "target create --allow all "+target,
 		"target map "+target+" V/a.img"))
 	resp := n.download("V/a.img")
 	if resp.Header.Get(api.WarningHeader) == "" || resp.Header.Get(api.TakenHeader) != "" {

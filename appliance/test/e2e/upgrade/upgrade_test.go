@@ -195,7 +195,7 @@ func (r *verifiedRange) compareSnapshot(what string, want []byte) {
 	r.m.t.Helper()
 	m := r.m
 	n := m.Nodes[1]
-	_, err := n.API.CreateTarget(m.ctx, snapshotTarget)
+	_, err := lab.CreateOpenTarget(m.ctx, n.API, snapshotTarget)
 	labtest.Check(m.t, err)
 	_, err = n.API.Map(m.ctx, snapshotTarget, api.Map{Image: lab.ClusterImage + "@" + snapshotName})
 	labtest.Check(m.t, err)

@@ -23,7 +23,8 @@ func TestNamedDestination(t *testing.T) {
 	spec := backupserver.StartS3(t, address+":9000").Spec(address)
 	s := newProtectedNode(t)
 	labtest.Check(t, s.node.Script(s.ctx, "volume add "+s.empty.Path+" --format xfs",
-		"image create Volume1/db.img --size 16MiB", "target create "+target, "target map "+target+" Volume1/db.img"))
+		"image create Volume1/db.img --size 16MiB",
+		"target create --allow all "+target, "target map "+target+" Volume1/db.img"))
 	file := s.fillDisk()
 	s.signIn("operator", password)
 	s.clickButtons("Protection", "Destinations", "Add destination")

@@ -19,7 +19,7 @@ func TestDisasterInTheConsole(t *testing.T) {
 	labtest.Check(t, err)
 	backups := l.Path(backupRoot + "/nas")
 	labtest.Check(t, os.MkdirAll(backups, 0o700))
-	labtest.Check(t, south.node.Script(ctx, "image import "+file+" Volume1/db.img", "target create "+target,
+	labtest.Check(t, south.node.Script(ctx, "image import "+file+" Volume1/db.img", "target create --allow all "+target,
 		"target map "+target+" Volume1/db.img",
 		"schedule create nightly backup Volume1 --when 02:30 --keep 3 --node south --to "+backups))
 	labtest.Check(t, south.node.ReplicateTo(ctx, north.node, "Volume1"))

@@ -52,7 +52,8 @@ func TestForceIsAsked(t *testing.T) {
 	s := newSingleNode(t)
 	file, err := s.lab.RandomFile("web.img", 64*mib, 4)
 	labtest.Check(t, err)
-	labtest.Check(t, s.node.Script(s.ctx, "volume add "+s.empty.Path+" --format xfs", "target create "+target,
+	labtest.Check(t, s.node.Script(s.ctx, "volume add "+s.empty.Path+" --format xfs",
+		"target create --allow all "+target,
 		"image import "+file+" Volume1/web.img --format raw", "image create Volume1/db.img --size 1MiB",
 		"target map "+target+" Volume1/db.img"))
 	s.signIn("operator", password)

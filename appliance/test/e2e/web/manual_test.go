@@ -10,7 +10,8 @@ func TestManualInTheConsole(t *testing.T) {
 	const linked = "document.querySelector('.manual .linked')?.innerText"
 	s := newSingleNode(t)
 	labtest.Check(t, s.node.Script(s.ctx, "volume add "+s.empty.Path+" --format xfs",
-		"image create Volume1/a.img --size 1MiB", "target create "+target, "target map "+target+" Volume1/a.img"))
+		"image create Volume1/a.img --size 1MiB",
+		"target create --allow all "+target, "target map "+target+" Volume1/a.img"))
 	s.signIn("operator", password)
 	s.click(`document.querySelector('a[href*="manual?problem=target-"]')`)
 	s.waitFor("the problem's section", linked+" === 'Restrict access'")

@@ -15,7 +15,7 @@ func newNodeWithTwoVolumes(t *testing.T, size int64) (*singleNode, string) {
 	labtest.Check(t, err)
 	labtest.Check(t, s.node.Script(s.ctx, "volume add "+s.empty.Path+" --format xfs",
 		"volume add "+s.used.Path+" --format xfs --force", "image import "+file+" Volume1/web.img --format raw",
-		"target create "+target, "target map "+target+" Volume1/web.img"))
+		"target create --allow all "+target, "target map "+target+" Volume1/web.img"))
 	return s, file
 }
 

@@ -67,7 +67,7 @@ func newSavedNode(t *testing.T) (s *protectedNode, file string) {
 	s = newProtectedNode(t)
 	for _, command := range []string{
 		"volume add " + s.empty.Path + " --format xfs", "image create Volume1/db.img --size 16MiB",
-		"target create " + target, "target map " + target + " Volume1/db.img",
+		"target create --allow all " + target, "target map " + target + " Volume1/db.img",
 		"schedule create backup backup Volume1 --when monthly --zone UTC --keep 9 --to " + s.folder,
 	} {
 		labtest.Check(t, s.node.Script(s.ctx, command))

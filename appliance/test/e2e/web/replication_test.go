@@ -73,7 +73,7 @@ func TestReplication(t *testing.T) {
 	south, north := newConsoleSite(ctx, l, startBrowser(t), "south"), newConsoleSite(ctx, l, startBrowser(t), "north")
 	file, err := l.RandomFile("db.img", 64*mib, 4)
 	labtest.Check(t, err)
-	labtest.Check(t, south.node.Script(ctx, "image import "+file+" Volume1/db.img", "target create "+target,
+	labtest.Check(t, south.node.Script(ctx, "image import "+file+" Volume1/db.img", "target create --allow all "+target,
 		"target map "+target+" Volume1/db.img", "backup run Volume1 --to "+carried))
 
 	south.pairWith(north)

@@ -10,7 +10,8 @@ func TestSelectedRowsAndTasks(t *testing.T) {
 	s := newSingleNode(t)
 	labtest.Check(t, s.node.Script(s.ctx, "volume add "+s.empty.Path+" --format xfs",
 		"image create Volume1/a.img --size 1MiB", "image create Volume1/b.img --size 1MiB --thick",
-		"image create Volume1/c.img --size 1MiB", "target create "+target, "target map "+target+" Volume1/a.img"))
+		"image create Volume1/c.img --size 1MiB",
+		"target create --allow all "+target, "target map "+target+" Volume1/a.img"))
 	s.signIn("operator", password)
 	s.navigate("images")
 	s.click(row("a.img") + ".querySelector('input')")

@@ -64,7 +64,7 @@ async function readSteps(signal) {
   const hasImage = mapped.length > 0 || (await get('/images?limit=1', { signal })).length > 0;
   const target = mapped[0] ?? targets[0];
   const targetPage = target ? `targets?open=${encodeURIComponent(target.name)}` : 'targets?new=1';
-  const hasHost = mapped.some((t) => t.sessions || t.allow?.length || t.chap);
+  const hasHost = mapped.some((t) => t.allow?.length || t.allowAll || (!t.restricted && t.chap));
   const hasBackup = schedules.some((s) => s.task === 'backup');
   return [
     { done: volumes.length > 0, page: 'volumes', what: 'Create a volume', why: 'on a free disk' },

@@ -118,12 +118,13 @@ export function createTarget() {
   ask({
     title: 'New target',
     verb: 'Create',
-    about:
-      'A target offers images as LUNs. Until initiators are named or CHAP is set, everyone who reaches the portals ' +
-      'may log in.',
-    fields: [{ name: 'name', label: 'iSCSI name', required: true, hint: 'such as iqn.2026-01.example:vms' }],
-    act: async (/** @type {{name: string}} */ { name }) => {
-      await change('POST', '/targets', { name });
+    about: 'A target offers images as LUNs. Only the initiators that you allow may log in.',
+    fields: [
+      { name: 'name', label: 'iSCSI name', required: true, hint: 'such as iqn.2026-01.example:vms' },
+      { name: 'allow', label: 'Initiators', hint: 'Names, separated by commas. You can also allow them later.' },
+    ],
+    act: async (/** @type {{name: string, allow: string}} */ { name, allow: typed }) => {
+      await change('POST', '/targets', { name, allow: typed.split(/[\s,]+/).filter(Boolean) });
       return `${name} is offered`;
     },
   });

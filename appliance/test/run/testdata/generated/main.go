@@ -39,7 +39,7 @@ func main() {
 		for range 2 { // without the key, the repeat would be refused
 			must(c.CreateImageWithResponse(ctx, once, CreateImage{Image: image, Size: new(int64(1 << 30))}))
 		}
-		must(c.CreateTargetWithResponse(ctx, nil, CreateTarget{Name: target}))
+		must(c.CreateTargetWithResponse(ctx, nil, CreateTarget{Name: target, Allow: &[]string{"all"}}))
 		must(c.MapLUNWithResponse(ctx, target, nil, Map{Image: image}))
 	case "eject":
 		must(c.UnmapLUNWithResponse(ctx, target, 0, nil))
