@@ -33,6 +33,7 @@ type RunBackup struct {
 	Bandwidth int64 `json:"bandwidth,omitempty"`  // most bytes per second read from the volume; 0: no limit
 
 	Scheduled bool `json:"-"` // set within a node by a schedule, which raises its own alerts
+	Extra     bool `json:"-"` // set within a node: the point displaces no other in the retention of later runs
 }
 
 // BackupRun is the result of RunBackup.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"net/http"
 	"net/url"
+	"regexp"
 	"time"
 )
 
@@ -42,7 +43,7 @@ type ScheduleSpec struct {
 	Sources []string `json:"sources"`           // VOLUME, or folders and images as VOLUME/PATH
 	When    string   `json:"when"`              // "hourly", "mon-fri 22:30", or the fields of cron
 	Zone    string   `json:"zone,omitempty"`    // such as Europe/Berlin; default: the node's
-	Keep    string   `json:"keep,omitempty"`    // such as "24 hourly, 7 daily", "within 30d" or "all"
+	Keep    string   `json:"keep,omitempty"`    // such as "7 daily", "within 30d" or "all"; default: suits When
 	To      string   `json:"to,omitempty"`      // a backup's destination
 	EnvFile string   `json:"envFile,omitempty"` // on the node: variables for restic or rclone
 	Node    string   `json:"node,omitempty"`    // the only node that may run it; default: any
@@ -109,6 +110,11 @@ type ScheduleRun struct {
 	Missed  int       `json:"missed,omitempty"` // runs before it that did not take place
 }
 
+var scheduledSnapshot = regexp.MustCompile(`-\d{8}T\d{6}Z-\d+-[0-9a-f]{8}$`)
+
+// IsScheduledSnapshot reports whether a snapshot's name has the form that schedules use.
+func IsScheduledSnapshot(name string) bool { return scheduledSnapshot.MatchString(name) }
+
 // Schedules lists the schedules with their last and next runs.
 func (c *snapshotClient) Schedules(ctx context.Context) ([]Schedule, error) {
 	return call[[]Schedule](ctx, &c.requestSender, http.MethodGet, "/v1/schedules", nil)
@@ -135,7 +141,7 @@ func (c *snapshotClient) DeleteSchedule(ctx context.Context, name string) error 
 	return c.do(ctx, http.MethodDelete, schedulePath(name), nil, nil)
 }
 
-// RunSchedule runs a schedule now and waits for the result. The run outlives the call.
+// RunSchedule runs a schedule now and waits for the result. The run outlives the call, and expires no copies.
 func (c *snapshotClient) RunSchedule(ctx context.Context, name string) (ScheduleRun, error) {
 	return call[ScheduleRun](ctx, &c.requestSender, http.MethodPost, schedulePath(name)+"/run", nil)
 }

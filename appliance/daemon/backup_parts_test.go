@@ -59,7 +59,7 @@ func TestBackupGetsPastDamagedFolder(t *testing.T) {
 	_, err = b.client.CreateSchedule(ctx, r)
 	must(t, err)
 	for range 2 {
-		_, err = b.client.RunSchedule(ctx, "s")
+		_, err = b.runAsScheduled("s")
 		must(t, err)
 	}
 	b.damageInode(device, "vms")
@@ -69,7 +69,7 @@ func TestBackupGetsPastDamagedFolder(t *testing.T) {
 			!slices.Equal(run.Spared, []string{"Volume1/vms/db.img"}) {
 			t.Fatalf("%+v, %v", run, err)
 		}
-		_, err = b.client.RunSchedule(ctx, "s")
+		_, err = b.runAsScheduled("s")
 		apitest.WantRefusal(t, err, api.Failed, "left out vms, which cannot be read")
 	}
 	all, err := b.client.Snapshots(ctx, "Volume1")

@@ -171,7 +171,7 @@ func TestRecoveredImageIsNotTakenForDeleted(t *testing.T) {
 				must(t, unix.Removexattr(moveToLostAndFound(t, root, "db.img")[0], "trusted.lunar.origin"))
 			})
 		}
-		_, err = b.client.RunSchedule(ctx, "s")
+		_, err = b.runAsScheduled("s")
 		must(t, err)
 	}
 	b.runBackups(order, 2)

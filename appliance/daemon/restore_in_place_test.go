@@ -86,7 +86,7 @@ func TestWorkOfLostNode(t *testing.T) {
 			s, err := first.client.Schedule(ctx, "db")
 			return err == nil && s.Owner == node
 		})
-		r, err := first.client.RunSchedule(ctx, "db")
+		r, err := first.runAsScheduled("db")
 		if files, _ := filepath.Glob(spec.To + "/*/*.db"); err != nil || r.Result != api.RunOK || len(files) != 1 {
 			t.Fatalf("%+v, %v, %v", r, files, err)
 		}

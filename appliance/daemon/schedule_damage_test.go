@@ -37,7 +37,7 @@ func TestScheduleSparesSnapshotsOfUnreadableImage(t *testing.T) {
 		if run == 2 {
 			b.damageInode(device, "db.img")
 		}
-		_, _ = b.client.RunSchedule(t.Context(), "s") // the copies show what it did
+		_, _ = b.runAsScheduled("s") // the copies show what it did
 	}
 	scheduleNode{testNode: b}.wantCopies("db.img@1 db.img@2 web.img@3 web.img@4")
 }
@@ -54,7 +54,7 @@ func TestScheduleSparesSnapshotBeforeUnreadableChain(t *testing.T) {
 	run := func(format api.SnapshotFormat) {
 		_, err := b.client.SetSnapshotFormat(ctx, "Volume1", api.SetSnapshotFormat{Format: format})
 		must(t, err)
-		_, err = b.client.RunSchedule(ctx, "s")
+		_, err = b.runAsScheduled("s")
 		must(t, err)
 	}
 	run(api.FormatReflink)

@@ -93,7 +93,7 @@ func TestScheduleSavesImagesBesideAFailedHook(t *testing.T) {
 	_, err := b.client.CreateImage(ctx, api.CreateImage{Image: "Volume1/db", Size: 1 << 20})
 	must(t, err)
 	b.addHourly(api.ScheduleSpec{Name: "s", Task: api.TaskSnapshot, Keep: "2"}, "Volume1")
-	run := func(name string) error { _, err := b.client.RunSchedule(ctx, name); return err }
+	run := func(name string) error { _, err := b.runAsScheduled(name); return err }
 	must(t, run("s"))
 	must(t, run("s"))
 	setHook := func() {

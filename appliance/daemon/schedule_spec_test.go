@@ -73,7 +73,7 @@ func TestScheduleKeepsItsStoredCounts(t *testing.T) {
 		must(t, err)
 		must(t, b.daemon.migrateDatabase(ctx))
 		for range 3 {
-			_, err = b.client.RunSchedule(ctx, r.Name)
+			_, err = b.runAsScheduled(r.Name)
 			must(t, err)
 		}
 		s, err := b.client.ChangeSchedule(ctx, r.Name, api.ChangeSchedule{NoHooks: new(true)})

@@ -11,6 +11,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/api/apitest"
+	"lunar/appliance/cluster/records"
 	"lunar/appliance/service/schedule"
 	"lunar/internal/eventually"
 )
@@ -65,6 +66,28 @@ func (b scheduleNode) runAt(hour int, name, result, text string) {
 	if s.Last.Result != result || !strings.Contains(s.Last.Text, text) || s.Next.Sub(s.Last.Started) != time.Hour {
 		b.t.Fatalf("%s: %+v, next at %v; want %s: %s", name, s.Last, s.Next, result, text)
 	}
+}
+
+// runAsScheduled is RunSchedule for a run that counts as if its time had come.
+func (b *testNode) runAsScheduled(name string) (api.ScheduleRun, error) {
+	b.t.Helper()
+	ctx := b.t.Context()
+	begun, err := b.daemon.db.ScheduleStore().Update(ctx, name, func(s *records.Schedule) error {
+		at := s.Cursor
+		if !s.Last.Started.Before(at) {
+			at = s.Last.Started.Add(time.Second)
+		}
+		s.Current = records.ScheduleRun{Number: s.Last.Number + 1, Due: at, Started: at, NumberFloor: s.ReservedNumber}
+		return nil
+	})
+	must(b.t, err)
+	last := scheduleNode{testNode: b}.await(name, "the run ends", func(s api.Schedule) bool {
+		return s.Last != nil && s.Last.Number == begun.Current.Number
+	}).Last
+	if last.Result == api.RunFailed {
+		return *last, api.Errorf(api.Failed, "%s", last.Text)
+	}
+	return *last, nil
 }
 
 // awaitAlert waits until the status has that problem with a schedule, or none if text is empty.
@@ -135,7 +158,7 @@ func TestScheduledSnapshots(t *testing.T) {
 	b.awaitAlert("failed")
 	must(t, b.client.DeleteSchedule(ctx, "s"))
 	b.awaitAlert("")
-	b.wantCopies("b@1 vm/a@5")
+	b.wantCopies("b@1 vm/a@4 vm/a@5")
 }
 
 func (b scheduleNode) refusedSchedules() {
@@ -145,7 +168,6 @@ func (b scheduleNode) refusedSchedules() {
 		"not a task":          func(r *api.ScheduleSpec) { r.Task = "scrub" },
 		"needs a destination": func(r *api.ScheduleSpec) { r.Task = api.TaskBackup },
 		"whole volume":        func(r *api.ScheduleSpec) { r.Task, r.Keep = api.TaskTrim, "" },
-		"needs a retention":   func(r *api.ScheduleSpec) { r.Keep = "" },
 		"not a count":         func(r *api.ScheduleSpec) { r.Keep = "0 daily" },
 		"not understood":      func(r *api.ScheduleSpec) { r.When = "often" },
 		"not a time zone":     func(r *api.ScheduleSpec) { r.Zone = "Berlin" },
@@ -216,4 +238,40 @@ func TestSchedulesAtOneMoment(t *testing.T) {
 	must(t, os.RemoveAll(b.dir+"/to"))
 	b.runAt(8, "b", api.RunFailed, b.dir+"/to")
 	b.awaitAlert("volume Volume1: the backup of 2026-01-05 08:00 UTC failed on node " + b.config.Node.Name)
+}
+
+func TestManualRunsExpireNothing(t *testing.T) {
+	b, ctx, to := newScheduleNode(t), t.Context(), t.TempDir()
+	count := func(pattern string) int { files, _ := filepath.Glob(to + pattern); return len(files) }
+	copies := map[string]func() int{
+		api.TaskSnapshot: func() int { all, _ := b.client.Snapshots(ctx, "Volume1"); return len(all) },
+		api.TaskBackup:   func() int { all, _ := b.client.BackupPoints(ctx, to, "", ""); return len(all) },
+		api.TaskDatabase: func() int { return count("/cluster_database-*/*.db") },
+	}
+	for _, r := range []api.ScheduleSpec{
+		{Task: api.TaskSnapshot, Sources: []string{"Volume1"}},
+		{Task: api.TaskBackup, Sources: []string{"Volume1"}, To: to},
+		{Task: api.TaskDatabase, To: to, Unencrypted: true},
+	} {
+		r.Name, r.When, r.Zone = r.Task, "hourly", "UTC"
+		if s, err := b.client.CreateSchedule(ctx, r); err != nil || s.Keep != "24 hourly, 7 daily, 4 weekly" {
+			t.Fatalf("the default retention: %+v, %v", s, err)
+		}
+		must(t, errorOf(b.client.ChangeSchedule(ctx, r.Name, api.ChangeSchedule{Keep: new("2")})))
+		var got []int
+		for _, kind := range "rrmmrrr" {
+			if kind == 'm' {
+				must(t, errorOf(b.client.RunSchedule(ctx, r.Name)))
+			} else {
+				must(t, errorOf(b.runAsScheduled(r.Name)))
+			}
+			got = append(got, copies[r.Task]())
+		}
+		if want := []int{1, 2, 3, 4, 4, 4, 2}; !slices.Equal(got, want) {
+			t.Errorf("%s: the runs have left %v copies, want %v", r.Task, got, want)
+		}
+	}
+	if n := count("/cluster_database-*/2*"); n != 2 {
+		t.Errorf("%d files remain of two saved databases", n)
+	}
 }

@@ -32,7 +32,7 @@ func TestUnverifiedSnapshots(t *testing.T) {
 	_, err := b.client.CreateSchedule(ctx, r)
 	must(t, err)
 	for run := range 3 {
-		_, err = b.client.RunSchedule(ctx, "s")
+		_, err = b.runAsScheduled("s")
 		must(t, err)
 		if run == 0 {
 			must(t, qemuIO(t, b.portal(), "", "write -P 2 0 64k", "flush"))

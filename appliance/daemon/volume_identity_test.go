@@ -45,7 +45,7 @@ func (b *testNode) equip() string {
 // runNightly runs that schedule, and checks the number of points, their folder, and whether the newest is full.
 func (b *testNode) runNightly(to string, points int, full bool) {
 	b.t.Helper()
-	_, err := b.client.RunSchedule(b.t.Context(), "nightly")
+	_, err := b.runAsScheduled("nightly")
 	must(b.t, err)
 	all, err := b.client.BackupPoints(b.t.Context(), to, "", "")
 	must(b.t, err)

@@ -59,7 +59,25 @@ type Schedule struct {
 	// ReservedNumber is the highest number that an attempt has chosen for a snapshot, whether or not it took the snapshot.
 	ReservedNumber int `json:"reservedNumber,omitempty"`
 
+	Pace SchedulePace `json:"pace,omitzero"`
+
 	Revision int64 `json:"-"` // changes with every update
+}
+
+// SchedulePace compares the clock of a schedule's owners with the time that they have measured.
+type SchedulePace struct {
+	// The last comparison: the owner's boot, the time since that boot, and the owner's clock.
+	Boot   string        `json:"boot,omitempty"`
+	Uptime time.Duration `json:"uptime,omitempty"`
+	Clock  time.Time     `json:"clock,omitzero"`
+
+	// Step is how far the clock has moved without measured time. It shrinks as measured time passes.
+	Step time.Duration `json:"step,omitempty"`
+
+	// The start of the last regular run, and the measured time and the manual runs since then.
+	Regular    time.Time     `json:"regular,omitzero"`
+	Elapsed    time.Duration `json:"elapsed,omitempty"`
+	ManualRuns int           `json:"manualRuns,omitempty"`
 }
 
 // Covers reports whether the schedule includes the image at a path of its volume.
@@ -80,6 +98,7 @@ type ScheduleRun struct {
 	Due     time.Time `json:"due"` // the first time that it stands for
 	Started time.Time `json:"started"`
 	Missed  int       `json:"missed,omitempty"`
+	Extra   bool      `json:"extra,omitempty"` // it expires nothing, and its copy displaces no other
 
 	Running   bool   `json:"running,omitempty"`
 	Node      string `json:"node,omitempty"`

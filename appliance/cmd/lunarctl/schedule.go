@@ -21,7 +21,7 @@ func (c scheduleCommands) command() *cobra.Command {
 		c.createCommand(), c.setCommand(),
 		c.verb("list", "List the schedules with their last and next runs", 0, c.list),
 		c.verb("show NAME", "Show a schedule and what its last run did", 1, c.show),
-		c.verb("run NAME", "Run a schedule now and wait for the result", 1, c.runNow),
+		c.verb("run NAME", "Run a schedule now and wait for the result; no copies expire", 1, c.runNow),
 		c.verb("pause NAME", "Pause a schedule and cancel its current run", 1, c.setPaused(true)),
 		c.verb("resume NAME", "Resume a paused schedule at its next scheduled time", 1, c.setPaused(false)),
 		c.verb("delete NAME", "Delete a schedule; its snapshots and backups are kept", 1, c.remove))
@@ -31,7 +31,8 @@ func addScheduleFlags(cmd *cobra.Command, r *api.ScheduleSpec) {
 	f := cmd.Flags()
 	f.StringVar(&r.When, "when", "", "such as hourly, 'every 15m', 'daily 02:30', 'mon-fri 22:00', or the five fields of cron")
 	f.StringVar(&r.Zone, "zone", "", "time zone, such as Europe/Berlin (default: the node's)")
-	f.StringVar(&r.Keep, "keep", "", "retention, such as '24 hourly, 7 daily, 4 weekly', '2 weeks', or all")
+	f.StringVar(&r.Keep, "keep", "",
+		"retention, such as '24 hourly, 7 daily', '2 weeks', or all (default for a new schedule: suits --when)")
 	f.StringVar(&r.To, "to", "", "a backup's destination: dest:NAME, /FOLDER, restic:REPOSITORY or rclone:REMOTE:PATH")
 	f.StringVar(&r.EnvFile, "env-file", "", envFileUsage)
 	addFormatFlags(cmd, &r.Compress, &r.Encrypt)

@@ -96,7 +96,7 @@ func (r *backupRun) makeRoom(ctx context.Context, store destination.Store) (free
 		return false, err
 	}
 	live.inform(r.writer)
-	expiry := archive.Cleanup{Series: []string{r.order.Series}, Keep: &r.policy, Zone: r.zone}
+	expiry := archive.Cleanup{Series: []string{r.order.Series}, Keep: &r.policy, Zone: r.zone, AsInRun: true}
 	if len(r.writer.Plan(expiry).Points) == 0 {
 		return false, nil
 	}

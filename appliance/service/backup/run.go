@@ -130,6 +130,7 @@ func (r *backupRun) snapshotPrefix() string {
 
 // RunBackup implements server.BackupPoints.
 func (svc *Service) RunBackup(ctx context.Context, order api.RunBackup) (api.BackupRun, error) {
+	order.Extra = order.Extra || api.TokenOf(ctx) != nil // its series may be one that root prunes
 	r, err := svc.newRun(order)
 	if err == nil {
 		err = r.encryptAsScheduled(ctx)
@@ -346,6 +347,7 @@ func (r *backupRun) beginPoint(ctx context.Context, interrupted *archive.Point) 
 	}
 	// The catalog comes first: a snapshot without one means that the destination has gone.
 	p := &archive.Point{Series: r.order.Series, Snapshot: r.record.Snapshot, Taken: time.Now().UTC()}
+	p.Extra = r.order.Extra
 	p.Full = r.order.Full || interrupted != nil && interrupted.Full
 	if err := r.writer.Begin(ctx, p); err != nil || r.instant != nil {
 		return p, err

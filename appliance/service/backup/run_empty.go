@@ -42,6 +42,7 @@ func (r *backupRun) writeEmpty(ctx context.Context, noImages error) error {
 		return noImages
 	}
 	p := &archive.Point{Series: r.order.Series, Snapshot: r.record.Snapshot, Taken: time.Now().UTC()}
+	p.Extra = r.order.Extra
 	if err := r.writer.Begin(ctx, p); err != nil {
 		return err
 	}

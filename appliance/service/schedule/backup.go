@@ -92,6 +92,9 @@ func (a *taskAttempt) backupEmpty(ctx context.Context) error {
 func (a *taskAttempt) writePoint(ctx context.Context, r api.RunBackup, images int) error {
 	r.Volume, r.To, r.EnvFile, r.NoHooks, r.Zone = a.volume, a.s.To, a.s.EnvFile, a.s.NoHooks, a.s.Zone
 	r.Compress, r.Encrypt, r.Bandwidth, r.Scheduled = a.s.Compress, a.s.Encrypt, a.s.Bandwidth, true
+	if r.Extra = a.s.Current.Extra; r.Extra {
+		r.Keep = ""
+	}
 	run, err := a.deps.Backups.RunBackup(ctx, r)
 	if a.takeFailedHooks(&run); err != nil && run.Point.Name == "" && images > 0 && len(run.FailedHooks) == images {
 		return nil // leftOutError has all there is to say

@@ -53,6 +53,7 @@ func (a *taskAttempt) saveDatabase(ctx context.Context) error {
 		return err
 	}
 	series := dbsave.Series{ID: a.s.ID, Keep: policy, Zone: a.zone, Continues: !a.s.LastOK.IsZero()}
+	series.Extra = a.s.Current.Extra
 	saved, err := a.deps.Databases.SaveDatabase(ctx, a.s.To, a.s.EnvFile, a.s.Encrypt, series)
 	switch {
 	case api.CodeOf(err) == api.NotFound && series.Continues:

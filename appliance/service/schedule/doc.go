@@ -7,6 +7,8 @@
 // Without clock or I/O:
 //   - calendar.go, crontab.go: the times of a schedule
 //   - machine.go: who owns a schedule, and when runs begin, are retried and end
+//   - pace.go: which runs may expire copies
+//   - default_keep.go: the retention that suits a schedule's times
 //   - problem.go: what needs a person
 //   - series.go: which snapshots are a schedule's own, and which of them expire
 //

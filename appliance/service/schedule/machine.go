@@ -23,6 +23,8 @@ type nodeState struct {
 	self records.ScheduleOwner
 	now  time.Time // by its own clock, in whole seconds
 
+	uptime uptime
+
 	// These two must be at least as new as the record.
 	ownerPresent bool // the owner's incarnation has its session
 	preferred    bool // this node suits the schedule better than the owner
@@ -52,8 +54,20 @@ const (
 	stepStart               // swap the record and, if that succeeds, start an attempt
 )
 
-// advance makes at most one change to s.
+// advance makes at most one change to s. Each change also measures the time. After stepNone, s must be discarded.
 func advance(s *records.Schedule, c *calendar, n *nodeState) stepAction {
+	mustStore := s.Owner == n.self && needsMeasure(s, n)
+	if makesCopies(s.Task) {
+		measure(&s.Pace, n)
+	}
+	action := advanceRun(s, c, n)
+	if action == stepNone && mustStore {
+		return stepStore
+	}
+	return action
+}
+
+func advanceRun(s *records.Schedule, c *calendar, n *nodeState) stepAction {
 	switch {
 	case n.working:
 		return stepNone
@@ -109,6 +123,7 @@ func beginRun(s *records.Schedule, c *calendar, now time.Time) {
 		previous = s.Current
 	}
 	run := records.ScheduleRun{Number: previous.Number + 1, Due: now, Started: now, NumberFloor: s.ReservedNumber}
+	run.Extra = isExtra(s, c, now, isDue(s, c, now))
 	if passed := c.count(s.Cursor, now, maxMissed+1); passed > 0 {
 		run.Due, run.Missed, s.Cursor = c.next(s.Cursor), passed-1, now
 		if previous.Number > s.Last.Number { // it has no result, which would have had its own alert

@@ -211,8 +211,9 @@ func (r *nodeRunner) step(ctx context.Context, t *trackedSchedule, self records.
 func (r *nodeRunner) stateOf(t *trackedSchedule, self records.ScheduleOwner, view *elections.View) *nodeState {
 	s := &t.record
 	owner, present := view.Nodes[s.Owner.Node]
+	now, up := r.svc.clock.read()
 	return &nodeState{
-		self: self, now: r.svc.clock.now(),
+		self: self, now: now, uptime: up,
 		ownerPresent: present && owner.Incarnation == s.Owner.Incarnation,
 		preferred:    suitability(s, view, self.Node) > suitability(s, view, s.Owner.Node),
 		working:      t.attempt != nil, result: t.result,

@@ -22,7 +22,7 @@ import (
 //
 //	TIME    the start of the run in UTC
 //	NUMBER  one more than the highest on the volume or reserved by an earlier run; it orders them whatever the clock did
-//	CHECK   a hash of the rest and of the schedule's ID, which similar names lack
+//	CHECK   a hash of the rest and of the schedule's ID, which similar names lack; it also tells extra runs apart
 //
 // The volume alone thus says what a schedule has made. That stays true if a node dies before it
 // records a run, or if the database is restored.
@@ -33,6 +33,7 @@ type seriesSnapshot struct {
 	name    string
 	number  int
 	started time.Time
+	extra   bool // see records.ScheduleRun.Extra
 	paths   []string
 	damaged []string // those of paths whose copy cannot be read
 
@@ -43,9 +44,14 @@ type seriesSnapshot struct {
 	unconfirmed bool
 }
 
-func snapshotName(s *records.Schedule, started time.Time, number int) string {
+// snapshotName returns a name that api.IsScheduledSnapshot accepts. Release 0.8 takes an extra snapshot for a user's.
+func snapshotName(s *records.Schedule, started time.Time, number int, extra bool) string {
 	name := fmt.Sprintf("%s-%s-%d", s.Name, started.UTC().Format(stampLayout), number)
-	sum := sha256.Sum256([]byte(s.ID + name))
+	hashed := s.ID + name
+	if extra {
+		hashed += " extra"
+	}
+	sum := sha256.Sum256([]byte(hashed))
 	return fmt.Sprintf("%s-%x", name, sum[:4])
 }
 
@@ -57,10 +63,12 @@ func parseSnapshotName(s *records.Schedule, name string) *seriesSnapshot {
 	}
 	started, _ := time.Parse(stampLayout, fields[0]) // the comparison below detects errors
 	number, _ := strconv.Atoi(fields[1])
-	if name != snapshotName(s, started, number) {
-		return nil
+	for _, extra := range []bool{false, true} {
+		if name == snapshotName(s, started, number, extra) {
+			return &seriesSnapshot{name: name, number: number, started: started, extra: extra}
+		}
 	}
-	return &seriesSnapshot{name: name, number: number, started: started}
+	return nil
 }
 
 // OwnsSnapshot reports whether s has taken the named snapshot.
@@ -115,7 +123,7 @@ func (series snapshotSeries) reserveMissing(s *records.Schedule, paths []string)
 	}
 	for _, part := range snapshot.Parts(paths) {
 		number++
-		name := snapshotName(s, started, number)
+		name := snapshotName(s, started, number, s.Current.Extra)
 		take = append(take, &seriesSnapshot{name: name, number: number, started: started, paths: part})
 	}
 	s.ReservedNumber = max(s.ReservedNumber, number)
@@ -153,6 +161,7 @@ type expiredCopy struct{ snapshot, path string }
 // do not count, and are not kept.
 func (series snapshotSeries) keptBy(policy retention.Policy, zone *time.Location, ignored []int) []bool {
 	var runs []time.Time
+	var extra []bool
 	var members [][]int // the snapshots of each run
 	for first, end := 0, 0; first < len(series); first = end {
 		var run []int
@@ -161,11 +170,12 @@ func (series snapshotSeries) keptBy(policy retention.Policy, zone *time.Location
 		}
 		if !slices.ContainsFunc(run, func(i int) bool { return slices.Contains(ignored, i) }) {
 			runs = append(runs, series[first].started)
+			extra = append(extra, series[first].extra)
 			members = append(members, run)
 		}
 	}
 	kept := make([]bool, len(series))
-	for run, keep := range policy.Keep(runs, zone) {
+	for run, keep := range policy.KeepWithExtra(runs, extra, zone) {
 		for _, i := range members[run] {
 			kept[i] = keep
 		}

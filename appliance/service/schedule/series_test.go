@@ -88,7 +88,7 @@ func TestLateSnapshotsChangeNoRun(t *testing.T) {
 
 func TestUnconfirmedSnapshotReplacesNoCopy(t *testing.T) {
 	s := &records.Schedule{ID: "1", Name: "hourly"}
-	older, newer := snapshotName(s, time.Unix(1, 0), 1), snapshotName(s, time.Unix(2, 0), 2)
+	older, newer := snapshotName(s, time.Unix(1, 0), 1, false), snapshotName(s, time.Unix(2, 0), 2, false)
 	for _, c := range []struct {
 		run        int64
 		unfinished bool
@@ -113,7 +113,7 @@ func TestUnconfirmedSnapshotReplacesNoCopy(t *testing.T) {
 
 func TestUnconfirmedSnapshotKeepsTheLastCopy(t *testing.T) {
 	s := &records.Schedule{ID: "1", Name: "hourly"}
-	older, newer := snapshotName(s, time.Unix(1, 0), 1), snapshotName(s, time.Unix(2, 0), 2)
+	older, newer := snapshotName(s, time.Unix(1, 0), 1, false), snapshotName(s, time.Unix(2, 0), 2, false)
 	all := []protocol.Snapshot{
 		{Name: older, Path: "deleted", Unfinished: true}, {Name: older, Path: "b", Unfinished: true}, {Name: newer, Path: "b"},
 	}
@@ -139,7 +139,7 @@ func TestDamagedCopiesDoNotCount(t *testing.T) {
 		runOf := map[string]int{}
 		var volume []protocol.Snapshot
 		for run, letters := range runs {
-			name := snapshotName(s, time.Unix(int64(run), 0), run+1)
+			name := snapshotName(s, time.Unix(int64(run), 0), run+1, false)
 			runOf[name] = run
 			for letter := range strings.SplitSeq(letters, "") {
 				image := protocol.Snapshot{Name: name, Path: strings.ToLower(letter)}
@@ -165,7 +165,7 @@ func TestDamagedCopiesDoNotCount(t *testing.T) {
 
 func FuzzSnapshotName(f *testing.F) {
 	s := &records.Schedule{ID: "1", Name: strings.Repeat("n", 30)}
-	own := snapshotName(s, utc("2026-01-05T14:00"), 9999999)
+	own := snapshotName(s, utc("2026-01-05T14:00"), 9999999, false)
 	for _, name := range []string{own, own + "x", strings.Replace(own, "2026", "2025", 1), "--"} {
 		f.Add(name)
 	}

@@ -153,9 +153,13 @@ func (svc *Service) describe(s *records.Schedule) api.Schedule {
 	case s.Current.Number != 0 || s.Requested || ejected:
 		out.State = api.ScheduleWaiting
 	}
-	if c, err := calendarOf(s); err != nil {
+	c, err := calendarOf(s)
+	if err != nil {
 		out.Problem = err.Error()
-	} else if out.Problem = svc.problem(s, c).Text; !s.Paused && !ejected {
+		return out
+	}
+	out.Warnings = append(out.Warnings, paceWarnings(s, c)...)
+	if out.Problem = svc.problem(s, c).Text; !s.Paused && !ejected {
 		out.Next = c.next(s.Cursor)
 	}
 	return out
@@ -177,6 +181,9 @@ func (svc *Service) CreateSchedule(ctx context.Context, r api.ScheduleSpec) (api
 	s := records.Schedule{Name: r.Name, Task: r.Task, When: r.When, Zone: zone, Keep: storedKeep(r.Keep),
 		To: r.To, EnvFile: r.EnvFile, Node: r.Node, NoHooks: r.NoHooks, Compress: r.Compress, Encrypt: r.Encrypt,
 		ReadPercent: r.ReadPercent, Unencrypted: r.Unencrypted, Bandwidth: r.Bandwidth, Cursor: svc.clock.now()}
+	if s.Keep == "" {
+		s.Keep = defaultKeep(&s)
+	}
 	sourcesErr := svc.setSources(ctx, &s, r.Sources)
 	spec := svc.describe(&s).ScheduleSpec
 	equal := func() (api.Schedule, bool) {
@@ -233,6 +240,9 @@ func (svc *Service) ChangeSchedule(ctx context.Context, name string, r api.Chang
 	}
 	out := svc.describe(&s)
 	out.Warnings = append(out.Warnings, warnings...)
+	if r.When != nil && r.Keep == nil {
+		out.Warnings = append(out.Warnings, coarseKeepWarnings(&s)...)
+	}
 	svc.recordChange(ctx, "schedule.change", "changed", &out)
 	return out, nil
 }
@@ -293,6 +303,9 @@ func (svc *Service) applyChange(ctx context.Context, s *records.Schedule, r *api
 	}
 	if r.Keep != nil {
 		s.Keep = storedKeep(*r.Keep)
+		if api.TokenOf(ctx) == nil {
+			resumeExpiry(&s.Pace)
+		}
 	}
 	if r.Node != nil {
 		if err := svc.checkNode(s.Node); err != nil {
@@ -331,7 +344,7 @@ func (svc *Service) RunSchedule(ctx context.Context, name string) (api.ScheduleR
 			return api.Errorf(api.Refused, "schedule %s is paused", name).WithHint("resume it: lunarctl schedule resume %s", name)
 		}
 		s.Requested = true
-		return nil
+		return checkManualRun(s)
 	})
 	before := max(asked.Current.Number, asked.Last.Number)
 	for s := asked; err == nil; s, err = svc.deps.Store.Get(ctx, name) {

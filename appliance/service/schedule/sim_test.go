@@ -52,7 +52,7 @@ type simCluster struct {
 func newSimCluster(t *testing.T, seed uint64, when string, start time.Time) *simCluster {
 	w := &simCluster{t: t, random: rand.New(rand.NewPCG(seed, 0)), calendar: must(parseCalendar(when, "Europe/Berlin")),
 		now: start, record: records.Schedule{ID: "new", Name: "s", Cursor: start}, takenBy: map[int64]string{}}
-	w.foreign = snapshotName(&records.Schedule{ID: "old", Name: "s"}, start, 0)
+	w.foreign = snapshotName(&records.Schedule{ID: "old", Name: "s"}, start, 0, false)
 	w.volume = []protocol.Snapshot{{Name: w.foreign, Path: "a"}}
 	for i := range 3 {
 		w.nodes = append(w.nodes, &simNode{self: records.ScheduleOwner{Node: fmt.Sprint(i), Incarnation: 1}, record: w.record})

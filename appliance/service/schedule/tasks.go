@@ -292,6 +292,9 @@ func (a *taskAttempt) maybeRecovered(ctx context.Context, series snapshotSeries)
 
 // prune deletes the expired snapshots. Those in use stay for a later run.
 func (a *taskAttempt) prune(ctx context.Context) error {
+	if a.s.Current.Extra {
+		return nil
+	}
 	policy, err := retention.Parse(a.s.Keep)
 	if err != nil {
 		return err

@@ -43,7 +43,19 @@ var fieldFeatures = map[string]string{}
 // harmlessFields has the new fields that the previous release may ignore or drop, and why nothing is lost.
 var harmlessFields = map[string]string{
 	"target.allowAll": "it only turns the warning about an open target into a notice",
+
+	"schedule.current.extra":   paceIgnored,
+	"schedule.last.extra":      paceIgnored,
+	"schedule.pace.boot":       paceIgnored,
+	"schedule.pace.clock":      paceIgnored,
+	"schedule.pace.elapsed":    paceIgnored,
+	"schedule.pace.manualRuns": paceIgnored,
+	"schedule.pace.regular":    paceIgnored,
+	"schedule.pace.step":       paceIgnored,
+	"schedule.pace.uptime":     paceIgnored,
 }
+
+const paceIgnored = "an owner that ignores it expires copies as before, and a stale value only delays expiry"
 
 // TestNewRecordFieldsHaveAFeature compares the records and features with those of the previous release. It keeps most
 // fields that it does not know, but does not act on them, so a feature that it has cannot guard one. The lists are facts

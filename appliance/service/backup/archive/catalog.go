@@ -69,6 +69,9 @@ type Point struct {
 	Pending  bool      `json:"pending,omitempty"` // it is not written yet
 	Images   []Image   `json:"images"`
 
+	// Extra means that it displaces no other point in a run's retention. Release 0.8 drops the mark.
+	Extra bool `json:"extra,omitempty"`
+
 	MayBeComplete bool `json:"may_be_complete,omitempty"` // it is pending, but a damaged catalog may have committed it
 
 	HasSetup bool `json:"setup,omitempty"` // tells a lost setup from none; older releases drop it

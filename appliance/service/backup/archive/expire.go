@@ -70,11 +70,23 @@ type seriesExpiry struct {
 	policy retention.Policy
 	zone   *time.Location
 
+	countsExtra bool // extra points count like the others
+
 	deletion *Cleanup // in the place of all that
 
 	// Unless reserve is nil, each image also keeps its newest good copy in a chain that would expire as a
 	// whole, since a merge may yet find the kept ones damaged. expire adds the files of those chains.
 	reserve map[string]bool
+}
+
+// keep reports for each point whether the policy keeps it.
+func (e seriesExpiry) keep(points []*Point) []bool {
+	times, extra := make([]time.Time, len(points)), make([]bool, len(points))
+	for i, p := range points {
+		times[i] = p.Taken
+		extra[i] = p.Extra && !e.countsExtra
+	}
+	return e.policy.KeepWithExtra(times, extra, e.zone)
 }
 
 // chainOf returns a file and those that it depends on, the full copy last.
@@ -116,24 +128,24 @@ func (c *Catalog) addReserve(e seriesExpiry, h *imageHistory, kept []pointCopy, 
 
 // keptOf returns the copies that an image needs: the good ones that the policy keeps, or without a good
 // one the others. For an image that is gone the later points count as copies, so its own age out, but for
-// the last good one. A file may come back, so the newest copy always stays. points has the series' times.
-func (e seriesExpiry) keptOf(h *imageHistory, dead map[string]bool, gone bool, points []time.Time) (kept []pointCopy) {
+// the last good one. A file may come back, so the newest copy always stays. points has the series' points.
+func (e seriesExpiry) keptOf(h *imageHistory, dead map[string]bool, gone bool, points []*Point) (kept []pointCopy) {
 	counted := slices.DeleteFunc(slices.Clone(h.copies), func(c pointCopy) bool { return dead[c.image.File] })
 	if len(counted) == 0 {
 		counted = slices.Clone(h.copies)
 	}
 	slices.Reverse(counted)
-	var times []time.Time
+	var history []*Point
 	for _, c := range counted {
-		times = append(times, c.point.Taken)
+		history = append(history, c.point)
 	}
 	kept = []pointCopy{h.copies[0]}
 	if gone {
 		kept = append(kept, counted[len(counted)-1])
-		earlier := func(taken time.Time) bool { return !taken.After(h.copies[0].point.Taken) }
-		times = append(times, slices.DeleteFunc(slices.Clone(points), earlier)...)
+		earlier := func(p *Point) bool { return !p.Taken.After(h.copies[0].point.Taken) }
+		history = append(history, slices.DeleteFunc(slices.Clone(points), earlier)...)
 	}
-	for i, keep := range e.policy.Keep(times, e.zone)[:len(counted)] {
+	for i, keep := range e.keep(history)[:len(counted)] {
 		if keep {
 			kept = append(kept, counted[i])
 		}
@@ -198,22 +210,18 @@ func (w *Writer) expire(e seriesExpiry) (expired []string, changed bool) {
 // undoExpiry can go back.
 func (w *Writer) expireSeries(e seriesExpiry, series string, dead map[string]bool) (expired []string, changed bool) {
 	points := slices.DeleteFunc(slices.Clone(w.Points), func(p *Point) bool { return p.Series != series || p.Pending })
-	var times []time.Time
-	for _, p := range points {
-		times = append(times, p.Taken)
-	}
 	surplus, protected := map[*Point]bool{}, w.protectedPoints()
-	for i, keep := range e.policy.Keep(times, e.zone) {
+	for i, keep := range e.keep(points) {
 		surplus[points[i]] = !keep && !protected[points[i].Name]
 	}
 	needed, damaged := map[*Image]bool{}, w.filesOver(func(name string) bool { return w.Files[name].Damaged })
 	for _, h := range w.historiesOf(points) {
 		gone := w.Gone != nil && w.Gone(h.copies[0].image)
-		kept := e.keptOf(h, dead, gone, times)
+		kept := e.keptOf(h, dead, gone, points)
 		needed[w.addReserve(e, h, kept, dead)] = true
 		if slices.ContainsFunc(h.copies, func(p pointCopy) bool { return dead[p.image.File] && !damaged[p.image.File] }) {
 			for _, lost := range append(w.possibleLosses(h, damaged), damaged) { // a listing may omit a file that is there
-				kept = append(kept, e.keptOf(h, lost, gone, times)...)
+				kept = append(kept, e.keptOf(h, lost, gone, points)...)
 			}
 		}
 		for _, c := range append(kept, w.pinnedStandIns(h, dead)...) {

@@ -15,6 +15,8 @@ type Cleanup struct {
 	Keep *retention.Policy // only what this lets expire, in each series; then Points and Image do not count
 	Zone *time.Location
 
+	AsInRun bool // Keep treats extra points as a run does; otherwise they count like the others
+
 	Points []string // only in these points
 	Image  string   // only those with this path
 }
@@ -29,6 +31,7 @@ func (w *Writer) expiryOf(c Cleanup) (e seriesExpiry) {
 		return seriesExpiry{deletion: &c}
 	}
 	e.policy, e.zone = *c.Keep, c.Zone
+	e.countsExtra = !c.AsInRun
 	for _, p := range w.Points {
 		if c.coversSeries(p) && !slices.Contains(e.series, p.Series) {
 			e.series = append(e.series, p.Series)

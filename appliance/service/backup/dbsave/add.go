@@ -24,6 +24,7 @@ type Series struct {
 	Keep      retention.Policy
 	Zone      *time.Location
 	Continues bool // the destination should have files of it, and else may be a disk that is not mounted
+	Extra     bool // the new file is an extra copy, and nothing expires
 }
 
 // Result says what Add has done.
@@ -85,6 +86,12 @@ func (dest Destination) Add(ctx context.Context, series Series, data []byte, tak
 	if _, err := destination.PutBytes(ctx, dest.Store, r.File, data); err != nil {
 		return r, err
 	}
+	if series.Extra {
+		series.Keep = retention.Policy{}
+		if _, err := destination.PutBytes(ctx, dest.Store, r.File+extraSuffix, []byte(extraText)); err != nil {
+			return r, err
+		}
+	}
 	err = dest.expire(ctx, series, folder, dest.findDamaged(ctx, earlier, &r), &r)
 	return r, err
 }
@@ -118,10 +125,12 @@ func (series Series) keptOf(files []savedFile, damaged []string) map[destination
 	kept := map[destination.Entry]bool{}
 	for _, counted := range [][]savedFile{files, slices.DeleteFunc(slices.Clone(files), isDamaged)} {
 		var made []time.Time
+		var extra []bool
 		for _, f := range counted {
 			made = append(made, f.taken)
+			extra = append(extra, len(f.extra) > 0)
 		}
-		for i, keep := range series.Keep.Keep(made, series.Zone) {
+		for i, keep := range series.Keep.KeepWithExtra(made, extra, series.Zone) {
 			kept[counted[i].Entry] = kept[counted[i].Entry] || keep
 		}
 	}
@@ -143,6 +152,7 @@ func (dest Destination) expire(ctx context.Context, series Series, folder string
 	for _, f := range files[:own+1] {
 		if !kept[f.Entry] {
 			unwanted = append(append(unwanted, f.Entry), f.marks...)
+			unwanted = append(unwanted, f.extra...)
 			r.Expired++
 		}
 	}

@@ -37,6 +37,8 @@ const (
 	plainSuffix  = ".db"
 	sealedSuffix = ".db.enc"
 	markSuffix   = ".damaged"
+	extraSuffix  = ".extra"
+	extraText    = "This saved database is an extra copy, and displaces no other in the retention.\n"
 	markText     = "This saved database was read with a wrong checksum, and does not count in the retention.\n"
 )
 
@@ -48,6 +50,7 @@ type savedFile struct {
 	taken  time.Time
 	number int64
 	marks  []destination.Entry // of damage
+	extra  []destination.Entry // the marks of an extra copy
 }
 
 func parseEntry(e destination.Entry) (f savedFile, ok bool) {
@@ -69,11 +72,9 @@ type Destination struct {
 // list returns the files whose names start with prefix, by folder and number, and what is left of unfinished ones.
 func (dest Destination) list(ctx context.Context, prefix string) (files []savedFile, partial []destination.Entry, err error) {
 	entries, err := dest.Store.List(ctx)
-	marks := map[string][]destination.Entry{}
+	byName := map[string][]destination.Entry{}
 	for _, e := range entries {
-		if name, ok := strings.CutSuffix(e.Name, markSuffix); ok {
-			marks[name] = append(marks[name], e)
-		}
+		byName[e.Name] = append(byName[e.Name], e)
 	}
 	for _, e := range entries {
 		switch f, ok := parseEntry(e); {
@@ -81,7 +82,8 @@ func (dest Destination) list(ctx context.Context, prefix string) (files []savedF
 		case e.Partial():
 			partial = append(partial, e)
 		default:
-			f.marks = marks[f.Name]
+			f.marks = byName[f.Name+markSuffix]
+			f.extra = byName[f.Name+extraSuffix]
 			files = append(files, f)
 		}
 	}

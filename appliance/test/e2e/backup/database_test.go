@@ -25,7 +25,7 @@ func (n *singleNode) saveAndRestoreDatabase(to, envFile, flags string) {
 	_, err := n.CtlInput(n.ctx, chapSecret, "target", "chap", diskTarget, "--user", "me")
 	labtest.Check(n.t, err)
 	r := ctlJSON[api.ScheduleRun](n, "schedule", "run", "db")
-	if r.Result != api.RunOK || !strings.Contains(r.Text, "deleted 1") {
+	if r.Result != api.RunOK || strings.Contains(r.Text, "deleted") {
 		n.t.Errorf("%+v", r)
 	}
 	n.script("backup run V --to "+where, "backup points --from "+where, "backup verify --from "+where)
@@ -58,8 +58,8 @@ func TestDatabaseSchedule(t *testing.T) {
 	labtest.Check(t, os.WriteFile(envFile, []byte("LUNAR_BACKUP_PASSWORD=a long password"), 0o600))
 	n.saveAndRestoreDatabase(to, envFile, "--encrypt")
 
-	files, _ := filepath.Glob(to + "/cluster_database-*/2*")
-	if len(files) != 2 {
+	files, _ := filepath.Glob(to + "/cluster_database-*/2*.enc")
+	if len(files) != 4 { // manual runs expire nothing
 		t.Fatal(files)
 	}
 	for _, file := range files {

@@ -241,10 +241,10 @@ func (w *worker) backUpVolume() (*snapshot, error) {
 	if err != nil {
 		return nil, err
 	}
-	if len(listed) != 1 {
-		return nil, fmt.Errorf("the schedule has left the points %+v", listed)
+	if len(listed) == 0 {
+		return nil, errors.New("the schedule has left no point")
 	}
-	point, err := w.readPoint(w.wholeBackups(), listed[0], images)
+	point, err := w.readPoint(w.wholeBackups(), listed[len(listed)-1], images)
 	if err != nil {
 		return nil, err
 	}

@@ -83,6 +83,7 @@ function sourceFields({ sources }, volumes) {
 function timeFields(s) {
   const zone = s.zone ?? Intl.DateTimeFormat().resolvedOptions().timeZone;
   const options = retentions.map((rule) => [rule, rule]);
+  if (!s.name) options.unshift(['', 'Default for these times']);
   return [
     ...choiceOrText(
       { name: 'when', label: 'When', options: times, value: s.when },
@@ -288,7 +289,9 @@ export async function editSchedule(was) {
         const spec = specOf(v, offer, was);
         const sent = send(spec, was, force);
         const s = await (needsRoot(v, was) ? sent : orRootCommand(sent, commandFor(spec, was)));
-        return [`Schedule ${s.name} is ${was.name ? 'changed' : 'created'}`, ...(s.warnings ?? [])].join('; ');
+        const keeps = s.keep && !spec.keep ? [`it keeps ${s.keep}`] : [];
+        const done = `Schedule ${s.name} is ${was.name ? 'changed' : 'created'}`;
+        return [done, ...keeps, ...(s.warnings ?? [])].join('; ');
       }),
   });
 }

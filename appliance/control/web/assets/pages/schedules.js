@@ -85,7 +85,8 @@ export async function runSchedule(s) {
 /** @param {Schedule} s */
 function runButton(s) {
   const pauses = s.task === 'check' || s.task === 'repair' ? 'This task pauses host I/O. ' : '';
-  const about = `${pauses}The run continues if you close this dialog.`;
+  const keeps = s.keep ? 'The run adds a copy, and no copies expire. ' : '';
+  const about = `${pauses}${keeps}The run continues if you close this dialog.`;
   const open = () => ask({ title: `Run ${s.name} now`, verb: 'Run', about, act: () => runSchedule(s) });
   return button('Run now …', open, { key: `run ${s.name}` });
 }
