@@ -86,3 +86,8 @@ func (c *backupClient) TestBackupDestination(ctx context.Context, name string) (
 func (c *backupClient) RemoveBackupDestination(ctx context.Context, name string) error {
 	return c.do(ctx, http.MethodDelete, destinationsPath+"/"+url.PathEscape(name), nil, nil)
 }
+
+// PurgeBackupDestination deletes the passphrase that is kept for a removed destination.
+func (c *backupClient) PurgeBackupDestination(ctx context.Context, name string) error {
+	return c.do(ctx, http.MethodPost, destinationsPath+"/"+url.PathEscape(name)+"/purge", nil, nil)
+}

@@ -72,7 +72,7 @@ var whoMayCall = map[string]string{
 		POST backup-points/pin, POST backup-mappings, GET backup-mappings, DELETE backup-mappings/*,
 		POST backup-points/verify, GET backup-points/listing, GET backup-folders`,
 	"": `
-		POST backup-destinations,
+		POST backup-destinations, POST backup-destinations/*/purge,
 		POST backup-points/restore-volume, GET volumes/*/waiting, POST volumes/*/approve, POST volumes/*/replace,
 		GET images/*/*/hook, PUT images/*/*/hook, DELETE images/*/*/hook, PUT targets/*/chap,
 		PUT hosts/*/chap, PUT host-groups/*/chap,

@@ -63,8 +63,11 @@ func (s *DestinationStore) Put(
 	})
 }
 
-// Remove deletes a destination, provided that check accepts the schedules that exist at that moment.
-func (s *DestinationStore) Remove(ctx context.Context, name string, check func([]Schedule) error) error {
+// Remove deletes a destination, provided that check accepts the schedules that exist at that moment. A destination with
+// a passphrase joins the removed ones. It replaces one of its name only if checkReplace accepts that.
+func (s *DestinationStore) Remove(
+	ctx context.Context, name string, check func([]Schedule) error, checkReplace func(old, next Destination) error,
+) error {
 	return store.RetryOnConflict(func() (bool, error) {
 		schedules, revision, err := store.List[Schedule](ctx, s.kv, store.ScheduleKeys)
 		if err != nil {
@@ -73,7 +76,52 @@ func (s *DestinationStore) Remove(ctx context.Context, name string, check func([
 		if err := check(store.Values(schedules)); err != nil {
 			return false, err
 		}
-		unchanged := []clientv3.Cmp{store.UnchangedSince(store.ScheduleKeys, revision)}
-		return s.kv.Commit(ctx, unchanged, clientv3.OpDelete(store.DestinationKeys+name))
+		d, err := store.Get[Destination](ctx, s.kv, store.DestinationKeys+name)
+		if err != nil {
+			return false, err
+		}
+		guards := []clientv3.Cmp{store.UnchangedSince(store.ScheduleKeys, revision), d.Unchanged(),
+			store.UnchangedSince(store.RemovedDestinationKeys, revision)}
+		ops := []clientv3.Op{clientv3.OpDelete(d.Key)}
+		if len(d.Value.SealedPassphrase) > 0 {
+			keep, err := s.keepPassphrase(ctx, d.Value, checkReplace)
+			if err != nil {
+				return false, err
+			}
+			ops = append(ops, keep)
+		}
+		return s.kv.Commit(ctx, guards, ops...)
 	})
+}
+
+func (s *DestinationStore) keepPassphrase(
+	ctx context.Context, d Destination, checkReplace func(old, next Destination) error,
+) (clientv3.Op, error) {
+	removed, err := s.Removed(ctx)
+	if err != nil {
+		return clientv3.Op{}, err
+	}
+	if i := slices.IndexFunc(removed, func(old Destination) bool { return old.Name == d.Name }); i >= 0 {
+		err = checkReplace(removed[i], d)
+	} else if len(removed) >= MaxDestinations {
+		err = fmt.Errorf("%w: at most %d passphrases of removed destinations; purge one with "+
+			"`lunarctl backup destination purge`", store.ErrFull, MaxDestinations)
+	}
+	if err != nil {
+		return clientv3.Op{}, err
+	}
+	d.Sealed = nil
+	return store.PutOp(store.RemovedDestinationKeys+d.Name, d)
+}
+
+// Removed returns the removed destinations whose passphrases are kept, sorted by name.
+func (s *DestinationStore) Removed(ctx context.Context) ([]Destination, error) {
+	stored, _, err := store.List[Destination](ctx, s.kv, store.RemovedDestinationKeys)
+	return store.Values(stored), err
+}
+
+// Purge deletes the passphrase of a removed destination.
+func (s *DestinationStore) Purge(ctx context.Context, name string) error {
+	_, err := s.kv.Commit(ctx, nil, clientv3.OpDelete(store.RemovedDestinationKeys+name))
+	return err
 }

@@ -19,6 +19,8 @@ const (
 	LUNVersionKey   = Root + "lun-version"   // written with each new or changed LUN
 	JobKeys         = Root + "job/"          // ID → Job
 
+	RemovedDestinationKeys = Root + "removed-destination/" // name → Destination, without its secret
+
 	VolumeHistoryKeys = Root + "volume-history/" // volume ID → VolumeHistory
 	DestinationKeys   = Root + "destination/"    // name → Destination
 	WaitingKeys       = Root + "waiting/"        // volume ID → WaitingSetup

@@ -20,7 +20,8 @@ func (c destinationCommands) command() *cobra.Command {
 	return noun("destination", "NFS, SMB and S3 destinations that all nodes use as dest:NAME", c.addCommand(),
 		c.verb("list", "List the destinations", 0, c.list),
 		c.verb("test NAME", "Write, read and delete a test file from every node", 1, c.test),
-		c.verb("remove NAME", "Remove an unused destination and its passphrase, but keep its backups", 1, c.remove))
+		c.verb("remove NAME", "Remove an unused destination, but keep its backups and its passphrase", 1, c.remove),
+		c.verb("purge NAME", "Delete the passphrase of a removed destination for good", 1, c.purge))
 }
 
 func (c destinationCommands) addCommand() *cobra.Command {
@@ -176,6 +177,13 @@ func (c destinationCommands) remove(ctx context.Context, args []string) error {
 	return firstError(err, func() error {
 		return c.printDone("%s is removed; its backups remain on the server", args[0])
 	})
+}
+
+func (c destinationCommands) purge(ctx context.Context, args []string) error {
+	if err := c.client.PurgeBackupDestination(ctx, args[0]); err != nil {
+		return err
+	}
+	return c.printDone("the passphrase of the removed destination %s is deleted", args[0])
 }
 
 func (c shellCompleter) destinationNames(ctx context.Context, _ []string) ([]string, error) {

@@ -23,6 +23,9 @@ func backupOptions(c *checkedRequest, r api.BeginBackup) error {
 
 // diskByWWID makes a token choose among the node's disks by WWID, because it may not name a path.
 var diskByWWID = withBody(func(c *checkedRequest, r api.AddVolume) error {
+	if r.Force && (r.Format != "" || len(r.Mirror) > 0) {
+		return errErase()
+	}
 	if c.s.o.Web == nil {
 		return needsSocket(c.r.Pattern)
 	}
@@ -47,6 +50,9 @@ var diskByWWID = withBody(func(c *checkedRequest, r api.AddVolume) error {
 
 // copyByWWID is diskByWWID for a mirror's new copy.
 var copyByWWID = withBody(func(c *checkedRequest, r api.AddMirrorCopy) error {
+	if r.Force {
+		return errErase()
+	}
 	if err := resolveMirrorDisk(c, &r.MirrorDisk); err != nil {
 		return err
 	}

@@ -14,6 +14,7 @@ type Destinations interface {
 	AddBackupDestination(ctx context.Context, r api.DestinationSpec) (api.TestedDestination, error)
 	TestBackupDestination(ctx context.Context, name string) (api.TestedDestination, error)
 	RemoveBackupDestination(ctx context.Context, name string) error
+	PurgeBackupDestination(ctx context.Context, name string) error
 }
 
 func destinationRoutes(b Destinations) []Route {
@@ -28,6 +29,7 @@ func destinationRoutes(b Destinations) []Route {
 			token(admin).console(api.WebAdmin),
 		action1("DELETE /v1/backup-destinations/{name}", b.RemoveBackupDestination, nameArg).
 			token(admin).console(api.WebAdmin),
+		action1("POST /v1/backup-destinations/{name}/purge", b.PurgeBackupDestination, nameArg).socketOnly(),
 	}
 }
 

@@ -32,7 +32,8 @@ func TestTokenNamesMirrorDisksByWWID(t *testing.T) {
 		{diskByWWID, `{"mirror":[{"node":"a","device":"free-a"},{"node":"b","device":"free-b"}]}`,
 			`"mirror":[{"node":"a","device":"/dev/of-a"},{"node":"b","device":"/dev/of-b"}]`},
 		{diskByWWID, `{"mirror":[{"node":"a","device":"free-a"},{"node":"b","device":"/dev/of-b"}]}`, "by its WWID"},
-		{copyByWWID, `{"node":"b","device":"free-b","force":true}`, `{"node":"b","device":"/dev/of-b","force":true}`},
+		{copyByWWID, `{"node":"b","device":"free-b"}`, `{"node":"b","device":"/dev/of-b"}`},
+		{copyByWWID, `{"node":"b","device":"free-b","force":true}`, "holds data is not available to tokens"},
 		{copyByWWID, `{"node":"b","device":"free-a"}`, "by its WWID"},
 		{copyByWWID, `{"node":"b","device":"used"}`, "is already volume V"},
 	} {

@@ -152,7 +152,8 @@ func snapshotRoutes(b Snapshots) []Route {
 		value3("GET /v1/snapshots", b.Snapshots, queryValue("volume"), queryBool("brief"), queryBool("exact")).
 			token(viewer).volumeToken(queryVolume, ownSnapshots).console(api.WebReadOnly),
 		value1("POST /v1/snapshots", b.CreateSnapshot, body[api.CreateSnapshot]()).
-			token(operator).volumeToken(withBody(snapshotInScope), unfiltered).console(api.WebAdmin),
+			token(operator).volumeToken(withBody(snapshotInScope), unfiltered).console(api.WebAdmin).
+			tokenOptions(withBody(newSnapshotOptions)),
 		value4("GET /v1/snapshots/{volume}/diff", b.Diff, volumeArg, queryValue("path"), queryValue("from"), queryValue("to")).
 			token(viewer).volumeToken(pathVolume, unfiltered),
 		action4("DELETE /v1/snapshots/{volume}/{name}", b.DeleteSnapshot, volumeArg, queryValue("path"), nameArg, forceArg).

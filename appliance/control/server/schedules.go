@@ -44,19 +44,18 @@ func newScheduleOptions(_ *checkedRequest, r api.ScheduleSpec) error {
 	return nil
 }
 
-// changedScheduleOptions lets a token decide only when a backup runs: not what it sends where, nor
-// what it deletes there.
+// changedScheduleOptions keeps a token from changing what a backup sends where, and from making copies expire sooner.
 func changedScheduleOptions(c *checkedRequest, r api.ChangeSchedule) error {
 	refused := needsSocket("a change of a backup's sources, destination, format, node or retention")
-	switch {
-	case r.To != nil || r.EnvFile != nil || r.Encrypt != nil || r.Compress != nil || r.Unencrypted != nil:
+	if r.To != nil || r.EnvFile != nil || r.Encrypt != nil || r.Compress != nil || r.Unencrypted != nil {
 		return refused
-	case r.Sources == nil && r.Node == nil && r.Keep == nil:
-		return nil
 	}
 	s, err := c.s.o.Schedules.Schedule(c.r.Context(), c.r.PathValue("name"))
-	if s.To != "" {
+	if err != nil {
+		return err
+	}
+	if s.To != "" && (r.Sources != nil || r.Node != nil || r.Keep != nil) {
 		return refused
 	}
-	return err
+	return checkExpiryChange(&s, &r)
 }

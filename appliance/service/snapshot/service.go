@@ -140,6 +140,11 @@ func (svc *Service) DeleteSnapshot(ctx context.Context, volume, path, name strin
 	if path == "" {
 		what = volume + "@" + name
 	}
+	// The name alone decides, so that a snapshot stays protected after its schedule is deleted.
+	if api.TokenOf(ctx) != nil && (api.IsScheduledSnapshot(name) || protocol.OwnerOf(name).Base) {
+		return api.Errorf(api.Forbidden, "no token may delete %s, a snapshot of a schedule, backup or replica", what).
+			WithHint("run lunarctl as root on a node")
+	}
 	if protocol.OwnerOf(name).Hidden && !force {
 		return api.Errorf(api.Refused, "snapshot %s is a part of a replica's point", what).
 			WithHint("lunarctl replica delete NAME --point POINT; --force deletes it anyway, and the point is lost")

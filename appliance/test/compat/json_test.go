@@ -45,6 +45,7 @@ var jsonArguments = map[string]string{
 	"snapshot diff": "x/x@x x/x@y", "backup begin": "x", "backup end": "x", "backup list": "",
 	"backup run": "x --to /x", "backup points": "--from /x", "backup restore": "x/x --from /x",
 	"backup destination add": "x x:/x", "backup destination list": "", "backup destination test": "x",
+	"backup destination purge":  "x",
 	"backup destination remove": "x",
 	"backup verify":             "--from /x", "backup exempt": "x/x",
 	"backup pin": "x --from /x", "backup unpin": "x --from /x", "backup map": "x/x --from /x --allow x",

@@ -135,6 +135,7 @@ lunarctl backup destination add files //files.example.org/backups --user lunar <
 lunarctl backup destination add offsite https://s3.example.org/backups --user ACCESSKEY <secret-key.txt`,
 	"backup destination list":   "lunarctl backup destination list",
 	"backup destination test":   "lunarctl backup destination test nas",
+	"backup destination purge":  "lunarctl backup destination purge nas",
 	"backup destination remove": "lunarctl backup destination remove nas",
 
 	"backup points": "lunarctl backup points Volume1 --from /mnt/backup",

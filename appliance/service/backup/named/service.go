@@ -113,6 +113,9 @@ func (s *Service) AddBackupDestination(
 	if err != nil {
 		return out, err
 	}
+	if err := s.reusePassphrase(ctx, &d); err != nil {
+		return out, err
+	}
 	if out, err = s.test(ctx, d); err != nil {
 		return out, err
 	}
@@ -167,7 +170,7 @@ func (s *Service) RemoveBackupDestination(ctx context.Context, name string) erro
 	}
 	err = s.DB.DestinationStore().Remove(ctx, d.Name, func(schedules []records.Schedule) error {
 		return s.checkUnused(ctx, d.Name, schedules)
-	})
+	}, s.checkSamePassphrase)
 	if err == nil {
 		s.recordChange(ctx, "destination.remove", "backup destination "+d.Name+" was removed")
 	}

@@ -171,12 +171,12 @@ async function test(d) {
  * @param {() => void} onChange
  */
 function remove(d, onChange) {
-  const warning = d.encrypted ? ' The stored passphrase is deleted, so you will need your own copy.' : '';
+  const kept = d.encrypted ? ' With the same name and address, it gets its passphrase back.' : '';
   ask({
     title: `Remove ${d.name}`,
     verb: 'Remove',
     danger: true,
-    about: `The backups at ${d.address} are not deleted. Add the destination again to restore them.${warning}`,
+    about: `The backups at ${d.address} are not deleted. Add the destination again to restore them.${kept}`,
     act: async () => {
       await change('DELETE', `${route}/${seg(d.name)}`);
       onChange();

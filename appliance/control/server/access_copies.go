@@ -1,0 +1,31 @@
+package server
+
+import "lunar/appliance/api"
+
+// This file keeps tokens from the copies that a stolen token must not destroy. Package snapshot refuses their
+// deletions, and package schedule keeps their manual runs and a wrong clock from expiring copies.
+
+// newSnapshotOptions keeps a token from posing as a schedule, and from making a snapshot that it could not delete.
+func newSnapshotOptions(_ *checkedRequest, r api.CreateSnapshot) error {
+	if api.IsScheduledSnapshot(r.Name) {
+		return api.Errorf(api.Invalid, "snapshot name %.100q is reserved for schedules", r.Name).
+			WithHint("choose another name")
+	}
+	return nil
+}
+
+// checkExpiryChange refuses a change after which copies would expire sooner. Other times or another zone could bring
+// the next run forward, again and again.
+func checkExpiryChange(s *api.Schedule, r *api.ChangeSchedule) error {
+	keepsAll := keepsAsMuch(s.Keep, "all") // also of a task that makes no copies
+	switch {
+	case r.Keep != nil && !keepsAsMuch(*r.Keep, s.Keep):
+		return needsSocket("a retention that keeps fewer copies")
+	case !keepsAll && (givenOr(r.When, s.When) != s.When || givenOr(r.Zone, s.Zone) != s.Zone):
+		return needsSocket("changing the times of a schedule whose copies expire")
+	}
+	return nil
+}
+
+// errErase refuses to overwrite a disk with data, which may be an ejected volume with its snapshots.
+func errErase() error { return needsSocket("overwriting a disk that holds data") }
