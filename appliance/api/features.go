@@ -111,6 +111,8 @@ const (
 	FeatureHistory = "history"
 	// FeatureAlertSilences means that a node sends no alerts for acknowledged and muted problems.
 	FeatureAlertSilences = "alert-silences"
+	// FeatureFolderTokens means that a token can be confined to folders.
+	FeatureFolderTokens = "folder-tokens"
 	// FeatureTOTP means that a node's console asks for TOTP codes.
 	FeatureTOTP = "totp"
 
@@ -151,6 +153,7 @@ var baseFeatures = []string{
 // abilities has the other features of this build. Each text completes "the node cannot".
 var abilities = map[string]string{
 	FeatureDatabaseFormat5: "write format 5 of the cluster database",
+	FeatureFolderTokens:    "confine a token to a folder",
 	FeatureRecoveredImages: "list or put back recovered images",
 	FeatureUnverified:      "use an unverified snapshot",
 }

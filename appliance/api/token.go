@@ -27,6 +27,7 @@ type CreateAPIToken struct {
 	Name    string   `json:"name"`
 	Role    string   `json:"role"`              // viewer, operator or admin
 	Volumes []string `json:"volumes,omitempty"` // limits the token to these volumes
+	Folders []string `json:"folders,omitempty"` // and to these folders on each of them, such as proxmox
 	Seconds int64    `json:"seconds,omitempty"` // lifetime; 0: it does not expire
 	Replace bool     `json:"replace,omitempty"` // revoke an existing token of that name
 }
@@ -36,6 +37,7 @@ type AccessToken struct {
 	Name     string    `json:"name"`
 	Role     string    `json:"role"`
 	Volumes  []string  `json:"volumes,omitempty"` // empty: the whole cluster
+	Folders  []string  `json:"folders,omitempty"` // on each of Volumes; empty: the whole volumes
 	Created  time.Time `json:"created"`
 	Expires  time.Time `json:"expires,omitzero"`
 	LastUsed time.Time `json:"lastUsed,omitzero"`  // up to a minute behind for other nodes
@@ -49,15 +51,29 @@ type AccessToken struct {
 // Limited reports whether t is a volume's token. t may be nil.
 func (t *AccessToken) Limited() bool { return t != nil && len(t.Volumes) > 0 }
 
-// Covers reports whether the token reaches a volume. A nil token reaches all.
+// Covers reports whether the token reaches a volume, or folders on it. A nil token reaches all.
 func (t *AccessToken) Covers(volume string) bool {
 	return !t.Limited() || slices.Contains(t.Volumes, volume)
 }
 
-// CoversObject is Covers for a name of the form VOLUME or VOLUME/PATH.
+// HasFolders reports whether t is a folder's token, which is also Limited. t may be nil.
+func (t *AccessToken) HasFolders() bool { return t != nil && len(t.Folders) > 0 }
+
+// CoversObject reports whether the token reaches all of VOLUME, VOLUME/PATH or VOLUME/FOLDER/.
 func (t *AccessToken) CoversObject(name string) bool {
+	volume, at, _ := strings.Cut(name, "/")
+	if !t.HasFolders() {
+		return t.Covers(volume)
+	}
+	holds := func(folder string) bool { return strings.HasPrefix(at, folder+"/") }
+	return t.Covers(volume) && slices.ContainsFunc(t.Folders, holds) && !slices.Contains(strings.Split(at, "/"), "..")
+}
+
+// Overlaps reports whether the token reaches all or a part of VOLUME or VOLUME/PATH.
+func (t *AccessToken) Overlaps(name string) bool {
 	volume, _, _ := strings.Cut(name, "/")
-	return t.Covers(volume)
+	below := func(folder string) bool { return strings.HasPrefix(volume+"/"+folder+"/", name+"/") }
+	return t.CoversObject(name) || t.HasFolders() && t.Covers(volume) && slices.ContainsFunc(t.Folders, below)
 }
 
 type tokenKey struct{}

@@ -26,7 +26,9 @@ func (d *Daemon) buildRemote(p *nodeParts) {
 		}
 		return ""
 	})
-	p.tokens = tokens.NewService(tokens.Deps{Log: d.log, Catalog: d.db.Catalog, Events: p.events, Volumes: p.volumes})
+	p.tokens = tokens.NewService(tokens.Deps{
+		Log: d.log, Catalog: d.db.Catalog, Events: p.events, Volumes: p.volumes, Peers: p.peers,
+	})
 	deps := remote.Deps{
 		Node: d.config.Node.Name, Log: d.log, StateDir: d.config.StateDir, Config: d.config.RemoteAPI(),
 		Cluster: d.db, Tokens: p.tokens, Audit: p.events.Audit, Console: p.console.SharePort,

@@ -25,6 +25,9 @@ type AccessToken struct {
 	VolumeIDs []string  `json:"volumeIds,omitempty"` // empty: the whole cluster
 	Created   time.Time `json:"created"`
 	Expires   time.Time `json:"expires,omitzero"`
+
+	// Folders confines the token on each of its volumes. Its Hash then has another form; see package tokens.
+	Folders []string `json:"folders,omitempty"`
 }
 
 var tokenName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._@-]{0,62}$`)
@@ -97,7 +100,7 @@ func (s *TokenStore) Grant(ctx context.Context, t AccessToken, volumeID string) 
 		for _, r := range all {
 			has := r.Value
 			switch same := has.ID == t.ID && has.Name == t.Name && has.Hash == t.Hash && has.Role == t.Role; {
-			case same && len(has.VolumeIDs) > 0:
+			case same && len(has.VolumeIDs) > 0 && slices.Equal(has.Folders, t.Folders):
 				if granted = has; !slices.Contains(has.VolumeIDs, volumeID) {
 					granted.VolumeIDs = append(granted.VolumeIDs, volumeID)
 				}

@@ -28,7 +28,8 @@ func (c tokenCommands) command() *cobra.Command {
 func (c tokenCommands) createCommand() *cobra.Command {
 	var r api.CreateAPIToken
 	var expires string
-	cmd := c.verb("create NAME --role viewer|operator|admin [--volume V]... [--expires 90d] [--replace]",
+	cmd := c.verb("create NAME --role viewer|operator|admin [--volume V]... [--folder F]... "+
+		"[--expires 90d] [--replace]",
 		"Create a token and print it, once", 1, func(ctx context.Context, args []string) (err error) {
 			if r.Name = args[0]; !slices.Contains(api.TokenRoles(), r.Role) {
 				return usagef("--role must be one of %s", strings.Join(api.TokenRoles(), ", "))
@@ -47,6 +48,7 @@ func (c tokenCommands) createCommand() *cobra.Command {
 	cmd.Flags().StringVar(&r.Role, "role", "",
 		"viewer: read-only; operator: images and targets; admin: also volumes and nodes")
 	cmd.Flags().StringArrayVar(&r.Volumes, "volume", nil, "only for this volume; may be repeated")
+	cmd.Flags().StringArrayVar(&r.Folders, "folder", nil, "only for this folder on those volumes; may be repeated")
 	cmd.Flags().StringVar(&expires, "expires", "never", "its lifetime, such as 90d or 12h")
 	cmd.Flags().BoolVar(&r.Replace, "replace", false,
 		"revoke the existing token with this name; the new token keeps its targets")
@@ -71,9 +73,23 @@ func (c tokenCommands) list(ctx context.Context, _ []string) error {
 		return err
 	}
 	return printList(c.cli, all, "NAME ROLE VOLUMES EXPIRES USED FROM", func(t *api.AccessToken) []string {
-		return []string{t.Name, t.Role, cmp.Or(strings.Join(t.Volumes, ","), "(all)"), cmp.Or(timeCell(t.Expires), "never"),
+		return []string{t.Name, t.Role, tokenScope(t), cmp.Or(timeCell(t.Expires), "never"),
 			cmp.Or(timeCell(t.LastUsed), "never"), t.LastFrom}
 	})
+}
+
+// tokenScope returns the volumes or the folders that a token reaches.
+func tokenScope(t *api.AccessToken) string {
+	if !t.HasFolders() {
+		return cmp.Or(strings.Join(t.Volumes, ","), "(all)")
+	}
+	var places []string
+	for _, volume := range t.Volumes {
+		for _, folder := range t.Folders {
+			places = append(places, volume+"/"+folder+"/")
+		}
+	}
+	return strings.Join(places, ",")
 }
 
 func (c tokenCommands) endpointCommand() *cobra.Command {

@@ -69,6 +69,11 @@ func (c *checkedRequest) admit(rule accessRule, media string) error {
 	if err := c.checkBody(media); err != nil {
 		return err
 	}
+	if c.token.HasFolders() {
+		if err := c.checkFolder(); err != nil {
+			return err
+		}
+	}
 	if c.token.Limited() {
 		if err := rule.scope(c); err != nil {
 			return err

@@ -80,6 +80,11 @@ func isVisibleTarget(ctx context.Context, name string) bool {
 // of the result may be sent.
 func restrict[T any](x *routeCall, result T) (T, bool) {
 	ctx := x.r.Context()
+	if api.TokenOf(ctx).HasFolders() {
+		if rule, listed := folderRules[x.r.Pattern]; !listed || !rule.filter.apply(ctx, &result) {
+			return *new(T), false
+		}
+	}
 	if !api.TokenOf(ctx).Limited() || x.filter.apply != nil && x.filter.apply(ctx, &result) {
 		return result, true
 	}

@@ -25,16 +25,28 @@ func (c *checkedRequest) checkVolume(volume string) error {
 // checkObjects checks names of the form VOLUME or VOLUME/PATH, and skips empty ones.
 func (c *checkedRequest) checkObjects(names ...string) error {
 	for _, name := range names {
-		if volume, _, _ := strings.Cut(name, "/"); name != "" && !c.token.Covers(volume) {
+		if name == "" || c.token.CoversObject(name) {
+			continue
+		}
+		if volume, _, _ := strings.Cut(name, "/"); !c.token.Covers(volume) {
 			return c.checkVolume(volume)
 		}
+		return api.Errorf(api.Forbidden, "token %s is not valid for %.200q", c.token.Name, name).
+			WithHint("it is valid for what is in these folders: %s", strings.Join(c.token.Folders, ", "))
 	}
 	return nil
 }
 
 func pathVolume(c *checkedRequest) error { return c.checkVolume(c.r.PathValue("volume")) }
 
-func queryVolume(c *checkedRequest) error { return c.checkObjects(c.r.URL.Query()["volume"]...) }
+func queryVolume(c *checkedRequest) error {
+	for _, name := range c.r.URL.Query()["volume"] {
+		if volume, _, _ := strings.Cut(name, "/"); name != "" && !c.token.Covers(volume) {
+			return c.checkVolume(volume)
+		}
+	}
+	return nil
+}
 
 func newImageInScope(c *checkedRequest, r api.CreateImage) error {
 	return c.checkObjects(r.Image, r.From)
@@ -51,9 +63,10 @@ func snapshotInScope(c *checkedRequest, r api.CreateSnapshot) error {
 func newTransferInScope(c *checkedRequest, r api.Transfer) error { return c.checkObjects(r.Image) }
 
 func transferInScope(c *checkedRequest) error {
-	volume, err := c.s.o.Streams.TransferVolume(c.r.PathValue("id"))
-	if err == nil && !c.token.Covers(volume) {
-		return api.Errorf(api.Forbidden, "that import or export is not on a volume of token %s", c.token.Name)
+	image, err := c.s.o.Streams.TransferImage(c.r.PathValue("id"))
+	if err == nil && !c.token.CoversObject(image) {
+		return api.Errorf(api.Forbidden, "that import or export is outside the volumes or folders of token %s",
+			c.token.Name)
 	}
 	return err
 }

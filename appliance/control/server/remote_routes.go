@@ -38,8 +38,8 @@ type Audit interface {
 
 // Streams carries the content of images for callers that cannot reach a transfer's socket.
 type Streams interface {
-	// TransferVolume returns the name of a running transfer's volume.
-	TransferVolume(id string) (string, error)
+	// TransferImage returns the image of a running transfer, as VOLUME/PATH.
+	TransferImage(id string) (string, error)
 	// DialTransfer connects to a running transfer's NBD server.
 	DialTransfer(ctx context.Context, id string) (net.Conn, error)
 	// Download writes an image to the writer that begin returns, unless that is nil. taken is the

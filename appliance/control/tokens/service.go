@@ -18,6 +18,7 @@ import (
 	"lunar/appliance/cluster/store"
 	"lunar/appliance/node/events"
 	"lunar/appliance/node/operation"
+	"lunar/appliance/node/peers"
 	"lunar/appliance/node/volumes"
 )
 
@@ -27,6 +28,7 @@ type Deps struct {
 	Catalog *records.Catalog
 	Events  *events.Recorder
 	Volumes *volumes.Table
+	Peers   *peers.Client
 }
 
 // Service manages the tokens.
@@ -87,6 +89,9 @@ func (svc *Service) CreateAPIToken(ctx context.Context, r api.CreateAPIToken) (o
 	}
 	secret := newSecret()
 	t := records.AccessToken{ID: store.NewID(), Name: r.Name, Hash: hashOf(secret), Role: r.Role, Created: time.Now().UTC()}
+	if err := svc.confine(ctx, &t, secret, r); err != nil {
+		return out, err
+	}
 	if r.Seconds > 0 {
 		t.Expires = t.Created.Add(time.Duration(r.Seconds) * time.Second)
 	}
@@ -150,6 +155,7 @@ const ejectedVolume = "(ejected)"
 // describe converts a token to the API's form, with the present names of its volumes.
 func (svc *Service) describe(t *records.AccessToken) *api.AccessToken {
 	out := &api.AccessToken{ID: t.ID, Name: t.Name, Role: t.Role, VolumeIDs: t.VolumeIDs, Created: t.Created, Expires: t.Expires}
+	out.Folders = t.Folders
 	for _, id := range t.VolumeIDs {
 		name := ejectedVolume
 		if v := svc.d.Volumes.ByID(id); v != nil {
@@ -169,9 +175,8 @@ func (svc *Service) Authenticate(ctx context.Context, secret, from string, mayAs
 			len(secret)).
 			WithHint("a token has %d characters and begins with %s", secretLength, api.TokenPrefix)
 	}
-	hash := hashOf(secret)
 	set, err := svc.cache.get(ctx, maxAge)
-	if err == nil && set.byHash[hash] == nil && mayAsk() {
+	if err == nil && set.find(secret) == nil && mayAsk() {
 		set, err = svc.cache.get(ctx, 0)
 	}
 	if err != nil {
@@ -179,7 +184,7 @@ func (svc *Service) Authenticate(ctx context.Context, secret, from string, mayAs
 		return nil, api.Errorf(api.Unavailable, "this node cannot check tokens: the cluster database does not answer").
 			WithHint("ask another node, or run `lunarctl cluster status` on this one")
 	}
-	t, now := set.byHash[hash], time.Now()
+	t, now := set.find(secret), time.Now()
 	switch {
 	case t == nil:
 		return nil, api.Errorf(api.Unauthorized, "the token is revoked, or does not belong to this cluster").

@@ -169,7 +169,7 @@ func (svc *Service) ReplicaPlaces(ctx context.Context) ([]api.ReplicaPlace, erro
 		r := &all[i]
 		for _, area := range areasOf(r) {
 			source := strings.TrimPrefix(strings.TrimPrefix(area, r.Folder), "/")
-			if local := join(svc.volumeName(r), area); api.TokenOf(ctx).CoversObject(local) {
+			if local := join(svc.volumeName(r), area); api.TokenOf(ctx).Overlaps(local) {
 				places = append(places, api.ReplicaPlace{
 					Replica: r.Name, Local: local, Remote: join(r.Far.Place, source), Role: api.ReplicaRole(r.Role),
 					Guest: r.IsSecondSite(),

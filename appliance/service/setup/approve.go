@@ -55,6 +55,7 @@ func describeWaiting(volume string, w *records.WaitingSetup) api.WaitingSetup {
 	}
 	for _, t := range w.Tokens {
 		out.Tokens = append(out.Tokens, api.AccessToken{ID: t.ID, Name: t.Name, Role: t.Role, Volumes: []string{volume},
+			Folders: t.Folders,
 			Created: t.Created, Expires: t.Expires})
 	}
 	data, _ := json.Marshal(w) // it was read from JSON

@@ -23,13 +23,13 @@ func (t *transferRegistry) find(id string) (*imageTransfer, error) {
 		WithHint("a reverse proxy has to send all its connections to one node, and must not buffer responses")
 }
 
-// TransferVolume implements server.Streams.
-func (svc *Service) TransferVolume(id string) (string, error) {
+// TransferImage implements server.Streams.
+func (svc *Service) TransferImage(id string) (string, error) {
 	t, err := svc.registry.find(id)
 	if err != nil {
 		return "", err
 	}
-	return t.v.Name(), nil
+	return t.v.Name() + "/" + t.path, nil
 }
 
 // Export returns what a transfer's socket serves, for a caller in this process. Its writes must have ended

@@ -22,7 +22,7 @@ lunarctl top --once --by latency --limit 5`,
 	"job wait":   "lunarctl job wait 9f2c41d07be3a655",
 	"job cancel": "lunarctl job cancel 9f2c41d07be3a655",
 
-	"token create":   "lunarctl token create pve --role operator --volume Volume1 --expires 90d >pve.token",
+	"token create":   "lunarctl token create pve --role operator --volume Volume1 --folder san >pve.token",
 	"token list":     "lunarctl token list",
 	"token revoke":   "lunarctl token revoke pve",
 	"token endpoint": "lunarctl token endpoint --pem >lunar.pem",

@@ -3,6 +3,7 @@ package csi
 import (
 	"os"
 	"testing"
+	"time"
 
 	"github.com/kubernetes-csi/csi-test/v5/pkg/sanity"
 	"github.com/onsi/ginkgo/v2"
@@ -14,7 +15,9 @@ func TestSanityOfController(t *testing.T) {
 	if os.Getenv(longEnv) != "" {
 		t.Skip("a part of TestNode, since ginkgo runs once in a process")
 	}
-	s := newSite(t)
+	s := openSite(t, 10*time.Minute)
+	s.folders = []string{"kubernetes"}
+	s.serve("")
 	config := sanity.NewTestConfig()
 	config.Address, config.TargetPath, config.StagingPath = s.endpoint(), s.lab.Path("target"), s.lab.Path("staging")
 	s.runSanity(config, []string{"mount"}, "Node Service")

@@ -42,6 +42,7 @@ type testSite struct {
 
 	program, servers, fingerprint string
 	flags                         []string // further ones for the driver
+	folders                       []string // of its token; none: the whole volume
 	driver                        *lab.Process
 	conn                          *grpc.ClientConn // to the driver
 	lunard                        *lab.Lunard      // nil in a cluster
@@ -88,7 +89,9 @@ func (s *testSite) connect() {
 }
 
 func (s *testSite) replaceToken(role string) {
-	token, err := s.api.CreateAPIToken(s.ctx, api.CreateAPIToken{Name: "csi", Role: role, Volumes: []string{pool}, Replace: true})
+	token, err := s.api.CreateAPIToken(s.ctx, api.CreateAPIToken{
+		Name: "csi", Role: role, Volumes: []string{pool}, Folders: s.folders, Replace: true,
+	})
 	s.must(err)
 	s.fingerprint = token.Fingerprint
 	s.must(os.WriteFile(s.lab.Path("token"), []byte("\ufeff"+token.Secret+"\r\n"), 0o600))

@@ -46,7 +46,7 @@ func TestHosts(t *testing.T) {
 	t.Parallel()
 	const day = 24 * time.Hour
 	s := singleNode(t, 320<<20, false)
-	operator := s.token(api.TokenOperator)
+	operator := s.token(api.TokenOperator, "My_pve.1") // the folder of t/lib/Fixture.pm
 	s.prove(pluginDir, "hosts.t", operator, labtest.FreeAddress(t))
 	s.prove(pluginDir, "secrets.t", operator,
 		s.expiringToken("soon", 13*day), s.expiringToken("later", 15*day), s.expiringToken("expired", time.Second))

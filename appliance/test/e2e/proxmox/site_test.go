@@ -87,10 +87,12 @@ func clusterWith(t *testing.T, c lab.ClusterConfig) *testSite {
 	return s
 }
 
-// token makes a token for the volume, once the remote API listens.
-func (s *testSite) token(role string) (made api.CreatedAPIToken) {
+// token makes a token for the volume or for folders on it, once the remote API listens.
+func (s *testSite) token(role string, folders ...string) (made api.CreatedAPIToken) {
 	check(s.t, lab.Poll(time.Minute, func() (err error) {
-		made, err = s.api.CreateAPIToken(s.ctx, api.CreateAPIToken{Name: role, Role: role, Volumes: []string{volume}, Replace: true})
+		made, err = s.api.CreateAPIToken(s.ctx, api.CreateAPIToken{
+			Name: role, Role: role, Volumes: []string{volume}, Folders: folders, Replace: true,
+		})
 		if err == nil && (made.Server == "" || made.Reason != "") {
 			err = fmt.Errorf("the remote API is off: %s", made.Reason)
 		}

@@ -27,6 +27,8 @@ const roles = [
   ['admin', 'admin: also volumes, nodes and backups'],
 ];
 
+const foldersHint = 'One per line, without the volume name. Leave empty for the whole volumes';
+
 const lifetimeField = {
   name: 'days',
   label: 'Expires',
@@ -105,7 +107,7 @@ function tokenRow(t) {
   return [
     h('strong', {}, t.name),
     t.role,
-    t.volumes?.join(', ') ?? 'all',
+    t.volumes?.flatMap((v) => t.folders?.map((folder) => `${v}/${folder}/`) ?? v).join(', ') ?? 'all',
     t.expires ? [when(t.expires), expired && [' ', h('span', { class: 'pill bad' }, 'Expired')]] : 'never',
     t.lastUsed ? `${when(t.lastUsed)} from ${t.lastFrom}` : 'never',
     h(
@@ -142,19 +144,21 @@ function create(tokens, volumes) {
       { name: 'role', label: 'Role', type: 'select', options: roles },
       volumes.length > 0 && { name: 'scope', label: 'Scope', type: 'select', options: scopes },
       ...volumes.map(({ name }) => ({ name: `on ${name}`, label: name, type: 'check', shown: limited })),
+      { name: 'folders', label: 'Only these folders', type: 'textarea', hint: foldersHint, shown: limited },
       lifetimeField,
     ],
     act: (v) => {
       const chosen = limited(v) ? volumes.map(({ name }) => name).filter((name) => v[`on ${name}`]) : undefined;
       if (chosen?.length === 0) throw new Error('choose a volume'); // none would mean all
       if (tokens.some((t) => t.name === v.name)) throw new Error(`token ${v.name} already exists`);
-      return issue({ name: v.name, role: v.role, volumes: chosen, seconds: Number(v.days) * day });
+      const folders = limited(v) && v.folders ? v.folders.split('\n').filter(Boolean) : undefined;
+      return issue({ name: v.name, role: v.role, volumes: chosen, folders, seconds: Number(v.days) * day });
     },
   });
 }
 
 /** @param {Token} token */
-function renew({ name, role, volumes }) {
+function renew({ name, role, volumes, folders }) {
   ask({
     title: `Renew ${name}`,
     verb: 'Renew',
@@ -163,7 +167,7 @@ function renew({ name, role, volumes }) {
       'The current secret stops working immediately. The new secret has the same permissions and keeps the ' +
       'token’s targets.',
     fields: [lifetimeField],
-    act: (v) => issue({ name, role, volumes, seconds: Number(v.days) * day, replace: true }),
+    act: (v) => issue({ name, role, volumes, folders, seconds: Number(v.days) * day, replace: true }),
   });
 }
 
