@@ -209,6 +209,16 @@ type ReplicaTest struct {
 	Since  time.Time `json:"since"`
 	Target string    `json:"target"`
 	Images []string  `json:"images"` // VOLUME/PATH each, in the order of their LUNs
+
+	LUNs []ReplicaTestLUN `json:"luns,omitempty"` // ordered by number; a clone that cannot be mapped has none
+}
+
+// ReplicaTestLUN is a clone in a test's target. It has its image's number at the primary site, unless the images of
+// several targets had that number.
+type ReplicaTestLUN struct {
+	Number     uint16  `json:"number"`
+	Image      string  `json:"image"`                // VOLUME/PATH
+	Production *uint16 `json:"production,omitempty"` // the number at the primary site; nil: it had none
 }
 
 // FailoverReplica makes this site the primary.

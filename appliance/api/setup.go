@@ -17,6 +17,7 @@ type RestoreVolume struct {
 
 	ImagesOnly  bool `json:"images_only,omitempty"`  // as new disks, without the setup
 	SkipDamaged bool `json:"skip_damaged,omitempty"` // of a damaged copy, take an earlier good one or none
+	Reuse       bool `json:"reuse,omitempty"`        // restore LUNs whose numbers other disks have retired
 	DryRun      bool `json:"dry_run,omitempty"`      // change nothing
 
 	// AsOfPoint restores the copies of Point, although a disk has a newer one in another volume's folder. The

@@ -31,6 +31,14 @@ type Target struct {
 	Nodes []string `json:"nodes,omitempty"` // on which hosts are offered it; empty: all
 
 	ManagedBy string `json:"managedBy,omitempty"` // "host NAME" or "host-group NAME", which sets Allow and CHAP
+
+	Retired []RetiredLUN `json:"retired,omitempty"` // ordered by number
+}
+
+// RetiredLUN is a number that a disk had. Another disk gets it only with Map.Reuse.
+type RetiredLUN struct {
+	Number uint16 `json:"number"`
+	NAA    string `json:"naa,omitempty"` // of that disk; empty: unknown
 }
 
 // TargetNodes chooses the nodes on which hosts are offered a target. With neither field it is offered on all nodes.
@@ -67,11 +75,16 @@ type CHAP struct {
 // Map exports an image as a LUN of a target. An image in a snapshot is exported read-only.
 type Map struct {
 	Image string  `json:"image"`         // VOLUME/PATH or VOLUME/PATH@SNAPSHOT
-	LUN   *uint16 `json:"lun,omitempty"` // nil: the lowest free number
+	LUN   *uint16 `json:"lun,omitempty"` // nil: the disk's previous number, or the lowest that was never used
 
 	// NAA and Serial, if set, permanently replace those of the image.
 	NAA    string `json:"naa,omitempty"`
 	Serial string `json:"serial,omitempty"`
+
+	// Reuse permits a number that another disk has retired. Without LUN, it applies only if no other number is left.
+	Reuse bool `json:"reuse,omitempty"`
+	// Share permits an image that unrelated hosts already have through another target.
+	Share bool `json:"share,omitempty"`
 }
 
 // NewNAA as Map.NAA gives the image a new NAA and a new serial number.
@@ -145,6 +158,12 @@ func (c *targetClient) Unmap(ctx context.Context, target string, lun uint16) err
 // lose the disk.
 func (c *targetClient) UnmapLUN(ctx context.Context, target string, lun uint16, force bool) error {
 	return c.do(ctx, http.MethodDelete, fmt.Sprintf("%s/luns/%d?force=%t", targetPath(target), lun, force), nil, nil)
+}
+
+// UnmapImage is like UnmapLUN, but refuses a LUN whose Image is not image.
+func (c *targetClient) UnmapImage(ctx context.Context, target string, lun uint16, image string, force bool) error {
+	path := fmt.Sprintf("%s/luns/%d?force=%t&image=%s", targetPath(target), lun, force, url.QueryEscape(image))
+	return c.do(ctx, http.MethodDelete, path, nil, nil)
 }
 
 // Allow adds an initiator to a target's allow list. The first entry shuts all other initiators out;

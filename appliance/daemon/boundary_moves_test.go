@@ -42,7 +42,7 @@ func TestLimitOfAMovingImagesTargets(t *testing.T) {
 	targets := limittest.Names(iqnPrefix, records.MaxMovedTargets, 40) // the node's first target maps the image too
 	mapIn := func(target, image string) {
 		must(t, errorOf(b.client.CreateTargetFor(ctx, target, api.AllInitiators)))
-		must(t, errorOf(b.client.Map(ctx, target, api.Map{Image: image})))
+		must(t, errorOf(b.client.Map(ctx, target, api.Map{Image: image, Share: true})))
 	}
 	for _, target := range targets[1:] {
 		mapIn(target, "Volume1/disk.img")

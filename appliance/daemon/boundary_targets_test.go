@@ -83,7 +83,8 @@ func TestLimitsOfAllTargets(t *testing.T) {
 	limittest.Fill(t, 1, "attached to 2048 images", attach)
 	mapImage := func(i int) error { return errorOf(c.Map(ctx, lastTarget, api.Map{Image: names[1+i]})) }
 	limittest.Fill(t, 1, "at most 8192 different images", mapImage)
-	must(t, errorOf(c.Map(ctx, lastTarget, api.Map{Image: "Volume1/disk.img"}))) // a second LUN of an image does not count
+	// A second LUN of an image does not count.
+	must(t, errorOf(c.Map(ctx, lastTarget, api.Map{Image: "Volume1/disk.img", Share: true})))
 	must(t, c.DetachImage(ctx, names[0], api.DetachImage{Initiator: limitHost}))
 	must(t, mapImage(1))
 	must(t, attach(0)) // a guest that has stopped can start again

@@ -15,14 +15,16 @@ func TestIdentityOfOlderLUNIsKept(t *testing.T) {
 	n := b.daemon.parts
 	v, err := n.volumes.ByName("Volume1")
 	must(t, err)
+	var number uint16
 	for naa, remove := range map[string]func() error{
-		"3cfc831f7c274e84": func() error { return c.Unmap(ctx, iqn, 7) },
+		"3cfc831f7c274e84": func() error { return c.Unmap(ctx, iqn, number) },
 		"3982eec63f010576": func() error { return c.DeleteTarget(ctx, iqn, true) },
 	} {
 		_, err = c.CreateImage(ctx, api.CreateImage{Image: "Volume1/" + naa, Size: 1 << 20})
 		must(t, err)
-		old, err := b.daemon.db.Map(ctx, iqn, records.Disk{VolumeID: v.ID, Path: naa, Wanted: records.DiskID{NAA: naa}}, 7)
+		old, err := b.daemon.db.Map(ctx, iqn, records.Disk{VolumeID: v.ID, Path: naa, Wanted: records.DiskID{NAA: naa}}, -1)
 		must(t, err)
+		number = old.Number
 		must(t, n.reconciler.Reconcile(ctx))
 		must(t, remove())
 		_, _ = c.CreateTargetFor(ctx, iqn, api.AllInitiators)

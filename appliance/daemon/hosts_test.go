@@ -114,7 +114,8 @@ func TestMappingKeepsReleasedNumbersAndManualRules(t *testing.T) {
 	_, err = b.client.MapToHostGroup(ctx, "pve", api.Map{Image: attachedImage})
 	apitest.WantRefusal(t, err, api.Busy, "differ from those of host-group pve")
 	must(t, b.client.ChangeHostGroup(ctx, "pve", api.ChangeMembers{Remove: []string{"b"}}))
-	disk, err := b.client.MapToHostGroup(ctx, "pve", api.Map{Image: attachedImage})
+	b.createImages("later.img")
+	disk, err := b.client.MapToHostGroup(ctx, "pve", api.Map{Image: "Volume1/later.img"})
 	if err != nil || disk.LUN.Number != 1 {
 		t.Errorf("after the release of LUN 0: %+v, %v", disk, err)
 	}

@@ -153,7 +153,7 @@ func (b *testNode) addTwoVolumes() {
 		ok(b.client.SetImageLimit(ctx, name+"/folder/", limit))
 		ok(b.client.Map(ctx, mixedTarget, api.Map{Image: name + "/a"}))
 	}
-	ok(b.client.Map(ctx, hiddenTarget, api.Map{Image: "Hidden/a"}))
+	ok(b.client.Map(ctx, hiddenTarget, api.Map{Image: "Hidden/a", Share: true}))
 	session, err := load.Login(ctx, b.portal(), hiddenTarget, iqn, 1, minWait)
 	must(t, err)
 	t.Cleanup(session.Close)
@@ -345,10 +345,10 @@ func checkTargets(b *testNode, c, other *remoteCaller) {
 		return nil
 	})
 	must(t, err)
-	_, err = b.client.Map(ctx, ownTarget, api.Map{Image: "Hidden/a"})
+	_, err = b.client.Map(ctx, ownTarget, api.Map{Image: "Hidden/a", Share: true})
 	must(t, err)
 	apitest.WantRefusal(t, b.daemon.parts.targets.Allow(call, ownTarget, "all"), api.Forbidden)
-	apitest.WantRefusal(t, b.daemon.parts.targets.Unmap(call, ownTarget, 1, true), api.Forbidden)
+	apitest.WantRefusal(t, b.daemon.parts.targets.Unmap(call, ownTarget, 1, "", true), api.Forbidden)
 	apitest.WantRefusal(t, b.daemon.parts.targets.DeleteTarget(call, ownTarget, true), api.Forbidden)
 	c.want("403", "PUT"+own+"/allow/all", "")
 

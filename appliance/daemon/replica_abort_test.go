@@ -90,7 +90,7 @@ func TestUnfinishedFailoverServesNoHost(t *testing.T) {
 
 	_, err = far.client.CreateTargetFor(ctx, iqn, api.AllInitiators)
 	must(t, err)
-	kept, err := far.client.Map(ctx, iqn, api.Map{Image: made.Image})
+	kept, err := far.client.Map(ctx, iqn, api.Map{Image: made.Image, LUN: new(uint16(0)), Reuse: true})
 	if err != nil || kept.NAA == near.onlyLUN().NAA {
 		t.Errorf("the image that stays has the primary's identity: %+v, %v", kept, err)
 	}

@@ -11,6 +11,7 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/api/apitest"
 	"lunar/appliance/cluster/records"
+	"lunar/appliance/cluster/store"
 	"lunar/appliance/node/volumes"
 	"lunar/datapath/protocol"
 	"lunar/internal/eventually"
@@ -73,10 +74,12 @@ func TestRestoreVolumeRefusesAndContinues(t *testing.T) {
 	s.wantRefusal(0, api.Exists, "the identity of a.img is taken")
 	must(t, s.client.UnmapLUN(ctx, iqn, 0, true))
 	s.createImages("later.img")
-	_, err := s.client.Map(ctx, iqn, api.Map{Image: "Volume1/later.img"})
+	_, err := s.client.Map(ctx, iqn, api.Map{Image: "Volume1/later.img", LUN: new(uint16(0)), Reuse: true})
 	must(t, err)
 	s.wantRefusal(0, api.Exists, "LUN 0", "taken by another image")
 	must(t, s.client.DeleteTarget(ctx, iqn, true))
+	s.wantRefusal(0, api.Refused, "LUN 0", "retired", "--reuse")
+	s.restore.Reuse = true
 	_, err = s.client.CreateImage(ctx, api.CreateImage{Image: "New/b.img", Size: 1 << 20})
 	must(t, err)
 	s.wantRefusal(1, api.Exists, "New/b.img already")
@@ -118,6 +121,22 @@ func TestRestoreVolumeRefusesAndContinues(t *testing.T) {
 	s.awaitProblem("target-closed", true)
 	must(t, s.client.SetCHAP(ctx, iqn, api.SetCHAP{User: "u", Secret: "twelve-letters"}))
 	must(t, qemuIO(t, s.portal(), "u%twelve-letters@", "read -P 7 0 64k"))
+}
+
+func TestRestoreVolumeBringsRetiredNumbers(t *testing.T) {
+	s, ctx := newSavedVolume(t, func(b *testNode) {
+		must(t, errorOf(b.client.Map(t.Context(), iqn, api.Map{Image: "Volume1/b.img"})))
+		must(t, b.client.Unmap(t.Context(), iqn, 1))
+	}), t.Context()
+	must(t, s.client.DeleteTarget(ctx, iqn, true))
+	must(t, errorOf(s.daemon.db.KV.Etcd.Delete(ctx, store.DeletedTargetKeys+iqn))) // as in another cluster
+	must(t, errorOf(s.client.RestoreVolume(ctx, s.restore)))
+	s.createImages("later.img")
+	for _, want := range []api.LUN{{Image: "Volume1/later.img", Number: 2}, {Image: "New/b.img", Number: 1}} {
+		if l, err := s.client.Map(ctx, iqn, api.Map{Image: want.Image}); err != nil || l.Number != want.Number {
+			t.Errorf("%s is LUN %d, not %d: %v", want.Image, l.Number, want.Number, err)
+		}
+	}
 }
 
 func TestRestoreVolumeOfPartialPoint(t *testing.T) {

@@ -45,7 +45,7 @@ func TestStaleNodeMapsWhatAnotherHasUnmapped(t *testing.T) {
 func TestStaleNodeKeepsATargetThatAnotherHasFilled(t *testing.T) {
 	ctx := t.Context()
 	d, targets := newStaleNode(t)
-	must(t, targets.Unmap(ctx, iqn, 0, false))
+	must(t, targets.Unmap(ctx, iqn, 0, "", false))
 	_, err := d.db.Map(ctx, iqn, records.Disk{VolumeID: d.parts.volumes.All()[0].ID, Path: "disk.img"}, 3)
 	must(t, err)
 	apitest.WantRefusal(t, targets.DeleteTarget(ctx, iqn, false), api.Refused, "1 LUN mapped")
@@ -58,10 +58,10 @@ func TestStaleNodeLeavesAnImageItsNewIdentity(t *testing.T) {
 	old, err := d.db.Unmap(ctx, iqn, 0)
 	must(t, err)
 	const naa = "60014055555555555555555555555555"
-	disk := records.Disk{VolumeID: old.VolumeID, Path: old.Path, Wanted: records.DiskID{NAA: naa}}
+	disk := records.Disk{VolumeID: old.VolumeID, Path: old.Path, Wanted: records.DiskID{NAA: naa}, Reuse: true}
 	_, err = d.db.Map(ctx, iqn, disk, 0)
 	must(t, err)
-	must(t, targets.Unmap(ctx, iqn, 0, false))
+	must(t, targets.Unmap(ctx, iqn, 0, "", false))
 	if again, err := targets.Map(ctx, iqn, api.Map{Image: "Volume1/disk.img"}); err != nil || again.NAA != naa {
 		t.Errorf("the image is %s, not %s: %v", again.NAA, naa, err)
 	}

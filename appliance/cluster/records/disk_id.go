@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
+	"slices"
 
 	"lunar/appliance/cluster/store"
 )
@@ -42,6 +43,10 @@ type Disk struct {
 	Stored         DiskID // stored with the image; zero if none
 	Wanted         DiskID // requested by the user; an empty field accepts any value
 	Listed         bool   // this command has listed the targets already
+	Reuse          bool   // it may get a number that another disk has retired
+
+	// CheckSharing, if set, can refuse a Map into t. holders has the targets that map the image already.
+	CheckSharing func(t *Target, holders []*Target) error
 }
 
 // DiskIDError names the LUN whose identity conflicts with a new mapping.
@@ -60,6 +65,19 @@ func (e *DiskIDError) Error() string {
 		image = "this image"
 	}
 	return fmt.Sprintf("LUN %d of %s maps %s as naa.%s, serial %s", e.LUN.Number, e.Target, image, e.LUN.NAA, e.LUN.Serial)
+}
+
+func (d *Disk) checkSharing(t *Target, targets []*store.Record[Target]) error {
+	if d.CheckSharing == nil {
+		return nil
+	}
+	var holders []*Target
+	for _, r := range targets {
+		if slices.ContainsFunc(r.Value.LUNs, func(l LUN) bool { return l.VolumeID == d.VolumeID && l.Path == d.Path }) {
+			holders = append(holders, &r.Value)
+		}
+	}
+	return d.CheckSharing(t, holders)
 }
 
 // identity chooses the identity of a new LUN. All LUNs of an image have the same one, and no LUN of

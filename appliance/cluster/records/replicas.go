@@ -98,6 +98,13 @@ type ReplicaTest struct {
 	Since  time.Time `json:"since"`
 	Target string    `json:"target,omitempty"` // empty until all is made
 	Paths  []string  `json:"paths,omitempty"`
+	LUNs   []TestLUN `json:"luns,omitempty"` // of the first Paths; none if a node of 0.8 has begun the test
+}
+
+// TestLUN has the number of a test's clone, and the number that its image had at the primary site, if any.
+type TestLUN struct {
+	Number     uint16  `json:"number"`
+	Production *uint16 `json:"production,omitempty"`
 }
 
 // maxTestPathBytes leaves room in a replica's record for its points.

@@ -11,6 +11,7 @@ import (
 
 // MergeTarget stores what merge returns for the target of that name. merge gets all targets, and may run
 // several times. Access rules and LUNs are stored together, so a new target is never open to everybody.
+// The stored History stays, and the result's History only adds numbers to it.
 func (c *Catalog) MergeTarget(
 	ctx context.Context, name, volumeID string, merge func(all []Target) (Target, error),
 ) error {
@@ -36,7 +37,10 @@ func (c *Catalog) MergeTarget(
 		if err != nil {
 			return false, err
 		}
-		merged.Released = releasedNumbers(&r.Value, &merged)
+		r.Value.Name = name
+		if err := c.mergeHistory(ctx, r.Value, &merged); err != nil {
+			return false, err
+		}
 		r.Value = merged
 		op, err := r.PutOp()
 		if err != nil {
@@ -48,7 +52,7 @@ func (c *Catalog) MergeTarget(
 		}
 		return c.kv.Commit(ctx, append(slices.Concat(guards, owner),
 			r.Unchanged(), store.UnchangedSince(store.TargetKeys, revision), store.Present(store.VolumeKeys+volumeID),
-		), op, lunVersionOp())
+		), op, lunVersionOp(), forgetDeletedOp(name))
 	})
 	if err != nil {
 		return fmt.Errorf("cluster: target %s: %w", name, err)
@@ -56,18 +60,12 @@ func (c *Catalog) MergeTarget(
 	return nil
 }
 
-// releasedNumbers returns the LUN numbers that merges have taken from a managed target and not given back.
-func releasedNumbers(before, after *Target) []uint16 {
-	if after.ManagedBy == "" {
-		return nil
+// mergeHistory gives after the history of before, with its own LUNs and the numbers that only it knows.
+func (c *Catalog) mergeHistory(ctx context.Context, before Target, after *Target) error {
+	if err := c.completeHistory(ctx, &before); err != nil {
+		return err
 	}
-	numbers := slices.Clone(before.Released)
-	for _, l := range before.LUNs {
-		numbers = append(numbers, l.Number)
-	}
-	slices.Sort(numbers)
-	return slices.DeleteFunc(slices.Compact(numbers), func(number uint16) bool {
-		_, mapped := after.LUN(number)
-		return mapped
-	})
+	after.setHistory(numberHistory(before.History).withOlder(after.History))
+	after.setHistory(after.UsedNumbers())
+	return nil
 }

@@ -47,6 +47,7 @@ func cloneTarget(t Target) Target {
 	t.LUNs = slices.Clone(t.LUNs)
 	t.Allow = slices.Clone(t.Allow)
 	t.Nodes = slices.Clone(t.Nodes)
+	t.History = slices.Clone(t.History)
 	t.Released = slices.Clone(t.Released)
 	t.Hosts = maps.Clone(t.Hosts)
 	for name, h := range t.Hosts {
@@ -134,7 +135,7 @@ func (c *Catalog) UpdateTarget(ctx context.Context, name string, change func(*Ta
 	return t, nil
 }
 
-// DeleteTarget removes a target with its LUN map.
+// DeleteTarget removes a target with its LUN map. A later target of that name inherits its retired numbers.
 func (c *Catalog) DeleteTarget(ctx context.Context, name string) error {
 	err := store.RetryOnConflict(func() (bool, error) {
 		r, err := store.Get[Target](ctx, c.kv, store.TargetKeys+name)
@@ -144,7 +145,12 @@ func (c *Catalog) DeleteTarget(ctx context.Context, name string) error {
 		if err != nil {
 			return false, err
 		}
-		return c.kv.Commit(ctx, []clientv3.Cmp{r.Unchanged()}, clientv3.OpDelete(r.Key), clientv3.OpDelete(store.TargetOwnerKeys+name))
+		ops, err := c.rememberDeletedOps(ctx, &r.Value)
+		if err != nil {
+			return false, err
+		}
+		ops = append(ops, clientv3.OpDelete(r.Key), clientv3.OpDelete(store.TargetOwnerKeys+name))
+		return c.kv.Commit(ctx, []clientv3.Cmp{r.Unchanged()}, ops...)
 	})
 	if err != nil {
 		return fmt.Errorf("cluster: delete target %s: %w", name, err)
@@ -152,10 +158,11 @@ func (c *Catalog) DeleteTarget(ctx context.Context, name string) error {
 	return nil
 }
 
-// Map adds an image to a target's LUN map; a negative number selects the lowest free one. It
-// returns ErrExists if the number is taken, ErrNotFound for an unknown target or volume, and a
-// DiskIDError for a conflict of identities.
-func (c *Catalog) Map(ctx context.Context, name string, disk Disk, number int) (LUN, error) {
+// Map adds an image to a target's LUN map; a negative number selects the disk's previous number, or else the lowest
+// that was never used. It returns ErrExists if the number is taken, ErrNotFound for an unknown target or volume, a
+// DiskIDError for a conflict of identities, and a RetiredError.
+func (c *Catalog) Map(ctx context.Context, name string, disk Disk, number int) (NewLUN, error) {
+	var added NewLUN
 	volumeID := disk.VolumeID
 	lun := LUN{VolumeID: volumeID, Path: disk.Path}
 	list := c.targets.Shared
@@ -188,7 +195,10 @@ func (c *Catalog) Map(ctx context.Context, name string, disk Disk, number int) (
 			return false, err
 		}
 		lun.NAA, lun.Serial = id.NAA, id.Serial
-		if lun.Number, err = r.Value.insert(lun, number); err != nil {
+		if err := disk.checkSharing(&r.Value, targets); err != nil {
+			return false, err
+		}
+		if added, err = c.addLUN(ctx, &r.Value, lun, number, disk.Reuse); err != nil {
 			return false, err
 		}
 		op, err := r.PutOp()
@@ -198,12 +208,12 @@ func (c *Catalog) Map(ctx context.Context, name string, disk Disk, number int) (
 		guards := []clientv3.Cmp{
 			r.Unchanged(), identityGuard(revision), store.Present(store.VolumeKeys + volumeID),
 		}
-		return c.kv.Commit(ctx, guards, op, lunVersionOp())
+		return c.kv.Commit(ctx, guards, op, lunVersionOp(), forgetDeletedOp(name))
 	})
 	if err != nil {
-		return lun, fmt.Errorf("cluster: map in target %s: %w", name, err)
+		return NewLUN{}, fmt.Errorf("cluster: map in target %s: %w", name, err)
 	}
-	return lun, nil
+	return added, nil
 }
 
 func (c *Catalog) volumeExists(ctx context.Context, id string) error {
@@ -214,9 +224,6 @@ func (c *Catalog) volumeExists(ctx context.Context, id string) error {
 }
 
 func (t *Target) insert(lun LUN, number int) (uint16, error) {
-	if number < 0 {
-		number = int(t.freeLUN())
-	}
 	if number >= MaxLUNs || len(t.LUNs) >= MaxLUNs {
 		return 0, fmt.Errorf("%w: LUN numbers range from 0 to %d", store.ErrFull, MaxLUNs-1)
 	}
@@ -229,7 +236,7 @@ func (t *Target) insert(lun LUN, number int) (uint16, error) {
 	return lun.Number, nil
 }
 
-// Unmap removes a LUN and returns it. It returns ErrNotFound for an unknown target or LUN.
+// Unmap removes a LUN, retires its number, and returns the LUN. It returns ErrNotFound for an unknown target or LUN.
 func (c *Catalog) Unmap(ctx context.Context, name string, number uint16) (LUN, error) {
 	var lun LUN
 	_, err := store.Update(ctx, c.kv, store.TargetKeys+name, func(t *Target) ([]clientv3.Cmp, error) {
@@ -240,7 +247,11 @@ func (c *Catalog) Unmap(ctx context.Context, name string, number uint16) (LUN, e
 		if !ok {
 			return nil, fmt.Errorf("LUN %d: %w", number, store.ErrNotFound)
 		}
+		if err := c.completeHistory(ctx, t); err != nil {
+			return nil, err
+		}
 		lun = t.LUNs[i]
+		t.setHistory(numberHistory(t.History).with(lun))
 		t.LUNs = slices.Delete(t.LUNs, i, i+1)
 		return nil, nil
 	})

@@ -1,7 +1,6 @@
 package records
 
 import (
-	"math"
 	"slices"
 	"time"
 
@@ -120,7 +119,11 @@ type Target struct {
 
 	// The HostEntry that sets the access rules. Backups and replicas omit it. It needs the feature host-groups.
 	ManagedBy string `json:"managedBy,omitempty"`
-	// The numbers that a managed target keeps free for the failback of released disks, sorted.
+
+	// The last disk of each number, also of the mapped numbers, so that it survives an unmap by a node of 0.8. Read it
+	// with UsedNumbers.
+	History []UsedNumber `json:"history,omitempty"`
+	// The numbers in History, sorted. Until 0.10: a node of 0.8 chooses none of them for a new LUN.
 	Released []uint16 `json:"released,omitempty"`
 }
 
@@ -158,17 +161,6 @@ func (t *Target) LUN(number uint16) (LUN, bool) {
 }
 
 func compareLUN(l LUN, number uint16) int { return int(l.Number) - int(number) }
-
-// freeLUN returns the lowest number that is neither mapped nor released.
-func (t *Target) freeLUN() (number uint16) {
-	for ; number < math.MaxUint16; number++ {
-		_, released := slices.BinarySearch(t.Released, number)
-		if _, mapped := t.LUN(number); !mapped && !released {
-			break
-		}
-	}
-	return number
-}
 
 // Event is one line of the operation log.
 type Event struct {

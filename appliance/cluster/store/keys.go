@@ -22,6 +22,7 @@ const (
 	RemovedDestinationKeys = Root + "removed-destination/" // name → Destination, without its secret
 
 	VolumeHistoryKeys = Root + "volume-history/" // volume ID → VolumeHistory
+	DeletedTargetKeys = Root + "deleted-target/" // name → deletedTarget
 	DestinationKeys   = Root + "destination/"    // name → Destination
 	WaitingKeys       = Root + "waiting/"        // volume ID → WaitingSetup
 	FenceDeviceKeys   = Root + "fence-device/"   // node → FenceDevice

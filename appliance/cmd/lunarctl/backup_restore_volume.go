@@ -14,7 +14,7 @@ import (
 )
 
 // volumeRestoreFlags holds the flags of `backup restore` that are for a whole volume.
-type volumeRestoreFlags struct{ dryRun, imagesOnly, skipDamaged, approve bool }
+type volumeRestoreFlags struct{ dryRun, imagesOnly, skipDamaged, approve, reuse bool }
 
 func (f *volumeRestoreFlags) add(cmd *cobra.Command) {
 	fl := cmd.Flags()
@@ -22,6 +22,8 @@ func (f *volumeRestoreFlags) add(cmd *cobra.Command) {
 	fl.BoolVar(&f.imagesOnly, "images-only", false, "for a volume: restore the images as new disks, without the setup")
 	fl.BoolVar(&f.skipDamaged, "skip-damaged", false,
 		"for a volume: if a copy is damaged, use an earlier copy or skip the image")
+	fl.BoolVar(&f.reuse, "reuse", false, "for a volume: restore LUNs whose numbers other disks have retired; "+
+		"hosts that still have those disks' devices corrupt the restored disks")
 	fl.BoolVar(&f.approve, "approve", false, "for a volume: enable its hooks and schedules immediately")
 }
 
@@ -32,7 +34,7 @@ func (c backupCommands) restoreVolume(ctx context.Context, of *api.RestoreBackup
 	}
 	r := api.RestoreVolume{Volume: of.Image, From: of.From, EnvFile: of.EnvFile, Point: of.Point, As: of.As,
 		TimeoutNS: of.TimeoutNS, Bandwidth: of.Bandwidth,
-		ImagesOnly: f.imagesOnly, SkipDamaged: f.skipDamaged, DryRun: true}
+		ImagesOnly: f.imagesOnly, SkipDamaged: f.skipDamaged, Reuse: f.reuse, DryRun: true}
 	r.AsOfPoint = new(of.Point != "") // a backup between the plan and the restore must not change it
 	plan, err := c.client.RestoreVolume(ctx, r)
 	if err == nil {

@@ -202,7 +202,7 @@ func (c backupCommands) restoreCommand() *cobra.Command {
 	var from destinationFlags
 	var whole volumeRestoreFlags
 	cmd := c.verb("restore VOLUME[/PATH] --from DESTINATION [--point POINT] [--as VOLUME[/PATH]] "+
-		"[--in-place [--force]] [--dry-run] [--images-only] [--skip-damaged] [--approve] "+
+		"[--in-place [--force]] [--dry-run] [--images-only] [--skip-damaged] [--approve] [--reuse] "+
 		"[--bandwidth B] [--env-file FILE] [--timeout D]",
 		"Restore a volume with its setup, or one image", 1, func(ctx context.Context, args []string) (err error) {
 			r.Image = args[0]
@@ -217,7 +217,7 @@ func (c backupCommands) restoreCommand() *cobra.Command {
 			case !isImage:
 				return c.restoreVolume(ctx, &r, whole)
 			case whole != volumeRestoreFlags{}:
-				return usagef("--dry-run, --images-only, --skip-damaged and --approve are for a whole volume")
+				return usagef("--reuse, --dry-run, --images-only, --skip-damaged and --approve are for a whole volume")
 			case inPlace:
 				return c.restoreInPlace(ctx, api.RestoreInPlace{RestoreBackup: r, Force: force})
 			}

@@ -86,7 +86,7 @@ func (c *hostAccessCommands) unmapCommand() *cobra.Command {
 				return api.Errorf(api.NotFound, "%s is not mapped directly to %s %s", args[1], c.kind, args[0])
 			}
 			for i := range own {
-				if err := c.client.UnmapLUN(ctx, own[i].Target, own[i].Number, force); err != nil {
+				if err := c.client.UnmapImage(ctx, own[i].Target, own[i].Number, args[1], force); err != nil {
 					return err
 				}
 			}

@@ -54,8 +54,8 @@ func (c replicaCommands) beginTest(ctx context.Context, name string, r api.TestR
 		c.warn(name, tested.Warnings...)
 	}
 	text := display.Sprintf("target %s has clones of point %s:", test.Target, test.Point)
-	for _, image := range test.Images {
-		text += display.Sprintf("\n  %s", image)
+	for _, clone := range display.TestClones(&test) {
+		text += display.Sprintf("\n  %s", clone)
 	}
 	if len(r.Allow) == 0 {
 		text += display.Sprintf("\nno initiator may log in yet: lunarctl target allow %s INITIATOR", test.Target)

@@ -111,6 +111,13 @@ func (c targetCommands) show(ctx context.Context, args []string) error {
 	if t.ManagedBy != "" {
 		fields = append(fields, "Managed by", t.ManagedBy)
 	}
+	if len(t.Retired) > 0 {
+		var numbers []string
+		for _, l := range t.Retired {
+			numbers = append(numbers, strconv.Itoa(int(l.Number)))
+		}
+		fields = append(fields, "Retired LUNs", strings.Join(numbers, ", "))
+	}
 	if len(t.Nodes) > 0 {
 		fields = append(fields, "Offered on", strings.Join(t.Nodes, ", "))
 	}
@@ -220,7 +227,7 @@ func (c targetCommands) mapCommand() *cobra.Command {
 func (c *cli) mapVerb(argument, short string, run func(context.Context, string, api.Map) error) *cobra.Command {
 	var number int
 	var r api.Map
-	cmd := c.verb("map "+argument+" VOLUME/PATH[@SNAPSHOT] [--lun N] [--naa NAA] [--serial S]",
+	cmd := c.verb("map "+argument+" VOLUME/PATH[@SNAPSHOT] [--lun N] [--reuse] [--share] [--naa NAA] [--serial S]",
 		short, 2, func(ctx context.Context, args []string) error {
 			r.Image = args[1]
 			if number != -1 {
@@ -232,7 +239,11 @@ func (c *cli) mapVerb(argument, short string, run func(context.Context, string, 
 			}
 			return run(ctx, args[0], r)
 		})
-	cmd.Flags().IntVar(&number, "lun", -1, "number (default: the lowest free one)")
+	cmd.Flags().IntVar(&number, "lun", -1, "number (default: the disk's previous number, or an unused one)")
+	cmd.Flags().BoolVar(&r.Reuse, "reuse", false,
+		"permit another disk's retired number; hosts that still have that disk's device corrupt this disk")
+	cmd.Flags().BoolVar(&r.Share, "share", false,
+		"even if unrelated hosts have the disk; they corrupt it unless they coordinate their writes")
 	cmd.Flags().Lookup("lun").DefValue = "0" // so that the help shows no -1
 	cmd.Flags().StringVar(&r.NAA, "naa", "",
 		"the disk's worldwide name, in hex; \"new\" generates a new name and serial number")
@@ -246,8 +257,11 @@ func (c *cli) mapVerb(argument, short string, run func(context.Context, string, 
 
 func (c targetCommands) unmapCommand() *cobra.Command {
 	var force bool
-	cmd := c.verb("unmap IQN LUN [--force]", "Remove a LUN from a target",
+	cmd := c.verb("unmap IQN VOLUME/PATH|LUN [--force]", "Remove a LUN from a target",
 		2, func(ctx context.Context, args []string) error {
+			if strings.Contains(args[1], "/") {
+				return c.unmapImage(ctx, args[0], args[1], force)
+			}
 			n, err := values.ParseNumber(args[1])
 			if err != nil || n < 0 || n > math.MaxUint16 {
 				return usagef("%q is no LUN", args[1])
@@ -266,6 +280,24 @@ func (c targetCommands) unmapCommand() *cobra.Command {
 		"it has\nnot yet written."
 	cmd.Flags().BoolVar(&force, "force", false, "even if initiators are logged in; they lose the disk")
 	return cmd
+}
+
+// unmapImage removes all LUNs that an image has in a target.
+func (c targetCommands) unmapImage(ctx context.Context, target, image string, force bool) error {
+	t, err := c.findTarget(ctx, target)
+	if err != nil {
+		return err
+	}
+	luns := slices.DeleteFunc(t.LUNs, func(l api.LUN) bool { return l.Image != image })
+	if len(luns) == 0 {
+		return c.printDone("%s does not map %s: nothing to unmap", target, image)
+	}
+	for _, l := range luns {
+		if err := c.client.UnmapImage(ctx, target, l.Number, image, force); err != nil {
+			return err
+		}
+	}
+	return c.printDone("%s: %s is unmapped", target, image)
 }
 
 func (c targetCommands) allowCommand() *cobra.Command {

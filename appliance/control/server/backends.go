@@ -95,7 +95,7 @@ type Targets interface {
 	CreateTarget(ctx context.Context, r api.CreateTarget) (api.Target, error)
 	DeleteTarget(ctx context.Context, name string, force bool) error
 	Map(ctx context.Context, target string, r api.Map) (api.LUN, error)
-	Unmap(ctx context.Context, target string, lun uint16, force bool) error
+	Unmap(ctx context.Context, target string, lun uint16, image string, force bool) error
 	Allow(ctx context.Context, target, initiator string) error
 	Disallow(ctx context.Context, target, initiator string) error
 	SetTargetNodes(ctx context.Context, target string, r api.TargetNodes) error

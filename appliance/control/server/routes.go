@@ -210,7 +210,7 @@ func targetRoutes(o *Options) []Route {
 			token(operator).volumeToken(ownTarget, unfiltered).console(api.WebAdmin),
 		value2("POST /v1/targets/{target}/luns", b.Map, targetArg, body[api.Map]()).
 			token(operator).volumeToken(withBody(newLUNInScope), unfiltered).console(api.WebAdmin),
-		action3("DELETE /v1/targets/{target}/luns/{lun}", b.Unmap, targetArg, lunArg, forceArg).
+		action4("DELETE /v1/targets/{target}/luns/{lun}", b.Unmap, targetArg, lunArg, queryValue("image"), forceArg).
 			token(operator).volumeToken(lunInScope, unfiltered).console(api.WebAdmin),
 		action2("PUT /v1/targets/{target}/allow/{initiator}", b.Allow, targetArg, pathValue("initiator")).
 			token(operator).volumeToken(ownTarget, unfiltered).console(api.WebAdmin),

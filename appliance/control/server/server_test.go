@@ -138,7 +138,7 @@ func (f *fakeBackend) DeleteTarget(_ context.Context, name string, force bool) e
 func (f *fakeBackend) Map(_ context.Context, target string, r api.Map) (api.LUN, error) {
 	return api.LUN{}, f.record("map %s %s %d", target, r.Image, *r.LUN)
 }
-func (f *fakeBackend) Unmap(_ context.Context, target string, lun uint16, force bool) error {
+func (f *fakeBackend) Unmap(_ context.Context, target string, lun uint16, _ string, force bool) error {
 	return f.record("unmap %s %d %t", target, lun, force)
 }
 func (f *fakeBackend) Allow(_ context.Context, target, initiator string) error {

@@ -96,7 +96,7 @@ func (svc *Service) Targets(context.Context) ([]api.Target, error) {
 func describeTarget(t *exportedTarget, names map[string]string) api.Target {
 	out := api.Target{
 		Name: t.name, LUNs: []api.LUN{}, Allow: t.record.Allow, Restricted: t.record.Restricted,
-		Created: t.record.Created, Reason: t.reason, ManagedBy: t.record.ManagedBy,
+		Created: t.record.Created, Reason: t.reason, ManagedBy: t.record.ManagedBy, Retired: retiredLUNs(t),
 		AllowAll: t.record.AllowAll && !t.record.Restricted,
 	}
 	if c := t.record.CHAP; c != nil {
@@ -292,7 +292,12 @@ func (svc *Service) Map(ctx context.Context, name string, r api.Map) (api.LUN, e
 	if none := (records.DiskID{}); stored == none && wanted == none {
 		stored = diskIDStore{svc}.storeFirst(ctx, volume, path)
 	}
-	disk := records.Disk{VolumeID: v.ID, Path: path, Stored: stored, Wanted: wanted, Listed: true}
+	disk := records.Disk{VolumeID: v.ID, Path: path, Stored: stored, Wanted: wanted, Listed: true, Reuse: r.Reuse}
+	if !r.Share {
+		disk.CheckSharing = func(t *records.Target, holders []*records.Target) error {
+			return svc.checkNotShared(ctx, volume, path, t, holders)
+		}
+	}
 	record, err := svc.db.Map(ctx, t.name, disk, number)
 	if err != nil {
 		return api.LUN{}, mapRefusal(err, t.name, r.Image, number)
@@ -302,6 +307,9 @@ func (svc *Service) Map(ctx context.Context, name string, r api.Map) (api.LUN, e
 
 // mapRefusal explains why the database has refused a LUN.
 func mapRefusal(err error, target, image string, number int) error {
+	if retired, ok := errors.AsType[*records.RetiredError](err); ok {
+		return retiredRefusal(retired, target)
+	}
 	var id *records.DiskIDError
 	switch {
 	case errors.As(err, &id) && id.SameImage:
@@ -312,7 +320,7 @@ func mapRefusal(err error, target, image string, number int) error {
 			WithHint("unmap the other disk, or give this image a unique identity: --naa %s", api.NewNAA)
 	case errors.Is(err, store.ErrExists):
 		return api.Errorf(api.Exists, "LUN %d of %s already exists, with another image", number, target).
-			WithHint("without --lun it gets the lowest free number")
+			WithHint("without --lun it gets an unused number")
 	case errors.Is(err, store.ErrFull) && number >= records.MaxLUNs:
 		return api.Errorf(api.Full, "LUN numbers range from 0 to %d", records.MaxLUNs-1)
 	}
@@ -338,7 +346,8 @@ func (svc *Service) existingLUN(t *exportedTarget, image unitKey, number int) *a
 }
 
 // mapNew brings a newly recorded LUN on line. If that fails, it deletes the record.
-func (svc *Service) mapNew(ctx context.Context, t *exportedTarget, record records.LUN) (api.LUN, error) {
+func (svc *Service) mapNew(ctx context.Context, t *exportedTarget, added records.NewLUN) (api.LUN, error) {
+	record := added.LUN
 	if previous := t.luns[record.Number]; previous != nil { // another node has unmapped it during this command
 		if err := svc.table.detach(ctx, t, previous); err != nil {
 			svc.table.log.Warn("an unmapped LUN was not closed", "target", t.name, "lun", record.Number, "error", err)
@@ -349,7 +358,7 @@ func (svc *Service) mapNew(ctx context.Context, t *exportedTarget, record record
 	svc.table.attach(ctx, t, l)
 	if l.unit == nil {
 		ctx = context.WithoutCancel(ctx)
-		_, err := svc.db.Unmap(ctx, t.name, record.Number)
+		err := svc.db.UndoMap(ctx, t.name, added)
 		return api.LUN{}, operation.APIError(errors.Join(errors.New(l.reason), err, svc.table.detach(ctx, t, l)))
 	}
 	svc.table.addLUN(t, l)
@@ -365,8 +374,8 @@ func (svc *Service) mapNew(ctx context.Context, t *exportedTarget, record record
 	return out, nil
 }
 
-// Unmap implements server.Targets.
-func (svc *Service) Unmap(ctx context.Context, name string, number uint16, force bool) error {
+// Unmap implements server.Targets. Unless image is empty, the LUN must have that image.
+func (svc *Service) Unmap(ctx context.Context, name string, number uint16, image string, force bool) error {
 	end, err := svc.changes.Acquire(ctx)
 	if err != nil {
 		return err
@@ -380,13 +389,17 @@ func (svc *Service) Unmap(ctx context.Context, name string, number uint16, force
 	if l == nil {
 		return api.Errorf(api.NotFound, "target %s has no LUN %d", t.name, number)
 	}
+	has, _ := imageName(cmp.Or(svc.volumes.Names()[l.record.VolumeID], "?"), l.record.Path)
+	if image != "" && image != has {
+		return api.Errorf(api.Refused, "LUN %d of %s is %s, not %s", number, t.name, has, image)
+	}
 	if !force {
 		if err := svc.checkLoggedOut(ctx, t.name); err != nil {
 			return err
 		}
 	}
 	diskIDStore{svc}.storeAll(ctx, l.record)
-	if _, err := svc.db.Unmap(ctx, t.name, number); err != nil {
+	if _, err := svc.db.Unmap(records.WithTargetCheck(ctx, expectLUN(l.record)), t.name, number); err != nil {
 		return operation.APIError(err)
 	}
 	ctx = context.WithoutCancel(ctx)
@@ -394,7 +407,7 @@ func (svc *Service) Unmap(ctx context.Context, name string, number uint16, force
 	svc.table.dropLUN(t, l)
 	svc.events.Record(ctx, records.Event{
 		Kind: "target.unmap", Target: t.name,
-		Text: fmt.Sprintf("LUN %d of %s was unmapped", number, t.name),
+		Text: fmt.Sprintf("LUN %d of %s was unmapped from image %s", number, t.name, has),
 	})
 	return operation.APIError(err)
 }

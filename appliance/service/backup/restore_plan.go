@@ -141,7 +141,11 @@ func (r *volumeRestore) checkVolume(ctx context.Context) error {
 
 // planSetup checks the setup against the cluster as it is now, and puts the outcome into the result.
 func (r *volumeRestore) planSetup(ctx context.Context) (*setup.Plan, error) {
-	plan, err := r.svc.setups.Plan(ctx, r.v.ID, r.setup, r.parts)
+	parts := r.parts
+	if r.order.Reuse {
+		parts |= setup.ReuseNumbers
+	}
+	plan, err := r.svc.setups.Plan(ctx, r.v.ID, r.setup, parts)
 	if e, ok := errors.AsType[*api.Error](err); ok && (e.Code == api.Exists || e.Code == api.Refused) {
 		return nil, api.Errorf(e.Code, "%s", e.Message).WithHint("%s; or %s", e.Hint, imagesOnlyHint)
 	}

@@ -37,6 +37,9 @@ func (svc *Service) TestReplica(ctx context.Context, name string, order api.Test
 			paths = append(paths, path)
 		}
 		whole.SetPaths(paths)
+		for _, l := range made.LUNs {
+			whole.LUNs = append(whole.LUNs, records.TestLUN{Number: l.Number, Production: l.Production})
+		}
 		err = svc.replaceTest(ctx, r, begun.Since, whole)
 	}
 	if err != nil {
@@ -124,6 +127,9 @@ func (svc *Service) describeTest(r *records.Replica) *api.ReplicaTest {
 	out := &api.ReplicaTest{Point: r.Test.Point, Since: r.Test.Since, Target: r.Test.Target, Images: []string{}}
 	for _, path := range r.Test.Paths {
 		out.Images = append(out.Images, join(svc.volumeName(r), path))
+	}
+	for i, l := range r.Test.LUNs[:min(len(r.Test.LUNs), len(out.Images))] {
+		out.LUNs = append(out.LUNs, api.ReplicaTestLUN{Number: l.Number, Image: out.Images[i], Production: l.Production})
 	}
 	return out
 }

@@ -40,6 +40,7 @@ const (
 	Settings                    // of the volume, and of its images but for hooks
 
 	NewIdentities // a capture gives one to each chosen image that has none; needs Disks
+	ReuseNumbers  // a LUN gets its number even if another disk has retired it; needs Targets
 
 	AllButSecrets = Disks | Targets | Hooks | Schedules | Settings
 )
@@ -128,6 +129,9 @@ type Target struct {
 	Allow      []string `json:"allow,omitempty"` // sorted
 	CHAP       *CHAP    `json:"chap,omitempty"`
 	Nodes      []string `json:"nodes,omitempty"` // see records.Target
+
+	// OtherNumbers has the numbers that are retired, or belong to other disks. A new disk must not get them.
+	OtherNumbers []records.UsedNumber `json:"otherNumbers,omitempty"`
 }
 
 // LUN maps a number to an image, or to one in a snapshot.
@@ -225,6 +229,8 @@ func (t *Target) check() error {
 		return errors.New("its list of initiators is malformed")
 	case slices.ContainsFunc(t.LUNs, func(l LUN) bool { return l.Number >= records.MaxLUNs }):
 		return errors.New("a LUN's number is too high")
+	case len(t.OtherNumbers) > records.MaxLUNs || slices.ContainsFunc(t.OtherNumbers, isBadNumber):
+		return errors.New("its list of retired numbers is malformed")
 	case len(t.Nodes) > iscsi.MaxPeers || !slices.IsSorted(t.Nodes):
 		return errors.New("its list of nodes is malformed")
 	case t.CHAP == nil:
@@ -238,6 +244,10 @@ func (t *Target) check() error {
 		}
 	}
 	return nil
+}
+
+func isBadNumber(u records.UsedNumber) bool {
+	return u.Number >= records.MaxLUNs || u.NAA != "" && !export.ValidDiskID(records.DiskID{NAA: u.NAA, Serial: "unknown"})
 }
 
 // definitionOf returns what an administrator has set of a schedule.

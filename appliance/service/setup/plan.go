@@ -108,12 +108,27 @@ func (svc *Service) planDisks(ctx context.Context, p *Plan, d *Description, part
 		}
 		disks[im.Path], p.images = l, append(p.images, im)
 	}
+	if parts&Targets == 0 {
+		return nil
+	}
+	return svc.planTargets(ctx, p, d, parts, all, disks)
+}
+
+// planTargets plans the targets of d beside all stored targets. disks has the images that can be mapped, by path.
+func (svc *Service) planTargets(
+	ctx context.Context, p *Plan, d *Description, parts Parts, all []records.Target, disks map[string]records.LUN,
+) error {
 	hosts, err := svc.deps.DB.HostDirectory(ctx)
 	if err != nil {
 		return operation.APIError(err)
 	}
-	for i := 0; parts&Targets != 0 && i < len(d.Targets); i++ {
+	for i := range d.Targets {
 		wanted := svc.wantedTarget(p, &d.Targets[i], disks, parts)
+		if parts&ReuseNumbers == 0 {
+			if err := svc.checkNotRetired(ctx, all, &wanted); err != nil {
+				return err
+			}
+		}
 		if all, err = p.addTarget(all, wanted); err != nil {
 			return err
 		}
@@ -127,6 +142,7 @@ func (svc *Service) planDisks(ctx context.Context, p *Plan, d *Description, part
 // wantedTarget returns the record of a target, with those of its LUNs that are among disks.
 func (svc *Service) wantedTarget(p *Plan, t *Target, disks map[string]records.LUN, parts Parts) records.Target {
 	out := records.Target{Name: t.Name, Restricted: t.Restricted, Allow: t.Allow, Nodes: t.Nodes}
+	out.History = t.OtherNumbers
 	if t.CHAP != nil {
 		c := *t.CHAP
 		if parts&Secrets == 0 {

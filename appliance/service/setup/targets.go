@@ -2,6 +2,7 @@ package setup
 
 import (
 	"cmp"
+	"context"
 	"slices"
 	"strings"
 
@@ -67,6 +68,7 @@ func mergeTarget(all []records.Target, wanted *records.Target) (records.Target, 
 		merged = all[i]
 		merged.LUNs = slices.Clone(merged.LUNs)
 	}
+	merged.History = wanted.History // MergeTarget adds it to the stored history
 	index := indexIdentities(all)
 	for _, l := range wanted.LUNs {
 		switch old, taken := merged.LUN(l.Number); {
@@ -88,6 +90,28 @@ func mergeTarget(all []records.Target, wanted *records.Target) (records.Target, 
 		merged.CHAP = saved // the restore of another volume had no secrets
 	}
 	return merged, nil
+}
+
+// checkNotRetired refuses the LUNs of wanted whose numbers another disk has had since, and has retired.
+func (svc *Service) checkNotRetired(ctx context.Context, all []records.Target, wanted *records.Target) error {
+	used, err := svc.deps.DB.UsedNumbers(ctx, wanted.Name)
+	if err != nil {
+		return err
+	}
+	var stored records.Target
+	if i := findTarget(all, wanted.Name); i >= 0 {
+		stored = all[i]
+	}
+	for _, u := range used {
+		_, mapped := stored.LUN(u.Number) // mergeTarget judges that
+		isOther := func(l records.LUN) bool { return l.Number == u.Number && l.NAA != u.NAA }
+		if !mapped && u.NAA != "" && slices.ContainsFunc(wanted.LUNs, isOther) {
+			return api.Errorf(api.Refused, "LUN %d of %s is retired: it belonged to the disk naa.%s",
+				u.Number, wanted.Name, u.NAA).
+				WithHint("once every host has deleted its device for that disk, use --reuse")
+		}
+	}
+	return nil
 }
 
 func checkNoWider(t, saved *records.Target) error {

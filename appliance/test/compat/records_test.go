@@ -42,6 +42,9 @@ var fieldFeatures = map[string]string{}
 
 // harmlessFields has the new fields that the previous release may ignore or drop, and why nothing is lost.
 var harmlessFields = map[string]string{
+	"target.history[].number": "0.8 keeps the list, and avoids its numbers through target.released",
+	"target.history[].naa":    "0.8 keeps the list",
+
 	"target.allowAll": "it only turns the warning about an open target into a notice",
 
 	"schedule.current.extra":   paceIgnored,

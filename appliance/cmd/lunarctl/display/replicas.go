@@ -89,6 +89,12 @@ func (screen Screen) Replica(r *api.Replica) error {
 		"Newest copy", cmp.Or(r.Newest, "none yet"), "Behind", behindCell(r), "Last success", TimeCell(r.LastSuccess),
 		"Sending", r.Sending, "Waiting", SizeCell(r.Waiting), "Test", test, "Pinned", pinnedPoints(r),
 		"Verified", verifiedCell(r), "Problem", r.Problem)
+	if err == nil && r.Test != nil && len(r.Test.LUNs) > 0 {
+		_, _ = Fprintf(screen.Out, "\nClones of the test:\n")
+		for _, clone := range TestClones(r.Test) {
+			_, _ = Fprintf(screen.Out, "  %s\n", clone)
+		}
+	}
 	if err != nil || len(r.Points) == 0 {
 		return err
 	}
@@ -134,4 +140,18 @@ func verifiedCell(r *api.Replica) string {
 		text += "; running: " + r.Verifying.Summary()
 	}
 	return text
+}
+
+// TestClones describes each clone of a replica's test, with its LUN.
+func TestClones(test *api.ReplicaTest) (lines []string) {
+	for _, l := range test.LUNs {
+		line := fmt.Sprintf("LUN %d: %s", l.Number, l.Image)
+		if l.Production == nil {
+			line += " (no LUN in production)"
+		} else if *l.Production != l.Number {
+			line += fmt.Sprintf(" (LUN %d in production)", *l.Production)
+		}
+		lines = append(lines, line)
+	}
+	return append(lines, test.Images[min(len(lines), len(test.Images)):]...)
 }

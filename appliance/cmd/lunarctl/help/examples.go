@@ -196,7 +196,7 @@ lunarctl replica test vms --end`,
 	"target map": `lunarctl target map iqn.2026-01.example:vms Volume1/vm1.img
 lunarctl target map iqn.2026-01.example:vms Volume1/vm1.img@monday --lun 7
 lunarctl target map iqn.2026-01.example:vms Volume1/old.img --naa naa.6001405a1b2c3d4e5f60718293a4b5c6 --serial a1b2c3d4`,
-	"target unmap": "lunarctl target unmap iqn.2026-01.example:vms 7",
+	"target unmap": "lunarctl target unmap iqn.2026-01.example:vms Volume1/vm1.img",
 	"target allow": `lunarctl target allow iqn.2026-01.example:vms iqn.1993-08.org.debian:01:host1
 lunarctl target allow iqn.2026-01.example:vms all`,
 	"target offer": `lunarctl target offer iqn.2026-01.example:vms --count 4

@@ -77,7 +77,7 @@ var operationTexts = map[string]struct{ id, text string }{
 
 	"POST /v1/targets/{target}/luns": {"mapLUN", ""},
 	"DELETE /v1/targets/{target}/luns/{lun}": {"unmapLUN", "Removes a LUN from a target. " +
-		"It needs `force` while initiators are logged in."},
+		"It needs `force` while initiators are logged in. With `image`, it refuses a LUN that has another image."},
 	"PUT /v1/targets/{target}/allow/{initiator}":    {"allowInitiator", ""},
 	"DELETE /v1/targets/{target}/allow/{initiator}": {"disallowInitiator", ""},
 }

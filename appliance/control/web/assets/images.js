@@ -10,6 +10,7 @@ import { imageActions } from './pages/bulk.js';
 import { historyLink } from './pages/io-history.js';
 import { askBeforeForce } from './pages/force.js';
 import { editLimit, limitText, showLimits } from './pages/limits.js';
+import { mapDisk } from './pages/map-disk.js';
 import { gapsOfList } from './pages/partial.js';
 import { moveImage, movesPanel } from './pages/moves.js';
 import { recoveredPanel } from './pages/recovered.js';
@@ -161,14 +162,15 @@ export async function map(image, done) {
   try { targets = await get('/targets'); } catch { /* then the name is typed */ }
   return ask({ title: `Map ${image}`, verb: 'Map', about: image.includes('@') ? 'A snapshot is mapped read-only.' : null,
     fields: [{ name: 'target', label: 'Target', options: targets.map((t) => t.name), value: targets.length === 1 ? targets[0].name : '', required: true }, { name: 'lun', label: 'LUN', pattern: '[0-9]*', hint: 'Default: assigned automatically' }],
-    act: async (v) => { const l = await change('POST', `${targetPath(v.target)}/luns`, { image, lun: v.lun === '' ? null : Number(v.lun) }); done(); return `${image} is LUN ${l.number} of ${v.target}`; } });
+    act: (v, form) => mapDisk(`${targetPath(v.target)}/luns`, { image, lun: v.lun === '' ? null : Number(v.lun) }, form,
+      (l) => { done(); return `${image} is LUN ${l.number} of ${v.target}`; }) });
 }
 
 const unmap = (image, done) => ask({ title: `Unmap ${nameOf(image)}`, verb: 'Unmap', danger: true, about: image.mapped?.length ? 'The image is not deleted.' : 'The image is not mapped.',
   fields: [{ name: 'where', label: 'From', type: 'select', options: (image.mapped || []).map((m) => [`${m.lun} ${m.target}`, `LUN ${m.lun} of ${m.target}`]) }],
   act: ({ where }, form) => askBeforeForce({ title: `Unmap ${nameOf(image)}`, verb: 'Unmap anyway', form }, async (force) => {
     const [lun, target] = where.split(' ');
-    await change('DELETE', `${targetPath(target)}/luns/${lun}?force=${force}`);
+    await change('DELETE', `${targetPath(target)}/luns/${lun}?force=${force}&image=${encodeURIComponent(nameOf(image))}`);
     done();
     return `${nameOf(image)} is unmapped`;
   }) });

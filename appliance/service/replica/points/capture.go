@@ -14,7 +14,8 @@ import (
 	"lunar/datapath/protocol"
 )
 
-const setupParts = setup.Disks | setup.Targets | setup.Secrets | setup.Settings
+// A replica follows the LUN numbers of its primary, where each reuse of a number was requested.
+const setupParts = setup.Disks | setup.Targets | setup.Secrets | setup.Settings | setup.ReuseNumbers
 
 // errChanged means that a look at the images has to be repeated.
 var errChanged = api.Errorf(api.Busy, "images were renamed or replaced while their point was being taken")

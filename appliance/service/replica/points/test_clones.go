@@ -60,7 +60,7 @@ func (r *Replica) StartTest(ctx context.Context, p roles.Point, allow []string) 
 		if len(c.made) > 0 { // they may be of another point
 			return out, g.errTesting()
 		}
-		d, names := c.testSetup(target)
+		d, test := c.testSetup(target)
 		plan, err := g.deps.Setups.Plan(ctx, g.VolumeID, d, setupParts)
 		if err == nil {
 			err = c.makeAll(ctx)
@@ -68,7 +68,8 @@ func (r *Replica) StartTest(ctx context.Context, p roles.Point, allow []string) 
 		if err == nil {
 			err = g.deps.Setups.Apply(ctx, plan)
 		}
-		return api.ReplicaTest{Point: p.Name(), Target: target.Name, Images: names}, err
+		test.Point = p.Name()
+		return test, err
 	})
 }
 
@@ -93,32 +94,84 @@ func (g *groupVolume) checkTestTarget(ctx context.Context, t setup.Target) error
 	return cmp.Or(err, g.errTesting())
 }
 
-// testSetup gives the target the images that were disks at the other site, and then as many others as fit. It
-// returns the names of all in that order.
-func (c *pointClones) testSetup(t setup.Target) (d *setup.Description, names []string) {
+// testSetup gives the target the images that were disks at the other site, and then as many others as fit.
+func (c *pointClones) testSetup(t setup.Target) (*setup.Description, api.ReplicaTest) {
 	wasDisk := map[string]bool{}
 	for _, im := range c.point.Setup.Images {
 		wasDisk[im.Path] = true
 	}
-	d = &setup.Description{SectorSize: c.point.Setup.SectorSize}
-	var unmapped []string
+	var keys []string
 	for _, disks := range []bool{true, false} {
 		for i := range c.point.Images {
-			im := &c.point.Images[i]
-			switch at := c.placeOf(&im.pointEntry); {
-			case wasDisk[im.Key] != disks:
-			case !c.canBeMapped(im) || len(t.LUNs) == records.MaxLUNs:
-				unmapped = append(unmapped, c.imageName(at))
-			default:
-				id := records.NewDiskID()
-				d.Images = append(d.Images, setup.Image{Path: at, NAA: id.NAA, Serial: id.Serial})
-				t.LUNs = append(t.LUNs, setup.LUN{Number: uint16(len(t.LUNs)), Path: at})
-				names = append(names, c.imageName(at))
+			if im := &c.point.Images[i]; wasDisk[im.Key] == disks && c.canBeMapped(im) {
+				keys = append(keys, im.Key)
 			}
 		}
 	}
+	numbers := testNumbers(c.point.Setup.Targets, keys)
+	d, test := &setup.Description{SectorSize: c.point.Setup.SectorSize}, api.ReplicaTest{Target: t.Name}
+	var unmapped []string
+	for i := range c.point.Images {
+		im := &c.point.Images[i]
+		at := c.placeOf(&im.pointEntry)
+		lun, ok := numbers[im.Key]
+		if !ok {
+			unmapped = append(unmapped, c.imageName(at))
+			continue
+		}
+		id := records.NewDiskID()
+		d.Images = append(d.Images, setup.Image{Path: at, NAA: id.NAA, Serial: id.Serial})
+		t.LUNs = append(t.LUNs, setup.LUN{Number: lun.Number, Path: at})
+		lun.Image = c.imageName(at)
+		test.LUNs = append(test.LUNs, lun)
+	}
+	slices.SortFunc(test.LUNs, func(a, b api.ReplicaTestLUN) int { return cmp.Compare(a.Number, b.Number) })
+	for _, lun := range test.LUNs {
+		test.Images = append(test.Images, lun.Image)
+	}
+	test.Images = append(test.Images, unmapped...)
 	d.Targets = []setup.Target{t}
-	return d, append(names, unmapped...)
+	return d, test
+}
+
+// testNumbers numbers as many of the images with these keys as fit into one target. An image keeps its number in
+// production, unless an image of an earlier target has that. The others get numbers that production has not used, as
+// long as there are any.
+func testNumbers(production []setup.Target, keys []string) map[string]api.ReplicaTestLUN {
+	wanted, original := map[string]bool{}, map[string]*uint16{}
+	for _, key := range keys {
+		wanted[key] = true
+	}
+	out := map[string]api.ReplicaTestLUN{}
+	var taken, used [records.MaxLUNs]bool
+	for i := range production {
+		for _, u := range production[i].OtherNumbers {
+			used[u.Number] = true
+		}
+		for _, l := range production[i].LUNs {
+			used[l.Number] = true
+			original[l.Path] = cmp.Or(original[l.Path], &l.Number)
+			if _, done := out[l.Path]; wanted[l.Path] && !done && !taken[l.Number] {
+				taken[l.Number] = true
+				out[l.Path] = api.ReplicaTestLUN{Number: l.Number, Production: &l.Number}
+			}
+		}
+	}
+	var free []uint16
+	for _, wasUsed := range []bool{false, true} {
+		for number := range uint16(records.MaxLUNs) {
+			if !taken[number] && used[number] == wasUsed {
+				free = append(free, number)
+			}
+		}
+	}
+	for _, key := range keys {
+		if _, done := out[key]; !done && len(free) > 0 {
+			out[key] = api.ReplicaTestLUN{Number: free[0], Production: original[key]}
+			free = free[1:]
+		}
+	}
+	return out
 }
 
 // EndTest removes the test clones and their LUNs, if there are any. Other files in their folder stay, as does a

@@ -91,7 +91,7 @@ func (n *singleNode) cpuTime() time.Duration {
 
 // newLUN makes an image the target's second LUN.
 func (n *singleNode) newLUN(image string, size int64) (url string) {
-	n.script(fmt.Sprint("image create ", image, " --size ", size), "target map "+diskTarget+" "+image+" --lun 1")
+	n.script(fmt.Sprint("image create ", image, " --size ", size), "target map "+diskTarget+" "+image+" --lun 1 --reuse")
 	return strings.TrimSuffix(n.url, "/0") + "/1"
 }
 

@@ -274,7 +274,7 @@ func TestRestoreImageFollowsDisk(t *testing.T) {
 	if said := inPlace("V/gone.img", "V/gone.img"); !strings.Contains(said, "it is a different disk") {
 		t.Errorf("the namesake of a deleted disk warns %q", said)
 	}
-	n.script("target map " + movedTarget + " V/gone.img --lun 3")
+	n.script("target map " + movedTarget + " V/gone.img --lun 3 --reuse")
 	n.onLUN("read", 3, 13)
 
 	n.script("image create V/slow.img --size 64MiB", "target map "+movedTarget+" V/slow.img --lun 4")
@@ -306,7 +306,7 @@ func checkTrialIsSpared(n *singleNode) {
 	n.script("image create V/other.img --size 1MiB")
 	n.backUp(to, "V")
 	n.refused("backup restore V/db.img --in-place --force --from "+to, "show no move")
-	n.script("target create --allow all "+trialTarget, "target map "+trialTarget+" W/db.img",
+	n.script("target create --allow all "+trialTarget, "target map "+trialTarget+" W/db.img --share",
 		"image delete --force V/other.img")
 	n.refused("backup restore V --from "+to, "W/db.img")
 	n.script("target delete --force " + trialTarget)

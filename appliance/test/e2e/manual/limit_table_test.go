@@ -111,6 +111,8 @@ var limitTables = map[string][]limit{
 	"Targets and hosts": {
 		{"targets", asCount, "appliance/node/export.maxTargets", "appliance/daemon.TestLimitsOfAllTargets"},
 		{"LUNs of a target", asCount, "appliance/cluster/records.MaxLUNs", "appliance/daemon.TestLimitsOfATarget"},
+		{"deleted targets whose retired LUN numbers are remembered", asCount,
+			"appliance/cluster/records.MaxDeletedTargets", "TestLimitOfDeletedTargets"},
 		{"allowed initiators of a target", asCount, "appliance/cluster/records.MaxAllow",
 			"appliance/daemon.TestLimitsOfATarget"},
 		{"attached images, besides those targets", asCount, "appliance/node/export.maxAttached",

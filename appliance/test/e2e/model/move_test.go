@@ -160,7 +160,7 @@ func (m *movingRun) mapSteadily() error {
 	}, api.Exists)
 	for _, im := range m.everyImage() {
 		err = errors.Join(err, m.admin.demand("map "+im.name, func(ctx context.Context, c *api.Client) error {
-			_, err := c.Map(ctx, steadyTarget, api.Map{Image: fullName(im.name), LUN: &im.lun})
+			_, err := c.Map(ctx, steadyTarget, api.Map{Image: fullName(im.name), LUN: &im.lun, Share: true})
 			return err
 		}, api.Exists))
 	}

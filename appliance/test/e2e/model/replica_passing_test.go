@@ -87,7 +87,7 @@ func (p *passingImage) read(w *worker, test api.ReplicaTest) (count int, err err
 	lun := slices.IndexFunc(test.Images, func(im string) bool { return strings.HasPrefix(path.Base(im), passingPrefix) })
 	if lun >= 0 {
 		name, count = path.Base(test.Images[lun]), 1
-		data, err := w.download(uint16(lun))
+		data, err := w.download(test.LUNs[lun].Number)
 		if err != nil {
 			return 0, err
 		}

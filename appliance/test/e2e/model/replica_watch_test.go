@@ -174,11 +174,11 @@ func (s *twoSites) readTest(w *worker, test api.ReplicaTest) (state [][]byte, er
 		return nil, err
 	}
 	for _, im := range s.images {
-		lun := slices.IndexFunc(test.Images, func(name string) bool { return path.Base(name) == im.name })
+		lun := slices.IndexFunc(test.LUNs, func(l api.ReplicaTestLUN) bool { return path.Base(l.Image) == im.name })
 		if lun < 0 || len(test.Images) != len(s.images)+passing {
 			return nil, fmt.Errorf("it has the images %v, not %v", test.Images, namesOf(s.images))
 		}
-		data, err := w.download(uint16(lun))
+		data, err := w.download(test.LUNs[lun].Number)
 		if err != nil {
 			return nil, err
 		}

@@ -127,7 +127,7 @@ func (r *speedRig) byLUNs(flags string) time.Duration {
 	r.check(err)
 	r.ctl("image create %s --size %d", copyImage, r.size)
 	defer r.deleteCopy()
-	r.ctl("target map %s %s --lun 0", copyTarget, copyImage)
+	r.ctl("target map %s %s --lun 0 --reuse", copyTarget, copyImage)
 	defer r.ctl("target unmap %s 0 --force", copyTarget)
 	r.check(n.AwaitLUN(r.ctx, copyTarget))
 	return r.convert(flags, r.Nodes[0].URL(r.source.target), n.URL(copyTarget))

@@ -15,7 +15,7 @@ import (
 // identity maps an image for a moment, and returns the NAA and the serial number that a host reads.
 func (s *shell) identity(image string) string {
 	s.t.Helper()
-	s.run("lunarctl target map $T --lun 0 " + image)
+	s.run("lunarctl target map $T --lun 0 --reuse " + image)
 	host := s.login()
 	names, err := host.Do(load.Inquiry(0x83), nil, 255)
 	check(s.t, err)
@@ -102,7 +102,7 @@ func TestLUNNumberUsedAgain(t *testing.T) {
 	s.refused("lunarctl target unmap $T 0", "logged in")
 	s.run("lunarctl target unmap $T 0 --force; lunarctl target map $T V/a")
 	write(0)
-	s.run("lunarctl target unmap $T 0 --force; lunarctl target map $T V/new")
+	s.run("lunarctl target unmap $T 0 --force; lunarctl target map $T V/new --lun 0 --reuse")
 	write(notSupported)
 	s.run("lunarctl image export V/new - | cmp -n 8M - /dev/zero")
 	_, err := host.Do([]byte{0xA0, 0, 0, 0, 0, 0, 0, 0, 0, 255, 0, 0}, nil, 255) // REPORT LUNS

@@ -107,7 +107,7 @@ func startLinuxHost(t *testing.T) (*readme.Shell, func(lines ...string)) {
 // TestReadmeLinuxInstructions runs the commands that Lunar prints for a host with mutual CHAP.
 func TestReadmeLinuxInstructions(t *testing.T) {
 	node, run := startLinuxHost(t)
-	node.Run("lunarctl host create h --initiator "+initiator, "lunarctl host map h Volume1/vm1.img",
+	node.Run("lunarctl host create h --initiator "+initiator, "lunarctl host map h Volume1/vm1.img --share",
 		"lunarctl host chap h --user h <secret.txt", "echo of-the-target | lunarctl host chap h --user t --mutual")
 	script := node.Run("lunarctl host instructions h --portal 192.0.2.10")
 	run(strings.ReplaceAll(script, "MUTUAL-SECRET", "of-the-target"))
@@ -124,7 +124,7 @@ func TestReadmeLinux(t *testing.T) {
 	run("cat >/etc/multipath.conf <<END", readme.Fenced(t, "connect.md", "conf")[0], "END",
 		"modprobe dm-multipath; multipath -a /dev/sda; multipath -d -v2 /dev/sda | grep prio=50")
 	node.Run("lunarctl image create Volume1/new --size 8M", "lunarctl target unmap "+iqn+" 0 --force; sleep 10",
-		"lunarctl target map "+iqn+" Volume1/new; sleep 10")
+		"lunarctl target map "+iqn+" Volume1/new --lun 0 --reuse; sleep 10")
 	run("if " + write + "; then false; fi")
 	run(readme.Commands(t, "connect.md", "Reuse a LUN number")...)
 	run("iscsiadm -m session --rescan", "until grep -x 16384 /sys/block/sd?/size; do sleep 1; done")

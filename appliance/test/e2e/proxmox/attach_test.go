@@ -78,7 +78,7 @@ func TestAttach(t *testing.T) {
 	check(t, login("a"))
 
 	everybody := api.DetachImage{Initiator: api.AllInitiators}
-	_, err = s.api.Map(ctx, first.Target, api.Map{Image: lab.ClusterImage})
+	_, err = s.api.Map(ctx, first.Target, api.Map{Image: lab.ClusterImage, Share: true})
 	check(t, err)
 	_, err = s.api.AttachImage(ctx, image, attachAs("b"))
 	apitest.WantRefusal(t, err, api.Refused, "another image")

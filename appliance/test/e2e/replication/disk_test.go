@@ -136,7 +136,7 @@ func (s *site) holds(name, point string, disks ...*disk) (clones []api.LUN) {
 		if number < 0 {
 			s.t.Fatalf("%s: point %s has %v, and not %s", s.name, test.Point, test.Images, d.path)
 		}
-		clones = append(clones, s.compare(d, test.Target, number))
+		clones = append(clones, s.compare(d, test.Target, int(test.LUNs[number].Number)))
 	}
 	s.ctl("replica test %s --end --force", name)
 	return clones

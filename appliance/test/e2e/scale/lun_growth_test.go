@@ -140,7 +140,8 @@ func (g *growthCluster) measureChanges(round int) {
 	client := g.Nodes[0].API
 	image := fmt.Sprintf("%s/extra%d.img", lab.ClusterVolume, round)
 	g.timed("create, ms", func() { g.create(image) })
-	g.timed("map, ms", func() { g.check(client.Map(g.ctx, lab.ClusterTarget, api.Map{Image: image})) })
+	order := api.Map{Image: image, LUN: new(uint16(1)), Reuse: true}
+	g.timed("map, ms", func() { g.check(client.Map(g.ctx, lab.ClusterTarget, order)) })
 	labtest.Check(g.t, client.UnmapLUN(g.ctx, lab.ClusterTarget, 1, true))
 	time.Sleep(settle)
 	g.timed("attach, ms", func() { g.attach(image) })

@@ -252,7 +252,7 @@ func (a *agedImage) fillVolume() {
 	a.t.Helper()
 	const thin = lab.ClusterVolume + "/thin"
 	a.ctl("image create " + thin + " --size 1G")
-	const mapThin = "target map " + lab.ClusterTarget + " " + thin + " --lun 1"
+	const mapThin = "target map " + lab.ClusterTarget + " " + thin + " --lun 1 --reuse"
 	a.ctl(mapThin)
 	for n, size := 0, volumeSize/2; size >= mib; {
 		name := fmt.Sprint(lab.ClusterVolume, "/ballast-", n)

@@ -3,6 +3,7 @@ import { change, get, seg } from '../api.js';
 import { ask, h, newSecret } from '../ui.js';
 import { spaceWarning } from './access.js';
 import { askBeforeForce } from './force.js';
+import { mapDisk } from './map-disk.js';
 
 /** @typedef {Pick<import('./target.js').Exports, 'hosts' | 'groups' | 'targets'>} Known */
 /** @typedef {import('../ui.js').Values} Values */
@@ -191,16 +192,14 @@ export async function assignDisk({ image, to } = {}) {
       })),
     ],
     preview: (v) => [spaceWarning(v.secret), !v.to.startsWith(hostPath()) && h('p', { class: 'about' }, sharing)],
-    act: async (v) => {
+    act: async (v, form) => {
       const path = isNew(v) ? groupPath(v.group) : v.to;
       if (isNew(v) && all.groups.some((g) => g.name === v.group.toLowerCase())) {
         throw new Error(`host group ${v.group} already exists; select it under “Assign to”`);
       }
       if (isNew(v)) await saveNewGroup(v);
       if (hasCHAP(v)) await change('PUT', `${path}/chap`, { user: v.user, secret: v.secret });
-      /** @type {Schema<'HostDisk'>} */
-      const disk = await change('POST', `${path}/disks`, { image: v.image });
-      return `${disk.image} is assigned as LUN ${disk.number}`;
+      return mapDisk(`${path}/disks`, { image: v.image }, form, (l) => `${l.image} is assigned as LUN ${l.number}`);
     },
   });
 }

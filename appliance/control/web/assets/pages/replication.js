@@ -108,9 +108,15 @@ function replicaFacts(r) {
   return [notices([r.problem, ...(r.warnings ?? []), ...(r.verified?.findings ?? [])]), facts(...pairs.flat())];
 }
 
+/** @param {Schema<'ReplicaTestLUN'>} lun */
+function cloneText({ number, image, production }) {
+  if (production === number) return `LUN ${number}: ${image}`;
+  return `LUN ${number}: ${image} (${typeof production === 'number' ? `LUN ${production}` : 'no LUN'} in production)`;
+}
+
 /** @param {Schema<'ReplicaTest'>} test */
-function testFacts({ point, since, target, images }) {
-  const clones = (images ?? []).map((image) => h('div', {}, image));
+function testFacts({ point, since, target, images, luns }) {
+  const clones = (images ?? []).map((image, i) => h('div', {}, luns?.[i] ? cloneText(luns[i]) : image));
   const admit = h('a', { href: `#/targets?open=${encodeURIComponent(target)}` }, 'Open the target');
   const pairs = ['Point', `${point}, since ${when(since)}`, 'Target', copyable(target), 'Hosts', admit];
   return [h('h3', {}, 'Test'), facts(...pairs, 'Clones', clones)];

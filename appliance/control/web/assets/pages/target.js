@@ -4,6 +4,7 @@ import { sentence } from '../prose.js';
 import { ask, button, bytes, dialog, facts, h, pill, refill, table, when } from '../ui.js';
 import { allow, chapText, disallow, removeCHAP, setCHAP } from './access.js';
 import { askBeforeForce } from './force.js';
+import { mapDisk } from './map-disk.js';
 import { showConnection } from './portals.js';
 import { chooseNodes } from './target-nodes.js';
 
@@ -71,6 +72,7 @@ function targetFacts(t, { sessions, silent }) {
       t.managedBy &&
       h('a', { href: `#/targets?view=${t.managedBy.startsWith('host ') ? 'hosts' : 'groups'}` }, t.managedBy),
     'Offered on': t.nodes?.join(', '),
+    'Retired LUNs': t.retired?.map((l) => l.number).join(', '),
     'Logged in': hosts.length ? hosts : 'nobody',
     Problem: t.reason && sentence(t.reason),
     Created: when(t.created),
@@ -142,10 +144,9 @@ export async function mapImage(t) {
       { name: 'image', label: 'Image', options, required: true, hint: 'VOLUME/PATH, or VOLUME/PATH@SNAPSHOT' },
       { name: 'lun', label: 'LUN', pattern: '[0-9]*', hint: 'empty: automatic' },
     ],
-    act: async (/** @type {{image: string, lun: string}} */ { image, lun }) => {
-      /** @type {Schema<'LUN'>} */
-      const mapped = await change('POST', `${targetPath(t.name)}/luns`, { image, lun: lun ? Number(lun) : null });
-      return `${image} is LUN ${mapped.number}`;
+    act: (/** @type {{image: string, lun: string}} */ { image, lun }, form) => {
+      const order = { image, lun: lun ? Number(lun) : null };
+      return mapDisk(`${targetPath(t.name)}/luns`, order, form, (mapped) => `${image} is LUN ${mapped.number}`);
     },
   });
 }
@@ -158,7 +159,7 @@ export function unmap(t, { number, image }) {
   const title = `Unmap LUN ${number}`;
   /** @param {boolean} force */
   const attempt = async (force) => {
-    await change('DELETE', `${targetPath(t.name)}/luns/${number}?force=${force}`);
+    await change('DELETE', `${targetPath(t.name)}/luns/${number}?force=${force}&image=${encodeURIComponent(image)}`);
     return `LUN ${number} is unmapped`;
   };
   ask({
