@@ -26,6 +26,7 @@ const (
 	RunOK      = "ok"
 	RunWarning = "warning" // done, but something needs a person
 	RunFailed  = "failed"
+	RunSkipped = "skipped" // there was no image to save, as at a replica's standby
 )
 
 // The states of a schedule.
@@ -92,7 +93,7 @@ type Schedule struct {
 	Next    time.Time    `json:"next,omitzero"`     // absent while it is paused
 	Current *ScheduleRun `json:"current,omitempty"` // the run that has not ended
 	Last    *ScheduleRun `json:"last,omitempty"`
-	LastOK  time.Time    `json:"lastOk,omitzero"`   // start of the last run that did not fail
+	LastOK  time.Time    `json:"lastOk,omitzero"`   // start of the last run that neither failed nor was skipped
 	Problem string       `json:"problem,omitempty"` // the text of its alert
 	Keeps   string       `json:"keeps,omitempty"`   // Keep in plain words
 
@@ -105,7 +106,7 @@ type ScheduleRun struct {
 	Started time.Time `json:"started"`
 	Ended   time.Time `json:"ended,omitzero"`
 	Node    string    `json:"node,omitempty"`
-	Result  string    `json:"result,omitempty"` // ok, warning or failed
+	Result  string    `json:"result,omitempty"` // ok, warning, failed or skipped
 	Text    string    `json:"text,omitempty"`   // what it did, or why not
 	Missed  int       `json:"missed,omitempty"` // runs before it that did not take place
 }

@@ -250,7 +250,7 @@ func (d *Daemon) buildImages(p *nodeParts) {
 	p.followers = append(p.followers, settings.Renamed)
 	p.images = images.NewService(images.Deps{
 		Jobs: p.jobs, Changes: p.changes, Events: p.events, Volumes: p.volumes,
-		Exports: p.exports, Settings: settings,
+		Exports: p.exports, Settings: settings, Replicas: d.db.ReplicaStore(),
 		LatestMove: func(ctx context.Context, from records.ImagePlace) (records.Move, error) {
 			return d.db.MoveStore().Get(ctx, from)
 		},

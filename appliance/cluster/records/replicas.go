@@ -54,6 +54,15 @@ type Replica struct {
 // IsSecondSite holds at exactly one site of a replica: the site that uses OwnPortGroups.
 func (r *Replica) IsSecondSite() bool { return r.Guest && !r.FirstSite }
 
+// Covers reports whether the image at a path of the replica's volume belongs to the replica.
+func (r *Replica) Covers(p string) bool {
+	within := func(source string) bool {
+		area := strings.Trim(r.Folder+"/"+source, "/")
+		return area == "" || p == area || strings.HasPrefix(p, area+"/")
+	}
+	return len(r.Sources) == 0 && within("") || slices.ContainsFunc(r.Sources, within)
+}
+
 // ReplicaSettings is what each site chooses for itself.
 type ReplicaSettings struct {
 	Every      time.Duration `json:"everyNs"`

@@ -76,6 +76,11 @@ func (svc *Service) RestoreBackup(ctx context.Context, r api.RestoreBackup) (out
 			}
 			suffix := path.Ext(image)
 			name := cmp.Or(r.As, strings.TrimSuffix(search.name, suffix)+"-"+c.Point+suffix)
+			if to, at, _ := strings.Cut(name, "/"); name == search.name {
+				if err := svc.images.CheckNotAtStandby(ctx, to, at); err != nil {
+					return err
+				}
+			}
 			svc.jobs.SetTotal(job, c.Size)
 			if out, err = svc.importCopy(ctx, c, name, restoreMeter{job, pacer}); err == nil {
 				out.RestoredFrom, out.Warnings = originOf(c), slices.Concat(warnings, search.warnings)

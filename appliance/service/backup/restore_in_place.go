@@ -139,6 +139,9 @@ func (svc *Service) planReplacement(
 	if _, err = svc.images.Image(ctx, volume, path); api.CodeOf(err) != api.NotFound {
 		return order, nil, err
 	}
+	if err := svc.images.CheckNotAtStandby(ctx, volume, path); err != nil {
+		return order, nil, err
+	}
 	saved, unknown := savedImageOf(ctx, c)
 	if order.Thick = saved.Thick; r.As != "" { // the saved image may well exist
 		return order, nil, nil

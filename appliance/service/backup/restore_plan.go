@@ -107,6 +107,13 @@ func (r *volumeRestore) mostNeeded() (bytes int64) {
 // checkVolume refuses a volume on which a name is taken, or that is too small.
 func (r *volumeRestore) checkVolume(ctx context.Context) error {
 	out := &r.result
+	var paths []string
+	for i := range r.copies {
+		paths = append(paths, r.setup.Images[i].Path)
+	}
+	if err := r.svc.images.CheckNotAtStandby(ctx, r.v.Name(), paths...); err != nil {
+		return err
+	}
 	err := r.svc.volumes.With(r.v.Name(), func(_ *volumes.Volume, att *volumes.Attachment) error {
 		space, err := att.IO.Space(ctx)
 		for i := 0; err == nil && i < len(r.copies); i++ {

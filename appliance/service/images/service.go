@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -34,6 +35,7 @@ type Deps struct {
 	Followers *Followers
 
 	LatestMove MoveFunc
+	Replicas   *records.ReplicaStore
 }
 
 // Service answers the API's calls about images.
@@ -48,6 +50,7 @@ type Service struct {
 	followers *Followers
 
 	latestMove MoveFunc
+	replicas   *records.ReplicaStore
 
 	recovered Findings[protocol.RecoveredImage]
 }
@@ -57,6 +60,7 @@ func NewService(d Deps) *Service {
 	return &Service{
 		jobs: d.Jobs, changes: d.Changes, events: d.Events, volumes: d.Volumes,
 		exports: d.Exports, settings: d.Settings, followers: d.Followers, latestMove: d.LatestMove,
+		replicas: d.Replicas,
 	}
 }
 
@@ -127,6 +131,11 @@ func (svc *Service) CreateImage(ctx context.Context, r api.CreateImage) (api.Ima
 		if from != volume {
 			return api.Image{}, api.Errorf(api.Invalid, "a clone shares its blocks with %s: it has to be on volume %s too", r.From, from).
 				WithHint("%s", svc.copyHint(ctx, from, source, r.Image))
+		}
+		if strings.HasPrefix(source, path+"@") { // the image is recovered from its snapshot
+			if err := svc.CheckNotAtStandby(ctx, volume, path); err != nil {
+				return api.Image{}, err
+			}
 		}
 		build = func(_ *volumes.Volume, att *volumes.Attachment) error {
 			err := att.Clone(ctx, source, path, r.Unverified)

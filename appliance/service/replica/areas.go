@@ -46,9 +46,7 @@ func areasOf(r *records.Replica) (areas []string) {
 // Covers reports whether the image at a path of r's volume belongs to r.
 func Covers(r *records.Replica, p string) bool { return covers(r, p) }
 
-func covers(r *records.Replica, p string) bool {
-	return slices.ContainsFunc(areasOf(r), func(area string) bool { return isWithin(p, area) })
-}
+func covers(r *records.Replica, p string) bool { return r.Covers(p) }
 
 // storedSources returns sources in the record's form: sorted, and without those that lie in another.
 func storedSources(sources []string) (out []string) {

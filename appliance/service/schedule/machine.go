@@ -41,6 +41,8 @@ type attemptResult struct {
 	result string // as in api.ScheduleRun; empty: something is busy or away, so nothing was done
 	text   string
 	final  bool // a failure that is not to be retried
+
+	skipped bool // nothing was saved, so it is no success even with the result "warning"
 }
 
 // stepAction is what the caller of advance must do.
@@ -151,7 +153,9 @@ func recordAttempt(s *records.Schedule, c *calendar, now time.Time, r *attemptRe
 		}
 	default:
 		s.Current.Overran = overruns(s, c, now)
-		s.LastOK = s.Current.Started
+		if !r.skipped {
+			s.LastOK = s.Current.Started
+		}
 		endRun(s, now, r.result, r.text)
 	}
 }

@@ -293,6 +293,7 @@ func (r *nodeRunner) logChange(ctx context.Context, t *trackedSchedule, s *recor
 		kind, text = "schedule.clock", fmt.Sprintf("the clock went back from %s to %s", t.calendar.format(was.Cursor), t.calendar.format(s.Cursor))
 	case s.Current.Number > was.Current.Number:
 		kind, text = "schedule.missed", missedText(&s.Current, t.calendar)
+	case s.Last != was.Last && s.Last.Result == api.RunSkipped && was.Last.Result == api.RunSkipped: // logged once
 	case s.Last != was.Last && s.Last.Result != api.RunOK:
 		kind, text = "schedule."+s.Last.Result, s.Last.Text
 	case s.Current.Failures > was.Current.Failures:

@@ -25,6 +25,7 @@ import (
 // Images lists a volume's images.
 type Images interface {
 	Images(ctx context.Context, volume string) ([]api.Image, error)
+	StandbyReplicas(ctx context.Context, volume string) ([]records.Replica, error)
 }
 
 // Snapshots takes snapshots with their hooks. Deleting one that is in use fails with api.Busy.

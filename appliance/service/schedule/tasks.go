@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"path"
 	"slices"
 	"strings"
 	"time"
@@ -34,6 +35,7 @@ type taskAttempt struct {
 	done     []string
 	warnings []string
 	final    bool     // no retry mends its failure
+	skipped  bool     // it found no image to save
 	listed   []string // paths of the schedule's images
 
 	taken       []string // names of the snapshots of this attempt
@@ -64,7 +66,10 @@ func (a *taskAttempt) run(ctx context.Context) *attemptResult {
 		r.final = hopeless || a.final || a.s.Task == api.TaskCheck || a.s.Task == api.TaskRepair // each try pauses I/O
 	case len(a.warnings) > 0:
 		r.result = api.RunWarning
+	case a.skipped:
+		r.result = api.RunSkipped
 	}
+	r.skipped = a.skipped
 	r.text = fmt.Sprintf("%.*s", maxResultText, strings.Join(strings.Fields(r.text), " "))
 	return r
 }
@@ -140,17 +145,20 @@ func (a *taskAttempt) withImages(ctx context.Context, do func(context.Context, [
 		}
 		paths, unmatched := selectImages(all, a.s.Paths, a.s.FormerPaths...)
 		a.listed, a.unreadable = paths, unreadableAmong(all, paths)
+		unmatched, atStandby, err := a.leaveOutStandbys(ctx, unmatched)
+		if err != nil {
+			return err
+		}
 		gone := noImageAt(a.volume, unmatched).
 			WithHint("choose other images: lunarctl schedule set %s --source VOLUME/PATH", a.s.Name)
 		switch {
 		case len(paths) == 0 && len(unmatched) > 0:
 			return gone
-		case len(paths) == 0:
-			a.done = append(a.done, "the volume has no images")
-			if a.s.Task == api.TaskBackup {
-				return a.backupEmpty(ctx)
-			}
+		case len(paths) == 0 && atStandby:
+			a.skipped = true
 			return nil
+		case len(paths) == 0:
+			return a.withoutImages(ctx)
 		case slices.Equal(paths, tried):
 			return failure
 		case len(unmatched) > 0:
@@ -161,6 +169,39 @@ func (a *taskAttempt) withImages(ctx context.Context, do func(context.Context, [
 		}
 	}
 	return failure
+}
+
+// withoutImages ends the run of a volume that has no images.
+func (a *taskAttempt) withoutImages(ctx context.Context) (err error) {
+	a.done = append(a.done, "the volume has no images")
+	if a.s.Task == api.TaskBackup {
+		err = a.backupEmpty(ctx)
+	}
+	a.skipped = len(a.written.names) == 0
+	return err
+}
+
+// leaveOutStandbys notes the replicas that have images of the schedule at the other site, and reports whether there
+// are any. It returns the unmatched paths that no such replica explains.
+func (a *taskAttempt) leaveOutStandbys(ctx context.Context, unmatched []string) (_ []string, found bool, _ error) {
+	replicas, err := a.deps.Images.StandbyReplicas(ctx, a.volume)
+	for i := range replicas {
+		r := &replicas[i]
+		overlaps := func(p string) bool {
+			below := func(source string) bool { return images.IsWithin(path.Join(r.Folder, source), p) }
+			return r.Covers(p) || below("") || slices.ContainsFunc(r.Sources, below)
+		}
+		if len(a.s.Paths) > 0 && !slices.ContainsFunc(a.s.Paths, overlaps) {
+			continue
+		}
+		found = true
+		unmatched = slices.DeleteFunc(unmatched, overlaps)
+		note := fmt.Sprintf("this site is the standby of replica %s, whose images are at site %s", r.Name, r.Site)
+		if !slices.Contains(a.done, note) {
+			a.done = append(a.done, note)
+		}
+	}
+	return unmatched, found, err
 }
 
 func unreadableAmong(all []api.Image, paths []string) (unreadable []string) {

@@ -8,6 +8,16 @@ import { h } from '../ui.js';
 /** @param {{name: string}} replica */
 export const replicaPath = ({ name }) => `/replicas/${seg(name)}`;
 
+/**
+ * siteOf returns the other site if an image belongs to a replica of which this site is not the primary, or else ''.
+ * @param {Replica[]} replicas
+ * @param {string} image VOLUME/PATH
+ */
+export function siteOf(replicas, image) {
+  const away = replicas.filter((r) => r.role !== 'primary' && r.role !== 'stale');
+  return away.find((r) => r.sources?.some((source) => `${image}/`.startsWith(`${source}/`)))?.site ?? '';
+}
+
 export const minuteNs = 60e9;
 
 /**

@@ -4,6 +4,7 @@ import { sentence } from '../prose.js';
 import { ask, bytes, dialog, h, plural, table, when } from '../ui.js';
 import { howToOffer, isHere, mountNotice, readOffer } from './destinations.js';
 import { askBeforeForce } from './force.js';
+import { siteOf } from './replica-words.js';
 import { runSchedule } from './schedules.js';
 import { minute } from './times.js';
 
@@ -44,6 +45,7 @@ async function exists(image) {
 export async function restore(d, point, copy) {
   const title = `Restore ${copy.image}`;
   const present = Boolean(copy.now) || (await exists(copy.image).catch(() => true));
+  const site = present ? '' : siteOf(await get('/replicas').catch(() => []), copy.image);
   const moved = copy.now && copy.now !== copy.image ? copy.now : '';
   const image = folderOf(copy) + copy.image.slice(copy.image.indexOf('/'));
   const request = { image, from: d.to, env_file: d.envFile, point: point.name };
@@ -56,9 +58,10 @@ export async function restore(d, point, copy) {
   const options = [
     ['new', 'As a new image'],
     ['in-place', present ? `In place of ${target}` : 'As the deleted image'],
-  ];
+  ].filter(([how]) => how === 'new' || !site);
+  const away = site && `This site is the standby for this disk. To restore it in place, do so at site ${site}. `;
   const fate = nameTaken ? `This disk was not found in the cluster, so ${copy.image} may be another disk. ` : '';
-  const whereabouts = moved ? `This disk is now ${moved}. ` : fate;
+  const whereabouts = moved ? `This disk is now ${moved}. ` : away || fate;
   const asNew = async (/** @type {string} */ as) => {
     /** @type {Schema<'Image'>} */
     const made = await change('POST', '/backup-points/restore', { ...request, as });
@@ -76,7 +79,7 @@ export async function restore(d, point, copy) {
     verb: 'Restore',
     about: `${whereabouts}Restores the data as of ${when(point.taken)}. ${goesOn}`,
     fields: [
-      { name: 'how', label: 'Method', type: 'select', options, value: present ? 'new' : 'in-place' },
+      { name: 'how', label: 'Method', type: 'select', options, value: present || site ? 'new' : 'in-place' },
       { name: 'as', label: 'New image', value: suggested, required: true, shown: (v) => v.how === 'new' },
     ],
     preview: (v) => v.how !== 'new' && h('p', { class: present ? 'notice' : 'about' }, inPlace),

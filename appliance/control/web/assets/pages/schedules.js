@@ -42,6 +42,7 @@ function statePill(s) {
   if (!s.last) return h('span', { class: 'pill' }, 'Not yet');
   if (s.last.result === 'failed') return h('span', { class: 'pill bad' }, 'Failed');
   if (s.last.result === 'ok' && !s.problem) return h('span', { class: 'pill good' }, 'OK');
+  if (s.last.result === 'skipped' && !s.problem) return h('span', { class: 'pill', title: s.last.text }, 'Skipped');
   return h('span', { class: 'pill warn' }, 'Warning');
 }
 
@@ -79,6 +80,7 @@ function scheduleRow(s, signal) {
 export async function runSchedule(s) {
   /** @type {Schema<'ScheduleRun'>} */
   const run = await change('POST', `${pathOf(s)}/run`);
+  if (run.result === 'skipped') return `${s.name} was skipped: ${run.text}`;
   return `${s.name} finished${run.result === 'ok' ? '' : ' with a warning'}: ${run.text}`;
 }
 

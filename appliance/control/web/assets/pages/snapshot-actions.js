@@ -135,8 +135,9 @@ const measure = (s, done) =>
  * @param {Snapshot} s
  * @param {boolean} deleted
  * @param {() => void} done
+ * @param {boolean} [away] the image is at the other site of its replica
  */
-export function snapshotButtons(s, deleted, done) {
+export function snapshotButtons(s, deleted, done, away = false) {
   if (!admin()) return [];
   /** @type {(verb: string, open: () => unknown, kind?: string) => HTMLElement} */
   const action = (verb, open, kind) => button(`${verb} …`, open, { kind, key: `${verb} ${s.name}` });
@@ -151,7 +152,7 @@ export function snapshotButtons(s, deleted, done) {
     action('Clone', () => clone(fullNameOf(s), done)),
     action('Download', () => download(fullNameOf(s))),
     action('Map', () => map(fullNameOf(s), done)),
-    !deleted && !s.image_now && action('Revert', () => revert(s, done)),
+    !deleted && !away && !s.image_now && action('Revert', () => revert(s, done)),
     Boolean(s.unmeasured) && action('Measure', () => measure(s, done)),
     deletion,
   ];

@@ -4,15 +4,25 @@ import { List, matches, search } from '../list.js';
 import { button, bytes, dialog, facts, fill, h, parameter, problem, tabs, tallyOf, when } from '../ui.js';
 import { snapshotActions } from './bulk.js';
 import { gapsOfList } from './partial.js';
+import { siteOf } from './replica-words.js';
 import { bringBack, fullNameOf, imageOf, occupiedBy, originOf, snapshotButtons } from './snapshot-actions.js';
 
-/** @typedef {{s: Schema<'Snapshot'>, deleted: boolean, origin: {word: string, why: string}, lower: string}} Row */
+/**
+ * @typedef {object} Row
+ * @property {Schema<'Snapshot'>} s
+ * @property {boolean} deleted
+ * @property {string} site the other site, if a replica has the image there instead of here
+ * @property {{word: string, why: string}} origin
+ * @property {string} lower
+ */
 
 const deletedPill = () => h('span', { class: 'pill warn' }, 'Deleted');
-const imageCell = (/** @type {Row} */ { s, deleted }) => [
+const sitePill = (/** @type {string} */ site) => h('span', { class: 'pill' }, `At site ${site}`);
+const imageCell = (/** @type {Row} */ { s, deleted, site }) => [
   h('strong', {}, imageOf(s)),
   ' ',
   s.image_now ? h('small', {}, `now ${s.image_now}`) : deleted && deletedPill(),
+  Boolean(site) && sitePill(site),
 ];
 
 /** @param {Schema<'Snapshot'>} s */
@@ -41,6 +51,8 @@ class SnapshotsView {
   snapshots = null;
   /** @type {Set<string>} */
   images = new Set();
+  /** @type {Schema<'Replica'>[]} */
+  replicas = [];
   /** @type {Map<string, Schema<'SnapshotOwner'>>} by VOLUME@NAME */
   owners = new Map();
   /** @type {Set<string>} the VOLUME@NAME whose owners were asked for */
@@ -98,12 +110,14 @@ class SnapshotsView {
 
   async load() {
     const { signal } = this;
-    /** @type {[Schema<'Snapshot'>[], Schema<'Image'>[], Schema<'Volume'>[]]} */
-    const [snapshots, images, volumes] = await Promise.all([
+    /** @type {[Schema<'Snapshot'>[], Schema<'Image'>[], Schema<'Volume'>[], Schema<'Replica'>[]]} */
+    const [snapshots, images, volumes, replicas] = await Promise.all([
       get('/snapshots', { signal, patient: true }),
       get('/images', { signal }),
       get('/volumes', { signal }),
+      get('/replicas', { signal }).catch(() => this.replicas),
     ]);
+    this.replicas = replicas;
     fill(this.gaps, gapsOfList(volumes));
     this.snapshots = snapshots.sort((a, b) => Date.parse(b.taken) - Date.parse(a.taken));
     this.images = new Set(images.map((i) => `${i.volume}/${i.path}`));
@@ -137,7 +151,9 @@ class SnapshotsView {
       const origin = originOf(s, this.owners.get(`${s.volume}@${s.name}`));
       if (fullNameOf(s) === this.opened.name) fill(this.opened.about, origin.why);
       const lower = `${fullNameOf(s)} ${s.image_now ?? ''} ${origin.word} ${when(s.taken)}`.toLowerCase();
-      return { s, deleted: !s.image_now && !this.images.has(imageOf(s)), origin, lower };
+      const absent = !s.image_now && !this.images.has(imageOf(s));
+      const site = absent ? siteOf(this.replicas, imageOf(s)) : '';
+      return { s, deleted: absent && !site, site, origin, lower };
     });
     this.draw();
   }
@@ -159,11 +175,11 @@ class SnapshotsView {
  * @param {Row} row
  * @param {HTMLElement} about
  */
-function details({ s, deleted }, about) {
+function details({ s, deleted, site }, about) {
   const image = s.image_now ?? imageOf(s);
   const link = h('a', { href: `#/images?open=${seg(image)}` }, image);
   const pairs = [
-    ['Image', deleted ? [imageOf(s), ' ', deletedPill()] : link],
+    ['Image', deleted || site ? [imageOf(s), ' ', site ? sitePill(site) : deletedPill()] : link],
     ['Taken', when(s.taken)],
     ['Size', bytes(s.size)],
     ['Format', s.copy_before_write ? 'copy-before-write' : 'reflink'],
@@ -173,7 +189,7 @@ function details({ s, deleted }, about) {
   const content = (/** @type {() => void} */ close) => [
     about,
     facts(...pairs.flat()),
-    h('div', { class: 'buttons' }, snapshotButtons(s, deleted, close)),
+    h('div', { class: 'buttons' }, snapshotButtons(s, deleted, close, Boolean(site))),
   ];
   dialog(`Snapshot ${s.name}`, content, { kind: 'columns' });
 }

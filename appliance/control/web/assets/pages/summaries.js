@@ -25,7 +25,9 @@ export function backupSummary(status, schedules) {
     .sort()
     .at(-1);
   const paused = backups.filter((s) => s.state === 'Paused').length;
-  const calm = backups.every((s) => s.lastOk) ? ['OK', 'good'] : ['Scheduled', ''];
+  const skipped = backups.filter((s) => s.last?.result === 'skipped').length;
+  const idle = skipped ? `${skipped} skipped` : 'Scheduled';
+  const calm = !skipped && backups.every((s) => s.lastOk) ? ['OK', 'good'] : [idle, ''];
   const [value, tone] = trouble(status, 'protection') ?? (paused ? [`${paused} paused`, 'warn'] : calm);
   return [
     value,
