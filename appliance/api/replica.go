@@ -229,7 +229,10 @@ type FailoverReplica struct {
 	// NewIdentity gives the disks new NAAs and serial numbers, so that no host can take the other site's disks for
 	// paths to them. It needs Unplanned, and a standby.
 	NewIdentity bool `json:"newIdentity,omitempty"`
-	Unverified  bool `json:"unverified,omitempty"` // only if Unplanned: the point may be unverified
+	// KeepIdentity accepts that a host which reaches both sites can write to either. Unplanned needs it or
+	// NewIdentity, unless the other site confirms that it has stopped serving the disks.
+	KeepIdentity bool `json:"keepIdentity,omitempty"`
+	Unverified   bool `json:"unverified,omitempty"` // only if Unplanned: the point may be unverified
 }
 
 // ReleaseReplica makes a primary or stale site a standby. What its images hold stays as a point.

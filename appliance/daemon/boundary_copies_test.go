@@ -155,7 +155,7 @@ func TestLimitOfAReplicasImages(t *testing.T) {
 	}
 	must(t, far.client.EndReplicaTest(ctx, "vm", false))
 	near.stop()
-	must(t, errorOf(far.client.FailoverReplica(ctx, "vm", api.FailoverReplica{Unplanned: true})))
+	must(t, errorOf(far.client.FailoverReplica(ctx, "vm", api.FailoverReplica{Unplanned: true, KeepIdentity: true})))
 	if all, err := far.client.Images(ctx, "Volume1"); err != nil || len(all) != points.MaxImages {
 		t.Errorf("%d images after the failover: %v", len(all), err)
 	}

@@ -264,7 +264,7 @@ func TestFailoverBesideAManifestThatCannotGoBack(t *testing.T) {
 			t.Fatalf("chattr: %v: %s", err, out)
 		}
 	})
-	r, err := far.client.FailoverReplica(t.Context(), "vm", api.FailoverReplica{Unplanned: true})
+	r, err := far.client.FailoverReplica(t.Context(), "vm", api.FailoverReplica{Unplanned: true, KeepIdentity: true})
 	must(t, err)
 	if !strings.Contains(fmt.Sprint(r.Warnings), "--point "+older.Name) {
 		t.Errorf("the older point is not reported as kept: %q", r.Warnings)

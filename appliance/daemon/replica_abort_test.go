@@ -59,7 +59,7 @@ func TestUnfinishedFailoverServesNoHost(t *testing.T) {
 	near.createReplica(pausedReplica())
 	near.runReplica()
 	far.stallPromotions()
-	_, err := far.client.FailoverReplica(ctx, "vm", api.FailoverReplica{Unplanned: true})
+	_, err := far.client.FailoverReplica(ctx, "vm", api.FailoverReplica{Unplanned: true, KeepIdentity: true})
 	if err == nil {
 		t.Fatal("the failover has finished")
 	}

@@ -105,7 +105,7 @@ func TestRecoveryFromDeletedImages(t *testing.T) {
 	near.runReplica()
 	far.awaitProblem("replica-lost", true)
 	last := far.pinnedPoint(api.PinLost)
-	_, err = far.client.FailoverReplica(ctx, "vm", api.FailoverReplica{Unplanned: true})
+	_, err = far.client.FailoverReplica(ctx, "vm", api.FailoverReplica{Unplanned: true, KeepIdentity: true})
 	apitest.WantRefusal(t, err, api.Refused, "has no images", last)
 	far.wantPattern(last)
 	must(t, far.client.UnpinReplicaPoint(ctx, "vm", last))

@@ -107,7 +107,7 @@ func TestReplicaFollowsRenames(t *testing.T) {
 
 	// The old site takes back a name that it has given up since the last point.
 	near.renameImage("d.img", "unsent.img")
-	_, err := far.client.FailoverReplica(ctx, "vm", api.FailoverReplica{Unplanned: true})
+	_, err := far.client.FailoverReplica(ctx, "vm", api.FailoverReplica{Unplanned: true, KeepIdentity: true})
 	must(t, err)
 	far.wantImages("dr/d.img", "dr/store/b.img", "dr/vm/disk.img")
 	near.awaitProblem("replica-stale", true)

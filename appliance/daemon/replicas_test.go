@@ -168,7 +168,7 @@ func TestReplicaFailsOverAndBack(t *testing.T) {
 	eventually.True(t, "the standby knows the new term", func() bool {
 		return far.replicaRecord().Head.Term == near.replicaRecord().Head.Term
 	})
-	_, err = far.client.FailoverReplica(ctx, "vm", api.FailoverReplica{Unplanned: true})
+	_, err = far.client.FailoverReplica(ctx, "vm", api.FailoverReplica{Unplanned: true, KeepIdentity: true})
 	must(t, err)
 	near.awaitProblem("replica-stale", true)
 	awaitLogout(t, near.client)
@@ -249,7 +249,7 @@ func TestReplicaStaysInItsPlace(t *testing.T) {
 	_, err = far.client.TestReplica(ctx, "vm", api.TestReplica{})
 	must(t, err)
 	far.awaitProblem("replica-blocked", true)
-	_, err = far.client.FailoverReplica(ctx, "vm", api.FailoverReplica{Unplanned: true})
+	_, err = far.client.FailoverReplica(ctx, "vm", api.FailoverReplica{Unplanned: true, KeepIdentity: true})
 	apitest.WantRefusal(t, err, api.Exists, "Volume1/dr/vm/own.img")
 	must(t, far.client.DeleteImage(ctx, "Volume1/dr/vm/own.img", true))
 
@@ -439,7 +439,7 @@ func TestReplicaIsSeededFromBackup(t *testing.T) {
 	}
 	_, err = far.client.SeedReplica(ctx, "vm", api.SeedReplica{From: carried})
 	apitest.WantRefusal(t, err, api.Exists, "first copy")
-	_, err = far.client.FailoverReplica(ctx, "vm", api.FailoverReplica{Unplanned: true})
+	_, err = far.client.FailoverReplica(ctx, "vm", api.FailoverReplica{Unplanned: true, KeepIdentity: true})
 	must(t, err)
 	must(t, qemuIO(t, far.portal(), "", "read -P 5 1M 1M"))
 }
@@ -484,7 +484,7 @@ func TestReplicaFollowsTheCoordinator(t *testing.T) {
 	single.awaitReplica("the next point arrives", func(r *api.Replica) bool { return r.Waiting > 1<<20 })
 	moveMidway(two, one, one)
 	must(t, <-ran)
-	_, err = single.client.FailoverReplica(ctx, "vm", api.FailoverReplica{Unplanned: true})
+	_, err = single.client.FailoverReplica(ctx, "vm", api.FailoverReplica{Unplanned: true, KeepIdentity: true})
 	must(t, err)
 	must(t, qemuIO(t, single.portal(), "", "read -P 6 16M 1M", "read -P 7 32M 8M"))
 }

@@ -121,9 +121,10 @@ func TestFailoverToAnUnverifiedPoint(t *testing.T) {
 	_, err = far.client.TestReplica(ctx, "vm", api.TestReplica{Unverified: true})
 	must(t, err)
 	must(t, far.client.EndReplicaTest(ctx, "vm", false))
-	_, err = far.client.FailoverReplica(ctx, "vm", api.FailoverReplica{Unplanned: true})
+	_, err = far.client.FailoverReplica(ctx, "vm", api.FailoverReplica{Unplanned: true, KeepIdentity: true})
 	apitest.WantRefusal(t, err, api.Refused, point.Name, "--unverified")
-	done, err := far.client.FailoverReplica(ctx, "vm", api.FailoverReplica{Unplanned: true, Unverified: true})
+	done, err := far.client.FailoverReplica(ctx, "vm",
+		api.FailoverReplica{Unplanned: true, KeepIdentity: true, Unverified: true})
 	if err != nil || !strings.Contains(fmt.Sprint(done.Warnings), "is unverified") {
 		t.Fatalf("%+v, %v", done, err)
 	}

@@ -66,13 +66,17 @@ func (c replicaCommands) beginTest(ctx context.Context, name string, r api.TestR
 func (c replicaCommands) failoverCommand() *cobra.Command {
 	var r api.FailoverReplica
 	var yes bool
-	cmd := c.verb("failover NAME [--unplanned [--point POINT] [--unverified] [--new-identity]] [--yes]",
+	cmd := c.verb(
+		"failover NAME [--unplanned [--new-identity | --keep-identity] [--point POINT] [--unverified]] [--yes]",
 		"Make this site the primary", 1, func(ctx context.Context, args []string) error {
 			if r.Point != "" && !r.Unplanned {
 				return usagef("--point needs --unplanned: a planned failover includes the primary's last write")
 			}
 			if r.NewIdentity && !r.Unplanned {
 				return usagef("--new-identity needs --unplanned: after a planned failover only one site has the disks")
+			}
+			if r.NewIdentity && r.KeepIdentity {
+				return usagef("--new-identity cannot be combined with --keep-identity")
 			}
 			if r.Unverified && !r.Unplanned {
 				return usagef("--unverified needs --unplanned: a planned failover sends an intact point")
@@ -96,14 +100,16 @@ becomes the standby. Its hosts must be logged out.
 
 An unplanned failover proceeds without the other site, so data written there since the point is
 missing. When the other site returns, it is marked stale, refuses new sessions, and keeps those
-writes. Both sites may serve disks with the same identity, so remove the other site's portals from
-the hosts, or use --new-identity.`
+writes. Unless the other site confirms that it has stopped serving the disks, you must choose
+--new-identity or --keep-identity.`
 	f := cmd.Flags()
 	f.BoolVar(&r.Unplanned, "unplanned", false, "fail over without the other site")
 	f.StringVar(&r.Point, "point", "", "with --unplanned: the point to use, by name or time (default: the newest)")
 	f.BoolVar(&r.Unverified, "unverified", false,
 		"with --unplanned: accept a point that could not be verified after a repair")
 	f.BoolVar(&r.NewIdentity, "new-identity", false, "with --unplanned: give the disks new NAAs and serial numbers")
+	f.BoolVar(&r.KeepIdentity, "keep-identity", false,
+		"with --unplanned: keep the NAAs, although a host that reaches both sites can corrupt its data")
 	f.BoolVar(&yes, "yes", false, "do not ask for confirmation")
 	return cmd
 }
@@ -113,9 +119,13 @@ func failoverEffects(r *api.Replica, order api.FailoverReplica) ([]string, error
 	images := strings.Join(r.Sources, ", ")
 	splitBrain := fmt.Sprintf("If site %s is still running, its hosts continue to write there: stop them.", r.Site)
 	merging := fmt.Sprintf(
-		"A host that reaches both sites treats their disks as the same disk: remove site %s's portals from it.", r.Site)
-	if order.NewIdentity {
+		"Unless site %s confirms that it has stopped, the failover needs --new-identity or --keep-identity.", r.Site)
+	switch {
+	case order.NewIdentity:
 		merging = "The disks get new identities, so hosts find them under new names."
+	case order.KeepIdentity:
+		merging = fmt.Sprintf("A host that reaches both sites treats their disks as the same disk: remove site %s's "+
+			"portals from it.", r.Site)
 	}
 	switch {
 	case r.Role == api.ReplicaPrimary:

@@ -181,7 +181,7 @@ lunarctl replica create shop Volume1/web Volume1/db.img --site north --to Volume
 	"replica seed":   "lunarctl replica seed shop --from /mnt/carried",
 	"replica test": `lunarctl replica test vms --allow iqn.1993-08.org.debian:01:drill
 lunarctl replica test vms --end`,
-	"replica failover": "lunarctl replica failover vms\nlunarctl replica failover vms --unplanned",
+	"replica failover": "lunarctl replica failover vms\nlunarctl replica failover vms --unplanned --new-identity",
 	"replica pin":      "lunarctl replica pin vms 1.2.f487a81f",
 	"replica unpin":    "lunarctl replica unpin vms 1.2.f487a81f",
 	"replica verify":   "lunarctl replica verify vms",

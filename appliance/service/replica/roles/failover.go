@@ -14,11 +14,11 @@ const (
 	patience = time.Minute
 )
 
-// tellLimit bounds the greeting with which a planned failover ends.
+// tellLimit bounds a greeting that a failover can do without.
 const tellLimit = 10 * time.Second
 
-// Failover makes this site the primary. A stale site keeps its images; a standby makes them from a point.
-func (e *Engine) Failover(ctx context.Context, req api.FailoverReplica) error {
+// checkFailover refuses options that contradict each other.
+func checkFailover(req api.FailoverReplica) error {
 	if req.Point != "" && !req.Unplanned {
 		return api.Errorf(api.Invalid, "a planned failover always uses the primary's latest data").
 			WithHint("to choose a point, add --unplanned")
@@ -31,9 +31,22 @@ func (e *Engine) Failover(ctx context.Context, req api.FailoverReplica) error {
 		return api.Errorf(api.Invalid, "a planned failover never uses an unverified point").
 			WithHint("--unverified needs --unplanned")
 	}
-	r, _, err := e.survey(ctx, func(r *Record) error { return r.failOverInPlace(req, e.Clock) })
+	if req.NewIdentity && req.KeepIdentity {
+		return api.Errorf(api.Invalid, "the disks cannot both keep their identities and get new ones").
+			WithHint("choose --new-identity or --keep-identity")
+	}
+	return nil
+}
+
+// Failover makes this site the primary. A stale site keeps its images; a standby makes them from a point.
+func (e *Engine) Failover(ctx context.Context, req api.FailoverReplica) error {
+	if err := checkFailover(req); err != nil {
+		return err
+	}
+	undecided := req.Unplanned && !req.NewIdentity && !req.KeepIdentity && !e.peerHasStopped(ctx)
+	r, _, err := e.survey(ctx, func(r *Record) error { return r.failOverInPlace(req, undecided, e.Clock) })
 	if err == nil && r.Role == standby {
-		r, err = e.beginPromotion(ctx, r, req)
+		r, err = e.beginPromotion(ctx, r, req, undecided)
 	}
 	if err != nil || r.Role == primary {
 		return err
@@ -54,8 +67,31 @@ func (e *Engine) Failover(ctx context.Context, req api.FailoverReplica) error {
 	return err
 }
 
-// failOverInPlace does what a failover means for a site that is no standby.
-func (r *Record) failOverInPlace(req api.FailoverReplica, c Clock) error {
+// peerHasStopped reports whether the other site confirms that it serves none of the disks. A stale site still serves
+// its sessions. A standby of an earlier term, such as a rebuilt site, cannot speak for the last primary.
+func (e *Engine) peerHasStopped(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, tellLimit)
+	defer cancel()
+	r, g, err := e.greet(ctx, e.Peer.Hello)
+	return err == nil && g.Role == standby && g.Head.Number >= r.Head.Number
+}
+
+// askForIdentityChoice refuses an unplanned failover after which both sites may serve disks of the same identity.
+func (r *Record) askForIdentityChoice() error {
+	renew := "--new-identity"
+	if r.Role == stale {
+		renew = "lunarctl replica release " + r.Name + " and then a failover with --new-identity"
+	}
+	return api.Errorf(api.Refused, "site %s has not confirmed that it has stopped serving the disks, so you must "+
+		"choose their identities; nothing was changed", r.Site).
+		WithHint("%s gives the disks new WWIDs, so that no host can confuse the sites, but you must update whatever "+
+			"names a disk by its WWID; --keep-identity keeps the WWIDs, but a host that reaches both sites can then "+
+			"write to either and corrupt its data, so first remove site %s's portals from every host", renew, r.Site)
+}
+
+// failOverInPlace does what a failover means for a site that is no standby. undecided means that the failover needs a
+// choice of identities, and has none.
+func (r *Record) failOverInPlace(req api.FailoverReplica, undecided bool, c Clock) error {
 	from := r.stored(r.Promotion.From)
 	switch {
 	case r.Role == standby:
@@ -63,6 +99,10 @@ func (r *Record) failOverInPlace(req api.FailoverReplica, c Clock) error {
 		return r.wrongRole("wait until it is a standby; see lunarctl replica show %s")
 	case req.NewIdentity && !r.Promotion.NewIdentity && r.Role != primary:
 		return r.wrongRole("for new identities, first make it a standby: lunarctl replica release %s")
+	case req.KeepIdentity && r.Role == promoting && r.Promotion.NewIdentity:
+		return r.wrongRole("to keep the identities, first cancel the failover: lunarctl replica release %s")
+	case r.Role == stale && undecided && req.Point == "":
+		return r.askForIdentityChoice()
 	case r.Role == stale && req.Unplanned && req.Point == "":
 		r.lead(c.Random(), r.Head, r.Past)
 		r.Takeover = Takeover{Term: r.Head.Term, At: c.Now()}
@@ -79,10 +119,15 @@ func (r *Record) failOverInPlace(req api.FailoverReplica, c Clock) error {
 	return nil
 }
 
-func (e *Engine) beginPromotion(ctx context.Context, r *Record, req api.FailoverReplica) (*Record, error) {
+func (e *Engine) beginPromotion(
+	ctx context.Context, r *Record, req api.FailoverReplica, undecided bool,
+) (*Record, error) {
 	p, err := r.choose(req)
 	if err == nil {
 		err = e.Volume.CheckPromote(ctx, p)
+	}
+	if err == nil && undecided {
+		err = r.askForIdentityChoice()
 	}
 	if err == nil && !req.Unplanned {
 		if p, err = e.takeOver(ctx, r); err == nil {

@@ -181,7 +181,7 @@ func TestFailoverChoosesAnUnverifiedPointOnlyOnRequest(t *testing.T) {
 	s.pass(time.Minute)
 	s.expect(s.show(s.b).Newest == older, "it does not count as the newest")
 	s.must(s.b, func(ctx context.Context, e *Engine) error {
-		return e.Failover(ctx, api.FailoverReplica{Unplanned: true, Unverified: true})
+		return e.Failover(ctx, api.FailoverReplica{Unplanned: true, KeepIdentity: true, Unverified: true})
 	})
 	s.expect(s.b.liveContent() == s.a.liveContent(), "the newer point is served")
 }

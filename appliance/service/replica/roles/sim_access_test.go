@@ -94,7 +94,7 @@ func (w *accessWorld) takeOver(s *simSite) {
 	if w.order != nil && !w.order.done || far.Role == promoting || far.tookOver() && !far.Takeover.Heard {
 		return
 	}
-	req := api.FailoverReplica{Unplanned: w.chance(700)}
+	req := api.FailoverReplica{Unplanned: w.chance(700), KeepIdentity: true}
 	w.order = w.command(s, "failover", func(ctx context.Context, e *Engine) error { return e.Failover(ctx, req) })
 	w.order.planned = !req.Unplanned
 }
@@ -301,5 +301,5 @@ func TestDisplacedPrimarySendsNothing(t *testing.T) {
 }
 
 func unplanned(ctx context.Context, e *Engine) error {
-	return e.Failover(ctx, api.FailoverReplica{Unplanned: true})
+	return e.Failover(ctx, api.FailoverReplica{Unplanned: true, KeepIdentity: true})
 }

@@ -100,7 +100,7 @@ func (w *simWorld) anyPoint(s *simSite) string {
 }
 
 func (w *simWorld) failOver(s *simSite) {
-	req := api.FailoverReplica{Unplanned: w.chance(400)}
+	req := api.FailoverReplica{Unplanned: w.chance(400), KeepIdentity: true}
 	if req.Unplanned && w.chance(400) {
 		req.Point = w.anyPoint(s)
 	}
@@ -442,7 +442,7 @@ func runNow(ctx context.Context, e *Engine) error {
 
 func failOverTo(point string) func(context.Context, *Engine) error {
 	return func(ctx context.Context, e *Engine) error {
-		return e.Failover(ctx, api.FailoverReplica{Unplanned: true, Point: point})
+		return e.Failover(ctx, api.FailoverReplica{Unplanned: true, KeepIdentity: true, Point: point})
 	}
 }
 

@@ -41,6 +41,7 @@ var replicationScenario = pageScenario{
 			s.node("south").Run("systemctl stop lunar.target")
 		},
 		"Fail over after a disaster": func(s *exampleCluster) {
+			s.node("north").Run(`test "$(`+listDisks+`)" != "$DISKS"`, "DISKS=$("+listDisks+")") // --new-identity
 			s.expectDisks("north", "read -P 3 6M 1M", "read -P 0 7M 1M", "write -P 5 8M 1M")
 			s.node("south").Run("systemctl start lunard")
 			s.node("south").Await("lunarctl replica list | grep -w stale")
@@ -93,7 +94,7 @@ func (s *exampleCluster) useTestDisk(site string, commands ...string) {
 	s.useDisk(site, drillName, target, commands...)
 }
 
-// expectDisks checks that a site serves the disks under their first identities.
+// expectDisks checks that a site serves the disks under the identities in its variable DISKS.
 func (s *exampleCluster) expectDisks(site string, commands ...string) {
 	s.node(site).Run(`test "$(` + listDisks + `)" = "$DISKS"`)
 	s.useDisk(site, hostName, iqn, commands...)

@@ -39,7 +39,8 @@ func (s *twoSites) failOverPlanned(underKill bool) error {
 func (s *twoSites) failOverUnplanned(underKill bool) error {
 	old, next := s.primary, s.standby
 	failOver := func() error {
-		return s.become(next, api.ReplicaPrimary, failoverOrder(api.FailoverReplica{Unplanned: true}))
+		order := api.FailoverReplica{Unplanned: true, KeepIdentity: true}
+		return s.become(next, api.ReplicaPrimary, failoverOrder(order))
 	}
 	var state [][]byte
 	err := inTurn(

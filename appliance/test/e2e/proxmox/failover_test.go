@@ -1,7 +1,9 @@
 package proxmox
 
 import (
+	"fmt"
 	"testing"
+	"time"
 
 	"lunar/appliance/api"
 )
@@ -26,7 +28,7 @@ func TestPVEFailover(t *testing.T) {
 	check(t, south.node.ReplicateTo(south.ctx, north.node, volume))
 	check(t, south.node.Stop())
 
-	check(t, north.node.Script(north.ctx, "replica failover vms --unplanned --yes"))
+	check(t, north.node.Script(north.ctx, "replica failover vms --unplanned --new-identity --yes"))
 	pointAt(north, "south/san")
 	a.io(disk, "read -P 1 0 8k")
 	a.io(disk, "write -P 2 0 4k")
@@ -42,6 +44,15 @@ func TestPVEFailover(t *testing.T) {
 	pointAt(south, "san")
 	a.io(disk, "read -P 2 0 4k")
 	a.io(added, "read -P 3 0 4k")
+	const config = "/etc/pve/local/qemu-server/100.conf"
+	a.sh(fmt.Sprintf(`printf '[before]\nscsi0: %s\nsnaptime: %d\n' >%s`, disk, time.Now().Unix()+3600, config))
+	a.refuses("may be at another site", "volume_snapshot_rollback", disk, "before")
+	a.sh("rm " + config)
 	a.call("volume_snapshot_rollback", disk, "before")
+	a.io(disk, "read -P 1 0 8k")
+
+	a.sh("echo reinstalled >/etc/pve/pve-root-ca.pem")
+	a.refuses("another Proxmox cluster", "vdisk_free", disk)
+	a.sh("pvesm set san --lunar-take-over 1; ! grep take-over /etc/pve/storage.cfg")
 	a.io(disk, "read -P 1 0 8k")
 }

@@ -204,6 +204,6 @@ func TestPeerIsConfined(t *testing.T) {
 	far.holds("vm", first, good)
 	far.ctl("site remove near --force")
 	far.refuses("--unplanned", "replica failover vm --yes")
-	far.ctl("replica failover vm --unplanned --point %s --yes", first)
+	far.ctl("replica failover vm --unplanned --keep-identity --point %s --yes", first)
 	far.serves(good)
 }

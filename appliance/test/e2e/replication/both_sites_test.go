@@ -162,7 +162,7 @@ func TestOldSiteKeepsUnbrokenSessions(t *testing.T) {
 	unbroken, staying := near.login(d), near.loginAs("other", d, near.Nodes...)
 	expectPaths(unbroken, active...)
 
-	far.ctl("replica failover vm --unplanned --yes")
+	far.ctl("replica failover vm --unplanned --keep-identity --yes")
 	expectPaths(unbroken, scsi.ActiveNonOptimized)
 	expectPaths(near.loginAs("late", d, near.Nodes...), scsi.Unavailable)
 	moved := far.login(d)
@@ -194,7 +194,7 @@ func TestOldSiteKeepsUnbrokenSessions(t *testing.T) {
 	near.check(link.Restore(near.ctx))
 	near.refuses("standby", "replica failover vm --unplanned --new-identity --yes")
 	atFar := far.login(d)
-	near.ctl("replica failover vm --unplanned --yes")
+	near.ctl("replica failover vm --unplanned --keep-identity --yes")
 	awaitCutOff(atFar)
 	awaitPaths(paths, scsi.ActiveOptimized)
 	near.serves(d)
@@ -273,7 +273,7 @@ func TestPartition(t *testing.T) {
 	awaitPaths(old, scsi.ActiveOptimized)
 
 	near.check(link.Cut(near.ctx))
-	far.ctl("replica failover vm --unplanned --yes")
+	far.ctl("replica failover vm --unplanned --keep-identity --yes")
 	expectPaths(old, scsi.ActiveNonOptimized)
 	for _, n := range far.Nodes {
 		far.check(n.AwaitLUN(far.ctx, d.target))
@@ -384,7 +384,7 @@ func TestMultipathHostInPartition(t *testing.T) {
 	const failedPath = hostFunctions + "path 'failed faulty .*'"
 	far.check(run(joinScript, d.target, near.node().Portal(), "50"))
 	near.kill()
-	far.ctl("replica failover vm --unplanned --yes")
+	far.ctl("replica failover vm --unplanned --keep-identity --yes")
 	far.check(run(failedPath))
 	far.check(run(joinScript, d.target, far.node().Portal(), "130"))
 
@@ -424,11 +424,11 @@ func TestSiteOfLastRelease(t *testing.T) {
 	near.serves(d)
 
 	near.kill()
-	far.ctl("replica failover vm --unplanned --yes")
+	far.ctl("replica failover vm --unplanned --keep-identity --yes")
 	near.restart()
 	expectPaths(near.login(d), scsi.Unavailable)
 
-	near.ctl("replica failover vm --unplanned --yes")
+	near.ctl("replica failover vm --unplanned --keep-identity --yes")
 	far.awaitRole("vm", api.ReplicaStale)
 	far.ctl("replica release vm --yes")
 	near.awaitReplica("vm", func(r api.Replica) bool { return r.Access == api.ReplicaServing })
@@ -437,6 +437,6 @@ func TestSiteOfLastRelease(t *testing.T) {
 
 	// Without its disk this site cannot accept a greeting, so it has to ask.
 	near.check(near.Nodes[0].API.OfflineVolume(near.ctx, volume, true))
-	far.ctl("replica failover vm --unplanned --yes")
+	far.ctl("replica failover vm --unplanned --keep-identity --yes")
 	near.awaitRole("vm", api.ReplicaStale)
 }

@@ -78,7 +78,7 @@ func TestDisasterDrill(t *testing.T) {
 	run(leaveScript)
 	far.check(far.Nodes[0].Reinstall(far.ctx))
 	far.ctl("volume add %s --name %s --force", far.Nodes[0].Path.Path, volume)
-	far.ctl("replica failover vm --unplanned --yes")
+	far.ctl("replica failover vm --unplanned --keep-identity --yes")
 	stamp(far, "130", 1)
 	backUp(far)
 
@@ -106,7 +106,7 @@ func TestFailbackBuildsOnRestoredImages(t *testing.T) {
 	far.check(os.Mkdir(backups, 0o700))
 	near.ctl("backup run %s --to %s", volume, backups)
 	near.kill()
-	far.ctl("replica failover vm --unplanned --yes")
+	far.ctl("replica failover vm --unplanned --keep-identity --yes")
 	far.write(d, 64<<10, 0)
 
 	rebuilt := newSite(t, "new").start(oneNode)
@@ -168,6 +168,6 @@ func TestStandbyOfRelease07IsAdopted(t *testing.T) {
 	n.Bin = far.lab.Bin
 	far.check(n.Reinstall(far.ctx))
 	far.ctl("volume add %s --name %s --force", n.Path.Path, volume)
-	far.ctl("replica failover %s --unplanned --yes", ask[[]api.Replica](far, "replica list")[0].Name)
+	far.ctl("replica failover %s --unplanned --keep-identity --yes", ask[[]api.Replica](far, "replica list")[0].Name)
 	far.serves(d)
 }

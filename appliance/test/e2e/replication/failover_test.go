@@ -50,8 +50,9 @@ func TestSiteIsLost(t *testing.T) {
 
 	far.refuses("--unplanned", "replica failover vm --yes")
 	far.refuses("--yes", "replica failover vm --unplanned")
+	far.refuses("must choose their identities", "replica failover vm --unplanned --yes")
 	far.hasImages()
-	far.ctl("replica failover vm --unplanned --point %s --yes", chosen)
+	far.ctl("replica failover vm --unplanned --keep-identity --point %s --yes", chosen)
 	far.serves(atFar)
 	far.write(atFar, mib, 50*mib)
 
@@ -95,7 +96,7 @@ func TestOldSiteIsChosen(t *testing.T) {
 	near.replicate("vm", far)
 	atFar := near.copyOf(d)
 	near.check(link.Cut(near.ctx))
-	far.ctl("replica failover vm --unplanned --yes")
+	far.ctl("replica failover vm --unplanned --keep-identity --yes")
 	far.write(atFar, mib, 0)
 	near.write(d, mib, 8*mib)
 	near.check(link.Restore(near.ctx))
@@ -103,7 +104,7 @@ func TestOldSiteIsChosen(t *testing.T) {
 
 	far.awaitNoSession()
 	far.ctl("replica release vm --yes")
-	near.ctl("replica failover vm --unplanned --yes")
+	near.ctl("replica failover vm --unplanned --keep-identity --yes")
 	near.runAgain("vm")
 	near.serves(d)
 	far.holds("vm", "", d)
@@ -122,7 +123,7 @@ func TestBothMadeFirst(t *testing.T) {
 	near.ctl("replica release vm --yes")
 	disks := map[*site]*disk{near: d, far: near.copyOf(d)}
 	for s, d := range disks {
-		s.ctl("replica failover vm --unplanned --yes")
+		s.ctl("replica failover vm --unplanned --keep-identity --yes")
 		s.write(d, mib, 0)
 	}
 	near.check(link.Restore(near.ctx))
@@ -144,7 +145,7 @@ func TestBothMadeFirst(t *testing.T) {
 	loser.awaitNoSession()
 	loser.ctl("replica release vm --yes")
 	if winner.replica("vm").Role == api.ReplicaStale {
-		winner.ctl("replica failover vm --unplanned --yes")
+		winner.ctl("replica failover vm --unplanned --keep-identity --yes")
 	}
 	winner.runAgain("vm")
 	winner.serves(disks[winner])

@@ -163,7 +163,8 @@ func TestCostOfUnplannedFailover(t *testing.T) {
 		near.change(from, im)
 		from.sendPoint(im)
 		took := timed(func() {
-			_, err := to.Nodes[0].API.FailoverReplica(to.ctx, im.path, api.FailoverReplica{Unplanned: true})
+			order := api.FailoverReplica{Unplanned: true, KeepIdentity: true}
+			_, err := to.Nodes[0].API.FailoverReplica(to.ctx, im.path, order)
 			to.check(err)
 			to.check(lab.Poll(waitLimit, func() error { return to.Nodes[0].AwaitLUN(to.ctx, im.target()) }))
 		})

@@ -34,6 +34,7 @@ func TestDisasterInTheConsole(t *testing.T) {
 	north.awaitNoDialog()
 	north.clickButtons("Replication", "Fail over …")
 	north.choose("kind", "unplanned")
+	north.choose("identity", "keep")
 	north.typeInto("confirm", "vms")
 	north.clickButtons("Fail over")
 	north.expectServed(file)

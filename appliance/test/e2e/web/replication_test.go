@@ -201,6 +201,9 @@ func (s *consoleSite) takeOverAlone(from *consoleSite, file string) {
 	}
 	s.typeInto("confirm", "vms")
 	s.clickButtons("Fail over")
+	s.awaitText("must choose their identities")
+	s.choose("identity", "keep")
+	s.clickButtons("Fail over")
 	s.expectServed(file)
 
 	from.awaitText("Stale")

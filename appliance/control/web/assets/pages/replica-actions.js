@@ -249,10 +249,13 @@ function failoverEffects(r, v) {
   let since = chosen ? `since ${when(chosen.taken)}` : 'so far';
   if (r.role === 'stale') since = 'since it took over';
   const loss = `Data that ${other} has written ${since} will be missing here.${newer}`;
-  const merging = v.newIdentity
-    ? 'The disks get new identities, so hosts find them under new names.'
-    : `A host that reaches both sites treats their disks as the same disk: remove ${other}'s portals from the ` +
-      'host.';
+  const renewed =
+    'With new identities, no host can confuse the sites, but you must update whatever names a disk by its WWID.';
+  const kept =
+    'If the disks keep their identities, a host that reaches both sites can write to either and corrupt its data: ' +
+    `first remove ${other}'s portals from every host.`;
+  const choices = r.role === 'stale' ? `${kept} For new identities, release this site first.` : `${renewed} ${kept}`;
+  const merging = new Map(Object.entries({ new: renewed, keep: kept })).get(v.identity) ?? choices;
   return h(
     'p',
     { class: 'notice' },
@@ -268,6 +271,11 @@ async function failOver(listed) {
   const isUnplanned = (/** @type {Values} */ v) => v.kind === 'unplanned';
   const planned = ['planned', `planned: site ${r.site} hands over`];
   const unplanned = ['unplanned', `unplanned: without site ${r.site}`];
+  const identities = [
+    ['', `Keep them only if site ${r.site} confirms that it has stopped`],
+    ['new', 'Give the disks new identities'],
+    ['keep', 'Keep them, although the other site may serve the disks'],
+  ];
   const stale = r.role === 'stale';
   const unverified = !stale && unverifiedField(r);
   ask({
@@ -279,10 +287,11 @@ async function failOver(listed) {
       { name: 'kind', label: 'Kind', type: 'select', options: stale ? [unplanned] : [planned, unplanned] },
       r.role === 'standby' && { ...pointField(r, ''), shown: isUnplanned },
       unverified && { ...unverified, shown: isUnplanned },
-      r.role === 'standby' && {
-        name: 'newIdentity',
-        label: 'Give the disks new identities',
-        type: 'check',
+      r.role !== 'promoting' && {
+        name: 'identity',
+        label: 'Disk identities',
+        type: 'select',
+        options: identities.filter(([value]) => !stale || value !== 'new'),
         shown: isUnplanned,
       },
       { name: 'confirm', label: `Type ${r.name} to confirm`, required: true, shown: isUnplanned },
@@ -291,7 +300,8 @@ async function failOver(listed) {
     act: async (v) => {
       if (isUnplanned(v) && v.confirm !== r.name)
         throw new Error(`the entry does not match ${r.name}; nothing was changed`);
-      const choices = { point: v.point, newIdentity: v.newIdentity, unverified: v.unverified };
+      const identity = { newIdentity: v.identity === 'new', keepIdentity: v.identity === 'keep' };
+      const choices = { point: v.point, unverified: v.unverified, ...identity };
       const order = isUnplanned(v) ? { unplanned: true, ...choices } : {};
       return roleNow(await change('POST', `${replicaPath(r)}/failover`, order));
     },
