@@ -11,6 +11,8 @@ mkdir -p /etc/pve /var/lib/vz /var/log/pve/tasks/{{0..9},{A..F}} /run/{bin,qemu-
 	"$lab/pve/"{priv,"nodes/$name/"{qemu-server,lxc}}
 mount --bind "$lab/pve" /etc/pve
 ln -s "/etc/pve/nodes/$name" /run/pve-local
+echo "$lab" >"/etc/pve/ca.$name"
+mv "/etc/pve/ca.$name" /etc/pve/pve-root-ca.pem
 [ -L /etc/pve/local ] || ln -s /run/pve-local /etc/pve/local
 
 mkdir -p $lib/PVE/{Cluster,RS/{SDN,Firewall,ResourceScheduling}} $lib/Proxmox/RS

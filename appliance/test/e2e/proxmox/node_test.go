@@ -132,7 +132,9 @@ func (s *testSite) wantEmpty() {
 	check(s.t, err)
 	attached, err := s.api.Attachments(s.ctx, volume)
 	check(s.t, err)
-	images = slices.DeleteFunc(images, func(i api.Image) bool { return i.Name() == lab.ClusterImage })
+	images = slices.DeleteFunc(images, func(i api.Image) bool {
+		return i.Name() == lab.ClusterImage || strings.HasSuffix(i.Path, ".owner")
+	})
 	equal(s.t, "what is left", fmt.Sprint(images, snapshots, attached), "[] [] []")
 }
 

@@ -52,6 +52,17 @@ func TestHosts(t *testing.T) {
 		s.expiringToken("soon", 13*day), s.expiringToken("later", 15*day), s.expiringToken("expired", time.Second))
 }
 
+func TestClustersAndSites(t *testing.T) {
+	t.Parallel()
+	south, north := singleNode(t, 320<<20, false), singleNode(t, 320<<20, false)
+	operator := south.token(api.TokenOperator, "My_pve.1")
+	south.prove(pluginDir, "sites.t", operator)
+	check(t, south.node.ReplicateTo(south.ctx, north.node, volume))
+	check(t, north.node.Script(north.ctx, "replica failover vms --yes"))
+	south.prove(pluginDir, "sites.t", operator, "standby")
+	check(t, south.node.Script(south.ctx, "replica failover vms --yes"))
+}
+
 func TestUnfinishedSnapshot(t *testing.T) {
 	t.Parallel()
 	s := openSite(t)

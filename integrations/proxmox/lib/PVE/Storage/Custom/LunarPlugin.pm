@@ -6,6 +6,7 @@ package PVE::Storage::Custom::LunarPlugin;
 
 use v5.36;
 
+use Digest::SHA qw(sha256_hex);
 use File::Path qw(remove_tree);
 use List::Util qw(min);
 
@@ -16,11 +17,13 @@ use PVE::RESTEnvironment;
 use PVE::Storage::Custom::Lunar::Client;
 use PVE::Storage::Custom::Lunar::CopyGuard;
 use PVE::Storage::Custom::Lunar::Disks;
+use PVE::Storage::Custom::Lunar::Guests;
 use PVE::Storage::Custom::Lunar::Host;
 use PVE::Storage::Custom::Lunar::Portals;
 use PVE::Storage::Custom::Lunar::Roster;
 use PVE::Storage::Custom::Lunar::Secrets;
 use PVE::Storage::Custom::Lunar::Sweep;
+use PVE::Storage::Custom::Lunar::System qw(read_file);
 
 use base qw(PVE::Storage::Plugin);
 
@@ -30,6 +33,7 @@ use constant {
     STATUS_SECONDS => 5, # pvestatd asks all storages in turn
     WARNING_SECONDS => 3600, # between a daemon's warnings of its token's expiry
     SECRETS_DIR => '/etc/pve/priv/storage',
+    CLUSTER_CA => '/etc/pve/pve-root-ca.pem', # the nodes of a cluster share it, and a single node has one too
     STREAM_FORMAT => 'raw+size',
 };
 
@@ -62,6 +66,10 @@ sub properties(@) {
             description => "The disks' folder on the volume. The default is the storage's ID.",
             type => 'string',
         },
+        'lunar-take-over' => {
+            description => 'Take the folder from another Proxmox cluster now. This option is not stored.',
+            type => 'boolean',
+        },
         'lunar-initiator' => {
             description => "Use the host's iSCSI initiator with multipath, or QEMU's own.",
             type => 'string',
@@ -84,6 +92,7 @@ sub options(@) {
         'lunar-servers' => {},
         'lunar-volume' => {},
         'lunar-folder' => { optional => 1 },
+        'lunar-take-over' => { optional => 1 },
         map { $_ => { optional => 1 } }
             qw(lunar-fingerprint lunar-initiator lunar-subnets lunar-chap-secret),
         qw(password nodes disable content format bwlimit),
@@ -123,17 +132,45 @@ my sub host_and_disks($storeid, $scfg, %options) {
     return ($host, $disks);
 }
 
+my sub cluster_id() {
+    return substr(sha256_hex(read_file(CLUSTER_CA) || die 'cannot read ' . CLUSTER_CA . "\n"), 0, 16);
+}
+
+# Returns the storage's Disks, unless its folder belongs to another Proxmox cluster.
+my sub own_disks($storeid, $scfg) {
+    my $disks = disks($storeid, $scfg);
+    $disks->claim(cluster_id());
+    return $disks;
+}
+
+my sub host_and_own_disks($storeid, $scfg) {
+    my ($host, $disks) = host_and_disks($storeid, $scfg);
+    $disks->claim(cluster_id());
+    return ($host, $disks);
+}
+
+my sub snaptime($storeid, $volname, $snapname) {
+    return scalar PVE::Storage::Custom::Lunar::Guests->new->snaptime("$storeid:$volname", $snapname);
+}
+
+# Refuses a snapshot that only has the name of a guest's snapshot. $snapname may be undef.
+my sub check_snaptime($disks, $storeid, $volname, $snapname) {
+    my $snaptime = $snapname && snaptime($storeid, $volname, $snapname);
+    $disks->check_snapshot($volname, $snapname, $snaptime) if $snaptime;
+}
+
 # Detaches all hosts from a disk and its snapshots, and returns the storage's Disks.
 my sub released($storeid, $scfg, $volname) {
     my $incomplete = PVE::Storage::Custom::Lunar::CopyGuard::finish("$storeid:$volname");
     die $incomplete if $incomplete;
-    my ($host, $disks) = host_and_disks($storeid, $scfg);
+    my ($host, $disks) = host_and_own_disks($storeid, $scfg);
     $host->release_with_snapshots($disks->file($volname));
     return $disks;
 }
 
 # Checks a storage's new settings, and then stores its secrets. One that is undef is deleted.
-my sub configure($storeid, $scfg, %sensitive) {
+my sub configure($storeid, $scfg, $is_new, %sensitive) {
+    my $take_over = delete $scfg->{'lunar-take-over'};
     die "lunar-chap-secret needs Proxmox VE 8.4 or later, which keeps it out of storage.cfg\n"
         if exists($scfg->{'lunar-chap-secret'});
     my $secrets = secrets($storeid);
@@ -148,6 +185,8 @@ my sub configure($storeid, $scfg, %sensitive) {
     my $disks = disks($storeid, $scfg, token => $token, timeout => STATUS_SECONDS);
     my $used_here = !$scfg->{disable} && (!$scfg->{nodes} || $scfg->{nodes}{ PVE::INotify::nodename() });
     $disks->check if $used_here && ($secret || exists($sensitive{password}));
+    disks($storeid, $scfg, token => $token)->claim(cluster_id(), 1) if $take_over;
+    $disks->claim(cluster_id()) if $used_here && $is_new && !$disks->standby_of;
     $secrets->set_token($token) if exists($sensitive{password});
     $secrets->set_chap($secret) if exists($sensitive{'lunar-chap-secret'});
 }
@@ -159,7 +198,7 @@ my sub same_cluster($new, $old) {
 }
 
 sub on_add_hook($class, $storeid, $scfg, %sensitive) {
-    configure($storeid, $scfg, password => undef, 'lunar-chap-secret' => undef, %sensitive);
+    configure($storeid, $scfg, 1, password => undef, 'lunar-chap-secret' => undef, %sensitive);
     return;
 }
 
@@ -175,7 +214,8 @@ sub on_update_hook_full($class, $storeid, $old, $update, $deleted, $sensitive, @
         if ($scfg->{'lunar-folder'} // $storeid) ne ($old->{'lunar-folder'} // $storeid)
         && same_cluster($scfg, $old)
         && disks($storeid, $old)->attachments->%*;
-    configure($storeid, $scfg, %$sensitive) if %$sensitive || grep { /^lunar-/ } keys %$update;
+    configure($storeid, $scfg, 0, %$sensitive) if %$sensitive || grep { /^lunar-/ } keys %$update;
+    delete $update->{'lunar-take-over'};
     return;
 }
 
@@ -215,6 +255,7 @@ sub status($class, $storeid, $scfg, @) {
         $roster->note_storage(untainted_id($storeid));
         $roster->note_node(PVE::INotify::nodename() =~ /^([\w.-]+)\z/, $host->initiator);
     };
+    $disks->claim(cluster_id());
     return ($size, $free, $size - $free, 1);
 }
 
@@ -236,7 +277,7 @@ sub volume_has_feature($class, $scfg, $feature, $storeid, $volname, $snapname = 
 }
 
 sub list_images($class, $storeid, $scfg, $vmid = undef, $vollist = undef, @) {
-    my ($images, @found) = (disks($storeid, $scfg)->list);
+    my ($images, @found) = (own_disks($storeid, $scfg)->list);
     for my $name (sort keys %$images) {
         my ($volid, $guest) = ("$storeid:$name", ($class->parse_volname($name))[2]);
         next if $vollist ? !grep { $_ eq $volid } @$vollist : defined($vmid) && $guest ne $vmid;
@@ -253,7 +294,7 @@ sub volume_size_info($class, $scfg, $storeid, $volname, $timeout = undef, @) {
 
 sub alloc_image($class, $storeid, $scfg, $vmid, $format, $name, $kib, @) {
     die "unsupported format '$format': Lunar's disks are raw\n" if $format ne 'raw';
-    my ($host, $disks) = host_and_disks($storeid, $scfg);
+    my ($host, $disks) = host_and_own_disks($storeid, $scfg);
     if (length($name)) {
         # QEMU writes saved state, and in Proxmox VE 8 fleecing, through the cache and never syncs it.
         # No later check could undo what follows, so the space must be there.
@@ -265,7 +306,9 @@ sub alloc_image($class, $storeid, $scfg, $vmid, $format, $name, $kib, @) {
 }
 
 sub clone_image($class, $scfg, $storeid, $volname, $vmid, $snapname = undef, @) {
-    return disks($storeid, $scfg)->clone($volname, $snapname, $vmid);
+    my $disks = own_disks($storeid, $scfg);
+    check_snaptime($disks, $storeid, $volname, $snapname);
+    return $disks->clone($volname, $snapname, $vmid);
 }
 
 sub create_base($class, $storeid, $scfg, $volname, @) {
@@ -288,13 +331,13 @@ sub rename_volume($class, $scfg, $storeid, $volname, $vmid, $name = undef, @) {
 # QEMU cannot grow a LUN, so this is done for a running guest too.
 sub volume_resize($class, $scfg, $storeid, $volname, $bytes, $running = 0, $snapname = undef, @) {
     die "a snapshot cannot be resized\n" if $snapname;
-    my ($host, $disks) = host_and_disks($storeid, $scfg);
+    my ($host, $disks) = host_and_own_disks($storeid, $scfg);
     $host->resized($disks->file($volname), $disks->grow($volname, $bytes));
     return undef;
 }
 
 sub volume_snapshot($class, $scfg, $storeid, $volname, $snapname, @) {
-    disks($storeid, $scfg)->snapshot($volname, $snapname);
+    own_disks($storeid, $scfg)->snapshot($volname, $snapname);
     return undef;
 }
 
@@ -302,19 +345,20 @@ sub volume_snapshot($class, $scfg, $storeid, $volname, $snapname, @) {
 sub volume_snapshot_needs_fsfreeze(@) { 1 }
 
 sub volume_rollback_is_possible($class, $scfg, $storeid, $volname, $snapname, @) {
-    disks($storeid, $scfg)->check_snapshot($volname, $snapname);
+    own_disks($storeid, $scfg)->check_snapshot($volname, $snapname, snaptime($storeid, $volname, $snapname));
     return 1;
 }
 
 sub volume_snapshot_rollback($class, $scfg, $storeid, $volname, $snapname, @) {
-    my ($host, $disks) = host_and_disks($storeid, $scfg);
+    my ($host, $disks) = host_and_own_disks($storeid, $scfg);
+    check_snaptime($disks, $storeid, $volname, $snapname);
     $host->release($disks->file($volname));
     $disks->rollback($volname, $snapname);
     return undef;
 }
 
 sub volume_snapshot_delete($class, $scfg, $storeid, $volname, $snapname, @) {
-    my ($host, $disks) = host_and_disks($storeid, $scfg);
+    my ($host, $disks) = host_and_own_disks($storeid, $scfg);
     $host->release($disks->file($volname, $snapname));
     $disks->delete_snapshot($volname, $snapname);
     return undef;
@@ -332,7 +376,8 @@ sub qemu_blockdev_options($class, $scfg, $storeid, $volname, $machine = undef, $
 }
 
 sub activate_volume($class, $storeid, $scfg, $volname, $snapname = undef, @) {
-    my ($host, $disks) = host_and_disks($storeid, $scfg);
+    my ($host, $disks) = host_and_own_disks($storeid, $scfg);
+    check_snaptime($disks, $storeid, $volname, $snapname);
     my $file = $disks->file($volname, $snapname);
     $host->activate($file);
     PVE::Storage::Custom::Lunar::CopyGuard::watch("$storeid:$volname", $host->device($file))
@@ -357,7 +402,8 @@ sub deactivate_volume($class, $storeid, $scfg, $volname, $snapname = undef, @) {
 
 # Containers and swtpm need a device, whichever initiator QEMU uses. deactivate_volume removes it.
 sub map_volume($class, $storeid, $scfg, $volname, $snapname = undef, @) {
-    my ($host, $disks) = host_and_disks($storeid, $scfg);
+    my ($host, $disks) = host_and_own_disks($storeid, $scfg);
+    check_snaptime($disks, $storeid, $volname, $snapname);
     my $file = $disks->file($volname, $snapname);
     $host->activate($file, 1);
     my $multipath = $host->multipath_of($file);
@@ -379,13 +425,15 @@ my sub check_stream($format, $base, $with_snapshots) {
 
 sub volume_export($class, $scfg, $storeid, $fh, $volname, $format, $snapname, $base, $all, @) {
     check_stream($format, $base, $all);
-    disks($storeid, $scfg)->export_to($fh, $volname, $snapname);
+    my $disks = own_disks($storeid, $scfg);
+    check_snaptime($disks, $storeid, $volname, $snapname);
+    $disks->export_to($fh, $volname, $snapname);
     return;
 }
 
 sub volume_import($class, $scfg, $storeid, $fh, $volname, $format, $, $base, $all, $rename = 0, @) {
     check_stream($format, $base, $all);
-    return "$storeid:" . disks($storeid, $scfg)->import_from($fh, $volname, $rename);
+    return "$storeid:" . own_disks($storeid, $scfg)->import_from($fh, $volname, $rename);
 }
 
 1;

@@ -9,6 +9,7 @@ use v5.36;
 use JSON qw(decode_json encode_json);
 use List::Util qw(min);
 use Time::HiRes qw(sleep);
+use Time::Local qw(timegm);
 
 use PVE::Storage::Custom::Lunar::Connection;
 use PVE::Storage::Custom::Lunar::System qw(now);
@@ -166,6 +167,17 @@ sub _note_outage($self, $since) {
     return $since;
 }
 
+# Returns the API's error code of the last call, or ''.
+sub last_code($self) { $self->{last_code} // '' }
+
+# Returns the time by the clock of the node that has answered last, as of that answer.
+sub server_time($self) {
+    my ($day, $month, $year, @clock) =
+        ($self->{connection}->header('date') // '') =~ /^\w+, (\d+) (\w+) (\d+) (\d+):(\d+):(\d+) GMT\z/
+        or return time;
+    return timegm(reverse(@clock), $day, index('JanFebMarAprMayJunJulAugSepOctNovDec', $month) / 3, $year);
+}
+
 my sub new_key() {
     Net::SSLeay::RAND_bytes(my $bytes, 16) == 1 or die "no random bytes\n";
     return unpack('H*', $bytes);
@@ -211,6 +223,7 @@ sub call($self, $method, $path, %options) {
         } else {
             delete $outages{ $self->{cluster} };
         }
+        $self->{last_code} = $code;
         return $answer->{value} if !$code;
         if (now() - $since >= ($limits{$code} // 0)) {
             return undef if $code eq ($options{tolerate} // '');

@@ -11,6 +11,7 @@ use v5.36;
 
 use Digest::SHA qw(sha256_hex);
 use JSON ();
+use List::Util qw(first max);
 use POSIX qw(ceil);
 use Time::Local qw(timegm);
 use URI::Escape qw(uri_escape uri_unescape);
@@ -20,6 +21,10 @@ use constant {
     MAX_DISKS_PER_GUEST => 1024,
     EXPIRY_WARNING_DAYS => 14,
     PROBE => '~', # the temporary snapshot of _unchanged_since
+    CONFIRMED => '.2', # after a snapshot's name: a later snapshot, at whose time the disk had the same content
+    EARLY_SECONDS => 60, # by which a snapshot may seem older than Proxmox's record of it
+    LATE_SECONDS => 6 * 3600, # by which it may be newer: Proxmox saves the guest's memory in between
+    OWNER_FILE => qr/proxmox-cluster-([\da-f]{16})\.owner/,
 };
 
 sub new($class, $client, $volume, $folder) {
@@ -72,11 +77,17 @@ sub _url($self, $file, $route = 'images') {
 
 sub token($self) { $self->_call(GET => '/v1/token', brief => 1) }
 
+# Converts a time of the API.
+my sub seconds_of($text) {
+    my ($year, $month, @rest) = $text =~ /^(\d+)-(\d+)-(\d+)T(\d+):(\d+):(\d+)/ or die "Lunar: bad time '$text'\n";
+    my $zone = $text =~ /([+-])(\d\d):(\d\d)\z/ ? ($1 eq '-' ? -60 : 60) * (60 * $2 + $3) : 0;
+    return timegm(reverse(@rest), $month - 1, $year) - $zone;
+}
+
 # Returns a warning if the token expires soon. Fails if it has, or the API is away.
 sub expiry_warning($self) {
     my $token = $self->token;
-    my ($year, $month, @rest) = ($token->{expires} // '') =~ /^(\d+)-(\d+)-(\d+)T(\d+):(\d+):(\d+)/ or return undef;
-    return undef if timegm(reverse(@rest), $month - 1, $year) - time > EXPIRY_WARNING_DAYS * 86400;
+    return undef if !$token->{expires} || seconds_of($token->{expires}) - time > EXPIRY_WARNING_DAYS * 86400;
     return "token $token->{name} expires at " . ($token->{expires} =~ s/\.\d+//r) . ', and then no guest can start';
 }
 
@@ -93,6 +104,49 @@ sub check($self) {
 }
 
 sub volume($self) { $self->_call(GET => "/v1/volumes/$self->{volume}") }
+
+# A folder belongs to one Proxmox cluster, because each cluster takes vm-100-disk-0 for a disk of its own
+# guest 100. An empty image names the owner, so that backups and replicas of the folder include it.
+my sub owner_file($cluster) { "proxmox-cluster-$cluster.owner" }
+
+sub _other_owners($self, $cluster) {
+    my $all = $self->_call(GET => "/v1/images?volume=$self->{volume}");
+    return grep { $_ ne $cluster } map { $_->{path} =~ m{^\Q$self->{folder}\E/${\OWNER_FILE}\z} } @$all;
+}
+
+sub _remove_owner($self, $cluster) {
+    $self->_call(DELETE => $self->_url(owner_file($cluster)) . '?force=true', tolerate => 'not-found');
+}
+
+# Returns the name of the replica, if any, that has the folder's images at the other site.
+sub standby_of($self) {
+    my $folder = $self->_image('');
+    my $place = first { index($folder, "$_->{local}/") == 0 && $_->{role} !~ /^(primary|stale)\z/ }
+        $self->_call(GET => '/v1/replica-places')->@*;
+    return $place && $place->{replica};
+}
+
+# Fails unless the folder belongs to the cluster, or has no owner and now does. $cluster has 16 hexadecimal
+# digits. With $take_over, another owner loses the folder.
+sub claim($self, $cluster, $take_over = 0) {
+    my ($own, $folder) = (owner_file($cluster), "$self->{volume}/$self->{folder}");
+    return if !$take_over && $self->_call(GET => $self->_url($own), tolerate => 'not-found');
+    my $replica = $self->standby_of; # a new image there would block the next failover
+    die "Lunar: folder $folder belongs to replica $replica, and this site is not the primary; "
+        . "point the storage at the primary\n" if $replica;
+    if ($take_over || !$self->_other_owners($cluster)) {
+        my $body = { image => $self->_image($own), size => 4096 };
+        # The guests on a full volume must still start and be removed. A later call claims the folder.
+        eval { $self->_call(POST => '/v1/images', body => $body, tolerate => 'exists'); 1 }
+            or $self->{client}->last_code eq 'full' or die $@;
+        $self->_remove_owner($_) for $take_over ? $self->_other_owners($cluster) : ();
+        return if !$self->_other_owners($cluster);
+        $self->_remove_owner($cluster); # two clusters have claimed it at once
+    }
+    die "Lunar: folder $folder belongs to another Proxmox cluster; choose another with --lunar-folder. If this "
+        . "cluster replaces that one, whose guests must be off, add --lunar-take-over 1 to "
+        . "'pvesm add' or 'pvesm set'\n";
+}
 
 # Returns the images by name.
 sub list($self) {
@@ -190,7 +244,7 @@ sub free($self, $name) {
 sub _own_snapshots($self, $name) {
     my $url = $self->_url($self->file($name)) . '/snapshots';
     my $all = $self->_call(GET => $url);
-    return grep { $_->{name} =~ /^pve\.[\w-]+\.[\da-f]{16}\z/ } @$all;
+    return grep { $_->{name} =~ /^pve\.[\w-]+\.[\da-f]{16}(?:\Q${\CONFIRMED}\E)?\z/ } @$all;
 }
 
 # Returns a disk's snapshots by Proxmox's names.
@@ -198,10 +252,10 @@ sub snapshots($self, $name) {
     return { map { (split(/\./, $_->{name}))[1] => $_ } $self->_own_snapshots($name) };
 }
 
-sub _take($self, $name, $snapshot) {
+sub _take($self, $name, $snapshot, $suffix = '') {
     my $body = {
         images => [$self->_image($self->file($name))],
-        name => $self->_snapshot_name($name, $snapshot),
+        name => $self->_snapshot_name($name, $snapshot) . $suffix,
         no_hooks => JSON::true, # Proxmox has frozen the guest
     };
     return $self->_call(POST => '/v1/snapshots', body => $body, once => 1, tolerate => 'exists');
@@ -221,14 +275,26 @@ sub _unchanged_since($self, $name, $snapshot) {
 # Returns at the instant of the snapshot, for Proxmox pauses the guest meanwhile. One of that name is
 # never replaced: another guest that shares the disk may own it.
 sub snapshot($self, $name, $snapshot) {
-    $self->_take($name, $snapshot) || $self->_unchanged_since($name, $snapshot)
+    return if $self->_take($name, $snapshot);
+    $self->_unchanged_since($name, $snapshot)
         or die "disk '$name' already has a snapshot '$snapshot' with other content\n";
+    $self->_delete_snapshot($name, $self->_snapshot_name($name, $snapshot) . CONFIRMED);
+    $self->_take($name, $snapshot, CONFIRMED);
 }
 
-sub check_snapshot($self, $name, $snapshot) {
+# Fails unless the disk has the snapshot that Proxmox began at $snaptime, which may be undef. Snapshots stay
+# at the site that took them, so after a failback the name may belong to an older snapshot.
+sub check_snapshot($self, $name, $snapshot, $snaptime = undef) {
     my $stored = $self->_snapshot_name($name, $snapshot);
-    grep { $_->{name} eq $stored } $self->_own_snapshots($name)
-        or die "disk '$name' has no snapshot '$snapshot'\n";
+    my %taken = map { $_->{name} => seconds_of($_->{taken}) } $self->_own_snapshots($name);
+    die "disk '$name' has no snapshot '$snapshot'\n" if !exists($taken{$stored});
+    return if !$snaptime;
+    my $skew = $self->{client}->server_time - time;
+    my ($first, $last) = map { $_ - $skew } $taken{$stored}, max($taken{$stored}, $taken{ $stored . CONFIRMED } // 0);
+    return if $last >= $snaptime - EARLY_SECONDS && $first <= $snaptime + LATE_SECONDS;
+    die "snapshot '$snapshot' of disk '$name' is from " . localtime($first) . ", but the guest's snapshot is from "
+        . localtime($snaptime) . ", and may be at another site. If only a clock was wrong, set the snapshot's "
+        . "snaptime to $first in the guest's configuration\n";
 }
 
 sub rollback($self, $name, $snapshot) {
@@ -238,7 +304,8 @@ sub rollback($self, $name, $snapshot) {
 }
 
 sub delete_snapshot($self, $name, $snapshot) {
-    $self->_delete_snapshot($name, $self->_snapshot_name($name, $snapshot));
+    my $stored = $self->_snapshot_name($name, $snapshot);
+    $self->_delete_snapshot($name, $_) for $stored . CONFIRMED, $stored;
 }
 
 sub _delete_snapshot($self, $name, $stored) {

@@ -6,7 +6,7 @@ package PVE::Storage::Custom::Lunar::Guests;
 
 use v5.36;
 
-use List::Util qw(any);
+use List::Util qw(any max);
 
 use PVE::Storage::Custom::Lunar::Disks;
 use PVE::Storage::Custom::Lunar::System qw(attribute matching read_file);
@@ -44,6 +44,14 @@ sub places($self, $name) {
         $places{migrating} ||= $configs->{$path} =~ /^lock:\s*migrate\b/m;
     }
     return \%places;
+}
+
+# Returns when Proxmox last began a snapshot of that name which includes the volume and is complete, or undef.
+sub snaptime($self, $volid, $snapshot) {
+    my @sections = map { split(/^(?=\[)/m) } values $self->_configs->%*;
+    my $has_volume = qr/^[\w-]+:\s*(?:\S*[,=])?\Q$volid\E(?:,|[ \t]*$)/m;
+    return max(map { /^snaptime:\s*(\d+)/m }
+        grep { /\A\[\Q$snapshot\E\]/ && /$has_volume/ && !/^snapstate:\s*prepare/m } @sections);
 }
 
 sub _pid($self, $vmid) {
