@@ -14,7 +14,7 @@
 // With Options.Watch, package fusedev reads the kernel's requests on the last lane, and reads and
 // writes that need not block are served there (fastpath.go). All other requests run on goroutines
 // through go-fuse: names in nodes.go and listing.go, attributes in entry.go and xattr.go, I/O in
-// handle.go and bridge.go, locks in locks.go.
+// handle.go and bridge.go, appends in append.go, locks in locks.go.
 //
 // The lanes run at most MaxInFlight I/Os from goroutines and as many from the fast path, each of at
 // most MaxIO bytes. Further requests wait here, up to MaxRequestBytes in all, and the rest in the

@@ -131,6 +131,9 @@ func (n *entryNode) Setattr(ctx context.Context, h fs.FileHandle, in *fuse.SetAt
 		}
 	}
 	if c := changeOf(in); c != (Change{}) {
+		if c.Modified != nil {
+			n.ns.images.keepModTime(p)
+		}
 		if err := n.ns.tree.Change(ctx, p.volume, p.path, n.id, c); err != nil {
 			return n.ns.loggedErrno("change attributes of", p, err)
 		}

@@ -31,7 +31,7 @@ func (x *fastPath) Begin(t *fusedev.Transfer) bool {
 	x.mu.RLock()
 	h := x.handles[t.File]
 	x.mu.RUnlock()
-	if h == nil || h.lockLost.Load() || t.Write && t.Flags&unix.O_DSYNC != 0 || !h.file.ioMu.TryRLock() {
+	if h == nil || h.lockLost.Load() || t.Write && t.Flags&(unix.O_DSYNC|unix.O_APPEND) != 0 || !h.file.ioMu.TryRLock() {
 		return false
 	}
 	if x.start(t, h.file) {
@@ -71,6 +71,9 @@ func (x *fastPath) End(t *fusedev.Transfer, err error) syscall.Errno {
 		return syscall.EIO
 	}
 	x.ns.bridge.buffers.Put(t.Buf)
+	if t.Write {
+		f.modified.Store(true)
+	}
 	f.ioMu.RUnlock()
 	if err == nil {
 		return 0

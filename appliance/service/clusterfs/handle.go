@@ -2,8 +2,10 @@ package clusterfs
 
 import (
 	"context"
+	"sync"
 	"sync/atomic"
 	"syscall"
+	"time"
 
 	"github.com/hanwen/go-fuse/v2/fs"
 	"github.com/hanwen/go-fuse/v2/fuse"
@@ -16,6 +18,9 @@ type fileHandle struct {
 	file      *openImage
 	usesLocks atomic.Bool // it has requested a lock
 	lockLost  atomic.Bool // one of its locks was lost
+
+	appendMu    sync.Mutex // held during an append; guards what follows
+	appendOwner uint64     // of the lock of appendByte; 0 before the first append
 }
 
 func (ns *Namespace) open(ctx context.Context, p volumePath) (fs.FileHandle, uint32, syscall.Errno) {
@@ -96,28 +101,55 @@ func (r *pooledResult) Size() int { return len(r.p) }
 func (r *pooledResult) Done() { r.bridge.buffers.Put(r.p) }
 
 // Write implements fs.FileWriter.
-func (h *fileHandle) Write(_ context.Context, data []byte, off int64) (uint32, syscall.Errno) {
+func (h *fileHandle) Write(ctx context.Context, data []byte, off int64) (uint32, syscall.Errno) {
 	h.awaitTurn(len(data))
-	err := h.withImage(func(im Image) error {
-		if n := int64(len(data)); (off|n)%sector != 0 || off+n > im.Size() {
-			return h.ns.bridge.writeBytes(im, data, off)
-		}
-		return h.ns.bridge.write(im, data, off)
-	})
+	var err error
+	noted, _ := h.ns.appendFlags.Load(ctx.Done())
+	if flags, appends := noted.(uint32); appends {
+		err = h.appendAtEnd(ctx, data, off, flags&unix.O_DIRECT != 0)
+	} else {
+		err = h.withImage(func(im Image) error {
+			if n := int64(len(data)); (off|n)%sector != 0 || off+n > im.Size() {
+				return h.ns.bridge.writeBytes(im, data, off)
+			}
+			return h.ns.bridge.write(im, data, off)
+		})
+	}
+	h.file.modified.Store(true)
 	if err != nil {
 		return 0, h.ns.loggedErrno("write", h.file.volumePath, err)
 	}
 	return uint32(len(data)), 0
 }
 
+// setModTime sets the modification time of a file that was written, which direct I/O does not do. The data is safe
+// whether that works or not, so the next call only tries again.
+func (h *fileHandle) setModTime(ctx context.Context) {
+	f := h.file
+	if !f.modified.Swap(false) {
+		return
+	}
+	if err := h.ns.tree.Change(ctx, f.volume, f.path, 0, Change{Modified: new(time.Now())}); err != nil {
+		f.modified.Store(true)
+		_ = h.ns.loggedErrno("set the time of", f.volumePath, err)
+	}
+}
+
+// fsyncDataOnly is the flag of fdatasync(2), which hypervisors call too often to ask the coordinator each time.
+const fsyncDataOnly = 1
+
 // Fsync implements fs.FileFsyncer.
-func (h *fileHandle) Fsync(context.Context, uint32) syscall.Errno {
+func (h *fileHandle) Fsync(ctx context.Context, flags uint32) syscall.Errno {
+	if flags&fsyncDataOnly == 0 {
+		h.setModTime(ctx)
+	}
 	return h.ns.loggedErrno("sync", h.file.volumePath, h.withImage(h.ns.bridge.flush))
 }
 
-// Flush implements fs.FileFlusher. A close(2) has nothing to write, but releases the process's
-// locks.
+// Flush implements fs.FileFlusher. A close(2) has nothing to write, but sets the modification time
+// and releases the process's locks.
 func (h *fileHandle) Flush(ctx context.Context) syscall.Errno {
+	h.setModTime(ctx)
 	process, _ := h.ns.flushOwners.Load(ctx.Done())
 	if owner, ok := process.(uint64); ok {
 		_ = h.ns.loggedErrno("unlock", h.file.volumePath, h.file.locks.releaseProcess(ctx, owner))
@@ -127,6 +159,7 @@ func (h *fileHandle) Flush(ctx context.Context) syscall.Errno {
 
 // Release implements fs.FileReleaser.
 func (h *fileHandle) Release(ctx context.Context) syscall.Errno {
+	h.setModTime(ctx) // an asynchronous write may have ended after the close
 	_ = h.ns.loggedErrno("unlock", h.file.volumePath, h.file.locks.releaseHandle(ctx, h))
 	return h.ns.loggedErrno("close", h.file.volumePath, h.ns.images.release(ctx, h.file))
 }
@@ -139,6 +172,7 @@ func (h *fileHandle) Allocate(_ context.Context, off, n uint64, mode uint32) sys
 		return syscall.EOPNOTSUPP
 	}
 	h.awaitTurn(0)
+	defer h.file.modified.Store(true)
 	return h.ns.loggedErrno("discard", h.file.volumePath, h.withImage(func(im Image) error {
 		size, err := h.ns.bridge.size(im)
 		if err != nil || off >= uint64(size) {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -31,6 +32,9 @@ type openImage struct {
 	refs  int // guarded by imageTable.mu
 	locks fileLocks
 	limit *throttle.FileLimit // set with the first image
+
+	modified  atomic.Bool  // it was written since its modification time was set
+	directEnd atomic.Int64 // its size after this node's last append with O_DIRECT
 
 	ioMu    sync.RWMutex // read-locked during I/O, write-locked to open or close
 	image   Image        // nil if not open
@@ -146,6 +150,15 @@ func (f *openImage) withImage(fn func(Image) error) error {
 func (f *openImage) size() (n int64, err error) {
 	err = f.withImage(func(im Image) error { n = im.Size(); return nil })
 	return n, err
+}
+
+// keepModTime keeps the writes so far from replacing a time that a program is about to set, as `cp -p` does.
+func (fs *imageTable) keepModTime(p volumePath) {
+	fs.mu.Lock()
+	defer fs.mu.Unlock()
+	if f := fs.open[p]; f != nil {
+		f.modified.Store(false)
+	}
 }
 
 // resize sets the size of the image at p, whether it is open here or not.

@@ -107,9 +107,13 @@ func (h *fileHandle) locker() (l Locker, err error) {
 
 func (h *fileHandle) lockRequest(owner uint64, lk *fuse.FileLock, flags uint32) (lockOwner, volume.LockRequest) {
 	o := lockOwner{flags&fuse.LK_FLOCK != 0, owner}
+	last := int64(lk.End)
+	if o.flock {
+		last = appendByte - 1
+	}
 	return o, volume.LockRequest{
-		Flock: o.flock, Owner: owner, PID: lk.Pid, First: int64(lk.Start), Last: int64(lk.End), Exclusive: lk.Typ == syscall.F_WRLCK,
-		Lost: func() { h.file.locks.markLost(o) },
+		Flock: o.flock, Owner: owner, PID: lk.Pid, First: int64(lk.Start), Last: last,
+		Exclusive: lk.Typ == syscall.F_WRLCK, Lost: func() { h.file.locks.markLost(o) },
 	}
 }
 

@@ -43,6 +43,7 @@ type Namespace struct {
 	cancelWaits context.CancelFunc
 	waits       chan struct{} // a slot per wait for a lock
 	flushOwners sync.Map      // see flushOwnerFS
+	appendFlags sync.Map      // see appendFS
 }
 
 // Mount mounts the tree, replacing a mount left by a killed daemon. Close unmounts it.
@@ -91,7 +92,7 @@ func (ns *Namespace) serve(o *Options) (err error) {
 		EnableLocks:       true, Logger: logger,
 	}
 	nodes := fs.NewNodeFS(&rootNode{ns: ns}, &fs.Options{MountOptions: *mount, Logger: logger, NullPermissions: true})
-	raw := fuse.RawFileSystem(flushOwnerFS{syncWriteFS{nodes}, &ns.flushOwners})
+	raw := fuse.RawFileSystem(flushOwnerFS{syncWriteFS{appendFS{nodes, &ns.appendFlags}}, &ns.flushOwners})
 	ns.waits = make(chan struct{}, maxLockWaits)
 	if ns.fastPath != nil {
 		if ns.served, err = ns.serveOnLane(o, raw, mount); err == nil {

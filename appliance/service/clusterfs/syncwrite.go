@@ -25,7 +25,7 @@ func (d syncWriteFS) syncIfRequested(cancel <-chan struct{}, in *fuse.WriteIn, n
 	if status != fuse.OK || in.Flags&unix.O_DSYNC == 0 {
 		return n, status
 	}
-	sync := fuse.FsyncIn{InHeader: in.InHeader, Fh: in.Fh}
+	sync := fuse.FsyncIn{InHeader: in.InHeader, Fh: in.Fh, FsyncFlags: fsyncDataOnly}
 	if status := d.Fsync(cancel, &sync); status != fuse.OK {
 		return 0, status
 	}
