@@ -57,8 +57,9 @@ FILE may also be an OVA, an OVF, a VMDK descriptor or a first chunk (.000000000)
 files in the same folder. A compressed file (gzip, xz, zstd, bzip2) is unpacked in $TMPDIR or
 /var/tmp. The second disk of an OVA becomes NAME-2.img next to NAME.img, and so on.
 
-The format is detected from the content and reported; --format overrides it. Use --format raw for a
-raw file from an untrusted guest: the data in its first sectors can look like another format. Files
+The format is detected from the content and reported; --format overrides it. A block device, or a
+file named .raw, .dd, .iso or -flat.vmdk, needs --format if its content looks like another format.
+Under other names, such as .img, use --format raw for a raw disk from an untrusted guest. Files
 that refer to external files (backing files, parents) and truncated files are refused. The image
 appears only when it is complete. Holes are preserved, unless --thick allocates all space.
 

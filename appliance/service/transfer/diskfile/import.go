@@ -141,7 +141,7 @@ func (j *importJob) unwrap(
 			return nil, err
 		}
 	}
-	if c, err = j.unpack(ctx, c); err != nil {
+	if c, err = j.unpackUnambiguous(ctx, c); err != nil {
 		return nil, err
 	}
 	head, err := c.read(0, sector)
@@ -226,6 +226,9 @@ func (j *importJob) openDisk(c *fileContent, open siblingOpener) (disk *sourceDi
 		}
 	default:
 		if err = checkFlatExtent(c, open); err == nil {
+			err = j.checkUnambiguous(c) // a disk of an OVF has not been checked yet
+		}
+		if err == nil {
 			disk, err = inspect(c, j.Format)
 		}
 	}

@@ -126,6 +126,9 @@ func Sniff(name string, size int64, head []byte) (plainRaw bool, err error) {
 	if isLaterChunk(name) {
 		return false, nil
 	}
+	if content := h.describeContainer(); content != "" && isRawName(name) {
+		return false, ambiguousError(name, content)
+	}
 	signature, err := h.signature(name)
 	if signature != nil || err != nil || chunkPattern.MatchString(name) || h.describeWrapping() != "" {
 		return false, err
