@@ -111,7 +111,8 @@ type MirroredVolume struct {
 // AddMirrorCopy gives a mirrored volume with one copy its second copy. The disk is overwritten.
 type AddMirrorCopy struct {
 	MirrorDisk
-	Force bool `json:"force,omitempty"` // overwrite a disk that holds data
+	Force    bool `json:"force,omitempty"`    // overwrite a disk that holds data
+	TakeOver bool `json:"takeOver,omitempty"` // as in AddVolume
 }
 
 // UseMirrorCopy brings a mirrored volume online from a copy that may lack writes. Without AcceptLoss it is refused,

@@ -28,6 +28,9 @@ type AddVolume struct {
 	AllowUnfenced bool `json:"allowUnfenced,omitempty"`
 	// Mirror names the local disks of two nodes, in place of Device.
 	Mirror []MirrorDisk `json:"mirror,omitempty"`
+	// TakeOver accepts or erases a disk that another cluster or node has not ejected, or that was not unmounted.
+	// A machine that still uses the disk loses its data.
+	TakeOver bool `json:"takeOver,omitempty"`
 }
 
 // MoveVolume makes another node the coordinator.

@@ -10,7 +10,8 @@ type ReplaceVolume struct {
 	Device string `json:"device"`          // path of a blank block device, or of a copy of the volume
 	Erase  bool   `json:"erase,omitempty"` // make a new file system, whatever the device holds
 	Force  bool   `json:"force,omitempty"` // also if the old disk works, or a node may still write to it
-	// TakeOver accepts a copy that another cluster has not ejected. That cluster must have stopped.
+	// TakeOver accepts or erases a disk that another cluster or node has not ejected, or that was not unmounted.
+	// A machine that still uses the disk loses its data.
 	TakeOver bool `json:"takeOver,omitempty"`
 	// AllowUnfenced lets several nodes use a device that has no reservations. A volume that has it keeps it.
 	AllowUnfenced bool `json:"allowUnfenced,omitempty"`

@@ -7,7 +7,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -150,18 +149,13 @@ func TestVolumeOfAnotherCluster(t *testing.T) {
 	other.config.Storage = first.config.Storage
 	other.start()
 	defer other.stop()
-	sectorsWritten := func() string {
-		stat, err := os.ReadFile("/sys/block/" + filepath.Base(device) + "/stat")
-		must(t, err)
-		return strings.Fields(string(stat))[6]
-	}
-	before := sectorsWritten()
+	before := sectorsWrittenTo(t, device)
 	_, err = other.client.AddVolume(t.Context(), api.AddVolume{Device: device})
-	apitest.WantRefusal(t, err, api.Refused, "another cluster", "--force")
-	if sectorsWritten() != before {
+	apitest.WantRefusal(t, err, api.Refused, "another cluster", "--take-over")
+	if sectorsWrittenTo(t, device) != before {
 		t.Error("the refusal has written to a disk that the other cluster may have mounted")
 	}
-	_, err = other.client.AddVolume(t.Context(), api.AddVolume{Device: device, Force: true})
+	_, err = other.client.AddVolume(t.Context(), api.AddVolume{Device: device, TakeOver: true})
 	must(t, err)
 	must(t, other.client.EjectVolume(t.Context(), "Volume1"))
 	_, err = other.client.AddVolume(t.Context(), api.AddVolume{Device: device})

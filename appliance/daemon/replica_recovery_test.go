@@ -123,7 +123,7 @@ func TestRecoveryAdoptsAroundADamagedManifest(t *testing.T) {
 	far.config.StateDir = t.TempDir()
 	t.Cleanup(far.stop)
 	far.start()
-	_, err := far.client.AddVolume(t.Context(), api.AddVolume{Device: device, Name: "Volume1", Force: true})
+	_, err := far.client.AddVolume(t.Context(), api.AddVolume{Device: device, Name: "Volume1", TakeOver: true})
 	must(t, err)
 	r, err := far.client.Replica(t.Context(), "vm")
 	if err != nil || r.Newest != all[0].Name() || !strings.Contains(strings.Join(r.Warnings, " "), "damaged manifests") {

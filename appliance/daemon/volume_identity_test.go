@@ -362,13 +362,14 @@ func TestUnreadLabelIsRefused(t *testing.T) {
 	must(t, b.client.EjectVolume(t.Context(), "Volume1"))
 	must(t, exec.Command(debugfs, "-w", "-R", "feature needs_recovery", add.Device).Run())
 
+	add.TakeOver = true // its log is dirty
 	must(t, os.WriteFile(tools+"/broken", nil, 0o600))
 	_, err = b.client.AddVolume(t.Context(), add)
 	apitest.WantRefusal(t, err, api.Unavailable, "cannot be identified", "Input/output error")
 
 	must(t, errors.Join(os.Remove(tools+"/broken"), os.Remove(tools+"/calls")))
 	b.addDisk(add, "it was volume Volume1")
-	if calls, err := os.ReadFile(tools + "/calls"); len(calls) != 2 {
+	if calls, err := os.ReadFile(tools + "/calls"); len(calls) != 3 {
 		t.Errorf("the label and the owner were read in %d calls: %v", len(calls), err)
 	}
 }
@@ -381,6 +382,7 @@ func TestUnreadLabelYieldsToForce(t *testing.T) {
 	must(t, b.client.EjectVolume(t.Context(), "Volume1"))
 	must(t, exec.Command("debugfs", "-w", "-R", "feature needs_recovery", add.Device).Run())
 	t.Setenv("PATH", t.TempDir())
+	add.TakeOver = true // its log is dirty
 	_, err := b.client.AddVolume(t.Context(), add)
 	apitest.WantRefusal(t, err, api.Unavailable, "e2fsprogs", "mount and unmount it once", "--force")
 	add.Force = true

@@ -83,6 +83,9 @@ func (c *Coordinator) openChains() error {
 	e := repairEvidence{
 		reported: c.opts.Repaired, logDiscarded: logDiscarded, markerIntact: chain.IsMarkedUnrepaired(c.fs),
 	}
+	if err := c.markForNode(previous); err != nil { // it changes the volume, so it follows LogDiscarded
+		return err
+	}
 	var restoreErr error
 	if !e.excludesRepair() && (c.fs.Type() == filesystem.XFS || e.reported) { // ext4 has no marker, and no snapshots
 		restoreErr = chain.Retry(c.snapshots.RestoreHiddenFiles)

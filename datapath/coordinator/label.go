@@ -39,14 +39,16 @@ type VolumeMarks struct {
 	Label   VolumeLabel
 	Cluster string // that has not ejected it, or ""
 	Epoch   uint64 // of that cluster's last mount
+	Node    NodeMark
 }
 
 // PeekMarks reads the marks of a device that is not mounted, within the limits of filesystem.PeekAttributes.
 // It leaves a malformed owner to the mount, which refuses it.
 func PeekMarks(ctx context.Context, dev *device.Device) (VolumeMarks, error) {
-	values, err := filesystem.PeekAttributes(ctx, dev, labelAttribute, ownerAttribute)
+	values, err := filesystem.PeekAttributes(ctx, dev, labelAttribute, ownerAttribute, nodeAttribute)
 	owner, _ := parseOwner(string(values[ownerAttribute]))
-	return VolumeMarks{parseLabel(values[labelAttribute]), owner.cluster, owner.epoch}, err
+	node := parseNodeMark(values[nodeAttribute])
+	return VolumeMarks{parseLabel(values[labelAttribute]), owner.cluster, owner.epoch, node}, err
 }
 
 // SetLabel stores the label durably, unless the volume has it.

@@ -30,8 +30,8 @@ const noCluster = "-"
 // maxOwner bounds the attribute.
 const maxOwner = 256
 
-// ErrForeign means that the volume belongs to another cluster.
-var ErrForeign = filesystem.NewSentinel("belongs to another cluster", unix.EPERM)
+// ErrForeign means that the volume belongs to another cluster or standalone node.
+var ErrForeign = filesystem.NewSentinel("belongs to another cluster or node", unix.EPERM)
 
 // volumeOwner is the parsed ownerAttribute. The zero value means no owner.
 type volumeOwner struct {
@@ -98,7 +98,7 @@ func (c *Coordinator) checkOwner(is volumeOwner, readErr error) error {
 	case readErr != nil:
 		return readErr
 	case is.cluster != "" && is.cluster != c.opts.Cluster:
-		return fmt.Errorf("volume on %s: %w, %s: eject it there, or take it over by force", c.dev.Path, ErrForeign, is.cluster)
+		return fmt.Errorf("volume on %s: %w (cluster %s)", c.dev.Path, ErrForeign, is.cluster)
 	case is.cluster != "" && is.epoch >= c.opts.Epoch:
 		return fmt.Errorf("volume on %s: it was mounted in epoch %d, and this is epoch %d: the cluster's "+
 			"database was restored to an older state: %w",
@@ -122,7 +122,10 @@ func (c *Coordinator) claimVolume(previous volumeOwner, distrust bool) error {
 		mine.token = previous.token
 		mine.generation = previous.generation
 	}
-	return c.writeOwner(mine)
+	if err := c.writeOwner(mine); err != nil || mine.cluster == "" || previous.cluster == mine.cluster {
+		return err
+	}
+	return c.removeNodeMark() // only now, so that a crash leaves an owner
 }
 
 // writeOwner durably replaces the owner. The caller holds ownerMu, or opens the volume.
@@ -169,6 +172,9 @@ func (c *Coordinator) Disown() error {
 	}
 	c.ownerMu.Lock()
 	defer c.ownerMu.Unlock()
+	if err := c.removeNodeMark(); err != nil {
+		return err
+	}
 	if idle && c.chains.Empty() {
 		return c.writeOwner(volumeOwner{})
 	}

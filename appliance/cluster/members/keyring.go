@@ -1,6 +1,8 @@
 package members
 
 import (
+	"crypto/hmac"
+	"crypto/sha256"
 	"crypto/x509"
 	"fmt"
 	"slices"
@@ -89,6 +91,14 @@ func (k *Keyring) InCluster() string {
 		return s.membership().ID
 	}
 	return ""
+}
+
+// OwnerID returns the ID with which a standalone node marks its disks. It derives from the key that seals secrets, and
+// so shares the fate of the database: Init, Save and Restore keep it, Join and Leave replace it.
+func (k *Keyring) OwnerID() string {
+	mac := hmac.New(sha256.New, k.vault.Load().key)
+	_, _ = mac.Write([]byte("disk owner")) // never fails
+	return fmt.Sprintf("%x", mac.Sum(nil)[:8])
 }
 
 // Number returns this node's number, which starts at 1, or 0 outside a cluster.

@@ -30,7 +30,8 @@ func (c volumeCommands) command() *cobra.Command {
 
 func (c volumeCommands) addCommand() *cobra.Command {
 	var r api.AddVolume
-	cmd := c.verb("add DEVICE [MIRROR-DEVICE] [--name N] [--format xfs|ext4] [--force] [--allow-unfenced]",
+	cmd := c.verb("add DEVICE [MIRROR-DEVICE] [--name N] [--format xfs|ext4] [--force] [--take-over] "+
+		"[--allow-unfenced]",
 		"Add a block device, or a mirror of two nodes' disks, as a volume", 1,
 		func(ctx context.Context, args []string) error {
 			if err := setDisks(&r, args); err != nil {
@@ -72,7 +73,8 @@ func (c volumeCommands) addCommand() *cobra.Command {
 	cmd.Flags().StringVar(&r.Name, "name", "", "name (default: the next free VolumeN)")
 	cmd.Flags().StringVar(&r.Format, "format", "", "create a new file system, xfs or ext4")
 	cmd.Flags().BoolVar(&r.Force, "force", false,
-		"with --format: erase the data on the device; without: take over a volume that another cluster has not ejected")
+		"with --format: erase the data on the device; without: accept an unreadable volume ID")
+	cmd.Flags().BoolVar(&r.TakeOver, "take-over", false, takeOverHelp)
 	cmd.Flags().BoolVar(&r.AllowUnfenced, "allow-unfenced", false, allowUnfencedHelp)
 	return cmd
 }

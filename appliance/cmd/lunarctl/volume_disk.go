@@ -27,11 +27,12 @@ func (c volumeCommands) replaceCommand() *cobra.Command {
 		"resume them."
 	cmd.Flags().BoolVar(&r.Erase, "erase", false, "create a new file system: the data on the device is lost")
 	cmd.Flags().BoolVar(&r.Force, "force", false, "even if the old disk works, or an absent node may still write to it")
-	cmd.Flags().BoolVar(&r.TakeOver, "take-over", false,
-		"accept a copy that was not ejected by another cluster that no longer exists")
+	cmd.Flags().BoolVar(&r.TakeOver, "take-over", false, takeOverHelp)
 	cmd.Flags().BoolVar(&r.AllowUnfenced, "allow-unfenced", false, allowUnfencedHelp)
 	return cmd
 }
+
+const takeOverHelp = "take a disk that was not ejected or unmounted: a machine that still uses it loses its data"
 
 const allowUnfencedHelp = "share a device without reservations: the cluster then only waits for a failed node " +
 	"instead of fencing it"

@@ -59,7 +59,8 @@ func (c mirrorCommands) printCopies(v api.Volume, err error) error {
 
 func (c mirrorCommands) addCommand() *cobra.Command {
 	var r api.AddMirrorCopy
-	cmd := c.verb("add VOLUME NODE:DEVICE [--force]", "Add the second copy; it resyncs in the background", 2,
+	cmd := c.verb("add VOLUME NODE:DEVICE [--force] [--take-over]",
+		"Add the second copy; it resyncs in the background", 2,
 		func(ctx context.Context, args []string) (err error) {
 			if r.MirrorDisk, err = parseMirrorDisk(args[1]); err != nil {
 				return err
@@ -67,6 +68,7 @@ func (c mirrorCommands) addCommand() *cobra.Command {
 			return c.printCopies(c.client.AddMirrorCopy(ctx, args[0], r))
 		})
 	cmd.Flags().BoolVar(&r.Force, "force", false, "erase the data on the device")
+	cmd.Flags().BoolVar(&r.TakeOver, "take-over", false, takeOverHelp)
 	return cmd
 }
 

@@ -259,7 +259,7 @@ func TestEveryCall(t *testing.T) {
 	}{
 		{func() error { _, err := c.Volumes(ctx); return err }, "volumes"},
 		{func() error { _, err := c.Volume(ctx, "V 1"); return err }, "volume V 1"},
-		{func() error { _, err := c.AddVolume(ctx, api.AddVolume{Device: "/d", Format: "xfs"}); return err }, "add {Device:/d Name: Format:xfs Force:false AllowUnfenced:false Mirror:[]}"},
+		{func() error { _, err := c.AddVolume(ctx, api.AddVolume{Device: "/d", Format: "xfs"}); return err }, "add {Device:/d Name: Format:xfs Force:false AllowUnfenced:false Mirror:[] TakeOver:false}"},
 		{func() error { return c.RenameVolume(ctx, "A", "B") }, "rename A B"},
 		{func() error { _, err := c.GrowVolume(ctx, "A"); return err }, "grow A"},
 		{func() error { return c.RedirectVolume(ctx, "A", true) }, "redirect A {On:true AllNodes:false}"},

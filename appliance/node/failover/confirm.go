@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"lunar/appliance/node/volumes"
+	"lunar/datapath/coordinator"
 )
 
 // confirmedTerm is the last term that is known to belong to the disk that this node has open.
@@ -30,4 +31,32 @@ func (pt *Participant) confirmDisk(ctx context.Context, att *volumes.Attachment,
 	}
 	pt.confirmed = t
 	return nil
+}
+
+// confirmOwner refuses a disk that was taken over while this node was away, before a repair or the replay of the log
+// destroys what the new owner has mounted. A node that has followed the previous term spares the time.
+func (pt *Participant) confirmOwner(ctx context.Context, att *volumes.Attachment) error {
+	if pt.ownerUnknown && att.Mirror == nil && !pt.v.Adding.Load() && !pt.v.AllowForeign.Load() {
+		if err := att.IO.ReleaseDevice(ctx); err != nil {
+			return err
+		}
+		marks, _ := coordinator.PeekMarks(ctx, att.Device) // a damaged volume must reach its repair
+		// This node's mark beside another cluster's means that the rest of a take-over is still in the log.
+		if own := pt.mgr.db.OwnerID(); marks.Node.ID != own {
+			if err := marks.CheckOwner(pt.mgr.db.InCluster(), own); err != nil {
+				return pt.explainForeign(att, fmt.Errorf("volume on %s: %w", att.Device.Path, err))
+			}
+		}
+	}
+	pt.ownerUnknown = false
+	return nil
+}
+
+func (pt *Participant) explainForeign(att *volumes.Attachment, err error) error {
+	pt.ownerUnknown = true
+	if att.Mirror != nil {
+		return err
+	}
+	return fmt.Errorf("%w: only if that owner no longer exists, run `lunarctl volume replace %s %s --take-over`",
+		err, pt.v.Name(), att.Device.Path)
 }

@@ -48,7 +48,9 @@ func (pt *Participant) takeOver(ctx context.Context, t *elections.Term) (err err
 			err = errors.Join(err, pt.recordEnd(context.WithoutCancel(ctx)))
 		}
 	}()
-	if err := pt.confirmDisk(step, att, confirmedTerm{t.Incarnation, t.Epoch}); err != nil {
+	term := confirmedTerm{t.Incarnation, t.Epoch}
+	pt.ownerUnknown = pt.ownerUnknown || !pt.confirmed.covers(term)
+	if err := pt.confirmDisk(step, att, term); err != nil {
 		return err
 	}
 	for _, stage := range chooseStages(t, pt.mgr.name) {
@@ -159,7 +161,8 @@ func (pt *Participant) mount(ctx context.Context, att *volumes.Attachment, t *el
 	}
 	own.coord, err = coordinator.Open(ctx, att.Device, coordinator.Options{
 		Epoch: t.Epoch, Cluster: pt.mgr.db.InCluster(), TakeOver: pt.v.AllowForeign.Load(),
-		Log: pt.log, Members: append(pt.mgr.membership.LayoutHolders(), protocol.NodeID(pt.mgr.name)),
+		Node: coordinator.NodeMark{ID: pt.mgr.db.OwnerID(), Name: pt.mgr.name},
+		Log:  pt.log, Members: append(pt.mgr.membership.LayoutHolders(), protocol.NodeID(pt.mgr.name)),
 		Twin: pt.mgr.sharesKernel, SharedKernel: pt.mgr.sharesKernel, Engine: pt.mgr.engine,
 		Withheld: own.withheld, AllocationUnit: pt.v.AllocationUnit, ChangedUnmounted: record.ChangedUnmounted,
 		Inheritable: func() bool { return !pt.v.UnmountExpected() },
@@ -240,6 +243,8 @@ func (mgr *Manager) recordMount(
 func (pt *Participant) explainMountError(att *volumes.Attachment, err error) error {
 	switch {
 	case pt.v.Adding.Load(): // no volume will be left to repair
+	case errors.Is(err, coordinator.ErrForeign):
+		return pt.explainForeign(att, err)
 	case errors.Is(err, unix.EUCLEAN), errors.Is(err, unix.EBADMSG):
 		return fmt.Errorf("%w: the file system is damaged: `lunarctl volume repair %s`", err, pt.v.Name())
 	case errors.Is(err, unix.EIO) && att.IO.Disk() != volume.DiskWorking: // a read could hang, and keep the term

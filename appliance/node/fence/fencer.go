@@ -15,6 +15,7 @@ type Options struct {
 	Volume    string
 	Device    string // path, passed to agents
 	Cluster   string // the cluster's id
+	Owner     string // the ID in the key of a Claim, which a crash may have left on the LUN
 	Self      Node
 	Admission Admission
 	Log       *slog.Logger

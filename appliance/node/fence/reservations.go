@@ -21,6 +21,7 @@ type reservationDriver struct {
 	admission Admission
 	self      Node
 	own       device.ReservationKey
+	claim     device.ReservationKey // never foreign
 	caps      device.ReservationCapabilities
 	drain     time.Duration
 	hasLeft   func(ctx context.Context, number uint16, incarnation uint32) bool
@@ -57,6 +58,7 @@ func openReservations(ctx context.Context, o Options) (*reservationDriver, error
 	}
 	return &reservationDriver{
 		lun: o.LUN, admission: o.Admission, hasLeft: o.HasLeft, self: o.Self, own: own, caps: can, drain: o.Drain, log: o.Log,
+		claim: claimKey(o.Owner),
 	}, nil
 }
 
@@ -194,7 +196,7 @@ func (r *reservationDriver) step(ctx context.Context, m *registrationState) erro
 func (r *reservationDriver) checkForeign(keys device.Registrations) error {
 	var others []string
 	for _, k := range keys.Keys {
-		if k.Cluster() != r.own.Cluster() && !slices.Contains(others, k.String()) {
+		if k.Cluster() != r.own.Cluster() && k != r.claim && !slices.Contains(others, k.String()) {
 			others = append(others, k.String())
 		}
 	}

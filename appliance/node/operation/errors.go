@@ -36,9 +36,8 @@ var errorCodes = []struct {
 	{device.ErrNotEmpty, api.Refused, checkDisk},
 	{device.ErrInUse, api.Busy, "unmount it, or remove it from RAID, LVM or device-mapper first"},
 	{coordinator.ErrShrunk, api.Refused, "grow the LUN back to its size, or rescan it on this node; nothing was changed on it"},
-	{coordinator.ErrForeign, api.Refused, "eject it in that cluster; if you are sure that the cluster no longer " +
-		"exists, use `volume add --force` for a new volume, or `volume replace --take-over` for an existing " +
-		"volume of this cluster"},
+	{coordinator.ErrForeign, api.Refused, "eject it there; if you are sure that its owner no longer exists, use " +
+		"`volume add --take-over` for a new volume, or `volume replace --take-over` for an existing volume"},
 	{fence.ErrUnfenced, api.Refused, ""},
 	{fence.ErrForeign, api.Refused,
 		"the LUN has reservation keys of other hosts: stop those hosts from using it first"},

@@ -109,7 +109,7 @@ func (attacher *Attacher) newFencer(r records.Volume, path string) (*Fencer, err
 	f := &Fencer{attacher: attacher, switched: make(chan struct{}), options: fence.Options{
 		Volume: r.Name, Device: path, Cluster: attacher.db.InCluster(), Self: fence.Node{Name: attacher.name, Number: attacher.db.Number()},
 		Admission: attacher.membership, Log: attacher.log, AllowUnfenced: r.AllowUnfenced, Agent: attacher.fenceAgent,
-		HasLeft: attacher.membership.HasLeft,
+		HasLeft: attacher.membership.HasLeft, Owner: attacher.db.OwnerID(),
 		Lease: fence.LeaseOptions{
 			TTL: m.TTL, InFlight: attacher.inFlight, Margin: leaseMargin(m.TTL), Ask: attacher.membership.FenceByGuard,
 			Late: func() device.LateWrites { return device.LateWritesOf(path) },

@@ -26,7 +26,7 @@ type Volume struct {
 	recordSetAt  uint64         // Table.RecordVersion after the last change of record; guarded by Table.mu
 	unit         atomic.Int64   // the AllocationUnit of record
 	Adding       atomic.Bool    // it is given up again if it does not come online
-	AllowForeign atomic.Bool    // accept it even if another cluster owns it
+	AllowForeign atomic.Bool    // accept it even if another cluster or node owns it
 	Shared       atomic.Bool    // another node has been seen to take part in it
 	PathLost     atomic.Bool    // as last published to the cluster
 	MountedBy    atomic.Uint64  // incarnation of this node that may have it mounted; 0: none

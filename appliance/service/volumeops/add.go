@@ -84,13 +84,27 @@ func (svc *Service) addVolume(ctx context.Context, r api.AddVolume) (v *volumes.
 		if r.AllowUnfenced && !v.Record().AllowUnfenced {
 			return nil, nil, volumes.RefuseFencingFlag(r.Name)
 		}
-		err := svc.adoptLUN(ctx, v, dev)
+		err := svc.adoptLUN(ctx, v, dev, r.TakeOver)
 		return v, nil, err
 	}
-	peeked := svc.peekAt(ctx, dev)
-	if err := svc.prepare(ctx, peeked, r); err != nil {
+	if err := svc.checkNewDisk(ctx, dev, r); err != nil {
 		return nil, nil, err
 	}
+	peeked := svc.peekAt(ctx, dev)
+	release, err := svc.claimDisk(ctx, dev.Path, r.TakeOver, func() diskOwner {
+		if r.Format != "" && !r.Force {
+			return diskOwner{} // format refuses any content
+		}
+		return svc.ownerOrDirty(ctx, peeked)
+	})
+	defer release()
+	if err != nil {
+		return nil, nil, err
+	}
+	if err := svc.format(ctx, dev, r); err != nil {
+		return nil, nil, err
+	}
+	svc.releaseInCluster(release)
 	record := records.Volume{Name: svc.volumes.NameOrDefault(r.Name), WWID: dev.WWID, UUID: volumes.FileSystemID(dev),
 		Device: dev.Path, AllowUnfenced: r.AllowUnfenced, ChangedUnmounted: r.Format == ""}
 	if notes, err = svc.chooseID(ctx, peeked, &record, r); err != nil {
@@ -115,7 +129,7 @@ func (svc *Service) startAdded(
 ) (notes []string, err error) {
 	v.Adding.Store(true)
 	defer v.Adding.Store(false)
-	if err := svc.start(ctx, v, r.Force); err != nil {
+	if err := svc.start(ctx, v, r.TakeOver); err != nil {
 		ctx = context.WithoutCancel(ctx)
 		return nil, errors.Join(explain(err), svc.failover.TakeOffline(ctx, v, "it was not added"),
 			svc.db.RemoveVolume(ctx, v.ID), svc.volumes.Remove(v.ID))
@@ -123,32 +137,23 @@ func (svc *Service) startAdded(
 	return addedVolume{svc, v}.settle(ctx, r.Format != ""), nil
 }
 
-// prepare refuses a device that cannot become another volume, and formats it if requested.
-func (svc *Service) prepare(ctx context.Context, peeked peekedDisk, r api.AddVolume) error {
-	dev := peeked.Device
+// checkNewDisk refuses a device that cannot become another volume.
+func (svc *Service) checkNewDisk(ctx context.Context, dev *device.Device, r api.AddVolume) error {
 	if err := svc.volumes.CheckNew(dev, r); err != nil {
 		return err
 	}
 	if err := svc.db.CheckRoomForVolume(ctx); err != nil {
 		return err
 	}
-	if err := svc.attacher.CheckFenceable(ctx, r, dev.Path); err != nil {
+	if err := svc.attacher.CheckFenceable(ctx, r, dev.Path); err != nil || r.Format != "" {
 		return err
 	}
-	if err := svc.format(ctx, dev, r); err != nil {
-		return err
-	}
-	if err := svc.checkNotCopy(dev); err != nil || r.Format != "" || r.Force {
-		return err
-	}
-	return svc.checkNotForeign(dev.Path, peeked.owner(), forceAddHint)
+	return svc.checkNotCopy(dev)
 }
 
-const forceAddHint = "if you are sure that the other cluster no longer exists, use `volume add --force`"
-
-// start brings a volume online on a disk that is new to it, with force also one that another cluster owns.
-func (svc *Service) start(ctx context.Context, v *volumes.Volume, force bool) error {
-	v.AllowForeign.Store(force)
+// start brings a volume online on a disk that is new to it, with takeOver also one that has another owner.
+func (svc *Service) start(ctx context.Context, v *volumes.Volume, takeOver bool) error {
+	v.AllowForeign.Store(takeOver)
 	defer v.AllowForeign.Store(false)
 	if err := svc.failover.BringOnline(ctx, v); err != nil {
 		return err
@@ -191,7 +196,7 @@ func (svc *Service) movedTo(dev *device.Device, r api.AddVolume) *volumes.Volume
 
 // adoptLUN makes dev the LUN of v, provided that no node still reaches the old one. Targets and
 // exported LUNs keep their identities. The caller holds the change lock.
-func (svc *Service) adoptLUN(ctx context.Context, v *volumes.Volume, dev *device.Device) error {
+func (svc *Service) adoptLUN(ctx context.Context, v *volumes.Volume, dev *device.Device, takeOver bool) error {
 	view, err := svc.membership.Current().Elections.View(ctx)
 	if err != nil {
 		return err
@@ -214,6 +219,12 @@ func (svc *Service) adoptLUN(ctx context.Context, v *volumes.Volume, dev *device
 		return api.Errorf(api.Refused, "%s is a former disk of volume %s, with older data", dev.Path, v.Name()).
 			WithHint("to revert to that disk: lunarctl volume replace %s %s", v.Name(), dev.Path)
 	}
+	owner := func() diskOwner { return svc.ownerOrDirty(ctx, svc.peekAt(ctx, dev)) }
+	release, err := svc.claimDisk(ctx, dev.Path, takeOver, owner)
+	release()
+	if err != nil {
+		return err
+	}
 	ctx = context.WithoutCancel(ctx) // each step has its limit, and none may be left half done
 	defer svc.exports.UpdateAccessStates()
 	var record records.Volume
@@ -228,11 +239,8 @@ func (svc *Service) adoptLUN(ctx context.Context, v *volumes.Volume, dev *device
 	if record.OfflineOn(svc.name) {
 		return nil // `volume online` attaches the new LUN
 	}
-	if err := svc.failover.BringOnline(ctx, v); err != nil {
-		return err
-	}
 	defer svc.exports.RetryLUNs(ctx)
-	return svc.failover.AwaitCoordinator(ctx, v)
+	return svc.start(ctx, v, takeOver)
 }
 
 // xfsUUID returns the UUID of the XFS on dev, or "" if dev holds none or cannot be read.

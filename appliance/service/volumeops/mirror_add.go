@@ -135,7 +135,10 @@ func (svc *Service) addMirror(ctx context.Context, r api.AddVolume) (*volumes.Vo
 	if err := svc.checkNewMirror(ctx, &record); err != nil {
 		return nil, nil, err
 	}
-	if record.Epoch, err = svc.checkOwners(ctx, record.ID, plan.kept(a, b), r.Force); err != nil {
+	if err := svc.checkErasable(r.TakeOver, plan.overwrite...); err != nil {
+		return nil, nil, err
+	}
+	if record.Epoch, err = svc.checkOwners(ctx, record.ID, plan.kept(a, b), r.TakeOver); err != nil {
 		return nil, nil, err
 	}
 	m := records.Mirror{
@@ -173,7 +176,7 @@ func (svc *Service) checkNewMirror(ctx context.Context, record *records.Volume) 
 
 // checkOwners refuses copies that another cluster has not ejected, and returns the volume's first epoch.
 func (svc *Service) checkOwners(
-	ctx context.Context, volumeID string, copies []*nodeDisk, force bool,
+	ctx context.Context, volumeID string, copies []*nodeDisk, takeOver bool,
 ) (epoch uint64, err error) {
 	histories, err := svc.db.VolumeHistories(ctx)
 	if err != nil {
@@ -184,18 +187,19 @@ func (svc *Service) checkOwners(
 		past = &histories[i]
 	}
 	// A copy that was being resynced may be unreadable, but one copy has to show the owner.
-	if len(copies) > 0 && !force && !slices.ContainsFunc(copies, func(d *nodeDisk) bool { return d.Unread == nil }) {
+	isRead := func(d *nodeDisk) bool { return d.Unread == nil }
+	if len(copies) > 0 && !takeOver && !slices.ContainsFunc(copies, isRead) {
 		return 0, api.Errorf(api.Refused, "node %s: %s", copies[0].node, copies[0].Unread.Message).
-			WithHint("check the disks, and try again; --force adds the volume anyway, even from another cluster")
+			WithHint("check the disks, and try again; or, %s", takeOverHint)
 	}
 	// Only the node that runs the command takes a volume over, and it needs a current copy for that.
-	wayOut := forceAddHint
+	wayOut := takeOverHint
 	if !slices.ContainsFunc(copies, func(d *nodeDisk) bool { return d.node == svc.name }) && len(copies) > 0 {
-		force = false
-		wayOut += " on node " + copies[0].node
+		takeOver = false
+		wayOut = "on node " + copies[0].node + ", " + wayOut
 	}
 	for _, d := range copies {
-		if err := svc.checkNotForeign(d.String(), d.Owner, wayOut); err != nil && !force {
+		if err := svc.checkNotForeign(d.String(), d.Owner, wayOut); err != nil && !takeOver {
 			return 0, err
 		}
 		epoch = max(epoch, svc.firstEpoch(d.Owner, past))

@@ -83,6 +83,9 @@ func (svc *Service) AddMirrorCopy(ctx context.Context, name string, r api.AddMir
 		if err := checkOverwrite(disk, c.record.CopySize(), r.Force); err != nil {
 			return "", err
 		}
+		if err := svc.checkErasable(r.TakeOver, disk); err != nil {
+			return "", err
+		}
 		if _, err := svc.createCopy(ctx, disk, mirror.NewCopy{VolumeID: c.v.ID, Minor: c.record.Minor}); err != nil {
 			return "", err
 		}

@@ -17,7 +17,7 @@ import (
 // inspectedDisk is the answer to inspectDiskCall.
 type inspectedDisk struct {
 	mirror.DiskInfo
-	Owner diskOwner `json:"owner,omitzero"` // of a copy that was not ejected
+	Owner diskOwner `json:"owner,omitzero"` // of a disk that was not ejected
 	// Unread says why the owner of a copy is unknown.
 	Unread *api.Error `json:"unread,omitempty"`
 }
@@ -64,6 +64,8 @@ func (svc *Service) inspectLocalDisk(ctx context.Context, path string) (info ins
 		info.Owner = peeked.owner()
 		_, unread := peeked.labelID(info.UUID)
 		info.Unread, _ = errors.AsType[*api.Error](unread)
+	} else if err == nil && info.Content != "" {
+		info.Owner = svc.ownerOrDirty(ctx, svc.peekAt(ctx, dev))
 	}
 	return info, err
 }
@@ -119,6 +121,16 @@ func checkOverwrite(d *nodeDisk, size int64, force bool) error {
 	case d.Content != "" && !force:
 		return api.Errorf(api.Refused, "%s holds %s", d, d.Content).
 			WithHint("--force overwrites it: all data on the disk is lost")
+	}
+	return nil
+}
+
+// checkErasable refuses disks that another machine may be using, unless takeOver is set.
+func (svc *Service) checkErasable(takeOver bool, disks ...*nodeDisk) error {
+	for _, d := range disks {
+		if err := svc.checkNotForeign(d.String(), d.Owner, takeOverHint); err != nil && !takeOver {
+			return err
+		}
 	}
 	return nil
 }

@@ -28,18 +28,6 @@ func (svc *Service) peekAt(ctx context.Context, dev *device.Device) peekedDisk {
 	})}
 }
 
-// diskOwner is the cluster that has not ejected a disk, or "", and its last epoch.
-type diskOwner struct {
-	Cluster string `json:"cluster"`
-	Epoch   uint64 `json:"epoch"`
-}
-
-// owner returns the disk's owner. An owner that it misses shows at the mount.
-func (d peekedDisk) owner() diskOwner {
-	marks, _ := d.marks()
-	return diskOwner{marks.Cluster, marks.Epoch}
-}
-
 // labelID returns the ID that the file system, of that UUID, has been given, or "". It refuses a label that
 // cannot be read: under another ID the volume would lose its schedules and its chain of backups.
 func (d peekedDisk) labelID(uuid string) (string, error) {
@@ -66,8 +54,7 @@ func (d peekedDisk) labelToAdd(uuid string, force bool) (id string, notes []stri
 		_, cause := d.marks()
 		return "", []string{fmt.Sprintf("its volume ID was not read (%v): %s", cause, loss)}, nil
 	}
-	return "", nil, refusal.WithHint("%s; --force adds it anyway, even from another cluster: %s",
-		refusal.Hint, loss)
+	return "", nil, refusal.WithHint("%s; --force adds it anyway: %s", refusal.Hint, loss)
 }
 
 func (d peekedDisk) explainUnread(err error) error {

@@ -58,7 +58,8 @@ func (svc *Service) replaceDisk(
 	}
 	old := v.Record()
 	r.AllowUnfenced = r.AllowUnfenced || old.AllowUnfenced
-	if out.Blank, err = svc.checkReplacement(ctx, &old, dev, r); err != nil {
+	peeked := svc.peekAt(ctx, dev)
+	if out.Blank, err = svc.checkReplacement(ctx, &old, peeked, r); err != nil {
 		return out, err
 	}
 	if !r.Force && (out.Blank || !isDiskOf(&old, dev)) {
@@ -66,10 +67,16 @@ func (svc *Service) replaceDisk(
 			return out, err
 		}
 	}
+	release, err := svc.claimReplacement(ctx, &old, peeked, r.TakeOver)
+	defer release()
+	if err != nil {
+		return out, err
+	}
 	ctx = context.WithoutCancel(ctx) // each step has its limit, and none may be left half done
 	defer svc.exports.UpdateAccessStates()
 	defer svc.exports.RetryLUNs(ctx)
-	if out.Paused, err = svc.switchDisk(ctx, v, dev, r, out.Blank); err != nil {
+	if out.Paused, err = svc.switchDisk(ctx, v, dev, r, out.Blank, release); err != nil {
+		release()
 		svc.keepDisk(ctx, v)
 		return out, err
 	}
@@ -91,28 +98,17 @@ func (svc *Service) replaceDisk(
 const replaceMirrorHint = "`lunarctl volume mirror remove` and `add` replace one copy; if both are lost, eject the " +
 	"volume, create it again, and restore its backup"
 
-const takeOverHint = "if you are sure that the other cluster no longer exists, repeat the command with --take-over"
-
 // isDiskOf reports whether dev is the LUN and the file system that a volume has.
 func isDiskOf(v *records.Volume, dev *device.Device) bool {
 	return v.UUID != "" && v.UUID == volumes.FileSystemID(dev) && device.SameLUN(dev.WWID, v.WWID)
 }
 
-// checkNotForeign refuses a disk that another cluster may have mounted. The mount would refuse it too, but
-// only after it has replayed that cluster's log.
-func (svc *Service) checkNotForeign(disk string, owner diskOwner, wayOut string) error {
-	if owner.Cluster != "" && owner.Cluster != svc.db.InCluster() {
-		return api.Errorf(api.Refused, "%s belongs to another cluster, %s, which may have it mounted",
-			disk, owner.Cluster).WithHint("eject it there; or, %s", wayOut)
-	}
-	return nil
-}
-
 // checkReplacement refuses a device that cannot take the place of a volume's disk, and reports whether it
 // gets a new file system.
 func (svc *Service) checkReplacement(
-	ctx context.Context, old *records.Volume, dev *device.Device, r api.ReplaceVolume,
+	ctx context.Context, old *records.Volume, peeked peekedDisk, r api.ReplaceVolume,
 ) (blank bool, err error) {
+	dev := peeked.Device
 	if dev.ReadOnly {
 		return false, api.Errorf(api.Refused, "device %s is read-only", dev.Path)
 	}
@@ -123,7 +119,6 @@ func (svc *Service) checkReplacement(
 	if err != nil {
 		return false, err
 	}
-	peeked := svc.peekAt(ctx, dev)
 	switch {
 	case len(found) == 0 || r.Erase:
 		blank = true
@@ -140,13 +135,20 @@ func (svc *Service) checkReplacement(
 	if err := dev.InUse(); err != nil && !device.SameLUN(dev.WWID, old.WWID) {
 		return false, err
 	}
-	if !blank && !r.TakeOver {
-		if err := svc.checkNotForeign(dev.Path, peeked.owner(), takeOverHint); err != nil {
-			return false, err
-		}
-	}
 	asNew := api.AddVolume{Name: old.Name, AllowUnfenced: r.AllowUnfenced}
 	return blank, svc.attacher.CheckFenceable(ctx, asNew, dev.Path)
+}
+
+// claimReplacement is claimDisk for a volume's next disk. The volume's own LUN may be mounted by a member.
+func (svc *Service) claimReplacement(
+	ctx context.Context, old *records.Volume, dev peekedDisk, takeOver bool,
+) (release func(), err error) {
+	return svc.claimDisk(ctx, dev.Path, takeOver, func() diskOwner {
+		if device.SameLUN(dev.WWID, old.WWID) {
+			return dev.owner()
+		}
+		return svc.ownerOrDirty(ctx, dev)
+	})
 }
 
 // checkCopyOf refuses a disk that is not a copy of a volume. uuid and holds say what a successful probe has found on it.
@@ -220,7 +222,7 @@ func (svc *Service) keepDisk(ctx context.Context, v *volumes.Volume) {
 
 // switchDisk takes the old disk from all nodes and records the new one. It returns the schedules that it has paused.
 func (svc *Service) switchDisk(
-	ctx context.Context, v *volumes.Volume, dev *device.Device, r api.ReplaceVolume, blank bool,
+	ctx context.Context, v *volumes.Volume, dev *device.Device, r api.ReplaceVolume, blank bool, releaseClaim func(),
 ) (paused []string, err error) {
 	if err := svc.releaseDisk(ctx, v, r.Force); err != nil {
 		return nil, err
@@ -231,6 +233,7 @@ func (svc *Service) switchDisk(
 			return nil, err
 		}
 	}
+	svc.releaseInCluster(releaseClaim)
 	disk := records.Volume{WWID: dev.WWID, UUID: volumes.FileSystemID(dev), Device: dev.Path,
 		AllowUnfenced: r.AllowUnfenced}
 	if disk.UUID == "" {

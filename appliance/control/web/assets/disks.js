@@ -3,7 +3,7 @@ import { get, change, changeInSteps, session, volumePath } from './api.js';
 import {
   h, fill, refill, pill, bytes, nanos, facts, table, section, button, ask, dialog, problem,
 } from './ui.js';
-import { askBeforeForce } from './pages/force.js';
+import { askBeforeForce, askBeforeTakeOver } from './pages/force.js';
 import { newMirrorButton } from './pages/mirror.js';
 import { bandwidthField } from './pages/quantities.js';
 import { rescanSAN } from './pages/node-san.js';
@@ -55,7 +55,7 @@ function diskRow(d) {
 function addVolume(d, format) {
   const erases = format && d.state !== 'Free';
   const fate = erases ? `holds ${d.detail}. All of this data will be lost, including for other machines that use this disk`
-    : format ? 'is empty and will be formatted' : 'keeps its files. No other machine may have it mounted';
+    : format ? 'is empty and will be formatted' : 'keeps its files';
   ask({
     title: `New volume on ${d.path}`, about: `${d.path} (${bytes(d.size)}) ${fate}.`,
     verb: format ? 'Create' : 'Add', danger: erases,
@@ -66,19 +66,16 @@ function addVolume(d, format) {
       { name: 'allowUnfenced', label: 'Allow a disk without SCSI reservations', type: 'check',
         hint: 'In a cluster, a failed node is then fenced only by a lease.' }],
     act: (v, form) => {
-      const add = async (force) => {
-        if (force) await checkUnchanged(d);
-        const made = await change('POST', '/volumes', { ...v, device: d.path, force });
+      const add = (force, sent) => askBeforeTakeOver(d.path, sent, async (takeOver) => {
+        if (force || takeOver) await checkUnchanged(d);
+        const made = await change('POST', '/volumes', { ...v, device: d.path, force, takeOver });
         return `${made.name} is online`;
-      };
+      });
       const question = { title: `Erase ${d.path}`, verb: 'Erase and create', form,
         loss: 'all of this data will be lost, including for other machines that use this disk' };
-      if (!format) {
-        const loss = 'if another machine still uses this disk, its data is destroyed';
-        const takeOver = { title: `Take over ${d.path}`, verb: 'Take over', form, loss, confirm: d.path };
-        return askBeforeForce({ ...takeOver, unconfirmed: 'nothing was added' }, add);
-      }
-      return erases ? askBeforeForce({ ...question, confirm: d.path, unconfirmed: 'nothing was erased' }, add) : add(false);
+      if (!format) return askBeforeForce({ title: `Add ${d.path}`, verb: 'Add anyway', form }, add);
+      if (!erases) return add(false, form);
+      return askBeforeForce({ ...question, confirm: d.path, unconfirmed: 'nothing was erased' }, add);
     },
   });
 }

@@ -77,7 +77,7 @@ func TestDisasterDrill(t *testing.T) {
 	near.kill()
 	run(leaveScript)
 	far.check(far.Nodes[0].Reinstall(far.ctx))
-	far.ctl("volume add %s --name %s --force", far.Nodes[0].Path.Path, volume)
+	far.ctl("volume add %s --name %s --take-over", far.Nodes[0].Path.Path, volume)
 	far.ctl("replica failover vm --unplanned --keep-identity --yes")
 	stamp(far, "130", 1)
 	backUp(far)
@@ -167,7 +167,7 @@ func TestStandbyOfRelease07IsAdopted(t *testing.T) {
 	near.kill()
 	n.Bin = far.lab.Bin
 	far.check(n.Reinstall(far.ctx))
-	far.ctl("volume add %s --name %s --force", n.Path.Path, volume)
+	far.ctl("volume add %s --name %s --take-over", n.Path.Path, volume)
 	far.ctl("replica failover %s --unplanned --keep-identity --yes", ask[[]api.Replica](far, "replica list")[0].Name)
 	far.serves(d)
 }

@@ -255,7 +255,7 @@ func TestCopyBeforeWriteWithoutItsCluster(t *testing.T) {
 	c.must(c.node.Start(c.ctx))
 	add := fmt.Sprintf("volume add %s --name %s --allow-unfenced", c.node.Path.Path, lab.ClusterVolume)
 	c.refuses("another cluster", add)
-	c.ctl("%s --force", add)
+	c.ctl("%s --take-over", add)
 	c.expectChained(2, 0)
 	c.expectContent(lab.ClusterImage)
 }

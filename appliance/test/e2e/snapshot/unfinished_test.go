@@ -190,7 +190,7 @@ func TestUnfinishedSnapshotOfAChangedImage(t *testing.T) {
 	var err error
 	a.node, err = a.lab.Lunard(a.ctx, lab.Config{Name: "other"})
 	a.must(err)
-	a.ctl("volume add " + device.Path + " --name " + lab.ClusterVolume)
+	a.ctl("volume add " + device.Path + " --take-over --name " + lab.ClusterVolume)
 	if s, exists := a.find("outdated"); !exists || !s.Unverified {
 		t.Errorf("the snapshot: listed %t, %+v", exists, s)
 	}

@@ -23,7 +23,7 @@ func TestDisasterInTheConsole(t *testing.T) {
 		"target map "+target+" Volume1/db.img",
 		"schedule create nightly backup Volume1 --when 02:30 --keep 3 --node south --to "+backups))
 	labtest.Check(t, south.node.ReplicateTo(ctx, north.node, "Volume1"))
-	labtest.Check(t, north.node.Script(ctx, "cluster init")) // which marks the disk as its own
+	labtest.Check(t, north.node.Script(ctx, "cluster init"))
 	labtest.Check(t, errors.Join(south.node.Stop(), north.node.Stop()))
 
 	north = installConsoleSite(ctx, l, b, "north2", north.disk)

@@ -41,6 +41,18 @@ export async function askBeforeForce(question, attempt) {
 }
 
 /**
+ * askBeforeTakeOver is askBeforeForce for a disk that has another owner, or that was not unmounted.
+ * @param {string} disk
+ * @param {Form} form
+ * @param {(takeOver: boolean, form: Form) => Promise<string | undefined>} attempt
+ */
+export function askBeforeTakeOver(disk, form, attempt) {
+  const loss = 'if another machine still uses this disk, its data is destroyed';
+  const question = { title: `Take over ${disk}`, verb: 'Take over', flag: '--take-over', form, loss };
+  return askBeforeForce({ ...question, confirm: disk, unconfirmed: 'nothing was added' }, attempt);
+}
+
+/**
  * @param {Question} question
  * @param {Refusal} refusal
  * @param {(force: boolean, form: Form) => Promise<string | undefined>} attempt

@@ -2,7 +2,7 @@
 import { change, get, seg, session, volumePath } from '../api.js';
 import { sentence } from '../prose.js';
 import { ask, bar, button, bytes, fill, h, orToast, rate, section, table, when } from '../ui.js';
-import { askBeforeForce } from './force.js';
+import { askBeforeForce, askBeforeTakeOver } from './force.js';
 import { bandwidthField } from './quantities.js';
 
 /** @typedef {Schema<'Volume'>} Volume */
@@ -147,15 +147,16 @@ async function newMirror() {
     ],
     act: ({ name, format, ...values }, form) => {
       const chosen = named(disks, [values.first, values.second]);
-      const add = async (/** @type {boolean} */ force) => {
-        await checkUnchanged(chosen);
-        const mirror = chosen.map(mirrorDisk);
-        const made = await change('POST', '/volumes', { device: '', name, format, force, mirror });
-        return `${made.name} is online`;
-      };
-      if (!format) return add(false);
-      const title = `Erase ${chosen.map(diskName).join(' and ')}`;
-      return askBeforeForce({ ...erasure, title, verb: 'Erase and create', form }, add);
+      const both = chosen.map(diskName).join(' and ');
+      const add = (/** @type {boolean} */ force, /** @type {import('./force.js').Form} */ sent) =>
+        askBeforeTakeOver(both, sent, async (takeOver) => {
+          await checkUnchanged(chosen);
+          const mirror = chosen.map(mirrorDisk);
+          const made = await change('POST', '/volumes', { device: '', name, format, force, takeOver, mirror });
+          return `${made.name} is online`;
+        });
+      if (!format) return add(false, form);
+      return askBeforeForce({ ...erasure, title: `Erase ${both}`, verb: 'Erase and create', form }, add);
     },
   });
 }
@@ -194,11 +195,13 @@ async function addCopy(v) {
     fields: [diskField('disk', 'Disk', disks, disks[0])],
     act: ({ disk }, form) => {
       const chosen = named(disks, [disk]);
-      return askBeforeForce({ ...erasure, title: `Erase ${disk}`, verb: 'Erase and add', form }, async (force) => {
-        await checkUnchanged(chosen);
-        await change('POST', `${mirrorPath(v)}/copies`, { ...mirrorDisk(chosen[0]), force });
-        return `${v.name} has a new copy on ${chosen[0].node}`;
-      });
+      return askBeforeForce({ ...erasure, title: `Erase ${disk}`, verb: 'Erase and add', form }, (force, sent) =>
+        askBeforeTakeOver(disk, sent, async (takeOver) => {
+          await checkUnchanged(chosen);
+          await change('POST', `${mirrorPath(v)}/copies`, { ...mirrorDisk(chosen[0]), force, takeOver });
+          return `${v.name} has a new copy on ${chosen[0].node}`;
+        }),
+      );
     },
   });
 }
