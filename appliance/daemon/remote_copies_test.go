@@ -30,6 +30,7 @@ func TestTokenCannotDestroyCopies(t *testing.T) {
 	}
 	c.want("200", "PATCH /v1/schedules/s", `{"keep":"3","when":"`+snapshots.When+`"}`)
 	c.want("403 .*holds data", "POST /v1/volumes", `{"device":"x","format":"xfs","force":true}`)
+	c.want("403 .*another owner", "POST /v1/volumes", `{"device":"x","takeOver":true}`)
 	c.want("403 .*holds data", "POST /v1/volumes/Volume1/mirror/copies", `{"force":true}`)
 
 	// Its own backups do not displace those of root's series.

@@ -23,6 +23,9 @@ func backupOptions(c *checkedRequest, r api.BeginBackup) error {
 
 // diskByWWID makes a token choose among the node's disks by WWID, because it may not name a path.
 var diskByWWID = withBody(func(c *checkedRequest, r api.AddVolume) error {
+	if r.TakeOver {
+		return needsSocket("taking over a disk of another owner")
+	}
 	if r.Force && (r.Format != "" || len(r.Mirror) > 0) {
 		return errErase()
 	}
