@@ -424,7 +424,7 @@ func TestSiteOfLastRelease(t *testing.T) {
 	near.serves(d)
 
 	near.kill()
-	far.ctl("replica failover vm --unplanned --keep-identity --yes")
+	far.ctl("replica failover vm --unplanned --yes")
 	near.restart()
 	expectPaths(near.login(d), scsi.Unavailable)
 
@@ -437,6 +437,6 @@ func TestSiteOfLastRelease(t *testing.T) {
 
 	// Without its disk this site cannot accept a greeting, so it has to ask.
 	near.check(near.Nodes[0].API.OfflineVolume(near.ctx, volume, true))
-	far.ctl("replica failover vm --unplanned --keep-identity --yes")
+	far.ctl("replica failover vm --unplanned --yes")
 	near.awaitRole("vm", api.ReplicaStale)
 }
