@@ -254,6 +254,9 @@ func (d *Daemon) buildImages(p *nodeParts) {
 		LatestMove: func(ctx context.Context, from records.ImagePlace) (records.Move, error) {
 			return d.db.MoveStore().Get(ctx, from)
 		},
+		CheckPlace: func(ctx context.Context, r *records.Replica, path string) error {
+			return p.replicas.CheckPlace(ctx, r, path) // that service is built later
+		},
 		Followers: &p.followers,
 	})
 	p.hooks = snapshot.NewHookService(snapshot.HookDeps{

@@ -1,12 +1,24 @@
 package daemon
 
 import (
+	"context"
 	"strings"
 	"testing"
 
 	"lunar/appliance/api"
 	"lunar/appliance/api/apitest"
+	"lunar/datapath/protocol"
 )
+
+// createUnchecked creates an image without the API's checks, as a program in /ClusterStorage can.
+func (b *testNode) createUnchecked(path string) {
+	b.t.Helper()
+	v, err := b.daemon.parts.volumes.ByName("Volume1")
+	must(b.t, err)
+	att, release := v.Borrow()
+	defer release()
+	must(b.t, att.IO.Create(b.t.Context(), path, protocol.CreateOptions{Size: 1 << 20}))
+}
 
 func TestOldPrimaryTakesNoImageForDeleted(t *testing.T) {
 	if !inOwnProcess(t) {
@@ -55,6 +67,18 @@ func TestOldPrimaryTakesNoImageForDeleted(t *testing.T) {
 		apitest.WantRefusal(t, err, api.Refused, "belongs to replica vm", "another name")
 	}
 	must(t, errorOf(c.RestoreBackup(ctx, restore)))
+
+	// Nor can another image take the name.
+	near.createImages("vm/other.img")
+	imported := api.Transfer{Image: image, Size: 1 << 20}
+	for _, err := range []error{
+		errorOf(c.CreateImage(ctx, api.CreateImage{Image: image, Size: 1 << 20})),
+		errorOf(c.CreateImage(ctx, api.CreateImage{Image: image, From: "Volume1/vm/other.img"})),
+		errorOf(c.ChangeImage(ctx, "Volume1/vm/other.img", api.ChangeImage{Name: image})),
+		errorOf(c.Transfer(ctx, imported, func(context.Context, api.TransferPoint) error { return nil })),
+	} {
+		apitest.WantRefusal(t, err, api.Refused, "would block a failover", "another name")
+	}
 
 	near.pauseReplica(false)
 	must(t, errorOf(c.FailoverReplica(ctx, "vm", api.FailoverReplica{})))

@@ -245,7 +245,9 @@ func TestReplicaStaysInItsPlace(t *testing.T) {
 	far.awaitReplica("it has both sources", func(r *api.Replica) bool { return len(r.Sources) == 2 })
 
 	// No failover makes an image of the standby a part of the replica, and a test tells so.
-	far.createImages("dr/vm/own.img")
+	_, err = far.client.CreateImage(ctx, api.CreateImage{Image: "Volume1/dr/vm/own.img", Size: 1 << 20})
+	apitest.WantRefusal(t, err, api.Refused, "would block a failover", "outside the replica's sources")
+	far.createUnchecked("dr/vm/own.img")
 	_, err = far.client.TestReplica(ctx, "vm", api.TestReplica{})
 	must(t, err)
 	far.awaitProblem("replica-blocked", true)

@@ -36,6 +36,7 @@ type Deps struct {
 
 	LatestMove MoveFunc
 	Replicas   *records.ReplicaStore
+	CheckPlace PlaceCheck
 }
 
 // Service answers the API's calls about images.
@@ -51,6 +52,7 @@ type Service struct {
 
 	latestMove MoveFunc
 	replicas   *records.ReplicaStore
+	checkPlace PlaceCheck
 
 	recovered Findings[protocol.RecoveredImage]
 }
@@ -60,7 +62,7 @@ func NewService(d Deps) *Service {
 	return &Service{
 		jobs: d.Jobs, changes: d.Changes, events: d.Events, volumes: d.Volumes,
 		exports: d.Exports, settings: d.Settings, followers: d.Followers, latestMove: d.LatestMove,
-		replicas: d.Replicas,
+		replicas: d.Replicas, checkPlace: d.CheckPlace,
 	}
 }
 
@@ -132,11 +134,6 @@ func (svc *Service) CreateImage(ctx context.Context, r api.CreateImage) (api.Ima
 			return api.Image{}, api.Errorf(api.Invalid, "a clone shares its blocks with %s: it has to be on volume %s too", r.From, from).
 				WithHint("%s", svc.copyHint(ctx, from, source, r.Image))
 		}
-		if strings.HasPrefix(source, path+"@") { // the image is recovered from its snapshot
-			if err := svc.CheckNotAtStandby(ctx, volume, path); err != nil {
-				return api.Image{}, err
-			}
-		}
 		build = func(_ *volumes.Volume, att *volumes.Attachment) error {
 			err := att.Clone(ctx, source, path, r.Unverified)
 			if err == nil && !r.Thick {
@@ -144,6 +141,14 @@ func (svc *Service) CreateImage(ctx context.Context, r api.CreateImage) (api.Ima
 			}
 			return err
 		}
+	}
+	if strings.HasPrefix(r.From, r.Image+"@") { // the image is recovered from its snapshot
+		err = svc.CheckNotAtStandby(ctx, volume, path)
+	} else {
+		err = svc.CheckBlocksNoFailover(ctx, volume, path)
+	}
+	if err != nil {
+		return api.Image{}, err
 	}
 	err = svc.volumes.With(volume, func(v *volumes.Volume, att *volumes.Attachment) error {
 		if err := svc.checkNotRecovered(ctx, v, att, path); api.CodeOf(err) == api.Busy {
@@ -242,6 +247,9 @@ func (svc *Service) renameImage(ctx context.Context, volume, path, name string) 
 		return api.Image{}, api.Errorf(api.Invalid, "renaming cannot move an image from volume %s to %s",
 			volume, toVolume).
 			WithHint("lunarctl image move %s %s", terminal.ShellWord(volume+"/"+path), terminal.ShellWord(name))
+	}
+	if err := svc.CheckBlocksNoFailover(ctx, volume, to); err != nil {
+		return api.Image{}, err
 	}
 	if filesystem.IsRecovered(path) {
 		return svc.recoverAs(ctx, volume, path, to)

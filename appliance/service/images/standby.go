@@ -41,3 +41,20 @@ func (svc *Service) CheckNotAtStandby(ctx context.Context, volume string, paths 
 	}
 	return nil
 }
+
+// PlaceCheck refuses a path within a standby replica at which an image would block a failover to this site.
+type PlaceCheck func(ctx context.Context, r *records.Replica, path string) error
+
+// CheckBlocksNoFailover refuses a path for a new or renamed image that would block a failover to this site.
+func (svc *Service) CheckBlocksNoFailover(ctx context.Context, volume, path string) error {
+	replicas, err := svc.StandbyReplicas(ctx, volume)
+	if err != nil {
+		return err
+	}
+	for i := range replicas {
+		if r := &replicas[i]; r.Covers(path) {
+			return svc.checkPlace(ctx, r, path)
+		}
+	}
+	return nil
+}

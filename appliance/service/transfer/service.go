@@ -274,6 +274,11 @@ func (svc *Service) openTransfer(
 	if err != nil {
 		return nil, err
 	}
+	if !r.Export && replacing == nil {
+		if err := svc.images.CheckBlocksNoFailover(ctx, volume, path); err != nil {
+			return nil, err
+		}
+	}
 	var id [16]byte
 	_, _ = rand.Read(id[:]) // never fails
 	t := &imageTransfer{svc: svc, request: r, v: v, path: path, job: job, endJob: endJob, done: make(chan struct{})}

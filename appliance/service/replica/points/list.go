@@ -163,6 +163,17 @@ func (r *Replica) Describe(ctx context.Context, stored string) (Info, error) {
 	})
 }
 
+// HasImage reports whether a failover to a point would create an image at a path of the volume.
+func (r *Replica) HasImage(ctx context.Context, stored, at string) (bool, error) {
+	return resultOn(r, func(g *groupVolume) (bool, error) {
+		s, err := g.readStored(ctx, pointsFolder, stored)
+		if err != nil {
+			return false, err
+		}
+		return slices.ContainsFunc(s.Images, func(im pointImage) bool { return g.pathOf(im.path()) == at }), nil
+	})
+}
+
 // Drop implements roles.Volume.
 func (r *Replica) Drop(ctx context.Context, stored string) error {
 	return r.onVolume(func(g *groupVolume) error { return g.drop(ctx, g.newSnapshotIndex(), stored) })

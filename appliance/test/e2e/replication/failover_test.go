@@ -157,13 +157,17 @@ func TestBothMadeFirst(t *testing.T) {
 // The primary must go on as it was.
 func TestFailoverIsRefused(t *testing.T) {
 	skipUnlessLong(t)
-	near, far, _ := pairedSites(t, lab.ClusterConfig{}, lab.ClusterConfig{})
-	d := near.createDisk("vm/disk.img", 16*mib)
-	near.write(d, mib, 0)
-	near.replicate("vm", far)
+	far, near, _ := pairedSites(t, lab.ClusterConfig{}, lab.ClusterConfig{})
+	far.createDisk("vm/first.img", mib)
+	far.replicate("vm", near)
+	near.failOver("vm", far)
 
-	inTheWay := far.createDisk(d.path, 8*mib)
+	// The original site may use a name until the replica has it.
+	inTheWay := far.createDisk("vm/disk.img", 8*mib)
 	far.write(inTheWay, mib, 0)
+	d := near.createDisk(inTheWay.path, 16*mib)
+	near.write(d, mib, 0)
+	near.runAgain("vm")
 	far.refuses(d.path, "replica failover vm --yes")
 	far.refuses(d.path, "replica failover vm --unplanned --yes")
 	far.serves(inTheWay)
