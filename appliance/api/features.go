@@ -103,6 +103,8 @@ const (
 	FeatureRecoveredImages = "recovered-images"
 	// FeatureUnverified means that a node keeps unverified snapshots and points, and uses them on request.
 	FeatureUnverified = "unverified-snapshots"
+	// FeatureIdentityChoice means FailoverReplica.KeepIdentity, and that an unplanned failover may need a choice.
+	FeatureIdentityChoice = "identity-choice"
 
 	// FeatureMirrors means AddVolume.Mirror, the routes of a volume's mirror, and a node's part in a mirrored volume.
 	FeatureMirrors = "mirrors"
@@ -154,6 +156,7 @@ var baseFeatures = []string{
 var abilities = map[string]string{
 	FeatureDatabaseFormat5: "write format 5 of the cluster database",
 	FeatureFolderTokens:    "confine a token to a folder",
+	FeatureIdentityChoice:  "ask the other site whether it has stopped",
 	FeatureRecoveredImages: "list or put back recovered images",
 	FeatureUnverified:      "use an unverified snapshot",
 }

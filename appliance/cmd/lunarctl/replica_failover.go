@@ -69,19 +69,14 @@ func (c replicaCommands) failoverCommand() *cobra.Command {
 	cmd := c.verb(
 		"failover NAME [--unplanned [--new-identity | --keep-identity] [--point POINT] [--unverified]] [--yes]",
 		"Make this site the primary", 1, func(ctx context.Context, args []string) error {
-			if r.Point != "" && !r.Unplanned {
-				return usagef("--point needs --unplanned: a planned failover includes the primary's last write")
-			}
-			if r.NewIdentity && !r.Unplanned {
-				return usagef("--new-identity needs --unplanned: after a planned failover only one site has the disks")
-			}
-			if r.NewIdentity && r.KeepIdentity {
-				return usagef("--new-identity cannot be combined with --keep-identity")
-			}
-			if r.Unverified && !r.Unplanned {
-				return usagef("--unverified needs --unplanned: a planned failover sends an intact point")
+			if err := checkFailoverFlags(r); err != nil {
+				return err
 			}
 			if err := c.resolvePoint(ctx, args[0], &r.Point); err != nil {
+				return err
+			}
+			order, err := c.failoverForNode(ctx, r)
+			if err != nil {
 				return err
 			}
 			effects := func(now *api.Replica) ([]string, error) { return failoverEffects(now, r) }
@@ -89,7 +84,7 @@ func (c replicaCommands) failoverCommand() *cobra.Command {
 				return err
 			}
 			done, err := awaitReplica(ctx, c, args[0], func() (api.Replica, error) {
-				return c.client.FailoverReplica(ctx, args[0], r)
+				return c.client.FailoverReplica(ctx, args[0], order)
 			})
 			return c.printRole(&done, err)
 		})
@@ -112,6 +107,39 @@ writes. Unless the other site confirms that it has stopped serving the disks, yo
 		"with --unplanned: keep the NAAs, although a host that reaches both sites can corrupt its data")
 	f.BoolVar(&yes, "yes", false, "do not ask for confirmation")
 	return cmd
+}
+
+func checkFailoverFlags(r api.FailoverReplica) error {
+	switch {
+	case r.Point != "" && !r.Unplanned:
+		return usagef("--point needs --unplanned: a planned failover includes the primary's last write")
+	case r.NewIdentity && !r.Unplanned:
+		return usagef("--new-identity needs --unplanned: after a planned failover only one site has the disks")
+	case r.NewIdentity && r.KeepIdentity:
+		return usagef("--new-identity cannot be combined with --keep-identity")
+	case r.Unverified && !r.Unplanned:
+		return usagef("--unverified needs --unplanned: a planned failover sends an intact point")
+	}
+	return nil
+}
+
+// failoverForNode returns the order in the form that the node understands.
+// Until 0.10: a 0.8 node refuses the field KeepIdentity, and keeps the identities without asking.
+func (c replicaCommands) failoverForNode(ctx context.Context, r api.FailoverReplica) (api.FailoverReplica, error) {
+	if r.NewIdentity || !r.Unplanned && !r.KeepIdentity {
+		return r, nil
+	}
+	v, err := c.client.Version(ctx)
+	if err != nil || slices.Contains(v.Features, api.FeatureIdentityChoice) {
+		return r, err
+	}
+	if !r.KeepIdentity {
+		return r, api.Errorf(api.Refused, "node %s cannot check that the other site has stopped serving the disks, "+
+			"so you must choose their identities; nothing was changed", v.Node).
+			WithHint("add --new-identity or --keep-identity; see lunarctl replica failover --help")
+	}
+	r.KeepIdentity = false
+	return r, nil
 }
 
 // failoverEffects says in sentences what a failover stops and what it loses.
