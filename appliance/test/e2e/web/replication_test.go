@@ -202,6 +202,7 @@ func (s *consoleSite) takeOverAlone(from *consoleSite, file string) {
 	s.typeInto("confirm", "vms")
 	s.clickButtons("Fail over")
 	s.awaitText("must choose their identities")
+	s.awaitText("choose how to continue")
 	s.choose("identity", "keep")
 	s.clickButtons("Fail over")
 	s.expectServed(file)

@@ -264,6 +264,16 @@ function failoverEffects(r, v) {
   );
 }
 
+/**
+ * withIdentityField rethrows a refusal. If its hint names lunarctl's identity flags, it names the form's field instead.
+ * @param {import('../api.js').Refusal} e
+ * @returns {never}
+ */
+function withIdentityField(e) {
+  if (e.hint?.includes('--keep-identity')) e.hint = 'under “Disk identities”, choose how to continue';
+  throw e;
+}
+
 /** @param {Replica} listed */
 async function failOver(listed) {
   /** @type {Replica} */
@@ -300,10 +310,10 @@ async function failOver(listed) {
     act: async (v) => {
       if (isUnplanned(v) && v.confirm !== r.name)
         throw new Error(`the entry does not match ${r.name}; nothing was changed`);
-      const identity = { newIdentity: v.identity === 'new', keepIdentity: v.identity === 'keep' };
+      const identity = { newIdentity: v.identity === 'new', ...(v.identity === 'keep' && { keepIdentity: true }) };
       const choices = { point: v.point, unverified: v.unverified, ...identity };
       const order = isUnplanned(v) ? { unplanned: true, ...choices } : {};
-      return roleNow(await change('POST', `${replicaPath(r)}/failover`, order));
+      return roleNow(await change('POST', `${replicaPath(r)}/failover`, order).catch(withIdentityField));
     },
   });
 }
