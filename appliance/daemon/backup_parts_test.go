@@ -39,12 +39,12 @@ func TestBackupSavesImagesBesideAFailedHook(t *testing.T) {
 	order := api.RunBackup{Volume: "Volume1", To: t.TempDir()}
 	run, err := b.client.RunBackup(t.Context(), order)
 	if err != nil || len(run.Point.Images) != 1 || !slices.Equal(run.LeftOut, []string{"Volume1/db.img"}) ||
-		!strings.Contains(strings.Join(run.Warnings, ""), "it is busy") {
+		!strings.Contains(strings.Join(run.Warnings, ""), "exit status 1") {
 		t.Fatalf("%+v, %v", run, err)
 	}
 	b.awaitProblem("backup-incomplete", true)
 	order.Images = []string{"Volume1/db.img"}
-	if _, err = b.client.RunBackup(t.Context(), order); err == nil || !strings.Contains(err.Error(), "it is busy") {
+	if _, err = b.client.RunBackup(t.Context(), order); err == nil || !strings.Contains(err.Error(), "exit status 1") {
 		t.Fatal(err)
 	}
 }

@@ -140,7 +140,7 @@ func (b *testNode) failingHooks(h *hookLog) {
 	_, err := b.client.SetHook(ctx, failing)
 	must(b.t, err)
 	_, err = b.snapshot("s3", false)
-	apitest.WantRefusal(b.t, err, api.Refused, "the database does not stop", "--no-hooks")
+	apitest.WantRefusal(b.t, err, api.Refused, "exit status 1", "--test", "--no-hooks")
 	h.expect("before s3, after s3 failed")
 	b.checkNoSnapshot("s3")
 

@@ -102,7 +102,7 @@ func TestScheduleSavesImagesBesideAFailedHook(t *testing.T) {
 	}
 	setHook()
 	for range 2 {
-		apitest.WantRefusal(t, run("s"), api.Failed, "left out db", "it is busy", "schedule set s --no-hooks")
+		apitest.WantRefusal(t, run("s"), api.Failed, "left out db", "exit status 1", "schedule set s --no-hooks")
 	}
 	b.wantCopies("db@1 db@2 disk.img@3 disk.img@4")
 	must(t, b.client.DeleteSchedule(ctx, "s"))

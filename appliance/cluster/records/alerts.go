@@ -7,6 +7,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"lunar/appliance/cluster/store"
+	"lunar/appliance/internal/secret"
 )
 
 // MaxRaisedAlerts bounds the alerts that are raised at one time.
@@ -31,6 +32,9 @@ func (c *Catalog) AlertStore() *AlertStore { return &AlertStore{c.kv} }
 // Raised returns the raised alerts, sorted by key.
 func (s *AlertStore) Raised(ctx context.Context) ([]RaisedAlert, error) {
 	stored, _, err := store.List[RaisedAlert](ctx, s.kv, store.RaisedAlertKeys)
+	for i := range stored {
+		stored[i].Value.Text = secret.WithoutHookCommand(stored[i].Value.Text)
+	}
 	return store.Values(stored), err
 }
 

@@ -11,6 +11,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"lunar/appliance/cluster/store"
+	"lunar/appliance/internal/secret"
 )
 
 // MaxSchedules bounds the number of schedules in a cluster.
@@ -38,7 +39,7 @@ type Schedule struct {
 	Compress bool `json:"compress,omitempty"`
 	Encrypt  bool `json:"encrypt,omitempty"`
 
-	Unencrypted bool `json:"unencrypted,omitempty"` // the database may go to a remote without a key
+	Unencrypted bool `json:"unencrypted,omitempty"` // the database may be saved in clear text
 
 	// CronRules means that When is read as in crontab(5). It is set only where release 5f3984c differs.
 	CronRules bool `json:"cronRules,omitempty"`
@@ -126,6 +127,7 @@ func (ss *ScheduleStore) List(ctx context.Context) ([]Schedule, error) {
 	stored, _, err := store.List[Schedule](ctx, ss.kv, store.ScheduleKeys)
 	for i := range stored {
 		stored[i].Value.Revision = stored[i].Revision
+		stored[i].Value.withholdHookCommands()
 	}
 	return store.Values(stored), err
 }
@@ -134,7 +136,14 @@ func (ss *ScheduleStore) List(ctx context.Context) ([]Schedule, error) {
 func (ss *ScheduleStore) Get(ctx context.Context, name string) (Schedule, error) {
 	r, err := store.Get[Schedule](ctx, ss.kv, store.ScheduleKeys+name)
 	r.Value.Revision = r.Revision
+	r.Value.withholdHookCommands()
 	return r.Value, err
+}
+
+// Until 0.10: release 0.8 stores the command of a failed hook with the run.
+func (s *Schedule) withholdHookCommands() {
+	s.Current.Text = secret.WithoutHookCommand(s.Current.Text)
+	s.Last.Text = secret.WithoutHookCommand(s.Last.Text)
 }
 
 // Add stores a schedule, under a new ID unless it brings one that is free. It returns ErrExists if the name is taken.

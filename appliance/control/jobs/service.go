@@ -27,6 +27,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
+	"lunar/appliance/internal/secret"
 	"lunar/appliance/node/operation"
 )
 
@@ -100,7 +101,7 @@ func jobID(owner, key string) string {
 
 // detailOf decodes a record. The outcome of a damaged one is unknown.
 func detailOf(r *records.Job) (out api.JobDetail) {
-	if json.Unmarshal(r.Detail, &out) != nil {
+	if json.Unmarshal(secret.WithoutHookCommands(r.Detail), &out) != nil {
 		return withUnknownOutcome(api.Job{ID: r.ID})
 	}
 	return out

@@ -17,6 +17,7 @@ var secretPatterns = []*regexp.Regexp{
 	regexp.MustCompile(`(?m)(^| )[A-Za-z0-9+/]{64,}=*$`), // the rest of a key whose first line was cut off
 	regexp.MustCompile(`(lunar[_-])[A-Za-z0-9_-]{40,}`),  // API, join and site tokens
 	regexp.MustCompile(`(DHHC-1:|NVMeTLSkey-1:|AGE-SECRET-KEY-|\$argon2|\$[y56]\$)\S+`),
+	regexp.MustCompile(`(the hook.*?[:;] )command \\*".*`), // Until 0.10: in the journal of release 0.8
 	regexp.MustCompile(`(://)[^\s"]*@`),
 	regexp.MustCompile(`(https?://[^\s"/?]+[/?])[^\s"]+`), // the path of a webhook is its secret
 	regexp.MustCompile(`(?i)(command line(?::| parameters) |authorization: |set_credential).*`),

@@ -9,6 +9,7 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/cluster"
 	"lunar/appliance/cluster/records"
+	"lunar/appliance/internal/secret"
 	"lunar/appliance/node/operation"
 )
 
@@ -106,7 +107,8 @@ func (rec *Recorder) Events(ctx context.Context, follow bool, fn func(api.Event)
 func ToAPI(e records.Event) api.Event {
 	out := api.Event{
 		Time: e.Time, Node: e.Node, Kind: e.Kind, Volume: e.Volume, Target: e.Target,
-		Epoch: e.Epoch, Reason: e.Reason, Text: e.Text, By: e.By, VolumeID: e.VolumeID, Seq: e.Revision,
+		Epoch: e.Epoch, Reason: e.Reason, By: e.By, VolumeID: e.VolumeID, Seq: e.Revision,
+		Text: secret.WithoutHookCommand(e.Text),
 	}
 	// The log stores only the text. Without a cause it may be about something else, such as an election.
 	if reason := api.ParseReason(e.Reason); len(reason.Causes) > 0 {

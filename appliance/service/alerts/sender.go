@@ -9,6 +9,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
+	"lunar/appliance/internal/secret"
 	"lunar/appliance/service/problemkind"
 )
 
@@ -111,7 +112,7 @@ func (s *Service) readJournal(ctx context.Context) (j *alertJournal, revision in
 		return nil, 0, err
 	}
 	j = &alertJournal{}
-	return j, revision, json.Unmarshal(data, j)
+	return j, revision, json.Unmarshal(secret.WithoutHookCommands(data), j)
 }
 
 // encode returns the JSON of one of this package's values, which all have one.

@@ -12,6 +12,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
+	"lunar/appliance/internal/secret"
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/peers"
 	"lunar/appliance/node/volumes"
@@ -59,7 +60,7 @@ func (sh *snapshotHooks) beginRemote(ctx context.Context, b *imageHook) (func(co
 	begun, err := peers.Call[hookHandle](limited, svc.peers, others[i], http.MethodPost, pathHooks,
 		hookRequest{VolumeID: sh.v.ID, Path: b.path, Snapshot: sh.snapshot})
 	if err != nil {
-		return nil, fmt.Errorf("image %s, node %s: %w", b.path, b.hook.Node, err)
+		return nil, withoutCommand(fmt.Errorf("image %s, node %s: %w", b.path, b.hook.Node, err))
 	}
 	return func(ctx context.Context, taken bool) error {
 		limited, cancel := context.WithTimeout(ctx, wait)
@@ -70,12 +71,20 @@ func (sh *snapshotHooks) beginRemote(ctx context.Context, b *imageHook) (func(co
 		case err != nil:
 			return fmt.Errorf("%w: %w", hook.ErrLate, err)
 		case end.Late != "":
-			return fmt.Errorf("%w: %s", hook.ErrLate, end.Late)
+			return fmt.Errorf("%w: %s", hook.ErrLate, secret.WithoutHookCommand(end.Late))
 		case end.After != "":
-			return fmt.Errorf("%w: %s", hook.ErrAfter, end.After)
+			return fmt.Errorf("%w: %s", hook.ErrAfter, secret.WithoutHookCommand(end.After))
 		}
 		return nil
 	}, nil
+}
+
+// Until 0.10: withoutCommand removes the hook's command from the error of a node of release 0.8.
+func withoutCommand(err error) error {
+	if text := secret.WithoutHookCommand(err.Error()); text != err.Error() {
+		return api.Errorf(api.CodeOf(err), "%s", text)
+	}
+	return err
 }
 
 // remoteHooks tracks the hooks that this node runs for other nodes. The zero value is ready to use.

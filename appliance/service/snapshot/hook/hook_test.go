@@ -109,7 +109,8 @@ func TestCommandsRunAroundASnapshot(t *testing.T) {
 func TestFailedBefore(t *testing.T) {
 	p := newHookFixture(t)
 	_, err := p.start(Spec{Before: p.echoCommand("before") + "; echo no such database >&2; exit 3", After: p.echoCommand("after $LUNAR_RESULT")})
-	if !errors.Is(err, ErrBefore) || !strings.Contains(err.Error(), "no such database") || !strings.Contains(err.Error(), "exit status 3") {
+	if !errors.Is(err, ErrBefore) || strings.Contains(err.Error(), "no such database") ||
+		!strings.Contains(err.Error(), "exit status 3") {
 		t.Error(err)
 	}
 	p.expectLines("before", "after failed")

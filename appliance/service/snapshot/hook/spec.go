@@ -14,7 +14,6 @@ const (
 	MinLimit     = time.Second
 	MaxLimit     = 5 * time.Minute
 	MaxCommand   = 1024 // bytes of a command
-	maxOutput    = 1024 // bytes of a command's output that an error quotes
 	maxPath      = 107  // bytes of a unix socket's path
 )
 

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"strings"
 	"time"
 
 	"lunar/appliance/internal/rootcmd"
@@ -79,16 +78,14 @@ func runShell(ctx context.Context, line string, env []string) (Step, error) {
 	if result.Status != rootcmd.NoStatus {
 		s.Status = &result.Status
 	}
-	if err != nil {
-		return s, fmt.Errorf("command %q: %w", line, err)
-	}
-	return s, nil
+	return s, err
 }
 
-// errorText returns the failure together with the end of the output, or "" on success.
+// errorText returns the failure, or "" on success. Every role can read the text in events and problems, so it has
+// neither the command nor its output, which may hold passwords.
 func (s Step) errorText() string {
 	if s.Failure == "" || s.Output == "" {
 		return s.Failure
 	}
-	return s.Failure + ": " + strings.ToValidUTF8(s.Output[max(0, len(s.Output)-maxOutput):], "?")
+	return s.Failure + " (`lunarctl image hook IMAGE --test` shows the output)"
 }
