@@ -52,8 +52,8 @@ func (c systemCommands) printSlots(st *slot.Status) error {
 var systemError = slot.APIError
 
 func (c systemCommands) updateCommand() *cobra.Command {
-	var reboot, forceReboot, force bool
-	cmd := c.verb("update FILE|URL|- [--reboot | --force-reboot] [--force]",
+	var reboot, forceReboot, force, allowUnsigned bool
+	cmd := c.verb("update FILE|URL|- [--reboot | --force-reboot] [--force] [--allow-unsigned]",
 		"Write an update to the inactive slot, for the next boot", 1,
 		func(ctx context.Context, args []string) error {
 			s, err := slot.Local()
@@ -61,7 +61,8 @@ func (c systemCommands) updateCommand() *cobra.Command {
 				return err
 			}
 			m, err := s.Update(ctx, c.updateSource(args[0]), slot.UpdateOptions{Older: force, Progress: c.slotProgress(),
-				Check: func(version string) error { return c.localNode().CheckVersion(ctx, version) }})
+				SignedOnly: !allowUnsigned,
+				Check:      func(version string) error { return c.localNode().CheckVersion(ctx, version) }})
 			if err != nil {
 				return systemError(err)
 			}
@@ -75,9 +76,10 @@ func (c systemCommands) updateCommand() *cobra.Command {
 			return c.handOverAndReboot(ctx, forceReboot)
 		})
 	cmd.Long = "Write an update to the inactive slot, to be tried at the next boot. A file is fully verified " +
-		"before\nanything is written. If there is a key in /etc/lunar/update.pem or, failing that, in the " +
-		"image, the\nupdate must be signed with that key. The machine remains bootable if power fails at " +
-		"any point."
+		"before\nanything is written. The update must be signed with the key in /etc/lunar/update.pem or, " +
+		"failing that,\nin the image. The machine remains bootable if power fails at any point."
+	cmd.Flags().BoolVar(&allowUnsigned, "allow-unsigned", false,
+		"install the update unverified if the node has no key")
 	cmd.Flags().BoolVar(&reboot, "reboot", false, rebootUsage)
 	cmd.Flags().BoolVar(&forceReboot, "force-reboot", false, forceRebootUsage)
 	cmd.Flags().BoolVar(&force, "force", false, "allow a version older than the running version")

@@ -63,8 +63,7 @@ func APIError(err error) error {
 		return api.Errorf(api.Invalid, "%v", err).WithHint("the running slot is unchanged")
 	case errors.Is(err, ErrNoKey):
 		return api.Errorf(api.Refused, "%v", err).
-			WithHint("install the publisher's public key there, " +
-				"or run `lunarctl update start FILE --allow-unsigned` as root")
+			WithHint("install the publisher's public key there, or run lunarctl as root with --allow-unsigned")
 	case errors.Is(err, ErrOlder):
 		return api.Errorf(api.Refused, "%v", err).
 			WithHint("`lunarctl system rollback` returns to the previous version; --force installs this update anyway")

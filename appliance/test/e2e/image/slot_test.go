@@ -144,7 +144,8 @@ func TestPowerCut(t *testing.T) {
 		t.Errorf("slot b was half written: %+v", b)
 	}
 	m.awaitNetwork()
-	if out, err := m.try("lunarctl system update " + r.url + "/0.1"); err == nil || !strings.Contains(out, "--force") {
+	if out, err := m.try("lunarctl system update --allow-unsigned " + r.url + "/0.1"); err == nil ||
+		!strings.Contains(out, "--force") {
 		t.Errorf("an older version: %v %s", err, out)
 	}
 	m.awaitDefaultSlot("a", version)
@@ -159,7 +160,7 @@ func TestUpdate(t *testing.T) {
 	m := newMachine(t, "slots", machineOptions{args: userNetwork(), settings: []string{"node-name=slots", "network=dhcp"}})
 	m.boot()
 	m.awaitNetwork()
-	_, _ = m.try("lunarctl system update " + r.url + "/" + next + " --reboot")
+	_, _ = m.try("lunarctl system update --allow-unsigned " + r.url + "/" + next + " --reboot")
 	m.awaitExit()
 	m.boot()
 	m.awaitProperty("lunar-slot-good.service", "ActiveState", "active")
@@ -203,14 +204,15 @@ func (m *virtualMachine) installUpdate(r *updateServer, version string) {
 	m.t.Helper()
 	m.awaitNetwork()
 	began := time.Now()
-	m.show("lunarctl system update " + r.url + "/" + version + " 2>/run/said || { cat /run/said; false; }")
+	m.show("lunarctl system update --allow-unsigned " + r.url + "/" + version +
+		" 2>/run/said || { cat /run/said; false; }")
 	m.t.Logf("fetched and written in %v", time.Since(began).Round(time.Second))
 }
 
 // interruptUpdate cuts the power while an update is written, and boots again.
 func (m *virtualMachine) interruptUpdate(r *updateServer) {
 	m.t.Helper()
-	m.sh("systemd-run -q --unit=update lunarctl system update " + r.url + "/half")
+	m.sh("systemd-run -q --unit=update lunarctl system update --allow-unsigned " + r.url + "/half")
 	select {
 	case <-r.half:
 	case <-time.After(waitLimit):
