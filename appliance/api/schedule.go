@@ -56,7 +56,7 @@ type ScheduleSpec struct {
 	Encrypt  bool `json:"encrypt,omitempty"`
 
 	ReadPercent int `json:"readPercent,omitempty"` // share of the files that a verify reads; 0: by the catalog only
-	// Unencrypted lets the database, with its secrets, go to a destination of rclone without a key.
+	// Unencrypted lets the database, with its secrets, go to a folder or to rclone in clear text.
 	Unencrypted bool `json:"unencrypted,omitempty"`
 
 	Bandwidth int64 `json:"bandwidth,omitempty"` // most bytes per second of a backup, verify or trim; 0: no limit

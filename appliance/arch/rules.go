@@ -115,7 +115,7 @@ var standaloneLayers = []Layer{
 	{"appliance/service/transfer/diskfile", []string{"appliance/api", "appliance/internal", "datapath/wire/nbd"}},
 	{"appliance/cmd/lunarctl", []string{
 		"appliance/api", "appliance/internal", "appliance/machine", "appliance/service/clusterfs/publish",
-		"appliance/service/transfer/diskfile", "datapath/filesystem",
+		"appliance/service/backup/encryption", "appliance/service/transfer/diskfile", "datapath/filesystem",
 	}},
 	{"integrations/csi/host", nil},
 	{"integrations/csi/driver", []string{"appliance/api", "integrations/csi/host"}},

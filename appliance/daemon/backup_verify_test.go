@@ -163,7 +163,8 @@ func TestVerifyOfDatabasesAndBesideAFirstBackup(t *testing.T) {
 		}
 	}
 	_, err := b.client.CreateSchedule(ctx,
-		api.ScheduleSpec{Name: "d", Task: api.TaskDatabase, Keep: "2", When: "0 0 29 2 *", Zone: "UTC", To: to})
+		api.ScheduleSpec{Name: "d", Task: api.TaskDatabase, Keep: "2", When: "0 0 29 2 *", Zone: "UTC", To: to,
+			Unencrypted: true})
 	must(t, err)
 	_, err = b.client.RunSchedule(ctx, "d")
 	must(t, err)

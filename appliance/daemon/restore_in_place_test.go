@@ -79,6 +79,7 @@ func TestWorkOfLostNode(t *testing.T) {
 
 	ctx, spec := t.Context(), api.ScheduleSpec{Name: "db", Task: api.TaskDatabase, When: "0 0 29 2 *", Keep: "1"}
 	spec.To, spec.Node = t.TempDir(), "n2"
+	spec.Unencrypted = true
 	_, err := first.client.CreateSchedule(ctx, spec)
 	must(t, err)
 	runsOn := func(node string) {

@@ -136,7 +136,7 @@ func checkRootsDestinations(b *testNode, admin *consoleCaller, outside string) {
 		_, err := b.client.CreateSchedule(b.t.Context(), s)
 		must(b.t, err)
 	}
-	create(api.ScheduleSpec{Name: "keys", Task: api.TaskDatabase, Keep: "all"})
+	create(api.ScheduleSpec{Name: "keys", Task: api.TaskDatabase, Keep: "all", Unencrypted: true})
 	admin.want("403", "GET /backup-points/listing?from="+outside, "")
 	admin.want("403", "PATCH /schedules/keys", `{"unencrypted":true}`)
 	admin.want("200", "PATCH /schedules/keys", `{"paused":true}`)

@@ -209,7 +209,8 @@ func readSaveHeader(r io.Reader) (*saveHeader, error) {
 		return nil, err
 	}
 	if err != nil || string(front[:len(saveMagic)]) != saveMagic {
-		return nil, errors.New("it is not a file that `lunarctl cluster save` wrote")
+		return nil, errors.New("it is not a file that `lunarctl cluster save` wrote, or it is encrypted and needs " +
+			"--passphrase-file")
 	}
 	size := binary.BigEndian.Uint32(front[len(saveMagic):])
 	if size > maxSaveHeader {

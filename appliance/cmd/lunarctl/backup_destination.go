@@ -81,19 +81,25 @@ func parseDestinationAddress(address string, s *api.DestinationSettings) error {
 	return nil
 }
 
-func readPassphraseFile(r *api.DestinationSpec, path string) error {
+func readPassphraseFile(r *api.DestinationSpec, path string) (err error) {
+	r.Passphrase, err = readPassphrase(path)
+	return err
+}
+
+// readPassphrase returns the passphrase in a file, or "" for an empty path.
+func readPassphrase(path string) (string, error) {
 	if path == "" {
-		return nil
+		return "", nil
 	}
 	text, err := textfile.Read(path)
 	if err != nil {
-		return err
+		return "", err
 	}
-	r.Passphrase = strings.TrimRight(string(text), "\r\n")
-	if r.Passphrase == "" || !utf8.ValidString(r.Passphrase) {
-		return usagef("--passphrase-file: %s is empty or is not text", path)
+	passphrase := strings.TrimRight(string(text), "\r\n")
+	if passphrase == "" || !utf8.ValidString(passphrase) {
+		return "", usagef("--passphrase-file: %s is empty or is not text", path)
 	}
-	return nil
+	return passphrase, nil
 }
 
 func (c destinationCommands) readCredentials(r *api.DestinationSpec, caFile string) (err error) {

@@ -3,8 +3,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"os"
-	"path/filepath"
 	"strings"
 	"time"
 
@@ -12,8 +10,6 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cmd/lunarctl/display"
-	"lunar/appliance/internal/terminal"
-	"lunar/appliance/service/transfer/diskfile"
 )
 
 // clusterCommands implements `lunarctl cluster`.
@@ -26,7 +22,7 @@ func (c clusterCommands) command() *cobra.Command {
 		c.tokenCommand(), c.joinCommand(), c.leaveCommand(), c.shutdownCommand(),
 		c.verb("validate", "Check networks, clocks, versions, disk paths and reservations, and suggest fixes",
 			0, c.validate),
-		c.verb("save FILE|-", "Write the cluster's database, secrets included, to a new file or a pipe", 1, c.save), c.restoreCommand())
+		c.saveCommand(), c.restoreCommand())
 }
 
 func (c clusterCommands) init(ctx context.Context, _ []string) error {
@@ -160,40 +156,3 @@ func (c clusterCommands) leaveCommand() *cobra.Command {
 }
 
 // save writes the database to a file, which appears only when it is complete.
-func (c clusterCommands) save(ctx context.Context, args []string) error {
-	path := args[0]
-	if path == diskfile.Pipe {
-		return c.saveToPipe(ctx)
-	}
-	if _, err := os.Lstat(path); err == nil {
-		return api.Errorf(api.Exists, "the file %s already exists", path).
-			WithHint("choose another name, or remove the file")
-	}
-	file, err := os.CreateTemp(filepath.Dir(path), ".lunar-save-*") // mode 0600
-	if err != nil {
-		return err
-	}
-	defer func() { _ = os.Remove(file.Name()) }()
-	saved, err := c.client.SaveCluster(ctx, file)
-	if err := firstError(err, file.Sync); err != nil {
-		_ = file.Close()
-		return err
-	}
-	if err := firstError(file.Close(), func() error { return diskfile.Commit(file.Name(), path, false) }); err != nil {
-		return err
-	}
-	return c.printOne(saved, "%s: %s, revision %d; it holds the cluster's secrets", path, api.FormatSize(saved.Bytes), saved.Revision)
-}
-
-// saveToPipe writes the database to standard output and the summary to standard error.
-func (c clusterCommands) saveToPipe(ctx context.Context) error {
-	if terminal.Is(c.out) {
-		return usagef("standard output is a terminal; send the database into a pipe or a file")
-	}
-	saved, err := c.client.SaveCluster(ctx, c.out)
-	if err != nil {
-		return err
-	}
-	return c.onStderr().printOne(saved, "standard output: %s, revision %d; it holds the cluster's secrets",
-		api.FormatSize(saved.Bytes), saved.Revision)
-}

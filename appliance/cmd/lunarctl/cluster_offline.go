@@ -114,15 +114,21 @@ func (c clusterCommands) restoreCommand() *cobra.Command {
 	var o offlineDaemon
 	var force bool
 	var from destinationFlags
+	var passphraseFile string
 	cmd := &cobra.Command{
-		Use:   "restore FILE [--from DESTINATION [--env-file FILE]] [--force]",
+		Use:   "restore FILE [--passphrase-file FILE | --from DESTINATION [--env-file FILE]] [--force]",
 		Short: "Restore a saved database after a permanent loss of quorum",
 		Args:  cobra.ExactArgs(1), DisableFlagsInUseLine: true,
 		RunE: c.withClient(func(ctx context.Context, args []string) error {
 			if err := rejectPipe(args[0], "the database to restore"); err != nil {
 				return err
 			}
-			if from.location == "" && from.envFile == "" {
+			switch isFile := from.location == "" && from.envFile == ""; {
+			case passphraseFile != "" && !isFile:
+				return usagef("--passphrase-file cannot be combined with --from or --env-file")
+			case passphraseFile != "":
+				return c.restoreEncrypted(ctx, &o, force, args[0], passphraseFile)
+			case isFile:
 				return c.restore(ctx, &o, force, "--restore", args[0])
 			}
 			location, envFile, err := from.resolve()
@@ -137,6 +143,7 @@ func (c clusterCommands) restoreCommand() *cobra.Command {
 		"next to the\nrestored database. With --from, FILE selects a file that a schedule has saved: newest, " +
 		"or a prefix\nof its name, such as 20260131."
 	from.add(cmd, "from")
+	cmd.Flags().StringVar(&passphraseFile, "passphrase-file", "", "the passphrase that 'cluster save' was given")
 	o.addFlags(cmd)
 	cmd.Flags().BoolVar(&force, "force", false,
 		"overwrite even the database of another cluster, or of a standalone node")

@@ -41,7 +41,7 @@ func addScheduleFlags(cmd *cobra.Command, r *api.ScheduleSpec) {
 	addReadFlag(cmd, &r.ReadPercent)
 	addBandwidthFlag(f, &r.Bandwidth, "for a backup, verify or trim")
 	f.BoolVar(&r.Unencrypted, "unencrypted", false,
-		"allow sending the database and its secrets to rclone without --encrypt")
+		"save the database, with the cluster's keys, in clear text")
 	f.BoolVar(&r.Force, "force", false, "accept a destination that a node cannot use at present")
 }
 

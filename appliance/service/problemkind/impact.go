@@ -94,6 +94,7 @@ var impacts = map[*Kind]string{
 	ScheduleOverrun:       skippedRuns,
 	ScheduleSlow:          skippedRuns,
 	ScheduleMissed:        skippedRuns,
+	ScheduleUnencrypted:   "anyone who reads the destination can take over the cluster",
 	ScheduleNoVolume:      noRuns,
 	ScheduleAwaitsRestore: noRuns,
 

@@ -323,6 +323,10 @@ var (
 	// A schedule is paused because its volume's disk was replaced. See [lost disks](../recovery.md#a-disk-is-lost).
 	ScheduleAwaitsRestore = define("schedule-awaits-restore", "schedule/{name}", warning, api.PageVolumes,
 		"schedule {name}", "restore the volume's images, then: lunarctl schedule resume {name}")
+	// A schedule [saves the database](../schedules.md#save-the-database) in clear text, and nobody has chosen that.
+	ScheduleUnencrypted = define("schedule-unencrypted", "schedule/{name}", warning, api.PageBackups,
+		"schedule {name}", "run `lunarctl schedule set {name} --encrypt`, and delete the clear copies after its next "+
+			"run; if only root can read the destination: lunarctl schedule set {name} --unencrypted")
 	// Runs were missed. See [scheduled runs](backup.md#scheduled-runs).
 	ScheduleMissed = define("schedule-missed", "schedule/{name}", warning, api.PageBackups,
 		"schedule {name}", "look for an outage, a wrong clock or a long run: lunarctl log; to end this alert "+

@@ -36,12 +36,26 @@ func checkDatabaseSpec(s *records.Schedule) error {
 		return invalid("a database schedule supports neither hooks nor compression")
 	case destination.IsNamed(s.To) && !s.Encrypt: // a changed route or DNS server could divert the copy
 		return api.Errorf(api.Refused, "the database holds the cluster's keys and secrets, so it must be encrypted for %s",
-			s.To).WithHint("use --encrypt; --unencrypted applies only to rclone")
-	case strings.HasPrefix(s.To, "rclone:") && !s.Encrypt && !s.Unencrypted:
-		return api.Errorf(api.Refused, "the database holds the cluster's keys and secrets, and %s would get it "+
-			"unencrypted", s.To).WithHint("use --encrypt; or --unencrypted, if that remote encrypts or is private")
+			s.To).WithHint("use --encrypt; --unencrypted applies only to folders and rclone")
+	case strings.HasPrefix(s.To, "rclone:"):
+		return checkKeysProtected(s)
 	}
 	return nil
+}
+
+// exposesKeys reports whether a schedule saves the database in clear text although nobody has chosen that.
+func exposesKeys(s *records.Schedule) bool {
+	return s.Task == api.TaskDatabase && !s.Encrypt && !s.Unencrypted && !strings.HasPrefix(s.To, "restic:")
+}
+
+// checkKeysProtected refuses a new destination that exposesKeys. A stored schedule to a folder keeps running, because
+// it may make the only copies of the database.
+func checkKeysProtected(s *records.Schedule) error {
+	if !exposesKeys(s) {
+		return nil
+	}
+	return api.Errorf(api.Refused, "the database holds the cluster's keys and secrets, and %s would get it "+
+		"unencrypted", s.To).WithHint("use --encrypt; or --unencrypted, if that destination encrypts or is private")
 }
 
 func (a *taskAttempt) saveDatabase(ctx context.Context) error {

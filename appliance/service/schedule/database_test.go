@@ -17,3 +17,15 @@ func TestNamedDestinationNeedsEncryptedDatabase(t *testing.T) {
 		t.Errorf("encrypted: %v", err)
 	}
 }
+
+func TestDatabaseInClearTextNeedsConsent(t *testing.T) {
+	for to, want := range map[string]bool{"/mnt/backup": true, "rclone:far:": true, "restic:/mnt/r": false} {
+		s := records.Schedule{Task: api.TaskDatabase, To: to}
+		if err := checkKeysProtected(&s); (err != nil) != want {
+			t.Errorf("%s: %v", to, err)
+		}
+	}
+	if err := checkDatabaseSpec(&records.Schedule{Task: api.TaskDatabase, To: "/mnt/backup"}); err != nil {
+		t.Errorf("a stored schedule no longer runs: %v", err)
+	}
+}

@@ -86,5 +86,9 @@ func (svc *Service) problem(s *records.Schedule, c *calendar) api.Problem {
 		return problemkind.ScheduleNoVolume.Newf(subject,
 			"volume %s is not in the cluster: no %s runs until it is added again", volume, s.Task)
 	}
-	return problemOf(s, volume, c, svc.clock.now())
+	p := problemOf(s, volume, c, svc.clock.now())
+	if p.Text == "" && !s.Paused && exposesKeys(s) {
+		return problemkind.ScheduleUnencrypted.Newf(subject, "it saves the cluster's keys to %s in clear text", s.To)
+	}
+	return p
 }

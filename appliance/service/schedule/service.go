@@ -195,7 +195,8 @@ func (svc *Service) CreateSchedule(ctx context.Context, r api.ScheduleSpec) (api
 		return old, nil
 	}
 	whenErr := setWhen(&s, r.When)
-	err = cmp.Or(whenErr, svc.checkSpec(&s), sourcesErr, svc.checkNode(s.Node), checkFormats(&s))
+	err = cmp.Or(whenErr, svc.checkSpec(&s), sourcesErr, svc.checkNode(s.Node), checkFormats(&s),
+		checkKeysProtected(&s))
 	if err != nil {
 		return api.Schedule{}, operation.APIError(err)
 	}
@@ -281,6 +282,11 @@ func (svc *Service) applyChange(ctx context.Context, s *records.Schedule, r *api
 	}
 	if err := checkFormats(s); err != nil {
 		return err
+	}
+	if s.To != was.To || !exposesKeys(&was) {
+		if err := checkKeysProtected(s); err != nil {
+			return err
+		}
 	}
 	if s.Zone, err = svc.zoneOrLocal(s.Zone); err != nil {
 		return err

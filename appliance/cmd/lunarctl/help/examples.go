@@ -253,8 +253,8 @@ lunarctl target chap iqn.2026-01.example:vms --remove`,
 	"cluster leave":    "lunarctl cluster leave",
 	"cluster shutdown": "lunarctl cluster shutdown --force --power-off",
 	"cluster validate": "lunarctl cluster validate",
-	"cluster save": `lunarctl cluster save /root/cluster-2026-01-31
-lunarctl cluster save - | gpg --encrypt -r ops >cluster.gpg`,
+	"cluster save": `lunarctl cluster save /root/cluster-2026-01-31 --passphrase-file passphrase.txt
+lunarctl cluster save - --unencrypted | gpg --encrypt -r ops >cluster.gpg`,
 	"cluster restore": `lunarctl cluster restore /root/cluster-2026-01-31
 lunarctl cluster restore newest --from /mnt/backup`,
 	"node list":    "lunarctl node list",

@@ -54,6 +54,7 @@ func TestDatabaseSchedule(t *testing.T) {
 	create := "schedule create db database --keep 2 --when monthly --env-file " + envFile + " --to "
 	n.refused(create+to+" --encrypt", "need a password")
 	n.refused(create+"rclone:"+to, "--unencrypted")
+	n.refused(create+to, "--unencrypted")
 	n.refused(create+to+" V", "no volume")
 	labtest.Check(t, os.WriteFile(envFile, []byte("LUNAR_BACKUP_PASSWORD=a long password"), 0o600))
 	n.saveAndRestoreDatabase(to, envFile, "--encrypt")

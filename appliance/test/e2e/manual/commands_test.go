@@ -100,6 +100,9 @@ var scenarios = map[string]pageScenario{
 	"upgrade.md":                 {nodes: 3, setup: (*exampleCluster).serve},
 	"schedules.md": {setup: func(s *exampleCluster) {
 		s.serve()
+		for _, node := range s.nodes {
+			node.Run("(umask 077; echo LUNAR_BACKUP_PASSWORD=northgate-7712-lantern >offsite.env)")
+		}
 		labtest.AvoidScheduledRuns()
 	}},
 	"qos.md": {setup: func(s *exampleCluster) {

@@ -56,10 +56,11 @@ func newStorySite(t *testing.T) *storySite {
 	s := &storySite{
 		t: t, ctx: ctx, lab: l, cluster: c, mail: mail, machines: map[string]*lab.Host{storyHost: host},
 		typed: strings.NewReplacer("192.0.2.10", c.Network.Address(1).String(), storyMail, mail.Settings.Server,
-			"--when 02:30", later, "--when 03:30", later),
+			"--when 02:30", later, "--when 03:30", later, "--encrypt", "--encrypt --env-file "+l.Path("backup.env")),
 		shown: strings.NewReplacer(append([]string{mail.Settings.Server, storyMail}, exampleTerms(c.Network)...)...),
 	}
 	check(t, os.Mkdir(l.Path("share"), 0o700))
+	check(t, os.WriteFile(l.Path("backup.env"), []byte("LUNAR_BACKUP_PASSWORD=northgate-7712-lantern\n"), 0o600))
 	check(t, os.WriteFile(l.Path("password.txt"), []byte("a password of some length\n"), 0o600))
 	for _, n := range c.Nodes {
 		s.machines[n.Name] = n.Host

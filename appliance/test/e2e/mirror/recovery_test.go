@@ -37,7 +37,7 @@ func (s *testCluster) refuseOfflineOfLastCopy() {
 // saveDatabase returns a function that restores the present database.
 func (s *testCluster) saveDatabase() (restore func()) {
 	file := filepath.Join(filepath.Dir(s.Nodes[0].ConfigPath), fmt.Sprint("saved-", time.Now().UnixNano()))
-	s.check(s.Nodes[0].Script(s.ctx, "cluster save "+file))
+	s.check(s.Nodes[0].Script(s.ctx, "cluster save --unencrypted "+file))
 	return func() {
 		s.stopAndVerify()
 		for _, n := range s.Members() {
