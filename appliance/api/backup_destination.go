@@ -40,6 +40,8 @@ type DestinationSpec struct {
 	// Passphrase encrypts the backups at the destination. No call returns it. A stored passphrase cannot be changed,
 	// and Replace keeps it if this field is empty.
 	Passphrase string `json:"passphrase,omitempty"`
+	// Unencrypted accepts an NFS or http:// destination without a passphrase.
+	Unencrypted bool `json:"unencrypted,omitempty"`
 }
 
 // BackupDestination is a server that every node can use as the destination dest:NAME.

@@ -18,7 +18,7 @@ func unusableShare(t *testing.T) api.DestinationSpec {
 	server := httptest.NewServer(http.NotFoundHandler())
 	t.Cleanup(server.Close)
 	settings := api.DestinationSettings{Type: api.DestinationNFS, Server: server.Listener.Addr().String(), Share: "/b"}
-	return api.DestinationSpec{Name: "nas", Force: true, DestinationSettings: settings}
+	return api.DestinationSpec{Name: "nas", Force: true, Unencrypted: true, DestinationSettings: settings}
 }
 
 func TestLimitOfDestinations(t *testing.T) {
@@ -38,7 +38,8 @@ func TestConsoleDestinations(t *testing.T) {
 	add := func(pattern, name string, remoteOnly bool) {
 		t.Helper()
 		admin.want(pattern, "POST /backup-destinations", fmt.Sprintf(
-			`{"name":%q,"type":"nfs","server":%q,"share":"/b","force":true,"replace":true,"remoteOnly":%t}`,
+			`{"name":%q,"type":"nfs","server":%q,"share":"/b","force":true,"replace":true,"remoteOnly":%t,`+
+				`"unencrypted":true}`,
 			name, r.Server, remoteOnly))
 	}
 	add("403 .*without remoteOnly", "nas", false)
@@ -63,6 +64,9 @@ func TestDestinationKeepsItsPassphrase(t *testing.T) {
 		r.Passphrase = given
 		return errorOf(b.client.AddBackupDestination(ctx, r))
 	}
+	r.Unencrypted = false
+	apitest.WantRefusal(t, add(""), api.Refused, "--unencrypted")
+	r.Unencrypted = true
 	apitest.WantRefusal(t, add("short"), api.Invalid, "at least 12")
 	apitest.WantRefusal(t, add(passphrase+" "), api.Invalid, "ends with a space")
 	must(t, add(passphrase))

@@ -28,7 +28,7 @@ func (c destinationCommands) addCommand() *cobra.Command {
 	var r api.DestinationSpec
 	var caFile, passphraseFile string
 	cmd := c.verb("add NAME ADDRESS [--user USER] [--region REGION] [--ca-file FILE] "+
-		"[--passphrase-file FILE] [--replace] [--force]",
+		"[--passphrase-file FILE | --unencrypted] [--replace] [--force]",
 		"Test a destination from every node, and add it", 2, func(ctx context.Context, args []string) error {
 			r.Name = args[0]
 			if err := parseDestinationAddress(args[1], &r.DestinationSettings); err != nil {
@@ -52,6 +52,7 @@ func (c destinationCommands) addCommand() *cobra.Command {
 	f.StringVar(&caFile, "ca-file", "", "S3: PEM file of the private CA that signed the server's certificate")
 	f.StringVar(&passphraseFile, "passphrase-file", "",
 		"encrypt all backups with the passphrase in this file; keep a copy outside the cluster")
+	f.BoolVar(&r.Unencrypted, "unencrypted", false, "NFS and http://: send the backups over the network in clear text")
 	f.BoolVar(&r.Replace, "replace", false, "overwrite the settings of an existing destination")
 	f.BoolVar(&r.Force, "force", false, "add it even if the test fails, for example to restore from a read-only share")
 	return cmd

@@ -21,16 +21,16 @@ func (s Share) checkSMB() error {
 		CheckText("user name", s.User), CheckText("password", s.Password))
 }
 
-// mountSMB passes each setting to the kernel separately. So no value needs quoting, and no program sees the password.
+// mountSMB encrypts the traffic if the server and the kernel can.
 func mountSMB(s Share, at string) error {
-	config, err := unix.Fsopen("cifs", unix.FSOPEN_CLOEXEC)
+	config, err := s.connectSMB("seal")
+	if err != nil && mayLackEncryption(err) {
+		config, err = s.connectSMB()
+	}
 	if err != nil {
 		return s.explainSMB(err)
 	}
 	defer func() { _ = unix.Close(config) }()
-	if err := s.configureSMB(config); err != nil {
-		return s.explainSMB(err)
-	}
 	const restrictions = unix.MOUNT_ATTR_NOSUID | unix.MOUNT_ATTR_NODEV | unix.MOUNT_ATTR_NOEXEC
 	mount, err := unix.Fsmount(config, unix.FSMOUNT_CLOEXEC, restrictions)
 	if err != nil {
@@ -40,7 +40,32 @@ func mountSMB(s Share, at string) error {
 	return unix.MoveMount(mount, "", unix.AT_FDCWD, at, unix.MOVE_MOUNT_F_EMPTY_PATH)
 }
 
-func (s Share) configureSMB(config int) error {
+// mayLackEncryption excludes the failures that a second attempt would only repeat: it would double the wait for a
+// silent server, and count towards the lockout of an account.
+func mayLackEncryption(err error) bool {
+	switch errno, _ := errors.AsType[unix.Errno](err); errno {
+	case unix.EACCES, unix.EKEYEXPIRED, unix.EKEYREVOKED, unix.ETIMEDOUT, unix.EINPROGRESS, unix.EHOSTUNREACH:
+		return false
+	}
+	return true
+}
+
+// connectSMB returns the descriptor of a file system context that is ready to be mounted.
+func (s Share) connectSMB(flags ...string) (int, error) {
+	config, err := unix.Fsopen("cifs", unix.FSOPEN_CLOEXEC)
+	if err != nil {
+		return -1, err
+	}
+	if err := s.configureSMB(config, flags); err != nil {
+		_ = unix.Close(config)
+		return -1, err
+	}
+	return config, nil
+}
+
+// configureSMB passes each setting to the kernel separately. So no value needs quoting, and no program sees the
+// password.
+func (s Share) configureSMB(config int, flags []string) error {
 	values := map[string]string{
 		"source": s.pinnedSMBSource(), "ip": s.Address.Addr().String(), "port": fmt.Sprint(s.Address.Port()),
 		"username": s.User, "password": s.Password, "iocharset": "utf8",
@@ -55,7 +80,7 @@ func (s Share) configureSMB(config int) error {
 		}
 	}
 	// nodfs keeps the server from referring the node, with the credentials, to another address.
-	for _, name := range []string{"soft", "nosharesock", "nodfs"} {
+	for _, name := range append(flags, "soft", "nosharesock", "nodfs") {
 		if err := unix.FsconfigSetFlag(config, name); err != nil {
 			return fmt.Errorf("option %s: %w", name, err)
 		}

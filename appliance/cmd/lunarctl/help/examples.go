@@ -130,7 +130,7 @@ lunarctl snapshot delete Volume1@monday --force   # of all its images`,
 
 	"backup run": `lunarctl backup run Volume1 --to /mnt/backup --keep '7 daily, 4 weekly'
 lunarctl backup run Volume1 --to rclone:offsite:lunar`,
-	"backup destination add": `lunarctl backup destination add nas nas.example.org:/srv/backups
+	"backup destination add": `lunarctl backup destination add nas nas.example.org:/srv/backups --passphrase-file key.txt
 lunarctl backup destination add files //files.example.org/backups --user lunar <password.txt
 lunarctl backup destination add offsite https://s3.example.org/backups --user ACCESSKEY <secret-key.txt`,
 	"backup destination list":   "lunarctl backup destination list",

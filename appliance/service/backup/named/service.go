@@ -109,6 +109,9 @@ func (s *Service) AddBackupDestination(
 	if err := normalize(&r); err != nil {
 		return out, err
 	}
+	if err := s.checkEncrypted(ctx, r); err != nil {
+		return out, err
+	}
 	d, err := seal(s.DB.Keyring, r)
 	if err != nil {
 		return out, err
@@ -141,6 +144,29 @@ func (s *Service) AddBackupDestination(
 		s.recordChange(ctx, "destination.add", "backup destination "+d.Name+" was set to "+out.Address)
 	}
 	return out, operation.APIError(err)
+}
+
+// hasClearTransport reports whether anyone on the network can read the traffic to a destination.
+func hasClearTransport(d api.DestinationSettings) bool {
+	return d.Type == api.DestinationNFS || strings.HasPrefix(strings.ToLower(d.Server), "http://")
+}
+
+// checkEncrypted refuses backups that would cross the network in clear text, unless the request accepts that or the
+// destination works that way already.
+func (s *Service) checkEncrypted(ctx context.Context, r api.DestinationSpec) error {
+	if r.Unencrypted || r.Passphrase != "" || !hasClearTransport(r.DestinationSettings) {
+		return nil
+	}
+	stored, err := s.get(ctx, r.Name)
+	if err != nil && api.CodeOf(err) != api.NotFound {
+		return err
+	}
+	if old := describe(stored, nil); old.Encrypted || hasClearTransport(old.DestinationSettings) {
+		return nil
+	}
+	return api.Errorf(api.Refused, "backups to %s would cross the network unencrypted",
+		addressOf(r.DestinationSettings)).
+		WithHint("set a passphrase (--passphrase-file), or allow unencrypted backups (--unencrypted)")
 }
 
 // checkRepeated accepts a request for an existing name if the request would change nothing.

@@ -111,7 +111,9 @@ func (r *rig) add(n *lab.ClusterNode, name string, s api.DestinationSpec, flags 
 		r.check(os.WriteFile(r.lab.Path("ca.pem"), []byte(s.CA), 0o600))
 		flags = append(flags, "--ca-file", r.lab.Path("ca.pem"))
 	}
-	if s.Passphrase != "" {
+	if s.Passphrase == "" {
+		flags = append(flags, "--unencrypted")
+	} else {
 		r.round++
 		file := r.lab.Path(fmt.Sprint("passphrase", r.round))
 		r.check(os.WriteFile(file, []byte(s.Passphrase+"\r\n"), 0o600))

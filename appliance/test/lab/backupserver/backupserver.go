@@ -82,6 +82,7 @@ func (s *Server) start(script string, args ...string) {
 func (s *Server) Spec(host string) api.DestinationSpec {
 	spec := s.spec
 	spec.Name = "backups"
+	spec.Unencrypted = true
 	spec.Server += net.JoinHostPort(host, s.port)
 	return spec
 }

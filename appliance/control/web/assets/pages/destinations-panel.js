@@ -13,7 +13,7 @@ const types = ['nfs', 'smb', 's3'].map((type) => [type, type.toUpperCase()]);
 const passphraseFields = [
   {
     name: 'passphrase',
-    label: 'Encryption passphrase (optional)',
+    label: 'Encryption passphrase',
     type: 'password',
     autocomplete: 'new-password',
     hint: 'At least 12 characters. Keep a copy outside the cluster: without it, the backups cannot be restored.',
@@ -25,6 +25,7 @@ const passphraseFields = [
     autocomplete: 'new-password',
     repeats: 'passphrase',
   },
+  { name: 'unencrypted', label: 'Allow unencrypted backups', type: 'check', hint: 'over NFS or http://' },
 ];
 
 /**
@@ -137,8 +138,9 @@ function edit(d, onChange) {
     preview: (v) => v.type === 'smb' && spaceWarning(v.password),
     act: async (v) => {
       const common = { name: v.name ?? d.name, type: v.type, remoteOnly: true, replace, force: Boolean(v.force) };
+      const encryption = { passphrase: v.passphrase, unencrypted: Boolean(v.unencrypted) };
       /** @type {Schema<'TestedDestination'>} */
-      const saved = await change('POST', route, { ...common, ...settingsOf(v), passphrase: v.passphrase });
+      const saved = await change('POST', route, { ...common, ...settingsOf(v), ...encryption });
       onChange();
       const missing = (saved.tests ?? []).filter((t) => t.down || t.failure).map((t) => t.node);
       const result = missing.length ? `has not passed on ${missing.join(', ')}` : 'passed on every node';
