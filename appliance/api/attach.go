@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"crypto/rand"
 	"net/http"
 	"net/url"
 	"strconv"
@@ -34,6 +35,9 @@ type AttachmentCHAP struct {
 	MutualUser   string `json:"mutualUser,omitempty"`
 	MutualSecret string `json:"mutualSecret,omitempty"`
 }
+
+// GenerateCHAP returns random credentials for a mapped backup or a replica's test. Windows takes no longer secret.
+func GenerateCHAP() *AttachmentCHAP { return &AttachmentCHAP{User: "lunar", Secret: rand.Text()[:16]} }
 
 // DetachImage closes an image to a host.
 type DetachImage struct {

@@ -41,6 +41,10 @@ type MapBackup struct {
 
 	ReadOnly    bool  `json:"read_only,omitempty"`    // refuse writes, as release 0.8 always does
 	OverlaySize int64 `json:"overlay_size,omitempty"` // in bytes; default DefaultOverlaySize
+
+	// CHAP is what hosts must prove; see GenerateCHAP. The caller chooses it, because a job's result keeps no secret.
+	CHAP   *AttachmentCHAP `json:"chap,omitempty"`
+	NoCHAP bool            `json:"no_chap,omitempty"` // instead of CHAP: an allowed initiator name suffices
 }
 
 // BackupMapping is LUN 0 of a target that exists only on one node, until that node stops.

@@ -201,6 +201,10 @@ type TestReplica struct {
 	Allow []string `json:"allow,omitempty"` // the initiators that may log in to the test target; none: nobody yet
 
 	Unverified bool `json:"unverified,omitempty"` // the point may be unverified
+
+	// CHAP is like MapBackup.CHAP. With Allow, either it or NoCHAP is required.
+	CHAP   *AttachmentCHAP `json:"chap,omitempty"`
+	NoCHAP bool            `json:"noChap,omitempty"` // an allowed initiator name suffices
 }
 
 // ReplicaTest describes the clones of a point. They have identities of their own.

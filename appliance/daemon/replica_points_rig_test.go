@@ -154,7 +154,7 @@ func wantContents(t *testing.T, got, want map[string][]byte) {
 func (s *pointsSide) wantPoint(p roles.Point, want map[string][]byte) {
 	t, ctx := s.test()
 	t.Helper()
-	_, err := s.StartTest(ctx, p, nil)
+	_, err := s.StartTest(ctx, p, nil, nil)
 	must(t, err)
 	wantContents(t, s.contents(path.Join(points.TestFolder, s.Name)+"/"), want)
 	must(t, s.EndTest(ctx, false))

@@ -289,12 +289,12 @@ func TestPointsStayOutOfSight(t *testing.T) {
 	_, err = r.client.CreateImage(ctx, api.CreateImage{Image: "Far/.lunar-replicas/x", Size: 4096})
 	apitest.WantRefusal(t, err, api.Invalid, "a name reserved by Lunar")
 
-	test, err := r.near.StartTest(ctx, p, []string{"IQN.2026-01.io.lunar:host"})
+	test, err := r.near.StartTest(ctx, p, []string{"IQN.2026-01.io.lunar:host"}, nil)
 	clones := []string{"Volume1/replica-test/r/a", "Volume1/replica-test/r/b"}
 	if err != nil || !slices.Equal(test.Images, clones) {
 		t.Fatalf("%+v, %v", test, err)
 	}
-	_, err = r.near.StartTest(ctx, p, nil)
+	_, err = r.near.StartTest(ctx, p, nil, nil)
 	apitest.WantRefusal(t, err, api.Exists, "--end")
 	if next := r.near.take(); next.Images != 2 {
 		t.Errorf("test clones are replicated: %+v", next)

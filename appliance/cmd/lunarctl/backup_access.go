@@ -44,7 +44,7 @@ func (c backupCommands) mapCommand() *cobra.Command {
 	var from destinationFlags
 	var overlaySize string
 	cmd := c.verb("map VOLUME/PATH --from DESTINATION --allow HOST... [--point POINT] [--limit D] "+
-		"[--read-only | --overlay-size SIZE] [--env-file FILE]",
+		"[--read-only | --overlay-size SIZE] [--no-chap] [--env-file FILE]",
 		"Serve an image of a restore point as a temporary LUN", 1, func(ctx context.Context, args []string) (err error) {
 			r.Image = args[0]
 			if r.From, r.EnvFile, err = from.resolve(); err != nil {
@@ -58,6 +58,7 @@ func (c backupCommands) mapCommand() *cobra.Command {
 					return usagef("--overlay-size needs a size, such as 4GiB")
 				}
 			}
+			r.CHAP = generateCHAP(r.NoCHAP)
 			m, err := c.client.MapBackup(ctx, r)
 			if err != nil {
 				return err
@@ -70,8 +71,9 @@ func (c backupCommands) mapCommand() *cobra.Command {
 				writes = "writes are temporary: up to " + api.RoundSize(m.OverlaySize) +
 					", discarded when the mapping ends"
 			}
-			return c.printOne(m, "%s of point %s is LUN 0 of %s on node %s\n%s\nafterwards: lunarctl backup unmap %s",
-				m.Image, m.Point, m.Target, m.Node, writes, m.ID)
+			return c.printOne(mappedBackup{m, r.CHAP},
+				"%s of point %s is LUN 0 of %s on node %s\n%s%s\nafterwards: lunarctl backup unmap %s",
+				m.Image, m.Point, m.Target, m.Node, writes, loginText(m.Target, r.CHAP), m.ID)
 		})
 	cmd.Long = `Serve a backup from any destination but restic, to recover single files without restoring the image.
 The LUN has a new identity, and exists only on this node. Its point is pinned until the mapping ends: with
@@ -84,6 +86,7 @@ or earlier wrote are read completely before their first mapping.`
 	fl := cmd.Flags()
 	fl.StringVar(&r.Point, "point", "", pointUsage)
 	fl.StringArrayVar(&r.Allow, "allow", nil, "an initiator, host or host group that may log in; may be repeated")
+	fl.BoolVar(&r.NoCHAP, "no-chap", false, noCHAPUsage)
 	fl.BoolVar(&r.ReadOnly, "read-only", false, "refuse writes, which also prevents the replay of a journal")
 	fl.StringVar(&overlaySize, "overlay-size", "",
 		"the most that hosts may write; default: "+api.RoundSize(api.DefaultOverlaySize))

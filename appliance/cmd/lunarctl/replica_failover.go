@@ -37,6 +37,7 @@ replication continues, and no point changes. --end deletes the target and the cl
 	f.StringVar(&r.Point, "point", "", "the point to clone, by name or time (default: the newest)")
 	f.StringArrayVar(&r.Allow, "allow", nil, "initiator that may log in to the test target; may be repeated")
 	f.BoolVar(&r.Unverified, "unverified", false, "accept a point that could not be verified after a repair")
+	f.BoolVar(&r.NoCHAP, "no-chap", false, noCHAPUsage)
 	f.BoolVar(&end, "end", false, "end the test")
 	f.BoolVar(&force, "force", false, "with --end: even if a host is logged in")
 	return cmd
@@ -46,6 +47,7 @@ func (c replicaCommands) beginTest(ctx context.Context, name string, r api.TestR
 	if err := c.resolvePoint(ctx, name, &r.Point); err != nil {
 		return err
 	}
+	r.CHAP = generateCHAP(r.NoCHAP)
 	test, err := c.client.TestReplica(ctx, name, r)
 	if err != nil {
 		return err
@@ -60,7 +62,8 @@ func (c replicaCommands) beginTest(ctx context.Context, name string, r api.TestR
 	if len(r.Allow) == 0 {
 		text += display.Sprintf("\nno initiator may log in yet: lunarctl target allow %s INITIATOR", test.Target)
 	}
-	return c.printOne(test, "%s\nafterwards: lunarctl replica test %s --end", text, name)
+	text += loginText(test.Target, r.CHAP)
+	return c.printOne(startedTest{test, r.CHAP}, "%s\nafterwards: lunarctl replica test %s --end", text, name)
 }
 
 func (c replicaCommands) failoverCommand() *cobra.Command {

@@ -25,6 +25,15 @@ func checkAttachmentCHAP(c *api.AttachmentCHAP) error {
 	return err
 }
 
+// CheckTemporaryCHAP checks the credentials for a mapped backup or a replica's test. They may be nil only if optional.
+func CheckTemporaryCHAP(c *api.AttachmentCHAP, optional bool) error {
+	if c == nil && !optional {
+		return api.Errorf(api.Invalid, "without CHAP, an allowed initiator name would suffice to read the disks").
+			WithHint("upgrade lunarctl, which generates a secret; in the API, set chap with a user and a secret")
+	}
+	return checkAttachmentCHAP(c)
+}
+
 // adoptCHAP gives a target without hosts the credentials c, which may be nil. Under attached hosts
 // they cannot change: those would fail at their next login.
 func (svc *Service) adoptCHAP(t *records.Target, image string, c *api.AttachmentCHAP) error {

@@ -75,12 +75,18 @@ func (svc *Service) initiatorsOfHost(ctx context.Context, name string) ([]string
 	return hosts.Initiators(entry), nil
 }
 
-// AddTemporary offers a target to the result of TemporaryInitiators. The caller must call Serve.
-func (svc *Service) AddTemporary(id string, size int64, initiators []string, readOnly bool) (*TemporaryTarget, error) {
+// AddTemporary offers a target to the result of TemporaryInitiators. chap may be nil. The caller must call Serve.
+func (svc *Service) AddTemporary(
+	id string, size int64, initiators []string, chap *api.AttachmentCHAP, readOnly bool,
+) (*TemporaryTarget, error) {
 	if svc.witness {
 		return nil, errWitness
 	}
 	policy := &iscsi.Policy{Initiators: []string{}}
+	if chap != nil {
+		policy.CHAP = &iscsi.Credentials{User: chap.User, Secret: []byte(chap.Secret),
+			MutualUser: chap.MutualUser, MutualSecret: []byte(chap.MutualSecret)}
+	}
 	for _, name := range initiators {
 		policy.Initiators = append(policy.Initiators, strings.ToLower(name))
 	}

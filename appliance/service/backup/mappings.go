@@ -13,6 +13,7 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/cluster/store"
+	"lunar/appliance/node/export"
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/peers"
 	"lunar/appliance/service/backup/archive"
@@ -72,7 +73,7 @@ func (svc *Service) MapBackup(ctx context.Context, r api.MapBackup) (api.BackupM
 	if svc.mappings.count.Add(1) > maxMappings {
 		err = api.Errorf(api.Full, "a node maps at most %d backups", maxMappings).WithHint("see `lunarctl backup mappings`")
 	} else if err = svc.openMapping(lifetime, m, r, job); err == nil {
-		m.target, err = svc.targets.AddTemporary(m.ID, m.Size, m.Allow, r.ReadOnly)
+		m.target, err = svc.targets.AddTemporary(m.ID, m.Size, m.Allow, r.CHAP, r.ReadOnly)
 	}
 	if err != nil {
 		finish()
@@ -94,6 +95,9 @@ func (svc *Service) newMapping(ctx context.Context, r api.MapBackup) (_ *pointMa
 	limit := cmp.Or(time.Duration(r.LimitNS), api.BackupLimit)
 	if limit < time.Second || limit > api.MaxBackupLimit {
 		return nil, api.Errorf(api.Invalid, "the duration of a mapping must be from 1s to %v", api.MaxBackupLimit)
+	}
+	if err := export.CheckTemporaryCHAP(r.CHAP, r.NoCHAP); err != nil {
+		return nil, err
 	}
 	m := &pointMapping{done: make(chan struct{}), reader: mappedReader{log: svc.log, damaged: map[string]bool{}}}
 	m.BackupMapping = api.BackupMapping{ID: store.NewID(), Node: svc.name, Until: time.Now().Add(limit).UTC()}

@@ -8,6 +8,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/export"
 )
 
 // undoLimit bounds the removal of a test that has failed half way.
@@ -19,6 +20,9 @@ func (svc *Service) TestReplica(ctx context.Context, name string, order api.Test
 	if err != nil {
 		return api.ReplicaTest{}, err
 	}
+	if err := export.CheckTemporaryCHAP(order.CHAP, order.NoCHAP || len(order.Allow) == 0); err != nil {
+		return api.ReplicaTest{}, err
+	}
 	point, err := svc.engine(r, nil).Find(ctx, order.Point, order.Unverified)
 	if err != nil {
 		return api.ReplicaTest{}, explain(name, err)
@@ -27,7 +31,7 @@ func (svc *Service) TestReplica(ctx context.Context, name string, order api.Test
 	if err := svc.replaceTest(ctx, r, time.Time{}, begun); err != nil {
 		return api.ReplicaTest{}, explain(name, err)
 	}
-	made, err := svc.points(r).StartTest(ctx, point, order.Allow)
+	made, err := svc.points(r).StartTest(ctx, point, order.Allow, order.CHAP)
 	if err == nil {
 		whole := begun
 		whole.Target = made.Target

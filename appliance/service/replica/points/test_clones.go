@@ -42,9 +42,11 @@ func (g *Group) TestTarget() string {
 // StartTest clones the images of p, with identities of their own, and maps them to the test target, to which
 // only the initiators in allow may log in. Those that no LUN can have come last in the result, whose Since is
 // not set. After a failure, EndTest removes what was made.
-func (r *Replica) StartTest(ctx context.Context, p roles.Point, allow []string) (api.ReplicaTest, error) {
+func (r *Replica) StartTest(
+	ctx context.Context, p roles.Point, allow []string, chap *api.AttachmentCHAP,
+) (api.ReplicaTest, error) {
 	return resultOn(r, func(g *groupVolume) (out api.ReplicaTest, err error) {
-		target := setup.Target{Name: g.TestTarget(), Restricted: true}
+		target := setup.Target{Name: g.TestTarget(), Restricted: true, CHAP: (*setup.CHAP)(chap)}
 		for _, name := range allow {
 			target.Allow = append(target.Allow, strings.ToLower(name))
 		}

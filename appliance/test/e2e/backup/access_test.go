@@ -19,9 +19,12 @@ const readerName = "iqn.2008-11.org.linux-kvm" // QEMU's default
 
 func (n *singleNode) mapBackup(from string, flags ...string) (m api.BackupMapping, url string) {
 	n.t.Helper()
-	m = ctlJSON[api.BackupMapping](n,
-		append([]string{"backup", "map", "V/disk.img", "--from", from, "--allow", readerName}, flags...)...)
-	return m, n.Export(m.Target, 0).URLs[0]
+	out := ctlJSON[struct {
+		api.BackupMapping
+		CHAP api.AttachmentCHAP
+	}](n, append([]string{"backup", "map", "V/disk.img", "--from", from, "--allow", readerName}, flags...)...)
+	credentials := "://" + out.CHAP.User + "%" + out.CHAP.Secret + "@"
+	return out.BackupMapping, strings.Replace(n.Export(out.Target, 0).URLs[0], "://", credentials, 1)
 }
 
 func TestMappedPoint(t *testing.T) {
@@ -38,6 +41,9 @@ func TestMappedPoint(t *testing.T) {
 	n.script("backup unpin V --from "+dir+" --point "+point, "backup prune V --keep 1 --from "+dir)
 	n.refused("backup delete V --all --force --from "+dir, "is mapped")
 	n.compare(want, url)
+	if _, err := lab.QemuIO(n.ctx, n.Export(m.Target, 0).URLs[0], "read 0 4k"); err == nil {
+		t.Error("a host has logged in without the secret")
+	}
 	if _, err := lab.QemuIO(n.ctx, url, "write 0 4k"); err == nil {
 		t.Error("a read-only mapping was written")
 	}

@@ -53,7 +53,7 @@ func TestOverlayOfAMappedPoint(t *testing.T) {
 	n.refused(command+" --allow kvm --overlay-size 17GiB", "from 1MiB to 16GiB")
 	n.refused(command+" --allow kvm --overlay-size 1GiB --read-only", "has no overlay")
 
-	m := ctlJSON[api.BackupMapping](n, strings.Fields(command+" --allow kvm --overlay-size 1MiB")...)
+	m := ctlJSON[api.BackupMapping](n, strings.Fields(command+" --allow kvm --overlay-size 1MiB --no-chap")...)
 	url := n.Export(m.Target, 0).URLs[0]
 	n.wantIO(url, "", "write -P 2 512 1k", "write -P 3 12M 512k", "write -z 1M 64k")
 	n.wantIO(url, "No space left", "write -P 4 4M 512k")

@@ -51,7 +51,7 @@ func (r *rig) readMapped(n *lab.ClusterNode, name string) {
 	r.t.Helper()
 	began := time.Now()
 	m, err := n.API.MapBackup(r.ctx, api.MapBackup{Image: lab.ClusterImage, From: "dest:" + name,
-		Allow: []string{"iqn.2008-11.org.linux-kvm"}})
+		Allow: []string{"iqn.2008-11.org.linux-kvm"}, NoCHAP: true})
 	r.check(err)
 	opened := time.Now()
 	r.check(lab.Equal(r.ctx, string(r.twin), n.URL(m.Target)))

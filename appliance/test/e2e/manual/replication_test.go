@@ -91,6 +91,8 @@ func (s *exampleCluster) useDisk(site, initiator, target string, commands ...str
 
 func (s *exampleCluster) useTestDisk(site string, commands ...string) {
 	target := s.node(site).Run("lunarctl replica show vms --json | jq -er .test.target")
+	s.node(site).Run("lunarctl target show "+target+" --json | jq -e .chap.user",
+		"lunarctl target chap "+target+" --remove")
 	s.useDisk(site, drillName, target, commands...)
 }
 

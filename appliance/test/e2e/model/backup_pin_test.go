@@ -81,7 +81,8 @@ func (s *pinnedSeries) readMappedAcrossBackup() error {
 	host := s.newWorker(nil)
 	defer host.logOut()
 	var mapping api.BackupMapping
-	r := api.MapBackup{Image: fullName(s.image.name), From: s.folder, Point: s.pinned.name, Allow: []string{host.initiator()}}
+	r := api.MapBackup{Image: fullName(s.image.name), From: s.folder, Point: s.pinned.name,
+		Allow: []string{host.initiator()}, NoCHAP: true}
 	err := s.try(func(ctx context.Context, c *api.Client) (err error) {
 		mapping, err = c.MapBackup(ctx, r)
 		return err

@@ -144,7 +144,8 @@ func (s *twoSites) readPoint(w *worker, point string) (name string, state [][]by
 	var test api.ReplicaTest
 	err = w.insist("begin a test", func() error {
 		err := w.try(func(ctx context.Context, c *api.Client) (err error) {
-			test, err = c.TestReplica(ctx, replicaName, api.TestReplica{Point: point, Allow: []string{w.initiator()}})
+			test, err = c.TestReplica(ctx, replicaName,
+				api.TestReplica{Point: point, Allow: []string{w.initiator()}, NoCHAP: true})
 			return err
 		})
 		if s.tell(w, err); err != nil && tolerable(err) { // it may have begun nevertheless

@@ -126,7 +126,7 @@ func (s *site) holds(name, point string, disks ...*disk) (clones []api.LUN) {
 		point = "--point " + point
 	}
 	began := time.Now()
-	test := ask[api.ReplicaTest](s, "replica test %s %s --allow %s", name, point, qemuInitiator)
+	test := ask[api.ReplicaTest](s, "replica test %s %s --allow %s --no-chap", name, point, qemuInitiator)
 	bars.AtMost(s.t, "a test of a replica", time.Since(began), 10*time.Second)
 	if len(test.Images) != len(disks) {
 		s.t.Fatalf("%s: point %s has %v, not %d images", s.name, test.Point, test.Images, len(disks))

@@ -210,6 +210,8 @@ func (s *protectedNode) restoreDeleted() {
 	s.typeInto("allow", hostName)
 	s.clickButtons("Map")
 	s.awaitText("Log in to iqn.2026-01.lunar.backup:")
+	s.awaitText("The secret is shown only once")
+	s.closeDialogs()
 	s.clickButtons("Pin …", "Pin")
 	s.awaitText("is pinned")
 	s.clickButtons("Restore …")

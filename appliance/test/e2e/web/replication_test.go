@@ -156,10 +156,12 @@ func (s *consoleSite) drill(file string) {
 	s.clickButtons("Details", "Test …")
 	s.typeInto("allow", hostName)
 	s.clickButtons("Start test")
+	s.awaitText("The secret is shown only once")
+	s.click("document.querySelector('dialog[open]:last-of-type .close')")
 	s.awaitText("Volume1/replica-test/vms/")
 	s.screenshotVariants("replica-standby")
 	test := s.replica().Test
-	labtest.Check(s.t, s.node.Script(s.ctx, "target allow "+test.Target+" all"))
+	labtest.Check(s.t, s.node.Script(s.ctx, "target chap "+test.Target+" --remove", "target allow "+test.Target+" all"))
 	labtest.Check(s.t, lab.Equal(s.ctx, file, s.node.Export(test.Target, 0).URLs[0]))
 	s.awaitNoHost()
 	s.clickButtons("End test …", "End test")

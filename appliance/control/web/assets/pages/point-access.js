@@ -2,6 +2,7 @@
 import { change, get } from '../api.js';
 import { ask, button, bytes, fill, h, problem, table, when } from '../ui.js';
 import { askBeforeForce } from './force.js';
+import { generateCHAP, showLogin } from './generated-chap.js';
 import { listOf } from './replica-words.js';
 import { folderOf, report } from './restore.js';
 
@@ -49,10 +50,11 @@ export const mapCopy = (d, point, copy, done) =>
       const image = folderOf(copy) + copy.image.slice(copy.image.indexOf('/'));
       const writes = readOnly ? { read_only: true } : { overlay_size: overlay };
       const request = { image, from: d.to, env_file: d.envFile, point: point.name, allow: listOf(allow), ...writes };
+      const chap = generateCHAP();
       /** @type {Schema<'BackupMapping'>} */
-      const m = await change('POST', '/backup-mappings', request);
+      const m = await change('POST', '/backup-mappings', { ...request, chap });
       done();
-      return report(`Log in to ${m.target} on node ${m.node}`, m.warnings);
+      showLogin(`Log in to ${m.target} on node ${m.node}`, m.target, chap, m.warnings);
     },
   });
 

@@ -3,6 +3,7 @@ import { change, get, seg } from '../api.js';
 import { ask, button, bytes, h, orToast, plural, toast, when } from '../ui.js';
 import { howToOffer, isHere, readOffer } from './destinations.js';
 import { askBeforeForce } from './force.js';
+import { generateCHAP, showLogin } from './generated-chap.js';
 import { changeReplica } from './replica-form.js';
 import { imagesOf, listOf, replicaPath } from './replica-words.js';
 
@@ -177,10 +178,10 @@ const test = (r, point) =>
       { name: 'allow', label: 'Initiators', type: 'textarea', hint: 'Initiators allowed to log in, one per line' },
     ],
     act: async (v) => {
-      const order = { point: v.point, allow: listOf(v.allow), unverified: v.unverified };
+      const order = { point: v.point, allow: listOf(v.allow), unverified: v.unverified, chap: generateCHAP() };
       /** @type {Schema<'ReplicaTest'>} */
       const begun = await change('POST', `${replicaPath(r)}/test`, order);
-      return `Target ${begun.target} has clones of point ${begun.point}`;
+      showLogin(`Target ${begun.target} has clones of point ${begun.point}`, begun.target, order.chap);
     },
   });
 
