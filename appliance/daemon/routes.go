@@ -92,6 +92,8 @@ func (p *nodeParts) backends() server.Options {
 		Streams:         p.transfers,
 		Stats:           p.scrape,
 		Description:     openapi.JSON,
+
+		AttachedInitiators: p.targets.AttachedInitiators,
 	}
 }
 

@@ -86,7 +86,7 @@ func restrict[T any](x *routeCall, result T) (T, bool) {
 		}
 	}
 	if !api.TokenOf(ctx).Limited() || x.filter.apply != nil && x.filter.apply(ctx, &result) {
-		return result, true
+		return hideInitiators(x, result)
 	}
 	return *new(T), false
 }

@@ -27,6 +27,8 @@ type routeCall struct {
 	paged  bool // the route HasPages
 	filter resultFilter
 	lists  *keptLists // needed if paged
+
+	attached func() map[string]bool // Options.AttachedInitiators
 }
 
 func (x *routeCall) sendLine(v any) error {

@@ -85,7 +85,8 @@ func (rt Route) takesRawBody() bool { return requestMedia(rt) == mediaBinary }
 
 // serveCall serves a request, as a job if its headers ask for that.
 func (s *Server) serveCall(rt *Route, w http.ResponseWriter, r *http.Request) error {
-	direct := &routeCall{w: w, r: r, paged: rt.HasPages(), filter: rt.access.filter, lists: &s.lists}
+	direct := &routeCall{w: w, r: r, paged: rt.HasPages(), filter: rt.access.filter, lists: &s.lists,
+		attached: s.o.AttachedInitiators}
 	if s.o.ClusterJobs == nil || !rt.TakesKey() {
 		return rt.serve(direct)
 	}

@@ -76,6 +76,9 @@ type Options struct {
 	Problems health.Sources
 
 	CountSessions func(context.Context, []api.Target) // sets their sessions to those of all nodes; may be nil
+
+	// AttachedInitiators returns the initiator names that viewers must not see. It may be nil.
+	AttachedInitiators func() map[string]bool
 }
 
 // Validate checks that no required field is missing.

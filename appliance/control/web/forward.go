@@ -83,6 +83,9 @@ func (c *Console) whileSignedIn(ctx context.Context, s *browserSession) (_ conte
 
 // asAuthor marks a call as a browser's, and names the session's user in its events.
 func (s *browserSession) asAuthor(ctx context.Context) context.Context {
+	if s.role != api.WebAdmin {
+		ctx = server.AsConsoleViewer(ctx)
+	}
 	return api.WithAuthor(server.FromConsole(ctx), s.user+authorSuffix)
 }
 

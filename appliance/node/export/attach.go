@@ -96,6 +96,23 @@ func (svc *Service) describeAttachment(ctx context.Context, v *volumes.Volume, i
 	return out
 }
 
+// AttachedInitiators returns the initiator names of all attached hosts. Aliases are left out: they are the same on
+// every host, and are bound to addresses.
+func (svc *Service) AttachedInitiators() map[string]bool {
+	svc.table.mu.RLock()
+	defer svc.table.mu.RUnlock()
+	names := map[string]bool{}
+	for name, t := range svc.table.targets {
+		if !isAttached(name) {
+			continue
+		}
+		for _, initiator := range t.record.Allow {
+			names[initiator] = true
+		}
+	}
+	return names
+}
+
 // parseHost checks a request's host and converts it to the stored form.
 func parseHost(r *api.AttachedHost) (records.Host, error) {
 	h := records.Host{Name: r.Name, Alias: strings.ToLower(r.Alias)}
