@@ -42,6 +42,24 @@ subtest 'CHAP' => sub {
     ok($read->($two, undef), 'and is not locked out when CHAP is turned on');
 };
 
+subtest 'CHAP by default' => sub {
+    my ($secrets, $twin, $declined) =
+        map { PVE::Storage::Custom::Lunar::Secrets->new("$folder/$_", 'san') } qw(default twin declined);
+    $_->set_token('lunar_first') for $secrets, $twin;
+    my $credentials = sub ($multipath, @hosts) {
+        host('pve1', secrets => $secrets, multipath => $multipath)->credentials({ hosts => \@hosts });
+    };
+    is($credentials->(1, {}), undef, 'an active disk stays without');
+    my $chap = $credentials->(1);
+    like($chap->{secret}, qr/^[\da-f]{32}\z/);
+    is_deeply($twin->chap_by_default, $chap, 'nodes that race agree');
+    $secrets->set_token('lunar_second');
+    is_deeply([$credentials->(1), $secrets->chap_of($chap->{user})], [$chap, $chap], 'a new token keeps it');
+    is($credentials->(0), undef, "QEMU's initiator gets none");
+    $declined->decline_default_chap;
+    is($declined->chap_by_default, undef, 'turned off');
+};
+
 subtest 'subnets' => sub {
     my $portals = sub ($subnets) { PVE::Storage::Custom::Lunar::Portals->new($subnets) };
     my $offered = { portals => ['192.0.2.1:3260', '192.0.2.129:3260', '[2001:db8::1]:3260'] };

@@ -179,7 +179,7 @@ my sub configure($storeid, $scfg, $is_new, %sensitive) {
     my $given = $sensitive{'lunar-chap-secret'};
     my $secret = defined($given) ? PVE::Storage::Custom::Lunar::Secrets::parse_chap_secret($given) : undef;
     die "CHAP needs lunar-initiator host: Proxmox gives QEMU no secret\n"
-        if !uses_multipath($scfg) && (exists($sensitive{'lunar-chap-secret'}) ? $secret : $secrets->chap);
+        if !uses_multipath($scfg) && (exists($sensitive{'lunar-chap-secret'}) ? $secret : $secrets->chosen_chap);
     PVE::Storage::Custom::Lunar::Portals->new($scfg->{'lunar-subnets'});
 
     my $disks = disks($storeid, $scfg, token => $token, timeout => STATUS_SECONDS);
@@ -216,6 +216,7 @@ sub on_update_hook_full($class, $storeid, $old, $update, $deleted, $sensitive, @
         && disks($storeid, $old)->attachments->%*;
     configure($storeid, $scfg, 0, %$sensitive) if %$sensitive || grep { /^lunar-/ } keys %$update;
     delete $update->{'lunar-take-over'};
+    secrets($storeid)->decline_default_chap if exists($sensitive->{'lunar-chap-secret'});
     return;
 }
 

@@ -84,7 +84,8 @@ sub path($self, $file) {
 # Returns the CHAP credentials of a target, or those that it gets with its first host, or undef.
 sub credentials($self, $attachment) {
     my $secrets = $self->{secrets} or return undef;
-    return $attachment->{hosts}->@* ? $secrets->chap_of($attachment->{chapUser}) : $secrets->chap;
+    return $secrets->chap_of($attachment->{chapUser}) if $attachment->{hosts}->@*;
+    return $self->{multipath} ? $secrets->chap_by_default : $secrets->chosen_chap;
 }
 
 sub activate($self, $file, $multipath = $self->{multipath}) {

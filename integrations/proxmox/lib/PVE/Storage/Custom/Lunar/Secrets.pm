@@ -9,6 +9,7 @@ package PVE::Storage::Custom::Lunar::Secrets;
 
 use v5.36;
 
+use Digest::SHA qw(hmac_sha256_hex);
 use File::Path qw(make_path);
 use List::Util qw(first head);
 use Net::SSLeay;
@@ -16,6 +17,7 @@ use Net::SSLeay;
 use PVE::Storage::Custom::Lunar::System qw(read_file replace_file);
 
 use constant MAX_CHAP_SECRETS => 100;
+use constant DEFAULT_USER_PREFIX => 'pve-00000000';
 
 sub new($class, $folder, $storeid) { bless { folder => $folder, id => $storeid }, $class }
 
@@ -52,6 +54,22 @@ my sub credentials($line) { ($line // '') =~ /^(\S+) (\S+)\z/ ? { user => "$1", 
 # Returns the credentials for new targets, or undef.
 sub chap($self) { credentials(($self->_chap_lines)[0] // '') }
 
+# Like chap, but only if an administrator has asked for them.
+sub chosen_chap($self) {
+    my $chap = $self->chap;
+    return $chap && index($chap->{user}, DEFAULT_USER_PREFIX) != 0 ? $chap : undef;
+}
+
+# Like chap, but first generates a secret if none was ever set or turned off. It is derived from the token, so that
+# nodes which do this at the same moment store the same secret.
+sub chap_by_default($self) {
+    if (!-e $self->_path('chap')) {
+        my ($user, $secret) = map { hmac_sha256_hex("CHAP $_ $self->{id}", $self->token) } qw(user secret);
+        $self->_write(chap => DEFAULT_USER_PREFIX . substr($user, 0, 8) . ' ' . substr($secret, 0, 32));
+    }
+    return $self->chap;
+}
+
 # Returns the credentials of a target's user, or undef if it has none or an administrator has set it.
 sub chap_of($self, $user) {
     return undef if ($user // '') !~ /^pve-[\da-f]{16}\z/;
@@ -65,6 +83,9 @@ sub set_chap($self, $secret) {
     my $line = defined($secret) ? 'pve-' . random_hex(8) . " $secret" : 'off';
     $self->_write(chap => head(MAX_CHAP_SECRETS, $line, grep { $_ ne 'off' } $self->_chap_lines));
 }
+
+# Keeps chap_by_default from generating a secret.
+sub decline_default_chap($self) { $self->_write(chap => 'off') if !-e $self->_path('chap') }
 
 sub remove($self) { unlink(map { $self->_path($_) } qw(pw chap)) }
 
