@@ -8,9 +8,11 @@ servers: []
 fingerprint: ""
 # A Secret in the release's namespace, with the key "token".
 tokenSecret: lunar-csi
-# Turns mutual CHAP on: a Secret there with the key "keys". Each line is a random word of at least 32
-# characters. New attachments use the first.
+# For mutual CHAP: a Secret there with the key "keys". Each line is a random word of at least 32
+# characters. New attachments use the first. Default: helm install and helm upgrade generate one.
 chapSecret: ""
+# Without chapSecret, attach volumes without CHAP.
+noChap: false
 
 # Neither may change once there are volumes. Each Lunar cluster needs its own driverName, and each
 # Kubernetes cluster its own folder.

@@ -57,6 +57,13 @@ sed -n '/^## Install the driver/,/^## Volumes/s/^    //p' appliance/docs/referen
 	(cd "$work" && bash -ex)
 kubectl apply --dry-run=server --validate=strict -f $csi/lunar-csi.yaml -f $csi/examples
 sed 's/^#CHAP //' $csi/lunar-csi.yaml | kubectl apply --dry-run=server --validate=strict -f -
+# The generated key survives an upgrade.
+chap() { helm upgrade lunar-csi $csi/chart -n lunar-csi --reuse-values --set chapSecret= >&2 &&
+	kubectl get secret -n lunar-csi lunar-csi-generated-chap -o 'jsonpath={.data.keys}'; }
+key=$(chap)
+[ "${#key}" = 64 ]
+[ "$(chap)" = "$key" ]
+kubectl get deployment,daemonset -n lunar-csi -o yaml | grep -c 'secretName: lunar-csi-generated-chap' | grep -x 2
 account=--as=system:serviceaccount:lunar-csi:lunar-csi-controller
 kubectl auth can-i $account -A patch volumeattachments
 kubectl auth can-i $account -A update volumesnapshots

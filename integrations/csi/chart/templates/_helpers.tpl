@@ -10,3 +10,15 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- define "lunar.unprivileged" -}}
 {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
 {{- end }}
+
+{{/* The Secret with the CHAP keys, or nothing. Only a Helm that reads the cluster generates one: helm template would
+replace the key at every run, and attached volumes depend on it. */}}
+{{- define "lunar.chapSecret" -}}
+{{- $generated := print .Release.Name "-generated-chap" -}}
+{{- if .Values.chapSecret -}}
+{{ .Values.chapSecret }}
+{{- else if .Values.noChap -}}
+{{- else if or (lookup "v1" "Secret" .Release.Namespace $generated) (lookup "v1" "Secret" .Release.Namespace .Values.tokenSecret) -}}
+{{ $generated }}
+{{- end -}}
+{{- end }}

@@ -35,7 +35,7 @@ spec:
             {{- if .Values.relocated }}
             - {{ join "," .Values.relocated | print "--relocated=" | quote }}
             {{- end }}
-            {{- if .Values.chapSecret }}
+            {{- if include "lunar.chapSecret" . }}
             - "--chap-keys-file=/etc/lunar-csi-chap/keys"
             {{- end }}
           resources: {{ toJson .Values.resources }}
@@ -43,7 +43,7 @@ spec:
           volumeMounts:
             - {name: socket, mountPath: /csi}
             - {name: token, mountPath: /etc/lunar-csi, readOnly: true}
-            {{- if .Values.chapSecret }}
+            {{- if include "lunar.chapSecret" . }}
             - {name: chap, mountPath: /etc/lunar-csi-chap, readOnly: true}
             {{- end }}
         {{- range $name, $flags := $sidecars }}
@@ -61,7 +61,7 @@ spec:
         - name: token
           secret:
             secretName: {{ .Values.tokenSecret | quote }}
-        {{- with .Values.chapSecret }}
+        {{- with include "lunar.chapSecret" . }}
         - name: chap
           secret:
             secretName: {{ quote . }}

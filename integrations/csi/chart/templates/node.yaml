@@ -34,7 +34,7 @@ spec:
             - "--node=$(NODE_NAME)"
             - "--host-root=/host"
             - {{ print "--multipath=" .Values.node.multipath | quote }}
-            {{- if .Values.chapSecret }}
+            {{- if include "lunar.chapSecret" . }}
             - "--chap-keys-file=/etc/lunar-csi-chap/keys"
             {{- end }}
           env:
@@ -48,7 +48,7 @@ spec:
             - {name: root, mountPath: /host, mountPropagation: HostToContainer}
             - {name: dev, mountPath: /dev}
             - {name: sys, mountPath: /sys}
-            {{- if .Values.chapSecret }}
+            {{- if include "lunar.chapSecret" . }}
             - {name: chap, mountPath: /etc/lunar-csi-chap, readOnly: true}
             {{- end }}
         - name: registrar
@@ -69,7 +69,7 @@ spec:
         - name: {{ $name }}
           hostPath: {path: {{ quote $path }}, type: Directory}
         {{- end }}
-        {{- with .Values.chapSecret }}
+        {{- with include "lunar.chapSecret" . }}
         - name: chap
           secret:
             secretName: {{ quote . }}
