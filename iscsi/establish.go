@@ -138,6 +138,11 @@ func (c *conn) establish(reply loginStep) {
 		c.reactor.server.sessionTable.release(s)
 		status = c.loginProgress.login.refuse(pdu.LoginForbidden, "the target's list changed during the login")
 	}
+	// Likewise for a concurrent SetAddressFilter.
+	if status == pdu.LoginSuccess && !c.reactor.server.servesAt(c.local) {
+		c.reactor.server.sessionTable.release(s)
+		status = c.loginProgress.login.refuse(pdu.LoginUnavailable, "the network of %s does not carry iSCSI", c.local)
+	}
 	if status != pdu.LoginSuccess {
 		c.refuseLogin(status)
 		return
@@ -149,7 +154,7 @@ func (c *conn) newSession() (*session, pdu.LoginStatus) {
 	l := c.loginProgress.login
 	s := &session{
 		key:       sessionKey{initiator: l.initiator, isid: c.loginProgress.isid, target: l.target, group: l.group},
-		discovery: l.discovery, alias: l.neg.alias, export: l.exported, conn: c, since: time.Now(),
+		discovery: l.discovery, alias: l.neg.alias, export: l.exported, creds: l.creds, conn: c, since: time.Now(),
 		headerDigest: l.neg.params.HeaderDigest, dataDigest: l.neg.params.DataDigest,
 	}
 	if !s.discovery && c.reactor.server.export(l.target) == nil {

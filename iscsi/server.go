@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"net"
+	"net/netip"
 	"slices"
 	"strings"
 	"sync"
@@ -35,6 +36,7 @@ type Server struct {
 	peers         atomic.Pointer[[]Peer]             // replaced, never changed
 	chooser       atomic.Pointer[PortalChooser]
 	filter        atomic.Pointer[PortalFilter]
+	addressFilter atomic.Pointer[AddressFilter]
 	group         atomic.Uint32 // of the portals that name none
 	openConns     atomic.Int64
 	zeroCopyBytes atomic.Int64 // bytes of connections' Pages
@@ -155,13 +157,34 @@ func (s *Server) DropForbidden(ctx context.Context, name string) error {
 	})
 }
 
-// admits reports whether a session's target still exists and allows its initiator.
+// admits reports whether a session's target still exists and allows its initiator and its credentials.
 func (s *Server) admits(x *session) bool {
 	if x.discovery {
 		return true
 	}
 	e := s.export(x.key.target)
-	return e != nil && e.Target == x.export.Target && e.allowsFrom(x.key.initiator, x.conn.remote)
+	return e != nil && e.Target == x.export.Target && e.allowsFrom(x.key.initiator, x.conn.remote) && e.accepts(x.creds)
+}
+
+// AddressFilter reports whether initiators may log in at an address of this machine. It runs on a lane, so it must
+// not block.
+type AddressFilter func(local netip.Addr) bool
+
+// SetAddressFilter refuses all logins, also for discovery, at the addresses that filter rejects. It ends the sessions
+// at those addresses without waiting for them. Call it again when the filter's answers change.
+func (s *Server) SetAddressFilter(filter AddressFilter) {
+	s.addressFilter.Store(&filter)
+	for _, x := range s.sessionTable.list("") {
+		if !s.servesAt(x.conn.local) {
+			x.conn.post(func() { x.conn.close(errDropped) })
+		}
+	}
+}
+
+func (s *Server) servesAt(local net.Addr) bool {
+	filter := s.addressFilter.Load()
+	called, isTCP := local.(*net.TCPAddr)
+	return filter == nil || *filter == nil || !isTCP || (*filter)(called.AddrPort().Addr().Unmap())
 }
 
 // RemoveTarget hides a target, asks its initiators to log out, and waits for its last session to

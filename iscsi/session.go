@@ -30,6 +30,7 @@ type session struct {
 	headerDigest, dataDigest bool
 	export                   *Export // nil in a discovery session
 	nexus                    *scsi.Nexus
+	creds                    *Credentials // of the login; nil without CHAP
 	conn                     *conn
 	since                    time.Time
 	logoutRequested          atomic.Bool // set by RemoveTarget

@@ -73,6 +73,8 @@ type Policy struct {
 	CHAP       *Credentials
 	// Bound lists further initiators that may log in. Discovery does not show them the target.
 	Bound []BoundInitiator
+	// KeepSessions makes DropForbidden spare the sessions that have logged in with other credentials than CHAP.
+	KeepSessions bool
 }
 
 // BoundInitiator is an initiator name that is valid from one address.
@@ -124,6 +126,15 @@ func (e *Export) credentials(initiator string) *Credentials {
 		return nil
 	}
 	return e.Access.Credentials(initiator)
+}
+
+// accepts reports whether a session that has logged in with the credentials used, which may be nil, may stay.
+func (e *Export) accepts(used *Credentials) bool {
+	p, ok := e.Access.(*Policy)
+	if !ok || p.CHAP == nil || p.KeepSessions {
+		return true
+	}
+	return used != nil && used.User == p.CHAP.User && subtle.ConstantTimeCompare(used.Secret, p.CHAP.Secret) == 1
 }
 
 func (e *Export) validate() error {

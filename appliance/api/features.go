@@ -106,6 +106,10 @@ const (
 	// FeatureIdentityChoice means FailoverReplica.KeepIdentity, and that an unplanned failover may need a choice.
 	FeatureIdentityChoice = "identity-choice"
 
+	// FeatureRevocation means that a node ends the sessions that any target no longer admits, EndSessions,
+	// RestrictTarget, the network role client, and that a node serves no iSCSI on a network with the role none.
+	FeatureRevocation = "revocation"
+
 	// FeatureMirrors means AddVolume.Mirror, the routes of a volume's mirror, and a node's part in a mirrored volume.
 	FeatureMirrors = "mirrors"
 
@@ -157,6 +161,7 @@ var abilities = map[string]string{
 	FeatureDatabaseFormat5: "write format 5 of the cluster database",
 	FeatureFolderTokens:    "confine a token to a folder",
 	FeatureIdentityChoice:  "ask the other site whether it has stopped",
+	FeatureRevocation:      "end iSCSI sessions or close a network to hosts",
 	FeatureRecoveredImages: "list or put back recovered images",
 	FeatureUnverified:      "use an unverified snapshot",
 }

@@ -11,6 +11,7 @@ import (
 // The roles of a network.
 const (
 	RoleNone             = "none"
+	RoleClient           = "client" // iSCSI, but no traffic between nodes
 	RoleCluster          = "cluster"
 	RoleClusterAndClient = "cluster-and-client"
 )
@@ -61,6 +62,9 @@ const (
 	FaultIPv6 = "ipv6" // IPv6 does not work, and the cluster addresses need it
 )
 
+// CarriesCluster reports whether the network's role allows traffic between nodes.
+func (n *Network) CarriesCluster() bool { return n.Role != RoleNone && n.Role != RoleClient }
+
 // NetworkFault is a reason why a network cannot carry cluster traffic.
 type NetworkFault struct {
 	Kind string `json:"kind"` // mtu or ipv6
@@ -102,6 +106,8 @@ type SetNetwork struct {
 	Metric *uint32 `json:"metric,omitempty"` // 0: automatic
 	// LiveMigration makes this the preferred network for live migration; false clears the choice.
 	LiveMigration *bool `json:"liveMigration,omitempty"`
+	// Force sets the role none although hosts are logged in on the network, and ends their sessions.
+	Force bool `json:"force,omitempty"`
 }
 
 // Heartbeats describes the heartbeat paths from a node to its peers.

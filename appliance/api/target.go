@@ -97,12 +97,23 @@ type SetCHAP struct {
 	Secret string `json:"secret,omitempty"`
 	Mutual bool   `json:"mutual,omitempty"`
 	Remove bool   `json:"remove,omitempty"`
+
+	// While initiators are logged in, new credentials for them need one of these.
+	Force        bool `json:"force,omitempty"`        // ends the sessions
+	KeepSessions bool `json:"keepSessions,omitempty"` // the credentials apply from the next login
 }
 
 // Sessions are the iSCSI sessions of the nodes that answered.
 type Sessions struct {
 	Sessions []Session `json:"sessions"`
 	Silent   []string  `json:"silent,omitempty"` // nodes that are present but did not answer
+}
+
+// EndSessions selects the sessions of an initiator.
+type EndSessions struct {
+	Initiator string `json:"initiator"`
+	Target    string `json:"target,omitempty"` // empty: all targets
+	Node      string `json:"node,omitempty"`   // empty: all nodes
 }
 
 // Session is an iSCSI session.
@@ -166,15 +177,39 @@ func (c *targetClient) UnmapImage(ctx context.Context, target string, lun uint16
 	return c.do(ctx, http.MethodDelete, path, nil, nil)
 }
 
-// Allow adds an initiator to a target's allow list. The first entry shuts all other initiators out;
-// "all" admits everyone.
+// Allow is AllowInitiator without force.
 func (c *targetClient) Allow(ctx context.Context, target, initiator string) error {
-	return c.do(ctx, http.MethodPut, targetPath(target)+"/allow/"+url.PathEscape(initiator), nil, nil)
+	return c.AllowInitiator(ctx, target, initiator, false)
 }
 
-// Disallow removes an initiator from a target's allow list.
+// AllowInitiator adds an initiator to a target's allow list; "all" admits everyone. The first entry of an open target
+// shuts all other initiators out. While those are logged in it needs force, which ends their sessions.
+func (c *targetClient) AllowInitiator(ctx context.Context, target, initiator string, force bool) error {
+	return c.do(ctx, http.MethodPut, allowPath(target, initiator, force), nil, nil)
+}
+
+// Disallow is DisallowInitiator without force.
 func (c *targetClient) Disallow(ctx context.Context, target, initiator string) error {
-	return c.do(ctx, http.MethodDelete, targetPath(target)+"/allow/"+url.PathEscape(initiator), nil, nil)
+	return c.DisallowInitiator(ctx, target, initiator, false)
+}
+
+// DisallowInitiator removes an initiator from a target's allow list. While it is logged in that needs force, which
+// ends its sessions.
+func (c *targetClient) DisallowInitiator(ctx context.Context, target, initiator string, force bool) error {
+	return c.do(ctx, http.MethodDelete, allowPath(target, initiator, force), nil, nil)
+}
+
+func allowPath(target, initiator string, force bool) string {
+	path := targetPath(target) + "/allow/" + url.PathEscape(initiator)
+	if force {
+		path += "?force=true"
+	}
+	return path
+}
+
+// RestrictTarget restricts an open target to the initiators that are logged in or have lost their paths to it.
+func (c *targetClient) RestrictTarget(ctx context.Context, target string) (Target, error) {
+	return call[Target](ctx, &c.requestSender, http.MethodPost, targetPath(target)+"/restrict", nil)
 }
 
 // SetCHAP sets or removes a target's credentials.
@@ -191,6 +226,11 @@ func (c *targetClient) SetTargetNodes(ctx context.Context, target string, r Targ
 // Sessions lists the iSCSI sessions of all nodes.
 func (c *targetClient) Sessions(ctx context.Context) (Sessions, error) {
 	return call[Sessions](ctx, &c.requestSender, http.MethodGet, "/v1/sessions", nil)
+}
+
+// EndSessions ends an initiator's sessions and returns them. An initiator that is still allowed can log in again.
+func (c *targetClient) EndSessions(ctx context.Context, r EndSessions) (Sessions, error) {
+	return call[Sessions](ctx, &c.requestSender, http.MethodPost, "/v1/sessions/end", r)
 }
 
 func targetPath(name string) string { return "/v1/targets/" + url.PathEscape(name) }

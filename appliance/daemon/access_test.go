@@ -2,10 +2,12 @@ package daemon
 
 import (
 	"slices"
+	"strings"
 	"testing"
 
 	"lunar/appliance/api"
 	"lunar/appliance/api/apitest"
+	"lunar/appliance/cluster/records"
 )
 
 func TestNewTargetIsClosed(t *testing.T) {
@@ -32,4 +34,100 @@ func TestNewTargetIsClosed(t *testing.T) {
 	}
 	must(t, c.Allow(ctx, iqn, "iqn.2008-11.org.linux-kvm"))
 	must(t, qemuIO(t, b.portal(), "", "read 0 4k"))
+}
+
+// wantSessions checks which initiators are logged in to a target on this node.
+func (b *testNode) wantSessions(hosts ...string) {
+	b.t.Helper()
+	var got []string
+	for _, s := range b.daemon.front.Sessions() {
+		got = append(got, strings.TrimPrefix(s.Initiator, initiatorOf("")))
+	}
+	if !slices.Equal(got, hosts) {
+		b.t.Fatalf("the sessions are %q, want %q", got, hosts)
+	}
+}
+
+// logInAll logs hosts in to a target, and waits until the node lists the sessions.
+func (b *testNode) logInAll(target string, hosts ...string) {
+	for _, host := range hosts {
+		login(b.t, b.portal(), initiatorOf(host), target).command(make([]byte, 16), nil, 0)
+	}
+}
+
+func TestRevocationEndsSessionsOnEveryNode(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
+	cluster := newTestCluster(t, 2)
+	defer cluster.stop()
+	ctx, c, n2 := t.Context(), cluster.all[0].client, cluster.all[1]
+	cluster.exportImage(t)
+	cluster.awaitServed(t)
+	n2.logInAll(iqn, "a", "b", "c")
+	apitest.WantRefusal(t, c.Allow(ctx, iqn, initiatorOf("a")), api.Refused, "on node n2", "target restrict")
+	restricted, err := c.RestrictTarget(ctx, iqn)
+	if want := []string{initiatorOf("a"), initiatorOf("b"), initiatorOf("c")}; !slices.Equal(restricted.Allow, want) {
+		t.Fatalf("%+v, %v", restricted, err)
+	}
+	apitest.WantRefusal(t, c.Disallow(ctx, iqn, initiatorOf("a")), api.Refused, "on node n2", "--force")
+	n2.wantSessions("a", "b", "c")
+	must(t, c.DisallowInitiator(ctx, iqn, initiatorOf("a"), true))
+	n2.wantSessions("b", "c")
+
+	ended, err := c.EndSessions(ctx, api.EndSessions{Initiator: initiatorOf("b")})
+	if err != nil || len(ended.Sessions) != 1 {
+		t.Fatalf("%+v, %v", ended, err)
+	}
+	n2.wantSessions("c")
+
+	chap := api.SetCHAP{User: "u", Secret: "twelve-letters"}
+	apitest.WantRefusal(t, c.SetCHAP(ctx, iqn, chap), api.Refused, "--keep-sessions")
+	chap.KeepSessions = true
+	must(t, c.SetCHAP(ctx, iqn, chap))
+	must(t, c.Disallow(ctx, iqn, initiatorOf("b"))) // which waits until n2 has applied the record
+	n2.wantSessions("c")
+	must(t, c.SetCHAP(ctx, iqn, api.SetCHAP{User: chap.User, Secret: chap.Secret, Force: true}))
+	n2.wantSessions()
+
+	must(t, c.SetCHAP(ctx, iqn, api.SetCHAP{Remove: true}))
+	must(t, c.Disallow(ctx, iqn, initiatorOf("c")))
+	n2.wantAdmitted(iqn, "")
+}
+
+func TestForcedChangesEndSessions(t *testing.T) {
+	b, ctx := newAttachNode(t), t.Context()
+	const open = iqn + "-open"
+	_, err := b.client.CreateTargetFor(ctx, open, api.AllInitiators)
+	must(t, err)
+	_, err = b.client.RestrictTarget(ctx, open)
+	apitest.WantRefusal(t, err, api.Refused, "no initiator is logged in")
+	b.logInAll(open, "a", "d")
+	must(t, b.client.AllowInitiator(ctx, open, initiatorOf("d"), true))
+	b.wantSessions("d")
+
+	b.logInAll(b.mapToGroup(attachedImage), "a")
+	chap := api.SetCHAP{User: "u", Secret: "twelve-letters"}
+	apitest.WantRefusal(t, b.client.SetHostGroupCHAP(ctx, "pve", chap), api.Refused, "is logged in")
+	chap.Force = true
+	must(t, b.client.SetHostGroupCHAP(ctx, "pve", chap))
+	b.wantSessions("d")
+}
+
+func TestReturningNodeRestrictsAnOpenTarget(t *testing.T) {
+	b, ctx := newAttachNode(t), t.Context()
+	const open = iqn + "-open"
+	_, err := b.client.CreateTargetFor(ctx, open, api.AllInitiators)
+	must(t, err)
+	b.logInAll(open, "a", "b")
+	end, err := b.daemon.parts.changes.Acquire(ctx) // the reconciler cannot run
+	must(t, err)
+	defer end()
+	_, err = b.daemon.db.UpdateTarget(ctx, open, func(r *records.Target) error {
+		r.AllowInitiator(initiatorOf("b"))
+		return nil
+	})
+	must(t, err)
+	must(t, b.daemon.parts.targets.ShutOutDetached(ctx))
+	b.wantSessions("b")
 }

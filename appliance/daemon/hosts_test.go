@@ -218,7 +218,7 @@ func TestHostGroupAdoptsARestoredTarget(t *testing.T) {
 	session := login(t, s.portal(), initiatorOf("a"), target)
 	defer session.conn.Close()
 	session.command(make([]byte, 16), nil, 0)
-	apitest.WantRefusal(t, s.client.Disallow(ctx, target, initiatorOf("a")), api.Busy, "is logged in")
+	apitest.WantRefusal(t, s.client.Disallow(ctx, target, initiatorOf("a")), api.Refused, "is logged in")
 	_, err = s.daemon.db.UpdateTarget(ctx, target, func(r *records.Target) error {
 		r.CHAP = &records.CHAP{User: "kept"}
 		return nil
@@ -226,7 +226,7 @@ func TestHostGroupAdoptsARestoredTarget(t *testing.T) {
 	must(t, err)
 	err = s.client.CreateHostGroup(ctx, api.CreateHostGroup{Name: "pve", Hosts: []string{"a", "b"}, Adopt: target})
 	apitest.WantRefusal(t, err, api.Refused, "without its CHAP secret")
-	must(t, s.client.SetCHAP(ctx, target, api.SetCHAP{User: "kept", Secret: "twelve-letters"}))
+	must(t, s.client.SetCHAP(ctx, target, api.SetCHAP{User: "kept", Secret: "twelve-letters", Force: true}))
 	group := api.CreateHostGroup{Name: "pve", Hosts: []string{"a", "c"}, Adopt: target}
 	apitest.WantRefusal(t, s.client.CreateHostGroup(ctx, group), api.Refused, "test:b would lose access")
 	group.Hosts = append(group.Hosts, "b")

@@ -174,7 +174,8 @@ func (d *Daemon) buildCore(p *nodeParts) {
 	p.jobNodes = jobs.PeerNodes{Local: p.jobs, Peers: p.peers, Member: d.db.Member}
 	p.allJobs = jobs.NewService(jobs.Deps{Log: d.log, Table: d.db.JobTable(), Local: p.jobs, Nodes: p.jobNodes})
 	p.networks = networks.NewService(networks.Deps{
-		Node: d.config.Node.Name, Log: d.log, DB: d.db, Fabric: d.fabric,
+		Front: d.front,
+		Node:  d.config.Node.Name, Log: d.log, DB: d.db, Fabric: d.fabric,
 		Portals: d.listeners.portalAddresses(), Advertised: d.config.ISCSI.Advertise,
 		Events: p.events, Membership: p.membership,
 	})

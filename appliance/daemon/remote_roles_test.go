@@ -15,8 +15,10 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/api/apitest"
+	"lunar/appliance/cluster/records"
 	"lunar/appliance/control/server"
 	"lunar/appliance/test/load"
+	"lunar/internal/eventually"
 )
 
 // whoMayCall states, apart from the server's table, which of the test's tokens may call each route.
@@ -44,6 +46,7 @@ var whoMayCall = map[string]string{
 		GET backup-ages, GET volumes/*/snapshot-space, GET sites, GET sites/*, GET replicas, GET replicas/*, GET hosts`,
 	"operator admin": `GET trace/io, POST backups, DELETE backups/*, POST volumes/*/snapshot-space,
 		POST replicas/*/run, POST replicas/*/test, DELETE replicas/*/test, PUT replicas/*/points/*/pin,
+		POST sessions/end, POST targets/*/restrict,
 		POST hosts, PATCH hosts/*, DELETE hosts/*, POST hosts/*/disks,
 		POST host-groups, PATCH host-groups/*, DELETE host-groups/*, POST host-groups/*/disks,
 		POST replicas/*/verify`,
@@ -143,8 +146,8 @@ const (
 func (b *testNode) addTwoVolumes() {
 	t, ctx := b.t, b.t.Context()
 	ok := func(_ any, err error) { t.Helper(); must(t, err) }
-	ok(b.client.CreateTarget(ctx, mixedTarget))
-	ok(b.client.CreateTarget(ctx, hiddenTarget))
+	ok(b.client.CreateTargetFor(ctx, mixedTarget, api.AllInitiators))
+	ok(b.client.CreateTargetFor(ctx, hiddenTarget, api.AllInitiators))
 	limit := api.SetImageLimit{IOLimit: api.IOLimit{IOPS: api.MaxLimitIOPS}}
 	for i, name := range []string{"Own", "Hidden"} {
 		ok(b.client.AddVolume(ctx, api.AddVolume{Device: b.config.Storage.Devices[i], Name: name, Format: "xfs"}))
@@ -346,8 +349,17 @@ func checkTargets(b *testNode, c, other *remoteCaller) {
 	})
 	must(t, err)
 	_, err = b.client.Map(ctx, ownTarget, api.Map{Image: "Hidden/a", Share: true})
+	apitest.WantRefusal(t, err, api.Refused, "was created by token "+c.token.Name)
+	hidden, err := b.daemon.parts.volumes.ByName("Hidden")
 	must(t, err)
-	apitest.WantRefusal(t, b.daemon.parts.targets.Allow(call, ownTarget, "all"), api.Forbidden)
+	_, err = b.daemon.db.Map(ctx, ownTarget, records.Disk{VolumeID: hidden.ID, Path: "a"}, 1) // as a node of 0.8 does
+	must(t, err)
+	eventually.True(t, "the foreign LUN", func() bool {
+		all, err := b.client.Targets(ctx)
+		hasBoth := func(o api.Target) bool { return o.Name == ownTarget && len(o.LUNs) == 2 }
+		return err == nil && slices.ContainsFunc(all, hasBoth)
+	})
+	apitest.WantRefusal(t, b.daemon.parts.targets.Allow(call, ownTarget, "all", false), api.Forbidden)
 	apitest.WantRefusal(t, b.daemon.parts.targets.Unmap(call, ownTarget, 1, "", true), api.Forbidden)
 	apitest.WantRefusal(t, b.daemon.parts.targets.DeleteTarget(call, ownTarget, true), api.Forbidden)
 	c.want("403", "PUT"+own+"/allow/all", "")

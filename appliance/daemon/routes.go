@@ -29,7 +29,7 @@ type (
 		*snapshot.HookService
 	}
 	networkBackend struct {
-		*networks.Service
+		networks.Guarded
 		*validate.Validator
 	}
 )
@@ -39,11 +39,14 @@ type snapshotService = snapshot.Service
 
 // backends assigns the calls of the control API to the parts.
 func (p *nodeParts) backends() server.Options {
+	guardedNetworks := networks.Guarded{
+		Service: p.networks, Sessions: p.sessions.OnPresentNodes, Require: p.peers.Require,
+	}
 	return server.Options{
 		Volumes:        volumeBackend{unitAwaiter{p.volumeOps}, p.failover, p.repairs},
 		Lines:          unitAwaiter{p.volumeOps},
 		Images:         imageBackend{p.images, p.snapshots, p.hooks},
-		Networks:       networkBackend{p.networks, p.validator},
+		Networks:       networkBackend{guardedNetworks, p.validator},
 		NodeNetworks:   machines.NodeNetworks{Relay: p.machines, ClusterNetworks: p.networks.Networks},
 		Targets:        p.targets,
 		ImageSnapshots: p.images,

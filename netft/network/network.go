@@ -21,6 +21,8 @@ type Network struct {
 	Members []Member       `json:"members"` // by number, one for each node
 	// Local is set if the network has the role none and exists only inside each of its nodes.
 	Local bool `json:"local,omitempty"`
+	// NoClients is set if the network has the role none and is closed to clients too.
+	NoClients bool `json:"noClients,omitempty"`
 }
 
 // Member is a node's interface on a network.

@@ -229,6 +229,7 @@ func (s *networkSegment) network(set Setting) Network {
 	n := Network{Name: set.Name, Subnets: s.subnets}
 	if set.Validate() == nil {
 		n.Role, n.Manual = set.Role, set.Manual
+		n.NoClients = set.NoClients && set.Role == RoleNone
 	}
 	if n.Manual {
 		n.Metric = set.Metric

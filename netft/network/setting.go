@@ -35,6 +35,8 @@ type Setting struct {
 	Manual    bool   `json:"manual,omitempty"`
 	// LiveMigration is set on the one network that an administrator chose for it.
 	LiveMigration bool `json:"liveMigration,omitempty"`
+	// NoClients closes a network with RoleNone to clients too.
+	NoClients bool `json:"noClients,omitempty"`
 }
 
 // Validate checks the name, the role and the metric.
@@ -54,5 +56,6 @@ func (s Setting) Validate() error {
 // Equal reports whether all fields are equal.
 func (s Setting) Equal(o Setting) bool {
 	return s.Name == o.Name && s.Interface == o.Interface && s.Role == o.Role && s.Metric == o.Metric &&
-		s.Manual == o.Manual && s.LiveMigration == o.LiveMigration && slices.Equal(s.Subnets, o.Subnets)
+		s.Manual == o.Manual && s.LiveMigration == o.LiveMigration && s.NoClients == o.NoClients &&
+		slices.Equal(s.Subnets, o.Subnets)
 }

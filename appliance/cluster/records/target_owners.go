@@ -2,6 +2,7 @@ package records
 
 import (
 	"context"
+	"errors"
 	"strings"
 	"time"
 
@@ -26,6 +27,18 @@ func (s *TokenStore) TargetOwners(ctx context.Context) (map[string]TargetOwner, 
 		out[strings.TrimPrefix(r.Key, store.TargetOwnerKeys)] = r.Value
 	}
 	return out, err
+}
+
+// TargetOwner returns the name of the confined token that has made a target, or "" if there is none.
+func (s *TokenStore) TargetOwner(ctx context.Context, t *Target) (string, error) {
+	r, err := store.Get[TargetOwner](ctx, s.kv, store.TargetOwnerKeys+t.Name)
+	if err != nil && !errors.Is(err, store.ErrNotFound) {
+		return "", err
+	}
+	if !r.Value.Created.Equal(t.Created) {
+		return "", nil
+	}
+	return r.Value.Token, nil
 }
 
 type (

@@ -144,6 +144,8 @@ type CHAP struct {
 	Sealed       []byte `json:"sealed"`
 	MutualUser   string `json:"mutualUser,omitempty"`
 	MutualSealed []byte `json:"mutualSealed,omitempty"`
+
+	KeepSessions bool `json:"keepSessions,omitempty"` // sessions that have logged in with earlier credentials stay
 }
 
 // LacksSecret reports whether a user has no secret, as after a restore without it. Nobody can log in then.

@@ -55,6 +55,7 @@ func (c shellCompleter) arguments() map[string][]candidateFunc {
 		"backup pin": {volume}, "backup unpin": {volume}, "backup map": {image}, "backup unmap": {none},
 		"target show": {target}, "target delete": {target}, "target map": {target, c.mappableNames}, "target unmap": {target, c.lunNumbers},
 		"target allow": {target, c.initiatorNames}, "target chap": {target}, "target offer": {target}, "target create": {none},
+		"target restrict": {target}, "session end": {none},
 		"image move": {image, c.volumePrefixes}, "image moves": {volume}, "volume drain": {volume},
 		"host create": {none}, "host set": {host}, "host chap": {host}, "host delete": {host},
 		"host map": {host, c.mappableNames}, "host unmap": {host, c.mappableNames}, "host instructions": {host},
@@ -122,7 +123,7 @@ func (c shellCompleter) flagValues() map[string]candidateFunc {
 
 		"history image since": fixedWords(), "history volume since": fixedWords(), "history host since": fixedWords(),
 
-		"network set role":  fixedWords(api.RoleNone, api.RoleCluster, api.RoleClusterAndClient),
+		"network set role":  fixedWords(api.RoleNone, api.RoleClient, api.RoleCluster, api.RoleClusterAndClient),
 		"token create role": fixedWords(api.TokenRoles()...),
 		"web user add role": fixedWords(api.WebAdmin, api.WebReadOnly),
 		"by":                fixedWords(string(api.ByIOPS), string(api.ByBandwidth), string(api.ByLatency)), "since": c.snapshotsOfVolume,

@@ -43,8 +43,8 @@ func (c imageCommands) createdAlready(ctx context.Context, r api.CreateImage, re
 
 // disallow removes an initiator from a target's allow list. It fails for a target without a list,
 // because the initiator could still log in.
-func (c targetCommands) disallow(ctx context.Context, target, initiator string) error {
-	err := c.client.Disallow(ctx, target, initiator)
+func (c targetCommands) disallow(ctx context.Context, target, initiator string, force bool) error {
+	err := c.client.DisallowInitiator(ctx, target, initiator, force)
 	if api.CodeOf(err) == api.NotFound && !strings.EqualFold(initiator, "all") {
 		if t, findErr := c.findTarget(ctx, target); findErr == nil && t.Restricted {
 			return c.printDone("%s: %s was not on the list", target, initiator)

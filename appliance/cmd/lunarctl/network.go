@@ -105,10 +105,10 @@ func (o *onceFlag) Set(text string) error {
 
 func (c networkCommands) setCommand() *cobra.Command {
 	var r api.SetNetwork
-	cmd := c.verb("set NAME [--role R] [--metric N] [--live-migration on|auto]", "Change a network's role or priority",
-		1,
+	cmd := c.verb("set NAME [--role R] [--metric N] [--live-migration on|auto] [--force]",
+		"Change a network's role or priority", 1,
 		func(ctx context.Context, args []string) error {
-			if r == (api.SetNetwork{}) {
+			if r == (api.SetNetwork{Force: r.Force}) {
 				return usagef("nothing to change: use --role, --metric or --live-migration")
 			}
 			n, err := c.client.SetNetwork(ctx, args[0], r)
@@ -125,7 +125,9 @@ func (c networkCommands) setCommand() *cobra.Command {
 			}
 			return c.printOne(n, "%s: role %s, metric %d (%s)%s", n.Name, n.Role, n.Metric, how, migration)
 		})
-	cmd.Flags().Var(&onceFlag{check: func(s string) error { return parseRole(s, &r) }}, "role", "none, cluster, or cluster-and-client")
+	cmd.Flags().Var(&onceFlag{check: func(s string) error { return parseRole(s, &r) }}, "role",
+		"none, client, cluster, or cluster-and-client")
+	cmd.Flags().BoolVar(&r.Force, "force", false, "with the role none: end the hosts' sessions on this network")
 	cmd.Flags().Var(&onceFlag{check: func(s string) error { return parseMetric(s, &r) }}, "metric",
 		fmt.Sprintf("%d to %d, the lowest carries the cluster's traffic; or auto", api.MinMetric, api.MaxMetric))
 	cmd.Flags().Var(&onceFlag{check: func(s string) error { return parseMigration(s, &r) }}, "live-migration",
@@ -143,9 +145,9 @@ func parseMigration(text string, r *api.SetNetwork) error {
 }
 
 func parseRole(text string, r *api.SetNetwork) error {
-	if !slices.Contains([]string{api.RoleNone, api.RoleCluster, api.RoleClusterAndClient}, text) {
-		return usagef("%q is not a valid role; use %s, %s or %s",
-			text, api.RoleNone, api.RoleCluster, api.RoleClusterAndClient)
+	if !slices.Contains([]string{api.RoleNone, api.RoleClient, api.RoleCluster, api.RoleClusterAndClient}, text) {
+		return usagef("%q is not a valid role; use %s, %s, %s or %s",
+			text, api.RoleNone, api.RoleClient, api.RoleCluster, api.RoleClusterAndClient)
 	}
 	r.Role = &text
 	return nil

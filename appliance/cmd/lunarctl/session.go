@@ -14,7 +14,26 @@ import (
 type sessionCommands struct{ *cli }
 
 func (c sessionCommands) command() *cobra.Command {
-	return noun("session", "iSCSI sessions", c.verb("list", "List the sessions of all nodes", 0, c.list))
+	return noun("session", "iSCSI sessions", c.verb("list", "List the sessions of all nodes", 0, c.list), c.endCommand())
+}
+
+func (c sessionCommands) endCommand() *cobra.Command {
+	const short = "End an initiator's sessions"
+	var r api.EndSessions
+	cmd := c.verb("end INITIATOR-IQN [--target IQN] [--node NODE]", short, 1,
+		func(ctx context.Context, args []string) error {
+			r.Initiator = args[0]
+			ended, err := c.client.EndSessions(ctx, r)
+			if err != nil {
+				return err
+			}
+			return c.printOne(ended, "%s: ended %s", args[0], plural(len(ended.Sessions), "session"))
+		})
+	cmd.Long = short + ".\n\nMost initiators log in again at once. To lock a host out, use\n" +
+		"`lunarctl target allow IQN INITIATOR-IQN --remove --force`."
+	cmd.Flags().StringVar(&r.Target, "target", "", "only the sessions with this target")
+	cmd.Flags().StringVar(&r.Node, "node", "", "only the sessions on this node")
+	return cmd
 }
 
 func (c sessionCommands) list(ctx context.Context, _ []string) error {

@@ -24,7 +24,8 @@ func (c targetCommands) command() *cobra.Command {
 		c.createCommand(),
 		c.verb("list", "List the targets, and their LUNs as seen by this node", 0, c.list),
 		c.verb("show IQN", "Show a target, its LUNs, who may log in and who is logged in", 1, c.show),
-		c.deleteCommand(), c.mapCommand(), c.unmapCommand(), c.allowCommand(), c.chapCommand(), c.offerCommand())
+		c.deleteCommand(), c.mapCommand(), c.unmapCommand(), c.allowCommand(), c.chapCommand(), c.offerCommand(),
+		c.verb("restrict IQN", "Restrict an open target to the initiators that use it", 1, c.restrict))
 }
 
 func (c targetCommands) createCommand() *cobra.Command {
@@ -300,19 +301,28 @@ func (c targetCommands) unmapImage(ctx context.Context, target, image string, fo
 	return c.printDone("%s: %s is unmapped", target, image)
 }
 
+func (c targetCommands) restrict(ctx context.Context, args []string) error {
+	t, err := c.client.RestrictTarget(ctx, args[0])
+	if err != nil {
+		return err
+	}
+	return c.printOne(t, "%s admits %s", t.Name, admitted(&t))
+}
+
 func (c targetCommands) allowCommand() *cobra.Command {
-	var remove bool
-	cmd := c.verb("allow IQN INITIATOR-IQN|all [--remove]",
+	var remove, force bool
+	cmd := c.verb("allow IQN INITIATOR-IQN|all [--remove] [--force]",
 		"Allow an initiator to log in; unlisted ones are refused", 2,
 		func(ctx context.Context, args []string) error {
 			if remove {
-				return c.disallow(ctx, args[0], args[1])
+				return c.disallow(ctx, args[0], args[1], force)
 			}
-			return firstError(c.client.Allow(ctx, args[0], args[1]), func() error {
+			return firstError(c.client.AllowInitiator(ctx, args[0], args[1], force), func() error {
 				return c.printDone("%s: %s may log in", args[0], args[1])
 			})
 		})
 	cmd.Flags().BoolVar(&remove, "remove", false, "remove the initiator from the list")
+	cmd.Flags().BoolVar(&force, "force", false, "end the sessions of initiators that lose access; their I/O fails")
 	return cmd
 }
 
@@ -325,7 +335,7 @@ func (c *cli) chapVerb(
 	argument string, set func(*api.Client, context.Context, string, api.SetCHAP) error,
 ) *cobra.Command {
 	var r api.SetCHAP
-	cmd := c.verb("chap "+argument+" --user U [--mutual] | --remove",
+	cmd := c.verb("chap "+argument+" --user U [--mutual] [--force | --keep-sessions] | --remove",
 		"Set CHAP credentials; the secret is read from standard input", 1,
 		func(ctx context.Context, args []string) (err error) {
 			if r.Remove == (r.User != "") {
@@ -342,10 +352,12 @@ func (c *cli) chapVerb(
 			if r.Remove {
 				return c.printDone("%s: CHAP is removed", args[0])
 			}
-			return c.printDone("%s: CHAP is set; it applies from the next login", args[0])
+			return c.printDone("%s: CHAP is set", args[0])
 		})
 	cmd.Flags().StringVar(&r.User, "user", "", "user name")
 	cmd.Flags().BoolVar(&r.Mutual, "mutual", false, "the credentials with which the target authenticates itself")
 	cmd.Flags().BoolVar(&r.Remove, "remove", false, "stop requiring CHAP")
+	cmd.Flags().BoolVar(&r.Force, "force", false, "end the sessions that have logged in with other credentials")
+	cmd.Flags().BoolVar(&r.KeepSessions, "keep-sessions", false, "let those sessions continue until their next login")
 	return cmd
 }

@@ -33,6 +33,7 @@ var auditedArguments = []string{
 	"full", "compress", "noCompress", "encrypt", "noHooks", "no_hooks", "readPercent", "read_percent", "backupExempt",
 	"as_of_point", "images_only", "skip_damaged", "since", "listen", "redirect", "allNodes", "kubernetes",
 	"thick", "growOnly", "exclusive", "alias", "mutual", "naa", "serial", "ifIdle", "file", "digest",
+	"keepSessions",
 	"defragment", "noCheck", "online", "trim", "unshare", "bytes", "metric", "liveMigration",
 	"server", "share", "remoteOnly", "keepSecret",
 	"initiators", "hosts", "newHosts", "add", "adopt", "schedule",

@@ -96,8 +96,9 @@ type Targets interface {
 	DeleteTarget(ctx context.Context, name string, force bool) error
 	Map(ctx context.Context, target string, r api.Map) (api.LUN, error)
 	Unmap(ctx context.Context, target string, lun uint16, image string, force bool) error
-	Allow(ctx context.Context, target, initiator string) error
-	Disallow(ctx context.Context, target, initiator string) error
+	Allow(ctx context.Context, target, initiator string, force bool) error
+	Disallow(ctx context.Context, target, initiator string, force bool) error
+	EndSessions(ctx context.Context, r api.EndSessions) (api.Sessions, error)
 	SetTargetNodes(ctx context.Context, target string, r api.TargetNodes) error
 	SetCHAP(ctx context.Context, target string, r api.SetCHAP) error
 }

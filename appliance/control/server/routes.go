@@ -212,10 +212,12 @@ func targetRoutes(o *Options) []Route {
 			token(operator).volumeToken(withBody(newLUNInScope), unfiltered).console(api.WebAdmin),
 		action4("DELETE /v1/targets/{target}/luns/{lun}", b.Unmap, targetArg, lunArg, queryValue("image"), forceArg).
 			token(operator).volumeToken(lunInScope, unfiltered).console(api.WebAdmin),
-		action2("PUT /v1/targets/{target}/allow/{initiator}", b.Allow, targetArg, pathValue("initiator")).
+		action3("PUT /v1/targets/{target}/allow/{initiator}", b.Allow, targetArg, pathValue("initiator"), forceArg).
 			token(operator).volumeToken(ownTarget, unfiltered).console(api.WebAdmin),
-		action2("DELETE /v1/targets/{target}/allow/{initiator}", b.Disallow, targetArg, pathValue("initiator")).
+		action3("DELETE /v1/targets/{target}/allow/{initiator}", b.Disallow, targetArg, pathValue("initiator"),
+			forceArg).
 			token(operator).volumeToken(ownTarget, unfiltered).console(api.WebAdmin),
+		value1("POST /v1/sessions/end", b.EndSessions, body[api.EndSessions]()).token(operator).console(api.WebAdmin),
 		action2("PUT /v1/targets/{target}/nodes", b.SetTargetNodes, targetArg, body[api.TargetNodes]()).
 			token(operator).volumeToken(ownTarget, unfiltered).console(api.WebAdmin),
 		action2("PUT /v1/targets/{target}/chap", b.SetCHAP, targetArg, body[api.SetCHAP]()).

@@ -141,10 +141,13 @@ func (f *fakeBackend) Map(_ context.Context, target string, r api.Map) (api.LUN,
 func (f *fakeBackend) Unmap(_ context.Context, target string, lun uint16, _ string, force bool) error {
 	return f.record("unmap %s %d %t", target, lun, force)
 }
-func (f *fakeBackend) Allow(_ context.Context, target, initiator string) error {
+func (f *fakeBackend) Allow(_ context.Context, target, initiator string, _ bool) error {
 	return f.record("allow %s %s", target, initiator)
 }
-func (f *fakeBackend) Disallow(_ context.Context, target, initiator string) error {
+func (f *fakeBackend) EndSessions(_ context.Context, r api.EndSessions) (api.Sessions, error) {
+	return api.Sessions{}, f.record("end-sessions %s", r.Initiator)
+}
+func (f *fakeBackend) Disallow(_ context.Context, target, initiator string, _ bool) error {
 	return f.record("disallow %s %s", target, initiator)
 }
 func (f *fakeBackend) SetTargetNodes(_ context.Context, target string, r api.TargetNodes) error {

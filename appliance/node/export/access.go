@@ -43,31 +43,43 @@ func parseGrant(initiators ...string) (func(*records.Target), error) {
 }
 
 // Allow implements server.Targets. The first entry restricts an open target to its allow list.
-func (svc *Service) Allow(ctx context.Context, name, initiator string) error {
-	grant, err := parseGrant(initiator)
+func (svc *Service) Allow(ctx context.Context, name, initiator string, force bool) error {
+	return svc.AllowInitiators(ctx, name, []string{initiator}, force)
+}
+
+// AllowInitiators is Allow for several initiators in one step.
+func (svc *Service) AllowInitiators(ctx context.Context, name string, initiators []string, force bool) error {
+	grant, err := parseGrant(initiators...)
 	if err != nil {
 		return err
 	}
-	who := strings.ToLower(initiator)
+	who := describeMembers(initiators)
 	if who == api.AllInitiators {
 		who = "every initiator"
 	}
-	return svc.changeAdmission(ctx, name, "target.allow", who+" may log in", func(t *records.Target) error {
+	r := revocation{svc: svc, force: force,
+		hint: "keep its access with `lunarctl target restrict`, or use --force to end its sessions"}
+	return r.apply(ctx, name, "target.allow", who+" may log in", func(t *records.Target) error {
+		wasOpen := !t.Restricted
 		grant(t)
-		return nil
+		if !wasOpen || !t.Restricted {
+			return nil
+		}
+		return r.check(ctx, t.Name, allowList(t))
 	})
 }
 
 // Disallow implements server.Targets. After the last entry is removed, no initiator may log in.
-func (svc *Service) Disallow(ctx context.Context, name, initiator string) error {
+func (svc *Service) Disallow(ctx context.Context, name, initiator string, force bool) error {
 	initiator = strings.ToLower(initiator)
-	return svc.changeAdmission(ctx, name, "target.disallow", initiator+" was removed from the access list",
+	r := revocation{svc: svc, force: force, hint: logOutHint}
+	return r.apply(ctx, name, "target.disallow", initiator+" was removed from the access list",
 		func(t *records.Target) error {
 			if !slices.Contains(t.Allow, initiator) {
 				return api.Errorf(api.NotFound, "%s is not on the access list of target %s", initiator, t.Name)
 			}
 			t.RemoveHost(initiator)
-			return NewHostService(svc).checkManualRemoval(ctx, t)
+			return r.check(ctx, t.Name, allowList(t))
 		})
 }
 
@@ -76,8 +88,9 @@ func (svc *Service) SetCHAP(ctx context.Context, name string, r api.SetCHAP) err
 	if err := checkCHAP(r); err != nil {
 		return err
 	}
-	return svc.changeAdmission(ctx, name, "target.chap", describeCHAPChange(r), func(t *records.Target) error {
-		return svc.applyCHAP(t, r)
+	revoked := newCHAPRevocation(svc, r)
+	return revoked.apply(ctx, name, "target.chap", describeCHAPChange(r), func(t *records.Target) error {
+		return revoked.changeCHAP(ctx, t, r)
 	})
 }
 
@@ -113,6 +126,8 @@ const maxCHAPLength = 255
 
 func checkCHAP(r api.SetCHAP) error {
 	switch {
+	case r.Force && r.KeepSessions:
+		return api.Errorf(api.Invalid, "use either --force or --keep-sessions")
 	case r.Remove:
 		return nil
 	case r.User == "" || len(r.User) > maxCHAPLength:

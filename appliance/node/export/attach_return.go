@@ -42,7 +42,7 @@ func (svc *Service) ShutOutDetached(ctx context.Context) error {
 }
 
 // AccessGate sets the login policies of all targets. From a node's return until the reconciler's next
-// pass, it keeps the targets of attached images to the hosts that they had at the return: the holder of
+// pass, it keeps the targets to the hosts that they had at the return: the holder of
 // the change lock may still apply records that it has read before.
 type AccessGate struct {
 	front     *iscsi.Server
@@ -131,18 +131,23 @@ func (g *AccessGate) record(name string, p *iscsi.Policy) *iscsi.Policy {
 
 // limit returns p itself if the ceiling takes nothing from it. The caller holds mu.
 func (g *AccessGate) limit(name string, p *iscsi.Policy) *iscsi.Policy {
-	if g.ceiling == nil || !endsSessions(name) || p.Initiators == nil {
+	if g.ceiling == nil {
 		return p
 	}
 	r := g.ceiling[name]
 	if r == nil {
 		r = &records.Target{Restricted: true}
 	}
-	if !r.Restricted || len(p.Bound) == 0 && slices.Equal(p.Initiators, r.Allow) {
+	open := p.Initiators == nil
+	if !r.Restricted || !open && len(p.Bound) == 0 && slices.Equal(p.Initiators, r.Allow) {
 		return p
 	}
 	most := allowList(r)
 	left := *p
+	if open {
+		left.Initiators = most.Initiators
+		return &left
+	}
 	left.Initiators = slices.DeleteFunc(slices.Clone(p.Initiators), func(i string) bool { return !most.Allows(i) })
 	left.Bound = slices.DeleteFunc(slices.Clone(p.Bound), func(b iscsi.BoundInitiator) bool {
 		return !slices.Contains(most.Bound, b)

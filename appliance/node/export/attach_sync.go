@@ -21,9 +21,10 @@ const pathSyncTarget = "/node/v1/targets/sync"
 // syncLimit bounds the wait for another node in an attach or a detach.
 const syncLimit = 20 * time.Second
 
-// RegisterPeerRoutes serves pathWithhold and pathSyncTarget.
+// RegisterPeerRoutes serves pathWithhold, pathSyncTarget and endSessionsCall.
 func (svc *Service) RegisterPeerRoutes(mux *http.ServeMux) {
 	peers.Serve(svc.peers, mux, "POST "+pathWithhold, svc.withholdHere)
+	endSessionsCall.Serve(svc.peers, mux, svc.endSessionsHere)
 	peers.Serve(svc.peers, mux, "POST "+pathSyncTarget, func(ctx context.Context, name string) (struct{}, error) {
 		return struct{}{}, svc.syncTarget(ctx, name)
 	})
@@ -99,12 +100,8 @@ func firstForbidden(sessions []api.Session, target string, p *iscsi.Policy) *api
 	return &sessions[i]
 }
 
-// dropForbidden ends the sessions that the target of an attached image, host or group no longer admits.
-// Other targets keep their sessions when their allow list changes.
+// dropForbidden ends the sessions that a target no longer admits.
 func (tbl *Table) dropForbidden(ctx context.Context, name string) error {
-	if !endsSessions(name) {
-		return nil
-	}
 	ctx, cancel := context.WithTimeout(ctx, logoutLimit)
 	defer cancel()
 	return tbl.front.DropForbidden(ctx, name)

@@ -20,8 +20,8 @@ const (
 
 var hostNameForm = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
 
-// endsSessions reports whether an initiator loses its sessions when a target stops admitting it.
-func endsSessions(target string) bool { return isAttached(target) || records.IsHostTarget(target) }
+// isGenerated reports whether Lunar has made a target, for an attached image, a host or a host group.
+func isGenerated(target string) bool { return isAttached(target) || records.IsHostTarget(target) }
 
 // checkUnmanaged refuses a manual change that the target's host or group would overwrite.
 func checkUnmanaged(t *records.Target) error {

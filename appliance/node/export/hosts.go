@@ -74,7 +74,7 @@ func (h HostService) setMembers(ctx context.Context, kind records.HostKind, name
 			return err
 		}
 		if err := h.checkAllAdmitted(ctx, x.Written); err != nil {
-			return api.Errorf(api.Refused, "%v", err).WithHint("log the host out, or use --force to end its sessions")
+			return api.Errorf(api.Refused, "%v", err).WithHint(logOutHint)
 		}
 		return nil
 	})
@@ -121,18 +121,23 @@ func (h HostService) setCHAP(ctx context.Context, kind records.HostKind, name st
 	if err := checkCHAP(r); err != nil {
 		return err
 	}
-	return h.change(ctx, hostEvent(kind, name, "chap", describeCHAPChange(r)), func(x *records.HostChange) error {
+	revoked := newCHAPRevocation(h.svc, r)
+	err := h.change(ctx, hostEvent(kind, name, "chap", describeCHAPChange(r)), func(x *records.HostChange) error {
 		e, err := findEntry(x.HostDirectory, kind, name)
 		if err != nil {
 			return err
 		}
 		t := records.Target{Name: e.Target, CHAP: e.CHAP}
-		if err := h.svc.applyCHAP(&t, r); err != nil {
+		if err := revoked.changeCHAP(ctx, &t, r); err != nil {
 			return err
 		}
 		e.CHAP = t.CHAP
 		return x.WriteTarget(e, false)
 	})
+	if err != nil {
+		return err
+	}
+	return revoked.confirmEnded(ctx)
 }
 
 // MapToHost implements server.HostAccess.
@@ -207,20 +212,7 @@ func (h HostService) change(ctx context.Context, event records.Event, edit func(
 		err = errors.Join(err, h.svc.syncTarget(ctx, t.Name), h.svc.confirmDetach(ctx, t.Name))
 	}
 	if err != nil {
-		return api.Errorf(api.Unavailable, "the change is saved, but not yet in force on every node: %v", err).
-			WithHint("check `lunarctl session list`")
-	}
-	return nil
-}
-
-// checkManualRemoval keeps `target allow --remove` from ending sessions, which it does on no ordinary target.
-func (h HostService) checkManualRemoval(ctx context.Context, t *records.Target) error {
-	if !records.IsHostTarget(t.Name) {
-		return nil
-	}
-	if err := h.checkAllAdmitted(ctx, []records.Target{*t}); err != nil {
-		return api.Errorf(api.Busy, "%v", err).
-			WithHint("log the host out; or adopt the target with a host or group, and remove the member with --force")
+		return notInForce(err)
 	}
 	return nil
 }

@@ -279,6 +279,9 @@ func (svc *Service) Map(ctx context.Context, name string, r api.Map) (api.LUN, e
 			return *l, nil
 		}
 	}
+	if err := svc.checkOwnerCovers(ctx, &t.record, r.Image, v.ID); err != nil {
+		return api.LUN{}, err
+	}
 	stored, err := diskIDStore{svc}.load(ctx, volume, path)
 	if err != nil {
 		return api.LUN{}, err

@@ -289,7 +289,7 @@ func (tbl *Table) removeTarget(ctx context.Context, t *exportedTarget) error {
 	wait, cancel := context.WithTimeout(ctx, logoutLimit)
 	defer cancel()
 	var err error
-	if endsSessions(t.name) { // a detached host gets no time to log out
+	if isGenerated(t.name) { // a detached host gets no time to log out
 		err = errors.Join(tbl.Gate.set(t.name, &iscsi.Policy{Initiators: []string{}}), tbl.dropForbidden(wait, t.name))
 	}
 	err = errors.Join(err, tbl.front.RemoveTarget(wait, t.name))
@@ -312,10 +312,11 @@ func (tbl *Table) accessPolicy(t *records.Target) (*iscsi.Policy, error) {
 	if t.CHAP == nil {
 		return p, nil
 	}
+	p.KeepSessions = t.CHAP.KeepSessions
 	var err error
 	switch p.CHAP, err = tbl.credentials(t); {
 	case err == nil:
-	case endsSessions(t.Name): // a host that is not on the list would take itself for detached
+	case isGenerated(t.Name): // a host that is not on the list would take itself for detached
 		p.CHAP = &iscsi.Credentials{User: rand.Text(), Secret: []byte(rand.Text())}
 	default:
 		p = &iscsi.Policy{Initiators: []string{}}

@@ -71,6 +71,9 @@ func choosePortals(view network.View, called netip.Addr, listed []iscsi.Peer, ow
 	for _, n := range append([]nodePortals{own}, others...) {
 		first := len(out)
 		for _, address := range n.portalsFor(view, called) {
+			if isClosedPortal(view.Networks, address) {
+				continue
+			}
 			if p := (iscsi.Peer{Address: address, Group: n.number}); len(out) < maxPortals && !slices.Contains(out[first:], p) {
 				out = append(out, p)
 			}

@@ -92,6 +92,9 @@ func (svc *Service) configureFabric(nodes []records.Member, networks members.Net
 		return
 	}
 	svc.topology.Store(topo)
+	if svc.front != nil {
+		svc.front.SetAddressFilter(svc.servesHostsAt)
+	}
 	running := svc.fabric.Running()
 	if running == nil {
 		return
@@ -198,7 +201,7 @@ func (svc *Service) publishPortals() {
 // client networks.
 func (svc *Service) PortalAddresses() []string {
 	if len(svc.advertised) > 0 {
-		return slices.Clone(svc.advertised)
+		return svc.withoutClosed(slices.Clone(svc.advertised))
 	}
 	var out []string
 	for _, a := range svc.portals {
@@ -213,7 +216,7 @@ func (svc *Service) PortalAddresses() []string {
 			}
 		}
 	}
-	return out
+	return svc.withoutClosed(out)
 }
 
 func (svc *Service) addressesForClients() []string {

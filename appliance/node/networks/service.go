@@ -22,6 +22,7 @@ import (
 	"lunar/appliance/node/events"
 	"lunar/appliance/node/lease"
 	"lunar/appliance/node/operation"
+	"lunar/iscsi"
 	"lunar/netft"
 	"lunar/netft/network"
 )
@@ -32,6 +33,7 @@ type Deps struct {
 	Log        *slog.Logger
 	DB         *cluster.DB
 	Fabric     *Fabric
+	Front      *iscsi.Server
 	Portals    []net.Addr
 	Advertised []string // host:port, published instead of Portals
 	Events     *events.Recorder
@@ -45,6 +47,7 @@ type Service struct {
 	log        *slog.Logger
 	db         *cluster.DB
 	fabric     *Fabric
+	front      *iscsi.Server
 	portals    []net.Addr
 	advertised []string
 	events     *events.Recorder
@@ -59,7 +62,7 @@ type Service struct {
 // NewService returns a Service. It starts no goroutine.
 func NewService(d Deps) *Service {
 	return &Service{
-		name: d.Node, log: d.Log, db: d.DB, fabric: d.Fabric, portals: d.Portals,
+		name: d.Node, log: d.Log, db: d.DB, fabric: d.Fabric, front: d.Front, portals: d.Portals,
 		advertised: d.Advertised, events: d.Events, membership: d.Membership,
 		verdicts: map[string]uint64{},
 	}
@@ -137,7 +140,7 @@ func StampMethod(f *netft.Fabric) (name, fallback string) {
 
 func describeNetwork(w *network.Network, self uint16, paths []netft.PathStats) api.Network {
 	out := api.Network{
-		Name: w.Name, Metric: w.Metric, AutoMetric: !w.Manual, Role: w.Role.String(), Gateway: w.Gateway, Speed: w.Speed, MTU: w.MTU,
+		Name: w.Name, Metric: w.Metric, AutoMetric: !w.Manual, Role: roleName(w), Gateway: w.Gateway, Speed: w.Speed, MTU: w.MTU,
 		Subnets: toStrings(w.Subnets), State: networkState(w, self, paths), Members: []api.NetworkMember{},
 		Local: w.Local, Faults: networkFaults(w, self, paths),
 	}
@@ -197,7 +200,7 @@ func (svc *Service) trySetNetwork(ctx context.Context, name string, r api.SetNet
 	if err := svc.storeSettings(ctx, topo.revision, after.Settings); err != nil {
 		return api.Network{}, err
 	}
-	text := fmt.Sprintf("network %s: role %s, metric %d", name, w.Role, w.Metric)
+	text := fmt.Sprintf("network %s: role %s, metric %d", name, roleName(&w), w.Metric)
 	if after.ChosenForMigration(name) {
 		text += ", chosen for live migration"
 	}
@@ -232,11 +235,15 @@ func changeSetting(view network.View, name string, r api.SetNetwork) ([]network.
 	s := &settings[i]
 	if r.Role != nil {
 		role, err := network.ParseRole(*r.Role)
+		if *r.Role == api.RoleClient {
+			role, err = network.RoleNone, nil
+		}
 		if err != nil || role == network.RoleAuto {
 			return nil, api.Errorf(api.Invalid, "%q is not a valid role", *r.Role).
-				WithHint("use %s, %s or %s", api.RoleNone, api.RoleCluster, api.RoleClusterAndClient)
+				WithHint("use %s, %s, %s or %s", api.RoleNone, api.RoleClient, api.RoleCluster, api.RoleClusterAndClient)
 		}
 		s.Role = role
+		s.NoClients = *r.Role == api.RoleNone
 	}
 	if r.Metric != nil {
 		s.Metric, s.Manual = *r.Metric, *r.Metric != 0

@@ -49,7 +49,7 @@ func (a *statusBuilder) networks(all api.Networks, err error) {
 	}
 	for i := range all.Networks {
 		w := &all.Networks[i]
-		if w.Role == api.RoleNone || w.State != api.NetworkDown && w.State != api.NetworkPartitioned {
+		if !w.CarriesCluster() || w.State != api.NetworkDown && w.State != api.NetworkPartitioned {
 			continue
 		}
 		if len(w.Faults) == 0 {

@@ -317,7 +317,11 @@ func (a *statusBuilder) targets(all []api.Target, err error) {
 			a.addf(problemkind.TargetClosed, target, "no host can log in to target %s: %s", t.Name, t.Reason)
 		}
 		if !t.Restricted && t.CHAP == nil && len(t.LUNs) > 0 {
-			a.addf(problemkind.TargetOpen, target, "any host that can reach target %s may log in", t.Name)
+			kind := problemkind.TargetOpen
+			if t.AllowAll {
+				kind = problemkind.TargetAllowsAll
+			}
+			a.addf(kind, target, "any host that can reach target %s may log in", t.Name)
 		}
 		for _, l := range t.LUNs {
 			if l.State == api.LUNUnavailable {

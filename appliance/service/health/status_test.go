@@ -26,12 +26,13 @@ func TestAssessment(t *testing.T) {
 	a.images([]api.Image{{Size: 1 << 40}}, nil)
 	a.targets([]api.Target{
 		{Name: "iqn.a", Restricted: true, Reason: "a secret does not open", LUNs: []api.LUN{{Number: 3, Image: "C/x", State: api.LUNUnavailable, Reason: "no volume"}}},
+		{Name: "iqn.c", AllowAll: true, LUNs: []api.LUN{{State: api.LUNOnline}}},
 		{Name: "iqn.b", LUNs: []api.LUN{{State: api.LUNOnline}}},
 	}, nil)
 	a.sessions(api.Sessions{Sessions: make([]api.Session, 2), Silent: []string{"n2"}}, nil)
 	a.finish()
 
-	if a.Health != api.HealthCritical || a.NodesUp != 2 || a.Size != 300<<30 || a.LUNs != 2 || a.Sessions != 2 {
+	if a.Health != api.HealthCritical || a.NodesUp != 2 || a.Size != 300<<30 || a.LUNs != 3 || a.Sessions != 2 {
 		t.Errorf("%+v", a.Status)
 	}
 	for _, want := range []struct {
@@ -55,7 +56,8 @@ func TestAssessment(t *testing.T) {
 		{api.HealthWarning, "volume D is redirected: this node has no path to the LUN", "multipath"},
 		{api.HealthWarning, "the sessions of n2", ""},
 		{api.HealthNotice, "the images total 1TiB, and the volumes have a capacity of 300GiB", "free space"},
-		{api.HealthNotice, "any host that can reach target iqn.b", "target allow iqn.b"},
+		{api.HealthWarning, "any host that can reach target iqn.b", "target restrict iqn.b"},
+		{api.HealthNotice, "any host that can reach target iqn.c", "target allow iqn.c"},
 	} {
 		found := 0
 		for _, p := range a.Problems {

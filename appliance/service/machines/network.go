@@ -41,7 +41,7 @@ func clusterInterfaces(networks []api.Network, node string) (names []string) {
 	for _, network := range networks {
 		shared := slices.ContainsFunc(network.Members, func(m api.NetworkMember) bool { return m.Node != node })
 		for _, m := range network.Members {
-			if m.Node == node && shared && network.Role != api.RoleNone {
+			if m.Node == node && shared && network.CarriesCluster() {
 				names = append(names, m.Interface)
 			}
 		}

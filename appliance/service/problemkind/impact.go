@@ -70,6 +70,7 @@ var impacts = map[*Kind]string{
 	MoveFailed:      "the image remains on its original volume",
 	MoveWaiting:     "the image takes space on both volumes until the move ends",
 	TargetClosed:    "hosts that reconnect lose the target's disks",
+	TargetOpen:      "any host on the network can read and overwrite the target's disks",
 	LUNUnavailable:  "hosts cannot use this disk through this node",
 	SessionsSilent:  "the lists of sessions and host paths are incomplete",
 

@@ -228,8 +228,12 @@ var (
 	// No initiator can log in to a target. See [access rules](../connect.md#restrict-access).
 	TargetClosed = define("target-closed", "targets/login", critical, api.PageTarget,
 		"{target}", "`lunarctl target show {target}` shows its settings")
-	// Any initiator can log in to a target. See [access rules](../connect.md#restrict-access).
-	TargetOpen = define("target-open", "targets/open", notice, api.PageTarget,
+	// Any initiator can log in to a target, and nobody has chosen that. See
+	// [access rules](../connect.md#restrict-access).
+	TargetOpen = define("target-open", "targets/open", warning, api.PageTarget,
+		"{target}", "admit only its current hosts: lunarctl target restrict {target}")
+	// An administrator has allowed all initiators for a target. See [access rules](../connect.md#restrict-access).
+	TargetAllowsAll = define("target-allows-all", "targets/all", notice, api.PageTarget,
 		"{target}", "lunarctl target allow {target} INITIATOR-IQN")
 	// A LUN's image is unavailable. See [troubleshooting](../troubleshooting.md#hosts).
 	LUNUnavailable = define("lun-unavailable", "volume/{name}/luns", critical, api.PageTarget,

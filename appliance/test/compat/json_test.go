@@ -52,6 +52,7 @@ var jsonArguments = map[string]string{
 	"backup unmap": "x", "backup mappings": "",
 	"backup delete": "x/x --from /x", "backup prune": "x --from /x --keep 1",
 	"target create": "x", "target list": "", "target show": "x", "target delete": "x", "target map": "x x/x",
+	"target restrict": "x", "session end": "x",
 	"target unmap": "x 1", "target allow": "x x", "target chap": "x --remove", "target offer": "x --all",
 	"cluster init": "", "cluster status": "", "cluster token": "", "cluster join": "x --token x", "cluster leave": "",
 	"cluster validate": "", "cluster save": "saved",

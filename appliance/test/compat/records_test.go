@@ -38,14 +38,17 @@ var rewrittenRecords = map[string]string{
 
 // fieldFeatures has, for each field that the previous release ignores, the feature that a command requires before it
 // sets the field.
-var fieldFeatures = map[string]string{}
+var fieldFeatures = map[string]string{
+	"network.noClients": api.FeatureRevocation,
+}
 
 // harmlessFields has the new fields that the previous release may ignore or drop, and why nothing is lost.
 var harmlessFields = map[string]string{
 	"target.history[].number": "0.8 keeps the list, and avoids its numbers through target.released",
 	"target.history[].naa":    "0.8 keeps the list",
 
-	"target.allowAll": "it only turns the warning about an open target into a notice",
+	"target.chap.keepSessions": "that release always keeps sessions after a change of CHAP",
+	"target.allowAll":          "it only turns the warning about an open target into a notice",
 
 	"schedule.current.extra":   paceIgnored,
 	"schedule.last.extra":      paceIgnored,

@@ -366,8 +366,10 @@ func (c *Cluster) reserveFront(ctx context.Context) error {
 		}
 		for i := range all.Networks {
 			if n := &all.Networks[i]; slices.Contains(n.Subnets, c.Front.Subnet.String()) {
-				role := api.RoleNone
-				_, err := c.Nodes[0].API.SetNetwork(ctx, n.Name, api.SetNetwork{Role: &role})
+				_, err := c.Nodes[0].API.SetNetwork(ctx, n.Name, api.SetNetwork{Role: new(api.RoleClient)})
+				if api.CodeOf(err) == api.Invalid { // earlier releases call that role none
+					_, err = c.Nodes[0].API.SetNetwork(ctx, n.Name, api.SetNetwork{Role: new(api.RoleNone)})
+				}
 				return err
 			}
 		}

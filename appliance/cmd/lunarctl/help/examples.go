@@ -199,12 +199,14 @@ lunarctl target map iqn.2026-01.example:vms Volume1/old.img --naa naa.6001405a1b
 	"target unmap": "lunarctl target unmap iqn.2026-01.example:vms Volume1/vm1.img",
 	"target allow": `lunarctl target allow iqn.2026-01.example:vms iqn.1993-08.org.debian:01:host1
 lunarctl target allow iqn.2026-01.example:vms all`,
+	"target restrict": "lunarctl target restrict iqn.2026-01.example:vms",
 	"target offer": `lunarctl target offer iqn.2026-01.example:vms --count 4
 lunarctl target offer iqn.2026-01.example:vms --nodes node1,node2
 lunarctl target offer iqn.2026-01.example:vms --all`,
 	"target chap": `lunarctl target chap iqn.2026-01.example:vms --user host1 <secret.txt
 lunarctl target chap iqn.2026-01.example:vms --remove`,
 	"session list": "lunarctl session list",
+	"session end":  "lunarctl session end iqn.1993-08.org.debian:01:host1 --node node2",
 
 	"node machine":   "lunarctl node machine node2",
 	"node reboot":    "lunarctl node reboot node2",

@@ -78,8 +78,10 @@ var operationTexts = map[string]struct{ id, text string }{
 	"POST /v1/targets/{target}/luns": {"mapLUN", ""},
 	"DELETE /v1/targets/{target}/luns/{lun}": {"unmapLUN", "Removes a LUN from a target. " +
 		"It needs `force` while initiators are logged in. With `image`, it refuses a LUN that has another image."},
-	"PUT /v1/targets/{target}/allow/{initiator}":    {"allowInitiator", ""},
-	"DELETE /v1/targets/{target}/allow/{initiator}": {"disallowInitiator", ""},
+	"PUT /v1/targets/{target}/allow/{initiator}": {"allowInitiator", "Adds an initiator, or `all`, to a target's " +
+		"allow list. On an open target it needs `force` while others are logged in, and ends their sessions."},
+	"DELETE /v1/targets/{target}/allow/{initiator}": {"disallowInitiator", "Removes an initiator from a target's " +
+		"allow list. It needs `force` while the initiator is logged in, and ends its sessions."},
 }
 
 // parameterTexts describes parameters, for one path or for all.

@@ -73,7 +73,7 @@ function placeOf({ page, about }) {
 }
 
 // The kinds whose advice is only a command for which their page has a button.
-const hasButton = new Set(['no-volume', 'target-open']);
+const hasButton = new Set(['no-volume', 'target-open', 'target-allows-all']);
 
 function problems(s) {
   const inFirstSteps = (p) => guide.steps.length && p.kind === 'no-volume';

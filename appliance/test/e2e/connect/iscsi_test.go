@@ -79,7 +79,8 @@ func TestISCSI(t *testing.T) {
 	s.Shell(n1.Host, `"$1/lunarctl" system san --logout`, s.Lab.Bin) // as in a restart of the unit
 
 	const newSecret = "the-second-secret"
-	_, err := a.CtlInput(s.Ctx, newSecret+"\n", "target", "chap", sanlab.Target, "--user", sanlab.User)
+	_, err := a.CtlInput(s.Ctx, newSecret+"\n", "target", "chap", sanlab.Target, "--user", sanlab.User,
+		"--keep-sessions")
 	s.must(err)
 	secrets = newSecret + "\n" + sanlab.MutualSecret
 	s.ctl(true, secrets, connect, "Volume1")

@@ -49,10 +49,10 @@ func (s *site) plantSecrets() (generated []string) {
 	mail := "alert add ops --type mail --from a@example.org --to b@example.org --user a --smtp " +
 		server.Listener.Addr().String()
 	for line, input := range map[string]string{
-		"target chap " + lab.ClusterTarget + " --user host": "PlantedCHAP1234",
-		"web user add ada --role admin":                     "PlantedPassword",
-		"alert add chat --type slack":                       server.URL + "/services/PlantedWebhook",
-		mail:                                                "PlantedSMTP",
+		"target chap " + lab.ClusterTarget + " --user host --keep-sessions": "PlantedCHAP1234",
+		"web user add ada --role admin":                                     "PlantedPassword",
+		"alert add chat --type slack":                                       server.URL + "/services/PlantedWebhook",
+		mail:                                                                "PlantedSMTP",
 	} {
 		_, err := s.Nodes[0].CtlInput(s.ctx, input+"\n", strings.Fields(line)...)
 		s.must(err)

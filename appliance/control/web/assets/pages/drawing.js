@@ -73,7 +73,7 @@ export function drawCluster(cluster, networks, volumes) {
 /** @type {(at: Layout, network: Schema<'Network'>, i: number) => unknown} */
 const networkWires = (at, network, i) => {
   const y = busY(i);
-  const kind = network.role === 'none' ? 'none' : tone(network.state);
+  const kind = ['none', 'client'].includes(network.role) ? 'none' : tone(network.state);
   const drops = network.members?.map((m) => {
     const n = at.nodes.findIndex(({ name }) => name === m.node);
     if (n < 0) return null;

@@ -1,11 +1,13 @@
 // The cluster's networks, and the heartbeats on them.
 import { admin, change, networkPath } from '../api.js';
 import { ask, button, h, nanos, pill, section, table } from '../ui.js';
+import { askBeforeForce } from './force.js';
 
 /** @typedef {Schema<'Network'>} Network */
 
 const roles = [
-  ['none', 'none: not used by the cluster'],
+  ['none', 'none: carries nothing'],
+  ['client', 'client: initiators only'],
   ['cluster', 'cluster: between nodes only'],
   ['cluster-and-client', 'cluster-and-client: nodes and initiators'],
 ];
@@ -49,10 +51,12 @@ function changeNetwork(n) {
         hint: 'auto: by speed and role',
       },
     ],
-    act: async (/** @type {{role: string, metric: string}} */ { role, metric }) => {
-      await change('PATCH', networkPath(n.name), { role, metric: metric === 'auto' ? 0 : Number(metric) });
-      return `${n.name} is changed`;
-    },
+    act: (/** @type {{role: string, metric: string}} */ { role, metric }, form) =>
+      askBeforeForce({ title: `Network ${n.name}`, verb: 'Change anyway', form }, async (force) => {
+        const settings = { role, metric: metric === 'auto' ? 0 : Number(metric), force: force || undefined };
+        await change('PATCH', networkPath(n.name), settings);
+        return `${n.name} is changed`;
+      }),
   });
 }
 

@@ -72,7 +72,7 @@ function nodeButtons(n, cluster) {
  */
 function showJoin(cluster, networks) {
   const end = new AbortController();
-  const used = networks.filter((network) => network.role !== 'none');
+  const used = networks.filter((network) => !['none', 'client'].includes(network.role));
   const address = addressesOf(cluster.node, used)[0] ?? cluster.address ?? 'ADDRESS';
   const state = h('p', { class: 'dim', role: 'status' }, 'No new node has joined yet.');
   const about =

@@ -2,7 +2,7 @@
 import { admin, change, get, poll, session, targetPath } from '../api.js';
 import { sentence } from '../prose.js';
 import { ask, button, bytes, dialog, facts, h, pill, refill, table, when } from '../ui.js';
-import { allow, chapText, disallow, removeCHAP, setCHAP } from './access.js';
+import { allow, chapText, disallow, removeCHAP, restrict, setCHAP } from './access.js';
 import { askBeforeForce } from './force.js';
 import { mapDisk } from './map-disk.js';
 import { showConnection } from './portals.js';
@@ -94,6 +94,7 @@ function targetButtons(t, nodes) {
     connect,
     !t.managedBy && [
       button('Allow initiator …', () => allow(t), { key: 'allow' }),
+      !t.restricted && button('Restrict …', () => restrict(t), { key: 'restrict' }),
       t.allow?.length ? button('Remove initiator …', () => disallow(t), { key: 'disallow' }) : null,
       button('Set CHAP …', () => setCHAP(t), { key: 'chap' }),
       t.chap && button('Remove CHAP …', () => removeCHAP(t), { key: 'no chap' }),

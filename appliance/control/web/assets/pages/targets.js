@@ -17,7 +17,7 @@ import {
   tallyOf,
   when,
 } from '../ui.js';
-import { allow } from './access.js';
+import { allow, endSession } from './access.js';
 import { assignDisk } from './host-forms.js';
 import { groupsView, hostsView } from './hosts.js';
 import { portalStrip, readPortals, showConnection } from './portals.js';
@@ -233,6 +233,7 @@ function sessionsView() {
     { name: 'Since', class: 'time', cell: (s) => when(s.since) },
     { name: 'Read / written', class: 'used', cell: (s) => `${bytes(s.read)} / ${bytes(s.written)}` },
     { name: 'Commands', class: 'num', cell: (s) => count(s.commands) },
+    { name: '', class: 'in-row', cell: (s) => admin() && Boolean(s.target) && button('End …', () => endSession(s)) },
   ];
   return {
     name: 'Sessions',

@@ -1,0 +1,202 @@
+package export
+
+import (
+	"context"
+	"crypto/subtle"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/internal/words"
+	"lunar/appliance/node/operation"
+	"lunar/appliance/node/peers"
+	"lunar/iscsi"
+)
+
+const logOutHint = "log the host out, or use --force to end its sessions"
+
+// revocation is a change of a target's access rules that may take access away. Without force it is refused while a
+// host that loses access is logged in. It succeeds only once every present node has ended such sessions.
+type revocation struct {
+	svc   *Service
+	force bool
+	hint  string // of the refusal
+
+	revokes bool          // the change takes access away
+	ending  []api.Session // the sessions that check has found
+}
+
+func newCHAPRevocation(svc *Service, r api.SetCHAP) *revocation {
+	return &revocation{svc: svc, force: r.Force,
+		hint: "use --force to end the sessions of all hosts, or --keep-sessions to let them continue"}
+}
+
+// apply stores a change, which calls check if it takes access away, and waits until it is in force.
+func (r *revocation) apply(ctx context.Context, name, kind, what string, change func(*records.Target) error) error {
+	if err := r.svc.changeAdmission(ctx, name, kind, what, change); err != nil || !r.revokes {
+		return err
+	}
+	if err := r.svc.confirmDetach(ctx, strings.ToLower(name)); err != nil {
+		return notInForce(err)
+	}
+	return r.confirmEnded(ctx)
+}
+
+func notInForce(err error) error {
+	return api.Errorf(api.Unavailable, "the change is saved, but not yet in force on every node: %v", err).
+		WithHint("check `lunarctl session list`")
+}
+
+// check notes the sessions of a target that the policy remaining does not admit.
+func (r *revocation) check(ctx context.Context, target string, remaining *iscsi.Policy) error {
+	all := r.svc.sessions.OnPresentNodes(ctx)
+	r.revokes = true
+	r.ending = slices.DeleteFunc(all.Sessions, func(s api.Session) bool {
+		return s.Target != target || remaining.AllowsFrom(s.Initiator, s.Remote)
+	})
+	switch {
+	case r.force:
+		return nil
+	case len(r.ending) > 0:
+		s := &r.ending[0]
+		return api.Errorf(api.Refused, "%s is logged in to target %s on node %s", s.Initiator, target, s.Node).
+			WithHint("%s", r.hint)
+	case len(all.Silent) > 0:
+		return api.Errorf(api.Refused, "node %s does not list its sessions", all.Silent[0]).
+			WithHint("see `lunarctl cluster status`, or use --force")
+	}
+	return nil
+}
+
+// confirmEnded fails if a node has kept a session that check has found.
+//
+// Until 0.10: a node of 0.8 keeps sessions after a change of CHAP, and after any change of an ordinary target.
+func (r *revocation) confirmEnded(ctx context.Context) error {
+	if len(r.ending) == 0 {
+		return nil
+	}
+	for _, s := range r.svc.sessions.OnPresentNodes(ctx).Sessions {
+		same := func(o api.Session) bool { return o.Node == s.Node && o.TSIH == s.TSIH && o.Since.Equal(s.Since) }
+		if slices.ContainsFunc(r.ending, same) {
+			return api.Errorf(api.Unavailable, "the change is saved, but node %s has kept a session of %s", s.Node,
+				s.Initiator).WithHint("upgrade or restart that node, or log the host out")
+		}
+	}
+	return nil
+}
+
+// changeCHAP applies a request to a target. Other credentials for the initiators revoke every session.
+func (r *revocation) changeCHAP(ctx context.Context, t *records.Target, request api.SetCHAP) error {
+	if request.Remove || request.Mutual {
+		return r.svc.applyCHAP(t, request)
+	}
+	if r.svc.hasAccount(t, request) {
+		if request.Force { // the nodes end the sessions that an earlier change has kept
+			t.CHAP.KeepSessions = false
+			r.revokes = true
+		}
+		return nil
+	}
+	if err := r.svc.applyCHAP(t, request); err != nil {
+		return err
+	}
+	t.CHAP.KeepSessions = request.KeepSessions
+	if request.KeepSessions {
+		return nil
+	}
+	return r.check(ctx, t.Name, &iscsi.Policy{Initiators: []string{}})
+}
+
+// hasAccount reports whether the target's initiators already have the requested user and secret.
+func (svc *Service) hasAccount(t *records.Target, r api.SetCHAP) bool {
+	if t.CHAP == nil || t.CHAP.User != r.User {
+		return false
+	}
+	secret, err := svc.db.Unseal(t.CHAP.Sealed, chapSealLabel(t.Name, r.User))
+	return err == nil && subtle.ConstantTimeCompare([]byte(secret), []byte(r.Secret)) == 1
+}
+
+// checkOwnerCovers refuses a LUN for a target that a confined token has made, unless that token may use the image. The
+// token has chosen the target's initiators, and may have taken a name that an administrator uses later.
+func (svc *Service) checkOwnerCovers(ctx context.Context, t *records.Target, image, volumeID string) error {
+	owner, err := svc.db.TokenStore().TargetOwner(ctx, t)
+	if err != nil || owner == "" {
+		return operation.APIError(err)
+	}
+	all, err := svc.db.TokenStore().All(ctx)
+	if err != nil {
+		return operation.APIError(err)
+	}
+	// A deleted token leaves no scope behind, so the volumes that the target already serves stand in for it.
+	covered := slices.ContainsFunc(t.LUNs, func(l records.LUN) bool { return l.VolumeID == volumeID })
+	if i := slices.IndexFunc(all, func(token records.AccessToken) bool { return token.Name == owner }); i >= 0 {
+		covered = len(all[i].VolumeIDs) == 0 || slices.Contains(all[i].VolumeIDs, volumeID)
+	}
+	if covered {
+		return nil
+	}
+	return api.Errorf(api.Refused, "target %s was created by token %s, which may not use %s", t.Name, owner, image).
+		WithHint("use another target, or delete this target and create it again")
+}
+
+// endSessionsCall ends the sessions that a request selects on one node.
+const endSessionsCall peers.Route[api.EndSessions, []api.Session] = "/node/v1/sessions/end"
+
+func selects(r api.EndSessions, s *api.Session) bool {
+	return strings.EqualFold(s.Initiator, r.Initiator) && (r.Node == "" || r.Node == s.Node) &&
+		(r.Target == "" || strings.EqualFold(s.Target, r.Target))
+}
+
+// EndSessions implements server.Targets.
+func (svc *Service) EndSessions(ctx context.Context, r api.EndSessions) (api.Sessions, error) {
+	if r.Initiator == "" {
+		return api.Sessions{}, api.Errorf(api.Invalid, "name the initiator whose sessions should end")
+	}
+	all := svc.sessions.OnPresentNodes(ctx)
+	ending := slices.DeleteFunc(all.Sessions, func(s api.Session) bool { return !selects(r, &s) })
+	_, err := svc.endSessionsHere(ctx, r)
+	for _, peer := range svc.peers.Present() {
+		silent := slices.Contains(all.Silent, peer.Name) && (r.Node == "" || r.Node == peer.Name)
+		if silent || slices.ContainsFunc(ending, func(s api.Session) bool { return s.Node == peer.Name }) {
+			err = errors.Join(err, svc.endSessionsOn(ctx, peer, r))
+		}
+	}
+	if err != nil {
+		return api.Sessions{}, api.Errorf(api.Unavailable, "%s may still have sessions: %v",
+			quotedName(r.Initiator), err).WithHint("check `lunarctl session list`")
+	}
+	if len(ending) > 0 {
+		svc.events.Record(ctx, records.Event{Kind: "session.end", Text: fmt.Sprintf("%s of %s ended on request",
+			words.Count(len(ending), "session"), quotedName(r.Initiator))})
+	}
+	return api.Sessions{Sessions: ending}, nil
+}
+
+func (svc *Service) endSessionsOn(ctx context.Context, peer records.Member, r api.EndSessions) error {
+	if err := svc.peers.RequireOf(ctx, peer, api.FeatureRevocation); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, syncLimit)
+	defer cancel()
+	_, err := peers.Call[[]api.Session](ctx, svc.peers, peer, http.MethodPost, string(endSessionsCall), r)
+	return err
+}
+
+func (svc *Service) endSessionsHere(ctx context.Context, r api.EndSessions) (ended []api.Session, _ error) {
+	ctx, cancel := context.WithTimeout(ctx, logoutLimit)
+	defer cancel()
+	for _, s := range svc.sessions.Local() {
+		if !selects(r, &s) {
+			continue
+		}
+		if err := svc.front.DropSession(ctx, s.TSIH); err != nil && !errors.Is(err, iscsi.ErrNoSession) {
+			return ended, err
+		}
+		ended = append(ended, s)
+	}
+	return ended, nil
+}
