@@ -15,6 +15,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/config"
+	"lunar/appliance/internal/webproxy"
 	"lunar/appliance/node/fence/guard"
 	"lunar/appliance/service/snapshot/hook"
 )
@@ -46,6 +47,7 @@ type commandOptions struct {
 func Command(args []string, stdout, stderr io.Writer) int {
 	guard.Main() // returns, unless this process is the guard
 	hook.Main()  // returns, unless this process is a hook's keeper
+	webproxy.Unset()
 	o, err := parseFlags(args, stderr)
 	switch {
 	case errors.Is(err, flag.ErrHelp):

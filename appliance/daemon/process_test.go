@@ -239,3 +239,12 @@ func TestCommandLine(t *testing.T) {
 		}
 	}
 }
+
+// etcd and gRPC would send the cluster's traffic to the proxy.
+func TestCommandRemovesProxyVariables(t *testing.T) {
+	t.Setenv("HTTPS_PROXY", "http://proxy.invalid")
+	Command([]string{"--version"}, io.Discard, io.Discard)
+	if value, set := os.LookupEnv("HTTPS_PROXY"); set {
+		t.Errorf("HTTPS_PROXY is still %q", value)
+	}
+}

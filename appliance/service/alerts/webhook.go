@@ -13,6 +13,7 @@ import (
 	"strings"
 
 	"lunar/appliance/api"
+	"lunar/appliance/internal/webproxy"
 )
 
 // maxChatAlerts bounds the alerts that a message for Slack or Teams lists.
@@ -27,7 +28,7 @@ func postWebhook(ctx context.Context, c api.SetAlertChannel, m api.AlertMessage)
 	r.Header.Set("Content-Type", "application/json")
 	r.Header.Set("User-Agent", "lunard")
 	transport := &http.Transport{
-		Proxy: http.ProxyFromEnvironment, TLSClientConfig: clientTLS(c.CA, ""), TLSHandshakeTimeout: sendLimit,
+		Proxy: webproxy.ForRequest, TLSClientConfig: clientTLS(c.CA, ""), TLSHandshakeTimeout: sendLimit,
 		DisableKeepAlives: true, MaxResponseHeaderBytes: maxResponse,
 	}
 	if c.RemoteOnly {

@@ -11,6 +11,7 @@ import (
 
 	"lunar/appliance/config"
 	"lunar/appliance/internal/textfile"
+	"lunar/appliance/internal/webproxy"
 )
 
 // Bounds of one request to the provider.
@@ -48,7 +49,7 @@ func httpClient(c config.OIDC) (*http.Client, error) {
 		}
 	}
 	next := &http.Transport{
-		Proxy: http.ProxyFromEnvironment, TLSClientConfig: trust, TLSHandshakeTimeout: requestLimit,
+		Proxy: webproxy.ForRequest, TLSClientConfig: trust, TLSHandshakeTimeout: requestLimit,
 		DisableKeepAlives: true, MaxResponseHeaderBytes: maxResponse,
 	}
 	return &http.Client{Timeout: requestLimit, Transport: providerTransport{next, strings.HasPrefix(c.Issuer, "http:")}}, nil

@@ -13,6 +13,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"lunar/appliance/internal/webproxy"
 )
 
 // gracePeriod is the time that a supervisor may take beyond the hook's limits.
@@ -87,7 +89,7 @@ func spawn(path, mode string, s Spec) (*Keeper, error) {
 	k := &Keeper{path: path, spec: s, in: order, out: out, lines: bufio.NewReader(out)}
 	k.cmd = exec.Command("/proc/self/exe", Argument, path)
 	k.cmd.Args[0] = os.Args[0]
-	k.cmd.Env = append(os.Environ(), modeVariable+"="+mode)
+	k.cmd.Env = append(webproxy.Environ(), modeVariable+"="+mode)
 	k.cmd.Stdin, k.cmd.Stdout, k.cmd.Stderr = in, answer, os.Stderr
 	k.cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	err = k.cmd.Start()
