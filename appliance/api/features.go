@@ -53,6 +53,9 @@ const (
 	FeatureFencingChange = "fencing-change"
 	// FeatureFenceDevices means that a node fences through the fence devices in the database.
 	FeatureFenceDevices = "fence-devices"
+	// FeatureBMCAccess means that a node pins the certificates of BMCs, accepts RSA key exchange from them, and requests
+	// IPMI's privilege level Operator.
+	FeatureBMCAccess = "bmc-access"
 	// FeatureAllocationUnit means SetAllocationUnit, and Repair.Unshare.
 	FeatureAllocationUnit = "allocation-unit"
 	// FeatureInstantSnapshots means that a node finishes the snapshots of its predecessor, and CreateSnapshot.Wait.
@@ -158,6 +161,7 @@ var baseFeatures = []string{
 
 // abilities has the other features of this build. Each text completes "the node cannot".
 var abilities = map[string]string{
+	FeatureBMCAccess:       "fence through this BMC",
 	FeatureDatabaseFormat5: "write format 5 of the cluster database",
 	FeatureFolderTokens:    "confine a token to a folder",
 	FeatureIdentityChoice:  "ask the other site whether it has stopped",

@@ -19,7 +19,9 @@ type FenceDevice struct {
 	User     string `json:"user,omitempty"`
 	Cipher   int    `json:"cipher,omitempty"`
 	Insecure bool   `json:"insecure,omitempty"`
-	Verified bool   `json:"verified,omitempty"` // the BMC and the node reported the same system UUID
+	Verified bool   `json:"verified,omitempty"` // the BMC has the node's system UUID, and the user may power off
+
+	Fingerprint string `json:"fingerprint,omitempty"` // the SHA-256 hash of the pinned TLS certificate
 
 	ConfiguredAgent bool `json:"configuredAgent,omitempty"` // the responding node's lunard.toml has an agent for the node
 }
@@ -31,8 +33,8 @@ type SetFenceDevice struct {
 	User     string `json:"user"`
 	Password string `json:"password"`
 	Cipher   int    `json:"cipher,omitempty"`   // IPMI's cipher suite, 3 or 17; 0 negotiates it
-	Insecure bool   `json:"insecure,omitempty"` // Redfish: accept any TLS certificate
-	Force    bool   `json:"force,omitempty"`    // accept a BMC that cannot be matched to the node
+	Insecure bool   `json:"insecure,omitempty"` // Redfish: accept any TLS certificate instead of pinning one
+	Force    bool   `json:"force,omitempty"`    // accept a device that cannot be verified
 }
 
 // FenceDeviceTest is the result of a test that has passed.
@@ -41,6 +43,9 @@ type FenceDeviceTest struct {
 	From     []string `json:"from"`  // the nodes that have reached the BMC
 	Power    string   `json:"power"` // on or off
 	Verified bool     `json:"verified"`
+
+	Doubt       string `json:"doubt,omitempty"`       // why the device is not verified
+	Fingerprint string `json:"fingerprint,omitempty"` // the SHA-256 hash of the pinned TLS certificate
 }
 
 // FenceDevices lists the storage nodes with their fence devices. The list is empty outside a cluster.
@@ -58,7 +63,8 @@ func (c *clusterClient) RemoveFenceDevice(ctx context.Context, node string) erro
 	return c.do(ctx, http.MethodDelete, nodePath(node)+"/fence-device", nil, nil)
 }
 
-// TestFenceDevice has each other node read the power state and the identity of a node's BMC. It powers nothing off.
+// TestFenceDevice has each other node read the power state, the identity and the user's privileges from a node's BMC.
+// It powers nothing off.
 func (c *clusterClient) TestFenceDevice(ctx context.Context, node string) (FenceDeviceTest, error) {
 	return call[FenceDeviceTest](ctx, &c.requestSender, http.MethodPost, nodePath(node)+"/fence-device/test", nil)
 }

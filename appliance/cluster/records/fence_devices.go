@@ -23,6 +23,12 @@ type FenceDevice struct {
 	Verified bool   `json:"verified,omitempty"` // the node reported the same UUID
 	Disabled bool   `json:"disabled,omitempty"` // the node has reported another UUID since then
 
+	// Fingerprint pins a Redfish BMC's certificate, and takes precedence over Insecure.
+	// Until 0.10: a pinned device also has Insecure, so that a node that returns to 0.8 can fence with it.
+	Fingerprint string `json:"fingerprint,omitempty"`
+	Operator    bool   `json:"operator,omitempty"` // IPMI sessions request that level instead of Administrator
+	Unproven    bool   `json:"unproven,omitempty"` // the latest test did not show that the user may power off
+
 	// The node's latest incarnation that is known to run on the BMC's machine, and the boot ID of its kernel.
 	Incarnation uint32 `json:"incarnation,omitempty"`
 	BootID      string `json:"bootId,omitempty"`

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"strings"
 
@@ -47,14 +48,16 @@ func (c fenceDeviceCommands) setCommand() *cobra.Command {
 			}
 			return c.printTest(c.client.SetFenceDevice(ctx, args[0], r))
 		})
-	cmd.Long = "The password is read from standard input. The BMC must report the same system UUID as the node."
+	cmd.Long = "The password is read from standard input. The BMC must report the same system UUID as the node, " +
+		"and the user must have the privilege to power off. A self-signed Redfish certificate is pinned; " +
+		"set the device again after the certificate has changed."
 	f := cmd.Flags()
 	f.StringVar(&r.Type, "type", api.FenceIPMI, "ipmi or redfish")
 	f.StringVar(&r.Address, "address", "", "the BMC's IP address, with an optional port")
-	f.StringVar(&r.User, "user", "", "an administrator of the BMC")
+	f.StringVar(&r.User, "user", "", "an operator or administrator of the BMC")
 	f.IntVar(&r.Cipher, "cipher", 0, "IPMI's cipher suite, 3 or 17, if the BMC does not negotiate it")
-	f.BoolVar(&r.Insecure, "insecure", false, "accept any TLS certificate of a Redfish BMC")
-	f.BoolVar(&r.Force, "force", false, "even if the BMC cannot be matched to the node")
+	f.BoolVar(&r.Insecure, "insecure", false, "accept any TLS certificate of a Redfish BMC, instead of pinning one")
+	f.BoolVar(&r.Force, "force", false, "even if the BMC's identity or the user's privilege cannot be verified")
 	return cmd
 }
 
@@ -68,7 +71,10 @@ func (c fenceDeviceCommands) printTest(t api.FenceDeviceTest, err error) error {
 	}
 	identity := "its system UUID matches the node"
 	if !t.Verified {
-		identity = "it could not be matched to the node"
+		identity = cmp.Or(t.Doubt, "it could not be matched to the node") // Until 0.10: a 0.8 node sends no Doubt
+	}
+	if t.Fingerprint != "" {
+		identity += "; its certificate is pinned, with the SHA-256 fingerprint " + t.Fingerprint
 	}
 	return c.printOne(t, "the BMC of %s answers %s: the power is %s, and %s",
 		t.Node, strings.Join(t.From, ", "), t.Power, identity)

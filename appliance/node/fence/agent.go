@@ -15,6 +15,7 @@ import (
 	"lunar/appliance/config"
 	"lunar/appliance/internal/rootcmd"
 	"lunar/appliance/internal/secret"
+	"lunar/appliance/internal/webproxy"
 )
 
 // AgentOptions configures the fence agents. An agent must exit 0 only when the node can no longer write to the device.
@@ -77,6 +78,7 @@ type agentCall struct {
 func (o AgentOptions) run(ctx context.Context, call agentCall) (rootcmd.Result, error) {
 	ctx, cancel := o.withTimeout(ctx)
 	defer cancel()
+	call.command.Env = webproxy.Bypass() // the service may have the variables from systemd's DefaultEnvironment
 	result, err := rootcmd.Runner{Socket: o.Socket}.Run(ctx, call.command)
 	result.Output = secret.Hide(result.Output, call.password)
 	if err != nil {
@@ -135,30 +137,32 @@ func (a *agentDriver) fence(ctx context.Context, v Victim) (Proof, error) {
 	}
 }
 
-// run runs the victim's agent once.
+// run makes one attempt to fence the victim.
 func (a *agentDriver) run(ctx context.Context, v Victim) (Proof, error) {
-	call, err := a.offCall(ctx, v.Name, v.Incarnation)
+	stored, err := a.opts.storedDevice(ctx, v.Name)
 	if err != nil {
 		return Proof{}, err
 	}
-	if result, err := a.opts.run(ctx, call); err != nil {
+	if stored != nil {
+		return a.opts.powerOff(ctx, v, stored)
+	}
+	call, err := a.offCall(v.Name)
+	if err != nil {
+		return Proof{}, err
+	}
+	return a.opts.prove(ctx, call)
+}
+
+// prove runs an agent whose success proves that a node is fenced.
+func (o AgentOptions) prove(ctx context.Context, call agentCall) (Proof, error) {
+	if result, err := o.run(ctx, call); err != nil {
 		return Proof{}, fmt.Errorf("%w: %s", err, cmp.Or(result.Output, "it printed nothing"))
 	}
 	return Proof{Detail: call.name + ": exit 0"}, nil
 }
 
-func (a *agentDriver) offCall(ctx context.Context, node string, incarnation uint32) (agentCall, error) {
-	stored, err := a.opts.storedDevice(ctx, node)
-	if err != nil {
-		return agentCall{}, err
-	}
-	if stored != nil {
-		if err := stored.Binding.Check(node, incarnation); err != nil {
-			return agentCall{}, err
-		}
-		call, _, err := a.opts.storedCall(ctx, node, stored, actionOff)
-		return call, err
-	}
+// offCall returns the call of the agent that lunard.toml has for a node.
+func (a *agentDriver) offCall(node string) (agentCall, error) {
 	if d := a.opts.deviceOf(node); d != nil {
 		return standardCall(d, actionOff)
 	}

@@ -79,3 +79,12 @@ func TestCheckDoesNotRunACustomAgent(t *testing.T) {
 		}
 	}
 }
+
+func TestAgentGetsNoProxy(t *testing.T) {
+	t.Setenv("HTTPS_PROXY", "http://proxy.invalid")
+	t.Setenv("all_proxy", "http://proxy.invalid")
+	a := agentDriver{opts: standardAgent(t, "! env | grep proxy.invalid")}
+	if _, err := a.run(t.Context(), Victim{Node: testNode(2)}); err != nil {
+		t.Error(err)
+	}
+}

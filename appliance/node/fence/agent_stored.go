@@ -77,7 +77,7 @@ func (o AgentOptions) HasConfirmedDevice(ctx context.Context, node string) bool 
 	return err == nil
 }
 
-// storedCall checks the BMC's identity, and returns the call of its agent.
+// storedCall checks the identity of an IPMI device, and returns the call of its agent.
 //
 // Say the BMCs of n1 and n2 exchange their addresses after the setup. The agent for n1 would then power n2 off and
 // report success, and the volume would be mounted while n1 still writes. TestFenceDevices shows that the check prevents
@@ -91,27 +91,62 @@ func (o AgentOptions) storedCall(
 	return callWithPassword(d.Agent(node), action, d.Password), id, err
 }
 
-// CheckDevice tests a device without fencing the node, and returns the UUID that the BMC reports.
-func (o AgentOptions) CheckDevice(ctx context.Context, node string, d *bmc.Device) (api.FenceTest, bmc.UUID) {
-	out := api.FenceTest{Node: node, Agent: d.Agent(node).Agent}
-	if err := o.find(ctx, out.Agent); err != nil {
-		out.Failure = err.Error() + "; install the packages fence-agents and ipmitool"
-		return out, ""
+// powerOff makes one attempt to fence a node's incarnation through its stored device.
+func (o AgentOptions) powerOff(ctx context.Context, v Victim, d *bmc.Device) (Proof, error) {
+	if err := d.Binding.Check(v.Name, v.Incarnation); err != nil {
+		return Proof{}, err
 	}
-	for _, other := range o.Devices {
-		if other.Node == node || addresses(other.Parameters(), d) {
-			out.Failure = "it conflicts with the entry for node " + other.Node + " in fence.devices of lunard.toml"
-			return out, ""
+	if d.Type == api.FenceIPMI {
+		call, _, err := o.storedCall(ctx, v.Name, d, actionOff)
+		if err != nil {
+			return Proof{}, err
 		}
+		return o.prove(ctx, call)
 	}
-	call, id, err := o.storedCall(ctx, node, d, actionStatus)
-	if err == nil {
-		err = o.queryPower(ctx, call, &out)
+	ctx, cancel := o.withTimeout(ctx)
+	defer cancel()
+	if err := d.PowerOff(ctx); err != nil {
+		return Proof{}, err
 	}
+	return Proof{Detail: fmt.Sprintf("the BMC at %s reports that %s is powered off", d.Address, v.Name)}, nil
+}
+
+// CheckDevice tests a device without fencing the node.
+func (o AgentOptions) CheckDevice(ctx context.Context, node string, d *bmc.Device) (api.FenceTest, bmc.Report) {
+	out := api.FenceTest{Node: node, Agent: "Redfish"}
+	if d.Type == api.FenceIPMI {
+		out.Agent = d.Agent(node).Agent
+	}
+	r, err := o.inspect(ctx, d, &out)
 	if err != nil {
 		out.Failure = err.Error()
+	} else {
+		out.Power = r.Power
 	}
-	return out, id
+	return out, r
+}
+
+func (o AgentOptions) inspect(ctx context.Context, d *bmc.Device, out *api.FenceTest) (bmc.Report, error) {
+	for _, other := range o.Devices {
+		if other.Node == out.Node || addresses(other.Parameters(), d) {
+			return bmc.Report{}, fmt.Errorf("it conflicts with the entry for node %s in fence.devices of lunard.toml",
+				other.Node)
+		}
+	}
+	if d.Type == api.FenceRedfish {
+		ctx, cancel := o.withTimeout(ctx)
+		defer cancel()
+		return d.Inspect(ctx)
+	}
+	if err := o.find(ctx, out.Agent); err != nil {
+		return bmc.Report{}, fmt.Errorf("%w; install the packages fence-agents and ipmitool", err)
+	}
+	call, id, err := o.storedCall(ctx, out.Node, d, actionStatus)
+	if err != nil {
+		return bmc.Report{}, err
+	}
+	err = o.queryPower(ctx, call, out)
+	return bmc.Report{Power: out.Power, UUID: id, Right: bmc.RightGranted}, err
 }
 
 // addresses reports whether an agent's parameters name the device's BMC.

@@ -11,4 +11,7 @@
 //   - The BMC's UUID is compared again before each fencing, and each node repeats the tests every hour.
 //   - A node that finds itself on another machine disables its device, even a device that the administrator confirmed.
 //   - A device proves nothing about a later incarnation until the node has confirmed its machine: see bmc.Binding.
+//
+// A device that cannot power off leaves a failover waiting. So each test also checks the user's privilege and the
+// pinned certificate, without changing the power state. An attempt to fence does not depend on that privilege check.
 package fencedevices

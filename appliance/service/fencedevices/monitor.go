@@ -99,6 +99,7 @@ func (svc *Service) monitorOthers(ctx context.Context) {
 			if d.Node == svc.Node {
 				continue
 			}
+			d.Unproven = false // a result of the test, which is no reason to repeat it
 			key := fmt.Sprint(d)
 			v := verdicts[key]
 			if time.Now().After(v.due) {

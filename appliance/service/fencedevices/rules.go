@@ -16,6 +16,13 @@ type bmcStatus struct {
 	UUID  bmc.UUID `json:"uuid,omitempty"`
 }
 
+// bmcReading adds what may differ between the nodes that test a BMC. Until 0.10: a 0.8 node adds nothing.
+type bmcReading struct {
+	bmcStatus
+	Right bmc.Right   `json:"right,omitempty"`
+	TLS   bmc.TLSInfo `json:"tls,omitzero"`
+}
+
 // judge fails if the BMC provably is not that of the node. Otherwise it returns why the BMC cannot be matched to the
 // node, or "" if it matches. running has the system UUID of each running node.
 func judge(node string, r bmcStatus, running map[string]bmc.UUID) (doubt string, _ error) {

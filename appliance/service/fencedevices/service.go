@@ -51,8 +51,9 @@ func (svc *Service) FenceDevices(ctx context.Context) ([]api.FenceDevice, error)
 			d = devices[i]
 		}
 		out = append(out, api.FenceDevice{
-			Node: m.Name, Type: d.Type, Address: d.Address, User: d.User, Cipher: d.Cipher, Insecure: d.Insecure,
-			Verified: d.Verified && !d.Disabled, ConfiguredAgent: svc.Agents.Covers(m.Name),
+			Node: m.Name, Type: d.Type, Address: d.Address, User: d.User, Cipher: d.Cipher,
+			Insecure: d.Insecure && d.Fingerprint == "", Fingerprint: d.Fingerprint,
+			Verified: d.Verified && !d.Disabled && !d.Unproven, ConfiguredAgent: svc.Agents.Covers(m.Name),
 		})
 	}
 	return out, operation.APIError(err)
@@ -71,19 +72,13 @@ func (svc *Service) SetFenceDevice(
 		return api.FenceDeviceTest{}, operation.APIError(err)
 	}
 	d.Incarnation = uint32(last)
-	t, err := svc.test(ctx, d, svc.testers(node))
+	t, err := svc.testNew(ctx, &d)
+	if err == nil && !r.Force {
+		err = t.checkVerified()
+	}
 	if err != nil {
 		return api.FenceDeviceTest{}, err
 	}
-	if t.doubt != "" && !r.Force {
-		return api.FenceDeviceTest{}, api.Errorf(api.Refused,
-			"the BMC cannot be matched to node %s: %s", node, t.doubt).
-			WithHint("fencing through another machine's BMC can destroy volumes; " +
-				"check the address, and then use --force")
-	}
-	d.UUID = string(t.uuid)
-	d.NodeUUID = string(t.nodeUUID)
-	d.Verified = t.Verified
 	err = svc.Store.DB.FenceDeviceStore().Set(ctx, d, func(other records.FenceDevice) (bool, error) {
 		if !sameBMC(d, other) {
 			return false, nil
@@ -100,6 +95,36 @@ func (svc *Service) SetFenceDevice(
 	}
 	return t.FenceDeviceTest, svc.changed(ctx,
 		fmt.Sprintf("node %s has the fence device %s (%s)", node, d.Address, d.Type))
+}
+
+// testNew tests a device that is not stored yet, and completes its record.
+//
+// Until 0.10: while a member runs 0.8, the device must work as that member uses it: at IPMI's level Administrator,
+// without a pin, and without RSA key exchange. The member may be down, so its own test is not enough.
+func (svc *Service) testNew(ctx context.Context, d *records.FenceDevice) (testResult, error) {
+	outdated := svc.Peers.Require(ctx, api.FeatureBMCAccess)
+	d.Operator = outdated == nil && d.Type == api.FenceIPMI
+	pins := outdated == nil && d.Type == api.FenceRedfish && !d.Insecure
+	if pins {
+		d.Insecure = true // the certificate is trusted on first use
+	}
+	t, err := svc.test(ctx, *d, svc.testers(d.Node))
+	if err != nil {
+		return t, err
+	}
+	if t.rsaOnly && outdated != nil {
+		return t, outdated
+	}
+	if pins { // a certificate from an authority gets no pin, so that it can be renewed
+		d.Fingerprint = t.untrusted
+		d.Insecure = t.untrusted != ""
+		t.Fingerprint = t.untrusted
+	}
+	d.UUID = string(t.uuid)
+	d.NodeUUID = string(t.nodeUUID)
+	d.Verified = t.mismatch == ""
+	d.Unproven = t.unproven
+	return t, nil
 }
 
 func (svc *Service) newRecord(ctx context.Context, node string, r api.SetFenceDevice) (d records.FenceDevice, _ error) {

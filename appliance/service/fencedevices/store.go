@@ -116,6 +116,8 @@ func (s *Store) open(r records.FenceDevice) (*bmc.Device, error) {
 	if err != nil {
 		return nil, err
 	}
+	d.Fingerprint = r.Fingerprint
+	d.Operator = r.Operator
 	d.UUID = bmc.UUID(r.UUID)
 	d.Binding = bindingOf(r)
 	return &d, nil

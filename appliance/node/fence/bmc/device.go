@@ -1,13 +1,15 @@
 // Package bmc describes a baseboard management controller as a fence device, and asks it which machine it controls.
+// It speaks Redfish itself, and leaves IPMI to ipmitool and fence_ipmilan.
 package bmc
 
 import (
+	"errors"
+	"fmt"
 	"net/netip"
 	"strings"
 	"unicode"
 
 	"lunar/appliance/api"
-	"lunar/appliance/config"
 	"lunar/appliance/internal/secret"
 )
 
@@ -26,8 +28,10 @@ type Device struct {
 	Address        netip.AddrPort
 	User, Password string
 	Cipher         int
-	Insecure       bool
-	UUID           UUID // that the BMC must report; empty if unknown
+	Operator       bool   // IPMI: request that privilege level instead of Administrator
+	Insecure       bool   // Redfish: accept any certificate, unless there is a Fingerprint
+	Fingerprint    string // Redfish: accept only this certificate
+	UUID           UUID   // that the BMC must report; empty if unknown
 	Binding        Binding
 }
 
@@ -81,21 +85,14 @@ func checkCredential(what, value string, limit int) error {
 	return nil
 }
 
-// Agent returns the settings of the standard agent for the device, without the password.
-func (d Device) Agent(node string) *config.FenceDevice {
-	options := map[string]any{"ip": d.Address.Addr().String(), "ipport": d.Address.Port(), "username": d.User}
-	if d.Type == api.FenceIPMI {
-		options["lanplus"] = true
-		if d.Cipher != 0 {
-			options["cipher"] = d.Cipher
-		}
-		return &config.FenceDevice{Node: node, Agent: "fence_ipmilan", Options: options}
+var errCredentials = errors.New("it rejected the user or password")
+
+// checkUUID fails if the device has a UUID and the BMC has reported another.
+func (d Device) checkUUID(reported UUID) error {
+	if d.UUID != "" && !d.UUID.Matches(reported) {
+		return errors.New("it controls a different machine than when the fence device was set")
 	}
-	if d.Address.Addr().Is6() { // the agent puts the address into a URL as it is
-		options["ip"] = "[" + d.Address.Addr().String() + "]"
-	}
-	if d.Insecure {
-		options["ssl_insecure"] = true
-	}
-	return &config.FenceDevice{Node: node, Agent: "fence_redfish", Options: options}
+	return nil
 }
+
+func (d Device) wrap(err error) error { return fmt.Errorf("the BMC at %s: %w", d.Address, err) }

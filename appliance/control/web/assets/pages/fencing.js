@@ -38,7 +38,7 @@ export function fencingPanel(signal) {
     refill(
       body,
       table('Fencing methods', ['Volume', 'Method', 'Meaning', ''], volumes.map(volumeRow), noVolume),
-      table('Fence devices', ['Node', 'Fence device', 'Identity', ''], deviceRows, noCluster),
+      table('Fence devices', ['Node', 'Fence device', 'Verification', ''], deviceRows, noCluster),
     );
   };
   poll(3000, signal, load, (e) => fill(failure, e && problem(e)));
@@ -97,7 +97,11 @@ function deviceRow(d, all) {
 const devicePath = (d) => `${nodePath(d.node)}/fence-device`;
 
 /** @param {Schema<'FenceDeviceTest'>} t */
-const testResult = (t) => `The BMC of ${t.node} responds to ${t.from?.join(', ')}: the power is ${t.power}`;
+function testResult(t) {
+  const doubt = t.doubt ? `, but ${t.doubt}` : '';
+  const pin = t.fingerprint ? `. Its certificate is pinned, with the SHA-256 fingerprint ${t.fingerprint}` : '';
+  return `The BMC of ${t.node} responds to ${t.from?.join(', ')}: the power is ${t.power}${doubt}${pin}`;
+}
 
 /**
  * @param {Device} d
@@ -133,7 +137,7 @@ function setDevice(d, like) {
 function testDevice(d) {
   ask({
     title: `Test the fence device of ${d.node}`,
-    about: 'Each other node reads the BMC’s power state and identity. Nothing is powered off.',
+    about: 'Each other node reads the power state, the identity and the user’s privileges. Nothing is powered off.',
     verb: 'Test',
     act: async () => testResult(await change('POST', `${devicePath(d)}/test`)),
   });
