@@ -66,6 +66,10 @@ func TestScheduleConsidersOtherNodes(t *testing.T) {
 	must(t, os.WriteFile(filepath.Join(bin, "rclone"), []byte(script), 0o700))
 	t.Setenv("PATH", bin+":"+os.Getenv("PATH"))
 	r := nightlyBackup("n", "rclone:remote:")
+	r.Node = "n3"
+	_, err = one.CreateSchedule(ctx, r)
+	apitest.WantRefusal(t, err, api.Refused, "would fail on node n3", "could not write a small file")
+	r.Node, r.Keep = "", "all" // nothing is written for a destination that may be append-only
 	_, err = one.CreateSchedule(ctx, r)
 	apitest.WantRefusal(t, err, api.Refused, "would fail on node n2", "no section", "/etc/lunar/rclone.conf")
 	r.Node = "n3"

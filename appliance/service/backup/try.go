@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 
 	"lunar/appliance/service/backup/dbsave"
@@ -36,4 +37,18 @@ func (svc *Service) TryDatabaseDestination(ctx context.Context, to, envFile, ser
 		o.Encrypt = encrypt // of each file; the folder is a plain one
 		return dbsave.Destination{Store: s, Options: o}.Try(ctx, seriesID)
 	})
+}
+
+// ExerciseDestination runs destination.Exercise from this node.
+func (svc *Service) ExerciseDestination(ctx context.Context, to, envFile string, images bool) error {
+	o, err := svc.destinationOptions(to, envFile, 0)
+	if err != nil {
+		return err
+	}
+	var failure error // withStore would reduce it to its cause, without the operation
+	err = svc.withStore(ctx, o, func(ctx context.Context, s destination.Store) error {
+		failure = destination.Exercise(ctx, s, images)
+		return nil
+	})
+	return cmp.Or(err, failure)
 }

@@ -3,6 +3,7 @@ package schedule
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"slices"
@@ -15,6 +16,7 @@ import (
 	"lunar/appliance/node/peers"
 	"lunar/appliance/service/backup/destination"
 	"lunar/appliance/service/backup/encryption"
+	"lunar/appliance/service/backup/retention"
 )
 
 // pathTrials is the peer route that tries a destination.
@@ -24,6 +26,8 @@ const pathTrials = "/node/v1/destination-trials"
 const (
 	trialLimit     = 30 * time.Second
 	trialCallLimit = trialLimit + 10*time.Second
+
+	exerciseCallLimit = destination.ExerciseLimit + destination.CleanupLimit + 10*time.Second
 )
 
 // destinationTrial is the body of a call to pathTrials.
@@ -37,6 +41,8 @@ type destinationTrial struct {
 	Series string `json:"series,omitempty"` // the ID of a schedule that saves the database
 
 	Salt encryption.Salt `json:"salt,omitzero"` // asks for a PasswordCheck
+
+	Exercise bool `json:"exercise,omitempty"` // asks for destination.Exercise instead; 0.8 repeats its other checks
 }
 
 // trialResult is the answer to a destinationTrial.
@@ -59,6 +65,9 @@ func (svc *Service) RegisterPeerRoutes(mux *http.ServeMux) {
 }
 
 func (svc *Service) tryHere(ctx context.Context, trial destinationTrial) (r trialResult) {
+	if trial.Exercise {
+		return svc.exerciseHere(ctx, trial)
+	}
 	ctx, cancel := context.WithTimeoutCause(ctx, trialLimit,
 		fmt.Errorf("destination %s has not answered within %v", trial.To, trialLimit))
 	defer cancel()
@@ -87,6 +96,44 @@ func (svc *Service) tryHere(ctx context.Context, trial destinationTrial) (r tria
 		r.Warnings = o.PasswordWarnings()
 	}
 	return r
+}
+
+func (svc *Service) exerciseHere(ctx context.Context, trial destinationTrial) trialResult {
+	ctx, cancel := context.WithTimeoutCause(ctx, destination.ExerciseLimit,
+		fmt.Errorf("destination %s has not completed the test within %v", trial.To, destination.ExerciseLimit))
+	defer cancel()
+	switch err := svc.deps.Backups.ExerciseDestination(ctx, trial.To, trial.EnvFile, trial.Series == ""); {
+	case errors.Is(err, destination.ErrLocked):
+		return trialResult{Warnings: []string{"writing and expiry were not tested: " + err.Error()}}
+	case err != nil:
+		return trialResult{Failure: err.Error()}
+	}
+	return trialResult{}
+}
+
+// exercise lets the first node that has passed its trial write, merge and expire files, and adds that to its result.
+// One node finds the limits of the server, and several would lock each other out of a restic repository. A schedule
+// that keeps everything may have an append-only destination, from which the test could not remove its files.
+func (svc *Service) exercise(
+	ctx context.Context, s *records.Schedule, trial destinationTrial, results []peers.Result[trialResult],
+) {
+	passed := func(r peers.Result[trialResult]) bool { return r.Err == nil && r.Value.Failure == "" }
+	i := slices.IndexFunc(results, passed)
+	if policy, _ := retention.Parse(s.Keep); i < 0 || s.Task == api.TaskVerify || policy.KeepsAll() {
+		return
+	}
+	trial.Exercise = true
+	r := &results[i]
+	var exercised trialResult
+	if r.Peer.Name == svc.deps.Node {
+		exercised = svc.exerciseHere(ctx, trial)
+	} else {
+		ctx, cancel := context.WithTimeout(ctx, exerciseCallLimit)
+		defer cancel()
+		exercised, r.Err = peers.Call[trialResult](ctx, svc.deps.Peers, r.Peer, http.MethodPost, pathTrials, trial)
+	}
+	r.Value.Failure = exercised.Failure
+	r.Value.Warnings = slices.Compact(append(r.Value.Warnings, exercised.Warnings...))
 }
 
 // failOtherPasswords fails the nodes whose password differs from the first one's. A new destination would take
@@ -138,6 +185,7 @@ func (svc *Service) tryDestination(ctx context.Context, s *records.Schedule, for
 	if s.Task != api.TaskVerify { // it may have no right to write, and fails by itself in a folder without points
 		warnings = append(warnings, checkSharedFolder(ctx, s.To, results, svc.probeOn)...)
 	}
+	svc.exercise(ctx, s, trial, results)
 	for _, r := range results {
 		for _, text := range r.Value.Warnings {
 			warnings = append(warnings, fmt.Sprintf("on node %s: %s", r.Peer.Name, text))

@@ -46,6 +46,7 @@ type Backups interface {
 	VerifyBackup(ctx context.Context, r api.VerifyBackup) (api.BackupVerification, error)
 	TryDestination(ctx context.Context, to, envFile, volumeID string, encrypt bool) error
 	TryDatabaseDestination(ctx context.Context, to, envFile, seriesID string, encrypt bool) error
+	ExerciseDestination(ctx context.Context, to, envFile string, images bool) error
 }
 
 // Repairs checks, repairs and trims volumes.

@@ -22,6 +22,9 @@ const (
 	rcloneConfig   = "/etc/lunar/rclone.conf"
 )
 
+// ignoreETags keeps rclone from taking the ETag of an upload in parts for a checksum. Lunar reads each file back.
+const ignoreETags = "RCLONE_S3_USE_MULTIPART_ETAG=false"
+
 // settingsOf names the files in which a program's failure may have its cause.
 func settingsOf(program string, o Options) string {
 	file := cmp.Or(o.EnvFile, defaultEnvFile+" or --env-file")
@@ -60,7 +63,7 @@ func (o Options) literalNote() string {
 func environment(o Options) ([]string, error) {
 	env := []string{"PATH=" + os.Getenv("PATH"), "HOME=" + o.Home, "RCLONE_CONFIG=" + rcloneConfig, "RCLONE_ASK_PASSWORD=false"}
 	// The bucket exists, or it could not be listed. rclone would still try to create it, which many keys may not do.
-	env = append(env, "RCLONE_S3_NO_CHECK_BUCKET=true")
+	env = append(env, "RCLONE_S3_NO_CHECK_BUCKET=true", ignoreETags)
 	more, err := variablesOf(o)
 	if err != nil {
 		return nil, err

@@ -3,7 +3,6 @@ package destination
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	"errors"
 	"io/fs"
 	"os"
@@ -71,8 +70,11 @@ func openNamed(ctx context.Context, o Options) (Store, error) {
 		return nil, err
 	}
 	// The node's rclone.conf and backup.env do not apply, since they could add credentials or change the endpoint.
-	env := append([]string{"PATH=" + os.Getenv("PATH"), "HOME=" + o.Home, "RCLONE_CONFIG=" + os.DevNull}, c.Env...)
-	return &rcloneStore{program: &helperProgram{name: "rclone", env: env, options: o, named: c}, remote: c.Remote}, nil
+	env := []string{
+		"PATH=" + os.Getenv("PATH"), "HOME=" + o.Home, "RCLONE_CONFIG=" + os.DevNull, ignoreETags, s3UploadCutoff,
+	}
+	program := &helperProgram{name: "rclone", env: append(env, c.Env...), options: o, named: c}
+	return &rcloneStore{program: program, remote: c.Remote, renames: new(false)}, nil
 }
 
 // openShare opens a mounted share.
@@ -144,20 +146,12 @@ func testHint(location string) string {
 		strings.TrimPrefix(location, api.DestinationPrefix) + "`"
 }
 
-// TryNamed lists a named destination, and writes, reads and deletes a small file there.
+// TryNamed runs Exercise on a named destination.
 func TryNamed(ctx context.Context, o Options) error {
 	s, err := openNamed(ctx, o)
 	if err != nil {
 		return err
 	}
 	defer s.Close()
-	if _, err := s.List(ctx); err != nil {
-		return err
-	}
-	name := probePrefix + rand.Text()
-	if _, err := PutBytes(ctx, s, name, []byte(name)); err != nil {
-		_ = s.Delete(ctx, []Entry{{Name: name}, {Name: name, Version: partSuffix}}) // either may exist
-		return err
-	}
-	return s.Delete(ctx, []Entry{{Name: name}})
+	return Exercise(ctx, s, true)
 }

@@ -117,6 +117,7 @@ func TestRcloneReplaceListsOneFolder(t *testing.T) {
 	s := openScripted(t, "rclone", "/far", `case "$*" in
 		lsjson*' -R '*) [ ! -e listed ] && touch listed && echo '[{"Path":"`+testFile+`","Size":3}]';;
 		lsjson*/far/V-*) echo '[{"Path":"file","Size":3}]';;
+		backend*) echo '{"Features":{"Move":true}}';;
 		rcat*) cat >/dev/null;;
 		cat*) printf new;;
 		esac`)

@@ -1,7 +1,6 @@
 package destination
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -17,8 +16,8 @@ import (
 
 // rcloneStore keeps the same files as a folder, on a remote of rclone.
 //
-// A file is replaced by moving a verified NAME.part over it. rclone deletes NAME first, so a
-// NAME.part without NAME is the file itself, until Claim completes the move.
+// A file is replaced by moving a verified NAME.part over it. rclone deletes NAME before a rename, and a bad copy is
+// deleted too. So a NAME.part without NAME is the file itself, until Claim completes the move.
 //
 // rclone's exit code proves nothing: during an outage it may take a file for an empty folder, and
 // then moves or prints nothing with success.
@@ -27,10 +26,8 @@ type rcloneStore struct {
 	remote  string
 	sizes   map[string]int64 // of the files that exist; -1: unknown
 	ranges  []*rangeStream   // the most recently used last
+	renames *bool            // see canRename; nil until it is known
 }
-
-// headSize is how much of a moved file is compared. It covers a qcow2 header with its backing file's name.
-const headSize = 4096
 
 func (s *rcloneStore) exists(name string) bool { _, ok := s.sizes[name]; return ok }
 
@@ -139,56 +136,21 @@ func (s *rcloneStore) Claim(ctx context.Context, folder string) error {
 	return nil
 }
 
-// completeMove first tries to read NAME. If the listing has merely omitted it, NAME.part may be an unfinished upload.
-func (s *rcloneStore) completeMove(ctx context.Context, name string) error {
-	if head, _ := s.head(ctx, name); len(head) > 0 {
-		return s.notDoneError("it has not listed %s", name)
-	}
-	return s.replace(ctx, name)
-}
-
-func (s *rcloneStore) head(ctx context.Context, name string) ([]byte, error) {
-	return s.program.output(ctx, "cat", "-q", "--count="+strconv.Itoa(headSize), s.path(name))
-}
-
-// replace moves NAME.part over NAME, and succeeds only if it then sees the file there.
-func (s *rcloneStore) replace(ctx context.Context, name string) error {
-	part := name + partSuffix
-	size := s.sizes[part]
-	want, err := s.head(ctx, part)
-	if err != nil {
-		return err
-	}
-	if err := s.program.runSilent(ctx, "moveto", "-q", "--ignore-times", s.path(part), s.path(name)); err != nil {
-		return err
-	}
-	if err := s.relist(ctx, name); err != nil {
-		return err
-	}
-	if s.exists(part) || !s.exists(name) || s.sizes[name] >= 0 && s.sizes[name] != size {
-		return s.notDoneError("it has not moved %s into place", part)
-	}
-	got, err := s.head(ctx, name)
-	if err == nil && (!bytes.Equal(got, want) || len(got) == 0 && size > 0) {
-		return s.notDoneError("%s does not have its new content", name)
-	}
-	return err
-}
-
 // Put implements Store.
 func (s *rcloneStore) Put(ctx context.Context, name string, c Content, verify func(io.Reader) error) (string, error) {
 	suffix := ""
 	if s.exists(name) {
 		suffix = partSuffix
 	}
-	if _, err := s.program.feed(ctx, c, "rcat", "-q", "--size="+strconv.FormatInt(c.Size(), 10), s.path(name+suffix)); err != nil {
+	size := "--size=" + strconv.FormatInt(c.Size(), 10)
+	if _, err := s.program.feed(ctx, c, "rcat", "-q", "--ignore-checksum", size, s.path(name+suffix)); err != nil {
 		return "", err
 	}
 	s.sizes[name+suffix] = c.Size()
-	if err := readBack(ctx, s, name, suffix, verify); err != nil || suffix == "" {
-		return "", err
+	if suffix == "" {
+		return "", readBack(ctx, s, name, "", verify)
 	}
-	return "", s.replace(ctx, name)
+	return "", s.replace(ctx, name, verify)
 }
 
 // Delete implements Store.
@@ -211,12 +173,16 @@ func (s *rcloneStore) Encrypts(string) bool { return false }
 // StoredName implements Store.
 func (s *rcloneStore) StoredName(name string) string { return name }
 
-// Close implements Store.
-func (s *rcloneStore) Close() {
+func (s *rcloneStore) closeRanges() {
 	for _, r := range s.ranges {
 		r.close()
 	}
 	s.ranges = nil
+}
+
+// Close implements Store.
+func (s *rcloneStore) Close() {
+	s.closeRanges()
 	if c := s.program.named; c != nil {
 		c.Close()
 	}

@@ -120,27 +120,3 @@ func TestRelayReachesOnlyItsEndpoint(t *testing.T) {
 	}
 	limittest.Refused(t, relay.failure.Load(), "region north-1")
 }
-
-func TestRelayRefusesUploadsWithKMS(t *testing.T) {
-	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		w.Header().Set("X-Amz-Server-Side-Encryption", r.URL.Path[1:])
-	}))
-	t.Cleanup(server.Close)
-	r := specOf("s3", server.URL, "b")
-	r.RemoteOnly = false
-	at, err := endpointOf(r.DestinationSettings)
-	if err != nil {
-		t.Fatal(err)
-	}
-	relay := newS3Relay(r, at)
-	passes := func(method, encryption string) bool {
-		w, request := httptest.NewRecorder(), httptest.NewRequest(method, server.URL+"/"+encryption, nil)
-		request.Header.Set("Proxy-Authorization", "Basic YTpi")
-		relay.handler("a:b")(w, request)
-		return w.Code == http.StatusOK
-	}
-	if !passes(http.MethodPut, "AES256") || !passes(http.MethodGet, "aws:kms") || passes(http.MethodPut, "aws:kms") {
-		t.Fatal("only the upload with SSE-KMS must fail")
-	}
-	limittest.Refused(t, relay.failure.Load(), "SSE-KMS")
-}

@@ -127,7 +127,7 @@ func (s *s3Relay) handler(login string) http.HandlerFunc {
 		Rewrite: func(r *httputil.ProxyRequest) {
 			r.Out.URL.Scheme, r.Out.URL.Host = s.at.scheme, s.at.hostPort()
 		},
-		ModifyResponse: s.checkResponse,
+		ModifyResponse: func(*http.Response) error { s.failure.Store(nil); return nil },
 		ErrorHandler:   s.reportFailure,
 	}
 	authorization := []byte("Basic " + base64.StdEncoding.EncodeToString([]byte(login)))
@@ -141,18 +141,6 @@ func (s *s3Relay) handler(login string) http.HandlerFunc {
 		_ = http.NewResponseController(w).EnableFullDuplex()
 		proxy.ServeHTTP(w, r)
 	}
-}
-
-// checkResponse fails an upload that the bucket has encrypted by SSE-KMS. rclone takes the ETag of such an object for
-// its MD5 sum, and discards every copy as corrupted. Backups would succeed until the first merge, and then all fail.
-func (s *s3Relay) checkResponse(response *http.Response) error {
-	encryption := response.Header.Get("X-Amz-Server-Side-Encryption")
-	if response.Request.Method == http.MethodPut && strings.HasPrefix(encryption, "aws:kms") {
-		return api.Errorf(api.Refused, "bucket %s uses SSE-KMS, which is not supported", bucketOf(s.spec)).
-			WithHint("use a bucket with SSE-S3, and give the destination a passphrase")
-	}
-	s.failure.Store(nil)
-	return nil
 }
 
 // reportFailure answers with a status that rclone retries only if the cause may be temporary.

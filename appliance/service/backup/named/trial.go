@@ -18,8 +18,8 @@ import (
 const (
 	trialPath = "/node/v1/named-destination-trials"
 
-	trialTimeout     = 45 * time.Second
-	trialCallTimeout = trialTimeout + 10*time.Second
+	stallTimeout     = 45 * time.Second // of a call that makes no progress
+	trialCallTimeout = destination.ExerciseLimit + destination.CleanupLimit + 10*time.Second
 	maxTrials        = 8 // that a node runs at once
 )
 
@@ -39,15 +39,15 @@ func (s *Service) tryHere(ctx context.Context, d records.Destination) (failure s
 	if running > maxTrials {
 		return fmt.Sprintf("a node runs at most %d destination tests at once", maxTrials)
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, trialTimeout,
-		fmt.Errorf("the server has not completed the test within %v", trialTimeout))
+	ctx, cancel := context.WithTimeoutCause(ctx, destination.ExerciseLimit,
+		fmt.Errorf("the server has not completed the test within %v", destination.ExerciseLimit))
 	defer cancel()
 	o := destination.Options{
-		Location: api.DestinationPrefix + d.Name, Home: filepath.Join(s.StateDir, "backup"), Timeout: trialTimeout,
+		Location: api.DestinationPrefix + d.Name, Home: filepath.Join(s.StateDir, "backup"), Timeout: stallTimeout,
 		Named: listConnector{[]records.Destination{d}, s.DB.Keyring, s.Agent, s.Log},
 	}
 	if err := destination.TryNamed(ctx, o); err != nil {
-		return strings.TrimPrefix(err.Error(), "destination "+o.Location+": ")
+		return strings.Replace(err.Error(), "destination "+o.Location+": ", "", 1)
 	}
 	return ""
 }

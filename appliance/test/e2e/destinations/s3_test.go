@@ -22,7 +22,7 @@ func TestS3(t *testing.T) {
 	r.check(r.add(n1, "s3", spec))
 	r.write(n1, 6)
 	r.ctl(n2, "backup run Volume1 --to dest:s3")
-	r.write(n1, 210) // above 200 MiB, rclone uploads a file in parts
+	r.write(n1, 210) // rclone uploads it in many parts
 	r.ctl(n1, "backup run Volume1 --to dest:s3")
 	r.ctl(n1, "backup prune Volume1 --keep 1 --from dest:s3")
 	r.ctl(n2, "backup verify --from dest:s3")

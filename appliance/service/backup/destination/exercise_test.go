@@ -1,0 +1,141 @@
+package destination
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// needProgram skips tests that start restic or rclone dozens of times, except in their suite.
+func needProgram(t *testing.T, name string) string {
+	t.Helper()
+	program, err := exec.LookPath(name)
+	if err != nil || os.Getenv("LUNAR_LONG") == "" {
+		t.Skipf("needs %s: make suite NAME=backup runs it", name)
+	}
+	return program
+}
+
+func wantEmpty(t *testing.T, dir string) {
+	t.Helper()
+	if left, err := os.ReadDir(dir); err != nil || len(left) > 0 {
+		t.Errorf("the test has left %v, %v", left, err)
+	}
+}
+
+// openBucket opens dir as a remote that cannot rename. before is shell code that precedes each run of rclone.
+func openBucket(t *testing.T, dir, before string) Store {
+	t.Helper()
+	const features = `[ $1 != backend ] || { echo '{"Features":{"Move":false}}'; exit; }`
+	rclone := needProgram(t, "rclone")
+	return openScripted(t, "rclone", dir,
+		"for last; do :; done\n"+features+"\n"+before+"\nexec "+rclone+` "$@"`)
+}
+
+func TestExerciseOfAFolder(t *testing.T) {
+	dir := t.TempDir()
+	s, err := Open(t.Context(), Options{Location: dir, Timeout: time.Minute})
+	must(t, err)
+	defer s.Close()
+	must(t, Exercise(t.Context(), s, true))
+	wantEmpty(t, dir)
+
+	must(t, Exercise(t.Context(), openAsNFS(t, dir), true))
+	wantEmpty(t, dir)
+}
+
+func TestExerciseFindsASmallDisk(t *testing.T) {
+	dir := t.TempDir()
+	must(t, unix.Mount("none", dir, "tmpfs", 0, "size=12m"))
+	defer func() { must(t, unix.Unmount(dir, 0)) }()
+	s, err := Open(t.Context(), Options{Location: dir, Timeout: time.Minute})
+	must(t, err)
+	defer s.Close()
+	if err := Exercise(t.Context(), s, true); !strings.Contains(fmt.Sprint(err), "as a merge does") {
+		t.Error(err)
+	}
+	wantEmpty(t, dir)
+}
+
+func TestExerciseOfRclone(t *testing.T) {
+	needProgram(t, "rclone")
+	for want, before := range map[string]string{
+		"<nil>":                 "",
+		"replace an image file": `case "$*" in copyto*/image) exit 1; esac`,
+		"delete files":          `case "$*" in deletefile*/small) [ -e once ] || { touch once; exit 0; }; esac`,
+	} {
+		t.Run(want, func(t *testing.T) {
+			dir := t.TempDir()
+			err := Exercise(t.Context(), openBucket(t, dir, before), true)
+			if !strings.Contains(fmt.Sprint(err), want) {
+				t.Error(err)
+			}
+			wantEmpty(t, dir)
+		})
+	}
+}
+
+func TestExerciseOfRestic(t *testing.T) {
+	restic, dir := needProgram(t, "restic"), t.TempDir()
+	const password = "export RESTIC_PASSWORD=hunter2; "
+	must(t, exec.CommandContext(t.Context(), "sh", "-c", password+"restic init -q -r "+dir).Run())
+	must(t, Exercise(t.Context(), openScripted(t, "restic", dir, password+"exec "+restic+` "$@"`), true))
+	wantEmpty(t, dir+"/snapshots")
+	if packs, _ := filepath.Glob(dir + "/data/*/*"); len(packs) > 0 {
+		t.Errorf("the test has left %q", packs)
+	}
+}
+
+func TestExerciseWritesNothingToALockedRepository(t *testing.T) {
+	s := openScripted(t, "restic", "/far",
+		`case $1 in snapshots) echo [];; list) echo 1f2e;; unlock) ;; *) exit 1; esac`)
+	if err := Exercise(t.Context(), s, true); !errors.Is(err, ErrLocked) {
+		t.Error(err)
+	}
+}
+
+// Whatever becomes of the copy, the next run finds the new content, and completes the merge.
+func TestMergeByCopyKeepsAGoodFile(t *testing.T) {
+	needProgram(t, "rclone")
+	for name, c := range map[string]struct {
+		before string
+		works  bool
+	}{
+		"ETags are no MD5 sums":  {`case "$*" in *--ignore-checksum*) ;; copyto*) rm "$last"; exit 1; esac`, true},
+		"the server cannot copy": {`case "$*" in *--disable=Copy*) ;; copyto*) exit 1; esac`, true},
+		"every copy is wrong":    {`[ $1 != copyto ] || { printf bad >"$last"; exit; }`, false},
+		"nothing is copied":      {`[ $1 != copyto ] || exit 0`, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			ctx, dir := t.Context(), t.TempDir()
+			file := filepath.Join(dir, testFile)
+			must(t, os.Mkdir(filepath.Dir(file), 0o700))
+			must(t, os.WriteFile(file, []byte("old"), 0o600))
+			s := openBucket(t, dir, c.before)
+			_, err := s.List(ctx)
+			must(t, err)
+			if _, err := s.Put(ctx, testFile, textContent("new"), readAll); (err == nil) != c.works {
+				t.Fatalf("Put: %v", err)
+			}
+			if !c.works { // only NAME.part is left
+				t.Setenv("PATH", strings.SplitN(os.Getenv("PATH"), ":", 2)[1])
+				s = openBucket(t, dir, "")
+				_, err = s.List(ctx)
+				must(t, err)
+				must(t, s.Claim(ctx, path.Dir(testFile)))
+			}
+			files, _ := filepath.Glob(file + "*")
+			if got, _ := os.ReadFile(file); string(got) != "new" || len(files) != 1 {
+				t.Errorf("the file has %q, and the folder %q", got, files)
+			}
+		})
+	}
+}

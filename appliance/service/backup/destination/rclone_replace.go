@@ -1,0 +1,157 @@
+package destination
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"fmt"
+	"hash/crc32"
+	"io"
+	"strconv"
+)
+
+// headSize is how much of a renamed file is compared. It covers a qcow2 header with its backing file's name.
+const headSize = 4096
+
+func (s *rcloneStore) head(ctx context.Context, name string) ([]byte, error) {
+	return s.program.output(ctx, "cat", "-q", "--count="+strconv.Itoa(headSize), s.path(name))
+}
+
+// fileDigest identifies the content of a file.
+type fileDigest struct {
+	size int64
+	crc  uint32
+}
+
+var castagnoli = crc32.MakeTable(crc32.Castagnoli)
+
+// Write implements io.Writer.
+func (d *fileDigest) Write(p []byte) (int, error) {
+	d.size += int64(len(p))
+	d.crc = crc32.Update(d.crc, castagnoli, p)
+	return len(p), nil
+}
+
+// digestOf reads a whole file, and shows it to verify unless that is nil.
+func (s *rcloneStore) digestOf(
+	ctx context.Context, name, version string, verify func(io.Reader) error,
+) (d fileDigest, err error) {
+	err = readBack(ctx, s, name, version, func(r io.Reader) error {
+		if verify != nil {
+			if err := verify(io.TeeReader(r, &d)); err != nil {
+				return err
+			}
+		}
+		_, err := io.Copy(&d, r)
+		return err
+	})
+	return d, err
+}
+
+// completeMove first tries to read NAME. If the listing has merely omitted it, NAME.part may be an unfinished upload.
+func (s *rcloneStore) completeMove(ctx context.Context, name string) error {
+	if head, _ := s.head(ctx, name); len(head) > 0 {
+		return s.notDoneError("it has not listed %s", name)
+	}
+	return s.replace(ctx, name, nil)
+}
+
+// replace puts NAME.part in the place of NAME, after verify has accepted it. verify is nil if that has happened before.
+func (s *rcloneStore) replace(ctx context.Context, name string, verify func(io.Reader) error) error {
+	renames, err := s.canRename(ctx)
+	if err != nil {
+		return err
+	}
+	if !renames {
+		return s.replaceByCopy(ctx, name, verify)
+	}
+	if verify != nil {
+		if err := readBack(ctx, s, name, partSuffix, verify); err != nil {
+			return err
+		}
+	}
+	return s.replaceByRename(ctx, name)
+}
+
+// canRename reports whether the remote moves a file without copying it. Object stores do not.
+func (s *rcloneStore) canRename(ctx context.Context) (bool, error) {
+	if s.renames == nil {
+		out, err := s.program.output(ctx, "backend", "features", "-q", s.remote)
+		if err != nil {
+			return false, err
+		}
+		var remote struct{ Features struct{ Move bool } }
+		if err := json.Unmarshal(out, &remote); err != nil {
+			return false, fmt.Errorf("rclone's list of features: %w", err)
+		}
+		s.renames = &remote.Features.Move
+	}
+	return *s.renames, nil
+}
+
+// replaceByRename succeeds only if it then sees the file under its name.
+func (s *rcloneStore) replaceByRename(ctx context.Context, name string) error {
+	part := name + partSuffix
+	size := s.sizes[part]
+	want, err := s.head(ctx, part)
+	if err != nil {
+		return err
+	}
+	if err := s.program.runSilent(ctx, "moveto", "-q", "--ignore-times", s.path(part), s.path(name)); err != nil {
+		return err
+	}
+	if err := s.relist(ctx, name); err != nil {
+		return err
+	}
+	if s.exists(part) || !s.exists(name) || s.sizes[name] >= 0 && s.sizes[name] != size {
+		return s.notDoneError("it has not moved %s into place", part)
+	}
+	got, err := s.head(ctx, name)
+	if err == nil && (!bytes.Equal(got, want) || len(got) == 0 && size > 0) {
+		return s.notDoneError("%s does not have its new content", name)
+	}
+	return err
+}
+
+// replaceByCopy deletes NAME.part only after it has read the same content from NAME. If the server cannot copy the
+// file correctly, the data passes through this node.
+func (s *rcloneStore) replaceByCopy(ctx context.Context, name string, verify func(io.Reader) error) error {
+	want, err := s.digestOf(ctx, name, partSuffix, verify)
+	if err != nil {
+		return err
+	}
+	if err = s.copyPart(ctx, name, want); err != nil && ctx.Err() == nil {
+		err = s.copyPart(ctx, name, want, "--disable=Copy")
+	}
+	if err != nil {
+		return err
+	}
+	return s.Delete(ctx, []Entry{{Name: name, Version: partSuffix}})
+}
+
+// copyPart copies NAME.part over NAME, and compares the result. rclone's own comparison takes ETags for MD5 sums, which
+// they are not on a server that encrypts or compresses.
+func (s *rcloneStore) copyPart(ctx context.Context, name string, want fileDigest, flags ...string) error {
+	part := name + partSuffix
+	args := append([]string{"copyto", "-q", "--ignore-times", "--ignore-checksum"}, flags...)
+	if err := s.program.runSilent(ctx, append(args, s.path(part), s.path(name))...); err != nil {
+		return err
+	}
+	if err := s.relist(ctx, name); err != nil {
+		return err
+	}
+	if !s.exists(name) {
+		return s.notDoneError("it has not copied %s", part)
+	}
+	got, err := s.digestOf(ctx, name, "", nil)
+	if err == nil && got == want || Inconclusive(err) {
+		return err
+	}
+	// Beside the bad copy, the good one would count as an unfinished upload, which the next run deletes.
+	if s.exists(part) {
+		if err := s.Delete(ctx, []Entry{{Name: name}}); err != nil {
+			return err
+		}
+	}
+	return s.notDoneError("%s does not have its new content", name)
+}
