@@ -11,10 +11,22 @@ import (
 const DefaultWebAddress = "[::]:9443"
 
 // BrowserSetup is the cluster-wide permission for console administrators to create or join a cluster, admit nodes
-// and turn the remote API on. Admitting a node is equivalent to root on every node.
+// and turn the remote API on. Admitting a node is equivalent to root on every node. It ends after a day.
 type BrowserSetup struct {
 	On bool `json:"on"`
+	// Expires is approximate, and ignored in requests. It is absent while a new appliance awaits its first user.
+	Expires time.Time `json:"expires,omitzero"`
 }
+
+type browserSetupKey struct{}
+
+// WithBrowserSetup marks the context of a call that is permitted only because browser setup is on.
+func WithBrowserSetup(ctx context.Context) context.Context {
+	return context.WithValue(ctx, browserSetupKey{}, true)
+}
+
+// ByBrowserSetup reports whether ctx has the mark of WithBrowserSetup.
+func ByBrowserSetup(ctx context.Context) bool { return ctx.Value(browserSetupKey{}) != nil }
 
 // OneTimePassword creates or resets one administrator, in the web console of the node that issued it.
 type OneTimePassword struct {
@@ -37,7 +49,7 @@ func (c *webClient) BrowserSetup(ctx context.Context) (BrowserSetup, error) {
 	return call[BrowserSetup](ctx, &c.requestSender, http.MethodGet, "/v1/web/setup", nil)
 }
 
-// SetBrowserSetup turns browser setup on or off.
+// SetBrowserSetup turns browser setup on for a day, or turns it off and revokes its join codes.
 func (c *webClient) SetBrowserSetup(ctx context.Context, r BrowserSetup) error {
 	return c.do(ctx, http.MethodPut, "/v1/web/setup", r, nil)
 }

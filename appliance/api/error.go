@@ -26,6 +26,8 @@ const (
 	TooMany      Code = "too-many"     // a rate limit; the call was not executed
 	TooLarge     Code = "too-large"    // the request's body
 	MediaType    Code = "media-type"   // the body's Content-Type is not the route's
+
+	Reauthenticate Code = "reauthenticate" // a console user must enter the password again; the call was not executed
 )
 
 var httpStatuses = map[Code]int{
@@ -43,6 +45,8 @@ var httpStatuses = map[Code]int{
 	TooMany:      http.StatusTooManyRequests,
 	TooLarge:     http.StatusRequestEntityTooLarge,
 	MediaType:    http.StatusUnsupportedMediaType,
+
+	Reauthenticate: http.StatusForbidden,
 }
 
 // Status returns the HTTP status for the code.

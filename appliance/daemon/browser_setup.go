@@ -24,6 +24,7 @@ type browserSetupBackend struct {
 // served, so an interrupted start repeats the preparation and a completed start never does.
 func (d *Daemon) openWebSetup(ctx context.Context) error {
 	d.webSetup = webconsole.NewSetup(d.log, d.db, d.config.StateDir, d.events)
+	d.webSetup.SingleSignOn = d.config.OIDC.Issuer != ""
 	marker := filepath.Join(d.config.StateDir, firstboot.NewApplianceFile)
 	switch _, err := os.Stat(marker); {
 	case errors.Is(err, fs.ErrNotExist), len(d.config.Cluster.Endpoints) > 0: // an external database is not new

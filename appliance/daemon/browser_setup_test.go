@@ -12,9 +12,12 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"lunar/appliance/api"
 	"lunar/appliance/api/apitest"
+	"lunar/appliance/cluster/store"
+	"lunar/appliance/control/web/webconsole"
 )
 
 // visitor returns a browser that is not signed in to the console over TLS.
@@ -113,10 +116,92 @@ func TestBrowserSetupNeedsRoot(t *testing.T) {
 	}
 	wantOff()
 	must(t, b.client.SetBrowserSetup(t.Context(), api.BrowserSetup{On: true}))
+	admin.reauthenticate("204", "")
 	admin.want("4.. .*not in a cluster", "POST /cluster/token", "{}")
 	viewer.want("403", "POST /cluster/token", "{}")
 	admin.want("204", "PUT /web/setup", `{"on":false}`)
 	wantOff()
+}
+
+// runFor lets two nodes count browser setup down, as if they ran for that many hours.
+func (b *testNode) runFor(hours int) {
+	var first, second webconsole.Countdown
+	start := time.Now()
+	for hour := range hours + 1 {
+		now := start.Add(time.Duration(hour) * time.Hour)
+		must(b.t, b.daemon.webSetup.CountDown(b.t.Context(), &first, now))
+		must(b.t, b.daemon.webSetup.CountDown(b.t.Context(), &second, now.AddDate(-9, 0, 0)))
+	}
+}
+
+// wantBrowserSetup checks the permission, and what the status says about it; text is empty for off.
+func (b *testNode) wantBrowserSetup(text string) {
+	b.t.Helper()
+	setup, err := b.client.BrowserSetup(b.t.Context())
+	must(b.t, err)
+	status, err := b.client.Status(b.t.Context())
+	must(b.t, err)
+	shown := fmt.Sprint(status.Problems)
+	on := text != ""
+	if setup.On != on || strings.Contains(shown, "browser setup") != on || !strings.Contains(shown, text) {
+		b.t.Errorf("%+v with the problems %s; want %q", setup, shown, text)
+	}
+}
+
+func TestBrowserSetupExpires(t *testing.T) {
+	b, ctx := startNewAppliance(t), t.Context()
+	b.runFor(7 * 24)
+	b.wantBrowserSetup("a day after the first user")
+	b.visitor().redeem("204", b.oneTimePassword(), "ada")
+	b.runFor(20)
+	b.restart()
+	b.runFor(3)
+	b.wantBrowserSetup("within 1 h")
+	b.runFor(1)
+	b.wantBrowserSetup("")
+
+	on, err := store.PutOp(store.WebSetupKey, true) // as release 0.8 turns it on
+	must(t, err)
+	_, err = b.daemon.db.KV.Commit(ctx, nil, on)
+	must(t, err)
+	b.wantBrowserSetup("within 24 h")
+	b.runFor(23)
+	must(t, b.client.SetBrowserSetup(ctx, api.BrowserSetup{On: true}))
+	b.runFor(23)
+	b.wantBrowserSetup("within 1 h")
+	b.runFor(1)
+	b.wantBrowserSetup("")
+}
+
+func TestEndOfBrowserSetupRevokesItsJoinCodes(t *testing.T) {
+	b, ctx := newTestNode(t).inCluster(), t.Context()
+	b.config.Web.Address = "127.0.0.1:0"
+	_, err := b.start().InitCluster(ctx)
+	must(t, err)
+	_, err = b.client.NewToken(ctx, api.NewToken{})
+	must(t, err)
+	admin := b.signInAs(api.WebAdmin)
+	admin.reauthenticate("204", "")
+	wantTokens := func(want int) {
+		t.Helper()
+		if all, _, err := store.List[struct{}](ctx, b.daemon.db.KV, store.TokenKeys); err != nil || len(all) != want {
+			t.Errorf("%d valid join tokens, want %d: %v", len(all), want, err)
+		}
+	}
+	for name, end := range map[string]func(){
+		"off":    func() { admin.want("204", "PUT /web/setup", `{"on":false}`) },
+		"expiry": func() { b.runFor(24) },
+	} {
+		must(t, b.client.SetBrowserSetup(ctx, api.BrowserSetup{On: true}))
+		admin.want("200", "POST /cluster/token", `{"code":true}`)
+		admin.want("200", "POST /cluster/token", "{}", name) // as a job
+		wantTokens(3)
+		end()
+		wantTokens(1) // root's
+		if _, err := b.daemon.db.NewBrowserToken(ctx, 0); err == nil {
+			t.Error("a request that was admitted just before the end gets a token")
+		}
+	}
 }
 
 func TestAPIEnableSharesTheConsolePort(t *testing.T) {

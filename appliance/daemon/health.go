@@ -83,6 +83,7 @@ func (d *Daemon) problemSources() health.Sources {
 		Forecast: p.history.Forecast,
 		Backups:  p.schedules.BackupProblems,
 		Cluster: []health.ClusterSource{
+			d.webSetup.Problems,
 			p.approver.Problems, p.replicas.Problems, p.moves.Problems, p.images.Problems,
 			p.hosts.Problems, p.expiry.ClusterProblems, d.oldNodeProblems, p.snapshots.Problems, p.rollout.Problems,
 		},

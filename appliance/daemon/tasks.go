@@ -19,6 +19,7 @@ func (d *Daemon) startTasks(ctx context.Context) {
 	d.tasks.Go(func() { d.parts.reconciler.Run(ctx) })
 	d.tasks.Go(func() { d.parts.events.Run(ctx) })
 	d.tasks.Go(func() { d.parts.tokens.Run(ctx) })
+	d.tasks.Go(func() { d.webSetup.RunCountdown(ctx) })
 	d.tasks.Go(func() { d.parts.sites.Run(ctx) })
 	d.tasks.Go(func() { d.parts.replicas.Run(ctx) })
 	d.tasks.Go(func() { d.parts.mover.Run(ctx) })

@@ -24,8 +24,11 @@ func countUnder() []clientv3.OpOption {
 	return []clientv3.OpOption{clientv3.WithPrefix(), clientv3.WithCountOnly()}
 }
 
-// putExpiring stores a record that expires after the given number of seconds.
-func (reg *Registry) putExpiring(ctx context.Context, key string, value any, seconds int64) error {
+// putExpiring stores a record that expires after the given number of seconds. It returns ErrToken if a guard
+// does not hold.
+func (reg *Registry) putExpiring(
+	ctx context.Context, key string, value any, seconds int64, guards ...clientv3.Cmp,
+) error {
 	data, err := json.Marshal(value)
 	if err != nil {
 		return err
@@ -36,7 +39,10 @@ func (reg *Registry) putExpiring(ctx context.Context, key string, value any, sec
 	if err != nil {
 		return store.Unavailable(err)
 	}
-	_, err = reg.kv.Commit(ctx, nil, clientv3.OpPut(key, string(data), clientv3.WithLease(lease.ID)))
+	stored, err := reg.kv.Commit(ctx, guards, clientv3.OpPut(key, string(data), clientv3.WithLease(lease.ID)))
+	if err == nil && !stored {
+		return fmt.Errorf("%w: the permission to create it has ended", ErrToken)
+	}
 	return err
 }
 
@@ -217,7 +223,11 @@ func (reg *Registry) checkToken(ctx context.Context, secret []byte) (store.Recor
 			ErrToken, past.Value.UsedBy)
 	}
 	if _, err = store.Get[tokenRecord](ctx, reg.kv, store.TokenKeys+id); errors.Is(err, store.ErrNotFound) {
-		err = fmt.Errorf("%w: it has expired; create another with `lunarctl cluster token`", ErrToken)
+		why := "it has expired"
+		if !past.Value.ByRoot {
+			why += ", or was revoked when browser setup ended"
+		}
+		err = fmt.Errorf("%w: %s; create another with `lunarctl cluster token`", ErrToken, why)
 	}
 	return past, err
 }

@@ -15,6 +15,8 @@ import (
 	"strings"
 	"time"
 
+	clientv3 "go.etcd.io/etcd/client/v3"
+
 	"lunar/appliance/cluster/pki"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/cluster/store"
@@ -38,6 +40,8 @@ type tokenRecord struct {
 	Made   time.Time `json:"made"`
 	By     string    `json:"by"` // node
 	UsedBy string    `json:"usedBy,omitempty"`
+	// ByRoot exempts the token from the end of browser setup. Without it, a browser may have requested the token.
+	ByRoot bool `json:"byRoot,omitempty"`
 }
 
 // joinRequest is the body of a request to pathJoin.
@@ -77,6 +81,40 @@ type joinResponse struct {
 // NewToken returns a token that admits one node within life (0: DefaultTokenLife). It expires by an
 // etcd lease, so steps of a node's clock do not matter. It returns ErrAlone outside a cluster.
 func (mgr *Manager) NewToken(ctx context.Context, life time.Duration) (string, error) {
+	return mgr.issueToken(ctx, life, true)
+}
+
+// NewBrowserToken is NewToken for a token that ends with browser setup. It returns ErrToken if that is off.
+func (mgr *Manager) NewBrowserToken(ctx context.Context, life time.Duration) (string, error) {
+	return mgr.issueToken(ctx, life, false, records.WebSetupIsOn())
+}
+
+// RevokeBrowserTokens deletes the unused tokens that root did not create.
+func (reg *Registry) RevokeBrowserTokens(ctx context.Context) error {
+	tokens, _, err := store.List[tokenRecord](ctx, reg.kv, store.TokenKeys)
+	if err != nil {
+		return err
+	}
+	var deletions []clientv3.Op
+	for _, t := range tokens {
+		if !t.Value.ByRoot {
+			deletions = append(deletions, clientv3.OpDelete(t.Key))
+		}
+	}
+	for batch := range slices.Chunk(deletions, revocationsAtOnce) {
+		if _, err := reg.kv.Commit(ctx, nil, batch...); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// revocationsAtOnce stays below etcd's limit of operations in a transaction.
+const revocationsAtOnce = 64
+
+func (mgr *Manager) issueToken(
+	ctx context.Context, life time.Duration, byRoot bool, guards ...clientv3.Cmp,
+) (string, error) {
 	s := mgr.Keyring.identity.Load()
 	if s == nil {
 		return "", fmt.Errorf("cluster: token: %w; create a cluster with `lunarctl cluster init`", ErrAlone)
@@ -90,11 +128,11 @@ func (mgr *Manager) NewToken(ctx context.Context, life time.Duration) (string, e
 	}
 	id := s.membership()
 	t := newToken(id.ID, pki.FingerprintOf(s.ca), id.Address)
-	rec := tokenRecord{Made: time.Now().UTC(), By: mgr.node}
+	rec := tokenRecord{Made: time.Now().UTC(), By: mgr.node, ByRoot: byRoot}
 	if err := mgr.Registry.putExpiring(ctx, store.PastTokenKeys+t.id(), &rec, int64(life.Seconds())+pastTokenLife); err != nil {
 		return "", fmt.Errorf("cluster: token: %w", err)
 	}
-	if err := mgr.Registry.putExpiring(ctx, store.TokenKeys+t.id(), &rec, int64(life.Seconds())); err != nil {
+	if err := mgr.Registry.putExpiring(ctx, store.TokenKeys+t.id(), &rec, int64(life.Seconds()), guards...); err != nil {
 		return "", fmt.Errorf("cluster: token: %w", err)
 	}
 	return t.String(), nil

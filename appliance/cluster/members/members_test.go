@@ -421,6 +421,13 @@ func TestJoinIsRefused(t *testing.T) {
 		return err != nil
 	})
 	refused(m.Join(ctx, "", short), ErrToken, "expired")
+
+	_, err = a.catalog.WebSetupStore().Replace(ctx, records.WebSetup{On: true})
+	must(t, err)
+	code, err := a.NewBrowserToken(ctx, 0)
+	must(t, err)
+	must(t, a.Registry.RevokeBrowserTokens(ctx))
+	refused(m.Join(ctx, "", code), ErrToken, "browser setup ended")
 }
 
 // TestTokenLetsOneIn has eight nodes race for one token.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
@@ -17,18 +18,60 @@ type WebSetupStore struct{ kv *store.KV }
 // WebSetupStore returns the records of browser setup.
 func (c *Catalog) WebSetupStore() WebSetupStore { return WebSetupStore{c.kv} }
 
-// Allowed reports whether browser setup is on.
-func (s WebSetupStore) Allowed(ctx context.Context) (bool, error) {
-	r, err := store.Get[bool](ctx, s.kv, store.WebSetupKey)
-	if errors.Is(err, store.ErrNotFound) {
-		return false, nil
-	}
-	return r.Value, err
+// WebSetupLife is how long browser setup stays on.
+const WebSetupLife = 24 * time.Hour
+
+// WebSetup is the state of browser setup. It has a remaining time instead of a deadline, because the clock of a new
+// appliance may jump by years when it is first synchronized. An etcd lease would begin anew with every leader.
+type WebSetup struct {
+	On   bool
+	Left time.Duration
+	// Revoking means that browser setup is off, but its join tokens may still exist.
+	Revoking bool
+	Version  WebSetupVersion
 }
 
-// SetAllowed turns browser setup on or off.
-func (s WebSetupStore) SetAllowed(ctx context.Context, on bool) error {
-	return s.put(ctx, store.WebSetupKey, on)
+// WebSetupVersion changes with every write of a WebSetup.
+type WebSetupVersion struct{ on, left int64 }
+
+// Get returns the state of browser setup.
+func (s WebSetupStore) Get(ctx context.Context) (WebSetup, error) {
+	on, err := store.Get[bool](ctx, s.kv, store.WebSetupKey)
+	if err != nil && !errors.Is(err, store.ErrNotFound) {
+		return WebSetup{}, err
+	}
+	left, err := store.Get[time.Duration](ctx, s.kv, store.WebSetupLeftKey)
+	counted := err == nil
+	if errors.Is(err, store.ErrNotFound) {
+		left.Value = WebSetupLife // a release without the expiry has turned it on
+	} else if err != nil {
+		return WebSetup{}, err
+	}
+	version := WebSetupVersion{on.Revision, left.Revision}
+	return WebSetup{On: on.Value, Left: left.Value, Revoking: counted && !on.Value, Version: version}, nil
+}
+
+// Replace stores next, unless the state has changed since it had next.Version. It reports whether it has.
+func (s WebSetupStore) Replace(ctx context.Context, next WebSetup) (bool, error) {
+	on, err := store.PutOp(store.WebSetupKey, next.On)
+	if err != nil {
+		return false, err
+	}
+	left := clientv3.OpDelete(store.WebSetupLeftKey)
+	if next.On || next.Revoking {
+		if left, err = store.PutOp(store.WebSetupLeftKey, next.Left); err != nil {
+			return false, err
+		}
+	}
+	return s.kv.Commit(ctx, []clientv3.Cmp{
+		clientv3.Compare(clientv3.ModRevision(store.WebSetupKey), "=", next.Version.on),
+		clientv3.Compare(clientv3.ModRevision(store.WebSetupLeftKey), "=", next.Version.left),
+	}, on, left)
+}
+
+// WebSetupIsOn is the condition that browser setup is on.
+func WebSetupIsOn() clientv3.Cmp {
+	return clientv3.Compare(clientv3.Value(store.WebSetupKey), "=", "true")
 }
 
 // PasswordHash returns the hash of the valid one-time password, or "".
@@ -42,11 +85,7 @@ func (s WebSetupStore) PasswordHash(ctx context.Context) (string, error) {
 
 // SetPasswordHash replaces the valid one-time password.
 func (s WebSetupStore) SetPasswordHash(ctx context.Context, hash string) error {
-	return s.put(ctx, store.WebPasswordKey, hash)
-}
-
-func (s WebSetupStore) put(ctx context.Context, key string, value any) error {
-	op, err := store.PutOp(key, value)
+	op, err := store.PutOp(store.WebPasswordKey, hash)
 	if err == nil {
 		_, err = s.kv.Commit(ctx, nil, op)
 	}

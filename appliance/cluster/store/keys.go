@@ -97,6 +97,8 @@ const BackpressureKey = Root + "backpressure"
 const (
 	WebSetupKey    = Root + "web-setup"    // whether browser setup is on
 	WebPasswordKey = Root + "web-one-time" // hash of the valid one-time password
+
+	WebSetupLeftKey = Root + "web-setup-left" // its remaining time; kept until its join tokens are revoked
 )
 
 // Keys of records.AlertStore.

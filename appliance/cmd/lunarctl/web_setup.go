@@ -6,6 +6,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"lunar/appliance/api"
+	"lunar/appliance/cmd/lunarctl/display"
 )
 
 func (c webCommands) setupCommand() *cobra.Command {
@@ -18,8 +19,8 @@ func (c webCommands) setupCommand() *cobra.Command {
 		}
 	}
 	return noun("setup", "Whether console administrators can create or join a cluster and admit nodes",
-		c.verb("on", "Allow browser setup, which makes console administrators as powerful as root", 0, set(true)),
-		c.verb("off", "Allow only root to admit nodes", 0, set(false)),
+		c.verb("on", "Make console administrators as powerful as root for a day", 0, set(true)),
+		c.verb("off", "Allow only root to admit nodes, and revoke the console's join codes", 0, set(false)),
 		c.verb("status", "Show whether browser setup is on", 0, c.setupStatus))
 }
 
@@ -28,6 +29,9 @@ func (c webCommands) setupStatus(ctx context.Context, _ []string) error {
 	switch {
 	case err != nil:
 		return err
+	case s.On && !s.Expires.IsZero():
+		return c.printOne(s, "browser setup is on: console administrators can admit nodes until %s",
+			display.TimeCell(s.Expires))
 	case s.On:
 		return c.printOne(s, "browser setup is on: console administrators can admit nodes")
 	}

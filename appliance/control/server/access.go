@@ -91,10 +91,19 @@ func (c *checkedRequest) admitWithoutToken(rule accessRule, media string) error 
 			return err
 		}
 	}
-	if rule.forConsole == nil || c.r.Context().Value(fromConsoleKey{}) == nil {
+	if c.r.Context().Value(fromConsoleKey{}) == nil {
 		return nil
 	}
-	return rule.forConsole(c)
+	if rule.forConsole != nil { // first, so that nobody enters a password for a call that is refused anyway
+		if err := rule.forConsole(c); err != nil {
+			return err
+		}
+	}
+	if rule.reauthenticate && c.r.Context().Value(reauthenticatedKey{}) == nil {
+		return api.Errorf(api.Reauthenticate, "%s needs your password again", c.r.Pattern).
+			WithHint("send POST /session/reauthenticate first; see \"Calls that need a password\" in reference/api.md")
+	}
+	return nil
 }
 
 func (c *checkedRequest) checkRole(rule accessRule) error {

@@ -16,7 +16,7 @@ var unaudited = map[string]string{
 	"a secret, or may contain one": "secret password passphrase token url before after chap discoveryChap comment",
 	"belongs to credentials":       "user env_file envFile ca tls cipher region agent code",
 	"too large":                    "settings data",
-	"does not change the outcome":  "timeout_ns limit_ns wait_ns wait attached report revision several",
+	"does not change the outcome":  "timeout_ns limit_ns wait_ns wait attached report revision several expires",
 }
 
 func argumentsOf(rt server.Route) (names []string) {

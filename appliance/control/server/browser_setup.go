@@ -30,7 +30,7 @@ func browserSetupRoutes(b BrowserSetup) []Route {
 		action2("PUT /v1/nodes/{node}/name", b.RenameNode, nodeArg, body[api.RenameNode]()).
 			token(admin).console(api.WebAdmin),
 		value1("PUT /v1/endpoint", b.SetEndpoint, body[api.SetEndpoint]()).
-			socketOnly().console(api.WebAdmin).consoleOptions(withBody(onlyOnConsolePort)),
+			socketOnly().console(api.WebAdmin).consoleOptions(withBody(onlyOnConsolePort)).reauthenticated(),
 	}
 }
 
@@ -42,6 +42,7 @@ const turnSetupOn = "turn it on in the menu of an appliance's screen, or as root
 func requireSetup(c *checkedRequest) error {
 	if b := c.s.o.BrowserSetup; b != nil {
 		if setup, err := b.BrowserSetup(c.r.Context()); err != nil || setup.On {
+			c.r = c.r.WithContext(api.WithBrowserSetup(c.r.Context()))
 			return err
 		}
 	}

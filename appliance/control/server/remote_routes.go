@@ -60,7 +60,7 @@ func remoteRoutes(o *Options) []Route {
 		value0("GET /v1/token", ownToken).token(viewer).volumeToken(unchecked, unfiltered),
 		value0("GET /v1/tokens", o.Tokens.APITokens).token(admin).console(api.WebAdmin),
 		value1("POST /v1/tokens", createToken(o.Tokens), body[api.CreateAPIToken]()).
-			socketOnly().console(api.WebAdmin),
+			socketOnly().console(api.WebAdmin).reauthenticated(),
 		action1("DELETE /v1/tokens/{name}", o.Tokens.RevokeAPIToken, nameArg).token(admin).console(api.WebAdmin),
 		stream1("GET /v1/audit", o.Audit.AuditLog, queryBool("follow")).token(admin).consoleStream(api.WebAdmin),
 		tunnelTransfer("GET /v1/transfers/{id}/nbd", o.Streams).

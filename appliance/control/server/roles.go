@@ -24,6 +24,8 @@ type accessRule struct {
 	consoleRole string
 	forConsole  requestCheck // may be nil
 	longLived   bool
+
+	reauthenticate bool
 }
 
 // token lets the tokens for the whole cluster call the route, from that role on.
@@ -67,6 +69,20 @@ func (rt Route) console(role string) Route {
 func (rt Route) consoleOptions(check requestCheck) Route {
 	rt.access.forConsole = check
 	return rt
+}
+
+// reauthenticated makes browsers prove their user's identity again. It is for routes that grant access to the
+// management or take it from another user: with those, a stolen session would outlast its end or lock its owner out.
+func (rt Route) reauthenticated() Route {
+	rt.access.reauthenticate = true
+	return rt
+}
+
+type reauthenticatedKey struct{}
+
+// Reauthenticated marks the context of a browser's request whose user has just proved their identity again.
+func Reauthenticated(ctx context.Context) context.Context {
+	return context.WithValue(ctx, reauthenticatedKey{}, true)
 }
 
 type fromConsoleKey struct{}

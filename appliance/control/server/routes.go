@@ -230,10 +230,10 @@ func clusterRoutes(b Cluster) []Route {
 		value0("GET /v1/cluster", b.Cluster).
 			token(viewer).volumeToken(unchecked, withoutAdvice).console(api.WebReadOnly),
 		value0("POST /v1/cluster/init", b.InitCluster).socketOnly().duringSetup(),
-		value1("POST /v1/cluster/join", b.JoinCluster, body[api.Join]()).socketOnly().duringSetup(),
+		value1("POST /v1/cluster/join", b.JoinCluster, body[api.Join]()).socketOnly().duringSetup().reauthenticated(),
 		action1("POST /v1/cluster/leave", b.LeaveCluster, body[api.Leave]()).socketOnly(),
 		value1("POST /v1/cluster/shutdown", b.ShutDownCluster, body[api.ShutDown]()).token(admin),
-		value1("POST /v1/cluster/token", b.NewToken, body[api.NewToken]()).socketOnly().duringSetup(),
+		value1("POST /v1/cluster/token", b.NewToken, body[api.NewToken]()).socketOnly().duringSetup().reauthenticated(),
 		saveCluster("GET /v1/cluster/save", b).socketOnly().audited(),
 	}
 }
@@ -271,10 +271,12 @@ func webRoutes(b Web) []Route {
 		value0("GET /v1/web", b.Web).token(admin).console(api.WebAdmin),
 		value1("PUT /v1/web", b.SetWeb, body[api.SetWeb]()).socketOnly(),
 		value0("GET /v1/web/users", b.WebUsers).token(admin).console(api.WebAdmin),
-		value1("POST /v1/web/users", b.AddWebUser, body[api.AddWebUser]()).socketOnly().console(api.WebAdmin),
+		value1("POST /v1/web/users", b.AddWebUser, body[api.AddWebUser]()).
+			socketOnly().console(api.WebAdmin).reauthenticated(),
 		action2("PUT /v1/web/users/{user}/password", b.SetWebPassword, pathValue("user"), password).
-			socketOnly().console(api.WebAdmin),
-		action1("DELETE /v1/web/users/{user}", b.RemoveWebUser, pathValue("user")).token(admin).console(api.WebAdmin),
+			socketOnly().console(api.WebAdmin).reauthenticated(),
+		action1("DELETE /v1/web/users/{user}", b.RemoveWebUser, pathValue("user")).
+			token(admin).console(api.WebAdmin).reauthenticated(),
 		action1("DELETE /v1/web/users/{user}/totp", b.ResetWebTOTP, pathValue("user")).socketOnly(),
 		value0("GET /v1/disks", console.Disks).token(admin).console(api.WebAdmin),
 		value0("GET /v1/history", infallible(console.History)).token(viewer).console(api.WebReadOnly),

@@ -25,10 +25,10 @@ func siteRoutes(b Sites) []Route {
 		value0("GET /v1/sites", b.Sites).token(viewer).console(api.WebReadOnly),
 		value1("GET /v1/sites/{name}", b.Site, nameArg).token(viewer).console(api.WebReadOnly),
 		value1("POST /v1/site-tokens", b.CreateSiteToken, body[api.CreateSiteToken]()).
-			socketOnly().console(api.WebAdmin),
-		value1("POST /v1/sites", b.PairSite, body[api.PairSite]()).socketOnly().console(api.WebAdmin),
+			socketOnly().console(api.WebAdmin).reauthenticated(),
+		value1("POST /v1/sites", b.PairSite, body[api.PairSite]()).socketOnly().console(api.WebAdmin).reauthenticated(),
 		value2("PATCH /v1/sites/{name}", b.ChangeSite, nameArg, body[api.ChangeSite]()).
-			token(admin).console(api.WebAdmin),
+			token(admin).console(api.WebAdmin).reauthenticated(),
 		action2("DELETE /v1/sites/{name}", b.RemoveSite, nameArg, forceArg).token(admin).console(api.WebAdmin),
 	}
 }

@@ -1,7 +1,8 @@
 // Package web is the console that lunard serves to browsers.
 //
 // It adds to the control API only what a browser needs: sign-in (signin.go, oidc.go, sessions.go),
-// roles (routes.go), cross-site protection (protect.go), TLS (certificate.go) and pages (assets/).
+// reauthentication (reauthenticate.go), roles (routes.go), cross-site protection (protect.go), TLS
+// (certificate.go) and pages (assets/).
 // The routes whose rows in package server admit the console are forwarded to the handler that also
 // serves lunarctl; no others are reachable.
 //

@@ -55,6 +55,9 @@ func (c *Console) forward(route allowedRoute) http.HandlerFunc {
 			c.o.Log.Info("web change", "user", s.user, "remote", r.RemoteAddr, "call", r.Method+" "+r.URL.Path)
 		}
 		inner = inner.WithContext(s.asAuthor(inner.Context())) //nolint:contextcheck // it is inner's own
+		if c.isReauthenticated(r, s) {
+			inner = inner.WithContext(server.Reauthenticated(inner.Context())) //nolint:contextcheck // likewise
+		}
 		if !isMutating(r.Method) || route.isUpload() {
 			ctx, stop := c.whileSignedIn(inner.Context(), s)
 			defer stop()

@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"math"
 	"net/http"
 	"strconv"
 	"strings"
@@ -18,14 +19,18 @@ import (
 
 const (
 	oidcStartPath = "/oidc/start"
+	// reauthenticateParameter makes oidcStartPath confirm the present session instead of beginning one.
+	reauthenticateParameter = "reauthenticate"
 	// attemptLimit bounds the time that a user spends at the provider.
 	attemptLimit = 10 * time.Minute
 	// externalPrefix marks the provider's users. No account's name has a colon.
 	externalPrefix = "oidc:"
 
 	// Suffixes of the cookies' names.
-	attemptCookie = "-attempt" // the start time and a random value
+	attemptCookie = "-attempt" // the start time, a random value and, to reauthenticate, a session's key
 	refusalCookie = "-refusal" // why the last attempt failed
+
+	sessionSeparator = "~" // precedes the session's key in attemptCookie
 )
 
 // signInOptions tells the sign-in page about OpenID Connect.
@@ -88,7 +93,17 @@ func (c *Console) startOIDC(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	cookie := fmt.Sprintf("%d.%s", c.o.Now().Unix(), randomToken())
-	page, err := c.o.OIDC.SignInURL(r.Context(), c.attemptOf(cookie))
+	again := r.URL.Query().Has(reauthenticateParameter)
+	if again {
+		s, ok := c.requireSession(w, r)
+		if !ok {
+			return
+		}
+		cookie += fmt.Sprintf("%s%x", sessionSeparator, s.key)
+	}
+	attempt := c.attemptOf(cookie)
+	attempt.Reauthenticate = again
+	page, err := c.o.OIDC.SignInURL(r.Context(), attempt)
 	if err != nil {
 		c.refuseOIDC(w, r, err)
 		return
@@ -103,25 +118,37 @@ func (c *Console) finishOIDC(w http.ResponseWriter, r *http.Request) {
 		c.refuseRateLimited(w, wait)
 		return
 	}
-	who, err := c.identify(r, c.takeFlowCookie(w, r, attemptCookie))
+	attempt := c.takeFlowCookie(w, r, attemptCookie)
+	if _, key, again := strings.Cut(attempt, sessionSeparator); again {
+		c.reauthenticateAtProvider(w, r, attempt, key)
+		return
+	}
+	who, err := c.identify(r, attempt)
 	if err != nil {
 		c.refuseOIDC(w, r, err)
 		return
 	}
-	id, s := c.sessions.begin(User{Name: externalPrefix + who.Name, Role: who.Role})
+	id, s := c.sessions.begin(User{Name: externalPrefix + who.Name, Role: who.Role, subject: who.Subject})
 	c.o.Log.Info("web sign-in", "user", s.user, "subject", who.Subject, "role", s.role, "remote", r.RemoteAddr)
 	c.audit(r, s.user, api.AuditOK)
 	http.SetCookie(w, c.cookie(id, ageLimit))
 	http.Redirect(w, r, "/", http.StatusSeeOther)
 }
 
+// attemptAge returns the time since the start of the attempt in cookie. A malformed cookie counts as expired.
+func (c *Console) attemptAge(cookie string) time.Duration {
+	seconds, _, _ := strings.Cut(cookie, ".")
+	began, err := strconv.ParseInt(seconds, 10, 64)
+	if err != nil {
+		return math.MaxInt64
+	}
+	return c.o.Now().Sub(time.Unix(began, 0))
+}
+
 // identify checks that the provider's answer belongs to the attempt in cookie, and redeems it.
 func (c *Console) identify(r *http.Request, cookie string) (openid.Identity, error) {
 	attempt, query := c.attemptOf(cookie), r.URL.Query()
-	seconds, _, _ := strings.Cut(cookie, ".")
-	began, err := strconv.ParseInt(seconds, 10, 64)
-	expired := err != nil || c.o.Now().Sub(time.Unix(began, 0)) > attemptLimit
-	if expired || !hmac.Equal([]byte(query.Get("state")), []byte(attempt.State)) {
+	if c.attemptAge(cookie) > attemptLimit || !hmac.Equal([]byte(query.Get("state")), []byte(attempt.State)) {
 		return openid.Identity{}, errors.New("this sign-in has expired or began in another window; try again")
 	}
 	if query.Get("error") == "invalid_scope" {

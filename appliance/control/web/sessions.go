@@ -21,16 +21,20 @@ const (
 
 // browserSession is the state of one signed-in browser.
 type browserSession struct {
+	key     sessionKey
 	user    string
 	role    string
 	version string // User.Version at sign-in
 	csrf    string
+	subject string // at the OpenID provider
 	totp    bool
 	begun   time.Time
 	used    time.Time // guarded by sessionStore.mu, as are the counts
 	calls   int
 	streams int
 	ended   atomic.Bool // on purpose, not by its age
+
+	proof atomic.Pointer[identityProof] // of the latest reauthentication
 }
 
 type sessionKey [sha256.Size]byte
@@ -67,7 +71,9 @@ func (s *sessionStore) begin(u User) (id string, _ *browserSession) {
 	id = randomToken()
 	session := &browserSession{user: u.Name, role: u.Role, version: u.Version, csrf: randomToken(), begun: now, used: now}
 	session.totp = u.TOTP
-	s.all[keyOf(id)] = session
+	session.subject = u.subject
+	session.key = keyOf(id)
+	s.all[session.key] = session
 	return id, session
 }
 
@@ -100,11 +106,15 @@ func (s *sessionStore) makeRoom(limit int, match func(*browserSession) bool) {
 
 // find returns the session with that ID, or nil. With touch it resets the idle timer.
 func (s *sessionStore) find(id string, touch bool) *browserSession {
+	return s.findByKey(keyOf(id), touch)
+}
+
+func (s *sessionStore) findByKey(key sessionKey, touch bool) *browserSession {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := s.now()
 	s.expire(now)
-	session := s.all[keyOf(id)]
+	session := s.all[key]
 	if session != nil && touch {
 		session.used = now
 	}

@@ -26,6 +26,8 @@ type SessionInfo struct {
 
 	External bool `json:"external"` // signed in by OpenID Connect
 	TOTP     bool `json:"totp"`     // signed in with a second factor
+
+	Reauthenticated bool `json:"reauthenticated"` // this browser may now make the calls that need it
 }
 
 type signInRequest struct {
@@ -89,7 +91,7 @@ func (c *Console) signIn(w http.ResponseWriter, r *http.Request) {
 	c.o.Log.Info("web sign-in", "user", u.Name, "role", u.Role, "remote", r.RemoteAddr)
 	c.audit(r, s.user, api.AuditOK)
 	http.SetCookie(w, c.cookie(id, ageLimit))
-	c.sendSession(w, s)
+	c.sendSession(w, r, s)
 }
 
 var (
@@ -144,9 +146,10 @@ func (c *Console) refuseRateLimited(w http.ResponseWriter, wait time.Duration) {
 		WithHint("try again in %s", wait.Round(time.Second)))
 }
 
-func (c *Console) sendSession(w http.ResponseWriter, s *browserSession) {
+func (c *Console) sendSession(w http.ResponseWriter, r *http.Request, s *browserSession) {
 	w.Header().Set("Content-Type", "application/json")
 	info := SessionInfo{User: s.user, Role: s.role, CSRF: s.csrf, Node: c.o.Node, External: s.external(), TOTP: s.totp}
+	info.Reauthenticated = c.isReauthenticated(r, s)
 	if err := json.NewEncoder(w).Encode(info); err != nil {
 		c.o.Log.Debug("web answer", "error", err)
 	}
@@ -155,7 +158,7 @@ func (c *Console) sendSession(w http.ResponseWriter, s *browserSession) {
 // showSession returns the current session to a reloaded page.
 func (c *Console) showSession(w http.ResponseWriter, r *http.Request) {
 	if s, ok := c.requireSession(w, r); ok {
-		c.sendSession(w, s)
+		c.sendSession(w, r, s)
 	}
 }
 

@@ -24,6 +24,8 @@ type User struct {
 	Hash    string // made by Hash
 	Version string // changes whenever the account changes
 	TOTP    bool   // a sign-in needs a code
+
+	subject string // of a user of the OpenID provider
 }
 
 // ErrNoUser means that no user has the name.
@@ -92,6 +94,7 @@ func New(o Options) (*Console, error) {
 	mux.HandleFunc("GET /session", c.showSession)
 	mux.HandleFunc("DELETE /session", c.signOut)
 	mux.HandleFunc("PUT /session/password", c.changePassword)
+	mux.HandleFunc("POST /session/reauthenticate", c.reauthenticate)
 	c.registerOIDC(mux)
 	c.registerOneTime(mux)
 	c.registerSecondFactor(mux)

@@ -75,5 +75,5 @@ func (c *console) issuePassword(ctx context.Context) (string, error) {
 func (c *console) allowBrowserSetup(ctx context.Context) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, commandLimit)
 	defer cancel()
-	return "Browser setup is on.", c.m.Client.SetBrowserSetup(ctx, api.BrowserSetup{On: true})
+	return "Browser setup is on for a day.", c.m.Client.SetBrowserSetup(ctx, api.BrowserSetup{On: true})
 }

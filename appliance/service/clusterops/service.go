@@ -227,7 +227,11 @@ func (svc *Service) NewToken(ctx context.Context, r api.NewToken) (api.Token, er
 	if r.Seconds < 0 || life/time.Second != time.Duration(r.Seconds) {
 		return api.Token{}, api.Errorf(api.Invalid, "%d s is not a valid token lifetime", r.Seconds)
 	}
-	token, err := svc.db.NewToken(ctx, life)
+	issue := svc.db.NewToken
+	if api.ByBrowserSetup(ctx) {
+		issue = svc.db.NewBrowserToken
+	}
+	token, err := issue(ctx, life)
 	if err != nil {
 		return api.Token{}, operation.APIError(err)
 	}

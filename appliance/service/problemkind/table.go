@@ -304,6 +304,9 @@ var (
 	// More than 16 API tokens have a warning; only 16 tokens are listed, warnings first. See [tokens](api.md#tokens).
 	MoreTokens = define("more-tokens", "tokens/expiry", warning, api.PageTokens,
 		"tokens", "`lunarctl token list` shows all of them")
+	// Console administrators can admit nodes. See [browser setup](../setup.md#turn-browser-setup-off).
+	BrowserSetupOn = define("browser-setup-on", "web/setup", notice, api.PageCluster,
+		"cluster", "after the last node has joined, run `lunarctl web setup off`")
 	// The remote API (`api`) or the console (`web`) is enabled but cannot listen. See [ports](../install.md#ports).
 	ListenerDown = define("listener-down", "node/{name}/listener/{id}", warning, api.PageSettings,
 		"{name}", "remove the cause, or change {id}.address in the configuration; lunard keeps trying")

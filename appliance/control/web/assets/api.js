@@ -56,11 +56,24 @@ export const whenSignedOut = (fn) => { onSignedOut = fn; };
 // renewal resolves once the session is replaced after a password change. Calls wait for it.
 let renewal = null;
 
-async function ask(method, path, body, { signal, unattended, key } = {}) {
+// onReauthenticate asks the user to prove their identity again, and reports whether they have.
+let onReauthenticate = async () => false;
+export const whenAskedToReauthenticate = (fn) => { onReauthenticate = fn; };
+
+async function ask(method, path, body, options) {
   if (!path.startsWith('/session')) await renewal;
+  await finishSignOut();
+  const r = await send(method, path, body, options);
+  const refusal = r.status === 403 ? await r.clone().json().catch(() => null) : null;
+  if (refusal?.code !== 'reauthenticate') return r;
+  if (await onReauthenticate()) return send(method, path, body, options);
+  return Response.json({ code: refusal.code, message: 'nothing was changed, because you did not confirm your identity' }, { status: 403 });
+}
+
+async function send(method, path, body, { signal, unattended, key, csrf = session.csrf } = {}) {
   const headers = {};
   if (body !== undefined) headers['Content-Type'] = 'application/json';
-  if (method !== 'GET' && session.csrf) headers['Lunar-CSRF'] = session.csrf;
+  if (method !== 'GET' && csrf) headers['Lunar-CSRF'] = csrf;
   if (key) headers['Idempotency-Key'] = key;
   if (unattended) headers['Lunar-Unattended'] = '1';
   try {
@@ -191,8 +204,8 @@ const put = (url, blob, signal, sent) => new Promise((resolve, reject) => {
   x.send(blob);
 });
 
-export function changePassword(current, password) {
-  const changed = ask('PUT', '/session/password', { current, password }).then(read);
+export function changePassword(current, password, code) {
+  const changed = ask('PUT', '/session/password', { current, password, code }).then(read);
   if (session.totp) return endingSession(changed, 'Your password is changed. Sign in again.');
   const work = changed.then(() => signIn(session.user, password));
   renewal = work.catch(() => {}).then(() => { renewal = null; });
@@ -223,11 +236,46 @@ export async function signIn(user, password, code = '') {
   Object.assign(session, await read(await ask('POST', '/session', { user, password, code: code || undefined })));
 }
 
+/** @type {(password: string, code: string) => Promise<void>} */
+export const reauthenticate = async (password, code) => read(await ask('POST', '/session/reauthenticate', { password, code }));
+
+/** @type {() => Promise<boolean>} */
+export const isReauthenticated = async () => (await read(await ask('GET', '/session'))).reauthenticated;
+
 // signInOptions returns where a sign-in by OpenID Connect starts, and why the last one failed.
 export const signInOptions = async () => read(await ask('GET', '/oidc'));
 
+// Only the node can delete the session's cookie. So a sign-out is stored, by the session's CSRF token, until the node
+// has confirmed it, and no tab sends anything else before: neither a reload nor a later visit resumes the session.
+const signOutKey = 'sign-out';
+const signOutLimit = 5000; // ms
+let unstoredSignOut = null; // for a browser without storage
+let signingOut = null;
+
+function pendingSignOut() {
+  try { return localStorage.getItem(signOutKey) ?? unstoredSignOut; } catch { return unstoredSignOut; }
+}
+
+function setPendingSignOut(csrf) {
+  unstoredSignOut = null;
+  try {
+    if (csrf) localStorage.setItem(signOutKey, csrf);
+    else localStorage.removeItem(signOutKey);
+  } catch { unstoredSignOut = csrf; }
+}
+
+// finishSignOut sends a pending sign-out. It throws unless that session has ended, or the browser has another one.
+export async function finishSignOut() {
+  const csrf = pendingSignOut();
+  if (!csrf) return;
+  signingOut ??= send('DELETE', '/session', undefined, { csrf, signal: AbortSignal.timeout(signOutLimit) }).finally(() => { signingOut = null; });
+  if (![204, 401, 403].includes((await signingOut).status)) throw new Lost('the node cannot be reached');
+  setPendingSignOut(null);
+}
+
 export async function signOut() {
-  try { await ask('DELETE', '/session'); } finally { forget(); }
+  setPendingSignOut(session.csrf);
+  try { await finishSignOut(); } finally { forget(); }
 }
 
 // resume restores the session after a reload. It returns false if there is none.

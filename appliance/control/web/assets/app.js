@@ -1,5 +1,5 @@
 // The frame around the pages: sign-in, navigation, the state of the connection, shortcuts.
-import { session, admin, link, signIn, signInOptions, signOut, resume, whenSignedOut, sleep, Refusal } from './api.js';
+import { session, admin, link, signIn, signInOptions, signOut, finishSignOut, resume, whenSignedOut, whenAskedToReauthenticate, sleep, Refusal } from './api.js';
 import { h, fill, refill, problem, when, toast, dialog, parameter } from './ui.js';
 import { health, summary, watchHealth } from './health.js';
 import { searchAll } from './search.js';
@@ -14,7 +14,7 @@ import * as targets from './pages/targets.js';
 import * as live from './live.js';
 import * as events from './pages/events.js';
 import { guide, nextStepLink, watchGuide } from './pages/guide.js';
-import { signInAgain } from './pages/reentry.js';
+import { confirmIdentity, signInAgain } from './pages/reentry.js';
 import { detailPages, featurePages } from './pages/index.js';
 import { offerOneTime } from './pages/first-sign-in.js';
 import { codeField } from './pages/two-factor.js';
@@ -114,8 +114,17 @@ function build() {
 
 async function leaveConsole() {
   leave?.abort();
-  try { await signOut(); } catch { /* the node is away: the session ends there by its age */ }
-  showSignIn();
+  const confirmed = (work) => work.then(() => true, () => false);
+  if (await confirmed(signOut())) {
+    showSignIn();
+    return;
+  }
+  const notice = h('span', {}, 'The node cannot be reached. This browser ends the session there as soon as it can, ' +
+    'and will not use it again. Otherwise the session expires after 30 minutes.');
+  showSignIn(notice);
+  do await sleep(link.delay());
+  while (!(await confirmed(finishSignOut())));
+  fill(notice, 'You are signed out.');
 }
 
 // showConnection shows whether the page's data is current.
@@ -214,6 +223,7 @@ addEventListener('click', (e) => { // a link to the present address sends no has
   if (e.target.closest('dialog a')?.hash === location.hash) navigate();
 });
 addEventListener('online', () => link.now());
+whenAskedToReauthenticate(confirmIdentity);
 whenSignedOut(async (user, why) => {
   if (!why && document.querySelector('dialog form') && await signInAgain(user)) return;
   showSignIn(why ?? 'The session has ended. Sign in again.');

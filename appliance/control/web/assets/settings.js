@@ -32,8 +32,9 @@ function account() {
   const own = () => ask({
     title: 'Change your password', verb: 'Change', about: 'Your other sessions will be signed out.',
     fields: [{ name: 'current', label: 'Current password', type: 'password', required: true,
-      autocomplete: 'current-password' }, ...newPassword],
-    act: async (v) => { await changePassword(v.current, v.password); return 'Your password is changed'; },
+      autocomplete: 'current-password' }, ...newPassword,
+    session.totp && { name: 'code', label: 'Authentication code', required: true, autocomplete: 'one-time-code' }],
+    act: async (v) => { await changePassword(v.current, v.password, v.code); return 'Your password is changed'; },
   });
   return section('Your account', !session.external && button('Change password …', own),
     facts('Signed in as', `${session.user} (${session.role})`, 'Appearance', themes.el,

@@ -3,8 +3,10 @@ package openid
 import (
 	"cmp"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
+	"time"
 	"unicode"
 
 	"lunar/appliance/api"
@@ -19,6 +21,9 @@ type Identity struct {
 	Subject string // unique at the provider
 	Name    string // for people
 	Role    string // api.WebAdmin or api.WebReadOnly
+
+	// SignInAge is how long before the ID token's issue the user entered credentials; nil if the token does not say.
+	SignInAge *time.Duration
 }
 
 // claimSet holds the provider's statements about a user.
@@ -41,6 +46,16 @@ func (c claimSet) text(name string) string {
 		return text
 	}
 	return ""
+}
+
+// signInAge compares two times of the provider, so a node's wrong clock does not affect it.
+func (c claimSet) signInAge() *time.Duration {
+	issued, hasIssued := c["iat"].(float64)
+	signedIn, hasSignedIn := c["auth_time"].(float64)
+	if !hasIssued || !hasSignedIn {
+		return nil
+	}
+	return new(time.Duration(min(max(issued-signedIn, 0), math.MaxInt32)) * time.Second)
 }
 
 // hasOverage reports whether the provider has left a claim out for its size, as Entra ID does above

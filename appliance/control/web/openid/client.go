@@ -27,7 +27,11 @@ const CallbackPath = "/oidc/callback"
 const discoveryTTL = 10 * time.Minute
 
 // Attempt holds the unguessable values of one sign-in.
-type Attempt struct{ State, Nonce, Verifier string }
+type Attempt struct {
+	State, Nonce, Verifier string
+
+	Reauthenticate bool // the provider must ask for credentials although the user has a session there
+}
 
 // Client talks to one provider. It is safe for concurrent use.
 type Client struct {
@@ -93,7 +97,11 @@ func (c *Client) SignInURL(ctx context.Context, a Attempt) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return c.oauth(provider).AuthCodeURL(a.State, oidc.Nonce(a.Nonce), oauth2.S256ChallengeOption(a.Verifier)), nil
+	options := []oauth2.AuthCodeOption{oidc.Nonce(a.Nonce), oauth2.S256ChallengeOption(a.Verifier)}
+	if a.Reauthenticate { // max_age obliges the provider to send auth_time
+		options = append(options, oauth2.SetAuthURLParam("prompt", "login"), oauth2.SetAuthURLParam("max_age", "0"))
+	}
+	return c.oauth(provider).AuthCodeURL(a.State, options...), nil
 }
 
 // Identify redeems the code that ends an attempt. It refuses a user whose groups give no role.
@@ -110,6 +118,7 @@ func (c *Client) Identify(ctx context.Context, a Attempt, code string) (Identity
 	if err != nil {
 		return Identity{}, fmt.Errorf("the provider's ID token is not valid: %w", err)
 	}
+	age := claims.signInAge() // before the user info can replace the ID token's times
 	if claims.lookup(c.config.GroupsClaim) == nil && provider.UserInfoEndpoint() != "" {
 		err := addUserInfo(ctx, provider, token, claims)
 		if err != nil && !claims.hasOverage(c.config.GroupsClaim) {
@@ -117,7 +126,9 @@ func (c *Client) Identify(ctx context.Context, a Attempt, code string) (Identity
 				c.config.GroupsClaim, err)
 		}
 	}
-	return claims.identity(c.config)
+	who, err := claims.identity(c.config)
+	who.SignInAge = age
+	return who, err
 }
 
 func (c *Client) exchange(ctx context.Context, provider *oidc.Provider, a Attempt, code string) (*oauth2.Token, error) {

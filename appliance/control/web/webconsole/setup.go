@@ -8,13 +8,14 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster"
-	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/events"
-	"lunar/appliance/node/operation"
 )
 
 // Setup keeps the one-time password and the permission for browser setup.
 type Setup struct {
+	// SingleSignOn says that administrators can sign in without an account. Set it before the first call.
+	SingleSignOn bool
+
 	log      *slog.Logger
 	db       *cluster.DB
 	stateDir string
@@ -35,30 +36,11 @@ func (s *Setup) PrepareNewAppliance(ctx context.Context) error {
 	if err != nil || len(users) > 0 || s.db.InCluster() != "" {
 		return err
 	}
-	if err := s.db.WebSetupStore().SetAllowed(ctx, true); err != nil {
+	if err := s.turn(ctx, true); err != nil {
 		return err
 	}
 	if _, err := s.issue(ctx, time.Time{}); err != nil {
 		return err
 	}
 	return storeAddress(s.stateDir, api.DefaultWebAddress)
-}
-
-// BrowserSetup implements server.BrowserSetup.
-func (s *Setup) BrowserSetup(ctx context.Context) (api.BrowserSetup, error) {
-	on, err := s.db.WebSetupStore().Allowed(ctx)
-	return api.BrowserSetup{On: on}, operation.APIError(err)
-}
-
-// SetBrowserSetup implements server.BrowserSetup.
-func (s *Setup) SetBrowserSetup(ctx context.Context, r api.BrowserSetup) error {
-	if err := s.db.WebSetupStore().SetAllowed(ctx, r.On); err != nil {
-		return operation.APIError(err)
-	}
-	text := "browser setup is off"
-	if r.On {
-		text = "browser setup is on: console administrators can admit nodes"
-	}
-	s.events.Record(ctx, records.Event{Kind: "web.setup", Text: text})
-	return nil
 }

@@ -20,7 +20,7 @@ import (
 // The most effort that TestBrowserSetup may take, for both machines. A screen is a page, a dialog or a text screen.
 const (
 	maxScreens     = 45
-	maxTypedFields = 34
+	maxTypedFields = 36
 
 	textScreens     = 2 // of each machine: the installer and the status
 	installerFields = 2 // the disk and the confirmation
@@ -41,6 +41,7 @@ func TestBrowserSetup(t *testing.T) {
 	first.bondWithVLAN("10.1.0.11/24")
 	first.connectArray(site)
 	first.press("Create a cluster …", "Create", "Add a node …")
+	first.confirmIdentity()
 	first.see("Keep the code secret")
 	code := first.read("document.querySelector('.join-code code').innerText")
 	first.closeDialogs()
@@ -217,10 +218,16 @@ func (u *setupUser) connectArray(site *setupSite) {
 	u.press("Next")
 }
 
+func (u *setupUser) confirmIdentity() {
+	u.enter("session-password", adminPassword)
+	u.press("Confirm")
+}
+
 func (u *setupUser) join(code string) {
 	u.press("Join a cluster …")
 	u.enter("code", code)
 	u.press("Join")
+	u.confirmIdentity()
 	u.see("This node has joined the cluster")
 	u.enter("user", "admin", "password", adminPassword)
 	u.press("Sign in")

@@ -45,6 +45,7 @@ func TestDisasterInTheConsole(t *testing.T) {
 	south.typeInto("name", "north")
 	south.typeInto("allow", "Volume1")
 	south.clickButtons("Create token")
+	south.confirmIdentity(password)
 	token := south.copyables()[0]
 	south.clickButtons("Done")
 	north.clickButtons("Replication", "Pair with a token …")
@@ -52,6 +53,7 @@ func TestDisasterInTheConsole(t *testing.T) {
 	north.typeInto("token", token)
 	north.typeInto("allow", "Volume1/south")
 	north.clickButtons("Pair")
+	north.confirmIdentity(password)
 	north.awaitNoDialog()
 	north.clickButtons("Run now …", "Run")
 	north.awaitText("was replicated")

@@ -241,7 +241,9 @@ func (s *singleNode) users() {
 	s.typeInto("name", "viewer")
 	s.typeInto("password", password)
 	s.typeInto("again", password)
-	s.clickButtons("Add", "Sign out")
+	s.clickButtons("Add")
+	s.confirmIdentity(password)
+	s.clickButtons("Sign out")
 	s.signIn("viewer", password)
 	s.clickButtons("Change password …")
 	s.typeInto("current", password)
@@ -256,7 +258,9 @@ func (s *singleNode) users() {
 	s.clickButtons("Set password …")
 	s.typeInto("password", password)
 	s.typeInto("again", password)
-	s.clickButtons("Set", "Remove …", "Remove")
+	s.clickButtons("Set")
+	s.confirmIdentity(password)
+	s.clickButtons("Remove …", "Remove")
 	s.awaitText("viewer is removed")
 }
 

@@ -68,7 +68,16 @@ func TestOpenID(t *testing.T) {
 	p.awaitText("oidc.issuer")
 	p.waitFor("no secret and no password", "!"+hasText("s3cret")+" && !"+hasText("Change password"))
 	p.screenshotVariants("oidc-settings")
-	p.clickButtons("Remove …", "Remove", "Events")
+	p.clickButtons("Remove …", "Remove")
+	var link string
+	p.waitFor("the link", button("Confirm in a new tab"))
+	labtest.Check(t, p.eval(button("Confirm in a new tab")+".href", &link))
+	other := p.open(link) // the provider asks although the browser has a session there
+	other.typeInto("login", "storage")
+	other.press("Enter")
+	other.awaitText("Your identity is confirmed")
+	p.bringToFront()
+	p.clickButtons("Events")
 	p.waitFor("the author", row("web.user-remove")+".innerText.includes('oidc:storage')")
 	p.checkNoErrors()
 }

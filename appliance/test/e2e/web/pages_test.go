@@ -64,6 +64,26 @@ func (p *browserTab) signIn(user, password string) {
 	p.waitFor("the console", "document.querySelector('nav')")
 }
 
+// confirmIdentity answers the dialog that an action opens if it needs the password again.
+func (p *browserTab) confirmIdentity(password string) {
+	p.t.Helper()
+	p.typeInto("session-password", password)
+	p.clickButtons("Confirm")
+	p.waitFor("the confirmation", "!"+hasText("Confirm your identity"))
+}
+
+// confirmIdentityIfAsked is confirmIdentity for a form that may be submitted while an earlier confirmation lasts.
+func (p *browserTab) confirmIdentityIfAsked(password string) {
+	p.t.Helper()
+	asks := hasText("Confirm your identity")
+	p.waitFor("the question or the form's end", asks+" || !document.querySelector('dialog form')")
+	var asked bool
+	labtest.Check(p.t, p.eval(asks, &asked))
+	if asked {
+		p.confirmIdentity(password)
+	}
+}
+
 // screenshotPages takes screenshots of every page.
 func (p *browserTab) screenshotPages(phase string) {
 	p.t.Helper()

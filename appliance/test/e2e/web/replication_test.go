@@ -95,6 +95,7 @@ func (s *consoleSite) pairWith(north *consoleSite) {
 	north.typeInto("allow", "Volume1/other")
 	north.screenshotVariants("site-token")
 	north.clickButtons("Create token")
+	north.confirmIdentity(password)
 	token := north.copyables()[0]
 	north.screenshotVariants("site-secret")
 	north.clickButtons("Done")
@@ -103,6 +104,7 @@ func (s *consoleSite) pairWith(north *consoleSite) {
 	s.typeInto("name", "north")
 	s.typeInto("token", token)
 	s.clickButtons("Pair")
+	s.confirmIdentity(password)
 	s.awaitText("Reachable")
 }
 
@@ -122,6 +124,7 @@ func (s *consoleSite) replicateTo(north *consoleSite) {
 	north.clickButtons("Change …")
 	north.typeInto("allow", "Volume1/south")
 	north.clickButtons("Save")
+	north.confirmIdentityIfAsked(password)
 	north.awaitNoDialog()
 	s.clickButtons("Create")
 	s.awaitText("Paused")

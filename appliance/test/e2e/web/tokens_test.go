@@ -49,7 +49,13 @@ func TestTokensAndAudit(t *testing.T) {
 	s.awaitText("Choose a volume")
 	s.click(field("on Volume1"))
 	s.screenshotVariants("token-new")
+	s.clickButtons("Create", "Do not confirm")
+	s.awaitText("you did not confirm your identity")
 	s.clickButtons("Create")
+	s.typeInto("session-password", "wrong")
+	s.clickButtons("Confirm")
+	s.awaitText("password is wrong")
+	s.confirmIdentity(password)
 	first := s.copyables()
 	s.screenshotVariants("token-secret")
 	s.clickButtons("Done")
@@ -70,6 +76,7 @@ func TestTokensAndAudit(t *testing.T) {
 
 	s.readAudit()
 	s.checkViewer()
+	s.signOutOffline()
 	s.checkNoErrors()
 }
 
@@ -92,6 +99,27 @@ func (s *singleNode) readAudit() {
 	s.choose("result", "")
 	labtest.Check(s.t, s.node.Script(s.ctx, "image create Volume1/later.img --size 1MiB"))
 	s.waitFor("a new entry", row("later.img"))
+}
+
+// signOutOffline signs out during a network cut, and leaves the page before the network returns.
+func (s *singleNode) signOutOffline() {
+	cut := func(offline bool) {
+		s.do("Network.emulateNetworkConditions", map[string]any{
+			"offline": offline, "latency": 0, "downloadThroughput": -1, "uploadThroughput": -1,
+		})
+	}
+	var console string
+	labtest.Check(s.t, s.eval("location.origin", &console))
+	s.do("Network.enable", map[string]any{})
+	cut(true)
+	s.clickButtons("Sign out")
+	s.awaitText("ends the session there as soon as it can")
+	s.do("Page.navigate", map[string]any{"url": "about:blank"})
+	s.waitFor("the empty page", "location.href === 'about:blank'")
+	cut(false)
+	s.do("Page.navigate", map[string]any{"url": console})
+	s.awaitText("Use a one-time password")
+	s.waitFor("the end of the session", "fetch('/session').then((r) => r.status === 401)")
 }
 
 // checkViewer checks that a read-only user is offered none of these pages.

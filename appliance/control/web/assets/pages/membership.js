@@ -15,7 +15,7 @@ export function membershipPanel(signal) {
     const [cluster, setup, web] = await Promise.all(
       ['/cluster', '/web/setup', '/web'].map((path) => get(path, { signal })),
     );
-    const panel = membershipSection(cluster, setup.on, web);
+    const panel = membershipSection(cluster, setup, web);
     if (panel.textContent !== shown) refill(body, panel); // a selected fingerprint stays selected
     shown = panel.textContent;
   };
@@ -25,10 +25,10 @@ export function membershipPanel(signal) {
 
 /**
  * @param {Schema<'Cluster'>} cluster
- * @param {boolean} allowed
+ * @param {{on: boolean, expires?: string}} setup
  * @param {Schema<'Web'>} web
  */
-function membershipSection(cluster, allowed, web) {
+function membershipSection(cluster, setup, web) {
   const actions = cluster.id
     ? [button('Add a node …', admit, { key: 'admit' })]
     : [button('Create a cluster …', create, { key: 'create' }), button('Join a cluster …', join, { key: 'join' })];
@@ -40,13 +40,14 @@ function membershipSection(cluster, allowed, web) {
         cluster.advice?.map((text) => h('p', { class: 'about' }, sentence(text))),
       ]
     : h('p', {}, 'This node is not in a cluster.');
-  const controls = allowed
+  const controls = setup.on
     ? h('div', { class: 'buttons' }, actions, button('Turn browser setup off …', lock, { kind: 'quiet', key: 'lock' }))
     : rootCommand(
         ['lunarctl', 'web', 'setup', 'on'],
         'Browser setup is off. Turn it on in the menu of an appliance’s screen, or as root on a node:',
       );
-  return section('Cluster', null, h('div', { class: 'setup-body' }, state, controls));
+  const ends = setup.expires && h('p', { class: 'about' }, `Browser setup ends by ${when(setup.expires)}.`);
+  return section('Cluster', null, h('div', { class: 'setup-body' }, state, controls, ends));
 }
 
 function create() {
@@ -108,7 +109,8 @@ function lock() {
   ask({
     title: 'Turn browser setup off',
     about:
-      'Console administrators can then no longer admit nodes. Only root or an appliance’s screen can turn it on again.',
+      'Console administrators can then no longer admit nodes, and their unused join codes are revoked. ' +
+      'Only root or an appliance’s screen can turn it on again.',
     verb: 'Turn off',
     act: () => change('PUT', '/web/setup', { on: false }),
   });
