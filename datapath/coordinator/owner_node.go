@@ -60,7 +60,7 @@ func (c *Coordinator) markForNode(previous volumeOwner) error {
 		return nil
 	}
 	found, err := readNodeMark(c.fs)
-	if err == nil {
+	if err == nil && found.ID != c.opts.FormerNodeID {
 		err = VolumeMarks{Node: found}.CheckOwner("", mine.ID)
 	}
 	if err != nil && !c.opts.TakeOver {

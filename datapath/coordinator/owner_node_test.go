@@ -15,6 +15,7 @@ func TestNodeOwner(t *testing.T) {
 			dev := format(t, fs, 400*mib, loopdev.Options{})
 			for i, step := range []struct {
 				what, cluster, node string
+				former              string
 				takeOver, eject     bool
 				want                error
 				marked              string
@@ -23,6 +24,9 @@ func TestNodeOwner(t *testing.T) {
 				{what: "the next mount", node: "a", marked: "a"},
 				{what: "another node", node: "b", want: coordinator.ErrForeign, marked: "a"},
 				{what: "another cluster", cluster: "B", node: "b", want: coordinator.ErrForeign, marked: "a"},
+				{what: "a new ID", node: "b", former: "a", marked: "b"},
+				{what: "a wrong former ID", node: "a", former: "c", want: coordinator.ErrForeign, marked: "b"},
+				{what: "the first ID again", node: "a", former: "b", marked: "a"},
 				{what: "a downgrade", marked: "a"},
 				{what: "cluster init", cluster: "A", node: "a"},
 				{what: "the node alone again", node: "a", want: coordinator.ErrForeign},
@@ -34,7 +38,7 @@ func TestNodeOwner(t *testing.T) {
 			} {
 				c, err := coordinator.Open(ctx, dev, coordinator.Options{
 					Epoch: uint64(i + 1), Cluster: step.cluster, TakeOver: step.takeOver,
-					Node: coordinator.NodeMark{ID: step.node, Name: "n1"},
+					Node: coordinator.NodeMark{ID: step.node, Name: "n1"}, FormerNodeID: step.former,
 				})
 				if err == nil && step.eject {
 					err = c.Disown()

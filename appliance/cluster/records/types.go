@@ -38,6 +38,8 @@ type Volume struct {
 	HasChains bool `json:"hasChains,omitempty"`
 	// A repair has changed its file system since the last mount, which damages copy-before-write snapshots.
 	Repaired bool `json:"repaired,omitempty"`
+	// The ID with which a standalone node has last marked its disk. The loss of the secret key changes the node's ID.
+	MarkedAs string `json:"markedAs,omitempty"`
 
 	// The settings of its images, by path. Use the methods with ImageSettings in their names.
 	Images map[string]ImageSettings `json:"hooks,omitempty"` // the key is released

@@ -35,14 +35,15 @@ func (pt *Participant) confirmDisk(ctx context.Context, att *volumes.Attachment,
 
 // confirmOwner refuses a disk that was taken over while this node was away, before a repair or the replay of the log
 // destroys what the new owner has mounted. A node that has followed the previous term spares the time.
-func (pt *Participant) confirmOwner(ctx context.Context, att *volumes.Attachment) error {
+func (pt *Participant) confirmOwner(ctx context.Context, att *volumes.Attachment, markedAs string) error {
 	if pt.ownerUnknown && att.Mirror == nil && !pt.v.Adding.Load() && !pt.v.AllowForeign.Load() {
 		if err := att.IO.ReleaseDevice(ctx); err != nil {
 			return err
 		}
 		marks, _ := coordinator.PeekMarks(ctx, att.Device) // a damaged volume must reach its repair
 		// This node's mark beside another cluster's means that the rest of a take-over is still in the log.
-		if own := pt.mgr.db.OwnerID(); marks.Node.ID != own {
+		own := pt.mgr.db.OwnerID()
+		if id := marks.Node.ID; id == "" || id != own && id != markedAs {
 			if err := marks.CheckOwner(pt.mgr.db.InCluster(), own); err != nil {
 				return pt.explainForeign(att, fmt.Errorf("volume on %s: %w", att.Device.Path, err))
 			}

@@ -161,8 +161,8 @@ func (pt *Participant) mount(ctx context.Context, att *volumes.Attachment, t *el
 	}
 	own.coord, err = coordinator.Open(ctx, att.Device, coordinator.Options{
 		Epoch: t.Epoch, Cluster: pt.mgr.db.InCluster(), TakeOver: pt.v.AllowForeign.Load(),
-		Node: coordinator.NodeMark{ID: pt.mgr.db.OwnerID(), Name: pt.mgr.name},
-		Log:  pt.log, Members: append(pt.mgr.membership.LayoutHolders(), protocol.NodeID(pt.mgr.name)),
+		Node: coordinator.NodeMark{ID: pt.mgr.db.OwnerID(), Name: pt.mgr.name}, FormerNodeID: record.MarkedAs,
+		Log: pt.log, Members: append(pt.mgr.membership.LayoutHolders(), protocol.NodeID(pt.mgr.name)),
 		Twin: pt.mgr.sharesKernel, SharedKernel: pt.mgr.sharesKernel, Engine: pt.mgr.engine,
 		Withheld: own.withheld, AllocationUnit: pt.v.AllocationUnit, ChangedUnmounted: record.ChangedUnmounted,
 		Inheritable: func() bool { return !pt.v.UnmountExpected() },
@@ -225,6 +225,9 @@ func (mgr *Manager) recordMount(
 		r.UUID = cmp.Or(r.UUID, att.FileSystemID())
 		r.ChangedUnmounted = r.ChangedUnmounted && !opened.ChangedUnmounted
 		r.Repaired = r.Repaired && !opened.Repaired
+		if r.MarkedAs = ""; mgr.db.InCluster() == "" {
+			r.MarkedAs = mgr.db.OwnerID()
+		}
 		r.HasChains = r.HasChains || c.HasChains() // its disk may come from another cluster
 		return nil
 	})
