@@ -90,9 +90,8 @@ func (c *Coordinator) markForNode(previous volumeOwner) error {
 const otherWriterWait = time.Second
 
 func (c *Coordinator) awaitOtherWriters() {
-	const loopMajor = 7 // no other machine sees a loop device
-	var st unix.Stat_t
-	if unix.Fstat(c.dev.Fd(), &st) != nil || unix.Major(st.Rdev) != loopMajor {
+	const loopMajor, drbdMajor = 7, 147 // no other machine sees a loop device, and DRBD has one primary
+	if c.dev.Major != loopMajor && c.dev.Major != drbdMajor {
 		time.Sleep(otherWriterWait)
 	}
 }
