@@ -59,7 +59,8 @@ files in the same folder. A compressed file (gzip, xz, zstd, bzip2) is unpacked 
 
 The format is detected from the content and reported; --format overrides it. A block device, or a
 file named .raw, .dd, .iso or -flat.vmdk, needs --format if its content looks like another format.
-Under other names, such as .img, use --format raw for a raw disk from an untrusted guest. Files
+So does an .img file that is much longer than the image that it begins with. A guest can make its
+whole disk look like an image, so use --format raw for a raw disk from an untrusted guest. Files
 that refer to external files (backing files, parents) and truncated files are refused. The image
 appears only when it is complete. Holes are preserved, unless --thick allocates all space.
 

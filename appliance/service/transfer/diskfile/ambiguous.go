@@ -25,9 +25,12 @@ func (h fileHead) describeContainer() string {
 	return h.describeWrapping()
 }
 
+const ambiguousHint = "--format raw imports it as it is; otherwise give its format, or the file name extension of " +
+	"that format"
+
 func ambiguousError(name, content string) *api.Error {
 	return api.Errorf(api.Invalid, "%s should be a raw disk, but its content seems to be %s", name, content).
-		WithHint("--format raw imports it as it is; otherwise give its format, or the file name extension of that format")
+		WithHint(ambiguousHint)
 }
 
 // checkUnambiguous refuses to detect another format in a device or in a file with a raw disk's name. The disk's guest
@@ -60,4 +63,18 @@ func (j *importJob) unpackUnambiguous(ctx context.Context, c *fileContent) (*fil
 		return nil, err
 	}
 	return c, j.checkUnambiguous(c)
+}
+
+// maxUnaccounted is how much may follow the last table or data of a sound file, such as the rest of a block.
+const maxUnaccounted = 4 << 20
+
+// checkAccounted refuses a file such as disk.img that was detected as a format whose tables end long before the file
+// does. It is probably a raw disk whose guest has written such an image to it. A VHD always ends with its footer.
+func (j *importJob) checkAccounted(c *fileContent, detected Format) error {
+	rest := c.size - c.accounted
+	if j.Format != "" || ByName(c.base) != Raw || detected == Raw || detected == VHD || rest <= maxUnaccounted {
+		return nil
+	}
+	return api.Errorf(api.Invalid, "%s begins in the format %s, but its last %s are not part of that image: it may "+
+		"be a raw disk", c.name, detected, api.FormatSize(rest)).WithHint(ambiguousHint)
 }

@@ -3,6 +3,7 @@ package diskfile
 import (
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 
 	"lunar/appliance/api"
@@ -42,6 +43,20 @@ func TestRawDiskIsNotTakenForItsContent(t *testing.T) {
 	apitest.WantRefusal(t, err, api.Invalid, "--format raw")
 	_, err = Sniff("disk.raw", int64(len(qcow2)), qcow2)
 	apitest.WantRefusal(t, err, api.Invalid, "--format raw")
+	padded := slices.Concat(qcow2, make([]byte, 8<<20-len(qcow2)))
+	_, err = open(file(t, "disk.img", padded), "")
+	apitest.WantRefusal(t, err, api.Invalid, "may be a raw disk", "--format raw")
+	for name, as := range map[string]Format{"disk.img": QCOW2, "disk.qcow2": ""} {
+		if got, err := open(file(t, name, padded), as); got != QCOW2 {
+			t.Errorf("padded %s: %q, %v", name, got, err)
+		}
+	}
+	for _, options := range []string{"qcow2", "qcow2 -c", "vdi", "vmdk"} {
+		large := encoded(t, slices.Repeat([]byte("data"), maxUnaccounted/2), "d.img", options)["d.img"]
+		if got, err := open(file(t, "large.img", large), ""); err != nil || got == Raw {
+			t.Errorf("large %s: %q, %v", options, got, err)
+		}
+	}
 	for name, as := range map[string]Format{"disk.raw": QCOW2, "cloud.img": ""} {
 		if got, err := open(file(t, name, qcow2), as); got != QCOW2 {
 			t.Errorf("%s: %q, %v", name, got, err)

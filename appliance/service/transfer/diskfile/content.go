@@ -25,6 +25,8 @@ type fileContent struct {
 	path       string // absolute; set only if this is all of a file on this machine
 	device     bool   // that file is a block device
 	sectorSize int    // of the device
+
+	accounted int64 // end of the last table or data that a tableWalk has found
 }
 
 // fileSpan places size bytes, which file holds from at on, at start.

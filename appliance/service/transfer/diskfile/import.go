@@ -231,6 +231,9 @@ func (j *importJob) openDisk(c *fileContent, open siblingOpener) (disk *sourceDi
 		if err == nil {
 			disk, err = inspect(c, j.Format)
 		}
+		if err == nil {
+			err = j.checkAccounted(c, disk.format)
+		}
 	}
 	if err == nil {
 		j.warnOfSnapshots(disk, c)

@@ -61,6 +61,7 @@ func inspectQCOW2(s *sourceDisk, h fileHead) error {
 	if be.Uint32(h[60:]) != 0 {
 		s.warn("has internal snapshots, which are not imported; to extract a snapshot: qemu-img convert -l NAME " +
 			"-O qcow2 FILE NEW.qcow2")
+		s.content.accounted = s.content.size // the walk omits their clusters
 	}
 	w := qcow2Walk{tableWalk: newTableWalk(s.content, QCOW2), features: qcow2Features(h)}
 	var ok bool
@@ -106,7 +107,7 @@ func (w *qcow2Walk) checkCompressed(entry uint64) {
 	shift := 62 - (bits.TrailingZeros64(w.clusters.block) - 8)
 	at := entry & (1<<shift - 1)
 	n := (entry&(qcow2Compressed-1)>>shift+1)*sector - at%sector
-	if w.holds(at, n) || !w.need("data", at, 1) {
+	if !w.need("data", at, 1) || w.holds(at, n) {
 		return
 	}
 	rest := bytes.NewReader(w.read("data", at, w.end-at))

@@ -32,6 +32,9 @@ func (w *tableWalk) need(what string, at, n uint64) bool {
 	if w.err == nil && !w.holds(at, n) {
 		w.fail("it is truncated at %d bytes, before the end of its %s", w.file.size, what)
 	}
+	if w.err == nil {
+		w.file.accounted = max(w.file.accounted, int64(at+n))
+	}
 	return w.err == nil
 }
 
