@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"sync"
 	"syscall"
+	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
@@ -21,6 +22,7 @@ var errEndMoved = fmt.Errorf("another node has appended to this file, which is o
 
 // appendAtEnd writes data at the end of the file. The kernel's offset is only the end that this node has last seen.
 func (h *fileHandle) appendAtEnd(ctx context.Context, data []byte, kernelOff int64, direct bool) error {
+	part := appendPart{off: kernelOff, end: kernelOff + int64(len(data)), arrived: time.Now()}
 	l, err := h.locker()
 	if err != nil {
 		return err
@@ -37,7 +39,7 @@ func (h *fileHandle) appendAtEnd(ctx context.Context, data []byte, kernelOff int
 	}
 	h.usesLocks.Store(true)
 	if err = l.Lock(h.ns.waitCtx, lock); err == nil { //nolint:contextcheck // programs do not expect EINTR from a file
-		err = h.withImage(func(im Image) error { return h.writeAtEnd(im, data, kernelOff, direct) })
+		err = h.withImage(func(im Image) error { return h.writeAtEnd(im, data, part, direct) })
 	}
 	// The program must not repeat a write that has succeeded. The next append or the release unlocks again.
 	_ = h.ns.loggedErrno("unlock", h.file.volumePath, l.Unlock(ctx, lock))
@@ -46,19 +48,69 @@ func (h *fileHandle) appendAtEnd(ctx context.Context, data []byte, kernelOff int
 
 // writeAtEnd needs the lock of appendByte. With O_DIRECT the kernel may send the parts of one write in any order, so
 // they keep their offsets, provided that this node's appends have made the file's end.
-func (h *fileHandle) writeAtEnd(im Image, data []byte, kernelOff int64, direct bool) error {
-	off, err := h.ns.bridge.size(im)
+func (h *fileHandle) writeAtEnd(im Image, data []byte, part appendPart, direct bool) error {
+	size, err := h.ns.bridge.size(im)
 	if err != nil {
 		return err
 	}
-	if direct {
-		if kernelOff < off && h.file.directEnd.Load() != off {
-			return errEndMoved
-		}
-		h.file.directEnd.Store(max(off, kernelOff+int64(len(data))))
-		off = kernelOff
+	if !direct {
+		return h.ns.bridge.writeBytes(im, data, h.file.appends.place(part, size))
 	}
-	return h.ns.bridge.writeBytes(im, data, off)
+	if part.off < size && h.file.directEnd.Load() != size {
+		return errEndMoved
+	}
+	h.file.directEnd.Store(max(size, part.end))
+	return h.ns.bridge.writeBytes(im, data, part.off)
+}
+
+// appendPart is a request to append, with the range that the kernel has chosen.
+type appendPart struct {
+	off, end int64
+	arrived  time.Time
+}
+
+// gapLife bounds the time between two parts of one write. A gap that another node's truncation has caused never fills.
+const gapLife = time.Minute
+
+// appendOrder places a node's appends to a file. Newer kernels send the parts of an asynchronous write at once even
+// without O_DIRECT, so a part may overtake others. It then keeps its offset, and leaves a gap for them.
+type appendOrder struct {
+	mu      sync.Mutex // guards what follows
+	next    int64      // the kernel's end of the last part
+	gap     appendPart // covers all that is missing
+	missing int64      // bytes
+}
+
+// place returns the offset for p in a file of that size.
+func (o *appendOrder) place(p appendPart, size int64) int64 {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	follows := p.off == o.next
+	o.next = p.end
+	if size < o.gap.end || p.arrived.Sub(o.gap.arrived) > gapLife {
+		o.missing = 0
+	}
+	switch {
+	case o.missing > 0 && p.off >= o.gap.off && p.end <= o.gap.end:
+		o.missing -= p.end - p.off
+	case p.off > size && !follows:
+		if o.missing <= 0 {
+			o.gap.off, o.missing = size, 0
+		}
+		o.gap.end = p.off
+		o.missing += p.off - size
+	default:
+		return size
+	}
+	o.gap.arrived = p.arrived
+	return p.off
+}
+
+// reset follows a truncation on this node, after which the kernel's offsets start anew.
+func (o *appendOrder) reset() {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.next, o.missing = 0, 0
 }
 
 // appendFS passes the flags of an appending write, which go-fuse hides, to fileHandle.Write. A request is identified by

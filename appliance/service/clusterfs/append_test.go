@@ -44,6 +44,26 @@ func testAppendsOfTwoNodes(t *testing.T, b *testMount) {
 	b.locksOf(volumePath{"v1", "log"}).waitCount(t, 1)
 }
 
+func TestAppendOrder(t *testing.T) {
+	type step struct{ kernelOff, size, want int64 } // of a part of 10 bytes
+	for name, steps := range map[string][]step{
+		"in order":                  {{0, 0, 0}, {10, 10, 10}},
+		"overtaken":                 {{10, 0, 10}, {30, 20, 30}, {0, 40, 0}, {20, 40, 20}, {40, 40, 40}},
+		"reversed":                  {{25, 5, 25}, {15, 35, 15}, {5, 35, 5}, {35, 50, 50}},
+		"another node appends":      {{0, 0, 0}, {10, 25, 25}, {20, 35, 35}},
+		"another node truncates":    {{50, 50, 50}, {60, 0, 0}, {70, 10, 10}},
+		"a filled gap is forgotten": {{10, 0, 10}, {0, 20, 0}, {0, 30, 30}},
+		"a truncation ends a gap":   {{50, 0, 50}, {0, 20, 20}, {10, 70, 70}},
+	} {
+		var order appendOrder
+		for i, s := range steps {
+			if got := order.place(appendPart{s.kernelOff, s.kernelOff + 10, time.Now()}, s.size); got != s.want {
+				t.Errorf("%s, part %d: at %d, want %d", name, i, got, s.want)
+			}
+		}
+	}
+}
+
 func TestModificationTime(t *testing.T) { withBothServers(t, testModificationTime) }
 
 func testModificationTime(t *testing.T, b *testMount) {

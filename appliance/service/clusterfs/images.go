@@ -35,6 +35,7 @@ type openImage struct {
 
 	modified  atomic.Bool  // it was written since its modification time was set
 	directEnd atomic.Int64 // its size after this node's last append with O_DIRECT
+	appends   appendOrder  // of those without O_DIRECT
 
 	ioMu    sync.RWMutex // read-locked during I/O, write-locked to open or close
 	image   Image        // nil if not open
@@ -168,6 +169,7 @@ func (fs *imageTable) resize(ctx context.Context, p volumePath, size int64) (err
 		return fs.retryBusy(func() error { return fs.tree.Resize(ctx, p.volume, p.path, size) })
 	}
 	defer func() { err = errors.Join(err, fs.release(ctx, f)) }()
+	f.appends.reset()
 	return fs.retryBusy(func() error {
 		err := fs.tree.Resize(ctx, p.volume, p.path, size)
 		if now, _ := f.size(); errno(err) == syscall.EBUSY && size < now {
