@@ -55,7 +55,7 @@ var jsonArguments = map[string]string{
 	"target restrict": "x", "session end": "x",
 	"target unmap": "x 1", "target allow": "x x", "target chap": "x --remove", "target offer": "x --all",
 	"cluster init": "", "cluster status": "", "cluster token": "", "cluster join": "x --token x", "cluster leave": "",
-	"cluster validate": "", "cluster save": "saved",
+	"cluster validate": "", "cluster save": "saved --unencrypted",
 	"node list": "", "node show": "x", "node drain": "x", "node resume": "x", "node evict": "x",
 	"node fence": "x", "cluster shutdown": "",
 	"job list": "", "job show": "x", "job wait": "x", "job cancel": "x",

@@ -78,7 +78,8 @@ func TestDatabaseSchedule(t *testing.T) {
 		}
 		return fmt.Errorf("no alert in %s", s)
 	}))
-	n.script("schedule set db --encrypt=false --to "+to, "schedule run db")
+	n.refused("schedule set db --encrypt=false --to "+to, "--unencrypted")
+	n.script("schedule set db --encrypt=false --unencrypted --to "+to, "schedule run db")
 	files, _ = filepath.Glob(to + "/cluster_database-*/*.db")
 	labtest.Check(t, n.Stop())
 	n.script("cluster restore --force --config " + n.ConfigPath + " " + strings.Join(files, " "))
