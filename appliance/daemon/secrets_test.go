@@ -31,7 +31,7 @@ import (
 
 const (
 	secretMark     = "Zq7planted"
-	attachedHost   = "iqn.2026-01.example:attached-host"
+	attachedHost   = "iqn.2026-01.example:attached_host"
 	secretsTarget  = "iqn.2026-01.example:secrets"
 	oldHookFailure = `the hook before the snapshot failed: command "db -p ` + secretMark + `": exit status 3: ` + secretMark
 )

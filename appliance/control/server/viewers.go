@@ -28,7 +28,7 @@ func isViewer(ctx context.Context) bool {
 }
 
 var (
-	iscsiName    = regexp.MustCompile(`(?i)\b(?:iqn|eui|naa)\.[\pL\pN.:-]+`)
+	iscsiName    = regexp.MustCompile(`(?i)(?:iqn|eui|naa)\.[\w.:\x{80}-\x{10FFFF}-]+`) // as iscsi.ValidName accepts
 	pseudonymKey = rand.Text()
 )
 
