@@ -10,6 +10,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"lunar/appliance/cluster/store"
+	"lunar/appliance/internal/secret"
 )
 
 // MaxReplicas bounds the number of replicas in a cluster.
@@ -144,6 +145,7 @@ func (rs *ReplicaStore) List(ctx context.Context) ([]Replica, error) {
 	stored, _, err := store.List[Replica](ctx, rs.kv, store.ReplicaKeys)
 	for i := range stored {
 		stored[i].Value.Revision = stored[i].Revision
+		stored[i].Value.withholdHookCommands()
 	}
 	all := store.Values(stored)
 	slices.SortFunc(all, func(a, b Replica) int { return strings.Compare(a.Name, b.Name) })
@@ -154,7 +156,15 @@ func (rs *ReplicaStore) List(ctx context.Context) ([]Replica, error) {
 func (rs *ReplicaStore) Get(ctx context.Context, id string) (Replica, error) {
 	r, err := store.Get[Replica](ctx, rs.kv, store.ReplicaKeys+id)
 	r.Value.Revision = r.Revision
+	r.Value.withholdHookCommands()
 	return r.Value, err
+}
+
+// Until 0.10: release 0.8 stores the command of a failed hook in the warnings.
+func (r *Replica) withholdHookCommands() {
+	for i, text := range r.Warnings {
+		r.Warnings[i] = secret.WithoutHookCommand(text)
+	}
 }
 
 // Update changes a replica. change may run several times, and gets the present Revision.
@@ -165,6 +175,7 @@ func (rs *ReplicaStore) Update(ctx context.Context, id string, change func(*Repl
 			return false, err
 		}
 		read.Value.Revision = read.Revision
+		read.Value.withholdHookCommands()
 		if err := change(&read.Value); err != nil {
 			return false, err
 		}

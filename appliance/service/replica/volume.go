@@ -9,6 +9,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
+	"lunar/appliance/internal/secret"
 	"lunar/appliance/service/replica/points"
 	"lunar/appliance/service/replica/roles"
 	"lunar/internal/clock"
@@ -54,7 +55,7 @@ func (v *replicaVolume) noteWarnings(ctx context.Context, r *records.Replica, p 
 	info, err := v.Describe(ctx, p.Stored)
 	var warnings []string
 	for _, text := range info.Warnings[:min(len(info.Warnings), maxWarnings)] {
-		warnings = append(warnings, fmt.Sprintf("%.*s", maxWarning, text))
+		warnings = append(warnings, fmt.Sprintf("%.*s", maxWarning, secret.WithoutHookCommand(text)))
 	}
 	if err != nil || slices.Equal(warnings, r.Warnings) {
 		return err

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
+	"lunar/appliance/internal/secret"
 	"lunar/appliance/internal/terminal"
 )
 
@@ -30,6 +31,7 @@ func remarksOf(warnings []string) (remarks []string) {
 // farWarnings returns the remarks as plain lines, which cannot pass for this site's own.
 func (m *pointManifest) farWarnings() (warnings []string) {
 	for _, text := range m.Remarks {
+		text = secret.WithoutHookCommand(text)
 		warnings = append(warnings, "the other site says: "+terminal.Escape(strings.ReplaceAll(text, "\n", "; ")))
 	}
 	return warnings
