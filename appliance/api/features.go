@@ -108,6 +108,8 @@ const (
 	FeatureUnverified = "unverified-snapshots"
 	// FeatureIdentityChoice means FailoverReplica.KeepIdentity, and that an unplanned failover may need a choice.
 	FeatureIdentityChoice = "identity-choice"
+	// FeatureProtectionChoice means CHAP and NoCHAP of MapBackup and TestReplica, and DestinationSpec.Unencrypted.
+	FeatureProtectionChoice = "protection-choice"
 
 	// FeatureRevocation means that a node ends the sessions that any target no longer admits, EndSessions,
 	// RestrictTarget, the network role client, and that a node serves no iSCSI on a network with the role none.
@@ -161,13 +163,14 @@ var baseFeatures = []string{
 
 // abilities has the other features of this build. Each text completes "the node cannot".
 var abilities = map[string]string{
-	FeatureBMCAccess:       "fence through this BMC",
-	FeatureDatabaseFormat5: "write format 5 of the cluster database",
-	FeatureFolderTokens:    "confine a token to a folder",
-	FeatureIdentityChoice:  "ask the other site whether it has stopped",
-	FeatureRevocation:      "end iSCSI sessions or close a network to hosts",
-	FeatureRecoveredImages: "list or put back recovered images",
-	FeatureUnverified:      "use an unverified snapshot",
+	FeatureBMCAccess:        "fence through this BMC",
+	FeatureDatabaseFormat5:  "write format 5 of the cluster database",
+	FeatureFolderTokens:     "confine a token to a folder",
+	FeatureIdentityChoice:   "ask the other site whether it has stopped",
+	FeatureRevocation:       "end iSCSI sessions or close a network to hosts",
+	FeatureRecoveredImages:  "list or put back recovered images",
+	FeatureUnverified:       "use an unverified snapshot",
+	FeatureProtectionChoice: "require CHAP for a mapped backup or a replica's test",
 }
 
 // ImpliedFeatures returns the features of release 5f3984c, which has them but names none. It is the first

@@ -58,7 +58,9 @@ func (c backupCommands) mapCommand() *cobra.Command {
 					return usagef("--overlay-size needs a size, such as 4GiB")
 				}
 			}
-			r.CHAP = generateCHAP(r.NoCHAP)
+			if r.CHAP, err = c.generateCHAP(ctx, &r.NoCHAP); err != nil {
+				return err
+			}
 			m, err := c.client.MapBackup(ctx, r)
 			if err != nil {
 				return err

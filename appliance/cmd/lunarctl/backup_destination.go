@@ -127,6 +127,13 @@ func (c destinationCommands) readCredentials(r *api.DestinationSpec, caFile stri
 }
 
 func (c destinationCommands) add(ctx context.Context, r api.DestinationSpec) error {
+	if r.Unencrypted { // Until 0.10: a 0.8 node needs no consent, and refuses the field.
+		v, err := c.client.Version(ctx)
+		if err != nil {
+			return err
+		}
+		r.Unencrypted = slices.Contains(v.Features, api.FeatureProtectionChoice)
+	}
 	d, err := c.client.AddBackupDestination(ctx, r)
 	if err != nil {
 		return err

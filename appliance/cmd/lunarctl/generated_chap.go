@@ -1,6 +1,9 @@
 package main
 
 import (
+	"context"
+	"slices"
+
 	"lunar/appliance/api"
 	"lunar/appliance/cmd/lunarctl/display"
 )
@@ -8,11 +11,22 @@ import (
 const noCHAPUsage = "require no CHAP secret: anyone who claims an allowed initiator name can read the data"
 
 // generateCHAP returns the credentials for a temporary target, or nil with --no-chap.
-func generateCHAP(noCHAP bool) *api.AttachmentCHAP {
-	if noCHAP {
-		return nil
+// Until 0.10: a 0.8 node has no CHAP for such targets, and refuses the field NoCHAP, which is therefore cleared.
+func (c *cli) generateCHAP(ctx context.Context, noCHAP *bool) (chap *api.AttachmentCHAP, _ error) {
+	v, err := c.client.Version(ctx)
+	if err != nil {
+		return nil, err
 	}
-	return api.GenerateCHAP()
+	switch supported := slices.Contains(v.Features, api.FeatureProtectionChoice); {
+	case *noCHAP:
+		*noCHAP = supported
+	case !supported:
+		return nil, api.Errorf(api.Refused, "node %s cannot require CHAP for this target", v.Node).
+			WithHint("upgrade it; or use --no-chap, so that an allowed initiator name suffices to read the data")
+	default:
+		chap = api.GenerateCHAP()
+	}
+	return chap, nil
 }
 
 // loginText returns the lines that tell how to log in with generated credentials, which may be nil.

@@ -43,11 +43,13 @@ replication continues, and no point changes. --end deletes the target and the cl
 	return cmd
 }
 
-func (c replicaCommands) beginTest(ctx context.Context, name string, r api.TestReplica) error {
+func (c replicaCommands) beginTest(ctx context.Context, name string, r api.TestReplica) (err error) {
 	if err := c.resolvePoint(ctx, name, &r.Point); err != nil {
 		return err
 	}
-	r.CHAP = generateCHAP(r.NoCHAP)
+	if r.CHAP, err = c.generateCHAP(ctx, &r.NoCHAP); err != nil {
+		return err
+	}
 	test, err := c.client.TestReplica(ctx, name, r)
 	if err != nil {
 		return err
