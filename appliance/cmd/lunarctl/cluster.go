@@ -154,5 +154,3 @@ func (c clusterCommands) leaveCommand() *cobra.Command {
 			"evict this node there)")
 	return cmd
 }
-
-// save writes the database to a file, which appears only when it is complete.

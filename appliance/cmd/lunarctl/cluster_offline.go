@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -16,7 +17,11 @@ import (
 )
 
 // offlineDaemon runs the lunard binary for operations on a stopped node.
-type offlineDaemon struct{ config, stateDir string }
+type offlineDaemon struct {
+	config, stateDir string
+
+	input io.Reader // its standard input; may be nil
+}
 
 func (o *offlineDaemon) addFlags(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&o.config, "config", "", "configuration file of the stopped lunard (default: lunard's own)")
@@ -60,7 +65,7 @@ func (o *offlineDaemon) call(ctx context.Context, answer any, args ...string) er
 	}
 	var out, stderr bytes.Buffer
 	cmd := exec.CommandContext(ctx, path, o.args(args...)...)
-	cmd.Stdout, cmd.Stderr = &out, &stderr
+	cmd.Stdin, cmd.Stdout, cmd.Stderr = o.input, &out, &stderr
 	if err := cmd.Run(); err != nil {
 		return daemonError(err, stderr.String())
 	}

@@ -4,10 +4,10 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"os"
 	"path/filepath"
+	"strings"
 	"unicode/utf8"
 
 	"github.com/spf13/cobra"
@@ -23,6 +23,8 @@ const (
 	// savedDatabaseName is bound into the envelope in place of the file's name, so that the file can be renamed.
 	savedDatabaseName = "cluster save"
 	minSavePassphrase = 12 // characters
+
+	inputPath = "/proc/self/fd/0" // opens offlineDaemon.input from its start
 )
 
 func (c clusterCommands) saveCommand() *cobra.Command {
@@ -72,6 +74,7 @@ func (c clusterCommands) writeDatabase(ctx context.Context, w io.Writer, passphr
 	return saved, err
 }
 
+// saveToFile writes the database to a file, which appears only when it is complete.
 func (c clusterCommands) saveToFile(ctx context.Context, path, passphrase string) error {
 	if _, err := os.Lstat(path); err == nil {
 		return api.Errorf(api.Exists, "the file %s already exists", path).
@@ -124,7 +127,12 @@ func (c clusterCommands) restoreEncrypted(
 	if _, err := file.Write(plain); err != nil {
 		return err
 	}
-	return c.restore(ctx, o, force, "--restore", fmt.Sprintf("/proc/%d/fd/%d", os.Getpid(), fd))
+	o.input = file
+	err = c.restore(ctx, o, force, "--restore", inputPath)
+	if refused, ok := errors.AsType[*api.Error](err); ok {
+		refused.Message = strings.ReplaceAll(refused.Message, inputPath, path)
+	}
+	return err
 }
 
 func decryptDatabase(path, passphraseFile string) (plain []byte, err error) {

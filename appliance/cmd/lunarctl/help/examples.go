@@ -257,7 +257,7 @@ lunarctl target chap iqn.2026-01.example:vms --remove`,
 	"cluster validate": "lunarctl cluster validate",
 	"cluster save": `lunarctl cluster save /root/cluster-2026-01-31 --passphrase-file passphrase.txt
 lunarctl cluster save - --unencrypted | gpg --encrypt -r ops >cluster.gpg`,
-	"cluster restore": `lunarctl cluster restore /root/cluster-2026-01-31
+	"cluster restore": `lunarctl cluster restore /root/cluster-2026-01-31 --passphrase-file passphrase.txt
 lunarctl cluster restore newest --from /mnt/backup`,
 	"node list":    "lunarctl node list",
 	"node show":    "lunarctl node show node2",

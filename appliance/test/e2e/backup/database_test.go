@@ -85,6 +85,31 @@ func TestDatabaseSchedule(t *testing.T) {
 	n.script("cluster restore --force --config " + n.ConfigPath + " " + strings.Join(files, " "))
 }
 
+func TestEncryptedSaveAndRestore(t *testing.T) {
+	n := newSingleNode(t, 8*mib)
+	n.write("write -P 1 0 1M")
+	want := n.export("V/disk.img")
+	saved, file, right, wrong := n.lab.Path("saved"), n.lab.Path("renamed"), n.lab.Path("right"), n.lab.Path("wrong")
+	labtest.Check(t, os.WriteFile(right, []byte("a long passphrase\n"), 0o600))
+	labtest.Check(t, os.WriteFile(wrong, []byte("another passphrase\n"), 0o600))
+	n.script("cluster save " + saved + " --passphrase-file " + right)
+	labtest.Check(t, os.Rename(saved, file))
+	data, err := os.ReadFile(file)
+	if err != nil || bytes.Contains(data, []byte(diskTarget)) {
+		t.Errorf("the file is not encrypted: %v", err)
+	}
+
+	labtest.Check(t, n.Stop())
+	restore := "cluster restore " + file + " --config " + n.ConfigPath
+	n.refused(restore+" --force", "--passphrase-file")
+	n.refused(restore+" --force --passphrase-file "+wrong, "cannot be decrypted")
+	n.refused(restore+" --passphrase-file "+right, "restore "+file+": ") // the node has a database
+	labtest.Check(t, os.RemoveAll(n.lab.Path("lab-state")))
+	n.script(restore + " --passphrase-file " + right)
+	labtest.Check(t, n.Start(n.ctx))
+	labtest.Check(t, lab.Poll(limit, func() error { return lab.Equal(n.ctx, want, n.url) }))
+}
+
 func TestDatabaseScheduleWithRestic(t *testing.T) {
 	c := newRemoteCase(t)
 	runTool(c.ctx, t, "restic", "-r", c.dir, "init")
