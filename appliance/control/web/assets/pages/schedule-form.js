@@ -41,6 +41,8 @@ const makesCopies = (/** @type {Values} */ v) => ['backup', 'snapshot', 'databas
 const hasImages = (/** @type {Values} */ v) => ['backup', 'snapshot'].includes(v.task);
 const hasDestination = (/** @type {Values} */ v) => ['backup', 'verify', 'database'].includes(v.task);
 const canEncrypt = (/** @type {Values} */ v) => ['backup', 'database'].includes(v.task);
+const isNewDatabaseTask = (/** @type {Values} */ v, /** @type {Partial<Spec>} */ was) =>
+  v.task === 'database' && !was.name;
 
 /**
  * choiceOrText returns a list of choices, and the field that takes any other value.
@@ -126,7 +128,7 @@ function destinationFields(s, offer) {
       type: 'check',
       value: s.encrypt,
       hint: 'A destination with a passphrase always encrypts backups. Others need a password in /etc/lunar/backup.env.',
-      shown: canEncrypt,
+      shown: (v) => canEncrypt(v) && !isNewDatabaseTask(v, s),
     },
   ];
 }
@@ -175,7 +177,7 @@ function specOf(v, offer, was) {
     node: v.node,
     noHooks: hasImages(v) && v.noHooks,
     compress: v.task === 'backup' && v.compress,
-    encrypt: canEncrypt(v) && v.encrypt,
+    encrypt: isNewDatabaseTask(v, was) || (canEncrypt(v) && v.encrypt),
     readPercent: v.task === 'verify' ? Number(v.read) : 0,
     bandwidth: hasBandwidth(v) ? v.bandwidth : 0,
   };
@@ -241,7 +243,7 @@ function remarksOn(v, offer, was) {
  * @param {Values} v
  * @param {Partial<Spec>} was
  */
-const needsRoot = (v, was) => hasDestination(v) && (v.to === other || (v.task === 'database' && !was.name));
+const needsRoot = (v, was) => hasDestination(v) && (v.to === other || isNewDatabaseTask(v, was));
 
 /**
  * @param {Spec} spec
