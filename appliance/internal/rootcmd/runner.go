@@ -27,6 +27,8 @@ type Command struct {
 	// AllowBackground lets processes outlive a command that exits by itself. Otherwise the command fails if a process
 	// keeps its output open, and all processes of a failed command are killed.
 	AllowBackground bool `json:"allowBackground,omitempty"`
+	// LogFailure makes the service write the output of a failed command to the journal of its own unit.
+	LogFailure bool `json:"logFailure,omitempty"`
 }
 
 // NoStatus is the status of a command that was not started, was killed, or whose result was lost.

@@ -4,7 +4,9 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"net"
+	"os"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -52,6 +54,9 @@ func Serve(ctx context.Context, conn *net.UnixConn) error {
 	message, err := json.Marshal(r)
 	if err != nil {
 		return err
+	}
+	if q.LogFailure && r.Failure != "" {
+		_, _ = fmt.Fprintf(os.Stderr, "%s; output:\n%s\n", r.Failure, r.Output)
 	}
 	_, _ = conn.Write(message) // fails if the client has died
 	if r.Killed {

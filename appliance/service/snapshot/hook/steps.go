@@ -73,7 +73,7 @@ func (r *hookRecord) runStep(call func(context.Context, string) (int, error), li
 // runShell runs a command line with extra environment. Its processes are killed when ctx ends.
 func runShell(ctx context.Context, line string, env []string) (Step, error) {
 	result, err := rootcmd.Runner{Socket: os.Getenv(socketVariable)}.Run(ctx,
-		rootcmd.Command{Args: []string{"/bin/sh", "-c", line}, Env: env, AllowBackground: true})
+		rootcmd.Command{Args: []string{"/bin/sh", "-c", line}, Env: env, AllowBackground: true, LogFailure: true})
 	s := Step{Output: result.Output, noResult: errors.Is(err, rootcmd.ErrNoResult)}
 	if result.Status != rootcmd.NoStatus {
 		s.Status = &result.Status

@@ -68,6 +68,7 @@ echo "$LUNAR_PHASE $(cat ~/.ssh/id) $(runuser -u nobody -- id -un)" | tee -a /va
 	m.expect(true, setHook+"--test", "before: exit status 0\n  before key nobody\nafter: exit status 0")
 	m.sh(setHook + "--before 'echo no database; exit 3 # hunter2' --after true")
 	m.expect(false, setHook+"--test", "exit status 3\n  no database\nafter: exit status 0")
+	m.awaitSuccess("journalctl --no-pager -o cat -u 'lunar-hook@*' | grep -x 'no database'")
 	m.sh("journalctl --sync && ! journalctl --no-pager -o verbose | grep hunter2")
 }
 
