@@ -1,5 +1,5 @@
 # Rendered from chart/ by `make suite NAME=chart UPDATE=1`. Replace the three placeholders in capitals: image, servers, fingerprint.
-# For CHAP, remove "#CHAP " from the lines that begin with it.
+# It needs the Secrets lunar-csi (key "token") and lunar-csi-chap (key "keys").
 ---
 # Only the controller's sidecars talk to Kubernetes.
 apiVersion: v1
@@ -100,7 +100,7 @@ spec:
             - "--node=$(NODE_NAME)"
             - "--host-root=/host"
             - "--multipath=true"
-#CHAP             - "--chap-keys-file=/etc/lunar-csi-chap/keys"
+            - "--chap-keys-file=/etc/lunar-csi-chap/keys"
           env:
             - name: NODE_NAME
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
@@ -112,7 +112,7 @@ spec:
             - {name: root, mountPath: /host, mountPropagation: HostToContainer}
             - {name: dev, mountPath: /dev}
             - {name: sys, mountPath: /sys}
-#CHAP             - {name: chap, mountPath: /etc/lunar-csi-chap, readOnly: true}
+            - {name: chap, mountPath: /etc/lunar-csi-chap, readOnly: true}
         - name: registrar
           image: "registry.k8s.io/sig-storage/csi-node-driver-registrar:v2.17.0"
           args:
@@ -137,9 +137,9 @@ spec:
           hostPath: {path: "/", type: Directory}
         - name: sys
           hostPath: {path: "/sys", type: Directory}
-#CHAP         - name: chap
-#CHAP           secret:
-#CHAP             secretName: "lunar-csi-chap"
+        - name: chap
+          secret:
+            secretName: "lunar-csi-chap"
 ---
 apiVersion: apps/v1
 kind: Deployment
@@ -175,13 +175,13 @@ spec:
             - "--fingerprint=FINGERPRINT"
             - "--folder=kubernetes"
             - "--portals="
-#CHAP             - "--chap-keys-file=/etc/lunar-csi-chap/keys"
+            - "--chap-keys-file=/etc/lunar-csi-chap/keys"
           resources: {"requests":{"cpu":"10m","memory":"32Mi"}}
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
           volumeMounts:
             - {name: socket, mountPath: /csi}
             - {name: token, mountPath: /etc/lunar-csi, readOnly: true}
-#CHAP             - {name: chap, mountPath: /etc/lunar-csi-chap, readOnly: true}
+            - {name: chap, mountPath: /etc/lunar-csi-chap, readOnly: true}
         - name: attacher
           image: "registry.k8s.io/sig-storage/csi-attacher:v4.13.1"
           args: ["--csi-address=/csi/csi.sock","--leader-election","--timeout=150s"]
@@ -216,9 +216,9 @@ spec:
         - name: token
           secret:
             secretName: "lunar-csi"
-#CHAP         - name: chap
-#CHAP           secret:
-#CHAP             secretName: "lunar-csi-chap"
+        - name: chap
+          secret:
+            secretName: "lunar-csi-chap"
 ---
 apiVersion: storage.k8s.io/v1
 kind: CSIDriver

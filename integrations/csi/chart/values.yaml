@@ -9,7 +9,8 @@ fingerprint: ""
 # A Secret in the release's namespace, with the key "token".
 tokenSecret: lunar-csi
 # For mutual CHAP: a Secret there with the key "keys". Each line is a random word of at least 32
-# characters. New attachments use the first. Default: helm install and helm upgrade generate one.
+# characters. New attachments use the first. Default: helm install and helm upgrade generate one;
+# helm template needs this or noChap.
 chapSecret: ""
 # Without chapSecret, attach volumes without CHAP.
 noChap: false

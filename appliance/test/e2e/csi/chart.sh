@@ -15,20 +15,22 @@ work=$(mktemp -d)
 trap 'kill -9 $(jobs -p) 2>/dev/null || true; wait 2>/dev/null; rm -rf "$work"' EXIT
 export PATH=$tools/bin:$PWD/build/bin:$PATH HOME=$work KUBECONFIG=$work/config
 
-placeholders=(--namespace lunar-csi --set 'image=IMAGE,servers={SERVERS},fingerprint=FINGERPRINT')
+placeholders=(--namespace lunar-csi --set 'image=IMAGE,servers={SERVERS},fingerprint=FINGERPRINT,chapSecret=lunar-csi-chap')
 helm lint --strict $csi/chart "${placeholders[@]}"
 render() { helm template lunar-csi $csi/chart "${placeholders[@]}" "$@" | grep -v -e '^# Source' -e '^$'; }
 {
 	echo '# Rendered from chart/ by `make suite NAME=chart UPDATE=1`. Replace the three placeholders in capitals: image, servers, fingerprint.'
-	echo '# For CHAP, remove "#CHAP " from the lines that begin with it.'
-	diff --new-line-format='#CHAP %L' <(render) <(render --set chapSecret=lunar-csi-chap) || [ $? = 1 ]
+	echo '# It needs the Secrets lunar-csi (key "token") and lunar-csi-chap (key "keys").'
+	render
 } >"$work/manifest"
 [ -z "${UPDATE-}" ] || cp "$work/manifest" $csi/lunar-csi.yaml
 diff -u $csi/lunar-csi.yaml "$work/manifest"
-sed -n 's/^#CHAP //; s/^ *- "\(--.*\)"$/\1/p' "$work/manifest" | grep -v -e csi-address -e registration | xargs lunar-csi --version
-for missing in image servers; do
+sed -n 's/^ *- "\(--.*\)"$/\1/p' "$work/manifest" | grep -v -e csi-address -e registration | xargs lunar-csi --version
+for missing in image servers chapSecret; do
 	(! helm template $csi/chart "${placeholders[@]}" --set $missing=null 2>&1) | grep "set $missing"
 done
+render --set chapSecret=,noChap=true >"$work/no-chap"
+(! grep chap-keys-file "$work/no-chap")
 
 render --set-json 'storageClasses=[{"name":"slow","iops":2000000,"bandwidth":"100Mi"}]' |
 	grep -c -e '^  iops: "2000000"$' -e '^  bandwidth: "100Mi"$' | grep -x 2
@@ -56,7 +58,6 @@ echo lunar_test >"$work/token"
 sed -n '/^## Install the driver/,/^## Volumes/s/^    //p' appliance/docs/reference/kubernetes.md | grep -v -e '^podman' -e '^kubectl wait' |
 	(cd "$work" && bash -ex)
 kubectl apply --dry-run=server --validate=strict -f $csi/lunar-csi.yaml -f $csi/examples
-sed 's/^#CHAP //' $csi/lunar-csi.yaml | kubectl apply --dry-run=server --validate=strict -f -
 # The generated key survives an upgrade.
 chap() { helm upgrade lunar-csi $csi/chart -n lunar-csi --reuse-values --set chapSecret= >&2 &&
 	kubectl get secret -n lunar-csi lunar-csi-generated-chap -o 'jsonpath={.data.keys}'; }

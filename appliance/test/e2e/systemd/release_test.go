@@ -177,8 +177,9 @@ func (r builtRelease) checkCSI(t *testing.T) {
 		chroot bundle/rootfs $(jq -r '.process.args[]' bundle/config.json) --version | grep -F "$version"
 		chroot bundle/rootfs /bin/sh -ec 'mkfs.xfs -V; mkfs.ext4 -V; mount -V
 			test -s /etc/ssl/certs/ca-certificates.crt'
-		"$LUNAR_HELM" lint --strict "$dir"/lunar-csi-*.tgz --set 'image=IMAGE,servers={SERVER}'
-		"$LUNAR_HELM" template "$dir"/lunar-csi-*.tgz --set 'image=IMAGE,servers={SERVER}' | grep 'kind: CSIDriver'
+		"$LUNAR_HELM" lint --strict "$dir"/lunar-csi-*.tgz --set 'image=IMAGE,servers={SERVER},chapSecret=c'
+		"$LUNAR_HELM" template "$dir"/lunar-csi-*.tgz --set 'image=IMAGE,servers={SERVER},chapSecret=c' |
+			grep 'kind: CSIDriver'
 		"$LUNAR_HELM" show chart "$dir"/lunar-csi-*.tgz | grep "^appVersion: .*$version"`)
 }
 

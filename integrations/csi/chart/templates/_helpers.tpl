@@ -14,11 +14,12 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{/* The Secret with the CHAP keys, or nothing. Only a Helm that reads the cluster generates one: helm template would
 replace the key at every run, and attached volumes depend on it. */}}
 {{- define "lunar.chapSecret" -}}
-{{- $generated := print .Release.Name "-generated-chap" -}}
 {{- if .Values.chapSecret -}}
 {{ .Values.chapSecret }}
 {{- else if .Values.noChap -}}
-{{- else if or (lookup "v1" "Secret" .Release.Namespace $generated) (lookup "v1" "Secret" .Release.Namespace .Values.tokenSecret) -}}
-{{ $generated }}
+{{- else if lookup "v1" "Secret" .Release.Namespace "" -}}
+{{ .Release.Name }}-generated-chap
+{{- else -}}
+{{ fail "set chapSecret or noChap=true: without access to the cluster, Helm cannot keep a generated CHAP key" }}
 {{- end -}}
 {{- end }}
