@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/json"
 	"fmt"
+	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -13,6 +14,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/api/apitest"
+	"lunar/appliance/cluster/members"
 	"lunar/appliance/config"
 	"lunar/datapath/device/loopdev"
 	"lunar/internal/eventually"
@@ -135,8 +137,19 @@ func TestFailedSwitchLeavesTheNodeWorking(t *testing.T) {
 	b := newTestNode(t).inCluster()
 	c, ctx := b.start(), t.Context()
 	b.exportImage(b.disk())
+	membership := b.daemon.parts.membership.Current()
 	_, err := c.JoinCluster(ctx, api.Join{Address: "127.0.0.1:1", Token: "lunar-nonsense"})
 	apitest.WantRefusal(t, err, api.Invalid, "join token")
+	if b.daemon.parts.membership.Current() != membership {
+		t.Error("a malformed token has taken the node offline")
+	}
+
+	taken, err := net.Listen("tcp", fmt.Sprint(b.config.Cluster.Address, ":", members.NodePort))
+	must(t, err)
+	defer taken.Close()
+	if _, err := c.InitCluster(ctx); err == nil {
+		t.Fatal("a cluster was created on a port that is taken")
+	}
 	must(t, qemuIO(t, b.portal(), "", "write -P 7 1M 64k", "read -P 7 1M 64k"))
 }
 

@@ -153,10 +153,23 @@ func (mgr *Manager) Join(ctx context.Context, address, token string) error {
 	return nil
 }
 
+// CheckJoin returns the error of Join for a malformed token, or for a node that is not empty. It changes nothing.
+func (mgr *Manager) CheckJoin(ctx context.Context, token string) error {
+	if _, _, err := parseJoinCode(token); err != nil {
+		return fmt.Errorf("cluster: join: %w; %s", err, newTokenAdvice)
+	}
+	if err := mgr.checkEmpty(ctx); err != nil {
+		return fmt.Errorf("cluster: join: %w", err)
+	}
+	return nil
+}
+
+const newTokenAdvice = "create a token on a member with `lunarctl cluster token`"
+
 func (mgr *Manager) join(ctx context.Context, address, text string) error {
 	t, addresses, err := parseJoinCode(text)
 	if err != nil {
-		return fmt.Errorf("%w; create a token on a member with `lunarctl cluster token`", err)
+		return fmt.Errorf("%w; %s", err, newTokenAdvice)
 	}
 	if err := mgr.checkCanEnter(); err != nil {
 		return err

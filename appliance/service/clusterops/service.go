@@ -150,6 +150,9 @@ func (svc *Service) JoinCluster(ctx context.Context, r api.Join) (api.Cluster, e
 	if err := svc.checkCanEnter("cluster join"); err != nil {
 		return api.Cluster{}, err
 	}
+	if err := svc.db.CheckJoin(ctx, r.Token); err != nil {
+		return api.Cluster{}, operation.APIError(err)
+	}
 	err = svc.switchCluster(ctx, svc.exports.DetachTargets, func(ctx context.Context) error { return svc.db.Join(ctx, r.Address, r.Token) })
 	if err != nil {
 		return api.Cluster{}, operation.APIError(err)
