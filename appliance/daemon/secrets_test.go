@@ -13,6 +13,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"net/url"
 	"reflect"
 	"regexp"
 	"slices"
@@ -122,14 +123,15 @@ type secretReader struct {
 	base     string // replaces /v1
 	header   http.Header
 	isViewer bool
+	secret   string // its token or session cookie, which Lunar has generated
 }
 
 // call returns the status and as much of the body as arrives in time, with an archive unpacked.
 func (r secretReader) call(ctx context.Context, method, path, body string, limit time.Duration) (int, string) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	url := r.base + strings.TrimPrefix(path, "/v1")
-	request, err := http.NewRequestWithContext(ctx, method, url, strings.NewReader(body))
+	address := r.base + strings.TrimPrefix(path, "/v1")
+	request, err := http.NewRequestWithContext(ctx, method, address, strings.NewReader(body))
 	if err != nil {
 		return 0, err.Error()
 	}
@@ -166,12 +168,17 @@ func (b *testNode) remoteReaders() (all []secretReader) {
 		for name, volumes := range map[string][]string{role: nil, "volume-" + role: {"V"}} {
 			c := b.newCaller(api.CreateAPIToken{Name: name, Role: role, Volumes: volumes})
 			all = append(all, secretReader{name, c.http, c.token.Server + "/v1",
-				http.Header{"Authorization": {"Bearer " + c.token.Secret}}, role == api.TokenViewer})
+				http.Header{"Authorization": {"Bearer " + c.token.Secret}}, role == api.TokenViewer, c.token.Secret})
 		}
 	}
 	for _, role := range []string{api.WebReadOnly, api.WebAdmin} {
 		c := b.signInAs(role)
-		all = append(all, secretReader{"console " + role, c.client, c.url, nil, role == api.WebReadOnly})
+		address, err := url.Parse(c.url + "/")
+		must(b.t, err)
+		session := slices.MaxFunc(c.client.Jar.Cookies(address), func(x, y *http.Cookie) int {
+			return len(x.Value) - len(y.Value)
+		})
+		all = append(all, secretReader{"console " + role, c.client, c.url, nil, role == api.WebReadOnly, session.Value})
 	}
 	return all
 }
@@ -217,8 +224,18 @@ func (b *testNode) causeFailures() {
 	must(t, b.daemon.db.Append(ctx, records.Event{Kind: "snapshot.hook", Volume: "V", Text: oldHookFailure}))
 }
 
+// wantNoSecret fails if the text has one of the secrets.
+func wantNoSecret(t *testing.T, where, text string, secrets []string) {
+	t.Helper()
+	for _, s := range secrets {
+		if at := strings.Index(text, s); at >= 0 {
+			t.Errorf("%s has a secret: %s", where, text[max(0, at-200):at+len(s)])
+		}
+	}
+}
+
 // search reads every GET route that the reader may call, and returns everything that it has read.
-func (r secretReader) search(t *testing.T, routes []server.Route, jobs []api.Job) string {
+func (r secretReader) search(t *testing.T, routes []server.Route, jobs []api.Job, secrets []string) string {
 	var all strings.Builder
 	fill := strings.NewReplacer("{volume}", "V", "{path}", "a", "{node}", "n1", "schedules/{name}", "schedules/s")
 	paths := []string{"/v1/log", "/v1/audit"}
@@ -243,9 +260,7 @@ func (r secretReader) search(t *testing.T, routes []server.Route, jobs []api.Job
 		if status == 0 && limit > time.Second || status == http.StatusTooManyRequests {
 			t.Errorf("%s: GET %s: %d %s", r.name, path, status, text)
 		}
-		if at := strings.Index(text, secretMark); at >= 0 {
-			t.Errorf("%s: GET %s has a secret: %s", r.name, path, text[max(0, at-200):at+len(secretMark)])
-		}
+		wantNoSecret(t, r.name+": GET "+path, text, secrets)
 		if r.isViewer && strings.Contains(text, attachedHost) {
 			t.Errorf("%s: GET %s has the initiator name of an attachment", r.name, path)
 		}
@@ -268,15 +283,21 @@ func TestNoRoleReadsASecret(t *testing.T) {
 	must(t, b.client.CreateHost(ctx, api.CreateHost{Name: "h", Initiators: []string{"iqn.2026-01.example:h"}}))
 	b.plantSecrets()
 	b.causeFailures()
+	site, err := b.client.CreateSiteToken(api.WithIdempotencyKey(ctx, "site"), api.CreateSiteToken{Name: "other"})
+	must(t, err)
+	remote, secrets := b.remoteReaders(), []string{secretMark, site.Token}
+	for _, r := range remote {
+		secrets = append(secrets, r.secret)
+	}
 
 	var jobs []api.Job
 	_, list := b.rootReader().call(ctx, http.MethodGet, "/v1/jobs?all=true", "", minWait)
 	must(t, json.Unmarshal([]byte(list), &jobs))
 	routes := allRoutes(t)
 	var readers sync.WaitGroup
-	for _, r := range append(b.remoteReaders(), b.rootReader()) {
+	for _, r := range append(remote, b.rootReader()) {
 		readers.Go(func() {
-			if read := r.search(t, routes, jobs); !strings.Contains(read, "exit status 1") {
+			if read := r.search(t, routes, jobs, secrets); !strings.Contains(read, "exit status 1") {
 				t.Errorf("%s has not seen the hook's failure", r.name)
 			} else if !r.isViewer && !strings.Contains(read, attachedHost) {
 				t.Errorf("%s has not seen the attachment", r.name)
@@ -289,11 +310,7 @@ func TestNoRoleReadsASecret(t *testing.T) {
 	})
 	metrics := string(b.metricsText())
 	b.stop()
-	for name, text := range map[string]string{
-		"metrics": metrics, "alerts": strings.Join(receiver.Bodies(), ""), "log": b.log.String(),
-	} {
-		if at := strings.Index(text, secretMark); at >= 0 {
-			t.Errorf("a secret is in the %s: %s", name, text[max(0, at-200):at+len(secretMark)])
-		}
-	}
+	wantNoSecret(t, "a metric", metrics, secrets)
+	wantNoSecret(t, "an alert", strings.Join(receiver.Bodies(), ""), secrets)
+	wantNoSecret(t, "the log", b.log.String(), secrets)
 }
