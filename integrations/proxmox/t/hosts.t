@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: AGPL-3.0-or-later
 #
-# Which hosts keep a disk, and when an activation ends. After the arguments of Fixture.pm comes an
-# address at which nothing listens.
+# Which hosts keep a disk, and when an activation ends. After the arguments of Fixture.pm come an
+# address at which nothing listens, and a viewer's token for the whole volume.
 use v5.36;
 
 use Test::More;
@@ -9,14 +9,15 @@ use Test::More;
 use Fixture;
 use PVE::Storage::Custom::Lunar::System qw(now within);
 
-my ($disks, $nowhere) = (disks(), @ARGV);
+my ($disks, $nowhere, $viewer) = (disks(), @ARGV);
 local $SIG{__WARN__} = sub ($text) { fail("warning: $text") };
 
 sub new_file($vmid) { $disks->file($disks->allocate($vmid, undef, MiB)) }
 sub age($node, $file) { utime(1, 1, "$folder/$node/used/$file") or die "utime: $!\n" }
 
 sub await_no_session() {
-    within(120, sub { !$disks->{client}->call(GET => '/v1/sessions')->{sessions}->@* }) or die "a session stays\n";
+    my $client = disks(token => $viewer)->{client}; # a folder's token sees no sessions
+    within(120, sub { !$client->call(GET => '/v1/sessions')->{sessions}->@* }) or die "a session stays\n";
 }
 
 # Returns an object that keeps a task alive which has activated a file.

@@ -47,7 +47,7 @@ func TestHosts(t *testing.T) {
 	const day = 24 * time.Hour
 	s := singleNode(t, 320<<20, false)
 	operator := s.token(api.TokenOperator, "My_pve.1") // the folder of t/lib/Fixture.pm
-	s.prove(pluginDir, "hosts.t", operator, labtest.FreeAddress(t))
+	s.prove(pluginDir, "hosts.t", operator, labtest.FreeAddress(t), s.token(api.TokenViewer).Secret)
 	s.prove(pluginDir, "secrets.t", operator,
 		s.expiringToken("soon", 13*day), s.expiringToken("later", 15*day), s.expiringToken("expired", time.Second))
 }
@@ -123,6 +123,6 @@ func TestReleasedLunar(t *testing.T) {
 	_, err := lab.Run(s.ctx, "../upgrade/release.sh", lastRelease, bin)
 	check(t, err)
 	operator := s.startNode(320<<20, false, bin).token(api.TokenOperator)
-	s.prove(pluginDir, "hosts.t", operator, labtest.FreeAddress(t))
+	s.prove(pluginDir, "hosts.t", operator, labtest.FreeAddress(t), s.token(api.TokenViewer).Secret)
 	s.prove(pluginDir, "modules.t", operator, s.token(api.TokenViewer).Secret)
 }
