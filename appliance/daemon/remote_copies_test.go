@@ -47,6 +47,8 @@ func TestTokenCannotDestroyCopies(t *testing.T) {
 	snapshots.Keep = "1"
 	must(t, errorOf(c.CreateSchedule(ctx, snapshots)))
 	must(t, errorOf(b.runAsScheduled("s")))
+	c.want("400 .*reserved for schedules", "POST /v1/backups",
+		`{"volume":"Volume1","snapshot":"s-20260101T000000Z-9-01234567"}`)
 	c.want("200", "POST /v1/snapshots", `{"images":["Volume1/a.img"],"name":"own"}`)
 	c.want("204", "DELETE /v1/snapshots/Volume1/own?force=true", "")
 	for _, s := range all {

@@ -6,9 +6,11 @@ import "lunar/appliance/api"
 // deletions, and package schedule keeps their manual runs and a wrong clock from expiring copies.
 
 // newSnapshotOptions keeps a token from posing as a schedule, and from making a snapshot that it could not delete.
-func newSnapshotOptions(_ *checkedRequest, r api.CreateSnapshot) error {
-	if api.IsScheduledSnapshot(r.Name) {
-		return api.Errorf(api.Invalid, "snapshot name %.100q is reserved for schedules", r.Name).
+func newSnapshotOptions(_ *checkedRequest, r api.CreateSnapshot) error { return checkOwnName(r.Name) }
+
+func checkOwnName(snapshot string) error {
+	if api.IsScheduledSnapshot(snapshot) {
+		return api.Errorf(api.Invalid, "snapshot name %.100q is reserved for schedules", snapshot).
 			WithHint("choose another name")
 	}
 	return nil

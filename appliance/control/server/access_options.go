@@ -12,6 +12,9 @@ import (
 // backupOptions refuses what would open a port and return keys, and leaves to administrators what
 // moves or redirects the volume.
 func backupOptions(c *checkedRequest, r api.BeginBackup) error {
+	if err := checkOwnName(r.Snapshot); err != nil {
+		return err
+	}
 	switch {
 	case r.Listen != "":
 		return needsSocket("a backup that listens on a port")
