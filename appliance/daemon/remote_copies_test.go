@@ -64,6 +64,24 @@ func TestTokenCannotDestroyCopies(t *testing.T) {
 	}
 }
 
+func TestTokenCannotDestroyReplicaPoints(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
+	b := newRemoteNode(t)
+	b.config.Engine.Rings = 1
+	b.config.Replication.Address = "127.0.1.1:3347"
+	b.start()
+	must(t, errorOf(b.client.AddVolume(t.Context(), api.AddVolume{Device: b.disk(), Format: "xfs"})))
+	b.exportTo(newSiteNode(t, 2))
+	b.createReplica(pausedReplica())
+	must(t, errorOf(b.client.ChangeReplica(t.Context(), "vm", api.ChangeReplica{Keep: new("3 last")})))
+	c := b.newCaller(api.CreateAPIToken{Name: "script", Role: api.TokenAdmin})
+	c.want("403 .*fewer points", "PATCH /v1/replicas/vm", `{"keep":"2 last"}`)
+	c.want("200", "PATCH /v1/replicas/vm", `{"keep":"4 last"}`)
+	c.want("403 .*by force", "DELETE /v1/replicas/vm?force=1", "")
+}
+
 func TestRemovedDestinationKeepsItsPassphrase(t *testing.T) {
 	b, ctx, r := newRemoteNode(t), t.Context(), unusableShare(t)
 	b.start()

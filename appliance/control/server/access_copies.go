@@ -1,6 +1,10 @@
 package server
 
-import "lunar/appliance/api"
+import (
+	"strconv"
+
+	"lunar/appliance/api"
+)
 
 // This file keeps tokens from the copies that a stolen token must not destroy. Package snapshot refuses their
 // deletions, and package schedule keeps their manual runs and a wrong clock from expiring copies.
@@ -25,6 +29,26 @@ func checkExpiryChange(s *api.Schedule, r *api.ChangeSchedule) error {
 		return needsSocket("a retention that keeps fewer copies")
 	case !keepsAll && (givenOr(r.When, s.When) != s.When || givenOr(r.Zone, s.Zone) != s.Zone):
 		return needsSocket("changing the times of a schedule whose copies expire")
+	}
+	return nil
+}
+
+// changedReplicaOptions refuses a retention under which a replica's points would expire sooner.
+func changedReplicaOptions(c *checkedRequest, r api.ChangeReplica) error {
+	if r.Keep == nil {
+		return nil
+	}
+	replica, err := c.s.o.Replicas.Replica(c.r.Context(), c.r.PathValue("name"))
+	if err == nil && !keepsAsMuch(*r.Keep, replica.Keep) {
+		return needsSocket("a retention that keeps fewer points")
+	}
+	return err
+}
+
+// deletedReplicaOptions refuses force, which deletes points whose data exists nowhere else at the site.
+func deletedReplicaOptions(c *checkedRequest) error {
+	if force, _ := strconv.ParseBool(c.r.URL.Query().Get("force")); force { // the route refuses an invalid value
+		return needsSocket("deleting a replica by force")
 	}
 	return nil
 }

@@ -37,14 +37,15 @@ func replicaRoutes(b Replicas) []Route {
 		value1("POST /v1/replicas", b.CreateReplica, body[api.CreateReplica]()).token(admin).console(api.WebAdmin),
 		value1("GET /v1/replicas/{name}", b.Replica, nameArg).token(viewer).console(api.WebReadOnly),
 		value2("PATCH /v1/replicas/{name}", b.ChangeReplica, nameArg, body[api.ChangeReplica]()).
-			token(admin).console(api.WebAdmin),
-		action2("DELETE /v1/replicas/{name}", b.DeleteReplica, nameArg, forceArg).token(admin).console(api.WebAdmin),
+			token(admin).tokenOptions(withBody(changedReplicaOptions)).console(api.WebAdmin),
+		action2("DELETE /v1/replicas/{name}", b.DeleteReplica, nameArg, forceArg).
+			token(admin).tokenOptions(deletedReplicaOptions).console(api.WebAdmin),
 		action3("DELETE /v1/replicas/{name}/points/{point}", b.DeleteReplicaPoint, nameArg, pathValue("point"), forceArg).
-			token(admin).console(api.WebAdmin),
+			socketOnly().console(api.WebAdmin),
 		action2("PUT /v1/replicas/{name}/points/{point}/pin", b.PinReplicaPoint, nameArg, pathValue("point")).
 			token(operator).console(api.WebAdmin),
 		action2("DELETE /v1/replicas/{name}/points/{point}/pin", b.UnpinReplicaPoint, nameArg, pathValue("point")).
-			token(admin).console(api.WebAdmin),
+			socketOnly().console(api.WebAdmin), // like a deletion
 		value1("POST /v1/replicas/{name}/run", b.RunReplica, nameArg).token(operator).console(api.WebAdmin),
 		value1("POST /v1/replicas/{name}/verify", b.VerifyReplica, nameArg).token(operator).console(api.WebAdmin),
 		value2("POST /v1/replicas/{name}/test", b.TestReplica, nameArg, body[api.TestReplica]()).
