@@ -89,6 +89,7 @@ func TestRemovedDestinationKeepsItsPassphrase(t *testing.T) {
 	add := func(given, want string) {
 		t.Helper()
 		r.Passphrase = given
+		r.Unencrypted = want == ""
 		must(t, errorOf(b.client.AddBackupDestination(ctx, r)))
 		got, err := offlineDestinations(b.config.StateDir).Passphrase(ctx, r.Name)
 		if err != nil || got.Text != want {

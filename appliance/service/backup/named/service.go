@@ -109,14 +109,14 @@ func (s *Service) AddBackupDestination(
 	if err := normalize(&r); err != nil {
 		return out, err
 	}
-	if err := s.checkEncrypted(ctx, r); err != nil {
-		return out, err
-	}
 	d, err := seal(s.DB.Keyring, r)
 	if err != nil {
 		return out, err
 	}
 	if err := s.reusePassphrase(ctx, &d); err != nil {
+		return out, err
+	}
+	if err := s.checkEncrypted(ctx, r, d); err != nil {
 		return out, err
 	}
 	if out, err = s.test(ctx, d); err != nil {
@@ -152,14 +152,17 @@ func hasClearTransport(d api.DestinationSettings) bool {
 }
 
 // checkEncrypted refuses backups that would cross the network in clear text, unless the request accepts that or the
-// destination works that way already.
-func (s *Service) checkEncrypted(ctx context.Context, r api.DestinationSpec) error {
+// destination works that way already. d is the record for r, and may have the passphrase of a removed destination.
+func (s *Service) checkEncrypted(ctx context.Context, r api.DestinationSpec, d records.Destination) error {
 	if r.Unencrypted || r.Passphrase != "" || !hasClearTransport(r.DestinationSettings) {
 		return nil
 	}
 	stored, err := s.get(ctx, r.Name)
 	if err != nil && api.CodeOf(err) != api.NotFound {
 		return err
+	}
+	if err != nil {
+		stored.SealedPassphrase = d.SealedPassphrase // an existing destination keeps its own, or none
 	}
 	if old := describe(stored, nil); old.Encrypted || hasClearTransport(old.DestinationSettings) {
 		return nil
