@@ -1,11 +1,14 @@
 package daemon
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 
 	"lunar/appliance/api"
 	"lunar/appliance/api/apitest"
+	"lunar/appliance/cluster/records"
+	"lunar/internal/limittest"
 )
 
 func TestTokenCannotDestroyCopies(t *testing.T) {
@@ -109,4 +112,14 @@ func TestRemovedDestinationKeepsItsPassphrase(t *testing.T) {
 	must(t, c.RemoveBackupDestination(ctx, r.Name))
 	must(t, b.client.PurgeBackupDestination(ctx, r.Name))
 	add("", "")
+}
+
+func TestLimitOfKeptPassphrases(t *testing.T) {
+	b, r := newLimitNode(t), unusableShare(t)
+	r.Passphrase, r.Unencrypted = "a long passphrase", false
+	limittest.Fill(t, records.MaxDestinations, "at most 32 passphrases", func(i int) error {
+		r.Name = fmt.Sprint("d", i)
+		must(t, errorOf(b.client.AddBackupDestination(t.Context(), r)))
+		return b.client.RemoveBackupDestination(t.Context(), r.Name)
+	})
 }

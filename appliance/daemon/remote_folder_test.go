@@ -10,6 +10,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/api/apitest"
+	"lunar/internal/limittest"
 )
 
 // folderCalls states, apart from the server's table, the routes that a folder's token may call. Those that name an
@@ -87,6 +88,18 @@ func TestFolderTokenOnEveryRoute(t *testing.T) {
 		r.Volumes, r.Folders = []string{"Volume1"}, []string{folder}
 		apitest.WantRefusal(t, errorOf(b.client.CreateAPIToken(ctx, r)), api.Invalid, "not a valid folder")
 	}
+}
+
+func TestLimitsOfATokensFolders(t *testing.T) {
+	b := newLimitNode(t)
+	create := func(count, length int) error {
+		return errorOf(b.client.CreateAPIToken(t.Context(), api.CreateAPIToken{
+			Name: "a", Role: api.TokenViewer, Volumes: []string{"Volume1"}, Replace: true,
+			Folders: limittest.Names("f", count, length),
+		}))
+	}
+	limittest.Max(t, 16, "at most 16 folders", func(n int) error { return create(n, 255) })
+	limittest.Max(t, 255, "not a valid folder", func(n int) error { return create(1, n) })
 }
 
 func checkFolderRoute(c *remoteCaller, pattern, foreignTransfer string) {
