@@ -26,7 +26,7 @@ func TestPortalsOfASingleNode(t *testing.T) {
 	everywhere := strings.Replace(string(config), `portals = ["127.0.0.1:`, `portals = ["[::]:`, 1)
 	labtest.Check(t, os.WriteFile(s.node.ConfigPath, []byte(everywhere), 0o600))
 	labtest.Check(t, s.node.Start(s.ctx))
-	labtest.Check(t, s.node.Script(s.ctx, "target create "+target))
+	labtest.Check(t, s.node.Script(s.ctx, "target create --allow "+hostName+" "+target))
 
 	s.browserTab = s.open("http://" + s.address)
 	s.signIn("operator", password)

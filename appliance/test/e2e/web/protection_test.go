@@ -40,6 +40,13 @@ func (p *browserTab) closeDialogs() {
 	}
 }
 
+// closeCHAPDialog closes the dialog with a generated secret. The dialog below it stays open.
+func (p *browserTab) closeCHAPDialog() {
+	p.t.Helper()
+	p.awaitText("The secret is shown only once")
+	p.clickButtons("×")
+}
+
 func (p *browserTab) nextStep(what string) {
 	p.t.Helper()
 	p.click(fmt.Sprintf("[...document.querySelectorAll('.next-step')].find((a) => a.innerText.includes(%q))", what))
@@ -210,8 +217,7 @@ func (s *protectedNode) restoreDeleted() {
 	s.typeInto("allow", hostName)
 	s.clickButtons("Map")
 	s.awaitText("Log in to iqn.2026-01.lunar.backup:")
-	s.awaitText("The secret is shown only once")
-	s.closeDialogs()
+	s.closeCHAPDialog()
 	s.clickButtons("Pin …", "Pin")
 	s.awaitText("is pinned")
 	s.clickButtons("Restore …")
@@ -227,13 +233,14 @@ func (s *protectedNode) restoreDeleted() {
 	s.waitFor("no mapping", "!document.querySelector('main').innerText.includes('lunar.backup:')")
 }
 
-// mapImage gives the image to the host, which must read the file.
-func (s *protectedNode) mapImage(file string) {
+// mapImage gives the image to the host, which must read the file. answers are the buttons for the node's questions.
+func (s *protectedNode) mapImage(file string, answers ...string) {
 	s.clickButtons("Images")
 	s.click(row("db.img") + ".firstChild")
 	s.clickButtons("Map …")
 	s.typeInto("lun", "0")
 	s.clickButtons("Map")
+	s.clickButtons(answers...)
 	s.awaitText("is LUN 0 of")
 	labtest.Check(s.t, lab.Equal(s.ctx, file, s.node.Export(target, 0).URLs[0]))
 	s.closeDialogs()
@@ -251,7 +258,7 @@ func (s *protectedNode) undoDelete(file string) {
 	s.screenshotVariants("snapshot")
 	s.clickButtons("Recover …", "Recover")
 	s.awaitText("Volume1/db.img was recovered")
-	s.mapImage(file)
+	s.mapImage(file, "Reuse the number") // a clone of the snapshot has a new identity
 }
 
 // restoreBeside saves the volume by its button, and restores the image as a new one and in place.

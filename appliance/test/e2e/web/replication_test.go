@@ -159,8 +159,7 @@ func (s *consoleSite) drill(file string) {
 	s.clickButtons("Details", "Test …")
 	s.typeInto("allow", hostName)
 	s.clickButtons("Start test")
-	s.awaitText("The secret is shown only once")
-	s.click("document.querySelector('dialog[open]:last-of-type .close')")
+	s.closeCHAPDialog()
 	s.awaitText("Volume1/replica-test/vms/")
 	s.screenshotVariants("replica-standby")
 	test := s.replica().Test
