@@ -53,7 +53,7 @@ export const link = new Link();
 let onSignedOut = () => {};
 export const whenSignedOut = (fn) => { onSignedOut = fn; };
 
-// renewal resolves once the session is replaced after a password change. Calls wait for it.
+// renewal resolves once work that ends or replaces the session is done. Calls of the control API wait for it.
 let renewal = null;
 
 // onReauthenticate asks the user to prove their identity again, and reports whether they have.
@@ -61,7 +61,7 @@ let onReauthenticate = async () => false;
 export const whenAskedToReauthenticate = (fn) => { onReauthenticate = fn; };
 
 async function ask(method, path, body, options) {
-  if (!path.startsWith('/session')) await renewal;
+  if (path.startsWith('/api/')) await renewal;
   await finishSignOut();
   const r = await send(method, path, body, options);
   const refusal = r.status === 403 ? await r.clone().json().catch(() => null) : null;
