@@ -240,7 +240,7 @@ export async function signIn(user, password, code = '') {
 export const reauthenticate = async (password, code) => read(await ask('POST', '/session/reauthenticate', { password, code }));
 
 /** @type {() => Promise<boolean>} */
-export const isReauthenticated = async () => (await read(await ask('GET', '/session'))).reauthenticated;
+export const isReauthenticated = async () => (await read(await ask('GET', '/session', undefined, { unattended: true }))).reauthenticated;
 
 // signInOptions returns where a sign-in by OpenID Connect starts, and why the last one failed.
 export const signInOptions = async () => read(await ask('GET', '/oidc'));

@@ -49,8 +49,7 @@ func TestTokensAndAudit(t *testing.T) {
 	s.awaitText("Choose a volume")
 	s.click(field("on Volume1"))
 	s.screenshotVariants("token-new")
-	s.clickButtons("Create", "Do not confirm")
-	s.awaitText("you did not confirm your identity")
+	s.declineConfirmation()
 	s.clickButtons("Create")
 	s.typeInto("session-password", "wrong")
 	s.clickButtons("Confirm")
@@ -78,6 +77,31 @@ func TestTokensAndAudit(t *testing.T) {
 	s.checkViewer()
 	s.signOutOffline()
 	s.checkNoErrors()
+}
+
+// declineConfirmation submits the form and declines. That counts although another tab has confirmed meanwhile.
+func (s *singleNode) declineConfirmation() {
+	s.clickButtons("Create")
+	s.awaitText("Confirm your identity")
+	s.waitFor("a confirmation elsewhere", postScript("/session/reauthenticate", fmt.Sprintf("{password: %q}", password)))
+	s.clickButtons("Do not confirm")
+	s.awaitText("you did not confirm your identity")
+	var jar struct {
+		Cookies []struct{ Name, Domain, Path string }
+	}
+	labtest.Check(s.t, s.call(s.Session, "Network.getCookies", map[string]any{}, &jar))
+	for _, c := range jar.Cookies {
+		if strings.HasSuffix(c.Name, "-reauthenticated") {
+			s.do("Network.deleteCookies", map[string]any{"name": c.Name, "domain": c.Domain, "path": c.Path})
+		}
+	}
+}
+
+// postScript returns an expression that makes a call as another tab would, and is true if the call succeeds.
+func postScript(path, body string) string {
+	return fmt.Sprintf(`fetch('/session').then((r) => r.json()).then(({csrf}) => fetch(%q, {method: 'POST',
+		headers: {'Lunar-CSRF': csrf, 'Content-Type': 'application/json'}, body: JSON.stringify(%s)}))
+		.then((r) => r.ok)`, path, body)
 }
 
 // onlyRows returns an expression: the log shows some rows, and all of them have a text.

@@ -58,6 +58,7 @@ export function signInAgain(user) {
  */
 export function confirmIdentity() {
   const end = new AbortController();
+  let confirmed = false;
   /** @type {Prompt} */
   const prompt = {
     about: 'This action changes who has access. You will not be asked again for 5 minutes.',
@@ -65,15 +66,22 @@ export function confirmIdentity() {
     cancel: 'Do not confirm',
     query: '?reauthenticate',
     withCode: session.totp,
-    send: reauthenticate,
+    send: async (password, code) => {
+      await reauthenticate(password, code);
+      confirmed = true;
+    },
   };
   return new Promise((resolve) => {
     const onclose = () => {
       end.abort();
-      resolve(isReauthenticated().catch(() => false));
+      resolve(confirmed);
     };
     const { close } = dialog('Confirm your identity', (done) => signInForm(session.user, prompt, done), { onclose });
-    if (session.user.startsWith('oidc:')) awaitOtherTab(end.signal, isReauthenticated).then(close);
+    if (!session.user.startsWith('oidc:')) return;
+    awaitOtherTab(end.signal, isReauthenticated).then(() => {
+      confirmed = !end.signal.aborted;
+      close();
+    });
   });
 }
 
