@@ -264,11 +264,20 @@ function setPendingSignOut(csrf) {
   } catch { unstoredSignOut = csrf; }
 }
 
-// finishSignOut sends a pending sign-out. It throws unless that session has ended, or the browser has another one.
+// endSession returns the node's answer. If another tab has signed in since, it ends that session instead.
+async function endSession(csrf) {
+  const signal = AbortSignal.timeout(signOutLimit);
+  const r = await send('DELETE', '/session', undefined, { csrf, signal });
+  if (r.status !== 403) return r;
+  const current = await send('GET', '/session', undefined, { signal });
+  return current.ok ? send('DELETE', '/session', undefined, { csrf: (await read(current)).csrf, signal }) : current;
+}
+
+// finishSignOut sends a pending sign-out. It throws until the node has answered it.
 export async function finishSignOut() {
   const csrf = pendingSignOut();
   if (!csrf) return;
-  signingOut ??= send('DELETE', '/session', undefined, { csrf, signal: AbortSignal.timeout(signOutLimit) }).finally(() => { signingOut = null; });
+  signingOut ??= endSession(csrf).finally(() => { signingOut = null; });
   if (![204, 401, 403].includes((await signingOut).status)) throw new Lost('the node cannot be reached');
   setPendingSignOut(null);
 }

@@ -76,6 +76,7 @@ func TestTokensAndAudit(t *testing.T) {
 	s.readAudit()
 	s.checkViewer()
 	s.signOutOffline()
+	s.signOutOfNewerSession()
 	s.checkNoErrors()
 }
 
@@ -143,7 +144,18 @@ func (s *singleNode) signOutOffline() {
 	cut(false)
 	s.do("Page.navigate", map[string]any{"url": console})
 	s.awaitText("Use a one-time password")
-	s.waitFor("the end of the session", "fetch('/session').then((r) => r.status === 401)")
+	s.waitFor("the end of the session", sessionHasEnded)
+}
+
+const sessionHasEnded = "fetch('/session').then((r) => r.status === 401)"
+
+// signOutOfNewerSession signs out after another tab has replaced the session.
+func (s *singleNode) signOutOfNewerSession() {
+	s.signIn("operator", password)
+	s.waitFor("a sign-in elsewhere", postScript("/session", fmt.Sprintf("{user: 'viewer', password: %q}", password)))
+	s.clickButtons("Sign out")
+	s.awaitText("Use a one-time password")
+	s.waitFor("the end of the newer session", sessionHasEnded)
 }
 
 // checkViewer checks that a read-only user is offered none of these pages.
