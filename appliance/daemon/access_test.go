@@ -131,3 +131,28 @@ func TestReturningNodeRestrictsAnOpenTarget(t *testing.T) {
 	must(t, b.daemon.parts.targets.ShutOutDetached(ctx))
 	b.wantSessions("b")
 }
+
+// storeCHAP changes a target's account behind the node's back.
+func (b *testNode) storeCHAP(target string, endSessions bool) {
+	b.t.Helper()
+	_, err := b.daemon.db.UpdateTarget(b.t.Context(), target, func(r *records.Target) error {
+		sealed := b.daemon.db.Seal("twelve-letters", "chap "+target+" u")
+		r.CHAP = &records.CHAP{User: "u", Sealed: sealed, EndSessions: endSessions}
+		return nil
+	})
+	must(b.t, err)
+}
+
+// A node of 0.8 asks nobody, and promises that a new secret applies from the next login.
+func TestCHAPOfAnOlderNodeKeepsSessions(t *testing.T) {
+	b, ctx := newAttachNode(t), t.Context()
+	const open = iqn + "-open"
+	must(t, errorOf(b.client.CreateTargetFor(ctx, open, api.AllInitiators)))
+	b.logInAll(open, "a")
+	b.storeCHAP(open, false)
+	must(t, b.daemon.parts.reconciler.Reconcile(ctx))
+	b.wantSessions("a")
+	b.storeCHAP(open, true)
+	must(t, b.daemon.parts.reconciler.Reconcile(ctx))
+	b.wantSessions()
+}

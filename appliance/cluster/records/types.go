@@ -147,7 +147,7 @@ type CHAP struct {
 	MutualUser   string `json:"mutualUser,omitempty"`
 	MutualSealed []byte `json:"mutualSealed,omitempty"`
 
-	KeepSessions bool `json:"keepSessions,omitempty"` // sessions that have logged in with earlier credentials stay
+	EndSessions bool `json:"endSessions,omitempty"` // sessions that have logged in with other credentials must end
 }
 
 // LacksSecret reports whether a user has no secret, as after a restore without it. Nobody can log in then.

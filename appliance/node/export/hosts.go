@@ -162,7 +162,7 @@ func (h HostService) mapDisk(
 		}
 		if stored := x.Target(e.Target); stored.Revision != 0 {
 			if !stored.Value.Restricted || !slices.Equal(stored.Value.Allow, x.Initiators(e)) ||
-				!reflect.DeepEqual(stored.Value.CHAP, e.CHAP) {
+				!sameAccounts(stored.Value.CHAP, e.CHAP) {
 				return api.Errorf(api.Busy, "the access rules of %s differ from those of %s", e.Target, e).
 					WithHint("see `lunarctl target show`; then set the members or CHAP of %s, which replaces them", e)
 			}
@@ -185,6 +185,16 @@ func (h HostService) mapDisk(
 	}
 	h.svc.syncPeers(ctx, disk.Target) // a node that fails only delays one of several paths
 	return disk, nil
+}
+
+// sameAccounts reports whether two records, which may be nil, have the same users and sealed secrets.
+func sameAccounts(a, b *records.CHAP) bool {
+	if a == nil || b == nil {
+		return a == b
+	}
+	other := *b
+	other.EndSessions = a.EndSessions // Until 0.10: a node of 0.8 may have dropped it from one of them.
+	return reflect.DeepEqual(*a, other)
 }
 
 func (h HostService) commit(ctx context.Context, edit func(*records.HostChange) error) ([]records.Target, error) {

@@ -47,8 +47,8 @@ var harmlessFields = map[string]string{
 	"target.history[].number": "0.8 keeps the list, and avoids its numbers through target.released",
 	"target.history[].naa":    "0.8 keeps the list",
 
-	"target.chap.keepSessions": "that release always keeps sessions after a change of CHAP",
-	"target.allowAll":          "it only turns the warning about an open target into a notice",
+	"target.chap.endSessions": "without it sessions continue, as they do in that release",
+	"target.allowAll":         "it only turns the warning about an open target into a notice",
 
 	"schedule.current.extra":   paceIgnored,
 	"schedule.last.extra":      paceIgnored,
