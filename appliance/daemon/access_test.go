@@ -156,3 +156,19 @@ func TestCHAPOfAnOlderNodeKeepsSessions(t *testing.T) {
 	must(t, b.daemon.parts.reconciler.Reconcile(ctx))
 	b.wantSessions()
 }
+
+func TestReturningNodeEnforcesANewSecret(t *testing.T) {
+	b, ctx := newAttachNode(t), t.Context()
+	const open = iqn + "-open"
+	must(t, errorOf(b.client.CreateTargetFor(ctx, open, api.AllInitiators)))
+	b.logInAll(open, "a")
+	end, err := b.daemon.parts.changes.Acquire(ctx) // the reconciler cannot run
+	must(t, err)
+	defer end()
+	b.storeCHAP(open, false)
+	must(t, b.daemon.parts.targets.ShutOutDetached(ctx))
+	b.wantSessions("a")
+	b.storeCHAP(open, true)
+	must(t, b.daemon.parts.targets.ShutOutDetached(ctx))
+	b.wantSessions()
+}

@@ -1,6 +1,7 @@
 package export
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"maps"
@@ -29,10 +30,14 @@ func (svc *Service) ShutOutDetached(ctx context.Context) error {
 		return err
 	}
 	ceiling := make(map[string]*records.Target, len(stored))
+	accounts := map[string]*iscsi.Credentials{}
 	for _, r := range stored {
 		ceiling[r.Name] = r
+		if r.CHAP != nil && r.CHAP.EndSessions {
+			accounts[r.Name], _ = svc.table.credentials(r) // the reconciler reports a secret that does not open
+		}
 	}
-	narrowed, err := svc.table.Gate.lower(ceiling)
+	narrowed, err := svc.table.Gate.lower(ceiling, accounts)
 	ending, cancel := context.WithTimeout(ctx, abortLimit)
 	defer cancel()
 	for _, name := range narrowed {
@@ -42,16 +47,17 @@ func (svc *Service) ShutOutDetached(ctx context.Context) error {
 }
 
 // AccessGate sets the login policies of all targets. From a node's return until the reconciler's next
-// pass, it keeps the targets to the hosts that they had at the return: the holder of
+// pass, it keeps the targets to the hosts and accounts that they had at the return: the holder of
 // the change lock may still apply records that it has read before.
 type AccessGate struct {
 	front     *iscsi.Server
 	directory *unitDirectory
 
-	mu       sync.Mutex                 // guards what follows, and orders the changes of policies
-	ceiling  map[string]*records.Target // by target; nil: none
-	policies map[string]*iscsi.Policy   // in force
-	narrowed map[string]bool            // the policy in force admits fewer hosts than the target's record
+	mu       sync.Mutex                    // guards what follows, and orders the changes of policies
+	ceiling  map[string]*records.Target    // by target; nil: none
+	accounts map[string]*iscsi.Credentials // of the ceiling's targets that end sessions with other credentials
+	policies map[string]*iscsi.Policy      // in force
+	narrowed map[string]bool               // the policy in force admits fewer hosts than the target's record
 }
 
 func newAccessGate(front *iscsi.Server, directory *unitDirectory) *AccessGate {
@@ -65,6 +71,7 @@ func (g *AccessGate) Lift() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.ceiling = nil
+	g.accounts = nil
 }
 
 // add offers a new target under the policy p.
@@ -104,10 +111,13 @@ func (g *AccessGate) narrowedTargets() map[string]bool {
 }
 
 // lower sets the ceiling, and returns the targets that have lost a host by it.
-func (g *AccessGate) lower(ceiling map[string]*records.Target) (narrowed []string, err error) {
+func (g *AccessGate) lower(
+	ceiling map[string]*records.Target, accounts map[string]*iscsi.Credentials,
+) (narrowed []string, err error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.ceiling = ceiling
+	g.accounts = accounts
 	for name, p := range g.policies {
 		if g.limit(name, p) != p {
 			err = errors.Join(err, g.front.SetAccess(name, g.record(name, p)))
@@ -131,6 +141,19 @@ func (g *AccessGate) record(name string, p *iscsi.Policy) *iscsi.Policy {
 
 // limit returns p itself if the ceiling takes nothing from it. The caller holds mu.
 func (g *AccessGate) limit(name string, p *iscsi.Policy) *iscsi.Policy {
+	p = g.limitHosts(name, p)
+	c := g.accounts[name]
+	if c == nil || !p.KeepSessions && p.CHAP != nil && p.CHAP.User == c.User && bytes.Equal(p.CHAP.Secret, c.Secret) {
+		return p
+	}
+	left := *p
+	left.CHAP = c
+	left.KeepSessions = false
+	return &left
+}
+
+// limitHosts is limit for the allow list.
+func (g *AccessGate) limitHosts(name string, p *iscsi.Policy) *iscsi.Policy {
 	if g.ceiling == nil {
 		return p
 	}
