@@ -20,6 +20,7 @@ type heartbeatPlan struct {
 	carriers map[detector.Path]int
 	names    map[uint16]string // of networks, by their number in heartbeats
 	numbers  map[string]uint16
+	disabled []uint16 // the networks whose role keeps the cluster off
 	warnings []string
 }
 
@@ -30,11 +31,15 @@ func makePlan(number uint16, networks []network.Network, peers []Peer) heartbeat
 		names: map[uint16]string{}, numbers: map[string]uint16{},
 	}
 	for _, n := range networks {
-		own, here := n.Member(number)
-		if !n.Role.Enabled() || !here {
+		id := shortID(n.ID())
+		if !n.Role.Enabled() {
+			p.disabled = append(p.disabled, id)
 			continue
 		}
-		id := shortID(n.ID())
+		own, here := n.Member(number)
+		if !here {
+			continue
+		}
 		if other, taken := p.names[id]; taken {
 			p.warnings = append(p.warnings,
 				fmt.Sprintf("networks %s and %s get one number in heartbeats, so %s has none: rename it", other, n.Name, n.Name))
@@ -110,9 +115,13 @@ func pathAddresses(own, peer network.Interface, family detector.Family) (local, 
 // shortID reduces a network's ID to the 16 bits of a heartbeat.
 func shortID(id uint32) uint16 { return max(1, uint16(id>>16)^uint16(id)) }
 
-// newlyDown returns the networks on which this node has just lost its carrier or its addresses.
+// newlyDown returns the networks on which this node has just lost its carrier or its addresses. A network
+// that the cluster has stopped using has not failed.
 func newlyDown(before, now heartbeatPlan) []uint16 {
 	works := map[uint16]bool{}
+	for _, id := range now.disabled {
+		works[id] = true
+	}
 	for _, w := range now.watched {
 		works[w.Network] = works[w.Network] || w.Down == ""
 	}

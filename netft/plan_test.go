@@ -41,3 +41,23 @@ func TestCarriersFollowTheClusterAddress(t *testing.T) {
 		}
 	}
 }
+
+func TestDisabledNetworkIsNotAnnouncedAsDown(t *testing.T) {
+	node := func(number uint16, address string) network.Node {
+		card := network.Interface{Index: 2, Name: "eth0", MTU: 1500, Addresses: netnstest.Prefixes(address)}
+		return network.Node{Number: number, Interfaces: []network.Interface{card}}
+	}
+	networks := network.Group([]network.Node{node(1, "10.1.0.1/24"), node(2, "10.1.0.2/24")}, nil).Networks
+	peers := []Peer{{Number: 2}}
+	before := makePlan(1, networks, peers)
+	for i := range before.watched {
+		before.watched[i].Down = ""
+	}
+	if down := newlyDown(before, makePlan(1, nil, peers)); len(down) != 1 {
+		t.Errorf("without the network, %v are down", down)
+	}
+	networks[0].Role = network.RoleNone
+	if down := newlyDown(before, makePlan(1, networks, peers)); len(down) != 0 {
+		t.Errorf("with the role none, %v are down", down)
+	}
+}
