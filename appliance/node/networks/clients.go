@@ -60,7 +60,8 @@ func (g Guarded) SetNetwork(ctx context.Context, name string, r api.SetNetwork) 
 	}
 	// Until 0.10: a node of 0.8 would go on serving hosts there, and would drop Setting.NoClients.
 	if err := g.Require(ctx, api.FeatureRevocation); err != nil {
-		return api.Network{}, err
+		return api.Network{}, api.Errorf(api.Refused, "%v", err).
+			WithHint("or choose the role %s, which only keeps the cluster off", api.RoleClient)
 	}
 	if !r.Force {
 		topo, err := g.readTopology(ctx)

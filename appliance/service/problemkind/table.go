@@ -90,7 +90,8 @@ var (
 		"{name}", "raise the MTU of the switch ports between the nodes, or lower the MTU of the nodes' interfaces")
 	// A network is down or partitioned because it [lacks IPv6](cluster.md#ipv6).
 	NetworkNoIPv6 = define("network-no-ipv6", "network/{name}", warning, api.PageCluster,
-		"{name}", "enable IPv6 there (link-local addresses are enough), or run `lunarctl network set {name} --role none`")
+		"{name}",
+		"enable IPv6 there (link-local addresses are enough), or run `lunarctl network set {name} --role client`")
 	// A node's latest [network change](../node-network.md#change-the-network) was rolled back automatically within the
 	// last hour.
 	NetworkRolledBack = define("network-rolled-back", "node/{name}/network-change", warning, api.PageCluster,

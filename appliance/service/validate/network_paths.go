@@ -151,7 +151,8 @@ func (ck *clusterChecker) ipv6() {
 			continue
 		}
 		for _, cause := range causes {
-			bad = append(bad, failure("enable IPv6 there (link-local addresses are enough), or give the network the role none",
+			bad = append(bad, failure(
+				"enable IPv6 there (link-local addresses are enough), or give the network the role client",
 				"network %s cannot carry the cluster's IPv6 addresses: %s", w.Name, cause))
 		}
 	}

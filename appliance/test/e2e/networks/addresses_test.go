@@ -69,7 +69,28 @@ func TestDiscovery(t *testing.T) {
 	}
 	b.awaitDiscovery(management, management)
 	b.awaitDiscovery(storage, storage)
+	b.checkRoleNone(storage)
 	labtest.Check(t, b.Stop())
+}
+
+// checkRoleNone closes a network to hosts, and opens it again.
+func (b *testCluster) checkRoleNone(segment *lab.Network) {
+	b.t.Helper()
+	w, err := b.network(b.Nodes[0], segment)
+	labtest.Check(b.t, err)
+	_, err = b.Nodes[0].API.SetNetwork(b.ctx, w.Name, api.SetNetwork{Role: new(api.RoleNone)})
+	labtest.Check(b.t, err)
+	for i, n := range b.Nodes {
+		labtest.Check(b.t, lab.Poll(settleLimit, func() error {
+			if _, err := lab.Run(b.ctx, "iscsi-ls", "iscsi://"+segment.Address(byte(i+1)).String()); err == nil {
+				return fmt.Errorf("node %s accepts a login on a network with the role none", n.Name)
+			}
+			return nil
+		}))
+	}
+	_, err = b.Nodes[0].API.SetNetwork(b.ctx, w.Name, api.SetNetwork{Role: new(api.RoleClient)})
+	labtest.Check(b.t, err)
+	b.awaitDiscovery(segment, b.Network, segment)
 }
 
 // TestRenumbered starts a cluster with other subnets and other hardware addresses on both its networks.
