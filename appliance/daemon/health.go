@@ -86,8 +86,19 @@ func (d *Daemon) problemSources() health.Sources {
 			d.webSetup.Problems,
 			p.approver.Problems, p.replicas.Problems, p.moves.Problems, p.images.Problems,
 			p.hosts.Problems, p.expiry.ClusterProblems, d.oldNodeProblems, p.snapshots.Problems, p.rollout.Problems,
+			d.foreignLUNProblems,
 		},
 	}
+}
+
+// foreignLUNProblems reports the targets whose hosts a token has chosen, and that serve images outside its scope.
+func (d *Daemon) foreignLUNProblems(ctx context.Context) (problems []api.Problem, unknown []string) {
+	found, err := d.parts.targets.ForeignLUNs(ctx)
+	for _, l := range found {
+		problems = append(problems, problemkind.TargetForeignLUN.Newf(problemkind.Subject{Target: l.Target},
+			"target %s was created by token %s, which may not use its LUN %d", l.Target, l.Token, l.Number))
+	}
+	return problems, problemkind.TargetForeignLUN.UnknownIf(err)
 }
 
 // listenerProblems reports a remote API or a console that is turned on and cannot listen.

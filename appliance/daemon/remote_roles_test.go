@@ -350,6 +350,7 @@ func checkTargets(b *testNode, c, other *remoteCaller) {
 	must(t, err)
 	_, err = b.client.Map(ctx, ownTarget, api.Map{Image: "Hidden/a", Share: true})
 	apitest.WantRefusal(t, err, api.Refused, "was created by token "+c.token.Name)
+	b.awaitProblem("target-foreign-lun", false)
 	hidden, err := b.daemon.parts.volumes.ByName("Hidden")
 	must(t, err)
 	_, err = b.daemon.db.Map(ctx, ownTarget, records.Disk{VolumeID: hidden.ID, Path: "a"}, 1) // as a node of 0.8 does
@@ -359,6 +360,7 @@ func checkTargets(b *testNode, c, other *remoteCaller) {
 		hasBoth := func(o api.Target) bool { return o.Name == ownTarget && len(o.LUNs) == 2 }
 		return err == nil && slices.ContainsFunc(all, hasBoth)
 	})
+	b.awaitProblem("target-foreign-lun", true)
 	apitest.WantRefusal(t, b.daemon.parts.targets.Allow(call, ownTarget, "all", false), api.Forbidden)
 	apitest.WantRefusal(t, b.daemon.parts.targets.Unmap(call, ownTarget, 1, "", true), api.Forbidden)
 	apitest.WantRefusal(t, b.daemon.parts.targets.DeleteTarget(call, ownTarget, true), api.Forbidden)

@@ -133,14 +133,59 @@ func (svc *Service) checkOwnerCovers(ctx context.Context, t *records.Target, ima
 	}
 	// A deleted token leaves no scope behind, so the volumes that the target already serves stand in for it.
 	covered := slices.ContainsFunc(t.LUNs, func(l records.LUN) bool { return l.VolumeID == volumeID })
-	if i := slices.IndexFunc(all, func(token records.AccessToken) bool { return token.Name == owner }); i >= 0 {
-		covered = len(all[i].VolumeIDs) == 0 || slices.Contains(all[i].VolumeIDs, volumeID)
+	if token := findToken(all, owner); token != nil {
+		covered = covers(token, volumeID)
 	}
 	if covered {
 		return nil
 	}
 	return api.Errorf(api.Refused, "target %s was created by token %s, which may not use %s", t.Name, owner, image).
 		WithHint("use another target, or delete this target and create it again")
+}
+
+func findToken(all []records.AccessToken, name string) *records.AccessToken {
+	i := slices.IndexFunc(all, func(token records.AccessToken) bool { return token.Name == name })
+	if i < 0 {
+		return nil
+	}
+	return &all[i]
+}
+
+func covers(token *records.AccessToken, volumeID string) bool {
+	return len(token.VolumeIDs) == 0 || slices.Contains(token.VolumeIDs, volumeID)
+}
+
+// ForeignLUN is a LUN in a target that a token has made, on a volume that this token may not use.
+type ForeignLUN struct {
+	Target, Token string
+	Number        uint16
+}
+
+// ForeignLUNs returns the first foreign LUN of each target. Map refuses such LUNs, but release 0.8 did not.
+func (svc *Service) ForeignLUNs(ctx context.Context) (found []ForeignLUN, _ error) {
+	owners, err := svc.db.TokenStore().TargetOwners(ctx)
+	if err != nil || len(owners) == 0 {
+		return nil, err
+	}
+	tokens, err := svc.db.TokenStore().All(ctx)
+	if err != nil {
+		return nil, err
+	}
+	targets, err := svc.db.SharedTargets(ctx)
+	if err != nil {
+		return nil, err
+	}
+	for _, t := range targets {
+		owner := owners[t.Name]
+		token := findToken(tokens, owner.Token)
+		if token == nil || !owner.Created.Equal(t.Created) {
+			continue
+		}
+		if i := slices.IndexFunc(t.LUNs, func(l records.LUN) bool { return !covers(token, l.VolumeID) }); i >= 0 {
+			found = append(found, ForeignLUN{Target: t.Name, Token: token.Name, Number: t.LUNs[i].Number})
+		}
+	}
+	return found, nil
 }
 
 // endSessionsCall ends the sessions that a request selects on one node.

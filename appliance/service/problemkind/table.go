@@ -236,6 +236,10 @@ var (
 	// An administrator has allowed all initiators for a target. See [access rules](../connect.md#restrict-access).
 	TargetAllowsAll = define("target-allows-all", "targets/all", notice, api.PageTarget,
 		"{target}", "lunarctl target allow {target} INITIATOR-IQN")
+	// A token for specific volumes has created a target, which has a LUN on another volume. See
+	// [access rules](hosts.md#revoke-access).
+	TargetForeignLUN = define("target-foreign-lun", "targets/foreign", warning, api.PageTarget,
+		"{target}", "map the image to a target of your own instead; `lunarctl target show {target}` shows the hosts")
 	// A LUN's image is unavailable. See [troubleshooting](../troubleshooting.md#hosts).
 	LUNUnavailable = define("lun-unavailable", "volume/{name}/luns", critical, api.PageTarget,
 		"{target}", readVolumeLog)
