@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"lunar/appliance/api"
+	"lunar/appliance/test/lab"
 )
 
 // TestController shares one lunard. Each part leaves its volume empty.
@@ -185,7 +186,7 @@ func (s *testSite) testForeignImages() {
 	s.must((&testVolume{s: s, snapshotID: pool + "@" + v.name}).deleteSnapshot())
 	s.must(s.api.DeleteSnapshot(s.ctx, v.snapshotID, true)) // it is still there
 	const target = "iqn.2026-01.test.lunar:open"
-	s.ok(s.api.CreateTargetFor(s.ctx, target, api.AllInitiators))
+	s.ok(lab.CreateOpenTarget(s.ctx, s.api, target))
 	s.ok(s.api.Map(s.ctx, target, api.Map{Image: v.id}))
 	s.refused(v.attach("a"), codes.FailedPrecondition, "unmap")
 	s.must(s.api.DeleteTarget(s.ctx, target, true))

@@ -63,7 +63,7 @@ func (w *wideCluster) logf(format string, args ...any) {
 }
 
 func (w *wideCluster) addVolumes(count int, format string) {
-	_, err := w.Nodes[0].API.CreateTargetFor(w.ctx, lab.ClusterTarget, api.AllInitiators)
+	_, err := lab.CreateOpenTarget(w.ctx, w.Nodes[0].API, lab.ClusterTarget)
 	labtest.Check(w.t, err)
 	for i := range count {
 		n := w.Nodes[i%len(w.Nodes)]

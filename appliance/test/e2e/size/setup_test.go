@@ -244,7 +244,7 @@ func (s *site) follower() *lab.ClusterNode { return s.Others(s.coordinator())[0]
 func (s *site) export(im *image) {
 	s.t.Helper()
 	client := s.Nodes[0].API
-	_, err := client.CreateTargetFor(s.ctx, im.target(), api.AllInitiators)
+	_, err := lab.CreateOpenTarget(s.ctx, client, im.target())
 	s.check(err)
 	_, err = client.Map(s.ctx, im.target(), api.Map{Image: im.name()})
 	s.check(err)

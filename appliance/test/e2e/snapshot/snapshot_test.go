@@ -122,7 +122,7 @@ func verifyThroughFailover(ctx context.Context, t *testing.T, c *lab.Cluster) {
 	coordinator, err := c.Coordinator(ctx)
 	labtest.Check(t, err)
 	n := c.Others(coordinator)[0]
-	_, err = n.API.CreateTargetFor(ctx, name, api.AllInitiators)
+	_, err = lab.CreateOpenTarget(ctx, n.API, name)
 	labtest.Check(t, err)
 	lun, err := n.API.Map(ctx, name, api.Map{Image: image(0) + "@s1"})
 	labtest.Check(t, err)
@@ -156,7 +156,7 @@ func readClone(ctx context.Context, n *lab.ClusterNode, from, to, target string)
 	if _, err := n.API.CreateImage(ctx, api.CreateImage{From: from, Image: to}); err != nil {
 		return nil, err
 	}
-	if _, err := n.API.CreateTargetFor(ctx, target, api.AllInitiators); err != nil {
+	if _, err := lab.CreateOpenTarget(ctx, n.API, target); err != nil {
 		return nil, err
 	}
 	if _, err := n.API.Map(ctx, target, api.Map{Image: to}); err != nil {
