@@ -258,6 +258,14 @@ func TestMenu(t *testing.T) {
 	if shown := p.expect("FAILED: join-address: ", "m"); strings.Contains(shown, "S3CRET") {
 		t.Errorf("the token is on the serial line: %q", shown)
 	}
+	p.expect("Which option?", "1")
+	p.expect("deletes all configured addresses", "")
+	p.expect("Type yes", "dhcp\r")
+	p.expect("Nothing was changed", "m")
+	p.expect("Which option?", "1")
+	p.expect("Type yes", "yes\r")
+	p.expect("network (empty", "nonsense\r")
+	p.expect("FAILED: network: ", "m")
 	p.expect("Which option?", "p")
 	p.expect("Type yes", "no\r")
 	p.expect("Nothing was changed", "m")

@@ -29,7 +29,7 @@ func menuItems() []menuItem {
 	damaged := func(_ *console, s *machineStatus) bool { return s.damaged }
 	return []menuItem{
 		{'1', "network: dhcp, or 192.0.2.10/24,gateway=192.0.2.1,dns=192.0.2.53,interface=eth0; separate several by ;",
-			nil, editSetting(firstboot.Network)},
+			nil, (*console).resetNetwork},
 		{'2', "node name; with a volume or in a cluster, only the machine is renamed",
 			nil, editSetting(firstboot.NodeName)},
 		{'3', "join a cluster", nil, (*console).join},
@@ -128,6 +128,12 @@ func editSetting(name string) func(*console, context.Context) (string, error) {
 		}
 		return c.change(ctx, [][2]string{{name, value}})
 	}
+}
+
+// resetNetwork asks before it applies the setting Network, which replaces the machine's whole network configuration.
+func (c *console) resetNetwork(ctx context.Context) (string, error) {
+	c.t.printf("This deletes all configured addresses, bonds, VLANs, routes and name servers.\n")
+	return withConfirmation(editSetting(firstboot.Network))(c, ctx)
 }
 
 func (c *console) change(ctx context.Context, settings [][2]string) (string, error) {

@@ -178,7 +178,9 @@ func (m *networkMachine) losePower() {
 func (m *networkMachine) resetOnScreen() {
 	m.sh(`mkfifo /run/keys
 		systemd-run -u screen sh -c 'script -qfc "lunarctl system console" /run/screen <>/run/keys'`)
-	for _, step := range [][2]string{{"m menu", "m"}, {"Which option?", "1"}, {"network (empty", `dhcp\n`}} {
+	for _, step := range [][2]string{
+		{"m menu", "m"}, {"Which option?", "1"}, {"Type yes", `yes\n`}, {"network (empty", `dhcp\n`},
+	} {
 		m.await("cat /run/screen", step[0])
 		m.sh("printf '" + step[1] + "' >/run/keys")
 	}
