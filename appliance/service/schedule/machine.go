@@ -16,6 +16,9 @@ const (
 
 	firstRetry      = time.Minute // after a failure; each further wait is four times as long
 	longestPostpone = 10 * time.Minute
+
+	// maxPauseDelay bounds how late an outage may make a run that pauses I/O. Its time was chosen for that pause.
+	maxPauseDelay = time.Hour
 )
 
 // nodeState is what a node knows when it looks at a schedule.
@@ -91,18 +94,32 @@ func advanceRun(s *records.Schedule, c *calendar, n *nodeState) stepAction {
 		s.Cursor = n.now
 		return stepStore
 	}
-	action := stepNone
+	return startRun(s, c, n)
+}
+
+// startRun begins a run that is due or requested, and starts the current run's next attempt if it may.
+func startRun(s *records.Schedule, c *calendar, n *nodeState) stepAction {
+	action, missed := stepNone, false
 	if s.Requested || isDue(s, c, n.now) {
+		missed = !s.Requested && c.next(n.now.Add(-maxPauseDelay)).After(n.now)
 		beginRun(s, c, n.now)
 		action = stepStore
 	}
 	fresh := s.Current.Failures+s.Current.Postponed == 0
+	if pausesIO(s.Task) && (missed || !fresh && n.now.Sub(s.Current.Started) > maxPauseDelay) {
+		s.Current.Node = n.self.Node
+		endRun(s, n.now, api.RunFailed, "it could not start within an hour, and waits for its next time because "+
+			"it pauses I/O; to run it now: lunarctl schedule run "+s.Name)
+		return stepStore
+	}
 	if s.Current.Number == 0 || n.queued || n.backoff && !fresh {
 		return action
 	}
 	s.Current.Running, s.Current.Node = true, n.self.Node
 	return stepStart
 }
+
+func pausesIO(task string) bool { return task == api.TaskCheck || task == api.TaskRepair }
 
 func isDue(s *records.Schedule, c *calendar, now time.Time) bool { return !c.next(s.Cursor).After(now) }
 

@@ -43,6 +43,45 @@ func TestRetries(t *testing.T) {
 	}
 }
 
+// A check that an outage has delayed must not pause I/O in the working day.
+func TestLateRunDoesNotPauseIO(t *testing.T) {
+	c, due := must(parseCalendar("02:00", "UTC")), utc("2026-01-02T02:00")
+	for name, run := range map[string]struct {
+		task                 string
+		delay                time.Duration
+		requested, postponed bool
+		want                 stepAction
+	}{
+		"slightly late":          {task: api.TaskCheck, delay: 59 * time.Minute, want: stepStart},
+		"missed check":           {task: api.TaskCheck, delay: 8 * time.Hour, want: stepStore},
+		"missed repair":          {task: api.TaskRepair, delay: 8 * time.Hour, want: stepStore},
+		"missed trim":            {task: api.TaskTrim, delay: 8 * time.Hour, want: stepStart},
+		"back for the next time": {task: api.TaskCheck, delay: day, want: stepStart},
+		"requested":              {task: api.TaskCheck, delay: 8 * time.Hour, requested: true, want: stepStart},
+		"briefly offline":        {task: api.TaskCheck, delay: time.Minute, postponed: true, want: stepStart},
+		"long offline":           {task: api.TaskCheck, delay: 8 * time.Hour, postponed: true, want: stepStore},
+	} {
+		s := &records.Schedule{Task: run.task, Cursor: due.Add(-time.Hour), Requested: run.requested}
+		if run.postponed {
+			beginRun(s, c, due)
+			recordAttempt(s, c, due, &attemptResult{text: "offline"})
+		}
+		n := &nodeState{now: due.Add(run.delay)}
+		if got := advance(s, c, n); got != run.want {
+			t.Errorf("%s: step %d, want %d", name, got, run.want)
+		}
+		if run.want == stepStart {
+			continue
+		}
+		if text := troubleOf(s, c, n.now).Text; !strings.Contains(text, "could not start") {
+			t.Errorf("%s: the alert is %q", name, text)
+		}
+		if advance(s, c, n) != stepNone || advance(s, c, &nodeState{now: due.Add(day)}) != stepStart {
+			t.Errorf("%s: the schedule does not wait for its next time", name)
+		}
+	}
+}
+
 // A schedule whose runs take 70 minutes has one alert, not one for each run.
 func TestSlowScheduleKeepsItsAlert(t *testing.T) {
 	c, start := must(parseCalendar("hourly", "UTC")), utc("2026-01-01T00:00")

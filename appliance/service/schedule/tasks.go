@@ -63,7 +63,7 @@ func (a *taskAttempt) run(ctx context.Context) *attemptResult {
 		r.result, r.text = "", err.Error()
 	case err != nil:
 		r.result, r.text = api.RunFailed, err.Error()
-		r.final = hopeless || a.final || a.s.Task == api.TaskCheck || a.s.Task == api.TaskRepair // each try pauses I/O
+		r.final = hopeless || a.final || pausesIO(a.s.Task)
 	case len(a.warnings) > 0:
 		r.result = api.RunWarning
 	case a.skipped:
