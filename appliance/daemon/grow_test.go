@@ -80,7 +80,7 @@ func testGrow(t *testing.T, fs, fsck, readOnly string) {
 	must(t, c.DeleteTarget(ctx, iqn, true))
 	_, err = c.CreateTargetFor(ctx, iqn, api.AllInitiators)
 	must(t, err)
-	_, err = c.Map(ctx, iqn, api.Map{Image: "Volume1/large.img"})
+	_, err = c.Map(ctx, iqn, api.Map{Image: "Volume1/large.img", LUN: new(uint16(0)), Reuse: true})
 	must(t, err)
 	var writes, reads []string // at least half of them lie in the new space
 	for i := range 24 {

@@ -181,7 +181,7 @@ func (im agingImage) open(ctx context.Context) error {
 	if _, err := lab.CreateOpenTarget(ctx, im.node.api, im.target); err != nil {
 		return err
 	}
-	if _, err := im.node.api.Map(ctx, im.target, api.Map{Image: im.name}); err != nil {
+	if err := lab.MapAsLUN0(ctx, im.node.api, im.target, im.name); err != nil {
 		return err
 	}
 	return im.awaitRead(ctx)

@@ -412,7 +412,7 @@ func (c *Cluster) Export(ctx context.Context, image, target string, size int64) 
 	if _, err := CreateOpenTarget(ctx, first.API, target); err != nil {
 		return err
 	}
-	if _, err := first.API.Map(ctx, target, api.Map{Image: image}); err != nil {
+	if err := MapAsLUN0(ctx, first.API, target, image); err != nil {
 		return err
 	}
 	for _, n := range c.Nodes {

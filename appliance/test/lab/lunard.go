@@ -3,6 +3,7 @@ package lab
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"os"
@@ -210,4 +211,15 @@ func CreateOpenTarget(ctx context.Context, c *api.Client, name string) (api.Targ
 		return t, err
 	}
 	return t, c.Allow(ctx, name, api.AllInitiators)
+}
+
+// MapAsLUN0 maps an image as LUN 0, even if a deleted target of that name had another disk there.
+func MapAsLUN0(ctx context.Context, c *api.Client, target, image string) error {
+	order := api.Map{Image: image, LUN: new(uint16(0))}
+	_, err := c.Map(ctx, target, order)
+	if e, ok := errors.AsType[*api.Error](err); ok && strings.Contains(e.Hint, "--reuse") { // earlier releases lack it
+		order.Reuse = true
+		_, err = c.Map(ctx, target, order)
+	}
+	return err
 }

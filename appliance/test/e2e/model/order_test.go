@@ -60,7 +60,8 @@ func (w *worker) withAnyImage(do func(*image) error) error {
 func (w *worker) mapLUN(name string, lun uint16) ([]byte, error) {
 	var naa string
 	err := w.demand("map "+name, func(ctx context.Context, c *api.Client) error {
-		mapped, err := c.Map(ctx, lab.ClusterTarget, api.Map{Image: w.volume + "/" + name, LUN: &lun, Reuse: true})
+		order := api.Map{Image: w.volume + "/" + name, LUN: &lun, Reuse: true, Share: true} // see steadyTarget
+		mapped, err := c.Map(ctx, lab.ClusterTarget, order)
 		if naa = mapped.NAA; err == nil {
 			return nil
 		}

@@ -42,7 +42,7 @@ func (s *site) createDisk(name string, size int64, flags ...string) *disk {
 	s.ctl("image create %s/%s --size %d %s", volume, name, size, strings.Join(flags, " "))
 	s.ctl("target create %s", target)
 	s.ctl("target allow %s all", target) // earlier releases lack --allow
-	s.ctl("target map %s %s/%s --lun 0", target, volume, name)
+	s.check(lab.MapAsLUN0(s.ctx, s.node().API, target, volume+"/"+name))
 	return d
 }
 
