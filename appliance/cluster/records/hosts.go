@@ -134,6 +134,7 @@ type HostChange struct {
 	Written []Target // a deleted target appears with an empty allow list
 
 	targets []*store.Record[Target]
+	deleted []Target
 	guards  []clientv3.Cmp
 	ops     []clientv3.Op
 }
@@ -166,6 +167,7 @@ func (x *HostChange) WriteTarget(e *HostEntry, create bool) error {
 // Delete removes an entry and its target.
 func (x *HostChange) Delete(e *HostEntry) {
 	delete(x.Entries, e.String())
+	x.deleted = append(x.deleted, x.Target(e.Target).Value)
 	x.ops = append(x.ops, clientv3.OpDelete(store.TargetKeys+e.Target))
 	x.Written = append(x.Written, Target{Name: e.Target, Restricted: true})
 }
@@ -183,6 +185,13 @@ func (c *Catalog) ChangeHosts(ctx context.Context, change func(*HostChange) erro
 		}
 		if err := change(x); err != nil {
 			return false, err
+		}
+		for i := range x.deleted { // a restore brings the target back
+			ops, err := c.rememberDeletedOps(ctx, &x.deleted[i])
+			if err != nil {
+				return false, err
+			}
+			x.ops = append(x.ops, ops...)
 		}
 		op := clientv3.OpDelete(r.Key)
 		if len(x.Entries) > 0 {

@@ -143,6 +143,19 @@ func TestNumbersOfAMergedTarget(t *testing.T) {
 	r.wantNumber("a", 0)
 }
 
+func TestNumbersOutlastTheirHost(t *testing.T) {
+	r := newNumberRig(t)
+	r.wantNumber("a", 0)
+	r.unmap(0)
+	_, err := r.db.ChangeHosts(t.Context(), func(x *HostChange) error {
+		x.Delete(&HostEntry{Kind: KindHost, Name: "h", Target: "t"})
+		return nil
+	})
+	must(t, err)
+	r.create("t")
+	r.wantRetired("b", 0)
+}
+
 func TestAllNumbersAreRetired(t *testing.T) {
 	r := newNumberRig(t)
 	r.setLUNs(r.lun("a", MaxLUNs-1))
