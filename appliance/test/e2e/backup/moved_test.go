@@ -314,3 +314,17 @@ func checkTrialIsSpared(n *singleNode) {
 	n.script("backup restore "+filepath.Base(folders[0])+"/db.img --in-place --as V/db.img --from "+to,
 		"image delete --force V/db.img", "image delete --force V/other.img", "image delete --force W/db.img")
 }
+
+// Another disk has had the saved disk's number since the backup, and hosts may still have its device.
+func TestRestoreVolumeReusesANumberOnRequest(t *testing.T) {
+	n, to := newVolumesNode(t, "V", "W"), t.TempDir()
+	n.createDisks("V/db.img")
+	n.backUp(to, "V")
+	n.script("target unmap --force "+movedTarget+" V/db.img", "image delete --force V/db.img",
+		"image create W/later.img --size 1MiB", "target map "+movedTarget+" W/later.img --lun 0 --reuse",
+		"target unmap --force "+movedTarget+" W/later.img")
+	n.refused("backup restore V --from "+to, "is retired")
+	n.refused("backup restore V/db.img --reuse --from "+to, "for a whole volume")
+	n.script("backup restore V --reuse --from " + to)
+	n.onLUN("read", 0, 10)
+}
