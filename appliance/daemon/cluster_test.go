@@ -15,6 +15,7 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/api/apitest"
 	"lunar/appliance/cluster/members"
+	"lunar/appliance/cluster/records"
 	"lunar/appliance/config"
 	"lunar/datapath/device/loopdev"
 	"lunar/internal/eventually"
@@ -256,11 +257,16 @@ func TestLeaveAndComeBack(t *testing.T) {
 	if all, err := two.Targets(ctx); err != nil || len(all) != 0 {
 		t.Fatalf("targets %+v, %v", all, err)
 	}
+	const deleted = iqn + "-deleted" // a target that the node had while it ran alone
+	must(t, c.all[1].daemon.db.RetireNumbers(ctx, deleted, []records.UsedNumber{{Number: 3}}))
 	token, err := one.NewToken(ctx, api.NewToken{Seconds: 60})
 	must(t, err)
 	s, err := two.JoinCluster(ctx, api.Join{Address: c.all[0].config.Cluster.Address, Token: token.Token})
 	if err != nil || len(s.Nodes) != 2 {
 		t.Fatalf("cluster %+v, %v", s, err)
+	}
+	if used, err := c.all[0].daemon.db.UsedNumbers(ctx, deleted); err != nil || len(used) != 1 {
+		t.Errorf("the cluster knows the retired numbers %v: %v", used, err)
 	}
 	c.awaitServed(t)
 	_, err = two.JoinCluster(ctx, api.Join{Address: c.all[0].config.Cluster.Address, Token: token.Token})

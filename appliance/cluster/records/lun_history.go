@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
@@ -192,6 +193,53 @@ func (c *Catalog) rememberDeletedOps(ctx context.Context, t *Target) ([]clientv3
 		ops = append(ops, clientv3.OpDelete(r.Key))
 	}
 	return ops, nil
+}
+
+// DeletedTargets returns the used numbers of the deleted targets, by name.
+func (c *Catalog) DeletedTargets(ctx context.Context) (map[string][]UsedNumber, error) {
+	all, _, err := store.List[deletedTarget](ctx, c.kv, store.DeletedTargetKeys)
+	if err != nil {
+		return nil, fmt.Errorf("cluster: list deleted targets: %w", err)
+	}
+	out := map[string][]UsedNumber{}
+	for _, r := range all {
+		out[strings.TrimPrefix(r.Key, store.DeletedTargetKeys)] = r.Value.History
+	}
+	return out, nil
+}
+
+// RetireNumbers adds the numbers that a target of that name has used in another database. The target need not exist.
+// A number that it has used in this database keeps its disk.
+func (c *Catalog) RetireNumbers(ctx context.Context, name string, used []UsedNumber) error {
+	err := store.RetryOnConflict(func() (bool, error) {
+		r, err := store.Get[Target](ctx, c.kv, store.TargetKeys+name)
+		exists := err == nil
+		if !exists && !errors.Is(err, store.ErrNotFound) {
+			return false, err
+		}
+		t := &r.Value
+		t.Name = name
+		if err := c.completeHistory(ctx, t); err != nil {
+			return false, err
+		}
+		t.setHistory(numberHistory(t.History).withOlder(used))
+		if exists {
+			op, err := r.PutOp()
+			if err != nil {
+				return false, err
+			}
+			return c.kv.Commit(ctx, []clientv3.Cmp{r.Unchanged()}, op, forgetDeletedOp(name))
+		}
+		ops, err := c.rememberDeletedOps(ctx, t)
+		if err != nil {
+			return false, err
+		}
+		return c.kv.Commit(ctx, []clientv3.Cmp{store.Absent(store.TargetKeys + name)}, ops...)
+	})
+	if err != nil {
+		return fmt.Errorf("cluster: retire LUN numbers of target %s: %w", name, err)
+	}
+	return nil
 }
 
 // NewLUN is a LUN that Map has added.

@@ -156,6 +156,22 @@ func TestNumbersOutlastTheirHost(t *testing.T) {
 	r.wantRetired("b", 0)
 }
 
+func TestNumbersFromAnotherDatabase(t *testing.T) {
+	r, ctx := newNumberRig(t), t.Context()
+	r.wantNumber("a", 0)
+	must(t, r.db.RetireNumbers(ctx, "t", []UsedNumber{{0, "other"}, {1, DeriveDiskID("b").NAA}}))
+	r.wantNumber("c", 2)
+	must(t, r.db.DeleteTarget(ctx, "t"))
+	must(t, r.db.RetireNumbers(ctx, "t", []UsedNumber{{3, "other"}}))
+	if all, err := r.db.DeletedTargets(ctx); err != nil || len(all) != 1 || len(all["t"]) != 4 {
+		t.Errorf("%v, %v", all, err)
+	}
+	r.create("t")
+	r.wantNumber("d", 4)
+	r.wantNumber("b", 1)
+	r.wantNumber("a", 0)
+}
+
 func TestAllNumbersAreRetired(t *testing.T) {
 	r := newNumberRig(t)
 	r.setLUNs(r.lun("a", MaxLUNs-1))

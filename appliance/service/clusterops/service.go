@@ -153,11 +153,32 @@ func (svc *Service) JoinCluster(ctx context.Context, r api.Join) (api.Cluster, e
 	if err := svc.db.CheckJoin(ctx, r.Token); err != nil {
 		return api.Cluster{}, operation.APIError(err)
 	}
+	deleted, err := svc.db.DeletedTargets(ctx)
+	if err != nil {
+		return api.Cluster{}, operation.APIError(err)
+	}
 	err = svc.switchCluster(ctx, svc.exports.DetachTargets, func(ctx context.Context) error { return svc.db.Join(ctx, r.Address, r.Token) })
 	if err != nil {
 		return api.Cluster{}, operation.APIError(err)
 	}
-	return svc.entered(ctx)
+	notes := svc.bringRetiredNumbers(ctx, deleted)
+	out, err := svc.entered(ctx)
+	out.Notes = append(out.Notes, notes...)
+	return out, err
+}
+
+// bringRetiredNumbers stores the LUN numbers of this node's deleted targets in the cluster that it has joined, where
+// its hosts will look for their disks. It returns a note for each target whose numbers are lost.
+func (svc *Service) bringRetiredNumbers(ctx context.Context, deleted map[string][]records.UsedNumber) (notes []string) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), switchLimit)
+	defer cancel()
+	for name, used := range deleted {
+		if err := svc.db.RetireNumbers(ctx, name, used); err != nil {
+			notes = append(notes, fmt.Sprintf("%v; if you create that target again, give each disk its previous "+
+				"number with --lun", err))
+		}
+	}
+	return notes
 }
 
 // fencingNotesLimit bounds the look at the volumes' disks after an init or join.
