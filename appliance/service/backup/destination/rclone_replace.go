@@ -120,7 +120,9 @@ func (s *rcloneStore) replaceByCopy(ctx context.Context, name string, verify fun
 	if err != nil {
 		return err
 	}
-	if err = s.copyPart(ctx, name, want); err != nil && ctx.Err() == nil {
+	// By default, rclone would retry a copy that can never succeed for many minutes.
+	err = s.copyPart(ctx, name, want, "--retries=1", "--low-level-retries=3")
+	if err != nil && ctx.Err() == nil {
 		err = s.copyPart(ctx, name, want, "--disable=Copy")
 	}
 	if err != nil {
