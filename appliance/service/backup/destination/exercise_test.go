@@ -139,3 +139,30 @@ func TestMergeByCopyKeepsAGoodFile(t *testing.T) {
 		})
 	}
 }
+
+// A merge has ended before it has read its copy back, or before it has begun the copy. The next run deletes NAME.part.
+func TestPartIsComparedWithItsCopyBeforeDeletion(t *testing.T) {
+	needProgram(t, "rclone")
+	oldHead, newHead := strings.Repeat("o", headSize), strings.Repeat("n", headSize)
+	for name, c := range map[string]struct{ found, want string }{
+		"wrong copy": {newHead + "bad", newHead + "new"},
+		"good copy":  {newHead + "new", newHead + "new"},
+		"no copy":    {oldHead + "old", oldHead + "old"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			dir, image := t.TempDir(), path.Dir(testFile)+"/a@1.qcow2"
+			file := filepath.Join(dir, image)
+			must(t, os.Mkdir(filepath.Dir(file), 0o700))
+			must(t, os.WriteFile(file, []byte(c.found), 0o600))
+			must(t, os.WriteFile(file+partSuffix, []byte(newHead+"new"), 0o600))
+			s := openBucket(t, dir, "")
+			_, err := s.List(t.Context())
+			must(t, err)
+			must(t, s.Delete(t.Context(), []Entry{{Name: image, Version: partSuffix}}))
+			files, _ := filepath.Glob(file + "*")
+			if got, _ := os.ReadFile(file); string(got) != c.want || len(files) != 1 {
+				t.Errorf("the file ends with %q, and the folder has %q", got[min(len(got), headSize):], files)
+			}
+		})
+	}
+}

@@ -142,6 +142,9 @@ func (s *rcloneStore) Put(ctx context.Context, name string, c Content, verify fu
 	if s.exists(name) {
 		suffix = partSuffix
 	}
+	if err := s.repairCopy(ctx, name); err != nil {
+		return "", err
+	}
 	size := "--size=" + strconv.FormatInt(c.Size(), 10)
 	if _, err := s.program.feed(ctx, c, "rcat", "-q", "--ignore-checksum", size, s.path(name+suffix)); err != nil {
 		return "", err
@@ -156,11 +159,23 @@ func (s *rcloneStore) Put(ctx context.Context, name string, c Content, verify fu
 // Delete implements Store.
 func (s *rcloneStore) Delete(ctx context.Context, entries []Entry) error {
 	for _, e := range entries {
-		if _, err := s.program.output(ctx, "deletefile", "-q", s.path(e.Name+e.Version)); err != nil {
+		if e.Version == partSuffix {
+			if err := s.repairCopy(ctx, e.Name); err != nil {
+				return err
+			}
+		}
+		if err := s.deleteFile(ctx, e.Name+e.Version); err != nil {
 			return err
 		}
-		delete(s.sizes, e.Name+e.Version)
 	}
+	return nil
+}
+
+func (s *rcloneStore) deleteFile(ctx context.Context, file string) error {
+	if _, err := s.program.output(ctx, "deletefile", "-q", s.path(file)); err != nil {
+		return err
+	}
+	delete(s.sizes, file)
 	return nil
 }
 

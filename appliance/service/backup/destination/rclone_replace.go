@@ -8,6 +8,9 @@ import (
 	"hash/crc32"
 	"io"
 	"strconv"
+	"strings"
+
+	"lunar/appliance/service/backup/qcow2"
 )
 
 // headSize is how much of a renamed file is compared. It covers a qcow2 header with its backing file's name.
@@ -128,7 +131,7 @@ func (s *rcloneStore) replaceByCopy(ctx context.Context, name string, verify fun
 	if err != nil {
 		return err
 	}
-	return s.Delete(ctx, []Entry{{Name: name, Version: partSuffix}})
+	return s.deleteFile(ctx, name+partSuffix)
 }
 
 // copyPart copies NAME.part over NAME, and compares the result. rclone's own comparison takes ETags for MD5 sums, which
@@ -149,11 +152,54 @@ func (s *rcloneStore) copyPart(ctx context.Context, name string, want fileDigest
 	if err == nil && got == want || Inconclusive(err) {
 		return err
 	}
+	if err := s.relist(ctx, name); err != nil { // the reading may have taken hours
+		return err
+	}
 	// Beside the bad copy, the good one would count as an unfinished upload, which the next run deletes.
 	if s.exists(part) {
-		if err := s.Delete(ctx, []Entry{{Name: name}}); err != nil {
+		if err := s.deleteFile(ctx, name); err != nil {
 			return err
 		}
 	}
 	return s.notDoneError("%s does not have its new content", name)
+}
+
+// repairCopy must succeed before NAME.part is deleted or overwritten. If a merge has ended between its copy and the
+// comparison, NAME.part is the only file that is known to be good.
+func (s *rcloneStore) repairCopy(ctx context.Context, name string) error {
+	if copied, err := s.isCopyOfPart(ctx, name); !copied {
+		return err
+	}
+	want, err := s.digestOf(ctx, name, partSuffix, nil)
+	if err != nil {
+		return err
+	}
+	if got, err := s.digestOf(ctx, name, "", nil); err == nil && got == want || Inconclusive(err) {
+		return err
+	}
+	return s.copyPart(ctx, name, want, "--disable=Copy")
+}
+
+// isCopyOfPart reports whether an image file has the size and the header of NAME.part. Until the copy, the headers
+// differ: a merge changes the backing file, and each encrypted file has its own key.
+func (s *rcloneStore) isCopyOfPart(ctx context.Context, name string) (bool, error) {
+	part := name + partSuffix
+	if !isImage(strings.TrimSuffix(name, qcow2.LUKSSuffix)) || s.sizes[part] <= 0 || s.sizes[name] != s.sizes[part] {
+		return false, nil
+	}
+	if renames, err := s.canRename(ctx); renames || err != nil {
+		return false, err
+	}
+	var heads [2][]byte
+	for i, file := range []string{name, part} {
+		head, err := s.head(ctx, file)
+		if err != nil {
+			return false, err
+		}
+		if len(head) == 0 {
+			return false, s.notDoneError("it read nothing of %s", file)
+		}
+		heads[i] = head
+	}
+	return bytes.Equal(heads[0], heads[1]), nil
 }
