@@ -69,7 +69,11 @@ func (svc *Service) test(ctx context.Context, d records.FenceDevice, testers []s
 			return testResult{}, api.Errorf(api.Failed, "the nodes %s and %s get different answers from the BMC at %s",
 				testers[0], tester, d.Address)
 		}
-		d.Fingerprint = cmp.Or(d.Fingerprint, r.TLS.Fingerprint) // the next testers must see the same certificate
+		// The next testers must see the same certificate. If the device relies on an authority, each must trust that
+		// authority instead, as it will have to when it fences.
+		if d.Insecure {
+			d.Fingerprint = cmp.Or(d.Fingerprint, r.TLS.Fingerprint)
+		}
 		if !r.TLS.Trusted {
 			t.untrusted = d.Fingerprint
 		}
