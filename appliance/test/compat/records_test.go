@@ -50,6 +50,8 @@ var harmlessFields = map[string]string{
 	"target.chap.endSessions": "without it sessions continue, as they do in that release",
 	"target.allowAll":         "it only turns the warning about an open target into a notice",
 
+	"volume.markedAs": "only a standalone node stores it, and 0.8 does not read the mark",
+
 	"schedule.current.extra":   paceIgnored,
 	"schedule.last.extra":      paceIgnored,
 	"schedule.pace.boot":       paceIgnored,
