@@ -79,7 +79,7 @@ func (c *Coordinator) openChains() error {
 	if err := c.checkOwner(previous, ownerErr); err != nil {
 		return err
 	}
-	logDiscarded, logErr := c.fs.LogDiscarded()
+	logDiscarded, logErr := c.fs.LogDiscarded(c.opts.CleanLog)
 	e := repairEvidence{
 		reported: c.opts.Repaired, logDiscarded: logDiscarded, markerIntact: chain.IsMarkedUnrepaired(c.fs),
 	}

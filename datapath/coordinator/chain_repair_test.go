@@ -77,10 +77,7 @@ func (v *chainVolume) wipeFolderBlock(t *testing.T, p string) {
 	if _, err := fmt.Sscanf(out, "current daddr is %d", &sector); err != nil {
 		t.Fatalf("%s has no block: %s", p, out)
 	}
-	f, err := os.OpenFile(v.dev.Path, os.O_WRONLY|os.O_SYNC, 0)
-	mustSucceed(t, err)
-	_, err = f.WriteAt(make([]byte, layout.Sector), sector*layout.Sector)
-	mustSucceed(t, err, f.Close())
+	v.overwrite(t, make([]byte, layout.Sector), sector)
 }
 
 // wipeInode makes xfs_repair drop a file or folder.

@@ -38,6 +38,9 @@ type Findings struct {
 	Unreadable []layout.Range
 	// DirtyLog means that XFS's log holds changes. The check has ignored them, so Damaged is no verdict.
 	DirtyLog bool
+	// CleanLog is the origin of the log that a successful Repair without force has found, or "". The tool refuses a log
+	// that holds changes, so it has lost none of them. Only the mount that directly follows may rely on this.
+	CleanLog string
 
 	brokenLog  bool // the tool cannot make sense of XFS's log
 	logRead    bool // all of the dirty log is readable
@@ -203,6 +206,7 @@ func (f *Findings) withUnreadable(unreadable []layout.Range) Findings {
 // process or ctx ends; only another Repair makes the file system usable then. After ErrDirtyLog,
 // call Replay, or set force to discard the log. Repair overwrites no bad sector: see ErrBadSectors.
 func Repair(ctx context.Context, dev *device.Device, force bool, progress ProgressFunc) (Findings, error) {
+	origin := usedLogOrigin(dev)
 	found, err := runRepair(ctx, dev, force, progress)
 	if err != nil {
 		return found, err
@@ -218,6 +222,9 @@ func Repair(ctx context.Context, dev *device.Device, force bool, progress Progre
 	if err == nil && after.Damaged {
 		err = fmt.Errorf("the file system on %s is still damaged after its repair: %s: restore the volume from a backup",
 			dev.Path, strings.Join(after.Lines, "; "))
+	}
+	if err == nil && !force {
+		found.CleanLog = origin
 	}
 	return found, err
 }

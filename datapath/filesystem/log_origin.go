@@ -21,6 +21,9 @@ import (
 // The root folder stores the origin that the coordinator has last accepted. Another origin shows a new log, however often
 // it was mounted since. A crash, an unmount or a repair that keeps the log does not change the origin, and a log that
 // has wrapped around has none.
+//
+// Without -L, xfs_repair formats a clean log if garbage in a block reads as a later log sequence number. That loses
+// nothing, but only the caller of the tool can tell it from -L: see Findings.CleanLog.
 
 const logAttribute = "trusted.lunar.log"
 
@@ -50,6 +53,30 @@ func readLogOrigin(dev *device.Device) (string, error) {
 		return unknownOrigin, probeEnds(dev, log.End())
 	}
 	return originOf(first, other), nil
+}
+
+// usedLogOrigin returns the origin of the log on dev, or "" unless it is certain that the kernel has used this log.
+func usedLogOrigin(dev *device.Device) string {
+	origin, err := readLogOrigin(dev)
+	if err != nil || origin == unusedOrigin || origin == unknownOrigin || origin == noOrigin && !logHasWrapped(dev) {
+		return ""
+	}
+	return origin
+}
+
+// logHasWrapped tells a log that has wrapped around from one that an interrupted xfs_repair -L has zeroed. Neither has
+// an origin.
+func logHasWrapped(dev *device.Device) bool {
+	log, err := logRange(dev)
+	if err != nil || log.Len == 0 {
+		return false
+	}
+	first, err := readLogBlock(dev, log.Off)
+	if err != nil || first.isFormatted() || first.cycle() < 2 {
+		return false
+	}
+	last, err := readLogBlock(dev, log.End()-logBlock)
+	return err == nil && (last.cycle() == first.cycle() || last.cycle() == first.cycle()-1)
 }
 
 const logBlock = 512
@@ -129,7 +156,10 @@ func originOf(first, other logHeader) string {
 // may be lost. That includes an interrupted xfs_repair -L, and xfs_admin -U. Call it before the volume is changed.
 //
 // An unreadable origin is no evidence, and is never accepted: the next mount that can read it decides.
-func (m *Mount) LogDiscarded() (bool, error) {
+//
+// cleanLog is Findings.CleanLog if this mount directly follows a Repair, and otherwise "". If that repair has formatted
+// the log, the log before it decides.
+func (m *Mount) LogDiscarded(cleanLog string) (bool, error) {
 	if m.logOrigin == noOrigin || m.logOrigin == unknownOrigin {
 		return false, nil
 	}
@@ -137,8 +167,11 @@ func (m *Mount) LogDiscarded() (bool, error) {
 	if err != nil {
 		return false, err
 	}
+	if accepted != "" && m.logOrigin == unusedOrigin {
+		return cleanLog != accepted && cleanLog != noOrigin, nil
+	}
 	if accepted != "" {
-		return accepted != m.logOrigin || m.logOrigin == unusedOrigin, nil
+		return accepted != m.logOrigin, nil
 	}
 	if m.logOrigin != unusedOrigin {
 		return false, nil

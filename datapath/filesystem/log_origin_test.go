@@ -26,7 +26,7 @@ func newLogVolume(t *testing.T, path string, mkfs ...string) *logVolume {
 func (v *logVolume) term(after string, want bool) *Mount {
 	v.t.Helper()
 	m := v.mount()
-	if discarded, err := m.LogDiscarded(); discarded != want || err != nil {
+	if discarded, err := m.LogDiscarded(""); discarded != want || err != nil {
 		v.t.Fatalf("after %s, the log counts as discarded: %t, %v", after, discarded, err)
 	}
 	check(v.t, unix.Fsetxattr(int(m.root.Fd()), "trusted.lunar.owner", []byte(after), 0))
@@ -145,7 +145,7 @@ func TestUnreadableOriginIsNoDiscard(t *testing.T) {
 	disk.Set(t, faultdisk.Faults{})
 	m := v.mount()
 	m.logOrigin = origin
-	if discarded, err := m.LogDiscarded(); discarded || err != nil {
+	if discarded, err := m.LogDiscarded(""); discarded || err != nil {
 		t.Errorf("the log counts as discarded: %t, %v", discarded, err)
 	}
 	v.end(m, true, false)

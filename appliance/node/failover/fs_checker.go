@@ -23,6 +23,8 @@ type fsChecker struct {
 	v           *volumes.Volume
 	log         *slog.Logger
 	recordEvent func(ctx context.Context, kind string, epoch uint64, text string)
+
+	cleanLog string // for coordinator.Options.CleanLog, after a repair that was not resumed
 }
 
 // repairTimeFactor estimates the longest duration of the confirming check, the repair and its final check, as a
@@ -289,6 +291,9 @@ func (c *fsChecker) runRecorded(
 		var found filesystem.Findings
 		found, err = filesystem.Repair(ctx, att.Device, force, req.progressOf(phaseRepair))
 		halfDone, out.Unreadable = true, found.Unreadable
+		if !record.resumed {
+			c.cleanLog = found.CleanLog
+		}
 		if len(req.Result.Findings) == 0 {
 			req.Result.Findings, req.Result.More = found.Lines, found.More
 		}

@@ -197,6 +197,19 @@ func TestBadSectorIsZeroedOnlyByForce(t *testing.T) {
 	must(t, err)
 }
 
+func TestResumedRepairReportsNoCleanLog(t *testing.T) {
+	r, ctx := newRepairRig(t), t.Context()
+	must(t, filesystem.Replay(ctx, r.dev, false))
+	for _, pending := range []*records.PendingRepair{{Epoch: 1}, nil} {
+		must(t, r.updateRecord(ctx, func(v *records.Volume) { v.PendingRepair = pending }))
+		req := &RepairRequest{Progress: func(api.RepairStep) {}, Ctx: ctx}
+		must(t, r.repair(ctx, &volumes.Attachment{Device: r.dev}, &elections.Term{Epoch: 2}, req, &checkOutcome{}))
+		if resumed := pending != nil; (r.cleanLog == "") != resumed {
+			t.Errorf("resumed: %t; the clean log is %q", resumed, r.cleanLog)
+		}
+	}
+}
+
 // XFS reports this damage with EIO, and leaves the log dirty.
 func TestDamageThatEndsRecovery(t *testing.T) {
 	loopdev.NeedsDirect(t)

@@ -82,6 +82,7 @@ func (pt *Participant) markIOPaused(began time.Time) {
 // repairIfDue runs a requested check, or completes an interrupted repair. If it returns an error,
 // the volume must not be mounted.
 func (pt *Participant) repairIfDue(ctx context.Context, att *volumes.Attachment, t *elections.Term) error {
+	pt.cleanLog = ""
 	record, err := pt.mgr.db.Volume(ctx, pt.v.ID)
 	if err != nil {
 		return err
@@ -107,6 +108,7 @@ func (pt *Participant) repairIfDue(ctx context.Context, att *volumes.Attachment,
 	if req.Err = checker.check(ctx, att, t, req, record.PendingRepair); req.Unfinished || ctx.Err() != nil {
 		return req.Err
 	}
+	pt.cleanLog = checker.cleanLog
 	return nil
 }
 

@@ -177,6 +177,7 @@ func (pt *Participant) mount(ctx context.Context, att *volumes.Attachment, t *el
 		ProtectThick:    true,
 		CopyBeforeWrite: func() bool { return pt.mgr.useCopyBeforeWrite(own.ctx, pt.v) },
 		Repaired:        record.Repaired,
+		CleanLog:        pt.cleanLog,
 		Defragment:      pt.mgr.autoDefragment(own.ctx, pt.v, att), //nolint:contextcheck // it lasts for the term
 	})
 	if err != nil {
