@@ -85,7 +85,7 @@ var applianceLayers = []Layer{
 	{"appliance/internal", []string{"appliance/api"}},
 	{"appliance/config", []string{"appliance/internal"}},
 	{"appliance/machine", []string{"appliance/api", "appliance/internal", "iscsi/pdu"}},
-	{"appliance/cluster", []string{"appliance/config"}},
+	{"appliance/cluster", []string{"appliance/config", "appliance/internal"}},
 	{"appliance/node", []string{
 		"appliance/api", "appliance/cluster", "appliance/config", "appliance/internal", "appliance/node/fence/guard",
 		"datapath/coordinator", "datapath/device", "datapath/filesystem", "datapath/layout", "datapath/protocol",
@@ -94,7 +94,8 @@ var applianceLayers = []Layer{
 	}},
 	{"appliance/service", []string{
 		"appliance/api", "appliance/cluster", "appliance/config", "appliance/internal", "appliance/machine", "appliance/node",
-		"appliance/node/fence/guard", "appliance/service/transfer/diskfile", "bpf", "datapath/drbd",
+		"appliance/node/fence/guard", "appliance/service/backup/encryption", "appliance/service/transfer/diskfile",
+		"bpf", "datapath/drbd",
 		"datapath/coordinator", "datapath/device", "datapath/filesystem", "datapath/layout", "datapath/protocol",
 		"datapath/trace", "datapath/uring", "datapath/volume", "datapath/wire/nbd", "iscsi", "iscsi/scsi", "netft",
 	}},
@@ -111,6 +112,7 @@ var applianceLayers = []Layer{
 // standaloneLayers lists what runs outside lunard's main process, and must not depend on it.
 var standaloneLayers = []Layer{
 	{"appliance/node/fence/guard", []string{"datapath/device", "datapath/drbd"}},
+	{"appliance/service/backup/encryption", nil},
 	{"appliance/service/clusterfs/publish", nil},
 	{"appliance/service/transfer/diskfile", []string{"appliance/api", "appliance/internal", "datapath/wire/nbd"}},
 	{"appliance/cmd/lunarctl", []string{
