@@ -26,7 +26,7 @@ var auditedArguments = []string{
 	"portals", "protocol", "all", "allowUnfenced",
 	"allow", "addresses", "iops", "bandwidth", "exempt", "powerOff",
 	"erase", "discard", "unplanned", "newIdentity", "keepIdentity",
-	"confirm", "takeOver", "take_over", "insecure", "unencrypted", "noChap", "no_chap",
+	"confirm", "takeOver", "take_over", "reuse", "insecure", "unencrypted", "noChap", "no_chap",
 	"problem", "durationNs", "target", "site", "series", "points", "sources", "nodes", "count", "type",
 	"task", "when", "zone", "keep", "paused", "strict", "everyNs", "verifyEveryNs", "rate", "burst_ns", "level",
 	"unverified", "read_only", "overlay_size",

@@ -302,6 +302,8 @@ func TestEveryCall(t *testing.T) {
 		{func() error { return c.SetTargetNodes(ctx, iqn, api.TargetNodes{Count: 2}) }, "nodes " + iqn + " 2"},
 		{func() error { return c.SetCHAP(ctx, iqn, api.SetCHAP{User: "u", Secret: "s"}) }, "chap " + iqn + " u"},
 		{func() error { _, err := c.Sessions(ctx); return err }, "sessions"},
+		{func() error { _, err := c.EndSessions(ctx, api.EndSessions{Initiator: "iqn.i"}); return err },
+			"end-sessions iqn.i"},
 		{func() error { _, err := c.Transfer(ctx, api.Transfer{Image: "A/b"}, copyNothing); return err }, "finish t 1"},
 		{func() error { return ignoreAbort(c.Transfer(ctx, api.Transfer{Image: "A/b"}, abortCopy)) }, "drop t 1"},
 		{func() error { _, err := c.Backups(ctx); return err }, "backups"},
