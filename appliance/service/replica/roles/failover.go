@@ -80,7 +80,7 @@ func (e *Engine) peerHasStopped(ctx context.Context) bool {
 func (r *Record) askForIdentityChoice() error {
 	renew := "--new-identity"
 	if r.Role == stale {
-		renew = "lunarctl replica release " + r.Name + " and then a failover with --new-identity"
+		renew = "after lunarctl replica release " + r.Name + ", a failover with --new-identity"
 	}
 	return api.Errorf(api.Refused, "site %s has not confirmed that it has stopped serving the disks, so you must "+
 		"choose their identities; nothing was changed", r.Site).
