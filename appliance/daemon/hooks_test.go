@@ -260,7 +260,10 @@ func TestHookOfAnotherNode(t *testing.T) {
 	_, err = second.client.SetHook(ctx, there)
 	must(t, err)
 	_, err = first.snapshot("s2", false)
-	apitest.WantRefusal(t, err, api.Refused, "it does not stop", "node n2")
+	apitest.WantRefusal(t, err, api.Refused, "before the snapshot failed: exit status 1", "node n2")
+	if strings.Contains(err.Error(), "it does not stop") {
+		t.Error("the refusal quotes the hook:", err)
+	}
 	h.expect("after s2 failed")
 	first.checkNoSnapshot("s2")
 
