@@ -25,7 +25,7 @@ type Transfers interface {
 const uploadHead = 64 << 10
 
 // unnamedFile is for an upload without a file's name. Its ending makes it raw unless the content says more.
-const unnamedFile = "upload.raw"
+const unnamedFile = "upload.img"
 
 // nobody is as whom qemu-img reads an upload if no service does that.
 var nobody = syscall.Credential{Uid: 65534, Gid: 65534}
