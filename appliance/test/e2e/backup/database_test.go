@@ -60,8 +60,9 @@ func TestDatabaseSchedule(t *testing.T) {
 	n.saveAndRestoreDatabase(to, envFile, "--encrypt")
 
 	files, _ := filepath.Glob(to + "/cluster_database-*/2*.enc")
-	if len(files) != 4 { // manual runs expire nothing
-		t.Fatal(files)
+	// Four runs were requested, and the restored node repeats the one that was in progress when it was saved.
+	if len(files) < 4 || !strings.HasSuffix(files[len(files)-1], fmt.Sprintf("-%d.db.enc", len(files))) {
+		t.Fatal("a manual run has expired a copy:", files)
 	}
 	for _, file := range files {
 		data, _ := os.ReadFile(file)
