@@ -197,8 +197,7 @@ func (r *verifiedRange) compareSnapshot(what string, want []byte) {
 	n := m.Nodes[1]
 	_, err := lab.CreateOpenTarget(m.ctx, n.API, snapshotTarget)
 	labtest.Check(m.t, err)
-	_, err = n.API.Map(m.ctx, snapshotTarget, api.Map{Image: lab.ClusterImage + "@" + snapshotName})
-	labtest.Check(m.t, err)
+	labtest.Check(m.t, lab.MapAsLUN0(m.ctx, n.API, snapshotTarget, lab.ClusterImage+"@"+snapshotName))
 	for _, n := range m.Nodes {
 		labtest.Check(m.t, n.AwaitLUN(m.ctx, snapshotTarget))
 	}
