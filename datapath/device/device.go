@@ -234,8 +234,19 @@ func (d *Device) checkUnclaimed() error {
 	return err
 }
 
+// claimPatience is how long a closed claim may persist. A child process that was forked while the claim was open holds
+// it until it executes its program.
+const claimPatience = time.Second
+
 // Claim opens the device exclusively. It cannot be mounted until the file is closed.
-func (d *Device) Claim() (*os.File, error) { return openExclusive(d.Path) }
+func (d *Device) Claim() (*os.File, error) {
+	for deadline := time.Now().Add(claimPatience); ; time.Sleep(exclusivePoll) {
+		f, err := openExclusive(d.Path)
+		if !errors.Is(err, unix.EBUSY) || time.Now().After(deadline) {
+			return f, err
+		}
+	}
+}
 
 // openExclusive opens path with O_EXCL. It opens read-only, because closing a device that was open
 // for writing makes udev probe it.

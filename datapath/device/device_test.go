@@ -95,6 +95,26 @@ func TestProbeTellsWhatIsThere(t *testing.T) {
 	}
 }
 
+func TestClaimOutwaitsOnlyAnEndingClaim(t *testing.T) {
+	t.Parallel()
+	d := open(t, loopdev.Scratch(t, 64<<20, loopdev.Options{}).Path)
+	first, err := d.Claim()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := d.Claim(); !errors.Is(err, unix.EBUSY) {
+		t.Fatalf("beside a lasting claim: %v", err)
+	}
+	time.AfterFunc(20*time.Millisecond, func() { _ = first.Close() })
+	second, err := d.Claim()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := second.Close(); err != nil {
+		t.Fatal(err)
+	}
+}
+
 func TestInUse(t *testing.T) {
 	l := loopdev.Scratch(t, 64<<20, loopdev.Options{})
 	d := open(t, l.Path)
