@@ -54,7 +54,7 @@ func newSite(t *testing.T, plan pageScenario) *exampleCluster {
 		for _, folder := range []string{"/mnt/backup", "/mnt/offsite", "/mnt/carried"} {
 			node.Values[folder] = l.Path(strings.Replace(folder, "/mnt/", "mounts/", 1))
 		}
-		node.Values["/etc/lunar/offsite.env"] = "./offsite.env"
+		node.Values["/etc/lunar/offsite.env"] = "$PWD/offsite.env"
 		s.nodes, s.names = append(s.nodes, node), append(s.names, name)
 	}
 	return s
