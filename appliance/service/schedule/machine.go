@@ -17,7 +17,7 @@ const (
 	firstRetry      = time.Minute // after a failure; each further wait is four times as long
 	longestPostpone = 10 * time.Minute
 
-	// maxPauseDelay bounds how late an outage may make a run that pauses I/O. Its time was chosen for that pause.
+	// maxPauseDelay bounds how late a run that pauses I/O may start. Its time was chosen for that pause.
 	maxPauseDelay = time.Hour
 )
 
@@ -105,14 +105,21 @@ func startRun(s *records.Schedule, c *calendar, n *nodeState) stepAction {
 		beginRun(s, c, n.now)
 		action = stepStore
 	}
-	fresh := s.Current.Failures+s.Current.Postponed == 0
-	if pausesIO(s.Task) && (missed || !fresh && n.now.Sub(s.Current.Started) > maxPauseDelay) {
+	if s.Current.Number == 0 {
+		return action
+	}
+	if pausesIO(s.Task) && (missed || n.now.Sub(s.Current.Started) > maxPauseDelay) {
+		text := "it could not start within an hour"
+		if s.Current.Text != "" {
+			text += " (" + s.Current.Text + ")"
+		}
 		s.Current.Node = n.self.Node
-		endRun(s, n.now, api.RunFailed, "it could not start within an hour, and waits for its next time because "+
-			"it pauses I/O; to run it now: lunarctl schedule run "+s.Name)
+		endRun(s, n.now, api.RunFailed, text+", and waits for its next time because it pauses I/O; "+
+			"to run it now: lunarctl schedule run "+s.Name)
 		return stepStore
 	}
-	if s.Current.Number == 0 || n.queued || n.backoff && !fresh {
+	fresh := s.Current.Failures+s.Current.Postponed == 0
+	if n.queued || n.backoff && !fresh {
 		return action
 	}
 	s.Current.Running, s.Current.Node = true, n.self.Node

@@ -50,6 +50,7 @@ func TestLateRunDoesNotPauseIO(t *testing.T) {
 		task                 string
 		delay                time.Duration
 		requested, postponed bool
+		queued               bool
 		want                 stepAction
 	}{
 		"slightly late":          {task: api.TaskCheck, delay: 59 * time.Minute, want: stepStart},
@@ -60,11 +61,16 @@ func TestLateRunDoesNotPauseIO(t *testing.T) {
 		"requested":              {task: api.TaskCheck, delay: 8 * time.Hour, requested: true, want: stepStart},
 		"briefly offline":        {task: api.TaskCheck, delay: time.Minute, postponed: true, want: stepStart},
 		"long offline":           {task: api.TaskCheck, delay: 8 * time.Hour, postponed: true, want: stepStore},
+		"briefly queued":         {task: api.TaskCheck, delay: time.Minute, queued: true, want: stepStart},
+		"long queued":            {task: api.TaskCheck, delay: 8 * time.Hour, queued: true, want: stepStore},
 	} {
 		s := &records.Schedule{Task: run.task, Cursor: due.Add(-time.Hour), Requested: run.requested}
 		if run.postponed {
 			beginRun(s, c, due)
 			recordAttempt(s, c, due, &attemptResult{text: "offline"})
+		}
+		if run.queued {
+			advance(s, c, &nodeState{now: due, queued: true})
 		}
 		n := &nodeState{now: due.Add(run.delay)}
 		if got := advance(s, c, n); got != run.want {
@@ -73,7 +79,8 @@ func TestLateRunDoesNotPauseIO(t *testing.T) {
 		if run.want == stepStart {
 			continue
 		}
-		if text := troubleOf(s, c, n.now).Text; !strings.Contains(text, "could not start") {
+		if text := troubleOf(s, c, n.now).Text; !strings.Contains(text, "could not start") ||
+			strings.Contains(text, "(offline)") != run.postponed {
 			t.Errorf("%s: the alert is %q", name, text)
 		}
 		if advance(s, c, n) != stepNone || advance(s, c, &nodeState{now: due.Add(day)}) != stepStart {
