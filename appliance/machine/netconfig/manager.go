@@ -184,7 +184,7 @@ func (m *Manager) admit(s *state, r Request, links linkSet) (overrides, error) {
 		return next, err
 	}
 	if found := s.interruptions(next, links, users, r.ClusterInterfaces); len(found) > 0 {
-		return next, api.Errorf(api.Refused, "the change would interrupt %s", strings.Join(found, "; ")).
+		return next, api.Errorf(api.Refused, "the change could interrupt %s", strings.Join(found, "; ")).
 			WithHint("drain the node or check that this traffic has another path, then use --force")
 	}
 	return next, nil

@@ -94,7 +94,15 @@ func TestTrafficNeedsForce(t *testing.T) {
 		{"," + vlanJSON, "", "SAN traffic"},
 		{`"eth2"`, `"eth2","eth3"`, "cluster traffic on eth3"},
 		{`2.10/24"`, `2.10/24","192.0.2.11/24"`, ""},
-		{`,"eth2"`, "", ""},
+		{`,"eth2"`, "", "SAN traffic at 198.51.100.10 on san"},
+		{`"eth1","eth2"`, `"eth2","eth1"`, ""},
+		{`"name":"bond0"`, `"name":"bond0","mtu":9000`, "SAN traffic"},
+		{`"name":"bond0"`, `"name":"bond0","mtu":1500`, ""},
+		{`"name":"san"`, `"name":"san","mtu":1400`, "SAN traffic"},
+		{`"name":"san"`, `"name":"san","routes":[{"to":"10.1.0.0/16","via":"198.51.100.1"}]`, "SAN traffic"},
+		{`"name":"eth0"`, `"name":"eth0","gateways":["192.0.2.1"]`, "cluster traffic at 192.0.2.10"},
+		{`"name":"eth0"`, `"name":"eth0","dns":["192.0.2.53"]`, ""},
+		{`"name":"bond0"`, `"name":"bond0","addresses":["10.2.0.2/24"],"routes":[{"to":"10.3.0.0/16"}]`, ""},
 	} {
 		m := newModel(t).establish(interfaces(t, allJSON))
 		m.users = map[string][]string{"198.51.100.10": {sanTraffic}}

@@ -21,7 +21,8 @@ const (
 	hostTraffic    = "iSCSI sessions of hosts"
 )
 
-// interruptions describes the traffic that would lose its address or link. users lists the traffic of each address.
+// interruptions describes the traffic that would lose its address or link, or whose path would change. users lists the
+// traffic of each address.
 func (s *state) interruptions(
 	next overrides, links linkSet, users map[string][]string, cluster []string,
 ) (found []string) {
@@ -39,12 +40,13 @@ func (s *state) interruptions(
 		vlans := after.vlansOn(l.Name)
 		changed := !same(old, wanted) || !slices.Equal(before.vlansOn(l.Name), vlans)
 		linkLost := wanted.Name == "" || next.obsoletes(l, links) || changed && !hasAddresses(wanted) && len(vlans) > 0
-		if linkLost && len(l.Addresses) == 0 && ofLink != nil {
+		wholeLink := linkLost || changesPath(l.Name, before, after)
+		if wholeLink && len(l.Addresses) == 0 && ofLink != nil {
 			found = append(found, clusterTraffic+" on "+l.Name)
 		}
 		for _, address := range l.Addresses {
 			// networkd may give up a lease whenever it reconfigures the link.
-			lost := linkLost ||
+			lost := wholeLink ||
 				changed && (slices.Contains(l.dynamic, address) || removesAddress(l, address, old, wanted))
 			if traffic := slices.Concat(ofLink, users[hostOf(address)]); lost && len(traffic) > 0 {
 				found = append(found,
@@ -53,6 +55,18 @@ func (s *state) interruptions(
 		}
 	}
 	return found
+}
+
+// changesPath reports whether an interface gets other routes, or whether it or its parent gets another MTU or other
+// bond members. Whether traffic survives that depends on switches and routers that the node cannot see.
+func changesPath(name string, before, after interfaceList) bool {
+	old, wanted := before.get(name), after.get(name)
+	changesLink := func(name string) bool {
+		members := func(list interfaceList) []string { return slices.Sorted(slices.Values(membersOf(list.get(name)))) }
+		return before.mtuOf(name) != after.mtuOf(name) || !slices.Equal(members(before), members(after))
+	}
+	return !slices.Equal(old.Gateways, wanted.Gateways) || !slices.Equal(old.Routes, wanted.Routes) ||
+		changesLink(name) || old.VLAN != nil && changesLink(old.VLAN.Parent)
 }
 
 const (
