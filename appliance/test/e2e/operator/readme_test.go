@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -61,6 +62,8 @@ func TestReadmeNode(t *testing.T) {
 	node.Run("lunarctl image clone Volume1/vm1.img@monday Volume1/vm1-copy.img",
 		"lunarctl backup begin Volume1 --snapshot wednesday --since monday", "lunarctl backup end Volume1",
 		"lunarctl volume repair Volume1 --trim")
+	node.SignalSupervised(syscall.SIGKILL)
+	node.Await("lunarctl target show " + iqn + " | grep -i 'vm1.img.*online'")
 }
 
 func TestReadmeCluster(t *testing.T) {

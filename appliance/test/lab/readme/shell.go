@@ -5,7 +5,9 @@ import (
 	"fmt"
 	"os"
 	"regexp"
+	"strconv"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -91,6 +93,7 @@ func (s *Shell) Run(commands ...string) (out string) {
 			s.daemon = nil
 		case strings.HasSuffix(line, "&"):
 			s.daemon = s.start(strings.TrimSuffix(line, "&"))
+			s.t.Cleanup(s.stopSupervised)
 		case assignment.MatchString(line):
 			declaration, err := s.Try(line + "\ndeclare -p " + assignment.FindStringSubmatch(line)[1])
 			check(s.t, err)
@@ -118,6 +121,26 @@ func (s *Shell) Await(line string) {
 func (s *Shell) Kill() {
 	s.daemon.Kill()
 	s.daemon = nil
+}
+
+// SignalSupervised sends a signal to the lunard that a background command supervises.
+func (s *Shell) SignalSupervised(signal syscall.Signal) {
+	s.t.Helper()
+	children, err := os.ReadFile(fmt.Sprintf("/proc/%d/task/%[1]d/children", s.daemon.PID()))
+	check(s.t, err)
+	pid, err := strconv.Atoi(strings.TrimSpace(string(children)))
+	check(s.t, err)
+	check(s.t, syscall.Kill(pid, signal))
+}
+
+// stopSupervised stops lunard, which must end its supervisor too.
+func (s *Shell) stopSupervised() {
+	s.SignalSupervised(syscall.SIGTERM)
+	select {
+	case <-s.daemon.Exited():
+	case <-time.After(2 * time.Minute):
+		s.t.Error("the supervisor still runs after lunard got SIGTERM")
+	}
 }
 
 // Try runs one plain command, and returns its standard output.
