@@ -51,7 +51,7 @@ func (attacher *Attacher) CheckFenceable(ctx context.Context, r api.AddVolume, p
 		return nil
 	}
 	record := records.Volume{Name: attacher.volumes.NameOrDefault(r.Name), AllowUnfenced: r.AllowUnfenced}
-	err := attacher.tryFencer(ctx, record, path)
+	_, err := attacher.tryFencer(ctx, record, path)
 	if errors.Is(err, fence.ErrUnfenced) {
 		return api.Errorf(api.Refused, "%v", err).WithHint("--allow-unfenced accepts fencing by lease only")
 	}
@@ -62,14 +62,17 @@ func (attacher *Attacher) CheckFenceable(ctx context.Context, r api.AddVolume, p
 func (attacher *Attacher) FenceAgents() fence.AgentOptions { return attacher.fenceAgent }
 
 // tryFencer chooses a method, and registers nothing.
-func (attacher *Attacher) tryFencer(ctx context.Context, r records.Volume, path string) error {
+func (attacher *Attacher) tryFencer(ctx context.Context, r records.Volume, path string) (fence.Method, error) {
 	f, err := attacher.newFencer(r, path)
 	if err != nil {
-		return err
+		return "", err
 	}
 	f.options.Self.Incarnation = uint32(attacher.membership.Incarnation())
-	_, err = fence.Open(ctx, f.options)
-	return errors.Join(err, f.close(ctx))
+	chosen, err := fence.Open(ctx, f.options)
+	if err != nil {
+		return "", errors.Join(err, f.close(ctx))
+	}
+	return chosen.Method(), f.close(ctx)
 }
 
 // openFencer registers this node on a volume before its first I/O there. It returns nil on a

@@ -7,6 +7,7 @@ import (
 
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/fence"
+	"lunar/datapath/device"
 )
 
 // UnfencedAdvice says how other nodes get a volume that cannot be fenced.
@@ -114,5 +115,22 @@ func (attacher *Attacher) LacksFencing(ctx context.Context, r records.Volume) bo
 		return false
 	}
 	defer func() { _ = dev.Close() }()
-	return errors.Is(attacher.tryFencer(ctx, r, dev.Path), fence.ErrUnfenced)
+	_, err = attacher.tryFencer(ctx, r, dev.Path)
+	return errors.Is(err, fence.ErrUnfenced)
+}
+
+// LeaseWouldNotEnd reports whether this node would fence a LUN by lease if that were allowed, although its multipath
+// map queues without a time limit. It writes nothing.
+func (attacher *Attacher) LeaseWouldNotEnd(ctx context.Context, wwid string) (bool, error) {
+	all, err := attacher.scanner.scan(attacher.storage.Allowed)
+	if err != nil {
+		return false, err
+	}
+	for _, path := range all.Find(wwid) {
+		if device.LateWritesOf(path).EndlessQueue {
+			method, err := attacher.tryFencer(ctx, records.Volume{Name: wwid, AllowUnfenced: true}, path)
+			return method == fence.Lease, err
+		}
+	}
+	return false, nil
 }

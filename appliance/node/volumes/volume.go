@@ -33,6 +33,9 @@ type Volume struct {
 
 	AbsentSince atomic.Pointer[time.Time] // since when it has been unreachable, or nil
 
+	// EndlessQueue is set while this node fences by lease, and its multipath map queues without a time limit.
+	EndlessQueue atomic.Bool
+
 	fencingSince atomic.Pointer[time.Time] // see SetFencing
 	diskPaths    atomic.Pointer[api.DiskPaths]
 

@@ -30,6 +30,7 @@ var impacts = map[*Kind]string{
 	NodeAwaited:        "the affected volumes stay offline during the wait",
 	FenceAgentMissing:  slowFencing,
 	FenceDeviceFailing: slowFencing,
+	EndlessQueue:       "if a machine dies, the failover waits until that machine returns",
 	LimitReached:       "work beyond the limit is delayed, refused or dropped",
 	NetworkDown:        fewerNetworks,
 	NetworkMTU:         fewerNetworks,

@@ -76,6 +76,9 @@ var (
 	// confirm that the device controls its machine.
 	FenceDeviceFailing = define("fence-device-failing", "node/{name}/fence-device/{id}", warning, api.PageCluster,
 		"{name}", "repair the BMC or set the device again; then run `lunarctl node fence-device test {id}`")
+	// A node fences by lease, and its [multipath queueing](cluster.md#san-failures) has no time limit.
+	EndlessQueue = define("endless-queue", "node/{name}/endless-queue", warning, api.PageVolumes,
+		"{name}", LimitQueueing)
 	// A node is leaving the cluster. See [node removal](../cluster.md#remove-a-node).
 	NodeLeaving = define("node-leaving", "node/{name}/leaving", notice, api.PageCluster,
 		"{name}", "")
@@ -506,3 +509,8 @@ var (
 	// The stored alerts cannot be read. See [troubleshooting](../troubleshooting.md#nodes).
 	AlertsUnknown = define("alerts-unknown", "error/alerts", warning, api.PageCluster, "cluster", "")
 )
+
+// LimitQueueing is the advice of EndlessQueue, and of the refusal that prevents that problem.
+const LimitQueueing = "write 150 to /sys/module/dm_multipath/parameters/queue_if_no_path_timeout_secs there, and " +
+	"keep that module option in /etc/modprobe.d; on a hypervisor, instead set no_path_retry fail for the LUN's " +
+	"WWID in /etc/multipath.conf, and run multipathd reconfigure"

@@ -3,6 +3,8 @@
 // The kernel forgets a path that stays away: Fibre Channel removes the SCSI device after dev_loss_tmo, and a node that
 // boots with a broken cable never sees the path. So the monitor stores the largest number of paths that have worked
 // at the same time, and expects that number until an administrator resets it.
+//
+// The monitor also reports multipath maps whose queueing would keep a failover by lease from finishing.
 package sanpaths
 
 import (
@@ -25,6 +27,7 @@ import (
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/internal/words"
 	"lunar/appliance/node/events"
+	"lunar/appliance/node/fence"
 	"lunar/appliance/node/peers"
 	"lunar/appliance/node/volumes"
 	"lunar/appliance/service/problemkind"
@@ -130,14 +133,17 @@ func (m *Monitor) count(periodic bool) {
 		most := m.expected[key]
 		if att, release := v.TryBorrow(); att != nil {
 			path := att.Device.Path
+			byLease := att.Fencer.Method() == string(fence.Lease)
 			release()
 			if !periodic || isDue(m.round, i, len(all), v.DiskPaths()) {
 				count := device.CountPaths(path)
 				// Failed paths do not raise the number: a map may briefly hold both a dead path and its successor.
 				most = max(most, count.Working)
 				v.SetDiskPaths(api.DiskPaths{Working: count.Working, Total: max(count.Total, most)})
+				v.EndlessQueue.Store(byLease && device.LateWritesOf(path).EndlessQueue)
 			}
 		} else {
+			v.EndlessQueue.Store(false)
 			v.SetDiskPaths(api.DiskPaths{})
 		}
 		if most > 1 {
@@ -166,24 +172,39 @@ func (m *Monitor) save() error {
 	return err
 }
 
-// Problems returns one problem for all volumes that have lost paths on this node. It only reads memory.
-func (m *Monitor) Problems() []api.Problem {
-	var degraded []string
+// Problems returns one problem for all volumes that have lost paths on this node, and one for all volumes that have
+// EndlessQueue. It only reads memory.
+func (m *Monitor) Problems() (problems []api.Problem) {
+	var degraded, endless []string
 	for _, v := range m.d.Volumes.All() {
 		if paths := v.DiskPaths(); paths.Degraded() {
 			degraded = append(degraded, fmt.Sprintf("%s (%s working)", v.Name(), paths))
 		}
-	}
-	if len(degraded) == 0 {
-		return nil
-	}
-	slices.Sort(degraded)
-	list := strings.Join(degraded[:min(len(degraded), maxNamed)], ", ")
-	if more := len(degraded) - maxNamed; more > 0 {
-		list += " and " + words.Count(more, "more volume")
+		if v.EndlessQueue.Load() {
+			endless = append(endless, v.Name())
+		}
 	}
 	subject := problemkind.Subject{Name: m.d.Node}
-	return []api.Problem{problemkind.SANPaths.Newf(subject, "node %s has lost SAN paths to %s", m.d.Node, list)}
+	if len(degraded) > 0 {
+		problems = append(problems, problemkind.SANPaths.Newf(subject,
+			"node %s has lost SAN paths to %s", m.d.Node, volumeList(degraded)))
+	}
+	if len(endless) > 0 {
+		problems = append(problems, problemkind.EndlessQueue.Newf(subject,
+			"node %s fences %s by lease, but its multipath queues I/O without a time limit",
+			m.d.Node, volumeList(endless)))
+	}
+	return problems
+}
+
+// volumeList sorts the volumes, and names the first of them.
+func volumeList(names []string) string {
+	slices.Sort(names)
+	list := strings.Join(names[:min(len(names), maxNamed)], ", ")
+	if more := len(names) - maxNamed; more > 0 {
+		list += " and " + words.Count(more, "more volume")
+	}
+	return list
 }
 
 // ForgetSANPaths implements server.SANPaths. The node then expects the paths that its kernel has now.

@@ -145,7 +145,7 @@ func (svc *Service) checkNewDisk(ctx context.Context, dev *device.Device, r api.
 	if err := svc.db.CheckRoomForVolume(ctx); err != nil {
 		return err
 	}
-	if err := svc.attacher.CheckFenceable(ctx, r, dev.Path); err != nil || r.Format != "" {
+	if err := svc.checkFenceable(ctx, r, dev); err != nil || r.Format != "" {
 		return err
 	}
 	return svc.checkNotCopy(dev)

@@ -3,13 +3,20 @@ package volumeops
 import (
 	"context"
 	"slices"
+	"strings"
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/fence"
 	"lunar/appliance/node/operation"
+	"lunar/appliance/node/peers"
 	"lunar/appliance/node/volumes"
+	"lunar/appliance/service/problemkind"
+	"lunar/datapath/device"
 )
+
+// endlessQueueCall takes a WWID, and returns the node's result of LeaseWouldNotEnd.
+const endlessQueueCall peers.Route[string, bool] = "/node/v1/fencing/endless-queue"
 
 // SetFencing implements server.VolumeDisks.
 func (svc *Service) SetFencing(ctx context.Context, name string, r api.SetFencing) (api.Volume, error) {
@@ -80,7 +87,46 @@ func (svc *Service) checkFencingChange(ctx context.Context, v *volumes.Volume, a
 					"reservations, run `lunarctl volume offline %s` on every node", v.Name())
 		}
 	}
+	if allow {
+		return svc.checkLeaseEnds(ctx, v.Record().WWID)
+	}
 	return nil
+}
+
+// checkFenceable refuses a volume's new disk if its nodes could not be fenced.
+func (svc *Service) checkFenceable(ctx context.Context, r api.AddVolume, dev *device.Device) error {
+	if err := svc.attacher.CheckFenceable(ctx, r, dev.Path); err != nil || !r.AllowUnfenced {
+		return err
+	}
+	return svc.checkLeaseEnds(ctx, dev.WWID)
+}
+
+// checkLeaseEnds refuses the lease method for a LUN if a failover would wait forever for queued writes. A node that
+// does not answer is no obstacle, because the method may be needed to take over from that node.
+func (svc *Service) checkLeaseEnds(ctx context.Context, wwid string) error {
+	if !svc.membership.Current().Shared {
+		return nil
+	}
+	endless, err := svc.attacher.LeaseWouldNotEnd(ctx, wwid)
+	if err != nil {
+		return err
+	}
+	var nodes []string
+	if endless {
+		nodes = append(nodes, svc.name)
+	}
+	for _, answer := range endlessQueueCall.CallPresent(ctx, svc.peers, 3*peers.Timeout, wwid) {
+		if answer.Err == nil && answer.Value {
+			nodes = append(nodes, answer.Peer.Name)
+		}
+	}
+	if len(nodes) == 0 {
+		return nil
+	}
+	slices.Sort(nodes)
+	return api.Errorf(api.Refused, "multipath on %s queues I/O to the disk without a time limit, so with the lease "+
+		"method a failover from a dead machine would never finish", strings.Join(nodes, ", ")).
+		WithHint(problemkind.LimitQueueing)
 }
 
 // allHaveFenceDevices reports whether every storage node has a confirmed fence device.

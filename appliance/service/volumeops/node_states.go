@@ -80,10 +80,12 @@ func (svc *Service) LocalState(v *volumes.Volume) api.VolumeNode {
 	return row
 }
 
-// RegisterPeerRoutes serves pathVolume, pathStates, pathGrow, pathRescan, pathConvert and the calls about mirrors.
+// RegisterPeerRoutes serves pathVolume, pathStates, pathGrow, pathRescan, pathConvert, endlessQueueCall and the calls
+// about mirrors.
 func (svc *Service) RegisterPeerRoutes(mux *http.ServeMux) {
 	peers.Serve(svc.peers, mux, "POST "+pathGrow, svc.growLocal)
 	peers.Serve(svc.peers, mux, "POST "+pathRescan, svc.rescanLocal)
+	endlessQueueCall.Serve(svc.peers, mux, svc.attacher.LeaseWouldNotEnd)
 	svc.registerMirrorRoutes(mux)
 	mux.HandleFunc("POST "+pathConvert, svc.serveConvert)
 	mux.HandleFunc("GET "+pathStates, func(w http.ResponseWriter, r *http.Request) {

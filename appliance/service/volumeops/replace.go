@@ -136,7 +136,7 @@ func (svc *Service) checkReplacement(
 		return false, err
 	}
 	asNew := api.AddVolume{Name: old.Name, AllowUnfenced: r.AllowUnfenced}
-	return blank, svc.attacher.CheckFenceable(ctx, asNew, dev.Path)
+	return blank, svc.checkFenceable(ctx, asNew, dev)
 }
 
 // claimReplacement is claimDisk for a volume's next disk. The volume's own LUN may be mounted by a member.

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"lunar/appliance/api"
+	"lunar/appliance/api/apitest"
 	"lunar/appliance/test/lab"
 	"lunar/appliance/test/lab/sanlab"
 )
@@ -111,4 +113,40 @@ func TestFenceDevices(t *testing.T) {
 	s.io(s.Nodes[0], "read -P 7 0 1M")
 	s.ctl(true, "", "node fence-device remove n2")
 	s.checkHidden(password)
+}
+
+// TestLeaseNeedsLimitedQueueing gives both nodes a multipath map of the shared disk. Only the map of n2 queues.
+func TestLeaseNeedsLimitedQueueing(t *testing.T) {
+	s := newSite(t, lab.ClusterConfig{Nodes: 2, Lease: "60s", Devices: "/dev/dm-*"}, "dmsetup")
+	const createMap = `modprobe -a dm_multipath dm_round_robin
+dmsetup create lun --noudevsync --uuid mpath-36001405a1b2c3d4e5f60718293a4b5c6 \
+	--table "0 $(blockdev --getsz "$1") multipath $2 0 1 1 round-robin 0 1 1 $1 1"
+dmsetup mknodes`
+	for i, features := range []string{"0", "1 queue_if_no_path"} {
+		s.Shell(s.Nodes[i].Host, createMap, s.Nodes[i].Path.Path, features)
+	}
+	const parameter = "/sys/module/dm_multipath/parameters/queue_if_no_path_timeout_secs"
+	setLimit := func(seconds string) { s.Shell(s.Nodes[1].Host, "echo "+seconds+" >"+parameter) }
+	const add = "volume add /dev/dm-0 --name Volume1 --format xfs --allow-unfenced"
+	const refusal, problem = "multipath on n2 queues", "node n2 fences Volume1 by lease"
+
+	s.ctl(false, "", add, refusal, parameter)
+	setLimit("150")
+	s.ctl(true, "", add)
+	s.awaitMethod("lease")
+	setLimit("0")
+	s.awaitProblem(true, problem)
+	setLimit("150")
+	s.awaitProblem(false, problem)
+
+	setLimit("0")
+	for _, n := range s.Nodes {
+		s.must(n.Script(s.Ctx, "volume offline Volume1"))
+	}
+	s.await("the lease is withdrawn", func() error {
+		return s.Nodes[0].Script(s.Ctx, "volume set Volume1 --allow-unfenced off")
+	})
+	s.ctl(false, "", "volume set Volume1 --allow-unfenced on", refusal)
+	_, err := s.Nodes[1].API.SetFencing(s.Ctx, "Volume1", api.SetFencing{AllowUnfenced: true})
+	apitest.WantRefusal(t, err, api.Refused, refusal)
 }

@@ -20,8 +20,10 @@ type roomArray struct {
 	portals []string // where the nodes log in
 }
 
-// roomLogIn logs in to each portal, as soon as the array answers.
-const roomLogIn = `for portal in "$2" "$3"; do
+// roomLogIn limits multipath's queueing as the bootable image does, and logs in to each portal as soon as the array
+// answers.
+const roomLogIn = `echo 150 >/sys/module/dm_multipath/parameters/queue_if_no_path_timeout_secs
+for portal in "$2" "$3"; do
 	iscsiadm -m node -T "$1" -p "$portal" -o new
 	setsid -f sh -c "until iscsiadm -m node -T $1 -p $portal --login; do sleep 1; done" >/dev/null 2>&1
 done`
