@@ -57,7 +57,7 @@ func Exercise(ctx context.Context, s Store, images bool) error {
 	if _, err := s.List(ctx); err != nil {
 		return err
 	}
-	x := exercise{s, exerciseFolder + "-" + rand.Text()}
+	x := exercise{s, newExerciseFolder(time.Now())}
 	switch s := s.(type) {
 	case *rcloneStore:
 		s.program.env = append(s.program.env, s3UploadCutoff, exerciseCopyCutoff)

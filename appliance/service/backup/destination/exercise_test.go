@@ -3,10 +3,12 @@ package destination
 import (
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"path"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -162,6 +164,108 @@ func TestPartIsComparedWithItsCopyBeforeDeletion(t *testing.T) {
 			files, _ := filepath.Glob(file + "*")
 			if got, _ := os.ReadFile(file); string(got) != c.want || len(files) != 1 {
 				t.Errorf("the file ends with %q, and the folder has %q", got[min(len(got), headSize):], files)
+			}
+		})
+	}
+}
+
+// crashedMerge returns the store of the next run after a merge whose copy has had that effect on the image file.
+func crashedMerge(t *testing.T, dir, image, effect string) Store {
+	t.Helper()
+	file, searchPath := filepath.Join(dir, image), os.Getenv("PATH")
+	must(t, os.Mkdir(filepath.Dir(file), 0o700))
+	must(t, os.WriteFile(file, []byte("old"), 0o600))
+	s := openBucket(t, dir, `[ ! -e dead ] || exit 1; [ $1 != copyto ] || { touch dead; `+effect+`; exit 1; }`)
+	_, err := s.List(t.Context())
+	must(t, err)
+	if _, err := s.Put(t.Context(), image, textContent("merged"), readAll); err == nil {
+		t.Fatal("the merge has succeeded")
+	}
+	t.Setenv("PATH", searchPath)
+	return openBucket(t, dir, "")
+}
+
+func wantOnlyFile(t *testing.T, file, want string) {
+	t.Helper()
+	files, _ := filepath.Glob(file + "*")
+	if got, _ := os.ReadFile(file); string(got) != want || len(files) != 1 {
+		t.Errorf("the file has %q, and the folder %q", got, files)
+	}
+}
+
+func TestCrashAfterABadCopyKeepsThePart(t *testing.T) {
+	needProgram(t, "rclone")
+	image := path.Dir(testFile) + "/a@1.qcow2"
+	for name, effect := range map[string]string{
+		"wrong size": `printf me >"$last"`, "wrong header": `printf XXrged >"$last"`, "no copy": "true",
+	} {
+		t.Run(name, func(t *testing.T) {
+			ctx, dir := t.Context(), t.TempDir()
+			s := crashedMerge(t, dir, image, effect)
+			entries, err := s.List(ctx)
+			if err != nil || !slices.Equal(entries, []Entry{{Name: image, Size: int64(len("merged"))}}) {
+				t.Errorf("the listing is %v, %v", entries, err)
+			}
+			must(t, readBack(ctx, s, image, "", func(r io.Reader) error {
+				got, err := io.ReadAll(r)
+				if string(got) != "merged" {
+					t.Errorf("a restore reads %q", got)
+				}
+				return err
+			}))
+			if name == "wrong size" {
+				must(t, s.Delete(ctx, []Entry{{Name: image, Version: partSuffix}}))
+			} else {
+				must(t, s.Claim(ctx, path.Dir(image)))
+			}
+			wantOnlyFile(t, filepath.Join(dir, image), "merged")
+		})
+	}
+}
+
+// The marker that the test begins with has no NAME.part, so it must not vouch for the upload.
+func TestRefusedCopyLeavesTheOldFile(t *testing.T) {
+	ctx, dir, image := t.Context(), t.TempDir(), path.Dir(testFile)+"/a@1.qcow2"
+	s, file := openBucket(t, dir, `[ $1 != copyto ] || exit 1`), filepath.Join(dir, image)
+	must(t, os.Mkdir(filepath.Dir(file), 0o700))
+	must(t, os.WriteFile(file, []byte("old"), 0o600))
+	must(t, os.WriteFile(file+copyingSuffix, []byte("none\n"), 0o600))
+	_, err := s.List(ctx)
+	must(t, err)
+	if _, err := s.Put(ctx, image, textContent("merged"), readAll); err == nil {
+		t.Fatal("the merge has succeeded")
+	}
+	entries, err := s.List(ctx)
+	must(t, err)
+	must(t, s.Claim(ctx, path.Dir(image)))
+	must(t, s.Delete(ctx, slices.DeleteFunc(entries, func(e Entry) bool { return !e.Partial() })))
+	wantOnlyFile(t, file, "old")
+}
+
+func TestAbandonedTestFolderIsRemoved(t *testing.T) {
+	for _, kind := range []string{"folder", "rclone"} {
+		t.Run(kind, func(t *testing.T) {
+			ctx, dir := t.Context(), t.TempDir()
+			old := newExerciseFolder(time.Now().Add(-abandonedAfter - time.Minute))
+			stays := map[string]bool{old: false, newExerciseFolder(time.Now()): true, exerciseFolder + "-1-mine": true}
+			for folder := range stays {
+				must(t, os.Mkdir(filepath.Join(dir, folder), 0o700))
+				must(t, os.WriteFile(filepath.Join(dir, folder, "image.part"), []byte("data"), 0o600))
+			}
+			s, err := Open(ctx, Options{Location: dir, Timeout: time.Minute})
+			must(t, err)
+			defer s.Close()
+			if kind == "rclone" {
+				s = openBucket(t, dir, "")
+			}
+			if entries, err := s.List(ctx); err != nil || len(entries) > 0 {
+				t.Fatalf("the listing is %v, %v", entries, err)
+			}
+			must(t, s.Claim(ctx, path.Dir(testFile)))
+			for folder, want := range stays {
+				if _, err := os.Stat(filepath.Join(dir, folder)); (err == nil) != want {
+					t.Errorf("%s: %v", folder, err)
+				}
 			}
 		})
 	}

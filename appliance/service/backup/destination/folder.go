@@ -36,6 +36,8 @@ type folderStore struct {
 	share      *Connection // nil unless it is a named destination
 	writeFlags int         // added when a file is opened for writing
 	nfsLock    *os.File    // the claimed folder's lock file on a named NFS share; see checkLock
+
+	abandoned []string // see isAbandonedTest
 }
 
 // hungFolders has the paths with an abandoned system call that has not returned yet. They are
@@ -250,7 +252,11 @@ func (s *folderStore) List(ctx context.Context) ([]Entry, error) {
 	var all []Entry
 	visit := func(at string, d fs.DirEntry, err error) error {
 		if err != nil || at == "." {
+			s.abandoned = nil
 			return err
+		}
+		if d.IsDir() && isAbandonedTest(at) {
+			s.abandoned = append(s.abandoned, at)
 		}
 		if ours, _ := path.Match(FolderPattern, at); d.IsDir() && !ours {
 			return fs.SkipDir
@@ -281,6 +287,7 @@ func (s *folderStore) Claim(ctx context.Context, folder string) error {
 		if s.claimed == folder {
 			return nil
 		}
+		s.removeAbandonedTests()
 		if err := s.root.MkdirAll(folder, 0o700); err != nil {
 			return err
 		}

@@ -17,7 +17,8 @@ import (
 // rcloneStore keeps the same files as a folder, on a remote of rclone.
 //
 // A file is replaced by moving a verified NAME.part over it. rclone deletes NAME before a rename, and a bad copy is
-// deleted too. So a NAME.part without NAME is the file itself, until Claim completes the move.
+// deleted too. So a NAME.part without NAME is the file itself, until Claim completes the move. So is a
+// NAME.part beside NAME.copying; see copyingSuffix.
 //
 // rclone's exit code proves nothing: during an outage it may take a file for an empty folder, and
 // then moves or prints nothing with success.
@@ -27,6 +28,8 @@ type rcloneStore struct {
 	sizes   map[string]int64 // of the files that exist; -1: unknown
 	ranges  []*rangeStream   // the most recently used last
 	renames *bool            // see canRename; nil until it is known
+
+	abandoned []string // see isAbandonedTest
 }
 
 func (s *rcloneStore) exists(name string) bool { _, ok := s.sizes[name]; return ok }
@@ -44,7 +47,7 @@ func (s *rcloneStore) path(name string) string {
 }
 
 func (s *rcloneStore) halfMoved(name string) bool {
-	return s.exists(name+partSuffix) && !s.exists(name)
+	return s.exists(name+partSuffix) && (!s.exists(name) || s.exists(name+copyingSuffix))
 }
 
 // remoteFile is a file as rclone lists it.
@@ -85,15 +88,20 @@ func (s *rcloneStore) relist(ctx context.Context, name string) error {
 
 // List implements Store.
 func (s *rcloneStore) List(ctx context.Context) (all []Entry, err error) {
-	files, err := s.listFiles(ctx, s.remote, "-R", "--max-depth=2", "--include=/"+FolderPattern+"/*")
+	files, err := s.listFiles(ctx, s.remote, "-R", "--max-depth=2", "--include=/"+FolderPattern+"/*",
+		"--include=/"+exerciseFolder+"-*/*")
 	if err != nil {
 		return nil, err
 	}
+	files = s.withoutTests(files)
 	s.sizes = map[string]int64{}
 	for _, f := range files {
 		s.sizes[f.Path] = f.Size
 	}
 	for _, f := range files {
+		if path.Ext(f.Path) == copyingSuffix || s.halfMoved(f.Path) {
+			continue
+		}
 		e := entryOf(f.Path, f.Size)
 		if e.Version == partSuffix && s.halfMoved(e.Name) {
 			e.Version = ""
@@ -105,9 +113,19 @@ func (s *rcloneStore) List(ctx context.Context) (all []Entry, err error) {
 
 // Open implements Store.
 func (s *rcloneStore) Open(ctx context.Context, name, version string) (io.ReadCloser, error) {
+	if s.halfMoved(name) && s.exists(name) { // the merge may have been completed since the listing
+		if err := s.relist(ctx, name); err != nil {
+			return nil, accessError{err}
+		}
+	}
 	if s.halfMoved(name) {
 		version = partSuffix
 	}
+	return s.openFile(ctx, name, version)
+}
+
+// openFile never takes NAME.part for NAME.
+func (s *rcloneStore) openFile(ctx context.Context, name, version string) (io.ReadCloser, error) {
 	r, err := s.program.stream(ctx, "cat", "-q", s.path(name+version))
 	if err != nil {
 		return nil, err
@@ -126,11 +144,18 @@ func (s *rcloneStore) Open(ctx context.Context, name, version string) (io.ReadCl
 
 // Claim implements Store.
 func (s *rcloneStore) Claim(ctx context.Context, folder string) error {
+	s.removeAbandonedTests(ctx)
 	for at := range s.sizes {
-		if name := strings.TrimSuffix(at, partSuffix); path.Dir(name) == folder && s.halfMoved(name) {
-			if err := s.completeMove(ctx, name); err != nil {
-				return err
-			}
+		var err error
+		switch name := strings.TrimSuffix(at, path.Ext(at)); {
+		case path.Dir(name) != folder:
+		case s.exists(name + copyingSuffix):
+			err = s.completeCopy(ctx, name)
+		case s.halfMoved(name):
+			err = s.completeMove(ctx, name)
+		}
+		if err != nil {
+			return err
 		}
 	}
 	return nil
@@ -138,22 +163,29 @@ func (s *rcloneStore) Claim(ctx context.Context, folder string) error {
 
 // Put implements Store.
 func (s *rcloneStore) Put(ctx context.Context, name string, c Content, verify func(io.Reader) error) (string, error) {
+	if err := s.repairCopy(ctx, name); err != nil {
+		return "", err
+	}
 	suffix := ""
 	if s.exists(name) {
 		suffix = partSuffix
 	}
-	if err := s.repairCopy(ctx, name); err != nil {
+	if err := s.upload(ctx, name+suffix, c); err != nil {
 		return "", err
 	}
-	size := "--size=" + strconv.FormatInt(c.Size(), 10)
-	if _, err := s.program.feed(ctx, c, "rcat", "-q", "--ignore-checksum", size, s.path(name+suffix)); err != nil {
-		return "", err
-	}
-	s.sizes[name+suffix] = c.Size()
 	if suffix == "" {
 		return "", readBack(ctx, s, name, "", verify)
 	}
 	return "", s.replace(ctx, name, verify)
+}
+
+func (s *rcloneStore) upload(ctx context.Context, file string, c Content) error {
+	size := "--size=" + strconv.FormatInt(c.Size(), 10)
+	if _, err := s.program.feed(ctx, c, "rcat", "-q", "--ignore-checksum", size, s.path(file)); err != nil {
+		return err
+	}
+	s.sizes[file] = c.Size()
+	return nil
 }
 
 // Delete implements Store.
@@ -162,6 +194,9 @@ func (s *rcloneStore) Delete(ctx context.Context, entries []Entry) error {
 		if e.Version == partSuffix {
 			if err := s.repairCopy(ctx, e.Name); err != nil {
 				return err
+			}
+			if !s.exists(e.Name + partSuffix) {
+				continue
 			}
 		}
 		if err := s.deleteFile(ctx, e.Name+e.Version); err != nil {

@@ -3,6 +3,7 @@ package destination
 import (
 	"bytes"
 	"context"
+	"crypto/sha256"
 	"encoding/json"
 	"fmt"
 	"hash/crc32"
@@ -39,15 +40,17 @@ func (d *fileDigest) Write(p []byte) (int, error) {
 func (s *rcloneStore) digestOf(
 	ctx context.Context, name, version string, verify func(io.Reader) error,
 ) (d fileDigest, err error) {
-	err = readBack(ctx, s, name, version, func(r io.Reader) error {
-		if verify != nil {
-			if err := verify(io.TeeReader(r, &d)); err != nil {
-				return err
-			}
+	r, err := s.openFile(ctx, name, version)
+	if err != nil {
+		return d, err
+	}
+	defer func() { _ = r.Close() }()
+	if verify != nil {
+		if err := verify(io.TeeReader(r, &d)); err != nil {
+			return d, err
 		}
-		_, err := io.Copy(&d, r)
-		return err
-	})
+	}
+	_, err = io.Copy(&d, r)
 	return d, err
 }
 
@@ -123,15 +126,91 @@ func (s *rcloneStore) replaceByCopy(ctx context.Context, name string, verify fun
 	if err != nil {
 		return err
 	}
+	if err := s.markCopying(ctx, name); err != nil {
+		return err
+	}
 	// By default, rclone would retry a copy that can never succeed for many minutes.
 	err = s.copyPart(ctx, name, want, "--retries=1", "--low-level-retries=3")
 	if err != nil && ctx.Err() == nil {
 		err = s.copyPart(ctx, name, want, "--disable=Copy")
 	}
 	if err != nil {
+		s.unmarkIfUnchanged(ctx, name)
 		return err
 	}
+	if s.exists(name + copyingSuffix) {
+		if err := s.deleteFile(ctx, name+copyingSuffix); err != nil {
+			return err
+		}
+	}
 	return s.deleteFile(ctx, name+partSuffix)
+}
+
+// copyingSuffix names the marker that exists from the verification of an image's NAME.part until that of its copy.
+// Meanwhile NAME may have any content. Without the marker, a bad copy would pass for the old file after a crash, and
+// NAME.part for an unfinished upload. The marker contains the fingerprint of the old file.
+const copyingSuffix = ".copying"
+
+func isStoredImage(name string) bool { return isImage(strings.TrimSuffix(name, qcow2.LUKSSuffix)) }
+
+// fingerprint tells an image file from its merged successor, whose header differs.
+func (s *rcloneStore) fingerprint(ctx context.Context, name string) ([]byte, error) {
+	if !s.exists(name) {
+		return []byte("none\n"), nil
+	}
+	head, err := s.head(ctx, name)
+	if err == nil && len(head) == 0 && s.sizes[name] != 0 {
+		err = s.notDoneError("it read nothing of %s", name)
+	}
+	return fmt.Appendf(nil, "%d %x\n", s.sizes[name], sha256.Sum256(head)), err
+}
+
+func (s *rcloneStore) markCopying(ctx context.Context, name string) error {
+	marker := name + copyingSuffix
+	if !isStoredImage(name) || s.exists(marker) {
+		return nil
+	}
+	old, err := s.fingerprint(ctx, name)
+	if err != nil {
+		return err
+	}
+	if err := s.upload(ctx, marker, BytesContent(old)); err != nil {
+		return err
+	}
+	got, err := s.head(ctx, marker)
+	if err == nil && !bytes.Equal(got, old) {
+		return s.notDoneError("it has not written %s", marker)
+	}
+	return err
+}
+
+// unmarkIfUnchanged gives a merge up if the failed copy has left the old file in place. Otherwise a destination that
+// has no room for the copy would fail every Claim, and so every backup. If in doubt, the marker stays.
+func (s *rcloneStore) unmarkIfUnchanged(ctx context.Context, name string) {
+	marker := name + copyingSuffix
+	if !s.exists(marker) || s.relist(ctx, name) != nil || !s.exists(name) {
+		return
+	}
+	old, err := s.head(ctx, marker)
+	if err != nil {
+		return
+	}
+	if now, err := s.fingerprint(ctx, name); err == nil && bytes.Equal(now, old) {
+		_ = s.deleteFile(ctx, marker)
+	}
+}
+
+// completeCopy resumes the merge that has left a marker. A marker without NAME.part must go, or it would vouch for
+// the next upload.
+func (s *rcloneStore) completeCopy(ctx context.Context, name string) error {
+	part := name + partSuffix
+	if s.exists(part) {
+		return s.replaceByCopy(ctx, name, nil)
+	}
+	if head, _ := s.head(ctx, part); len(head) > 0 {
+		return s.notDoneError("it has not listed %s", part)
+	}
+	return s.deleteFile(ctx, name+copyingSuffix)
 }
 
 // copyPart copies NAME.part over NAME, and compares the result. rclone's own comparison takes ETags for MD5 sums, which
@@ -165,8 +244,11 @@ func (s *rcloneStore) copyPart(ctx context.Context, name string, want fileDigest
 }
 
 // repairCopy must succeed before NAME.part is deleted or overwritten. If a merge has ended between its copy and the
-// comparison, NAME.part is the only file that is known to be good.
+// comparison, NAME.part is the only file that is known to be good. A listing may omit the marker, and 0.8 writes none.
 func (s *rcloneStore) repairCopy(ctx context.Context, name string) error {
+	if s.exists(name + copyingSuffix) {
+		return s.completeCopy(ctx, name)
+	}
 	if copied, err := s.isCopyOfPart(ctx, name); !copied {
 		return err
 	}
@@ -184,7 +266,7 @@ func (s *rcloneStore) repairCopy(ctx context.Context, name string) error {
 // differ: a merge changes the backing file, and each encrypted file has its own key.
 func (s *rcloneStore) isCopyOfPart(ctx context.Context, name string) (bool, error) {
 	part := name + partSuffix
-	if !isImage(strings.TrimSuffix(name, qcow2.LUKSSuffix)) || s.sizes[part] <= 0 || s.sizes[name] != s.sizes[part] {
+	if !isStoredImage(name) || s.sizes[part] <= 0 || s.sizes[name] != s.sizes[part] {
 		return false, nil
 	}
 	if renames, err := s.canRename(ctx); renames || err != nil {
