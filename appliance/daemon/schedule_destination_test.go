@@ -49,6 +49,18 @@ func TestScheduleTriesItsDestination(t *testing.T) {
 	must(t, err)
 }
 
+func TestScheduleTestsItsDestinationWhenCopiesBeginToExpire(t *testing.T) {
+	b, ctx, r := newScheduleNode(t), t.Context(), nightlyBackup("s", t.TempDir())
+	must(t, unix.Mount("none", r.To, "tmpfs", 0, "size=12m")) // too small for the test's merge
+	t.Cleanup(func() { must(t, unix.Unmount(r.To, 0)) })
+	r.Keep = "all"
+	must(t, errorOf(b.client.CreateSchedule(ctx, r)))
+	_, err := b.client.ChangeSchedule(ctx, "s", api.ChangeSchedule{Keep: new("7")})
+	apitest.WantRefusal(t, err, api.Refused, "as a merge does")
+	must(t, errorOf(b.client.ChangeSchedule(ctx, "s", api.ChangeSchedule{Keep: new("7"), Force: true})))
+	must(t, errorOf(b.client.ChangeSchedule(ctx, "s", api.ChangeSchedule{Keep: new("8")})))
+}
+
 func TestScheduleConsidersOtherNodes(t *testing.T) {
 	if !inOwnProcess(t) {
 		return

@@ -16,7 +16,6 @@ import (
 	"lunar/appliance/node/peers"
 	"lunar/appliance/service/backup/destination"
 	"lunar/appliance/service/backup/encryption"
-	"lunar/appliance/service/backup/retention"
 )
 
 // pathTrials is the peer route that tries a destination.
@@ -119,7 +118,7 @@ func (svc *Service) exercise(
 ) {
 	passed := func(r peers.Result[trialResult]) bool { return r.Err == nil && r.Value.Failure == "" }
 	i := slices.IndexFunc(results, passed)
-	if policy, _ := retention.Parse(s.Keep); i < 0 || s.Task == api.TaskVerify || policy.KeepsAll() {
+	if i < 0 || s.Task == api.TaskVerify || keepsAll(s) {
 		return
 	}
 	trial.Exercise = true

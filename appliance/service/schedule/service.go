@@ -250,19 +250,29 @@ func (svc *Service) ChangeSchedule(ctx context.Context, name string, r api.Chang
 	return out, nil
 }
 
-// tryChange tries the destination if r says where a backup goes, or from where.
+// tryChange tries the destination if r says where a backup goes, or from where, or if copies begin to expire.
 func (svc *Service) tryChange(ctx context.Context, name string, r *api.ChangeSchedule) (warnings []string, err error) {
-	if r.To == nil && r.EnvFile == nil && r.Node == nil && r.Encrypt == nil {
+	changesAccess := r.To != nil || r.EnvFile != nil || r.Node != nil || r.Encrypt != nil
+	if !changesAccess && r.Keep == nil {
 		return nil, nil
 	}
 	s, err := svc.deps.Store.Get(ctx, name)
-	if err == nil {
-		err = svc.applyChange(ctx, &s, r)
-	}
 	if err != nil {
 		return nil, err
 	}
+	keptAll := keepsAll(&s)
+	if err := svc.applyChange(ctx, &s, r); err != nil {
+		return nil, err
+	}
+	if beginsExpiry := keptAll && !keepsAll(&s); !changesAccess && !beginsExpiry {
+		return nil, nil
+	}
 	return svc.tryDestination(ctx, &s, r.Force)
+}
+
+func keepsAll(s *records.Schedule) bool {
+	policy, _ := retention.Parse(s.Keep) // under an invalid retention, nothing expires
+	return policy.KeepsAll()
 }
 
 func (svc *Service) applyChange(ctx context.Context, s *records.Schedule, r *api.ChangeSchedule) (err error) {
