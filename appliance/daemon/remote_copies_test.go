@@ -82,6 +82,10 @@ func TestTokenCannotDestroyReplicaPoints(t *testing.T) {
 	c := b.newCaller(api.CreateAPIToken{Name: "script", Role: api.TokenAdmin})
 	c.want("403 .*fewer points", "PATCH /v1/replicas/vm", `{"keep":"2 last"}`)
 	c.want("200", "PATCH /v1/replicas/vm", `{"keep":"4 last"}`)
+	c.want("200", "PATCH /v1/replicas/vm", `{"everyNs":86400000000000}`)
+	c.want("403 .*shortening the interval", "PATCH /v1/replicas/vm", `{"everyNs":60000000000}`)
+	c.want("403 .*as root", "POST /v1/replicas/vm/run", "")
+	c.want("403 .*as root", "POST /v1/replicas/vm/verify", "")
 	c.want("403 .*by force", "DELETE /v1/replicas/vm?force=1", "")
 }
 

@@ -45,11 +45,10 @@ var whoMayCall = map[string]string{
 		GET waiting-schedules,
 		GET backup-ages, GET volumes/*/snapshot-space, GET sites, GET sites/*, GET replicas, GET replicas/*, GET hosts`,
 	"operator admin": `GET trace/io, POST backups, DELETE backups/*, POST volumes/*/snapshot-space,
-		POST replicas/*/run, POST replicas/*/test, DELETE replicas/*/test, PUT replicas/*/points/*/pin,
+		POST replicas/*/test, DELETE replicas/*/test, PUT replicas/*/points/*/pin,
 		POST sessions/end, POST targets/*/restrict,
 		POST hosts, PATCH hosts/*, DELETE hosts/*, POST hosts/*/disks,
-		POST host-groups, PATCH host-groups/*, DELETE host-groups/*, POST host-groups/*/disks,
-		POST replicas/*/verify`,
+		POST host-groups, PATCH host-groups/*, DELETE host-groups/*, POST host-groups/*/disks`,
 	"admin": `
 		GET disks, POST volumes, DELETE volumes/*, POST volumes/*/rename, POST volumes/*/redirect, POST volumes/*/move,
 		POST nodes/*/san/rescan, POST nodes/*/fence-device/test,
@@ -85,6 +84,7 @@ var whoMayCall = map[string]string{
 		POST cluster/init, POST cluster/join, POST cluster/leave, POST cluster/token, GET cluster/save, DELETE nodes/*,
 		POST nodes/*/fence, POST nodes/*/fence/test, POST images/*/*/hook/test,
 		DELETE web/users/*/totp, DELETE replicas/*/points/*, DELETE replicas/*/points/*/pin,
+		POST replicas/*/run, POST replicas/*/verify,
 		PUT web, POST web/users, PUT web/users/*/password, POST tokens, PUT alerts/channels/*, POST backup-points/delete,
 		POST backup-points/prune, POST backup-points/unpin, POST sites, POST site-tokens`,
 }

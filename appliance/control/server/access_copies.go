@@ -1,6 +1,8 @@
 package server
 
 import (
+	"net/netip"
+	"slices"
 	"strconv"
 
 	"lunar/appliance/api"
@@ -33,16 +35,51 @@ func checkExpiryChange(s *api.Schedule, r *api.ChangeSchedule) error {
 	return nil
 }
 
-// changedReplicaOptions refuses a retention under which a replica's points would expire sooner.
+// changedReplicaOptions refuses a retention or an interval under which a replica's points would expire sooner.
 func changedReplicaOptions(c *checkedRequest, r api.ChangeReplica) error {
-	if r.Keep == nil {
+	if r.Keep == nil && r.EveryNS == nil {
 		return nil
 	}
 	replica, err := c.s.o.Replicas.Replica(c.r.Context(), c.r.PathValue("name"))
-	if err == nil && !keepsAsMuch(*r.Keep, replica.Keep) {
+	switch {
+	case err != nil:
+		return err
+	case r.Keep != nil && !keepsAsMuch(*r.Keep, replica.Keep):
 		return needsSocket("a retention that keeps fewer points")
+	case r.EveryNS != nil && *r.EveryNS < replica.EveryNS:
+		return needsSocket("shortening the interval of a replica")
 	}
-	return err
+	return nil
+}
+
+// changedNetworkOptions keeps a token from choosing the source of a node's time, by which copies expire. Name servers
+// choose it too, unless the time servers are given as addresses: the default time servers have names.
+func changedNetworkOptions(c *checkedRequest, r api.ChangeNodeNetwork) error {
+	now, err := c.s.o.NodeNetworks.NodeNetwork(c.r.Context(), c.r.PathValue("node"))
+	if err != nil || now.ReadOnly != "" { // the route refuses to change a read-only network
+		return err
+	}
+	servers := now.Settings.NTP
+	if !slices.Equal(r.Settings.NTP, servers) {
+		return needsSocket("changing the time servers")
+	}
+	isName := func(server string) bool { _, err := netip.ParseAddr(server); return err != nil }
+	known := resolverSettings(now.Settings)
+	isNew := func(setting string) bool { return !slices.Contains(known, setting) }
+	usesNames := len(servers) == 0 || slices.ContainsFunc(servers, isName)
+	if usesNames && slices.ContainsFunc(resolverSettings(r.Settings), isNew) {
+		return needsSocket("adding a name server or search domain to a node that finds its time servers by name")
+	}
+	return nil
+}
+
+// resolverSettings returns all name servers and search domains.
+func resolverSettings(s api.NetworkSettings) []string {
+	all := slices.Concat(s.DNS, s.Search)
+	for _, link := range s.Interfaces {
+		all = append(all, link.DNS...)
+	}
+	return all
 }
 
 // deletedReplicaOptions refuses force, which deletes points whose data exists nowhere else at the site.

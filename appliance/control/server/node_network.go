@@ -21,7 +21,7 @@ func nodeNetworkRoutes(b NodeNetworks) []Route {
 	return []Route{
 		value1("GET /v1/nodes/{node}/network", b.NodeNetwork, nodeArg).token(viewer).console(api.WebReadOnly),
 		value2("PUT /v1/nodes/{node}/network", b.ChangeNodeNetwork, nodeArg, body[api.ChangeNodeNetwork]()).
-			token(admin).console(api.WebAdmin),
+			token(admin).tokenOptions(withBody(changedNetworkOptions)).console(api.WebAdmin),
 		action2("PUT /v1/nodes/{node}/network/changes/{id}", b.ConfirmNodeNetwork, nodeArg, pathValue("id")).
 			token(admin).console(api.WebAdmin),
 		action2("DELETE /v1/nodes/{node}/network/changes/{id}", b.RollBackNodeNetwork, nodeArg, pathValue("id")).

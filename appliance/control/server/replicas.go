@@ -46,8 +46,9 @@ func replicaRoutes(b Replicas) []Route {
 			token(operator).console(api.WebAdmin),
 		action2("DELETE /v1/replicas/{name}/points/{point}/pin", b.UnpinReplicaPoint, nameArg, pathValue("point")).
 			socketOnly().console(api.WebAdmin), // like a deletion
-		value1("POST /v1/replicas/{name}/run", b.RunReplica, nameArg).token(operator).console(api.WebAdmin),
-		value1("POST /v1/replicas/{name}/verify", b.VerifyReplica, nameArg).token(operator).console(api.WebAdmin),
+		// Each of these two calls takes a point, which displaces an older point under a rule such as "12 last".
+		value1("POST /v1/replicas/{name}/run", b.RunReplica, nameArg).socketOnly().console(api.WebAdmin),
+		value1("POST /v1/replicas/{name}/verify", b.VerifyReplica, nameArg).socketOnly().console(api.WebAdmin),
 		value2("POST /v1/replicas/{name}/test", b.TestReplica, nameArg, body[api.TestReplica]()).
 			token(operator).console(api.WebAdmin),
 		action2("DELETE /v1/replicas/{name}/test", b.EndReplicaTest, nameArg, forceArg).
