@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"lunar/appliance/api"
 	"lunar/appliance/test/lab"
 	"lunar/appliance/test/lab/labtest"
 )
@@ -23,6 +24,7 @@ func TestMembers(t *testing.T) {
 	for i, n := range c.Nodes {
 		p.waitFor("the address of "+n.Name, inRow(c.Network.Address(byte(i+1)).String(), "Drain …"))
 	}
+	b.checkStaleNetworkForm(p)
 	added := b.addNode(p)
 	p.click(inRow(added.Name, "Evict …"))
 	p.clickButtons("Evict")
@@ -63,6 +65,29 @@ func (b *testCluster) checkRemoteSession(p *browserTab) {
 	p.clickButtons("Cancel", "Connect a host")
 	p.screenshotVariants("connect-cluster")
 	p.press("Escape", "Escape")
+}
+
+// checkStaleNetworkForm changes a network's metric in a form that was opened before the network's role changed.
+func (b *testCluster) checkStaleNetworkForm(p *browserTab) {
+	c := b.Nodes[0].API
+	before, err := c.Networks(b.ctx)
+	labtest.Check(b.t, err)
+	name, role := before.Networks[0].Name, api.RoleCluster
+	if before.Networks[0].Role == role {
+		role = api.RoleClusterAndClient
+	}
+	p.click(inRow(name, "Change …"))
+	p.typeInto("metric", "77")
+	_, err = c.SetNetwork(b.ctx, name, api.SetNetwork{Role: &role})
+	labtest.Check(b.t, err)
+	p.clickButtons("Change")
+	p.awaitText(name + " is changed")
+	got, err := c.SetNetwork(b.ctx, name, api.SetNetwork{})
+	if err != nil || got.Role != role || got.Metric != 77 {
+		b.t.Errorf("want the role %s and the metric 77: %+v, %v", role, got, err)
+	}
+	_, err = c.SetNetwork(b.ctx, name, api.SetNetwork{Role: &before.Networks[0].Role})
+	labtest.Check(b.t, err)
 }
 
 // addNode runs the commands of the dialog as they stand.

@@ -36,6 +36,7 @@ function networkRow(n) {
 
 /** @param {Network} n */
 function changeNetwork(n) {
+  const shownMetric = n.autoMetric ? 'auto' : String(n.metric);
   ask({
     title: `Network ${n.name}`,
     verb: 'Change',
@@ -45,7 +46,7 @@ function changeNetwork(n) {
       {
         name: 'metric',
         label: 'Metric',
-        value: n.autoMetric ? 'auto' : String(n.metric),
+        value: shownMetric,
         pattern: 'auto|[0-9]+',
         title: '1 or higher, or auto',
         hint: 'auto: by speed and role',
@@ -53,7 +54,12 @@ function changeNetwork(n) {
     ],
     act: (/** @type {{role: string, metric: string}} */ { role, metric }, form) =>
       askBeforeForce({ title: `Network ${n.name}`, verb: 'Change anyway', form }, async (force) => {
-        const settings = { role, metric: metric === 'auto' ? 0 : Number(metric), force: force || undefined };
+        if (role === n.role && metric === shownMetric) return `${n.name} is unchanged`;
+        // Send only the changes: the form may be stale, and a local network shows the role none while it is open.
+        /** @type {Schema<'SetNetwork'>} */
+        const settings = { force: force || undefined };
+        if (role !== n.role) settings.role = role;
+        if (metric !== shownMetric) settings.metric = metric === 'auto' ? 0 : Number(metric);
         await change('PATCH', networkPath(n.name), settings);
         return `${n.name} is changed`;
       }),
