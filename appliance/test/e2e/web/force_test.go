@@ -78,6 +78,12 @@ func (s *singleNode) forceTarget() {
 	s.clickButtons("Sessions")
 	s.awaitText(hostName)
 	s.screenshotVariants("sessions")
+	s.screen(phone, "light") // which hides the row's button
+	s.click(row(hostName))
+	s.awaitText("The sessions of " + hostName)
+	s.clickButtons("Cancel")
+	s.awaitNoDialog()
+	s.screen(desktop, "light")
 	s.clickButtons("Hosts")
 	s.waitFor("the host's path", row(hostName)+".innerText.includes('1 path')")
 	s.screenshotVariants("hosts")

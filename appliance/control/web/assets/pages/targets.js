@@ -225,6 +225,8 @@ function lunsView(latest) {
 
 /** @returns {View} */
 function sessionsView() {
+  /** @param {Schema<'Session'>} s */
+  const canEnd = (s) => admin() && Boolean(s.target);
   /** @type {Column<Schema<'Session'>>[]} */
   const columns = [
     { name: 'Initiator', class: 'grow', cell: (s) => h('strong', {}, s.initiator) },
@@ -233,7 +235,7 @@ function sessionsView() {
     { name: 'Since', class: 'time', cell: (s) => when(s.since) },
     { name: 'Read / written', class: 'used', cell: (s) => `${bytes(s.read)} / ${bytes(s.written)}` },
     { name: 'Commands', class: 'num', cell: (s) => count(s.commands) },
-    { name: '', class: 'in-row', cell: (s) => admin() && Boolean(s.target) && button('End …', () => endSession(s)) },
+    { name: '', class: 'in-row', cell: (s) => canEnd(s) && button('End …', () => endSession(s)) },
   ];
   return {
     name: 'Sessions',
@@ -243,6 +245,7 @@ function sessionsView() {
       label: 'sessions',
       columns,
       key: (/** @type {Schema<'Session'>} */ s) => `${s.node} ${s.tsih} ${s.isid}`,
+      open: (s) => canEnd(s) && endSession(s),
       empty: () => 'No host is logged in.',
     }),
   };
