@@ -139,6 +139,15 @@ func TestRestoreVolumeBringsRetiredNumbers(t *testing.T) {
 	}
 }
 
+func TestRestoreVolumeKeepsAllowAll(t *testing.T) {
+	s, ctx := newSavedVolume(t, func(*testNode) {}), t.Context()
+	must(t, s.client.DeleteTarget(ctx, iqn, true))
+	must(t, errorOf(s.client.RestoreVolume(ctx, s.restore)))
+	if r, err := s.daemon.db.Target(ctx, iqn); err != nil || r.Restricted || !r.AllowAll {
+		t.Errorf("%+v, %v", r, err)
+	}
+}
+
 func TestRestoreVolumeOfPartialPoint(t *testing.T) {
 	var unmapped api.LUN
 	s, ctx := newSavedVolume(t, func(b *testNode) {

@@ -126,7 +126,8 @@ type Target struct {
 	Name       string   `json:"name"`
 	LUNs       []LUN    `json:"luns"`
 	Restricted bool     `json:"restricted,omitempty"`
-	Allow      []string `json:"allow,omitempty"` // sorted
+	AllowAll   bool     `json:"allowAll,omitempty"` // see records.Target
+	Allow      []string `json:"allow,omitempty"`    // sorted
 	CHAP       *CHAP    `json:"chap,omitempty"`
 	Nodes      []string `json:"nodes,omitempty"` // see records.Target
 

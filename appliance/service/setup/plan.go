@@ -142,6 +142,7 @@ func (svc *Service) planTargets(
 // wantedTarget returns the record of a target, with those of its LUNs that are among disks.
 func (svc *Service) wantedTarget(p *Plan, t *Target, disks map[string]records.LUN, parts Parts) records.Target {
 	out := records.Target{Name: t.Name, Restricted: t.Restricted, Allow: t.Allow, Nodes: t.Nodes}
+	out.AllowAll = t.AllowAll
 	out.History = t.OtherNumbers
 	if t.CHAP != nil {
 		c := *t.CHAP
