@@ -224,6 +224,24 @@ func (b *testNode) causeFailures() {
 	must(t, b.daemon.db.Append(ctx, records.Event{Kind: "snapshot.hook", Volume: "V", Text: oldHookFailure}))
 }
 
+// generateSecrets returns the secrets that Lunar generates for pairing, joining, signing in and mapping a backup. Each
+// call has an idempotency key, so that its job is stored.
+func (b *testNode) generateSecrets() []string {
+	t, c := b.t, b.client
+	withKey := func(key string) context.Context { return api.WithIdempotencyKey(t.Context(), key) }
+	site, err := c.CreateSiteToken(withKey("site"), api.CreateSiteToken{Name: "other"})
+	must(t, err)
+	join, err := c.NewToken(withKey("join"), api.NewToken{})
+	must(t, err)
+	oneTime, err := c.IssueOneTimePassword(withKey("one-time"))
+	must(t, err)
+	folder, chap := t.TempDir(), api.GenerateCHAP()
+	must(t, errorOf(c.RunBackup(t.Context(), api.RunBackup{Volume: "V", To: folder, NoHooks: true})))
+	must(t, errorOf(c.MapBackup(withKey("map"), api.MapBackup{Image: "V/a", From: folder, Allow: []string{"h"},
+		CHAP: chap})))
+	return []string{site.Token, join.Token, oneTime.Password, chap.Secret}
+}
+
 // wantNoSecret fails if the text has one of the secrets.
 func wantNoSecret(t *testing.T, where, text string, secrets []string) {
 	t.Helper()
@@ -244,9 +262,9 @@ func (r secretReader) search(t *testing.T, routes []server.Route, jobs []api.Job
 	}
 	for _, route := range routes {
 		path, isGet := strings.CutPrefix(route.Pattern, "GET ")
-		// Root reads hooks and the database by design. The other two have only image data and I/O.
-		skipped := r.name == "root" && (strings.HasSuffix(path, "/hook") || path == "/v1/cluster/save") ||
-			strings.HasPrefix(path, "/v1/downloads/") || path == "/v1/trace/io"
+		forRoot := strings.HasSuffix(path, "/hook") || path == "/v1/cluster/save" || path == "/v1/web/one-time-password"
+		// Downloads and traces have only image data and I/O.
+		skipped := r.name == "root" && forRoot || strings.HasPrefix(path, "/v1/downloads/") || path == "/v1/trace/io"
 		if isGet && !skipped {
 			paths = append(paths, pathParameter.ReplaceAllString(fill.Replace(path), "none"))
 		}
@@ -270,11 +288,14 @@ func (r secretReader) search(t *testing.T, routes []server.Route, jobs []api.Job
 }
 
 func TestNoRoleReadsASecret(t *testing.T) {
-	b, ctx := newRemoteNode(t), t.Context()
+	if !inOwnProcess(t) {
+		return
+	}
+	b, ctx := newRemoteNode(t).inCluster(), t.Context()
 	b.config.Web.Address = freePort(t) // with the API's address, the console would share its port and TLS
 	b.config.Alerts.Delay = config.Duration(time.Second)
 	b.logOptions = &slog.HandlerOptions{Level: slog.LevelDebug}
-	b.start()
+	must(t, errorOf(b.start().InitCluster(ctx))) // only a cluster issues join tokens
 	receiver := alerttest.Webhook(t, "127.0.0.1", nil)
 	must(t, errorOf(b.client.SetAlertChannel(ctx, "ops", receiver.Settings)))
 	must(t, errorOf(b.client.AddVolume(ctx, api.AddVolume{Device: b.disk(), Name: "V", Format: "xfs"})))
@@ -283,9 +304,8 @@ func TestNoRoleReadsASecret(t *testing.T) {
 	must(t, b.client.CreateHost(ctx, api.CreateHost{Name: "h", Initiators: []string{"iqn.2026-01.example:h"}}))
 	b.plantSecrets()
 	b.causeFailures()
-	site, err := b.client.CreateSiteToken(api.WithIdempotencyKey(ctx, "site"), api.CreateSiteToken{Name: "other"})
-	must(t, err)
-	remote, secrets := b.remoteReaders(), []string{secretMark, site.Token}
+	remote := b.remoteReaders() // first, because a new user voids the one-time password
+	secrets := append(b.generateSecrets(), secretMark)
 	for _, r := range remote {
 		secrets = append(secrets, r.secret)
 	}
