@@ -22,6 +22,9 @@ type Destination struct {
 
 	SealedPassphrase []byte `json:"sealedPassphrase,omitempty"` // encrypts its backups
 	RootPassphrase   bool   `json:"rootPassphrase,omitempty"`   // root has given the passphrase, not the console
+
+	// RequireEncryption refuses an SMB server that does not encrypt the traffic. It needs the feature protection-choice.
+	RequireEncryption bool `json:"requireEncryption,omitempty"`
 }
 
 // DestinationStore reads and writes named backup destinations.

@@ -52,7 +52,8 @@ func (c destinationCommands) addCommand() *cobra.Command {
 	f.StringVar(&caFile, "ca-file", "", "S3: PEM file of the private CA that signed the server's certificate")
 	f.StringVar(&passphraseFile, "passphrase-file", "",
 		"encrypt all backups with the passphrase in this file; keep a copy outside the cluster")
-	f.BoolVar(&r.Unencrypted, "unencrypted", false, "NFS and http://: send the backups over the network in clear text")
+	f.BoolVar(&r.Unencrypted, "unencrypted", false,
+		"NFS, http:// and SMB servers without encryption: send the backups in clear text")
 	f.BoolVar(&r.Replace, "replace", false, "overwrite the settings of an existing destination")
 	f.BoolVar(&r.Force, "force", false, "add it even if the test fails, for example to restore from a read-only share")
 	return cmd

@@ -22,6 +22,8 @@ type Share struct {
 	Path     string         `json:"path"`    // on the server: /EXPORT or SHARE, optionally followed by /FOLDER
 	User     string         `json:"user,omitempty"`
 	Password string         `json:"password,omitempty"`
+
+	RequireEncryption bool `json:"requireEncryption,omitempty"` // SMB: refuse a server that does not encrypt
 }
 
 var hostName = regexp.MustCompile(`^\w[\w.-]{0,252}$`)

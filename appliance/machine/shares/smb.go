@@ -21,10 +21,10 @@ func (s Share) checkSMB() error {
 		CheckText("user name", s.User), CheckText("password", s.Password))
 }
 
-// mountSMB encrypts the traffic if the server and the kernel can.
+// mountSMB encrypts the traffic, unless the server has not negotiated encryption and the share permits that.
 func mountSMB(s Share, at string) error {
 	config, err := s.connectSMB("seal")
-	if err != nil && mayLackEncryption(err) {
+	if errors.Is(err, unix.EOPNOTSUPP) && !s.RequireEncryption {
 		config, err = s.connectSMB()
 	}
 	if err != nil {
@@ -38,16 +38,6 @@ func mountSMB(s Share, at string) error {
 	}
 	defer func() { _ = unix.Close(mount) }()
 	return unix.MoveMount(mount, "", unix.AT_FDCWD, at, unix.MOVE_MOUNT_F_EMPTY_PATH)
-}
-
-// mayLackEncryption excludes the failures that a second attempt would only repeat: it would double the wait for a
-// silent server, and count towards the lockout of an account.
-func mayLackEncryption(err error) bool {
-	switch errno, _ := errors.AsType[unix.Errno](err); errno {
-	case unix.EACCES, unix.EKEYEXPIRED, unix.EKEYREVOKED, unix.ETIMEDOUT, unix.EINPROGRESS, unix.EHOSTUNREACH:
-		return false
-	}
-	return true
 }
 
 // connectSMB returns the descriptor of a file system context that is ready to be mounted.
@@ -101,6 +91,12 @@ func (s Share) explainSMB(err error) error {
 			"or the user has no access to the share", s.Host, s.User).WithHint(byAddressHint)
 	case unix.EKEYEXPIRED, unix.EKEYREVOKED:
 		return api.Errorf(api.Refused, "the account %s on SMB server %s is expired or disabled", s.User, s.Host)
+	case unix.EOPNOTSUPP:
+		if s.RequireEncryption {
+			return api.Errorf(api.Refused, "SMB server %s does not offer SMB 3 encryption", s.Host).
+				WithHint("enable it on the server, set a passphrase (--passphrase-file), " +
+					"or allow unencrypted backups (--unencrypted)")
+		}
 	case unix.ENOENT, unix.ENXIO:
 		return api.Errorf(api.Unavailable, "SMB server %s has no share or folder %s", s.Host, s.Path).
 			WithHint(byAddressHint)

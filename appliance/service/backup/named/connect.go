@@ -86,12 +86,12 @@ func (c listConnector) Connect(ctx context.Context, name string) (*destination.C
 	if r.Type == api.DestinationS3 {
 		return connectS3(ctx, r, at)
 	}
-	return c.connectShare(ctx, r, at)
+	return c.connectShare(ctx, r, at, d.RequireEncryption)
 }
 
 // connectShare gives the agent the address that has answered, so that no second DNS lookup can evade RemoteOnly.
 func (c listConnector) connectShare(
-	ctx context.Context, r api.DestinationSpec, at endpoint,
+	ctx context.Context, r api.DestinationSpec, at endpoint, requireEncryption bool,
 ) (*destination.Connection, error) {
 	conn, err := dialerOf(r).DialContext(ctx, "tcp", at.hostPort())
 	if err != nil {
@@ -99,6 +99,7 @@ func (c listConnector) connectShare(
 	}
 	_ = conn.Close()
 	share := shareOf(r, at)
+	share.RequireEncryption = requireEncryption
 	if share.Address, err = netip.ParseAddrPort(conn.RemoteAddr().String()); err != nil {
 		return nil, err
 	}

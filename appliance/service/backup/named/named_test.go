@@ -99,7 +99,7 @@ func TestConnectionsStayRemote(t *testing.T) {
 	r.RemoteOnly = true
 	_, err := connectS3(t.Context(), r, at)
 	limittest.Refused(t, err, "loopback")
-	_, err = listConnector{}.connectShare(t.Context(), r, at)
+	_, err = listConnector{}.connectShare(t.Context(), r, at, false)
 	limittest.Refused(t, err, "loopback")
 	if requests.Load() != 0 {
 		t.Error("the server was reached")

@@ -116,7 +116,7 @@ func (s *Service) AddBackupDestination(
 	if err := s.reusePassphrase(ctx, &d); err != nil {
 		return out, err
 	}
-	if err := s.checkEncrypted(ctx, r, d); err != nil {
+	if err := s.ensureEncrypted(ctx, r, &d); err != nil {
 		return out, err
 	}
 	if out, err = s.test(ctx, d); err != nil {
@@ -151,10 +151,12 @@ func hasClearTransport(d api.DestinationSettings) bool {
 	return d.Type == api.DestinationNFS || strings.HasPrefix(strings.ToLower(d.Server), "http://")
 }
 
-// checkEncrypted refuses backups that would cross the network in clear text, unless the request accepts that or the
-// destination works that way already. d is the record for r, and may have the passphrase of a removed destination.
-func (s *Service) checkEncrypted(ctx context.Context, r api.DestinationSpec, d records.Destination) error {
-	if r.Unencrypted || r.Passphrase != "" || !hasClearTransport(r.DestinationSettings) {
+// ensureEncrypted refuses backups that would cross the network in clear text, unless the request accepts that or the
+// destination works that way already. An SMB server negotiates encryption for each mount, so it sets RequireEncryption
+// instead. d is the record for r, and may have the passphrase of a removed destination.
+func (s *Service) ensureEncrypted(ctx context.Context, r api.DestinationSpec, d *records.Destination) error {
+	isSMB := r.Type == api.DestinationSMB
+	if r.Unencrypted || r.Passphrase != "" || !isSMB && !hasClearTransport(r.DestinationSettings) {
 		return nil
 	}
 	stored, err := s.get(ctx, r.Name)
@@ -164,12 +166,23 @@ func (s *Service) checkEncrypted(ctx context.Context, r api.DestinationSpec, d r
 	if err != nil {
 		stored.SealedPassphrase = d.SealedPassphrase // an existing destination keeps its own, or none
 	}
-	if old := describe(stored, nil); old.Encrypted || hasClearTransport(old.DestinationSettings) {
+	const hint = "set a passphrase (--passphrase-file), or allow unencrypted backups (--unencrypted)"
+	switch old := describe(stored, nil); {
+	case old.Encrypted:
+		return nil
+	case isSMB:
+		d.RequireEncryption = true
+		// Until 0.10: a node of 0.8 would mount the share without encryption.
+		if err := s.Peers.Require(ctx, api.FeatureProtectionChoice); err != nil {
+			return api.Errorf(api.Refused, "a node of the previous release would send the backups to %s unencrypted",
+				addressOf(r.DestinationSettings)).WithHint("upgrade all nodes, " + hint)
+		}
+		return nil
+	case hasClearTransport(old.DestinationSettings):
 		return nil
 	}
 	return api.Errorf(api.Refused, "backups to %s would cross the network unencrypted",
-		addressOf(r.DestinationSettings)).
-		WithHint("set a passphrase (--passphrase-file), or allow unencrypted backups (--unencrypted)")
+		addressOf(r.DestinationSettings)).WithHint(hint)
 }
 
 // checkRepeated accepts a request for an existing name if the request would change nothing.
@@ -184,7 +197,8 @@ func (s *Service) checkRepeated(ctx context.Context, r api.DestinationSpec) erro
 	}
 	samePassphrase := r.Passphrase == "" || r.Passphrase == passphrase
 	old, err := unseal(s.DB.Keyring, d)
-	if err == nil && old.DestinationSettings == r.DestinationSettings && old.Secret == r.Secret && samePassphrase {
+	sameSettings := old.DestinationSettings == r.DestinationSettings && (!r.Unencrypted || !d.RequireEncryption)
+	if err == nil && sameSettings && old.Secret == r.Secret && samePassphrase {
 		return nil
 	}
 	return api.Errorf(api.Exists, "backup destination %s already exists with other settings", r.Name).

@@ -177,6 +177,39 @@ func TestFailuresNameTheirCause(t *testing.T) {
 	r.awaitNoMounts(n)
 }
 
+func TestSMBInClearTextNeedsConsent(t *testing.T) {
+	r := newRig(t, 1)
+	n := r.Nodes[0]
+	add := func(spec api.DestinationSpec) error {
+		_, err := n.API.AddBackupDestination(r.ctx, spec)
+		return err
+	}
+	encrypting := backupserver.StartSMB(t, r.host+":445").Spec(r.host)
+	encrypting.Name = "encrypting"
+	encrypting.Unencrypted = false
+	r.check(add(encrypting))
+
+	const refusal = "does not offer SMB 3 encryption"
+	spec := backupserver.StartSMBWithoutEncryption(t, r.host+":4450").Spec(r.host)
+	spec.Unencrypted = false
+	r.wantFailure(add(spec), refusal)
+	spec.Force = true // the result is that of a server that has stopped encrypting
+	r.check(add(spec))
+	r.wantFailure(n.Script(r.ctx, "backup run Volume1 --to dest:backups"), refusal)
+	spec.Force = false
+	r.wantFailure(r.add(n, spec.Name, spec), "already exists")
+	r.check(r.add(n, spec.Name, spec, "--replace"))
+	r.ctl(n, "backup points --from dest:backups")
+
+	spec.Name = "passphrase"
+	spec.Passphrase = "a s3cret passphrase"
+	r.check(add(spec))
+	spec.Passphrase = "" // the stored passphrase remains
+	spec.Replace = true
+	r.check(add(spec))
+	r.awaitNoMounts(n)
+}
+
 // A reader closes the old catalog only after a prune has deleted that catalog.
 func TestPruneAwaitsPendingSMBDeletion(t *testing.T) {
 	r := newRig(t, 1)

@@ -34,6 +34,17 @@ EXPORT_DEFAULTS { Access_Type = RW; Squash = No_Root_Squash; SecType = sys; Prot
 // StartSMB serves the shares "backups" and "readonly".
 func StartSMB(t testing.TB, address string) *Server {
 	t.Helper()
+	return startSMB(t, address, "default")
+}
+
+// StartSMBWithoutEncryption is StartSMB for a server that does not offer encryption.
+func StartSMBWithoutEncryption(t testing.TB, address string) *Server {
+	t.Helper()
+	return startSMB(t, address, "off")
+}
+
+func startSMB(t testing.TB, address, encryption string) *Server {
+	t.Helper()
 	s := newServer(t, address, "smbd")
 	s.spec.DestinationSettings = api.DestinationSettings{Type: api.DestinationSMB, Share: "backups", User: "root"}
 	s.spec.Secret = "s3cret with=signs"
@@ -46,12 +57,13 @@ path = %[1]s
 interfaces = %s
 bind interfaces only = yes
 smb ports = %s
+server smb encrypt = %s
 netbios name = backupserver
 disable netbios = yes
 multicast dns register = no
 load printers = no
 log file = /run/samba/log
-`, s.Dir, s.host, s.port)
+`, s.Dir, s.host, s.port, encryption)
 	for _, setting := range []string{"private dir", "lock directory", "state directory", "cache directory"} {
 		config += setting + " = /run/samba\n"
 	}

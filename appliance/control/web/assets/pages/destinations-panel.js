@@ -25,7 +25,7 @@ const passphraseFields = [
     autocomplete: 'new-password',
     repeats: 'passphrase',
   },
-  { name: 'unencrypted', label: 'Allow unencrypted backups', type: 'check', hint: 'over NFS or plain HTTP' },
+  { name: 'unencrypted', label: 'Allow unencrypted backups', type: 'check', hint: 'over NFS, SMB or plain HTTP' },
 ];
 
 /**
