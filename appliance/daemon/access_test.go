@@ -137,7 +137,8 @@ func (b *testNode) storeCHAP(target string, endSessions bool) {
 	b.t.Helper()
 	_, err := b.daemon.db.UpdateTarget(b.t.Context(), target, func(r *records.Target) error {
 		sealed := b.daemon.db.Seal("twelve-letters", "chap "+target+" u")
-		r.CHAP = &records.CHAP{User: "u", Sealed: sealed, EndSessions: endSessions}
+		r.CHAP = &records.CHAP{User: "u", Sealed: sealed}
+		r.CHAP.SetEndSessions(endSessions)
 		return nil
 	})
 	must(b.t, err)
@@ -155,6 +156,26 @@ func TestCHAPOfAnOlderNodeKeepsSessions(t *testing.T) {
 	b.storeCHAP(open, true)
 	must(t, b.daemon.parts.reconciler.Reconcile(ctx))
 	b.wantSessions()
+}
+
+// A node of 0.8 keeps the fields that it does not know, and so the consent to an earlier, forced change.
+func TestForceDoesNotApplyToALaterSecret(t *testing.T) {
+	b, ctx := newAttachNode(t), t.Context()
+	const open = iqn + "-open"
+	must(t, errorOf(b.client.CreateTargetFor(ctx, open, api.AllInitiators)))
+	b.logInAll(open, "a")
+	end, err := b.daemon.parts.changes.Acquire(ctx) // the node must see only the second secret
+	must(t, err)
+	b.storeCHAP(open, true)
+	_, err = b.daemon.db.UpdateTarget(ctx, open, func(r *records.Target) error {
+		r.CHAP.Sealed = b.daemon.db.Seal("another-secret", "chap "+open+" u")
+		return nil
+	})
+	end()
+	must(t, err)
+	must(t, b.daemon.parts.targets.ShutOutDetached(ctx))
+	must(t, b.daemon.parts.reconciler.Reconcile(ctx))
+	b.wantSessions("a")
 }
 
 func TestReturningNodeEnforcesANewSecret(t *testing.T) {

@@ -1,6 +1,8 @@
 package records
 
 import (
+	"crypto/sha256"
+	"encoding/hex"
 	"slices"
 	"time"
 
@@ -147,7 +149,24 @@ type CHAP struct {
 	MutualUser   string `json:"mutualUser,omitempty"`
 	MutualSealed []byte `json:"mutualSealed,omitempty"`
 
-	EndSessions bool `json:"endSessions,omitempty"` // sessions that have logged in with other credentials must end
+	EndSessionsFor string `json:"endSessionsFor,omitempty"` // see SetEndSessions
+}
+
+// SetEndSessions records whether the sessions that have logged in with other credentials must end. The choice applies
+// only to the current secret: a node of 0.8 keeps the field when it changes the secret, and asks for no consent.
+func (c *CHAP) SetEndSessions(end bool) {
+	c.EndSessionsFor = ""
+	if end {
+		c.EndSessionsFor = c.sealedDigest()
+	}
+}
+
+// EndsSessions reports whether the sessions that have logged in with other credentials must end.
+func (c *CHAP) EndsSessions() bool { return c.EndSessionsFor == c.sealedDigest() }
+
+func (c *CHAP) sealedDigest() string {
+	sum := sha256.Sum256(c.Sealed)
+	return hex.EncodeToString(sum[:8])
 }
 
 // LacksSecret reports whether a user has no secret, as after a restore without it. Nobody can log in then.

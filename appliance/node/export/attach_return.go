@@ -33,7 +33,7 @@ func (svc *Service) ShutOutDetached(ctx context.Context) error {
 	accounts := map[string]*iscsi.Credentials{}
 	for _, r := range stored {
 		ceiling[r.Name] = r
-		if r.CHAP != nil && r.CHAP.EndSessions {
+		if r.CHAP != nil && r.CHAP.EndsSessions() {
 			accounts[r.Name], _ = svc.table.credentials(r) // the reconciler reports a secret that does not open
 		}
 	}

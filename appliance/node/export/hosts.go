@@ -193,7 +193,7 @@ func sameAccounts(a, b *records.CHAP) bool {
 		return a == b
 	}
 	other := *b
-	other.EndSessions = a.EndSessions // Until 0.10: a node of 0.8 may have dropped it from one of them.
+	other.EndSessionsFor = a.EndSessionsFor // Until 0.10: a node of 0.8 may have dropped it from one of them.
 	return reflect.DeepEqual(*a, other)
 }
 

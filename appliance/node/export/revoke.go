@@ -96,7 +96,7 @@ func (r *revocation) changeCHAP(ctx context.Context, t *records.Target, request 
 	}
 	if r.svc.hasAccount(t, request) {
 		if request.Force { // the nodes end the sessions that an earlier change has kept
-			t.CHAP.EndSessions = true
+			t.CHAP.SetEndSessions(true)
 			r.revokes = true
 		}
 		return nil
@@ -104,7 +104,7 @@ func (r *revocation) changeCHAP(ctx context.Context, t *records.Target, request 
 	if err := r.svc.applyCHAP(t, request); err != nil {
 		return err
 	}
-	t.CHAP.EndSessions = !request.KeepSessions
+	t.CHAP.SetEndSessions(!request.KeepSessions)
 	if request.KeepSessions {
 		return nil
 	}

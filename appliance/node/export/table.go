@@ -312,7 +312,7 @@ func (tbl *Table) accessPolicy(t *records.Target) (*iscsi.Policy, error) {
 	if t.CHAP == nil {
 		return p, nil
 	}
-	p.KeepSessions = !t.CHAP.EndSessions
+	p.KeepSessions = !t.CHAP.EndsSessions()
 	var err error
 	switch p.CHAP, err = tbl.credentials(t); {
 	case err == nil:
