@@ -8,6 +8,7 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/api/apitest"
 	"lunar/appliance/cluster/records"
+	"lunar/internal/eventually"
 )
 
 func TestNewTargetIsClosed(t *testing.T) {
@@ -192,4 +193,29 @@ func TestReturningNodeEnforcesANewSecret(t *testing.T) {
 	b.storeCHAP(open, true)
 	must(t, b.daemon.parts.targets.ShutOutDetached(ctx))
 	b.wantSessions()
+}
+
+// A member that cannot read the networks' roles does not know which networks are closed.
+func TestNoLoginBeforeTheNetworksAreKnown(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
+	b, ctx := newTestNode(t).inCluster(), t.Context()
+	must(t, errorOf(b.start().InitCluster(ctx)))
+	b.exportImage(b.disk())
+	storeSettings := func(text string) {
+		eventually.True(t, "the settings are stored", func() bool { // the node stores new networks too
+			n, err := b.daemon.db.Networks(ctx)
+			return err == nil && b.daemon.db.StoreNetworks(ctx, n.Revision, []byte(text)) == nil
+		})
+	}
+	storeSettings(`"unreadable"`)
+	b.stop()
+	b.start()
+	canRead := func() bool { return qemuIO(t, b.portal(), "", "read 0 4k") == nil }
+	if canRead() {
+		t.Error("a host reads the disk")
+	}
+	storeSettings(`[]`)
+	eventually.True(t, "the host reads the disk", canRead)
 }

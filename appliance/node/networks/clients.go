@@ -31,10 +31,21 @@ func isClosedPortal(networks []network.Network, portal string) bool {
 	return err == nil && isClosed(networks, at.Addr())
 }
 
-// servesHostsAt is the node's iscsi.AddressFilter.
+// servesHostsAt is the node's iscsi.AddressFilter. A member of a cluster refuses all logins until it has read the
+// topology, because any of its networks may be closed.
 func (svc *Service) servesHostsAt(local netip.Addr) bool {
 	topo := svc.topology.Load()
-	return topo == nil || !isClosed(topo.View.Networks, local)
+	if topo == nil {
+		return !svc.needsTopology.Load()
+	}
+	return !isClosed(topo.View.Networks, local)
+}
+
+// applyAddressFilter also ends the sessions that servesHostsAt rejects.
+func (svc *Service) applyAddressFilter() {
+	if svc.front != nil {
+		svc.front.SetAddressFilter(svc.servesHostsAt)
+	}
 }
 
 // withoutClosed removes the portals on networks that carry no iSCSI.

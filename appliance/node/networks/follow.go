@@ -92,9 +92,7 @@ func (svc *Service) configureFabric(nodes []records.Member, networks members.Net
 		return
 	}
 	svc.topology.Store(topo)
-	if svc.front != nil {
-		svc.front.SetAddressFilter(svc.servesHostsAt)
-	}
+	svc.applyAddressFilter()
 	running := svc.fabric.Running()
 	if running == nil {
 		return
@@ -136,8 +134,10 @@ func (svc *Service) storeSettings(ctx context.Context, revision int64, settings 
 	return svc.db.StoreNetworks(ctx, revision, text)
 }
 
-// Refresh reads the network records and applies them, after a change of the members.
+// Refresh reads the network records and applies them, after a change of the members. A starting member calls it
+// before it opens its portals.
 func (svc *Service) Refresh(ctx context.Context, m *lease.Membership) {
+	svc.needsTopology.Store(true)
 	n, err := svc.db.Networks(ctx)
 	if err != nil {
 		svc.log.Warn("cannot read the nodes' interfaces yet", "error", err)

@@ -53,7 +53,8 @@ type Service struct {
 	events     *events.Recorder
 	membership *lease.Manager
 
-	topology atomic.Pointer[Topology] // nil: not read yet, or in no cluster
+	topology      atomic.Pointer[Topology] // nil: not read yet, or in no cluster
+	needsTopology atomic.Bool              // the node has opened a cluster's membership
 
 	mu       sync.RWMutex      // guards verdicts
 	verdicts map[string]uint64 // counts by kind
@@ -61,11 +62,13 @@ type Service struct {
 
 // NewService returns a Service. It starts no goroutine.
 func NewService(d Deps) *Service {
-	return &Service{
+	svc := &Service{
 		name: d.Node, log: d.Log, db: d.DB, fabric: d.Fabric, front: d.Front, portals: d.Portals,
 		advertised: d.Advertised, events: d.Events, membership: d.Membership,
 		verdicts: map[string]uint64{},
 	}
+	svc.applyAddressFilter()
+	return svc
 }
 
 // Networks implements server.Networks. A node in no cluster lists its own networks.
