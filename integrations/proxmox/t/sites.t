@@ -26,6 +26,15 @@ subtest 'a folder has one owner' => sub {
     refused(sub { $disks->claim($second) }, qr/another Proxmox cluster/);
 };
 
+subtest "a former owner's claim returns, as with a restored backup" => sub {
+    my $claim = { image => "Volume1/My_pve.1/proxmox-cluster-$second.owner", size => 4096 };
+    $disks->{client}->call(POST => '/v1/images', body => $claim);
+    refused(sub { $disks->claim($_) }, qr/has also claimed.*--lunar-take-over/) for $second, $first, $second;
+    $disks->claim($first, $_) for 1, 0;
+    ok($disks->has_claim_of($first) && !$disks->has_claim_of($second), 'a take-over leaves one claim');
+    refused(sub { $disks->claim($second) }, qr/belongs to another Proxmox cluster/);
+};
+
 subtest "a snapshot has the time of the guest's snapshot" => sub {
     my ($name, $now) = ($disks->allocate(500, undef, MiB), time);
     my $section = sub ($title, $time, $more = '') { "\n[$title]\nscsi0: san:$name,size=1M\nsnaptime: $time\n$more" };

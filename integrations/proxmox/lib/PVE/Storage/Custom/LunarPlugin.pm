@@ -256,7 +256,7 @@ sub status($class, $storeid, $scfg, @) {
         $roster->note_storage(untainted_id($storeid));
         $roster->note_node(PVE::INotify::nodename() =~ /^([\w.-]+)\z/, $host->initiator);
     };
-    $disks->claim(cluster_id());
+    $disks->claim(cluster_id()) if !$disks->has_claim_of(cluster_id()); # a listing is too slow for every poll
     return ($size, $free, $size - $free, 1);
 }
 

@@ -109,9 +109,16 @@ sub volume($self) { $self->_call(GET => "/v1/volumes/$self->{volume}") }
 # guest 100. An empty image names the owner, so that backups and replicas of the folder include it.
 my sub owner_file($cluster) { "proxmox-cluster-$cluster.owner" }
 
-sub _other_owners($self, $cluster) {
+sub _owners($self) {
     my $all = $self->_call(GET => "/v1/images?volume=$self->{volume}");
-    return grep { $_ ne $cluster } map { $_->{path} =~ m{^\Q$self->{folder}\E/${\OWNER_FILE}\z} } @$all;
+    return map { $_->{path} =~ m{^\Q$self->{folder}\E/${\OWNER_FILE}\z} } @$all;
+}
+
+sub _other_owners($self, $cluster) { grep { $_ ne $cluster } $self->_owners }
+
+# Tells whether the folder has the cluster's claim, without listing the volume. It may have other claims too.
+sub has_claim_of($self, $cluster) {
+    return $self->_call(GET => $self->_url(owner_file($cluster)), tolerate => 'not-found');
 }
 
 sub _remove_owner($self, $cluster) {
@@ -126,15 +133,23 @@ sub standby_of($self) {
     return $place && $place->{replica};
 }
 
-# Fails unless the folder belongs to the cluster, or has no owner and now does. $cluster has 16 hexadecimal
+# Fails unless the folder belongs to the cluster alone, or has no owner and now does. $cluster has 16 hexadecimal
 # digits. With $take_over, another owner loses the folder.
+#
+# A restore can add the claim of a former owner. Either claim may be the outdated one, so both clusters are refused.
 sub claim($self, $cluster, $take_over = 0) {
     my ($own, $folder) = (owner_file($cluster), "$self->{volume}/$self->{folder}");
-    return if !$take_over && $self->_call(GET => $self->_url($own), tolerate => 'not-found');
+    my @owners = $self->_owners;
+    if (!$take_over && grep { $_ eq $cluster } @owners) {
+        return if @owners == 1;
+        die "Lunar: another Proxmox cluster has also claimed folder $folder, probably through a restored backup. "
+            . "Make sure that one cluster's guests are off, and run 'pvesm set STORAGE --lunar-take-over 1' "
+            . "on the other\n";
+    }
     my $replica = $self->standby_of; # a new image there would block the next failover
     die "Lunar: folder $folder belongs to replica $replica, and this site is not the primary; "
         . "point the storage at the primary\n" if $replica;
-    if ($take_over || !$self->_other_owners($cluster)) {
+    if ($take_over || !@owners) {
         my $body = { image => $self->_image($own), size => 4096 };
         # The guests on a full volume must still start and be removed. A later call claims the folder.
         eval { $self->_call(POST => '/v1/images', body => $body, tolerate => 'exists'); 1 }
