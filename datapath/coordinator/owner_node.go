@@ -16,6 +16,9 @@ import (
 // A cluster in the ownerAttribute takes precedence, because release 0.8 never removes this attribute.
 const nodeAttribute = "trusted.lunar.node"
 
+// takenOver replaces the cluster in the ownerAttribute from the start of a take-over until claimVolume.
+const takenOver = "taken-over"
+
 // NodeMark names a standalone node as a volume's owner. The zero value means none.
 type NodeMark struct {
 	ID   string `json:"id"`   // without spaces; the cluster that the node creates has the same
@@ -43,6 +46,8 @@ func readNodeMark(m *filesystem.Mount) (NodeMark, error) {
 // CheckOwner returns ErrForeign if the marks name an owner other than that cluster, which may be "", or that node.
 func (m VolumeMarks) CheckOwner(cluster, nodeID string) error {
 	switch {
+	case m.Cluster == takenOver:
+		return fmt.Errorf("%w (node %q has taken it over)", ErrForeign, m.Node.Name)
 	case m.Cluster != "" && m.Cluster != cluster:
 		return fmt.Errorf("%w (cluster %s)", ErrForeign, m.Cluster)
 	case m.Cluster == "" && m.Node.ID != "" && m.Node.ID != nodeID:
@@ -66,25 +71,63 @@ func (c *Coordinator) markForNode(previous volumeOwner) error {
 	if err != nil && !c.opts.TakeOver {
 		return fmt.Errorf("volume on %s: %w", c.dev.Path, err)
 	}
-	if found == mine {
-		return nil
+	if found != mine || previous.cluster != "" {
+		if err := c.replaceMarks(previous, found); err != nil {
+			return err
+		}
 	}
-	err = unix.Fsetxattr(int(c.fs.Root().Fd()), nodeAttribute, []byte(mine.ID+" "+mine.Name), 0)
-	noRoom := errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EOPNOTSUPP)
-	if noRoom && (found.ID == "" || found.ID == mine.ID) {
+	return c.showInUse()
+}
+
+// replaceMarks sets the node's mark, removes the name of the previous cluster, and writes both back. Otherwise a member
+// of that cluster would find its own name, and replay the log of this mount. The epoch and the token stay for
+// claimVolume, also if a crash makes it necessary to repeat the take-over.
+func (c *Coordinator) replaceMarks(previous volumeOwner, found NodeMark) error {
+	if previous.cluster != "" {
+		previous.cluster = takenOver
+		if err := unix.Fsetxattr(int(c.fs.Root().Fd()), ownerAttribute, []byte(previous.String()), 0); err != nil {
+			return fmt.Errorf("record the volume's owner: %w", err)
+		}
+	}
+	switch err := c.setNodeMark(); {
+	case hasNoRoom(err) && (found.ID == "" || found.ID == c.opts.Node.ID):
 		c.opts.Log.Warn("cannot mark the volume as this node's; the next mount tries again",
 			"device", c.dev.Path, "err", err)
-		return nil
+		if previous.cluster == "" {
+			return nil
+		}
+	case err != nil:
+		return err
 	}
-	if err != nil {
-		return fmt.Errorf("record the volume's owner: %w", err)
-	}
-	if err = c.fs.WriteBack(c.awaitOtherWriters); errors.Is(err, filesystem.ErrOtherWriter) {
+	err := c.fs.WriteBack(c.awaitOtherWriters)
+	if errors.Is(err, filesystem.ErrOtherWriter) {
 		c.down.Store(true)
 		return fmt.Errorf("volume on %s: %w: %w", c.dev.Path, ErrForeign, err)
 	}
 	return err
 }
+
+// showInUse makes the log dirty, which a mount of XFS alone does not. That keeps a node with a restored copy of this
+// node's database away. In a cluster, claimVolume has the same effect.
+func (c *Coordinator) showInUse() error {
+	if c.opts.Cluster != "" || c.fs.Type() != filesystem.XFS {
+		return nil
+	}
+	if err := c.setNodeMark(); err != nil && !hasNoRoom(err) {
+		return err
+	}
+	return filesystem.SyncFile(c.fs.Root())
+}
+
+func (c *Coordinator) setNodeMark() error {
+	value := c.opts.Node.ID + " " + c.opts.Node.Name
+	if err := unix.Fsetxattr(int(c.fs.Root().Fd()), nodeAttribute, []byte(value), 0); err != nil {
+		return fmt.Errorf("record the volume's owner: %w", err)
+	}
+	return nil
+}
+
+func hasNoRoom(err error) bool { return errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EOPNOTSUPP) }
 
 // otherWriterWait is the time in which a node that found the disk unmarked at the same moment writes its own mark.
 const otherWriterWait = time.Second

@@ -54,3 +54,36 @@ func TestNodeOwner(t *testing.T) {
 		})
 	}
 }
+
+// A power cut leaves the disk as another machine sees it during the mount.
+func TestMountIsVisibleAtOnce(t *testing.T) {
+	for _, fs := range []filesystem.Type{filesystem.XFS, filesystem.Ext4} {
+		t.Run(string(fs), func(t *testing.T) {
+			dev := format(t, fs, 400*mib, loopdev.Options{})
+			mountAndUnmount := func(o coordinator.Options) {
+				t.Helper()
+				c, err := coordinator.Open(ctx, dev, o)
+				must(t, err)
+				must(t, c.Close(ctx))
+			}
+			standalone := coordinator.Options{Epoch: 2, Node: coordinator.NodeMark{ID: "b", Name: "n2"}, TakeOver: true}
+			otherCluster := standalone
+			otherCluster.Cluster = "B"
+			for _, next := range []coordinator.Options{otherCluster, standalone} {
+				mountAndUnmount(coordinator.Options{Epoch: 1, Cluster: "A", TakeOver: true})
+				must(t, coordinator.ClaimAndCrash(ctx, dev, next))
+				marks, err := coordinator.PeekMarks(ctx, dev)
+				if err != nil || !errors.Is(marks.CheckOwner("A", "a"), coordinator.ErrForeign) {
+					t.Errorf("the former cluster is not refused after %q: %+v, %v", next.Cluster, marks, err)
+				}
+			}
+
+			standalone.TakeOver = false
+			mountAndUnmount(standalone)
+			must(t, coordinator.ClaimAndCrash(ctx, dev, standalone))
+			if dirty, err := filesystem.HasDirtyLog(ctx, dev); err != nil || !dirty {
+				t.Errorf("an idle mount looks unmounted: %v", err)
+			}
+		})
+	}
+}
