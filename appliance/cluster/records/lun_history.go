@@ -16,6 +16,9 @@ import (
 // MaxDeletedTargets bounds the deleted targets whose LUN numbers are remembered. The oldest is forgotten first.
 const MaxDeletedTargets = 1024
 
+// MaxReused bounds Target.Reused. The oldest entry is forgotten first.
+const MaxReused = 2 * MaxLUNs
+
 // UsedNumber is a LUN number with the last disk that had it. The number is retired while no LUN has it.
 //
 // Hosts address a disk by its number, and log in again by themselves. If a retired number went to another disk, their
@@ -97,6 +100,24 @@ func (t *Target) setHistory(h numberHistory) {
 		t.Released = append(t.Released, u.Number)
 	}
 	slices.Sort(t.Released)
+}
+
+// noteReuse adds to Reused the entries of more, and the disks of the history before whose numbers other disks have now.
+// It drops the disks that have their numbers again.
+func (t *Target) noteReuse(before numberHistory, more []UsedNumber) {
+	all := slices.Concat(t.Reused, more)
+	for _, l := range t.LUNs {
+		if last, used := before.find(l.Number); used {
+			all = append(all, last)
+		}
+	}
+	t.Reused = nil
+	for _, u := range all {
+		if l, _ := t.LUN(u.Number); u.NAA != "" && u.NAA != l.NAA && !slices.Contains(t.Reused, u) {
+			t.Reused = append(t.Reused, u)
+		}
+	}
+	t.Reused = t.Reused[max(0, len(t.Reused)-MaxReused):]
 }
 
 // chooseNumber returns the number for a new LUN of a disk. If wanted is negative, that is the disk's previous number,
@@ -280,6 +301,7 @@ func (c *Catalog) addLUN(ctx context.Context, t *Target, lun LUN, number int, re
 	if last, used := history.find(lun.Number); used {
 		added.previous = []UsedNumber{last}
 	}
+	t.noteReuse(history, nil)
 	t.setHistory(history.with(lun))
 	return added, nil
 }

@@ -11,7 +11,7 @@ import (
 
 // MergeTarget stores what merge returns for the target of that name. merge gets all targets, and may run
 // several times. Access rules and LUNs are stored together, so a new target is never open to everybody.
-// The stored History stays, and the result's History only adds numbers to it.
+// The stored History stays, and the result's History only adds numbers to it. The same holds for Reused.
 func (c *Catalog) MergeTarget(
 	ctx context.Context, name, volumeID string, merge func(all []Target) (Target, error),
 ) error {
@@ -65,6 +65,9 @@ func (c *Catalog) mergeHistory(ctx context.Context, before Target, after *Target
 	if err := c.completeHistory(ctx, &before); err != nil {
 		return err
 	}
+	more := after.Reused
+	after.Reused = before.Reused
+	after.noteReuse(before.History, more)
 	after.setHistory(numberHistory(before.History).withOlder(after.History))
 	after.setHistory(after.UsedNumbers())
 	return nil

@@ -49,6 +49,7 @@ func cloneTarget(t Target) Target {
 	t.Nodes = slices.Clone(t.Nodes)
 	t.History = slices.Clone(t.History)
 	t.Released = slices.Clone(t.Released)
+	t.Reused = slices.Clone(t.Reused)
 	t.Hosts = maps.Clone(t.Hosts)
 	for name, h := range t.Hosts {
 		h.Addresses = slices.Clone(h.Addresses)

@@ -20,6 +20,7 @@ func targetWithAllFields(name string, number uint16) Target {
 		Name: name, LUNs: []LUN{{Number: number}}, Allow: []string{"host"}, Nodes: []string{"n1"},
 		History:  []UsedNumber{{Number: 9}},
 		Released: []uint16{9},
+		Reused:   []UsedNumber{{Number: 9}},
 		CHAP:     &CHAP{User: "user", Sealed: []byte{1}, MutualSealed: []byte{2}},
 		Hosts:    map[string]Host{"host": {Addresses: []netip.Addr{netip.IPv6Loopback()}}},
 	}

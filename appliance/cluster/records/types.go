@@ -42,6 +42,8 @@ type Volume struct {
 	Repaired bool `json:"repaired,omitempty"`
 	// The ID with which a standalone node has last marked its disk. The loss of the secret key changes the node's ID.
 	MarkedAs string `json:"markedAs,omitempty"`
+	// A standalone node's database was restored, and has not mounted it since. Another machine may have it mounted.
+	Restored bool `json:"restored,omitempty"`
 
 	// The settings of its images, by path. Use the methods with ImageSettings in their names.
 	Images map[string]ImageSettings `json:"hooks,omitempty"` // the key is released
@@ -129,6 +131,9 @@ type Target struct {
 	History []UsedNumber `json:"history,omitempty"`
 	// The numbers in History, sorted. Until 0.10: a node of 0.8 chooses none of them for a new LUN.
 	Released []uint16 `json:"released,omitempty"`
+	// The former disks whose numbers have gone to other disks on request, oldest first. Replicas carry the list, so
+	// that the request also counts at the other site.
+	Reused []UsedNumber `json:"reused,omitempty"`
 }
 
 // LUN maps a number to an image. NAA and Serial are the image's and never change here, so

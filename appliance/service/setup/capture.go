@@ -222,6 +222,7 @@ func sectorSize(att *volumes.Attachment) int { return max(512, att.Device.Logica
 func (svc *Service) describeTarget(t *records.Target, luns []LUN, parts Parts) Target {
 	out := Target{Name: t.Name, LUNs: luns, Restricted: t.Restricted, Allow: t.Allow, Nodes: t.Nodes}
 	out.AllowAll = t.AllowAll
+	out.Reused = t.Reused
 	for _, u := range t.UsedNumbers() {
 		if !slices.ContainsFunc(luns, func(l LUN) bool { return l.Number == u.Number }) {
 			out.OtherNumbers = append(out.OtherNumbers, u)

@@ -41,6 +41,7 @@ const (
 
 	NewIdentities // a capture gives one to each chosen image that has none; needs Disks
 	ReuseNumbers  // a LUN gets its number even if another disk has retired it; needs Targets
+	Renumber      // without ReuseNumbers, such a LUN gets another number instead of a refusal; needs Targets
 
 	AllButSecrets = Disks | Targets | Hooks | Schedules | Settings
 )
@@ -133,6 +134,8 @@ type Target struct {
 
 	// OtherNumbers has the numbers that are retired, or belong to other disks. A new disk must not get them.
 	OtherNumbers []records.UsedNumber `json:"otherNumbers,omitempty"`
+	// Reused has the former disks whose numbers other disks may get; see records.Target.
+	Reused []records.UsedNumber `json:"reused,omitempty"`
 }
 
 // LUN maps a number to an image, or to one in a snapshot.
@@ -232,6 +235,8 @@ func (t *Target) check() error {
 		return errors.New("a LUN's number is too high")
 	case len(t.OtherNumbers) > records.MaxLUNs || slices.ContainsFunc(t.OtherNumbers, isBadNumber):
 		return errors.New("its list of retired numbers is malformed")
+	case len(t.Reused) > records.MaxReused || slices.ContainsFunc(t.Reused, isBadNumber):
+		return errors.New("its list of reused numbers is malformed")
 	case len(t.Nodes) > iscsi.MaxPeers || !slices.IsSorted(t.Nodes):
 		return errors.New("its list of nodes is malformed")
 	case t.CHAP == nil:

@@ -125,7 +125,7 @@ func (svc *Service) planTargets(
 	for i := range d.Targets {
 		wanted := svc.wantedTarget(p, &d.Targets[i], disks, parts)
 		if parts&ReuseNumbers == 0 {
-			if err := svc.checkNotRetired(ctx, all, &wanted); err != nil {
+			if err := svc.avoidRetired(ctx, p, all, &wanted, parts); err != nil {
 				return err
 			}
 		}
@@ -144,6 +144,7 @@ func (svc *Service) wantedTarget(p *Plan, t *Target, disks map[string]records.LU
 	out := records.Target{Name: t.Name, Restricted: t.Restricted, Allow: t.Allow, Nodes: t.Nodes}
 	out.AllowAll = t.AllowAll
 	out.History = t.OtherNumbers
+	out.Reused = t.Reused
 	if t.CHAP != nil {
 		c := *t.CHAP
 		if parts&Secrets == 0 {

@@ -3,6 +3,7 @@ package setup
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -69,6 +70,7 @@ func mergeTarget(all []records.Target, wanted *records.Target) (records.Target, 
 		merged.LUNs = slices.Clone(merged.LUNs)
 	}
 	merged.History = wanted.History // MergeTarget adds it to the stored history
+	merged.Reused = wanted.Reused
 	index := indexIdentities(all)
 	for _, l := range wanted.LUNs {
 		switch old, taken := merged.LUN(l.Number); {
@@ -92,8 +94,10 @@ func mergeTarget(all []records.Target, wanted *records.Target) (records.Target, 
 	return merged, nil
 }
 
-// checkNotRetired refuses the LUNs of wanted whose numbers another disk has had since, and has retired.
-func (svc *Service) checkNotRetired(ctx context.Context, all []records.Target, wanted *records.Target) error {
+// avoidRetired refuses or renumbers the LUNs of wanted whose numbers another disk has retired in this cluster.
+func (svc *Service) avoidRetired(
+	ctx context.Context, p *Plan, all []records.Target, wanted *records.Target, parts Parts,
+) error {
 	used, err := svc.deps.DB.UsedNumbers(ctx, wanted.Name)
 	if err != nil {
 		return err
@@ -104,14 +108,58 @@ func (svc *Service) checkNotRetired(ctx context.Context, all []records.Target, w
 	}
 	for _, u := range used {
 		_, mapped := stored.LUN(u.Number) // mergeTarget judges that
-		isOther := func(l records.LUN) bool { return l.Number == u.Number && l.NAA != u.NAA }
-		if !mapped && u.NAA != "" && slices.ContainsFunc(wanted.LUNs, isOther) {
+		at := slices.IndexFunc(wanted.LUNs, func(l records.LUN) bool { return l.Number == u.Number && l.NAA != u.NAA })
+		switch {
+		case mapped || u.NAA == "" || at < 0:
+		case parts&Renumber == 0:
 			return api.Errorf(api.Refused, "LUN %d of %s is retired: it belonged to the disk naa.%s",
 				u.Number, wanted.Name, u.NAA).
 				WithHint("once every host has deleted its device for that disk, use --reuse")
+		case !slices.Contains(wanted.Reused, u):
+			p.renumber(wanted, at, used, u.NAA)
 		}
 	}
 	return nil
+}
+
+// renumber gives the LUN wanted.LUNs[at] another number, or leaves it out if none is left. used has the numbers of the
+// target in this cluster, where the disk formerNAA has retired the LUN's number.
+func (p *Plan) renumber(wanted *records.Target, at int, used []records.UsedNumber, formerNAA string) {
+	l := wanted.LUNs[at]
+	why := fmt.Sprintf("LUN %d of %s is retired at this site: it belonged to the disk naa.%s",
+		l.Number, wanted.Name, formerNAA)
+	image := p.volume.Name + "/" + l.Path
+	number, ok := otherNumber(wanted, used, l.NAA)
+	if !ok {
+		p.warn("%s, and no number is unused; map %s in another target, or with --reuse", why, image)
+		wanted.LUNs = slices.Delete(wanted.LUNs, at, at+1)
+		return
+	}
+	p.warn("%s, so %s is LUN %d", why, image, number)
+	wanted.LUNs[at].Number = number
+}
+
+// otherNumber returns the disk's previous number in this cluster, so that a repeated plan chooses the same. Otherwise
+// it returns the lowest number that neither cluster has used.
+func otherNumber(wanted *records.Target, used []records.UsedNumber, naa string) (uint16, bool) {
+	taken := map[uint16]bool{}
+	for _, l := range wanted.LUNs {
+		taken[l.Number] = true
+	}
+	for _, u := range slices.Backward(used) {
+		if u.NAA == naa && !taken[u.Number] {
+			return u.Number, true
+		}
+	}
+	for _, u := range slices.Concat(used, wanted.History) {
+		taken[u.Number] = true
+	}
+	for number := range uint16(records.MaxLUNs) {
+		if !taken[number] {
+			return number, true
+		}
+	}
+	return 0, false
 }
 
 func checkNoWider(t, saved *records.Target) error {

@@ -46,11 +46,14 @@ var fieldFeatures = map[string]string{
 var harmlessFields = map[string]string{
 	"target.history[].number": "0.8 keeps the list, and avoids its numbers through target.released",
 	"target.history[].naa":    "0.8 keeps the list",
+	"target.reused[].number":  "0.8 keeps the list",
+	"target.reused[].naa":     "0.8 keeps the list",
 
 	"target.chap.endSessionsFor": "without it, or with another secret, sessions continue as in that release",
 	"target.allowAll":            "it only turns the warning about an open target into a notice",
 
 	"volume.markedAs": "only a standalone node stores it, and 0.8 does not read the mark",
+	"volume.restored": "only a standalone node stores it, and 0.8 does not read the mark",
 
 	"schedule.current.extra":   paceIgnored,
 	"schedule.last.extra":      paceIgnored,

@@ -162,6 +162,7 @@ func (c *pointClones) promotedSetup() (d *setup.Description, warnings []string) 
 					l.Number, t.Name, c.imageName(at)))
 			}
 		}
+		t.Reused = slices.Concat(t.Reused, c.formerIdentities(t.LUNs))
 		t.LUNs = luns
 		d.Targets = append(d.Targets, t)
 	}
@@ -181,6 +182,26 @@ func (c *pointClones) promotedSetup() (d *setup.Description, warnings []string) 
 		}
 	}
 	return d, warnings
+}
+
+// formerIdentities returns the numbers of a point's LUNs with the identities that their images have in the point, and
+// had when they last left this site. A failover with new identities leaves each image its number.
+func (c *pointClones) formerIdentities(luns []setup.LUN) (former []records.UsedNumber) {
+	inPoint := identitiesByKey(c.point.Setup)
+	for _, l := range luns {
+		former = append(former, records.UsedNumber{Number: l.Number, NAA: inPoint[l.Path]},
+			records.UsedNumber{Number: l.Number, NAA: c.left.Identities[l.Path]})
+	}
+	return former
+}
+
+// identitiesByKey returns the NAAs in a point's setup.
+func identitiesByKey(d *setup.Description) map[string]string {
+	all := map[string]string{}
+	for _, im := range d.Images {
+		all[im.Path] = im.NAA
+	}
+	return all
 }
 
 // guardTargets keeps the other site out of this site's own targets. One that has other LUNs keeps its secrets.
@@ -244,7 +265,7 @@ func (g *groupVolume) planPromotion(
 	if d.Limits, err = c.promotedLimits(ctx); err != nil {
 		return nil, nil, err
 	}
-	plan, err := g.deps.Setups.Plan(ctx, g.VolumeID, d, setupParts)
+	plan, err := g.deps.Setups.Plan(ctx, g.VolumeID, d, setupParts&^setup.ReuseNumbers|setup.Renumber)
 	if err != nil {
 		return nil, nil, err
 	}

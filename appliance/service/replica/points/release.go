@@ -290,10 +290,12 @@ func (g *groupFiles) resume(ctx context.Context, from, to string) error {
 type lastRelease struct {
 	Images  map[string][]byte `json:"images"` // their paths, by key
 	Targets []string          `json:"targets"`
+
+	Identities map[string]string `json:"identities,omitempty"` // the NAAs of the images, by key
 }
 
 func (g *groupFiles) noteLeft(ctx context.Context, m *pointManifest) error {
-	left := lastRelease{Images: map[string][]byte{}}
+	left := lastRelease{Images: map[string][]byte{}, Identities: identitiesByKey(m.Setup)}
 	for i := range m.Images {
 		left.Images[m.Images[i].Key] = m.Images[i].Path
 	}
