@@ -17,6 +17,8 @@ type Keyring struct {
 	identity atomic.Pointer[nodeIdentity] // nil outside a cluster
 	vault    atomic.Pointer[secretVault]
 	revoked  revokedSet
+
+	markSuffix atomic.Pointer[string] // see MarkID; nil: none
 }
 
 // ReadKeyring reads the identity and the secret key from a state directory, for a node whose
@@ -93,7 +95,7 @@ func (k *Keyring) InCluster() string {
 	return ""
 }
 
-// OwnerID returns the ID with which a standalone node marks its disks. It derives from the key that seals secrets, and
+// OwnerID returns the ID of this database as an owner of disks. It derives from the key that seals secrets, and
 // so shares the fate of the database: Init, Save and Restore keep it, Join and Leave replace it.
 func (k *Keyring) OwnerID() string {
 	mac := hmac.New(sha256.New, k.vault.Load().key)

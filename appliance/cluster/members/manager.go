@@ -146,6 +146,9 @@ func (mgr *Manager) open(ctx context.Context) error {
 		return fmt.Errorf("this node joined its cluster as %q, and is called %q now; set node.name back, or leave and join again",
 			s.membership().Node, mgr.node)
 	}
+	if err := mgr.Keyring.loadMarkSuffix(mgr.options.Dir); err != nil {
+		return err
+	}
 	mgr.Keyring.vault.Store(v)
 	if s == nil {
 		mgr.networkDown()

@@ -164,6 +164,9 @@ func (o *RestoreOptions) installFiles(head *saveHeader, body string) error {
 	if err != nil {
 		return damagedUnlessIO(err)
 	}
+	if err := renewMarkSuffix(o.Dir, head); err != nil {
+		return err
+	}
 	suffix := ".before-" + time.Now().UTC().Format("20060102T150405.000")
 	for _, name := range []string{"etcd", identityDir, secretFile} {
 		path := filepath.Join(o.Dir, name)
@@ -219,7 +222,7 @@ func (mgr *Manager) adoptRecords(ctx context.Context, head *saveHeader) error {
 		return err
 	}
 	if head.Cluster == "" {
-		return nil
+		return mgr.noteRestoredVolumes(ctx)
 	}
 	members, err := mgr.Registry.Members(ctx)
 	if err != nil {

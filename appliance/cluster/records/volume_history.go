@@ -150,6 +150,7 @@ func (c *Catalog) ReplaceVolumeDisk(ctx context.Context, id string, disk Volume)
 		}
 		v.WWID, v.UUID, v.Device = disk.WWID, disk.UUID, disk.Device
 		v.AllowUnfenced, v.ChangedUnmounted = disk.AllowUnfenced, true
+		v.Restored = false // the caller has checked the disk's owner
 	})
 	if err != nil {
 		return v, fmt.Errorf("cluster: replace the disk of volume %s: %w", id, err)

@@ -4,8 +4,10 @@ import (
 	"context"
 	"fmt"
 
+	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/volumes"
 	"lunar/datapath/coordinator"
+	"lunar/datapath/filesystem"
 )
 
 // confirmedTerm is the last term that is known to belong to the disk that this node has open.
@@ -35,21 +37,49 @@ func (pt *Participant) confirmDisk(ctx context.Context, att *volumes.Attachment,
 
 // confirmOwner refuses a disk that was taken over while this node was away, before a repair or the replay of the log
 // destroys what the new owner has mounted. A node that has followed the previous term spares the time.
-func (pt *Participant) confirmOwner(ctx context.Context, att *volumes.Attachment, markedAs string) error {
-	if pt.ownerUnknown && att.Mirror == nil && !pt.v.Adding.Load() && !pt.v.AllowForeign.Load() {
+func (pt *Participant) confirmOwner(ctx context.Context, att *volumes.Attachment, record *records.Volume) error {
+	pt.formerMark = record.MarkedAs
+	if (pt.ownerUnknown || record.Restored) && att.Mirror == nil && !pt.v.Adding.Load() && !pt.v.AllowForeign.Load() {
 		if err := att.IO.ReleaseDevice(ctx); err != nil {
 			return err
 		}
 		marks, _ := coordinator.PeekMarks(ctx, att.Device) // a damaged volume must reach its repair
-		// This node's mark beside another cluster's means that the rest of a take-over is still in the log.
-		own := pt.mgr.db.OwnerID()
-		if id := marks.Node.ID; id == "" || id != own && id != markedAs {
-			if err := marks.CheckOwner(pt.mgr.db.InCluster(), own); err != nil {
-				return pt.explainForeign(att, fmt.Errorf("volume on %s: %w", att.Device.Path, err))
-			}
+		if record.Restored && pt.mgr.db.SharesDatabase(marks.Node.ID) {
+			pt.formerMark = marks.Node.ID // it may come from an earlier restore of the same file
+		}
+		if err := pt.checkMarks(ctx, att, marks, record.Restored); err != nil {
+			return pt.explainForeign(att, fmt.Errorf("volume on %s: %w", att.Device.Path, err))
 		}
 	}
 	pt.ownerUnknown = false
+	return nil
+}
+
+// checkMarks refuses the disk of another owner. After a restore it also refuses a disk that the database's previous
+// machine has not unmounted, because nothing on the disk tells whether that machine has crashed or is still running.
+func (pt *Participant) checkMarks(
+	ctx context.Context, att *volumes.Attachment, marks coordinator.VolumeMarks, restored bool,
+) error {
+	own := pt.mgr.db.MarkID()
+	if marks.Node.ID == own { // beside another cluster's mark, the rest of a take-over is still in the log
+		return nil
+	}
+	if marks.Node.ID == "" || marks.Node.ID != pt.formerMark {
+		if err := marks.CheckOwner(pt.mgr.db.InCluster(), own); err != nil {
+			return err
+		}
+	}
+	if !restored || marks.Cluster != "" && marks.Cluster == pt.mgr.db.InCluster() {
+		return nil
+	}
+	dirty, err := filesystem.HasDirtyLog(ctx, att.Device)
+	if err != nil {
+		return fmt.Errorf("cannot tell whether its owner before the restore of the database has unmounted it: %w", err)
+	}
+	if dirty {
+		return fmt.Errorf("%w (its owner before the restore of the database has not unmounted it, and may be running)",
+			coordinator.ErrForeign)
+	}
 	return nil
 }
 

@@ -57,6 +57,7 @@ type Participant struct {
 	unrecorded   *unrecordedEnd     // owned by run
 	confirmed    confirmedTerm      // owned by run
 	ownerUnknown bool               // see confirmOwner; owned by run
+	formerMark   string             // from confirmOwner: the ID in a mark that the mount may replace; owned by run
 	cleanLog     string             // from repairIfDue, for the mount of the same takeover; owned by run
 	refusedSince time.Time          // first refusal by the coordinator; owned by run
 	remote       *remoteCoordinator // the one that the volume follows; owned by run

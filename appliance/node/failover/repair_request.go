@@ -91,7 +91,7 @@ func (pt *Participant) repairIfDue(ctx context.Context, att *volumes.Attachment,
 	req := pt.repair
 	pt.repairing = req != nil || record.PendingRepair != nil
 	pt.mu.Unlock()
-	if err := pt.confirmOwner(ctx, att, record.MarkedAs); err != nil {
+	if err := pt.confirmOwner(ctx, att, &record); err != nil {
 		if req != nil {
 			req.Err = err
 		}

@@ -161,7 +161,7 @@ func (pt *Participant) mount(ctx context.Context, att *volumes.Attachment, t *el
 	}
 	own.coord, err = coordinator.Open(ctx, att.Device, coordinator.Options{
 		Epoch: t.Epoch, Cluster: pt.mgr.db.InCluster(), TakeOver: pt.v.AllowForeign.Load(),
-		Node: coordinator.NodeMark{ID: pt.mgr.db.OwnerID(), Name: pt.mgr.name}, FormerNodeID: record.MarkedAs,
+		Node: coordinator.NodeMark{ID: pt.mgr.db.MarkID(), Name: pt.mgr.name}, FormerNodeID: pt.formerMark,
 		Log: pt.log, Members: append(pt.mgr.membership.LayoutHolders(), protocol.NodeID(pt.mgr.name)),
 		Twin: pt.mgr.sharesKernel, SharedKernel: pt.mgr.sharesKernel, Engine: pt.mgr.engine,
 		Withheld: own.withheld, AllocationUnit: pt.v.AllocationUnit, ChangedUnmounted: record.ChangedUnmounted,
@@ -227,8 +227,9 @@ func (mgr *Manager) recordMount(
 		r.ChangedUnmounted = r.ChangedUnmounted && !opened.ChangedUnmounted
 		r.Repaired = r.Repaired && !opened.Repaired
 		if r.MarkedAs = ""; mgr.db.InCluster() == "" {
-			r.MarkedAs = mgr.db.OwnerID()
+			r.MarkedAs = mgr.db.MarkID()
 		}
+		r.Restored = false
 		r.HasChains = r.HasChains || c.HasChains() // its disk may come from another cluster
 		return nil
 	})

@@ -42,7 +42,7 @@ const takeOverHint = "if you are sure that no other machine uses the disk or wil
 // checkNotForeign refuses a disk that another machine may have mounted. The mount would refuse an owned disk too, but
 // only after it has replayed the owner's log.
 func (svc *Service) checkNotForeign(disk string, owner diskOwner, wayOut string) error {
-	cluster, nodeID := svc.db.InCluster(), svc.db.OwnerID()
+	cluster, nodeID := svc.db.InCluster(), svc.db.MarkID()
 	if cluster == "" && owner.Node.Name != svc.name { // machines that were cloned from one installation share the ID
 		nodeID = ""
 	}
