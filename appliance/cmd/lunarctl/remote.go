@@ -66,8 +66,9 @@ var (
 	localCommand   = regexp.MustCompile(`^lunarctl (system|cluster (leave|restore))\b`)
 	offlineCommand = regexp.MustCompile(`^lunarctl (system bundle|profile (list|remove))$`)
 	// upgradeCommand matches the commands that may call a node of any release, because its upgrade needs them.
+	// A node that waits for its database tells no version, but can leave.
 	upgradeCommand = regexp.MustCompile(`^lunarctl (status|log|support|system|profile|job|` +
-		`node (list|show|drain|resume)|cluster (status|save|shutdown)|volume (list|show|move|offline|online))\b`)
+		`node (list|show|drain|resume)|cluster (status|save|shutdown|leave)|volume (list|show|move|offline|online))\b`)
 )
 
 // connect creates the client for a command.
