@@ -15,11 +15,11 @@ echo "$lab" >"/etc/pve/ca.$name"
 mv "/etc/pve/ca.$name" /etc/pve/pve-root-ca.pem
 [ -L /etc/pve/local ] || ln -s /run/pve-local /etc/pve/local
 
-mkdir -p $lib/PVE/{Cluster,RS/{SDN,Firewall,ResourceScheduling}} $lib/Proxmox/RS
+mkdir -p $lib/PVE/{Cluster,RS/{SDN/WireGuard,Firewall,ResourceScheduling}} $lib/Proxmox/RS
 (cd "$LUNAR_PVE/pve-cluster/src" && awk -f PVE/Cluster/IPCConst.pm.awk pmxcfs/cfs-ipc-ops.h) >$lib/PVE/Cluster/IPCConst.pm
 # Empty stand-ins for the modules in Rust and for the binding to Ceph. A call to one fails.
-for module in PVE/RADOS PVE/RS/{TFA,NVML,OCI,SDN,SDN/Fabrics,Firewall/SDN,ResourceScheduling/{Static,Dynamic}} \
-	Proxmox/RS/{CalendarEvent,Notify}; do
+for module in PVE/RADOS PVE/RS/{TFA,Notify,NVML,OCI,SDN,Firewall/SDN,ResourceScheduling/{Static,Dynamic}} \
+	PVE/RS/SDN/{Fabrics,PrefixLists,RouteMaps,WireGuard/PrivateKeys} Proxmox/RS/{CalendarEvent,Notify}; do
 	echo "package ${module//\//::}; sub stand_in {} 1;" >$lib/$module.pm
 done
 
