@@ -26,20 +26,28 @@ func (m *Mount) WriteBack(wait func()) error {
 	if err := m.remount("ro"); err != nil {
 		return err
 	}
-	before, err := m.readRoot()
+	overwritten, err := m.isOverwrittenDuring(wait)
+	if overwritten || errors.Is(err, unix.EUCLEAN) { // the superblock was valid at the mount
+		return errors.Join(ErrOtherWriter, m.Shutdown())
+	}
 	if err != nil {
 		return err
+	}
+	return m.remount("rw")
+}
+
+func (m *Mount) isOverwrittenDuring(wait func()) (bool, error) {
+	before, err := m.readRoot()
+	if err != nil {
+		return false, err
 	}
 	wait()
 	after, err := m.readRoot()
 	if err != nil {
-		return err
+		return false, err
 	}
 	root := ExtentMap{mount: m, file: m.root}
-	if !bytes.Equal(before, after) || m.fs == XFS && root.isDirty() {
-		return errors.Join(ErrOtherWriter, m.Shutdown())
-	}
-	return m.remount("rw")
+	return !bytes.Equal(before, after) || m.fs == XFS && root.isDirty(), nil
 }
 
 func (m *Mount) remount(mode string) error {
