@@ -100,8 +100,10 @@ func (c *Coordinator) replaceMarks(previous volumeOwner, found NodeMark) error {
 		return err
 	}
 	err := c.fs.WriteBack(c.awaitOtherWriters)
-	if errors.Is(err, filesystem.ErrOtherWriter) {
+	if !c.fs.MayWrite() {
 		c.down.Store(true)
+	}
+	if errors.Is(err, filesystem.ErrOtherWriter) {
 		return fmt.Errorf("volume on %s: %w: %w", c.dev.Path, ErrForeign, err)
 	}
 	return err

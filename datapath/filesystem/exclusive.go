@@ -20,7 +20,9 @@ import (
 var ErrOtherWriter = errors.New("another machine is writing to it")
 
 // WriteBack moves all changes from the log to their places, where PeekAttributes sees them. It then calls wait, and
-// shuts the file system down with ErrOtherWriter if the superblock or XFS's root folder was overwritten meanwhile.
+// returns ErrOtherWriter if the superblock or XFS's root folder was overwritten meanwhile. After that, or if it cannot
+// tell, the mount writes nothing more.
+//
 // No file may be open for writing. It remounts instead of freezing, because a freeze would outlive a killed process.
 func (m *Mount) WriteBack(wait func()) error {
 	if err := m.remount("ro"); err != nil {
@@ -28,12 +30,16 @@ func (m *Mount) WriteBack(wait func()) error {
 	}
 	overwritten, err := m.isOverwrittenDuring(wait)
 	if overwritten || errors.Is(err, unix.EUCLEAN) { // the superblock was valid at the mount
-		return errors.Join(ErrOtherWriter, m.Shutdown())
+		err = ErrOtherWriter
 	}
-	if err != nil {
+	switch {
+	case err == nil:
+		return m.remount("rw")
+	case m.fs == XFS: // it would write its superblock at the unmount, although it is read-only
+		return errors.Join(err, m.Shutdown())
+	default: // a read-only ext4 writes nothing more, whereas its shutdown writes the journal's superblock
 		return err
 	}
-	return m.remount("rw")
 }
 
 func (m *Mount) isOverwrittenDuring(wait func()) (bool, error) {

@@ -1,7 +1,9 @@
 package filesystem
 
 import (
+	"crypto/sha256"
 	"errors"
+	"io"
 	"os"
 	"testing"
 
@@ -11,8 +13,10 @@ import (
 	"lunar/datapath/device/loopdev"
 )
 
+const scratchSize = 400 << 20
+
 func mountScratch(t *testing.T, fs Type) (*device.Device, *Mount) {
-	dev, err := device.Open(loopdev.Scratch(t, 400<<20, loopdev.Options{}).Path)
+	dev, err := device.Open(loopdev.Scratch(t, scratchSize, loopdev.Options{}).Path)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -49,6 +53,7 @@ func TestWriteBackNoticesOtherWriter(t *testing.T) {
 	loopdev.NeedsDirect(t)
 	for _, fs := range []Type{XFS, Ext4} {
 		dev, m := mountScratch(t, fs)
+		var left [sha256.Size]byte
 		err := m.WriteBack(func() {
 			f, err := os.OpenFile(dev.Path, os.O_WRONLY|unix.O_DIRECT, 0)
 			if err == nil {
@@ -57,9 +62,21 @@ func TestWriteBackNoticesOtherWriter(t *testing.T) {
 			if err := errors.Join(err, f.Close()); err != nil {
 				t.Error(err)
 			}
+			left = digestOfDisk(t, dev)
 		})
-		if err := errors.Join(err, m.Unmount(t.Context(), true)); !errors.Is(err, ErrOtherWriter) {
+		if err := errors.Join(err, m.Unmount(t.Context(), !m.MayWrite())); !errors.Is(err, ErrOtherWriter) {
 			t.Errorf("%s: %v", fs, err)
 		}
+		if digestOfDisk(t, dev) != left {
+			t.Errorf("%s has written after the other machine", fs)
+		}
 	}
+}
+
+func digestOfDisk(t *testing.T, dev *device.Device) [sha256.Size]byte {
+	sum := sha256.New()
+	if _, err := io.CopyBuffer(sum, io.NewSectionReader(dev, 0, scratchSize), AlignedBuffer(1<<20)); err != nil {
+		t.Fatal(err)
+	}
+	return [sha256.Size]byte(sum.Sum(nil))
 }
