@@ -193,6 +193,27 @@ func wantOnlyFile(t *testing.T, file, want string) {
 	}
 }
 
+// If a rename fails, rclone copies the file in place.
+func TestCrashInAMoveKeepsThePart(t *testing.T) {
+	rclone, ctx, dir := needProgram(t, "rclone"), t.Context(), t.TempDir()
+	image := path.Dir(testFile) + "/a@1.qcow2"
+	file := filepath.Join(dir, image)
+	must(t, os.Mkdir(filepath.Dir(file), 0o700))
+	must(t, os.WriteFile(file, []byte("old"), 0o600))
+	const crash = `[ ! -e dead ] || exit 1; [ $1 != moveto ] || { touch dead; printf me >"$6"; exit 1; }; `
+	s := openScripted(t, "rclone", dir, crash+"exec "+rclone+` "$@"`)
+	_, err := s.List(ctx)
+	must(t, err)
+	if _, err := s.Put(ctx, image, textContent("merged"), readAll); err == nil {
+		t.Fatal("the merge has succeeded")
+	}
+	s = openScripted(t, "rclone", dir, "exec "+rclone+` "$@"`)
+	_, err = s.List(ctx)
+	must(t, err)
+	must(t, s.Claim(ctx, path.Dir(image)))
+	wantOnlyFile(t, file, "merged")
+}
+
 func TestCrashAfterABadCopyKeepsThePart(t *testing.T) {
 	needProgram(t, "rclone")
 	image := path.Dir(testFile) + "/a@1.qcow2"

@@ -52,8 +52,8 @@ func TestRcloneMoveIsConfirmed(t *testing.T) {
 		t.Skip("needs rclone: make suite NAME=backup runs it")
 	}
 	for move, works := range map[string]bool{
-		`mv "$4" "$5"`: true, `true`: false, `rm "$4"`: false, `rm "$5"`: false,
-		`mv "$4" "$5"; echo >>"$5"`: false,
+		`mv "$5" "$6"`: true, `true`: false, `rm "$5"`: false, `rm "$6"`: false,
+		`mv "$5" "$6"; echo >>"$6"`: false,
 	} {
 		t.Run(move, func(t *testing.T) {
 			dir := t.TempDir()

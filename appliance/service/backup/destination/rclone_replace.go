@@ -95,15 +95,29 @@ func (s *rcloneStore) canRename(ctx context.Context) (bool, error) {
 	return *s.renames, nil
 }
 
-// replaceByRename succeeds only if it then sees the file under its name.
+// replaceByRename needs the marker too, because rclone copies into NAME if the rename fails.
 func (s *rcloneStore) replaceByRename(ctx context.Context, name string) error {
+	if err := s.markCopying(ctx, name); err != nil {
+		return err
+	}
+	if err := s.movePart(ctx, name); err != nil {
+		s.unmarkIfUnchanged(ctx, name)
+		return err
+	}
+	return s.unmarkCopying(ctx, name)
+}
+
+// movePart succeeds only if it then sees the file under its name.
+func (s *rcloneStore) movePart(ctx context.Context, name string) error {
 	part := name + partSuffix
 	size := s.sizes[part]
 	want, err := s.head(ctx, part)
 	if err != nil {
 		return err
 	}
-	if err := s.program.runSilent(ctx, "moveto", "-q", "--ignore-times", s.path(part), s.path(name)); err != nil {
+	// Each attempt first deletes NAME, which may be the result of an earlier attempt whose reply was lost.
+	err = s.program.runSilent(ctx, "moveto", "-q", "--ignore-times", "--retries=1", s.path(part), s.path(name))
+	if err != nil {
 		return err
 	}
 	if err := s.relist(ctx, name); err != nil {
@@ -138,10 +152,8 @@ func (s *rcloneStore) replaceByCopy(ctx context.Context, name string, verify fun
 		s.unmarkIfUnchanged(ctx, name)
 		return err
 	}
-	if s.exists(name + copyingSuffix) {
-		if err := s.deleteFile(ctx, name+copyingSuffix); err != nil {
-			return err
-		}
+	if err := s.unmarkCopying(ctx, name); err != nil {
+		return err
 	}
 	return s.deleteFile(ctx, name+partSuffix)
 }
@@ -182,6 +194,13 @@ func (s *rcloneStore) markCopying(ctx context.Context, name string) error {
 		return s.notDoneError("it has not written %s", marker)
 	}
 	return err
+}
+
+func (s *rcloneStore) unmarkCopying(ctx context.Context, name string) error {
+	if !s.exists(name + copyingSuffix) {
+		return nil
+	}
+	return s.deleteFile(ctx, name+copyingSuffix)
 }
 
 // unmarkIfUnchanged gives a merge up if the failed copy has left the old file in place. Otherwise a destination that
