@@ -15,7 +15,7 @@ import (
 func TestRcloneRanges(t *testing.T) {
 	rclone, err := exec.LookPath("rclone")
 	if err != nil {
-		t.Skipf("%v: run appliance/test/packages.sh backup", err)
+		t.Skip("needs rclone: make suite NAME=backup runs it")
 	}
 	check := func(err error) {
 		t.Helper()

@@ -10,7 +10,7 @@ import (
 
 func TestUnlistedFileIsNotReplacedByItsPart(t *testing.T) {
 	if _, err := exec.LookPath("rclone"); err != nil {
-		t.Skipf("%v: run appliance/test/packages.sh backup", err)
+		t.Skip("needs rclone: make suite NAME=backup runs it")
 	}
 	const folder = "V-0123456789abcdef"
 	dir, env := t.TempDir(), filepath.Join(t.TempDir(), "env")
