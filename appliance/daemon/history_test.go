@@ -22,6 +22,9 @@ import (
 
 // One node serves a write and another node a read. After their restarts, the third node reports both.
 func TestHistoryOfACluster(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	c := newTestCluster(t, 3)
 	defer c.stop()
 	c.exportImage(t)

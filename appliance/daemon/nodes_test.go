@@ -41,6 +41,9 @@ func newTestCluster(t *testing.T, n int) *testCluster {
 // newTestClusterOn is newTestCluster with that file as the LUN.
 func newTestClusterOn(t *testing.T, file string, n int) *testCluster {
 	t.Helper()
+	if os.Getenv(subprocessEnv) == "" {
+		t.Fatal("a test with a cluster must begin with inOwnProcess")
+	}
 	before := runtime.GOMAXPROCS(4 + 4*n) // each engine's rings keep a P while they wait
 	t.Cleanup(func() { runtime.GOMAXPROCS(before) })
 	c := &testCluster{file: file}
