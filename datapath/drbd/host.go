@@ -9,6 +9,9 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"lunar/datapath/device/mapper"
+	"lunar/datapath/front"
 )
 
 const helperParameter = "/sys/module/drbd/parameters/usermode_helper"
@@ -41,10 +44,10 @@ func Check(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := loadModule(ctx, "dm_mod", mapperControl); err != nil {
+	if err := loadModule(ctx, "dm_mod", mapper.Control); err != nil {
 		return err
 	}
-	if err := checkTarget(flushlessTarget); err != nil {
+	if err := front.CheckFlushless(); err != nil {
 		return missingModule("dm_switch", err)
 	}
 	if len(states) == 0 {

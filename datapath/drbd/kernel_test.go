@@ -4,19 +4,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"os/exec"
-	"os/signal"
 	"slices"
 	"strconv"
 	"strings"
 	"testing"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"lunar/datapath/device"
 	"lunar/datapath/device/loopdev"
+	"lunar/datapath/device/mapper"
 	"lunar/internal/eventually"
 )
 
@@ -113,10 +110,11 @@ func TestAbandonThawsOnlyWhatWasInFlight(t *testing.T) {
 	must(t, a.change(ctx, func(State) error {
 		known.Clear() // the guard knows only the front
 		go func() { abandoned <- r.Abandon(ctx) }()
-		eventually.True(t, "the hold", func() bool {
-			c, found := closings.Load(r)
-			return found && c.(*frontClosing).holdsNewIO()
+		eventually.True(t, "the closing", func() bool {
+			s, err := a.volumeFront().State()
+			return err == nil && s.Closing
 		})
+		a.awaitHold()
 		later = startWrite(t, front, 4096, 1)
 		return nil
 	}))
@@ -166,40 +164,15 @@ func TestAbandonThawsOnlyWhatWasInFlight(t *testing.T) {
 	}
 }
 
-func TestSignalsDoNotReopenAClosingFront(t *testing.T) {
-	loopdev.NeedsDirect(t)
-	a, b := newPlainMirror(t)
-	front := a.serve()
-	a.freeze(b)
-	frozen := startWrite(t, front, 0, 1)
-	c := a.beginClosing()
-	eventually.True(t, "the hold", c.holdsNewIO)
-	held := startWrite(t, front, 4096, 1)
-	signal.Notify(make(chan os.Signal, 1), unix.SIGUSR1)
-	defer signal.Reset(unix.SIGUSR1)
-	must(t, unix.Tgkill(os.Getpid(), int(c.thread.Load()), unix.SIGUSR1))
-	eventually.True(t, "the hold", c.holdsNewIO)
-	// Whether a delivered signal lets the write through depends on a race within the kernel.
-	status := readAttribute(fmt.Sprintf("/proc/self/task/%d/status", c.thread.Load()))
-	if strings.Contains(status, "SigPnd:\t0000000000000000") {
-		t.Error("the signal interrupted the closing")
-	}
-	refused(t, a.OpenFront(), "being closed")
-	must(t, errors.Join(a.Abandon(t.Context()), <-frozen, c.err))
-	if err := <-held; err == nil || !a.holds(4096, 0) {
-		t.Errorf("a held write reached the disk: %v", err)
-	}
-}
-
 func TestAbandonThawsBesideTheTableOfAKilledProcess(t *testing.T) {
 	loopdev.NeedsDirect(t)
 	a, b := newPlainMirror(t)
 	front := a.serve()
 	a.freeze(b)
 	frozen := startWrite(t, front, 0, 1)
-	c := a.beginClosing()
-	eventually.True(t, "the hold", c.holdsNewIO)
-	must(t, loadTable(a.FrontWWID(), uint64(a.size/sectorSize), flushingTarget, a.targetParameters(flushingTarget)))
+	a.awaitHold()
+	table := mapper.Table{Sectors: uint64(a.size / sectorSize), Target: "linear", Parameters: "/dev/drbd1 0"}
+	must(t, mapper.Device(a.FrontWWID()).Load(table))
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
 	refused(t, a.Abandon(ctx), "held by dm-") // the loaded table holds DRBD open, until the guard's next attempt

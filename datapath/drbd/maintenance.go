@@ -7,8 +7,6 @@ import (
 	"os"
 	"strconv"
 	"time"
-
-	"golang.org/x/sys/unix"
 )
 
 // DefaultResyncLimit is the bandwidth that a resync takes at most, in bytes per second.
@@ -96,27 +94,4 @@ func sizeOption(size int64) string { return fmt.Sprintf("--size=%ds", size/secto
 func (r Resource) Size() (int64, error) {
 	sectors, err := strconv.ParseInt(readAttribute(fmt.Sprintf("/sys/block/drbd%d/size", r.Minor)), 10, 64)
 	return sectors * sectorSize, err
-}
-
-// GrowFront extends the front to size bytes, whether it is open or closed. It never shrinks the front. The call must
-// not overlap one that opens or closes the front.
-func (r Resource) GrowFront(size int64) error {
-	sectors := uint64(size / sectorSize)
-	m, err := readMapping(r.FrontWWID())
-	if err != nil || m.sectors >= sectors {
-		return r.frontError("grow", err)
-	}
-	if _, busy := closings.Load(r); busy {
-		return r.frontError("grow", errors.New("it is being closed"))
-	}
-	return r.frontError("grow", r.switchFront(sectors, m.target))
-}
-
-// FrontPath returns the path of the front, or "" if there is none.
-func (r Resource) FrontPath() string {
-	m, err := readMapping(r.FrontWWID())
-	if err != nil {
-		return ""
-	}
-	return fmt.Sprintf("/dev/dm-%d", unix.Minor(m.device))
 }

@@ -93,10 +93,9 @@ func TestFrontPassesFlushesOnlyToADiskWithACache(t *testing.T) {
 	attribute := "/sys/block/" + filepath.Base(a.disk.Path) + "/queue/write_cache"
 	front := a.serve()
 	must(t, a.closeFront())
-	for _, c := range [][2]string{{"write through", flushlessTarget}, {"write back", flushingTarget}} {
-		mode, target := c[0], c[1]
+	for _, mode := range []string{"write through", "write back"} {
 		must(t, errors.Join(os.WriteFile(attribute, []byte(mode), 0), a.OpenFront(), a.RefreshFront()))
-		if m, err := readMapping(a.FrontWWID()); err != nil || !m.is(target) {
+		if m, err := a.volumeFront().State(); err != nil || !m.Open || m.Flushless != (mode == "write through") {
 			t.Errorf("the disk is %q, and the front %+v: %v", mode, m, err)
 		}
 		must(t, errors.Join(write(front, 0, 1), write(front, a.size-4096, 2), front.Discard(0, 1<<20)))
@@ -117,14 +116,14 @@ func TestFrontFollowsTheRequestLimit(t *testing.T) {
 	must(t, errors.Join(a.Up(ctx, a.disk.Path, a.size), a.ForcePromote(ctx)))
 	a.front()
 	must(t, a.OpenFront())
-	m, err := readMapping(a.FrontWWID())
+	m, err := a.volumeFront().State()
 	must(t, err)
-	alone := ioLimit(m.device)
+	alone := ioLimit(m.Number)
 	a.connect(false)
 	b.connect(false)
 	a.awaitInSync()
 	must(t, a.RefreshFront())
-	if now, limit := ioLimit(m.device), ioLimit(unix.Mkdev(major, uint32(a.Minor))); now <= alone || now != limit {
+	if now, limit := ioLimit(m.Number), ioLimit(unix.Mkdev(major, uint32(a.Minor))); now <= alone || now != limit {
 		t.Errorf("the front takes %d KiB alone and %d KiB connected, and DRBD %d KiB", alone, now, limit)
 	}
 }

@@ -3,6 +3,7 @@ package drbd
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"net/netip"
 	"os"
@@ -138,9 +139,16 @@ func (s *testNode) skipInitialSync() error {
 
 // closeFront is the first step of Abandon.
 func (s *testNode) closeFront() error {
-	c := s.beginClosing()
-	<-c.done
-	return c.err
+	return s.volumeFront().Close(s.t.Context(), func() error { return nil })
+}
+
+// awaitHold starts to close the front, or joins its closing, and returns once new I/O is held back.
+func (s *testNode) awaitHold() {
+	s.t.Helper()
+	held := errors.New("held")
+	if err := s.volumeFront().Close(s.t.Context(), func() error { return held }); !errors.Is(err, held) {
+		s.t.Fatalf("the closing did not wait: %v", err)
+	}
 }
 
 // holds reports whether the node's disk has a block of fill at off.

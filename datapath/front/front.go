@@ -1,0 +1,208 @@
+// Package front manages the device through which a mirrored volume is used.
+//
+// A front is a device-mapper device with the same identity on every node. An open front leads to a block device, its
+// backend. A closed front fails all I/O, and does not hold the backend. Programs keep the front open through both
+// states, so the backend can come and go beneath them.
+//
+// Only one process at a time may change a front, except that any process may close it.
+package front
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"lunar/datapath/device"
+	"lunar/datapath/device/mapper"
+)
+
+const (
+	flushingTarget  = "linear"
+	flushlessTarget = "switch" // with one path it maps like linear, but without flushes and WRITE ZEROES
+	closedTarget    = "error"
+)
+
+const (
+	sectorSize = 512
+	// pollInterval is the pause between two looks at something that the kernel is about to change.
+	pollInterval = 10 * time.Millisecond
+)
+
+var errClosing = errors.New("it is being closed")
+
+// Front is the front of a volume, which need not exist.
+type Front struct{ VolumeID string }
+
+// Backend is the device that an open front leads to.
+type Backend struct {
+	Number uint64 // major and minor
+	// Flushless keeps flushes from the device. Requests are then split by the device's limit at the time of opening.
+	Flushless bool
+	// Requirement explains in an error what the device must be like.
+	Requirement string
+}
+
+func (b Backend) table(sectors uint64) mapper.Table {
+	number := fmt.Sprintf("%d:%d", unix.Major(b.Number), unix.Minor(b.Number))
+	if b.Flushless {
+		const regionSectors = 1 << 21
+		parameters := fmt.Sprintf("1 %d 0 %s 0", regionSectors, number)
+		return mapper.Table{Sectors: sectors, Target: flushlessTarget, Parameters: parameters}
+	}
+	return mapper.Table{Sectors: sectors, Target: flushingTarget, Parameters: number + " 0"}
+}
+
+// CheckFlushless returns an error unless the kernel has dm_switch, which a flushless backend needs.
+func CheckFlushless() error { return mapper.CheckTarget(flushlessTarget) }
+
+// WWID returns the identity of the front, which is the same on every node.
+func (f Front) WWID() string { return device.MirrorFrontPrefix + f.VolumeID }
+
+func (f Front) device() mapper.Device { return mapper.Device(f.WWID()) }
+
+// failed adds the action to an error, if there is one.
+func (f Front) failed(action string, err error) error {
+	if err == nil {
+		return nil
+	}
+	return fmt.Errorf("%s the device %s: %w", action, f.WWID(), err)
+}
+
+// Create creates a closed front of size bytes and returns its path. An existing front is left as
+// it is. A closed front reports sectors of 512 bytes, whatever the disk has.
+func (f Front) Create(size int64) (path string, err error) {
+	if size <= 0 || size%sectorSize != 0 {
+		return "", f.failed("create", fmt.Errorf("its size, %d, is not a positive number of sectors", size))
+	}
+	s, err := f.device().Create()
+	if err == nil && s.Target == "" {
+		err = f.device().Switch(mapper.Table{Sectors: uint64(size / sectorSize), Target: closedTarget})
+	}
+	if err != nil {
+		return "", f.failed("create", err)
+	}
+	path = s.Path()
+	var st unix.Stat_t
+	err = unix.Stat(path, &st)
+	if errors.Is(err, unix.ENOENT) { // /dev is not a devtmpfs
+		err = unix.Mknod(path, unix.S_IFBLK|0o600, int(s.Number))
+	} else if err == nil && st.Rdev != s.Number {
+		err = errors.New("it is another device")
+	}
+	if err != nil {
+		return "", f.failed("create", fmt.Errorf("%s: %w", path, err))
+	}
+	return path, nil
+}
+
+// Path returns the path of the front, or "" if there is none.
+func (f Front) Path() string {
+	s, err := f.device().Status()
+	if err != nil {
+		return ""
+	}
+	return s.Path()
+}
+
+// State describes a front.
+type State struct {
+	Number    uint64 // major and minor
+	Open      bool   // false while a change is half done
+	Flushless bool
+	Closing   bool // by this process
+}
+
+// State reads the state of the front. It does not wait for I/O.
+func (f Front) State() (State, error) {
+	s, err := f.device().Status()
+	if err != nil {
+		return State{}, f.failed("read", err)
+	}
+	return State{Number: s.Number, Open: isOpen(s), Flushless: s.Target == flushlessTarget, Closing: f.closing()}, nil
+}
+
+func isOpen(s mapper.Status) bool { return s.Is(flushingTarget) || s.Is(flushlessTarget) }
+
+// Open passes the front's I/O on to b. A front that is already open is left as it is.
+func (f Front) Open(b Backend) error {
+	if f.closing() {
+		return f.failed("open", errClosing)
+	}
+	s, err := f.device().Status()
+	if err != nil || isOpen(s) {
+		return f.failed("open", err)
+	}
+	err = f.device().Switch(b.table(s.Sectors))
+	if err != nil && b.Requirement != "" {
+		err = fmt.Errorf("%s: %w", b.Requirement, err)
+	}
+	return f.failed("open", err)
+}
+
+// Reload makes an open front lead to b, with b's present limits. It waits for the I/O in flight. The call must not
+// overlap one that opens or closes the front.
+func (f Front) Reload(b Backend) error {
+	s, err := f.device().Status()
+	if err != nil || f.closing() || s.Target != flushingTarget && s.Target != flushlessTarget {
+		return f.failed("reload", err)
+	}
+	return f.failed("reload", f.device().Switch(b.table(s.Sectors)))
+}
+
+// Grow extends the front to size bytes, whether it is open or closed. It never shrinks the front, and waits for the
+// I/O in flight. The call must not overlap one that opens or closes the front.
+func (f Front) Grow(size int64) error {
+	sectors := uint64(size / sectorSize)
+	s, err := f.device().Status()
+	if err != nil || s.Sectors >= sectors {
+		return f.failed("grow", err)
+	}
+	if f.closing() {
+		return f.failed("grow", errClosing)
+	}
+	s.Sectors = sectors
+	return f.failed("grow", f.device().Switch(s.Table))
+}
+
+// Remove deletes the front, if there is one. It waits until nobody has it open, or ctx ends.
+func (f Front) Remove(ctx context.Context) error {
+	for {
+		err := f.device().Remove()
+		if mapper.IsAbsent(err) {
+			return nil
+		}
+		if !errors.Is(err, unix.EBUSY) {
+			return f.failed("remove", err)
+		}
+		select {
+		case <-time.After(pollInterval):
+		case <-ctx.Done():
+			return f.failed("remove", fmt.Errorf("%w: %w", device.ErrInUse, ctx.Err()))
+		}
+	}
+}
+
+// Of returns the front that the block device fd is, and the kernel's names of the devices that it holds. A closed
+// front holds none.
+func Of(fd int) (f Front, backends []string, isFront bool) {
+	var st unix.Stat_t
+	if err := unix.Fstat(fd, &st); err != nil || st.Mode&unix.S_IFMT != unix.S_IFBLK {
+		return Front{}, nil, false
+	}
+	sys := fmt.Sprintf("/sys/dev/block/%d:%d", unix.Major(st.Rdev), unix.Minor(st.Rdev))
+	uuid, _ := os.ReadFile(sys + "/dm/uuid")
+	id, found := strings.CutPrefix(strings.TrimSpace(string(uuid)), device.MirrorFrontPrefix)
+	if !found {
+		return Front{}, nil, false
+	}
+	below, _ := os.ReadDir(sys + "/slaves")
+	for _, b := range below {
+		backends = append(backends, b.Name())
+	}
+	return Front{id}, backends, true
+}
