@@ -5,12 +5,16 @@ import (
 	"fmt"
 	"io"
 	"path/filepath"
+	"slices"
 	"strings"
 )
 
 // MirrorFrontPrefix begins the identity of the device through which a mirrored volume is used. The
 // rest is the volume's ID.
 const MirrorFrontPrefix = "lunar-mirror-"
+
+// MirrorLegPrefix begins the backend identifier of an nbd device that leads to one copy of a mirrored volume.
+const MirrorLegPrefix = "lunar-leg:"
 
 // DRBD keeps its superblock in the last whole 4 KiB of a disk, with a magic number at byte 60.
 const (
@@ -21,12 +25,26 @@ const (
 // mirrorContent is what Probe reports for one copy of a mirror.
 var mirrorContent = Content{Type: "drbd", What: "one copy of a DRBD mirror"}
 
-// IsMirrorLayer reports whether the device is a DRBD device or a mirrored volume's front. Neither is
-// a disk to offer.
+// IsMirrorLayer reports whether the device is a DRBD device, a mirrored volume's front, a leg, or an array of legs.
+// None of them is a disk to offer. It reads only sysfs.
 func IsMirrorLayer(path string) bool { return isMirrorLayerAt(sysOf(path)) }
 
 func isMirrorLayerAt(sys string) bool {
-	return strings.HasPrefix(filepath.Base(sys), "drbd") || strings.HasPrefix(readAttr(sys, "dm/uuid"), MirrorFrontPrefix)
+	return strings.HasPrefix(filepath.Base(sys), "drbd") ||
+		strings.HasPrefix(readAttr(sys, "dm/uuid"), MirrorFrontPrefix) || restsOnLeg(sys)
+}
+
+// restsOnLeg reports whether a device is a leg, a partition of one, or stacked on one.
+func restsOnLeg(sys string) bool {
+	name := filepath.Base(sys)
+	if strings.HasPrefix(name, "nbd") {
+		disk, _, _ := strings.Cut(name, "p")
+		return strings.HasPrefix(readAttr(blockDevices+"/"+disk, "backend"), MirrorLegPrefix)
+	}
+	if !strings.HasPrefix(name, "md") && !strings.HasPrefix(name, "dm-") {
+		return false
+	}
+	return slices.ContainsFunc(listFolder(sys+"/slaves"), restsOnLeg)
 }
 
 // CachesWrites reports whether the kernel sends flushes to the disk at path, or whether that is unknown.

@@ -1,0 +1,137 @@
+package nbddev
+
+import (
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"os"
+	"strconv"
+
+	"golang.org/x/sys/unix"
+)
+
+// The indexes of legs, which 59-lunar-legs.rules repeats. They lie far above /dev/nbd0 to /dev/nbd15, which other
+// programs use by name, and within the kernel's range for any number of partitions.
+const (
+	firstIndex = 1000
+	lastIndex  = 3999
+)
+
+// connectTries bounds the indexes that look free but are refused, because they are just being taken or deleted.
+const connectTries = 64
+
+// deadConnSeconds is how long a request waits for a dead gate: ten years. Zero would fail it at once.
+const deadConnSeconds = 10 * 365 * 24 * 60 * 60
+
+// maxRequestLimit is the driver's own limit on a read or a write.
+const maxRequestLimit = 32 << 20
+
+// maxDiscardLimit keeps the length of a discard within the protocol's 32 bits.
+const maxDiscardLimit = 2 << 30
+
+const pageSize = 4096
+
+// Options describe a new leg. Sizes are in bytes.
+type Options struct {
+	VolumeID, Copy string
+	Size           int64
+	SectorSize     int64 // 512 or 4096
+	MaxRequest     int64 // of a read or a write; a multiple of 4 KiB, at most 32 MiB
+	MaxDiscard     int64 // a multiple of 4 KiB, at most 2 GiB; 0 if the leg has no discards
+}
+
+func (o Options) check() error {
+	switch {
+	case !validName(o.VolumeID) || !validName(o.Copy):
+		return errors.New("a name is empty, too long, or has a character that is not allowed")
+	case o.SectorSize != 512 && o.SectorSize != pageSize:
+		return fmt.Errorf("its sector size, %d, is neither 512 nor 4096", o.SectorSize)
+	case o.MaxRequest <= 0 || o.MaxRequest > maxRequestLimit || o.MaxRequest%pageSize != 0:
+		return fmt.Errorf("its largest request, %d, is not a multiple of 4 KiB up to 32 MiB", o.MaxRequest)
+	case o.MaxDiscard < 0 || o.MaxDiscard > maxDiscardLimit || o.MaxDiscard%pageSize != 0:
+		return fmt.Errorf("its largest discard, %d, is not a multiple of 4 KiB up to 2 GiB", o.MaxDiscard)
+	}
+	return checkSize(o.Size, o.SectorSize)
+}
+
+func checkSize(size, sectorSize int64) error {
+	if size <= 0 || sectorSize <= 0 || size%sectorSize != 0 {
+		return fmt.Errorf("its size, %d, is not a positive number of sectors", size)
+	}
+	return nil
+}
+
+// Create adds a leg, and returns the socket on which its requests arrive. There is no handshake, and replies must be
+// simple ones. The leg outlives the socket and this process, until it is disconnected.
+func Create(o Options) (Leg, *os.File, error) {
+	leg, socket, err := create(o)
+	if err != nil {
+		return Leg{}, nil, fmt.Errorf("create an nbd device for copy %q of volume %q: %w", o.Copy, o.VolumeID, err)
+	}
+	return leg, socket, nil
+}
+
+func create(o Options) (Leg, *os.File, error) {
+	if err := o.check(); err != nil {
+		return Leg{}, nil, err
+	}
+	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return Leg{}, nil, err
+	}
+	defer func() { _ = unix.Close(pair[0]) }() // the kernel takes a reference of its own
+	socket := os.NewFile(uintptr(pair[1]), "nbd")
+	leg, err := connect(o, pair[0])
+	if err != nil {
+		return Leg{}, nil, errors.Join(err, socket.Close())
+	}
+	if err := leg.configure(o); err != nil {
+		return Leg{}, nil, errors.Join(err, socket.Close(), leg.Disconnect())
+	}
+	return leg, socket, nil
+}
+
+// connect returns a leg of size zero on the first free index. It has only one socket: with more, the kernel would close
+// a socket after 30 s without a reply, even though there is no timeout.
+func connect(o Options, socket int) (Leg, error) {
+	flags := int64(serverHasFlags)
+	if o.MaxDiscard > 0 {
+		flags |= serverSendTrim
+	}
+	leg := Leg{VolumeID: o.VolumeID, Copy: o.Copy, serial: rand.Text()}
+	err := errors.New("no index is free")
+	for index, tries := firstIndex, 0; index <= lastIndex && tries < connectTries; index++ {
+		leg.index = index
+		if leg.attribute("pid") != "" {
+			continue
+		}
+		tries++
+		err = send(commandConnect, index, text(attrBackend, leg.identifier()), socketList(socket),
+			number(attrSize, 0), number(attrSectorSize, o.SectorSize),
+			number(attrTimeout, 0), number(attrDeadConnTimeout, deadConnSeconds),
+			number(attrServerFlags, flags), number(attrClientFlags, clientDestroyed))
+		if !errors.Is(err, unix.EBUSY) && !errors.Is(err, unix.EEXIST) && !errors.Is(err, unix.EINVAL) {
+			break
+		}
+	}
+	return leg, err
+}
+
+// configure sets the limits, and the size last. On Linux 6.12 each step waits for the requests in flight. If the leg
+// already had sectors, another program could be reading them, and nobody serves the socket yet.
+func (l Leg) configure(o Options) error {
+	// A signal can interrupt a request that is half sent. A scheduler may then give it another tag, so that the kernel
+	// does not recognize the reply, and closes the socket.
+	if err := l.setAttribute("queue/scheduler", "none"); err != nil {
+		return err
+	}
+	if err := l.setAttribute(maxRequestAttribute, strconv.FormatInt(o.MaxRequest>>10, 10)); err != nil {
+		return err
+	}
+	if o.MaxDiscard > 0 {
+		if err := l.setAttribute(maxDiscardAttribute, strconv.FormatInt(o.MaxDiscard, 10)); err != nil {
+			return err
+		}
+	}
+	return l.setSize(o.Size)
+}
