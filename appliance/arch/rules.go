@@ -60,6 +60,7 @@ var dataLayers = []Layer{
 	{"iscsi/scsi", nil},
 	{"datapath/front", []string{"datapath/device"}},
 	{"datapath/drbd", []string{"datapath/device", "datapath/front"}},
+	{"datapath/md", []string{"datapath/device"}},
 	{"datapath/protocol", []string{"datapath/layout"}},
 	{"iscsi", []string{"iscsi/pdu", "iscsi/scsi"}},
 	{"netft", []string{"bpf"}},

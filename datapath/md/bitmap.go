@@ -1,0 +1,132 @@
+package md
+
+import (
+	"encoding/binary"
+	"fmt"
+	"io"
+	"math/bits"
+
+	"lunar/datapath/device"
+)
+
+const (
+	bitmapHeaderSize = 256
+	bitmapMagic      = 0x6d746962
+	bitmapVersion    = 4 // little-endian bits
+	// bitmapSweepSeconds is the interval at which the kernel clears the bits of chunks that are no longer written.
+	bitmapSweepSeconds = 5
+
+	maxChunks = (bitmapSpace - bitmapHeaderSize) * 8
+	// maxSize is what the bitmap covers with the largest chunks that the kernel handles, of 1 GiB: almost 2 PiB.
+	maxSize = maxChunks << 30
+)
+
+// bitmapHeader precedes the bits, and is little-endian.
+type bitmapHeader struct {
+	Magic, Version        uint32
+	ArrayUUID             [16]byte
+	Events, EventsCleared uint64
+	Sectors               uint64
+	State, ChunkSize      uint32
+	SweepSeconds          uint32
+	WriteBehind           uint32 // 0, so that a write waits for the remote copies too
+	ReservedSectors       uint32
+}
+
+// chunkSize returns the bytes that one bit of a new bitmap covers. Small chunks shorten a recovery, but the first write
+// to a clean chunk waits for a write of the bitmap. So chunks grow with the array up to 64 MiB, and further only if the
+// bitmap would not fit.
+func chunkSize(size int64) int64 {
+	const wantedChunks = 16 << 10
+	chunk := int64(4 << 20)
+	for (chunk < 64<<20 && size > chunk*wantedChunks) || size > chunk*maxChunks {
+		chunk *= 2
+	}
+	return chunk
+}
+
+// writeBitmap writes a bitmap in which each byte of bits is fill.
+func (r *rawSuperblock) writeBitmap(w io.WriterAt, fill byte) error {
+	bitmap := filledBuffer(bitmapSpace, fill)
+	clear(bitmap[:bitmapHeaderSize])
+	header := bitmapHeader{
+		Magic: bitmapMagic, Version: bitmapVersion, ArrayUUID: r.ArrayUUID,
+		Events: r.Events, EventsCleared: r.Events,
+		Sectors: r.Size, ChunkSize: uint32(chunkSize(r.size())),
+		SweepSeconds: bitmapSweepSeconds, ReservedSectors: bitmapSpace / sectorSize,
+	}
+	if _, err := binary.Encode(bitmap, binary.LittleEndian, header); err != nil {
+		return err
+	}
+	return writeDurably(w, bitmap, r.offset()-bitmapSpace)
+}
+
+// ReadDirty returns the ranges, in ascending order, that a copy's bitmap marks as possibly different from other copies.
+func ReadDirty(r io.ReaderAt, diskSize int64) ([]Range, error) {
+	raw, err := readRaw(r, diskSize)
+	if err != nil {
+		return nil, err
+	}
+	return raw.readDirty(r)
+}
+
+func (r *rawSuperblock) readDirty(disk io.ReaderAt) (dirty []Range, err error) {
+	bitmap := device.AlignedBuffer(bitmapSpace)
+	if err := readFull(disk, bitmap, r.offset()-bitmapSpace); err != nil {
+		return nil, fmt.Errorf("read the mirror's bitmap: %w", err)
+	}
+	var header bitmapHeader
+	if _, err := binary.Decode(bitmap, binary.LittleEndian, &header); err != nil {
+		return nil, err
+	}
+	size, chunk := r.size(), int64(header.ChunkSize)
+	if header.Magic != bitmapMagic || header.Version != bitmapVersion || header.ArrayUUID != r.ArrayUUID ||
+		bits.OnesCount32(header.ChunkSize) != 1 || size > chunk*maxChunks {
+		return nil, fmt.Errorf("%w: the bitmap's header is invalid", ErrDamaged)
+	}
+	if header.Events < r.Events || header.State != 0 { // out of date: the kernel would set all bits too
+		return []Range{{0, size}}, nil
+	}
+	for i := int64(0); i*chunk < size; i++ {
+		if bitmap[bitmapHeaderSize+i/8]&(1<<(i%8)) != 0 {
+			dirty = appendRange(dirty, Range{i * chunk, min(chunk, size-i*chunk)})
+		}
+	}
+	return dirty, nil
+}
+
+func appendRange(ranges []Range, r Range) []Range {
+	if last := len(ranges) - 1; last >= 0 && ranges[last].end() == r.Offset {
+		ranges[last].Length += r.Length
+		return ranges
+	}
+	return append(ranges, r)
+}
+
+// markDirty adds ranges to the running array's bitmap, durably. The array must be frozen and have no resync pending.
+func (a Array) markDirty(dirty []Range) error {
+	r := attributeReader{array: a}
+	size, chunk := r.number("component_size")<<10, r.number("bitmap/chunksize")
+	if r.err != nil {
+		return r.err
+	}
+	if chunk == 0 {
+		return fmt.Errorf("%s has no bitmap", a)
+	}
+	const batchSize = 4000 // the kernel takes a page at a time
+	var batch []byte
+	for i, d := range dirty {
+		if d.Offset < size {
+			batch = fmt.Appendf(batch, "%d-%d ", d.Offset/chunk, (min(d.end(), size)-1)/chunk)
+		}
+		if len(batch) < batchSize && i < len(dirty)-1 {
+			continue
+		}
+		if err := a.set("bitmap_set_bits", string(batch)); err != nil {
+			return err
+		}
+		batch = batch[:0]
+	}
+	// The kernel has concluded that its present members differ too, but they do not.
+	return a.set("resync_start", "none")
+}
