@@ -1,0 +1,70 @@
+// Package gate stands between the kernel's md RAID1 and the copies of a mirrored volume, so that md cannot acknowledge
+// a write that a current copy lacks.
+//
+//	XFS → front → md RAID1 ┬ nbd → gate → copy server → local disk
+//	                       └ nbd → gate → mutual TLS → copy server → another node's disk
+//
+// A copy is one node's disk. A leg is the nbd device through which md reaches a copy, and a gate serves one leg for one
+// term. A session is a gate's connection to a copy server. The record, in the cluster database, names the current
+// copies. To drop a copy is to write the record without it, on condition that the term still lasts.
+//
+// # Guarantees
+//
+//   - Every acknowledged write is durable on every current copy. It is lost only if all of them are destroyed.
+//   - A read returns the last acknowledged write, a later write, or an error.
+//   - A sector that was read in this term, with no write in flight or begun since, is equal on all current copies.
+//
+// A discard leaves a sector undefined. Other programs must not fail or disconnect a leg.
+//
+// # Rules of gates and copy servers
+//
+//  1. DurableWrites: a copy server answers a write only when it is durable. Legs report no write cache, because md
+//     ignores the errors of flushes.
+//  2. RecordBeforeError: a gate fails a request only after its copy has been dropped, and then fails every request. A
+//     write error or a broken session starts the drop, and the requests wait for it. Only a read's medium or checksum
+//     error goes straight to md, which repairs the sector from another copy. If that error could fill md's bad-block
+//     log, the copy is dropped first where possible, because md would fail the leg by itself.
+//  3. RecordBeforeSkip: if md does fail a leg by itself, writes that it has already admitted skip that leg. So after
+//     receiving a write and before forwarding it, a gate checks that md calls every other leg that may be current
+//     in_sync. If md does not, the write waits until that copy has been dropped.
+//  4. BitBeforeData: md can submit a write while another thread is still storing its bitmap bit, and a later resync
+//     would miss that write. So a write to a leg that may be current waits until its bit is durable on all such legs.
+//     md's repair of a medium error has no bit and does not wait. If no bit arrives, the record first marks the bitmap
+//     as incomplete.
+//  5. SlowIsNotLost: a request that exceeds its timeout, counted from its forwarding, starts a drop too, but the
+//     session goes on until the drop has been recorded. The last current copy is never dropped. Its gate waits, and for
+//     a bounded time repeats failed writes and replaces a broken session. A discard is answered only when it has ended
+//     or its copy has been dropped, because md ignores its errors.
+//  6. FenceAtCopy: a copy server admits a session only if the database confirms its term, and only after all I/O of the
+//     previous session has ended, even that of a previous process. Admissions do not overlap.
+//  7. FailClosed: a request that can neither succeed nor be failed under rule 2 is never answered, and the term must
+//     end. Even an error of md's last leg could be acknowledged, if a copy that was dropped since had stored the write.
+//     Legs have no timeout, so a dead gate stalls I/O. They are disconnected only after lunard and then the gates have
+//     been killed: md may report those writes as done, but no host hears of it and nothing more reaches a disk.
+//
+// # Rules of the coordinator
+//
+//  8. OnlyCurrent: only a node with a current copy wins a term. It waits until its predecessor can no longer read.
+//  9. OpenOrDrop: before it reads a superblock or assembles the array, the coordinator has a session with every current
+//     copy, or has dropped that copy.
+//  10. UncleanStartsAlone: copies are assembled together only if all their superblocks show the same orderly stop.
+//     Otherwise an unacknowledged write may be on one copy only, and XFS could replay a log record that the other copy
+//     lacks. So the coordinator keeps one copy, drops the others, and adds them again. It keeps a copy whose dirty
+//     chunks are readable, its own if possible, because a resync replaces an unreadable sector on both copies.
+//  11. AddLate: a copy becomes current only after rules 3 and 4 have begun to cover its leg, its gate has never failed,
+//     md calls it in_sync, and its own superblock and bad-block log agree. The superblock alone is not enough, since md
+//     never updates that of a failed leg. The addition is conditional on the term, and on the revision that was read
+//     before those checks. Every drop writes the record, even that of a copy which is not current, so a late addition
+//     fails.
+//  12. FullUnlessCovered: a copy is added by bitmap only if the bitmap covers all its differences. The record marks the
+//     copies that are not current for a full resync when an administrator chooses a copy, another copy is added, the
+//     array grows, or a term with an incomplete bitmap ends without an orderly stop. The mark stays until the copy is
+//     current, and each attempt erases the copy's superblock.
+//  13. RestoredKnowsNothing: a restored database names no current copy. All copies must then be reachable, and the
+//     complete copy with the highest event count wins. An administrator must choose if two copies have run alone, if the
+//     winner knows a copy that the record does not, or if copies tie without the same orderly stop.
+//  14. RemoveByDrop: only the coordinator removes a current copy, by a drop. A working disk is replaced by adding the
+//     new copy first.
+//  15. NoBareCopy: all reads go through md. Where a resync could not read its source, a copy holds garbage that only the
+//     bad-block log hides, so that log is kept whenever metadata is rewritten.
+package gate

@@ -1,0 +1,216 @@
+package machine
+
+// recordWrite repeats a write of the record until its outcome is known. The lease bounds that: without the database,
+// the term ends.
+type recordWrite struct {
+	wanted  bool
+	pending bool
+	retryAt int
+}
+
+// start reports whether an attempt is due, and notes that it has begun.
+func (w *recordWrite) start(now int) bool {
+	if !w.wanted || w.pending || now < w.retryAt {
+		return false
+	}
+	w.pending = true
+	return true
+}
+
+func (m *Machine) finish(w *recordWrite, l Leg, outcome Outcome) {
+	*w = recordWrite{wanted: outcome == Unknown, retryAt: m.now + m.limits.Retry}
+	if outcome == TermOver {
+		m.end(l, TermEnded)
+	}
+}
+
+// Drop drops a copy at the coordinator's request. The gate is Dropping until the record has answered, and Failed
+// afterwards unless the copy was the last.
+func (m *Machine) Drop(l Leg) {
+	g := m.gates[l]
+	g.drop.retryAt = m.now
+	m.startDrop(g, Requested)
+}
+
+// startDrop asks for a drop. It is never withdrawn, since an attempt with an unknown outcome may have succeeded.
+func (m *Machine) startDrop(g *gate, cause Cause) {
+	if g.state == Failed {
+		return
+	}
+	if g.state == Working {
+		g.cause = cause
+		g.drop.retryAt = m.now
+	}
+	if g.state == Working || cause == Requested {
+		g.state = Dropping
+	}
+	g.drop.wanted = true
+	m.askDrop(g)
+}
+
+func (m *Machine) askDrop(g *gate) {
+	if g.drop.start(m.now) {
+		m.emit(Output{Kind: Drop, Leg: g.leg, Cause: g.cause})
+	}
+}
+
+// stall applies rule 2 to a request that failed.
+func (m *Machine) stall(g *gate, tag Tag, cause Cause) {
+	g.requests[tag].stage = stalled
+	g.requests[tag].repeated = true
+	m.startDrop(g, cause)
+}
+
+// Broken reports that a leg's session has broken, or that a Reconnect has failed.
+func (m *Machine) Broken(l Leg) {
+	g := m.gates[l]
+	g.session = broken
+	for tag := range g.requests {
+		if g.requests[tag].stage == forwarded {
+			m.stall(g, Tag(tag), SessionBroken)
+		}
+	}
+	m.startDrop(g, SessionBroken)
+}
+
+// Connected reports that a Reconnect has succeeded. By rule 6, the old session's I/O has ended, so a write that is
+// repeated now cannot be overtaken by its first attempt.
+func (m *Machine) Connected(l Leg) {
+	g := m.gates[l]
+	if g.state == Failed {
+		m.emit(Output{Kind: Disconnect, Leg: l})
+		return
+	}
+	g.session = connected
+	m.repeat(g)
+}
+
+// Dropped takes the outcome of a Drop output.
+func (m *Machine) Dropped(l Leg, outcome Outcome) {
+	g := m.gates[l]
+	m.finish(&g.drop, l, outcome)
+	switch outcome {
+	case Recorded:
+		m.fail(g)
+	case LastCopy:
+		m.keep(g)
+	}
+}
+
+// fail lets md know that a copy has been dropped.
+func (m *Machine) fail(g *gate) {
+	g.state = Failed
+	g.queue = g.queue[:0]
+	g.bitmap.pending = nil
+	m.covered = m.covered.Without(g.leg)
+	m.unused = m.unused.Without(g.leg)
+	m.emit(Output{Kind: Disconnect, Leg: g.leg})
+	for tag := range g.requests {
+		if g.requests[tag].stage != free {
+			m.answer(g, Tag(tag), IOError)
+		}
+	}
+}
+
+// keep goes on with the last current copy.
+func (m *Machine) keep(g *gate) {
+	if m.unused.Has(g.leg) { // md writes only to copies that are not current
+		m.end(g.leg, FailedByMD)
+		return
+	}
+	for tag := range g.requests {
+		if g.requests[tag].stage == unreadable {
+			m.passMediumError(g, Tag(tag))
+		}
+	}
+	g.state = Retrying
+	m.retry(g)
+}
+
+// retry applies rule 5 to the last current copy.
+func (m *Machine) retry(g *gate) {
+	failing := g.isFailing()
+	if !failing {
+		g.failedFor = 0
+	}
+	switch {
+	case !failing && !m.isOverdue(g) && !g.drop.wanted:
+		g.state = Working
+		g.cause = ""
+	case g.failedFor > m.limits.Patience:
+		m.end(g.leg, g.cause)
+	case failing && m.now >= g.repeatAt:
+		m.repeat(g)
+	}
+}
+
+// repeat forwards the stalled requests again, or asks for the session that they need.
+func (m *Machine) repeat(g *gate) {
+	g.repeatAt = m.now + m.limits.Retry
+	if g.session == broken {
+		g.session = connecting
+		m.emit(Output{Kind: Reconnect, Leg: g.leg})
+	}
+	if g.session != connected {
+		return
+	}
+	for tag := range g.requests {
+		if g.requests[tag].stage == stalled {
+			m.forward(g, Tag(tag))
+		}
+	}
+}
+
+// isFailing reports whether the gate lacks a session, or has a request that failed and has not succeeded since.
+func (g *gate) isFailing() bool {
+	for tag := range g.requests {
+		if g.requests[tag].repeated {
+			return true
+		}
+	}
+	return g.session != connected
+}
+
+func (m *Machine) isOverdue(g *gate) bool {
+	for tag := range g.requests {
+		r := &g.requests[tag]
+		timeout := m.limits.Timeout
+		if r.Op == Discard {
+			timeout = m.limits.DiscardTimeout
+		}
+		if r.stage == forwarded && m.now-r.forwardedAt > timeout {
+			return true
+		}
+	}
+	return false
+}
+
+// Tick lets one unit of time pass.
+func (m *Machine) Tick() {
+	m.countBitWaits()
+	m.now++
+	m.askMark()
+	for _, g := range m.gates {
+		if g != nil && g.state != Failed {
+			m.tick(g)
+		}
+	}
+}
+
+func (m *Machine) tick(g *gate) {
+	if m.isOverdue(g) {
+		m.startDrop(g, TimedOut)
+	}
+	if g.state == Retrying {
+		g.failedFor++
+		if g.isFailing() { // another copy may have become current
+			m.startDrop(g, g.cause)
+		}
+		m.retry(g)
+	}
+	m.askDrop(g)
+	silent := m.limits.Probe > 0 && m.now-g.heardAt >= m.limits.Probe
+	if silent && g.session == connected && g.requests[ProbeTag].stage == free {
+		m.forward(g, ProbeTag)
+	}
+}
