@@ -26,6 +26,7 @@
 //
 //	proto.go, option.go, errno.go, name.go      wire formats
 //	transport.go, tcp.go                        buffering, TLS and socket options
+//	transmission.go                             requests and replies for other protocols
 //	server.go, handshake.go, registry.go        accepting connections, superseding sets
 //	conn.go, operation.go, outbox.go            executing requests and sending replies
 //	context.go, pool.go                         BLOCK_STATUS and payload buffers

@@ -1,0 +1,173 @@
+package copyserver
+
+import (
+	"errors"
+	"fmt"
+
+	"golang.org/x/sys/unix"
+
+	"lunar/datapath/gate/link"
+	"lunar/datapath/uring"
+)
+
+// discardStep is the most that is discarded at a time. The kernel would split a large discard into enough requests to
+// fill the disk's queue, and reads and writes would wait behind them.
+const discardStep = 32 << 20
+
+// executor turns requests into the ring's operations. Only the ring's thread uses it.
+type executor struct {
+	server    *Server
+	ring      *uring.Ring
+	transfers lane
+	discards  lane
+	completed []*link.Request
+}
+
+// lane has its own operations, so that its requests never wait for those of another lane.
+type lane struct {
+	waiting link.Queue
+	free    []*operation
+}
+
+// operation executes one request at a time.
+type operation struct {
+	uring.Op
+	executor *executor
+	lane     *lane
+	request  *link.Request
+}
+
+func newExecutor(s *Server) *executor {
+	x := &executor{server: s, ring: s.engine.Ring(0), completed: make([]*link.Request, 0, link.Window)}
+	x.addOperations(&x.transfers, link.Window)
+	x.addOperations(&x.discards, 1)
+	return x
+}
+
+func (x *executor) addOperations(l *lane, n int) {
+	for range n {
+		o := &operation{executor: x, lane: l}
+		o.File = x.server.file
+		o.Released = o.finish
+		o.Done = func(*uring.Op) {
+			if !o.Held { // otherwise the kernel may still execute it
+				o.finish()
+			}
+		}
+		l.free = append(l.free, o)
+	}
+}
+
+// step runs after each batch of the ring. It starts the new requests, and returns the completed ones together.
+func (x *executor) step() {
+	s := x.server
+	s.mu.Lock()
+	incoming, session := s.incoming, s.session
+	s.incoming = link.Queue{}
+	s.mu.Unlock()
+	if session == nil {
+		return
+	}
+	for !incoming.Empty() {
+		x.accept(incoming.Pop(), session)
+	}
+	x.advance(&x.transfers, session.Err())
+	x.advance(&x.discards, session.Err())
+	if len(x.completed) == 0 {
+		return
+	}
+	s.mu.Lock()
+	for range x.completed {
+		s.fence.EndIO()
+	}
+	if s.fence.Drained() {
+		s.changed.Broadcast()
+	}
+	s.mu.Unlock()
+	link.Complete(x.completed)
+	x.completed = x.completed[:0]
+}
+
+func (x *executor) accept(r *link.Request, from *session) {
+	switch err := from.disk.Check(r); {
+	case err != nil:
+		x.complete(r, err)
+	case r.Command == link.Probe:
+		x.complete(r, from.Err())
+	case r.Command == link.Discard:
+		x.discards.waiting.Push(r)
+	default:
+		x.transfers.waiting.Push(r)
+	}
+}
+
+func (x *executor) complete(r *link.Request, err error) {
+	r.Err = err
+	x.completed = append(x.completed, r)
+}
+
+// advance starts a lane's waiting requests, or fails them if their session has ended.
+func (x *executor) advance(l *lane, ended error) {
+	for ended != nil && !l.waiting.Empty() {
+		x.complete(l.waiting.Pop(), ended)
+	}
+	for len(l.free) > 0 && !l.waiting.Empty() {
+		o := l.free[len(l.free)-1]
+		l.free = l.free[:len(l.free)-1]
+		o.request = l.waiting.Pop()
+		o.start(o.request.Offset)
+	}
+}
+
+// start submits the request, or for a discard the step that begins at off.
+func (o *operation) start(off int64) {
+	r := o.request
+	o.Offset = off
+	switch r.Command {
+	case link.Read:
+		o.Code, o.Buf = uring.Read, r.Data
+	case link.Write:
+		o.Code, o.Buf = uring.Write, r.Data
+		o.FUA = true
+	default:
+		o.Code = uring.Discard
+		o.Length = min(r.Offset+r.Length-off, discardStep-off%discardStep)
+	}
+	o.executor.ring.Submit(&o.Op)
+}
+
+// finish runs when the kernel has released the operation.
+func (o *operation) finish() {
+	r := o.request
+	err := classify(r, o.Err)
+	if next := o.Offset + o.Length; o.Err == nil && r.Command == link.Discard && next < r.Offset+r.Length {
+		if err = o.executor.server.sessionErr(); err == nil {
+			o.start(next)
+			return
+		}
+	}
+	o.executor.complete(r, err)
+	o.request, o.Buf = nil, nil
+	o.lane.free = append(o.lane.free, o)
+}
+
+// sessionErr returns why the session with requests in flight has ended, or nil.
+func (s *Server) sessionErr() error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.session.Err()
+}
+
+// classify returns the result of r for the kernel's error. Only errors that blame a sector are medium errors: md would
+// enter all sectors of a disconnected disk in its bad-block log.
+func classify(r *link.Request, err error) error {
+	switch {
+	case err == nil:
+		return nil
+	case r.Command == link.Discard && errors.Is(err, unix.EOPNOTSUPP):
+		return nil
+	case r.Command == link.Read && (errors.Is(err, unix.ENODATA) || errors.Is(err, unix.EILSEQ)):
+		return fmt.Errorf("%w: %w", link.ErrMedium, err)
+	}
+	return fmt.Errorf("%w: %w", link.ErrDisk, err)
+}
