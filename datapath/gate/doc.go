@@ -30,7 +30,8 @@
 //  4. BitBeforeData: md can submit a write while another thread is still storing its bitmap bit, and a later resync
 //     would miss that write. So a write to a leg that may be current waits until its bit is durable on all such legs.
 //     md's repair of a medium error has no bit and does not wait. If no bit arrives, the record first marks the bitmap
-//     as incomplete.
+//     as incomplete. An older image of the bitmap can still be on its way to another leg and clear the bit there, so
+//     only the written copy is sure to have it. A returning copy's bits are therefore merged into the array's.
 //  5. SlowIsNotLost: a request that exceeds its timeout, counted from its forwarding, starts a drop too, but the
 //     session goes on until the drop has been recorded. The last current copy is never dropped. Its gate waits, and for
 //     a bounded time repeats failed writes and replaces a broken session. A discard is answered only when it has ended

@@ -20,9 +20,19 @@ type bitsWrite struct {
 
 func newBitmap(c Copy) bitmap {
 	chunks := (c.DataSize + c.ChunkSize - 1) / c.ChunkSize
-	b := bitmap{dataSize: c.DataSize, chunkSize: c.ChunkSize, offset: c.BitsOffset, durable: make([]byte, (chunks+7)/8)}
+	b := bitmap{dataSize: c.DataSize, chunkSize: c.ChunkSize, offset: c.BitsOffset}
+	b.durable = make([]byte, max((chunks+7)/8, int64(len(c.Bits))))
 	copy(b.durable, c.Bits)
 	return b
+}
+
+// SetChunkSize reports the chunk size in a bitmap header, before the Request that writes it. md changes the size when
+// the array outgrows its bitmap, or when a copy joins that was formatted with another one. It then rewrites all bits.
+func (m *Machine) SetChunkSize(l Leg, size int64) {
+	if b := &m.gates[l].bitmap; size != b.chunkSize {
+		b.chunkSize = size
+		clear(b.durable)
+	}
 }
 
 // received takes note of a write. The bits that it clears count as cleared at once, because it may reach the disk at
@@ -78,7 +88,7 @@ func (b *bitmap) stored(tag Tag) {
 func (b *bitmap) covers(e Extent) bool {
 	for at := e.Offset; at < min(e.end(), b.dataSize); at += b.chunkSize - at%b.chunkSize {
 		chunk := at / b.chunkSize
-		if b.durable[chunk/8]&(1<<(chunk%8)) == 0 {
+		if chunk/8 >= int64(len(b.durable)) || b.durable[chunk/8]&(1<<(chunk%8)) == 0 {
 			return false
 		}
 	}

@@ -26,6 +26,7 @@ type gate struct {
 	requests [Depth + 1]request
 	queue    []Tag // the requests in stage held, in order of arrival
 	heardAt  int   // the tick of the copy's last answer
+	discards int   // that have been forwarded and not answered
 
 	state     State
 	cause     Cause
@@ -113,6 +114,14 @@ func (m *Machine) Detach(l Leg) {
 	})
 }
 
+// Lost reports that the kernel has closed a leg's socket. Its requests can no longer be answered, so the term ends,
+// unless the copy has been dropped and the coordinator is removing it.
+func (m *Machine) Lost(l Leg) {
+	if m.gates[l].state != Failed {
+		m.end(l, LegLost)
+	}
+}
+
 // Status describes the gate of an attached leg.
 func (m *Machine) Status(l Leg) Status {
 	g := m.gates[l]
@@ -179,6 +188,12 @@ func (m *Machine) release(g *gate) {
 		if r.Op != Read && (m.maySkipALeg(g, r) || g.bitmap.mustWait(tag) || m.lacksBit(g, r)) {
 			return false
 		}
+		if r.Op == Discard && m.limits.Discards > 0 && g.discards >= m.limits.Discards {
+			return false
+		}
+		if r.Op == Discard {
+			g.discards++
+		}
 		m.forward(g, tag)
 		return true
 	})
@@ -220,6 +235,9 @@ func (m *Machine) Answered(l Leg, tag Tag, result Result) {
 }
 
 func (m *Machine) answer(g *gate, tag Tag, result Result) {
+	if r := &g.requests[tag]; r.Op == Discard && r.stage != held {
+		g.discards--
+	}
 	g.requests[tag] = request{}
 	if tag != ProbeTag {
 		m.emit(Output{Kind: Answer, Leg: g.leg, Tag: tag, Result: result})

@@ -49,7 +49,7 @@ func (s Legs) Without(l Leg) Legs { return s &^ (1 << l) }
 // Tag names a request among the unanswered ones of its leg. The caller chooses it, from 0 to Depth-1.
 type Tag uint8
 
-// Limits are counted in ticks, except for BadBlocks. Time passes only by Tick, so a process that is stopped or starved
+// Limits are counted in ticks, except for BadBlocks and Discards. Time passes only by Tick, so a process that is stopped or starved
 // does not blame the copies for it.
 type Limits struct {
 	Timeout        int // for a copy's answer
@@ -60,6 +60,7 @@ type Limits struct {
 	Patience       int // for the last current copy to stop failing
 	Repair         int // for md to repair a medium error
 	BadBlocks      int // entries that fit into md's bad-block log
+	Discards       int // that a copy has at once, since a disk may queue writes behind them; 0 means any number
 }
 
 // DefaultLimits returns the product's limits. Timeout leaves 1.5 s of a 5 s pause for the drop.
@@ -67,14 +68,14 @@ func DefaultLimits() Limits {
 	const second = int(time.Second / TickInterval)
 	return Limits{
 		Timeout: 7 * second / 2, DiscardTimeout: 60 * second, Probe: second, BitWait: 2 * second,
-		Retry: second / 2, Patience: 30 * second, Repair: 30 * second, BadBlocks: 512,
+		Retry: second / 2, Patience: 30 * second, Repair: 30 * second, BadBlocks: 512, Discards: 2,
 	}
 }
 
 // Copy describes a copy when its leg is attached. Offsets and sizes are in bytes.
 type Copy struct {
 	DataSize   int64  // md's metadata follows the data
-	ChunkSize  int64  // of the data that one bit stands for; equal on all legs, like DataSize
+	ChunkSize  int64  // of the data that one bit stands for
 	BitsOffset int64  // of the byte whose lowest bit stands for chunk 0
 	Bits       []byte // as they are on the disk; missing bytes count as 0
 	BadBlocks  int    // entries in its bad-block log

@@ -1,0 +1,60 @@
+package gate
+
+import "lunar/datapath/gate/machine"
+
+// Status describes the gate of a copy that has a leg.
+type Status struct {
+	Copy string
+	machine.Status
+	// Detail is the error behind Cause, if there was one.
+	Detail string
+}
+
+// summary has the parts of a Status whose changes are announced.
+type summary struct {
+	state        machine.State
+	covered      bool
+	mediumErrors int
+	unreadable   int
+}
+
+// Status describes the gates, and returns a channel that is closed after the next change.
+func (a *Array) Status() (gates []Status, changed <-chan struct{}) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for _, g := range a.gates {
+		if g == nil || g.leg == nil {
+			continue
+		}
+		s := Status{Copy: g.name, Status: a.machine.Status(g.number)}
+		if s.State != machine.Working {
+			s.Detail = g.detail
+		}
+		gates = append(gates, s)
+	}
+	a.announce() // so that a change which is undone before the next tick is announced too
+	return gates, a.changed
+}
+
+// announce closes changed if a gate has changed. It is not on the path of a request; the next tick makes up for that.
+func (a *Array) announce() {
+	for _, g := range a.gates {
+		if g == nil || g.leg == nil {
+			continue
+		}
+		s := a.machine.Status(g.number)
+		now := summary{s.State, s.Covered, s.MediumErrors, len(s.Unreadable)}
+		if s.State == machine.Working {
+			g.detail = ""
+		}
+		if now != g.summary {
+			g.summary = now
+			a.wake()
+		}
+	}
+}
+
+func (a *Array) wake() {
+	close(a.changed)
+	a.changed = make(chan struct{})
+}
