@@ -59,7 +59,8 @@ var dataLayers = []Layer{
 	{"iscsi/pdu", nil},
 	{"iscsi/scsi", nil},
 	{"datapath/front", []string{"datapath/device"}},
-	{"datapath/drbd", []string{"datapath/device", "datapath/front"}},
+	{"datapath/drbdmeta", []string{"datapath/device"}},
+	{"datapath/drbd", []string{"datapath/device", "datapath/drbdmeta", "datapath/front"}},
 	{"datapath/md", []string{"datapath/device"}},
 	{"datapath/protocol", []string{"datapath/layout"}},
 	{"iscsi", []string{"iscsi/pdu", "iscsi/scsi"}},
@@ -98,6 +99,7 @@ var applianceLayers = []Layer{
 		"datapath/trace", "datapath/uring", "datapath/volume", "datapath/wire", "datapath/wire/mux", "datapath/wire/nbd",
 		"datapath/drbd", "iscsi", "iscsi/pdu", "iscsi/scsi", "netft",
 	}},
+	{"appliance/node/mirror/convert", []string{"appliance/cluster", "datapath/device", "datapath/drbdmeta", "datapath/md"}},
 	{"appliance/service", []string{
 		"appliance/api", "appliance/cluster", "appliance/config", "appliance/internal", "appliance/machine", "appliance/node",
 		"appliance/node/fence/guard", "appliance/service/backup/encryption", "appliance/service/transfer/diskfile",

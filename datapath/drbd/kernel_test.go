@@ -14,6 +14,7 @@ import (
 	"lunar/datapath/device"
 	"lunar/datapath/device/loopdev"
 	"lunar/datapath/device/mapper"
+	meta "lunar/datapath/drbdmeta"
 	"lunar/internal/eventually"
 )
 
@@ -255,7 +256,7 @@ func TestRestartedCopyNeedsTheHelperOrForce(t *testing.T) {
 func TestDataSizeIsWhatDRBDAccepts(t *testing.T) {
 	loopdev.NeedsDirect(t)
 	// The metadata of the first disk just fits beside 99 MiB, and that of the second just does not.
-	const fits = 99<<20 + activityLogSize + 2*4096
+	const fits = 99<<20 + meta.LogSize + 2*4096
 	for _, size := range []int64{fits, fits - 512, 1<<30 + 512, 100 << 30} {
 		t.Run(fmt.Sprint(size), func(t *testing.T) {
 			s := newTestNode(t, 1, size, loopdev.Options{})

@@ -7,30 +7,13 @@ import (
 	"strconv"
 
 	"lunar/datapath/device"
+	meta "lunar/datapath/drbdmeta"
 )
 
-// The metadata at a disk's end: the bitmap, the activity log, then the superblock. The size of the
-// log is part of the stored format, since DataSize depends on it.
-const (
-	metadataBlock = 4096
-	// activityLogSize has room for DRBD's maximum of 65534 extents. The default has room for 6433.
-	activityLogSize = 512 << 10
-	// bytesPerBitmapBlock is the data that one block of the bitmap covers, at a bit per 4 KiB.
-	bytesPerBitmapBlock = metadataBlock * 8 * 4096
-)
+const metadataBlock = meta.BlockSize
 
 // DataSize returns the bytes that a disk has left for data beside the metadata, rounded down to 1 MiB.
-func DataSize(diskSize int64) int64 {
-	if diskSize <= 0 {
-		return 0
-	}
-	data := superblockOffset(diskSize) - activityLogSize - bitmapSize(diskSize)
-	return max(data, 0) &^ (1<<20 - 1)
-}
-
-func bitmapSize(diskSize int64) int64 { return ((diskSize-1)/bytesPerBitmapBlock + 1) * metadataBlock }
-
-func superblockOffset(diskSize int64) int64 { return diskSize&^(metadataBlock-1) - metadataBlock }
+func DataSize(diskSize int64) int64 { return meta.DataSize(diskSize) }
 
 // CreateMetadata makes disk a new, Inconsistent copy. It refuses a disk that is in use, but the caller
 // must have checked the content: it erases a file system that leaves no room for the metadata.
@@ -39,7 +22,7 @@ func (r Resource) CreateMetadata(ctx context.Context, disk string) error {
 	if err := wipeMetadata(disk); err != nil {
 		return err
 	}
-	options := []string{"--force", "--al-stripes=1", "--al-stripe-size-kB=" + strconv.Itoa(activityLogSize>>10)}
+	options := []string{"--force", "--al-stripes=1", "--al-stripe-size-kB=" + strconv.Itoa(meta.LogSize>>10)}
 	err := drbdmeta(ctx, disk, "create-md", options...)
 	var exit *exec.ExitError
 	if errors.As(err, &exit) && exit.ExitCode() == exitNoRoom {

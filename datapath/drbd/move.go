@@ -6,6 +6,14 @@ import (
 	"fmt"
 
 	"lunar/datapath/device"
+	meta "lunar/datapath/drbdmeta"
+)
+
+// Offsets of the superblock's fields for the size of the metadata, and for the bitmap's position relative to the
+// superblock. Both are in sectors.
+const (
+	metadataSizeField = 64
+	bitmapOffsetField = 76
 )
 
 // MoveMetadata moves the metadata of a detached disk, which had oldSize bytes, to the disk's present end. DRBD looks
@@ -17,9 +25,9 @@ func MoveMetadata(dev *device.Device, oldSize int64) (err error) {
 	if err != nil {
 		return err
 	}
-	oldSuper, newSuper := superblockOffset(oldSize), superblockOffset(size)
-	oldStart := oldSuper - activityLogSize - bitmapSize(oldSize)
-	newStart := newSuper - activityLogSize - bitmapSize(size)
+	oldSuper, newSuper := meta.SuperblockOffset(oldSize), meta.SuperblockOffset(size)
+	oldStart := meta.BitmapOffset(oldSize)
+	newStart := meta.BitmapOffset(size)
 	if oldStart <= 0 || newSuper <= oldSuper || newStart < oldStart {
 		return fmt.Errorf("%s has not grown from %d bytes", dev.Path, oldSize)
 	}
@@ -60,7 +68,7 @@ func relocate(old []byte, size int) (moved []byte, ok bool) {
 	if _, ok := parseSuperblock(super); !ok || int(binary.BigEndian.Uint32(super[metadataSizeField:]))*sectorSize != len(old) {
 		return nil, false
 	}
-	const tail = activityLogSize + metadataBlock
+	const tail = meta.LogSize + metadataBlock
 	moved = device.AlignedBuffer(size)
 	copy(moved, old[:len(old)-tail])
 	copy(moved[size-tail:], old[len(old)-tail:])

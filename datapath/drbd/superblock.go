@@ -8,63 +8,19 @@ import (
 	"math/rand/v2"
 
 	"lunar/datapath/device"
+	meta "lunar/datapath/drbdmeta"
 )
-
-// Offsets of the fields in DRBD's superblock, which are big-endian. The sizes are in sectors, and the bitmap's position
-// is relative to the superblock.
-const (
-	dataSizeField     = 0
-	generationField   = 8
-	bitmapBaseField   = 16
-	diskIDField       = 40
-	flagsField        = 56
-	magicField        = 60
-	metadataSizeField = 64
-	bitmapOffsetField = 76
-)
-
-// The magic numbers of DRBD 8.4's superblock, with an applied and an unapplied activity log.
-const (
-	cleanMagic   = 0x8374026b
-	uncleanMagic = 0x8374026c
-)
-
-// The flags of a copy that is usable, and was not outdated.
-const (
-	flagConsistent  = 1 << 0
-	flagWasUpToDate = 1 << 4
-)
-
-// roleBit is the bit of a generation that stands for the role, and does not count in comparisons.
-const roleBit = 1
 
 // ErrNoMetadata means that a disk has no superblock of DRBD 8.4 at the expected place.
-var ErrNoMetadata = errors.New("it has no mirror metadata")
+var ErrNoMetadata = meta.ErrNoMetadata
 
 // Superblock is what a detached disk says about its copy.
-type Superblock struct {
-	DiskID     uint64 `json:"diskId,string"`     // random, and new whenever the metadata is created
-	Size       int64  `json:"size"`              // of the data; 0 before the first Up
-	Generation uint64 `json:"generation,string"` // of the data
-	Base       uint64 `json:"base,string"`       // the generation that the peer was left with; 0: it lacks nothing
-}
+type Superblock = meta.Superblock
 
-// IsAheadOf reports whether this copy has gone on alone from the data that other still has.
-func (s Superblock) IsAheadOf(other Superblock) bool {
-	return s.Base != 0 && s.Base == other.Generation
-}
-
+// parseSuperblock accepts only what DRBD itself accepts.
 func parseSuperblock(block []byte) (Superblock, bool) {
-	if len(block) < metadataBlock {
-		return Superblock{}, false
-	}
-	magic := binary.BigEndian.Uint32(block[magicField:])
-	return Superblock{
-		DiskID:     binary.BigEndian.Uint64(block[diskIDField:]),
-		Size:       int64(binary.BigEndian.Uint64(block[dataSizeField:])) * sectorSize,
-		Generation: binary.BigEndian.Uint64(block[generationField:]) &^ roleBit,
-		Base:       binary.BigEndian.Uint64(block[bitmapBaseField:]) &^ roleBit,
-	}, magic == cleanMagic || magic == uncleanMagic
+	m, ok := meta.Parse(block)
+	return m.Superblock, ok && !m.Retired
 }
 
 // ReadSuperblock reads the superblock where DRBD puts it on a disk of diskSize bytes.
@@ -75,11 +31,8 @@ func ReadSuperblock(dev *device.Device, diskSize int64) (Superblock, error) {
 }
 
 func readSuperblock(dev *device.Device, diskSize int64) ([]byte, error) {
-	if DataSize(diskSize) == 0 {
-		return nil, fmt.Errorf("%s: %w", dev.Path, ErrNoMetadata)
-	}
-	block := device.AlignedBuffer(metadataBlock)
-	if _, err := dev.ReadAt(block, superblockOffset(diskSize)); err != nil {
+	block, err := meta.ReadBlock(dev, diskSize)
+	if err != nil && !errors.Is(err, ErrNoMetadata) {
 		return nil, fmt.Errorf("%s cannot be read: %w", dev.Path, err)
 	}
 	if _, ok := parseSuperblock(block); !ok {
@@ -110,17 +63,17 @@ func (Resource) MarkEqual(ctx context.Context, disk string, size int64, generati
 	}
 	return changeSuperblock(disk, func(block []byte) {
 		// Without the size, the first attachment would count all the data as new, and so as different.
-		binary.BigEndian.PutUint64(block[dataSizeField:], uint64(size/sectorSize))
+		binary.BigEndian.PutUint64(block[meta.SizeField:], uint64(size/sectorSize))
 		const notReserved = 1 << 63 // small generations have special meanings
-		binary.BigEndian.PutUint64(block[generationField:], generation&^roleBit|notReserved)
-		binary.BigEndian.PutUint32(block[flagsField:], flagConsistent|flagWasUpToDate)
+		binary.BigEndian.PutUint64(block[meta.GenerationField:], generation&^meta.RoleBit|notReserved)
+		binary.BigEndian.PutUint32(block[meta.FlagsField:], uint32(meta.Consistent|meta.WasUpToDate))
 	})
 }
 
 // RenewDiskID sets Superblock.DiskID of a detached disk. drbdmeta leaves it 0, and the kernel preserves it.
 func RenewDiskID(disk string) error {
 	return changeSuperblock(disk, func(block []byte) {
-		binary.BigEndian.PutUint64(block[diskIDField:], rand.Uint64()|1)
+		binary.BigEndian.PutUint64(block[meta.DiskIDField:], rand.Uint64()|1)
 	})
 }
 
@@ -135,7 +88,7 @@ func changeSuperblock(disk string, change func(block []byte)) error {
 			return err
 		}
 		change(block)
-		if _, err := dev.WriteAt(block, superblockOffset(size)); err != nil {
+		if _, err := dev.WriteAt(block, meta.SuperblockOffset(size)); err != nil {
 			return err
 		}
 		return dev.Sync()
