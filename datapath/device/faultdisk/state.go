@@ -2,12 +2,11 @@ package faultdisk
 
 import (
 	"bytes"
-	"maps"
-	"math/rand/v2"
-	"slices"
 	"sync"
 	"syscall"
 	"time"
+
+	"lunar/datapath/device/writecache"
 )
 
 const (
@@ -20,8 +19,8 @@ const (
 type diskState struct {
 	mu      sync.Mutex
 	data    []byte
-	cached  map[int64][][]byte // by offset: a sector's earlier contents since the last flush
-	undo    map[int64][]byte   // by offset: what a unit had at the last save; nil before the first
+	cache   *writecache.Cache
+	undo    map[int64][]byte // by offset: what a unit had at the last save; nil before the first
 	faults  Faults
 	outcome Outcome
 	failed  int64 // the offset of the request that has failed
@@ -100,7 +99,7 @@ func (s *diskState) obey(c controlMessage) Outcome {
 	}
 	s.outcome = Outcome{}
 	s.off = false
-	s.cached = map[int64][][]byte{}
+	s.emptyCache()
 	return previous
 }
 
@@ -141,25 +140,19 @@ func (f Faults) touchesUnreadable(p []byte, off int64) bool {
 	return f.Unreadable != 0 && off <= f.Unreadable && f.Unreadable < off+int64(len(p))
 }
 
-// cutPower drops a part of the cache. Sectors are lost in groups of a random size, as the pages or segments of a real
-// cache are.
-func (s *diskState) cutPower() {
-	rng := rand.New(rand.NewPCG(s.faults.Seed, 0))
-	group := []int64{sectorSize, pageSize, 64 << 10, 16 << 20}[rng.IntN(4)]
+// emptyCache makes the content durable, and prepares the cache for the present faults.
+func (s *diskState) emptyCache() {
+	config := writecache.Config{Size: Size, Atomic: sectorSize, Capacity: Size}
 	if s.faults.WholePages {
-		group = max(group, pageSize)
+		config.Atomic = pageSize
 	}
-	share := []float64{0.1, 0.5, 0.5, 0.9}[rng.IntN(4)]
-	for _, at := range slices.Sorted(maps.Keys(s.cached)) {
-		if rand.New(rand.NewPCG(s.faults.Seed, uint64(at/group))).Float64() < share {
-			earlier := s.cached[at]
-			if s.faults.WholePages { // the sectors of a page choose alike
-				rng = rand.New(rand.NewPCG(^s.faults.Seed, uint64(at/pageSize)))
-			}
-			copy(s.data[at:], earlier[rng.IntN(len(earlier))])
-			s.outcome.LostSectors++
-		}
-	}
+	s.cache = writecache.New(writecache.Memory(s.data), config)
+}
+
+// cutPower drops a part of the cache.
+func (s *diskState) cutPower() {
+	loss, _ := s.cache.CutPower(s.faults.Seed) // memory takes back what was read from it
+	s.outcome.LostSectors += int(loss.Bytes / sectorSize)
 	s.off = true
 }
 
@@ -190,8 +183,8 @@ func (s *diskState) write(p []byte, off int64) syscall.Errno {
 			s.undo[at] = bytes.Clone(s.data[at : at+undoUnit])
 		}
 	}
-	for at := off; s.faults != (Faults{}) && at < end; at += sectorSize {
-		s.cached[at] = append(s.cached[at], bytes.Clone(s.data[at:at+sectorSize]))
+	if s.faults != (Faults{}) && s.cache.Record(off, int64(len(p))) != nil {
+		return syscall.EIO
 	}
 	if s.faults.touchesUnreadable(p, off) {
 		s.faults.Unreadable = 0
@@ -205,7 +198,7 @@ func (s *diskState) flush() syscall.Errno {
 	defer s.mu.Unlock()
 	errno := s.admit(Flush, 0)
 	if errno == 0 {
-		clear(s.cached)
+		s.cache.Flush()
 	}
 	return errno
 }
