@@ -45,6 +45,8 @@ type Cluster struct {
 	format string     // of the volume
 	config ClusterConfig
 
+	lunCaches map[*os.File]*vdisk.Cache // nil without Caches
+
 	moreLUNs  []*os.File
 	morePaths [][]*Loop // of each node to moreLUNs, on a shared kernel
 	powerOffs []string  // see PowerOffs; guarded by mu
@@ -66,7 +68,8 @@ type ClusterNode struct {
 	disk    *vdisk.Disk // its path to the LUN, with OwnKernels
 	state   *vdisk.Disk // its state disk, with OwnKernels
 
-	morePaths []*Loop
+	stateCache *vdisk.Cache // nil without Caches
+	morePaths  []*Loop
 }
 
 // ClusterConfig describes a cluster. The zero value gives three nodes and a LUN of 2 GiB.
@@ -82,6 +85,9 @@ type ClusterConfig struct {
 	Mirror bool
 	// Spares, with Mirror, are further local disks of each node.
 	Spares []DiskConfig
+	// Caches, with OwnKernels or Mirror, makes all disks lose unflushed writes at a power cut. Local disks then report a
+	// write cache.
+	Caches *CacheConfig
 	// Witness adds a member that only votes to the Nodes.
 	Witness bool
 
@@ -178,6 +184,9 @@ func (l *Lab) Cluster(ctx context.Context, c ClusterConfig) (*Cluster, error) {
 	out := &Cluster{Network: network, lab: l, config: c, format: cmp.Or(c.Format, "xfs")}
 	loops, err := out.attachLUNs()
 	if err != nil {
+		return nil, err
+	}
+	if err := out.cacheLUNs(); err != nil {
 		return nil, err
 	}
 	if c.Second {

@@ -28,7 +28,6 @@
 //   - QEMU (`make beneath`) provides other kernels, two processors, BTF, LIO and the bootable image. In the rolling
 //     update test, the emulated machines' clocks run at a third of real time.
 //
-// The disks of user-mode Linux have no reservations or volatile cache, so the model cannot detect a missing flush.
-// `make part NAME=direct-disk-faults` covers volatile caches, but not true FUA. The disk error sweeps tear no aligned 4
-// KiB block.
+// The disks of user-mode Linux have no reservations. With ClusterConfig.Caches they lose unflushed writes at a power
+// cut (write_cache.go). No test disk has true FUA. The disk error sweeps tear no aligned 4 KiB block.
 package lab

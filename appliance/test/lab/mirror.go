@@ -21,7 +21,7 @@ import (
 type DiskConfig struct {
 	Size       int64 // bytes
 	SectorSize int   // 0 is 512
-	WriteCache bool  // it reports a volatile cache, which a mirror refuses
+	WriteCache bool  // it reports a cache, which DRBD mirrors refuse; only ClusterConfig.Caches loses writes
 }
 
 // LocalDisk is a disk that only one node has. Its faults are those of vdisk.Disk.
@@ -29,8 +29,10 @@ type LocalDisk struct {
 	*vdisk.Disk
 	Node *ClusterNode
 	Path string // in the node's kernel
-	// File has the disk's content. Write to it only while the node does not use the disk.
+	// File has the disk's content. Write to it only while the node does not use the disk, and after Cache.Flush.
 	File *os.File
+	// Cache is nil without ClusterConfig.Caches.
+	Cache *vdisk.Cache
 	// Device is a path on this machine, for fsck. It may be mounted only while no volume has the disk, and after
 	// DropCache.
 	Device *Loop
@@ -55,7 +57,12 @@ func (n *ClusterNode) addLocalDisk(k *ownKernel, config DiskConfig) error {
 		return err
 	}
 	c.lab.onClose(disk.Close)
-	if !config.WriteCache {
+	cache, err := c.newCache(name, file, sectorSize)
+	if err != nil {
+		return err
+	}
+	disk.SetCache(cache)
+	if !config.WriteCache && cache == nil {
 		disk.DropWriteCache()
 	}
 	dev, err := attach(file, uint32(sectorSize))
@@ -64,7 +71,7 @@ func (n *ClusterNode) addLocalDisk(k *ownKernel, config DiskConfig) error {
 	}
 	d := &LocalDisk{
 		Disk: disk, Node: n, Path: fmt.Sprintf("/dev/vd%c", 'a'+len(k.disks)), File: file, size: config.Size,
-		Device: &Loop{Path: dev.Name(), File: file.Name(), dev: dev},
+		Device: &Loop{Path: dev.Name(), File: file.Name(), dev: dev}, Cache: cache,
 	}
 	c.lab.onClose(d.Device.Close)
 	n.Disks = append(n.Disks, d)

@@ -37,6 +37,8 @@ type ownKernel struct {
 	setUp string // commands of the shell, run after each boot
 	// serve, if not nil, runs beside each boot until that kernel or ctx ends.
 	serve func(ctx context.Context, m *kernel.Machine)
+	// off, if not nil, is called after each end of the kernel, when its I/O has ended.
+	off func()
 
 	machine atomic.Pointer[kernel.Machine] // nil before the first boot
 	daemon  atomic.Pointer[daemon]         // the latest
@@ -124,6 +126,9 @@ func (h *Host) PowerOff() {
 	m.PowerOff()
 	for _, d := range h.own.disks {
 		d.Disconnect()
+	}
+	if h.own.off != nil {
+		h.own.off()
 	}
 	if d := h.own.daemon.Load(); d != nil {
 		<-d.exited

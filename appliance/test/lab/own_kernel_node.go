@@ -47,14 +47,14 @@ func (n *ClusterNode) equipKernel(ctx context.Context) error {
 		}
 	}
 	if n.OtherPath != nil {
-		other, err := c.lab.serveDisk(n.Name+"-other-lun", c.other.file, otherSerial)
+		other, err := c.serveLUN(n.Name+"-other-lun", c.other.file, otherSerial)
 		if err != nil {
 			return err
 		}
 		k.disks = append(k.disks, other)
 	}
 	for i, file := range c.moreLUNs {
-		disk, err := c.lab.serveDisk(fmt.Sprintf("%s-lun-%d", n.Name, i), file, fmt.Sprintf("LUNAR-LAB-%04d", 100+i))
+		disk, err := c.serveLUN(fmt.Sprintf("%s-lun-%d", n.Name, i), file, fmt.Sprintf("LUNAR-LAB-%04d", 100+i))
 		if err != nil {
 			return err
 		}
@@ -67,6 +67,9 @@ func (n *ClusterNode) equipKernel(ctx context.Context) error {
 	}
 	if c.config.Agent != "" {
 		k.serve = c.serveFenceAgent
+	}
+	if c.config.Caches != nil {
+		k.off = n.cutCaches
 	}
 	n.Host.giveKernel(k)
 	return nil
@@ -86,7 +89,7 @@ func (n *ClusterNode) addFirstDisk(k *ownKernel) (err error) {
 	if c.config.Serial != nil {
 		serial = *c.config.Serial
 	}
-	n.disk, err = c.lab.serveDisk(n.Name+"-lun", c.lun, serial)
+	n.disk, err = c.serveLUN(n.Name+"-lun", c.lun, serial)
 	k.disks = append(k.disks, n.disk)
 	return err
 }
@@ -114,7 +117,16 @@ func (n *ClusterNode) serveStateDisk(ctx context.Context) (*vdisk.Disk, error) {
 	if err != nil {
 		return nil, fmt.Errorf("state disk of %s: %w", n.Name, err)
 	}
-	return l.serveExt4(ctx, n.Name+"-state", file, "-N", "1024", "-J", "size=4")
+	name := n.Name + "-state"
+	disk, err := l.serveExt4(ctx, name, file, "-N", "1024", "-J", "size=4")
+	if err != nil {
+		return nil, err
+	}
+	if n.stateCache, err = n.cluster.newCache(name, file, 512); err != nil {
+		return nil, err
+	}
+	disk.SetCache(n.stateCache)
+	return disk, nil
 }
 
 // serveExt4 formats a file, with options of mkfs.ext4, and serves it. The lab closes the file.

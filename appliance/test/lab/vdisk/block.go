@@ -138,20 +138,25 @@ func (d *Disk) carryOut(r *request) error {
 	if d.failing || d.takeFailure(r.IO) || d.bad.fails(d.file, r.IO) {
 		return unix.EIO
 	}
-	fd, transfer := int(d.file.Fd()), unix.Preadv
 	switch r.op {
-	case opFlush:
-		return nil
+	case opRead:
+		return d.transfer(unix.Preadv, r)
+	case opWrite:
+		return d.cache.change(r.Offset, r.Length, func() error { return d.transfer(unix.Pwritev, r) })
 	case opDiscard:
 		from, length := int64(le.Uint64(r.data[0]))*sectorSize, int64(le.Uint32(r.data[0][8:]))*sectorSize
-		return unix.Fallocate(fd, unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, from, length)
-	case opWrite:
-		transfer = unix.Pwritev
-	case opRead:
-	default:
-		return errors.ErrUnsupported
+		return d.cache.change(from, length, func() error {
+			return unix.Fallocate(int(d.file.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, from, length)
+		})
+	case opFlush:
+		d.cache.Flush()
+		return nil
 	}
-	n, err := transfer(fd, r.data, r.Offset)
+	return errors.ErrUnsupported
+}
+
+func (d *Disk) transfer(call func(fd int, buffers [][]byte, offset int64) (int, error), r *request) error {
+	n, err := call(int(d.file.Fd()), r.data, r.Offset)
 	if err == nil && int64(n) != r.Length {
 		err = io.ErrUnexpectedEOF
 	}

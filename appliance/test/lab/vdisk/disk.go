@@ -29,6 +29,7 @@ type Disk struct {
 	access  sync.RWMutex
 	failing bool       // guarded by access
 	bad     *BadSector // guarded by access
+	cache   *Cache     // guarded by access; nil if each change is durable at once
 
 	mu           sync.Mutex    // guards the fields below
 	delay        time.Duration // of each I/O
