@@ -100,6 +100,7 @@ var applianceLayers = []Layer{
 		"datapath/drbd", "iscsi", "iscsi/pdu", "iscsi/scsi", "netft",
 	}},
 	{"appliance/node/mirror/convert", []string{"appliance/cluster", "datapath/device", "datapath/drbdmeta", "datapath/md"}},
+	{"appliance/node/mirror/raid", []string{"appliance/api", "appliance/cluster", "datapath/gate/machine", "datapath/md"}},
 	{"appliance/service", []string{
 		"appliance/api", "appliance/cluster", "appliance/config", "appliance/internal", "appliance/machine", "appliance/node",
 		"appliance/node/fence/guard", "appliance/service/backup/encryption", "appliance/service/transfer/diskfile",

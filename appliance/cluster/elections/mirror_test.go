@@ -34,7 +34,16 @@ func TestOnlyACurrentCopyWinsOrChangesTheRecord(t *testing.T) {
 	wantErr(t, catalog.ReplaceMirror(ctx, v.ID, both, 0), store.ErrConflict)
 	must(t, catalog.ReplaceMirror(ctx, v.ID, both.WithCurrent(time.Now(), "n1"), term.Key()))
 	wantErr(t, catalog.ReplaceMirror(ctx, v.ID, both, term.Key()), store.ErrConflict) // a late addition
+	_, err = catalog.MirrorInTerm(ctx, v.ID, 0)
+	wantErr(t, err, store.ErrConflict)
+	inTerm, err := catalog.MirrorInTerm(ctx, v.ID, term.Key())
+	must(t, err)
+	must(t, catalog.ReplaceMirror(ctx, v.ID, inTerm, term.Key()))
 	must(t, term.Release(ctx, "n2"))
+	_, err = catalog.MirrorInTerm(ctx, v.ID, term.Key())
+	wantErr(t, err, store.ErrConflict)
+	_, err = catalog.MirrorInTerm(ctx, "other", 0)
+	wantErr(t, err, store.ErrNotFound)
 	alone, err := catalog.Mirror(ctx, v.ID)
 	must(t, err)
 	if !alone.IsStale("n2") || alone.Copy("n2").StaleSince.IsZero() {

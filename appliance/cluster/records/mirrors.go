@@ -25,7 +25,14 @@ type Mirror struct {
 	// changes before then cannot connect to a peer that has the new secret.
 	LinkNonce string `json:"linkNonce,omitempty"`
 
-	Copies []MirrorCopy `json:"copies"` // one or two
+	// Format is the engine whose metadata the copies have: MirrorFormatMD, or "" for DRBD.
+	Format string `json:"format,omitempty"`
+	// Conversion is set while the copies are converted from DRBD's format.
+	Conversion *MirrorConversion `json:"conversion,omitempty"`
+	// BitmapIncomplete means that the latest term has written data whose bit in md's bitmap may not be on the disks.
+	BitmapIncomplete bool `json:"bitmapIncomplete,omitempty"`
+
+	Copies []MirrorCopy `json:"copies"` // one or two; with md, three while a disk is replaced
 	// Current has the nodes whose copies have every acknowledged write. It is empty if that is unknown, as after a
 	// restore of the database.
 	Current []string `json:"current,omitempty"`
@@ -39,6 +46,9 @@ type Mirror struct {
 
 	Revision int64 `json:"-"` // at which the record was last written
 }
+
+// MirrorFormatMD is the Format of a mirror on md RAID1.
+const MirrorFormatMD = "md"
 
 // mirrorWWIDPrefix is device.MirrorFrontPrefix.
 const mirrorWWIDPrefix = "lunar-mirror-"
@@ -58,6 +68,10 @@ type MirrorCopy struct {
 	DiskSize int64 `json:"diskSize"`
 	// StaleSince is when the copy was removed from Mirror.Current; zero if it is current or has never been.
 	StaleSince time.Time `json:"staleSince,omitzero"`
+	// FullResync means that md's bitmap may not cover the differences of this copy, which is not current.
+	FullResync bool `json:"fullResync,omitempty"`
+	// ResyncBegun means that md has been given this copy to resync since it was last current.
+	ResyncBegun bool `json:"resyncBegun,omitempty"`
 }
 
 // MirrorVerification is the last comparison of the copies.
@@ -128,12 +142,42 @@ func (c *Catalog) Mirror(ctx context.Context, volumeID string) (m Mirror, err er
 	return m, nil
 }
 
+// MirrorInTerm reads the record on the condition for the term that ReplaceMirror has. It returns store.ErrConflict if
+// that fails.
+func (c *Catalog) MirrorInTerm(ctx context.Context, volumeID string, term int64) (m Mirror, err error) {
+	err = c.kv.Retry(ctx, func(ctx context.Context) error {
+		resp, err := c.kv.Etcd.Txn(ctx).If(store.CreatedAt(store.CoordinatorKeys+volumeID, term)).
+			Then(clientv3.OpGet(store.MirrorKeys + volumeID)).Commit()
+		if err != nil {
+			return store.Unavailable(err)
+		}
+		if !resp.Succeeded {
+			return store.ErrConflict
+		}
+		found := resp.Responses[0].GetResponseRange().Kvs
+		if len(found) == 0 {
+			return store.ErrNotFound
+		}
+		r, err := store.Decode[Mirror](found[0])
+		m = r.Value
+		m.Revision = r.Revision
+		return err
+	})
+	if err != nil {
+		return m, fmt.Errorf("cluster: mirror of volume %s: %w", volumeID, err)
+	}
+	return m, nil
+}
+
 // AnyTerm lets ReplaceMirror ignore the volume's coordinator.
 const AnyTerm = -1
 
 // ReplaceMirror stores m if the record is still at m.Revision, and the volume's coordinator key was created at the
 // revision term. A term of 0 demands that the volume has no coordinator. It writes even a record that has not changed,
 // so that a concurrent change fails. It returns store.ErrConflict if a condition fails.
+//
+// No error proves that m was not stored. An attempt whose answer was lost makes the next attempt conflict, and after
+// any other error an attempt may still take effect until the record changes.
 func (c *Catalog) ReplaceMirror(ctx context.Context, volumeID string, m Mirror, term int64) error {
 	key := store.MirrorKeys + volumeID
 	op, err := store.PutOp(key, &m)

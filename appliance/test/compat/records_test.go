@@ -28,6 +28,7 @@ var rewrittenRecords = map[string]string{
 	"coordinator":   "elections.Coordinator",
 	"job":           "records.Job",
 	"member":        "records.Member",
+	"mirror":        "records.Mirror",
 	"network":       "network.Setting",
 	"schedule":      "records.Schedule",
 	"succession":    "elections.Succession",
@@ -55,6 +56,15 @@ var harmlessFields = map[string]string{
 	"volume.markedAs": "only a standalone node stores it, and 0.8 does not read the mark",
 	"volume.restored": "only a standalone node stores it, and 0.8 does not read the mark",
 
+	"mirror.format":               onlyOnMD,
+	"mirror.bitmapIncomplete":     onlyOnMD,
+	"mirror.copies[].fullResync":  onlyOnMD,
+	"mirror.copies[].resyncBegun": onlyOnMD,
+
+	"mirror.conversion.pending[].diskId":      onlyOnMD,
+	"mirror.conversion.pending[].slot":        onlyOnMD,
+	"mirror.conversion.pending[].fingerprint": onlyOnMD,
+
 	"schedule.current.extra":   paceIgnored,
 	"schedule.last.extra":      paceIgnored,
 	"schedule.pace.boot":       paceIgnored,
@@ -65,6 +75,8 @@ var harmlessFields = map[string]string{
 	"schedule.pace.step":       paceIgnored,
 	"schedule.pace.uptime":     paceIgnored,
 }
+
+const onlyOnMD = "a mirror on DRBD does not have it, and lunard makes no other mirror yet"
 
 const paceIgnored = "an owner that ignores it expires copies as before, and a stale value only delays expiry"
 

@@ -1,0 +1,180 @@
+package raid
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/datapath/md"
+)
+
+// ErrStuck means that md has given up the last current copy. The term must end, and the next one can assemble it again.
+var ErrStuck = errors.New("the array no longer uses a current copy")
+
+func (c *Coordinator) observe(m records.Mirror) (*facts, error) {
+	for i := range c.legs {
+		c.legs[i].failed = c.Gates.Failed(c.legs[i].node)
+	}
+	array, err := c.Array.Status()
+	return &facts{record: m, array: array, legs: c.legs, tried: c.tried}, err
+}
+
+func (c *Coordinator) read(ctx context.Context) (*facts, error) {
+	m, err := c.Record.read(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return c.observe(m)
+}
+
+// Step brings the started array one action closer to having all of the record's copies, and only those. cached is a
+// recent record, which only spares needless reads. ErrTermOver and ErrStuck end the term. After any other error the
+// caller repeats the step after a pause.
+func (c *Coordinator) Step(ctx context.Context, cached records.Mirror) (Action, error) {
+	f, err := c.observe(cached)
+	if err != nil {
+		return ActionNone, err
+	}
+	if action, _ := chooseAction(f); action == ActionNone {
+		return ActionNone, nil
+	}
+	if f, err = c.read(ctx); err != nil {
+		return ActionNone, err
+	}
+	action, node := chooseAction(f)
+	switch action {
+	case ActionRelease:
+		err = c.release(ctx, f, c.leg(node))
+	case ActionSlots:
+		err = c.Array.SetSlots(len(f.record.Copies))
+	case ActionSize:
+		err = c.recordSize(ctx, f.array.Size)
+	case ActionAdmit:
+		err = c.admit(ctx, f.record, c.leg(node))
+	case ActionResync:
+		err = c.resync(ctx, f, node)
+	case ActionNone:
+	}
+	return action, err
+}
+
+// release takes a leg out of the array. It drops even a copy that is not current, because an attempt of admit may
+// still be under way in the database.
+func (c *Coordinator) release(ctx context.Context, f *facts, l leg) error {
+	err := c.Gates.Drop(ctx, l.node)
+	if errors.Is(err, ErrLastCopy) && member(f.array, l).State == md.Failed {
+		return ErrStuck
+	}
+	if err != nil {
+		return err
+	}
+	err = c.Array.Remove(ctx, l.Path)
+	if errors.Is(err, md.ErrLastMember) {
+		return ErrStuck
+	}
+	if err != nil {
+		return err
+	}
+	return c.close(ctx, l.node)
+}
+
+// resync gives md a copy that is not current. If it fails with the gate open, the next step releases the leg.
+func (c *Coordinator) resync(ctx context.Context, f *facts, node string) error {
+	c.tried = node
+	if err := c.open(ctx, &f.record, node); err != nil {
+		return err
+	}
+	mc := f.record.Copy(node)
+	sb, err := c.superblock(ctx, mc)
+	if err != nil {
+		return errors.Join(err, c.close(ctx, node))
+	}
+	how := chooseRecovery(mc, sb, f.array)
+	mc.FullResync = how == md.InFull
+	mc.ResyncBegun = true
+	markFull(&f.record, node)
+	if err := c.Record.write(ctx, f.record); err != nil {
+		return err
+	}
+	return c.Array.Add(c.leg(node).Leg, how)
+}
+
+// admit makes a copy current at the revision of m (rule 11). A gate that fails after these checks writes the record,
+// either before admit does, which then fails, or afterwards.
+func (c *Coordinator) admit(ctx context.Context, m records.Mirror, l leg) error {
+	if err := c.Gates.Cover(ctx, l.node); err != nil {
+		return err
+	}
+	array, err := c.Array.Status()
+	if err != nil {
+		return err
+	}
+	sb, err := c.superblock(ctx, m.Copy(l.node))
+	if err != nil {
+		return err
+	}
+	switch state := member(array, l); {
+	case c.Gates.Failed(l.node) || state.State != md.InSync:
+		return fmt.Errorf("the copy on node %s has failed after its resync", l.node)
+	case !sb.InSync || !sb.Covers(state.BadBlocks):
+		return nil // md calls a leg in sync before it writes the metadata
+	}
+	makeCurrent(&m, append([]string{l.node}, m.Current...)...)
+	return c.Record.write(ctx, m)
+}
+
+// StoreBadBlocks stores the bad-block logs if writes have taken ranges off them, which md does not do by itself. A crash
+// before that makes the rewritten ranges unreadable again, so the caller repeats it about once a second.
+func (c *Coordinator) StoreBadBlocks(ctx context.Context) error {
+	array, err := c.Array.Status()
+	if err != nil {
+		return err
+	}
+	for _, l := range c.legs {
+		state := member(array, l)
+		if state.State != md.InSync || c.Gates.Failed(l.node) {
+			continue
+		}
+		stored, err := c.Gates.Superblock(ctx, l.node)
+		if err != nil {
+			return err
+		}
+		if !(md.Superblock{BadBlocks: state.BadBlocks}).Covers(stored.BadBlocks) {
+			return c.Array.WriteSuperblocks()
+		}
+	}
+	return nil
+}
+
+// Grow extends the array to size, and then records that size for the fronts of all nodes. Each copy must have room. It
+// can be repeated after an interruption. Like a discarded sector, the new part is undefined until it is written.
+func (c *Coordinator) Grow(ctx context.Context, size int64) error {
+	f, err := c.read(ctx)
+	if err != nil || size <= f.record.Size {
+		return err
+	}
+	if action, _ := chooseAction(f); action != ActionNone && action != ActionSize ||
+		len(f.record.Current) < len(f.record.Copies) {
+		return api.Errorf(api.Refused, "a mirrored volume grows only while all its copies are current").
+			WithHint("wait for the resync, or remove the copy that is not current")
+	}
+	f.record.GrowingTo = max(f.record.GrowingTo, size)
+	if err := c.Record.write(ctx, f.record); err != nil {
+		return err
+	}
+	// A copy that is dropped from here on needs no mark: chooseRecovery sees whether it has the new size.
+	if err := c.Array.Grow(size); err != nil {
+		return err
+	}
+	return c.recordSize(ctx, size)
+}
+
+// recordSize also follows an array that is larger than its record, after an interrupted grow or a restore.
+func (c *Coordinator) recordSize(ctx context.Context, size int64) error {
+	return c.Record.update(ctx, func(m *records.Mirror) error {
+		m.Size = max(m.Size, size)
+		return nil
+	})
+}

@@ -1,0 +1,262 @@
+package raid
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"lunar/appliance/cluster/records"
+	"lunar/datapath/md"
+)
+
+// found is a copy with its superblock.
+type found struct {
+	md.Superblock
+	node string
+}
+
+func nodesOf(copies []found) []string {
+	nodes := make([]string, len(copies))
+	for i, c := range copies {
+		nodes[i] = c.node
+	}
+	return nodes
+}
+
+// checkConverted refuses a copy that may still have DRBD's metadata, or only a part of md's.
+func checkConverted(m *records.Mirror, node string) error {
+	if m.Format != records.MirrorFormatMD || m.PendingCopy(node) != nil {
+		return fmt.Errorf("the copy on node %s has not been converted from DRBD's format", node)
+	}
+	return nil
+}
+
+// checkIdentity refuses a superblock that is not that of the copy which the record names.
+func checkIdentity(volumeID string, c *records.MirrorCopy, sb md.Superblock) error {
+	if sb.Array != md.ArrayOf(volumeID) || sb.DiskID != c.DiskID {
+		return fmt.Errorf("the disk of node %s holds another copy than the cluster database names", c.Node)
+	}
+	return nil
+}
+
+// sameStop reports whether the copies may be assembled together (rule 10). One copy always may.
+func sameStop(copies []found) bool {
+	for i, c := range copies {
+		for _, other := range copies[:i] {
+			if !c.SameStop(other.Superblock) {
+				return false
+			}
+		}
+	}
+	return true
+}
+
+// byPreference sorts the copies of an unclean start: those with the fewest bad blocks first, and then the local one.
+func byPreference(copies []found, self string) {
+	rank := func(c found) (rank int64) {
+		for _, bad := range c.BadBlocks {
+			rank += 2 * bad.Length
+		}
+		if c.node != self {
+			rank++
+		}
+		return rank
+	}
+	slices.SortStableFunc(copies, func(a, b found) int { return int(rank(a) - rank(b)) })
+}
+
+// markFull demands a full resync of the copies that are not current, apart from one (rule 12).
+func markFull(m *records.Mirror, except string) {
+	for i := range m.Copies {
+		if c := &m.Copies[i]; c.Node != except && !m.IsCurrent(c.Node) {
+			c.FullResync = true
+		}
+	}
+}
+
+// makeCurrent lets the record name exactly the given copies.
+func makeCurrent(m *records.Mirror, nodes ...string) {
+	*m = m.WithCurrent(time.Now(), nodes...)
+	for _, node := range nodes {
+		c := m.Copy(node)
+		c.FullResync = false
+		c.ResyncBegun = false
+	}
+}
+
+// beginTerm changes the record for an array that is assembled from the kept copies (rules 9, 10 and 12).
+func beginTerm(m *records.Mirror, kept []found) error {
+	for _, c := range kept {
+		if !m.IsCurrent(c.node) {
+			return fmt.Errorf("the copy on node %s has been dropped meanwhile", c.node)
+		}
+	}
+	makeCurrent(m, nodesOf(kept)...)
+	if !kept[0].Clean {
+		for i := range m.Copies {
+			// Rule 4 does not cover a leg during its resync. So a write may have reached that copy, and neither its
+			// data nor its bit the kept copy.
+			if c := &m.Copies[i]; c.ResyncBegun {
+				c.FullResync = true
+			}
+		}
+		if m.BitmapIncomplete {
+			markFull(m, "")
+		}
+	}
+	m.BitmapIncomplete = false
+	return nil
+}
+
+// chooseRecovery says how a copy that is not current is added to the running array (rule 12).
+func chooseRecovery(c *records.MirrorCopy, sb md.Superblock, array md.Status) md.Recovery {
+	hasBadBlocks := func(m md.Member) bool { return len(m.BadBlocks) > 0 }
+	switch {
+	case c.FullResync || sb.Slot == md.Spare || sb.Size != array.Size:
+		return md.InFull
+	case c.ResyncBegun && slices.ContainsFunc(array.Members, hasBadBlocks):
+		// The last attempt may have written garbage for an unreadable sector and cleared the bit, and have ended before
+		// the copy's bad-block log was stored.
+		return md.InFull
+	}
+	return md.ByBitmap
+}
+
+// lists reports whether c was in an array with a member of the given number.
+func (c found) lists(number int) bool { return number < len(c.Roles) && c.Roles[number] != md.Spare }
+
+// chooseRestored returns the copies that certainly have every acknowledged write, given all copies of a restored
+// record (rule 13). The error says why an administrator must choose.
+func chooseRestored(all []found) ([]found, error) {
+	var winners []found
+	for _, c := range all {
+		switch {
+		case !c.InSync:
+		case len(winners) == 0 || c.Events > winners[0].Events:
+			winners = []found{c}
+		case c.Events == winners[0].Events:
+			winners = append(winners, c)
+		}
+	}
+	if len(winners) == 0 {
+		return nil, errors.New("no copy is complete")
+	}
+	if !sameStop(winners) {
+		return nil, errors.New("the copies were in use when they were last written")
+	}
+	if err := checkWinner(winners[0], all); err != nil {
+		return nil, err
+	}
+	return winners, nil
+}
+
+// checkWinner returns an error if another copy may have writes that the one with the highest event count lacks.
+func checkWinner(winner found, all []found) error {
+	stoppedWith := 0
+	for _, c := range all {
+		switch {
+		case c.Events == winner.Events && c.Clean && winner.Clean && winner.lists(c.Number) && c.lists(winner.Number):
+			stoppedWith++
+		case c.node == winner.node:
+			stoppedWith++
+		case c.Slot == md.Spare || c.Events >= winner.Events:
+			return fmt.Errorf("the copy on node %s was being filled, perhaps from a later copy", c.node)
+		case !c.lists(winner.Number):
+			return fmt.Errorf("the copies on nodes %s and %s have each been used without the other", winner.node, c.node)
+		}
+	}
+	// A member with a lower count is no safer than an unknown one. The winner's superblock may be the last thing that
+	// it stored before it was dropped, while the other member stored further data and never that superblock.
+	members := 0
+	for number := range winner.Roles {
+		if winner.lists(number) {
+			members++
+		}
+	}
+	if members > stoppedWith {
+		return fmt.Errorf("the copy on node %s was last used with another copy, which may have later writes", winner.node)
+	}
+	return nil
+}
+
+// Action names what a step does.
+type Action string
+
+// The actions, from the most urgent.
+const (
+	ActionNone    Action = ""
+	ActionRelease Action = "release a copy"
+	ActionSlots   Action = "set the number of slots"
+	ActionSize    Action = "record the size"
+	ActionAdmit   Action = "make a copy current"
+	ActionResync  Action = "start a resync"
+)
+
+// facts is what a step decides by. The record must have been read before the rest.
+type facts struct {
+	record records.Mirror
+	array  md.Status
+	legs   []leg
+	tried  string // the node whose resync was attempted last
+}
+
+// leg is a copy that has a gate.
+type leg struct {
+	md.Leg
+	node   string
+	diskID uint64
+	failed bool // its gate has failed, or has begun to
+}
+
+// member returns md's view of a leg. A leg that md does not have counts as failed.
+func member(array md.Status, l leg) md.Member {
+	if i := slices.IndexFunc(array.Members, func(m md.Member) bool { return m.Path == l.Path }); i >= 0 {
+		return array.Members[i]
+	}
+	return md.Member{State: md.Failed}
+}
+
+// mustRelease reports whether a leg is of no further use. The gate of the only current copy goes on trying.
+func (f *facts) mustRelease(l leg) bool {
+	if c := f.record.Copy(l.node); c == nil || c.DiskID != l.diskID {
+		return true
+	}
+	return member(f.array, l).State == md.Failed || l.failed && !f.record.IsOnlyCurrent(l.node)
+}
+
+// chooseAction returns the most urgent action, and the node that it concerns.
+func chooseAction(f *facts) (Action, string) {
+	if i := slices.IndexFunc(f.legs, f.mustRelease); i >= 0 {
+		return ActionRelease, f.legs[i].node
+	}
+	if f.array.Slots != max(len(f.record.Copies), 2) {
+		return ActionSlots, ""
+	}
+	if f.array.Size > f.record.Size {
+		return ActionSize, ""
+	}
+	// Copies are added one at a time, because the resync of one marks the others (rule 12).
+	if i := slices.IndexFunc(f.legs, func(l leg) bool { return !f.record.IsCurrent(l.node) }); i >= 0 {
+		if member(f.array, f.legs[i]).State == md.InSync {
+			return ActionAdmit, f.legs[i].node
+		}
+		return ActionNone, ""
+	}
+	// While md resyncs after a crash or a grow, Linux 6.12 may read from a leg that is not in sync.
+	if node := f.nextAbsent(); node != "" && f.array.Action != md.Resyncing {
+		return ActionResync, node
+	}
+	return ActionNone, ""
+}
+
+// nextAbsent returns a copy without a leg, or "". They take turns, so that an unreachable one holds up no other.
+func (f *facts) nextAbsent() (node string) {
+	for _, c := range f.record.Copies {
+		hasLeg := slices.ContainsFunc(f.legs, func(l leg) bool { return l.node == c.Node })
+		if !hasLeg && (node == "" || node == f.tried) {
+			node = c.Node
+		}
+	}
+	return node
+}

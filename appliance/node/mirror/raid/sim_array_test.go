@@ -1,0 +1,269 @@
+package raid
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"lunar/datapath/gate/machine"
+	"lunar/datapath/md"
+)
+
+var arrayName = md.ArrayOf(volumeID)
+
+// thread is md_check_recovery.
+func (a *array) thread() {
+	for sweepAt := a.now; ; {
+		a.await(func() bool {
+			return !a.stopped && !a.locked && (a.superDirty || a.now >= sweepAt || a.wantsSync())
+		})
+		switch {
+		case a.superDirty:
+			a.updateSuperblocks()
+		case a.wantsSync():
+			a.giveSlots()
+			a.syncing = true
+			a.interrupted = false
+			a.spawn(&a.process, a.sync)
+		default:
+			a.locked = true
+			a.sweep()
+			a.locked = false
+			sweepAt = a.now + a.sweepTime
+		}
+	}
+}
+
+func (a *array) wantsSync() bool {
+	if a.syncing || a.frozen || a.recoveryDisabled {
+		return false
+	}
+	return a.resyncFrom < maxSectors || slices.ContainsFunc(a.members, func(r *rdev) bool { return !r.inSync && !r.faulty })
+}
+
+// giveSlots is remove_and_add_spares and raid1_add_disk.
+func (a *array) giveSlots() {
+	for _, r := range a.members {
+		if r.slot >= 0 || r.faulty || a.resyncFrom < maxSectors {
+			continue
+		}
+		taken := func(slot int) bool {
+			return slot < 0 || slot >= a.slots || slices.ContainsFunc(a.members, func(o *rdev) bool { return o.slot == slot })
+		}
+		slot := r.savedSlot
+		for next := 0; taken(slot); next++ {
+			slot = next
+		}
+		r.slot = slot
+		a.fullSync = a.fullSync || r.savedSlot < 0
+		a.pageStale = true // md_bitmap_write_all
+		a.superDirty = true
+	}
+}
+
+// withoutSync interrupts a resync for a change.
+func (a *array) withoutSync(change func()) {
+	a.frozen = true
+	a.interrupted = true
+	a.await(func() bool { return !a.syncing && !a.locked })
+	change()
+	a.frozen = false
+}
+
+func (a *array) load(leg md.Leg) (*rdev, image, error) {
+	l := a.gates.leg(leg.Path)
+	m, err := a.gates.readMetadata(l, superPlace, logPlace, headerPlace, bitsPlace)
+	if err != nil {
+		return nil, m, err
+	}
+	sb := m[superPlace].super
+	return &rdev{leg: l, number: sb.Number, slot: sb.Slot, savedSlot: sb.Slot, bad: m.logged()}, m, nil
+}
+
+// Assemble is super_1_validate and md_bitmap_load. md tolerates a difference of one event.
+func (a *array) Assemble(_ context.Context, legs ...md.Leg) error {
+	var members []*rdev
+	var images []image
+	for _, leg := range legs {
+		r, m, err := a.load(leg)
+		if err != nil {
+			return err
+		}
+		r.inSync = m[superPlace].super.InSync
+		members = append(members, r)
+		images = append(images, m)
+	}
+	freshest := slices.MaxFunc(images, func(x, y image) int {
+		return int(x[superPlace].super.Events) - int(y[superPlace].super.Events)
+	})[superPlace].super
+	for i, m := range images {
+		if !members[i].inSync || m[superPlace].super.Events+1 < freshest.Events {
+			return errors.New("md has left a leg out")
+		}
+	}
+	a.members = members
+	a.slots = freshest.slots
+	a.sectors = int(freshest.Size / sectorSize)
+	a.events = freshest.Events
+	a.cleared = uint64(images[0][headerPlace].value)
+	a.bits = set(images[0][bitsPlace].value)
+	if freshest.Clean {
+		a.resyncFrom = maxSectors
+	}
+	if !freshest.Clean || a.degraded() && a.cleared != a.events {
+		a.needed = a.bits
+	}
+	if len(legs) > 1 {
+		a.count("assembly of several copies")
+	}
+	a.writePage(headerPlace)
+	a.spawn(&a.process, a.thread)
+	return nil
+}
+
+// Stop is __md_stop_writes.
+func (a *array) Stop(context.Context) error {
+	a.withoutSync(func() { a.stopped = true })
+	a.sweep()
+	a.sweep()
+	a.writePage(headerPlace)
+	if a.active || a.superDirty {
+		a.active = false
+		a.updateSuperblocks()
+	}
+	a.members = nil
+	return nil
+}
+
+func (a *array) Status() (md.Status, error) {
+	s := md.Status{Size: int64(a.sectors) * sectorSize, Slots: a.slots, Action: md.Idle}
+	if a.resyncFrom < maxSectors {
+		s.Action = md.Resyncing
+	}
+	for _, r := range a.members {
+		m := md.Member{Path: r.leg.copy.Node, State: md.Behind, BadBlocks: r.bad.ranges()}
+		if r.inSync {
+			m.State = md.InSync
+		} else if r.faulty {
+			m.State = md.Failed
+		}
+		s.Members = append(s.Members, m)
+	}
+	a.pause()
+	return s, nil
+}
+
+// SetSlots is raid1_reshape, which packs the members into the first slots.
+func (a *array) SetSlots(copies int) error {
+	if max(copies, 2) < len(a.members) {
+		return errors.New("too many members")
+	}
+	a.withoutSync(func() {
+		a.raiseBarrier()
+		a.slots = max(copies, 2)
+		next := 0
+		for _, r := range slices.SortedFunc(slices.Values(a.members), func(x, y *rdev) int { return x.slot - y.slot }) {
+			if r.slot >= 0 {
+				r.slot = next
+				next++
+			}
+		}
+		a.barrier = false
+		a.updateSuperblocks()
+	})
+	return nil
+}
+
+// Add is md.Array.Add, which prepares the copy's metadata, and then md_add_new_disk.
+func (a *array) Add(leg md.Leg, how md.Recovery) error {
+	if len(a.members) >= a.slots {
+		return errors.New("all slots are taken")
+	}
+	r, m, err := a.load(leg)
+	if err != nil {
+		return err
+	}
+	for slices.ContainsFunc(a.members, func(o *rdev) bool { return o.number == r.number }) {
+		r.number = (r.number + 1) % (maxCopies + 1)
+	}
+	sb := *m[superPlace].super
+	if how == md.InFull {
+		sb = superblock{Array: sb.Array, DiskID: sb.DiskID, Size: sb.Size, Clean: sb.Clean, Slot: md.Spare}
+		r.bad = 0
+	}
+	sb.byBitmap = sb.byBitmap || sb.InSync
+	sb.InSync = false
+	sb.Number = r.number
+	if how == md.ByBitmap { // the copy's own bits are merged
+		a.bits |= set(m[bitsPlace].value) & (1<<(a.sectors/chunkSectors) - 1)
+		a.needed |= set(m[bitsPlace].value) & a.bits
+		a.writePage(bitsPlace)
+	}
+	m[superPlace].super = &sb
+	m[bitsPlace].value = 0xff
+	m[headerPlace].value = int(sb.Events)
+	for _, place := range []int{superPlace, headerPlace, bitsPlace} {
+		if _, ok := a.gates.do(r.leg, machine.Write, place, m[place]); !ok {
+			return errIO
+		}
+	}
+	a.withoutSync(func() {
+		r.slot = md.Spare
+		if sb.Events < a.cleared || !sb.byBitmap {
+			r.savedSlot = md.Spare
+		}
+		a.count(map[bool]string{true: "full recovery", false: "recovery by the bitmap"}[r.savedSlot < 0])
+		a.logf("%s: md adds %s with the saved slot %d", a.term, r.leg.disk, r.savedSlot)
+		a.raiseBarrier() // for serialize_policy
+		a.barrier = false
+		a.members = append(a.members, r)
+		a.recoveryDisabled = false
+		a.superDirty = true
+	})
+	return nil
+}
+
+func (a *array) Remove(_ context.Context, legPath string) error {
+	i := slices.IndexFunc(a.members, func(r *rdev) bool { return r.leg.copy.Node == legPath })
+	if i < 0 {
+		return nil
+	}
+	r := a.members[i]
+	if r.inSync && a.inSync() == 1 {
+		return md.ErrLastMember
+	}
+	a.failLeg(r)
+	a.withoutSync(func() {
+		a.await(func() bool { return !r.blocked && r.inFlight == 0 && !a.locked })
+		a.members = slices.Delete(a.members, i, i+1)
+		a.updateSuperblocks()
+	})
+	return nil
+}
+
+func (a *array) WriteSuperblocks() error {
+	a.updateSuperblocks()
+	return nil
+}
+
+// Grow is raid1_resize and md_bitmap_resize.
+func (a *array) Grow(size int64) error {
+	sectors := int(size / sectorSize)
+	if sectors <= a.sectors {
+		return nil
+	}
+	a.count("grow")
+	a.withoutSync(func() {
+		a.raiseBarrier()
+		for s := a.sectors; s < sectors; s++ {
+			a.bits |= 1 << (s / chunkSectors)
+			a.needed |= 1 << (s / chunkSectors)
+		}
+		a.writePage(bitsPlace)
+		a.barrier = false
+		a.resyncFrom = min(a.resyncFrom, a.sectors)
+		a.sectors = sectors
+		a.updateSuperblocks()
+	})
+	return nil
+}

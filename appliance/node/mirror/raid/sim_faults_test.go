@@ -1,0 +1,234 @@
+package raid
+
+import (
+	"context"
+	"slices"
+
+	"lunar/appliance/cluster/records"
+)
+
+// faults lists what can happen to a node, and the administrator's commands. Each run uses only some of them.
+var faults = []func(*world, *node){
+	(*world).powerCut, (*world).powerCut, (*world).kill, (*world).blackout, (*world).partition, (*world).loseDatabase,
+	(*world).resetConnection, (*world).hangDisk, (*world).failDisk, (*world).destroyDisk, (*world).rot, (*world).rot,
+	(*world).failByMD, (*world).move, (*world).addCopy, (*world).removeCopy, (*world).use, (*world).grow,
+	(*world).backUpOrRestore,
+}
+
+func (w *world) faultTime() int { return 1 + w.rand.IntN(pick(&w.scheduler, []int{2, 8, 25})*tickTime) }
+
+// kill ends lunard and the process of the gates. I/O that the disk has goes on.
+func (w *world) kill(n *node) {
+	w.logf("%s is killed", n.name)
+	w.halt(n)
+	w.after(w.faultTime(), func() { w.revive(n) })
+}
+
+func (w *world) halt(n *node) {
+	n.process.dead = true
+	if n.disk != nil {
+		n.disk.session = nil
+	}
+	for _, t := range w.terms {
+		if t.node == n {
+			t.end("it is killed")
+		}
+	}
+}
+
+func (w *world) revive(n *node) {
+	if n.process.dead && (w.survivor == nil || w.survivor == n) {
+		w.logf("%s is back", n.name)
+		n.process = &process{}
+	}
+}
+
+func (w *world) powerCut(n *node) {
+	w.logf("%s loses power", n.name)
+	w.kill(n)
+	n.boots++
+	if n.disk != nil {
+		w.losePower(n.disk)
+	}
+}
+
+func (w *world) blackout(*node) {
+	for _, n := range w.nodes {
+		w.powerCut(n)
+	}
+}
+
+// during sets a flag for a while.
+func (w *world) during(flag *bool, n *node, what string) {
+	w.logf("%s: %s", n.name, what)
+	*flag = true
+	w.after(w.faultTime(), func() { *flag = false })
+}
+
+func (w *world) partition(n *node) {
+	w.during(&n.cutOff, n, "it is cut off")
+	if w.chance(50) {
+		w.loseDatabase(n)
+	}
+}
+
+func (w *world) loseDatabase(n *node) { w.during(&n.noDatabase, n, "the database is unreachable") }
+
+func (w *world) resetConnection(n *node) {
+	for _, t := range w.terms {
+		for _, l := range t.gates.legs {
+			if l != nil && l.disk.node == n {
+				t.gates.breakSession(l, l.session)
+			}
+		}
+	}
+}
+
+func (w *world) hangDisk(n *node) {
+	if n.disk != nil {
+		w.logf("%s hangs", n.disk)
+		n.disk.hungUntil = w.now + w.faultTime()
+	}
+}
+
+func (w *world) failDisk(n *node) {
+	if n.disk != nil {
+		w.during(&n.disk.failing, n, "its disk fails")
+	}
+}
+
+func (w *world) destroyDisk(n *node) {
+	if n.disk != nil && w.chance(30) {
+		w.logf("%s is destroyed", n.disk)
+		n.disk.destroyed = true
+		w.changed = true
+	}
+}
+
+func (w *world) rot(n *node) {
+	if s := w.rand.IntN(maxSectors); n.disk != nil {
+		w.logf("sector %d of %s rots", s, n.disk)
+		n.disk.rotten |= 1 << s
+		w.changed = true
+	}
+}
+
+// failByMD lets md fail a leg by itself, even with admitted writes. Between two clones of one write, no gate could
+// notice that. md does it there only if its bad-block log is full, which the model has too.
+func (w *world) failByMD(n *node) {
+	for _, t := range w.terms {
+		for _, r := range t.array.members {
+			if r.leg.disk.node == n && t.array.sending == 0 && t.array.inSync() > 1 && t.serving {
+				t.array.failLeg(r)
+			}
+		}
+	}
+}
+
+func (w *world) command(wish func(*Coordinator)) {
+	if t := w.db.holder; t != nil {
+		t.wish = wish
+	}
+}
+
+func (w *world) move(*node) {
+	if t := w.db.holder; t != nil {
+		w.command(func(*Coordinator) { t.stopping = true })
+	}
+}
+
+func (w *world) grow(*node) {
+	size := min(w.db.record.Size+chunkSectors*sectorSize, maxSectors*sectorSize)
+	w.command(func(c *Coordinator) { w.logf("grow: %v", c.Grow(context.Background(), size)) })
+}
+
+func (w *world) newCopy(n *node) records.MirrorCopy {
+	return records.MirrorCopy{Node: n.name, DiskID: uint64(len(w.disks)), DiskSize: 1 << 30}
+}
+
+func (w *world) addCopy(n *node) {
+	m, c := cloneRecord(w.db.record), w.newCopy(n)
+	if n.process.dead || AddCopy(&m, c) != nil {
+		return
+	}
+	if n.disk != nil {
+		n.disk.session = nil
+		n.disk.destroyed = true
+	}
+	w.format(n, SpareCopy(volumeID, &m, c))
+	w.disks = append(w.disks, n.disk)
+	w.put(m)
+}
+
+// removeCopy leaves the disk as it is, so that a restored record can find it.
+func (w *world) removeCopy(n *node) {
+	m := cloneRecord(w.db.record)
+	switch {
+	case m.Copy(n.name) == nil:
+	case RemoveStaleCopy(&m, n.name) == nil:
+		w.put(m)
+	default:
+		w.command(func(c *Coordinator) {
+			w.logf("remove %s: %v", n.name, c.Record.RemoveCopy(context.Background(), n.name))
+		})
+	}
+}
+
+func (w *world) use(n *node) {
+	if n.disk == nil || n.process.dead {
+		return
+	}
+	w.move(n)
+	w.offlineUntil = w.now + 8*tickTime
+	w.spawn(n.process, func() {
+		w.await(func() bool { return w.db.key == 0 || w.now > w.offlineUntil })
+		d := n.disk
+		w.chosen[d] = true
+		w.logf("use %s: %v", d, w.offline(n).Use(context.Background(), n.name))
+		w.offlineUntil = 0
+		w.after(8*tickTime, func() { delete(w.chosen, d) }) // its transaction may be delayed
+	})
+}
+
+func (w *world) backUpOrRestore(*node) {
+	if w.chance(40) {
+		w.db.backup = cloneRecord(w.db.record)
+	} else {
+		w.restore()
+	}
+}
+
+// maintain is an administrator who does only what nobody else can: choose a copy, and replace disks.
+func (w *world) maintain() (hopeless bool) {
+	m := &w.db.record
+	intact := func(c records.MirrorCopy) bool { return !w.disks[c.DiskID].destroyed }
+	if !slices.ContainsFunc(m.Copies, func(c records.MirrorCopy) bool { return intact(c) && m.IsCurrent(c.Node) }) {
+		return !w.chooseCopy()
+	}
+	for _, c := range m.Copies {
+		if !intact(c) {
+			w.removeCopy(w.node(c.Node))
+		}
+	}
+	if len(m.Copies) < 2 {
+		w.addCopy(pick(&w.scheduler, w.nodes))
+	}
+	if t := w.db.holder; t != nil && t.array.recoveryDisabled {
+		w.move(nil)
+	}
+	return false
+}
+
+func (w *world) chooseCopy() bool {
+	var best *disk
+	for _, c := range w.db.record.Copies {
+		d := w.disks[c.DiskID]
+		if !d.destroyed && d.durable.superblock().InSync && (best == nil || slices.Contains(w.named, d)) {
+			best = d
+		}
+	}
+	if best != nil {
+		w.use(best.node)
+	}
+	return best != nil
+}

@@ -1,0 +1,177 @@
+package raid
+
+import "slices"
+
+// ledger knows what the hosts have been told, and checks the three guarantees of package gate.
+//
+// The only loss that it accepts is the destruction of every copy that the record names: of the disks, or of one sector
+// on each of them. An administrator who chooses a copy that is not current has accepted the loss instead.
+type ledger struct {
+	sectors [maxSectors]sector
+	writes  int // begun so far; a write's data is its number
+	acks    int
+	// named has the copies that the record names, or named last before a restore.
+	named   []*disk
+	changed bool // since the last check
+
+	// abandoned means that the volume goes on from a copy without all writes. The next acknowledgement settles which.
+	abandoned  bool
+	firstWrite int // after that; the data of earlier writes must not return
+	firstTerm  int
+}
+
+type sector struct {
+	acknowledged int
+	undefined    bool // discarded, or never written since a grow
+	destroyed    bool // on all named copies at once, and not rewritten since
+	latest       int  // the last write or discard that has begun
+	discarded    int
+	wasRead      bool // with no write in flight or begun since
+	read         int
+}
+
+func (l *ledger) allows(s sector, value int) bool {
+	return l.abandoned || s.undefined || value == s.acknowledged || value > max(s.acknowledged, l.firstWrite)
+}
+
+func (w *world) beginWrite(t *term, s int) int {
+	w.writes++
+	w.sectors[s].latest = w.writes
+	if t.number == w.servingTerm {
+		w.sectors[s].wasRead = false
+	}
+	return w.writes
+}
+
+func (w *world) beginDiscard(s int) {
+	w.sectors[s].undefined = true
+	w.sectors[s].discarded = w.writes
+}
+
+func (w *world) acknowledge(t *term, s, value int) {
+	w.logf("%s acknowledges %d", t, value)
+	if t.number < w.firstTerm {
+		return
+	}
+	if w.abandoned {
+		w.settle()
+	}
+	w.acks++
+	w.changed = true
+	if x := &w.sectors[s]; value >= x.acknowledged {
+		x.acknowledged = value
+		x.undefined = x.undefined && value < x.discarded
+	}
+}
+
+func (w *world) abandon() {
+	w.abandoned = true
+	w.firstWrite = w.writes
+	w.firstTerm = w.termCount + 1
+	w.forgetReads(0)
+}
+
+// settle takes the contents of the named copies for the acknowledged ones.
+func (w *world) settle() {
+	w.abandoned = false
+	for s := range w.sectors {
+		x := &w.sectors[s]
+		x.acknowledged = w.writes
+		for _, d := range w.named {
+			x.acknowledged = min(x.acknowledged, d.durable[s].value)
+			x.undefined = x.undefined || d.durable[s].value < 0 || d.unreadable().has(s)
+		}
+	}
+}
+
+func (w *world) noteServing(t *term) {
+	if w.db.holder == t {
+		w.forgetReads(t.number)
+	}
+}
+
+func (w *world) forgetReads(servingTerm int) {
+	w.servingTerm = servingTerm
+	for s := range w.sectors {
+		w.sectors[s].wasRead = false
+	}
+}
+
+func (w *world) noteRecord() {
+	w.changed = true
+	if len(w.db.record.Current) == 0 {
+		w.forgetReads(0)
+		return
+	}
+	was := w.named
+	w.named = nil
+	for _, name := range w.db.record.Current {
+		w.named = append(w.named, w.disks[w.db.record.Copy(name).DiskID])
+	}
+	if w.db.key != 0 || len(was) == 0 || slices.Contains(was, w.named[0]) {
+		return
+	}
+	if w.chosen[w.named[0]] || !slices.ContainsFunc(was, func(d *disk) bool { return !d.destroyed }) {
+		w.count("accepted loss")
+		w.abandon()
+	}
+}
+
+func (w *world) checkRead(t *term, s, value int, before sector, undisturbed bool) {
+	x := &w.sectors[s]
+	if t.number < w.firstTerm || x.undefined || before.undefined || x.discarded != before.discarded {
+		return
+	}
+	if !w.allows(before, value) && before.latest > w.firstWrite || !w.allows(before, value) && !w.allows(*x, value) {
+		w.failf("%s reads %d from sector %d, although %d was acknowledged", t, value, s, before.acknowledged)
+	}
+	if undisturbed && x.latest == before.latest && t.number == w.servingTerm {
+		x.wasRead = true
+		x.read = value
+		w.changed = true
+	}
+}
+
+func (d *disk) unreadable() set { return d.rotten | d.durable.logged() }
+
+// check runs after every event that has changed a disk, the record or the ledger.
+func (w *world) check() {
+	w.changed = false
+	everywhere, anywhere := ^set(0), set(0)
+	for _, d := range w.named {
+		if !d.destroyed {
+			everywhere &= d.unreadable()
+			anywhere |= d.unreadable()
+		}
+	}
+	for s := range w.sectors {
+		x := &w.sectors[s]
+		if everywhere.has(s) && !x.destroyed {
+			w.logf("sector %d is destroyed on every named copy", s)
+		}
+		x.destroyed = everywhere.has(s) || x.destroyed && anywhere.has(s)
+		for _, d := range w.named {
+			value := d.durable[s].value
+			switch {
+			case d.destroyed || d.rotten.has(s) || x.destroyed && d.unreadable().has(s):
+			case !w.allows(*x, value):
+				w.failf("current copy %s has %d in sector %d, although %d was acknowledged", d, value, s, x.acknowledged)
+			case x.wasRead && value != x.read:
+				w.failf("current copy %s has %d in sector %d, although %d was read", d, value, s, x.read)
+			}
+		}
+	}
+}
+
+// checkKeptCopy runs when a start gives up a working copy. The resync must not replace its good sectors with bad ones.
+func (w *world) checkKeptCopy(t *term, dropped *disk) {
+	kept := t.node.disk
+	if dropped.unreadable() != 0 || dropped.durable[superPlace].super.Clean || !w.db.record.IsOnlyCurrent(t.node.name) {
+		return
+	}
+	for s := range maxSectors {
+		if (t.rottenThen & kept.rotten).has(s) && set(kept.durable[bitsPlace].value).has(s/chunkSectors) {
+			w.failf("%s keeps %s with the unreadable sector %d, and drops %s", t, kept, s, dropped)
+		}
+	}
+}
