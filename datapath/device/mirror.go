@@ -22,8 +22,20 @@ const (
 	mirrorMagicAt = 60
 )
 
-// mirrorContent is what Probe reports for one copy of a mirror.
-var mirrorContent = Content{Type: "drbd", What: "one copy of a DRBD mirror"}
+// Package md keeps its superblock 136 KiB before the end of a disk's last whole 4 KiB. The mark in its device UUID
+// tells Lunar's copies from members of other arrays.
+const (
+	mdFromEnd = 136 << 10
+	mdMagic   = 0xa92b4efc
+	mdMarkAt  = 176
+	mdMark    = "lunar-md"
+)
+
+// What Probe reports for one copy of a mirror.
+var (
+	drbdContent = Content{Type: "drbd", What: "one copy of a DRBD mirror"}
+	mdContent   = Content{Type: "mirror", What: "one copy of a mirrored volume"}
+)
 
 // IsMirrorLayer reports whether the device is a DRBD device, a mirrored volume's front, a leg, or an array of legs.
 // None of them is a disk to offer. It reads only sysfs.
@@ -72,13 +84,26 @@ func hasMirrorMagic(r io.ReaderAt, size int64) (bool, error) {
 	return magic == 0x8374026b || magic == 0x8374026c || magic == 0x8374026d, nil
 }
 
-// isMirrorCopy reports whether a device that begins with head ends with DRBD's metadata. A block within
+// mirrorContent returns the kind of mirror whose metadata ends a device that begins with head. A block within
 // the device's file system does not count: it may belong to an image, whose guest chooses the content.
-func isMirrorCopy(r io.ReaderAt, head []byte, size int64) (bool, error) {
-	if size < mirrorBlock || fileSystemSize(head) > uint64(mirrorOffset(size)) {
-		return false, nil
+func mirrorContent(r io.ReaderAt, head []byte, size int64) (kind Content, isCopy bool, err error) {
+	used := fileSystemSize(head)
+	if size < mirrorBlock || used > uint64(mirrorOffset(size)) {
+		return Content{}, false, nil
 	}
-	return hasMirrorMagic(r, size)
+	if found, err := hasMirrorMagic(r, size); found || err != nil {
+		return drbdContent, found, err
+	}
+	at := size&^(mirrorBlock-1) - mdFromEnd
+	if at < 0 || used > uint64(at) {
+		return Content{}, false, nil
+	}
+	block := aligned(mirrorBlock)
+	if err := readFull(r, block, at); err != nil {
+		return Content{}, false, err
+	}
+	marked := string(block[mdMarkAt:][:len(mdMark)]) == mdMark
+	return mdContent, marked && binary.LittleEndian.Uint32(block) == mdMagic, nil
 }
 
 // fileSystemSize returns the bytes of the XFS or ext file system that begins with head; 0 for any other
@@ -100,8 +125,8 @@ func fileSystemSize(head []byte) uint64 {
 	return blocks << (10 + field(blockShift))
 }
 
-// HasMirrorMetadata reports whether the device ends with DRBD's metadata. It is then one copy of a
-// mirror, and its file system must not be used directly: DRBD would not know of the writes.
+// HasMirrorMetadata reports whether the device ends with the metadata of DRBD or of package md. It is then one copy
+// of a mirror, and its file system must not be used directly: the mirror would not know of the writes.
 func (d *Device) HasMirrorMetadata() (bool, error) {
 	size, err := d.Size()
 	if err != nil || size < mirrorBlock {
@@ -111,7 +136,7 @@ func (d *Device) HasMirrorMetadata() (bool, error) {
 	if err := readFull(d, head, 0); err != nil {
 		return false, fmt.Errorf("probe %s: %w", d.Path, err)
 	}
-	found, err := isMirrorCopy(d, head, size)
+	_, found, err := mirrorContent(d, head, size)
 	if err != nil {
 		return false, fmt.Errorf("probe %s: %w", d.Path, err)
 	}

@@ -36,8 +36,8 @@ const (
 	tailSize = 256 << 10
 )
 
-// Probe returns the content of the device, file systems first. Only "drbd" precedes them, so that one
-// copy of a mirror is not taken for its file system. The result is empty if both ends of the device
+// Probe returns the content of the device, file systems first. Only a mirror precedes them, so that one
+// of its copies is not taken for its file system. The result is empty if both ends of the device
 // are all zeroes.
 func (d *Device) Probe() ([]Content, error) {
 	size, err := d.Size()
@@ -52,13 +52,13 @@ func (d *Device) Probe() ([]Content, error) {
 		return nil, fmt.Errorf("probe %s: %w", d.Path, err)
 	}
 	found := identifyContent(head, tail)
-	mirrored, err := isMirrorCopy(d, head, size)
+	mirror, mirrored, err := mirrorContent(d, head, size)
 	if err != nil {
 		return nil, fmt.Errorf("probe %s: %w", d.Path, err)
 	}
 	if mirrored {
 		found = slices.DeleteFunc(found, func(c Content) bool { return c.Type == "data" })
-		found = slices.Insert(found, 0, mirrorContent)
+		found = slices.Insert(found, 0, mirror)
 	}
 	return found, nil
 }

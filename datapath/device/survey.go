@@ -83,7 +83,7 @@ func readFileSystemID(ctx context.Context, path string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if mirrored, err := isMirrorCopy(f, head, size); mirrored || err != nil {
+	if _, mirrored, err := mirrorContent(f, head, size); mirrored || err != nil {
 		return "", err
 	}
 	return id, nil

@@ -141,7 +141,8 @@ func TestDeadGateStallsIOUntilTheDisconnection(t *testing.T) {
 			})
 			must(t, end(socket))
 			later := startBlocked(t, writer(f, 0, 4096))
-			awaitTimer(t, l, sent)
+			// No event marks a failure that does not come. The timer stands still while a request waits for a socket.
+			time.Sleep(500 * time.Millisecond)
 			writes := map[string]<-chan error{"sent": sent, "half sent": halfSent, "later": later}
 			for name, result := range writes {
 				if len(result) > 0 {

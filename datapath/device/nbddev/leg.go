@@ -93,7 +93,7 @@ func (l Leg) Disconnect() error {
 //
 // On Linux 6.12, the kernel's command waits for the requests in flight, and meanwhile locks Disconnect out. If one of
 // them were never answered, only a reboot would end that. So Resize first waits for them in a way that Disconnect can
-// end. A request could still arrive between the two waits, so the caller should also pause the leg's I/O.
+// end. A request could still arrive between the two waits, so the leg should not be in an array meanwhile.
 func (l Leg) Resize(size int64) error {
 	if err := l.resize(size); err != nil {
 		return fmt.Errorf("resize %s: %w", l.Path(), err)
