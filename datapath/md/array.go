@@ -88,10 +88,26 @@ func (a Array) Assemble(ctx context.Context, legs ...Leg) error {
 	if err := writeAttribute(newArrayParameter, string(a)); err != nil {
 		return fmt.Errorf("create %s: %w", a, err)
 	}
-	if err := a.start(legs); err != nil {
+	err := a.start(legs)
+	if err == nil && len(legs) == 1 {
+		err = a.awaitEmptyResync(ctx)
+	}
+	if err != nil {
 		return errors.Join(fmt.Errorf("assemble %s: %w", a, err), a.Stop(ctx))
 	}
 	return nil
+}
+
+// awaitEmptyResync waits for the resync that md starts after a crash. With one member, that copies nothing and keeps
+// the bitmap, but Add and Grow would refuse meanwhile.
+func (a Array) awaitEmptyResync(ctx context.Context) error {
+	return retryWhileBusy(ctx, func() error {
+		position, err := a.get("resync_start")
+		if err == nil && position != "none" {
+			return unix.EBUSY
+		}
+		return err
+	})
 }
 
 func (a Array) checkInSync(leg Leg) error {
@@ -175,7 +191,7 @@ func (a Array) confirm(leg Leg) error {
 	state, err := a.get(folder + "/state")
 	flags := strings.Split(state, ",")
 	if err != nil || !slices.Contains(flags, "in_sync") {
-		return errors.Join(fmt.Errorf("md has left out %s, which is older than another copy or has failed", leg.Path), err)
+		return errors.Join(fmt.Errorf("md has left out %s, which is out of date or has failed", leg.Path), err)
 	}
 	switch {
 	case slices.Contains(flags, "write_mostly") == leg.Remote:
@@ -222,5 +238,11 @@ func (a Array) Grow(size int64) error {
 	if err := checkSize(size, room); err != nil {
 		return err
 	}
-	return a.withoutSync(func() error { return a.set("component_size", strconv.FormatInt(size>>10, 10)) })
+	return a.withoutSync(func() error {
+		if err := a.set("component_size", strconv.FormatInt(size>>10, 10)); err != nil {
+			return err
+		}
+		// The kernel can miss the first 2048 new chunks when it marks the new part, and would not resync them.
+		return a.markDirty([]Range{{status.Size, size - status.Size}})
+	})
 }

@@ -103,7 +103,7 @@ func appendRange(ranges []Range, r Range) []Range {
 	return append(ranges, r)
 }
 
-// markDirty adds ranges to the running array's bitmap, durably. The array must be frozen and have no resync pending.
+// markDirty adds ranges to the running array's bitmap, durably. md also schedules a resync from the first of them.
 func (a Array) markDirty(dirty []Range) error {
 	r := attributeReader{array: a}
 	size, chunk := r.number("component_size")<<10, r.number("bitmap/chunksize")
@@ -127,6 +127,5 @@ func (a Array) markDirty(dirty []Range) error {
 		}
 		batch = batch[:0]
 	}
-	// The kernel has concluded that its present members differ too, but they do not.
-	return a.set("resync_start", "none")
+	return nil
 }

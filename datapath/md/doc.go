@@ -18,13 +18,11 @@
 // /sys/module/md_mod/parameters/new_array, and changes no setting that other arrays share. Arrays are named
 // md_lunar_…, and the kernel chooses their minors. Where mdadm is installed:
 //
-//   - A bare disk is never assembled, because neither blkid nor mdadm finds the superblock there. For the same reason
-//     it looks like a plain file system.
-//   - A leg does show the superblock. While it is a member, md holds it exclusively. Before and after, a udev rule that
-//     sorts before 60-persistent-storage.rules must set UDEV_DISABLE_PERSISTENT_STORAGE_RULES_FLAG=1, SYSTEMD_READY=0
-//     and the option nowatch for it. If mdadm does take a leg, Assemble and Add fail with EBUSY and change nothing.
-//   - udev opens an array briefly, for which Stop waits. The same rule for md_lunar_* keeps it from starting mdadm's
-//     monitor, which only reports.
+//   - A bare disk is never assembled, because neither blkid nor mdadm finds the superblock there. They see a plain file
+//     system. Package device knows the place, so that Lunar does not mount a bare copy.
+//   - A leg does show the superblock. While it is a member, md holds it exclusively. Before and after, the udev rules
+//     of package nbddev keep mdadm away. If mdadm does take a leg, Assemble and Add fail with EBUSY.
+//   - udev opens an array briefly, for which Stop waits. It also starts mdadm's monitor, which reports failed members.
 //   - mdadm's timer may start a check of an idle array. That is harmless, and every change of the array ends it.
 //
 // To inspect a copy with mdadm, attach the disk's first LegSize bytes to a loop device.

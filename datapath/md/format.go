@@ -68,7 +68,7 @@ func Format(w io.WriterAt, c Copy) error {
 
 func checkSize(size, room int64) error {
 	if size <= 0 || size%sizeUnit != 0 || size > room {
-		return fmt.Errorf("a mirror cannot have %d bytes: it needs whole MiB, and there is room for %d bytes", size, room)
+		return fmt.Errorf("a mirror cannot have %d bytes: it needs whole MiB, and there is room for %d", size, room)
 	}
 	return nil
 }

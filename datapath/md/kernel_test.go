@@ -74,7 +74,8 @@ func TestAssembleRefusesWrongCopies(t *testing.T) {
 	refused(t, r.Assemble(ctx, a.Leg, b.Leg), "left out "+b.Path)
 	refused(t, r.Assemble(ctx, spare.Leg), "incomplete")
 	refused(t, ArrayOf("w").Assemble(ctx, a.Leg), "another volume")
-	failsWith(t, r.Assemble(ctx, Leg{Path: a.disk.Path}), ErrNoMetadata)
+	withFile(t, spare.Path, func(f *os.File) error { return Erase(f, testDisk) })
+	failsWith(t, r.Assemble(ctx, spare.Leg), ErrNoMetadata)
 	if left, err := Arrays(); len(left) > 0 || err != nil {
 		t.Errorf("left behind: %v, %v", left, err)
 	}
@@ -140,7 +141,7 @@ func TestRecoveryByBitmapAndInFull(t *testing.T) {
 	r.assemble(a)
 	r.recover(b, InFull)
 	b.holds(mark, 0)
-	r.check(whole, CheckResult{End: testSize})
+	r.check(whole, CheckResult{Complete: true})
 }
 
 func TestAddRefusesWrongCopies(t *testing.T) {
@@ -192,7 +193,7 @@ func TestReturningCopyBringsItsBitmap(t *testing.T) {
 		return err
 	})
 	must(t, write(a.disk.Path, 12*mib, 9))
-	r.assemble(b)
+	must(t, r.Assemble(t.Context(), b.Leg))
 	r.recover(a, ByBitmap)
 	a.holds(20*mib, 0)
 	a.holds(12*mib, 9)
@@ -226,7 +227,7 @@ func TestThirdCopyReplacesAWorkingOne(t *testing.T) {
 	r.assemble(b, c)
 	r.has("degraded", "0")
 	c.holds(0, 1)
-	r.check(whole, CheckResult{End: testSize})
+	r.check(whole, CheckResult{Complete: true})
 }
 
 func TestWatchAnswersWhileIOIsHeld(t *testing.T) {
@@ -282,12 +283,11 @@ func TestGrow(t *testing.T) {
 	refused(t, r.Grow(41*mib), "there is room for")
 	must(t, r.Grow(40*mib))
 	must(t, r.Grow(testSize))
-	r.check(Range{0, 40 * mib}, CheckResult{End: 40 * mib})
+	r.check(Range{0, 40 * mib}, CheckResult{Complete: true})
 
 	// The smaller disk grows too.
 	r.remove(a)
 	r.write(0, 1)
-	must(t, write(a.disk.Path, 20*mib, 9))
 	backing, err := os.ReadFile(sysBlock + strings.TrimPrefix(a.disk.Path, "/dev/") + "/loop/backing_file")
 	must(t, err)
 	must(t, os.Truncate(strings.TrimSpace(string(backing)), 80*mib))
@@ -333,24 +333,25 @@ func TestCheckFindsDifferencesAndRepairsUnreadableSectors(t *testing.T) {
 	a.rot(mib)
 	b.rot(2 * mib)
 	first := Range{0, 4 * mib}
-	r.check(first, CheckResult{End: 4 * mib, Different: 2 * CheckUnit})
-	r.check(first, CheckResult{End: 4 * mib})
+	r.check(first, CheckResult{Complete: true, Different: 2 * CheckUnit})
+	r.check(first, CheckResult{Complete: true})
 	holds(t, a.Path, mib, 1)
 	holds(t, b.Path, 2*mib, 2)
 
 	a.rot(3 * mib)
 	b.rot(3*mib + blockSize)
-	r.settle()
-	if got, err := r.Check(t.Context(), first); err != nil || got.End > 3*mib {
-		t.Errorf("a check that cannot read either copy: %+v, %v", got, err)
+	for _, unreadable := range []Range{whole, first, {3 * mib, CheckUnit}, {0, 3*mib + CheckUnit}} {
+		r.check(unreadable, CheckResult{})
 	}
+	r.check(Range{3*mib + CheckUnit, mib}, CheckResult{Complete: true})
 	a.heal()
 	b.heal()
 
 	must(t, write(b.disk.Path, 20*mib, 9))
-	r.check(whole, CheckResult{End: testSize, Different: CheckUnit})
-	r.check(Range{20 * mib, CheckUnit}, CheckResult{End: 20*mib + CheckUnit, Different: CheckUnit})
-	r.check(Range{24 * mib, 8 * mib}, CheckResult{End: testSize})
+	r.check(whole, CheckResult{Complete: true, Different: CheckUnit})
+	r.check(Range{20 * mib, CheckUnit}, CheckResult{Complete: true, Different: CheckUnit})
+	r.check(Range{20*mib - CheckUnit, CheckUnit}, CheckResult{Complete: true})
+	r.check(Range{24 * mib, 8 * mib}, CheckResult{Complete: true})
 	b.holds(20*mib, 9)
 
 	r.settle()

@@ -22,7 +22,7 @@ const (
 	InFull Recovery = iota
 	// ByBitmap overwrites what has been written since the copy left, or all of it if the bitmap does not reach that
 	// far back. md cannot see when this is wrong: the copy must have been in sync with this array, must not have been
-	// written elsewhere, and must have had a slot kept for it ever since. After an interrupted InFull, use InFull again.
+	// written elsewhere, and must have had a slot kept for it ever since. An interrupted InFull needs InFull again.
 	ByBitmap
 )
 
@@ -44,8 +44,7 @@ func (a Array) SetSlots(copies int) error {
 }
 
 // Add makes a formatted copy a member, and starts its recovery. From its return until the end of the recovery, the
-// copy's superblock is not InSync. Add fails with ErrUnsettled unless all members are in sync and equal, as it does for
-// a moment after the start of an array that was not stopped in order.
+// copy's superblock is not InSync. Add fails with ErrUnsettled unless all members are in sync and equal.
 func (a Array) Add(leg Leg, how Recovery) error {
 	if err := a.add(leg, how); err != nil {
 		return fmt.Errorf("add %s to %s: %w", leg.Path, a, err)
@@ -103,11 +102,18 @@ func (a Array) prepare(leg *os.File, raw *rawSuperblock, size int64, how Recover
 		// copy's bitmap knows of the write.
 		if dirty, unusable := raw.readDirty(leg); unusable != nil {
 			how = InFull
-		} else if err := a.markDirty(dirty); err != nil {
+		} else if err := a.mergeBitmap(dirty); err != nil {
 			return err
 		}
 	}
 	return raw.writeForRecovery(leg, number, how)
+}
+
+func (a Array) mergeBitmap(dirty []Range) error {
+	if err := a.markDirty(dirty); err != nil {
+		return err
+	}
+	return a.set("resync_start", "none") // the present members are equal
 }
 
 // checkSectorSize refuses a leg for which md would raise the array's sector size beneath a mounted file system.
@@ -220,7 +226,8 @@ type diskInfo struct{ number, major, minor, _, state uint32 }
 
 func (a Array) diskRequest(request uintptr, info *diskInfo) error {
 	return a.withDevice(func(fd int) error {
-		if _, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(fd), request, uintptr(unsafe.Pointer(info))); errno != 0 {
+		_, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(fd), request, uintptr(unsafe.Pointer(info)))
+		if errno != 0 {
 			return errno
 		}
 		return nil

@@ -11,8 +11,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-
-	"lunar/datapath/drbd"
 )
 
 const (
@@ -94,13 +92,14 @@ func TestMetadataFitsIntoTheActivityLogOfDRBD(t *testing.T) {
 	for _, base := range []int64{2 * mib, testDisk, 1 << 30, 1 << 40, 20e12, 1 << 50} {
 		for extra := int64(0); extra < mib; extra += 61 * sectorSize * 4 {
 			diskSize, d := base+extra, sparseDisk{}
-			size := drbd.DataSize(diskSize)
+			// Release 0.8 ends a disk with a bit for each 4 KiB, an activity log of 512 KiB, and a superblock.
+			drbdLog := diskSize&^(blockSize-1) - blockSize - 512<<10
+			size := (drbdLog - ((diskSize-1)/(128*mib)+1)*blockSize) &^ (mib - 1)
 			must(t, Format(d, Copy{VolumeID: "v", DiskID: 1, DiskSize: diskSize, Size: size}))
 			written := slices.Sorted(maps.Keys(d))
 			first, end := written[0], written[len(written)-1]+blockSize
-			drbdSuperblock := diskSize&^(blockSize-1) - blockSize
 			oldestMDSuperblock := diskSize&^(64<<10-1) - 64<<10
-			if first < max(Room(diskSize), drbdSuperblock-512<<10) || end != LegSize(diskSize) || end > oldestMDSuperblock {
+			if first < max(Room(diskSize), drbdLog) || end != LegSize(diskSize) || end > oldestMDSuperblock {
 				t.Fatalf("a disk of %d bytes was written from %d to %d", diskSize, first, end)
 			}
 			if free := diskSize - DataSize(diskSize); free < diskSize/100 || free > diskSize/100+2*mib {

@@ -62,8 +62,8 @@ func (s Superblock) stoppedWith(other Superblock) bool {
 	return s.Clean && s.InSync && other.Number < len(s.Roles) && s.Roles[other.Number] == other.Slot
 }
 
-// Covers reports whether the copy's log lists all of the given bad blocks. A copy must not become current before its log
-// covers Member.BadBlocks: where the source of its recovery was unreadable, it has wrong data that only the log hides.
+// Covers reports whether the copy's log lists all of the given bad blocks. A copy must not become current before that
+// holds for Member.BadBlocks: where the source of its recovery was unreadable, only the log hides its wrong data.
 func (s Superblock) Covers(bad []Range) bool {
 	var logged []Range
 	for _, r := range s.BadBlocks {

@@ -20,8 +20,8 @@ func (a Array) SetResyncLimit(limit int64) error {
 	return a.setAll(setting{"sync_speed_max", kib(limit)}, setting{"sync_speed_min", kib(limit / 8)})
 }
 
-// WriteSuperblocks makes md write its state to all members, and waits for that. md does not do so by itself when a write
-// has taken a range off the bad-block log, so after a crash the range would be unreadable again.
+// WriteSuperblocks makes md write its state to all members, and waits for that. md does not do so by itself when a
+// write has taken a range off the bad-block log, so after a crash the range would be unreadable again.
 func (a Array) WriteSuperblocks() error {
 	status, err := a.Status()
 	if err != nil || len(status.Members) == 0 {
@@ -49,9 +49,9 @@ var ErrCannotCheck = errors.New("a check needs two copies in sync and no resync 
 
 // CheckResult is the outcome of Check.
 type CheckResult struct {
-	// End is the offset up to which the range was checked for certain. A check ends early when a member fails, when
-	// the array is changed, and at a CheckUnit that no member can read completely.
-	End int64
+	// Complete is false if md gave up, because a member failed or no member could read all of some CheckUnit. That
+	// unit may be the one just after the range. Checks of smaller ranges cover the rest.
+	Complete bool
 	// Different counts the bytes of each CheckUnit in which a member differed from the first, or could not be read. md
 	// does not say where they are. A second check tells the two apart, and checks of parts find the place.
 	Different int64
@@ -83,36 +83,44 @@ func (a Array) Check(ctx context.Context, r Range) (result CheckResult, err erro
 	if err != nil {
 		return result, err
 	}
-	for {
-		result, over, err := a.checkProgress(r.Offset, end)
-		if over || err != nil {
+	if reached, err := a.awaitCheck(ctx, end); !reached {
+		return result, err
+	}
+	counter := attributeReader{array: a}
+	different := counter.number("mismatch_cnt") * sectorSize
+	if counter.err != nil {
+		return result, counter.err
+	}
+	// md's position also passes units that have failed, and sysfs does not show that md is about to give up. So only
+	// a further step proves that the range was complete.
+	if end < status.Size {
+		if err := a.set("sync_max", strconv.FormatInt((end+CheckUnit)/sectorSize, 10)); err != nil {
 			return result, err
 		}
-		if err := clock.Sleep(ctx, checkPoll); err != nil {
+		if reached, err := a.awaitCheck(ctx, end+CheckUnit); !reached {
 			return result, err
 		}
 	}
+	return CheckResult{Complete: true, Different: different}, nil
 }
 
-// checkProgress reports whether the check is over. md pauses a check at sync_max. If the check reaches the array's end,
-// md resets sync_max instead. If it is interrupted, md leaves its last checkpoint in sync_min.
-func (a Array) checkProgress(start, end int64) (result CheckResult, over bool, err error) {
-	r := attributeReader{array: a}
-	position := r.number("sync_completed") * sectorSize
-	running := Action(r.word("sync_action")) == Checking
-	switch {
-	case running:
-		result.End = position
-	case Action(r.word("last_sync_action")) != Checking: // a recovery has taken its place, and has reset the count
-		return CheckResult{End: start}, true, r.err
-	case r.word("sync_max") == "max":
-		result.End = end
-	default:
-		result.End = r.number("sync_min") * sectorSize
+// awaitCheck reports whether the check has reached sync_max, where md pauses. At the array's end, md shows no last
+// position, but resets sync_max unless it has given up.
+func (a Array) awaitCheck(ctx context.Context, limit int64) (reached bool, err error) {
+	for {
+		r := attributeReader{array: a}
+		position := r.number("sync_completed") * sectorSize
+		if Action(r.word("sync_action")) != Checking {
+			finished := Action(r.word("last_sync_action")) == Checking && r.word("sync_max") == "max"
+			return finished, r.err
+		}
+		if position >= limit {
+			return true, nil
+		}
+		if err := clock.Sleep(ctx, checkPoll); err != nil {
+			return false, err
+		}
 	}
-	result.End = min(max(result.End, start), end)
-	result.Different = r.number("mismatch_cnt") * sectorSize
-	return result, !running || result.End == end, r.err
 }
 
 // endCheck stops a check that is paused or cancelled, and lifts the limit that would also pause a recovery.
