@@ -1,7 +1,7 @@
 // Package nbddev manages legs: the kernel's nbd devices through which md reaches the copies of a mirrored volume.
 //
-// A leg never fails a request by itself (rule 6 in package gate). A request ends only with the gate's answer or with
-// [Leg.Disconnect], even if the gate has died. A leg reports no write cache, so it sends neither flushes nor FUA.
+// A leg never fails a request by itself (FailClosed in package gate). A request ends only with the gate's answer or
+// with [Leg.Disconnect], even if the gate has died. A leg reports no write cache, so it sends neither flushes nor FUA.
 //
 // # What can block
 //

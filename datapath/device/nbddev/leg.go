@@ -74,7 +74,7 @@ func List() ([]Leg, error) {
 // Disconnect fails the leg's waiting and future requests. The device vanishes when its last user has closed it. Any
 // process may call Disconnect, and more than once.
 //
-// md may report the failed writes as done, so rule 6 in package gate says when that is allowed.
+// md may report the failed writes as done, so the rule FailClosed in package gate says when that is allowed.
 //
 // If the socket is full, Disconnect waits until it is read, closed or shut down. A killed process closes its sockets
 // only after its last thread has left the kernel, which a hung disk can prevent. A caller that cannot wait for that
