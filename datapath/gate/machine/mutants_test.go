@@ -1,0 +1,42 @@
+package machine
+
+import (
+	"os"
+	"testing"
+
+	"lunar/internal/mutants"
+)
+
+var ruleMutants = []mutants.Mutant{
+	mutants.New("rule 2: an error goes straight to md", "machine.go", "m.stall(g, tag, RequestFailed)",
+		"if BROKEN { m.answer(g, tag, IOError); return }\n$0"),
+	mutants.New("rule 2: a write's medium error goes to md", "machine.go", "result == MediumError && r.Op == Read",
+		"result == MediumError && (r.Op == Read || BROKEN)"),
+	mutants.New("rule 2: an unknown outcome counts as a drop", "failure.go", "m.finish(&g.drop, l, outcome)",
+		"if BROKEN && outcome == Unknown { outcome = Recorded }\n$0"),
+	mutants.New("rule 2: the log may overflow", "medium.go", "if m.mayFillLog()", "$0 && !BROKEN"),
+	mutants.New("rule 3: writes go on before the drop", "machine.go", "m.unused.Without(g.leg) != 0", "$0 && !BROKEN"),
+	mutants.New("rule 3: an old check serves a new write", "machine.go", "r.check == checking", "$0 || BROKEN"),
+	mutants.New("rule 4: no write waits", "bitmap.go", "if m.marked ||", "$0 BROKEN ||"),
+	mutants.New("rule 4: one leg's bit suffices", "bitmap.go", "m.covered.Has(other.leg)",
+		"$0 && (!BROKEN || other == g)"),
+	mutants.New("rule 4: bitmap writes overtake each other", "machine.go", "g.bitmap.mustWait(tag)", "$0 && !BROKEN"),
+	mutants.New("rule 4: a bit counts until it is cleared on the disk", "bitmap.go", "b.clear(w)", "if !BROKEN { $0 }"),
+	mutants.New("rule 4: an unknown outcome counts as the mark", "bitmap.go", "m.marked = outcome == Recorded",
+		"$0 || BROKEN"),
+	mutants.New("rule 4: the last leg has repairs", "medium.go", "m.covered.Without(g.leg) == 0", "$0 && !BROKEN"),
+	mutants.New("rule 5: nothing times out", "failure.go", "m.startDrop(g, TimedOut)", "if !BROKEN { $0 }"),
+	mutants.New("rule 5: the last copy is not retried", "failure.go", "case failing &&", "$0 !BROKEN &&"),
+	mutants.New("rule 7: the last copy's error goes to md", "failure.go", "m.end(g.leg, g.cause)",
+		"if BROKEN { m.fail(g); return }\n$0"),
+	mutants.New("rule 7: answers follow the end", "machine.go", "m.ended = true", "m.ended = !BROKEN"),
+}
+
+func TestMutantsFit(t *testing.T) { mutants.Apply(t, ruleMutants) }
+
+func TestMutants(t *testing.T) {
+	if os.Getenv("LUNAR_LONG") == "" {
+		t.Skip("it builds a program: make suite NAME=mirror")
+	}
+	mutants.Hunt(t, ruleMutants, `wrong (outputs|state).*`, "LUNAR_SEEDS=", "-test.failfast", "-test.skip=Mutants")
+}
