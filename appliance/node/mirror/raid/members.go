@@ -107,6 +107,11 @@ func (c *Coordinator) admit(ctx context.Context, m records.Mirror, l leg) error 
 	if err := c.Gates.Cover(ctx, l.node); err != nil {
 		return err
 	}
+	// md calls a leg in sync before it writes the superblock, and a read can see that write in the disk's cache. A
+	// power cut would then leave a current copy that cannot be assembled.
+	if err := c.Array.WriteSuperblocks(); err != nil {
+		return err
+	}
 	array, err := c.Array.Status()
 	if err != nil {
 		return err
@@ -119,7 +124,7 @@ func (c *Coordinator) admit(ctx context.Context, m records.Mirror, l leg) error 
 	case c.Gates.Failed(l.node) || state.State != md.InSync:
 		return fmt.Errorf("the copy on node %s has failed after its resync", l.node)
 	case !sb.InSync || !sb.Covers(state.BadBlocks):
-		return nil // md calls a leg in sync before it writes the metadata
+		return fmt.Errorf("the metadata of the copy on node %s does not show the end of its resync", l.node)
 	}
 	makeCurrent(&m, append([]string{l.node}, m.Current...)...)
 	return c.Record.write(ctx, m)

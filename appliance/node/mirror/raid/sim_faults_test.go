@@ -15,6 +15,21 @@ var faults = []func(*world, *node){
 	(*world).backUpOrRestore,
 }
 
+func (w *world) faultWithin(delay int) {
+	w.after(w.rand.IntN(delay), func() {
+		if !w.calm {
+			pick(&w.scheduler, w.faults)(w, pick(&w.scheduler, w.nodes))
+		}
+	})
+}
+
+// delicateMoment may bring a fault right after an event, where it is most likely to do harm.
+func (w *world) delicateMoment() {
+	if w.chance(w.ambush) {
+		w.faultWithin(pick(&w.scheduler, []int{2, 6, tickTime}))
+	}
+}
+
 func (w *world) faultTime() int { return 1 + w.rand.IntN(pick(&w.scheduler, []int{2, 8, 25})*tickTime) }
 
 // kill ends lunard and the process of the gates. I/O that the disk has goes on.

@@ -249,6 +249,7 @@ func (g *gates) Cover(_ context.Context, node string) error {
 	if !g.machine.Cover(g.leg(node).index) {
 		return errIO
 	}
+	g.delicateMoment()
 	g.pause()
 	return nil
 }

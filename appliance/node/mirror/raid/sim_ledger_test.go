@@ -23,22 +23,23 @@ type ledger struct {
 type sector struct {
 	acknowledged int
 	undefined    bool // discarded, or never written since a grow
+	unsettled    bool // see ledger.abandoned
 	destroyed    bool // on all named copies at once, and not rewritten since
 	latest       int  // the last write or discard that has begun
 	discarded    int
-	wasRead      bool // with no write in flight or begun since
-	read         int
+	read         int // with no write in flight or begun since
+	readIn       int // the term of that read, or 0
 }
 
 func (l *ledger) allows(s sector, value int) bool {
-	return l.abandoned || s.undefined || value == s.acknowledged || value > max(s.acknowledged, l.firstWrite)
+	return s.unsettled || s.undefined || value == s.acknowledged || value > max(s.acknowledged, l.firstWrite)
 }
 
 func (w *world) beginWrite(t *term, s int) int {
 	w.writes++
 	w.sectors[s].latest = w.writes
-	if t.number == w.servingTerm {
-		w.sectors[s].wasRead = false
+	if t.number >= w.sectors[s].readIn { // the writes of an earlier term must not arrive
+		w.sectors[s].readIn = 0
 	}
 	return w.writes
 }
@@ -68,7 +69,10 @@ func (w *world) abandon() {
 	w.abandoned = true
 	w.firstWrite = w.writes
 	w.firstTerm = w.termCount + 1
-	w.forgetReads(0)
+	w.forgetReads()
+	for s := range w.sectors {
+		w.sectors[s].unsettled = true
+	}
 }
 
 // settle takes the contents of the named copies for the acknowledged ones.
@@ -76,6 +80,7 @@ func (w *world) settle() {
 	w.abandoned = false
 	for s := range w.sectors {
 		x := &w.sectors[s]
+		x.unsettled = false
 		x.acknowledged = w.writes
 		for _, d := range w.named {
 			x.acknowledged = min(x.acknowledged, d.durable[s].value)
@@ -84,23 +89,16 @@ func (w *world) settle() {
 	}
 }
 
-func (w *world) noteServing(t *term) {
-	if w.db.holder == t {
-		w.forgetReads(t.number)
-	}
-}
-
-func (w *world) forgetReads(servingTerm int) {
-	w.servingTerm = servingTerm
+func (w *world) forgetReads() {
 	for s := range w.sectors {
-		w.sectors[s].wasRead = false
+		w.sectors[s].readIn = 0
 	}
 }
 
 func (w *world) noteRecord() {
 	w.changed = true
 	if len(w.db.record.Current) == 0 {
-		w.forgetReads(0)
+		w.forgetReads()
 		return
 	}
 	was := w.named
@@ -122,11 +120,11 @@ func (w *world) checkRead(t *term, s, value int, before sector, undisturbed bool
 	if t.number < w.firstTerm || x.undefined || before.undefined || x.discarded != before.discarded {
 		return
 	}
-	if !w.allows(before, value) && before.latest > w.firstWrite || !w.allows(before, value) && !w.allows(*x, value) {
+	if !w.allows(before, value) {
 		w.failf("%s reads %d from sector %d, although %d was acknowledged", t, value, s, before.acknowledged)
 	}
-	if undisturbed && x.latest == before.latest && t.number == w.servingTerm {
-		x.wasRead = true
+	if undisturbed && x.latest == before.latest {
+		x.readIn = t.number
 		x.read = value
 		w.changed = true
 	}
@@ -150,15 +148,26 @@ func (w *world) check() {
 			w.logf("sector %d is destroyed on every named copy", s)
 		}
 		x.destroyed = everywhere.has(s) || x.destroyed && anywhere.has(s)
-		for _, d := range w.named {
-			value := d.durable[s].value
-			switch {
-			case d.destroyed || d.rotten.has(s) || x.destroyed && d.unreadable().has(s):
-			case !w.allows(*x, value):
-				w.failf("current copy %s has %d in sector %d, although %d was acknowledged", d, value, s, x.acknowledged)
-			case x.wasRead && value != x.read:
-				w.failf("current copy %s has %d in sector %d, although %d was read", d, value, s, x.read)
-			}
+		w.checkSector(s, x)
+	}
+}
+
+func (w *world) checkSector(s int, x *sector) {
+	t := w.db.holder
+	mayBeRead := t != nil && !t.dead && t.serving && !t.writing.has(s) && !x.undefined
+	var first *disk
+	for _, d := range w.named {
+		value := d.durable[s].value
+		switch {
+		case d.destroyed || d.rotten.has(s) || x.destroyed && d.unreadable().has(s):
+		case !w.allows(*x, value):
+			w.failf("current copy %s has %d in sector %d, although %d was acknowledged", d, value, s, x.acknowledged)
+		case x.readIn != 0 && value != x.read:
+			w.failf("current copy %s has %d in sector %d, although %d was read", d, value, s, x.read)
+		case first == nil:
+			first = d
+		case mayBeRead && value != first.durable[s].value:
+			w.failf("current copies %s and %s differ in sector %d, which a host may read", first, d, s)
 		}
 	}
 }

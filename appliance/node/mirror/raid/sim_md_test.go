@@ -93,7 +93,7 @@ func (a *array) logBad(r *rdev, s int) bool {
 		return false
 	}
 	a.logf("%s: md logs sector %d of %s", a.term, s, r.leg.disk)
-	a.moments++
+	a.delicateMoment()
 	r.bad |= 1 << s
 	r.badChanged = true
 	a.superDirty = true
@@ -366,7 +366,7 @@ func (a *array) sync() {
 		case !resync: // raid1_spare_active
 			a.logf("%s: md calls %s in sync", a.term, r.leg.disk)
 			r.inSync = true
-			a.moments++
+			a.delicateMoment()
 		}
 	}
 	if !a.interrupted {

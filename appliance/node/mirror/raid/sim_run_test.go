@@ -25,19 +25,18 @@ type world struct {
 	terms []*term // those that are alive
 
 	termCount    int
-	servingTerm  int
 	offlineUntil int
 	resolving    *process
 	chosen       map[*disk]bool // by an administrator
 	survivor     *node          // the only node that returns after a blackout
 	quiet        bool           // the hosts are idle
 	lastSector   int
-	moments      int // counts the events after which a fault is most likely to do harm
 
 	// The character of the run.
-	ambiguity, preemption          int // percent
+	faults                         []func(*world, *node)
+	ambiguity, preemption, ambush  int // percent
 	thinkTime, syncTime, sweepTime int
-	logSize, guardDelay            int
+	logSize, guardDelay, bitWait   int
 
 	failure string
 	counts  map[string]int
@@ -65,11 +64,16 @@ func newWorld(seed uint64, counts map[string]int, trace *strings.Builder) *world
 	oneOf := func(values ...int) int { return pick(&w.scheduler, values) }
 	w.ambiguity = oneOf(0, 10, 35)
 	w.preemption = oneOf(0, 10, 50)
-	w.thinkTime = oneOf(20, 60, 200)
+	w.thinkTime = oneOf(10, 60, 200)
 	w.syncTime = oneOf(1, 5, 30)
 	w.sweepTime = oneOf(10, 40, 200)
 	w.logSize = oneOf(1, maxSectors, maxSectors)
+	w.bitWait = oneOf(1, 10)
+	w.ambush = oneOf(0, 20, 60)
 	w.guardDelay = oneOf(0, 0, leaseTime)
+	for range 2 + w.rand.IntN(7) {
+		w.faults = append(w.faults, pick(&w.scheduler, faults))
+	}
 	for _, name := range []string{"A", "B", "C"} {
 		w.nodes = append(w.nodes, &node{name: name, process: &process{}})
 	}
@@ -106,17 +110,9 @@ func (w *world) run(duration int, goal func() bool) bool {
 }
 
 func (w *world) injectFaults() {
-	chosen := make([]func(*world, *node), 2+w.rand.IntN(7))
-	for i := range chosen {
-		chosen[i] = pick(&w.scheduler, faults)
-	}
 	for range 4 + w.rand.IntN(14) {
 		gap := pick(&w.scheduler, []int{3, tickTime, 5 * tickTime, 15 * tickTime})
-		if moments := w.moments; w.chance(50) {
-			gap = pick(&w.scheduler, []int{2, 6, tickTime})
-			w.run(15*tickTime, func() bool { return w.moments != moments })
-		}
-		w.after(w.rand.IntN(gap), func() { pick(&w.scheduler, chosen)(w, pick(&w.scheduler, w.nodes)) })
+		w.faultWithin(gap)
 		w.run(gap, nil)
 	}
 }
@@ -221,8 +217,6 @@ var situations = []string{
 	"accepted loss", "service after a blackout", "redundant end",
 }
 
-const maxFailures = 12
-
 func TestSimulation(t *testing.T) {
 	list, counts := seeds.List(t, 1000), map[string]int{}
 	var trace *strings.Builder
@@ -230,16 +224,12 @@ func TestSimulation(t *testing.T) {
 		trace = &strings.Builder{}
 	}
 	defer debug.SetGCPercent(debug.SetGCPercent(2000)) // the heap is tiny, and would be collected for every seed
-	failures := 0
 	for _, seed := range list {
 		if failure := simulate(seed, counts, trace); failure != "" {
 			if trace != nil {
 				t.Log("\n", trace)
 			}
-			t.Errorf("LUNAR_SEED=%d: %s", seed, failure)
-			if failures++; failures == maxFailures {
-				t.FailNow()
-			}
+			t.Fatalf("LUNAR_SEED=%d: %s", seed, failure)
 		}
 	}
 	for _, what := range slices.Sorted(maps.Keys(counts)) {

@@ -27,7 +27,9 @@ func cloneRecord(m records.Mirror) records.Mirror {
 }
 
 func (w *world) put(m records.Mirror) {
-	w.moments++
+	if len(m.Current) > 0 && !slices.Equal(m.Current, w.db.record.Current) {
+		w.delicateMoment()
+	}
 	w.db.revision++
 	w.db.record = cloneRecord(m)
 	w.db.record.Revision = w.db.revision

@@ -112,7 +112,8 @@ func (w *world) campaign(n *node) {
 	t.record = Record{client{w, n}, volumeID, Term{Key: w.db.revision, Nonce: w.db.record.LinkNonce}}
 	t.array = &array{term: t}
 	t.gates = &gates{term: t, machine: machine.New(machine.Limits{
-		Timeout: 5, DiscardTimeout: 8, Probe: 6, BitWait: 2, Retry: 1, Patience: 8, Repair: 8, BadBlocks: w.logSize,
+		Timeout: 5, DiscardTimeout: 8, Probe: 6, BitWait: w.bitWait, Retry: 1, Patience: 8, Repair: 8,
+		BadBlocks: w.logSize, Discards: 1,
 	})}
 	w.db.key = w.db.revision
 	w.db.holder = t
@@ -135,7 +136,7 @@ func (t *term) coordinate() error {
 	}
 	t.logf("%s serves", t)
 	t.serving = true
-	t.noteServing(t)
+	t.changed = true
 	t.spawn(&t.process, t.hosts)
 	for !t.stopping {
 		if wish := t.wish; wish != nil {

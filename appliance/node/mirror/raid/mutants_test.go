@@ -1,0 +1,81 @@
+package raid
+
+import (
+	"fmt"
+	"os"
+	"testing"
+
+	"lunar/internal/mutants"
+	"lunar/internal/seeds"
+)
+
+const machineFolder = "../../../../datapath/gate/machine/"
+
+// ruleMutants break the rules of package gate, and the simulation must notice each. Rules 1, 6, 8 and 15 live in the
+// copy server, the elections and package md, so those mutants change the simulated environment instead.
+var ruleMutants = []mutants.Mutant{
+	mutants.New("rule 1: a write is answered from the cache", "sim_disk_test.go", "flush() // rule 1",
+		"if BROKEN { w.after(tickTime, flush) } else { flush() }"),
+	mutants.New("rule 2: a gate fails before the drop", machineFolder+"failure.go",
+		"g.requests[tag].stage = stalled", "if BROKEN { m.startDrop(g, cause); m.fail(g); return }\n$0"),
+	mutants.New("rule 2: a conflict counts as a drop", "record.go", "if err := r.write(ctx, m); !errors.Is(",
+		"if BROKEN { _ = r.write(ctx, m); return nil }\n$0"),
+	mutants.New("rule 3: md may skip a leg", machineFolder+"machine.go",
+		"func (m *Machine) maySkipALeg(g *gate, r *request) bool {", "$0\nif BROKEN { return false }"),
+	mutants.New("rule 4: data overtakes its bit", machineFolder+"bitmap.go",
+		"func (m *Machine) lacksBit(g *gate, r *request) bool {", "$0\nif BROKEN { return false }"),
+	mutants.New("rule 4: the mark is not stored", "record.go", "m.BitmapIncomplete = true", "m.BitmapIncomplete = !BROKEN"),
+	mutants.New("rule 5: the last copy is dropped", "record.go", "if m.IsOnlyCurrent(node)", "$0 && !BROKEN"),
+	mutants.New("rule 6: an admission does not wait for I/O", "sim_disk_test.go", "d.busy == 0", "BROKEN || $0"),
+	mutants.New("rule 6: an old session goes on", "sim_gates_test.go", "s.disk.session != s", "$0 && !BROKEN"),
+	mutants.New("rule 6: any term is confirmed", "record.go", "diskID uint64) error {", "$0\nif BROKEN { return nil }"),
+	mutants.New("rule 7: the last copy's gate fails", machineFolder+"failure.go", "func (m *Machine) keep(g *gate) {",
+		"$0\nif BROKEN { m.fail(g); return }"),
+	mutants.New("rule 8: the predecessor still reads", "sim_term_test.go", "w.now < old.readsUntil", "$0 && !BROKEN"),
+	mutants.New("rule 9: an unreachable copy stays current", "rules.go", "makeCurrent(m, nodesOf(kept)...)",
+		"if !BROKEN { $0 }"),
+	mutants.New("rule 10: unclean copies are assembled together", "coordinator.go", "if !sameStop(kept)", "$0 && !BROKEN"),
+	mutants.New("rule 10: an unreadable copy is kept", "coordinator.go", "if c.Gates.ReadDirty(",
+		"if BROKEN || c.Gates.ReadDirty("),
+	mutants.New("rule 11: the leg is not covered", "members.go", "if err := c.Gates.Cover(", "if BROKEN {} else $0"),
+	mutants.New("rule 11: the superblock is only in the cache", "members.go", "if err := c.Array.WriteSuperblocks();",
+		"if BROKEN {} else $0"),
+	mutants.New("rule 11: the superblock alone decides", "members.go",
+		"case c.Gates.Failed(l.node) || state.State != md.InSync:",
+		"case !BROKEN && (c.Gates.Failed(l.node) || state.State != md.InSync):"),
+	mutants.New("rule 11: the revision is read after the checks", "members.go", "makeCurrent(&m, append(",
+		"if BROKEN { if m, err = c.Record.read(ctx); err != nil || m.Copy(l.node) == nil { return err } }\n$0"),
+	mutants.New("rule 11: the drop of a stale copy writes nothing", "record.go",
+		"return r.update(ctx, func(m *records.Mirror) error { return drop(",
+		"if BROKEN { if m, err := r.read(ctx); err == nil && !m.IsCurrent(node) { return nil } }\n$0"),
+	mutants.New("rule 12: a choice marks no copy", "copies.go", `markFull(&m, "")`, "if !BROKEN { $0 }"),
+	mutants.New("rule 12: an incomplete bitmap is used", "rules.go", "if m.BitmapIncomplete", "$0 && !BROKEN"),
+	mutants.New("rule 12: a crash in a resync marks no copy", "rules.go", "; c.ResyncBegun", "$0 && !BROKEN"),
+	mutants.New("rule 12: a bad-block log may have been lost", "rules.go", "case c.ResyncBegun", "$0 && !BROKEN"),
+	mutants.New("rule 13: a restored record is believed", "sim_store_test.go", "m = m.WithCurrent(time.Time{}) //",
+		"if !BROKEN { m = m.WithCurrent(time.Time{}) } //"),
+	mutants.New("rule 13: the lowest count wins", "rules.go", "if err := checkWinner(",
+		"if BROKEN && all[0].InSync { return all[:1], nil }\n$0"),
+	mutants.New("rule 13: both copies may have run alone", "rules.go", "case !c.lists(winner.Number)", "$0 && !BROKEN"),
+	mutants.New("rule 13: the winner may know another copy", "rules.go", "if members > stoppedWith", "$0 && !BROKEN"),
+	mutants.New("rule 13: a copy that was being filled is ignored", "rules.go",
+		"case c.Slot == md.Spare || c.Events >= winner.Events:", "case BROKEN && !c.InSync:\n$0"),
+	mutants.New("rule 13: a copy is removed before the choice", "copies.go", "switch {\n\tcase len(m.Current) == 0",
+		"$0 && !BROKEN"),
+	mutants.New("rule 14: a removed copy is failed before its drop", "members.go", "err := c.Gates.Drop(ctx, l.node)",
+		"if BROKEN { _ = c.Array.Remove(ctx, l.Path) }\n$0"),
+	mutants.New("rule 14: the last current copy is removed", "record.go", "if err := drop(m, node);",
+		"if BROKEN && m.IsOnlyCurrent(node) && len(m.Copies) > 1 { makeCurrent(m, m.PeerOf(node).Node) }\n$0"),
+	mutants.New("rule 15: a returning copy loses its bad-block log", "sim_array_test.go", "sb.Number = r.number",
+		"$0\nif BROKEN { r.bad = 0 }"),
+}
+
+func TestMutantsFit(t *testing.T) { mutants.Apply(t, ruleMutants) }
+
+func TestMutants(t *testing.T) {
+	if os.Getenv("LUNAR_LONG") == "" {
+		t.Skip("it builds a program: make suite NAME=mirror")
+	}
+	count := fmt.Sprint("LUNAR_SEEDS=", len(seeds.List(t, 100000)))
+	mutants.Hunt(t, ruleMutants, `LUNAR_SEED=.*`, count, "-test.run=^TestSimulation$")
+}
