@@ -13,23 +13,23 @@ func address(p []byte) uintptr { return uintptr(unsafe.Pointer(unsafe.SliceData(
 
 func aligned(p []byte) bool { return address(p)%Alignment == 0 }
 
-// Buffers divides a fixed amount of memory among requests. It is not safe for concurrent use.
-type Buffers struct {
+// buffers divides a fixed amount of memory among requests. It is not safe for concurrent use.
+type buffers struct {
 	memory []byte
 	used   []bool // by page
 	first  int    // no page before this one is free
 }
 
-// NewBuffers allocates size bytes, a multiple of Alignment.
-func NewBuffers(size int) *Buffers {
-	return &Buffers{memory: Aligned(size), used: make([]bool, size/Alignment)}
+// newBuffers allocates size bytes, a multiple of Alignment.
+func newBuffers(size int) *buffers {
+	return &buffers{memory: Aligned(size), used: make([]bool, size/Alignment)}
 }
 
 func pagesOf(n int) int { return (n + Alignment - 1) / Alignment }
 
-// Get returns n > 0 bytes for a request's Data, or nil if there is no room. It takes the lowest addresses that fit, so
+// get returns n > 0 bytes for a request's Data, or nil if there is no room. It takes the lowest addresses that fit, so
 // small requests stay in the processor's cache and leave room for large ones.
-func (b *Buffers) Get(n int) []byte {
+func (b *buffers) get(n int) []byte {
 	start := b.first
 	for page := start; page < len(b.used); page++ {
 		if b.used[page] {
@@ -48,17 +48,15 @@ func (b *Buffers) Get(n int) []byte {
 	return nil
 }
 
-// Put takes back a result of Get.
-func (b *Buffers) Put(p []byte) {
+// put takes back a result of get.
+func (b *buffers) put(p []byte) {
 	start := int(address(p)-address(b.memory)) / Alignment
 	b.mark(start, len(p), false)
 	b.first = min(b.first, start)
 }
 
-func (b *Buffers) mark(start, n int, used bool) {
+func (b *buffers) mark(start, n int, used bool) {
 	for page := range pagesOf(n) {
 		b.used[start+page] = used
 	}
 }
-
-func (b *Buffers) owns(p []byte) bool { return address(p)-address(b.memory) < uintptr(len(b.memory)) }

@@ -1,7 +1,6 @@
 package link
 
 import (
-	"errors"
 	"fmt"
 	"net"
 	"sync"
@@ -9,30 +8,12 @@ import (
 	"lunar/datapath/wire/nbd"
 )
 
-const (
-	// relayMemory holds the Data of a connection's requests in flight.
-	relayMemory = 8 * MaxTransfer
-	// disconnect is NBD's command that ends a connection.
-	disconnect = 2
-)
+// relayMemory holds the Data of a connection's requests in flight.
+const relayMemory = 8 * MaxTransfer
 
-// ErrAbandoned, in the error of a request of Relay, says that a hung session still holds its Data. Relay then never
-// reuses that memory.
-var ErrAbandoned = errors.New("request abandoned")
-
-// Submitter is the part of a Session that Relay needs.
-type Submitter interface {
-	Submit(batch []*Request)
-}
-
-// Relay submits the NBD requests that arrive on conn, and answers each when it completes. Requests that have arrived
-// together form one batch. While Window requests are unanswered or their Data fills the buffers, it reads no more.
-//
-// It closes conn and returns when the connection breaks, or with nil when the peer disconnects. It does not wait for
-// the requests in flight.
-func Relay(conn net.Conn, to Submitter) error { return newRelay(conn).run(to) }
-
-// relay is the serving side of a connection.
+// relay is the serving side of a connection. It submits the requests that have arrived together as one batch, and
+// answers each when it completes. While Window requests are unanswered or their Data fills the buffers, it reads no
+// more.
 type relay struct {
 	conn   net.Conn
 	wire   *nbd.Transmission
@@ -44,7 +25,7 @@ type relay struct {
 
 	mu      sync.Mutex // guards what follows
 	room    sync.Cond
-	buffers *Buffers
+	buffers *buffers
 	free    Queue
 	ready   Queue
 	sending bool // a goroutine has the sender's role
@@ -60,10 +41,9 @@ func newRelay(conn net.Conn) *relay {
 	return r
 }
 
-var errDisconnected = errors.New("disconnected")
-
-func (r *relay) run(to Submitter) error {
-	r.buffers = NewBuffers(relayMemory)
+// run returns when the connection breaks or stop is called. It does not wait for the requests in flight.
+func (r *relay) run(to Session) error {
+	r.buffers = newBuffers(relayMemory)
 	requests := make([]Request, Window)
 	for i := range requests {
 		r.free.Push(&requests[i])
@@ -73,11 +53,7 @@ func (r *relay) run(to Submitter) error {
 	for err == nil {
 		err = r.receive(to)
 	}
-	r.submit(to)
-	if err := r.stop(err); !errors.Is(err, errDisconnected) {
-		return err
-	}
-	return nil
+	return r.stop(err)
 }
 
 // stop ends the relay, and returns the first reason.
@@ -94,7 +70,7 @@ func (r *relay) stop(reason error) error {
 }
 
 // receive adds the next request to the batch. Before anything that could wait, it submits the batch.
-func (r *relay) receive(to Submitter) error {
+func (r *relay) receive(to Session) error {
 	if !r.wire.HasRequest() {
 		r.submit(to)
 	}
@@ -104,13 +80,10 @@ func (r *relay) receive(to Submitter) error {
 	}
 	command := Command(h.Command)
 	size := 0
-	switch {
-	case command == disconnect:
-		return errDisconnected
-	case command != Read && command != Write:
-	case h.Length > MaxTransfer:
-		return fmt.Errorf("%w: a transfer of %d bytes", errProtocol, h.Length)
-	default:
+	if command == Read || command == Write {
+		if h.Length > MaxTransfer {
+			return fmt.Errorf("%w: a transfer of %d bytes", errProtocol, h.Length)
+		}
 		size = int(h.Length)
 	}
 	q, err := r.acquire(to, size)
@@ -132,7 +105,7 @@ func (r *relay) receive(to Submitter) error {
 	return nil
 }
 
-func (r *relay) submit(to Submitter) {
+func (r *relay) submit(to Session) {
 	if len(r.batch) > 0 {
 		to.Submit(r.batch)
 		r.batch = r.batch[:0]
@@ -140,7 +113,7 @@ func (r *relay) submit(to Submitter) {
 }
 
 // acquire waits for a free request with size bytes of Data.
-func (r *relay) acquire(to Submitter, size int) (*Request, error) {
+func (r *relay) acquire(to Session, size int) (*Request, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for r.err == nil {
@@ -164,7 +137,7 @@ func (r *relay) take(size int) *Request {
 	}
 	var data []byte
 	if size > 0 {
-		if data = r.buffers.Get(size); data == nil {
+		if data = r.buffers.get(size); data == nil {
 			return nil
 		}
 	}
@@ -217,7 +190,10 @@ func (r *relay) nextReplies() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, q := range r.replies {
-		r.release(q)
+		if q.Data != nil {
+			r.buffers.put(q.Data)
+		}
+		r.free.Push(q)
 	}
 	r.room.Signal()
 	r.replies = r.replies[:0]
@@ -232,16 +208,4 @@ func (r *relay) nextReplies() bool {
 	}
 	r.sending = len(r.replies) > 0
 	return r.sending
-}
-
-// release frees a request. After an abandoned one, the leg fails all requests, so small new buffers are enough.
-func (r *relay) release(q *Request) {
-	switch {
-	case !r.buffers.owns(q.Data):
-	case errors.Is(q.Err, ErrAbandoned):
-		r.buffers = NewBuffers(MaxTransfer)
-	default:
-		r.buffers.Put(q.Data)
-	}
-	r.free.Push(q)
 }

@@ -48,7 +48,7 @@ type Request struct {
 	Command Command
 	Offset  int64
 	Length  int64
-	// Data has Length bytes for a read or write, and begins at a multiple of Alignment; see Buffers.
+	// Data has Length bytes for a read or write, and begins at a multiple of Alignment; see Aligned.
 	Data []byte
 	// Tag is the submitter's. Sessions do not touch it.
 	Tag      uint64
