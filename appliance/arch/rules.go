@@ -104,7 +104,9 @@ var applianceLayers = []Layer{
 		"datapath/trace", "datapath/uring", "datapath/volume", "datapath/wire", "datapath/wire/mux", "datapath/wire/nbd",
 		"datapath/drbd", "iscsi", "iscsi/pdu", "iscsi/scsi", "netft",
 	}},
-	{"appliance/node/mirror/convert", []string{"appliance/cluster", "datapath/device", "datapath/drbdmeta", "datapath/md"}},
+	{"appliance/node/mirror/convert", []string{
+		"appliance/cluster", "datapath/device", "datapath/drbdmeta", "datapath/md",
+	}},
 	{"appliance/node/mirror/raid", []string{"appliance/api", "appliance/cluster", "datapath/gate/machine", "datapath/md"}},
 	{"appliance/service", []string{
 		"appliance/api", "appliance/cluster", "appliance/config", "appliance/internal", "appliance/machine", "appliance/node",
