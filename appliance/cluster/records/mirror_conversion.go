@@ -11,11 +11,11 @@ type MirrorConversion struct {
 // PendingCopy is a copy that md must not use yet, even if it is current.
 type PendingCopy struct {
 	DiskID uint64 `json:"diskId,string"` // MirrorCopy.DiskID
-	// Slot is the copy's place in the array if that starts with its data, or else md.Spare. Unlike Current, it outlasts a
-	// restore of the database.
+	// Slot is the copy's place in the array if that starts with its data, or else md.Spare. Unlike Current, it outlasts
+	// a restore of the database.
 	Slot int `json:"slot"`
-	// Fingerprint identifies the disk if a power cut destroys the sector with its DiskID. It is stored before the disk is
-	// first written.
+	// Fingerprint identifies the disk if a power cut destroys the sector with its DiskID. It is stored before the disk
+	// is first written.
 	Fingerprint string `json:"fingerprint,omitempty"`
 }
 

@@ -1,6 +1,7 @@
 package convert
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -109,12 +110,12 @@ func (c *conversion) format(ctx context.Context, m *records.Mirror) error {
 	})
 }
 
-// eraseLeftover erases a superblock at the recorded end if the metadata has moved on, because 0.8 would fall back on it.
+// eraseLeftover erases a superblock at the recorded end if the metadata has moved, because 0.8 would fall back on it.
 // One within the data stays: it is a guest's to overwrite, and could even be a guest's data.
 func (c *conversion) eraseLeftover(m *records.Mirror) error {
 	end := m.Copy(c.node).DiskSize
 	at := drbdmeta.SuperblockOffset(end)
-	if at >= drbdmeta.SuperblockOffset(c.found.End) || at < max(m.Size, c.found.Size) {
+	if at >= drbdmeta.SuperblockOffset(c.found.End) || at < cmp.Or(c.found.Size, m.Size) {
 		return nil
 	}
 	if left, err := drbdmeta.Read(c.disk, end); err != nil || left.DiskID != c.found.DiskID {

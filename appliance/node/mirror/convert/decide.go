@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"lunar/appliance/cluster/records"
-	"lunar/datapath/drbdmeta"
 	"lunar/datapath/md"
 )
 
@@ -86,7 +85,7 @@ func begin(m records.Mirror, sources []nodeCopy, now time.Time) (records.Mirror,
 	next := m.WithCurrent(now, nodes...)
 	next.Format = records.MirrorFormatMD
 	// After an interrupted grow or a restore, the source and its file system may be larger than the record says.
-	next.Size = max(m.Size, sources[0].Size)
+	next.Size = arraySize(max(m.Size, sources[0].Size))
 	next.GrowingTo = 0
 	if room := md.Room(sources[0].DiskSize); room < next.Size {
 		return m, fmt.Errorf("the disk of node %s has room for %d of %d bytes", nodes[0], room, next.Size)
@@ -108,6 +107,10 @@ func begin(m records.Mirror, sources []nodeCopy, now time.Time) (records.Mirror,
 	return next, nil
 }
 
+// arraySize rounds up to whole MiB. An interrupted grow can leave DRBD with all the room that the peer's disk had
+// before it was enlarged. Both disks have been enlarged by then, so they have room for the rest.
+func arraySize(size int64) int64 { return (size + 1<<20 - 1) &^ (1<<20 - 1) }
+
 func findSources(m *records.Mirror, present []nodeCopy, absent string) ([]nodeCopy, error) {
 	if len(m.Current) == 1 {
 		i := slices.IndexFunc(present, func(c nodeCopy) bool { return m.IsCurrent(c.node) })
@@ -128,12 +131,12 @@ func findSources(m *records.Mirror, present []nodeCopy, absent string) ([]nodeCo
 // checkOnlyCurrent refuses the only current copy if the disks contradict the record.
 //
 // After a resync, DRBD writes to both copies before the record names the second. If the primary's disk fails then,
-// acknowledged writes reach only that second copy. The failed disk still shows a primary whose peer lacks nothing.
+// acknowledged writes reach only that second copy. The failed disk shows a crashed primary whose peer lacks nothing.
 func checkOnlyCurrent(own nodeCopy, present []nodeCopy, absent string) error {
 	if !own.isUpToDate() {
 		return fmt.Errorf("%w: the current copy on node %s is outdated or incomplete", ErrUndecided, own.node)
 	}
-	if absent != "" && own.Flags.Has(drbdmeta.Primary|drbdmeta.Connected) && own.Base == 0 {
+	if absent != "" && !own.LogIsClean() && own.Base == 0 {
 		return fmt.Errorf("%w: the copy on node %s may have later writes", ErrCopyNeeded, absent)
 	}
 	for _, other := range present {
@@ -147,10 +150,10 @@ func checkOnlyCurrent(own nodeCopy, present []nodeCopy, absent string) error {
 
 // compare decides by the superblocks alone.
 func compare(a, b nodeCopy, size int64) ([]nodeCopy, error) {
-	switch {
-	case a.Clean && b.Clean && a.Generation == b.Generation && a.Head != b.Head:
+	switch same := a.Clean && b.Clean && a.Generation == b.Generation; {
+	case same && a.Head != b.Head: // DRBD does not know of a mount of a bare copy
 		return nil, fmt.Errorf("%w: the disk of node %s or %s has been mounted by itself", ErrUndecided, a.node, b.node)
-	case a.Clean && b.Clean && a.Generation == b.Generation && a.Size == b.Size && a.Size >= size:
+	case same && a.Size == b.Size && a.Size == arraySize(max(a.Size, size)):
 		return []nodeCopy{a, b}, nil
 	}
 	switch first, second := a.covers(b), b.covers(a); {

@@ -10,8 +10,8 @@
 //
 // # Rules
 //
-//  1. NotOnTheRecordsWord: in 0.8, a copy that the record names may lack acknowledged writes. It is the source without a
-//     comparison only if the record names no other copy, and its superblock agrees. Otherwise both copies are needed.
+//  1. NotOnTheRecordsWord: in 0.8, a copy that the record names may lack acknowledged writes. It becomes the source
+//     by itself only if the record names no other copy, and its superblock agrees. Otherwise both copies are needed.
 //  2. NoGuess: if the generations contradict the record, or leave the choice open, an administrator chooses.
 //  3. EqualOnlyIfClean: the resync is skipped only if both copies were stopped in order, in one generation and with
 //     clean bitmaps. Any other copy becomes a spare, which md fills completely.
