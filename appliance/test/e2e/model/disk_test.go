@@ -30,6 +30,7 @@ type disk struct {
 	views   map[*readWindow]struct{}
 	history []*change
 	source  *disk // of a copy
+	cache   cacheState
 }
 
 // sectorVersion is a content that a sector may hold from the beginning of its change until the next change
@@ -46,6 +47,7 @@ const forever = math.MaxInt
 // newDisk returns a disk of capacity sectors that holds data, and zeroes after it.
 func (m *model) newDisk(name string, capacity int, data []byte) *disk {
 	d := &disk{model: m, name: name, sectors: make([][]*sectorVersion, capacity), views: map[*readWindow]struct{}{}}
+	d.cache.replaced = map[int][]*sectorVersion{}
 	for i := range d.sectors {
 		content := zeroSector
 		if at := i * sectorSize; at < len(data) && string(data[at:at+sectorSize]) != zeroSector {
@@ -93,6 +95,10 @@ type change struct {
 	from         int // on the model's clock
 	began, ended time.Time
 	err          error
+
+	cacheable bool               // its acknowledgement promises no durability while the write cache is on
+	byFile    bool               // it comes through /ClusterStorage, which the LUN's cache setting does not concern
+	inherited [][]*sectorVersion // by sector; see inheritUnflushed
 }
 
 // begin enters a change before it is sent. contents has what it may put into each sector from first
@@ -121,15 +127,19 @@ func (c *change) finish(err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	c.ended, c.err = time.Now(), err
-	if err != nil {
+	// An answer from before a blackout may arrive after it, and the change may have been lost in between.
+	if err != nil || c.from < d.cache.blackout && !c.isDurable() {
+		c.keepInherited(len(d.ticks))
 		return
 	}
 	now := d.tick()
+	c.keepInherited(now)
 	for i := c.first; i < c.end(); i++ {
 		own := slices.IndexFunc(d.sectors[i], func(v *sectorVersion) bool { return v.from == c.from })
 		for _, v := range d.sectors[i][:own] {
 			v.until = now
 		}
+		c.keepReplaced(i, d.sectors[i][:own])
 		d.sectors[i] = slices.Clone(d.sectors[i][own:])
 	}
 }

@@ -4,7 +4,11 @@
 // fault follows another. Each change is entered into the model before it is sent, and all that the
 // cluster returns is compared with what the model allows:
 //
-//   - An acknowledged change stays, flushed or not: the lab's disk has no cache to lose.
+//   - An acknowledged change stays, flushed or not, whichever node fails: the LUN's cache outlives the nodes.
+//   - A blackout cuts the power of all nodes and of the LUN, which loses unflushed writes. A change must survive it if
+//     it had FUA, if the write cache was off, or if a later SYNCHRONIZE CACHE of its image has succeeded through any
+//     node. So must the work of each management call. Other sectors may hold any content since their last such change.
+//   - A node's state disk loses unflushed writes at each power cut of that node. The test logs what was discarded.
 //   - After a change that failed or was aborted, a sector may hold the old or the new content, until
 //     a later change of it is acknowledged. From then on it may hold neither.
 //   - That also holds for a write that stalls in the disk while its host changes paths: see lateWriteFault.
@@ -43,7 +47,8 @@
 // An operation that takes the whole volume away has the role administrator, and a time in worker.administer.
 // It runs alone between two faults, and only with LUNAR_MINUTES.
 //
-// A new fault is a row in faults. Three faults open every run, regardless of LUNAR_FAULTS.
+// A new fault is a row in faults. Three faults open every run, regardless of LUNAR_FAULTS. The first is a blackout,
+// except on a mirror. Only long runs have further blackouts.
 //
 // # Long runs
 //
@@ -60,8 +65,8 @@
 //   - bad-sector: a sector beneath two snapshots fails each read until it is written. No other sector may fail, in the
 //     image or in a snapshot. Changes of the sector and of the blocks beside it must succeed, as must the next backup.
 //
-// A run of more than five minutes, or with LUNAR_FAULTS, goes on until it has had those of repair, bad-sector and
-// late-write that take part.
+// A run of more than five minutes, or with LUNAR_FAULTS, goes on until it has had those of repair, bad-sector,
+// blackout and late-write that take part.
 //
 // # Demands on image moves
 //

@@ -110,3 +110,58 @@ func TestMismatchTellsTheStory(t *testing.T) {
 		}
 	}
 }
+
+func putCached(d *disk, n int) {
+	c := d.begin("write", 0, sectorsOf(version(d, n)))
+	c.cacheable = true
+	c.finish(nil)
+}
+
+func TestBlackoutMayUndoOnlyUnflushedChanges(t *testing.T) {
+	for name, c := range map[string]struct {
+		steps func(d *disk) // after a durable version 1
+		want  []int
+	}{
+		"unflushed": {func(d *disk) { putCached(d, 2); putCached(d, 3) }, []int{1, 2, 3}},
+		"FUA":       {func(d *disk) { putCached(d, 2); put(d, 3, nil); putCached(d, 4) }, []int{3, 4}},
+		"flush":     {func(d *disk) { putCached(d, 2); d.beginFlush()(); putCached(d, 3) }, []int{2, 3}},
+		"a flush that began earlier": {func(d *disk) {
+			done := d.beginFlush()
+			putCached(d, 2)
+			done()
+		}, []int{1, 2}},
+		"cache off": {func(d *disk) {
+			d.beginSwitch(cacheOn)(nil)
+			d.beginSwitch(cacheOff)(nil)
+			putCached(d, 2)
+		}, []int{2}},
+		"cache off after a failure": {func(d *disk) {
+			d.beginSwitch(cacheOn)(nil)
+			d.beginSwitch(cacheOff)(errBroken)
+			d.beginSwitch(cacheOff)(nil)
+			putCached(d, 2)
+		}, []int{1, 2}},
+		"cache off beside on": {func(d *disk) {
+			d.beginSwitch(cacheOn)(nil)
+			off, on := d.beginSwitch(cacheOff), d.beginSwitch(cacheOn)
+			on(nil)
+			off(nil)
+			putCached(d, 2)
+		}, []int{1, 2}},
+		"an answer after the blackout": {func(d *disk) {
+			late := d.begin("write", 0, sectorsOf(version(d, 2)))
+			late.cacheable = true
+			d.loseCache()
+			late.finish(nil)
+			d.beginFlush()()
+		}, []int{1, 2}},
+	} {
+		d := new(model).newDisk("a", 1, nil)
+		put(d, 1, nil)
+		c.steps(d)
+		d.loseCache()
+		if got := allowed(d.watch(sector0)); !slices.Equal(got, c.want) {
+			t.Errorf("%s: the sector may hold %v, want %v", name, got, c.want)
+		}
+	}
+}

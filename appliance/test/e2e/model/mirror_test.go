@@ -87,7 +87,7 @@ func mirrorFaults(t labtest.Timings) []fault {
 	return []fault{
 		{name: "link", least: time.Second, most: 3 * t.Lease, harmless: true, serves: true, needsCopy: true,
 			begin: cutLink, end: restoreLink},
-		{name: "both-off", most: 4 * time.Second, needsCopy: true, begin: powerBothOff, after: bothReturned},
+		{name: "both-off", most: 4 * time.Second, needsCopy: true, begin: powerBothOff, after: allReturned},
 		{name: "resync-power", most: 4 * time.Second, needsCopy: true, begin: powerOffDuringResync, end: endSlowResync},
 	}
 }
@@ -103,13 +103,6 @@ func powerBothOff(w *worker, n *node) error {
 	other := w.otherCopy(n)
 	other.Suspend() // so that it does not outlive n
 	return errors.Join(n.PowerOff(w.ctx), other.PowerOff(w.ctx))
-}
-
-func bothReturned(w *worker) error {
-	for _, n := range w.nodes {
-		n.outages.Add(1)
-	}
-	return nil
 }
 
 // powerOffDuringResync powers the source or the target of a resync off.

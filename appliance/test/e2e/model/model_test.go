@@ -47,6 +47,9 @@ func (r *modelRun) testModel(duration time.Duration) {
 		r.fail(err)
 	}
 	t.Logf("faults: %v\ndisk errors that hit: %v\n%v\n%v\n%v", r.injected, r.diskErrors, r.tally, &r.writes, &r.formats)
+	if r.cluster != nil {
+		t.Log(r.cluster.CacheLosses())
+	}
 	if err := context.Cause(r.ctx); err != nil {
 		t.Fatalf("LUNAR_SEED=%d, after %v: %v", seed, r.failedAfter.Round(time.Millisecond), err)
 	}

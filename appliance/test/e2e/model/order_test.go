@@ -88,6 +88,7 @@ func (w *worker) unmapLUN(lun uint16) error {
 
 func (w *worker) export(im *image) error {
 	naa, err := w.mapLUN(im.name, im.lun)
+	im.forgetCacheSetting()
 	im.open(naa)
 	return err
 }

@@ -14,7 +14,7 @@ func readCommand(s sectorRange) command {
 }
 
 func writeCommand(s sectorRange, data []byte, fua bool) command {
-	return command{cdb: load.Write(s.offset(), s.bytes(), fua), out: data}
+	return command{cdb: load.Write(s.offset(), s.bytes(), fua), out: data, fua: fua}
 }
 
 func compareAndWriteCommand(s sectorRange, expected, data []byte) command {

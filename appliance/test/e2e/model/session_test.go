@@ -34,6 +34,7 @@ const (
 type command struct {
 	cdb, out []byte
 	in       int
+	fua      bool // the CDB has that bit
 }
 
 // session is an iSCSI session with one command at a time. Unlike load.Session it reaches every LUN,

@@ -57,10 +57,13 @@ func (w *worker) setUp() error {
 	if err := os.Mkdir(w.backups, 0o700); err != nil {
 		return err
 	}
-	err := w.startCluster(lab.ClusterConfig{
+	config := lab.ClusterConfig{
 		OwnKernels: true, Size: volumeSize, Extra: fmt.Sprintf("\n[namespace]\nmount = %q\n", w.lab.Path(namespace)),
-	}, populate, addBallast)
-	if err != nil {
+	}
+	if !w.mirrored { // DRBD mirrors refuse disks with a cache
+		config.Caches = &lab.CacheConfig{Seed: w.seed}
+	}
+	if err := w.startCluster(config, populate, addBallast); err != nil {
 		return err
 	}
 	return inTurn(w.createImages, w.awaitWhole, w.useCopyBeforeWrite, w.verifyThroughAllNodes)

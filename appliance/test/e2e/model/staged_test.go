@@ -23,10 +23,12 @@ func (w *worker) zeroAndFlush(coordinator *node) error {
 			return err
 		}
 	}
-	return w.insist("flush", func() error {
-		_, err := w.send(flusher, w.originals[0].lun, flushCommand())
-		return err
-	})
+	for _, im := range w.originals {
+		if err := w.insist("flush", func() error { return w.flushImage(flusher, im) }); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // cutDuringRecall cuts a node off that has returned a hole and awaits the next grant, and asks it

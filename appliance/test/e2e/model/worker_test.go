@@ -174,7 +174,11 @@ const giveUpTime = 5 * time.Second
 
 // change enters a change into the model and carries it out by do. The worker has claimed the sectors.
 func (w *worker) change(im *image, what string, first int, contents [][]string, do func() error) error {
-	c := im.begin(what, first, contents)
+	return w.carryOut(im.begin(what, first, contents), do)
+}
+
+// carryOut runs do, and finishes the change with its result.
+func (w *worker) carryOut(c *change, do func() error) error {
 	err := do()
 	c.finish(err)
 	if errors.Is(err, errPathLost) || errors.Is(err, errFileAccess) {
@@ -192,7 +196,13 @@ func (w *worker) giveUp(cause error) {
 
 // changeBy is change for a SCSI command.
 func (w *worker) changeBy(n *node, im *image, what string, first int, contents [][]string, c command) error {
-	return w.change(im, what+" through "+n.Name, first, contents, func() error {
+	return w.sendChange(n, im, im.begin(what+" through "+n.Name, first, contents), c)
+}
+
+// sendChange carries a change out by a SCSI command.
+func (w *worker) sendChange(n *node, im *image, entry *change, c command) error {
+	entry.cacheable = !c.fua
+	return w.carryOut(entry, func() error {
 		_, err := w.send(n, im.lun, c)
 		return err
 	})

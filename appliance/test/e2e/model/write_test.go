@@ -43,7 +43,11 @@ func (w *worker) followUp(n *node, im *image, s sectorRange, result error) error
 func (r *modelRun) nextVersion() int { return int(r.versions.Add(1)) }
 
 func (w *worker) write(n *node, im *image, s sectorRange) error {
-	version, fua := w.nextVersion(), w.oneIn(4)
+	return w.writeWith(n, im, s, w.oneIn(4))
+}
+
+func (w *worker) writeWith(n *node, im *image, s sectorRange, fua bool) error {
+	version := w.nextVersion()
 	data := stamps(im.name, s, version)
 	what := fmt.Sprintf("WRITE of version %d (FUA: %t)", version, fua)
 	return w.changeBy(n, im, what, s.first, sectorsOf(data), writeCommand(s, data, fua))
@@ -93,20 +97,34 @@ func (w *worker) readOverwritten() error {
 	return w.read(w.node(), oneOf(w.random, w.images()), w.hotSpan())
 }
 
-func (w *worker) flush() error {
-	_, err := w.send(w.node(), w.image().lun, flushCommand())
-	return err
+func (w *worker) flush() error { return w.flushImage(w.node(), w.image()) }
+
+func (w *worker) flushImage(n *node, im *image) error {
+	began, done := time.Now(), im.beginFlush()
+	if _, err := w.send(n, im.lun, flushCommand()); err != nil {
+		return err
+	}
+	done()
+	im.note("SYNCHRONIZE CACHE through "+n.Name, began)
+	return nil
 }
 
 func switchWriteCache(on bool) func(*worker) error {
-	return func(w *worker) error {
-		n, im, began := w.node(), w.image(), time.Now()
-		_, err := w.send(n, im.lun, writeCacheCommand(on))
-		if err == nil {
-			im.note(fmt.Sprintf("write cache on: %t", on), began)
-		}
-		return err
+	return func(w *worker) error { return w.setWriteCache(w.node(), w.image(), on) }
+}
+
+func (w *worker) setWriteCache(n *node, im *image, on bool) error {
+	setting := cacheOff
+	if on {
+		setting = cacheOn
 	}
+	began, done := time.Now(), im.beginSwitch(setting)
+	_, err := w.send(n, im.lun, writeCacheCommand(on))
+	done(err)
+	if err == nil {
+		im.note(fmt.Sprintf("write cache on: %t", on), began)
+	}
+	return err
 }
 
 // withKnown runs do on a few claimed sectors whose content the model is sure of.
@@ -158,7 +176,9 @@ func (w *worker) miscompare() error {
 func (w *worker) copy(source *image, from sectorRange, im *image, to int) error {
 	n, what := w.node(), fmt.Sprintf("EXTENDED COPY from sector %d of %s", from.first, source.name)
 	c := copyCommand(source.designator(), from, im.designator(), to)
-	return w.followUp(n, im, sectorRange{to, from.count}, w.changeBy(n, im, what, to, source.contents(from), c))
+	entry := im.begin(what+" through "+n.Name, to, source.contents(from))
+	entry.inheritUnflushed(source.disk, from.first)
+	return w.followUp(n, im, sectorRange{to, from.count}, w.sendChange(n, im, entry, c))
 }
 
 // copyBetween shares the blocks if both ends are aligned, and otherwise copies data and holes.
@@ -235,10 +255,9 @@ func (w *worker) writeBytes() error {
 	return claimed(im, s, func() error {
 		offset := s.offset() + int64(skip)
 		what := fmt.Sprintf("write of %d bytes at %d to the file on %s", length, offset, n.Name)
-		err := w.change(im, what, s.first, patched(im.contents(s), skip, text), func() error {
-			return w.writeFile(n, im.name, offset, text)
-		})
-		if err != nil {
+		entry := im.begin(what, s.first, patched(im.contents(s), skip, text))
+		entry.cacheable, entry.byFile = true, true
+		if err := w.carryOut(entry, func() error { return w.writeFile(n, im.name, offset, text) }); err != nil {
 			return err
 		}
 		return w.readEverywhere(im, s)
