@@ -10,8 +10,16 @@ import (
 	"lunar/datapath/md"
 )
 
-// Array is the part of md.Array that the rules concern.
+// Array is a volume's md array.
 type Array interface {
+	mdArray
+	// Drain returns once the writes that md had admitted before the call have ended. A write of any value to the array's
+	// attribute suspend_hi does that.
+	Drain() error
+}
+
+// mdArray is the part of md.Array that the rules concern.
+type mdArray interface {
 	Assemble(ctx context.Context, legs ...md.Leg) error
 	Stop(ctx context.Context) error
 	Status() (md.Status, error)
@@ -22,7 +30,7 @@ type Array interface {
 	WriteSuperblocks() error
 }
 
-var _ Array = md.Array("")
+var _ mdArray = md.Array("")
 
 // Gates are the gates of one term, with their legs. A node's name identifies a gate from Open until Close.
 type Gates interface {

@@ -107,6 +107,11 @@ func (c *Coordinator) admit(ctx context.Context, m records.Mirror, l leg) error 
 	if err := c.Gates.Cover(ctx, l.node); err != nil {
 		return err
 	}
+	// Until now, a write could reach this leg ahead of its bit, while it waits for that bit on the others. After a
+	// crash, no bitmap would show that the copies differ.
+	if err := c.Array.Drain(); err != nil {
+		return err
+	}
 	// md calls a leg in sync before it writes the superblock, and a read can see that write in the disk's cache. A
 	// power cut would then leave a current copy that cannot be assembled.
 	if err := c.Array.WriteSuperblocks(); err != nil {

@@ -38,6 +38,8 @@ var ruleMutants = []mutants.Mutant{
 	mutants.New("rule 10: an unreadable copy is kept", "coordinator.go", "if c.Gates.ReadDirty(",
 		"if BROKEN || c.Gates.ReadDirty("),
 	mutants.New("rule 11: the leg is not covered", "members.go", "if err := c.Gates.Cover(", "if BROKEN {} else $0"),
+	mutants.New("rule 11: earlier writes are not covered", "members.go", "if err := c.Array.Drain();",
+		"if BROKEN {} else $0"),
 	mutants.New("rule 11: the superblock is only in the cache", "members.go", "if err := c.Array.WriteSuperblocks();",
 		"if BROKEN {} else $0"),
 	mutants.New("rule 11: the superblock alone decides", "members.go",
@@ -48,34 +50,51 @@ var ruleMutants = []mutants.Mutant{
 	mutants.New("rule 11: the drop of a stale copy writes nothing", "record.go",
 		"return r.update(ctx, func(m *records.Mirror) error { return drop(",
 		"if BROKEN { if m, err := r.read(ctx); err == nil && !m.IsCurrent(node) { return nil } }\n$0"),
-	mutants.New("rule 12: a choice marks no copy", "copies.go", `markFull(&m, "")`, "if !BROKEN { $0 }"),
 	mutants.New("rule 12: an incomplete bitmap is used", "rules.go", "if m.BitmapIncomplete", "$0 && !BROKEN"),
 	mutants.New("rule 12: a crash in a resync marks no copy", "rules.go", "; c.ResyncBegun", "$0 && !BROKEN"),
-	mutants.New("rule 12: a bad-block log may have been lost", "rules.go", "case c.ResyncBegun", "$0 && !BROKEN"),
 	mutants.New("rule 13: a restored record is believed", "sim_store_test.go", "m = m.WithCurrent(time.Time{}) //",
 		"if !BROKEN { m = m.WithCurrent(time.Time{}) } //"),
 	mutants.New("rule 13: the lowest count wins", "rules.go", "if err := checkWinner(",
 		"if BROKEN && all[0].InSync { return all[:1], nil }\n$0"),
 	mutants.New("rule 13: both copies may have run alone", "rules.go", "case !c.lists(winner.Number)", "$0 && !BROKEN"),
 	mutants.New("rule 13: the winner may know another copy", "rules.go", "if members > stoppedWith", "$0 && !BROKEN"),
-	mutants.New("rule 13: a copy that was being filled is ignored", "rules.go",
-		"case c.Slot == md.Spare || c.Events >= winner.Events:", "case BROKEN && !c.InSync:\n$0"),
-	mutants.New("rule 13: a copy is removed before the choice", "copies.go", "switch {\n\tcase len(m.Current) == 0",
-		"$0 && !BROKEN"),
-	mutants.New("rule 14: a removed copy is failed before its drop", "members.go", "err := c.Gates.Drop(ctx, l.node)",
-		"if BROKEN { _ = c.Array.Remove(ctx, l.Path) }\n$0"),
 	mutants.New("rule 14: the last current copy is removed", "record.go", "if err := drop(m, node);",
 		"if BROKEN && m.IsOnlyCurrent(node) && len(m.Copies) > 1 { makeCurrent(m, m.PeerOf(node).Node) }\n$0"),
 	mutants.New("rule 15: a returning copy loses its bad-block log", "sim_array_test.go", "sb.Number = r.number",
 		"$0\nif BROKEN { r.bad = 0 }"),
 }
 
-func TestMutantsFit(t *testing.T) { mutants.Apply(t, ruleMutants) }
+// backupMutants break conditions that others back up in all but the rarest runs. The unit tests must notice these.
+var backupMutants = []mutants.Mutant{
+	mutants.New("rule 12: a choice marks no copy", "copies.go", `markFull(&m, "")`, "if !BROKEN { $0 }"),
+	mutants.New("rule 12: a bad-block log may have been lost", "rules.go", "case c.ResyncBegun", "$0 && !BROKEN"),
+	mutants.New("rule 13: a copy that was being filled is ignored", "rules.go",
+		"case c.Slot == md.Spare || c.Events >= winner.Events:", "case BROKEN && !c.InSync:\n$0"),
+	mutants.New("rule 13: a copy is removed before the choice", "copies.go", "switch {\n\tcase len(m.Current) == 0",
+		"$0 && !BROKEN"),
+	mutants.New("rule 12: a resync marks no other copy", "members.go", "markFull(&f.record, node)", "if !BROKEN { $0 }"),
+	mutants.New("rule 12: a grow is ignored", "rules.go", "sb.Size != array.Size", "$0 && !BROKEN"),
+	mutants.New("rule 2: the term is no condition", "record.go", "return r.Store.ReplaceMirror(",
+		"if BROKEN { r.Term.Key = records.AnyTerm }\n$0"),
+	mutants.New("rule 6: a term outlasts a restore", "record.go", "m.LinkNonce != r.Term.Nonce", "$0 && !BROKEN"),
+	mutants.New("a bad-block log is not stored", "members.go", "return c.Array.WriteSuperblocks()", "if !BROKEN { $0 }"),
+	mutants.New("an unconverted copy is used", "rules.go", "m.PendingCopy(node) != nil", "$0 && !BROKEN"),
+}
+
+func TestMutantsFit(t *testing.T) {
+	mutants.Apply(t, ruleMutants)
+	mutants.Apply(t, backupMutants)
+}
 
 func TestMutants(t *testing.T) {
 	if os.Getenv("LUNAR_LONG") == "" {
 		t.Skip("it builds a program: make suite NAME=mirror")
 	}
 	count := fmt.Sprint("LUNAR_SEEDS=", len(seeds.List(t, 100000)))
-	mutants.Hunt(t, ruleMutants, `LUNAR_SEED=.*`, count, "-test.run=^TestSimulation$")
+	t.Run("rules", func(t *testing.T) {
+		mutants.Hunt(t, ruleMutants, `LUNAR_SEED=.*`, count, "-test.run=^TestSimulation$")
+	})
+	t.Run("backups", func(t *testing.T) {
+		mutants.Hunt(t, backupMutants, `--- FAIL: .*`, count, "-test.failfast", "-test.skip=Mutants|Simulation")
+	})
 }

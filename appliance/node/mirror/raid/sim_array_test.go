@@ -241,6 +241,13 @@ func (a *array) Remove(_ context.Context, legPath string) error {
 	return nil
 }
 
+// Drain is mddev_suspend and mddev_resume.
+func (a *array) Drain() error {
+	a.raiseBarrier()
+	a.barrier = false
+	return nil
+}
+
 func (a *array) WriteSuperblocks() error {
 	a.updateSuperblocks()
 	return nil

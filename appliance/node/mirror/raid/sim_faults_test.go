@@ -15,6 +15,22 @@ var faults = []func(*world, *node){
 	(*world).backUpOrRestore,
 }
 
+// themes are sets of faults that do harm only together, which a random choice would seldom find.
+var themes = [][]func(*world, *node){
+	{(*world).kill, (*world).powerCut, (*world).resetConnection},
+	{(*world).killCoordinator, (*world).resetConnection},
+	{(*world).rot, (*world).rot, (*world).resetConnection, (*world).killCoordinator},
+	{(*world).backUpOrRestore, (*world).use, (*world).partition, (*world).resetConnection},
+	{(*world).backUpOrRestore, (*world).addCopy, (*world).removeCopy, (*world).resetConnection, (*world).move},
+	{(*world).failByMD, (*world).resetConnection, (*world).loseDatabase},
+}
+
+func (w *world) killCoordinator(*node) {
+	if t := w.db.holder; t != nil {
+		w.kill(t.node)
+	}
+}
+
 func (w *world) faultWithin(delay int) {
 	w.after(w.rand.IntN(delay), func() {
 		if !w.calm {

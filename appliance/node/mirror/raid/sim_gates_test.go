@@ -95,6 +95,7 @@ func (g *gates) carryOut(o machine.Output, l *simLeg) {
 		g.count("incomplete bitmap")
 		g.spawn(&g.process, func() {
 			g.machine.Marked(Outcome(g.record.MarkBitmapIncomplete(context.Background())))
+			g.delicateMoment()
 			g.pump()
 		})
 	case machine.Reconnect:

@@ -141,6 +141,9 @@ func (w *world) check() {
 			everywhere &= d.unreadable()
 			anywhere |= d.unreadable()
 		}
+		if !d.destroyed && !d.durable[superPlace].super.InSync {
+			w.failf("current copy %s could not be assembled", d)
+		}
 	}
 	for s := range w.sectors {
 		x := &w.sectors[s]

@@ -174,6 +174,9 @@ func (a *array) unplug() {
 	a.pageDirty = false
 	a.pageStale = false
 	if !a.calm && a.chance(a.preemption) {
+		if a.chance(10) {
+			a.delicateMoment()
+		}
 		a.sleep(a.rand.IntN(8 * tickTime))
 	}
 	a.writePage(bitsPlace)

@@ -74,10 +74,17 @@ func newWorld(seed uint64, counts map[string]int, trace *strings.Builder) *world
 	for range 2 + w.rand.IntN(7) {
 		w.faults = append(w.faults, pick(&w.scheduler, faults))
 	}
+	if w.chance(50) {
+		w.faults = pick(&w.scheduler, themes)
+		w.thinkTime = oneOf(10, 40)
+		w.sweepTime = 10
+		w.preemption = 50
+		w.ambush = 50
+	}
 	for _, name := range []string{"A", "B", "C"} {
 		w.nodes = append(w.nodes, &node{name: name, process: &process{}})
 	}
-	m := records.Mirror{Size: 4 * sectorSize}
+	m := records.Mirror{Size: int64(oneOf(4, 6)) * sectorSize}
 	for _, n := range w.nodes[:oneOf(1, 2, 2, 2, 2)] {
 		m.Copies = append(m.Copies, w.newCopy(n))
 		w.disks = append(w.disks, nil)

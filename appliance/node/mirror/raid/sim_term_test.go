@@ -165,6 +165,10 @@ func (t *term) coordinate() error {
 
 // hosts read and write. Their writes of one sector do not overlap, which serialize_policy sees to.
 func (t *term) hosts() {
+	if t.chance(60) { // early writes would repair what the last term has left unequal
+		deadline := t.now + 15*tickTime
+		t.await(func() bool { return t.now > deadline || len(t.db.record.Current) > 1 })
+	}
 	for !t.stopping {
 		s := t.rand.IntN(min(t.array.sectors, int(t.db.record.Size/sectorSize)))
 		if t.chance(40) { // neighbours share a bit

@@ -1,0 +1,258 @@
+package raid
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/cluster/store"
+	"lunar/datapath/md"
+)
+
+// These tests have what the simulation cannot notice: refusals, needless resyncs, and rules that back up another.
+
+func mirrorOf(copies, current string) records.Mirror {
+	m := records.Mirror{Format: records.MirrorFormatMD, Size: 1 << 20, Current: strings.Fields(current)}
+	for i, node := range strings.Fields(copies) {
+		m.Copies = append(m.Copies, records.MirrorCopy{Node: node, DiskID: uint64(i), DiskSize: 1 << 30})
+	}
+	return m
+}
+
+func TestChangesOfTheCopiesAreRefused(t *testing.T) {
+	add := func(node string, diskSize int64) func(*records.Mirror) error {
+		return func(m *records.Mirror) error {
+			return AddCopy(m, records.MirrorCopy{Node: node, DiskID: 9, DiskSize: diskSize})
+		}
+	}
+	removeB := func(m *records.Mirror) error { return RemoveStaleCopy(m, "B") }
+	for _, c := range []struct {
+		copies, current, want string
+		change                func(*records.Mirror) error
+	}{
+		{"A B", "A", "already has a copy", add("B", 1<<30)},
+		{"A B C", "A", "already has 3 copies", add("D", 1<<30)},
+		{"A", "A", "too small", add("B", 1<<20)},
+		{"A", "", "not known", add("B", 1<<30)},
+		{"A B", "A B", "only the coordinator", removeB},
+		{"A B", "", "not known", removeB},
+	} {
+		m := mirrorOf(c.copies, c.current)
+		err := c.change(&m)
+		if api.CodeOf(err) != api.Refused || !strings.Contains(err.Error(), c.want) {
+			t.Errorf("%+v: %v", c, err)
+		}
+		if !slices.Equal(m.Copies, mirrorOf(c.copies, c.current).Copies) {
+			t.Errorf("%+v: the copies are now %+v", c, m.Copies)
+		}
+	}
+}
+
+func TestAddCopyCanBeRepeated(t *testing.T) {
+	m := mirrorOf("A", "A")
+	for range 2 {
+		err := AddCopy(&m, records.MirrorCopy{Node: "B", DiskID: 1, DiskSize: 1 << 30})
+		if err != nil || len(m.Copies) != 2 || !m.Copies[1].FullResync || m.IsCurrent("B") {
+			t.Fatalf("%+v, %v", m, err)
+		}
+	}
+}
+
+func TestChooseRecovery(t *testing.T) {
+	stale := md.Superblock{Size: 2, Slot: 1}
+	damaged := md.Status{Size: 2, Members: []md.Member{{BadBlocks: []md.Range{{Length: 1}}}}}
+	if chooseRecovery(&records.MirrorCopy{ResyncBegun: true}, stale, damaged) != md.InFull {
+		t.Error("an interrupted resync from a copy with bad blocks goes on by the bitmap")
+	}
+	for name, c := range map[string]struct {
+		copy records.MirrorCopy
+		sb   md.Superblock
+		want md.Recovery
+	}{
+		"stale":             {records.MirrorCopy{}, stale, md.ByBitmap},
+		"interrupted":       {records.MirrorCopy{ResyncBegun: true}, stale, md.ByBitmap},
+		"marked":            {records.MirrorCopy{FullResync: true}, stale, md.InFull},
+		"never filled":      {records.MirrorCopy{}, md.Superblock{Size: 2, Slot: md.Spare}, md.InFull},
+		"older than a grow": {records.MirrorCopy{}, md.Superblock{Size: 1, Slot: 1}, md.InFull},
+	} {
+		if got := chooseRecovery(&c.copy, c.sb, md.Status{Size: 2}); got != c.want {
+			t.Errorf("%s: %v", name, got)
+		}
+	}
+}
+
+func TestChooseRestored(t *testing.T) {
+	const none = md.Spare
+	copyOf := func(number int, events uint64, clean bool, roles ...int) found {
+		return found{md.Superblock{
+			Number: number, Slot: roles[number], InSync: true, Events: events, Clean: clean, Roles: roles,
+		}, string(rune('A' + number))}
+	}
+	for name, c := range map[string]struct {
+		a, b found
+		want string
+	}{
+		"the same stop":      {copyOf(0, 5, true, 0, 1), copyOf(1, 5, true, 0, 1), "AB"},
+		"one went on":        {copyOf(0, 5, false, 0, 1), copyOf(1, 6, false, none, 1), "B"},
+		"a tie in use":       {copyOf(0, 5, false, 0, 1), copyOf(1, 5, false, 0, 1), ""},
+		"one event ahead":    {copyOf(0, 6, false, 0, 1), copyOf(1, 5, false, 0, 1), ""},
+		"both ran alone":     {copyOf(0, 9, true, 0, none), copyOf(1, 6, true, none, 1), ""},
+		"a later spare":      {copyOf(0, 9, true, 0, none), found{md.Superblock{Slot: none, Roles: []int{0}}, "B"}, ""},
+		"an unknown member":  {copyOf(0, 9, true, 0, none, 1), copyOf(1, 5, false, 0, 1), ""},
+		"a stop with others": {copyOf(0, 5, true, 0, 1, 2), copyOf(1, 5, true, 0, 1, 2), ""},
+	} {
+		winners, err := chooseRestored([]found{c.a, c.b})
+		if got := strings.Join(nodesOf(winners), ""); got != c.want || (err == nil) != (c.want != "") {
+			t.Errorf("%s: %q, %v", name, got, err)
+		}
+	}
+}
+
+// calmWorld returns a world without faults, in which A and B are current and one of them serves.
+func calmWorld(t *testing.T) *world {
+	w := newWorld(1, map[string]int{}, nil)
+	t.Cleanup(w.stopTasks)
+	w.calmDown()
+	w.addCopy(w.node("B"))
+	w.awaitRedundancy(t)
+	clear(w.counts)
+	return w
+}
+
+func (w *world) awaitRedundancy(t *testing.T) {
+	t.Helper()
+	if !w.run(patience, w.isRedundant) {
+		t.Fatalf("the record is %+v: %s", w.db.record, w.failure)
+	}
+}
+
+func (w *world) call(f func(context.Context) error) (err error) {
+	done := false
+	w.spawn(&process{}, func() {
+		err = f(context.Background())
+		done = true
+	})
+	w.run(patience, func() bool { return done })
+	return err
+}
+
+func TestResyncsAreAsShortAsPossible(t *testing.T) {
+	for name, c := range map[string]struct {
+		fault    func(*world, *node)
+		byBitmap int
+	}{"a move": {(*world).move, 0}, "a blackout": {(*world).blackout, 1}} {
+		w := calmWorld(t)
+		w.run(10*tickTime, nil)
+		before := w.termCount
+		c.fault(w, nil)
+		w.run(patience, func() bool { return w.termCount > before })
+		w.awaitRedundancy(t)
+		if w.counts["full recovery"] != 0 || w.counts["recovery by the bitmap"] != c.byBitmap {
+			t.Errorf("after %s: %v", name, w.counts)
+		}
+	}
+}
+
+func TestAReplacementKeepsTwoCurrentCopies(t *testing.T) {
+	w := calmWorld(t)
+	lapsed := func() bool { return len(w.db.record.Current) < 2 }
+	w.addCopy(w.node("C"))
+	w.run(patience, func() bool { return lapsed() || w.isRedundant() })
+	w.removeCopy(w.node("A"))
+	w.run(20*tickTime, lapsed)
+	if !slices.Equal(w.db.record.Current, []string{"B", "C"}) || w.db.holder.array.slots != 2 || w.failure != "" {
+		t.Errorf("the record is %+v: %s", w.db.record, w.failure)
+	}
+}
+
+func TestAResyncMarksTheOtherStaleCopy(t *testing.T) {
+	w := calmWorld(t)
+	w.addCopy(w.node("C"))
+	w.awaitRedundancy(t)
+	w.run(10*tickTime, nil)
+	w.blackout(nil)
+	w.run(patience, func() bool { return len(w.db.record.Current) == 1 })
+	clear(w.counts)
+	w.awaitRedundancy(t)
+	if w.counts["full recovery"] != 1 || w.counts["recovery by the bitmap"] != 1 {
+		t.Errorf("%v", w.counts)
+	}
+}
+
+func TestOnlyTheTermWritesAndIsConfirmed(t *testing.T) {
+	w := calmWorld(t)
+	own := w.db.holder.record
+	for name, term := range map[string]Term{
+		"an earlier term":  {own.Term.Key - 1, own.Term.Nonce},
+		"before a restore": {own.Term.Key, "other"},
+	} {
+		r := Record{own.Store, volumeID, term}
+		if err := w.call(func(ctx context.Context) error { return r.Confirm(ctx, "A", 0) }); !errors.Is(err, ErrTermOver) {
+			t.Errorf("%s is confirmed: %v", name, err)
+		}
+		if err := w.call(func(ctx context.Context) error { return r.Drop(ctx, "A") }); !errors.Is(err, ErrTermOver) {
+			t.Errorf("%s drops a copy: %v", name, err)
+		}
+	}
+	if w.call(func(ctx context.Context) error { return own.Confirm(ctx, "A", 7) }) == nil {
+		t.Error("another disk is confirmed")
+	}
+	err := w.call(func(ctx context.Context) error { return w.offline(w.node("A")).Use(ctx, "A") })
+	if api.CodeOf(err) != api.Busy {
+		t.Errorf("a copy is chosen during a term: %v", err)
+	}
+	w.offlineUntil = w.now + patience
+	m := w.db.record
+	w.deleteKey(w.db.holder)
+	if err := w.call(func(ctx context.Context) error { return own.write(ctx, m) }); !errors.Is(err, store.ErrConflict) {
+		t.Errorf("the record is written after the term: %v", err)
+	}
+	own.Term.Key = 0
+	if err := w.call(func(ctx context.Context) error { return own.Confirm(ctx, "A", 0) }); !errors.Is(err, ErrTermOver) {
+		t.Errorf("the absence of a term is confirmed: %v", err)
+	}
+}
+
+func TestAChoiceMarksTheOtherCopy(t *testing.T) {
+	w := calmWorld(t)
+	w.use(w.node("B"))
+	w.run(patience, func() bool { return w.db.record.IsOnlyCurrent("B") })
+	if !w.db.record.Copy("A").FullResync {
+		t.Errorf("the record is %+v", w.db.record)
+	}
+}
+
+func TestAnUnconvertedCopyIsNotUsed(t *testing.T) {
+	w := calmWorld(t)
+	m := cloneRecord(w.db.record)
+	m.Conversion = &records.MirrorConversion{Pending: []records.PendingCopy{{DiskID: m.Copy("B").DiskID}}}
+	w.put(m)
+	w.move(nil)
+	w.run(100*tickTime, nil)
+	if !w.db.record.IsOnlyCurrent("A") || len(w.db.holder.array.members) != 1 {
+		t.Errorf("the record is %+v", w.db.record)
+	}
+}
+
+func TestARewrittenBadBlockLeavesTheStoredLog(t *testing.T) {
+	w := calmWorld(t)
+	a, b := w.node("A").disk, w.node("B").disk
+	w.quiet = true
+	w.run(5*tickTime, nil)
+	a.rotten, b.rotten = 1, 1
+	w.call(func(context.Context) error {
+		w.db.holder.hostRead(0)
+		return nil
+	})
+	if !w.run(patience, func() bool { return a.durable.logged()&b.durable.logged() != 0 }) {
+		t.Fatal("md has not logged the sector")
+	}
+	w.quiet = false
+	if !w.run(patience, func() bool { return a.unreadable()|b.unreadable() == 0 }) {
+		t.Error("the logs still hide the sector")
+	}
+}
