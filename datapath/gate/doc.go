@@ -16,6 +16,9 @@
 //
 // A discard leaves a sector undefined. Other programs must not fail or disconnect a leg.
 //
+// One window remains. A gate cannot tell md's repair from a host's write to sectors whose read has just failed. If such
+// a write overtakes its bit (rule 4) and the node then crashes, a later recovery can miss those sectors.
+//
 // # Rules of gates and copy servers
 //
 //  1. DurableWrites: a copy server answers a write only when it is durable. Legs report no write cache, because md
@@ -68,4 +71,13 @@
 //     new copy first.
 //  15. NoBareCopy: all reads go through md. Where a resync could not read its source, a copy holds garbage that only the
 //     bad-block log hides, so that log is kept whenever metadata is rewritten.
+//
+// # Files
+//
+//	machine/    the decisions of rules 2, 3, 4, 5 and 7, without goroutines, clocks or I/O
+//	array.go    what the coordinator calls, and the ticks
+//	gate.go     the machine's outputs: sessions, the record, and md's state
+//	leg.go      the socket and the buffers of an nbd device
+//	bitmap.go   where a copy's bits are
+//	status.go   the gates' state, for alerts
 package gate

@@ -27,8 +27,8 @@ const (
 	volumeID     = "v"
 	block        = 4096
 	mib          = 1 << 20
-	arraySize    = 128 * mib
-	diskSize     = 160 * mib
+	arraySize    = 48 * mib
+	diskSize     = 80 * mib
 	dataPrefix   = "DATA"
 )
 

@@ -151,7 +151,7 @@ func (m *mirror) awaitSync() {
 // add recovers a copy under load, and makes it current.
 func (m *mirror) add(name, how string, leg md.Leg) {
 	m.t.Helper()
-	load := m.start("Load", 200)
+	load := m.start("Load", 64)
 	m.do(how, leg)
 	m.awaitSync()
 	must(m.t, m.Cover(name))
@@ -162,10 +162,10 @@ func (m *mirror) add(name, how string, leg md.Leg) {
 // holdUntilRecorded checks that nothing is acknowledged without a copy while its drop cannot be recorded.
 func (m *mirror) holdUntilRecorded(lost, kept string, cause machine.Cause, fault func()) {
 	m.t.Helper()
-	m.do("Load", 100)
+	m.do("Load", 32)
 	m.locked(func() { m.down = true })
 	fault()
-	load := m.start("Load", 100)
+	load := m.start("Load", 32)
 	m.awaitState(lost, machine.Dropping, cause)
 	m.awaitAttempts(2)
 	m.verify("a", "b")
@@ -182,13 +182,13 @@ func TestKernelNormalOperationNeverTouchesTheRecord(t *testing.T) {
 	loopdev.NeedsDirect(t)
 	m := newMirror(t)
 	m.do("SweepEvery", "0.02") // so that bits are set and cleared all the time
-	for round := range 40 {
-		m.do("Load", 1+round*round%90)
+	for round := range 24 {
+		m.do("Load", 1+round*round%29)
 		time.Sleep(time.Duration(round%8) * 10 * time.Millisecond)
 	}
-	load := m.start("Load", 300)
-	m.do("Flood", md.Range{Offset: arraySize / 2, Length: 24 * mib})
-	m.do("Discard", md.Range{Offset: arraySize - 16*mib, Length: 16 * mib})
+	load := m.start("Load", 64)
+	m.do("Flood", md.Range{Offset: arraySize / 2, Length: 18 * mib})
+	m.do("Discard", md.Range{Offset: arraySize - 4*mib, Length: 4 * mib})
 	m.await(load)
 	m.verify("a", "b")
 
@@ -196,7 +196,7 @@ func TestKernelNormalOperationNeverTouchesTheRecord(t *testing.T) {
 	m.abandon()
 	m.startTerm(machine.DefaultLimits())
 	m.do("Assemble", []md.Leg{m.reopen("a"), m.reopen("b")})
-	m.do("Load", 100)
+	m.do("Load", 32)
 	m.verify("a", "b")
 	m.recordIsUntouched()
 }
@@ -207,7 +207,7 @@ func TestKernelDiskErrorWaitsForTheRecord(t *testing.T) {
 		t.Run(lost, func(t *testing.T) {
 			m := newMirror(t)
 			m.holdUntilRecorded(lost, kept, machine.RequestFailed, func() {
-				m.disks[lost].Set(t, faultdisk.Faults{Fail: faultdisk.Write, FailAt: 20})
+				m.disks[lost].Set(t, faultdisk.Faults{Fail: faultdisk.Write, FailAt: 10})
 			})
 			if m.status(lost).Detail == "" {
 				t.Error("the status does not name the error")
@@ -239,7 +239,7 @@ func TestKernelIdleArrayNoticesAHungDisk(t *testing.T) {
 	m := newMirror(t)
 	m.disks["b"].Set(t, faultdisk.Faults{Hold: "bitm"})
 	m.awaitState("b", machine.Failed, machine.TimedOut)
-	m.do("Load", 50)
+	m.do("Load", 32)
 	m.verify("a")
 }
 
@@ -247,7 +247,7 @@ func TestKernelStoppedProcessDropsNoCopy(t *testing.T) {
 	loopdev.NeedsDirect(t)
 	m := newMirror(t)
 	m.disks["b"].Set(t, faultdisk.Faults{HoldWrites: dataPrefix})
-	load := m.start("Load", 50)
+	load := m.start("Load", 32)
 	eventually.True(t, "a write in flight", func() bool { return m.disks["b"].Outcome(t).Matched > 0 })
 	m.do("Pause", time.Duration(machine.DefaultLimits().Timeout+5)*machine.TickInterval)
 	time.Sleep(2 * machine.TickInterval)
@@ -278,7 +278,7 @@ func TestKernelUnreadableSectors(t *testing.T) {
 	if _, err := m.read(untouched); err == nil {
 		t.Error("an unreadable sector of the last copy was read")
 	}
-	m.do("Load", 50)
+	m.do("Load", 32)
 	m.verify("a")
 	want := []machine.Extent{{Offset: untouched, Length: block}}
 	if s := m.status("a"); s.State != machine.Working || !slices.Equal(s.Unreadable, want) {
@@ -295,17 +295,17 @@ func TestKernelRecoveryByBitmapAndReplacement(t *testing.T) {
 	}
 	m.remove("b")
 	m.locked(func() { m.causes = nil })
-	m.do("Load", 100)
+	m.do("Load", 32)
 	m.disks["b"].Set(t, faultdisk.Faults{Unreadable: untouched, Unwritable: true}) // fails a full recovery
 	m.add("b", "AddByBitmap", m.reopen("b"))
 	m.disks["b"].Set(t, faultdisk.Faults{})
-	m.do("Load", 100)
+	m.do("Load", 32)
 	m.verify("a", "b")
 
 	m.newCopy("c", md.Spare)
 	m.do("SetSlots", 3)
 	m.add("c", "AddInFull", m.attach("c"))
-	m.do("Load", 100)
+	m.do("Load", 32)
 	m.do("Write", untouched)
 	m.verify("a", "b", "c")
 	m.recordIsUntouched()
@@ -319,10 +319,10 @@ func TestKernelLastCopyIsRetried(t *testing.T) {
 	if err := m.Drop(t.Context(), "b"); !errors.Is(err, ErrLastCopy) {
 		t.Fatal(err)
 	}
-	m.disks["b"].Set(t, faultdisk.Faults{Fail: faultdisk.Write, FailAt: 20})
-	m.do("Load", 100)
+	m.disks["b"].Set(t, faultdisk.Faults{Fail: faultdisk.Write, FailAt: 10})
+	m.do("Load", 32)
 	m.disks["b"].Set(t, faultdisk.Faults{HoldWrites: dataPrefix})
-	load := m.start("Load", 100)
+	load := m.start("Load", 32)
 	eventually.True(t, "a write in flight", func() bool { return m.disks["b"].Outcome(t).Matched > 0 })
 	m.breakLink("b")
 	m.disks["b"].Heal(t)
@@ -334,10 +334,10 @@ func TestKernelLastCopyIsRetried(t *testing.T) {
 func TestKernelRefusedDropAnswersNothing(t *testing.T) {
 	loopdev.NeedsDirect(t)
 	m := newMirror(t)
-	m.do("Load", 50)
+	m.do("Load", 32)
 	m.locked(func() { m.termOver = true })
-	m.disks["b"].Set(t, faultdisk.Faults{Fail: faultdisk.Write, FailAt: 20})
-	load := m.start("Load", 100)
+	m.disks["b"].Set(t, faultdisk.Faults{Fail: faultdisk.Write, FailAt: 10})
+	load := m.start("Load", 32)
 	eventually.True(t, "the end of the term", func() bool { return m.Err() != nil })
 	m.Close()
 	time.Sleep(3 * machine.TickInterval)
@@ -355,5 +355,5 @@ func TestKernelGrowthDoesNotStall(t *testing.T) {
 	m.do("Write", arraySize+13*mib)
 	m.awaitSync()
 	m.verify("a", "b")
-	t.Log("marks", m.marks)
+	m.recordIsUntouched()
 }

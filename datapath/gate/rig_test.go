@@ -73,7 +73,8 @@ func (r *rig) locked(f func()) {
 
 func (r *rig) serve(name, path string) {
 	server, err := copyserver.Open(copyserver.Options{
-		Path: path, Volume: volumeID, Copy: name, Confirm: func(context.Context, link.Hello, string) error { return nil },
+		Path: path, Volume: volumeID, Copy: name,
+		Confirm: func(context.Context, link.Hello, string) error { return nil },
 	})
 	must(r.t, err)
 	r.t.Cleanup(func() { must(r.t, server.Close(context.Background())) })

@@ -30,6 +30,9 @@ func (m *Machine) Drop(l Leg) {
 	g := m.gates[l]
 	g.drop.retryAt = m.now
 	m.startDrop(g, Requested)
+	if g.state == Retrying {
+		g.state = Dropping
+	}
 }
 
 // startDrop asks for a drop. It is never withdrawn, since an attempt with an unknown outcome may have succeeded.
@@ -38,11 +41,9 @@ func (m *Machine) startDrop(g *gate, cause Cause) {
 		return
 	}
 	if g.state == Working {
+		g.state = Dropping
 		g.cause = cause
 		g.drop.retryAt = m.now
-	}
-	if g.state == Working || cause == Requested {
-		g.state = Dropping
 	}
 	g.drop.wanted = true
 	m.askDrop(g)

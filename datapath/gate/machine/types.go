@@ -49,8 +49,8 @@ func (s Legs) Without(l Leg) Legs { return s &^ (1 << l) }
 // Tag names a request among the unanswered ones of its leg. The caller chooses it, from 0 to Depth-1.
 type Tag uint8
 
-// Limits are counted in ticks, except for BadBlocks and Discards. Time passes only by Tick, so a process that is stopped or starved
-// does not blame the copies for it.
+// Limits are counted in ticks, except for BadBlocks and Discards. Time passes only by Tick, so a process that is
+// stopped or starved does not blame the copies for it.
 type Limits struct {
 	Timeout        int // for a copy's answer
 	DiscardTimeout int // for its answer to a discard
