@@ -65,12 +65,12 @@
 //     array grows, or a term with an incomplete bitmap ends without an orderly stop. The mark stays until the copy is
 //     current, and each attempt erases the copy's superblock.
 //  13. RestoredKnowsNothing: a restored database names no current copy. All copies must then be reachable, and the
-//     complete copy with the highest event count wins. An administrator must choose if two copies have run alone, if the
-//     winner knows a copy that the record does not, or if copies tie without the same orderly stop.
+//     complete copy with the highest event count wins. An administrator must choose if two copies have run alone, if
+//     the winner knows a copy that the record does not, or if copies tie without the same orderly stop.
 //  14. RemoveByDrop: only the coordinator removes a current copy, by a drop. A working disk is replaced by adding the
 //     new copy first.
-//  15. NoBareCopy: all reads go through md. Where a resync could not read its source, a copy holds garbage that only the
-//     bad-block log hides, so that log is kept whenever metadata is rewritten.
+//  15. NoBareCopy: all reads go through md. Where a resync could not read its source, a copy holds garbage that only
+//     the bad-block log hides, so that log is kept whenever metadata is rewritten.
 //
 // # Files
 //
