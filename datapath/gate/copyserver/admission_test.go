@@ -13,6 +13,7 @@ import (
 
 	"lunar/datapath/device/loopdev"
 	"lunar/datapath/gate/link"
+	"lunar/internal/eventually"
 	"lunar/internal/seeds"
 )
 
@@ -129,15 +130,13 @@ func TestWriteBeyondTheRingsDeadline(t *testing.T) {
 	}
 	stall(t, d, "old")
 	late := start(session, write(0, "old"))
-	select {
-	case err := <-late:
-		if d.Outcome(t).Matched > 0 {
-			t.Fatal("the write has completed while the disk holds it:", err)
-		}
-	case <-briefly(t).Done():
-		d.Heal(t)
-		<-late
+	eventually.True(t, "the write is held or cancelled", func() bool { return d.Outcome(t).Matched+len(late) > 0 })
+	<-briefly(t).Done()
+	if d.Outcome(t).Matched > 0 && len(late) > 0 {
+		t.Fatal("the write has completed while the disk holds it:", <-late)
 	}
+	d.Heal(t)
+	<-late
 }
 
 func TestClaimOutlastsCloseWhileTheDiskHangs(t *testing.T) {

@@ -92,7 +92,8 @@ func FuzzConnect(f *testing.F) {
 			go io.Copy(io.Discard, far)
 			io.Copy(far, answers)
 		}()
-		connect(t, near).Submit([]*Request{in.request(Read, 0, 512), in.request(Write, 0, 512), in.request(Probe, 0, 0)})
+		s := connect(t, near)
+		s.Submit([]*Request{in.request(Read, 0, 512), in.request(Write, 0, 512), in.request(Probe, 0, 0)})
 		for range cap(in) {
 			if r := <-in; r.Command != Read && errors.Is(r.Err, ErrMedium) {
 				t.Errorf("%v: %v", r, r.Err)
