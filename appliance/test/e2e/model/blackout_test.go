@@ -7,14 +7,13 @@ import (
 	"lunar/appliance/test/lab"
 )
 
-// blackout returns the fault that cuts the power of all nodes and of the LUN, just after a durable and an unflushed
-// write. It calls before ahead of those writes.
-func blackout(before func(*worker, *node) error) fault {
+// blackoutFault cuts the power of all nodes and of the LUN, just after a durable and an unflushed write.
+func blackoutFault() fault {
 	var im *image
-	begin := func(w *worker, n *node) error {
+	begin := func(w *worker, _ *node) error {
 		return w.insist("leave a write in the LUN's cache", func() error {
 			im = oneOf(w.random, w.originals)
-			return w.writeIntoBlackout(im, func() error { return before(w, n) })
+			return w.writeIntoBlackout(im)
 		})
 	}
 	after := func(w *worker) error {
@@ -44,7 +43,7 @@ var durableWrites = []struct {
 }
 
 // writeIntoBlackout overwrites allocated blocks, because a first write is always durable.
-func (w *worker) writeIntoBlackout(im *image, before func() error) error {
+func (w *worker) writeIntoBlackout(im *image) error {
 	const half = 16 * blockSectors
 	both := sectorRange{mibSectors, 2 * half}
 	n, durable := w.node(), oneOf(w.random, durableWrites)
@@ -52,7 +51,6 @@ func (w *worker) writeIntoBlackout(im *image, before func() error) error {
 		return inTurn(
 			func() error { return w.setWriteCache(n, im, true) },
 			func() error { return w.prepareOverwrite(n, im, both) },
-			before,
 			func() error { return durable.write(w, n, im, sectorRange{both.first, half}) },
 			func() error { return w.writeWith(n, im, sectorRange{both.first + half, half}, false) })
 	})

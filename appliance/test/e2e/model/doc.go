@@ -47,8 +47,8 @@
 // An operation that takes the whole volume away has the role administrator, and a time in worker.administer.
 // It runs alone between two faults, and only with LUNAR_MINUTES.
 //
-// A new fault is a row in faults. Three faults open every run, regardless of LUNAR_FAULTS. The first is a blackout,
-// except on a mirror. Only long runs have further blackouts.
+// A new fault is a row in faults. Three faults open every run, regardless of LUNAR_FAULTS. A long run on a shared
+// LUN then has a blackout.
 //
 // # Long runs
 //

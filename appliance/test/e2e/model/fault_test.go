@@ -99,29 +99,34 @@ const (
 )
 
 // injectFaults injects one fault after the other, shuffled in each round. Every run opens with the
-// same three, and calls startWorkers during the first. A long run adds disk errors and a coordinator's power cut.
+// same three, and calls startWorkers during the first. A long run adds disk errors and a blackout.
 // It calls between after each later fault.
 func (w *worker) injectFaults(until time.Time, startWorkers func(), between func() error) error {
 	all := faults(w.timings)
 	if w.mirrored {
 		all = append(all, mirrorFaults(w.timings)...)
 	} else if isLongRun() {
-		all = append(all, repairFault, badSectorFault, blackout(func(*worker, *node) error { return nil }))
+		all = append(all, repairFault, badSectorFault, blackoutFault())
 	}
 	thorough := time.Until(until) > thoroughRun || os.Getenv("LUNAR_FAULTS") != ""
 	round, err := chosenFaults(all)
 	if err != nil {
 		return err
 	}
+	first := powerFault
+	first.begin = func(w *worker, n *node) error {
+		defer startWorkers()
+		return inTurn(func() error { return w.zeroAndFlush(n) }, func() error { return powerOff(w, n) })
+	}
 	err = inTurn(
-		func() error { return w.inject(w.firstFault(startWorkers), true) },
+		func() error { return w.inject(first, true) },
 		func() error { return w.inject(recallFault, false) },
 		func() error { return w.inject(unfinishedFault, true) })
 	if err == nil && isLongRun() {
 		err = w.inject(diskErrorsFault, true)
 	}
-	if err == nil && isLongRun() && !w.mirrored { // unlike in the first fault, the other nodes keep their grants
-		err = w.inject(powerFault, true)
+	if err == nil && isLongRun() && !w.mirrored {
+		err = w.inject(blackoutFault(), true)
 	}
 	for err == nil && time.Now().Before(until) {
 		for _, f := range shuffled(w.random, round) {
@@ -135,24 +140,6 @@ func (w *worker) injectFaults(until time.Time, startWorkers func(), between func
 		return w.injectMissing(round)
 	}
 	return err
-}
-
-// firstFault cuts the power of the coordinator after zeroAndFlush, and then starts the workers. On a shared LUN it is a
-// blackout, because nothing else loses that LUN's cache.
-func (w *worker) firstFault(startWorkers func()) fault {
-	f := blackout((*worker).zeroAndFlush)
-	if w.mirrored {
-		f = powerFault
-		f.begin = func(w *worker, n *node) error {
-			return inTurn(func() error { return w.zeroAndFlush(n) }, func() error { return powerOff(w, n) })
-		}
-	}
-	begin := f.begin
-	f.begin = func(w *worker, n *node) error {
-		defer startWorkers()
-		return begin(w, n)
-	}
-	return f
 }
 
 // thoroughRun is the duration beyond which a run must have had the required faults.
