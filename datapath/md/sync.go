@@ -69,20 +69,12 @@ func (a Array) Check(ctx context.Context, r Range) (result CheckResult, err erro
 	if r.Offset < 0 || r.Length <= 0 || r.Length > status.Size-r.Offset || (r.Offset|r.Length)%CheckUnit != 0 {
 		return result, fmt.Errorf("%d bytes at %d are not a range of %s that can be checked", r.Length, r.Offset, a)
 	}
-	if status.Action != Idle || !status.settled() || status.inSync() < 2 {
-		return result, ErrCannotCheck
-	}
-	defer func() { err = errors.Join(err, a.endCheck()) }()
 	end := r.Offset + r.Length
-	err = a.setAll(
-		setting{"sync_max", "max"},
-		setting{"sync_min", strconv.FormatInt(r.Offset/sectorSize, 10)},
-		setting{"sync_max", strconv.FormatInt(end/sectorSize, 10)},
-		setting{"sync_action", string(Checking)},
-	)
-	if err != nil {
+	// md calls itself idle while it looks for work, as it does after each action, but refuses a check meanwhile.
+	if err := retryWhileBusy(ctx, func() error { return a.startCheck(r) }); err != nil {
 		return result, err
 	}
+	defer func() { err = errors.Join(err, a.endCheck()) }()
 	if reached, err := a.awaitCheck(ctx, end); !reached {
 		return result, err
 	}
@@ -102,6 +94,26 @@ func (a Array) Check(ctx context.Context, r Range) (result CheckResult, err erro
 		}
 	}
 	return CheckResult{Complete: true, Different: different}, nil
+}
+
+func (a Array) startCheck(r Range) error {
+	status, err := a.Status()
+	if err != nil {
+		return err
+	}
+	if status.Action != Idle || !status.settled() || status.inSync() < 2 {
+		return ErrCannotCheck
+	}
+	err = a.setAll(
+		setting{"sync_max", "max"},
+		setting{"sync_min", strconv.FormatInt(r.Offset/sectorSize, 10)},
+		setting{"sync_max", strconv.FormatInt(r.end()/sectorSize, 10)},
+		setting{"sync_action", string(Checking)},
+	)
+	if err != nil {
+		return errors.Join(err, a.set("sync_max", "max"))
+	}
+	return nil
 }
 
 // awaitCheck reports whether the check has reached sync_max, where md pauses. At the array's end, md shows no last
