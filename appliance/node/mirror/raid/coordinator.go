@@ -13,7 +13,7 @@ import (
 // Array is a volume's md array.
 type Array interface {
 	mdArray
-	// Drain returns once the writes that md had admitted before the call have ended. A write of any value to the array's
+	// Drain returns once the writes that md had admitted before the call have ended. A write to the array's
 	// attribute suspend_hi does that.
 	Drain() error
 }

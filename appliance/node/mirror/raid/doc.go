@@ -10,6 +10,12 @@
 //
 // The simulation in the tests runs these steps and the gates' state machine against a model of md.
 //
+// # A known loss
+//
+// When a write takes a sector off the bad-block log, md acknowledges it before the log is stored. After a crash before
+// Coordinator.StoreBadBlocks, the sector is unreadable again although it has the data, and a resync passes that on.
+// This needs a sector that was destroyed on every current copy before the write.
+//
 // # Transactions
 //
 // A write of the record that has returned an error may have taken effect, or may still do so. Three habits make that

@@ -135,8 +135,8 @@ func (c *Coordinator) admit(ctx context.Context, m records.Mirror, l leg) error 
 	return c.Record.write(ctx, m)
 }
 
-// StoreBadBlocks stores the bad-block logs if writes have taken ranges off them, which md does not do by itself. A crash
-// before that makes the rewritten ranges unreadable again, so the caller repeats it about once a second.
+// StoreBadBlocks stores the bad-block logs if writes have taken ranges off them, which md does not do by itself. A
+// crash before that makes the rewritten ranges unreadable again, so the caller repeats it about once a second.
 func (c *Coordinator) StoreBadBlocks(ctx context.Context) error {
 	array, err := c.Array.Status()
 	if err != nil {

@@ -156,14 +156,13 @@ func checkWinner(winner found, all []found) error {
 	stoppedWith := 0
 	for _, c := range all {
 		switch {
-		case c.Events == winner.Events && c.Clean && winner.Clean && winner.lists(c.Number) && c.lists(winner.Number):
-			stoppedWith++
-		case c.node == winner.node:
+		case c.node == winner.node, // or one that stopped with it, even in the middle of its resync
+			c.Events == winner.Events && c.Clean && winner.Clean && winner.lists(c.Number) && c.lists(winner.Number):
 			stoppedWith++
 		case c.Slot == md.Spare || c.Events >= winner.Events:
 			return fmt.Errorf("the copy on node %s was being filled, perhaps from a later copy", c.node)
 		case !c.lists(winner.Number):
-			return fmt.Errorf("the copies on nodes %s and %s have each been used without the other", winner.node, c.node)
+			return fmt.Errorf("nodes %s and %s have each used their copy without the other", winner.node, c.node)
 		}
 	}
 	// A member with a lower count is no safer than an unknown one. The winner's superblock may be the last thing that
@@ -175,7 +174,7 @@ func checkWinner(winner found, all []found) error {
 		}
 	}
 	if members > stoppedWith {
-		return fmt.Errorf("the copy on node %s was last used with another copy, which may have later writes", winner.node)
+		return fmt.Errorf("the copy on node %s was last used with another, which may be ahead", winner.node)
 	}
 	return nil
 }

@@ -191,7 +191,8 @@ func TestOnlyTheTermWritesAndIsConfirmed(t *testing.T) {
 		"before a restore": {own.Term.Key, "other"},
 	} {
 		r := Record{own.Store, volumeID, term}
-		if err := w.call(func(ctx context.Context) error { return r.Confirm(ctx, "A", 0) }); !errors.Is(err, ErrTermOver) {
+		err := w.call(func(ctx context.Context) error { return r.Confirm(ctx, "A", 0) })
+		if !errors.Is(err, ErrTermOver) {
 			t.Errorf("%s is confirmed: %v", name, err)
 		}
 		if err := w.call(func(ctx context.Context) error { return r.Drop(ctx, "A") }); !errors.Is(err, ErrTermOver) {
@@ -212,7 +213,8 @@ func TestOnlyTheTermWritesAndIsConfirmed(t *testing.T) {
 		t.Errorf("the record is written after the term: %v", err)
 	}
 	own.Term.Key = 0
-	if err := w.call(func(ctx context.Context) error { return own.Confirm(ctx, "A", 0) }); !errors.Is(err, ErrTermOver) {
+	err = w.call(func(ctx context.Context) error { return own.Confirm(ctx, "A", 0) })
+	if !errors.Is(err, ErrTermOver) {
 		t.Errorf("the absence of a term is confirmed: %v", err)
 	}
 }

@@ -38,7 +38,8 @@ func (a *array) wantsSync() bool {
 	if a.syncing || a.frozen || a.recoveryDisabled {
 		return false
 	}
-	return a.resyncFrom < maxSectors || slices.ContainsFunc(a.members, func(r *rdev) bool { return !r.inSync && !r.faulty })
+	behind := func(r *rdev) bool { return !r.inSync && !r.faulty }
+	return a.resyncFrom < maxSectors || slices.ContainsFunc(a.members, behind)
 }
 
 // giveSlots is remove_and_add_spares and raid1_add_disk.
@@ -48,7 +49,8 @@ func (a *array) giveSlots() {
 			continue
 		}
 		taken := func(slot int) bool {
-			return slot < 0 || slot >= a.slots || slices.ContainsFunc(a.members, func(o *rdev) bool { return o.slot == slot })
+			return slot < 0 || slot >= a.slots ||
+				slices.ContainsFunc(a.members, func(o *rdev) bool { return o.slot == slot })
 		}
 		slot := r.savedSlot
 		for next := 0; taken(slot); next++ {

@@ -6,6 +6,9 @@ import "slices"
 //
 // The only loss that it accepts is the destruction of every copy that the record names: of the disks, or of one sector
 // on each of them. An administrator who chooses a copy that is not current has accepted the loss instead.
+//
+// A sector counts as destroyed until it has been rewritten and has left the stored bad-block logs. That is later than
+// the acknowledgement, so the ledger only counts the known loss in the package comment.
 type ledger struct {
 	sectors [maxSectors]sector
 	writes  int // begun so far; a write's data is its number
@@ -83,8 +86,23 @@ func (w *world) settle() {
 		x.unsettled = false
 		x.acknowledged = w.writes
 		for _, d := range w.named {
-			x.acknowledged = min(x.acknowledged, d.durable[s].value)
-			x.undefined = x.undefined || d.durable[s].value < 0 || d.unreadable().has(s)
+			value := d.durable[s].value
+			x.acknowledged = min(x.acknowledged, value)
+			overwritten := value > w.firstWrite // by a write that has not been acknowledged
+			x.undefined = x.undefined || value < 0 || overwritten || d.unreadable().has(s)
+		}
+	}
+}
+
+// countKnownLoss runs when a term begins to serve.
+func (w *world) countKnownLoss(t *term) {
+	for s, x := range w.sectors {
+		hides := func(r *rdev) bool {
+			d := r.leg.disk
+			return r.bad.has(s) && !d.rotten.has(s) && d.durable[s].value == x.acknowledged
+		}
+		if len(t.array.sources(s)) == 0 && !x.undefined && slices.ContainsFunc(t.array.members, hides) {
+			w.count("KNOWN LOSS: a stale bad-block log hides a sector")
 		}
 	}
 }

@@ -8,8 +8,8 @@ import (
 	"lunar/datapath/md"
 )
 
-// array models md RAID1 in Linux 6.1, with metadata 1.0, an internal bitmap and safe_mode_delay=0. The comments name the
-// kernel's functions. This file has reads and writes, and sim_array_test.go the superblocks and the members.
+// array models md RAID1 in Linux 6.1, with metadata 1.0, an internal bitmap and safe_mode_delay=0. The comments name
+// the kernel's functions. This file has the I/O, and sim_array_test.go the changes of the array.
 type array struct {
 	*term
 	members []*rdev

@@ -137,6 +137,7 @@ func (t *term) coordinate() error {
 	t.logf("%s serves", t)
 	t.serving = true
 	t.changed = true
+	t.countKnownLoss(t)
 	t.spawn(&t.process, t.hosts)
 	for !t.stopping {
 		if wish := t.wish; wish != nil {
