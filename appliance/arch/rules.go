@@ -80,6 +80,10 @@ var dataLayers = []Layer{
 		"datapath/device", "datapath/gate/copyserver", "datapath/gate/link", "datapath/gate/machine", "datapath/md",
 		"datapath/wire/nbd",
 	}},
+	{"datapath/gate/gateproc", []string{
+		"datapath/device", "datapath/gate", "datapath/gate/copyserver", "datapath/gate/link", "datapath/gate/machine",
+		"datapath/md", "datapath/wire/nbd",
+	}},
 	{"datapath/wire/mux", []string{
 		"datapath/layout", "datapath/protocol", "datapath/uring", "datapath/wire/nbd", "datapath/wire/wiretest",
 	}},

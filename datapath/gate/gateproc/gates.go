@@ -1,0 +1,186 @@
+package gateproc
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"reflect"
+	"slices"
+	"sync"
+
+	"lunar/datapath/gate"
+	"lunar/datapath/gate/link"
+	"lunar/datapath/gate/machine"
+	"lunar/datapath/md"
+)
+
+// gates is the process's side of an Array.
+type gates struct {
+	*gate.Array
+	server *server
+	hello  link.Hello // without Copy
+
+	mu      sync.Mutex        // guards targets
+	targets map[string]Target // of the open gates, for the replacement of a session
+}
+
+func newGates(s *server, id uint64, hello link.Hello) *gates {
+	g := &gates{server: s, hello: hello, targets: map[string]Target{}}
+	g.Array = gate.New(gate.Options{
+		Array: md.ArrayOf(hello.Volume),
+		Dial:  g.dial,
+		Drop: func(ctx context.Context, node string, cause machine.Cause) machine.Outcome {
+			return g.record(ctx, request{Op: opRecordDrop, ID: id, Node: node, Cause: cause})
+		},
+		Mark: func(ctx context.Context) machine.Outcome { return g.record(ctx, request{Op: opRecordMark, ID: id}) },
+	})
+	return g
+}
+
+func (g *gates) record(ctx context.Context, r request) machine.Outcome {
+	answer, err := g.server.lunard.call(ctx, nil, r)
+	if err != nil {
+		return machine.Unknown
+	}
+	return answer.Outcome
+}
+
+func (g *gates) dial(ctx context.Context, node string) (link.Session, error) {
+	g.mu.Lock()
+	t := g.targets[node]
+	g.mu.Unlock()
+	h := g.hello
+	h.Copy = t.Copy
+	if node == g.server.ownName() {
+		return g.server.admit(ctx, h, node)
+	}
+	return g.server.network.dial(ctx, t, h)
+}
+
+func (g *gates) handle(ctx context.Context, r request) (answer reply, err error) {
+	switch r.Op {
+	case opAwaitEnd:
+		err = g.await(ctx, nil)
+	case opStatus:
+		answer.Gates, _ = g.Status()
+	case opAwait:
+		answer.Gates, err = g.awaitChange(ctx, r.Seen)
+	case opOpen:
+		answer.Disk, err = g.open(ctx, r.Target)
+	case opRead, opWrite, opReadDirty:
+		answer.Data, err = g.useDisk(ctx, r)
+	case opAttach:
+		err = g.attach(ctx, r)
+	case opCover:
+		err = g.Cover(r.Node)
+	case opDrop:
+		err = g.Drop(ctx, r.Node)
+	case opRemove:
+		if err = g.Remove(r.Node); err == nil {
+			g.forget(r.Node)
+		}
+	default:
+		err = fmt.Errorf("unknown operation %q", r.Op)
+	}
+	return answer, err
+}
+
+// await returns nil when changed is closed, or why the term or the call has ended.
+func (g *gates) await(ctx context.Context, changed <-chan struct{}) error {
+	select {
+	case <-changed:
+		return nil
+	case <-g.Done():
+		return g.Err()
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}
+
+func (g *gates) awaitChange(ctx context.Context, seen []gate.Status) ([]gate.Status, error) {
+	for {
+		now, changed := g.Status()
+		if !slices.EqualFunc(now, seen, sameStatus) {
+			return now, nil
+		}
+		if err := g.await(ctx, changed); err != nil {
+			return nil, err
+		}
+	}
+}
+
+// sameStatus ignores Detail, which JSON alters if it is not UTF-8.
+func sameStatus(a, b gate.Status) bool {
+	return a.Copy == b.Copy && reflect.DeepEqual(a.Status, b.Status)
+}
+
+func (g *gates) open(ctx context.Context, t Target) (link.Disk, error) {
+	g.mu.Lock()
+	_, isOpen := g.targets[t.Node]
+	if !isOpen {
+		g.targets[t.Node] = t
+	}
+	g.mu.Unlock()
+	if isOpen {
+		return link.Disk{}, fmt.Errorf("the copy on node %s is open already", t.Node)
+	}
+	d, err := g.Open(ctx, t.Node)
+	if err != nil {
+		g.forget(t.Node)
+	}
+	return d, err
+}
+
+func (g *gates) forget(node string) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	delete(g.targets, node)
+}
+
+func (g *gates) attach(ctx context.Context, r request) error {
+	if r.socket == nil {
+		return fmt.Errorf("attach %s: it has no socket", r.Path)
+	}
+	socket, err := takeSocket(r.socket)
+	if err != nil {
+		return fmt.Errorf("attach %s: %w", r.Path, err)
+	}
+	return g.Attach(ctx, r.Node, gate.Leg{Path: r.Path, Socket: socket, DiskSize: r.Size, Current: r.Current})
+}
+
+// useDisk returns the data of a read, which is short at the end of the disk.
+func (g *gates) useDisk(ctx context.Context, r request) ([]byte, error) {
+	d, err := g.Disk(ctx, r.Node)
+	if err != nil {
+		return nil, err
+	}
+	switch r.Op {
+	case opWrite:
+		_, err := d.WriteAt(r.Data, r.Offset)
+		return nil, err
+	case opReadDirty:
+		return nil, readDirty(d, r.Size)
+	}
+	data := make([]byte, r.Size)
+	n, err := d.ReadAt(data, r.Offset)
+	if err == io.EOF { //nolint:errorlint // the error of a broken session wraps io.EOF too
+		err = nil
+	}
+	return data[:n], err
+}
+
+func readDirty(d md.Disk, diskSize int64) error {
+	dirty, err := md.ReadDirty(d, diskSize)
+	if err != nil {
+		return err
+	}
+	buffer := make([]byte, link.MaxTransfer)
+	for _, r := range dirty {
+		for done := int64(0); done < r.Length; done += link.MaxTransfer {
+			if _, err := d.ReadAt(buffer[:min(r.Length-done, link.MaxTransfer)], r.Offset+done); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
