@@ -121,7 +121,7 @@ func TestLateWriteOfAHungDisk(t *testing.T) {
 func TestWriteBeyondTheRingsDeadline(t *testing.T) {
 	saved := engineOptions
 	defer func() { engineOptions = saved }()
-	engineOptions.Deadline, engineOptions.Grace = time.Millisecond, time.Millisecond
+	engineOptions.Deadline, engineOptions.Grace = 40*time.Millisecond, time.Millisecond
 	d := faultyDisk(t)
 	s := open(t, options(d.Path))
 	var session link.Session
