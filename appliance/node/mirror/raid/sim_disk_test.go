@@ -10,13 +10,15 @@ import (
 	"lunar/datapath/md"
 )
 
-// The places on a disk. The data comes first.
 const (
 	sectorSize   = 4096
 	chunkSectors = 2
 	maxSectors   = 8
+)
 
-	headerPlace = iota + maxSectors - 3 // of the bitmap
+// The places on a disk that follow the sectors of data.
+const (
+	headerPlace = maxSectors + iota // of the bitmap
 	bitsPlace
 	superPlace
 	logPlace

@@ -163,7 +163,8 @@ func (w *world) requireSurvivorServes() {
 func (w *world) isRedundant() bool {
 	m, t := &w.db.record, w.db.holder
 	return t != nil && !t.dead && t.serving && !t.stopping && t.wish == nil && len(m.Current) >= 2 &&
-		len(m.Current) == len(m.Copies) && !slices.ContainsFunc(w.named, func(d *disk) bool { return d.destroyed })
+		len(m.Current) == len(m.Copies) && t.array.inSync() == len(m.Copies) &&
+		!slices.ContainsFunc(w.named, func(d *disk) bool { return d.destroyed })
 }
 
 // requireRedundancy waits until all copies are current, and then reads every sector.
