@@ -40,6 +40,10 @@ var decisions = []struct{ recording, current, withBoth, withA, withB string }{
 	{"resyncing", "b", "ask", "wait", "ask"},
 	{"resynced", "ab", "ab", "wait", "wait"},
 	{"resynced", "a", "a", "a", "wait"},
+	{"new-disk", "a", "a", "a", "wait"},
+	{"new-disk", "", "a", "wait", "wait"},
+	{"first-resync", "a", "a", "a", "wait"},
+	{"first-resync", "", "a", "wait", "wait"},
 	{"taken-over", "b", "b", "wait", "b"},
 	{"taken-over", "", "b", "wait", "wait"},
 	{"split-brain", "b", "b", "wait", "b"},
@@ -218,7 +222,7 @@ func TestStaleCopyCanBeChosenUntilItsSourceWorks(t *testing.T) {
 }
 
 func TestIncompleteCopyCannotBeChosen(t *testing.T) {
-	for _, name := range []string{"resyncing", "growing"} {
+	for _, name := range []string{"resyncing", "first-resync", "new-disk"} {
 		if err := newWorld(t, name, "a").choose("b"); !errors.Is(err, ErrIncomplete) {
 			t.Errorf("%s: %v", name, err)
 		}

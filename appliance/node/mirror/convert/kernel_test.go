@@ -71,6 +71,7 @@ type kernelMirror struct {
 	t     *testing.T
 	db    *testStore
 	disks map[string]*loopdev.Loop
+	size  int64 // of DRBD's data; the array may be larger
 }
 
 func withDevice(t *testing.T, path string, use func(*device.Device)) {
@@ -84,7 +85,7 @@ func newKernelMirror(t *testing.T, r recording, m records.Mirror, sector uint32)
 	if md.CheckHost() != nil {
 		must(t, exec.Command("modprobe", "raid1").Run())
 	}
-	k := &kernelMirror{md.ArrayOf(volumeID), t, &testStore{fuse: &fuse{}}, map[string]*loopdev.Loop{}}
+	k := &kernelMirror{md.ArrayOf(volumeID), t, &testStore{fuse: &fuse{}}, map[string]*loopdev.Loop{}, 0}
 	found := map[string]Evidence{}
 	for i, node := range nodes {
 		k.disks[node] = loopdev.Scratch(t, r.Disks[i].Size, loopdev.Options{BlockSize: sector, Buffered: true})
@@ -103,6 +104,7 @@ func newKernelMirror(t *testing.T, r recording, m records.Mirror, sector uint32)
 	m, err := Decide(m, found, time.Now())
 	must(t, err)
 	k.db.put(m)
+	k.size = found["a"].Size
 	t.Cleanup(func() { must(t, k.Stop(context.WithoutCancel(t.Context()))) })
 	return k
 }
@@ -112,8 +114,8 @@ func (k *kernelMirror) convert(node string) md.Leg {
 	disk := k.disks[node]
 	withDevice(k.t, disk.Path, func(d *device.Device) {
 		must(k.t, Copy(k.t.Context(), k.db, volumeID, node, d))
-		if isDRBD, err := d.HasMirrorMetadata(); err != nil || isDRBD {
-			k.t.Fatalf("the disk still is DRBD's: %v", err)
+		if isCopy, err := d.HasMirrorMetadata(); err != nil || !isCopy {
+			k.t.Fatalf("the disk could be taken for a plain volume: %v", err)
 		}
 	})
 	m := k.db.get()
@@ -129,7 +131,7 @@ func (k *kernelMirror) awaitInSync() {
 	})
 }
 
-// compare reads the whole array.
+// compare reads all of the array that DRBD had.
 func (k *kernelMirror) compare(want image) {
 	k.t.Helper()
 	withDevice(k.t, k.Path(), func(d *device.Device) {
@@ -142,7 +144,7 @@ func (k *kernelMirror) compare(want image) {
 			_, err := d.ReadAt(got, at)
 			must(k.t, err)
 			source.ReadAt(expected, at)
-			if !bytes.Equal(got, expected) {
+			if n := min(k.size-at, int64(len(got))); !bytes.Equal(got[:n], expected[:n]) {
 				k.t.Fatalf("the MiB at %d differs from the source", at)
 			}
 		}
