@@ -192,6 +192,8 @@ func TestKernelNormalOperationNeverTouchesTheRecord(t *testing.T) {
 	m.await(load)
 	m.verify("a", "b")
 
+	m.do("SweepEvery", "5") // md would store a shorter time as 0, and refuse that at the next assembly
+	m.do("Load", 32)
 	m.do("Stop", true) // leaves bits set, which the next term's md does not write again
 	m.abandon()
 	m.startTerm(machine.DefaultLimits())
