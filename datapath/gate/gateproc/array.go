@@ -32,8 +32,8 @@ type Target struct {
 // Leg is the nbd device of a copy; see gate.Leg.
 type Leg struct {
 	Path string
-	// Socket stays the caller's, as the duplicate for TearDown. Close it after Remove or Close, and only then disconnect
-	// the device.
+	// Socket stays the caller's, as the duplicate for TearDown. Close it after Remove or Close, and only then
+	// disconnect the device.
 	Socket   *os.File
 	DiskSize int64
 	Current  bool

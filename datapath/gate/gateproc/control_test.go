@@ -37,14 +37,15 @@ func TestAbandonedCallKeepsItsTurnAndItsPlaceInTheBound(t *testing.T) {
 		<-events
 		cancel()
 	}()
-	if _, err := c.call(ctx, turn, request{Op: opOpen, undo: &request{Op: opRemove}}); !errors.Is(err, context.Canceled) {
+	_, err := c.call(ctx, turn, request{Op: opOpen, undo: &request{Op: opRemove}})
+	if !errors.Is(err, context.Canceled) {
 		t.Fatal(err)
 	}
 	if len(turn) != 1 || len(c.calls) != 1 {
 		t.Error("the call no longer counts")
 	}
 	close(finish)
-	_, err := c.call(t.Context(), turn, request{Op: opCover})
+	_, err = c.call(t.Context(), turn, request{Op: opCover})
 	must(t, err)
 	if first := <-events; first != opRemove {
 		t.Errorf("%q has overtaken the undoing", first)

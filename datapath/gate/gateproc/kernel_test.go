@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -112,14 +113,16 @@ func TestKernelTearDownWithHeldIO(t *testing.T) {
 		_, err := r.a.OpenCopy(t.Context(), "other", "other", path)
 		wantError(t, err, "part of a mirrored volume")
 	}
-	const flood = 2 * mib
+	const flood = mib - block // within one chunk of the bitmap, so that the writes need no new bit
 	must(t, receive(t, "a write", writeArray(filled("OLD.", block+flood), 0)))
 	diskA.Set(t, faultdisk.Faults{HoldWrites: "HUNG"})
-	hung := writeArray(filled("HUNG", block), 0)
+	held := []<-chan error{writeArray(filled("HUNG", block), 0)}
 	eventually.True(t, "a write on the hung disk", func() bool { return diskA.Outcome(t).Matched > 0 })
 	must(t, r.a.cmd.Process.Signal(unix.SIGSTOP))
 	eventually.True(t, "the stop", func() bool { return threadsOf(t, r.a.cmd.Process.Pid)[0][0] == "T" })
-	held := writeArray(filled("LATE", flood), block)
+	for offset := int64(gate.MaxRequest); offset < mib; offset += gate.MaxRequest {
+		held = append(held, writeArray(filled("LATE", gate.MaxRequest/2), offset)) // md may serialize adjacent writes
+	}
 	eventually.True(t, "a full socket", func() bool {
 		var queued int
 		must(t, withDescriptor(r.sockets[0], func(fd int) (err error) {
@@ -128,13 +131,14 @@ func TestKernelTearDownWithHeldIO(t *testing.T) {
 		}))
 		return queued > gate.MaxRequest
 	})
-	if len(hung)+len(held) > 0 {
+	if slices.ContainsFunc(held, func(c <-chan error) bool { return len(c) > 0 }) {
 		t.Fatal("a write has ended")
 	}
 
 	r.tearDown()
-	receive(t, "the hung write", hung)
-	receive(t, "the held write", held)
+	for _, write := range held {
+		receive(t, "a held write", write)
+	}
 	must(t, array.Stop(t.Context()))
 	successor := startNode(t, newAuthority(t), "a")
 	reopen := func() error {
@@ -218,7 +222,7 @@ func TestKernelBufferedWritesWithMemoryExhausted(t *testing.T) {
 		}
 	}()
 
-	const spare, half = 24 * mib, 64
+	const spare, half = 24 * mib, 40
 	content := func(i int) []byte { return filled(fmt.Sprintf("%8d", i), mib) }
 	write := func(first int) <-chan error {
 		return inBackground(func() error {

@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -118,7 +119,7 @@ func TestWrongCertificatesAreRefused(t *testing.T) {
 				if err == nil {
 					t.Fatalf("the wrong certificate of %s was accepted", n.name)
 				}
-				return bytes.Contains([]byte(err.Error()), []byte(complaint))
+				return strings.Contains(err.Error(), complaint)
 			})
 		}
 		n.present(good)
@@ -158,17 +159,18 @@ func TestEvictionEndsSessionsButRenewalDoesNot(t *testing.T) {
 			t.Errorf("%s has a session with the evicted node", member.name)
 		}
 
-		fresh := ca.issue(t, evicted.name)
-		evicted.present(fresh)
+		evicted.present(ca.issue(t, evicted.name))
 		k.do(link.Read, make([]byte, block))
 		must(t, m.Close(t.Context()))
 	}
 	m := newMirror(a, term)
 	m.format(b.target(), 0)
 	a.present(ca.issue(t, "a"))
+	old := b.target()
 	b.address = netip.AddrPortFrom(netip.MustParseAddr("127.0.0.2"), b.address.Port())
 	b.present(ca.issue(t, "b"))
 	must(t, m.ReadDirty(t.Context(), "b", diskSize)) // a gate without a leg does not replace its session
+	wantError(t, newMirror(a, term).try(old), "connection refused")
 	must(t, newMirror(a, term).try(b.target()))
 }
 

@@ -118,7 +118,8 @@ func (a *authority) sign(t testing.TB, template *x509.Certificate) (der []byte, 
 func newAuthority(t testing.TB) *authority {
 	a := new(authority)
 	der, _ := a.sign(t, &x509.Certificate{
-		Subject: pkix.Name{CommonName: "cluster"}, IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign,
+		Subject: pkix.Name{CommonName: "cluster"}, IsCA: true, BasicConstraintsValid: true,
+		KeyUsage: x509.KeyUsageCertSign,
 	})
 	var err error
 	a.certificate, err = x509.ParseCertificate(der)

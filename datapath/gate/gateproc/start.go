@@ -127,8 +127,8 @@ func (p *Process) Report() Report { return p.report }
 // Handle returns a pidfd of the process for [TearDown]. It is valid until Close.
 func (p *Process) Handle() *os.File { return p.pidfd }
 
-// Done is closed when the process is lost. All its terms must then end. A process that is stopped, or that cannot finish
-// exiting, shows only in calls that do not return.
+// Done is closed when the process is lost. All its terms must then end. A process that is stopped, or that cannot
+// finish exiting, shows only in calls that do not return.
 func (p *Process) Done() <-chan struct{} { return p.channel.ctx.Done() }
 
 // Err returns nil until Done is closed, and then an error that matches ErrLost.
