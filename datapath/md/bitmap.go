@@ -45,13 +45,13 @@ func chunkSize(size int64) int64 {
 	return chunk
 }
 
-// writeBitmap writes a bitmap in which each byte of bits is fill.
-func (r *rawSuperblock) writeBitmap(w io.WriterAt, fill byte) error {
+// writeBitmap writes a bitmap in which each byte of bits is fill. It reaches back to the event count cleared.
+func (r *rawSuperblock) writeBitmap(w io.WriterAt, fill byte, cleared uint64) error {
 	bitmap := filledBuffer(bitmapSpace, fill)
 	clear(bitmap[:bitmapHeaderSize])
 	header := bitmapHeader{
 		Magic: bitmapMagic, Version: bitmapVersion, ArrayUUID: r.ArrayUUID,
-		Events: r.Events, EventsCleared: r.Events,
+		Events: r.Events, EventsCleared: cleared,
 		Sectors: r.Size, ChunkSize: uint32(chunkSize(r.size())),
 		SweepSeconds: bitmapSweepSeconds, ReservedSectors: bitmapSpace / sectorSize,
 	}
@@ -70,20 +70,58 @@ func ReadDirty(r io.ReaderAt, diskSize int64) ([]Range, error) {
 	return raw.readDirty(r)
 }
 
-func (r *rawSuperblock) readDirty(disk io.ReaderAt) (dirty []Range, err error) {
-	bitmap := device.AlignedBuffer(bitmapSpace)
-	if err := readFull(disk, bitmap, r.offset()-bitmapSpace); err != nil {
-		return nil, fmt.Errorf("read the mirror's bitmap: %w", err)
+// RepairBitmap makes all of a copy's bitmap readable and valid, which md and the gates need. The copy must not be a
+// member of an array. If a block in use is lost, all bits are set, so the next recovery from or to the copy overwrites
+// everything, even ByBitmap. It can be repeated after an interruption.
+func RepairBitmap(d Disk, diskSize int64) error {
+	raw, err := readRaw(d, diskSize)
+	if err != nil {
+		return err
 	}
-	var header bitmapHeader
+	_, used, err := raw.readBitmap(d)
+	if err != nil {
+		// The older event count makes md keep the bits for an absent copy. With its own, it would clear them after an
+		// orderly stop, and a copy that had stopped in the middle of its recovery would miss the rest.
+		return raw.writeBitmap(d, 0xff, max(raw.Events, 1)-1)
+	}
+	size, offset := bitmapSpace-len(used), raw.offset()-bitmapSpace+int64(len(used))
+	if size == 0 || readFull(d, device.AlignedBuffer(size), offset) == nil {
+		return nil
+	}
+	return writeDurably(d, filledBuffer(size, 0xff), offset)
+}
+
+// readBitmap reads only the blocks in use. md never rewrites the others, so an unreadable one would stay so.
+func (r *rawSuperblock) readBitmap(disk io.ReaderAt) (header bitmapHeader, used []byte, err error) {
+	bitmap, offset := device.AlignedBuffer(bitmapSpace), r.offset()-bitmapSpace
+	if err := readFull(disk, bitmap[:blockSize], offset); err != nil {
+		return header, nil, fmt.Errorf("read the mirror's bitmap: %w", err)
+	}
 	if _, err := binary.Decode(bitmap, binary.LittleEndian, &header); err != nil {
-		return nil, err
+		return header, nil, err
 	}
 	size, chunk := r.size(), int64(header.ChunkSize)
 	if header.Magic != bitmapMagic || header.Version != bitmapVersion || header.ArrayUUID != r.ArrayUUID ||
 		bits.OnesCount32(header.ChunkSize) != 1 || size > chunk*maxChunks {
-		return nil, fmt.Errorf("%w: the bitmap's header is invalid", ErrDamaged)
+		return header, nil, fmt.Errorf("%w: the bitmap's header is invalid", ErrDamaged)
 	}
+	lastByte := bitmapHeaderSize + (size-1)/chunk/8
+	used = bitmap[:(lastByte/blockSize+1)*blockSize]
+	if len(used) == blockSize {
+		return header, used, nil
+	}
+	if err := readFull(disk, used[blockSize:], offset+blockSize); err != nil {
+		return header, nil, fmt.Errorf("read the mirror's bitmap: %w", err)
+	}
+	return header, used, nil
+}
+
+func (r *rawSuperblock) readDirty(disk io.ReaderAt) (dirty []Range, err error) {
+	header, bitmap, err := r.readBitmap(disk)
+	if err != nil {
+		return nil, err
+	}
+	size, chunk := r.size(), int64(header.ChunkSize)
 	if header.Events < r.Events || header.State != 0 { // out of date: the kernel would set all bits too
 		return []Range{{0, size}}, nil
 	}

@@ -48,6 +48,9 @@ func Format(w io.WriterAt, c Copy) error {
 	copy(raw.DeviceUUID[8:], copyMark)
 	raw.place(c.DiskSize)
 	raw.makeSpare()
+	// After a restore, only the numbers in a copy's roles tell which other copies it has run with. So a new copy avoids
+	// the number of an absent one.
+	raw.Number = uint32(minSlots + c.DiskID%(maxNumbers-minSlots))
 	if c.Slot != Spare {
 		raw.Events = 1
 		raw.Number = uint32(c.Slot)
@@ -56,7 +59,7 @@ func Format(w io.WriterAt, c Copy) error {
 	if err := Erase(w, c.DiskSize); err != nil {
 		return err
 	}
-	if err := raw.writeBitmap(w, 0); err != nil {
+	if err := raw.writeBitmap(w, 0, raw.Events); err != nil {
 		return err
 	}
 	emptyLog := filledBuffer(blockSize, 0xff)
@@ -147,7 +150,7 @@ func (r *rawSuperblock) writeForRecovery(w io.WriterAt, number uint32, how Recov
 	}
 	// The kernel may finish a short recovery before it has rewritten the copy's bitmap. After a crash at that moment,
 	// the old bits would not cover what a third copy lacks.
-	return r.writeBitmap(w, 0xff)
+	return r.writeBitmap(w, 0xff, r.Events)
 }
 
 func (r *rawSuperblock) write(w io.WriterAt) error {

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -271,6 +272,61 @@ func TestWatchAnswersWhileIOIsHeld(t *testing.T) {
 	r.stop()
 	if watchA.InUse() {
 		t.Error("the member of a stopped array is in use")
+	}
+}
+
+func TestDrainWaitsForAnAdmittedWrite(t *testing.T) {
+	loopdev.NeedsDirect(t)
+	r, a, b := newMirror(t)
+	must(t, r.set("bitmap/time_base", "600")) // so that the held write needs no write of the bitmap
+	r.write(0, 1)
+	b.mapper("suspend", "--nolockfs")
+	written, drained := make(chan error, 1), make(chan error, 1)
+	go func() { written <- write(r.Path(), 0, 2) }()
+	eventually.True(t, "a write on one leg", func() bool {
+		block, err := read(a.disk.Path, 0)
+		return err == nil && block[0] == 2
+	})
+	go func() { drained <- r.Drain() }()
+	select {
+	case err := <-drained:
+		t.Fatalf("Drain has returned during the write: %v", err)
+	case <-time.After(300 * time.Millisecond):
+	}
+	b.mapper("resume")
+	must(t, <-drained)
+	b.holds(0, 2)
+	must(t, <-written)
+	r.has("suspend_hi", "0")
+	r.write(0, 3)
+}
+
+// The copies have equal event counts, so only the bits can make md recover the second.
+func TestRepairedBitmapCoversEverything(t *testing.T) {
+	loopdev.NeedsDirect(t)
+	r := newRig(t, 512)
+	a, b := r.newCopy(testDisk, 0), r.newCopy(testDisk, 1)
+	must(t, write(a.disk.Path, 20*mib, 9))
+	a.rot(metadataOffset(testDisk))
+	withFile(t, a.Path, func(f *os.File) error { return RepairBitmap(f, testDisk) })
+	r.assemble(a)
+	r.recover(b, ByBitmap)
+	b.holds(20*mib, 9)
+}
+
+func TestLongListOfBadBlocksIsCutOff(t *testing.T) {
+	loopdev.NeedsDirect(t)
+	r := newRig(t, 512)
+	a := r.newCopy(1<<30, 0)
+	r.assemble(a)
+	for i := range 500 {
+		if i == 100 && r.member(a).MoreBadBlocks {
+			t.Error("a short list counts as cut off")
+		}
+		must(t, r.set(a.attribute("bad_blocks"), fmt.Sprint(1000000+16*i, " 8")))
+	}
+	if m := r.member(a); m.MoreBadBlocks != (len(m.BadBlocks) < 500) {
+		t.Errorf("%d ranges are listed, and MoreBadBlocks is %v", len(m.BadBlocks), m.MoreBadBlocks)
 	}
 }
 

@@ -43,6 +43,9 @@ func (a Array) SetSlots(copies int) error {
 	return a.withoutSync(func() error { return a.set("raid_disks", strconv.Itoa(slots)) })
 }
 
+// ErrUnserialized means that overlapping writes may now reach the copies in different orders. Stop the array.
+var ErrUnserialized = errors.New("the array may no longer serialize overlapping writes")
+
 // Add makes a formatted copy a member, and starts its recovery. From its return until the end of the recovery, the
 // copy's superblock is not InSync. Add fails with ErrUnsettled unless all members are in sync and equal.
 func (a Array) Add(leg Leg, how Recovery) error {
@@ -81,7 +84,10 @@ func (a Array) add(leg Leg, how Recovery) error {
 		if err := a.diskRequest(addNewDisk, &info); err != nil {
 			return err
 		}
-		return a.renewSerialization()
+		if err := a.renewSerialization(); err != nil {
+			return errors.Join(ErrUnserialized, err, a.Fail(leg.Path)) // a failed member gets no slot
+		}
+		return nil
 	})
 }
 

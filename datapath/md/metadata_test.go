@@ -130,6 +130,9 @@ func TestFormat(t *testing.T) {
 	if got := formatted(t, Spare).superblock(t); got.InSync || got.Slot != Spare || got.Recovered != 0 {
 		t.Errorf("a spare says %+v", got)
 	}
+	if got := formatted(t, Spare).superblock(t); got.Number != minSlots+7 {
+		t.Errorf("a spare has the number %d, which does not follow from its disk ID", got.Number)
+	}
 	for _, c := range []Copy{
 		{DiskSize: testDisk}, {DiskSize: testDisk, Size: testDisk}, {DiskSize: testDisk, Size: mib + blockSize},
 		{DiskSize: testDisk, Size: mib, Slot: 2}, {DiskSize: -1, Size: mib}, {DiskSize: 1 << 60, Size: 1 << 59},
@@ -244,6 +247,54 @@ func TestPowerCutLeavesNoSuperblockWithoutItsBitmap(t *testing.T) {
 		}
 	}
 	failsWith(t, CopyMetadata(formatted(t, 0), testDisk, testDisk+64<<10), ErrNotGrown)
+}
+
+// rottenDisk has a block that is unreadable until it is written.
+type rottenDisk struct {
+	sparseDisk
+	bad int64
+}
+
+func (d *rottenDisk) ReadAt(p []byte, offset int64) (int, error) {
+	if offset <= d.bad && d.bad < offset+int64(len(p)) {
+		return 0, io.ErrUnexpectedEOF
+	}
+	return d.sparseDisk.ReadAt(p, offset)
+}
+
+func (d *rottenDisk) WriteAt(p []byte, offset int64) (int, error) {
+	if offset <= d.bad && d.bad < offset+int64(len(p)) {
+		d.bad = -1
+	}
+	return d.sparseDisk.WriteAt(p, offset)
+}
+
+func TestRepairBitmap(t *testing.T) {
+	const diskSize = 3 << 40 // its bitmap uses two blocks
+	start, size := metadataOffset(diskSize), Room(diskSize)
+	for name, c := range map[string]struct {
+		bad, torn int64
+		want      []Range
+	}{
+		"intact":                     {bad: -1},
+		"an unreadable unused block": {bad: start + 2*blockSize},
+		"an unreadable header":       {bad: start, want: []Range{{0, size}}},
+		"unreadable bits":            {bad: start + blockSize, want: []Range{{0, size}}},
+		"a torn header":              {bad: -1, torn: start, want: []Range{{0, size}}},
+	} {
+		d := &rottenDisk{sparseDisk: sparseDisk{}}
+		must(t, Format(d, Copy{VolumeID: "v", DiskSize: diskSize, Size: size}))
+		d.bad = c.bad
+		delete(d.sparseDisk, c.torn)
+		if _, err := ReadDirty(d, diskSize); (err == nil) != (c.want == nil) {
+			t.Errorf("%s, before the repair: %v", name, err)
+		}
+		must(t, RepairBitmap(d, diskSize))
+		if dirty, err := ReadDirty(d, diskSize); err != nil || !slices.Equal(dirty, c.want) || d.bad >= 0 {
+			t.Errorf("%s: %v is dirty, and the block at %d unreadable: %v", name, dirty, d.bad, err)
+		}
+	}
+	failsWith(t, RepairBitmap(sparseDisk{}, testDisk), ErrNoMetadata)
 }
 
 func FuzzReadMetadata(f *testing.F) {

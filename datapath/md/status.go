@@ -37,8 +37,10 @@ type Member struct {
 	Path  string // by the kernel's name, such as /dev/nbd3
 	State MemberState
 	Room  int64
-	// BadBlocks has the first 200 or more ranges that md does not read from the member. ReadSuperblock lists them all.
+	// BadBlocks has the ranges that md does not read from the member, in ascending order.
 	BadBlocks []Range
+	// MoreBadBlocks means that sysfs has cut BadBlocks off, after about 200 ranges. ReadSuperblock has no such limit.
+	MoreBadBlocks bool
 
 	folder string // in sysfs
 }
@@ -114,12 +116,15 @@ func (a Array) Status() (Status, error) {
 
 func (a Array) member(folder string) (Member, error) {
 	r := attributeReader{array: a}
+	badBlocks := r.text(folder + "/bad_blocks")
 	m := Member{
 		Path:      "/dev/" + strings.TrimPrefix(folder, memberPrefix),
 		State:     parseMemberState([]byte(r.text(folder + "/state"))),
 		Room:      r.number(folder+"/size") << 10,
-		BadBlocks: parseBadBlocks(r.text(folder + "/bad_blocks")),
+		BadBlocks: parseBadBlocks(badBlocks),
 		folder:    folder,
+
+		MoreBadBlocks: len(badBlocks) >= os.Getpagesize()-1,
 	}
 	return m, r.err
 }

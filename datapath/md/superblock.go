@@ -172,7 +172,8 @@ func readRaw(r io.ReaderAt, diskSize int64) (raw rawSuperblock, err error) {
 	if raw.Numbers != maxNumbers || raw.Checksum != checksum(block) {
 		return raw, fmt.Errorf("%w: the superblock's checksum is wrong", ErrDamaged)
 	}
-	return raw, raw.check(diskSize)
+	err = raw.check(diskSize)
+	return raw, err
 }
 
 // check refuses whatever neither Format nor the kernel writes.

@@ -30,6 +30,11 @@ func (a Array) WriteSuperblocks() error {
 	return a.set(status.Members[0].folder+"/state", "-failfast") // which is never set
 }
 
+// Drain returns once the requests that md had admitted before the call have ended. Later ones wait meanwhile.
+func (a Array) Drain() error {
+	return a.set("suspend_hi", "0") // any other value would leave the writes below it suspended
+}
+
 // withoutSync interrupts the background work for a change that md refuses meanwhile. A recovery or resync then
 // continues where it was, and a check ends.
 func (a Array) withoutSync(change func() error) error {
