@@ -39,7 +39,7 @@ type conversion struct {
 }
 
 // Copy converts a node's copy, if that is pending, and then records that md may use it. It can be repeated after any
-// error or interruption. Calls for one copy must not overlap.
+// error or interruption. Calls for one copy must not overlap. After ErrUndecided, it needs `volume mirror use`.
 func Copy(ctx context.Context, db Store, volumeID, node string, d Disk) error {
 	m, err := db.Mirror(ctx, volumeID)
 	if err != nil || m.PendingCopy(node) == nil {
@@ -82,6 +82,11 @@ func (c *conversion) run(ctx context.Context, m *records.Mirror) (err error) {
 
 // format retires DRBD's superblock, and writes md's metadata at the disk's present end.
 func (c *conversion) format(ctx context.Context, m *records.Mirror) error {
+	// After a restore, the superblocks could not show that the source is the later copy. An administrator would have to
+	// choose, and could no longer choose this copy (rule 7).
+	if m.PendingCopy(c.node).Slot == md.Spare && len(m.Current) == 0 {
+		return fmt.Errorf("%w: the database has been restored", ErrUndecided)
+	}
 	if room := md.Room(c.found.DiskSize); room < m.Size {
 		return fmt.Errorf("its disk has room for %d of %d bytes", room, m.Size)
 	}

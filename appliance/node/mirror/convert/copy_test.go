@@ -7,10 +7,12 @@ import (
 	"os"
 	"slices"
 	"testing"
+	"time"
 
 	"lunar/appliance/cluster/etcdtest"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/cluster/store"
+	"lunar/datapath/md"
 	"lunar/internal/seeds"
 )
 
@@ -62,11 +64,18 @@ func TestRepeatedFaults(t *testing.T) {
 
 func (w *world) suffer(random *rand.Rand, worst fault) (node string) {
 	node = nodes[random.IntN(2)]
-	if m := w.db.get(); Due(&m, node, nodes) {
+	if m := w.db.get(); Due(&m, node, nodes) && !w.awaitsChoice(node) {
 		w.interrupt(node, 1+random.IntN(1+random.IntN(24)))
 	}
 	w.disks[node].suffer(fault(random.IntN(int(worst)+1)), random)
 	return node
+}
+
+// awaitsChoice reports whether a restore has left a copy that would become a spare, and no current one.
+func (w *world) awaitsChoice(node string) bool {
+	m := w.db.get()
+	p := m.PendingCopy(node)
+	return p != nil && p.Slot == md.Spare && len(m.Current) == 0 && !w.inspect(node).Converted
 }
 
 func (w *world) sufferWithGrowth(random *rand.Rand) {
@@ -102,6 +111,9 @@ func (w *world) sufferWithRestores(random *rand.Rand) {
 		}
 		w.checkSafe(complete...)
 	}
+	if i := slices.IndexFunc(nodes, w.awaitsChoice); i >= 0 {
+		w.db.put(w.db.get().WithCurrent(time.Now(), nodes[1-i]))
+	}
 	w.finish(nodes...)
 	w.checkSafe(complete...)
 	a, errA := w.superblock("a")
@@ -109,6 +121,22 @@ func (w *world) sufferWithRestores(random *rand.Rand) {
 	must(w.t, errors.Join(errA, errB))
 	if w.db.get().Conversion != nil || !a.InSync && !b.InSync {
 		w.t.Fatalf("the record is %s, and the superblocks %+v and %+v", w.db.stored, a, b)
+	}
+}
+
+func TestStaleCopyCanBeChosenAfterARestore(t *testing.T) {
+	w := newWorld(t, "degraded", "a")
+	must(t, w.decide("a"))
+	w.finish("a")
+	w.restore(w.db.get())
+	err := w.copy("b")
+	if !errors.Is(err, ErrUndecided) || w.disks["b"].differs(w.origin.Disks[1], 0, firstDiskSize) >= 0 {
+		t.Fatalf("the stale copy was converted without a current one: %v", err)
+	}
+	must(t, w.choose("b"))
+	w.finish(nodes...)
+	if b, err := w.superblock("b"); err != nil || !b.InSync {
+		t.Errorf("the chosen copy says %+v: %v", b, err)
 	}
 }
 

@@ -13,7 +13,7 @@ import (
 var (
 	// ErrCopyNeeded means that the decision has to wait for an absent copy, or for Choose.
 	ErrCopyNeeded = errors.New("the conversion of the mirror needs an absent copy")
-	// ErrUndecided means that only Choose can go on.
+	// ErrUndecided means that an administrator must choose a copy.
 	ErrUndecided = errors.New("the conversion of the mirror cannot tell which copy has the latest writes")
 	// ErrIncomplete means that a copy's resync has not finished, so it cannot be the source.
 	ErrIncomplete = errors.New("its resync has not finished")

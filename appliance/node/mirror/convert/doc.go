@@ -20,8 +20,12 @@
 //     identifies the disk and its generation, even to a restored database.
 //  6. FormatOnce: md's metadata is written only while the retired superblock exists, and that is erased before md may
 //     use the copy. A restored database could otherwise reset the event count and the bad-block log of a copy in use.
-//  7. SpareLast: a copy becomes a spare only while a converted copy works. Until then, an administrator can choose it.
+//  7. SpareLast: a copy becomes a spare only while a converted copy works and is current. Until then, an
+//     administrator can choose it.
 //
 // Rule 1 cannot recover what 0.8 has already lost. If the primary's disk failed just before a power cut, and its peer
 // had not heard of it, the superblocks are those of a plain power cut. The primary's copy then wins, as with DRBD.
+//
+// Rule 3 has a price. A sector that the source cannot read is destroyed on the spare too, although after a crash DRBD
+// would have copied only the extents of its activity log.
 package convert
