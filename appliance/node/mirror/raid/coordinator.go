@@ -5,21 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"lunar/appliance/cluster/records"
 	"lunar/datapath/md"
 )
 
-// Array is a volume's md array.
+// Array is the part of md.Array that the rules concern.
 type Array interface {
-	mdArray
-	// Drain returns once the writes that md had admitted before the call have ended. A write to the array's
-	// attribute suspend_hi does that.
-	Drain() error
-}
-
-// mdArray is the part of md.Array that the rules concern.
-type mdArray interface {
 	Assemble(ctx context.Context, legs ...md.Leg) error
 	Stop(ctx context.Context) error
 	Status() (md.Status, error)
@@ -27,19 +20,21 @@ type mdArray interface {
 	Add(leg md.Leg, how md.Recovery) error
 	Remove(ctx context.Context, legPath string) error
 	Grow(size int64) error
+	Drain() error
 	WriteSuperblocks() error
 }
 
-var _ mdArray = md.Array("")
+var _ Array = md.Array("")
 
 // Gates are the gates of one term, with their legs. A node's name identifies a gate from Open until Close.
 type Gates interface {
 	// Open gets a session with a copy, within a bounded time, and connects a leg to it. Rules 3 and 4 cover the leg if
-	// the copy is current. After an error there is no gate.
+	// the copy is current. After an error there is no gate. It calls md.RepairBitmap before it connects the leg.
 	Open(ctx context.Context, c records.MirrorCopy, current bool) (md.Leg, error)
 	// Superblock reads a copy's superblock through its leg.
 	Superblock(ctx context.Context, node string) (md.Superblock, error)
-	// ReadDirty reads the chunks that a copy's own bitmap marks, and returns the first error. It uses no data.
+	// ReadDirty reads the chunks that a copy's own bitmap marks, and returns the first error. It uses no data. When ctx
+	// ends, it returns at once, and leaves the gate working.
 	ReadDirty(ctx context.Context, node string) error
 	// Cover extends rules 3 and 4 to a leg, until its copy has been dropped. It fails unless the gate is working.
 	Cover(ctx context.Context, node string) error
@@ -61,8 +56,10 @@ type Coordinator struct {
 	Array  Array
 	Gates  Gates
 
-	legs  []leg
-	tried string // see facts
+	legs      []leg
+	tried     string // see facts
+	idleSteps int    // consecutive steps at which md has not worked on a resync
+	logChecks int    // calls of StoreBadBlocks
 }
 
 // Start assembles the array. The node must have won the term with a current copy, and its predecessor must be unable to
@@ -127,12 +124,28 @@ func (c *Coordinator) openCurrent(ctx context.Context, m *records.Mirror) ([]fou
 func (c *Coordinator) chooseKept(ctx context.Context, copies []found) found {
 	byPreference(copies, c.Node)
 	for _, candidate := range copies {
-		if c.Gates.ReadDirty(ctx, candidate.node) == nil {
+		if c.seemsReadable(ctx, candidate.node) {
 			return candidate
 		}
 	}
 	working := slices.IndexFunc(copies, func(f found) bool { return !c.Gates.Failed(f.node) })
 	return copies[max(working, 0)]
+}
+
+// readDirtyLimit bounds the check of one copy at an unclean start. Scattered writes can leave all of a volume dirty,
+// and to read that would keep it offline for hours.
+const readDirtyLimit = 5 * time.Second
+
+// seemsReadable reports whether a copy's dirty chunks show no error, as far as they can be read in time.
+func (c *Coordinator) seemsReadable(ctx context.Context, node string) bool {
+	limit := readDirtyLimit
+	if deadline, ok := ctx.Deadline(); ok { // the checks of all copies must leave time for the rest of Start
+		limit = min(limit, time.Until(deadline)/(2*maxCopies))
+	}
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	err := c.Gates.ReadDirty(ctx, node)
+	return err == nil || ctx.Err() != nil && !c.Gates.Failed(node)
 }
 
 // Stop stops the array in order, and closes the gates. Nothing may have the array open. The superblocks then let the

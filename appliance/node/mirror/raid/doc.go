@@ -1,7 +1,7 @@
 // Package raid is the coordinator's side of a mirror on md RAID1. It carries out rules 8 to 15 of package gate, whose
 // comment has the guarantees and the terms.
 //
-// Nothing here starts a goroutine or a timer. The caller bounds each call with its context, and repeats it.
+// Nothing here starts a goroutine. The caller bounds each call with its context, and repeats it.
 //
 //   - rules.go has the decisions as pure functions.
 //   - record.go has the writes of the record in a term, and the confirmation of a term for a copy server.
@@ -10,7 +10,13 @@
 //
 // The simulation in the tests runs these steps and the gates' state machine against a model of md.
 //
-// # A known loss
+// # Known losses
+//
+// The simulation counts these, and does not fail.
+//
+// After an unclean stop, Start drops all copies but one. If a sector of that one is unreadable, a resync that includes
+// the sector destroys it on the dropped copy too. Start avoids such a copy, but checks only the dirty chunks, and only
+// for readDirtyLimit. So the loss needs a full resync (rule 12), a longer check, or unreadable chunks on every copy.
 //
 // When a write takes a sector off the bad-block log, md acknowledges it before the log is stored. After a crash before
 // Coordinator.StoreBadBlocks, the sector is unreadable again although it has the data, and a resync passes that on.

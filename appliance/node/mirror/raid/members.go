@@ -4,14 +4,24 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
 	"lunar/datapath/md"
 )
 
-// ErrStuck means that md has given up the last current copy. The term must end, and the next one can assemble it again.
-var ErrStuck = errors.New("the array no longer uses a current copy")
+var (
+	// ErrStuck means that md has given up the last current copy, or cannot go on safely. The term must end, and the
+	// next one can assemble the array again.
+	ErrStuck = errors.New("the array must be assembled again")
+	// ErrResyncAbandoned means that md has given up a resync, as it does when a bad-block log is full. It calls for an
+	// alert. Another attempt would end at the same sector, so only the next term makes one, or a replacement of the copy.
+	ErrResyncAbandoned = errors.New("its resync has stopped, probably because the source has too many unreadable sectors")
+)
+
+// maxIdleSteps allows for the moments at which md calls itself idle while it looks for work.
+const maxIdleSteps = 10
 
 func (c *Coordinator) observe(m records.Mirror) (*facts, error) {
 	for i := range c.legs {
@@ -30,16 +40,17 @@ func (c *Coordinator) read(ctx context.Context) (*facts, error) {
 }
 
 // Step brings the started array one action closer to having all of the record's copies, and only those. cached is a
-// recent record, which only spares needless reads. ErrTermOver and ErrStuck end the term. After any other error the
-// caller repeats the step after a pause.
+// recent record, which only spares needless reads. ErrTermOver and ErrStuck end the term. After ActionNone or any
+// other error, the caller repeats the step after a pause.
 func (c *Coordinator) Step(ctx context.Context, cached records.Mirror) (Action, error) {
 	f, err := c.observe(cached)
 	if err != nil {
 		return ActionNone, err
 	}
 	if action, _ := chooseAction(f); action == ActionNone {
-		return ActionNone, nil
+		return ActionNone, c.checkProgress(f)
 	}
+	c.idleSteps = 0
 	if f, err = c.read(ctx); err != nil {
 		return ActionNone, err
 	}
@@ -58,6 +69,20 @@ func (c *Coordinator) Step(ctx context.Context, cached records.Mirror) (Action, 
 	case ActionNone:
 	}
 	return action, err
+}
+
+// checkProgress notices a resync that md has given up, of which sysfs shows nothing else.
+func (c *Coordinator) checkProgress(f *facts) error {
+	node := f.idleResync()
+	if node == "" {
+		c.idleSteps = 0
+		return nil
+	}
+	c.idleSteps++
+	if c.idleSteps < maxIdleSteps {
+		return nil
+	}
+	return fmt.Errorf("the copy on node %s: %w", node, ErrResyncAbandoned)
 }
 
 // release takes a leg out of the array. It drops even a copy that is not current, because an attempt of admit may
@@ -98,7 +123,28 @@ func (c *Coordinator) resync(ctx context.Context, f *facts, node string) error {
 	if err := c.Record.write(ctx, f.record); err != nil {
 		return err
 	}
-	return c.Array.Add(c.leg(node).Leg, how)
+	if err := c.checkSources(); err != nil {
+		return err
+	}
+	err = c.Array.Add(c.leg(node).Leg, how)
+	if errors.Is(err, md.ErrUnserialized) {
+		return errors.Join(ErrStuck, err)
+	}
+	return err
+}
+
+// checkSources proves that the members work. On an idle volume, a dead disk may not have been noticed. Add would then
+// mark the stale copy as incomplete, and an administrator could no longer choose it.
+func (c *Coordinator) checkSources() error {
+	if err := c.Array.WriteSuperblocks(); err != nil {
+		return err
+	}
+	for _, l := range c.legs {
+		if c.Gates.Failed(l.node) {
+			return fmt.Errorf("the copy on node %s has failed before a resync", l.node)
+		}
+	}
+	return nil
 }
 
 // admit makes a copy current at the revision of m (rule 11). A gate that fails after these checks writes the record,
@@ -142,6 +188,7 @@ func (c *Coordinator) StoreBadBlocks(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	c.logChecks++
 	for _, l := range c.legs {
 		state := member(array, l)
 		if state.State != md.InSync || c.Gates.Failed(l.node) {
@@ -151,11 +198,23 @@ func (c *Coordinator) StoreBadBlocks(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if !(md.Superblock{BadBlocks: state.BadBlocks}).Covers(stored.BadBlocks) {
+		if hasShrunk(state, stored.BadBlocks) || state.MoreBadBlocks && c.logChecks%unlistedPeriod == 0 {
 			return c.Array.WriteSuperblocks()
 		}
 	}
 	return nil
+}
+
+// unlistedPeriod is how often StoreBadBlocks stores a log of which sysfs lists only a part, and so may hide a change.
+const unlistedPeriod = 10
+
+// hasShrunk reports whether a member's list of bad blocks visibly lacks a part of the stored log.
+func hasShrunk(m md.Member, stored []md.Range) bool {
+	if m.MoreBadBlocks {
+		last := m.BadBlocks[len(m.BadBlocks)-1]
+		stored = slices.DeleteFunc(slices.Clone(stored), func(r md.Range) bool { return r.Offset > last.Offset })
+	}
+	return !md.Superblock{BadBlocks: m.BadBlocks}.Covers(stored)
 }
 
 // Grow extends the array to size, and then records that size for the fronts of all nodes. Each copy must have room. It
@@ -169,6 +228,15 @@ func (c *Coordinator) Grow(ctx context.Context, size int64) error {
 		len(f.record.Current) < len(f.record.Copies) {
 		return api.Errorf(api.Refused, "a mirrored volume grows only while all its copies are current").
 			WithHint("wait for the resync, or remove the copy that is not current")
+	}
+	// GrowingTo is never cleared, so a grow that md refuses would make AddCopy refuse adequate disks for ever.
+	for _, l := range c.legs {
+		if member(f.array, l).Room < size {
+			return api.Errorf(api.Refused, "the disk of node %s is too small for that size", l.node)
+		}
+	}
+	if f.array.Action == md.Resyncing && f.array.Size < size {
+		return md.ErrUnsettled
 	}
 	f.record.GrowingTo = max(f.record.GrowingTo, size)
 	if err := c.Record.write(ctx, f.record); err != nil {

@@ -126,6 +126,10 @@ func chooseRecovery(c *records.MirrorCopy, sb md.Superblock, array md.Status) md
 // lists reports whether c was in an array with a member of the given number.
 func (c found) lists(number int) bool { return number < len(c.Roles) && c.Roles[number] != md.Spare }
 
+// ranWith reports whether c's superblock names another copy as a member. A copy also lists its own number, which is
+// unique only within one running array: each single source of a conversion has number 0.
+func (c found) ranWith(other found) bool { return c.Number != other.Number && c.lists(other.Number) }
+
 // chooseRestored returns the copies that certainly have every acknowledged write, given all copies of a restored
 // record (rule 13). The error says why an administrator must choose.
 func chooseRestored(all []found) ([]found, error) {
@@ -157,11 +161,11 @@ func checkWinner(winner found, all []found) error {
 	for _, c := range all {
 		switch {
 		case c.node == winner.node, // or one that stopped with it, even in the middle of its resync
-			c.Events == winner.Events && c.Clean && winner.Clean && winner.lists(c.Number) && c.lists(winner.Number):
+			c.Events == winner.Events && c.Clean && winner.Clean && winner.ranWith(c) && c.ranWith(winner):
 			stoppedWith++
 		case c.Slot == md.Spare || c.Events >= winner.Events:
 			return fmt.Errorf("the copy on node %s was being filled, perhaps from a later copy", c.node)
-		case !c.lists(winner.Number):
+		case !c.ranWith(winner):
 			return fmt.Errorf("nodes %s and %s have each used their copy without the other", winner.node, c.node)
 		}
 	}
@@ -224,8 +228,30 @@ func (f *facts) mustRelease(l leg) bool {
 	return member(f.array, l).State == md.Failed || l.failed && !f.record.IsOnlyCurrent(l.node)
 }
 
+// isStuck reports whether md has failed the only current copy.
+func (f *facts) isStuck(l leg) bool {
+	return f.record.IsOnlyCurrent(l.node) && member(f.array, l).State == md.Failed
+}
+
+func (f *facts) anyGateFailed() bool {
+	return slices.ContainsFunc(f.legs, func(l leg) bool { return l.failed })
+}
+
+// idleResync returns the node of a copy that waits for md although nothing holds md up, or "".
+func (f *facts) idleResync() string {
+	i := slices.IndexFunc(f.legs, func(l leg) bool { return member(f.array, l).State == md.Behind })
+	if i < 0 || f.array.Action != md.Idle || f.anyGateFailed() {
+		return ""
+	}
+	return f.legs[i].node
+}
+
 // chooseAction returns the most urgent action, and the node that it concerns.
 func chooseAction(f *facts) (Action, string) {
+	// This release ends the term. It comes first, because md may refuse to give up another leg as its last.
+	if i := slices.IndexFunc(f.legs, f.isStuck); i >= 0 {
+		return ActionRelease, f.legs[i].node
+	}
 	if i := slices.IndexFunc(f.legs, f.mustRelease); i >= 0 {
 		return ActionRelease, f.legs[i].node
 	}
@@ -240,6 +266,10 @@ func chooseAction(f *facts) (Action, string) {
 		if member(f.array, f.legs[i]).State == md.InSync {
 			return ActionAdmit, f.legs[i].node
 		}
+		return ActionNone, ""
+	}
+	// A resync makes its target incomplete at once. If the source is failing, no complete copy may be left.
+	if f.anyGateFailed() {
 		return ActionNone, ""
 	}
 	// While md resyncs after a crash or a grow, Linux 6.12 may read from a leg that is not in sync.

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
@@ -92,6 +94,9 @@ func TestChooseRestored(t *testing.T) {
 			Number: number, Slot: roles[number], InSync: true, Events: events, Clean: clean, Roles: roles,
 		}, string(rune('A' + number))}
 	}
+	onB := func(c found) found { return found{c.Superblock, "B"} }
+	filling := onB(copyOf(0, 9, true, 0, none))
+	filling.InSync = false
 	for name, c := range map[string]struct {
 		a, b found
 		want string
@@ -101,6 +106,8 @@ func TestChooseRestored(t *testing.T) {
 		"a tie in use":       {copyOf(0, 5, false, 0, 1), copyOf(1, 5, false, 0, 1), ""},
 		"one event ahead":    {copyOf(0, 6, false, 0, 1), copyOf(1, 5, false, 0, 1), ""},
 		"both ran alone":     {copyOf(0, 9, true, 0, none), copyOf(1, 6, true, none, 1), ""},
+		"one number twice":   {copyOf(0, 50, true, 0, none), onB(copyOf(0, 8, true, 0, none)), ""},
+		"and one count":      {copyOf(0, 9, true, 0, none), filling, ""},
 		"a later spare":      {copyOf(0, 9, true, 0, none), found{md.Superblock{Slot: none, Roles: []int{0}}, "B"}, ""},
 		"an unknown member":  {copyOf(0, 9, true, 0, none, 1), copyOf(1, 5, false, 0, 1), ""},
 		"a stop with others": {copyOf(0, 5, true, 0, 1, 2), copyOf(1, 5, true, 0, 1, 2), ""},
@@ -257,4 +264,128 @@ func TestARewrittenBadBlockLeavesTheStoredLog(t *testing.T) {
 	if !w.run(patience, func() bool { return a.unreadable()|b.unreadable() == 0 }) {
 		t.Error("the logs still hide the sector")
 	}
+	if w.failure != "" {
+		t.Error(w.failure)
+	}
+}
+
+func TestALongBadBlockLogIsComparedAsFarAsItIsListed(t *testing.T) {
+	stored := []md.Range{{Offset: 0, Length: 1}, {Offset: 2, Length: 1}, {Offset: 4, Length: 1}}
+	if hasShrunk(md.Member{BadBlocks: stored[:2], MoreBadBlocks: true}, stored) {
+		t.Error("a range that sysfs has cut off counts as rewritten")
+	}
+	if !hasShrunk(md.Member{BadBlocks: stored[1:2], MoreBadBlocks: true}, stored) {
+		t.Error("a rewritten range of a long log goes unnoticed")
+	}
+}
+
+func TestChooseActionWithFailedLegs(t *testing.T) {
+	a, b := leg{Path: "A", node: "A", failed: true}, leg{Path: "B", node: "B", diskID: 1}
+	f := &facts{record: mirrorOf("A B", "A"), legs: []leg{a}}
+	f.array = md.Status{Slots: 2, Members: []md.Member{{Path: "A", State: md.InSync}}}
+	if action, _ := chooseAction(f); action != ActionNone {
+		t.Errorf("with a failing source: %s", action)
+	}
+	f = &facts{record: mirrorOf("A B", "B"), legs: []leg{a, b}}
+	if action, node := chooseAction(f); action != ActionRelease || node != "B" {
+		t.Errorf("after md has failed the only current copy: %s of %s", action, node)
+	}
+}
+
+// degradedWorld returns an idle world in which the coordinator's copy is the only current one, and the other is stale
+// and cut off.
+func degradedWorld(t *testing.T) (w *world, source, stale *disk) {
+	w = calmWorld(t)
+	w.quiet = true
+	source = w.db.holder.node.disk
+	stale = w.node(w.db.record.PeerOf(source.node.name).Node).disk
+	stale.node.cutOff = true
+	w.resetConnection(stale.node)
+	w.run(50*tickTime, nil)
+	if !w.db.record.IsOnlyCurrent(source.node.name) {
+		t.Fatalf("the record is %+v: %s", w.db.record, w.failure)
+	}
+	return w, source, stale
+}
+
+func TestAStaleCopyOutlastsADeadSource(t *testing.T) {
+	w, source, stale := degradedWorld(t)
+	source.destroyed = true
+	stale.node.cutOff = false
+	w.run(50*tickTime, nil)
+	if !stale.durable.superblock().InSync || w.failure != "" {
+		t.Errorf("the stale copy says %+v: %s", stale.durable.superblock(), w.failure)
+	}
+}
+
+func TestAnAbandonedResyncIsReportedAndNotRepeated(t *testing.T) {
+	w, source, stale := degradedWorld(t)
+	holder := w.db.holder
+	w.logSize = 1
+	source.rotten = 0b11
+	m := cloneRecord(w.db.record)
+	markFull(&m, "")
+	w.put(m)
+	stale.node.cutOff = false
+	w.run(100*tickTime, nil)
+	if !holder.alert || holder.dead || w.counts["full recovery"] != 1 || w.counts["false alert"] != 0 {
+		t.Fatalf("alert: %v, %v: %s", holder.alert, w.counts, w.failure)
+	}
+	source.rotten = 0
+	w.move(nil)
+	w.run(patience, func() bool { return holder.dead })
+	w.awaitRedundancy(t)
+}
+
+func TestAnUnserializedArrayEndsTheTerm(t *testing.T) {
+	w, _, stale := degradedWorld(t)
+	holder := w.db.holder
+	holder.array.renewalFails = true
+	stale.node.cutOff = false
+	if !w.run(patience, func() bool { return holder.dead }) || !holder.array.unserialized {
+		t.Fatalf("the term goes on: %s", w.failure)
+	}
+	w.awaitRedundancy(t)
+}
+
+func TestARefusedGrowLeavesNoTrace(t *testing.T) {
+	w := calmWorld(t)
+	var err error
+	w.command(func(c *Coordinator) { err = c.Grow(t.Context(), 1<<40) })
+	w.run(20*tickTime, nil)
+	if api.CodeOf(err) != api.Refused || w.db.record.GrowingTo != 0 {
+		t.Errorf("the record is %+v: %v", w.db.record, err)
+	}
+}
+
+// endlessGates have more dirty chunks than can be read.
+type endlessGates struct {
+	Gates
+	unreadable, failed string
+}
+
+func (g endlessGates) Failed(node string) bool { return node == g.failed }
+
+func (g endlessGates) ReadDirty(ctx context.Context, node string) error {
+	if node == g.unreadable {
+		return errIO
+	}
+	<-ctx.Done()
+	return ctx.Err()
+}
+
+func TestTheCheckOfDirtyChunksLeavesTimeToStart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		for gates, want := range map[endlessGates]string{{}: "A", {unreadable: "A"}: "B", {failed: "A"}: "B"} {
+			for _, limit := range []time.Duration{time.Second, time.Hour} {
+				ctx, cancel := context.WithTimeout(t.Context(), limit)
+				c, start := Coordinator{Node: "A", Gates: gates}, time.Now()
+				kept := c.chooseKept(ctx, []found{{node: "B"}, {node: "A"}})
+				if took := time.Since(start); kept.node != want || took > min(limit/2, 2*readDirtyLimit) {
+					t.Errorf("%+v: %s is kept after %v of %v", gates, kept.node, took, limit)
+				}
+				cancel()
+			}
+		}
+	})
 }

@@ -35,17 +35,17 @@ func (a *array) thread() {
 }
 
 func (a *array) wantsSync() bool {
-	if a.syncing || a.frozen || a.recoveryDisabled {
+	if a.syncing || a.frozen {
 		return false
 	}
 	behind := func(r *rdev) bool { return !r.inSync && !r.faulty }
-	return a.resyncFrom < maxSectors || slices.ContainsFunc(a.members, behind)
+	return a.resyncFrom < maxSectors || !a.recoveryDisabled && slices.ContainsFunc(a.members, behind)
 }
 
 // giveSlots is remove_and_add_spares and raid1_add_disk.
 func (a *array) giveSlots() {
 	for _, r := range a.members {
-		if r.slot >= 0 || r.faulty || a.resyncFrom < maxSectors {
+		if r.slot >= 0 || r.faulty {
 			continue
 		}
 		taken := func(slot int) bool {
@@ -120,6 +120,7 @@ func (a *array) Assemble(_ context.Context, legs ...md.Leg) error {
 	}
 	a.writePage(headerPlace)
 	a.spawn(&a.process, a.thread)
+	a.await(func() bool { return len(legs) > 1 || a.resyncFrom == maxSectors })
 	return nil
 }
 
@@ -141,18 +142,24 @@ func (a *array) Status() (md.Status, error) {
 	s := md.Status{Size: int64(a.sectors) * sectorSize, Slots: a.slots, Action: md.Idle}
 	if a.resyncFrom < maxSectors {
 		s.Action = md.Resyncing
+	} else if a.syncing {
+		s.Action = md.Recovering
 	}
 	for _, r := range a.members {
-		m := md.Member{Path: r.leg.copy.Node, State: md.Behind, BadBlocks: r.bad.ranges()}
-		if r.inSync {
-			m.State = md.InSync
-		} else if r.faulty {
-			m.State = md.Failed
-		}
-		s.Members = append(s.Members, m)
+		s.Members = append(s.Members, md.Member{
+			Path: r.leg.copy.Node, State: r.state(), Room: maxSectors * sectorSize, BadBlocks: r.bad.ranges(),
+		})
 	}
 	a.pause()
 	return s, nil
+}
+
+func (a *array) reportedInSync() int {
+	return a.countMembers(func(r *rdev) bool { return r.state() == md.InSync })
+}
+
+func (a *array) settled() bool {
+	return a.resyncFrom == maxSectors && a.reportedInSync() == len(a.members)
 }
 
 // SetSlots is raid1_reshape, which packs the members into the first slots.
@@ -178,6 +185,10 @@ func (a *array) SetSlots(copies int) error {
 
 // Add is md.Array.Add, which prepares the copy's metadata, and then md_add_new_disk.
 func (a *array) Add(leg md.Leg, how md.Recovery) error {
+	if !a.settled() {
+		return md.ErrUnsettled
+	}
+	a.checkSource(a.term, a.gates.leg(leg.Path))
 	if len(a.members) >= a.slots {
 		return errors.New("all slots are taken")
 	}
@@ -221,7 +232,14 @@ func (a *array) Add(leg md.Leg, how md.Recovery) error {
 		a.members = append(a.members, r)
 		a.recoveryDisabled = false
 		a.superDirty = true
+		if a.renewalFails {
+			a.unserialized = true
+			a.failLeg(r)
+		}
 	})
+	if a.unserialized {
+		return md.ErrUnserialized
+	}
 	return nil
 }
 
@@ -231,10 +249,13 @@ func (a *array) Remove(_ context.Context, legPath string) error {
 		return nil
 	}
 	r := a.members[i]
-	if r.inSync && a.inSync() == 1 {
+	if r.state() == md.InSync && a.reportedInSync() == 1 {
 		return md.ErrLastMember
 	}
 	a.failLeg(r)
+	if !r.faulty {
+		return errors.New("md keeps its last leg")
+	}
 	a.withoutSync(func() {
 		a.await(func() bool { return !r.blocked && r.inFlight == 0 && !a.locked })
 		a.members = slices.Delete(a.members, i, i+1)
@@ -260,6 +281,9 @@ func (a *array) Grow(size int64) error {
 	sectors := int(size / sectorSize)
 	if sectors <= a.sectors {
 		return nil
+	}
+	if !a.settled() {
+		return md.ErrUnsettled
 	}
 	a.count("grow")
 	a.withoutSync(func() {

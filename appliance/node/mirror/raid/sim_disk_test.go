@@ -76,6 +76,7 @@ type disk struct {
 	rotten          set // unreadable until it is written
 	failing         bool
 	destroyed       bool
+	givenUp         bool // a start has dropped it while it worked, and it has not been current since
 	hungUntil       int
 	busy            int // requests in flight, whoever sent them
 
@@ -97,6 +98,7 @@ func (w *world) format(n *node, c md.Copy) {
 			d.durable[s] = block{}
 		}
 	}
+	sb.Number = 2 + int(c.DiskID%2) // with fewer numbers, so that they collide
 	if c.Slot != md.Spare {
 		sb.Events = 1
 		sb.InSync = true

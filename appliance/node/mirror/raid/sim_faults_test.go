@@ -229,7 +229,8 @@ func (w *world) backUpOrRestore(*node) {
 	}
 }
 
-// maintain is an administrator who does only what nobody else can: choose a copy, and replace disks.
+// maintain is an administrator who does only what nobody else can: choose a copy, replace disks, and move the volume
+// after an alert. It sees nothing of md but what the product reports.
 func (w *world) maintain() (hopeless bool) {
 	m := &w.db.record
 	intact := func(c records.MirrorCopy) bool { return !w.disks[c.DiskID].destroyed }
@@ -244,7 +245,8 @@ func (w *world) maintain() (hopeless bool) {
 	if len(m.Copies) < 2 {
 		w.addCopy(pick(&w.scheduler, w.nodes))
 	}
-	if t := w.db.holder; t != nil && t.array.recoveryDisabled {
+	if t := w.db.holder; t != nil && t.alert {
+		w.count("abandoned resync")
 		w.move(nil)
 	}
 	return false

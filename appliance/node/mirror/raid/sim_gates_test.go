@@ -27,6 +27,7 @@ type simLeg struct {
 	requests []*request // by tag
 	refusals int        // of its drop
 	usable   bool       // its superblock has been read
+	orphaned bool       // the disks of all members were destroyed before its gate was opened
 }
 
 func (g *gates) leg(node string) *simLeg {
@@ -122,7 +123,7 @@ func (g *gates) recordDrop(l *simLeg) {
 func (g *gates) check() {
 	var inSync machine.Legs
 	for _, r := range g.array.members {
-		if r.inSync {
+		if r.state() == md.InSync {
 			inSync = inSync.With(r.leg.index)
 		}
 	}
@@ -204,6 +205,7 @@ func (g *gates) Open(_ context.Context, c records.MirrorCopy, current bool) (md.
 		return md.Leg{}, err
 	}
 	l := &simLeg{index: machine.Leg(slices.Index(g.legs[:], nil)), copy: c, disk: s.disk, session: s}
+	l.orphaned = g.array.countMembers(func(r *rdev) bool { return r.inSync && !r.leg.disk.destroyed }) == 0
 	g.legs[l.index] = l
 	g.machine.Attach(l.index, machine.Copy{
 		DataSize: maxSectors * sectorSize, ChunkSize: chunkSectors * sectorSize, BitsOffset: bitsPlace * sectorSize,

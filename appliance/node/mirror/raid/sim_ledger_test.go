@@ -8,7 +8,8 @@ import "slices"
 // on each of them. An administrator who chooses a copy that is not current has accepted the loss instead.
 //
 // A sector counts as destroyed until it has been rewritten and has left the stored bad-block logs. That is later than
-// the acknowledgement, so the ledger only counts the known loss in the package comment.
+// the acknowledgement, so the ledger only counts that known loss in the package comment. The same goes for a sector that
+// counts as destroyed only because a start has dropped a working copy.
 type ledger struct {
 	sectors [maxSectors]sector
 	writes  int // begun so far; a write's data is its number
@@ -122,7 +123,9 @@ func (w *world) noteRecord() {
 	was := w.named
 	w.named = nil
 	for _, name := range w.db.record.Current {
-		w.named = append(w.named, w.disks[w.db.record.Copy(name).DiskID])
+		d := w.disks[w.db.record.Copy(name).DiskID]
+		d.givenUp = false
+		w.named = append(w.named, d)
 	}
 	if w.db.key != 0 || len(was) == 0 || slices.Contains(was, w.named[0]) {
 		return
@@ -193,15 +196,44 @@ func (w *world) checkSector(s int, x *sector) {
 	}
 }
 
+// rottenAndDirty returns those of the given sectors that a disk cannot read, and that its bitmap marks.
+func (d *disk) rottenAndDirty(among set) (sectors set) {
+	for s := range maxSectors {
+		if (among & d.rotten).has(s) && set(d.cached[bitsPlace].value).has(s/chunkSectors) {
+			sectors |= 1 << s
+		}
+	}
+	return sectors
+}
+
 // checkKeptCopy runs when a start gives up a working copy. The resync must not replace its good sectors with bad ones.
 func (w *world) checkKeptCopy(t *term, dropped *disk) {
-	kept := t.node.disk
-	if dropped.unreadable() != 0 || dropped.durable[superPlace].super.Clean || !w.db.record.IsOnlyCurrent(t.node.name) {
+	if w.db.holder != t || len(w.db.record.Current) != 1 {
 		return
 	}
-	for s := range maxSectors {
-		if (t.rottenThen & kept.rotten).has(s) && set(kept.durable[bitsPlace].value).has(s/chunkSectors) {
-			w.failf("%s keeps %s with the unreadable sector %d, and drops %s", t, kept, s, dropped)
+	dropped.givenUp = true
+	kept := w.named[0]
+	if bad := kept.rottenAndDirty(t.rottenThen[kept]); bad != 0 && dropped.rottenAndDirty(dropped.rotten) == 0 {
+		w.failf("%s keeps %s with the unreadable sectors %08b, and drops %s", t, kept, bad, dropped)
+	}
+}
+
+// countOverwritten runs when a resync cannot read a sector, and is about to destroy it on its targets.
+func (w *world) countOverwritten(targets []*rdev, s int) {
+	x := w.sectors[s]
+	for _, r := range targets {
+		d := r.leg.disk
+		if d.givenUp && !x.undefined && !d.unreadable().has(s) && d.durable[s].value >= x.acknowledged {
+			w.count("KNOWN LOSS: a resync destroys a sector that only a copy dropped at a start could read")
+		}
+	}
+}
+
+// checkSource runs when a resync is about to make a copy incomplete. That may have been the last usable one.
+func (w *world) checkSource(t *term, target *simLeg) {
+	for _, r := range t.array.members {
+		if target.orphaned || t.gates.Failed(r.leg.copy.Node) {
+			w.failf("%s resyncs %s from %s, which has failed", t, target.disk, r.leg.disk)
 		}
 	}
 }

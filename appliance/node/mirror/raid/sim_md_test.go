@@ -31,6 +31,7 @@ type array struct {
 
 	syncing, interrupted, frozen bool
 	fullSync, recoveryDisabled   bool
+	renewalFails, unserialized   bool // see md.ErrUnserialized
 
 	// The bitmap has its header on one page, and its bits on another.
 	bits, needed, recent set
@@ -45,6 +46,7 @@ type rdev struct {
 	number          int
 	slot, savedSlot int
 	inSync, faulty  bool
+	recovered       int // recovery_offset
 	blocked         bool
 	writeErrorSeen  bool
 	bad             set
@@ -53,6 +55,17 @@ type rdev struct {
 }
 
 func (r *rdev) working() bool { return r.slot >= 0 && !r.faulty }
+
+// state is what package md makes of the flags.
+func (r *rdev) state() md.MemberState {
+	switch {
+	case r.faulty || r.writeErrorSeen:
+		return md.Failed
+	case r.inSync:
+		return md.InSync
+	}
+	return md.Behind
+}
 
 func (a *array) countMembers(match func(*rdev) bool) (n int) {
 	for _, r := range a.members {
@@ -276,9 +289,18 @@ func (a *array) writeClones(targets []*rdev, req request) (upToDate, failed bool
 	return upToDate, failed
 }
 
-// sources returns the legs that may have a sector, with the local one first.
+// sources returns the legs from which a resync may read a sector.
 func (a *array) sources(s int) []*rdev {
-	legs := slices.DeleteFunc(slices.Clone(a.members), func(r *rdev) bool { return !r.inSync || r.bad.has(s) })
+	return slices.DeleteFunc(a.readable(s), func(r *rdev) bool { return !r.inSync })
+}
+
+// readable is read_balance. It returns the legs that may have a sector, with the local one first. That includes a leg
+// whose recovery has passed the sector, although its copy is not current.
+func (a *array) readable(s int) []*rdev {
+	legs := slices.DeleteFunc(slices.Clone(a.members), func(r *rdev) bool {
+		return !r.working() || !r.inSync && s >= r.recovered || r.bad.has(s)
+	})
+	slices.SortStableFunc(legs, func(x, y *rdev) int { return x.slot - y.slot })
 	if i := slices.IndexFunc(legs, func(r *rdev) bool { return r.leg.disk.node == a.node }); i > 0 && s < a.resyncFrom {
 		legs[0], legs[i] = legs[i], legs[0]
 	}
@@ -289,9 +311,12 @@ func (a *array) sources(s int) []*rdev {
 func (a *array) read(s int) (block, bool) {
 	for range maxCopies + 1 {
 		a.await(func() bool { return !a.barrier })
-		legs := a.sources(s)
+		legs := a.readable(s)
 		if len(legs) == 0 {
 			break
+		}
+		if !legs[0].inSync {
+			a.count("read from a recovering leg")
 		}
 		a.pending++
 		content, ok := a.io(legs[0], machine.Read, s, block{})
@@ -331,7 +356,7 @@ func (a *array) readAny(legs []*rdev, s int) (block, bool) {
 
 // repair is fix_read_error.
 func (a *array) repair(failed *rdev, s int) {
-	others := slices.DeleteFunc(a.sources(s), func(r *rdev) bool { return r == failed })
+	others := slices.DeleteFunc(a.readable(s), func(r *rdev) bool { return r == failed })
 	if _, ok := a.readAny(append([]*rdev{failed}, others...), s); !ok && !a.logBad(failed, s) {
 		a.failLeg(failed)
 	}
@@ -345,6 +370,11 @@ func (a *array) sync() {
 	a.raiseBarrier() // writes that began before a leg was added end first
 	a.barrier = false
 	for s := 0; s < a.sectors && !a.interrupted; s++ {
+		for _, r := range a.members { // md does this at each write of the superblocks
+			if r.recovering() {
+				r.recovered = max(r.recovered, s)
+			}
+		}
 		chunk := s / chunkSectors
 		if !a.fullSync && !a.needed.has(chunk) || resync && s < a.resyncFrom {
 			continue
@@ -392,6 +422,7 @@ func (a *array) syncSector(s int, resync bool) bool {
 	content, readable := a.readAny(sources, s)
 	if !readable {
 		a.count("unreadable source")
+		a.countOverwritten(targets, s)
 		for _, r := range slices.Clone(a.members) {
 			if r.working() && (len(sources) > 0 || slices.Contains(targets, r)) && !a.logBad(r, s) {
 				a.recoveryDisabled = true

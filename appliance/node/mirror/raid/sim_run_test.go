@@ -127,7 +127,6 @@ func (w *world) injectFaults() {
 // calmDown ends the faults that pass by themselves.
 func (w *world) calmDown() {
 	w.calm = true
-	w.logSize = maxSectors
 	w.logf("the faults end")
 	for _, n := range w.nodes {
 		n.cutOff = false
@@ -174,7 +173,7 @@ func (w *world) requireRedundancy() {
 			w.count("redundant end")
 			return
 		}
-		if w.maintain() {
+		if w.maintain() { // checkSource has seen to it that this is not the coordinator's fault
 			w.count("no complete copy left")
 			return
 		}
@@ -222,7 +221,7 @@ var situations = []string{
 	"a request failed", "a request timed out", "the connection broke", "md no longer uses the copy", "reconnection",
 	"incomplete bitmap", "ambiguous transaction", "repair", "unreadable source", "full recovery", "grow",
 	"recovery by the bitmap", "orderly stop", "assembly of several copies", "resolved restore", "undecided restore",
-	"accepted loss", "service after a blackout", "redundant end",
+	"accepted loss", "service after a blackout", "redundant end", "read from a recovering leg",
 }
 
 func TestSimulation(t *testing.T) {

@@ -42,7 +42,8 @@ type term struct {
 	serving    bool
 	stopping   bool
 	wish       func(*Coordinator) // an administrator's command
-	rottenThen set                // the sectors of its node's disk, when it began
+	rottenThen map[*disk]set      // when it began
+	alert      bool               // the last step has returned ErrResyncAbandoned
 	inFlight   int
 	writing    set
 }
@@ -107,7 +108,10 @@ func (w *world) resolve(n *node) {
 func (w *world) campaign(n *node) {
 	w.db.revision++
 	w.termCount++
-	t := &term{world: w, number: w.termCount, node: n, readsUntil: w.now + leaseTime, rottenThen: n.disk.rotten}
+	t := &term{world: w, number: w.termCount, node: n, readsUntil: w.now + leaseTime, rottenThen: map[*disk]set{}}
+	for _, d := range w.disks {
+		t.rottenThen[d] = d.rotten
+	}
 	t.lateGuard = t.readsUntil
 	t.record = Record{client{w, n}, volumeID, Term{Key: w.db.revision, Nonce: w.db.record.LinkNonce}}
 	t.array = &array{term: t}
@@ -151,6 +155,10 @@ func (t *term) coordinate() error {
 		}
 		if errors.Is(err, ErrStuck) || errors.Is(err, ErrTermOver) && t.guardDelay == 0 {
 			return err
+		}
+		t.alert = errors.Is(err, ErrResyncAbandoned)
+		if t.alert && t.calm && !t.array.recoveryDisabled {
+			t.count("false alert")
 		}
 		if t.chance(10) {
 			_ = c.StoreBadBlocks(ctx) // the next call repeats it
