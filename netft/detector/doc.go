@@ -18,7 +18,8 @@
 // Silence counts only while this node could observe it. After a late tick of the detector, or of
 // the kernel that stamps the heartbeats, no state gets worse until a full period has been observed,
 // and the unobserved time is subtracted from every silence. A detector whose ticks are all late
-// still gives verdicts once per threshold.
+// still gives verdicts once per threshold. A path becomes Suspect despite grace if the same peer has
+// kept answering on another network, so that a busy node leaves a dead network in time.
 //
 // # The caller's duties
 //

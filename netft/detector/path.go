@@ -19,7 +19,7 @@ type pathState struct {
 
 func (d *Detector) judgePath(owner *peerState, p *pathState, now time.Duration, grace bool) {
 	was := p.state
-	v := d.advancePath(p, now, grace)
+	v := d.advancePath(p, now, grace && !d.answersElsewhere(owner, p, now))
 	if p.state == was {
 		return
 	}
@@ -33,6 +33,27 @@ func (d *Detector) judgePath(owner *peerState, p *pathState, now time.Duration, 
 		v.Kind = PathSuspect
 	}
 	d.emit(v, owner, now)
+}
+
+// answersElsewhere reports whether p is due to become Suspect while its peer has kept answering on another
+// network. A stall of this node cannot explain that, so grace would only keep traffic on a dead network.
+func (d *Detector) answersElsewhere(owner *peerState, p *pathState, now time.Duration) bool {
+	if p.state != Up {
+		return false
+	}
+	if silence, _, _ := d.longerSilence(p, now); silence >= d.threshold(p) {
+		return false // it would become Lost
+	}
+	for _, other := range owner.paths {
+		if other.Network == p.Network || other.state != Up {
+			continue
+		}
+		// An answer proves both directions.
+		if lead, _ := d.unanswered(p.stamp.Heard, other.stamp.Heard); lead > d.profile.SuspectAfter() {
+			return true
+		}
+	}
+	return false
 }
 
 // advancePath moves the path to its next state and returns the silence that caused it.

@@ -3,6 +3,7 @@ package detector
 import (
 	"fmt"
 	"reflect"
+	"slices"
 	"testing"
 	"time"
 
@@ -140,8 +141,8 @@ func (w *simWorld) recordBlindSpan() {
 // checkVerdict checks a verdict against the simulated state.
 func (w *simWorld) checkVerdict(v Verdict) error {
 	n := w.find(v.Peer)
-	worse := v.Kind == NodeLost || v.Kind == DaemonStalled || v.Kind == PathSuspect && w.byPath[v.Path].state == Up ||
-		v.Kind == PathLost && v.Reason == ""
+	suspected := v.Kind == PathSuspect && w.byPath[v.Path].state == Up && !w.answersElsewhere(w.byPath[v.Path])
+	worse := v.Kind == NodeLost || v.Kind == DaemonStalled || suspected || v.Kind == PathLost && v.Reason == ""
 	starved := w.now == w.lastLate && w.lastLate-w.lateFrom >= w.profile.Threshold()
 	if worse && w.lastLate != 0 && w.now < w.lastLate+w.profile.Period {
 		if !starved {
@@ -175,6 +176,13 @@ func (w *simWorld) checkVerdict(v Verdict) error {
 		return w.checkPathVerdict(v)
 	}
 	return nil
+}
+
+// answersElsewhere reports whether the link's peer has answered on another network long after its last answer there.
+func (w *simWorld) answersElsewhere(l *simLink) bool {
+	return slices.ContainsFunc(w.links, func(other *simLink) bool {
+		return other.owner == l.owner && other.Network != l.Network && other.heard-l.heard > w.profile.SuspectAfter()
+	})
 }
 
 func (w *simWorld) mayBeLost(n *simNode) error {
