@@ -36,6 +36,7 @@ const (
 	diskFaults    = "datapath/coordinator:DiskErrors|PowerCutsWithAVolatileCache"
 	chainFaults   = "datapath/coordinator:DiskErrorsAmongChains"
 	repairSweep   = "datapath/coordinator:RepairSweep"
+	mdPackages    = "datapath/md datapath/gate/... datapath/device/nbddev node/mirror/convert"
 	serviceFaults = "daemon:.*UnderDiskErrors"
 	chainServices = "daemon:.*OfChainsUnderDiskErrors"
 	monitoring    = "daemon:HistoryOfACluster|ForecastAndSilences|MuteDelaysAnAlert|TOTP"
@@ -47,7 +48,9 @@ const (
 	aboutDataPath = "datapath/coordinator datapath/volume datapath/layout datapath/protocol datapath/wire " +
 		"datapath/filesystem datapath/device"
 	aboutFailover = "node/failover node/fence node/lease cluster/elections"
-	aboutMirrors  = "datapath/drbd node/mirror"
+	aboutDRBD     = "datapath/drbd datapath/drbdmeta datapath/front datapath/device/mapper"
+	aboutMirrors  = aboutDRBD + " node/mirror"
+	aboutMD       = "datapath/md datapath/gate datapath/device/nbddev node/mirror/convert"
 	aboutMoves    = "service/move node/swap"
 	aboutCopies   = "service/move service/transfer service/backup service/replica"
 	aboutManual   = "README.md docs cmd config"
@@ -72,7 +75,8 @@ var fixedParts = []Part{
 			" e2e:CHAP|FileSystemThereAndBack|Discard|RestartKeepsExports"},
 
 	{Name: "direct-fencing", Tier: Core, Seconds: 70, UserMode: true,
-		Tests: "unit -daemon -datapath/drbd -" + diskFaults + " -" + chainFaults + " -" + repairSweep},
+		Tests: "unit -daemon -datapath/drbd -datapath/front -datapath/md -datapath/gate/... -datapath/device/nbddev " +
+			"-node/mirror/convert -" + diskFaults + " -" + chainFaults + " -" + repairSweep},
 	{Name: "core-proofs", Tier: Core, Seconds: 15, Jobs: 4, Tests: "e2e/fencing e2e:KillDuringWrites"},
 	{Name: "core-model", Tier: Core, Seconds: 195, Tests: "e2e/model -e2e/model:ImageMoves"},
 	{Name: "core-fixtures", Tier: Core, Seconds: 15, Jobs: 4, Tests: "e2e/fixtures:Node"},
@@ -95,7 +99,9 @@ var endToEndParts = []Part{
 		About: aboutCopies + " " + aboutDataPath},
 	{Name: "direct-daemon", Tier: Selected, Seconds: 60, UserMode: true, Tests: "daemon",
 		About: aboutFailover + " cluster/members service/volumeops"},
-	{Name: "direct-drbd", Tier: Selected, Seconds: 90, UserMode: true, Tests: "datapath/drbd", About: "datapath/drbd"},
+	{Name: "direct-drbd", Tier: Selected, Seconds: 90, UserMode: true, Tests: "datapath/drbd datapath/front",
+		About: aboutDRBD},
+	{Name: "direct-md", Tier: Selected, Seconds: 200, UserMode: true, Tests: mdPackages, About: aboutMD},
 	{Name: "kernels-mirror", Tier: Selected, Seconds: 150, Tests: "e2e/mirror",
 		About: aboutMirrors + " " + aboutFailover + " node/volumes service/volumeops"},
 	{Name: "kernels-fixtures", Tier: Selected, Seconds: 45, Tests: "e2e/fixtures:" + ownKernels,
