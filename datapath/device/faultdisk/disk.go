@@ -37,11 +37,12 @@ type Faults struct {
 	Fail      Request
 	FailAt    int
 	BadSector bool
-	// Medium makes those requests fail with a medium error, which unlike EIO does not suggest a failed path.
+	// Medium makes those requests, and the reads of Unreadable, fail with a medium error. Unlike EIO, that does not
+	// suggest a failed path.
 	Medium bool
-	// Unless Unreadable is 0, reads of the sector at that offset fail with a medium error until it is written.
+	// Unless Unreadable is 0, reads of the sector at that offset fail until it is written.
 	Unreadable int64
-	// Unwritable makes writes of that sector fail too, as on a disk without spare sectors.
+	// Unwritable makes writes of that sector fail too, with a medium error, as on a disk without spare sectors.
 	Unwritable bool
 	// The power fails at the CutAt-th write or flush. Each sector then has any content that it has had since the last
 	// flush or Set, chosen by Seed, and all requests fail.

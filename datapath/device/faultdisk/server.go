@@ -90,7 +90,10 @@ func (f *diskFile) Read(_ context.Context, _ fs.FileHandle, p []byte, off int64)
 	time.Sleep(f.state.readLatency())
 	f.state.awaitRelease(off)
 	n, errno := f.state.read(p, off)
-	return fuse.ReadResultData(p[:n]), errno
+	if errno != 0 { // beside a result, any error would arrive as EIO
+		return nil, errno
+	}
+	return fuse.ReadResultData(p[:n]), 0
 }
 
 // Write implements fs.NodeWriter.

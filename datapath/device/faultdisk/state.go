@@ -163,7 +163,7 @@ func (s *diskState) read(p []byte, off int64) (int, syscall.Errno) {
 		return 0, errno
 	}
 	if s.faults.touchesUnreadable(p, off) {
-		return 0, syscall.ENODATA
+		return 0, s.faults.errno()
 	}
 	return copy(p, s.data[min(off, Size):]), 0
 }
