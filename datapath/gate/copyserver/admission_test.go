@@ -124,15 +124,19 @@ func TestWriteBeyondTheRingsDeadline(t *testing.T) {
 	engineOptions.Deadline, engineOptions.Grace = 40*time.Millisecond, time.Millisecond
 	d := faultyDisk(t)
 	s := open(t, options(d.Path))
-	var session link.Session
-	for session == nil { // the admission's flush has that deadline too
-		session, _ = s.Admit(t.Context(), hello(1), "n1")
-	}
-	stall(t, d, "old")
-	late := start(session, write(0, "old"))
-	eventually.True(t, "the write is held or cancelled", func() bool { return d.Outcome(t).Matched+len(late) > 0 })
+	var late inbox
+	eventually.True(t, "a write that reaches the disk before its deadline", func() bool {
+		session, err := s.Admit(t.Context(), hello(1), "n1")
+		if err != nil { // the admission's flush has that deadline too
+			return false
+		}
+		stall(t, d, "old")
+		late = start(session, write(0, "old"))
+		eventually.True(t, "the write is held or cancelled", func() bool { return d.Outcome(t).Matched+len(late) > 0 })
+		return d.Outcome(t).Matched > 0
+	})
 	<-briefly(t).Done()
-	if d.Outcome(t).Matched > 0 && len(late) > 0 {
+	if len(late) > 0 {
 		t.Fatal("the write has completed while the disk holds it:", <-late)
 	}
 	d.Heal(t)

@@ -119,19 +119,12 @@ func TestSessionReadsOnlyDurableData(t *testing.T) {
 
 func TestUnreadableSectorIsAMediumError(t *testing.T) {
 	d := faultyDisk(t)
-	d.Set(t, faultdisk.Faults{Unreadable: 512})
-	f, err := os.OpenFile(d.Path, os.O_RDONLY|syscall.O_DIRECT, 0)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer f.Close()
-	if _, err := f.ReadAt(link.Aligned(block), 0); errors.Is(err, syscall.EIO) {
-		t.Skip("this disk reports an unreadable sector as EIO")
-	}
 	s := open(t, options(d.Path))
 	eachRoute(t, func(t *testing.T, r route) {
 		session := r.admit(t, s, 1)
 		d.Set(t, faultdisk.Faults{Unreadable: 512})
+		expect(t, session, read(0), link.ErrDisk)
+		d.Set(t, faultdisk.Faults{Unreadable: 512, Medium: true})
 		expect(t, session, read(0), link.ErrMedium)
 		expect(t, session, read(block), nil)
 		expect(t, session, write(0, "new"), nil)

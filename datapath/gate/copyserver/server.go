@@ -94,7 +94,7 @@ func (s *Server) Admit(ctx context.Context, h link.Hello, caller string) (link.S
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer context.AfterFunc(s.ctx, cancel)()
+	defer context.AfterFunc(s.ctx, cancel)() //nolint:contextcheck // Close ends the admission too
 	if err := s.await(ctx, s.fence.Begin); err != nil {
 		return nil, s.unavailable("another admission has not ended", err)
 	}
