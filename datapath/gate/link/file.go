@@ -12,7 +12,8 @@ type File struct {
 	session Session
 }
 
-// NewFile returns a view of s. Its calls return when ctx or the session ends, but a write may still be executed later.
+// NewFile returns a view of s. Its calls return when ctx or the session ends. A write that is given up ends the
+// session, because it may still be executed, and only the admission of a new session waits for that.
 func NewFile(ctx context.Context, s Session) *File { return &File{ctx: ctx, session: s} }
 
 // ReadAt implements io.ReaderAt.
@@ -88,6 +89,9 @@ func (f *File) do(command Command, data []byte, off int64) error {
 	case <-f.session.Done():
 		return f.session.Err()
 	case <-f.ctx.Done():
+		if command == Write {
+			f.session.Close()
+		}
 		return context.Cause(f.ctx)
 	}
 }

@@ -193,6 +193,17 @@ func TestFileDoesNotWaitForAHungDisk(t *testing.T) {
 	})
 }
 
+func TestAbandonedWriteEndsTheSession(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := newManual(4096)
+		ctx, cancel := context.WithCancel(t.Context())
+		go func() { synctest.Wait(); cancel() }()
+		if _, err := NewFile(ctx, m).WriteAt(m.data, 0); !errors.Is(err, context.Canceled) || m.Err() == nil {
+			t.Error(err, m.Err())
+		}
+	})
+}
+
 func TestBuffersNeverOverlap(t *testing.T) {
 	const size = 64 * Alignment
 	b, random := newBuffers(size), rand.New(rand.NewPCG(seeds.One(t), 0))
