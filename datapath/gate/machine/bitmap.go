@@ -102,16 +102,19 @@ func (m *Machine) lacksBit(g *gate, r *request) bool {
 	}
 	for _, other := range m.gates {
 		if other != nil && m.covered.Has(other.leg) && !other.bitmap.covers(r.extent()) {
-			return !m.isRepair(g, r)
+			return true
 		}
 	}
 	return false
 }
 
-// countBitWaits asks for the mark if a write has waited too long for its bit. The time does not count while a metadata
-// write is slow, because md sends no further bits until that write has ended.
+// countBitWaits asks for the mark if a write has waited too long for its bit. The time does not count while a copy may
+// be holding up a metadata write, because md sends no further bits until that write has ended.
 func (m *Machine) countBitWaits() {
-	if slices.ContainsFunc(m.gates[:], m.hasSlowMetadata) {
+	if slices.ContainsFunc(m.gates[:], m.hasNoTagForBits) {
+		m.mark.wanted = true
+	}
+	if slices.ContainsFunc(m.gates[:], m.hasSlowMetadata) || slices.ContainsFunc(m.gates[:], m.isFullAndSilent) {
 		return
 	}
 	for _, g := range m.gates {
@@ -124,11 +127,28 @@ func (m *Machine) countBitWaits() {
 				continue
 			}
 			r.bitWait++
-			if r.bitWait > m.limits.BitWait {
+			if r.bitWait > m.limits.BitWait || m.isRepair(g, r) { // no bit comes for a repair
 				m.mark.wanted = true
 			}
 		}
 	}
+}
+
+// hasNoTagForBits reports whether all of a leg's tags belong to writes that wait for a write of its own bitmap.
+func (m *Machine) hasNoTagForBits(g *gate) bool {
+	if g == nil || len(g.queue) < Depth {
+		return false
+	}
+	return !slices.ContainsFunc(g.queue, func(tag Tag) bool {
+		r := &g.requests[tag]
+		return r.Op == Read || !m.lacksBit(g, r) || g.bitmap.covers(r.extent())
+	})
+}
+
+// isFullAndSilent reports whether a metadata write could be waiting in the kernel for a slow copy to free a tag.
+func (m *Machine) isFullAndSilent(g *gate) bool {
+	return g != nil && g.heardAt < m.now && len(g.queue) < Depth &&
+		!slices.ContainsFunc(g.requests[:Depth], func(r request) bool { return r.stage == free })
 }
 
 func (m *Machine) hasSlowMetadata(g *gate) bool {

@@ -1,11 +1,14 @@
 package machine
 
+import "slices"
+
 // recordWrite repeats a write of the record until its outcome is known. The lease bounds that: without the database,
 // the term ends.
 type recordWrite struct {
 	wanted  bool
 	pending bool
 	retryAt int
+	early   bool // the pending attempt began before the coordinator's request
 }
 
 // start reports whether an attempt is due, and notes that it has begun.
@@ -29,6 +32,7 @@ func (m *Machine) finish(w *recordWrite, l Leg, outcome Outcome) {
 func (m *Machine) Drop(l Leg) {
 	g := m.gates[l]
 	g.drop.retryAt = m.now
+	g.drop.early = g.drop.pending
 	m.startDrop(g, Requested)
 	if g.state == Retrying {
 		g.state = Dropping
@@ -50,9 +54,20 @@ func (m *Machine) startDrop(g *gate, cause Cause) {
 }
 
 func (m *Machine) askDrop(g *gate) {
-	if g.drop.start(m.now) {
+	if !m.yields(g) && g.drop.start(m.now) {
 		m.emit(Output{Kind: Drop, Leg: g.leg, Cause: g.cause})
 	}
+}
+
+// yields reports whether a copy that was slow, and works again, lets a failing copy be dropped first. Only one of two
+// can be dropped, and the failing one must not be left as the last.
+func (m *Machine) yields(g *gate) bool {
+	if g.cause != TimedOut || g.isFailing() || m.isOverdue(g) {
+		return false
+	}
+	return slices.ContainsFunc(m.gates[:], func(other *gate) bool {
+		return other != nil && m.covered.Has(other.leg) && other.state == Dropping && other.isFailing()
+	})
 }
 
 // stall applies rule 2 to a request that failed.
@@ -89,6 +104,11 @@ func (m *Machine) Connected(l Leg) {
 // Dropped takes the outcome of a Drop output.
 func (m *Machine) Dropped(l Leg, outcome Outcome) {
 	g := m.gates[l]
+	if outcome == LastCopy && g.drop.early { // another copy may have become current since
+		g.drop = recordWrite{wanted: true}
+		m.askDrop(g)
+		return
+	}
 	m.finish(&g.drop, l, outcome)
 	switch outcome {
 	case Recorded:
@@ -155,10 +175,21 @@ func (m *Machine) repeat(g *gate) {
 	if g.session != connected {
 		return
 	}
+	hasRead := false
 	for tag := range g.requests {
-		if g.requests[tag].stage == stalled {
+		if r := &g.requests[tag]; r.stage == stalled {
+			hasRead = hasRead || r.Op == Read
 			m.forward(g, Tag(tag))
 		}
+	}
+	if hasRead { // see blamesSector
+		m.probe(g)
+	}
+}
+
+func (m *Machine) probe(g *gate) {
+	if m.limits.Probe > 0 && g.session == connected && g.requests[ProbeTag].stage == free {
+		m.forward(g, ProbeTag)
 	}
 }
 
@@ -172,18 +203,34 @@ func (g *gate) isFailing() bool {
 	return g.session != connected
 }
 
+// moveQueue restarts the timeout of the requests that may have been queued behind one that has been answered. Answers
+// to later requests do not count, or they would hide a single request that hangs.
+func (m *Machine) moveQueue(g *gate, answered *request) {
+	if answered.forwardedAt == m.now {
+		return
+	}
+	for tag := range g.requests {
+		if r := &g.requests[tag]; r.stage == forwarded && r.forwardedAt >= answered.forwardedAt {
+			r.movedAt = m.now
+		}
+	}
+}
+
 func (m *Machine) isOverdue(g *gate) bool {
 	for tag := range g.requests {
-		r := &g.requests[tag]
-		timeout := m.limits.Timeout
-		if r.Op == Discard {
-			timeout = m.limits.DiscardTimeout
-		}
-		if r.stage == forwarded && m.now-r.forwardedAt > timeout {
+		if r := &g.requests[tag]; r.stage == forwarded && m.hasTimedOut(r) {
 			return true
 		}
 	}
 	return false
+}
+
+func (m *Machine) hasTimedOut(r *request) bool {
+	age := m.now - r.forwardedAt
+	if r.Op == Discard {
+		return age > m.limits.DiscardTimeout
+	}
+	return m.now-r.movedAt > m.limits.Timeout || m.limits.QueueTimeout > 0 && age > m.limits.QueueTimeout
 }
 
 // Tick lets one unit of time pass.
@@ -210,8 +257,7 @@ func (m *Machine) tick(g *gate) {
 		m.retry(g)
 	}
 	m.askDrop(g)
-	silent := m.limits.Probe > 0 && m.now-g.heardAt >= m.limits.Probe
-	if silent && g.session == connected && g.requests[ProbeTag].stage == free {
-		m.forward(g, ProbeTag)
+	if m.now-g.heardAt >= m.limits.Probe {
+		m.probe(g)
 	}
 }

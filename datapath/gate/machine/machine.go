@@ -10,7 +10,6 @@ type Machine struct {
 	covered Legs // the legs that may be current
 	unused  Legs // the covered legs that md has failed by itself
 	asked   Legs // the legs of the Check that is under way
-	logged  int  // the longest bad-block log of an attached copy
 	mark    recordWrite
 	marked  bool // the record says that the bitmap is incomplete
 	ended   bool
@@ -27,6 +26,7 @@ type gate struct {
 	queue    []Tag // the requests in stage held, in order of arrival
 	heardAt  int   // the tick of the copy's last answer
 	discards int   // that have been forwarded and not answered
+	inFlight int64 // the bytes of such reads and writes
 
 	state     State
 	cause     Cause
@@ -73,6 +73,8 @@ type request struct {
 	check       check
 	receivedAt  int
 	forwardedAt int
+	movedAt     int  // the tick of its forwarding, or of the last answer to a request ahead of it
+	probes      int  // that have succeeded since it first failed
 	bitWait     int  // the ticks for which it has waited for md to send its bit
 	repeated    bool // it has been stalled before
 }
@@ -86,14 +88,16 @@ func (m *Machine) Attach(l Leg, c Copy) {
 		panic("machine: a leg is attached twice")
 	}
 	m.gates[l] = &gate{leg: l, state: Working, heardAt: m.now, queue: make([]Tag, 0, Depth), bitmap: newBitmap(c)}
-	m.logged = max(m.logged, c.BadBlocks)
+	m.gates[l].medium.logged = c.BadBlocks
 	if c.Current {
 		m.covered = m.covered.With(l)
+	} else {
+		m.gates[l].medium.sources = m.covered
 	}
 }
 
 // Cover applies rules 3 and 4 to a leg from now on, and reports whether its gate is Working; otherwise it does nothing.
-// Call it only after md has recovered the leg, because rule 3 drops a covered leg that is not in_sync.
+// Call it only after md has recovered the leg.
 func (m *Machine) Cover(l Leg) bool {
 	if m.ended || m.gates[l].state != Working {
 		return false
@@ -107,6 +111,7 @@ func (m *Machine) Detach(l Leg) {
 	if m.covered.Has(l) {
 		m.end(l, LegLost)
 	}
+	m.passOnLog(m.gates[l])
 	m.gates[l] = nil
 	m.asked = m.asked.Without(l)
 	m.outputs = slices.DeleteFunc(m.outputs, func(o Output) bool {
@@ -188,21 +193,36 @@ func (m *Machine) release(g *gate) {
 		if r.Op != Read && (m.maySkipALeg(g, r) || g.bitmap.mustWait(tag) || m.lacksBit(g, r)) {
 			return false
 		}
-		if r.Op == Discard && m.limits.Discards > 0 && g.discards >= m.limits.Discards {
+		if !m.hasRoom(g, r) {
 			return false
 		}
-		if r.Op == Discard {
-			g.discards++
-		}
+		g.count(r, 1)
 		m.forward(g, tag)
 		return true
 	})
+}
+
+func (m *Machine) hasRoom(g *gate, r *request) bool {
+	if r.Op == Discard {
+		return m.limits.Discards == 0 || g.discards < m.limits.Discards
+	}
+	return m.limits.Window == 0 || g.inFlight < m.limits.Window
+}
+
+// count adds a request to what the copy has, or with the sign -1 takes it away.
+func (g *gate) count(r *request, sign int) {
+	if r.Op == Discard {
+		g.discards += sign
+	} else {
+		g.inFlight += int64(sign) * r.Length
+	}
 }
 
 func (m *Machine) forward(g *gate, tag Tag) {
 	r := &g.requests[tag]
 	r.stage = forwarded
 	r.forwardedAt = m.now
+	r.movedAt = m.now
 	kind := Forward
 	if tag == ProbeTag {
 		kind = Probe
@@ -218,25 +238,29 @@ func (m *Machine) Answered(l Leg, tag Tag, result Result) {
 		return
 	}
 	g.heardAt = m.now
+	m.moveQueue(g, r)
 	switch {
+	case tag == ProbeTag && result != IOError: // the disk is alive
+		g.countProbe()
+		m.answer(g, tag, OK)
 	case result == OK && r.Op == Write:
 		g.bitmap.stored(tag)
 		g.medium.rewritten(r.extent())
 		m.answer(g, tag, OK)
 	case result == OK, r.Op == Discard: // a discard that failed has ended too, and its sectors are undefined anyway
 		m.answer(g, tag, OK)
-	case result == MediumError && tag == ProbeTag: // the disk is alive
-		m.answer(g, tag, OK)
 	case result == MediumError && r.Op == Read:
 		m.mediumError(g, tag)
+	case g.blamesSector(tag):
+		m.giveUpRead(g, tag)
 	default:
 		m.stall(g, tag, RequestFailed)
 	}
 }
 
 func (m *Machine) answer(g *gate, tag Tag, result Result) {
-	if r := &g.requests[tag]; r.Op == Discard && r.stage != held {
-		g.discards--
+	if r := &g.requests[tag]; r.stage != held {
+		g.count(r, -1)
 	}
 	g.requests[tag] = request{}
 	if tag != ProbeTag {
@@ -273,7 +297,7 @@ func (m *Machine) askMembers() {
 	}
 }
 
-// Checked takes the result of a Check: the legs that md called in_sync at some time after that output.
+// Checked takes the result of a Check: the legs that md still wrote to at some time after that output.
 func (m *Machine) Checked(inSync Legs) {
 	lost := m.asked & m.covered &^ inSync
 	m.asked = 0

@@ -240,27 +240,28 @@ func TestMissingBitNeedsTheMark(t *testing.T) {
 	s.expect("forward a1", "forward b1")
 }
 
-func TestRepairNeedsNoBit(t *testing.T) {
+func TestRepairGetsTheMarkAtOnce(t *testing.T) {
 	s := newScript(t, testLimits)
 	s.failRead(a, clean, 2*pageSize, "medium a9")
 	s.failRead(a, clean+2*pageSize, 2*pageSize, "medium a9")
-	s.write(b, 1, clean) // that leg had no error
 	s.Request(a, 1, Request{Op: Write, Offset: clean + pageSize, Length: 2 * pageSize})
+	s.after(1, "mark")
+	s.Marked(Recorded)
 	s.done(a, 1, OK, "ok a1")
-	for _, offset := range []int64{clean, clean + 3*pageSize} {
-		s.write(a, 1, offset)
-		s.done(a, 1, OK, "ok a1")
-	}
 }
 
 func TestOtherWritesAreNoRepairs(t *testing.T) {
 	for name, prepare := range map[string]func(*script){
 		"repaired": func(s *script) {
+			s.writeBits(a, 1, 1)
+			s.done(a, 1, OK, "ok a1")
+			s.dropNow(b)
 			s.write(a, 1, clean)
 			s.done(a, 1, OK, "ok a1")
+			s.writeBits(a, 1, 0)
+			s.done(a, 1, OK, "ok a1")
 		},
-		"too late":     func(s *script) { s.after(7) },
-		"no other leg": func(s *script) { s.dropNow(b) },
+		"too late": func(s *script) { s.after(7) },
 		"bits on their way": func(s *script) {
 			s.writeBits(b, 1, 1)
 			s.expect("forward b1")
@@ -272,7 +273,7 @@ func TestOtherWritesAreNoRepairs(t *testing.T) {
 			prepare(s)
 			s.write(a, 1, clean)
 			s.write(a, 2, clean+1)
-			s.expect()
+			s.after(1)
 		})
 	}
 }
@@ -419,4 +420,80 @@ func TestIdleCopiesAreProbed(t *testing.T) {
 	s.Answered(b, ProbeTag, IOError)
 	s.expect("drop b")
 	s.after(5, "drop c")
+}
+
+// failReads lets the last copy fail every read, and returns the answers to md and the end of the term.
+func (s *script) failReads(ticks int, probe Result) (got []string) {
+	for range ticks {
+		for _, o := range s.Outputs() {
+			switch o.Kind {
+			case Forward:
+				s.Answered(o.Leg, o.Tag, IOError)
+			case Probe:
+				s.Answered(o.Leg, ProbeTag, map[bool]Result{true: probe}[o.Leg == a])
+			case Drop:
+				s.Dropped(o.Leg, LastCopy)
+			default:
+				got = append(got, o.String())
+			}
+		}
+		s.Tick()
+	}
+	return got
+}
+
+func TestFailingSectorOfTheLastCopyIsAMediumError(t *testing.T) {
+	limits := testLimits
+	limits.Probe = 8
+	limits.Patience = 12
+	for probe, want := range map[Result][]string{OK: {"medium a0", "medium a1", "medium a2"}, IOError: {"end a"}} {
+		s := newScript(t, limits)
+		var got []string
+		for tag := range Tag(3) { // their failures overlap for longer than the gate's patience
+			s.Request(a, tag, Request{Op: Read, Length: chunk})
+			got = append(got, s.failReads(5, probe)...)
+		}
+		if got = append(got, s.failReads(30, probe)...); !slices.Equal(got, want) {
+			t.Errorf("wrong outputs: %q, want %q", got, want)
+		}
+	}
+}
+
+func TestFailingCopyIsDroppedBeforeOneThatWasSlow(t *testing.T) {
+	s := newScript(t, testLimits)
+	s.fill(b, 1, 0)
+	s.after(5, "drop b")
+	s.Dropped(b, Unknown)
+	s.Answered(b, 0, OK)
+	s.Broken(a)
+	s.expect("ok b0", "drop a")
+	s.after(4)
+	s.Dropped(a, Recorded)
+	s.expect("disconnect a")
+	s.after(1, "drop b")
+}
+
+func TestEarlierRefusalDoesNotAnswerTheCoordinator(t *testing.T) {
+	s := newScript(t, testLimits)
+	s.Broken(a)
+	s.Drop(a)
+	s.expect("drop a")
+	s.Dropped(a, LastCopy)
+	s.expect("drop a")
+	s.is(a, Dropping, SessionBroken)
+	s.Dropped(a, LastCopy)
+	s.is(a, Retrying, SessionBroken)
+}
+
+func TestOnlyARecoveredCopyInheritsBadBlocks(t *testing.T) {
+	for want, leaving := range map[string][]Leg{"drop b": {a}, "medium b9": {a, c}} {
+		s := newScript(t, testLimits)
+		s.failRead(a, 0, pageSize, "medium a9")
+		s.failRead(a, pageSize, pageSize, "medium a9")
+		for _, l := range leaving {
+			s.dropNow(l)
+			s.Detach(l)
+		}
+		s.failRead(b, 0, pageSize, want)
+	}
 }

@@ -11,11 +11,15 @@ const (
 	pageSize = 4096
 	// maxExtents bounds each list of a leg's medium errors.
 	maxExtents = 1024
+	// sectorProbes is the number of probes that must succeed while a read keeps failing, before its sector is blamed.
+	sectorProbes = 3
 )
 
 // medium remembers the medium errors of one copy.
 type medium struct {
 	errors  int
+	logged  int      // an estimate of the entries in its bad-block log, without pages
+	sources Legs     // from which md may have recovered it
 	pages   []Extent // the small reads that failed, in order
 	repairs []repair // the oldest first
 }
@@ -45,16 +49,50 @@ func (m *Machine) mediumError(g *gate, tag Tag) {
 	m.passMediumError(g, tag)
 }
 
+// blamesSector reports whether a failed read counts as a medium error, whatever its result. Some disks report a bad
+// sector like any other failure. On the last copy, one such sector would otherwise end every term that reads it.
+func (g *gate) blamesSector(tag Tag) bool {
+	r := &g.requests[tag]
+	return g.state == Retrying && tag != ProbeTag && r.Op == Read && r.probes >= sectorProbes
+}
+
+func (g *gate) countProbe() {
+	for tag := range g.requests {
+		if r := &g.requests[tag]; r.repeated {
+			r.probes++
+		}
+	}
+}
+
+// giveUpRead renews the gate's patience unless a write fails too, because the failures of many sectors can overlap.
+func (m *Machine) giveUpRead(g *gate, tag Tag) {
+	if !slices.ContainsFunc(g.requests[:], func(r request) bool { return r.repeated && r.Op != Read }) {
+		g.failedFor = 0
+	}
+	m.mediumError(g, tag)
+}
+
 // mayFillLog estimates the longest bad-block log from above. It counts the pages of all legs, even failed ones, because
 // a resync enters its source's unreadable sectors in the target's log.
 func (m *Machine) mayFillLog() bool {
-	entries := m.logged
+	longest, pages := 0, 0
 	for _, g := range m.gates {
 		if g != nil {
-			entries += len(g.medium.pages)
+			longest = max(longest, g.medium.logged)
+			pages += len(g.medium.pages)
 		}
 	}
-	return entries > m.limits.BadBlocks
+	return longest+pages > m.limits.BadBlocks
+}
+
+// passOnLog charges the unreadable sectors of a leg that leaves to the legs that were recovered from it.
+func (m *Machine) passOnLog(source *gate) {
+	for _, g := range m.gates {
+		if g != nil && g.medium.sources.Has(source.leg) {
+			g.medium.sources = g.medium.sources.Without(source.leg)
+			g.medium.logged = max(g.medium.logged, source.medium.logged) + len(source.medium.pages)
+		}
+	}
 }
 
 func (m *Machine) passMediumError(g *gate, tag Tag) {
@@ -95,11 +133,11 @@ func (d *medium) rewritten(e Extent) {
 	}
 }
 
-// isRepair reports whether a write looks like md's repair of a medium error. A host's write to the same sectors looks
-// alike. So another covered leg must exist, where that write does wait for its bit and cannot be acknowledged before,
-// and no bits may be on their way.
+// isRepair reports whether a write looks like md's repair of a medium error, for which no bit will come. A host's write
+// to the same sectors looks alike, so this only hastens the mark. Forwarding it unmarked could leave the copies
+// different after a crash, with no bit to show it.
 func (m *Machine) isRepair(g *gate, r *request) bool {
-	if r.Op != Write || m.covered.Without(g.leg) == 0 {
+	if r.Op != Write {
 		return false
 	}
 	for at := r.Offset; at < r.extent().end(); {

@@ -7,7 +7,7 @@
 //	Forward     sends the request to the copy                       Answered or Broken
 //	Probe       reads anything from the copy, with ProbeTag         Answered or Broken
 //	Answer      answers md
-//	Check       reads which of Legs md calls in_sync                Checked
+//	Check       reads which of Legs md still writes to              Checked
 //	Drop        writes the record without the copy                  Dropped
 //	Mark        marks the bitmap as incomplete in the record        Marked
 //	Reconnect   opens a new session in the same term                Connected or Broken
@@ -49,10 +49,11 @@ func (s Legs) Without(l Leg) Legs { return s &^ (1 << l) }
 // Tag names a request among the unanswered ones of its leg. The caller chooses it, from 0 to Depth-1.
 type Tag uint8
 
-// Limits are counted in ticks, except for BadBlocks and Discards. Time passes only by Tick, so a process that is
+// Limits are counted in ticks, except for the last three. Time passes only by Tick, so a process that is
 // stopped or starved does not blame the copies for it.
 type Limits struct {
-	Timeout        int // for a copy's answer
+	Timeout        int // for a copy's answer to a request, or to one that is queued ahead of it
+	QueueTimeout   int // for the answer to the request itself; 0 means any time
 	DiscardTimeout int // for its answer to a discard
 	Probe          int // of silence before a copy is probed; 0 means never
 	BitWait        int // for md to send a write's bit
@@ -61,14 +62,18 @@ type Limits struct {
 	Repair         int // for md to repair a medium error
 	BadBlocks      int // entries that fit into md's bad-block log
 	Discards       int // that a copy has at once, since a disk may queue writes behind them; 0 means any number
+	// Window is the number of bytes in flight from which a copy gets no further reads and writes; 0 means any number.
+	// A disk without FUA may answer nothing until it has written its whole queue.
+	Window int64
 }
 
 // DefaultLimits returns the product's limits. Timeout leaves 1.5 s of a 5 s pause for the drop.
 func DefaultLimits() Limits {
 	const second = int(time.Second / TickInterval)
 	return Limits{
-		Timeout: 7 * second / 2, DiscardTimeout: 60 * second, Probe: second, BitWait: 2 * second,
-		Retry: second / 2, Patience: 30 * second, Repair: 30 * second, BadBlocks: 512, Discards: 2,
+		Timeout: 7 * second / 2, QueueTimeout: 20 * second, DiscardTimeout: 60 * second, Probe: second,
+		BitWait: 2 * second, Retry: second / 2, Patience: 30 * second, Repair: 30 * second,
+		BadBlocks: 512, Discards: 2, Window: 4 << 20,
 	}
 }
 
