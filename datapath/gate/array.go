@@ -18,7 +18,7 @@ import (
 // The limits to give each leg's nbd device.
 const (
 	// MaxRequest bounds a read or write. A leg has a buffer for every request that the kernel can send at once, 16 MiB
-	// in all. With less, held writes could keep the gate from reading the bitmap write that they wait for.
+	// in all. With less, held writes could keep the gate from reading a bitmap write that they wait for.
 	MaxRequest = 128 << 10
 	// MaxDiscard bounds a discard, and so the time for which a disk delays the writes behind it.
 	MaxDiscard = 128 << 20
@@ -26,6 +26,13 @@ const (
 
 // attemptTimeout bounds one attempt to write the record or to replace a session.
 const attemptTimeout = 5 * time.Second
+
+const (
+	// failTimeout bounds the wait for md to fail a dropped leg.
+	failTimeout = 500 * time.Millisecond
+	// checkTries bounds the ticks for which writes wait while md's state cannot be read.
+	checkTries = 30
+)
 
 var (
 	// ErrLastCopy means that a copy was not dropped, because no other copy is current.
@@ -62,6 +69,9 @@ type Array struct {
 	machine *machine.Machine
 	gates   [machine.MaxLegs]*gate
 	changed chan struct{}
+	// unchecked has the legs of a Check that could not read md's state, and checkFailures counts its attempts.
+	unchecked     machine.Legs
+	checkFailures int
 }
 
 // New returns an Array without gates.
@@ -80,6 +90,9 @@ func (a *Array) tick() {
 	for clock.Sleep(a.ctx, clock.UntilTick(machine.TickInterval)) == nil {
 		a.mu.Lock()
 		a.machine.Tick()
+		if a.unchecked != 0 {
+			a.check(a.unchecked)
+		}
 		a.act()
 		a.announce()
 		a.mu.Unlock()
@@ -121,7 +134,7 @@ func (a *Array) Open(ctx context.Context, name string) (link.Disk, error) {
 	if g.isOver() {
 		s.Close()
 		a.remove(g)
-		return link.Disk{}, context.Cause(g.ctx)
+		return link.Disk{}, g.whyOver()
 	}
 	g.session = &session{Session: s, gate: g}
 	return s.Disk(), nil
@@ -173,8 +186,8 @@ func (a *Array) attached(name string) (*gate, error) {
 	return g, err
 }
 
-// Disk gives the coordinator an open copy's disk, until ctx ends. Its errors drop no copy. It refuses writes once the
-// copy has a leg, because rule 4 would not see them.
+// Disk gives the coordinator an open copy's disk, until ctx ends. Its errors drop no copy, but a write that ctx cuts
+// short ends the session. It refuses writes once the copy has a leg, because rule 4 would not see them.
 func (a *Array) Disk(ctx context.Context, name string) (md.Disk, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -224,11 +237,10 @@ func (a *Array) attach(ctx context.Context, name string, l Leg) error {
 	if err != nil {
 		return err
 	}
-	described, err := describe(d, l.DiskSize)
+	described, err := describe(d, l.DiskSize, l.Current)
 	if err != nil {
 		return err
 	}
-	described.Current = l.Current
 	fresh := newLeg(l, described.DataSize)
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -240,13 +252,13 @@ func (a *Array) attach(ctx context.Context, name string, l Leg) error {
 		return fmt.Errorf("copy %s has a leg already", name)
 	}
 	a.machine.Attach(g.number, described)
-	g.start(fresh)
+	g.start(fresh) //nolint:contextcheck // the gate outlives the call
 	a.announce()
 	return nil
 }
 
-// Cover applies rules 3 and 4 to a copy that md has recovered. It fails unless the gate is working, which means that it
-// has neither failed a write nor begun a drop. Rule 11 has the other conditions for making the copy current.
+// Cover applies rules 3 and 4 to a copy. It fails unless md uses the leg and the gate has neither failed a write nor
+// begun a drop. The caller checks that md has recovered the copy, and the other conditions of rule 11.
 func (a *Array) Cover(name string) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -254,8 +266,8 @@ func (a *Array) Cover(name string) error {
 	if err != nil {
 		return err
 	}
-	if !g.isInUse() {
-		return fmt.Errorf("copy %s: %s", name, machine.FailedByMD)
+	if inUse, err := g.isInUse(); !inUse {
+		return errors.Join(fmt.Errorf("copy %s: %s", name, machine.FailedByMD), err)
 	}
 	if !a.machine.Cover(g.number) {
 		return fmt.Errorf("copy %s: %s", name, a.machine.Status(g.number).Cause)
@@ -273,7 +285,7 @@ func (a *Array) Drop(ctx context.Context, name string) error {
 		return err
 	}
 	a.machine.Drop(g.number)
-	a.act()
+	a.act() //nolint:contextcheck // the drop outlives the call
 	a.announce()
 	for g.summary.state == machine.Dropping {
 		changed := a.changed
@@ -283,7 +295,7 @@ func (a *Array) Drop(ctx context.Context, name string) error {
 		case <-ctx.Done():
 			err = context.Cause(ctx)
 		case <-g.ctx.Done():
-			err = context.Cause(g.ctx)
+			err = g.whyOver()
 		}
 		a.mu.Lock()
 		if err != nil {

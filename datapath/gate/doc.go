@@ -16,8 +16,10 @@
 //
 // A discard leaves a sector undefined. Other programs must not fail or disconnect a leg.
 //
-// One window remains. A gate cannot tell md's repair from a host's write to sectors whose read has just failed. If such
-// a write overtakes its bit (rule 4) and the node then crashes, a later recovery can miss those sectors.
+// One limit remains. When a write takes a sector off the bad-block log, md acknowledges it before it stores the log. A
+// crash before the coordinator has had the log stored, about a second later, makes the sector unreadable again, and a
+// resync passes that on. The sector must have been unreadable on every current copy before the write. A gate cannot
+// close this window by holding its answer, because md changes the log only after that answer.
 //
 // # Rules of gates and copy servers
 //
@@ -26,19 +28,22 @@
 //  2. RecordBeforeError: a gate fails a request only after its copy has been dropped, and then fails every request. A
 //     write error or a broken session starts the drop, and the requests wait for it. Only a read's medium or checksum
 //     error goes straight to md, which repairs the sector from another copy. If that error could fill md's bad-block
-//     log, the copy is dropped first where possible, because md would fail the leg by itself.
+//     log, the copy is dropped first where possible, because md would fail the leg by itself. On the last current copy,
+//     a read that keeps failing while probes succeed counts as a medium error too.
 //  3. RecordBeforeSkip: if md does fail a leg by itself, writes that it has already admitted skip that leg. So after
-//     receiving a write and before forwarding it, a gate checks that md calls every other leg that may be current
-//     in_sync. If md does not, the write waits until that copy has been dropped.
+//     receiving a write and before forwarding it, a gate checks that md still writes to every other leg that may be
+//     current. If md does not, the write waits until that copy has been dropped.
 //  4. BitBeforeData: md can submit a write while another thread is still storing its bitmap bit, and a later resync
 //     would miss that write. So a write to a leg that may be current waits until its bit is durable on all such legs.
-//     md's repair of a medium error has no bit and does not wait. If no bit arrives, the record first marks the bitmap
-//     as incomplete. An older image of the bitmap can still be on its way to another leg and clear the bit there, so
-//     only the written copy is sure to have it. A returning copy's bits are therefore merged into the array's.
-//  5. SlowIsNotLost: a request that exceeds its timeout, counted from its forwarding, starts a drop too, but the
-//     session goes on until the drop has been recorded. The last current copy is never dropped. Its gate waits, and for
-//     a bounded time repeats failed writes and replaces a broken session. A discard is answered only when it has ended
-//     or its copy has been dropped, because md ignores its errors.
+//     If no bit arrives, the record first marks the bitmap as incomplete. That happens for md's repair of a medium
+//     error, and when waiting writes take all of a leg's tags. An older image of the bitmap can still be on its way to
+//     another leg and clear the bit there, so only the written copy is sure to have it. A returning copy's bits are
+//     therefore merged into the array's.
+//  5. SlowIsNotLost: a request that exceeds its timeout starts a drop too, but the session goes on until the drop has
+//     been recorded. The timeout counts from the forwarding, and anew from each answer to a request ahead of it, up to
+//     a bound. The last current copy is never dropped. Its gate waits, and for a bounded time repeats failed requests
+//     and replaces a broken session. A discard is answered only when it has ended or its copy has been dropped, because
+//     md ignores its errors.
 //  6. FenceAtCopy: a copy server admits a session only if the database confirms its term, and only after all I/O of the
 //     previous session has ended, even that of a previous process. Admissions do not overlap.
 //  7. FailClosed: a request that can neither succeed nor be failed under rule 2 is never answered, and the term must
@@ -49,24 +54,30 @@
 // # Rules of the coordinator
 //
 //  8. OnlyCurrent: only a node with a current copy wins a term. It waits until its predecessor can no longer read.
-//  9. OpenOrDrop: before it reads a superblock or assembles the array, the coordinator has a session with every current
-//     copy, or has dropped that copy.
+//  9. OpenOrDrop: the coordinator tries to open a session with every current copy before it reads a superblock. It
+//     drops the copies that it cannot use before it assembles the array, but only once it has found one that works.
 //  10. UncleanStartsAlone: copies are assembled together only if all their superblocks show the same orderly stop.
 //     Otherwise an unacknowledged write may be on one copy only, and XFS could replay a log record that the other copy
-//     lacks. So the coordinator keeps one copy, drops the others, and adds them again. It keeps a copy whose dirty
-//     chunks are readable, its own if possible, because a resync replaces an unreadable sector on both copies.
-//  11. AddLate: a copy becomes current only after rules 3 and 4 have begun to cover its leg, its gate has never failed,
-//     md calls it in_sync, and its own superblock and bad-block log agree. The superblock alone is not enough, since md
-//     never updates that of a failed leg. The addition is conditional on the term, and on the revision that was read
-//     before those checks. Every drop writes the record, even that of a copy which is not current, so a late addition
-//     fails.
+//     lacks. So the coordinator keeps one copy, drops the others, and adds them again. A resync replaces an unreadable
+//     sector on both copies. So it prefers a copy in whose dirty chunks it finds no error, then the one with the fewest
+//     bad blocks, then its own. A full resync also meets the clean chunks, which it has not checked.
+//  11. AddLate: a copy becomes current only after these steps. Rules 3 and 4 begin to cover its leg. md's writes are
+//     drained, since an earlier one may have reached that leg ahead of its bit. md writes the superblocks, so that the
+//     copy's is durable. Then its gate must never have failed, md must call it in_sync, and its own superblock and
+//     bad-block log must agree. The superblock alone is not enough, since md never updates that of a failed leg. The
+//     addition is conditional on the term, and on the revision that was read before those steps. Every drop writes the
+//     record, even that of a copy which is not current, so a late addition fails.
 //  12. FullUnlessCovered: a copy is added by bitmap only if the bitmap covers all its differences. The record marks the
-//     copies that are not current for a full resync when an administrator chooses a copy, another copy is added, the
-//     array grows, or a term with an incomplete bitmap ends without an orderly stop. The mark stays until the copy is
-//     current, and each attempt erases the copy's superblock.
+//     copies that are not current for a full resync when an administrator chooses a copy, another copy is added, or a
+//     term with an incomplete bitmap ends without an orderly stop. After any crash it also marks a copy whose resync
+//     had begun, because rule 4 did not cover that leg. The mark stays until the copy is current, and each attempt
+//     gives the copy a spare's superblock. A copy that has missed a grow needs a full resync too, as does one whose
+//     resync from a source with bad blocks was interrupted.
 //  13. RestoredKnowsNothing: a restored database names no current copy. All copies must then be reachable, and the
 //     complete copy with the highest event count wins. An administrator must choose if two copies have run alone, if
-//     the winner knows a copy that the record does not, or if copies tie without the same orderly stop.
+//     another copy may have been filled from a later one, or if copies tie without the same orderly stop. The same
+//     holds whenever the winner lists a member without the same orderly stop: that member may have stored further data,
+//     and never the winner's last superblock.
 //  14. RemoveByDrop: only the coordinator removes a current copy, by a drop. A working disk is replaced by adding the
 //     new copy first.
 //  15. NoBareCopy: all reads go through md. Where a resync could not read its source, a copy holds garbage that only
@@ -78,6 +89,6 @@
 //	array.go    what the coordinator calls, and the ticks
 //	gate.go     the machine's outputs: sessions, the record, and md's state
 //	leg.go      the socket and the buffers of an nbd device
-//	bitmap.go   where a copy's bits are
+//	bitmap.go   what the machine needs of a copy's metadata
 //	status.go   the gates' state, for alerts
 package gate

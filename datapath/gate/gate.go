@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"sync"
+	"time"
 
 	"lunar/datapath/gate/link"
 	"lunar/datapath/gate/machine"
@@ -48,6 +50,8 @@ func newGate(a *Array, name string, number machine.Leg) *gate {
 
 // isOver reports whether the machine must no longer hear of the gate. Its number may belong to another one by now.
 func (g *gate) isOver() bool { return g.ctx.Err() != nil }
+
+func (g *gate) whyOver() error { return context.Cause(g.ctx) }
 
 func (g *gate) start(l *leg) {
 	g.leg = l
@@ -130,7 +134,7 @@ func (a *Array) carryOut(o machine.Output) {
 	case machine.Answer:
 		g.leg.answer(o.Tag, o.Result)
 	case machine.Check:
-		a.machine.Checked(a.inUse(o.Legs))
+		a.check(o.Legs)
 	case machine.Drop:
 		g.startDrop(o.Cause)
 	case machine.Mark:
@@ -156,27 +160,44 @@ func (g *gate) reasonToEnd(cause machine.Cause) error {
 	return fmt.Errorf("copy %s cannot be dropped: %s: %s", g.name, cause, g.detail)
 }
 
-func (a *Array) inUse(asked machine.Legs) (used machine.Legs) {
+// check carries out a Check. A passing shortage of descriptors or memory must not drop a copy, so after an error the
+// writes wait for the next tick.
+func (a *Array) check(asked machine.Legs) {
+	var used machine.Legs
 	for _, g := range a.gates {
-		if g != nil && asked.Has(g.number) && g.isInUse() {
+		if g == nil || g.leg == nil || !asked.Has(g.number) {
+			continue
+		}
+		inUse, err := g.isInUse()
+		if err != nil && a.checkFailures < checkTries {
+			a.unchecked = asked
+			a.checkFailures++
+			return
+		}
+		g.note(err)
+		if inUse {
 			used = used.With(g.number)
 		}
 	}
-	return used
+	a.unchecked = 0
+	a.checkFailures = 0
+	a.machine.Checked(used)
 }
 
 // isInUse reports whether md still writes to the leg. The leg becomes a member only after Attach, so the watch begins
 // here.
-func (g *gate) isInUse() bool {
+func (g *gate) isInUse() (bool, error) {
 	if g.watch == nil {
 		watch, err := g.array.options.Array.Watch(g.leg.path)
+		if errors.Is(err, fs.ErrNotExist) {
+			return false, nil
+		}
 		if err != nil {
-			g.note(err)
-			return false
+			return false, err
 		}
 		g.watch = watch
 	}
-	return g.watch.InUse()
+	return g.watch.InUse(), nil
 }
 
 func (g *gate) startDrop(cause machine.Cause) {
@@ -184,8 +205,26 @@ func (g *gate) startDrop(cause machine.Cause) {
 		ctx, cancel := context.WithTimeout(g.ctx, attemptTimeout)
 		defer cancel()
 		outcome := g.array.options.Drop(ctx, g.name, cause)
+		if outcome == machine.Recorded && !g.isOver() {
+			g.failLeg()
+		}
 		g.report(func(m *machine.Machine) { m.Dropped(g.number, outcome) })
 	})
+}
+
+// failLeg makes md fail a dropped copy's leg before the errors reach it. md would otherwise repeat each failed write
+// sector by sector, while the hosts wait. This only saves time, so its error does not matter. The wait is bounded,
+// because opening the array can wait for a request that this gate holds.
+func (g *gate) failLeg() {
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		_ = g.array.options.Array.Fail(g.leg.path)
+	}()
+	select {
+	case <-done:
+	case <-time.After(failTimeout):
+	}
 }
 
 func (a *Array) mark() {

@@ -102,9 +102,31 @@ func (m *mirror) do(method string, argument any) {
 	m.await(m.start(method, argument))
 }
 
-func (m *mirror) read(offset int64) (data []byte, err error) {
-	err = m.host.Call("Host.Read", offset, &data)
-	return data, err
+// read checks a block that has been written.
+func (m *mirror) read(offset int64) error {
+	m.t.Helper()
+	var data []byte
+	err := m.host.Call("Host.Read", offset, &data)
+	if err == nil && !bytes.Equal(data, contentAt(offset)) {
+		m.t.Errorf("the read at %d returned other data", offset)
+	}
+	return err
+}
+
+// open opens a disk beneath its copy server.
+func (m *mirror) open(name string) *os.File {
+	f, err := os.OpenFile(m.disks[name].File, os.O_RDWR, 0)
+	must(m.t, err)
+	m.t.Cleanup(func() { f.Close() })
+	return f
+}
+
+func (m *mirror) expectBlock(f *os.File, offset int64) {
+	m.t.Helper()
+	got := make([]byte, block)
+	if _, err := f.ReadAt(got, offset); err != nil || !bytes.Equal(got, contentAt(offset)) {
+		m.t.Fatalf("%s lacks the block at %d: %v", f.Name(), offset, err)
+	}
 }
 
 // verify checks that each current disk has every acknowledged write.
@@ -112,21 +134,16 @@ func (m *mirror) verify(current ...string) {
 	m.t.Helper()
 	var acked []int64
 	must(m.t, m.host.Call("Host.Ledger", true, &acked))
-	for name, d := range m.disks {
+	for name := range m.disks {
 		if m.isCurrent(name) != slices.Contains(current, name) {
 			m.t.Fatalf("%s is current: %v", name, m.isCurrent(name))
 		}
 		if !m.isCurrent(name) {
 			continue
 		}
-		f, err := os.Open(d.File)
-		must(m.t, err)
-		defer f.Close()
-		got := make([]byte, block)
+		f := m.open(name)
 		for _, offset := range acked {
-			if _, err := f.ReadAt(got, offset); err != nil || !bytes.Equal(got, contentAt(offset)) {
-				m.t.Fatalf("%s lacks the acknowledged write at %d: %v", name, offset, err)
-			}
+			m.expectBlock(f, offset)
 		}
 	}
 }
@@ -241,6 +258,10 @@ func TestKernelIdleArrayNoticesAHungDisk(t *testing.T) {
 	m := newMirror(t)
 	m.disks["b"].Set(t, faultdisk.Faults{Hold: "bitm"})
 	m.awaitState("b", machine.Failed, machine.TimedOut)
+	eventually.True(t, "md fails the leg without having seen an error", func() bool {
+		s, err := array.Status()
+		return err == nil && slices.ContainsFunc(s.Members, func(m md.Member) bool { return m.State == md.Failed })
+	})
 	m.do("Load", 32)
 	m.verify("a")
 }
@@ -262,24 +283,41 @@ func TestKernelStoppedProcessDropsNoCopy(t *testing.T) {
 func TestKernelUnreadableSectors(t *testing.T) {
 	loopdev.NeedsDirect(t)
 	m := newMirror(t)
-	m.disks["a"].Set(t, faultdisk.Faults{Unreadable: untouched})
-	m.disks["b"].Set(t, faultdisk.Faults{Unreadable: untouched + mib})
-	_, err := m.read(untouched)
-	must(t, err)
+	bad := map[string]int64{"a": untouched, "b": untouched + mib}
+	for name := range bad { // beneath md, so that the bits stay clear
+		for other, offset := range bad {
+			content := contentAt(offset)
+			if other == name {
+				clear(content)
+			}
+			_, err := m.open(name).WriteAt(content, offset)
+			must(t, err)
+		}
+		m.disks[name].Set(t, faultdisk.Faults{Unreadable: bad[name], Medium: true})
+	}
+	must(t, m.read(untouched))
 	for range 2 { // the second check would meet a sector that had not been repaired
 		m.do("Check", md.Range{Offset: untouched - mib, Length: 4 * mib})
 	}
 	if a, b := m.status("a"), m.status("b"); a.MediumErrors == 0 || len(a.Unreadable) > 0 || b.MediumErrors != 1 {
 		t.Errorf("%+v\n%+v", a, b)
 	}
-	m.recordIsUntouched()
+	for name, offset := range bad {
+		m.expectBlock(m.open(name), offset)
+	}
+	m.locked(func() {
+		if len(m.causes) > 0 || m.marks != 1 {
+			t.Errorf("drops for %q, and %d marks", m.causes, m.marks)
+		}
+	})
 
 	must(t, m.Drop(t.Context(), "b"))
 	m.remove("b")
-	m.disks["a"].Set(t, faultdisk.Faults{Unreadable: untouched})
-	if _, err := m.read(untouched); err == nil {
+	m.disks["a"].Set(t, faultdisk.Faults{Unreadable: untouched}) // as EIO
+	if m.read(untouched) == nil {
 		t.Error("an unreadable sector of the last copy was read")
 	}
+	m.awaitState("a", machine.Working, "")
 	m.do("Load", 32)
 	m.verify("a")
 	want := []machine.Extent{{Offset: untouched, Length: block}}
@@ -341,7 +379,6 @@ func TestKernelRefusedDropAnswersNothing(t *testing.T) {
 	m.disks["b"].Set(t, faultdisk.Faults{Fail: faultdisk.Write, FailAt: 10})
 	load := m.start("Load", 32)
 	eventually.True(t, "the end of the term", func() bool { return m.Err() != nil })
-	m.Close()
 	time.Sleep(3 * machine.TickInterval)
 	m.verify("a", "b")
 	if len(load.Done) > 0 {

@@ -151,7 +151,7 @@ func (g *gate) admit(tag machine.Tag, r machine.Request, moreFollow bool) {
 		return
 	}
 	if at := g.leg.bitmapOffset - r.Offset; at >= 0 && at < int64(len(r.Data)) {
-		if size, isValid := chunkSize(r.Data[at:]); isValid {
+		if size, isValid := md.ParseChunkSize(r.Data[at:]); isValid {
 			a.machine.SetChunkSize(g.number, size)
 		}
 	}

@@ -11,6 +11,8 @@ import (
 	"strings"
 	"testing"
 
+	"lunar/datapath/device/faultdisk"
+	"lunar/datapath/device/loopdev"
 	"lunar/datapath/gate/link"
 	"lunar/datapath/gate/machine"
 	"lunar/datapath/md"
@@ -27,19 +29,23 @@ type client struct {
 }
 
 func newClient(t *testing.T, name string) *client {
+	path := filepath.Join(t.TempDir(), "disk")
+	must(t, os.WriteFile(path, nil, 0o600))
+	must(t, os.Truncate(path, diskSize))
+	return newClientOf(t, name, path)
+}
+
+func newClientOf(t *testing.T, name, path string) *client {
 	limits := machine.DefaultLimits()
 	limits.Retry = 1
 	limits.Patience = 2
 	limits.BitWait = int(eventually.Limit / machine.TickInterval)
 	c := &client{rig: newRig(t, limits)}
-	path := filepath.Join(t.TempDir(), "disk")
-	must(t, os.WriteFile(path, nil, 0o600))
-	must(t, os.Truncate(path, diskSize))
 	c.serve(name, path)
 	c.format(name, 0)
 	d, err := c.Disk(t.Context(), name)
 	must(t, err)
-	c.bitmap, err = describe(d, diskSize)
+	c.bitmap, err = describe(d, diskSize, true)
 	must(t, err)
 	kernel, socket := socketPair(t)
 	t.Cleanup(func() { kernel.Close() })
@@ -63,8 +69,9 @@ func (c *client) reply() uint64 {
 }
 
 func (c *client) addAllBits(cookie uint64) {
-	c.add(link.Write, cookie, c.bitmap.DataSize, block,
-		append(make([]byte, bitmapHeaderSize), bytes.Repeat([]byte{0xff}, block-bitmapHeaderSize)...))
+	page := bytes.Repeat([]byte{0xff}, block)
+	clear(page[:c.bitmap.BitsOffset-c.bitmap.DataSize])
+	c.add(link.Write, cookie, c.bitmap.DataSize, block, page)
 }
 
 func TestHeldWritesLeaveRoomForTheirBit(t *testing.T) {
@@ -90,6 +97,72 @@ func TestHeldWritesLeaveRoomForTheirBit(t *testing.T) {
 		t.Error("the read returned other data")
 	}
 	c.recordIsUntouched()
+}
+
+func TestWritesThatTakeEveryTagGetTheMark(t *testing.T) {
+	c := newClient(t, "a")
+	for i := range machine.Depth {
+		c.add(link.Write, uint64(i), int64(i)*block, block, make([]byte, block))
+	}
+	must(t, c.wire.Send())
+	eventually.True(t, "the mark", func() (marked bool) {
+		c.locked(func() { marked = c.marks > 0 })
+		return marked
+	})
+	for range machine.Depth {
+		c.reply()
+	}
+}
+
+func TestKernelDroppedDiskKeepsItsBuffer(t *testing.T) {
+	loopdev.NeedsDirect(t)
+	disk := faultdisk.New(t)
+	c := newClientOf(t, "a", disk.Path)
+	c.addAllBits(0)
+	must(t, c.wire.Send())
+	c.reply()
+	disk.Set(t, faultdisk.Faults{HoldWrites: dataPrefix})
+	t.Cleanup(func() { disk.Heal(t) })
+	c.add(link.Write, 1, 0, block, contentAt(0))
+	must(t, c.wire.Send())
+	eventually.True(t, "a write in flight", func() bool { return disk.Outcome(t).Matched > 0 })
+	var lent []byte // the disk has copied it already, but a real one might not have
+	c.Array.mu.Lock()
+	for _, s := range c.gates[0].leg.slots {
+		if s.lent && s.request.Command == link.Write {
+			lent = s.request.Data
+		}
+	}
+	c.Array.mu.Unlock()
+	c.locked(func() { c.current = []string{"b"} })
+	must(t, c.Drop(t.Context(), "a"))
+	for cookie := range uint64(8) {
+		if _, errno, err := c.wire.ReadReply(); err != nil || errno == 0 {
+			t.Fatal(errno, err)
+		}
+		c.add(link.Write, cookie, block, block, contentAt(block))
+		must(t, c.wire.Send())
+	}
+	if !bytes.Equal(lent, contentAt(0)) {
+		t.Error("a later payload has landed in the buffer of a write that the disk still has")
+	}
+}
+
+func TestUnreadableStateOfMDDropsNoCopyAtOnce(t *testing.T) {
+	c := newClient(t, "a")
+	a := c.Array
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for path, want := range map[string]int{"/dev/null/x": checkTries + 1, filepath.Join(t.TempDir(), "x"): 1} {
+		a.gates[0].leg.path = path
+		tries := 1
+		for a.check(1); a.unchecked != 0 && tries <= want; a.check(1) {
+			tries++
+		}
+		if tries != want {
+			t.Errorf("%s was tried %d times, not %d", path, tries, want)
+		}
+	}
 }
 
 func TestRequestsAllocateNothing(t *testing.T) {
@@ -185,19 +258,19 @@ type memory []byte
 func (m memory) WriteAt(p []byte, offset int64) (int, error) { return copy(m[offset:], p), nil }
 
 func FuzzDescribe(f *testing.F) {
-	const size = 2 * mib
+	const size, chunkSizeField = 2 * mib, 52
 	formatted := make(memory, size)
 	must(f, md.Format(formatted, md.Copy{VolumeID: volumeID, DiskSize: size, Size: mib}))
-	valid, err := describe(bytes.NewReader(formatted), size)
+	valid, err := describe(bytes.NewReader(formatted), size, true)
 	must(f, err)
 	f.Add(uint32(chunkSizeField), []byte{0, 0, 0, 0})
 	f.Add(uint32(chunkSizeField), []byte{0, 0, 0, 0x80})
-	f.Add(uint32(bitmapHeaderSize), []byte{1})
+	f.Add(uint32(valid.BitsOffset-valid.DataSize), []byte{1})
 	f.Fuzz(func(t *testing.T, at uint32, patch []byte) {
 		d := slices.Clone(formatted)
 		d.WriteAt(patch, valid.DataSize+int64(at)%(size-valid.DataSize))
-		c, err := describe(bytes.NewReader(d), size)
-		if err == nil && (c.ChunkSize < minChunkSize || c.BitsOffset+int64(len(c.Bits)) > md.LegSize(size)) {
+		c, err := describe(bytes.NewReader(d), size, true)
+		if err == nil && (c.ChunkSize < mib || c.BitsOffset+int64(len(c.Bits)) > md.LegSize(size)) {
 			t.Errorf("chunks of %d, and %d bytes of bits at %d", c.ChunkSize, len(c.Bits), c.BitsOffset)
 		}
 	})
