@@ -4,6 +4,8 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"math"
+	mathrand "math/rand/v2"
 	"os"
 	"strconv"
 
@@ -15,6 +17,7 @@ import (
 const (
 	firstIndex = 1000
 	lastIndex  = 3999
+	indexes    = lastIndex - firstIndex + 1
 )
 
 // connectTries bounds the indexes that look free but are refused, because they are just being taken or deleted.
@@ -50,13 +53,8 @@ func (o Options) check() error {
 		return fmt.Errorf("its largest request, %d, is not a multiple of 4 KiB up to 32 MiB", o.MaxRequest)
 	case o.MaxDiscard < 0 || o.MaxDiscard > maxDiscardLimit || o.MaxDiscard%pageSize != 0:
 		return fmt.Errorf("its largest discard, %d, is not a multiple of 4 KiB up to 2 GiB", o.MaxDiscard)
-	}
-	return checkSize(o.Size, o.SectorSize)
-}
-
-func checkSize(size, sectorSize int64) error {
-	if size <= 0 || sectorSize <= 0 || size%sectorSize != 0 {
-		return fmt.Errorf("its size, %d, is not a positive number of sectors", size)
+	case o.Size <= 0 || o.Size%o.SectorSize != 0:
+		return fmt.Errorf("its size, %d, is not a positive number of sectors", o.Size)
 	}
 	return nil
 }
@@ -64,14 +62,16 @@ func checkSize(size, sectorSize int64) error {
 // Create adds a leg, and returns the socket on which its requests arrive. There is no handshake, and replies must be
 // simple ones. The leg outlives the socket and this process, until it is disconnected.
 func Create(o Options) (Leg, *os.File, error) {
-	leg, socket, err := create(o)
+	// The kernel disconnects by index alone. If a free index were taken again at once, a delayed Disconnect of its last
+	// leg would hit the new one.
+	leg, socket, err := create(o, firstIndex+mathrand.IntN(indexes))
 	if err != nil {
 		return Leg{}, nil, fmt.Errorf("create an nbd device for copy %q of volume %q: %w", o.Copy, o.VolumeID, err)
 	}
 	return leg, socket, nil
 }
 
-func create(o Options) (Leg, *os.File, error) {
+func create(o Options, start int) (Leg, *os.File, error) {
 	if err := o.check(); err != nil {
 		return Leg{}, nil, err
 	}
@@ -81,7 +81,7 @@ func create(o Options) (Leg, *os.File, error) {
 	}
 	defer func() { _ = unix.Close(pair[0]) }() // the kernel takes a reference of its own
 	socket := os.NewFile(uintptr(pair[1]), "nbd")
-	leg, err := connect(o, pair[0])
+	leg, err := connect(o, pair[0], start)
 	if err != nil {
 		return Leg{}, nil, errors.Join(err, socket.Close())
 	}
@@ -91,22 +91,22 @@ func create(o Options) (Leg, *os.File, error) {
 	return leg, socket, nil
 }
 
-// connect returns a leg of size zero on the first free index. It has only one socket: with more, the kernel would close
-// a socket after 30 s without a reply, even though there is no timeout.
-func connect(o Options, socket int) (Leg, error) {
+// connect returns a leg of size zero on the first free index from start on. It has only one socket: with more, the
+// kernel would close a socket after 30 s without a reply, even though there is no timeout.
+func connect(o Options, socket, start int) (Leg, error) {
 	flags := int64(serverHasFlags)
 	if o.MaxDiscard > 0 {
 		flags |= serverSendTrim
 	}
 	leg := Leg{VolumeID: o.VolumeID, Copy: o.Copy, serial: rand.Text()}
 	err := errors.New("no index is free")
-	for index, tries := firstIndex, 0; index <= lastIndex && tries < connectTries; index++ {
-		leg.index = index
+	for i, tries := 0, 0; i < indexes && tries < connectTries; i++ {
+		leg.index = firstIndex + (start-firstIndex+i)%indexes
 		if leg.attribute("pid") != "" {
 			continue
 		}
 		tries++
-		err = send(commandConnect, index, text(attrBackend, leg.identifier()), socketList(socket),
+		err = send(commandConnect, leg.index, text(attrBackend, leg.identifier()), socketList(socket),
 			number(attrSize, 0), number(attrSectorSize, o.SectorSize),
 			number(attrTimeout, 0), number(attrDeadConnTimeout, deadConnSeconds),
 			number(attrServerFlags, flags), number(attrClientFlags, clientDestroyed))
@@ -123,6 +123,11 @@ func (l Leg) configure(o Options) error {
 	// A signal can interrupt a request that is half sent. A scheduler may then give it another tag, so that the kernel
 	// does not recognize the reply, and closes the socket.
 	if err := l.setAttribute("queue/scheduler", "none"); err != nil {
+		return err
+	}
+	// The timer would only log, but it holds a request's lock while it waits for a sender. The kernel's receiver could
+	// then wait for that lock, the gate for the receiver, and the sender for the gate.
+	if err := l.setAttribute("queue/io_timeout", strconv.Itoa(math.MaxInt32)); err != nil {
 		return err
 	}
 	if err := l.setAttribute(maxRequestAttribute, strconv.FormatInt(o.MaxRequest>>10, 10)); err != nil {

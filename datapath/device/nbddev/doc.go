@@ -5,17 +5,18 @@
 //
 // # What can block
 //
-// [Create] and [List] do not wait for a leg's I/O. [Leg.Resize] does, and [Leg.Disconnect] waits for a gate that lives
-// but does not read. The kernel runs these netlink commands under a lock of all generic netlink, so a command that
-// hangs there also stops Create and Disconnect for every other leg.
+// [Create] and [List] do not wait for a leg's I/O. [Leg.Disconnect] waits for a gate that lives but does not read. The
+// kernel runs these netlink commands under a lock of all generic netlink, so a command that hangs there also stops
+// Create and Disconnect for every other leg. That is why a leg cannot be resized: on Linux 6.12, the command would wait
+// for the requests in flight, and lock out the Disconnect that could end them.
 //
 // No function opens a leg. Opening, reading, closing and on Linux 6.12 changing an attribute of its queue can all wait
 // for the gate, and no signal ends that wait. The gate's own process must therefore do none of these.
 //
 // # Other readers
 //
-// The first open after Create or Resize makes the kernel look for a partition table, so the gate must already be
-// serving. Only the module's parameter max_part turns that off, and it would affect the machine's other nbd devices.
+// The first open after Create makes the kernel look for a partition table, so the gate must already be serving.
+// Only the module's parameter max_part turns that off, and it would affect the machine's other nbd devices.
 // The scan only reads, and finds nothing in XFS.
 //
 // A leg ends with md's superblock, so udev would run blkid on it and then let mdadm assemble it behind the

@@ -29,7 +29,7 @@ func discard(f *os.File, length uint64) unix.Errno {
 	return errno
 }
 
-func TestLegKeepsItsLimitsThroughAResize(t *testing.T) {
+func TestLegHasItsLimits(t *testing.T) {
 	loopdev.NeedsDirect(t)
 	for _, sectorSize := range []int64{512, 4096} {
 		o := plain
@@ -39,37 +39,45 @@ func TestLegKeepsItsLimitsThroughAResize(t *testing.T) {
 		l, socket := newLeg(t, o)
 		s := serve(socket)
 		f := open(t, l)
-		for _, size := range []int64{legSize, 2 * legSize} {
-			if size != legSize {
-				must(t, l.Resize(size))
-			}
-			if got, err := f.Seek(0, io.SeekEnd); got != size {
-				t.Errorf("the size is %d, not %d: %v", got, size, err)
-			}
-			if got, err := unix.IoctlGetUint32(int(f.Fd()), unix.BLKSSZGET); int64(got) != sectorSize {
-				t.Errorf("the sector size is %d, not %d: %v", got, sectorSize, err)
-			}
-			want, got := device.AlignedBuffer(2<<20), device.AlignedBuffer(2<<20)
-			rand.Read(want)
-			_, err := unix.Pwritev2(int(f.Fd()), [][]byte{want}, size-legSize, unix.RWF_DSYNC)
-			must(t, err)
-			must(t, f.Sync())
-			if _, err := f.ReadAt(got, size-legSize); err != nil || !bytes.Equal(got, want) {
-				t.Errorf("a read differs from the write: %v", err)
-			}
-			if errno := discard(f, 4<<20); errno != 0 {
-				t.Errorf("discard: %v", errno)
-			}
-			s.mu.Lock()
-			if !maps.Equal(s.largest, map[uint32]uint32{nbdRead: 256 << 10, nbdWrite: 256 << 10, nbdTrim: 1 << 20}) {
-				t.Errorf("at size %d, a flush, FUA or a wrong limit among the longest requests: %v", size, s.largest)
-			}
-			clear(s.largest)
-			s.mu.Unlock()
+		if got, err := f.Seek(0, io.SeekEnd); got != legSize {
+			t.Errorf("the size is %d, not %d: %v", got, legSize, err)
 		}
-		if l.Resize(legSize+sectorSize/2) == nil {
-			t.Error("a leg took half a sector")
+		if got, err := unix.IoctlGetUint32(int(f.Fd()), unix.BLKSSZGET); int64(got) != sectorSize {
+			t.Errorf("the sector size is %d, not %d: %v", got, sectorSize, err)
 		}
+		want, got := device.AlignedBuffer(2<<20), device.AlignedBuffer(2<<20)
+		rand.Read(want)
+		_, err := unix.Pwritev2(int(f.Fd()), [][]byte{want}, 0, unix.RWF_DSYNC)
+		must(t, err)
+		must(t, f.Sync())
+		if _, err := f.ReadAt(got, 0); err != nil || !bytes.Equal(got, want) {
+			t.Errorf("a read differs from the write: %v", err)
+		}
+		if errno := discard(f, 4<<20); errno != 0 {
+			t.Errorf("discard: %v", errno)
+		}
+		s.mu.Lock()
+		if !maps.Equal(s.largest, map[uint32]uint32{nbdRead: 256 << 10, nbdWrite: 256 << 10, nbdTrim: 1 << 20}) {
+			t.Errorf("a flush, FUA or a wrong limit among the longest requests: %v", s.largest)
+		}
+		s.mu.Unlock()
+		if timeout := l.attribute("queue/io_timeout"); len(timeout) < len("1000000000") {
+			t.Errorf("the kernel's timer runs every %s ms", timeout)
+		}
+	}
+}
+
+func TestAFreeIndexIsNotTakenAgainAtOnce(t *testing.T) {
+	loopdev.NeedsDirect(t)
+	used := map[int]bool{}
+	for range 4 {
+		t.Run("leg", func(t *testing.T) {
+			l, _ := newLeg(t, plain)
+			used[l.index] = true
+		})
+	}
+	if len(used) == 1 {
+		t.Error("all legs had the same index")
 	}
 }
 
@@ -128,7 +136,7 @@ func TestDeadGateStallsIOUntilTheDisconnection(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			l, socket := newLeg(t, plain)
-			must(t, l.setAttribute("queue/io_timeout", "100")) // only the period of the timer, normally 30 s
+			must(t, l.setAttribute("queue/io_timeout", "100")) // only the period of the timer, normally 24 days
 			s := serve(socket)
 			f := open(t, l)
 			sent := start(writer(f, heldFrom, 4096))
@@ -165,21 +173,19 @@ func TestDeadGateStallsIOUntilTheDisconnection(t *testing.T) {
 	}
 }
 
-func TestResizeDoesNotLockDisconnectOut(t *testing.T) {
+func TestDisconnectNeedsNoTimer(t *testing.T) {
 	loopdev.NeedsDirect(t)
 	l, socket := newLeg(t, plain)
-	must(t, l.setAttribute("queue/io_timeout", "100"))
 	s := serve(socket)
-	sent := start(writer(open(t, l), heldFrom, 4096))
+	f := open(t, l)
+	sent := start(writer(f, heldFrom, 4096))
 	<-s.held
 	must(t, socket.Close())
-	resized := startBlocked(t, func() error { return l.Resize(2 * legSize) })
-	awaitTimer(t, l, sent)
+	later := startBlocked(t, writer(f, 0, 4096))
 	must(t, await(start(l.Disconnect)))
-	if await(sent) == nil {
-		t.Error("the write succeeded")
+	if await(sent) == nil || await(later) == nil {
+		t.Error("a write succeeded")
 	}
-	t.Log("Resize:", await(resized)) // Linux 6.1 does not wait, and so succeeds
 }
 
 func TestOtherDevicesAreLeftAlone(t *testing.T) {
@@ -196,23 +202,21 @@ func TestOtherDevicesAreLeftAlone(t *testing.T) {
 		t.Error("another program's device counts as a leg")
 	}
 
-	old, _ := newLeg(t, plain)
+	old, _, err := create(plain, firstIndex)
+	must(t, err)
 	must(t, old.Disconnect())
 	eventually.True(t, "the end of the old leg", func() bool { return old.attribute("size") == "" })
 	var l Leg
 	var socket *os.File
 	eventually.True(t, "a leg with the old index", func() bool {
 		must(t, l.Disconnect())
-		l, socket, err = Create(plain)
+		l, socket, err = create(plain, firstIndex)
 		must(t, err)
 		serve(socket)
 		return l.index == old.index
 	})
 	defer l.Disconnect()
 	must(t, old.Disconnect())
-	if old.Resize(2*legSize) == nil {
-		t.Error("the old leg's Resize succeeded")
-	}
 	must(t, writer(open(t, l), 0, 4096)())
 	if found, err := List(); err != nil || !slices.Equal(found, []Leg{l}) || foreign.attribute("backend") != "other" {
 		t.Errorf("List: %v, %v; the other device has %q", found, err, foreign.attribute("backend"))

@@ -1,7 +1,6 @@
 package nbddev
 
 import (
-	"errors"
 	"fmt"
 	"os"
 	"strconv"
@@ -19,7 +18,7 @@ const (
 // maxName bounds the names in an identifier, which sysfs must show in one page.
 const maxName = 255
 
-// Leg is one nbd device. Its methods never affect a later device with the same path.
+// Leg is one nbd device. It does not stand for a later device with the same path.
 type Leg struct {
 	VolumeID, Copy string
 
@@ -87,36 +86,6 @@ func (l Leg) Disconnect() error {
 		return fmt.Errorf("disconnect %s: %w", l.Path(), err)
 	}
 	return nil
-}
-
-// Resize changes the leg's size to size bytes. The gate must already accept that size.
-//
-// On Linux 6.12, the kernel's command waits for the requests in flight, and meanwhile locks Disconnect out. If one of
-// them were never answered, only a reboot would end that. So Resize first waits for them in a way that Disconnect can
-// end. A request could still arrive between the two waits, so the leg should not be in an array meanwhile.
-func (l Leg) Resize(size int64) error {
-	if err := l.resize(size); err != nil {
-		return fmt.Errorf("resize %s: %w", l.Path(), err)
-	}
-	return nil
-}
-
-func (l Leg) resize(size int64) error {
-	if !l.exists() {
-		return errors.New("it has been disconnected")
-	}
-	sectorSize, err := strconv.ParseInt(l.attribute("queue/logical_block_size"), 10, 64)
-	if err != nil {
-		return err
-	}
-	if err := checkSize(size, sectorSize); err != nil {
-		return err
-	}
-	// Writing a limit, even the present one, drains the queue.
-	if err := l.setAttribute(maxRequestAttribute, l.attribute(maxRequestAttribute)); err != nil {
-		return err
-	}
-	return l.setSize(size)
 }
 
 func (l Leg) setSize(size int64) error {

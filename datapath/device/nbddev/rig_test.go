@@ -89,7 +89,7 @@ type server struct {
 const heldFrom = legSize - 2<<20
 
 func serve(socket *os.File) *server {
-	s := &server{socket: socket, held: make(chan request), data: make([]byte, 2*legSize), largest: map[uint32]uint32{}}
+	s := &server{socket: socket, held: make(chan request), data: make([]byte, legSize), largest: map[uint32]uint32{}}
 	go s.run()
 	return s
 }
