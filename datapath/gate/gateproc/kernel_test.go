@@ -196,6 +196,9 @@ func exhaustMemory(t *testing.T, spare int64) {
 		if step < mib {
 			return
 		}
+		if size%(512*mib) == 0 {
+			t.Logf("%d MiB are taken", size/mib)
+		}
 		if err := unix.Fallocate(fd, 0, size, step); !errors.Is(err, unix.EINTR) {
 			must(t, err)
 			size += step
@@ -234,12 +237,15 @@ func TestKernelBufferedWritesWithMemoryExhausted(t *testing.T) {
 			return nil
 		})
 	}
+	t.Log("XFS is mounted") // a machine that is out of memory may not report more
 	exhaustMemory(t, spare)
+	t.Log("memory is exhausted")
 	scanned := counter(t, "/proc/vmstat", "pgscan_kswapd ")
 	must(t, receive(t, "writes to both copies", write(0)))
 	if counter(t, "/proc/vmstat", "pgscan_kswapd ") == scanned {
 		t.Error("memory was not exhausted")
 	}
+	t.Log("both copies were written")
 	r.wantRecord(false, "a", "b")
 	checkProtections(t, r.a)
 	checkProtections(t, r.b)
