@@ -231,5 +231,5 @@ func (w *world) offline(n *node) Offline {
 		w.pause()
 		return sb, nil
 	}
-	return Offline{Store: client{w, n}, VolumeID: volumeID, Inspect: inspect}
+	return Offline{Store: client{world: w, node: n}, VolumeID: volumeID, Inspect: inspect}
 }

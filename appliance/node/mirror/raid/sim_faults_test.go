@@ -214,10 +214,10 @@ func (w *world) use(n *node) {
 	w.spawn(n.process, func() {
 		w.await(func() bool { return w.db.key == 0 || w.now > w.offlineUntil })
 		d := n.disk
-		w.chosen[d] = true
-		w.logf("use %s: %v", d, w.offline(n).Use(context.Background(), n.name))
+		o := w.offline(n)
+		o.Store = client{world: w, node: n, chooses: d}
+		w.logf("use %s: %v", d, o.Use(context.Background(), n.name))
 		w.offlineUntil = 0
-		w.after(8*tickTime, func() { delete(w.chosen, d) }) // its transaction may be delayed
 	})
 }
 

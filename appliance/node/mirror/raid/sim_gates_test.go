@@ -177,7 +177,7 @@ func (g *gates) breakSession(l *simLeg, s *session) {
 
 func (g *gates) connect(c records.MirrorCopy) (*session, error) {
 	return g.fence(g.node, c, func(server *node) error {
-		asked := Record{Store: client{g.world, server}, VolumeID: volumeID, Term: g.record.Term}
+		asked := Record{Store: client{world: g.world, node: server}, VolumeID: volumeID, Term: g.record.Term}
 		if server.disk.id != c.DiskID {
 			return errUnreachable
 		}

@@ -29,6 +29,7 @@ type sector struct {
 	undefined    bool // discarded, or never written since a grow
 	unsettled    bool // see ledger.abandoned
 	destroyed    bool // on all named copies at once, and not rewritten since
+	lost         bool // destroyed, and no write has been acknowledged since
 	latest       int  // the last write or discard that has begun
 	discarded    int
 	read         int // with no write in flight or begun since
@@ -65,6 +66,7 @@ func (w *world) acknowledge(t *term, s, value int) {
 	w.changed = true
 	if x := &w.sectors[s]; value >= x.acknowledged {
 		x.acknowledged = value
+		x.lost = false
 		x.undefined = x.undefined && value < x.discarded
 	}
 }
@@ -130,7 +132,7 @@ func (w *world) noteRecord() {
 	if w.db.key != 0 || len(was) == 0 || slices.Contains(was, w.named[0]) {
 		return
 	}
-	if w.chosen[w.named[0]] || !slices.ContainsFunc(was, func(d *disk) bool { return !d.destroyed }) {
+	if w.chosen == w.named[0] || !slices.ContainsFunc(was, func(d *disk) bool { return !d.destroyed }) {
 		w.count("accepted loss")
 		w.abandon()
 	}
@@ -172,6 +174,7 @@ func (w *world) check() {
 			w.logf("sector %d is destroyed on every named copy", s)
 		}
 		x.destroyed = everywhere.has(s) || x.destroyed && anywhere.has(s)
+		x.lost = x.lost || everywhere.has(s)
 		w.checkSector(s, x)
 	}
 }
@@ -179,11 +182,13 @@ func (w *world) check() {
 func (w *world) checkSector(s int, x *sector) {
 	t := w.db.holder
 	mayBeRead := t != nil && !t.dead && t.serving && !t.writing.has(s) && !x.undefined
+	// A copy can become current while the write that heals a destroyed sector has reached only the others.
+	unhealed := x.destroyed || x.lost && x.latest > x.acknowledged
 	var first *disk
 	for _, d := range w.named {
 		value := d.durable[s].value
 		switch {
-		case d.destroyed || d.rotten.has(s) || x.destroyed && d.unreadable().has(s):
+		case d.destroyed || d.rotten.has(s) || unhealed && d.unreadable().has(s):
 		case !w.allows(*x, value):
 			w.failf("current copy %s has %d in sector %d, although %d was acknowledged", d, value, s, x.acknowledged)
 		case x.readIn != 0 && value != x.read:

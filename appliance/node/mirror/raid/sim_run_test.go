@@ -27,9 +27,9 @@ type world struct {
 	termCount    int
 	offlineUntil int
 	resolving    *process
-	chosen       map[*disk]bool // by an administrator
-	survivor     *node          // the only node that returns after a blackout
-	quiet        bool           // the hosts are idle
+	chosen       *disk // by an administrator, in the write of the record that is being applied
+	survivor     *node // the only node that returns after a blackout
+	quiet        bool  // the hosts are idle
 	lastSector   int
 
 	// The character of the run.
@@ -60,7 +60,7 @@ func (w *world) failf(format string, args ...any) {
 }
 
 func newWorld(seed uint64, counts map[string]int, trace *strings.Builder) *world {
-	w := &world{rand: rand.New(rand.NewPCG(seed, 104)), counts: counts, trace: trace, chosen: map[*disk]bool{}}
+	w := &world{rand: rand.New(rand.NewPCG(seed, 104)), counts: counts, trace: trace}
 	oneOf := func(values ...int) int { return pick(&w.scheduler, values) }
 	w.ambiguity = oneOf(0, 10, 35)
 	w.preemption = oneOf(0, 10, 50)

@@ -69,7 +69,8 @@ func (w *world) restore() {
 // client is a node's connection to the database.
 type client struct {
 	*world
-	node *node
+	node    *node
+	chooses *disk // its writes are an administrator's choice of this disk
 }
 
 func (c client) reach() error {
@@ -109,7 +110,9 @@ func (c client) ReplaceMirror(_ context.Context, _ string, m records.Mirror, ter
 		if c.db.restores != restores || c.db.record.Revision != m.Revision || !c.inTerm(term) {
 			return store.ErrConflict
 		}
+		c.chosen = c.chooses
 		c.put(m)
+		c.chosen = nil
 		return nil
 	}
 	if c.calm || !c.chance(c.ambiguity) {

@@ -113,7 +113,7 @@ func (w *world) campaign(n *node) {
 		t.rottenThen[d] = d.rotten
 	}
 	t.lateGuard = t.readsUntil
-	t.record = Record{client{w, n}, volumeID, Term{Key: w.db.revision, Nonce: w.db.record.LinkNonce}}
+	t.record = Record{client{world: w, node: n}, volumeID, Term{Key: w.db.revision, Nonce: w.db.record.LinkNonce}}
 	t.array = &array{term: t}
 	t.gates = &gates{term: t, machine: machine.New(machine.Limits{
 		Timeout: 5, DiscardTimeout: 8, Probe: 6, BitWait: w.bitWait, Retry: 1, Patience: 8, Repair: 8,
