@@ -19,7 +19,7 @@ var longMinutes = map[string]int{
 	"kubernetes": 20, "libvirt": 4, "limits": 8,
 	"maintenance": 15, "maintenance-seeds": 2, "maintenance-machines": 75, "maintenance-clock": 1, "members": 10,
 	"mirror-md-trixie": 4,
-	"mirror-seeds": 7, "mirror-mutants": 10, "mirror-faults": 12, "mirror-daytwo": 12, "mirror-services": 10,
+	"mirror-seeds":     7, "mirror-mutants": 10, "mirror-faults": 12, "mirror-daytwo": 12, "mirror-services": 10,
 	"mirror-image": 12, "mirror-model": 7, "mirror-torture": 7, "mirror-faults-trixie": 10, "mirror-soak-trixie": 14,
 	"model-sectors": 20, "model-mutants": 4, "model-mux-mutants": 3, "model-moves": 15,
 	"move": 20, "move-seeds": 4, "move-mutants": 3,
