@@ -17,6 +17,9 @@
 //
 // A leg costs 16 MiB of locked memory, and a session from another node 8 MiB.
 //
+// A drop needs lunard and the database, which lack these protections. If they wait for memory that only the held
+// writes can free, the volume stalls until [TearDown]. Its caller must therefore be locked in memory too.
+//
 // # Files
 //
 //	start.go, array.go, copy.go   lunard's side
