@@ -60,7 +60,7 @@
 //     Otherwise an unacknowledged write may be on one copy only, and XFS could replay a log record that the other copy
 //     lacks. So the coordinator keeps one copy, drops the others, and adds them again. A resync replaces an unreadable
 //     sector on both copies. So it prefers a copy in whose dirty chunks it finds no error, then the one with the fewest
-//     bad blocks, then its own. A full resync also meets the clean chunks, which it has not checked.
+//     bad blocks, then its own. It checks for a few seconds only, and not the clean chunks that a full resync reads.
 //  11. AddLate: a copy becomes current only after these steps. Rules 3 and 4 begin to cover its leg. md's writes are
 //     drained, since an earlier one may have reached that leg ahead of its bit. md writes the superblocks, so that the
 //     copy's is durable. Then its gate must never have failed, md must call it in_sync, and its own superblock and
@@ -72,7 +72,8 @@
 //     term with an incomplete bitmap ends without an orderly stop. After any crash it also marks a copy whose resync
 //     had begun, because rule 4 did not cover that leg. The mark stays until the copy is current, and each attempt
 //     gives the copy a spare's superblock. A copy that has missed a grow needs a full resync too, as does one whose
-//     resync from a source with bad blocks was interrupted.
+//     resync from a source with bad blocks was interrupted. No resync begins while a gate is failing, because it makes
+//     its target incomplete at once.
 //  13. RestoredKnowsNothing: a restored database names no current copy. All copies must then be reachable, and the
 //     complete copy with the highest event count wins. An administrator must choose if two copies have run alone, if
 //     another copy may have been filled from a later one, or if copies tie without the same orderly stop. The same

@@ -296,11 +296,13 @@ func TestKernelUnreadableSectors(t *testing.T) {
 		m.disks[name].Set(t, faultdisk.Faults{Unreadable: bad[name], Medium: true})
 	}
 	must(t, m.read(untouched))
-	for range 2 { // the second check would meet a sector that had not been repaired
-		m.do("Check", md.Range{Offset: untouched - mib, Length: 4 * mib})
-	}
-	if a, b := m.status("a"), m.status("b"); a.MediumErrors == 0 || len(a.Unreadable) > 0 || b.MediumErrors != 1 {
-		t.Errorf("%+v\n%+v", a, b)
+	around := md.Range{Offset: untouched - mib, Length: 4 * mib}
+	m.do("Check", around)
+	first := m.status("b").MediumErrors // several, if the disk has merged reads
+	m.do("Check", around)               // would meet a sector that had not been repaired
+	a, b := m.status("a"), m.status("b")
+	if a.MediumErrors == 0 || len(a.Unreadable) > 0 || first == 0 || b.MediumErrors != first {
+		t.Errorf("%+v\n%+v, and %d errors at first", a, b, first)
 	}
 	for name, offset := range bad {
 		m.expectBlock(m.open(name), offset)
