@@ -4,7 +4,6 @@ import (
 	"encoding/binary"
 	"fmt"
 	"io"
-	"math/bits"
 
 	"lunar/datapath/device"
 )
@@ -84,6 +83,7 @@ func RepairBitmap(d Disk, diskSize int64) error {
 		// orderly stop, and a copy that had stopped in the middle of its recovery would miss the rest.
 		return raw.writeBitmap(d, 0xff, max(raw.Events, 1)-1)
 	}
+	// CopyMetadata reads the unused blocks too.
 	size, offset := bitmapSpace-len(used), raw.offset()-bitmapSpace+int64(len(used))
 	if size == 0 || readFull(d, device.AlignedBuffer(size), offset) == nil {
 		return nil
@@ -100,9 +100,10 @@ func (r *rawSuperblock) readBitmap(disk io.ReaderAt) (header bitmapHeader, used 
 	if _, err := binary.Decode(bitmap, binary.LittleEndian, &header); err != nil {
 		return header, nil, err
 	}
-	size, chunk := r.size(), int64(header.ChunkSize)
+	size := r.size()
+	chunk, isValid := ParseChunkSize(bitmap)
 	if header.Magic != bitmapMagic || header.Version != bitmapVersion || header.ArrayUUID != r.ArrayUUID ||
-		bits.OnesCount32(header.ChunkSize) != 1 || size > chunk*maxChunks {
+		!isValid || size > chunk*maxChunks {
 		return header, nil, fmt.Errorf("%w: the bitmap's header is invalid", ErrDamaged)
 	}
 	lastByte := bitmapHeaderSize + (size-1)/chunk/8

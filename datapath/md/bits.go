@@ -2,7 +2,6 @@ package md
 
 import (
 	"encoding/binary"
-	"fmt"
 	"io"
 	"math/bits"
 )
@@ -24,15 +23,12 @@ func ReadBits(r io.ReaderAt, diskSize int64) (Bits, error) {
 	if err != nil {
 		return Bits{}, err
 	}
-	_, used, err := raw.readBitmap(r)
+	header, used, err := raw.readBitmap(r)
 	if err != nil {
 		return Bits{}, err
 	}
-	chunk, isValid := ParseChunkSize(used)
-	if !isValid {
-		return Bits{}, fmt.Errorf("%w: its bitmap has chunks of %d bytes", ErrDamaged, chunk)
-	}
-	b := Bits{HeaderOffset: metadataOffset(diskSize), ChunkSize: chunk, Bytes: make([]byte, maxChunks/8)}
+	b := Bits{HeaderOffset: metadataOffset(diskSize), ChunkSize: int64(header.ChunkSize)}
+	b.Bytes = make([]byte, maxChunks/8)
 	b.Offset = b.HeaderOffset + bitmapHeaderSize
 	copy(b.Bytes, used[bitmapHeaderSize:])
 	return b, nil
