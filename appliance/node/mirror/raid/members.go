@@ -16,8 +16,8 @@ var (
 	// next one can assemble the array again.
 	ErrStuck = errors.New("the array must be assembled again")
 	// ErrResyncAbandoned means that md has given up a resync, as it does when a bad-block log is full. It calls for an
-	// alert. Another attempt would end at the same sector, so only the next term makes one, or a replacement of the copy.
-	ErrResyncAbandoned = errors.New("its resync has stopped, probably because the source has too many unreadable sectors")
+	// alert. Another attempt would end at the same sector, so there is none until the next term.
+	ErrResyncAbandoned = errors.New("its resync has stopped, probably because too many sectors are unreadable")
 )
 
 // maxIdleSteps allows for the moments at which md calls itself idle while it looks for work.

@@ -328,7 +328,7 @@ func TestAnAbandonedResyncIsReportedAndNotRepeated(t *testing.T) {
 	w.put(m)
 	stale.node.cutOff = false
 	w.run(100*tickTime, nil)
-	if !holder.alert || holder.dead || w.counts["full recovery"] != 1 || w.counts["false alert"] != 0 {
+	if !holder.alert || holder.dead || w.counts["full recovery"] != 1 || w.failure != "" {
 		t.Fatalf("alert: %v, %v: %s", holder.alert, w.counts, w.failure)
 	}
 	source.rotten = 0

@@ -243,18 +243,26 @@ func (a *array) Add(leg md.Leg, how md.Recovery) error {
 	return nil
 }
 
-func (a *array) Remove(_ context.Context, legPath string) error {
-	i := slices.IndexFunc(a.members, func(r *rdev) bool { return r.leg.copy.Node == legPath })
-	if i < 0 {
-		return nil
-	}
-	r := a.members[i]
+// fail is md.Array.Fail.
+func (a *array) fail(r *rdev) error {
 	if r.state() == md.InSync && a.reportedInSync() == 1 {
 		return md.ErrLastMember
 	}
 	a.failLeg(r)
 	if !r.faulty {
 		return errors.New("md keeps its last leg")
+	}
+	return nil
+}
+
+func (a *array) Remove(_ context.Context, legPath string) error {
+	i := slices.IndexFunc(a.members, func(r *rdev) bool { return r.leg.copy.Node == legPath })
+	if i < 0 {
+		return nil
+	}
+	r := a.members[i]
+	if err := a.fail(r); err != nil {
+		return err
 	}
 	a.withoutSync(func() {
 		a.await(func() bool { return !r.blocked && r.inFlight == 0 && !a.locked })

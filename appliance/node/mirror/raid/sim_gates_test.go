@@ -114,6 +114,13 @@ func (g *gates) recordDrop(l *simLeg) {
 	if outcome == machine.LastCopy {
 		l.refusals++
 	}
+	// The gate lets md fail the leg first, but waits for that only briefly.
+	if outcome == machine.Recorded && g.attached(l) && g.chance(50) {
+		if i := slices.IndexFunc(g.array.members, func(r *rdev) bool { return r.leg == l }); i >= 0 {
+			_ = g.array.fail(g.array.members[i])
+		}
+		g.pause()
+	}
 	if g.attached(l) {
 		g.machine.Dropped(l.index, outcome)
 		g.pump()
@@ -121,14 +128,14 @@ func (g *gates) recordDrop(l *simLeg) {
 }
 
 func (g *gates) check() {
-	var inSync machine.Legs
+	var inUse machine.Legs
 	for _, r := range g.array.members {
-		if r.state() == md.InSync {
-			inSync = inSync.With(r.leg.index)
+		if r.state() != md.Failed {
+			inUse = inUse.With(r.leg.index)
 		}
 	}
 	g.after(g.latency(), func() {
-		g.machine.Checked(inSync)
+		g.machine.Checked(inUse)
 		g.pump()
 	})
 }

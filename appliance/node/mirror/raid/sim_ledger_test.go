@@ -8,8 +8,8 @@ import "slices"
 // on each of them. An administrator who chooses a copy that is not current has accepted the loss instead.
 //
 // A sector counts as destroyed until it has been rewritten and has left the stored bad-block logs. That is later than
-// the acknowledgement, so the ledger only counts that known loss in the package comment. The same goes for a sector that
-// counts as destroyed only because a start has dropped a working copy.
+// the acknowledgement, so the ledger only counts that known loss in the package comment. The same goes for a sector
+// that counts as destroyed only because a start has dropped a working copy.
 type ledger struct {
 	sectors [maxSectors]sector
 	writes  int // begun so far; a write's data is its number

@@ -158,7 +158,7 @@ func (t *term) coordinate() error {
 		}
 		t.alert = errors.Is(err, ErrResyncAbandoned)
 		if t.alert && t.calm && !t.array.recoveryDisabled {
-			t.count("false alert")
+			t.failf("%s reports a resync that md has not given up", t)
 		}
 		if t.chance(10) {
 			_ = c.StoreBadBlocks(ctx) // the next call repeats it
