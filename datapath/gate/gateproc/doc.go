@@ -3,8 +3,9 @@
 //
 // # Invariants
 //
-//   - The process never waits for a leg. It opens neither legs nor arrays, and its memory is locked. Its threads are
-//     I/O flushers, so their allocations start no writeback. [Report] says what the kernel has refused of this.
+//   - The process does no I/O on a leg or an array. It opens an array only to fail the leg of a dropped copy, and no
+//     gate waits long for that. Its memory is locked, and its threads are I/O flushers, so their allocations start no
+//     writeback. [Report] says what the kernel has refused of this.
 //   - It never waits for its log. It waits for lunard only to write the record or to admit a session.
 //   - It is killed when lunard ends, even while it is stopped. Its legs then stall until [TearDown].
 //   - Sessions between nodes use mutual TLS 1.3. Both sides check that the other is a node of the cluster and has not
@@ -17,8 +18,9 @@
 //
 // A leg costs 16 MiB of locked memory, and a session from another node 8 MiB.
 //
-// A drop needs lunard and the database, which lack these protections. If they wait for memory that only the held
-// writes can free, the volume stalls until [TearDown]. Its caller must therefore be locked in memory too.
+// A drop needs lunard and the database, which lack these protections. The kernel's default limits on dirty pages
+// leave them room. Without those limits they can wait for memory that only the held writes would free, and the volume
+// stalls until [TearDown]. Its caller must therefore be locked in memory too.
 //
 // # Files
 //

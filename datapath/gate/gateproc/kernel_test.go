@@ -180,14 +180,26 @@ func checkProtections(t *testing.T, n *node) {
 	}
 }
 
-// exhaustMemory leaves about spare bytes, and lets dirty pages fill them, so that reclaim has to wait for the array.
-func exhaustMemory(t *testing.T, spare int64) {
+// liftDirtyLimits lets dirty pages fill all memory, so that reclaim has to wait for the array.
+func liftDirtyLimits(t *testing.T) (restore func()) {
+	defaults := map[string][]byte{}
+	restore = func() {
+		for path, old := range defaults {
+			must(t, os.WriteFile(path, old, 0))
+		}
+	}
+	t.Cleanup(restore)
 	for _, path := range []string{"/proc/sys/vm/dirty_ratio", "/proc/sys/vm/dirty_background_ratio"} {
 		old, err := os.ReadFile(path)
 		must(t, err)
+		defaults[path] = old
 		must(t, os.WriteFile(path, []byte("100"), 0))
-		t.Cleanup(func() { os.WriteFile(path, old, 0) })
 	}
+	return restore
+}
+
+// exhaustMemory leaves about spare bytes.
+func exhaustMemory(t *testing.T, spare int64) {
 	fd, err := unix.MemfdCreate("ballast", unix.MFD_CLOEXEC)
 	must(t, err)
 	t.Cleanup(func() { unix.Close(fd) })
@@ -238,6 +250,7 @@ func TestKernelBufferedWritesWithMemoryExhausted(t *testing.T) {
 		})
 	}
 	t.Log("XFS is mounted") // a machine that is out of memory may not report more
+	restoreDirtyLimits := liftDirtyLimits(t)
 	exhaustMemory(t, spare)
 	t.Log("memory is exhausted")
 	scanned := counter(t, "/proc/vmstat", "pgscan_kswapd ")
@@ -250,7 +263,10 @@ func TestKernelBufferedWritesWithMemoryExhausted(t *testing.T) {
 	checkProtections(t, r.a)
 	checkProtections(t, r.b)
 
-	// A stopped process keeps its memory, so the drop too has to be recorded without any.
+	// A drop needs this process, whose code must be paged in. Only the kernel's dirty limits leave room for that.
+	restoreDirtyLimits()
+	must(t, receive(t, "the first sync", inBackground(f.Sync)))
+	// A stopped process keeps its memory, so the drop has to be recorded without it.
 	must(t, r.b.cmd.Process.Signal(unix.SIGSTOP))
 	must(t, receive(t, "writes beside a drop", write(half)))
 	must(t, receive(t, "the sync", inBackground(f.Sync)))
