@@ -16,10 +16,12 @@
 //
 // A discard leaves a sector undefined. Other programs must not fail or disconnect a leg.
 //
-// One limit remains. When a write takes a sector off the bad-block log, md acknowledges it before it stores the log. A
-// crash before the coordinator has had the log stored, about a second later, makes the sector unreadable again, and a
-// resync passes that on. The sector must have been unreadable on every current copy before the write. A gate cannot
-// close this window by holding its answer, because md changes the log only after that answer.
+// Two cases break the first guarantee for a single sector, whose reads then fail:
+//
+//   - When a write takes a sector off the bad-block log, md acknowledges it before it stores the log. A crash before
+//     the coordinator has had the log stored makes the sector unreadable again, and a resync passes that on. A gate
+//     cannot close this window by holding its answer, because md changes the log only after that answer.
+//   - After an unclean stop, a resync can overwrite a sector that only the dropped copy could read (rule 10).
 //
 // # Rules of gates and copy servers
 //
@@ -73,12 +75,13 @@
 //     had begun, because rule 4 did not cover that leg. The mark stays until the copy is current, and each attempt
 //     gives the copy a spare's superblock. A copy that has missed a grow needs a full resync too, as does one whose
 //     resync from a source with bad blocks was interrupted. No resync begins while a gate is failing, because it makes
-//     its target incomplete at once.
+//     its target incomplete at once. A lost bitmap is rewritten with all bits set before its leg is attached. A resync
+//     that md gives up is reported, and not repeated in that term.
 //  13. RestoredKnowsNothing: a restored database names no current copy. All copies must then be reachable, and the
 //     complete copy with the highest event count wins. An administrator must choose if two copies have run alone, if
 //     another copy may have been filled from a later one, or if copies tie without the same orderly stop. The same
 //     holds whenever the winner lists a member without the same orderly stop: that member may have stored further data,
-//     and never the winner's last superblock.
+//     and never the winner's last superblock. Two copies with the same number count as having run alone.
 //  14. RemoveByDrop: only the coordinator removes a current copy, by a drop. A working disk is replaced by adding the
 //     new copy first.
 //  15. NoBareCopy: all reads go through md. Where a resync could not read its source, a copy holds garbage that only
