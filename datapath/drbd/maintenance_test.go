@@ -74,6 +74,7 @@ func TestGrowUnderAnOpenFront(t *testing.T) {
 	if a.Resize(brief, size) == nil {
 		t.Error("the mirror has grown beyond the second disk")
 	}
+	a.await("the attempt's resync", func(s State) bool { return s.Connection == Connected && s.OutOfSync == 0 })
 	b.growDisk(larger)
 	if _, got, err := b.AttachedDisk(); err != nil || got != larger {
 		t.Errorf("the disk has %d bytes: %v", got, err)
