@@ -121,6 +121,7 @@ func (c *channel) call(ctx context.Context, turn semaphore, r request) (reply, e
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+	//nolint:contextcheck // the end of the channel ends the call too
 	defer context.AfterFunc(c.ctx, func() { cancel(context.Cause(c.ctx)) })()
 	if err := turn.acquire(ctx); err != nil {
 		return reply{}, err
@@ -164,7 +165,7 @@ func (c *channel) exchange(ctx context.Context, body []byte, socket *os.File, an
 		return err
 	}
 	defer func() { _ = conn.Close() }()
-	defer context.AfterFunc(c.ctx, func() { _ = conn.Close() })()
+	defer context.AfterFunc(c.ctx, func() { _ = conn.Close() })() //nolint:contextcheck // only the channel ends it
 	err = c.send(nil, theirs, socket)
 	_ = theirs.Close()
 	if err != nil {
@@ -224,7 +225,7 @@ func (c *channel) serve(handle handler) {
 // which this process has no room.
 func (c *channel) receive() (files [2]*os.File, err error) {
 	rights := make([]byte, unix.CmsgSpace(4*len(files)))
-	_, n, _, _, err := c.conn.ReadMsgUnix(make([]byte, 1), rights)
+	_, n, _, _, err := c.conn.ReadMsgUnix(make([]byte, 1), rights) //nolint:dogsled // only the descriptors matter
 	if err != nil {
 		return files, err
 	}

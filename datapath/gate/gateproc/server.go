@@ -50,7 +50,7 @@ func (s *server) handle(ctx context.Context, r request) (reply, error) {
 	case opServe:
 		return reply{}, s.network.configure(ctx, r.Network, s.ownName())
 	case opOpenCopy:
-		return reply{}, s.openCopy(r)
+		return reply{}, s.openCopy(r) //nolint:contextcheck // the copy server outlives the call
 	case opCloseCopy:
 		return reply{}, s.closeCopy(ctx, r.ID)
 	case opNewArray:

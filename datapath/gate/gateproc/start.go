@@ -63,7 +63,7 @@ func Start(ctx context.Context, o Options) (*Process, error) {
 		p.channel.close(err)
 		return nil, fmt.Errorf("start the gate process: %w", err)
 	}
-	go func() {
+	go func() { //nolint:contextcheck // ctx bounds only the start
 		p.channel.serve(p.handle)
 		_ = p.cmd.Process.Kill()
 	}()
