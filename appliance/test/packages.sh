@@ -1,6 +1,6 @@
 #!/bin/sh
 # packages.sh SET...: installs those Debian packages of the named sets that this machine lacks.
-# Sets: build, client, go, bench, guest, beneath, initiator, san, manual, backup, shares, link, uml, peers, proxmox, libvirt, kubernetes, deb, release, oci, nspawn, bmc, dhcp, image, vm, web, xfstests.
+# Sets: build, client, go, bench, guest, beneath, initiator, san, manual, backup, shares, link, uml, md, peers, proxmox, libvirt, kubernetes, deb, release, oci, nspawn, bmc, dhcp, image, vm, web, xfstests.
 set -eu
 
 packages_of() {
@@ -27,6 +27,7 @@ packages_of() {
 	libvirt) echo qemu-system-x86 libvirt-daemon libvirt-clients libvirt-daemon-driver-storage-iscsi-direct libxml2-utils ;;
 	kubernetes) echo buildah mmdebstrap openssl procps libseccomp2 ;;
 	uml) echo patchelf debian-archive-keyring ;;
+	md) echo mdadm dmsetup ;;
 	peers) echo tgt ;;
 	deb) echo debhelper git ;;
 	release) echo apt-utils mmdebstrap umoci gpg gpg-agent gpgv openssl ;;

@@ -126,7 +126,7 @@ var longParts = inSuites([]Part{
 	{Name: "mirror-mutants", Suite: "mirror", Env: long, About: "node/mirror datapath/gate/machine",
 		Tests: "node/mirror:Mutants node/mirror/raid:Mutants datapath/gate/machine:Mutants"},
 	{Name: "mirror-md-trixie", Suite: "mirror", Tests: mdPackages, UserMode: true, Needs: "uml-trixie", Env: trixieEnv,
-		About: aboutMD},
+		Debian: "md", About: aboutMD},
 	{Name: "mirror-faults", Suite: "mirror", Tests: "e2e/mirror:Mirror|Faults|Outages", Env: longWithBars,
 		About: aboutMirrors + " " + aboutFailover},
 	{Name: "mirror-daytwo", Suite: "mirror", Tests: "e2e/mirror -e2e/mirror:Mirror|Faults|Outages", Env: longWithBars,

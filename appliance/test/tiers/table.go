@@ -70,7 +70,7 @@ var fixedParts = []Part{
 	{Name: "lint", Tier: Static, Seconds: 180, Make: "golangci-lint"},
 	{Name: "generated", Tier: Static, Seconds: 30, Make: "generated", About: "bpf datapath/wire/wirepb go.mod"},
 
-	{Name: "quick", Tier: Quick, Seconds: 600, Jobs: 8, Debian: "build bench link", Env: "GOGC=400",
+	{Name: "quick", Tier: Quick, Seconds: 600, Jobs: 8, Debian: "build bench link md", Env: "GOGC=400",
 		Tests: "unit -" + slowDaemon + " -" + hostPaths + " -" + monitoring +
 			" e2e:CHAP|FileSystemThereAndBack|Discard|RestartKeepsExports"},
 
@@ -100,8 +100,8 @@ var endToEndParts = []Part{
 	{Name: "direct-daemon", Tier: Selected, Seconds: 60, UserMode: true, Tests: "daemon",
 		About: aboutFailover + " cluster/members service/volumeops"},
 	{Name: "direct-drbd", Tier: Selected, Seconds: 90, UserMode: true, Tests: "datapath/drbd datapath/front",
-		About: aboutDRBD},
-	{Name: "direct-md", Tier: Selected, Seconds: 200, UserMode: true, Tests: mdPackages, About: aboutMD},
+		Debian: "md", About: aboutDRBD},
+	{Name: "direct-md", Tier: Selected, Seconds: 200, UserMode: true, Debian: "md", Tests: mdPackages, About: aboutMD},
 	{Name: "kernels-mirror", Tier: Selected, Seconds: 150, Tests: "e2e/mirror",
 		About: aboutMirrors + " " + aboutFailover + " node/volumes service/volumeops"},
 	{Name: "kernels-fixtures", Tier: Selected, Seconds: 45, Tests: "e2e/fixtures:" + ownKernels,
@@ -186,7 +186,7 @@ var endToEndParts = []Part{
 const csiFaults = "paths|deaths|fenced|power"
 
 var raceParts = []Part{
-	{Name: "race-datapath", Tier: Selected, Seconds: 240, Build: Race, Jobs: 4, Debian: "build",
+	{Name: "race-datapath", Tier: Selected, Seconds: 240, Build: Race, Jobs: 4, Debian: "build md",
 		Tests: "datapath/... iscsi/..."},
 	{Name: "race-cluster", Tier: Selected, Seconds: 160, Build: Race, Jobs: 4, Debian: "build link",
 		Tests: "cluster/... node/... netft/..."},
