@@ -26,7 +26,7 @@ const (
 	CopyCurrent   CopyState = "current"   // it has every acknowledged write
 	CopyResyncing CopyState = "resyncing" // it receives the writes that it has missed, and is unusable until then
 	CopyStale     CopyState = "stale"     // it may lack writes, and is not connected to a current copy
-	CopyWaiting   CopyState = "waiting"   // it cannot prove that it is current until the other copy returns
+	CopyWaiting   CopyState = "waiting"   // it is unknown whether it is current, or it is not ready to serve
 	CopyFailed    CopyState = "failed"    // its disk is missing or has failed
 	CopyOffline   CopyState = "offline"   // its node is down, or has the volume offline
 )
@@ -40,8 +40,12 @@ type MirrorCopy struct {
 	Complete bool `json:"complete"`
 	// StaleSince is when it ceased to be complete. It is absent if it never was complete, or if that is unknown.
 	StaleSince time.Time `json:"staleSince,omitzero"`
-	// WriteCache means that its disk reports a volatile write cache, which a mirror must not have.
+	// WriteCache means that its disk reports a volatile write cache. That is safe, and no longer reported.
 	WriteCache bool `json:"writeCache,omitempty"`
+	// ResyncStopped means that its resync was given up, and is not repeated until the volume next comes online.
+	ResyncStopped bool `json:"resyncStopped,omitempty"`
+	// ReadErrors counts the reads that met an unreadable sector on its disk. A verification that meets none resets it.
+	ReadErrors int64 `json:"readErrors,omitempty"`
 
 	// The progress of a resync.
 	Percent   int   `json:"percent,omitempty"`
@@ -80,7 +84,48 @@ func roughDuration(seconds int64) string {
 type MirrorVerification struct {
 	Requested time.Time `json:"requested"`
 	Finished  time.Time `json:"finished,omitzero"`   // absent while it waits or runs
-	Different int64     `json:"different,omitempty"` // bytes
+	Different int64     `json:"different,omitempty"` // bytes in use; free space does not count
+	Repaired  int64     `json:"repaired,omitempty"`  // bytes that were rewritten because a disk could not read them
+	Percent   int       `json:"percent,omitempty"`   // the progress, until it has finished
+}
+
+// DamageKind says what is wrong with a part of a mirrored volume.
+type DamageKind string
+
+// The values of DamageKind.
+const (
+	DamageUnreadable DamageKind = "unreadable" // no current copy can read it, so reads fail until it is rewritten
+	DamageDifferent  DamageKind = "different"  // the last verification found that the copies differ
+	DamageRepaired   DamageKind = "repaired"   // the last verification rewrote it from another copy
+)
+
+// MirrorDamage is a damaged or repaired range of a mirrored volume. Without Image and File, it holds the file system's
+// metadata, and Offset counts from the start of the volume.
+type MirrorDamage struct {
+	Kind     DamageKind `json:"kind"`
+	Image    string     `json:"image,omitempty"`
+	Snapshot string     `json:"snapshot,omitempty"` // of Image
+	File     string     `json:"file,omitempty"`     // the path in the volume, for a file that is no image
+	Offset   int64      `json:"offset"`             // in the image or file
+	Length   int64      `json:"length"`             // bytes
+}
+
+// Owner returns what the range belongs to, such as "image web".
+func (d MirrorDamage) Owner() string {
+	switch {
+	case d.Snapshot != "":
+		return "snapshot " + d.Snapshot + " of image " + d.Image
+	case d.Image != "":
+		return "image " + d.Image
+	case d.File != "":
+		return "file " + d.File
+	}
+	return "the file system's metadata"
+}
+
+// Text returns the owner and the place, such as "image web (4 KiB at byte 1048576)".
+func (d MirrorDamage) Text() string {
+	return fmt.Sprintf("%s (%s at byte %d)", d.Owner(), RoundSize(d.Length), d.Offset)
 }
 
 // Mirror describes the copies of a mirrored volume.
@@ -88,6 +133,25 @@ type Mirror struct {
 	Copies       []MirrorCopy        `json:"copies"`
 	ResyncLimit  int64               `json:"resyncLimit,omitempty"` // bytes per second; absent: the default
 	Verification *MirrorVerification `json:"verification,omitempty"`
+	// Waiting says why the volume needs another copy, or an administrator's choice, before it can come online.
+	Waiting string `json:"waiting,omitempty"`
+	// Damage has up to 32 ranges of each kind. Every affected image is listed before an image's second range.
+	Damage []MirrorDamage `json:"damage,omitempty"`
+}
+
+// DamageText lists the first ranges of one kind, or returns "" if there are none.
+func (m *Mirror) DamageText(kind DamageKind) string {
+	const listed = 5
+	var parts []string
+	for _, d := range m.Damage {
+		if d.Kind == kind {
+			parts = append(parts, d.Text())
+		}
+	}
+	if len(parts) > listed {
+		parts = append(parts[:listed], "and more")
+	}
+	return strings.Join(parts, ", ")
 }
 
 // Text returns the state of each copy, such as "n1 current; n2 resyncing, 62%, 3 min left".
@@ -108,7 +172,7 @@ type MirroredVolume struct {
 	Mirror
 }
 
-// AddMirrorCopy gives a mirrored volume with one copy its second copy. The disk is overwritten.
+// AddMirrorCopy gives a mirrored volume a second copy, or a third one to replace a disk. The disk is overwritten.
 type AddMirrorCopy struct {
 	MirrorDisk
 	Force    bool `json:"force,omitempty"`    // overwrite a disk that holds data
@@ -127,12 +191,12 @@ type SetResyncLimit struct {
 	Bandwidth int64 `json:"bandwidth"` // bytes per second; 0: the default
 }
 
-// AddMirrorCopy adds the second copy. It returns before the copy's resync has ended.
+// AddMirrorCopy adds a copy. It returns before the copy's resync has ended.
 func (c *volumeClient) AddMirrorCopy(ctx context.Context, volume string, r AddMirrorCopy) (Volume, error) {
 	return call[Volume](ctx, &c.requestSender, http.MethodPost, volumePath(volume)+"/mirror/copies", r)
 }
 
-// RemoveMirrorCopy removes a node's copy. The volume continues with the other copy.
+// RemoveMirrorCopy removes a node's copy. The volume continues with the other copies.
 func (c *volumeClient) RemoveMirrorCopy(ctx context.Context, volume, node string) (Volume, error) {
 	path := volumePath(volume) + "/mirror/copies/" + url.PathEscape(node)
 	return call[Volume](ctx, &c.requestSender, http.MethodDelete, path, nil)

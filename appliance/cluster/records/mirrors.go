@@ -10,6 +10,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"lunar/appliance/api"
 	"lunar/appliance/cluster/store"
 )
 
@@ -43,6 +44,11 @@ type Mirror struct {
 
 	ResyncLimit  int64               `json:"resyncLimit,omitempty"` // bytes per second; 0: the default
 	Verification *MirrorVerification `json:"verification,omitempty"`
+	// Unreadable has ranges of the device that no current copy could read. md's bad-block log lacks those of a last
+	// copy, so the next coordinator needs this list to test them again.
+	Unreadable []MirrorRange `json:"unreadable,omitempty"`
+	// Damage says what the unreadable ranges belong to.
+	Damage []api.MirrorDamage `json:"damage,omitempty"`
 
 	Revision int64 `json:"-"` // at which the record was last written
 }
@@ -72,6 +78,9 @@ type MirrorCopy struct {
 	FullResync bool `json:"fullResync,omitempty"`
 	// ResyncBegun means that md has been given this copy to resync since it was last current.
 	ResyncBegun bool `json:"resyncBegun,omitempty"`
+	// ReadErrors counts the reads that met an unreadable sector, and LastReadError is the time of the latest.
+	ReadErrors    int64     `json:"readErrors,omitempty"`
+	LastReadError time.Time `json:"lastReadError,omitzero"`
 }
 
 // MirrorVerification is the last comparison of the copies.
@@ -79,6 +88,16 @@ type MirrorVerification struct {
 	Requested time.Time `json:"requested"`
 	Finished  time.Time `json:"finished,omitzero"`
 	Different int64     `json:"different,omitempty"` // bytes
+	Repaired  int64     `json:"repaired,omitempty"`  // bytes
+	// Position is the offset up to which the other fields describe the device. An interrupted run resumes there.
+	Position int64              `json:"position,omitempty"`
+	Damage   []api.MirrorDamage `json:"damage,omitempty"`
+}
+
+// MirrorRange is a range of bytes of a mirrored device.
+type MirrorRange struct {
+	Offset int64 `json:"offset"`
+	Length int64 `json:"length"`
 }
 
 // CopySize returns the size for which each copy needs room.

@@ -2,6 +2,7 @@ package volumeops
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"lunar/appliance/api"
@@ -16,7 +17,16 @@ func describeMirror(view *elections.View, volumeID string) *api.Mirror {
 	if !mirrored {
 		return nil
 	}
-	out := &api.Mirror{ResyncLimit: m.ResyncLimit, Verification: (*api.MirrorVerification)(m.Verification)}
+	out := &api.Mirror{ResyncLimit: m.ResyncLimit, Damage: slices.Clone(m.Damage)}
+	if v := m.Verification; v != nil {
+		out.Verification = &api.MirrorVerification{
+			Requested: v.Requested, Finished: v.Finished, Different: v.Different, Repaired: v.Repaired,
+		}
+		if v.Finished.IsZero() && m.Size > 0 {
+			out.Verification.Percent = int(100 * v.Position / m.Size)
+		}
+		out.Damage = append(out.Damage, v.Damage...)
+	}
 	for _, c := range m.Copies {
 		status, published := view.Nodes[c.Node].Copies[volumeID]
 		one := api.MirrorCopy{
