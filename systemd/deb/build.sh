@@ -45,7 +45,7 @@ cp -r README.md CONTRIBUTING.md SECURITY.md appliance/docs/* "$work/docs/"
 rm "$work/docs/docs.go"
 sed -i 's|appliance/docs/||g; s|](\.\./\.\./|](|g; s|](LICENSE)|](copyright)|' "$work"/docs/*.md "$work"/docs/*/*.md
 cp -r systemd/appliance systemd/hypervisor "$work/"
-cp systemd/deb/lunard.toml "$work/"
+cp systemd/deb/lunard.toml datapath/device/nbddev/59-lunar-legs.rules "$work/"
 cp -r systemd/monitoring "$work/"
 
 cp systemd/deb/{copyright,rules,lunar.*,lunar-appliance.*,lunar-hypervisor.*} "$work/debian/"
