@@ -7,12 +7,12 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/mirror"
-	"lunar/datapath/drbd"
+	"lunar/datapath/gate/gateproc"
 )
 
-// drbdFault returns why this node cannot run DRBD, or "". It asks only if the node has a copy, because the question
-// loads kernel modules.
-func (val *Validator) drbdFault(ctx context.Context) string {
+// mirrorFault returns why this node cannot run a mirror, or "". It asks only if the node has a copy, because the
+// question loads kernel modules.
+func (val *Validator) mirrorFault(ctx context.Context) string {
 	mirrors := val.membership.LastView(ctx).Mirrors
 	for id := range mirrors {
 		if m := mirrors[id]; m.Copy(val.name) == nil {
@@ -21,7 +21,7 @@ func (val *Validator) drbdFault(ctx context.Context) string {
 		if val.sharedKernel {
 			return "it shares its kernel with other nodes (storage.shared_kernel)"
 		}
-		if err := drbd.Check(ctx); err != nil {
+		if err := mirror.CheckKernel(ctx); err != nil {
 			return err.Error()
 		}
 		break
@@ -57,7 +57,7 @@ func (ck *clusterChecker) mayCoordinate(id string) []string {
 	return slices.DeleteFunc(ck.storageNodes(), func(node string) bool { return m != nil && m.Copy(node) == nil })
 }
 
-// mirrorCopies checks DRBD on the nodes with a copy, and that each mirror is redundant. It adds no result to a
+// mirrorCopies checks the kernel of each node with a copy, and that each mirror is redundant. It adds no result to a
 // cluster without mirrors.
 func (ck *clusterChecker) mirrorCopies() {
 	if len(ck.mirrors) == 0 {
@@ -65,7 +65,7 @@ func (ck *clusterChecker) mirrorCopies() {
 	}
 	var bad []api.Check
 	for _, node := range ck.storageNodes() {
-		if fault := ck.facts[node].DRBD; fault != "" {
+		if fault := ck.facts[node].MirrorFault; fault != "" {
 			bad = append(bad, failure("", "%s cannot hold a mirror's copy: %s", node, fault))
 		}
 	}
@@ -93,13 +93,12 @@ func (ck *clusterChecker) mirrorFindings(id, name string, m *records.Mirror) (ba
 	return bad
 }
 
-// mirrorPorts returns the TCP ports of the mirrors that two nodes share.
-func (ck *clusterChecker) mirrorPorts(node, peer string) (ports []uint16) {
+// mirrorPorts returns the TCP port of the gate processes if two nodes have copies of the same mirror.
+func (ck *clusterChecker) mirrorPorts(node, peer string) []uint16 {
 	for _, m := range ck.mirrors {
 		if m.Copy(node) != nil && m.Copy(peer) != nil {
-			ports = append(ports, uint16(mirror.FirstPort+m.Minor))
+			return []uint16{gateproc.Port}
 		}
 	}
-	slices.Sort(ports)
-	return ports
+	return nil
 }

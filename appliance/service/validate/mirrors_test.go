@@ -12,7 +12,7 @@ import (
 // mirrorVolume makes Volume1 a healthy mirror that n1 coordinates.
 func mirrorVolume(ck *clusterChecker) {
 	ck.mirrors = map[string]*records.Mirror{"id": {
-		Minor: 2, Copies: []records.MirrorCopy{{Node: "n1"}, {Node: "n2"}}, Current: []string{"n1", "n2"},
+		Copies: []records.MirrorCopy{{Node: "n1"}, {Node: "n2"}}, Current: []string{"n1", "n2"},
 	}}
 	ck.facts["n1"].Volumes["id"] = volumeFacts{State: api.Direct, XFSFeatures: 0xeb}
 	ck.facts["n2"].Volumes["id"] = volumeFacts{State: api.Redirected, Reason: string(api.CauseMirror)}
@@ -41,7 +41,7 @@ func TestMirrorFindings(t *testing.T) {
 		},
 		"n2 cannot hold a mirror's copy: no module": func(ck *clusterChecker) {
 			f := ck.facts["n2"]
-			f.DRBD = "no module"
+			f.MirrorFault = "no module"
 			ck.facts["n2"] = f
 		},
 	} {
@@ -58,12 +58,12 @@ func TestMirrorFindings(t *testing.T) {
 }
 
 func TestFirewallMustAdmitTheMirrorsPort(t *testing.T) {
-	blocked := func(c api.Check) bool { return strings.Contains(c.Found, "on n2 blocks 7802/tcp for n1") }
+	blocked := func(c api.Check) bool { return strings.Contains(c.Found, "on n2 blocks 3348/tcp for n1") }
 	checks := findingsAfter(func(ck *clusterChecker) {
 		mirrorVolume(ck)
 		ck.members[0].Address = "fd00::1"
 		f := ck.facts["n2"]
-		f.Host = &hostFacts{Firewall: &firewallFacts{Accepts: true, Rules: []firewallRule{{Ports: "7802"}}}}
+		f.Host = &hostFacts{Firewall: &firewallFacts{Accepts: true, Rules: []firewallRule{{Ports: "3348"}}}}
 		ck.facts["n2"] = f
 	})
 	if !slices.ContainsFunc(checks, blocked) {

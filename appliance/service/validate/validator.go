@@ -101,7 +101,9 @@ type nodeFacts struct {
 	Volumes  map[string]volumeFacts `json:"volumes"`            // by ID
 	Probes   []probeResult          `json:"probes,omitempty"`
 	Watchdog string                 `json:"watchdog,omitempty"` // the device, if it is unstoppable
-	DRBD     string                 `json:"drbd,omitempty"`     // why the node cannot hold its copies of mirrors
+
+	// MirrorFault is why the node cannot hold its copies of mirrors. Nodes of 0.8 know it by this JSON name.
+	MirrorFault string `json:"drbd,omitempty"`
 
 	StateDisk *stateDiskFacts `json:"stateDisk,omitempty"`
 	Host      *hostFacts      `json:"host,omitempty"`     // nil unless it is a hypervisor
@@ -217,7 +219,7 @@ func (val *Validator) ownFacts(ctx context.Context) nodeFacts {
 	if name := val.guardOptions.Watchdog; name != "" && guard.Unstoppable(name) {
 		out.Watchdog = name
 	}
-	out.DRBD = val.drbdFault(ctx)
+	out.MirrorFault = val.mirrorFault(ctx)
 	out.Kernel = filesystem.KernelRelease()
 	out.StateDisk = measureStateDisk(val.stateDir, val.lease)
 	out.Host = val.host.facts(ctx, val.usesOwnLUNs(ctx))
