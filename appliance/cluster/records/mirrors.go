@@ -10,7 +10,6 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"lunar/appliance/api"
 	"lunar/appliance/cluster/store"
 )
 
@@ -48,7 +47,7 @@ type Mirror struct {
 	// copy, so the next coordinator needs this list to test them again.
 	Unreadable []MirrorRange `json:"unreadable,omitempty"`
 	// Damage says what the unreadable ranges belong to.
-	Damage []api.MirrorDamage `json:"damage,omitempty"`
+	Damage []MirrorDamage `json:"damage,omitempty"`
 
 	Revision int64 `json:"-"` // at which the record was last written
 }
@@ -90,8 +89,18 @@ type MirrorVerification struct {
 	Different int64     `json:"different,omitempty"` // bytes
 	Repaired  int64     `json:"repaired,omitempty"`  // bytes
 	// Position is the offset up to which the other fields describe the device. An interrupted run resumes there.
-	Position int64              `json:"position,omitempty"`
-	Damage   []api.MirrorDamage `json:"damage,omitempty"`
+	Position int64          `json:"position,omitempty"`
+	Damage   []MirrorDamage `json:"damage,omitempty"`
+}
+
+// MirrorDamage is the stored form of api.MirrorDamage.
+type MirrorDamage struct {
+	Kind     string `json:"kind"`
+	Image    string `json:"image,omitempty"`
+	Snapshot string `json:"snapshot,omitempty"`
+	File     string `json:"file,omitempty"`
+	Offset   int64  `json:"offset"`
+	Length   int64  `json:"length"`
 }
 
 // MirrorRange is a range of bytes of a mirrored device.

@@ -2,7 +2,6 @@ package volumeops
 
 import (
 	"fmt"
-	"slices"
 	"strings"
 
 	"lunar/appliance/api"
@@ -17,7 +16,7 @@ func describeMirror(view *elections.View, volumeID string) *api.Mirror {
 	if !mirrored {
 		return nil
 	}
-	out := &api.Mirror{ResyncLimit: m.ResyncLimit, Damage: slices.Clone(m.Damage)}
+	out := &api.Mirror{ResyncLimit: m.ResyncLimit, Damage: describeDamage(m.Damage)}
 	if v := m.Verification; v != nil {
 		out.Verification = &api.MirrorVerification{
 			Requested: v.Requested, Finished: v.Finished, Different: v.Different, Repaired: v.Repaired,
@@ -25,7 +24,7 @@ func describeMirror(view *elections.View, volumeID string) *api.Mirror {
 		if v.Finished.IsZero() && m.Size > 0 {
 			out.Verification.Percent = int(100 * v.Position / m.Size)
 		}
-		out.Damage = append(out.Damage, v.Damage...)
+		out.Damage = append(out.Damage, describeDamage(v.Damage)...)
 	}
 	for _, c := range m.Copies {
 		status, published := view.Nodes[c.Node].Copies[volumeID]
@@ -38,6 +37,16 @@ func describeMirror(view *elections.View, volumeID string) *api.Mirror {
 			one.State = copyState(&m, c.Node, &status)
 		}
 		out.Copies = append(out.Copies, one)
+	}
+	return out
+}
+
+func describeDamage(all []records.MirrorDamage) (out []api.MirrorDamage) {
+	for _, d := range all {
+		out = append(out, api.MirrorDamage{
+			Kind: api.DamageKind(d.Kind), Image: d.Image, Snapshot: d.Snapshot, File: d.File,
+			Offset: d.Offset, Length: d.Length,
+		})
 	}
 	return out
 }

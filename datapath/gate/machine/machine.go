@@ -133,6 +133,7 @@ func (m *Machine) Status(l Leg) Status {
 	return Status{
 		State: g.state, Cause: g.cause, Covered: m.covered.Has(l),
 		MediumErrors: g.medium.errors, Unreadable: slices.Clone(g.medium.pages),
+		FailedReads: slices.Clone(g.medium.reads),
 	}
 }
 

@@ -11,6 +11,8 @@ const (
 	pageSize = 4096
 	// maxExtents bounds each list of a leg's medium errors.
 	maxExtents = 1024
+	// maxFailedReads bounds Status.FailedReads.
+	maxFailedReads = 256
 	// sectorProbes is the number of probes that must succeed while a read keeps failing, before its sector is blamed.
 	sectorProbes = 3
 )
@@ -20,6 +22,7 @@ type medium struct {
 	errors  int
 	logged  int      // an estimate of the entries in its bad-block log, without pages
 	sources Legs     // from which md may have recovered it
+	reads   []Extent // the last reads that failed, the oldest first
 	pages   []Extent // the small reads that failed, in order
 	repairs []repair // the oldest first
 }
@@ -38,6 +41,7 @@ func (e Extent) overlaps(o Extent) bool { return e.Offset < o.end() && o.Offset 
 func (m *Machine) mediumError(g *gate, tag Tag) {
 	r := &g.requests[tag]
 	g.medium.errors++
+	g.medium.reads = append(g.medium.reads[max(len(g.medium.reads)+1-maxFailedReads, 0):], r.extent())
 	if r.Length <= pageSize {
 		g.medium.addPage(r.extent())
 		if m.mayFillLog() {

@@ -188,6 +188,8 @@ type Status struct {
 	Covered bool  // by rules 3 and 4
 	// MediumErrors counts the reads that failed with MediumError.
 	MediumErrors int
+	// FailedReads has the last of those reads, the oldest first, up to a bound.
+	FailedReads []Extent
 	// Unreadable has the pages that failed in this term and have not been rewritten, in order and up to a bound.
 	Unreadable []Extent
 }
