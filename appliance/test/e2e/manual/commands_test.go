@@ -55,7 +55,7 @@ var notRunHere = map[string][]string{
 	},
 	"reference/appliance.md": {"Build the image", "Update one node", "Add kernel arguments"}, // need the bootable image
 
-	"mirror.md": { // DRBD needs a kernel for each node; e2e/mirror does the same through the API
+	"mirror.md": { // a mirror needs a kernel for each node; e2e/mirror does the same through the API
 		"Create a mirror", "Failures", "When a volume waits for a node", "Replace a disk or a server",
 		"Verify the copies",
 	},

@@ -65,6 +65,10 @@ var limitTables = map[string][]limit{
 		{"waiters for a file's locks", asCount, "datapath/protocol.MaxLockWaiters", "TestLockWaits"},
 		{"locks of a node on a volume", asCount, "datapath/protocol.MaxNodeLocks", "TestLockBounds"},
 	},
+	"Mirrors": {
+		{"copies of a mirror", asCount, "appliance/node/mirror/raid.maxCopies", "TestChangesOfTheCopiesAreRefused"},
+		{"ranges of lost sectors that a copy can record", asCount, "datapath/md.MaxBadBlocks", "TestLimitOfBadBlocks"},
+	},
 	"Memory for layouts": {
 		{"layouts that a node holds for direct I/O", asSize, "datapath/volume.MaxLayoutCache",
 			"TestLimitOfTheLayoutCache"},
