@@ -1,11 +1,10 @@
 package nbddev
 
 import (
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"math"
-	mathrand "math/rand/v2"
+	"math/rand/v2"
 	"os"
 	"strconv"
 
@@ -25,6 +24,11 @@ const connectTries = 64
 
 // deadConnSeconds is how long a request waits for a dead gate: ten years. Zero would fail it at once.
 const deadConnSeconds = 10 * 365 * 24 * 60 * 60
+
+// sendSeconds is how long the kernel waits for room in a socket that nobody reads. The gate then counts as dead, and
+// requests go on waiting. Without a limit, a killed process that waits for the leg and still has the socket open would
+// block Disconnect, and so its own exit, for ever.
+const sendSeconds = 20
 
 // maxRequestLimit is the driver's own limit on a read or a write.
 const maxRequestLimit = 32 << 20
@@ -64,7 +68,7 @@ func (o Options) check() error {
 func Create(o Options) (Leg, *os.File, error) {
 	// The kernel disconnects by index alone. If a free index were taken again at once, a delayed Disconnect of its last
 	// leg would hit the new one.
-	leg, socket, err := create(o, firstIndex+mathrand.IntN(indexes))
+	leg, socket, err := create(o, firstIndex+rand.IntN(indexes))
 	if err != nil {
 		return Leg{}, nil, fmt.Errorf("create an nbd device for copy %q of volume %q: %w", o.Copy, o.VolumeID, err)
 	}
@@ -81,6 +85,10 @@ func create(o Options, start int) (Leg, *os.File, error) {
 	}
 	defer func() { _ = unix.Close(pair[0]) }() // the kernel takes a reference of its own
 	socket := os.NewFile(uintptr(pair[1]), "nbd")
+	limit := unix.Timeval{Sec: sendSeconds}
+	if err := unix.SetsockoptTimeval(pair[0], unix.SOL_SOCKET, unix.SO_SNDTIMEO, &limit); err != nil {
+		return Leg{}, nil, errors.Join(err, socket.Close())
+	}
 	leg, err := connect(o, pair[0], start)
 	if err != nil {
 		return Leg{}, nil, errors.Join(err, socket.Close())
@@ -98,8 +106,12 @@ func connect(o Options, socket, start int) (Leg, error) {
 	if o.MaxDiscard > 0 {
 		flags |= serverSendTrim
 	}
-	leg := Leg{VolumeID: o.VolumeID, Copy: o.Copy, serial: rand.Text()}
-	err := errors.New("no index is free")
+	serial, err := newSerial()
+	if err != nil {
+		return Leg{}, err
+	}
+	leg := Leg{VolumeID: o.VolumeID, Copy: o.Copy, serial: serial}
+	err = errors.New("no index is free")
 	for i, tries := 0, 0; i < indexes && tries < connectTries; i++ {
 		leg.index = firstIndex + (start-firstIndex+i)%indexes
 		if leg.attribute("pid") != "" {

@@ -23,7 +23,7 @@ type Leg struct {
 	VolumeID, Copy string
 
 	index  int
-	serial string // random; it tells this leg from earlier and later ones of the same copy
+	serial string // names the creator, and tells this leg from earlier and later ones of the same copy
 }
 
 // Path returns the path of the device.
@@ -75,9 +75,9 @@ func List() ([]Leg, error) {
 //
 // md may report the failed writes as done, so the rule FailClosed in package gate says when that is allowed.
 //
-// If the socket is full, Disconnect waits until it is read, closed or shut down. A killed process closes its sockets
-// only after its last thread has left the kernel, which a hung disk can prevent. A caller that cannot wait for that
-// keeps a duplicate of the socket, and calls shutdown(2) on it first.
+// If the socket is full, Disconnect waits until it is read, closed or shut down, or for up to twice sendSeconds. A
+// killed process closes its sockets only after its last thread has left the kernel, which a hung disk can prevent. A
+// caller that cannot wait keeps a duplicate of the socket, and calls shutdown(2) on it first.
 func (l Leg) Disconnect() error {
 	if !l.exists() { // the kernel does not check the identifier
 		return nil
