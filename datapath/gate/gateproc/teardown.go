@@ -13,17 +13,29 @@ import (
 // TearDown kills a gate process and fails the I/O that its legs hold. md may report those writes as done, so nothing
 // that could tell a host may still run (FailClosed in package gate). Any process may call it, and more than once.
 //
-// process is a duplicate of [Process.Handle], and sockets has each leg's [Leg.Socket]. It does not wait for the process
-// to exit, which a hung disk can prevent. Such a process keeps its sockets open, and Disconnect would wait for ever
-// behind a request that does not fit into one. So the sockets are shut down.
-//
-// That happens to all sockets before the first Disconnect. Otherwise md could fail one leg and send a superblock that
-// says so through another, whose gate has not yet noticed the signal.
+// process is a duplicate of [Process.Handle], and sockets has each leg's [Leg.Socket].
 func TearDown(process *os.File, sockets []*os.File, legs []nbddev.Leg) error {
+	if err := Kill(process); err != nil {
+		return err
+	}
+	return Disconnect(sockets, legs)
+}
+
+// Kill is the first step of [TearDown]. It does not wait for the process to exit, which a hung disk can prevent.
+func Kill(process *os.File) error {
 	err := withDescriptor(process, func(fd int) error { return unix.PidfdSendSignal(fd, unix.SIGKILL, nil, 0) })
 	if err != nil && !errors.Is(err, unix.ESRCH) {
 		return fmt.Errorf("kill the gate process: %w", err)
 	}
+	return nil
+}
+
+// Disconnect is the second step of [TearDown], and also ends legs whose gates have been closed. It shuts the sockets
+// down, because another process may keep them open, and the kernel would wait behind a request that does not fit.
+//
+// That happens to all sockets before the first leg is disconnected. Otherwise md could fail one leg and send a
+// superblock that says so through another, whose gate has not yet noticed the signal.
+func Disconnect(sockets []*os.File, legs []nbddev.Leg) error {
 	for _, socket := range sockets {
 		if err := withDescriptor(socket, func(fd int) error { return unix.Shutdown(fd, unix.SHUT_RDWR) }); err != nil {
 			return fmt.Errorf("shut the socket of a leg down: %w", err)
