@@ -35,6 +35,16 @@ func (a Array) Drain() error {
 	return a.set("suspend_hi", "0") // any other value would leave the writes below it suspended
 }
 
+// HoldWrites calls do while no write to r is in flight. Like Drain, it pauses all requests briefly.
+func (a Array) HoldWrites(r Range, do func()) error {
+	sectors := func(bytes int64) string { return strconv.FormatInt(bytes/sectorSize, 10) }
+	err := a.setAll(setting{"suspend_lo", sectors(r.Offset)}, setting{"suspend_hi", sectors(r.end())})
+	if err == nil {
+		do()
+	}
+	return errors.Join(err, a.Drain())
+}
+
 // withoutSync interrupts the background work for a change that md refuses meanwhile. A recovery or resync then
 // continues where it was, and a check ends.
 func (a Array) withoutSync(change func() error) error {
