@@ -5,6 +5,7 @@ import "lunar/datapath/gate/machine"
 // Status describes the gate of a copy that has a leg.
 type Status struct {
 	Copy string
+	Leg  string // the path of its nbd device
 	machine.Status
 	// Detail is the error behind Cause, if there was one.
 	Detail string
@@ -26,7 +27,7 @@ func (a *Array) Status() (gates []Status, changed <-chan struct{}) {
 		if g == nil || g.leg == nil {
 			continue
 		}
-		s := Status{Copy: g.name, Status: a.machine.Status(g.number)}
+		s := Status{Copy: g.name, Leg: g.leg.path, Status: a.machine.Status(g.number)}
 		if s.State != machine.Working {
 			s.Detail = g.detail
 		}
