@@ -117,6 +117,8 @@ const (
 
 	// FeatureMirrors means AddVolume.Mirror, the routes of a volume's mirror, and a node's part in a mirrored volume.
 	FeatureMirrors = "mirrors"
+	// FeatureMDMirrors means that a node keeps its copies of mirrors on md RAID1, and converts those of DRBD.
+	FeatureMDMirrors = "md-mirrors"
 
 	// FeatureHistory means that a node records the history of I/O and capacity, and the routes that return it.
 	FeatureHistory = "history"
@@ -167,6 +169,7 @@ var abilities = map[string]string{
 	FeatureDatabaseFormat5:  "write format 5 of the cluster database",
 	FeatureFolderTokens:     "confine a token to a folder",
 	FeatureIdentityChoice:   "ask the other site whether it has stopped",
+	FeatureMDMirrors:        "use the mirror format of release 0.9",
 	FeatureRevocation:       "end iSCSI sessions or close a network to hosts",
 	FeatureRecoveredImages:  "list or put back recovered images",
 	FeatureUnverified:       "use an unverified snapshot",

@@ -133,6 +133,8 @@ type Mirror struct {
 	Copies       []MirrorCopy        `json:"copies"`
 	ResyncLimit  int64               `json:"resyncLimit,omitempty"` // bytes per second; absent: the default
 	Verification *MirrorVerification `json:"verification,omitempty"`
+	// Unconverted means that the mirror still has the format of release 0.8, which only nodes of that release serve.
+	Unconverted bool `json:"unconverted,omitempty"`
 	// Waiting says why the volume needs another copy, or an administrator's choice, before it can come online.
 	Waiting string `json:"waiting,omitempty"`
 	// Damage has up to 32 ranges of each kind. Every affected image is listed before an image's second range.

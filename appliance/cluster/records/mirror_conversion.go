@@ -11,9 +11,12 @@ type MirrorConversion struct {
 // PendingCopy is a copy that md must not use yet, even if it is current.
 type PendingCopy struct {
 	DiskID uint64 `json:"diskId,string"` // MirrorCopy.DiskID
-	// Slot is the copy's place in the array if that starts with its data, or else md.Spare. Unlike Current, it outlasts
-	// a restore of the database.
+	// Slot is the copy's place in the array if md keeps its data, or else md.Spare. Unlike Current, it outlasts a
+	// restore of the database.
 	Slot int `json:"slot"`
+	// BitmapEnd is set for a source whose DRBD bitmap lists all that the other copy lacks. It is the size that the disk
+	// had when DRBD wrote that bitmap.
+	BitmapEnd int64 `json:"bitmapEnd,omitempty"`
 	// Fingerprint identifies the disk if a power cut destroys the sector with its DiskID. It is stored before the disk
 	// is first written.
 	Fingerprint string `json:"fingerprint,omitempty"`

@@ -17,6 +17,7 @@ func describeMirror(view *elections.View, volumeID string) *api.Mirror {
 		return nil
 	}
 	out := &api.Mirror{ResyncLimit: m.ResyncLimit, Damage: describeDamage(m.Damage)}
+	out.Unconverted = m.Format != records.MirrorFormatMD
 	if v := m.Verification; v != nil {
 		out.Verification = &api.MirrorVerification{
 			Requested: v.Requested, Finished: v.Finished, Different: v.Different, Repaired: v.Repaired,

@@ -63,6 +63,7 @@ var harmlessFields = map[string]string{
 
 	"mirror.conversion.pending[].diskId":      onlyOnMD,
 	"mirror.conversion.pending[].slot":        onlyOnMD,
+	"mirror.conversion.pending[].bitmapEnd":   onlyOnMD,
 	"mirror.conversion.pending[].fingerprint": onlyOnMD,
 
 	"mirror.copies[].readErrors":            onlyOnMD,
@@ -95,7 +96,7 @@ var harmlessFields = map[string]string{
 	"schedule.pace.uptime":     paceIgnored,
 }
 
-const onlyOnMD = "a mirror on DRBD does not have it, and lunard makes no other mirror yet"
+const onlyOnMD = "only a mirror on md has it, and the conversion restores a record that 0.8 has rewritten"
 
 const paceIgnored = "an owner that ignores it expires copies as before, and a stale value only delays expiry"
 
