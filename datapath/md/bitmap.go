@@ -44,14 +44,21 @@ func chunkSize(size int64) int64 {
 	return chunk
 }
 
-// writeBitmap writes a bitmap in which each byte of bits is fill. It reaches back to the event count cleared.
-func (r *rawSuperblock) writeBitmap(w io.WriterAt, fill byte, cleared uint64) error {
+// writeBitmap writes a bitmap in which each byte of bits is fill, apart from the dirty ranges. It reaches back to the
+// event count cleared.
+func (r *rawSuperblock) writeBitmap(w io.WriterAt, fill byte, cleared uint64, dirty ...Range) error {
 	bitmap := filledBuffer(bitmapSpace, fill)
 	clear(bitmap[:bitmapHeaderSize])
+	chunk := chunkSize(r.size())
+	for _, d := range dirty {
+		for i := d.Offset / chunk; i*chunk < min(d.end(), r.size()); i++ {
+			bitmap[bitmapHeaderSize+i/8] |= 1 << (i % 8)
+		}
+	}
 	header := bitmapHeader{
 		Magic: bitmapMagic, Version: bitmapVersion, ArrayUUID: r.ArrayUUID,
 		Events: r.Events, EventsCleared: cleared,
-		Sectors: r.Size, ChunkSize: uint32(chunkSize(r.size())),
+		Sectors: r.Size, ChunkSize: uint32(chunk),
 		SweepSeconds: bitmapSweepSeconds, ReservedSectors: bitmapSpace / sectorSize,
 	}
 	if _, err := binary.Encode(bitmap, binary.LittleEndian, header); err != nil {

@@ -20,6 +20,9 @@ type Copy struct {
 	// Slot is Spare for a copy that is to be filled from another. Otherwise it is 0 or 1, and the copy is in sync. If
 	// two copies are formatted with slots, md takes their data to be equal, and SameStop holds.
 	Slot int
+	// Changed has the ranges in which this copy is ahead of one that is formatted with the other slot. SameStop then
+	// does not hold, and that copy can be added ByBitmap.
+	Changed []Range
 }
 
 // minSlots is the number of slots in a new array.
@@ -56,10 +59,14 @@ func Format(w io.WriterAt, c Copy) error {
 		raw.Number = uint32(c.Slot)
 		raw.Roles[0], raw.Roles[1] = 0, 1
 	}
+	cleared := raw.Events
+	if len(c.Changed) > 0 { // the kernel keeps the bits for an absent copy only if they date from an earlier event
+		raw.Events++
+	}
 	if err := Erase(w, c.DiskSize); err != nil {
 		return err
 	}
-	if err := raw.writeBitmap(w, 0, raw.Events); err != nil {
+	if err := raw.writeBitmap(w, 0, cleared, c.Changed...); err != nil {
 		return err
 	}
 	emptyLog := filledBuffer(blockSize, 0xff)
