@@ -2,9 +2,9 @@ package fence
 
 import "context"
 
-// mirrorDriver fences a mirrored volume, which takes no action: only DRBD's primary can write to the disks. Before a
-// node becomes the primary it cuts its predecessor off (package mirror), whether or not it was asked to fence that
-// node. As with reservations, the victim can still read until its lease has expired.
+// mirrorDriver fences a mirrored volume, which takes no action here. Before a new coordinator assembles the array, it
+// opens or drops every current copy, and a copy serves only the latest term (FenceAtCopy and OpenOrDrop in package
+// gate). As with reservations, the victim can still read until its lease has expired.
 type mirrorDriver struct{ noRegistration }
 
 func (mirrorDriver) fence(context.Context, Victim) (Proof, error) {
@@ -12,5 +12,5 @@ func (mirrorDriver) fence(context.Context, Victim) (Proof, error) {
 }
 
 func (mirrorDriver) describe() string {
-	return "mirror: a new coordinator disconnects the previous coordinator from its copy"
+	return "mirror: a new coordinator disconnects the previous coordinator from the copies"
 }

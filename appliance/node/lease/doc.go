@@ -8,6 +8,7 @@
 //   - view.go: which nodes are members, and which have a session
 //   - deadline.go, next_step.go: stopping and resuming I/O, and the choice of when
 //   - guard.go: starting, renewing and replacing the guard process
+//   - legs.go: the legs of mirrors, which every guard must have
 //   - incarnations.go: the next session waits for the I/O of the lost one
 //   - isolation.go: whether this node or another one is cut off
 //   - liveness.go: signs of life of a node that has lost its session

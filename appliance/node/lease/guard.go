@@ -41,7 +41,7 @@ func (mgr *Manager) lateWriteLimit() time.Duration {
 }
 
 // startGuard starts a guard process. If it replaces one that has exited, it inherits the
-// incarnation and the deadline, but no devices or mounts.
+// incarnation and the deadline, but no legs, devices or mounts.
 func (m *Membership) startGuard(ctx context.Context) error {
 	options := m.mgr.guardOptions
 	options.Linger = m.TTL + m.mgr.lateWriteLimit() + guardLinger
@@ -107,12 +107,8 @@ func (m *Membership) superviseGuard(ctx context.Context) {
 				return
 			}
 		}
-		for err := m.mgr.failover.RegisterWithGuard(); err != nil; err = m.mgr.failover.RegisterWithGuard() {
-			m.mgr.log.Error("cannot register all devices with the new guard process; it cannot answer other nodes yet",
-				"error", err)
-			if clock.Sleep(ctx, guardRetry) != nil {
-				return
-			}
+		if !m.registerWithGuard(ctx) {
+			continue
 		}
 		m.servingGuard.Store(m.guard.Load())
 		select {
@@ -120,6 +116,30 @@ func (m *Membership) superviseGuard(ctx context.Context) {
 		default:
 		}
 		m.mgr.log.Info("a new guard process is monitoring this node", "pid", m.guard.Load().PID())
+	}
+}
+
+// registerWithGuard hands all legs, devices and mounts to a new guard. It fails if that exits too, or ctx ends.
+func (m *Membership) registerWithGuard(ctx context.Context) bool {
+	g := m.guard.Load()
+	for {
+		err := m.mgr.legs.handTo(g)
+		if err == nil {
+			err = m.mgr.failover.RegisterWithGuard()
+		}
+		if err == nil {
+			return true
+		}
+		m.mgr.log.Error("cannot register all devices with the new guard process; it cannot answer other nodes yet",
+			"error", err)
+		if clock.Sleep(ctx, guardRetry) != nil {
+			return false
+		}
+		select {
+		case <-g.Done():
+			return false
+		default:
+		}
 	}
 }
 
@@ -281,7 +301,7 @@ func (m *Membership) renewGuard(at int64) error {
 	return g.Renew(time.Duration(at))
 }
 
-// releaseGuard ends the guard process. The guard refuses while it has mounts.
+// releaseGuard ends the guard process. The guard refuses while it has mounts or legs.
 func (m *Membership) releaseGuard() error {
 	m.guardMu.Lock()
 	defer m.guardMu.Unlock()

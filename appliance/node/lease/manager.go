@@ -93,6 +93,8 @@ type Manager struct {
 	incarnation atomic.Uint64
 
 	earlierRetired atomic.Bool // see RetireEarlier
+
+	legs guardedLegs
 }
 
 // NewManager returns a Manager without a membership. Call Bind, then Open.

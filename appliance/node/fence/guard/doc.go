@@ -9,6 +9,8 @@
 // message to the guard. If [Guard.Done] closes before [Guard.Close], the guard is lost, and the
 // daemon must give up its volumes or start another guard.
 //
+// The daemon also hands over the legs of its mirrors ([Guard.AddLeg]), whose held I/O would keep it from exiting.
+//
 // The guard is locked in memory and scheduled in real time where the kernel allows; see
 // [Guard.Report]. It covers stops, hangs, crashes, garbage collection and clock steps. It does not
 // cover a paused machine; only reservations or a hardware watchdog do.

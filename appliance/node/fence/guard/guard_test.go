@@ -390,7 +390,7 @@ func TestDisarm(t *testing.T) {
 	if err := g.Renew(seen); err != nil {
 		t.Fatal(err)
 	}
-	if err := g.call(daemonRequest{Op: opDisarm, Seen: seen - 1}, -1); !errors.Is(err, ErrRefused) || g.shared.deadline() != seen {
+	if err := g.call(daemonRequest{Op: opDisarm, Seen: seen - 1}); !errors.Is(err, ErrRefused) || g.shared.deadline() != seen {
 		t.Error("a deadline that was renewed meanwhile is gone:", err)
 	}
 	if err := g.Close(); err != nil {

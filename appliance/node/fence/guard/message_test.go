@@ -24,7 +24,7 @@ func TestReceiveReusesItsBuffer(t *testing.T) {
 	runtime.ReadMemStats(&before)
 	for i := range messages {
 		want := daemonRequest{Op: opRemove, Volume: strings.Repeat("v", messages-i)} // shorter than the previous message
-		if err := send(pair[0], want, -1); err != nil {
+		if err := send(pair[0], want); err != nil {
 			t.Fatal(err)
 		}
 		var got daemonRequest

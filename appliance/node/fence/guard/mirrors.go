@@ -1,66 +1,91 @@
 package guard
 
 import (
-	"context"
-	"sync"
-	"time"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
 
-	"golang.org/x/sys/unix"
-
-	"lunar/datapath/device"
-	"lunar/datapath/drbd"
+	"lunar/datapath/device/nbddev"
+	"lunar/datapath/gate/gateproc"
 )
 
-// DRBD freezes the I/O of a primary that has lost its peer, until the daemon allows it to go on alone. A killed daemon
-// never does, and cannot exit while its I/O is frozen. Neither can its file systems be shut down. So the guard thaws
-// that I/O, which reports the frozen writes as done although the peer lacks them. That is safe only after the kill.
+// The gate process dies with the daemon, and its legs then hold all I/O (FailClosed in package gate). A killed daemon
+// cannot exit while it waits for that I/O, and its file systems cannot be unmounted. So the guard disconnects the legs.
+// md may then report writes as done that no disk has, which is safe only after the kill.
 //
-// The guard also demotes a primary that is still connected, so that both copies stay current through the failover.
+// The guard leaves fronts and arrays to the next daemon. They lead nowhere, and changing them could race with it.
 
-// A demotion is tried this often. After that the next daemon demotes.
-const (
-	abandonTries = 3
-	abandonLimit = time.Minute
-	abandonPause = 100 * time.Millisecond
-)
-
-// abandonMirrors starts to demote the mirrors among the watched devices, if the daemon has been killed.
-func (s *server) abandonMirrors(killError error) (wait func()) {
-	var all sync.WaitGroup
-	for _, w := range s.devices {
-		if !device.IsMirrorLayer(w.path) {
-			continue // opening it, or asking for its identity, could wait for a stuck queue
-		}
-		all.Go(func() {
-			if killError != nil {
-				s.awaitDeath()
-			}
-			s.abandonMirror(w)
-		})
-	}
-	return all.Wait
+// guardedLeg is a leg with the descriptors that its teardown needs. They are not kept as files, because the runtime
+// would poll the socket, and wake the guard for each request.
+type guardedLeg struct {
+	leg             nbddev.Leg
+	process, socket int
 }
 
-func (s *server) abandonMirror(w *watchedDevice) {
-	f, _, err := w.open(0)
+// addLeg takes ownership of fds. It identifies the leg now, since the next daemon may give the path to another one.
+func (s *server) addLeg(r daemonRequest, fds descriptors) error {
+	if _, exists := s.legs[r.Leg]; exists {
+		return errors.Join(fmt.Errorf("%s is already guarded", r.Path), fds.close())
+	}
+	legs, err := nbddev.List()
 	if err != nil {
-		return
+		return errors.Join(err, fds.close())
 	}
-	defer func() { _ = f.Close() }()
-	r, isOpen := drbd.ResourceOfFront(int(f.Fd()))
-	if !isOpen {
-		return
+	i := slices.IndexFunc(legs, func(l nbddev.Leg) bool { return l.Path() == r.Path })
+	if i < 0 { // the daemon has just disconnected it
+		return fds.close()
 	}
-	// The next daemon waits for this lock (AwaitUnmarked), or the guard could demote that daemon's primary.
-	_ = unix.FcntlFlock(f.Fd(), unix.F_OFD_SETLK, &unix.Flock_t{Type: unix.F_RDLCK, Start: maxLock, Len: 1})
-	for range abandonTries {
-		ctx, cancel := context.WithTimeout(context.Background(), abandonLimit)
-		err := r.Abandon(ctx)
-		cancel()
-		s.log.Error("demoting a mirror", "device", w.path, "at", int64(Now()), "error", errorText(err))
-		if err == nil {
+	s.legs[r.Leg] = guardedLeg{leg: legs[i], process: fds[0], socket: fds[1]}
+	return nil
+}
+
+func (s *server) removeLeg(id uint64) error {
+	l, exists := s.legs[id]
+	if !exists {
+		return nil
+	}
+	delete(s.legs, id)
+	return descriptors{l.process, l.socket}.close()
+}
+
+// tearDownMirrors starts to fail the I/O of all legs, once the daemon cannot tell a host of the outcome. It runs beside
+// the shutdowns, so that neither can delay the other.
+//
+// An error does not void the guard's proof, because a leg that is still connected keeps its front from becoming idle.
+func (s *server) tearDownMirrors(killError error) (wait func()) {
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		if len(s.legs) == 0 {
 			return
 		}
-		time.Sleep(abandonPause)
+		if killError != nil {
+			s.awaitDeath()
+		}
+		err := s.tearDownLegs()
+		s.log.Error("disconnected the legs of mirrors", "legs", len(s.legs), "at", int64(Now()), "error", errorText(err))
+	}()
+	return func() { <-done }
+}
+
+// tearDownLegs is gateproc.TearDown for legs that may belong to several processes, since a lost one is replaced.
+func (s *server) tearDownLegs() error {
+	var sockets []*os.File
+	var legs []nbddev.Leg
+	for _, l := range s.legs {
+		process := os.NewFile(uintptr(l.process), "gate process")
+		err := gateproc.Kill(process)
+		_ = process.Close()
+		if err != nil {
+			return err
+		}
+		sockets = append(sockets, os.NewFile(uintptr(l.socket), "leg"))
+		legs = append(legs, l.leg)
 	}
+	err := gateproc.Disconnect(sockets, legs)
+	for _, socket := range sockets {
+		_ = socket.Close() // this frees the requests in it
+	}
+	return err
 }

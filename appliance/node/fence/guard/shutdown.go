@@ -70,7 +70,7 @@ func (s *server) terminate(reason shutdownReason) error {
 	began := Now()
 	killed := kill()
 	s.idle = s.failQueues()
-	awaitMirrors := s.abandonMirrors(killed)
+	awaitMirrors := s.tearDownMirrors(killed)
 	results := make(chan shutdownResult, len(s.mounts))
 	for volume, f := range s.mounts {
 		go func() {

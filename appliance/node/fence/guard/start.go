@@ -194,7 +194,7 @@ func (g *Guard) Add(volume string, dir *os.File) error {
 
 // Remove takes the mount back. On success the guard holds no descriptor of it, or has exited.
 func (g *Guard) Remove(volume string) error {
-	err := g.call(daemonRequest{Op: opRemove, Volume: volume}, -1)
+	err := g.call(daemonRequest{Op: opRemove, Volume: volume})
 	if g.exited(err) {
 		return nil
 	}
@@ -226,7 +226,7 @@ func (g *Guard) Renew(deadline time.Duration) error {
 	if was != 0 {
 		return err
 	}
-	return errors.Join(err, g.call(daemonRequest{Op: opArm}, -1))
+	return errors.Join(err, g.call(daemonRequest{Op: opArm}))
 }
 
 // withShared calls do with the shared page, unless Close has unmapped it.
@@ -242,7 +242,7 @@ func (g *Guard) withShared(do func(*sharedPage)) {
 // stopping all I/O and unmounting all volumes. It returns ErrRefused while mounts are guarded, or
 // after a concurrent Renew. Add is refused while the guard is disarmed.
 func (g *Guard) Disarm() (err error) {
-	if err := g.call(daemonRequest{Op: opDisarm, Seen: g.Deadline()}, -1); err != nil {
+	if err := g.call(daemonRequest{Op: opDisarm, Seen: g.Deadline()}); err != nil {
 		return err
 	}
 	g.withShared(func(w *sharedPage) { err = g.timer.rearm(w) })
@@ -278,12 +278,23 @@ func (g *Guard) Watch(volume, path string, fd int) error {
 	if err := g.Mark(fd); err != nil {
 		return err
 	}
-	return g.call(daemonRequest{Op: opWatch, Volume: volume, Path: path, Lock: g.lock}, -1)
+	return g.call(daemonRequest{Op: opWatch, Volume: volume, Path: path, Lock: g.lock})
 }
 
 // Forget undoes Watch. Call it after all I/O to the device has ended, before closing it.
 func (g *Guard) Forget(volume string) error {
-	return g.call(daemonRequest{Op: opForget, Volume: volume}, -1)
+	return g.call(daemonRequest{Op: opForget, Volume: volume})
+}
+
+// AddLeg hands the guard the leg at path, before md uses it. When the daemon ends, the guard kills the gate process and
+// disconnects the leg. It gets duplicates of process, which is a pidfd, and of the leg's socket. The caller chooses id.
+func (g *Guard) AddLeg(id uint64, path string, process, socket int) error {
+	return g.call(daemonRequest{Op: opAddLeg, Leg: id, Path: path}, process, socket)
+}
+
+// RemoveLeg undoes AddLeg. Call it after the leg has been disconnected.
+func (g *Guard) RemoveLeg(id uint64) error {
+	return g.call(daemonRequest{Op: opRemoveLeg, Leg: id})
 }
 
 // Serve makes the guard answer [Ask] from other nodes, or replaces its credentials. The guard keeps
@@ -292,13 +303,13 @@ func (g *Guard) Serve(c Credentials) error {
 	if err := c.Validate(); err != nil {
 		return err
 	}
-	return g.call(daemonRequest{Op: opServe, Credentials: &c}, -1)
+	return g.call(daemonRequest{Op: opServe, Credentials: &c})
 }
 
-// Close makes the guard exit cleanly. It returns ErrRefused while mounts are guarded, and the exit
+// Close makes the guard exit cleanly. It returns ErrRefused while mounts or legs are guarded, and the exit
 // status of a guard that has already exited. It is idempotent.
 func (g *Guard) Close() error {
-	if err := g.call(daemonRequest{Op: opClose}, -1); err != nil && !g.exited(err) {
+	if err := g.call(daemonRequest{Op: opClose}); err != nil && !g.exited(err) {
 		return err
 	}
 	<-g.ended
@@ -324,10 +335,10 @@ func (g *Guard) release() error {
 	return errors.Join(g.timer.close(), g.socket.Close(), w.close())
 }
 
-func (g *Guard) call(r daemonRequest, fd int) error {
+func (g *Guard) call(r daemonRequest, fds ...int) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if err := send(int(g.socket.Fd()), r, fd); err != nil {
+	if err := send(int(g.socket.Fd()), r, fds...); err != nil {
 		return fmt.Errorf("guard: %s %s: %w: %w", r.Op, r.Volume, ErrLost, err)
 	}
 	answer, err := g.awaitReply(replyTimeout)
@@ -348,7 +359,7 @@ func (g *Guard) awaitReply(limit time.Duration) (a guardReply, err error) {
 	if err = unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &limited); err != nil {
 		return a, err
 	}
-	f, err := receive(fd, &a)
+	fds, err := receive(fd, &a)
 	if err != nil {
 		_ = unix.Shutdown(fd, unix.SHUT_RDWR)
 		if errors.Is(err, unix.EAGAIN) {
@@ -356,5 +367,5 @@ func (g *Guard) awaitReply(limit time.Duration) (a guardReply, err error) {
 		}
 		return a, fmt.Errorf("%w: %w", ErrLost, err)
 	}
-	return a, closeFile(f)
+	return a, fds.close()
 }
