@@ -19,6 +19,7 @@ import (
 
 	"lunar/datapath/device"
 	"lunar/datapath/device/mapper"
+	"lunar/internal/clock"
 )
 
 const (
@@ -179,10 +180,8 @@ func (f Front) Remove(ctx context.Context) error {
 		if !errors.Is(err, unix.EBUSY) {
 			return f.failed("remove", err)
 		}
-		select {
-		case <-time.After(pollInterval):
-		case <-ctx.Done():
-			return f.failed("remove", fmt.Errorf("%w: %w", device.ErrInUse, ctx.Err()))
+		if err := clock.Sleep(ctx, pollInterval); err != nil {
+			return f.failed("remove", fmt.Errorf("%w: %w", device.ErrInUse, err))
 		}
 	}
 }
@@ -205,4 +204,20 @@ func Of(fd int) (f Front, backends []string, isFront bool) {
 		backends = append(backends, b.Name())
 	}
 	return Front{id}, backends, true
+}
+
+// List returns the fronts in this kernel. It reads only sysfs, and needs no module.
+func List() ([]Front, error) {
+	devices, err := os.ReadDir("/sys/block")
+	if err != nil {
+		return nil, fmt.Errorf("list the fronts: %w", err)
+	}
+	var fronts []Front
+	for _, d := range devices {
+		uuid, _ := os.ReadFile("/sys/block/" + d.Name() + "/dm/uuid") // other kinds of devices have none
+		if id, found := strings.CutPrefix(strings.TrimSpace(string(uuid)), device.MirrorFrontPrefix); found {
+			fronts = append(fronts, Front{id})
+		}
+	}
+	return fronts, nil
 }
