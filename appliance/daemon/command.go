@@ -17,6 +17,7 @@ import (
 	"lunar/appliance/config"
 	"lunar/appliance/internal/webproxy"
 	"lunar/appliance/node/fence/guard"
+	"lunar/appliance/node/mirror"
 	"lunar/appliance/service/snapshot/hook"
 )
 
@@ -172,6 +173,7 @@ func run(c config.Config, log *slog.Logger) error {
 	}()
 	protectFromWriteback(log)
 	shortenLogReplay(log)
+	mirror.DisconnectOrphans(ctx, c.Storage, log)
 	d, err := openUntil(ctx, c, log, stop)
 	if errors.Is(err, errStopped) {
 		return nil

@@ -36,7 +36,7 @@ func (attacher *Attacher) AwaitPreviousProcess(ctx context.Context) (retired boo
 	}
 	fronts, err := attacher.mirrors.AbandonLeftovers(ctx)
 	if err != nil {
-		return false, fmt.Errorf("demote the previous lunard's mirrors: %w", err)
+		return false, fmt.Errorf("stop the previous lunard's mirrors: %w", err)
 	}
 	paths = append(paths, fronts...)
 	defer keepFailingQueues(ctx, paths, device.StopQueueing)()
@@ -50,7 +50,7 @@ func (attacher *Attacher) AwaitPreviousProcess(ctx context.Context) (retired boo
 		return false, nil
 	}
 	if err := attacher.mirrors.ReleaseEjected(ctx); err != nil {
-		attacher.log.Warn("cannot release the disk of an ejected mirror", "error", err)
+		attacher.log.Warn("cannot remove the device of an ejected mirror", "error", err)
 	}
 	return true, nil
 }
