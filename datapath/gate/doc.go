@@ -30,8 +30,9 @@
 //  2. RecordBeforeError: a gate fails a request only after its copy has been dropped, and then fails every request. A
 //     write error or a broken session starts the drop, and the requests wait for it. Only a read's medium or checksum
 //     error goes straight to md, which repairs the sector from another copy. If that error could fill md's bad-block
-//     log, the copy is dropped first where possible, because md would fail the leg by itself. On the last current copy,
-//     a read that keeps failing while probes succeed counts as a medium error too.
+//     log, the copy is dropped first where possible, because md would fail the leg by itself. A read counts as a medium
+//     error too if it fails again with EIO while another place is readable, or on the last current copy if it keeps
+//     failing while probes succeed.
 //  3. RecordBeforeSkip: if md does fail a leg by itself, writes that it has already admitted skip that leg. So after
 //     receiving a write and before forwarding it, a gate checks that md still writes to every other leg that may be
 //     current. If md does not, the write waits until that copy has been dropped.

@@ -35,6 +35,7 @@ type operation struct {
 	executor *executor
 	lane     *lane
 	request  *link.Request
+	retests  int // the reads of retest that have been started for it
 }
 
 func newExecutor(s *Server) *executor {
@@ -140,6 +141,11 @@ func (o *operation) start(off int64) {
 func (o *operation) finish() {
 	r := o.request
 	err := classify(r, o.Err)
+	if o.retests > 0 || r.Command == link.Read && errors.Is(o.Err, unix.EIO) {
+		if err = o.retest(); err == nil {
+			return
+		}
+	}
 	if next := o.Offset + o.Length; o.Err == nil && r.Command == link.Discard && next < r.Offset+r.Length {
 		if err = o.executor.server.sessionErr(); err == nil {
 			o.start(next)
@@ -148,7 +154,34 @@ func (o *operation) finish() {
 	}
 	o.executor.complete(r, err)
 	o.request, o.Buf = nil, nil
+	o.retests = 0
 	o.lane.free = append(o.lane.free, o)
+}
+
+// retest finds the cause of a read's EIO, which is all that virtio and some RAID controllers say about a bad sector.
+// The sector is blamed if its read fails again, between two successful reads of another place. retest starts the next
+// of these reads and returns nil, or returns the request's result.
+func (o *operation) retest() error {
+	r := o.request
+	wasElsewhere := o.retests%2 == 1
+	switch {
+	case wasElsewhere && o.Err != nil, !wasElsewhere && !errors.Is(o.Err, unix.EIO):
+		return fmt.Errorf("%w: %w", link.ErrDisk, unix.EIO)
+	case o.retests == 3:
+		return fmt.Errorf("%w: %w", link.ErrMedium, unix.EIO)
+	}
+	o.retests++
+	if wasElsewhere {
+		o.start(r.Offset)
+		return nil
+	}
+	o.Buf = r.Data[:min(len(r.Data), link.Alignment)]
+	o.Offset = 0
+	if r.Offset < link.Alignment {
+		o.Offset = r.Offset + r.Length
+	}
+	o.executor.ring.Submit(&o.Op)
+	return nil
 }
 
 // sessionErr returns why the session with requests in flight has ended, or nil.

@@ -122,8 +122,8 @@ func TestUnreadableSectorIsAMediumError(t *testing.T) {
 	s := open(t, options(d.Path))
 	eachRoute(t, func(t *testing.T, r route) {
 		session := r.admit(t, s, 1)
-		d.Set(t, faultdisk.Faults{Unreadable: 512})
-		expect(t, session, read(0), link.ErrDisk)
+		d.Set(t, faultdisk.Faults{Unreadable: 512}) // as EIO
+		expect(t, session, read(0), link.ErrMedium)
 		d.Set(t, faultdisk.Faults{Unreadable: 512, Medium: true})
 		expect(t, session, read(0), link.ErrMedium)
 		expect(t, session, read(block), nil)
@@ -139,7 +139,7 @@ func TestErrorsOfAFailingDisk(t *testing.T) {
 		session := r.admit(t, s, 1)
 		d.Set(t, faultdisk.Faults{Unreadable: block, Unwritable: true})
 		expect(t, session, write(block, "x"), link.ErrDisk)
-		d.Set(t, faultdisk.Faults{Fail: faultdisk.Read, FailAt: 1, BadSector: true})
+		d.Set(t, faultdisk.Faults{Fail: faultdisk.Read, FailAt: 1}) // only once, so no sector is to blame
 		expect(t, session, read(0), link.ErrDisk)
 		d.Set(t, faultdisk.Faults{})
 		expect(t, session, link.Request{Command: link.Discard, Length: block}, nil) // this disk cannot discard
