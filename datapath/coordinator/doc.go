@@ -21,6 +21,7 @@
 //   - origins.go, recovered.go: the images that a repair has moved to lost+found, and how they find their way back
 //   - departure.go, snapshot_move.go: an image that moves to another volume
 //   - extents.go, progress.go: walks over the extents of whole files; the progress of long work
+//   - device_users.go: what a range of the device belongs to
 //   - internal/chain, chain_*.go: copy-before-write snapshots
 //   - thick_*.go: the space that thick images need after a snapshot, a clone, a discard or a resize
 //   - version_cursor.go, change_guide.go: the extents of images and snapshots of either format, for comparisons
