@@ -83,10 +83,12 @@ type ClusterConfig struct {
 	Serial *string
 	// Mirror gives each node a local disk of Size bytes in place of the shared LUN. It implies OwnKernels.
 	Mirror bool
+	// DRBD, with Mirror, suits the programs of 0.8: the disks have no cache, and the nodes have the folders of DRBD's
+	// tools.
+	DRBD bool
 	// Spares, with Mirror, are further local disks of each node.
 	Spares []DiskConfig
-	// Caches, with OwnKernels or Mirror, makes all disks lose unflushed writes at a power cut. Local disks then report a
-	// write cache.
+	// Caches, with OwnKernels, makes all disks lose unflushed writes at a power cut. Mirror implies it, except with DRBD.
 	Caches *CacheConfig
 	// Witness adds a member that only votes to the Nodes.
 	Witness bool
@@ -174,6 +176,9 @@ func (l *Lab) Cluster(ctx context.Context, c ClusterConfig) (*Cluster, error) {
 		c.Size = 2 << 30
 	}
 	c.OwnKernels = c.OwnKernels || c.Mirror
+	if c.Mirror && !c.DRBD && c.Caches == nil {
+		c.Caches = &CacheConfig{}
+	}
 	if c.OwnKernels {
 		c.Profile = cmp.Or(c.Profile, "default")
 	}
@@ -671,7 +676,8 @@ func (n *ClusterNode) PIDs() []int { return append([]int{n.PID()}, n.guardPIDs()
 func (n *ClusterNode) KillGuard() error {
 	find, kill := n.guardPIDs, unix.Kill
 	if n.Host.hasKernel() {
-		find, kill = n.Host.daemonChildren, n.Host.signalInKernel
+		find = func() []int { return n.Host.daemonChildren(false) }
+		kill = n.Host.signalInKernel
 	}
 	was := find()
 	for _, pid := range was {

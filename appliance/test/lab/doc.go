@@ -13,8 +13,8 @@
 // With OwnKernels, the test process serves the disks, so each node's path has its own faults. Lab.KernelHost boots a
 // kernel for a host, and Host.StartInitiator runs the real udevd, iscsid and multipathd there.
 //
-// With Mirror, each node has local disks instead of the LUN (mirror.go). DRBD runs only in the nodes' own kernels, and
-// lunard has to load and configure it.
+// With Mirror, each node has local disks instead of the LUN (mirror.go), which lose unflushed writes at a power cut. md
+// and nbd run only in the nodes' own kernels, and lunard has to load them. So does DRBD, for the programs of 0.8.
 //
 // Nodes record their API calls, without secrets, in the file LUNAR_API_RECORD. Package apicheck validates all answers
 // and accepted requests against the OpenAPI description. Nodes under systemd or on the bootable image do not record.

@@ -1,10 +1,8 @@
 package lab
 
 import (
-	"bytes"
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"slices"
@@ -12,7 +10,6 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/test/lab/vdisk"
-	"lunar/datapath/drbd"
 )
 
 // This file has the clusters without a shared LUN, whose volume is mirrored between local disks.
@@ -21,17 +18,18 @@ import (
 type DiskConfig struct {
 	Size       int64 // bytes
 	SectorSize int   // 0 is 512
-	WriteCache bool  // it reports a cache, which DRBD mirrors refuse; only ClusterConfig.Caches loses writes
+	WriteCache bool  // with ClusterConfig.DRBD, it reports a cache all the same
 }
 
 // LocalDisk is a disk that only one node has. Its faults are those of vdisk.Disk.
 type LocalDisk struct {
 	*vdisk.Disk
+	*vdisk.History
 	Node *ClusterNode
 	Path string // in the node's kernel
 	// File has the disk's content. Write to it only while the node does not use the disk, and after Cache.Flush.
 	File *os.File
-	// Cache is nil without ClusterConfig.Caches.
+	// Cache is nil with ClusterConfig.DRBD.
 	Cache *vdisk.Cache
 	// Device is a path on this machine, for fsck. It may be mounted only while no volume has the disk, and after
 	// DropCache.
@@ -40,8 +38,11 @@ type LocalDisk struct {
 	size int64
 }
 
-// localSetUp gives a node what every Debian has and DRBD's tools need. It also shows DRBD's messages on the console.
-const localSetUp = "mkdir -p -m 1777 /run/lock\nmkdir -p /var/lib/drbd\necho 7 >/proc/sys/kernel/printk\n"
+// mirrorSetUp shows md's messages on the console. It loads no module, because lunard has to do that.
+const mirrorSetUp = "echo 7 >/proc/sys/kernel/printk\n"
+
+// drbdSetUp gives a node what every Debian has and DRBD's tools need.
+const drbdSetUp = "mkdir -p -m 1777 /run/lock\nmkdir -p /var/lib/drbd\n"
 
 // addLocalDisk makes a disk, and appends it to the node's disks and to those of its kernel.
 func (n *ClusterNode) addLocalDisk(k *ownKernel, config DiskConfig) error {
@@ -70,13 +71,21 @@ func (n *ClusterNode) addLocalDisk(k *ownKernel, config DiskConfig) error {
 		return fmt.Errorf("path to %s: %w", name, err)
 	}
 	d := &LocalDisk{
-		Disk: disk, Node: n, Path: fmt.Sprintf("/dev/vd%c", 'a'+len(k.disks)), File: file, size: config.Size,
-		Device: &Loop{Path: dev.Name(), File: file.Name(), dev: dev}, Cache: cache,
+		Disk: disk, History: disk.KeepHistory(), Node: n, Path: fmt.Sprintf("/dev/vd%c", 'a'+len(k.disks)),
+		File: file, size: config.Size, Device: &Loop{Path: dev.Name(), File: file.Name(), dev: dev}, Cache: cache,
 	}
 	c.lab.onClose(d.Device.Close)
 	n.Disks = append(n.Disks, d)
 	k.disks = append(k.disks, disk)
 	return nil
+}
+
+// SwapDiskNames makes two disks of a node that is off return under each other's name.
+func (n *ClusterNode) SwapDiskNames(a, b *LocalDisk) {
+	disks := n.Host.own.disks
+	i, j := slices.Index(disks, a.Disk), slices.Index(disks, b.Disk)
+	disks[i], disks[j] = disks[j], disks[i]
+	a.Path, b.Path = b.Path, a.Path
 }
 
 // startWitness starts the node that only votes.
@@ -156,72 +165,13 @@ func (c *Cluster) AwaitCurrent(ctx context.Context, limit time.Duration) error {
 	for i := 0; i < len(c.Copies) && err != nil; i++ {
 		n := c.Copies[i].Node
 		brief, cancel := context.WithTimeout(ctx, 10*time.Second)
-		state, _ := n.Host.Shell(brief, kernelState)
+		state, _ := n.Host.Shell(brief, MirrorState)
 		cancel()
 		err = fmt.Errorf("%w\n%s:\n%s", err, n.Name, state)
 	}
 	return err
 }
 
-// kernelState prints DRBD's state, the disks' requests in flight, and where DRBD's threads wait.
-const kernelState = `set +e; cat /proc/drbd; grep . /sys/block/vd*/inflight
-for task in $(pgrep drbd); do echo "$(cat /proc/$task/comm): $(cat /proc/$task/wchan)"; cat /proc/$task/stack; done
-cat /proc/interrupts; true`
-
-// CompareCopies returns an error unless the data areas of Copies are equal. A write in flight makes them differ.
-func (c *Cluster) CompareCopies() error {
-	const (
-		chunk = 1 << 20
-		block = 4096
-	)
-	a, b := c.Copies[0], c.Copies[1]
-	here, there := make([]byte, chunk), make([]byte, chunk)
-	var different []int64
-	for at := int64(0); at < drbd.DataSize(min(a.size, b.size)); at += chunk {
-		_, errA := a.File.ReadAt(here, at)
-		_, errB := b.File.ReadAt(there, at)
-		if err := errors.Join(errA, errB); err != nil {
-			return err
-		}
-		for i := 0; i < chunk; i += block {
-			if !bytes.Equal(here[i:i+block], there[i:i+block]) {
-				different = append(different, at+int64(i))
-			}
-		}
-	}
-	if len(different) > 0 {
-		return fmt.Errorf("the copies on %s and %s differ in %d blocks of 4 KiB, first at the bytes %v",
-			a.Node.Name, b.Node.Name, len(different), different[:min(len(different), 8)])
-	}
-	return nil
-}
-
-// checkCopies compares the copies of an ejected volume, and runs a read-only fsck on each.
-func (c *Cluster) checkCopies(ctx context.Context) error {
-	err := c.CompareCopies()
-	for _, d := range c.Copies {
-		err = errors.Join(err, d.Device.CheckFileSystem(ctx, c.format))
-	}
-	return err
-}
-
-// mirrorFilter drops the packets of all mirrors' links in the bridges around a node's kernel.
-const mirrorFilter = `table bridge mirror {
-	chain cut {
-		type filter hook forward priority 0
-		tcp dport 7800-7899 drop
-		tcp sport 7800-7899 drop
-	}
-}`
-
-// CutMirrorLink silently loses the node's mirror traffic on all networks, and nothing else. It lasts across boots.
-func (n *ClusterNode) CutMirrorLink(ctx context.Context) error {
-	_, err := RunInput(ctx, mirrorFilter+"\n", n.Host.command("nft", "-f", "-")...)
-	return err
-}
-
-// RestoreMirrorLink undoes CutMirrorLink.
-func (n *ClusterNode) RestoreMirrorLink(ctx context.Context) error {
-	_, err := Run(ctx, n.Host.command("nft", "delete", "table", "bridge", "mirror")...)
-	return err
-}
+// MirrorState is a script that prints the state of a node's mirrors, the requests in flight, and where tasks are stuck.
+const MirrorState = `set +e; cat /proc/mdstat /proc/drbd 2>/dev/null; grep -v '^ *0 *0$' /sys/block/*/inflight
+for task in $(grep -l '^State:.D' /proc/[0-9]*/task/*/status); do cat ${task%status}{comm,stack}; done 2>/dev/null; true`

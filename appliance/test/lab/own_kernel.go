@@ -182,11 +182,18 @@ func signalIn(m *kernel.Machine, pid int, s syscall.Signal) error {
 	return m.Signal(ctx, pid, s)
 }
 
-// daemonChildren returns the IDs that the daemon's children have in the kernel.
-func (h *Host) daemonChildren() []int {
+// childrenScript lists those children of the process $1 for which "is it the gate process?" has the answer $2.
+const childrenScript = `for pid in $(cat /proc/$1/task/*/children); do
+	if grep -qzx gates /proc/$pid/cmdline; then is=true; else is=false; fi
+	[ $is != $2 ] || echo $pid
+done`
+
+// daemonChildren returns the ID that the daemon's gate process has in the kernel, or else those of its other children.
+func (h *Host) daemonChildren(gates bool) []int {
 	ctx, cancel := context.WithTimeout(context.Background(), callLimit)
 	defer cancel()
-	out, _ := h.runInKernel(ctx, "sh", "-c", fmt.Sprintf("cat /proc/%d/task/*/children", h.own.daemon.Load().innerPID))
+	out, _ := h.runInKernel(ctx, "sh", "-c", childrenScript, "sh", fmt.Sprint(h.own.daemon.Load().innerPID),
+		fmt.Sprint(gates))
 	return parseInts(out)
 }
 

@@ -99,7 +99,10 @@ func (n *ClusterNode) setUpScript() string {
 		n.Name, stateDisk, stateDir)
 	script += "modprobe -a dummy bridge fuse\n"
 	if n.cluster.config.Mirror {
-		script += localSetUp
+		script += mirrorSetUp
+	}
+	if n.cluster.config.DRBD {
+		script += drbdSetUp
 	}
 	if n.cluster.config.Family == IPv4 {
 		script += "echo 1 | tee /proc/sys/net/ipv6/conf/*/disable_ipv6\n"

@@ -177,6 +177,9 @@ func (f *ClusterLoad) Acknowledged() int {
 	return n
 }
 
+// Ledger returns what has been acknowledged so far.
+func (f *ClusterLoad) Ledger() Ledger { return NewLedger(f.writers...) }
+
 // String summarizes the run. Call it after Finish.
 func (f *ClusterLoad) String() string {
 	return fmt.Sprintf("%d writes acknowledged, each read through every node; %d redirected and %d metadata operations; %d commands went on by another path; %d errors",

@@ -5,4 +5,5 @@
 // or that gets a unit attention, BUSY or TASK SET FULL; any other failure is an I/O error. A
 // [ClusterLoad] runs [BlockWriter] and [HoleWriter] through all nodes. [ChainWriters] test
 // point-in-time copies, [LockRenewer] COMPARE AND WRITE, and [MetadataLoad] changes of images.
+// A [Ledger] finds the acknowledged writes on the disks of a mirror.
 package load

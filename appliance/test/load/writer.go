@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"hash/crc32"
 	"math/rand/v2"
+	"sync"
 	"sync/atomic"
 )
 
@@ -23,6 +24,8 @@ type BlockWriter struct {
 	base     int64    // bytes
 	versions []uint64 // by block: the last acknowledged; 0 is nothing yet
 	random   *rand.Rand
+
+	mu sync.Mutex // held while versions changes, and by other goroutines that read it
 }
 
 // NewBlockWriter returns a writer that owns blocks of Block bytes from base. Its commands are
@@ -67,7 +70,9 @@ func (w *BlockWriter) write(ctx context.Context, block int) error {
 	if _, err := w.disk.Do(ctx, w.kind, cdb, w.content(block, next), 0); err != nil {
 		return err
 	}
+	w.mu.Lock()
 	w.versions[block] = next
+	w.mu.Unlock()
 	w.Acknowledged.Add(1)
 	if w.kind == Direct {
 		w.record.addOverwrite(w.disk.CurrentNode())

@@ -1,6 +1,7 @@
 package mirror
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -11,7 +12,6 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/test/lab"
-	"lunar/appliance/test/lab/vdisk"
 )
 
 // TestFaults has the single faults, through which the volume must go on serving.
@@ -19,22 +19,30 @@ func TestFaults(t *testing.T) {
 	skipUnlessLong(t)
 	c := twoServers()
 	c.Second = true
-	s := newTestCluster(t, c, 30*time.Minute)
+	c.Spares = []lab.DiskConfig{{Size: diskSize}}
+	s := newTestCluster(t, c, 45*time.Minute)
 	s.serve()
 	s.run(
+		step{"encryption", (*testCluster).watchLink},
 		step{"link", (*testCluster).cutLink},
-		step{"link-under-load", (*testCluster).cutLinkWithFullBuffer},
-		step{"slow-secondary", (*testCluster).slowSecondaryDown},
-		step{"slow-trim", (*testCluster).trimSlowly}, // DRBD's timer stays armed for the long timeout once more
-		step{"flushes", (*testCluster).stopSecondaryUnderFlushes},
+		step{"link-under-load", (*testCluster).cutLinkUnderLoad},
 		step{"one-network", (*testCluster).cutEachNetwork},
 		step{"silent-network", (*testCluster).silenceEachNetwork},
 		step{"isolate-primary", onPrimary((*testCluster).isolate)},
 		step{"isolate-secondary", onSecondary((*testCluster).isolate)},
 		step{"primary-disk", onPrimary((*testCluster).failDisk)},
 		step{"secondary-disk", onSecondary((*testCluster).failDisk)},
-		step{"quick-return", (*testCluster).returnBeforeTheThaw},
-		step{"frozen-disk", (*testCluster).failDiskWhileFrozen},
+		step{"both-disks", (*testCluster).failBothDisks},
+		step{"no-database-primary", onPrimary((*testCluster).failDiskWithoutDatabase)},
+		step{"no-database-secondary", onSecondary((*testCluster).failDiskWithoutDatabase)},
+		step{"slow-secondary", onSecondary((*testCluster).slowDiskDown)},
+		step{"hang-primary", onPrimary((*testCluster).hangDisk)},
+		step{"hang-secondary", onSecondary((*testCluster).hangDisk)},
+		step{"late-write-primary", onPrimary((*testCluster).landWriteLate)},
+		step{"late-write-killed", onSecondary((*testCluster).landWriteOfKilledDaemon)},
+		step{"slow-trim", onSecondary((*testCluster).trimSlowly)},
+		step{"off-during-trim", (*testCluster).powerOffDuringTrim},
+		step{"renamed-disk", onSecondary((*testCluster).renameDisk)},
 		step{"secondary-off", (*testCluster).powerOffSecondary},
 		step{"kill-secondary", onSecondary((*testCluster).kill)},
 		step{"freeze-primary", onPrimary((*testCluster).freeze)},
@@ -43,9 +51,7 @@ func TestFaults(t *testing.T) {
 		step{"restart-secondary", onSecondary((*testCluster).restart)},
 		step{"restart-witness", func(s *testCluster) { s.keepingBothCurrent(func() { s.restart(s.Witness) }) }},
 		step{"reboot-primary", onPrimary((*testCluster).reboot)},
-		step{"reboot-secondary", onSecondary((*testCluster).reboot)},
-		step{"off-after-trim", (*testCluster).powerOffAfterTrim},
-		step{"kill-after-trim", (*testCluster).killAfterTrim})
+		step{"reboot-secondary", onSecondary((*testCluster).reboot)})
 	s.ejectAndCheck()
 }
 
@@ -66,39 +72,43 @@ func onSecondary(fault func(*testCluster, *lab.ClusterNode)) func(*testCluster) 
 // cutLink leaves the cluster whole, so the stale copy's node is present and must still not coordinate.
 func (s *testCluster) cutLink() {
 	primary, secondary := s.roles()
-	promotions := s.kernelCount(secondary, promotion)
-	s.pause("a cut of the mirror's link", lostServerBar, s.Nodes, func() { s.check(secondary.CutMirrorLink(s.ctx)) })
+	assemblies := s.kernelCount(secondary, assembly)
+	s.survive("a cut of the mirror's link", lostServerBar, s.Nodes, func() { s.check(secondary.CutMirrorLink(s.ctx)) })
 	s.awaitStruckOut(primary, secondary)
 	s.refused("a move to the stale copy", s.Move(s.ctx, secondary), "copy")
 	_, err := secondary.API.DrainNode(s.ctx, primary.Name)
 	s.refused("a drain of the last current copy", err, "copy")
 	s.awaitWrites(s.Nodes...)
-	if s.kernelCount(secondary, promotion) != promotions {
-		s.t.Error("the stale copy was promoted")
+	if s.kernelCount(secondary, assembly) != assemblies {
+		s.t.Error("the node of the stale copy has assembled the array")
 	}
 	s.check(secondary.RestoreMirrorLink(s.ctx))
 }
 
-// stopSecondaryUnderFlushes freezes the primary while flushes are in flight, which DRBD would never complete.
-func (s *testCluster) stopSecondaryUnderFlushes() {
+// watchLink searches the traffic between the servers for a guest's data. The same search must find that data on its way
+// from the host.
+func (s *testCluster) watchLink() {
+	const pattern = 0x5a
 	primary, secondary := s.roles()
-	// The hang needs a flush that completes just during the freeze, so the load below seldom meets it.
-	_, err := primary.Run(s.ctx, "grep", "-x", "write through", "/sys/block/dm-0/queue/write_cache")
+	text := bytes.Repeat([]byte{pattern}, 64)
+	write := func() { s.bulk(primary, "write", pattern, mib) }
+	front, err := primary.Host.Capture(s.Front, text, write)
 	s.check(err)
-	s.diskOf(primary).Slow(20 * time.Millisecond)
-	defer s.diskOf(primary).Slow(0)
-	ctx, cancel := context.WithTimeout(s.ctx, waitLimit)
-	defer cancel()
-	flushed := make(chan error, 1)
-	go func() {
-		_, err := primary.Host.Shell(ctx, `while ((SECONDS < 5)); do sync $(yes /dev/dm-0 | head -n 100); done`)
-		flushed <- err
-	}()
-	s.awaitWrites(s.Nodes...)
-	s.harmed[secondary] = true
-	s.check(secondary.Stop())
-	s.awaitStruckOut(primary, secondary)
-	s.check(<-flushed)
+	if front.Showing == 0 {
+		s.t.Errorf("the capture has missed the host's own traffic: %+v", front)
+	}
+	var carried int64
+	for _, network := range []*lab.Network{s.Network, s.Second} {
+		traffic, err := secondary.Host.Capture(network, text, write)
+		s.check(err)
+		if traffic.Showing > 0 {
+			s.t.Errorf("%d frames on %v show the guest's data", traffic.Showing, network.Subnet)
+		}
+		carried += traffic.Bytes
+	}
+	if carried < mib {
+		s.t.Errorf("the capture has only %d bytes, so it has missed the link", carried)
+	}
 }
 
 func (s *testCluster) cutEachNetwork() { s.loseEachNetwork((*lab.Host).Cut, (*lab.Host).Restore) }
@@ -115,7 +125,7 @@ func (s *testCluster) loseEachNetwork(cut, restore func(*lab.Host, context.Conte
 		s.keepingBothCurrent(func() {
 			s.pause("the loss of one of two networks", plannedBar, s.Nodes, func() {
 				s.check(cut(primary.Host, s.ctx, network))
-				time.Sleep(2 * s.lease) // longer than DRBD waits for its peer
+				time.Sleep(2 * lostServerBar) // longer than a gate waits for a copy
 			})
 			s.check(restore(primary.Host, s.ctx, network))
 			time.Sleep(networkReturn)
@@ -130,7 +140,7 @@ const networkReturn = 10 * time.Second
 func (s *testCluster) isolate(n *lab.ClusterNode) {
 	s.harmed[n] = true
 	other := s.Others(n)[0]
-	s.pause("isolation of "+n.Name, lostServerBar, s.Others(n), func() { s.check(n.Isolate(s.ctx)) })
+	s.survive("isolation of "+n.Name, lostServerBar, s.Others(n), func() { s.check(n.Isolate(s.ctx)) })
 	s.awaitStruckOut(other, n)
 	before := s.hosts.acknowledgedThrough(n)
 	time.Sleep(s.lease)
@@ -141,41 +151,29 @@ func (s *testCluster) isolate(n *lab.ClusterNode) {
 	s.check(n.Reconnect(s.ctx))
 }
 
-// failDisk demands that hosts see no error through either node, and that the disk is used again once it works.
-func (s *testCluster) failDisk(n *lab.ClusterNode) {
-	other := s.Others(n)[0]
-	s.pause("the failure of the disk of "+n.Name, lostServerBar, s.Nodes, func() {
-		s.diskOf(n).Fail(true)
-		s.awaitStruckOut(other, n)
-	})
-	s.awaitCopy(other, n, api.CopyFailed)
-	s.awaitWrites(s.Nodes...)
-	s.diskOf(n).Fail(false)
-}
-
 func (s *testCluster) powerOffSecondary() {
 	primary, secondary := s.roles()
-	s.pause("power-off of the secondary", lostServerBar, s.Others(secondary), func() { s.powerOff(secondary) })
+	s.survive("power-off of the secondary", lostServerBar, s.Others(secondary), func() { s.powerOff(secondary) })
 	s.awaitStruckOut(primary, secondary)
 	s.awaitCopy(primary, secondary, api.CopyOffline)
 }
 
 func (s *testCluster) kill(n *lab.ClusterNode) {
 	s.harmed[n] = true
-	s.pause("kill -9 of lunard on "+n.Name, lostServerBar, s.Others(n), n.Kill)
+	s.survive("kill -9 of lunard on "+n.Name, lostServerBar, s.Others(n), n.Kill)
 }
 
-// freeze stops lunard, but neither its guard nor DRBD.
+// freeze stops lunard, but neither its guard nor its gate process.
 func (s *testCluster) freeze(n *lab.ClusterNode) {
 	s.harmed[n] = true
-	s.pause("SIGSTOP of lunard on "+n.Name, lostServerBar, s.Others(n), func() { s.check(n.Freeze(s.ctx)) })
+	s.survive("SIGSTOP of lunard on "+n.Name, lostServerBar, s.Others(n), func() { s.check(n.Freeze(s.ctx)) })
 	n.Thaw()
 }
 
 // suspend stops a whole kernel until the other node has taken over. It then wakes up as a primary with writes in hand.
 func (s *testCluster) suspend(n *lab.ClusterNode) {
 	s.harmed[n] = true
-	s.pause("a standstill of the kernel of "+n.Name, lostServerBar, s.Others(n), n.Suspend)
+	s.survive("a standstill of the kernel of "+n.Name, lostServerBar, s.Others(n), n.Suspend)
 	s.awaitStruckOut(s.Others(n)[0], n)
 	n.Resume()
 }
@@ -183,7 +181,7 @@ func (s *testCluster) suspend(n *lab.ClusterNode) {
 // restart stops lunard in an orderly way. The step's end starts it again.
 func (s *testCluster) restart(n *lab.ClusterNode) {
 	s.harmed[n] = true
-	s.pause("an orderly stop of "+n.Name, plannedBar, s.Others(n), func() { s.check(n.Stop()) })
+	s.survive("an orderly stop of "+n.Name, plannedBar, s.Others(n), func() { s.check(n.Stop()) })
 }
 
 func (s *testCluster) reboot(n *lab.ClusterNode) {
@@ -191,55 +189,15 @@ func (s *testCluster) reboot(n *lab.ClusterNode) {
 	s.pause("power-off after the orderly stop", plannedBar, s.Others(n), func() { s.powerOff(n) })
 }
 
-func (s *testCluster) cutLinkWithFullBuffer() {
-	_, secondary := s.roles()
-	cut := func() { s.check(secondary.CutMirrorLink(s.ctx)) }
-	s.loseSecondaryWithFullBuffer("a cut of the link under large writes", s.Nodes, func() {}, cut)
-	s.check(secondary.RestoreMirrorLink(s.ctx))
-}
-
-func (s *testCluster) trim() {
-	_, err := s.primary().Ctl(s.ctx, "volume", "repair", lab.ClusterVolume, "--no-check", "--trim")
-	s.check(err)
-}
-
-// killAfterTrim ends only the secondary's session. Its kernel keeps the copy current.
-func (s *testCluster) killAfterTrim() {
-	secondary := s.secondary()
-	s.keepingBothCurrent(func() {
-		s.trim()
-		s.kill(secondary)
-		time.Sleep(2 * s.lease)
-		s.start(secondary)
-		s.awaitWhole()
-	})
-}
-
-// powerOffAfterTrim loses the secondary while DRBD still has the long timeout of a trim.
-func (s *testCluster) powerOffAfterTrim() {
-	primary, secondary := s.roles()
-	usual := s.drbdOptions(primary)
-	off := func() {
-		if s.drbdOptions(primary) == usual {
-			s.t.Error("DRBD has its usual timeout again")
-		}
-		s.powerOff(secondary)
-	}
-	s.loseSecondaryWithFullBuffer("power-off of the secondary after a trim", s.Others(secondary), s.trim, off)
-}
-
-// loseSecondaryWithFullBuffer calls prepare, and measures the pause that fault causes. It queues more writes than the
-// link's send buffer holds, so DRBD's sender blocks.
-func (s *testCluster) loseSecondaryWithFullBuffer(what string, through []*lab.ClusterNode, prepare, fault func()) {
+// cutLinkUnderLoad queues more writes than the link's send buffer holds, so the gate's sender blocks.
+func (s *testCluster) cutLinkUnderLoad() {
 	const (
-		blocked = `sock_sendmsg time expired`
 		region  = 16 * mib
 		streams = 4
 	)
 	primary, secondary := s.roles()
 	s.bulk(primary, "write", 0x40, streams*region) // an allocation would wait for the log
-	prepare()
-	blockages, received := s.kernelCount(primary, blocked), s.received(secondary)
+	received := s.received(secondary)
 	ctx, cancel := context.WithCancel(s.ctx)
 	var writing sync.WaitGroup
 	defer writing.Wait()
@@ -258,50 +216,10 @@ func (s *testCluster) loseSecondaryWithFullBuffer(what string, through []*lab.Cl
 		}
 		return nil
 	})
-	s.pause(what, lostServerBar, through, func() {
-		fault()
+	s.survive("a cut of the link under large writes", lostServerBar, s.Nodes, func() {
+		s.check(secondary.CutMirrorLink(s.ctx))
 		s.awaitStruckOut(primary, secondary)
 		cancel()
 	})
-	if s.kernelCount(primary, blocked) == blockages {
-		s.t.Error("the writes have not blocked DRBD's sender")
-	}
-}
-
-// trimSlowly has a discard that takes longer on the secondary than a write may.
-func (s *testCluster) trimSlowly() {
-	primary, secondary := s.roles()
-	began := make(chan struct{})
-	isDiscard := func(io vdisk.IO) bool { return !io.Flush && io.Length == 0 }
-	s.diskOf(secondary).Stall(vdisk.Stall{For: 3 * s.lease, Match: isDiscard, Began: began})
-	options := s.drbdOptions(primary)
-	s.keepingBothCurrent(func() {
-		s.trim()
-		s.await("DRBD's usual timeout", func() error { // the discards can outlast the command
-			if now, err := primary.Run(s.ctx, "drbdsetup", "show", "all"); err != nil || now != options {
-				return errors.Join(err, errors.New(now))
-			}
-			return nil
-		})
-	})
-	select {
-	case <-began:
-	default:
-		s.t.Error("no discard has reached the secondary's disk")
-	}
-}
-
-// slowSecondaryDown has a slow disk, whose copy must stay current, and then a disk that hangs.
-func (s *testCluster) slowSecondaryDown() {
-	primary, secondary := s.roles()
-	s.keepingBothCurrent(func() {
-		s.diskOf(secondary).Slow(s.lease / 4)
-		defer s.diskOf(secondary).Slow(0)
-		s.bulk(primary, "write", 0x42, 4*mib)
-	})
-	s.pause("a hang of the secondary's disk", lostServerBar, s.Nodes, func() {
-		s.diskOf(secondary).Slow(4 * s.lease)
-		defer s.diskOf(secondary).Slow(0)
-		s.awaitStruckOut(primary, secondary)
-	})
+	s.check(secondary.RestoreMirrorLink(s.ctx))
 }

@@ -129,6 +129,8 @@ func (h *hosts) acknowledged() (writes int64) {
 	return writes
 }
 
+func (h *hosts) ledger() load.Ledger { return load.NewLedger(h.writers...) }
+
 // verify reads every acknowledged write through a node. The hosts must be stopped.
 func (h *hosts) verify(ctx context.Context, n *lab.ClusterNode) error {
 	d := load.NewDisk(h.multipath, lab.ClusterTarget, initiator, load.Path{Name: n.Name, Portal: n.Portal()})

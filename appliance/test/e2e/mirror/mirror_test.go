@@ -29,11 +29,11 @@ func (s *testCluster) move() {
 func (s *testCluster) killPrimary() {
 	primary, _ := s.roles()
 	s.harmed[primary] = true
-	s.pause("kill -9 of the primary's lunard", lostServerBar, s.Others(primary), primary.Kill)
+	s.survive("kill -9 of the primary's lunard", lostServerBar, s.Others(primary), primary.Kill)
 }
 
 func (s *testCluster) powerOffPrimary() {
 	primary, secondary := s.roles()
-	s.pause("power-off of the primary", lostServerBar, s.Others(primary), func() { s.powerOff(primary) })
+	s.survive("power-off of the primary", lostServerBar, s.Others(primary), func() { s.powerOff(primary) })
 	s.awaitStruckOut(secondary, primary)
 }

@@ -2,6 +2,7 @@ package mirror
 
 import (
 	"fmt"
+	"syscall"
 	"testing"
 	"time"
 
@@ -10,7 +11,7 @@ import (
 	"lunar/appliance/test/load"
 )
 
-// TestOutages has the double faults, after which the volume must wait rather than lose a write.
+// TestOutages has the double faults, after which the volume must serve from any current copy, and otherwise wait.
 func TestOutages(t *testing.T) {
 	skipUnlessLong(t)
 	s := newTestCluster(t, twoServers(), 30*time.Minute)
@@ -20,6 +21,7 @@ func TestOutages(t *testing.T) {
 		step{"all-off", func(s *testCluster) { s.powerOff(s.Members()...) }},
 		step{"only-primary-returns", onPrimary((*testCluster).returnAlone)},
 		step{"only-secondary-returns", onSecondary((*testCluster).returnAlone)},
+		step{"one-after-blackout", onSecondary((*testCluster).returnAfterBlackout)},
 		step{"stop-primary-with-quorum", onPrimary((*testCluster).stopWithQuorum)},
 		step{"stop-one-by-one", (*testCluster).stopOneByOne},
 		step{"stale-alone", (*testCluster).leaveStaleCopyAlone},
@@ -28,6 +30,9 @@ func TestOutages(t *testing.T) {
 		step{"resync-target-off", (*testCluster).loseTargetOfResync},
 		step{"resync-link", (*testCluster).cutLinkOfResync},
 		step{"resync-target-disk", (*testCluster).failTargetOfResync},
+		step{"resync-source-disk", (*testCluster).failSourceOfResync},
+		step{"resync-source-gates", (*testCluster).killGatesOfResync},
+		step{"resync-blackout", (*testCluster).cutAllPowerOfResync},
 		step{"accept-loss", (*testCluster).acceptLoss})
 	s.ejectAndCheck()
 }
@@ -56,20 +61,35 @@ func (s *testCluster) checkWaits(n *lab.ClusterNode) {
 	if more := s.hosts.acknowledged() - before; more > 0 {
 		s.t.Errorf("%d writes were acknowledged", more)
 	}
-	if s.kernelCount(n, promotion+"|"+mounting) > 0 {
-		s.t.Fatalf("%s has promoted or mounted its copy", n.Name)
+	if s.kernelCount(n, assembly+"|"+mounting) > 0 {
+		s.t.Fatalf("%s has assembled or mounted its copy", n.Name)
 	}
 	v, err := n.API.Volume(s.ctx, lab.ClusterVolume)
 	s.check(err)
 	s.logf("%s reports %s (%s), %+v", n.Name, v.State, v.Reason, v.Mirror.Copies)
 }
 
-// returnAlone cuts the power of both servers. Neither can know whether the other has a later write.
+// returnAlone cuts the power of both servers. Either copy has every acknowledged write.
 func (s *testCluster) returnAlone(n *lab.ClusterNode) {
 	s.powerOff(s.Nodes...)
-	s.start(n)
-	s.awaitCopy(n, n, api.CopyWaiting)
-	s.checkWaits(n)
+	s.resumeWith(n)
+}
+
+func (s *testCluster) returnAfterBlackout(n *lab.ClusterNode) {
+	s.powerOff(s.Members()...)
+	s.resumeWith(n, s.Witness)
+}
+
+// resumeWith starts one server after a power cut. Writes must resume without an administrator, and none may be lost.
+func (s *testCluster) resumeWith(n *lab.ClusterNode, voters ...*lab.ClusterNode) {
+	ledger := s.hosts.ledger()
+	for _, d := range s.Copies {
+		s.check(ledger.CheckDisk(d))
+	}
+	s.start(append(voters, n)...)
+	s.awaitWrites(n)
+	s.awaitStruckOut(n, s.Others(n)[0])
+	s.checkCurrentDisks(n)
 }
 
 // stopWithQuorum stops a server whose vote the quorum needs. The other server must keep its lunard, and serve alone once
@@ -188,12 +208,12 @@ func (s *testCluster) limitResync(through *lab.ClusterNode, bandwidth int64) {
 // loseSourceOfResync leaves only a half-written copy, which must not serve.
 func (s *testCluster) loseSourceOfResync() {
 	s.duringResync(0x61, func(source, target *lab.ClusterNode) {
-		before := s.kernelCount(target, promotion+"|"+mounting)
+		before := s.kernelCount(target, assembly+"|"+mounting)
 		s.powerOff(source)
 		s.awaitCopy(target, target, api.CopyStale)
 		time.Sleep(2*s.lease + lostServerBar)
-		if s.kernelCount(target, promotion+"|"+mounting) != before {
-			s.t.Fatalf("%s has promoted or mounted its half-written copy", target.Name)
+		if s.kernelCount(target, assembly+"|"+mounting) != before {
+			s.t.Fatalf("%s has assembled or mounted its half-written copy", target.Name)
 		}
 		s.start(source)
 	})
@@ -201,13 +221,13 @@ func (s *testCluster) loseSourceOfResync() {
 
 func (s *testCluster) loseTargetOfResync() {
 	s.duringResync(0x62, func(_, target *lab.ClusterNode) {
-		s.pause("power-off of a resync's target", lostServerBar, s.Others(target), func() { s.powerOff(target) })
+		s.survive("power-off of a resync's target", lostServerBar, s.Others(target), func() { s.powerOff(target) })
 	})
 }
 
 func (s *testCluster) cutLinkOfResync() {
 	s.duringResync(0x63, func(_, target *lab.ClusterNode) {
-		s.pause("a cut of the link during a resync", lostServerBar, s.Nodes, func() {
+		s.survive("a cut of the link during a resync", lostServerBar, s.Nodes, func() {
 			s.check(target.CutMirrorLink(s.ctx))
 		})
 		s.check(target.RestoreMirrorLink(s.ctx))
@@ -216,10 +236,36 @@ func (s *testCluster) cutLinkOfResync() {
 
 func (s *testCluster) failTargetOfResync() {
 	s.duringResync(0x64, func(source, target *lab.ClusterNode) {
-		s.pause("a disk's failure during its resync", lostServerBar, s.Nodes, func() {
+		s.survive("a disk's failure during its resync", lostServerBar, s.Nodes, func() {
 			s.diskOf(target).Fail(true)
 			s.awaitCopy(source, target, api.CopyFailed)
 		})
 		s.diskOf(target).Fail(false)
+	})
+}
+
+// failSourceOfResync makes the only current copy fail for a while. Hosts must wait, and the resync must skip nothing.
+func (s *testCluster) failSourceOfResync() {
+	s.duringResync(0x65, func(source, _ *lab.ClusterNode) {
+		s.diskOf(source).Fail(true)
+		time.Sleep(2 * lostServerBar)
+		s.diskOf(source).Fail(false)
+	})
+}
+
+func (s *testCluster) killGatesOfResync() {
+	s.duringResync(0x66, func(source, _ *lab.ClusterNode) {
+		s.harmed[source] = true
+		s.check(source.SignalGates(syscall.SIGKILL))
+		s.awaitClosed("the end of lunard", source.Exited())
+		s.start(source)
+	})
+}
+
+// cutAllPowerOfResync also costs the target what its cache had of the resync.
+func (s *testCluster) cutAllPowerOfResync() {
+	s.duringResync(0x67, func(_, _ *lab.ClusterNode) {
+		s.powerOff(s.Members()...)
+		s.startExited()
 	})
 }

@@ -1,14 +1,14 @@
 package mirror
 
 import (
-	"errors"
 	"fmt"
 	"path/filepath"
-	"regexp"
 	"testing"
 	"time"
 
+	"lunar/appliance/api"
 	"lunar/appliance/test/lab"
+	"lunar/appliance/test/lab/vdisk"
 )
 
 // TestRecovery has the operator's work when it is interrupted, or follows a restore of the database.
@@ -20,7 +20,7 @@ func TestRecovery(t *testing.T) {
 		step{"offline", (*testCluster).refuseOfflineOfLastCopy},
 		step{"restore-stale", (*testCluster).restoreBesideStaleCopy},
 		step{"restore-replaced", (*testCluster).restoreAfterReplacement},
-		step{"grow-link", (*testCluster).cutLinkOfGrow},
+		step{"grow-hang", (*testCluster).hangDiskOfGrow},
 		step{"grow-power", (*testCluster).cutPowerOfGrow},
 		step{"eject-killed", (*testCluster).ejectBesideKilledDaemon})
 	s.ejectAndCheck()
@@ -66,31 +66,22 @@ func (s *testCluster) checkNoMount(do func()) {
 	}
 }
 
-// linkSecret returns the line with which a node's kernel authenticates the mirror's link.
-func (s *testCluster) linkSecret(n *lab.ClusterNode) string {
-	options := s.drbdOptions(n)
-	line := regexp.MustCompile(`shared-secret.*`).FindString(options)
-	if line == "" {
-		s.t.Fatalf("the link has no secret:\n%s", options)
-	}
-	return line
-}
-
-// restoreBesideStaleCopy restores a database in which a stale copy is still current (rule 8).
+// restoreBesideStaleCopy restores a database in which a stale copy is still current (rule 13 of package gate).
 func (s *testCluster) restoreBesideStaleCopy() {
 	const pattern = 0x81
 	primary, secondary := s.roles()
-	secret := s.linkSecret(secondary)
 	restore := s.saveDatabase()
 	s.check(secondary.CutMirrorLink(s.ctx))
 	s.awaitStruckOut(primary, secondary)
 	s.bulk(primary, "write", pattern, changedData)
-	s.checkNoMount(restore)
+	restore()
+	s.hosts.start(s.ctx)
+	s.checkCurrentDisks(primary)
+	if c := s.awaitCopy(primary, secondary, api.CopyStale); c.Complete {
+		s.t.Errorf("the restored database has made a stale copy current: %+v", c)
+	}
 	s.check(secondary.RestoreMirrorLink(s.ctx))
 	s.awaitWhole()
-	if s.linkSecret(secondary) == secret {
-		s.t.Error("the link has kept its secret, so an earlier order to discard changes would still work")
-	}
 	s.check(s.Move(s.ctx, secondary))
 	s.bulk(secondary, "read", pattern, changedData)
 }
@@ -117,28 +108,22 @@ func (s *testCluster) restoreAfterReplacement() {
 	s.addAgain()
 }
 
-// interruptGrow lets the primary grow, while the secondary does not hear of it.
+// interruptGrow causes a fault while the secondary's disk holds back the superblock with the new size.
 func (s *testCluster) interruptGrow(fault func(primary, secondary *lab.ClusterNode)) {
 	primary, secondary := s.roles()
 	s.stopAndVerify()
 	before, err := primary.API.Volume(s.ctx, lab.ClusterVolume)
 	s.check(err)
-	resizes := s.kernelCount(primary, resizing)
-	s.check(secondary.CutMirrorLink(s.ctx))
+	began, magic := make(chan struct{}), []byte{0xfc, 0x4e, 0x2b, 0xa9}
+	s.diskOf(secondary).Stall(vdisk.Stall{For: 2 * lostServerBar, Containing: magic, Began: began})
 	grown := make(chan error, 1)
 	go func() {
 		_, err := primary.API.GrowVolume(s.ctx, lab.ClusterVolume)
 		grown <- err
 	}()
-	s.await("the primary to grow", func() error {
-		if s.kernelCount(primary, resizing) == resizes {
-			return errors.New("its size is unchanged")
-		}
-		return nil
-	})
+	s.awaitClosed("the write of a superblock", began)
 	fault(primary, secondary)
 	s.logf("the interrupted grow has returned: %v", <-grown)
-	s.check(secondary.RestoreMirrorLink(s.ctx))
 	s.awaitWhole()
 	_, err = s.third().API.GrowVolume(s.ctx, lab.ClusterVolume)
 	s.check(err)
@@ -149,9 +134,7 @@ func (s *testCluster) interruptGrow(fault func(primary, secondary *lab.ClusterNo
 	}
 }
 
-const resizing = `drbd\d+: size = `
-
-func (s *testCluster) cutLinkOfGrow() { s.interruptGrow(s.awaitStruckOut) }
+func (s *testCluster) hangDiskOfGrow() { s.interruptGrow(s.awaitStruckOut) }
 
 func (s *testCluster) cutPowerOfGrow() {
 	s.replaceBoth(largestDisk)
@@ -161,7 +144,7 @@ func (s *testCluster) cutPowerOfGrow() {
 	})
 }
 
-// ejectBesideKilledDaemon leaves a copy attached, which the next lunard has to release.
+// ejectBesideKilledDaemon leaves a copy that the next lunard has to release.
 func (s *testCluster) ejectBesideKilledDaemon() {
 	primary, secondary := s.roles()
 	s.stopAndVerify()

@@ -7,7 +7,6 @@ import (
 	"os"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -19,6 +18,7 @@ import (
 	"lunar/appliance/test/lab/labtest"
 	"lunar/appliance/test/load"
 	"lunar/internal/bars"
+	"lunar/internal/seeds"
 )
 
 const (
@@ -31,8 +31,9 @@ const (
 
 // The bars for pauses.
 const (
-	lostServerBar = 5 * time.Second
+	lostServerBar = 5 * time.Second // or a lost disk
 	plannedBar    = 3 * time.Second
+	trimBar       = time.Second
 	// busyMargin is how far a busy machine may miss a bar, beyond two leases, before the test fails in every tier.
 	busyMargin = 5 * time.Second
 )
@@ -65,7 +66,7 @@ func twoServers() lab.ClusterConfig { return lab.ClusterConfig{Nodes: 2, Witness
 // newTestCluster starts a cluster without a volume.
 func newTestCluster(t *testing.T, c lab.ClusterConfig, limit time.Duration) *testCluster {
 	t.Helper()
-	ctx, l := labtest.Open(t, limit, "drbdsetup", "nft", "qemu-io", "mkfs.xfs", "xfs_repair", "ip")
+	ctx, l := labtest.Open(t, limit, "nft", "qemu-io", "mkfs.xfs", "xfs_repair", "ip")
 	l.PinKernels = true
 	timings := labtest.FaultTimings(t, labtest.ExpiringLease())
 	timings.InFlight = time.Duration(config.Default().Fence.InFlight) // a mirror's takeover must not wait for it
@@ -73,6 +74,9 @@ func newTestCluster(t *testing.T, c lab.ClusterConfig, limit time.Duration) *tes
 	c.Mirror = true
 	c.Front = true
 	c.Size = diskSize
+	if !c.DRBD {
+		c.Caches = &lab.CacheConfig{Seed: seeds.One(t)}
+	}
 	s := &testCluster{t: t, ctx: ctx, lab: l, lease: timings.Lease, harmed: map[*lab.ClusterNode]bool{}}
 	var err error
 	s.Cluster, err = l.Cluster(ctx, c)
@@ -151,11 +155,23 @@ func (s *testCluster) await(what string, ready func() error) {
 	}
 }
 
+func (s *testCluster) awaitClosed(what string, c <-chan struct{}) {
+	s.t.Helper()
+	s.await(what, func() error {
+		select {
+		case <-c:
+			return nil
+		default:
+			return errors.New("it has not happened")
+		}
+	})
+}
+
 // describe returns each server's view of the mirror.
 func (s *testCluster) describe() (text string) {
 	for _, n := range s.Nodes {
 		ctx, cancel := context.WithTimeout(s.ctx, 10*time.Second)
-		kernel, _ := n.Run(ctx, "cat", "/proc/drbd")
+		kernel, _ := n.Host.Shell(ctx, lab.MirrorState)
 		v, err := n.API.Volume(ctx, lab.ClusterVolume)
 		cancel()
 		text += fmt.Sprintf("%s: coordinator %q, %s (%s), %+v, error %v\n%s", n.Name, v.Coordinator, v.State, v.Reason,
@@ -194,7 +210,7 @@ func (s *testCluster) awaitWhole() (incarnations map[string]uint64) {
 	s.t.Helper()
 	incarnations = map[string]uint64{}
 	s.await("a whole cluster", func() error {
-		s.start(slices.DeleteFunc(slices.Clone(s.Members()), func(n *lab.ClusterNode) bool { return !hasExited(n) })...)
+		s.startExited()
 		ctx, cancel := context.WithTimeout(s.ctx, 5*time.Second)
 		defer cancel()
 		c, err := s.Nodes[0].API.Cluster(ctx)
@@ -280,6 +296,21 @@ func (s *testCluster) pause(what string, bar time.Duration, through []*lab.Clust
 	bars.PromiseWithMargin(s.t, "the pause at "+what, took, bar, 2*s.lease+busyMargin)
 }
 
+// survive is pause for a fault, after which each current disk must have every acknowledged write.
+func (s *testCluster) survive(what string, bar time.Duration, through []*lab.ClusterNode, fault func()) {
+	s.t.Helper()
+	s.pause(what, bar, through, fault)
+	s.checkCurrentDisks(through[0])
+}
+
+// checkCurrentDisks reads the disks themselves. It first lets the node asked learn of a drop that has just happened.
+func (s *testCluster) checkCurrentDisks(asked *lab.ClusterNode) {
+	s.t.Helper()
+	ledger := s.hosts.ledger()
+	s.awaitWrites(asked)
+	s.check(ledger.CheckCurrentDisks(s.ctx, s.Cluster, asked))
+}
+
 // roles returns the coordinator and the node of the other copy.
 func (s *testCluster) roles() (primary, secondary *lab.ClusterNode) {
 	s.t.Helper()
@@ -349,6 +380,12 @@ func (s *testCluster) start(nodes ...*lab.ClusterNode) {
 	s.check(errors.Join(errs...))
 }
 
+// startExited does the work of the nodes' service managers.
+func (s *testCluster) startExited() {
+	s.t.Helper()
+	s.start(slices.DeleteFunc(slices.Clone(s.Members()), func(n *lab.ClusterNode) bool { return !hasExited(n) })...)
+}
+
 // kernelCount counts the matches of a pattern in the messages of a node's kernel since its boot.
 func (s *testCluster) kernelCount(n *lab.ClusterNode, pattern string) int {
 	s.t.Helper()
@@ -357,48 +394,32 @@ func (s *testCluster) kernelCount(n *lab.ClusterNode, pattern string) int {
 	return len(regexp.MustCompile(pattern).FindAllString(out, -1))
 }
 
-// drbdOptions returns the configuration that a node's DRBD has now.
-func (s *testCluster) drbdOptions(n *lab.ClusterNode) string {
-	s.t.Helper()
-	options, err := n.Run(s.ctx, "drbdsetup", "show", "all")
-	s.check(err)
-	return options
-}
-
 // Messages of the kernel.
 const (
-	// Each begins a time in which the copies may differ.
-	divergence = `conn\( Connected -> |new current UUID`
-	promotion  = `role\( Secondary -> Primary \)`
-	freezing   = `susp\( 0 -> 1 \)`
-	mounting   = `XFS \(\S+\): Mounting`
+	assembly  = `md/raid1:md_lunar\S+: active with`
+	resyncing = `md: recovery of RAID array`
+	mounting  = `XFS \(\S+\): Mounting`
 )
 
-// keepingBothCurrent runs do, which must neither break the mirror's link nor cost a copy its state.
+// keepingBothCurrent runs do, which must cost no copy its state. A copy becomes current again only by a resync.
 func (s *testCluster) keepingBothCurrent(do func()) {
 	s.t.Helper()
-	n := s.Copies[0].Node
-	before := s.kernelCount(n, divergence)
+	resyncs := func() (count int) {
+		for _, d := range s.Copies {
+			count += s.kernelCount(d.Node, resyncing)
+		}
+		return count
+	}
+	before := resyncs()
 	do()
 	s.check(s.CheckCurrent(s.ctx))
-	if s.kernelCount(n, divergence) != before {
-		s.t.Errorf("DRBD on %s has lost its peer", n.Name)
+	if resyncs() != before {
+		s.t.Error("a copy was dropped and resynced")
 	}
 }
 
-// received returns the bytes that DRBD has received from its peer since the resource came up.
-func (s *testCluster) received(n *lab.ClusterNode) int64 {
-	s.t.Helper()
-	out, err := n.Run(s.ctx, "cat", "/proc/drbd")
-	s.check(err)
-	found := regexp.MustCompile(` nr:(\d+)`).FindStringSubmatch(out)
-	if found == nil {
-		s.t.Fatalf("no counter in /proc/drbd of %s: %s", n.Name, out)
-	}
-	kib, err := strconv.ParseInt(found[1], 10, 64)
-	s.check(err)
-	return kib << 10
-}
+// received returns the bytes that have been written to a node's copy since the test began, including metadata.
+func (s *testCluster) received(n *lab.ClusterNode) int64 { return s.diskOf(n).Written() }
 
 // bulk reads or writes a pattern through a node, beyond the hosts' shares.
 func (s *testCluster) bulk(n *lab.ClusterNode, verb string, pattern byte, length int64) {
@@ -421,7 +442,7 @@ func (s *testCluster) refused(what string, err error, pattern string) {
 	s.logf("%s: %s: %v", what, refusal.Code, refusal)
 }
 
-// ejectAndCheck ejects the volume, and checks both copies without DRBD.
+// ejectAndCheck ejects the volume, and checks both copies without Lunar.
 func (s *testCluster) ejectAndCheck() {
 	s.t.Helper()
 	s.check(s.Eject(s.ctx))

@@ -142,9 +142,11 @@ func (d *Disk) carryOut(r *request) error {
 	case opRead:
 		return d.transfer(unix.Preadv, r)
 	case opWrite:
+		d.history.noteWrite(r.Offset, r.Length)
 		return d.cache.change(r.Offset, r.Length, func() error { return d.transfer(unix.Pwritev, r) })
 	case opDiscard:
 		from, length := int64(le.Uint64(r.data[0]))*sectorSize, int64(le.Uint32(r.data[0][8:]))*sectorSize
+		d.history.noteDiscard(from, length)
 		return d.cache.change(from, length, func() error {
 			return unix.Fallocate(int(d.file.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, from, length)
 		})

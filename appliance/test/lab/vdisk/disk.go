@@ -30,6 +30,7 @@ type Disk struct {
 	failing bool       // guarded by access
 	bad     *BadSector // guarded by access
 	cache   *Cache     // guarded by access; nil if each change is durable at once
+	history *History   // guarded by access; nil unless it is kept
 
 	mu           sync.Mutex    // guards the fields below
 	delay        time.Duration // of each I/O
