@@ -19,6 +19,7 @@ import (
 	"lunar/appliance/node/fence/guard"
 	"lunar/appliance/node/mirror"
 	"lunar/appliance/service/snapshot/hook"
+	"lunar/datapath/gate/gateproc"
 )
 
 // The exit codes of lunard.
@@ -46,8 +47,9 @@ type commandOptions struct {
 // Command runs lunard with its arguments until SIGTERM or SIGINT, and returns its exit code. The
 // second signal makes the stop quick.
 func Command(args []string, stdout, stderr io.Writer) int {
-	guard.Main() // returns, unless this process is the guard
-	hook.Main()  // returns, unless this process is a hook's keeper
+	guard.Main()    // returns, unless this process is the guard
+	gateproc.Main() // returns, unless this process runs the gates of mirrors
+	hook.Main()     // returns, unless this process is a hook's keeper
 	webproxy.Unset()
 	o, err := parseFlags(args, stderr)
 	switch {

@@ -3,7 +3,6 @@ package daemon
 import (
 	"context"
 	"os"
-	"path/filepath"
 	"time"
 
 	"lunar/appliance/api"
@@ -190,7 +189,7 @@ func (d *Daemon) buildCore(p *nodeParts) {
 	p.fenceStore = fencedevices.NewStore(d.db, p.membership)
 	p.mirrors = mirror.NewHost(mirror.HostDeps{
 		Node: d.config.Node.Name, Log: d.log, DB: d.db, Storage: d.config.Storage, Events: p.events,
-		HelperDir: filepath.Join(filepath.Dir(d.config.Socket), "drbd"), Membership: p.membership,
+		Membership: p.membership, Peers: p.peers,
 	})
 	p.attacher = volumes.NewAttacher(volumes.AttacherDeps{
 		Node: d.config.Node.Name, Log: d.log, DB: d.db, Engine: d.engine, Shutdown: d.shutdown,

@@ -118,6 +118,7 @@ func (p *nodeParts) peerRoutes() http.Handler {
 	p.targets.RegisterPeerRoutes(mux)
 	p.limiter.RegisterPeerRoutes(mux)
 	p.volumeOps.RegisterPeerRoutes(mux)
+	p.mirrors.RegisterPeerRoutes(mux)
 	p.carrier.RegisterPeerRoutes(mux)
 	p.clusterOps.RegisterPeerRoutes(mux)
 	p.hooks.RegisterPeerRoutes(mux)

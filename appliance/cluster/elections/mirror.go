@@ -1,9 +1,11 @@
 package elections
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
+	"reflect"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
@@ -16,16 +18,43 @@ import (
 
 // CopyStatus is what a node publishes about its copy of a mirrored volume.
 type CopyStatus struct {
-	Promotable bool   `json:"promotable,omitempty"` // the node could make it the primary
-	Failed     bool   `json:"failed,omitempty"`     // its disk is missing or has failed
-	Connected  bool   `json:"connected,omitempty"`  // to the other copy
-	WriteCache bool   `json:"writeCache,omitempty"` // its disk needs flushes
-	Problem    string `json:"problem,omitempty"`    // why it has failed or cannot connect
+	// LegStatus has only Failed and Problem, until View.Copy adds what the coordinator knows.
+	LegStatus
+	Serving    bool   `json:"serving,omitempty"`    // a coordinator can connect to it
+	Promotable bool   `json:"promotable,omitempty"` // it is also current, so the node could coordinate
+	Waiting    string `json:"waiting,omitempty"`    // why the volume needs another copy, or an administrator's choice
 
+	// The rest is set only by the coordinator.
+	Legs map[string]LegStatus `json:"legs,omitempty"` // by node
+	// HandOver means that this copy has been out of use for so long that a node with a current copy should coordinate.
+	HandOver bool `json:"handOver,omitempty"`
+}
+
+// LegStatus is the state of a copy in the coordinator's array.
+type LegStatus struct {
+	Failed    bool   `json:"failed,omitempty"`    // its disk is missing or has failed
+	Connected bool   `json:"connected,omitempty"` // it receives the volume's writes
+	Problem   string `json:"problem,omitempty"`   // why it has failed or cannot connect
+
+	Abandoned bool  `json:"abandoned,omitempty"` // md has given up its resync
 	Resyncing bool  `json:"resyncing,omitempty"` // it is the target of a resync
 	Percent   int   `json:"percent,omitempty"`
 	Remaining int64 `json:"remaining,omitempty"` // bytes
 	Rate      int64 `json:"rate,omitempty"`      // bytes per second
+}
+
+// Copy returns the status of a node's copy, together with what the coordinator knows of it.
+func (v *View) Copy(node, volumeID string) (status CopyStatus, published bool) {
+	status, published = v.Nodes[node].Copies[volumeID]
+	holder := v.Assignments[volumeID].Coordinator
+	if !published || status.Failed || holder == nil {
+		return status, published
+	}
+	if leg, known := v.Nodes[holder.Node].Copies[volumeID].Legs[node]; known {
+		leg.Problem = cmp.Or(status.Problem, leg.Problem)
+		status.LegStatus = leg
+	}
+	return status, true
 }
 
 // SetCopy publishes, asynchronously, the status of this node's copy. nil means that the node has no copy. ForgetPath
@@ -34,7 +63,7 @@ func (s *Session) SetCopy(volumeID string, status *CopyStatus) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	was, had := s.copies[volumeID]
-	if status == nil && !had || status != nil && had && *status == was {
+	if status == nil && !had || status != nil && had && reflect.DeepEqual(*status, was) {
 		return
 	}
 	copies := map[string]CopyStatus{}

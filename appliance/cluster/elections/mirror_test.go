@@ -83,7 +83,10 @@ func TestCandidatesOfAMirror(t *testing.T) {
 	expect("", "n1", "n2")
 	must(t, view.checkMove("v", "n2"))
 	view.Mirrors["v"] = twoCopies("n2")
+	expect("", "n2") // n1 serves from the other copy, until it asks for a handover
+	view.Nodes["n1"].Copies["v"] = CopyStatus{HandOver: true}
 	expect(LeaveNoCopy, "n2")
+	view.Nodes["n1"].Copies["v"] = CopyStatus{Promotable: true}
 	view.Mirrors["v"] = twoCopies("n1")
 	expect("", "n1")
 	if err := view.checkMove("v", "n2"); err == nil || !strings.Contains(err.Error(), "no current copy") {

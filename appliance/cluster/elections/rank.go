@@ -108,10 +108,11 @@ func (v *View) mustHandOver(node string, s Assignment) (next, reason string, ok 
 	if best == "" {
 		return "", "", false
 	}
-	if m, mirrored := v.Mirrors[s.Volume]; mirrored && !m.IsCurrent(node) {
+	m, mirrored := v.Mirrors[s.Volume]
+	if mirrored && !m.IsCurrent(node) && (m.Copy(node) == nil || v.Nodes[node].Copies[s.Volume].HandOver) {
 		return best, LeaveNoCopy, true
 	}
-	if _, known := v.Nodes[node].Paths[s.Volume]; known && !v.Eligible(node, s.Volume) {
+	if _, known := v.Nodes[node].Paths[s.Volume]; known && !mirrored && !v.Eligible(node, s.Volume) {
 		return best, LeaveNoPath, true
 	}
 	if v.Nodes[node].Draining && !v.Nodes[best].Draining {

@@ -4,83 +4,227 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/netip"
-	"slices"
 	"sync/atomic"
 	"time"
 
 	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/mirror/convert"
 	"lunar/datapath/device"
-	"lunar/datapath/drbd"
+	"lunar/datapath/gate/gateproc"
+	"lunar/datapath/md"
+	"lunar/internal/clock"
 )
 
-// FirstPort is the TCP port of the mirror with minor 0. Each further minor adds one.
-const FirstPort = 7800
+const (
+	// diskInterval is how often a node searches for the disk of its copy, or checks that the disk still answers.
+	diskInterval = 2 * time.Second
+	// hungLimit is how long that may take before the disk counts as failed.
+	hungLimit = 10 * time.Second
+)
 
-// secretLabel binds the link's sealed secret to its volume.
-func secretLabel(volumeID string) string { return "mirror " + volumeID }
+// localCopy is this node's disk. It has a goroutine and a turn of its own, so that a hung disk cannot hold up the array.
+type localCopy struct {
+	state     atomic.Pointer[diskState] // nil until the first search has ended
+	busySince atomic.Pointer[time.Time] // nil unless a search or check is running
 
-// linkedResource is a DRBD resource that connects the cluster addresses of its nodes.
-type linkedResource struct {
-	drbd.Resource
-	host      *Host
-	ownsMinor *atomic.Bool
+	turn    chan struct{} // full while the disk is in use; guards what follows
+	diskID  uint64        // of the copy that path and server belong to
+	path    string
+	server  *gateproc.Copy
+	process *gateproc.Process // of server
+	next    time.Time         // of a search or check
 }
 
-// State implements replicatedDevice. It ignores a resource of other software.
-func (r linkedResource) State() (drbd.State, error) {
-	if !r.ownsMinor.Load() {
-		return drbd.State{}, nil
+// diskState is the outcome of the last search or check.
+type diskState struct {
+	diskID  uint64
+	serving bool
+	problem string
+}
+
+func (d *localCopy) take(ctx context.Context) error {
+	select {
+	case d.turn <- struct{}{}:
+		return nil
+	case <-ctx.Done():
+		return fmt.Errorf("the disk of this node's copy does not answer: %w", ctx.Err())
 	}
-	return r.Resource.State()
 }
 
-// ConnectTo implements replicatedDevice.
-func (r linkedResource) ConnectTo(ctx context.Context, m *records.Mirror, peer string, discardMyData bool) error {
-	secret, err := r.host.DB.Unseal(m.Secret, secretLabel(r.VolumeID))
+// describe returns the state of the copy with diskID, unless that has not been searched for yet.
+func (d *localCopy) describe(diskID uint64) (s diskState, known bool) {
+	if since := d.busySince.Load(); since != nil && time.Since(*since) > hungLimit {
+		return diskState{problem: "its disk does not answer"}, true
+	}
+	if last := d.state.Load(); last != nil && last.diskID == diskID {
+		return *last, true
+	}
+	return s, false
+}
+
+// closeServer ends the copy's session, and waits for its I/O.
+func (d *localCopy) closeServer(ctx context.Context) error {
+	if d.server == nil {
+		return nil
+	}
+	if err := d.server.Close(ctx); err != nil && !errors.Is(err, gateproc.ErrLost) {
+		return fmt.Errorf("release %s: %w", d.path, err)
+	}
+	d.server = nil
+	return nil
+}
+
+// isUnconverted reports whether md must not use a node's copy yet.
+func isUnconverted(m *records.Mirror, node string) bool {
+	return m.Format != records.MirrorFormatMD || m.PendingCopy(node) != nil
+}
+
+// watchDisk serves the disk that the record names for this node, until ctx ends.
+func (k *Keeper) watchDisk(ctx context.Context) {
+	for k.disk.take(ctx) == nil {
+		if m := k.record(); ctx.Err() == nil && k.isDiskDue(&m) {
+			k.checkDisk(ctx, &m)
+		}
+		<-k.disk.turn
+		if clock.Sleep(ctx, stepInterval) != nil {
+			return
+		}
+	}
+}
+
+func (k *Keeper) isDiskDue(m *records.Mirror) bool {
+	d, own := &k.disk, m.Copy(k.host.Node)
+	switch {
+	case own == nil:
+		return d.diskID != 0
+	case own.DiskID != d.diskID, time.Now().After(d.next), d.server != nil && d.process.Err() != nil:
+		return true
+	}
+	return d.server == nil && d.state.Load().problem == "" && !isUnconverted(m, k.host.Node)
+}
+
+// checkDisk runs keepDisk, and publishes the outcome. The caller holds the disk's turn.
+func (k *Keeper) checkDisk(ctx context.Context, m *records.Mirror) {
+	d := &k.disk
+	d.busySince.Store(new(time.Now()))
+	defer d.busySince.Store(nil)
+	ctx, cancel := context.WithTimeout(ctx, stepLimit)
+	defer cancel()
+	err := k.keepDisk(ctx, m)
+	d.next = time.Now().Add(diskInterval)
+	now := diskState{diskID: d.diskID, serving: d.server != nil}
 	if err != nil {
-		return errors.New("this node cannot decrypt the secret of the mirror's link")
+		now.problem = err.Error()
 	}
-	local, localErr := r.endpoint(r.host.Node)
-	remote, remoteErr := r.endpoint(peer)
-	if err := errors.Join(localErr, remoteErr); err != nil {
+	if was := d.state.Swap(&now); err != nil && (was == nil || was.problem != now.problem) {
+		k.log.Error("cannot use this node's copy of the mirror", "error", err)
+	}
+}
+
+func (k *Keeper) keepDisk(ctx context.Context, m *records.Mirror) (err error) {
+	d, own := &k.disk, m.Copy(k.host.Node)
+	unconverted := isUnconverted(m, k.host.Node)
+	var failure error
+	if d.server != nil && own != nil && own.DiskID == d.diskID && d.process.Err() == nil && !unconverted {
+		if failure = probeDisk(d.path, own.DiskSize); failure == nil {
+			return nil
+		}
+	}
+	// A disk that has failed is released too, because it may return with another name.
+	if err := d.closeServer(ctx); err != nil {
 		return err
 	}
-	link := drbd.Link{Local: local, Peer: remote, Secret: string(secret) + m.LinkNonce, Timeout: r.host.linkTimeout()}
-	return r.Connect(ctx, link, discardMyData)
+	if own == nil {
+		d.diskID = 0
+		return nil
+	}
+	d.diskID = own.DiskID
+	if failure != nil {
+		return failure
+	}
+	if d.path, err = k.findDisk(ctx, m); err != nil || unconverted {
+		return err
+	}
+	if d.process, err = k.host.gateProcess(ctx); err != nil {
+		return err
+	}
+	d.server, err = d.process.OpenCopy(ctx, k.volumeID, copyName(own.DiskID), d.path)
+	return err
 }
 
-// linkTimeout lets a link outlast a change of the network, as the node's lease does.
-func (h *Host) linkTimeout() time.Duration { return h.Membership.Current().TTL + time.Second }
-
-func (r linkedResource) endpoint(node string) (netip.AddrPort, error) {
-	all := r.host.Membership.Current().Members()
-	i := slices.IndexFunc(all, func(m records.Member) bool { return m.Name == node })
-	if i < 0 {
-		return netip.AddrPort{}, fmt.Errorf("node %s is not a member of the cluster", node)
-	}
-	address, err := netip.ParseAddr(all[i].Address)
+// probeDisk reads from both ends of a disk. One success is enough, since md repairs single sectors.
+func probeDisk(path string, diskSize int64) (err error) {
+	dev, err := device.Open(path)
 	if err != nil {
-		return netip.AddrPort{}, fmt.Errorf("a mirror needs an IP address as cluster.address of node %s: %w", node, err)
+		return err
 	}
-	return netip.AddrPortFrom(address, uint16(FirstPort+r.Minor)), nil
+	defer func() { err = errors.Join(err, dev.Close()) }()
+	if _, err = md.ReadSuperblock(dev, diskSize); err != nil {
+		_, err = readHead(dev)
+	}
+	return err
 }
 
-// findDisk returns the device of this node's copy.
-func (h *Host) findDisk(own *records.MirrorCopy) (string, error) {
-	all, err := device.Scan(h.Storage.Allowed)
+// withDisk ends the session of this node's copy, waits for its I/O, and calls do with the disk. It then serves the disk
+// again.
+func (k *Keeper) withDisk(ctx context.Context, m *records.Mirror, do func(*device.Device) error) error {
+	if m.Copy(k.host.Node) == nil {
+		return fmt.Errorf("node %s has no copy of the volume", k.host.Node)
+	}
+	d := &k.disk
+	if err := d.take(ctx); err != nil {
+		return err
+	}
+	result := make(chan error, 1)
+	go func() { // a hung disk must not keep the caller
+		defer func() { <-d.turn }()
+		wasServing := d.server != nil
+		err := k.useDisk(ctx, m, do)
+		if wasServing && k.host.keeper(k.volumeID) == k {
+			k.checkDisk(context.WithoutCancel(ctx), new(k.record()))
+		}
+		result <- err
+	}()
+	select {
+	case err := <-result:
+		return err
+	case <-ctx.Done():
+		return fmt.Errorf("wait for the disk of node %s: %w", k.host.Node, ctx.Err())
+	}
+}
+
+func (k *Keeper) useDisk(ctx context.Context, m *records.Mirror, do func(*device.Device) error) error {
+	if err := k.disk.closeServer(ctx); err != nil {
+		return err
+	}
+	path, err := k.findDisk(ctx, m)
+	if err != nil {
+		return err
+	}
+	dev, err := device.Open(path)
+	if err != nil {
+		return err
+	}
+	err = do(dev)
+	return errors.Join(err, dev.Close())
+}
+
+// findDisk returns the device of this node's copy, which must not be in use.
+func (k *Keeper) findDisk(ctx context.Context, m *records.Mirror) (string, error) {
+	storage, own := k.host.Storage, m.Copy(k.host.Node)
+	all, err := device.Scan(storage.Allowed)
 	if err != nil {
 		return "", err
 	}
 	problem := fmt.Errorf("its disk %s (%s) is missing", own.Device, own.WWID)
 	for _, path := range all.Find(own.WWID) {
-		if problem = checkCopy(path, own); problem == nil {
+		if problem = k.checkCopy(ctx, path, m); problem == nil {
 			return path, nil
 		}
 	}
 	if device.NamedByKernel(own.WWID) { // such a name may change at each boot
-		for _, path := range h.Storage.Allowed(device.Paths()) {
-			if device.NamedByKernel(all[path]) && device.LunarLUN(path) == "" && checkCopy(path, own) == nil {
+		for _, path := range storage.Allowed(device.Paths()) {
+			if device.NamedByKernel(all[path]) && device.LunarLUN(path) == "" && k.checkCopy(ctx, path, m) == nil {
 				return path, nil
 			}
 		}
@@ -88,30 +232,43 @@ func (h *Host) findDisk(own *records.MirrorCopy) (string, error) {
 	return "", problem
 }
 
-// checkCopy returns nil if path is the disk of the given copy, and unused. If the disk has grown while it was detached,
-// checkCopy moves the metadata to its end.
-func checkCopy(path string, own *records.MirrorCopy) (err error) {
+// checkCopy returns nil if path is the disk of this node's copy, and unused.
+func (k *Keeper) checkCopy(ctx context.Context, path string, m *records.Mirror) (err error) {
+	if device.IsMirrorLayer(path) { // a leg shows the same metadata, and may hold the read
+		return fmt.Errorf("%s is not a disk", path)
+	}
 	dev, err := device.Open(path)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, dev.Close()) }()
-	size, err := dev.Size()
-	if err := errors.Join(err, dev.InUse()); err != nil {
+	if err := dev.InUse(); err != nil {
+		return explainClaim(path, err)
+	}
+	if isUnconverted(m, k.host.Node) {
+		_, err := convert.Inspect(dev, m, k.host.Node)
 		return err
 	}
-	found, err := drbd.ReadSuperblock(dev, size)
-	grown := errors.Is(err, drbd.ErrNoMetadata) && size > own.DiskSize
-	if grown {
-		found, err = drbd.ReadSuperblock(dev, own.DiskSize)
+	own := m.Copy(k.host.Node)
+	err = k.checkSuperblock(dev, own.DiskID, own.DiskSize)
+	if size, _ := dev.Size(); err != nil && size > own.DiskSize && k.checkSuperblock(dev, own.DiskID, size) == nil {
+		return k.host.DB.UpdateMirror(ctx, k.volumeID, func(m *records.Mirror) error { // it was restored from before a grow
+			if now := m.Copy(own.Node); now != nil && now.DiskID == own.DiskID {
+				now.DiskSize = size
+			}
+			return nil
+		})
 	}
-	switch {
-	case err != nil:
-		return err
-	case found.DiskID != own.DiskID:
-		return fmt.Errorf("%s holds another copy than the volume's", path)
-	case grown:
-		return drbd.MoveMetadata(dev, own.DiskSize)
+	return err
+}
+
+func (k *Keeper) checkSuperblock(dev *device.Device, diskID uint64, diskSize int64) error {
+	found, err := md.ReadSuperblock(dev, diskSize)
+	if err != nil {
+		return fmt.Errorf("%s: %w", dev.Path, err)
+	}
+	if found.Array != md.ArrayOf(k.volumeID) || found.DiskID != diskID {
+		return fmt.Errorf("%s holds another copy than the volume's", dev.Path)
 	}
 	return nil
 }
@@ -125,135 +282,4 @@ func readHead(dev *device.Device) ([]byte, error) {
 		return nil, fmt.Errorf("%s cannot be read: %w", dev.Path, err)
 	}
 	return head, nil
-}
-
-// The pauses between attempts to attach a disk. They grow, since each attempt on a failing disk may start a resync.
-const (
-	firstAttachPause = 5 * time.Second
-	maxAttachPause   = 10 * time.Minute
-)
-
-// diskState is a Keeper's record of its attempts to attach the disk.
-type diskState struct {
-	diskID   uint64 // of the copy that the attempts concern
-	next     time.Time
-	pause    time.Duration
-	attached time.Time
-	problem  string // why the last attempt has failed
-}
-
-// keepDisk attaches this node's disk if DRBD lacks it, and releases a disk that the record no longer names. The caller
-// holds the keeper's turn.
-func (k *Keeper) keepDisk(ctx context.Context, m *records.Mirror) error {
-	s, err := k.protocol.device.State()
-	own := m.Copy(k.host.Node)
-	switch {
-	case err != nil:
-		return err
-	case k.protocol.bypassed.Load(): // attempts on a failing disk must not delay protocol.forget
-		return nil
-	case s.Role == drbd.Primary:
-		return k.allowGrowth(ctx, m, s)
-	case own == nil && !k.ownsMinor.Load():
-		k.disk = diskState{}
-		return nil
-	case own == nil || k.disk.diskID != 0 && k.disk.diskID != own.DiskID:
-		return k.releaseRemoved(ctx)
-	case hasDisk(s.Disk) && k.disk.diskID == 0:
-		return k.adoptDisk(ctx, own)
-	case hasDisk(s.Disk):
-		k.disk.problem = ""
-		return k.allowGrowth(ctx, m, s)
-	case s.Configured && s.Disk != drbd.Diskless, time.Now().Before(k.disk.next):
-		return nil
-	}
-	if time.Since(k.disk.attached) > 2*maxAttachPause { // only a disk that fails again and again waits longer
-		k.disk.pause = 0
-	}
-	k.disk.diskID = own.DiskID
-	k.disk.next = time.Now().Add(firstAttachPause)
-	if err := k.attachDisk(ctx, m, own); err != nil {
-		k.disk.problem = err.Error()
-		return err
-	}
-	k.disk.attached = time.Now()
-	k.disk.pause = min(max(2*k.disk.pause, firstAttachPause), maxAttachPause)
-	k.disk.next = time.Now().Add(k.disk.pause)
-	k.disk.problem = ""
-	return nil
-}
-
-func (k *Keeper) attachDisk(ctx context.Context, m *records.Mirror, own *records.MirrorCopy) error {
-	if err := k.host.prepareKernel(ctx); err != nil {
-		return err
-	}
-	k.ownsMinor.Store(true)
-	path, err := k.host.findDisk(own)
-	if err != nil {
-		return err
-	}
-	// The next connection has to decide by the record whether this copy yields.
-	if err := k.resource.Disconnect(ctx); err != nil {
-		return err
-	}
-	stored, err := drbd.SuperblockOf(path) // larger than the record says if a grow was interrupted
-	if err != nil {
-		return err
-	}
-	k.protocol.attachedAnew.Store(true)
-	return k.resource.Up(ctx, path, max(m.CopySize(), stored.Size))
-}
-
-// allowGrowth prepares an unconnected copy for a peer that an interrupted grow has left larger. It repeats that,
-// because each handshake with an unprepared peer lowers the configured size again.
-func (k *Keeper) allowGrowth(ctx context.Context, m *records.Mirror, s drbd.State) error {
-	if m.GrowingTo == 0 || s.Connection.Established() || s.Suspended || !hasDisk(s.Disk) ||
-		time.Since(k.tasks.growthAllowed) < diskSizeInterval {
-		return nil
-	}
-	k.tasks.growthAllowed = time.Now()
-	return k.resource.AllowSize(ctx, m.CopySize())
-}
-
-// releaseRemoved detaches a disk that the record no longer names, and gives it another DiskID. The restore of an older
-// database would otherwise take it for the volume's copy. A disk that is not attached at its removal keeps its DiskID.
-func (k *Keeper) releaseRemoved(ctx context.Context) error {
-	m, err := k.host.DB.Mirror(ctx, k.resource.VolumeID)
-	if err != nil {
-		return err
-	}
-	if own := m.Copy(k.host.Node); own != nil && own.DiskID == k.disk.diskID {
-		return nil // the caller's record is outdated
-	}
-	path, _, _ := k.resource.AttachedDisk() // "" after the disk has failed
-	if err := takeDown(ctx, k.resource); err != nil {
-		return err
-	}
-	k.ownsMinor.Store(false)
-	k.disk = diskState{}
-	if path == "" || len(m.Current) == 0 { // a restored record may be older than this copy
-		return nil
-	}
-	return drbd.RenewDiskID(path)
-}
-
-// adoptDisk takes over the disk that an earlier process has attached, unless the copy was replaced meanwhile.
-func (k *Keeper) adoptDisk(ctx context.Context, own *records.MirrorCopy) error {
-	path, size, err := k.resource.AttachedDisk()
-	if err != nil {
-		return err
-	}
-	dev, err := device.Open(path)
-	if err != nil {
-		return err
-	}
-	found, err := drbd.ReadSuperblock(dev, size)
-	if err != nil {
-		found, err = drbd.ReadSuperblock(dev, own.DiskSize)
-	}
-	if err := errors.Join(err, dev.Close()); err != nil || found.DiskID != own.DiskID {
-		return takeDown(ctx, k.resource) // the next step searches for the disk
-	}
-	k.disk.diskID = own.DiskID
-	return nil
 }

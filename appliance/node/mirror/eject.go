@@ -2,15 +2,18 @@ package mirror
 
 import (
 	"context"
+	"maps"
+	"slices"
 	"time"
 
-	"lunar/datapath/drbd"
+	"lunar/appliance/node/lease"
+	"lunar/datapath/gate/gateproc"
 	"lunar/internal/clock"
 )
 
-// An eject takes the volume offline on all other nodes before its coordinator unmounts it. The secondary has to receive
-// that unmount too, or its copy would be left with a dirty log. So it stays attached without a Keeper, until the
-// coordinator has been demoted.
+// An eject takes the volume offline on all other nodes before its coordinator unmounts it. Their copies have to receive
+// that unmount too, or they would be left stale and with a dirty log. So they are served without a Keeper, until the
+// coordinator's term has ended.
 
 const (
 	// ejectCheckLimit bounds the question whether a volume is being ejected. A stopping node may have no quorum.
@@ -19,76 +22,85 @@ const (
 	releaseLimit = 10 * time.Second
 )
 
-// lingeringCopy is a secondary that waits for the end of an eject.
+// lingeringCopy is a copy that waits for the end of an eject.
 type lingeringCopy struct {
-	resource drbd.Resource
-	cancel   context.CancelFunc // ends the wait, and leaves the copy attached
-	done     chan struct{}
+	cancel context.CancelFunc // ends the wait
+	done   chan struct{}
 }
 
-func followsPrimary(r drbd.Resource) bool {
-	s, err := r.State()
-	return err == nil && s.Connection.Established() && s.PeerRole == drbd.Primary
+func (c *lingeringCopy) release() {
+	c.cancel()
+	<-c.done
 }
 
-// mustLinger reports whether a secondary's peer is about to unmount the volume for an eject.
-func (h *Host) mustLinger(ctx context.Context, r drbd.Resource) bool {
-	if !followsPrimary(r) {
+// releaseDisk stops serving this node's copy, at once or at the end of an eject. It keeps the disk's turn for good.
+func (k *Keeper) releaseDisk(ctx context.Context) error {
+	d := &k.disk
+	if err := d.take(ctx); err != nil {
+		return err
+	}
+	if d.server != nil && k.host.mustLinger(ctx, k.volumeID) {
+		k.host.linger(ctx, k.volumeID, d.server)
+		return nil
+	}
+	return d.closeServer(ctx)
+}
+
+func (h *Host) coordinatedElsewhere(volumeID string) bool {
+	holder := h.view().Assignments[volumeID].Coordinator
+	return holder != nil && holder.Node != h.Node
+}
+
+// mustLinger reports whether another node is about to unmount the volume for an eject.
+func (h *Host) mustLinger(ctx context.Context, volumeID string) bool {
+	if !h.coordinatedElsewhere(volumeID) {
 		return false
 	}
 	ctx, cancel := context.WithTimeout(ctx, ejectCheckLimit)
 	defer cancel()
-	v, err := h.DB.Volume(ctx, r.VolumeID)
+	v, err := h.DB.Volume(ctx, volumeID)
 	return err == nil && v.Ejecting
 }
 
-// linger takes the copy down in the background, once its peer is no longer the primary.
-func (h *Host) linger(ctx context.Context, r drbd.Resource) {
-	waiting, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	c := &lingeringCopy{resource: r, cancel: cancel, done: make(chan struct{})}
+// linger closes a copy server in the background, once the volume has no coordinator.
+func (h *Host) linger(ctx context.Context, volumeID string, server *gateproc.Copy) {
+	ctx = context.WithoutCancel(ctx)
+	waiting, cancel := context.WithCancel(ctx)
+	c := &lingeringCopy{cancel: cancel, done: make(chan struct{})}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.lingering[r.Minor] = c
+	h.lingering[volumeID] = c
 	go func() {
 		defer close(c.done)
 		defer cancel()
-		for followsPrimary(r) {
-			if clock.Sleep(waiting, stepInterval) != nil {
-				return
+		for h.coordinatedElsewhere(volumeID) {
+			if clock.Sleep(waiting, lease.NodePoll) != nil {
+				break
 			}
 		}
-		h.release(waiting, r)
+		ctx, cancel := context.WithTimeout(ctx, closeLimit)
+		defer cancel()
+		if err := server.Close(ctx); err != nil {
+			h.Log.Error("cannot release the disk of an ejected mirror", "volume", volumeID, "error", err)
+		}
 	}()
 }
 
-func (h *Host) release(ctx context.Context, r drbd.Resource) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeLimit)
-	defer cancel()
-	if err := takeDown(ctx, r); err != nil {
-		h.Log.Error("cannot release the disk of an ejected mirror", "minor", r.Minor, "error", err)
-	}
-}
-
-// stopLingering ends the wait of the copy with a minor, and returns that copy, which may still be attached, or nil.
-func (h *Host) stopLingering(minor int) *lingeringCopy {
+// stopLingering releases the disk of a volume that comes online again.
+func (h *Host) stopLingering(volumeID string) {
 	h.mu.Lock()
-	c := h.lingering[minor]
-	delete(h.lingering, minor)
+	c := h.lingering[volumeID]
+	delete(h.lingering, volumeID)
 	h.mu.Unlock()
 	if c != nil {
-		c.cancel()
-		<-c.done
+		c.release()
 	}
-	return c
 }
 
-func (h *Host) lingeringCopies() (all []*lingeringCopy) {
+func (h *Host) lingeringCopies() []*lingeringCopy {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	for _, c := range h.lingering {
-		all = append(all, c)
-	}
-	return all
+	return slices.Collect(maps.Values(h.lingering))
 }
 
 // AwaitReleased waits briefly until this node has released the disks of ejected volumes.

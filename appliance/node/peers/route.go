@@ -19,6 +19,20 @@ func (r Route[In, Out]) Serve(c *Client, mux *http.ServeMux, call func(context.C
 	Serve(c, mux, "POST "+string(r), call)
 }
 
+// On makes the call on a node. local is the route's handler, which runs directly if that node is this node.
+func (r Route[In, Out]) On(
+	ctx context.Context, c *Client, node string, local func(context.Context, In) (Out, error), in In,
+) (out Out, err error) {
+	if node == c.name {
+		return local(ctx, in)
+	}
+	peer, err := c.Find(node)
+	if err != nil {
+		return out, err
+	}
+	return Call[Out](ctx, c, peer, http.MethodPost, string(r), in)
+}
+
 // CallPresent calls all other present nodes at once.
 func (r Route[In, Out]) CallPresent(ctx context.Context, c *Client, limit time.Duration, in In) []Result[Out] {
 	return CallAll[Out](ctx, c, c.Present(), limit, http.MethodPost, string(r), in)

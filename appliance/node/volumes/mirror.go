@@ -11,6 +11,8 @@ import (
 	"lunar/appliance/cluster/elections"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/mirror"
+	"lunar/datapath/coordinator"
+	"lunar/datapath/layout"
 	"lunar/datapath/volume"
 	"lunar/internal/clock"
 )
@@ -47,6 +49,13 @@ func (attacher *Attacher) mirrorHooks(v *Volume, att *Attachment, hooks WatchHoo
 	return mirror.Hooks{
 		Name: v.Name, Changed: hooks.PathChanged,
 		Mounted: func() bool { return v.MountedBy.Load() != 0 },
+		VisitUsers: func(ctx context.Context, ranges layout.Ranges, visit func(coordinator.Use)) error {
+			c := hooks.Coordinator()
+			if c == nil {
+				return mirror.ErrNotMounted
+			}
+			return c.VisitUsers(ctx, ranges, visit)
+		},
 		WhileIdle: func(ctx context.Context, do func() error) error {
 			return attacher.WhileIdle(ctx, v, att, func() error {
 				defer att.IO.Reprobe()
@@ -56,8 +65,8 @@ func (attacher *Attacher) mirrorHooks(v *Volume, att *Attachment, hooks WatchHoo
 	}
 }
 
-// Promote makes this node the primary of a mirrored volume, and waits until it reads the volume's file system there. For
-// other volumes it does nothing.
+// Promote starts the array of a mirrored volume, and waits until it reads the volume's file system there. For other
+// volumes it does nothing.
 func (att *Attachment) Promote(ctx context.Context, t *elections.Term) error {
 	if att.Mirror == nil {
 		return nil
@@ -95,16 +104,6 @@ func (v *Volume) followMirrorSize(ctx context.Context) (int64, error) {
 	return att.Device.Size()
 }
 
-// BeginTrim prepares the volume's disks for a trim by this node. Unless it fails, the caller calls end after the trim.
-func (v *Volume) BeginTrim(ctx context.Context) (end func(), err error) {
-	att, release := v.Borrow()
-	defer release()
-	if att == nil || att.Mirror == nil {
-		return func() {}, nil
-	}
-	return att.Mirror.BeginTrim(ctx)
-}
-
 // CopyStatus returns the status of this node's copy of a mirrored volume, or nil if there is none.
 func (att *Attachment) CopyStatus() *elections.CopyStatus {
 	if att.Mirror == nil {
@@ -114,7 +113,7 @@ func (att *Attachment) CopyStatus() *elections.CopyStatus {
 }
 
 // judge returns the verdict on the facts. Only the coordinator of a mirrored volume has a path, so a vacancy is no
-// array pause. Its rules are not needed either, since no write outlasts a change of the primary.
+// array pause. Its rules are not needed either, since no write outlasts a change of the coordinator.
 func (w *outageWatcher) judge(at time.Duration, f outageFacts) outageVerdict {
 	if w.att.Mirror == nil {
 		return w.tracker.step(at, f)

@@ -531,11 +531,6 @@ func (r *repairRun) trim(ctx context.Context, c *coordinator.Coordinator) (err e
 	if !r.request.Trim {
 		return nil
 	}
-	end, err := r.v.BeginTrim(ctx)
-	if err != nil {
-		return err
-	}
-	defer end()
 	last, pacer, paid := time.Now(), pace.New(r.request.Bandwidth), int64(0)
 	r.result.Trimmed, err = c.Trim(ctx, func(looked, all int64) {
 		if looked == all || time.Since(last) >= progressInterval {

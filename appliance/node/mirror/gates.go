@@ -1,0 +1,341 @@
+package mirror
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"os"
+	"slices"
+	"sync"
+	"time"
+
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/lease"
+	"lunar/appliance/node/mirror/raid"
+	"lunar/datapath/device/nbddev"
+	"lunar/datapath/gate"
+	"lunar/datapath/gate/gateproc"
+	"lunar/datapath/gate/machine"
+	"lunar/datapath/md"
+	"lunar/internal/clock"
+)
+
+const (
+	// copyLimit bounds the opening of a copy, and a read of its superblock.
+	copyLimit = 5 * time.Second
+	// arrivalLimit is how long a term waits for a current copy whose node is just bringing the volume online.
+	arrivalLimit = 2 * time.Second
+	// The pauses before a failed copy is added again. They grow, since each attempt on a hung disk pauses the volume.
+	firstRejoinPause = 2 * time.Second
+	maxRejoinPause   = 10 * time.Minute
+)
+
+var (
+	errGatesClosed = errors.New("the array has stopped")
+	// errNotReady means that a copy is not worth an attempt now. Its own node reports why.
+	errNotReady = errors.New("it is not ready")
+)
+
+// gates implements raid.Gates with the gate process and nbd devices.
+type gates struct {
+	keeper  *Keeper
+	record  raid.Record
+	process *gateproc.Process
+	array   *gateproc.Array
+	over    context.Context // ends when the term must end
+	end     context.CancelCauseFunc
+
+	failures map[string]*copyFailure // by node; guarded by the keeper's turn
+
+	mu   sync.Mutex      // guards legs, and is held while they are disconnected
+	legs map[string]*leg // by node; nil once all gates are closed
+}
+
+type leg struct {
+	device  nbddev.Leg
+	socket  *os.File
+	unguard func()
+	copy    records.MirrorCopy
+}
+
+// copyFailure is why a copy has left the array, or cannot join it.
+type copyFailure struct {
+	diskID  uint64
+	session int64 // of its node, at that time
+	problem string
+	isDisk  bool // the disk is at fault, not the link
+	at      time.Time
+	pause   time.Duration
+}
+
+func (k *Keeper) newGates(ctx context.Context, record raid.Record) (*gates, error) {
+	process, err := k.host.gateProcess(ctx)
+	if err != nil {
+		return nil, err
+	}
+	g := &gates{keeper: k, record: record, process: process, legs: map[string]*leg{}, failures: map[string]*copyFailure{}}
+	g.array, err = process.NewArray(ctx, gateproc.ArrayOptions{
+		VolumeID: k.volumeID, Term: termNumber(record.Term),
+		Drop: func(ctx context.Context, node string, cause machine.Cause) machine.Outcome {
+			err := record.Drop(ctx, node)
+			k.log.Warn("dropping a copy of the mirror", "node", node, "cause", string(cause), "error", err)
+			return raid.Outcome(err)
+		},
+		Mark: func(ctx context.Context) machine.Outcome { return raid.Outcome(record.MarkBitmapIncomplete(ctx)) },
+	})
+	if err != nil {
+		return nil, err
+	}
+	g.over, g.end = context.WithCancelCause(context.WithoutCancel(ctx))
+	go func() {
+		<-g.array.Done()
+		g.end(g.array.Err())
+	}()
+	return g, nil
+}
+
+// Open implements raid.Gates.
+func (g *gates) Open(ctx context.Context, c records.MirrorCopy, current bool) (md.Leg, error) {
+	if err := g.checkReady(ctx, c, current); err != nil {
+		return md.Leg{}, err
+	}
+	limited, cancel := context.WithTimeout(ctx, copyLimit)
+	defer cancel()
+	path, err := g.open(limited, c, current)
+	if err != nil && ctx.Err() == nil {
+		f := g.failureOf(c)
+		f.problem = err.Error()
+		f.isDisk = false
+	}
+	return md.Leg{Path: path, Remote: c.Node != g.keeper.host.Node}, err
+}
+
+// checkReady spares the attempts that could only run into their timeout, or that have failed too recently.
+func (g *gates) checkReady(ctx context.Context, c records.MirrorCopy, current bool) error {
+	h := g.keeper.host
+	for began := time.Now(); ; {
+		node, present := h.view().Nodes[c.Node]
+		status, published := node.Copies[g.keeper.volumeID]
+		if f := g.failureOf(c); !current && f.session == node.Session && time.Since(f.at) < f.pause {
+			return errNotReady
+		}
+		switch {
+		case published && status.Serving && !status.Failed:
+			return nil
+		case !current || !present || node.Stopping || status.Failed || time.Since(began) > arrivalLimit:
+			return errNotReady
+		}
+		if err := clock.Sleep(ctx, lease.ViewPoll); err != nil {
+			return err
+		}
+	}
+}
+
+func (g *gates) failureOf(c records.MirrorCopy) *copyFailure {
+	if f := g.failures[c.Node]; f == nil || f.diskID != c.DiskID {
+		g.failures[c.Node] = &copyFailure{diskID: c.DiskID}
+	}
+	return g.failures[c.Node]
+}
+
+func (g *gates) open(ctx context.Context, c records.MirrorCopy, current bool) (path string, err error) {
+	clusterAddress, _ := g.keeper.host.Membership.AddressOf(c.Node)
+	address, err := gateAddress(c.Node, clusterAddress)
+	if err != nil {
+		return "", err
+	}
+	if _, err := g.array.Open(ctx, gateproc.Target{Node: c.Node, Copy: copyName(c.DiskID), Address: address}); err != nil {
+		return "", err
+	}
+	if path, err = g.attach(ctx, c, current); err != nil {
+		return "", errors.Join(err, g.Close(ctx, c.Node))
+	}
+	return path, nil
+}
+
+func (g *gates) attach(ctx context.Context, c records.MirrorCopy, current bool) (path string, err error) {
+	if err := md.RepairBitmap(g.array.Disk(ctx, c.Node), c.DiskSize); err != nil {
+		return "", err
+	}
+	l, err := g.createLeg(ctx, c)
+	if err != nil {
+		return "", err
+	}
+	path = l.device.Path()
+	err = g.array.Attach(ctx, c.Node, gateproc.Leg{Path: path, Socket: l.socket, DiskSize: c.DiskSize, Current: current})
+	return path, err
+}
+
+func (g *gates) createLeg(ctx context.Context, c records.MirrorCopy) (l *leg, err error) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.legs == nil {
+		return nil, errGatesClosed
+	}
+	k := g.keeper
+	l = &leg{copy: c, unguard: func() {}}
+	l.device, l.socket, err = nbddev.Create(nbddev.Options{
+		VolumeID: k.volumeID, Copy: copyName(c.DiskID), Size: md.LegSize(c.DiskSize),
+		SectorSize: int64(k.opened.SectorSize), MaxRequest: gate.MaxRequest, MaxDiscard: gate.MaxDiscard,
+	})
+	if err != nil {
+		return nil, err
+	}
+	g.legs[c.Node] = l
+	unguard, err := k.host.guardLeg(ctx, g.process, l.device, l.socket)
+	if err != nil {
+		return nil, err
+	}
+	l.unguard = unguard
+	return l, nil
+}
+
+func (g *gates) diskSize(node string) (int64, error) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if l := g.legs[node]; l != nil {
+		return l.copy.DiskSize, nil
+	}
+	return 0, errGatesClosed
+}
+
+// Superblock implements raid.Gates.
+func (g *gates) Superblock(ctx context.Context, node string) (md.Superblock, error) {
+	size, err := g.diskSize(node)
+	if err != nil {
+		return md.Superblock{}, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, copyLimit)
+	defer cancel()
+	return md.ReadSuperblock(g.array.Disk(ctx, node), size)
+}
+
+// ReadDirty implements raid.Gates.
+func (g *gates) ReadDirty(ctx context.Context, node string) error {
+	size, err := g.diskSize(node)
+	if err != nil {
+		return err
+	}
+	return g.array.ReadDirty(ctx, node, size)
+}
+
+// Cover implements raid.Gates.
+func (g *gates) Cover(ctx context.Context, node string) error { return g.array.Cover(ctx, node) }
+
+// Drop implements raid.Gates.
+func (g *gates) Drop(ctx context.Context, node string) error { return g.array.Drop(ctx, node) }
+
+// status describes the gates. It is empty once the term must end, which also bounds the wait for the gate process.
+func (g *gates) status() []gate.Status {
+	all, _ := g.array.Status(g.over)
+	return all
+}
+
+func statusOf(all []gate.Status, node string) (s gate.Status, hasLeg bool) {
+	i := slices.IndexFunc(all, func(s gate.Status) bool { return s.Copy == node })
+	if i < 0 {
+		return s, false
+	}
+	return all[i], true
+}
+
+// Failed implements raid.Gates.
+func (g *gates) Failed(node string) bool {
+	s, _ := statusOf(g.status(), node)
+	return s.State != machine.Working
+}
+
+// Close implements raid.Gates. It does not end with ctx, because a gate that is half closed could not be opened again.
+func (g *gates) Close(_ context.Context, node string) error {
+	last, _ := statusOf(g.status(), node)
+	if err := g.array.Remove(g.over, node); err != nil { //nolint:contextcheck // see above
+		return err
+	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	l := g.legs[node]
+	if l == nil {
+		return nil
+	}
+	if err := removeLegs(l); err != nil {
+		return err
+	}
+	delete(g.legs, node)
+	g.noteFailure(l.copy, last)
+	return nil
+}
+
+// noteFailure remembers why a copy has left, and when to try it again.
+func (g *gates) noteFailure(c records.MirrorCopy, last gate.Status) {
+	if last.Cause == machine.Requested {
+		return
+	}
+	f := g.failureOf(c)
+	session := g.keeper.host.view().Nodes[c.Node].Session
+	if session != f.session || time.Since(f.at) > 2*maxRejoinPause || last.Cause == machine.SessionBroken {
+		f.pause = 0
+	}
+	f.session = session
+	f.at = time.Now()
+	f.pause = min(max(2*f.pause, firstRejoinPause), maxRejoinPause)
+	f.problem, f.isDisk = explainGate(last, c.Node == g.keeper.host.Node)
+}
+
+// CloseAll implements raid.Gates. It also fails the requests that the gates hold, under the conditions of endTerm.
+func (g *gates) CloseAll(ctx context.Context) error {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.legs == nil {
+		return nil
+	}
+	g.end(errGatesClosed)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), (maxMissedPings+1)*pingInterval)
+	defer cancel()
+	if err := g.array.Close(ctx); err != nil {
+		g.keeper.host.closeProcess(ctx, g.process)
+	}
+	if err := removeLegs(slices.Collect(maps.Values(g.legs))...); err != nil {
+		return err
+	}
+	g.legs = nil
+	return nil
+}
+
+// abandonWhenOver calls CloseAll as soon as ctx or the term ends, unless keep is called first. keep waits for that call.
+func (g *gates) abandonWhenOver(ctx context.Context) (keep func()) {
+	kept, done := make(chan struct{}), make(chan struct{})
+	go func() {
+		defer close(done)
+		select {
+		case <-kept:
+			return
+		case <-ctx.Done():
+		case <-g.over.Done():
+		}
+		if err := g.CloseAll(ctx); err != nil {
+			g.keeper.log.Error("cannot disconnect the mirror's copies", "error", err)
+		}
+	}()
+	return func() {
+		close(kept)
+		<-done
+	}
+}
+
+// removeLegs removes legs whose gates have been closed or killed. It can be repeated after an error.
+func removeLegs(legs ...*leg) error {
+	var sockets []*os.File
+	var devices []nbddev.Leg
+	for _, l := range legs {
+		sockets = append(sockets, l.socket)
+		devices = append(devices, l.device)
+	}
+	if err := gateproc.Disconnect(sockets, devices); err != nil {
+		return err
+	}
+	for _, l := range legs {
+		l.unguard()
+		_ = l.socket.Close() // it has been shut down
+	}
+	return nil
+}

@@ -1,0 +1,137 @@
+package mirror
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"net/netip"
+	"strconv"
+	"time"
+
+	"lunar/appliance/node/mirror/raid"
+	"lunar/datapath/gate/gateproc"
+	"lunar/datapath/gate/link"
+)
+
+const (
+	// pingInterval is how often the gate process gets the node's credentials, and how long it has to confirm them.
+	pingInterval = time.Second
+	// maxMissedPings is the silence after which the gate process is killed. Pings are counted, because a clock would
+	// also blame the process for a stall of lunard.
+	maxMissedPings = 8
+	// exitLimit bounds the wait for a killed gate process, which a hung disk can keep from exiting.
+	exitLimit = 2 * time.Second
+)
+
+// gateProcess returns the node's gate process, and starts one if there is none.
+func (h *Host) gateProcess(ctx context.Context) (*gateproc.Process, error) {
+	h.processMu.Lock()
+	defer h.processMu.Unlock()
+	if h.process != nil && h.process.Err() == nil {
+		return h.process, nil
+	}
+	if err := h.prepareKernel(ctx); err != nil {
+		return nil, err
+	}
+	p, err := gateproc.Start(ctx, gateproc.Options{Node: h.Node, Confirm: h.confirm})
+	if err != nil {
+		return nil, err
+	}
+	if err := h.serve(ctx, p); err != nil {
+		h.closeProcess(ctx, p)
+		return nil, fmt.Errorf("accept connections to this node's copies: %w", err)
+	}
+	for _, note := range p.Report().Notes {
+		h.Log.Warn("a mirror can stall when memory is exhausted", "cause", note)
+	}
+	h.process = p
+	go h.supervise(context.WithoutCancel(ctx), p)
+	return p, nil
+}
+
+// supervise keeps a process's credentials current until the process is lost, and kills one that does not answer.
+func (h *Host) supervise(ctx context.Context, p *gateproc.Process) {
+	defer h.closeProcess(ctx, p)
+	tick := time.NewTicker(pingInterval)
+	defer tick.Stop()
+	for missed := 0; missed < maxMissedPings; {
+		select {
+		case <-p.Done():
+			return
+		case <-tick.C:
+		}
+		limited, cancel := context.WithTimeout(ctx, pingInterval)
+		err := h.serve(limited, p)
+		cancel()
+		if errors.Is(err, context.DeadlineExceeded) {
+			missed++
+		} else {
+			missed = 0
+		}
+	}
+	h.Log.Error("killing the gate process, because it does not answer")
+}
+
+func (h *Host) closeProcess(ctx context.Context, p *gateproc.Process) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), exitLimit)
+	defer cancel()
+	if err := p.Close(ctx); err != nil {
+		h.Log.Warn("the gate process waits for a disk", "error", err)
+	}
+}
+
+func (h *Host) serve(ctx context.Context, p *gateproc.Process) error {
+	c, err := h.DB.Credentials()
+	if err != nil {
+		return err
+	}
+	address, err := gateAddress(h.Node, h.DB.Address())
+	if err != nil {
+		return err
+	}
+	return p.Serve(ctx, gateproc.Network{Addresses: []netip.AddrPort{address}, Credentials: gateproc.Credentials(c)})
+}
+
+func gateAddress(node, clusterAddress string) (netip.AddrPort, error) {
+	address, err := netip.ParseAddr(clusterAddress)
+	if err != nil {
+		return netip.AddrPort{}, fmt.Errorf("a mirror needs an IP address as cluster.address of node %s: %w", node, err)
+	}
+	return netip.AddrPortFrom(address, gateproc.Port), nil
+}
+
+// copyName is the name under which a disk is served.
+func copyName(diskID uint64) string { return strconv.FormatUint(diskID, 10) }
+
+// termNumber stands for a term on the link.
+func termNumber(t raid.Term) uint64 {
+	sum := sha256.Sum256(fmt.Appendf(nil, "%d %s", t.Key, t.Nonce))
+	return binary.BigEndian.Uint64(sum[:])
+}
+
+// confirm asks the database whether a copy server may admit a session (rule 6).
+func (h *Host) confirm(ctx context.Context, hello link.Hello, caller string) error {
+	diskID, err := strconv.ParseUint(hello.Copy, 10, 64)
+	if err != nil {
+		return link.Refuse(link.UnknownCopy, "%q is not the name of a copy", hello.Copy)
+	}
+	view, err := h.Membership.View(ctx)
+	if err != nil {
+		return err
+	}
+	assigned := view.Assignments[hello.Volume]
+	term := raid.Term{Key: assigned.Term, Nonce: view.Mirrors[hello.Volume].LinkNonce}
+	switch {
+	case assigned.Coordinator == nil || termNumber(term) != hello.Term:
+		return link.Refuse(link.StaleTerm, "%v", raid.ErrTermOver)
+	case assigned.Coordinator.Node != caller:
+		return link.Refuse(link.WrongCaller, "node %s does not coordinate the volume", caller)
+	}
+	err = raid.Record{Store: h.DB, VolumeID: hello.Volume, Term: term}.Confirm(ctx, h.Node, diskID)
+	if errors.Is(err, raid.ErrTermOver) {
+		return link.Refuse(link.StaleTerm, "%v", err)
+	}
+	return err
+}
