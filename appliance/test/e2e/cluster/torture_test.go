@@ -61,11 +61,17 @@ func TestTortureOnOwnKernels(t *testing.T) { torture(t, readTortureOptions(t)) }
 func torture(t *testing.T, o tortureOptions) {
 	config := lab.ClusterConfig{OwnKernels: true, Mirror: o.mirror, Front: true, StateSize: 256 * mib}
 	o.timings.Apply(&config)
+	if o.mirror {
+		config.Caches = &lab.CacheConfig{Seed: o.seed}
+	}
 	if o.hasPowerSwitch() {
 		config.Agent = lab.PowerSwitch
 	}
 	b := newTestClusterOf(t, config, o.duration+2*testLimit)
 	b.awaitOwnMembers()
+	if o.mirror {
+		labtest.Check(t, b.AwaitCurrent(b.ctx, time.Minute))
+	}
 	b.loadWithLocks(o.pace)
 	faultCounts := make([]atomic.Int64, len(b.Nodes))
 	var endpoints []load.APIEndpoint
@@ -83,9 +89,6 @@ func torture(t *testing.T, o tortureOptions) {
 		counts: map[string]int{}, health: b.watchHealth(),
 	}
 	torture.run()
-	if o.mirror {
-		labtest.Check(t, b.AwaitCurrent(b.ctx, time.Minute))
-	}
 	b.finish()
 	for _, n := range b.Nodes {
 		if err := metadataLoad.Verify(b.ctx, n.API); err != nil {
@@ -140,6 +143,9 @@ func (t *tortureRun) run() {
 			t.t.Fatalf("no fault %q: there are %v", names[i], slices.Sorted(maps.Keys(faults)))
 		}
 		t.inject(names[i], f)
+		if t.options.mirror {
+			t.checkDisks()
+		}
 		t.writes.sample(t.testCluster)
 		time.Sleep(t.between(0, 1500*time.Millisecond))
 	}
@@ -152,11 +158,8 @@ func (t *tortureRun) between(lower, upper time.Duration) time.Duration {
 func (t *tortureRun) inject(name string, f nodeFault) {
 	coordinator := t.coordinator()
 	n := t.Others(coordinator)[t.random.IntN(len(t.Nodes)-1)]
-	if t.options.mirror {
-		labtest.Check(t.t, t.AwaitCurrent(t.ctx, time.Minute))
-		if f.needsCopy {
-			n = t.otherCopy(coordinator)
-		}
+	if t.options.mirror && f.needsCopy {
+		n = t.otherCopy(coordinator)
 	}
 	if t.random.IntN(2) == 0 && !f.sparesCoordinator {
 		n = coordinator

@@ -48,15 +48,9 @@ func allDiskErrors() (all []diskErrorKind) {
 	return all
 }
 
-// disksGet reports whether the disks get a kind of request. A mirror's disks have no cache to flush.
-func (r *modelRun) disksGet(request string) bool { return !r.mirrored || request != "flush" }
-
 // failSingleRequests injects each kind of disk error once, and lets the cluster become whole after each.
 func failSingleRequests(w *worker, _ *node) error {
 	for _, e := range shuffled(w.random, allDiskErrors()) {
-		if !w.disksGet(e.request) {
-			continue
-		}
 		coordinator, err := w.coordinator()
 		if err != nil {
 			return err
@@ -110,7 +104,7 @@ func (w *worker) failOneRequest(n *node, e diskErrorKind) error {
 func (r *modelRun) requestsNeverFailed() (missed []string) {
 	for request := range diskRequests {
 		hits := r.diskErrors[diskErrorKind{request, true}] + r.diskErrors[diskErrorKind{request, false}]
-		if hits == 0 && r.disksGet(request) {
+		if hits == 0 {
 			missed = append(missed, request)
 		}
 	}

@@ -34,8 +34,8 @@
 //
 // TestImageMoves runs the hosts on two volumes, between which all images move to and fro: see movingRun.
 //
-// TestModelOnMirror has the volume on the local disks of two of the nodes. It adds the faults link, both-off and
-// resync-power, excuses no medium error, and demands equal copies after each eject.
+// TestModelOnMirror has the volume on the local disks of two of the nodes, and adds mirrorFaults. It excuses no medium
+// error and no write lost with a cache, and demands equal copies after each fault.
 //
 // # Adding an operation
 //

@@ -104,11 +104,11 @@ const (
 func (w *worker) injectFaults(until time.Time, startWorkers func(), between func() error) error {
 	all := faults(w.timings)
 	if w.mirrored {
-		all = append(all, mirrorFaults(w.timings)...)
+		all = mirrorFaults(all, w.timings)
 	} else if isLongRun() {
 		all = append(all, repairFault, badSectorFault, blackoutFault())
 	}
-	thorough := time.Until(until) > thoroughRun || os.Getenv("LUNAR_FAULTS") != ""
+	thorough := time.Until(until) > thoroughRun || os.Getenv("LUNAR_FAULTS") != "" || w.mirrored && isLongRun()
 	round, err := chosenFaults(all)
 	if err != nil {
 		return err
@@ -191,6 +191,9 @@ func (w *worker) strike(f fault, n *node, lasts time.Duration) error {
 	}
 	if err == nil {
 		err = w.awaitWhole()
+	}
+	if err == nil && w.mirrored { // the workers verify one copy, so the other has every acknowledged write too
+		err = w.cluster.AwaitEqualCopies(settleLimit)
 	}
 	if err != nil {
 		return fmt.Errorf("%s of %s: %w", f.name, n.Name, err)

@@ -7,13 +7,13 @@ import (
 	"io"
 	"os"
 	"slices"
+	"syscall"
 	"testing"
 	"time"
 
 	"lunar/appliance/api"
 	"lunar/appliance/test/lab"
 	"lunar/appliance/test/lab/labtest"
-	"lunar/datapath/drbd"
 )
 
 // TestModelOnMirror is TestModel on three servers, of which two have a copy of the volume on a local disk.
@@ -40,6 +40,9 @@ func (r *modelRun) addMirror(fillers []volumeFiller) error {
 	if err := inTurn(r.awaitWholeCopies, func() error { return c.Eject(r.ctx) }, c.Device.DropCache); err != nil {
 		return err
 	}
+	for _, d := range c.Copies {
+		d.Cache.Flush()
+	}
 	mount, err := r.lab.Mount(c.Device.Path, "before", "xfs", 0)
 	if err != nil {
 		return err
@@ -50,7 +53,11 @@ func (r *modelRun) addMirror(fillers []volumeFiller) error {
 	if err := errors.Join(err, mount.Close()); err != nil {
 		return err
 	}
-	data := io.NewSectionReader(c.Copies[0].File, 0, drbd.DataSize(volumeSize))
+	size, err := c.Copies[0].DataSize()
+	if err != nil {
+		return err
+	}
+	data := io.NewSectionReader(c.Copies[0].File, 0, size)
 	if _, err := io.Copy(io.NewOffsetWriter(c.Copies[1].File, 0), data); err != nil {
 		return err
 	}
@@ -82,31 +89,92 @@ func (r *modelRun) otherCopy(n *node) *node {
 	return r.nodes[slices.Index(r.cluster.Nodes, r.cluster.Copies[i].Node)]
 }
 
-// mirrorFaults are the faults that only a mirror has.
-func mirrorFaults(t labtest.Timings) []fault {
-	return []fault{
-		{name: "link", least: time.Second, most: 3 * t.Lease, harmless: true, serves: true, needsCopy: true,
+// settleLimit is for the writes that are in flight while the copies are compared.
+const settleLimit = 20 * time.Second
+
+// mirrorFaults adds the faults that only a mirror has. The failure of a disk costs a node only its copy.
+func mirrorFaults(all []fault, t labtest.Timings) []fault {
+	all[slices.IndexFunc(all, func(f fault) bool { return f.name == "path" })].harmless = true
+	return append(all,
+		fault{name: "link", least: time.Second, most: 3 * t.Lease, harmless: true, serves: true, needsCopy: true,
 			begin: cutLink, end: restoreLink},
-		{name: "both-off", most: 4 * time.Second, needsCopy: true, begin: powerBothOff, after: allReturned},
-		{name: "resync-power", most: 4 * time.Second, needsCopy: true, begin: powerOffDuringResync, end: endSlowResync},
-	}
+		fault{name: "gates", least: 2 * time.Second, most: 4 * time.Second, needsCopy: true, required: true,
+			begin: killGates},
+		fault{name: "no-database", least: time.Second, most: 2 * t.Lease, needsCopy: true, required: true,
+			begin: failDiskWithoutDatabase, end: restoreDiskAndDatabase, after: allReturned},
+		fault{name: "both-off", most: 4 * time.Second, needsCopy: true, required: true,
+			begin: powerBothOff, end: returnAlone, after: allReturned},
+		fault{name: "resync-power", most: 4 * time.Second, needsCopy: true, required: true,
+			begin: duringResync(powerOff), end: endSlowResync},
+		fault{name: "resync-gates", least: 2 * time.Second, most: 4 * time.Second, needsCopy: true,
+			begin: duringResync(killGates), end: endSlowResync})
 }
 
+func killGates(_ *worker, n *node) error   { return n.SignalGates(syscall.SIGKILL) }
 func cutLink(w *worker, n *node) error     { return n.CutMirrorLink(w.ctx) }
 func restoreLink(w *worker, n *node) error { return n.RestoreMirrorLink(w.ctx) }
 
+func (r *modelRun) harmAll() {
+	for _, n := range r.nodes {
+		n.harmed = true
+	}
+}
+
+// failDiskWithoutDatabase takes the database from all nodes, so that the failure cannot be recorded.
+func failDiskWithoutDatabase(w *worker, n *node) error {
+	w.harmAll()
+	for _, o := range w.nodes {
+		if err := o.CutDatabase(w.ctx); err != nil {
+			return err
+		}
+	}
+	return n.CutPath()
+}
+
+func restoreDiskAndDatabase(w *worker, n *node) error {
+	err := n.RestorePath()
+	for _, o := range w.nodes {
+		err = errors.Join(err, o.ReconnectDatabase(w.ctx))
+	}
+	return err
+}
+
+// returnAlone demands that the volume serves from the copy on n, while the other copy's node is still off.
+func returnAlone(w *worker, n *node) error {
+	other := w.otherCopy(n)
+	return w.insist("wait for the volume on one copy", func() error {
+		for _, o := range w.nodes {
+			if o == other || !o.hasExited() {
+				continue
+			}
+			o.counted = lab.IOCounters{}
+			if err := o.Start(w.ctx); err != nil {
+				return fmt.Errorf("%w: %w", errSkipped, err)
+			}
+		}
+		if state, reason, err := n.State(w.ctx); err != nil || state != api.Direct {
+			return fmt.Errorf("%w: the volume is %s on %s: %s, %w", errSkipped, state, n.Name, reason, err)
+		}
+		return nil
+	})
+}
+
 // powerBothOff also takes the majority from the third node.
 func powerBothOff(w *worker, n *node) error {
-	for _, o := range w.nodes {
-		o.harmed = true
-	}
+	w.harmAll()
 	other := w.otherCopy(n)
 	other.Suspend() // so that it does not outlive n
 	return errors.Join(n.PowerOff(w.ctx), other.PowerOff(w.ctx))
 }
 
-// powerOffDuringResync powers the source or the target of a resync off.
-func powerOffDuringResync(w *worker, n *node) error {
+// duringResync causes a second fault on the source or the target of a resync.
+func duringResync(second func(*worker, *node) error) func(*worker, *node) error {
+	return func(w *worker, n *node) error {
+		return inTurn(w.beginSlowResync, func() error { return second(w, n) })
+	}
+}
+
+func (w *worker) beginSlowResync() error {
 	source, err := w.coordinator()
 	if err != nil {
 		return err
@@ -129,8 +197,7 @@ func powerOffDuringResync(w *worker, n *node) error {
 		func() error { return restoreLink(w, target) },
 		func() error {
 			return awaitCopy("catches up", func(c api.MirrorCopy) bool { return c.State == api.CopyResyncing || c.Complete })
-		},
-		func() error { return powerOff(w, n) })
+		})
 }
 
 // resyncDelay draws a resync out, by each I/O of its target.

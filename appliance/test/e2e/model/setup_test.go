@@ -59,9 +59,7 @@ func (w *worker) setUp() error {
 	}
 	config := lab.ClusterConfig{
 		OwnKernels: true, Size: volumeSize, Extra: fmt.Sprintf("\n[namespace]\nmount = %q\n", w.lab.Path(namespace)),
-	}
-	if !w.mirrored { // DRBD mirrors refuse disks with a cache
-		config.Caches = &lab.CacheConfig{Seed: w.seed}
+		Caches: &lab.CacheConfig{Seed: w.seed},
 	}
 	if err := w.startCluster(config, populate, addBallast); err != nil {
 		return err
