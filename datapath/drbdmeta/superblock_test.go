@@ -93,6 +93,11 @@ func TestBitmapIsReadToItsLastBit(t *testing.T) {
 		if clean, err := m.BitmapIsClean(disk, diskSize); err != nil || clean != want {
 			t.Errorf("with a bit in byte %d of %d: %v, %v", at, length, clean, err)
 		}
+		must(t, m.ScanBitmap(disk, diskSize, func(offset int64) {
+			if marked := at * bytesPerByte; marked < offset || marked >= offset+ExtentSize {
+				t.Errorf("a bit for byte %d marks the extent at %d", marked, offset)
+			}
+		}))
 	}
 	disk := sparseDisk(t, diskSize)
 	m.Flags = FullSync

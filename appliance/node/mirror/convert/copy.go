@@ -24,7 +24,11 @@ func Due(m *records.Mirror, node string, working []string) bool {
 	if p == nil {
 		return false
 	}
-	return p.Slot != md.Spare || slices.ContainsFunc(working, func(other string) bool {
+	// A copy that is behind waits even after a restore. Its source could otherwise be chosen anew, and look equal to it.
+	behind := m.IsStale(node) || slices.ContainsFunc(m.Conversion.Pending, func(other records.PendingCopy) bool {
+		return other.DiskID != p.DiskID && other.BitmapEnd != 0
+	})
+	return p.Slot != md.Spare && !behind || slices.ContainsFunc(working, func(other string) bool {
 		return m.Copy(other) != nil && m.PendingCopy(other) == nil && !m.IsStale(other)
 	})
 }
@@ -111,8 +115,27 @@ func (c *conversion) format(ctx context.Context, m *records.Mirror) error {
 	}
 	return md.Format(c.disk, md.Copy{
 		VolumeID: c.volumeID, DiskID: c.found.DiskID, DiskSize: c.found.End, Size: m.Size,
-		Slot: m.PendingCopy(c.node).Slot,
+		Slot: m.PendingCopy(c.node).Slot, Changed: c.changedRanges(m),
 	})
+}
+
+// changedRanges returns what the other copy lacks, if that keeps its data. No step overwrites DRBD's bitmap.
+func (c *conversion) changedRanges(m *records.Mirror) (changed []md.Range) {
+	end := m.PendingCopy(c.node).BitmapEnd
+	if end == 0 {
+		return nil
+	}
+	all := []md.Range{{Length: m.Size}}
+	if c.found.Size != m.Size { // a power cut has destroyed the superblock
+		return all
+	}
+	err := c.found.ScanBitmap(c.disk, end, func(offset int64) {
+		changed = append(changed, md.Range{Offset: offset, Length: drbdmeta.ExtentSize})
+	})
+	if err != nil {
+		return all
+	}
+	return changed
 }
 
 // eraseLeftover erases a superblock at the recorded end if the metadata has moved, because 0.8 would fall back on it.

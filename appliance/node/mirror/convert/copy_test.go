@@ -20,7 +20,7 @@ func TestMain(m *testing.M) { os.Exit(etcdtest.Run(m)) }
 
 func TestEveryInterruptionCanBeResumed(t *testing.T) {
 	random := rand.New(rand.NewPCG(seeds.One(t), 0))
-	for name, current := range map[string]string{"clean": "ab", "enlarged": "ab", "half-grown": "a"} {
+	for name, current := range map[string]string{"clean": "ab", "enlarged": "ab", "half-grown": "a", "degraded": "a"} {
 		for f := range faults {
 			t.Run(fmt.Sprint(name, "/fault=", f), func(t *testing.T) {
 				for _, node := range nodes {
@@ -28,6 +28,9 @@ func TestEveryInterruptionCanBeResumed(t *testing.T) {
 						w := newWorld(t, name, current)
 						must(t, w.decide(nodes...))
 						sources := w.db.get().Current
+						if !slices.Contains(sources, node) {
+							w.finish(sources...)
+						}
 						interrupted = w.interrupt(node, step)
 						if f != killed && len(w.disks[node].before) == 0 {
 							continue // all faults are alike

@@ -55,7 +55,48 @@ func Decide(m records.Mirror, found map[string]Evidence, now time.Time) (records
 	if err != nil {
 		return m, err
 	}
-	return begin(m, sources, now)
+	next, err := begin(m, sources, now)
+	if err == nil && len(sources) == 1 {
+		keepBehindCopy(&next, sources[0], present)
+	}
+	return next, err
+}
+
+// keepBehindCopy spares the other copy a full resync if the source's bitmap lists all that it lacks (rule 3). A rolling
+// upgrade leaves the copies like that.
+func keepBehindCopy(m *records.Mirror, source nodeCopy, present []nodeCopy) {
+	if source.Retired || !source.LogIsClean() || source.Size != m.Size {
+		return
+	}
+	for _, other := range present {
+		if other.Clean && other.Size == m.Size && source.IsAheadOf(other.Superblock) {
+			m.PendingCopy(source.node).BitmapEnd = source.End
+			m.PendingCopy(other.node).Slot = 1
+			m.Copy(other.node).FullResync = false
+		}
+	}
+}
+
+// Repair returns the record of a converted mirror whose format a node of release 0.8 has dropped, as its command
+// `volume mirror remove` does. It reports false unless the node's copy is converted, and the only current copy. The
+// volume may have a coordinator.
+func Repair(m records.Mirror, node string, e Evidence) (records.Mirror, bool) {
+	if m.Format != "" || !m.IsOnlyCurrent(node) || !e.InSync || m.Copy(node).DiskID != e.DiskID {
+		return m, false
+	}
+	m.Format = records.MirrorFormatMD
+	m.Copies = slices.Clone(m.Copies)
+	var pending []records.PendingCopy
+	for i, c := range m.Copies {
+		if c.Node != node { // Copy leaves a disk as it is if that has been converted
+			m.Copies[i].FullResync = true
+			pending = append(pending, records.PendingCopy{DiskID: c.DiskID, Slot: md.Spare})
+		}
+	}
+	if len(pending) > 0 {
+		m.Conversion = &records.MirrorConversion{Pending: pending}
+	}
+	return m, true
 }
 
 // Choose returns the record in which a node's copy is the only source, whatever it lacks. It serves `volume mirror use`

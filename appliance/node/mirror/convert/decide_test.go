@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"lunar/datapath/drbdmeta"
 	"lunar/datapath/md"
@@ -101,6 +102,54 @@ func TestSourceHasEveryAcknowledgedWrite(t *testing.T) {
 			})
 		}
 	}
+}
+
+func TestFullResyncOnlyIfDRBDsBitmapMayLackAWrite(t *testing.T) {
+	for name, full := range map[string]bool{
+		"degraded": false, "degraded-crashed": true, "crashed": true, "resyncing": true, "half-grown": true,
+		"new-disk": true, "peer-disk-failed": true,
+	} {
+		w := newWorld(t, name, "a")
+		must(t, w.decide(nodes...))
+		w.finish(nodes...)
+		m := w.db.get()
+		b, err := w.superblock("b")
+		if err != nil || m.Copy("b").FullResync != full || b.InSync == full {
+			t.Errorf("%s: the record is %s, and the stale copy has %+v: %v", name, w.db.stored, b, err)
+		}
+	}
+}
+
+func TestUnreadableBitmapMarksEverything(t *testing.T) {
+	w := newWorld(t, "degraded", "a")
+	must(t, w.decide(nodes...))
+	w.disks["a"].bad[drbdmeta.BitmapOffset(firstDiskSize)] = true
+	must(t, w.copy("a"))
+	dirty, err := md.ReadDirty(w.disks["a"], firstDiskSize)
+	if err != nil || !slices.Equal(dirty, []md.Range{{Length: w.db.get().Size}}) {
+		t.Errorf("the bitmap has %v: %v", dirty, err)
+	}
+}
+
+func TestRecordThatRelease08HasRewritten(t *testing.T) {
+	w := newWorld(t, "degraded", "a")
+	if _, repaired := Repair(w.old, "a", w.inspect("a")); repaired {
+		t.Error("a copy with DRBD's metadata counts as converted")
+	}
+	must(t, w.decide(nodes...))
+	w.finish("a")
+	for _, current := range [][]string{nil, {"b"}, nodes} {
+		if _, repaired := Repair(w.old.WithCurrent(time.Time{}, current...), "a", w.inspect("a")); repaired {
+			t.Errorf("the converted copy is trusted, although %v are current", current)
+		}
+	}
+	m, repaired := Repair(w.old, "a", w.inspect("a"))
+	if !repaired || m.PendingCopy("a") != nil || !m.Copy("b").FullResync {
+		t.Fatalf("the record is %+v", m)
+	}
+	w.db.put(m)
+	w.finish(nodes...)
+	w.checkDone("a")
 }
 
 func TestEjectedCopyThatWasMountedIsNotEqual(t *testing.T) {

@@ -181,6 +181,30 @@ func TestSourceFillsTheSpare(t *testing.T) {
 	}
 }
 
+// The bits must outlast terms without the second copy, and the resync must copy nothing else.
+func TestStaleCopyGetsOnlyWhatDRBDHadMarked(t *testing.T) {
+	loopdev.NeedsDirect(t)
+	r := loadRelease(t)
+	k := newKernelMirror(t, r, recordOf(t, r, r.Disks[0].Size, "a"), 512)
+	a, b := k.convert("a"), k.convert("b")
+	want, canary := newDisk(r.Disks[0], nil).image, device.AlignedBuffer(block)
+	copy(canary, "not resynced")
+	at := k.size - block
+	want.Blocks[at] = canary
+	withDevice(t, b.Path, func(d *device.Device) {
+		_, err := d.WriteAt(canary, at)
+		must(t, errors.Join(err, d.Sync()))
+	})
+	must(t, k.Assemble(t.Context(), a))
+	must(t, k.Stop(t.Context()))
+	must(t, k.Assemble(t.Context(), a))
+	must(t, k.Add(b, md.ByBitmap))
+	k.awaitInSync()
+	must(t, k.Stop(t.Context()))
+	must(t, k.Assemble(t.Context(), b))
+	k.compare(want)
+}
+
 func TestEqualCopiesNeedNoResync(t *testing.T) {
 	loopdev.NeedsDirect(t)
 	for _, name := range []string{"clean", "enlarged", "grown"} {

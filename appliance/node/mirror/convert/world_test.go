@@ -129,7 +129,7 @@ func findAs08(d *testDisk, recorded int64) (found drbdmeta.Metadata, end int64) 
 	return found, 0
 }
 
-// checkSafe checks what has to hold at every moment. Only the given copies may claim to be in sync.
+// checkSafe checks what has to hold at every moment. Only the given copies may have the latest events.
 func (w *world) checkSafe(sources ...string) {
 	w.t.Helper()
 	m := w.db.get()
@@ -147,11 +147,31 @@ func (w *world) checkSafe(sources ...string) {
 		}
 		s, err := w.superblock(node)
 		if err == nil && s.InSync && !slices.Contains(sources, node) {
-			w.t.Fatalf("node %s: a copy that is no source is in sync", node)
+			w.checkCovered(nodes[1-i], node)
 		}
 		if m.Format != "" && m.PendingCopy(node) == nil && (err != nil || !d.isDurable()) {
 			w.t.Fatalf("node %s: md may use a copy without durable metadata: %v", node, err)
 		}
+	}
+}
+
+// checkCovered checks that a copy which is no source looks older, and that the source's bitmap has all differences.
+func (w *world) checkCovered(source, behind string) {
+	w.t.Helper()
+	m := w.db.get()
+	ahead, err := w.superblock(source)
+	must(w.t, err)
+	if s, _ := w.superblock(behind); s.Events >= ahead.Events {
+		w.t.Fatalf("node %s: a copy that is no source looks current", behind)
+	}
+	dirty, err := md.ReadDirty(w.disks[source], m.Copy(source).DiskSize)
+	must(w.t, err)
+	from := int64(0)
+	for _, d := range append(dirty, md.Range{Offset: m.Size}) {
+		if at := w.disks[source].differs(w.disks[behind].image, from, d.Offset); at >= 0 {
+			w.t.Fatalf("the copies differ at %d, and the bitmap has %v", at, dirty)
+		}
+		from = d.Offset + d.Length
 	}
 }
 
@@ -167,7 +187,7 @@ func (w *world) checkDone(sources ...string) {
 	for _, node := range nodes {
 		s, err := w.superblock(node)
 		must(w.t, err)
-		if s.InSync != slices.Contains(sources, node) || s.Size != m.Size || s.DiskID != m.Copy(node).DiskID ||
+		if !s.InSync && slices.Contains(sources, node) || s.Size != m.Size || s.DiskID != m.Copy(node).DiskID ||
 			s.Array != md.ArrayOf(volumeID) {
 			w.t.Fatalf("node %s has %+v, and the record is %s", node, s, w.db.stored)
 		}
