@@ -105,7 +105,7 @@ type MirrorDamage struct {
 	Kind     DamageKind `json:"kind"`
 	Image    string     `json:"image,omitempty"`
 	Snapshot string     `json:"snapshot,omitempty"` // of Image
-	File     string     `json:"file,omitempty"`     // the path in the volume, for a file that is no image
+	File     string     `json:"file,omitempty"`     // describes a file that is neither
 	Offset   int64      `json:"offset"`             // in the image or file
 	Length   int64      `json:"length"`             // bytes
 }
@@ -118,7 +118,7 @@ func (d MirrorDamage) Owner() string {
 	case d.Image != "":
 		return "image " + d.Image
 	case d.File != "":
-		return "file " + d.File
+		return d.File
 	}
 	return "the file system's metadata"
 }

@@ -20,6 +20,7 @@ const (
 	CauseSharedKernel       CauseName = "IncompatibleVolumeFilter"
 	CauseArrayPause         CauseName = "ArrayPause"
 	CauseMirror             CauseName = "Mirror"
+	CauseMirrorUnserved     CauseName = "MirrorUnserved"
 )
 
 // Cause explains why I/O is redirected or paused.
@@ -48,6 +49,8 @@ var causes = []Cause{
 	{"no node reaches the LUN, so I/O is queued",
 		"check the array and the SAN; I/O resumes automatically, or fails after storage.array_pause", CauseArrayPause},
 	{"only the coordinator of a mirrored volume reaches its disks", "", CauseMirror},
+	{"no node serves a current copy of the mirror at present",
+		"`lunarctl volume show VOLUME` shows the state of each copy and its disk", CauseMirrorUnserved},
 }
 
 // Causes returns the explanation of each reason of a volume's state, by the reason's name.

@@ -8,6 +8,7 @@ import (
 	"lunar/appliance/cluster/elections"
 	"lunar/appliance/node/lease"
 	"lunar/appliance/node/volumes"
+	"lunar/datapath/coordinator"
 	"lunar/internal/clock"
 )
 
@@ -21,6 +22,7 @@ func (mgr *Manager) watchHooks(v *volumes.Volume) volumes.WatchHooks {
 				mgr.PublishPath(v, att)
 			}
 		},
+		Coordinator: func() *coordinator.Coordinator { return mgr.LocalCoordinator(v) },
 		AwaitCoordinatorIO: func(ctx context.Context) error {
 			if c := mgr.LocalCoordinator(v); c != nil {
 				return c.AwaitIO(ctx)

@@ -66,7 +66,7 @@ func (att *Attachment) State() (api.State, api.StateReason) {
 	if s.Reason&volume.Fenced != 0 && att.changingDevice.Load() {
 		s.Reason = s.Reason&^volume.Fenced | volume.NoDiskConnectivity
 	}
-	reason := api.StateReason{Causes: api.CausesNamed(att.causeNames(s.Reason)...)}
+	reason := api.StateReason{Causes: api.CausesNamed(att.causeNames(s.State, s.Reason)...)}
 	for _, alarm := range []*string{att.lun.alarm(), att.sizeAlarm.Load(), att.FileSystemAlarm.Load()} {
 		if alarm != nil {
 			reason.Alarms = append(reason.Alarms, *alarm)

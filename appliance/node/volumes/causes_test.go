@@ -13,7 +13,7 @@ import (
 func TestEveryReasonIsACause(t *testing.T) {
 	all := ^volume.Reason(0)
 	got := api.StateReason{Causes: api.CausesNamed(all.Names()...)}
-	const onlyInAPI = 1 // CauseMirror
+	const onlyInAPI = 2 // CauseMirror and CauseMirrorUnserved
 	if got.ReasonText() != all.String() || len(got.Causes)+onlyInAPI != len(api.Causes()) {
 		t.Errorf("the data path has %s, the API %v", all, api.Causes())
 	}
@@ -21,9 +21,19 @@ func TestEveryReasonIsACause(t *testing.T) {
 
 func TestAMirrorHasNoLostPath(t *testing.T) {
 	att := &Attachment{Mirror: &mirror.Keeper{}}
-	got := api.StateReason{Causes: api.CausesNamed(att.causeNames(volume.NoDiskConnectivity | volume.Backup)...)}
-	if got.ReasonText() != "Mirror,Backup" {
-		t.Errorf("the causes are %s", got.ReasonText())
+	for _, c := range []struct {
+		state volume.State
+		other volume.Reason
+		want  string
+	}{
+		{volume.Redirected, volume.Backup, "Mirror,Backup"},
+		{volume.Unavailable, 0, "MirrorUnserved"},
+		{volume.Paused, volume.LeaseLost, "LeaseLost"},
+	} {
+		got := api.StateReason{Causes: api.CausesNamed(att.causeNames(c.state, volume.NoDiskConnectivity|c.other)...)}
+		if got.ReasonText() != c.want {
+			t.Errorf("%s: the causes are %s, want %s", c.state, got.ReasonText(), c.want)
+		}
 	}
 }
 
@@ -34,7 +44,7 @@ func TestChangeOfDeviceIsNotReportedAsFencing(t *testing.T) {
 		fenced bool
 		want   api.CauseName
 	}{
-		{"demotion of a mirror", &mirror.Keeper{}, false, api.CauseMirror},
+		{"demotion of a mirror", &mirror.Keeper{}, false, api.CauseMirrorUnserved},
 		{"new path", nil, false, api.CauseNoDiskConnectivity},
 		{"new path of a fenced node", nil, true, api.CauseFenced},
 	} {

@@ -10,6 +10,7 @@ import (
 
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/lease"
+	"lunar/datapath/coordinator"
 	"lunar/datapath/device"
 	"lunar/datapath/filesystem"
 	"lunar/internal/clock"
@@ -102,6 +103,8 @@ type WatchHooks struct {
 	PathChanged func()
 	// AwaitCoordinatorIO waits for the I/O that a coordinator on this node has begun.
 	AwaitCoordinatorIO func(context.Context) error
+	// Coordinator returns the coordinator that serves the volume on this node, or nil.
+	Coordinator func() *coordinator.Coordinator
 }
 
 // WatchDevice watches the device until the volume is detached.

@@ -127,12 +127,18 @@ func (w *outageWatcher) judge(at time.Duration, f outageFacts) outageVerdict {
 	return verdict
 }
 
-// causeNames returns the names of the causes in reason. The lack of a path is no fault on a mirrored volume.
-func (att *Attachment) causeNames(reason volume.Reason) []string {
-	names := reason.Names()
-	if i := slices.Index(names, string(api.CauseNoDiskConnectivity)); i >= 0 && att.Mirror != nil {
-		names = slices.Clone(names)
+// causeNames returns the names of the causes in reason. On a mirrored volume, the lack of a path is no fault. It
+// explains a redirection, but not why I/O has stopped.
+func (att *Attachment) causeNames(state volume.State, reason volume.Reason) []string {
+	names := slices.Clone(reason.Names())
+	switch i := slices.Index(names, string(api.CauseNoDiskConnectivity)); {
+	case i < 0 || att.Mirror == nil:
+	case api.State(state) == api.Redirected:
 		names[i] = string(api.CauseMirror)
+	case len(names) == 1:
+		names[i] = string(api.CauseMirrorUnserved)
+	default:
+		names = slices.Delete(names, i, i+1)
 	}
 	return names
 }

@@ -7,7 +7,7 @@ import (
 	"lunar/appliance/api"
 )
 
-// mirrorOf takes the state of each copy, on n1 and n2. A trailing "!" marks a complete copy.
+// mirrorOf takes the state of each copy, on n1, n2 and so on. A trailing "!" marks a complete copy.
 func mirrorOf(states string) *api.Mirror {
 	m := &api.Mirror{}
 	for i, word := range strings.Fields(states) {
@@ -45,6 +45,11 @@ func TestMirrorProblems(t *testing.T) {
 		"waiting! offline!":  "mirror-waiting: volume V is waiting for the copy on node n2",
 		"offline offline!":   "mirror-waiting: volume V is waiting for the copy on node n2",
 		"waiting offline":    "mirror-waiting: volume V is waiting for the copy on node n2",
+		"offline! offline!":  "mirror-waiting: volume V is waiting for the copy on node n1 or n2",
+
+		"current! current! current!":  "",
+		"current! current! resyncing": "mirror-third-copy: volume V has two current copies: the copy on node n3",
+		"current! resyncing failed":   "mirror-disk-failed: volume V has only one current copy: the copy on node n2",
 	} {
 		problems := problemsOfMirror(t, mirrorOf(states))
 		if want == "" && len(problems) == 0 {
@@ -56,12 +61,61 @@ func TestMirrorProblems(t *testing.T) {
 	}
 }
 
-func TestWriteCacheOfACopy(t *testing.T) {
-	m := mirrorOf("current! current!")
-	m.Copies[1].WriteCache = true
-	if got := problemsOfMirror(t, m); len(got) != 1 || !strings.Contains(got[0].Text, "node n2") ||
-		got[0].Kind != "mirror-write-cache" {
-		t.Errorf("got %+v", got)
+func TestAdviceForAWaitingMirror(t *testing.T) {
+	for states, want := range map[string]string{
+		"offline! offline!": "start node n1 with the volume online or start node n2 with the volume online; the volume then",
+		"stale failed!":     "make disk /dev/a of node n2 work again; the volume then",
+		"offline offline":   "start node n1 with the volume online and start node n2 with",
+		"waiting waiting":   "`lunarctl volume show V`",
+	} {
+		if got := problemsOfMirror(t, mirrorOf(states)); len(got) != 1 || !strings.HasPrefix(got[0].Advice, want) {
+			t.Errorf("%s: got %+v, want the advice %q", states, got, want)
+		}
+	}
+}
+
+func TestDetailsOfAMirrorReachItsProblem(t *testing.T) {
+	damage := func(kind api.DamageKind) []api.MirrorDamage {
+		return []api.MirrorDamage{{Kind: kind, Image: "web", Offset: 8192, Length: 4096}}
+	}
+	const place = "image web (4 KiB at byte 8192)"
+	for _, c := range []struct {
+		states     string
+		change     func(*api.Mirror)
+		kind, text string
+	}{
+		{"current! stale", func(m *api.Mirror) { m.Copies[1].Reason = "it hangs" },
+			"mirror-degraded", "node n2 is stale (disk /dev/a: it hangs)"},
+		{"current! current! stale", func(m *api.Mirror) { m.Copies[2].ResyncStopped = true },
+			"mirror-resync-stopped", "two current copies"},
+		{"waiting waiting", func(m *api.Mirror) { m.Waiting = "both have run alone" },
+			"mirror-waiting", "is waiting (both have run alone)"},
+		{"current! current!", func(m *api.Mirror) { m.Damage = damage(api.DamageUnreadable) }, "mirror-unreadable", place},
+		{"current! current!", func(m *api.Mirror) {
+			m.Copies[1].ReadErrors = 1
+			m.Damage = damage(api.DamageRepaired)
+		}, "mirror-read-errors", "has had unreadable sectors; the last verification repaired " + place},
+		{"current! current!", func(m *api.Mirror) {
+			m.Verification = &api.MirrorVerification{Different: 4096}
+			m.Damage = damage(api.DamageDifferent)
+		}, "mirror-differs", place},
+	} {
+		m := mirrorOf(c.states)
+		c.change(m)
+		if got := problemsOfMirror(t, m); len(got) != 1 || got[0].Kind != c.kind || !strings.Contains(got[0].Text, c.text) {
+			t.Errorf("got %+v, want %s with %q", got, c.kind, c.text)
+		}
+	}
+}
+
+func TestUnavailableMirrorNamesItsCause(t *testing.T) {
+	for _, reason := range []string{"MirrorUnserved", "Mirror"} { // the second is from a node of 0.8
+		var a statusBuilder
+		a.volumeAccess(new(volumeIn("V", api.Unavailable, reason)))
+		if len(a.Problems) != 1 || !strings.Contains(a.Problems[0].Text, "no node serves a current copy") ||
+			!strings.HasSuffix(a.Problems[0].Key, "0d1453d6") {
+			t.Errorf("%s: %+v", reason, a.Problems)
+		}
 	}
 }
 
@@ -74,14 +128,6 @@ func TestMaintenanceExcusesOnlyAWorkingDisk(t *testing.T) {
 		if problems := problemsOfMirror(t, mirrorOf(states), drained); len(problems) != 1 || problems[0].Health != want {
 			t.Errorf("%s: got %+v, want %s", states, problems, want)
 		}
-	}
-}
-
-func TestDifferingCopies(t *testing.T) {
-	m := mirrorOf("current! current!")
-	m.Verification = &api.MirrorVerification{Different: 4096}
-	if problems := problemsOfMirror(t, m); len(problems) != 1 || problems[0].Kind != "mirror-differs" {
-		t.Errorf("%+v", problems)
 	}
 }
 

@@ -276,8 +276,11 @@ func (a *statusBuilder) explain(kind *problemkind.Kind, volume, lead string, sta
 		causeKind = problemkind.VolumeUnavailableCause
 	}
 	for _, c := range reason.Causes {
-		if c.Name == api.CauseMirror && (state == api.Redirected || len(reason.Causes) > 1 || alarms != "") {
-			continue // every node but a mirror's coordinator has this cause
+		if c.Name == api.CauseMirror && state != api.Redirected { // Until 0.10: 0.8 names no other cause.
+			c = api.CausesNamed(string(api.CauseMirrorUnserved))[0]
+		}
+		if c.Name == api.CauseMirror || c.Name == api.CauseMirrorUnserved && (len(reason.Causes) > 1 || alarms != "") {
+			continue // every node but a mirror's coordinator has the first, and the second follows from the rest
 		}
 		subject := problemkind.Subject{Name: volume, ID: problemkind.IDOfText(c.What)}
 		p := causeKind.Newf(subject, "%s: %s", lead, c.What)

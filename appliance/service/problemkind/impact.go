@@ -56,8 +56,11 @@ var impacts = map[*Kind]string{
 	MirrorResyncing:  oneCopy,
 	MirrorDiskFailed: oneCopy,
 	MirrorOneCopy:    oneCopy,
-	MirrorDiffers:    "if the differing blocks are in use, hosts read different data after a failover",
-	MirrorWriteCache: "a power cut can lose writes, and the loss of the other copy can hang the volume until a reboot",
+	MirrorDiffers:    "hosts may read different data after a failover",
+	MirrorUnreadable: "reads of these blocks fail, in hosts and in backups; the rest of the volume works",
+	MirrorReadErrors: "the disk may be wearing out, and a sector is lost if no other copy can read it",
+
+	MirrorResyncStopped: "the copy stays unusable, so it does not protect the volume",
 
 	SnapshotUnverified: "these snapshots are used only on request, and take space until you delete them",
 	ReplicaUnverified:  "these points are used only on request, and take space until you delete them",

@@ -157,36 +157,52 @@ var (
 		"{name}", "`lunarctl volume grow {name}` retries immediately")
 )
 
-// Mirrored volumes. All kinds but the last share a key, so one alert lasts until both copies are current.
+// Mirrored volumes. The kinds about missing copies share a key, so one alert lasts until all copies are current.
 var (
-	// No copy of a mirrored volume is known to be current, so the volume
+	// No current copy of a mirrored volume is available, so the volume
 	// [waits for a node](../mirror.md#when-a-volume-waits-for-a-node).
 	MirrorWaiting = define("mirror-waiting", "volume/{name}/mirror", critical, api.PageVolumes,
-		"{name}", "start node {id} and bring its copy online; if that copy is permanently lost, "+
-			"`lunarctl volume mirror use {name} NODE` shows what the other copy may lack")
-	// One copy is offline or cannot connect. See [mirror failures](../mirror.md#failures).
+		"{name}", "`lunarctl volume show {name}` shows the copies; if Lunar cannot tell which is current, "+
+			"`lunarctl volume mirror use {name} NODE` shows what a copy may lack")
+	// A copy is offline or cannot be reached. See [mirror failures](../mirror.md#failures).
 	MirrorDegraded = define("mirror-degraded", "volume/{name}/mirror", warning, api.PageVolumes,
-		"{name}", "start node {id} or repair its network, and the copy resyncs; if the node is permanently lost, "+
-			replaceCopy)
+		"{name}", "start node {id} or check its network and its disk, and the copy resyncs; "+
+			"if the node is permanently lost, "+replaceCopy)
 	// The copy on a drained node is not current. See [mirror failures](../mirror.md#failures).
 	MirrorMaintenance = define("mirror-maintenance", "volume/{name}/mirror", notice, api.PageVolumes,
 		"{name}", "the copy resyncs when node {id} is up")
 	// A copy [receives the writes that it has missed](../mirror.md#failures).
 	MirrorResyncing = define("mirror-resyncing", "volume/{name}/mirror", warning, api.PageVolumes,
 		"{name}", "keep both nodes running; `lunarctl volume show {name}` shows the progress")
-	// The disk of a copy is missing or has failed. See [replacement](../mirror.md#replace-a-disk-or-a-server).
+	// A resync was given up, usually because of too many [unreadable sectors](../mirror.md#unreadable-sectors).
+	MirrorResyncStopped = define("mirror-resync-stopped", "volume/{name}/mirror", warning, api.PageVolumes,
+		"{name}", "back the images up or move them to another volume, and check the disk of the current copy; "+
+			"the resync is tried again when the volume next comes online")
+	// The disk of a copy is missing, hangs or returns errors. See
+	// [replacement](../mirror.md#replace-a-disk-or-a-server).
 	MirrorDiskFailed = define("mirror-disk-failed", "volume/{name}/mirror", warning, api.PageVolumes,
-		"{name}", "replace the disk, "+replaceCopy)
+		"{name}", "check the disk, which resyncs by itself once it works; to replace it, "+replaceCopy)
+	// Two copies are current, and a [third](../mirror.md#replace-a-disk-or-a-server) is not.
+	MirrorThirdCopy = define("mirror-third-copy", "volume/{name}/mirror", notice, api.PageVolumes,
+		"{name}", "once two copies that you want to keep are current, remove the other: "+
+			"lunarctl volume mirror remove {name} NODE")
 	// A mirrored volume has [no second copy](../mirror.md#replace-a-disk-or-a-server).
 	MirrorOneCopy = define("mirror-one-copy", "volume/{name}/mirror", warning, api.PageVolumes,
 		"{name}", "lunarctl volume mirror add {name} NODE:DEVICE")
-	// The last [verification](../mirror.md#verify-the-copies) found differences.
+	// The last [verification](../mirror.md#verify-the-copies) found differences in data that is in use.
 	MirrorDiffers = define("mirror-differs", "volume/{name}/copies-differ", warning, api.PageVolumes,
-		"{name}", "check both disks for errors; to overwrite the suspect copy, remove it with "+
-			"`lunarctl volume mirror remove {name} NODE`, and add it again with --force")
-	// A copy's disk reports a [write cache](../mirror.md#write-caches) again, as after a reboot.
-	MirrorWriteCache = define("mirror-write-cache", "volume/{name}/write-cache/{id}", warning, api.PageVolumes,
-		"{name}", "turn the disk's write cache off permanently, then drain and resume node {id}")
+		"{name}", "Lunar cannot tell which copy is right: check the disks for errors, rewrite the data from its host "+
+			"or from a backup, and run `lunarctl volume mirror verify {name}` again")
+	// No current copy can [read a block](../mirror.md#unreadable-sectors) that is in use. It ends when the block is
+	// rewritten or freed.
+	MirrorUnreadable = define("mirror-unreadable", "volume/{name}/unreadable", critical, api.PageVolumes,
+		"{name}", "bring any absent copy back, which may have the data; otherwise rewrite the data from its host, "+
+			"or restore it from a backup; `lunarctl volume show {name}` lists the ranges")
+	// A copy's disk has had [unreadable sectors](../mirror.md#unreadable-sectors). It ends with a verification that
+	// meets none.
+	MirrorReadErrors = define("mirror-read-errors", "volume/{name}/read-errors/{id}", warning, api.PageVolumes,
+		"{name}", "run `lunarctl volume mirror verify {name}`, which repairs such sectors from another copy; "+
+			"if further ones appear, replace the disk")
 )
 
 // Images, targets and sessions.

@@ -14,6 +14,7 @@ var releasedIDs = map[string]string{
 	"this node cannot renew its cluster lease":          "5367c457",
 	"a reservation on the LUN blocks writes":            "7ae446de",
 	"this node may share a kernel with the coordinator": "d928f3f3",
+	"no node serves a current copy of the mirror":       "0d1453d6",
 	"A two-node cluster may lose quorum":                "540ad2d0",
 	"Quorum at risk:":                                   "08218a12",
 	"Start the other nodes:":                            "ed6b2fc0",

@@ -26,15 +26,26 @@ func (a *taskAttempt) verifyMirror(ctx context.Context) error {
 			return api.Errorf(api.Failed, "the verification was canceled")
 		case v.Mirror.Verification.Finished.IsZero():
 			v, err = a.pollMirror(ctx)
-		case v.Mirror.Verification.Different > 0:
-			a.warnings = append(a.warnings, "the copies differ in "+api.RoundSize(v.Mirror.Verification.Different))
-			return nil
 		default:
-			a.done = append(a.done, "the copies are equal")
+			a.reportVerification(v.Mirror)
 			return nil
 		}
 	}
 	return err
+}
+
+func (a *taskAttempt) reportVerification(m *api.Mirror) {
+	if different := m.Verification.Different; different > 0 {
+		a.warnings = append(a.warnings, "the copies differ in "+api.RoundSize(different))
+	} else {
+		a.done = append(a.done, "the copies are equal")
+	}
+	if repaired := m.Verification.Repaired; repaired > 0 {
+		a.warnings = append(a.warnings, api.RoundSize(repaired)+" with unreadable sectors were repaired")
+	}
+	if lost := m.DamageText(api.DamageUnreadable); lost != "" {
+		a.warnings = append(a.warnings, "no copy can read a part of "+lost)
+	}
 }
 
 func (a *taskAttempt) pollMirror(ctx context.Context) (api.Volume, error) {

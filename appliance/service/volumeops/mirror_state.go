@@ -1,6 +1,7 @@
 package volumeops
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 
@@ -28,11 +29,16 @@ func describeMirror(view *elections.View, volumeID string) *api.Mirror {
 		out.Damage = append(out.Damage, describeDamage(v.Damage)...)
 	}
 	for _, c := range m.Copies {
-		status, published := view.Nodes[c.Node].Copies[volumeID]
+		status, published := view.Copy(c.Node, volumeID)
+		out.Waiting = cmp.Or(out.Waiting, status.Waiting)
 		one := api.MirrorCopy{
 			MirrorDisk: api.MirrorDisk{Node: c.Node, Device: c.Device}, State: api.CopyOffline,
-			Complete: m.IsCurrent(c.Node), StaleSince: c.StaleSince, WriteCache: status.WriteCache,
+			Complete: m.IsCurrent(c.Node), StaleSince: c.StaleSince,
+			ReadErrors: c.ReadErrors, ResyncStopped: status.Abandoned,
 			Reason: status.Problem, Percent: status.Percent, Remaining: status.Remaining, Rate: status.Rate,
+		}
+		if one.Reason == status.Waiting { // Until 0.10: it is repeated there for nodes of 0.8.
+			one.Reason = ""
 		}
 		if published {
 			one.State = copyState(&m, c.Node, &status)

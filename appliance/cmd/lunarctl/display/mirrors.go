@@ -1,6 +1,8 @@
 package display
 
 import (
+	"cmp"
+	"fmt"
 	"strings"
 
 	"lunar/appliance/api"
@@ -32,32 +34,49 @@ func diskFields(v *api.Volume) []string {
 	if m == nil {
 		return []string{"LUN", v.WWID, "Device", v.Device}
 	}
-	fields := []string{"Disks", DisksCell(v), "Copies", m.Text()}
+	fields := []string{"Disks", DisksCell(v), "Copies", m.Text(), "Waiting", m.Waiting}
 	for i := range m.Copies {
-		if c := &m.Copies[i]; !c.StaleSince.IsZero() {
+		c := &m.Copies[i]
+		if !c.StaleSince.IsZero() {
 			fields = append(fields, "Stale since", TimeCell(c.StaleSince)+" on "+c.Node)
+		}
+		if c.ReadErrors > 0 {
+			fields = append(fields, "Read errors", fmt.Sprintf("%d on %s", c.ReadErrors, c.Text()))
 		}
 	}
 	if m.ResyncLimit > 0 {
 		fields = append(fields, "Resync limit", api.FormatSize(m.ResyncLimit)+"/s")
 	}
-	return append(fields, "Verification", verificationCell(m.Verification))
+	fields = append(fields, "Verification", verificationCell(m.Verification))
+	for _, d := range m.Damage {
+		fields = append(fields, cmp.Or(damageLabels[d.Kind], string(d.Kind)), d.Text())
+	}
+	return fields
+}
+
+var damageLabels = map[api.DamageKind]string{
+	api.DamageUnreadable: "Unreadable", api.DamageDifferent: "Different", api.DamageRepaired: "Repaired",
 }
 
 func verificationCell(v *api.MirrorVerification) string {
-	switch {
-	case v == nil:
+	if v == nil {
 		return ""
-	case v.Finished.IsZero():
-		return "in progress since " + TimeCell(v.Requested)
-	case v.Different > 0:
-		return TimeCell(v.Finished) + ", the copies differ in " + api.RoundSize(v.Different)
 	}
-	return TimeCell(v.Finished) + ", the copies are equal"
+	if v.Finished.IsZero() {
+		return fmt.Sprintf("in progress since %s, %d%%", TimeCell(v.Requested), v.Percent)
+	}
+	text := TimeCell(v.Finished) + ", the copies are equal"
+	if v.Different > 0 {
+		text = TimeCell(v.Finished) + ", the copies differ in " + api.RoundSize(v.Different)
+	}
+	if v.Repaired > 0 {
+		text += ", " + api.RoundSize(v.Repaired) + " repaired"
+	}
+	return text
 }
 
 // mountCommands says how each complete copy of an ejected mirror is mounted. A write to a bare copy would make the
-// copies differ without DRBD's knowledge, so the commands mount read-only.
+// copies differ without Lunar's knowledge, so the commands mount read-only.
 func mountCommands(v *api.Volume) (text Text) {
 	for i := range v.Mirror.Copies {
 		if c := &v.Mirror.Copies[i]; c.Complete {

@@ -12,6 +12,11 @@ import { bandwidthField } from './quantities.js';
 /** @type {Record<string, string>} */
 const tones = { current: 'good', resyncing: 'warn', stale: 'warn' };
 
+const maxCopies = 3;
+
+/** @type {Record<string, string>} */
+const damageLabels = { unreadable: 'Unreadable', different: 'Different', repaired: 'Repaired' };
+
 const copiesOf = (/** @type {Volume} */ v) => v.mirror?.copies ?? [];
 const mirrorPath = (/** @type {Volume} */ v) => `${volumePath(v.name)}/mirror`;
 
@@ -23,12 +28,16 @@ function timeLeft(seconds) {
 }
 
 /** @param {Copy} c */
-function copyDetail({ state, percent = 0, remaining = 0, rate: speed, reason, staleSince }) {
+function copyDetail({ state, percent = 0, remaining = 0, rate: speed, reason, staleSince, readErrors }) {
   if (state === 'resyncing') {
     const left = speed ? `, ${timeLeft(remaining / speed)} left` : '';
     return [bar(percent, 100, '', { neutral: true }), ` ${percent} %${left}`];
   }
-  return [reason && sentence(reason), staleSince && ` Lacks the writes since ${when(staleSince)}.`];
+  return [
+    reason && sentence(reason),
+    staleSince && ` Lacks the writes since ${when(staleSince)}.`,
+    readErrors ? ' Its disk has had unreadable sectors.' : null,
+  ];
 }
 
 /** @param {Volume} v */
@@ -41,6 +50,12 @@ export function copyTable(v) {
   return v.mirror && table(`Copies of ${v.name}`, ['Copy', 'State'], rows, 'The copies are unknown.');
 }
 
+/** @param {Schema<'MirrorDamage'>} d */
+function damageText({ image, snapshot, file, offset, length }) {
+  const owner = image ? `${snapshot ? `snapshot ${snapshot} of ` : ''}image ${image}` : file;
+  return `${owner ?? "the file system's metadata"} (${bytes(length)} at byte ${offset})`;
+}
+
 /**
  * mirrorFacts returns names and values, in turns.
  * @param {Volume} v
@@ -48,8 +63,16 @@ export function copyTable(v) {
 export function mirrorFacts({ mirror }) {
   const last = mirror?.verification;
   const outcome = last?.different ? `the copies differ in ${bytes(last.different)}` : 'the copies are equal';
-  const verified = last && (last.finished ? `${when(last.finished)}, ${outcome}` : 'in progress');
-  return ['Resync limit', mirror?.resyncLimit ? rate(mirror.resyncLimit) : null, 'Verification', verified];
+  const repaired = last?.repaired ? `, ${bytes(last.repaired)} repaired` : '';
+  const progress = `in progress, ${last?.percent ?? 0} %`;
+  const verified = last && (last.finished ? `${when(last.finished)}, ${outcome}${repaired}` : progress);
+  const damage = Object.entries(damageLabels).flatMap(([kind, label]) => {
+    const ranges = (mirror?.damage ?? []).filter((d) => d.kind === kind);
+    return [label, ranges.length ? ranges.map((d) => h('div', {}, damageText(d))) : null];
+  });
+  const limit = mirror?.resyncLimit ? rate(mirror.resyncLimit) : null;
+  const waiting = mirror?.waiting ? sentence(mirror.waiting) : null;
+  return ['Waiting', waiting, 'Resync limit', limit, 'Verification', verified, ...damage];
 }
 
 /**
@@ -63,10 +86,10 @@ export function mirrorActions(v) {
   const action = (verb, open, kind) => button(`${verb} …`, () => open(v), { kind, key: `${verb} ${v.name}` });
   return (
     v.mirror && [
-      copies.length === 1 && action('Add a copy', () => orToast(addCopy(v)), 'primary'),
-      current === 2 && action('Verify', verify),
+      copies.length < maxCopies && action('Add a copy', () => orToast(addCopy(v)), copies.length === 1 ? 'primary' : ''),
+      current > 1 && action('Verify', verify),
       action('Resync limit', limitResync),
-      copies.length === 2 && current > 0 && action('Remove a copy', removeCopy),
+      copies.length > 1 && current > 0 && action('Remove a copy', removeCopy),
       current === 0 && action('Use a copy', useCopy, 'danger'),
     ]
   );
@@ -129,7 +152,7 @@ async function newMirror() {
     verb: 'Create',
     about:
       'Each write goes to both disks, and the volume has the size of the smaller disk. The cluster needs three ' +
-      'voters, such as two nodes and a witness. Use disks with power-loss protection.',
+      'voters, such as two nodes and a witness. Disks without power-loss protection are safe, but write slowly.',
     fields: [
       { name: 'name', label: 'Name', hint: 'Default: Volume1, Volume2, …' },
       diskField('first', 'First disk', disks, disks[0]),
@@ -187,11 +210,17 @@ export function mirrorOffer(signal) {
 /** @param {Volume} v */
 async function addCopy(v) {
   const disks = await readDisks(copiesOf(v).map((c) => c.node));
-  if (!disks.length) throw new Error('No other node has an unused disk');
+  const isThird = copiesOf(v).length > 1;
+  if (!disks.length) {
+    const sameNode = isThird ? '; to replace a disk within a node, remove its copy first' : '';
+    throw new Error(`No other node has an unused disk${sameNode}`);
+  }
   ask({
     title: `Add a copy of ${v.name}`,
     verb: 'Add',
-    about: 'The disk is overwritten. The volume stays in use while the new copy resyncs.',
+    about:
+      'The disk is overwritten. The volume stays in use while the new copy resyncs.' +
+      (isThird ? ' To replace a disk without losing redundancy, remove its copy once the new one is current.' : ''),
     fields: [diskField('disk', 'Disk', disks, disks[0])],
     act: ({ disk }, form) => {
       const chosen = named(disks, [disk]);
@@ -215,14 +244,27 @@ function copyField(v, preferred) {
   return { name: 'node', label: 'Copy on', type: 'select', options, value: copiesOf(v).find(preferred)?.node };
 }
 
+/**
+ * copyToRemove proposes the copy whose removal costs the least.
+ * @param {Volume} v
+ */
+const copyToRemove = (v) =>
+  copiesOf(v).find((c) => !['current', 'resyncing'].includes(c.state)) ??
+  copiesOf(v).find((c) => c.state === 'resyncing') ??
+  copiesOf(v).find((c) => c.readErrors) ??
+  copiesOf(v).find((c) => c.node !== v.coordinator);
+
 /** @param {Volume} v */
 const removeCopy = (v) =>
   ask({
     title: `Remove a copy of ${v.name}`,
     verb: 'Remove',
     danger: true,
-    about: 'The volume continues with the other copy, and has no redundancy until you add a copy.',
-    fields: [copyField(v, (c) => c.node !== v.coordinator)],
+    about:
+      copiesOf(v).length > 2
+        ? 'The volume continues with the other copies. It keeps its redundancy only if both of them are current.'
+        : 'The volume continues with the other copy, and has no redundancy until you add a copy.',
+    fields: [copyField(v, (c) => c.node === copyToRemove(v)?.node)],
     act: async ({ node }) => {
       await change('DELETE', `${mirrorPath(v)}/copies/${seg(node)}`);
       return `The copy of ${v.name} on ${node} is removed`;
@@ -235,8 +277,8 @@ const useCopy = (v) =>
     title: `Use a copy of ${v.name}`,
     verb: 'Continue',
     about:
-      'Do this only if the other copy is permanently lost. The next step shows which writes may be missing, ' +
-      'and asks you to confirm.',
+      'A current copy serves by itself when it returns. Do this only if none can return, or if Lunar cannot tell ' +
+      'which copy is current. The next step shows which writes may be missing, and asks you to confirm.',
     fields: [copyField(v, (c) => !['offline', 'failed'].includes(c.state))],
     act: ({ node }, form) => {
       const title = `Use the copy on ${node}`;
@@ -253,7 +295,9 @@ const verify = (v) =>
   ask({
     title: `Verify ${v.name}`,
     verb: 'Start',
-    about: 'Both disks are read and compared in the background. The volume stays in use.',
+    about:
+      'The disks are read and compared in the background, and unreadable sectors are repaired from another copy. ' +
+      'The volume stays in use.',
     act: async () => {
       await change('POST', `${mirrorPath(v)}/verify`);
       return `The verification of ${v.name} has started`;
