@@ -81,6 +81,9 @@ func (k *Keeper) startTerm(ctx context.Context, key int64) error {
 	if err != nil {
 		return err
 	}
+	if err := context.Cause(g.over); err != nil { // the legs may have been disconnected during Start's last step
+		return err
+	}
 	if err := k.growFront(m.Size); err != nil {
 		return err
 	}
