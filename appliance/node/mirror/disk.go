@@ -246,8 +246,7 @@ func (k *Keeper) checkCopy(ctx context.Context, path string, m *records.Mirror) 
 		return explainClaim(path, err)
 	}
 	if isUnconverted(m, k.host.Node) {
-		_, err := convert.Inspect(dev, m, k.host.Node)
-		return err
+		return convert.Identify(dev, m, k.host.Node)
 	}
 	own := m.Copy(k.host.Node)
 	err = k.checkSuperblock(dev, own.DiskID, own.DiskSize)

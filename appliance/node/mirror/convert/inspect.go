@@ -38,8 +38,13 @@ type Evidence struct {
 	Head string `json:"head,omitempty"`
 }
 
-// Inspect reads the evidence for Decide and Choose from the disk of a node's copy. It writes nothing, so it also serves
-// to search for that disk.
+// Identify returns nil if d is the disk of a node's copy, in any state of the conversion. It reads only a few blocks.
+func Identify(d Disk, m *records.Mirror, node string) error {
+	_, err := locate(d, m, node)
+	return err
+}
+
+// Inspect reads the evidence for Decide and Choose from the disk of a node's copy. It writes nothing.
 func Inspect(d Disk, m *records.Mirror, node string) (Evidence, error) {
 	e, err := locate(d, m, node)
 	if err != nil {
