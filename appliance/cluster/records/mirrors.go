@@ -16,11 +16,14 @@ import (
 // Mirror is the record of a mirrored volume's copies. It has its own key among the election keys, so that a campaign
 // can compare it and every node watches it.
 type Mirror struct {
-	Minor          int    `json:"minor"`          // of the DRBD device, on every node; unique in the cluster
-	Size           int64  `json:"size"`           // of the mirrored device, in bytes
-	SectorSize     int    `json:"sectorSize"`     // logical
-	PhysicalSector int    `json:"physicalSector"` // as reported to hosts
-	Secret         []byte `json:"secret"`         // sealed; authenticates the link
+	Size           int64 `json:"size"`           // of the mirrored device, in bytes
+	SectorSize     int   `json:"sectorSize"`     // logical
+	PhysicalSector int   `json:"physicalSector"` // as reported to hosts
+
+	// Until 0.10: nodes of 0.8 need DRBD's minor and the sealed secret of its link during a rolling update.
+	Minor  int    `json:"minor"`
+	Secret []byte `json:"secret"`
+
 	// LinkNonce extends the secret, and changes whenever Current becomes empty. A copy that was told to discard its
 	// changes before then cannot connect to a peer that has the new secret.
 	LinkNonce string `json:"linkNonce,omitempty"`
@@ -67,16 +70,22 @@ type MirrorCopy struct {
 	Node   string `json:"node"`
 	WWID   string `json:"wwid"`
 	Device string `json:"device"` // where the disk was when it was added
-	// DiskID is in DRBD's metadata. It tells the copy from an earlier copy of the volume, which may look the same.
+	// DiskID is in the copy's metadata. It tells the copy from an earlier copy of the volume, which may look the same.
 	DiskID uint64 `json:"diskId,string"`
-	// DiskSize is the disk's size when DRBD last wrote its metadata there, at the end.
+	// DiskSize is the size that the disk had when the metadata was placed at its end.
 	DiskSize int64 `json:"diskSize"`
+	// NewDiskSize asks the next term to move the metadata to the end of the enlarged disk. OldDiskSize is set from that
+	// move until the metadata at the old place has been erased.
+	NewDiskSize int64 `json:"newDiskSize,omitempty"`
+	OldDiskSize int64 `json:"oldDiskSize,omitempty"`
 	// StaleSince is when the copy was removed from Mirror.Current; zero if it is current or has never been.
 	StaleSince time.Time `json:"staleSince,omitzero"`
 	// FullResync means that md's bitmap may not cover the differences of this copy, which is not current.
 	FullResync bool `json:"fullResync,omitempty"`
 	// ResyncBegun means that md has been given this copy to resync since it was last current.
 	ResyncBegun bool `json:"resyncBegun,omitempty"`
+	// Follower means that the copy has every acknowledged write, but is not current until the resync after a crash ends.
+	Follower bool `json:"follower,omitempty"`
 	// ReadErrors counts the reads that met an unreadable sector, and LastReadError is the time of the latest.
 	ReadErrors    int64     `json:"readErrors,omitempty"`
 	LastReadError time.Time `json:"lastReadError,omitzero"`
@@ -114,16 +123,7 @@ func (m *Mirror) CopySize() int64 { return max(m.Size, m.GrowingTo) }
 
 // Copy returns a node's copy, or nil.
 func (m *Mirror) Copy(node string) *MirrorCopy {
-	return m.findCopy(func(c MirrorCopy) bool { return c.Node == node })
-}
-
-// PeerOf returns the copy that is not on the given node, or nil.
-func (m *Mirror) PeerOf(node string) *MirrorCopy {
-	return m.findCopy(func(c MirrorCopy) bool { return c.Node != node })
-}
-
-func (m *Mirror) findCopy(match func(MirrorCopy) bool) *MirrorCopy {
-	if i := slices.IndexFunc(m.Copies, match); i >= 0 {
+	if i := slices.IndexFunc(m.Copies, func(c MirrorCopy) bool { return c.Node == node }); i >= 0 {
 		return &m.Copies[i]
 	}
 	return nil
@@ -252,31 +252,4 @@ func (c *Catalog) ForgetCurrentCopies(ctx context.Context) error {
 		})
 	}
 	return err
-}
-
-// FreeMinor returns the lowest minor that no mirror has.
-func (c *Catalog) FreeMinor(ctx context.Context) (int, error) {
-	all, _, err := store.List[Mirror](ctx, c.kv, store.MirrorKeys)
-	minor := 0
-	for hasMinor(all, minor) {
-		minor++
-	}
-	return minor, err
-}
-
-func hasMinor(all []store.Record[Mirror], minor int) bool {
-	return slices.ContainsFunc(all, func(r store.Record[Mirror]) bool { return r.Value.Minor == minor })
-}
-
-// newMirrorOp returns the operation that stores a new mirror, and the condition under which its minor is unique.
-func (c *Catalog) newMirrorOp(ctx context.Context, volumeID string, m *Mirror) (clientv3.Op, clientv3.Cmp, error) {
-	all, revision, err := store.List[Mirror](ctx, c.kv, store.MirrorKeys)
-	if err == nil && hasMinor(all, m.Minor) {
-		err = fmt.Errorf("%w: another mirrored volume was added at the same time; repeat the command", store.ErrInUse)
-	}
-	if err != nil {
-		return clientv3.Op{}, clientv3.Cmp{}, err
-	}
-	op, err := store.PutOp(store.MirrorKeys+volumeID, m)
-	return op, store.UnchangedSince(store.MirrorKeys, revision), err
 }

@@ -60,6 +60,9 @@ var harmlessFields = map[string]string{
 	"mirror.bitmapIncomplete":     onlyOnMD,
 	"mirror.copies[].fullResync":  onlyOnMD,
 	"mirror.copies[].resyncBegun": onlyOnMD,
+	"mirror.copies[].follower":    onlyOnMD,
+	"mirror.copies[].newDiskSize": onlyOnMD,
+	"mirror.copies[].oldDiskSize": onlyOnMD,
 
 	"mirror.conversion.pending[].diskId":      onlyOnMD,
 	"mirror.conversion.pending[].slot":        onlyOnMD,
