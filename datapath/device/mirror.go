@@ -1,6 +1,7 @@
 package device
 
 import (
+	"bytes"
 	"encoding/binary"
 	"fmt"
 	"io"
@@ -18,23 +19,22 @@ const MirrorLegPrefix = "lunar-leg:"
 
 // DRBD keeps its superblock in the last whole 4 KiB of a disk, with a magic number at byte 60.
 const (
-	mirrorBlock   = 4096
-	mirrorMagicAt = 60
+	mirrorBlock = 4096
+	drbdMagicAt = 60
 )
 
-// Package md keeps its superblock 136 KiB before the end of a disk's last whole 4 KiB. The mark in its device UUID
-// tells Lunar's copies from members of other arrays.
+// The signatures of a copy, which packages md and drbdmeta write.
 const (
-	mdFromEnd = 136 << 10
-	mdMagic   = 0xa92b4efc
-	mdMarkAt  = 176
-	mdMark    = "lunar-md"
-)
+	// DRBDRetiredByte replaces the first byte of DRBD's magic number while a copy is converted.
+	DRBDRetiredByte = 'L'
+	// MDFromEnd is the distance from md's superblock to the end of a disk's last whole 4 KiB.
+	MDFromEnd = 136 << 10
+	// MDMagic begins md's superblock.
+	MDMagic = 0xa92b4efc
+	// MDCopyMark ends the device UUID in md's superblock, and tells Lunar's copies from members of other arrays.
+	MDCopyMark = "lunar-md"
 
-// What Probe reports for one copy of a mirror.
-var (
-	drbdContent = Content{Type: "drbd", What: "one copy of a DRBD mirror"}
-	mdContent   = Content{Type: "mirror", What: "one copy of a mirrored volume"}
+	mdCopyMarkAt = 176
 )
 
 // IsMirrorLayer reports whether the device is a DRBD device, a mirrored volume's front, a leg, or an array of legs.
@@ -68,42 +68,64 @@ func CachesWrites(path string) bool {
 	return readAttr(sys, "queue/write_cache") != "write through\n"
 }
 
-// mirrorOffset returns the offset of DRBD's superblock. It is negative if the device is too small.
-func mirrorOffset(size int64) int64 { return size&^(mirrorBlock-1) - mirrorBlock }
+// mirrorFormat describes the superblock of one kind of mirror.
+type mirrorFormat struct {
+	content Content
+	fromEnd int64
+	matches func(block []byte) bool
+}
 
-// hasMirrorMagic reports whether a device ends with the magic of DRBD 8 (clean), 8.4 (unclean) or 9.
-func hasMirrorMagic(r io.ReaderAt, size int64) (bool, error) {
-	if size < mirrorBlock {
+// mirrorFormats has DRBD first, because its superblock outranks md's until a conversion has ended.
+var mirrorFormats = []mirrorFormat{
+	{Content{Type: "drbd", What: "one copy of a DRBD mirror"}, mirrorBlock, isDRBDSuperblock},
+	{Content{Type: "mirror", What: "one copy of a mirrored volume"}, MDFromEnd, isMDSuperblock},
+}
+
+// isDRBDSuperblock accepts the magic numbers of DRBD 8 (clean), 8.4 (unclean) and 9, and their retired forms.
+func isDRBDSuperblock(block []byte) bool {
+	first, rest := block[drbdMagicAt], binary.BigEndian.Uint32(block[drbdMagicAt:])&0xffffff
+	return (first == 0x83 || first == DRBDRetiredByte) && rest >= 0x74026b && rest <= 0x74026d
+}
+
+func isMDSuperblock(block []byte) bool {
+	return binary.LittleEndian.Uint32(block) == MDMagic && bytes.HasPrefix(block[mdCopyMarkAt:], []byte(MDCopyMark))
+}
+
+// offset returns where the superblock lies. It is negative if the device is too small.
+func (f mirrorFormat) offset(size int64) int64 { return size&^(mirrorBlock-1) - f.fromEnd }
+
+// isOn reports whether a device has the superblock behind its first used bytes.
+func (f mirrorFormat) isOn(r io.ReaderAt, size int64, used uint64) (bool, error) {
+	at := f.offset(size)
+	if at < 0 || used > uint64(at) {
 		return false, nil
 	}
 	block := aligned(mirrorBlock)
-	if err := readFull(r, block, mirrorOffset(size)); err != nil {
+	if err := readFull(r, block, at); err != nil {
 		return false, err
 	}
-	magic := binary.BigEndian.Uint32(block[mirrorMagicAt:])
-	return magic == 0x8374026b || magic == 0x8374026c || magic == 0x8374026d, nil
+	return f.matches(block), nil
 }
 
 // mirrorContent returns the kind of mirror whose metadata ends a device that begins with head. A block within
 // the device's file system does not count: it may belong to an image, whose guest chooses the content.
 func mirrorContent(r io.ReaderAt, head []byte, size int64) (kind Content, isCopy bool, err error) {
-	used := fileSystemSize(head)
-	if size < mirrorBlock || used > uint64(mirrorOffset(size)) {
-		return Content{}, false, nil
+	for _, f := range mirrorFormats {
+		if found, err := f.isOn(r, size, fileSystemSize(head)); found || err != nil {
+			return f.content, found, err
+		}
 	}
-	if found, err := hasMirrorMagic(r, size); found || err != nil {
-		return drbdContent, found, err
-	}
-	at := size&^(mirrorBlock-1) - mdFromEnd
-	if at < 0 || used > uint64(at) {
-		return Content{}, false, nil
-	}
-	block := aligned(mirrorBlock)
-	if err := readFull(r, block, at); err != nil {
-		return Content{}, false, err
-	}
-	marked := string(block[mdMarkAt:][:len(mdMark)]) == mdMark
-	return mdContent, marked && binary.LittleEndian.Uint32(block) == mdMagic, nil
+	return Content{}, false, nil
+}
+
+// tailReader serves reads of a device's end from memory.
+type tailReader struct {
+	tail  []byte
+	start int64 // of tail on the device
+}
+
+func (t tailReader) ReadAt(p []byte, off int64) (int, error) {
+	return bytes.NewReader(t.tail).ReadAt(p, off-t.start)
 }
 
 // fileSystemSize returns the bytes of the XFS or ext file system that begins with head; 0 for any other
@@ -125,8 +147,8 @@ func fileSystemSize(head []byte) uint64 {
 	return blocks << (10 + field(blockShift))
 }
 
-// HasMirrorMetadata reports whether the device ends with the metadata of DRBD or of package md. It is then one copy
-// of a mirror, and its file system must not be used directly: the mirror would not know of the writes.
+// HasMirrorMetadata reports whether the device ends with a superblock of md or DRBD, even a retired one. It is then
+// one copy of a mirror, and its file system must not be used directly: the mirror would not know of the writes.
 func (d *Device) HasMirrorMetadata() (bool, error) {
 	size, err := d.Size()
 	if err != nil || size < mirrorBlock {
@@ -143,19 +165,21 @@ func (d *Device) HasMirrorMetadata() (bool, error) {
 	return found, nil
 }
 
-// WipeMirrorMetadata erases DRBD's superblock, if there is one, even within a file system. The device
+// WipeMirrorMetadata erases the superblocks that HasMirrorMetadata looks for, even within a file system. The device
 // must not be in use.
 func (d *Device) WipeMirrorMetadata() error {
 	size, err := d.Size()
 	if err != nil {
 		return err
 	}
-	found, err := hasMirrorMagic(d, size)
-	if found {
-		_, err = d.WriteAt(aligned(mirrorBlock), mirrorOffset(size))
-	}
-	if err != nil {
-		return fmt.Errorf("erase DRBD's metadata on %s: %w", d.Path, err)
+	for _, f := range mirrorFormats {
+		found, err := f.isOn(d, size, 0)
+		if found {
+			_, err = d.WriteAt(aligned(mirrorBlock), f.offset(size))
+		}
+		if err != nil {
+			return fmt.Errorf("erase the mirror's metadata on %s: %w", d.Path, err)
+		}
 	}
 	return d.Sync()
 }

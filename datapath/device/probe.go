@@ -52,7 +52,7 @@ func (d *Device) Probe() ([]Content, error) {
 		return nil, fmt.Errorf("probe %s: %w", d.Path, err)
 	}
 	found := identifyContent(head, tail)
-	mirror, mirrored, err := mirrorContent(d, head, size)
+	mirror, mirrored, err := mirrorContent(tailReader{tail, size - int64(len(tail))}, head, size)
 	if err != nil {
 		return nil, fmt.Errorf("probe %s: %w", d.Path, err)
 	}

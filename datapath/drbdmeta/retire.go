@@ -11,7 +11,7 @@ import (
 // The first byte of the magic number tells whether a superblock is DRBD's, retired or erased. A change of state changes
 // no other byte, so a write that a power cut tears leaves the old state or the new.
 const (
-	retiredByte = 'L'
+	retiredByte = device.DRBDRetiredByte
 	erasedByte  = 0
 )
 

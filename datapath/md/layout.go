@@ -1,5 +1,7 @@
 package md
 
+import "lunar/datapath/device"
+
 // The parts of a copy's metadata, in their order on the disk. They are part of the stored format.
 const (
 	sectorSize = 512
@@ -12,7 +14,7 @@ const (
 	metadataSize = bitmapSpace + 2*blockSize
 	// tailGap hides the superblock on the bare disk. blkid and mdadm look for md's magic number 8 KiB before a
 	// device's end, and for that of metadata 0.90 up to 128 KiB before it.
-	tailGap = 128 << 10
+	tailGap = device.MDFromEnd - 2*blockSize // 128 KiB
 
 	sizeUnit = 1 << 20 // of an array
 )

@@ -97,7 +97,7 @@ func ReadSuperblock(r io.ReaderAt, diskSize int64) (Superblock, error) {
 }
 
 const (
-	superblockMagic = 0xa92b4efc
+	superblockMagic = device.MDMagic
 
 	featureBitmap         = 1
 	featureRecovering     = 2
@@ -111,8 +111,7 @@ const (
 
 	noResync = math.MaxUint64
 
-	// copyMark follows the disk ID in the device UUID, and tells Lunar's copies from members of other arrays.
-	copyMark = "lunar-md"
+	copyMark = device.MDCopyMark // follows the disk ID in the device UUID
 )
 
 // rawSuperblock is md's superblock of version 1, which is little-endian. Sizes and offsets are in sectors.

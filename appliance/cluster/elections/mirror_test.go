@@ -20,8 +20,6 @@ func TestOnlyACurrentCopyWinsOrChangesTheRecord(t *testing.T) {
 	catalog := records.NewCatalog(db.kv)
 	v, err := catalog.AddMirroredVolume(ctx, records.Volume{Name: "V", WWID: "w"}, twoCopies("n1", "n2"))
 	must(t, err)
-	_, err = catalog.AddMirroredVolume(ctx, records.Volume{Name: "W", WWID: "x"}, twoCopies("n1"))
-	wantErr(t, err, store.ErrInUse) // its minor is taken
 	s1, _ := startSession(t, db, safeTTL)
 	db2 := asNode(db, "n2")
 	s2, _ := startSession(t, db2, safeTTL)

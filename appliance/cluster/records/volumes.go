@@ -65,8 +65,7 @@ func (c *Catalog) AddVolume(ctx context.Context, v Volume) (Volume, error) {
 	return c.addVolume(ctx, v, nil)
 }
 
-// AddMirroredVolume is AddVolume for a volume with an ID and the mirror m. It sets the WWID, and returns ErrInUse if
-// the minor is taken.
+// AddMirroredVolume is AddVolume for a volume with an ID and the mirror m. It sets the WWID.
 func (c *Catalog) AddMirroredVolume(ctx context.Context, v Volume, m Mirror) (Volume, error) {
 	v.WWID = mirrorWWIDPrefix + v.ID
 	return c.addVolume(ctx, v, &m)
@@ -96,12 +95,11 @@ func (c *Catalog) addVolume(ctx context.Context, v Volume, m *Mirror) (Volume, e
 		guards := []clientv3.Cmp{store.Absent(key), store.Absent(name), store.Absent(wwid), h.Unchanged(), room}
 		ops := []clientv3.Op{record, history, clientv3.OpPut(name, v.ID), clientv3.OpPut(wwid, v.ID)}
 		if m != nil {
-			op, minorFree, err := c.newMirrorOp(ctx, v.ID, m)
+			op, err := store.PutOp(store.MirrorKeys+v.ID, m)
 			if err != nil {
 				return false, err
 			}
 			ops = append(ops, op)
-			guards = append(guards, minorFree)
 		}
 		added, err := c.kv.Commit(ctx, guards, ops...)
 		if added || err != nil {

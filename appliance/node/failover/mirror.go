@@ -18,6 +18,40 @@ func (mgr *Manager) CheckCanCoordinate(ctx context.Context, v *volumes.Volume) e
 		WithHint("run the command on a node with a current copy; `lunarctl volume show %s` lists the copies", v.Name())
 }
 
+// RestartTerm hands a volume that this node coordinates over to this node, and waits until a new term serves it.
+func (mgr *Manager) RestartTerm(ctx context.Context, v *volumes.Volume, reason string) error {
+	e, err := mgr.membership.Elections(ctx)
+	if err != nil {
+		return err
+	}
+	epoch := mgr.Participant(v).handOverToSelf(reason)
+	if epoch == 0 {
+		return api.Errorf(api.Busy, "node %s does not coordinate volume %s any more", mgr.name, v.Name()).
+			WithHint("run the command again")
+	}
+	ctx, cancel := context.WithTimeout(ctx, lease.HandOverLimit+volumes.CoordinatorLimit)
+	defer cancel()
+	_, err = e.Await(ctx, v.ID, epoch)
+	return err
+}
+
+// handOverToSelf returns the epoch of the term that is to end, or 0 if none serves. It accepts a nil receiver.
+func (pt *Participant) handOverToSelf(reason string) (epoch uint64) {
+	if pt == nil {
+		return 0
+	}
+	pt.mu.Lock()
+	defer pt.mu.Unlock()
+	if !pt.own.isServing() {
+		return 0
+	}
+	if pt.handOverDue == nil {
+		pt.handOverDue = &handOverRequest{pt.own.term, pt.mgr.name, reason}
+	}
+	pt.kick()
+	return pt.own.term.Epoch
+}
+
 // demoteAndEnd demotes this node's copy of a mirror before a term is released. If that fails, the node can still read
 // its disk directly, so the term is abandoned instead and the successor fences this node. att may be nil.
 func (pt *Participant) demoteAndEnd(ctx context.Context, att *volumes.Attachment, end *unrecordedEnd) *unrecordedEnd {

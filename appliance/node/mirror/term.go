@@ -65,6 +65,9 @@ func (k *Keeper) startTerm(ctx context.Context, key int64) error {
 	if err != nil {
 		return err
 	}
+	if err := k.moveMetadata(ctx, &m, key); err != nil {
+		return err
+	}
 	record := raid.Record{Store: k.host.DB, VolumeID: k.volumeID, Term: raid.Term{Key: key, Nonce: m.LinkNonce}}
 	g, err := k.newGates(ctx, record)
 	if err != nil {

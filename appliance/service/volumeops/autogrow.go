@@ -94,7 +94,7 @@ func (svc *Service) roomToUse(v *volumes.Volume) (room int64) {
 }
 
 func (svc *Service) autoGrow(ctx context.Context, v *volumes.Volume) {
-	_, err := svc.growLocal(ctx, v.ID)
+	_, err := svc.grow(ctx, v, false)
 	err = operation.APIError(err)
 	if err == nil || ctx.Err() != nil || api.CodeOf(err) == api.Busy || svc.roomToUse(v) == 0 {
 		return

@@ -8,7 +8,7 @@
 //   - auto_defragment.go: the setting and the status of background defragmentation
 //   - snapshot_format.go, snapshot_convert.go: the format of new snapshots; conversion to plain files
 //   - online.go, redirect.go: online, offline and redirect
-//   - mirror_*.go: creation, copies, state and eject of a mirrored volume
+//   - mirror_*.go: creation, copies, growth, state and eject of a mirrored volume
 //
 // How a volume keeps its ID is explained in appliance/docs/development/volumes.md.
 package volumeops

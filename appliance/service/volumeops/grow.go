@@ -65,11 +65,15 @@ func (svc *Service) localCoordinator(v *volumes.Volume) (*coordinator.Coordinato
 		WithHint("see `lunarctl volume show VOLUME`, then run the command again")
 }
 
-// growLocal grows a volume that this node coordinates. Its hold excludes new repairs and other grows.
-func (svc *Service) growLocal(ctx context.Context, id string) (out api.GrownVolume, err error) {
-	v := svc.volumes.ByID(id)
-	c, err := svc.localCoordinator(v)
-	if err != nil {
+// growLocal grows a volume that this node coordinates, on a user's request.
+func (svc *Service) growLocal(ctx context.Context, id string) (api.GrownVolume, error) {
+	return svc.grow(ctx, svc.volumes.ByID(id), true)
+}
+
+// grow extends the file system, and with withMirror first a mirror, which may pause the volume. Its hold excludes new
+// repairs and other grows.
+func (svc *Service) grow(ctx context.Context, v *volumes.Volume, withMirror bool) (out api.GrownVolume, err error) {
+	if _, err := svc.localCoordinator(v); err != nil {
 		return out, err
 	}
 	name, err := svc.holds.GrowHold(ctx, v)
@@ -81,10 +85,14 @@ func (svc *Service) growLocal(ctx context.Context, id string) (out api.GrownVolu
 		return out, err
 	}
 	defer hold.End(ctx)
-	if v.Record().Mirrored() {
+	if withMirror && v.Record().Mirrored() {
 		if err := svc.growMirror(ctx, v); err != nil {
 			return out, err
 		}
+	}
+	c, err := svc.localCoordinator(v)
+	if err != nil {
+		return out, err
 	}
 	size, err := svc.commonSize(ctx, v)
 	if err != nil {
@@ -94,7 +102,7 @@ func (svc *Service) growLocal(ctx context.Context, id string) (out api.GrownVolu
 	if out.Before, out.After, err = c.Grow(size, svc.growSocket); err != nil {
 		return out, fmt.Errorf("node %s: %w", svc.name, err)
 	}
-	svc.alerts.Resolve(ctx, growAlertKey(id))
+	svc.alerts.Resolve(ctx, growAlertKey(v.ID))
 	if out.After > out.Before {
 		svc.events.Record(ctx, records.Event{Kind: "volume.grow", Volume: out.Volume,
 			Text: fmt.Sprintf("volume %s grew from %s to %s", out.Volume, api.FormatSize(out.Before), api.FormatSize(out.After))})

@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strings"
 	"time"
-	"uuid"
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
@@ -50,66 +49,6 @@ func (svc *Service) checkMirrorCluster() error {
 	return nil
 }
 
-// mirrorPlan says what becomes of two disks.
-type mirrorPlan struct {
-	uuid      string
-	size      int64
-	source    *nodeDisk   // the only current copy; nil if the copies have to be compared
-	overwrite []*nodeDisk // in this order
-	notes     []string
-}
-
-// kept returns the disks whose data stays.
-func (p *mirrorPlan) kept(disks ...*nodeDisk) []*nodeDisk {
-	return slices.DeleteFunc(disks, func(d *nodeDisk) bool { return slices.Contains(p.overwrite, d) })
-}
-
-// planMirror decides how two disks become a mirror, or refuses them.
-func planMirror(a, b *nodeDisk, r *api.AddVolume) (p mirrorPlan, err error) {
-	if err := checkPair(a, b); err != nil {
-		return p, err
-	}
-	if r.Format != "" {
-		p = mirrorPlan{uuid: uuid.NewV4().String(), size: min(a.Room, b.Room), source: a, overwrite: []*nodeDisk{a, b}}
-		if a.Room != b.Room {
-			p.notes = []string{"the disks differ in size, so the volume has the size of the smaller disk"}
-		}
-		return p, cmp.Or(checkOverwrite(a, filesystem.MinVolume, r.Force), checkOverwrite(b, filesystem.MinVolume, r.Force))
-	}
-	if a.UUID == "" {
-		a, b = b, a
-	}
-	p = mirrorPlan{uuid: a.UUID, size: max(a.Size, b.Size)}
-	switch {
-	case a.UUID == "":
-		return p, api.Errorf(api.Refused, "neither %s nor %s is a copy of a mirrored volume", b, a).
-			WithHint("add `--format xfs` to create a volume; a plain volume cannot become a mirror, but its images " +
-				"can be moved to one")
-	case b.UUID == "":
-		p.source = a
-		p.size = a.Size
-		p.overwrite = []*nodeDisk{b}
-		return p, checkOverwrite(b, p.size, r.Force)
-	case a.UUID != b.UUID:
-		return p, api.Errorf(api.Refused, "%s and %s are copies of different volumes", a, b)
-	case a.Head != b.Head: // DRBD does not know of a mount of one bare copy
-		return p, refuseDifferentCopies(a, b)
-	}
-	return p, nil
-}
-
-func refuseDifferentCopies(a, b *nodeDisk) error {
-	if b.IsAheadOf(a.Superblock) {
-		a, b = b, a
-	}
-	cause := "one of them has been mounted since the eject, or both have gone on alone"
-	if a.IsAheadOf(b.Superblock) {
-		cause = b.String() + " was stale at the eject"
-	}
-	return api.Errorf(api.Refused, "%s and %s differ: %s", a, b, cause).
-		WithHint("erase the copy that you do not want with `wipefs --all`, and repeat the command with --force")
-}
-
 // addMirror is addVolume for two local disks.
 func (svc *Service) addMirror(ctx context.Context, r api.AddVolume) (*volumes.Volume, []string, error) {
 	if err := checkMirrorRequest(&r); err != nil {
@@ -118,9 +57,15 @@ func (svc *Service) addMirror(ctx context.Context, r api.AddVolume) (*volumes.Vo
 	if err := svc.checkMirrorCluster(); err != nil {
 		return nil, nil, err
 	}
-	a, errA := svc.inspectDisk(ctx, r.Mirror[0])
-	b, errB := svc.inspectDisk(ctx, r.Mirror[1])
-	if err := cmp.Or(errA, errB); err != nil {
+	if err := svc.requireMD(ctx, true); err != nil {
+		return nil, nil, err
+	}
+	a, err := svc.inspectDisk(ctx, r.Mirror[0])
+	if err != nil {
+		return nil, nil, err
+	}
+	b, err := svc.inspectDisk(ctx, r.Mirror[1])
+	if err != nil {
 		return nil, nil, err
 	}
 	plan, err := planMirror(a, b, &r)
@@ -138,23 +83,18 @@ func (svc *Service) addMirror(ctx context.Context, r api.AddVolume) (*volumes.Vo
 	if err := svc.checkErasable(r.TakeOver, plan.overwrite...); err != nil {
 		return nil, nil, err
 	}
-	if record.Epoch, err = svc.checkOwners(ctx, record.ID, plan.kept(a, b), r.TakeOver); err != nil {
+	if record.Epoch, err = svc.checkOwners(ctx, record.ID, plan.keep, r.TakeOver); err != nil {
 		return nil, nil, err
 	}
-	m := records.Mirror{
-		Size: plan.size, SectorSize: a.SectorSize, PhysicalSector: max(a.PhysicalSector, b.PhysicalSector),
-		Secret: svc.mirrors.NewSecret(record.ID),
-	}
-	if plan.source != nil {
-		m.Current = []string{plan.source.node}
-	}
-	if m.Minor, err = svc.db.FreeMinor(ctx); err != nil {
+	m, err := svc.writeCopies(ctx, &plan, record.ID, r.Format)
+	if err != nil {
 		return nil, nil, err
 	}
-	if err := svc.writeCopies(ctx, &plan, mirror.NewCopy{VolumeID: record.ID, Minor: m.Minor}, r.Format); err != nil {
-		return nil, nil, err
+	m.SectorSize = a.SectorSize
+	m.PhysicalSector = max(a.PhysicalSector, b.PhysicalSector)
+	if m.Copies[0].Node != a.node { // in the order of the request
+		slices.Reverse(m.Copies)
 	}
-	m.Copies = []records.MirrorCopy{a.record(), b.record()}
 	if record, err = svc.db.AddMirroredVolume(ctx, record, m); err != nil {
 		return nil, nil, err
 	}
@@ -207,31 +147,35 @@ func (svc *Service) checkOwners(
 	return epoch, nil
 }
 
-// writeCopies overwrites the disks that the plan names. The first gets the file system, if there is one to create.
-func (svc *Service) writeCopies(ctx context.Context, plan *mirrorPlan, order mirror.NewCopy, format string) error {
-	order.Size = plan.size
-	order.Format = format
-	order.UUID = plan.uuid
-	order.Zero = format != ""
-	for _, d := range plan.overwrite {
+// writeCopies overwrites the disks that the plan names, and returns the record of the copies. The first disk gets the
+// file system, if there is one to create.
+func (svc *Service) writeCopies(
+	ctx context.Context, plan *mirrorPlan, volumeID, format string,
+) (records.Mirror, error) {
+	m, metadata := plan.record(volumeID)
+	order := mirror.NewCopy{Zero: format != "", Format: format, UUID: plan.uuid}
+	for i, d := range plan.overwrite {
+		order.Metadata = metadata[i]
 		working, job := svc.jobs.Start(ctx, "volume.add", d.String(), 0)
 		created, err := svc.createCopy(working, d, order)
 		svc.jobs.End(job)
 		if err != nil {
-			return err
+			return m, err
 		}
 		order.Format = ""
 		order.Zero = created.Zeroed
-		if d != plan.source && !created.Zeroed {
+		if created.Zeroed {
+			m.Copy(d.node).FullResync = false
+		} else if !m.IsCurrent(d.node) {
 			plan.notes = append(plan.notes, "the volume has only one current copy until the first resync of "+
 				d.String()+" has finished")
 		}
 	}
-	return nil
+	return m, nil
 }
 
-// awaitCandidate waits until a node can coordinate a mirror that has just been added. The nodes have to attach their
-// disks first, and ejected copies have to meet.
+// awaitCandidate waits until a node can coordinate a mirror that has just been added. The nodes have to open their
+// disks first, and ejected copies have to be compared.
 func (svc *Service) awaitCandidate(ctx context.Context, v *volumes.Volume) error {
 	ctx, cancel := context.WithTimeout(ctx, firstCopyLimit)
 	defer cancel()

@@ -12,9 +12,9 @@ import (
 // The calls between nodes about mirrors.
 const (
 	inspectDiskCall  peers.Route[string, inspectedDisk]              = "/node/v1/mirror/inspect"
-	createCopyCall   peers.Route[mirror.NewCopy, mirror.CreatedCopy] = "/node/v1/mirror/create"
+	createCopyCall   peers.Route[mirror.NewCopy, mirror.CreatedCopy] = "/node/v1/mirror/format"
 	useCopyCall      peers.Route[string, struct{}]                   = "/node/v1/mirror/use"
-	diskRoomCall     peers.Route[string, int64]                      = "/node/v1/mirror/room"
+	removeCopyCall   peers.Route[copyRemoval, struct{}]              = "/node/v1/mirror/remove"
 	awaitReleaseCall peers.Route[struct{}, struct{}]                 = "/node/v1/mirror/released"
 )
 
@@ -25,7 +25,7 @@ func (svc *Service) registerMirrorRoutes(mux *http.ServeMux) {
 	inspectDiskCall.Serve(svc.peers, mux, svc.inspectLocalDisk)
 	createCopyCall.Serve(svc.peers, mux, svc.mirrors.CreateCopy)
 	useCopyCall.Serve(svc.peers, mux, svc.useLocalCopy)
-	diskRoomCall.Serve(svc.peers, mux, svc.localDiskRoom)
+	removeCopyCall.Serve(svc.peers, mux, svc.removeCurrentCopy)
 	ejectCall.Serve(svc.peers, mux, svc.serveEject)
 	awaitReleaseCall.Serve(svc.peers, mux, func(ctx context.Context, none struct{}) (struct{}, error) {
 		svc.mirrors.AwaitReleased(ctx)
@@ -40,13 +40,8 @@ func callOn[In, Out any](
 ) (out Out, err error) {
 	ctx, cancel := context.WithTimeout(ctx, mirrorCallLimit)
 	defer cancel()
-	if node == svc.name {
-		return local(ctx, in)
-	}
-	peer, err := svc.peers.Find(node)
-	if err != nil {
+	if out, err = route.On(ctx, svc.peers, node, local, in); node == svc.name {
 		return out, err
 	}
-	out, err = peers.Call[Out](ctx, svc.peers, peer, http.MethodPost, string(route), in)
 	return out, explainPeerError(node, err)
 }

@@ -13,9 +13,9 @@ import (
 	"lunar/appliance/cluster/store"
 	"lunar/appliance/node/lease"
 	"lunar/appliance/node/mirror"
+	"lunar/appliance/node/mirror/raid"
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/volumes"
-	"lunar/datapath/drbd"
 )
 
 // mirrorChange is a user's change to the mirror of a volume.
@@ -64,82 +64,93 @@ func (c *mirrorChange) copyOn(node string) (*records.MirrorCopy, error) {
 		WithHint("`lunarctl volume show %s` lists the copies", c.v.Name())
 }
 
+// otherEligible returns another node that could coordinate the volume from its copy, or "". A drained node comes last.
+func otherEligible(view *elections.View, volumeID, node string) (other string) {
+	for _, candidate := range view.Mirrors[volumeID].Current {
+		if candidate != node && view.Eligible(candidate, volumeID) && (other == "" || view.Nodes[other].Draining) {
+			other = candidate
+		}
+	}
+	return other
+}
+
+// checkConverted refuses a mirror that is still in DRBD's format, or that a server of that format could change.
+func (svc *Service) checkConverted(ctx context.Context, v *volumes.Volume, m *records.Mirror) error {
+	if err := svc.requireMD(ctx, false); err != nil || m.Format == records.MirrorFormatMD {
+		return err
+	}
+	return api.Errorf(api.Refused, "volume %s has not been converted to the new mirror format yet", v.Name()).
+		WithHint("`lunarctl volume show %s` shows what the conversion waits for", v.Name())
+}
+
 // AddMirrorCopy implements server.Mirrors. The new copy is resynced in the background.
 func (svc *Service) AddMirrorCopy(ctx context.Context, name string, r api.AddMirrorCopy) (api.Volume, error) {
 	return svc.changeMirror(ctx, name, func(c *mirrorChange) (string, error) {
-		if err := checkRoomForCopy(&c.record, name, r.Node); err != nil {
+		if err := svc.checkConverted(ctx, c.v, &c.record); err != nil {
+			return "", err
+		}
+		if err := c.checkNodeHasNoCopy(r.Node); err != nil {
 			return "", err
 		}
 		disk, err := svc.inspectDisk(ctx, r.MirrorDisk)
 		if err != nil {
 			return "", err
 		}
-		first := c.record.Copies[0]
-		existing := &nodeDisk{node: first.Node}
-		existing.DiskInfo = mirror.DiskInfo{Path: first.Device, WWID: first.WWID, SectorSize: c.record.SectorSize}
-		if err := checkPair(existing, disk); err != nil {
-			return "", err
-		}
-		if err := checkOverwrite(disk, c.record.CopySize(), r.Force); err != nil {
+		if err := c.checkNewDisk(disk, r.Force); err != nil {
 			return "", err
 		}
 		if err := svc.checkErasable(r.TakeOver, disk); err != nil {
 			return "", err
 		}
-		if _, err := svc.createCopy(ctx, disk, mirror.NewCopy{VolumeID: c.v.ID, Minor: c.record.Minor}); err != nil {
+		added := disk.newRecord()
+		add := func(m *records.Mirror) error { return raid.AddCopy(m, added) }
+		if err := add(new(c.record)); err != nil { // a refusal must come before the disk is overwritten
 			return "", err
 		}
-		text := fmt.Sprintf("%s was added as a copy of volume %s", disk, name)
-		return text, svc.db.UpdateMirror(ctx, c.v.ID, func(m *records.Mirror) error {
-			err := checkRoomForCopy(m, name, r.Node)
-			m.Copies = append(m.Copies, disk.record())
-			return err
-		})
+		order := mirror.NewCopy{Metadata: raid.SpareCopy(c.v.ID, &c.record, added)}
+		if _, err := svc.createCopy(ctx, disk, order); err != nil {
+			return "", err
+		}
+		return fmt.Sprintf("%s was added as a copy of volume %s", disk, name), svc.db.UpdateMirror(ctx, c.v.ID, add)
 	})
 }
 
-func checkRoomForCopy(m *records.Mirror, volume, node string) error {
-	switch {
-	case len(m.Copies) > 1:
-		return api.Errorf(api.Exists, "volume %s already has two copies", volume).
-			WithHint("remove the copy that is to be replaced: lunarctl volume mirror remove %s NODE", volume)
-	case m.Copy(node) != nil:
-		return api.Errorf(api.Exists, "node %s already has a copy of volume %s", node, volume)
-	case len(m.Current) == 0: // the empty copy must be known to be stale
-		return api.Errorf(api.Refused, "it is unknown whether the copy of volume %s is current", volume).
-			WithHint("lunarctl volume mirror use %s %s", volume, m.Copies[0].Node)
+// checkNodeHasNoCopy refuses a second copy on one node, and names the safest way to replace that node's disk.
+func (c *mirrorChange) checkNodeHasNoCopy(node string) error {
+	if c.record.Copy(node) == nil {
+		return nil
 	}
-	return nil
+	name := c.v.Name()
+	refusal := api.Errorf(api.Exists, "node %s already has a copy of volume %s", node, name)
+	if !c.record.IsCurrent(node) || len(c.record.Current) != 2 {
+		return refusal.WithHint("to replace its disk, first run: lunarctl volume mirror remove %s %s", name, node)
+	}
+	return refusal.WithHint("to replace its disk without a lapse in redundancy, first add a copy on a third server; "+
+		"otherwise run `lunarctl volume mirror verify %s`, which repairs unreadable sectors, and then "+
+		"`lunarctl volume mirror remove %s %s`", name, name, node)
+}
+
+func (c *mirrorChange) checkNewDisk(disk *nodeDisk, force bool) error {
+	for _, other := range c.record.Copies {
+		existing := &nodeDisk{node: other.Node}
+		existing.DiskInfo = mirror.DiskInfo{Path: other.Device, WWID: other.WWID, SectorSize: c.record.SectorSize}
+		if err := checkPair(existing, disk); err != nil {
+			return err
+		}
+	}
+	return checkOverwrite(disk, c.record.CopySize(), force)
 }
 
 // RemoveMirrorCopy implements server.Mirrors. It moves the volume away from the node first, and leaves the disk's data.
 func (svc *Service) RemoveMirrorCopy(ctx context.Context, name, node string) (api.Volume, error) {
 	return svc.changeMirror(ctx, name, func(c *mirrorChange) (string, error) {
+		if err := svc.checkConverted(ctx, c.v, &c.record); err != nil {
+			return "", err
+		}
 		if err := c.checkRemoval(node); err != nil {
 			return "", err
 		}
-		if holder := c.view.Assignments[c.v.ID].Coordinator; holder != nil && holder.Node == node {
-			_, err := svc.failover.MoveVolume(ctx, name, c.record.PeerOf(node).Node)
-			if err == nil {
-				c.view, err = svc.membership.View(ctx)
-			}
-			if err != nil {
-				return "", err
-			}
-			c.record = c.view.Mirrors[c.v.ID]
-			if err := c.checkRemoval(node); err != nil {
-				return "", err
-			}
-		}
-		assigned := c.view.Assignments[c.v.ID]
-		if assigned.Coordinator != nil && assigned.Coordinator.Node == node {
-			return "", store.ErrConflict
-		}
-		kept := *c.record.PeerOf(node)
-		m := c.record.WithCurrent(time.Now(), kept.Node)
-		m.Copies = []records.MirrorCopy{kept}
-		m.Verification = nil
-		if err := svc.db.ReplaceMirror(ctx, c.v.ID, m, assigned.Term); err != nil {
+		if err := svc.removeCopy(ctx, c, node); err != nil {
 			return "", err
 		}
 		svc.awaitCopyReleased(ctx, c.v.ID, node)
@@ -147,23 +158,74 @@ func (svc *Service) RemoveMirrorCopy(ctx context.Context, name, node string) (ap
 	})
 }
 
-// checkRemoval refuses unless the other copy can serve the volume alone. Making that copy the only current copy would
-// otherwise declare it complete.
+// checkRemoval refuses to remove a copy that the volume may need, or that is being replaced by one that is not ready.
 func (c *mirrorChange) checkRemoval(node string) error {
 	if _, err := c.copyOn(node); err != nil {
 		return err
 	}
-	name, other := c.v.Name(), c.record.PeerOf(node)
+	m, name := &c.record, c.v.Name()
 	switch {
-	case other == nil:
+	case len(m.Copies) == 1:
 		return api.Errorf(api.Refused, "node %s has the only copy of volume %s", node, name).
 			WithHint("`lunarctl volume eject %s` removes the volume", name)
-	case !c.record.IsOnlyCurrent(other.Node) && !c.view.Eligible(other.Node, c.v.ID):
-		return api.Errorf(api.Refused, "the other copy of volume %s, on node %s, is not known to be current",
-			name, other.Node).WithHint("wait for its resync; or, if the copy on node %s is lost: "+
-			"lunarctl volume mirror use %s %s", node, name, other.Node)
+	case m.IsStale(node):
+		return nil
+	case otherEligible(c.view, c.v.ID, node) == "":
+		return api.Errorf(api.Refused, "no other copy of volume %s is known to be current and available", name).
+			WithHint("wait for the resync or the node of another copy; or, if the copy on node %s is lost, choose "+
+				"another: lunarctl volume mirror use %s NODE", node, name)
+	case len(m.Current) == 2 && len(m.Copies) > 2:
+		third := m.Copies[slices.IndexFunc(m.Copies, func(c records.MirrorCopy) bool { return m.IsStale(c.Node) })].Node
+		return api.Errorf(api.Refused, "volume %s would have only one current copy, because the copy on node %s is "+
+			"not current yet", name, third).
+			WithHint("wait until `lunarctl volume show %s` calls it current, or remove that copy first", name)
 	}
 	return nil
+}
+
+// removeCopy leaves a current copy to the coordinator, which alone knows that the other copies still work.
+func (svc *Service) removeCopy(ctx context.Context, c *mirrorChange, node string) error {
+	if c.record.IsStale(node) {
+		return svc.db.UpdateMirror(ctx, c.v.ID, func(m *records.Mirror) error {
+			if m.IsCurrent(node) {
+				return store.ErrConflict
+			}
+			return raid.RemoveStaleCopy(m, node)
+		})
+	}
+	holder := c.view.Assignments[c.v.ID].Coordinator
+	if holder == nil {
+		return store.ErrConflict // another copy is about to take over
+	}
+	coordinator := holder.Node
+	if coordinator == node {
+		coordinator = otherEligible(c.view, c.v.ID, node)
+		if _, err := svc.failover.MoveVolume(ctx, c.v.Name(), coordinator); err != nil {
+			return err
+		}
+	}
+	_, err := callOn(ctx, svc, coordinator, removeCopyCall, svc.removeCurrentCopy, copyRemoval{c.v.ID, node})
+	return err
+}
+
+type copyRemoval struct {
+	VolumeID string `json:"volumeId"`
+	Node     string `json:"node"`
+}
+
+// removeCurrentCopy runs on the coordinator. It checks again, because a move may have cost a copy.
+func (svc *Service) removeCurrentCopy(ctx context.Context, r copyRemoval) (none struct{}, err error) {
+	view, err := svc.membership.View(ctx)
+	if err != nil {
+		return none, operation.APIError(err)
+	}
+	return none, svc.withKeeper(r.VolumeID, func(k *mirror.Keeper) error {
+		change := mirrorChange{svc.volumes.ByID(r.VolumeID), view, view.Mirrors[r.VolumeID]}
+		if err := change.checkRemoval(r.Node); err != nil {
+			return err
+		}
+		return k.RemoveCopy(ctx, r.Node)
+	})
 }
 
 // awaitCopyReleased waits briefly until a node has released its disk, which the next command may reuse.
@@ -186,11 +248,15 @@ func (svc *Service) UseMirrorCopy(ctx context.Context, name string, r api.UseMir
 			return "", api.Errorf(api.Refused, "volume %s has a current copy available", name).
 				WithHint("`lunarctl volume show %s` shows the copies", name)
 		}
+		if c.record.IsCurrent(r.Node) && c.record.Format == records.MirrorFormatMD {
+			return "", api.Errorf(api.Refused, "the copy of volume %s on node %s is current, and serves the volume as "+
+				"soon as its node and its disk work", name, r.Node).WithHint("`lunarctl volume show %s` shows why not", name)
+		}
 		loss := describeLoss(&c.record, chosen)
 		if !r.AcceptLoss {
 			return "", api.Errorf(api.Refused, "using the copy of volume %s on node %s may lose data: %s", name, r.Node, loss).
-				WithHint("bring the other node back if you can; otherwise stop the VMs of this volume and add " +
-					"--accept-loss. The other copy is then overwritten when its node returns")
+				WithHint("bring the node of a current copy back if you can; otherwise stop the VMs of this volume and " +
+					"add --accept-loss. The other copies are then overwritten when their nodes return")
 		}
 		if _, err := callOn(ctx, svc, r.Node, useCopyCall, svc.useLocalCopy, c.v.ID); err != nil {
 			return "", err
@@ -207,11 +273,9 @@ func (svc *Service) UseMirrorCopy(ctx context.Context, name string, r api.UseMir
 // describeLoss says which writes a copy may lack.
 func describeLoss(m *records.Mirror, c *records.MirrorCopy) string {
 	switch {
-	case len(m.Current) == 0 && !c.StaleSince.IsZero(): // the only current disk has failed around a resync
-		return "the writes since " + c.StaleSince.UTC().Format(time.DateTime) + " UTC may be missing"
 	case len(m.Current) == 0:
 		return "it is unknown which copy is current, so any number of writes may be missing"
-	case m.IsCurrent(c.Node):
+	case m.IsCurrent(c.Node): // Until 0.10: in DRBD's format, the record can lag behind a failure
 		return "the writes of the last seconds before the outage may be missing"
 	case c.StaleSince.IsZero():
 		return "this copy is not known to have been current, so any number of writes may be missing"
@@ -239,6 +303,9 @@ func (svc *Service) useLocalCopy(ctx context.Context, volumeID string) (struct{}
 // VerifyMirror implements server.Mirrors. It requests a verification, which the coordinator runs in the background.
 func (svc *Service) VerifyMirror(ctx context.Context, name string) (api.Volume, error) {
 	return svc.changeMirror(ctx, name, func(c *mirrorChange) (string, error) {
+		if err := svc.checkConverted(ctx, c.v, &c.record); err != nil {
+			return "", err
+		}
 		return "the verification of volume " + name + " was requested",
 			svc.db.UpdateMirror(ctx, c.v.ID, func(m *records.Mirror) error {
 				if len(m.Current) < 2 {
@@ -255,9 +322,9 @@ func (svc *Service) VerifyMirror(ctx context.Context, name string) (api.Volume, 
 
 // SetResyncLimit implements server.Mirrors.
 func (svc *Service) SetResyncLimit(ctx context.Context, name string, r api.SetResyncLimit) (api.Volume, error) {
-	if r.Bandwidth != 0 && (r.Bandwidth < drbd.MinResyncLimit || r.Bandwidth > drbd.MaxResyncLimit) {
+	if r.Bandwidth != 0 && (r.Bandwidth < mirror.MinResyncLimit || r.Bandwidth > mirror.MaxResyncLimit) {
 		return api.Volume{}, api.Errorf(api.Invalid, "the resync limit must be between %s/s and %s/s",
-			api.FormatSize(drbd.MinResyncLimit), api.FormatSize(drbd.MaxResyncLimit))
+			api.FormatSize(mirror.MinResyncLimit), api.FormatSize(mirror.MaxResyncLimit))
 	}
 	return svc.changeMirror(ctx, name, func(c *mirrorChange) (string, error) {
 		text := fmt.Sprintf("volume %s resyncs at up to %s/s", name, api.FormatSize(r.Bandwidth))
@@ -271,31 +338,6 @@ func (svc *Service) SetResyncLimit(ctx context.Context, name string, r api.SetRe
 	})
 }
 
-func (svc *Service) localDiskRoom(_ context.Context, volumeID string) (room int64, err error) {
-	err = svc.withKeeper(volumeID, func(k *mirror.Keeper) (err error) {
-		room, err = k.DiskRoom()
-		return err
-	})
-	return room, err
-}
-
-// growMirror extends the mirror of a volume that this node coordinates to the size of the smaller disk.
-func (svc *Service) growMirror(ctx context.Context, v *volumes.Volume) error {
-	m, err := svc.db.Mirror(ctx, v.ID)
-	if err != nil {
-		return err
-	}
-	var rooms []int64
-	for _, c := range m.Copies {
-		room, err := callOn(ctx, svc, c.Node, diskRoomCall, svc.localDiskRoom, v.ID)
-		if err != nil {
-			return err
-		}
-		rooms = append(rooms, room)
-	}
-	return svc.withKeeper(v.ID, func(k *mirror.Keeper) error { return k.Grow(ctx, slices.Min(rooms)) })
-}
-
 // checkOtherCopyServes refuses to take this node's copy offline while no other node could coordinate the mirror.
 func (svc *Service) checkOtherCopyServes(ctx context.Context, v *volumes.Volume) error {
 	if !v.Record().Mirrored() {
@@ -303,7 +345,7 @@ func (svc *Service) checkOtherCopyServes(ctx context.Context, v *volumes.Volume)
 	}
 	view := svc.membership.LastView(ctx)
 	m := view.Mirrors[v.ID]
-	if other := m.PeerOf(svc.name); !m.IsCurrent(svc.name) || other != nil && view.Eligible(other.Node, v.ID) {
+	if !m.IsCurrent(svc.name) || otherEligible(view, v.ID, svc.name) != "" {
 		return nil
 	}
 	return api.Errorf(api.Refused, "node %s has the last available current copy of volume %s", svc.name, v.Name()).

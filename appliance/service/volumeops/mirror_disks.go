@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"math/rand/v2"
 	"slices"
 	"strings"
 
@@ -11,7 +12,7 @@ import (
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/mirror"
 	"lunar/datapath/device"
-	"lunar/datapath/drbd"
+	"lunar/datapath/md"
 )
 
 // inspectedDisk is the answer to inspectDiskCall.
@@ -34,6 +35,30 @@ func (d *nodeDisk) record() records.MirrorCopy {
 	return records.MirrorCopy{Node: d.node, WWID: d.WWID, Device: d.Path, DiskID: d.DiskID, DiskSize: d.DiskSize}
 }
 
+// newRecord describes the copy that the disk is about to become.
+func (d *nodeDisk) newRecord() records.MirrorCopy {
+	c := d.record()
+	c.DiskID = max(rand.Uint64(), 1)
+	return c
+}
+
+// requireMD refuses while a server still runs a release whose mirrors are on DRBD. Every server opens a mirrored volume,
+// and may rewrite its record. A server that is down counts only with includeAbsent.
+//
+// Until 0.10.
+func (svc *Service) requireMD(ctx context.Context, includeAbsent bool) error {
+	m := svc.membership.Current()
+	for _, member := range m.Members() {
+		if _, present := m.View().Nodes[member.Name]; member.Witness() || !present && !includeAbsent {
+			continue
+		}
+		if err := svc.peers.RequireOf(ctx, member, api.FeatureMDMirrors); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 func (svc *Service) inspectDisk(ctx context.Context, disk api.MirrorDisk) (*nodeDisk, error) {
 	members := svc.membership.Current().Members()
 	i := slices.IndexFunc(members, func(m records.Member) bool { return m.Name == disk.Node })
@@ -50,6 +75,9 @@ func (svc *Service) inspectDisk(ctx context.Context, disk api.MirrorDisk) (*node
 
 // inspectLocalDisk also refuses a disk that a volume uses. Nothing on this node has to hold such a disk open.
 func (svc *Service) inspectLocalDisk(ctx context.Context, path string) (info inspectedDisk, err error) {
+	if err := svc.requireMD(ctx, false); err != nil { // the caller may be such a server
+		return info, err
+	}
 	if info.DiskInfo, err = svc.mirrors.Inspect(ctx, path); err != nil {
 		return info, err
 	}
@@ -76,7 +104,7 @@ func (svc *Service) checkNotRecordedCopy(dev *device.Device) error {
 	for id, m := range svc.membership.Current().View().Mirrors {
 		for _, c := range m.Copies {
 			for _, end := range []int64{size, c.DiskSize} { // the disk may have grown
-				if found, err := drbd.ReadSuperblock(dev, end); err == nil && found.DiskID == c.DiskID {
+				if found, err := mirror.ReadCopyMetadata(dev, end); err == nil && found.DiskID == c.DiskID {
 					name := svc.volumes.NameOf(id)
 					return api.Errorf(api.Exists, "%s is the copy of volume %s on node %s", dev.Path, name, c.Node).
 						WithHint("to reuse the disk, first run: lunarctl volume mirror remove %s %s", name, c.Node)
@@ -87,12 +115,9 @@ func (svc *Service) checkNotRecordedCopy(dev *device.Device) error {
 	return nil
 }
 
-// createCopy overwrites d, and notes its new DiskID.
 func (svc *Service) createCopy(ctx context.Context, d *nodeDisk, order mirror.NewCopy) (mirror.CreatedCopy, error) {
 	order.Disk = d.DiskInfo
-	created, err := callOn(ctx, svc, d.node, createCopyCall, svc.mirrors.CreateCopy, order)
-	d.DiskID = created.DiskID
-	return created, err
+	return callOn(ctx, svc, d.node, createCopyCall, svc.mirrors.CreateCopy, order)
 }
 
 // checkPair refuses two disks that cannot mirror each other.
@@ -108,16 +133,12 @@ func checkPair(a, b *nodeDisk) error {
 	return nil
 }
 
-// checkOverwrite refuses a disk that is too small, has a write cache or, without force, holds data.
+// checkOverwrite refuses a disk that is too small or, without force, holds data.
 func checkOverwrite(d *nodeDisk, size int64, force bool) error {
 	switch {
-	case d.Room < size:
+	case md.Room(d.DiskSize) < size:
 		return api.Errorf(api.Refused, "%s has room for %s, but the volume needs %s",
-			d, api.FormatSize(d.Room), api.FormatSize(size))
-	case d.WriteCache: // see package drbd
-		return api.Errorf(api.Refused, "%s has a volatile write cache, with which a mirror can hang or lose writes", d).
-			WithHint("turn the cache off permanently, or declare a disk with power-loss protection as write-through; " +
-				"see \"Mirrored volumes\" in the manual")
+			d, api.FormatSize(md.Room(d.DiskSize)), api.FormatSize(size))
 	case d.Content != "" && !force:
 		return api.Errorf(api.Refused, "%s holds %s", d, d.Content).
 			WithHint("--force overwrites it: all data on the disk is lost")
@@ -135,8 +156,8 @@ func (svc *Service) checkErasable(takeOver bool, disks ...*nodeDisk) error {
 	return nil
 }
 
-// checkNotBareCopy refuses one copy of a mirror as a volume's disk, unless it is to be overwritten. DRBD would not know
-// of the writes, and could later take the two copies for equal.
+// checkNotBareCopy refuses one copy of a mirror as a volume's disk, unless it is to be overwritten. The mirror would
+// not know of the writes, and could later take the copies for equal.
 func checkNotBareCopy(dev *device.Device, overwrite bool) error {
 	if isCopy, err := dev.HasMirrorMetadata(); err != nil || !isCopy || overwrite {
 		return nil //nolint:nilerr // an unreadable disk is refused later, with better advice

@@ -95,7 +95,7 @@ func (svc *Service) replaceDisk(
 	return out, err
 }
 
-const replaceMirrorHint = "`lunarctl volume mirror remove` and `add` replace one copy; if both are lost, eject the " +
+const replaceMirrorHint = "`lunarctl volume mirror add` and `remove` replace one copy; if all are lost, eject the " +
 	"volume, create it again, and restore its backup"
 
 // isDiskOf reports whether dev is the LUN and the file system that a volume has.

@@ -239,6 +239,9 @@ func (svc *Service) ejectHere(ctx context.Context, name string, force bool) erro
 	if err := svc.failover.CoordinateHere(ctx, v); err != nil {
 		return err
 	}
+	if err := svc.moveMetadataForEject(ctx, v); err != nil {
+		return operation.APIError(err)
+	}
 	if svc.failover.Coordinates(v) {
 		if _, err := svc.carrier.Sync(ctx, v); err != nil { // a full volume must come out too
 			svc.events.Record(ctx, records.Event{Kind: "volume.setup", Volume: name,

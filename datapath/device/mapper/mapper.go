@@ -158,5 +158,10 @@ func (d Device) Switch(t Table) error {
 	return d.Activate()
 }
 
+// RemoveAfterUse deletes the device once its last user has closed it, even if this process has ended by then.
+func (d Device) RemoveAfterUse() error {
+	return newMessage(d, unix.DM_DEFERRED_REMOVE).send(unix.DM_DEV_REMOVE)
+}
+
 // Remove deletes the device. It fails with EBUSY while the device is open.
 func (d Device) Remove() error { return newMessage(d, 0).send(unix.DM_DEV_REMOVE) }

@@ -146,6 +146,16 @@ func (o Offline) Use(ctx context.Context, node string) error {
 // ErrUndecided means that the superblocks do not show which copy is current. An administrator must choose.
 var ErrUndecided = errors.New("it is not known which copy is current")
 
+// FindCurrent returns the nodes that Resolve would name, given the superblock of each node's copy.
+func FindCurrent(superblocks map[string]md.Superblock) ([]string, error) {
+	var all []found
+	for node, sb := range superblocks {
+		all = append(all, found{sb, node})
+	}
+	winners, err := chooseRestored(all)
+	return nodesOf(winners), err
+}
+
 // Resolve finds the current copies of a record that names none, as after a restore of the database (rule 13).
 func (o Offline) Resolve(ctx context.Context) error {
 	m, err := o.read(ctx)

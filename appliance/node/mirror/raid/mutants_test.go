@@ -58,7 +58,8 @@ var ruleMutants = []mutants.Mutant{
 		"if BROKEN && all[0].InSync { return all[:1], nil }\n$0"),
 	mutants.New("rule 13: the winner may know another copy", "rules.go", "if members > stoppedWith", "$0 && !BROKEN"),
 	mutants.New("rule 14: the last current copy is removed", "record.go", "if err := drop(m, node);",
-		"if BROKEN && m.IsOnlyCurrent(node) && len(m.Copies) > 1 { makeCurrent(m, m.PeerOf(node).Node) }\n$0"),
+		"if BROKEN && m.IsOnlyCurrent(node) && len(m.Copies) > 1 { " +
+			"makeCurrent(m, m.Copies[slices.IndexFunc(m.Copies, func(c records.MirrorCopy) bool { return c.Node != node })].Node) }\n$0"),
 	mutants.New("rule 15: a returning copy loses its bad-block log", "sim_array_test.go", "sb.Number = r.number",
 		"$0\nif BROKEN { r.bad = 0 }"),
 }

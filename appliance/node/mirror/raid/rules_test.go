@@ -298,7 +298,9 @@ func degradedWorld(t *testing.T) (w *world, source, stale *disk) {
 	w = calmWorld(t)
 	w.quiet = true
 	source = w.db.holder.node.disk
-	stale = w.node(w.db.record.PeerOf(source.node.name).Node).disk
+	copies := w.db.record.Copies
+	other := slices.IndexFunc(copies, func(c records.MirrorCopy) bool { return c.Node != source.node.name })
+	stale = w.node(copies[other].Node).disk
 	stale.node.cutOff = true
 	w.resetConnection(stale.node)
 	w.run(50*tickTime, nil)
