@@ -72,8 +72,12 @@ func (c updateCommands) start(ctx context.Context, name string, o api.UpdateOpti
 	}
 	dryRun := o
 	dryRun.DryRun = true
-	if _, err := c.client.StartUpdate(ctx, dryRun, bytes.NewReader(head)); err != nil {
+	planned, err := c.client.StartUpdate(ctx, dryRun, bytes.NewReader(head))
+	if err != nil {
 		return none, err
+	}
+	if planned.Reason != "" {
+		c.notice("%s", planned.Reason)
 	}
 	return c.client.StartUpdate(ctx, o, io.MultiReader(bytes.NewReader(head), bundle))
 }

@@ -25,7 +25,7 @@ type baseline struct {
 	Session bool     `json:"session,omitempty"` // the node had a session with its cluster
 	Volumes []string `json:"volumes,omitempty"` // it served them, and reached their disks
 
-	known []string // all volumes; not stored
+	known []string // the volumes that a trial can demand; not stored
 }
 
 // observe returns what this node can do now.
@@ -44,7 +44,9 @@ func (n Node) observe(ctx context.Context) (b baseline, _ error) {
 	b.Session = self.Present
 	for i := range volumes {
 		v := &volumes[i]
-		b.known = append(b.known, v.Name)
+		if v.Mirror == nil || !v.Mirror.Unconverted { // Until 0.10: its conversion waits for the end of the trial.
+			b.known = append(b.known, v.Name)
+		}
 		reached := slices.ContainsFunc(self.Volumes, func(p api.NodePath) bool { return p.Volume == v.Name && p.Path })
 		if v.Mirror != nil {
 			reached = hasWorkingCopy(v.Mirror, c.Node)

@@ -135,10 +135,16 @@ func (s *Service) openRequested(request io.Reader) (*os.File, error) {
 	return os.Open(path)
 }
 
-func (s *Service) loginsFile(id string) string { return filepath.Join(s.folder(), id+".logins") }
+// loginsFile has the logins of this node, or of a node whose proxy it is.
+func (s *Service) loginsFile(id, node string) string {
+	if node != s.d.Node {
+		id += "." + node
+	}
+	return filepath.Join(s.folder(), id+".logins")
+}
 
-func (s *Service) saveLogins(ctx context.Context, id string) error {
-	logins, err := s.logins(ctx)
+func (s *Service) saveLogins(ctx context.Context, id, node string) error {
+	logins, err := s.logins(ctx, node)
 	if err != nil {
 		return err
 	}
@@ -146,12 +152,12 @@ func (s *Service) saveLogins(ctx context.Context, id string) error {
 	if err != nil {
 		return err
 	}
-	return durable.ReplaceFile(s.loginsFile(id), data, 0o600)
+	return durable.ReplaceFile(s.loginsFile(id, node), data, 0o600)
 }
 
-func (s *Service) loadLogins(id string) (steps.Logins, error) {
+func (s *Service) loadLogins(id, node string) (steps.Logins, error) {
 	logins := steps.Logins{}
-	data, err := os.ReadFile(s.loginsFile(id))
+	data, err := os.ReadFile(s.loginsFile(id, node))
 	if errors.Is(err, fs.ErrNotExist) {
 		return logins, nil
 	}

@@ -59,18 +59,18 @@ func (s *Service) Run(ctx context.Context) {
 
 func (s *Service) step(ctx context.Context, stopwatch *steps.Stopwatch) (active bool, _ error) {
 	read, err := s.d.Store.Get(ctx)
-	r := &read.Value
-	if err != nil || steps.Turn(r) == "" {
+	r, proxy := steps.Split(read.Value)
+	if err != nil || steps.Turn(&r) == "" {
 		return false, err
 	}
-	facts, err := s.observe(ctx, r)
+	facts, err := s.observe(ctx, &r, steps.Subject(&r, proxy, s.d.Node))
 	if err != nil {
 		return true, err
 	}
-	stopwatch.Measure(r, &facts, time.Now())
-	decision := steps.Decide(*r, facts)
-	if err := s.perform(ctx, decision.Action, r); err != nil {
-		decision.Next = steps.Failed(*r, facts, decision.Action, refusalOf(err))
+	stopwatch.Measure(&r, &facts, time.Now())
+	decision := steps.Decide(r, facts)
+	if err := s.perform(ctx, decision.Action, &r, &facts); err != nil {
+		decision.Next = steps.Failed(r, facts, decision.Action, refusalOf(err))
 	}
 	if decision.Next.State == steps.Finished {
 		decision.Next = steps.Recheck(decision.Next, r.State, s.runningVersions(ctx, facts.Up))
@@ -78,7 +78,7 @@ func (s *Service) step(ctx context.Context, stopwatch *steps.Stopwatch) (active 
 	if ctx.Err() != nil { // the next lunard repeats an interrupted action
 		return true, ctx.Err()
 	}
-	_, err = s.swap(ctx, read, decision.Next)
+	_, err = s.swap(ctx, read, steps.Join(decision.Next, proxy, s.d.Node, facts))
 	return true, err
 }
 
@@ -107,23 +107,33 @@ func readVersion(ctx context.Context, machine agent.Transport) (string, error) {
 	}
 }
 
-func (s *Service) perform(ctx context.Context, action steps.Action, r *records.Rollout) (err error) {
+// machineOf returns the agent of a node for which this node decides.
+func (s *Service) machineOf(node string) agent.Transport {
+	if node == s.d.Node {
+		return s.agent
+	}
+	return s.d.Machines.To(node)
+}
+
+func (s *Service) perform(ctx context.Context, action steps.Action, r *records.Rollout, f *steps.Facts) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, steps.StepLimit)
 	defer cancel()
+	machine := s.machineOf(f.Self)
 	switch action {
 	case steps.None:
 	case steps.Verify:
 		if err = s.fetchBundle(ctx, r); err == nil {
-			_, err = maintenance.Verify.Call(ctx, s.agent, bundleOf(r))
+			_, err = maintenance.Verify.Call(ctx, machine, bundleOf(r))
 		}
 	case steps.RememberHosts:
-		err = s.saveLogins(ctx, r.ID)
+		err = s.saveLogins(ctx, r.ID, f.Self)
 	case steps.Install:
-		_, err = maintenance.Install.Call(ctx, s.agent, bundleOf(r))
+		_, err = maintenance.Install.Call(ctx, machine, bundleOf(r))
 	case steps.Reboot:
-		_, err = maintenance.Reboot.Call(ctx, s.agent, maintenance.RebootOptions{Force: r.Force})
+		force := r.Force || slices.Contains(f.Stall.Holders, f.Self)
+		_, err = maintenance.Reboot.Call(ctx, machine, maintenance.RebootOptions{Force: force})
 	case steps.Withdraw:
-		_, err = maintenance.Withdraw.Call(ctx, s.agent, bundleOf(r))
+		_, err = maintenance.Withdraw.Call(ctx, machine, bundleOf(r))
 	}
 	return err
 }
@@ -132,10 +142,10 @@ func bundleOf(r *records.Rollout) maintenance.Bundle {
 	return maintenance.Bundle{ID: r.ID, Version: r.Version, AllowUnsigned: r.AllowUnsigned}
 }
 
-func (s *Service) observe(ctx context.Context, r *records.Rollout) (steps.Facts, error) {
+func (s *Service) observe(ctx context.Context, r *records.Rollout, subject string) (steps.Facts, error) {
 	ctx, cancel := context.WithTimeout(ctx, observeTimeout)
 	defer cancel()
-	facts := steps.Facts{Self: s.d.Node, Up: map[string]bool{}}
+	facts := steps.Facts{Self: subject, Up: map[string]bool{}}
 	nodes, err := s.members(ctx)
 	if err != nil {
 		return facts, err
@@ -143,33 +153,46 @@ func (s *Service) observe(ctx context.Context, r *records.Rollout) (steps.Facts,
 	for i := range nodes {
 		facts.Up[nodes[i].Name] = nodes[i].State == api.NodeUp
 	}
-	if steps.Turn(r) == s.d.Node {
-		if err := s.observeOwnTurn(ctx, r, nodes, &facts); err != nil {
-			facts.Unknown = fmt.Sprintf("node %s: %s", s.d.Node, refusalOf(err).Message)
+	facts.Stall = s.findStall(ctx)
+	if steps.Turn(r) == subject {
+		if err := s.observeTurn(ctx, r, nodes, &facts); err != nil {
+			facts.Unknown = fmt.Sprintf("node %s: %s", subject, refusalOf(err).Message)
 		}
 	}
 	return facts, nil
 }
 
-func (s *Service) observeOwnTurn(
-	ctx context.Context, r *records.Rollout, nodes []api.Node, f *steps.Facts,
-) (err error) {
-	if f.Boot, err = maintenance.ReadBoot.Call(ctx, s.agent, struct{}{}); err != nil {
+// findStall returns the mirrors that wait for the update of the nodes of release 0.8.
+func (s *Service) findStall(ctx context.Context) steps.Stall {
+	var old []string
+	for _, member := range s.d.Peers.All() {
+		if s.d.Peers.RequireOf(ctx, member, api.FeatureMDMirrors) != nil {
+			old = append(old, member.Name)
+		}
+	}
+	if len(old) == 0 {
+		return steps.Stall{}
+	}
+	return steps.FindStall(s.d.Volumes(ctx), old)
+}
+
+func (s *Service) observeTurn(ctx context.Context, r *records.Rollout, nodes []api.Node, f *steps.Facts) (err error) {
+	if f.Boot, err = maintenance.ReadBoot.Call(ctx, s.machineOf(f.Self), struct{}{}); err != nil {
 		return err
 	}
-	online := s.onlineVolumes(ctx)
-	f.Unhealthy = steps.Unhealthy(nodes, online, s.d.Node)
+	online := f.Stall.Others(s.onlineVolumes(ctx))
+	f.Unhealthy = steps.Unhealthy(nodes, online, f.Self)
 	f.Resyncing = steps.Resyncing(online)
-	if err := s.checkSpare(ctx, s.d.Node, len(nodes)); err != nil {
+	if err := s.checkSpare(ctx, f.Self, len(nodes), f.Stall); err != nil {
 		f.Outage = refusalOf(err).Message
 	}
-	before, err := s.loadLogins(r.ID)
+	before, err := s.loadLogins(r.ID, f.Self)
 	if err != nil {
 		return err
 	}
-	now, err := s.logins(ctx)
+	now, err := s.logins(ctx, f.Self)
 	f.HasHosts = len(now) > 0
-	f.LostPaths = steps.LostPaths(before, now, s.d.Node)
+	f.LostPaths = steps.LostPaths(before, now, f.Self)
 	if err != nil {
 		f.LostPaths = err.Error()
 	}
@@ -195,17 +218,21 @@ func (s *Service) members(ctx context.Context) ([]api.Node, error) {
 	return c.Nodes, err
 }
 
-func (s *Service) logins(ctx context.Context) (steps.Logins, error) {
+func (s *Service) logins(ctx context.Context, node string) (steps.Logins, error) {
 	all := s.d.Sessions(ctx)
 	if len(all.Silent) > 0 {
 		return nil, fmt.Errorf("node %s did not report its sessions", all.Silent[0])
 	}
-	return steps.CountLogins(all.Sessions, s.d.Node), nil
+	return steps.CountLogins(all.Sessions, node), nil
 }
 
-// checkSpare is the check of a drain. It also refuses the only node while hosts use it.
-func (s *Service) checkSpare(ctx context.Context, node string, members int) error {
+// checkSpare is the check of a drain. It also refuses the only node while hosts use it. It accepts the outage of
+// stalled mirrors, which nothing can avoid.
+func (s *Service) checkSpare(ctx context.Context, node string, members int, stall steps.Stall) error {
 	detail, err := s.d.Cluster.Node(ctx, node)
+	if err == nil && slices.Contains(stall.Holders, node) {
+		detail.Outages, err = s.d.Cluster.OutagesBesidesMirrors(ctx, node)
+	}
 	switch {
 	case err != nil:
 		return err

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"reflect"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -26,6 +27,7 @@ import (
 type Cluster interface {
 	Cluster(ctx context.Context) (api.Cluster, error)
 	Node(ctx context.Context, name string) (api.NodeDetail, error)
+	OutagesBesidesMirrors(ctx context.Context, name string) ([]string, error)
 }
 
 // Deps holds the arguments of NewService.
@@ -72,7 +74,8 @@ func describe(r *records.Rollout) api.ClusterUpdate {
 	out := api.ClusterUpdate{
 		State: api.UpdateState(r.State), ID: r.ID, Version: r.Version, Started: r.Started, Reason: r.Reason,
 	}
-	for _, n := range r.Nodes {
+	plain, _ := steps.Split(*r)
+	for _, n := range plain.Nodes {
 		out.Nodes = append(out.Nodes, api.NodeUpdate{Node: n.Name, From: n.From, Step: n.Step})
 	}
 	return out
@@ -114,16 +117,31 @@ func (s *Service) swap(ctx context.Context, read store.Record[records.Rollout], 
 	if ok, err := s.d.Store.Swap(ctx, read, next); !ok {
 		return false, err
 	}
-	for i, n := range next.Nodes {
-		if old.ID == next.ID && (i >= len(old.Nodes) || n.Step != old.Nodes[i].Step) {
-			s.d.Events.Record(ctx, records.Event{Kind: "update.step",
-				Text: fmt.Sprintf("update to %s: node %s: %s", next.Version, n.Name, n.Step)})
-		}
+	if old.ID == next.ID {
+		s.recordSteps(ctx, old, &next)
 	}
 	if old.State != next.State {
 		s.d.Events.Record(ctx, records.Event{Kind: "update." + next.State, Text: summary(&next)})
 	}
 	return true, nil
+}
+
+func (s *Service) recordSteps(ctx context.Context, old, next *records.Rollout) {
+	record := func(node, text string) {
+		s.d.Events.Record(ctx, records.Event{Kind: "update.step",
+			Text: fmt.Sprintf("update to %s: node %s: %s", next.Version, node, text)})
+	}
+	before, oldProxy := steps.Split(*old)
+	after, proxy := steps.Split(*next)
+	for _, n := range after.Nodes {
+		same := func(was records.RolloutNode) bool { return was.Name == n.Name && was.Step == n.Step }
+		if !slices.ContainsFunc(before.Nodes, same) {
+			record(n.Name, n.Step)
+		}
+	}
+	if proxy != "" && proxy != oldProxy {
+		record(proxy, "it updates the remaining nodes; "+steps.ConversionNotice)
+	}
 }
 
 func summary(r *records.Rollout) string {

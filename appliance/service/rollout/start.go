@@ -51,9 +51,13 @@ func (s *Service) plan(ctx context.Context, o api.UpdateOptions, head []byte) (r
 		ID: store.NewID(), Source: s.d.Node, Started: time.Now().UTC(), Force: o.Force, AllowUnsigned: o.AllowUnsigned,
 		State: string(api.UpdateNone),
 	}
-	nodes, err := s.readyMembers(ctx)
+	stall := s.findStall(ctx)
+	nodes, err := s.readyMembers(ctx, stall)
 	if err != nil {
 		return r, err
+	}
+	if slices.ContainsFunc(s.d.Volumes(ctx), isUnconverted) {
+		r.Reason = steps.ConversionNotice
 	}
 	for _, name := range s.order(nodes) {
 		request := maintenance.Head{Data: head, AllowUnsigned: o.AllowUnsigned}
@@ -73,7 +77,7 @@ func (s *Service) plan(ctx context.Context, o api.UpdateOptions, head []byte) (r
 	}
 	for _, n := range r.Nodes {
 		if n.Step == steps.Pending && !o.Force {
-			if err := s.checkSpare(ctx, n.Name, len(nodes)); err != nil {
+			if err := s.checkSpare(ctx, n.Name, len(nodes), stall); err != nil {
 				return r, err
 			}
 		}
@@ -81,8 +85,10 @@ func (s *Service) plan(ctx context.Context, o api.UpdateOptions, head []byte) (r
 	return r, nil
 }
 
+func isUnconverted(v api.VolumeDetail) bool { return v.Mirror != nil && v.Mirror.Unconverted }
+
 // readyMembers returns the members if no update is in progress, and all are healthy.
-func (s *Service) readyMembers(ctx context.Context) ([]api.Node, error) {
+func (s *Service) readyMembers(ctx context.Context, stall steps.Stall) ([]api.Node, error) {
 	old, err := s.d.Store.Get(ctx)
 	if err != nil {
 		return nil, err
@@ -94,7 +100,7 @@ func (s *Service) readyMembers(ctx context.Context) ([]api.Node, error) {
 	if err != nil {
 		return nil, err
 	}
-	if fault := steps.Unhealthy(nodes, s.onlineVolumes(ctx), ""); fault != "" {
+	if fault := steps.Unhealthy(nodes, stall.Others(s.onlineVolumes(ctx)), ""); fault != "" {
 		return nil, api.Errorf(api.Unavailable, "a rolling update needs a healthy cluster: %s", fault).
 			WithHint("`lunarctl status` shows what to do")
 	}
@@ -141,7 +147,7 @@ func (s *Service) checkReboot(ctx context.Context, node string) error {
 	if r.Value.State == steps.Running {
 		return api.Errorf(api.Busy, "%s", summary(&r.Value)).WithHint("wait for it to finish, or use --force")
 	}
-	return s.checkSpare(ctx, node, len(nodes))
+	return s.checkSpare(ctx, node, len(nodes), steps.Stall{})
 }
 
 func refusalOf(err error) *api.Error {

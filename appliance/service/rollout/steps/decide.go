@@ -31,12 +31,13 @@ const (
 
 // Facts are what a node has observed after it read the record.
 type Facts struct {
-	Self    string
+	Self    string          // see Subject
 	Up      map[string]bool // has every member
 	InStep  time.Duration   // since this node first saw the record's Progress
 	Settled time.Duration   // how long this node has seen itself recovered without a break
 	Down    time.Duration   // how long the node whose turn it is has been down in this step
 	Blocked time.Duration   // how long faults have held up this step without a break
+	Stall   Stall
 
 	// Only the node whose turn it is needs the rest. The texts are empty if all is well.
 	Boot      maintenance.Boot

@@ -17,4 +17,6 @@
 //   - After a stop or a cancellation, a node withdraws an image that it has written but not booted. Otherwise a later
 //     power cut would update the node by surprise.
 //   - Every wait has a limit, which each node measures on its own monotonic clock.
+//
+// The update from release 0.8 is an exception if the cluster has mirrors: one node then acts for the rest (proxy.go).
 package steps

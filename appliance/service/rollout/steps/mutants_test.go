@@ -27,6 +27,8 @@ var stepMutants = []mutants.Mutant{
 	mutants.New("a wait has no limit", "decide.go", "watch() {", "$0\nif BROKEN { d.InStep = 0 }"),
 	mutants.New("a node acts before its record", "decide.go", "d.advance(Installing)",
 		"$0\nif BROKEN { return Install }"),
+	mutants.New("nodes of 0.8 get no proxy", "proxy.go", "proxy = self", "if !BROKEN { $0 }"),
+	mutants.New("a node acts beside its proxy", "proxy.go", "switch proxy {", "if BROKEN { proxy = \"\" }\n$0"),
 	mutants.New("a node installs before the others verify", "record.go", "return n.Step == step",
 		"$0 || BROKEN && step == Pending && n.Step == Verified"),
 }

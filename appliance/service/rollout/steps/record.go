@@ -53,7 +53,8 @@ func Turn(r *records.Rollout) string {
 
 // CheckReplace refuses a new update while r is not at rest.
 func CheckReplace(r *records.Rollout) error {
-	if node := Turn(r); node != "" {
+	plain, _ := Split(*r)
+	if node := Turn(&plain); node != "" {
 		return api.Errorf(api.Busy, "the update to %s is still in progress on node %s", r.Version, node).
 			WithHint("`lunarctl update status` shows its progress")
 	}

@@ -43,7 +43,9 @@ type simulation struct {
 	now      int
 	faults   bool
 	nodes    []*simNode
-	record   records.Rollout
+	mirrored bool // nodes of the old version wait for ever once another node has been updated
+	stored   records.Rollout
+	record   records.Rollout // stored, without the proxy
 	revision int64
 }
 
@@ -113,8 +115,24 @@ func (s *simulation) runMachine(n *simNode) {
 	}
 }
 
+// stall describes a mirror on the first and the last node.
+func (s *simulation) stall() Stall {
+	var old []string
+	m := &api.Mirror{Unconverted: true}
+	for i, n := range s.nodes {
+		if n.boot.Version == oldVersion {
+			old = append(old, n.name)
+		}
+		if s.mirrored && (i == 0 || i == len(s.nodes)-1) {
+			m.Copies = append(m.Copies, api.MirrorCopy{MirrorDisk: api.MirrorDisk{Node: n.name}})
+		}
+	}
+	return FindStall([]api.VolumeDetail{{Volume: api.Volume{Name: "V", Mirror: m}}}, old)
+}
+
+// observe returns the facts of the node n.
 func (s *simulation) observe(n *simNode) Facts {
-	f := Facts{Self: n.name, Up: map[string]bool{}, Boot: n.boot, HasHosts: true}
+	f := Facts{Self: n.name, Up: map[string]bool{}, Boot: n.boot, HasHosts: true, Stall: s.stall()}
 	for _, o := range s.nodes {
 		f.Up[o.name] = s.up(o)
 		if o != n && !s.up(o) {
@@ -131,21 +149,53 @@ func (s *simulation) observe(n *simNode) Facts {
 		f.LostPaths = "lost path"
 		f.HasHosts = s.now%2 == 0 // some hosts may have returned
 	}
-	n.stopwatch.Measure(&s.record, &f, time.Time{}.Add(time.Duration(s.now)*tick))
+	if s.now < n.upAt {
+		f.Unknown = "no answer"
+	}
 	return f
 }
 
-func (s *simulation) decide(n *simNode) {
-	read, revision, facts := s.record, s.revision, s.observe(n)
-	d := Decide(read, facts)
-	s.checkDecision(n, d)
-	if d.Action == None && reflect.DeepEqual(read, d.Next) {
+// view returns the record and the facts as a node has them, and the node for which it decides.
+func (s *simulation) view(actor *simNode) (r records.Rollout, proxy string, n *simNode, f Facts) {
+	if s.mirrored && actor.boot.Version == oldVersion { // it knows of neither proxies nor stalls
+		f = s.observe(actor)
+		if len(f.Stall.Volumes) > 0 {
+			f.Resyncing = awaitsResync
+		}
+		f.Stall = Stall{}
+		return s.stored, "", actor, f
+	}
+	r, proxy = Split(s.stored)
+	subject := Subject(&r, proxy, actor.name)
+	n = actor
+	if i := slices.IndexFunc(s.nodes, func(o *simNode) bool { return o.name == subject }); i >= 0 {
+		n = s.nodes[i]
+	}
+	f = s.observe(n)
+	if n.name != subject {
+		f.Self = ""
+	}
+	return r, proxy, n, f
+}
+
+func (s *simulation) decide(actor *simNode) {
+	read, proxy, n, facts := s.view(actor)
+	if Turn(&read) == "" {
 		return
 	}
-	n.work = []func(){
+	revision := s.revision
+	actor.stopwatch.Measure(&read, &facts, time.Time{}.Add(time.Duration(s.now)*tick))
+	d := Decide(read, facts)
+	s.checkDecision(n, d)
+	if d.Action == None && reflect.DeepEqual(s.stored, Join(d.Next, proxy, actor.name, facts)) {
+		return
+	}
+	actor.work = []func(){
 		func() {
 			failed := d.Action != None && s.fault(25)
-			if !failed || d.Action != Verify && s.fault(2) { // only the reply may be lost
+			if n.boot.ID != facts.Boot.ID { // a proxy's call ends with the other node's boot
+				failed = d.Action != None
+			} else if !failed || d.Action != Verify && s.fault(2) { // only the reply may be lost
 				s.perform(n, d.Action)
 			}
 			if failed {
@@ -155,7 +205,7 @@ func (s *simulation) decide(n *simNode) {
 		},
 		func() {
 			if revision == s.revision && !s.fault(20) {
-				s.store(d.Next, nil)
+				s.store(Join(d.Next, proxy, actor.name, facts), nil)
 			}
 		},
 	}
@@ -201,9 +251,10 @@ func (s *simulation) perform(n *simNode, action Action) {
 }
 
 func (s *simulation) store(r records.Rollout, err error) {
-	if err == nil && !reflect.DeepEqual(r, s.record) {
+	if err == nil && !reflect.DeepEqual(r, s.stored) {
 		s.require(r.State != Stopped || r.Reason != "", "the update stops without a reason")
-		s.record = r
+		s.stored = r
+		s.record, _ = Split(r)
 		s.revision++
 	}
 }
@@ -214,7 +265,7 @@ func (s *simulation) resume() {
 			n.reboots = 0
 		}
 	}
-	s.store(Resume(s.record))
+	s.store(Resume(s.stored))
 }
 
 func (s *simulation) step() {
@@ -224,13 +275,13 @@ func (s *simulation) step() {
 	}
 	switch {
 	case s.fault(60):
-		s.store(Cancel(s.record))
+		s.store(Cancel(s.stored))
 	case s.fault(6):
 		s.resume()
-	case s.fault(3000) && len(s.nodes) > 1:
+	case s.fault(3000) && len(s.nodes) > 1 && (!s.mirrored || len(s.nodes) > 2):
 		s.nodes = s.nodes[1:] // an eviction
 	}
-	if CheckReplace(&s.record) == nil {
+	if CheckReplace(&s.stored) == nil {
 		s.require(s.record.State != Running, "two updates could run")
 		for _, n := range s.nodes {
 			s.require(n.tries == 0 && !n.boot.Trial, "an update at rest has left an unconfirmed image")
@@ -246,7 +297,7 @@ func (s *simulation) runOut() {
 	s.require(s.record.State != Running || !slices.ContainsFunc(s.nodes, s.up), "the update waits without a limit")
 }
 
-func simulate(t *testing.T, seed uint64) {
+func simulate(t *testing.T, seed uint64, mirrored bool) {
 	s := &simulation{t: t, seed: seed, random: rand.New(rand.NewPCG(seed, 0)), faults: seed%8 != 0, revision: 1}
 	s.record = records.Rollout{ID: "id", Version: newVersion, State: Running}
 	for i := range 1 + s.random.IntN(5) {
@@ -256,6 +307,8 @@ func simulate(t *testing.T, seed uint64) {
 		s.nodes = append(s.nodes, n)
 		s.record.Nodes = append(s.record.Nodes, records.RolloutNode{Name: n.name, Step: Pending})
 	}
+	s.stored = s.record
+	s.mirrored = mirrored
 	for range s.random.IntN(600) {
 		s.step()
 	}
@@ -282,6 +335,7 @@ func simulate(t *testing.T, seed uint64) {
 
 func TestSimulation(t *testing.T) {
 	for _, seed := range seeds.List(t, 100) {
-		simulate(t, seed)
+		simulate(t, seed, false)
+		simulate(t, seed, true)
 	}
 }

@@ -1,0 +1,127 @@
+package steps
+
+import (
+	"slices"
+	"strings"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+)
+
+// Until 0.10: a mirror's copy on an updated node stays stale while any node runs release 0.8. Those nodes would wait
+// for its resync, and never reboot. So an updated node becomes their proxy: it makes their decisions by the same rules,
+// and calls their machine agents. It hides their turns from them by appending its name to their steps.
+
+// ConversionNotice is the reason of a running update that changes the format of mirrors, unless it has another.
+const ConversionNotice = "mirrored volumes change their format in this update; " +
+	"each is unavailable from the reboot of its last current copy until no node runs release 0.8"
+
+const proxyMark = " by "
+
+// Stall describes the mirrors that cannot become redundant while nodes run release 0.8.
+type Stall struct {
+	Volumes []string
+	Old     []string // the nodes of that release
+	Holders []string // those of them whose reboot takes one of the volumes offline
+}
+
+// FindStall returns the mirrors with a copy whose node does not use their format. old has the nodes of release 0.8.
+func FindStall(volumes []api.VolumeDetail, old []string) Stall {
+	s := Stall{Old: old}
+	for i := range volumes {
+		m := volumes[i].Mirror
+		if m == nil || len(old) == 0 {
+			continue
+		}
+		unusable := func(c api.MirrorCopy) bool { return slices.Contains(old, c.Node) != m.Unconverted }
+		if !slices.ContainsFunc(m.Copies, unusable) {
+			continue
+		}
+		s.Volumes = append(s.Volumes, volumes[i].Name)
+		for j := range m.Copies {
+			if c := &m.Copies[j]; m.Unconverted && !unusable(*c) {
+				s.Holders = append(s.Holders, c.Node)
+			}
+		}
+	}
+	return s
+}
+
+// Others returns the volumes that an update has to wait for.
+func (s Stall) Others(volumes []api.VolumeDetail) []api.VolumeDetail {
+	return slices.DeleteFunc(slices.Clone(volumes), func(v api.VolumeDetail) bool {
+		return slices.Contains(s.Volumes, v.Name)
+	})
+}
+
+// rank orders the remaining nodes so that the outage begins as late as possible.
+func (s Stall) rank(node string) int {
+	switch {
+	case slices.Contains(s.Holders, node):
+		return 2
+	case slices.Contains(s.Old, node):
+		return 1
+	}
+	return 0
+}
+
+// Split returns a stored record in the form that Decide and Turn take, and its proxy or "".
+func Split(stored records.Rollout) (r records.Rollout, proxy string) {
+	r = stored
+	r.Nodes = slices.Clone(r.Nodes)
+	for i, n := range r.Nodes {
+		if step, by, marked := strings.Cut(n.Step, proxyMark); marked {
+			r.Nodes[i].Step = step
+			proxy = by
+		}
+	}
+	if r.Reason == ConversionNotice {
+		r.Reason = ""
+	}
+	return r, proxy
+}
+
+// Subject returns Facts.Self for the node self: the node for which it decides, or "" if it only watches.
+func Subject(r *records.Rollout, proxy, self string) string {
+	switch proxy {
+	case "":
+		return self
+	case self:
+		return Turn(r)
+	}
+	return ""
+}
+
+// Join is the reverse of Split, for the result of a decision on the node self. It makes that node the proxy if a stall
+// needs one. A pending node has to fetch the bundle itself, so there is no proxy meanwhile.
+func Join(r records.Rollout, proxy, self string, f Facts) records.Rollout {
+	turn := current(&r)
+	if turn < 0 || slices.ContainsFunc(r.Nodes, func(n records.RolloutNode) bool { return n.Step == Pending }) {
+		return r
+	}
+	if _, member := f.Up[proxy]; !member {
+		proxy = ""
+	}
+	r.Nodes = slices.Clone(r.Nodes)
+	betweenTurns := r.State == Running && r.Nodes[turn].Step == Verified
+	if betweenTurns && len(f.Stall.Volumes) > 0 && (proxy == "" || proxy == self) {
+		slices.SortStableFunc(r.Nodes, func(a, b records.RolloutNode) int {
+			return f.Stall.rank(a.Name) - f.Stall.rank(b.Name)
+		})
+		if slices.ContainsFunc(r.Nodes, func(n records.RolloutNode) bool { return n.Name == self && n.Step == Done }) {
+			proxy = self
+		}
+	}
+	if proxy == "" {
+		return r
+	}
+	for i, n := range r.Nodes {
+		if n.Step != Done && n.Step != Removed {
+			r.Nodes[i].Step += proxyMark + proxy
+		}
+	}
+	if r.State == Running && r.Reason == "" {
+		r.Reason = ConversionNotice
+	}
+	return r
+}
