@@ -37,6 +37,8 @@ func (pt *Participant) plannedHandOver(own *mountedTerm) *handOverRequest {
 		return pt.handOverForCheck(own)
 	case pt.ordered != nil && pt.ordered.term == own.term:
 		return pt.ordered
+	case pt.restart != nil && pt.restart.term == own.term:
+		return pt.restart
 	}
 	return nil
 }

@@ -3,6 +3,7 @@ package failover
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"lunar/appliance/api"
 	"lunar/appliance/node/lease"
@@ -24,19 +25,27 @@ func (mgr *Manager) RestartTerm(ctx context.Context, v *volumes.Volume, reason s
 	if err != nil {
 		return err
 	}
-	epoch := mgr.Participant(v).handOverToSelf(reason)
+	pt := mgr.Participant(v)
+	epoch := pt.requestRestart(reason)
 	if epoch == 0 {
 		return api.Errorf(api.Busy, "node %s does not coordinate volume %s any more", mgr.name, v.Name()).
 			WithHint("run the command again")
 	}
-	ctx, cancel := context.WithTimeout(ctx, lease.HandOverLimit+volumes.CoordinatorLimit)
+	defer pt.withdrawRestart()
+	limited, cancel := context.WithTimeout(ctx, restartLimit)
 	defer cancel()
-	_, err = e.Await(ctx, v.ID, epoch)
+	if _, err = e.Await(limited, v.ID, epoch); err != nil && limited.Err() != nil && ctx.Err() == nil {
+		return api.Errorf(api.Unavailable, "volume %s has not got a new coordinator", v.Name()).
+			WithHint("`lunarctl log --volume %s` shows the cause", v.Name())
+	}
 	return err
 }
 
-// handOverToSelf returns the epoch of the term that is to end, or 0 if none serves. It accepts a nil receiver.
-func (pt *Participant) handOverToSelf(reason string) (epoch uint64) {
+// restartLimit allows for a handover that first waits for extent maps.
+const restartLimit = 5 * time.Minute
+
+// requestRestart returns the epoch of the term that is to end, or 0 if none serves. It accepts a nil receiver.
+func (pt *Participant) requestRestart(reason string) (epoch uint64) {
 	if pt == nil {
 		return 0
 	}
@@ -45,11 +54,19 @@ func (pt *Participant) handOverToSelf(reason string) (epoch uint64) {
 	if !pt.own.isServing() {
 		return 0
 	}
+	pt.restart = &handOverRequest{pt.own.term, pt.mgr.name, reason}
 	if pt.handOverDue == nil {
-		pt.handOverDue = &handOverRequest{pt.own.term, pt.mgr.name, reason}
+		pt.handOverDue = pt.restart
 	}
 	pt.kick()
 	return pt.own.term.Epoch
+}
+
+func (pt *Participant) withdrawRestart() {
+	pt.mu.Lock()
+	defer pt.mu.Unlock()
+	pt.restart = nil
+	pt.callOffIfVoid()
 }
 
 // demoteAndEnd demotes this node's copy of a mirror before a term is released. If that fails, the node can still read

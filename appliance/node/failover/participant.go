@@ -36,6 +36,7 @@ type Participant struct {
 	won         *elections.Term
 	handOverDue *handOverRequest
 	ordered     *handOverRequest // the elections' last request, until they withdraw it
+	restart     *handOverRequest // of RestartTerm, while that waits
 	seen        elections.Assignment
 	own         *mountedTerm // this node's own term, from its mount to its end
 	stepErr     error        // why the last step failed

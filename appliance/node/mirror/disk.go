@@ -250,13 +250,8 @@ func (k *Keeper) checkCopy(ctx context.Context, path string, m *records.Mirror) 
 	}
 	own := m.Copy(k.host.Node)
 	err = k.checkSuperblock(dev, own.DiskID, own.DiskSize)
-	if size, _ := dev.Size(); err != nil && size > own.DiskSize && k.checkSuperblock(dev, own.DiskID, size) == nil {
-		return k.host.DB.UpdateMirror(ctx, k.volumeID, func(m *records.Mirror) error { // it was restored from before a grow
-			if now := m.Copy(own.Node); now != nil && now.DiskID == own.DiskID {
-				now.DiskSize = size
-			}
-			return nil
-		})
+	if size, _ := dev.Size(); errors.Is(err, md.ErrNoMetadata) && k.checkSuperblock(dev, own.DiskID, size) == nil {
+		return k.followMovedMetadata(ctx, *own, size)
 	}
 	return err
 }

@@ -253,6 +253,19 @@ func eraseOldSuperblock(disk md.Disk, own *records.MirrorCopy) error {
 	return md.Erase(disk, own.OldDiskSize)
 }
 
+// followMovedMetadata corrects a record that was restored from before a move. The place of a current copy changes only
+// in step 2, because a gate may be writing to the old one.
+func (k *Keeper) followMovedMetadata(ctx context.Context, own records.MirrorCopy, diskSize int64) error {
+	return k.host.DB.UpdateMirror(ctx, k.volumeID, func(m *records.Mirror) error {
+		now := m.Copy(own.Node)
+		if now == nil || now.DiskID != own.DiskID || now.DiskSize != diskSize && m.IsCurrent(own.Node) {
+			return errors.New("the mirror's metadata is not at its recorded place on the disk")
+		}
+		now.DiskSize = diskSize
+		return nil
+	})
+}
+
 // Grow is step 4. It extends the array to size, and records that size for the fronts of all nodes. This node must
 // coordinate. It can be repeated after an interruption.
 func (k *Keeper) Grow(ctx context.Context, size int64) error {

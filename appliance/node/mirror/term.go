@@ -87,7 +87,11 @@ func (k *Keeper) startTerm(ctx context.Context, key int64) error {
 	if err := context.Cause(g.over); err != nil { // the legs may have been disconnected during Start's last step
 		return err
 	}
-	if err := k.growFront(m.Size); err != nil {
+	started, err := t.array.Status() // after a restore of the database, the file system can be larger than m.Size
+	if err != nil {
+		return err
+	}
+	if err := k.growFront(started.Size); err != nil {
 		return err
 	}
 	var st unix.Stat_t

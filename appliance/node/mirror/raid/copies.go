@@ -74,6 +74,13 @@ func RemoveStaleCopy(m *records.Mirror, node string) error {
 			WithHint("bring the volume online")
 	}
 	m.Copies = slices.DeleteFunc(slices.Clone(m.Copies), func(c records.MirrorCopy) bool { return c.Node == node })
+	if len(m.Copies) < 2 { // no difference is left, and no verification could finish
+		m.Verification = nil
+	}
+	isPending := func(c records.MirrorCopy) bool { return m.PendingCopy(c.Node) != nil }
+	if !slices.ContainsFunc(m.Copies, isPending) {
+		m.Conversion = nil
+	}
 	return nil
 }
 
