@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"strconv"
 	"time"
 
 	"lunar/appliance/api"
@@ -36,6 +37,8 @@ type LocalDisk struct {
 	Device *Loop
 
 	size int64
+	// partitionSizes has the sizes that SetPartition has given the disk, the latest first.
+	partitionSizes []int64
 }
 
 // mirrorSetUp shows md's messages on the console. It loads no module, because lunard has to do that.
@@ -78,6 +81,19 @@ func (n *ClusterNode) addLocalDisk(k *ownKernel, config DiskConfig) error {
 	n.Disks = append(n.Disks, d)
 	k.disks = append(k.disks, disk)
 	return nil
+}
+
+// SetPartition makes Path a partition of size bytes at the disk's start, or resizes that while it is in use. The
+// partition lasts until the node's kernel ends.
+func (d *LocalDisk) SetPartition(ctx context.Context, size int64) error {
+	script := `resizepart "${1%1}" 1 $2`
+	if len(d.partitionSizes) == 0 {
+		script = `addpart "${1%1}" 1 0 $2`
+		d.Path += "1"
+	}
+	d.partitionSizes = slices.Insert(d.partitionSizes, 0, size)
+	_, err := d.Node.Host.Shell(ctx, script, d.Path, strconv.FormatInt(size/512, 10))
+	return err
 }
 
 // SwapDiskNames makes two disks of a node that is off return under each other's name.

@@ -14,6 +14,11 @@ import (
 
 // DataSize returns the size of the volume on a copy's disk, which is followed by metadata.
 func (d *LocalDisk) DataSize() (int64, error) {
+	for _, size := range d.partitionSizes {
+		if superblock, err := md.ReadSuperblock(d.File, size); err == nil {
+			return superblock.Size, nil
+		}
+	}
 	superblock, err := md.ReadSuperblock(d.File, d.size)
 	if errors.Is(err, md.ErrNoMetadata) && d.Node.cluster.config.DRBD {
 		return drbdmeta.DataSize(d.size), nil
