@@ -123,7 +123,7 @@ func (d MirrorDamage) Owner() string {
 	return "the file system's metadata"
 }
 
-// Text returns the owner and the place, such as "image web (4 KiB at byte 1048576)".
+// Text returns the owner and the place, such as "image web (4KiB at byte 1048576)".
 func (d MirrorDamage) Text() string {
 	return fmt.Sprintf("%s (%s at byte %d)", d.Owner(), RoundSize(d.Length), d.Offset)
 }

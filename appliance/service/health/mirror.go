@@ -22,7 +22,7 @@ func (a *statusBuilder) mirror(v *api.Volume) {
 	case len(behind) == len(m.Copies):
 		a.mirrorWaiting(v.Name, m)
 	case len(behind) > 0:
-		a.copiesBehind(v.Name, behind, len(m.Copies)-len(behind))
+		a.copiesBehind(v.Name, m, behind)
 	case len(m.Copies) == 1:
 		a.addf(problemkind.MirrorOneCopy, named(v.Name), "volume %s has only one copy, on node %s",
 			v.Name, m.Copies[0].Node)
@@ -77,13 +77,13 @@ var behindKinds = []*problemkind.Kind{
 }
 
 // copiesBehind adds one problem for the copies that are not current, while others are. The worst copy decides its kind.
-func (a *statusBuilder) copiesBehind(volume string, behind []api.MirrorCopy, current int) {
+func (a *statusBuilder) copiesBehind(volume string, m *api.Mirror, behind []api.MirrorCopy) {
 	worst := slices.MaxFunc(behind, func(x, y api.MirrorCopy) int {
 		return slices.Index(behindKinds, a.kindOfCopy(&x)) - slices.Index(behindKinds, a.kindOfCopy(&y))
 	})
 	kind := a.kindOfCopy(&worst)
 	count := "only one current copy"
-	if current > 1 {
+	if len(m.Copies)-len(behind) > 1 {
 		count = "two current copies"
 		if !worst.ResyncStopped {
 			kind = problemkind.MirrorThirdCopy
@@ -93,8 +93,12 @@ func (a *statusBuilder) copiesBehind(volume string, behind []api.MirrorCopy, cur
 	for i := range behind {
 		causes[i] = whyBehind(&behind[i])
 	}
-	a.addf(kind, problemkind.Subject{Name: volume, ID: worst.Node}, "volume %s has %s: %s",
+	p := kind.Newf(problemkind.Subject{Name: volume, ID: worst.Node}, "volume %s has %s: %s",
 		volume, count, strings.Join(causes, "; "))
+	if m.Unconverted && m.Waiting != "" { // Until 0.10: the copy is intact, but a node of 0.8 coordinates.
+		p.Advice = m.Waiting
+	}
+	a.Problems = append(a.Problems, p)
 }
 
 func (a *statusBuilder) kindOfCopy(c *api.MirrorCopy) *problemkind.Kind {

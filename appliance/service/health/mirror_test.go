@@ -74,11 +74,20 @@ func TestAdviceForAWaitingMirror(t *testing.T) {
 	}
 }
 
+func TestCopyThatAwaitsConversionIsNotReplaced(t *testing.T) {
+	m := mirrorOf("current! stale")
+	m.Unconverted = true
+	m.Waiting = "update node n1"
+	if got := problemsOfMirror(t, m); len(got) != 1 || got[0].Kind != "mirror-degraded" || got[0].Advice != m.Waiting {
+		t.Errorf("got %+v", got)
+	}
+}
+
 func TestDetailsOfAMirrorReachItsProblem(t *testing.T) {
 	damage := func(kind api.DamageKind) []api.MirrorDamage {
 		return []api.MirrorDamage{{Kind: kind, Image: "web", Offset: 8192, Length: 4096}}
 	}
-	const place = "image web (4 KiB at byte 8192)"
+	const place = "image web (4KiB at byte 8192)"
 	for _, c := range []struct {
 		states     string
 		change     func(*api.Mirror)
@@ -111,7 +120,7 @@ func TestDetailsOfAMirrorReachItsProblem(t *testing.T) {
 func TestUnavailableMirrorNamesItsCause(t *testing.T) {
 	for _, reason := range []string{"MirrorUnserved", "Mirror"} { // the second is from a node of 0.8
 		var a statusBuilder
-		a.volumeAccess(new(volumeIn("V", api.Unavailable, reason)))
+		a.volumeAccess(new(volumeIn("V", api.StateAbsent, reason)))
 		if len(a.Problems) != 1 || !strings.Contains(a.Problems[0].Text, "no node serves a current copy") ||
 			!strings.HasSuffix(a.Problems[0].Key, "0d1453d6") {
 			t.Errorf("%s: %+v", reason, a.Problems)
