@@ -23,14 +23,13 @@ import (
 )
 
 const (
-	flushingTarget  = "linear"
-	flushlessTarget = "switch" // with one path it maps like linear, but without flushes and WRITE ZEROES
-	closedTarget    = "error"
+	openTarget   = "linear"
+	closedTarget = "error"
 )
 
 const (
 	sectorSize = 512
-	// pollInterval is the pause between two looks at something that the kernel is about to change.
+	// pollInterval is the pause between two attempts to remove a front that is in use.
 	pollInterval = 10 * time.Millisecond
 )
 
@@ -42,24 +41,12 @@ type Front struct{ VolumeID string }
 // Backend is the device that an open front leads to.
 type Backend struct {
 	Number uint64 // major and minor
-	// Flushless keeps flushes from the device. Requests are then split by the device's limit at the time of opening.
-	Flushless bool
-	// Requirement explains in an error what the device must be like.
-	Requirement string
 }
 
 func (b Backend) table(sectors uint64) mapper.Table {
-	number := fmt.Sprintf("%d:%d", unix.Major(b.Number), unix.Minor(b.Number))
-	if b.Flushless {
-		const regionSectors = 1 << 21
-		parameters := fmt.Sprintf("1 %d 0 %s 0", regionSectors, number)
-		return mapper.Table{Sectors: sectors, Target: flushlessTarget, Parameters: parameters}
-	}
-	return mapper.Table{Sectors: sectors, Target: flushingTarget, Parameters: number + " 0"}
+	parameters := fmt.Sprintf("%d:%d 0", unix.Major(b.Number), unix.Minor(b.Number))
+	return mapper.Table{Sectors: sectors, Target: openTarget, Parameters: parameters}
 }
-
-// CheckFlushless returns an error unless the kernel has dm_switch, which a flushless backend needs.
-func CheckFlushless() error { return mapper.CheckTarget(flushlessTarget) }
 
 // WWID returns the identity of the front, which is the same on every node.
 func (f Front) WWID() string { return device.MirrorFrontPrefix + f.VolumeID }
@@ -110,49 +97,16 @@ func (f Front) Path() string {
 	return s.Path()
 }
 
-// State describes a front.
-type State struct {
-	Number    uint64 // major and minor
-	Open      bool   // false while a change is half done
-	Flushless bool
-	Closing   bool // by this process
-}
-
-// State reads the state of the front. It does not wait for I/O.
-func (f Front) State() (State, error) {
-	s, err := f.device().Status()
-	if err != nil {
-		return State{}, f.failed("read", err)
-	}
-	return State{Number: s.Number, Open: isOpen(s), Flushless: s.Target == flushlessTarget, Closing: f.closing()}, nil
-}
-
-func isOpen(s mapper.Status) bool { return s.Is(flushingTarget) || s.Is(flushlessTarget) }
-
 // Open passes the front's I/O on to b. A front that is already open is left as it is.
 func (f Front) Open(b Backend) error {
 	if f.closing() {
 		return f.failed("open", errClosing)
 	}
 	s, err := f.device().Status()
-	if err != nil || isOpen(s) {
+	if err != nil || s.Is(openTarget) {
 		return f.failed("open", err)
 	}
-	err = f.device().Switch(b.table(s.Sectors))
-	if err != nil && b.Requirement != "" {
-		err = fmt.Errorf("%s: %w", b.Requirement, err)
-	}
-	return f.failed("open", err)
-}
-
-// Reload makes an open front lead to b, with b's present limits. It waits for the I/O in flight. The call must not
-// overlap one that opens or closes the front.
-func (f Front) Reload(b Backend) error {
-	s, err := f.device().Status()
-	if err != nil || f.closing() || s.Target != flushingTarget && s.Target != flushlessTarget {
-		return f.failed("reload", err)
-	}
-	return f.failed("reload", f.device().Switch(b.table(s.Sectors)))
+	return f.failed("open", f.device().Switch(b.table(s.Sectors)))
 }
 
 // Grow extends the front to size bytes, whether it is open or closed. It never shrinks the front, and waits for the
@@ -184,26 +138,6 @@ func (f Front) Remove(ctx context.Context) error {
 			return f.failed("remove", fmt.Errorf("%w: %w", device.ErrInUse, err))
 		}
 	}
-}
-
-// Of returns the front that the block device fd is, and the kernel's names of the devices that it holds. A closed
-// front holds none.
-func Of(fd int) (f Front, backends []string, isFront bool) {
-	var st unix.Stat_t
-	if err := unix.Fstat(fd, &st); err != nil || st.Mode&unix.S_IFMT != unix.S_IFBLK {
-		return Front{}, nil, false
-	}
-	sys := fmt.Sprintf("/sys/dev/block/%d:%d", unix.Major(st.Rdev), unix.Minor(st.Rdev))
-	uuid, _ := os.ReadFile(sys + "/dm/uuid")
-	id, found := strings.CutPrefix(strings.TrimSpace(string(uuid)), device.MirrorFrontPrefix)
-	if !found {
-		return Front{}, nil, false
-	}
-	below, _ := os.ReadDir(sys + "/slaves")
-	for _, b := range below {
-		backends = append(backends, b.Name())
-	}
-	return Front{id}, backends, true
 }
 
 // List returns the fronts in this kernel. It reads only sysfs, and needs no module.

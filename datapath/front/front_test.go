@@ -7,7 +7,6 @@ import (
 	"os"
 	"os/exec"
 	"os/signal"
-	"path/filepath"
 	"runtime"
 	"slices"
 	"strings"
@@ -17,6 +16,7 @@ import (
 
 	"lunar/datapath/device"
 	"lunar/datapath/device/loopdev"
+	"lunar/datapath/device/mapper"
 	"lunar/internal/eventually"
 )
 
@@ -85,92 +85,133 @@ func written(t *testing.T, d *device.Device, off int64) bool {
 	return block[0] == 1
 }
 
-// startWrite returns once a write waits in the kernel. The channel gets its result.
-func startWrite(t *testing.T, d *device.Device, off int64) <-chan error {
-	thread := make(chan int, 1)
-	result := make(chan error, 1)
+// onThread runs call on a thread of its own. The channel gets its result.
+func onThread(call func() error) (thread int, result <-chan error) {
+	started := make(chan int)
+	done := make(chan error, 1)
 	go func() {
 		runtime.LockOSThread()
 		defer runtime.UnlockOSThread()
-		thread <- unix.Gettid()
-		result <- write(d, off)
+		started <- unix.Gettid()
+		done <- call()
 	}()
-	id := <-thread
+	return <-started, done
+}
+
+// startWrite returns once a write waits in the kernel. The channel gets its result.
+func startWrite(t *testing.T, d *device.Device, off int64) <-chan error {
+	thread, result := onThread(func() error { return write(d, off) })
 	eventually.True(t, "a waiting write", func() bool {
-		return strings.Contains(threadStatus(int64(id)), "State:\tD") || len(result) > 0
+		return strings.Contains(threadFile(thread, "status"), "State:\tD") || len(result) > 0
 	})
 	return result
 }
 
-func threadStatus(id int64) string {
-	status, _ := os.ReadFile(fmt.Sprintf("/proc/self/task/%d/status", id))
-	return string(status)
+func threadFile(thread int, name string) string {
+	text, _ := os.ReadFile(fmt.Sprintf("/proc/self/task/%d/%s", thread, name))
+	return string(text)
 }
-
-func noRelease() error { return nil }
 
 func TestFrontLeadsToItsBackendOnlyWhileOpen(t *testing.T) {
 	loopdev.NeedsDirect(t)
-	for _, flushless := range []bool{false, true} {
-		t.Run(fmt.Sprint("flushless=", flushless), func(t *testing.T) {
-			disk := newDisk(t)
-			b := backendOf(t, disk)
-			b.Flushless = flushless
-			f, d := newFront(t, "v", diskSize/4)
-			must(t, f.Grow(diskSize/2))
-			must(t, f.Reload(b))
-			if write(d, 0) == nil {
-				t.Error("a closed front took a write")
-			}
+	disk := newDisk(t)
+	f, d := newFront(t, "v", diskSize/4)
+	must(t, f.Grow(diskSize/2))
+	if write(d, 0) == nil {
+		t.Error("a closed front took a write")
+	}
 
-			must(t, f.Open(b))
-			must(t, f.Grow(diskSize))
-			must(t, f.Grow(diskSize/4))
-			must(t, write(d, diskSize-4096))
-			if s, err := f.State(); !s.Open || s.Flushless != flushless || !written(t, disk, diskSize-4096) {
-				t.Errorf("the state is %+v, or the disk lacks the write: %v", s, err)
-			}
-			if found, below, _ := Of(d.Fd()); found != f || !slices.Equal(below, []string{filepath.Base(disk.Path)}) {
-				t.Errorf("Of: %v above %v", found, below)
-			}
+	must(t, f.Open(backendOf(t, disk)))
+	must(t, f.Grow(diskSize))
+	must(t, f.Grow(diskSize/4))
+	must(t, write(d, diskSize-4096))
+	if !written(t, disk, diskSize-4096) || disk.InUse() == nil {
+		t.Error("the disk lacks the write, or is not held")
+	}
 
-			must(t, f.Close(t.Context(), noRelease))
-			if _, below, isFront := Of(d.Fd()); !isFront || len(below) > 0 || write(d, 0) == nil {
-				t.Errorf("a closed front holds %v, or took a write", below)
-			}
-			if _, _, isFront := Of(disk.Fd()); isFront {
-				t.Error("a disk counts as a front")
-			}
-		})
+	must(t, f.Close(t.Context()))
+	if err := disk.InUse(); err != nil || write(d, 0) == nil {
+		t.Errorf("a closed front took a write, or holds the disk: %v", err)
+	}
+}
+
+func TestListOmitsOtherDevices(t *testing.T) {
+	loopdev.NeedsDirect(t)
+	f, _ := newFront(t, "v", diskSize)
+	other := mapper.Device("other")
+	_, err := other.Create()
+	must(t, err)
+	defer other.Remove()
+	if found, err := List(); err != nil || !slices.Equal(found, []Front{f}) {
+		t.Errorf("List: %v, %v", found, err)
+	}
+}
+
+// stalledFront is an open front whose backend holds a write.
+type stalledFront struct {
+	Front
+	dev, disk *device.Device
+	backend   Backend
+	inFlight  <-chan error
+	resume    func() error
+}
+
+func newStalledFront(t *testing.T) stalledFront {
+	s := stalledFront{disk: newDisk(t)}
+	stalled, below := newFront(t, "below", diskSize)
+	must(t, stalled.Open(backendOf(t, s.disk)))
+	s.Front, s.dev = newFront(t, "v", diskSize)
+	s.backend = backendOf(t, below)
+	must(t, s.Open(s.backend))
+	run(t, "dmsetup", "suspend", "--noudevsync", "--nolockfs", stalled.WWID())
+	s.resume = stalled.device().Activate
+	t.Cleanup(func() { must(t, s.resume()) })
+	s.inFlight = startWrite(t, s.dev, 0)
+	return s
+}
+
+func TestClosingOutlastsItsCaller(t *testing.T) {
+	loopdev.NeedsDirect(t)
+	s := newStalledFront(t)
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	if err := s.Close(ctx); !errors.Is(err, context.Canceled) {
+		t.Errorf("Close above a stalled backend: %v", err)
+	}
+	if err := s.Open(s.backend); !errors.Is(err, errClosing) {
+		t.Errorf("Open during the closing: %v", err)
+	}
+	must(t, s.resume())
+	must(t, <-s.inFlight)
+	eventually.True(t, "the end of the closing", func() bool { return !s.closing() })
+	if write(s.dev, 0) == nil {
+		t.Error("the front is still open")
 	}
 }
 
 func TestSignalsDoNotReopenAClosingFront(t *testing.T) {
 	loopdev.NeedsDirect(t)
-	disk := newDisk(t)
-	stalled, below := newFront(t, "below", diskSize)
-	must(t, stalled.Open(backendOf(t, disk)))
-	f, d := newFront(t, "v", diskSize)
-	must(t, f.Open(backendOf(t, below)))
-	run(t, "dmsetup", "suspend", "--noudevsync", "--nolockfs", stalled.WWID())
-	inFlight := startWrite(t, d, 0)
-	c := f.beginClosing()
-	eventually.True(t, "the hold", c.holdsNewIO)
-	held := startWrite(t, d, 4096)
+	s := newStalledFront(t)
+	thread, closed := onThread(s.switchToError)
+	awaitHold := func() {
+		eventually.True(t, "the hold", func() bool {
+			return strings.Contains(threadFile(thread, "stack"), "dm_wait_for_completion") || len(closed) > 0
+		})
+	}
+	awaitHold()
+	held := startWrite(t, s.dev, 4096)
 	signal.Notify(make(chan os.Signal, 1), unix.SIGUSR1)
 	defer signal.Reset(unix.SIGUSR1)
-	must(t, unix.Tgkill(os.Getpid(), int(c.thread.Load()), unix.SIGUSR1))
-	eventually.True(t, "the hold", c.holdsNewIO)
+	must(t, unix.Tgkill(os.Getpid(), thread, unix.SIGUSR1))
+	awaitHold()
 	// Whether a delivered signal lets the write through depends on a race within the kernel.
-	if strings.Contains(threadStatus(c.thread.Load()), "SigPnd:\t0000000000000000") {
+	if strings.Contains(threadFile(thread, "status"), "SigPnd:\t0000000000000000") {
 		t.Error("the signal interrupted the closing")
 	}
-	if err := f.Open(backendOf(t, below)); !errors.Is(err, errClosing) {
-		t.Errorf("Open during the closing: %v", err)
-	}
-	must(t, f.Close(t.Context(), stalled.device().Activate))
-	must(t, <-inFlight)
-	if err := <-held; err == nil || written(t, disk, 4096) {
+	must(t, s.resume())
+	must(t, <-closed)
+	must(t, <-s.inFlight)
+	if err := <-held; err == nil || written(t, s.disk, 4096) {
 		t.Errorf("a held write reached the disk: %v", err)
 	}
 }

@@ -90,7 +90,7 @@ func (h *Host) AbandonLeftovers(ctx context.Context) (paths []string, err error)
 	}
 	for _, f := range fronts {
 		path := f.Path()
-		if err := f.Close(ctx, func() error { return nil }); err != nil {
+		if err := f.Close(ctx); err != nil {
 			return nil, explainDRBD(err, path, "slaves")
 		}
 		paths = append(paths, path)

@@ -139,7 +139,7 @@ func (k *Keeper) endTerm(ctx context.Context) error {
 		return nil
 	}
 	t.serving = false
-	if err := k.front.Close(ctx, func() error { return nil }); err != nil {
+	if err := k.front.Close(ctx); err != nil {
 		return err
 	}
 	if err := t.coordinator.Stop(ctx); err != nil {

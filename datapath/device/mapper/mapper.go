@@ -54,13 +54,6 @@ func (m *message) send(request uintptr) error {
 // IsAbsent reports whether an error of this package means that there is no such device.
 func IsAbsent(err error) bool { return errors.Is(err, unix.ENXIO) || errors.Is(err, fs.ErrNotExist) }
 
-// CheckTarget returns an error unless the kernel has a type of target. The kernel loads its module if necessary.
-func CheckTarget(target string) error {
-	m := newMessage("", 0)
-	copy(m.Name[:], target)
-	return m.send(unix.DM_GET_TARGET_VERSION)
-}
-
 // Device is the UUID of a device, and also its name.
 type Device string
 
@@ -102,16 +95,8 @@ func (d Device) Create() (Status, error) {
 }
 
 // Status reads the device's state. It does not wait for I/O.
-func (d Device) Status() (Status, error) { return d.status(0) }
-
-// LoadedTarget returns the target of the table that waits to become live, or "".
-func (d Device) LoadedTarget() (string, error) {
-	s, err := d.status(unix.DM_QUERY_INACTIVE_TABLE_FLAG)
-	return s.Target, err
-}
-
-func (d Device) status(flags uint32) (Status, error) {
-	m := newMessage(d, unix.DM_STATUS_TABLE_FLAG|flags)
+func (d Device) Status() (Status, error) {
+	m := newMessage(d, unix.DM_STATUS_TABLE_FLAG)
 	if err := m.send(unix.DM_TABLE_STATUS); err != nil {
 		return Status{}, err
 	}
