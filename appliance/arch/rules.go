@@ -60,7 +60,6 @@ var dataLayers = []Layer{
 	{"iscsi/scsi", nil},
 	{"datapath/front", []string{"datapath/device"}},
 	{"datapath/drbdmeta", []string{"datapath/device"}},
-	{"datapath/drbd", []string{"datapath/device", "datapath/drbdmeta", "datapath/front"}},
 	{"datapath/md", []string{"datapath/device"}},
 	{"datapath/protocol", []string{"datapath/layout"}},
 	{"iscsi", []string{"iscsi/pdu", "iscsi/scsi"}},
@@ -106,7 +105,9 @@ var applianceLayers = []Layer{
 		"appliance/api", "appliance/cluster", "appliance/config", "appliance/internal", "appliance/node/fence/guard",
 		"datapath/coordinator", "datapath/device", "datapath/filesystem", "datapath/layout", "datapath/protocol",
 		"datapath/trace", "datapath/uring", "datapath/volume", "datapath/wire", "datapath/wire/mux", "datapath/wire/nbd",
-		"datapath/drbd", "iscsi", "iscsi/pdu", "iscsi/scsi", "netft",
+		"appliance/node/mirror/convert", "appliance/node/mirror/raid", "datapath/drbdmeta", "datapath/front",
+		"datapath/gate", "datapath/gate/gateproc", "datapath/gate/link", "datapath/gate/machine", "datapath/md",
+		"iscsi", "iscsi/pdu", "iscsi/scsi", "netft",
 	}},
 	{"appliance/node/mirror/convert", []string{
 		"appliance/cluster", "datapath/device", "datapath/drbdmeta", "datapath/md",
@@ -115,7 +116,7 @@ var applianceLayers = []Layer{
 	{"appliance/service", []string{
 		"appliance/api", "appliance/cluster", "appliance/config", "appliance/internal", "appliance/machine", "appliance/node",
 		"appliance/node/fence/guard", "appliance/service/backup/encryption", "appliance/service/transfer/diskfile",
-		"bpf", "datapath/drbd",
+		"appliance/node/mirror/raid", "bpf", "datapath/gate/gateproc", "datapath/md",
 		"datapath/coordinator", "datapath/device", "datapath/filesystem", "datapath/layout", "datapath/protocol",
 		"datapath/trace", "datapath/uring", "datapath/volume", "datapath/wire/nbd", "iscsi", "iscsi/scsi", "netft",
 	}},

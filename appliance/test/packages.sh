@@ -1,6 +1,7 @@
 #!/bin/sh
 # packages.sh SET...: installs those Debian packages of the named sets that this machine lacks.
 # Sets: build, client, go, bench, guest, beneath, initiator, san, manual, backup, shares, link, uml, md, peers, proxmox, libvirt, kubernetes, deb, release, oci, nspawn, bmc, dhcp, image, vm, web, xfstests.
+# The set client has drbd-utils for the programs of 0.8, which the upgrade tests and the benchmark of mirrors run.
 set -eu
 
 packages_of() {

@@ -1,5 +1,6 @@
 # The static checks, and what the parts in appliance/test/tiers need before they run.
-.PHONY: runner debian-packages releases last-release usermode test-image test-debs fencing-root network-root openid-provider
+.PHONY: runner debian-packages releases last-release usermode test-image test-debs fencing-root server-root network-root
+.PHONY: openid-provider
 .PHONY: format golangci-lint console vet generated direct beneath
 
 SOURCES  := appliance bpf datapath integrations internal iscsi netft
@@ -45,6 +46,10 @@ test-debs: needs-go
 fencing-root:
 	@mkdir -p $(LUNAR_CACHE)/systemd
 	flock $(LUNAR_CACHE)/systemd systemd/deb/root.sh $(LUNAR_CACHE)/systemd/fencing-root fence-agents,ipmitool
+
+server-root:
+	@mkdir -p $(LUNAR_CACHE)/systemd
+	flock $(LUNAR_CACHE)/systemd systemd/deb/root.sh $(LUNAR_CACHE)/systemd/server-root kmod,udev
 
 network-root:
 	@mkdir -p $(LUNAR_CACHE)/systemd

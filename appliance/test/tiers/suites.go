@@ -9,11 +9,13 @@ const (
 	guestEnv = "LUNAR_GUEST_CACHE=$CACHE/guest"
 	// trixieEnv gives the nodes Debian 13's kernel, Linux 6.12.
 	trixieEnv = " LUNAR_UML=$CACHE/uml/trixie"
-	// aboutSecondKernel is the code that depends on the version of DRBD.
-	aboutSecondKernel = "datapath/drbd test/uml.sh"
+	// aboutSecondKernel is the code that depends on the version of md and nbd.
+	aboutSecondKernel = aboutEngine + " test/uml.sh"
 	aboutScale        = "datapath/wire node/export node/reconcile e2e/scale"
 	aboutSize         = "datapath/coordinator datapath/layout datapath/filesystem " +
 		"service/snapshotspace service/repair e2e/size"
+	// aboutMirrorHosts is what a mirror needs from the unit's sandbox and from udev.
+	aboutMirrorHosts = "systemd/lunard.service node/mirror/kernel.go datapath/gate/gateproc datapath/device/nbddev"
 	// soakTimeout is for tests whose duration LUNAR_MINUTES sets. They have deadlines of their own.
 	soakTimeout = 7 * 24 * time.Hour
 )
@@ -121,10 +123,10 @@ var longParts = inSuites([]Part{
 		Needs: "test-image", Env: imageEnv, About: "e2e/image/slow_clock_test.go"},
 	{Name: "members", Tests: "e2e/members", Env: longWithBars, OnDisk: true, About: "cluster/members cluster/etcd"},
 
-	{Name: "mirror-seeds", Suite: "mirror", Tests: "node/mirror:Simulation node/mirror/raid:Simulation",
+	{Name: "mirror-seeds", Suite: "mirror", Tests: "node/mirror/raid:Simulation",
 		Env: "LUNAR_SEEDS=100000 " + newSeeds, About: "node/mirror datapath/gate/machine"},
 	{Name: "mirror-mutants", Suite: "mirror", Env: long, About: "node/mirror datapath/gate/machine",
-		Tests: "node/mirror:Mutants node/mirror/raid:Mutants datapath/gate/machine:Mutants"},
+		Tests: "node/mirror/raid:Mutants datapath/gate/machine:Mutants"},
 	{Name: "mirror-md-trixie", Suite: "mirror", Tests: mdPackages, UserMode: true, Needs: "uml-trixie", Env: trixieEnv,
 		Debian: "md", About: aboutMD},
 	{Name: "mirror-faults", Suite: "mirror", Tests: "e2e/mirror:Mirror|Faults|Outages", Env: longWithBars,
@@ -135,7 +137,10 @@ var longParts = inSuites([]Part{
 		Debian: "link web", Env: long + " LUNAR_SHOTS=$ROOT/build/web",
 		About: aboutMirrors + " control/web/assets/pages/mirror.js"},
 	{Name: "mirror-image", Suite: "mirror", Tests: "e2e/image:OnMirror", Debian: "deb image vm", Needs: "test-image",
-		Env: imageEnv, HostNetwork: true, OnDisk: true, About: "datapath/drbd systemd/lunar-drbd-helper@.service"},
+		Env: imageEnv, HostNetwork: true, OnDisk: true, About: aboutMirrorHosts},
+	{Name: "mirror-package", Suite: "mirror", Tests: "e2e/systemd:OnMirror", Debian: "deb nspawn",
+		Needs: "test-debs server-root", About: aboutMirrorHosts + " systemd/deb",
+		Env: "LUNAR_SERVER_ROOT=$CACHE/systemd/server-root LUNAR_DEB=$ROOT/build/deb/first/lunar_*.deb"},
 	{Name: "mirror-model", Suite: "mirror", Tests: "e2e/model:ModelOnMirror", Env: long + " LUNAR_MINUTES=5",
 		Timeout: soakTimeout, About: aboutMirrors},
 	{Name: "mirror-torture", Suite: "mirror", Tests: "e2e/cluster:TortureOnMirror", Env: long + " LUNAR_MINUTES=5",

@@ -43,7 +43,7 @@ var SuiteSummaries = map[string]string{
 	"manual": "the manual's commands as they stand",
 	"members": "members in full: state disks that are full, fail or hang; joins at once; a node's return; an " +
 		"evicted node",
-	"mirror": "mirrored volumes on real DRBD: single and double faults against their bars, replaced disks, bad input, " +
+	"mirror": "mirrored volumes on md RAID1: single and double faults against their bars, replaced disks, bad input, " +
 		"the model and the torture, and the parts of the md engine, on Linux 6.1 and 6.12; 100,000 seeds and the " +
 		"mutants; wants an idle machine",
 	"model": "LUNAR_MINUTES=10 of all that changes data or extents, under faults, against a model of each " +

@@ -19,7 +19,8 @@ var setupCosts = map[string]int{
 	"deb": 30, "image": 20, "vm": 20, "nspawn": 10, "web": 40, "manual": 20, "initiator": 15,
 	// Only the tier Long needs these. They are estimates.
 	string(Production): 240, "release-image": 400, "test-release": 400, "kubernetes-programs": 600, "old-debs": 100,
-	"debian-roots": 240, "fencing-root": 120, "network-root": 120, "uml-trixie": 60, "minio": 60,
+	"debian-roots": 240, "fencing-root": 120, "server-root": 120, "network-root": 120,
+	"uml-trixie": 60, "minio": 60,
 }
 
 // Table returns all parts.
@@ -36,7 +37,7 @@ const (
 	diskFaults    = "datapath/coordinator:DiskErrors|PowerCutsWithAVolatileCache"
 	chainFaults   = "datapath/coordinator:DiskErrorsAmongChains"
 	repairSweep   = "datapath/coordinator:RepairSweep"
-	mdPackages    = "datapath/md datapath/gate/... datapath/device/nbddev node/mirror/convert"
+	mdPackages    = "datapath/md datapath/gate/... datapath/device/nbddev datapath/front node/mirror/convert"
 	serviceFaults = "daemon:.*UnderDiskErrors"
 	chainServices = "daemon:.*OfChainsUnderDiskErrors"
 	monitoring    = "daemon:HistoryOfACluster|ForecastAndSilences|MuteDelaysAnAlert|TOTP"
@@ -48,9 +49,9 @@ const (
 	aboutDataPath = "datapath/coordinator datapath/volume datapath/layout datapath/protocol datapath/wire " +
 		"datapath/filesystem datapath/device"
 	aboutFailover = "node/failover node/fence node/lease cluster/elections"
-	aboutDRBD     = "datapath/drbd datapath/drbdmeta datapath/front datapath/device/mapper"
-	aboutMirrors  = aboutDRBD + " node/mirror"
-	aboutMD       = "datapath/md datapath/gate datapath/device/nbddev node/mirror/convert"
+	aboutEngine   = "datapath/md datapath/gate datapath/device/nbddev datapath/front datapath/device/mapper"
+	aboutMD       = aboutEngine + " datapath/drbdmeta node/mirror/convert"
+	aboutMirrors  = aboutEngine + " datapath/drbdmeta node/mirror"
 	aboutMoves    = "service/move node/swap"
 	aboutCopies   = "service/move service/transfer service/backup service/replica"
 	aboutManual   = "README.md docs cmd config"
@@ -75,7 +76,7 @@ var fixedParts = []Part{
 			" e2e:CHAP|FileSystemThereAndBack|Discard|RestartKeepsExports"},
 
 	{Name: "direct-fencing", Tier: Core, Seconds: 70, UserMode: true,
-		Tests: "unit -daemon -datapath/drbd -datapath/front -datapath/md -datapath/gate/... -datapath/device/nbddev " +
+		Tests: "unit -daemon -datapath/front -datapath/md -datapath/gate/... -datapath/device/nbddev " +
 			"-node/mirror/convert -" + diskFaults + " -" + chainFaults + " -" + repairSweep},
 	{Name: "core-proofs", Tier: Core, Seconds: 15, Jobs: 4, Tests: "e2e/fencing e2e:KillDuringWrites"},
 	{Name: "core-model", Tier: Core, Seconds: 195, Tests: "e2e/model -e2e/model:ImageMoves"},
@@ -99,9 +100,7 @@ var endToEndParts = []Part{
 		About: aboutCopies + " " + aboutDataPath},
 	{Name: "direct-daemon", Tier: Selected, Seconds: 60, UserMode: true, Tests: "daemon",
 		About: aboutFailover + " cluster/members service/volumeops"},
-	{Name: "direct-drbd", Tier: Selected, Seconds: 90, UserMode: true, Tests: "datapath/drbd datapath/front",
-		Debian: "md", About: aboutDRBD},
-	{Name: "direct-md", Tier: Selected, Seconds: 200, UserMode: true, Debian: "md", Tests: mdPackages, About: aboutMD},
+	{Name: "direct-md", Tier: Selected, Seconds: 215, UserMode: true, Debian: "md", Tests: mdPackages, About: aboutMD},
 	{Name: "kernels-mirror", Tier: Selected, Seconds: 150, Tests: "e2e/mirror",
 		About: aboutMirrors + " " + aboutFailover + " node/volumes service/volumeops"},
 	{Name: "kernels-fixtures", Tier: Selected, Seconds: 45, Tests: "e2e/fixtures:" + ownKernels,

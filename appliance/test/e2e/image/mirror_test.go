@@ -46,7 +46,7 @@ func TestOnMirror(t *testing.T) {
 		s.moveVolume(second)
 		s.moveVolume(first)
 	})
-	first.sh("test $(cat /sys/block/dm-*/queue/write_cache | grep -c back) = 0") // the front passes no flushes
+	first.checkMirrorDevices()
 	s.measureStall("the coordinator's lunard is killed", func() { first.sh("kill -KILL $(systemctl show -P MainPID lunard)") })
 	first.awaitCurrentCopies()
 	s.moveVolume(second)
@@ -61,11 +61,11 @@ func TestOnMirror(t *testing.T) {
 	second.awaitCurrentCopies()
 	s.verifyRecords()
 	for _, n := range s.nodes {
-		n.sh("! systemctl --failed --no-legend | grep -e drbd -e lunard")
+		n.sh("! systemctl --failed --no-legend | grep lunar")
 	}
 }
 
-// startMirrorNode powers on a node without a SAN, which has a local disk without a write cache.
+// startMirrorNode powers on a node without a SAN, which has a local disk with a write cache.
 func (s *sanSite) startMirrorNode(settings ...string) *virtualMachine {
 	s.t.Helper()
 	name := fmt.Sprintf("n%d", len(s.nodes)+1)
@@ -78,14 +78,28 @@ func (s *sanSite) startMirrorNode(settings ...string) *virtualMachine {
 		args: []string{
 			"-smbios", "type=11,value=io.systemd.credential:tmpfiles.extra=" + config,
 			"-drive", "file=" + disk + ",if=none,id=local,format=raw,cache=unsafe",
-			"-device", "virtio-blk-pci,drive=local,write-cache=off,serial=local-" + name,
+			"-device", "virtio-blk-pci,drive=local,write-cache=on,serial=local-" + name,
 		},
 	})
 	s.nodes = append(s.nodes, n)
 	n.powerOn()
-	n.logOnFailure("lunarctl status; lunarctl volume show Volume1; cat /proc/drbd; dmsetup table; multipath -ll",
-		"journalctl --no-pager -n 150 -u lunard -u 'lunar-drbd-helper@*'", "dmesg | tail -n 60")
+	n.logOnFailure("lunarctl status; lunarctl volume show Volume1; cat /proc/mdstat; dmsetup table; multipath -ll",
+		"journalctl --no-pager -n 150 -u lunard -u 'modprobe@*'", "dmesg | tail -n 60")
 	return n
+}
+
+// checkMirrorDevices checks on the coordinator that udev and multipathd leave the array's two legs alone.
+func (m *virtualMachine) checkMirrorDevices() {
+	m.t.Helper()
+	m.awaitCurrentCopies()
+	legs := strings.Fields(m.sh("ls /sys/block/md_lunar_*/slaves | cat"))
+	if len(legs) != 2 {
+		m.t.Fatalf("%s: the array has the legs %q", m.name, legs)
+	}
+	for _, leg := range legs {
+		m.retry("udevadm info /dev/" + leg + " | grep UDEV_DISABLE_PERSISTENT_STORAGE_RULES_FLAG=1")
+	}
+	m.sh(`test -z "$(multipath -ll)"`)
 }
 
 func (m *virtualMachine) awaitCurrentCopies() {

@@ -185,7 +185,7 @@ func checkUpload(m *nspawnMachine) {
 	}
 }
 
-// checkGrowExt4 grows an ext4 that covers half of dev, through lunar-grow@.service.
+// checkGrowExt4 grows an ext4 that covers half of dev. Without the capability, lunard asks lunar-grow@.service.
 func checkGrowExt4(m *nspawnMachine, dev string) {
 	m.sh("mkfs.ext4 -q -b 4096 " + dev + " 512M && lunarctl volume add " + dev + " --name Small")
 	defer m.sh("lunarctl volume eject Small && e2fsck -fn " + dev)
