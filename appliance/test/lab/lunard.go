@@ -24,7 +24,7 @@ type Lunard struct {
 	ConfigPath, Socket string
 	// Bin is the folder of lunard and lunarctl. Changing it before Start upgrades the node.
 	Bin string
-	// Env is added to the environment at the next Start, on a shared kernel.
+	// Env is added to the environment at the next Start.
 	Env []string
 	// Process is the running daemon; Start replaces it.
 	*Process
@@ -99,7 +99,7 @@ portals = [%s]
 func (n *Lunard) Start(ctx context.Context) error {
 	argv := []string{filepath.Join(n.Bin, "lunard"), "--config", n.ConfigPath}
 	if n.host.hasKernel() {
-		p, err := n.host.startDaemon(ctx, argv)
+		p, err := n.host.startDaemon(ctx, argv, n.Env)
 		if p != nil {
 			n.Process = p
 		}

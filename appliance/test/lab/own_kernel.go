@@ -148,13 +148,12 @@ func (h *Host) runInKernel(ctx context.Context, argv ...string) (string, error) 
 
 // startDaemon starts a program in the kernel, after a boot if that is off, and waits for its READY
 // notification. It returns the program also if that does not come.
-func (h *Host) startDaemon(ctx context.Context, argv []string) (*Process, error) {
+func (h *Host) startDaemon(ctx context.Context, argv, env []string) (*Process, error) {
 	if err := h.PowerOn(ctx); err != nil {
 		return nil, err
 	}
-	p, program, err := h.startInKernel(ctx, h.own.name, kernel.Command{
-		Argv: argv, Env: append(h.lab.daemonEnv(), "LUNAR_API_RECORD="+h.recording()), Notifies: true,
-	})
+	env = append(append(h.lab.daemonEnv(), env...), "LUNAR_API_RECORD="+h.recording())
+	p, program, err := h.startInKernel(ctx, h.own.name, kernel.Command{Argv: argv, Env: env, Notifies: true})
 	if err != nil {
 		return nil, err
 	}

@@ -12,6 +12,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -47,9 +48,18 @@ mkdir /run/lunar-appliance
 echo {} >/run/lunar-appliance/network.json
 exec "$@"`
 
+// A machine with its own kernel cannot change the host's configuration, and has these instead.
+const (
+	ownAgentSocket = "/run/lunar-agent.sock"
+	ownStateDir    = "/var/lib/lunar-lab"
+	ownSetUp       = `mkdir -p /run/lunar-appliance; echo {} >/run/lunar-appliance/network.json; exec "$@"`
+)
+
 // Options describe a machine.
 type Options struct {
 	Package bool // it is a package installation
+	// Kernel is the node's host if that has its own kernel. The agent then runs there, and a reboot is a real one.
+	Kernel *lab.Host
 	// BeforeBoot, if not nil, runs while the machine is down. It returns additional kernel arguments.
 	BeforeBoot func(version string) string
 }
@@ -70,10 +80,14 @@ func Start(ctx context.Context, t *testing.T, l *lab.Lab, node *lab.Lunard, name
 	t.Helper()
 	m := &Machine{Root: l.Path(name + "-root"), lab: l, node: node, options: o}
 	node.Env = append(node.Env, m.agentSocket())
+	state := l.Path(name + "-state")
+	if o.Kernel != nil {
+		state = ownStateDir
+	}
 	labtest.Check(t, errors.Join(
 		m.Write(slot.DefaultDir+"/a", make([]byte, slotSize)), m.Write(slot.DefaultDir+"/b", make([]byte, slotSize)),
 		m.storeVariables(map[string]string{"default": "a", "a": FirstVersion}), m.Script("systemctl", systemctl),
-		os.MkdirAll(m.Root+"/var/lib", 0o700), os.Symlink(l.Path(name+"-state"), m.Root+"/var/lib/lunar")))
+		os.MkdirAll(m.Root+"/var/lib", 0o700), os.Symlink(state, m.Root+"/var/lib/lunar")))
 	labtest.Check(t, m.reboot(ctx))
 	var watching sync.WaitGroup
 	t.Cleanup(watching.Wait)
@@ -103,7 +117,12 @@ func (m *Machine) Script(name, text string) error {
 	return m.Write("/bin/"+name, []byte("#!/bin/sh\n"+text+"\n"))
 }
 
-func (m *Machine) agentSocket() string { return agent.SocketVariable + "=" + m.Root + "/agent" }
+func (m *Machine) agentSocket() string {
+	if m.options.Kernel != nil {
+		return agent.SocketVariable + "=" + ownAgentSocket
+	}
+	return agent.SocketVariable + "=" + m.Root + "/agent"
+}
 
 // Ctl returns the command line of lunarctl on this machine.
 func (m *Machine) Ctl(args ...string) []string {
@@ -111,11 +130,15 @@ func (m *Machine) Ctl(args ...string) []string {
 	if m.options.Package {
 		appliance = "LUNAR_APPLIANCE="
 	}
-	return append([]string{
-		"unshare", "--mount", "sh", "-ec", hideHost, "sh",
+	ctl := []string{
 		"env", "PATH=" + m.Root + "/bin", slot.RootVariable + "=" + m.Root, m.agentSocket(), appliance,
-		filepath.Join(m.node.Bin, "lunarctl"), "--socket", m.node.Socket,
-	}, args...)
+		filepath.Join(m.node.Bin, "lunarctl"),
+	}
+	if m.options.Kernel != nil {
+		return slices.Concat([]string{"sh", "-ec", ownSetUp, "sh"}, ctl, args)
+	}
+	hidden := []string{"unshare", "--mount", "sh", "-ec", hideHost, "sh"}
+	return slices.Concat(hidden, ctl, []string{"--socket", m.node.Socket}, args)
 }
 
 func (m *Machine) killServices() {
@@ -125,7 +148,11 @@ func (m *Machine) killServices() {
 	m.services = nil
 }
 
-func (m *Machine) startService(verb string) error {
+func (m *Machine) startService(ctx context.Context, verb string) error {
+	if h := m.options.Kernel; h != nil { // the service ends with the kernel
+		_, err := h.Start(ctx, m.Ctl("system", verb)...)
+		return err
+	}
 	p, err := m.lab.Start(m.Ctl("system", verb)...)
 	if err == nil {
 		m.services = append(m.services, p)
@@ -133,11 +160,37 @@ func (m *Machine) startService(verb string) error {
 	return err
 }
 
+func (m *Machine) startAgent(ctx context.Context) error {
+	h := m.options.Kernel
+	if h != nil {
+		if err := h.PowerOn(ctx); err != nil {
+			return err
+		}
+	}
+	if err := m.startService(ctx, "agent"); err != nil {
+		return err
+	}
+	return lab.Poll(time.Minute, func() (err error) {
+		if h != nil {
+			_, err = h.Shell(ctx, "test -S "+ownAgentSocket)
+		} else {
+			_, err = os.Stat(m.Root + "/agent")
+		}
+		return err
+	})
+}
+
 func (m *Machine) reboot(ctx context.Context) error {
 	if err := m.node.StopWithin(2 * time.Minute); err != nil {
 		return err
 	}
 	m.killServices()
+	if h := m.options.Kernel; h != nil {
+		if _, err := h.Shell(ctx, "sync"); err != nil {
+			return err
+		}
+		h.PowerOff()
+	}
 	name, version, err := m.chooseSlot()
 	if err != nil {
 		return err
@@ -148,9 +201,8 @@ func (m *Machine) reboot(ctx context.Context) error {
 	}
 	return errors.Join(
 		m.Write("/proc/cmdline", []byte(arguments)), m.Write("/proc/sys/kernel/random/boot_id", []byte(rand.Text())),
-		os.RemoveAll(m.Root+slot.DefaultDir+"/rebooting"), os.RemoveAll(m.Root+"/agent"), m.startService("agent"),
-		lab.Poll(time.Minute, func() error { _, err := os.Stat(m.Root + "/agent"); return err }),
-		m.node.Start(ctx), m.startService("confirm"))
+		os.RemoveAll(m.Root+slot.DefaultDir+"/rebooting"), os.RemoveAll(m.Root+"/agent"), m.startAgent(ctx),
+		m.node.Start(ctx), m.startService(ctx, "confirm"))
 }
 
 // chooseSlot does what images/grub.cfg does.
