@@ -123,6 +123,9 @@ func (k *Keeper) inspectCopy(ctx context.Context, m *records.Mirror, maxAge time
 }
 
 func (k *Keeper) decideConversion(ctx context.Context, m *records.Mirror) (waiting string, _ error) {
+	if err := k.host.checkCanServe(ctx); err != nil { // without evidence, no other node chooses this copy either
+		return err.Error(), nil //nolint:nilerr // the volume waits for that
+	}
 	own, err := k.inspectCopy(ctx, m, evidenceAge)
 	if err != nil {
 		return "", err
@@ -154,6 +157,14 @@ func (k *Keeper) decideConversion(ctx context.Context, m *records.Mirror) (waiti
 		}
 	}
 	return beingConverted, k.beginConversion(ctx, next)
+}
+
+// checkCanServe keeps a copy in the format of 0.8, to which the node can still return, if md could not use it here.
+func (h *Host) checkCanServe(ctx context.Context) error {
+	if _, err := h.gateProcess(ctx); err != nil {
+		return api.Errorf(api.Refused, "node %s cannot convert its copy from the format of release 0.8: %v", h.Node, err)
+	}
+	return nil
 }
 
 // runningOldNodes returns the nodes with a session that run release 0.8.
@@ -260,6 +271,9 @@ func (k *Keeper) useUnconverted(ctx context.Context, m *records.Mirror) error {
 	if old := k.host.runningOldNodes(ctx); len(old) > 0 && m.Format == "" {
 		return api.Errorf(api.Refused, "the copy on node %s cannot be used while a node runs release 0.8", k.host.Node).
 			WithHint("upgrade or stop %s first", strings.Join(old, ", "))
+	}
+	if err := k.host.checkCanServe(ctx); err != nil {
+		return err
 	}
 	own, err := k.inspectCopy(ctx, m, 0)
 	if err != nil {
