@@ -142,6 +142,20 @@ func TestPurge(t *testing.T) {
 	}
 }
 
+func TestScriptsAnnounceTheMirrorFormat(t *testing.T) {
+	bin := t.TempDir()
+	labtest.Check(t, os.WriteFile(bin+"/lunarctl", []byte("#!/bin/sh\necho '\"mirror\": {'\n"), 0o700))
+	for arguments, says := range map[string]string{
+		"preinst upgrade 0.8~1": "unavailable", "prerm upgrade 0.8~1": "cannot use a copy",
+		"preinst upgrade 0.9~1": "", "prerm upgrade 0.9~1": "",
+	} {
+		out, err := execute("sh", "-c", "PATH="+bin+":$PATH sh ../../../../systemd/deb/lunar."+arguments+" 2>&1")
+		if err != nil || !strings.Contains(out, says) || says == "" && out != "" {
+			t.Errorf("%s: %q, %v", arguments, out, err)
+		}
+	}
+}
+
 // TestScriptsGuardOldReleases runs the package's scripts as dpkg does. The test needs no machine.
 func TestScriptsGuardOldReleases(t *testing.T) {
 	const old, previous = "0.7~20261229.012713.g612151bb01", "0.8~20261230.012713.g929a534100"
