@@ -133,6 +133,8 @@ var longParts = inSuites([]Part{
 		About: aboutMirrors + " " + aboutFailover},
 	{Name: "mirror-daytwo", Suite: "mirror", Tests: "e2e/mirror -e2e/mirror:Mirror|Faults|Outages", Env: longWithBars,
 		About: aboutMirrors + " node/volumes service/volumeops"},
+	{Name: "mirror-conversion", Suite: "mirror", Tests: "e2e/upgrade:Conversion.*", Needs: "releases", Env: long,
+		About: "node/mirror datapath/drbdmeta service/rollout machine/restart"},
 	{Name: "mirror-services", Suite: "mirror", Tests: "e2e/csi:OnMirror e2e/replication:OnMirror e2e/web:OnMirror",
 		Debian: "link web", Env: long + " LUNAR_SHOTS=$ROOT/build/web",
 		About: aboutMirrors + " control/web/assets/pages/mirror.js"},

@@ -1,6 +1,7 @@
 package upgrade
 
 import (
+	"cmp"
 	"context"
 	"strings"
 	"testing"
@@ -32,9 +33,9 @@ type mixedCluster struct {
 }
 
 // openLab returns a mixedCluster without nodes.
-func openLab(t *testing.T) *mixedCluster {
+func openLab(t *testing.T, tools ...string) *mixedCluster {
 	t.Helper()
-	ctx, l := labtest.Open(t, testLimit, "qemu-io", "mkfs.xfs", "xfs_repair", "ip")
+	ctx, l := labtest.Open(t, testLimit, append(tools, "qemu-io", "mkfs.xfs", "xfs_repair", "ip")...)
 	m := &mixedCluster{t: t, ctx: ctx, lab: l}
 	t.Cleanup(func() {
 		if m.ioLoad != nil {
@@ -47,7 +48,7 @@ func openLab(t *testing.T) *mixedCluster {
 // serve starts the nodes and exports the image.
 func (m *mixedCluster) serve(c lab.ClusterConfig) {
 	m.t.Helper()
-	c.Size = lunSize
+	c.Size = cmp.Or(c.Size, lunSize)
 	var err error
 	m.Cluster, err = m.lab.Cluster(m.ctx, c)
 	labtest.Check(m.t, err)
