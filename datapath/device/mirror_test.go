@@ -54,6 +54,7 @@ func TestCopyOfAMirrorIsNoPlainFileSystem(t *testing.T) {
 	}{
 		"clean":    {0x8374026b, mirrorDiskSize},
 		"unclean":  {0x8374026c, mirrorDiskSize},
+		"retired":  {0x4c74026c, mirrorDiskSize},
 		"DRBD 9":   {0x8374026d, mirrorDiskSize},
 		"odd size": {0x8374026b, mirrorDiskSize + 3*512},
 	} {

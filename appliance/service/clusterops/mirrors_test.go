@@ -58,3 +58,18 @@ func TestLastCopyCannotBeRemoved(t *testing.T) {
 		}
 	}
 }
+
+func TestThirdCopySparesANodeOnlyOnceItIsCurrent(t *testing.T) {
+	for current, needed := range map[string]bool{"n1": true, "n1 n3": false} {
+		view := mirrorView(current)
+		m := view.Mirrors["V"]
+		m.Copies = append(m.Copies, records.MirrorCopy{Node: "n3"})
+		view.Mirrors["V"] = m
+		view.Nodes["n3"] = view.Nodes["n2"]
+		r := newRedundancy(nodesIn(0, api.NodeUp, api.NodeUp, api.NodeUp), view, func(id string) string { return id })
+		outages, last := r.outagesWithout("n1"), lastCopiesOn(view, "n1")
+		if len(outages) > 0 != needed || len(last) > 0 != needed {
+			t.Errorf("with current copies on %q, n1 has the outages %q and the last copies of %q", current, outages, last)
+		}
+	}
+}

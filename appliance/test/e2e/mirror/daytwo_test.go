@@ -1,17 +1,19 @@
 package mirror
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"fmt"
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 	"time"
 
 	"lunar/appliance/api"
 	"lunar/appliance/test/lab"
-	"lunar/appliance/test/lab/labtest"
+	"lunar/datapath/md"
 )
 
 // The spare disks of each node, by their index in Disks.
@@ -20,7 +22,6 @@ const (
 	disk4K      = 2
 	smallDisk   = 3
 	largestDisk = 4
-	cachingDisk = 5
 )
 
 // threeServers have spare disks. The third server has no copy at first.
@@ -29,7 +30,7 @@ func threeServers() lab.ClusterConfig {
 		OtherSize: diskSize,
 		Spares: []lab.DiskConfig{
 			{Size: diskSize + 64*mib}, {Size: diskSize, SectorSize: 4096}, {Size: diskSize - 64*mib},
-			{Size: diskSize + 128*mib}, {Size: diskSize, WriteCache: true},
+			{Size: diskSize + 128*mib},
 		},
 	}
 }
@@ -46,8 +47,8 @@ func TestDayTwo(t *testing.T) {
 		step{"move", (*testCluster).move},
 		step{"primary-off", (*testCluster).powerOffPrimary},
 		step{"third-off", (*testCluster).powerOffThird},
-		step{"changed-extents", (*testCluster).sendOnlyChanges},
-		step{"hot-extents", (*testCluster).sendOnlyHotExtents},
+		step{"secondary-returns", func(s *testCluster) { s.sendOnlyChanges(0x71, s.secondary()) }},
+		step{"primary-returns", func(s *testCluster) { s.sendOnlyChanges(0x73, s.primary()) }},
 		step{"snapshot", (*testCluster).snapshotAndClone},
 		step{"backup", (*testCluster).backUpAndRestore},
 		step{"image-move", (*testCluster).moveImageToSANAndBack},
@@ -55,7 +56,10 @@ func TestDayTwo(t *testing.T) {
 		step{"replace-disk", (*testCluster).replaceDisk},
 		step{"replace-server", (*testCluster).replaceServer},
 		step{"grow", (*testCluster).grow},
+		step{"replace-working", (*testCluster).replaceWorkingDisk},
 		step{"eject", (*testCluster).ejectAndAdd},
+		step{"eject-mounted", (*testCluster).ejectAndMount},
+		step{"eject-stale", (*testCluster).ejectBesideStaleCopy},
 		step{"other-disks", (*testCluster).mirrorOtherDisks})
 	s.ejectAndCheck()
 }
@@ -101,7 +105,6 @@ func (s *testCluster) refuseMirror(what, pattern string, disks ...*lab.LocalDisk
 func (s *testCluster) refuseBadDisks() {
 	a, b := s.Nodes[0].Disks, s.Nodes[1].Disks
 	s.refuseMirror("different sector sizes", "sector", a[largerDisk], b[disk4K])
-	s.refuseMirror("a disk with a write cache", "write cache", a[largerDisk], b[cachingDisk])
 	s.refuseMirror("two disks of one node", "node", a[largerDisk], a[smallDisk])
 	_, err := s.Nodes[1].Run(s.ctx, "mkfs.ext4", "-q", b[smallDisk].Path)
 	s.check(err)
@@ -112,7 +115,7 @@ func (s *testCluster) refuseBadDisks() {
 	s.refused("a disk of another mirror", err, lab.ClusterVolume+"|in use")
 }
 
-// refuseUnusableKernels uses the third server, which does not need DRBD.
+// refuseUnusableKernels uses the third server, which has no copy.
 func (s *testCluster) refuseUnusableKernels() {
 	third := s.third()
 	shell := func(script string) {
@@ -120,14 +123,11 @@ func (s *testCluster) refuseUnusableKernels() {
 		s.check(err)
 	}
 	disks := []*lab.LocalDisk{third.Disks[largerDisk], s.primary().Disks[largerDisk]}
-	shell(`modprobe -r drbd; folder=$(dirname "$(modinfo -n drbd)"); mount -t tmpfs hidden-module "$folder"`)
-	s.refuseMirror("a kernel without DRBD", "module", disks...)
-	shell("umount hidden-module; modprobe drbd; modprobe -r dm-switch")
-	shell(`mount -t tmpfs hidden-module "$(dirname "$(modinfo -n dm-switch)")"`)
-	s.refuseMirror("a kernel without dm-switch", "module dm_switch", disks...)
-	shell("umount hidden-module; drbdsetup new-resource other; drbdsetup new-minor other 7 0")
-	s.refuseMirror("DRBD of other software", "other software", disks...)
-	shell("drbdsetup down other")
+	for _, module := range []string{"raid1", "nbd"} {
+		shell(fmt.Sprintf(`modprobe -r %[1]s; mount -t tmpfs hidden-module "$(dirname "$(modinfo -n %[1]s)")"`, module))
+		s.refuseMirror("a kernel without "+module, "module "+module, disks...)
+		shell("umount hidden-module")
+	}
 }
 
 func (s *testCluster) third() *lab.ClusterNode {
@@ -147,34 +147,35 @@ func (s *testCluster) powerOffThird() {
 	})
 }
 
-// Of the data, a returning node may receive the changes and the file system's own blocks. In hot extents DRBD compares
-// pieces of up to 1 MiB, so there each such block can cost that much.
+// Of the data, a returning node may receive the chunks of 4 MiB that hold the changes or the file system's own blocks.
 const (
 	oldData       = 96 * mib
 	changedData   = 8 * mib
-	metadataSlack = 4 * mib
-	hotSlack      = 12 * mib
+	metadataSlack = 40 * mib
 )
 
-func (s *testCluster) sendOnlyChanges() { s.checkReturn(0x71, s.secondary(), metadataSlack) }
-
-// sendOnlyHotExtents has all data in hot extents, whose checksums show that they need not be sent.
-func (s *testCluster) sendOnlyHotExtents() { s.checkReturn(0x73, s.primary(), hotSlack) }
-
-func (s *testCluster) checkReturn(pattern byte, n *lab.ClusterNode, slack int64) {
+func (s *testCluster) sendOnlyChanges(pattern byte, n *lab.ClusterNode) {
 	other := s.Others(n)[0]
 	if other == s.third() {
 		other = s.Others(n)[1]
 	}
 	s.stopAndVerify()
 	s.bulk(s.primary(), "write", pattern, oldData)
+	s.await("md to clear its bitmap", func() error {
+		dirty, err := md.ReadDirty(s.diskOf(n).File, diskSize)
+		if err == nil && len(dirty) > 0 {
+			err = fmt.Errorf("it has %v", dirty)
+		}
+		return err
+	})
 	s.powerOff(n)
+	before := s.received(n)
 	s.bulk(other, "write", pattern+1, changedData)
 	s.awaitStruckOut(other, n)
 	s.awaitWhole()
-	got := s.received(n)
+	got := s.received(n) - before
 	s.logf("%s has received %d KiB; %d KiB of %d KiB had changed", n.Name, got>>10, changedData>>10, oldData>>10)
-	if got < changedData || got > changedData+slack {
+	if got < changedData || got > changedData+metadataSlack {
 		s.t.Errorf("%s has received %d bytes for a change of %d", n.Name, got, changedData)
 	}
 }
@@ -244,22 +245,11 @@ func (s *testCluster) moveImageToSANAndBack() {
 	s.check(first.API.EjectVolume(s.ctx, lab.OtherVolume))
 }
 
-// verifyCopies compares equal copies, and then copies of which one has a rotten block.
+// verifyCopies compares copies under writes, which must not count as differences.
 func (s *testCluster) verifyCopies() {
-	const rottenAt = diskSize - 8*mib
 	if different := s.verification(); different != 0 {
 		s.t.Errorf("the verification of equal copies reports %d different bytes", different)
 	}
-	disk, good := s.diskOf(s.secondary()).File, make([]byte, 4096)
-	_, err := disk.ReadAt(good, rottenAt)
-	s.check(err)
-	_, err = disk.WriteAt(labtest.RandomBytes(len(good)), rottenAt)
-	s.check(err)
-	if different := s.verification(); different != int64(len(good)) {
-		s.t.Errorf("the verification reports %d different bytes, not %d", different, len(good))
-	}
-	_, err = disk.WriteAt(good, rottenAt)
-	s.check(err)
 }
 
 func (s *testCluster) verification() (different int64) {
@@ -302,11 +292,48 @@ func (s *testCluster) replaceCopy(old *lab.ClusterNode, next *lab.LocalDisk) {
 	}
 	_, err = add(next)
 	s.check(err)
-	if s.Copies[0].Node == old {
-		s.Copies[0] = next
-	} else {
-		s.Copies[1] = next
+	s.noteReplacement(old, next)
+}
+
+func (s *testCluster) noteReplacement(old *lab.ClusterNode, next *lab.LocalDisk) {
+	s.Copies[slices.Index(s.Copies, s.diskOf(old))] = next
+}
+
+// replaceWorkingDisk adds a third copy before it removes the coordinator's, so that two copies stay current.
+func (s *testCluster) replaceWorkingDisk() {
+	const name = lab.ClusterVolume
+	old, other := s.roles()
+	next := s.third().Disks[largestDisk]
+	client := other.API
+	add := func(d *lab.LocalDisk) (api.Volume, error) {
+		return client.AddMirrorCopy(s.ctx, name, api.AddMirrorCopy{MirrorDisk: lab.MirrorDisks(d)[0]})
 	}
+	second := old.Disks[largestDisk]
+	s.refusedUnwritten("a second disk of one node", "already has a copy", []*lab.LocalDisk{second},
+		func() (api.Volume, error) { return add(second) })
+
+	s.check(other.Script(s.ctx, "volume mirror limit "+name+" 1MiB"))
+	_, err := add(next)
+	s.check(err)
+	s.awaitCopy(other, next.Node, api.CopyResyncing)
+	_, err = client.RemoveMirrorCopy(s.ctx, name, old.Name)
+	s.refused("a removal during the new copy's resync", err, "only one current copy")
+	s.check(other.Script(s.ctx, "volume mirror limit "+name+" default"))
+	s.await("the new copy", func() error {
+		s.check(s.CheckCurrent(s.ctx))
+		c, err := next.Node.Copy(s.ctx, next.Node)
+		if err == nil && c.State != api.CopyCurrent {
+			err = fmt.Errorf("%+v", c)
+		}
+		return err
+	})
+	s.noteReplacement(old, next)
+	s.keepingBothCurrent(func() {
+		s.pause("the removal of the coordinator's copy", plannedBar, s.Nodes, func() {
+			_, err := client.RemoveMirrorCopy(s.ctx, name, old.Name)
+			s.check(err)
+		})
+	})
 }
 
 // replaceDisk exchanges a failed disk for a larger one, and then serves from that.
@@ -348,23 +375,69 @@ func (s *testCluster) grow() {
 	}
 }
 
-func (s *testCluster) ejectAndAdd() {
+// bystander returns the server without a copy, if there is one.
+func (s *testCluster) bystander() *lab.ClusterNode { return cmp.Or(s.third(), s.Nodes[0]) }
+
+func (s *testCluster) unmapAndEject() {
 	s.stopAndVerify()
-	third := s.third().API
-	s.check(third.DeleteTarget(s.ctx, lab.ClusterTarget, true))
-	s.check(third.EjectVolume(s.ctx, lab.ClusterVolume))
+	s.check(s.bystander().API.DeleteTarget(s.ctx, lab.ClusterTarget, true))
+	s.check(s.bystander().API.EjectVolume(s.ctx, lab.ClusterVolume))
+}
+
+func (s *testCluster) ejectAndAdd() {
+	s.unmapAndEject()
 	s.check(s.CheckFileSystem(s.ctx))
 	for _, d := range s.Copies {
 		s.refusedUnwritten("one bare copy", "mirror", s.Copies, func() (api.Volume, error) {
 			return d.Node.API.AddVolume(s.ctx, api.AddVolume{Device: d.Path, AllowUnfenced: true})
 		})
 	}
-	s.addAgain()
+	s.keepingBothCurrent(s.addAgain)
+}
+
+func (s *testCluster) refuseAddAgain(what, pattern string, force bool) {
+	s.t.Helper()
+	request := s.AddVolumeRequest()
+	request.Force = force
+	s.refusedUnwritten(what, pattern, s.Copies, func() (api.Volume, error) {
+		return s.bystander().API.AddVolume(s.ctx, request)
+	})
+}
+
+// ejectAndMount changes one bare copy, and then follows the advice of the refusal.
+func (s *testCluster) ejectAndMount() {
+	s.unmapAndEject()
+	changed := s.Copies[0]
+	_, err := changed.Node.Host.Shell(s.ctx, `at=$(mktemp -d); mount -t xfs $1 $at; echo >$at/note; umount $at`, changed.Path)
+	s.check(err)
+	s.refuseAddAgain("a copy that was mounted", "mounted since the eject", true)
+	_, err = changed.Node.Run(s.ctx, "wipefs", "--all", changed.Path)
+	s.check(err)
+	s.refuseAddAgain("an erased copy", "holds one copy", false)
+	s.addAgainWith(true)
+}
+
+func (s *testCluster) ejectBesideStaleCopy() {
+	const pattern = 0x79
+	current, stale := s.roles()
+	s.check(stale.CutMirrorLink(s.ctx))
+	s.awaitStruckOut(current, stale)
+	s.bulk(current, "write", pattern, changedData)
+	s.unmapAndEject()
+	s.check(stale.RestoreMirrorLink(s.ctx))
+	s.refuseAddAgain("a stale copy", stale.Name+`:\S+ was stale`, false)
+	s.addAgainWith(true)
+	s.bulk(stale, "read", pattern, changedData)
 }
 
 // addAgain adds the volume from its two copies, through the node that has none.
-func (s *testCluster) addAgain() {
-	_, err := s.third().API.AddVolume(s.ctx, s.AddVolumeRequest())
+func (s *testCluster) addAgain() { s.addAgainWith(false) }
+
+// addAgainWith is addAgain, which with force overwrites a stale or erased copy.
+func (s *testCluster) addAgainWith(force bool) {
+	request := s.AddVolumeRequest()
+	request.Force = force
+	_, err := s.bystander().API.AddVolume(s.ctx, request)
 	s.check(err)
 	s.mapImage(lab.ClusterImage, lab.ClusterTarget)
 	s.stopAndVerify(s.Nodes...)

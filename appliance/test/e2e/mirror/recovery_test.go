@@ -153,5 +153,5 @@ func (s *testCluster) ejectBesideKilledDaemon() {
 	s.check(primary.API.DeleteTarget(s.ctx, lab.ClusterTarget, true))
 	s.check(primary.API.EjectVolume(s.ctx, lab.ClusterVolume))
 	s.start(secondary)
-	s.addAgain()
+	s.addAgainWith(true)
 }
