@@ -142,7 +142,8 @@ func (o *operation) finish() {
 	r := o.request
 	err := classify(r, o.Err)
 	if o.retests > 0 || r.Command == link.Read && errors.Is(o.Err, unix.EIO) {
-		if err = o.retest(); err == nil {
+		var done bool
+		if done, err = o.retest(); !done {
 			return
 		}
 	}
@@ -159,21 +160,24 @@ func (o *operation) finish() {
 }
 
 // retest finds the cause of a read's EIO, which is all that virtio and some RAID controllers say about a bad sector.
-// The sector is blamed if its read fails again, between two successful reads of another place. retest starts the next
-// of these reads and returns nil, or returns the request's result.
-func (o *operation) retest() error {
+// The sector is blamed if its read fails again, between two successful reads of another place. The repeated read
+// succeeds if the kernel had merged the first with that of a bad sector. Unless the request is done, retest has
+// started the next read.
+func (o *operation) retest() (done bool, result error) {
 	r := o.request
 	wasElsewhere := o.retests%2 == 1
 	switch {
-	case wasElsewhere && o.Err != nil, !wasElsewhere && !errors.Is(o.Err, unix.EIO):
-		return fmt.Errorf("%w: %w", link.ErrDisk, unix.EIO)
+	case wasElsewhere && o.Err != nil:
+		return true, fmt.Errorf("%w: %w", link.ErrDisk, o.Err)
+	case !wasElsewhere && !errors.Is(o.Err, unix.EIO):
+		return true, classify(r, o.Err)
 	case o.retests == 3:
-		return fmt.Errorf("%w: %w", link.ErrMedium, unix.EIO)
+		return true, fmt.Errorf("%w: %w", link.ErrMedium, unix.EIO)
 	}
 	o.retests++
 	if wasElsewhere {
 		o.start(r.Offset)
-		return nil
+		return false, nil
 	}
 	o.Buf = r.Data[:min(len(r.Data), link.Alignment)]
 	o.Offset = 0
@@ -181,7 +185,7 @@ func (o *operation) retest() error {
 		o.Offset = r.Offset + r.Length
 	}
 	o.executor.ring.Submit(&o.Op)
-	return nil
+	return false, nil
 }
 
 // sessionErr returns why the session with requests in flight has ended, or nil.

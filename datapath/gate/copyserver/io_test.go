@@ -139,8 +139,9 @@ func TestErrorsOfAFailingDisk(t *testing.T) {
 		session := r.admit(t, s, 1)
 		d.Set(t, faultdisk.Faults{Unreadable: block, Unwritable: true})
 		expect(t, session, write(block, "x"), link.ErrDisk)
-		d.Set(t, faultdisk.Faults{Fail: faultdisk.Read, FailAt: 1}) // only once, so no sector is to blame
-		expect(t, session, read(0), link.ErrDisk)
+		expect(t, session, write(0, "kept"), nil)
+		d.Set(t, faultdisk.Faults{Fail: faultdisk.Read, FailAt: 1}) // only once, so the read is repeated
+		expectBlock(t, session, 0, "kept")
 		d.Set(t, faultdisk.Faults{})
 		expect(t, session, link.Request{Command: link.Discard, Length: block}, nil) // this disk cannot discard
 	})
