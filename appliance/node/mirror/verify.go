@@ -26,6 +26,7 @@ var ErrNotMounted = errors.New("the volume is not mounted on this node")
 // the keeper's steps. The keeper's turn guards it.
 type verifier struct {
 	sectors  *sectorWatch
+	check    *verification // the latest
 	watching backgroundTask
 	checking backgroundTask
 }
@@ -55,7 +56,10 @@ func (k *Keeper) verify(ctx context.Context, m *records.Mirror) error {
 	if request == nil || !request.Finished.IsZero() || len(m.Current) < 2 {
 		return nil
 	}
-	check := &verification{verifyDeps: v.sectors.verifyDeps, requested: request.Requested}
+	if v.check == nil || !v.check.requested.Equal(request.Requested) {
+		v.check = &verification{verifyDeps: v.sectors.verifyDeps, requested: request.Requested}
+	}
+	check := v.check
 	v.checking.start(ctx, func(ctx context.Context) {
 		if err := check.run(ctx); err != nil {
 			check.logFailure(ctx, "cannot verify the mirror; retrying", err)

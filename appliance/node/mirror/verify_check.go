@@ -35,6 +35,9 @@ type verification struct {
 	*verifyDeps
 	requested time.Time
 
+	// reported has the read errors before the present batch. It outlasts an interruption, because md does not meet
+	// again what it has repaired.
+	reported errorCounts
 	walkTime time.Duration // of the last batch
 	due      time.Time     // when the bytes that were read so far fit the resync limit
 }
@@ -72,6 +75,9 @@ func (v *verification) runBatch(ctx context.Context, state records.MirrorVerific
 	if err != nil {
 		return err
 	}
+	if v.reported == nil {
+		v.reported = before.errorCounts()
+	}
 	b := batch{begin: state.Position, end: state.Position}
 	if err := v.checkSlices(ctx, &b, before.size); err != nil {
 		return err
@@ -80,7 +86,7 @@ func (v *verification) runBatch(ctx context.Context, state records.MirrorVerific
 	if err != nil {
 		return err
 	}
-	b.repaired = checked.failedReads(before.errorCounts()).Subtract(checked.unreadable().Align(md.CheckUnit))
+	b.repaired = checked.failedReads(v.reported).Subtract(checked.unreadable().Align(md.CheckUnit))
 	if b.different, err = v.findDifferences(ctx, b.suspect, checked.inSync()); err != nil {
 		return err
 	}
@@ -94,7 +100,11 @@ func (v *verification) runBatch(ctx context.Context, state records.MirrorVerific
 	if err := v.addResults(ctx, &state, &b); err != nil {
 		return err
 	}
-	return v.store(ctx, &b, state, after)
+	if err := v.store(ctx, &b, state, after); err != nil {
+		return err
+	}
+	v.reported = after.errorCounts()
+	return nil
 }
 
 // checkSlices extends a batch until its time is over, or up to size.
