@@ -55,9 +55,8 @@ func (g *gate) whyOver() error { return context.Cause(g.ctx) }
 
 func (g *gate) start(l *leg) {
 	g.leg = l
-	l.replyReady.L = &g.array.mu
 	g.array.tasks.Go(func() { g.lose(g.receive()) })
-	g.array.tasks.Go(func() { g.lose(g.reply()) })
+	g.array.tasks.Go(func() { g.lose(g.sendRest()) })
 	g.array.tasks.Go(g.session.awaitEnd)
 }
 
@@ -71,7 +70,6 @@ func (g *gate) close() {
 		_ = g.watch.Close()
 	}
 	if g.leg != nil {
-		g.leg.replyReady.Signal()
 		g.array.tasks.Go(func() { _ = g.leg.socket.Close() }) // it waits for the reader and the writer
 	}
 }
@@ -282,15 +280,23 @@ func (s *session) breaks(m *machine.Machine, err error) {
 	}
 }
 
-// Complete implements link.Receiver.
+// Complete implements link.Receiver. It replies to md itself if it can, which saves waking another thread.
 func (s *session) Complete(batch []*link.Request) {
+	if s.takeAnswers(batch) {
+		s.gate.sendReplies()
+	}
+}
+
+// takeAnswers gives a batch to the machine, and reports whether the caller has got the sender's role.
+func (s *session) takeAnswers(batch []*link.Request) (isSender bool) {
 	g, a := s.gate, s.gate.array
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	s.inFlight -= len(batch)
 	if g.isOver() {
-		return
+		return false
 	}
+	isSender = g.leg.becomeSender()
 	for _, r := range batch {
 		if slot := g.leg.slots[r.Tag]; r == &slot.request {
 			slot.lent = false
@@ -306,6 +312,7 @@ func (s *session) Complete(batch []*link.Request) {
 		g.progress.Broadcast()
 	}
 	a.act()
+	return isSender
 }
 
 func (g *gate) resultOf(r *link.Request) machine.Result {

@@ -3,7 +3,6 @@ package gate
 import (
 	"fmt"
 	"net"
-	"sync"
 
 	"lunar/datapath/gate/link"
 	"lunar/datapath/gate/machine"
@@ -11,8 +10,8 @@ import (
 	"lunar/datapath/wire/nbd"
 )
 
-// leg is a gate's side of an nbd device. One goroutine receives requests, and another one replies. The array's mutex
-// guards the lists, and a slot belongs to whoever has taken it from one.
+// leg is a gate's side of an nbd device. One goroutine receives requests, and whoever has the sender's role replies. The
+// array's mutex guards the lists, and a slot belongs to whoever has taken it from one.
 type leg struct {
 	path         string
 	size         int64
@@ -20,10 +19,12 @@ type leg struct {
 	socket       net.Conn
 	wire         *nbd.Transmission
 
-	slots      [machine.Depth + 1]*slot // by tag
-	free       []machine.Tag            // a stack, so that few buffers are in use and stay in the cache
-	replies    []*slot
-	replyReady sync.Cond
+	slots   [machine.Depth + 1]*slot // by tag
+	free    []machine.Tag            // a stack, so that few buffers are in use and stay in the cache
+	replies []*slot
+	sending bool          // a goroutine has the sender's role
+	unsent  chan struct{} // hands that role to the goroutine in sendRest
+	sent    []*slot       // the sender's batch
 }
 
 // slot holds one request from md.
@@ -38,7 +39,8 @@ type slot struct {
 func newLeg(o Leg, bitmapOffset int64) *leg {
 	l := &leg{
 		path: o.Path, size: md.LegSize(o.DiskSize), bitmapOffset: bitmapOffset,
-		socket: o.Socket, wire: nbd.NewTransmission(o.Socket, machine.Depth), replies: make([]*slot, 0, machine.Depth),
+		socket: o.Socket, wire: nbd.NewTransmission(o.Socket, machine.Depth), unsent: make(chan struct{}, 1),
+		replies: make([]*slot, 0, machine.Depth), sent: make([]*slot, 0, machine.Depth),
 	}
 	memory := link.Aligned(machine.Depth*MaxRequest + link.Alignment)
 	for tag := range machine.Tag(machine.Depth) {
@@ -115,7 +117,7 @@ func (l *leg) parse(h nbd.Header) (machine.Request, error) {
 	return r, nil
 }
 
-// take returns a slot for a request, or nil if the gate is over. It waits only until reply has finished a send, because
+// take returns a slot for a request, or nil if the gate is over. It waits only until a send has finished, because
 // the kernel has no more requests than there are slots. The batch so far is forwarded before the reader waits.
 func (g *gate) take(h nbd.Header, hasArrived bool) *slot {
 	a, l := g.array, g.leg
@@ -164,50 +166,68 @@ func (g *gate) admit(tag machine.Tag, r machine.Request, moreFollow bool) {
 func (l *leg) answer(tag machine.Tag, result machine.Result) {
 	l.slots[tag].result = result
 	l.replies = append(l.replies, l.slots[tag])
-	l.replyReady.Signal()
+	if l.becomeSender() {
+		l.unsent <- struct{}{}
+	}
 }
 
-// reply sends all answers that wait, in one system call.
-func (g *gate) reply() error {
-	l := g.leg
-	batch := make([]*slot, 0, machine.Depth)
-	for {
-		batch = g.nextReplies(batch)
-		if len(batch) == 0 {
-			return errRemoved
-		}
-		for _, s := range batch {
-			switch {
-			case s.result != machine.OK:
-				l.wire.AddReply(s.cookie, nbd.EIO, nil)
-			case s.request.Command == link.Read:
-				l.wire.AddReply(s.cookie, 0, s.request.Data)
-			default:
-				l.wire.AddReply(s.cookie, 0, nil)
-			}
-		}
-		if err := l.wire.Send(); err != nil {
-			return err
+// becomeSender takes the sender's role, unless another goroutine has it.
+func (l *leg) becomeSender() bool {
+	was := l.sending
+	l.sending = true
+	return !was
+}
+
+// sendReplies sends the answers that wait, as far as the socket has room. The caller has the sender's role.
+func (g *gate) sendReplies() {
+	for g.nextReplies() {
+		if !g.leg.wire.TrySend() {
+			g.leg.unsent <- struct{}{}
+			return
 		}
 	}
 }
 
-// nextReplies frees the slots that have been sent, and waits for more. It returns none if the gate is over.
-func (g *gate) nextReplies(sent []*slot) []*slot {
+// sendRest sends the answers for which others would have to wait.
+func (g *gate) sendRest() error {
+	for {
+		select {
+		case <-g.ctx.Done():
+			return errRemoved
+		case <-g.leg.unsent:
+		}
+		for more := true; more; more = g.nextReplies() {
+			if err := g.leg.wire.Send(); err != nil {
+				return err
+			}
+		}
+	}
+}
+
+// nextReplies frees the slots that have been sent, and encodes the answers that wait. If there are none, or the gate is
+// over, the caller loses the sender's role.
+func (g *gate) nextReplies() bool {
 	l := g.leg
 	g.array.mu.Lock()
 	defer g.array.mu.Unlock()
-	for _, s := range sent {
+	for _, s := range l.sent {
 		l.free = append(l.free, machine.Tag(s.request.Tag))
 	}
 	g.progress.Broadcast()
-	for len(l.replies) == 0 && !g.isOver() {
-		l.replyReady.Wait()
+	l.sent, l.replies = l.replies, l.sent[:0]
+	if len(l.sent) == 0 || g.isOver() {
+		l.sending = false
+		return false
 	}
-	if g.isOver() {
-		return nil
+	for _, s := range l.sent {
+		switch {
+		case s.result != machine.OK:
+			l.wire.AddReply(s.cookie, nbd.EIO, nil)
+		case s.request.Command == link.Read:
+			l.wire.AddReply(s.cookie, 0, s.request.Data)
+		default:
+			l.wire.AddReply(s.cookie, 0, nil)
+		}
 	}
-	next := l.replies
-	l.replies = sent[:0]
-	return next
+	return true
 }

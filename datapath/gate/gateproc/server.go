@@ -3,6 +3,7 @@ package gateproc
 import (
 	"context"
 	"fmt"
+	"runtime"
 	"sync"
 
 	"lunar/datapath/device"
@@ -121,6 +122,8 @@ func (s *server) reserve(id uint64, c *servedCopy) error {
 		return fmt.Errorf("the gate process already serves %d copies", maxCopies)
 	}
 	s.copies[id] = c
+	// A busy ring holds a P, for which the gates would otherwise wait until the runtime's monitor takes it back.
+	runtime.GOMAXPROCS(max(runtime.GOMAXPROCS(0), runtime.NumCPU()+len(s.copies)))
 	return nil
 }
 

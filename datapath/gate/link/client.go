@@ -40,7 +40,8 @@ func greet(conn net.Conn, h Hello) (Disk, error) {
 	return readAnswer(conn)
 }
 
-// client is a Session over a connection. One goroutine sends all requests that wait, and another one receives.
+// client is a Session over a connection. Submit sends what the socket takes at once, which saves waking another
+// thread. One goroutine sends all other requests that wait, and another one receives.
 type client struct {
 	*Ending
 	disk Disk
@@ -52,6 +53,7 @@ type client struct {
 	waiting  Queue
 	sent     [Window]*Request // a request's cookie is its index
 	free     []uint64         // indexes of sent
+	sending  bool             // the goroutine in send has the batch, or must take it
 	stopped  bool             // the goroutines have ended
 }
 
@@ -69,7 +71,10 @@ func (c *client) Submit(batch []*Request) {
 	for _, r := range batch {
 		c.waiting.Push(r)
 	}
-	c.sendable.Signal()
+	if !c.sending && c.Err() == nil && c.gather() && !c.wire.TrySend() {
+		c.sending = true
+		c.sendable.Signal()
+	}
 }
 
 func (c *client) end(reason error) {
@@ -102,33 +107,44 @@ func (c *client) run() {
 
 func (c *client) send() error {
 	for {
-		if err := c.gather(); err != nil {
+		if err := c.awaitBatch(); err != nil {
 			return err
 		}
-		if err := c.wire.Send(); err != nil {
-			return err
+		for more := true; more; more = c.nextBatch() {
+			if err := c.wire.Send(); err != nil {
+				return err
+			}
 		}
 	}
 }
 
-// gather waits for requests, and adds as many to the batch as the window allows.
-func (c *client) gather() error {
+func (c *client) awaitBatch() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for c.Err() == nil && (c.waiting.Empty() || len(c.free) == 0) {
+	for c.Err() == nil && !c.sending {
 		c.sendable.Wait()
 	}
-	if err := c.Err(); err != nil {
-		return err
-	}
+	return c.Err()
+}
+
+func (c *client) nextBatch() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.sending = c.Err() == nil && c.gather()
+	return c.sending
+}
+
+// gather adds as many waiting requests to the batch as the window allows, and reports whether there were any.
+func (c *client) gather() (added bool) {
 	for !c.waiting.Empty() && len(c.free) > 0 {
 		r := c.waiting.Pop()
 		cookie := c.free[len(c.free)-1]
 		c.free = c.free[:len(c.free)-1]
 		c.sent[cookie] = r
 		c.encode(r, cookie)
+		added = true
 	}
-	return nil
+	return added
 }
 
 // encode adds r to the batch. An invalid request may not fit into a header, so it gets its error here and travels as a
@@ -189,6 +205,7 @@ func (c *client) receiveOne() (*Request, error) {
 	c.sent[cookie] = nil
 	c.free = append(c.free, cookie)
 	if !c.waiting.Empty() && !c.wire.HasReply() {
+		c.sending = true
 		c.sendable.Signal()
 	}
 	return r, nil

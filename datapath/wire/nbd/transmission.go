@@ -27,10 +27,11 @@ type Transmission struct {
 	heads  []byte
 	pieces [][]byte
 
-	// These serve TrySend. socket is nil unless the connection is a bare socket.
+	// These serve TrySend. socket is nil unless the connection is a socket, or TLS on Coalesce on a socket.
 	socket syscall.RawConn
 	writev func(fd uintptr) bool
 	vector []unix.Iovec
+	taken  int // by the last writev
 }
 
 // Coalesce returns a connection to put beneath crypto/tls. A Transmission on that TLS connection then reads and writes
@@ -49,6 +50,9 @@ func NewTransmission(conn net.Conn, batch int) *Transmission {
 		conn:   newBufferedConn(conn, records),
 		heads:  make([]byte, 0, batch*requestSize),
 		pieces: make([][]byte, 0, 2*batch),
+	}
+	if records != nil {
+		conn = records.Conn
 	}
 	if bare, ok := conn.(syscall.Conn); ok {
 		t.socket, _ = bare.SyscallConn()
@@ -137,34 +141,64 @@ func (t *Transmission) Send() error {
 }
 
 // TrySend writes as much of the batch as the socket takes at once, and reports whether that was all. If not, Send
-// writes the rest, or reports the error.
+// writes the rest, or reports the error. Under TLS it leaves a large batch to Send, so that it always returns soon.
 func (t *Transmission) TrySend() bool {
-	if t.socket == nil || t.socket.Write(t.writev) != nil || len(t.pieces) > 0 {
+	try := t.tryPlain
+	if t.conn.records != nil {
+		try = t.tryEncrypted
+	}
+	if t.socket == nil || !try() {
 		return false
 	}
 	t.heads = t.heads[:0]
 	return true
 }
 
-// writeOnce removes from the batch what one call of writev(2) has taken.
-func (t *Transmission) writeOnce(fd uintptr) bool {
-	vector := t.vector[:len(t.pieces)]
-	for i, p := range t.pieces {
-		vector[i].Base = &p[0]
-		vector[i].SetLen(len(p))
-	}
-	n, _, errno := unix.Syscall(unix.SYS_WRITEV, fd, uintptr(unsafe.Pointer(unsafe.SliceData(vector))),
-		uintptr(len(vector)))
-	if errno != 0 {
-		return true
-	}
-	left, whole := int(n), 0
+func (t *Transmission) tryPlain() bool {
+	left, whole := t.writeSome(t.pieces...), 0
 	for whole < len(t.pieces) && left >= len(t.pieces[whole]) {
 		left -= len(t.pieces[whole])
 		whole++
 	}
 	if t.pieces = slices.Delete(t.pieces, 0, whole); left > 0 {
 		t.pieces[0] = t.pieces[0][left:]
+	}
+	return len(t.pieces) == 0
+}
+
+// tryEncrypted leaves the records that the socket does not take in the record buffer, which Send flushes.
+func (t *Transmission) tryEncrypted() bool {
+	size := 0
+	for _, p := range t.pieces {
+		size += len(p)
+	}
+	if size > stageSize || t.conn.encrypt(t.pieces) != nil { // crypto/tls repeats its error
+		return false
+	}
+	t.pieces = t.pieces[:0]
+	records := t.conn.records
+	records.out = slices.Delete(records.out, 0, t.writeSome(records.out))
+	return len(records.out) == 0
+}
+
+// writeSome returns the number of bytes that one call of writev(2) has taken.
+func (t *Transmission) writeSome(pieces ...[]byte) int {
+	t.vector = t.vector[:len(pieces)]
+	for i, p := range pieces {
+		t.vector[i].Base = unsafe.SliceData(p)
+		t.vector[i].SetLen(len(p))
+	}
+	t.taken = 0
+	_ = t.socket.Write(t.writev) // Send reports the error
+	return t.taken
+}
+
+// writeOnce bypasses the scheduler, since the socket does not block.
+func (t *Transmission) writeOnce(fd uintptr) bool {
+	n, _, errno := unix.RawSyscall(unix.SYS_WRITEV, fd, uintptr(unsafe.Pointer(unsafe.SliceData(t.vector))),
+		uintptr(len(t.vector)))
+	if errno == 0 {
+		t.taken = int(n)
 	}
 	return true
 }

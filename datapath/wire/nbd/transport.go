@@ -44,16 +44,16 @@ func (c *bufferedConn) send(pieces [][]byte) error {
 		_, err := c.vector.WriteTo(c.Conn)
 		return err
 	}
-	c.records.corked = true
-	err := c.encrypt(pieces)
-	c.records.corked = false
-	if err != nil {
+	if err := c.encrypt(pieces); err != nil {
 		return err
 	}
 	return c.records.flush()
 }
 
+// encrypt adds the pieces to the record buffer, which writes to the socket only when it is full.
 func (c *bufferedConn) encrypt(pieces [][]byte) error {
+	c.records.corked = true
+	defer func() { c.records.corked = false }()
 	c.stage = c.stage[:0]
 	for _, p := range pieces {
 		for len(p) > 0 {
