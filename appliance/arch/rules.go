@@ -116,7 +116,7 @@ var applianceLayers = []Layer{
 	{"appliance/service", []string{
 		"appliance/api", "appliance/cluster", "appliance/config", "appliance/internal", "appliance/machine", "appliance/node",
 		"appliance/node/fence/guard", "appliance/service/backup/encryption", "appliance/service/transfer/diskfile",
-		"appliance/node/mirror/raid", "bpf", "datapath/gate/gateproc", "datapath/md",
+		"appliance/node/mirror/raid", "bpf", "datapath/drbdmeta", "datapath/gate/gateproc", "datapath/md",
 		"datapath/coordinator", "datapath/device", "datapath/filesystem", "datapath/layout", "datapath/protocol",
 		"datapath/trace", "datapath/uring", "datapath/volume", "datapath/wire/nbd", "iscsi", "iscsi/scsi", "netft",
 	}},

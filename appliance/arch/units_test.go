@@ -11,7 +11,7 @@ import (
 
 // exposure bounds what `systemd-analyze security` says of lunard.service, in tenths. The unit explains each part of it.
 // Other versions of systemd count other things.
-const exposure, countedBy = "32", "systemd 252 "
+const exposure, countedBy = "33", "systemd 252 "
 
 var programs = regexp.MustCompile(`=-?/usr/(s?bin/lunar(d|ctl)|libexec/lunar/login) `)
 
