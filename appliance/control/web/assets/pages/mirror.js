@@ -86,7 +86,8 @@ export function mirrorActions(v) {
   const action = (verb, open, kind) => button(`${verb} …`, () => open(v), { kind, key: `${verb} ${v.name}` });
   return (
     v.mirror && [
-      copies.length < maxCopies && action('Add a copy', () => orToast(addCopy(v)), copies.length === 1 ? 'primary' : ''),
+      copies.length < maxCopies &&
+        action('Add a copy', () => orToast(addCopy(v)), copies.length === 1 ? 'primary' : ''),
       current > 1 && action('Verify', verify),
       action('Resync limit', limitResync),
       copies.length > 1 && current > 0 && action('Remove a copy', removeCopy),
