@@ -19,8 +19,8 @@ const verificationPoll = time.Second
 type mirrorCommands struct{ *cli }
 
 func (c mirrorCommands) command() *cobra.Command {
-	return noun("mirror", "Manage the two copies of a mirrored volume", c.addCommand(),
-		c.verb("remove VOLUME NODE", "Remove a node's copy; the volume continues with the other", 2, c.remove),
+	return noun("mirror", "Manage the copies of a mirrored volume", c.addCommand(),
+		c.verb("remove VOLUME NODE", "Remove a node's copy; the volume continues with the rest", 2, c.remove),
 		c.useCommand(), c.verifyCommand(),
 		c.verb("limit VOLUME BANDWIDTH|default", "Limit the bandwidth of resyncs and verifications", 2, c.limit))
 }
@@ -60,13 +60,15 @@ func (c mirrorCommands) printCopies(v api.Volume, err error) error {
 func (c mirrorCommands) addCommand() *cobra.Command {
 	var r api.AddMirrorCopy
 	cmd := c.verb("add VOLUME NODE:DEVICE [--force] [--take-over]",
-		"Add the second copy; it resyncs in the background", 2,
+		"Add a second or third copy; it resyncs in the background", 2,
 		func(ctx context.Context, args []string) (err error) {
 			if r.MirrorDisk, err = parseMirrorDisk(args[1]); err != nil {
 				return err
 			}
 			return c.printCopies(c.client.AddMirrorCopy(ctx, args[0], r))
 		})
+	cmd.Long = "Add a second or third copy; it resyncs in the background. To replace a working disk, add a copy on " +
+		"another\nnode, and remove the old copy once the new one is current."
 	cmd.Flags().BoolVar(&r.Force, "force", false, "erase the data on the device")
 	cmd.Flags().BoolVar(&r.TakeOver, "take-over", false, takeOverHelp)
 	return cmd
@@ -83,9 +85,9 @@ func (c mirrorCommands) useCommand() *cobra.Command {
 			r.Node = args[1]
 			return c.printCopies(c.client.UseMirrorCopy(ctx, args[0], r))
 		})
-	cmd.Long = "Bring a volume online from a copy that may lack writes, if the other copy is permanently lost. " +
+	cmd.Long = "Bring a volume online from a copy that may lack writes, if the current copies are permanently lost. " +
 		"Without\n--accept-loss, the command changes nothing and says which writes may be missing."
-	cmd.Flags().BoolVar(&r.AcceptLoss, "accept-loss", false, "give up the writes that only the other copy has")
+	cmd.Flags().BoolVar(&r.AcceptLoss, "accept-loss", false, "give up the writes that only other copies have")
 	return cmd
 }
 
@@ -103,21 +105,17 @@ func (c mirrorCommands) verifyCommand() *cobra.Command {
 			}
 			return c.awaitVerification(ctx, &v)
 		})
-	cmd.Long = "Compare the copies, while the volume is in use. The exit status is 1 if they differ. The " +
-		"verification\ncontinues if this command is interrupted."
+	cmd.Long = "Compare the copies, while the volume is in use. It repairs unreadable sectors from another copy. " +
+		"The exit\nstatus is 1 if the copies differ, or if none can read some data. The verification continues if this\n" +
+		"command is interrupted."
 	cmd.Flags().BoolVar(&noWait, "no-wait", false, "return once the verification has started")
 	return cmd
 }
 
 func (c mirrorCommands) awaitVerification(ctx context.Context, v *api.Volume) error {
 	for v.Mirror != nil && v.Mirror.Verification != nil {
-		switch result := v.Mirror.Verification; {
-		case result.Finished.IsZero():
-		case result.Different > 0:
-			return api.Errorf(api.Failed, "the copies of %s differ in %s", v.Name, api.RoundSize(result.Different)).
-				WithHint("`lunarctl status` shows what to do")
-		default:
-			return c.printOne(v, "%s: the copies are equal", v.Name)
+		if !v.Mirror.Verification.Finished.IsZero() {
+			return c.printVerification(v)
 		}
 		if err := clock.Sleep(ctx, verificationPoll); err != nil {
 			return err
@@ -130,6 +128,21 @@ func (c mirrorCommands) awaitVerification(ctx context.Context, v *api.Volume) er
 	}
 	return api.Errorf(api.Failed, "the verification of %s was canceled", v.Name).
 		WithHint("`lunarctl volume show %s` shows its copies", v.Name)
+}
+
+func (c mirrorCommands) printVerification(v *api.Volume) error {
+	const hint = "`lunarctl status` shows what to do"
+	switch result, unreadable := v.Mirror.Verification, v.Mirror.DamageText(api.DamageUnreadable); {
+	case result.Different > 0:
+		return api.Errorf(api.Failed, "the copies of %s differ in %s", v.Name, api.RoundSize(result.Different)).
+			WithHint(hint)
+	case unreadable != "":
+		return api.Errorf(api.Failed, "no copy of %s can read %s", v.Name, unreadable).WithHint(hint)
+	case result.Repaired > 0:
+		return c.printOne(v, "%s: the copies are equal, after the repair of %s that a disk could not read", v.Name,
+			api.RoundSize(result.Repaired))
+	}
+	return c.printOne(v, "%s: the copies are equal", v.Name)
 }
 
 func (c mirrorCommands) limit(ctx context.Context, args []string) (err error) {
