@@ -18,7 +18,7 @@ var longMinutes = map[string]int{
 	"install-browser": 15, "install-destinations": 10, "install-iso": 25,
 	"kubernetes": 20, "libvirt": 4, "limits": 8,
 	"maintenance": 15, "maintenance-seeds": 2, "maintenance-machines": 75, "maintenance-clock": 1, "members": 10,
-	"mirror-md-trixie": 4, "mirror-package": 5,
+	"mirror-md-trixie": 4, "mirror-package": 5, "mirror-conversion": 14,
 	"mirror-seeds": 7, "mirror-mutants": 10, "mirror-faults": 12, "mirror-daytwo": 12, "mirror-services": 10,
 	"mirror-image": 12, "mirror-model": 7, "mirror-torture": 7, "mirror-faults-trixie": 10, "mirror-soak-trixie": 14,
 	"model-sectors": 20, "model-mutants": 4, "model-mux-mutants": 3, "model-moves": 15,
