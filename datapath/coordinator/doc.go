@@ -34,6 +34,7 @@
 //   - GrantOnDemand: other nodes are granted a region when they first need it (demand.go).
 //   - CommitBeforeGrant: fdatasync precedes the grant of an extent (image.refresh).
 //   - RecallBeforeChange: a change runs once every holder has returned its range (image.change).
+//   - ForgetBeforeChange: a local holder's address of a block ends before that block moves (addresses.go).
 //   - BlocksStay: a block that an overwrite could move is not granted for writing (cowfork.go).
 //   - CommitBeforeReuse: a shared block is overwritten only once its other owners have durably
 //     given it up (claims.go).

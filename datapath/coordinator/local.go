@@ -65,6 +65,9 @@ func (l *laneFile) close() error {
 	if l == nil {
 		return nil
 	}
+	l.im.mu.Lock()
+	l.im.addresses.forget(protocol.Everywhere)
+	l.im.mu.Unlock()
 	l.closeOnce.Do(func() { l.err = errors.Join(l.uring.Close(), l.os.Close()) })
 	return l.err
 }

@@ -57,6 +57,7 @@ func (im *image) chooseMode(r layout.Range) writeMode {
 		return writeAfterRecall
 	}
 	im.regions.record(r, time.Now())
+	im.addresses.forget(r)
 	return writeBatched
 }
 

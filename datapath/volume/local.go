@@ -10,6 +10,7 @@ import (
 type localFile struct {
 	*uring.File
 	control  protocol.LocalFile
+	locator  locator            // control, if it is one
 	carriers []protocol.Carrier // by lane; each lane makes its own on first use
 }
 
@@ -23,6 +24,7 @@ func isLocal(c protocol.Coordinator) bool {
 // through f, at file offsets.
 func (a *imageAttachment) ByFile(f *uring.File, way protocol.LocalFile) {
 	a.file = &localFile{File: f, control: way, carriers: make([]protocol.Carrier, len(a.im.lanes))}
+	a.file.locator, _ = way.(locator)
 }
 
 // Describe is called by a local coordinator with ranges that were allocated without a recall.
@@ -58,7 +60,9 @@ func (req *ioRequest) issueLocal(view *imageView) {
 	}
 	switch {
 	case req.isPlain(view, r):
-		req.submit(view.file.File, view.file, req.buf, r.Off, r)
+		if req.write || !req.readCopy(view.file, r) {
+			req.submit(view.file.File, view.file, req.buf, r.Off, r)
+		}
 	case req.im.v.outage.is(ArrayOutage): // it must wait where it can be cancelled, not in the kernel
 		req.redirect(r.Off, r.End())
 	default:

@@ -24,8 +24,9 @@ const (
 
 // localCopy is this node's disk. It has a goroutine and a turn of its own, so that a hung disk cannot hold up the array.
 type localCopy struct {
-	state     atomic.Pointer[diskState] // nil until the first search has ended
-	busySince atomic.Pointer[time.Time] // nil unless a search or check is running
+	state     atomic.Pointer[diskState]  // nil until the first search has ended
+	busySince atomic.Pointer[time.Time]  // nil unless a search or check is running
+	served    atomic.Pointer[servedDisk] // nil without a server
 
 	turn    chan struct{} // full while the disk is in use; guards what follows
 	diskID  uint64        // of the copy that path and server belong to
@@ -66,6 +67,9 @@ func (d *localCopy) describe(diskID uint64) (s diskState, known bool) {
 func (d *localCopy) closeServer(ctx context.Context) error {
 	if d.server == nil {
 		return nil
+	}
+	if served := d.served.Swap(nil); served != nil {
+		served.end()
 	}
 	if err := d.server.Close(ctx); err != nil && !errors.Is(err, gateproc.ErrLost) {
 		return fmt.Errorf("release %s: %w", d.path, err)
@@ -148,8 +152,13 @@ func (k *Keeper) keepDisk(ctx context.Context, m *records.Mirror) (err error) {
 	if d.process, err = k.host.gateProcess(ctx); err != nil {
 		return err
 	}
-	d.server, err = d.process.OpenCopy(ctx, k.volumeID, copyName(own.DiskID), d.path)
-	return err
+	if d.server, err = d.process.OpenCopy(ctx, k.volumeID, copyName(own.DiskID), d.path); err != nil {
+		return err
+	}
+	served := &servedDisk{path: d.path, number: d.server.Device}
+	served.ctx, served.end = context.WithCancel(context.WithoutCancel(ctx))
+	d.served.Store(served)
+	return nil
 }
 
 // probeDisk reads from both ends of a disk. One success is enough, since md repairs single sectors.

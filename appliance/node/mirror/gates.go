@@ -77,6 +77,9 @@ func (k *Keeper) newGates(ctx context.Context, record raid.Record) (*gates, erro
 	g.array, err = process.NewArray(ctx, gateproc.ArrayOptions{
 		VolumeID: k.volumeID, Term: termNumber(record.Term),
 		Drop: func(ctx context.Context, node string, cause machine.Cause) machine.Outcome {
+			if node == k.host.Node {
+				k.ownReads.revoke() // first, because writes skip the copy as soon as its drop is recorded
+			}
 			err := record.Drop(ctx, node)
 			k.log.Warn("dropping a copy of the mirror", "node", node, "cause", string(cause), "error", err)
 			return raid.Outcome(err)
@@ -289,6 +292,7 @@ func (g *gates) CloseAll(ctx context.Context) error {
 		return nil
 	}
 	g.end(errGatesClosed)
+	g.keeper.ownReads.revoke()
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), (maxMissedPings+1)*pingInterval)
 	defer cancel()
 	if err := g.array.Close(ctx); err != nil {

@@ -38,6 +38,8 @@ type Hooks struct {
 	WhileIdle func(ctx context.Context, do func() error) error
 	// Mounted reports whether this node may have the volume mounted.
 	Mounted func() bool
+	// ReadFromCopy is volume.Volume.ReadFromCopy.
+	ReadFromCopy func(permit context.Context, disk *device.Device) error
 	// VisitUsers is coordinator.Coordinator.VisitUsers. It returns ErrNotMounted while this node has no coordinator.
 	VisitUsers func(context.Context, layout.Ranges, func(coordinator.Use)) error
 }
@@ -53,6 +55,7 @@ type Keeper struct {
 	frontPath string
 	opened    records.Mirror // the record when the keeper was opened
 	disk      localCopy
+	ownReads  ownReads
 
 	latest    atomic.Pointer[records.Mirror]
 	status    atomic.Pointer[elections.CopyStatus] // nil: this node has no copy

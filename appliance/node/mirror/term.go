@@ -182,6 +182,7 @@ func (k *Keeper) stepTerm(ctx context.Context, m *records.Mirror) (progressed bo
 func (k *Keeper) maintain(ctx context.Context, m *records.Mirror) error {
 	if t := k.term; time.Since(t.logsChecked) >= badBlocksInterval {
 		t.logsChecked = time.Now()
+		k.permitOwnReads(t)
 		if err := t.coordinator.StoreBadBlocks(ctx); err != nil {
 			return err
 		}

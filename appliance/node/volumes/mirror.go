@@ -47,7 +47,7 @@ func (attacher *Attacher) attachMirror(ctx context.Context, r records.Volume) (*
 
 func (attacher *Attacher) mirrorHooks(v *Volume, att *Attachment, hooks WatchHooks) mirror.Hooks {
 	return mirror.Hooks{
-		Name: v.Name, Changed: hooks.PathChanged,
+		Name: v.Name, Changed: hooks.PathChanged, ReadFromCopy: att.IO.ReadFromCopy,
 		Mounted: func() bool { return v.MountedBy.Load() != 0 },
 		VisitUsers: func(ctx context.Context, ranges layout.Ranges, visit func(coordinator.Use)) error {
 			c := hooks.Coordinator()

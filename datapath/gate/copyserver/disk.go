@@ -18,8 +18,9 @@ const fileSector = 512
 
 // disk is an open and claimed block device or regular file.
 type disk struct {
-	fd    int
-	block bool
+	fd     int
+	block  bool
+	number uint64 // of a block device
 }
 
 func claim(path string) (disk, error) {
@@ -45,6 +46,7 @@ func (d *disk) identify() error {
 	}
 	d.block = st.Mode&unix.S_IFMT == unix.S_IFBLK
 	if d.block {
+		d.number = st.Rdev
 		return nil
 	}
 	err := unix.Flock(d.fd, unix.LOCK_EX|unix.LOCK_NB)

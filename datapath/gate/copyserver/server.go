@@ -66,6 +66,9 @@ func Open(o Options) (*Server, error) {
 	return s, nil
 }
 
+// Device returns the major and minor number of the disk, or 0 for a regular file.
+func (s *Server) Device() uint64 { return s.disk.number }
+
 // engineOptions describes a copy's own ring. Gates time requests out, so the deadline is the longest possible. Requests
 // bring their own buffers, so the pool is the smallest possible.
 var engineOptions = uring.Options{

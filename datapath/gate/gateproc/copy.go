@@ -8,6 +8,9 @@ import (
 
 // Copy is a copy server in the process.
 type Copy struct {
+	// Device is the major and minor number of the disk that the server has opened.
+	Device uint64
+
 	channel *channel
 	id      uint64
 }
@@ -16,13 +19,14 @@ type Copy struct {
 // in use, or the copy is being served. After an error, the disk is released as soon as the process gets to it.
 func (p *Process) OpenCopy(ctx context.Context, volumeID, name, path string) (*Copy, error) {
 	c := &Copy{channel: p.channel, id: p.lastID.Add(1)}
-	_, err := p.channel.call(ctx, nil, request{
+	answer, err := p.channel.call(ctx, nil, request{
 		Op: opOpenCopy, ID: c.id, Hello: link.Hello{Volume: volumeID, Copy: name}, Path: path,
 		undo: &request{Op: opCloseCopy, ID: c.id},
 	})
 	if err != nil {
 		return nil, err
 	}
+	c.Device = answer.Device
 	return c, nil
 }
 

@@ -63,6 +63,7 @@ type request struct {
 
 // reply has the results of all operations.
 type reply struct {
+	Device  uint64          `json:",omitzero"`
 	Error   *remoteError    `json:",omitzero"`
 	Report  Report          `json:",omitzero"`
 	Disk    link.Disk       `json:",omitzero"`

@@ -51,7 +51,7 @@ func (s *server) handle(ctx context.Context, r request) (reply, error) {
 	case opServe:
 		return reply{}, s.network.configure(ctx, r.Network, s.ownName())
 	case opOpenCopy:
-		return reply{}, s.openCopy(r) //nolint:contextcheck // the copy server outlives the call
+		return s.openCopy(r) //nolint:contextcheck // the copy server outlives the call
 	case opCloseCopy:
 		return reply{}, s.closeCopy(ctx, r.ID)
 	case opNewArray:
@@ -93,23 +93,23 @@ func (s *server) newArray(r request) error {
 	return nil
 }
 
-func (s *server) openCopy(r request) error {
+func (s *server) openCopy(r request) (reply, error) {
 	if device.IsMirrorLayer(r.Path) {
-		return fmt.Errorf("disk %s is part of a mirrored volume, so it cannot hold a copy", r.Path)
+		return reply{}, fmt.Errorf("disk %s is part of a mirrored volume, so it cannot hold a copy", r.Path)
 	}
 	c := &servedCopy{volume: r.Hello.Volume, name: r.Hello.Copy}
 	if err := s.reserve(r.ID, c); err != nil {
-		return err
+		return reply{}, err
 	}
 	opened, err := copyserver.Open(copyserver.Options{Path: r.Path, Volume: c.volume, Copy: c.name, Confirm: s.confirm})
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if err != nil {
 		delete(s.copies, r.ID)
-		return err
+		return reply{}, err
 	}
 	c.server = opened
-	return nil
+	return reply{Device: opened.Device()}, nil
 }
 
 func (s *server) reserve(id uint64, c *servedCopy) error {

@@ -16,6 +16,7 @@ import (
 
 	"lunar/datapath/coordinator"
 	"lunar/datapath/device"
+	"lunar/datapath/device/faultdisk"
 	"lunar/datapath/device/loopdev"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/protocol"
@@ -30,6 +31,7 @@ var ctx = context.Background()
 var fileSystems = []filesystem.Type{filesystem.XFS, filesystem.Ext4}
 
 func TestMain(m *testing.M) {
+	faultdisk.Main()
 	if os.Getenv(tortureEnv) != "" {
 		tortureChild()
 		return

@@ -1,0 +1,93 @@
+package mirror
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync/atomic"
+
+	"golang.org/x/sys/unix"
+
+	"lunar/datapath/device"
+	"lunar/datapath/gate"
+	"lunar/datapath/gate/machine"
+	"lunar/datapath/md"
+)
+
+// servedDisk is the disk of a copy server.
+type servedDisk struct {
+	path   string
+	number uint64          // major and minor; no other disk can get it while the server runs
+	ctx    context.Context // ends before the server is closed
+	end    context.CancelFunc
+}
+
+// ownReads permits the data path to read this node's copy beside md, under rule 15 of package gate.
+type ownReads struct {
+	cancel atomic.Pointer[context.CancelFunc] // of the last permit
+	busy   atomic.Bool                        // the disk is being opened, read or closed
+}
+
+// revoke ends the permit. No read of the disk is answered after it has returned.
+func (r *ownReads) revoke() {
+	if cancel := r.cancel.Load(); cancel != nil {
+		(*cancel)()
+	}
+}
+
+// permitOwnReads grants or revokes the permit, as the array's state requires. The caller holds the turn.
+func (k *Keeper) permitOwnReads(t *term) {
+	reads, disk := &k.ownReads, k.disk.served.Load()
+	if reads.busy.Load() || disk == nil {
+		if !k.isOwnCopyReadable(t) {
+			reads.revoke()
+		}
+		return
+	}
+	// The permit exists before the gate is asked. So a drop either shows in the gate's state, or revokes this permit.
+	permit, cancel := context.WithCancel(disk.ctx)
+	reads.cancel.Store(&cancel)
+	if !k.isOwnCopyReadable(t) {
+		cancel()
+		return
+	}
+	reads.busy.Store(true)
+	go func() { // a hung disk can block the opening and the closing
+		defer reads.busy.Store(false)
+		defer context.AfterFunc(t.gates.over, cancel)()
+		if err := k.lendDisk(permit, disk); err != nil && permit.Err() == nil {
+			k.log.Warn("reads of the mirror are slower, because they cannot bypass md", "error", err)
+			<-permit.Done()
+		}
+	}()
+}
+
+func (k *Keeper) isOwnCopyReadable(t *term) bool {
+	own, _ := statusOf(t.gates.status(), k.host.Node)
+	array, err := t.array.Status()
+	return err == nil && isReadable(own, array) && t.gates.over.Err() == nil
+}
+
+// isReadable reports whether the copy behind a gate has every acknowledged write, and no sector that md would hide.
+func isReadable(g gate.Status, array md.Status) bool {
+	inSync := slices.ContainsFunc(array.Members, func(m md.Member) bool { return m.Path == g.Leg && m.State == md.InSync })
+	damaged := slices.ContainsFunc(array.Members, func(m md.Member) bool { return len(m.BadBlocks) > 0 })
+	return g.State == machine.Working && g.Covered && inSync && !damaged
+}
+
+func (k *Keeper) lendDisk(permit context.Context, disk *servedDisk) (err error) {
+	dev, err := device.Open(disk.path)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, dev.Close()) }()
+	var st unix.Stat_t
+	if err := unix.Fstat(dev.Fd(), &st); err != nil {
+		return err
+	}
+	if st.Rdev != disk.number {
+		return fmt.Errorf("%s is no longer the disk of this node's copy", disk.path)
+	}
+	return k.hooks.ReadFromCopy(permit, dev)
+}

@@ -1,0 +1,210 @@
+package datapath
+
+import (
+	"bytes"
+	"context"
+	"os"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"lunar/datapath/device"
+	"lunar/datapath/device/faultdisk"
+	"lunar/datapath/filesystem"
+	"lunar/datapath/layout"
+	"lunar/datapath/uring"
+	"lunar/datapath/volume"
+	"lunar/internal/eventually"
+)
+
+const copyBlock = 4096
+
+// copyNode is a coordinator that may read a copy of its device.
+type copyNode struct {
+	*node
+	revoke context.CancelFunc
+	// catchNext makes the lane hand the next read of the copy to caught, instead of submitting it.
+	catchNext atomic.Bool
+	caught    chan func()
+	copyReads atomic.Int64
+}
+
+// copyLane recognizes the reads of a copy by their short deadline.
+type copyLane struct {
+	*uring.Ring
+	n *copyNode
+}
+
+func (l copyLane) Submit(op *uring.Op) {
+	if op.Code == uring.Read && op.Deadline > 0 && op.Deadline < time.Second && len(op.Buf) == 2*copyBlock {
+		l.n.copyReads.Add(1)
+		if l.n.catchNext.Swap(false) {
+			l.n.caught <- func() { l.n.must(l.Post(func() { l.Ring.Submit(op) })) }
+			return
+		}
+	}
+	l.Ring.Submit(op)
+}
+
+// startWithCopy uses the volume's own device as its copy, unless copyPath names another.
+func startWithCopy(t *testing.T, fs filesystem.Type, copyPath string) *copyNode {
+	n := &copyNode{caught: make(chan func(), 1)}
+	loop := scratchDevice(t, fs, faultdisk.Size)
+	n.node = start(t, loop.Path, 1, wrapLanes(func(_ int, r *uring.Ring) volume.Lane { return copyLane{r, n} }))
+	if copyPath == "" {
+		copyPath = loop.Path
+	}
+	disk, err := device.Open(copyPath)
+	n.must(err)
+	permit, revoke := context.WithCancel(ctx)
+	n.revoke = revoke
+	ended := make(chan error)
+	go func() { ended <- n.vol.ReadFromCopy(permit, disk) }()
+	t.Cleanup(func() {
+		revoke()
+		n.must(<-ended)
+		n.must(disk.Close())
+	})
+	return n
+}
+
+// awaitCopyRead reads at off until the copy is used, and returns that read's data.
+func (n *copyNode) awaitCopyRead(im *volume.Image, off int64) (data []byte) {
+	n.t.Helper()
+	eventually.True(n.t, "a read of the copy", func() bool {
+		before := n.copyReads.Load()
+		data = read(n.t, im, off, 2*copyBlock)
+		return n.copyReads.Load() > before
+	})
+	return data
+}
+
+// readAround lets do run after a read of the copy has been prepared, and before the disk executes it.
+func (n *copyNode) readAround(im *volume.Image, do func()) []byte {
+	n.catchNext.Store(true)
+	data, result := make([]byte, 2*copyBlock), make(chan error)
+	go func() {
+		_, err := im.ReadAt(data, 0)
+		result <- err
+	}()
+	submit := <-n.caught
+	do()
+	submit()
+	n.must(<-result)
+	return data
+}
+
+// TestReadsOfTheCopyFollowMovedBlocks gives each change a region of its own, whose address is known beforehand.
+func TestReadsOfTheCopyFollowMovedBlocks(t *testing.T) {
+	n := startWithCopy(t, filesystem.XFS, "")
+	im, other := n.create("a", 8*mib), n.create("other", mib)
+	model := pattern(8*mib, 1)
+	write(t, im, model, 0)
+	write(t, other, pattern(mib, 2), 0)
+	n.must(n.vol.Clone(ctx, "a", "clone"))
+	rewrite := func(off int64, size int) {
+		copy(model[off:], pattern(size, byte(off/mib)+3))
+		write(t, im, model[off:][:size], off)
+	}
+	for i, change := range []struct {
+		name string
+		do   func(off int64)
+	}{
+		{"a first write", func(off int64) { rewrite(off, 2*copyBlock) }},
+		{"a partial block", func(off int64) { rewrite(off+512, 512) }},
+		{"a copy", func(off int64) {
+			copy(model[off:], pattern(mib, 2))
+			n.copyRange(other, im, off)
+		}},
+		{"an unmap", func(off int64) {
+			n.must(im.Discard(off, mib))
+			clear(model[off:][:mib])
+			if got := read(t, im, off, 2*copyBlock); !bytes.Equal(got, model[off:][:len(got)]) {
+				t.Error("unmapped blocks are still read")
+			}
+			rewrite(off, mib)
+		}},
+	} {
+		off := int64(i) * mib
+		n.awaitCopyRead(im, off)
+		change.do(off)
+		want := model[off:][:2*copyBlock]
+		if !bytes.Equal(read(t, im, off, len(want)), want) || !bytes.Equal(n.awaitCopyRead(im, off), want) {
+			t.Errorf("wrong data after %s", change.name)
+		}
+	}
+}
+
+func (n *node) copyRange(from, to *volume.Image, off int64) {
+	result := make(chan error, 1)
+	n.must(n.engine.Ring(0).Post(func() { to.CopyFrom(0, from, 0, off, mib, func(err error) { result <- err }) }))
+	n.must(<-result)
+}
+
+func TestReadOfTheCopyDoesNotLeakAReusedBlock(t *testing.T) {
+	n := startWithCopy(t, filesystem.XFS, "")
+	im := n.create("a", mib)
+	write(t, im, pattern(mib, 1), 0)
+	n.must(n.vol.Clone(ctx, "a", "b"))
+	b := n.open("b")
+	n.awaitCopyRead(im, 0)
+	got := n.readAround(im, func() {
+		write(t, im, pattern(mib, 2), 0) // the old blocks now belong to b alone, which overwrites them in place
+		n.awaitUnshared("b", 0)
+		write(t, b, pattern(mib, 3), 0)
+	})
+	if !bytes.Equal(got, pattern(len(got), 2)) {
+		t.Error("the read has not been repeated")
+	}
+}
+
+// TestReadsFallBackFromTheCopy has other data on the copy than on the device, to show which of them was read.
+func TestReadsFallBackFromTheCopy(t *testing.T) {
+	forEachFileSystem(t, func(t *testing.T, fs filesystem.Type) {
+		disk := faultdisk.New(t)
+		n := startWithCopy(t, fs, disk.Path)
+		t.Cleanup(func() { disk.Heal(t) })
+		im := n.create("a", mib)
+		onDevice, onCopy := pattern(2*copyBlock, 1), bytes.Repeat([]byte("COPY"), copyBlock/2)
+		write(t, im, onDevice, 0)
+		address := n.addressOf("a")
+		file, err := os.OpenFile(disk.File, os.O_WRONLY, 0)
+		n.must(err)
+		_, err = file.WriteAt(onCopy, address)
+		n.must(err)
+		n.must(file.Close())
+
+		for _, faults := range []faultdisk.Faults{{Unreadable: address}, {Hold: "COPY"}} {
+			if !bytes.Equal(n.awaitCopyRead(im, 0), onCopy) {
+				t.Fatal("the copy was not read")
+			}
+			disk.Set(t, faults)
+			before := n.copyReads.Load()
+			for range 3 {
+				if !bytes.Equal(read(t, im, 0, len(onDevice)), onDevice) {
+					t.Errorf("%+v: the device was not read", faults)
+				}
+			}
+			if reads := n.copyReads.Load() - before; reads != 1 {
+				t.Errorf("%+v: %d reads of the copy", faults, reads)
+			}
+			disk.Set(t, faultdisk.Faults{})
+		}
+
+		n.awaitCopyRead(im, 0)
+		if !bytes.Equal(n.readAround(im, n.revoke), onDevice) {
+			t.Error("a read has outlasted its permit")
+		}
+	})
+}
+
+func (n *node) addressOf(path string) (address int64) {
+	n.inspect(path, func(f *os.File) error {
+		extents, err := filesystem.Extents(f, layout.Range{Len: 1})
+		if err == nil {
+			address = extents[0].DevOff
+		}
+		return err
+	})
+	return address
+}

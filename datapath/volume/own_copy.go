@@ -1,0 +1,155 @@
+package volume
+
+import (
+	"context"
+	"fmt"
+	"math/bits"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"lunar/datapath/device"
+	"lunar/datapath/layout"
+	"lunar/datapath/protocol"
+	"lunar/datapath/uring"
+)
+
+// The coordinator of a mirrored volume reads images from its own copy, which saves the way through md and a gate. Rule
+// 15 of package gate says when that is safe. A read that fails in any way is repeated through the file system.
+
+const (
+	// copyDeadline is when a read is cancelled. It is repeated as soon as that has worked, or after the engine's Grace.
+	copyDeadline = 100 * time.Millisecond
+	// copyPause is how long a copy is left to md after a read has failed. md repairs a sector, or its gate drops the copy.
+	copyPause = 5 * time.Second
+	// maxCopyReads and maxCopyBytes bound the reads in flight, and so what a hung disk can keep.
+	maxCopyReads = 256
+	maxCopyBytes = 32 << 20
+
+	minBufferShift = 12
+	maxBufferShift = 20
+)
+
+// locator is a protocol.LocalFile that knows where the image's blocks are on the device.
+type locator interface {
+	Locate(r layout.Range) (address int64, generation uint64, ok bool)
+	StillLocated(generation uint64) bool
+}
+
+// ownCopy is a disk that has the same data as the volume's device.
+type ownCopy struct {
+	file   *uring.File
+	permit context.Context //nolint:containedctx // reads are valid while it lasts
+	reads  atomic.Int64    // in flight
+	bytes  atomic.Int64    // of their buffers
+	pauses atomic.Int64    // one for each read that has failed lately, or that the disk still holds
+}
+
+// ReadFromCopy lets reads use disk instead of the volume's device, until permit ends. Meanwhile disk must have every
+// acknowledged write, at the same offset. No read that ends later than permit returns its data.
+//
+// It returns when the disk has released all reads. Calls must not overlap.
+func (v *Volume) ReadFromCopy(permit context.Context, disk *device.Device) error {
+	file, err := v.opts.Engine.Register(disk.Fd())
+	if err != nil {
+		return fmt.Errorf("volume %s: %w", v.opts.Name, err)
+	}
+	v.ownCopy.Store(&ownCopy{file: file, permit: permit})
+	<-permit.Done()
+	v.ownCopy.Store(nil)
+	return file.Close()
+}
+
+// copyRead is one read of a copy. It has a buffer of its own, because a hung disk could otherwise overwrite the data of
+// the repetition. That buffer is not the pool's, which hung disks would exhaust.
+type copyRead struct {
+	op      uring.Op
+	buffer  []byte
+	class   int // in copyReads
+	pending protocol.PendingIO
+
+	from       *ownCopy
+	req        *ioRequest
+	locator    locator
+	generation uint64
+}
+
+// copyReads has the free copyReads by the size of their buffers, in powers of two.
+var copyReads [maxBufferShift - minBufferShift + 1]sync.Pool
+
+// begin returns a read with room for n bytes, or nil if the copy is not to be read now.
+func (c *ownCopy) begin(n int) *copyRead {
+	shift := max(bits.Len(uint(n-1)), minBufferShift)
+	if shift > maxBufferShift || c.pauses.Load() > 0 || c.reads.Load() >= maxCopyReads || c.bytes.Load() >= maxCopyBytes {
+		return nil
+	}
+	read, ok := copyReads[shift-minBufferShift].Get().(*copyRead)
+	if !ok {
+		read = &copyRead{buffer: device.AlignedBuffer(1 << shift), class: shift - minBufferShift}
+		read.op = uring.Op{Code: uring.Read, Deadline: copyDeadline, Done: read.done, Released: read.release}
+	}
+	c.reads.Add(1)
+	c.bytes.Add(int64(len(read.buffer)))
+	read.from = c
+	return read
+}
+
+// readCopy starts a plain read of r on the node's own copy, and reports whether it could.
+func (req *ioRequest) readCopy(file *localFile, r layout.Range) bool {
+	v := req.im.v
+	c := v.ownCopy.Load()
+	if c == nil || file.locator == nil {
+		return false
+	}
+	address, generation, ok := file.locator.Locate(r)
+	if !ok {
+		return false
+	}
+	read := c.begin(len(req.buf))
+	if read == nil {
+		return false
+	}
+	read.req = req
+	read.locator = file.locator
+	read.generation = generation
+	read.op.File = c.file
+	read.op.Buf = read.buffer[:r.Len]
+	read.op.Offset = address
+	read.op.Mark = req.mark
+	req.left++
+	req.im.lanes[req.lane].direct.Begin(&read.pending, r)
+	v.opts.Lanes[req.lane].Submit(&read.op)
+	return true
+}
+
+func (read *copyRead) done(op *uring.Op) {
+	c, req, r := read.from, read.req, read.pending.Range
+	valid := op.Err == nil && c.permit.Err() == nil && read.locator.StillLocated(read.generation)
+	if valid {
+		copy(req.buf, op.Buf)
+		req.im.v.counters[req.lane].add(req.class(), r.Len)
+	}
+	if op.Err != nil {
+		c.pauses.Add(1)
+	}
+	req.im.lanes[req.lane].direct.End(&read.pending)
+	if !op.Held {
+		read.release()
+	}
+	if !valid {
+		req.redirect(r.Off, r.End())
+	}
+	req.release(nil)
+}
+
+// release runs when the kernel has released the buffer.
+func (read *copyRead) release() {
+	c := read.from
+	if read.op.Err != nil {
+		time.AfterFunc(copyPause, func() { c.pauses.Add(-1) })
+	}
+	c.reads.Add(-1)
+	c.bytes.Add(-int64(len(read.buffer)))
+	read.from, read.req, read.locator, read.op.File = nil, nil, nil, nil
+	copyReads[read.class].Put(read)
+}
