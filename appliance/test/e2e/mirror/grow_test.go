@@ -23,18 +23,20 @@ type growingCluster struct {
 // TestGrow enlarges the disks of a mirror, so that md's metadata has to move.
 func TestGrow(t *testing.T) {
 	skipUnlessLong(t)
-	g := &growingCluster{newTestCluster(t, twoServers(), 20*time.Minute), 352 * mib}
+	config := twoServers()
+	config.Devices = "/dev/vd?1"
+	g := &growingCluster{newTestCluster(t, config, 20*time.Minute), 352 * mib}
 	g.enlarge()
 	g.serve()
 	g.run(
 		step{"in-use", func(*testCluster) { g.growInUse() }},
+		step{"one-copy", func(*testCluster) { g.growOneCopy() }},
+		step{"eject", func(*testCluster) { g.ejectEnlarged() }},
+		step{"restore", func(*testCluster) { g.restoreFromBeforeGrow() }},
 		step{"copy-killed-before-record", func(*testCluster) { g.interrupt(g.secondary(), false) }},
 		step{"copy-killed-after-record", func(*testCluster) { g.interrupt(g.secondary(), true) }},
 		step{"coordinator-killed-before-record", func(*testCluster) { g.interrupt(g.primary(), false) }},
-		step{"coordinator-killed-after-record", func(*testCluster) { g.interrupt(g.primary(), true) }},
-		step{"one-copy", func(*testCluster) { g.growOneCopy() }},
-		step{"restore", func(*testCluster) { g.restoreFromBeforeGrow() }},
-		step{"eject", func(*testCluster) { g.ejectEnlarged() }})
+		step{"coordinator-killed-after-record", func(*testCluster) { g.interrupt(g.primary(), true) }})
 	g.ejectAndCheck()
 }
 
