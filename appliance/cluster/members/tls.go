@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"lunar/appliance/cluster/pki"
+	"lunar/internal/nodecert"
 )
 
 // revokedSet mirrors the database's list of revoked certificates.
@@ -27,10 +28,12 @@ func (r *revokedSet) set(serials []string) {
 	}
 }
 
-func (r *revokedSet) has(cert *x509.Certificate) bool {
+func (r *revokedSet) has(cert *x509.Certificate) bool { return r.hasSerial(pki.SerialOf(cert)) }
+
+func (r *revokedSet) hasSerial(serial string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.serials[pki.SerialOf(cert)]
+	return r.serials[serial]
 }
 
 func (r *revokedSet) list() []string {
@@ -92,19 +95,8 @@ func (k *Keyring) verify(s *nodeIdentity, c *tls.ConnectionState, node string, u
 	if len(c.PeerCertificates) == 0 {
 		return nil
 	}
-	cert := c.PeerCertificates[0]
-	if err := pki.VerifyChain(cert, s.ca, usage, time.Now()); err != nil {
-		return err
-	}
-	switch name := cert.Subject.CommonName; {
-	case slices.Contains(cert.Subject.OrganizationalUnit, pki.WebUnit):
-		return fmt.Errorf("%w: it is a web console certificate: %s", pki.ErrCertificate, name)
-	case k.revoked.has(cert):
-		return fmt.Errorf("%w: node %s was evicted", pki.ErrCertificate, name)
-	case node != "" && node != name:
-		return fmt.Errorf("%w: it was issued to node %s instead of %s", pki.ErrCertificate, name, node)
-	}
-	return nil
+	rules := nodecert.Rules{CA: pki.Pool(s.ca), IsRevoked: k.revoked.hasSerial}
+	return rules.Verify(c.PeerCertificates[0], node, usage)
 }
 
 // pinnedTLS returns the configuration of a joining node. It trusts a server whose CA matches the

@@ -10,13 +10,13 @@ import (
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"encoding/pem"
-	"errors"
 	"fmt"
 	"math/big"
 	"net"
 	"time"
 
 	"lunar/appliance/cluster/store"
+	"lunar/internal/nodecert"
 )
 
 // Certificates last long because they are retired by revocation, not by expiry.
@@ -99,7 +99,7 @@ func (a *Authority) Issue(node, address string, public crypto.PublicKey, now tim
 }
 
 // WebUnit is the organizational unit of IssueWeb's certificates, which nodes refuse from peers.
-const WebUnit = "Web console"
+const WebUnit = nodecert.WebUnit
 
 // IssueWeb signs a certificate with which a node serves the console or the remote API.
 func (a *Authority) IssueWeb(node string, names []string, ips []net.IP, public crypto.PublicKey, life time.Duration) (*x509.Certificate, error) {
@@ -135,7 +135,7 @@ func (a *Authority) RevocationList(serials []string, now time.Time) ([]byte, err
 }
 
 // SerialOf returns a certificate's serial number in hexadecimal.
-func SerialOf(cert *x509.Certificate) string { return cert.SerialNumber.Text(16) }
+func SerialOf(cert *x509.Certificate) string { return nodecert.SerialOf(cert) }
 
 // CertPEM encodes a certificate as PEM.
 func CertPEM(cert *x509.Certificate) []byte {
@@ -236,26 +236,11 @@ func ParseRequest(data []byte, node string) (*x509.CertificateRequest, error) {
 	return r, nil
 }
 
-// explainFailure turns a verification error into a message that a user can act on.
-func explainFailure(err error, now time.Time) error {
-	var invalid x509.CertificateInvalidError
-	var unknown x509.UnknownAuthorityError
-	switch {
-	case errors.As(err, &invalid) && invalid.Reason == x509.Expired:
-		return fmt.Errorf(
-			"%w: this node's clock says %s, but the certificate is valid from %s to %s; correct the clocks",
-			ErrCertificate, now.UTC().Format(time.RFC3339), invalid.Cert.NotBefore.Format(time.RFC3339), invalid.Cert.NotAfter.Format(time.RFC3339))
-	case errors.As(err, &unknown):
-		return fmt.Errorf("%w: it was not issued by this cluster", ErrCertificate)
-	}
-	return fmt.Errorf("%w: %w", ErrCertificate, err)
-}
-
 // FingerprintOf returns a certificate's fingerprint.
 func FingerprintOf(cert *x509.Certificate) Fingerprint { return sha256.Sum256(cert.Raw) }
 
 // ErrCertificate means that a peer's certificate failed verification.
-var ErrCertificate = errors.New("the certificate is refused")
+var ErrCertificate = nodecert.ErrRefused
 
 // Pool returns a certificate pool that contains only ca.
 func Pool(ca *x509.Certificate) *x509.CertPool {
@@ -266,9 +251,5 @@ func Pool(ca *x509.Certificate) *x509.CertPool {
 
 // VerifyChain returns ErrCertificate unless ca has issued cert for usage and it is valid at now.
 func VerifyChain(cert, ca *x509.Certificate, usage x509.ExtKeyUsage, now time.Time) error {
-	_, err := cert.Verify(x509.VerifyOptions{Roots: Pool(ca), KeyUsages: []x509.ExtKeyUsage{usage}, CurrentTime: now})
-	if err != nil {
-		return explainFailure(err, now)
-	}
-	return nil
+	return nodecert.VerifyChain(cert, Pool(ca), usage, now)
 }

@@ -70,7 +70,7 @@ func (p *Process) NewArray(ctx context.Context, o ArrayOptions) (*Array, error) 
 
 func (a *Array) call(ctx context.Context, turn semaphore, r request) (reply, error) {
 	r.ID = a.id
-	return a.process.channel.call(ctx, turn, r)
+	return a.process.control.call(ctx, turn, r)
 }
 
 func (a *Array) change(ctx context.Context, r request) error {

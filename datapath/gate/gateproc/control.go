@@ -46,10 +46,10 @@ func (s semaphore) release() {
 	}
 }
 
-// channel is one end of the control socket. Its packets carry only descriptors: each call brings a socket of its own,
+// controlSocket is one end of the socket between lunard and the process. Its packets carry only descriptors: each call brings a socket of its own,
 // for one request and one reply in JSON. So calls need no numbers, and none waits behind another. A caller cancels by
 // shutting its direction of that socket down.
-type channel struct {
+type controlSocket struct {
 	conn   *net.UnixConn
 	calls  semaphore
 	ctx    context.Context // ends when the other side is gone
@@ -58,14 +58,14 @@ type channel struct {
 
 type handler func(context.Context, request) (reply, error)
 
-func newChannel(conn *net.UnixConn) *channel {
-	c := &channel{conn: conn, calls: make(semaphore, maxCalls)}
+func newControlSocket(conn *net.UnixConn) *controlSocket {
+	c := &controlSocket{conn: conn, calls: make(semaphore, maxCalls)}
 	c.ctx, c.cancel = context.WithCancelCause(context.Background())
 	return c
 }
 
 // close ends all calls. The first reason stays.
-func (c *channel) close(reason error) {
+func (c *controlSocket) close(reason error) {
 	c.cancel(fmt.Errorf("%w: %s", ErrLost, reason.Error())) // an io.EOF must not pass for the end of a disk
 	_ = c.conn.Close()
 }
@@ -111,7 +111,7 @@ func withDescriptor(f *os.File, use func(fd int) error) error {
 
 // call returns the reply to r, unless ctx ends first. It holds turn until the other side has finished, even then.
 // Otherwise a Remove that was given up could arrive after the next Open, and close the new gate.
-func (c *channel) call(ctx context.Context, turn semaphore, r request) (reply, error) {
+func (c *controlSocket) call(ctx context.Context, turn semaphore, r request) (reply, error) {
 	body, err := json.Marshal(r) // now, because the caller may reuse r.Data
 	if err != nil {
 		return reply{}, err
@@ -152,14 +152,14 @@ func (c *channel) call(ctx context.Context, turn semaphore, r request) (reply, e
 	}
 }
 
-func (c *channel) undo(ctx context.Context, r *request) {
+func (c *controlSocket) undo(ctx context.Context, r *request) {
 	if body, err := json.Marshal(r); err == nil {
 		_ = c.exchange(ctx, body, nil, new(reply))
 	}
 }
 
 // exchange waits for the reply even after ctx has ended, which only tells the other side to give up.
-func (c *channel) exchange(ctx context.Context, body []byte, socket *os.File, answer *reply) error {
+func (c *controlSocket) exchange(ctx context.Context, body []byte, socket *os.File, answer *reply) error {
 	conn, theirs, err := socketPair(unix.SOCK_STREAM)
 	if err != nil {
 		return err
@@ -189,7 +189,7 @@ func (c *channel) exchange(ctx context.Context, body []byte, socket *os.File, an
 
 // explain returns the error for a call whose socket has failed. Usually the other side has ended, and the channel is
 // about to close. But it may only have run out of descriptors, which must not end all terms.
-func (c *channel) explain(err error) error {
+func (c *controlSocket) explain(err error) error {
 	select {
 	case <-c.ctx.Done():
 		return context.Cause(c.ctx)
@@ -199,7 +199,7 @@ func (c *channel) explain(err error) error {
 }
 
 // send sends a packet with fds and the descriptors of files, up to the first nil.
-func (c *channel) send(fds []int, files ...*os.File) error {
+func (c *controlSocket) send(fds []int, files ...*os.File) error {
 	if len(files) > 0 && files[0] != nil {
 		return withDescriptor(files[0], func(fd int) error { return c.send(append(fds, fd), files[1:]...) })
 	}
@@ -208,7 +208,7 @@ func (c *channel) send(fds []int, files ...*os.File) error {
 }
 
 // serve answers calls until the channel is closed. The other side's maxCalls bounds its goroutines.
-func (c *channel) serve(handle handler) {
+func (c *controlSocket) serve(handle handler) {
 	for {
 		files, err := c.receive()
 		if err != nil {
@@ -223,7 +223,7 @@ func (c *channel) serve(handle handler) {
 
 // receive returns the socket of a call, and the socket that it passes, if any. The kernel drops the descriptors for
 // which this process has no room.
-func (c *channel) receive() (files [2]*os.File, err error) {
+func (c *controlSocket) receive() (files [2]*os.File, err error) {
 	rights := make([]byte, unix.CmsgSpace(4*len(files)))
 	_, n, _, _, err := c.conn.ReadMsgUnix(make([]byte, 1), rights) //nolint:dogsled // only the descriptors matter
 	if err != nil {
@@ -240,7 +240,7 @@ func (c *channel) receive() (files [2]*os.File, err error) {
 	return files, err
 }
 
-func (c *channel) answer(handle handler, call, socket *os.File) {
+func (c *controlSocket) answer(handle handler, call, socket *os.File) {
 	defer func() { _ = socket.Close() }() // unless it is nil, or the handler has taken it
 	conn, err := takeSocket(call)
 	if err != nil {

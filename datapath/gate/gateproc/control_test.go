@@ -10,13 +10,13 @@ import (
 	"lunar/internal/eventually"
 )
 
-func connectTo(t testing.TB, handle handler) *channel {
+func connectTo(t testing.TB, handle handler) *controlSocket {
 	ours, file, err := socketPair(unix.SOCK_SEQPACKET)
 	must(t, err)
 	theirs, err := takeSocket(file)
 	must(t, err)
-	c := newChannel(ours)
-	go newChannel(theirs).serve(handle)
+	c := newControlSocket(ours)
+	go newControlSocket(theirs).serve(handle)
 	t.Cleanup(func() { c.close(errors.New("the test has ended")) })
 	return c
 }

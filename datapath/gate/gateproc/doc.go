@@ -28,6 +28,6 @@
 //	teardown.go                   the end of all terms under rule 7 of package gate
 //	control.go, message.go        calls in both directions
 //	main.go, protect.go           the start of the process
-//	server.go, gates.go           its copy servers and arrays
+//	server.go, served_array.go    its copy servers and arrays
 //	network.go, identity.go       sessions between nodes
 package gateproc

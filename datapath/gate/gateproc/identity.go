@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+
+	"lunar/internal/nodecert"
 )
 
 // Credentials let the process authenticate as its node. The fields are those of members.Credentials.
@@ -17,8 +19,7 @@ type Credentials struct {
 // identity holds parsed Credentials, and does not change.
 type identity struct {
 	certificate tls.Certificate
-	ca          *x509.CertPool
-	revoked     []string
+	peers       nodecert.Rules
 }
 
 func newIdentity(c Credentials, node string) (*identity, error) {
@@ -29,8 +30,10 @@ func newIdentity(c Credentials, node string) (*identity, error) {
 	if name := certificate.Leaf.Subject.CommonName; name != node {
 		return nil, fmt.Errorf("the certificate was issued to node %s instead of %s", name, node)
 	}
-	i := &identity{certificate: certificate, ca: x509.NewCertPool(), revoked: c.Revoked}
-	if !i.ca.AppendCertsFromPEM(c.CA) {
+	i := &identity{certificate: certificate, peers: nodecert.Rules{
+		CA: x509.NewCertPool(), IsRevoked: func(serial string) bool { return slices.Contains(c.Revoked, serial) },
+	}}
+	if !i.peers.CA.AppendCertsFromPEM(c.CA) {
 		return nil, errors.New("the CA's certificate is not a valid PEM certificate")
 	}
 	return i, nil
@@ -44,27 +47,9 @@ func (i *identity) config(node string) *tls.Config {
 		Certificates:           []tls.Certificate{i.certificate},
 		SessionTicketsDisabled: true,
 		ClientAuth:             tls.RequireAnyClientCert,
-		InsecureSkipVerify:     true, // verify checks the chain, the name and the revocation instead
-		VerifyConnection:       func(c tls.ConnectionState) error { return i.verify(c.PeerCertificates[0], node) },
+		InsecureSkipVerify:     true, // Verify checks the chain, the name and the revocation instead
+		VerifyConnection: func(c tls.ConnectionState) error {
+			return i.peers.Verify(c.PeerCertificates[0], node, x509.ExtKeyUsageClientAuth) // every node dials too
+		},
 	}
-}
-
-// verify requires the use as a client of servers too. That excludes the certificate of a node's web console, which has
-// the same CA and name.
-func (i *identity) verify(peer *x509.Certificate, node string) error {
-	options := x509.VerifyOptions{Roots: i.ca, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}
-	if _, err := peer.Verify(options); err != nil {
-		return fmt.Errorf("the certificate is not that of a node of this cluster: %w", err)
-	}
-	if name := peer.Subject.CommonName; node != "" && name != node {
-		return fmt.Errorf("the certificate was issued to node %s instead of %s", name, node)
-	}
-	return i.checkRevocation(peer)
-}
-
-func (i *identity) checkRevocation(peer *x509.Certificate) error {
-	if slices.Contains(i.revoked, peer.SerialNumber.Text(16)) {
-		return fmt.Errorf("node %s was evicted", peer.Subject.CommonName)
-	}
-	return nil
 }

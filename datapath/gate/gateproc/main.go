@@ -35,7 +35,7 @@ func Main() {
 		os.Exit(1)
 	}
 	slog.SetDefault(slog.New(slog.NewTextHandler(newLogQueue(os.Stderr), nil)).With("process", argument))
-	s := newServer(newChannel(conn))
+	s := newServer(newControlSocket(conn))
 	s.lunard.serve(s.handle)
 	os.Exit(0)
 }

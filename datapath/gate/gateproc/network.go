@@ -71,7 +71,7 @@ func (n *network) configure(ctx context.Context, to Network, node string) error 
 	defer n.mu.Unlock()
 	n.identity = fresh
 	for conn, peer := range n.peers {
-		if fresh.checkRevocation(peer) != nil {
+		if fresh.peers.CheckRevocation(peer) != nil {
 			_ = conn.Close()
 		}
 	}
@@ -178,7 +178,7 @@ func (n *network) authenticate(ctx context.Context, conn net.Conn, secure *tls.C
 	}
 	peer := secure.ConnectionState().PeerCertificates[0]
 	n.peers[conn] = peer
-	return peer.Subject.CommonName, n.identity.checkRevocation(peer)
+	return peer.Subject.CommonName, n.identity.peers.CheckRevocation(peer)
 }
 
 func (n *network) hangUp(conn net.Conn) {

@@ -107,7 +107,7 @@ func TestWrongCertificatesAreRefused(t *testing.T) {
 	b.serveFile()
 	m := newMirror(a, term)
 	wantError(t, m.try(Target{"c", "copy-b", b.address}), "issued to node b instead of c")
-	for n, complaint := range map[*node]string{a: "bad certificate", b: "not that of a node of this cluster"} {
+	for n, complaint := range map[*node]string{a: "bad certificate", b: "the certificate is refused"} {
 		good := n.credentials
 		foreign := newAuthority(t).issue(t, n.name)
 		foreign.CA = good.CA

@@ -164,7 +164,7 @@ func TestCallsToAStoppedProcessEndAndAreUndone(t *testing.T) {
 		}
 	}
 	must(t, a.cmd.Process.Signal(unix.SIGCONT))
-	eventually.True(t, "only the call that awaits the term's end", func() bool { return len(a.channel.calls) == 1 })
+	eventually.True(t, "only the call that awaits the term's end", func() bool { return len(a.control.calls) == 1 })
 	eventually.NoError(t, "the release of the disk", func() error {
 		_, err := a.OpenCopy(t.Context(), volumeID, "copy-a", path)
 		return err

@@ -20,12 +20,12 @@ const (
 
 // server is the state of the gate process.
 type server struct {
-	lunard  *channel
+	lunard  *controlSocket
 	network *network
 
 	mu     sync.Mutex // guards what follows, and is never held during I/O
 	node   string
-	arrays map[uint64]*gates
+	arrays map[uint64]*servedArray
 	copies map[uint64]*servedCopy
 }
 
@@ -36,8 +36,8 @@ type servedCopy struct {
 	releaseErr   error
 }
 
-func newServer(lunard *channel) *server {
-	s := &server{lunard: lunard, arrays: map[uint64]*gates{}, copies: map[uint64]*servedCopy{}}
+func newServer(lunard *controlSocket) *server {
+	s := &server{lunard: lunard, arrays: map[uint64]*servedArray{}, copies: map[uint64]*servedCopy{}}
 	s.network = newNetwork(s.admit)
 	return s
 }
@@ -57,7 +57,7 @@ func (s *server) handle(ctx context.Context, r request) (reply, error) {
 	case opNewArray:
 		return reply{}, s.newArray(r)
 	}
-	var g *gates
+	var g *servedArray
 	s.locked(func() { g = s.arrays[r.ID] })
 	switch {
 	case r.Op == opCloseArray:
@@ -89,7 +89,7 @@ func (s *server) newArray(r request) error {
 	if len(s.arrays) >= maxArrays {
 		return fmt.Errorf("the gate process already has %d arrays", maxArrays)
 	}
-	s.arrays[r.ID] = newGates(s, r.ID, r.Hello)
+	s.arrays[r.ID] = newServedArray(s, r.ID, r.Hello)
 	return nil
 }
 

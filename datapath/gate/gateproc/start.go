@@ -36,7 +36,7 @@ type Report struct {
 // Process is the running gate process. It is safe for concurrent use.
 type Process struct {
 	options Options
-	channel *channel
+	control *controlSocket
 	cmd     *exec.Cmd
 	pidfd   *os.File
 	exited  chan struct{}
@@ -56,18 +56,18 @@ func Start(ctx context.Context, o Options) (*Process, error) {
 	if err != nil {
 		return nil, fmt.Errorf("start the gate process: %w", err)
 	}
-	p := &Process{options: o, channel: newChannel(ours), exited: make(chan struct{}), serving: make(semaphore, 1)}
+	p := &Process{options: o, control: newControlSocket(ours), exited: make(chan struct{}), serving: make(semaphore, 1)}
 	started := make(chan error)
 	go p.run(theirs, started)
 	if err := <-started; err != nil {
-		p.channel.close(err)
+		p.control.close(err)
 		return nil, fmt.Errorf("start the gate process: %w", err)
 	}
 	go func() { //nolint:contextcheck // ctx bounds only the start
-		p.channel.serve(p.handle)
+		p.control.serve(p.handle)
 		_ = p.cmd.Process.Kill()
 	}()
-	answer, err := p.channel.call(ctx, nil, request{Op: opStart, Node: o.Node})
+	answer, err := p.control.call(ctx, nil, request{Op: opStart, Node: o.Node})
 	if err != nil {
 		_ = p.Close(ctx) // ctx may have ended, so it need not have exited yet
 		return nil, fmt.Errorf("start the gate process: %w", err)
@@ -101,7 +101,7 @@ func (p *Process) run(socket *os.File, started chan<- error) {
 	p.pidfd = os.NewFile(uintptr(pidfd), "gate process")
 	started <- nil
 	_ = p.cmd.Wait()
-	p.channel.close(errors.New(p.cmd.ProcessState.String()))
+	p.control.close(errors.New(p.cmd.ProcessState.String()))
 	close(p.exited)
 }
 
@@ -129,22 +129,22 @@ func (p *Process) Handle() *os.File { return p.pidfd }
 
 // Done is closed when the process is lost. All its terms must then end. A process that is stopped, or that cannot
 // finish exiting, shows only in calls that do not return.
-func (p *Process) Done() <-chan struct{} { return p.channel.ctx.Done() }
+func (p *Process) Done() <-chan struct{} { return p.control.ctx.Done() }
 
 // Err returns nil until Done is closed, and then an error that matches ErrLost.
-func (p *Process) Err() error { return context.Cause(p.channel.ctx) }
+func (p *Process) Err() error { return context.Cause(p.control.ctx) }
 
 // Serve makes the process accept sessions from other nodes, and lets it dial them. Call it again after any change of n.
 // Sessions go on, unless the other node's certificate has been revoked. New credentials take effect even if an address
 // cannot be used.
 func (p *Process) Serve(ctx context.Context, n Network) error {
-	_, err := p.channel.call(ctx, p.serving, request{Op: opServe, Network: n})
+	_, err := p.control.call(ctx, p.serving, request{Op: opServe, Network: n})
 	return err
 }
 
 // Close kills the process, which has nothing to save, and waits until it has exited. A hung disk can prevent that.
 func (p *Process) Close(ctx context.Context) error {
-	p.channel.close(errors.New("it was closed"))
+	p.control.close(errors.New("it was closed"))
 	_ = p.cmd.Process.Kill() // it may have exited
 	_ = p.pidfd.Close()
 	select {

@@ -14,8 +14,8 @@ import (
 	"lunar/datapath/md"
 )
 
-// gates is the process's side of an Array.
-type gates struct {
+// servedArray is the process's side of an Array.
+type servedArray struct {
 	*gate.Array
 	server *server
 	hello  link.Hello // without Copy
@@ -24,8 +24,8 @@ type gates struct {
 	targets map[string]Target // of the open gates, for the replacement of a session
 }
 
-func newGates(s *server, id uint64, hello link.Hello) *gates {
-	g := &gates{server: s, hello: hello, targets: map[string]Target{}}
+func newServedArray(s *server, id uint64, hello link.Hello) *servedArray {
+	g := &servedArray{server: s, hello: hello, targets: map[string]Target{}}
 	g.Array = gate.New(gate.Options{
 		Array: md.ArrayOf(hello.Volume),
 		Dial:  g.dial,
@@ -37,7 +37,7 @@ func newGates(s *server, id uint64, hello link.Hello) *gates {
 	return g
 }
 
-func (g *gates) record(ctx context.Context, r request) machine.Outcome {
+func (g *servedArray) record(ctx context.Context, r request) machine.Outcome {
 	answer, err := g.server.lunard.call(ctx, nil, r)
 	if err != nil {
 		return machine.Unknown
@@ -45,7 +45,7 @@ func (g *gates) record(ctx context.Context, r request) machine.Outcome {
 	return answer.Outcome
 }
 
-func (g *gates) dial(ctx context.Context, node string) (link.Session, error) {
+func (g *servedArray) dial(ctx context.Context, node string) (link.Session, error) {
 	g.mu.Lock()
 	t := g.targets[node]
 	g.mu.Unlock()
@@ -57,7 +57,7 @@ func (g *gates) dial(ctx context.Context, node string) (link.Session, error) {
 	return g.server.network.dial(ctx, t, h)
 }
 
-func (g *gates) handle(ctx context.Context, r request) (answer reply, err error) {
+func (g *servedArray) handle(ctx context.Context, r request) (answer reply, err error) {
 	switch r.Op {
 	case opAwaitEnd:
 		err = g.await(ctx, nil)
@@ -86,7 +86,7 @@ func (g *gates) handle(ctx context.Context, r request) (answer reply, err error)
 }
 
 // await returns nil when changed is closed, or why the term or the call has ended.
-func (g *gates) await(ctx context.Context, changed <-chan struct{}) error {
+func (g *servedArray) await(ctx context.Context, changed <-chan struct{}) error {
 	select {
 	case <-changed:
 		return nil
@@ -97,7 +97,7 @@ func (g *gates) await(ctx context.Context, changed <-chan struct{}) error {
 	}
 }
 
-func (g *gates) awaitChange(ctx context.Context, seen []gate.Status) ([]gate.Status, error) {
+func (g *servedArray) awaitChange(ctx context.Context, seen []gate.Status) ([]gate.Status, error) {
 	for {
 		now, changed := g.Status()
 		if !slices.EqualFunc(now, seen, sameStatus) {
@@ -114,7 +114,7 @@ func sameStatus(a, b gate.Status) bool {
 	return a.Copy == b.Copy && reflect.DeepEqual(a.Status, b.Status)
 }
 
-func (g *gates) open(ctx context.Context, t Target) (link.Disk, error) {
+func (g *servedArray) open(ctx context.Context, t Target) (link.Disk, error) {
 	g.mu.Lock()
 	_, isOpen := g.targets[t.Node]
 	if !isOpen {
@@ -131,13 +131,13 @@ func (g *gates) open(ctx context.Context, t Target) (link.Disk, error) {
 	return d, err
 }
 
-func (g *gates) forget(node string) {
+func (g *servedArray) forget(node string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	delete(g.targets, node)
 }
 
-func (g *gates) attach(ctx context.Context, r request) error {
+func (g *servedArray) attach(ctx context.Context, r request) error {
 	if r.socket == nil {
 		return fmt.Errorf("attach %s: it has no socket", r.Path)
 	}
@@ -149,7 +149,7 @@ func (g *gates) attach(ctx context.Context, r request) error {
 }
 
 // useDisk returns the data of a read, which is short at the end of the disk.
-func (g *gates) useDisk(ctx context.Context, r request) ([]byte, error) {
+func (g *servedArray) useDisk(ctx context.Context, r request) ([]byte, error) {
 	d, err := g.Disk(ctx, r.Node)
 	if err != nil {
 		return nil, err
