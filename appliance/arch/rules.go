@@ -70,7 +70,7 @@ var dataLayers = []Layer{
 	}},
 	{"datapath/wire/nbd", []string{"datapath/layout", "datapath/protocol"}},
 	{"datapath/wire/wiretest", nil},
-	{"datapath/gate/link", []string{"datapath/wire/nbd"}},
+	{"datapath/gate/link", []string{"datapath/wire/nbd", "datapath/wire/wiretest"}},
 	{"datapath/gate/copyserver", []string{
 		"datapath/device", "datapath/gate/link", "datapath/uring", "datapath/wire/nbd", "datapath/wire/wiretest",
 	}},

@@ -287,7 +287,7 @@ func (a *Array) Drop(ctx context.Context, name string) error {
 	a.machine.Drop(g.number)
 	a.act() //nolint:contextcheck // the drop outlives the call
 	a.announce()
-	for g.summary.state == machine.Dropping {
+	for g.announced.state == machine.Dropping {
 		changed := a.changed
 		a.mu.Unlock()
 		select {
@@ -302,7 +302,7 @@ func (a *Array) Drop(ctx context.Context, name string) error {
 			return err
 		}
 	}
-	if g.summary.state != machine.Failed {
+	if g.announced.state != machine.Failed {
 		return fmt.Errorf("drop copy %s: %w", name, ErrLastCopy)
 	}
 	return nil
@@ -317,7 +317,7 @@ func (a *Array) Remove(name string) error {
 	if g == nil {
 		return nil
 	}
-	if g.summary.covered && a.Err() == nil {
+	if g.announced.covered && a.Err() == nil {
 		return fmt.Errorf("copy %s may be current, and must be dropped first", name)
 	}
 	a.remove(g)

@@ -9,10 +9,6 @@ import (
 
 // describe reads what rules 2 and 4 need of a copy's metadata.
 func describe(r io.ReaderAt, diskSize int64, current bool) (machine.Copy, error) {
-	superblock, err := md.ReadSuperblock(r, diskSize)
-	if err != nil {
-		return machine.Copy{}, err
-	}
 	bitmap, err := md.ReadBits(r, diskSize)
 	if err != nil {
 		return machine.Copy{}, err
@@ -20,6 +16,6 @@ func describe(r io.ReaderAt, diskSize int64, current bool) (machine.Copy, error)
 	// All that precedes the bitmap counts as data, because the array can grow while it runs.
 	return machine.Copy{
 		DataSize: bitmap.HeaderOffset, ChunkSize: bitmap.ChunkSize, BitsOffset: bitmap.Offset, Bits: bitmap.Bytes,
-		BadBlocks: len(superblock.BadBlocks), Current: current,
+		BadBlocks: bitmap.BadBlocks, Current: current,
 	}, nil
 }

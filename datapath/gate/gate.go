@@ -25,12 +25,12 @@ type gate struct {
 	// progress is signalled when a slot is freed, an ended session returns a request, or ctx ends.
 	progress sync.Cond
 
-	session *session  // nil while Open runs
-	leg     *leg      // nil until Attach
-	watch   *md.Watch // nil until rule 3 first asks
-	batch   []*link.Request
-	summary summary
-	detail  string
+	session   *session  // nil while Open runs
+	leg       *leg      // nil until Attach
+	watch     *md.Watch // nil until rule 3 first asks
+	batch     []*link.Request
+	announced announcedStatus
+	detail    string
 }
 
 // session is one of a gate's successive sessions.

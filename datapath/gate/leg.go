@@ -47,7 +47,6 @@ func newLeg(o Leg, bitmapOffset int64) *leg {
 		l.slots[tag] = &slot{buffer: memory[int(tag)*MaxRequest:][:MaxRequest]}
 		l.free = append(l.free, tag)
 	}
-	// The probe reads, because link.Probe would not notice a hung disk.
 	l.slots[machine.ProbeTag] = &slot{request: link.Request{
 		Command: link.Read, Offset: bitmapOffset, Length: link.Alignment, Data: memory[machine.Depth*MaxRequest:],
 		Tag: uint64(machine.ProbeTag),

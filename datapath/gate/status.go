@@ -11,8 +11,8 @@ type Status struct {
 	Detail string
 }
 
-// summary has the parts of a Status whose changes are announced.
-type summary struct {
+// announcedStatus has the parts of a Status whose changes are announced.
+type announcedStatus struct {
 	state        machine.State
 	covered      bool
 	mediumErrors int
@@ -44,12 +44,12 @@ func (a *Array) announce() {
 			continue
 		}
 		s := a.machine.Status(g.number)
-		now := summary{s.State, s.Covered, s.MediumErrors, len(s.Unreadable)}
+		now := announcedStatus{s.State, s.Covered, s.MediumErrors, len(s.Unreadable)}
 		if s.State == machine.Working {
 			g.detail = ""
 		}
-		if now != g.summary {
-			g.summary = now
+		if now != g.announced {
+			g.announced = now
 			a.wake()
 		}
 	}

@@ -84,12 +84,17 @@ func ReadSuperblock(r io.ReaderAt, diskSize int64) (Superblock, error) {
 	if err != nil {
 		return Superblock{}, err
 	}
-	s := raw.summary()
-	if raw.Features&featureBadBlocks == 0 {
+	return raw.readLog(r, diskSize)
+}
+
+// readLog returns the superblock with its bad-block log.
+func (r *rawSuperblock) readLog(disk io.ReaderAt, diskSize int64) (s Superblock, err error) {
+	s = r.summary()
+	if r.Features&featureBadBlocks == 0 {
 		return s, nil
 	}
 	log := device.AlignedBuffer(blockSize)
-	if err := readFull(r, log, superblockOffset(diskSize)+blockSize); err != nil {
+	if err := readFull(disk, log, superblockOffset(diskSize)+blockSize); err != nil {
 		return Superblock{}, fmt.Errorf("read the bad-block log: %w", err)
 	}
 	s.BadBlocks, err = parseBadBlockLog(log, Room(diskSize))

@@ -79,7 +79,7 @@ func TestAdmissionsDoNotOverlap(t *testing.T) {
 	if overlapped {
 		t.Error("the database was asked during another admission")
 	}
-	expect(t, local.admit(t, s, 2), probe, nil)
+	expect(t, local.admit(t, s, 2), read(0), nil)
 }
 
 func TestLateWriteOfAHungDisk(t *testing.T) {
@@ -90,7 +90,6 @@ func TestLateWriteOfAHungDisk(t *testing.T) {
 		old := r.admit(t, s, 1)
 		late := start(old, write(0, "old"))
 		awaitStalled(t, d)
-		expect(t, old, probe, nil)
 		expect(t, old, read(block), nil)
 
 		_, err := s.Admit(briefly(t), hello(2), "n2")

@@ -18,13 +18,13 @@ const discardStep = 32 << 20
 type executor struct {
 	server    *Server
 	ring      *uring.Ring
-	transfers lane
-	discards  lane
+	transfers requestQueue
+	discards  requestQueue
 	completed []*link.Request
 }
 
-// lane has its own operations, so that its requests never wait for those of another lane.
-type lane struct {
+// requestQueue has its own operations, so that its requests never wait for those of another queue.
+type requestQueue struct {
 	waiting link.Queue
 	free    []*operation
 }
@@ -33,7 +33,7 @@ type lane struct {
 type operation struct {
 	uring.Op
 	executor *executor
-	lane     *lane
+	queue    *requestQueue
 	request  *link.Request
 	retests  int // the reads of retest that have been started for it
 }
@@ -45,9 +45,9 @@ func newExecutor(s *Server) *executor {
 	return x
 }
 
-func (x *executor) addOperations(l *lane, n int) {
+func (x *executor) addOperations(q *requestQueue, n int) {
 	for range n {
-		o := &operation{executor: x, lane: l}
+		o := &operation{executor: x, queue: q}
 		o.File = x.server.file
 		o.Released = o.finish
 		o.Done = func(*uring.Op) {
@@ -55,7 +55,7 @@ func (x *executor) addOperations(l *lane, n int) {
 				o.finish()
 			}
 		}
-		l.free = append(l.free, o)
+		q.free = append(q.free, o)
 	}
 }
 
@@ -93,8 +93,6 @@ func (x *executor) accept(r *link.Request, from *session) {
 	switch err := from.disk.Check(r); {
 	case err != nil:
 		x.complete(r, err)
-	case r.Command == link.Probe:
-		x.complete(r, from.Err())
 	case r.Command == link.Discard:
 		x.discards.waiting.Push(r)
 	default:
@@ -107,15 +105,15 @@ func (x *executor) complete(r *link.Request, err error) {
 	x.completed = append(x.completed, r)
 }
 
-// advance starts a lane's waiting requests, or fails them if their session has ended.
-func (x *executor) advance(l *lane, ended error) {
-	for ended != nil && !l.waiting.Empty() {
-		x.complete(l.waiting.Pop(), ended)
+// advance starts a queue's waiting requests, or fails them if their session has ended.
+func (x *executor) advance(q *requestQueue, ended error) {
+	for ended != nil && !q.waiting.Empty() {
+		x.complete(q.waiting.Pop(), ended)
 	}
-	for len(l.free) > 0 && !l.waiting.Empty() {
-		o := l.free[len(l.free)-1]
-		l.free = l.free[:len(l.free)-1]
-		o.request = l.waiting.Pop()
+	for len(q.free) > 0 && !q.waiting.Empty() {
+		o := q.free[len(q.free)-1]
+		q.free = q.free[:len(q.free)-1]
+		o.request = q.waiting.Pop()
 		o.start(o.request.Offset)
 	}
 }
@@ -156,7 +154,7 @@ func (o *operation) finish() {
 	o.executor.complete(r, err)
 	o.request, o.Buf = nil, nil
 	o.retests = 0
-	o.lane.free = append(o.lane.free, o)
+	o.queue.free = append(o.queue.free, o)
 }
 
 // retest finds the cause of a read's EIO, which is all that virtio and some RAID controllers say about a bad sector.

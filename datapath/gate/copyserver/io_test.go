@@ -233,7 +233,7 @@ func TestDiskReturnsUnderAnotherName(t *testing.T) {
 	if err := s.Close(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	expect(t, session, probe, link.ErrEnded)
+	expect(t, session, read(0), link.ErrEnded)
 	expectBlock(t, local.admit(t, open(t, options(paths[1])), 1), 0, "kept")
 	if _, err := Open(options(file + ".gone")); !errors.Is(err, os.ErrNotExist) {
 		t.Error(err)

@@ -160,8 +160,6 @@ func read(off int64) link.Request {
 	return link.Request{Command: link.Read, Offset: off, Length: block, Data: link.Aligned(block)}
 }
 
-var probe = link.Request{Command: link.Probe}
-
 func expect(t *testing.T, s link.Session, r link.Request, want error) {
 	t.Helper()
 	if err := <-start(s, r); !errors.Is(err, want) {

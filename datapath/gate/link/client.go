@@ -69,7 +69,11 @@ func (c *client) Submit(batch []*Request) {
 		return
 	}
 	for _, r := range batch {
-		c.waiting.Push(r)
+		if r.Err = c.disk.Check(r); r.Err != nil { // it may not even fit into a header
+			c.completeLater(r)
+		} else {
+			c.waiting.Push(r)
+		}
 	}
 	if !c.sending && c.Err() == nil && c.gather() && !c.wire.TrySend() {
 		c.sending = true
@@ -147,14 +151,8 @@ func (c *client) gather() (added bool) {
 	return added
 }
 
-// encode adds r to the batch. An invalid request may not fit into a header, so it gets its error here and travels as a
-// probe, whose reply completes it.
+// encode adds r to the batch.
 func (c *client) encode(r *Request, cookie uint64) {
-	r.Err = c.disk.Check(r)
-	if r.Err != nil {
-		c.wire.AddRequest(nbd.Header{Command: uint16(Probe), Cookie: cookie}, nil)
-		return
-	}
 	var payload []byte
 	if r.Command == Write {
 		payload = r.Data
@@ -192,7 +190,6 @@ func (c *client) receiveOne() (*Request, error) {
 		return nil, fmt.Errorf("%w: a reply to the unknown request %d", errProtocol, cookie)
 	case errno == nbd.ESHUTDOWN:
 		return nil, errors.New("ended by its copy server")
-	case r.Err != nil:
 	case errno != 0:
 		r.Err = errorOf(r, errno)
 	case r.Command == Read:

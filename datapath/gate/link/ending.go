@@ -34,12 +34,17 @@ func (e *Ending) Err() error { return context.Cause(e.ctx) }
 
 // Fail completes the requests with Err on another goroutine. The session must have ended.
 func (e *Ending) Fail(batch ...*Request) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
 	for _, r := range batch {
 		r.Err = e.Err()
-		e.failed.Push(r)
+		e.completeLater(r)
 	}
+}
+
+// completeLater completes a request that has its error, on another goroutine.
+func (e *Ending) completeLater(r *Request) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	e.failed.Push(r)
 	if !e.failing {
 		e.failing = true
 		go e.completeFailed()

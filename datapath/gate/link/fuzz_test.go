@@ -93,7 +93,7 @@ func FuzzConnect(f *testing.F) {
 			io.Copy(far, answers)
 		}()
 		s := connect(t, near)
-		s.Submit([]*Request{in.request(Read, 0, 512), in.request(Write, 0, 512), in.request(Probe, 0, 0)})
+		s.Submit([]*Request{in.request(Read, 0, 512), in.request(Write, 0, 512), in.request(Discard, 0, 512)})
 		for range cap(in) {
 			if r := <-in; r.Command != Read && errors.Is(r.Err, ErrMedium) {
 				t.Errorf("%v: %v", r, r.Err)

@@ -34,11 +34,8 @@ type Command uint16
 
 // The commands.
 const (
-	Read  Command = 0
-	Write Command = 1 // durable when it completes
-	// Probe succeeds if the copy server still serves the session. It does not touch the disk, and has neither offset
-	// nor length. It is NBD's FLUSH, which has nothing else to do because all writes are durable.
-	Probe   Command = 3
+	Read    Command = 0
+	Write   Command = 1 // durable when it completes
 	Discard Command = 4 // succeeds without effect on a disk that cannot discard
 )
 
@@ -59,7 +56,7 @@ type Request struct {
 	next *Request
 }
 
-var commandNames = map[Command]string{Read: "read", Write: "write", Probe: "probe", Discard: "discard"}
+var commandNames = map[Command]string{Read: "read", Write: "write", Discard: "discard"}
 
 // String describes the request for messages.
 func (r *Request) String() string {
@@ -118,8 +115,6 @@ func (r *Request) wellFormed() bool {
 		return r.Length > 0 && r.Length <= MaxTransfer && r.Length == int64(len(r.Data)) && aligned(r.Data)
 	case Discard:
 		return r.Length > 0 && r.Length <= MaxDiscard
-	case Probe:
-		return r.Length == 0
 	}
 	return false
 }
