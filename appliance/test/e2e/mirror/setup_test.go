@@ -428,8 +428,11 @@ func (s *testCluster) bulk(n *lab.ClusterNode, verb string, pattern byte, length
 	for at := int64(0); at < length; at += 4 * mib {
 		commands = append(commands, fmt.Sprintf("%s -P %d %d %d", verb, pattern, bulkAt+at, min(4*mib, length-at)))
 	}
-	_, err := lab.QemuIO(s.ctx, n.URL(lab.ClusterTarget), commands...)
-	s.check(err)
+	ctx, cancel := context.WithTimeout(s.ctx, waitLimit)
+	defer cancel()
+	if _, err := lab.QemuIO(ctx, n.URL(lab.ClusterTarget), commands...); err != nil {
+		s.t.Fatalf("%v\n%s", err, s.describe())
+	}
 }
 
 // refused demands that a request has failed with a message that matches a pattern.
