@@ -26,7 +26,9 @@ type copyNode struct {
 	// catchNext makes the lane hand the next read of the copy to caught, instead of submitting it.
 	catchNext atomic.Bool
 	caught    chan func()
-	copyReads atomic.Int64
+	// revokeNext makes the lane revoke the permit between the end of the next read of the copy and its report.
+	revokeNext atomic.Bool
+	copyReads  atomic.Int64
 }
 
 // copyLane recognizes the reads of a copy by their short deadline.
@@ -41,6 +43,13 @@ func (l copyLane) Submit(op *uring.Op) {
 		if l.n.catchNext.Swap(false) {
 			l.n.caught <- func() { l.n.must(l.Post(func() { l.Ring.Submit(op) })) }
 			return
+		}
+		if done := op.Done; l.n.revokeNext.Swap(false) {
+			op.Done = func(op *uring.Op) {
+				op.Done = done
+				l.n.revoke()
+				done(op)
+			}
 		}
 	}
 	l.Ring.Submit(op)
@@ -192,7 +201,8 @@ func TestReadsFallBackFromTheCopy(t *testing.T) {
 		}
 
 		n.awaitCopyRead(im, 0)
-		if !bytes.Equal(n.readAround(im, n.revoke), onDevice) {
+		n.revokeNext.Store(true)
+		if !bytes.Equal(read(t, im, 0, len(onDevice)), onDevice) {
 			t.Error("a read has outlasted its permit")
 		}
 	})
