@@ -34,8 +34,21 @@ bench-snapshot-direct: bench-program $(LAB)/beneath
 	@$(PACKAGES) build beneath
 	@exec $(LAB)/beneath $(KERNEL) $(LAB)/bench -bin $(BIN) -snapshot writes -rounds $(or $(ROUNDS),3) -seconds 2 -mib 32
 
-# A mirrored volume through its coordinator, beside a bare DRBD device and an unmirrored volume; wants an idle machine.
-bench-mirror: build
+.PHONY: bench-mirror-program bench-mirror-qemu
+BENCH_MIRROR = $(LAB)/bench-mirror -bin $(BIN) -old $(LUNAR_CACHE)/releases/$(DRBD_RELEASE) -dir $(CURDIR)/build/bench-mirror
+# The last release whose mirrors use DRBD.
+DRBD_RELEASE := f757200e
+
+bench-mirror-program: build
 	@$(PACKAGES) client
+	@$(FAST) appliance/test/e2e/upgrade/release.sh $(DRBD_RELEASE) $(LUNAR_CACHE)/releases/$(DRBD_RELEASE)
 	@$(GO) build -o $(LAB)/bench-mirror ./appliance/test/bench/mirror
-	@exec $(LAB)/bench-mirror -bin $(BIN) -dir $(CURDIR)/build/bench-mirror $(if $(ROUNDS),-rounds $(ROUNDS))
+
+# A mirrored volume through its coordinator, beside one of 0.8, in user-mode Linux; wants an idle machine.
+bench-mirror: bench-mirror-program
+	@exec $(BENCH_MIRROR) $(if $(ROUNDS),-rounds $(ROUNDS))
+
+# Bench-mirror in QEMU, with the system calls of the gate processes.
+bench-mirror-qemu: bench-mirror-program $(LAB)/beneath
+	@$(PACKAGES) beneath bench-qemu
+	@exec $(BENCH_MIRROR) -beneath $(LAB)/beneath -kernel $(LAB)/kernel -rounds $(or $(ROUNDS),5)

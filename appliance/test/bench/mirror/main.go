@@ -1,9 +1,14 @@
-// Command mirror measures a mirrored volume through its coordinator, beside two peers on the same node: a volume on a
-// bare DRBD device with the same options, and an unmirrored volume. Each node has a user-mode kernel, and disks in
-// memory. The client is qemu-img bench, on images that are fully written.
+// Command mirror measures a mirrored volume of this tree beside one of 0.8, which uses DRBD. Each has a cluster of two
+// servers with disks in memory, and a witness. The client is qemu-img bench, which reaches a fully written image through
+// the coordinator's iSCSI target. The servers are user-mode kernels, or with -beneath machines in QEMU.
 //
-// The three volumes take turns in each round, in a rotating order. A ratio is the median of the ratios within each
+// The two volumes take turns in each round, in alternating order. A ratio is the median of the ratios within each
 // round. It exits 1 if a ratio misses its goal.
+//
+//	main.go       the workloads and the table
+//	cluster.go    the volume, its image, and the client
+//	usermode.go   servers in user-mode Linux
+//	qemu.go       servers in QEMU, where system calls are counted too
 package main
 
 import (
@@ -13,58 +18,63 @@ import (
 	"fmt"
 	"os"
 	"os/signal"
-	"regexp"
+	"path/filepath"
 	"slices"
-	"strconv"
+	"sync"
 	"syscall"
-	"time"
 
-	"lunar/appliance/api"
 	"lunar/appliance/test/lab"
 )
 
 const (
-	diskSize  = 512 << 20
-	imageSize = 64 << 20
-	waitLimit = 3 * time.Minute
-	bareGoal  = 0.9
-
-	rebalanceWait = 30 * time.Second // twice the default of cluster.rebalance_after
+	readGoal  = 0.9
+	writeGoal = 0.6
 )
 
-// The volumes, in the order of a node's disks.
-const (
-	mirrored = iota
-	bare
-	plain
-)
-
-var volumeNames = []string{lab.ClusterVolume, "Bare", "Plain"}
-
-func targetOf(volume int) string { return fmt.Sprint(lab.ClusterTarget, "-", volume) }
-
-// workload is one row of the table. plainGoal is 0 if it has no goal beside the unmirrored volume.
+// workload is one row of the table.
 type workload struct {
-	name      string
-	args      []string
-	plainGoal float64
+	write            bool
+	kib, depth, many int
 }
 
 var workloads = []workload{
-	{"4 KiB reads, depth 32", []string{"-s", "4k", "-S", "68k", "-d", "32", "-c", "6000"}, 0.8},
-	{"1 MiB reads, depth 4", []string{"-s", "1M", "-d", "4", "-c", "128"}, 0.8},
-	{"4 KiB writes, depth 1", []string{"-w", "-s", "4k", "-S", "68k", "-d", "1", "-c", "1000"}, 0.5},
-	{"4 KiB writes, depth 32", []string{"-w", "-s", "4k", "-S", "68k", "-d", "32", "-c", "4000"}, 0.5},
-	{"1 MiB writes, depth 4", []string{"-w", "-s", "1M", "-d", "4", "-c", "64"}, 0},
+	{false, 4, 32, 6000},
+	{false, 4, 1, 1000},
+	{false, 1024, 4, 128},
+	{true, 4, 32, 2000},
+	{true, 4, 1, 400},
+	{true, 1024, 4, 32},
+}
+
+func (w workload) String() string {
+	kind := "reads"
+	if w.write {
+		kind = "writes"
+	}
+	return fmt.Sprintf("%d KiB %s, depth %d", w.kib, kind, w.depth)
+}
+
+type options struct {
+	bin, oldBin, dir string
+	beneath, kernel  string
+	rounds           int
 }
 
 func main() {
-	bin := flag.String("bin", "build/bin", "`folder` of lunard and lunarctl")
-	dir := flag.String("dir", "build/bench-mirror", "`folder` for the nodes' state and logs; emptied first")
-	rounds := flag.Int("rounds", 15, "rounds of each workload")
+	var o options
+	flag.StringVar(&o.bin, "bin", "build/bin", "`folder` of this tree's lunard")
+	flag.StringVar(&o.oldBin, "old", "", "`folder` of the lunard of 0.8")
+	flag.StringVar(&o.dir, "dir", "build/bench-mirror", "`folder` for the nodes' state and logs; emptied first")
+	flag.StringVar(&o.beneath, "beneath", "", "`path` of the program beneath, to run the servers in QEMU")
+	flag.StringVar(&o.kernel, "kernel", "", "`folder` of the kernel for beneath")
+	flag.IntVar(&o.rounds, "rounds", 15, "rounds of each workload")
 	flag.Parse()
+	if o.oldBin == "" || o.rounds < 1 || flag.NArg() > 0 {
+		flag.Usage()
+		os.Exit(2)
+	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	err := run(ctx, *bin, *dir, max(*rounds, 1))
+	err := run(ctx, o)
 	stop()
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "bench-mirror:", err)
@@ -72,167 +82,86 @@ func main() {
 	}
 }
 
-func run(ctx context.Context, bin, dir string, rounds int) (err error) {
-	if err := os.RemoveAll(dir); err != nil {
+func run(ctx context.Context, o options) (err error) {
+	if err := os.RemoveAll(o.dir); err != nil {
 		return err
 	}
-	l, err := lab.Open(dir, bin)
-	if err != nil {
+	var clusters [2]*cluster // this tree's, and that of 0.8
+	var failures [2]error
+	var starting sync.WaitGroup
+	for i, name := range []string{"new", "old"} {
+		l, openErr := lab.Open(filepath.Join(o.dir, name), []string{o.bin, o.oldBin}[i])
+		if failures[i] = openErr; openErr != nil {
+			continue
+		}
+		defer func() { err = errors.Join(err, l.Close()) }()
+		starting.Go(func() { clusters[i], failures[i] = startCluster(ctx, l, o) })
+	}
+	starting.Wait()
+	if err := errors.Join(failures[:]...); err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, l.Close()) }()
-	l.PinKernels = true
-	spare := lab.DiskConfig{Size: diskSize}
-	c, err := l.Cluster(ctx, lab.ClusterConfig{
-		Nodes: 2, Witness: true, Mirror: true, Size: diskSize, Spares: []lab.DiskConfig{spare, spare},
-		Devices: "/dev/*",
-		Lease:   "15s", // the load saturates the machine
-	})
-	if err == nil {
-		err = addVolumes(ctx, c)
+	for _, c := range clusters {
+		defer c.powerOff() // a last node would otherwise wait for the database
 	}
-	if err != nil {
-		return err
-	}
-	fmt.Printf("%-24s %8s %22s %22s\n", "", "IOPS", "÷ bare DRBD", "÷ unmirrored")
+	fmt.Printf("%-26s %8s %8s %18s  %s\n", "", "IOPS", "of 0.8", "ratio (quartiles)", "gates' system calls per request")
 	var missed error
 	for _, w := range workloads {
-		seconds, err := measure(ctx, c.Nodes[0], w, rounds)
+		seconds, err := measure(ctx, clusters, w, o.rounds)
 		if err != nil {
 			return err
 		}
-		if now, err := c.Coordinator(ctx); err != nil || now != c.Nodes[0] {
-			return errors.Join(errors.New("the mirror's coordinator has changed during the measurement"), err)
-		}
-		missed = errors.Join(missed, report(w, seconds))
-	}
-	// A mirror that had lost a copy would have been measured without its second write. The nodes stop together, because a
-	// last node would wait for the database at each of its volumes.
-	return errors.Join(missed, c.CheckCurrent(ctx), awaitBare(ctx, c.Nodes[0]), c.Stop())
-}
-
-// bareSetUp makes /dev/drbd9 of the disk $1, between the addresses $2 and $3. The options are those of package drbd
-// that affect I/O.
-const bareSetUp = `drbdmeta --force --al-stripes=1 --al-stripe-size-kB=512 9 v08 "$1" internal create-md
-drbdsetup new-resource bare
-drbdsetup new-minor bare 9 0
-drbdsetup attach 9 "$1" "$1" internal --al-extents=16381
-drbdsetup connect bare "$2" "$3" --protocol=C --connect-int=1 --ping-timeout=150 --socket-check-timeout=2 \
-	--max-buffers=8000 --max-epoch-size=8000
-`
-
-func addBareDevice(ctx context.Context, c *lab.Cluster) error {
-	for i, n := range c.Nodes {
-		_, err := n.Host.Shell(ctx, bareSetUp, n.Disks[bare].Path, n.Address+":7700", c.Nodes[1-i].Address+":7700")
+		calls, err := clusters[0].countCalls(ctx, w)
 		if err != nil {
 			return err
 		}
+		missed = errors.Join(missed, report(w, seconds, calls))
 	}
-	first := c.Nodes[0]
-	if err := awaitKernel(ctx, first, ` 9: cs:Connected`); err != nil {
-		return err
-	}
-	_, err := first.Host.Shell(ctx, "drbdsetup new-current-uuid 9 --clear-bitmap\ndrbdsetup primary 9")
-	return errors.Join(err, awaitBare(ctx, first))
+	return missed
 }
 
-func awaitBare(ctx context.Context, n *lab.ClusterNode) error {
-	return awaitKernel(ctx, n, ` 9: cs:Connected ro:Primary/Secondary ds:UpToDate/UpToDate`)
-}
-
-func awaitKernel(ctx context.Context, n *lab.ClusterNode, state string) error {
-	return lab.Poll(waitLimit, func() error {
-		_, err := n.Run(ctx, "grep", "-q", state, "/proc/drbd")
-		return err
-	})
-}
-
-// addVolumes gives the first node the three volumes, each with one image.
-func addVolumes(ctx context.Context, c *lab.Cluster) error {
-	first := c.Nodes[0]
-	add := c.AddVolumeRequest()
-	add.Format = "xfs"
-	if _, err := first.API.AddVolume(ctx, add); err != nil {
-		return err
-	}
-	if err := errors.Join(c.AwaitCurrent(ctx, waitLimit), c.Move(ctx, first), addBareDevice(ctx, c)); err != nil {
-		return err
-	}
-	// The second node has just become a candidate, and would take the mirror from a node with three volumes.
-	time.Sleep(rebalanceWait)
-	for volume, device := range map[int]string{bare: "/dev/drbd9", plain: first.Disks[plain].Path} {
-		add := api.AddVolume{Name: volumeNames[volume], Device: device, Format: "xfs", AllowUnfenced: true}
-		if _, err := first.API.AddVolume(ctx, add); err != nil {
-			return err
-		}
-	}
-	for volume, name := range volumeNames {
-		image, target := name+"/bench.img", targetOf(volume)
-		_, createErr := first.API.CreateImage(ctx, api.CreateImage{Image: image, Size: imageSize})
-		_, targetErr := lab.CreateOpenTarget(ctx, first.API, target)
-		_, mapErr := first.API.Map(ctx, target, api.Map{Image: image})
-		if err := errors.Join(createErr, targetErr, mapErr); err != nil {
-			return err
-		}
-		fill := []string{"-w", "-s", "1M", "-d", "4", "-c", strconv.Itoa(imageSize >> 20)}
-		if _, err := runClient(ctx, first, volume, fill); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-var completed = regexp.MustCompile(`Run completed in ([0-9.]+) seconds`)
-
-// runClient returns the seconds that the I/O has taken, without the login.
-func runClient(ctx context.Context, n *lab.ClusterNode, volume int, args []string) (float64, error) {
-	argv := slices.Concat([]string{"qemu-img", "bench", "-f", "raw", "--pattern", "1"}, args)
-	out, err := lab.Run(ctx, append(argv, n.URL(targetOf(volume)))...)
-	if err != nil {
-		return 0, err
-	}
-	found := completed.FindStringSubmatch(out)
-	if found == nil {
-		return 0, fmt.Errorf("qemu-img has printed no time: %s", out)
-	}
-	return strconv.ParseFloat(found[1], 64)
-}
-
-// measure returns the times of each volume, by round.
-func measure(ctx context.Context, n *lab.ClusterNode, w workload, rounds int) ([][]float64, error) {
-	seconds := make([][]float64, len(volumeNames))
-	for round := range rounds {
-		for turn := range volumeNames {
-			volume := (round + turn) % len(volumeNames)
-			took, err := runClient(ctx, n, volume, w.args)
+// measure returns the times of each cluster, by round. A first round only warms up.
+func measure(ctx context.Context, clusters [2]*cluster, w workload, rounds int) (seconds [2][]float64, err error) {
+	for round := range 1 + rounds {
+		for turn := range clusters {
+			i := (round + turn) % len(clusters)
+			took, err := clusters[i].runClient(ctx, w)
 			if err != nil {
-				return nil, err
+				return seconds, err
 			}
-			seconds[volume] = append(seconds[volume], took)
+			if round > 0 {
+				seconds[i] = append(seconds[i], took)
+			}
+		}
+	}
+	// A mirror that had lost a copy would have been measured without its second write.
+	for _, c := range clusters {
+		if err := c.check(ctx); err != nil {
+			return seconds, fmt.Errorf("after %v: %w", w, err)
 		}
 	}
 	return seconds, nil
 }
 
-// report prints a workload's row, and returns an error for each missed goal.
-func report(w workload, seconds [][]float64) (missed error) {
-	count, _ := strconv.ParseFloat(w.args[len(w.args)-1], 64)
-	own := slices.Sorted(slices.Values(seconds[mirrored]))
-	fmt.Printf("%-24s %8.0f", w.name, count/own[len(own)/2])
-	goals := map[int]float64{bare: bareGoal, plain: w.plainGoal}
-	for _, peer := range []int{bare, plain} {
-		var ratios []float64
-		for round, took := range seconds[peer] {
-			ratios = append(ratios, took/seconds[mirrored][round])
-		}
-		slices.Sort(ratios)
-		median := ratios[len(ratios)/2]
-		fmt.Printf(" %10.2f (%.2f–%.2f)", median, ratios[0], ratios[len(ratios)-1])
-		if median < goals[peer] {
-			missed = errors.Join(missed, fmt.Errorf("%s: %.2f of volume %s, goal %.1f",
-				w.name, median, volumeNames[peer], goals[peer]))
-		}
+// report prints a workload's row, and returns an error if it has missed its goal.
+func report(w workload, seconds [2][]float64, calls string) error {
+	var ratios []float64
+	for round, took := range seconds[0] {
+		ratios = append(ratios, seconds[1][round]/took)
 	}
-	fmt.Println()
-	return missed
+	ratio := quartile(ratios, 2)
+	fmt.Printf("%-26v %8.0f %8.0f %6.2f (%.2f–%.2f)  %s\n", w, float64(w.many)/quartile(seconds[0], 2),
+		float64(w.many)/quartile(seconds[1], 2), ratio, quartile(ratios, 1), quartile(ratios, 3), calls)
+	goal := readGoal
+	if w.write {
+		goal = writeGoal
+	}
+	if ratio < goal {
+		return fmt.Errorf("%v: %.2f of 0.8's mirror, goal %.1f", w, ratio, goal)
+	}
+	return nil
+}
+
+func quartile(values []float64, n int) float64 {
+	return slices.Sorted(slices.Values(values))[len(values)*n/4]
 }

@@ -1,0 +1,185 @@
+package main
+
+import (
+	"bufio"
+	"context"
+	_ "embed" // server.sh
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/test/lab"
+)
+
+//go:embed server.sh
+var serverScript string
+
+// Emulated servers are slow, and four of them share the processors.
+const clusterSection = "\n[cluster]\naddress = %q\nprofile = \"relaxed\"\nlease = \"30s\"\n"
+
+const serverConfig = `state_dir = "/var/tmp/lunar"
+socket = "/run/lunard.sock"
+[node]
+name = %q
+[metrics]
+listen = ""
+[namespace]
+mount = ""
+[storage]
+devices = ["/dev/nullb0"]
+[engine]
+rings = 1
+buffer_pool_mib = 32
+[network]
+bpf = "off"
+period = "5s"
+[trace]
+bpf = "off"
+`
+
+func startQEMU(ctx context.Context, l *lab.Lab, o options) (*cluster, error) {
+	network, err := l.Network(ctx)
+	if err != nil {
+		return nil, err
+	}
+	witness, err := startWitness(ctx, l, network)
+	if err != nil {
+		return nil, err
+	}
+	c := &cluster{}
+	machines := []*lab.Process{witness.Process}
+	c.powerOff = func() {
+		for _, m := range machines {
+			m.Kill()
+		}
+	}
+	for i := range c.servers {
+		machine, err := c.servers[i].boot(ctx, l, o, network, byte(i+1))
+		if err != nil {
+			return nil, err
+		}
+		machines = append(machines, machine)
+	}
+	for _, s := range c.servers {
+		if err := awaitCall(ctx, s.api.Cluster); err != nil {
+			return nil, fmt.Errorf("server %s, whose log is in %s: %w", s.name, l.Dir, err)
+		}
+	}
+	return c, join(ctx, network.Address(1).String(), c.servers[0].api, c.servers[1].api, api.NewClient(witness.Socket))
+}
+
+func startWitness(ctx context.Context, l *lab.Lab, network *lab.Network) (*lab.Lunard, error) {
+	host, err := l.Host(ctx, "witness")
+	if err != nil {
+		return nil, err
+	}
+	host.ClearAtEnd() //nolint:contextcheck // at the lab's end
+	address, err := host.Join(ctx, network, 3)
+	if err != nil {
+		return nil, err
+	}
+	return l.Lunard(ctx, lab.Config{
+		Name: "witness", Host: host, Address: address.String(),
+		Extra: fmt.Sprintf(clusterSection, address) + "role = \"witness\"\n[network]\nperiod = \"5s\"\n" +
+			"[storage]\ndevices = [\"/dev/lunar-none\"]\nshared_kernel = true\n",
+	})
+}
+
+// boot starts the i-th server of a network, without waiting for it.
+func (s *server) boot(ctx context.Context, l *lab.Lab, o options, network *lab.Network, i byte) (*lab.Process, error) {
+	name, address := fmt.Sprint("n", i), network.Address(i).String()
+	socket, config := l.Path(name+"-sock"), l.Path(name+".toml")
+	*s = server{
+		name: name, disk: "/dev/nullb0", api: api.NewClient(socket), portal: address + ":3260", counter: address + ":7003",
+	}
+	if err := os.WriteFile(config, fmt.Appendf(nil, serverConfig+clusterSection, name, address), 0o600); err != nil {
+		return nil, err
+	}
+	if _, err := l.Start("socat", "UNIX-LISTEN:"+socket+",fork", "TCP:"+address+":7002"); err != nil {
+		return nil, err
+	}
+	tap := fmt.Sprint(network.Bridge, "-", name)
+	machine, err := l.Start(o.beneath, "-kernel", o.kernel, "-cpus", "1", "-mib", "1536", "-limit", "2h", "-tap", tap,
+		"sh", "-ec", serverScript, "server.sh", filepath.Join(l.Bin, "lunard"), config, address, strconv.Itoa(diskSize>>20))
+	if err != nil {
+		return nil, err
+	}
+	return machine, lab.Poll(waitLimit, func() error { // beneath may have to fetch the kernel first
+		time.Sleep(time.Second)
+		_, err := lab.Run(ctx, "ip", "link", "set", tap, "master", network.Bridge, "up")
+		return err
+	})
+}
+
+func awaitCall[T any](ctx context.Context, call func(context.Context) (T, error)) error {
+	return lab.Poll(waitLimit, func() error {
+		time.Sleep(time.Second)
+		_, err := call(ctx)
+		return err
+	})
+}
+
+// join forms a cluster, and waits until all its members vote.
+func join(ctx context.Context, address string, first *api.Client, others ...*api.Client) error {
+	if _, err := first.InitCluster(ctx); err != nil {
+		return err
+	}
+	for _, other := range others {
+		token, err := first.NewToken(ctx, api.NewToken{})
+		if err != nil {
+			return err
+		}
+		if _, err := other.JoinCluster(ctx, api.Join{Address: address, Token: token.Token}); err != nil {
+			return err
+		}
+	}
+	return awaitCall(ctx, func(ctx context.Context) (any, error) {
+		status, err := first.Cluster(ctx)
+		if err == nil && min(status.Voters, status.Living) <= len(others) {
+			err = fmt.Errorf("only %d voters live", status.Living)
+		}
+		return nil, err
+	})
+}
+
+// countCalls runs the workload once more, and describes the system calls of each server's gate process. Counting slows
+// the servers down, so it is not part of a round.
+func (c *cluster) countCalls(ctx context.Context, w workload) (string, error) {
+	if c.servers[0].counter == "" {
+		return "-", nil
+	}
+	var counters []*bufio.ReadWriter
+	for _, s := range c.servers {
+		conn, err := new(net.Dialer).DialContext(ctx, "tcp", s.counter)
+		if err != nil {
+			return "", err
+		}
+		defer conn.Close() //nolint:errcheck // it has answered
+		counter := bufio.NewReadWriter(bufio.NewReader(conn), bufio.NewWriter(conn))
+		if greeting, err := counter.ReadString('\n'); greeting != "\n" {
+			return "", fmt.Errorf("count system calls on %s: %q, %w", s.name, greeting, err)
+		}
+		counters = append(counters, counter)
+	}
+	if _, err := c.runClient(ctx, w); err != nil {
+		return "", err
+	}
+	var counts []string
+	for _, counter := range counters {
+		_ = counter.WriteByte('\n') // Flush reports the error
+		if err := counter.Flush(); err != nil {
+			return "", err
+		}
+		var calls float64
+		if _, err := fmt.Fscanf(counter, "%f,", &calls); err != nil {
+			return "", fmt.Errorf("count system calls: %w", err)
+		}
+		counts = append(counts, fmt.Sprintf("%.1f", calls/float64(w.many)))
+	}
+	return strings.Join(counts, " + "), nil
+}
