@@ -59,15 +59,6 @@ func restsOnLeg(sys string) bool {
 	return slices.ContainsFunc(listFolder(sys+"/slaves"), restsOnLeg)
 }
 
-// CachesWrites reports whether the kernel sends flushes to the disk at path, or whether that is unknown.
-func CachesWrites(path string) bool {
-	sys := resolve(sysOf(path))
-	if readAttr(sys, "partition") != "" {
-		sys = filepath.Dir(sys)
-	}
-	return readAttr(sys, "queue/write_cache") != "write through\n"
-}
-
 // mirrorFormat describes the superblock of one kind of mirror.
 type mirrorFormat struct {
 	content Content
@@ -91,12 +82,9 @@ func isMDSuperblock(block []byte) bool {
 	return binary.LittleEndian.Uint32(block) == MDMagic && bytes.HasPrefix(block[mdCopyMarkAt:], []byte(MDCopyMark))
 }
 
-// offset returns where the superblock lies. It is negative if the device is too small.
-func (f mirrorFormat) offset(size int64) int64 { return size&^(mirrorBlock-1) - f.fromEnd }
-
 // isOn reports whether a device has the superblock behind its first used bytes.
 func (f mirrorFormat) isOn(r io.ReaderAt, size int64, used uint64) (bool, error) {
-	at := f.offset(size)
+	at := size&^(mirrorBlock-1) - f.fromEnd
 	if at < 0 || used > uint64(at) {
 		return false, nil
 	}
@@ -163,23 +151,4 @@ func (d *Device) HasMirrorMetadata() (bool, error) {
 		return false, fmt.Errorf("probe %s: %w", d.Path, err)
 	}
 	return found, nil
-}
-
-// WipeMirrorMetadata erases the superblocks that HasMirrorMetadata looks for, even within a file system. The device
-// must not be in use.
-func (d *Device) WipeMirrorMetadata() error {
-	size, err := d.Size()
-	if err != nil {
-		return err
-	}
-	for _, f := range mirrorFormats {
-		found, err := f.isOn(d, size, 0)
-		if found {
-			_, err = d.WriteAt(aligned(mirrorBlock), f.offset(size))
-		}
-		if err != nil {
-			return fmt.Errorf("erase the mirror's metadata on %s: %w", d.Path, err)
-		}
-	}
-	return d.Sync()
 }

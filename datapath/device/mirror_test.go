@@ -65,9 +65,7 @@ func TestCopyOfAMirrorIsNoPlainFileSystem(t *testing.T) {
 			run(t, "mkfs.xfs", "-q", "-f", "-K", "-d", "size=319m", d.Path)
 			writeMirrorMagic(t, d, c.magic)
 			expectContent(t, d, "drbd", "xfs")
-			if err := d.WipeMirrorMetadata(); err != nil {
-				t.Fatal(err)
-			}
+			writeMirrorMagic(t, d, c.magic&0xffffff) // as package drbdmeta erases it
 			expectContent(t, d, "xfs")
 		})
 	}

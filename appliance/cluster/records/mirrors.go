@@ -24,8 +24,8 @@ type Mirror struct {
 	Minor  int    `json:"minor"`
 	Secret []byte `json:"secret"`
 
-	// LinkNonce extends the secret, and changes whenever Current becomes empty. A copy that was told to discard its
-	// changes before then cannot connect to a peer that has the new secret.
+	// LinkNonce changes whenever Current becomes empty, so that no term from before a restore passes for a later one.
+	// For nodes of 0.8 it also extends Secret.
 	LinkNonce string `json:"linkNonce,omitempty"`
 
 	// Format is the engine whose metadata the copies have: MirrorFormatMD, or "" for DRBD.
