@@ -203,6 +203,9 @@ func (svc *Service) explainNoCopy(v *volumes.Volume, err error) error {
 	for _, c := range m.Copies {
 		states = append(states, strings.TrimSuffix(fmt.Sprintf("%s: %s, %s", c.Node, c.State, c.Reason), ", "))
 	}
+	if m.Waiting != "" {
+		states = append(states, m.Waiting)
+	}
 	if refusal, ok := errors.AsType[*api.Error](err); ok {
 		return api.Errorf(refusal.Code, "%s (%s)", refusal.Message, strings.Join(states, "; ")).
 			WithHint("%s", cmp.Or(refusal.Hint, "`lunarctl log` shows the cause"))

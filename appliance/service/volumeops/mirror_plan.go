@@ -76,10 +76,14 @@ func planTwoCopies(a, b *nodeDisk, force bool) (mirrorPlan, error) {
 	if decidable && a.Head == b.Head {
 		return p, nil
 	}
+	const choose = "erase the copy that you do not want with `wipefs --all`, and repeat the command with --force"
+	if !decidable {
+		return p, api.Errorf(api.Refused, "it is unknown whether %s or %s has the latest writes: they were not stopped "+
+			"together, and neither is known to be stale", a, b).WithHint(choose)
+	}
 	if stale == nil {
 		return p, api.Errorf(api.Refused, "%s and %s differ: one of them has been mounted since the eject, or both "+
-			"have gone on alone", a, b).
-			WithHint("erase the copy that you do not want with `wipefs --all`, and repeat the command with --force")
+			"have gone on alone", a, b).WithHint(choose)
 	}
 	if !force {
 		return p, api.Errorf(api.Refused, "%s and %s differ: %s was stale at the eject", a, b, stale).

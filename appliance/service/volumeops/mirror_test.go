@@ -100,14 +100,14 @@ func TestPlanEjectedMirror(t *testing.T) {
 		"incomplete":     {incomplete, blankDisk, true, "n1:/dev/d is unusable"},
 		"unrelated":      {first, unrelated, true, "different volumes"},
 		"mounted":        {first, mounted, true, "has been mounted"},
-		"both alone":     {alone, ahead, true, "have gone on alone"},
+		"both alone":     {alone, ahead, true, "it is unknown whether"},
 		"stale":          {first, ahead, false, "n1:/dev/d was stale at the eject"},
 		"stale, forced":  {first, ahead, true, "current [n2], overwrite [n1:/dev/d]"},
 		"DRBD":           {old, old, false, `format "", current [], overwrite []`},
 		"DRBD, one copy": {old, blankDisk, false, `format "", current [n1], overwrite [n2:/dev/d]`},
 		"DRBD, mounted":  {old, oldMounted, true, "has been mounted"},
 		"DRBD, stale":    {oldAhead, old, false, "n2:/dev/d was stale at the eject"},
-		"two formats":    {old, second, true, "differ:"},
+		"two formats":    {old, second, true, "it is unknown whether"},
 	} {
 		if got := describePlan(c.a, c.b, api.AddVolume{Force: c.force}); !strings.Contains(got, c.want) {
 			t.Errorf("%s: %s, want %s", name, got, c.want)
