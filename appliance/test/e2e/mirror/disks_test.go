@@ -62,6 +62,7 @@ func (s *testCluster) failBothDisks() {
 
 // slowDiskDown must not cost the copy its state. Each write waits twice, for itself and for a flush.
 func (s *testCluster) slowDiskDown(n *lab.ClusterNode) {
+	s.bulk(s.primary(), "write", 0x41, 4*mib) // each allocation would wait for the log
 	s.keepingBothCurrent(func() {
 		s.diskOf(n).Slow(500 * time.Millisecond)
 		defer s.diskOf(n).Slow(0)
