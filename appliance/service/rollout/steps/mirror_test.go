@@ -1,6 +1,7 @@
 package steps
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -66,5 +67,41 @@ func TestUpdateWaitsForTheResync(t *testing.T) {
 		if r.State != c.state || minute != c.minute {
 			t.Errorf("%+v: %s in minute %d", c, r.State, minute)
 		}
+	}
+}
+
+func TestStalledMirrors(t *testing.T) {
+	for _, c := range []struct {
+		unconverted  bool
+		old, holders []string
+		stalls       bool
+	}{
+		{true, []string{"a", "b"}, nil, false},
+		{true, []string{"a"}, []string{"a"}, true},
+		{true, []string{"c"}, nil, true},
+		{true, nil, nil, false}, // the update waits for the conversion
+		{false, []string{"c"}, nil, false},
+		{false, []string{"b"}, nil, true}, // b has returned late
+	} {
+		volumes := mirrorWith(api.CopyStale)
+		volumes[0].Mirror.Unconverted = c.unconverted
+		s := FindStall(volumes, c.old)
+		if waits := Resyncing(s.Others(volumes)) != ""; waits == c.stalls || !slices.Equal(s.Holders, c.holders) {
+			t.Errorf("%+v: %+v", c, s)
+		}
+	}
+}
+
+func TestProxyRebootsTheLastCopyLast(t *testing.T) {
+	r := records.Rollout{ID: "id", State: Running, Nodes: []records.RolloutNode{
+		{Name: "b", Step: Done}, {Name: "a", Step: Verified}, {Name: "c", Step: Verified},
+	}}
+	stall := Stall{Volumes: []string{"V"}, Old: []string{"a", "c"}, Holders: []string{"a"}}
+	stored := Join(r, "", "b", Facts{Stall: stall})
+	if Turn(&stored) != "" || stored.Reason != ConversionNotice || CheckReplace(&stored) == nil {
+		t.Errorf("nodes of 0.8 read %+v", stored)
+	}
+	if plain, proxy := Split(stored); Subject(&plain, proxy, "b") != "c" || Subject(&plain, proxy, "c") != "" {
+		t.Errorf("node %q is the proxy in %+v", proxy, plain)
 	}
 }

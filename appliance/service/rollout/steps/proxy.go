@@ -10,7 +10,8 @@ import (
 
 // Until 0.10: a mirror's copy on an updated node stays stale while any node runs release 0.8. Those nodes would wait
 // for its resync, and never reboot. So an updated node becomes their proxy: it makes their decisions by the same rules,
-// and calls their machine agents. It hides their turns from them by appending its name to their steps.
+// and calls their machine agents. It hides their turns from them by appending its name to their steps. They
+// therefore do not notice if the proxy is lost; only another updated node then stops the update.
 
 // ConversionNotice is the reason of a running update that changes the format of mirrors, unless it has another.
 const ConversionNotice = "mirrored volumes change their format in this update; " +

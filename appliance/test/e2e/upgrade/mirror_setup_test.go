@@ -157,6 +157,18 @@ func (m *oldMirror) awaitCopy(asked, of *lab.ClusterNode, text string) {
 	})
 }
 
+// awaitWaiting waits until a node says that the conversion waits, with the given text.
+func (m *oldMirror) awaitWaiting(n *lab.ClusterNode, text string) {
+	m.t.Helper()
+	m.await(func() error {
+		v, err := n.API.Volume(m.ctx, lab.ClusterVolume)
+		if err == nil && (v.Mirror == nil || !strings.Contains(v.Mirror.Waiting, text)) {
+			return fmt.Errorf("node %s describes the mirror as %+v", n.Name, v.Mirror)
+		}
+		return err
+	})
+}
+
 func (m *oldMirror) mirrorOn(n *lab.ClusterNode) api.Mirror {
 	m.t.Helper()
 	v, err := n.API.Volume(m.ctx, lab.ClusterVolume)

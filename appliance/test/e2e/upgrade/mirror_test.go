@@ -29,7 +29,7 @@ func TestConversionByPackages(t *testing.T) {
 	before := b.Disks[0].Written()
 
 	m.restartAs(m.lab.Bin, a)
-	m.awaitCopy(b, a, "upgrade n3")
+	m.awaitWaiting(b, "upgrade n3")
 	limittest.Refused(t, b.Script(m.ctx, "volume mirror use "+lab.ClusterVolume+" n2 --accept-loss"), "runs release 0.8")
 	if b.Disks[0].Written() != before || !m.mirrorOn(a).Unconverted {
 		t.Fatal("the conversion has begun beside a node of 0.8")
@@ -62,7 +62,7 @@ func TestConversionAfterABlackout(t *testing.T) {
 	m := newOldMirror(t, 2, nil)
 	m.Blackout()
 	m.startAs(m.lab.Bin, m.a, m.Witness)
-	m.awaitCopy(m.a, m.a, "the copy on node n2 may have later writes; bring that node and its disk back")
+	m.awaitWaiting(m.a, "the copy on node n2 may have later writes; bring that node and its disk back")
 
 	disk, formatting := m.a.Disks[0], make(chan struct{})
 	disk.Stall(vdisk.Stall{For: 5 * time.Second, Began: formatting, Match: func(io vdisk.IO) bool {
@@ -119,7 +119,7 @@ func TestConversionOfAChosenCopy(t *testing.T) {
 	m.awaitWrites()
 	m.stopWriting()
 	m.check(m.a.PowerOff(m.ctx))
-	m.awaitCopy(m.b, m.b, "only the copy on node n1 is current; bring that node and its disk back")
+	m.awaitWaiting(m.b, "only the copy on node n1 is current; bring that node and its disk back")
 	use := "volume mirror use " + lab.ClusterVolume + " n2"
 	limittest.Refused(t, m.b.Script(m.ctx, use), "--accept-loss")
 	m.check(m.b.Script(m.ctx, use+" --accept-loss"))
