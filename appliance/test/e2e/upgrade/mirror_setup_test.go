@@ -41,7 +41,7 @@ func newOldMirror(t *testing.T, servers int, prepare func(*oldMirror, *lab.Clust
 	if os.Getenv("LUNAR_LONG") == "" {
 		t.Skip("`make suite NAME=mirror` runs it")
 	}
-	m := &oldMirror{mixedCluster: openLab(t, "drbdsetup")}
+	m := &oldMirror{mixedCluster: openLabFor(t, 2*testLimit, "drbdsetup")}
 	m.oldBin = m.releaseDir(Previous().Commit)
 	m.serve(lab.ClusterConfig{
 		Mirror: true, DRBD: true, Nodes: servers, Witness: servers == 2, Size: mirrorSize, Bin: m.oldBin,

@@ -101,7 +101,7 @@ func TestConversionWithoutTheOtherNode(t *testing.T) {
 	m.stop(b)
 	before := b.Disks[0].Written()
 	m.startAs(m.oldBin, b)
-	m.awaitCopy(a, b, "failed (it has no mirror metadata")
+	m.awaitCopy(a, b, "it has no mirror metadata")
 	m.awaitWrites()
 	if b.Disks[0].Written() != before {
 		t.Fatal("release 0.8 has written to a converted copy")

@@ -39,7 +39,14 @@ func TestConversionByRollingUpdate(t *testing.T) {
 	source := m.Nodes[2]
 	m.keepSessions()
 	before := m.a.Disks[0].Written()
-	m.await(func() error { return source.Script(m.ctx, "update start "+publisher.Bundle(t, "2.0")) })
+	m.await(func() error {
+		n, err := source.API.Node(m.ctx, m.a.Name)
+		if err == nil && len(n.Outages) > 0 {
+			return api.NotSpare(n.Name, n.Outages)
+		}
+		return err
+	})
+	m.check(source.Script(m.ctx, "update start "+publisher.Bundle(t, "2.0")))
 
 	u, announced := api.ClusterUpdate{State: api.UpdateRunning}, false
 	for u.State == api.UpdateRunning {

@@ -33,9 +33,14 @@ type mixedCluster struct {
 }
 
 // openLab returns a mixedCluster without nodes.
-func openLab(t *testing.T, tools ...string) *mixedCluster {
+func openLab(t *testing.T) *mixedCluster {
 	t.Helper()
-	ctx, l := labtest.Open(t, testLimit, append(tools, "qemu-io", "mkfs.xfs", "xfs_repair", "ip")...)
+	return openLabFor(t, testLimit)
+}
+
+func openLabFor(t *testing.T, limit time.Duration, tools ...string) *mixedCluster {
+	t.Helper()
+	ctx, l := labtest.Open(t, limit, append(tools, "qemu-io", "mkfs.xfs", "xfs_repair", "ip")...)
 	m := &mixedCluster{t: t, ctx: ctx, lab: l}
 	t.Cleanup(func() {
 		if m.ioLoad != nil {

@@ -53,6 +53,8 @@ const (
 	ownAgentSocket = "/run/lunar-agent.sock"
 	ownStateDir    = "/var/lib/lunar-lab"
 	ownSetUp       = `mkdir -p /run/lunar-appliance; echo {} >/run/lunar-appliance/network.json; exec "$@"`
+	// ownSlots moves the slots to the state disk, because the lab's folder refuses direct I/O there.
+	ownSlots = `for name in a b; do truncate -s "$2" "$3/slot-$name"; ln -sf "$3/slot-$name" "$1/$name"; done`
 )
 
 // Options describe a machine.
@@ -166,6 +168,9 @@ func (m *Machine) startAgent(ctx context.Context) error {
 		if err := h.PowerOn(ctx); err != nil {
 			return err
 		}
+		if _, err := h.Shell(ctx, ownSlots, m.Root+slot.DefaultDir, strconv.Itoa(slotSize), ownStateDir); err != nil {
+			return err
+		}
 	}
 	if err := m.startService(ctx, "agent"); err != nil {
 		return err
@@ -185,7 +190,7 @@ func (m *Machine) reboot(ctx context.Context) error {
 		return err
 	}
 	m.killServices()
-	if h := m.options.Kernel; h != nil {
+	if h := m.options.Kernel; h != nil && m.Reboots.Load() > 0 {
 		if _, err := h.Shell(ctx, "sync"); err != nil {
 			return err
 		}
