@@ -46,7 +46,7 @@ func TestOnMirror(t *testing.T) {
 	first.checkGateProcess()
 	first.checkLegs()
 
-	first.sh("systemctl kill --kill-whom=main --signal=KILL lunard")
+	first.sh("kill -KILL $(systemctl show -P MainPID lunard)")
 	third.awaitIO("write -P 8 4M 4M")
 	first.await("test $(systemctl show -P NRestarts lunard) = 1 && systemctl is-active lunard")
 	first.awaitCurrentCopies()
@@ -54,7 +54,7 @@ func TestOnMirror(t *testing.T) {
 	second.coordinate()
 	second.sh("systemctl stop lunard-iscsi.socket lunard")
 	second.sh("test $(systemctl show -P Result lunard) = success")
-	second.await("! ls /sys/block | grep -e md_lunar -e 'nbd....' && ! pgrep -a lunard")
+	second.await("! ls /sys/block | grep -e md_lunar -e 'nbd....' && ! pgrep -af ^/usr/sbin/lunard")
 	first.awaitIO("read -P 7 0 4M", "read -P 8 4M 4M")
 }
 
