@@ -15,9 +15,9 @@ import (
 // A local holder of a mirrored volume can read the node's own copy instead of the image's file. For that it needs the
 // blocks' addresses on the device, which the layout does not have.
 //
-// ForgetBeforeChange: addresses are looked up like a grant to remote holders, with the mapping frozen. They are forgotten
-// wherever such a grant would be recalled: when a change gets its range, and before a first write. Nothing waits for a
-// read. Instead, the reader discards its data if any address of the image has been forgotten meanwhile.
+// ForgetBeforeChange: addresses are looked up like a grant to remote holders, with the mapping frozen. They are
+// forgotten wherever such a grant would be recalled: when a change gets its range, and before a first write. Nothing
+// waits for a read. Instead, the reader discards its data if any address of the image has been forgotten meanwhile.
 
 const (
 	// maxAddressMemory bounds the addresses of all images in this process.
@@ -128,8 +128,8 @@ func (im *image) lookUp(window layout.Range) (pause time.Duration) {
 // isLocatable reports whether a region has settled, and has no range that has failed or is not loaded. The caller holds
 // mu.
 func (im *image) isLocatable(region int64, now time.Time) bool {
-	return im.regions.settled(region, now) &&
-		im.layout.Is(layout.Range{Off: region, Len: protocol.Region}, func(s layout.State) bool { return !isWithheld(s) })
+	isKnown := func(s layout.State) bool { return s != layout.Withheld }
+	return im.regions.settled(region, now) && im.layout.Is(layout.Range{Off: region, Len: protocol.Region}, isKnown)
 }
 
 // storeAddresses reads the addresses of whole regions at the start of a frozen window.

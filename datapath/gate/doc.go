@@ -88,10 +88,10 @@
 //  15. NoBareCopy: reads go through md. Where a resync could not read its source, a copy holds garbage that only the
 //     bad-block log hides, so that log is kept whenever metadata is rewritten. The one exception is the coordinator's
 //     data path, which has a permit to read images from its own disk while that leg is in sync and covered, its gate
-//     works, and no member has bad blocks. Garbage arises only in a resync of that leg, which follows a drop. The permit
-//     is revoked before a drop of the copy is recorded, and so by rules 2 and 3 before a write can skip it. It also ends
-//     with the term and before the copy server closes. A read counts only if the permit has outlasted it. Otherwise, and
-//     after an error or about a second, it is repeated through md, in another buffer.
+//     works, and no member has bad blocks. Garbage arises only in a resync of that leg, which follows a drop. The
+//     permit is revoked before a drop of the copy is recorded, and so by rules 2 and 3 before a write can skip it. It
+//     also ends with the term and before the copy server closes. A read counts only if the permit has outlasted it.
+//     Otherwise, and after an error or about a second, it is repeated through md, in another buffer.
 //
 // # Files
 //

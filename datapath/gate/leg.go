@@ -10,8 +10,8 @@ import (
 	"lunar/datapath/wire/nbd"
 )
 
-// leg is a gate's side of an nbd device. One goroutine receives requests, and whoever has the sender's role replies. The
-// array's mutex guards the lists, and a slot belongs to whoever has taken it from one.
+// leg is a gate's side of an nbd device. One goroutine receives requests, and whoever has the sender's role replies.
+// The array's mutex guards the lists, and a slot belongs to whoever has taken it from one.
 type leg struct {
 	path         string
 	size         int64

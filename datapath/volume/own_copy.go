@@ -20,7 +20,7 @@ import (
 const (
 	// copyDeadline is when a read is cancelled. It is repeated as soon as that has worked, or after the engine's Grace.
 	copyDeadline = 100 * time.Millisecond
-	// copyPause is how long a copy is left to md after a read has failed. md repairs a sector, or its gate drops the copy.
+	// copyPause is how long a copy is left to md and its gate after a read has failed.
 	copyPause = 5 * time.Second
 	// maxCopyReads and maxCopyBytes bound the reads in flight, and so what a hung disk can keep.
 	maxCopyReads = 256
@@ -80,7 +80,8 @@ var copyReads [maxBufferShift - minBufferShift + 1]sync.Pool
 // begin returns a read with room for n bytes, or nil if the copy is not to be read now.
 func (c *ownCopy) begin(n int) *copyRead {
 	shift := max(bits.Len(uint(n-1)), minBufferShift)
-	if shift > maxBufferShift || c.pauses.Load() > 0 || c.reads.Load() >= maxCopyReads || c.bytes.Load() >= maxCopyBytes {
+	isFull := c.reads.Load() >= maxCopyReads || c.bytes.Load() >= maxCopyBytes
+	if shift > maxBufferShift || c.pauses.Load() > 0 || isFull {
 		return nil
 	}
 	read, ok := copyReads[shift-minBufferShift].Get().(*copyRead)

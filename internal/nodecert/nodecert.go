@@ -59,7 +59,8 @@ func VerifyChain(cert *x509.Certificate, ca *x509.CertPool, usage x509.ExtKeyUsa
 		return nil
 	}
 	if invalid, ok := errors.AsType[x509.CertificateInvalidError](err); ok && invalid.Reason == x509.Expired {
-		return fmt.Errorf("%w: this node's clock says %s, but the certificate is valid from %s to %s; correct the clocks",
+		return fmt.Errorf(
+			"%w: this node's clock says %s, but the certificate is valid from %s to %s; correct the clocks",
 			ErrRefused, now.UTC().Format(time.RFC3339), invalid.Cert.NotBefore.Format(time.RFC3339),
 			invalid.Cert.NotAfter.Format(time.RFC3339))
 	}

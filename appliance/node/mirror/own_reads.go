@@ -71,7 +71,9 @@ func (k *Keeper) isOwnCopyReadable(t *term) bool {
 
 // isReadable reports whether the copy behind a gate has every acknowledged write, and no sector that md would hide.
 func isReadable(g gate.Status, array md.Status) bool {
-	inSync := slices.ContainsFunc(array.Members, func(m md.Member) bool { return m.Path == g.Leg && m.State == md.InSync })
+	inSync := slices.ContainsFunc(array.Members, func(m md.Member) bool {
+		return m.Path == g.Leg && m.State == md.InSync
+	})
 	damaged := slices.ContainsFunc(array.Members, func(m md.Member) bool { return len(m.BadBlocks) > 0 })
 	return g.State == machine.Working && g.Covered && inSync && !damaged
 }

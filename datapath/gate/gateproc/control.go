@@ -46,9 +46,9 @@ func (s semaphore) release() {
 	}
 }
 
-// controlSocket is one end of the socket between lunard and the process. Its packets carry only descriptors: each call brings a socket of its own,
-// for one request and one reply in JSON. So calls need no numbers, and none waits behind another. A caller cancels by
-// shutting its direction of that socket down.
+// controlSocket is one end of the socket between lunard and the process. Its packets carry only descriptors: each call
+// brings a socket of its own, for one request and one reply in JSON. So calls need no numbers, and none waits behind
+// another. A caller cancels by shutting its direction of that socket down.
 type controlSocket struct {
 	conn   *net.UnixConn
 	calls  semaphore

@@ -2,8 +2,8 @@
 // process and for one behind a connection.
 //
 // A connection begins with a hello, which the server welcomes or refuses. NBD's transmission phase with simple replies
-// follows, as between the kernel and a gate, with two differences: every write is durable, so there is no FLUSH, and the
-// error 61 is a medium error. The caller dials, authenticates and times requests out.
+// follows, as between the kernel and a gate, with two differences: every write is durable, so there is no FLUSH, and
+// the error 61 is a medium error. The caller dials, authenticates and times requests out.
 //
 // # Invariants
 //

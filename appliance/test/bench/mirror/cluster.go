@@ -9,6 +9,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/test/lab"
+	"lunar/internal/clock"
 )
 
 const (
@@ -65,8 +66,7 @@ func (c *cluster) addVolume(ctx context.Context) error {
 	if _, err := c.servers[0].api.AddVolume(ctx, add); err != nil {
 		return err
 	}
-	return lab.Poll(waitLimit, func() error {
-		time.Sleep(time.Second) // a query takes the servers' processor time
+	return await(ctx, func() error {
 		v, err := c.currentVolume(ctx)
 		if err == nil && v.Coordinator == c.servers[1].name {
 			c.servers[0], c.servers[1] = c.servers[1], c.servers[0]
@@ -76,6 +76,18 @@ func (c *cluster) addVolume(ctx context.Context) error {
 		}
 		return c.check(ctx)
 	})
+}
+
+// await calls ready until it succeeds, but seldom, because a query takes the servers' processor time.
+func await(ctx context.Context, ready func() error) error {
+	ctx, cancel := context.WithTimeout(ctx, waitLimit)
+	defer cancel()
+	for {
+		err := ready()
+		if err == nil || clock.Sleep(ctx, time.Second) != nil {
+			return err
+		}
+	}
 }
 
 // currentVolume fails unless both copies are current.

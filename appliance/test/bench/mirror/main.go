@@ -1,6 +1,6 @@
 // Command mirror measures a mirrored volume of this tree beside one of 0.8, which uses DRBD. Each has a cluster of two
-// servers with disks in memory, and a witness. The client is qemu-img bench, which reaches a fully written image through
-// the coordinator's iSCSI target. The servers are user-mode kernels, or with -beneath machines in QEMU.
+// servers with disks in memory, and a witness. The client is qemu-img bench, which reaches a fully written image
+// through the coordinator's iSCSI target. The servers are user-mode kernels, or with -beneath machines in QEMU.
 //
 // The two volumes take turns in each round, in alternating order. A ratio is the median of the ratios within each
 // round. It exits 1 if a ratio misses its goal.

@@ -10,7 +10,6 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
-	"time"
 
 	"lunar/appliance/api"
 	"lunar/appliance/test/lab"
@@ -20,7 +19,7 @@ import (
 var serverScript string
 
 // Emulated servers are slow, and four of them share the processors.
-const clusterSection = "\n[cluster]\naddress = %q\nprofile = \"relaxed\"\nlease = \"30s\"\n"
+const clusterSection = "\n[cluster]\naddress = %q\nprofile = \"relaxed\"\nlease = \"60s\"\n"
 
 const serverConfig = `state_dir = "/var/tmp/lunar"
 socket = "/run/lunard.sock"
@@ -66,7 +65,11 @@ func startQEMU(ctx context.Context, l *lab.Lab, o options) (*cluster, error) {
 		machines = append(machines, machine)
 	}
 	for _, s := range c.servers {
-		if err := awaitCall(ctx, s.api.Cluster); err != nil {
+		err := await(ctx, func() error {
+			_, err := s.api.Cluster(ctx)
+			return err
+		})
+		if err != nil {
 			return nil, fmt.Errorf("server %s, whose log is in %s: %w", s.name, l.Dir, err)
 		}
 	}
@@ -95,7 +98,8 @@ func (s *server) boot(ctx context.Context, l *lab.Lab, o options, network *lab.N
 	name, address := fmt.Sprint("n", i), network.Address(i).String()
 	socket, config := l.Path(name+"-sock"), l.Path(name+".toml")
 	*s = server{
-		name: name, disk: "/dev/nullb0", api: api.NewClient(socket), portal: address + ":3260", counter: address + ":7003",
+		name: name, disk: "/dev/nullb0", api: api.NewClient(socket),
+		portal: address + ":3260", counter: address + ":7003",
 	}
 	if err := os.WriteFile(config, fmt.Appendf(nil, serverConfig+clusterSection, name, address), 0o600); err != nil {
 		return nil, err
@@ -105,21 +109,13 @@ func (s *server) boot(ctx context.Context, l *lab.Lab, o options, network *lab.N
 	}
 	tap := fmt.Sprint(network.Bridge, "-", name)
 	machine, err := l.Start(o.beneath, "-kernel", o.kernel, "-cpus", "1", "-mib", "1536", "-limit", "2h", "-tap", tap,
-		"sh", "-ec", serverScript, "server.sh", filepath.Join(l.Bin, "lunard"), config, address, strconv.Itoa(diskSize>>20))
+		"sh", "-ec", serverScript, "server.sh",
+		filepath.Join(l.Bin, "lunard"), config, address, strconv.Itoa(diskSize>>20))
 	if err != nil {
 		return nil, err
 	}
-	return machine, lab.Poll(waitLimit, func() error { // beneath may have to fetch the kernel first
-		time.Sleep(time.Second)
+	return machine, await(ctx, func() error { // beneath may have to fetch the kernel first
 		_, err := lab.Run(ctx, "ip", "link", "set", tap, "master", network.Bridge, "up")
-		return err
-	})
-}
-
-func awaitCall[T any](ctx context.Context, call func(context.Context) (T, error)) error {
-	return lab.Poll(waitLimit, func() error {
-		time.Sleep(time.Second)
-		_, err := call(ctx)
 		return err
 	})
 }
@@ -138,12 +134,12 @@ func join(ctx context.Context, address string, first *api.Client, others ...*api
 			return err
 		}
 	}
-	return awaitCall(ctx, func(ctx context.Context) (any, error) {
+	return await(ctx, func() error {
 		status, err := first.Cluster(ctx)
 		if err == nil && min(status.Voters, status.Living) <= len(others) {
 			err = fmt.Errorf("only %d voters live", status.Living)
 		}
-		return nil, err
+		return err
 	})
 }
 

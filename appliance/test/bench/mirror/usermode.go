@@ -15,7 +15,7 @@ func startUserMode(ctx context.Context, l *lab.Lab) (*cluster, error) {
 	// Both clusters get the disks that DRBD needs, which have no write cache.
 	started, err := l.Cluster(ctx, lab.ClusterConfig{
 		Nodes: 2, Witness: true, Mirror: true, DRBD: true, Size: diskSize,
-		Lease: "15s", // the load saturates the machine
+		Lease: "30s", // the load saturates the machine
 	})
 	if err != nil {
 		return nil, err
