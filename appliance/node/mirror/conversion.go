@@ -122,7 +122,17 @@ func (k *Keeper) inspectCopy(ctx context.Context, m *records.Mirror, maxAge time
 	return found.Evidence, nil
 }
 
+// hasLostFormat reports whether a record, for a copy that is being served, is one that convert.Repair restores.
+func hasLostFormat(m *records.Mirror, node string) bool {
+	return m.Format == "" && m.IsOnlyCurrent(node)
+}
+
 func (k *Keeper) decideConversion(ctx context.Context, m *records.Mirror) (waiting string, _ error) {
+	if disk := k.disk.state.Load(); disk != nil && disk.serving { // to read the disk would end the term's session
+		if repaired, ok := convert.Repair(*m, k.host.Node, convert.Evidence{DiskID: disk.diskID, InSync: true}); ok {
+			return "", k.host.DB.ReplaceMirror(ctx, k.volumeID, repaired, records.AnyTerm)
+		}
+	}
 	if err := k.host.checkCanServe(ctx); err != nil { // without evidence, no other node chooses this copy either
 		return err.Error(), nil //nolint:nilerr // the volume waits for that
 	}

@@ -129,7 +129,8 @@ func (k *Keeper) keepDisk(ctx context.Context, m *records.Mirror) (err error) {
 	d, own := &k.disk, m.Copy(k.host.Node)
 	unconverted := isUnconverted(m, k.host.Node)
 	var failure error
-	if d.server != nil && own != nil && own.DiskID == d.diskID && d.process.Err() == nil && !unconverted {
+	usable := !unconverted || hasLostFormat(m, k.host.Node)
+	if d.server != nil && own != nil && own.DiskID == d.diskID && d.process.Err() == nil && usable {
 		if failure = probeDisk(d.path, own.DiskSize); failure == nil {
 			return nil
 		}
