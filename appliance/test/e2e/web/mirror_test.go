@@ -1,13 +1,16 @@
 package web
 
 import (
+	"bytes"
 	"fmt"
 	"os"
+	"slices"
 	"testing"
 
 	"lunar/appliance/api"
 	"lunar/appliance/test/lab"
 	"lunar/appliance/test/lab/labtest"
+	"lunar/appliance/test/lab/vdisk"
 )
 
 // TestOnMirror creates, maintains and recovers a mirror in the console of one of two servers.
@@ -46,6 +49,9 @@ func TestOnMirror(t *testing.T) {
 	b.awaitMirror("equal copies", func(m *api.Mirror) bool {
 		return m.Verification != nil && !m.Verification.Finished.IsZero() && m.Verification.Different == 0
 	})
+	b.showDamage(p)
+	p.clickButtons("Add a copy …")
+	p.awaitText("to replace a disk within a node")
 	b.replaceCopy(p)
 	b.useStaleCopy(p)
 	p.checkNoErrors()
@@ -60,6 +66,20 @@ func (b *testCluster) awaitMirror(what string, is func(*api.Mirror) bool) {
 		}
 		return err
 	}))
+}
+
+// showDamage lets a verification repair a sector of an image on the second node's disk.
+func (b *testCluster) showDamage(p *browserTab) {
+	const pattern = 0xa5
+	labtest.Check(b.t, b.Export(b.ctx, lab.ClusterImage, lab.ClusterTarget, 8*mib))
+	_, err := lab.QemuIO(b.ctx, b.Nodes[0].URL(lab.ClusterTarget), fmt.Sprintf("write -P %d 1M 4k", pattern))
+	labtest.Check(b.t, err)
+	b.Copies[1].SetBadSector(&vdisk.BadSector{Content: bytes.Repeat([]byte{pattern}, 512)})
+	p.awaitNoDialog()
+	p.clickButtons("Verify …", "Start")
+	p.awaitText("image disk.img (")
+	p.awaitText("Its disk has had unreadable sectors")
+	p.screenshotVariants("mirror-damage")
 }
 
 func (b *testCluster) limitResync(p *browserTab, mibPerSecond int64) {
@@ -78,7 +98,11 @@ func (b *testCluster) replaceCopy(p *browserTab) {
 	p.clickButtons("Remove")
 	p.awaitText("No second copy")
 	labtest.Check(b.t, lab.Poll(pageLimit, func() error {
-		_, err := b.Nodes[1].Run(b.ctx, "test", "!", "-e", "/sys/block/drbd0")
+		disks, err := b.Nodes[1].API.Disks(b.ctx)
+		isReleased := func(d api.Disk) bool { return d.Path == b.Copies[1].Path && d.State == api.DiskHasData }
+		if err == nil && !slices.ContainsFunc(disks, isReleased) {
+			err = fmt.Errorf("the removed disk is not offered: %+v", disks)
+		}
 		return err
 	}))
 	p.clickButtons("Add a copy …", "Add")
