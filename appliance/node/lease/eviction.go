@@ -127,11 +127,12 @@ func (mgr *Manager) refusesConnections(ctx context.Context, node string) bool {
 }
 
 // AwaitSessionEnd waits for the time left of the victim's session, or until its guard proves that
-// lunard has exited. The guard is not called while lunard still listens, since it would kill it.
+// lunard has exited. The guard is not called while lunard still listens, since it would kill it. A lunard whose mirror
+// holds I/O ends only some time after its session.
 func (mgr *Manager) AwaitSessionEnd(ctx context.Context, victim fence.Node, left time.Duration) error {
 	session, cancel := context.WithTimeout(ctx, left)
 	defer cancel()
-	if mgr.refusesConnections(session, victim.Name) {
+	if mgr.AwaitRefusal(session, victim.Name) == nil {
 		if _, err := mgr.FenceByGuard(session, victim); err == nil {
 			return nil
 		}

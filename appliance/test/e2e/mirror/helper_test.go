@@ -16,6 +16,9 @@ import (
 // filesMount is where the nodes of TestHelperProcesses show the volumes as files.
 const filesMount = "/run/ClusterStorage"
 
+// stoppedGatesBar adds the time for which lunard waits for a silent gate process.
+const stoppedGatesBar = lostServerBar + 10*time.Second
+
 // TestHelperProcesses harms the gate process and the guard, on servers that also use md, nbd and device-mapper for
 // something else.
 func TestHelperProcesses(t *testing.T) {
@@ -32,8 +35,8 @@ func TestHelperProcesses(t *testing.T) {
 	s.run(
 		step{"kill-gates-secondary", func(s *testCluster) { s.signalOtherGates(syscall.SIGKILL) }},
 		step{"stop-gates-secondary", func(s *testCluster) { s.signalOtherGates(syscall.SIGSTOP) }},
-		step{"kill-gates-primary", func(s *testCluster) { s.signalOwnGates(syscall.SIGKILL) }},
-		step{"stop-gates-primary", func(s *testCluster) { s.signalOwnGates(syscall.SIGSTOP) }},
+		step{"kill-gates-primary", func(s *testCluster) { s.signalOwnGates(syscall.SIGKILL, lostServerBar) }},
+		step{"stop-gates-primary", func(s *testCluster) { s.signalOwnGates(syscall.SIGSTOP, stoppedGatesBar) }},
 		step{"kill-gates-of-last-copy", (*testCluster).killGatesOfLastCopy},
 		step{"new-guard", (*testCluster).killWithNewGuard},
 		step{"no-guard", (*testCluster).killWithGuard},
@@ -100,10 +103,10 @@ func (s *testCluster) signalOtherGates(signal syscall.Signal) {
 }
 
 // signalOwnGates harms the coordinator's gate process. Its held I/O can be failed only after lunard's end.
-func (s *testCluster) signalOwnGates(signal syscall.Signal) {
+func (s *testCluster) signalOwnGates(signal syscall.Signal, bar time.Duration) {
 	primary, _ := s.roles()
 	s.harmed[primary] = true
-	s.survive(fmt.Sprintf("the coordinator's gate process is %v", signal), lostServerBar, s.Others(primary), func() {
+	s.survive(fmt.Sprintf("the coordinator's gate process is %v", signal), bar, s.Others(primary), func() {
 		s.check(primary.SignalGates(signal))
 	})
 }
