@@ -150,10 +150,17 @@ func (g *gates) open(ctx context.Context, c records.MirrorCopy, current bool) (p
 	if _, err := g.array.Open(ctx, gateproc.Target{Node: c.Node, Copy: copyName(c.DiskID), Address: address}); err != nil {
 		return "", err
 	}
-	if path, err = g.attach(ctx, c, current); err != nil {
-		return "", errors.Join(err, g.Close(ctx, c.Node))
+	if path, err = g.attach(ctx, c, current); err == nil {
+		return path, nil
 	}
-	return path, nil
+	closeErr := g.Close(ctx, c.Node)
+	// An Attach can take effect after its time limit. The gate of a current copy then works, and refuses to be closed.
+	if closeErr != nil && current {
+		if _, hasLeg := statusOf(g.status(), c.Node); hasLeg {
+			return path, nil
+		}
+	}
+	return "", errors.Join(err, closeErr)
 }
 
 func (g *gates) attach(ctx context.Context, c records.MirrorCopy, current bool) (path string, err error) {
