@@ -75,7 +75,24 @@ func (d *localCopy) closeServer(ctx context.Context) error {
 		return fmt.Errorf("release %s: %w", d.path, err)
 	}
 	d.server = nil
+	awaitUnclaimed(ctx, d.path)
 	return nil
+}
+
+// unclaimLimit bounds awaitUnclaimed.
+const unclaimLimit = 3 * time.Second
+
+// awaitUnclaimed waits for the end of a closed server's claim, which lasts until the kernel has freed its io_uring. The
+// disk's next user reports a disk that is missing or still claimed.
+func awaitUnclaimed(ctx context.Context, path string) {
+	dev, err := device.Open(path)
+	if err != nil {
+		return
+	}
+	defer func() { _ = dev.Close() }()
+	ctx, cancel := context.WithTimeout(ctx, unclaimLimit)
+	defer cancel()
+	_ = dev.WaitUnused(ctx)
 }
 
 // isUnconverted reports whether md must not use a node's copy yet.

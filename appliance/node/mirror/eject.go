@@ -40,7 +40,7 @@ func (k *Keeper) releaseDisk(ctx context.Context) error {
 		return err
 	}
 	if d.server != nil && k.host.mustLinger(ctx, k.volumeID) {
-		k.host.linger(ctx, k.volumeID, d.server)
+		k.host.linger(ctx, k.volumeID, d.server, d.path)
 		return nil
 	}
 	return d.closeServer(ctx)
@@ -63,7 +63,7 @@ func (h *Host) mustLinger(ctx context.Context, volumeID string) bool {
 }
 
 // linger closes a copy server in the background, once the volume has no coordinator.
-func (h *Host) linger(ctx context.Context, volumeID string, server *gateproc.Copy) {
+func (h *Host) linger(ctx context.Context, volumeID string, server *gateproc.Copy, path string) {
 	ctx = context.WithoutCancel(ctx)
 	waiting, cancel := context.WithCancel(ctx)
 	c := &lingeringCopy{cancel: cancel, done: make(chan struct{})}
@@ -83,6 +83,7 @@ func (h *Host) linger(ctx context.Context, volumeID string, server *gateproc.Cop
 		if err := server.Close(ctx); err != nil {
 			h.Log.Error("cannot release the disk of an ejected mirror", "volume", volumeID, "error", err)
 		}
+		awaitUnclaimed(ctx, path)
 	}()
 }
 

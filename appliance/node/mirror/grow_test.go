@@ -101,7 +101,8 @@ func TestLateMetadataMoveFails(t *testing.T) {
 			c.onWrite = rewrite
 		}
 		err := c.move(revision)
-		if !errors.Is(err, store.ErrConflict) || c.record().Copies[0].DiskSize != oldDiskSize || !c.hasSuperblock(oldDiskSize) {
+		unmoved := c.record().Copies[0].DiskSize == oldDiskSize && c.hasSuperblock(oldDiskSize)
+		if !errors.Is(err, store.ErrConflict) || !unmoved {
 			t.Errorf("with a write of the record %s the move: %v, %+v", when, err, c.record().Copies)
 		}
 	}

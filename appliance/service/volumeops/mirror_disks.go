@@ -42,8 +42,8 @@ func (d *nodeDisk) newRecord() records.MirrorCopy {
 	return c
 }
 
-// requireMD refuses while a server still runs a release whose mirrors are on DRBD. Every server opens a mirrored volume,
-// and may rewrite its record. A server that is down counts only with includeAbsent.
+// requireMD refuses while a server still runs a release whose mirrors are on DRBD. Every server opens a mirrored
+// volume, and may rewrite its record. A server that is down counts only with includeAbsent.
 //
 // Until 0.10.
 func (svc *Service) requireMD(ctx context.Context, includeAbsent bool) error {

@@ -408,7 +408,8 @@ func (s *testCluster) refuseAddAgain(what, pattern string, force bool) {
 func (s *testCluster) ejectAndMount() {
 	s.unmapAndEject()
 	changed := s.Copies[0]
-	_, err := changed.Node.Host.Shell(s.ctx, `at=$(mktemp -d); mount -t xfs $1 $at; echo >$at/note; umount $at`, changed.Path)
+	const write = `at=$(mktemp -d); mount -t xfs $1 $at; echo >$at/note; umount $at`
+	_, err := changed.Node.Host.Shell(s.ctx, write, changed.Path)
 	s.check(err)
 	s.refuseAddAgain("a copy that was mounted", "mounted since the eject", true)
 	_, err = changed.Node.Run(s.ctx, "wipefs", "--all", changed.Path)
