@@ -13,7 +13,7 @@ import (
 	"lunar/internal/eventually"
 )
 
-// These nodes share a kernel, so they cannot run DRBD. The mirror has only its records, and is never online.
+// These nodes share a kernel, so they cannot run a mirror. It has only its records, and is never online.
 func TestServicesKnowAMirrorsRecord(t *testing.T) {
 	if !inOwnProcess(t) {
 		return
