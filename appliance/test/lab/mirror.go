@@ -19,7 +19,6 @@ import (
 type DiskConfig struct {
 	Size       int64 // bytes
 	SectorSize int   // 0 is 512
-	WriteCache bool  // with ClusterConfig.DRBD, it reports a cache all the same
 }
 
 // LocalDisk is a disk that only one node has. Its faults are those of vdisk.Disk.
@@ -66,7 +65,7 @@ func (n *ClusterNode) addLocalDisk(k *ownKernel, config DiskConfig) error {
 		return err
 	}
 	disk.SetCache(cache)
-	if !config.WriteCache && cache == nil {
+	if cache == nil {
 		disk.DropWriteCache()
 	}
 	dev, err := attach(file, uint32(sectorSize))

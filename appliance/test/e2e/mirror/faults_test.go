@@ -22,6 +22,7 @@ func TestFaults(t *testing.T) {
 	c.Spares = []lab.DiskConfig{{Size: diskSize}}
 	s := newTestCluster(t, c, 45*time.Minute)
 	s.serve()
+	s.checkTheChecks()
 	s.run(
 		step{"encryption", (*testCluster).watchLink},
 		step{"link", (*testCluster).cutLink},

@@ -1,8 +1,11 @@
 package mirror
 
 import (
+	"bytes"
 	"testing"
 	"time"
+
+	"lunar/appliance/test/load"
 )
 
 // TestMirror is the main path, on two servers and a witness.
@@ -14,6 +17,28 @@ func TestMirror(t *testing.T) {
 		step{"kill", (*testCluster).killPrimary},
 		step{"primary-off", (*testCluster).powerOffPrimary})
 	s.ejectAndCheck()
+}
+
+// checkTheChecks takes a host's block from one disk for a moment. Both checks of the disks must notice that. The hosts
+// must be stopped.
+func (s *testCluster) checkTheChecks() {
+	disk, ledger := s.diskOf(s.secondary()), s.hosts.ledger()
+	s.check(ledger.CheckDisk(disk))
+	disk.Cache.Flush()
+	block, magic := make([]byte, load.Block), []byte("LUNR\x01")
+	at := int64(0)
+	for ; !bytes.HasPrefix(block, magic); at += load.Block {
+		_, err := disk.File.ReadAt(block, at)
+		s.check(err)
+	}
+	at -= load.Block
+	_, err := disk.File.WriteAt(make([]byte, load.Block), at)
+	s.check(err)
+	if ledger.CheckDisk(disk) == nil || s.AwaitEqualCopies(time.Second) == nil {
+		s.t.Errorf("the loss of the block at byte %d has gone unnoticed", at)
+	}
+	_, err = disk.File.WriteAt(block, at)
+	s.check(err)
 }
 
 func (s *testCluster) move() {

@@ -24,6 +24,7 @@ func TestOutages(t *testing.T) {
 		step{"one-after-blackout", onSecondary((*testCluster).returnAfterBlackout)},
 		step{"stop-primary-with-quorum", onPrimary((*testCluster).stopWithQuorum)},
 		step{"stop-one-by-one", (*testCluster).stopOneByOne},
+		step{"stop-together", (*testCluster).stopTogether},
 		step{"stale-alone", (*testCluster).leaveStaleCopyAlone},
 		step{"only-current-returns", (*testCluster).returnOnlyCurrentCopy},
 		step{"resync-source-off", (*testCluster).loseSourceOfResync},
@@ -117,6 +118,14 @@ func (s *testCluster) stopOneByOne() {
 		s.harmed[n] = true
 		s.check(n.Stop())
 	}
+}
+
+// stopTogether can take a copy and the quorum from the coordinator while it still unmounts.
+func (s *testCluster) stopTogether() {
+	for _, n := range s.Members() {
+		s.harmed[n] = true
+	}
+	s.check(s.Stop())
 }
 
 // makeStale powers the secondary off, and lets the primary acknowledge writes alone.

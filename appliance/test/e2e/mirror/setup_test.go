@@ -100,7 +100,11 @@ func newTestCluster(t *testing.T, c lab.ClusterConfig, limit time.Duration) *tes
 func (s *testCluster) serve() {
 	s.t.Helper()
 	began := time.Now()
-	s.check(s.Serve(s.ctx, imageSize))
+	ctx, cancel := context.WithTimeout(s.ctx, waitLimit)
+	defer cancel()
+	if err := s.Serve(ctx, imageSize); err != nil {
+		s.t.Fatalf("%v\n%s", err, s.describe())
+	}
 	s.logf("the mirror serves after %v", since(began))
 	s.settle()
 }

@@ -100,6 +100,9 @@ func Open(t *testing.T, limit time.Duration, tools ...string) (context.Context, 
 func withLimit(t *testing.T, l *lab.Lab, limit time.Duration) (ctx context.Context, stop func()) {
 	t.Helper()
 	const dumpTime = time.Minute
+	if end, ok := t.Deadline(); ok { // the panic at go test's timeout would show nothing of the daemons
+		limit = min(limit, time.Until(end)*19/20)
+	}
 	ctx, cancel := context.WithTimeout(t.Context(), limit+dumpTime)
 	dumped := make(chan struct{})
 	timer := time.AfterFunc(limit, func() {
