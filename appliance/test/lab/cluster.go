@@ -85,7 +85,7 @@ type ClusterConfig struct {
 	DRBD bool
 	// Spares, with Mirror, are further local disks of each node.
 	Spares []DiskConfig
-	// Caches, with OwnKernels, makes all disks lose unflushed writes at a power cut. Mirror implies it, except with DRBD.
+	// Caches, with OwnKernels, makes all disks lose unflushed writes at a power cut. Mirror without DRBD implies it.
 	Caches *CacheConfig
 	// Witness adds a member that only votes to the Nodes.
 	Witness bool

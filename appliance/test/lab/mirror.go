@@ -189,4 +189,5 @@ func (c *Cluster) AwaitCurrent(ctx context.Context, limit time.Duration) error {
 
 // MirrorState is a script that prints the state of a node's mirrors, the requests in flight, and where tasks are stuck.
 const MirrorState = `set +e; cat /proc/mdstat /proc/drbd 2>/dev/null; grep -v '^ *0 *0$' /sys/block/*/inflight
-for task in $(grep -l '^State:.D' /proc/[0-9]*/task/*/status); do cat ${task%status}{comm,stack}; done 2>/dev/null; true`
+for task in $(grep -l '^State:.D' /proc/[0-9]*/task/*/status); do cat ${task%status}{comm,stack}; done 2>/dev/null
+true`

@@ -50,7 +50,7 @@ func (l Ledger) CheckDisk(d *lab.LocalDisk) error {
 		}
 	}
 	for key, version := range missing {
-		return fmt.Errorf("LOST: the disk of %s lacks %d of %d acknowledged blocks, such as block %d of writer %d in version %d",
+		return fmt.Errorf("LOST: the disk of %s lacks %d of %d blocks, such as block %d of writer %d, version %d",
 			d.Node.Name, len(missing), len(l), key.block, key.writer, version)
 	}
 	return nil
