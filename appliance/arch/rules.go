@@ -74,7 +74,7 @@ var dataLayers = []Layer{
 	{"datapath/gate/copyserver", []string{
 		"datapath/device", "datapath/gate/link", "datapath/uring", "datapath/wire/nbd", "datapath/wire/wiretest",
 	}},
-	{"datapath/gate/machine", nil},
+	{"datapath/gate/machine", []string{"datapath/layout"}},
 	{"datapath/gate", []string{
 		"datapath/device", "datapath/gate/copyserver", "datapath/gate/link", "datapath/gate/machine", "datapath/md",
 		"datapath/wire/nbd",

@@ -34,12 +34,8 @@ const (
 	checkTries = 30
 )
 
-var (
-	// ErrLastCopy means that a copy was not dropped, because no other copy is current.
-	ErrLastCopy = errors.New("it is the last current copy")
-	// ErrClosed means that Close has been called.
-	ErrClosed = errors.New("the gates are closed")
-)
+// ErrClosed means that Close has been called.
+var ErrClosed = errors.New("the gates are closed")
 
 // Options connect an Array to the cluster. Each callback runs on a goroutine of its own, perhaps beside others, and
 // must return when its context ends. The callbacks that write the record do so on condition that the term lasts, and
@@ -220,7 +216,7 @@ type Leg struct {
 	Socket net.Conn
 	// DiskSize is the size that the disk had when its metadata was written.
 	DiskSize int64
-	// Current says that the record names the copy. Attach all such copies before the array is assembled.
+	// Current says that the record names the copy, if only as a follower. Attach all such copies before the assembly.
 	Current bool
 }
 
@@ -303,7 +299,7 @@ func (a *Array) Drop(ctx context.Context, name string) error {
 		}
 	}
 	if g.announced.state != machine.Failed {
-		return fmt.Errorf("drop copy %s: %w", name, ErrLastCopy)
+		return fmt.Errorf("drop copy %s: %w", name, machine.ErrLastCopy)
 	}
 	return nil
 }

@@ -6,22 +6,22 @@
 //
 // A copy is one node's disk. A leg is the nbd device through which md reaches a copy, and a gate serves one leg for one
 // term. A session is a gate's connection to a copy server. The record, in the cluster database, names the current
-// copies. To drop a copy is to write the record without it, on condition that the term still lasts.
+// copies, and after a crash their followers (rule 10). To drop a copy is to write the record without it, on condition
+// that the term still lasts.
 //
 // # Guarantees
 //
-//   - Every acknowledged write is durable on every current copy. It is lost only if all of them are destroyed.
+//   - Every acknowledged write is durable on every copy that the record names. It is lost only if its sector is
+//     destroyed on all of them.
 //   - A read returns the last acknowledged write, a later write, or an error.
 //   - A sector that was read in this term, with no write in flight or begun since, is equal on all current copies.
 //
-// A discard leaves a sector undefined. Other programs must not fail or disconnect a leg.
+// A discard leaves a sector undefined. Other programs must not fail or disconnect a leg. A write can stay unreadable if
+// it would split an entry of a full bad-block log. If no current copy can read a sector, a follower supplies it, and
+// may lack a write that was read but never acknowledged.
 //
-// Two cases break the first guarantee for a single sector, whose reads then fail:
-//
-//   - When a write takes a sector off the bad-block log, md acknowledges it before it stores the log. A crash before
-//     the coordinator has had the log stored makes the sector unreadable again, and a resync passes that on. A gate
-//     cannot close this window by holding its answer, because md changes the log only after that answer.
-//   - After an unclean stop, a resync can overwrite a sector that only the dropped copy could read (rule 10).
+// A dropped copy is never used for a repair, and its resync passes unreadable sectors on to it. The bitmap has one bit
+// for each chunk, so the disks do not show which sectors of a dirty chunk that copy has missed.
 //
 // # Rules of gates and copy servers
 //
@@ -59,11 +59,12 @@
 //  8. OnlyCurrent: only a node with a current copy wins a term. It waits until its predecessor can no longer read.
 //  9. OpenOrDrop: the coordinator tries to open a session with every current copy before it reads a superblock. It
 //     drops the copies that it cannot use before it assembles the array, but only once it has found one that works.
-//  10. UncleanStartsAlone: copies are assembled together only if all their superblocks show the same orderly stop.
+//  10. UncleanHasOneSource: copies stay current together only if all their superblocks show the same orderly stop.
 //     Otherwise an unacknowledged write may be on one copy only, and XFS could replay a log record that the other copy
-//     lacks. So the coordinator keeps one copy, drops the others, and adds them again. A resync replaces an unreadable
-//     sector on both copies. So it prefers a copy in whose dirty chunks it finds no error, then the one with the fewest
-//     bad blocks, then its own. It checks for a few seconds only, and not the clean chunks that a full resync reads.
+//     lacks. So one copy stays current, if possible the coordinator's, and the other working ones become its followers.
+//     A follower has every acknowledged write, the gates treat it as a current copy, and md repairs the source from it.
+//     It cannot win a term, and is added by rule 11 once md has resynced the chunks that any of their bitmaps marks, or
+//     all chunks under rule 12. It stays a follower through further crashes, until it is added or dropped.
 //  11. AddLate: a copy becomes current only after these steps. Rules 3 and 4 begin to cover its leg. md's writes are
 //     drained, since an earlier one may have reached that leg ahead of its bit. md writes the superblocks, so that the
 //     copy's is durable. Then its gate must never have failed, md must call it in_sync, and its own superblock and
@@ -75,9 +76,9 @@
 //     term with an incomplete bitmap ends without an orderly stop. After any crash it also marks a copy whose resync
 //     had begun, because rule 4 did not cover that leg. The mark stays until the copy is current, and each attempt
 //     gives the copy a spare's superblock. A copy that has missed a grow needs a full resync too, as does one whose
-//     resync from a source with bad blocks was interrupted. No resync begins while a gate is failing, because it makes
-//     its target incomplete at once. A lost bitmap is rewritten with all bits set before its leg is attached. A resync
-//     that md gives up is reported, and not repeated in that term.
+//     resync was interrupted, if it or its source has bad blocks. No resync begins while a gate is failing, because it
+//     makes its target incomplete at once. A lost bitmap is rewritten with all bits set before its leg is attached. A
+//     resync that md gives up is reported, and not repeated in that term.
 //  13. RestoredKnowsNothing: a restored database names no current copy. All copies must then be reachable, and the
 //     complete copy with the highest event count wins. An administrator must choose if two copies have run alone, if
 //     another copy may have been filled from a later one, or if copies tie without the same orderly stop. The same
@@ -88,17 +89,26 @@
 //  15. NoBareCopy: reads go through md. Where a resync could not read its source, a copy holds garbage that only the
 //     bad-block log hides, so that log is kept whenever metadata is rewritten. The one exception is the coordinator's
 //     data path, which has a permit to read images from its own disk while that leg is in sync and covered, its gate
-//     works, and no member has bad blocks. Garbage arises only in a resync of that leg, which follows a drop. The
+//     works, and no member has bad blocks. Garbage reaches a leg only after its copy's drop (rule 16). The
 //     permit is revoked before a drop of the copy is recorded, and so by rules 2 and 3 before a write can skip it. It
 //     also ends with the term and before the copy server closes. A read counts only if the permit has outlasted it.
 //     Otherwise, and after an error or about a second, it is repeated through md, in another buffer.
 //
+// # A rule of the gates for lost sectors
+//
+//  16. LogBeforeAnswer: md takes a rewritten range off its bad-block log, but acknowledges the write before it stores
+//     the log. So the gates store the logs in md's place. A gate answers a write to a leg that may be current only when
+//     the stored log no longer lists it, and leaves the range out of md's later versions until a read fails there
+//     again. Garbage must therefore never reach such a leg. A resync writes garbage where it can read no copy, to all
+//     legs but one. So a write to sectors whose reads have failed waits until it has also arrived at the other legs
+//     that failed. If it does not, the term ends, and the next resync skips those sectors, which md has logged by then.
+//
 // # Files
 //
-//	machine/    the decisions of rules 2, 3, 4, 5 and 7, without goroutines, clocks or I/O
+//	machine/    the decisions of rules 2, 3, 4, 5, 7 and 16, without goroutines, clocks or I/O
 //	array.go    what the coordinator calls, and the ticks
 //	gate.go     the machine's outputs: sessions, the record, and md's state
 //	leg.go      the socket and the buffers of an nbd device
-//	bitmap.go   what the machine needs of a copy's metadata
+//	metadata.go what the machine needs of a copy's metadata, and the bad-block log that it stores
 //	status.go   the gates' state, for alerts
 package gate

@@ -42,7 +42,7 @@ type session struct {
 }
 
 func newGate(a *Array, name string, number machine.Leg) *gate {
-	g := &gate{array: a, name: name, number: number, batch: make([]*link.Request, 0, machine.Depth+1)}
+	g := &gate{array: a, name: name, number: number, batch: make([]*link.Request, 0, machine.LogTag+1)}
 	g.ctx, g.cancel = context.WithCancelCause(a.ctx)
 	g.progress.L = &a.mu
 	return g
@@ -123,6 +123,9 @@ func (a *Array) act() {
 func (a *Array) carryOut(o machine.Output) {
 	g := a.gates[o.Leg]
 	switch o.Kind {
+	case machine.StoreLog:
+		g.encodeLog()
+		fallthrough
 	case machine.Forward, machine.Probe:
 		s := g.leg.slots[o.Tag]
 		s.request.Receiver = g.session
@@ -150,7 +153,7 @@ func (a *Array) carryOut(o machine.Output) {
 // reasonToEnd accepts a nil gate if the term has ended by itself.
 func (g *gate) reasonToEnd(cause machine.Cause) error {
 	switch {
-	case cause == machine.TermEnded:
+	case cause == machine.TermEnded, cause == machine.SectorLost:
 		return errors.New(string(cause))
 	case g.detail == "":
 		return fmt.Errorf("copy %s cannot be dropped: %s", g.name, cause)
@@ -173,7 +176,7 @@ func (a *Array) check(asked machine.Legs) {
 			return
 		}
 		g.note(err)
-		if inUse {
+		if inUse || a.options.Array.IsAbsent() { // without an array, the writes are those of md.Array.AssembleFrom
 			used = used.With(g.number)
 		}
 	}

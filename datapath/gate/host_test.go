@@ -171,6 +171,10 @@ func (h *Host) Assemble(legs []md.Leg, _ *bool) error {
 	return array.Assemble(context.Background(), legs...)
 }
 
+func (h *Host) AssembleFrom(legs []md.Leg, _ *bool) error {
+	return array.AssembleFrom(context.Background(), legs[0], legs[1:], md.ByBitmap)
+}
+
 func (h *Host) AddByBitmap(l md.Leg, _ *bool) error { return array.Add(l, md.ByBitmap) }
 func (h *Host) AddInFull(l md.Leg, _ *bool) error   { return array.Add(l, md.InFull) }
 func (h *Host) SetSlots(n int, _ *bool) error       { return array.SetSlots(n) }

@@ -358,7 +358,7 @@ func TestKernelLastCopyIsRetried(t *testing.T) {
 	m := newMirror(t)
 	must(t, m.Drop(t.Context(), "a"))
 	m.remove("a")
-	if err := m.Drop(t.Context(), "b"); !errors.Is(err, ErrLastCopy) {
+	if err := m.Drop(t.Context(), "b"); !errors.Is(err, machine.ErrLastCopy) {
 		t.Fatal(err)
 	}
 	m.disks["b"].Set(t, faultdisk.Faults{Fail: faultdisk.Write, FailAt: 10})

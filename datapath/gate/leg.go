@@ -14,13 +14,13 @@ import (
 // The array's mutex guards the lists, and a slot belongs to whoever has taken it from one.
 type leg struct {
 	path         string
-	size         int64
+	diskSize     int64
 	bitmapOffset int64
 	socket       net.Conn
 	wire         *nbd.Transmission
 
-	slots   [machine.Depth + 1]*slot // by tag
-	free    []machine.Tag            // a stack, so that few buffers are in use and stay in the cache
+	slots   [machine.LogTag + 1]*slot // by tag
+	free    []machine.Tag             // a stack, so that few buffers are in use and stay in the cache
 	replies []*slot
 	sending bool          // a goroutine has the sender's role
 	unsent  chan struct{} // hands that role to the goroutine in sendRest
@@ -38,7 +38,7 @@ type slot struct {
 
 func newLeg(o Leg, bitmapOffset int64) *leg {
 	l := &leg{
-		path: o.Path, size: md.LegSize(o.DiskSize), bitmapOffset: bitmapOffset,
+		path: o.Path, diskSize: o.DiskSize, bitmapOffset: bitmapOffset,
 		socket: o.Socket, wire: nbd.NewTransmission(o.Socket, machine.Depth), unsent: make(chan struct{}, 1),
 		replies: make([]*slot, 0, machine.Depth), sent: make([]*slot, 0, machine.Depth),
 	}
@@ -47,6 +47,7 @@ func newLeg(o Leg, bitmapOffset int64) *leg {
 		l.slots[tag] = &slot{buffer: memory[int(tag)*MaxRequest:][:MaxRequest]}
 		l.free = append(l.free, tag)
 	}
+	l.slots[machine.LogTag] = newLogSlot(o.DiskSize)
 	l.slots[machine.ProbeTag] = &slot{request: link.Request{
 		Command: link.Read, Offset: bitmapOffset, Length: link.Alignment, Data: memory[machine.Depth*MaxRequest:],
 		Tag: uint64(machine.ProbeTag),
@@ -91,7 +92,9 @@ func (g *gate) receive() error {
 				return err
 			}
 		}
-		g.admit(machine.Tag(s.request.Tag), r, l.wire.HasRequest())
+		if err := g.admit(machine.Tag(s.request.Tag), r, l.wire.HasRequest()); err != nil {
+			return err
+		}
 	}
 }
 
@@ -110,7 +113,7 @@ func (l *leg) parse(h nbd.Header) (machine.Request, error) {
 	default:
 		return r, fmt.Errorf("the kernel sent command %d", h.Command)
 	}
-	if r.Length == 0 || r.Length > limit || r.Offset < 0 || r.Offset > l.size-r.Length {
+	if r.Length == 0 || r.Length > limit || r.Offset < 0 || r.Offset > md.LegSize(l.diskSize)-r.Length {
 		return r, fmt.Errorf("the kernel sent a request of %d bytes at %d", h.Length, h.Offset)
 	}
 	return r, nil
@@ -144,22 +147,23 @@ func (g *gate) take(h nbd.Header, hasArrived bool) *slot {
 	return s
 }
 
-func (g *gate) admit(tag machine.Tag, r machine.Request, moreFollow bool) {
+func (g *gate) admit(tag machine.Tag, r machine.Request, moreFollow bool) error {
 	a := g.array
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if g.isOver() {
-		return
+		return errRemoved
 	}
-	if at := g.leg.bitmapOffset - r.Offset; at >= 0 && at < int64(len(r.Data)) {
-		if size, isValid := md.ParseChunkSize(r.Data[at:]); isValid {
-			a.machine.SetChunkSize(g.number, size)
+	if r.Op == machine.Write && r.Offset+r.Length > g.leg.bitmapOffset {
+		if err := g.noteMetadata(&g.leg.slots[tag].request); err != nil {
+			return err
 		}
 	}
 	a.machine.Request(g.number, tag, r)
 	if !moreFollow {
 		a.act()
 	}
+	return nil
 }
 
 func (l *leg) answer(tag machine.Tag, result machine.Result) {

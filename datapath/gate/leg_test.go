@@ -238,7 +238,7 @@ func TestCoordinatorsMistakesAreRefused(t *testing.T) {
 			t.Error(what, "was accepted")
 		}
 	}
-	if err := c.Drop(ctx, "a"); !errors.Is(err, ErrLastCopy) {
+	if err := c.Drop(ctx, "a"); !errors.Is(err, machine.ErrLastCopy) {
 		t.Error(err)
 	}
 	c.locked(func() { c.down = true })
@@ -255,13 +255,14 @@ func TestCoordinatorsMistakesAreRefused(t *testing.T) {
 
 type memory []byte
 
+func (m memory) ReadAt(p []byte, offset int64) (int, error)  { return copy(p, m[offset:]), nil }
 func (m memory) WriteAt(p []byte, offset int64) (int, error) { return copy(m[offset:], p), nil }
 
 func FuzzDescribe(f *testing.F) {
 	const size, chunkSizeField = 2 * mib, 52
 	formatted := make(memory, size)
 	must(f, md.Format(formatted, md.Copy{VolumeID: volumeID, DiskSize: size, Size: mib}))
-	valid, err := describe(bytes.NewReader(formatted), size, true)
+	valid, err := describe(formatted, size, true)
 	must(f, err)
 	f.Add(uint32(chunkSizeField), []byte{0, 0, 0, 0})
 	f.Add(uint32(chunkSizeField), []byte{0, 0, 0, 0x80})
@@ -269,7 +270,7 @@ func FuzzDescribe(f *testing.F) {
 	f.Fuzz(func(t *testing.T, at uint32, patch []byte) {
 		d := slices.Clone(formatted)
 		d.WriteAt(patch, valid.DataSize+int64(at)%(size-valid.DataSize))
-		c, err := describe(bytes.NewReader(d), size, true)
+		c, err := describe(d, size, true)
 		if err == nil && (c.ChunkSize < mib || c.BitsOffset+int64(len(c.Bits)) > md.LegSize(size)) {
 			t.Errorf("chunks of %d, and %d bytes of bits at %d", c.ChunkSize, len(c.Bits), c.BitsOffset)
 		}

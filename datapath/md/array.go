@@ -38,6 +38,12 @@ func arrayWithUUID(uuid [16]byte) Array { return Array(namePrefix + hex.EncodeTo
 // Path returns the array's block device.
 func (a Array) Path() string { return "/dev/" + string(a) }
 
+// IsAbsent reports whether the kernel certainly has no such array, not even a part of one.
+func (a Array) IsAbsent() bool {
+	_, err := os.Stat(sysBlock + string(a))
+	return errors.Is(err, fs.ErrNotExist)
+}
+
 // Arrays returns Lunar's arrays in this kernel, including those that a killed process left half assembled.
 func Arrays() ([]Array, error) {
 	devices, err := os.ReadDir(sysBlock)
@@ -110,10 +116,12 @@ func (a Array) awaitEmptyResync(ctx context.Context) error {
 	})
 }
 
+var errIncomplete = errors.New("the copy is incomplete")
+
 func (a Array) checkInSync(leg Leg) error {
 	return a.withMetadata(leg, os.O_RDONLY, func(_ *os.File, raw *rawSuperblock) error {
 		if !raw.summary().InSync {
-			return errors.New("the copy is incomplete")
+			return errIncomplete
 		}
 		return nil
 	})
@@ -206,7 +214,7 @@ func (a Array) confirm(leg Leg) error {
 // udev. The superblocks on legs that still work then show an orderly stop, unless a resync was under way.
 func (a Array) Stop(ctx context.Context) error {
 	err := retryWhileBusy(ctx, func() error {
-		if _, err := os.Stat(sysBlock + string(a)); errors.Is(err, fs.ErrNotExist) {
+		if a.IsAbsent() {
 			return nil
 		}
 		_ = a.set("suspend_hi", "0") // in case a process was killed in Add; it fails unless the array runs

@@ -50,11 +50,7 @@ func (r *rawSuperblock) writeBitmap(w io.WriterAt, fill byte, cleared uint64, di
 	bitmap := filledBuffer(bitmapSpace, fill)
 	clear(bitmap[:bitmapHeaderSize])
 	chunk := chunkSize(r.size())
-	for _, d := range dirty {
-		for i := d.Offset / chunk; i*chunk < min(d.end(), r.size()); i++ {
-			bitmap[bitmapHeaderSize+i/8] |= 1 << (i % 8)
-		}
-	}
+	setBits(bitmap, chunk, r.size(), dirty)
 	header := bitmapHeader{
 		Magic: bitmapMagic, Version: bitmapVersion, ArrayUUID: r.ArrayUUID,
 		Events: r.Events, EventsCleared: cleared,
@@ -65,6 +61,15 @@ func (r *rawSuperblock) writeBitmap(w io.WriterAt, fill byte, cleared uint64, di
 		return err
 	}
 	return writeDurably(w, bitmap, r.offset()-bitmapSpace)
+}
+
+// setBits marks ranges in the bitmap of an array of the given size.
+func setBits(bitmap []byte, chunk, size int64, dirty []Range) {
+	for _, d := range dirty {
+		for i := d.Offset / chunk; i*chunk < min(d.end(), size); i++ {
+			bitmap[bitmapHeaderSize+i/8] |= 1 << (i % 8)
+		}
+	}
 }
 
 // ReadDirty returns the ranges, in ascending order, that a copy's bitmap marks as possibly different from other copies.
@@ -92,7 +97,10 @@ func RepairBitmap(d Disk, diskSize int64) error {
 	}
 	// CopyMetadata reads the unused blocks too.
 	size, offset := bitmapSpace-len(used), raw.offset()-bitmapSpace+int64(len(used))
-	if size == 0 || readFull(d, device.AlignedBuffer(size), offset) == nil {
+	if size == 0 {
+		return nil
+	}
+	if _, err := d.ReadAt(device.AlignedBuffer(size), offset); err == nil {
 		return nil
 	}
 	return writeDurably(d, filledBuffer(size, 0xff), offset)
@@ -101,7 +109,7 @@ func RepairBitmap(d Disk, diskSize int64) error {
 // readBitmap reads only the blocks in use. md never rewrites the others, so an unreadable one would stay so.
 func (r *rawSuperblock) readBitmap(disk io.ReaderAt) (header bitmapHeader, used []byte, err error) {
 	bitmap, offset := device.AlignedBuffer(bitmapSpace), r.offset()-bitmapSpace
-	if err := readFull(disk, bitmap[:blockSize], offset); err != nil {
+	if _, err := disk.ReadAt(bitmap[:blockSize], offset); err != nil {
 		return header, nil, fmt.Errorf("read the mirror's bitmap: %w", err)
 	}
 	if _, err := binary.Decode(bitmap, binary.LittleEndian, &header); err != nil {
@@ -118,7 +126,7 @@ func (r *rawSuperblock) readBitmap(disk io.ReaderAt) (header bitmapHeader, used 
 	if len(used) == blockSize {
 		return header, used, nil
 	}
-	if err := readFull(disk, used[blockSize:], offset+blockSize); err != nil {
+	if _, err := disk.ReadAt(used[blockSize:], offset+blockSize); err != nil {
 		return header, nil, fmt.Errorf("read the mirror's bitmap: %w", err)
 	}
 	return header, used, nil

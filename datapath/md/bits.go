@@ -15,10 +15,9 @@ type Bits struct {
 	Offset       int64 // of the byte whose lowest bit stands for chunk 0
 	ChunkSize    int64
 	Bytes        []byte // as many as the bitmap has room for; those of blocks that are not in use are 0
-	BadBlocks    int    // entries in the copy's bad-block log
 }
 
-// ReadBits reads what a gate needs of a copy's metadata.
+// ReadBits reads a copy's bitmap.
 func ReadBits(r io.ReaderAt, diskSize int64) (Bits, error) {
 	raw, err := readRaw(r, diskSize)
 	if err != nil {
@@ -28,12 +27,7 @@ func ReadBits(r io.ReaderAt, diskSize int64) (Bits, error) {
 	if err != nil {
 		return Bits{}, err
 	}
-	superblock, err := raw.readLog(r, diskSize)
-	if err != nil {
-		return Bits{}, err
-	}
 	b := Bits{HeaderOffset: metadataOffset(diskSize), ChunkSize: int64(header.ChunkSize)}
-	b.BadBlocks = len(superblock.BadBlocks)
 	b.Bytes = make([]byte, maxChunks/8)
 	b.Offset = b.HeaderOffset + bitmapHeaderSize
 	copy(b.Bytes, used[bitmapHeaderSize:])

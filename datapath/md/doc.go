@@ -29,7 +29,8 @@
 //
 // # Files
 //
-//	layout.go, superblock.go, bitmap.go, format.go   the metadata
-//	array.go, members.go, sync.go                    changes of an array
+//	layout.go, superblock.go, format.go              the metadata
+//	bitmap.go, bits.go, badblocks.go                 its bitmap and its bad-block log
+//	array.go, followers.go, members.go, sync.go      changes of an array
 //	status.go, watch.go                              its state
 package md

@@ -69,8 +69,7 @@ func Format(w io.WriterAt, c Copy) error {
 	if err := raw.writeBitmap(w, 0, cleared, c.Changed...); err != nil {
 		return err
 	}
-	emptyLog := filledBuffer(blockSize, 0xff)
-	if err := writeDurably(w, emptyLog, raw.offset()+blockSize); err != nil {
+	if err := eraseLog(w, c.DiskSize); err != nil {
 		return err
 	}
 	return raw.write(w)
@@ -115,7 +114,7 @@ func CopyMetadata(d Disk, oldSize, newSize int64) error {
 		return ErrNotGrown
 	}
 	metadata := device.AlignedBuffer(metadataSize)
-	if err := readFull(d, metadata, metadataOffset(oldSize)); err != nil {
+	if _, err := d.ReadAt(metadata, metadataOffset(oldSize)); err != nil {
 		return fmt.Errorf("read the mirror's metadata: %w", err)
 	}
 	clear(metadata[bitmapSpace:][:blockSize])

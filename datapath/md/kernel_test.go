@@ -372,7 +372,9 @@ func TestLargeArray(t *testing.T) {
 	a, b := r.newCopy(diskSize, 0), r.newCopy(diskSize, 1)
 	size := Room(diskSize)
 	for slot, c := range []*testCopy{a, b} {
-		withFile(t, c.Path, func(f *os.File) error { return Format(f, Copy{"v", 1, diskSize, size, slot}) })
+		withFile(t, c.Path, func(f *os.File) error {
+			return Format(f, Copy{VolumeID: "v", DiskID: 1, DiskSize: diskSize, Size: size, Slot: slot})
+		})
 	}
 	r.assemble(a, b)
 	r.remove(b)

@@ -146,7 +146,10 @@ func write(path string, offset int64, fill byte) error {
 
 func read(path string, offset int64) ([]byte, error) {
 	block := device.AlignedBuffer(blockSize)
-	return block, tryFile(path, func(f *os.File) error { return readFull(f, block, offset) })
+	return block, tryFile(path, func(f *os.File) error {
+		_, err := f.ReadAt(block, offset)
+		return err
+	})
 }
 
 func holds(t *testing.T, path string, offset int64, fill byte) {

@@ -54,8 +54,8 @@ type Status struct {
 	// Position is the offset that Action has reached. A recovery by the bitmap jumps over clean chunks.
 	Position int64
 	Speed    int64 // of Action, in bytes per second
-
-	resyncPending bool
+	// ResyncPending means that members which md calls in sync may differ, as after AssembleFrom or Grow.
+	ResyncPending bool
 }
 
 // ErrUnsettled means that a recovery or resync is under way, or that a failed member has not been removed. Try again
@@ -65,7 +65,7 @@ var ErrUnsettled = errors.New("the array has a resync under way, or a member tha
 // settled reports whether members may be added, and the array may grow. Beyond the position of a resync, Linux 6.12
 // reads from the first member, even if that is being recovered. And md would let a new member replace a failed one
 // without holding writes.
-func (s Status) settled() bool { return !s.resyncPending && s.inSync() == len(s.Members) }
+func (s Status) settled() bool { return !s.ResyncPending && s.inSync() == len(s.Members) }
 
 func (s Status) inSync() (n int) {
 	for _, m := range s.Members {
@@ -86,7 +86,7 @@ func (a Array) Status() (Status, error) {
 		Position: r.number("sync_completed") * sectorSize,
 		Speed:    r.number("sync_speed") << 10,
 
-		resyncPending: r.word("resync_start") != "none",
+		ResyncPending: r.word("resync_start") != "none",
 	}
 	if isGone(r.err) {
 		return Status{}, fmt.Errorf("%s: %w", a, ErrNotRunning)

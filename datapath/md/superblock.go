@@ -21,10 +21,6 @@ var (
 // Spare is the slot of a copy that has no place in the array yet.
 const Spare = -1
 
-// MaxBadBlocks is the capacity of a bad-block log, in ranges. If it overflows, md fails the member or ends a recovery.
-// If the member is the last, md fails all writes from then on.
-const MaxBadBlocks = blockSize / 8
-
 // Range is a part of an array, in bytes.
 type Range struct{ Offset, Length int64 }
 
@@ -84,20 +80,11 @@ func ReadSuperblock(r io.ReaderAt, diskSize int64) (Superblock, error) {
 	if err != nil {
 		return Superblock{}, err
 	}
-	return raw.readLog(r, diskSize)
-}
-
-// readLog returns the superblock with its bad-block log.
-func (r *rawSuperblock) readLog(disk io.ReaderAt, diskSize int64) (s Superblock, err error) {
-	s = r.summary()
-	if r.Features&featureBadBlocks == 0 {
+	s := raw.summary()
+	if raw.Features&featureBadBlocks == 0 {
 		return s, nil
 	}
-	log := device.AlignedBuffer(blockSize)
-	if err := readFull(disk, log, superblockOffset(diskSize)+blockSize); err != nil {
-		return Superblock{}, fmt.Errorf("read the bad-block log: %w", err)
-	}
-	s.BadBlocks, err = parseBadBlockLog(log, Room(diskSize))
+	s.BadBlocks, err = readLog(r, diskSize)
 	return s, err
 }
 
@@ -164,7 +151,7 @@ func readRaw(r io.ReaderAt, diskSize int64) (raw rawSuperblock, err error) {
 		return raw, ErrNoMetadata
 	}
 	block := device.AlignedBuffer(blockSize)
-	if err := readFull(r, block, superblockOffset(diskSize)); err != nil {
+	if _, err := r.ReadAt(block, superblockOffset(diskSize)); err != nil {
 		return raw, fmt.Errorf("read the mirror's superblock: %w", err)
 	}
 	if _, err := binary.Decode(block, binary.LittleEndian, &raw); err != nil {
@@ -240,28 +227,4 @@ func (r *rawSuperblock) summary() Superblock {
 		s.Recovered = s.Size
 	}
 	return s
-}
-
-// parseBadBlockLog decodes entries that have a length in their low 10 bits, and the first sector above them.
-func parseBadBlockLog(log []byte, room int64) (bad []Range, err error) {
-	for entry := range slices.Chunk(log, 8) {
-		value := binary.LittleEndian.Uint64(entry)
-		if value == math.MaxUint64 {
-			break
-		}
-		first, count := int64(value>>10), int64(value&0x3ff)
-		if count == 0 || first+count > room/sectorSize {
-			return nil, fmt.Errorf("%w: the bad-block log lists %d sectors at %d", ErrDamaged, count, first)
-		}
-		bad = append(bad, Range{first * sectorSize, count * sectorSize})
-	}
-	return bad, nil
-}
-
-// readFull allows for a reader that reports io.EOF along with its last bytes.
-func readFull(r io.ReaderAt, p []byte, offset int64) error {
-	if n, err := r.ReadAt(p, offset); n < len(p) {
-		return err
-	}
-	return nil
 }

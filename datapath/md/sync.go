@@ -20,8 +20,8 @@ func (a Array) SetResyncLimit(limit int64) error {
 	return a.setAll(setting{"sync_speed_max", kib(limit)}, setting{"sync_speed_min", kib(limit / 8)})
 }
 
-// WriteSuperblocks makes md write its state to all members, and waits for that. md does not do so by itself when a
-// write has taken a range off the bad-block log, so after a crash the range would be unreadable again.
+// WriteSuperblocks makes md write its state to all members, and waits for that. That includes the bad-block logs,
+// which md does not store by itself when a write has taken a range off them.
 func (a Array) WriteSuperblocks() error {
 	status, err := a.Status()
 	if err != nil || len(status.Members) == 0 {

@@ -220,15 +220,6 @@ func (g *gates) Superblock(ctx context.Context, node string) (md.Superblock, err
 	return md.ReadSuperblock(g.array.Disk(ctx, node), size)
 }
 
-// ReadDirty implements raid.Gates.
-func (g *gates) ReadDirty(ctx context.Context, node string) error {
-	size, err := g.diskSize(node)
-	if err != nil {
-		return err
-	}
-	return g.array.ReadDirty(ctx, node, size)
-}
-
 // Cover implements raid.Gates.
 func (g *gates) Cover(ctx context.Context, node string) error { return g.array.Cover(ctx, node) }
 

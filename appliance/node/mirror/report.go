@@ -111,7 +111,8 @@ func (k *Keeper) describeResync() elections.LegStatus {
 	}
 	r.progressAt = time.Now()
 	r.progress = elections.LegStatus{Connected: true, Resyncing: true}
-	if array, err := k.term.array.Status(); err == nil && array.Action == md.Recovering {
+	array, err := k.term.array.Status()
+	if err == nil && (array.Action == md.Recovering || array.Action == md.Resyncing) {
 		r.progress.Percent = int(100 * array.Position / array.Size)
 		r.progress.Remaining = array.Size - array.Position
 		r.progress.Rate = array.Speed

@@ -27,8 +27,8 @@ const (
 const (
 	// orderlyStopLimit is how long an array may take to stop in order. It leaves time to drop a copy that hangs.
 	orderlyStopLimit = 8 * time.Second
-	// badBlocksInterval is how often the bad-block logs are compared with those on the disks.
-	badBlocksInterval = time.Second
+	// permitInterval is how often the permit for reads beside md is reviewed.
+	permitInterval = time.Second
 )
 
 // term is the array that this node runs while it coordinates.
@@ -38,10 +38,10 @@ type term struct {
 	gates       *gates
 	verifier    verifier
 
-	serving     bool  // the array has started, and the front leads to it
-	resyncLimit int64 // that the array has
-	logsChecked time.Time
-	abandoned   error // why md has given up the resync that is pending
+	serving       bool  // the array has started, and the front leads to it
+	resyncLimit   int64 // that the array has
+	permitChecked time.Time
+	abandoned     error // why md has given up the resync that is pending
 }
 
 // Promote starts the array for a term whose predecessor can no longer read, and opens the front. The caller has claimed
@@ -180,12 +180,9 @@ func (k *Keeper) stepTerm(ctx context.Context, m *records.Mirror) (progressed bo
 }
 
 func (k *Keeper) maintain(ctx context.Context, m *records.Mirror) error {
-	if t := k.term; time.Since(t.logsChecked) >= badBlocksInterval {
-		t.logsChecked = time.Now()
+	if t := k.term; time.Since(t.permitChecked) >= permitInterval {
+		t.permitChecked = time.Now()
 		k.permitOwnReads(t)
-		if err := t.coordinator.StoreBadBlocks(ctx); err != nil {
-			return err
-		}
 	}
 	return k.verify(ctx, m)
 }

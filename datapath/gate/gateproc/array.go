@@ -117,7 +117,7 @@ func (a *Array) Cover(ctx context.Context, node string) error {
 	return a.change(ctx, request{Op: opCover, Node: node})
 }
 
-// Drop drops a copy that has a leg, and returns nil once its gate fails all requests, or else gate.ErrLastCopy.
+// Drop drops a copy that has a leg, and returns nil once its gate fails all requests, or else machine.ErrLastCopy.
 func (a *Array) Drop(ctx context.Context, node string) error {
 	return a.change(ctx, request{Op: opDrop, Node: node})
 }
@@ -137,12 +137,6 @@ func (a *Array) Status(ctx context.Context) ([]gate.Status, error) {
 func (a *Array) AwaitChange(ctx context.Context, seen []gate.Status) ([]gate.Status, error) {
 	answer, err := a.call(ctx, nil, request{Op: opAwait, Seen: seen})
 	return answer.Gates, err
-}
-
-// ReadDirty reads the chunks that an open copy's own bitmap marks, and returns the first error (rule 10).
-func (a *Array) ReadDirty(ctx context.Context, node string, diskSize int64) error {
-	_, err := a.call(ctx, nil, request{Op: opReadDirty, Node: node, Size: diskSize})
-	return err
 }
 
 // Disk returns an open copy's disk, for its metadata, until ctx ends. It refuses writes once the copy has a leg.

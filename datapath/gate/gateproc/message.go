@@ -27,7 +27,6 @@ const (
 	opOpen       operation = "open"
 	opRead       operation = "read"
 	opWrite      operation = "write"
-	opReadDirty  operation = "read dirty"
 	opAttach     operation = "attach"
 	opCover      operation = "cover"
 	opDrop       operation = "drop"
@@ -74,7 +73,7 @@ type reply struct {
 
 // sentinels are the errors that errors.Is still recognizes on the other side.
 var sentinels = []error{
-	gate.ErrLastCopy, gate.ErrClosed, copyserver.ErrClaimed, link.ErrMedium, link.ErrDisk, link.ErrInvalid,
+	machine.ErrLastCopy, gate.ErrClosed, copyserver.ErrClaimed, link.ErrMedium, link.ErrDisk, link.ErrInvalid,
 	link.ErrEnded, md.ErrNoMetadata, md.ErrDamaged, os.ErrNotExist,
 }
 

@@ -15,6 +15,7 @@ import (
 
 	"lunar/datapath/gate/link"
 	"lunar/datapath/gate/machine"
+	"lunar/datapath/md"
 	"lunar/internal/eventually"
 )
 
@@ -169,7 +170,8 @@ func TestEvictionEndsSessionsButRenewalDoesNot(t *testing.T) {
 	old := b.target()
 	b.address = netip.AddrPortFrom(netip.MustParseAddr("127.0.0.2"), b.address.Port())
 	b.present(ca.issue(t, "b"))
-	must(t, m.ReadDirty(t.Context(), "b", diskSize)) // a gate without a leg does not replace its session
+	_, err := md.ReadSuperblock(m.Disk(t.Context(), "b"), diskSize) // a gate without a leg does not replace its session
+	must(t, err)
 	wantError(t, newMirror(a, term).try(old), "connection refused")
 	must(t, newMirror(a, term).try(b.target()))
 }

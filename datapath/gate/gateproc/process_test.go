@@ -19,7 +19,6 @@ import (
 	"lunar/datapath/gate/copyserver"
 	"lunar/datapath/gate/link"
 	"lunar/datapath/gate/machine"
-	"lunar/datapath/md"
 	"lunar/datapath/wire/nbd"
 	"lunar/internal/eventually"
 )
@@ -84,14 +83,10 @@ func TestLocalCopyNeedsNoNetwork(t *testing.T) {
 	if n, err := d.ReadAt(got, diskSize-9); n != 9 || !errors.Is(err, io.EOF) {
 		t.Error(n, err)
 	}
-	must(t, m.ReadDirty(t.Context(), "a", diskSize))
-	if err := m.ReadDirty(t.Context(), "a", diskSize/2); !errors.Is(err, md.ErrNoMetadata) {
-		t.Error(err)
-	}
 
 	wantError(t, m.Attach(t.Context(), "a", Leg{}), "no socket")
 	m.attachPair("a").do(link.Read, got[:block])
-	if err := m.Drop(t.Context(), "a"); !errors.Is(err, gate.ErrLastCopy) {
+	if err := m.Drop(t.Context(), "a"); !errors.Is(err, machine.ErrLastCopy) {
 		t.Error(err)
 	}
 	wantError(t, m.Remove(t.Context(), "a"), "must be dropped first")

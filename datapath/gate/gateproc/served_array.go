@@ -67,7 +67,7 @@ func (g *servedArray) handle(ctx context.Context, r request) (answer reply, err 
 		answer.Gates, err = g.awaitChange(ctx, r.Seen)
 	case opOpen:
 		answer.Disk, err = g.open(ctx, r.Target)
-	case opRead, opWrite, opReadDirty:
+	case opRead, opWrite:
 		answer.Data, err = g.useDisk(ctx, r)
 	case opAttach:
 		err = g.attach(ctx, r)
@@ -154,12 +154,9 @@ func (g *servedArray) useDisk(ctx context.Context, r request) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	switch r.Op {
-	case opWrite:
+	if r.Op == opWrite {
 		_, err := d.WriteAt(r.Data, r.Offset)
 		return nil, err
-	case opReadDirty:
-		return nil, readDirty(d, r.Size)
 	}
 	data := make([]byte, r.Size)
 	n, err := d.ReadAt(data, r.Offset)
@@ -167,20 +164,4 @@ func (g *servedArray) useDisk(ctx context.Context, r request) ([]byte, error) {
 		err = nil
 	}
 	return data[:n], err
-}
-
-func readDirty(d md.Disk, diskSize int64) error {
-	dirty, err := md.ReadDirty(d, diskSize)
-	if err != nil {
-		return err
-	}
-	buffer := make([]byte, link.MaxTransfer)
-	for _, r := range dirty {
-		for done := int64(0); done < r.Length; done += link.MaxTransfer {
-			if _, err := d.ReadAt(buffer[:min(r.Length-done, link.MaxTransfer)], r.Offset+done); err != nil {
-				return err
-			}
-		}
-	}
-	return nil
 }

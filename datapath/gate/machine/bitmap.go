@@ -127,7 +127,7 @@ func (m *Machine) countBitWaits() {
 				continue
 			}
 			r.bitWait++
-			if r.bitWait > m.limits.BitWait || m.isRepair(g, r) { // no bit comes for a repair
+			if r.bitWait > m.limits.BitWait {
 				m.mark.wanted = true
 			}
 		}

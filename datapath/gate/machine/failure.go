@@ -123,6 +123,7 @@ func (m *Machine) fail(g *gate) {
 	g.state = Failed
 	g.queue = g.queue[:0]
 	g.bitmap.pending = nil
+	g.badBlocks.waiting = nil
 	m.covered = m.covered.Without(g.leg)
 	m.unused = m.unused.Without(g.leg)
 	m.emit(Output{Kind: Disconnect, Leg: g.leg})
@@ -141,7 +142,7 @@ func (m *Machine) keep(g *gate) {
 	}
 	for tag := range g.requests {
 		if g.requests[tag].stage == unreadable {
-			m.passMediumError(g, Tag(tag))
+			m.answer(g, Tag(tag), MediumError)
 		}
 	}
 	g.state = Retrying
@@ -246,6 +247,7 @@ func (m *Machine) Tick() {
 }
 
 func (m *Machine) tick(g *gate) {
+	m.refuseGarbage(g)
 	if m.isOverdue(g) {
 		m.startDrop(g, TimedOut)
 	}

@@ -22,7 +22,7 @@ type Machine struct {
 // gate is the state of one leg.
 type gate struct {
 	leg      Leg
-	requests [Depth + 1]request
+	requests [LogTag + 1]request
 	queue    []Tag // the requests in stage held, in order of arrival
 	heardAt  int   // the tick of the copy's last answer
 	discards int   // that have been forwarded and not answered
@@ -35,8 +35,9 @@ type gate struct {
 	repeatAt  int // the tick at which a Retrying gate next repeats what failed
 	failedFor int // the ticks for which a Retrying gate has had a failed request or no session
 
-	bitmap bitmap
-	medium medium
+	bitmap     bitmap
+	readErrors readErrors
+	badBlocks  badBlocks
 }
 
 type session uint8
@@ -56,6 +57,7 @@ const (
 	forwarded        // the copy has it
 	stalled          // it failed or its session broke, and it waits for the drop or a repetition
 	unreadable       // its medium error waits for the drop
+	logging          // it is a durable write, and waits for the bad-block log
 )
 
 // check is how far rule 3 has come with a write.
@@ -77,6 +79,8 @@ type request struct {
 	probes      int  // that have succeeded since it first failed
 	bitWait     int  // the ticks for which it has waited for md to send its bit
 	repeated    bool // it has been stalled before
+	overBad     bool // it is a write of sectors that md may have logged
+	overtaken   bool // it is a read, and such a write has ended meanwhile
 }
 
 // New returns a machine without legs.
@@ -88,11 +92,13 @@ func (m *Machine) Attach(l Leg, c Copy) {
 		panic("machine: a leg is attached twice")
 	}
 	m.gates[l] = &gate{leg: l, state: Working, heardAt: m.now, queue: make([]Tag, 0, Depth), bitmap: newBitmap(c)}
-	m.gates[l].medium.logged = c.BadBlocks
+	m.gates[l].readErrors.logged = len(c.BadBlocks)
+	logged := setOf(c.BadBlocks)
+	m.gates[l].badBlocks = badBlocks{offset: c.LogOffset, listed: logged, sent: logged}
 	if c.Current {
 		m.covered = m.covered.With(l)
 	} else {
-		m.gates[l].medium.sources = m.covered
+		m.gates[l].readErrors.sources = m.covered
 	}
 }
 
@@ -132,8 +138,8 @@ func (m *Machine) Status(l Leg) Status {
 	g := m.gates[l]
 	return Status{
 		State: g.state, Cause: g.cause, Covered: m.covered.Has(l),
-		MediumErrors: g.medium.errors, Unreadable: slices.Clone(g.medium.pages),
-		FailedReads: slices.Clone(g.medium.reads),
+		MediumErrors: g.readErrors.count, Unreadable: slices.Clone(g.readErrors.pages),
+		FailedReads: slices.Clone(g.readErrors.reads),
 	}
 }
 
@@ -172,8 +178,15 @@ func (m *Machine) Request(l Leg, tag Tag, req Request) {
 		panic("machine: a tag is used twice")
 	}
 	*r = request{Request: req, stage: held, receivedAt: m.now}
+	if req.Op == Write {
+		g.badBlocks.received(r)
+	}
 	if g.state == Failed {
 		m.answer(g, tag, IOError)
+		return
+	}
+	if req.Op == Write && r.Length == 0 { // it has only the log
+		m.written(g, tag)
 		return
 	}
 	if req.Op != Read {
@@ -189,9 +202,10 @@ func (m *Machine) release(g *gate) {
 	if g.session != connected {
 		return
 	}
+	m.storeLog(g)
 	g.queue = slices.DeleteFunc(g.queue, func(tag Tag) bool {
 		r := &g.requests[tag]
-		if r.Op != Read && (m.maySkipALeg(g, r) || g.bitmap.mustWait(tag) || m.lacksBit(g, r)) {
+		if r.Op != Read && (m.maySkipALeg(g, r) || g.bitmap.mustWait(tag) || m.lacksBit(g, r) || m.mayBeGarbage(g, r)) {
 			return false
 		}
 		if !m.hasRoom(g, r) {
@@ -225,8 +239,11 @@ func (m *Machine) forward(g *gate, tag Tag) {
 	r.forwardedAt = m.now
 	r.movedAt = m.now
 	kind := Forward
-	if tag == ProbeTag {
+	switch tag {
+	case ProbeTag:
 		kind = Probe
+	case LogTag:
+		kind = StoreLog
 	}
 	m.emit(Output{Kind: kind, Leg: g.leg, Tag: tag})
 }
@@ -244,11 +261,16 @@ func (m *Machine) Answered(l Leg, tag Tag, result Result) {
 	case tag == ProbeTag && result != IOError: // the disk is alive
 		g.countProbe()
 		m.answer(g, tag, OK)
+	case tag == LogTag && result == OK:
+		m.answer(g, tag, OK)
+	case result == OK && r.Op == Read:
+		m.readSucceeded(r.extent())
+		m.answer(g, tag, OK)
 	case result == OK && r.Op == Write:
 		g.bitmap.stored(tag)
-		g.medium.rewritten(r.extent())
-		m.answer(g, tag, OK)
-	case result == OK, r.Op == Discard: // a discard that failed has ended too, and its sectors are undefined anyway
+		g.readErrors.rewritten(r.extent())
+		m.written(g, tag)
+	case r.Op == Discard: // a discard that failed has ended too, and its sectors are undefined anyway
 		m.answer(g, tag, OK)
 	case result == MediumError && r.Op == Read:
 		m.mediumError(g, tag)
@@ -260,11 +282,15 @@ func (m *Machine) Answered(l Leg, tag Tag, result Result) {
 }
 
 func (m *Machine) answer(g *gate, tag Tag, result Result) {
-	if r := &g.requests[tag]; r.stage != held {
+	r := &g.requests[tag]
+	if r.stage != held {
 		g.count(r, -1)
 	}
+	if result != OK && r.Op == Read {
+		m.readFailed(g, r)
+	}
 	g.requests[tag] = request{}
-	if tag != ProbeTag {
+	if tag < Depth {
 		m.emit(Output{Kind: Answer, Leg: g.leg, Tag: tag, Result: result})
 	}
 }

@@ -16,10 +16,11 @@ const (
 const (
 	chunk = 1 << 20
 	bits  = 16 * chunk // the offset of the bitmap, which has two bytes
-	clean = 8 * chunk  // the bits of the chunks before it are set at first
+	logAt = bits + 2*pageSize
+	clean = 8 * chunk // the bits of the chunks before it are set at first
 )
 
-var testLimits = Limits{Timeout: 4, DiscardTimeout: 20, BitWait: 2, Retry: 2, Patience: 9, Repair: 6, BadBlocks: 2}
+var testLimits = Limits{Timeout: 4, DiscardTimeout: 20, BitWait: 2, Retry: 2, Patience: 9, BadBlocks: 2}
 
 type script struct {
 	*Machine
@@ -28,16 +29,19 @@ type script struct {
 }
 
 // newScript returns a machine with the current copies a and b, and the copy c that is not current.
-func newScript(t *testing.T, limits Limits) *script {
+func newScript(t *testing.T, limits Limits, bad ...Extent) *script {
 	s := &script{Machine: New(limits), t: t, inSync: Legs(0).With(a).With(b)}
 	for _, l := range []Leg{a, b, c} {
-		s.Attach(l, Copy{DataSize: bits, ChunkSize: chunk, BitsOffset: bits, Bits: []byte{0xff}, Current: l != c})
+		s.Attach(l, Copy{
+			DataSize: bits, ChunkSize: chunk, BitsOffset: bits, Bits: []byte{0xff}, LogOffset: logAt, BadBlocks: bad,
+			Current: l != c,
+		})
 	}
 	return s
 }
 
 func (o Output) String() string {
-	kind := strings.Fields("forward probe answer check drop mark reconnect disconnect end")[o.Kind]
+	kind := strings.Fields("forward probe log answer check drop mark reconnect disconnect end")[o.Kind]
 	switch o.Kind {
 	case Forward:
 		return fmt.Sprintf("%s %c%d", kind, 'a'+o.Leg, o.Tag)
@@ -238,44 +242,6 @@ func TestMissingBitNeedsTheMark(t *testing.T) {
 	s.Marked(Recorded)
 	s.write(b, 1, clean+chunk)
 	s.expect("forward a1", "forward b1")
-}
-
-func TestRepairGetsTheMarkAtOnce(t *testing.T) {
-	s := newScript(t, testLimits)
-	s.failRead(a, clean, 2*pageSize, "medium a9")
-	s.failRead(a, clean+2*pageSize, 2*pageSize, "medium a9")
-	s.Request(a, 1, Request{Op: Write, Offset: clean + pageSize, Length: 2 * pageSize})
-	s.after(1, "mark")
-	s.Marked(Recorded)
-	s.done(a, 1, OK, "ok a1")
-}
-
-func TestOtherWritesAreNoRepairs(t *testing.T) {
-	for name, prepare := range map[string]func(*script){
-		"repaired": func(s *script) {
-			s.writeBits(a, 1, 1)
-			s.done(a, 1, OK, "ok a1")
-			s.dropNow(b)
-			s.write(a, 1, clean)
-			s.done(a, 1, OK, "ok a1")
-			s.writeBits(a, 1, 0)
-			s.done(a, 1, OK, "ok a1")
-		},
-		"too late": func(s *script) { s.after(7) },
-		"bits on their way": func(s *script) {
-			s.writeBits(b, 1, 1)
-			s.expect("forward b1")
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			s := newScript(t, testLimits)
-			s.failRead(a, clean, pageSize, "medium a9")
-			prepare(s)
-			s.write(a, 1, clean)
-			s.write(a, 2, clean+1)
-			s.after(1)
-		})
-	}
 }
 
 func TestErrorThatCouldFillTheLogWaitsForTheDrop(t *testing.T) {

@@ -14,7 +14,7 @@ var ruleMutants = []mutants.Mutant{
 		"result == MediumError && (r.Op == Read || BROKEN)"),
 	mutants.New("rule 2: an unknown outcome counts as a drop", "failure.go", "m.finish(&g.drop, l, outcome)",
 		"if BROKEN && outcome == Unknown { outcome = Recorded }\n$0"),
-	mutants.New("rule 2: the log may overflow", "medium.go", "if m.mayFillLog()", "$0 && !BROKEN"),
+	mutants.New("rule 2: the log may overflow", "readerrors.go", "if m.mayFillLog()", "$0 && !BROKEN"),
 	mutants.New("rule 3: writes go on before the drop", "machine.go", "m.unused.Without(g.leg) != 0", "$0 && !BROKEN"),
 	mutants.New("rule 3: an old check serves a new write", "machine.go", "r.check == checking", "$0 || BROKEN"),
 	mutants.New("rule 4: no write waits", "bitmap.go", "if m.marked ||", "$0 BROKEN ||"),
@@ -24,8 +24,6 @@ var ruleMutants = []mutants.Mutant{
 	mutants.New("rule 4: a bit counts until it is cleared on the disk", "bitmap.go", "b.clear(w)", "if !BROKEN { $0 }"),
 	mutants.New("rule 4: an unknown outcome counts as the mark", "bitmap.go", "m.marked = outcome == Recorded",
 		"$0 || BROKEN"),
-	mutants.New("rule 4: a repair needs no mark", "bitmap.go", "!other.bitmap.covers(r.extent())",
-		"$0 && (!BROKEN || !m.isRepair(g, r))"),
 	mutants.New("rule 5: later answers hide a hung request", "failure.go", "r.forwardedAt >= answered.forwardedAt",
 		"($0 || BROKEN)"),
 	mutants.New("rule 5: a deep queue times out", "machine.go", "m.moveQueue(g, r)", "if !BROKEN { $0 }"),
@@ -34,6 +32,15 @@ var ruleMutants = []mutants.Mutant{
 	mutants.New("rule 7: the last copy's error goes to md", "failure.go", "m.end(g.leg, g.cause)",
 		"if BROKEN { m.fail(g); return }\n$0"),
 	mutants.New("rule 7: answers follow the end", "machine.go", "m.ended = true", "m.ended = !BROKEN"),
+	mutants.New("rule 16: a write does not wait for the log", "badblocks.go", "if !b.changed &&",
+		"if BROKEN || !b.changed &&"),
+	mutants.New("rule 16: a late error undoes a write", "badblocks.go", "if r.overtaken ||",
+		"if r.overtaken && !BROKEN ||"),
+	mutants.New("rule 16: a new error is never logged", "badblocks.go", "if e.Length <= pageSize", "$0 && !BROKEN"),
+	mutants.New("rule 16: the log may overflow", "badblocks.go", "if capacity < 0", "$0 && !BROKEN"),
+	mutants.New("rule 16: garbage is awaited for ever", "failure.go", "m.refuseGarbage(g)", "if !BROKEN { $0 }"),
+	mutants.New("rule 16: a repair counts as garbage", "machine.go", "m.readSucceeded(r.extent())",
+		"if !BROKEN { $0 }"),
 }
 
 func TestMutantsFit(t *testing.T) { mutants.Apply(t, ruleMutants) }

@@ -1,11 +1,12 @@
-// Package machine is the logic of one array's gates: rules 2, 3, 4, 5 and 7 of package gate. It has no goroutines,
-// clocks or I/O, so a simulation runs the same code as the product.
+// Package machine is the logic of one array's gates: rules 2, 3, 4, 5, 7 and 16 of package gate. It has no
+// goroutines, clocks or I/O, so a simulation runs the same code as the product.
 //
 // The caller feeds events to a Machine's methods, then calls Outputs and carries out what it returns:
 //
 //	Output      The caller                                          and reports to
 //	Forward     sends the request to the copy                       Answered or Broken
 //	Probe       reads anything from the copy, with ProbeTag         Answered or Broken
+//	StoreLog    writes Log to the copy, with LogTag                 Answered or Broken
 //	Answer      answers md
 //	Check       reads which of Legs md still writes to              Checked
 //	Drop        writes the record without the copy                  Dropped
@@ -18,7 +19,10 @@
 // nor anything about a leg after its Detach.
 package machine
 
-import "time"
+import (
+	"errors"
+	"time"
+)
 
 const (
 	// MaxLegs bounds the legs of an array.
@@ -27,6 +31,8 @@ const (
 	Depth = 128
 	// ProbeTag stands for a leg's probe.
 	ProbeTag Tag = Depth
+	// LogTag stands for a gate's write of the bad-block log.
+	LogTag Tag = Depth + 1
 	// TickInterval is the time that one Tick stands for in the product.
 	TickInterval = 100 * time.Millisecond
 )
@@ -59,7 +65,6 @@ type Limits struct {
 	BitWait        int // for md to send a write's bit
 	Retry          int // between repetitions of a request, a connection or a record write
 	Patience       int // for the last current copy to stop failing
-	Repair         int // for md to repair a medium error
 	BadBlocks      int // entries that fit into md's bad-block log
 	Discards       int // that a copy has at once, since a disk may queue writes behind them; 0 means any number
 	// Window is the number of bytes in flight from which a copy gets no further reads and writes; 0 means any number.
@@ -72,19 +77,20 @@ func DefaultLimits() Limits {
 	const second = int(time.Second / TickInterval)
 	return Limits{
 		Timeout: 7 * second / 2, QueueTimeout: 20 * second, DiscardTimeout: 60 * second, Probe: second,
-		BitWait: 2 * second, Retry: second / 2, Patience: 30 * second, Repair: 30 * second,
+		BitWait: 2 * second, Retry: second / 2, Patience: 30 * second,
 		BadBlocks: 512, Discards: 2, Window: 4 << 20,
 	}
 }
 
 // Copy describes a copy when its leg is attached. Offsets and sizes are in bytes.
 type Copy struct {
-	DataSize   int64  // md's metadata follows the data
-	ChunkSize  int64  // of the data that one bit stands for
-	BitsOffset int64  // of the byte whose lowest bit stands for chunk 0
-	Bits       []byte // as they are on the disk; missing bytes count as 0
-	BadBlocks  int    // entries in its bad-block log
-	Current    bool   // the record names it, so it is covered from the start
+	DataSize   int64    // md's metadata follows the data
+	ChunkSize  int64    // of the data that one bit stands for
+	BitsOffset int64    // of the byte whose lowest bit stands for chunk 0
+	Bits       []byte   // as they are on the disk; missing bytes count as 0
+	LogOffset  int64    // of its bad-block log, with which the leg ends
+	BadBlocks  []Extent // the entries of that log
+	Current    bool     // the record names it, so it is covered from the start
 }
 
 // Op is the operation of a request.
@@ -97,7 +103,7 @@ const (
 	Discard
 )
 
-// Request is a request from md.
+// Request is a request from md. Of a write, only the part before Copy.LogOffset is ever to be forwarded.
 type Request struct {
 	Op             Op
 	Offset, Length int64
@@ -126,6 +132,9 @@ const (
 	TermOver                // it was refused, because the term has ended
 )
 
+// ErrLastCopy is the outcome LastCopy as an error.
+var ErrLastCopy = errors.New("it is the last current copy")
+
 // Cause says why a copy is dropped or the term ends.
 type Cause string
 
@@ -138,6 +147,7 @@ const (
 	TooManyBad    Cause = "too many sectors are unreadable"
 	Requested     Cause = "the coordinator dropped the copy"
 	LegLost       Cause = "the nbd device was disconnected"
+	SectorLost    Cause = "a resync has met a sector that no copy can read"
 	TermEnded     Cause = "the term has ended"
 )
 
@@ -148,6 +158,7 @@ type Kind uint8
 const (
 	Forward Kind = iota
 	Probe
+	StoreLog
 	Answer
 	Check
 	Drop
@@ -161,7 +172,7 @@ const (
 type Output struct {
 	Kind   Kind
 	Leg    Leg    // for all but Check and Mark
-	Tag    Tag    // for Forward, Probe and Answer
+	Tag    Tag    // for Forward, Probe, StoreLog and Answer
 	Result Result // for Answer
 	Legs   Legs   // for Check
 	Cause  Cause  // for Drop and EndTerm

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"time"
 
 	"lunar/appliance/cluster/records"
 	"lunar/datapath/md"
@@ -14,6 +13,7 @@ import (
 // Array is the part of md.Array that the rules concern.
 type Array interface {
 	Assemble(ctx context.Context, legs ...md.Leg) error
+	AssembleFrom(ctx context.Context, source md.Leg, followers []md.Leg, how md.Recovery) error
 	Stop(ctx context.Context) error
 	Status() (md.Status, error)
 	SetSlots(copies int) error
@@ -28,19 +28,18 @@ var _ Array = md.Array("")
 
 // Gates are the gates of one term, with their legs. A node's name identifies a gate from Open until Close.
 type Gates interface {
-	// Open gets a session with a copy, within a bounded time, and connects a leg to it. Rules 3 and 4 cover the leg if
-	// the copy is current. After an error there is no gate. It calls md.RepairBitmap before it connects the leg.
+	// Open gets a session with a copy, within a bounded time, and connects a leg to it. current says that the record
+	// names the copy as current or as a follower, so that the rules cover the leg. After an error there is no gate.
+	// Open calls md.RepairBitmap before it connects the leg.
 	Open(ctx context.Context, c records.MirrorCopy, current bool) (md.Leg, error)
 	// Superblock reads a copy's superblock through its leg.
 	Superblock(ctx context.Context, node string) (md.Superblock, error)
-	// ReadDirty reads the chunks that a copy's own bitmap marks, and returns the first error. It uses no data. When ctx
-	// ends, it returns at once, and leaves the gate working.
-	ReadDirty(ctx context.Context, node string) error
 	// Cover extends rules 3 and 4 to a leg, until its copy has been dropped. It fails unless the gate is working.
 	Cover(ctx context.Context, node string) error
 	// Failed reports whether a gate has failed, or has asked for its copy to be dropped.
 	Failed(node string) bool
-	// Drop makes a gate call Record.Drop, and returns nil once the gate fails every request, or else ErrLastCopy.
+	// Drop makes a gate call Record.Drop, and returns nil once the gate fails every request. It returns
+	// machine.ErrLastCopy for the only current copy.
 	Drop(ctx context.Context, node string) error
 	// Close disconnects a leg that md does not have and the rules do not cover, and ends its session.
 	Close(ctx context.Context, node string) error
@@ -57,9 +56,8 @@ type Coordinator struct {
 	Gates  Gates
 
 	legs      []leg
-	tried     string // see facts
+	tried     string // see observation
 	idleSteps int    // consecutive steps at which md has not worked on a resync
-	logChecks int    // calls of StoreBadBlocks
 }
 
 // Start assembles the array. The node must have won the term with a current copy, and its predecessor must be unable to
@@ -69,40 +67,46 @@ func (c *Coordinator) Start(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	kept, err := c.openCurrent(ctx, &m)
+	usable, err := c.openNamed(ctx, &m)
 	if err != nil {
 		return err
 	}
-	if !sameStop(kept) {
-		kept = []found{c.chooseKept(ctx, kept)}
-	}
+	kept, followers := chooseStart(&m, usable, c.Node, c.Gates.Failed)
 	// This write also defeats the delayed writes of whoever had no term.
-	if err := c.Record.update(ctx, func(m *records.Mirror) error { return beginTerm(m, kept) }); err != nil {
+	err = c.Record.update(ctx, func(next *records.Mirror) error {
+		err := beginTerm(next, kept, followers)
+		m = *next
+		return err
+	})
+	if err != nil {
 		return err
 	}
-	var legs []md.Leg
 	for _, l := range slices.Clone(c.legs) {
-		if slices.Contains(nodesOf(kept), l.node) {
-			legs = append(legs, l.Leg)
-		} else if err := c.discard(ctx, l.node); err != nil {
+		if hasAllWrites(&m, l.node) {
+			continue
+		}
+		if err := c.discard(ctx, l.node); err != nil {
 			return err
 		}
 	}
-	if err := c.Array.Assemble(ctx, legs...); err != nil {
+	if err := c.assemble(ctx, &m, kept, followers); err != nil {
 		return err
 	}
 	// A copy that an administrator has chosen may date from before a grow.
 	return c.Array.Grow(m.Size)
 }
 
-// openCurrent returns the current copies that can be assembled. It fences all that it reaches before it reads one. It
-// leaves the drops to Start, so that an unreachable copy stays current if no other copy turns out to work.
-func (c *Coordinator) openCurrent(ctx context.Context, m *records.Mirror) ([]found, error) {
+// openNamed returns the current copies and the followers that can be assembled, among them a current one. It fences all
+// that it reaches before it reads one. It leaves the drops to Start, so that an unreachable copy stays current if no
+// other copy turns out to work.
+func (c *Coordinator) openNamed(ctx context.Context, m *records.Mirror) ([]inspected, error) {
 	problems := []error{errors.New("no current copy is usable")}
-	for _, node := range m.Current {
-		problems = append(problems, c.open(ctx, m, node))
+	for _, mc := range m.Copies {
+		if hasAllWrites(m, mc.Node) {
+			problems = append(problems, c.open(ctx, m, mc.Node))
+		}
 	}
-	var usable []found
+	var usable []inspected
 	for _, l := range c.legs {
 		sb, err := c.superblock(ctx, m.Copy(l.node))
 		switch {
@@ -111,41 +115,31 @@ func (c *Coordinator) openCurrent(ctx context.Context, m *records.Mirror) ([]fou
 		case !sb.InSync:
 			problems = append(problems, fmt.Errorf("the copy on node %s is incomplete", l.node))
 		default:
-			usable = append(usable, found{sb, l.node})
+			usable = append(usable, inspected{sb, l.node})
 		}
 	}
-	if len(usable) == 0 {
+	if !slices.ContainsFunc(nodesOf(usable), m.IsCurrent) {
 		return nil, errors.Join(problems...)
 	}
 	return usable, nil
 }
 
-// chooseKept returns the copy from which the others are resynced after an unclean stop (rule 10).
-func (c *Coordinator) chooseKept(ctx context.Context, copies []found) found {
-	byPreference(copies, c.Node)
-	for _, candidate := range copies {
-		if c.seemsReadable(ctx, candidate.node) {
-			return candidate
-		}
+func (c *Coordinator) assemble(ctx context.Context, m *records.Mirror, kept, followers []inspected) error {
+	if len(followers) == 0 {
+		return c.Array.Assemble(ctx, c.legsOf(kept)...)
 	}
-	working := slices.IndexFunc(copies, func(f found) bool { return !c.Gates.Failed(f.node) })
-	return copies[max(working, 0)]
+	how := md.ByBitmap
+	if slices.ContainsFunc(followers, func(f inspected) bool { return m.Copy(f.node).FullResync }) {
+		how = md.InFull
+	}
+	return c.Array.AssembleFrom(ctx, c.leg(kept[0].node).Leg, c.legsOf(followers), how)
 }
 
-// readDirtyLimit bounds the check of one copy at an unclean start. Scattered writes can leave all of a volume dirty,
-// and to read that would keep it offline for hours.
-const readDirtyLimit = 5 * time.Second
-
-// seemsReadable reports whether a copy's dirty chunks show no error, as far as they can be read in time.
-func (c *Coordinator) seemsReadable(ctx context.Context, node string) bool {
-	limit := readDirtyLimit
-	if deadline, ok := ctx.Deadline(); ok { // the checks of all copies must leave time for the rest of Start
-		limit = min(limit, time.Until(deadline)/(2*maxCopies))
+func (c *Coordinator) legsOf(copies []inspected) (legs []md.Leg) {
+	for _, each := range copies {
+		legs = append(legs, c.leg(each.node).Leg)
 	}
-	ctx, cancel := context.WithTimeout(ctx, limit)
-	defer cancel()
-	err := c.Gates.ReadDirty(ctx, node)
-	return err == nil || ctx.Err() != nil && !c.Gates.Failed(node)
+	return legs
 }
 
 // Stop stops the array in order, and closes the gates. Nothing may have the array open. The superblocks then let the
@@ -163,7 +157,7 @@ func (c *Coordinator) open(ctx context.Context, m *records.Mirror, node string) 
 		return err
 	}
 	mc := m.Copy(node)
-	l, err := c.Gates.Open(ctx, *mc, m.IsCurrent(node))
+	l, err := c.Gates.Open(ctx, *mc, hasAllWrites(m, node))
 	if err != nil {
 		return fmt.Errorf("open the copy on node %s: %w", mc.Node, err)
 	}

@@ -103,21 +103,22 @@ func (o Offline) read(ctx context.Context) (records.Mirror, error) {
 	return m, err
 }
 
-func (o Offline) inspect(ctx context.Context, m *records.Mirror, node string) (found, error) {
+func (o Offline) inspect(ctx context.Context, m *records.Mirror, node string) (inspected, error) {
 	if err := checkConverted(m, node); err != nil {
-		return found{}, err
+		return inspected{}, err
 	}
 	c := m.Copy(node)
 	sb, err := o.Inspect(ctx, *c)
 	if err != nil {
-		return found{}, fmt.Errorf("the copy on node %s: %w", c.Node, err)
+		return inspected{}, fmt.Errorf("the copy on node %s: %w", c.Node, err)
 	}
-	return found{sb, c.Node}, checkIdentity(o.VolumeID, c, sb)
+	return inspected{sb, c.Node}, checkIdentity(o.VolumeID, c, sb)
 }
 
 // choose records the current copies. The others may have gone on by themselves, which no bitmap covers (rule 12).
 func (o Offline) choose(ctx context.Context, m records.Mirror, nodes ...string) error {
 	makeCurrent(&m, nodes...)
+	setFollowers(&m)
 	markFull(&m, "")
 	err := o.Store.ReplaceMirror(ctx, o.VolumeID, m, 0)
 	if !errors.Is(err, store.ErrConflict) {
@@ -155,9 +156,9 @@ var ErrUndecided = errors.New("it is not known which copy is current")
 
 // FindCurrent returns the nodes that Resolve would name, given the superblock of each node's copy.
 func FindCurrent(superblocks map[string]md.Superblock) ([]string, error) {
-	var all []found
+	var all []inspected
 	for node, sb := range superblocks {
-		all = append(all, found{sb, node})
+		all = append(all, inspected{sb, node})
 	}
 	winners, err := chooseRestored(all)
 	return nodesOf(winners), err
@@ -169,7 +170,7 @@ func (o Offline) Resolve(ctx context.Context) error {
 	if err != nil || len(m.Current) > 0 {
 		return err
 	}
-	all := make([]found, len(m.Copies))
+	all := make([]inspected, len(m.Copies))
 	for i := range m.Copies {
 		if all[i], err = o.inspect(ctx, &m, m.Copies[i].Node); err != nil {
 			return err

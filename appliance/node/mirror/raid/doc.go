@@ -8,19 +8,8 @@
 //   - coordinator.go starts and stops a term's array, and members.go changes its members and its size.
 //   - copies.go has what happens without a term: a new mirror, a new copy, `mirror use` and a restored database.
 //
-// The simulation in the tests runs these steps and the gates' state machine against a model of md.
-//
-// # Known losses
-//
-// The simulation counts these, and does not fail.
-//
-// After an unclean stop, Start drops all copies but one. If a sector of that one is unreadable, a resync that includes
-// the sector destroys it on the dropped copy too. Start avoids such a copy, but checks only the dirty chunks, and only
-// for readDirtyLimit. So the loss needs a full resync (rule 12), a longer check, or unreadable chunks on every copy.
-//
-// When a write takes a sector off the bad-block log, md acknowledges it before the log is stored. After a crash before
-// Coordinator.StoreBadBlocks, the sector is unreadable again although it has the data, and a resync passes that on.
-// This needs a sector that was destroyed on every current copy before the write.
+// The simulation in the tests runs these steps and the gates' state machine against a model of md. The only
+// loss that it accepts is the destruction of a sector on every copy that the record names.
 //
 // # Transactions
 //

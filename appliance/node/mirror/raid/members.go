@@ -4,10 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
+	"lunar/datapath/gate/machine"
 	"lunar/datapath/md"
 )
 
@@ -23,15 +23,15 @@ var (
 // maxIdleSteps allows for the moments at which md calls itself idle while it looks for work.
 const maxIdleSteps = 10
 
-func (c *Coordinator) observe(m records.Mirror) (*facts, error) {
+func (c *Coordinator) observe(m records.Mirror) (*observation, error) {
 	for i := range c.legs {
 		c.legs[i].failed = c.Gates.Failed(c.legs[i].node)
 	}
 	array, err := c.Array.Status()
-	return &facts{record: m, array: array, legs: c.legs, tried: c.tried}, err
+	return &observation{record: m, array: array, legs: c.legs, tried: c.tried}, err
 }
 
-func (c *Coordinator) read(ctx context.Context) (*facts, error) {
+func (c *Coordinator) read(ctx context.Context) (*observation, error) {
 	m, err := c.Record.read(ctx)
 	if err != nil {
 		return nil, err
@@ -72,13 +72,16 @@ func (c *Coordinator) Step(ctx context.Context, cached records.Mirror) (Action, 
 }
 
 // checkProgress notices a resync that md has given up, of which sysfs shows nothing else.
-func (c *Coordinator) checkProgress(f *facts) error {
+func (c *Coordinator) checkProgress(f *observation) error {
 	node := f.idleResync()
 	if node == "" {
 		c.idleSteps = 0
 		return nil
 	}
 	c.idleSteps++
+	if c.idleSteps == maxIdleSteps/2 { // md is also idle while a slow copy holds up its metadata, so wait for that
+		return c.Array.WriteSuperblocks()
+	}
 	if c.idleSteps < maxIdleSteps {
 		return nil
 	}
@@ -87,9 +90,9 @@ func (c *Coordinator) checkProgress(f *facts) error {
 
 // release takes a leg out of the array. It drops even a copy that is not current, because an attempt of admit may
 // still be under way in the database.
-func (c *Coordinator) release(ctx context.Context, f *facts, l leg) error {
+func (c *Coordinator) release(ctx context.Context, f *observation, l leg) error {
 	err := c.Gates.Drop(ctx, l.node)
-	if errors.Is(err, ErrLastCopy) && member(f.array, l).State == md.Failed {
+	if errors.Is(err, machine.ErrLastCopy) && member(f.array, l).State == md.Failed {
 		return ErrStuck
 	}
 	if err != nil {
@@ -106,7 +109,7 @@ func (c *Coordinator) release(ctx context.Context, f *facts, l leg) error {
 }
 
 // resync gives md a copy that is not current. If it fails with the gate open, the next step releases the leg.
-func (c *Coordinator) resync(ctx context.Context, f *facts, node string) error {
+func (c *Coordinator) resync(ctx context.Context, f *observation, node string) error {
 	c.tried = node
 	if err := c.open(ctx, &f.record, node); err != nil {
 		return err
@@ -181,42 +184,6 @@ func (c *Coordinator) admit(ctx context.Context, m records.Mirror, l leg) error 
 	return c.Record.write(ctx, m)
 }
 
-// StoreBadBlocks stores the bad-block logs if writes have taken ranges off them, which md does not do by itself. A
-// crash before that makes the rewritten ranges unreadable again, so the caller repeats it about once a second.
-func (c *Coordinator) StoreBadBlocks(ctx context.Context) error {
-	array, err := c.Array.Status()
-	if err != nil {
-		return err
-	}
-	c.logChecks++
-	for _, l := range c.legs {
-		state := member(array, l)
-		if state.State != md.InSync || c.Gates.Failed(l.node) {
-			continue
-		}
-		stored, err := c.Gates.Superblock(ctx, l.node)
-		if err != nil {
-			return err
-		}
-		if hasShrunk(state, stored.BadBlocks) || state.MoreBadBlocks && c.logChecks%unlistedPeriod == 0 {
-			return c.Array.WriteSuperblocks()
-		}
-	}
-	return nil
-}
-
-// unlistedPeriod is how often StoreBadBlocks stores a log of which sysfs lists only a part, and so may hide a change.
-const unlistedPeriod = 10
-
-// hasShrunk reports whether a member's list of bad blocks visibly lacks a part of the stored log.
-func hasShrunk(m md.Member, stored []md.Range) bool {
-	if m.MoreBadBlocks {
-		last := m.BadBlocks[len(m.BadBlocks)-1]
-		stored = slices.DeleteFunc(slices.Clone(stored), func(r md.Range) bool { return r.Offset > last.Offset })
-	}
-	return !md.Superblock{BadBlocks: m.BadBlocks}.Covers(stored)
-}
-
 // Grow extends the array to size, and then records that size for the fronts of all nodes. Each copy must have room. It
 // can be repeated after an interruption. Like a discarded sector, the new part is undefined until it is written.
 func (c *Coordinator) Grow(ctx context.Context, size int64) error {
@@ -235,7 +202,7 @@ func (c *Coordinator) Grow(ctx context.Context, size int64) error {
 			return api.Errorf(api.Refused, "the disk of node %s is too small for that size", l.node)
 		}
 	}
-	if f.array.Action == md.Resyncing && f.array.Size < size {
+	if f.array.ResyncPending && f.array.Size < size {
 		return md.ErrUnsettled
 	}
 	f.record.GrowingTo = max(f.record.GrowingTo, size)

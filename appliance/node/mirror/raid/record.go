@@ -13,12 +13,8 @@ import (
 	"lunar/datapath/gate/machine"
 )
 
-var (
-	// ErrTermOver means that the database names another term, or none.
-	ErrTermOver = errors.New("the term is over")
-	// ErrLastCopy refuses to drop the only current copy.
-	ErrLastCopy = errors.New("it is the only current copy")
-)
+// ErrTermOver means that the database names another term, or none.
+var ErrTermOver = errors.New("the term is over")
 
 // Store is the part of records.Catalog that holds a mirror's record. Reads are linearizable.
 type Store interface {
@@ -93,15 +89,19 @@ func (r Record) Confirm(ctx context.Context, node string, diskID uint64) error {
 	return nil
 }
 
-// Drop returns nil once a node's copy is not current, and no earlier write of the record can make it so. ErrLastCopy
-// lasts until another copy has been added, and ErrTermOver for ever. After any other error the outcome is unknown.
+// Drop returns nil once a node's copy is neither current nor a follower, and no earlier write of the record can make it
+// so. machine.ErrLastCopy lasts until another copy is current, and ErrTermOver for ever. After any other error the
+// outcome is unknown.
 func (r Record) Drop(ctx context.Context, node string) error {
 	return r.update(ctx, func(m *records.Mirror) error { return drop(m, node) })
 }
 
 func drop(m *records.Mirror, node string) error {
 	if m.IsOnlyCurrent(node) {
-		return ErrLastCopy
+		return machine.ErrLastCopy
+	}
+	if c := m.Copy(node); c != nil {
+		c.Follower = false
 	}
 	others := slices.DeleteFunc(slices.Clone(m.Current), func(n string) bool { return n == node })
 	if len(others) < len(m.Current) {
@@ -115,7 +115,7 @@ func Outcome(err error) machine.Outcome {
 	switch {
 	case err == nil:
 		return machine.Recorded
-	case errors.Is(err, ErrLastCopy):
+	case errors.Is(err, machine.ErrLastCopy):
 		return machine.LastCopy
 	case errors.Is(err, ErrTermOver):
 		return machine.TermOver

@@ -10,13 +10,13 @@ import (
 	"lunar/datapath/md"
 )
 
-// found is a copy with its superblock.
-type found struct {
+// inspected is a copy with its superblock.
+type inspected struct {
 	md.Superblock
 	node string
 }
 
-func nodesOf(copies []found) []string {
+func nodesOf(copies []inspected) []string {
 	nodes := make([]string, len(copies))
 	for i, c := range copies {
 		nodes[i] = c.node
@@ -41,7 +41,7 @@ func checkIdentity(volumeID string, c *records.MirrorCopy, sb md.Superblock) err
 }
 
 // sameStop reports whether the copies may be assembled together (rule 10). One copy always may.
-func sameStop(copies []found) bool {
+func sameStop(copies []inspected) bool {
 	for i, c := range copies {
 		for _, other := range copies[:i] {
 			if !c.SameStop(other.Superblock) {
@@ -52,18 +52,33 @@ func sameStop(copies []found) bool {
 	return true
 }
 
-// byPreference sorts the copies of an unclean start: those with the fewest bad blocks first, and then the local one.
-func byPreference(copies []found, self string) {
-	rank := func(c found) (rank int64) {
-		for _, bad := range c.BadBlocks {
-			rank += 2 * bad.Length
-		}
-		if c.node != self {
-			rank++
-		}
-		return rank
+// hasAllWrites reports whether the record names a node's copy as current, or as a follower.
+func hasAllWrites(m *records.Mirror, node string) bool {
+	c := m.Copy(node)
+	return c != nil && (c.Follower || m.IsCurrent(node))
+}
+
+// chooseStart returns the copies that stay current at the start of a term, and those that follow them (rule 10). One of
+// the usable copies must be current.
+func chooseStart(
+	m *records.Mirror, usable []inspected, self string, failed func(string) bool,
+) (kept, followers []inspected) {
+	current := slices.DeleteFunc(slices.Clone(usable), func(c inspected) bool { return !m.IsCurrent(c.node) })
+	if len(current) == len(usable) && sameStop(current) {
+		return current, nil
 	}
-	slices.SortStableFunc(copies, func(a, b found) int { return int(rank(a) - rank(b)) })
+	source := current[0]
+	for _, c := range current {
+		if !failed(c.node) && (c.node == self || failed(source.node)) {
+			source = c
+		}
+	}
+	if source.Size < m.Size { // md could not grow during the resync
+		return []inspected{source}, nil
+	}
+	return []inspected{source}, slices.DeleteFunc(slices.Clone(usable), func(c inspected) bool {
+		return c.node == source.node || failed(c.node)
+	})
 }
 
 // markFull demands a full resync of the copies that are not current, apart from one (rule 12).
@@ -82,17 +97,26 @@ func makeCurrent(m *records.Mirror, nodes ...string) {
 		c := m.Copy(node)
 		c.FullResync = false
 		c.ResyncBegun = false
+		c.Follower = false
 	}
 }
 
-// beginTerm changes the record for an array that is assembled from the kept copies (rules 9, 10 and 12).
-func beginTerm(m *records.Mirror, kept []found) error {
-	for _, c := range kept {
-		if !m.IsCurrent(c.node) {
+// setFollowers lets the record name exactly the given copies as followers.
+func setFollowers(m *records.Mirror, nodes ...string) {
+	for i := range m.Copies {
+		m.Copies[i].Follower = slices.Contains(nodes, m.Copies[i].Node)
+	}
+}
+
+// beginTerm changes the record for an array that is assembled from the given copies (rules 9, 10 and 12).
+func beginTerm(m *records.Mirror, kept, followers []inspected) error {
+	for i, c := range slices.Concat(kept, followers) {
+		if !hasAllWrites(m, c.node) || i < len(kept) && !m.IsCurrent(c.node) {
 			return fmt.Errorf("the copy on node %s has been dropped meanwhile", c.node)
 		}
 	}
 	makeCurrent(m, nodesOf(kept)...)
+	setFollowers(m, nodesOf(followers)...)
 	if !kept[0].Clean {
 		for i := range m.Copies {
 			// Rule 4 does not cover a leg during its resync. So a write may have reached that copy, and neither its
@@ -119,26 +143,34 @@ func chooseRecovery(c *records.MirrorCopy, sb md.Superblock, array md.Status) md
 		// The last attempt may have written garbage for an unreadable sector and cleared the bit, and have ended before
 		// the copy's bad-block log was stored.
 		return md.InFull
+	case c.ResyncBegun && len(sb.BadBlocks) > 0:
+		// Rule 16 did not cover the last attempt. A write may have healed such a sector and had its bit cleared, while
+		// the copy's log still hides it.
+		return md.InFull
 	}
 	return md.ByBitmap
 }
 
 // lists reports whether c was in an array with a member of the given number.
-func (c found) lists(number int) bool { return number < len(c.Roles) && c.Roles[number] != md.Spare }
+func (c inspected) lists(number int) bool {
+	return number < len(c.Roles) && c.Roles[number] != md.Spare
+}
 
 // ranWith reports whether c's superblock names another copy as a member. A copy also lists its own number, which is
 // unique only within one running array: each single source of a conversion has number 0.
-func (c found) ranWith(other found) bool { return c.Number != other.Number && c.lists(other.Number) }
+func (c inspected) ranWith(other inspected) bool {
+	return c.Number != other.Number && c.lists(other.Number)
+}
 
 // chooseRestored returns the copies that certainly have every acknowledged write, given all copies of a restored
 // record (rule 13). The error says why an administrator must choose.
-func chooseRestored(all []found) ([]found, error) {
-	var winners []found
+func chooseRestored(all []inspected) ([]inspected, error) {
+	var winners []inspected
 	for _, c := range all {
 		switch {
 		case !c.InSync:
 		case len(winners) == 0 || c.Events > winners[0].Events:
-			winners = []found{c}
+			winners = []inspected{c}
 		case c.Events == winners[0].Events:
 			winners = append(winners, c)
 		}
@@ -156,7 +188,7 @@ func chooseRestored(all []found) ([]found, error) {
 }
 
 // checkWinner returns an error if another copy may have writes that the one with the highest event count lacks.
-func checkWinner(winner found, all []found) error {
+func checkWinner(winner inspected, all []inspected) error {
 	stoppedWith := 0
 	for _, c := range all {
 		switch {
@@ -196,8 +228,8 @@ const (
 	ActionResync  Action = "start a resync"
 )
 
-// facts is what a step decides by. The record must have been read before the rest.
-type facts struct {
+// observation is what a step decides by. The record must have been read before the rest.
+type observation struct {
 	record records.Mirror
 	array  md.Status
 	legs   []leg
@@ -221,7 +253,7 @@ func member(array md.Status, l leg) md.Member {
 }
 
 // mustRelease reports whether a leg is of no further use. The gate of the only current copy goes on trying.
-func (f *facts) mustRelease(l leg) bool {
+func (f *observation) mustRelease(l leg) bool {
 	if c := f.record.Copy(l.node); c == nil || c.DiskID != l.diskID {
 		return true
 	}
@@ -229,16 +261,16 @@ func (f *facts) mustRelease(l leg) bool {
 }
 
 // isStuck reports whether md has failed the only current copy.
-func (f *facts) isStuck(l leg) bool {
+func (f *observation) isStuck(l leg) bool {
 	return f.record.IsOnlyCurrent(l.node) && member(f.array, l).State == md.Failed
 }
 
-func (f *facts) anyGateFailed() bool {
+func (f *observation) anyGateFailed() bool {
 	return slices.ContainsFunc(f.legs, func(l leg) bool { return l.failed })
 }
 
 // idleResync returns the node of a copy that waits for md although nothing holds md up, or "".
-func (f *facts) idleResync() string {
+func (f *observation) idleResync() string {
 	i := slices.IndexFunc(f.legs, func(l leg) bool { return member(f.array, l).State == md.Behind })
 	if i < 0 || f.array.Action != md.Idle || f.anyGateFailed() {
 		return ""
@@ -247,7 +279,7 @@ func (f *facts) idleResync() string {
 }
 
 // chooseAction returns the most urgent action, and the node that it concerns.
-func chooseAction(f *facts) (Action, string) {
+func chooseAction(f *observation) (Action, string) {
 	// This release ends the term. It comes first, because md may refuse to give up another leg as its last.
 	if i := slices.IndexFunc(f.legs, f.isStuck); i >= 0 {
 		return ActionRelease, f.legs[i].node
@@ -263,7 +295,7 @@ func chooseAction(f *facts) (Action, string) {
 	}
 	// Copies are added one at a time, because the resync of one marks the others (rule 12).
 	if i := slices.IndexFunc(f.legs, func(l leg) bool { return !f.record.IsCurrent(l.node) }); i >= 0 {
-		if member(f.array, f.legs[i]).State == md.InSync {
+		if member(f.array, f.legs[i]).State == md.InSync && !f.array.ResyncPending {
 			return ActionAdmit, f.legs[i].node
 		}
 		return ActionNone, ""
@@ -273,14 +305,14 @@ func chooseAction(f *facts) (Action, string) {
 		return ActionNone, ""
 	}
 	// While md resyncs after a crash or a grow, Linux 6.12 may read from a leg that is not in sync.
-	if node := f.nextAbsent(); node != "" && f.array.Action != md.Resyncing {
+	if node := f.nextAbsent(); node != "" && !f.array.ResyncPending {
 		return ActionResync, node
 	}
 	return ActionNone, ""
 }
 
 // nextAbsent returns a copy without a leg, or "". They take turns, so that an unreachable one holds up no other.
-func (f *facts) nextAbsent() (node string) {
+func (f *observation) nextAbsent() (node string) {
 	for _, c := range f.record.Copies {
 		hasLeg := slices.ContainsFunc(f.legs, func(l leg) bool { return l.node == c.Node })
 		if !hasLeg && (node == "" || node == f.tried) {

@@ -6,12 +6,11 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
-	"time"
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/cluster/store"
+	"lunar/datapath/gate/machine"
 	"lunar/datapath/md"
 )
 
@@ -70,6 +69,7 @@ func TestChooseRecovery(t *testing.T) {
 	if chooseRecovery(&records.MirrorCopy{ResyncBegun: true}, stale, damaged) != md.InFull {
 		t.Error("an interrupted resync from a copy with bad blocks goes on by the bitmap")
 	}
+	hiding := md.Superblock{Size: 2, Slot: 1, BadBlocks: []md.Range{{Length: 1}}}
 	for name, c := range map[string]struct {
 		copy records.MirrorCopy
 		sb   md.Superblock
@@ -77,6 +77,7 @@ func TestChooseRecovery(t *testing.T) {
 	}{
 		"stale":             {records.MirrorCopy{}, stale, md.ByBitmap},
 		"interrupted":       {records.MirrorCopy{ResyncBegun: true}, stale, md.ByBitmap},
+		"with an old log":   {records.MirrorCopy{ResyncBegun: true}, hiding, md.InFull},
 		"marked":            {records.MirrorCopy{FullResync: true}, stale, md.InFull},
 		"never filled":      {records.MirrorCopy{}, md.Superblock{Size: 2, Slot: md.Spare}, md.InFull},
 		"older than a grow": {records.MirrorCopy{}, md.Superblock{Size: 1, Slot: 1}, md.InFull},
@@ -89,16 +90,17 @@ func TestChooseRecovery(t *testing.T) {
 
 func TestChooseRestored(t *testing.T) {
 	const none = md.Spare
-	copyOf := func(number int, events uint64, clean bool, roles ...int) found {
-		return found{md.Superblock{
+	copyOf := func(number int, events uint64, clean bool, roles ...int) inspected {
+		return inspected{md.Superblock{
 			Number: number, Slot: roles[number], InSync: true, Events: events, Clean: clean, Roles: roles,
 		}, string(rune('A' + number))}
 	}
-	onB := func(c found) found { return found{c.Superblock, "B"} }
+	onB := func(c inspected) inspected { return inspected{c.Superblock, "B"} }
 	filling := onB(copyOf(0, 9, true, 0, none))
 	filling.InSync = false
+	spare := inspected{md.Superblock{Slot: none, Roles: []int{0}}, "B"}
 	for name, c := range map[string]struct {
-		a, b found
+		a, b inspected
 		want string
 	}{
 		"the same stop":      {copyOf(0, 5, true, 0, 1), copyOf(1, 5, true, 0, 1), "AB"},
@@ -108,11 +110,11 @@ func TestChooseRestored(t *testing.T) {
 		"both ran alone":     {copyOf(0, 9, true, 0, none), copyOf(1, 6, true, none, 1), ""},
 		"one number twice":   {copyOf(0, 50, true, 0, none), onB(copyOf(0, 8, true, 0, none)), ""},
 		"and one count":      {copyOf(0, 9, true, 0, none), filling, ""},
-		"a later spare":      {copyOf(0, 9, true, 0, none), found{md.Superblock{Slot: none, Roles: []int{0}}, "B"}, ""},
+		"a later spare":      {copyOf(0, 9, true, 0, none), spare, ""},
 		"an unknown member":  {copyOf(0, 9, true, 0, none, 1), copyOf(1, 5, false, 0, 1), ""},
 		"a stop with others": {copyOf(0, 5, true, 0, 1, 2), copyOf(1, 5, true, 0, 1, 2), ""},
 	} {
-		winners, err := chooseRestored([]found{c.a, c.b})
+		winners, err := chooseRestored([]inspected{c.a, c.b})
 		if got := strings.Join(nodesOf(winners), ""); got != c.want || (err == nil) != (c.want != "") {
 			t.Errorf("%s: %q, %v", name, got, err)
 		}
@@ -149,18 +151,83 @@ func (w *world) call(f func(context.Context) error) (err error) {
 
 func TestResyncsAreAsShortAsPossible(t *testing.T) {
 	for name, c := range map[string]struct {
-		fault    func(*world, *node)
-		byBitmap int
-	}{"a move": {(*world).move, 0}, "a blackout": {(*world).blackout, 1}} {
+		fault func(*world, *node)
+		want  string
+	}{
+		"a move":             {(*world).move, "assembly of several copies"},
+		"a short blackout":   {(*world).flicker, "assembly with followers"},
+		"a lost coordinator": {(*world).loseCoordinator, "recovery by the bitmap"},
+	} {
 		w := calmWorld(t)
 		w.run(10*tickTime, nil)
-		before := w.termCount
-		c.fault(w, nil)
-		w.run(patience, func() bool { return w.termCount > before })
+		w.awaitNextTerm(c.fault)
 		w.awaitRedundancy(t)
-		if w.counts["full recovery"] != 0 || w.counts["recovery by the bitmap"] != c.byBitmap {
+		if w.counts["full recovery"]+w.counts["full resync of followers"] != 0 || w.counts[c.want] != 1 {
 			t.Errorf("after %s: %v", name, w.counts)
 		}
+	}
+}
+
+// loseCoordinator keeps the coordinator's node down until a successor serves.
+func (w *world) loseCoordinator(*node) {
+	lost := w.db.holder
+	w.halt(lost.node)
+	w.run(patience, func() bool { return w.db.holder != nil && w.db.holder != lost && w.db.holder.serving })
+	w.revive(lost.node)
+}
+
+// awaitNextTerm returns when a term serves that has begun after the fault.
+func (w *world) awaitNextTerm(fault func(*world, *node)) {
+	before := w.termCount
+	fault(w, nil)
+	w.run(patience, func() bool { return w.termCount > before && w.db.holder != nil && w.db.holder.serving })
+}
+
+func TestCrashesLoseNoSectorThatOneCopyCanRead(t *testing.T) {
+	w := calmWorld(t)
+	w.run(10*tickTime, nil)
+	w.quiet = true
+	m := cloneRecord(w.db.record)
+	m.BitmapIncomplete = true
+	w.put(m)
+	w.syncTime = 5 * tickTime
+	w.rotSector(w.node("A"), 2)
+	w.rotSector(w.node("B"), 3)
+	for range 3 { // each crash interrupts the resync
+		w.awaitNextTerm((*world).flicker)
+	}
+	w.awaitRedundancy(t)
+	if !w.readAll() || w.failure != "" || w.sectors[2].lost || w.sectors[3].lost {
+		t.Errorf("%+v: %s", w.sectors, w.failure)
+	}
+	if w.counts["full resync of followers"] != 3 {
+		t.Errorf("%v", w.counts)
+	}
+}
+
+// A copy that has missed writes cannot stand in for an unreadable sector of a dirty chunk. Both histories here leave
+// the same readable contents on both disks, yet the stale copy has the acknowledged data in only one of them.
+func TestDisksCannotTellWhetherAStaleCopyHasASector(t *testing.T) {
+	history := func(written ...int) (source, stale [places]int, staleIsRight bool) {
+		w, kept, dropped := degradedWorld(t)
+		w.call(func(context.Context) error {
+			for _, s := range written {
+				w.db.holder.array.write(machine.Write, s, block{value: 1000})
+			}
+			return nil
+		})
+		for place := 1; place < places; place++ { // sector 0 has become unreadable
+			source[place] = kept.durable[place].value
+		}
+		for place := range places {
+			stale[place] = dropped.durable[place].value
+		}
+		return source, stale, dropped.durable[0] == kept.durable[0]
+	}
+	source, stale, isRight := history(1, 1)
+	otherSource, otherStale, otherIsRight := history(0, 1)
+	if source != otherSource || stale != otherStale || !isRight || otherIsRight {
+		t.Errorf("%v, %v, %t\n%v, %v, %t", source, stale, isRight, otherSource, otherStale, otherIsRight)
 	}
 }
 
@@ -181,8 +248,11 @@ func TestAResyncMarksTheOtherStaleCopy(t *testing.T) {
 	w.addCopy(w.node("C"))
 	w.awaitRedundancy(t)
 	w.run(10*tickTime, nil)
-	w.blackout(nil)
-	w.run(patience, func() bool { return len(w.db.record.Current) == 1 })
+	w.survivor = w.node("A")
+	w.awaitNextTerm((*world).blackout)
+	w.survivor = nil
+	w.revive(w.node("B"))
+	w.revive(w.node("C"))
 	clear(w.counts)
 	w.awaitRedundancy(t)
 	if w.counts["full recovery"] != 1 || w.counts["recovery by the bitmap"] != 1 {
@@ -235,6 +305,24 @@ func TestAChoiceMarksTheOtherCopy(t *testing.T) {
 	}
 }
 
+func TestAChoiceLeavesNoFollower(t *testing.T) {
+	w := calmWorld(t)
+	w.run(10*tickTime, nil)
+	w.syncTime = patience
+	w.awaitNextTerm((*world).flicker)
+	source := w.db.holder.node
+	w.offlineUntil = w.now + patience
+	w.db.holder.end("the test ends it")
+	w.run(5*tickTime, nil)
+	if len(w.named) != 2 || len(w.current) != 1 {
+		t.Fatalf("the record is %+v", w.db.record)
+	}
+	err := w.call(func(ctx context.Context) error { return w.offline(source).Use(ctx, source.name) })
+	if err != nil || len(w.named) != 1 {
+		t.Errorf("the record is %+v: %v", w.db.record, err)
+	}
+}
+
 func TestAnUnconvertedCopyIsNotUsed(t *testing.T) {
 	w := calmWorld(t)
 	m := cloneRecord(w.db.record)
@@ -247,46 +335,14 @@ func TestAnUnconvertedCopyIsNotUsed(t *testing.T) {
 	}
 }
 
-func TestARewrittenBadBlockLeavesTheStoredLog(t *testing.T) {
-	w := calmWorld(t)
-	a, b := w.node("A").disk, w.node("B").disk
-	w.quiet = true
-	w.run(5*tickTime, nil)
-	a.rotten, b.rotten = 1, 1
-	w.call(func(context.Context) error {
-		w.db.holder.hostRead(0)
-		return nil
-	})
-	if !w.run(patience, func() bool { return a.durable.logged()&b.durable.logged() != 0 }) {
-		t.Fatal("md has not logged the sector")
-	}
-	w.quiet = false
-	if !w.run(patience, func() bool { return a.unreadable()|b.unreadable() == 0 }) {
-		t.Error("the logs still hide the sector")
-	}
-	if w.failure != "" {
-		t.Error(w.failure)
-	}
-}
-
-func TestALongBadBlockLogIsComparedAsFarAsItIsListed(t *testing.T) {
-	stored := []md.Range{{Offset: 0, Length: 1}, {Offset: 2, Length: 1}, {Offset: 4, Length: 1}}
-	if hasShrunk(md.Member{BadBlocks: stored[:2], MoreBadBlocks: true}, stored) {
-		t.Error("a range that sysfs has cut off counts as rewritten")
-	}
-	if !hasShrunk(md.Member{BadBlocks: stored[1:2], MoreBadBlocks: true}, stored) {
-		t.Error("a rewritten range of a long log goes unnoticed")
-	}
-}
-
 func TestChooseActionWithFailedLegs(t *testing.T) {
 	a, b := leg{Path: "A", node: "A", failed: true}, leg{Path: "B", node: "B", diskID: 1}
-	f := &facts{record: mirrorOf("A B", "A"), legs: []leg{a}}
+	f := &observation{record: mirrorOf("A B", "A"), legs: []leg{a}}
 	f.array = md.Status{Slots: 2, Members: []md.Member{{Path: "A", State: md.InSync}}}
 	if action, _ := chooseAction(f); action != ActionNone {
 		t.Errorf("with a failing source: %s", action)
 	}
-	f = &facts{record: mirrorOf("A B", "B"), legs: []leg{a, b}}
+	f = &observation{record: mirrorOf("A B", "B"), legs: []leg{a, b}}
 	if action, node := chooseAction(f); action != ActionRelease || node != "B" {
 		t.Errorf("after md has failed the only current copy: %s of %s", action, node)
 	}
@@ -358,36 +414,4 @@ func TestARefusedGrowLeavesNoTrace(t *testing.T) {
 	if api.CodeOf(err) != api.Refused || w.db.record.GrowingTo != 0 {
 		t.Errorf("the record is %+v: %v", w.db.record, err)
 	}
-}
-
-// endlessGates have more dirty chunks than can be read.
-type endlessGates struct {
-	Gates
-	unreadable, failed string
-}
-
-func (g endlessGates) Failed(node string) bool { return node == g.failed }
-
-func (g endlessGates) ReadDirty(ctx context.Context, node string) error {
-	if node == g.unreadable {
-		return errIO
-	}
-	<-ctx.Done()
-	return ctx.Err()
-}
-
-func TestTheCheckOfDirtyChunksLeavesTimeToStart(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		for gates, want := range map[endlessGates]string{{}: "A", {unreadable: "A"}: "B", {failed: "A"}: "B"} {
-			for _, limit := range []time.Duration{time.Second, time.Hour} {
-				ctx, cancel := context.WithTimeout(t.Context(), limit)
-				c, start := Coordinator{Node: "A", Gates: gates}, time.Now()
-				kept := c.chooseKept(ctx, []found{{node: "B"}, {node: "A"}})
-				if took := time.Since(start); kept.node != want || took > min(limit/2, 2*readDirtyLimit) {
-					t.Errorf("%+v: %s is kept after %v of %v", gates, kept.node, took, limit)
-				}
-				cancel()
-			}
-		}
-	})
 }

@@ -115,12 +115,56 @@ func (a *array) Assemble(_ context.Context, legs ...md.Leg) error {
 	if !freshest.Clean || a.degraded() && a.cleared != a.events {
 		a.needed = a.bits
 	}
-	if len(legs) > 1 {
+	if len(legs) > 1 && freshest.Clean {
 		a.count("assembly of several copies")
 	}
 	a.writePage(headerPlace)
 	a.spawn(&a.process, a.thread)
 	a.await(func() bool { return len(legs) > 1 || a.resyncFrom == maxSectors })
+	return nil
+}
+
+// AssembleFrom is md.Array.AssembleFrom.
+func (a *array) AssembleFrom(ctx context.Context, source md.Leg, followers []md.Leg, how md.Recovery) error {
+	legs := append([]md.Leg{source}, followers...)
+	images := make([]image, len(legs))
+	roles := slices.Repeat([]int{md.Spare}, maxCopies+1)
+	var dirty set
+	for slot, leg := range legs {
+		r, m, err := a.load(leg)
+		if err != nil {
+			return err
+		}
+		images[slot] = m
+		roles[r.number] = slot
+		dirty |= set(m[bitsPlace].value)
+	}
+	first := images[0][superPlace].super
+	if how == md.InFull {
+		a.count("full resync of followers")
+		dirty = 0xff
+	}
+	for slot, leg := range legs {
+		m := images[0]
+		sb := *images[slot][superPlace].super
+		sb.Events, sb.Size, sb.slots = first.Events, first.Size, max(first.slots, len(legs))
+		sb.Clean, sb.Slot, sb.Roles = false, slot, roles
+		m[superPlace].super = &sb
+		m[bitsPlace].value = int(dirty & (1<<(first.Size/sectorSize/chunkSectors) - 1))
+		if err := a.writePlaces(a.gates.leg(leg.Path), &m, headerPlace, bitsPlace, superPlace); err != nil {
+			return err
+		}
+	}
+	a.count("assembly with followers")
+	return a.Assemble(ctx, legs...)
+}
+
+func (a *array) writePlaces(l *simLeg, m *image, places ...int) error {
+	for _, place := range places {
+		if _, ok := a.gates.do(l, machine.Write, place, m[place]); !ok {
+			return errIO
+		}
+	}
 	return nil
 }
 
@@ -142,6 +186,7 @@ func (a *array) Status() (md.Status, error) {
 	s := md.Status{Size: int64(a.sectors) * sectorSize, Slots: a.slots, Action: md.Idle}
 	if a.resyncFrom < maxSectors {
 		s.Action = md.Resyncing
+		s.ResyncPending = true
 	} else if a.syncing {
 		s.Action = md.Recovering
 	}
@@ -215,10 +260,8 @@ func (a *array) Add(leg md.Leg, how md.Recovery) error {
 	m[superPlace].super = &sb
 	m[bitsPlace].value = 0xff
 	m[headerPlace].value = int(sb.Events)
-	for _, place := range []int{superPlace, headerPlace, bitsPlace} {
-		if _, ok := a.gates.do(r.leg, machine.Write, place, m[place]); !ok {
-			return errIO
-		}
+	if err := a.writePlaces(r.leg, &m, superPlace, headerPlace, bitsPlace); err != nil {
+		return err
 	}
 	a.withoutSync(func() {
 		r.slot = md.Spare

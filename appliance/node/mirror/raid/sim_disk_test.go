@@ -39,6 +39,23 @@ func (s set) ranges() (ranges []md.Range) {
 	return ranges
 }
 
+func (s set) extents() (extents []machine.Extent) {
+	for _, r := range s.ranges() {
+		extents = append(extents, machine.Extent(r))
+	}
+	return extents
+}
+
+// logOf returns the bad-block log with the given entries.
+func logOf(entries []machine.Extent) (log block) {
+	for _, e := range entries {
+		for at := e.Offset; at < e.Offset+e.Length; at += sectorSize {
+			log.value |= 1 << (at / sectorSize)
+		}
+	}
+	return log
+}
+
 // block is the content of a place: the number of a host's write or garbage (below 0), the event count at which bits
 // were last cleared, a set, or a superblock.
 type block struct {
@@ -76,7 +93,6 @@ type disk struct {
 	rotten          set // unreadable until it is written
 	failing         bool
 	destroyed       bool
-	givenUp         bool // a start has dropped it while it worked, and it has not been current since
 	hungUntil       int
 	busy            int // requests in flight, whoever sent them
 

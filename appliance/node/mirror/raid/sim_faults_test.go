@@ -12,7 +12,7 @@ var faults = []func(*world, *node){
 	(*world).powerCut, (*world).powerCut, (*world).kill, (*world).blackout, (*world).partition, (*world).loseDatabase,
 	(*world).resetConnection, (*world).hangDisk, (*world).failDisk, (*world).destroyDisk, (*world).rot, (*world).rot,
 	(*world).failByMD, (*world).move, (*world).addCopy, (*world).removeCopy, (*world).use, (*world).grow,
-	(*world).backUpOrRestore,
+	(*world).backUpOrRestore, (*world).flicker, (*world).rotEverywhere,
 }
 
 // themes are sets of faults that do harm only together, which a random choice would seldom find.
@@ -20,6 +20,8 @@ var themes = [][]func(*world, *node){
 	{(*world).kill, (*world).powerCut, (*world).resetConnection},
 	{(*world).killCoordinator, (*world).resetConnection},
 	{(*world).rot, (*world).rot, (*world).resetConnection, (*world).killCoordinator},
+	{(*world).rot, (*world).rotEverywhere, (*world).flicker, (*world).flicker},
+	{(*world).rotEverywhere, (*world).flicker, (*world).resetConnection, (*world).hangDisk},
 	{(*world).backUpOrRestore, (*world).use, (*world).partition, (*world).resetConnection},
 	{(*world).backUpOrRestore, (*world).addCopy, (*world).removeCopy, (*world).resetConnection, (*world).move},
 	{(*world).failByMD, (*world).resetConnection, (*world).loseDatabase},
@@ -89,6 +91,16 @@ func (w *world) blackout(*node) {
 	}
 }
 
+// flicker is a blackout after which all nodes return together, so that the next term finds every copy.
+func (w *world) flicker(*node) {
+	w.blackout(nil)
+	w.after(w.rand.IntN(tickTime), func() {
+		for _, n := range w.nodes {
+			w.revive(n)
+		}
+	})
+}
+
 // during sets a flag for a while.
 func (w *world) during(flag *bool, n *node, what string) {
 	w.logf("%s: %s", n.name, what)
@@ -136,10 +148,20 @@ func (w *world) destroyDisk(n *node) {
 	}
 }
 
-func (w *world) rot(n *node) {
-	if s := w.rand.IntN(maxSectors); n.disk != nil {
+func (w *world) rot(n *node) { w.rotSector(n, w.rand.IntN(maxSectors)) }
+
+func (w *world) rotEverywhere(*node) {
+	s := w.rand.IntN(maxSectors)
+	for _, n := range w.nodes {
+		w.rotSector(n, s)
+	}
+}
+
+func (w *world) rotSector(n *node, s int) {
+	if n.disk != nil {
 		w.logf("sector %d of %s rots", s, n.disk)
 		n.disk.rotten |= 1 << s
+		w.sectors[s].rottedAt = w.writes
 		w.changed = true
 	}
 }

@@ -3,7 +3,6 @@ package raid
 import (
 	"context"
 	"errors"
-	"math/bits"
 	"slices"
 
 	"lunar/appliance/cluster/records"
@@ -48,6 +47,11 @@ func (g *gates) submit(l *simLeg, r *request) *request {
 	if r.op == machine.Write && r.place == bitsPlace {
 		req.Data = []byte{byte(r.block.value)}
 	}
+	if r.op == machine.Write && r.place == logPlace {
+		g.machine.SetLog(l.index, set(r.block.value).extents())
+	} else if r.op == machine.Write && r.place == superPlace && !r.block.super.hasLog {
+		g.machine.SetLog(l.index, nil)
+	}
 	g.machine.Request(l.index, machine.Tag(tag), req)
 	g.pump()
 	return r
@@ -78,6 +82,9 @@ func (g *gates) carryOut(o machine.Output, l *simLeg) {
 		g.forward(l, o.Tag, l.requests[o.Tag])
 	case machine.Probe:
 		g.forward(l, o.Tag, &request{op: machine.Read, place: superPlace})
+	case machine.StoreLog:
+		g.count("log stored by a gate")
+		g.forward(l, o.Tag, &request{op: machine.Write, place: logPlace, block: logOf(g.machine.Log(l.index))})
 	case machine.Answer:
 		r := l.requests[o.Tag]
 		l.requests[o.Tag] = nil
@@ -104,6 +111,7 @@ func (g *gates) carryOut(o machine.Output, l *simLeg) {
 	case machine.Disconnect:
 		l.session.closed = true
 	case machine.EndTerm:
+		g.count("end: " + string(o.Cause))
 		g.end(string(o.Cause))
 	}
 }
@@ -129,6 +137,9 @@ func (g *gates) recordDrop(l *simLeg) {
 
 func (g *gates) check() {
 	var inUse machine.Legs
+	if g.array.slots == 0 { // the array does not exist yet
+		inUse = ^inUse
+	}
 	for _, r := range g.array.members {
 		if r.state() != md.Failed {
 			inUse = inUse.With(r.leg.index)
@@ -211,13 +222,17 @@ func (g *gates) Open(_ context.Context, c records.MirrorCopy, current bool) (md.
 	if err != nil {
 		return md.Leg{}, err
 	}
+	if !s.disk.cached[superPlace].super.hasLog { // md.PrepareLog
+		s.disk.cached[logPlace] = block{}
+		g.persist(s.disk, logPlace)
+	}
 	l := &simLeg{index: machine.Leg(slices.Index(g.legs[:], nil)), copy: c, disk: s.disk, session: s}
 	l.orphaned = g.array.countMembers(func(r *rdev) bool { return r.inSync && !r.leg.disk.destroyed }) == 0
 	g.legs[l.index] = l
 	g.machine.Attach(l.index, machine.Copy{
 		DataSize: maxSectors * sectorSize, ChunkSize: chunkSectors * sectorSize, BitsOffset: bitsPlace * sectorSize,
 		Bits:      []byte{byte(s.disk.cached[bitsPlace].value)},
-		BadBlocks: bits.OnesCount8(uint8(s.disk.cached.logged())), Current: current,
+		LogOffset: logPlace * sectorSize, BadBlocks: s.disk.cached.logged().extents(), Current: current,
 	})
 	return md.Leg{Path: c.Node, Remote: c.Node != g.node.name}, nil
 }
@@ -244,16 +259,6 @@ func (g *gates) Superblock(_ context.Context, node string) (md.Superblock, error
 	return m.superblock(), nil
 }
 
-func (g *gates) ReadDirty(_ context.Context, node string) error {
-	m, err := g.readMetadata(g.leg(node), bitsPlace)
-	for s := 0; s < maxSectors && err == nil; s++ {
-		if set(m[bitsPlace].value).has(s / chunkSectors) {
-			_, err = g.readMetadata(g.leg(node), s)
-		}
-	}
-	return err
-}
-
 func (g *gates) Cover(_ context.Context, node string) error {
 	g.pause()
 	if !g.machine.Cover(g.leg(node).index) {
@@ -271,15 +276,15 @@ func (g *gates) Failed(node string) bool { return g.state(g.leg(node)) != machin
 func (g *gates) Drop(_ context.Context, node string) error {
 	g.pause()
 	l := g.leg(node)
-	if !g.serving && l.usable && !g.Failed(node) {
-		g.checkKeptCopy(g.term, l.disk)
+	if !g.serving {
+		g.checkDropped(g.term, l)
 	}
 	refusals := l.refusals
 	g.machine.Drop(l.index)
 	g.pump()
 	g.await(func() bool { return l.session.closed && g.state(l) == machine.Failed || l.refusals != refusals })
 	if g.state(l) != machine.Failed {
-		return ErrLastCopy
+		return machine.ErrLastCopy
 	}
 	return nil
 }

@@ -7,15 +7,15 @@ import "slices"
 // The only loss that it accepts is the destruction of every copy that the record names: of the disks, or of one sector
 // on each of them. An administrator who chooses a copy that is not current has accepted the loss instead.
 //
-// A sector counts as destroyed until it has been rewritten and has left the stored bad-block logs. That is later than
-// the acknowledgement, so the ledger only counts that known loss in the package comment. The same goes for a sector
-// that counts as destroyed only because a start has dropped a working copy.
+// A destroyed sector stays lost until a later write has been acknowledged, since no other write promises anything. Only
+// the disks can destroy it: an entry in a bad-block log is no excuse, and neither is the drop of a copy that works.
 type ledger struct {
 	sectors [maxSectors]sector
 	writes  int // begun so far; a write's data is its number
 	acks    int
-	// named has the copies that the record names, or named last before a restore.
+	// named has the current copies and then the followers that the record names, or named last before a restore.
 	named   []*disk
+	current []*disk
 	changed bool // since the last check
 
 	// abandoned means that the volume goes on from a copy without all writes. The next acknowledgement settles which.
@@ -28,8 +28,8 @@ type sector struct {
 	acknowledged int
 	undefined    bool // discarded, or never written since a grow
 	unsettled    bool // see ledger.abandoned
-	destroyed    bool // on all named copies at once, and not rewritten since
-	lost         bool // destroyed, and no write has been acknowledged since
+	lost         bool // it was destroyed on all named copies at once
+	rottedAt     int  // the last write that had begun when it last rotted on a disk
 	latest       int  // the last write or discard that has begun
 	discarded    int
 	read         int // with no write in flight or begun since
@@ -66,7 +66,7 @@ func (w *world) acknowledge(t *term, s, value int) {
 	w.changed = true
 	if x := &w.sectors[s]; value >= x.acknowledged {
 		x.acknowledged = value
-		x.lost = false
+		x.lost = x.lost && value <= x.rottedAt
 		x.undefined = x.undefined && value < x.discarded
 	}
 }
@@ -97,19 +97,6 @@ func (w *world) settle() {
 	}
 }
 
-// countKnownLoss runs when a term begins to serve.
-func (w *world) countKnownLoss(t *term) {
-	for s, x := range w.sectors {
-		hides := func(r *rdev) bool {
-			d := r.leg.disk
-			return r.bad.has(s) && !d.rotten.has(s) && d.durable[s].value == x.acknowledged
-		}
-		if len(t.array.sources(s)) == 0 && !x.undefined && slices.ContainsFunc(t.array.members, hides) {
-			w.count("KNOWN LOSS: a stale bad-block log hides a sector")
-		}
-	}
-}
-
 func (w *world) forgetReads() {
 	for s := range w.sectors {
 		w.sectors[s].readIn = 0
@@ -122,12 +109,19 @@ func (w *world) noteRecord() {
 		w.forgetReads()
 		return
 	}
-	was := w.named
-	w.named = nil
+	was, wasCurrent := w.named, w.current
+	w.current = nil
 	for _, name := range w.db.record.Current {
-		d := w.disks[w.db.record.Copy(name).DiskID]
-		d.givenUp = false
-		w.named = append(w.named, d)
+		w.current = append(w.current, w.disks[w.db.record.Copy(name).DiskID])
+	}
+	w.named = slices.Clone(w.current)
+	for _, c := range w.db.record.Copies {
+		if c.Follower {
+			w.named = append(w.named, w.disks[c.DiskID])
+		}
+	}
+	if w.db.key == 0 && !slices.Contains(wasCurrent, w.current[0]) { // a chosen follower may lack what was read
+		w.forgetReads()
 	}
 	if w.db.key != 0 || len(was) == 0 || slices.Contains(was, w.named[0]) {
 		return
@@ -158,23 +152,28 @@ func (d *disk) unreadable() set { return d.rotten | d.durable.logged() }
 // check runs after every event that has changed a disk, the record or the ledger.
 func (w *world) check() {
 	w.changed = false
-	everywhere, anywhere := ^set(0), set(0)
-	for _, d := range w.named {
-		if !d.destroyed {
-			everywhere &= d.unreadable()
-			anywhere |= d.unreadable()
+	everywhere, onCurrent := ^set(0), ^set(0)
+	for i, d := range w.named {
+		if d.destroyed {
+			continue
 		}
-		if !d.destroyed && !d.durable[superPlace].super.InSync {
-			w.failf("current copy %s could not be assembled", d)
+		everywhere &= d.rotten
+		if i < len(w.current) {
+			onCurrent &= d.unreadable()
+		}
+		if !d.durable[superPlace].super.InSync {
+			w.failf("named copy %s could not be assembled", d)
 		}
 	}
 	for s := range w.sectors {
 		x := &w.sectors[s]
-		if everywhere.has(s) && !x.destroyed {
+		if everywhere.has(s) && !x.lost {
 			w.logf("sector %d is destroyed on every named copy", s)
+			x.lost = true
 		}
-		x.destroyed = everywhere.has(s) || x.destroyed && anywhere.has(s)
-		x.lost = x.lost || everywhere.has(s)
+		if onCurrent.has(s) { // a follower may lack a write that was read, but never acknowledged
+			x.readIn = 0
+		}
 		w.checkSector(s, x)
 	}
 }
@@ -182,15 +181,16 @@ func (w *world) check() {
 func (w *world) checkSector(s int, x *sector) {
 	t := w.db.holder
 	mayBeRead := t != nil && !t.dead && t.serving && !t.writing.has(s) && !x.undefined
-	// A copy can become current while the write that heals a destroyed sector has reached only the others.
-	unhealed := x.destroyed || x.lost && x.latest > x.acknowledged
 	var first *disk
-	for _, d := range w.named {
-		value := d.durable[s].value
+	for i, d := range w.named {
+		value, hidden := d.durable[s].value, d.durable.logged().has(s)
 		switch {
-		case d.destroyed || d.rotten.has(s) || unhealed && d.unreadable().has(s):
+		case d.destroyed || d.rotten.has(s) || hidden && (x.lost || x.undefined || x.unsettled):
+		case hidden:
+			w.failf("the log of named copy %s hides sector %d, although %d was acknowledged", d, s, x.acknowledged)
 		case !w.allows(*x, value):
-			w.failf("current copy %s has %d in sector %d, although %d was acknowledged", d, value, s, x.acknowledged)
+			w.failf("named copy %s has %d in sector %d, although %d was acknowledged", d, value, s, x.acknowledged)
+		case i >= len(w.current):
 		case x.readIn != 0 && value != x.read:
 			w.failf("current copy %s has %d in sector %d, although %d was read", d, value, s, x.read)
 		case first == nil:
@@ -201,36 +201,13 @@ func (w *world) checkSector(s int, x *sector) {
 	}
 }
 
-// rottenAndDirty returns those of the given sectors that a disk cannot read, and that its bitmap marks.
-func (d *disk) rottenAndDirty(among set) (sectors set) {
-	for s := range maxSectors {
-		if (among & d.rotten).has(s) && set(d.cached[bitsPlace].value).has(s/chunkSectors) {
-			sectors |= 1 << s
-		}
-	}
-	return sectors
-}
-
-// checkKeptCopy runs when a start gives up a working copy. The resync must not replace its good sectors with bad ones.
-func (w *world) checkKeptCopy(t *term, dropped *disk) {
-	if w.db.holder != t || len(w.db.record.Current) != 1 {
+// checkDropped runs when a start drops a copy that has a gate. Otherwise a coordinator could make its own excuses.
+func (w *world) checkDropped(t *term, l *simLeg) {
+	if w.db.holder != t || !l.usable || t.gates.Failed(l.copy.Node) {
 		return
 	}
-	dropped.givenUp = true
-	kept := w.named[0]
-	if bad := kept.rottenAndDirty(t.rottenThen[kept]); bad != 0 && dropped.rottenAndDirty(dropped.rotten) == 0 {
-		w.failf("%s keeps %s with the unreadable sectors %08b, and drops %s", t, kept, bad, dropped)
-	}
-}
-
-// countOverwritten runs when a resync cannot read a sector, and is about to destroy it on its targets.
-func (w *world) countOverwritten(targets []*rdev, s int) {
-	x := w.sectors[s]
-	for _, r := range targets {
-		d := r.leg.disk
-		if d.givenUp && !x.undefined && !d.unreadable().has(s) && d.durable[s].value >= x.acknowledged {
-			w.count("KNOWN LOSS: a resync destroys a sector that only a copy dropped at a start could read")
-		}
+	if w.current[0].cached[superPlace].super.Size >= w.db.record.Size { // else an administrator has chosen an old copy
+		w.failf("%s drops %s, which works", t, l.disk)
 	}
 }
 

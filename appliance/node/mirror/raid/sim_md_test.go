@@ -422,7 +422,6 @@ func (a *array) syncSector(s int, resync bool) bool {
 	content, readable := a.readAny(sources, s)
 	if !readable {
 		a.count("unreadable source")
-		a.countOverwritten(targets, s)
 		for _, r := range slices.Clone(a.members) {
 			if r.working() && (len(sources) > 0 || slices.Contains(targets, r)) && !a.logBad(r, s) {
 				a.recoveryDisabled = true

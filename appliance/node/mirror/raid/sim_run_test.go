@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"lunar/appliance/cluster/records"
+	"lunar/datapath/gate/machine"
 	"lunar/internal/seeds"
 )
 
@@ -142,7 +143,7 @@ const patience = 300 * tickTime
 
 // requireSurvivorServes cuts all power, and lets one node with a current copy return.
 func (w *world) requireSurvivorServes() {
-	d := pick(&w.scheduler, w.named)
+	d := pick(&w.scheduler, w.current)
 	w.blackout(nil)
 	w.survivor = d.node
 	acks := w.acks
@@ -191,7 +192,7 @@ func (w *world) readAll() (done bool) {
 		for s := 0; s < t.array.sectors && !t.stopping; s++ {
 			t.inFlight++
 			x := w.sectors[s]
-			if !t.hostRead(s) && !x.destroyed && !x.undefined && !w.abandoned && w.isRedundant() {
+			if !t.hostRead(s) && !x.lost && !x.undefined && !w.abandoned && w.isRedundant() {
 				w.failf("sector %d is unreadable, although it was not destroyed", s)
 			}
 			t.inFlight--
@@ -222,6 +223,8 @@ var situations = []string{
 	"incomplete bitmap", "ambiguous transaction", "repair", "unreadable source", "full recovery", "grow",
 	"recovery by the bitmap", "orderly stop", "assembly of several copies", "resolved restore", "undecided restore",
 	"accepted loss", "service after a blackout", "redundant end", "read from a recovering leg",
+	"assembly with followers", "full resync of followers", "log stored by a gate",
+	"end: " + string(machine.SectorLost),
 }
 
 func TestSimulation(t *testing.T) {

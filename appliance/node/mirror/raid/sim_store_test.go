@@ -36,7 +36,8 @@ func (w *world) put(m records.Mirror) {
 	if w.trace != nil {
 		text := ""
 		for _, c := range m.Copies {
-			text += fmt.Sprintf(" %s#%d(full %t, begun %t)", c.Node, c.DiskID, c.FullResync, c.ResyncBegun)
+			text += fmt.Sprintf(" %s#%d(full %t, begun %t, follower %t)",
+				c.Node, c.DiskID, c.FullResync, c.ResyncBegun, c.Follower)
 		}
 		w.logf("record: current %v of%s, incomplete %t", m.Current, text, m.BitmapIncomplete)
 	}

@@ -42,7 +42,6 @@ type term struct {
 	serving    bool
 	stopping   bool
 	wish       func(*Coordinator) // an administrator's command
-	rottenThen map[*disk]set      // when it began
 	alert      bool               // the last step has returned ErrResyncAbandoned
 	inFlight   int
 	writing    set
@@ -108,15 +107,12 @@ func (w *world) resolve(n *node) {
 func (w *world) campaign(n *node) {
 	w.db.revision++
 	w.termCount++
-	t := &term{world: w, number: w.termCount, node: n, readsUntil: w.now + leaseTime, rottenThen: map[*disk]set{}}
-	for _, d := range w.disks {
-		t.rottenThen[d] = d.rotten
-	}
+	t := &term{world: w, number: w.termCount, node: n, readsUntil: w.now + leaseTime}
 	t.lateGuard = t.readsUntil
 	t.record = Record{client{world: w, node: n}, volumeID, Term{Key: w.db.revision, Nonce: w.db.record.LinkNonce}}
 	t.array = &array{term: t}
 	t.gates = &gates{term: t, machine: machine.New(machine.Limits{
-		Timeout: 5, DiscardTimeout: 8, Probe: 6, BitWait: w.bitWait, Retry: 1, Patience: 8, Repair: 8,
+		Timeout: 5, DiscardTimeout: 8, Probe: 6, BitWait: w.bitWait, Retry: 1, Patience: 8,
 		BadBlocks: w.logSize, Discards: 1,
 	})}
 	w.db.key = w.db.revision
@@ -141,7 +137,6 @@ func (t *term) coordinate() error {
 	t.logf("%s serves", t)
 	t.serving = true
 	t.changed = true
-	t.countKnownLoss(t)
 	t.spawn(&t.process, t.hosts)
 	for !t.stopping {
 		if wish := t.wish; wish != nil {
@@ -159,9 +154,6 @@ func (t *term) coordinate() error {
 		t.alert = errors.Is(err, ErrResyncAbandoned)
 		if t.alert && t.calm && !t.array.recoveryDisabled {
 			t.failf("%s reports a resync that md has not given up", t)
-		}
-		if t.chance(10) {
-			_ = c.StoreBadBlocks(ctx) // the next call repeats it
 		}
 		if action == ActionNone || err != nil {
 			t.sleep(tickTime/2 + t.rand.IntN(tickTime))

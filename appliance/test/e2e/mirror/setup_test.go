@@ -401,7 +401,7 @@ func (s *testCluster) kernelCount(n *lab.ClusterNode, pattern string) int {
 // Messages of the kernel.
 const (
 	assembly  = `md/raid1:md_lunar\S+: active with`
-	resyncing = `md: recovery of RAID array`
+	resyncing = `md: recovery of RAID array|md/raid1:md_lunar\S+: not clean`
 	mounting  = `XFS \(\S+\): Mounting`
 )
 

@@ -9,7 +9,7 @@ const (
 	// pageSize is the unit in which md reads again after an error. Only the failure of such a read adds an entry to a
 	// bad-block log.
 	pageSize = 4096
-	// maxExtents bounds each list of a leg's medium errors.
+	// maxExtents bounds Status.Unreadable.
 	maxExtents = 1024
 	// maxFailedReads bounds Status.FailedReads.
 	maxFailedReads = 256
@@ -17,20 +17,13 @@ const (
 	sectorProbes = 3
 )
 
-// medium remembers the medium errors of one copy.
-type medium struct {
-	errors  int
+// readErrors remembers the medium errors of one copy.
+type readErrors struct {
+	count   int
 	logged  int      // an estimate of the entries in its bad-block log, without pages
 	sources Legs     // from which md may have recovered it
 	reads   []Extent // the last reads that failed, the oldest first
 	pages   []Extent // the small reads that failed, in order
-	repairs []repair // the oldest first
-}
-
-// repair is a range whose read failed, and which md may therefore rewrite without a bit.
-type repair struct {
-	Extent
-	until int
 }
 
 func (e Extent) end() int64 { return e.Offset + e.Length }
@@ -40,17 +33,17 @@ func (e Extent) overlaps(o Extent) bool { return e.Offset < o.end() && o.Offset 
 // mediumError applies rule 2 to a read that met an unreadable sector.
 func (m *Machine) mediumError(g *gate, tag Tag) {
 	r := &g.requests[tag]
-	g.medium.errors++
-	g.medium.reads = append(g.medium.reads[max(len(g.medium.reads)+1-maxFailedReads, 0):], r.extent())
+	g.readErrors.count++
+	g.readErrors.reads = append(g.readErrors.reads[max(len(g.readErrors.reads)+1-maxFailedReads, 0):], r.extent())
 	if r.Length <= pageSize {
-		g.medium.addPage(r.extent())
+		g.readErrors.addPage(r.extent())
 		if m.mayFillLog() {
 			r.stage = unreadable
 			m.startDrop(g, TooManyBad)
 			return
 		}
 	}
-	m.passMediumError(g, tag)
+	m.answer(g, tag, MediumError)
 }
 
 // blamesSector reports whether a failed read counts as a medium error, whatever its result. Some disks report a bad
@@ -82,8 +75,8 @@ func (m *Machine) mayFillLog() bool {
 	longest, pages := 0, 0
 	for _, g := range m.gates {
 		if g != nil {
-			longest = max(longest, g.medium.logged)
-			pages += len(g.medium.pages)
+			longest = max(longest, g.readErrors.logged)
+			pages += len(g.readErrors.pages)
 		}
 	}
 	return longest+pages > m.limits.BadBlocks
@@ -92,66 +85,21 @@ func (m *Machine) mayFillLog() bool {
 // passOnLog charges the unreadable sectors of a leg that leaves to the legs that were recovered from it.
 func (m *Machine) passOnLog(source *gate) {
 	for _, g := range m.gates {
-		if g != nil && g.medium.sources.Has(source.leg) {
-			g.medium.sources = g.medium.sources.Without(source.leg)
-			g.medium.logged = max(g.medium.logged, source.medium.logged) + len(source.medium.pages)
+		if g != nil && g.readErrors.sources.Has(source.leg) {
+			g.readErrors.sources = g.readErrors.sources.Without(source.leg)
+			g.readErrors.logged = max(g.readErrors.logged, source.readErrors.logged) + len(source.readErrors.pages)
 		}
 	}
 }
 
-func (m *Machine) passMediumError(g *gate, tag Tag) {
-	g.medium.addRepair(repair{g.requests[tag].extent(), m.now + m.limits.Repair})
-	m.answer(g, tag, MediumError)
-}
-
-func (d *medium) addPage(e Extent) {
+func (d *readErrors) addPage(e Extent) {
 	i, found := slices.BinarySearchFunc(d.pages, e, func(a, b Extent) int { return cmp.Compare(a.Offset, b.Offset) })
 	if !found && len(d.pages) < maxExtents {
 		d.pages = slices.Insert(d.pages, i, e)
 	}
 }
 
-func (d *medium) addRepair(r repair) {
-	if len(d.repairs) == maxExtents {
-		d.repairs = slices.Delete(d.repairs, 0, 1)
-	}
-	d.repairs = append(d.repairs, r)
-}
-
-// rewritten takes note of a successful write: its sectors are readable, and need no repair any more.
-func (d *medium) rewritten(e Extent) {
+// rewritten takes note of a successful write: its sectors are readable.
+func (d *readErrors) rewritten(e Extent) {
 	d.pages = slices.DeleteFunc(d.pages, func(p Extent) bool { return e.Offset <= p.Offset && p.end() <= e.end() })
-	for {
-		i := slices.IndexFunc(d.repairs, func(r repair) bool { return r.overlaps(e) })
-		if i < 0 {
-			return
-		}
-		r := d.repairs[i]
-		d.repairs = slices.Delete(d.repairs, i, i+1)
-		if r.Offset < e.Offset {
-			d.addRepair(repair{Extent{r.Offset, e.Offset - r.Offset}, r.until})
-		}
-		if e.end() < r.end() {
-			d.addRepair(repair{Extent{e.end(), r.end() - e.end()}, r.until})
-		}
-	}
-}
-
-// isRepair reports whether a write looks like md's repair of a medium error, for which no bit will come. A host's write
-// to the same sectors looks alike, so this only hastens the mark. Forwarding it unmarked could leave the copies
-// different after a crash, with no bit to show it.
-func (m *Machine) isRepair(g *gate, r *request) bool {
-	if r.Op != Write {
-		return false
-	}
-	for at := r.Offset; at < r.extent().end(); {
-		i := slices.IndexFunc(g.medium.repairs, func(p repair) bool {
-			return m.now <= p.until && p.overlaps(Extent{at, 1})
-		})
-		if i < 0 {
-			return false
-		}
-		at = g.medium.repairs[i].end()
-	}
-	return !slices.ContainsFunc(m.gates[:], func(g *gate) bool { return g != nil && len(g.bitmap.pending) > 0 })
 }
