@@ -68,19 +68,19 @@ func (a *addressCache) forgetFor(op *protocol.Op) {
 	}
 }
 
-// Locate returns the address of r on the device, if r is written, contiguous, and has been looked up. What is read
-// there is valid if StillLocated(generation) holds after the read. Locate does not block.
-func (l *laneFile) Locate(r layout.Range) (address int64, generation uint64, ok bool) {
+// Locate returns the extent on the device with which r begins, clipped to r. It is Withheld unless it has been looked
+// up. What is read there is valid if StillLocated(generation) holds after the read. Locate does not block.
+func (l *laneFile) Locate(r layout.Range) (e layout.Extent, generation uint64) {
 	a := &l.im.addresses
 	generation = a.generation.Load()
-	var e layout.Extent
+	e = layout.Extent{FileOff: r.Off, Len: r.Len}
 	if known := a.known.Load(); known != nil {
 		e, _ = known.At(r.Off)
 	}
 	if e.State == layout.Withheld && !a.looking.Load() {
 		l.im.startLookup(r.Off)
 	}
-	return e.DevOff + r.Off - e.FileOff, generation, e.State.Readable() && r.End() <= e.End()
+	return e.Clip(r.Off, r.End()), generation
 }
 
 // StillLocated reports whether the addresses that Locate has returned with generation are still valid.

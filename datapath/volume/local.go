@@ -60,8 +60,10 @@ func (req *ioRequest) issueLocal(view *imageView) {
 	}
 	switch {
 	case req.isPlain(view, r):
-		if req.write || !req.readCopy(view.file, r) {
+		if req.write {
 			req.submit(view.file.File, view.file, req.buf, r.Off, r)
+		} else {
+			req.readLocal(view.file, r)
 		}
 	case req.im.v.outage.is(ArrayOutage): // it must wait where it can be cancelled, not in the kernel
 		req.redirect(r.Off, r.End())

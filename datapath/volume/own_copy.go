@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"math/bits"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -19,12 +18,15 @@ import (
 
 const (
 	// copyDeadline is when a read is cancelled. It is repeated as soon as that has worked, or after the engine's Grace.
-	copyDeadline = 100 * time.Millisecond
+	copyDeadline = 500 * time.Millisecond
 	// copyPause is how long a copy is left to md and its gate after a read has failed.
 	copyPause = 5 * time.Second
 	// maxCopyReads and maxCopyBytes bound the reads in flight, and so what a hung disk can keep.
 	maxCopyReads = 256
 	maxCopyBytes = 32 << 20
+
+	// maxSpareBytes bounds the free buffers of each size in this process.
+	maxSpareBytes = 8 << 20
 
 	minBufferShift = 12
 	maxBufferShift = 20
@@ -32,7 +34,7 @@ const (
 
 // locator is a protocol.LocalFile that knows where the image's blocks are on the device.
 type locator interface {
-	Locate(r layout.Range) (address int64, generation uint64, ok bool)
+	Locate(r layout.Range) (e layout.Extent, generation uint64)
 	StillLocated(generation uint64) bool
 }
 
@@ -74,8 +76,14 @@ type copyRead struct {
 	generation uint64
 }
 
-// copyReads has the free copyReads by the size of their buffers, in powers of two.
-var copyReads [maxBufferShift - minBufferShift + 1]sync.Pool
+// copyReads has the free copyReads by the size of their buffers, in powers of two. A sync.Pool would drop them at each
+// garbage collection, and their successors would cost a fault for each page.
+var copyReads = func() (free [maxBufferShift - minBufferShift + 1]chan *copyRead) {
+	for class := range free {
+		free[class] = make(chan *copyRead, min(maxCopyReads, maxSpareBytes>>(minBufferShift+class)))
+	}
+	return free
+}()
 
 // begin returns a read with room for n bytes, or nil if the copy is not to be read now.
 func (c *ownCopy) begin(n int) *copyRead {
@@ -84,8 +92,10 @@ func (c *ownCopy) begin(n int) *copyRead {
 	if shift > maxBufferShift || c.pauses.Load() > 0 || isFull {
 		return nil
 	}
-	read, ok := copyReads[shift-minBufferShift].Get().(*copyRead)
-	if !ok {
+	var read *copyRead
+	select {
+	case read = <-copyReads[shift-minBufferShift]:
+	default:
 		read = &copyRead{buffer: device.AlignedBuffer(1 << shift), class: shift - minBufferShift}
 		read.op = uring.Op{Code: uring.Read, Deadline: copyDeadline, Done: read.done, Released: read.release}
 	}
@@ -95,39 +105,52 @@ func (c *ownCopy) begin(n int) *copyRead {
 	return read
 }
 
-// readCopy starts a plain read of r on the node's own copy, and reports whether it could.
-func (req *ioRequest) readCopy(file *localFile, r layout.Range) bool {
-	v := req.im.v
-	c := v.ownCopy.Load()
-	if c == nil || file.locator == nil {
-		return false
+// readLocal starts a plain read of r. It takes the extents that it can from the node's own copy, and the others from the
+// image's file.
+func (req *ioRequest) readLocal(file *localFile, r layout.Range) {
+	c := req.im.v.ownCopy.Load()
+	rest := r.Off // start of the part not dispatched yet
+	for off := r.Off; c != nil && file.locator != nil && off < r.End(); {
+		e, generation := file.locator.Locate(layout.Range{Off: off, Len: r.End() - off})
+		off = e.End()
+		if !e.State.Readable() {
+			continue
+		}
+		read := c.begin(int(e.Len))
+		if read == nil {
+			break
+		}
+		req.readFile(file, rest, e.FileOff)
+		read.locator = file.locator
+		read.generation = generation
+		read.start(req, e)
+		rest = off
 	}
-	address, generation, ok := file.locator.Locate(r)
-	if !ok {
-		return false
+	req.readFile(file, rest, r.End())
+}
+
+func (req *ioRequest) readFile(file *localFile, off, end int64) {
+	if off < end {
+		req.submit(file.File, file, req.part(off, end), off, layout.Range{Off: off, Len: end - off})
 	}
-	read := c.begin(len(req.buf))
-	if read == nil {
-		return false
-	}
+}
+
+func (read *copyRead) start(req *ioRequest, e layout.Extent) {
 	read.req = req
-	read.locator = file.locator
-	read.generation = generation
-	read.op.File = c.file
-	read.op.Buf = read.buffer[:r.Len]
-	read.op.Offset = address
+	read.op.File = read.from.file
+	read.op.Buf = read.buffer[:e.Len]
+	read.op.Offset = e.DevOff
 	read.op.Mark = req.mark
 	req.left++
-	req.im.lanes[req.lane].direct.Begin(&read.pending, r)
-	v.opts.Lanes[req.lane].Submit(&read.op)
-	return true
+	req.im.lanes[req.lane].direct.Begin(&read.pending, e.Range())
+	req.im.v.opts.Lanes[req.lane].Submit(&read.op)
 }
 
 func (read *copyRead) done(op *uring.Op) {
 	c, req, r := read.from, read.req, read.pending.Range
 	valid := op.Err == nil && c.permit.Err() == nil && read.locator.StillLocated(read.generation)
 	if valid {
-		copy(req.buf, op.Buf)
+		copy(req.part(r.Off, r.End()), op.Buf)
 		req.im.v.counters[req.lane].add(req.class(), r.Len)
 	}
 	if op.Err != nil {
@@ -152,5 +175,8 @@ func (read *copyRead) release() {
 	c.reads.Add(-1)
 	c.bytes.Add(-int64(len(read.buffer)))
 	read.from, read.req, read.locator, read.op.File = nil, nil, nil, nil
-	copyReads[read.class].Put(read)
+	select {
+	case copyReads[read.class] <- read:
+	default:
+	}
 }

@@ -38,7 +38,7 @@ type copyLane struct {
 }
 
 func (l copyLane) Submit(op *uring.Op) {
-	if op.Code == uring.Read && op.Deadline > 0 && op.Deadline < time.Second && len(op.Buf) == 2*copyBlock {
+	if op.Code == uring.Read && op.Deadline > 0 && op.Deadline < time.Second && len(op.Buf) >= 2*copyBlock {
 		l.n.copyReads.Add(1)
 		if l.n.catchNext.Swap(false) {
 			l.n.caught <- func() { l.n.must(l.Post(func() { l.Ring.Submit(op) })) }
@@ -148,6 +148,23 @@ func (n *node) copyRange(from, to *volume.Image, off int64) {
 	result := make(chan error, 1)
 	n.must(n.engine.Ring(0).Post(func() { to.CopyFrom(0, from, 0, off, mib, func(err error) { result <- err }) }))
 	n.must(<-result)
+}
+
+func TestReadOfTheCopySpansExtentsAndHoles(t *testing.T) {
+	n := startWithCopy(t, filesystem.XFS, "")
+	im := n.create("a", mib)
+	model := make([]byte, mib)
+	for _, off := range []int64{mib / 2, 0, mib - 2*copyBlock} {
+		copy(model[off:], pattern(2*copyBlock, byte(off>>16)))
+		write(t, im, model[off:][:2*copyBlock], off)
+	}
+	eventually.True(t, "a read of the copy for each extent", func() bool {
+		before := n.copyReads.Load()
+		if !bytes.Equal(read(t, im, 0, mib), model) {
+			t.Fatal("wrong data")
+		}
+		return n.copyReads.Load()-before >= 3
+	})
 }
 
 func TestReadOfTheCopyDoesNotLeakAReusedBlock(t *testing.T) {
