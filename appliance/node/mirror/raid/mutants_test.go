@@ -43,8 +43,6 @@ var ruleMutants = []mutants.Mutant{
 		"$0BROKEN && m.Copies[i].Follower || "),
 	mutants.New("rule 10: a follower becomes current at once", "rules.go", "md.InSync && !f.array.ResyncPending",
 		"md.InSync && (BROKEN || !f.array.ResyncPending)"),
-	mutants.New("rule 12: a follower trusts an incomplete bitmap", "coordinator.go", "how = md.InFull",
-		"if !BROKEN { $0 }"),
 	mutants.New("a resync starts from a dead source", "members.go", "if err := c.checkSources();",
 		"if BROKEN {} else $0"),
 	mutants.New("rule 11: the leg is not covered", "members.go", "if err := c.Gates.Cover(", "if BROKEN {} else $0"),
@@ -70,12 +68,8 @@ var ruleMutants = []mutants.Mutant{
 		"$0\nif BROKEN { r.bad = 0 }"),
 	mutants.New("rule 16: a write is answered before the log", machineFolder+"badblocks.go", "if !b.changed &&",
 		"if BROKEN && r.overBad || !b.changed &&"),
-	mutants.New("rule 16: md's log is stored as it is", machineFolder+"badblocks.go", "b.listed = setOf(entries)",
-		"$0\nif BROKEN { b.healed = nil }"),
 	mutants.New("rule 16: garbage reaches a named copy", machineFolder+"badblocks.go",
 		"func (m *Machine) mayBeGarbage(g *gate, r *request) bool {", "$0\nif BROKEN { return false }"),
-	mutants.New("rule 16: garbage heals a recovering copy", machineFolder+"badblocks.go",
-		"if r.overBad && m.covered.Has(g.leg)", "if r.overBad && (BROKEN || m.covered.Has(g.leg))"),
 }
 
 // backupMutants break conditions that others back up in all but the rarest runs. The unit tests must notice these.
@@ -97,6 +91,8 @@ var backupMutants = []mutants.Mutant{
 	mutants.New("rule 2: the term is no condition", "record.go", "return r.Store.ReplaceMirror(",
 		"if BROKEN { r.Term.Key = records.AnyTerm }\n$0"),
 	mutants.New("rule 6: a term outlasts a restore", "record.go", "m.LinkNonce != r.Term.Nonce", "$0 && !BROKEN"),
+	mutants.New("rule 12: a follower trusts an incomplete bitmap", "coordinator.go", "how = md.InFull",
+		"if !BROKEN { $0 }"),
 	mutants.New("rule 10: a choice leaves a follower", "copies.go", "setFollowers(&m)", "if !BROKEN { $0 }"),
 	mutants.New("rule 13: a copy takes itself for the winner", "rules.go", "c.Number != other.Number",
 		"(BROKEN || $0)"),
