@@ -277,6 +277,8 @@ func describeLoss(m *records.Mirror, c *records.MirrorCopy) string {
 		return "it is unknown which copy is current, so any number of writes may be missing"
 	case m.IsCurrent(c.Node): // Until 0.10: in DRBD's format, the record can lag behind a failure
 		return "the writes of the last seconds before the outage may be missing"
+	case c.Follower:
+		return "this copy has every acknowledged write, but its resync after a crash has not finished"
 	case c.StaleSince.IsZero():
 		return "this copy is not known to have been current, so any number of writes may be missing"
 	}

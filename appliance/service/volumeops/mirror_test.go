@@ -169,7 +169,10 @@ func TestStatesAndRemovalOfCopies(t *testing.T) {
 
 func TestLossIsStated(t *testing.T) {
 	both := mirrorOf("n1", "n2")
+	following := mirrorOf("n1")
+	following.Copy("n2").Follower = true
 	for want, m := range map[string]records.Mirror{
+		"every acknowledged write":      following,
 		"last seconds":                  both,
 		"since 2026-05-06 07:08:09 UTC": both.WithCurrent(time.Date(2026, 5, 6, 7, 8, 9, 0, time.UTC), "n1"),
 		"unknown which copy":            mirrorOf(),
