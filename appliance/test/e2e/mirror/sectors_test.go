@@ -142,7 +142,7 @@ func (s *testCluster) repairEachDisk() {
 				s.t.Errorf("the repair at byte %d of the image is not reported", bad.block)
 			}
 		}
-		if v := m.Verification; v.Different != 0 || v.Repaired == 0 || v.Repaired > 8*mib { // md rewrites all of a merged read
+		if v := m.Verification; v.Different != 0 || v.Repaired == 0 || v.Repaired > 8*mib { // reads are merged
 			s.t.Errorf("the verification reports %+v", v)
 		}
 		s.awaitProblems(secondary, "mirror-read-errors", diskText(s.diskOf(primary)), diskText(s.diskOf(secondary)))
