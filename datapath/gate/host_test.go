@@ -182,3 +182,11 @@ func (h *Host) Grow(size int64, _ *bool) error      { return array.Grow(size) }
 func (h *Host) Fail(path string, _ *bool) error     { return array.Fail(path) }
 func (h *Host) Remove(path string, _ *bool) error   { return array.Remove(context.Background(), path) }
 func (h *Host) Stop(_ bool, _ *bool) error          { return array.Stop(context.Background()) }
+
+// Settle takes md through the steps of rule 11.
+func (h *Host) Settle(_ bool, _ *bool) error {
+	if err := array.Drain(); err != nil {
+		return err
+	}
+	return array.WriteSuperblocks()
+}

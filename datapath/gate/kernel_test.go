@@ -38,7 +38,17 @@ func newMirror(t *testing.T) *mirror {
 	m.newCopy("a", 0)
 	m.newCopy("b", 1)
 	m.do("Assemble", []md.Leg{m.attach("a"), m.attach("b")})
+	m.expectWideRequests()
 	return m
+}
+
+// expectWideRequests checks that md has not inherited the legs' limit.
+func (m *mirror) expectWideRequests() {
+	m.t.Helper()
+	limit, err := os.ReadFile("/sys/block/" + string(md.ArrayOf(volumeID)) + "/queue/max_sectors_kb")
+	if err != nil || string(limit) != "4096\n" {
+		m.t.Errorf("md splits requests at %q KiB: %v", limit, err)
+	}
 }
 
 func (m *mirror) newCopy(name string, slot int) {
@@ -170,8 +180,10 @@ func (m *mirror) add(name, how string, leg md.Leg) {
 	m.t.Helper()
 	load := m.start("Load", 64)
 	m.do(how, leg)
+	m.expectWideRequests()
 	m.awaitSync()
 	must(m.t, m.Cover(name))
+	m.do("Settle", true)
 	m.locked(func() { m.current = append(m.current, name) })
 	m.await(load)
 }

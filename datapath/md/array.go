@@ -176,6 +176,9 @@ func (a Array) start(legs []Leg) error {
 			return err
 		}
 	}
+	if err := a.widenRequests(); err != nil {
+		return err
+	}
 	return a.setAll(
 		// md would otherwise write all superblocks before and after each burst of writes.
 		setting{"safe_mode_delay", "0"},
@@ -187,6 +190,20 @@ func (a Array) start(legs []Leg) error {
 		// clearing write-mostly frees the member's share of the state that the policy needs.
 		setting{"serialize_policy", "1"},
 	)
+}
+
+// maxRequest is the size up to which md passes a request on whole.
+const maxRequest = 4 << 20
+
+// widenRequests leaves the splitting of large requests to the legs, whose limit md would inherit. Linux 6.1 also
+// serializes writes that only touch, so the pieces of one write would each wait for the previous piece.
+func (a Array) widenRequests() error {
+	r := attributeReader{array: a}
+	limit := min(r.number("../queue/max_hw_sectors_kb"), maxRequest>>10)
+	if r.err != nil {
+		return r.err
+	}
+	return a.set("../queue/max_sectors_kb", strconv.FormatInt(limit, 10))
 }
 
 // confirm checks that md has accepted a leg, since it leaves out an older copy without an error. It also corrects the

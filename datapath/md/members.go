@@ -87,7 +87,7 @@ func (a Array) add(leg Leg, how Recovery) error {
 		if err := a.renewSerialization(); err != nil {
 			return errors.Join(ErrUnserialized, err, a.Fail(leg.Path)) // a failed member gets no slot
 		}
-		return nil
+		return a.widenRequests()
 	})
 }
 
