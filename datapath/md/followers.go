@@ -20,7 +20,8 @@ func (a Array) AssembleFrom(ctx context.Context, source Leg, followers []Leg, ho
 	if !a.IsAbsent() {
 		return fmt.Errorf("create %s: %w", a, fs.ErrExist)
 	}
-	legs := []Leg{source}
+	// Linux 6.1 would send a whole read to a follower if it began in a bad block of a write-mostly source.
+	legs := []Leg{{Path: source.Path}}
 	for _, f := range followers {
 		// A resync prefers any other leg to a write-mostly one. Meanwhile, Linux 6.12 sends reads to the first slot.
 		legs = append(legs, Leg{Path: f.Path, Remote: true})

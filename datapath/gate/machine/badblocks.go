@@ -19,6 +19,7 @@ type badBlocks struct {
 	listed  layout.Ranges // md's last version of the log
 	healed  layout.Ranges // written while the leg was covered, and not found unreadable since
 	failed  layout.Ranges // whose read has failed here, and which no leg has read nor md written here since
+	pages   layout.Ranges // the part of failed that md has read by itself, as it does before it gives a sector up
 	sent    layout.Ranges // the log that is on the disk, or on its way there
 	changed bool          // listed or healed, since sent was derived from them
 	waiting []Tag         // the writes in stage logging
@@ -64,8 +65,13 @@ func (b *badBlocks) received(r *request) {
 	e := r.extent()
 	r.overBad = e.touches(b.listed) || e.touches(b.failed)
 	if r.overBad {
-		b.failed = b.failed.Subtract(e.ranges())
+		b.forgetFailures(e.ranges())
 	}
+}
+
+func (b *badBlocks) forgetFailures(set layout.Ranges) {
+	b.failed = b.failed.Subtract(set)
+	b.pages = b.pages.Subtract(set)
 }
 
 // readFailed takes note of a read that fails, even because the copy has been dropped.
@@ -78,21 +84,24 @@ func (m *Machine) readFailed(g *gate, r *request) {
 	}
 	b.failed = b.failed.Union(e.ranges())
 	if e.Length <= pageSize {
+		b.pages = b.pages.Union(e.ranges())
 		b.healed = b.healed.Subtract(e.ranges())
 	}
 	m.boundRanges(g)
 }
 
-func (m *Machine) readSucceeded(e Extent) {
+// readSucceeded takes note that a resync may have data for e. That is not so for a page whose read has failed on the
+// same leg: a host can be lucky with a marginal sector, while the resync goes on to the other legs.
+func (m *Machine) readSucceeded(from *gate, e Extent) {
 	for _, g := range m.gates {
 		if g != nil && e.touches(g.badBlocks.failed) {
-			g.badBlocks.failed = g.badBlocks.failed.Subtract(e.ranges())
+			g.badBlocks.forgetFailures(e.ranges().Subtract(from.badBlocks.pages))
 		}
 	}
 }
 
 func (m *Machine) boundRanges(g *gate) {
-	if len(g.badBlocks.failed)+len(g.badBlocks.healed) > maxRanges {
+	if b := &g.badBlocks; len(b.failed)+len(b.pages)+len(b.healed) > maxRanges {
 		m.end(g.leg, TooManyBad)
 	}
 }

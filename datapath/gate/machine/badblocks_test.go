@@ -98,6 +98,14 @@ func TestGarbageOfAResyncEndsTheTerm(t *testing.T) {
 	s.after(2*testLimits.Timeout+1, "end b")
 }
 
+func TestLuckyReadDoesNotLetGarbagePass(t *testing.T) {
+	s := lostEverywhere(t)
+	s.Request(a, 1, Request{Op: Read, Length: pageSize})
+	s.done(a, 1, OK, "ok a1")
+	s.write(b, 1, 0)
+	s.after(2*testLimits.Timeout+1, "end b")
+}
+
 func TestHostsWriteOfALostSectorPasses(t *testing.T) {
 	s := lostEverywhere(t)
 	s.write(b, 1, 0)

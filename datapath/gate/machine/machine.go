@@ -264,7 +264,7 @@ func (m *Machine) Answered(l Leg, tag Tag, result Result) {
 	case tag == LogTag && result == OK:
 		m.answer(g, tag, OK)
 	case result == OK && r.Op == Read:
-		m.readSucceeded(r.extent())
+		m.readSucceeded(g, r.extent())
 		m.answer(g, tag, OK)
 	case result == OK && r.Op == Write:
 		g.bitmap.stored(tag)

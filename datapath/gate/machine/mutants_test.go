@@ -43,7 +43,9 @@ var ruleMutants = []mutants.Mutant{
 		"$0\nif BROKEN { b.healed = nil }"),
 	mutants.New("rule 16: the log may overflow", "badblocks.go", "if capacity < 0", "$0 && !BROKEN"),
 	mutants.New("rule 16: garbage is awaited for ever", "failure.go", "m.refuseGarbage(g)", "if !BROKEN { $0 }"),
-	mutants.New("rule 16: a repair counts as garbage", "machine.go", "m.readSucceeded(r.extent())",
+	mutants.New("rule 16: a repair counts as garbage", "machine.go", "m.readSucceeded(g, r.extent())",
+		"if !BROKEN { $0 }"),
+	mutants.New("rule 16: a lucky read lets garbage pass", "badblocks.go", "b.pages = b.pages.Union(e.ranges())",
 		"if !BROKEN { $0 }"),
 }
 

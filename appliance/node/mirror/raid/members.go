@@ -174,10 +174,12 @@ func (c *Coordinator) admit(ctx context.Context, m records.Mirror, l leg) error 
 	if err != nil {
 		return err
 	}
+	// A follower's gate has kept its log all along, and knows of repairs that md still lists.
+	follows := m.Copy(l.node).Follower
 	switch state := member(array, l); {
 	case c.Gates.Failed(l.node) || state.State != md.InSync:
 		return fmt.Errorf("the copy on node %s has failed after its resync", l.node)
-	case !sb.InSync || !sb.Covers(state.BadBlocks):
+	case !sb.InSync || !follows && !sb.Covers(state.BadBlocks):
 		return fmt.Errorf("the metadata of the copy on node %s does not show the end of its resync", l.node)
 	}
 	makeCurrent(&m, append([]string{l.node}, m.Current...)...)
