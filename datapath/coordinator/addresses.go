@@ -159,6 +159,7 @@ func (im *image) storeAddresses(window layout.Range) error {
 		}
 	}
 	for _, r := range unknown {
+		im.addresses.forget(r) // a later change finds the range withheld, and would not warn a read that is under way
 		known = known.Withhold(r)
 	}
 	im.addresses.store(known)
