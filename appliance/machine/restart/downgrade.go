@@ -12,8 +12,8 @@ import (
 // firstWithMD precedes all versions that have api.FeatureMDMirrors.
 const firstWithMD = "0.9~"
 
-// CheckVersion refuses an image that is too old for a downgrade. It refuses nothing if lunard does not answer: lunard may
-// be waiting for nodes of that old release, or the other image may be meant to repair lunard.
+// CheckVersion refuses an image that is too old for a downgrade. It refuses nothing if lunard does not answer: lunard
+// may be waiting for nodes of that old release, or the other image may be meant to repair lunard.
 func (n Node) CheckVersion(ctx context.Context, version string) error {
 	if version == "" || !slot.Older(version, firstWithMD) {
 		return nil
@@ -45,7 +45,7 @@ func (n Node) checkNoConvertedCopy(ctx context.Context, version string) error {
 		if m := volumes[i].Mirror; m != nil && !m.Unconverted && slices.ContainsFunc(m.Copies, isOwn) {
 			name := volumes[i].Name
 			return api.Errorf(api.Refused, "version %s cannot use this node's copy of volume %s", version, name).
-				WithHint("release 0.8 cannot read the new mirror format; remove the copy, or back up and eject the volume")
+				WithHint("0.8 cannot read the new mirror format; remove the copy, or back up and eject the volume")
 		}
 	}
 	return nil

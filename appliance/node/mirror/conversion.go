@@ -172,7 +172,7 @@ func (k *Keeper) decideConversion(ctx context.Context, m *records.Mirror) (waiti
 // checkCanServe keeps a copy in the format of 0.8, to which the node can still return, if md could not use it here.
 func (h *Host) checkCanServe(ctx context.Context) error {
 	if _, err := h.gateProcess(ctx); err != nil {
-		return api.Errorf(api.Refused, "node %s cannot convert its copy from the format of release 0.8: %v", h.Node, err)
+		return api.Errorf(api.Refused, "node %s cannot convert its copy of the mirror: %v", h.Node, err)
 	}
 	return nil
 }
@@ -191,8 +191,8 @@ func (h *Host) runningOldNodes(ctx context.Context) (names []string) {
 func describeOldNodes(m *records.Mirror, old []string) string {
 	text := "this copy is used again once no node runs release 0.8; upgrade " + strings.Join(old, ", ")
 	if i := slices.IndexFunc(old, m.IsOnlyCurrent); i >= 0 {
-		text += fmt.Sprintf("; the volume is unavailable from the restart of %s until then, so upgrade that node last, "+
-			"and drain it with --force", old[i])
+		text += fmt.Sprintf("; the volume is unavailable from the restart of %s until then, "+
+			"so upgrade that node last, and drain it with --force", old[i])
 	}
 	return text
 }

@@ -24,7 +24,7 @@ func Due(m *records.Mirror, node string, working []string) bool {
 	if p == nil {
 		return false
 	}
-	// A copy that is behind waits even after a restore. Its source could otherwise be chosen anew, and look equal to it.
+	// A copy that is behind waits even after a restore. Its source could otherwise be chosen anew, and look equal.
 	behind := m.IsStale(node) || slices.ContainsFunc(m.Conversion.Pending, func(other records.PendingCopy) bool {
 		return other.DiskID != p.DiskID && other.BitmapEnd != 0
 	})

@@ -30,7 +30,8 @@ func TestConversionByPackages(t *testing.T) {
 
 	m.restartAs(m.lab.Bin, a)
 	m.awaitWaiting(b, "upgrade n3")
-	limittest.Refused(t, b.Script(m.ctx, "volume mirror use "+lab.ClusterVolume+" n2 --accept-loss"), "runs release 0.8")
+	use := "volume mirror use " + lab.ClusterVolume + " n2 --accept-loss"
+	limittest.Refused(t, b.Script(m.ctx, use), "runs release 0.8")
 	if b.Disks[0].Written() != before || !m.mirrorOn(a).Unconverted {
 		t.Fatal("the conversion has begun beside a node of 0.8")
 	}

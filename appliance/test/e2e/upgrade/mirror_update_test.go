@@ -76,9 +76,10 @@ func (m *oldMirror) keepSessions() {
 	var running sync.WaitGroup
 	m.t.Cleanup(func() { cancel(); running.Wait() })
 	for i, n := range m.Nodes {
+		isid := uint32(1000 + i)
 		running.Go(func() {
 			for clock.Sleep(ctx, time.Second) == nil {
-				session, err := load.TryLogin(ctx, n.Portal(), lab.ClusterTarget, hostName, uint32(1000+i), 10*time.Second)
+				session, err := load.TryLogin(ctx, n.Portal(), lab.ClusterTarget, hostName, isid, 10*time.Second)
 				if err != nil {
 					continue
 				}
