@@ -100,6 +100,9 @@ func (m *Machine) lacksBit(g *gate, r *request) bool {
 	if m.marked || !m.covered.Has(g.leg) {
 		return false
 	}
+	if r.Offset >= g.bitmap.dataSize { // metadata has no bit, even where a larger disk has room for data
+		return false
+	}
 	for _, other := range m.gates {
 		if other != nil && m.covered.Has(other.leg) && !other.bitmap.covers(r.extent()) {
 			return true

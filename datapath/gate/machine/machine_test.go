@@ -463,3 +463,12 @@ func TestOnlyARecoveredCopyInheritsBadBlocks(t *testing.T) {
 		s.failRead(b, 0, pageSize, want)
 	}
 }
+
+func TestMetadataOfASmallerDiskNeedsNoBit(t *testing.T) {
+	s := &script{Machine: New(testLimits), t: t, inSync: Legs(0).With(a).With(b)}
+	for l, room := range map[Leg]int64{a: bits, b: 2 * bits} {
+		s.Attach(l, Copy{DataSize: room, ChunkSize: chunk, BitsOffset: room, LogOffset: room + 2*pageSize, Current: true})
+	}
+	s.writeBits(a, 1, 1)
+	s.done(a, 1, OK, "ok a1")
+}

@@ -17,6 +17,8 @@ var ruleMutants = []mutants.Mutant{
 	mutants.New("rule 2: the log may overflow", "readerrors.go", "if m.mayFillLog()", "$0 && !BROKEN"),
 	mutants.New("rule 3: writes go on before the drop", "machine.go", "m.unused.Without(g.leg) != 0", "$0 && !BROKEN"),
 	mutants.New("rule 3: an old check serves a new write", "machine.go", "r.check == checking", "$0 || BROKEN"),
+	mutants.New("rule 4: metadata waits for a bit", "bitmap.go", "if r.Offset >= g.bitmap.dataSize {",
+		"if r.Offset >= g.bitmap.dataSize && !BROKEN {"),
 	mutants.New("rule 4: no write waits", "bitmap.go", "if m.marked ||", "$0 BROKEN ||"),
 	mutants.New("rule 4: one leg's bit suffices", "bitmap.go", "m.covered.Has(other.leg)",
 		"$0 && (!BROKEN || other == g)"),
