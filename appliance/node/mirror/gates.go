@@ -97,6 +97,9 @@ func (k *Keeper) newGates(ctx context.Context, record raid.Record) (*gates, erro
 	return g, nil
 }
 
+// whyOver returns nil until the term must end, and then the reason.
+func (g *gates) whyOver() error { return context.Cause(g.over) }
+
 // Open implements raid.Gates.
 func (g *gates) Open(ctx context.Context, c records.MirrorCopy, current bool) (md.Leg, error) {
 	if err := g.checkReady(ctx, c, current); err != nil {

@@ -53,9 +53,10 @@ func (k *Keeper) permitOwnReads(t *term) {
 		return
 	}
 	reads.busy.Store(true)
+	stopWatching := context.AfterFunc(t.gates.over, cancel)
 	go func() { // a hung disk can block the opening and the closing
 		defer reads.busy.Store(false)
-		defer context.AfterFunc(t.gates.over, cancel)()
+		defer stopWatching()
 		if err := k.lendDisk(permit, disk); err != nil && permit.Err() == nil {
 			k.log.Warn("reads of the mirror are slower, because they cannot bypass md", "error", err)
 			<-permit.Done()

@@ -84,7 +84,7 @@ func (k *Keeper) startTerm(ctx context.Context, key int64) error {
 	if err != nil {
 		return err
 	}
-	if err := context.Cause(g.over); err != nil { // the legs may have been disconnected during Start's last step
+	if err := g.whyOver(); err != nil { // the legs may have been disconnected during Start's last step
 		return err
 	}
 	started, err := t.array.Status() // after a restore of the database, the file system can be larger than m.Size
@@ -110,7 +110,7 @@ func (k *Keeper) startTerm(ctx context.Context, key int64) error {
 // ever, and only the guard may release that, after it has killed lunard (rule 7).
 func (k *Keeper) watchTerm(g *gates) {
 	<-g.over.Done()
-	if cause := context.Cause(g.over); !errors.Is(cause, errGatesClosed) && k.hooks.Mounted() {
+	if cause := g.whyOver(); !errors.Is(cause, errGatesClosed) && k.hooks.Mounted() {
 		k.host.endHeldTerm(k.volumeID, fmt.Sprintf("the mirror of volume %s has stopped: %v", k.hooks.Name(), cause))
 	}
 }
@@ -154,8 +154,11 @@ func (k *Keeper) endTerm(ctx context.Context) error {
 // keeper's turn.
 func (k *Keeper) stepTerm(ctx context.Context, m *records.Mirror) (progressed bool, err error) {
 	t := k.term
-	if !t.serving || t.gates.over.Err() != nil {
+	if !t.serving {
 		return false, nil
+	}
+	if err := t.gates.whyOver(); err != nil {
+		return false, err
 	}
 	if limit := cmp.Or(m.ResyncLimit, DefaultResyncLimit); limit != t.resyncLimit {
 		if err := t.array.SetResyncLimit(limit); err != nil {
@@ -182,7 +185,7 @@ func (k *Keeper) stepTerm(ctx context.Context, m *records.Mirror) (progressed bo
 func (k *Keeper) maintain(ctx context.Context, m *records.Mirror) error {
 	if t := k.term; time.Since(t.permitChecked) >= permitInterval {
 		t.permitChecked = time.Now()
-		k.permitOwnReads(t)
+		k.permitOwnReads(t) //nolint:contextcheck // the permit outlasts the step
 	}
 	return k.verify(ctx, m)
 }

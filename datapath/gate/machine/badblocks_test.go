@@ -22,7 +22,6 @@ func (s *script) stores(l Leg, want ...Extent) {
 
 var (
 	firstPage  = Extent{0, pageSize}
-	secondPage = Extent{pageSize, pageSize}
 	thirdPage  = Extent{2 * pageSize, pageSize}
 	threePages = Extent{0, 3 * pageSize}
 )

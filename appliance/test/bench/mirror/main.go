@@ -94,16 +94,18 @@ func run(ctx context.Context, o options) (err error) {
 		if failures[i] = openErr; openErr != nil {
 			continue
 		}
-		defer func() { err = errors.Join(err, l.Close()) }()
+		defer func() { err = errors.Join(err, l.Close()) }() //nolint:gocritic // both labs last for the whole run
 		starting.Go(func() { clusters[i], failures[i] = startCluster(ctx, l, o) })
 	}
 	starting.Wait()
 	if err := errors.Join(failures[:]...); err != nil {
 		return err
 	}
-	for _, c := range clusters {
-		defer c.powerOff() // a last node would otherwise wait for the database
-	}
+	defer func() { // a last node would otherwise wait for the database
+		for _, c := range clusters {
+			c.powerOff()
+		}
+	}()
 	fmt.Printf("%-26s %8s %8s %18s  %s\n", "", "IOPS", "of 0.8", "ratio (quartiles)", "gates' system calls per request")
 	var missed error
 	for _, w := range workloads {

@@ -155,7 +155,7 @@ func (c *cluster) countCalls(ctx context.Context, w workload) (string, error) {
 		if err != nil {
 			return "", err
 		}
-		defer conn.Close() //nolint:errcheck // it has answered
+		defer conn.Close() //nolint:errcheck,gocritic // all servers count at once, and have answered by then
 		counter := bufio.NewReadWriter(bufio.NewReader(conn), bufio.NewWriter(conn))
 		if greeting, err := counter.ReadString('\n'); greeting != "\n" {
 			return "", fmt.Errorf("count system calls on %s: %q, %w", s.name, greeting, err)
