@@ -132,7 +132,7 @@ var applianceLayers = []Layer{
 
 // standaloneLayers lists what runs outside lunard's main process, and must not depend on it.
 var standaloneLayers = []Layer{
-	{"appliance/node/fence/guard", []string{"datapath/device", "datapath/gate/gateproc"}},
+	{"appliance/node/fence/guard", []string{"datapath/device", "datapath/gate/gateproc", "datapath/md"}},
 	{"appliance/service/backup/encryption", nil},
 	{"appliance/service/clusterfs/publish", nil},
 	{"appliance/service/transfer/diskfile", []string{"appliance/api", "appliance/internal", "datapath/wire/nbd"}},

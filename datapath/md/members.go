@@ -139,6 +139,7 @@ func (a Array) checkSectorSize(leg *os.File) error {
 // of Linux 6.1 and 6.12 omit that, and crash at the first write. Writes are held while the policy is off.
 func (a Array) renewSerialization() error {
 	err := a.setAll(
+		setting{"suspend_lo", "0"}, // HoldWrites leaves it raised
 		setting{"suspend_hi", strconv.FormatInt(math.MaxInt64, 10)},
 		setting{"serialize_policy", "0"},
 		setting{"serialize_policy", "1"},

@@ -40,6 +40,9 @@ func (h *Host) endHeldTerm(volumeID, reason string) {
 		sameTerm := slices.ContainsFunc(legsOf(volumeID), func(l nbddev.Leg) bool { return slices.Contains(held, l) })
 		if sameTerm && hasIO(front.Front{VolumeID: volumeID}) {
 			h.Log.Error("killing lunard, so that its guard can fail the held I/O of a mirror", "reason", reason)
+			if g := h.Membership.Guard(); g != nil {
+				g.Abort()
+			}
 			_ = unix.Kill(os.Getpid(), unix.SIGKILL)
 		}
 	})

@@ -61,7 +61,13 @@ func disconnect(legs []nbddev.Leg) error {
 	for _, leg := range legs {
 		failures = append(failures, leg.Disconnect())
 	}
-	return errors.Join(failures...)
+	if err := errors.Join(failures...); err != nil {
+		return err
+	}
+	for _, leg := range legs { // this also releases the writes that the killed lunard had suspended in md
+		_ = md.ArrayOf(leg.VolumeID).Drain() // it fails unless the array runs
+	}
+	return nil
 }
 
 // leftovers returns the legs and fronts of the previous lunard. ours is false if they may belong to a running one,

@@ -8,6 +8,7 @@ import (
 
 	"lunar/datapath/device/nbddev"
 	"lunar/datapath/gate/gateproc"
+	"lunar/datapath/md"
 )
 
 // The gate process dies with the daemon, and its legs then hold all I/O (FailClosed in package gate). A killed daemon
@@ -86,6 +87,10 @@ func (s *server) tearDownLegs() error {
 	err := gateproc.Disconnect(sockets, legs)
 	for _, socket := range sockets {
 		_ = socket.Close() // this frees the requests in it
+	}
+	for _, leg := range legs {
+		// Writes that the daemon had suspended in md have reached no leg, and would keep it from exiting.
+		go func() { _ = md.ArrayOf(leg.VolumeID).Drain() }() // it fails unless the array runs
 	}
 	return err
 }

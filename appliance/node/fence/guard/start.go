@@ -316,6 +316,14 @@ func (g *Guard) Close() error {
 	return errors.Join(g.status, g.release())
 }
 
+// Abort makes the guard kill the daemon and shut its volumes down at once. A daemon that only killed itself would go
+// unnoticed while one of its threads waits for I/O, because that keeps the socket open.
+func (g *Guard) Abort() {
+	if raw, err := g.socket.SyscallConn(); err == nil { // otherwise the guard has been released
+		_ = raw.Control(func(fd uintptr) { _ = unix.Shutdown(int(fd), unix.SHUT_WR) })
+	}
+}
+
 // kill ends a guard that has nothing to guard yet.
 func (g *Guard) kill() error {
 	_ = g.cmd.Process.Kill()
