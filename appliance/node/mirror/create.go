@@ -30,6 +30,8 @@ type DiskInfo struct {
 	SectorSize     int    `json:"sectorSize"`
 	PhysicalSector int    `json:"physicalSector"`
 	Content        string `json:"content,omitempty"` // for users; empty if the disk is blank
+	// FileSystem is the UUID of the file system at the disk's start, even without a mirror's metadata.
+	FileSystem string `json:"fileSystem,omitempty"`
 
 	// The rest is set only for a disk that is a copy of a mirror.
 	UUID string `json:"uuid,omitempty"` // of its file system
@@ -110,6 +112,11 @@ func describeDisk(dev *device.Device) (DiskInfo, error) {
 		return info, err
 	}
 	info.Content = found[0].String()
+	head, err := readHead(dev)
+	if err != nil {
+		return info, err
+	}
+	info.FileSystem = device.FileSystemID(head)
 	if isCopy, err := dev.HasMirrorMetadata(); err != nil || !isCopy {
 		return info, err
 	}
@@ -120,12 +127,8 @@ func describeDisk(dev *device.Device) (DiskInfo, error) {
 	if err != nil {
 		return info, err
 	}
-	head := device.AlignedBuffer(4096) // covers the superblocks of XFS and ext4
-	if _, err := dev.ReadAt(head, 0); err != nil {
-		return info, fmt.Errorf("%s cannot be read: %w", dev.Path, err)
-	}
 	sum := sha256.Sum256(head)
-	info.UUID = device.FileSystemID(head)
+	info.UUID = info.FileSystem
 	info.Head = hex.EncodeToString(sum[:])
 	info.CopyMetadata = metadata
 	return info, nil

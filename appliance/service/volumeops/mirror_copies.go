@@ -89,6 +89,9 @@ func (svc *Service) AddMirrorCopy(ctx context.Context, name string, r api.AddMir
 		if err := svc.checkConverted(ctx, c.v, &c.record); err != nil {
 			return "", err
 		}
+		if err := c.checkSourceAvailable(); err != nil {
+			return "", err
+		}
 		if err := c.checkNodeHasNoCopy(r.Node); err != nil {
 			return "", err
 		}
@@ -113,6 +116,16 @@ func (svc *Service) AddMirrorCopy(ctx context.Context, name string, r api.AddMir
 		}
 		return fmt.Sprintf("%s was added as a copy of volume %s", disk, name), svc.db.UpdateMirror(ctx, c.v.ID, add)
 	})
+}
+
+// checkSourceAvailable refuses to give up a disk's data while no current copy works, since that may be all that is left.
+func (c *mirrorChange) checkSourceAvailable() error {
+	if otherEligible(c.view, c.v.ID, "") != "" {
+		return nil
+	}
+	return api.Errorf(api.Refused, "no current copy of volume %s is available", c.v.Name()).
+		WithHint("bring its node and its disk back; or, if they are lost, choose another copy: "+
+			"lunarctl volume mirror use %s NODE", c.v.Name())
 }
 
 // checkNodeHasNoCopy refuses a second copy on one node, and names the safest way to replace that node's disk.
@@ -169,6 +182,9 @@ func (c *mirrorChange) checkRemoval(node string) error {
 		return api.Errorf(api.Refused, "node %s has the only copy of volume %s", node, name).
 			WithHint("`lunarctl volume eject %s` removes the volume", name)
 	case m.IsStale(node):
+		if status, published := c.view.Nodes[node].Copies[c.v.ID]; published && !status.Failed {
+			return c.checkSourceAvailable()
+		}
 		return nil
 	case otherEligible(c.view, c.v.ID, node) == "":
 		return api.Errorf(api.Refused, "no other copy of volume %s is known to be current and available", name).

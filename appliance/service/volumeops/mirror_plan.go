@@ -35,6 +35,11 @@ func planMirror(a, b *nodeDisk, r *api.AddVolume) (mirrorPlan, error) {
 		return mirrorPlan{}, api.Errorf(api.Refused, "neither %s nor %s is a copy of a mirrored volume", b, a).
 			WithHint("add `--format xfs` to create a volume; a plain volume cannot become a mirror, but its images " +
 				"can be moved to one")
+	case b.UUID == "" && b.FileSystem == a.UUID:
+		return mirrorPlan{}, api.Errorf(api.Refused, "%s has this volume's file system too, and may be newer than %s, "+
+			"but it has no usable metadata of a mirror: it may have been enlarged", b, a).
+			WithHint("check both with `mount -o ro,norecovery`; to give up %s, erase it with `wipefs --all` and "+
+				"repeat the command with --force", b)
 	case b.UUID == "":
 		return planOneCopy(a, b, r.Force)
 	case a.UUID != b.UUID:
@@ -76,6 +81,16 @@ func planTwoCopies(a, b *nodeDisk, force bool) (mirrorPlan, error) {
 	if decidable && a.Head == b.Head {
 		return p, nil
 	}
+	if !decidable && (!a.Complete || !b.Complete) { // the user must not be left to erase the only usable copy
+		if !a.Complete {
+			a, b = b, a
+		}
+		if !a.Complete {
+			return planOneCopy(a, b, force)
+		}
+		return p, api.Errorf(api.Refused, "%s is unusable, because its resync had not finished", b).
+			WithHint("to fill it from %s, erase it with `wipefs --all`, and repeat the command with --force", a)
+	}
 	const choose = "erase the copy that you do not want with `wipefs --all`, and repeat the command with --force"
 	if !decidable {
 		return p, api.Errorf(api.Refused, "it is unknown whether %s or %s has the latest writes: they were not stopped "+
@@ -99,13 +114,16 @@ func planTwoCopies(a, b *nodeDisk, force bool) (mirrorPlan, error) {
 // not find the current copies by the superblocks.
 func findStale(a, b *nodeDisk) (stale *nodeDisk, decidable bool) {
 	if a.DRBD != nil && b.DRBD != nil {
-		if a.DRBD.IsAheadOf(*b.DRBD) {
-			return b, true
-		}
 		if b.DRBD.IsAheadOf(*a.DRBD) {
-			return a, true
+			a, b = b, a
 		}
-		return nil, true
+		if !a.DRBD.IsAheadOf(*b.DRBD) {
+			return nil, true
+		}
+		if b.Complete && b.DRBD.Base != 0 { // it has gone on alone too
+			return nil, false
+		}
+		return b, true
 	}
 	if a.MD == nil || b.MD == nil {
 		return nil, false

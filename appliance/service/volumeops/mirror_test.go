@@ -87,6 +87,9 @@ func TestPlanEjectedMirror(t *testing.T) {
 	unrelated := changedDisk(second, func(d *mirror.DiskInfo) { d.UUID = "v" })
 	incomplete := changedDisk(first, func(d *mirror.DiskInfo) { d.Complete = false })
 	small := changedDisk(blankDisk, func(d *mirror.DiskInfo) { d.DiskSize /= 2 })
+	enlarged := changedDisk(wiped, func(d *mirror.DiskInfo) { d.FileSystem = "u" })
+	filling := changedDisk(onMD("t", md.Spare, 9), func(d *mirror.DiskInfo) { d.Complete, d.MD.InSync = false, false })
+	oldAlone := ejectedDisk("s", nil, &drbdmeta.Superblock{Generation: 2, Base: 6})
 	for name, c := range map[string]struct {
 		a, b  mirror.DiskInfo
 		force bool
@@ -107,6 +110,9 @@ func TestPlanEjectedMirror(t *testing.T) {
 		"DRBD, one copy": {old, blankDisk, false, `format "", current [n1], overwrite [n2:/dev/d]`},
 		"DRBD, mounted":  {old, oldMounted, true, "has been mounted"},
 		"DRBD, stale":    {oldAhead, old, false, "n2:/dev/d was stale at the eject"},
+		"enlarged":       {first, enlarged, true, "n2:/dev/d has this volume's file system too"},
+		"being filled":   {filling, first, true, "n1:/dev/d is unusable"},
+		"DRBD, diverged": {oldAhead, oldAlone, true, "it is unknown whether"},
 		"two formats":    {old, second, true, "it is unknown whether"},
 	} {
 		if got := describePlan(c.a, c.b, api.AddVolume{Force: c.force}); !strings.Contains(got, c.want) {
@@ -146,7 +152,7 @@ func TestStatesAndRemovalOfCopies(t *testing.T) {
 		{both, statuses{"n1": ready, "n2": ready}, "current current ", "n1n2"},
 		{both, statuses{"n1": {}}, "waiting offline ", ""}, // removing n2 would declare n1 complete
 		{mirrorOf("n1"), statuses{"n1": ready, "n2": {Resyncing: true}}, "current resyncing ", "n2"},
-		{mirrorOf("n1"), statuses{"n2": {}}, "offline stale ", "n2"},
+		{mirrorOf("n1"), statuses{"n2": {}}, "offline stale ", ""}, // n2 may be all that is left
 		{mirrorOf("n2"), statuses{"n1": {Failed: true}, "n2": ready}, "failed current ", "n1"},
 		{mirrorOf(), statuses{"n1": {}, "n2": {}}, "waiting waiting ", ""},
 		{threeCopies("n1", "n2"), statuses{"n1": ready, "n2": ready, "n3": {}}, "current current stale ", "n3"},

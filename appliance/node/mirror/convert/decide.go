@@ -138,6 +138,7 @@ func begin(m records.Mirror, sources []nodeCopy, now time.Time) (records.Mirror,
 			p.Slot = slot
 		}
 		next.Copies[i].FullResync = p.Slot == md.Spare
+		next.Copies[i].Follower = false // it has followed another source
 		if earlier := m.PendingCopy(c.Node); earlier != nil {
 			p.Fingerprint = earlier.Fingerprint
 		} else if m.Format != "" {
