@@ -76,10 +76,10 @@ type conn struct {
 	starved      *task  // the receiver is paused until this task has a buffer
 
 	started        time.Time
-	receivedAt     time.Time // when bytes last arrived
-	dataAt         time.Time // when Data-Out last arrived or was requested
-	logoutDeadline time.Time // set once the initiator was asked to log out
-	loggedOut      bool      // the initiator has logged out; it may close before the response is sent
+	receivedAt     time.Time   // when bytes last arrived
+	dataAt         time.Time   // when Data-Out last arrived or was requested
+	logoutDeadline time.Time   // set once the initiator was asked to log out
+	loggedOut      atomic.Bool // the initiator has logged out; it may close before the response is sent
 
 	lunsChanged atomic.Bool // a change of the LUNs has yet to be announced
 

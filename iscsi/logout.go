@@ -12,7 +12,7 @@ func runLogout(c *conn, h *pdu.Header, _ []byte) {
 	pdu.LogoutResponse{Header: f.head()}.SetResult(result)
 	if result == pdu.LogoutDone {
 		f.closeAfter = true
-		c.loggedOut = true
+		c.loggedOut.Store(true)
 		c.rx.paused = true
 	}
 	c.send(f)

@@ -63,13 +63,13 @@ func (n *Notices) notifyEnded(c *conn, reason error) {
 		return
 	}
 	e := EndedSession{SessionInfo: c.session.info(), Heard: c.receivedAt}
-	if c.loggedOut || errors.Is(reason, errPeerClosed) {
+	if c.loggedOut.Load() || errors.Is(reason, errPeerClosed) {
 		e.Heard = time.Now()
 	}
 	select {
 	case <-c.reactor.server.stop:
 	default:
-		e.Orderly = c.loggedOut || c.session.logoutRequested.Load() || errors.Is(reason, errDropped)
+		e.Orderly = c.loggedOut.Load() || c.session.logoutRequested.Load() || errors.Is(reason, errDropped)
 	}
 	n.Ended(e)
 }

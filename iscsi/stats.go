@@ -57,7 +57,9 @@ type SessionInfo struct {
 func (s *Server) Sessions() []SessionInfo {
 	var all []SessionInfo
 	for _, x := range s.sessionTable.list("") {
-		all = append(all, x.info())
+		if !x.conn.loggedOut.Load() { // its initiator may have the response before the connection closes
+			all = append(all, x.info())
+		}
 	}
 	slices.SortFunc(all, func(a, b SessionInfo) int {
 		return cmp.Or(cmp.Compare(a.Target, b.Target), cmp.Compare(a.Initiator, b.Initiator), cmp.Compare(a.TSIH, b.TSIH))
