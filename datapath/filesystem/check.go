@@ -20,6 +20,7 @@ import (
 	"lunar/datapath/device/asfile"
 	"lunar/datapath/layout"
 	"lunar/internal/clock"
+	"lunar/internal/ioflusher"
 )
 
 // ErrDirtyLog means that a repair needs the log replayed first, and the log cannot be replayed.
@@ -393,7 +394,7 @@ func (t *fsckTool) run(ctx context.Context, device string, line func(string), fi
 	cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = in, in, files
 	cmd.Env = append(os.Environ(), "LC_ALL=C")
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	if err := cmd.Start(); err != nil {
+	if err := ioflusher.StartWithout(cmd); err != nil {
 		return 0, errors.Join(err, in.Close())
 	}
 	err = in.Close()

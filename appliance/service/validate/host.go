@@ -11,12 +11,11 @@ import (
 	"slices"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"lunar/appliance/config"
 	"lunar/appliance/node/fence/guard"
 	"lunar/appliance/node/volumes"
 	"lunar/datapath/device"
+	"lunar/internal/ioflusher"
 )
 
 // hostFacts is what a node that runs guests reports about the programs beside lunard.
@@ -82,13 +81,8 @@ type hostReader struct {
 func newHostReader(d *Deps) *hostReader {
 	return &hostReader{
 		root: os.DirFS("/"), storage: d.Storage, watchdog: d.GuardOptions.Watchdog,
-		heartbeatPort: uint16(d.HeartbeatPort), isFlusher: isFlusher, reading: make(chan struct{}, 1),
+		heartbeatPort: uint16(d.HeartbeatPort), isFlusher: ioflusher.IsSet, reading: make(chan struct{}, 1),
 	}
-}
-
-func isFlusher() bool {
-	set, err := unix.PrctlRetInt(unix.PR_GET_IO_FLUSHER, 0, 0, 0, 0)
-	return err == nil && set == 1
 }
 
 // usesOwnLUNs reports whether this machine is logged in to a target of its own cluster.

@@ -120,7 +120,7 @@ func memoryFindings(node string, h *hostFacts) []api.Check {
 	if h.Flusher {
 		return nil
 	}
-	return []api.Check{warning(installAdvice+", and restart lunard",
+	return []api.Check{warning("run lunard with CAP_SYS_RESOURCE, as the packaged unit does",
 		"lunard on %s is not an I/O flusher: under memory pressure, it may wait for writes to its own LUNs", node)}
 }
 

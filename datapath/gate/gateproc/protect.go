@@ -7,6 +7,8 @@ import (
 
 	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
+
+	"lunar/internal/ioflusher"
 )
 
 // gcPercent is low because the heap consists mostly of buffers that last, and all of it is locked.
@@ -20,8 +22,7 @@ func protect() (r Report) {
 	} else {
 		r.Locked = true
 	}
-	set, err := unix.PrctlRetInt(unix.PR_GET_IO_FLUSHER, 0, 0, 0, 0)
-	r.Flusher = err == nil && set == 1
+	r.Flusher = ioflusher.IsSet()
 	if !r.Flusher {
 		r.Notes = append(r.Notes, "PR_SET_IO_FLUSHER is not set: it needs CAP_SYS_RESOURCE")
 	}

@@ -17,6 +17,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/internal/secret"
+	"lunar/internal/ioflusher"
 )
 
 // Bounds of what is kept of a program's output, and of the wait for its pipes after its end.
@@ -97,7 +98,7 @@ func (p *helperProgram) start(ctx context.Context, stdin io.Reader, stdout io.Wr
 	go func() {
 		runtime.LockOSThread() // Pdeathsig requires the thread to outlive the program
 		defer runtime.UnlockOSThread()
-		err := cmd.Start()
+		err := ioflusher.StartWithout(cmd)
 		if err == nil {
 			// It must not inherit lunard's protection from the OOM killer.
 			_ = os.WriteFile(fmt.Sprintf("/proc/%d/oom_score_adj", cmd.Process.Pid), []byte("500"), 0o600)
