@@ -31,6 +31,7 @@ import (
 	"lunar/appliance/service/clusterfs"
 	"lunar/appliance/service/hostpaths"
 	"lunar/appliance/service/stats"
+	"lunar/datapath/device"
 	"lunar/datapath/uring"
 	"lunar/datapath/wire/mux"
 	"lunar/internal/memory"
@@ -156,7 +157,8 @@ func (d *Daemon) ringCount() int {
 func (d *Daemon) openEngine(context.Context) (err error) {
 	e := d.config.Engine
 	o := uring.Options{
-		Rings: d.ringCount(), InFlight: e.InFlight, Queue: e.Queue,
+		Blocks: device.IsMirrorFront,
+		Rings:  d.ringCount(), InFlight: e.InFlight, Queue: e.Queue,
 		Deadline: time.Duration(e.Deadline), Sockets: min(d.config.ISCSI.MaxConnections+mux.MaxConnections, uring.MaxSockets), Log: d.log,
 	}
 	o.PoolBytes = int64(e.PoolMiB(o.Rings, memory.Total())) << 20

@@ -8,6 +8,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"golang.org/x/sys/unix"
 )
 
 // MirrorFrontPrefix begins the identity of the device through which a mirrored volume is used. The
@@ -40,6 +42,12 @@ const (
 // IsMirrorLayer reports whether the device is a DRBD device, a mirrored volume's front, a leg, or an array of legs.
 // None of them is a disk to offer. It reads only sysfs.
 func IsMirrorLayer(path string) bool { return isMirrorLayerAt(sysOf(path)) }
+
+// IsMirrorFront reports whether the block device with a major and minor number is the front of a mirrored volume.
+func IsMirrorFront(number uint64) bool {
+	sys := fmt.Sprintf("/sys/dev/block/%d:%d", unix.Major(number), unix.Minor(number))
+	return strings.HasPrefix(readAttr(sys, "dm/uuid"), MirrorFrontPrefix)
+}
 
 func isMirrorLayerAt(sys string) bool {
 	return strings.HasPrefix(filepath.Base(sys), "drbd") ||

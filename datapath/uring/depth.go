@@ -10,11 +10,16 @@ import (
 	"sync/atomic"
 
 	"golang.org/x/sys/unix"
+
+	"lunar/datapath/uring/internal/sys"
 )
 
 // When a block device's queue is full, the kernel hands further requests to worker threads that
 // wait for room, which costs more than the request itself. The excess therefore waits here, under
 // one limit for the device and all files on it.
+
+// blockingDepth bounds the operations on a device that blocks, each of which may occupy a worker thread.
+const blockingDepth = 128
 
 // deviceQueue counts the operations that the rings have in the kernel for one device.
 type deviceQueue struct {
@@ -22,6 +27,7 @@ type deviceQueue struct {
 	files   int          // registered files that share the queue; guarded by deviceQueues.mu
 	depth   int32        // see limit
 	share   int          // see limit
+	blocks  bool         // see Options.Blocks
 	running atomic.Int32 // operations in the kernel, if depth is set
 	uses    []queueUse   // by ring
 }
@@ -72,6 +78,19 @@ func (r *Ring) startOrQueue(op *Op) {
 	waiting.push(op)
 }
 
+// offload leaves a submission to a worker thread. The kernel allows a ring only four of those for each CPU, which a
+// stalled device would keep from all other devices, so the first call raises that limit.
+func (r *Ring) offload(e *sys.SQE) {
+	e.Async()
+	if r.hasOffloaded {
+		return
+	}
+	r.hasOffloaded = true
+	if err := r.sys.SetMaxWorkers(r.opts.InFlight); err != nil {
+		r.log.Warn("a stalled device may delay other devices", "err", err)
+	}
+}
+
 // refillSaturated starts waiting operations on the devices that have room again.
 func (r *Ring) refillSaturated() {
 	r.saturated = slices.DeleteFunc(r.saturated, func(q *deviceQueue) bool {
@@ -108,7 +127,7 @@ type deviceQueues struct {
 
 // acquire returns the queue of the block device st, or of the device that holds the regular file
 // st. Any other kind of file gets a private queue.
-func (d *deviceQueues) acquire(st *unix.Stat_t, rings int) *deviceQueue {
+func (d *deviceQueues) acquire(st *unix.Stat_t, rings int, blocks func(device uint64) bool) *deviceQueue {
 	var device uint64
 	switch st.Mode & unix.S_IFMT {
 	case unix.S_IFBLK:
@@ -125,6 +144,9 @@ func (d *deviceQueues) acquire(st *unix.Stat_t, rings int) *deviceQueue {
 	if q == nil {
 		q = &deviceQueue{device: device, uses: make([]queueUse, rings)}
 		q.limit(queueDepth(device))
+		if q.blocks = blocks != nil && blocks(device); q.blocks {
+			q.limit(blockingDepth)
+		}
 		if d.all == nil {
 			d.all = make(map[uint64]*deviceQueue)
 		}

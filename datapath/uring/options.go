@@ -36,6 +36,9 @@ type Options struct {
 	Priority int
 	// Clock returns the Clock for a ring. If it is nil, no operation is timed.
 	Clock func(ring int) Clock
+	// Blocks reports whether a block device can make the submitter wait, although io_uring asks it not to. Operations
+	// on that device and its files are left to the kernel's worker threads. It may be nil.
+	Blocks func(device uint64) bool
 }
 
 // NoSpin as Options.Spin disables busy waiting.

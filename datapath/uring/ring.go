@@ -36,6 +36,7 @@ type Ring struct {
 	// releasesFilesLate means that the kernel may keep a file open after it has left the table. That ended
 	// with Linux 6.4, but setup can only recognize 6.6.
 	releasesFilesLate bool
+	hasOffloaded      bool
 
 	slots       []requestSlot
 	free        []uint32

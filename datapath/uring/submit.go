@@ -136,6 +136,9 @@ func (r *Ring) start(op *Op) {
 	if op.File != nil && !op.File.fixed {
 		e.UseDescriptor(int32(op.File.fd))
 	}
+	if op.File != nil && op.File.queue.blocks {
+		r.offload(e)
+	}
 	if op.fault != nil {
 		op.fault.alter(r, op, e)
 	}

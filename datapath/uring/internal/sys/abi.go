@@ -42,7 +42,10 @@ const (
 )
 
 // SQE flags: io_uring_enter(2), "flags" of a submission queue entry.
-const sqeFixedFile = 1 << 0
+const (
+	sqeFixedFile = 1 << 0
+	sqeAsync     = 1 << 4
+)
 
 // CQE flags: io_uring_enter(2), "flags" of a completion queue entry.
 const (
@@ -67,6 +70,7 @@ const (
 	registerFiles2        = 13
 	registerFilesUpdate   = 6
 	registerBuffersUpdate = 16
+	registerMaxWorkers    = 19
 	registerRingFDs       = 20
 	unregisterRingFDs     = 21
 	registerFlagSparse    = 1

@@ -69,6 +69,9 @@ func (e *SQE) UseDescriptor(fd int32) {
 	e.fd = fd
 }
 
+// Async lets a worker thread issue the request: io_uring_enter(2), IOSQE_ASYNC.
+func (e *SQE) Async() { e.flags |= sqeAsync }
+
 // PollMultishot posts a CQE each time fd signals that it is readable: io_uring_enter(2),
 // IORING_OP_POLL_ADD with IORING_POLL_ADD_MULTI.
 func (e *SQE) PollMultishot(fd int32) {

@@ -100,6 +100,16 @@ func (r *Ring) RegisterRingFD() error {
 	return nil
 }
 
+// SetMaxWorkers limits the threads for I/O on files and block devices: io_uring_register(2),
+// IORING_REGISTER_IOWQ_MAX_WORKERS.
+func (r *Ring) SetMaxWorkers(n int) error {
+	limits := [2]uint32{uint32(n)} // 0 keeps the limit for sockets
+	if _, err := r.register(registerMaxWorkers, unsafe.Pointer(&limits), len(limits)); err != nil {
+		return fmt.Errorf("IORING_REGISTER_IOWQ_MAX_WORKERS: %w", err)
+	}
+	return nil
+}
+
 // unregisterRingFD undoes RegisterRingFD: io_uring_register(2), IORING_UNREGISTER_RING_FDS.
 func (r *Ring) unregisterRingFD() {
 	if r.enterFlags == 0 {
