@@ -9,6 +9,7 @@ import (
 	"os"
 	"slices"
 	"strconv"
+	"time"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -74,7 +75,7 @@ func (a Array) add(leg Leg, how Recovery) error {
 	if leg.Remote {
 		info.state = diskWriteMostly
 	}
-	return a.withoutSync(func() error {
+	err = a.withoutSync(func() error {
 		err := a.withMetadata(leg, os.O_RDWR, func(file *os.File, raw *rawSuperblock) error {
 			return a.prepare(file, raw, status.Size, how)
 		})
@@ -87,8 +88,32 @@ func (a Array) add(leg Leg, how Recovery) error {
 		if err := a.renewSerialization(); err != nil {
 			return errors.Join(ErrUnserialized, err, a.Fail(leg.Path)) // a failed member gets no slot
 		}
-		return a.widenRequests()
+		return nil
 	})
+	if err != nil {
+		return err
+	}
+	return a.widenOnceSlotted(leg)
+}
+
+// slotLimit bounds the wait until md's thread has given a new member its slot.
+const slotLimit = 5 * time.Second
+
+// widenOnceSlotted waits for the slot, because md then applies the leg's limits again. Before that, the change could
+// also deadlock with md on Linux 6.12. A member that gets no slot leaves the limits as they are.
+func (a Array) widenOnceSlotted(leg Leg) error {
+	folder, err := memberFolder(leg.Path)
+	if err != nil {
+		return err
+	}
+	for began := time.Now(); time.Since(began) < slotLimit; time.Sleep(busyPoll) {
+		if slot, err := a.get(folder + "/slot"); err != nil {
+			return err
+		} else if slot != "none" {
+			return a.widenRequests()
+		}
+	}
+	return nil
 }
 
 // prepare checks that a copy fits the array, and then rewrites its metadata for the recovery.
