@@ -85,7 +85,7 @@ func (c *Coordinator) listUsers(ctx context.Context) (files []userFile) {
 	listed := map[protocol.ImageID]bool{}
 	chains := map[string]string{} // the image of each chain's folder
 	for _, folder := range []string{".", filesystem.LostAndFound, filesystem.HiddenFolder} {
-		found, _ := c.fs.WalkUntil(folder, ctx.Done())
+		found, _ := c.fs.WalkReadable(folder, ctx.Done())
 		for _, st := range found {
 			if listed[st.ID] || st.Used == 0 {
 				continue
