@@ -128,7 +128,12 @@ func (s *Service) perform(ctx context.Context, action steps.Action, r *records.R
 	case steps.RememberHosts:
 		err = s.saveLogins(ctx, r.ID, f.Self)
 	case steps.Install:
+		began := time.Now()
 		_, err = maintenance.Install.Call(ctx, machine, bundleOf(r))
+		if err != nil && f.Self != s.d.Node && time.Since(began) >= agent.Timeout { // Until 0.10: the limit of a relay
+			err = api.Errorf(api.Failed, "its slot was not written within %v; run `lunarctl system update FILE "+
+				"--force-reboot` on that node, and then resume the update", agent.Timeout)
+		}
 	case steps.Reboot:
 		force := r.Force || slices.Contains(f.Stall.Holders, f.Self)
 		_, err = maintenance.Reboot.Call(ctx, machine, maintenance.RebootOptions{Force: force})

@@ -98,7 +98,7 @@ func TestProxyRebootsTheLastCopyLast(t *testing.T) {
 	}}
 	stall := Stall{Volumes: []string{"V"}, Old: []string{"a", "c"}, Holders: []string{"a"}}
 	stored := Join(r, "", "b", Facts{Stall: stall})
-	if Turn(&stored) != "" || stored.Reason != ConversionNotice || CheckReplace(&stored) == nil {
+	if Turn(&stored) != "b" || stored.Reason != ConversionNotice || CheckReplace(&stored) == nil {
 		t.Errorf("nodes of 0.8 read %+v", stored)
 	}
 	if plain, proxy := Split(stored); Subject(&plain, proxy, "b") != "c" || Subject(&plain, proxy, "c") != "" {

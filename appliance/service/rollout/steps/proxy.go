@@ -2,7 +2,6 @@ package steps
 
 import (
 	"slices"
-	"strings"
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
@@ -10,14 +9,15 @@ import (
 
 // Until 0.10: a mirror's copy on an updated node stays stale while any node runs release 0.8. Those nodes would wait
 // for its resync, and never reboot. So an updated node becomes their proxy: it makes their decisions by the same rules,
-// and calls their machine agents. It hides their turns from them by appending its name to their steps. They
-// therefore do not notice if the proxy is lost; only another updated node then stops the update.
+// and calls their machine agents. The stored record shows the proxy as the first node that is rebooting, so they only
+// watch it. They stop the update if the proxy is lost, and take their own turns again if it is evicted.
 
 // ConversionNotice is the reason of a running update that changes the format of mirrors, unless it has another.
 const ConversionNotice = "mirrored volumes change their format in this update; " +
 	"each is unavailable from the reboot of its last current copy until no node runs release 0.8"
 
-const proxyMark = " by "
+// proxyMark is in the proxy's Missing, which nodes of 0.8 cite when they stop the update.
+const proxyMark = "it was updating the remaining nodes"
 
 // Stall describes the mirrors that cannot become redundant while nodes run release 0.8.
 type Stall struct {
@@ -70,11 +70,9 @@ func (s Stall) rank(node string) int {
 func Split(stored records.Rollout) (r records.Rollout, proxy string) {
 	r = stored
 	r.Nodes = slices.Clone(r.Nodes)
-	for i, n := range r.Nodes {
-		if step, by, marked := strings.Cut(n.Step, proxyMark); marked {
-			r.Nodes[i].Step = step
-			proxy = by
-		}
+	if len(r.Nodes) > 0 && r.Nodes[0].Step == Rebooting && r.Nodes[0].Missing == proxyMark {
+		r.Nodes[0].Step, r.Nodes[0].Missing = Done, ""
+		proxy = r.Nodes[0].Name
 	}
 	if r.Reason == ConversionNotice {
 		r.Reason = ""
@@ -97,7 +95,7 @@ func Subject(r *records.Rollout, proxy, self string) string {
 // needs one. A pending node has to fetch the bundle itself, so there is no proxy meanwhile.
 func Join(r records.Rollout, proxy, self string, f Facts) records.Rollout {
 	turn := current(&r)
-	if turn < 0 || slices.ContainsFunc(r.Nodes, func(n records.RolloutNode) bool { return n.Step == Pending }) {
+	if Turn(&r) == "" || slices.ContainsFunc(r.Nodes, func(n records.RolloutNode) bool { return n.Step == Pending }) {
 		return r
 	}
 	if _, member := f.Up[proxy]; !member {
@@ -109,18 +107,15 @@ func Join(r records.Rollout, proxy, self string, f Facts) records.Rollout {
 		slices.SortStableFunc(r.Nodes, func(a, b records.RolloutNode) int {
 			return f.Stall.rank(a.Name) - f.Stall.rank(b.Name)
 		})
-		if slices.ContainsFunc(r.Nodes, func(n records.RolloutNode) bool { return n.Name == self && n.Step == Done }) {
-			proxy = self
-		}
+		proxy = self
 	}
-	if proxy == "" {
+	i := slices.IndexFunc(r.Nodes, func(n records.RolloutNode) bool { return n.Name == proxy && n.Step == Done })
+	if i < 0 {
 		return r
 	}
-	for i, n := range r.Nodes {
-		if n.Step != Done && n.Step != Removed {
-			r.Nodes[i].Step += proxyMark + proxy
-		}
-	}
+	marked := r.Nodes[i]
+	marked.Step, marked.Missing = Rebooting, proxyMark
+	r.Nodes = slices.Insert(slices.Delete(r.Nodes, i, i+1), 0, marked)
 	if r.State == Running && r.Reason == "" {
 		r.Reason = ConversionNotice
 	}

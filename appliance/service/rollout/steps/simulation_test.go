@@ -294,9 +294,7 @@ func (s *simulation) runOut() {
 	for end := s.now + int(3*StepLimit/tick); s.record.State == Running && s.now < end; {
 		s.step()
 	}
-	_, proxy := Split(s.stored)
-	notices := func(n *simNode) bool { return s.up(n) && (proxy == "" || n.boot.Version == newVersion) }
-	s.require(s.record.State != Running || !slices.ContainsFunc(s.nodes, notices), "the update waits without a limit")
+	s.require(s.record.State != Running || !slices.ContainsFunc(s.nodes, s.up), "the update waits without a limit")
 }
 
 func simulate(t *testing.T, seed uint64, mirrored bool) {
