@@ -133,6 +133,8 @@ type Mirror struct {
 	Copies       []MirrorCopy        `json:"copies"`
 	ResyncLimit  int64               `json:"resyncLimit,omitempty"` // bytes per second; absent: the default
 	Verification *MirrorVerification `json:"verification,omitempty"`
+	// Replacement is a disk that takes the place of its node's copy once its resync has ended.
+	Replacement *MirrorCopy `json:"replacement,omitempty"`
 	// Unconverted means that the mirror still has the format of release 0.8, which only nodes of that release serve.
 	Unconverted bool `json:"unconverted,omitempty"`
 	// Waiting says why the volume needs another copy, or an administrator's choice, before it can come online.
@@ -165,6 +167,9 @@ func (m *Mirror) Text() string {
 	if len(parts) == 1 {
 		parts = append(parts, "no second copy")
 	}
+	if r := m.Replacement; r != nil {
+		parts = append(parts, "replacement "+r.Text()+" "+r.StateText())
+	}
 	return strings.Join(parts, "; ")
 }
 
@@ -174,7 +179,7 @@ type MirroredVolume struct {
 	Mirror
 }
 
-// AddMirrorCopy gives a mirrored volume a second copy, or a third one to replace a disk. The disk is overwritten.
+// AddMirrorCopy gives a mirrored volume a further copy, or a node's copy a new disk. The disk is overwritten.
 type AddMirrorCopy struct {
 	MirrorDisk
 	Force    bool `json:"force,omitempty"`    // overwrite a disk that holds data
@@ -196,6 +201,16 @@ type SetResyncLimit struct {
 // AddMirrorCopy adds a copy. It returns before the copy's resync has ended.
 func (c *volumeClient) AddMirrorCopy(ctx context.Context, volume string, r AddMirrorCopy) (Volume, error) {
 	return call[Volume](ctx, &c.requestSender, http.MethodPost, volumePath(volume)+"/mirror/copies", r)
+}
+
+// ReplaceMirrorDisk moves a node's copy to another disk of that node. It returns before that disk has been filled.
+func (c *volumeClient) ReplaceMirrorDisk(ctx context.Context, volume string, r AddMirrorCopy) (Volume, error) {
+	return call[Volume](ctx, &c.requestSender, http.MethodPost, volumePath(volume)+"/mirror/replacement", r)
+}
+
+// CancelMirrorReplacement releases the new disk of an unfinished replacement. The copy stays on its old disk.
+func (c *volumeClient) CancelMirrorReplacement(ctx context.Context, volume string) (Volume, error) {
+	return call[Volume](ctx, &c.requestSender, http.MethodDelete, volumePath(volume)+"/mirror/replacement", nil)
 }
 
 // RemoveMirrorCopy removes a node's copy. The volume continues with the other copies.

@@ -35,6 +35,7 @@ func TestTokenCannotDestroyCopies(t *testing.T) {
 	c.want("403 .*holds data", "POST /v1/volumes", `{"device":"x","format":"xfs","force":true}`)
 	c.want("403 .*another owner", "POST /v1/volumes", `{"device":"x","takeOver":true}`)
 	c.want("403 .*holds data", "POST /v1/volumes/Volume1/mirror/copies", `{"force":true}`)
+	c.want("403 .*holds data", "POST /v1/volumes/Volume1/mirror/replacement", `{"force":true}`)
 
 	// Its own backups do not displace those of root's series.
 	order := api.RunBackup{Volume: "Volume1", To: to, Keep: "2"}

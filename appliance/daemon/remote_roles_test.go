@@ -63,6 +63,7 @@ var whoMayCall = map[string]string{
 		PUT volumes/*/snapshot-format, POST volumes/*/convert-snapshots, PUT volumes/*/auto-defragment,
 		GET nodes/*/disks, POST volumes/*/mirror/copies, DELETE volumes/*/mirror/copies/*, POST volumes/*/mirror/use,
 		POST volumes/*/mirror/verify, PUT volumes/*/mirror/limit,
+		POST volumes/*/mirror/replacement, DELETE volumes/*/mirror/replacement,
 		PUT volumes/*/fencing, PATCH sites/*, DELETE sites/*,
 		POST replicas, PATCH replicas/*, DELETE replicas/*, POST replicas/*/failover,
 		POST replicas/*/release, POST replicas/*/seed,

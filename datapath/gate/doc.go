@@ -4,7 +4,7 @@
 //	XFS → front → md RAID1 ┬ nbd → gate → copy server → local disk
 //	                       └ nbd → gate → mutual TLS → copy server → another node's disk
 //
-// A copy is one node's disk. A leg is the nbd device through which md reaches a copy, and a gate serves one leg for one
+// A copy is a disk of a node. A leg is the nbd device through which md reaches a copy, and a gate serves one leg for one
 // term. A session is a gate's connection to a copy server. The record, in the cluster database, names the current
 // copies, and after a crash their followers (rule 10). To drop a copy is to write the record without it, on condition
 // that the term still lasts.
@@ -85,7 +85,7 @@
 //     holds whenever the winner lists a member without the same orderly stop: that member may have stored further data,
 //     and never the winner's last superblock. Two copies with the same number count as having run alone.
 //  14. RemoveByDrop: only the coordinator removes a current copy, by a drop. A working disk is replaced by adding the
-//     new copy first.
+//     new copy first. Within one node, the write that adds the new copy (rule 11) also removes the old one.
 //  15. NoBareCopy: reads go through md. Where a resync could not read its source, a copy holds garbage that only the
 //     bad-block log hides, so that log is kept whenever metadata is rewritten. The one exception is the coordinator's
 //     data path, which has a permit to read images from its own disk while that leg is in sync and covered, its gate

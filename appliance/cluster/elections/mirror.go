@@ -16,16 +16,24 @@ import (
 // Only the coordinator of a mirrored volume reaches its disks, so Presence.Paths cannot say who else may coordinate. A
 // node is a candidate if its copy is current in the database, and if the node publishes that the copy is promotable.
 
+// DiskStatus is what a node publishes about the disk of a copy or of a replacement.
+type DiskStatus struct {
+	// LegStatus has only Failed and Problem, until the View adds what the coordinator knows.
+	LegStatus
+	Serving bool `json:"serving,omitempty"` // a coordinator can connect to it
+}
+
 // CopyStatus is what a node publishes about its copy of a mirrored volume.
 type CopyStatus struct {
-	// LegStatus has only Failed and Problem, until View.Copy adds what the coordinator knows.
-	LegStatus
-	Serving    bool   `json:"serving,omitempty"`    // a coordinator can connect to it
-	Promotable bool   `json:"promotable,omitempty"` // it is also current, so the node could coordinate
+	DiskStatus
+	Replacement *DiskStatus `json:"replacement,omitempty"`
+
+	Promotable bool   `json:"promotable,omitempty"` // it is serving and current, so the node could coordinate
 	Waiting    string `json:"waiting,omitempty"`    // why the volume needs another copy, or an administrator's choice
 
 	// The rest is set only by the coordinator.
-	Legs map[string]LegStatus `json:"legs,omitempty"` // by node
+	Legs           map[string]LegStatus `json:"legs,omitempty"` // by node
+	ReplacementLeg *LegStatus           `json:"replacementLeg,omitempty"`
 	// HandOver means that this copy has been out of use for so long that a node with a current copy should coordinate.
 	HandOver bool `json:"handOver,omitempty"`
 }
@@ -46,15 +54,37 @@ type LegStatus struct {
 // Copy returns the status of a node's copy, together with what the coordinator knows of it.
 func (v *View) Copy(node, volumeID string) (status CopyStatus, published bool) {
 	status, published = v.Nodes[node].Copies[volumeID]
-	holder := v.Assignments[volumeID].Coordinator
-	if !published || status.Failed || holder == nil {
-		return status, published
+	if leg, known := v.coordinatorsCopy(volumeID).Legs[node]; published && known {
+		status.addLeg(leg)
 	}
-	if leg, known := v.Nodes[holder.Node].Copies[volumeID].Legs[node]; known {
-		leg.Problem = cmp.Or(status.Problem, leg.Problem)
-		status.LegStatus = leg
+	return status, published
+}
+
+// Replacement is Copy for the disk that is to replace a copy.
+func (v *View) Replacement(volumeID string) (status DiskStatus, published bool) {
+	own := v.Nodes[v.Mirrors[volumeID].Replacement.Node].Copies[volumeID].Replacement
+	if own == nil {
+		return status, false
+	}
+	status = *own
+	if leg := v.coordinatorsCopy(volumeID).ReplacementLeg; leg != nil {
+		status.addLeg(*leg)
 	}
 	return status, true
+}
+
+func (v *View) coordinatorsCopy(volumeID string) CopyStatus {
+	if holder := v.Assignments[volumeID].Coordinator; holder != nil {
+		return v.Nodes[holder.Node].Copies[volumeID]
+	}
+	return CopyStatus{}
+}
+
+func (s *DiskStatus) addLeg(leg LegStatus) {
+	if !s.Failed {
+		leg.Problem = cmp.Or(s.Problem, leg.Problem)
+		s.LegStatus = leg
+	}
 }
 
 // SetCopy publishes, asynchronously, the status of this node's copy. nil means that the node has no copy. ForgetPath

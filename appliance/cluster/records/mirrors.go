@@ -39,6 +39,8 @@ type Mirror struct {
 	// Current has the nodes whose copies have every acknowledged write. It is empty if that is unknown, as after a
 	// restore of the database.
 	Current []string `json:"current,omitempty"`
+	// Replacement is a disk that takes the place of its node's copy once it has been filled. It is zero if there is none.
+	Replacement MirrorCopy `json:"replacement,omitzero"`
 
 	// GrowingTo is the size that the last grow has asked for. If that was interrupted, one copy may have it already.
 	// It is never cleared, because the other copy may learn the new size only long after Size has been raised.
@@ -91,6 +93,15 @@ type MirrorCopy struct {
 	LastReadError time.Time `json:"lastReadError,omitzero"`
 }
 
+// CopyID identifies a copy or a replacement. It stays the same when a replacement becomes its node's copy.
+type CopyID struct {
+	Node   string
+	DiskID uint64
+}
+
+// ID returns the identity of the copy.
+func (c *MirrorCopy) ID() CopyID { return CopyID{c.Node, c.DiskID} }
+
 // MirrorVerification is the last comparison of the copies.
 type MirrorVerification struct {
 	Requested time.Time `json:"requested"`
@@ -129,6 +140,38 @@ func (m *Mirror) Copy(node string) *MirrorCopy {
 	return nil
 }
 
+// IsReplacing reports whether the mirror has a Replacement.
+func (m *Mirror) IsReplacing() bool { return m.Replacement.Node != "" }
+
+// Disks returns the copies, and then the replacement if there is one.
+func (m *Mirror) Disks() []*MirrorCopy {
+	disks := make([]*MirrorCopy, 0, len(m.Copies)+1)
+	for i := range m.Copies {
+		disks = append(disks, &m.Copies[i])
+	}
+	if m.IsReplacing() {
+		disks = append(disks, &m.Replacement)
+	}
+	return disks
+}
+
+// Disk returns a copy or the replacement, or nil.
+func (m *Mirror) Disk(id CopyID) *MirrorCopy {
+	if c := m.Copy(id.Node); c != nil && c.DiskID == id.DiskID {
+		return c
+	}
+	if m.IsReplacing() && m.Replacement.ID() == id {
+		return &m.Replacement
+	}
+	return nil
+}
+
+// IsCurrentDisk reports whether a disk is its node's copy, and that copy is current.
+func (m *Mirror) IsCurrentDisk(id CopyID) bool {
+	c := m.Copy(id.Node)
+	return c != nil && c.DiskID == id.DiskID && m.IsCurrent(id.Node)
+}
+
 // IsCurrent reports whether a node's copy is known to have every acknowledged write.
 func (m *Mirror) IsCurrent(node string) bool { return slices.Contains(m.Current, node) }
 
@@ -149,9 +192,10 @@ func (m Mirror) WithCurrent(now time.Time, nodes ...string) Mirror {
 			c.StaleSince = now.UTC()
 		}
 	}
-	m.Current = slices.Sorted(slices.Values(nodes))
+	m.Current = slices.Compact(slices.Sorted(slices.Values(nodes)))
 	if len(nodes) == 0 {
 		m.LinkNonce = rand.Text()
+		m.Replacement = MirrorCopy{} // it may have become the latest copy since, so nothing must overwrite it
 	}
 	return m
 }

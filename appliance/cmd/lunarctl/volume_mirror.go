@@ -19,7 +19,8 @@ const verificationPoll = time.Second
 type mirrorCommands struct{ *cli }
 
 func (c mirrorCommands) command() *cobra.Command {
-	return noun("mirror", "Manage the copies of a mirrored volume", c.addCommand(),
+	return noun("mirror", "Manage the copies of a mirrored volume", c.addCommand(), c.replaceCommand(),
+		c.verb("cancel-replace VOLUME", "Cancel a replacement; the copy stays on its old disk", 1, c.cancelReplace),
 		c.verb("remove VOLUME NODE", "Remove a node's copy; the volume continues with the rest", 2, c.remove),
 		c.useCommand(), c.verifyCommand(),
 		c.verb("limit VOLUME BANDWIDTH|default", "Limit the bandwidth of resyncs and verifications", 2, c.limit))
@@ -57,21 +58,39 @@ func (c mirrorCommands) printCopies(v api.Volume, err error) error {
 	return firstError(err, func() error { return c.printOne(v, "%s: %s", v.Name, display.CopiesCell(&v)) })
 }
 
-func (c mirrorCommands) addCommand() *cobra.Command {
+// newDiskCommand returns a command that overwrites a disk.
+func (c mirrorCommands) newDiskCommand(
+	verb, short string, send func(*api.Client, context.Context, string, api.AddMirrorCopy) (api.Volume, error),
+) *cobra.Command {
 	var r api.AddMirrorCopy
-	cmd := c.verb("add VOLUME NODE:DEVICE [--force] [--take-over]",
-		"Add a second or third copy; it resyncs in the background", 2,
+	cmd := c.verb(verb+" VOLUME NODE:DEVICE [--force] [--take-over]", short, 2,
 		func(ctx context.Context, args []string) (err error) {
 			if r.MirrorDisk, err = parseMirrorDisk(args[1]); err != nil {
 				return err
 			}
-			return c.printCopies(c.client.AddMirrorCopy(ctx, args[0], r))
+			return c.printCopies(send(c.client, ctx, args[0], r))
 		})
-	cmd.Long = "Add a second or third copy; it resyncs in the background. To replace a working disk, add a copy on " +
-		"another\nnode, and remove the old copy once the new one is current."
 	cmd.Flags().BoolVar(&r.Force, "force", false, "erase the data on the device")
 	cmd.Flags().BoolVar(&r.TakeOver, "take-over", false, takeOverHelp)
 	return cmd
+}
+
+func (c mirrorCommands) addCommand() *cobra.Command {
+	cmd := c.newDiskCommand("add", "Add a second or third copy; it resyncs in the background", (*api.Client).AddMirrorCopy)
+	cmd.Long = cmd.Short + ". To replace a server, add a copy on the new one,\n" +
+		"and remove the old copy once the new one is current."
+	return cmd
+}
+
+func (c mirrorCommands) replaceCommand() *cobra.Command {
+	cmd := c.newDiskCommand("replace", "Move a node's copy to another of its disks", (*api.Client).ReplaceMirrorDisk)
+	cmd.Long = cmd.Short + ". The new disk is filled in the background. The old disk stays in use\n" +
+		"until then, so the volume keeps its redundancy, and is then released."
+	return cmd
+}
+
+func (c mirrorCommands) cancelReplace(ctx context.Context, args []string) error {
+	return c.printCopies(c.client.CancelMirrorReplacement(ctx, args[0]))
 }
 
 func (c mirrorCommands) remove(ctx context.Context, args []string) error {

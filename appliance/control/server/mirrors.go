@@ -10,6 +10,8 @@ import (
 type Mirrors interface {
 	AddMirrorCopy(ctx context.Context, volume string, r api.AddMirrorCopy) (api.Volume, error)
 	RemoveMirrorCopy(ctx context.Context, volume, node string) (api.Volume, error)
+	ReplaceMirrorDisk(ctx context.Context, volume string, r api.AddMirrorCopy) (api.Volume, error)
+	CancelMirrorReplacement(ctx context.Context, volume string) (api.Volume, error)
 	UseMirrorCopy(ctx context.Context, volume string, r api.UseMirrorCopy) (api.Volume, error)
 	VerifyMirror(ctx context.Context, volume string) (api.Volume, error)
 	SetResyncLimit(ctx context.Context, volume string, r api.SetResyncLimit) (api.Volume, error)
@@ -29,6 +31,10 @@ func mirrorRoutes(b Mirrors, disks NodeDisks) []Route {
 		value2("POST /v1/volumes/{volume}/mirror/copies", b.AddMirrorCopy, volumeArg, body[api.AddMirrorCopy]()).
 			token(admin).tokenOptions(copyByWWID).console(api.WebAdmin),
 		value2("DELETE /v1/volumes/{volume}/mirror/copies/{node}", b.RemoveMirrorCopy, volumeArg, nodeArg).
+			token(admin).console(api.WebAdmin),
+		value2("POST /v1/volumes/{volume}/mirror/replacement", b.ReplaceMirrorDisk, volumeArg, body[api.AddMirrorCopy]()).
+			token(admin).tokenOptions(copyByWWID).console(api.WebAdmin),
+		value1("DELETE /v1/volumes/{volume}/mirror/replacement", b.CancelMirrorReplacement, volumeArg).
 			token(admin).console(api.WebAdmin),
 		value2("POST /v1/volumes/{volume}/mirror/use", b.UseMirrorCopy, volumeArg, body[api.UseMirrorCopy]()).
 			token(admin).console(api.WebAdmin),

@@ -49,16 +49,16 @@ type copyReport struct {
 	OnTrial  *bool             `json:"onTrial,omitempty"`  // nil: unknown
 }
 
-// inspection is the evidence of this node's disk.
-type inspection struct {
+// cachedEvidence is the evidence of this node's disk.
+type cachedEvidence struct {
 	convert.Evidence
 	revision int64 // of the record that was read before the disk
 	at       time.Time
 }
 
-// converter is a Keeper's state of the conversion. The keeper's turn guards all but latest.
-type converter struct {
-	latest atomic.Pointer[inspection]
+// conversionState is a Keeper's state of the conversion. The keeper's turn guards all but latest.
+type conversionState struct {
+	latest atomic.Pointer[cachedEvidence]
 
 	waiting     string    // the result of the last attempt
 	revision    int64     // of the record at the last attempt
@@ -109,7 +109,7 @@ func (k *Keeper) inspectCopy(ctx context.Context, m *records.Mirror, maxAge time
 	if last := k.conversion.latest.Load(); last != nil && last.revision == m.Revision && time.Since(last.at) < maxAge {
 		return last.Evidence, nil
 	}
-	found := inspection{revision: m.Revision, at: time.Now()}
+	found := cachedEvidence{revision: m.Revision, at: time.Now()}
 	err := k.withDisk(ctx, m, func(d *device.Device) (err error) {
 		found.Evidence, err = convert.Inspect(d, m, k.host.Node)
 		return err
@@ -128,8 +128,8 @@ func hasLostFormat(m *records.Mirror, node string) bool {
 }
 
 func (k *Keeper) decideConversion(ctx context.Context, m *records.Mirror) (waiting string, _ error) {
-	if disk := k.disk.state.Load(); disk != nil && disk.serving { // to read the disk would end the term's session
-		if repaired, ok := convert.Repair(*m, k.host.Node, convert.Evidence{DiskID: disk.diskID, InSync: true}); ok {
+	if disk := k.servedCopy(m); disk != nil { // to read the disk would end the term's session
+		if repaired, ok := convert.Repair(*m, k.host.Node, convert.Evidence{DiskID: disk.id.DiskID, InSync: true}); ok {
 			return "", k.host.DB.ReplaceMirror(ctx, k.volumeID, repaired, records.AnyTerm)
 		}
 	}

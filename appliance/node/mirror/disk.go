@@ -1,14 +1,20 @@
 package mirror
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sys/unix"
+
+	"lunar/appliance/cluster/elections"
 	"lunar/appliance/cluster/records"
-	"lunar/appliance/node/mirror/convert"
 	"lunar/datapath/device"
 	"lunar/datapath/gate/gateproc"
 	"lunar/datapath/md"
@@ -22,28 +28,80 @@ const (
 	hungLimit = 10 * time.Second
 )
 
-// localCopy is this node's disk. It has a goroutine and a turn of its own, so that a hung disk cannot hold up the array.
-type localCopy struct {
-	state     atomic.Pointer[diskState]  // nil until the first search has ended
-	busySince atomic.Pointer[time.Time]  // nil unless a search or check is running
-	served    atomic.Pointer[servedDisk] // nil without a server
+// localDisks has this node's disks of a mirror: its copy, a replacement, and those that it has yet to release.
+type localDisks struct {
+	mu   sync.Mutex
+	byID map[records.CopyID]*localDisk
+}
+
+func (all *localDisks) get(id records.CopyID) *localDisk {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	if all.byID[id] == nil {
+		all.byID[id] = &localDisk{id: id, turn: make(chan struct{}, 1)}
+	}
+	return all.byID[id]
+}
+
+func (all *localDisks) all() []*localDisk {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	return slices.Collect(maps.Values(all.byID))
+}
+
+func (all *localDisks) forget(id records.CopyID) {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	delete(all.byID, id)
+}
+
+// localDisk has a turn of its own, so that a hung disk can hold up neither the array nor another disk.
+type localDisk struct {
+	id        records.CopyID
+	status    atomic.Pointer[elections.DiskStatus] // of the last search or check; nil until the first has ended
+	busySince atomic.Pointer[time.Time]            // nil unless a search or check is running
+	served    atomic.Pointer[servedDisk]           // nil without a server
 
 	turn    chan struct{} // full while the disk is in use; guards what follows
-	diskID  uint64        // of the copy that path and server belong to
 	path    string
 	server  *gateproc.Copy
 	process *gateproc.Process // of server
 	next    time.Time         // of a search or check
 }
 
-// diskState is the outcome of the last search or check.
-type diskState struct {
-	diskID  uint64
-	serving bool
-	problem string
+// servedDisk is the disk of a copy server.
+type servedDisk struct {
+	id     records.CopyID
+	path   string
+	number uint64          // major and minor; no other disk can get it while the server runs
+	ctx    context.Context // ends before the server is closed
+	end    context.CancelFunc
 }
 
-func (d *localCopy) take(ctx context.Context) error {
+func (s *servedDisk) open() (*device.Device, error) {
+	dev, err := device.Open(s.path)
+	if err != nil {
+		return nil, err
+	}
+	var st unix.Stat_t
+	if err = unix.Fstat(dev.Fd(), &st); err == nil && st.Rdev != s.number {
+		err = fmt.Errorf("%s is no longer the disk of this node's copy", s.path)
+	}
+	if err != nil {
+		return nil, errors.Join(err, dev.Close())
+	}
+	return dev, nil
+}
+
+// servedCopy returns the disk of this node's copy, or nil unless it has a copy server.
+func (k *Keeper) servedCopy(m *records.Mirror) *servedDisk {
+	if own := m.Copy(k.host.Node); own != nil {
+		return k.disks.get(own.ID()).served.Load()
+	}
+	return nil
+}
+
+func (d *localDisk) take(ctx context.Context) error {
 	select {
 	case d.turn <- struct{}{}:
 		return nil
@@ -52,19 +110,16 @@ func (d *localCopy) take(ctx context.Context) error {
 	}
 }
 
-// describe returns the state of the copy with diskID, unless that has not been searched for yet.
-func (d *localCopy) describe(diskID uint64) (s diskState, known bool) {
+// describe returns nil until the disk has been searched for.
+func (d *localDisk) describe() *elections.DiskStatus {
 	if since := d.busySince.Load(); since != nil && time.Since(*since) > hungLimit {
-		return diskState{problem: "its disk does not answer"}, true
+		return &elections.DiskStatus{Failed: true, Problem: "its disk does not answer"}
 	}
-	if last := d.state.Load(); last != nil && last.diskID == diskID {
-		return *last, true
-	}
-	return s, false
+	return d.status.Load()
 }
 
 // closeServer ends the copy's session, and waits for its I/O.
-func (d *localCopy) closeServer(ctx context.Context) error {
+func (d *localDisk) closeServer(ctx context.Context) error {
 	if d.server == nil {
 		return nil
 	}
@@ -100,71 +155,73 @@ func isUnconverted(m *records.Mirror, node string) bool {
 	return m.Format != records.MirrorFormatMD || m.PendingCopy(node) != nil
 }
 
-// watchDisk serves the disk that the record names for this node, until ctx ends.
-func (k *Keeper) watchDisk(ctx context.Context) {
-	for k.disk.take(ctx) == nil {
-		if m := k.record(); ctx.Err() == nil && k.isDiskDue(&m) {
-			k.checkDisk(ctx, &m)
+// watchDisks serves the disks that the record names for this node, until ctx ends.
+func (k *Keeper) watchDisks(ctx context.Context) {
+	for pause := time.Duration(0); clock.Sleep(ctx, pause) == nil && ctx.Err() == nil; pause = stepInterval {
+		m := k.record()
+		for _, c := range m.Disks() {
+			if c.Node == k.host.Node {
+				k.disks.get(c.ID())
+			}
 		}
-		<-k.disk.turn
-		if clock.Sleep(ctx, stepInterval) != nil {
-			return
+		for _, d := range k.disks.all() {
+			select {
+			case d.turn <- struct{}{}:
+				go func() { // a hung disk can block it, so Close waits only for the disk's turn
+					defer func() { <-d.turn }()
+					k.tendDisk(ctx, d, new(k.record()))
+				}()
+			default:
+			}
 		}
 	}
 }
 
-func (k *Keeper) isDiskDue(m *records.Mirror) bool {
-	d, own := &k.disk, m.Copy(k.host.Node)
+// tendDisk checks a disk if that is due, or forgets one that has been released. The caller holds the disk's turn.
+func (k *Keeper) tendDisk(ctx context.Context, d *localDisk, m *records.Mirror) {
+	last, isNamed := d.status.Load(), m.Disk(d.id) != nil
 	switch {
-	case own == nil:
-		return d.diskID != 0
-	case own.DiskID != d.diskID, time.Now().After(d.next), d.server != nil && d.process.Err() != nil:
-		return true
+	case !isNamed && d.server == nil:
+		if last != nil { // otherwise the record may have yet to arrive
+			k.disks.forget(d.id)
+		}
+	case !isNamed, time.Now().After(d.next), d.server != nil && d.process.Err() != nil,
+		d.server == nil && !last.Failed && !isUnconverted(m, k.host.Node):
+		k.checkDisk(ctx, d, m)
 	}
-	return d.server == nil && d.state.Load().problem == "" && !isUnconverted(m, k.host.Node)
 }
 
 // checkDisk runs keepDisk, and publishes the outcome. The caller holds the disk's turn.
-func (k *Keeper) checkDisk(ctx context.Context, m *records.Mirror) {
-	d := &k.disk
+func (k *Keeper) checkDisk(ctx context.Context, d *localDisk, m *records.Mirror) {
 	d.busySince.Store(new(time.Now()))
 	defer d.busySince.Store(nil)
 	ctx, cancel := context.WithTimeout(ctx, stepLimit)
 	defer cancel()
-	err := k.keepDisk(ctx, m)
+	err := k.keepDisk(ctx, d, m)
 	d.next = time.Now().Add(diskInterval)
-	now := diskState{diskID: d.diskID, serving: d.server != nil}
+	now := elections.DiskStatus{Serving: d.server != nil}
 	if err != nil {
-		now.problem = err.Error()
+		now = elections.DiskStatus{Failed: true, Problem: err.Error()}
 	}
-	if was := d.state.Swap(&now); err != nil && (was == nil || was.problem != now.problem) {
+	if was := d.status.Swap(&now); err != nil && (was == nil || was.Problem != now.Problem) {
 		k.log.Error("cannot use this node's copy of the mirror", "error", err)
 	}
 }
 
-func (k *Keeper) keepDisk(ctx context.Context, m *records.Mirror) (err error) {
-	d, own := &k.disk, m.Copy(k.host.Node)
-	unconverted := isUnconverted(m, k.host.Node)
+func (k *Keeper) keepDisk(ctx context.Context, d *localDisk, m *records.Mirror) (err error) {
+	own, unconverted := m.Disk(d.id), isUnconverted(m, k.host.Node)
 	var failure error
 	usable := !unconverted || hasLostFormat(m, k.host.Node)
-	if d.server != nil && own != nil && own.DiskID == d.diskID && d.process.Err() == nil && usable {
+	if d.server != nil && own != nil && d.process.Err() == nil && usable {
 		if failure = probeDisk(d.path, own.DiskSize); failure == nil {
 			return nil
 		}
 	}
 	// A disk that has failed is released too, because it may return with another name.
-	if err := d.closeServer(ctx); err != nil {
-		return err
+	if err := d.closeServer(ctx); err != nil || own == nil || failure != nil {
+		return cmp.Or(err, failure)
 	}
-	if own == nil {
-		d.diskID = 0
-		return nil
-	}
-	d.diskID = own.DiskID
-	if failure != nil {
-		return failure
-	}
-	if d.path, err = k.findDisk(ctx, m); err != nil || unconverted {
+	if d.path, err = k.findDisk(ctx, m, own); err != nil || unconverted {
 		return err
 	}
 	if d.process, err = k.host.gateProcess(ctx); err != nil {
@@ -173,7 +230,7 @@ func (k *Keeper) keepDisk(ctx context.Context, m *records.Mirror) (err error) {
 	if d.server, err = d.process.OpenCopy(ctx, k.volumeID, copyName(own.DiskID), d.path); err != nil {
 		return err
 	}
-	served := &servedDisk{path: d.path, number: d.server.Device}
+	served := &servedDisk{id: d.id, path: d.path, number: d.server.Device}
 	served.ctx, served.end = context.WithCancel(context.WithoutCancel(ctx))
 	d.served.Store(served)
 	return nil
@@ -195,10 +252,11 @@ func probeDisk(path string, diskSize int64) (err error) {
 // withDisk ends the session of this node's copy, waits for its I/O, and calls do with the disk. It then serves the disk
 // again.
 func (k *Keeper) withDisk(ctx context.Context, m *records.Mirror, do func(*device.Device) error) error {
-	if m.Copy(k.host.Node) == nil {
+	own := m.Copy(k.host.Node)
+	if own == nil {
 		return fmt.Errorf("node %s has no copy of the volume", k.host.Node)
 	}
-	d := &k.disk
+	d := k.disks.get(own.ID())
 	if err := d.take(ctx); err != nil {
 		return err
 	}
@@ -206,9 +264,9 @@ func (k *Keeper) withDisk(ctx context.Context, m *records.Mirror, do func(*devic
 	go func() { // a hung disk must not keep the caller
 		defer func() { <-d.turn }()
 		wasServing := d.server != nil
-		err := k.useDisk(ctx, m, do)
+		err := k.useDisk(ctx, d, m, do)
 		if wasServing && k.host.keeper(k.volumeID) == k {
-			k.checkDisk(context.WithoutCancel(ctx), new(k.record()))
+			k.checkDisk(context.WithoutCancel(ctx), d, new(k.record()))
 		}
 		result <- err
 	}()
@@ -220,11 +278,11 @@ func (k *Keeper) withDisk(ctx context.Context, m *records.Mirror, do func(*devic
 	}
 }
 
-func (k *Keeper) useDisk(ctx context.Context, m *records.Mirror, do func(*device.Device) error) error {
-	if err := k.disk.closeServer(ctx); err != nil {
+func (k *Keeper) useDisk(ctx context.Context, d *localDisk, m *records.Mirror, do func(*device.Device) error) error {
+	if err := d.closeServer(ctx); err != nil {
 		return err
 	}
-	path, err := k.findDisk(ctx, m)
+	path, err := k.findDisk(ctx, m, m.Disk(d.id))
 	if err != nil {
 		return err
 	}
@@ -234,73 +292,4 @@ func (k *Keeper) useDisk(ctx context.Context, m *records.Mirror, do func(*device
 	}
 	err = do(dev)
 	return errors.Join(err, dev.Close())
-}
-
-// findDisk returns the device of this node's copy, which must not be in use.
-func (k *Keeper) findDisk(ctx context.Context, m *records.Mirror) (string, error) {
-	storage, own := k.host.Storage, m.Copy(k.host.Node)
-	all, err := device.Scan(storage.Allowed)
-	if err != nil {
-		return "", err
-	}
-	problem := fmt.Errorf("its disk %s (%s) is missing", own.Device, own.WWID)
-	for _, path := range all.Find(own.WWID) {
-		if problem = k.checkCopy(ctx, path, m); problem == nil {
-			return path, nil
-		}
-	}
-	if device.NamedByKernel(own.WWID) { // such a name may change at each boot
-		for _, path := range storage.Allowed(device.Paths()) {
-			if device.NamedByKernel(all[path]) && device.LunarLUN(path) == "" && k.checkCopy(ctx, path, m) == nil {
-				return path, nil
-			}
-		}
-	}
-	return "", problem
-}
-
-// checkCopy returns nil if path is the disk of this node's copy, and unused.
-func (k *Keeper) checkCopy(ctx context.Context, path string, m *records.Mirror) (err error) {
-	if device.IsMirrorLayer(path) { // a leg shows the same metadata, and may hold the read
-		return fmt.Errorf("%s is not a disk", path)
-	}
-	dev, err := device.Open(path)
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, dev.Close()) }()
-	if err := dev.InUse(); err != nil {
-		return explainClaim(path, err)
-	}
-	if isUnconverted(m, k.host.Node) {
-		return convert.Identify(dev, m, k.host.Node)
-	}
-	own := m.Copy(k.host.Node)
-	err = k.checkSuperblock(dev, own.DiskID, own.DiskSize)
-	if size, _ := dev.Size(); errors.Is(err, md.ErrNoMetadata) && k.checkSuperblock(dev, own.DiskID, size) == nil {
-		return k.followMovedMetadata(ctx, *own, size)
-	}
-	return err
-}
-
-func (k *Keeper) checkSuperblock(dev *device.Device, diskID uint64, diskSize int64) error {
-	found, err := md.ReadSuperblock(dev, diskSize)
-	if err != nil {
-		return fmt.Errorf("%s: %w", dev.Path, err)
-	}
-	if found.Array != md.ArrayOf(k.volumeID) || found.DiskID != diskID {
-		return fmt.Errorf("%s holds another copy than the volume's", dev.Path)
-	}
-	return nil
-}
-
-// headSize covers the superblocks of XFS and ext4.
-const headSize = 4096
-
-func readHead(dev *device.Device) ([]byte, error) {
-	head := device.AlignedBuffer(headSize)
-	if _, err := dev.ReadAt(head, 0); err != nil {
-		return nil, fmt.Errorf("%s cannot be read: %w", dev.Path, err)
-	}
-	return head, nil
 }

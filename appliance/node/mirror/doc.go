@@ -10,7 +10,7 @@
 //
 //	host.go, process.go, kernel.go   a node's keepers, its gate process, and the kernel's modules
 //	keeper.go                        the steps for one volume
-//	disk.go, eject.go                this node's copy, and its release after an eject
+//	disk*.go, eject.go               this node's disks, and their release after an eject
 //	term.go, gates.go                the array of a term, and its legs
 //	offline.go                       the choice of a copy while the volume has no coordinator
 //	guard.go, leftovers.go           the teardown after lunard was killed

@@ -4,6 +4,7 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"sync"
 	"time"
 
 	"lunar/appliance/node/lease"
@@ -33,13 +34,30 @@ func (c *lingeringCopy) release() {
 	<-c.done
 }
 
-// releaseDisk stops serving this node's copy, at once or at the end of an eject. It keeps the disk's turn for good.
-func (k *Keeper) releaseDisk(ctx context.Context) error {
-	d := &k.disk
+// releaseDisks stops serving this node's disks, and its copy perhaps only at the end of an eject. It keeps their turns
+// for good.
+func (k *Keeper) releaseDisks(ctx context.Context) (err error) {
+	m := k.record()
+	var releasing sync.WaitGroup // a hung disk must not use up the time of another
+	for _, d := range k.disks.all() {
+		own := m.Copy(d.id.Node)
+		releasing.Go(func() {
+			if own != nil && own.ID() == d.id {
+				err = k.releaseDisk(ctx, d, true)
+			} else if failure := k.releaseDisk(ctx, d, false); failure != nil {
+				k.log.Warn("cannot release a disk that holds no copy of the mirror", "error", failure)
+			}
+		})
+	}
+	releasing.Wait()
+	return err
+}
+
+func (k *Keeper) releaseDisk(ctx context.Context, d *localDisk, isCopy bool) error {
 	if err := d.take(ctx); err != nil {
 		return err
 	}
-	if d.server != nil && k.host.mustLinger(ctx, k.volumeID) {
+	if isCopy && d.server != nil && k.host.mustLinger(ctx, k.volumeID) {
 		k.host.linger(ctx, k.volumeID, d.server, d.path)
 		return nil
 	}

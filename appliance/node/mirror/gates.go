@@ -1,6 +1,7 @@
 package mirror
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -9,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"lunar/appliance/cluster/elections"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/lease"
 	"lunar/appliance/node/mirror/raid"
@@ -45,10 +47,10 @@ type gates struct {
 	over    context.Context // ends when the term must end
 	end     context.CancelCauseFunc
 
-	failures map[string]*copyFailure // by node; guarded by the keeper's turn
+	failures map[records.CopyID]*copyFailure // guarded by the keeper's turn
 
-	mu   sync.Mutex      // guards legs, and is held while they are disconnected
-	legs map[string]*leg // by node; nil once all gates are closed
+	mu   sync.Mutex              // guards legs, and is held while they are disconnected
+	legs map[records.CopyID]*leg // nil once all gates are closed
 }
 
 type leg struct {
@@ -60,7 +62,6 @@ type leg struct {
 
 // copyFailure is why a copy has left the array, or cannot join it.
 type copyFailure struct {
-	diskID  uint64
 	session int64 // of its node, at that time
 	problem string
 	isDisk  bool // the disk is at fault, not the link
@@ -73,15 +74,21 @@ func (k *Keeper) newGates(ctx context.Context, record raid.Record) (*gates, erro
 	if err != nil {
 		return nil, err
 	}
-	g := &gates{keeper: k, record: record, process: process, legs: map[string]*leg{}, failures: map[string]*copyFailure{}}
+	g := &gates{
+		keeper: k, record: record, process: process,
+		legs: map[records.CopyID]*leg{}, failures: map[records.CopyID]*copyFailure{},
+	}
 	g.array, err = process.NewArray(ctx, gateproc.ArrayOptions{
 		VolumeID: k.volumeID, Term: termNumber(record.Term),
-		Drop: func(ctx context.Context, node string, cause machine.Cause) machine.Outcome {
-			if node == k.host.Node {
+		Drop: func(ctx context.Context, name string, cause machine.Cause) machine.Outcome {
+			id, err := copyOfGate(name)
+			if id.Node == k.host.Node {
 				k.ownReads.revoke() // first, because writes skip the copy as soon as its drop is recorded
 			}
-			err := record.Drop(ctx, node)
-			k.log.Warn("dropping a copy of the mirror", "node", node, "cause", string(cause), "error", err)
+			if err == nil {
+				err = record.Drop(ctx, id)
+			}
+			k.log.Warn("dropping a copy of the mirror", "copy", name, "cause", string(cause), "error", err)
 			return raid.Outcome(err)
 		},
 		Mark: func(ctx context.Context) machine.Outcome { return raid.Outcome(record.MarkBitmapIncomplete(ctx)) },
@@ -112,6 +119,7 @@ func (g *gates) Open(ctx context.Context, c records.MirrorCopy, current bool) (m
 		f := g.failureOf(c)
 		f.problem = err.Error()
 		f.isDisk = false
+		f.session = g.keeper.host.view().Nodes[c.Node].Session
 	}
 	return md.Leg{Path: path, Remote: c.Node != g.keeper.host.Node}, err
 }
@@ -121,12 +129,15 @@ func (g *gates) checkReady(ctx context.Context, c records.MirrorCopy, current bo
 	h := g.keeper.host
 	for began := time.Now(); ; {
 		node, present := h.view().Nodes[c.Node]
-		status, published := node.Copies[g.keeper.volumeID]
+		status := node.Copies[g.keeper.volumeID].DiskStatus
+		if m := g.keeper.record(); m.Replacement.ID() == c.ID() {
+			status = *cmp.Or(node.Copies[g.keeper.volumeID].Replacement, &elections.DiskStatus{})
+		}
 		if f := g.failureOf(c); !current && f.session == node.Session && time.Since(f.at) < f.pause {
 			return errNotReady
 		}
 		switch {
-		case published && status.Serving && !status.Failed:
+		case status.Serving && !status.Failed:
 			return nil
 		case !current || !present || node.Stopping || status.Failed || time.Since(began) > arrivalLimit:
 			return errNotReady
@@ -138,10 +149,10 @@ func (g *gates) checkReady(ctx context.Context, c records.MirrorCopy, current bo
 }
 
 func (g *gates) failureOf(c records.MirrorCopy) *copyFailure {
-	if f := g.failures[c.Node]; f == nil || f.diskID != c.DiskID {
-		g.failures[c.Node] = &copyFailure{diskID: c.DiskID}
+	if g.failures[c.ID()] == nil {
+		g.failures[c.ID()] = &copyFailure{}
 	}
-	return g.failures[c.Node]
+	return g.failures[c.ID()]
 }
 
 func (g *gates) open(ctx context.Context, c records.MirrorCopy, current bool) (path string, err error) {
@@ -150,16 +161,17 @@ func (g *gates) open(ctx context.Context, c records.MirrorCopy, current bool) (p
 	if err != nil {
 		return "", err
 	}
-	if _, err := g.array.Open(ctx, gateproc.Target{Node: c.Node, Copy: copyName(c.DiskID), Address: address}); err != nil {
+	target := gateproc.Target{Name: gateName(c.ID()), Node: c.Node, Copy: copyName(c.DiskID), Address: address}
+	if _, err := g.array.Open(ctx, target); err != nil {
 		return "", err
 	}
 	if path, err = g.attach(ctx, c, current); err == nil {
 		return path, nil
 	}
-	closeErr := g.Close(ctx, c.Node)
+	closeErr := g.Close(ctx, c.ID())
 	// An Attach can take effect after its time limit. The gate of a current copy then works, and refuses to be closed.
 	if closeErr != nil && current {
-		if _, hasLeg := statusOf(g.status(), c.Node); hasLeg {
+		if _, hasLeg := statusOf(g.status(), c.ID()); hasLeg {
 			return path, nil
 		}
 	}
@@ -167,7 +179,8 @@ func (g *gates) open(ctx context.Context, c records.MirrorCopy, current bool) (p
 }
 
 func (g *gates) attach(ctx context.Context, c records.MirrorCopy, current bool) (path string, err error) {
-	if err := md.RepairBitmap(g.array.Disk(ctx, c.Node), c.DiskSize); err != nil {
+	name := gateName(c.ID())
+	if err := md.RepairBitmap(g.array.Disk(ctx, name), c.DiskSize); err != nil {
 		return "", err
 	}
 	l, err := g.createLeg(ctx, c)
@@ -175,7 +188,7 @@ func (g *gates) attach(ctx context.Context, c records.MirrorCopy, current bool) 
 		return "", err
 	}
 	path = l.device.Path()
-	err = g.array.Attach(ctx, c.Node, gateproc.Leg{Path: path, Socket: l.socket, DiskSize: c.DiskSize, Current: current})
+	err = g.array.Attach(ctx, name, gateproc.Leg{Path: path, Socket: l.socket, DiskSize: c.DiskSize, Current: current})
 	return path, err
 }
 
@@ -194,7 +207,7 @@ func (g *gates) createLeg(ctx context.Context, c records.MirrorCopy) (l *leg, er
 	if err != nil {
 		return nil, err
 	}
-	g.legs[c.Node] = l
+	g.legs[c.ID()] = l
 	unguard, err := k.host.guardLeg(ctx, g.process, l.device, l.socket)
 	if err != nil {
 		return nil, err
@@ -203,31 +216,40 @@ func (g *gates) createLeg(ctx context.Context, c records.MirrorCopy) (l *leg, er
 	return l, nil
 }
 
-func (g *gates) diskSize(node string) (int64, error) {
+func (g *gates) hasLeg(id records.CopyID) bool {
+	_, err := g.diskSize(id)
+	return err == nil
+}
+
+func (g *gates) diskSize(id records.CopyID) (int64, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if l := g.legs[node]; l != nil {
+	if l := g.legs[id]; l != nil {
 		return l.copy.DiskSize, nil
 	}
 	return 0, errGatesClosed
 }
 
 // Superblock implements raid.Gates.
-func (g *gates) Superblock(ctx context.Context, node string) (md.Superblock, error) {
-	size, err := g.diskSize(node)
+func (g *gates) Superblock(ctx context.Context, id records.CopyID) (md.Superblock, error) {
+	size, err := g.diskSize(id)
 	if err != nil {
 		return md.Superblock{}, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, copyLimit)
 	defer cancel()
-	return md.ReadSuperblock(g.array.Disk(ctx, node), size)
+	return md.ReadSuperblock(g.array.Disk(ctx, gateName(id)), size)
 }
 
 // Cover implements raid.Gates.
-func (g *gates) Cover(ctx context.Context, node string) error { return g.array.Cover(ctx, node) }
+func (g *gates) Cover(ctx context.Context, id records.CopyID) error {
+	return g.array.Cover(ctx, gateName(id))
+}
 
 // Drop implements raid.Gates.
-func (g *gates) Drop(ctx context.Context, node string) error { return g.array.Drop(ctx, node) }
+func (g *gates) Drop(ctx context.Context, id records.CopyID) error {
+	return g.array.Drop(ctx, gateName(id))
+}
 
 // status describes the gates. It is empty once the term must end, which also bounds the wait for the gate process.
 func (g *gates) status() []gate.Status {
@@ -235,8 +257,8 @@ func (g *gates) status() []gate.Status {
 	return all
 }
 
-func statusOf(all []gate.Status, node string) (s gate.Status, hasLeg bool) {
-	i := slices.IndexFunc(all, func(s gate.Status) bool { return s.Copy == node })
+func statusOf(all []gate.Status, id records.CopyID) (s gate.Status, hasLeg bool) {
+	i := slices.IndexFunc(all, func(s gate.Status) bool { return s.Copy == gateName(id) })
 	if i < 0 {
 		return s, false
 	}
@@ -244,27 +266,27 @@ func statusOf(all []gate.Status, node string) (s gate.Status, hasLeg bool) {
 }
 
 // Failed implements raid.Gates.
-func (g *gates) Failed(node string) bool {
-	s, _ := statusOf(g.status(), node)
+func (g *gates) Failed(id records.CopyID) bool {
+	s, _ := statusOf(g.status(), id)
 	return s.State != machine.Working
 }
 
 // Close implements raid.Gates. It does not end with ctx, because a gate that is half closed could not be opened again.
-func (g *gates) Close(_ context.Context, node string) error {
-	last, _ := statusOf(g.status(), node)
-	if err := g.array.Remove(g.over, node); err != nil { //nolint:contextcheck // see above
+func (g *gates) Close(_ context.Context, id records.CopyID) error {
+	last, _ := statusOf(g.status(), id)
+	if err := g.array.Remove(g.over, gateName(id)); err != nil { //nolint:contextcheck // see above
 		return err
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	l := g.legs[node]
+	l := g.legs[id]
 	if l == nil {
 		return nil
 	}
 	if err := removeLegs(l); err != nil {
 		return err
 	}
-	delete(g.legs, node)
+	delete(g.legs, id)
 	g.noteFailure(l.copy, last)
 	return nil
 }

@@ -67,7 +67,7 @@ func (k *Keeper) PrepareGrow(ctx context.Context) (size int64, mustRestart bool,
 	if len(diskSizes) == 0 || size <= m.Size {
 		return m.Size, false, nil
 	}
-	if len(m.Current) < len(m.Copies) { // Grow would refuse too, but only after the pause
+	if len(m.Current) < len(m.Disks()) { // Grow would refuse too, but only after the pause
 		return 0, false, api.Errorf(api.Refused, "a mirrored volume grows only while all its copies are current").
 			WithHint("wait for the resync, or remove the copy that is not current")
 	}
@@ -133,19 +133,16 @@ func (k *Keeper) askDiskSize(ctx context.Context, node string) (int64, error) {
 	return diskSizeCall.On(ctx, k.host.Peers, node, k.host.readDiskSize, k.volumeID)
 }
 
-func (h *Host) readDiskSize(ctx context.Context, volumeID string) (size int64, err error) {
-	k := h.keeper(volumeID)
-	if k == nil {
-		return 0, api.Errorf(api.Unavailable, "the volume is offline on node %s", h.Node)
-	}
-	if err := k.disk.take(ctx); err != nil {
+func (h *Host) readDiskSize(_ context.Context, volumeID string) (size int64, err error) {
+	k, err := h.onlineKeeper(volumeID)
+	if err != nil {
 		return 0, err
 	}
-	defer func() { <-k.disk.turn }()
-	if k.disk.server == nil {
+	disk := k.servedCopy(new(k.record()))
+	if disk == nil {
 		return 0, errors.New("its disk is missing or has failed")
 	}
-	dev, err := device.Open(k.disk.path)
+	dev, err := disk.open()
 	if err != nil {
 		return 0, err
 	}
@@ -193,9 +190,9 @@ func (k *Keeper) askForMove(ctx context.Context, node string, term int64) (oldSi
 
 // moveOwnMetadata is step 2. It returns the OldDiskSize at which no superblock is left.
 func (h *Host) moveOwnMetadata(ctx context.Context, move metadataMove) (oldSize int64, err error) {
-	k := h.keeper(move.VolumeID)
-	if k == nil {
-		return 0, api.Errorf(api.Unavailable, "the volume is offline on node %s", h.Node)
+	k, err := h.onlineKeeper(move.VolumeID)
+	if err != nil {
+		return 0, err
 	}
 	var moved records.MirrorCopy
 	err = k.withDisk(ctx, new(k.record()), func(disk *device.Device) (err error) {
@@ -257,8 +254,8 @@ func eraseOldSuperblock(disk md.Disk, own *records.MirrorCopy) error {
 // in step 2, because a gate may be writing to the old one.
 func (k *Keeper) followMovedMetadata(ctx context.Context, own records.MirrorCopy, diskSize int64) error {
 	return k.host.DB.UpdateMirror(ctx, k.volumeID, func(m *records.Mirror) error {
-		now := m.Copy(own.Node)
-		if now == nil || now.DiskID != own.DiskID || now.DiskSize != diskSize && m.IsCurrent(own.Node) {
+		now := m.Disk(own.ID())
+		if now == nil || now.DiskSize != diskSize && m.IsCurrentDisk(own.ID()) {
 			return errors.New("the mirror's metadata is not at its recorded place on the disk")
 		}
 		now.DiskSize = diskSize

@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"sync"
 
+	"lunar/appliance/api"
 	"lunar/appliance/cluster"
 	"lunar/appliance/config"
 	"lunar/appliance/node/events"
@@ -77,6 +78,14 @@ func (h *Host) keeper(volumeID string) *Keeper {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.keepers[volumeID]
+}
+
+// onlineKeeper is keeper for the call of another node.
+func (h *Host) onlineKeeper(volumeID string) (*Keeper, error) {
+	if k := h.keeper(volumeID); k != nil {
+		return k, nil
+	}
+	return nil, api.Errorf(api.Unavailable, "the volume is offline on node %s", h.Node)
 }
 
 func (h *Host) addKeeper(k *Keeper) error {

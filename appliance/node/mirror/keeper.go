@@ -54,7 +54,7 @@ type Keeper struct {
 	front     front.Front
 	frontPath string
 	opened    records.Mirror // the record when the keeper was opened
-	disk      localCopy
+	disks     localDisks
 	ownReads  ownReads
 
 	latest    atomic.Pointer[records.Mirror]
@@ -63,13 +63,13 @@ type Keeper struct {
 	stop      context.CancelFunc
 	stepping  sync.WaitGroup
 
-	interrupt  atomic.Pointer[context.CancelFunc] // ends the running step
-	turn       chan struct{}                      // full while the mirror is being changed; guards what follows
-	term       *term
-	frontSize  int64
-	resolver   resolver
-	conversion converter
-	reporter   reporter
+	interrupt      atomic.Pointer[context.CancelFunc] // ends the running step
+	turn           chan struct{}                      // full while the mirror is being changed; guards what follows
+	term           *term
+	frontSize      int64
+	lastComparison lastComparison
+	conversion     conversionState
+	reporter       reporter
 }
 
 // Open creates the front of a mirrored volume. A disk that cannot be used is no error: the node redirects, and Status
@@ -84,8 +84,9 @@ func (h *Host) Open(ctx context.Context, v *records.Volume) (*Keeper, error) {
 	}
 	k := &Keeper{
 		host: h, log: h.Log.With("volume", v.Name), volumeID: v.ID, front: front.Front{VolumeID: v.ID},
-		opened: m, turn: make(chan struct{}, 1), disk: localCopy{turn: make(chan struct{}, 1)}, stop: func() {},
+		opened: m, turn: make(chan struct{}, 1), stop: func() {},
 	}
+	k.disks.byID = map[records.CopyID]*localDisk{}
 	k.latest.Store(&k.opened)
 	if err := h.addKeeper(k); err != nil {
 		return nil, err
@@ -115,7 +116,7 @@ func (k *Keeper) OpenFront() (*device.Device, error) {
 func (k *Keeper) Start(ctx context.Context, hooks Hooks) {
 	k.hooks = hooks
 	ctx, k.stop = context.WithCancel(context.WithoutCancel(ctx))
-	go k.watchDisk(ctx) // a hung disk can block it, so Close waits only for the disk's turn
+	k.stepping.Go(func() { k.watchDisks(ctx) })
 	k.stepping.Go(func() {
 		for pause := time.Duration(0); clock.Sleep(ctx, pause) == nil; {
 			pause = k.step(ctx)
@@ -139,7 +140,7 @@ func (k *Keeper) Close(ctx context.Context) error {
 		return err
 	}
 	k.stepping.Wait()
-	released := k.releaseDisk(ctx)
+	released := k.releaseDisks(ctx)
 	return errors.Join(released, k.front.Remove(ctx))
 }
 

@@ -65,7 +65,7 @@ func disconnect(legs []nbddev.Leg) error {
 		return err
 	}
 	for _, leg := range legs { // this also releases the writes that the killed lunard had suspended in md
-		_ = md.ArrayOf(leg.VolumeID).Drain() // it fails unless the array runs
+		_ = md.ArrayOf(leg.VolumeID).Drain() // the array may not run
 	}
 	return nil
 }

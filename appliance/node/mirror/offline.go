@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"time"
 
-	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/mirror/raid"
 	"lunar/appliance/node/peers"
@@ -20,17 +19,17 @@ const superblockCall peers.Route[string, md.Superblock] = "/node/v1/mirror/super
 // undecidedPause follows a comparison of the copies that has left the choice to an administrator.
 const undecidedPause = 10 * time.Second
 
-// resolver remembers the last comparison of the copies.
-type resolver struct {
+// lastComparison remembers the last comparison of the copies.
+type lastComparison struct {
 	revision int64 // of the record
 	at       time.Time
 	verdict  string
 }
 
 func (h *Host) readSuperblock(ctx context.Context, volumeID string) (sb md.Superblock, err error) {
-	k := h.keeper(volumeID)
-	if k == nil {
-		return sb, api.Errorf(api.Unavailable, "the volume is offline on node %s", h.Node)
+	k, err := h.onlineKeeper(volumeID)
+	if err != nil {
+		return sb, err
 	}
 	m, err := h.DB.Mirror(ctx, volumeID)
 	if err != nil {
@@ -69,12 +68,12 @@ func (k *Keeper) resolve(ctx context.Context, m *records.Mirror) (waiting string
 	if m.Copies[0].Node != k.host.Node {
 		return "", nil
 	}
-	if r := k.resolver; r.revision == m.Revision && time.Since(r.at) < undecidedPause {
+	if r := k.lastComparison; r.revision == m.Revision && time.Since(r.at) < undecidedPause {
 		return r.verdict, nil
 	}
 	if err = k.offline().Resolve(ctx); errors.Is(err, raid.ErrUndecided) {
-		k.resolver = resolver{revision: m.Revision, at: time.Now(), verdict: err.Error()}
-		return k.resolver.verdict, nil
+		k.lastComparison = lastComparison{revision: m.Revision, at: time.Now(), verdict: err.Error()}
+		return k.lastComparison.verdict, nil
 	}
 	return "", err
 }

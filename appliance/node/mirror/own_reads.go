@@ -3,30 +3,20 @@ package mirror
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"sync/atomic"
 
-	"golang.org/x/sys/unix"
-
-	"lunar/datapath/device"
+	"lunar/appliance/cluster/records"
 	"lunar/datapath/gate"
 	"lunar/datapath/gate/machine"
 	"lunar/datapath/md"
 )
 
-// servedDisk is the disk of a copy server.
-type servedDisk struct {
-	path   string
-	number uint64          // major and minor; no other disk can get it while the server runs
-	ctx    context.Context // ends before the server is closed
-	end    context.CancelFunc
-}
-
 // ownReads permits the data path to read this node's copy beside md, under rule 15 of package gate.
 type ownReads struct {
 	cancel atomic.Pointer[context.CancelFunc] // of the last permit
 	busy   atomic.Bool                        // the disk is being opened, read or closed
+	lent   records.CopyID                     // that disk; guarded by the keeper's turn
 }
 
 // revoke ends the permit. No read of the disk is answered after it has returned.
@@ -37,10 +27,10 @@ func (r *ownReads) revoke() {
 }
 
 // permitOwnReads grants or revokes the permit, as the array's state requires. The caller holds the turn.
-func (k *Keeper) permitOwnReads(t *term) {
-	reads, disk := &k.ownReads, k.disk.served.Load()
+func (k *Keeper) permitOwnReads(t *term, m *records.Mirror) {
+	reads, disk := &k.ownReads, k.servedCopy(m)
 	if reads.busy.Load() || disk == nil {
-		if !k.isOwnCopyReadable(t) {
+		if !t.isCopyReadable(reads.lent) {
 			reads.revoke()
 		}
 		return
@@ -48,7 +38,8 @@ func (k *Keeper) permitOwnReads(t *term) {
 	// The permit exists before the gate is asked. So a drop either shows in the gate's state, or revokes this permit.
 	permit, cancel := context.WithCancel(disk.ctx)
 	reads.cancel.Store(&cancel)
-	if !k.isOwnCopyReadable(t) {
+	reads.lent = disk.id
+	if !t.isCopyReadable(disk.id) {
 		cancel()
 		return
 	}
@@ -64,8 +55,8 @@ func (k *Keeper) permitOwnReads(t *term) {
 	}()
 }
 
-func (k *Keeper) isOwnCopyReadable(t *term) bool {
-	own, _ := statusOf(t.gates.status(), k.host.Node)
+func (t *term) isCopyReadable(id records.CopyID) bool {
+	own, _ := statusOf(t.gates.status(), id)
 	array, err := t.array.Status()
 	return err == nil && isReadable(own, array) && t.gates.over.Err() == nil
 }
@@ -79,18 +70,10 @@ func isReadable(g gate.Status, array md.Status) bool {
 	return g.State == machine.Working && g.Covered && inSync && !damaged
 }
 
-func (k *Keeper) lendDisk(permit context.Context, disk *servedDisk) (err error) {
-	dev, err := device.Open(disk.path)
+func (k *Keeper) lendDisk(permit context.Context, disk *servedDisk) error {
+	dev, err := disk.open()
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, dev.Close()) }()
-	var st unix.Stat_t
-	if err := unix.Fstat(dev.Fd(), &st); err != nil {
-		return err
-	}
-	if st.Rdev != disk.number {
-		return fmt.Errorf("%s is no longer the disk of this node's copy", disk.path)
-	}
-	return k.hooks.ReadFromCopy(permit, dev)
+	return errors.Join(k.hooks.ReadFromCopy(permit, dev), dev.Close())
 }

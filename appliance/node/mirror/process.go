@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"time"
 
+	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/mirror/raid"
 	"lunar/datapath/gate/gateproc"
 	"lunar/datapath/gate/link"
@@ -105,6 +106,17 @@ func gateAddress(node, clusterAddress string) (netip.AddrPort, error) {
 // copyName is the name under which a disk is served.
 func copyName(diskID uint64) string { return strconv.FormatUint(diskID, 10) }
 
+// gateNameFormat has a copy's DiskID and its node.
+const gateNameFormat = "%d@%s"
+
+func gateName(id records.CopyID) string { return fmt.Sprintf(gateNameFormat, id.DiskID, id.Node) }
+
+// copyOfGate is the reverse of gateName.
+func copyOfGate(name string) (id records.CopyID, err error) {
+	_, err = fmt.Sscanf(name, gateNameFormat, &id.DiskID, &id.Node)
+	return id, err
+}
+
 // termNumber stands for a term on the link.
 func termNumber(t raid.Term) uint64 {
 	sum := sha256.Sum256(fmt.Appendf(nil, "%d %s", t.Key, t.Nonce))
@@ -129,7 +141,8 @@ func (h *Host) confirm(ctx context.Context, hello link.Hello, caller string) err
 	case assigned.Coordinator.Node != caller:
 		return link.Refuse(link.WrongCaller, "node %s does not coordinate the volume", caller)
 	}
-	err = raid.Record{Store: h.DB, VolumeID: hello.Volume, Term: term}.Confirm(ctx, h.Node, diskID)
+	id := records.CopyID{Node: h.Node, DiskID: diskID}
+	err = raid.Record{Store: h.DB, VolumeID: hello.Volume, Term: term}.Confirm(ctx, id)
 	if errors.Is(err, raid.ErrTermOver) {
 		return link.Refuse(link.StaleTerm, "%v", err)
 	}

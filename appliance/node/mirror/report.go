@@ -28,6 +28,7 @@ const (
 type reporter struct {
 	lastError     string
 	current       []string
+	replacing     records.MirrorCopy // the copy that had a replacement
 	progress      elections.LegStatus
 	progressAt    time.Time
 	disklessSince time.Time
@@ -39,12 +40,14 @@ func (k *Keeper) report(ctx context.Context, waiting string, failure error) {
 	m := k.record()
 	status := k.describeCopy(&m)
 	var legs map[string]elections.LegStatus
+	var replacement *elections.LegStatus
 	if k.term != nil && k.term.serving {
-		legs = k.describeLegs(&m)
+		legs, replacement = k.describeLegs(&m)
 	}
 	if status != nil {
 		status.Waiting = waiting
 		status.Legs = legs
+		status.ReplacementLeg = replacement
 		status.HandOver = k.wantsHandOver(&m, legs)
 		if status.Problem == "" && isUnconverted(&m, k.host.Node) {
 			status.Problem = waiting // Until 0.10: nodes of 0.8 do not show Waiting.
@@ -54,54 +57,67 @@ func (k *Keeper) report(ctx context.Context, waiting string, failure error) {
 		k.hooks.Changed()
 	}
 	k.recordChange(ctx, &m, legs)
+	k.recordReplacement(ctx, &m, legs != nil)
 }
 
 // describeCopy returns the status of this node's copy, or nil if there is none or its disk is being searched for.
 func (k *Keeper) describeCopy(m *records.Mirror) *elections.CopyStatus {
 	own := m.Copy(k.host.Node)
 	if own == nil {
-		if last := k.disk.state.Load(); last != nil && last.serving { // the next command may reuse the disk
+		isServed := func(d *localDisk) bool { return d.describe() != nil && d.describe().Serving }
+		if slices.ContainsFunc(k.disks.all(), isServed) { // the next command may reuse the disk
 			return &elections.CopyStatus{}
 		}
 		return nil
 	}
-	disk, known := k.disk.describe(own.DiskID)
-	if !known {
+	disk := k.disks.get(own.ID()).describe()
+	if disk == nil {
 		return nil
 	}
-	serving := disk.serving && disk.problem == "" && !isUnconverted(m, own.Node)
-	status := &elections.CopyStatus{Serving: serving, Promotable: serving && m.IsCurrent(own.Node)}
-	status.Failed = disk.problem != ""
-	status.Problem = disk.problem
+	status := &elections.CopyStatus{DiskStatus: *disk}
+	status.Serving = disk.Serving && !isUnconverted(m, own.Node)
+	status.Promotable = status.Serving && m.IsCurrent(own.Node)
+	if m.Replacement.Node == own.Node {
+		status.Replacement = k.disks.get(m.Replacement.ID()).describe()
+	}
 	return status
 }
 
-// describeLegs returns the coordinator's view of the copies.
-func (k *Keeper) describeLegs(m *records.Mirror) map[string]elections.LegStatus {
-	t := k.term
-	all := t.gates.status()
-	legs := map[string]elections.LegStatus{}
+// describeLegs returns the coordinator's view of the copies, and of the replacement if there is one.
+func (k *Keeper) describeLegs(m *records.Mirror) (legs map[string]elections.LegStatus, replacement *elections.LegStatus) {
+	all := k.term.gates.status()
+	legs = map[string]elections.LegStatus{}
 	for _, c := range m.Copies {
-		var leg elections.LegStatus
-		switch s, hasLeg := statusOf(all, c.Node); {
-		case !hasLeg && m.IsCurrent(c.Node): // the record is outdated, or the term is ending
-		case !hasLeg:
-			f := t.gates.failureOf(c)
-			leg = elections.LegStatus{Problem: f.problem, Failed: f.isDisk}
-		case s.State != machine.Working:
-			leg.Problem, leg.Failed = explainGate(s, c.Node == k.host.Node)
-		case m.IsCurrent(c.Node):
-			leg.Connected = true
-			t.gates.failureOf(c).problem = ""
-		case t.abandoned != nil:
-			leg.Problem = t.abandoned.Error()
-			leg.Abandoned = true
-		default:
-			leg = k.describeResync()
-		}
-		legs[c.Node] = leg
+		legs[c.Node] = k.describeLeg(c, m.IsCurrent(c.Node), all)
 	}
-	return legs
+	if m.IsReplacing() {
+		replacement = new(k.describeLeg(m.Replacement, false, all))
+		if node := k.awaitedCopy(m); node != "" && !replacement.Failed {
+			replacement.Problem = "it waits for the resync of the copy on node " + node
+		}
+	}
+	return legs, replacement
+}
+
+func (k *Keeper) describeLeg(c records.MirrorCopy, isCurrent bool, all []gate.Status) (leg elections.LegStatus) {
+	t := k.term
+	switch s, hasLeg := statusOf(all, c.ID()); {
+	case !hasLeg && isCurrent: // the record is outdated, or the term is ending
+	case !hasLeg:
+		f := t.gates.failureOf(c)
+		leg = elections.LegStatus{Problem: f.problem, Failed: f.isDisk}
+	case s.State != machine.Working:
+		leg.Problem, leg.Failed = explainGate(s, c.Node == k.host.Node)
+	case isCurrent:
+		leg.Connected = true
+		t.gates.failureOf(c).problem = ""
+	case t.abandoned != nil:
+		leg.Problem = t.abandoned.Error()
+		leg.Abandoned = true
+	default:
+		leg = k.describeResync()
+	}
+	return leg
 }
 
 func (k *Keeper) describeResync() elections.LegStatus {
@@ -180,4 +196,19 @@ func (k *Keeper) recordChange(ctx context.Context, m *records.Mirror, legs map[s
 		}
 	}
 	k.host.Events.RecordAsync(ctx, records.Event{Kind: "volume.mirror", Volume: name, Text: text})
+}
+
+// recordReplacement lets the coordinator write the end of a replacement to the cluster's log.
+func (k *Keeper) recordReplacement(ctx context.Context, m *records.Mirror, coordinates bool) {
+	old := k.reporter.replacing
+	k.reporter.replacing = records.MirrorCopy{}
+	if c := m.Copy(m.Replacement.Node); c != nil {
+		k.reporter.replacing = *c
+	}
+	if now := m.Copy(old.Node); coordinates && now != nil && now.DiskID != old.DiskID {
+		name := k.hooks.Name()
+		text := fmt.Sprintf("disk %s (%s) of node %s is no longer used by volume %s: %s has replaced it",
+			old.Device, old.WWID, old.Node, name, now.Device)
+		k.host.Events.RecordAsync(ctx, records.Event{Kind: "volume.mirror", Volume: name, Text: text})
+	}
 }

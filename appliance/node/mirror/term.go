@@ -29,6 +29,8 @@ const (
 	orderlyStopLimit = 8 * time.Second
 	// permitInterval is how often the permit for reads beside md is reviewed.
 	permitInterval = time.Second
+	// returnLimit is how long a replacement waits for a copy that has become stale, as it does for a reboot.
+	returnLimit = 10 * time.Minute
 )
 
 // term is the array that this node runs while it coordinates.
@@ -36,7 +38,7 @@ type term struct {
 	coordinator raid.Coordinator
 	array       md.Array
 	gates       *gates
-	verifier    verifier
+	verifyTasks verifyTasks
 
 	serving       bool  // the array has started, and the front leads to it
 	resyncLimit   int64 // that the array has
@@ -74,7 +76,7 @@ func (k *Keeper) startTerm(ctx context.Context, key int64) error {
 		return err
 	}
 	t := &term{array: md.ArrayOf(k.volumeID), gates: g}
-	t.coordinator = raid.Coordinator{Node: k.host.Node, Record: record, Array: idleArray{t.array, &t.verifier}, Gates: g}
+	t.coordinator = raid.Coordinator{Node: k.host.Node, Record: record, Array: idleArray{t.array, &t.verifyTasks}, Gates: g}
 	k.term = t
 	k.termGates.Store(g)
 	// Until the front opens, no write can be acknowledged, so the requests that gates hold may be failed.
@@ -166,6 +168,7 @@ func (k *Keeper) stepTerm(ctx context.Context, m *records.Mirror) (progressed bo
 		}
 		t.resyncLimit = limit
 	}
+	t.coordinator.HoldReplacement = k.awaitedCopy(m) != ""
 	action, err := t.coordinator.Step(ctx, *m)
 	t.abandoned = nil
 	switch {
@@ -182,10 +185,32 @@ func (k *Keeper) stepTerm(ctx context.Context, m *records.Mirror) (progressed bo
 	return false, errors.Join(err, k.maintain(ctx, m))
 }
 
+// awaitedCopy returns the node of a stale copy that goes ahead of a replacement, or "". Copies are resynced one at a
+// time. A stale one restores the redundancy sooner, and would need a full resync once a replacement has begun. The
+// caller holds the keeper's turn.
+func (k *Keeper) awaitedCopy(m *records.Mirror) string {
+	if !m.IsReplacing() {
+		return ""
+	}
+	view, g := k.host.view(), k.term.gates
+	for _, c := range m.Copies {
+		status, _ := view.Copy(c.Node, k.volumeID)
+		if m.IsCurrent(c.Node) || status.Failed {
+			continue
+		}
+		recent := time.Since(c.StaleSince) < returnLimit
+		untried := g.failureOf(c).session != view.Nodes[c.Node].Session
+		if status.Serving && (recent || untried) || recent && !g.hasLeg(m.Replacement.ID()) {
+			return c.Node
+		}
+	}
+	return ""
+}
+
 func (k *Keeper) maintain(ctx context.Context, m *records.Mirror) error {
 	if t := k.term; time.Since(t.permitChecked) >= permitInterval {
 		t.permitChecked = time.Now()
-		k.permitOwnReads(t) //nolint:contextcheck // the permit outlasts the step
+		k.permitOwnReads(t, m) //nolint:contextcheck // the permit outlasts the step
 	}
 	return k.verify(ctx, m)
 }
@@ -203,11 +228,11 @@ func (k *Keeper) RemoveCopy(ctx context.Context, node string) error {
 // idleArray interrupts a verification before each change, because md runs one task at a time.
 type idleArray struct {
 	md.Array
-	verifier *verifier
+	verifyTasks *verifyTasks
 }
 
 func (a idleArray) idle() md.Array {
-	a.verifier.stop()
+	a.verifyTasks.stop()
 	return a.Array
 }
 

@@ -22,11 +22,11 @@ const verifyRetryPause = 2 * time.Second
 // ErrNotMounted is what Hooks.VisitUsers returns while this node does not serve the volume's file system.
 var ErrNotMounted = errors.New("the volume is not mounted on this node")
 
-// verifier runs a term's verifications, and its watch for unreadable sectors. Both read the disks, so they run beside
+// verifyTasks runs a term's verifications, and its watch for unreadable sectors. Both read the disks, so they run beside
 // the keeper's steps. The keeper's turn guards it.
-type verifier struct {
+type verifyTasks struct {
 	sectors  *sectorWatch
-	check    *verification // the latest
+	check    *verificationRun // the latest
 	watching backgroundTask
 	checking backgroundTask
 }
@@ -47,7 +47,7 @@ type verifyDeps struct {
 // verify starts the tasks that are due. The caller holds the keeper's turn.
 func (k *Keeper) verify(ctx context.Context, m *records.Mirror) error {
 	t := k.term
-	v := &t.verifier
+	v := &t.verifyTasks
 	if v.sectors == nil {
 		v.sectors = &sectorWatch{verifyDeps: k.verifyDeps(t)}
 	}
@@ -57,7 +57,7 @@ func (k *Keeper) verify(ctx context.Context, m *records.Mirror) error {
 		return nil
 	}
 	if v.check == nil || !v.check.requested.Equal(request.Requested) {
-		v.check = &verification{verifyDeps: v.sectors.verifyDeps, requested: request.Requested}
+		v.check = &verificationRun{verifyDeps: v.sectors.verifyDeps, requested: request.Requested}
 	}
 	check := v.check
 	v.checking.start(ctx, func(ctx context.Context) {
@@ -82,7 +82,7 @@ func (k *Keeper) verifyDeps(t *term) *verifyDeps {
 
 // stop interrupts the tasks, and returns when md's check is over and they have closed the array and the legs. The
 // keeper's next idle step starts them again.
-func (v *verifier) stop() {
+func (v *verifyTasks) stop() {
 	v.checking.stop()
 	v.watching.stop()
 }

@@ -30,8 +30,8 @@ var (
 	errReplaced      = errors.New("the verification has been canceled or replaced")
 )
 
-// verification carries out one request, in batches of slices.
-type verification struct {
+// verificationRun carries out one request, in batches of slices.
+type verificationRun struct {
 	*verifyDeps
 	requested time.Time
 
@@ -42,15 +42,15 @@ type verification struct {
 	due      time.Time     // when the bytes that were read so far fit the resync limit
 }
 
-// batch is the result of checking the device from begin to end.
-type batch struct {
+// checkedRange is the result of checking the device from begin to end.
+type checkedRange struct {
 	begin, end          int64
 	suspect             layout.Ranges // where md has counted differences, or has not compared
 	different, repaired layout.Ranges
 }
 
 // run continues at the position in the record.
-func (v *verification) run(ctx context.Context) error {
+func (v *verificationRun) run(ctx context.Context) error {
 	for {
 		m, err := v.read(ctx)
 		if err != nil {
@@ -66,7 +66,7 @@ func (v *verification) run(ctx context.Context) error {
 	}
 }
 
-func (v *verification) runBatch(ctx context.Context, state records.MirrorVerification) error {
+func (v *verificationRun) runBatch(ctx context.Context, state records.MirrorVerification) error {
 	// Without the file system, the results could not be named, and md's repairs would go unreported.
 	if err := v.visitUsers(ctx, nil, nil); err != nil {
 		return err
@@ -78,7 +78,7 @@ func (v *verification) runBatch(ctx context.Context, state records.MirrorVerific
 	if v.reported == nil {
 		v.reported = before.errorCounts()
 	}
-	b := batch{begin: state.Position, end: state.Position}
+	b := checkedRange{begin: state.Position, end: state.Position}
 	if err := v.checkSlices(ctx, &b, before.size); err != nil {
 		return err
 	}
@@ -108,7 +108,7 @@ func (v *verification) runBatch(ctx context.Context, state records.MirrorVerific
 }
 
 // checkSlices extends a batch until its time is over, or up to size.
-func (v *verification) checkSlices(ctx context.Context, b *batch, size int64) error {
+func (v *verificationRun) checkSlices(ctx context.Context, b *checkedRange, size int64) error {
 	last := size / md.CheckUnit * md.CheckUnit
 	deadline := time.Now().Add(max(batchTime, walkShare*v.walkTime))
 	for b.end < last && time.Now().Before(deadline) && b.suspect.Bytes() < maxSuspect {
@@ -129,7 +129,7 @@ func (v *verification) checkSlices(ctx context.Context, b *batch, size int64) er
 }
 
 // check lets md check a range. Where md gives up, it checks the halves.
-func (v *verification) check(ctx context.Context, b *batch, r md.Range) error {
+func (v *verificationRun) check(ctx context.Context, b *checkedRange, r md.Range) error {
 	result, err := v.array.Check(ctx, r)
 	if err != nil {
 		return err
@@ -149,7 +149,7 @@ func (v *verification) check(ctx context.Context, b *batch, r md.Range) error {
 
 // pace waits until reading further bytes fits the resync limit. md measures its speed anew for each slice, and so lets
 // short checks exceed the limit.
-func (v *verification) pace(ctx context.Context, bytes int64) error {
+func (v *verificationRun) pace(ctx context.Context, bytes int64) error {
 	if earliest := time.Now().Add(-time.Second); v.due.Before(earliest) {
 		v.due = earliest
 	}
@@ -162,7 +162,7 @@ func (v *verification) pace(ctx context.Context, bytes int64) error {
 
 // findDifferences compares the parts of suspect that are in use. Free space differs after a discard, and on disks that
 // were not zeroed.
-func (v *verification) findDifferences(
+func (v *verificationRun) findDifferences(
 	ctx context.Context, suspect layout.Ranges, copies []copyState,
 ) (layout.Ranges, error) {
 	if len(copies) < 2 {
@@ -187,7 +187,7 @@ func (v *verification) findDifferences(
 		return nil, err
 	}
 	v.walkTime = time.Since(began)
-	c := comparison{array: v.array}
+	c := legComparer{array: v.array}
 	defer c.close()
 	if err := c.open(copies); err != nil {
 		return nil, err
@@ -201,7 +201,7 @@ func (v *verification) findDifferences(
 }
 
 // addResults adds a batch to state. A difference counts only if its block is still in use.
-func (v *verification) addResults(ctx context.Context, state *records.MirrorVerification, b *batch) error {
+func (v *verificationRun) addResults(ctx context.Context, state *records.MirrorVerification, b *checkedRange) error {
 	inUse := layout.RangeSet{Limit: maxRanges}
 	err := v.visitUsers(ctx, b.different, func(u coordinator.Use) {
 		inUse.Add(u.Device)
@@ -220,7 +220,7 @@ func (v *verification) addResults(ctx context.Context, state *records.MirrorVeri
 
 // store records the state after a batch. At the end, it clears the read errors of each copy that has had none since
 // the request.
-func (v *verification) store(ctx context.Context, b *batch, state records.MirrorVerification, copies copyStates) error {
+func (v *verificationRun) store(ctx context.Context, b *checkedRange, state records.MirrorVerification, copies copyStates) error {
 	finished := b.end >= copies.size
 	if finished {
 		state.Finished = time.Now().UTC()
@@ -232,7 +232,7 @@ func (v *verification) store(ctx context.Context, b *batch, state records.Mirror
 		m.Verification = &state
 		for i := range m.Copies {
 			c := &m.Copies[i]
-			wasRead := slices.ContainsFunc(copies.inSync(), func(s copyState) bool { return s.Copy == c.Node })
+			wasRead := slices.ContainsFunc(copies.inSync(), func(s copyState) bool { return s.Copy == gateName(c.ID()) })
 			if finished && wasRead && c.LastReadError.Before(v.requested) {
 				c.ReadErrors = 0
 			}

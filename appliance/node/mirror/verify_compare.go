@@ -20,9 +20,9 @@ const (
 	maxConfirmations = 16
 )
 
-// comparison finds the blocks in which copies differ. md's check only counts them, in units that may include free
+// legComparer finds the blocks in which copies differ. md's check only counts them, in units that may include free
 // space. The comparison reads the legs, and passes none of their data on (rule 15).
-type comparison struct {
+type legComparer struct {
 	array   md.Array
 	legs    []*os.File
 	buffers [][]byte
@@ -32,7 +32,7 @@ type comparison struct {
 }
 
 // open opens the legs of the copies. The caller calls close, also after an error.
-func (c *comparison) open(copies []copyState) error {
+func (c *legComparer) open(copies []copyState) error {
 	for i := range copies {
 		leg, err := os.OpenFile(copies[i].Leg, os.O_RDONLY|unix.O_DIRECT, 0)
 		if err != nil {
@@ -48,14 +48,14 @@ func (c *comparison) open(copies []copyState) error {
 	return nil
 }
 
-func (c *comparison) close() {
+func (c *legComparer) close() {
 	for _, leg := range c.legs {
 		_ = leg.Close()
 	}
 }
 
 // find returns the blocks of ranges that differ. It calls pace with the size of each read.
-func (c *comparison) find(
+func (c *legComparer) find(
 	ctx context.Context, ranges layout.Ranges, metadata bool, pace func(context.Context, int64) error,
 ) (found layout.Ranges, err error) {
 	for r := range pieces(ranges, compareUnit) {
@@ -78,7 +78,7 @@ func (c *comparison) find(
 }
 
 // compare returns the blocks of r that differ, or nothing if a copy cannot read r.
-func (c *comparison) compare(r layout.Range, metadata bool) (different layout.Ranges) {
+func (c *legComparer) compare(r layout.Range, metadata bool) (different layout.Ranges) {
 	if !c.read(r) {
 		return nil
 	}
@@ -98,11 +98,11 @@ func (c *comparison) compare(r layout.Range, metadata bool) (different layout.Ra
 // isMetadata reports whether XFS has written a block, which then has its UUID. File systems also reserve blocks
 // outside all files that they have never written, or have discarded, and those may differ. So may the unused
 // sectors in the first block of an allocation group, which begins with a superblock.
-func (c *comparison) isMetadata(block []byte) bool {
+func (c *legComparer) isMetadata(block []byte) bool {
 	return c.uuid != nil && bytes.Contains(block, c.uuid) && !bytes.HasPrefix(block, []byte("XFSB"))
 }
 
-func (c *comparison) read(r layout.Range) bool {
+func (c *legComparer) read(r layout.Range) bool {
 	for i, leg := range c.legs {
 		if _, err := leg.ReadAt(c.buffers[i][:r.Len], r.Off); err != nil {
 			return false

@@ -23,7 +23,7 @@ type copyStates struct {
 	all  []copyState
 }
 
-// errorCounts has a number of read errors for each node.
+// errorCounts has a number of read errors for each gate.
 type errorCounts map[string]int
 
 func (d *verifyDeps) observe(ctx context.Context) (copyStates, error) {

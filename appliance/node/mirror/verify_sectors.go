@@ -112,8 +112,8 @@ func (w *sectorWatch) countErrors(ctx context.Context, copies copyStates) error 
 	}
 	if len(added) > 0 {
 		err := w.update(ctx, func(m *records.Mirror) error {
-			for node, n := range added {
-				if c := m.Copy(node); c != nil {
+			for _, c := range m.Disks() {
+				if n := added[gateName(c.ID())]; n > 0 {
 					c.ReadErrors += int64(n)
 					c.LastReadError = time.Now().UTC()
 				}

@@ -27,6 +27,10 @@ func (a *statusBuilder) mirror(v *api.Volume) {
 		a.addf(problemkind.MirrorOneCopy, named(v.Name), "volume %s has only one copy, on node %s",
 			v.Name, m.Copies[0].Node)
 	}
+	if r := m.Replacement; r != nil && (r.State == api.CopyFailed || r.ResyncStopped) {
+		a.addf(problemkind.MirrorReplacementFailed, problemkind.Subject{Name: v.Name, ID: r.Node},
+			"disk %s cannot replace the copy of volume %s on node %s: %s", r.Device, v.Name, r.Node, r.Reason)
+	}
 	a.mirrorDamage(v.Name, m)
 }
 

@@ -60,7 +60,8 @@ var impacts = map[*Kind]string{
 	MirrorUnreadable: "reads of these blocks fail, in hosts and in backups; the rest of the volume works",
 	MirrorReadErrors: "the disk may be wearing out, and a sector is lost if no other copy can read it",
 
-	MirrorResyncStopped: "the copy stays unusable, so it does not protect the volume",
+	MirrorReplacementFailed: "the copy stays on its old disk",
+	MirrorResyncStopped:     "the copy stays unusable, so it does not protect the volume",
 
 	SnapshotUnverified: "these snapshots are used only on request, and take space until you delete them",
 	ReplicaUnverified:  "these points are used only on request, and take space until you delete them",

@@ -33,6 +33,7 @@ const (
 
 	replaceCopy = "run `lunarctl volume mirror remove {name} {id}`, and then " +
 		"`lunarctl volume mirror add {name} NODE:DEVICE`"
+	replaceDisk = "`lunarctl volume mirror replace {name} {id}:DEVICE`"
 
 	repairSANPaths = "check the node's cables, switch ports and array ports; if the paths were removed on purpose: " +
 		"lunarctl node forget-paths {name}"
@@ -181,7 +182,11 @@ var (
 	// The disk of a copy is missing, hangs or returns errors. See
 	// [replacement](../mirror.md#replace-a-disk-or-a-server).
 	MirrorDiskFailed = define("mirror-disk-failed", "volume/{name}/mirror", warning, api.PageVolumes,
-		"{name}", "check the disk, which resyncs by itself once it works; to replace it, "+replaceCopy)
+		"{name}", "check the disk, which resyncs by itself once it works; to replace it, run "+replaceDisk)
+	// The new disk of a [replacement](../mirror.md#replace-a-disk-or-a-server) has failed, or cannot be filled.
+	MirrorReplacementFailed = define("mirror-replacement-failed", "volume/{name}/replacement", warning, api.PageVolumes,
+		"{name}", "check the new disk; to use another, run `lunarctl volume mirror cancel-replace {name}`, and then "+
+			replaceDisk)
 	// Two copies are current, and a [third](../mirror.md#replace-a-disk-or-a-server) is not.
 	MirrorThirdCopy = define("mirror-third-copy", "volume/{name}/mirror", notice, api.PageVolumes,
 		"{name}", "once two copies that you want to keep are current, remove the other: "+
@@ -202,7 +207,7 @@ var (
 	// meets none.
 	MirrorReadErrors = define("mirror-read-errors", "volume/{name}/read-errors/{id}", warning, api.PageVolumes,
 		"{name}", "run `lunarctl volume mirror verify {name}`, which repairs such sectors from another copy; "+
-			"if further ones appear, replace the disk")
+			"if further ones appear, run "+replaceDisk)
 )
 
 // Images, targets and sessions.

@@ -83,41 +83,6 @@ func (svc *Service) checkConverted(ctx context.Context, v *volumes.Volume, m *re
 		WithHint("`lunarctl volume show %s` shows what the conversion waits for", v.Name())
 }
 
-// AddMirrorCopy implements server.Mirrors. The new copy is resynced in the background.
-func (svc *Service) AddMirrorCopy(ctx context.Context, name string, r api.AddMirrorCopy) (api.Volume, error) {
-	return svc.changeMirror(ctx, name, func(c *mirrorChange) (string, error) {
-		if err := svc.checkConverted(ctx, c.v, &c.record); err != nil {
-			return "", err
-		}
-		if err := c.checkSourceAvailable(); err != nil {
-			return "", err
-		}
-		if err := c.checkNodeHasNoCopy(r.Node); err != nil {
-			return "", err
-		}
-		disk, err := svc.inspectDisk(ctx, r.MirrorDisk)
-		if err != nil {
-			return "", err
-		}
-		if err := c.checkNewDisk(disk, r.Force); err != nil {
-			return "", err
-		}
-		if err := svc.checkErasable(r.TakeOver, disk); err != nil {
-			return "", err
-		}
-		added := disk.newRecord()
-		add := func(m *records.Mirror) error { return raid.AddCopy(m, added) }
-		if err := add(new(c.record)); err != nil { // a refusal must come before the disk is overwritten
-			return "", err
-		}
-		order := mirror.NewCopy{Metadata: raid.SpareCopy(c.v.ID, &c.record, added)}
-		if _, err := svc.createCopy(ctx, disk, order); err != nil {
-			return "", err
-		}
-		return fmt.Sprintf("%s was added as a copy of volume %s", disk, name), svc.db.UpdateMirror(ctx, c.v.ID, add)
-	})
-}
-
 // checkSourceAvailable refuses to give up a disk's data while no current copy works, since that may be all that is left.
 func (c *mirrorChange) checkSourceAvailable() error {
 	if otherEligible(c.view, c.v.ID, "") != "" {
@@ -126,32 +91,6 @@ func (c *mirrorChange) checkSourceAvailable() error {
 	return api.Errorf(api.Refused, "no current copy of volume %s is available", c.v.Name()).
 		WithHint("bring its node and its disk back; or, if they are lost, choose another copy: "+
 			"lunarctl volume mirror use %s NODE", c.v.Name())
-}
-
-// checkNodeHasNoCopy refuses a second copy on one node, and names the safest way to replace that node's disk.
-func (c *mirrorChange) checkNodeHasNoCopy(node string) error {
-	if c.record.Copy(node) == nil {
-		return nil
-	}
-	name := c.v.Name()
-	refusal := api.Errorf(api.Exists, "node %s already has a copy of volume %s", node, name)
-	if !c.record.IsCurrent(node) || len(c.record.Current) != 2 {
-		return refusal.WithHint("to replace its disk, first run: lunarctl volume mirror remove %s %s", name, node)
-	}
-	return refusal.WithHint("to replace its disk without a lapse in redundancy, first add a copy on a third server; "+
-		"otherwise run `lunarctl volume mirror verify %s`, which repairs unreadable sectors, and then "+
-		"`lunarctl volume mirror remove %s %s`", name, name, node)
-}
-
-func (c *mirrorChange) checkNewDisk(disk *nodeDisk, force bool) error {
-	for _, other := range c.record.Copies {
-		existing := &nodeDisk{node: other.Node}
-		existing.DiskInfo = mirror.DiskInfo{Path: other.Device, WWID: other.WWID, SectorSize: c.record.SectorSize}
-		if err := checkPair(existing, disk); err != nil {
-			return err
-		}
-	}
-	return checkOverwrite(disk, c.record.CopySize(), force)
 }
 
 // RemoveMirrorCopy implements server.Mirrors. It moves the volume away from the node first, and leaves the disk's data.
@@ -186,6 +125,9 @@ func (c *mirrorChange) checkRemoval(node string) error {
 			return c.checkSourceAvailable()
 		}
 		return nil
+	case m.Replacement.Node == node:
+		return api.Errorf(api.Refused, "the disk of node %s is being replaced, and leaves the volume by itself", node).
+			WithHint("to remove the node's copy altogether, first run: lunarctl volume mirror cancel-replace %s", name)
 	case otherEligible(c.view, c.v.ID, node) == "":
 		return api.Errorf(api.Refused, "no other copy of volume %s is known to be current and available", name).
 			WithHint("wait for the resync or the node of another copy; or, if the copy on node %s is lost, choose "+

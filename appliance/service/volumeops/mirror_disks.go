@@ -102,12 +102,16 @@ func (svc *Service) inspectLocalDisk(ctx context.Context, path string) (info ins
 func (svc *Service) checkNotRecordedCopy(dev *device.Device) error {
 	size, _ := dev.Size()
 	for id, m := range svc.membership.Current().View().Mirrors {
-		for _, c := range m.Copies {
+		for _, c := range m.Disks() {
 			for _, end := range []int64{size, c.DiskSize} { // the disk may have grown
 				if found, err := mirror.ReadCopyMetadata(dev, end); err == nil && found.DiskID == c.DiskID {
 					name := svc.volumes.NameOf(id)
+					command := "remove " + name + " " + c.Node
+					if c.ID() == m.Replacement.ID() {
+						command = "cancel-replace " + name
+					}
 					return api.Errorf(api.Exists, "%s is the copy of volume %s on node %s", dev.Path, name, c.Node).
-						WithHint("to reuse the disk, first run: lunarctl volume mirror remove %s %s", name, c.Node)
+						WithHint("to reuse the disk, first run: lunarctl volume mirror %s", command)
 				}
 			}
 		}

@@ -31,19 +31,28 @@ func describeMirror(view *elections.View, volumeID string) *api.Mirror {
 	for _, c := range m.Copies {
 		status, published := view.Copy(c.Node, volumeID)
 		out.Waiting = cmp.Or(out.Waiting, status.Waiting)
-		one := api.MirrorCopy{
-			MirrorDisk: api.MirrorDisk{Node: c.Node, Device: c.Device}, State: api.CopyOffline,
-			Complete: m.IsCurrent(c.Node), StaleSince: c.StaleSince,
-			ReadErrors: c.ReadErrors, ResyncStopped: status.Abandoned,
-			Reason: status.Problem, Percent: status.Percent, Remaining: status.Remaining, Rate: status.Rate,
-		}
+		one := describeCopy(&m, &c, &status, published)
 		if one.Reason == status.Waiting { // Until 0.10: it is repeated there for nodes of 0.8.
 			one.Reason = ""
 		}
-		if published {
-			one.State = copyState(&m, c.Node, &status)
-		}
 		out.Copies = append(out.Copies, one)
+	}
+	if m.IsReplacing() {
+		status, published := view.Replacement(volumeID)
+		out.Replacement = new(describeCopy(&m, &m.Replacement, &elections.CopyStatus{DiskStatus: status}, published))
+	}
+	return out
+}
+
+func describeCopy(m *records.Mirror, c *records.MirrorCopy, status *elections.CopyStatus, published bool) api.MirrorCopy {
+	out := api.MirrorCopy{
+		MirrorDisk: api.MirrorDisk{Node: c.Node, Device: c.Device}, State: api.CopyOffline,
+		Complete: m.IsCurrentDisk(c.ID()), StaleSince: c.StaleSince,
+		ReadErrors: c.ReadErrors, ResyncStopped: status.Abandoned,
+		Reason: status.Problem, Percent: status.Percent, Remaining: status.Remaining, Rate: status.Rate,
+	}
+	if published {
+		out.State = copyState(m, c.ID(), status)
 	}
 	return out
 }
@@ -75,17 +84,18 @@ func (svc *Service) disksOf(v *volumes.Volume) string {
 	return strings.Join(disks, " and ")
 }
 
-func copyState(m *records.Mirror, node string, s *elections.CopyStatus) api.CopyState {
+func copyState(m *records.Mirror, id records.CopyID, s *elections.CopyStatus) api.CopyState {
+	isStale := len(m.Current) > 0 && !m.IsCurrentDisk(id)
 	switch {
 	case s.Failed:
 		return api.CopyFailed
 	case s.Resyncing:
 		return api.CopyResyncing
-	case m.IsStale(node) && s.Connected: // its resync is about to begin, or about to be recorded
+	case isStale && s.Connected: // its resync is about to begin, or about to be recorded
 		return api.CopyResyncing
-	case m.IsStale(node):
+	case isStale:
 		return api.CopyStale
-	case m.IsCurrent(node) && s.Promotable:
+	case m.IsCurrentDisk(id) && s.Promotable:
 		return api.CopyCurrent
 	}
 	return api.CopyWaiting

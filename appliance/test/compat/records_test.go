@@ -124,6 +124,9 @@ func TestNewRecordFieldsHaveAFeature(t *testing.T) {
 	for _, field := range added {
 		path, _, _ := strings.Cut(field, " ")
 		paths = append(paths, path)
+		if strings.HasPrefix(path, "mirror.replacement.") {
+			continue // 0.8 drops all of it, which cancels the replacement
+		}
 		if harmlessFields[path] == "" && !slices.Contains(gating, fieldFeatures[path]) {
 			t.Errorf("release %s ignores %s: name a feature that it lacks in fieldFeatures", release, path)
 		}

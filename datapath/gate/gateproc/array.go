@@ -18,13 +18,14 @@ import (
 type ArrayOptions struct {
 	VolumeID string
 	Term     uint64 // for link.Hello
-	Drop     func(ctx context.Context, node string, cause machine.Cause) machine.Outcome
+	Drop     func(ctx context.Context, name string, cause machine.Cause) machine.Outcome
 	Mark     func(ctx context.Context) machine.Outcome
 }
 
 // Target says where a copy is.
 type Target struct {
-	Node    string         // also the name of the gate
+	Name    string // of the gate
+	Node    string
 	Copy    string         // as given to OpenCopy on that node
 	Address netip.AddrPort // unless Node is this node
 }
@@ -39,7 +40,7 @@ type Leg struct {
 	Current  bool
 }
 
-// Array is a gate.Array in the process. Its methods have the same contracts, and name a gate by its node. If a call's
+// Array is a gate.Array in the process. Its methods have the same contracts, and identify a gate by its name. If a call's
 // context ends, the call may still take effect.
 type Array struct {
 	process *Process
@@ -100,31 +101,31 @@ func (a *Array) Close(ctx context.Context) error {
 // Open opens a session with a copy, and returns its disk. After an error there is no new gate, even if ctx has ended.
 func (a *Array) Open(ctx context.Context, t Target) (link.Disk, error) {
 	answer, err := a.call(ctx, a.turn, request{
-		Op: opOpen, Target: t, undo: &request{Op: opRemove, ID: a.id, Node: t.Node},
+		Op: opOpen, Target: t, undo: &request{Op: opRemove, ID: a.id, Gate: t.Name},
 	})
 	return answer.Disk, err
 }
 
 // Attach begins to serve the leg of an open copy that has md's metadata.
-func (a *Array) Attach(ctx context.Context, node string, l Leg) error {
+func (a *Array) Attach(ctx context.Context, name string, l Leg) error {
 	return a.change(ctx, request{
-		Op: opAttach, Node: node, Path: l.Path, Size: l.DiskSize, Current: l.Current, socket: l.Socket,
+		Op: opAttach, Gate: name, Path: l.Path, Size: l.DiskSize, Current: l.Current, socket: l.Socket,
 	})
 }
 
 // Cover applies rules 3 and 4 to a copy that md has recovered.
-func (a *Array) Cover(ctx context.Context, node string) error {
-	return a.change(ctx, request{Op: opCover, Node: node})
+func (a *Array) Cover(ctx context.Context, name string) error {
+	return a.change(ctx, request{Op: opCover, Gate: name})
 }
 
 // Drop drops a copy that has a leg, and returns nil once its gate fails all requests, or else machine.ErrLastCopy.
-func (a *Array) Drop(ctx context.Context, node string) error {
-	return a.change(ctx, request{Op: opDrop, Node: node})
+func (a *Array) Drop(ctx context.Context, name string) error {
+	return a.change(ctx, request{Op: opDrop, Gate: name})
 }
 
 // Remove closes the gate of a copy that cannot be current.
-func (a *Array) Remove(ctx context.Context, node string) error {
-	return a.change(ctx, request{Op: opRemove, Node: node})
+func (a *Array) Remove(ctx context.Context, name string) error {
+	return a.change(ctx, request{Op: opRemove, Gate: name})
 }
 
 // Status describes the gates as they are at some time during the call.
@@ -140,18 +141,18 @@ func (a *Array) AwaitChange(ctx context.Context, seen []gate.Status) ([]gate.Sta
 }
 
 // Disk returns an open copy's disk, for its metadata, until ctx ends. It refuses writes once the copy has a leg.
-func (a *Array) Disk(ctx context.Context, node string) md.Disk { return disk{ctx, a, node} }
+func (a *Array) Disk(ctx context.Context, name string) md.Disk { return disk{ctx, a, name} }
 
 type disk struct {
 	ctx   context.Context
 	array *Array
-	node  string
+	name  string
 }
 
 func (d disk) ReadAt(p []byte, offset int64) (n int, err error) {
 	for part := range slices.Chunk(p, link.MaxTransfer) {
 		answer, err := d.array.call(d.ctx, nil, request{
-			Op: opRead, Node: d.node, Offset: offset + int64(n), Size: int64(len(part)),
+			Op: opRead, Gate: d.name, Offset: offset + int64(n), Size: int64(len(part)),
 		})
 		n += copy(part, answer.Data)
 		if err != nil {
@@ -166,7 +167,7 @@ func (d disk) ReadAt(p []byte, offset int64) (n int, err error) {
 
 func (d disk) WriteAt(p []byte, offset int64) (n int, err error) {
 	for part := range slices.Chunk(p, link.MaxTransfer) {
-		r := request{Op: opWrite, Node: d.node, Offset: offset + int64(n), Data: part}
+		r := request{Op: opWrite, Gate: d.name, Offset: offset + int64(n), Data: part}
 		if err := d.array.change(d.ctx, r); err != nil {
 			return n, err
 		}

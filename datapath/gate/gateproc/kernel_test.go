@@ -73,7 +73,7 @@ func inBackground(f func() error) <-chan error {
 }
 
 func (r *running) tearDown() {
-	must(r.t, receive(r.t, "TearDown", inBackground(func() error { return TearDown(r.a.Handle(), r.sockets, r.legs) })))
+	must(r.t, receive(r.t, "TearDown", inBackground(func() error { return TearDown([]*os.File{r.a.Handle()}, r.sockets, r.legs) })))
 }
 
 func filled(text string, size int) []byte {

@@ -45,6 +45,7 @@ type request struct {
 	Op      operation
 	ID      uint64        `json:",omitzero"` // of an array or a copy server; never reused
 	Node    string        `json:",omitzero"`
+	Gate    string        `json:",omitzero"`
 	Hello   link.Hello    `json:",omitzero"`
 	Network Network       `json:",omitzero"`
 	Target  Target        `json:",omitzero"`

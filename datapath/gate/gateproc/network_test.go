@@ -72,7 +72,7 @@ func TestRemoteCopyIsEncryptedAndReconnected(t *testing.T) {
 	path := b.serveFile()
 	wire := newTap(t, b.address)
 	m := newMirror(a, term)
-	m.format(Target{"b", "copy-b", wire.address}, 0)
+	m.format(Target{"b", "b", "copy-b", wire.address}, 0)
 	k := m.attachPair("b")
 	const secret = "a guest's secret"
 	data := bytes.Repeat([]byte(secret), block)
@@ -107,7 +107,7 @@ func TestWrongCertificatesAreRefused(t *testing.T) {
 	ca, a, b := twoNodes(t)
 	b.serveFile()
 	m := newMirror(a, term)
-	wantError(t, m.try(Target{"c", "copy-b", b.address}), "issued to node b instead of c")
+	wantError(t, m.try(Target{"c", "c", "copy-b", b.address}), "issued to node b instead of c")
 	for n, complaint := range map[*node]string{a: "bad certificate", b: "the certificate is refused"} {
 		good := n.credentials
 		foreign := newAuthority(t).issue(t, n.name)
@@ -138,7 +138,7 @@ func TestDatabaseDecidesOnTermAndCaller(t *testing.T) {
 	for want, err := range map[link.Reason]error{
 		link.StaleTerm:   newMirror(a, term-1).try(b.target()),
 		link.WrongCaller: newMirror(b, term).try(a.target()),
-		link.UnknownCopy: newMirror(a, term).try(Target{"b", "other", b.address}),
+		link.UnknownCopy: newMirror(a, term).try(Target{"b", "b", "other", b.address}),
 	} {
 		if refusal, ok := errors.AsType[*link.Refusal](err); !ok || refusal.Reason != want {
 			t.Errorf("got %v, want reason %d", err, want)

@@ -69,8 +69,8 @@ func TestLocalCopyNeedsNoNetwork(t *testing.T) {
 	path := a.serveFile()
 	m := newMirror(a, term)
 	m.format(a.target(), 0)
-	wantError(t, m.try(Target{Node: "b"}), "has no certificate")
-	wantError(t, m.try(Target{Node: "a", Copy: "other"}), "open already")
+	wantError(t, m.try(Target{Name: "b", Node: "b"}), "has no certificate")
+	wantError(t, m.try(Target{Name: "a", Node: "a", Copy: "other"}), "open already")
 
 	d := m.Disk(t.Context(), "a")
 	data := bytes.Repeat([]byte("odd"), link.MaxTransfer/2)
@@ -180,12 +180,12 @@ func TestTearDownEndsASendToAStoppedProcess(t *testing.T) {
 		_, err := k.conn.Write(make([]byte, 16*mib))
 		sent <- err
 	}()
-	must(t, TearDown(a.Handle(), []*os.File{k.socket}, nil))
+	must(t, TearDown([]*os.File{a.Handle()}, []*os.File{k.socket}, nil))
 	if err := receive(t, "the send", sent); !errors.Is(err, unix.EPIPE) {
 		t.Error(err)
 	}
 	receive(t, "the exit", a.exited)
-	must(t, TearDown(a.Handle(), []*os.File{k.socket}, nil))
+	must(t, TearDown([]*os.File{a.Handle()}, []*os.File{k.socket}, nil))
 }
 
 func TestStoppedProcessDiesWithItsController(t *testing.T) {

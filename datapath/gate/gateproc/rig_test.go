@@ -209,7 +209,7 @@ func (n *node) serveFile() (path string) {
 }
 
 func (n *node) target() Target {
-	return Target{Node: n.name, Copy: "copy-" + n.name, Address: n.address}
+	return Target{Name: n.name, Node: n.name, Copy: "copy-" + n.name, Address: n.address}
 }
 
 func stop(t testing.TB, pid int) {

@@ -29,8 +29,8 @@ func newServedArray(s *server, id uint64, hello link.Hello) *servedArray {
 	g.Array = gate.New(gate.Options{
 		Array: md.ArrayOf(hello.Volume),
 		Dial:  g.dial,
-		Drop: func(ctx context.Context, node string, cause machine.Cause) machine.Outcome {
-			return g.record(ctx, request{Op: opRecordDrop, ID: id, Node: node, Cause: cause})
+		Drop: func(ctx context.Context, name string, cause machine.Cause) machine.Outcome {
+			return g.record(ctx, request{Op: opRecordDrop, ID: id, Gate: name, Cause: cause})
 		},
 		Mark: func(ctx context.Context) machine.Outcome { return g.record(ctx, request{Op: opRecordMark, ID: id}) },
 	})
@@ -45,14 +45,14 @@ func (g *servedArray) record(ctx context.Context, r request) machine.Outcome {
 	return answer.Outcome
 }
 
-func (g *servedArray) dial(ctx context.Context, node string) (link.Session, error) {
+func (g *servedArray) dial(ctx context.Context, name string) (link.Session, error) {
 	g.mu.Lock()
-	t := g.targets[node]
+	t := g.targets[name]
 	g.mu.Unlock()
 	h := g.hello
 	h.Copy = t.Copy
-	if node == g.server.ownName() {
-		return g.server.admit(ctx, h, node)
+	if t.Node == g.server.ownName() {
+		return g.server.admit(ctx, h, t.Node)
 	}
 	return g.server.network.dial(ctx, t, h)
 }
@@ -72,12 +72,12 @@ func (g *servedArray) handle(ctx context.Context, r request) (answer reply, err 
 	case opAttach:
 		err = g.attach(ctx, r)
 	case opCover:
-		err = g.Cover(r.Node)
+		err = g.Cover(r.Gate)
 	case opDrop:
-		err = g.Drop(ctx, r.Node)
+		err = g.Drop(ctx, r.Gate)
 	case opRemove:
-		if err = g.Remove(r.Node); err == nil {
-			g.forget(r.Node)
+		if err = g.Remove(r.Gate); err == nil {
+			g.forget(r.Gate)
 		}
 	default:
 		err = fmt.Errorf("unknown operation %q", r.Op)
@@ -116,25 +116,25 @@ func sameStatus(a, b gate.Status) bool {
 
 func (g *servedArray) open(ctx context.Context, t Target) (link.Disk, error) {
 	g.mu.Lock()
-	_, isOpen := g.targets[t.Node]
+	_, isOpen := g.targets[t.Name]
 	if !isOpen {
-		g.targets[t.Node] = t
+		g.targets[t.Name] = t
 	}
 	g.mu.Unlock()
 	if isOpen {
 		return link.Disk{}, fmt.Errorf("the copy on node %s is open already", t.Node)
 	}
-	d, err := g.Open(ctx, t.Node)
+	d, err := g.Open(ctx, t.Name)
 	if err != nil {
-		g.forget(t.Node)
+		g.forget(t.Name)
 	}
 	return d, err
 }
 
-func (g *servedArray) forget(node string) {
+func (g *servedArray) forget(name string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	delete(g.targets, node)
+	delete(g.targets, name)
 }
 
 func (g *servedArray) attach(ctx context.Context, r request) error {
@@ -145,12 +145,12 @@ func (g *servedArray) attach(ctx context.Context, r request) error {
 	if err != nil {
 		return fmt.Errorf("attach %s: %w", r.Path, err)
 	}
-	return g.Attach(ctx, r.Node, gate.Leg{Path: r.Path, Socket: socket, DiskSize: r.Size, Current: r.Current})
+	return g.Attach(ctx, r.Gate, gate.Leg{Path: r.Path, Socket: socket, DiskSize: r.Size, Current: r.Current})
 }
 
 // useDisk returns the data of a read, which is short at the end of the disk.
 func (g *servedArray) useDisk(ctx context.Context, r request) ([]byte, error) {
-	d, err := g.Disk(ctx, r.Node)
+	d, err := g.Disk(ctx, r.Gate)
 	if err != nil {
 		return nil, err
 	}

@@ -114,7 +114,7 @@ func (p *Process) handle(ctx context.Context, r request) (reply, error) {
 	a, isOpen := found.(*Array)
 	switch {
 	case isOpen && r.Op == opRecordDrop:
-		return reply{Outcome: a.options.Drop(ctx, r.Node, r.Cause)}, nil
+		return reply{Outcome: a.options.Drop(ctx, r.Gate, r.Cause)}, nil
 	case isOpen && r.Op == opRecordMark:
 		return reply{Outcome: a.options.Mark(ctx)}, nil
 	}

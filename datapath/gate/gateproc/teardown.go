@@ -10,19 +10,21 @@ import (
 	"lunar/datapath/device/nbddev"
 )
 
-// TearDown kills a gate process and fails the I/O that its legs hold. md may report those writes as done, so nothing
+// TearDown kills gate processes and fails the I/O that their legs hold. md may report those writes as done, so nothing
 // that could tell a host may still run (FailClosed in package gate). Any process may call it, and more than once.
 //
-// process is a duplicate of [Process.Handle], and sockets has each leg's [Leg.Socket].
-func TearDown(process *os.File, sockets []*os.File, legs []nbddev.Leg) error {
-	if err := Kill(process); err != nil {
-		return err
+// processes has duplicates of [Process.Handle], and sockets has each leg's [Leg.Socket].
+func TearDown(processes, sockets []*os.File, legs []nbddev.Leg) error {
+	for _, process := range processes {
+		if err := kill(process); err != nil {
+			return err
+		}
 	}
 	return Disconnect(sockets, legs)
 }
 
-// Kill is the first step of [TearDown]. It does not wait for the process to exit, which a hung disk can prevent.
-func Kill(process *os.File) error {
+// kill does not wait for the process to exit, which a hung disk can prevent.
+func kill(process *os.File) error {
 	err := withDescriptor(process, func(fd int) error { return unix.PidfdSendSignal(fd, unix.SIGKILL, nil, 0) })
 	if err != nil && !errors.Is(err, unix.ESRCH) {
 		return fmt.Errorf("kill the gate process: %w", err)

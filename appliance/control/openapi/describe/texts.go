@@ -51,8 +51,10 @@ var operationTexts = map[string]struct{ id, text string }{
 	"POST /v1/volumes": {"", "Adds a device as a volume and brings it online. With a token, `device` is the " +
 		"`wwid` of a disk from GET `/v1/disks`. A mirrored volume has two disks in `mirror`, and an empty `device`."},
 	"GET /v1/nodes/{node}/disks": {"listNodeDisks", "Lists the block devices of any node that is up."},
-	"POST /v1/volumes/{volume}/mirror/copies": {"", "Adds the second copy of a mirrored volume, and overwrites its " +
+	"POST /v1/volumes/{volume}/mirror/copies": {"", "Adds a further copy of a mirrored volume, and overwrites its " +
 		"disk. With a token, `device` is the `wwid` of a disk from GET `/v1/nodes/{node}/disks`."},
+	"POST /v1/volumes/{volume}/mirror/replacement": {"", "Overwrites a disk, which takes the place of its node's " +
+		"copy once it has been filled. With a token, `device` is a `wwid`, as for a new copy."},
 	"GET /v1/volumes/{volume}/follow": {"followVolume", "Streams a volume's state on the node, now and at each change."},
 	"POST /v1/volumes/{volume}/repair": {"repairVolume", "Checks, repairs, defragments or trims a volume. " +
 		"The last line has `result` or `error`. A repair that has begun to write cannot be canceled."},

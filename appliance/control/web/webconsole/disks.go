@@ -64,18 +64,21 @@ func (w *Service) volumeDisks(ctx context.Context) (map[string]api.Disk, error) 
 	out := map[string]api.Disk{}
 	for _, v := range w.volumes.All() {
 		r := v.Record()
-		wwid, err := w.localDisk(ctx, &r)
+		wwids, err := w.localDisks(ctx, &r)
 		if err != nil {
 			return nil, err
 		}
-		if wwid == "" {
-			continue
+		paths := map[string]string{} // to their WWIDs
+		for _, wwid := range wwids {
+			found, err := device.Find(wwid)
+			if err != nil {
+				return nil, err
+			}
+			for _, path := range found {
+				paths[path] = wwid
+			}
 		}
-		paths, err := device.Find(wwid)
-		if err != nil {
-			return nil, err
-		}
-		for _, path := range paths {
+		for path, wwid := range paths {
 			out[path] = api.Disk{State: api.DiskVolume, WWID: wwid, Detail: r.Name}
 			if sys, err := filepath.EvalSymlinks(diskSysfs(path)); err == nil && diskAttribute(path, "partition") != "" {
 				whole := "/dev/" + filepath.Base(filepath.Dir(sys))
@@ -86,16 +89,18 @@ func (w *Service) volumeDisks(ctx context.Context) (map[string]api.Disk, error) 
 	return out, nil
 }
 
-// localDisk returns the WWID of the disk that holds a volume on this node, or "" if a mirror has no copy here.
-func (w *Service) localDisk(ctx context.Context, r *records.Volume) (string, error) {
+// localDisks returns the WWIDs of the disks that hold a volume on this node.
+func (w *Service) localDisks(ctx context.Context, r *records.Volume) (wwids []string, _ error) {
 	if !r.Mirrored() {
-		return r.WWID, nil
+		return []string{r.WWID}, nil
 	}
 	m, err := w.db.Mirror(ctx, r.ID)
-	if own := m.Copy(w.name); own != nil {
-		return own.WWID, err
+	for _, c := range m.Disks() {
+		if c.Node == w.name {
+			wwids = append(wwids, c.WWID)
+		}
 	}
-	return "", operation.APIError(err)
+	return wwids, operation.APIError(err)
 }
 
 func diskSysfs(path string) string {

@@ -70,27 +70,22 @@ func (s *server) tearDownMirrors(killError error) (wait func()) {
 	return func() { <-done }
 }
 
-// tearDownLegs is gateproc.TearDown for legs that may belong to several processes, since a lost one is replaced.
+// tearDownLegs ends legs that may belong to several processes, since a lost one is replaced.
 func (s *server) tearDownLegs() error {
-	var sockets []*os.File
+	var processes, sockets []*os.File
 	var legs []nbddev.Leg
 	for _, l := range s.legs {
-		process := os.NewFile(uintptr(l.process), "gate process")
-		err := gateproc.Kill(process)
-		_ = process.Close()
-		if err != nil {
-			return err
-		}
+		processes = append(processes, os.NewFile(uintptr(l.process), "gate process"))
 		sockets = append(sockets, os.NewFile(uintptr(l.socket), "leg"))
 		legs = append(legs, l.leg)
 	}
-	err := gateproc.Disconnect(sockets, legs)
-	for _, socket := range sockets {
-		_ = socket.Close() // this frees the requests in it
+	err := gateproc.TearDown(processes, sockets, legs)
+	for _, f := range slices.Concat(processes, sockets) {
+		_ = f.Close() // this frees the requests in a socket
 	}
 	for _, leg := range legs {
 		// Writes that the daemon had suspended in md have reached no leg, and would keep it from exiting.
-		go func() { _ = md.ArrayOf(leg.VolumeID).Drain() }() // it fails unless the array runs
+		go func() { _ = md.ArrayOf(leg.VolumeID).Drain() }() // the array may not run
 	}
 	return err
 }

@@ -30,7 +30,7 @@ func Create(volumeID string, m *records.Mirror, equal bool) []md.Copy {
 		}
 	}
 	makeCurrent(m, current...)
-	markFull(m, "")
+	markFull(m)
 	return formats
 }
 
@@ -51,15 +51,59 @@ func AddCopy(m *records.Mirror, c records.MirrorCopy) error {
 		return nil
 	case old != nil:
 		return api.Errorf(api.Refused, "node %s already has a copy of the volume", c.Node)
+	}
+	if err := checkRoom(m, c); err != nil {
+		return err
+	}
+	c.FullResync = true
+	m.Copies = append(slices.Clone(m.Copies), c)
+	return nil
+}
+
+// ReplaceCopy is a change for records.Catalog.UpdateMirror. The coordinator then fills the new disk, which finally takes
+// the place of its node's copy.
+func ReplaceCopy(m *records.Mirror, c records.MirrorCopy) error {
+	switch {
+	case m.Disk(c.ID()) != nil: // an earlier attempt has succeeded
+		return nil
+	case m.Copy(c.Node) == nil:
+		return api.Errorf(api.Refused, "node %s has no copy of the volume", c.Node)
+	case m.PendingCopy(c.Node) != nil:
+		return api.Errorf(api.Refused, "the copy on node %s has not been converted to the new mirror format", c.Node).
+			WithHint("wait for the conversion; or remove the copy, and then add the new disk")
+	}
+	if err := checkRoom(m, c); err != nil {
+		return err
+	}
+	c.FullResync = true
+	m.Replacement = c
+	return nil
+}
+
+// checkRoom refuses a further disk.
+func checkRoom(m *records.Mirror, c records.MirrorCopy) error {
+	switch {
 	case len(m.Current) == 0:
 		return errUnknownCurrent()
+	case m.IsReplacing():
+		return api.Errorf(api.Refused, "the disk of node %s is being replaced", m.Replacement.Node).
+			WithHint("wait until that has finished, or cancel it")
 	case len(m.Copies) >= maxCopies:
 		return api.Errorf(api.Refused, "the volume already has %d copies", len(m.Copies)).WithHint("remove one first")
 	case md.Room(c.DiskSize) < m.CopySize():
 		return api.Errorf(api.Refused, "the disk of node %s is too small for the volume", c.Node)
 	}
-	c.FullResync = true
-	m.Copies = append(slices.Clone(m.Copies), c)
+	return nil
+}
+
+// CancelReplacement is a change for records.Catalog.UpdateMirror. It refuses once the disk has become a copy.
+func CancelReplacement(m *records.Mirror, id records.CopyID) error {
+	if m.Replacement.ID() == id {
+		m.Replacement = records.MirrorCopy{}
+	}
+	if m.Disk(id) != nil {
+		return api.Errorf(api.Refused, "the replacement of the disk of node %s has already finished", id.Node)
+	}
 	return nil
 }
 
@@ -74,6 +118,9 @@ func RemoveStaleCopy(m *records.Mirror, node string) error {
 			WithHint("bring the volume online")
 	}
 	m.Copies = slices.DeleteFunc(slices.Clone(m.Copies), func(c records.MirrorCopy) bool { return c.Node == node })
+	if m.Replacement.Node == node {
+		m.Replacement = records.MirrorCopy{}
+	}
 	if len(m.Copies) < 2 { // no difference is left, and no verification could finish
 		m.Verification = nil
 	}
@@ -103,23 +150,23 @@ func (o Offline) read(ctx context.Context) (records.Mirror, error) {
 	return m, err
 }
 
-func (o Offline) inspect(ctx context.Context, m *records.Mirror, node string) (inspected, error) {
+func (o Offline) inspect(ctx context.Context, m *records.Mirror, node string) (copySuperblock, error) {
 	if err := checkConverted(m, node); err != nil {
-		return inspected{}, err
+		return copySuperblock{}, err
 	}
 	c := m.Copy(node)
 	sb, err := o.Inspect(ctx, *c)
 	if err != nil {
-		return inspected{}, fmt.Errorf("the copy on node %s: %w", c.Node, err)
+		return copySuperblock{}, fmt.Errorf("the copy on node %s: %w", c.Node, err)
 	}
-	return inspected{sb, c.Node}, checkIdentity(o.VolumeID, c, sb)
+	return copySuperblock{sb, c.Node}, checkIdentity(o.VolumeID, c, sb)
 }
 
 // choose records the current copies. The others may have gone on by themselves, which no bitmap covers (rule 12).
 func (o Offline) choose(ctx context.Context, m records.Mirror, nodes ...string) error {
 	makeCurrent(&m, nodes...)
 	setFollowers(&m)
-	markFull(&m, "")
+	markFull(&m)
 	err := o.Store.ReplaceMirror(ctx, o.VolumeID, m, 0)
 	if !errors.Is(err, store.ErrConflict) {
 		return err
@@ -156,9 +203,9 @@ var ErrUndecided = errors.New("it is not known which copy is current")
 
 // FindCurrent returns the nodes that Resolve would name, given the superblock of each node's copy.
 func FindCurrent(superblocks map[string]md.Superblock) ([]string, error) {
-	var all []inspected
+	var all []copySuperblock
 	for node, sb := range superblocks {
-		all = append(all, inspected{sb, node})
+		all = append(all, copySuperblock{sb, node})
 	}
 	winners, err := chooseRestored(all)
 	return nodesOf(winners), err
@@ -170,7 +217,7 @@ func (o Offline) Resolve(ctx context.Context) error {
 	if err != nil || len(m.Current) > 0 {
 		return err
 	}
-	all := make([]inspected, len(m.Copies))
+	all := make([]copySuperblock, len(m.Copies))
 	for i := range m.Copies {
 		if all[i], err = o.inspect(ctx, &m, m.Copies[i].Node); err != nil {
 			return err

@@ -23,15 +23,19 @@ var (
 // maxIdleSteps allows for the moments at which md calls itself idle while it looks for work.
 const maxIdleSteps = 10
 
-func (c *Coordinator) observe(m records.Mirror) (*observation, error) {
+func (c *Coordinator) observe(m records.Mirror) (*stepState, error) {
 	for i := range c.legs {
-		c.legs[i].failed = c.Gates.Failed(c.legs[i].node)
+		c.legs[i].failed = c.Gates.Failed(c.legs[i].CopyID)
 	}
 	array, err := c.Array.Status()
-	return &observation{record: m, array: array, legs: c.legs, tried: c.tried}, err
+	f := &stepState{record: m, array: array, legs: c.legs, tried: c.tried}
+	if c.HoldReplacement {
+		f.held = m.Replacement.ID()
+	}
+	return f, err
 }
 
-func (c *Coordinator) read(ctx context.Context) (*observation, error) {
+func (c *Coordinator) read(ctx context.Context) (*stepState, error) {
 	m, err := c.Record.read(ctx)
 	if err != nil {
 		return nil, err
@@ -54,25 +58,25 @@ func (c *Coordinator) Step(ctx context.Context, cached records.Mirror) (Action, 
 	if f, err = c.read(ctx); err != nil {
 		return ActionNone, err
 	}
-	action, node := chooseAction(f)
+	action, id := chooseAction(f)
 	switch action {
 	case ActionRelease:
-		err = c.release(ctx, f, c.leg(node))
+		err = c.release(ctx, f, c.leg(id))
 	case ActionSlots:
-		err = c.Array.SetSlots(len(f.record.Copies))
+		err = c.Array.SetSlots(len(f.record.Disks()))
 	case ActionSize:
 		err = c.recordSize(ctx, f.array.Size)
 	case ActionAdmit:
-		err = c.admit(ctx, f.record, c.leg(node))
+		err = c.admit(ctx, f.record, c.leg(id))
 	case ActionResync:
-		err = c.resync(ctx, f, node)
+		err = c.resync(ctx, f, id)
 	case ActionNone:
 	}
 	return action, err
 }
 
 // checkProgress notices a resync that md has given up, of which sysfs shows nothing else.
-func (c *Coordinator) checkProgress(f *observation) error {
+func (c *Coordinator) checkProgress(f *stepState) error {
 	node := f.idleResync()
 	if node == "" {
 		c.idleSteps = 0
@@ -90,8 +94,8 @@ func (c *Coordinator) checkProgress(f *observation) error {
 
 // release takes a leg out of the array. It drops even a copy that is not current, because an attempt of admit may
 // still be under way in the database.
-func (c *Coordinator) release(ctx context.Context, f *observation, l leg) error {
-	err := c.Gates.Drop(ctx, l.node)
+func (c *Coordinator) release(ctx context.Context, f *stepState, l leg) error {
+	err := c.Gates.Drop(ctx, l.CopyID)
 	if errors.Is(err, machine.ErrLastCopy) && member(f.array, l).State == md.Failed {
 		return ErrStuck
 	}
@@ -105,31 +109,31 @@ func (c *Coordinator) release(ctx context.Context, f *observation, l leg) error 
 	if err != nil {
 		return err
 	}
-	return c.close(ctx, l.node)
+	return c.close(ctx, l.CopyID)
 }
 
 // resync gives md a copy that is not current. If it fails with the gate open, the next step releases the leg.
-func (c *Coordinator) resync(ctx context.Context, f *observation, node string) error {
-	c.tried = node
-	if err := c.open(ctx, &f.record, node); err != nil {
+func (c *Coordinator) resync(ctx context.Context, f *stepState, id records.CopyID) error {
+	c.tried = id
+	if err := c.open(ctx, &f.record, id); err != nil {
 		return err
 	}
-	mc := f.record.Copy(node)
+	mc := f.record.Disk(id)
 	sb, err := c.superblock(ctx, mc)
 	if err != nil {
-		return errors.Join(err, c.close(ctx, node))
+		return errors.Join(err, c.close(ctx, id))
 	}
 	how := chooseRecovery(mc, sb, f.array)
 	mc.FullResync = how == md.InFull
 	mc.ResyncBegun = true
-	markFull(&f.record, node)
+	markFull(&f.record, id)
 	if err := c.Record.write(ctx, f.record); err != nil {
 		return err
 	}
 	if err := c.checkSources(); err != nil {
 		return err
 	}
-	err = c.Array.Add(c.leg(node).Leg, how)
+	err = c.Array.Add(c.leg(id).Leg, how)
 	if errors.Is(err, md.ErrUnserialized) {
 		return errors.Join(ErrStuck, err)
 	}
@@ -143,8 +147,8 @@ func (c *Coordinator) checkSources() error {
 		return err
 	}
 	for _, l := range c.legs {
-		if c.Gates.Failed(l.node) {
-			return fmt.Errorf("the copy on node %s has failed before a resync", l.node)
+		if c.Gates.Failed(l.CopyID) {
+			return fmt.Errorf("the copy on node %s has failed before a resync", l.Node)
 		}
 	}
 	return nil
@@ -153,7 +157,7 @@ func (c *Coordinator) checkSources() error {
 // admit makes a copy current at the revision of m (rule 11). A gate that fails after these checks writes the record,
 // either before admit does, which then fails, or afterwards.
 func (c *Coordinator) admit(ctx context.Context, m records.Mirror, l leg) error {
-	if err := c.Gates.Cover(ctx, l.node); err != nil {
+	if err := c.Gates.Cover(ctx, l.CopyID); err != nil {
 		return err
 	}
 	// Until now, a write could reach this leg ahead of its bit, while it waits for that bit on the others. After a
@@ -170,19 +174,23 @@ func (c *Coordinator) admit(ctx context.Context, m records.Mirror, l leg) error 
 	if err != nil {
 		return err
 	}
-	sb, err := c.superblock(ctx, m.Copy(l.node))
+	sb, err := c.superblock(ctx, m.Disk(l.CopyID))
 	if err != nil {
 		return err
 	}
 	// A follower's gate has kept its log all along, and knows of repairs that md still lists.
-	follows := m.Copy(l.node).Follower
+	follows := m.Disk(l.CopyID).Follower
 	switch state := member(array, l); {
-	case c.Gates.Failed(l.node) || state.State != md.InSync:
-		return fmt.Errorf("the copy on node %s has failed after its resync", l.node)
+	case c.Gates.Failed(l.CopyID) || state.State != md.InSync:
+		return fmt.Errorf("the copy on node %s has failed after its resync", l.Node)
 	case !sb.InSync || !follows && !sb.Covers(state.BadBlocks):
-		return fmt.Errorf("the metadata of the copy on node %s does not show the end of its resync", l.node)
+		return fmt.Errorf("the metadata of the copy on node %s does not show the end of its resync", l.Node)
 	}
-	makeCurrent(&m, append([]string{l.node}, m.Current...)...)
+	if m.Replacement.ID() == l.CopyID { // the same write removes the old copy (rule 14)
+		*m.Copy(l.Node) = m.Replacement
+		m.Replacement = records.MirrorCopy{}
+	}
+	makeCurrent(&m, append([]string{l.Node}, m.Current...)...)
 	return c.Record.write(ctx, m)
 }
 
@@ -194,14 +202,14 @@ func (c *Coordinator) Grow(ctx context.Context, size int64) error {
 		return err
 	}
 	if action, _ := chooseAction(f); action != ActionNone && action != ActionSize ||
-		len(f.record.Current) < len(f.record.Copies) {
+		len(f.record.Current) < len(f.record.Disks()) {
 		return api.Errorf(api.Refused, "a mirrored volume grows only while all its copies are current").
 			WithHint("wait for the resync, or remove the copy that is not current")
 	}
 	// GrowingTo is never cleared, so a grow that md refuses would make AddCopy refuse adequate disks for ever.
 	for _, l := range c.legs {
 		if member(f.array, l).Room < size {
-			return api.Errorf(api.Refused, "the disk of node %s is too small for that size", l.node)
+			return api.Errorf(api.Refused, "the disk of node %s is too small for that size", l.Node)
 		}
 	}
 	if f.array.ResyncPending && f.array.Size < size {

@@ -78,33 +78,33 @@ func (r Record) update(ctx context.Context, change func(*records.Mirror) error) 
 }
 
 // Confirm returns nil if a node's copy server may admit a session of the term to a disk (rule 6).
-func (r Record) Confirm(ctx context.Context, node string, diskID uint64) error {
+func (r Record) Confirm(ctx context.Context, id records.CopyID) error {
 	m, err := r.read(ctx)
 	if err != nil {
 		return err
 	}
-	if c := m.Copy(node); c == nil || c.DiskID != diskID {
-		return fmt.Errorf("the disk of node %s is not a copy of the volume", node)
+	if m.Disk(id) == nil {
+		return fmt.Errorf("the disk of node %s is not a copy of the volume", id.Node)
 	}
 	return nil
 }
 
-// Drop returns nil once a node's copy is neither current nor a follower, and no earlier write of the record can make it
+// Drop returns nil once a copy is neither current nor a follower, and no earlier write of the record can make it
 // so. machine.ErrLastCopy lasts until another copy is current, and ErrTermOver for ever. After any other error the
 // outcome is unknown.
-func (r Record) Drop(ctx context.Context, node string) error {
-	return r.update(ctx, func(m *records.Mirror) error { return drop(m, node) })
+func (r Record) Drop(ctx context.Context, id records.CopyID) error {
+	return r.update(ctx, func(m *records.Mirror) error { return drop(m, id) })
 }
 
-func drop(m *records.Mirror, node string) error {
-	if m.IsOnlyCurrent(node) {
+func drop(m *records.Mirror, id records.CopyID) error {
+	if isLastCopy(m, id) {
 		return machine.ErrLastCopy
 	}
-	if c := m.Copy(node); c != nil {
+	if c := m.Disk(id); c != nil {
 		c.Follower = false
 	}
-	others := slices.DeleteFunc(slices.Clone(m.Current), func(n string) bool { return n == node })
-	if len(others) < len(m.Current) {
+	if m.IsCurrentDisk(id) {
+		others := slices.DeleteFunc(slices.Clone(m.Current), func(n string) bool { return n == id.Node })
 		*m = m.WithCurrent(time.Now(), others...)
 	}
 	return nil
@@ -135,7 +135,7 @@ func (r Record) MarkBitmapIncomplete(ctx context.Context) error {
 // releases its leg.
 func (r Record) RemoveCopy(ctx context.Context, node string) error {
 	return r.update(ctx, func(m *records.Mirror) error {
-		if err := drop(m, node); err != nil {
+		if c := m.Copy(node); c != nil && drop(m, c.ID()) != nil {
 			return api.Errorf(api.Refused, "the copy on node %s is the only current copy", node).
 				WithHint("add another copy, and wait for its resync")
 		}

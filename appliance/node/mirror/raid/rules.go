@@ -10,13 +10,15 @@ import (
 	"lunar/datapath/md"
 )
 
-// inspected is a copy with its superblock.
-type inspected struct {
+// copySuperblock is a copy with its superblock.
+type copySuperblock struct {
 	md.Superblock
 	node string
 }
 
-func nodesOf(copies []inspected) []string {
+func (c copySuperblock) id() records.CopyID { return records.CopyID{Node: c.node, DiskID: c.DiskID} }
+
+func nodesOf(copies []copySuperblock) []string {
 	nodes := make([]string, len(copies))
 	for i, c := range copies {
 		nodes[i] = c.node
@@ -41,7 +43,7 @@ func checkIdentity(volumeID string, c *records.MirrorCopy, sb md.Superblock) err
 }
 
 // sameStop reports whether the copies may be assembled together (rule 10). One copy always may.
-func sameStop(copies []inspected) bool {
+func sameStop(copies []copySuperblock) bool {
 	for i, c := range copies {
 		for _, other := range copies[:i] {
 			if !c.SameStop(other.Superblock) {
@@ -52,39 +54,43 @@ func sameStop(copies []inspected) bool {
 	return true
 }
 
-// hasAllWrites reports whether the record names a node's copy as current, or as a follower.
-func hasAllWrites(m *records.Mirror, node string) bool {
-	c := m.Copy(node)
-	return c != nil && (c.Follower || m.IsCurrent(node))
+// hasAllWrites reports whether the record names a copy as current, or as a follower.
+func hasAllWrites(m *records.Mirror, id records.CopyID) bool {
+	c := m.Disk(id)
+	return c != nil && (c.Follower || m.IsCurrentDisk(id))
+}
+
+func isLastCopy(m *records.Mirror, id records.CopyID) bool {
+	return len(m.Current) == 1 && m.IsCurrentDisk(id)
 }
 
 // chooseStart returns the copies that stay current at the start of a term, and those that follow them (rule 10). One of
 // the usable copies must be current.
 func chooseStart(
-	m *records.Mirror, usable []inspected, self string, failed func(string) bool,
-) (kept, followers []inspected) {
-	current := slices.DeleteFunc(slices.Clone(usable), func(c inspected) bool { return !m.IsCurrent(c.node) })
+	m *records.Mirror, usable []copySuperblock, self string, failed func(records.CopyID) bool,
+) (kept, followers []copySuperblock) {
+	current := slices.DeleteFunc(slices.Clone(usable), func(c copySuperblock) bool { return !m.IsCurrent(c.node) })
 	if len(current) == len(usable) && sameStop(current) {
 		return current, nil
 	}
 	source := current[0]
 	for _, c := range current {
-		if !failed(c.node) && (c.node == self || failed(source.node)) {
+		if !failed(c.id()) && (c.node == self || failed(source.id())) {
 			source = c
 		}
 	}
 	if source.Size < m.Size { // md could not grow during the resync
-		return []inspected{source}, nil
+		return []copySuperblock{source}, nil
 	}
-	return []inspected{source}, slices.DeleteFunc(slices.Clone(usable), func(c inspected) bool {
-		return c.node == source.node || failed(c.node)
+	return []copySuperblock{source}, slices.DeleteFunc(slices.Clone(usable), func(c copySuperblock) bool {
+		return c.node == source.node || failed(c.id())
 	})
 }
 
-// markFull demands a full resync of the copies that are not current, apart from one (rule 12).
-func markFull(m *records.Mirror, except string) {
-	for i := range m.Copies {
-		if c := &m.Copies[i]; c.Node != except && !m.IsCurrent(c.Node) {
+// markFull demands a full resync of the copies that are not current, with exceptions (rule 12).
+func markFull(m *records.Mirror, except ...records.CopyID) {
+	for _, c := range m.Disks() {
+		if !slices.Contains(except, c.ID()) && !m.IsCurrentDisk(c.ID()) {
 			c.FullResync = true
 		}
 	}
@@ -109,9 +115,9 @@ func setFollowers(m *records.Mirror, nodes ...string) {
 }
 
 // beginTerm changes the record for an array that is assembled from the given copies (rules 9, 10 and 12).
-func beginTerm(m *records.Mirror, kept, followers []inspected) error {
+func beginTerm(m *records.Mirror, kept, followers []copySuperblock) error {
 	for i, c := range slices.Concat(kept, followers) {
-		if !hasAllWrites(m, c.node) || i < len(kept) && !m.IsCurrent(c.node) {
+		if !hasAllWrites(m, c.id()) || i < len(kept) && !m.IsCurrent(c.node) {
 			return fmt.Errorf("the copy on node %s has been dropped meanwhile", c.node)
 		}
 	}
@@ -126,7 +132,7 @@ func beginTerm(m *records.Mirror, kept, followers []inspected) error {
 			}
 		}
 		if m.BitmapIncomplete {
-			markFull(m, "")
+			markFull(m)
 		}
 	}
 	m.BitmapIncomplete = false
@@ -152,25 +158,25 @@ func chooseRecovery(c *records.MirrorCopy, sb md.Superblock, array md.Status) md
 }
 
 // lists reports whether c was in an array with a member of the given number.
-func (c inspected) lists(number int) bool {
+func (c copySuperblock) lists(number int) bool {
 	return number < len(c.Roles) && c.Roles[number] != md.Spare
 }
 
 // ranWith reports whether c's superblock names another copy as a member. A copy also lists its own number, which is
 // unique only within one running array: each single source of a conversion has number 0.
-func (c inspected) ranWith(other inspected) bool {
+func (c copySuperblock) ranWith(other copySuperblock) bool {
 	return c.Number != other.Number && c.lists(other.Number)
 }
 
 // chooseRestored returns the copies that certainly have every acknowledged write, given all copies of a restored
 // record (rule 13). The error says why an administrator must choose.
-func chooseRestored(all []inspected) ([]inspected, error) {
-	var winners []inspected
+func chooseRestored(all []copySuperblock) ([]copySuperblock, error) {
+	var winners []copySuperblock
 	for _, c := range all {
 		switch {
 		case !c.InSync:
 		case len(winners) == 0 || c.Events > winners[0].Events:
-			winners = []inspected{c}
+			winners = []copySuperblock{c}
 		case c.Events == winners[0].Events:
 			winners = append(winners, c)
 		}
@@ -188,7 +194,7 @@ func chooseRestored(all []inspected) ([]inspected, error) {
 }
 
 // checkWinner returns an error if another copy may have writes that the one with the highest event count lacks.
-func checkWinner(winner inspected, all []inspected) error {
+func checkWinner(winner copySuperblock, all []copySuperblock) error {
 	stoppedWith := 0
 	for _, c := range all {
 		switch {
@@ -228,19 +234,19 @@ const (
 	ActionResync  Action = "start a resync"
 )
 
-// observation is what a step decides by. The record must have been read before the rest.
-type observation struct {
+// stepState is what a step decides by. The record must have been read before the rest.
+type stepState struct {
 	record records.Mirror
 	array  md.Status
 	legs   []leg
-	tried  string // the node whose resync was attempted last
+	tried  records.CopyID // the copy whose resync was attempted last
+	held   records.CopyID // see Coordinator.HoldReplacement
 }
 
 // leg is a copy that has a gate.
 type leg struct {
 	md.Leg
-	node   string
-	diskID uint64
+	records.CopyID
 	failed bool // its gate has failed, or has begun to
 }
 
@@ -253,71 +259,71 @@ func member(array md.Status, l leg) md.Member {
 }
 
 // mustRelease reports whether a leg is of no further use. The gate of the only current copy goes on trying.
-func (f *observation) mustRelease(l leg) bool {
-	if c := f.record.Copy(l.node); c == nil || c.DiskID != l.diskID {
+func (f *stepState) mustRelease(l leg) bool {
+	if f.record.Disk(l.CopyID) == nil || l.CopyID == f.held {
 		return true
 	}
-	return member(f.array, l).State == md.Failed || l.failed && !f.record.IsOnlyCurrent(l.node)
+	return member(f.array, l).State == md.Failed || l.failed && !isLastCopy(&f.record, l.CopyID)
 }
 
 // isStuck reports whether md has failed the only current copy.
-func (f *observation) isStuck(l leg) bool {
-	return f.record.IsOnlyCurrent(l.node) && member(f.array, l).State == md.Failed
+func (f *stepState) isStuck(l leg) bool {
+	return isLastCopy(&f.record, l.CopyID) && member(f.array, l).State == md.Failed
 }
 
-func (f *observation) anyGateFailed() bool {
+func (f *stepState) anyGateFailed() bool {
 	return slices.ContainsFunc(f.legs, func(l leg) bool { return l.failed })
 }
 
 // idleResync returns the node of a copy that waits for md although nothing holds md up, or "".
-func (f *observation) idleResync() string {
+func (f *stepState) idleResync() string {
 	i := slices.IndexFunc(f.legs, func(l leg) bool { return member(f.array, l).State == md.Behind })
 	if i < 0 || f.array.Action != md.Idle || f.anyGateFailed() {
 		return ""
 	}
-	return f.legs[i].node
+	return f.legs[i].Node
 }
 
-// chooseAction returns the most urgent action, and the node that it concerns.
-func chooseAction(f *observation) (Action, string) {
+// chooseAction returns the most urgent action, and the copy that it concerns.
+func chooseAction(f *stepState) (_ Action, none records.CopyID) {
 	// This release ends the term. It comes first, because md may refuse to give up another leg as its last.
 	if i := slices.IndexFunc(f.legs, f.isStuck); i >= 0 {
-		return ActionRelease, f.legs[i].node
+		return ActionRelease, f.legs[i].CopyID
 	}
 	if i := slices.IndexFunc(f.legs, f.mustRelease); i >= 0 {
-		return ActionRelease, f.legs[i].node
+		return ActionRelease, f.legs[i].CopyID
 	}
-	if f.array.Slots != max(len(f.record.Copies), 2) {
-		return ActionSlots, ""
+	if f.array.Slots != max(len(f.record.Disks()), 2) {
+		return ActionSlots, none
 	}
 	if f.array.Size > f.record.Size {
-		return ActionSize, ""
+		return ActionSize, none
 	}
 	// Copies are added one at a time, because the resync of one marks the others (rule 12).
-	if i := slices.IndexFunc(f.legs, func(l leg) bool { return !f.record.IsCurrent(l.node) }); i >= 0 {
+	if i := slices.IndexFunc(f.legs, func(l leg) bool { return !f.record.IsCurrentDisk(l.CopyID) }); i >= 0 {
 		if member(f.array, f.legs[i]).State == md.InSync && !f.array.ResyncPending {
-			return ActionAdmit, f.legs[i].node
+			return ActionAdmit, f.legs[i].CopyID
 		}
-		return ActionNone, ""
+		return ActionNone, none
 	}
 	// A resync makes its target incomplete at once. If the source is failing, no complete copy may be left.
 	if f.anyGateFailed() {
-		return ActionNone, ""
+		return ActionNone, none
 	}
 	// While md resyncs after a crash or a grow, Linux 6.12 may read from a leg that is not in sync.
-	if node := f.nextAbsent(); node != "" && !f.array.ResyncPending {
-		return ActionResync, node
+	if id := f.nextAbsent(); id != none && !f.array.ResyncPending {
+		return ActionResync, id
 	}
-	return ActionNone, ""
+	return ActionNone, none
 }
 
-// nextAbsent returns a copy without a leg, or "". They take turns, so that an unreachable one holds up no other.
-func (f *observation) nextAbsent() (node string) {
-	for _, c := range f.record.Copies {
-		hasLeg := slices.ContainsFunc(f.legs, func(l leg) bool { return l.node == c.Node })
-		if !hasLeg && (node == "" || node == f.tried) {
-			node = c.Node
+// nextAbsent returns a copy without a leg, or zero. They take turns, so that an unreachable one holds up no other.
+func (f *stepState) nextAbsent() (id records.CopyID) {
+	for _, c := range f.record.Disks() {
+		hasLeg := slices.ContainsFunc(f.legs, func(l leg) bool { return l.CopyID == c.ID() })
+		if !hasLeg && c.ID() != f.held && (id.Node == "" || id == f.tried) {
+			id = c.ID()
 		}
 	}
-	return node
+	return id
 }

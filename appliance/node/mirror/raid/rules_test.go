@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
@@ -30,6 +31,13 @@ func TestChangesOfTheCopiesAreRefused(t *testing.T) {
 			return AddCopy(m, records.MirrorCopy{Node: node, DiskID: 9, DiskSize: diskSize})
 		}
 	}
+	replace := func(node string, diskSize int64) func(*records.Mirror) error {
+		return func(m *records.Mirror) error {
+			return ReplaceCopy(m, records.MirrorCopy{Node: node, DiskID: 8, DiskSize: diskSize})
+		}
+	}
+	addWhileReplacing := func(m *records.Mirror) error { return errors.Join(replace("A", 1<<30)(m), add("C", 1<<30)(m)) }
+	cancelB := func(m *records.Mirror) error { return CancelReplacement(m, m.Copy("B").ID()) }
 	removeB := func(m *records.Mirror) error { return RemoveStaleCopy(m, "B") }
 	for _, c := range []struct {
 		copies, current, want string
@@ -39,6 +47,11 @@ func TestChangesOfTheCopiesAreRefused(t *testing.T) {
 		{"A B C", "A", "already has 3 copies", add("D", 1<<30)},
 		{"A", "A", "too small", add("B", 1<<20)},
 		{"A", "", "not known", add("B", 1<<30)},
+		{"A B", "A", "has no copy", replace("C", 1<<30)},
+		{"A B", "A", "too small", replace("B", 1<<20)},
+		{"A B C", "A", "already has 3 copies", replace("B", 1<<30)},
+		{"A B", "A", "is being replaced", addWhileReplacing},
+		{"A B", "A B", "already finished", cancelB},
 		{"A B", "A B", "only the coordinator", removeB},
 		{"A B", "", "not known", removeB},
 	} {
@@ -90,17 +103,17 @@ func TestChooseRecovery(t *testing.T) {
 
 func TestChooseRestored(t *testing.T) {
 	const none = md.Spare
-	copyOf := func(number int, events uint64, clean bool, roles ...int) inspected {
-		return inspected{md.Superblock{
+	copyOf := func(number int, events uint64, clean bool, roles ...int) copySuperblock {
+		return copySuperblock{md.Superblock{
 			Number: number, Slot: roles[number], InSync: true, Events: events, Clean: clean, Roles: roles,
 		}, string(rune('A' + number))}
 	}
-	onB := func(c inspected) inspected { return inspected{c.Superblock, "B"} }
+	onB := func(c copySuperblock) copySuperblock { return copySuperblock{c.Superblock, "B"} }
 	filling := onB(copyOf(0, 9, true, 0, none))
 	filling.InSync = false
-	spare := inspected{md.Superblock{Slot: none, Roles: []int{0}}, "B"}
+	spare := copySuperblock{md.Superblock{Slot: none, Roles: []int{0}}, "B"}
 	for name, c := range map[string]struct {
-		a, b inspected
+		a, b copySuperblock
 		want string
 	}{
 		"the same stop":      {copyOf(0, 5, true, 0, 1), copyOf(1, 5, true, 0, 1), "AB"},
@@ -114,7 +127,7 @@ func TestChooseRestored(t *testing.T) {
 		"an unknown member":  {copyOf(0, 9, true, 0, none, 1), copyOf(1, 5, false, 0, 1), ""},
 		"a stop with others": {copyOf(0, 5, true, 0, 1, 2), copyOf(1, 5, true, 0, 1, 2), ""},
 	} {
-		winners, err := chooseRestored([]inspected{c.a, c.b})
+		winners, err := chooseRestored([]copySuperblock{c.a, c.b})
 		if got := strings.Join(nodesOf(winners), ""); got != c.want || (err == nil) != (c.want != "") {
 			t.Errorf("%s: %q, %v", name, got, err)
 		}
@@ -243,6 +256,31 @@ func TestAReplacementKeepsTwoCurrentCopies(t *testing.T) {
 	}
 }
 
+func TestAReplacementWithinANodeKeepsTwoCurrentCopies(t *testing.T) {
+	w := calmWorld(t)
+	holder := w.db.holder
+	lapsed := func() bool { return len(w.db.record.Current) < 2 }
+	for _, n := range w.nodes[:2] { // one of them coordinates
+		old := n.disk
+		w.replaceCopy(n)
+		w.run(patience, func() bool { return lapsed() || w.isRedundant() })
+		if lapsed() || n.disk == old || !w.db.record.IsCurrentDisk(n.disk.copyID()) || holder.dead || w.failure != "" {
+			t.Fatalf("the record is %+v: %s", w.db.record, w.failure)
+		}
+	}
+}
+
+func TestARestoreOrARemovalEndsAReplacement(t *testing.T) {
+	m := mirrorOf("A B", "A")
+	if err := ReplaceCopy(&m, records.MirrorCopy{Node: "B", DiskID: 9, DiskSize: 1 << 30}); err != nil {
+		t.Fatal(err)
+	}
+	restored := m.WithCurrent(time.Time{})
+	if err := RemoveStaleCopy(&m, "B"); err != nil || m.IsReplacing() || restored.IsReplacing() {
+		t.Errorf("%+v, %+v: %v", m, restored, err)
+	}
+}
+
 func TestAResyncMarksTheOtherStaleCopy(t *testing.T) {
 	w := calmWorld(t)
 	w.addCopy(w.node("C"))
@@ -263,20 +301,21 @@ func TestAResyncMarksTheOtherStaleCopy(t *testing.T) {
 func TestOnlyTheTermWritesAndIsConfirmed(t *testing.T) {
 	w := calmWorld(t)
 	own := w.db.holder.record
+	a, other := records.CopyID{Node: "A"}, records.CopyID{Node: "A", DiskID: 7}
 	for name, term := range map[string]Term{
 		"an earlier term":  {own.Term.Key - 1, own.Term.Nonce},
 		"before a restore": {own.Term.Key, "other"},
 	} {
 		r := Record{own.Store, volumeID, term}
-		err := w.call(func(ctx context.Context) error { return r.Confirm(ctx, "A", 0) })
+		err := w.call(func(ctx context.Context) error { return r.Confirm(ctx, a) })
 		if !errors.Is(err, ErrTermOver) {
 			t.Errorf("%s is confirmed: %v", name, err)
 		}
-		if err := w.call(func(ctx context.Context) error { return r.Drop(ctx, "A") }); !errors.Is(err, ErrTermOver) {
+		if err := w.call(func(ctx context.Context) error { return r.Drop(ctx, a) }); !errors.Is(err, ErrTermOver) {
 			t.Errorf("%s drops a copy: %v", name, err)
 		}
 	}
-	if w.call(func(ctx context.Context) error { return own.Confirm(ctx, "A", 7) }) == nil {
+	if w.call(func(ctx context.Context) error { return own.Confirm(ctx, other) }) == nil {
 		t.Error("another disk is confirmed")
 	}
 	err := w.call(func(ctx context.Context) error { return w.offline(w.node("A")).Use(ctx, "A") })
@@ -290,7 +329,7 @@ func TestOnlyTheTermWritesAndIsConfirmed(t *testing.T) {
 		t.Errorf("the record is written after the term: %v", err)
 	}
 	own.Term.Key = 0
-	err = w.call(func(ctx context.Context) error { return own.Confirm(ctx, "A", 0) })
+	err = w.call(func(ctx context.Context) error { return own.Confirm(ctx, a) })
 	if !errors.Is(err, ErrTermOver) {
 		t.Errorf("the absence of a term is confirmed: %v", err)
 	}
@@ -336,15 +375,15 @@ func TestAnUnconvertedCopyIsNotUsed(t *testing.T) {
 }
 
 func TestChooseActionWithFailedLegs(t *testing.T) {
-	a, b := leg{Path: "A", node: "A", failed: true}, leg{Path: "B", node: "B", diskID: 1}
-	f := &observation{record: mirrorOf("A B", "A"), legs: []leg{a}}
+	a, b := leg{Path: "A", Node: "A", failed: true}, leg{Path: "B", Node: "B", DiskID: 1}
+	f := &stepState{record: mirrorOf("A B", "A"), legs: []leg{a}}
 	f.array = md.Status{Slots: 2, Members: []md.Member{{Path: "A", State: md.InSync}}}
 	if action, _ := chooseAction(f); action != ActionNone {
 		t.Errorf("with a failing source: %s", action)
 	}
-	f = &observation{record: mirrorOf("A B", "B"), legs: []leg{a, b}}
-	if action, node := chooseAction(f); action != ActionRelease || node != "B" {
-		t.Errorf("after md has failed the only current copy: %s of %s", action, node)
+	f = &stepState{record: mirrorOf("A B", "B"), legs: []leg{a, b}}
+	if action, id := chooseAction(f); action != ActionRelease || id != b.CopyID {
+		t.Errorf("after md has failed the only current copy: %s of %v", action, id)
 	}
 }
 
@@ -382,7 +421,7 @@ func TestAnAbandonedResyncIsReportedAndNotRepeated(t *testing.T) {
 	w.logSize = 1
 	source.rotten = 0b11
 	m := cloneRecord(w.db.record)
-	markFull(&m, "")
+	markFull(&m)
 	w.put(m)
 	stale.node.cutOff = false
 	w.run(100*tickTime, nil)

@@ -73,7 +73,7 @@ func (a *array) withoutSync(change func()) {
 }
 
 func (a *array) load(leg md.Leg) (*rdev, image, error) {
-	l := a.gates.leg(leg.Path)
+	l := a.gates.legAt(leg.Path)
 	m, err := a.gates.readMetadata(l, superPlace, logPlace, headerPlace, bitsPlace)
 	if err != nil {
 		return nil, m, err
@@ -151,7 +151,7 @@ func (a *array) AssembleFrom(ctx context.Context, source md.Leg, followers []md.
 		sb.Clean, sb.Slot, sb.Roles = false, slot, roles
 		m[superPlace].super = &sb
 		m[bitsPlace].value = int(dirty & (1<<(first.Size/sectorSize/chunkSectors) - 1))
-		if err := a.writePlaces(a.gates.leg(leg.Path), &m, headerPlace, bitsPlace, superPlace); err != nil {
+		if err := a.writePlaces(a.gates.legAt(leg.Path), &m, headerPlace, bitsPlace, superPlace); err != nil {
 			return err
 		}
 	}
@@ -192,7 +192,7 @@ func (a *array) Status() (md.Status, error) {
 	}
 	for _, r := range a.members {
 		s.Members = append(s.Members, md.Member{
-			Path: r.leg.copy.Node, State: r.state(), Room: maxSectors * sectorSize, BadBlocks: r.bad.ranges(),
+			Path: r.leg.path, State: r.state(), Room: maxSectors * sectorSize, BadBlocks: r.bad.ranges(),
 		})
 	}
 	a.pause()
@@ -233,7 +233,7 @@ func (a *array) Add(leg md.Leg, how md.Recovery) error {
 	if !a.settled() {
 		return md.ErrUnsettled
 	}
-	a.checkSource(a.term, a.gates.leg(leg.Path))
+	a.checkSource(a.term, a.gates.legAt(leg.Path))
 	if len(a.members) >= a.slots {
 		return errors.New("all slots are taken")
 	}
@@ -299,7 +299,7 @@ func (a *array) fail(r *rdev) error {
 }
 
 func (a *array) Remove(_ context.Context, legPath string) error {
-	i := slices.IndexFunc(a.members, func(r *rdev) bool { return r.leg.copy.Node == legPath })
+	i := slices.IndexFunc(a.members, func(r *rdev) bool { return r.leg.path == legPath })
 	if i < 0 {
 		return nil
 	}

@@ -102,10 +102,12 @@ type disk struct {
 
 func (d *disk) String() string { return fmt.Sprintf("%s#%d", d.node.name, d.id) }
 
+func (d *disk) copyID() records.CopyID { return records.CopyID{Node: d.node.name, DiskID: d.id} }
+
 func (w *world) garbage() block { return block{value: -1 - w.rand.IntN(1000)} }
 
 // format does what md.Format does.
-func (w *world) format(n *node, c md.Copy) {
+func (w *world) format(n *node, c md.Copy) *disk {
 	sb := md.Superblock{Array: md.ArrayOf(c.VolumeID), DiskID: c.DiskID, Size: c.Size, Clean: true, Slot: c.Slot}
 	d := &disk{id: c.DiskID, node: n}
 	for s := range maxSectors {
@@ -124,7 +126,7 @@ func (w *world) format(n *node, c md.Copy) {
 	d.durable[headerPlace].value = int(sb.Events)
 	d.durable[superPlace].super = &superblock{Superblock: sb, slots: 2}
 	d.cached = d.durable
-	n.disk = d
+	return d
 }
 
 // request is one of md's requests to a leg.
@@ -211,10 +213,13 @@ type session struct {
 var errUnreachable = errors.New("the copy is unreachable")
 
 // fence ends a disk's session and waits for its I/O, if confirm agrees (rule 6). It returns the next session.
-func (w *world) fence(from *node, c records.MirrorCopy, confirm func(*node) error) (*session, error) {
+func (w *world) fence(from *node, c records.MirrorCopy, confirm func(*disk) error) (*session, error) {
 	w.pause()
 	n := w.node(c.Node)
 	d, server, deadline := n.disk, n.process, w.now+openTime
+	if n.other != nil && n.other.id == c.DiskID {
+		d = n.other
+	}
 	gone := func() bool { return server.dead || w.now > deadline }
 	if server.dead || d == nil || d.destroyed || !linked(from, n) {
 		return nil, errUnreachable
@@ -224,7 +229,7 @@ func (w *world) fence(from *node, c records.MirrorCopy, confirm func(*node) erro
 		return nil, errUnreachable
 	}
 	d.admitting = w.running.owner
-	err := confirm(n)
+	err := confirm(d)
 	if err == nil {
 		d.session = nil
 		w.await(func() bool { return d.busy == 0 || gone() })
@@ -239,7 +244,7 @@ func (w *world) fence(from *node, c records.MirrorCopy, confirm func(*node) erro
 
 func (w *world) offline(n *node) Offline {
 	inspect := func(_ context.Context, c records.MirrorCopy) (md.Superblock, error) {
-		s, err := w.fence(n, c, func(*node) error { return nil })
+		s, err := w.fence(n, c, func(*disk) error { return nil })
 		if err != nil || s.disk.failing {
 			return md.Superblock{}, errUnreachable
 		}

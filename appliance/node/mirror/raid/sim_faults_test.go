@@ -12,7 +12,7 @@ var faults = []func(*world, *node){
 	(*world).powerCut, (*world).powerCut, (*world).kill, (*world).blackout, (*world).partition, (*world).loseDatabase,
 	(*world).resetConnection, (*world).hangDisk, (*world).failDisk, (*world).destroyDisk, (*world).rot, (*world).rot,
 	(*world).failByMD, (*world).move, (*world).addCopy, (*world).removeCopy, (*world).use, (*world).grow,
-	(*world).backUpOrRestore, (*world).flicker, (*world).rotEverywhere,
+	(*world).backUpOrRestore, (*world).flicker, (*world).rotEverywhere, (*world).replaceCopy,
 }
 
 // themes are sets of faults that do harm only together, which a random choice would seldom find.
@@ -24,6 +24,8 @@ var themes = [][]func(*world, *node){
 	{(*world).rotEverywhere, (*world).flicker, (*world).resetConnection, (*world).hangDisk},
 	{(*world).backUpOrRestore, (*world).use, (*world).partition, (*world).resetConnection},
 	{(*world).backUpOrRestore, (*world).addCopy, (*world).removeCopy, (*world).resetConnection, (*world).move},
+	{(*world).replaceCopy, (*world).replaceCopy, (*world).failDisk, (*world).killCoordinator, (*world).rot},
+	{(*world).replaceCopy, (*world).backUpOrRestore, (*world).resetConnection, (*world).loseDatabase},
 	{(*world).failByMD, (*world).resetConnection, (*world).loseDatabase},
 }
 
@@ -59,8 +61,8 @@ func (w *world) kill(n *node) {
 
 func (w *world) halt(n *node) {
 	n.process.dead = true
-	if n.disk != nil {
-		n.disk.session = nil
+	for _, d := range n.disks() {
+		d.session = nil
 	}
 	for _, t := range w.terms {
 		if t.node == n {
@@ -80,8 +82,8 @@ func (w *world) powerCut(n *node) {
 	w.logf("%s loses power", n.name)
 	w.kill(n)
 	n.boots++
-	if n.disk != nil {
-		w.losePower(n.disk)
+	for _, d := range n.disks() {
+		w.losePower(d)
 	}
 }
 
@@ -127,23 +129,31 @@ func (w *world) resetConnection(n *node) {
 	}
 }
 
+// victim returns one of a node's disks, or nil.
+func (w *world) victim(n *node) *disk {
+	if n.other != nil && w.db.record.Replacement.DiskID == n.other.id && w.chance(50) {
+		return n.other
+	}
+	return n.disk
+}
+
 func (w *world) hangDisk(n *node) {
-	if n.disk != nil {
-		w.logf("%s hangs", n.disk)
-		n.disk.hungUntil = w.now + w.faultTime()
+	if d := w.victim(n); d != nil {
+		w.logf("%s hangs", d)
+		d.hungUntil = w.now + w.faultTime()
 	}
 }
 
 func (w *world) failDisk(n *node) {
-	if n.disk != nil {
-		w.during(&n.disk.failing, n, "its disk fails")
+	if d := w.victim(n); d != nil {
+		w.during(&d.failing, n, d.String()+" fails")
 	}
 }
 
 func (w *world) destroyDisk(n *node) {
-	if n.disk != nil && w.chance(30) {
-		w.logf("%s is destroyed", n.disk)
-		n.disk.destroyed = true
+	if d := w.victim(n); d != nil && w.chance(30) {
+		w.logf("%s is destroyed", d)
+		d.destroyed = true
 		w.changed = true
 	}
 }
@@ -158,9 +168,9 @@ func (w *world) rotEverywhere(*node) {
 }
 
 func (w *world) rotSector(n *node, s int) {
-	if n.disk != nil {
-		w.logf("sector %d of %s rots", s, n.disk)
-		n.disk.rotten |= 1 << s
+	if d := w.victim(n); d != nil {
+		w.logf("sector %d of %s rots", s, d)
+		d.rotten |= 1 << s
 		w.sectors[s].rottedAt = w.writes
 		w.changed = true
 	}
@@ -199,17 +209,29 @@ func (w *world) newCopy(n *node) records.MirrorCopy {
 	return records.MirrorCopy{Node: n.name, DiskID: uint64(len(w.disks)), DiskSize: 1 << 30}
 }
 
-func (w *world) addCopy(n *node) {
-	m, c := cloneRecord(w.db.record), w.newCopy(n)
-	if n.process.dead || AddCopy(&m, c) != nil {
+func (w *world) addCopy(n *node) { w.addDisk(n, &n.disk, AddCopy) }
+
+// replaceCopy sometimes cancels a replacement instead.
+func (w *world) replaceCopy(n *node) {
+	if m := cloneRecord(w.db.record); m.IsReplacing() && w.chance(30) && CancelReplacement(&m, m.Replacement.ID()) == nil {
+		w.put(m)
 		return
 	}
-	if n.disk != nil {
-		n.disk.session = nil
-		n.disk.destroyed = true
+	w.addDisk(n, &n.other, ReplaceCopy)
+}
+
+// addDisk overwrites the disk in a bay of a node.
+func (w *world) addDisk(n *node, bay **disk, change func(*records.Mirror, records.MirrorCopy) error) {
+	m, c := cloneRecord(w.db.record), w.newCopy(n)
+	if n.process.dead || change(&m, c) != nil {
+		return
 	}
-	w.format(n, SpareCopy(volumeID, &m, c))
-	w.disks = append(w.disks, n.disk)
+	if old := *bay; old != nil {
+		old.session = nil
+		old.destroyed = true
+	}
+	*bay = w.format(n, SpareCopy(volumeID, &m, c))
+	w.disks = append(w.disks, *bay)
 	w.put(m)
 }
 
@@ -263,6 +285,9 @@ func (w *world) maintain() (hopeless bool) {
 		if !intact(c) {
 			w.removeCopy(w.node(c.Node))
 		}
+	}
+	if m.IsReplacing() && !intact(m.Replacement) {
+		w.replaceCopy(w.node(m.Replacement.Node))
 	}
 	if len(m.Copies) < 2 {
 		w.addCopy(pick(&w.scheduler, w.nodes))

@@ -20,6 +20,7 @@ type gates struct {
 
 type simLeg struct {
 	index    machine.Leg
+	path     string
 	copy     records.MirrorCopy
 	disk     *disk
 	session  *session
@@ -29,8 +30,12 @@ type simLeg struct {
 	orphaned bool       // the disks of all members were destroyed before its gate was opened
 }
 
-func (g *gates) leg(node string) *simLeg {
-	return g.legs[slices.IndexFunc(g.legs[:], func(l *simLeg) bool { return l != nil && l.copy.Node == node })]
+func (g *gates) legAt(path string) *simLeg {
+	return g.legs[slices.IndexFunc(g.legs[:], func(l *simLeg) bool { return l != nil && l.path == path })]
+}
+
+func (g *gates) leg(id records.CopyID) *simLeg {
+	return g.legs[slices.IndexFunc(g.legs[:], func(l *simLeg) bool { return l != nil && l.copy.ID() == id })]
 }
 
 func (g *gates) attached(l *simLeg) bool { return !g.dead && g.legs[l.index] == l }
@@ -117,7 +122,7 @@ func (g *gates) carryOut(o machine.Output, l *simLeg) {
 }
 
 func (g *gates) recordDrop(l *simLeg) {
-	outcome := Outcome(g.record.Drop(context.Background(), l.copy.Node))
+	outcome := Outcome(g.record.Drop(context.Background(), l.copy.ID()))
 	g.pause()
 	if outcome == machine.LastCopy {
 		l.refusals++
@@ -194,12 +199,12 @@ func (g *gates) breakSession(l *simLeg, s *session) {
 }
 
 func (g *gates) connect(c records.MirrorCopy) (*session, error) {
-	return g.fence(g.node, c, func(server *node) error {
-		asked := Record{Store: client{world: g.world, node: server}, VolumeID: volumeID, Term: g.record.Term}
-		if server.disk.id != c.DiskID {
+	return g.fence(g.node, c, func(d *disk) error {
+		asked := Record{Store: client{world: g.world, node: d.node}, VolumeID: volumeID, Term: g.record.Term}
+		if d.id != c.DiskID {
 			return errUnreachable
 		}
-		return asked.Confirm(context.Background(), server.name, server.disk.id)
+		return asked.Confirm(context.Background(), d.copyID())
 	})
 }
 
@@ -227,6 +232,7 @@ func (g *gates) Open(_ context.Context, c records.MirrorCopy, current bool) (md.
 		g.persist(s.disk, logPlace)
 	}
 	l := &simLeg{index: machine.Leg(slices.Index(g.legs[:], nil)), copy: c, disk: s.disk, session: s}
+	l.path = s.disk.String()
 	l.orphaned = g.array.countMembers(func(r *rdev) bool { return r.inSync && !r.leg.disk.destroyed }) == 0
 	g.legs[l.index] = l
 	g.machine.Attach(l.index, machine.Copy{
@@ -234,7 +240,7 @@ func (g *gates) Open(_ context.Context, c records.MirrorCopy, current bool) (md.
 		Bits:      []byte{byte(s.disk.cached[bitsPlace].value)},
 		LogOffset: logPlace * sectorSize, BadBlocks: s.disk.cached.logged().extents(), Current: current,
 	})
-	return md.Leg{Path: c.Node, Remote: c.Node != g.node.name}, nil
+	return md.Leg{Path: l.path, Remote: c.Node != g.node.name}, nil
 }
 
 var errIO = errors.New("I/O error")
@@ -250,18 +256,18 @@ func (g *gates) readMetadata(l *simLeg, places ...int) (m image, err error) {
 	return m, nil
 }
 
-func (g *gates) Superblock(_ context.Context, node string) (md.Superblock, error) {
-	m, err := g.readMetadata(g.leg(node), superPlace, logPlace)
+func (g *gates) Superblock(_ context.Context, id records.CopyID) (md.Superblock, error) {
+	m, err := g.readMetadata(g.leg(id), superPlace, logPlace)
 	if err != nil {
 		return md.Superblock{}, err
 	}
-	g.leg(node).usable = true
+	g.leg(id).usable = true
 	return m.superblock(), nil
 }
 
-func (g *gates) Cover(_ context.Context, node string) error {
+func (g *gates) Cover(_ context.Context, id records.CopyID) error {
 	g.pause()
-	if !g.machine.Cover(g.leg(node).index) {
+	if !g.machine.Cover(g.leg(id).index) {
 		return errIO
 	}
 	g.delicateMoment()
@@ -271,11 +277,11 @@ func (g *gates) Cover(_ context.Context, node string) error {
 
 func (g *gates) state(l *simLeg) machine.State { return g.machine.Status(l.index).State }
 
-func (g *gates) Failed(node string) bool { return g.state(g.leg(node)) != machine.Working }
+func (g *gates) Failed(id records.CopyID) bool { return g.state(g.leg(id)) != machine.Working }
 
-func (g *gates) Drop(_ context.Context, node string) error {
+func (g *gates) Drop(_ context.Context, id records.CopyID) error {
 	g.pause()
-	l := g.leg(node)
+	l := g.leg(id)
 	if !g.serving {
 		g.checkDropped(g.term, l)
 	}
@@ -289,9 +295,9 @@ func (g *gates) Drop(_ context.Context, node string) error {
 	return nil
 }
 
-func (g *gates) Close(_ context.Context, node string) error {
+func (g *gates) Close(_ context.Context, id records.CopyID) error {
 	g.pause()
-	l := g.leg(node)
+	l := g.leg(id)
 	if g.machine.Status(l.index).Covered {
 		g.failf("%s closes the gate of %s, which may be current", g.term, l.disk)
 	}

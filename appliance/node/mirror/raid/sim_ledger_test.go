@@ -203,7 +203,7 @@ func (w *world) checkSector(s int, x *sector) {
 
 // checkDropped runs when a start drops a copy that has a gate. Otherwise a coordinator could make its own excuses.
 func (w *world) checkDropped(t *term, l *simLeg) {
-	if w.db.holder != t || !l.usable || t.gates.Failed(l.copy.Node) {
+	if w.db.holder != t || !l.usable || t.gates.Failed(l.copy.ID()) {
 		return
 	}
 	if w.current[0].cached[superPlace].super.Size >= w.db.record.Size { // else an administrator has chosen an old copy
@@ -214,7 +214,7 @@ func (w *world) checkDropped(t *term, l *simLeg) {
 // checkSource runs when a resync is about to make a copy incomplete. That may have been the last usable one.
 func (w *world) checkSource(t *term, target *simLeg) {
 	for _, r := range t.array.members {
-		if target.orphaned || t.gates.Failed(r.leg.copy.Node) {
+		if target.orphaned || t.gates.Failed(r.leg.copy.ID()) {
 			w.failf("%s resyncs %s from %s, which has failed", t, target.disk, r.leg.disk)
 		}
 	}

@@ -91,7 +91,7 @@ func newWorld(seed uint64, counts map[string]int, trace *strings.Builder) *world
 		w.disks = append(w.disks, nil)
 	}
 	for i, c := range Create(volumeID, &m, w.chance(70)) {
-		w.format(w.nodes[i], c)
+		w.nodes[i].disk = w.format(w.nodes[i], c)
 		w.disks[i] = w.nodes[i].disk
 	}
 	for s := int(m.Size / sectorSize); s < maxSectors; s++ {
@@ -132,9 +132,9 @@ func (w *world) calmDown() {
 	for _, n := range w.nodes {
 		n.cutOff = false
 		n.noDatabase = false
-		if n.disk != nil {
-			n.disk.failing = false
-			n.disk.hungUntil = 0
+		for _, d := range n.disks() {
+			d.failing = false
+			d.hungUntil = 0
 		}
 	}
 }
@@ -147,7 +147,7 @@ func (w *world) requireSurvivorServes() {
 	w.blackout(nil)
 	w.survivor = d.node
 	acks := w.acks
-	eligible := func() bool { return !d.destroyed && w.db.record.IsCurrent(d.node.name) }
+	eligible := func() bool { return !d.destroyed && w.db.record.IsCurrentDisk(d.copyID()) }
 	if !w.run(patience, func() bool { return w.acks > acks || !eligible() }) {
 		w.failf("%s does not serve after a blackout", d)
 	}
@@ -163,7 +163,7 @@ func (w *world) requireSurvivorServes() {
 func (w *world) isRedundant() bool {
 	m, t := &w.db.record, w.db.holder
 	return t != nil && !t.dead && t.serving && !t.stopping && t.wish == nil && len(m.Current) >= 2 &&
-		len(m.Current) == len(m.Copies) && t.array.inSync() == len(m.Copies) &&
+		len(m.Current) == len(m.Disks()) && t.array.inSync() == len(m.Copies) &&
 		!slices.ContainsFunc(w.named, func(d *disk) bool { return d.destroyed })
 }
 
@@ -223,7 +223,7 @@ var situations = []string{
 	"incomplete bitmap", "ambiguous transaction", "repair", "unreadable source", "full recovery", "grow",
 	"recovery by the bitmap", "orderly stop", "assembly of several copies", "resolved restore", "undecided restore",
 	"accepted loss", "service after a blackout", "redundant end", "read from a recovering leg",
-	"assembly with followers", "full resync of followers", "log stored by a gate",
+	"assembly with followers", "full resync of followers", "log stored by a gate", "replacement",
 	"end: " + string(machine.SectorLost),
 }
 

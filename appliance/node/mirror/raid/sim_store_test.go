@@ -30,12 +30,21 @@ func (w *world) put(m records.Mirror) {
 	if len(m.Current) > 0 && !slices.Equal(m.Current, w.db.record.Current) {
 		w.delicateMoment()
 	}
+	if was := &w.db.record; was.IsReplacing() && m.IsCurrentDisk(was.Replacement.ID()) {
+		w.count("replacement")
+		w.delicateMoment()
+	}
+	for _, c := range m.Copies {
+		if n := w.node(c.Node); n.other != nil && n.other.id == c.DiskID {
+			n.disk, n.other = n.other, n.disk
+		}
+	}
 	w.db.revision++
 	w.db.record = cloneRecord(m)
 	w.db.record.Revision = w.db.revision
 	if w.trace != nil {
 		text := ""
-		for _, c := range m.Copies {
+		for _, c := range m.Disks() {
 			text += fmt.Sprintf(" %s#%d(full %t, begun %t, follower %t)",
 				c.Node, c.DiskID, c.FullResync, c.ResyncBegun, c.Follower)
 		}

@@ -21,8 +21,13 @@ type node struct {
 	process    *process // lunard, with the copy server
 	boots      int
 	disk       *disk
-	cutOff     bool // from the other nodes
+	other      *disk // that replaces disk, or that disk has replaced
+	cutOff     bool  // from the other nodes
 	noDatabase bool
+}
+
+func (n *node) disks() []*disk {
+	return slices.DeleteFunc([]*disk{n.disk, n.other}, func(d *disk) bool { return d == nil })
 }
 
 func linked(a, b *node) bool { return a == b || !a.cutOff && !b.cutOff }
@@ -144,6 +149,7 @@ func (t *term) coordinate() error {
 			wish(c)
 			continue
 		}
+		c.HoldReplacement = t.db.record.IsReplacing() && !t.calm && t.chance(5)
 		action, err := c.Step(ctx, t.db.record)
 		if action != ActionNone {
 			t.logf("%s: %s: %v", t, action, err)

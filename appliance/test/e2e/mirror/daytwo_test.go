@@ -2,8 +2,10 @@ package mirror
 
 import (
 	"cmp"
-	"crypto/sha256"
+	"context"
+	"errors"
 	"fmt"
+	"hash/crc32"
 	"io"
 	"os"
 	"path/filepath"
@@ -52,6 +54,7 @@ func TestDayTwo(t *testing.T) {
 		step{"snapshot", (*testCluster).snapshotAndClone},
 		step{"backup", (*testCluster).backUpAndRestore},
 		step{"image-move", (*testCluster).moveImageToSANAndBack},
+		step{"stall", (*testCluster).stallBesideSAN},
 		step{"verify", (*testCluster).verifyCopies},
 		step{"replace-disk", (*testCluster).replaceDisk},
 		step{"replace-server", (*testCluster).replaceServer},
@@ -74,7 +77,7 @@ func TestTwoVoters(t *testing.T) {
 // checksum returns a hash of the disks' content.
 func (s *testCluster) checksum(disks ...*lab.LocalDisk) string {
 	s.t.Helper()
-	hash := sha256.New()
+	hash := crc32.NewIEEE()
 	for _, d := range disks {
 		_, err := io.Copy(hash, io.NewSectionReader(d.File, 0, 2*diskSize))
 		s.check(err)
@@ -229,12 +232,44 @@ func (s *testCluster) backUpAndRestore() {
 	s.check(s.third().Script(s.ctx, "image delete "+restored+" --force"))
 }
 
-func (s *testCluster) moveImageToSANAndBack() {
-	first := s.Nodes[0]
-	_, err := first.API.AddVolume(s.ctx, api.AddVolume{
-		Device: first.OtherPath.Path, Name: lab.OtherVolume, Format: "xfs", AllowUnfenced: true,
+func (s *testCluster) addSANVolume(n *lab.ClusterNode) {
+	_, err := n.API.AddVolume(s.ctx, api.AddVolume{
+		Device: n.OtherPath.Path, Name: lab.OtherVolume, Format: "xfs", Force: true, AllowUnfenced: true,
 	})
 	s.check(err)
+}
+
+// stallBesideSAN lets both disks of the mirror hang under writes. The coordinator must go on serving another volume.
+func (s *testCluster) stallBesideSAN() {
+	const target = lab.ClusterTarget + "-san"
+	primary := s.primary()
+	s.addSANVolume(primary)
+	s.check(s.Export(s.ctx, lab.OtherVolume+"/beside.img", target, 8*mib))
+	s.bulk(primary, "write", 0x7a, changedData)
+	for _, d := range s.Copies {
+		d.Pause(true)
+	}
+	overwritten := make(chan error, 1)
+	go func() { // md makes the submitter of the second write wait for the first
+		overwrite := fmt.Sprintf("aio_write -P 0x7b %d 4k", bulkAt)
+		_, err := lab.QemuIO(s.ctx, primary.URL(lab.ClusterTarget), overwrite, overwrite, "aio_flush")
+		overwritten <- err
+	}()
+	time.Sleep(time.Second)
+	ctx, cancel := context.WithTimeout(s.ctx, 2*lostServerBar)
+	defer cancel()
+	_, err := lab.QemuIO(ctx, primary.URL(target), "write -P 9 0 1M", "flush", "read -P 9 0 1M")
+	for _, d := range s.Copies {
+		d.Pause(false)
+	}
+	s.check(errors.Join(err, <-overwritten))
+	s.check(primary.API.DeleteTarget(s.ctx, target, true))
+	s.check(primary.API.EjectVolume(s.ctx, lab.OtherVolume))
+}
+
+func (s *testCluster) moveImageToSANAndBack() {
+	first := s.Nodes[0]
+	s.addSANVolume(first)
 	for _, way := range [][2]string{{lab.ClusterVolume, lab.OtherVolume}, {lab.OtherVolume, lab.ClusterVolume}} {
 		_, err := first.Ctl(s.ctx, "image", "move", way[0]+"/disk.img", way[1])
 		s.check(err)

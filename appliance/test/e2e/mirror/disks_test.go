@@ -3,6 +3,7 @@ package mirror
 import (
 	"bytes"
 	"errors"
+	"strings"
 	"time"
 
 	"lunar/appliance/api"
@@ -62,7 +63,6 @@ func (s *testCluster) failBothDisks() {
 
 // slowDiskDown must not cost the copy its state. Each write waits twice, for itself and for a flush.
 func (s *testCluster) slowDiskDown(n *lab.ClusterNode) {
-	s.bulk(s.primary(), "write", 0x41, 4*mib) // each allocation would wait for the log
 	s.keepingBothCurrent(func() {
 		s.diskOf(n).Slow(500 * time.Millisecond)
 		defer s.diskOf(n).Slow(0)
@@ -127,8 +127,19 @@ func (s *testCluster) trim(slow *lab.ClusterNode, stall time.Duration) <-chan er
 // slowDiscard is much longer than a write may take.
 const slowDiscard = 20 * time.Second
 
+// avoidAllocations stops the hosts that unmap and refill blocks, on Linux 6.1. Its XFS locks a group's free space for
+// the whole of a discard, on any disk, and an image that waits for that lock holds up all its I/O.
+func (s *testCluster) avoidAllocations() (undo func()) {
+	s.hosts.stop()
+	s.hosts.omitHoles = strings.HasPrefix(s.shell(s.primary(), "uname -r"), "6.1.")
+	s.hosts.start(s.ctx)
+	s.awaitWrites(s.Nodes...)
+	return func() { s.hosts.omitHoles = false }
+}
+
 // trimSlowly must neither hold up other writes nor cost the copy its state.
 func (s *testCluster) trimSlowly(n *lab.ClusterNode) {
+	defer s.avoidAllocations()()
 	s.keepingBothCurrent(func() {
 		s.pause("a slow trim on "+n.Name, trimBar, s.Nodes, func() { s.check(<-s.trim(n, slowDiscard)) })
 	})

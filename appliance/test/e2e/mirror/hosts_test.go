@@ -31,6 +31,7 @@ type hosts struct {
 	disks       []*load.Disk
 	writers     []*load.BlockWriter
 	holeWriters []*load.HoleWriter
+	omitHoles   bool // at the next start
 
 	stopping chan struct{} // nil unless they run
 	cancel   context.CancelFunc
@@ -86,7 +87,9 @@ func (h *hosts) start(ctx context.Context) {
 		h.running.Go(func() { w.Run(ctx, stopping) })
 	}
 	for _, w := range h.holeWriters {
-		h.running.Go(func() { w.Run(ctx, stopping) })
+		if !h.omitHoles {
+			h.running.Go(func() { w.Run(ctx, stopping) })
+		}
 	}
 }
 

@@ -105,7 +105,7 @@ func (s *testCluster) restoreAfterReplacement() {
 	third := s.third()
 	s.check(third.API.DeleteTarget(s.ctx, lab.ClusterTarget, true))
 	s.check(third.API.EjectVolume(s.ctx, lab.ClusterVolume))
-	s.addAgain()
+	s.addAgainWith(true) // the node that was stopped first for the restore has a stale copy
 }
 
 // interruptGrow causes a fault while the secondary's disk holds back the superblock with the new size.

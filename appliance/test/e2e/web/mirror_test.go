@@ -20,7 +20,7 @@ func TestOnMirror(t *testing.T) {
 	}
 	ctx, l := openLab(t)
 	c, err := l.Cluster(ctx, lab.ClusterConfig{
-		Nodes: 2, Witness: true, Mirror: true, Size: 512 * mib,
+		Nodes: 2, Witness: true, Mirror: true, Size: 512 * mib, Spares: []lab.DiskConfig{{Size: 512 * mib}},
 		Extra: fmt.Sprintf("\n[web]\naddress = \"0.0.0.0:%s\"\n", port),
 	})
 	labtest.Check(t, err)
@@ -51,7 +51,8 @@ func TestOnMirror(t *testing.T) {
 	})
 	b.showDamage(p)
 	p.clickButtons("Add a copy …")
-	p.awaitText("to replace a disk within a node")
+	p.awaitText("No other node has an unused disk")
+	b.replaceDisk(p)
 	b.replaceCopy(p)
 	b.useStaleCopy(p)
 	p.checkNoErrors()
@@ -90,6 +91,18 @@ func (b *testCluster) limitResync(p *browserTab, mibPerSecond int64) {
 	p.awaitNoDialog()
 }
 
+// replaceDisk begins a replacement within a node, and cancels it.
+func (b *testCluster) replaceDisk(p *browserTab) {
+	b.limitResync(p, 1)
+	p.clickButtons("Replace a disk …", "Replace")
+	p.awaitText("(replacement)")
+	p.awaitText("min left")
+	p.screenshotVariants("mirror-replace")
+	p.clickButtons("Cancel the replacement …", "Release the new disk")
+	b.awaitMirror("the cancellation", func(m *api.Mirror) bool { return m.Replacement == nil })
+	p.awaitNoDialog()
+}
+
 // replaceCopy removes the second node's copy, and adds its disk again.
 func (b *testCluster) replaceCopy(p *browserTab) {
 	b.limitResync(p, 2)
@@ -105,7 +118,9 @@ func (b *testCluster) replaceCopy(p *browserTab) {
 		}
 		return err
 	}))
-	p.clickButtons("Add a copy …", "Add")
+	p.clickButtons("Add a copy …")
+	p.choose("disk", b.Nodes[1].Name+":"+b.Copies[1].Path)
+	p.clickButtons("Add")
 	p.awaitText("Erase and add")
 	p.typeInto("confirm", "erase")
 	p.clickButtons("Erase and add")

@@ -42,11 +42,14 @@ function copyDetail({ state, percent = 0, remaining = 0, rate: speed, reason, st
 
 /** @param {Volume} v */
 export function copyTable(v) {
-  const rows = copiesOf(v).map((c) => [
-    [h('strong', {}, c.node), ' ', h('code', {}, c.device)],
+  /** @type {(c: Copy, role?: string) => unknown[]} */
+  const row = (c, role) => [
+    [h('strong', {}, c.node), ' ', h('code', {}, c.device), role],
     [h('span', { class: `pill ${tones[c.state] ?? 'bad'}` }, c.state), ' ', copyDetail(c)],
-  ]);
+  ];
+  const rows = copiesOf(v).map((c) => row(c));
   if (rows.length === 1) rows.push([['No second copy'], [h('span', { class: 'pill warn' }, 'missing')]]);
+  if (v.mirror?.replacement) rows.push(row(v.mirror.replacement, ' (replacement)'));
   return v.mirror && table(`Copies of ${v.name}`, ['Copy', 'State'], rows, 'The copies are unknown.');
 }
 
@@ -82,12 +85,14 @@ export function mirrorFacts({ mirror }) {
 export function mirrorActions(v) {
   const copies = copiesOf(v);
   const current = copies.filter((c) => c.state === 'current').length;
+  const hasRoom = copies.length < maxCopies && !v.mirror?.replacement;
   /** @type {(verb: string, open: (v: Volume) => unknown, kind?: string) => unknown} */
   const action = (verb, open, kind) => button(`${verb} …`, () => open(v), { kind, key: `${verb} ${v.name}` });
   return (
     v.mirror && [
-      copies.length < maxCopies &&
-        action('Add a copy', () => orToast(addCopy(v)), copies.length === 1 ? 'primary' : ''),
+      hasRoom && action('Add a copy', () => orToast(addCopy(v)), copies.length === 1 ? 'primary' : ''),
+      hasRoom && current > 0 && action('Replace a disk', () => orToast(replaceDisk(v))),
+      v.mirror.replacement && action('Cancel the replacement', cancelReplacement),
       current > 1 && action('Verify', verify),
       action('Resync limit', limitResync),
       copies.length > 1 && current > 0 && action('Remove a copy', removeCopy),
@@ -98,13 +103,13 @@ export function mirrorActions(v) {
 
 /**
  * readDisks returns the unused disks of the storage nodes that are up.
- * @param {string[]} [except] nodes
+ * @param {(node: string) => boolean} [wanted]
  * @returns {Promise<NodeDisk[]>}
  */
-async function readDisks(except = []) {
+async function readDisks(wanted = () => true) {
   /** @type {Schema<'Node'>[]} */
   const nodes = await get('/nodes');
-  const asked = nodes.filter((n) => n.role !== 'witness' && n.present && !except.includes(n.name));
+  const asked = nodes.filter((n) => n.role !== 'witness' && n.present && wanted(n.name));
   const lists = asked.map(async ({ name }) => {
     /** @type {Schema<'Disk'>[]} */
     const disks = await get(`/nodes/${seg(name)}/disks`);
@@ -208,33 +213,72 @@ export function mirrorOffer(signal) {
   return offer;
 }
 
-/** @param {Volume} v */
-async function addCopy(v) {
-  const disks = await readDisks(copiesOf(v).map((c) => c.node));
-  const isThird = copiesOf(v).length > 1;
-  if (!disks.length) {
-    const sameNode = isThird ? '; to replace a disk within a node, remove its copy first' : '';
-    throw new Error(`No other node has an unused disk${sameNode}`);
-  }
+/** @type {(v: Volume, node: string) => boolean} */
+const hasCopy = (v, node) => copiesOf(v).some((c) => c.node === node);
+
+/**
+ * askForDisk lets the user choose a disk to overwrite, and posts it to path.
+ * @param {NodeDisk[]} disks
+ * @param {{title: string, verb: string, about: string, path: string, done: (d: NodeDisk) => string}} dialog
+ */
+const askForDisk = (disks, { path, done, ...dialog }) =>
   ask({
-    title: `Add a copy of ${v.name}`,
-    verb: 'Add',
-    about:
-      'The disk is overwritten. The volume stays in use while the new copy resyncs.' +
-      (isThird ? ' To replace a disk without losing redundancy, remove its copy once the new one is current.' : ''),
+    ...dialog,
     fields: [diskField('disk', 'Disk', disks, disks[0])],
     act: ({ disk }, form) => {
       const chosen = named(disks, [disk]);
-      return askBeforeForce({ ...erasure, title: `Erase ${disk}`, verb: 'Erase and add', form }, (force, sent) =>
+      const verb = `Erase and ${dialog.verb.toLowerCase()}`;
+      return askBeforeForce({ ...erasure, title: `Erase ${disk}`, verb, form }, (force, sent) =>
         askBeforeTakeOver(disk, sent, async (takeOver) => {
           await checkUnchanged(chosen);
-          await change('POST', `${mirrorPath(v)}/copies`, { ...mirrorDisk(chosen[0]), force, takeOver });
-          return `${v.name} has a new copy on ${chosen[0].node}`;
+          await change('POST', path, { ...mirrorDisk(chosen[0]), force, takeOver });
+          return done(chosen[0]);
         }),
       );
     },
   });
+
+/** @param {Volume} v */
+async function addCopy(v) {
+  const disks = await readDisks((node) => !hasCopy(v, node));
+  if (!disks.length) throw new Error('No other node has an unused disk');
+  askForDisk(disks, {
+    title: `Add a copy of ${v.name}`,
+    verb: 'Add',
+    about:
+      'The disk is overwritten. The volume stays in use while the new copy resyncs.' +
+      (copiesOf(v).length > 1 ? ' To replace a server, remove its copy once the new one is current.' : ''),
+    path: `${mirrorPath(v)}/copies`,
+    done: (d) => `${v.name} has a new copy on ${d.node}`,
+  });
 }
+
+/** @param {Volume} v */
+async function replaceDisk(v) {
+  const disks = await readDisks((node) => hasCopy(v, node));
+  if (!disks.length) throw new Error('No node with a copy has an unused disk');
+  askForDisk(disks, {
+    title: `Replace a disk of ${v.name}`,
+    verb: 'Replace',
+    about:
+      "Choose the new disk, which is overwritten. It takes the place of its node's copy once it has been filled. " +
+      'The old disk stays in use until then.',
+    path: `${mirrorPath(v)}/replacement`,
+    done: (d) => `${diskName(d)} is being filled`,
+  });
+}
+
+/** @param {Volume} v */
+const cancelReplacement = (v) =>
+  ask({
+    title: `Cancel the replacement in ${v.name}`,
+    verb: 'Release the new disk',
+    about: 'The copy stays on its old disk.',
+    act: async () => {
+      await change('DELETE', `${mirrorPath(v)}/replacement`);
+      return `The replacement in ${v.name} is canceled`;
+    },
+  });
 
 /**
  * @param {Volume} v
