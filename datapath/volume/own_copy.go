@@ -3,7 +3,6 @@ package volume
 import (
 	"context"
 	"fmt"
-	"math/bits"
 	"sync/atomic"
 	"time"
 
@@ -21,16 +20,14 @@ const (
 	copyDeadline = 500 * time.Millisecond
 	// copyPause is how long a copy is left to md and its gate after a read has failed.
 	copyPause = 5 * time.Second
-	// maxCopyReads and maxCopyBytes bound the reads in flight, and so what a hung disk can keep.
+	// maxCopyReads bounds the reads of one copy in flight.
 	maxCopyReads = 256
-	maxCopyBytes = 32 << 20
-
-	// maxSpareBytes bounds the free buffers of each size in this process.
-	maxSpareBytes = 8 << 20
-
-	minBufferShift = 12
-	maxBufferShift = 20
+	// copyPoolShare bounds what the reads of all copies take from the buffer pool, and so what hung disks can keep.
+	copyPoolShare = 4
 )
+
+// copyBytes counts those buffers.
+var copyBytes atomic.Int64
 
 // locator is a protocol.LocalFile that knows where the image's blocks are on the device.
 type locator interface {
@@ -41,9 +38,9 @@ type locator interface {
 // ownCopy is a disk that has the same data as the volume's device.
 type ownCopy struct {
 	file   *uring.File
+	pool   *uring.Pool
 	permit context.Context //nolint:containedctx // reads are valid while it lasts
 	reads  atomic.Int64    // in flight
-	bytes  atomic.Int64    // of their buffers
 	pauses atomic.Int64    // one for each read that has failed lately, or that the disk still holds
 }
 
@@ -56,18 +53,16 @@ func (v *Volume) ReadFromCopy(permit context.Context, disk *device.Device) error
 	if err != nil {
 		return fmt.Errorf("volume %s: %w", v.opts.Name, err)
 	}
-	v.ownCopy.Store(&ownCopy{file: file, permit: permit})
+	v.ownCopy.Store(&ownCopy{file: file, pool: v.opts.Engine.Pool(), permit: permit})
 	<-permit.Done()
 	v.ownCopy.Store(nil)
 	return file.Close()
 }
 
 // copyRead is one read of a copy. It has a buffer of its own, because a hung disk could otherwise overwrite the data of
-// the repetition. That buffer is not the pool's, which hung disks would exhaust.
+// the repetition. It comes from the pool, whose contiguous pages make large reads much faster.
 type copyRead struct {
 	op      uring.Op
-	buffer  []byte
-	class   int // in copyReads
 	pending protocol.PendingIO
 
 	from       *ownCopy
@@ -76,32 +71,28 @@ type copyRead struct {
 	generation uint64
 }
 
-// copyReads has the free copyReads by the size of their buffers, in powers of two. A sync.Pool would drop them at each
-// garbage collection, and their successors would cost a fault for each page.
-var copyReads = func() (free [maxBufferShift - minBufferShift + 1]chan *copyRead) {
-	for class := range free {
-		free[class] = make(chan *copyRead, min(maxCopyReads, maxSpareBytes>>(minBufferShift+class)))
-	}
-	return free
-}()
+// copyReads has the free copyReads.
+var copyReads = make(chan *copyRead, maxCopyReads)
 
-// begin returns a read with room for n bytes, or nil if the copy is not to be read now.
+// begin returns a read of n bytes, or nil if the copy is not to be read now.
 func (c *ownCopy) begin(n int) *copyRead {
-	shift := max(bits.Len(uint(n-1)), minBufferShift)
-	isFull := c.reads.Load() >= maxCopyReads || c.bytes.Load() >= maxCopyBytes
-	if shift > maxBufferShift || c.pauses.Load() > 0 || isFull {
+	if c.pauses.Load() > 0 || c.reads.Load() >= maxCopyReads || copyBytes.Load() >= c.pool.Size()/copyPoolShare {
+		return nil
+	}
+	buffer := c.pool.Get(n)
+	if buffer == nil {
 		return nil
 	}
 	var read *copyRead
 	select {
-	case read = <-copyReads[shift-minBufferShift]:
+	case read = <-copyReads:
 	default:
-		read = &copyRead{buffer: device.AlignedBuffer(1 << shift), class: shift - minBufferShift}
+		read = &copyRead{}
 		read.op = uring.Op{Code: uring.Read, Deadline: copyDeadline, Done: read.done, Released: read.release}
 	}
 	c.reads.Add(1)
-	c.bytes.Add(int64(len(read.buffer)))
-	read.from = c
+	copyBytes.Add(int64(cap(buffer)))
+	read.from, read.op.Buf = c, buffer
 	return read
 }
 
@@ -138,7 +129,6 @@ func (req *ioRequest) readFile(file *localFile, off, end int64) {
 func (read *copyRead) start(req *ioRequest, e layout.Extent) {
 	read.req = req
 	read.op.File = read.from.file
-	read.op.Buf = read.buffer[:e.Len]
 	read.op.Offset = e.DevOff
 	read.op.Mark = req.mark
 	req.left++
@@ -173,10 +163,12 @@ func (read *copyRead) release() {
 		time.AfterFunc(copyPause, func() { c.pauses.Add(-1) })
 	}
 	c.reads.Add(-1)
-	c.bytes.Add(-int64(len(read.buffer)))
+	copyBytes.Add(-int64(cap(read.op.Buf)))
+	c.pool.Put(read.op.Buf)
+	read.op.Buf = nil
 	read.from, read.req, read.locator, read.op.File = nil, nil, nil, nil
 	select {
-	case copyReads[read.class] <- read:
+	case copyReads <- read:
 	default:
 	}
 }
