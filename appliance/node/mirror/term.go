@@ -186,13 +186,14 @@ func (k *Keeper) stepTerm(ctx context.Context, m *records.Mirror) (progressed bo
 }
 
 // awaitedCopy returns the node of a stale copy that goes ahead of a replacement, or "". Copies are resynced one at a
-// time. A stale one restores the redundancy sooner, and would need a full resync once a replacement has begun. The
-// caller holds the keeper's turn.
+// time. A stale one restores the redundancy sooner, and would need a full resync once a replacement has begun. A running
+// replacement goes on, because md resyncs in full for the rest of the term after an interruption. The caller holds the
+// keeper's turn.
 func (k *Keeper) awaitedCopy(m *records.Mirror) string {
-	if !m.IsReplacing() {
+	view, g := k.host.view(), k.term.gates
+	if !m.IsReplacing() || g.hasLeg(m.Replacement.ID()) && k.term.abandoned == nil {
 		return ""
 	}
-	view, g := k.host.view(), k.term.gates
 	for _, c := range m.Copies {
 		status, _ := view.Copy(c.Node, k.volumeID)
 		if m.IsCurrent(c.Node) || status.Failed {
@@ -200,7 +201,7 @@ func (k *Keeper) awaitedCopy(m *records.Mirror) string {
 		}
 		recent := time.Since(c.StaleSince) < returnLimit
 		untried := g.failureOf(c).session != view.Nodes[c.Node].Session
-		if status.Serving && (recent || untried) || recent && !g.hasLeg(m.Replacement.ID()) {
+		if recent || status.Serving && untried {
 			return c.Node
 		}
 	}

@@ -54,7 +54,7 @@ type Coordinator struct {
 	Record Record
 	Array  Array
 	Gates  Gates
-	// HoldReplacement interrupts the filling of a replacement, which would keep a stale copy from its resync.
+	// HoldReplacement keeps a replacement out of the array, where it would keep a stale copy from its resync.
 	HoldReplacement bool
 
 	legs      []leg

@@ -118,7 +118,6 @@ func (s *testCluster) replaceBesideBadSector(n *lab.ClusterNode) {
 // have to wait for the replacement when it returns.
 func (s *testCluster) loseOtherServerWhileReplacing(n *lab.ClusterNode) {
 	other := s.Others(n)[0]
-	s.check(s.Move(s.ctx, n))
 	s.beginReplacement(n)
 	s.survive("power-off of the other server", lostServerBar, s.Others(other), func() { s.powerOff(other) })
 	before := s.received(other)
