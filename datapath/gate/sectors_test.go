@@ -43,7 +43,9 @@ func (m *mirror) awaitLogs(want ...md.Range) {
 
 func (m *mirror) awaitResync() {
 	m.t.Helper()
+	var watch md.ResyncWatch
 	eventually.True(m.t, "the end of the resync", func() bool {
+		must(m.t, watch.Step(array))
 		s, err := array.Status()
 		return err == nil && !s.ResyncPending
 	})

@@ -1,6 +1,7 @@
 package md
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
@@ -107,10 +108,11 @@ func (a Array) Assemble(ctx context.Context, legs ...Leg) error {
 // awaitEmptyResync waits for the resync that md starts after a crash. With one member, that copies nothing and keeps
 // the bitmap, but Add and Grow would refuse meanwhile.
 func (a Array) awaitEmptyResync(ctx context.Context) error {
+	var watch ResyncWatch
 	return retryWhileBusy(ctx, func() error {
 		position, err := a.get("resync_start")
 		if err == nil && position != "none" {
-			return unix.EBUSY
+			return cmp.Or(watch.Step(a), error(unix.EBUSY))
 		}
 		return err
 	})

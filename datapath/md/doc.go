@@ -32,5 +32,6 @@
 //	layout.go, superblock.go, format.go              the metadata
 //	bitmap.go, bits.go, badblocks.go                 its bitmap and its bad-block log
 //	array.go, followers.go, members.go, sync.go      changes of an array
+//	stall.go                                         a resync that Linux 6.12 cannot finish by itself
 //	status.go, watch.go                              its state
 package md

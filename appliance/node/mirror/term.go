@@ -43,6 +43,7 @@ type term struct {
 	serving       bool  // the array has started, and the front leads to it
 	resyncLimit   int64 // that the array has
 	permitChecked time.Time
+	resync        md.ResyncWatch
 	abandoned     error // why md has given up the resync that is pending
 }
 
@@ -212,6 +213,9 @@ func (k *Keeper) maintain(ctx context.Context, m *records.Mirror) error {
 	if t := k.term; time.Since(t.permitChecked) >= permitInterval {
 		t.permitChecked = time.Now()
 		k.permitOwnReads(t, m) //nolint:contextcheck // the permit outlasts the step
+		if err := t.resync.Step(t.array); err != nil {
+			return err
+		}
 	}
 	return k.verify(ctx, m)
 }
