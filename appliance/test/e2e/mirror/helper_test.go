@@ -182,6 +182,9 @@ func (s *testCluster) killWithGuard() {
 
 // writeThroughCache writes more to the file $1 than the free memory holds, and reads it back. Files of the volume have no
 // page cache, so it goes through a loop device, as a container's disk does. The ballast in /dev/shm cannot be paged out.
+//
+// The kernel lowers its limit on dirty pages only slowly, so the script makes it apply the default limit to the memory
+// that is left. Otherwise dirty pages could take all of that, which no server in user space survives.
 const writeThroughCache = `size=96M spare=64
 counter() { awk -v name=$2 '$1 == name { print $2 }' /proc/$1; }
 data() { seq -w 1 99999999 | head -c $size; }
@@ -189,11 +192,14 @@ truncate -s $size $1
 loop=$(losetup -f --show $1)
 mount -o remount,size=100% /dev/shm
 fallocate -l $(($(counter meminfo MemAvailable:) / 1024 - spare))M /dev/shm/ballast
+ratio=$(cat /proc/sys/vm/dirty_ratio)
+for r in $((ratio + 1)) $ratio; do echo $r >/proc/sys/vm/dirty_ratio; done
 scanned=$(counter vmstat pgscan_kswapd)
 data | dd of=$loop bs=1M iflag=fullblock conv=fsync status=none
 [ $(counter vmstat pgscan_kswapd) -gt $scanned ] || { echo memory was not exhausted; exit 1; }
-rm /dev/shm/ballast
 losetup -d $loop
+data | head -c 16M | dd of=$1 bs=1M iflag=fullblock conv=notrunc,fsync status=none
+rm /dev/shm/ballast
 dd if=$1 bs=1M status=none | cmp - <(data)
 rm $1`
 
