@@ -331,6 +331,7 @@ func TestParseSysfs(t *testing.T) {
 	for text, want := range map[string]MemberState{
 		"in_sync\n": InSync, "faulty,in_sync,write_mostly,blocked\n": InSync, "write_mostly,spare\n": Behind,
 		"faulty,blocked\n": Failed, "in_sync,write_error,want_replacement\n": Failed, "": Failed,
+		"in_sync,write_error\n": InSync,
 	} {
 		if got := parseMemberState([]byte(text)); got != want {
 			t.Errorf("%q means %q, want %q", text, got, want)
@@ -344,7 +345,7 @@ func TestParseSysfs(t *testing.T) {
 func FuzzParseSysfs(f *testing.F) {
 	f.Add("8 8\nin_sync,write_mostly\n")
 	f.Fuzz(func(t *testing.T, text string) {
-		if parseMemberState([]byte(text+",write_error")) != Failed {
+		if parseMemberState([]byte(text+",write_error,want_replacement")) != Failed {
 			t.Error("a write error went unnoticed")
 		}
 		for _, r := range parseBadBlocks(text) {

@@ -62,10 +62,11 @@ func (w *Watch) Close() error {
 
 // parseMemberState reads a member's flags. The flag "faulty" says too little: the kernel also shows it for a working
 // member whose bad blocks it has yet to record. A member that has really failed is neither in sync nor a spare. After a
-// write error, md skips a member's bad blocks when it writes, so that counts as a failure too.
+// write error, md skips a member's bad blocks when it writes, so that counts as a failure too. md then sets both
+// write_error and want_replacement, while ResyncWatch sets only the former.
 func parseMemberState(text []byte) MemberState {
 	switch {
-	case bytes.Contains(text, []byte("write_error")):
+	case bytes.Contains(text, []byte("want_replacement")):
 		return Failed
 	case bytes.Contains(text, []byte("in_sync")):
 		return InSync
