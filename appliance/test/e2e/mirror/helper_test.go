@@ -185,7 +185,7 @@ func (s *testCluster) killWithGuard() {
 //
 // The kernel lowers its limit on dirty pages only slowly, so the script makes it apply the default limit to the memory
 // that is left. Otherwise dirty pages could take all of that, which no server in user space survives.
-const writeThroughCache = `size=96M spare=64
+const writeThroughCache = `size=24M spare=64
 counter() { awk -v name=$2 '$1 == name { print $2 }' /proc/$1; }
 data() { seq -w 1 99999999 | head -c $size; }
 truncate -s $size $1
