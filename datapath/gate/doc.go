@@ -92,7 +92,7 @@
 //     works, and no member has bad blocks. Garbage reaches a leg only after its copy's drop (rule 16). The
 //     permit is revoked before a drop of the copy is recorded, and so by rules 2 and 3 before a write can skip it. It
 //     also ends with the term and before the copy server closes. A read counts only if the permit has outlasted it.
-//     Otherwise, and after an error or 1.5 s, it is repeated through md, in another buffer.
+//     Otherwise, and after an error or 1.5 s, it is repeated through md, never in a buffer that the disk still holds.
 //
 // # A rule of the gates for lost sectors
 //

@@ -24,6 +24,8 @@ const (
 	maxCopyReads = 256
 	// copyPoolShare bounds what the reads of all copies take from the buffer pool, and so what hung disks can keep.
 	copyPoolShare = 4
+	// minInPlace is the size from which copying costs an initiator's read too much.
+	minInPlace = 128 << 10
 )
 
 // copyBytes counts those buffers.
@@ -60,9 +62,11 @@ func (v *Volume) ReadFromCopy(permit context.Context, disk *device.Device) error
 }
 
 // copyRead is one read of a copy. It has a buffer of its own, because a hung disk could otherwise overwrite the data of
-// the repetition. It comes from the pool, whose contiguous pages make large reads much faster.
+// the repetition. Only a large read of an initiator uses the request's buffer. If the disk holds that, the command ends
+// with ErrLate, and the initiator repeats it.
 type copyRead struct {
 	op      uring.Op
+	inPlace bool
 	pending protocol.PendingIO
 
 	from       *ownCopy
@@ -74,14 +78,16 @@ type copyRead struct {
 // copyReads has the free copyReads.
 var copyReads = make(chan *copyRead, maxCopyReads)
 
-// begin returns a read of n bytes, or nil if the copy is not to be read now.
-func (c *ownCopy) begin(n int) *copyRead {
+// begin returns a read for part of a request's buffer, or nil if the copy is not to be read now.
+func (c *ownCopy) begin(part []byte, inPlace bool) *copyRead {
 	if c.pauses.Load() > 0 || c.reads.Load() >= maxCopyReads || copyBytes.Load() >= c.pool.Size()/copyPoolShare {
 		return nil
 	}
-	buffer := c.pool.Get(n)
-	if buffer == nil {
-		return nil
+	buffer := part
+	if !inPlace {
+		if buffer = c.pool.Get(len(part)); buffer == nil {
+			return nil
+		}
 	}
 	var read *copyRead
 	select {
@@ -91,8 +97,8 @@ func (c *ownCopy) begin(n int) *copyRead {
 		read.op = uring.Op{Code: uring.Read, Deadline: copyDeadline, Done: read.done, Released: read.release}
 	}
 	c.reads.Add(1)
-	copyBytes.Add(int64(cap(buffer)))
-	read.from, read.op.Buf = c, buffer
+	copyBytes.Add(int64(len(buffer)))
+	read.from, read.op.Buf, read.inPlace = c, buffer, inPlace
 	return read
 }
 
@@ -107,7 +113,7 @@ func (req *ioRequest) readLocal(file *localFile, r layout.Range) {
 		if !e.State.Readable() {
 			continue
 		}
-		read := c.begin(int(e.Len))
+		read := c.begin(req.part(e.FileOff, e.End()), req.limit.aborted != nil && e.Len >= minInPlace)
 		if read == nil {
 			break
 		}
@@ -140,13 +146,19 @@ func (read *copyRead) done(op *uring.Op) {
 	c, req, r := read.from, read.req, read.pending.Range
 	valid := op.Err == nil && c.permit.Err() == nil && read.locator.StillLocated(read.generation)
 	if valid {
-		copy(req.part(r.Off, r.End()), op.Buf)
+		if !read.inPlace {
+			copy(req.part(r.Off, r.End()), op.Buf)
+		}
 		req.im.v.counters[req.lane].add(req.class(), r.Len)
 	}
 	if op.Err != nil {
 		c.pauses.Add(1)
 	}
 	req.im.lanes[req.lane].direct.End(&read.pending)
+	if op.Held && read.inPlace {
+		req.release(req.im.lateError())
+		return
+	}
 	if !op.Held {
 		read.release()
 	}
@@ -163,8 +175,10 @@ func (read *copyRead) release() {
 		time.AfterFunc(copyPause, func() { c.pauses.Add(-1) })
 	}
 	c.reads.Add(-1)
-	copyBytes.Add(-int64(cap(read.op.Buf)))
-	c.pool.Put(read.op.Buf)
+	copyBytes.Add(-int64(len(read.op.Buf)))
+	if !read.inPlace {
+		c.pool.Put(read.op.Buf)
+	}
 	read.op.Buf = nil
 	read.from, read.req, read.locator, read.op.File = nil, nil, nil, nil
 	select {

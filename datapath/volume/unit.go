@@ -20,7 +20,7 @@ type Unit struct{ *Image }
 // executed. It must be shorter than any initiator's path timeout: 5 s on Linux, more on others.
 const MaxWriteWait = 3 * time.Second
 
-// ErrLate means that a change was not executed, or only in part, and should be sent again.
+// ErrLate means that a command was not executed, or only in part, and should be sent again.
 var ErrLate = fmt.Errorf("the command waited so long that its initiator may have aborted it: %w", unix.EBUSY)
 
 // Read is a cancellable Image.Read.

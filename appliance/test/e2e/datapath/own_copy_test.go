@@ -3,6 +3,7 @@ package datapath
 import (
 	"bytes"
 	"context"
+	"errors"
 	"os"
 	"sync/atomic"
 	"testing"
@@ -193,12 +194,7 @@ func TestReadsFallBackFromTheCopy(t *testing.T) {
 		im := n.create("a", mib)
 		onDevice, onCopy := pattern(2*copyBlock, 1), bytes.Repeat([]byte("COPY"), copyBlock/2)
 		write(t, im, onDevice, 0)
-		address := n.addressOf("a")
-		file, err := os.OpenFile(disk.File, os.O_WRONLY, 0)
-		n.must(err)
-		_, err = file.WriteAt(onCopy, address)
-		n.must(err)
-		n.must(file.Close())
+		address := n.putOnCopy(disk, "a", onCopy)
 
 		for _, faults := range []faultdisk.Faults{{Unreadable: address}, {Hold: "COPY"}} {
 			if !bytes.Equal(n.awaitCopyRead(im, 0), onCopy) {
@@ -223,6 +219,49 @@ func TestReadsFallBackFromTheCopy(t *testing.T) {
 			t.Error("a read has outlasted its permit")
 		}
 	})
+}
+
+// TestHeldReadOfAnInitiatorIsNotRepeatedInItsBuffer has a read that is large enough to use the request's buffer.
+func TestHeldReadOfAnInitiatorIsNotRepeatedInItsBuffer(t *testing.T) {
+	const length = 256 << 10
+	disk := faultdisk.New(t)
+	n := startWithCopy(t, filesystem.XFS, disk.Path)
+	t.Cleanup(func() { disk.Heal(t) })
+	unit := volume.Unit{Image: n.create("a", mib)}
+	onDevice, onCopy := pattern(length, 1), bytes.Repeat([]byte("COPY"), length/4)
+	write(t, unit.Image, onDevice, 0)
+	n.putOnCopy(disk, "a", onCopy)
+	n.awaitCopyRead(unit.Image, 0)
+	expect := func(want []byte, wantErr error) {
+		t.Helper()
+		var got []byte
+		err := <-n.startChange(make([]byte, length), func(lane int, p []byte, done func(error)) {
+			unit.For(lane, new(atomic.Bool))
+			unit.Read(lane, p, 0, func(err error) {
+				if err == nil {
+					got = bytes.Clone(p)
+				}
+				done(err)
+			})
+		})
+		if !errors.Is(err, wantErr) || !bytes.Equal(got, want) {
+			t.Fatalf("the read has returned %.8q, %v", got, err)
+		}
+	}
+	expect(onCopy, nil)
+	disk.Set(t, faultdisk.Faults{Hold: "COPY"})
+	expect(nil, volume.ErrLate)
+	expect(onDevice, nil)
+}
+
+// putOnCopy writes data to the copy alone, at the address of an image's first block, which it returns.
+func (n *copyNode) putOnCopy(disk *faultdisk.Disk, path string, data []byte) (address int64) {
+	address = n.addressOf(path)
+	file, err := os.OpenFile(disk.File, os.O_WRONLY, 0)
+	n.must(err)
+	_, err = file.WriteAt(data, address)
+	n.must(errors.Join(err, file.Close()))
+	return address
 }
 
 func (n *node) addressOf(path string) (address int64) {
