@@ -61,6 +61,18 @@ func TestMirrorProblems(t *testing.T) {
 	}
 }
 
+func TestOnlyAFailedReplacementIsAProblem(t *testing.T) {
+	m := mirrorOf("current! current!")
+	m.Replacement = &mirrorOf("resyncing").Copies[0]
+	if got := problemsOfMirror(t, m); len(got) != 0 {
+		t.Errorf("got %+v", got)
+	}
+	m.Replacement.State = api.CopyFailed
+	if got := problemsOfMirror(t, m); len(got) != 1 || !strings.Contains(got[0].Advice, "mirror replace V n1:DEVICE") {
+		t.Errorf("got %+v", got)
+	}
+}
+
 func TestAdviceForAWaitingMirror(t *testing.T) {
 	for states, want := range map[string]string{
 		"offline! offline!": "start node n1 with the volume online or start node n2 with the volume online; the volume then",

@@ -103,6 +103,13 @@ func (n *ClusterNode) SwapDiskNames(a, b *LocalDisk) {
 	a.Path, b.Path = b.Path, a.Path
 }
 
+// NoteReplacement tells the lab that next holds the copy that old had. Faults of its node's path then concern next.
+func (c *Cluster) NoteReplacement(old, next *LocalDisk) {
+	c.Copies[slices.Index(c.Copies, old)] = next
+	c.Device = c.Copies[0].Device
+	next.Node.disk = next.Disk
+}
+
 // startWitness starts the node that only votes.
 func (c *Cluster) startWitness(ctx context.Context) error {
 	i := c.config.Nodes

@@ -9,7 +9,6 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-	"slices"
 	"testing"
 	"time"
 
@@ -327,11 +326,7 @@ func (s *testCluster) replaceCopy(old *lab.ClusterNode, next *lab.LocalDisk) {
 	}
 	_, err = add(next)
 	s.check(err)
-	s.noteReplacement(old, next)
-}
-
-func (s *testCluster) noteReplacement(old *lab.ClusterNode, next *lab.LocalDisk) {
-	s.Copies[slices.Index(s.Copies, s.diskOf(old))] = next
+	s.NoteReplacement(s.diskOf(old), next)
 }
 
 // replaceWorkingDisk adds a third copy before it removes the coordinator's, so that two copies stay current.
@@ -362,7 +357,7 @@ func (s *testCluster) replaceWorkingDisk() {
 		}
 		return err
 	})
-	s.noteReplacement(old, next)
+	s.NoteReplacement(s.diskOf(old), next)
 	s.keepingBothCurrent(func() {
 		s.pause("the removal of the coordinator's copy", plannedBar, s.Nodes, func() {
 			_, err := client.RemoveMirrorCopy(s.ctx, name, old.Name)

@@ -54,7 +54,7 @@ func (s *testCluster) finishReplacement(n *lab.ClusterNode) (old *lab.LocalDisk)
 	s.check(n.Script(s.ctx, "volume mirror limit "+lab.ClusterVolume+" default"))
 	s.awaitReplacement(n, func(r *api.MirrorCopy) bool { return r == nil })
 	old, next := s.diskOf(n), s.spareOf(n)
-	s.noteReplacement(n, next)
+	s.NoteReplacement(old, next)
 	if c := s.awaitCopy(n, n, api.CopyCurrent); c.Device != next.Path {
 		s.t.Fatalf("the copy is on %s instead of %s", c.Device, next.Path)
 	}

@@ -98,6 +98,8 @@ func mirrorFaults(all []fault, t labtest.Timings) []fault {
 	return append(all,
 		fault{name: "link", least: time.Second, most: 3 * t.Lease, harmless: true, serves: true, needsCopy: true,
 			begin: cutLink, end: restoreLink},
+		fault{name: "replace-disk", most: time.Second, harmless: true, serves: true, needsCopy: true, required: true,
+			begin: replaceDisk},
 		fault{name: "gates", least: 2 * time.Second, most: 4 * time.Second, needsCopy: true, required: true,
 			begin: killGates},
 		fault{name: "no-database", least: time.Second, most: 2 * t.Lease, needsCopy: true, required: true,
@@ -109,6 +111,29 @@ func mirrorFaults(all []fault, t labtest.Timings) []fault {
 		fault{name: "resync-gates", least: 2 * time.Second, most: 4 * time.Second, needsCopy: true,
 			begin: duringResync(killGates), end: endSlowResync})
 }
+
+// replaceDisk moves a node's copy to its other disk.
+func replaceDisk(w *worker, n *node) error {
+	old, next := n.Disks[0], n.Disks[1]
+	if !slices.Contains(w.cluster.Copies, old) {
+		old, next = next, old
+	}
+	request := api.AddMirrorCopy{MirrorDisk: lab.MirrorDisks(next)[0], Force: true}
+	if _, err := n.API.ReplaceMirrorDisk(w.ctx, lab.ClusterVolume, request); err != nil {
+		return err
+	}
+	defer w.cluster.NoteReplacement(old, next)
+	return lab.Poll(fillLimit, func() error {
+		c, err := n.Copy(w.ctx, n.ClusterNode)
+		if err == nil && c.Device != next.Path {
+			err = fmt.Errorf("the copy on %s is still on %s", n.Name, c.Device)
+		}
+		return err
+	})
+}
+
+// fillLimit is for a full resync beside the workers.
+const fillLimit = 5 * time.Minute
 
 func killGates(_ *worker, n *node) error   { return n.SignalGates(syscall.SIGKILL) }
 func cutLink(w *worker, n *node) error     { return n.CutMirrorLink(w.ctx) }

@@ -75,6 +75,7 @@ func (r *modelRun) startCluster(c lab.ClusterConfig, fillers ...volumeFiller) (e
 	r.timings.Apply(&c)
 	if r.mirrored {
 		c.Mirror = true
+		c.Spares = []lab.DiskConfig{{Size: c.Size}}
 	} else {
 		c.BeforeInit = func(ctx context.Context, c *lab.Cluster) error { return r.addVolume(ctx, c, fillers) }
 	}
