@@ -28,6 +28,9 @@ const (
 	hungLimit = 10 * time.Second
 )
 
+// restarting is the problem of a disk that has lost its copy server.
+const restarting = "the gate process of its node is restarting"
+
 // localDisks has this node's disks of a mirror: its copy, a replacement, and those that it has yet to release.
 type localDisks struct {
 	mu   sync.Mutex
@@ -216,6 +219,9 @@ func (k *Keeper) keepDisk(ctx context.Context, d *localDisk, m *records.Mirror) 
 		if failure = probeDisk(d.path, own.DiskSize); failure == nil {
 			return nil
 		}
+	}
+	if d.server != nil && d.process.Err() != nil { // a new process takes a while, which the next term must not wait for
+		d.status.Store(&elections.DiskStatus{Problem: restarting})
 	}
 	// A disk that has failed is released too, because it may return with another name.
 	if err := d.closeServer(ctx); err != nil || own == nil || failure != nil {

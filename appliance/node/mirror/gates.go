@@ -139,7 +139,8 @@ func (g *gates) checkReady(ctx context.Context, c records.MirrorCopy, current bo
 		switch {
 		case status.Serving && !status.Failed:
 			return nil
-		case !current || !present || node.Stopping || status.Failed || time.Since(began) > arrivalLimit:
+		case !current || !present || node.Stopping || status.Failed || status.Problem == restarting,
+			time.Since(began) > arrivalLimit:
 			return errNotReady
 		}
 		if err := clock.Sleep(ctx, lease.ViewPoll); err != nil {
