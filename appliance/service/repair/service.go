@@ -144,10 +144,24 @@ func (svc *Service) RepairVolume(
 	if peer, ok := svc.remoteCoordinator(v); ok {
 		return svc.repairRemote(ctx, peer, v, r, report)
 	}
-	if err := svc.failover.CheckCanCoordinate(ctx, v); err != nil {
+	if err := svc.checkCanRunHere(ctx, v, r); err != nil {
 		return api.RepairResult{}, err
 	}
 	return svc.repairLocal(ctx, v, r, report)
+}
+
+// checkCanRunHere refuses work on a mirror of which this node has no current copy. Work on the mounted volume needs only
+// its coordinator, which may be serving from another node's copy.
+func (svc *Service) checkCanRunHere(ctx context.Context, v *volumes.Volume, r api.Repair) error {
+	refusal := svc.failover.CheckCanCoordinate(ctx, v)
+	switch {
+	case refusal == nil || !r.NoCheck && !r.Online:
+		return refusal
+	case svc.failover.CoordinatorName(v) == svc.name:
+		return nil
+	}
+	return api.Errorf(api.Unavailable, "volume %s has no coordinator", v.Name()).
+		WithHint("`lunarctl volume show %s` shows why; run the command again later", v.Name())
 }
 
 // checkRepair refuses contradictory options and images of other volumes.

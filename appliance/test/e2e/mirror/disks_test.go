@@ -20,6 +20,8 @@ func (s *testCluster) failDisk(n *lab.ClusterNode) {
 		s.diskOf(n).Fail(true)
 		s.awaitStruckOut(other, n)
 	})
+	_, err := n.Ctl(s.ctx, "volume", "repair", lab.ClusterVolume, "--no-check", "--defragment", lab.ClusterImage)
+	s.check(err) // also on a coordinator that serves from the other copy
 	s.awaitCopy(other, n, api.CopyFailed)
 	s.awaitWrites(s.Nodes...)
 	s.diskOf(n).Fail(false)
