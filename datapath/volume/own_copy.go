@@ -3,6 +3,7 @@ package volume
 import (
 	"context"
 	"fmt"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -67,6 +68,7 @@ func (v *Volume) ReadFromCopy(permit context.Context, disk *device.Device) error
 type copyRead struct {
 	op      uring.Op
 	inPlace bool
+	unblock func() // see blockRecalls; may be nil
 	pending protocol.PendingIO
 
 	from       *ownCopy
@@ -154,8 +156,11 @@ func (read *copyRead) done(op *uring.Op) {
 	if op.Err != nil {
 		c.pauses.Add(1)
 	}
-	req.im.lanes[req.lane].direct.End(&read.pending)
 	if op.Held && read.inPlace {
+		read.blockRecalls(r)
+	}
+	req.im.lanes[req.lane].direct.End(&read.pending)
+	if read.unblock != nil {
 		req.release(req.im.lateError())
 		return
 	}
@@ -168,9 +173,26 @@ func (read *copyRead) done(op *uring.Op) {
 	req.release(nil)
 }
 
+// blockRecalls keeps the blocks of a held read from going to another image, whose data the disk could then put into an
+// initiator's buffer. That ends with the read, or with the permit, after which the copy gets no more writes.
+func (read *copyRead) blockRecalls(r layout.Range) {
+	im, lane, pending := read.req.im, read.req.lane, &protocol.PendingIO{}
+	im.lanes[lane].direct.Begin(pending, r)
+	end := sync.OnceFunc(func() { im.lanes[lane].direct.End(pending) })
+	stop := context.AfterFunc(read.from.permit, func() { _ = im.v.opts.Lanes[lane].Post(end) })
+	read.unblock = func() {
+		stop()
+		end()
+	}
+}
+
 // release runs when the kernel has released the buffer.
 func (read *copyRead) release() {
 	c := read.from
+	if read.unblock != nil {
+		read.unblock()
+		read.unblock = nil
+	}
 	if read.op.Err != nil {
 		time.AfterFunc(copyPause, func() { c.pauses.Add(-1) })
 	}

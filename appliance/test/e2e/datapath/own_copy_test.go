@@ -252,6 +252,15 @@ func TestHeldReadOfAnInitiatorIsNotRepeatedInItsBuffer(t *testing.T) {
 	disk.Set(t, faultdisk.Faults{Hold: "COPY"})
 	expect(nil, volume.ErrLate)
 	expect(onDevice, nil)
+
+	unmapped := n.startChange(nil, func(lane int, _ []byte, done func(error)) { unit.Image.Unmap(lane, 0, length, done) })
+	select {
+	case err := <-unmapped:
+		t.Fatalf("the blocks of a held read were freed: %v", err)
+	case <-time.After(300 * time.Millisecond):
+	}
+	n.revoke()
+	n.must(<-unmapped)
 }
 
 // putOnCopy writes data to the copy alone, at the address of an image's first block, which it returns.
