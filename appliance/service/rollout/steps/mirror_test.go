@@ -105,3 +105,16 @@ func TestProxyRebootsTheLastCopyLast(t *testing.T) {
 		t.Errorf("node %q is the proxy in %+v", proxy, plain)
 	}
 }
+
+func TestProxyOutlastsAStopButNotACancellation(t *testing.T) {
+	r := records.Rollout{ID: "id", State: Stopped, Nodes: []records.RolloutNode{
+		{Name: "b", Step: Done}, {Name: "a", Step: Recovering}, {Name: "c", Step: Verified},
+	}}
+	stored := Join(r, "b", "b", Facts{Up: map[string]bool{"b": true}})
+	if _, proxy := Split(stored); proxy != "b" {
+		t.Errorf("the stopped update is %+v", stored)
+	}
+	if canceled, err := Cancel(stored); err != nil || !slices.Equal(canceled.Nodes, r.Nodes) {
+		t.Errorf("the canceled update is %+v: %v", canceled, err)
+	}
+}

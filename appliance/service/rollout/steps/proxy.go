@@ -91,11 +91,25 @@ func Subject(r *records.Rollout, proxy, self string) string {
 	return ""
 }
 
+// needsProxy reports whether a proxy has work left. It alone knows which hosts a recovering node must get back.
+func needsProxy(r *records.Rollout) bool {
+	turn := current(r)
+	return Turn(r) != "" || turn >= 0 && r.State == Stopped && r.Nodes[turn].Step == Recovering
+}
+
+// dismissProxy removes a proxy that has no work left, so that nodes of 0.8 accept another update.
+func dismissProxy(stored records.Rollout) records.Rollout {
+	if r, proxy := Split(stored); proxy != "" && !needsProxy(&r) {
+		return r
+	}
+	return stored
+}
+
 // Join is the reverse of Split, for the result of a decision on the node self. It makes that node the proxy if a stall
 // needs one. A pending node has to fetch the bundle itself, so there is no proxy meanwhile.
 func Join(r records.Rollout, proxy, self string, f Facts) records.Rollout {
 	turn := current(&r)
-	if Turn(&r) == "" || slices.ContainsFunc(r.Nodes, func(n records.RolloutNode) bool { return n.Step == Pending }) {
+	if !needsProxy(&r) || slices.ContainsFunc(r.Nodes, func(n records.RolloutNode) bool { return n.Step == Pending }) {
 		return r
 	}
 	if _, member := f.Up[proxy]; !member {

@@ -70,7 +70,7 @@ func Cancel(r records.Rollout) (records.Rollout, error) {
 		r.Reason = ""
 	}
 	r.State = Canceled
-	return r, nil
+	return dismissProxy(r), nil
 }
 
 // Resume continues an update with new time limits.
