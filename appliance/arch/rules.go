@@ -60,7 +60,7 @@ var dataLayers = []Layer{
 	{"iscsi/scsi", nil},
 	{"datapath/front", []string{"datapath/device"}},
 	{"datapath/drbdmeta", []string{"datapath/device"}},
-	{"datapath/md", []string{"datapath/device"}},
+	{"datapath/md", []string{"datapath/device", "datapath/layout"}},
 	{"datapath/protocol", []string{"datapath/layout"}},
 	{"iscsi", []string{"iscsi/pdu", "iscsi/scsi"}},
 	{"netft", []string{"bpf"}},

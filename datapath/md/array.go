@@ -178,7 +178,7 @@ func (a Array) start(legs []Leg) error {
 			return err
 		}
 	}
-	if err := a.widenRequests(); err != nil {
+	if err := a.WidenRequests(); err != nil {
 		return err
 	}
 	return a.setAll(
@@ -197,9 +197,9 @@ func (a Array) start(legs []Leg) error {
 // maxRequest is the size up to which md passes a request on whole.
 const maxRequest = 4 << 20
 
-// widenRequests leaves the splitting of large requests to the legs, whose limit md would inherit. Linux 6.1 also
+// WidenRequests leaves the splitting of large requests to the legs, whose limit md would inherit. Linux 6.1 also
 // serializes writes that only touch, so the pieces of one write would each wait for the previous piece.
-func (a Array) widenRequests() error {
+func (a Array) WidenRequests() error {
 	r := attributeReader{array: a}
 	limit := min(r.number("../queue/max_hw_sectors_kb"), maxRequest>>10)
 	if r.err != nil {

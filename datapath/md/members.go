@@ -110,7 +110,7 @@ func (a Array) widenOnceSlotted(leg Leg) error {
 		if slot, err := a.get(folder + "/slot"); err != nil {
 			return err
 		} else if slot != "none" {
-			return a.widenRequests()
+			return a.WidenRequests()
 		}
 	}
 	return nil

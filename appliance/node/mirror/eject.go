@@ -44,7 +44,11 @@ func (k *Keeper) releaseDisks(ctx context.Context) (err error) {
 		releasing.Go(func() {
 			if own != nil && own.ID() == d.id {
 				err = k.releaseDisk(ctx, d, true)
-			} else if failure := k.releaseDisk(ctx, d, false); failure != nil {
+				return
+			}
+			ctx, cancel := context.WithTimeout(ctx, releaseLimit) // it leaves time to remove the front
+			defer cancel()
+			if failure := k.releaseDisk(ctx, d, false); failure != nil {
 				k.log.Warn("cannot release a disk that holds no copy of the mirror", "error", failure)
 			}
 		})

@@ -180,7 +180,10 @@ func (k *Keeper) stepTerm(ctx context.Context, m *records.Mirror) (progressed bo
 		t.abandoned = raid.ErrResyncAbandoned
 	case err == nil && action != raid.ActionNone:
 		k.log.Info("mirror", "action", string(action))
-		return true, nil
+		if action == raid.ActionAdmit { // Linux 6.1 narrows them whenever it restarts a recovery
+			err = t.array.WidenRequests()
+		}
+		return true, err
 	}
 	// A copy that cannot be added must not hold up the care of the others.
 	return false, errors.Join(err, k.maintain(ctx, m))
