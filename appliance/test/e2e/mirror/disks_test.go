@@ -3,7 +3,6 @@ package mirror
 import (
 	"bytes"
 	"errors"
-	"strings"
 	"time"
 
 	"lunar/appliance/api"
@@ -129,11 +128,11 @@ func (s *testCluster) trim(slow *lab.ClusterNode, stall time.Duration) <-chan er
 // slowDiscard is much longer than a write may take.
 const slowDiscard = 20 * time.Second
 
-// avoidAllocations stops the hosts that unmap and refill blocks, on Linux 6.1. Its XFS locks a group's free space for
-// the whole of a discard, on any disk, and an image that waits for that lock holds up all its I/O.
+// avoidAllocations stops the hosts that unmap and refill blocks. On any disk, XFS makes an allocation wait for the
+// discard of the free space that it needs, and the image holds up all its I/O meanwhile.
 func (s *testCluster) avoidAllocations() (undo func()) {
 	s.hosts.stop()
-	s.hosts.omitHoles = strings.HasPrefix(s.shell(s.primary(), "uname -r"), "6.1.")
+	s.hosts.omitHoles = true
 	s.hosts.start(s.ctx)
 	s.awaitWrites(s.Nodes...)
 	return func() { s.hosts.omitHoles = false }
