@@ -34,6 +34,7 @@ var jsonArguments = map[string]string{
 	"volume add": "x", "volume list": "", "volume show": "x", "volume rename": "x y", "volume move": "x", "volume grow": "x",
 	"volume redirect": "x on", "volume online": "x", "volume offline": "x", "volume eject": "x", "volume repair": "x",
 	"volume replace": "x x", "volume set": "x --allow-unfenced on", "volume approve": "x --yes",
+	"volume mirror replace": "x x:x", "volume mirror cancel-replace": "x",
 	"volume mirror add": "x x:x", "volume mirror remove": "x x", "volume mirror use": "x x --accept-loss",
 	"volume mirror verify": "x --no-wait", "volume mirror limit": "x default",
 	"image create": "x/x --size 1GiB", "image list": "", "image show": "x/x", "image resize": "x/x --size 1GiB",
