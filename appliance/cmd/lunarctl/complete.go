@@ -42,6 +42,7 @@ func (c shellCompleter) arguments() map[string][]candidateFunc {
 		"volume repair": {volume}, "volume eject": {volume}, "volume online": {volume}, "volume offline": {volume},
 		"volume add": {nil, none}, "volume mirror add": {volume, none}, "volume mirror remove": {volume, node},
 		"volume mirror use": {volume, node}, "volume mirror verify": {volume},
+		"volume mirror replace": {volume, none}, "volume mirror cancel-replace": {volume},
 		"volume mirror limit": {volume, fixedWords("default")},
 		"image list":          {volume}, "image show": {image}, "image create": {c.volumePrefixes}, "image resize": {image}, "image delete": {image},
 		"image rename": {image, c.sameVolumePrefix}, "image clone": {c.mappableNames, c.sameVolumePrefix}, "image hook": {image},

@@ -106,12 +106,12 @@ func (svc *Service) checkNotRecordedCopy(dev *device.Device) error {
 			for _, end := range []int64{size, c.DiskSize} { // the disk may have grown
 				if found, err := mirror.ReadCopyMetadata(dev, end); err == nil && found.DiskID == c.DiskID {
 					name := svc.volumes.NameOf(id)
-					command := "remove " + name + " " + c.Node
+					command := "lunarctl volume mirror remove " + name + " " + c.Node
 					if c.ID() == m.Replacement.ID() {
-						command = "cancel-replace " + name
+						command = "lunarctl volume mirror cancel-replace " + name
 					}
 					return api.Errorf(api.Exists, "%s is the copy of volume %s on node %s", dev.Path, name, c.Node).
-						WithHint("to reuse the disk, first run: lunarctl volume mirror %s", command)
+						WithHint("to reuse the disk, first run: %s", command)
 				}
 			}
 		}

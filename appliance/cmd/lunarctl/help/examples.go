@@ -65,6 +65,9 @@ lunarctl volume add node1:/dev/nvme1n1 node2:/dev/nvme1n1 --name Volume2 --forma
 	"volume mirror verify": "lunarctl volume mirror verify Volume1",
 	"volume mirror limit":  "lunarctl volume mirror limit Volume1 200MiB",
 
+	"volume mirror replace":        "lunarctl volume mirror replace Volume1 node2:/dev/nvme2n1",
+	"volume mirror cancel-replace": "lunarctl volume mirror cancel-replace Volume1",
+
 	"volume approve":  "lunarctl volume approve Volume1",
 	"volume list":     "lunarctl volume list",
 	"volume show":     "lunarctl volume show Volume1",
