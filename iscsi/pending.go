@@ -52,6 +52,12 @@ func (p *pendingLogins) add(c *conn) *conn {
 	return nil
 }
 
+func (p *pendingLogins) isEmpty() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return len(p.bySource) == 0
+}
+
 // evictFromLargest removes and returns the oldest connection of the source that has the most. It
 // returns nil if no login is pending.
 func (p *pendingLogins) evictFromLargest() *conn {

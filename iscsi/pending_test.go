@@ -75,6 +75,17 @@ func TestFullServerMakesRoom(t *testing.T) {
 	second.clearAttention()
 }
 
+// Evicted connections stay open until their lane runs, and must not keep a host out meanwhile.
+func TestFloodThatOutrunsTheLanesLocksNobodyOut(t *testing.T) {
+	f := newTestServer(t, func(o *Options) { o.MaxConnections, o.MaxPending = 6, 6 })
+	busyUntil := time.Now().Add(evictionLimit / 2)
+	f.server.onReactors(func(*laneReactor) { time.Sleep(time.Until(busyUntil)) })
+	for range 6 + maxRefusedConns {
+		f.dialFrom("127.0.0.2")
+	}
+	f.dial().login()
+}
+
 // Sessions are never evicted.
 func TestSessionsStayWhenTheServerIsFull(t *testing.T) {
 	f := newTestServer(t, func(o *Options) { o.MaxConnections, o.MaxPending = 2, 1 })

@@ -319,7 +319,22 @@ func (s *Server) adopt(p *portalListener, nc net.Conn) {
 		s.opts.Log.Warn("iscsi: connection lost at accept", "remote", remote, "error", err)
 		return
 	}
+	s.awaitEvictions()
 	s.admit(p, fd, remote, local)
+}
+
+// evictionLimit bounds awaitEvictions.
+const evictionLimit = time.Second
+
+// awaitEvictions lets the lanes catch up with a flood. An evicted connection counts until its lane has closed it, so
+// the next one would be dropped, although a pending login can make room for it.
+func (s *Server) awaitEvictions() {
+	isBehind := func() bool {
+		return int(s.openConns.Load()) >= s.opts.MaxConnections+maxRefusedConns && !s.pending.isEmpty()
+	}
+	for began := time.Now(); isBehind() && time.Since(began) < evictionLimit; {
+		time.Sleep(pollInterval)
+	}
 }
 
 // admit hands a connection, its descriptor included, to the least loaded lane.
