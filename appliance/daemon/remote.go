@@ -12,12 +12,6 @@ import (
 	"lunar/appliance/service/machines"
 )
 
-// tokenBackend implements server.Tokens.
-type tokenBackend struct {
-	*tokens.Service
-	*remote.Listener // Endpoint
-}
-
 // buildRemote builds the parts of the remote API.
 func (d *Daemon) buildRemote(p *nodeParts) {
 	p.events.ResolveVolumes(func(name string) string {

@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
-	"log/slog"
 	"net/http"
 	"regexp"
 	"slices"
@@ -16,7 +15,8 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/api/apitest"
 	"lunar/appliance/cluster/records"
-	"lunar/appliance/control/server"
+	"lunar/appliance/control/server/servertest"
+	"lunar/appliance/control/tokens"
 	"lunar/appliance/test/load"
 	"lunar/internal/eventually"
 )
@@ -100,11 +100,7 @@ func expectedCallers(t *testing.T) map[string][]string {
 			stated[strings.Join(strings.Fields(route), " /v1/")] = strings.Fields(callers)
 		}
 	}
-	o := new(nodeParts).backends()
-	o.Log = slog.New(slog.DiscardHandler)
-	s, err := server.New(o)
-	must(t, err)
-	for _, route := range s.Routes() {
+	for _, route := range servertest.Routes(t) {
 		pattern := route.Pattern
 		short := pathParameter.ReplaceAllString(pattern, "*")
 		if _, ok := stated[short]; !ok || route.Access().Role == "" {
@@ -342,7 +338,7 @@ func checkTargets(b *testNode, c, other *remoteCaller) {
 	// A foreign LUN arrives between the check of a call and its change.
 	call, err := b.daemon.parts.tokens.Authenticate(ctx, c.token.Secret, "", nil)
 	must(t, err)
-	call, err = b.daemon.parts.tokens.GuardTarget(call, ownTarget, func(v server.TargetView) error {
+	call, err = b.daemon.parts.tokens.GuardTarget(call, ownTarget, func(v tokens.TargetView) error {
 		if len(v.Foreign) > 0 {
 			return api.Errorf(api.Forbidden, "foreign")
 		}

@@ -3,100 +3,35 @@ package daemon
 import (
 	"net/http"
 
-	"lunar/appliance/control/openapi"
 	"lunar/appliance/control/server"
 	"lunar/appliance/control/web/webconsole"
 	"lunar/appliance/internal/metrics"
-	"lunar/appliance/node/export"
-	"lunar/appliance/node/failover"
 	"lunar/appliance/node/networks"
-	"lunar/appliance/service/images"
 	"lunar/appliance/service/machines"
-	"lunar/appliance/service/snapshot"
-	"lunar/appliance/service/validate"
 )
 
-// Three of the control API's interfaces span several parts.
-type (
-	volumeBackend struct {
-		unitAwaiter
-		*failover.Manager // MoveVolume
-		server.Repairs
-	}
-	imageBackend struct {
-		*images.Service
-		*snapshotService
-		*snapshot.HookService
-	}
-	networkBackend struct {
-		networks.Guarded
-		*validate.Validator
-	}
-)
-
-// snapshotService lets imageBackend embed a second Service.
-type snapshotService = snapshot.Service
-
-// backends assigns the calls of the control API to the parts.
+// backends gives the control API the parts that its routes call.
 func (p *nodeParts) backends() server.Options {
-	guardedNetworks := networks.Guarded{
-		Service: p.networks, Sessions: p.sessions.OnPresentNodes, Require: p.peers.Require,
-	}
 	return server.Options{
-		Volumes:        volumeBackend{unitAwaiter{p.volumeOps}, p.failover, p.repairs},
-		Lines:          unitAwaiter{p.volumeOps},
-		Images:         imageBackend{p.images, p.snapshots, p.hooks},
-		Networks:       networkBackend{guardedNetworks, p.validator},
-		NodeNetworks:   machines.NodeNetworks{Relay: p.machines, ClusterNetworks: p.networks.Networks},
-		Targets:        p.targets,
-		ImageSnapshots: p.images,
-		ImageLimits:    p.images,
-		Recovered:      p.images,
-		SnapshotSpace:  p.snapshotSpace,
-		Attachments:    p.targets,
-		Sessions:       p.sessions,
-		CountSessions:  p.sessions.Count,
-		Events:         p.events,
-		Jobs:           p.jobs,
-		ClusterJobs:    p.allJobs,
-		Cluster:        p.clusterOps,
-		Nodes:          p.clusterOps,
-		Diagnostics:    p.diagnostics,
-		Updates:        p.rollout,
-		Transfers:      p.transfers,
-		Backups:        p.backups,
-		BackupPoints:   p.backups,
-		Destinations:   p.destinations,
+		Volumes: p.volumeOps, VolumeStarter: unitAwaiter{p.volumeOps}, Failover: p.failover, Repairs: p.repairs,
+		Approvals: p.approver, Images: p.images, Snapshots: p.snapshots, Hooks: p.hooks, SnapshotSpace: p.snapshotSpace,
+		Transfers: p.transfers, Moves: p.moves, Backups: p.backups, Destinations: p.destinations,
+		Schedules: p.schedules, Sites: p.sites, Replicas: p.replicas,
 
-		VolumeDetails:   p.volumeOps.VolumeDetails,
-		SnapshotSpaces:  p.snapshotSpace.SnapshotSpaces,
-		Approvals:       p.approver,
-		Schedules:       p.schedules,
-		Replicas:        p.replicas,
-		Moves:           p.moves,
-		Hosts:           p.hosts,
-		HostAccess:      export.NewHostService(p.targets),
-		SANPaths:        p.sanPaths,
-		Sites:           p.sites,
-		Traces:          p.profiler,
-		History:         p.history,
-		Web:             p.console,
-		BrowserSetup:    p.webSetup,
-		Alerts:          p.notifier,
-		VolumeDisks:     p.volumeOps,
-		Mirrors:         p.volumeOps,
-		NodeDisks:       webconsole.NodeDisks{Console: p.console, Peers: p.peers},
-		SAN:             p.san,
-		FenceDevices:    p.fenceDevices,
-		Capacity:        p.volumeOps,
-		SnapshotFormats: p.volumeOps,
-		Tokens:          tokenBackend{p.tokens, p.remote},
-		Audit:           p.events,
-		Streams:         p.transfers,
-		Stats:           p.scrape,
-		Description:     openapi.JSON,
+		Targets: p.targets, Sessions: p.sessions, Hosts: p.hosts,
 
-		AttachedInitiators: p.targets.AttachedInitiators,
+		Cluster: p.clusterOps, Validator: p.validator, SAN: p.san, SANPaths: p.sanPaths, FenceDevices: p.fenceDevices,
+		Diagnostics: p.diagnostics, Updates: p.rollout,
+		Networks: &networks.Guarded{
+			Service: p.networks, Sessions: p.sessions.OnPresentNodes, Require: p.peers.Require,
+		},
+		NodeNetworks: machines.NodeNetworks{Relay: p.machines, ClusterNetworks: p.networks.Networks},
+		NodeDisks:    webconsole.NodeDisks{Console: p.console, Peers: p.peers},
+
+		Events: p.events, Audit: p.events.Audit, Jobs: p.allJobs, Alerts: p.notifier, Traces: p.profiler,
+		History: p.history, Stats: p.scrape,
+
+		Tokens: p.tokens, Endpoint: p.remote, Web: p.console, BrowserSetup: p.webSetup,
 	}
 }
 

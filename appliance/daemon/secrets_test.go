@@ -26,6 +26,7 @@ import (
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/config"
 	"lunar/appliance/control/server"
+	"lunar/appliance/control/server/servertest"
 	"lunar/appliance/service/alerts/alerttest"
 	"lunar/internal/eventually"
 )
@@ -87,16 +88,8 @@ func secretFieldsOf(t reflect.Type) (names []string) {
 	return names
 }
 
-func allRoutes(t *testing.T) []server.Route {
-	o := new(nodeParts).backends()
-	o.Log = slog.New(slog.DiscardHandler)
-	s, err := server.New(o)
-	must(t, err)
-	return s.Routes()
-}
-
 func TestEverySecretFieldIsPlanted(t *testing.T) {
-	for _, route := range allRoutes(t) {
+	for _, route := range servertest.Routes(t) {
 		var bodies string
 		for _, p := range plantings {
 			if p.route == route.Pattern {
@@ -313,7 +306,7 @@ func TestNoRoleReadsASecret(t *testing.T) {
 	var jobs []api.Job
 	_, list := b.rootReader().call(ctx, http.MethodGet, "/v1/jobs?all=true", "", minWait)
 	must(t, json.Unmarshal([]byte(list), &jobs))
-	routes := allRoutes(t)
+	routes := servertest.Routes(t)
 	var readers sync.WaitGroup
 	for _, r := range append(remote, b.rootReader()) {
 		readers.Go(func() {

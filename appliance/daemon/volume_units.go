@@ -98,7 +98,7 @@ func startUnit(ctx context.Context, unit string) error {
 // `systemctl stop` has no effect on an inactive unit.
 type unitAwaiter struct{ *volumeops.Service }
 
-// AddVolume implements server.Volumes.
+// AddVolume implements server.VolumeStarter.
 func (u unitAwaiter) AddVolume(ctx context.Context, r api.AddVolume) (api.Volume, error) {
 	v, err := u.Service.AddVolume(ctx, r)
 	if err == nil {
@@ -107,7 +107,7 @@ func (u unitAwaiter) AddVolume(ctx context.Context, r api.AddVolume) (api.Volume
 	return v, err
 }
 
-// OnlineVolume implements server.Lines.
+// OnlineVolume implements server.VolumeStarter.
 func (u unitAwaiter) OnlineVolume(ctx context.Context, name string) (api.Volume, error) {
 	v, err := u.Service.OnlineVolume(ctx, name)
 	if err == nil {

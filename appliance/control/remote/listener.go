@@ -223,7 +223,7 @@ func (l *Listener) pinned() (*x509.Certificate, error) {
 	return authority.CA(), nil
 }
 
-// Endpoint implements server.Tokens. The certificate is known even while the port is off.
+// Endpoint implements server.Endpoint. The certificate is known even while the port is off.
 func (l *Listener) Endpoint(context.Context) (api.Endpoint, error) {
 	cert, err := l.pinned()
 	if err != nil {

@@ -23,7 +23,7 @@ func (s *Server) guard(rt Route) http.Handler {
 		c := &checkedRequest{s: s, r: r, token: api.TokenOf(r.Context())}
 		err := c.admit(rule, media)
 		isRead := r.Method == http.MethodGet || r.Method == http.MethodHead
-		if s.o.Audit != nil && (!isRead || rule.sensitive || err != nil) {
+		if !isRead || rule.sensitive || err != nil {
 			call := beginAudit(c, w)
 			defer call.end()
 			w = call

@@ -32,16 +32,13 @@ var diskByWWID = withBody(func(c *checkedRequest, r api.AddVolume) error {
 	if r.Force && (r.Format != "" || len(r.Mirror) > 0) {
 		return errErase()
 	}
-	if c.s.o.Web == nil {
-		return needsSocket(c.r.Pattern)
-	}
 	for i := range r.Mirror {
 		if err := resolveMirrorDisk(c, &r.Mirror[i]); err != nil {
 			return err
 		}
 	}
 	if r.Device != "" || len(r.Mirror) == 0 {
-		disks, err := c.s.o.Web.Console().Disks(c.r.Context())
+		disks, err := c.s.o.Web.Disks(c.r.Context())
 		if err != nil {
 			return err
 		}
@@ -69,9 +66,6 @@ var copyByWWID = withBody(func(c *checkedRequest, r api.AddMirrorCopy) error {
 
 // resolveMirrorDisk replaces the WWID in d.Device with the disk's path on d.Node.
 func resolveMirrorDisk(c *checkedRequest, d *api.MirrorDisk) error {
-	if c.s.o.NodeDisks == nil {
-		return needsSocket(c.r.Pattern)
-	}
 	disks, err := c.s.o.NodeDisks.NodeDisks(c.r.Context(), d.Node)
 	if err == nil {
 		d.Device, err = pathOfWWID(disks, d.Device, "node "+d.Node)

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"lunar/appliance/api"
+	"lunar/appliance/control/tokens"
 )
 
 // This file confines a volume's token: the checks of its requests. access_filter.go has its results.
@@ -63,7 +64,7 @@ func snapshotInScope(c *checkedRequest, r api.CreateSnapshot) error {
 func newTransferInScope(c *checkedRequest, r api.Transfer) error { return c.checkObjects(r.Image) }
 
 func transferInScope(c *checkedRequest) error {
-	image, err := c.s.o.Streams.TransferImage(c.r.PathValue("id"))
+	image, err := c.s.o.Transfers.TransferImage(c.r.PathValue("id"))
 	if err == nil && !c.token.CoversObject(image) {
 		return api.Errorf(api.Forbidden, "that import or export is outside the volumes or folders of token %s",
 			c.token.Name)
@@ -71,16 +72,10 @@ func transferInScope(c *checkedRequest) error {
 	return err
 }
 
-// TargetView is a target as it concerns a volume's token.
-type TargetView struct {
-	Made         bool     // the token made it
-	Own, Foreign []uint16 // the LUNs on the token's volumes, and those on others
-}
-
 // checkTarget refuses the request unless the target in its path satisfies allowed, now and when it
 // is changed. rule completes the refusal's sentence.
-func (c *checkedRequest) checkTarget(rule string, allowed func(TargetView) bool) error {
-	ctx, err := c.s.o.Tokens.GuardTarget(c.r.Context(), c.r.PathValue("target"), func(t TargetView) error {
+func (c *checkedRequest) checkTarget(rule string, allowed func(tokens.TargetView) bool) error {
+	ctx, err := c.s.o.Tokens.GuardTarget(c.r.Context(), c.r.PathValue("target"), func(t tokens.TargetView) error {
 		if allowed(t) {
 			return nil
 		}
@@ -96,7 +91,7 @@ func (c *checkedRequest) checkTarget(rule string, allowed func(TargetView) bool)
 // would open that LUN.
 func ownTarget(c *checkedRequest) error {
 	return c.checkTarget("may only change targets that it created and that have no LUN of another volume",
-		func(t TargetView) bool { return t.Made && len(t.Foreign) == 0 })
+		func(t tokens.TargetView) bool { return t.Made && len(t.Foreign) == 0 })
 }
 
 func newLUNInScope(c *checkedRequest, r api.Map) error {
@@ -107,7 +102,7 @@ func newLUNInScope(c *checkedRequest, r api.Map) error {
 		return api.Errorf(api.Forbidden, "token %s may not choose a disk's identity, which could be that of another volume's disk", c.token.Name)
 	}
 	return c.checkTarget("may only map LUNs in targets that it created or that serve only its volumes",
-		func(t TargetView) bool { return t.Made || len(t.Own) > 0 && len(t.Foreign) == 0 })
+		func(t tokens.TargetView) bool { return t.Made || len(t.Own) > 0 && len(t.Foreign) == 0 })
 }
 
 func lunInScope(c *checkedRequest) error {
@@ -115,7 +110,7 @@ func lunInScope(c *checkedRequest) error {
 	if err != nil {
 		return err
 	}
-	return c.checkTarget("may only unmap LUNs of its volumes", func(t TargetView) bool {
+	return c.checkTarget("may only unmap LUNs of its volumes", func(t tokens.TargetView) bool {
 		return slices.Contains(t.Own, lun) || t.Made && !slices.Contains(t.Foreign, lun)
 	})
 }

@@ -14,7 +14,7 @@ import (
 
 // A route that names no role is refused, and so is an endless body of unannounced length.
 func TestGuard(t *testing.T) {
-	s := &Server{o: Options{Log: slog.New(slog.DiscardHandler)}}
+	s := &Server{o: Options{Log: slog.New(slog.DiscardHandler), Audit: func(api.AuditEntry) {}}}
 	ctx := api.WithToken(t.Context(), &api.AccessToken{Role: api.TokenAdmin})
 	for role, want := range map[string]int{"": http.StatusForbidden, viewer: http.StatusRequestEntityTooLarge} {
 		w := httptest.NewRecorder()

@@ -15,18 +15,22 @@ func infallible[Out any](get func() Out) func(context.Context) (Out, error) {
 }
 
 // revertImage spreads a request's body over the arguments of Revert.
-func revertImage(b Snapshots) func(context.Context, string, string, api.RevertImage) (api.Image, error) {
+func revertImage(
+	revert func(ctx context.Context, volume, path, name string, force bool) (api.Image, error),
+) func(context.Context, string, string, api.RevertImage) (api.Image, error) {
 	return func(ctx context.Context, volume, name string, r api.RevertImage) (api.Image, error) {
-		return b.Revert(ctx, volume, r.Path, name, r.Force)
+		return revert(ctx, volume, r.Path, name, r.Force)
 	}
 }
 
 // repairSteps streams a repair's steps and then its outcome. A failure before the first step is an
 // ordinary error response.
-func repairSteps(b Repairs) func(context.Context, string, api.Repair, func(api.RepairStep) error) error {
+func repairSteps(
+	repair func(context.Context, string, api.Repair, func(api.RepairStep) error) (api.RepairResult, error),
+) func(context.Context, string, api.Repair, func(api.RepairStep) error) error {
 	return func(ctx context.Context, volume string, r api.Repair, send func(api.RepairStep) error) error {
 		begun := false
-		result, err := b.RepairVolume(ctx, volume, r, func(step api.RepairStep) error {
+		result, err := repair(ctx, volume, r, func(step api.RepairStep) error {
 			begun = true
 			return send(step)
 		})
@@ -42,13 +46,15 @@ func repairSteps(b Repairs) func(context.Context, string, api.Repair, func(api.R
 
 // beginBackup responds with the backup. An attached caller gets it as a JSON line, followed by an
 // api.BackupEnd when the backup ends.
-func beginBackup(pattern string, b Backups, request argument[api.BeginBackup]) Route {
+func beginBackup(pattern string, begin func(context.Context, api.BeginBackup) (api.Backup, error),
+	await func(context.Context, api.Backup) string, request argument[api.BeginBackup],
+) Route {
 	return newRoute(pattern, jsonValue[api.Backup](), request.inputs, func(x *routeCall) error {
 		in, err := request.parse(x)
 		if err != nil {
 			return err
 		}
-		backup, err := b.BeginBackup(x.r.Context(), in)
+		backup, err := begin(x.r.Context(), in)
 		if err != nil {
 			return err
 		}
@@ -63,16 +69,16 @@ func beginBackup(pattern string, b Backups, request argument[api.BeginBackup]) R
 			cancel()
 		}
 		stop := x.keepAlive()
-		reason := b.AwaitBackup(ctx, backup)
+		reason := await(ctx, backup)
 		stop()
 		return encode(x.w, api.BackupEnd{Reason: reason})
 	})
 }
 
 // saveCluster sends the database as the body, and its description in api.SavedHeader.
-func saveCluster(pattern string, b Cluster) Route {
+func saveCluster(pattern string, save func(context.Context) (api.Saved, io.ReadCloser, error)) Route {
 	return newRoute(pattern, Response{MediaType: mediaBinary}, nil, func(x *routeCall) error {
-		saved, file, err := b.SaveCluster(x.r.Context())
+		saved, file, err := save(x.r.Context())
 		if err != nil {
 			return err
 		}

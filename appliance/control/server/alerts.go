@@ -4,26 +4,10 @@ import (
 	"context"
 
 	"lunar/appliance/api"
-	"lunar/appliance/service/health"
+	"lunar/appliance/service/alerts"
 )
 
-// Alerts manages the receivers of alerts, and knows the problems that no other backend shows.
-type Alerts interface {
-	health.Alerts
-
-	AlertChannels(ctx context.Context) ([]api.AlertChannel, error)
-	SetAlertChannel(ctx context.Context, name string, r api.SetAlertChannel) (api.AlertChannel, error)
-	RemoveAlertChannel(ctx context.Context, name string) error
-	TestAlertChannel(ctx context.Context, name string) error
-	// SilenceAlert needs the current problems, the worst first.
-	SilenceAlert(ctx context.Context, r api.SilenceAlert, current []api.Problem) (api.Silence, error)
-	RemoveSilence(ctx context.Context, problem string) error
-}
-
-func (s *Server) alertRoutes(b Alerts) []Route {
-	if b == nil {
-		return nil
-	}
+func (s *Server) alertRoutes(b *alerts.Service) []Route {
 	silence := func(ctx context.Context, r api.SilenceAlert) (api.Silence, error) {
 		current, _ := s.health.ProblemSource().Problems(ctx)
 		return b.SilenceAlert(ctx, r, current)

@@ -2,23 +2,13 @@ package server
 
 import (
 	"cmp"
-	"context"
 	"slices"
 
 	"lunar/appliance/api"
+	"lunar/appliance/service/setup"
 )
 
-// Approvals shows and approves the hooks and schedules that came with a volume. Hooks are commands of root.
-type Approvals interface {
-	WaitingSetup(ctx context.Context, volume string) (api.WaitingSetup, error)
-	WaitingSchedules(ctx context.Context) ([]api.WaitingSchedule, error)
-	ApproveSetup(ctx context.Context, volume string, r api.ApproveSetup) error
-}
-
-func approvalRoutes(b Approvals) []Route {
-	if b == nil {
-		return nil
-	}
+func approvalRoutes(b *setup.Approver) []Route {
 	return []Route{
 		value1("GET /v1/volumes/{volume}/waiting", b.WaitingSetup, volumeArg).socketOnly(),
 		value0("GET /v1/waiting-schedules", b.WaitingSchedules).token(viewer).console(api.WebReadOnly),

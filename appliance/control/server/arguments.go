@@ -17,7 +17,7 @@ import (
 	"lunar/appliance/api"
 )
 
-// argument is the source of one argument of a backend's method.
+// argument is the source of one argument of a service's method.
 type argument[T any] struct {
 	inputs []Input // the parts of the request that parse reads
 	parse  func(*routeCall) (T, error)

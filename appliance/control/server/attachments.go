@@ -1,24 +1,13 @@
 package server
 
 import (
-	"context"
 	"slices"
 
 	"lunar/appliance/api"
+	"lunar/appliance/node/export"
 )
 
-// Attachments opens images to single hosts.
-type Attachments interface {
-	Attachments(ctx context.Context, volume string) ([]api.Attachment, error)
-	Attachment(ctx context.Context, volume, path string) (api.Attachment, error)
-	AttachImage(ctx context.Context, volume, path string, r api.AttachImage) (api.Attachment, error)
-	DetachImage(ctx context.Context, volume, path string, r api.DetachImage) error
-}
-
-func attachmentRoutes(b Attachments) []Route {
-	if b == nil {
-		return nil
-	}
+func attachmentRoutes(b *export.Service) []Route {
 	initiator, ifIdle := queryValue("initiator"), queryBool("ifIdle")
 	detach := newArgument(func(x *routeCall) (api.DetachImage, error) {
 		r := api.DetachImage{Initiator: initiator.read(x), IfIdle: ifIdle.read(x)}

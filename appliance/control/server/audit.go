@@ -127,7 +127,7 @@ func objectName(object map[string]any) string {
 // auditedCall observes the response to a call, and records the call at its end.
 type auditedCall struct {
 	statusRecorder
-	log     Audit
+	log     func(api.AuditEntry)
 	entry   api.AuditEntry
 	refusal api.Error // from the body of an error response
 
@@ -185,7 +185,7 @@ func (a *auditedCall) setResult(err error) {
 	}
 	if a.answered {
 		a.entry.Result = a.result
-		a.log.Audit(a.entry)
+		a.log(a.entry)
 	}
 }
 
@@ -197,5 +197,5 @@ func (a *auditedCall) end() {
 		byStatus = api.AuditAccepted
 	}
 	a.answered, a.entry.Result = true, cmp.Or(a.result, string(a.refusal.Code), byStatus)
-	a.log.Audit(a.entry)
+	a.log(a.entry)
 }

@@ -1,26 +1,14 @@
 package server
 
 import (
-	"context"
 	"slices"
 
 	"lunar/appliance/api"
 	"lunar/appliance/service/backup/destination"
+	"lunar/appliance/service/backup/named"
 )
 
-// Destinations manages the named backup destinations.
-type Destinations interface {
-	BackupDestinations(ctx context.Context) ([]api.BackupDestination, error)
-	AddBackupDestination(ctx context.Context, r api.DestinationSpec) (api.TestedDestination, error)
-	TestBackupDestination(ctx context.Context, name string) (api.TestedDestination, error)
-	RemoveBackupDestination(ctx context.Context, name string) error
-	PurgeBackupDestination(ctx context.Context, name string) error
-}
-
-func destinationRoutes(b Destinations) []Route {
-	if b == nil {
-		return nil
-	}
+func destinationRoutes(b *named.Service) []Route {
 	return []Route{
 		value0("GET /v1/backup-destinations", b.BackupDestinations).token(admin).console(api.WebAdmin),
 		value1("POST /v1/backup-destinations", b.AddBackupDestination, body[api.DestinationSpec]()).

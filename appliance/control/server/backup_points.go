@@ -5,32 +5,11 @@ import (
 	"slices"
 
 	"lunar/appliance/api"
+	"lunar/appliance/service/backup"
 	"lunar/appliance/service/backup/destination"
 )
 
-// BackupPoints writes backups to destinations, and reads them back. The calls block until they are
-// done or ctx ends. A destination names paths and programs of root.
-type BackupPoints interface {
-	RunBackup(ctx context.Context, r api.RunBackup) (api.BackupRun, error)
-	BackupPoints(ctx context.Context, from, envFile, volume string) ([]api.BackupPoint, error)
-	BackupListing(ctx context.Context, from, envFile, volume string) (api.BackupListing, error)
-	RestoreBackup(ctx context.Context, r api.RestoreBackup) (api.Image, error)
-	RestoreInPlace(ctx context.Context, r api.RestoreInPlace) (api.ReplacedImage, error)
-	RestoreVolume(ctx context.Context, r api.RestoreVolume) (api.VolumeRestore, error)
-	DeleteBackup(ctx context.Context, r api.DeleteBackup) (api.BackupDeletion, error)
-	VerifyBackup(ctx context.Context, r api.VerifyBackup) (api.BackupVerification, error)
-	PruneBackups(ctx context.Context, r api.PruneBackups) (api.BackupDeletion, error)
-	PinBackup(ctx context.Context, r api.PinBackup) (api.PinnedBackup, error)
-	UnpinBackup(ctx context.Context, r api.PinBackup) (api.PinnedBackup, error)
-	MapBackup(ctx context.Context, r api.MapBackup) (api.BackupMapping, error)
-	BackupMappings(ctx context.Context) ([]api.BackupMapping, error)
-	UnmapBackup(ctx context.Context, id string, force bool) error
-}
-
-func (s *Server) backupPointRoutes(b BackupPoints) []Route {
-	if b == nil {
-		return nil
-	}
+func (s *Server) backupPointRoutes(b *backup.Service) []Route {
 	folders := func(context.Context) (api.BackupFolders, error) { return destination.FoldersIn(s.o.BackupRoot) }
 	return []Route{
 		value0("GET /v1/backup-folders", folders).token(admin).console(api.WebAdmin),

@@ -7,7 +7,7 @@ import (
 	"slices"
 )
 
-// This file binds a backend's method to a route. There are three kinds of method: a value method
+// This file binds a service's method to a route. There are three kinds of method: a value method
 // returns a result, which is sent as JSON; an action returns only an error; a stream method passes
 // results to a callback, and each is sent at once as a line of JSON. Go has no variadic type
 // parameters, so each kind has a function per number of arguments.
@@ -22,13 +22,13 @@ const (
 type routeCall struct {
 	w   http.ResponseWriter
 	r   *http.Request
-	err error // the first argument that was invalid; the backend is not called then
+	err error // the first argument that was invalid; the service is not called then
 
 	paged  bool // the route HasPages
 	filter resultFilter
 	lists  *keptLists // needed if paged
 
-	attached func() map[string]bool // Options.AttachedInitiators
+	attached func() map[string]bool // returns the initiator names that viewers must not see; may be nil
 }
 
 func (x *routeCall) sendLine(v any) error {
@@ -93,14 +93,14 @@ func newRoute(pattern string, response Response, inputs []Input, serve func(*rou
 func value0[Out any](pattern string, method func(context.Context) (Out, error)) Route {
 	return newRoute(pattern, jsonValue[Out](), nil, func(x *routeCall) error {
 		return serveValue(x, func() (Out, error) { return method(x.r.Context()) })
-	}).calling(method)
+	}).calling(&method)
 }
 
 func value1[A, Out any](pattern string, method func(context.Context, A) (Out, error), a argument[A]) Route {
 	return newRoute(pattern, jsonValue[Out](), a.inputs, func(x *routeCall) error {
 		a := a.read(x)
 		return serveValue(x, func() (Out, error) { return method(x.r.Context(), a) })
-	}).calling(method)
+	}).calling(&method)
 }
 
 func value2[A, B, Out any](pattern string, method func(context.Context, A, B) (Out, error),
@@ -109,7 +109,7 @@ func value2[A, B, Out any](pattern string, method func(context.Context, A, B) (O
 	return newRoute(pattern, jsonValue[Out](), slices.Concat(a.inputs, b.inputs), func(x *routeCall) error {
 		a, b := a.read(x), b.read(x)
 		return serveValue(x, func() (Out, error) { return method(x.r.Context(), a, b) })
-	}).calling(method)
+	}).calling(&method)
 }
 
 func value3[A, B, C, Out any](pattern string, method func(context.Context, A, B, C) (Out, error),
@@ -118,7 +118,7 @@ func value3[A, B, C, Out any](pattern string, method func(context.Context, A, B,
 	return newRoute(pattern, jsonValue[Out](), slices.Concat(a.inputs, b.inputs, c.inputs), func(x *routeCall) error {
 		a, b, c := a.read(x), b.read(x), c.read(x)
 		return serveValue(x, func() (Out, error) { return method(x.r.Context(), a, b, c) })
-	}).calling(method)
+	}).calling(&method)
 }
 
 func value4[A, B, C, D, Out any](pattern string, method func(context.Context, A, B, C, D) (Out, error),
@@ -127,14 +127,14 @@ func value4[A, B, C, D, Out any](pattern string, method func(context.Context, A,
 	return newRoute(pattern, jsonValue[Out](), slices.Concat(a.inputs, b.inputs, c.inputs, d.inputs), func(x *routeCall) error {
 		a, b, c, d := a.read(x), b.read(x), c.read(x), d.read(x)
 		return serveValue(x, func() (Out, error) { return method(x.r.Context(), a, b, c, d) })
-	}).calling(method)
+	}).calling(&method)
 }
 
 func action1[A any](pattern string, method func(context.Context, A) error, a argument[A]) Route {
 	return newRoute(pattern, Response{}, a.inputs, func(x *routeCall) error {
 		a := a.read(x)
 		return serveAction(x, func() error { return method(x.r.Context(), a) })
-	}).calling(method)
+	}).calling(&method)
 }
 
 func action2[A, B any](pattern string, method func(context.Context, A, B) error,
@@ -143,7 +143,7 @@ func action2[A, B any](pattern string, method func(context.Context, A, B) error,
 	return newRoute(pattern, Response{}, slices.Concat(a.inputs, b.inputs), func(x *routeCall) error {
 		a, b := a.read(x), b.read(x)
 		return serveAction(x, func() error { return method(x.r.Context(), a, b) })
-	}).calling(method)
+	}).calling(&method)
 }
 
 func action3[A, B, C any](pattern string, method func(context.Context, A, B, C) error,
@@ -152,7 +152,7 @@ func action3[A, B, C any](pattern string, method func(context.Context, A, B, C) 
 	return newRoute(pattern, Response{}, slices.Concat(a.inputs, b.inputs, c.inputs), func(x *routeCall) error {
 		a, b, c := a.read(x), b.read(x), c.read(x)
 		return serveAction(x, func() error { return method(x.r.Context(), a, b, c) })
-	}).calling(method)
+	}).calling(&method)
 }
 
 func action4[A, B, C, D any](pattern string, method func(context.Context, A, B, C, D) error,
@@ -161,14 +161,14 @@ func action4[A, B, C, D any](pattern string, method func(context.Context, A, B, 
 	return newRoute(pattern, Response{}, slices.Concat(a.inputs, b.inputs, c.inputs, d.inputs), func(x *routeCall) error {
 		a, b, c, d := a.read(x), b.read(x), c.read(x), d.read(x)
 		return serveAction(x, func() error { return method(x.r.Context(), a, b, c, d) })
-	}).calling(method)
+	}).calling(&method)
 }
 
 func stream1[A, Out any](pattern string, method func(context.Context, A, func(Out) error) error, a argument[A]) Route {
 	return newRoute(pattern, jsonLines[Out](), a.inputs, func(x *routeCall) error {
 		a := a.read(x)
 		return serveStream(x, func(send func(Out) error) error { return method(x.r.Context(), a, send) })
-	}).calling(method)
+	}).calling(&method)
 }
 
 func stream2[A, B, Out any](pattern string, method func(context.Context, A, B, func(Out) error) error,
@@ -177,5 +177,5 @@ func stream2[A, B, Out any](pattern string, method func(context.Context, A, B, f
 	return newRoute(pattern, jsonLines[Out](), slices.Concat(a.inputs, b.inputs), func(x *routeCall) error {
 		a, b := a.read(x), b.read(x)
 		return serveStream(x, func(send func(Out) error) error { return method(x.r.Context(), a, b, send) })
-	}).calling(method)
+	}).calling(&method)
 }

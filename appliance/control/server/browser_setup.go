@@ -18,9 +18,6 @@ type BrowserSetup interface {
 }
 
 func browserSetupRoutes(b BrowserSetup) []Route {
-	if b == nil {
-		return nil
-	}
 	return []Route{
 		value0("GET /v1/web/setup", b.BrowserSetup).token(admin).console(api.WebAdmin),
 		action1("PUT /v1/web/setup", b.SetBrowserSetup, body[api.BrowserSetup]()).
@@ -40,11 +37,9 @@ func (rt Route) duringSetup() Route { return rt.console(api.WebAdmin).consoleOpt
 const turnSetupOn = "turn it on in the menu of an appliance's screen, or as root with `lunarctl web setup on`"
 
 func requireSetup(c *checkedRequest) error {
-	if b := c.s.o.BrowserSetup; b != nil {
-		if setup, err := b.BrowserSetup(c.r.Context()); err != nil || setup.On {
-			c.r = c.r.WithContext(api.WithBrowserSetup(c.r.Context()))
-			return err
-		}
+	if setup, err := c.s.o.BrowserSetup.BrowserSetup(c.r.Context()); err != nil || setup.On {
+		c.r = c.r.WithContext(api.WithBrowserSetup(c.r.Context()))
+		return err
 	}
 	return api.Errorf(api.Forbidden, "browser setup is off").WithHint(turnSetupOn)
 }

@@ -2,6 +2,7 @@ package server
 
 import (
 	"cmp"
+	"context"
 	"net/http"
 	"slices"
 	"strconv"
@@ -19,14 +20,14 @@ var afterArg = newArgument(func(x *routeCall) (int64, error) {
 }, input[int64](InQuery, "after"))
 
 // eventRoute streams the cluster's log, or the part of it that the request selects.
-func eventRoute(pattern string, b Events) Route {
+func eventRoute(pattern string, read func(ctx context.Context, follow bool, fn func(api.Event) error) error) Route {
 	follow, volume := queryBool("follow"), queryValue("volume")
 	inputs := slices.Concat(follow.inputs, volume.inputs, afterArg.inputs)
 	return newRoute(pattern, jsonLines[api.Event](), inputs, func(x *routeCall) error {
 		follow, volume, after := follow.read(x), volume.read(x), afterArg.read(x)
 		return serveStream(x, func(send func(api.Event) error) error {
 			begun := false
-			return b.Events(x.r.Context(), follow, func(e api.Event) error {
+			return read(x.r.Context(), follow, func(e api.Event) error {
 				if !begun { // a client that has seen all events gets its header at once too
 					begun = true
 					x.w.WriteHeader(http.StatusOK)

@@ -1,23 +1,11 @@
 package server
 
 import (
-	"context"
-
 	"lunar/appliance/api"
+	"lunar/appliance/service/fencedevices"
 )
 
-// FenceDevices manages the nodes' BMCs.
-type FenceDevices interface {
-	FenceDevices(ctx context.Context) ([]api.FenceDevice, error)
-	SetFenceDevice(ctx context.Context, node string, r api.SetFenceDevice) (api.FenceDeviceTest, error)
-	RemoveFenceDevice(ctx context.Context, node string) error
-	TestFenceDevice(ctx context.Context, node string) (api.FenceDeviceTest, error)
-}
-
-func fenceDeviceRoutes(b FenceDevices) []Route {
-	if b == nil {
-		return nil
-	}
+func fenceDeviceRoutes(b *fencedevices.Service) []Route {
 	return []Route{
 		value0("GET /v1/fence-devices", b.FenceDevices).token(viewer).console(api.WebReadOnly),
 		value2("PUT /v1/nodes/{node}/fence-device", b.SetFenceDevice, nodeArg, body[api.SetFenceDevice]()).

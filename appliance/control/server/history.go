@@ -1,22 +1,13 @@
 package server
 
 import (
-	"context"
 	"time"
 
 	"lunar/appliance/api"
+	"lunar/appliance/service/stats"
 )
 
-// History returns what the nodes have recorded during the last 30 days.
-type History interface {
-	IOHistory(ctx context.Context, q api.IOHistoryQuery) (api.IOHistory, error)
-	CapacityHistory(ctx context.Context, volume string) ([]api.CapacityHistory, error)
-}
-
-func historyRoutes(b History) []Route {
-	if b == nil {
-		return nil
-	}
+func historyRoutes(b *stats.History) []Route {
 	query := newArgument(
 		func(x *routeCall) (api.IOHistoryQuery, error) { return api.ParseIOHistoryQuery(x.r.URL.Query()) },
 		input[api.HistoryKind](InQuery, "kind"), input[string](InQuery, "name"), input[time.Duration](InQuery, "span"),

@@ -1,31 +1,12 @@
 package server
 
 import (
-	"context"
-
 	"lunar/appliance/api"
+	"lunar/appliance/node/export"
 )
 
-// HostAccess defines hosts and host groups, and gives them disks.
-type HostAccess interface {
-	CreateHost(ctx context.Context, r api.CreateHost) error
-	ChangeHost(ctx context.Context, name string, r api.ChangeMembers) error
-	DeleteHost(ctx context.Context, name string) error
-	SetHostCHAP(ctx context.Context, name string, r api.SetCHAP) error
-	MapToHost(ctx context.Context, name string, r api.Map) (api.HostDisk, error)
-
-	CreateHostGroup(ctx context.Context, r api.CreateHostGroup) error
-	ChangeHostGroup(ctx context.Context, name string, r api.ChangeMembers) error
-	DeleteHostGroup(ctx context.Context, name string) error
-	SetHostGroupCHAP(ctx context.Context, name string, r api.SetCHAP) error
-	MapToHostGroup(ctx context.Context, name string, r api.Map) (api.HostDisk, error)
-}
-
 // hostRoutes admits no token that is limited to volumes, because a group can have disks of any volume.
-func hostRoutes(b HostAccess) []Route {
-	if b == nil {
-		return nil
-	}
+func hostRoutes(b export.HostService) []Route {
 	members := body[api.ChangeMembers]()
 	chap := body[api.SetCHAP]()
 	disk := body[api.Map]()

@@ -1,24 +1,11 @@
 package server
 
 import (
-	"context"
-
 	"lunar/appliance/api"
+	"lunar/appliance/service/images"
 )
 
-// ImageLimits shows and sets the limits of images. A path that ends in a slash is a folder, and the empty
-// one the whole volume.
-type ImageLimits interface {
-	ImageLimits(ctx context.Context, volume string) ([]api.ImageLimit, error)
-	ImageLimit(ctx context.Context, volume, path string) (api.ImageLimit, error)
-	SetImageLimit(ctx context.Context, volume, path string, r api.SetImageLimit) (api.ImageLimit, error)
-	ClearImageLimit(ctx context.Context, volume, path string) (api.ImageLimit, error)
-}
-
-func imageLimitRoutes(b ImageLimits) []Route {
-	if b == nil {
-		return nil
-	}
+func imageLimitRoutes(b *images.Service) []Route {
 	path := queryValue("path")
 	ownLimits := volumeFilter(func(l *api.ImageLimit) string { return l.Volume })
 	return []Route{

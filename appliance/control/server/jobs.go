@@ -44,14 +44,7 @@ type JobResult struct {
 	Withheld string          // the reason
 }
 
-func (s *Server) jobRoutes() []Route {
-	b := s.o.ClusterJobs
-	if b == nil {
-		return []Route{
-			value0("GET /v1/jobs", s.o.Jobs.Jobs).
-				token(viewer).volumeToken(unchecked, ownJobs).console(api.WebReadOnly),
-		}
-	}
+func jobRoutes(b ClusterJobs) []Route {
 	return []Route{
 		value1("GET /v1/jobs", b.ListJobs, queryBool("all")).
 			token(viewer).volumeToken(unchecked, ownJobs).console(api.WebReadOnly),
@@ -86,8 +79,8 @@ func (rt Route) takesRawBody() bool { return requestMedia(rt) == mediaBinary }
 // serveCall serves a request, as a job if its headers ask for that.
 func (s *Server) serveCall(rt *Route, w http.ResponseWriter, r *http.Request) error {
 	direct := &routeCall{w: w, r: r, paged: rt.HasPages(), filter: rt.access.filter, lists: &s.lists,
-		attached: s.o.AttachedInitiators}
-	if s.o.ClusterJobs == nil || !rt.TakesKey() {
+		attached: s.o.Targets.AttachedInitiators}
+	if !rt.TakesKey() {
 		return rt.serve(direct)
 	}
 	job, err := parseJobRequest(rt, r)
@@ -95,7 +88,7 @@ func (s *Server) serveCall(rt *Route, w http.ResponseWriter, r *http.Request) er
 		return err
 	}
 	if job.Key == "" && !job.Async || isAttachedBackup(rt, sentBody(r)) {
-		return s.o.ClusterJobs.Track(r.Context(), func(ctx context.Context) error {
+		return s.o.Jobs.Track(r.Context(), func(ctx context.Context) error {
 			direct.r = r.WithContext(ctx)
 			return rt.serve(direct)
 		})
@@ -138,7 +131,7 @@ func parseJobRequest(rt *Route, r *http.Request) (JobRequest, error) {
 // replayOr returns refusal, unless the request repeats one that the same token was allowed to make.
 // The first may have used up what allowed it, such as a target of its own or an unused disk.
 func (c *checkedRequest) replayOr(refusal error, rt *Route, w http.ResponseWriter) error {
-	if c.s.o.ClusterJobs == nil || c.token == nil || !rt.TakesKey() {
+	if c.token == nil || !rt.TakesKey() {
 		return refusal
 	}
 	job, err := parseJobRequest(rt, c.r)
@@ -157,7 +150,7 @@ func isAttachedBackup(rt *Route, body []byte) bool {
 
 // serveJob runs a job, and responds unless its work has done so.
 func (s *Server) serveJob(ctx context.Context, rt *Route, w http.ResponseWriter, r JobRequest) error {
-	job, first, err := s.o.ClusterJobs.RunJob(ctx, r)
+	job, first, err := s.o.Jobs.RunJob(ctx, r)
 	if err != nil {
 		return err
 	}

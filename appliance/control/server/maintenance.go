@@ -1,35 +1,17 @@
 package server
 
 import (
-	"context"
 	"io"
 	"mime"
 	"net/http"
 	"slices"
 
 	"lunar/appliance/api"
+	"lunar/appliance/service/machines"
+	"lunar/appliance/service/rollout"
 )
 
-// Diagnostics describes machines and collects support bundles.
-type Diagnostics interface {
-	Machine(ctx context.Context, node string) (api.Machine, error)
-	// SupportBundle writes the bundle of a node, or of all nodes, to the writer that begin returns.
-	SupportBundle(ctx context.Context, node string, begin func(fileName string) io.Writer) error
-}
-
-// Updates reboots and updates appliance nodes.
-type Updates interface {
-	RebootNode(ctx context.Context, node string, force bool) error
-	ClusterUpdate(ctx context.Context) (api.ClusterUpdate, error)
-	StartUpdate(ctx context.Context, o api.UpdateOptions, bundle io.Reader) (api.ClusterUpdate, error)
-	CancelUpdate(ctx context.Context) (api.ClusterUpdate, error)
-	ResumeUpdate(ctx context.Context) (api.ClusterUpdate, error)
-}
-
-func maintenanceRoutes(d Diagnostics, u Updates) []Route {
-	if d == nil || u == nil {
-		return nil
-	}
+func maintenanceRoutes(d *machines.Diagnostics, u *rollout.Service) []Route {
 	return []Route{
 		value1("GET /v1/nodes/{node}/machine", d.Machine, nodeArg).token(viewer).console(api.WebReadOnly),
 		supportBundle("GET /v1/support-bundle", d).token(admin).console(api.WebAdmin).audited(),
@@ -66,7 +48,7 @@ func signedOnly(c *checkedRequest) error {
 	return nil
 }
 
-func supportBundle(pattern string, d Diagnostics) Route {
+func supportBundle(pattern string, d *machines.Diagnostics) Route {
 	node := queryValue("node")
 	return newRoute(pattern, Response{MediaType: mediaBinary}, node.inputs, func(x *routeCall) error {
 		return d.SupportBundle(x.r.Context(), node.read(x), func(name string) io.Writer {

@@ -4,28 +4,15 @@ import (
 	"context"
 
 	"lunar/appliance/api"
+	"lunar/appliance/service/volumeops"
 )
-
-// Mirrors manages the copies of mirrored volumes.
-type Mirrors interface {
-	AddMirrorCopy(ctx context.Context, volume string, r api.AddMirrorCopy) (api.Volume, error)
-	RemoveMirrorCopy(ctx context.Context, volume, node string) (api.Volume, error)
-	ReplaceMirrorDisk(ctx context.Context, volume string, r api.AddMirrorCopy) (api.Volume, error)
-	CancelMirrorReplacement(ctx context.Context, volume string) (api.Volume, error)
-	UseMirrorCopy(ctx context.Context, volume string, r api.UseMirrorCopy) (api.Volume, error)
-	VerifyMirror(ctx context.Context, volume string) (api.Volume, error)
-	SetResyncLimit(ctx context.Context, volume string, r api.SetResyncLimit) (api.Volume, error)
-}
 
 // NodeDisks lists the disks of any node, from which a mirror's copies are chosen.
 type NodeDisks interface {
 	NodeDisks(ctx context.Context, node string) ([]api.Disk, error)
 }
 
-func mirrorRoutes(b Mirrors, disks NodeDisks) []Route {
-	if b == nil || disks == nil {
-		return nil
-	}
+func mirrorRoutes(b *volumeops.Service, disks NodeDisks) []Route {
 	return []Route{
 		value1("GET /v1/nodes/{node}/disks", disks.NodeDisks, nodeArg).token(admin).console(api.WebAdmin),
 		value2("POST /v1/volumes/{volume}/mirror/copies", b.AddMirrorCopy, volumeArg, body[api.AddMirrorCopy]()).

@@ -10,9 +10,6 @@ import (
 	"lunar/appliance/api"
 )
 
-// unusedWeb can be embedded, unlike Web, which has a method of its own name.
-type unusedWeb = Web
-
 // disksByNode gives each node one free disk and one that is a volume.
 type disksByNode struct{}
 
@@ -24,7 +21,7 @@ func (disksByNode) NodeDisks(_ context.Context, node string) ([]api.Disk, error)
 }
 
 func TestTokenNamesMirrorDisksByWWID(t *testing.T) {
-	s := &Server{o: Options{Web: struct{ unusedWeb }{}, NodeDisks: disksByNode{}}}
+	s := &Server{o: Options{NodeDisks: disksByNode{}}}
 	for _, test := range []struct {
 		check      requestCheck
 		body, want string

@@ -5,27 +5,11 @@ import (
 	"context"
 
 	"lunar/appliance/api"
+	"lunar/appliance/service/move"
 )
 
-// Moves moves images between volumes. A volume's token finds only the moves of which it has both volumes.
-type Moves interface {
-	MoveImage(ctx context.Context, r api.MoveImage) (api.MovePlan, error)
-	ImageMoves(ctx context.Context, volume string) ([]api.ImageMove, error)
-	ImageMove(ctx context.Context, id string) (api.ImageMove, error)
-	CancelImageMove(ctx context.Context, id string, force bool) (api.ImageMove, error)
-	DrainVolume(ctx context.Context, volume string, r api.DrainVolume) (api.DrainPlan, error)
-	CancelDrain(ctx context.Context, volume string) ([]api.ImageMove, error)
-
-	Forwards(ctx context.Context, path string) ([]api.Forward, error)
-	DeleteForward(ctx context.Context, volume, path string, force bool) error
-	// CheckNotForwarded refuses a name that a Kubernetes volume has left.
-	CheckNotForwarded(ctx context.Context, volume, path string) error
-}
-
-func moveRoutes(b Moves) []Route {
-	if b == nil {
-		return nil
-	}
+// moveRoutes relies on the service to show a volume's token only the moves of which it has both volumes.
+func moveRoutes(b *move.Service) []Route {
 	return []Route{
 		value1("GET /v1/moves", b.ImageMoves, queryValue("volume")).
 			token(viewer).volumeToken(queryVolume, unfiltered).console(api.WebReadOnly),
@@ -44,36 +28,23 @@ func moveRoutes(b Moves) []Route {
 
 func moveInScope(c *checkedRequest, r api.MoveImage) error { return c.checkObjects(r.Image, r.To) }
 
-// imagesWithForwards does not call an image or a snapshot missing that has moved. The CSI driver would take it for
+// withForwards does not call an image or a snapshot missing that has moved. The CSI driver would take it for
 // deleted if it moves during a call.
-type imagesWithForwards struct {
-	imageBackend
-	moves Moves
+type withForwards struct{ o *Options }
+
+// DeleteImage deletes an image.
+func (b withForwards) DeleteImage(ctx context.Context, volume, path string, force bool) error {
+	return b.explain(ctx, volume, path, b.o.Images.DeleteImage(ctx, volume, path, force))
 }
 
-// imageBackend is Images under a name that is not that of its method.
-type imageBackend = Images
-
-func withForwards(images Images, moves Moves) Images {
-	if moves == nil {
-		return images
-	}
-	return imagesWithForwards{imageBackend: images, moves: moves}
+// DeleteSnapshot deletes a snapshot.
+func (b withForwards) DeleteSnapshot(ctx context.Context, volume, path, name string, force bool) error {
+	return b.explain(ctx, volume, path, b.o.Snapshots.DeleteSnapshot(ctx, volume, path, name, force))
 }
 
-// DeleteImage implements Images.
-func (b imagesWithForwards) DeleteImage(ctx context.Context, volume, path string, force bool) error {
-	return b.explain(ctx, volume, path, b.imageBackend.DeleteImage(ctx, volume, path, force))
-}
-
-// DeleteSnapshot implements Snapshots.
-func (b imagesWithForwards) DeleteSnapshot(ctx context.Context, volume, path, name string, force bool) error {
-	return b.explain(ctx, volume, path, b.imageBackend.DeleteSnapshot(ctx, volume, path, name, force))
-}
-
-func (b imagesWithForwards) explain(ctx context.Context, volume, path string, err error) error {
+func (b withForwards) explain(ctx context.Context, volume, path string, err error) error {
 	if api.CodeOf(err) != api.NotFound {
 		return err
 	}
-	return cmp.Or(b.moves.CheckNotForwarded(ctx, volume, path), err)
+	return cmp.Or(b.o.Moves.CheckNotForwarded(ctx, volume, path), err)
 }

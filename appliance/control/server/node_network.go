@@ -15,9 +15,6 @@ type NodeNetworks interface {
 }
 
 func nodeNetworkRoutes(b NodeNetworks) []Route {
-	if b == nil {
-		return nil
-	}
 	return []Route{
 		value1("GET /v1/nodes/{node}/network", b.NodeNetwork, nodeArg).token(viewer).console(api.WebReadOnly),
 		value2("PUT /v1/nodes/{node}/network", b.ChangeNodeNetwork, nodeArg, body[api.ChangeNodeNetwork]()).

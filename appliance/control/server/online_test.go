@@ -3,7 +3,6 @@ package server
 import (
 	"context"
 	"fmt"
-	"log/slog"
 	"net"
 	"net/http"
 	"path/filepath"
@@ -14,7 +13,7 @@ import (
 	"lunar/appliance/api"
 )
 
-// fakeLines implements Lines.
+// fakeLines also brings volumes online and takes them offline.
 type fakeLines struct {
 	fakeBackend
 
@@ -46,13 +45,7 @@ func (l *fakeLines) FollowVolume(_ context.Context, name string, fn func(api.Vol
 
 func TestLines(t *testing.T) {
 	f := &fakeLines{}
-	s, err := New(Options{
-		Volumes: f, Images: f, Targets: f, Sessions: f, Events: f, Jobs: f, Cluster: f, Nodes: f, Networks: f, Transfers: f, Backups: f,
-		Lines: f, Stats: stats, Log: slog.New(slog.DiscardHandler),
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	s, _ := withFake(t, &f.fakeBackend, f)
 	socket := filepath.Join(t.TempDir(), "s")
 	l, err := net.Listen("unix", socket)
 	if err != nil {

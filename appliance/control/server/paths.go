@@ -1,28 +1,12 @@
 package server
 
 import (
-	"context"
-
 	"lunar/appliance/api"
+	"lunar/appliance/service/hostpaths"
+	"lunar/appliance/service/sanpaths"
 )
 
-// Hosts lists the hosts with their paths.
-type Hosts interface {
-	Hosts(ctx context.Context) (api.Hosts, error)
-	RestrictTarget(ctx context.Context, name string) (api.Target, error)
-	ForgetHostPaths(ctx context.Context, name string) error
-	ConnectionGuides(ctx context.Context, target, portals string) ([]api.ConnectionGuide, error)
-}
-
-// SANPaths resets the number of SAN paths that a node expects.
-type SANPaths interface {
-	ForgetSANPaths(ctx context.Context, node string) error
-}
-
-func pathRoutes(hosts Hosts, san SANPaths) []Route {
-	if hosts == nil || san == nil {
-		return nil
-	}
+func pathRoutes(hosts *hostpaths.Service, san *sanpaths.Monitor) []Route {
 	return []Route{
 		value0("GET /v1/hosts", hosts.Hosts).token(viewer).console(api.WebReadOnly),
 		value2("GET /v1/connection-guides", hosts.ConnectionGuides, queryValue("target"), queryValue("portals")).

@@ -59,17 +59,19 @@ func (x *routeCall) keepAlive() (stop func()) {
 }
 
 // openTransfer responds with one line and then stays open, so that a caller's death ends the transfer.
-func openTransfer(pattern string, b Transfers, request argument[api.Transfer]) Route {
+func openTransfer(pattern string, open func(context.Context, api.Transfer, func(api.TransferPoint) error) error,
+	request argument[api.Transfer],
+) Route {
 	return newRoute(pattern, jsonLines[api.TransferPoint](), request.inputs, func(x *routeCall) error {
 		in := request.read(x)
 		stop := func() {}
 		defer func() { stop() }()
 		return serveStream(x, func(send func(api.TransferPoint) error) error {
-			return b.Transfer(x.r.Context(), in, func(p api.TransferPoint) error {
+			return open(x.r.Context(), in, func(p api.TransferPoint) error {
 				err := send(p)
 				stop = x.keepAlive()
 				return err
 			})
 		})
-	}).calling(b.Transfer)
+	}).calling(&open)
 }

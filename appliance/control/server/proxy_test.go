@@ -27,10 +27,8 @@ func TestDecodedSlashIsNamed(t *testing.T) {
 	}
 }
 
-// idleTransfers keeps a transfer open for a minute.
-type idleTransfers struct{ Transfers }
-
-func (idleTransfers) Transfer(_ context.Context, _ api.Transfer, ready func(api.TransferPoint) error) error {
+// idleTransfer keeps a transfer open for a minute.
+func idleTransfer(_ context.Context, _ api.Transfer, ready func(api.TransferPoint) error) error {
 	defer time.Sleep(time.Minute + time.Second)
 	return ready(api.TransferPoint{})
 }
@@ -38,17 +36,15 @@ func (idleTransfers) Transfer(_ context.Context, _ api.Transfer, ready func(api.
 func TestOpenTransferPassesProxy(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w, r := httptest.NewRecorder(), httptest.NewRequest(http.MethodPost, "/", strings.NewReader("{}"))
-		err := transferRoutes(idleTransfers{})[0].serve(&routeCall{w: w, r: r})
+		err := openTransfer("POST /", idleTransfer, body[api.Transfer]()).serve(&routeCall{w: w, r: r})
 		if err != nil || w.Header().Get("X-Accel-Buffering") != "no" || !strings.HasSuffix(w.Body.String(), "}\n   ") {
 			t.Errorf("%v, %v, %q", err, w.Header(), w.Body)
 		}
 	})
 }
 
-// brokenDownloads ends each download after half of it.
-type brokenDownloads struct{ Streams }
-
-func (brokenDownloads) Download(_ context.Context, _ string, _ bool, begin func(int64, time.Time) io.Writer) error {
+// brokenDownload ends after half of the image.
+func brokenDownload(_ context.Context, _ string, _ bool, begin func(int64, time.Time) io.Writer) error {
 	begin(1<<20, time.Now()).Write(make([]byte, 1<<19))
 	return api.Errorf(api.Failed, "the disk is gone")
 }
@@ -56,7 +52,7 @@ func (brokenDownloads) Download(_ context.Context, _ string, _ bool, begin func(
 // Not every client of HTTP/2 compares the length.
 func TestBrokenDownloadResetsItsStream(t *testing.T) {
 	_, _, s := serve(t)
-	ts := httptest.NewUnstartedServer(s.instrument(downloadImage("GET /", brokenDownloads{})))
+	ts := httptest.NewUnstartedServer(s.instrument(downloadImage("GET /", brokenDownload)))
 	ts.EnableHTTP2 = true
 	ts.StartTLS()
 	defer ts.Close()

@@ -11,6 +11,7 @@ import (
 	"sync"
 
 	"lunar/appliance/api"
+	"lunar/appliance/control/openapi"
 )
 
 // RecordEnv is the environment variable that names a file to which Recorded appends. Tests check
@@ -22,19 +23,6 @@ const (
 	maxRecordedBody = 16 * api.MaxBody
 	maxRecording    = 512 << 20
 )
-
-// Exchange is one line of a recording: a request with its response, or with one line of a stream.
-// Secrets are masked, and bodies that are not JSON are left out.
-type Exchange struct {
-	Method    string            `json:"method"`
-	URL       string            `json:"url"`
-	Header    map[string]string `json:"header,omitempty"` // those of the conventions
-	Request   json.RawMessage   `json:"request,omitempty"`
-	Status    int               `json:"status"`
-	MediaType string            `json:"mediaType,omitempty"`
-	Response  json.RawMessage   `json:"response,omitempty"`
-	NotJSON   bool              `json:"notJSON,omitempty"` // the response, against its media type
-}
 
 // Recorded returns next, which records its exchanges if RecordEnv is set.
 func Recorded(next http.Handler) http.Handler {
@@ -106,7 +94,7 @@ func (rec *exchangeRecorder) Write(p []byte) (int, error) {
 }
 
 func (rec *exchangeRecorder) save() {
-	e := Exchange{
+	e := openapi.Exchange{
 		Method: rec.r.Method, URL: rec.r.URL.RequestURI(), Header: map[string]string{}, Request: rec.request.masked(),
 		Status: cmp.Or(rec.status, http.StatusOK), MediaType: rec.mediaType(),
 	}

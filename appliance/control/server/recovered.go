@@ -1,21 +1,11 @@
 package server
 
 import (
-	"context"
-
 	"lunar/appliance/api"
+	"lunar/appliance/service/images"
 )
 
-// RecoveredImages lists the images that a repair has moved to lost+found, and puts them back.
-type RecoveredImages interface {
-	RecoveredImages(ctx context.Context, volume string) ([]api.RecoveredImage, error)
-	RecoverImages(ctx context.Context, volume string, r api.RecoverImages) (api.Recovery, error)
-}
-
-func recoveredImageRoutes(b RecoveredImages) []Route {
-	if b == nil {
-		return nil
-	}
+func recoveredImageRoutes(b *images.Service) []Route {
 	own := volumeFilter(func(r *api.RecoveredImage) string { return r.Volume })
 	return []Route{
 		value1("GET /v1/recovered-images", b.RecoveredImages, queryValue("volume")).

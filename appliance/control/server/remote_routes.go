@@ -13,59 +13,23 @@ import (
 	"time"
 
 	"lunar/appliance/api"
+	"lunar/appliance/service/transfer"
 )
-
-// Tokens manages the tokens of the remote API.
-type Tokens interface {
-	APITokens(ctx context.Context) ([]api.AccessToken, error)
-	// CreateAPIToken leaves the result's Endpoint empty.
-	CreateAPIToken(ctx context.Context, r api.CreateAPIToken) (api.CreatedAPIToken, error)
-	RevokeAPIToken(ctx context.Context, name string) error
-	Endpoint(ctx context.Context) (api.Endpoint, error)
-	// GuardTarget runs check on a target as the caller's token sees it. Changes to the target under
-	// the returned context repeat the check in their transaction.
-	GuardTarget(ctx context.Context, name string, check func(TargetView) error) (context.Context, error)
-	// TargetsMade returns a new set with the names of those targets that the caller's token made.
-	TargetsMade(ctx context.Context, among []api.Target) (map[string]bool, error)
-}
-
-// Audit keeps the audit log.
-type Audit interface {
-	// Audit adds an entry with this node's name and time. It never blocks.
-	Audit(e api.AuditEntry)
-	AuditLog(ctx context.Context, follow bool, fn func(api.AuditEntry) error) error
-}
-
-// Streams carries the content of images for callers that cannot reach a transfer's socket.
-type Streams interface {
-	// TransferImage returns the image of a running transfer, as VOLUME/PATH.
-	TransferImage(id string) (string, error)
-	// DialTransfer connects to a running transfer's NBD server.
-	DialTransfer(ctx context.Context, id string) (net.Conn, error)
-	// Download writes an image to the writer that begin returns, unless that is nil. taken is the
-	// instant that it shows, or zero if it may show several.
-	Download(
-		ctx context.Context, image string, unverified bool, begin func(size int64, taken time.Time) io.Writer,
-	) error
-}
 
 // remoteRoutes returns the routes that exist for the sake of remote callers.
 func remoteRoutes(o *Options) []Route {
-	if o.Tokens == nil {
-		return nil
-	}
 	return []Route{
-		value0("GET /v1/endpoint", o.Tokens.Endpoint).
+		value0("GET /v1/endpoint", o.Endpoint.Endpoint).
 			token(viewer).volumeToken(unchecked, unfiltered).console(api.WebAdmin),
 		value0("GET /v1/token", ownToken).token(viewer).volumeToken(unchecked, unfiltered),
 		value0("GET /v1/tokens", o.Tokens.APITokens).token(admin).console(api.WebAdmin),
-		value1("POST /v1/tokens", createToken(o.Tokens), body[api.CreateAPIToken]()).
+		value1("POST /v1/tokens", createToken(o), body[api.CreateAPIToken]()).
 			socketOnly().console(api.WebAdmin).reauthenticated(),
 		action1("DELETE /v1/tokens/{name}", o.Tokens.RevokeAPIToken, nameArg).token(admin).console(api.WebAdmin),
-		stream1("GET /v1/audit", o.Audit.AuditLog, queryBool("follow")).token(admin).consoleStream(api.WebAdmin),
-		tunnelTransfer("GET /v1/transfers/{id}/nbd", o.Streams).
+		stream1("GET /v1/audit", o.Events.AuditLog, queryBool("follow")).token(admin).consoleStream(api.WebAdmin),
+		tunnelTransfer("GET /v1/transfers/{id}/nbd", o.Transfers).
 			token(operator).volumeToken(transferInScope, unfiltered).audited(),
-		downloadImage("GET /v1/downloads/{volume}/{path}", o.Streams).
+		downloadImage("GET /v1/downloads/{volume}/{path}", o.Transfers.Download).
 			token(operator).volumeToken(pathVolume, unfiltered).console(api.WebAdmin).audited(),
 	}
 }
@@ -77,20 +41,22 @@ func ownToken(ctx context.Context) (api.AccessToken, error) {
 	return api.AccessToken{}, api.Errorf(api.NotFound, "this call came without a token")
 }
 
-func createToken(b Tokens) func(context.Context, api.CreateAPIToken) (api.CreatedAPIToken, error) {
+func createToken(o *Options) func(context.Context, api.CreateAPIToken) (api.CreatedAPIToken, error) {
 	return func(ctx context.Context, r api.CreateAPIToken) (api.CreatedAPIToken, error) {
-		endpoint, err := b.Endpoint(ctx)
+		endpoint, err := o.Endpoint.Endpoint(ctx)
 		if err != nil {
 			return api.CreatedAPIToken{}, err
 		}
-		created, err := b.CreateAPIToken(ctx, r)
+		created, err := o.Tokens.CreateAPIToken(ctx, r)
 		created.Endpoint = endpoint
 		return created, err
 	}
 }
 
 // downloadImage sends an image in raw format. Content-Length lets a client notice a break.
-func downloadImage(pattern string, b Streams) Route {
+func downloadImage(pattern string,
+	download func(ctx context.Context, image string, unverified bool, begin func(int64, time.Time) io.Writer) error,
+) Route {
 	dryRun := input[string](InQuery, "dry-run")
 	unverified := queryBool("unverified")
 	inputs := slices.Concat(volumeArg.inputs, pathArg.inputs, []Input{dryRun}, unverified.inputs)
@@ -99,7 +65,7 @@ func downloadImage(pattern string, b Streams) Route {
 			return api.Errorf(api.Invalid, "HEAD would read the whole image").WithHint("GET /v1/images has its size")
 		}
 		image := volumeArg.read(x) + "/" + pathArg.read(x)
-		return b.Download(x.r.Context(), image, unverified.read(x), func(size int64, taken time.Time) io.Writer {
+		return download(x.r.Context(), image, unverified.read(x), func(size int64, taken time.Time) io.Writer {
 			h := x.w.Header()
 			h.Set("Content-Type", mediaBinary)
 			if taken.IsZero() {
@@ -131,7 +97,7 @@ func fileName(image string) string {
 }
 
 // tunnelTransfer answers with status 101, after which the connection speaks NBD.
-func tunnelTransfer(pattern string, b Streams) Route {
+func tunnelTransfer(pattern string, b *transfer.Service) Route {
 	id := pathValue("id")
 	return newRoute(pattern, Response{MediaType: mediaBinary}, id.inputs, func(x *routeCall) error {
 		if x.r.ProtoMajor != 1 || !strings.EqualFold(x.r.Header.Get("Upgrade"), api.NBDProtocol) {

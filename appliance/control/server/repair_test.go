@@ -7,7 +7,7 @@ import (
 	"lunar/appliance/api"
 )
 
-// RepairVolume implements Repairs; the volume "broken" fails after its first step.
+// RepairVolume reports one step; the volume "broken" fails after its first step.
 func (f *fakeBackend) RepairVolume(_ context.Context, name string, r api.Repair, report func(api.RepairStep) error) (api.RepairResult, error) {
 	if err := f.record("repair %s %+v", name, r); err != nil {
 		return api.RepairResult{}, err

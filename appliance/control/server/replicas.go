@@ -1,36 +1,11 @@
 package server
 
 import (
-	"context"
-
 	"lunar/appliance/api"
+	"lunar/appliance/service/replica"
 )
 
-// Replicas manages the groups of images that a second site has too. The calls that wait for the
-// replica's work end with ctx, but the work goes on.
-type Replicas interface {
-	Replicas(ctx context.Context) ([]api.Replica, error)
-	Replica(ctx context.Context, name string) (api.Replica, error)
-	ReplicaPlaces(ctx context.Context) ([]api.ReplicaPlace, error)
-	CreateReplica(ctx context.Context, r api.CreateReplica) (api.Replica, error)
-	ChangeReplica(ctx context.Context, name string, r api.ChangeReplica) (api.Replica, error)
-	DeleteReplica(ctx context.Context, name string, force bool) error
-	DeleteReplicaPoint(ctx context.Context, name, point string, force bool) error
-	PinReplicaPoint(ctx context.Context, name, point string) error
-	UnpinReplicaPoint(ctx context.Context, name, point string) error
-	RunReplica(ctx context.Context, name string) (api.ReplicaPoint, error)
-	VerifyReplica(ctx context.Context, name string) (api.ReplicaVerification, error)
-	TestReplica(ctx context.Context, name string, r api.TestReplica) (api.ReplicaTest, error)
-	EndReplicaTest(ctx context.Context, name string, force bool) error
-	FailoverReplica(ctx context.Context, name string, r api.FailoverReplica) (api.Replica, error)
-	ReleaseReplica(ctx context.Context, name string, r api.ReleaseReplica) (api.Replica, error)
-	SeedReplica(ctx context.Context, name string, r api.SeedReplica) (api.SeededReplica, error)
-}
-
-func replicaRoutes(b Replicas) []Route {
-	if b == nil {
-		return nil
-	}
+func replicaRoutes(b *replica.Service) []Route {
 	return []Route{
 		value0("GET /v1/replicas", b.Replicas).token(viewer).console(api.WebReadOnly),
 		value0("GET /v1/replica-places", b.ReplicaPlaces).token(viewer).volumeToken(unchecked, unfiltered),

@@ -6,6 +6,13 @@ import (
 	"slices"
 
 	"lunar/appliance/api"
+	"lunar/appliance/node/export"
+	"lunar/appliance/node/networks"
+	"lunar/appliance/service/backup"
+	"lunar/appliance/service/clusterops"
+	"lunar/appliance/service/stats"
+	"lunar/appliance/service/transfer"
+	"lunar/appliance/service/validate"
 )
 
 // Route describes one call of the control API.
@@ -13,8 +20,9 @@ type Route struct {
 	Pattern  string  // method and path, in the syntax of http.ServeMux
 	Inputs   []Input // the parts of the request that it reads
 	Response Response
-	Name     string // of the backend's method; empty if an adapter calls it
+	Name     string // of the service's method; empty if an adapter calls it
 
+	method any // points to the function that serve calls
 	serve  func(*routeCall) error
 	access accessRule
 }
@@ -43,25 +51,21 @@ type Response struct {
 }
 
 // Routes returns the table of all calls that the server offers. A row names a pattern, the
-// backend's method, the source of each of the method's arguments, and who may call it (roles.go).
+// service's method, the source of each of the method's arguments, and who may call it (roles.go).
 func (s *Server) Routes() []Route {
-	o, images := &s.o, withForwards(s.o.Images, s.o.Moves)
+	o := &s.o
 	return slices.Concat(
-		s.monitorRoutes(), s.jobRoutes(), traceRoutes(o.Traces), historyRoutes(o.History),
-		volumeRoutes(o.Volumes), onlineRoutes(o.Lines),
-		imageRoutes(images), snapshotRoutes(images), transferRoutes(o.Transfers), backupRoutes(o.Backups),
-		s.backupPointRoutes(o.BackupPoints), destinationRoutes(o.Destinations), approvalRoutes(o.Approvals),
-		targetRoutes(o), attachmentRoutes(o.Attachments), imageSnapshotRoutes(o.ImageSnapshots),
+		s.monitorRoutes(), jobRoutes(o.Jobs), traceRoutes(o.Traces), historyRoutes(o.History),
+		volumeRoutes(o), imageRoutes(o), snapshotRoutes(o), transferRoutes(o.Transfers), backupRoutes(o.Backups),
+		s.backupPointRoutes(o.Backups), destinationRoutes(o.Destinations), approvalRoutes(o.Approvals),
+		targetRoutes(o), attachmentRoutes(o.Targets),
 		scheduleRoutes(o.Schedules), replicaRoutes(o.Replicas), moveRoutes(o.Moves),
-		clusterRoutes(o.Cluster), nodeRoutes(o.Nodes), networkRoutes(o.Networks),
-		maintenanceRoutes(o.Diagnostics, o.Updates),
-		nodeNetworkRoutes(o.NodeNetworks),
-		s.alertRoutes(o.Alerts), capacityRoutes(o.Capacity), snapshotSpaceRoutes(o.SnapshotSpace),
-		snapshotFormatRoutes(o.SnapshotFormats), browserSetupRoutes(o.BrowserSetup),
-		sanRoutes(o.SAN), fenceDeviceRoutes(o.FenceDevices),
-		volumeDiskRoutes(o.VolumeDisks), siteRoutes(o.Sites), imageLimitRoutes(o.ImageLimits),
-		mirrorRoutes(o.Mirrors, o.NodeDisks), recoveredImageRoutes(o.Recovered),
-		webRoutes(o.Web), remoteRoutes(o), pathRoutes(o.Hosts, o.SANPaths), hostRoutes(o.HostAccess),
+		clusterRoutes(o.Cluster), nodeRoutes(o.Cluster), networkRoutes(o.Networks, o.Validator),
+		maintenanceRoutes(o.Diagnostics, o.Updates), nodeNetworkRoutes(o.NodeNetworks),
+		s.alertRoutes(o.Alerts), volumeSettingRoutes(o.Volumes), browserSetupRoutes(o.BrowserSetup),
+		sanRoutes(o.SAN), fenceDeviceRoutes(o.FenceDevices), siteRoutes(o.Sites), imageLimitRoutes(o.Images),
+		mirrorRoutes(o.Volumes, o.NodeDisks), recoveredImageRoutes(o.Images),
+		webRoutes(o.Web), remoteRoutes(o), pathRoutes(o.Hosts, o.SANPaths), hostRoutes(export.NewHostService(o.Targets)),
 	)
 }
 
@@ -82,94 +86,23 @@ func (s *Server) monitorRoutes() []Route {
 		value0("GET /v1/status", s.health.Status).token(viewer).console(api.WebReadOnly),
 		value0("GET /v1/sessions", s.o.Sessions.Sessions).
 			token(viewer).volumeToken(findTargets, ownSessions).console(api.WebReadOnly),
-		descriptionRoute("GET /v1/openapi.json", s.o.Description).
+		descriptionRoute("GET /v1/openapi.json").
 			token(viewer).volumeToken(unchecked, unfiltered).console(api.WebReadOnly),
-		eventRoute("GET /v1/log", s.o.Events).
+		eventRoute("GET /v1/log", s.o.Events.Events).
 			token(viewer).volumeToken(queryVolume, ownEvents).consoleStream(api.WebReadOnly),
 	}
 }
 
-func traceRoutes(b Traces) []Route {
-	if b == nil {
-		return nil
-	}
+func traceRoutes(b *stats.Profiler) []Route {
 	return []Route{
 		value1("GET /v1/top", b.Top, topArg).token(viewer).consoleStream(api.WebReadOnly),
 		stream1("GET /v1/trace/io", b.TraceIO, traceArg).token(operator), // it slows I/O down
 	}
 }
 
-func volumeRoutes(b Volumes) []Route {
-	newName := bodyField(func(r api.RenameVolume) string { return r.Name })
-	toNode := bodyField(func(r api.MoveVolume) string { return r.To })
+func transferRoutes(b *transfer.Service) []Route {
 	return []Route{
-		value0("GET /v1/volumes", b.Volumes).token(viewer).volumeToken(unchecked, ownVolumes).console(api.WebReadOnly),
-		value1("POST /v1/volumes", b.AddVolume, body[api.AddVolume]()).
-			token(admin).tokenOptions(diskByWWID).console(api.WebAdmin),
-		value1("GET /v1/volumes/{volume}", b.Volume, volumeArg).
-			token(viewer).volumeToken(pathVolume, unfiltered).console(api.WebReadOnly),
-		action2("DELETE /v1/volumes/{volume}", b.EjectVolume, volumeArg, forceArg).token(admin).console(api.WebAdmin),
-		action2("POST /v1/volumes/{volume}/rename", b.RenameVolume, volumeArg, newName).
-			token(admin).console(api.WebAdmin),
-		action2("POST /v1/volumes/{volume}/redirect", b.RedirectVolume, volumeArg, body[api.RedirectVolume]()).
-			token(admin).console(api.WebAdmin),
-		value2("POST /v1/volumes/{volume}/move", b.MoveVolume, volumeArg, toNode).token(admin).console(api.WebAdmin),
-		value1("POST /v1/volumes/{volume}/grow", b.GrowVolume, volumeArg).token(admin).console(api.WebAdmin),
-		stream2("POST /v1/volumes/{volume}/repair", repairSteps(b), volumeArg, body[api.Repair]()).
-			token(admin).console(api.WebAdmin),
-	}
-}
-
-func onlineRoutes(b Lines) []Route {
-	if b == nil {
-		return nil
-	}
-	return []Route{
-		value1("POST /v1/volumes/{volume}/online", b.OnlineVolume, volumeArg).token(admin),
-		action2("POST /v1/volumes/{volume}/offline", b.OfflineVolume, volumeArg, forceArg).token(admin),
-		stream1("GET /v1/volumes/{volume}/follow", b.FollowVolume, volumeArg).
-			token(viewer).volumeToken(pathVolume, unfiltered),
-	}
-}
-
-func imageRoutes(b Images) []Route {
-	return []Route{
-		value1("GET /v1/images", b.Images, queryValue("volume")).
-			token(viewer).volumeToken(queryVolume, ownImages).console(api.WebReadOnly),
-		value1("POST /v1/images", b.CreateImage, body[api.CreateImage]()).
-			token(operator).volumeToken(withBody(newImageInScope), unfiltered).console(api.WebAdmin),
-		value2("GET /v1/images/{volume}/{path}", b.Image, volumeArg, pathArg).
-			token(viewer).volumeToken(pathVolume, unfiltered).console(api.WebReadOnly),
-		value3("PATCH /v1/images/{volume}/{path}", b.ChangeImage, volumeArg, pathArg, body[api.ChangeImage]()).
-			token(operator).volumeToken(withBody(changedImageInScope), unfiltered).console(api.WebAdmin),
-		action3("DELETE /v1/images/{volume}/{path}", b.DeleteImage, volumeArg, pathArg, forceArg).
-			token(operator).volumeToken(pathVolume, unfiltered).console(api.WebAdmin),
-	}
-}
-
-func snapshotRoutes(b Snapshots) []Route {
-	return []Route{
-		value3("GET /v1/snapshots", b.Snapshots, queryValue("volume"), queryBool("brief"), queryBool("exact")).
-			token(viewer).volumeToken(queryVolume, ownSnapshots).console(api.WebReadOnly),
-		value1("POST /v1/snapshots", b.CreateSnapshot, body[api.CreateSnapshot]()).
-			token(operator).volumeToken(withBody(snapshotInScope), unfiltered).console(api.WebAdmin).
-			tokenOptions(withBody(newSnapshotOptions)),
-		value4("GET /v1/snapshots/{volume}/diff", b.Diff, volumeArg, queryValue("path"), queryValue("from"), queryValue("to")).
-			token(viewer).volumeToken(pathVolume, unfiltered),
-		action4("DELETE /v1/snapshots/{volume}/{name}", b.DeleteSnapshot, volumeArg, queryValue("path"), nameArg, forceArg).
-			token(operator).volumeToken(pathVolume, unfiltered).console(api.WebAdmin),
-		value3("POST /v1/snapshots/{volume}/{name}/revert", revertImage(b), volumeArg, nameArg, body[api.RevertImage]()).
-			token(operator).volumeToken(pathVolume, unfiltered).console(api.WebAdmin),
-		value2("GET /v1/images/{volume}/{path}/hook", b.Hook, volumeArg, pathArg).socketOnly(),
-		value3("PUT /v1/images/{volume}/{path}/hook", b.SetHook, volumeArg, pathArg, body[api.Hook]()).socketOnly(),
-		action2("DELETE /v1/images/{volume}/{path}/hook", b.ClearHook, volumeArg, pathArg).socketOnly(),
-		value2("POST /v1/images/{volume}/{path}/hook/test", b.TestHook, volumeArg, pathArg).socketOnly(),
-	}
-}
-
-func transferRoutes(b Transfers) []Route {
-	return []Route{
-		openTransfer("POST /v1/transfers", b, body[api.Transfer]()).
+		openTransfer("POST /v1/transfers", b.Transfer, body[api.Transfer]()).
 			token(operator).volumeToken(withBody(newTransferInScope), unfiltered),
 		value1("POST /v1/transfers/{id}/finish", b.FinishTransfer, pathValue("id")).
 			token(operator).volumeToken(transferInScope, unfiltered),
@@ -178,10 +111,10 @@ func transferRoutes(b Transfers) []Route {
 	}
 }
 
-func backupRoutes(b Backups) []Route {
+func backupRoutes(b *backup.Service) []Route {
 	return []Route{
 		value0("GET /v1/backups", b.Backups).token(viewer).volumeToken(unchecked, ownBackups).console(api.WebReadOnly),
-		beginBackup("POST /v1/backups", b, body[api.BeginBackup]()).
+		beginBackup("POST /v1/backups", b.BeginBackup, b.AwaitBackup, body[api.BeginBackup]()).
 			token(operator).tokenOptions(withBody(backupOptions)).console(api.WebAdmin),
 		action1("DELETE /v1/backups/{name}", b.EndBackup, nameArg).token(operator).console(api.WebAdmin),
 	}
@@ -193,8 +126,8 @@ type clusterTargets struct{ *Options }
 // Targets returns the targets with the sessions of all nodes.
 func (o clusterTargets) Targets(ctx context.Context) ([]api.Target, error) {
 	all, err := o.Options.Targets.Targets(ctx)
-	if len(all) > 0 && o.CountSessions != nil {
-		o.CountSessions(ctx, all)
+	if len(all) > 0 {
+		o.Sessions.Count(ctx, all)
 	}
 	return all, err
 }
@@ -225,7 +158,7 @@ func targetRoutes(o *Options) []Route {
 	}
 }
 
-func clusterRoutes(b Cluster) []Route {
+func clusterRoutes(b *clusterops.Service) []Route {
 	return []Route{
 		value0("GET /v1/cluster", b.Cluster).
 			token(viewer).volumeToken(unchecked, withoutAdvice).console(api.WebReadOnly),
@@ -234,11 +167,11 @@ func clusterRoutes(b Cluster) []Route {
 		action1("POST /v1/cluster/leave", b.LeaveCluster, body[api.Leave]()).socketOnly(),
 		value1("POST /v1/cluster/shutdown", b.ShutDownCluster, body[api.ShutDown]()).token(admin),
 		value1("POST /v1/cluster/token", b.NewToken, body[api.NewToken]()).socketOnly().duringSetup().reauthenticated(),
-		saveCluster("GET /v1/cluster/save", b).socketOnly().audited(),
+		saveCluster("GET /v1/cluster/save", b.SaveCluster).socketOnly().audited(),
 	}
 }
 
-func nodeRoutes(b Nodes) []Route {
+func nodeRoutes(b *clusterops.Service) []Route {
 	return []Route{
 		value0("GET /v1/nodes", b.Nodes).token(viewer).volumeToken(unchecked, unfiltered).console(api.WebReadOnly),
 		value1("GET /v1/nodes/{node}", b.Node, nodeArg).token(viewer).console(api.WebReadOnly),
@@ -250,22 +183,18 @@ func nodeRoutes(b Nodes) []Route {
 	}
 }
 
-func networkRoutes(b Networks) []Route {
+func networkRoutes(b *networks.Guarded, v *validate.Validator) []Route {
 	return []Route{
 		value0("GET /v1/networks", b.Networks).
 			token(viewer).volumeToken(unchecked, unfiltered).console(api.WebReadOnly),
 		value2("PATCH /v1/networks/{network}", b.SetNetwork, pathValue("network"), body[api.SetNetwork]()).
 			token(admin).console(api.WebAdmin),
 		value0("GET /v1/heartbeats", b.Heartbeats).token(viewer).console(api.WebReadOnly),
-		value0("POST /v1/cluster/validate", b.ValidateCluster).token(admin).console(api.WebAdmin),
+		value0("POST /v1/cluster/validate", v.ValidateCluster).token(admin).console(api.WebAdmin),
 	}
 }
 
 func webRoutes(b Web) []Route {
-	if b == nil {
-		return nil
-	}
-	console := b.Console()
 	password := bodyField(func(r api.SetWebPassword) string { return r.Password })
 	return []Route{
 		value0("GET /v1/web", b.Web).token(admin).console(api.WebAdmin),
@@ -278,12 +207,12 @@ func webRoutes(b Web) []Route {
 		action1("DELETE /v1/web/users/{user}", b.RemoveWebUser, pathValue("user")).
 			token(admin).console(api.WebAdmin).reauthenticated(),
 		action1("DELETE /v1/web/users/{user}/totp", b.ResetWebTOTP, pathValue("user")).socketOnly(),
-		value0("GET /v1/disks", console.Disks).token(admin).console(api.WebAdmin),
-		value0("GET /v1/history", infallible(console.History)).token(viewer).console(api.WebReadOnly),
-		value0("GET /v1/settings", infallible(console.Settings)).token(admin).console(api.WebAdmin),
+		value0("GET /v1/disks", b.Disks).token(admin).console(api.WebAdmin),
+		value0("GET /v1/history", infallible(b.History)).token(viewer).console(api.WebReadOnly),
+		value0("GET /v1/settings", infallible(b.Settings)).token(admin).console(api.WebAdmin),
 		value0("GET /v1/reasons", infallible(api.Causes)).
 			token(viewer).volumeToken(unchecked, unfiltered).console(api.WebReadOnly),
-		value2("PUT /v1/uploads/{volume}/{path}", console.Upload, uploadArg, rawBody).
+		value2("PUT /v1/uploads/{volume}/{path}", b.Upload, uploadArg, rawBody).
 			token(operator).volumeToken(pathVolume, unfiltered).console(api.WebAdmin),
 	}
 }

@@ -1,23 +1,11 @@
 package server
 
 import (
-	"context"
-
 	"lunar/appliance/api"
+	"lunar/appliance/service/sanconnect"
 )
 
-// SANConnections connects nodes to their arrays. With all, a call applies to every storage node.
-type SANConnections interface {
-	SAN(ctx context.Context, node string) (api.SAN, error)
-	ConnectSAN(ctx context.Context, node, name string, all bool, r api.ConnectSAN) (api.SANChange, error)
-	DisconnectSAN(ctx context.Context, node, name string, all bool) error
-	RescanSAN(ctx context.Context, node string, all bool) (api.SANChange, error)
-}
-
-func sanRoutes(b SANConnections) []Route {
-	if b == nil {
-		return nil
-	}
+func sanRoutes(b *sanconnect.Service) []Route {
 	all := queryBool("all")
 	return []Route{
 		value1("GET /v1/nodes/{node}/san", b.SAN, nodeArg).token(viewer).console(api.WebReadOnly),

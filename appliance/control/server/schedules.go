@@ -1,26 +1,11 @@
 package server
 
 import (
-	"context"
-
 	"lunar/appliance/api"
+	"lunar/appliance/service/schedule"
 )
 
-// Schedules manages the tasks that the cluster repeats.
-type Schedules interface {
-	Schedules(ctx context.Context) ([]api.Schedule, error)
-	Schedule(ctx context.Context, name string) (api.Schedule, error)
-	CreateSchedule(ctx context.Context, r api.ScheduleSpec) (api.Schedule, error)
-	ChangeSchedule(ctx context.Context, name string, r api.ChangeSchedule) (api.Schedule, error)
-	DeleteSchedule(ctx context.Context, name string) error
-	RunSchedule(ctx context.Context, name string) (api.ScheduleRun, error)
-	BackupAges(ctx context.Context) ([]api.BackupAge, error)
-}
-
-func scheduleRoutes(b Schedules) []Route {
-	if b == nil {
-		return nil
-	}
+func scheduleRoutes(b *schedule.Service) []Route {
 	return []Route{
 		value0("GET /v1/schedules", b.Schedules).token(viewer).console(api.WebReadOnly),
 		value1("POST /v1/schedules", b.CreateSchedule, body[api.ScheduleSpec]()).

@@ -20,6 +20,8 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/internal/metrics"
+	"lunar/appliance/node/networks"
+	"lunar/appliance/service/health"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -192,7 +194,9 @@ func (f *fakeBackend) EndBackup(_ context.Context, name string) error {
 func (f *fakeBackend) DropTransfer(_ context.Context, id string) error {
 	return f.record("drop %s", id)
 }
-func (f *fakeBackend) Jobs(context.Context) ([]api.Job, error) { return nil, f.record("jobs") }
+func (f *fakeBackend) ListJobs(context.Context, bool) ([]api.Job, error) {
+	return nil, f.record("jobs")
+}
 func (f *fakeBackend) Events(ctx context.Context, follow bool, fn func(api.Event) error) error {
 	if err := f.record("log %t", follow); err != nil {
 		return err
@@ -208,19 +212,66 @@ func (f *fakeBackend) Events(ctx context.Context, follow bool, fn func(api.Event
 	return nil
 }
 
-func stats() metrics.Stats { return metrics.Stats{} }
+// untrackedJobs runs each call at once.
+type untrackedJobs struct{ ClusterJobs }
+
+func (untrackedJobs) Track(ctx context.Context, work func(context.Context) error) error {
+	return work(ctx)
+}
+
+// withFake returns a server with those rows of the table for which fake has a method, bound to that method. f is
+// fake, or a part of it.
+func withFake(tb testing.TB, f *fakeBackend, fake any) (*Server, []Route) {
+	s := &Server{o: Options{
+		Jobs: untrackedJobs{}, Networks: new(networks.Guarded), VolumeStarter: struct{ VolumeStarter }{},
+		NodeNetworks: struct{ NodeNetworks }{}, NodeDisks: disksByNode{}, Endpoint: struct{ unusedEndpoint }{},
+		Web: struct{ unusedWeb }{}, BrowserSetup: struct{ unusedSetup }{},
+		Audit: func(api.AuditEntry) {}, Stats: func() metrics.Stats { return metrics.Stats{} },
+		Version: api.Version{Version: "1", Node: "n1"}, Log: slog.New(slog.DiscardHandler),
+	}}
+	s.health = &health.Checker{
+		Node: "n1", Cluster: f.Cluster, Nodes: f.Nodes, Networks: f.Networks, Volumes: f.Volumes, Images: f.Images,
+		Targets: f.Targets, Sessions: f.Sessions,
+		Jobs: func(ctx context.Context) ([]api.Job, error) { return f.ListJobs(ctx, false) },
+	}
+	adapted := map[string]any{
+		"POST /v1/volumes/{volume}/repair":          repairSteps(f.RepairVolume),
+		"POST /v1/snapshots/{volume}/{name}/revert": revertImage(f.Revert),
+	}
+	routes := []Route{
+		eventRoute("GET /v1/log", f.Events), saveCluster("GET /v1/cluster/save", f.SaveCluster),
+		beginBackup("POST /v1/backups", f.BeginBackup, f.AwaitBackup, body[api.BeginBackup]()),
+	}
+	for _, rt := range s.Routes() {
+		method := reflect.ValueOf(fake).MethodByName(rt.Name)
+		if adapter, ok := adapted[rt.Pattern]; ok {
+			method = reflect.ValueOf(adapter)
+		}
+		if method.IsValid() {
+			reflect.ValueOf(rt.method).Elem().Set(method)
+		} else if rt.Pattern != "GET /v1/version" && rt.Pattern != "GET /v1/status" {
+			continue
+		}
+		routes = append(routes, rt)
+	}
+	if err := s.handle(routes); err != nil {
+		tb.Fatal(err)
+	}
+	return s, routes
+}
+
+// Unlike the interfaces, these names can be embedded: each interface has a method of its own name.
+type (
+	unusedWeb      = Web
+	unusedEndpoint = Endpoint
+	unusedSetup    = BrowserSetup
+)
 
 // serve runs a Server with a fakeBackend on a unix socket.
 func serve(t *testing.T) (*api.Client, *fakeBackend, *Server) {
 	t.Helper()
 	f := &fakeBackend{savedBytes: 5, awaited: make(chan string, 1)}
-	s, err := New(Options{
-		Volumes: f, Images: f, Targets: f, Sessions: f, Events: f, Jobs: f, Cluster: f, Nodes: f, Networks: f, Transfers: f, Backups: f, Stats: stats,
-		Version: api.Version{Version: "1", Node: "n1"}, Log: slog.New(slog.DiscardHandler),
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	s, _ := withFake(t, f, f)
 	socket := filepath.Join(t.TempDir(), "s")
 	l, err := net.Listen("unix", socket)
 	if err != nil {
@@ -253,7 +304,7 @@ func ignoreAbort(_ api.Image, err error) error {
 }
 
 func TestEveryCall(t *testing.T) {
-	c, f, s := serve(t)
+	c, f, _ := serve(t)
 	ctx, lun := t.Context(), uint16(7)
 	const iqn = "iqn.2026-01.io.lunar:a/b c%2F"
 	calls := []struct {
@@ -313,8 +364,9 @@ func TestEveryCall(t *testing.T) {
 		{func() error { _, err := c.Jobs(ctx); return err }, "jobs"},
 		{func() error { return c.Log(ctx, "", false, func(api.Event) error { return nil }) }, "log false"},
 	}
-	if want := len(s.Routes()) - len(snapshotRoutes(f)) - 5; len(calls) != want {
-		t.Fatalf("%d calls tried, the table has %d besides snapshots, status, version, the description, the opening of transfers and repairs", len(calls), want)
+	const testedElsewhere = 9 + 4 // snapshots and hooks; status, version, the opening of transfers, and repairs
+	if _, routes := withFake(t, f, f); len(calls) != len(routes)-testedElsewhere {
+		t.Fatalf("%d calls tried, want %d", len(calls), len(routes)-testedElsewhere)
 	}
 	for _, tt := range calls {
 		f.calls, f.err = nil, nil
@@ -420,11 +472,8 @@ func TestCallsAreCounted(t *testing.T) {
 func FuzzDecode(f *testing.F) {
 	f.Add(`{"device":"/dev/sdb","name":"V","format":"xfs"}`)
 	f.Add(`{"device":null}x`)
-	s, err := New(Options{Volumes: &fakeBackend{}, Images: &fakeBackend{}, Targets: &fakeBackend{}, Sessions: &fakeBackend{}, Events: &fakeBackend{}, Jobs: &fakeBackend{}, Cluster: &fakeBackend{}, Nodes: &fakeBackend{}, Networks: &fakeBackend{}, Transfers: &fakeBackend{}, Backups: &fakeBackend{},
-		Stats: stats, Log: slog.New(slog.DiscardHandler)})
-	if err != nil {
-		f.Fatal(err)
-	}
+	fake := &fakeBackend{}
+	s, _ := withFake(f, fake, fake)
 	f.Fuzz(func(t *testing.T, body string) {
 		w := httptest.NewRecorder()
 		s.Handler().ServeHTTP(w, httptest.NewRequest(http.MethodPost, "/v1/volumes", strings.NewReader(body)))
@@ -445,5 +494,11 @@ func TestStatusWhenPartsFail(t *testing.T) {
 	s, err = c.Status(t.Context())
 	if err != nil || s.Health != api.HealthCritical || !strings.Contains(s.Problems[0].Text, "the database does not answer") {
 		t.Errorf("%+v, %v", s, err)
+	}
+}
+
+func TestMissingServiceIsRefused(t *testing.T) {
+	if _, err := New(Options{}); err == nil || !strings.Contains(err.Error(), "Options.Volumes is missing") {
+		t.Errorf("error %v", err)
 	}
 }

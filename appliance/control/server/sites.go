@@ -1,26 +1,12 @@
 package server
 
 import (
-	"context"
-
 	"lunar/appliance/api"
+	"lunar/appliance/service/site"
 )
 
-// Sites pairs this cluster with others.
-type Sites interface {
-	Sites(ctx context.Context) ([]api.Site, error)
-	Site(ctx context.Context, name string) (api.Site, error)
-	CreateSiteToken(ctx context.Context, r api.CreateSiteToken) (api.SiteToken, error)
-	PairSite(ctx context.Context, r api.PairSite) (api.Site, error)
-	ChangeSite(ctx context.Context, name string, r api.ChangeSite) (api.Site, error)
-	RemoveSite(ctx context.Context, name string, force bool) error
-}
-
 // siteRoutes lets no token pair: the site would outlast the token's revocation.
-func siteRoutes(b Sites) []Route {
-	if b == nil {
-		return nil
-	}
+func siteRoutes(b *site.Service) []Route {
 	return []Route{
 		value0("GET /v1/sites", b.Sites).token(viewer).console(api.WebReadOnly),
 		value1("GET /v1/sites/{name}", b.Site, nameArg).token(viewer).console(api.WebReadOnly),

@@ -82,7 +82,7 @@ func checkRequest(r *api.CreateAPIToken) error {
 	return nil
 }
 
-// CreateAPIToken implements server.Tokens.
+// CreateAPIToken creates a token. It leaves the result's Endpoint empty.
 func (svc *Service) CreateAPIToken(ctx context.Context, r api.CreateAPIToken) (out api.CreatedAPIToken, err error) {
 	if err := checkRequest(&r); err != nil {
 		return out, err
@@ -118,7 +118,7 @@ func (svc *Service) CreateAPIToken(ctx context.Context, r api.CreateAPIToken) (o
 	return api.CreatedAPIToken{AccessToken: *svc.describe(&t), Secret: secret}, nil
 }
 
-// RevokeAPIToken implements server.Tokens.
+// RevokeAPIToken revokes a token.
 func (svc *Service) RevokeAPIToken(ctx context.Context, name string) error {
 	err := svc.store.Delete(ctx, name)
 	if errors.Is(err, store.ErrNotFound) {
@@ -132,7 +132,7 @@ func (svc *Service) RevokeAPIToken(ctx context.Context, name string) error {
 	return nil
 }
 
-// APITokens implements server.Tokens.
+// APITokens lists the tokens.
 func (svc *Service) APITokens(ctx context.Context) ([]api.AccessToken, error) {
 	local := svc.uses.snapshot()
 	all, err := svc.store.All(ctx)

@@ -10,7 +10,6 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/cluster/store"
-	"lunar/appliance/control/server"
 	"lunar/appliance/node/operation"
 )
 
@@ -18,7 +17,7 @@ import (
 // cannot become stale: a target gets its owner when it is made, and Created identifies it.
 type ownerCache = atomic.Pointer[map[string]records.TargetOwner]
 
-// TargetsMade implements server.Tokens.
+// TargetsMade returns a new set with the names of those targets that the caller's token made.
 func (svc *Service) TargetsMade(ctx context.Context, among []api.Target) (map[string]bool, error) {
 	var owners map[string]records.TargetOwner
 	if cached := svc.owners.Load(); cached != nil {
@@ -46,8 +45,17 @@ func (svc *Service) TargetsMade(ctx context.Context, among []api.Target) (map[st
 	return made, nil
 }
 
-// GuardTarget implements server.Tokens.
-func (svc *Service) GuardTarget(ctx context.Context, name string, check func(server.TargetView) error) (context.Context, error) {
+// TargetView is a target as it concerns a volume's token.
+type TargetView struct {
+	Made         bool     // the token made it
+	Own, Foreign []uint16 // the LUNs on the token's volumes, and those on others
+}
+
+// GuardTarget runs check on a target as the caller's token sees it. Changes to the target under the returned context
+// repeat the check in their transaction.
+func (svc *Service) GuardTarget(
+	ctx context.Context, name string, check func(TargetView) error,
+) (context.Context, error) {
 	found, err := svc.d.Catalog.Target(ctx, strings.ToLower(name))
 	if errors.Is(err, store.ErrNotFound) {
 		return nil, api.Errorf(api.NotFound, "there is no target %q", name)
@@ -61,7 +69,7 @@ func (svc *Service) GuardTarget(ctx context.Context, name string, check func(ser
 	}
 	own := api.TokenOf(ctx).VolumeIDs
 	checkRecord := func(t *records.Target) error {
-		view := server.TargetView{Made: made[t.Name] && t.Created.Equal(found.Created)}
+		view := TargetView{Made: made[t.Name] && t.Created.Equal(found.Created)}
 		for _, l := range t.LUNs {
 			if slices.Contains(own, l.VolumeID) {
 				view.Own = append(view.Own, l.Number)

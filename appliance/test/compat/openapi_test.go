@@ -58,7 +58,7 @@ func TestDescriptionFitsEveryValue(t *testing.T) {
 
 var pathParameter = regexp.MustCompile(`\{\w+\}`)
 
-func sampleExchange(t *testing.T, r server.Route, depth int) *server.Exchange {
+func sampleExchange(t *testing.T, r server.Route, depth int) *openapi.Exchange {
 	encode := func(of reflect.Type, depth int) json.RawMessage {
 		v := reflect.New(of).Elem()
 		v.Set(sampleOf(of))
@@ -67,7 +67,7 @@ func sampleExchange(t *testing.T, r server.Route, depth int) *server.Exchange {
 		must(t, err)
 		return data
 	}
-	e := &server.Exchange{Status: http.StatusNoContent, MediaType: r.Response.MediaType}
+	e := &openapi.Exchange{Status: http.StatusNoContent, MediaType: r.Response.MediaType}
 	e.Method, e.URL, _ = strings.Cut(pathParameter.ReplaceAllString(r.Pattern, "1")+"?", " ")
 	for _, in := range r.Inputs {
 		if in.In == server.InQuery {

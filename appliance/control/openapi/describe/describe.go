@@ -1,7 +1,7 @@
 // Package describe makes the OpenAPI description from the server's table of routes, its table of
 // roles, and the types and comments of package api. No shipped program links it.
 //
-// An operation takes its ID from the backend's method, and its summary from the method of
+// An operation takes its ID from the service's method, and its summary from the method of
 // api.Client with that name. texts.go has the rest.
 package describe
 

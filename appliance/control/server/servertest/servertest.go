@@ -1,4 +1,4 @@
-// Package servertest gives tests a server with all routes and no backend behind them.
+// Package servertest gives tests a server with all routes and no working service behind them.
 package servertest
 
 import (
@@ -6,81 +6,36 @@ import (
 	"reflect"
 	"testing"
 
+	"lunar/appliance/api"
 	"lunar/appliance/control/server"
 	"lunar/appliance/internal/metrics"
 )
 
-// serverBackends is everything that a server needs to offer all of its routes.
-type serverBackends interface {
-	server.Volumes
-	server.Images
-	server.Targets
-	server.Sessions
-	server.Events
-	server.Jobs
-	server.ClusterJobs
-	server.Cluster
-	server.Nodes
-	server.Diagnostics
-	server.Updates
-	server.Networks
+// unused stands for each interface in server.Options. Its methods are never called.
+type unused struct{ interfaces }
+
+type interfaces interface {
+	server.VolumeStarter
 	server.NodeNetworks
-	server.Transfers
-	server.Backups
-	server.BackupPoints
-	server.Destinations
-	server.Schedules
-	server.Replicas
-	server.Moves
-	server.Approvals
-	server.Traces
-	server.History
-	server.Lines
+	server.NodeDisks
+	server.ClusterJobs
+	server.Endpoint
 	server.Web
 	server.BrowserSetup
-	server.Alerts
-	server.Sites
-	server.Capacity
-	server.SnapshotFormats
-	server.SnapshotSpace
-	server.VolumeDisks
-	server.Mirrors
-	server.NodeDisks
-	server.Console
-	server.ImageSnapshots
-	server.ImageLimits
-	server.RecoveredImages
-	server.Attachments
-	server.Tokens
-	server.Audit
-	server.Streams
-	server.Hosts
-	server.HostAccess
-	server.SANPaths
-	server.SANConnections
-	server.FenceDevices
 }
 
-// unusedBackends lets a server be built. Its methods are never called, except Console.
-type unusedBackends struct{ serverBackends }
-
-// Console implements server.Web.
-func (b unusedBackends) Console() server.Console { return b }
-
-// New returns a server with all routes. It sets the backends and the log of o.
+// New returns a server with all routes. It sets all of o but Stats.
 func New(tb testing.TB, o server.Options) *server.Server {
 	tb.Helper()
-	o.Log = slog.New(slog.DiscardHandler)
-	b := reflect.ValueOf(unusedBackends{})
 	for f, field := range reflect.ValueOf(&o).Elem().Fields() {
-		if f.Type.Kind() != reflect.Interface {
-			continue
+		switch f.Type.Kind() {
+		case reflect.Pointer:
+			field.Set(reflect.New(f.Type.Elem()))
+		case reflect.Interface:
+			field.Set(reflect.ValueOf(unused{}))
 		}
-		if !b.Type().Implements(f.Type) {
-			tb.Fatalf("add %v to serverBackends", f.Type)
-		}
-		field.Set(b)
 	}
+	o.Log, o.Audit = slog.New(slog.DiscardHandler), func(api.AuditEntry) {}
 	s, err := server.New(o)
 	if err != nil {
 		tb.Fatal(err)

@@ -20,7 +20,7 @@ import (
 // diskProbeLimit bounds the wait for disks: a read of a LUN without a path may never return.
 const diskProbeLimit = 5 * time.Second
 
-// Disks implements server.Console. A probe claims its disk for a moment, which would fail a mount
+// Disks implements server.Web. A probe claims its disk for a moment, which would fail a mount
 // or a mkfs: so volumes are not probed, and no volume is added during the call.
 func (w *Service) Disks(ctx context.Context) ([]api.Disk, error) {
 	end, err := w.changes.Acquire(ctx)

@@ -16,7 +16,7 @@ const (
 	historySaveEvery = 5 * time.Minute // the most that a crash loses
 )
 
-// History implements server.Console.
+// History implements server.Web.
 func (w *Service) History() api.History { return w.history.Until(time.Now()) }
 
 // recordHistory measures until ctx ends. It records the load of all nodes, so that the charts keep

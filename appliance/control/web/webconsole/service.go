@@ -215,9 +215,6 @@ func (w *Service) Fault() string {
 	return w.err.Error()
 }
 
-// Console implements server.Web.
-func (w *Service) Console() server.Console { return w }
-
 // Web implements server.Web.
 func (w *Service) Web(ctx context.Context) (api.Web, error) {
 	w.mu.Lock()

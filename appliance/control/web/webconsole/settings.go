@@ -11,7 +11,7 @@ import (
 	"lunar/appliance/config"
 )
 
-// Settings implements server.Console.
+// Settings implements server.Web.
 func (w *Service) Settings() []api.Setting { return w.settings }
 
 var urlCredentials = regexp.MustCompile(`://[^/"]*@`)

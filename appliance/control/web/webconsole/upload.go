@@ -30,7 +30,7 @@ const unnamedFile = "upload.img"
 // nobody is as whom qemu-img reads an upload if no service does that.
 var nobody = syscall.Credential{Uid: 65534, Gid: 65534}
 
-// Upload implements server.Console. A raw disk goes straight into its image. Other files wait on the
+// Upload implements server.Web. A raw disk goes straight into its image. Other files wait on the
 // image's volume until they are converted.
 func (w *Service) Upload(ctx context.Context, u api.Upload, body io.Reader) (api.Image, error) {
 	u.File = cmp.Or(u.File, unnamedFile)

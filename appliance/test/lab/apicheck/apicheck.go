@@ -20,7 +20,7 @@ import (
 	"strings"
 
 	"lunar/appliance/api"
-	"lunar/appliance/control/server"
+	"lunar/appliance/control/openapi"
 )
 
 const (
@@ -42,7 +42,7 @@ func File(path string) (n int, err error) {
 	lines := bufio.NewScanner(f)
 	lines.Buffer(nil, maxLine)
 	for len(findings) < maxFindings && lines.Scan() {
-		var e server.Exchange
+		var e openapi.Exchange
 		if json.Unmarshal(lines.Bytes(), &e) != nil {
 			continue // cut off by a kill or a full disk
 		}
@@ -55,7 +55,7 @@ func File(path string) (n int, err error) {
 }
 
 // Exchange checks one request and its response.
-func Exchange(e *server.Exchange) error {
+func Exchange(e *openapi.Exchange) error {
 	d, err := description()
 	if err != nil {
 		return err
@@ -80,7 +80,7 @@ func Exchange(e *server.Exchange) error {
 	return errors.Join(checkParameters(op, path, u, e.Header), checkBody(op, e.Request), checkResponse(response, e))
 }
 
-func checkResponse(response documentPart, e *server.Exchange) error {
+func checkResponse(response documentPart, e *openapi.Exchange) error {
 	media := response.at("content", e.MediaType)
 	switch {
 	case e.NotJSON:
