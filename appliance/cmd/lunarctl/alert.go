@@ -21,21 +21,29 @@ func (c alertCommands) command() *cobra.Command {
 	test := &cobra.Command{
 		Use: "test [NAME]", Short: "Send a test message from this node to one channel or to all", Args: cobra.MaximumNArgs(1),
 		DisableFlagsInUseLine: true, RunE: c.withClient(c.test),
+		Example:           "lunarctl alert test ops",
+		ValidArgsFunction: c.completeArguments(c.alertChannelNames),
 	}
 	return noun("alert", "Manage alert channels: e-mail and webhooks", c.addCommand(),
-		c.verb("list", "List the channels; lunarctl status lists the problems", 0, c.list), test,
-		c.verb("remove NAME", "Remove a channel", 1, c.remove),
-		c.verb("problems", "List the current warnings and critical problems with their keys", 0, c.problems),
+		c.verb("list", "List the channels; lunarctl status lists the problems", "lunarctl alert list", nil, c.list),
+		test,
+		c.verb("remove NAME", "Remove a channel", "lunarctl alert remove ops", takes(c.alertChannelNames), c.remove),
+		c.verb("problems", "List the current warnings and critical problems with their keys",
+			"lunarctl alert problems", nil, c.problems),
 		c.acknowledgeCommand(), c.muteCommand(),
-		c.verb("unmute KEY|KIND", "End a mute or an acknowledgement", 1, c.unmute),
-		c.verb("silences", "List the acknowledgements and mutes", 0, c.silences))
+		c.verb("unmute KEY|KIND", "End a mute or an acknowledgement",
+			"lunarctl alert unmute host-paths", takes(c.silencedProblems), c.unmute),
+		c.verb("silences", "List the acknowledgements and mutes", "lunarctl alert silences", nil, c.silences))
 }
 
 func (c alertCommands) addCommand() *cobra.Command {
 	var r api.SetAlertChannel
 	var caFile string
-	cmd := c.verb("add NAME --type mail|webhook|slack|teams", "Add a channel, or replace the channel with this name", 1,
-		func(ctx context.Context, args []string) error {
+	cmd := c.verb("add NAME --type mail|webhook|slack|teams", "Add a channel, or replace the channel with this name",
+		"lunarctl alert add chat --type slack <url.txt\n"+
+			"lunarctl alert add ops --type mail --smtp mail.example.org --from lunar@example.org "+
+			"--to ops@example.org --user lunar <password.txt",
+		takes(noWords), func(ctx context.Context, args []string) error {
 			if err := c.readSettings(&r, caFile); err != nil {
 				return err
 			}
@@ -59,6 +67,10 @@ func (c alertCommands) addCommand() *cobra.Command {
 	f.StringSliceVar(&r.To, "to", nil, "mail: a recipient's address; may be repeated")
 	f.StringVar(&r.User, "user", "", "mail: the SMTP user name")
 	_ = cmd.MarkFlagRequired("type")
+	c.completeFlag(cmd, "type", fixedWords(alertTypes...))
+	c.completeFlag(cmd, "tls", fixedWords(api.MailStartTLS, api.MailTLS, api.MailPlain))
+	c.completeFlag(cmd, "level", fixedWords(string(api.HealthWarning), string(api.HealthCritical)))
+	c.completeFlag(cmd, "to", noWords)
 	return cmd
 }
 
@@ -112,7 +124,7 @@ type alertTestRow struct {
 
 func (c alertCommands) test(ctx context.Context, names []string) (err error) {
 	if len(names) == 0 {
-		if names, err = shellCompleter(c).alertChannelNames(ctx, nil); err != nil {
+		if names, err = c.alertChannelNames(ctx, nil); err != nil {
 			return err
 		}
 	}
@@ -137,6 +149,6 @@ func (c alertCommands) test(ctx context.Context, names []string) (err error) {
 	return cmp.Or(err, cmp.Or(errs...))
 }
 
-func (c shellCompleter) alertChannelNames(ctx context.Context, _ []string) ([]string, error) {
+func (c *cli) alertChannelNames(ctx context.Context, _ []string) ([]string, error) {
 	return namesOf(c.client.AlertChannels(ctx))(func(a *api.AlertChannel) string { return a.Name })
 }

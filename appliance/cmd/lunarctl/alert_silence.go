@@ -12,7 +12,8 @@ import (
 
 func (c alertCommands) acknowledgeCommand() *cobra.Command {
 	var comment string
-	cmd := c.verb("acknowledge KEY", "Mark a problem as seen until it ends or changes severity", 1,
+	cmd := c.verb("acknowledge KEY", "Mark a problem as seen until it ends or changes severity",
+		"lunarctl alert acknowledge volume/Volume1/space --comment ticket-4711", takes(c.problemKeys),
 		func(ctx context.Context, args []string) error {
 			return c.silence(ctx, api.SilenceAlert{Problem: args[0], Comment: comment})
 		})
@@ -22,7 +23,8 @@ func (c alertCommands) acknowledgeCommand() *cobra.Command {
 
 func (c alertCommands) muteCommand() *cobra.Command {
 	var r api.SilenceAlert
-	cmd := c.verb("mute KEY|KIND [--for DURATION]", "Send no alerts for a problem or a kind of problem for a time", 1,
+	cmd := c.verb("mute KEY|KIND [--for DURATION]", "Send no alerts for a problem or a kind of problem for a time",
+		"lunarctl alert mute host-paths --for 4h", takes(c.problemKeys),
 		func(ctx context.Context, args []string) error {
 			if r.Duration <= 0 {
 				return usagef("--for needs a positive duration, such as 4h")
@@ -81,11 +83,11 @@ func (c alertCommands) problems(ctx context.Context, _ []string) error {
 	})
 }
 
-func (c shellCompleter) problemKeys(ctx context.Context, _ []string) ([]string, error) {
+func (c *cli) problemKeys(ctx context.Context, _ []string) ([]string, error) {
 	s, err := c.client.Status(ctx)
 	return namesOf(s.Problems, err)(func(p *api.Problem) string { return p.Key })
 }
 
-func (c shellCompleter) silencedProblems(ctx context.Context, _ []string) ([]string, error) {
+func (c *cli) silencedProblems(ctx context.Context, _ []string) ([]string, error) {
 	return namesOf(c.client.Silences(ctx))(func(s *api.Silence) string { return s.Problem })
 }

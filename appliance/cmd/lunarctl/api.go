@@ -14,11 +14,13 @@ type apiCommands struct{ *cli }
 
 func (c apiCommands) command() *cobra.Command {
 	var address string
-	enable := c.verb("enable [--address HOST:PORT]", "Turn this node's remote API on, without a restart", 0,
-		func(ctx context.Context, _ []string) error { return c.enable(ctx, address) })
+	enable := c.verb("enable [--address HOST:PORT]", "Turn this node's remote API on, without a restart",
+		"lunarctl api enable\n"+
+			"lunarctl api enable --address 192.0.2.10:8443",
+		nil, func(ctx context.Context, _ []string) error { return c.enable(ctx, address) })
 	enable.Flags().StringVar(&address, "address", "", "listen address (default: the current address, or [::]:9443)")
 	return noun("api", "The remote API, for plugins and scripts", enable,
-		c.verb("disable", "Turn this node's remote API off", 0, c.disable))
+		c.verb("disable", "Turn this node's remote API off", "lunarctl api disable", nil, c.disable))
 }
 
 func (c apiCommands) enable(ctx context.Context, address string) error {

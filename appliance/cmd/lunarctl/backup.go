@@ -19,7 +19,7 @@ type backupCommands struct{ *cli }
 func (c backupCommands) command() *cobra.Command {
 	begin := c.beginCommand()
 	end := c.verb("end VOLUME|ID", "End a backup; specify its ID if the volume has several",
-		1, func(ctx context.Context, args []string) error {
+		"lunarctl backup end Volume1", takes(c.volumeNames), func(ctx context.Context, args []string) error {
 			if err := c.client.EndBackup(ctx, args[0]); err != nil {
 				return err
 			}
@@ -28,10 +28,14 @@ func (c backupCommands) command() *cobra.Command {
 	return noun("backup", "Back up and restore images, or serve them to a backup tool over NBD",
 		c.runCommand(), c.pointsCommand(), c.restoreCommand(), c.deleteCommand(), c.pruneCommand(),
 		c.verifyCommand(), c.exemptCommand(), destinationCommands(c).command(),
-		c.pinCommand("pin", "Keep a restore point regardless of its retention"),
-		c.pinCommand("unpin", "Let a pinned restore point expire"),
-		c.mapCommand(), c.unmapCommand(), c.verb("mappings", "List the mapped restore points", 0, c.mappings),
-		begin, end, c.verb("list", "List the running backups", 0, c.list))
+		c.pinCommand("pin", "Keep a restore point regardless of its retention",
+			"lunarctl backup pin Volume1 --from /mnt/backup --point 2026-01-31"),
+		c.pinCommand("unpin", "Let a pinned restore point expire",
+			"lunarctl backup unpin Volume1 --from /mnt/backup --point 2026-01-31"),
+		c.mapCommand(), c.unmapCommand(),
+		c.verb("mappings", "List the mapped restore points", "lunarctl backup mappings", nil, c.mappings),
+		begin, end,
+		c.verb("list", "List the running backups", "lunarctl backup list", nil, c.list))
 }
 
 // backupFlags holds the flags of `backup begin` that do not map directly to the request.
@@ -45,7 +49,10 @@ func (c backupCommands) beginCommand() *cobra.Command {
 	var f backupFlags
 	cmd := c.verb("begin VOLUME [--image V/PATH]... [--node N] [--since SNAPSHOT] [--snapshot S] [--attached] "+
 		"[--limit D] [--bandwidth B] [--wait D] [--redirect] [--no-hooks] [--listen ADDRESS:PORT --keys DIR]",
-		"Serve a point-in-time snapshot of a volume's images", 1, func(ctx context.Context, args []string) error {
+		"Serve a point-in-time snapshot of a volume's images",
+		"lunarctl backup begin Volume1 --snapshot tuesday --since monday\n"+
+			"lunarctl backup begin Volume1 --image Volume1/vm1.img --listen 192.0.2.10:10810 --keys keys",
+		takes(c.volumeNames), func(ctx context.Context, args []string) error {
 			if (r.Listen == "") != (f.keys == "") {
 				return usagef("--listen and --keys must be used together")
 			}
@@ -79,6 +86,7 @@ qemu:dirty-bitmap:SNAPSHOT then reports the changed blocks.`
 	fl.BoolVar(&r.NoHooks, "no-hooks", false, "skip the images' hooks: applications are not quiesced for the snapshot")
 	fl.StringVar(&r.Listen, "listen", "", "also serve over TLS at this address")
 	fl.StringVar(&f.keys, "keys", "", "with --listen: folder for ca-cert.pem, client-cert.pem and client-key.pem")
+	c.completeFlag(cmd, "since", c.snapshotsOfVolume)
 	return cmd
 }
 

@@ -12,10 +12,10 @@ import (
 const pointUsage = "a point's name, a prefix of it, or a date or time, which is in UTC unless an offset follows, " +
 	"as in '2026-01-31 +01:00'; default: the newest"
 
-func (c backupCommands) pinCommand(verb, short string) *cobra.Command {
+func (c backupCommands) pinCommand(verb, short, example string) *cobra.Command {
 	var r api.PinBackup
 	var from destinationFlags
-	cmd := c.verb(verb+" VOLUME --from DESTINATION [--point POINT] [--env-file FILE]", short, 1,
+	cmd := c.verb(verb+" VOLUME --from DESTINATION [--point POINT] [--env-file FILE]", short, example, takes(c.volumeNames),
 		func(ctx context.Context, args []string) (err error) {
 			r.Volume = args[0]
 			if r.From, r.EnvFile, err = from.resolve(); err != nil {
@@ -45,7 +45,9 @@ func (c backupCommands) mapCommand() *cobra.Command {
 	var overlaySize string
 	cmd := c.verb("map VOLUME/PATH --from DESTINATION --allow HOST... [--point POINT] [--limit D] "+
 		"[--read-only | --overlay-size SIZE] [--no-chap] [--env-file FILE]",
-		"Serve an image of a restore point as a temporary LUN", 1, func(ctx context.Context, args []string) (err error) {
+		"Serve an image of a restore point as a temporary LUN",
+		"lunarctl backup map Volume1/db.img --from /mnt/backup --allow iqn.1993-08.org.debian:01:host1",
+		takes(c.imageNames), func(ctx context.Context, args []string) (err error) {
 			r.Image = args[0]
 			if r.From, r.EnvFile, err = from.resolve(); err != nil {
 				return err
@@ -98,8 +100,8 @@ or earlier wrote are read completely before their first mapping.`
 
 func (c backupCommands) unmapCommand() *cobra.Command {
 	var force bool
-	cmd := c.verb("unmap ID [--force]", "Remove the LUN of a mapped restore point", 1,
-		func(ctx context.Context, args []string) error {
+	cmd := c.verb("unmap ID [--force]", "Remove the LUN of a mapped restore point",
+		"lunarctl backup unmap 5f0c2a9e41d7b386", takes(noWords), func(ctx context.Context, args []string) error {
 			if err := c.client.UnmapBackup(ctx, args[0], force); err != nil {
 				return err
 			}

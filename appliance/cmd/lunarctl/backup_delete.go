@@ -18,7 +18,8 @@ func (c backupCommands) deleteCommand() *cobra.Command {
 	var from destinationFlags
 	cmd := c.verb("delete VOLUME[/PATH] --from DESTINATION [--point POINT]... [--series NAME]... [--all] [--dry-run] "+
 		"[--force] [--take-over] [--env-file FILE] [--timeout D]",
-		"Delete an image's copies, points, a series or a volume's folder at a destination", 1,
+		"Delete an image's copies, points, a series or a volume's folder at a destination",
+		"lunarctl backup delete Volume1/old.img --from /mnt/backup --dry-run", takes(c.imageNames),
 		func(ctx context.Context, args []string) (err error) {
 			if r.Volume = args[0]; strings.Contains(args[0], "/") {
 				r.Volume, r.Image = "", args[0]
@@ -62,7 +63,8 @@ func (c backupCommands) pruneCommand() *cobra.Command {
 	var from destinationFlags
 	cmd := c.verb("prune VOLUME --from DESTINATION --keep RULES [--series NAME]... [--dry-run] [--take-over] "+
 		"[--env-file FILE] [--timeout D]",
-		"Apply retention to restore points, without running a backup", 1,
+		"Apply retention to restore points, without running a backup",
+		"lunarctl backup prune Volume1 --from /mnt/backup --keep '7 daily' --dry-run", takes(c.volumeNames),
 		func(ctx context.Context, args []string) (err error) {
 			if r.Volume = args[0]; r.Keep == "" {
 				return usagef("--keep is required")

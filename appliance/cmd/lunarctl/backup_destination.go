@@ -18,10 +18,13 @@ type destinationCommands struct{ *cli }
 
 func (c destinationCommands) command() *cobra.Command {
 	return noun("destination", "NFS, SMB and S3 destinations that all nodes use as dest:NAME", c.addCommand(),
-		c.verb("list", "List the destinations", 0, c.list),
-		c.verb("test NAME", "Write, read and delete a test file from every node", 1, c.test),
-		c.verb("remove NAME", "Remove an unused destination, but keep its backups and its passphrase", 1, c.remove),
-		c.verb("purge NAME", "Delete the passphrase of a removed destination for good", 1, c.purge))
+		c.verb("list", "List the destinations", "lunarctl backup destination list", nil, c.list),
+		c.verb("test NAME", "Write, read and delete a test file from every node",
+			"lunarctl backup destination test nas", takes(c.destinationNames), c.test),
+		c.verb("remove NAME", "Remove an unused destination, but keep its backups and its passphrase",
+			"lunarctl backup destination remove nas", takes(c.destinationNames), c.remove),
+		c.verb("purge NAME", "Delete the passphrase of a removed destination for good",
+			"lunarctl backup destination purge nas", takes(noWords), c.purge))
 }
 
 func (c destinationCommands) addCommand() *cobra.Command {
@@ -29,7 +32,11 @@ func (c destinationCommands) addCommand() *cobra.Command {
 	var caFile, passphraseFile string
 	cmd := c.verb("add NAME ADDRESS [--user USER] [--region REGION] [--ca-file FILE] "+
 		"[--passphrase-file FILE | --unencrypted] [--replace] [--force]",
-		"Test a destination from every node, and add it", 2, func(ctx context.Context, args []string) error {
+		"Test a destination from every node, and add it",
+		"lunarctl backup destination add nas nas.example.org:/srv/backups --passphrase-file key.txt\n"+
+			"lunarctl backup destination add files //files.example.org/backups --user lunar <password.txt\n"+
+			"lunarctl backup destination add offsite https://s3.example.org/backups --user ACCESSKEY <secret-key.txt",
+		takes(noWords, noWords), func(ctx context.Context, args []string) error {
 			r.Name = args[0]
 			if err := parseDestinationAddress(args[1], &r.DestinationSettings); err != nil {
 				return err
@@ -201,6 +208,6 @@ func (c destinationCommands) purge(ctx context.Context, args []string) error {
 	return c.printDone("the passphrase of the removed destination %s is deleted", args[0])
 }
 
-func (c shellCompleter) destinationNames(ctx context.Context, _ []string) ([]string, error) {
+func (c *cli) destinationNames(ctx context.Context, _ []string) ([]string, error) {
 	return namesOf(c.client.BackupDestinations(ctx))(func(d *api.BackupDestination) string { return d.Name })
 }

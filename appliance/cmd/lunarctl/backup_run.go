@@ -49,7 +49,9 @@ func (c backupCommands) runCommand() *cobra.Command {
 	cmd := c.verb("run VOLUME --to DESTINATION [--image V/PATH]... [--keep RULES] [--series NAME] [--full] "+
 		"[--compress] [--encrypt] [--no-hooks] [--bandwidth B] [--env-file FILE] [--timeout D]",
 		"Create a restore point: a full backup first, then incremental backups",
-		1, func(ctx context.Context, args []string) (err error) {
+		"lunarctl backup run Volume1 --to /mnt/backup --keep '7 daily, 4 weekly'\n"+
+			"lunarctl backup run Volume1 --to rclone:offsite:lunar",
+		takes(c.volumeNames), func(ctx context.Context, args []string) (err error) {
 			r.Volume = args[0]
 			if r.To, r.EnvFile, err = to.resolve(); err != nil {
 				return err
@@ -117,7 +119,8 @@ func backupFileRow(f *api.BackupFile) []string {
 func (c backupCommands) pointsCommand() *cobra.Command {
 	var from destinationFlags
 	cmd := c.verb("points [VOLUME[/PATH]] --from DESTINATION [--env-file FILE]",
-		"List the restore points at a destination", 0,
+		"List the restore points at a destination",
+		"lunarctl backup points Volume1 --from /mnt/backup", takes(c.volumeNames),
 		func(ctx context.Context, args []string) error {
 			location, envFile, err := from.resolve()
 			if err != nil {
@@ -204,7 +207,11 @@ func (c backupCommands) restoreCommand() *cobra.Command {
 	cmd := c.verb("restore VOLUME[/PATH] --from DESTINATION [--point POINT] [--as VOLUME[/PATH]] "+
 		"[--in-place [--force]] [--dry-run] [--images-only] [--skip-damaged] [--approve] [--reuse] "+
 		"[--bandwidth B] [--env-file FILE] [--timeout D]",
-		"Restore a volume with its setup, or one image", 1, func(ctx context.Context, args []string) (err error) {
+		"Restore a volume with its setup, or one image",
+		"lunarctl backup restore Volume1 --from /mnt/backup --dry-run\n"+
+			"lunarctl backup restore Volume1/vm1.img --from /mnt/backup --point 2026-01-31\n"+
+			"lunarctl backup restore Volume1/vm1.img --from /mnt/backup --in-place",
+		takes(c.imageNames), func(ctx context.Context, args []string) (err error) {
 			r.Image = args[0]
 			if r.From, r.EnvFile, err = from.resolve(); err != nil {
 				return err

@@ -50,7 +50,10 @@ func (c backupCommands) verifyCommand() *cobra.Command {
 	var from destinationFlags
 	cmd := c.verb("verify [VOLUME] --from DESTINATION [--read all|PERCENT%] [--bandwidth B] "+
 		"[--env-file FILE] [--timeout D]",
-		"Check that a destination's points can be restored", 0, func(ctx context.Context, args []string) (err error) {
+		"Check that a destination's points can be restored",
+		"lunarctl backup verify --from /mnt/backup\n"+
+			"lunarctl backup verify Volume1 --from /mnt/backup --read 10%",
+		takes(c.volumeNames), func(ctx context.Context, args []string) (err error) {
 			r.Volume = strings.Join(args, "")
 			if r.From, r.EnvFile, err = from.resolve(); err != nil {
 				return err
@@ -106,7 +109,8 @@ func (c backupCommands) showVerification(v *api.BackupVerification, percent int)
 
 func (c backupCommands) exemptCommand() *cobra.Command {
 	var undo bool
-	cmd := c.verb("exempt VOLUME/PATH [--clear]", "Mark an image as needing no backup schedule", 1,
+	cmd := c.verb("exempt VOLUME/PATH [--clear]", "Mark an image as needing no backup schedule",
+		"lunarctl backup exempt Volume1/swap.img", takes(c.imageNames),
 		func(ctx context.Context, args []string) error {
 			image, err := c.client.ChangeImage(ctx, args[0], api.ChangeImage{BackupExempt: new(!undo)})
 			text := map[bool]string{false: "%s needs no backup", true: "%s needs a backup again"}[undo]

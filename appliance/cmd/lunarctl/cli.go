@@ -101,6 +101,11 @@ func (c *cli) root() *cobra.Command {
 		Short: "Manage a Lunar storage node",
 		Long: "Manage a Lunar storage node through the unix socket of its lunard, or remotely with " +
 			"--server.",
+		Example: "lunarctl volume add /dev/sdb --name Volume1 --format xfs\n" +
+			"lunarctl image create Volume1/vm1.img --size 100G\n" +
+			"lunarctl target create iqn.2026-01.example:vms --allow iqn.1993-08.org.debian:01:host1\n" +
+			"lunarctl target map iqn.2026-01.example:vms Volume1/vm1.img\n" +
+			"lunarctl status",
 		SilenceErrors:     true,
 		SilenceUsage:      true,
 		Args:              cobra.ArbitraryArgs,
@@ -151,9 +156,15 @@ func (c *cli) root() *cobra.Command {
 	return root
 }
 
-// verb returns a command that takes exactly args arguments, which use must name.
-func (c *cli) verb(use, short string, args int, run func(ctx context.Context, args []string) error) *cobra.Command {
-	return &cobra.Command{Use: use, Short: short, Args: exactArgs(use, args), DisableFlagsInUseLine: true, RunE: c.withClient(run)}
+// verb returns a command with one argument for each completion in args; use must name the arguments. The example has
+// one call of the command per line.
+func (c *cli) verb(
+	use, short, example string, args []candidateFunc, run func(ctx context.Context, args []string) error,
+) *cobra.Command {
+	return &cobra.Command{
+		Use: use, Short: short, Example: example, DisableFlagsInUseLine: true,
+		Args: exactArgs(use, len(args)), ValidArgsFunction: c.completeArguments(args...), RunE: c.withClient(run),
+	}
 }
 
 // withClient adapts run to cobra. It records that the arguments were parsed and creates the client.

@@ -18,10 +18,11 @@ type clusterCommands struct{ *cli }
 func (c clusterCommands) command() *cobra.Command {
 	return noun("cluster", "Manage the cluster and this node's membership",
 		c.initCommand(),
-		c.verb("status", "Show the members, their votes, and recommended actions", 0, c.status),
+		c.verb("status", "Show the members, their votes, and recommended actions",
+			"lunarctl cluster status", nil, c.status),
 		c.tokenCommand(), c.joinCommand(), c.leaveCommand(), c.shutdownCommand(),
 		c.verb("validate", "Check networks, clocks, versions, disk paths and reservations, and suggest fixes",
-			0, c.validate),
+			"lunarctl cluster validate", nil, c.validate),
 		c.saveCommand(), c.restoreCommand())
 }
 
@@ -79,7 +80,7 @@ func (c clusterCommands) tokenCommand() *cobra.Command {
 	var life time.Duration
 	var code bool
 	cmd := c.verb("token [--life D] [--code]", "Create a single-use token that lets one node join",
-		0, func(ctx context.Context, _ []string) error {
+		"lunarctl cluster token --life 10m", nil, func(ctx context.Context, _ []string) error {
 			if life != 0 && life < time.Second {
 				return usagef("--life: %v is too short", life)
 			}
@@ -96,7 +97,8 @@ func (c clusterCommands) tokenCommand() *cobra.Command {
 
 func (c clusterCommands) joinCommand() *cobra.Command {
 	var r api.Join
-	cmd := c.verb("join [ADDRESS] --token T", "Join a cluster, using a member's ADDRESS or a join code", 1,
+	cmd := c.verb("join [ADDRESS] --token T", "Join a cluster, using a member's ADDRESS or a join code",
+		"lunarctl cluster join 192.0.2.10 --token TOKEN", takes(noWords),
 		func(ctx context.Context, args []string) (err error) {
 			if r.Token == "-" {
 				if r.Token, err = c.readWord("Token: "); err != nil {
@@ -135,8 +137,8 @@ func otherNodeNames(nodes []api.Node, self string) string {
 func (c clusterCommands) leaveCommand() *cobra.Command {
 	var r api.Leave
 	var o offlineDaemon
-	cmd := c.verb("leave [--force]", "Remove this node from its cluster, which keeps the volumes and targets", 0,
-		func(ctx context.Context, _ []string) error {
+	cmd := c.verb("leave [--force]", "Remove this node from its cluster, which keeps the volumes and targets",
+		"lunarctl cluster leave", nil, func(ctx context.Context, _ []string) error {
 			err := c.client.LeaveCluster(ctx, r)
 			if api.CodeOf(err) == api.Unreachable && r.Force {
 				return c.leaveOffline(ctx, &o, err)

@@ -15,8 +15,10 @@ const maxInitTokens = 15
 
 func (c clusterCommands) initCommand() *cobra.Command {
 	var tokens int
-	cmd := c.verb("init [--tokens N]", "Create a cluster from this node, which keeps its volumes and targets", 0,
-		func(ctx context.Context, args []string) error {
+	cmd := c.verb("init [--tokens N]", "Create a cluster from this node, which keeps its volumes and targets",
+		"lunarctl cluster init\n"+
+			"lunarctl cluster init --tokens 2",
+		nil, func(ctx context.Context, args []string) error {
 			switch {
 			case tokens < 0 || tokens > maxInitTokens:
 				return usagef("--tokens: specify 0 to %d", maxInitTokens)

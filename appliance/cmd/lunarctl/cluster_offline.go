@@ -142,6 +142,9 @@ func (c clusterCommands) restoreCommand() *cobra.Command {
 			}
 			return c.restore(ctx, &o, force, "--restore", args[0], "--from", location, "--env-file", envFile)
 		}),
+		Example: "lunarctl cluster restore /root/cluster-2026-01-31 --passphrase-file passphrase.txt\n" +
+			"lunarctl cluster restore newest --from /mnt/backup",
+		ValidArgsFunction: c.completeArguments(fileNames),
 	}
 	cmd.Long = "Replace this node's database with a saved file. lunard must be stopped on all nodes of the " +
 		"cluster;\nthe other nodes then leave with --force and join again. The previous database is kept " +

@@ -31,8 +31,10 @@ func (c clusterCommands) saveCommand() *cobra.Command {
 	var passphraseFile string
 	var unencrypted bool
 	cmd := c.verb("save FILE|- [--passphrase-file FILE | --unencrypted]",
-		"Write the cluster's database, keys included, to a new file or a pipe", 1,
-		func(ctx context.Context, args []string) error {
+		"Write the cluster's database, keys included, to a new file or a pipe",
+		"lunarctl cluster save /root/cluster-2026-01-31 --passphrase-file passphrase.txt\n"+
+			"lunarctl cluster save - --unencrypted | gpg --encrypt -r ops >cluster.gpg",
+		takes(fileNames), func(ctx context.Context, args []string) error {
 			if unencrypted == (passphraseFile != "") {
 				return usagef("the database holds the cluster's keys: use either --passphrase-file FILE " +
 					"to encrypt it, or --unencrypted")

@@ -24,7 +24,8 @@ const (
 
 func (c clusterCommands) shutdownCommand() *cobra.Command {
 	var r api.ShutDown
-	cmd := c.verb("shutdown [--force] [--power-off]", "Stop all nodes cleanly, for example before a UPS runs out", 0,
+	cmd := c.verb("shutdown [--force] [--power-off]", "Stop all nodes cleanly, for example before a UPS runs out",
+		"lunarctl cluster shutdown --force --power-off", nil,
 		func(ctx context.Context, _ []string) error { return c.shutDown(ctx, r) })
 	cmd.Flags().BoolVar(&r.Force, "force", false, "disconnect the hosts that are logged in")
 	cmd.Flags().BoolVar(&r.PowerOff, "power-off", false, "power the machines off too")

@@ -6,8 +6,8 @@
 // # Where things are
 //
 // `lunarctl NOUN VERB` is a method of the type NOUNCommands in NOUN.go or NOUN_*.go. The method is
-// called VERB, or VERBCommand if it also declares flags. The type's method command lists the verbs,
-// and cli.root lists the nouns. All nouns share:
+// called VERB, or VERBCommand if it also declares flags. A verb's declaration has its usage, example and
+// completions. The type's method command lists the verbs, and cli.root lists the nouns. All nouns share:
 //
 //	cli.go                global flags, the API client, errors and exit codes
 //	print.go, display/    tables, "Key: value" lines and JSON, with users' text escaped
@@ -16,8 +16,7 @@
 //	progress.go           the progress line of long operations
 //	idempotent.go         when a repeated command succeeds
 //	usage.go, help/       argument checks, suggestions and the layout of the help
-//	help/examples.go      an example for every command
-//	complete.go           shell completion for every argument
+//	complete.go           shell completion, and the names that several nouns complete
 //	testdata/*.txtar      expected output, against a fake node
 //
 // CONTRIBUTING.md says how to add a command, a flag or a column.

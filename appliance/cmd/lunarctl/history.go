@@ -22,18 +22,26 @@ func (c historyCommands) command() *cobra.Command {
 		Long: "Show when the volumes will be full, or the hourly usage of one volume.\n\n" +
 			"The forecast uses the median daily growth of the last week, and needs three days of history.",
 		Args: cobra.MaximumNArgs(1), DisableFlagsInUseLine: true, RunE: c.withClient(c.capacity),
+		Example:           "lunarctl history capacity",
+		ValidArgsFunction: c.completeArguments(c.volumeNames),
 	}
 	return noun("history", "IOPS, throughput, latency and capacity of the last 30 days",
-		c.ioCommand(api.HistoryImage, "VOLUME/PATH"), c.ioCommand(api.HistoryVolume, "VOLUME"),
-		c.ioCommand(api.HistoryHost, "NAME|INITIATOR"), capacity)
+		c.ioCommand(api.HistoryImage, "VOLUME/PATH", c.imageNames,
+			"lunarctl history image --since 9h --until 7h\nlunarctl history image Volume1/vm1.img"),
+		c.ioCommand(api.HistoryVolume, "VOLUME", c.volumeNames, "lunarctl history volume --since 30d"),
+		c.ioCommand(api.HistoryHost, "NAME|INITIATOR", c.hostNames, "lunarctl history host --by iops"),
+		capacity)
 }
 
-func (c historyCommands) ioCommand(kind api.HistoryKind, argument string) *cobra.Command {
+func (c historyCommands) ioCommand(
+	kind api.HistoryKind, argument string, names candidateFunc, example string,
+) *cobra.Command {
 	q := api.IOHistoryQuery{Kind: kind}
 	var since, until string
 	cmd := &cobra.Command{
 		Use: fmt.Sprintf("%s [%s]", kind, argument), Args: cobra.MaximumNArgs(1),
-		Short: fmt.Sprintf("List the busiest %ss of a period, or show one %[1]s over time", kind),
+		Short:   fmt.Sprintf("List the busiest %ss of a period, or show one %[1]s over time", kind),
+		Example: example, ValidArgsFunction: c.completeArguments(names),
 		RunE: c.withClient(func(ctx context.Context, args []string) error {
 			q.Name = strings.Join(args, "")
 			if err := setPeriod(&q, since, until); err != nil {
@@ -51,6 +59,8 @@ func (c historyCommands) ioCommand(kind api.HistoryKind, argument string) *cobra
 	f.StringVar(&until, "until", "", "end of the period, in the same form (default: now)")
 	f.StringVar((*string)(&q.Order), "by", "", "sort by iops, bandwidth or latency")
 	f.IntVar(&q.Limit, "limit", api.DefaultTopLimit, "maximum length of the list")
+	c.completeFlag(cmd, "since", noWords)
+	c.completeFlag(cmd, "by", topOrders)
 	return cmd
 }
 

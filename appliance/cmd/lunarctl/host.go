@@ -19,20 +19,24 @@ type hostCommands struct{ *cli }
 func (c hostCommands) command() *cobra.Command {
 	shared := hostAccessCommands{
 		cli: c.cli, kind: "host", member: "initiator", disks: c.disks,
+		noun: "host", exampleName: "pve1", exampleMember: "iqn.1993-08.org.debian:01:hba2", names: c.hostNames,
 		change: (*api.Client).ChangeHost, remove: (*api.Client).DeleteHost,
 		setCHAP: (*api.Client).SetHostCHAP, mapDisk: (*api.Client).MapToHost,
 	}
 	cmd := noun("host", "Hosts, their disks and their paths", c.createCommand(),
-		c.verb("list", "List the hosts, and other initiators that are logged in", 0, c.list),
-		c.verb("show NAME|INITIATOR", "Show the disks of a host, and its working and lost paths", 1, c.show),
-		c.verb("forget-paths NAME|INITIATOR", "Stop expecting the paths that a host has lost", 1, c.forgetPaths))
+		c.verb("list", "List the hosts, and other initiators that are logged in", "lunarctl host list", nil, c.list),
+		c.verb("show NAME|INITIATOR", "Show the disks of a host, and its working and lost paths",
+			"lunarctl host show iqn.1993-08.org.debian:01:host1", takes(c.hostNames), c.show),
+		c.verb("forget-paths NAME|INITIATOR", "Stop expecting the paths that a host has lost",
+			"lunarctl host forget-paths iqn.1993-08.org.debian:01:host1", takes(c.hostNames), c.forgetPaths))
 	cmd.AddCommand(shared.verbs()...)
 	return cmd
 }
 
 func (c hostCommands) createCommand() *cobra.Command {
 	var r api.CreateHost
-	cmd := c.verb("create NAME --initiator IQN [--adopt TARGET]", "Define a host", 1,
+	cmd := c.verb("create NAME --initiator IQN [--adopt TARGET]", "Define a host",
+		"lunarctl host create pve1 --initiator iqn.1993-08.org.debian:01:pve1", takes(noWords),
 		func(ctx context.Context, args []string) error {
 			if len(r.Initiators) == 0 {
 				return usagef("--initiator is missing; on Linux, see /etc/iscsi/initiatorname.iscsi")

@@ -21,6 +21,9 @@ type hostAccessCommands struct {
 	*cli
 	kind, member string
 
+	noun, exampleName, exampleMember string        // for the examples
+	names, members                   candidateFunc // members may be nil
+
 	change  func(*api.Client, context.Context, string, api.ChangeMembers) error
 	remove  func(*api.Client, context.Context, string) error
 	setCHAP func(*api.Client, context.Context, string, api.SetCHAP) error
@@ -29,17 +32,23 @@ type hostAccessCommands struct {
 	disks func(ctx context.Context, name string) (own, shared []api.HostDisk, err error)
 }
 
+// example returns the example of a verb. Each of rest is a further word.
+func (c *hostAccessCommands) example(verb string, rest ...string) string {
+	return strings.Join(append([]string{"lunarctl", c.noun, verb, c.exampleName}, rest...), " ")
+}
+
 func (c *hostAccessCommands) verbs() []*cobra.Command {
-	chap := c.chapVerb("NAME", c.setCHAP)
+	chap := c.chapVerb("NAME", c.example("chap", "--user", c.exampleName, "<secret.txt"), c.names, c.setCHAP)
 	chap.Long = chap.Short + ".\n\n" +
 		"A host's account protects only the host's own disks. The disks of a group use the group's account."
 	return []*cobra.Command{c.setCommand(), chap, c.mapCommand(), c.unmapCommand(), c.instructionsCommand(),
-		c.verb("delete NAME", "Delete a "+c.kind+" that has no disks", 1, c.delete)}
+		c.verb("delete NAME", "Delete a "+c.kind+" that has no disks", c.example("delete"), takes(c.names), c.delete)}
 }
 
 func (c *hostAccessCommands) setCommand() *cobra.Command {
 	var r api.ChangeMembers
-	cmd := c.verb("set NAME [--add NAME] [--remove NAME] [--force]", "Add or remove "+c.member+"s", 1,
+	cmd := c.verb("set NAME [--add NAME] [--remove NAME] [--force]", "Add or remove "+c.member+"s",
+		c.example("set", "--add", c.exampleMember), takes(c.names),
 		func(ctx context.Context, args []string) error {
 			if len(r.Add)+len(r.Remove) == 0 {
 				return usagef("give --add or --remove")
@@ -52,6 +61,10 @@ func (c *hostAccessCommands) setCommand() *cobra.Command {
 	cmd.Flags().StringSliceVar(&r.Add, "add", nil, c.member+"s that gain access to the disks")
 	cmd.Flags().StringSliceVar(&r.Remove, "remove", nil, c.member+"s that lose access to the disks")
 	cmd.Flags().BoolVar(&r.Force, "force", false, "end the sessions of removed "+c.member+"s; their I/O fails")
+	if c.members != nil {
+		c.completeFlag(cmd, "add", c.members)
+		c.completeFlag(cmd, "remove", c.members)
+	}
 	return cmd
 }
 
@@ -64,18 +77,20 @@ func (c *hostAccessCommands) delete(ctx context.Context, args []string) error {
 }
 
 func (c *hostAccessCommands) mapCommand() *cobra.Command {
-	return c.mapVerb("NAME", "Give a disk to a "+c.kind, func(ctx context.Context, name string, r api.Map) error {
-		d, err := c.mapDisk(c.client, ctx, name, r)
-		if err != nil {
-			return err
-		}
-		return c.printOne(d, "%s %s has %s as LUN %d of %s", c.kind, name, d.Image, d.Number, d.Target)
-	})
+	return c.mapVerb("NAME", "Give a disk to a "+c.kind, c.example("map", "Volume1/vm1.img"), c.names,
+		func(ctx context.Context, name string, r api.Map) error {
+			d, err := c.mapDisk(c.client, ctx, name, r)
+			if err != nil {
+				return err
+			}
+			return c.printOne(d, "%s %s has %s as LUN %d of %s", c.kind, name, d.Image, d.Number, d.Target)
+		})
 }
 
 func (c *hostAccessCommands) unmapCommand() *cobra.Command {
 	var force bool
-	cmd := c.verb("unmap NAME VOLUME/PATH[@SNAPSHOT] [--force]", "Take a disk from a "+c.kind+"; the image stays", 2,
+	cmd := c.verb("unmap NAME VOLUME/PATH[@SNAPSHOT] [--force]", "Take a disk from a "+c.kind+"; the image stays",
+		c.example("unmap", "Volume1/vm1.img"), takes(c.names, c.mappableNames),
 		func(ctx context.Context, args []string) error {
 			own, _, err := c.disks(ctx, args[0])
 			if err != nil {
@@ -100,7 +115,9 @@ func (c *hostAccessCommands) instructionsCommand() *cobra.Command {
 	var system string
 	var portals []string
 	cmd := c.verb("instructions NAME [--os OS] [--portal ADDRESS]",
-		"Print the commands that connect a host, with multipath", 1, func(ctx context.Context, args []string) error {
+		"Print the commands that connect a host, with multipath",
+		c.example("instructions", "--os", "proxmox"), takes(c.names),
+		func(ctx context.Context, args []string) error {
 			system = strings.ToLower(system)
 			if !slices.Contains(hostSystems, system) {
 				return usagef("--os: use one of %s", strings.Join(hostSystems, ", "))
@@ -109,6 +126,7 @@ func (c *hostAccessCommands) instructionsCommand() *cobra.Command {
 		})
 	cmd.Flags().StringVar(&system, "os", "linux", "operating system: "+strings.Join(hostSystems, ", "))
 	cmd.Flags().StringSliceVar(&portals, "portal", nil, "addresses to connect to (default: those of all nodes)")
+	c.completeFlag(cmd, "os", fixedWords(hostSystems...))
 	return cmd
 }
 

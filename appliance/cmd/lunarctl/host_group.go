@@ -17,19 +17,22 @@ type hostGroupCommands struct{ *cli }
 func (c hostGroupCommands) command() *cobra.Command {
 	shared := hostAccessCommands{
 		cli: c.cli, kind: "host group", member: "host", disks: c.disks,
+		noun: "host-group", exampleName: "pve", exampleMember: "pve4", names: c.hostGroupNames, members: c.hostNames,
 		change: (*api.Client).ChangeHostGroup, remove: (*api.Client).DeleteHostGroup,
 		setCHAP: (*api.Client).SetHostGroupCHAP, mapDisk: (*api.Client).MapToHostGroup,
 	}
 	cmd := noun("host-group", "Groups of hosts that share disks", c.createCommand(),
-		c.verb("list", "List the host groups", 0, c.list),
-		c.verb("show NAME", "Show the disks and hosts of a group", 1, c.show))
+		c.verb("list", "List the host groups", "lunarctl host-group list", nil, c.list),
+		c.verb("show NAME", "Show the disks and hosts of a group",
+			"lunarctl host-group show pve", takes(c.hostGroupNames), c.show))
 	cmd.AddCommand(shared.verbs()...)
 	return cmd
 }
 
 func (c hostGroupCommands) createCommand() *cobra.Command {
 	var r api.CreateHostGroup
-	cmd := c.verb("create NAME [--host HOST] [--adopt TARGET]", "Define a host group", 1,
+	cmd := c.verb("create NAME [--host HOST] [--adopt TARGET]", "Define a host group",
+		"lunarctl host-group create pve --host pve1,pve2,pve3", takes(noWords),
 		func(ctx context.Context, args []string) error {
 			r.Name = args[0]
 			if err := c.client.CreateHostGroup(ctx, r); err != nil {
@@ -39,6 +42,7 @@ func (c hostGroupCommands) createCommand() *cobra.Command {
 		})
 	cmd.Flags().StringSliceVar(&r.Hosts, "host", nil, "members, separated by commas; a host can be in one group")
 	cmd.Flags().StringVar(&r.Adopt, "adopt", "", adoptUsage)
+	c.completeFlag(cmd, "host", c.hostNames)
 	return cmd
 }
 

@@ -20,9 +20,14 @@ func (c imageCommands) command() *cobra.Command {
 		Use: "list [VOLUME[/PATH]]", Short: "List the images",
 		Args: cobra.MaximumNArgs(1), DisableFlagsInUseLine: true,
 		RunE: c.withClient(c.list),
+		Example: "lunarctl image list\n" +
+			"lunarctl image list Volume1",
+		ValidArgsFunction: c.completeArguments(c.volumeNames),
 	}
-	show := c.verb("show VOLUME/PATH", "Show an image", 1, c.show)
-	rename := c.verb("rename VOLUME/PATH VOLUME/NEWPATH", "Move an unexported image within its volume", 2, c.rename)
+	show := c.verb("show VOLUME/PATH", "Show an image",
+		"lunarctl image show Volume1/vm1.img", takes(c.imageNames), c.show)
+	rename := c.verb("rename VOLUME/PATH VOLUME/NEWPATH", "Move an unexported image within its volume",
+		"lunarctl image rename Volume1/vm1.img Volume1/web/www.img", takes(c.imageNames, c.sameVolumePrefix), c.rename)
 	clone, resize, remove := c.cloneCommand(), c.resizeCommand(), c.deleteCommand()
 	return noun("image", "Raw files on volumes that back LUNs", c.createCommand(), list, show, resize, rename, clone, remove,
 		c.hookCommand(), c.limitCommand(), c.limitsCommand(),
@@ -49,7 +54,9 @@ func (c imageCommands) createCommand() *cobra.Command {
 	var r api.CreateImage
 	var bytes func() (int64, error)
 	cmd := c.verb("create VOLUME/PATH --size S [--thick]", "Create an image",
-		1, func(ctx context.Context, args []string) (err error) {
+		"lunarctl image create Volume1/vm1.img --size 100G\n"+
+			"lunarctl image create Volume1/db.img --size 1.5TiB --thick",
+		takes(c.volumePrefixes), func(ctx context.Context, args []string) (err error) {
 			if r.Size, err = bytes(); err != nil {
 				return err
 			}
@@ -117,8 +124,10 @@ func (c imageCommands) show(ctx context.Context, args []string) error {
 func (c imageCommands) resizeCommand() *cobra.Command {
 	var r api.ChangeImage
 	var text string
-	cmd := c.verb("resize VOLUME/PATH --size [+]S [--force]", "Grow or shrink an image", 1,
-		func(ctx context.Context, args []string) (err error) {
+	cmd := c.verb("resize VOLUME/PATH --size [+]S [--force]", "Grow or shrink an image",
+		"lunarctl image resize Volume1/vm1.img --size 200GiB\n"+
+			"lunarctl image resize Volume1/vm1.img --size +50G",
+		takes(c.imageNames), func(ctx context.Context, args []string) (err error) {
 			more, adds := strings.CutPrefix(strings.TrimSpace(text), "+")
 			if r.Size, err = parseSizeFlag(more); err != nil {
 				return err
@@ -160,7 +169,10 @@ const unverifiedUsage = "accept a snapshot that could not be verified after a re
 func (c imageCommands) cloneCommand() *cobra.Command {
 	var unverified bool
 	cmd := c.verb("clone VOLUME/PATH[@SNAPSHOT] VOLUME/NEWPATH [--unverified]",
-		"Create a copy that shares its blocks with the source", 2, func(ctx context.Context, args []string) error {
+		"Create a copy that shares its blocks with the source",
+		"lunarctl image clone Volume1/vm1.img Volume1/vm2.img\n"+
+			"lunarctl image clone Volume1/vm1.img@monday Volume1/vm1-monday.img",
+		takes(c.mappableNames, c.sameVolumePrefix), func(ctx context.Context, args []string) error {
 			i, err := c.client.CreateImage(ctx, api.CreateImage{From: args[0], Image: args[1], Unverified: unverified})
 			if err != nil {
 				return err
@@ -174,9 +186,11 @@ func (c imageCommands) cloneCommand() *cobra.Command {
 
 func (c imageCommands) deleteCommand() *cobra.Command {
 	var force bool
-	cmd := c.verb("delete VOLUME/PATH [--force]", "Delete an image", 1, func(ctx context.Context, args []string) error {
-		return c.reportDeletion(ctx, args[0], c.client.DeleteImage(ctx, args[0], force))
-	})
+	cmd := c.verb("delete VOLUME/PATH [--force]", "Delete an image",
+		"lunarctl image delete Volume1/vm1.img --force", takes(c.imageNames),
+		func(ctx context.Context, args []string) error {
+			return c.reportDeletion(ctx, args[0], c.client.DeleteImage(ctx, args[0], force))
+		})
 	cmd.Flags().BoolVar(&force, "force", false, "delete the image even if it holds data: the data is lost")
 	return cmd
 }

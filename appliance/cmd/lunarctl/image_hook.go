@@ -14,7 +14,11 @@ func (c imageCommands) hookCommand() *cobra.Command {
 	var limit time.Duration
 	var remove, test bool
 	cmd := c.verb("hook VOLUME/PATH [--before COMMAND] [--after COMMAND] [--agent SOCKET] [--node N] [--limit D] | --test | --clear",
-		"Show, set, test or clear an image's snapshot hook", 1, nil)
+		"Show, set, test or clear an image's snapshot hook",
+		"lunarctl image hook Volume1/vm1.img --agent /run/qga-vm1.sock\n"+
+			"lunarctl image hook Volume1/db.img --before 'systemctl stop db' --after 'systemctl start db'\n"+
+			"lunarctl image hook Volume1/db.img --test",
+		takes(c.imageNames), nil)
 	cmd.RunE = c.withClient(func(ctx context.Context, args []string) error {
 		h.Image, h.LimitNS = args[0], int64(limit)
 		sets := h.Before+h.After+h.Agent != ""

@@ -26,8 +26,12 @@ func (c imageCommands) limitCommand() *cobra.Command {
 	var remove bool
 	var cmd *cobra.Command
 	cmd = c.verb("limit VOLUME[/PATH] [--iops N] [--bandwidth B] [--burst D] | --exempt | --clear",
-		"Show, set or clear the QoS limit of an image or of a folder's images", 1,
-		func(ctx context.Context, args []string) (err error) {
+		"Show, set or clear the QoS limit of an image or of a folder's images",
+		"lunarctl image limit Volume1/vm1.img --iops 2000 --bandwidth 100MiB --burst 10s\n"+
+			"lunarctl image limit Volume1/test/ --iops 500\n"+
+			"lunarctl image limit Volume1/test/db.img --exempt\n"+
+			"lunarctl image limit Volume1/vm1.img --clear",
+		takes(c.imageNames), func(ctx context.Context, args []string) (err error) {
 			var l api.ImageLimit
 			given := cmd.Flags().Changed
 			sets := given("iops") || given("bandwidth") || given("burst")
@@ -70,8 +74,8 @@ func (c imageCommands) printLimit(l *api.ImageLimit) error {
 }
 
 func (c imageCommands) limitsCommand() *cobra.Command {
-	cmd := c.verb("limits [VOLUME[/PATH]]", "List the QoS limits of images and folders", 0,
-		func(ctx context.Context, args []string) error {
+	cmd := c.verb("limits [VOLUME[/PATH]]", "List the QoS limits of images and folders",
+		"lunarctl image limits Volume1", takes(c.volumeNames), func(ctx context.Context, args []string) error {
 			all, err := listInScope(ctx, c.cli, args, c.client.ImageLimits, listScope.hasLimit)
 			switch {
 			case err != nil:

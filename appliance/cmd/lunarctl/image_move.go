@@ -47,7 +47,11 @@ func (c imageCommands) moveCommand() *cobra.Command {
 	var watch, forget bool
 	var cmd *cobra.Command
 	cmd = c.verb("move VOLUME/PATH [VOLUME[/PATH]] [--dry-run] [--bandwidth B] [--no-wait] [--watch] [--cancel]",
-		"Move an image to another volume while hosts use it", 2, func(ctx context.Context, args []string) error {
+		"Move an image to another volume while hosts use it",
+		"lunarctl image move Volume1/vm1.img Volume2/ --dry-run\n"+
+			"lunarctl image move Volume1/vm1.img Volume2/vms/ --bandwidth 100MiB\n"+
+			"lunarctl image move Volume1/vm1.img --cancel",
+		takes(c.imageNames, c.volumePrefixes), func(ctx context.Context, args []string) error {
 			f := cmd.Flags()
 			if err := cmp.Or(refuseBeside(f, "cancel", "watch", "dry-run", "bandwidth"),
 				refuseBeside(f, "forget", "cancel", "watch", "dry-run", "bandwidth"),
@@ -254,8 +258,8 @@ func (c *moveRun) printNote(label string, n *api.MoveNote) {
 
 func (c imageCommands) movesCommand() *cobra.Command {
 	var all bool
-	cmd := c.verb("moves [VOLUME[/PATH]] [--all]", "List image moves", 1,
-		func(ctx context.Context, args []string) error {
+	cmd := c.verb("moves [VOLUME[/PATH]] [--all]", "List image moves",
+		"lunarctl image moves Volume1 --all", takes(c.volumeNames), func(ctx context.Context, args []string) error {
 			moves, err := listInScope(ctx, c.cli, args, c.client.ImageMoves, listScope.hasMove)
 			if err != nil {
 				return err

@@ -16,7 +16,9 @@ func (c imageCommands) recoveredCommand() *cobra.Command {
 	return &cobra.Command{
 		Use: "recovered [VOLUME]", Short: "List the images that a repair has moved to lost+found",
 		Args: cobra.MaximumNArgs(1), DisableFlagsInUseLine: true,
-		RunE: c.withClient(c.listRecovered),
+		RunE:              c.withClient(c.listRecovered),
+		Example:           "lunarctl image recovered Volume1",
+		ValidArgsFunction: c.completeArguments(c.volumeNames),
 	}
 }
 
@@ -59,6 +61,9 @@ snapshots and identities, and their LUNs work again. No file is ever replaced.
 If an image's former path is unknown or taken, give it a path with the second argument.`,
 		Args: cobra.RangeArgs(1, 2), DisableFlagsInUseLine: true,
 		RunE: c.withClient(c.recover),
+		Example: "lunarctl image recover Volume1\n" +
+			"lunarctl image recover Volume1/lost+found/1043 Volume1/vm1.img",
+		ValidArgsFunction: c.completeArguments(c.volumeNames, c.sameVolumePrefix),
 	}
 }
 

@@ -14,8 +14,9 @@ import (
 )
 
 // formatFlag adds --format and returns a function that parses it. An unset flag gives "".
-func formatFlag(cmd *cobra.Command, usage string) func() (diskfile.Format, error) {
+func (c imageCommands) formatFlag(cmd *cobra.Command, usage string) func() (diskfile.Format, error) {
 	text := cmd.Flags().String("format", "", usage+": "+diskfile.Formats)
+	c.completeFlag(cmd, "format", fixedWords("raw", "qcow2", "vdi", "vhd", "vhdx", "vmdk"))
 	return func() (diskfile.Format, error) {
 		if *text == "" {
 			return "", nil
@@ -34,8 +35,12 @@ func (c imageCommands) importCommand() *cobra.Command {
 	var disk int
 	var format func() (diskfile.Format, error)
 	cmd := c.verb("import FILE|- VOLUME/PATH [--format F] [--disk N] [--size S] [--thick] [--force]",
-		"Create an image from a local file or a stream", 2,
-		func(ctx context.Context, args []string) error {
+		"Create an image from a local file or a stream",
+		"lunarctl image import vm1.vhdx Volume1/vm1.img\n"+
+			"lunarctl image import appliance.ova Volume1/data.img --disk 2\n"+
+			"ssh old-host cat /dev/vg/vm1 | lunarctl image import - Volume1/vm1.img --size 100GiB\n"+
+			"zstdcat vm1.raw.zst | lunarctl image import - Volume1/vm1.img --size 107374182400",
+		takes(fileNames, c.volumePrefixes), func(ctx context.Context, args []string) error {
 			as, err := format()
 			if err != nil {
 				return err
@@ -66,7 +71,7 @@ appears only when it is complete. Holes are preserved, unless --thick allocates 
 
 If FILE is -, a raw image is read from standard input. --size specifies its size, because an
 interrupted stream ends just like a complete stream. If the stream is shorter, no image is created.`
-	format = formatFlag(cmd, "the file's format, overriding detection")
+	format = c.formatFlag(cmd, "the file's format, overriding detection")
 	cmd.Flags().IntVar(&disk, "disk", 0, "import only this disk of an OVA or OVF, starting at 1")
 	cmd.Flags().StringVar(&size, "size", "", "size of an image read from a pipe, such as 10GiB or a number of bytes")
 	cmd.Flags().BoolVar(&r.Thick, "thick", false, thickUsage)
@@ -165,8 +170,11 @@ func (c imageCommands) exportCommand() *cobra.Command {
 	r := api.Transfer{Export: true}
 	var format func() (diskfile.Format, error)
 	cmd := c.verb("export VOLUME/PATH[@SNAPSHOT] FILE|- [--format F] [--force] [--unverified]",
-		"Copy an image to a new local file, or into a pipe", 2,
-		func(ctx context.Context, args []string) error {
+		"Copy an image to a new local file, or into a pipe",
+		"lunarctl image export Volume1/vm1.img vm1.qcow2\n"+
+			"lunarctl image export Volume1/vm1.img@monday vm1-monday.vhdx\n"+
+			"lunarctl image export Volume1/vm1.img - | restic backup --stdin --stdin-filename vm1.img",
+		takes(c.mappableNames, fileNames), func(ctx context.Context, args []string) error {
 			as, err := format()
 			if err != nil {
 				return err
@@ -185,7 +193,7 @@ even while initiators write to the image. The file appears only when it is compl
 
 If FILE is -, the raw image is written to standard output. To make the shell report a failure
 earlier in a pipeline, use: set -o pipefail.`
-	format = formatFlag(cmd, "the file's format")
+	format = c.formatFlag(cmd, "the file's format")
 	cmd.Flags().BoolVar(&force, "force", false, "replace an existing file")
 	cmd.Flags().BoolVar(&r.Unverified, "unverified", false, unverifiedUsage)
 	return cmd

@@ -16,13 +16,15 @@ type jobCommands struct{ *cli }
 
 func (c jobCommands) command() *cobra.Command {
 	var all bool
-	list := c.verb("list [--all]", "List the running jobs of all nodes", 0,
-		func(ctx context.Context, _ []string) error { return c.list(ctx, all) })
+	list := c.verb("list [--all]", "List the running jobs of all nodes",
+		"lunarctl job list --all", nil, func(ctx context.Context, _ []string) error { return c.list(ctx, all) })
 	list.Flags().BoolVar(&all, "all", false, "include finished jobs whose outcome is still stored")
 	return noun("job", "Long operations", list,
-		c.verb("show JOB", "Show a job's progress or outcome", 1, c.show),
-		c.verb("wait JOB", "Wait for a job to end, and fail unless it succeeds", 1, c.wait),
-		c.verb("cancel JOB", "Ask a job to stop", 1, c.cancel))
+		c.verb("show JOB", "Show a job's progress or outcome",
+			"lunarctl job show 9f2c41d07be3a655", takes(c.jobIDs), c.show),
+		c.verb("wait JOB", "Wait for a job to end, and fail unless it succeeds",
+			"lunarctl job wait 9f2c41d07be3a655", takes(c.jobIDs), c.wait),
+		c.verb("cancel JOB", "Ask a job to stop", "lunarctl job cancel 9f2c41d07be3a655", takes(c.jobIDs), c.cancel))
 }
 
 func (c jobCommands) list(ctx context.Context, all bool) error {
@@ -95,6 +97,6 @@ func (c jobCommands) cancel(ctx context.Context, args []string) error {
 	})
 }
 
-func (c shellCompleter) jobIDs(ctx context.Context, _ []string) ([]string, error) {
+func (c *cli) jobIDs(ctx context.Context, _ []string) ([]string, error) {
 	return namesOf(c.client.Jobs(ctx))(func(j *api.Job) string { return j.ID })
 }

@@ -30,8 +30,11 @@ func (c logCommands) command() *cobra.Command {
 	var since string
 	var q eventQuery
 	cmd := c.verb("log [--follow] [--volume V | --audit] [--since T] [-n N]",
-		"Print the cluster's log of actions and events", 0,
-		func(ctx context.Context, _ []string) (err error) {
+		"Print the cluster's log of actions and events",
+		"lunarctl log\n"+
+			"lunarctl log --since 2h\n"+
+			"lunarctl log -n 20 --follow --volume Volume1",
+		nil, func(ctx context.Context, _ []string) (err error) {
 			if q.since, err = parseSince(since, time.Now()); err != nil {
 				return err
 			}
@@ -50,6 +53,7 @@ func (c logCommands) command() *cobra.Command {
 	cmd.Flags().IntVarP(&q.last, "lines", "n", 0, "only the last N events")
 	cmd.Flags().BoolVar(&audit, "audit", false, "the audit log instead: who called what, from where, with which result")
 	cmd.MarkFlagsMutuallyExclusive("audit", "volume")
+	c.completeFlag(cmd, "since", fixedWords("10m", "1h", "24h"))
 	return cmd
 }
 

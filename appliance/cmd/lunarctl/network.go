@@ -19,7 +19,8 @@ type networkCommands struct{ *cli }
 
 func (c networkCommands) command() *cobra.Command {
 	return noun("network", "The networks between the nodes",
-		c.verb("list", "List the networks, their roles and metrics", 0, c.list), c.setCommand())
+		c.verb("list", "List the networks, their roles and metrics", "lunarctl network list", nil, c.list),
+		c.setCommand())
 }
 
 func (c networkCommands) list(ctx context.Context, _ []string) error {
@@ -106,7 +107,8 @@ func (o *onceFlag) Set(text string) error {
 func (c networkCommands) setCommand() *cobra.Command {
 	var r api.SetNetwork
 	cmd := c.verb("set NAME [--role R] [--metric N] [--live-migration on|auto] [--force]",
-		"Change a network's role or priority", 1,
+		"Change a network's role or priority",
+		"lunarctl network set Network1 --role cluster-and-client --metric 1000", takes(c.networkNames),
 		func(ctx context.Context, args []string) error {
 			if r == (api.SetNetwork{Force: r.Force}) {
 				return usagef("nothing to change: use --role, --metric or --live-migration")
@@ -132,6 +134,8 @@ func (c networkCommands) setCommand() *cobra.Command {
 		fmt.Sprintf("%d to %d, the lowest carries the cluster's traffic; or auto", api.MinMetric, api.MaxMetric))
 	cmd.Flags().Var(&onceFlag{check: func(s string) error { return parseMigration(s, &r) }}, "live-migration",
 		"on: offer this network to live migration; auto: leave that to the metrics")
+	c.completeFlag(cmd, "live-migration", fixedWords("on", "auto"))
+	c.completeFlag(cmd, "role", fixedWords(api.RoleNone, api.RoleClient, api.RoleCluster, api.RoleClusterAndClient))
 	return cmd
 }
 

@@ -16,9 +16,13 @@ import (
 type nodeCommands struct{ *cli }
 
 func (c nodeCommands) command() *cobra.Command {
-	show := c.verb("show NODE", "Show a node and how it reaches the volumes", 1, c.show)
-	resume := c.verb("resume NODE", "Let a node coordinate volumes again", 1, c.resume)
-	return noun("node", "The nodes of the cluster", c.verb("list", "List the nodes", 0, c.list), show, c.drainCommand(),
+	show := c.verb("show NODE", "Show a node and how it reaches the volumes",
+		"lunarctl node show node2", takes(c.nodeNames), c.show)
+	resume := c.verb("resume NODE", "Let a node coordinate volumes again",
+		"lunarctl node resume node2", takes(c.nodeNames), c.resume)
+	return noun("node", "The nodes of the cluster",
+		c.verb("list", "List the nodes", "lunarctl node list", nil, c.list),
+		show, c.drainCommand(),
 		sanCommands(c).command(), fenceDeviceCommands(c).command(),
 		c.machineCommand(), c.rebootCommand(),
 		c.renameCommand(),
@@ -77,8 +81,9 @@ func (c nodeCommands) show(ctx context.Context, args []string) error {
 
 func (c nodeCommands) drainCommand() *cobra.Command {
 	var force bool
-	cmd := c.verb("drain NODE [--force]", "Move and keep all volumes off a node until it is resumed (maintenance mode)",
-		1,
+	cmd := c.verb("drain NODE [--force]",
+		"Move and keep all volumes off a node until it is resumed (maintenance mode)",
+		"lunarctl node drain node2", takes(c.nodeNames),
 		func(ctx context.Context, args []string) error { return c.drain(ctx, args[0], force) })
 	cmd.Flags().BoolVar(&force, "force", false, "even if stopping the node would cause an outage")
 	return cmd
@@ -113,8 +118,10 @@ func (c nodeCommands) resume(ctx context.Context, args []string) error {
 
 func (c nodeCommands) fenceCommand() *cobra.Command {
 	var force, test bool
-	cmd := c.verb("fence NODE [--force | --test]", "Fence a node now, or test its fence agent", 1,
-		func(ctx context.Context, args []string) error {
+	cmd := c.verb("fence NODE [--force | --test]", "Fence a node now, or test its fence agent",
+		"lunarctl node fence node2 --test\n"+
+			"lunarctl node fence node2",
+		takes(c.nodeNames), func(ctx context.Context, args []string) error {
 			switch {
 			case test && force:
 				return usagef("use --force or --test, not both")
@@ -149,8 +156,8 @@ func (c nodeCommands) fence(ctx context.Context, name string, force bool) error 
 
 func (c nodeCommands) evictCommand() *cobra.Command {
 	var force bool
-	cmd := c.verb("evict NODE [--force]", "Fence a lost node and remove it from the cluster", 1,
-		func(ctx context.Context, args []string) error {
+	cmd := c.verb("evict NODE [--force]", "Fence a lost node and remove it from the cluster",
+		"lunarctl node evict node2", takes(c.nodeNames), func(ctx context.Context, args []string) error {
 			var e api.Evicted
 			err := c.withProgress(ctx, args[0], func() (err error) {
 				e, err = c.client.EvictNode(ctx, args[0], force)

@@ -15,9 +15,12 @@ type fenceDeviceCommands struct{ *cli }
 
 func (c fenceDeviceCommands) command() *cobra.Command {
 	return noun("fence-device", "The BMCs through which failed nodes are powered off",
-		c.verb("list", "List the nodes with their fence devices", 0, c.list), c.setCommand(),
-		c.verb("test NODE", "Test a node's fence device from the other nodes; nothing is powered off", 1, c.test),
-		c.verb("remove NODE", "Remove a node's fence device", 1, c.remove))
+		c.verb("list", "List the nodes with their fence devices", "lunarctl node fence-device list", nil, c.list),
+		c.setCommand(),
+		c.verb("test NODE", "Test a node's fence device from the other nodes; nothing is powered off",
+			"lunarctl node fence-device test n2", takes(c.nodeNames), c.test),
+		c.verb("remove NODE", "Remove a node's fence device",
+			"lunarctl node fence-device remove n2", takes(c.nodeNames), c.remove))
 }
 
 func (c fenceDeviceCommands) list(ctx context.Context, _ []string) error {
@@ -38,7 +41,8 @@ func (c fenceDeviceCommands) list(ctx context.Context, _ []string) error {
 
 func (c fenceDeviceCommands) setCommand() *cobra.Command {
 	var r api.SetFenceDevice
-	cmd := c.verb("set NODE --address IP --user USER", "Test a node's BMC, and store it for the cluster", 1,
+	cmd := c.verb("set NODE --address IP --user USER", "Test a node's BMC, and store it for the cluster",
+		"lunarctl node fence-device set n2 --address 192.0.2.102 --user admin", takes(c.nodeNames),
 		func(ctx context.Context, args []string) (err error) {
 			if r.Address == "" || r.User == "" {
 				return usagef("specify the BMC's --address and --user")
@@ -58,6 +62,7 @@ func (c fenceDeviceCommands) setCommand() *cobra.Command {
 	f.IntVar(&r.Cipher, "cipher", 0, "IPMI's cipher suite, 3 or 17, if the BMC does not negotiate it")
 	f.BoolVar(&r.Insecure, "insecure", false, "accept any TLS certificate of a Redfish BMC, instead of pinning one")
 	f.BoolVar(&r.Force, "force", false, "even if the BMC's identity or the user's privilege cannot be verified")
+	c.completeFlag(cmd, "type", fixedWords(api.FenceIPMI, api.FenceRedfish))
 	return cmd
 }
 

@@ -13,7 +13,8 @@ import (
 )
 
 func (c nodeCommands) machineCommand() *cobra.Command {
-	return c.verb("machine NODE", "Show a node's processors, memory, clock, kernel and slots", 1, c.showMachine)
+	return c.verb("machine NODE", "Show a node's processors, memory, clock, kernel and slots",
+		"lunarctl node machine node2", takes(c.nodeNames), c.showMachine)
 }
 
 func (c nodeCommands) showMachine(ctx context.Context, args []string) error {
@@ -46,8 +47,8 @@ func (c nodeCommands) showMachine(ctx context.Context, args []string) error {
 
 func (c nodeCommands) rebootCommand() *cobra.Command {
 	var force bool
-	cmd := c.verb("reboot NODE [--force]", "Drain an appliance node, reboot it, and resume it afterwards", 1,
-		func(ctx context.Context, args []string) error {
+	cmd := c.verb("reboot NODE [--force]", "Drain an appliance node, reboot it, and resume it afterwards",
+		"lunarctl node reboot node2", takes(c.nodeNames), func(ctx context.Context, args []string) error {
 			if err := c.client.RebootNode(ctx, args[0], force); err != nil {
 				return err
 			}

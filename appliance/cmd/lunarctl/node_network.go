@@ -19,10 +19,13 @@ type nodeNetworkCommands struct{ *cli }
 
 func (c nodeNetworkCommands) command() *cobra.Command {
 	return noun("network", "A node's addresses, bonds, VLANs, routes, DNS and NTP",
-		c.verb("show NODE", "Show a node's links and network settings", 1, c.show),
+		c.verb("show NODE", "Show a node's links and network settings",
+			"lunarctl node network show n1", takes(c.nodeNames), c.show),
 		c.setCommand(), c.removeCommand(), c.serversCommand(), c.applyCommand(),
-		c.verb("confirm NODE", "Keep the pending network change", 1, c.confirm),
-		c.verb("rollback NODE", "Undo the pending network change now", 1, c.rollBack))
+		c.verb("confirm NODE", "Keep the pending network change",
+			"lunarctl node network confirm n1", takes(c.nodeNames), c.confirm),
+		c.verb("rollback NODE", "Undo the pending network change now",
+			"lunarctl node network rollback n1", takes(c.nodeNames), c.rollBack))
 }
 
 func (c nodeNetworkCommands) show(ctx context.Context, args []string) error {

@@ -25,8 +25,10 @@ import (
 type networkEdit func(settings *api.NetworkSettings, args []string, flags *pflag.FlagSet) error
 
 // changeCommand returns a command that reads the settings of the node args[0], edits them and applies the result.
-func (c nodeNetworkCommands) changeCommand(use, short string, args int, edit networkEdit) *cobra.Command {
-	cmd := c.verb(use, short, args, nil)
+func (c nodeNetworkCommands) changeCommand(
+	use, short, example string, args []candidateFunc, edit networkEdit,
+) *cobra.Command {
+	cmd := c.verb(use, short, example, args, nil)
 	force := cmd.Flags().Bool("force", false, "even if the change interrupts cluster, SAN or host traffic")
 	within := cmd.Flags().Duration("confirm-within", 2*time.Minute, "roll back unless confirmed within this time")
 	cmd.RunE = c.withClient(func(ctx context.Context, args []string) error {
@@ -74,7 +76,11 @@ type interfaceFlags struct {
 
 func (c nodeNetworkCommands) setCommand() *cobra.Command {
 	var f interfaceFlags
-	cmd := c.changeCommand("set NODE INTERFACE", "Configure an interface, or create a bond or VLAN", 2, f.edit)
+	cmd := c.changeCommand("set NODE INTERFACE", "Configure an interface, or create a bond or VLAN",
+		"lunarctl node network set n1 eno1 --address 192.0.2.10/24 --gateway 192.0.2.1\n"+
+			"lunarctl node network set n1 bond0 --bond lacp --members eno2,eno3 --mtu 9000\n"+
+			"lunarctl node network set n1 san --vlan 20 --parent bond0 --address 198.51.100.10/24",
+		takes(c.nodeNames, noWords), f.edit)
 	cmd.Long = "Settings without a flag are unchanged, and an empty value clears a list. --address turns DHCP " +
 		"off,\nand --dhcp removes the static addresses and gateways, unless you use both. The members of a " +
 		"bond\nlose their own settings."
@@ -139,7 +145,8 @@ func takeInterface(settings *api.NetworkSettings, name string) (_ api.InterfaceS
 }
 
 func (c nodeNetworkCommands) removeCommand() *cobra.Command {
-	return c.changeCommand("remove NODE INTERFACE", "Delete a bond or VLAN, or return a card to its boot settings", 2,
+	return c.changeCommand("remove NODE INTERFACE", "Delete a bond or VLAN, or return a card to its boot settings",
+		"lunarctl node network remove n1 bond0", takes(c.nodeNames, noWords),
 		func(settings *api.NetworkSettings, args []string, _ *pflag.FlagSet) error {
 			if _, found := takeInterface(settings, args[1]); !found {
 				return api.Errorf(api.NotFound, "node %s has no settings for an interface %q", args[0], args[1])
@@ -150,7 +157,8 @@ func (c nodeNetworkCommands) removeCommand() *cobra.Command {
 
 func (c nodeNetworkCommands) serversCommand() *cobra.Command {
 	var given api.NetworkSettings
-	cmd := c.changeCommand("servers NODE", "Set a node's name servers and time servers", 1,
+	cmd := c.changeCommand("servers NODE", "Set a node's name servers and time servers",
+		"lunarctl node network servers n1 --dns 192.0.2.53 --ntp 192.0.2.123", takes(c.nodeNames),
 		func(settings *api.NetworkSettings, _ []string, flags *pflag.FlagSet) error {
 			copyIfGiven(flags, "dns", &settings.DNS, given.DNS)
 			copyIfGiven(flags, "search", &settings.Search, given.Search)
@@ -164,7 +172,8 @@ func (c nodeNetworkCommands) serversCommand() *cobra.Command {
 }
 
 func (c nodeNetworkCommands) applyCommand() *cobra.Command {
-	cmd := c.changeCommand("apply NODE FILE", "Replace all network settings of a node in one change", 2,
+	cmd := c.changeCommand("apply NODE FILE", "Replace all network settings of a node in one change",
+		"lunarctl node network apply n1 network.json", takes(c.nodeNames, fileNames),
 		func(settings *api.NetworkSettings, args []string, _ *pflag.FlagSet) (err error) {
 			if *settings, err = readNetworkSettings(args[1]); err != nil {
 				return api.Errorf(api.Invalid, "cannot read network settings from %s: %v", args[1], err)

@@ -7,8 +7,8 @@ import (
 )
 
 func (c nodeCommands) forgetPathsCommand() *cobra.Command {
-	cmd := c.verb("forget-paths NODE", "Stop expecting SAN paths that were removed on purpose", 1,
-		func(ctx context.Context, args []string) error {
+	cmd := c.verb("forget-paths NODE", "Stop expecting SAN paths that were removed on purpose",
+		"lunarctl node forget-paths n2", takes(c.nodeNames), func(ctx context.Context, args []string) error {
 			if err := c.client.ForgetSANPaths(ctx, args[0]); err != nil {
 				return err
 			}

@@ -9,7 +9,8 @@ import (
 )
 
 func (c nodeCommands) renameCommand() *cobra.Command {
-	return c.verb("rename NODE NAME", "Rename an appliance that has no cluster and no volume; lunard restarts", 2,
+	return c.verb("rename NODE NAME", "Rename an appliance that has no cluster and no volume; lunard restarts",
+		"lunarctl node rename lunar-3fa91c node1", takes(c.nodeNames, noWords),
 		func(ctx context.Context, args []string) error {
 			if err := c.client.RenameNode(ctx, args[0], api.RenameNode{Name: args[1]}); err != nil {
 				return err

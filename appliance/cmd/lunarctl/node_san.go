@@ -18,9 +18,12 @@ import (
 type sanCommands struct{ *cli }
 
 func (c sanCommands) command() *cobra.Command {
-	show := c.nodeVerb("show", "Show a node's initiator names, portals and paths", 0, c.show)
-	disconnect := c.nodeVerb("disconnect NAME", "Remove a connection whose disks are not in use", 1, c.disconnect)
-	rescan := c.nodeVerb("rescan", "Look for new targets and LUNs, including Fibre Channel LUNs", 0, c.rescan)
+	show := c.nodeVerb("show", "Show a node's initiator names, portals and paths",
+		"lunarctl node san show --all", nil, c.show)
+	disconnect := c.nodeVerb("disconnect NAME", "Remove a connection whose disks are not in use",
+		"lunarctl node san disconnect array1 --node n2", takes(noWords), c.disconnect)
+	rescan := c.nodeVerb("rescan", "Look for new targets and LUNs, including Fibre Channel LUNs",
+		"lunarctl node san rescan --all", nil, c.rescan)
 	return noun("san", "A node's connections to its storage arrays", show, c.connectCommand(), disconnect, rescan)
 }
 
@@ -31,22 +34,23 @@ type sanScope struct {
 }
 
 func (c sanCommands) nodeVerb(
-	use, short string, args int, run func(context.Context, sanScope, []string) error,
+	use, short, example string, args []candidateFunc, run func(context.Context, sanScope, []string) error,
 ) *cobra.Command {
 	var scope sanScope
-	cmd := c.verb(use+" [--node NODE | --all]", short, args, func(ctx context.Context, args []string) error {
-		if scope.all && scope.node != "" {
-			return usagef("use --node or --all, not both")
-		}
-		if scope.node == "" {
-			version, err := c.client.Version(ctx)
-			if err != nil {
-				return err
+	cmd := c.verb(use+" [--node NODE | --all]", short, example, args,
+		func(ctx context.Context, args []string) error {
+			if scope.all && scope.node != "" {
+				return usagef("use --node or --all, not both")
 			}
-			scope.node = version.Node
-		}
-		return run(ctx, scope, args)
-	})
+			if scope.node == "" {
+				version, err := c.client.Version(ctx)
+				if err != nil {
+					return err
+				}
+				scope.node = version.Node
+			}
+			return run(ctx, scope, args)
+		})
 	cmd.Flags().StringVar(&scope.node, "node", "", "the node, if not this node")
 	cmd.Flags().BoolVar(&scope.all, "all", false, "all storage nodes")
 	return cmd
@@ -54,8 +58,10 @@ func (c sanCommands) nodeVerb(
 
 func (c sanCommands) connectCommand() *cobra.Command {
 	var r api.ConnectSAN
-	cmd := c.nodeVerb("connect NAME --portal ADDRESS", "Connect to an array, or replace a connection's settings", 1,
-		func(ctx context.Context, scope sanScope, args []string) error {
+	cmd := c.nodeVerb("connect NAME --portal ADDRESS", "Connect to an array, or replace a connection's settings",
+		"lunarctl node san connect array1 --portal 192.0.2.50,198.51.100.50 --user lunar --all\n"+
+			"lunarctl node san connect flash --protocol nvme-tcp --portal 192.0.2.60",
+		takes(noWords), func(ctx context.Context, scope sanScope, args []string) error {
 			if len(r.Portals) == 0 {
 				return usagef("use --portal for each path to the array")
 			}
@@ -82,6 +88,8 @@ func (c sanCommands) connectCommand() *cobra.Command {
 	f.StringVar(&r.DiscoveryCHAP.User, "discovery-user", "", "the node's CHAP user for discovery")
 	f.StringVar(&r.DiscoveryCHAP.MutualUser, "discovery-mutual-user", "",
 		"the array's user, for mutual CHAP in discovery")
+	c.completeFlag(cmd, "protocol", fixedWords(api.SANISCSI, api.SANNVMeTCP))
+	c.completeFlag(cmd, "target", noWords)
 	return cmd
 }
 

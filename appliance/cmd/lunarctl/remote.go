@@ -100,10 +100,12 @@ type profileCommands struct{ *cli }
 func (c profileCommands) command() *cobra.Command {
 	return noun("profile", "Remote clusters by name, for --profile",
 		c.verb("set NAME --server URL [--fingerprint F] [--token-file FILE]",
-			"Test a server and a token, and save them", 1, c.set),
-		c.verb("list", "List the profiles", 0, c.list),
+			"Test a server and a token, and save them",
+			"lunarctl profile set lab --server https://n1:9443 --fingerprint 9F86D0 --token-file lab.token",
+			takes(profileNames), c.set),
+		c.verb("list", "List the profiles", "lunarctl profile list", nil, c.list),
 		c.verb("remove NAME", "Remove a profile; its token remains valid",
-			1, func(_ context.Context, args []string) error {
+			"lunarctl profile remove lab", takes(profileNames), func(_ context.Context, args []string) error {
 				return firstError(profile.Remove(args[0]), func() error {
 					return c.printDone("profile %s is removed",
 						args[0])

@@ -17,14 +17,21 @@ func (c replicaCommands) command() *cobra.Command {
 	cmd := noun("replica", "Keep copies of images at a second site, and fail over to them",
 		c.createCommand(), c.setCommand(), c.seedCommand(), c.deleteCommand(),
 		c.testCommand(), c.failoverCommand(), c.releaseCommand(), c.confirmCommand(),
-		c.verb("list", "List the replicas and their replication lag", 0, c.list),
-		c.verb("show NAME", "Show a replica and its points at this site", 1, c.show),
-		c.verb("run NAME", "Take a point now, and wait until the other site has it", 1, c.runNow),
-		c.verb("verify NAME", "Compare all data with the standby, and repair the standby", 1, c.verify),
-		c.verb("pin NAME POINT", "Keep a point from expiring at this site", 2, c.pin),
-		c.verb("unpin NAME POINT", "Let a pinned point expire, and clear its alerts", 2, c.unpin),
-		c.verb("pause NAME", "Pause replication until it is resumed", 1, c.setPaused(true)),
-		c.verb("resume NAME", "Resume a paused replica", 1, c.setPaused(false)))
+		c.verb("list", "List the replicas and their replication lag", "lunarctl replica list", nil, c.list),
+		c.verb("show NAME", "Show a replica and its points at this site",
+			"lunarctl replica show vms", takes(c.replicaNames), c.show),
+		c.verb("run NAME", "Take a point now, and wait until the other site has it",
+			"lunarctl replica run vms", takes(c.replicaNames), c.runNow),
+		c.verb("verify NAME", "Compare all data with the standby, and repair the standby",
+			"lunarctl replica verify vms", takes(c.replicaNames), c.verify),
+		c.verb("pin NAME POINT", "Keep a point from expiring at this site",
+			"lunarctl replica pin vms 1.2.f487a81f", takes(c.replicaNames, c.replicaPoints), c.pin),
+		c.verb("unpin NAME POINT", "Let a pinned point expire, and clear its alerts",
+			"lunarctl replica unpin vms 1.2.f487a81f", takes(c.replicaNames, c.replicaPoints), c.unpin),
+		c.verb("pause NAME", "Pause replication until it is resumed",
+			"lunarctl replica pause vms", takes(c.replicaNames), c.setPaused(true)),
+		c.verb("resume NAME", "Resume a paused replica",
+			"lunarctl replica resume vms", takes(c.replicaNames), c.setPaused(false)))
 	cmd.Long = `A replica is a group of images replicated between two paired sites. The primary serves them to its
 hosts and sends their changes. The standby keeps points: each is a point-in-time copy of all the
 images.`
@@ -101,7 +108,9 @@ func (c replicaCommands) seedCommand() *cobra.Command {
 	var r api.SeedReplica
 	var from destinationFlags
 	cmd := c.verb("seed NAME --from DESTINATION [--env-file FILE] [--volume VOLUME] [--point POINT]",
-		"Seed a standby's first copy from a backup", 1, func(ctx context.Context, args []string) (err error) {
+		"Seed a standby's first copy from a backup",
+		"lunarctl replica seed shop --from /mnt/carried", takes(c.replicaNames),
+		func(ctx context.Context, args []string) (err error) {
 			if r.From, r.EnvFile, err = from.resolve(); err != nil {
 				return err
 			}
@@ -127,8 +136,8 @@ func (c replicaCommands) deleteCommand() *cobra.Command {
 	var point string
 	var force bool
 	var cmd *cobra.Command
-	cmd = c.verb("delete NAME [--point POINT] [--force]", "Delete a replica or one point, at this site only", 1,
-		func(ctx context.Context, args []string) error {
+	cmd = c.verb("delete NAME [--point POINT] [--force]", "Delete a replica or one point, at this site only",
+		"lunarctl replica delete vms", takes(c.replicaNames), func(ctx context.Context, args []string) error {
 			if !cmd.Flags().Changed("point") {
 				return c.remove(ctx, args[0], force)
 			}
@@ -143,6 +152,7 @@ func (c replicaCommands) deleteCommand() *cobra.Command {
 	cmd.Long = "Delete a replica and its points at this site. Images are kept, and the other site is not changed."
 	cmd.Flags().StringVar(&point, "point", "", "delete only this point")
 	cmd.Flags().BoolVar(&force, "force", false, "even if a point may hold this site's only copy of some data")
+	c.completeFlag(cmd, "point", c.replicaPoints)
 	return cmd
 }
 
@@ -178,12 +188,12 @@ func awaitReplica[T any](
 	return result, err
 }
 
-func (c shellCompleter) replicaNames(ctx context.Context, _ []string) ([]string, error) {
+func (c *cli) replicaNames(ctx context.Context, _ []string) ([]string, error) {
 	return namesOf(c.client.Replicas(ctx))(func(r *api.Replica) string { return r.Name })
 }
 
 // replicaPoints returns the points of the replica in the first argument.
-func (c shellCompleter) replicaPoints(ctx context.Context, before []string) ([]string, error) {
+func (c *cli) replicaPoints(ctx context.Context, before []string) ([]string, error) {
 	if len(before) == 0 {
 		return nil, nil
 	}
@@ -191,6 +201,6 @@ func (c shellCompleter) replicaPoints(ctx context.Context, before []string) ([]s
 	return namesOf(r.Points, err)(func(p *api.ReplicaPoint) string { return p.Name })
 }
 
-func (c shellCompleter) siteNames(ctx context.Context, _ []string) ([]string, error) {
+func (c *cli) siteNames(ctx context.Context, _ []string) ([]string, error) {
 	return namesOf(c.client.Sites(ctx))(func(s *api.Site) string { return s.Name })
 }

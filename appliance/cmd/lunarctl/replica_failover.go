@@ -17,7 +17,10 @@ func (c replicaCommands) testCommand() *cobra.Command {
 	var r api.TestReplica
 	var end, force bool
 	cmd := c.verb("test NAME [--point POINT] [--unverified] [--allow INITIATOR]... [--end [--force]]",
-		"Test a failover: map clones of a point to a test target", 1, func(ctx context.Context, args []string) error {
+		"Test a failover: map clones of a point to a test target",
+		"lunarctl replica test vms --allow iqn.1993-08.org.debian:01:drill\n"+
+			"lunarctl replica test vms --end",
+		takes(c.replicaNames), func(ctx context.Context, args []string) error {
 			switch {
 			case end && (r.Point != "" || len(r.Allow) > 0):
 				return usagef("--end cannot be combined with --point or --allow")
@@ -40,6 +43,7 @@ replication continues, and no point changes. --end deletes the target and the cl
 	f.BoolVar(&r.NoCHAP, "no-chap", false, noCHAPUsage)
 	f.BoolVar(&end, "end", false, "end the test")
 	f.BoolVar(&force, "force", false, "with --end: even if a host is logged in")
+	c.completeFlag(cmd, "point", c.replicaPoints)
 	return cmd
 }
 
@@ -71,9 +75,11 @@ func (c replicaCommands) beginTest(ctx context.Context, name string, r api.TestR
 func (c replicaCommands) failoverCommand() *cobra.Command {
 	var r api.FailoverReplica
 	var yes bool
-	cmd := c.verb(
-		"failover NAME [--unplanned [--new-identity | --keep-identity] [--point POINT] [--unverified]] [--yes]",
-		"Make this site the primary", 1, func(ctx context.Context, args []string) error {
+	cmd := c.verb("failover NAME [--unplanned [--new-identity | --keep-identity] "+
+		"[--point POINT] [--unverified]] [--yes]", "Make this site the primary",
+		"lunarctl replica failover vms\n"+
+			"lunarctl replica failover vms --unplanned --new-identity",
+		takes(c.replicaNames), func(ctx context.Context, args []string) error {
 			if err := checkFailoverFlags(r); err != nil {
 				return err
 			}
@@ -111,6 +117,7 @@ writes. Unless the other site confirms that it has stopped serving the disks, yo
 	f.BoolVar(&r.KeepIdentity, "keep-identity", false,
 		"with --unplanned: keep the NAAs, although a host that reaches both sites can corrupt its data")
 	f.BoolVar(&yes, "yes", false, "do not ask for confirmation")
+	c.completeFlag(cmd, "point", c.replicaPoints)
 	return cmd
 }
 
@@ -226,8 +233,8 @@ func failoverLoss(r *api.Replica, point string) (string, error) {
 func (c replicaCommands) releaseCommand() *cobra.Command {
 	var r api.ReleaseReplica
 	var yes bool
-	cmd := c.verb("release NAME [--force] [--yes]", "Release the images and demote this site to standby", 1,
-		func(ctx context.Context, args []string) error {
+	cmd := c.verb("release NAME [--force] [--yes]", "Release the images and demote this site to standby",
+		"lunarctl replica release vms", takes(c.replicaNames), func(ctx context.Context, args []string) error {
 			effects := func(now *api.Replica) ([]string, error) { return releaseEffects(now, r), nil }
 			if err := c.confirm(ctx, args[0], yes, "Release?", effects); err != nil {
 				return err
@@ -265,8 +272,8 @@ func releaseEffects(r *api.Replica, order api.ReleaseReplica) []string {
 
 func (c replicaCommands) confirmCommand() *cobra.Command {
 	var yes bool
-	cmd := c.verb("confirm NAME [--yes]", "Confirm that this site is the only primary", 1,
-		func(ctx context.Context, args []string) error {
+	cmd := c.verb("confirm NAME [--yes]", "Confirm that this site is the only primary",
+		"lunarctl replica confirm vms", takes(c.replicaNames), func(ctx context.Context, args []string) error {
 			if err := c.confirm(ctx, args[0], yes, "Confirm?", confirmEffects); err != nil {
 				return err
 			}

@@ -76,8 +76,12 @@ func (c replicaCommands) createCommand() *cobra.Command {
 	var s replicaFlags
 	var cmd *cobra.Command
 	cmd = c.verb("create NAME VOLUME[/PATH]... --site SITE --to VOLUME[/FOLDER] [--every D] [--keep RETENTION] "+
-		"[--bandwidth B] [--paused]", "Replicate a volume, folders or images to a paired site", 2,
-		func(ctx context.Context, args []string) (err error) {
+		"[--bandwidth B] [--paused]",
+		"Replicate a volume, folders or images to a paired site",
+		"lunarctl replica create vms Volume1 --site north --to Volume1/south --every 5m\n"+
+			"lunarctl replica create shop Volume1/web Volume1/db.img --site north --to Volume2 "+
+			"--bandwidth 10MiB --paused",
+		takes(noWords, c.volumeNames), func(ctx context.Context, args []string) (err error) {
 			r.Name, r.Sources = args[0], args[1:]
 			r.EveryNS, r.Keep, r.NoHooks, r.NoCompress = int64(s.every), s.keep, s.noHooks, s.noCompress
 			r.Strict = s.strict
@@ -97,6 +101,8 @@ background.`
 		"send nothing yet, for example to seed the first copy from a backup")
 	_ = cmd.MarkFlagRequired("site")
 	_ = cmd.MarkFlagRequired("to")
+	c.completeFlag(cmd, "site", c.siteNames)
+	c.completeFlag(cmd, "to", noWords)
 	return cmd
 }
 
@@ -106,7 +112,10 @@ func (c replicaCommands) setCommand() *cobra.Command {
 	var site, to string
 	var cmd *cobra.Command
 	cmd = c.verb("set NAME [--every D] [--keep RETENTION] [--bandwidth B] [--source VOLUME[/PATH]]...",
-		"Change a replica's settings at this site", 1, func(ctx context.Context, args []string) error {
+		"Change a replica's settings at this site",
+		"lunarctl replica set vms --keep '24 hourly, 14 daily'\n"+
+			"lunarctl replica set vms --bandwidth 0",
+		takes(c.replicaNames), func(ctx context.Context, args []string) error {
 			change, err := s.change(cmd.Flags())
 			if err != nil {
 				return err
@@ -124,6 +133,8 @@ func (c replicaCommands) setCommand() *cobra.Command {
 		"days between verifications; initially 30; 0: only on request")
 	cmd.Flags().StringArrayVar(&sources, "source", nil,
 		"volume, folder or image, replacing the current sources; may be repeated")
+	c.completeFlag(cmd, "site", c.siteNames)
+	c.completeFlag(cmd, "to", noWords)
 	return cmd
 }
 

@@ -19,12 +19,17 @@ type scheduleCommands struct{ *cli }
 func (c scheduleCommands) command() *cobra.Command {
 	return noun("schedule", "Schedule snapshots, backups, repairs and TRIM",
 		c.createCommand(), c.setCommand(),
-		c.verb("list", "List the schedules with their last and next runs", 0, c.list),
-		c.verb("show NAME", "Show a schedule and what its last run did", 1, c.show),
-		c.verb("run NAME", "Run a schedule now and wait for the result; no copies expire", 1, c.runNow),
-		c.verb("pause NAME", "Pause a schedule and cancel its current run", 1, c.setPaused(true)),
-		c.verb("resume NAME", "Resume a paused schedule at its next scheduled time", 1, c.setPaused(false)),
-		c.verb("delete NAME", "Delete a schedule; its snapshots and backups are kept", 1, c.remove))
+		c.verb("list", "List the schedules with their last and next runs", "lunarctl schedule list", nil, c.list),
+		c.verb("show NAME", "Show a schedule and what its last run did",
+			"lunarctl schedule show nightly", takes(c.scheduleNames), c.show),
+		c.verb("run NAME", "Run a schedule now and wait for the result; no copies expire",
+			"lunarctl schedule run nightly", takes(c.scheduleNames), c.runNow),
+		c.verb("pause NAME", "Pause a schedule and cancel its current run",
+			"lunarctl schedule pause nightly", takes(c.scheduleNames), c.setPaused(true)),
+		c.verb("resume NAME", "Resume a paused schedule at its next scheduled time",
+			"lunarctl schedule resume nightly", takes(c.scheduleNames), c.setPaused(false)),
+		c.verb("delete NAME", "Delete a schedule; its snapshots and backups are kept",
+			"lunarctl schedule delete nightly", takes(c.scheduleNames), c.remove))
 }
 
 func addScheduleFlags(cmd *cobra.Command, r *api.ScheduleSpec) {
@@ -46,10 +51,18 @@ func addScheduleFlags(cmd *cobra.Command, r *api.ScheduleSpec) {
 }
 
 func (c scheduleCommands) createCommand() *cobra.Command {
+	tasks := fixedWords(api.TaskSnapshot, api.TaskBackup, api.TaskVerify, api.TaskCheck, api.TaskRepair, api.TaskTrim,
+		api.TaskDatabase, api.TaskVerifyMirror)
 	var r api.ScheduleSpec
 	cmd := c.verb("create NAME TASK [VOLUME[/PATH]]... --when TIMES [--keep RETENTION] [--to DESTINATION]",
-		"Repeat a task: snapshot, backup, verify, check, repair, trim, verify-mirror, or database (no volume)", 2,
-		func(ctx context.Context, args []string) error {
+		"Repeat a task: snapshot, backup, verify, check, repair, trim, verify-mirror, or database (no volume)",
+		"lunarctl schedule create hourly snapshot Volume1 --when hourly --keep '24 hourly, 7 daily, 4 weekly'\n"+
+			"lunarctl schedule create nightly backup Volume1/web Volume1/db.img --when 02:30 --keep '7 daily' "+
+			"--to /mnt/backup\n"+
+			"lunarctl schedule create proof verify Volume1 --when 06:00 --to /mnt/backup --read 10%\n"+
+			"lunarctl schedule create db database --when daily --keep '14 daily' --to /mnt/backup --encrypt\n"+
+			"lunarctl schedule create trim trim Volume1 --when 'sun 04:00'",
+		takes(noWords, tasks, c.volumeNames), func(ctx context.Context, args []string) error {
 			r.Name, r.Task, r.Sources = args[0], strings.ToLower(args[1]), args[2:]
 			if len(r.Sources) == 0 && r.Task != api.TaskDatabase {
 				return usagef("a %s needs a volume", r.Task)
@@ -64,7 +77,8 @@ func (c scheduleCommands) createCommand() *cobra.Command {
 
 func (c scheduleCommands) setCommand() *cobra.Command {
 	var r api.ScheduleSpec
-	cmd := c.verb("set NAME [--when TIMES] [--keep RETENTION] [--source VOLUME[/PATH]]...", "Change a schedule", 1, nil)
+	cmd := c.verb("set NAME [--when TIMES] [--keep RETENTION] [--source VOLUME[/PATH]]...", "Change a schedule",
+		"lunarctl schedule set nightly --when 'mon-fri 22:00'", takes(c.scheduleNames), nil)
 	cmd.RunE = c.withClient(func(ctx context.Context, args []string) error {
 		change := api.ChangeSchedule{Sources: r.Sources,
 			When: ifFlagGiven(cmd, "when", r.When), Zone: ifFlagGiven(cmd, "zone", r.Zone), Keep: ifFlagGiven(cmd, "keep", r.Keep),
@@ -184,6 +198,6 @@ func (c scheduleCommands) remove(ctx context.Context, args []string) error {
 	})
 }
 
-func (c shellCompleter) scheduleNames(ctx context.Context, _ []string) ([]string, error) {
+func (c *cli) scheduleNames(ctx context.Context, _ []string) ([]string, error) {
 	return namesOf(c.client.Schedules(ctx))(func(s *api.Schedule) string { return s.Name })
 }

@@ -14,13 +14,16 @@ import (
 type sessionCommands struct{ *cli }
 
 func (c sessionCommands) command() *cobra.Command {
-	return noun("session", "iSCSI sessions", c.verb("list", "List the sessions of all nodes", 0, c.list), c.endCommand())
+	return noun("session", "iSCSI sessions",
+		c.verb("list", "List the sessions of all nodes", "lunarctl session list", nil, c.list),
+		c.endCommand())
 }
 
 func (c sessionCommands) endCommand() *cobra.Command {
 	const short = "End an initiator's sessions"
 	var r api.EndSessions
-	cmd := c.verb("end INITIATOR-IQN [--target IQN] [--node NODE]", short, 1,
+	cmd := c.verb("end INITIATOR-IQN [--target IQN] [--node NODE]", short,
+		"lunarctl session end iqn.1993-08.org.debian:01:host1 --node node2", takes(noWords),
 		func(ctx context.Context, args []string) error {
 			r.Initiator = args[0]
 			ended, err := c.client.EndSessions(ctx, r)

@@ -27,14 +27,17 @@ const ownAddressHelp = "address at which the other site reaches this cluster, fo
 
 func (c siteCommands) command() *cobra.Command {
 	return noun("site", "Other clusters, to and from which images are replicated", c.tokenCommand(), c.pairCommand(),
-		c.verb("list", "List the sites, and check whether each is reachable", 0, c.list),
-		c.named("show NAME", "Show a site, and test the link in both directions", c.show),
+		c.verb("list", "List the sites, and check whether each is reachable", "lunarctl site list", nil, c.list),
+		c.named("show NAME", "Show a site, and test the link in both directions",
+			"lunarctl site show dr", c.siteNames, c.show),
 		c.setCommand(), c.removeCommand())
 }
 
 // named returns a verb whose argument is a site's name. A token in its place would reach the audit log.
-func (c siteCommands) named(use, short string, run func(ctx context.Context, name string) error) *cobra.Command {
-	return c.verb(use, short, 1, func(ctx context.Context, args []string) error {
+func (c siteCommands) named(
+	use, short, example string, names candidateFunc, run func(ctx context.Context, name string) error,
+) *cobra.Command {
+	return c.verb(use, short, example, takes(names), func(ctx context.Context, args []string) error {
 		if strings.Contains(args[0], sitetoken.Prefix) {
 			return usagef("NAME is what this cluster calls the other site; pass the token with --token")
 		}
@@ -52,7 +55,9 @@ func addSiteFlags(cmd *cobra.Command, rules *api.SiteRules, addresses *[]string,
 func (c siteCommands) tokenCommand() *cobra.Command {
 	var r api.CreateSiteToken
 	cmd := c.named("token NAME "+siteFlags, "Create a token that lets one other cluster pair with this cluster",
-		func(ctx context.Context, name string) error {
+		"lunarctl site token main --allow Volume1/main --keep '24 hourly, 7 daily' >site.token\n"+
+			"lunarctl site token main --allow Volume1 --address dr.example.org   # behind NAT",
+		noWords, func(ctx context.Context, name string) error {
 			r.Name = name
 			t, err := c.client.CreateSiteToken(ctx, r)
 			if err == nil {
@@ -91,7 +96,7 @@ func (c siteCommands) warnOfInheritance(ctx context.Context, site string) {
 func (c siteCommands) pairCommand() *cobra.Command {
 	var r api.PairSite
 	cmd := c.named("pair NAME [--token T] "+siteFlags, "Pair with the cluster that created a token, and call it NAME",
-		func(ctx context.Context, name string) (err error) {
+		"lunarctl site pair dr <site.token", noWords, func(ctx context.Context, name string) (err error) {
 			if r.Name = name; r.Token == "-" {
 				if r.Token, err = c.readToken(); err != nil {
 					return usagef("the token on standard input cannot be read: %v", err)
@@ -178,7 +183,9 @@ func (c siteCommands) setCommand() *cobra.Command {
 	var rules api.SiteRules
 	var cmd *cobra.Command
 	cmd = c.named("set NAME "+siteFlags, "Change a site's permissions or addresses",
-		func(ctx context.Context, name string) error {
+		"lunarctl site set main --allow Volume1/main --allow Volume2\n"+
+			"lunarctl site set dr --address 203.0.113.7",
+		c.siteNames, func(ctx context.Context, name string) error {
 			if cmd.Flags().Changed("allow") {
 				r.Allow = new(slices.DeleteFunc(rules.Allow, func(folder string) bool { return folder == "" }))
 			}
@@ -200,7 +207,7 @@ func (c siteCommands) setCommand() *cobra.Command {
 func (c siteCommands) removeCommand() *cobra.Command {
 	var force bool
 	cmd := c.named("remove NAME [--force]", "Stop trusting a site, or withdraw its unused token",
-		func(ctx context.Context, name string) error {
+		"lunarctl site remove dr", c.siteNames, func(ctx context.Context, name string) error {
 			return firstError(c.client.RemoveSite(ctx, name, force), func() error {
 				return c.printDone("site %s is removed", name)
 			})

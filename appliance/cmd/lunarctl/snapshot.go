@@ -18,12 +18,14 @@ type snapshotCommands struct{ *cli }
 
 func (c snapshotCommands) command() *cobra.Command {
 	list := c.listCommand()
-	diff := c.verb("diff VOLUME/PATH@A VOLUME/PATH@B", "Show where an image differs between two snapshots", 2, c.diff)
+	diff := c.verb("diff VOLUME/PATH@A VOLUME/PATH@B", "Show where an image differs between two snapshots",
+		"lunarctl snapshot diff Volume1/vm1.img@monday Volume1/vm1.img@tuesday",
+		takes(c.snapshotNames, c.snapshotsOfImage), c.diff)
 	measure := c.verb("measure VOLUME", "Measure the space used by snapshots on a volume with large images",
-		1, c.measure)
+		"lunarctl snapshot measure Volume1", takes(c.volumeNames), c.measure)
 	create, remove, revert := c.createCommand(), c.deleteCommand(), c.revertCommand()
-	convert := c.verb("convert VOLUME", "Convert copy-before-write snapshots to plain files, and switch to reflink", 1,
-		c.convert)
+	convert := c.verb("convert VOLUME", "Convert copy-before-write snapshots to plain files, and switch to reflink",
+		"lunarctl snapshot convert Volume1", takes(c.volumeNames), c.convert)
 	return noun("snapshot", "Manage point-in-time snapshots of images",
 		create, list, remove, diff, revert, measure, convert)
 }
@@ -58,6 +60,9 @@ func (c snapshotCommands) createCommand() *cobra.Command {
 			return c.printOne(s, "%s@%s: %s, I/O was held for %v%s", s.Volume, s.Name, plural(len(s.Images), "image"),
 				pauseDuration(s.HoldNS), more)
 		}),
+		Example: "lunarctl snapshot create Volume1/vm1.img Volume1/vm2.img --name monday\n" +
+			"lunarctl snapshot create Volume1                  # all its images",
+		ValidArgsFunction: c.completeArguments(c.imageNames),
 	}
 	cmd.Flags().StringVar(&name, "name", "", "the snapshot's name, by default the time")
 	cmd.Flags().BoolVar(&noHooks, "no-hooks", false,
@@ -95,6 +100,8 @@ func (c snapshotCommands) listCommand() *cobra.Command {
 		Use: "list [VOLUME[/PATH]] [--exact]", Short: "List the snapshots", Args: cobra.MaximumNArgs(1),
 		DisableFlagsInUseLine: true,
 		RunE:                  c.withClient(func(ctx context.Context, args []string) error { return c.list(ctx, args, exact) }),
+		Example:               "lunarctl snapshot list Volume1",
+		ValidArgsFunction:     c.completeArguments(c.volumeNames),
 	}
 	cmd.Flags().BoolVar(&exact, "exact", false, "also measure large snapshots, which may take minutes")
 	return cmd
@@ -187,8 +194,10 @@ func (c snapshotCommands) measure(ctx context.Context, args []string) error {
 
 func (c snapshotCommands) deleteCommand() *cobra.Command {
 	var force bool
-	cmd := c.verb("delete VOLUME[/PATH]@SNAPSHOT [--force]", "Delete a snapshot, or one image of it", 1,
-		func(ctx context.Context, args []string) error {
+	cmd := c.verb("delete VOLUME[/PATH]@SNAPSHOT [--force]", "Delete a snapshot, or one image of it",
+		"lunarctl snapshot delete Volume1/vm1.img@monday\n"+
+			"lunarctl snapshot delete Volume1@monday --force   # of all its images",
+		takes(c.snapshotNames), func(ctx context.Context, args []string) error {
 			return c.reportDeletion(ctx, args[0], c.client.DeleteSnapshot(ctx, args[0], force))
 		})
 	cmd.Flags().BoolVar(&force, "force", false,
@@ -198,7 +207,8 @@ func (c snapshotCommands) deleteCommand() *cobra.Command {
 
 func (c snapshotCommands) revertCommand() *cobra.Command {
 	var force bool
-	cmd := c.verb("revert VOLUME/PATH@SNAPSHOT [--force]", "Revert an unexported image to a snapshot", 1,
+	cmd := c.verb("revert VOLUME/PATH@SNAPSHOT [--force]", "Revert an unexported image to a snapshot",
+		"lunarctl snapshot revert Volume1/vm1.img@monday --force", takes(c.snapshotNames),
 		func(ctx context.Context, args []string) error {
 			i, err := c.client.Revert(ctx, args[0], force)
 			if err != nil {

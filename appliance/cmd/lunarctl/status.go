@@ -16,7 +16,10 @@ import (
 type statusCommands struct{ *cli }
 
 func (c statusCommands) command() *cobra.Command {
-	cmd := c.verb("status", "Show health, capacity and load at a glance, and what to do", 0, c.status)
+	cmd := c.verb("status", "Show health, capacity and load at a glance, and what to do",
+		"lunarctl status\n"+
+			"lunarctl status --json",
+		nil, c.status)
 	cmd.Long = "Show the cluster's problems and their remedies, its capacity and its load.\n\nThe exit status is " +
 		"1 when something has failed or is about to fail, so that scripts can check it."
 	return cmd

@@ -25,9 +25,10 @@ type supportCommands struct{ *cli }
 
 func (c supportCommands) command() *cobra.Command {
 	var node string
-	bundle := c.verb("bundle FILE [--node NODE]",
-		"Write the nodes' logs and state, without secrets, to a tar.gz file", 1,
-		func(ctx context.Context, args []string) error { return c.writeBundle(ctx, args[0], node) })
+	bundle := c.verb("bundle FILE [--node NODE]", "Write the nodes' logs and state, without secrets, to a tar.gz file",
+		"lunarctl support bundle support.tar.gz\n"+
+			"lunarctl support bundle node2.tar.gz --node node2",
+		takes(fileNames), func(ctx context.Context, args []string) error { return c.writeBundle(ctx, args[0], node) })
 	bundle.Flags().StringVar(&node, "node", "", "collect only this node")
 	return noun("support", "Diagnostic data for a bug report", bundle)
 }

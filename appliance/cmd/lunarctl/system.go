@@ -8,8 +8,9 @@ type systemCommands struct{ *cli }
 
 func (c systemCommands) command() *cobra.Command {
 	cmd := noun("system", "The appliance's image: its two slots, and updates",
-		c.verb("status", "Show both slots, and what the next boot does", 0, c.status),
-		c.verb("keep", "Keep an image on trial even if the node has lost volumes or its cluster", 0, c.keep),
+		c.verb("status", "Show both slots, and what the next boot does", "lunarctl system status", nil, c.status),
+		c.verb("keep", "Keep an image on trial even if the node has lost volumes or its cluster",
+			"lunarctl system keep", nil, c.keep),
 		c.installCommand(),
 		c.updateCommand(), c.rollbackCommand(), c.rebootCommand(), c.bundleCommand(), c.confirmCommand(),
 		c.configureCommand(), c.sanCommand(), c.consoleCommand(), c.filesCommand(), c.growExt4Command(), c.convertCommand(),

@@ -37,7 +37,7 @@ func (c systemCommands) agentSubjects() []agentSubject {
 
 // agentCommand returns the hidden command that lunar-machine.service runs.
 func (c systemCommands) agentCommand() *cobra.Command {
-	cmd := c.verb("agent", "Inspect and configure this machine on behalf of lunard", 0, nil)
+	cmd := c.verb("agent", "Inspect and configure this machine on behalf of lunard", "", nil, nil)
 	cmd.Hidden = true
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		c.parsed = true

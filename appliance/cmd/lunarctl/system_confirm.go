@@ -19,7 +19,8 @@ import (
 // confirmCommand returns the hidden command that lunar-slot-good.service runs.
 func (c systemCommands) confirmCommand() *cobra.Command {
 	cmd := c.verb("confirm",
-		"Keep the running slot once lunard is ready; restart the machine if a trial boot times out", 0, c.confirm)
+		"Keep the running slot once lunard is ready; restart the machine if a trial boot times out", "", nil,
+		c.confirm)
 	cmd.Hidden = true
 	return cmd
 }

@@ -14,8 +14,8 @@ import (
 
 // configureCommand returns the hidden command that lunar-configure.service runs.
 func (c systemCommands) configureCommand() *cobra.Command {
-	cmd := c.verb("configure", "Apply the name, network, join address and ssh key provided to this machine",
-		0, c.configure)
+	cmd := c.verb("configure", "Apply the name, network, join address and ssh key provided to this machine", "", nil,
+		c.configure)
 	cmd.Hidden = true
 	return cmd
 }
@@ -36,7 +36,7 @@ func (c systemCommands) configure(context.Context, []string) error {
 
 // consoleCommand returns the hidden command that lunar-console@.service runs.
 func (c systemCommands) consoleCommand() *cobra.Command {
-	cmd := c.verb("console", "Show this machine's state on a terminal, with a menu to fix it", 0,
+	cmd := c.verb("console", "Show this machine's state on a terminal, with a menu to fix it", "", nil,
 		func(ctx context.Context, _ []string) error {
 			m, err := console.Local(c.client)
 			if err != nil {

@@ -12,7 +12,7 @@ import (
 
 // convertCommand returns the hidden command that lunar-convert@.service runs.
 func (c systemCommands) convertCommand() *cobra.Command {
-	cmd := c.verb("convert", "Run qemu-img as requested by lunard on standard input", 0,
+	cmd := c.verb("convert", "Run qemu-img as requested by lunard on standard input", "", nil,
 		func(ctx context.Context, _ []string) error {
 			conn, err := net.FileConn(os.Stdin)
 			if err != nil {

@@ -19,9 +19,9 @@ const filesRecord = "/run/lunar/files"
 // namespace visible to the host.
 func (c systemCommands) filesCommand() *cobra.Command {
 	cmd := noun("files", "Expose the volumes as files on this machine",
-		c.verb("show PID", "Expose the mounts in lunard's sandbox to the machine", 1, c.showFiles),
-		c.verb("hide", "Stop exposing the volumes",
-			0, func(context.Context, []string) error { return publish.Hide(filesRecord) }))
+		c.verb("show PID", "Expose the mounts in lunard's sandbox to the machine", "", takes(noWords), c.showFiles),
+		c.verb("hide", "Stop exposing the volumes", "", nil,
+			func(context.Context, []string) error { return publish.Hide(filesRecord) }))
 	cmd.Hidden = true
 	return cmd
 }
@@ -41,7 +41,7 @@ func (c systemCommands) showFiles(_ context.Context, args []string) error {
 
 // growExt4Command returns the hidden command that lunar-grow@.service runs.
 func (c systemCommands) growExt4Command() *cobra.Command {
-	cmd := c.verb("grow-ext4", "Grow the file system that lunard passes on standard input", 0,
+	cmd := c.verb("grow-ext4", "Grow the file system that lunard passes on standard input", "", nil,
 		func(context.Context, []string) error { return ext4grow.Serve(os.Stdin) })
 	cmd.Hidden = true
 	return cmd

@@ -13,8 +13,8 @@ import (
 // installCommand returns the command that the installer ISO runs on the screen and the serial line.
 func (c systemCommands) installCommand() *cobra.Command {
 	var unattended bool
-	cmd := c.verb("install", "Install Lunar on a disk of a machine that has booted from the ISO", 0,
-		func(ctx context.Context, _ []string) error {
+	cmd := c.verb("install", "Install Lunar on a disk of a machine that has booted from the ISO",
+		"lunarctl system install", nil, func(ctx context.Context, _ []string) error {
 			installer, err := install.Local(c.out)
 			switch {
 			case err != nil:

@@ -28,8 +28,8 @@ func (c systemCommands) localNode() restart.Node {
 
 func (c systemCommands) rebootCommand() *cobra.Command {
 	var force bool
-	cmd := c.verb("reboot [--force]", "Drain this node, restart the machine, and resume the node afterwards", 0,
-		func(ctx context.Context, _ []string) error {
+	cmd := c.verb("reboot [--force]", "Drain this node, restart the machine, and resume the node afterwards",
+		"lunarctl system reboot", nil, func(ctx context.Context, _ []string) error {
 			s, err := slot.Local()
 			if err == nil {
 				_, err = s.Booted()

@@ -13,7 +13,7 @@ import (
 // runCommand returns the hidden command that lunar-hook@.service and lunar-fence@.service run. It creates no API
 // client, so root's settings for lunarctl cannot make fencing fail.
 func (c systemCommands) runCommand() *cobra.Command {
-	cmd := c.verb("run", "Run a hook or a fence agent as requested by lunard on standard input", 0, nil)
+	cmd := c.verb("run", "Run a hook or a fence agent as requested by lunard on standard input", "", nil, nil)
 	cmd.Hidden = true
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		c.parsed = true

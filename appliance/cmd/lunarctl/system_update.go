@@ -54,8 +54,10 @@ var systemError = slot.APIError
 func (c systemCommands) updateCommand() *cobra.Command {
 	var reboot, forceReboot, force, allowUnsigned bool
 	cmd := c.verb("update FILE|URL|- [--reboot | --force-reboot] [--force] [--allow-unsigned]",
-		"Write an update to the inactive slot, for the next boot", 1,
-		func(ctx context.Context, args []string) error {
+		"Write an update to the inactive slot, for the next boot",
+		"lunarctl system update lunar-2.0.lunar --reboot\n"+
+			"lunarctl system update https://updates.example/lunar-2.0.lunar",
+		takes(fileNames), func(ctx context.Context, args []string) error {
 			s, err := slot.Local()
 			if err != nil {
 				return err
@@ -139,8 +141,8 @@ func (c systemCommands) updateSource(name string) slot.Source {
 func (c systemCommands) rollbackCommand() *cobra.Command {
 	var reboot, forceReboot, force bool
 	cmd := c.verb("rollback [--reboot | --force-reboot] [--force]",
-		"Roll back to the previous slot, on trial, at the next boot", 0,
-		func(ctx context.Context, _ []string) error {
+		"Roll back to the previous slot, on trial, at the next boot",
+		"lunarctl system rollback --reboot", nil, func(ctx context.Context, _ []string) error {
 			s, err := slot.Local()
 			if err != nil {
 				return err
@@ -169,7 +171,8 @@ func (c systemCommands) rollbackCommand() *cobra.Command {
 
 func (c systemCommands) bundleCommand() *cobra.Command {
 	var version, key string
-	cmd := c.verb("bundle IMAGE FILE --version V [--key SECRET]", "Create an update bundle from a slot's image", 2,
+	cmd := c.verb("bundle IMAGE FILE --version V [--key SECRET]", "Create an update bundle from a slot's image",
+		"lunarctl system bundle slot.img lunar-2.0.lunar --version 2.0 --key secret.pem", takes(fileNames, fileNames),
 		func(_ context.Context, args []string) error {
 			if err := rejectPipe(args[1], "the update"); err != nil {
 				return err

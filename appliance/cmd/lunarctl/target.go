@@ -22,15 +22,18 @@ type targetCommands struct{ *cli }
 func (c targetCommands) command() *cobra.Command {
 	return noun("target", "iSCSI targets and their LUNs",
 		c.createCommand(),
-		c.verb("list", "List the targets, and their LUNs as seen by this node", 0, c.list),
-		c.verb("show IQN", "Show a target, its LUNs, who may log in and who is logged in", 1, c.show),
+		c.verb("list", "List the targets, and their LUNs as seen by this node", "lunarctl target list", nil, c.list),
+		c.verb("show IQN", "Show a target, its LUNs, who may log in and who is logged in",
+			"lunarctl target show iqn.2026-01.example:vms", takes(c.targetNames), c.show),
 		c.deleteCommand(), c.mapCommand(), c.unmapCommand(), c.allowCommand(), c.chapCommand(), c.offerCommand(),
-		c.verb("restrict IQN", "Restrict an open target to the initiators that use it", 1, c.restrict))
+		c.verb("restrict IQN", "Restrict an open target to the initiators that use it",
+			"lunarctl target restrict iqn.2026-01.example:vms", takes(c.targetNames), c.restrict))
 }
 
 func (c targetCommands) createCommand() *cobra.Command {
 	var allow []string
-	cmd := c.verb("create IQN [--allow INITIATOR-IQN|all]", "Make a target that admits only the allowed initiators", 1,
+	cmd := c.verb("create IQN [--allow INITIATOR-IQN|all]", "Make a target that admits only the allowed initiators",
+		"lunarctl target create iqn.2026-01.example:vms --allow iqn.1993-08.org.debian:01:host1", takes(noWords),
 		func(ctx context.Context, args []string) error { return c.create(ctx, args[0], allow) })
 	cmd.Flags().StringSliceVar(&allow, "allow", nil, "initiators that may log in, separated by commas, or all")
 	return cmd
@@ -195,7 +198,8 @@ func targetCells(r *targetRow) []string {
 func (c targetCommands) deleteCommand() *cobra.Command {
 	var force bool
 	cmd := c.verb("delete IQN [--force]", "Delete a target; its images are kept",
-		1, func(ctx context.Context, args []string) error {
+		"lunarctl target delete iqn.2026-01.example:vms", takes(c.targetNames),
+		func(ctx context.Context, args []string) error {
 			err := c.client.DeleteTarget(ctx, args[0], force)
 			if api.CodeOf(err) == api.NotFound {
 				return c.printDone("there is no target %s: nothing to delete", args[0])
@@ -211,25 +215,32 @@ func (c targetCommands) deleteCommand() *cobra.Command {
 
 func (c targetCommands) mapCommand() *cobra.Command {
 	const short = "Export an image as a LUN, or a snapshot as a read-only LUN"
-	return c.mapVerb("IQN", short, func(ctx context.Context, name string, r api.Map) error {
-		lun, err := c.client.Map(ctx, name, r)
-		if err != nil {
-			return err
-		}
-		note := ""
-		if lun.ReadOnly {
-			note = ", read-only"
-		}
-		return c.printOne(lun, "%s: LUN %d is %s%s, naa.%s", name, lun.Number, lun.Image, note, lun.NAA)
-	})
+	return c.mapVerb("IQN", short,
+		"lunarctl target map iqn.2026-01.example:vms Volume1/vm1.img\n"+
+			"lunarctl target map iqn.2026-01.example:vms Volume1/vm1.img@monday --lun 7\n"+
+			"lunarctl target map iqn.2026-01.example:vms Volume1/old.img "+
+			"--naa naa.6001405a1b2c3d4e5f60718293a4b5c6 --serial a1b2c3d4",
+		c.targetNames, func(ctx context.Context, name string, r api.Map) error {
+			lun, err := c.client.Map(ctx, name, r)
+			if err != nil {
+				return err
+			}
+			note := ""
+			if lun.ReadOnly {
+				note = ", read-only"
+			}
+			return c.printOne(lun, "%s: LUN %d is %s%s, naa.%s", name, lun.Number, lun.Image, note, lun.NAA)
+		})
 }
 
 // mapVerb returns the verb map of a target, a host or a host group.
-func (c *cli) mapVerb(argument, short string, run func(context.Context, string, api.Map) error) *cobra.Command {
+func (c *cli) mapVerb(
+	argument, short, example string, names candidateFunc, run func(context.Context, string, api.Map) error,
+) *cobra.Command {
 	var number int
 	var r api.Map
 	cmd := c.verb("map "+argument+" VOLUME/PATH[@SNAPSHOT] [--lun N] [--reuse] [--share] [--naa NAA] [--serial S]",
-		short, 2, func(ctx context.Context, args []string) error {
+		short, example, takes(names, c.mappableNames), func(ctx context.Context, args []string) error {
 			r.Image = args[1]
 			if number != -1 {
 				if number < 0 || number > 65535 {
@@ -253,13 +264,15 @@ func (c *cli) mapVerb(argument, short string, run func(context.Context, string, 
 		"Hosts identify a disk by its NAA and serial number. An image gets both when it is first mapped, and\n" +
 		"keeps them through unmap, rename, resize, revert and eject; clones and imports get their own. --naa\n" +
 		"and --serial set them, for example for a disk migrated from another array."
+	c.completeFlag(cmd, "naa", fixedWords(api.NewNAA))
 	return cmd
 }
 
 func (c targetCommands) unmapCommand() *cobra.Command {
 	var force bool
 	cmd := c.verb("unmap IQN VOLUME/PATH|LUN [--force]", "Remove a LUN from a target",
-		2, func(ctx context.Context, args []string) error {
+		"lunarctl target unmap iqn.2026-01.example:vms Volume1/vm1.img", takes(c.targetNames, c.lunNumbers),
+		func(ctx context.Context, args []string) error {
 			if strings.Contains(args[1], "/") {
 				return c.unmapImage(ctx, args[0], args[1], force)
 			}
@@ -312,8 +325,10 @@ func (c targetCommands) restrict(ctx context.Context, args []string) error {
 func (c targetCommands) allowCommand() *cobra.Command {
 	var remove, force bool
 	cmd := c.verb("allow IQN INITIATOR-IQN|all [--remove] [--force]",
-		"Allow an initiator to log in; unlisted ones are refused", 2,
-		func(ctx context.Context, args []string) error {
+		"Allow an initiator to log in; unlisted ones are refused",
+		"lunarctl target allow iqn.2026-01.example:vms iqn.1993-08.org.debian:01:host1\n"+
+			"lunarctl target allow iqn.2026-01.example:vms all",
+		takes(c.targetNames, c.initiatorNames), func(ctx context.Context, args []string) error {
 			if remove {
 				return c.disallow(ctx, args[0], args[1], force)
 			}
@@ -327,16 +342,19 @@ func (c targetCommands) allowCommand() *cobra.Command {
 }
 
 func (c targetCommands) chapCommand() *cobra.Command {
-	return c.chapVerb("IQN", (*api.Client).SetCHAP)
+	return c.chapVerb("IQN",
+		"lunarctl target chap iqn.2026-01.example:vms --user host1 <secret.txt\n"+
+			"lunarctl target chap iqn.2026-01.example:vms --remove",
+		c.targetNames, (*api.Client).SetCHAP)
 }
 
 // chapVerb returns the verb chap of a target, a host or a host group.
 func (c *cli) chapVerb(
-	argument string, set func(*api.Client, context.Context, string, api.SetCHAP) error,
+	argument, example string, names candidateFunc, set func(*api.Client, context.Context, string, api.SetCHAP) error,
 ) *cobra.Command {
 	var r api.SetCHAP
 	cmd := c.verb("chap "+argument+" --user U [--mutual] [--force | --keep-sessions] | --remove",
-		"Set CHAP credentials; the secret is read from standard input", 1,
+		"Set CHAP credentials; the secret is read from standard input", example, takes(names),
 		func(ctx context.Context, args []string) (err error) {
 			if r.Remove == (r.User != "") {
 				return usagef("use either --user or --remove")

@@ -13,8 +13,12 @@ import (
 func (c targetCommands) offerCommand() *cobra.Command {
 	var r api.TargetNodes
 	var all bool
-	cmd := c.verb("offer IQN --nodes NODE,... | --count N | --all", "Choose the nodes on which hosts discover a target", 1,
-		func(ctx context.Context, args []string) error {
+	cmd := c.verb("offer IQN --nodes NODE,... | --count N | --all",
+		"Choose the nodes on which hosts discover a target",
+		"lunarctl target offer iqn.2026-01.example:vms --count 4\n"+
+			"lunarctl target offer iqn.2026-01.example:vms --nodes node1,node2\n"+
+			"lunarctl target offer iqn.2026-01.example:vms --all",
+		takes(c.targetNames), func(ctx context.Context, args []string) error {
 			named := len(r.Nodes) > 0
 			if r.Count < 0 || named && r.Count > 0 || all == (named || r.Count > 0) {
 				return usagef("use exactly one of --nodes, --count with a positive number, or --all")

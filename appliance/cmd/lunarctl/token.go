@@ -19,10 +19,13 @@ type tokenCommands struct{ *cli }
 
 func (c tokenCommands) command() *cobra.Command {
 	return noun("token", "Manage tokens for the remote API; `lunarctl api enable` turns it on", c.createCommand(),
-		c.verb("list", "List the tokens and their last use", 0, c.list),
-		c.verb("revoke NAME", "Revoke a token on all nodes", 1, func(ctx context.Context, args []string) error {
-			return firstError(c.client.RevokeAPIToken(ctx, args[0]), func() error { return c.printDone("token %s is revoked", args[0]) })
-		}), c.endpointCommand())
+		c.verb("list", "List the tokens and their last use", "lunarctl token list", nil, c.list),
+		c.verb("revoke NAME", "Revoke a token on all nodes",
+			"lunarctl token revoke pve", takes(c.tokenNames), func(ctx context.Context, args []string) error {
+				err := c.client.RevokeAPIToken(ctx, args[0])
+				return firstError(err, func() error { return c.printDone("token %s is revoked", args[0]) })
+			}),
+		c.endpointCommand())
 }
 
 func (c tokenCommands) createCommand() *cobra.Command {
@@ -30,7 +33,9 @@ func (c tokenCommands) createCommand() *cobra.Command {
 	var expires string
 	cmd := c.verb("create NAME --role viewer|operator|admin [--volume V]... [--folder F]... "+
 		"[--expires 90d] [--replace]",
-		"Create a token and print it, once", 1, func(ctx context.Context, args []string) (err error) {
+		"Create a token and print it, once",
+		"lunarctl token create pve --role operator --volume Volume1 --folder san >pve.token", takes(noWords),
+		func(ctx context.Context, args []string) (err error) {
 			if r.Name = args[0]; !slices.Contains(api.TokenRoles(), r.Role) {
 				return usagef("--role must be one of %s", strings.Join(api.TokenRoles(), ", "))
 			}
@@ -52,6 +57,7 @@ func (c tokenCommands) createCommand() *cobra.Command {
 	cmd.Flags().StringVar(&expires, "expires", "never", "its lifetime, such as 90d or 12h")
 	cmd.Flags().BoolVar(&r.Replace, "replace", false,
 		"revoke the existing token with this name; the new token keeps its targets")
+	c.completeFlag(cmd, "role", fixedWords(api.TokenRoles()...))
 	return cmd
 }
 
@@ -94,13 +100,14 @@ func tokenScope(t *api.AccessToken) string {
 
 func (c tokenCommands) endpointCommand() *cobra.Command {
 	var pem bool
-	cmd := c.verb("endpoint [--pem]", "Show the remote API's address and fingerprint", 0, func(ctx context.Context, _ []string) error {
-		e, err := c.client.Endpoint(ctx)
-		if err != nil || pem || c.json {
-			return firstError(err, func() error { return c.printOne(e, "%s", display.Lines(e.Certificate)) })
-		}
-		return c.printEndpoint(e)
-	})
+	cmd := c.verb("endpoint [--pem]", "Show the remote API's address and fingerprint",
+		"lunarctl token endpoint --pem >lunar.pem", nil, func(ctx context.Context, _ []string) error {
+			e, err := c.client.Endpoint(ctx)
+			if err != nil || pem || c.json {
+				return firstError(err, func() error { return c.printOne(e, "%s", display.Lines(e.Certificate)) })
+			}
+			return c.printEndpoint(e)
+		})
 	cmd.Flags().BoolVar(&pem, "pem", false, "print the certificate instead, for curl --cacert")
 	return cmd
 }
@@ -109,6 +116,6 @@ func (c tokenCommands) printEndpoint(e api.Endpoint, more ...string) error {
 	return c.printFields(append([]string{"Server", cmp.Or(e.Server, "off: "+e.Reason), "Fingerprint", e.Fingerprint}, more...)...)
 }
 
-func (c shellCompleter) tokenNames(ctx context.Context, _ []string) ([]string, error) {
+func (c *cli) tokenNames(ctx context.Context, _ []string) ([]string, error) {
 	return namesOf(c.client.APITokens(ctx))(func(t *api.AccessToken) string { return t.Name })
 }

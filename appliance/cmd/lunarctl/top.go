@@ -9,6 +9,9 @@ import (
 	"lunar/appliance/cmd/lunarctl/display"
 )
 
+// topOrders completes the flag --by.
+var topOrders = fixedWords(string(api.ByIOPS), string(api.ByBandwidth), string(api.ByLatency))
+
 // topCommands implements `lunarctl top`.
 type topCommands struct{ *cli }
 
@@ -17,8 +20,10 @@ func (c topCommands) command() *cobra.Command {
 	var q api.TopQuery
 	var order string
 	cmd := c.verb("top [--once] [--interval D] [--limit N] [--by ORDER]",
-		"Show the cluster's I/O by node, volume, LUN and initiator, until interrupted", 0,
-		func(ctx context.Context, _ []string) error {
+		"Show the cluster's I/O by node, volume, LUN and initiator, until interrupted",
+		"lunarctl top\n"+
+			"lunarctl top --once --by latency --limit 5",
+		nil, func(ctx context.Context, _ []string) error {
 			q.Order = api.TopOrder(order)
 			if err := q.Fill(); err != nil {
 				return usagef("%v", err)
@@ -34,6 +39,7 @@ func (c topCommands) command() *cobra.Command {
 	f.DurationVar(&q.Window, "interval", api.DefaultTopWindow, "duration of each measurement")
 	f.IntVar(&q.Limit, "limit", api.DefaultTopLimit, "number of LUNs and initiators to show, the busiest first")
 	f.StringVar(&order, "by", string(api.ByIOPS), "sort order: iops, bandwidth or latency")
+	c.completeFlag(cmd, "by", topOrders)
 	return cmd
 }
 

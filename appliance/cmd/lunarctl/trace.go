@@ -24,8 +24,9 @@ const (
 
 func (c traceCommands) heartbeatCommand() *cobra.Command {
 	var length, interval time.Duration
-	cmd := c.verb("heartbeat [--for D] [--interval D]", "Show the node's heartbeats, by peer and network, until interrupted", 0,
-		func(ctx context.Context, _ []string) error {
+	cmd := c.verb("heartbeat [--for D] [--interval D]",
+		"Show the node's heartbeats, by peer and network, until interrupted",
+		"lunarctl trace heartbeat --for 10s", nil, func(ctx context.Context, _ []string) error {
 			if length < 0 || interval < minInterval || interval > maxInterval {
 				return usagef("--for must not be negative, and --interval must be from %v to %v",
 					minInterval, maxInterval)

@@ -16,8 +16,10 @@ func (c traceCommands) ioCommand() *cobra.Command {
 	var q api.TraceQuery
 	var lun int
 	cmd := c.verb("io [--volume V] [--target T] [--lun N] [--slowest N] [--for D]",
-		"Show where this node's I/O spends its time, until interrupted", 0,
-		func(ctx context.Context, _ []string) error {
+		"Show where this node's I/O spends its time, until interrupted",
+		"lunarctl trace io --for 10s\n"+
+			"lunarctl trace io --volume Volume1 --slowest 3",
+		nil, func(ctx context.Context, _ []string) error {
 			if lun < -1 || lun > 0x3fff {
 				return usagef("--lun: %d is not a valid LUN", lun)
 			}

@@ -24,37 +24,42 @@ type updateCommands struct{ *cli }
 
 func (c updateCommands) command() *cobra.Command {
 	var o api.UpdateOptions
-	start := c.waitingVerb("start FILE|URL|- [--force] [--allow-unsigned]", "Update all nodes, one at a time", 1,
+	start := c.waitingVerb("start FILE|URL|- [--force] [--allow-unsigned]", "Update all nodes, one at a time",
+		"lunarctl update start lunar-VERSION.lunar --wait", takes(fileNames),
 		func(ctx context.Context, args []string) (api.ClusterUpdate, error) { return c.start(ctx, args[0], o) })
 	start.Flags().BoolVar(&o.Force, "force", false, "reboot nodes even if that causes an outage")
 	start.Flags().BoolVar(&o.AllowUnsigned, "allow-unsigned", false,
 		"let nodes without a trusted key accept the bundle; only for root on a node")
 	return noun("update", "Rolling updates of a cluster of appliances", start,
-		c.waitingVerb("status", "Show the progress of the latest update", 0,
+		c.waitingVerb("status", "Show the progress of the latest update",
+			"lunarctl update status", nil,
 			func(ctx context.Context, _ []string) (api.ClusterUpdate, error) { return c.client.ClusterUpdate(ctx) }),
-		c.verb("cancel", "Cancel the update; a reboot in progress continues", 0, c.cancel),
-		c.waitingVerb("resume", "Continue an update that has stopped or was canceled", 0,
+		c.verb("cancel", "Cancel the update; a reboot in progress continues", "lunarctl update cancel", nil, c.cancel),
+		c.waitingVerb("resume", "Continue an update that has stopped or was canceled",
+			"lunarctl update resume --wait", nil,
 			func(ctx context.Context, _ []string) (api.ClusterUpdate, error) { return c.client.ResumeUpdate(ctx) }))
 }
 
 // waitingVerb returns a command that prints an update: at once, or with --wait at its end.
 func (c updateCommands) waitingVerb(
-	use, short string, args int, run func(context.Context, []string) (api.ClusterUpdate, error),
+	use, short, example string, args []candidateFunc,
+	run func(context.Context, []string) (api.ClusterUpdate, error),
 ) *cobra.Command {
 	var wait bool
-	cmd := c.verb(use+" [--wait]", short, args, func(ctx context.Context, args []string) error {
-		u, err := run(ctx, args)
-		if err == nil && wait {
-			u, err = c.await(ctx, u)
-		}
-		if err != nil {
-			return err
-		}
-		if err := c.show(&u); err != nil || !wait || u.State == api.UpdateFinished || u.State == api.UpdateNone {
-			return err
-		}
-		return api.Errorf(api.Failed, "the update is %s", u.State).WithHint("`lunarctl update resume` continues it")
-	})
+	cmd := c.verb(use+" [--wait]", short, example, args,
+		func(ctx context.Context, args []string) error {
+			u, err := run(ctx, args)
+			if err == nil && wait {
+				u, err = c.await(ctx, u)
+			}
+			if err != nil {
+				return err
+			}
+			if err := c.show(&u); err != nil || !wait || u.State == api.UpdateFinished || u.State == api.UpdateNone {
+				return err
+			}
+			return api.Errorf(api.Failed, "the update is %s", u.State).WithHint("`lunarctl update resume` continues it")
+		})
 	cmd.Flags().BoolVar(&wait, "wait", false, "follow the update to its end, and fail unless it finishes")
 	return cmd
 }

@@ -29,8 +29,6 @@ func (c *cli) addUsageAids(root *cobra.Command) {
 	help.Install(root, display.Width(c.out))
 	help.Walk(root, func(cmd *cobra.Command) {
 		c.normalizeFlags(cmd)
-		if !cmd.HasSubCommands() {
-			shellCompleter{c}.register(cmd, strings.TrimPrefix(cmd.CommandPath(), "lunarctl "))
-		}
+		c.completeObjectFlags(cmd)
 	})
 }

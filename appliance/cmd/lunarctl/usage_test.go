@@ -2,7 +2,9 @@ package main
 
 import (
 	"bytes"
+	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"unicode/utf8"
@@ -33,10 +35,8 @@ var invocation = regexp.MustCompile(`lunarctl ([^|<>#]*)`)
 // TestExamples checks that each command has an example, and that the example parses.
 func TestExamples(t *testing.T) {
 	root, all := commands(t)
-	seen := map[string]bool{}
 	for _, c := range all {
 		path := strings.TrimPrefix(c.CommandPath(), "lunarctl ")
-		seen[path] = true
 		if c.Example == "" {
 			t.Errorf("%s has no example", path)
 		}
@@ -65,11 +65,6 @@ func TestExamples(t *testing.T) {
 			if err := found.ValidateRequiredFlags(); err != nil {
 				t.Errorf("%q: %v", line, err)
 			}
-		}
-	}
-	for path := range help.Examples {
-		if !seen[path] {
-			t.Errorf("an example is for %q, which is no command", path)
 		}
 	}
 }
@@ -101,27 +96,29 @@ func TestHelpFits(t *testing.T) {
 	}
 }
 
-// TestEveryArgumentCompletes: each argument that a usage names has a way to be completed.
+// TestEveryArgumentCompletes: each argument that a usage names has a way to be completed, and no other argument has.
 func TestEveryArgumentCompletes(t *testing.T) {
+	t.Setenv("LUNAR_SOCKET", filepath.Join(t.TempDir(), "none"))
+	t.Setenv("XDG_CONFIG_HOME", t.TempDir())
 	c := &cli{out: &bytes.Buffer{}, err: &bytes.Buffer{}}
-	table := shellCompleter{c}.arguments()
-	_, all := commands(t)
-	for _, cmd := range all {
-		path := strings.TrimPrefix(cmd.CommandPath(), "lunarctl ")
-		want := 0
-		for _, word := range strings.Fields(cmd.Use)[1:] {
-			if strings.HasPrefix(word, "-") || strings.HasPrefix(word, "[-") {
-				break
+	help.Walk(c.root(), func(cmd *cobra.Command) {
+		if cmd.HasSubCommands() {
+			return
+		}
+		if cmd.ValidArgsFunction == nil {
+			t.Errorf("%s: set ValidArgsFunction with completeArguments", cmd.CommandPath())
+			return
+		}
+		cmd.SetContext(t.Context())
+		names := argumentNames(cmd)
+		repeats := strings.Contains(strings.Join(names, " "), "...")
+		for at := range len(names) + 1 {
+			c.client = nil // a completion connects, unless it is one of file names
+			_, directive := cmd.ValidArgsFunction(cmd, slices.Repeat([]string{"V/a"}, at), "")
+			completes := c.client != nil || directive == cobra.ShellCompDirectiveDefault
+			if want := at < len(names) || repeats; completes != want {
+				t.Errorf("%s: argument %d completes: %t, want %t", cmd.UseLine(), at+1, completes, want)
 			}
-			want++
 		}
-		if !cmd.HasSubCommands() && len(table[path]) != want {
-			t.Errorf("%s (%s): %d arguments complete, want %d", path, cmd.Use, len(table[path]), want)
-		}
-		delete(table, path)
-	}
-	delete(table, "system files show")
-	for path := range table {
-		t.Errorf("%q is no command", path)
-	}
+	})
 }

@@ -13,7 +13,7 @@ import (
 type versionCommands struct{ *cli }
 
 func (c versionCommands) command() *cobra.Command {
-	return c.verb("version", "Print the versions of lunarctl and of the node", 0, c.version)
+	return c.verb("version", "Print the versions of lunarctl and of the node", "lunarctl version", nil, c.version)
 }
 
 // version prints lunarctl's version, and lunard's if the node is reachable.

@@ -14,8 +14,10 @@ import (
 type volumeCommands struct{ *cli }
 
 func (c volumeCommands) command() *cobra.Command {
-	show := c.verb("show VOLUME", "Show a volume, its state on each node and its I/O", 1, c.show)
-	rename := c.verb("rename VOLUME NEW", "Rename a volume; its exports are updated", 2, c.rename)
+	show := c.verb("show VOLUME", "Show a volume, its state on each node and its I/O",
+		"lunarctl volume show Volume1", takes(c.volumeNames), c.show)
+	rename := c.verb("rename VOLUME NEW", "Rename a volume; its exports are updated",
+		"lunarctl volume rename Volume1 Fast", takes(c.volumeNames, noWords), c.rename)
 	redirect := c.redirectCommand()
 	drain := c.drainCommand()
 	repair := c.repairCommand()
@@ -23,7 +25,9 @@ func (c volumeCommands) command() *cobra.Command {
 	eject := c.ejectCommand()
 	online, offline := c.onlineCommand(), c.offlineCommand()
 	return noun("volume", "Back-end LUNs with their file systems",
-		c.addCommand(), c.verb("list", "List the volumes as seen by this node", 0, c.list), c.approveCommand(),
+		c.addCommand(),
+		c.verb("list", "List the volumes as seen by this node", "lunarctl volume list", nil, c.list),
+		c.approveCommand(),
 		show, rename, grow, c.moveCommand(), redirect, online, offline, repair, c.setCommand(), c.replaceCommand(),
 		mirrorCommands(c).command(), drain, eject)
 }
@@ -32,8 +36,11 @@ func (c volumeCommands) addCommand() *cobra.Command {
 	var r api.AddVolume
 	cmd := c.verb("add DEVICE [MIRROR-DEVICE] [--name N] [--format xfs|ext4] [--force] [--take-over] "+
 		"[--allow-unfenced]",
-		"Add a block device, or a mirror of two nodes' disks, as a volume", 1,
-		func(ctx context.Context, args []string) error {
+		"Add a block device, or a mirror of two nodes' disks, as a volume",
+		"lunarctl volume add /dev/disk/by-id/scsi-36001405abcdef --name Volume1 --format xfs\n"+
+			"lunarctl volume add /dev/sdb                # keeps the XFS or ext4 that is there\n"+
+			"lunarctl volume add node1:/dev/nvme1n1 node2:/dev/nvme1n1 --name Volume2 --format xfs",
+		takes(fileNames, noWords), func(ctx context.Context, args []string) error {
 			if err := setDisks(&r, args); err != nil {
 				return err
 			}
@@ -59,7 +66,7 @@ func (c volumeCommands) addCommand() *cobra.Command {
 			}
 			return c.printOne(v, "%s%s", line, display.NoteLines(v.Notes))
 		})
-	oneDisk := cmd.Args
+	oneDisk := exactArgs(cmd.Use, 1)
 	twoDisks := exactArgs(cmd.Use, 2)
 	cmd.Args = func(cmd *cobra.Command, args []string) error {
 		if len(args) < 2 {
@@ -76,12 +83,14 @@ func (c volumeCommands) addCommand() *cobra.Command {
 		"with --format: erase the data on the device; without: accept an unreadable volume ID")
 	cmd.Flags().BoolVar(&r.TakeOver, "take-over", false, takeOverHelp)
 	cmd.Flags().BoolVar(&r.AllowUnfenced, "allow-unfenced", false, allowUnfencedHelp)
+	c.completeFlag(cmd, "format", fixedWords("xfs", "ext4"))
 	return cmd
 }
 
 func (c volumeCommands) moveCommand() *cobra.Command {
 	var to string
-	cmd := c.verb("move VOLUME [--to NODE]", "Make another node the coordinator; I/O continues", 1,
+	cmd := c.verb("move VOLUME [--to NODE]", "Make another node the coordinator; I/O continues",
+		"lunarctl volume move Volume1 --to node2", takes(c.volumeNames),
 		func(ctx context.Context, args []string) error {
 			m, err := c.client.MoveVolume(ctx, args[0], to)
 			if err != nil {
@@ -90,6 +99,7 @@ func (c volumeCommands) moveCommand() *cobra.Command {
 			return c.printOne(m, "%s: %s is the coordinator, epoch %d", m.Volume, m.Node, m.Epoch)
 		})
 	cmd.Flags().StringVar(&to, "to", "", "node (default: the best one)")
+	c.completeFlag(cmd, "to", c.nodeNames)
 	return cmd
 }
 
@@ -150,7 +160,8 @@ func (c volumeCommands) rename(ctx context.Context, args []string) error {
 
 func (c volumeCommands) redirectCommand() *cobra.Command {
 	var all bool
-	cmd := c.verb("redirect VOLUME on|off [--all-nodes]", "Send this node's I/O through the coordinator", 2,
+	cmd := c.verb("redirect VOLUME on|off [--all-nodes]", "Send this node's I/O through the coordinator",
+		"lunarctl volume redirect Volume1 on", takes(c.volumeNames, fixedWords("on", "off")),
 		func(ctx context.Context, args []string) error {
 			on, err := parseOnOff(args[1])
 			if err != nil {

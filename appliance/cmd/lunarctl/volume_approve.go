@@ -19,8 +19,8 @@ func (c volumeCommands) approveCommand() *cobra.Command {
 	var r api.ApproveSetup
 	var yes bool
 	cmd := c.verb("approve VOLUME [--yes] [--node NODE] [--force] [--discard]",
-		"Review and approve the hooks, schedules and tokens that came with a volume", 1,
-		func(ctx context.Context, args []string) error {
+		"Review and approve the hooks, schedules and tokens that came with a volume",
+		"lunarctl volume approve Volume1", takes(c.volumeNames), func(ctx context.Context, args []string) error {
 			w, err := c.client.WaitingSetup(ctx, args[0])
 			if err != nil || w.Digest == "" {
 				return firstError(err, func() error {

@@ -13,7 +13,9 @@ import (
 func (c volumeCommands) replaceCommand() *cobra.Command {
 	var r api.ReplaceVolume
 	cmd := c.verb("replace VOLUME DEVICE [--erase] [--force] [--take-over] [--allow-unfenced]",
-		"Replace a volume's lost disk", 2, func(ctx context.Context, args []string) error {
+		"Replace a volume's lost disk",
+		"lunarctl volume replace Volume1 /dev/disk/by-id/scsi-36001405fedcba", takes(c.volumeNames, fileNames),
+		func(ctx context.Context, args []string) error {
 			r.Device = args[1]
 			var v api.ReplacedVolume
 			err := c.withProgress(ctx, r.Device, func() (err error) {
@@ -41,8 +43,12 @@ func (c volumeCommands) setCommand() *cobra.Command {
 	var allow, unit, format, defragment string
 	cmd := c.verb("set VOLUME --allow-unfenced on|off | --allocation-unit S | --snapshot-format F | "+
 		"--auto-defragment on|off|B",
-		"Change a volume's setting, while it is in use", 1,
-		func(ctx context.Context, args []string) error {
+		"Change a volume's setting, while it is in use",
+		"lunarctl volume set Volume1 --allow-unfenced on\n"+
+			"lunarctl volume set Volume1 --allocation-unit 16KiB\n"+
+			"lunarctl volume set Volume1 --snapshot-format reflink\n"+
+			"lunarctl volume set Volume1 --auto-defragment 50MiB",
+		takes(c.volumeNames), func(ctx context.Context, args []string) error {
 			given := slices.DeleteFunc([]string{allow, unit, format, defragment}, func(s string) bool { return s == "" })
 			switch {
 			case len(given) != 1:
@@ -74,6 +80,9 @@ func (c volumeCommands) setCommand() *cobra.Command {
 		"format of new snapshots: copy-before-write (default) or reflink")
 	cmd.Flags().StringVar(&defragment, "auto-defragment", "",
 		"defragment images in the background: on, off, or maximum bytes per second; initially on, with 16MiB")
+	c.completeFlag(cmd, "allow-unfenced", fixedWords("on", "off"))
+	c.completeFlag(cmd, "auto-defragment", fixedWords("on", "off"))
+	c.completeFlag(cmd, "snapshot-format", fixedWords("reflink", "copy-before-write"))
 	return cmd
 }
 
@@ -116,7 +125,8 @@ func (c volumeCommands) setAllocationUnit(ctx context.Context, volume, size stri
 
 func (c volumeCommands) ejectCommand() *cobra.Command {
 	var force bool
-	cmd := c.verb("eject VOLUME [--force]", "Remove a volume from the cluster; its files are kept", 1,
+	cmd := c.verb("eject VOLUME [--force]", "Remove a volume from the cluster; its files are kept",
+		"lunarctl volume eject Volume1", takes(c.volumeNames),
 		func(ctx context.Context, args []string) error { return c.eject(ctx, args, force) })
 	cmd.Flags().BoolVar(&force, "force", false, "do not convert copy-before-write snapshots: only Lunar can read them")
 	return cmd

@@ -18,7 +18,10 @@ func (c volumeCommands) drainCommand() *cobra.Command {
 	var to []string
 	var cmd *cobra.Command
 	cmd = c.verb("drain VOLUME [--to VOLUME]... [--dry-run] [--bandwidth B] [--no-wait] [--cancel]",
-		"Move all images off a volume while hosts use them", 1, func(ctx context.Context, args []string) error {
+		"Move all images off a volume while hosts use them",
+		"lunarctl volume drain Volume1 --dry-run\n"+
+			"lunarctl volume drain Volume1 --to Volume2 --to Volume3",
+		takes(c.volumeNames), func(ctx context.Context, args []string) error {
 			err := refuseBeside(cmd.Flags(), "cancel", "to", "dry-run", "bandwidth", "force")
 			switch {
 			case err != nil:
@@ -33,6 +36,7 @@ move. The moves continue if this command exits; repeat it to follow them. It fai
 ends up empty.`
 	run.addFlags(cmd.Flags(), "stop all moves off the volume; images that have moved stay where they are")
 	cmd.Flags().StringArrayVar(&to, "to", nil, "a volume to choose from; may be repeated (default: all others)")
+	c.completeFlag(cmd, "to", c.volumeNames)
 	return cmd
 }
 

@@ -14,8 +14,10 @@ const spaceLimit = 5 * time.Second
 
 func (c volumeCommands) growCommand() *cobra.Command {
 	var auto string
-	cmd := c.verb("grow VOLUME [--auto on|off]", "Extend a volume to the size of its LUN, while it is in use", 1,
-		func(ctx context.Context, args []string) error {
+	cmd := c.verb("grow VOLUME [--auto on|off]", "Extend a volume to the size of its LUN, while it is in use",
+		"lunarctl volume grow Volume1\n"+
+			"lunarctl volume grow Volume1 --auto on",
+		takes(c.volumeNames), func(ctx context.Context, args []string) error {
 			if auto == "" {
 				return c.grow(ctx, args[0])
 			}
@@ -27,6 +29,7 @@ func (c volumeCommands) growCommand() *cobra.Command {
 		})
 	cmd.Flags().StringVar(&auto, "auto", "",
 		"on: grow automatically whenever the LUN grows; off: grow only with this command")
+	c.completeFlag(cmd, "auto", fixedWords("on", "off"))
 	return cmd
 }
 

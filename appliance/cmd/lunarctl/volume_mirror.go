@@ -20,10 +20,13 @@ type mirrorCommands struct{ *cli }
 
 func (c mirrorCommands) command() *cobra.Command {
 	return noun("mirror", "Manage the copies of a mirrored volume", c.addCommand(), c.replaceCommand(),
-		c.verb("cancel-replace VOLUME", "Cancel a replacement; the copy stays on its old disk", 1, c.cancelReplace),
-		c.verb("remove VOLUME NODE", "Remove a node's copy; the volume continues with the rest", 2, c.remove),
+		c.verb("cancel-replace VOLUME", "Cancel a replacement; the copy stays on its old disk",
+			"lunarctl volume mirror cancel-replace Volume1", takes(c.volumeNames), c.cancelReplace),
+		c.verb("remove VOLUME NODE", "Remove a node's copy; the volume continues with the rest",
+			"lunarctl volume mirror remove Volume1 node2", takes(c.volumeNames, c.nodeNames), c.remove),
 		c.useCommand(), c.verifyCommand(),
-		c.verb("limit VOLUME BANDWIDTH|default", "Limit the bandwidth of resyncs and verifications", 2, c.limit))
+		c.verb("limit VOLUME BANDWIDTH|default", "Limit the bandwidth of resyncs and verifications",
+			"lunarctl volume mirror limit Volume1 200MiB", takes(c.volumeNames, fixedWords("default")), c.limit))
 }
 
 // parseMirrorDisk parses NODE:DEVICE. A device's path may contain colons, and a node's name has no slash.
@@ -60,10 +63,11 @@ func (c mirrorCommands) printCopies(v api.Volume, err error) error {
 
 // newDiskCommand returns a command that overwrites a disk.
 func (c mirrorCommands) newDiskCommand(
-	verb, short string, send func(*api.Client, context.Context, string, api.AddMirrorCopy) (api.Volume, error),
+	verb, short, example string,
+	send func(*api.Client, context.Context, string, api.AddMirrorCopy) (api.Volume, error),
 ) *cobra.Command {
 	var r api.AddMirrorCopy
-	cmd := c.verb(verb+" VOLUME NODE:DEVICE [--force] [--take-over]", short, 2,
+	cmd := c.verb(verb+" VOLUME NODE:DEVICE [--force] [--take-over]", short, example, takes(c.volumeNames, noWords),
 		func(ctx context.Context, args []string) (err error) {
 			if r.MirrorDisk, err = parseMirrorDisk(args[1]); err != nil {
 				return err
@@ -76,14 +80,16 @@ func (c mirrorCommands) newDiskCommand(
 }
 
 func (c mirrorCommands) addCommand() *cobra.Command {
-	cmd := c.newDiskCommand("add", "Add a second or third copy; it resyncs in the background", (*api.Client).AddMirrorCopy)
+	cmd := c.newDiskCommand("add", "Add a second or third copy; it resyncs in the background",
+		"lunarctl volume mirror add Volume1 node3:/dev/nvme1n1", (*api.Client).AddMirrorCopy)
 	cmd.Long = cmd.Short + ". To replace a server, add a copy on the new one,\n" +
 		"and remove the old copy once the new one is current."
 	return cmd
 }
 
 func (c mirrorCommands) replaceCommand() *cobra.Command {
-	cmd := c.newDiskCommand("replace", "Move a node's copy to another of its disks", (*api.Client).ReplaceMirrorDisk)
+	cmd := c.newDiskCommand("replace", "Move a node's copy to another of its disks",
+		"lunarctl volume mirror replace Volume1 node2:/dev/nvme2n1", (*api.Client).ReplaceMirrorDisk)
 	cmd.Long = cmd.Short + ". The new disk is filled in the background. The old disk stays in use\n" +
 		"until then, so the volume keeps its redundancy, and is then released."
 	return cmd
@@ -99,7 +105,8 @@ func (c mirrorCommands) remove(ctx context.Context, args []string) error {
 
 func (c mirrorCommands) useCommand() *cobra.Command {
 	var r api.UseMirrorCopy
-	cmd := c.verb("use VOLUME NODE [--accept-loss]", "Bring a volume online from a copy that may lack writes", 2,
+	cmd := c.verb("use VOLUME NODE [--accept-loss]", "Bring a volume online from a copy that may lack writes",
+		"lunarctl volume mirror use Volume1 node2 --accept-loss", takes(c.volumeNames, c.nodeNames),
 		func(ctx context.Context, args []string) error {
 			r.Node = args[1]
 			return c.printCopies(c.client.UseMirrorCopy(ctx, args[0], r))
@@ -112,7 +119,8 @@ func (c mirrorCommands) useCommand() *cobra.Command {
 
 func (c mirrorCommands) verifyCommand() *cobra.Command {
 	var noWait bool
-	cmd := c.verb("verify VOLUME [--no-wait]", "Compare the copies, while the volume is in use", 1,
+	cmd := c.verb("verify VOLUME [--no-wait]", "Compare the copies, while the volume is in use",
+		"lunarctl volume mirror verify Volume1", takes(c.volumeNames),
 		func(ctx context.Context, args []string) error {
 			v, err := c.client.VerifyMirror(ctx, args[0])
 			switch {

@@ -19,8 +19,8 @@ const offlineLimit = 60 * time.Second
 
 func (c volumeCommands) onlineCommand() *cobra.Command {
 	var notify bool
-	cmd := c.verb("online VOLUME [--notify]", "Bring a volume back online on this node", 1,
-		func(ctx context.Context, args []string) error {
+	cmd := c.verb("online VOLUME [--notify]", "Bring a volume back online on this node",
+		"lunarctl volume online Volume1", takes(c.volumeNames), func(ctx context.Context, args []string) error {
 			if notify {
 				return c.runUnit(ctx, unescapeInstance(args[0]))
 			}
@@ -38,8 +38,8 @@ func (c volumeCommands) onlineCommand() *cobra.Command {
 
 func (c volumeCommands) offlineCommand() *cobra.Command {
 	var force bool
-	cmd := c.verb("offline VOLUME [--force]", "Take a volume offline on this node, until `online`", 1,
-		func(ctx context.Context, args []string) error {
+	cmd := c.verb("offline VOLUME [--force]", "Take a volume offline on this node, until `online`",
+		"lunarctl volume offline Volume1", takes(c.volumeNames), func(ctx context.Context, args []string) error {
 			if err := c.client.OfflineVolume(ctx, args[0], force); err != nil {
 				return err
 			}

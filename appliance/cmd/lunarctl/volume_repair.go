@@ -18,7 +18,10 @@ func (c volumeCommands) repairCommand() *cobra.Command {
 	var offline bool
 	cmd := c.verb("repair VOLUME [--check-only [--offline]|--no-check] [--defragment VOLUME/PATH]... [--unshare] "+
 		"[--trim] [--bandwidth B] [--wait] [--force]",
-		"Check a volume, and repair it when needed; I/O waits and does not fail", 1,
+		"Check a volume, and repair it when needed; I/O waits and does not fail",
+		"lunarctl volume repair Volume1 --check-only\n"+
+			"lunarctl volume repair Volume1 --trim --defragment Volume1/vm1.img",
+		takes(c.volumeNames),
 		func(ctx context.Context, args []string) error { return c.repair(ctx, args[0], r, offline) })
 	cmd.Long = `Check a volume's file system, and repair it if it is damaged. This runs on the coordinator.
 
@@ -50,6 +53,7 @@ I/O.`
 	f.BoolVar(&r.Wait, "wait", false, "pause I/O for as long as necessary: I/O fails after a minute")
 	f.BoolVar(&r.Force, "force", false,
 		"discard a log that cannot be replayed, and zero metadata in bad sectors: recent changes or images can be lost")
+	c.completeFlag(cmd, "defragment", c.imageNames)
 	return cmd
 }
 

@@ -17,27 +17,35 @@ import (
 type webCommands struct{ *cli }
 
 func (c webCommands) command() *cobra.Command {
-	passwd := c.verb("passwd NAME", "Change a user's password, which is read from standard input", 1, c.passwd)
-	remove := c.verb("remove NAME", "Remove a user and end their sessions", 1, func(ctx context.Context, args []string) error {
-		err := c.client.RemoveWebUser(ctx, args[0])
-		if api.CodeOf(err) == api.NotFound {
-			return c.printDone("there is no user %s: nothing to remove", args[0])
-		}
-		return firstError(err, func() error { return c.printDone("%s is removed", args[0]) })
-	})
+	passwd := c.verb("passwd NAME", "Change a user's password, which is read from standard input",
+		"lunarctl web user passwd ada", takes(c.webUserNames), c.passwd)
+	remove := c.verb("remove NAME", "Remove a user and end their sessions",
+		"lunarctl web user remove ada", takes(c.webUserNames), func(ctx context.Context, args []string) error {
+			err := c.client.RemoveWebUser(ctx, args[0])
+			if api.CodeOf(err) == api.NotFound {
+				return c.printDone("there is no user %s: nothing to remove", args[0])
+			}
+			return firstError(err, func() error { return c.printDone("%s is removed", args[0]) })
+		})
 	user := noun("user", "Manage the web console's users, for all nodes", c.addUserCommand(), passwd, remove,
-		c.verb("reset-totp NAME", "Turn off two-factor authentication for a user who lost the device", 1, c.resetTOTP),
-		c.verb("list", "List the users", 0, c.listUsers))
+		c.verb("reset-totp NAME", "Turn off two-factor authentication for a user who lost the device",
+			"lunarctl web user reset-totp ada", takes(c.webUserNames), c.resetTOTP),
+		c.verb("list", "List the users", "lunarctl web user list", nil, c.listUsers))
 	var address string
-	enable := c.verb("enable [--address HOST:PORT]", "Turn this node's console on, now and after restarts", 0,
-		func(ctx context.Context, _ []string) error { return c.enable(ctx, address) })
+	enable := c.verb("enable [--address HOST:PORT]", "Turn this node's console on, now and after restarts",
+		"lunarctl web enable\n"+
+			"lunarctl web enable --address 127.0.0.1:9443",
+		nil, func(ctx context.Context, _ []string) error { return c.enable(ctx, address) })
 	enable.Flags().StringVar(&address, "address", "", "listen address (default: the current address, or [::]:9443)")
-	disable := c.verb("disable", "Turn this node's console off", 0, func(ctx context.Context, _ []string) error {
-		w, err := c.client.SetWeb(ctx, api.SetWeb{})
-		return firstError(err, func() error { return c.printOne(w, "the console of %s is off", w.Node) })
-	})
+	disable := c.verb("disable", "Turn this node's console off",
+		"lunarctl web disable", nil, func(ctx context.Context, _ []string) error {
+			w, err := c.client.SetWeb(ctx, api.SetWeb{})
+			return firstError(err, func() error { return c.printOne(w, "the console of %s is off", w.Node) })
+		})
 	return noun("web", "Manage the web console", enable, disable, c.setupCommand(), c.oneTimePasswordCommand(),
-		c.verb("status", "Show the console's listen address and certificate on this node", 0, c.status), user)
+		c.verb("status", "Show the console's listen address and certificate on this node",
+			"lunarctl web status", nil, c.status),
+		user)
 }
 
 func (c webCommands) enable(ctx context.Context, address string) error {
@@ -56,7 +64,8 @@ func (c webCommands) enable(ctx context.Context, address string) error {
 
 func (c webCommands) addUserCommand() *cobra.Command {
 	var r api.AddWebUser
-	cmd := c.verb("add NAME [--role admin|read-only]", "Add a user; the password is read from standard input", 1,
+	cmd := c.verb("add NAME [--role admin|read-only]", "Add a user; the password is read from standard input",
+		"lunarctl web user add ada --role admin", takes(noWords),
 		func(ctx context.Context, args []string) (err error) {
 			if r.Role != api.WebAdmin && r.Role != api.WebReadOnly {
 				return usagef("--role must be %s or %s", api.WebAdmin, api.WebReadOnly)
@@ -72,6 +81,7 @@ func (c webCommands) addUserCommand() *cobra.Command {
 			return c.printOne(u, "%s may sign in, %s", u.Name, u.Role)
 		})
 	cmd.Flags().StringVar(&r.Role, "role", api.WebReadOnly, "admin: can view and change; read-only: can only view")
+	c.completeFlag(cmd, "role", fixedWords(api.WebAdmin, api.WebReadOnly))
 	return cmd
 }
 

@@ -19,9 +19,11 @@ func (c webCommands) setupCommand() *cobra.Command {
 		}
 	}
 	return noun("setup", "Whether console administrators can create or join a cluster and admit nodes",
-		c.verb("on", "Make console administrators as powerful as root for a day", 0, set(true)),
-		c.verb("off", "Allow only root to admit nodes, and revoke the console's join codes", 0, set(false)),
-		c.verb("status", "Show whether browser setup is on", 0, c.setupStatus))
+		c.verb("on", "Make console administrators as powerful as root for a day",
+			"lunarctl web setup on", nil, set(true)),
+		c.verb("off", "Allow only root to admit nodes, and revoke the console's join codes",
+			"lunarctl web setup off", nil, set(false)),
+		c.verb("status", "Show whether browser setup is on", "lunarctl web setup status", nil, c.setupStatus))
 }
 
 func (c webCommands) setupStatus(ctx context.Context, _ []string) error {
@@ -39,8 +41,8 @@ func (c webCommands) setupStatus(ctx context.Context, _ []string) error {
 }
 
 func (c webCommands) oneTimePasswordCommand() *cobra.Command {
-	return c.verb("one-time-password", "Issue a password that creates or resets one administrator within an hour", 0,
-		func(ctx context.Context, _ []string) error {
+	return c.verb("one-time-password", "Issue a password that creates or resets one administrator within an hour",
+		"lunarctl web one-time-password", nil, func(ctx context.Context, _ []string) error {
 			p, err := c.client.IssueOneTimePassword(ctx)
 			if err != nil {
 				return err

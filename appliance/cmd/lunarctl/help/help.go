@@ -1,5 +1,5 @@
-// Package help has what lunarctl tells users about its own commands: examples, suggestions, the wording
-// of usage errors, and the layout of the help.
+// Package help has what lunarctl tells users about its own commands: suggestions, the wording of
+// usage errors, and the layout of the help.
 package help
 
 import (
@@ -40,7 +40,8 @@ var aliases = map[string][]string{"list": {"ls"}, "delete": {"rm"}, "remove": {"
 // lettersPerTypo scales suggestions: one wrong letter is tolerated per this many letters typed.
 const lettersPerTypo = 3
 
-// Install adds aliases, suggestions and examples to all commands, and lays their help out for so many columns.
+// Install adds aliases and suggestions to all commands, gives nouns the examples of their verbs, and lays the help out
+// for so many columns.
 func Install(root *cobra.Command, columns int) {
 	layOut(root, columns)
 	Walk(root, func(cmd *cobra.Command) {
@@ -50,10 +51,11 @@ func Install(root *cobra.Command, columns int) {
 	})
 }
 
-// exampleOf returns a command's examples; for a noun, the first of each of its verbs.
+// exampleOf returns a command's examples; for a noun, the first of each of its verbs. Walk reaches a noun
+// before its verbs, so their examples are not indented yet.
 func exampleOf(cmd *cobra.Command) string {
-	if own := Examples[strings.TrimPrefix(cmd.CommandPath(), "lunarctl ")]; own != "" {
-		return own
+	if cmd.Example != "" {
+		return cmd.Example
 	}
 	var lines []string
 	for _, verb := range cmd.Commands() {
