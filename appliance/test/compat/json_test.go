@@ -18,67 +18,19 @@ import (
 	"lunar/appliance/service/transfer/diskfile"
 )
 
-// jsonArguments holds the arguments with which each command is run against sampleNode.
+// jsonArguments holds the arguments for the commands whose first example cannot run against sampleNode, or prints
+// other fields than the recorded ones. All other commands are run as their first example.
 var jsonArguments = map[string]string{
-	"status": "", "version": "", "log": "", "top": "--once", "session list": "",
-	"host create": "x --initiator x", "host set": "x --add x", "host chap": "x --remove",
-	"host map": "x x/x", "host unmap": "x x", "host instructions": "x", "host delete": "x",
-	"host-group create": "x", "host-group set": "x --add x", "host-group chap": "x --remove",
-	"host-group map": "x x/x", "host-group unmap": "x x", "host-group instructions": "x", "host-group delete": "x",
-	"host-group list": "", "host-group show": "x",
-	"host list": "", "host show": "x", "host forget-paths": "x", "node forget-paths": "x",
-	"node san show": "", "node san connect": "x --portal x", "node san disconnect": "x", "node san rescan": "",
-	"node fence-device list": "", "node fence-device set": "x --address x --user x",
-	"node fence-device test": "x", "node fence-device remove": "x",
-	"trace io": "", "trace heartbeat": "--for 1ms",
-	"volume add": "x", "volume list": "", "volume show": "x", "volume rename": "x y", "volume move": "x", "volume grow": "x",
-	"volume redirect": "x on", "volume online": "x", "volume offline": "x", "volume eject": "x", "volume repair": "x",
-	"volume replace": "x x", "volume set": "x --allow-unfenced on", "volume approve": "x --yes",
-	"volume mirror replace": "x x:x", "volume mirror cancel-replace": "x",
-	"volume mirror add": "x x:x", "volume mirror remove": "x x", "volume mirror use": "x x --accept-loss",
-	"volume mirror verify": "x --no-wait", "volume mirror limit": "x default",
-	"image create": "x/x --size 1GiB", "image list": "", "image show": "x/x", "image resize": "x/x --size 1GiB",
-	"image rename": "x/x x/y", "image clone": "x/x x/y", "image delete": "x/x", "image hook": "x/x",
-	"image limit": "x/x --iops 100", "image limits": "", "image recovered": "", "image recover": "x",
-	"snapshot create": "x/x", "snapshot list": "", "snapshot delete": "x/x@x", "snapshot revert": "x/x@x",
-	"image move": "x/x y --no-wait", "image moves": "--all", "volume drain": "x --no-wait",
-	"snapshot measure": "x", "snapshot convert": "x",
-	"snapshot diff": "x/x@x x/x@y", "backup begin": "x", "backup end": "x", "backup list": "",
-	"backup run": "x --to /x", "backup points": "--from /x", "backup restore": "x/x --from /x",
-	"backup destination add": "x x:/x", "backup destination list": "", "backup destination test": "x",
-	"backup destination purge":  "x",
-	"backup destination remove": "x",
-	"backup verify":             "--from /x", "backup exempt": "x/x",
-	"backup pin": "x --from /x", "backup unpin": "x --from /x", "backup map": "x/x --from /x --allow x",
-	"backup unmap": "x", "backup mappings": "",
-	"backup delete": "x/x --from /x", "backup prune": "x --from /x --keep 1",
-	"target create": "x", "target list": "", "target show": "x", "target delete": "x", "target map": "x x/x",
-	"target restrict": "x", "session end": "x",
-	"target unmap": "x 1", "target allow": "x x", "target chap": "x --remove", "target offer": "x --all",
-	"cluster init": "", "cluster status": "", "cluster token": "", "cluster join": "x --token x", "cluster leave": "",
-	"cluster validate": "", "cluster save": "saved --unencrypted",
-	"node list": "", "node show": "x", "node drain": "x", "node resume": "x", "node evict": "x",
-	"node fence": "x", "cluster shutdown": "",
-	"job list": "", "job show": "x", "job wait": "x", "job cancel": "x",
-	"network list": "", "network set": "x --role none",
-	"web enable": "", "web disable": "", "api enable": "", "api disable": "", "node rename": "x y",
-	"web setup on": "", "web setup off": "", "web setup status": "", "web one-time-password": "",
-	"node network show": "x", "node network set": "x x --dhcp", "node network remove": "x x",
-	"node network servers": "x", "node network apply": "x x", "node network confirm": "x", "node network rollback": "x",
-	"node machine": "x", "node reboot": "x", "update status": "", "update cancel": "", "update resume": "",
-	"web status": "", "web user add": "x", "web user passwd": "x", "web user remove": "x", "web user list": "",
-	"history image": "", "history volume": "", "history host": "", "history capacity": "", "web user reset-totp": "x",
-	"alert problems": "", "alert acknowledge": "x", "alert mute": "x", "alert unmute": "x", "alert silences": "",
-	"alert add": "x --type slack", "alert list": "", "alert remove": "x", "alert test": "x",
-	"schedule create": "x trim x --when daily", "schedule delete": "x", "schedule list": "", "schedule pause": "x",
-	"schedule resume": "x", "schedule run": "x", "schedule set": "x --when daily", "schedule show": "x",
-	"replica create": "x x --site x --to x", "replica list": "", "replica show": "x", "replica set": "x --rate 0",
-	"replica pause": "x", "replica resume": "x", "replica run": "x", "replica test": "x", "replica seed": "x --from /x",
-	"replica failover": "x --yes", "replica release": "x --yes", "replica delete": "x",
-	"replica confirm": "x --yes", "replica verify": "x", "replica pin": "x x", "replica unpin": "x x",
-	"site token": "x", "site pair": "x --token x", "site list": "", "site show": "x", "site set": "x --keep 1",
-	"site remove":  "x",
-	"token create": "x --role viewer", "token endpoint": "", "token list": "", "token revoke": "x",
+	"top": "--once", "trace heartbeat": "--for 1ms",
+	"cluster save": "saved --unencrypted", "cluster shutdown": "", "node network apply": "x x",
+	"host chap": "x --remove", "host-group chap": "x --remove", "target chap": "x --remove",
+	"host unmap": "x x", "host-group unmap": "x x", "target unmap": "x 1",
+	"image move": "x/x y --no-wait", "volume drain": "x --no-wait", "volume mirror verify": "x --no-wait",
+	"image hook": "x/x", "node fence": "x", "volume approve": "x --yes", "update resume": "",
+	"backup restore": "x/x --from /x", "backup destination add": "x x:/x", "site pair": "x --token x",
+	"replica failover": "x --yes", "replica release": "x --yes", "replica confirm": "x --yes",
+	"token endpoint": "", "target show": "x", "target offer": "x --all",
+	"host show": "x", "host instructions": "x", "host-group show": "x", "host-group instructions": "x",
 }
 
 // jsonResults holds the results of the commands that are not run, because they need a real node or
@@ -103,17 +55,36 @@ var jsonResults = map[string]any{
 var withoutJSON = regexp.MustCompile(`^(help|completion|profile (set|remove)|support bundle|` +
 	`system (agent|confirm|console|convert|files|install|keep|network|reboot|run|san))\b`)
 
-func TestEveryCommandHasJSONFields(t *testing.T) {
+// TestEverySystemCommandHasJSONFields covers the commands that jsonCommands leaves out.
+func TestEverySystemCommandHasJSONFields(t *testing.T) {
 	list, err := os.ReadFile("testdata/lunarctl.txt")
 	must(t, err)
-	commands := regexp.MustCompile(`(?m)^lunarctl((?: [a-z][\w-]*)+)$`).FindAllStringSubmatch(string(list), -1)
-	for _, m := range commands {
-		name := strings.TrimSpace(m[1])
-		isNoun := slices.ContainsFunc(commands, func(other []string) bool { return strings.HasPrefix(other[0], m[0]+" ") })
-		if _, runs := jsonArguments[name]; !runs && !isNoun && jsonResults[name] == nil && !withoutJSON.MatchString(name) {
-			t.Errorf("add %q to jsonArguments", name)
+	for _, m := range regexp.MustCompile(`(?m)^lunarctl (system(?: [a-z][\w-]*)+)$`).FindAllStringSubmatch(string(list), -1) {
+		if jsonResults[m[1]] == nil && !withoutJSON.MatchString(m[1]) {
+			t.Errorf("add %q with the type that it prints to jsonResults, or to withoutJSON, in json_test.go", m[1])
 		}
 	}
+}
+
+// jsonCommands returns the arguments for each command that is run. The system commands would change this machine.
+func (p programRunner) jsonCommands(t *testing.T) map[string]string {
+	commands := map[string]string{}
+	p.walkHelp(t, "lunarctl", func(command string, help helpText) {
+		name := strings.TrimPrefix(command, "lunarctl ")
+		if help.section("Available Commands") != "" || jsonResults[name] != nil || withoutJSON.MatchString(name) ||
+			strings.HasPrefix(name, "system ") {
+			return
+		}
+		// The call ends at a pipe, a redirection or a comment.
+		example := regexp.MustCompile(command + `([^|<>#\n]*)`).FindStringSubmatch(help.section("Examples"))
+		if example == nil {
+			t.Errorf("%s has no example", command)
+			return
+		}
+		commands[name] = example[1]
+	})
+	maps.Copy(commands, jsonArguments)
+	return commands
 }
 
 // sampleNode answers every route with a value of its response type in which no field is empty.
@@ -157,12 +128,15 @@ func (p programRunner) jsonFields(t *testing.T) (entries []string) {
 		}
 		entries = append(entries, jsonPaths(command+": ", value)...)
 	}
-	for _, command := range slices.Sorted(maps.Keys(jsonArguments)) {
-		stdout, stderr, code := p.run(t, "lunarctl --json "+command+" "+jsonArguments[command])
+	commands := p.jsonCommands(t)
+	for _, command := range slices.Sorted(maps.Keys(commands)) {
+		stdout, stderr, code := p.run(t, "lunarctl --json "+command+" "+commands[command])
 		// Their samples have left an image out, missed a folder, and failed a test or a verification.
 		failing := []string{"backup run", "backup points", "backup destination test", "replica verify", "image recover"}
 		if code != 0 && !slices.Contains(failing, command) {
-			t.Errorf("%s: exit code %d: %s", command, code, stderr)
+			t.Errorf("%s %s: exit code %d: %s"+
+				"Add the row %[1]q: \"ARGUMENTS\" to jsonArguments in json_test.go, with arguments that need no file, "+
+				"no confirmation and no wait. The node names every object x.", command, commands[command], code, stderr)
 			continue
 		}
 		add(command, stdout)

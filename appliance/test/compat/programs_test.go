@@ -60,7 +60,10 @@ func (p programRunner) run(t *testing.T, line string) (stdout, stderr string, co
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), runLimit)
 	defer cancel()
-	args := strings.Fields(line)
+	args := shellWord.FindAllString(line, -1)
+	for i := range args {
+		args[i] = strings.Trim(args[i], "'")
+	}
 	cmd := exec.CommandContext(ctx, filepath.Join(p.bin, args[0]), args[1:]...)
 	var out, messages strings.Builder
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = strings.NewReader("a long secret\n"), &out, &messages
@@ -83,6 +86,7 @@ func (p programRunner) serve(t *testing.T, h http.Handler) {
 }
 
 var (
+	shellWord      = regexp.MustCompile(`'[^']*'|\S+`)
 	commandLine    = regexp.MustCompile(`(?m)^  ([a-z][\w-]*) `)
 	flagLine       = regexp.MustCompile(`(?m)^  (?:(-\w), |    )(--[\w-]+)( \w+)?`)
 	daemonFlagLine = regexp.MustCompile(`(?m)^  (-[\w-]+)( \S+)?`)
@@ -103,32 +107,44 @@ func (p programRunner) commands(t *testing.T) []string {
 	return entries
 }
 
-func (p programRunner) commandsBelow(t *testing.T, command string) []string {
-	help, _, _ := p.run(t, command+" --help")
-	section := func(title string) string {
-		_, rest, _ := strings.Cut(help, "\n"+title+":\n")
-		text, _, _ := strings.Cut(rest, "\n\n")
-		return text
+// helpText is what --help prints.
+type helpText string
+
+func (h helpText) section(title string) string {
+	_, rest, _ := strings.Cut(string(h), "\n"+title+":\n")
+	text, _, _ := strings.Cut(rest, "\n\n")
+	return text
+}
+
+// walkHelp calls visit for a command and all commands that the help lists below it.
+func (p programRunner) walkHelp(t *testing.T, command string, visit func(command string, help helpText)) {
+	stdout, _, _ := p.run(t, command+" --help")
+	help := helpText(stdout)
+	if !strings.Contains(help.section("Usage")+" ", command+" ") {
+		return // an unknown command prints its parent's help
 	}
-	if !strings.Contains(section("Usage")+" ", command+" ") {
-		return nil // an unknown command prints its parent's help
+	visit(command, help)
+	for _, m := range commandLine.FindAllStringSubmatch(help.section("Available Commands"), -1) {
+		p.walkHelp(t, command+" "+m[1], visit)
 	}
-	entries := []string{command}
-	for _, alias := range strings.Split(section("Aliases"), ", ")[1:] {
-		entries = append(entries, command+" (alias "+alias+")")
-	}
-	for _, m := range flagLine.FindAllStringSubmatch(section("Flags"), -1) {
-		if m[2] == "--help" {
-			continue
+}
+
+func (p programRunner) commandsBelow(t *testing.T, top string) (entries []string) {
+	p.walkHelp(t, top, func(command string, help helpText) {
+		entries = append(entries, command)
+		for _, alias := range strings.Split(help.section("Aliases"), ", ")[1:] {
+			entries = append(entries, command+" (alias "+alias+")")
 		}
-		entries = append(entries, command+" "+flagEntry(m[2], m[3]))
-		if m[1] != "" {
-			entries = append(entries, command+" "+m[1]+" (for "+m[2]+")")
+		for _, m := range flagLine.FindAllStringSubmatch(help.section("Flags"), -1) {
+			if m[2] == "--help" {
+				continue
+			}
+			entries = append(entries, command+" "+flagEntry(m[2], m[3]))
+			if m[1] != "" {
+				entries = append(entries, command+" "+m[1]+" (for "+m[2]+")")
+			}
 		}
-	}
-	for _, m := range commandLine.FindAllStringSubmatch(section("Available Commands"), -1) {
-		entries = append(entries, p.commandsBelow(t, command+" "+m[1])...)
-	}
+	})
 	return entries
 }
 
