@@ -136,3 +136,25 @@ func TestGrowOnSeveralNodes(t *testing.T) {
 	must(t, err)
 	must(t, two.EndBackup(ctx, "Volume1"))
 }
+
+func TestGrowWaitsOutAHandover(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
+	c := newTestCluster(t, 2)
+	ctx, one := t.Context(), c.all[0]
+	c.exportImage(t)
+	_, err := one.client.MoveVolume(ctx, "Volume1", "n1")
+	must(t, err)
+	v, err := one.daemon.parts.volumes.ByName("Volume1")
+	must(t, err)
+	_, term := one.daemon.parts.failover.CoordinatorUntil(v)
+	moved := make(chan error, 1)
+	go func() {
+		_, err := one.client.MoveVolume(ctx, "Volume1", "n2")
+		moved <- err
+	}()
+	eventually.True(t, "the handover begins", func() bool { return term.Err() != nil })
+	one.expectGrowth(1<<30, 1<<30)
+	must(t, <-moved)
+}

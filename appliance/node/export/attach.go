@@ -157,7 +157,7 @@ func (svc *Service) AttachImage(ctx context.Context, volume, path string, r api.
 			Text: fmt.Sprintf("image %s/%s was attached to %s", volume, path, r.Initiator)})
 	}
 	diskIDStore{svc}.storeAll(ctx, t.LUNs...)
-	svc.syncPeers(ctx, t.Name) // a node that fails only delays one of several paths
+	syncTargetCall.OnOthers(ctx, svc.peers, t.Name) // a node that fails only delays one of several paths
 	if err := svc.syncTarget(ctx, t.Name); err != nil {
 		return api.Attachment{}, operation.APIError(err)
 	}

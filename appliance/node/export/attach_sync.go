@@ -14,24 +14,20 @@ import (
 	"lunar/iscsi"
 )
 
-// pathSyncTarget is the peer route that makes a node apply a target's record now. Its watch would
+// syncTargetCall makes a node apply a target's record now. Its watch would
 // do that too, but the caller of an attach or a detach must know when it has happened.
-const pathSyncTarget = "/node/v1/targets/sync"
+var syncTargetCall = peers.Route[string, struct{}]{Path: "/node/v1/targets/sync", Timeout: syncLimit}
 
 // syncLimit bounds the wait for another node in an attach or a detach.
 const syncLimit = 20 * time.Second
 
-// RegisterPeerRoutes serves pathWithhold, pathSyncTarget and endSessionsCall.
+// RegisterPeerRoutes serves the calls about targets.
 func (svc *Service) RegisterPeerRoutes(mux *http.ServeMux) {
-	peers.Serve(svc.peers, mux, "POST "+pathWithhold, svc.withholdHere)
+	withholdCall.Serve(svc.peers, mux, svc.withholdHere)
 	endSessionsCall.Serve(svc.peers, mux, svc.endSessionsHere)
-	peers.Serve(svc.peers, mux, "POST "+pathSyncTarget, func(ctx context.Context, name string) (struct{}, error) {
+	syncTargetCall.Serve(svc.peers, mux, func(ctx context.Context, name string) (struct{}, error) {
 		return struct{}{}, svc.syncTarget(ctx, name)
 	})
-}
-
-func (svc *Service) syncPeers(ctx context.Context, name string) []peers.Result[struct{}] {
-	return peers.CallAll[struct{}](ctx, svc.peers, svc.peers.Present(), syncLimit, http.MethodPost, pathSyncTarget, name)
 }
 
 // syncTarget makes one target on this node match the database.
@@ -64,7 +60,7 @@ func (svc *Service) syncTarget(ctx context.Context, name string) error {
 
 // confirmDetach fails unless the other nodes have ended the sessions that the target no longer admits.
 func (svc *Service) confirmDetach(ctx context.Context, name string) error {
-	for _, reply := range svc.syncPeers(ctx, name) {
+	for _, reply := range syncTargetCall.OnOthers(ctx, svc.peers, name) {
 		if reply.Err != nil {
 			return reply.Err
 		}
@@ -82,8 +78,7 @@ func (svc *Service) checkIdle(ctx context.Context, name, image string, remaining
 }
 
 func (svc *Service) peerSessions(ctx context.Context) (all []api.Session, err error) {
-	nodes := svc.peers.Present()
-	for _, reply := range peers.CallAll[[]api.Session](ctx, svc.peers, nodes, syncLimit, http.MethodGet, pathSessions, nil) {
+	for _, reply := range sessionsCall.Within(syncLimit).OnOthers(ctx, svc.peers, nil) {
 		if all = append(all, reply.Value...); reply.Err != nil {
 			err = api.Errorf(api.Unavailable, "the sessions of a node cannot be listed: %v", reply.Err).
 				WithHint("try again")

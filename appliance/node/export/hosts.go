@@ -183,7 +183,7 @@ func (h HostService) mapDisk(
 	if disk.LUN, err = h.svc.Map(ctx, disk.Target, r); err != nil {
 		return api.HostDisk{}, err
 	}
-	h.svc.syncPeers(ctx, disk.Target) // a node that fails only delays one of several paths
+	syncTargetCall.OnOthers(ctx, h.svc.peers, disk.Target) // a node that fails only delays one of several paths
 	return disk, nil
 }
 

@@ -5,7 +5,6 @@ import (
 	"crypto/subtle"
 	"errors"
 	"fmt"
-	"net/http"
 	"slices"
 	"strings"
 
@@ -189,7 +188,7 @@ func (svc *Service) ForeignLUNs(ctx context.Context) (found []ForeignLUN, _ erro
 }
 
 // endSessionsCall ends the sessions that a request selects on one node.
-const endSessionsCall peers.Route[api.EndSessions, []api.Session] = "/node/v1/sessions/end"
+var endSessionsCall = peers.Route[api.EndSessions, []api.Session]{Path: "/node/v1/sessions/end", Timeout: syncLimit}
 
 func selects(r api.EndSessions, s *api.Session) bool {
 	return strings.EqualFold(s.Initiator, r.Initiator) && (r.Node == "" || r.Node == s.Node) &&
@@ -225,9 +224,7 @@ func (svc *Service) endSessionsOn(ctx context.Context, peer records.Member, r ap
 	if err := svc.peers.RequireOf(ctx, peer, api.FeatureRevocation); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, syncLimit)
-	defer cancel()
-	_, err := peers.Call[[]api.Session](ctx, svc.peers, peer, http.MethodPost, string(endSessionsCall), r)
+	_, err := endSessionsCall.OnMember(ctx, svc.peers, peer, r)
 	return err
 }
 

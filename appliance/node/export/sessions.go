@@ -40,8 +40,10 @@ func NewSessionList(d SessionDeps) *SessionList {
 	}
 }
 
-// pathSessions is the peer route that lists a node's iSCSI sessions.
-const pathSessions = "/node/v1/sessions"
+// sessionsCall lists a node's iSCSI sessions.
+var sessionsCall = peers.Route[peers.None, []api.Session]{
+	Method: http.MethodGet, Path: "/node/v1/sessions", Timeout: peers.Timeout,
+}
 
 // Sessions implements server.Sessions. It lists the sessions of all nodes.
 func (sl *SessionList) Sessions(ctx context.Context) (api.Sessions, error) {
@@ -68,8 +70,7 @@ func (sl *SessionList) Count(ctx context.Context, targets []api.Target) {
 func (sl *SessionList) collect(ctx context.Context, others []records.Member) api.Sessions {
 	out := api.Sessions{Sessions: sl.Local()}
 	view := sl.membership.LastView(ctx)
-	replies := peers.CallAll[[]api.Session](ctx, sl.peers, others, peers.Timeout, http.MethodGet, pathSessions, nil)
-	for _, reply := range replies {
+	for _, reply := range sessionsCall.OnEach(ctx, sl.peers, others, nil) {
 		_, present := view.Nodes[reply.Peer.Name]
 		switch {
 		case reply.Err == nil:
@@ -102,7 +103,9 @@ func (sl *SessionList) Local() []api.Session {
 
 // RegisterPeerRoutes adds the route by which other nodes list this node's sessions.
 func (sl *SessionList) RegisterPeerRoutes(mux *http.ServeMux) {
-	mux.HandleFunc("GET "+pathSessions, func(w http.ResponseWriter, _ *http.Request) { sl.peers.Reply(w, sl.Local(), nil) })
+	sessionsCall.Serve(sl.peers, mux, func(context.Context, peers.None) ([]api.Session, error) {
+		return sl.Local(), nil
+	})
 }
 
 // checkNoneElsewhere refuses a target to which initiators are logged in on other nodes.

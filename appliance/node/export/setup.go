@@ -69,7 +69,7 @@ func (a SetupAccess) Serve(ctx context.Context, name string, luns []uint16) erro
 	if err := a.svc.syncTarget(ctx, name); err != nil {
 		return operation.APIError(err)
 	}
-	a.svc.syncPeers(ctx, name)
+	syncTargetCall.OnOthers(ctx, a.svc.peers, name)
 	end, err := a.svc.changes.Acquire(ctx)
 	if err != nil {
 		return err

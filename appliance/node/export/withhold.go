@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"net/http"
 	"slices"
 	"sync"
 	"time"
@@ -17,8 +16,8 @@ import (
 	"lunar/internal/clock"
 )
 
-// pathWithhold is the peer route that makes a node close an image's LUNs, or open them again.
-const pathWithhold = "/node/v1/images/withhold"
+// withholdCall makes a node close an image's LUNs, or open them again.
+var withholdCall = peers.Route[withholdOrder, struct{}]{Path: "/node/v1/images/withhold", Timeout: syncLimit}
 
 // A node withholds an image for withholdLease after it was last asked to, so the LUNs come back by
 // themselves if the node that asked dies.
@@ -29,7 +28,7 @@ const (
 
 var errWithheld = errors.New("its image is being replaced")
 
-// withholdOrder is the body of a call to pathWithhold.
+// withholdOrder is the request of withholdCall.
 type withholdOrder struct {
 	VolumeID string `json:"volumeId"`
 	Path     []byte `json:"path"` // need not be UTF-8
@@ -83,8 +82,7 @@ func (svc *Service) withholdEverywhere(ctx context.Context, order withholdOrder)
 	ctx, cancel := context.WithTimeout(ctx, syncLimit)
 	defer cancel()
 	_, err := svc.withholdHere(ctx, order)
-	present := svc.peers.Present()
-	for _, r := range peers.CallAll[struct{}](ctx, svc.peers, present, syncLimit, http.MethodPost, pathWithhold, order) {
+	for _, r := range withholdCall.OnOthers(ctx, svc.peers, order) {
 		if r.Err != nil && err == nil {
 			err = api.Errorf(api.Unavailable, "node %s did not confirm the state of the image's LUNs: %v",
 				r.Peer.Name, r.Err).WithHint("see `lunarctl cluster status`, and try again")

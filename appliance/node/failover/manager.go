@@ -14,6 +14,7 @@ import (
 	"lunar/appliance/internal/words"
 	"lunar/appliance/node/events"
 	"lunar/appliance/node/lease"
+	"lunar/appliance/node/peers"
 	"lunar/appliance/node/volumes"
 	"lunar/datapath/coordinator"
 	"lunar/datapath/uring"
@@ -243,6 +244,29 @@ func (mgr *Manager) CoordinatorName(v *volumes.Volume) string {
 		return ""
 	}
 	return pt.seen.Coordinator.Node
+}
+
+// Locator returns the peers.Locator of v, by which a call reaches its coordinator. No coordinator is expected while the
+// volume is paused for a repair, after this node has failed to take it over, or if it is offline and has none.
+func (mgr *Manager) Locator(v *volumes.Volume) peers.Locator {
+	return func() (node string, expected bool) {
+		switch pt, m := mgr.Participant(v), mgr.membership.Current(); {
+		case mgr.Coordinates(v):
+			node, expected = mgr.name, true
+		case pt != nil:
+			node, expected = mgr.CoordinatorName(v), pt.TakeoverError() == nil
+		case m != nil: // the volume may be online on other nodes
+			if c := m.View().Assignments[v.ID].Coordinator; c != nil {
+				node, expected = c.Node, true
+			}
+		}
+		for _, h := range mgr.holds.Of(v.ID) {
+			if h.Redirect && h.Reason == volume.Maintenance.String() {
+				return node, false
+			}
+		}
+		return node, expected
+	}
 }
 
 // StepError returns why this node's last step for v failed, such as following its coordinator, or nil.

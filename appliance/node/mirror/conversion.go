@@ -37,7 +37,7 @@ const beingConverted = "the mirror is being converted from the format of release
 
 // copyReportCall asks a node for its part of the decision. The handler does not take the keeper's turn, because two
 // keepers may ask each other while they hold theirs.
-const copyReportCall peers.Route[copyQuestion, copyReport] = "/node/v1/mirror/conversion"
+var copyReportCall = peers.Route[copyQuestion, copyReport]{Path: "/node/v1/mirror/conversion"}
 
 type copyQuestion struct {
 	VolumeID string `json:"volumeId"`
@@ -220,7 +220,7 @@ func (k *Keeper) gatherEvidence(
 func (h *Host) askForReport(ctx context.Context, node string, q copyQuestion) (copyReport, error) {
 	ctx, cancel := context.WithTimeout(ctx, reportLimit)
 	defer cancel()
-	return copyReportCall.On(ctx, h.Peers, node, h.reportCopy, q)
+	return copyReportCall.On(ctx, h.Peers, node, q)
 }
 
 // adviseChoice adds the remedy to the reason for which no copy can become the source by itself.

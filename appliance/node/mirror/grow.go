@@ -27,9 +27,9 @@ import (
 //
 // After an interruption, the next term repeats steps 2 and 3.
 
-const (
-	diskSizeCall     peers.Route[string, int64]       = "/node/v1/mirror/disk-size"
-	moveMetadataCall peers.Route[metadataMove, int64] = "/node/v1/mirror/move-metadata"
+var (
+	diskSizeCall     = peers.Route[string, int64]{Path: "/node/v1/mirror/disk-size"}
+	moveMetadataCall = peers.Route[metadataMove, int64]{Path: "/node/v1/mirror/move-metadata"}
 )
 
 // minEnlargement is the growth of a disk at which the old and the new metadata certainly do not overlap.
@@ -130,7 +130,7 @@ func (k *Keeper) isServed(node string) bool {
 func (k *Keeper) askDiskSize(ctx context.Context, node string) (int64, error) {
 	ctx, cancel := context.WithTimeout(ctx, copyLimit)
 	defer cancel()
-	return diskSizeCall.On(ctx, k.host.Peers, node, k.host.readDiskSize, k.volumeID)
+	return diskSizeCall.On(ctx, k.host.Peers, node, k.volumeID)
 }
 
 func (h *Host) readDiskSize(_ context.Context, volumeID string) (size int64, err error) {
@@ -185,7 +185,7 @@ func (k *Keeper) askForMove(ctx context.Context, node string, term int64) (oldSi
 		return 0, err
 	}
 	move := metadataMove{VolumeID: k.volumeID, Term: term, Revision: m.Revision}
-	return moveMetadataCall.On(ctx, k.host.Peers, node, k.host.moveOwnMetadata, move)
+	return moveMetadataCall.On(ctx, k.host.Peers, node, move)
 }
 
 // moveOwnMetadata is step 2. It returns the OldDiskSize at which no superblock is left.

@@ -14,7 +14,7 @@ import (
 )
 
 // superblockCall asks a node for the superblock of its copy of a volume.
-const superblockCall peers.Route[string, md.Superblock] = "/node/v1/mirror/superblock"
+var superblockCall = peers.Route[string, md.Superblock]{Path: "/node/v1/mirror/superblock"}
 
 // undecidedPause follows a comparison of the copies that has left the choice to an administrator.
 const undecidedPause = 10 * time.Second
@@ -51,7 +51,7 @@ func (k *Keeper) offline() raid.Offline {
 	return raid.Offline{
 		Store: h.DB, VolumeID: k.volumeID,
 		Inspect: func(ctx context.Context, c records.MirrorCopy) (md.Superblock, error) {
-			return superblockCall.On(ctx, h.Peers, c.Node, h.readSuperblock, k.volumeID)
+			return superblockCall.On(ctx, h.Peers, c.Node, k.volumeID)
 		},
 	}
 }

@@ -27,11 +27,14 @@ type listingPool struct {
 	byNode     map[string]*http.Transport
 }
 
+// transportFunc returns the transport for a request to a node.
+type transportFunc func(node, method string) (*http.Transport, error)
+
 // transport returns the way to a node. Only a GET shares connections, because only it is repeated
 // if the node has just closed one.
 func (c *Client) transport(node, method string) (*http.Transport, error) {
 	if method != http.MethodGet {
-		tlsConfig, err := c.db.ClientTLS(node)
+		tlsConfig, err := c.clientTLS(node)
 		return &http.Transport{TLSClientConfig: tlsConfig, DisableKeepAlives: true}, err
 	}
 	p, current := &c.listings, c.membership.Current()
@@ -51,7 +54,7 @@ func (c *Client) keepingTransport(node string) *http.Transport {
 	return &http.Transport{
 		IdleConnTimeout: idleLimit, MaxIdleConnsPerHost: idleConnections,
 		DialTLSContext: func(ctx context.Context, network, address string) (net.Conn, error) {
-			tlsConfig, err := c.db.ClientTLS(node)
+			tlsConfig, err := c.clientTLS(node)
 			if err != nil {
 				return nil, err
 			}

@@ -20,15 +20,22 @@ type Line struct {
 // NewLine returns a Line without connections.
 func (c *Client) NewLine() *Line { return &Line{client: c, byNode: map[string]*http.Transport{}} }
 
-// Post is Call on a Line.
-func Post[Out any](ctx context.Context, l *Line, peer records.Member, path string, in any) (Out, error) {
-	l.mu.Lock()
-	if l.byNode[peer.Name] == nil {
-		l.byNode[peer.Name] = l.client.keepingTransport(peer.Name)
+// OnLine is OnMember over a Line.
+func (r Route[In, Out]) OnLine(ctx context.Context, l *Line, member records.Member, in In) (Out, error) {
+	if member.Name == l.client.name {
+		return r.OnMember(ctx, l.client, member, in)
 	}
-	transport := l.byNode[peer.Name]
-	l.mu.Unlock()
-	return callBy[Out](ctx, transport, peer, http.MethodPost, path, in)
+	out, err := r.remote(ctx, l.client, l.transport, member, in)
+	return out, withoutDecline(err)
+}
+
+func (l *Line) transport(node, _ string) (*http.Transport, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.byNode[node] == nil {
+		l.byNode[node] = l.client.keepingTransport(node)
+	}
+	return l.byNode[node], nil
 }
 
 // Close closes the connections. No call may be under way.

@@ -12,10 +12,10 @@ import (
 	"lunar/internal/clock"
 )
 
-// pathShares takes a usageReport and answers with a share for each image. It is a GET, because only
+// sharesCall answers a usageReport with a share for each image. It is a GET, because only
 // those keep their connection. A report that the transport repeats is booked twice, which costs the
 // image one interval's worth.
-const pathShares = "/node/v1/limits/shares"
+var sharesCall = peers.Route[usageReport, []amounts]{Method: http.MethodGet, Path: "/node/v1/limits/shares"}
 
 const (
 	// minReportGap is the least time between two reports, however many images become busy.
@@ -96,7 +96,7 @@ func (l *Limiter) askShares(ctx context.Context, nodes sharingNodes, r usageRepo
 	if nodes.keeper == nil {
 		return l.settle(r, nodes.names), nil
 	}
-	shares, err := peers.Call[[]amounts](ctx, l.peers, *nodes.keeper, http.MethodGet, pathShares, r)
+	shares, err := sharesCall.OnMember(ctx, l.peers, *nodes.keeper, r)
 	if err == nil && (len(shares) != len(r.Images) || slices.ContainsFunc(shares, amounts.lacksOne)) {
 		err = fmt.Errorf("node %s did not return a QoS share for each image", nodes.keeper.Name)
 	}
@@ -119,9 +119,9 @@ func (l *Limiter) settle(r usageReport, present []string) []amounts {
 	return shares
 }
 
-// RegisterPeerRoutes serves pathShares.
+// RegisterPeerRoutes serves sharesCall.
 func (l *Limiter) RegisterPeerRoutes(mux *http.ServeMux) {
-	peers.Serve(l.peers, mux, "GET "+pathShares, func(_ context.Context, in usageReport) ([]amounts, error) {
+	sharesCall.Serve(l.peers, mux, func(_ context.Context, in usageReport) ([]amounts, error) {
 		return l.settle(in, l.sharers().names), nil
 	})
 }

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
-	"net/http"
 	"os"
 	"path/filepath"
 	"sync"
@@ -17,7 +16,6 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/members"
 	"lunar/appliance/cluster/records"
-	"lunar/appliance/node/peers"
 	"lunar/appliance/service/problemkind"
 	"lunar/internal/durable"
 )
@@ -68,7 +66,7 @@ func (f *outageFile) save() error {
 	return err
 }
 
-// outageState is a node's answer to pathOutage.
+// outageState is a node's answer to outageCall.
 type outageState struct {
 	Affected bool `json:"affected"` // it has no database, and has channels
 	Reported bool `json:"reported"` // its alert about that is active
@@ -129,7 +127,7 @@ func (w *outageWatcher) probe(ctx context.Context) []api.Problem {
 
 // anotherReports reports whether a node within reach has reported the outage or is going to.
 func (w *outageWatcher) anotherReports(ctx context.Context) bool {
-	for _, r := range peers.CallAll[outageState](ctx, w.deps.Peers, w.others(), probeLimit, http.MethodGet, pathOutage, nil) {
+	for _, r := range outageCall.OnEach(ctx, w.deps.Peers, w.others(), nil) {
 		if r.Err == nil && r.Value.Affected && (r.Value.Reported || r.Peer.Name < w.deps.Node) {
 			return true
 		}

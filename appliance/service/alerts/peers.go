@@ -14,11 +14,15 @@ import (
 	"lunar/appliance/service/problemkind"
 )
 
-// Peer routes.
-const (
-	pathOutage   = "/node/v1/alerts/outage"   // returns an outageState
-	pathProblems = "/node/v1/alerts/problems" // returns Source.LocalProblems
-	pathSend     = "/node/v1/alerts/send"     // takes a sendRequest, returns an outcome
+// The calls between nodes.
+var (
+	outageCall = peers.Route[peers.None, outageState]{
+		Method: http.MethodGet, Path: "/node/v1/alerts/outage", Timeout: probeLimit,
+	}
+	problemsCall = peers.Route[peers.None, []api.Problem]{
+		Method: http.MethodGet, Path: "/node/v1/alerts/problems", Timeout: peers.Timeout,
+	}
+	sendCall = peers.Route[sendRequest, deliveryResult]{Path: "/node/v1/alerts/send", Timeout: sendLimit + probeLimit}
 )
 
 type sendRequest struct {
@@ -27,22 +31,20 @@ type sendRequest struct {
 	Only    []string             `json:"only,omitempty"` // recipients
 }
 
-// RegisterPeerRoutes serves pathOutage, pathProblems and pathSend.
+// RegisterPeerRoutes serves the calls about alerts.
 func (s *Service) RegisterPeerRoutes(mux *http.ServeMux) {
-	mux.HandleFunc("GET "+pathOutage, func(w http.ResponseWriter, _ *http.Request) {
-		s.deps.Peers.Reply(w, cmp.Or(s.outage.Load(), &outageState{}), nil)
+	outageCall.Serve(s.deps.Peers, mux, func(context.Context, peers.None) (outageState, error) {
+		return *cmp.Or(s.outage.Load(), &outageState{}), nil
 	})
-	mux.HandleFunc("GET "+pathProblems, func(w http.ResponseWriter, r *http.Request) {
-		var problems []api.Problem
+	problemsCall.Serve(s.deps.Peers, mux, func(ctx context.Context, _ peers.None) (problems []api.Problem, _ error) {
 		if source := s.source.Load(); source != nil {
-			problems = grouped((*source).LocalProblems(r.Context()))
+			problems = grouped((*source).LocalProblems(ctx))
 		}
-		s.deps.Peers.Reply(w, problems, nil)
+		return problems, nil
 	})
-	peers.Serve(s.deps.Peers, mux, "POST "+pathSend,
-		func(ctx context.Context, in sendRequest) (deliveryResult, error) {
-			return send(ctx, s.deps.DB.Keyring, in.Channel, in.Message, in.Only...), nil
-		})
+	sendCall.Serve(s.deps.Peers, mux, func(ctx context.Context, in sendRequest) (deliveryResult, error) {
+		return send(ctx, s.deps.DB.Keyring, in.Channel, in.Message, in.Only...), nil
+	})
 }
 
 // others returns the other members, including witnesses.
@@ -53,8 +55,7 @@ func (s *Service) others() []records.Member {
 
 // PeerProblems implements server.Alerts.
 func (s *Service) PeerProblems(ctx context.Context) (out []api.Problem) {
-	c := s.deps.Peers
-	for _, r := range peers.CallAll[[]api.Problem](ctx, c, c.Present(), peers.Timeout, http.MethodGet, pathProblems, nil) {
+	for _, r := range problemsCall.OnOthers(ctx, s.deps.Peers, nil) {
 		for _, p := range r.Value {
 			// A problem of the peer itself already names the peer, and is equally bad wherever it is shown.
 			if !strings.HasPrefix(p.Key, "node/"+r.Peer.Name+"/") {
@@ -80,9 +81,8 @@ func (s *Service) deliver(ctx context.Context, d *deliveryAttempt) {
 func (s *Service) sendInTurn(ctx context.Context, request sendRequest, failures int) deliveryResult {
 	others := s.others()
 	if turn := failures % (len(others) + 1); turn > 0 {
-		r := peers.CallAll[deliveryResult](ctx, s.deps.Peers, others[turn-1:turn], sendLimit+probeLimit, http.MethodPost, pathSend, request)
-		if r[0].Err == nil {
-			return r[0].Value
+		if out, err := sendCall.OnMember(ctx, s.deps.Peers, others[turn-1], request); err == nil {
+			return out
 		}
 	}
 	return send(ctx, s.deps.DB.Keyring, request.Channel, request.Message, request.Only...)

@@ -2,33 +2,26 @@ package backup
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
-	"io"
-	"net/http"
 	"time"
 
 	"lunar/appliance/api"
-	"lunar/appliance/node/operation"
 	"lunar/appliance/node/peers"
 	"lunar/appliance/node/volumes"
 	"lunar/datapath/coordinator"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
-	"lunar/internal/clock"
 )
 
-// pathSnapshotCalls is the peer route by which a backup on any node reaches the coordinator.
-const pathSnapshotCalls = "/node/v1/backup-snapshots"
+// snapshotRoute is how a backup on any node reaches the coordinator.
+var snapshotRoute = peers.Route[snapshotCall, snapshotAnswer]{
+	Path: "/node/v1/backup-snapshots", MaxResponse: 1 << 30,
+	Takeover: time.Minute, Repeatable: true, RepeatIf: snapshotCall.isWorthRepeating,
+}
 
-// Limits of a snapshotCall.
-const (
-	coordinatorWait  = time.Minute // while the volume has no coordinator that answers
-	coordinatorRetry = 200 * time.Millisecond
-	snapshotCallTime = 5 * time.Minute // without progress
-	maxSnapshotMap   = 1 << 30         // bytes of JSON
-)
+// snapshotCallTime bounds the time in which a snapshotCall makes no progress.
+const snapshotCallTime = 5 * time.Minute
 
 // snapshotRef names an image of a snapshot. Paths need not be UTF-8, which JSON's strings are.
 type snapshotRef struct {
@@ -67,6 +60,13 @@ func (call snapshotCall) files() []protocol.ImageID {
 	return []protocol.ImageID{call.Image.ID, call.Base.ID}
 }
 
+// isWorthRepeating includes api.Failed, which the end of a term can cause. A sample is only a hint, and is not worth
+// that wait.
+func (call snapshotCall) isWorthRepeating(err error) bool {
+	code := api.CodeOf(err)
+	return code == api.Unavailable || code == api.Failed && !call.Sample && !errors.Is(err, peers.ErrResponseTooLarge)
+}
+
 // awaitFinished waits for those of the images that were listed as unfinished. A snapshotCall would wait for
 // them too, but fails with api.Full if one stalls, which a run would take for a full destination.
 func (b *activeBackup) awaitFinished(ctx context.Context, images ...protocol.Snapshot) error {
@@ -91,36 +91,10 @@ func (svc *Service) callCoordinator(
 	ctx, cancel := v.WithProgressLimit(ctx, snapshotCallTime, call.files()...)
 	defer cancel()
 	call.VolumeID = v.ID
-	for end := (time.Time{}); ; {
-		if peer, absent := svc.peers.Find(svc.failover.CoordinatorName(v)); absent != nil {
-			out, err = svc.serveSnapshotCall(ctx, call)
-		} else if resp, failed := svc.peers.Stream(ctx, peer, pathSnapshotCalls, call); failed != nil {
-			err = failed
-		} else {
-			out, err = readSnapshotMap(peer.Name, resp)
-			_ = resp.Body.Close()
-		}
-		if end.IsZero() { // from the first failure, which may come after long work
-			end = time.Now().Add(coordinatorWait)
-		}
-		code := api.CodeOf(err)
-		if call.Sample && code == api.Failed { // a hint is not worth the wait
-			return out, err
-		}
-		if err == nil || code != api.Unavailable && code != api.Failed || time.Now().After(end) || clock.Sleep(ctx, coordinatorRetry) != nil {
-			return out, err
-		}
-	}
-}
-
-func readSnapshotMap(node string, resp *http.Response) (out snapshotAnswer, err error) {
-	if resp.StatusCode != http.StatusOK {
-		return out, peers.ReadResponse(node, resp, nil)
-	}
-	body := &io.LimitedReader{R: resp.Body, N: maxSnapshotMap}
-	if err = json.NewDecoder(body).Decode(&out); err != nil && body.N == 0 {
+	out, err = snapshotRoute.OnCoordinator(ctx, svc.peers, svc.failover.Locator(v), call)
+	if failed, ok := errors.AsType[*peers.NoAnswerError](err); ok && errors.Is(err, peers.ErrResponseTooLarge) {
 		return out, api.Errorf(api.Refused, "%v for a backup on this node", coordinator.ErrTooManyRanges).
-			WithHint("run the backup on the volume's coordinator, node %s", node)
+			WithHint("run the backup on the volume's coordinator, node %s", failed.Node)
 	}
 	return out, err
 }
@@ -141,7 +115,7 @@ func (svc *Service) serveSnapshotCall(ctx context.Context, call snapshotCall) (o
 			err = nil
 		}
 	}
-	return out, operation.APIError(err)
+	return out, err
 }
 
 // mapSnapshot refuses a comparison that meets a read error twice, so that the caller does not wait for it to pass, and

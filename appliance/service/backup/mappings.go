@@ -25,9 +25,11 @@ import (
 
 const maxMappings = 16 // of one node
 
-const (
-	listMappings peers.Route[struct{}, []api.BackupMapping] = "/node/v1/backup-mappings/list"
-	endMapping   peers.Route[unmapOrder, bool]              = "/node/v1/backup-mappings/end"
+var (
+	listMappings = peers.Route[struct{}, []api.BackupMapping]{
+		Path: "/node/v1/backup-mappings/list", Timeout: peers.Timeout,
+	}
+	endMapping = peers.Route[unmapOrder, bool]{Path: "/node/v1/backup-mappings/end", Timeout: backupEndLimit}
 )
 
 type unmapOrder struct {
@@ -202,7 +204,7 @@ func (svc *Service) EndMappings() {
 // BackupMappings implements server.BackupPoints.
 func (svc *Service) BackupMappings(ctx context.Context) ([]api.BackupMapping, error) {
 	all, _ := svc.ownMappings(ctx, struct{}{})
-	for _, r := range listMappings.CallPresent(ctx, svc.peers, peers.Timeout, struct{}{}) {
+	for _, r := range listMappings.OnOthers(ctx, svc.peers, struct{}{}) {
 		if r.Err != nil {
 			return nil, operation.APIError(r.Err)
 		}
@@ -230,7 +232,7 @@ func (svc *Service) UnmapBackup(ctx context.Context, id string, force bool) erro
 		return err
 	}
 	err = api.Errorf(api.NotFound, "there is no mapping %.64q", id).WithHint("see `lunarctl backup mappings`")
-	for _, r := range endMapping.CallPresent(ctx, svc.peers, backupEndLimit, order) {
+	for _, r := range endMapping.OnOthers(ctx, svc.peers, order) {
 		if r.Value {
 			return nil
 		}

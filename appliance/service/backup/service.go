@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net/http"
-	"net/url"
 	"slices"
 	"strings"
 	"sync"
@@ -226,14 +225,10 @@ func (svc *Service) BeginBackup(ctx context.Context, r api.BeginBackup) (api.Bac
 		b, err := svc.beginBackup(ctx, r)
 		return b, operation.APIError(err)
 	}
-	peer, err := svc.peers.Find(r.Node)
-	if err != nil {
-		return api.Backup{}, err
-	}
 	v, _ := svc.volumes.ByName(r.Volume) // the other node refuses an unknown volume
 	ctx, cancel := v.WithProgressLimit(ctx, backupBeginLimit+backupOpenLimit)
 	defer cancel()
-	b, err := peers.Call[api.Backup](ctx, svc.peers, peer, http.MethodPost, pathBackups, r)
+	b, err := beginCall.On(ctx, svc.peers, r.Node, r)
 	return b, operation.APIError(err)
 }
 
@@ -251,7 +246,7 @@ func (svc *Service) Backups(ctx context.Context) ([]api.Backup, error) {
 }
 
 func (svc *Service) describeBackup(ctx context.Context, v *volumes.Volume, h elections.VolumeHold) api.Backup {
-	b, err := svc.backupOn(ctx, h.Node, h.Backup.ID)
+	b, err := describeCall.On(ctx, svc.peers, h.Node, backupID{ID: h.Backup.ID})
 	if err == nil {
 		return b
 	}
@@ -260,22 +255,8 @@ func (svc *Service) describeBackup(ctx context.Context, v *volumes.Volume, h ele
 		Begun: h.Since, Until: h.Backup.Ends, WaitNS: int64(h.Backup.Wait), Images: []api.BackupImage{}, Silent: err.Error()}
 }
 
-// backupOn requests the description of a backup from the node that serves it.
-func (svc *Service) backupOn(ctx context.Context, node, id string) (api.Backup, error) {
-	if node == svc.name {
-		return svc.ownBackup(id)
-	}
-	peer, err := svc.peers.Find(node)
-	if err != nil {
-		return api.Backup{}, err
-	}
-	ctx, cancel := context.WithTimeout(ctx, peers.Timeout)
-	defer cancel()
-	return peers.Call[api.Backup](ctx, svc.peers, peer, http.MethodGet, backupPath(id), nil)
-}
-
-func (svc *Service) ownBackup(id string) (api.Backup, error) {
-	b := svc.registry.get(id)
+func (svc *Service) ownBackup(_ context.Context, in backupID) (api.Backup, error) {
+	b := svc.registry.get(in.ID)
 	if b == nil {
 		return api.Backup{}, api.Errorf(api.Unavailable, "it is starting or ending")
 	}
@@ -306,16 +287,7 @@ func (svc *Service) EndBackup(ctx context.Context, name string) error {
 }
 
 func (svc *Service) endBackup(ctx context.Context, node, id string, reason endReason) error {
-	if node == svc.name {
-		return svc.endOwnBackup(ctx, id, reason)
-	}
-	peer, err := svc.peers.Find(node)
-	if err != nil {
-		return err
-	}
-	ctx, cancel := context.WithTimeout(ctx, backupEndLimit+peers.Timeout)
-	defer cancel()
-	_, err = peers.Call[struct{}](ctx, svc.peers, peer, http.MethodDelete, backupPath(id), reason)
+	_, err := endCall.On(ctx, svc.peers, node, peers.ByID[endReason]{ID: id, Body: reason})
 	return err
 }
 
@@ -339,7 +311,7 @@ func (svc *Service) AwaitBackup(ctx context.Context, b api.Backup) string {
 		if clock.Sleep(ctx, backupRenewal) != nil {
 			return svc.abandonBackup(context.WithoutCancel(ctx), b)
 		}
-		reason, err := svc.renewBackup(ctx, b)
+		reason, err := renewCall.On(ctx, svc.peers, b.Node, backupID{ID: b.ID})
 		switch {
 		case err == nil && reason.Reason == "":
 		case err == nil:
@@ -364,57 +336,45 @@ func (svc *Service) abandonBackup(ctx context.Context, b api.Backup) string {
 	return gone.Reason
 }
 
-// renewBackup renews the lease on the node that serves b. The result has a Reason if the backup has
-// ended.
-func (svc *Service) renewBackup(ctx context.Context, b api.Backup) (endReason, error) {
-	if b.Node == svc.name {
-		return svc.renewOwnBackup(b.ID)
-	}
-	peer, err := svc.peers.Find(b.Node)
-	if err != nil {
-		return endReason{}, err
-	}
-	ctx, cancel := context.WithTimeout(ctx, peers.Timeout)
-	defer cancel()
-	return peers.Call[endReason](ctx, svc.peers, peer, http.MethodPost, backupPath(b.ID)+"/renew", nil)
-}
-
-func (svc *Service) renewOwnBackup(id string) (endReason, error) {
-	if b := svc.registry.get(id); b != nil {
+// renewOwnBackup renews a backup's lease. The result has a Reason if the backup has ended.
+func (svc *Service) renewOwnBackup(_ context.Context, in backupID) (endReason, error) {
+	if b := svc.registry.get(in.ID); b != nil {
 		b.renewed.Store(time.Now().UnixNano())
 		return endReason{}, nil
 	}
-	if reason, ok := svc.registry.endReasonOf(id); ok {
+	if reason, ok := svc.registry.endReasonOf(in.ID); ok {
 		return reason, nil
 	}
 	return endReason{}, errNoBackup
 }
 
-// pathBackups is the peer route that begins, describes, renews and ends backups.
-const pathBackups = "/node/v1/backups"
+type backupID = peers.ByID[peers.None]
 
-func backupPath(id string) string { return pathBackups + "/" + url.PathEscape(id) }
+// The calls to the node that serves a backup.
+var (
+	beginCall    = peers.Route[api.BeginBackup, api.Backup]{Path: "/node/v1/backups"}
+	renewCall    = peers.Route[backupID, endReason]{Path: "/node/v1/backups/{id}/renew", Timeout: peers.Timeout}
+	describeCall = peers.Route[backupID, api.Backup]{
+		Method: http.MethodGet, Path: "/node/v1/backups/{id}", Timeout: peers.Timeout,
+	}
+	endCall = peers.Route[peers.ByID[endReason], struct{}]{
+		Method: http.MethodDelete, Path: "/node/v1/backups/{id}", Timeout: backupEndLimit + peers.Timeout,
+	}
+)
 
-// RegisterPeerRoutes serves pathBackups, pathSnapshotCalls and the mappings.
+// RegisterPeerRoutes serves the calls about backups and mappings.
 func (svc *Service) RegisterPeerRoutes(mux *http.ServeMux) {
 	listMappings.Serve(svc.peers, mux, svc.ownMappings)
 	endMapping.Serve(svc.peers, mux, svc.endOwnMapping)
-	peers.Serve(svc.peers, mux, "POST "+pathSnapshotCalls, svc.serveSnapshotCall)
-	peers.Serve(svc.peers, mux, "POST "+pathBackups,
-		func(ctx context.Context, in api.BeginBackup) (api.Backup, error) {
-			in.Node = svc.name
-			return svc.BeginBackup(ctx, in)
-		})
-	mux.HandleFunc("GET "+pathBackups+"/{id}", func(w http.ResponseWriter, r *http.Request) {
-		peers.Handle(svc.peers, w, r, func(context.Context, any) (api.Backup, error) { return svc.ownBackup(r.PathValue("id")) })
+	snapshotRoute.Serve(svc.peers, mux, svc.serveSnapshotCall)
+	beginCall.Serve(svc.peers, mux, func(ctx context.Context, in api.BeginBackup) (api.Backup, error) {
+		in.Node = svc.name
+		return svc.BeginBackup(ctx, in)
 	})
-	mux.HandleFunc("DELETE "+pathBackups+"/{id}", func(w http.ResponseWriter, r *http.Request) {
-		peers.Handle(svc.peers, w, r, func(ctx context.Context, reason endReason) (struct{}, error) {
-			return struct{}{}, svc.endOwnBackup(ctx, r.PathValue("id"), reason)
-		})
-	})
-	mux.HandleFunc("POST "+pathBackups+"/{id}/renew", func(w http.ResponseWriter, r *http.Request) {
-		peers.Handle(svc.peers, w, r, func(context.Context, any) (endReason, error) { return svc.renewOwnBackup(r.PathValue("id")) })
+	describeCall.Serve(svc.peers, mux, svc.ownBackup)
+	renewCall.Serve(svc.peers, mux, svc.renewOwnBackup)
+	endCall.Serve(svc.peers, mux, func(ctx context.Context, in peers.ByID[endReason]) (struct{}, error) {
+		return struct{}{}, svc.endOwnBackup(ctx, in.ID, in.Body)
 	})
 }
 

@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"net/http"
 	"slices"
 	"time"
 
@@ -13,7 +12,6 @@ import (
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/failover"
 	"lunar/appliance/node/lease"
-	"lunar/appliance/node/peers"
 )
 
 // maxFenceRounds bounds how often a fencing follows volumes to their next coordinators.
@@ -146,8 +144,7 @@ func (svc *Service) fenceEverywhere(
 		_, present := view.Nodes[m.Name]
 		return m.Name == o.Node || len(o.Volumes) > 0 && !present // a silent node must not delay every round
 	})
-	answers := peers.CallAll[failover.FenceResult](ctx, svc.peers, others, fenceLimit, http.MethodPost, pathFence, o)
-	for _, h := range answers {
+	for _, h := range fenceCall.OnEach(ctx, svc.peers, others, o) {
 		if _, present := view.Nodes[h.Peer.Name]; h.Err != nil && present {
 			notes = append(notes, fmt.Sprintf("node %s did not confirm the fencing: %v", h.Peer.Name, h.Err))
 		}

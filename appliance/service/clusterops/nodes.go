@@ -2,7 +2,6 @@ package clusterops
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
@@ -18,13 +17,14 @@ import (
 	"lunar/appliance/node/failover"
 	"lunar/appliance/node/lease"
 	"lunar/appliance/node/operation"
+	"lunar/appliance/node/peers"
 )
 
-// fenceLimit bounds a call to pathFence.
+// fenceLimit bounds fenceCall.
 const fenceLimit = 2 * time.Minute
 
-// pathFence is the peer route that fences a node from the volumes that the callee coordinates.
-const pathFence = "/node/v1/fence"
+// fenceCall fences a node from the volumes that the callee coordinates.
+var fenceCall = peers.Route[failover.FenceRequest, failover.FenceResult]{Path: "/node/v1/fence", Timeout: fenceLimit}
 
 // Time limits for a node's volumes to get other coordinators.
 const (
@@ -302,15 +302,12 @@ func (svc *Service) incarnationOf(ctx context.Context, name string) (uint64, err
 
 // RegisterPeerRoutes answers other nodes' requests to fence a node, and to stop.
 func (svc *Service) RegisterPeerRoutes(mux *http.ServeMux) {
-	mux.HandleFunc("POST "+pathStop, svc.serveStop)
-	mux.HandleFunc("POST "+pathFence, func(w http.ResponseWriter, r *http.Request) {
-		var o failover.FenceRequest
-		if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, api.MaxBody)).Decode(&o); err != nil ||
-			o.Node == "" || o.Node == svc.name {
-			svc.peers.Reply(w, nil, api.Errorf(api.Invalid, "node %s cannot fence %q: %v", svc.name, o.Node, err))
-			return
+	stopCall.Serve(svc.peers, mux, svc.serveStop)
+	fenceCall.Serve(svc.peers, mux, func(ctx context.Context, o failover.FenceRequest) (failover.FenceResult, error) {
+		if o.Node == "" || o.Node == svc.name {
+			return failover.FenceResult{}, api.Errorf(api.Invalid, "node %s cannot fence %q", svc.name, o.Node)
 		}
-		svc.log.Warn("a node is fenced by another's order", "node", o.Node, "by", members.Caller(r))
-		svc.peers.Reply(w, svc.failover.FenceHere(r.Context(), o), nil)
+		svc.log.Warn("a node is fenced by another's order", "node", o.Node, "by", peers.Caller(ctx))
+		return svc.failover.FenceHere(ctx, o), nil
 	})
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/http"
 	"slices"
 	"time"
 
@@ -15,8 +14,8 @@ import (
 	"lunar/appliance/node/peers"
 )
 
-// pathStop is the peer route that stops the callee.
-const pathStop = "/node/v1/stop"
+// stopCall stops the callee.
+var stopCall = peers.Route[api.ShutDown, struct{}]{Path: "/node/v1/stop", Timeout: stopCallLimit}
 
 // Time limits of a shutdown of the cluster.
 const (
@@ -48,7 +47,7 @@ func (svc *Service) ShutDownCluster(ctx context.Context, r api.ShutDown) (api.St
 	before := m.View().Nodes
 	others := slices.DeleteFunc(slices.Clone(m.Members()), func(o records.Member) bool { return o.Name == svc.name })
 	var stopping []string
-	for _, answer := range peers.CallAll[struct{}](ctx, svc.peers, others, stopCallLimit, http.MethodPost, pathStop, r) {
+	for _, answer := range stopCall.OnEach(ctx, svc.peers, others, r) {
 		if _, present := before[answer.Peer.Name]; answer.Err == nil {
 			stopping = append(stopping, answer.Peer.Name)
 		} else if present || errors.As(answer.Err, new(*api.Error)) { // the latter has answered, and is starting
@@ -94,14 +93,11 @@ func (svc *Service) awaitStopped(ctx context.Context, m *lease.Membership, names
 	}
 }
 
-// serveStop answers pathStop.
-func (svc *Service) serveStop(w http.ResponseWriter, r *http.Request) {
-	peers.Handle(svc.peers, w, r, func(ctx context.Context, order api.ShutDown) (struct{}, error) {
-		svc.log.Warn("shutting down the whole cluster", "power_off", order.PowerOff)
-		err := svc.stopper.Stop(ctx, order.PowerOff)
-		if err == nil {
-			svc.membership.AnnounceStop()
-		}
-		return struct{}{}, err
-	})
+func (svc *Service) serveStop(ctx context.Context, order api.ShutDown) (struct{}, error) {
+	svc.log.Warn("shutting down the whole cluster", "power_off", order.PowerOff)
+	err := svc.stopper.Stop(ctx, order.PowerOff)
+	if err == nil {
+		svc.membership.AnnounceStop()
+	}
+	return struct{}{}, err
 }

@@ -17,8 +17,10 @@ import (
 	"lunar/appliance/node/peers"
 )
 
+// readCall tests a BMC from the callee.
+var readCall = peers.Route[records.FenceDevice, bmcReading]{Path: "/node/v1/fence-device/read"}
+
 const (
-	readPath    = "/node/v1/fence-device/read"
 	readTimeout = 90 * time.Second // for one node's test of a BMC
 	uuidTimeout = 10 * time.Second // for one node's system UUID
 )
@@ -153,14 +155,7 @@ func (svc *Service) systemUUID(ctx context.Context, node string) bmc.UUID {
 func (svc *Service) readFrom(ctx context.Context, tester string, d records.FenceDevice) (bmcReading, error) {
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
-	if tester == svc.Node {
-		return svc.read(ctx, d)
-	}
-	peer, err := svc.Peers.Find(tester)
-	if err != nil {
-		return bmcReading{}, err
-	}
-	return peers.Call[bmcReading](ctx, svc.Peers, peer, http.MethodPost, readPath, d)
+	return readCall.On(ctx, svc.Peers, tester, d)
 }
 
 func (svc *Service) read(ctx context.Context, record records.FenceDevice) (bmcReading, error) {
@@ -199,5 +194,5 @@ func (svc *Service) storeRight(ctx context.Context, tested records.FenceDevice, 
 
 // RegisterPeerRoutes lets other nodes test a device from this node.
 func (svc *Service) RegisterPeerRoutes(mux *http.ServeMux) {
-	peers.Serve(svc.Peers, mux, "POST "+readPath, svc.read)
+	readCall.Serve(svc.Peers, mux, svc.read)
 }

@@ -17,10 +17,16 @@ import (
 	"lunar/appliance/service/problemkind"
 )
 
-// Peer routes.
-const (
-	pathRecords = "/node/v1/host-paths"        // returns History.report; a POST takes the initiators
-	pathForget  = "/node/v1/host-paths/forget" // takes an initiator name, returns the number of dropped records
+// The calls between nodes.
+var (
+	// recordsCall returns History.report for some initiators.
+	recordsCall = peers.Route[map[string]bool, []sessionRecord]{Path: "/node/v1/host-paths", Timeout: peers.Timeout}
+	// lostCall is recordsCall without initiators. It is frequent, so it reuses its connection.
+	lostCall = peers.Route[map[string]bool, []sessionRecord]{
+		Method: http.MethodGet, Path: recordsCall.Path, Timeout: peers.Timeout,
+	}
+	// forgetCall takes an initiator's name, and returns the number of dropped records.
+	forgetCall = peers.Route[string, int]{Path: "/node/v1/host-paths/forget", Timeout: peers.Timeout}
 )
 
 // Deps holds the arguments of NewService.
@@ -103,16 +109,11 @@ func (s *Service) collect(
 	ctx context.Context, initiators map[string]bool,
 ) (all map[string][]sessionRecord, silent []string) {
 	all = map[string][]sessionRecord{}
-	if own, _ := s.localRecords(ctx, initiators); len(own) > 0 {
-		all[s.d.Node] = own
-	}
-	c := s.d.Peers
-	method := http.MethodGet // the frequent call, which reuses its connection
+	call := lostCall
 	if len(initiators) > 0 {
-		method = http.MethodPost
+		call = recordsCall
 	}
-	answers := peers.CallAll[[]sessionRecord](ctx, c, c.Present(), peers.Timeout, method, pathRecords, initiators)
-	for _, r := range answers {
+	for _, r := range call.OnAll(ctx, s.d.Peers, initiators) {
 		if r.Err != nil {
 			silent = append(silent, r.Peer.Name)
 		} else if len(r.Value) > 0 {
@@ -163,9 +164,8 @@ func (s *Service) ForgetHostPaths(ctx context.Context, name string) error {
 }
 
 func (s *Service) forgetInitiator(ctx context.Context, initiator string) error {
-	dropped, _ := s.forgetLocal(ctx, initiator)
-	c := s.d.Peers
-	for _, r := range peers.CallAll[int](ctx, c, c.Present(), peers.Timeout, http.MethodPost, pathForget, initiator) {
+	dropped := 0
+	for _, r := range forgetCall.OnAll(ctx, s.d.Peers, initiator) {
 		if r.Err != nil {
 			return api.Errorf(api.Unavailable, "node %s does not answer: %v", r.Peer.Name, r.Err).
 				WithHint("repeat the command when `lunarctl node list` shows the node as up")
@@ -185,12 +185,9 @@ func (s *Service) forgetLocal(_ context.Context, initiator string) (int, error) 
 	return s.d.History.forget(initiator, s.d.Sessions.Local()), nil
 }
 
-// RegisterPeerRoutes serves pathRecords and pathForget.
+// RegisterPeerRoutes serves the calls about the paths of hosts.
 func (s *Service) RegisterPeerRoutes(mux *http.ServeMux) {
-	mux.HandleFunc("GET "+pathRecords, func(w http.ResponseWriter, r *http.Request) {
-		lost, _ := s.localRecords(r.Context(), nil)
-		s.d.Peers.Reply(w, lost, nil)
-	})
-	peers.Serve(s.d.Peers, mux, "POST "+pathRecords, s.localRecords)
-	peers.Serve(s.d.Peers, mux, "POST "+pathForget, s.forgetLocal)
+	lostCall.Serve(s.d.Peers, mux, s.localRecords)
+	recordsCall.Serve(s.d.Peers, mux, s.localRecords)
+	forgetCall.Serve(s.d.Peers, mux, s.forgetLocal)
 }

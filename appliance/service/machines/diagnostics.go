@@ -15,10 +15,10 @@ import (
 	"lunar/netft"
 )
 
-// Peer routes.
-const (
-	describePath = "/node/v1/machine/describe"
-	supportPath  = "/node/v1/machine/support"
+// The calls between nodes.
+var (
+	describeCall = peers.Route[struct{}, api.Machine]{Path: "/node/v1/machine/describe"}
+	supportCall  = peers.Route[struct{}, []support.File]{Path: "/node/v1/machine/support"}
 )
 
 const (
@@ -38,20 +38,15 @@ type Diagnostics struct {
 
 // RegisterPeerRoutes serves this node's description and its part of a support bundle.
 func (d *Diagnostics) RegisterPeerRoutes(mux *http.ServeMux) {
-	peers.Serve(d.Relay.Peers, mux, "POST "+describePath, d.describeLocal)
-	mux.HandleFunc("POST "+supportPath, func(w http.ResponseWriter, r *http.Request) {
-		d.Relay.Peers.Reply(w, d.collectLocal(r.Context()), nil)
-	})
+	describeCall.Serve(d.Relay.Peers, mux, d.describeLocal)
+	supportCall.Serve(d.Relay.Peers, mux, d.collectLocal)
 }
 
 // Machine implements server.Diagnostics.
 func (d *Diagnostics) Machine(ctx context.Context, node string) (api.Machine, error) {
 	ctx, cancel := context.WithTimeout(ctx, describeTimeout)
 	defer cancel()
-	if node == d.Relay.Node {
-		return d.describeLocal(ctx, struct{}{})
-	}
-	return callMember[api.Machine](ctx, d.Relay.Peers, node, describePath, struct{}{})
+	return callMember(ctx, d.Relay.Peers, node, describeCall, struct{}{})
 }
 
 func (d *Diagnostics) describeLocal(ctx context.Context, none struct{}) (api.Machine, error) {
@@ -111,24 +106,21 @@ func (d *Diagnostics) selectNodes(node string) ([]string, error) {
 func (d *Diagnostics) collect(ctx context.Context, node string) []support.File {
 	ctx, cancel := context.WithTimeout(ctx, collectTimeout)
 	defer cancel()
-	if node == d.Relay.Node {
-		return d.collectLocal(ctx)
-	}
-	files, err := callMember[[]support.File](ctx, d.Relay.Peers, node, supportPath, struct{}{})
+	files, err := callMember(ctx, d.Relay.Peers, node, supportCall, struct{}{})
 	if err != nil {
 		return []support.File{support.Failure(support.WholeNode, err)}
 	}
 	return files
 }
 
-func (d *Diagnostics) collectLocal(ctx context.Context) []support.File {
+func (d *Diagnostics) collectLocal(ctx context.Context, none struct{}) ([]support.File, error) {
 	client := api.NewClient(d.Socket)
 	defer client.Close()
 	state := make(chan []support.File, 1)
 	go func() { state <- support.Daemon(ctx, client) }()
-	files, err := support.Collect.Call(ctx, d.Relay.Local, struct{}{})
+	files, err := support.Collect.Call(ctx, d.Relay.Local, none)
 	if err != nil {
 		files = []support.File{support.Failure("system", err)}
 	}
-	return append(files, <-state...)
+	return append(files, <-state...), nil
 }

@@ -11,7 +11,8 @@ import (
 	"lunar/appliance/node/peers"
 )
 
-const relayPath = "/node/v1/machine"
+// relayCall passes a request to the callee's machine agent.
+var relayCall = peers.Route[relayedRequest, json.RawMessage]{Path: "/node/v1/machine"}
 
 type relayedRequest struct {
 	Operation string          `json:"operation"`
@@ -35,10 +36,9 @@ func (r *Relay) To(node string) agent.Transport {
 
 // RegisterPeerRoutes lets the other nodes reach this node's agent.
 func (r *Relay) RegisterPeerRoutes(mux *http.ServeMux) {
-	peers.Serve(r.Peers, mux, "POST "+relayPath,
-		func(ctx context.Context, in relayedRequest) (json.RawMessage, error) {
-			return r.Local.Send(ctx, in.Operation, in.Arguments)
-		})
+	relayCall.Serve(r.Peers, mux, func(ctx context.Context, in relayedRequest) (json.RawMessage, error) {
+		return r.Local.Send(ctx, in.Operation, in.Arguments)
+	})
 }
 
 type peerAgent struct {
@@ -52,23 +52,23 @@ func (p peerAgent) Send(ctx context.Context, operation string, arguments json.Ra
 	defer cancel()
 	request := relayedRequest{operation, arguments}
 	if member, err := p.peers.Member(p.node); err == nil && member.Witness() { // Find knows no witnesses
-		return callMember[json.RawMessage](ctx, p.peers, p.node, relayPath, request)
+		return callMember(ctx, p.peers, p.node, relayCall, request)
 	}
-	member, err := p.peers.Find(p.node)
-	if err != nil {
-		return nil, err
-	}
-	return peers.Call[json.RawMessage](ctx, p.peers, member, http.MethodPost, relayPath, request)
+	return relayCall.On(ctx, p.peers, p.node, request)
 }
 
-// callMember calls another member, whether or not it has a session with the cluster.
-func callMember[Out any](ctx context.Context, c *peers.Client, node, path string, in any) (out Out, _ error) {
-	member, err := c.Member(node)
-	if err != nil {
-		return out, err
+// callMember calls any member, whether or not it has a session with the cluster.
+func callMember[In, Out any](
+	ctx context.Context, c *peers.Client, node string, route peers.Route[In, Out], in In,
+) (out Out, err error) {
+	member := c.Self()
+	if node != member.Name {
+		if member, err = c.Member(node); err != nil {
+			return out, err
+		}
 	}
-	out, err = peers.Call[Out](ctx, c, member, http.MethodPost, path, in)
-	if err != nil && !errors.As(err, new(*api.Error)) {
+	out, err = route.OnMember(ctx, c, member, in)
+	if errors.As(err, new(*peers.NoAnswerError)) {
 		return out, api.Errorf(api.Unavailable, "no answer from %v", err)
 	}
 	return out, err

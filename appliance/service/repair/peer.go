@@ -2,83 +2,60 @@ package repair
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"net/http"
-	"net/url"
-	"slices"
 
 	"lunar/appliance/api"
-	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/operation"
 	"lunar/appliance/node/peers"
 	"lunar/appliance/node/volumes"
 )
 
-// pathRepair, followed by a volume's ID, is the peer route that runs a repair on the coordinator.
-// The response has one line of JSON per step.
-const pathRepair = "/node/v1/repair/"
-
-// remoteCoordinator returns the volume's coordinator if that is another node and is present.
-func (svc *Service) remoteCoordinator(v *volumes.Volume) (records.Member, bool) {
-	name := svc.failover.CoordinatorName(v)
-	if name == "" || name == svc.name {
-		return records.Member{}, false
-	}
-	peers := svc.peers.Present()
-	i := slices.IndexFunc(peers, func(m records.Member) bool { return m.Name == name })
-	if i < 0 {
-		return records.Member{}, false
-	}
-	return peers[i], true
+// repairCall runs a repair of the volume with that ID. It waits for no takeover, because a damaged volume may never get
+// a coordinator.
+var repairCall = peers.Stream[peers.ByID[api.Repair], api.RepairStep]{
+	Path: "/node/v1/repair/{id}",
+	Last: func(s api.RepairStep) bool { return s.Result != nil || s.Error != nil },
 }
 
-// RegisterPeerRoutes serves pathRepair.
+// RegisterPeerRoutes serves repairCall.
 func (svc *Service) RegisterPeerRoutes(mux *http.ServeMux) {
-	mux.HandleFunc("POST "+pathRepair+"{id}", func(w http.ResponseWriter, r *http.Request) {
-		var in api.Repair
-		v := svc.volumes.ByID(r.PathValue("id"))
-		if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, api.MaxBody)).Decode(&in); err != nil || v == nil {
-			svc.peers.Reply(w, nil, api.Errorf(api.Invalid, "node %s cannot repair that volume: %v", svc.name, err))
-			return
-		}
-		lines := json.NewEncoder(w)
-		progress := func(s api.RepairStep) error {
-			if err := lines.Encode(s); err != nil {
-				return err
-			}
-			return http.NewResponseController(w).Flush()
-		}
-		last := api.RepairStep{Phase: "done"}
-		result, err := svc.repairLocal(r.Context(), v, in, progress)
-		if last.Result = &result; err != nil {
-			last = api.RepairStep{Phase: "failed"}
-			if !errors.As(err, &last.Error) {
-				last.Error = api.Errorf(api.Failed, "%v", err)
-			}
-		}
-		_ = progress(last)
-	})
+	repairCall.Serve(svc.peers, mux, svc.serveRepair)
 }
 
-// repairRemote runs the repair on peer and passes its steps to progress.
-func (svc *Service) repairRemote(
-	ctx context.Context, peer records.Member, v *volumes.Volume, r api.Repair, progress func(api.RepairStep) error,
+func (svc *Service) serveRepair(
+	ctx context.Context, in peers.ByID[api.Repair], progress func(api.RepairStep) error,
+) (last api.RepairStep, _ error) {
+	v := svc.volumes.ByID(in.ID)
+	if v == nil {
+		return last, api.Errorf(api.Invalid, "node %s does not know the volume", svc.name)
+	}
+	if peers.Caller(ctx) == svc.name { // another node calls only the coordinator
+		if err := svc.checkCanRunHere(ctx, v, in.Body); err != nil {
+			return last, err
+		}
+	}
+	result, err := svc.repairLocal(ctx, v, in.Body, progress)
+	if failed, ok := errors.AsType[*api.Error](operation.APIError(err)); ok {
+		return api.RepairStep{Phase: "failed", Error: failed}, nil
+	}
+	return api.RepairStep{Phase: "done", Result: &result}, nil
+}
+
+// callRepair runs the repair on the volume's coordinator, or here if there is none, and passes its steps to progress.
+func (svc *Service) callRepair(
+	ctx context.Context, v *volumes.Volume, r api.Repair, progress func(api.RepairStep) error,
 ) (api.RepairResult, error) {
-	resp, err := svc.peers.Stream(ctx, peer, pathRepair+url.PathEscape(v.ID), r)
-	if err != nil {
-		return api.RepairResult{}, err
-	}
-	defer func() { _ = resp.Body.Close() }()
-	if resp.StatusCode != http.StatusOK {
-		return api.RepairResult{}, peers.ReadResponse(peer.Name, resp, nil)
-	}
-	last, err := api.ReadRepair(resp.Body, progress)
-	switch {
-	case err != nil:
+	in := peers.ByID[api.Repair]{ID: v.ID, Body: r}
+	last, err := repairCall.OnCoordinator(ctx, svc.peers, svc.failover.Locator(v), in, progress)
+	switch failed, _ := errors.AsType[*peers.NoAnswerError](err); {
+	case failed != nil && errors.Is(err, peers.ErrInterrupted):
 		return api.RepairResult{}, api.Errorf(api.Failed, "node %s did not report the result of the repair: %v",
-			peer.Name, err).
+			failed.Node, err).
 			WithHint("`lunarctl log --volume %s` shows the result; the next coordinator finishes an interrupted repair",
 				v.Name())
+	case err != nil:
+		return api.RepairResult{}, err
 	case last.Error != nil:
 		return api.RepairResult{}, last.Error
 	}

@@ -141,13 +141,7 @@ func (svc *Service) RepairVolume(
 		job.SetDone(step.Done)
 		return progress(step)
 	}
-	if peer, ok := svc.remoteCoordinator(v); ok {
-		return svc.repairRemote(ctx, peer, v, r, report)
-	}
-	if err := svc.checkCanRunHere(ctx, v, r); err != nil {
-		return api.RepairResult{}, err
-	}
-	return svc.repairLocal(ctx, v, r, report)
+	return svc.callRepair(ctx, v, r, report)
 }
 
 // checkCanRunHere refuses work on a mirror of which this node has no current copy. Work on the mounted volume needs only

@@ -11,8 +11,10 @@ import (
 	"lunar/appliance/node/peers"
 )
 
-// pathHeld is the peer route by which a node tells the IDs of the replicas whose LUNs it holds under the strict policy.
-const pathHeld = "/node/v1/replicas/held"
+// heldCall returns the IDs of the replicas whose LUNs a node holds under the strict policy.
+var heldCall = peers.Route[peers.None, []string]{
+	Method: http.MethodGet, Path: "/node/v1/replicas/held", Timeout: peers.Timeout,
+}
 
 // accessNote explains an access that is not the usual one.
 func accessNote(r *records.Replica, access api.ReplicaAccess) string {
@@ -66,8 +68,8 @@ func (svc *Service) heldElsewhere(ctx context.Context, all []records.Replica) ma
 	if !slices.ContainsFunc(all, func(r records.Replica) bool { return r.Strict }) {
 		return nil
 	}
-	p, nodes := svc.deps.Peers, map[string]string{}
-	for _, reply := range peers.CallAll[[]string](ctx, p, p.Present(), peers.Timeout, http.MethodGet, pathHeld, nil) {
+	nodes := map[string]string{}
+	for _, reply := range heldCall.OnOthers(ctx, svc.deps.Peers, nil) {
 		for _, id := range reply.Value {
 			nodes[id] = reply.Peer.Name
 		}

@@ -17,9 +17,10 @@ import (
 	"lunar/appliance/service/problemkind"
 )
 
-// pathWaiting is the peer route by which a node tells the bytes that its replicas have waiting, by ID. They
-// change too fast for the database.
-const pathWaiting = "/node/v1/replicas/waiting"
+// waitingCall returns the bytes that a node's replicas have waiting, by ID. They change too fast for the database.
+var waitingCall = peers.Route[peers.None, map[string]int64]{
+	Method: http.MethodGet, Path: "/node/v1/replicas/waiting", Timeout: peers.Timeout,
+}
 
 // lateAfter is what a replica may be behind beyond two intervals.
 const lateAfter = 5 * time.Minute
@@ -29,13 +30,13 @@ const reclaimShown = 24 * time.Hour
 
 const obstacleText = "a failover would be refused: "
 
-// RegisterPeerRoutes serves pathWaiting and pathHeld.
+// RegisterPeerRoutes serves waitingCall and heldCall.
 func (svc *Service) RegisterPeerRoutes(mux *http.ServeMux) {
-	mux.HandleFunc("GET "+pathWaiting, func(w http.ResponseWriter, _ *http.Request) {
-		svc.deps.Peers.Reply(w, svc.runner.waiting(), nil)
+	waitingCall.Serve(svc.deps.Peers, mux, func(context.Context, peers.None) (map[string]int64, error) {
+		return svc.runner.waiting(), nil
 	})
-	mux.HandleFunc("GET "+pathHeld, func(w http.ResponseWriter, _ *http.Request) {
-		svc.deps.Peers.Reply(w, svc.guard.held(), nil)
+	heldCall.Serve(svc.deps.Peers, mux, func(context.Context, peers.None) ([]string, error) {
+		return svc.guard.held(), nil
 	})
 }
 
@@ -44,9 +45,8 @@ func (svc *Service) waiting(ctx context.Context, all []records.Replica) map[stri
 	if !slices.ContainsFunc(all, isUnderWay) {
 		return nil
 	}
-	p, bytes := svc.deps.Peers, map[string]int64{}
-	replies := peers.CallAll[map[string]int64](ctx, p, p.Present(), peers.Timeout, http.MethodGet, pathWaiting, nil)
-	for _, r := range replies {
+	bytes := map[string]int64{}
+	for _, r := range waitingCall.OnOthers(ctx, svc.deps.Peers, nil) {
 		maps.Copy(bytes, r.Value)
 	}
 	maps.Copy(bytes, svc.runner.waiting())

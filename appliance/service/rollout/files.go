@@ -22,8 +22,8 @@ import (
 	"lunar/internal/durable"
 )
 
-// pathBundle is the peer route that takes an update's ID and returns its bundle.
-const pathBundle = "/node/v1/update/bundle"
+// bundleCall takes an update's ID and returns its bundle.
+var bundleCall = peers.Download[string]{Path: "/node/v1/update/bundle"}
 
 // A bundle shares its disk with the cluster database. So it leaves space, and it is flushed in small parts: one large
 // flush would delay the database's writes beyond the node's lease.
@@ -99,40 +99,26 @@ func (s *Service) fetchBundle(ctx context.Context, r *records.Rollout) error {
 	if err != nil {
 		return err
 	}
-	response, err := s.d.Peers.Stream(ctx, source, pathBundle, r.ID)
+	bundle, err := bundleCall.From(ctx, s.d.Peers, source, r.ID)
 	if err != nil {
 		return fmt.Errorf("cannot fetch the bundle: %w", err)
 	}
-	defer func() { _ = response.Body.Close() }()
-	if response.StatusCode != http.StatusOK {
-		return peers.ReadResponse(r.Source, response, nil)
-	}
-	return s.storeBundle(r.ID, response.Body)
+	defer func() { _ = bundle.Close() }()
+	return s.storeBundle(r.ID, bundle)
 }
 
-// RegisterPeerRoutes serves pathBundle.
+// RegisterPeerRoutes serves bundleCall.
 func (s *Service) RegisterPeerRoutes(mux *http.ServeMux) {
-	mux.HandleFunc("POST "+pathBundle, func(w http.ResponseWriter, r *http.Request) {
-		file, err := s.openRequested(http.MaxBytesReader(w, r.Body, api.MaxBody))
-		if err != nil {
-			s.d.Peers.Reply(w, nil, api.Errorf(api.NotFound, "node %s no longer has the bundle: %v", s.d.Node, err))
-			return
+	bundleCall.Serve(s.d.Peers, mux, func(id string) (file io.ReadCloser, err error) {
+		path, err := maintenance.BundleFile(s.d.StateDir, id)
+		if err == nil {
+			file, err = os.Open(path)
 		}
-		defer func() { _ = file.Close() }()
-		_, _ = io.Copy(w, file) // the receiver verifies its copy
+		if err != nil {
+			return nil, api.Errorf(api.NotFound, "node %s no longer has the bundle: %v", s.d.Node, err)
+		}
+		return file, nil
 	})
-}
-
-func (s *Service) openRequested(request io.Reader) (*os.File, error) {
-	var id string
-	if err := json.NewDecoder(request).Decode(&id); err != nil {
-		return nil, err
-	}
-	path, err := maintenance.BundleFile(s.d.StateDir, id)
-	if err != nil {
-		return nil, err
-	}
-	return os.Open(path)
 }
 
 // loginsFile has the logins of this node, or of a node whose proxy it is.

@@ -44,10 +44,10 @@ const (
 	// With many volumes, those that have all their paths take turns.
 	volumesPerTurn = 8
 	maxTurns       = 4
-
-	// pathForget is the peer route of ForgetSANPaths.
-	pathForget = "/node/v1/san-paths/forget"
 )
+
+// forgetCall is the call of ForgetSANPaths.
+var forgetCall = peers.Route[struct{}, struct{}]{Path: "/node/v1/san-paths/forget", Timeout: peers.Timeout}
 
 // Deps holds the arguments of NewMonitor.
 type Deps struct {
@@ -208,27 +208,12 @@ func volumeList(names []string) string {
 }
 
 // ForgetSANPaths implements server.SANPaths. The node then expects the paths that its kernel has now.
-func (m *Monitor) ForgetSANPaths(ctx context.Context, node string) (err error) {
-	if node == m.d.Node {
-		_, err = m.forget(ctx, struct{}{})
-	} else {
-		err = m.forgetOn(ctx, node)
-	}
+func (m *Monitor) ForgetSANPaths(ctx context.Context, node string) error {
+	_, err := forgetCall.On(ctx, m.d.Peers, node, struct{}{})
 	if err == nil {
 		m.d.Events.Record(ctx, records.Event{Kind: "node.forget-paths",
 			Text: fmt.Sprintf("node %s no longer expects the SAN paths that were removed", node)})
 	}
-	return err
-}
-
-func (m *Monitor) forgetOn(ctx context.Context, node string) error {
-	peer, err := m.d.Peers.Find(node)
-	if err != nil {
-		return err
-	}
-	ctx, cancel := context.WithTimeout(ctx, peers.Timeout)
-	defer cancel()
-	_, err = peers.Call[struct{}](ctx, m.d.Peers, peer, http.MethodPost, pathForget, struct{}{})
 	return err
 }
 
@@ -240,7 +225,7 @@ func (m *Monitor) forget(context.Context, struct{}) (struct{}, error) {
 	return struct{}{}, m.save()
 }
 
-// RegisterPeerRoutes serves pathForget.
+// RegisterPeerRoutes serves forgetCall.
 func (m *Monitor) RegisterPeerRoutes(mux *http.ServeMux) {
-	peers.Serve(m.d.Peers, mux, "POST "+pathForget, m.forget)
+	forgetCall.Serve(m.d.Peers, mux, m.forget)
 }

@@ -8,7 +8,6 @@ import (
 	"net/http"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"lunar/appliance/api"
@@ -18,8 +17,8 @@ import (
 	"lunar/appliance/service/backup/encryption"
 )
 
-// pathTrials is the peer route that tries a destination.
-const pathTrials = "/node/v1/destination-trials"
+// trialCall tries a destination.
+var trialCall = peers.Route[destinationTrial, trialResult]{Path: "/node/v1/destination-trials", Timeout: trialCallLimit}
 
 // Time limits of a trial, and of the call for one.
 const (
@@ -29,7 +28,7 @@ const (
 	exerciseCallLimit = destination.ExerciseLimit + destination.CleanupLimit + 10*time.Second
 )
 
-// destinationTrial is the body of a call to pathTrials.
+// destinationTrial is the request of trialCall.
 type destinationTrial struct {
 	To       string `json:"to"`
 	EnvFile  string `json:"envFile,omitempty"`
@@ -54,13 +53,12 @@ type trialResult struct {
 	Warnings  []string `json:"warnings,omitempty"`
 }
 
-// RegisterPeerRoutes serves pathTrials and pathProbes.
+// RegisterPeerRoutes serves trialCall and probeCall.
 func (svc *Service) RegisterPeerRoutes(mux *http.ServeMux) {
-	peers.Serve(svc.deps.Peers, mux, "POST "+pathTrials,
-		func(ctx context.Context, trial destinationTrial) (trialResult, error) {
-			return svc.tryHere(ctx, trial), nil
-		})
-	peers.Serve(svc.deps.Peers, mux, "POST "+pathProbes, probeHere)
+	trialCall.Serve(svc.deps.Peers, mux, func(ctx context.Context, trial destinationTrial) (trialResult, error) {
+		return svc.tryHere(ctx, trial), nil
+	})
+	probeCall.Serve(svc.deps.Peers, mux, probeHere)
 }
 
 func (svc *Service) tryHere(ctx context.Context, trial destinationTrial) (r trialResult) {
@@ -124,13 +122,7 @@ func (svc *Service) exercise(
 	trial.Exercise = true
 	r := &results[i]
 	var exercised trialResult
-	if r.Peer.Name == svc.deps.Node {
-		exercised = svc.exerciseHere(ctx, trial)
-	} else {
-		ctx, cancel := context.WithTimeout(ctx, exerciseCallLimit)
-		defer cancel()
-		exercised, r.Err = peers.Call[trialResult](ctx, svc.deps.Peers, r.Peer, http.MethodPost, pathTrials, trial)
-	}
+	exercised, r.Err = trialCall.Within(exerciseCallLimit).OnMember(ctx, svc.deps.Peers, r.Peer, trial)
 	r.Value.Failure = exercised.Failure
 	r.Value.Warnings = slices.Compact(append(r.Value.Warnings, exercised.Warnings...))
 }
@@ -160,26 +152,18 @@ func (svc *Service) tryDestination(ctx context.Context, s *records.Schedule, for
 	if s.Task == api.TaskDatabase {
 		trial.Series = cmp.Or(s.ID, "new") // a schedule gets its ID when it is stored
 	}
-	present := slices.DeleteFunc(slices.Clone(svc.deps.Peers.Present()), excluded)
-	if s.Encrypt && s.Node == "" && len(present) > 0 {
+	nodes := slices.DeleteFunc(svc.deps.Peers.Present(), excluded)
+	if s.Encrypt && s.Node == "" && len(nodes) > 0 {
 		trial.Salt = encryption.NewSalt()
 	}
-	self := peers.Result[trialResult]{Peer: records.Member{Name: svc.deps.Node}}
-	var here sync.WaitGroup
-	triesHere := !svc.deps.Witness && !excluded(self.Peer)
-	if triesHere {
-		here.Go(func() { self.Value = svc.tryHere(ctx, trial) })
+	if self := svc.deps.Peers.Self(); !svc.deps.Witness && !excluded(self) {
+		nodes = slices.Insert(nodes, 0, self)
 	}
 	var warnings, failures []string
 	for _, m := range slices.DeleteFunc(slices.Clone(svc.deps.Peers.Absent()), excluded) {
 		warnings = append(warnings, fmt.Sprintf("the destination was not tested from node %s, which is down", m.Name))
 	}
-	results := peers.CallAll[trialResult](ctx, svc.deps.Peers, present, trialCallLimit,
-		http.MethodPost, pathTrials, trial)
-	here.Wait()
-	if triesHere {
-		results = slices.Insert(results, 0, self)
-	}
+	results := trialCall.OnEach(ctx, svc.deps.Peers, nodes, trial)
 	failOtherPasswords(results)
 	if s.Task != api.TaskVerify { // it may have no right to write, and fails by itself in a folder without points
 		warnings = append(warnings, checkSharedFolder(ctx, s.To, results, svc.probeOn)...)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/rand"
 	"fmt"
-	"net/http"
 	"strings"
 	"sync"
 	"time"
@@ -14,13 +13,13 @@ import (
 	"lunar/appliance/service/backup/destination"
 )
 
-// pathProbes is the peer route that takes a step with a probe in a destination's folder.
-const pathProbes = "/node/v1/destination-probes"
+// probeCall takes a step with a probe in a destination's folder.
+var probeCall = peers.Route[folderProbe, bool]{Path: "/node/v1/destination-probes"}
 
 // probeLimit bounds one step of a probe.
 const probeLimit = 15 * time.Second
 
-// folderProbe is the body of a call to pathProbes. The answer tells whether the probe exists afterwards.
+// folderProbe is the request of probeCall. The answer tells whether the probe exists afterwards.
 type folderProbe struct {
 	To   string                `json:"to"`
 	ID   string                `json:"id"`
@@ -37,10 +36,7 @@ type probeFunc func(context.Context, records.Member, folderProbe) (exists bool, 
 func (svc *Service) probeOn(ctx context.Context, node records.Member, p folderProbe) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, probeLimit)
 	defer cancel()
-	if node.Name == svc.deps.Node {
-		return probeHere(ctx, p)
-	}
-	return peers.Call[bool](ctx, svc.deps.Peers, node, http.MethodPost, pathProbes, p)
+	return probeCall.OnMember(ctx, svc.deps.Peers, node, p)
 }
 
 // checkSharedFolder judges a destination that is a folder, after the trials. It fails the nodes on which the path

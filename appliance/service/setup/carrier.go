@@ -28,10 +28,10 @@ const (
 	carryInterval = time.Second      // between two looks at what has changed; a look reads only memory
 	carryRetry    = 30 * time.Second // after a failure, as on a full volume
 	carryLimit    = 15 * time.Second // of the work on one volume
-
-	// pathCarry is the peer route that makes a volume's coordinator call Sync.
-	pathCarry = "/node/v1/carry-setup"
 )
+
+// carryCall runs syncHere on a volume's coordinator.
+var carryCall = peers.Route[string, bool]{Path: "/node/v1/carry-setup", Timeout: carryLimit, Takeover: carryLimit}
 
 // Carrier keeps a copy of each volume's hooks, schedules, tokens and settings on its file system. When it
 // finds one that this database has not written, it lets what the cluster lacks wait for approval.
@@ -68,18 +68,12 @@ func (c *Carrier) Run(ctx context.Context, v *volumes.Volume, _ *coordinator.Coo
 
 // Sync brings the copy on v up to date now, through its coordinator, and reports whether anything waits for approval.
 func (c *Carrier) Sync(ctx context.Context, v *volumes.Volume) (waiting bool, err error) {
-	peer, absent := c.Peers.Find(c.Failover.CoordinatorName(v))
-	if absent != nil || c.Failover.LocalCoordinator(v) != nil {
-		return c.syncHere(ctx, v.ID)
-	}
-	ctx, cancel := context.WithTimeout(ctx, carryLimit)
-	defer cancel()
-	return peers.Call[bool](ctx, c.Peers, peer, http.MethodPost, pathCarry, v.ID)
+	return carryCall.OnCoordinator(ctx, c.Peers, c.Failover.Locator(v), v.ID)
 }
 
-// RegisterPeerRoutes serves pathCarry.
+// RegisterPeerRoutes serves carryCall.
 func (c *Carrier) RegisterPeerRoutes(mux *http.ServeMux) {
-	peers.Serve(c.Peers, mux, "POST "+pathCarry, c.syncHere)
+	carryCall.Serve(c.Peers, mux, c.syncHere)
 }
 
 func (c *Carrier) syncHere(ctx context.Context, volumeID string) (waiting bool, err error) {
@@ -87,7 +81,7 @@ func (c *Carrier) syncHere(ctx context.Context, volumeID string) (waiting bool, 
 	defer cancel()
 	term := c.Failover.LocalCoordinator(c.Setups.deps.Volumes.ByID(volumeID))
 	if term == nil {
-		return false, errors.New("this node does not coordinate the volume")
+		return false, peers.Decline(errors.New("this node does not coordinate the volume"))
 	}
 	stored, _ := c.locks.LoadOrStore(volumeID, operation.NewChangeLock())
 	lock, _ := stored.(*operation.ChangeLock)

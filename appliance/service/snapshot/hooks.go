@@ -307,16 +307,18 @@ func (svc *HookService) Recover(ctx context.Context) {
 	}
 }
 
-// pathHooks is the peer route that begins and ends hooks.
-const pathHooks = "/node/v1/hooks"
+// The calls to the node that runs a hook.
+var (
+	beginHookCall = peers.Route[hookRequest, hookHandle]{Path: "/node/v1/hooks"}
+	endHookCall   = peers.Route[peers.ByID[hookRequest], hookResult]{Path: "/node/v1/hooks/{id}/end"}
+	testHookCall  = peers.Route[hookRequest, api.HookTest]{
+		Path: "/node/v1/hooks/test", Timeout: 2*hook.MaxLimit + hookCallMargin,
+	}
+)
 
 // RegisterPeerRoutes lets other nodes run this node's hooks around their snapshots.
 func (svc *HookService) RegisterPeerRoutes(mux *http.ServeMux) {
-	peers.Serve(svc.peers, mux, "POST "+pathHooks, svc.beginForPeer)
-	peers.Serve(svc.peers, mux, "POST "+pathHookTest, svc.testLocal)
-	mux.HandleFunc("POST "+pathHooks+"/{id}/end", func(w http.ResponseWriter, r *http.Request) {
-		peers.Handle(svc.peers, w, r, func(ctx context.Context, o hookRequest) (hookResult, error) {
-			return svc.endForPeer(ctx, r.PathValue("id"), o)
-		})
-	})
+	beginHookCall.Serve(svc.peers, mux, svc.beginForPeer)
+	endHookCall.Serve(svc.peers, mux, svc.endForPeer)
+	testHookCall.Serve(svc.peers, mux, svc.testLocal)
 }

@@ -4,9 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/http"
-	"net/url"
-	"slices"
 	"sync"
 	"time"
 
@@ -48,25 +45,20 @@ type hookResult struct {
 // dies, the other one ends the hook at its time limit.
 func (sh *snapshotHooks) beginRemote(ctx context.Context, b *imageHook) (func(context.Context, bool) error, error) {
 	svc := sh.svc
-	others := svc.peers.Present()
-	i := slices.IndexFunc(others, func(m records.Member) bool { return m.Name == b.hook.Node })
-	if i < 0 {
+	peer, err := svc.peers.Find(b.hook.Node)
+	if err != nil {
 		return nil, fmt.Errorf("image %s: its hook runs on node %s, which is currently unavailable",
 			b.path, b.hook.Node)
 	}
 	wait := 2*b.hook.Limit + hookCallMargin
-	limited, cancel := context.WithTimeout(ctx, wait)
-	defer cancel()
-	begun, err := peers.Call[hookHandle](limited, svc.peers, others[i], http.MethodPost, pathHooks,
+	begun, err := beginHookCall.Within(wait).OnMember(ctx, svc.peers, peer,
 		hookRequest{VolumeID: sh.v.ID, Path: b.path, Snapshot: sh.snapshot})
 	if err != nil {
 		return nil, withoutCommand(fmt.Errorf("image %s, node %s: %w", b.path, b.hook.Node, err))
 	}
 	return func(ctx context.Context, taken bool) error {
-		limited, cancel := context.WithTimeout(ctx, wait)
-		defer cancel()
-		end, err := peers.Call[hookResult](limited, svc.peers, others[i], http.MethodPost,
-			pathHooks+"/"+url.PathEscape(begun.ID)+"/end", hookRequest{Taken: taken})
+		end, err := endHookCall.Within(wait).OnMember(ctx, svc.peers, peer,
+			peers.ByID[hookRequest]{ID: begun.ID, Body: hookRequest{Taken: taken}})
 		switch {
 		case err != nil:
 			return fmt.Errorf("%w: %w", hook.ErrLate, err)
@@ -201,13 +193,13 @@ func (svc *HookService) beginForPeer(ctx context.Context, o hookRequest) (hookHa
 	return hookHandle{id}, err
 }
 
-func (svc *HookService) endForPeer(ctx context.Context, id string, o hookRequest) (out hookResult, err error) {
-	one := svc.remote.get(id)
+func (svc *HookService) endForPeer(ctx context.Context, in peers.ByID[hookRequest]) (out hookResult, err error) {
+	one := svc.remote.get(in.ID)
 	if one == nil {
 		return hookResult{Late: "the hook has already ended"}, nil
 	}
 	select {
-	case one.endRequests <- o.Taken:
+	case one.endRequests <- in.Body.Taken:
 	case err := <-one.ended:
 		one.ended <- err
 		return hookResult{Late: "the hook has already ended"}, nil

@@ -3,20 +3,15 @@ package snapshot
 import (
 	"context"
 	"fmt"
-	"net/http"
 	"path/filepath"
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
-	"lunar/appliance/node/peers"
 	"lunar/appliance/service/snapshot/hook"
 )
 
 // trialSnapshot is the value of LUNAR_SNAPSHOT during a test.
 const trialSnapshot = "hook-test"
-
-// pathHookTest is the peer route that tests a hook.
-const pathHookTest = pathHooks + "/test"
 
 // TestHook implements server.Hooks. It runs both steps on the hook's node, and takes no snapshot.
 func (svc *HookService) TestHook(ctx context.Context, volume, path string) (api.HookTest, error) {
@@ -37,22 +32,10 @@ func (svc *HookService) TestHook(ctx context.Context, volume, path string) (api.
 	defer unlock()
 	svc.events.Record(ctx, records.Event{Kind: "image.hook", Volume: volume,
 		Text: fmt.Sprintf("an administrator is testing the hook of image %s on node %s", h.Image, h.Node)})
-	request := hookRequest{VolumeID: v.ID, Path: path}
-	if h.Node == svc.name {
-		return svc.testLocal(ctx, request)
+	if h.Node != svc.name { // the lock must be held until the after step has run, even if the caller gives up
+		ctx = context.WithoutCancel(ctx)
 	}
-	return svc.testRemote(ctx, h.Node, request)
-}
-
-func (svc *HookService) testRemote(ctx context.Context, node string, request hookRequest) (api.HookTest, error) {
-	peer, err := svc.peers.Find(node)
-	if err != nil {
-		return api.HookTest{}, err
-	}
-	// The lock must be held until the after step has run, even if the caller gives up.
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*hook.MaxLimit+hookCallMargin)
-	defer cancel()
-	return peers.Call[api.HookTest](ctx, svc.peers, peer, http.MethodPost, pathHookTest, request)
+	return testHookCall.On(ctx, svc.peers, h.Node, hookRequest{VolumeID: v.ID, Path: path})
 }
 
 func (svc *HookService) testLocal(ctx context.Context, request hookRequest) (api.HookTest, error) {

@@ -3,7 +3,6 @@ package snapshotspace
 import (
 	"context"
 	"maps"
-	"net/http"
 	"slices"
 	"sync"
 	"time"
@@ -13,8 +12,8 @@ import (
 	"lunar/appliance/node/volumes"
 )
 
-// pathSpaces is the peer route of serveMany.
-const pathSpaces = "/node/v1/snapshot-spaces"
+// spacesRoute runs serveMany.
+var spacesRoute = peers.Route[[]string, map[string]api.SnapshotSpace]{Path: "/node/v1/snapshot-spaces"}
 
 // Time limits of SnapshotSpaces.
 const (
@@ -31,7 +30,7 @@ func (svc *Service) SnapshotSpaces(ctx context.Context, names []string) []api.Sn
 	byNode := map[string][]string{}
 	for _, name := range names {
 		if v, err := svc.deps.Volumes.ByName(name); err == nil {
-			node := svc.deps.Failover.CoordinatorName(v)
+			node, _ := svc.deps.Failover.Locator(v)()
 			byNode[node] = append(byNode[node], v.ID)
 			all = append(all, v.ID)
 		}
@@ -41,7 +40,7 @@ func (svc *Service) SnapshotSpaces(ctx context.Context, names []string) []api.Sn
 	spaces := map[string]api.SnapshotSpace{}
 	for node, ids := range byNode {
 		asked.Go(func() {
-			answer, _ := svc.askMany(ctx, node, ids) // a node that does not answer is a problem already
+			answer, _ := spacesRoute.On(ctx, svc.deps.Peers, node, ids) // a silent node is a problem already
 			mu.Lock()
 			defer mu.Unlock()
 			maps.Copy(spaces, answer)
@@ -55,14 +54,6 @@ func (svc *Service) SnapshotSpaces(ctx context.Context, names []string) []api.Sn
 		}
 	}
 	return out
-}
-
-func (svc *Service) askMany(ctx context.Context, node string, ids []string) (map[string]api.SnapshotSpace, error) {
-	peer, absent := svc.deps.Peers.Find(node)
-	if absent != nil {
-		return svc.serveMany(ctx, ids)
-	}
-	return peers.Call[map[string]api.SnapshotSpace](ctx, svc.deps.Peers, peer, http.MethodPost, pathSpaces, ids)
 }
 
 // maxVolumeQueries bounds the volumes of one coordinator that are described at once.

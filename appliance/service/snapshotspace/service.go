@@ -14,7 +14,10 @@ import (
 	"lunar/datapath/coordinator"
 )
 
-const pathSpace = "/node/v1/snapshot-space"
+// spaceRoute waits only briefly for a takeover, because listings use it.
+var spaceRoute = peers.Route[spaceCall, api.SnapshotSpace]{
+	Path: "/node/v1/snapshot-space", Takeover: lifeLimit, Repeatable: true,
+}
 
 // Deps holds the arguments of NewService.
 type Deps struct {
@@ -40,10 +43,10 @@ type spaceCall struct {
 // NewService returns a Service. It starts no goroutine.
 func NewService(d Deps) *Service { return &Service{deps: d} }
 
-// RegisterPeerRoutes serves pathSpace and pathSpaces.
+// RegisterPeerRoutes serves spaceRoute and spacesRoute.
 func (svc *Service) RegisterPeerRoutes(mux *http.ServeMux) {
-	peers.Serve(svc.deps.Peers, mux, "POST "+pathSpace, svc.serve)
-	peers.Serve(svc.deps.Peers, mux, "POST "+pathSpaces, svc.serveMany)
+	spaceRoute.Serve(svc.deps.Peers, mux, svc.serve)
+	spacesRoute.Serve(svc.deps.Peers, mux, svc.serveMany)
 }
 
 // SnapshotSpace describes the snapshots of a volume at once.
@@ -64,13 +67,10 @@ func (svc *Service) ask(ctx context.Context, volume string, call spaceCall) (api
 		return api.SnapshotSpace{}, err
 	}
 	call.VolumeID = v.ID
-	if peer, absent := svc.deps.Peers.Find(svc.deps.Failover.CoordinatorName(v)); absent == nil {
-		space, err := askWhileAlive(ctx, call, func(ctx context.Context, call spaceCall) (api.SnapshotSpace, error) {
-			return peers.Call[api.SnapshotSpace](ctx, svc.deps.Peers, peer, http.MethodPost, pathSpace, call)
-		})
-		return space, operation.APIError(err)
-	}
-	return svc.serve(ctx, call)
+	space, err := askWhileAlive(ctx, call, func(ctx context.Context, call spaceCall) (api.SnapshotSpace, error) {
+		return spaceRoute.OnCoordinator(ctx, svc.deps.Peers, svc.deps.Failover.Locator(v), call)
+	})
+	return space, operation.APIError(err)
 }
 
 func (svc *Service) serve(ctx context.Context, call spaceCall) (api.SnapshotSpace, error) {

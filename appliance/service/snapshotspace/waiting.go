@@ -17,7 +17,7 @@ const (
 	measureLifeLimit = time.Minute
 )
 
-// askWhileAlive asks another node, and gives up when that stops answering: a dead node closes no connection.
+// askWhileAlive asks the coordinator, and gives up when that stops answering: a dead node closes no connection.
 func askWhileAlive(
 	ctx context.Context, call spaceCall, ask func(context.Context, spaceCall) (api.SnapshotSpace, error),
 ) (api.SnapshotSpace, error) {

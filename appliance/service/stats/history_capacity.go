@@ -17,7 +17,9 @@ const forecastSpan = 7 * 24 * time.Hour
 // usageByVolume is keyed by WWID, which a rename keeps.
 type usageByVolume = map[string]timeseries.UsageByHour
 
-const usageCall peers.Route[timeseries.UsageQuery, usageByVolume] = "/node/v1/history/capacity"
+var usageCall = peers.Route[timeseries.UsageQuery, usageByVolume]{
+	Path: "/node/v1/history/capacity", Timeout: historyTimeout,
+}
 
 // RecordCapacity records the usage of the volumes and renews their forecasts, each hour until ctx ends.
 func (h *History) RecordCapacity(ctx context.Context) {
@@ -53,7 +55,7 @@ func (h *History) clusterUsage(ctx context.Context, wwid string, span time.Durat
 	now := time.Now()
 	q := timeseries.UsageQuery{From: now.Add(-span).Unix(), Until: now.Unix() + 1, Volume: wwid}
 	all := h.store().Usage(q)
-	for _, r := range usageCall.CallPresent(ctx, h.deps.Peers, historyTimeout, q) {
+	for _, r := range usageCall.OnOthers(ctx, h.deps.Peers, q) {
 		for id, usage := range r.Value {
 			if len(usage) > 0 {
 				maps.Copy(usage, all[id])

@@ -14,7 +14,7 @@ import (
 	"lunar/appliance/service/stats/timeseries"
 )
 
-const ioHistoryCall peers.Route[timeseries.Query, nodeHistory] = "/node/v1/history/io"
+var ioHistoryCall = peers.Route[timeseries.Query, nodeHistory]{Path: "/node/v1/history/io", Timeout: historyTimeout}
 
 // nodeHistory is one node's contribution to an api.IOHistory.
 type nodeHistory struct {
@@ -96,12 +96,10 @@ func resolveHost(hosts map[string]string, name string) (string, error) {
 
 // clusterIO merges the results of all nodes, and notes in out what is missing.
 func (h *History) clusterIO(ctx context.Context, q timeseries.Query, out *api.IOHistory) timeseries.Result {
-	own := make(chan nodeHistory, 1)
-	go func() { own <- h.localIO(q) }()
-	others := ioHistoryCall.CallPresent(ctx, h.deps.Peers, historyTimeout, q)
-	all := <-own
+	answers := ioHistoryCall.OnAll(ctx, h.deps.Peers, q)
+	all := answers[0].Value
 	out.Notes = all.Notes
-	for _, r := range others {
+	for _, r := range answers[1:] {
 		if r.Err != nil {
 			out.Silent = append(out.Silent, r.Peer.Name)
 			continue

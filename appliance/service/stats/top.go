@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"maps"
 	"net/http"
+	"net/url"
 	"slices"
 	"time"
 
@@ -58,7 +59,8 @@ func NewProfiler(d ProfilerDeps) *Profiler {
 	}
 }
 
-const pathTop = "/node/v1/top"
+// topCall takes an api.TopQuery, and measures a node's load.
+var topCall = peers.Route[peers.Query, nodeLoad]{Method: http.MethodGet, Path: "/node/v1/top"}
 
 // pairsPerRow is how many initiator-LUN pairs a node reports for each requested row. Further pairs
 // count only in the totals of the node and its volumes.
@@ -124,8 +126,7 @@ func (prof *Profiler) Top(ctx context.Context, q api.TopQuery) (api.Top, error) 
 		load, err := prof.measureLoad(ctx, q)
 		own <- peers.Result[nodeLoad]{Value: load, Err: err}
 	}()
-	path := pathTop + "?" + q.Values().Encode()
-	others := peers.CallAll[nodeLoad](ctx, prof.peers, prof.peers.All(), q.Window+peers.Timeout, http.MethodGet, path, nil)
+	others := topCall.Within(q.Window+peers.Timeout).OnEach(ctx, prof.peers, prof.peers.All(), peers.Query(q.Values()))
 	mine := <-own
 	if mine.Err != nil {
 		return api.Top{}, operation.APIError(mine.Err)
@@ -145,18 +146,17 @@ func (prof *Profiler) Top(ctx context.Context, q api.TopQuery) (api.Top, error) 
 	return out, nil
 }
 
-// RegisterPeerRoutes serves pathTop, which returns this node's load.
+// RegisterPeerRoutes serves topCall.
 func (prof *Profiler) RegisterPeerRoutes(mux *http.ServeMux) {
-	mux.HandleFunc("GET "+pathTop, func(w http.ResponseWriter, r *http.Request) {
-		q, err := api.ParseTopQuery(r.URL.Query())
+	topCall.Serve(prof.peers, mux, func(ctx context.Context, in peers.Query) (load nodeLoad, err error) {
+		q, err := api.ParseTopQuery(url.Values(in))
 		if err == nil {
-			var load nodeLoad
-			if load, err = prof.measureLoad(r.Context(), q); err == nil {
-				prof.peers.Reply(w, load, nil)
-				return
-			}
+			load, err = prof.measureLoad(ctx, q)
 		}
-		prof.peers.Reply(w, nil, api.Errorf(api.Unavailable, "node %s: %v", prof.name, err))
+		if err != nil {
+			return load, api.Errorf(api.Unavailable, "node %s: %v", prof.name, err)
+		}
+		return load, nil
 	})
 }
 

@@ -82,11 +82,10 @@ func NewValidator(d Deps) *Validator {
 	}
 }
 
-// factsLimit bounds a call to pathFacts, including the callee's wait for network probes.
+// factsLimit bounds factsCall, including the callee's wait for network probes.
 const factsLimit = 15 * time.Second
 
-// pathFacts is the peer route that returns nodeFacts.
-const pathFacts = "/node/v1/facts"
+var factsCall = peers.Route[peers.None, nodeFacts]{Method: http.MethodGet, Path: "/node/v1/facts", Timeout: factsLimit}
 
 // nodeFacts is a node's report about itself.
 type nodeFacts struct {
@@ -178,7 +177,7 @@ func (val *Validator) gather(ctx context.Context, ck *clusterChecker) error {
 	ck.expiryUnknown = len(unknown) > 0
 	val.gatherClocks(ctx, ck)
 	ck.facts[val.name] = val.ownFacts(ctx)
-	for _, h := range peers.CallAll[nodeFacts](ctx, val.peers, ck.others(), factsLimit, http.MethodGet, pathFacts, nil) {
+	for _, h := range factsCall.OnEach(ctx, val.peers, ck.others(), nil) {
 		if h.Err != nil {
 			ck.missing[h.Peer.Name] = h.Err
 			continue
@@ -257,8 +256,7 @@ type clockOffset struct {
 	uncertainty time.Duration // in either direction
 }
 
-// pathTime is the peer route that returns the node's time.
-const pathTime = "/node/v1/time"
+var timeCall = peers.Route[peers.None, time.Time]{Method: http.MethodGet, Path: "/node/v1/time", Timeout: peers.Timeout}
 
 // clockRounds is how often each node's clock is read. The fastest answer counts.
 const clockRounds = 3
@@ -266,11 +264,9 @@ const clockRounds = 3
 func (val *Validator) gatherClocks(ctx context.Context, ck *clusterChecker) {
 	for _, m := range ck.others() {
 		for range clockRounds {
-			limited, cancel := context.WithTimeout(ctx, peers.Timeout)
 			began := time.Now()
-			peerTime, err := peers.Call[time.Time](limited, val.peers, m, http.MethodGet, pathTime, nil)
+			peerTime, err := timeCall.OnMember(ctx, val.peers, m, nil)
 			took := time.Since(began)
-			cancel()
 			if err != nil {
 				break // the nodes check reports a peer that does not answer
 			}
@@ -282,10 +278,12 @@ func (val *Validator) gatherClocks(ctx context.Context, ck *clusterChecker) {
 	}
 }
 
-// RegisterPeerRoutes serves pathFacts and pathTime.
+// RegisterPeerRoutes serves factsCall and timeCall.
 func (val *Validator) RegisterPeerRoutes(mux *http.ServeMux) {
-	mux.HandleFunc("GET "+pathFacts, func(w http.ResponseWriter, r *http.Request) { val.peers.Reply(w, val.ownFacts(r.Context()), nil) })
-	mux.HandleFunc("GET "+pathTime, func(w http.ResponseWriter, _ *http.Request) { val.peers.Reply(w, time.Now(), nil) })
+	factsCall.Serve(val.peers, mux, func(ctx context.Context, _ peers.None) (nodeFacts, error) {
+		return val.ownFacts(ctx), nil
+	})
+	timeCall.Serve(val.peers, mux, func(context.Context, peers.None) (time.Time, error) { return time.Now(), nil })
 }
 
 // sharedNetworks returns the networks that carry cluster traffic and on which both nodes have a

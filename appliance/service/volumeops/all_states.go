@@ -11,8 +11,10 @@ import (
 	"lunar/datapath/protocol"
 )
 
-// pathStates is the peer route that returns localReports.
-const pathStates = "/node/v1/volume-states"
+// statesCall returns localReports.
+var statesCall = peers.Route[peers.None, map[string]volumeReport]{
+	Method: http.MethodGet, Path: "/node/v1/volume-states", Timeout: peers.Timeout,
+}
 
 // volumeReport is what a node knows about one volume.
 type volumeReport struct {
@@ -29,8 +31,7 @@ func (svc *Service) VolumeDetails(ctx context.Context) []api.VolumeDetail {
 	if len(all) == 0 {
 		return nil
 	}
-	answers := peers.CallAll[map[string]volumeReport](ctx, svc.peers, svc.peers.Present(), peers.Timeout,
-		http.MethodGet, pathStates, nil)
+	answers := statesCall.OnOthers(ctx, svc.peers, nil)
 	var asked sync.WaitGroup
 	out := make([]api.VolumeDetail, len(all))
 	for i, v := range all {

@@ -16,7 +16,7 @@ import (
 )
 
 // endlessQueueCall takes a WWID, and returns the node's result of LeaseWouldNotEnd.
-const endlessQueueCall peers.Route[string, bool] = "/node/v1/fencing/endless-queue"
+var endlessQueueCall = peers.Route[string, bool]{Path: "/node/v1/fencing/endless-queue", Timeout: 3 * peers.Timeout}
 
 // SetFencing implements server.VolumeDisks.
 func (svc *Service) SetFencing(ctx context.Context, name string, r api.SetFencing) (api.Volume, error) {
@@ -115,7 +115,7 @@ func (svc *Service) checkLeaseEnds(ctx context.Context, wwid string) error {
 	if endless {
 		nodes = append(nodes, svc.name)
 	}
-	for _, answer := range endlessQueueCall.CallPresent(ctx, svc.peers, 3*peers.Timeout, wwid) {
+	for _, answer := range endlessQueueCall.OnOthers(ctx, svc.peers, wwid) {
 		if answer.Err == nil && answer.Value {
 			nodes = append(nodes, answer.Peer.Name)
 		}

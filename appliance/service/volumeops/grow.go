@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"net/http"
 	"slices"
 	"strings"
 	"time"
@@ -13,20 +12,16 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/elections"
 	"lunar/appliance/cluster/records"
-	"lunar/appliance/node/operation"
 	"lunar/appliance/node/peers"
 	"lunar/appliance/node/volumes"
 	"lunar/datapath/coordinator"
 )
 
-// Peer routes whose request is a volume's ID.
-const (
-	pathGrow   = "/node/v1/grow"   // runs growLocal on the coordinator
-	pathRescan = "/node/v1/rescan" // runs rescanLocal
+// Calls whose request is a volume's ID. A grow is not repeatable, because a repetition would report no growth.
+var (
+	growCall   = peers.Route[string, api.GrownVolume]{Path: "/node/v1/grow", Takeover: volumes.CoordinatorLimit}
+	rescanCall = peers.Route[string, int64]{Path: "/node/v1/rescan", Timeout: volumes.RescanLimit + 5*time.Second}
 )
-
-// rescanCallLimit bounds a call to pathRescan.
-const rescanCallLimit = volumes.RescanLimit + 5*time.Second
 
 // GrowVolume implements server.Volumes. It has the coordinator extend the file system to the size
 // of the LUN.
@@ -35,39 +30,42 @@ func (svc *Service) GrowVolume(ctx context.Context, name string) (out api.GrownV
 	if err != nil {
 		return out, err
 	}
-	node := svc.membership.Current().View().Assignments[v.ID].Coordinator
-	if node == nil || node.Node == svc.name {
-		out, err = svc.growLocal(ctx, v.ID)
-		return out, operation.APIError(err)
-	}
-	peer, err := svc.peers.Find(node.Node)
-	if err != nil {
-		return out, err
-	}
-	out, err = peers.Call[api.GrownVolume](ctx, svc.peers, peer, http.MethodPost, pathGrow, v.ID)
-	return out, explainPeerError(peer.Name, err)
+	out, err = growCall.OnCoordinator(ctx, svc.peers, svc.failover.Locator(v), v.ID)
+	return out, explainPeerError(err)
 }
 
-// explainPeerError adds a remedy to an error that is not the node's own refusal.
-func explainPeerError(node string, err error) error {
-	if err == nil || errors.As(err, new(*api.Error)) {
-		return err
+// explainPeerError adds a remedy to the error of a node that does not answer.
+func explainPeerError(err error) error {
+	if failed, ok := errors.AsType[*peers.NoAnswerError](err); ok {
+		return api.Errorf(api.Unavailable, "node %s does not answer: %v", failed.Node, err).
+			WithHint("see `lunarctl node list`, then run the command again")
 	}
-	return api.Errorf(api.Unavailable, "node %s does not answer: %v", node, err).
-		WithHint("see `lunarctl node list`, then run the command again")
+	return err
 }
 
 func (svc *Service) localCoordinator(v *volumes.Volume) (*coordinator.Coordinator, error) {
 	if c := svc.failover.LocalCoordinator(v); c != nil {
 		return c, nil
 	}
-	return nil, api.Errorf(api.Unavailable, "the volume has no coordinator at this moment").
-		WithHint("see `lunarctl volume show VOLUME`, then run the command again")
+	return nil, errCoordinatorAbsent
+}
+
+var errCoordinatorAbsent = api.Errorf(api.Unavailable, "the volume has no coordinator at this moment").
+	WithHint("see `lunarctl volume show VOLUME`, then run the command again")
+
+// hasTerm reports whether this node coordinates v, which may be nil, and has not begun to hand it over.
+func (svc *Service) hasTerm(v *volumes.Volume) bool {
+	c, term := svc.failover.CoordinatorUntil(v)
+	return c != nil && term.Err() == nil
 }
 
 // growLocal grows a volume that this node coordinates, on a user's request.
 func (svc *Service) growLocal(ctx context.Context, id string) (api.GrownVolume, error) {
-	return svc.grow(ctx, svc.volumes.ByID(id), true)
+	v := svc.volumes.ByID(id)
+	if !svc.hasTerm(v) {
+		return api.GrownVolume{}, peers.Decline(errCoordinatorAbsent)
+	}
+	return svc.grow(ctx, v, true)
 }
 
 // grow extends the file system, and with withMirror first a mirror, which may pause the volume. Its hold excludes new
@@ -132,9 +130,9 @@ func (svc *Service) commonSize(ctx context.Context, v *volumes.Volume) (int64, e
 		return 0, err
 	}
 	sizes := map[string]int64{svc.name: largest}
-	for _, r := range peers.CallAll[int64](ctx, svc.peers, svc.peers.Present(), rescanCallLimit, http.MethodPost, pathRescan, v.ID) {
+	for _, r := range rescanCall.OnOthers(ctx, svc.peers, v.ID) {
 		if r.Err != nil {
-			return 0, explainPeerError(r.Peer.Name, r.Err)
+			return 0, explainPeerError(r.Err)
 		}
 		if r.Value > 0 {
 			sizes[r.Peer.Name], largest = r.Value, max(largest, r.Value)

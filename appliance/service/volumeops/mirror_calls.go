@@ -7,15 +7,18 @@ import (
 
 	"lunar/appliance/node/mirror"
 	"lunar/appliance/node/peers"
+	"lunar/appliance/node/volumes"
 )
 
 // The calls between nodes about mirrors.
-const (
-	inspectDiskCall  peers.Route[string, inspectedDisk]              = "/node/v1/mirror/inspect"
-	createCopyCall   peers.Route[mirror.NewCopy, mirror.CreatedCopy] = "/node/v1/mirror/format"
-	useCopyCall      peers.Route[string, struct{}]                   = "/node/v1/mirror/use"
-	removeCopyCall   peers.Route[copyRemoval, struct{}]              = "/node/v1/mirror/remove"
-	awaitReleaseCall peers.Route[struct{}, struct{}]                 = "/node/v1/mirror/released"
+var (
+	inspectDiskCall  = peers.Route[string, inspectedDisk]{Path: "/node/v1/mirror/inspect"}
+	createCopyCall   = peers.Route[mirror.NewCopy, mirror.CreatedCopy]{Path: "/node/v1/mirror/format"}
+	useCopyCall      = peers.Route[string, struct{}]{Path: "/node/v1/mirror/use"}
+	removeCopyCall   = peers.Route[copyRemoval, struct{}]{Path: "/node/v1/mirror/remove"}
+	awaitReleaseCall = peers.Route[struct{}, struct{}]{
+		Path: "/node/v1/mirror/released", Timeout: volumes.CoordinatorLimit,
+	}
 )
 
 // mirrorCallLimit bounds one of those calls. The longest zeroes a disk and formats it.
@@ -33,15 +36,12 @@ func (svc *Service) registerMirrorRoutes(mux *http.ServeMux) {
 	})
 }
 
-// callOn makes a call on a node. local is its handler, for the case that the node is this node.
+// callOn makes one of those calls.
 func callOn[In, Out any](
-	ctx context.Context, svc *Service, node string, route peers.Route[In, Out],
-	local func(context.Context, In) (Out, error), in In,
-) (out Out, err error) {
+	ctx context.Context, svc *Service, node string, route peers.Route[In, Out], in In,
+) (Out, error) {
 	ctx, cancel := context.WithTimeout(ctx, mirrorCallLimit)
 	defer cancel()
-	if out, err = route.On(ctx, svc.peers, node, local, in); node == svc.name {
-		return out, err
-	}
-	return out, explainPeerError(node, err)
+	out, err := route.On(ctx, svc.peers, node, in)
+	return out, explainPeerError(err)
 }

@@ -162,7 +162,7 @@ func (svc *Service) removeCopy(ctx context.Context, c *mirrorChange, node string
 			return err
 		}
 	}
-	_, err := callOn(ctx, svc, coordinator, removeCopyCall, svc.removeCurrentCopy, copyRemoval{c.v.ID, node})
+	_, err := callOn(ctx, svc, coordinator, removeCopyCall, copyRemoval{c.v.ID, node})
 	return err
 }
 
@@ -216,7 +216,7 @@ func (svc *Service) UseMirrorCopy(ctx context.Context, name string, r api.UseMir
 				WithHint("bring the node of a current copy back if you can; otherwise stop the VMs of this volume and " +
 					"add --accept-loss. The other copies are then overwritten when their nodes return")
 		}
-		if _, err := callOn(ctx, svc, r.Node, useCopyCall, svc.useLocalCopy, c.v.ID); err != nil {
+		if _, err := callOn(ctx, svc, r.Node, useCopyCall, c.v.ID); err != nil {
 			return "", err
 		}
 		text := fmt.Sprintf("volume %s was forced online from the copy on node %s: %s", name, r.Node, loss)

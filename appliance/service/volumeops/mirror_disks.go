@@ -69,7 +69,7 @@ func (svc *Service) inspectDisk(ctx context.Context, disk api.MirrorDisk) (*node
 	case members[i].Witness():
 		return nil, api.Errorf(api.Refused, "node %s is a witness, and cannot hold a copy", disk.Node)
 	}
-	info, err := callOn(ctx, svc, disk.Node, inspectDiskCall, svc.inspectLocalDisk, disk.Device)
+	info, err := callOn(ctx, svc, disk.Node, inspectDiskCall, disk.Device)
 	return &nodeDisk{disk.Node, info}, err
 }
 
@@ -121,7 +121,7 @@ func (svc *Service) checkNotRecordedCopy(dev *device.Device) error {
 
 func (svc *Service) createCopy(ctx context.Context, d *nodeDisk, order mirror.NewCopy) (mirror.CreatedCopy, error) {
 	order.Disk = d.DiskInfo
-	return callOn(ctx, svc, d.node, createCopyCall, svc.mirrors.CreateCopy, order)
+	return callOn(ctx, svc, d.node, createCopyCall, order)
 }
 
 // checkPair refuses two disks that cannot mirror each other.

@@ -2,7 +2,6 @@ package volumeops
 
 import (
 	"context"
-	"net/http"
 
 	"lunar/appliance/node/peers"
 	"lunar/appliance/node/volumes"
@@ -11,34 +10,18 @@ import (
 
 // An eject runs on the volume's coordinator. A node without a current copy cannot take that role, so it forwards the
 // request.
-const ejectCall peers.Route[ejectRequest, struct{}] = "/node/v1/mirror/eject"
+var ejectCall = peers.Route[ejectRequest, struct{}]{Path: "/node/v1/mirror/eject"}
 
 type ejectRequest struct {
 	VolumeID string `json:"volumeId"`
 	Force    bool   `json:"force,omitempty"`
 }
 
-// otherEjector returns the node that has to eject a volume, or "" if this node can.
-func (svc *Service) otherEjector(ctx context.Context, name string) (v *volumes.Volume, node string) {
-	v, _ = svc.volumes.ByName(name)
-	if v == nil || svc.failover.CheckCanCoordinate(ctx, v) == nil {
-		return nil, ""
-	}
-	if c := svc.membership.LastView(ctx).Assignments[v.ID].Coordinator; c != nil && c.Node != svc.name {
-		return v, c.Node
-	}
-	return nil, ""
-}
-
-// ejectOn has no time limit of its own, because the conversion of snapshots takes as long as their size demands.
-func (svc *Service) ejectOn(ctx context.Context, node string, v *volumes.Volume, force bool) error {
-	peer, err := svc.peers.Find(node)
+// forwardEject has no time limit of its own, because the conversion of snapshots takes as long as their size demands.
+func (svc *Service) forwardEject(ctx context.Context, v *volumes.Volume, force bool) error {
+	_, err := ejectCall.OnCoordinator(ctx, svc.peers, svc.failover.Locator(v), ejectRequest{v.ID, force})
 	if err != nil {
-		return err
-	}
-	_, err = peers.Call[struct{}](ctx, svc.peers, peer, http.MethodPost, string(ejectCall), ejectRequest{v.ID, force})
-	if err != nil {
-		return explainPeerError(node, err)
+		return explainPeerError(err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, volumes.CoordinatorLimit)
 	defer cancel()

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"net/http"
-	"net/url"
 	"slices"
 	"time"
 
@@ -17,14 +16,15 @@ import (
 // stateLimit bounds a query for a volume's state or space. It is short because a user waits.
 const stateLimit = 500 * time.Millisecond
 
-// pathVolume, followed by a volume's ID, is the peer route that returns LocalState.
-const pathVolume = "/node/v1/volumes/"
+// stateCall returns LocalState for the volume with that ID.
+var stateCall = peers.Route[peers.ByID[peers.None], api.VolumeNode]{
+	Method: http.MethodGet, Path: "/node/v1/volumes/{id}", Timeout: stateLimit,
+}
 
 // NodeStates returns the state of v on each node, sorted by node name.
 func (svc *Service) NodeStates(ctx context.Context, v *volumes.Volume) []api.VolumeNode {
 	var rows []api.VolumeNode
-	path := pathVolume + url.PathEscape(v.ID)
-	for _, h := range peers.CallAll[api.VolumeNode](ctx, svc.peers, svc.peers.Present(), stateLimit, http.MethodGet, path, nil) {
+	for _, h := range stateCall.OnOthers(ctx, svc.peers, peers.ByID[peers.None]{ID: v.ID}) {
 		rows = append(rows, peerRow(h.Peer.Name, h.Value, h.Err))
 	}
 	return svc.withOtherRows(v, rows)
@@ -80,23 +80,21 @@ func (svc *Service) LocalState(v *volumes.Volume) api.VolumeNode {
 	return row
 }
 
-// RegisterPeerRoutes serves pathVolume, pathStates, pathGrow, pathRescan, pathConvert, endlessQueueCall and the calls
-// about mirrors.
+// RegisterPeerRoutes serves the calls about volumes and mirrors.
 func (svc *Service) RegisterPeerRoutes(mux *http.ServeMux) {
-	peers.Serve(svc.peers, mux, "POST "+pathGrow, svc.growLocal)
-	peers.Serve(svc.peers, mux, "POST "+pathRescan, svc.rescanLocal)
+	growCall.Serve(svc.peers, mux, svc.growLocal)
+	rescanCall.Serve(svc.peers, mux, svc.rescanLocal)
 	endlessQueueCall.Serve(svc.peers, mux, svc.attacher.LeaseWouldNotEnd)
 	svc.registerMirrorRoutes(mux)
-	mux.HandleFunc("POST "+pathConvert, svc.serveConvert)
-	mux.HandleFunc("GET "+pathStates, func(w http.ResponseWriter, r *http.Request) {
-		svc.peers.Reply(w, svc.localReports(r.Context()), nil)
+	convertCall.Serve(svc.peers, mux, svc.serveConvert)
+	statesCall.Serve(svc.peers, mux, func(ctx context.Context, _ peers.None) (map[string]volumeReport, error) {
+		return svc.localReports(ctx), nil
 	})
-	mux.HandleFunc("GET "+pathVolume+"{id}", func(w http.ResponseWriter, r *http.Request) {
-		v := svc.volumes.ByID(r.PathValue("id"))
+	stateCall.Serve(svc.peers, mux, func(_ context.Context, in peers.ByID[peers.None]) (api.VolumeNode, error) {
+		v := svc.volumes.ByID(in.ID)
 		if v == nil {
-			svc.peers.Reply(w, nil, unknownVolume(svc.name))
-			return
+			return api.VolumeNode{}, unknownVolume(svc.name)
 		}
-		svc.peers.Reply(w, svc.LocalState(v), nil)
+		return svc.LocalState(v), nil
 	})
 }

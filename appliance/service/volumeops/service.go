@@ -207,8 +207,8 @@ func (svc *Service) RenameVolume(ctx context.Context, name, to string) error {
 // EjectVolume implements server.Volumes. It unmounts the volume and deletes its record, but keeps
 // its files. It refuses while a LUN maps one of its images. With force, copy-before-write snapshots stay as they are.
 func (svc *Service) EjectVolume(ctx context.Context, name string, force bool) error {
-	if v, node := svc.otherEjector(ctx, name); node != "" {
-		return svc.ejectOn(ctx, node, v, force)
+	if v, _ := svc.volumes.ByName(name); v != nil && svc.failover.CheckCanCoordinate(ctx, v) != nil {
+		return svc.forwardEject(ctx, v, force)
 	}
 	return svc.ejectHere(ctx, name, force)
 }
@@ -277,7 +277,7 @@ func (svc *Service) ejectHere(ctx context.Context, name string, force bool) erro
 		return operation.APIError(err)
 	}
 	if v.Record().Mirrored() {
-		awaitReleaseCall.CallPresent(ctx, svc.peers, volumes.CoordinatorLimit, struct{}{})
+		awaitReleaseCall.OnOthers(ctx, svc.peers, struct{}{})
 	}
 	svc.events.Record(ctx, records.Event{Kind: "volume.eject", Volume: name,
 		Text: fmt.Sprintf("volume %s on %s was ejected", name, disks)})

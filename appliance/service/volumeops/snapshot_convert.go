@@ -2,10 +2,8 @@ package volumeops
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"net/http"
 	"time"
 
 	"lunar/appliance/api"
@@ -18,8 +16,11 @@ import (
 	"lunar/internal/progress"
 )
 
-// pathConvert is the peer route that converts snapshots on the coordinator. It answers with lines of conversionStep.
-const pathConvert = "/node/v1/convert-snapshots"
+// convertCall converts snapshots on the coordinator.
+var convertCall = peers.Stream[conversionOrder, conversionStep]{
+	Path: "/node/v1/convert-snapshots", Takeover: volumes.CoordinatorLimit, WriteTimeout: convertLimit,
+	Last: func(step conversionStep) bool { return step.Ended },
+}
 
 // convertLimit bounds the time in which a conversion makes no progress.
 const convertLimit = 5 * time.Minute
@@ -80,7 +81,7 @@ func (svc *Service) convert(ctx context.Context, v *volumes.Volume, order conver
 	defer svc.jobs.End(job)
 	limited, cancel := v.WithProgressLimit(ctx, convertLimit)
 	defer cancel()
-	report := func(step conversionStep) {
+	report := func(step conversionStep) error {
 		if step.Done > converted {
 			converted = step.Done
 			progress.Report(limited)
@@ -89,16 +90,19 @@ func (svc *Service) convert(ctx context.Context, v *volumes.Volume, order conver
 			svc.jobs.SetTotal(job, step.Bytes)
 			job.SetDone(step.Bytes / int64(step.Total) * int64(step.Done))
 		}
+		return nil
 	}
-	if peer, absent := svc.peers.Find(svc.failover.CoordinatorName(v)); absent == nil {
-		err = svc.convertOn(limited, peer, order, report)
-	} else {
-		err = svc.convertLocal(limited, order, report)
+	last, err := convertCall.OnCoordinator(limited, svc.peers, svc.failover.Locator(v), order, report)
+	if last.Error != nil {
+		err = last.Error
 	}
-	switch {
+	switch failed, _ := errors.AsType[*peers.NoAnswerError](err); {
 	case err != nil && ctx.Err() == nil && limited.Err() != nil:
 		return converted, api.Errorf(api.Unavailable, "the conversion made no progress for %v", convertLimit).
 			WithHint("run the command again")
+	case failed != nil && errors.Is(err, peers.ErrInterrupted):
+		return converted, api.Errorf(api.Unavailable, "node %s has stopped answering during the conversion: %v",
+			failed.Node, err).WithHint("run the command again")
 	case err != nil:
 		return converted, err
 	case converted > 0:
@@ -112,54 +116,27 @@ func (svc *Service) convert(ctx context.Context, v *volumes.Volume, order conver
 	return converted, err
 }
 
-func (svc *Service) convertOn(
-	ctx context.Context, peer records.Member, order conversionOrder, report func(conversionStep),
-) error {
-	resp, err := svc.peers.Stream(ctx, peer, pathConvert, order)
-	if err != nil {
-		return err
+func (svc *Service) serveConvert(
+	ctx context.Context, order conversionOrder, report func(conversionStep) error,
+) (last conversionStep, _ error) {
+	if !svc.hasTerm(svc.volumes.ByID(order.VolumeID)) {
+		return last, peers.Decline(svc.errNoCoordinator(order))
 	}
-	defer func() { _ = resp.Body.Close() }()
-	if resp.StatusCode != http.StatusOK {
-		return peers.ReadResponse(peer.Name, resp, nil)
-	}
-	for lines := json.NewDecoder(resp.Body); ; {
-		var step conversionStep
-		switch err := lines.Decode(&step); {
-		case err != nil:
-			return api.Errorf(api.Unavailable, "node %s has stopped answering during the conversion: %v", peer.Name, err).
-				WithHint("run the command again")
-		case step.Error != nil:
-			return step.Error
-		case step.Ended:
-			return nil
-		}
-		report(step)
-	}
+	err := svc.convertLocal(ctx, order, func(step conversionStep) { _ = report(step) }) // a failed write also ends ctx
+	last.Ended = true
+	last.Error, _ = errors.AsType[*api.Error](operation.APIError(err))
+	return last, nil
 }
 
-// serveConvert serves pathConvert. The conversion ends when the caller disconnects.
-func (svc *Service) serveConvert(w http.ResponseWriter, r *http.Request) {
-	var order conversionOrder
-	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, api.MaxBody)).Decode(&order); err != nil {
-		svc.peers.Reply(w, nil, api.Errorf(api.Invalid, "node %s cannot read the request: %v", svc.name, err))
-		return
-	}
-	lines, control := json.NewEncoder(w), http.NewResponseController(w)
-	send := func(step conversionStep) {
-		// A failed write also ends the request's context.
-		_ = errors.Join(control.SetWriteDeadline(time.Now().Add(convertLimit)), lines.Encode(step), control.Flush())
-	}
-	last := conversionStep{Ended: true}
-	last.Error, _ = errors.AsType[*api.Error](operation.APIError(svc.convertLocal(r.Context(), order, send)))
-	send(last)
+func (svc *Service) errNoCoordinator(order conversionOrder) error {
+	return api.Errorf(api.Unavailable, "volume %s has no coordinator now", svc.volumes.NameOf(order.VolumeID)).
+		WithHint("run the command again when the volume is online")
 }
 
 // convertLocal converts the snapshots of a volume that this node coordinates, and then clears its HasChains.
 func (svc *Service) convertLocal(ctx context.Context, order conversionOrder, report func(conversionStep)) error {
 	v := svc.volumes.ByID(order.VolumeID)
-	noCoordinator := api.Errorf(api.Unavailable, "volume %s has no coordinator now", svc.volumes.NameOf(order.VolumeID)).
-		WithHint("run the command again when the volume is online")
+	noCoordinator := svc.errNoCoordinator(order)
 	c, term := svc.failover.CoordinatorUntil(v)
 	if c == nil {
 		return noCoordinator

@@ -15,9 +15,12 @@ import (
 	"lunar/appliance/service/backup/destination"
 )
 
-const (
-	trialPath = "/node/v1/named-destination-trials"
+// trialCall returns why a test of a destination has failed, or "".
+var trialCall = peers.Route[records.Destination, string]{
+	Path: "/node/v1/named-destination-trials", Timeout: trialCallTimeout,
+}
 
+const (
 	stallTimeout     = 45 * time.Second // of a call that makes no progress
 	trialCallTimeout = destination.ExerciseLimit + destination.CleanupLimit + 10*time.Second
 	maxTrials        = 8 // that a node runs at once
@@ -25,10 +28,10 @@ const (
 
 // RegisterPeerRoutes lets the other nodes test a destination from this node, and ask whether it is in use.
 func (s *Service) RegisterPeerRoutes(mux *http.ServeMux) {
-	peers.Serve(s.Peers, mux, "POST "+trialPath, func(ctx context.Context, d records.Destination) (string, error) {
+	trialCall.Serve(s.Peers, mux, func(ctx context.Context, d records.Destination) (string, error) {
 		return s.tryHere(ctx, d), nil
 	})
-	peers.Serve(s.Peers, mux, "POST "+usesPath, func(_ context.Context, name string) (bool, error) {
+	usesCall.Serve(s.Peers, mux, func(_ context.Context, name string) (bool, error) {
 		return s.uses.inUse(name), nil
 	})
 }
@@ -58,15 +61,11 @@ func (s *Service) tryEverywhere(ctx context.Context, d records.Destination) []ap
 	for _, m := range s.Peers.Absent() {
 		tests = append(tests, api.DestinationTest{Node: m.Name, Down: true})
 	}
-	others := make(chan []peers.Result[string], 1)
-	go func() {
-		others <- peers.CallAll[string](ctx, s.Peers, s.Peers.Present(),
-			trialCallTimeout, http.MethodPost, trialPath, d)
-	}()
+	nodes := s.Peers.Present()
 	if !s.Witness {
-		tests = append(tests, api.DestinationTest{Node: s.Node, Failure: s.tryHere(ctx, d)})
+		nodes = append(nodes, s.Peers.Self())
 	}
-	for _, r := range <-others {
+	for _, r := range trialCall.OnEach(ctx, s.Peers, nodes, d) {
 		if r.Err != nil {
 			r.Value = r.Err.Error()
 		}

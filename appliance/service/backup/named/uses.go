@@ -2,7 +2,6 @@ package named
 
 import (
 	"context"
-	"net/http"
 	"strings"
 	"sync"
 	"time"
@@ -12,10 +11,8 @@ import (
 	"lunar/appliance/node/peers"
 )
 
-const (
-	usesPath    = "/node/v1/named-destination-uses"
-	usesTimeout = 10 * time.Second
-)
+// usesCall reports whether a node has the named destination open.
+var usesCall = peers.Route[string, bool]{Path: "/node/v1/named-destination-uses", Timeout: 10 * time.Second}
 
 // useCounter counts this node's open connections to each destination.
 type useCounter struct {
@@ -63,11 +60,7 @@ func (s *Service) checkUnused(ctx context.Context, name string, schedules []reco
 			WithHint("delete the schedule, or give it another destination")
 	}
 	var nodes []string
-	if s.uses.inUse(name) {
-		nodes = append(nodes, s.Node)
-	}
-	others := s.Peers.Present()
-	for _, r := range peers.CallAll[bool](ctx, s.Peers, others, usesTimeout, http.MethodPost, usesPath, name) {
+	for _, r := range usesCall.OnAll(ctx, s.Peers, name) {
 		if r.Err != nil {
 			return r.Err
 		}

@@ -151,15 +151,12 @@ func (a *moveAttempt) whileTracked(
 }
 
 func (svc *Service) call(ctx context.Context, line *peers.Line, node string, o swap.Order) (swap.Report, error) {
-	if node == svc.deps.Node {
-		return svc.obey(ctx, o)
-	}
-	all := svc.deps.Peers.All()
+	all := append(svc.deps.Peers.All(), svc.deps.Peers.Self())
 	i := slices.IndexFunc(all, func(m records.Member) bool { return m.Name == node })
 	if i < 0 {
 		return swap.Report{}, api.Errorf(api.Unavailable, "node %s has left the cluster", node)
 	}
-	return peers.Post[swap.Report](ctx, line, all[i], pathOrder, o)
+	return orderCall.OnLine(ctx, line, all[i], o)
 }
 
 // arrive copies the image itself, gives the copy its name, and swaps. It returns how long the hosts were held.

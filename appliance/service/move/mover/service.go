@@ -25,10 +25,10 @@ import (
 // MaxCopying bounds the moves from one volume that copy at the same time.
 const MaxCopying = 2
 
-// The peer routes of a swap's orders, and of the request to apply the database now.
-const (
-	pathOrder = "/node/v1/moves/order"
-	pathSync  = "/node/v1/moves/sync"
+// The calls for a swap's orders, and for the request to apply the database now.
+var (
+	orderCall = peers.Route[swap.Order, swap.Report]{Path: "/node/v1/moves/order"}
+	syncCall  = peers.Route[struct{}, struct{}]{Path: "/node/v1/moves/sync", Timeout: syncLimit}
 )
 
 const (
@@ -89,10 +89,10 @@ func (a databaseArbiter) Settle(ctx context.Context, m swap.Move, ballot int64) 
 	return a.db.MoveStore().Settle(ctx, m.ID, m.From, ballot)
 }
 
-// RegisterPeerRoutes serves pathOrder and pathSync.
+// RegisterPeerRoutes serves orderCall and syncCall.
 func (svc *Service) RegisterPeerRoutes(mux *http.ServeMux) {
-	peers.Serve(svc.deps.Peers, mux, "POST "+pathOrder, svc.obey)
-	peers.Serve(svc.deps.Peers, mux, "POST "+pathSync, func(ctx context.Context, none struct{}) (struct{}, error) {
+	orderCall.Serve(svc.deps.Peers, mux, svc.obey)
+	syncCall.Serve(svc.deps.Peers, mux, func(ctx context.Context, none struct{}) (struct{}, error) {
 		return none, svc.reconcile(ctx)
 	})
 }
@@ -118,11 +118,7 @@ func (svc *Service) reconcile(ctx context.Context) error {
 
 // syncNodes has all nodes apply the database now. One that fails follows by its watch.
 func (svc *Service) syncNodes(ctx context.Context) {
-	var own sync.WaitGroup
-	own.Go(func() { _ = svc.reconcile(ctx) })
-	others := svc.deps.Peers
-	peers.CallAll[struct{}](ctx, others, others.Present(), syncLimit, http.MethodPost, pathSync, struct{}{})
-	own.Wait()
+	syncCall.OnAll(ctx, svc.deps.Peers, struct{}{})
 }
 
 // Changed tells that the records of moves have changed. It does not block.
