@@ -91,14 +91,14 @@ func (l *laneFile) StillLocated(generation uint64) bool {
 // startLookup looks up the addresses from off to the end of its window. The files of snapshots and of unfinished clones
 // are left out, because operations on other images change them.
 func (im *image) startLookup(off int64) {
-	term := &im.c.term
-	if !im.addresses.looking.CompareAndSwap(false, true) || im.readOnly || im.filledBy != nil || term.enter() != nil {
+	t := im.c.term
+	if !im.addresses.looking.CompareAndSwap(false, true) || im.readOnly || im.filledBy != nil || t.Enter() != nil {
 		return
 	}
-	defer term.calls.Done()
-	term.background.Go(func() {
+	defer t.Leave()
+	t.Go(func() {
 		start := off &^ (protocol.Region - 1)
-		_ = clock.Sleep(term.ctx, im.lookUp(layout.Range{Off: start, Len: grantWindow - start%grantWindow}))
+		_ = clock.Sleep(t.Ctx, im.lookUp(layout.Range{Off: start, Len: grantWindow - start%grantWindow}))
 		im.addresses.looking.Store(false)
 	})
 }
@@ -118,7 +118,7 @@ func (im *image) lookUp(window layout.Range) (pause time.Duration) {
 		return fullPause
 	}
 	if due {
-		ctx, cancel := context.WithTimeout(im.c.term.ctx, protocol.StallAge)
+		ctx, cancel := context.WithTimeout(im.c.term.Ctx, protocol.StallAge)
 		defer cancel()
 		_ = im.freezeMapping(ctx, window, func() error { return im.storeAddresses(window) })
 	}

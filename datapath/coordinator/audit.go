@@ -160,7 +160,7 @@ func (im *image) violated(format string, args ...any) {
 // auditImages checks all grants again and again, until the term ends. That finds blocks which
 // overwrites have moved, since those pass no code of this package.
 func (c *Coordinator) auditImages() {
-	for ctx := c.term.ctx; ctx.Err() == nil; _ = clock.Sleep(ctx, auditPeriod) {
+	for ctx := c.term.Ctx; ctx.Err() == nil; _ = clock.Sleep(ctx, auditPeriod) {
 		for _, im := range c.images.all() {
 			for off, err := int64(0), error(nil); err == nil && im.isAuditedFrom(off); {
 				window := layout.Range{Off: off, Len: sharingWindow}

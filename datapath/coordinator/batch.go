@@ -75,7 +75,7 @@ func (im *image) enqueueWrite(w *mappingWrite) {
 		return
 	}
 	q.writing = true
-	im.c.term.background.Go(im.writeBatches)
+	im.c.term.Go(im.writeBatches)
 	uring.Delegate()
 }
 
@@ -112,7 +112,7 @@ func (im *image) writeBatches() {
 			return
 		}
 		if commit {
-			im.c.term.background.Go(im.commitBatches)
+			im.c.term.Go(im.commitBatches)
 		}
 		done = im.writeBatch(next)
 	}

@@ -15,7 +15,7 @@ func (c *Coordinator) WriteBytes(ctx context.Context, call protocol.Call, p []by
 	if err != nil {
 		return err
 	}
-	defer c.exit(&err)
+	defer c.term.Exit(&err)
 	r := layout.Range{Off: off, Len: int64(len(p))}
 	if err = im.checkWritable(); err == nil && (off < 0 || off > layout.MaxSize-r.Len) {
 		err = ErrSize

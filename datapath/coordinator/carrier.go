@@ -114,8 +114,8 @@ func (k *Carrier) Start(batch []*protocol.Transfer) (rest []*protocol.Transfer) 
 	if err != nil {
 		return batch
 	}
-	defer k.c.term.calls.Done()
-	if k.c.down.Load() || im.cold.Load() {
+	defer k.c.term.Leave()
+	if k.c.term.IsDown() || im.cold.Load() {
 		return batch
 	}
 	k.mu.Lock()
@@ -145,7 +145,7 @@ func (k *Carrier) enqueue(im *image, batch []*protocol.Transfer) (rest []*protoc
 			continue
 		}
 		f.carrier = k
-		k.c.term.calls.Add(1) // Start's own call keeps the count above 0
+		k.c.term.Extend() // Start's own call keeps the count above 0
 		switch {
 		case f.saving:
 			im.enqueueSave(f)
@@ -162,7 +162,7 @@ func (k *Carrier) enqueue(im *image, batch []*protocol.Transfer) (rest []*protoc
 func (k *Carrier) cancelQueued() (rest []*protocol.Transfer) {
 	for _, f := range k.takeQueued() {
 		if f.saving { // an earlier call of Start has taken it
-			k.c.term.background.Go(func() { f.giveBack(protocol.ErrUnsent) })
+			k.c.term.Go(func() { f.giveBack(protocol.ErrUnsent) })
 		} else {
 			rest = append(rest, f.finish(false))
 		}
@@ -210,7 +210,7 @@ func (im *image) prepareTransfer(t *protocol.Transfer) *activeTransfer {
 	if t.Write {
 		mode = im.chooseMode(r)
 	}
-	if mode != writeInPlace && (mode != writeBatched || !im.c.term.barrierPassed()) {
+	if mode != writeInPlace && (mode != writeBatched || !im.c.term.BarrierPassed()) {
 		im.wake(im.table.End(&f.rangeOp))
 		return nil
 	}
@@ -304,7 +304,7 @@ func (k *Carrier) submitQueued() {
 	k.mu.Unlock()
 	for i, f := range k.submitting {
 		k.submitting[i] = nil
-		if k.c.down.Load() || f.t.Write && f.t.Limit.Passed() { // after Shutdown nothing may reach the device
+		if k.c.term.IsDown() || f.t.Write && f.t.Limit.Passed() { // after Shutdown nothing may reach the device
 			k.complete(f.finish(false))
 			continue
 		}
@@ -338,7 +338,7 @@ func (f *activeTransfer) finish(done bool) *protocol.Transfer {
 	f.im.mu.Unlock()
 	f.im, f.carrier, f.io.Buf, f.io.File, f.write.p = nil, nil, nil, nil, nil
 	f.t.Done = done
-	c.term.calls.Done()
+	c.term.Leave()
 	return f.t
 }
 

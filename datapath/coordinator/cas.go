@@ -25,7 +25,7 @@ import (
 func (c *Coordinator) CompareAndWrite(
 	ctx context.Context, call protocol.Call, expect, data []byte, off int64, fua bool,
 ) (miscompare int, err error) {
-	t, again, err := c.cas.begin(ctx, &c.term, call)
+	t, again, err := c.cas.begin(ctx, c.term, call)
 	switch {
 	case err != nil:
 		return -1, fmt.Errorf("compare and write: %w", err)
@@ -48,7 +48,7 @@ func (c *Coordinator) compareAndWrite(
 	if err != nil {
 		return -1, err
 	}
-	defer c.exit(&err)
+	defer c.term.Exit(&err)
 	r := layout.Range{Off: off, Len: int64(len(data))}
 	if err = errors.Join(im.checkWritable(), im.checkRange(r)); err == nil && len(expect) != len(data) {
 		err = fmt.Errorf("%w: compare %d bytes, write %d", ErrSize, len(expect), len(data))
@@ -113,7 +113,7 @@ func (im *image) keepRange(r layout.Range) {
 	im.table.Keep(r, time.Now())
 	if !im.releasing {
 		im.releasing = true
-		im.c.term.background.Go(im.releaseIdleRanges)
+		im.c.term.Go(im.releaseIdleRanges)
 	}
 }
 
@@ -123,13 +123,13 @@ func (im *image) releaseIdleRanges() {
 	for quiet := im.c.opts.Quiet; ; {
 		im.mu.Lock()
 		used, some := im.table.OldestUse()
-		im.releasing = some && !im.closed && im.c.term.ctx.Err() == nil
+		im.releasing = some && !im.closed && im.c.term.Ctx.Err() == nil
 		on := im.releasing
 		im.mu.Unlock()
 		if !on {
 			return
 		}
-		_ = clock.Sleep(im.c.term.ctx, time.Until(used.Add(quiet)))
+		_ = clock.Sleep(im.c.term.Ctx, time.Until(used.Add(quiet)))
 		before := time.Now().Add(-quiet)
 		for r, ok := im.idleRange(before); ok; r, ok = im.idleRange(before) {
 			if !im.releaseRange(r, before) {
@@ -147,7 +147,7 @@ func (im *image) idleRange(before time.Time) (layout.Range, bool) {
 
 // releaseRange grants r again, unless its last use is later than before.
 func (im *image) releaseRange(r layout.Range, before time.Time) (ok bool) {
-	_ = im.withShared(im.c.term.ctx, r, func() error {
+	_ = im.withShared(im.c.term.Ctx, r, func() error {
 		im.mu.Lock()
 		defer im.mu.Unlock()
 		if ok = im.table.Release(r, before); ok {

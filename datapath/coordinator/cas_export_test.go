@@ -24,5 +24,5 @@ func (c *Coordinator) SkipQuiet(call protocol.Call, kept layout.Range) {
 	im.mu.Lock()
 	defer im.mu.Unlock()
 	im.table.Keep(kept, time.Now().Add(-c.opts.Quiet))
-	c.term.background.Go(im.releaseIdleRanges) // the one that runs sleeps on
+	c.term.Go(im.releaseIdleRanges) // the one that runs sleeps on
 }

@@ -7,6 +7,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"lunar/datapath/coordinator/internal/term"
 	"lunar/datapath/protocol"
 )
 
@@ -28,8 +29,8 @@ type casResult struct {
 
 // begin returns a new result for the caller to fill and close or, with again set, the result of an
 // earlier try.
-func (rs *casResults) begin(ctx context.Context, term *termState, call protocol.Call) (t *casResult, again bool, err error) {
-	if err := term.checkEpoch(call.Epoch); err != nil {
+func (rs *casResults) begin(ctx context.Context, in *term.Term, call protocol.Call) (t *casResult, again bool, err error) {
+	if err := in.CheckEpoch(call.Epoch); err != nil {
 		return nil, false, err
 	}
 	if call.Once.Serial == 0 {
@@ -42,7 +43,7 @@ func (rs *casResults) begin(ctx context.Context, term *termState, call protocol.
 		return nil, false, fmt.Errorf("slot %d of %d: %w", call.Once.Slot, protocol.MaxSlots, unix.EINVAL)
 	}
 	for {
-		incarnation, err := term.admit(call.Once.Node)
+		incarnation, err := in.Admit(call.Once.Node)
 		if err != nil {
 			return nil, false, err
 		}

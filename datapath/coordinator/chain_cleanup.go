@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"lunar/datapath/coordinator/internal/term"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/protocol"
 )
@@ -99,9 +100,9 @@ func (c *Coordinator) startChainCleanup() {
 		return
 	}
 	c.cleaner.add(c.chains.IDs()...)
-	c.term.background.Go(func() { c.recordSnapshotOrigins(c.term.ctx) })
-	c.term.background.Go(func() {
-		ctx := c.term.ctx
+	c.term.Go(func() { c.recordSnapshotOrigins(c.term.Ctx) })
+	c.term.Go(func() {
+		ctx := c.term.Ctx
 		recheck := time.NewTicker(chainRecheck)
 		defer recheck.Stop()
 		for {
@@ -120,7 +121,7 @@ func (c *Coordinator) startChainCleanup() {
 }
 
 func (c *Coordinator) cleanQueuedChains(ctx context.Context) {
-	for c.term.awaitBarrier(ctx) == nil && ctx.Err() == nil {
+	for c.term.AwaitBarrier(ctx) == nil && ctx.Err() == nil {
 		id, ok, deleted := c.cleaner.take()
 		if !ok {
 			if len(deleted) > 0 { // clones of those snapshots may have their blocks to themselves now
@@ -129,7 +130,7 @@ func (c *Coordinator) cleanQueuedChains(ctx context.Context) {
 			return
 		}
 		err := c.cleanChain(ctx, id)
-		if c.cleaner.recordResult(id, err) && ctx.Err() == nil && !c.down.Load() {
+		if c.cleaner.recordResult(id, err) && ctx.Err() == nil && !c.term.IsDown() {
 			c.opts.Log.Warn("cannot free the space of deleted snapshots; trying again",
 				"device", c.dev.Path, "chain", id, "err", err)
 		}
@@ -183,10 +184,10 @@ func (c *Coordinator) snapshotsDeleted(deleted []protocol.Snapshot) {
 // AwaitChainCleanup waits until the layers of deleted snapshots have been dropped or merged. Their blocks may still be in
 // the trash.
 func (c *Coordinator) AwaitChainCleanup(ctx context.Context) (err error) {
-	if err := c.term.enter(); err != nil {
+	if err := c.term.Enter(); err != nil {
 		return err
 	}
-	defer c.exit(&err)
+	defer c.term.Exit(&err)
 	return c.cleanAllChains(ctx)
 }
 
@@ -200,8 +201,8 @@ func (c *Coordinator) cleanAllChains(ctx context.Context) error {
 	if idle != nil {
 		select {
 		case <-idle:
-		case <-c.term.ctx.Done():
-			return errEnded
+		case <-c.term.Ctx.Done():
+			return term.ErrEnded
 		case <-ctx.Done():
 			return ctx.Err()
 		}
@@ -222,7 +223,7 @@ func (h chainHost) HasMap(f *os.File) bool { return h.c.hasExtentMap(f) }
 // Step implements chain.Host.
 func (h chainHost) Step(ctx context.Context) error {
 	h.c.steps.count()
-	return h.c.term.checkActive(ctx)
+	return h.c.term.CheckActive(ctx)
 }
 
 // Remove implements chain.Host.

@@ -148,7 +148,7 @@ func (c *Coordinator) recoverChains(restoreErr error) {
 
 // recordSnapshotOrigins lets a recovery find the places of the snapshots that an older release has taken.
 func (c *Coordinator) recordSnapshotOrigins(ctx context.Context) {
-	if c.term.awaitBarrier(ctx) != nil {
+	if c.term.AwaitBarrier(ctx) != nil {
 		return
 	}
 	_ = c.fs.RecordFixedOrigins()
@@ -166,10 +166,10 @@ func (c *Coordinator) recordSnapshotOrigins(ctx context.Context) {
 // PrepareForRepair precedes a Handover that a repair may follow. Until ctx ends, a handover records the digests of
 // all chains, so that their snapshots can be validated. Images stay in use while this call reads the extent maps.
 func (c *Coordinator) PrepareForRepair(ctx context.Context) (err error) {
-	if err := c.term.enter(); err != nil {
+	if err := c.term.Enter(); err != nil {
 		return err
 	}
-	defer c.exit(&err)
+	defer c.term.Exit(&err)
 	c.repairFollows.Store(true)
 	context.AfterFunc(ctx, func() { c.repairFollows.Store(false) })
 	return filesystem.AsReadError(c.chains.PrepareForRepair(ctx)) // it may concern one chain alone
@@ -187,7 +187,7 @@ const (
 // endChains records the clean end of a term whose calls and Writers have ended. A chain that gets no digest costs
 // nothing unless a repair follows.
 func (c *Coordinator) endChains(ctx context.Context) {
-	if !c.chainsBegun || c.down.Load() {
+	if !c.chainsBegun || c.term.IsDown() {
 		return
 	}
 	limit := maxDigestTime

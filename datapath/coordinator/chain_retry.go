@@ -99,15 +99,15 @@ func (im *image) saveByCloning(ctx context.Context, r, suspect layout.Range) err
 		return effectRemapped, im.saveData(ctx, units, true)
 	})
 	if err == nil && !w.Obsolete() {
-		im.c.term.background.Go(func() { im.reportBadBlock(w, suspect) })
+		im.c.term.Go(func() { im.reportBadBlock(w, suspect) })
 	}
 	return err
 }
 
 func (im *image) reportBadBlock(w *chain.Writer, suspect layout.Range) {
 	c := im.c
-	marked, err := w.MarkBadBlock(c.term.ctx, suspect)
-	if marked > 0 || err != nil && c.term.ctx.Err() == nil {
+	marked, err := w.MarkBadBlock(c.term.Ctx, suspect)
+	if marked > 0 || err != nil && c.term.Ctx.Err() == nil {
 		c.opts.Log.Error("old data of an image cannot be read; its snapshots keep the unreadable blocks",
 			"device", c.dev.Path, "image", im.name(), "offset", suspect.Off, "snapshots", marked, "err", err)
 	}
@@ -116,7 +116,7 @@ func (im *image) reportBadBlock(w *chain.Writer, suspect layout.Range) {
 // concernsLayer reports whether another layer might not have the error of a save. A fatal error ends the term, and the
 // next term has a new layer anyway.
 func (c *Coordinator) concernsLayer(err error) bool {
-	return !filesystem.IsReadError(err) && !errors.Is(err, unix.ENOSPC) && c.term.ctx.Err() == nil && !c.isFatal(err)
+	return !filesystem.IsReadError(err) && !errors.Is(err, unix.ENOSPC) && c.term.Ctx.Err() == nil && !c.term.IsFatal(err)
 }
 
 // replaceLayer gives the image a new layer, unless it has just got one.

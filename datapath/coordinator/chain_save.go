@@ -276,7 +276,7 @@ func (im *image) enqueueSave(f *activeTransfer) {
 	if !q.idle && q.savers < maxSavers {
 		q.savers++
 		q.idle = true
-		im.c.term.background.Go(im.saveBatches)
+		im.c.term.Go(im.saveBatches)
 		uring.Delegate()
 	}
 }
@@ -337,7 +337,7 @@ func (im *image) saveAndOverwrite(f *activeTransfer) error {
 	defer granting.Wait() // the range is held until then
 	granting.Go(func() { im.grantAllSaved(f.rangeOp.Range) })
 	uring.Delegate()
-	if im.c.down.Load() || f.t.Limit.Passed() {
+	if im.c.term.IsDown() || f.t.Limit.Passed() {
 		return errWriteWaited
 	}
 	return im.overwrite(f.t.Buf, f.t.Off, f.t.FUA)

@@ -55,7 +55,7 @@ func (im *image) mappedInView(ctx context.Context, off int64) (mapped bool, n in
 
 // cloneView is cloneFile for a stub's content. It clones the image as it is now, and then puts back what has been saved.
 func (c *Coordinator) cloneView(ctx context.Context, view *chain.View, target *os.File) error {
-	if err := c.withoutNames(func() error { return view.AwaitMaps(c.term.ctx) }); err != nil {
+	if err := c.withoutNames(func() error { return view.AwaitMaps(c.term.Ctx) }); err != nil {
 		return err
 	}
 	defer c.unshare.recheckFile(view.BaseID()) // the clone has given up the blocks that were changed since
@@ -63,7 +63,7 @@ func (c *Coordinator) cloneView(ctx context.Context, view *chain.View, target *o
 		return err
 	}
 	c.fs.CrashPoint("base cloned")
-	return c.withoutNames(func() error { return view.FillClone(c.term.ctx, target) })
+	return c.withoutNames(func() error { return view.FillClone(c.term.Ctx, target) })
 }
 
 // HasChains reports whether the volume has copy-before-write snapshots, or remains that keep release 0.7 from mounting it.
@@ -78,11 +78,11 @@ const maxConversionRounds = 8
 // return false. It returns ErrDamaged if damaged snapshots are left, and ErrInUse if a converted snapshot is still open.
 // progress may be nil.
 func (c *Coordinator) ConvertSnapshots(ctx context.Context, progress func(done, total int)) (err error) {
-	if err := c.term.enter(); err != nil {
+	if err := c.term.Enter(); err != nil {
 		return err
 	}
-	defer c.exit(&err)
-	if err := c.term.awaitBarrier(ctx); err != nil {
+	defer c.term.Exit(&err)
+	if err := c.term.AwaitBarrier(ctx); err != nil {
 		return err
 	}
 	done := 0
@@ -123,7 +123,7 @@ func (c *Coordinator) listStubs(ctx context.Context) (stubs, damaged []protocol.
 	names, err := c.snapshots.ChainedNames()
 	for _, name := range names {
 		own, err := c.publishUnlessChained(name)
-		if err = errors.Join(err, c.term.checkActive(ctx)); err != nil {
+		if err = errors.Join(err, c.term.CheckActive(ctx)); err != nil {
 			return nil, nil, explainOf("snapshot "+name, "convert", err)
 		}
 		for _, s := range own {

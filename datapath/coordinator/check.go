@@ -40,22 +40,22 @@ func (c *Coordinator) Scrub(ctx context.Context, progress filesystem.ProgressFun
 // inspect calls look with a context that ends with the term. look reads metadata that may be damaged or unreadable, so
 // its error does not end the term.
 func (c *Coordinator) inspect(ctx context.Context, look func(context.Context) error) error {
-	if err := c.term.enter(); err != nil {
+	if err := c.term.Enter(); err != nil {
 		return err
 	}
-	defer c.term.calls.Done()
+	defer c.term.Leave()
 	inTerm, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	defer context.AfterFunc(c.term.ctx, func() { cancel(nil) })() //nolint:contextcheck // a second cause for the end of ctx
+	defer context.AfterFunc(c.term.Ctx, func() { cancel(nil) })() //nolint:contextcheck // a second cause for the end of ctx
 	if !c.maps.beginInspection(&cancel) {
-		return cmp.Or(c.term.checkActive(ctx), ErrCheckStopped)
+		return cmp.Or(c.term.CheckActive(ctx), ErrCheckStopped)
 	}
 	defer c.maps.endInspection(&cancel)
 	err := look(inTerm)
 	if err != nil && errors.Is(context.Cause(inTerm), ErrCheckStopped) {
 		err = ErrCheckStopped
 	}
-	return cmp.Or(c.term.checkActive(ctx), err)
+	return cmp.Or(c.term.CheckActive(ctx), err)
 }
 
 // beginInspection registers a call of inspect, unless a handover is being prepared.

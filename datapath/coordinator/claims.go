@@ -7,6 +7,7 @@ import (
 	"sort"
 	"sync"
 
+	"lunar/datapath/coordinator/internal/term"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
@@ -247,8 +248,8 @@ func (im *image) giveUpInSteps(r layout.Range, change func(part layout.Range) er
 		if err = im.giveUp(front, func() error { return change(front) }); err != nil || front == r {
 			return err
 		}
-		if im.c.fs.CrashPoint("part given up"); im.c.term.ctx.Err() != nil {
-			return errEnded
+		if im.c.fs.CrashPoint("part given up"); im.c.term.Ctx.Err() != nil {
+			return term.ErrEnded
 		}
 		if step%stepsPerCommit == 0 {
 			if err = im.commit(); err != nil {

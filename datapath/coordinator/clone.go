@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"lunar/datapath/coordinator/internal/term"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
@@ -85,7 +86,7 @@ func (k *liveClone) finish(ctx context.Context) error {
 		if k.ended {
 			return false, k.err
 		}
-		if err := k.c.term.checkActive(ctx); err != nil {
+		if err := k.c.term.CheckActive(ctx); err != nil {
 			return false, err
 		}
 		if more, err = k.stepApart(protocol.Everywhere, budget); !more && err == nil && k.pledge != nil {
@@ -110,8 +111,8 @@ func (k *liveClone) inSteps(step func(budget int) (more bool, err error)) error 
 	}
 	more, err := once()
 	for more && err == nil {
-		if k.c.term.ctx.Err() != nil {
-			return errEnded
+		if k.c.term.Ctx.Err() != nil {
+			return term.ErrEnded
 		}
 		k.c.steps.count(k.from, k.into)
 		k.mu.turn.Lock()
@@ -232,7 +233,7 @@ func (c *Coordinator) cloneFile(ctx context.Context, source, target *os.File) er
 	}
 	if err == nil {
 		protocol.ReportLongWork(ctx)
-		err = c.withoutNames(func() error { return k.finishWhenWarm(c.term.ctx) })
+		err = c.withoutNames(func() error { return k.finishWhenWarm(c.term.Ctx) })
 	}
 	return err
 }

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"lunar/datapath/coordinator/internal/term"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 )
@@ -94,7 +95,7 @@ func (im *image) preserveForUnmap(ctx context.Context, r layout.Range, clone boo
 
 // preserveAhead does the bulk of the clones' work for a large r, before the caller holds it.
 func (im *image) preserveAhead(ctx context.Context, r layout.Range) error {
-	if err := im.c.term.awaitBarrier(ctx); err != nil {
+	if err := im.c.term.AwaitBarrier(ctx); err != nil {
 		return err
 	}
 	return im.preserve(r, false)
@@ -150,8 +151,8 @@ func (clones sourceClones) preserveNow(r layout.Range) (err error) {
 func (im *image) completeRange(r layout.Range) error {
 	for r.Len > 0 {
 		front, err := im.completeFront(r)
-		if err == nil && front != r && im.c.term.ctx.Err() != nil {
-			err = errEnded
+		if err == nil && front != r && im.c.term.Ctx.Err() != nil {
+			err = term.ErrEnded
 		}
 		if err != nil {
 			return err

@@ -57,7 +57,7 @@ func GoroutineIsIn(outer, inner string) bool {
 
 // IsShutDown reports whether Shutdown has taken effect.
 func (c *Coordinator) IsShutDown() bool {
-	if !c.down.Load() {
+	if !c.term.IsDown() {
 		return false
 	}
 	var ended bool

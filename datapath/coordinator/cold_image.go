@@ -56,7 +56,7 @@ func (im *image) runningWarmUp() *warmUp {
 	}
 	w := &warmUp{began: time.Now(), done: make(chan struct{})}
 	im.warmUp = w
-	im.c.term.background.Go(func() {
+	im.c.term.Go(func() {
 		defer close(w.done)
 		files := []*os.File{im.file}
 		clones := im.relatedClones()
@@ -67,13 +67,13 @@ func (im *image) runningWarmUp() *warmUp {
 				files = append(files, k.target)
 			}
 		}
-		errs := im.c.awaitExtentMaps(im.c.term.ctx, im, files...)
+		errs := im.c.awaitExtentMaps(im.c.term.Ctx, im, files...)
 		if im.view != nil && errs[0] == nil {
-			errs[0] = im.view.AwaitMaps(im.c.term.ctx)
+			errs[0] = im.view.AwaitMaps(im.c.term.Ctx)
 		}
 		err := cmp.Or(errs...)
 		var cloneErr error
-		if err != nil && errs[0] == nil && im.filledBy == nil && im.c.term.ctx.Err() == nil {
+		if err != nil && errs[0] == nil && im.filledBy == nil && im.c.term.Ctx.Err() == nil {
 			err = fmt.Errorf("it cannot be changed while %s is unreadable: %w",
 				im.c.describeClone(clones[slices.Index(errs, err)-1]), err)
 			cloneErr = err
@@ -86,7 +86,7 @@ func (im *image) runningWarmUp() *warmUp {
 		if err == nil {
 			im.startLoadingLocked() // first: LoadBeforeChange holds only once loading has started
 			im.cold.Store(false)
-		} else if im.c.term.ctx.Err() == nil {
+		} else if im.c.term.Ctx.Err() == nil {
 			im.c.opts.Log.Warn("cannot read the extent map", "image", im.path, "err", err)
 		}
 	})
@@ -182,7 +182,7 @@ func (c *Coordinator) enterAdmitted(
 		return nil, err
 	}
 	if err := admit(im, ctx, call); err != nil {
-		c.exit(&err)
+		c.term.Exit(&err)
 		return nil, err
 	}
 	return im, nil

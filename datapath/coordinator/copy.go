@@ -26,12 +26,12 @@ func (c *Coordinator) Copy(ctx context.Context, to protocol.Call, off int64, fro
 	if err != nil {
 		return err
 	}
-	defer c.exit(&err)
+	defer c.term.Exit(&err)
 	source, err := c.enterImage(from)
 	if err != nil {
 		return err
 	}
-	defer c.term.calls.Done()
+	defer c.term.Leave()
 	if err := admitCopy(ctx, to, source, target); err != nil {
 		return err
 	}

@@ -74,7 +74,7 @@ func (d *defragmentJob) eachCrowded(
 	for at := w.Off; at < w.End(); at += defragPiece {
 		piece := layout.Range{Off: at, Len: defragPiece}.Intersect(w)
 		runs, cost, err := d.crowdedRuns(piece)
-		if err = errors.Join(err, d.im.c.term.checkActive(ctx)); err == nil && len(runs) > 0 {
+		if err = errors.Join(err, d.im.c.term.CheckActive(ctx)); err == nil && len(runs) > 0 {
 			err = fn(piece, cost)
 		}
 		if err != nil {

@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"lunar/datapath/coordinator/internal/term"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
@@ -56,7 +57,7 @@ func (c *Coordinator) defragment(
 	if err != nil {
 		return m, err
 	}
-	defer c.exit(&err)
+	defer c.term.Exit(&err)
 	d.im, d.move = im, movers[c.fs.Type()]
 	if err = im.awaitWarm(ctx); err == nil {
 		err = d.run(ctx)
@@ -221,7 +222,7 @@ func (d *defragmentJob) freeDonor(r layout.Range) error {
 
 func (d *defragmentJob) moveRun(ctx context.Context, run layout.Range) error {
 	for at := run.Off; at < run.End(); at += defragPiece {
-		if err := d.im.c.term.checkActive(ctx); err != nil {
+		if err := d.im.c.term.CheckActive(ctx); err != nil {
 			return err
 		}
 		piece := layout.Range{Off: at, Len: min(defragPiece, run.End()-at)}
@@ -257,8 +258,8 @@ func (d *defragmentJob) report(off int64) {
 // content, so like a failed read it ends the term only if the disk does not answer.
 func (d *defragmentJob) copyTo(f *os.File, r layout.Range) error {
 	for at := r.Off; at < r.End(); {
-		if d.im.c.term.ctx.Err() != nil {
-			return errEnded
+		if d.im.c.term.Ctx.Err() != nil {
+			return term.ErrEnded
 		}
 		p := d.buf[:min(int64(len(d.buf)), r.End()-at)]
 		if err := d.im.pread(p, at); err != nil {

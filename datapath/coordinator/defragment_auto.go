@@ -117,7 +117,7 @@ func (c *Coordinator) startDefragmenter() {
 	a.pacer = pace.New(0)
 	a.notBefore = time.Now().Add(a.Delay)
 	a.backoffs = map[protocol.ImageID]imageBackoff{}
-	c.term.background.Go(func() { a.run(c.term.ctx) })
+	c.term.Go(func() { a.run(c.term.Ctx) })
 }
 
 func (a *autoDefragmenter) run(ctx context.Context) {
@@ -153,11 +153,11 @@ func (a *autoDefragmenter) whyPaused(need int64) string {
 	switch {
 	case policy.Pause != "":
 		return policy.Pause
-	case time.Now().Before(a.notBefore) || !c.term.barrierPassed():
+	case time.Now().Before(a.notBefore) || !c.term.BarrierPassed():
 		return "the coordinator has started recently"
 	case time.Now().Before(a.stopped.until):
 		return a.stopped.why
-	case c.opts.arrayDown():
+	case c.term.ArrayDown():
 		return "no node reaches the disk"
 	case c.withheld.Load():
 		return "the volume is held"

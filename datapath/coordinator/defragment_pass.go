@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"lunar/datapath/coordinator/internal/term"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
@@ -125,10 +126,10 @@ func (p *defragmentPass) retryLater() {
 // run does the pass, or the rest of it.
 func (p *defragmentPass) run(ctx context.Context) (err error) {
 	c := p.a.c
-	if err := c.term.enter(); err != nil {
+	if err := c.term.Enter(); err != nil {
 		return errPaused
 	}
-	defer c.exit(&err)
+	defer c.term.Exit(&err)
 	if p.file, err = p.openFile(); err != nil {
 		return filesystem.AsReadError(err)
 	}
@@ -417,7 +418,7 @@ func (p *defragmentPass) step(ctx context.Context, first joinRun, window layout.
 				next = r.Off
 				break
 			}
-			if err := p.job.join(r); errors.Is(err, errEnded) {
+			if err := p.job.join(r); errors.Is(err, term.ErrEnded) {
 				return effectFreed, err // the handover must not wait for the new extents
 			} else if err != nil {
 				return effectRemapped, err

@@ -62,14 +62,14 @@ func (im *image) grantOnDemand(r layout.Range) {
 		return
 	}
 	im.regions.granting = true
-	c.term.background.Go(func() {
+	c.term.Go(func() {
 		window := r.Align(grantWindow)
 		window.Len = min(window.Len, grantWindow)
-		err := im.grantInSteps(c.term.ctx, window)
+		err := im.grantInSteps(c.term.Ctx, window)
 		im.mu.Lock()
 		defer im.mu.Unlock()
 		im.regions.granting = false
-		if err != nil && c.term.ctx.Err() == nil && !im.closed {
+		if err != nil && c.term.Ctx.Err() == nil && !im.closed {
 			im.regions.all = time.Now() // delay the next try
 			if !errors.Is(err, context.DeadlineExceeded) {
 				c.opts.Log.Warn("cannot grant a layout to other nodes", "image", im.path, "off", window.Off, "err", err)
@@ -87,7 +87,7 @@ func (c *Coordinator) Regrant(
 	if err != nil {
 		return err
 	}
-	defer c.exit(&err)
+	defer c.term.Exit(&err)
 	im.mu.Lock()
 	r = r.Intersect(layout.Range{Len: im.layout.Size()})
 	local := im.holders[id].local != nil

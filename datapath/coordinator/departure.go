@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/coordinator/internal/catalog"
+	"lunar/datapath/coordinator/internal/term"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/protocol"
 	"lunar/internal/clock"
@@ -59,11 +60,11 @@ type departureTable struct {
 // BeginDeparture watches the image with that ID, which the caller has open, until EndDeparture of that move. It waits
 // for the nodes that may still write by the layouts of an earlier term.
 func (c *Coordinator) BeginDeparture(ctx context.Context, move string, id protocol.ImageID) (_ *Departure, err error) {
-	if err := c.term.enter(); err != nil {
+	if err := c.term.Enter(); err != nil {
 		return nil, err
 	}
-	defer c.exit(&err)
-	if err := c.term.awaitBarrier(ctx); err != nil {
+	defer c.term.Exit(&err)
+	if err := c.term.AwaitBarrier(ctx); err != nil {
 		return nil, err
 	}
 	c.namesMu.Lock()
@@ -110,10 +111,10 @@ func (d *Departure) checkLocked() error {
 // Seal is Check, and makes opens, resizes, clones and snapshots of the image wait for Unseal or EndDeparture.
 func (d *Departure) Seal(ctx context.Context) (err error) {
 	c := d.c
-	if err := c.term.enter(); err != nil {
+	if err := c.term.Enter(); err != nil {
 		return err
 	}
-	defer c.exit(&err)
+	defer c.term.Exit(&err)
 	for !c.namesMu.TryLock() { // the caller holds the image's I/O, and cannot wait for long
 		if err := clock.Sleep(ctx, sealPoll); err != nil {
 			return err
@@ -208,8 +209,8 @@ func (c *Coordinator) awaitSeals(ctx context.Context, paths ...string) error {
 		select {
 		case <-sealed:
 			return nil
-		case <-c.term.ctx.Done():
-			return errEnded
+		case <-c.term.Ctx.Done():
+			return term.ErrEnded
 		case <-ctx.Done():
 			return fmt.Errorf("%w: it is being moved to another volume: try again", ErrInUse)
 		}

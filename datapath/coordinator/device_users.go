@@ -37,17 +37,17 @@ type Use struct {
 // The disk may have bad sectors, so a file that cannot be read is skipped. Its blocks then count as metadata, like all
 // allocated blocks that no file lists.
 func (c *Coordinator) VisitUsers(ctx context.Context, ranges layout.Ranges, visit func(Use)) (err error) {
-	if err := c.term.enter(); err != nil {
+	if err := c.term.Enter(); err != nil {
 		return err
 	}
-	defer c.exit(&err)
+	defer c.term.Exit(&err)
 	var free layout.Ranges
 	for _, r := range ranges {
 		part, _ := c.fs.FreeSpace(r) // after an error, all of r counts as allocated
 		free = append(free, part...)
 	}
 	if ranges = ranges.Subtract(free); len(ranges) == 0 {
-		return c.term.checkActive(ctx)
+		return c.term.CheckActive(ctx)
 	}
 	inFiles := layout.RangeSet{Limit: maxFileRanges}
 	for _, f := range c.listUsers(ctx) {
@@ -62,11 +62,11 @@ func (c *Coordinator) VisitUsers(ctx context.Context, ranges layout.Ranges, visi
 				}
 			}
 		})
-		if err := c.term.checkActive(ctx); err != nil {
+		if err := c.term.CheckActive(ctx); err != nil {
 			return err
 		}
 	}
-	if err := c.term.checkActive(ctx); err != nil { // the list may be incomplete
+	if err := c.term.CheckActive(ctx); err != nil { // the list may be incomplete
 		return err
 	}
 	for _, r := range ranges.Subtract(inFiles.Take()) {

@@ -51,7 +51,7 @@
 //     resize.go, confirmHoles, FindData).
 //   - ExclusiveWrite, NoLeak: only written, unshared extents are granted for writing. Preallocated
 //     blocks stay unwritten and read as zeroes (image.preallocate).
-//   - EpochOrder: a call of another epoch or an ended term is refused (termState.enterEpoch).
+//   - EpochOrder: a call of another epoch or an ended term is refused (termState.EnterEpoch).
 //   - Once: a file keeps the key of the call that made it, which a retry looks for (catalog).
 //   - SoleWriters: an image departs only if nobody has opened it since its holders were named (departure.go).
 //   - Atomic: the range of a COMPARE AND WRITE is withheld until it is idle (cas.go).

@@ -7,16 +7,16 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/coordinator/internal/chain"
+	"lunar/datapath/coordinator/internal/term"
 	"lunar/datapath/filesystem"
-	"lunar/datapath/protocol"
 )
 
 // Errors of this package. Each wraps the errno that it stands for.
 var (
-	ErrReadOnly   = filesystem.NewSentinel("a snapshot cannot be written", unix.EROFS)
-	ErrStaleEpoch = fmt.Errorf("not of this coordinator's term: %w: %w", protocol.ErrStale, unix.ESTALE)
-	ErrRecall     = filesystem.NewSentinel("a layout could not be recalled", unix.EBUSY)
-	ErrClosed     = filesystem.NewSentinel("the volume is closed", unix.ESHUTDOWN)
+	ErrReadOnly   = term.ErrReadOnly
+	ErrStaleEpoch = term.ErrStaleEpoch
+	ErrRecall     = term.ErrRecall
+	ErrClosed     = term.ErrClosed
 	ErrDamaged    = chain.ErrDamaged    // of a snapshot; it also matches ErrNotFound
 	ErrUnverified = chain.ErrUnverified // of a copy-before-write snapshot; it also matches ErrDamaged
 

@@ -17,7 +17,7 @@ import (
 func (c *Coordinator) OnStep(fn func(step string)) { c.fs.OnCrashPoint(fn) }
 
 // IsFatal reports whether err would fail the term.
-func (c *Coordinator) IsFatal(err error) bool { return c.isFatal(err) }
+func (c *Coordinator) IsFatal(err error) bool { return c.term.IsFatal(err) }
 
 // Settle forgets recent allocations, as if settleTime had passed.
 func (c *Coordinator) Settle() {
@@ -32,7 +32,7 @@ func (c *Coordinator) Settle() {
 // AwaitDeletions waits until the blocks of deleted files are free.
 func (c *Coordinator) AwaitDeletions() error {
 	if c.fs.Type() != filesystem.XFS {
-		_, err := c.fs.SweepTrash(c.term.ctx)
+		_, err := c.fs.SweepTrash(c.term.Ctx)
 		return err
 	}
 	return c.unshare.awaitDeletions(nil)
@@ -41,7 +41,7 @@ func (c *Coordinator) AwaitDeletions() error {
 // GrantByExtents runs the check for unshared blocks and a grant to the remote holders.
 func (c *Coordinator) GrantByExtents(call protocol.Call) error {
 	im := c.images.find(call.Image)
-	return errors.Join(im.checkSharing(c.term.ctx), im.grantInSteps(c.term.ctx, layout.Range{Len: grantWindow}))
+	return errors.Join(im.checkSharing(c.term.Ctx), im.grantInSteps(c.term.Ctx, layout.Range{Len: grantWindow}))
 }
 
 // RangeWaiters returns a function that counts the operations which wait for a range of an image. It
@@ -92,7 +92,7 @@ func (k *Carrier) Queued() int {
 func (c *Coordinator) LentBuffers() int { return len(c.fillBuffers.lent) }
 
 // TermEnded is closed when background work has to stop.
-func (c *Coordinator) TermEnded() <-chan struct{} { return c.term.ctx.Done() }
+func (c *Coordinator) TermEnded() <-chan struct{} { return c.term.Ctx.Done() }
 
 // RecheckAll looks for unshared blocks in all open images, and returns a function that reports the end.
 func (c *Coordinator) RecheckAll() (done func() bool) {
@@ -124,7 +124,7 @@ func (c *Coordinator) DefragmentBlindly(ctx context.Context, call protocol.Call,
 	if err != nil {
 		return err
 	}
-	defer c.exit(&err)
+	defer c.term.Exit(&err)
 	d := &defragmentJob{im: im, move: movers[c.fs.Type()], buf: filesystem.AlignedBuffer(defragBuffer)}
 	if d.donor, err = c.fs.Open(".", unix.O_TMPFILE|unix.O_RDWR|unix.O_DIRECT, 0o600); err != nil {
 		return err
@@ -167,7 +167,7 @@ func (c *Coordinator) RecordFailedWrite(call protocol.Call, r layout.Range) {
 }
 
 // SweepOrigins runs the sweep that follows a mount after a delay.
-func (c *Coordinator) SweepOrigins() { c.sweepOrigins(c.term.ctx, ".") }
+func (c *Coordinator) SweepOrigins() { c.sweepOrigins(c.term.Ctx, ".") }
 
 // LoseName moves an entry to lost+found as a repair does, which leaves its snapshots and its chain's seal alone.
 func (c *Coordinator) LoseName(p, name string) error {

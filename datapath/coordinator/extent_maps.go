@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/coordinator/internal/catalog"
+	"lunar/datapath/coordinator/internal/term"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/protocol"
 )
@@ -181,7 +182,7 @@ func (c *Coordinator) awaitMapRead(ctx context.Context, im *image, x *filesystem
 		}
 	}
 	if errors.Is(err, errReadStopped) { // the successor reads the map, unless the handover is called off
-		err = cmp.Or(c.awaitMapState(ctx, func() bool { return c.term.ctx.Err() == nil && c.maps.admits(long) }), err)
+		err = cmp.Or(c.awaitMapState(ctx, func() bool { return c.term.Ctx.Err() == nil && c.maps.admits(long) }), err)
 	}
 	return err
 }
@@ -227,9 +228,9 @@ func (c *Coordinator) isInMemory(x *filesystem.ExtentMap) bool {
 func (c *Coordinator) startMapRead(ctx context.Context, x *filesystem.ExtentMap) (*mapRead, error) {
 	select {
 	case c.maps.slots <- struct{}{}:
-	case <-c.term.ctx.Done():
+	case <-c.term.Ctx.Done():
 		x.Close()
-		return nil, errEnded
+		return nil, term.ErrEnded
 	case <-ctx.Done():
 		x.Close()
 		return nil, mapWaitError(ctx)
@@ -255,11 +256,11 @@ func (c *Coordinator) startInSlot(x *filesystem.ExtentMap) (read *mapRead, start
 	if read := c.maps.of(x.ID); read != nil {
 		return read, false, nil
 	}
-	wanted, abandon := context.WithCancel(c.term.ctx)
+	wanted, abandon := context.WithCancel(c.term.Ctx)
 	read = &mapRead{path: x.Path, long: isLongRead(x), abandon: abandon}
 	read.begun = make(chan struct{})
 	read.done = make(chan struct{})
-	if c.term.ctx.Err() != nil || !c.maps.add(x.ID, read) {
+	if c.term.Ctx.Err() != nil || !c.maps.add(x.ID, read) {
 		abandon()
 		return nil, false, errReadStopped
 	}
@@ -287,8 +288,8 @@ func (c *Coordinator) awaitMapEvent(ctx context.Context, done <-chan struct{}) e
 	select {
 	case <-done:
 		return nil
-	case <-c.term.ctx.Done():
-		return errEnded
+	case <-c.term.Ctx.Done():
+		return term.ErrEnded
 	case <-ctx.Done():
 		return mapWaitError(ctx)
 	}
@@ -394,7 +395,7 @@ func (read *mapRead) needsInterrupt() bool {
 // everything; the next mount replays the log. No call or background work is running any more.
 func (c *Coordinator) interruptMapReads() (err error) {
 	running := c.maps.stop(StopAllReads)
-	if slices.ContainsFunc(running, (*mapRead).needsInterrupt) && !c.down.Load() {
+	if slices.ContainsFunc(running, (*mapRead).needsInterrupt) && !c.term.IsDown() {
 		err = errors.Join(c.fs.Sync(), filesystem.CheckLog(c.fs.Root()), c.Shutdown())
 		c.opts.Log.Warn("file system shut down to interrupt extent map reads", "device", c.dev.Path,
 			"reads", len(running), "err", err)

@@ -49,7 +49,7 @@ func (c *Coordinator) readExtents(
 	extents, front, err = filesystem.FirstExtents(f, r, limit)
 	c.fs.CrashPoint("extents visited")
 	// A bad sector in one file's block map must not end the term at each look at the status.
-	return extents, front, errors.Join(filesystem.AsReadError(err), c.term.checkActive(ctx))
+	return extents, front, errors.Join(filesystem.AsReadError(err), c.term.CheckActive(ctx))
 }
 
 // visitExtents calls visit for each extent of a file, in order.

@@ -22,10 +22,10 @@ import (
 
 // readEntry runs fn, which reads the namespace at p, as a call of this term.
 func (c *Coordinator) readEntry(p, operation string, fn func() error) (err error) {
-	if err := c.term.enter(); err != nil {
+	if err := c.term.Enter(); err != nil {
 		return err
 	}
-	defer c.exit(&err)
+	defer c.term.Exit(&err)
 	if err := fn(); err != nil {
 		return fmt.Errorf("%s %q: %w", operation, p, err)
 	}

@@ -4,10 +4,10 @@ package coordinator
 // Layouts stay valid, because no block moves. The caller ensures that every node's device has that
 // size, and makes one call at a time. ext4Socket is passed to ext4grow.Grow.
 func (c *Coordinator) Grow(size int64, ext4Socket string) (before, after int64, err error) {
-	if err := c.term.enter(); err != nil {
+	if err := c.term.Enter(); err != nil {
 		return 0, 0, err
 	}
-	defer c.exit(&err)
+	defer c.term.Exit(&err)
 	before = c.fs.Size()
 	err = explainOf("volume on "+c.dev.Path, "grow", c.fs.Grow(size, ext4Socket))
 	return before, c.fs.Size(), err

@@ -32,7 +32,7 @@ func (c *Coordinator) FirstWrites(call protocol.Call) (writing bool, waiting int
 // HoldRange holds r of an image as a slow read does, until release is called.
 func (c *Coordinator) HoldRange(call protocol.Call, r layout.Range) (release func(), err error) {
 	im, op := c.images.find(call.Image), &protocol.Op{Range: r}
-	return sync.OnceFunc(func() { im.release(op) }), im.acquire(c.term.ctx, op)
+	return sync.OnceFunc(func() { im.release(op) }), im.acquire(c.term.Ctx, op)
 }
 
 // GrantDelayedSince reports whether the grant of the region at off has been delayed since t.

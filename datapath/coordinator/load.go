@@ -95,8 +95,8 @@ func (im *image) startLoadingLocked() {
 		return
 	}
 	im.load.started = true
-	im.c.term.background.Go(func() {
-		ctx := im.c.term.ctx
+	im.c.term.Go(func() {
+		ctx := im.c.term.Ctx
 		err := im.loadInBackground(ctx)
 		if err == nil {
 			err = im.settleSharing(ctx)

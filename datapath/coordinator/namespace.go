@@ -17,10 +17,10 @@ func (c *Coordinator) withNamesLocked(p, operation string, fn func() error) (err
 	if err := filesystem.CheckPathOrRecovered(p); err != nil {
 		return err
 	}
-	if err := c.term.enter(); err != nil {
+	if err := c.term.Enter(); err != nil {
 		return explain(p, operation, err)
 	}
-	defer c.exit(&err)
+	defer c.term.Exit(&err)
 	c.namesMu.Lock()
 	defer c.namesMu.Unlock()
 	return explain(p, operation, fn())
@@ -42,11 +42,11 @@ func (c *Coordinator) changeAndExplain(ctx context.Context, m protocol.Meta, wha
 // runChange runs fn under namesMu, once per key of m. It waits for the barrier before it locks, so
 // that nodes can attach in the meantime.
 func (c *Coordinator) runChange(ctx context.Context, m protocol.Meta, fn func() error) (err error) {
-	if err := c.term.enterEpoch(m.Epoch); err != nil {
+	if err := c.term.EnterEpoch(m.Epoch); err != nil {
 		return err
 	}
-	defer c.exit(&err)
-	if err := c.term.awaitBarrier(ctx); err != nil {
+	defer c.term.Exit(&err)
+	if err := c.term.AwaitBarrier(ctx); err != nil {
 		return err
 	}
 	endTurn, err := c.turns.take(ctx, m.Key)
@@ -71,10 +71,10 @@ func (c *Coordinator) Create(ctx context.Context, m protocol.Meta, p string, o p
 	if err := filesystem.CheckPath(p); err != nil {
 		return err
 	}
-	if err := c.term.enterEpoch(m.Epoch); err != nil {
+	if err := c.term.EnterEpoch(m.Epoch); err != nil {
 		return explain(p, "create", err)
 	}
-	defer c.exit(&err)
+	defer c.term.Exit(&err)
 	// The namespace is locked late: writing zeroes may take minutes, and the file has no name until
 	// then.
 	locked := false
@@ -84,7 +84,7 @@ func (c *Coordinator) Create(ctx context.Context, m protocol.Meta, p string, o p
 		}
 	}()
 	shape := func(f *os.File) error {
-		err := c.fs.Provision(f, o, func() error { return c.term.checkActive(ctx) })
+		err := c.fs.Provision(f, o, func() error { return c.term.CheckActive(ctx) })
 		c.namesMu.Lock()
 		locked = true
 		if err != nil {
@@ -155,7 +155,7 @@ func (c *Coordinator) Clone(ctx context.Context, m protocol.Meta, from, to strin
 			if err := c.cloneFile(ctx, f, target); err != nil {
 				return err
 			}
-			return c.awaitOrphans(c.term.ctx, to) //nolint:contextcheck // a clone goes on if its caller gives up
+			return c.awaitOrphans(c.term.Ctx, to) //nolint:contextcheck // a clone goes on if its caller gives up
 		})
 		if err != nil && begun { // only now is the target deleted
 			c.unshare.recheckFile(st.ID)
@@ -166,10 +166,10 @@ func (c *Coordinator) Clone(ctx context.Context, m protocol.Meta, from, to strin
 
 // List describes every image on the volume: each regular file, in the order of their paths.
 func (c *Coordinator) List(_ context.Context) (_ []protocol.Stat, err error) {
-	if err := c.term.enter(); err != nil {
+	if err := c.term.Enter(); err != nil {
 		return nil, err
 	}
-	defer c.exit(&err)
+	defer c.term.Exit(&err)
 	found, err := c.fs.Walk(".")
 	if err != nil {
 		return nil, fmt.Errorf("list images: %w", err)

@@ -20,16 +20,16 @@ import (
 func (c *Coordinator) Attach(
 	ctx context.Context, node protocol.NodeID, path string, h protocol.Holder,
 ) (g protocol.Grant, id protocol.HolderID, err error) {
-	if err := c.term.enter(); err != nil {
+	if err := c.term.Enter(); err != nil {
 		return g, 0, err
 	}
-	defer c.exit(&err)
-	defer c.fencer.excuse(node)()
+	defer c.term.Exit(&err)
+	defer c.term.Excuse(node)()
 	im, err := c.beginJoin(ctx, path)
 	if err != nil {
 		return g, 0, explain(path, "open", err)
 	}
-	incarnation, _ := c.term.admit(node)
+	incarnation, _ := c.term.Admit(node)
 	m := attachedHolder{Holder: h, node: node, incarnation: incarnation}
 	if local, ok := h.(localHolder); ok && im.lanes != nil {
 		local.ByFile(im.lanes.uring, im.lanes)
@@ -37,7 +37,7 @@ func (c *Coordinator) Attach(
 	}
 	g, id, err = im.join(ctx, m)
 	if err == nil {
-		if _, err = c.term.admit(node); err != nil { // it may have been expelled during join
+		if _, err = c.term.Admit(node); err != nil { // it may have been expelled during join
 			im.leave(id)
 		}
 	}
@@ -172,7 +172,7 @@ func (c *Coordinator) Detach(ctx context.Context, call protocol.Call, h protocol
 	if err != nil {
 		return err
 	}
-	defer c.exit(&err)
+	defer c.term.Exit(&err)
 	im.leave(h)
 	return c.closeWhenIdle(ctx, im)
 }
@@ -213,13 +213,13 @@ func (c *Coordinator) closeIfUnused(ctx context.Context, im *image) error {
 
 // enterImage registers a call, as enter does, and returns the open image that it names.
 func (c *Coordinator) enterImage(call protocol.Call) (*image, error) {
-	if err := c.term.enterEpoch(call.Epoch); err != nil {
+	if err := c.term.EnterEpoch(call.Epoch); err != nil {
 		return nil, err
 	}
 	if im := c.images.find(call.Image); im != nil {
 		return im, nil
 	}
-	c.term.calls.Done()
+	c.term.Leave()
 	return nil, fmt.Errorf("image %d is not open: %w", call.Image, ErrNotFound)
 }
 
@@ -229,7 +229,7 @@ func (c *Coordinator) Layout(call protocol.Call) (*layout.Layout, error) {
 	if err != nil {
 		return nil, err
 	}
-	defer c.term.calls.Done()
+	defer c.term.Leave()
 	im.mu.Lock()
 	defer im.mu.Unlock()
 	return im.layout, nil

@@ -55,8 +55,8 @@ func (q *originQueue) take() (folders []string) {
 }
 
 func (c *Coordinator) startOriginSweeps() {
-	c.term.background.Go(func() {
-		ctx := c.term.ctx
+	c.term.Go(func() {
+		ctx := c.term.Ctx
 		whole := time.NewTimer(originSweepDelay)
 		defer whole.Stop()
 		for {
@@ -76,7 +76,7 @@ func (c *Coordinator) startOriginSweeps() {
 
 // sweepOrigins corrects the origins of the images below a folder.
 func (c *Coordinator) sweepOrigins(ctx context.Context, folder string) {
-	if c.term.awaitBarrier(ctx) != nil {
+	if c.term.AwaitBarrier(ctx) != nil {
 		return
 	}
 	files, _ := c.fs.WalkUntil(folder, ctx.Done()) // it returns the files that precede an error

@@ -6,15 +6,12 @@ import (
 	"lunar/datapath/protocol"
 )
 
-// arrayDown reports whether no node reaches the disk.
-func (o *Options) arrayDown() bool { return o.ArrayDown != nil && o.ArrayDown() }
-
 // AwaitIO waits for the reads, writes and changes of open images that have begun or are queued now.
 func (c *Coordinator) AwaitIO(ctx context.Context) error {
-	if err := c.term.enter(); err != nil {
+	if err := c.term.Enter(); err != nil {
 		return err
 	}
-	defer c.term.calls.Done()
+	defer c.term.Leave()
 	for _, im := range c.images.all() {
 		if err := im.freezeMapping(ctx, protocol.Everywhere, func() error { return nil }); err != nil {
 			return err

@@ -101,7 +101,7 @@ func (c *Coordinator) replaceMarks(previous volumeOwner, found NodeMark) error {
 	}
 	err := c.fs.WriteBack(c.awaitOtherWriters)
 	if !c.fs.MayWrite() {
-		c.down.Store(true)
+		c.term.RecordShutdown()
 	}
 	if errors.Is(err, filesystem.ErrOtherWriter) {
 		return fmt.Errorf("volume on %s: %w: %w", c.dev.Path, ErrForeign, err)

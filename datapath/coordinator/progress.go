@@ -75,10 +75,10 @@ func (s *stepCounters) joinComparisonQueue(file protocol.ImageID) (leave func())
 
 // Steps returns a number that changes while long work on one of the files, or without any on the volume, makes progress.
 func (c *Coordinator) Steps(_ context.Context, files ...protocol.ImageID) (steps uint64, err error) {
-	if err := c.term.enter(); err != nil {
+	if err := c.term.Enter(); err != nil {
 		return 0, err
 	}
-	defer c.exit(&err)
+	defer c.term.Exit(&err)
 	c.countMapReads(time.Now())
 	if len(files) == 0 {
 		return c.steps.all.Load(), nil

@@ -23,10 +23,10 @@ import (
 
 // Recovered describes the recovered images, in the order of their paths.
 func (c *Coordinator) Recovered(context.Context) (_ []protocol.RecoveredImage, err error) {
-	if err := c.term.enter(); err != nil {
+	if err := c.term.Enter(); err != nil {
 		return nil, err
 	}
-	defer c.exit(&err)
+	defer c.term.Exit(&err)
 	all, err := c.listRecovered()
 	if err != nil {
 		return nil, fmt.Errorf("list %s: %w", filesystem.LostAndFound, filesystem.AsReadError(err))

@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"lunar/datapath/coordinator/internal/catalog"
+	"lunar/datapath/coordinator/internal/term"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
@@ -119,7 +120,7 @@ func (c *Coordinator) checkCut(f *os.File, from, to int64, force bool) error {
 	if force {
 		return nil
 	}
-	if err := catalog.CheckNoData(f, from, to, func() error { return c.term.checkActive(c.term.ctx) }); err != nil {
+	if err := catalog.CheckNoData(f, from, to, func() error { return c.term.CheckActive(c.term.Ctx) }); err != nil {
 		return err
 	}
 	return filesystem.AsReadError(c.fs.ConfirmZeroes(f, layout.Range{Off: to, Len: from - to}))
@@ -188,7 +189,7 @@ func (im *image) shrink(ctx context.Context, size int64, key protocol.Key, force
 func (im *image) planCuts(size int64) (cuts []int64, err error) {
 	for end := im.size(); size < end; {
 		_, front, err := filesystem.FirstExtents(im.file, layout.Range{Off: size, Len: end - size}, shrinkStep)
-		if err = errors.Join(filesystem.AsReadError(err), im.c.term.checkActive(im.c.term.ctx)); err != nil {
+		if err = errors.Join(filesystem.AsReadError(err), im.c.term.CheckActive(im.c.term.Ctx)); err != nil {
 			return nil, err
 		}
 		cuts, size = append(cuts, size), front.End()
@@ -209,8 +210,8 @@ func (im *image) cutInSteps(cuts []int64, key protocol.Key) (mappingEffect, erro
 		if err != nil {
 			return effectRemapped, err
 		}
-		if im.c.term.ctx.Err() != nil {
-			return effectNone, errEnded // the layout is right, and reading it again would hold the successor up
+		if im.c.term.Ctx.Err() != nil {
+			return effectNone, term.ErrEnded // the layout is right, and reading it again would hold the successor up
 		}
 	}
 	return effectRemapped, im.c.setSize(im.id, im.file, im.size(), cuts[0], key)

@@ -208,7 +208,7 @@ func (s *snapshotBuilder) announce() error {
 	}
 	defer c.unfinished.remove(s.made) // a failed commit shuts XFS down, so no list shows its rename
 	err := c.snapshots.AnnounceChained(s.folder(), s.name)
-	if err != nil && !c.down.Load() {
+	if err != nil && !c.term.IsDown() {
 		_ = c.removeSnapshot(protocol.Meta{Key: s.m.Key, Image: s.set}, s.name, "") // if only the commit has failed
 		s.discard()
 	}
@@ -320,9 +320,9 @@ func (s *snapshotBuilder) conclude() (err error) {
 		return nil
 	}
 	if s.locked { // no read of an extent map could begin now: see awaitSources
-		err = s.made.shareAll(c.term.ctx, (*liveClone).finish)
+		err = s.made.shareAll(c.term.Ctx, (*liveClone).finish)
 	} else {
-		err = c.withoutNames(func() error { return s.made.shareAll(c.term.ctx, (*liveClone).finishWhenWarm) })
+		err = c.withoutNames(func() error { return s.made.shareAll(c.term.Ctx, (*liveClone).finishWhenWarm) })
 	}
 	if err == nil {
 		err = c.publishSnapshot(s.made)
@@ -335,7 +335,7 @@ func (s *snapshotBuilder) conclude() (err error) {
 
 // discard removes a snapshot that has no name.
 func (s *snapshotBuilder) discard() {
-	if !s.c.down.Load() {
+	if !s.c.term.IsDown() {
 		_ = s.c.fs.RemoveAll(s.folder()) // the next mount removes any rest
 		for _, k := range s.made.clones {
 			s.c.abandonClone(k)
@@ -348,7 +348,7 @@ func (s *snapshotBuilder) discard() {
 // left to the caller's retry, and if it cannot be removed, it is finished.
 func (s *snapshotBuilder) withdraw(cause error) error {
 	c := s.c
-	if c.term.ctx.Err() != nil || c.down.Load() || c.unfinished.named(s.name) != s.made {
+	if c.term.Ctx.Err() != nil || c.term.IsDown() || c.unfinished.named(s.name) != s.made {
 		return cause
 	}
 	_ = c.removeSnapshot(protocol.Meta{Key: s.m.Key}, s.name, "")

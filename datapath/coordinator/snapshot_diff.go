@@ -104,10 +104,10 @@ func (c *Coordinator) compareVersions(ctx context.Context, order comparison) (Sn
 }
 
 func (c *Coordinator) compareOnce(ctx context.Context, order comparison, twoChains *bool) (_ SnapshotMap, err error) {
-	if err := c.term.enter(); err != nil {
+	if err := c.term.Enter(); err != nil {
 		return SnapshotMap{}, err
 	}
-	defer c.exit(&err)
+	defer c.term.Exit(&err)
 	var base *versionCursor
 	if order.base != nil {
 		if base, err = order.base(ctx); err != nil {
@@ -139,19 +139,7 @@ func (c *Coordinator) compareOnce(ctx context.Context, order comparison, twoChai
 // takeComparisonSlot waits for a slot. That counts as progress on the file while the running comparisons advance.
 func (c *Coordinator) takeComparisonSlot(ctx context.Context, file protocol.ImageID) (release func(), err error) {
 	defer c.steps.joinComparisonQueue(file)()
-	return c.takeSlot(ctx, c.comparisonSlots)
-}
-
-// takeSlot waits for room in slots, until ctx or the term ends.
-func (c *Coordinator) takeSlot(ctx context.Context, slots chan struct{}) (release func(), err error) {
-	select {
-	case slots <- struct{}{}:
-		return func() { <-slots }, nil
-	case <-ctx.Done():
-		return nil, ctx.Err()
-	case <-c.term.ctx.Done():
-		return nil, errEnded
-	}
+	return c.term.TakeSlot(ctx, c.comparisonSlots)
 }
 
 // mapCursors walks both versions to their ends. base may be nil. All beyond the shorter version counts as changed.

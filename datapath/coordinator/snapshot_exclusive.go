@@ -31,10 +31,10 @@ var (
 //
 // A block looks shared until a deleted file that has it is freed, so the answer false may have to wait for that.
 func (c *Coordinator) HasExclusive(ctx context.Context, name, p string) (found bool, err error) {
-	if err := c.term.enter(); err != nil {
+	if err := c.term.Enter(); err != nil {
 		return false, err
 	}
-	defer c.exit(&err)
+	defer c.term.Exit(&err)
 	if err := protocol.CheckSnapshotName(name); err != nil {
 		return false, err
 	}
@@ -172,7 +172,7 @@ func (c *Coordinator) awaitFreed(ctx context.Context, files []protocol.Stat) err
 				ErrInUse)
 		}
 		c.fs.CrashPoint("awaiting trash")
-		if err := errors.Join(clock.Sleep(ctx, trashRetry), c.term.checkActive(ctx)); err != nil {
+		if err := errors.Join(clock.Sleep(ctx, trashRetry), c.term.CheckActive(ctx)); err != nil {
 			return err
 		}
 	}

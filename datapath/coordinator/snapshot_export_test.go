@@ -29,7 +29,7 @@ func (c *Coordinator) AdvanceSnapshots(extents int) (err error) {
 // FinishInBackground ends the delay of FinishingOnDemand.
 func (c *Coordinator) FinishInBackground() {
 	for _, s := range c.unfinished.all() {
-		c.term.background.Go(func() { c.keepFinishing(s, 0) })
+		c.term.Go(func() { c.keepFinishing(s, 0) })
 	}
 }
 

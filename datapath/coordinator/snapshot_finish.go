@@ -138,7 +138,7 @@ func (s *unfinishedSnapshot) shareAll(ctx context.Context, finish func(*liveClon
 
 // finishSnapshot finishes s, unless it is deleted first. It may run on several goroutines.
 func (c *Coordinator) finishSnapshot(ctx context.Context, s *unfinishedSnapshot) error {
-	if err := c.term.awaitBarrier(ctx); err != nil {
+	if err := c.term.AwaitBarrier(ctx); err != nil {
 		return err
 	}
 	if err := s.shareAll(ctx, (*liveClone).finishWhenWarm); err != nil {
@@ -165,18 +165,17 @@ func (c *Coordinator) publishSnapshot(s *unfinishedSnapshot) error {
 }
 
 func (c *Coordinator) finishInBackground(s *unfinishedSnapshot) {
-	c.term.background.Go(func() { c.keepFinishing(s, c.opts.finishDelay) })
+	c.term.Go(func() { c.keepFinishing(s, c.opts.finishDelay) })
 }
 
 // keepFinishing tries to finish s, after delay, until that is done or the term ends.
 func (c *Coordinator) keepFinishing(s *unfinishedSnapshot, delay time.Duration) {
-	for ctx := c.term.ctx; clock.Sleep(ctx, delay) == nil; delay = stallRetry {
+	for ctx := c.term.Ctx; clock.Sleep(ctx, delay) == nil; delay = stallRetry {
 		err := c.tryFinishing(ctx, s)
-		if err == nil || ctx.Err() != nil || c.down.Load() {
+		if err == nil || ctx.Err() != nil || c.term.IsDown() {
 			return
 		}
-		if c.opts.Failed != nil && c.isFatal(err) {
-			c.fail(err)
+		if c.term.FailIfFatal(err) {
 			return
 		}
 	}
@@ -187,7 +186,7 @@ func (c *Coordinator) tryFinishing(ctx context.Context, s *unfinishedSnapshot) e
 	gettingOn := time.AfterFunc(stallOver, func() { c.unfinished.setStalled(s, nil) })
 	err := c.finishSnapshot(ctx, s)
 	gettingOn.Stop()
-	if err == nil || c.term.checkActive(ctx) != nil {
+	if err == nil || c.term.CheckActive(ctx) != nil {
 		return err
 	}
 	if !c.unfinished.setStalled(s, err) {
@@ -210,14 +209,14 @@ func (c *Coordinator) StalledSnapshots() map[string]string {
 // AwaitSnapshots finishes the snapshots that are unfinished now. It fails if one is stalled, but
 // only after it has tried all.
 func (c *Coordinator) AwaitSnapshots(ctx context.Context) (err error) {
-	if err := c.term.enter(); err != nil {
+	if err := c.term.Enter(); err != nil {
 		return err
 	}
-	defer c.exit(&err)
+	defer c.term.Exit(&err)
 	for _, s := range c.unfinished.all() {
 		if failure := c.tryFinishing(ctx, s); failure != nil {
 			err = errors.Join(err, explainOf("snapshot "+s.name, "finish", failure))
-			if c.term.checkActive(ctx) != nil {
+			if c.term.CheckActive(ctx) != nil {
 				break
 			}
 		}
@@ -234,7 +233,7 @@ func (c *Coordinator) completeFile(ctx context.Context, f *os.File, id protocol.
 		}
 	}
 	if k := c.clones.into(id); k != nil {
-		if err := c.term.awaitBarrier(ctx); err != nil {
+		if err := c.term.AwaitBarrier(ctx); err != nil {
 			return err
 		}
 		if err := k.finishWhenWarm(ctx); err != nil {
@@ -251,7 +250,7 @@ func (c *Coordinator) completeFile(ctx context.Context, f *os.File, id protocol.
 // holds no lock.
 func (im *image) finishClones(ctx context.Context) error {
 	for _, k := range im.c.clones.of(im.id).all {
-		if err := im.c.term.awaitBarrier(ctx); err != nil {
+		if err := im.c.term.AwaitBarrier(ctx); err != nil {
 			return err
 		}
 		if err := k.finishWhenWarm(ctx); err != nil {

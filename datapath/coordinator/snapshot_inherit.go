@@ -110,7 +110,7 @@ func (c *Coordinator) inheritOrDiscard(name string) error {
 // read it finishes it as unverified.
 func (c *Coordinator) concludeInheritance(failure error) error {
 	if failure != nil {
-		if c.opts.Cluster == "" || c.probe() != nil { // without a cluster, terms record no heir
+		if c.opts.Cluster == "" || c.term.Probe() != nil { // without a cluster, terms record no heir
 			return failure
 		}
 		c.opts.Log.Error("unfinished snapshots stay unreadable until the volume is repaired",

@@ -48,10 +48,10 @@ type FileRef struct {
 func (c *Coordinator) FindData(
 	ctx context.Context, file FileRef, ranges []layout.Range,
 ) (found []layout.Range, err error) {
-	if err := c.term.enter(); err != nil {
+	if err := c.term.Enter(); err != nil {
 		return nil, err
 	}
-	defer c.exit(&err)
+	defer c.term.Exit(&err)
 	v, err := c.fileVersion(file, false)(ctx)
 	if err != nil {
 		return nil, err
@@ -60,7 +60,7 @@ func (c *Coordinator) FindData(
 	if err := v.awaitMap(ctx); err != nil {
 		return nil, err
 	}
-	active := func() error { return c.term.checkActive(ctx) }
+	active := func() error { return c.term.CheckActive(ctx) }
 	for _, r := range ranges {
 		for r.Len > 0 {
 			data, err := v.findData(ctx, r)

@@ -109,7 +109,7 @@ func (s *snapshotBuilder) quiesce(ctx context.Context, open []*heldImage) error 
 	for _, m := range open {
 		all.Go(func() { h.abort(m.startClones(ctx, h)) })
 	}
-	s.c.term.background.Go(func() {
+	s.c.term.Go(func() {
 		all.Wait()
 		h.paused = time.Since(began)
 		close(h.resumed)

@@ -9,10 +9,10 @@ import (
 
 // SampleSnapshot samples the blocks of an image in a snapshot. It names the image as MapSnapshot does.
 func (c *Coordinator) SampleSnapshot(ctx context.Context, image protocol.Snapshot) (s layout.Sample, err error) {
-	if err := c.term.enter(); err != nil {
+	if err := c.term.Enter(); err != nil {
 		return s, err
 	}
-	defer c.exit(&err)
+	defer c.term.Exit(&err)
 	return c.sampleVersion(ctx, c.snapshotVersion(image))
 }
 

@@ -97,10 +97,10 @@ func (held *HeldSpace) appliesTo(groups map[string][]protocol.Snapshot) bool {
 func (c *Coordinator) SnapshotSpace(
 	ctx context.Context, groups map[string][]protocol.Snapshot,
 ) (held HeldSpace, err error) {
-	if err := c.term.enter(); err != nil {
+	if err := c.term.Enter(); err != nil {
 		return HeldSpace{}, err
 	}
-	defer c.exit(&err)
+	defer c.term.Exit(&err)
 	budget := newExtentBudget()
 	scan := spaceScan{c: c, page: quickPage, window: scanWindow, budget: budget, spend: budget.spend}
 	if held, err = scan.run(ctx, groups); !errors.Is(err, errOverBudget) {
@@ -122,11 +122,11 @@ func (c *Coordinator) MeasureSnapshots(ctx context.Context, groups map[string][]
 func (c *Coordinator) measureSnapshots(
 	ctx context.Context, groups map[string][]protocol.Snapshot, window int,
 ) (held HeldSpace, err error) {
-	if err := c.term.enter(); err != nil {
+	if err := c.term.Enter(); err != nil {
 		return HeldSpace{}, err
 	}
-	defer c.exit(&err)
-	release, err := c.takeSlot(ctx, measurementSlot)
+	defer c.term.Exit(&err)
+	release, err := c.term.TakeSlot(ctx, measurementSlot)
 	if err != nil {
 		return HeldSpace{}, err
 	}
@@ -177,7 +177,7 @@ func (c *Coordinator) fillExclusive(ctx context.Context, all []protocol.Snapshot
 		if err == nil {
 			continue
 		}
-		if err := c.term.checkActive(ctx); err != nil {
+		if err := c.term.CheckActive(ctx); err != nil {
 			return err
 		}
 		s.SetUnmeasured()

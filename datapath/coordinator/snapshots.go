@@ -41,10 +41,10 @@ func (c *Coordinator) UnfinishedSnapshots(ctx context.Context) ([]protocol.Snaps
 func (c *Coordinator) listSnapshots(
 	ctx context.Context, listNames func() ([]string, error), exclusive exclusiveCounter,
 ) (all []protocol.Snapshot, err error) {
-	if err := c.term.enter(); err != nil {
+	if err := c.term.Enter(); err != nil {
 		return nil, err
 	}
-	defer c.exit(&err)
+	defer c.term.Exit(&err)
 	names, err := listNames()
 	if err != nil {
 		return nil, fmt.Errorf("list snapshots: %w", err)
@@ -91,7 +91,7 @@ func (c *Coordinator) listSnapshot(name string) (images []protocol.Snapshot, rea
 		return err
 	})
 	if err != nil {
-		return nil, false, c.probe()
+		return nil, false, c.term.Probe()
 	}
 	return c.examinePoints(c.unfinished.mark(name, images)), true, nil
 }
@@ -136,7 +136,7 @@ func (c *Coordinator) CloneSnapshot(ctx context.Context, m protocol.Meta, name, 
 			if err := c.cloneSnapshotFile(ctx, f, st, target, accepted); err != nil {
 				return err
 			}
-			if err := c.awaitOrphans(c.term.ctx, to); err != nil { //nolint:contextcheck // a clone goes on if its caller gives up
+			if err := c.awaitOrphans(c.term.Ctx, to); err != nil { //nolint:contextcheck // a clone goes on if its caller gives up
 				return err
 			}
 			if owns, err := c.snapshots.Owns(to, name, st.ID); owns || err != nil {
@@ -159,7 +159,7 @@ func (c *Coordinator) cloneSnapshotFile(ctx context.Context, f *os.File, st prot
 		c.tree.Stage(target)
 		return c.cloneView(ctx, view, target)
 	}
-	if err := c.withoutNames(func() error { return c.completeFile(c.term.ctx, f, st.ID, accepted) }); err != nil {
+	if err := c.withoutNames(func() error { return c.completeFile(c.term.Ctx, f, st.ID, accepted) }); err != nil {
 		return err
 	}
 	return c.cloneFile(ctx, f, target)
@@ -200,7 +200,7 @@ func (c *Coordinator) Revert(ctx context.Context, m protocol.Meta, name, p strin
 					return err
 				}
 				c.allocateReverted(p, target)
-				return untilDone(func() error { return c.awaitRemovable(c.term.ctx, p) })
+				return untilDone(func() error { return c.awaitRemovable(c.term.Ctx, p) })
 			})
 		})
 	})

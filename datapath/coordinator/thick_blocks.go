@@ -68,7 +68,7 @@ func (im *image) unmapThick(ctx context.Context, r layout.Range, remote bool, un
 }
 
 func (im *image) giveUpAndAwaitFreeing() {
-	ctx, s := im.c.term.ctx, &im.shortage
+	ctx, s := im.c.term.Ctx, &im.shortage
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if im.giveUpUnlessAsked(ctx, failingInterval) {
@@ -140,7 +140,7 @@ func (c *Coordinator) allocateHoles(f *os.File) error {
 		if err != nil {
 			return err
 		}
-		if err := c.term.checkActive(c.term.ctx); err != nil {
+		if err := c.term.CheckActive(c.term.Ctx); err != nil {
 			return err
 		}
 	}

@@ -78,10 +78,10 @@ func (c *Coordinator) SetPinned(pinned func(name string) bool) {
 
 // ReserveForPin reserves space for the matching snapshots, which are about to be pinned, or returns ErrNoSpace.
 func (c *Coordinator) ReserveForPin(_ context.Context, match func(name string) bool) (err error) {
-	if err := c.term.enter(); err != nil {
+	if err := c.term.Enter(); err != nil {
 		return err
 	}
-	defer c.exit(&err)
+	defer c.term.Exit(&err)
 	c.namesMu.Lock()
 	defer c.namesMu.Unlock()
 	var paths []string
@@ -94,7 +94,7 @@ func (c *Coordinator) ReserveForPin(_ context.Context, match func(name string) b
 // findUnverified notes the unverified snapshots that backups and replicas have of marked images. Only a mount adds any.
 func (c *Coordinator) findUnverified() {
 	found, marked, finder := map[string]bool{}, map[string]bool{}, imageFinder{c: c}
-	isInternal := func(name string) bool { return c.term.ctx.Err() == nil && !protocol.UserSnapshots.Owns(name) }
+	isInternal := func(name string) bool { return c.term.Ctx.Err() == nil && !protocol.UserSnapshots.Owns(name) }
 	_ = c.eachSnapshot(isInternal, func(s protocol.Snapshot) { // surveys are not whole while one is unreadable
 		if found[s.Name] || !s.CopyBeforeWrite && !s.Unverified {
 			return

@@ -368,11 +368,11 @@ func (c *Coordinator) startReserve() {
 		_ = f.Close()
 	}
 	c.reserve.owed.Store(c.reserve.size.Load() == 0) // an eject or a term of release 0.8 leaves no reserve
-	c.term.background.Go(func() { c.followSnapshots(c.term.ctx) })
+	c.term.Go(func() { c.followSnapshots(c.term.Ctx) })
 }
 
 func (c *Coordinator) followSnapshots(ctx context.Context) {
-	if c.term.awaitBarrier(ctx) != nil {
+	if c.term.AwaitBarrier(ctx) != nil {
 		return
 	}
 	recheck := time.NewTicker(reserveRecheck)

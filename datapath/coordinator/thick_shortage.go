@@ -76,7 +76,7 @@ func (im *image) makeRoom(r layout.Range, seen uint64) bool {
 	if s.steps.Load() != seen {
 		return true
 	}
-	ctx := c.term.ctx                                                 // other changes wait for the result too
+	ctx := c.term.Ctx                                                 // other changes wait for the result too
 	isFull := c.fs.FreeBytes() < c.floor()+min(r.Len, maxChangeSpace) // else it is the array that is full
 	if !im.awaitFreeing(ctx) && (!isFull || !im.skipSaved(ctx) && !im.makeThickRoom(ctx)) {
 		return false
@@ -89,7 +89,7 @@ func (im *image) makeRoom(r layout.Range, seen uint64) bool {
 func (im *image) skipSaved(ctx context.Context) bool {
 	found, _ := im.saver.Load().SkipSaved(ctx) // the next failed change tries again
 	if found {
-		im.c.term.background.Go(func() { _ = im.endSaving(ctx) }) // grants those units
+		im.c.term.Go(func() { _ = im.endSaving(ctx) }) // grants those units
 	}
 	return found
 }

@@ -16,9 +16,9 @@ func (c *Coordinator) emptyTrashSoon() {
 	if !c.trashDue.CompareAndSwap(false, true) {
 		return
 	}
-	c.term.background.Go(func() {
-		ctx := c.term.ctx
-		if c.term.awaitBarrier(ctx) != nil {
+	c.term.Go(func() {
+		ctx := c.term.Ctx
+		if c.term.AwaitBarrier(ctx) != nil {
 			return
 		}
 		c.trashMu.Lock()

@@ -13,10 +13,10 @@ import (
 // progress. Other work continues: the file system discards only free blocks, under its own locks,
 // and no layout contains a free block (RecallBeforeChange).
 func (c *Coordinator) Trim(ctx context.Context, progress func(looked, all int64)) (discarded int64, err error) {
-	if err := c.term.enter(); err != nil {
+	if err := c.term.Enter(); err != nil {
 		return 0, err
 	}
-	defer c.exit(&err)
+	defer c.term.Exit(&err)
 	if err := c.fs.Sync(); err != nil { // freed blocks are trimmed only once committed
 		return 0, explainOf("volume on "+c.dev.Path, "trim", err)
 	}
@@ -25,7 +25,7 @@ func (c *Coordinator) Trim(ctx context.Context, progress func(looked, all int64)
 		return 0, explainOf("volume on "+c.dev.Path, "trim", err)
 	}
 	for at := int64(0); at < c.fs.Size(); at += piece {
-		if err := c.term.checkActive(ctx); err != nil {
+		if err := c.term.CheckActive(ctx); err != nil {
 			return discarded, fmt.Errorf("trim %s: %w", c.dev.Path, err)
 		}
 		n, err := c.fs.Trim(at, min(piece, c.fs.Size()-at))

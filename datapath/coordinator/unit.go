@@ -82,10 +82,10 @@ func (im *image) describeFailedFills(b writeBatch) {
 	if len(failed) == 0 || len(mergeWrites(b.writes, layout.Withheld)) > 0 {
 		return
 	}
-	im.c.term.background.Go(func() {
+	im.c.term.Go(func() {
 		for _, e := range failed { // after an error it stays withheld
 			r := im.pageRange(e.Range())
-			_ = im.change(im.c.term.ctx, r, func() (mappingEffect, error) { return effectCommitted, nil })
+			_ = im.change(im.c.term.Ctx, r, func() (mappingEffect, error) { return effectCommitted, nil })
 		}
 	})
 }

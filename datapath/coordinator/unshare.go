@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"lunar/datapath/coordinator/internal/term"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
@@ -24,7 +25,7 @@ const sharingWindow = 256 << 20
 type unshareTracker struct {
 	opts   *Options
 	fs     *filesystem.Mount
-	term   *termState
+	term   *term.Term
 	images *imageSet
 	empty  func() // has the trash swept until it is empty; does not block
 
@@ -77,7 +78,7 @@ func (s *unshareTracker) recheckFile(id protocol.ImageID) {
 // recheckImage examines one image in the background. The blocks of a snapshot never become writable.
 func (s *unshareTracker) recheckImage(im *image) {
 	if !im.readOnly && s.fs.Type() == filesystem.XFS && s.add(im) {
-		s.term.background.Go(s.run)
+		s.term.Go(s.run)
 	}
 }
 
@@ -85,8 +86,8 @@ func (s *unshareTracker) run() {
 	for due := s.take(); len(due) > 0; due = s.take() {
 		waitErr := s.awaitDeletions(due)
 		for _, im := range due {
-			err := errors.Join(waitErr, im.checkSharing(s.term.ctx))
-			if err != nil && s.term.ctx.Err() == nil && !errors.Is(err, ErrNotFound) {
+			err := errors.Join(waitErr, im.checkSharing(s.term.Ctx))
+			if err != nil && s.term.Ctx.Err() == nil && !errors.Is(err, ErrNotFound) {
 				s.opts.Log.Warn("cannot check block sharing; blocks are still treated as shared",
 					"image", im.name(), "err", err)
 			}
@@ -113,11 +114,11 @@ func (s *unshareTracker) sweepTrash() (open []string, err error) {
 	if names, _ := s.fs.Names(filesystem.TrashFolder); len(names) == 0 {
 		return nil, nil
 	}
-	if err := s.term.awaitBarrier(s.term.ctx); err != nil {
+	if err := s.term.AwaitBarrier(s.term.Ctx); err != nil {
 		return nil, err
 	}
-	open, _ = s.fs.SweepTrash(s.term.ctx) // emptyTrashSoon reports it
-	return open, s.term.ctx.Err()
+	open, _ = s.fs.SweepTrash(s.term.Ctx) // emptyTrashSoon reports it
+	return open, s.term.Ctx.Err()
 }
 
 // postpone records that images may share blocks with these files in the trash.

@@ -100,7 +100,7 @@ func (v *versionCursor) findData(ctx context.Context, r layout.Range) (layout.Ra
 	if v.view != nil {
 		return v.view.FindData(ctx, r)
 	}
-	return v.c.fs.FindData(v.f, r, func() error { return v.c.term.checkActive(ctx) })
+	return v.c.fs.FindData(v.f, r, func() error { return v.c.term.CheckActive(ctx) })
 }
 
 func (v *versionCursor) end() int64 { return layout.Sectors(v.size) }
@@ -136,7 +136,7 @@ var errOpaque = fmt.Errorf("%w: the file system does not report the location of 
 func (v *versionCursor) inView(ctx context.Context, r layout.Range) (layout.Extent, error) {
 	if v.asked++; v.asked%compareWindow == 0 {
 		v.c.steps.countWindow(v.id)
-		if err := v.c.term.checkActive(ctx); err != nil {
+		if err := v.c.term.CheckActive(ctx); err != nil {
 			return layout.Extent{}, err
 		}
 	}
@@ -181,7 +181,7 @@ func (v *versionCursor) confirmHoles(ctx context.Context) error {
 	}
 	for _, hole := range holes {
 		err := filesystem.AsReadError(v.c.fs.ConfirmZeroes(v.f, hole))
-		if err = errors.Join(err, v.c.term.checkActive(ctx)); err != nil {
+		if err = errors.Join(err, v.c.term.CheckActive(ctx)); err != nil {
 			return err
 		}
 	}

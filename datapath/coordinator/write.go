@@ -20,7 +20,7 @@ func (c *Coordinator) Write(ctx context.Context, call protocol.Call, p []byte, o
 	if err != nil {
 		return err
 	}
-	defer c.exit(&err)
+	defer c.term.Exit(&err)
 	r := layout.Range{Off: off, Len: int64(len(p))}
 	if err = errors.Join(im.checkWritable(), im.checkRange(r)); err == nil && r.Len > 0 {
 		remote := call.Once.Node != ""
@@ -90,7 +90,7 @@ func (im *image) writeByMode(ctx context.Context, wait changeWait, r layout.Rang
 			case mode == writeInPlace:
 				made = true
 				return im.asSharedWrite(ctx, r, func() error { return im.overwriteInTime(wait, p, r.Off, held, fua) })
-			case mode == writeBatched && im.c.term.barrierPassed():
+			case mode == writeBatched && im.c.term.BarrierPassed():
 				made = true
 				return im.asSharedWrite(ctx, r, func() error { return im.writeInTime(waitOf(ctx), p, r.Off, held) })
 			}
@@ -110,7 +110,7 @@ func (im *image) writeByMode(ctx context.Context, wait changeWait, r layout.Rang
 				return im.writePartialBlocks(p, r, held, fua)
 			})
 		}
-		if err := im.c.term.awaitBarrier(ctx); err != nil {
+		if err := im.c.term.AwaitBarrier(ctx); err != nil {
 			return err
 		}
 		if err := im.recallRemote(ctx, r); err != nil {

@@ -1,4 +1,4 @@
-package coordinator
+package term
 
 import (
 	"time"
@@ -10,8 +10,7 @@ import (
 // nodeFencer fences and expels the nodes that do not answer a recall or acknowledge the term.
 type nodeFencer struct {
 	opts    *Options
-	term    *termState
-	expel   func(node protocol.NodeID, incarnation uint64)
+	term    *Term
 	fencing map[protocol.NodeID]bool        // in progress; guarded by term.mu
 	waits   map[protocol.NodeID]barrierWait // guarded by term.mu
 
@@ -84,7 +83,7 @@ func (f *nodeFencer) watchBarrier() {
 		select {
 		case <-f.term.barrier:
 			return
-		case <-f.term.ctx.Done():
+		case <-f.term.Ctx.Done():
 			return
 		case <-wait.C:
 		}
@@ -103,7 +102,7 @@ func (f *nodeFencer) overdue(now time.Time) (late []protocol.NodeID) {
 		case f.attaching[node].count > 0:
 		case now.Sub(w.heard) >= f.opts.RecallTimeout:
 			late = append(late, node)
-		case f.opts.arrayDown():
+		case f.term.ArrayDown():
 			f.waits[node] = barrierWait{began: now, heard: w.heard}
 		case now.Sub(w.began) >= f.opts.SlowDiskTimeout:
 			late = append(late, node)
@@ -141,15 +140,21 @@ func (f *nodeFencer) fence(node protocol.NodeID) {
 // has called Hello.
 func (f *nodeFencer) fenceUntilProven(node protocol.NodeID, incarnation uint64) {
 	backoff := minFenceBackoff
-	for f.term.ctx.Err() == nil && !f.term.superseded(node, incarnation) {
-		err := f.opts.Fence(f.term.ctx, node)
+	for f.term.Ctx.Err() == nil && !f.term.superseded(node, incarnation) {
+		err := f.opts.Fence(f.term.Ctx, node)
 		if err == nil {
 			f.opts.Log.Warn("node fenced", "node", node, "incarnation", incarnation, "epoch", f.opts.Epoch)
-			f.expel(node, incarnation)
+			f.term.Expel(node, incarnation)
 			return
 		}
 		f.opts.Log.Error("fencing failed; retrying", "node", node, "err", err, "again_in", backoff)
-		_ = clock.Sleep(f.term.ctx, backoff)
+		_ = clock.Sleep(f.term.Ctx, backoff)
 		backoff = min(2*backoff, maxFenceBackoff)
 	}
 }
+
+// Fence fences and expels a node in the background, unless that is in progress or done.
+func (t *Term) Fence(node protocol.NodeID) { t.fencer.fence(node) }
+
+// Excuse stops the barrier's clock for a node until end is called.
+func (t *Term) Excuse(node protocol.NodeID) (end func()) { return t.fencer.excuse(node) }

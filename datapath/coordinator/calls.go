@@ -1,0 +1,57 @@
+package coordinator
+
+import (
+	"context"
+
+	"lunar/datapath/protocol"
+)
+
+// Followed calls term.Term.Followed.
+func (c *Coordinator) Followed(ctx context.Context) error { return c.term.Followed(ctx) }
+
+// Hello calls term.Term.Hello.
+func (c *Coordinator) Hello(ctx context.Context, node protocol.NodeID, incarnation uint64) error {
+	return c.term.Hello(ctx, node, incarnation)
+}
+
+// Acknowledge implements protocol.Coordinator.
+func (c *Coordinator) Acknowledge(ctx context.Context, node protocol.NodeID, epoch uint64) error {
+	return c.term.Acknowledge(ctx, node, epoch)
+}
+
+// Expel calls term.Term.Expel.
+func (c *Coordinator) Expel(node protocol.NodeID, incarnation uint64) {
+	c.term.Expel(node, incarnation)
+}
+
+// AnnounceHandover calls term.Term.AnnounceHandover.
+func (c *Coordinator) AnnounceHandover() { c.term.AnnounceHandover() }
+
+// Lock implements protocol.Coordinator.
+func (c *Coordinator) Lock(ctx context.Context, node protocol.NodeID, r protocol.LockRequest) (protocol.LockAnswer, error) {
+	return c.term.Lock(ctx, node, r)
+}
+
+// AwaitLock implements protocol.Coordinator.
+func (c *Coordinator) AwaitLock(ctx context.Context, node protocol.NodeID, r protocol.LockRequest) error {
+	return c.term.AwaitLock(ctx, node, r)
+}
+
+// ClaimLocks implements protocol.Coordinator.
+func (c *Coordinator) ClaimLocks(ctx context.Context, node protocol.NodeID, epoch uint64, claim protocol.Claim) (protocol.Claimed, error) {
+	return c.term.ClaimLocks(ctx, node, epoch, claim)
+}
+
+// Shutdown calls term.Term.Shutdown.
+func (c *Coordinator) Shutdown() error { return c.term.Shutdown() }
+
+// Abort calls term.Term.Abort.
+func (c *Coordinator) Abort() error { return c.term.Abort() }
+
+// ExchangeStalls calls term.Term.ExchangeStalls.
+func (c *Coordinator) ExchangeStalls(ctx context.Context, node protocol.NodeID, r protocol.StallReport) (protocol.StallNotice, error) {
+	return c.term.ExchangeStalls(ctx, node, r)
+}
+
+// ExpectNoStalls calls term.Term.ExpectNoStalls.
+func (c *Coordinator) ExpectNoStalls(node protocol.NodeID) { c.term.ExpectNoStalls(node) }

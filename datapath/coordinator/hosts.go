@@ -1,0 +1,23 @@
+package coordinator
+
+import "lunar/datapath/protocol"
+
+// host gives the parts access to the open images. Each part declares the methods that it needs.
+type host struct{ c *Coordinator }
+
+// DropHolders removes a node's holders up to that incarnation. Its next process may be opening
+// images already.
+func (h host) DropHolders(node protocol.NodeID, incarnation uint64) {
+	c := h.c
+	for _, im := range c.images.all() {
+		im.expel(node, incarnation)
+		if im.inUse() {
+			continue
+		}
+		c.term.Go(func() { // a change that waited for this node may still be running
+			if err := c.closeWhenIdle(c.term.Ctx, im); err != nil {
+				c.opts.Log.Warn("image not closed", "image", im.name(), "err", err)
+			}
+		})
+	}
+}

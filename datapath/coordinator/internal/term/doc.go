@@ -1,0 +1,17 @@
+// Package term keeps the state of one coordinator's tenure: which calls are running, which nodes take part, and whether
+// the volume has failed here. It knows nothing of images.
+//
+//   - term.go: calls, background work and the barrier
+//   - nodes.go, fence.go: the nodes' processes, and the fencing of silent ones
+//   - locks.go: file locks
+//   - stalls.go: passing stalled writes on to all nodes, under the rules of protocol/stall.go
+//   - failure.go: errors that end the term
+//
+// Its invariants:
+//
+//   - EpochOrder: a call of another epoch or an ended term is refused (EnterEpoch).
+//   - NoLateWrite: all work on the volume is a call or background work, and Wait outlasts both.
+//   - RecallBeforeChange: the barrier passes once each member has acknowledged the term or has been expelled.
+//
+// No lock of another package is taken under the locks of a Term.
+package term
