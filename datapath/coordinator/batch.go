@@ -278,7 +278,7 @@ func (im *image) recordWritten(writes []*mappingWrite, reserved []layout.Range) 
 	for _, e := range own {
 		im.fork.recordWrite(e.Range())
 	}
-	if err := im.overlay(im.holesIn(reserved), failed, im.fork.spare.restrict(own)); err != nil {
+	if err := im.overlay(im.holesIn(reserved), failed, im.fork.spare.Restrict(own)); err != nil {
 		// They stay first writes.
 		im.c.opts.Log.Error("cannot record written blocks in the layout", "image", im.path, "err", err)
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 
+	"lunar/datapath/coordinator/internal/effect"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 )
@@ -33,12 +34,12 @@ func (im *image) writeUnaligned(ctx context.Context, r layout.Range, p []byte) e
 	if r.End() > im.size() {
 		op.Range, op.Resizes = im.tailRange(r.Off), true
 	}
-	return im.runInTime(ctx, waitOf(ctx), op, func() (mappingEffect, error) {
+	return im.runInTime(ctx, waitOf(ctx), op, func() (effect.Kind, error) {
 		if fills := !op.Resizes && op.Range != im.pageRange(r); fills {
 			return im.writePartialBlocks(p, r, op.Range, true)
 		}
-		did := effectNone
-		err := im.c.unsealed(im.id, func() (err error) {
+		did := effect.None
+		err := im.c.vol.Unsealed(im.id, func() (err error) {
 			did, err = im.writeThroughCache(r, p)
 			return err
 		})
@@ -47,19 +48,19 @@ func (im *image) writeUnaligned(ctx context.Context, r layout.Range, p []byte) e
 }
 
 // writeThroughCache durably writes p to r, whose pages the caller has exclusively. If it fails, the size stays as it was.
-func (im *image) writeThroughCache(r layout.Range, p []byte) (mappingEffect, error) {
+func (im *image) writeThroughCache(r layout.Range, p []byte) (effect.Kind, error) {
 	size := im.size()
 	err := im.writeBuffered(p, r.Off)
 	if err == nil {
 		err = im.commit()
 	}
 	if err == nil {
-		return effectCommitted, nil
+		return effect.Committed, nil
 	}
 	if r.End() > size { // the volume or device is full; part of p may be there
 		err = errors.Join(err, im.giveUp(im.tailRange(size), func() error { return im.file.Truncate(size) }))
 	}
-	return effectRemapped, err
+	return effect.Remapped, err
 }
 
 // tailRange returns the range that a resize, or an extending write at off, must hold. It includes

@@ -185,7 +185,7 @@ func (im *image) prepareTransfer(t *protocol.Transfer) *activeTransfer {
 	r := layout.Range{Off: t.Off, Len: int64(len(t.Buf))}
 	if im.closed || im.lanes == nil || im.view != nil || r.Len == 0 || r.Off < 0 || r.End() > im.length ||
 		!im.sectorAligned(r) || !filesystem.IsAligned(t.Buf) || t.Write && im.readOnly ||
-		im.filledBy != nil && im.load.left.overlaps(r) {
+		im.filledBy != nil && im.load.left.Overlaps(r) {
 		return nil
 	}
 	if t.Write && im.canDescribe(r) {

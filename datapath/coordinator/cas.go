@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"time"
 
+	"lunar/datapath/coordinator/internal/effect"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
@@ -64,7 +65,7 @@ func (c *Coordinator) compareAndWrite(
 		}
 		t.decided = false
 		around, held := im.pageRange(r), im.pageRange(im.rangeToHold(r))
-		return im.changeInTime(ctx, remote, held, func() (mappingEffect, error) {
+		return im.changeInTime(ctx, remote, held, func() (effect.Kind, error) {
 			at, did, err := im.compareAndWrite(t, expect, data, r, held, fua)
 			miscompare = at
 			im.keepRange(around)
@@ -79,14 +80,14 @@ func (c *Coordinator) compareAndWrite(
 
 func (im *image) compareAndWrite(
 	t *casResult, expect, data []byte, r, held layout.Range, fua bool,
-) (int, mappingEffect, error) {
+) (int, effect.Kind, error) {
 	present := filesystem.AlignedBuffer(len(expect))
 	if err := im.pread(present, r.Off); err != nil {
-		return -1, effectNone, err
+		return -1, effect.None, err
 	}
 	t.decided = true
 	if at := firstDifference(present, expect); at >= 0 {
-		return at, effectNone, nil
+		return at, effect.None, nil
 	}
 	did, err := im.writeExclusive(data, r, held, fua)
 	t.partial = errors.Is(err, errPartlyWritten)

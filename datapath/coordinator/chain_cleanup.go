@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"lunar/datapath/coordinator/internal/mounted"
 	"lunar/datapath/coordinator/internal/term"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/protocol"
@@ -99,7 +100,7 @@ func (c *Coordinator) startChainCleanup() {
 	if c.fs.Type() != filesystem.XFS {
 		return
 	}
-	c.cleaner.add(c.chains.IDs()...)
+	c.cleaner.add(c.vol.Chains.IDs()...)
 	c.term.Go(func() { c.recordSnapshotOrigins(c.term.Ctx) })
 	c.term.Go(func() {
 		ctx := c.term.Ctx
@@ -110,9 +111,9 @@ func (c *Coordinator) startChainCleanup() {
 			case <-c.cleaner.wake:
 				c.cleanQueuedChains(ctx)
 			case <-recheck.C:
-				c.cleaner.add(c.chains.Unreadable()...)
+				c.cleaner.add(c.vol.Chains.Unreadable()...)
 				failed, _ := c.cleaner.failures()
-				c.cleaner.add(append(failed, c.chains.DeletedImages()...)...)
+				c.cleaner.add(append(failed, c.vol.Chains.DeletedImages()...)...)
 			case <-ctx.Done():
 				return
 			}
@@ -138,18 +139,18 @@ func (c *Coordinator) cleanQueuedChains(ctx context.Context) {
 }
 
 func (c *Coordinator) cleanChain(ctx context.Context, id protocol.ImageID) error {
-	err := c.chains.Clean(ctx, id)
-	c.chains.RecheckLayers(ctx, id)
-	if c.chains.Has(id) {
+	err := c.vol.Chains.Clean(ctx, id)
+	c.vol.Chains.RecheckLayers(ctx, id)
+	if c.vol.Chains.Has(id) {
 		// A new layer makes each unit be saved again, which is worth it only when space is short.
-		if im := c.images.find(id); im != nil && im.saver.Load().LostItsPoint() && c.snapshots.CheckSpace() != nil {
+		if im := c.images.find(id); im != nil && im.saver.Load().LostItsPoint() && c.vol.Snapshots.CheckSpace() != nil {
 			err = errors.Join(err, unlessClosed(im.restartSaving(ctx)))
 		}
 		return err
 	}
-	c.namesMu.Lock() // an image that was being opened has its Writer after this
+	c.vol.NamesMu.Lock() // an image that was being opened has its Writer after this
 	im := c.images.find(id)
-	c.namesMu.Unlock()
+	c.vol.NamesMu.Unlock()
 	if im != nil && im.saver.Load() != nil {
 		err = errors.Join(err, unlessClosed(im.endSaving(ctx)))
 	}
@@ -170,7 +171,7 @@ func (c *Coordinator) snapshotsDeleted(deleted []protocol.Snapshot) {
 	c.reserve.recheck()
 	q := &c.cleaner
 	for _, s := range deleted {
-		if id, ok := c.chains.ChainOf(s.ID); ok {
+		if id, ok := c.vol.Chains.ChainOf(s.ID); ok {
 			q.mu.Lock()
 			if !slices.ContainsFunc(q.deleted, func(other protocol.Snapshot) bool { return other.Path == s.Path }) {
 				q.deleted = append(q.deleted, s)
@@ -194,7 +195,7 @@ func (c *Coordinator) AwaitChainCleanup(ctx context.Context) (err error) {
 func (c *Coordinator) cleanAllChains(ctx context.Context) error {
 	q := &c.cleaner
 	failed, _ := q.failures()
-	q.add(append(failed, c.chains.IDs()...)...)
+	q.add(append(failed, c.vol.Chains.IDs()...)...)
 	q.mu.Lock()
 	idle := q.idle
 	q.mu.Unlock()
@@ -222,7 +223,7 @@ func (h chainHost) HasMap(f *os.File) bool { return h.c.hasExtentMap(f) }
 
 // Step implements chain.Host.
 func (h chainHost) Step(ctx context.Context) error {
-	h.c.steps.count()
+	h.c.vol.Steps.Count()
 	return h.c.term.CheckActive(ctx)
 }
 
@@ -237,9 +238,9 @@ func (h chainHost) Remove(ctx context.Context, p string) error {
 	for _, f := range files {
 		ids = append(ids, f.ID)
 	}
-	c.namesMu.Lock()
-	defer c.namesMu.Unlock()
-	if err := untilDone(func() error { return c.awaitUnlocked(ctx, ids...) }); err != nil {
+	c.vol.NamesMu.Lock()
+	defer c.vol.NamesMu.Unlock()
+	if err := mounted.UntilDone(func() error { return c.awaitUnlocked(ctx, ids...) }); err != nil {
 		return err
 	}
 	return c.fs.RemoveAll(p)

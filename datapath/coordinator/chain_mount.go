@@ -18,16 +18,16 @@ import (
 type mountHistory struct {
 	previous volumeOwner
 	repaired bool
-	marked   bool // the volume's repair marker is set; guarded by namesMu
+	marked   bool // the volume's repair marker is set; guarded by NamesMu
 }
 
 // markVolume sets the volume's repair marker. All that a repair has left without a name has one again by then. The caller
-// holds namesMu, or opens the volume.
+// holds NamesMu, or opens the volume.
 func (c *Coordinator) markVolume() error {
 	if c.history.marked {
 		return nil
 	}
-	err := c.chains.MarkVolume()
+	err := c.vol.Chains.MarkVolume()
 	c.history.marked = err == nil
 	return err
 }
@@ -37,7 +37,7 @@ func (c *Coordinator) needsMarker() bool {
 	if c.history.marked || c.fs.Type() != filesystem.XFS {
 		return false
 	}
-	if c.history.repaired || !c.chains.Empty() {
+	if c.history.repaired || !c.vol.Chains.Empty() {
 		return true
 	}
 	lost, _ := c.fs.Names(filesystem.LostAndFound) // the next mount tries again
@@ -88,30 +88,30 @@ func (c *Coordinator) openChains() error {
 	}
 	var restoreErr error
 	if !e.excludesRepair() && (c.fs.Type() == filesystem.XFS || e.reported) { // ext4 has no marker, and no snapshots
-		restoreErr = chain.Retry(c.snapshots.RestoreHiddenFiles)
+		restoreErr = chain.Retry(c.vol.Snapshots.RestoreHiddenFiles)
 	}
 	var err error
-	if c.chains, err = chain.Open(c.fs, chainHost{c}); err != nil {
+	if c.vol.Chains, err = chain.Open(c.fs, chainHost{c}); err != nil {
 		return err
 	}
-	if ownerErr != nil && !errors.Is(ownerErr, ErrForeign) && !c.chains.Empty() {
+	if ownerErr != nil && !errors.Is(ownerErr, ErrForeign) && !c.vol.Chains.Empty() {
 		return ownerErr // a failed read must not lose the token
 	}
 	if logErr != nil && c.dependsOnLog() {
 		return logErr
 	}
-	c.fs.UseSeals(sealKeeper{c})
+	c.fs.UseSeals(c.vol)
 	if !e.excludesRepair() && !e.showsRepair() {
-		e.markersShow = c.chains.ShowsRepair()
+		e.markersShow = c.vol.Chains.ShowsRepair()
 	}
-	e.endedCleanly = c.chains.EndedCleanly(previous.generation)
+	e.endedCleanly = c.vol.Chains.EndedCleanly(previous.generation)
 	if e.showsRepair() {
 		if restoreErr != nil {
-			c.chains.Freeze()
+			c.vol.Chains.Freeze()
 		}
-		restoreErr = errors.Join(restoreErr, c.chains.RelinkStubs(catalog.StubFolders()...))
+		restoreErr = errors.Join(restoreErr, c.vol.Chains.RelinkStubs(catalog.StubFolders()...))
 	}
-	_ = c.snapshots.CarrySeals(previous.knownEpoch(), c.opts.Epoch) // they count in this term all the same
+	_ = c.vol.Snapshots.CarrySeals(previous.knownEpoch(), c.opts.Epoch) // they count in this term all the same
 	if err := c.claimVolume(previous, e.voidsDigests()); err != nil {
 		return err
 	}
@@ -119,24 +119,24 @@ func (c *Coordinator) openChains() error {
 		c.recoverChains(restoreErr)
 	}
 	c.history = mountHistory{previous: previous, repaired: e.showsRepair(), marked: e.excludesRepair()}
-	err = c.chains.Begin()
+	err = c.vol.Chains.Begin()
 	c.chainsBegun = err == nil
 	return err
 }
 
 // dependsOnLog reports whether the volume may have snapshots that are wrong if its log was discarded.
 func (c *Coordinator) dependsOnLog() bool {
-	unfinished, err := c.snapshots.UnfinishedNames()
-	return err != nil || len(unfinished) > 0 || !c.chains.Empty()
+	unfinished, err := c.vol.Snapshots.UnfinishedNames()
+	return err != nil || len(unfinished) > 0 || !c.vol.Chains.Empty()
 }
 
 // recoverChains follows a repair. A failure leaves the images usable.
 func (c *Coordinator) recoverChains(restoreErr error) {
 	began := time.Now()
-	err := c.chains.Recover()
+	err := c.vol.Chains.Recover()
 	// This restores the stubs that only their chains have kept.
-	if lastErr := chain.Retry(c.snapshots.RestoreHiddenFiles); lastErr != nil {
-		c.chains.Freeze()
+	if lastErr := chain.Retry(c.vol.Snapshots.RestoreHiddenFiles); lastErr != nil {
+		c.vol.Chains.Freeze()
 		restoreErr = lastErr
 	}
 	if err = errors.Join(err, restoreErr); err != nil {
@@ -152,14 +152,14 @@ func (c *Coordinator) recordSnapshotOrigins(ctx context.Context) {
 		return
 	}
 	_ = c.fs.RecordFixedOrigins()
-	names, _ := c.snapshots.Names() // the next mount tries again
+	names, _ := c.vol.Snapshots.Names() // the next mount tries again
 	for _, name := range names {
 		if ctx.Err() != nil {
 			return
 		}
-		c.namesMu.Lock()
-		_ = c.snapshots.RecordOrigins(name)
-		c.namesMu.Unlock()
+		c.vol.NamesMu.Lock()
+		_ = c.vol.Snapshots.RecordOrigins(name)
+		c.vol.NamesMu.Unlock()
 	}
 }
 
@@ -172,7 +172,7 @@ func (c *Coordinator) PrepareForRepair(ctx context.Context) (err error) {
 	defer c.term.Exit(&err)
 	c.repairFollows.Store(true)
 	context.AfterFunc(ctx, func() { c.repairFollows.Store(false) })
-	return filesystem.AsReadError(c.chains.PrepareForRepair(ctx)) // it may concern one chain alone
+	return filesystem.AsReadError(c.vol.Chains.PrepareForRepair(ctx)) // it may concern one chain alone
 }
 
 const (
@@ -208,7 +208,7 @@ func (c *Coordinator) endChains(ctx context.Context) {
 		budget -= n + extentsPerFile
 		return true
 	}
-	if err := c.chains.End(chain.DigestPolicy{Admit: admit, Step: ctx.Err}); err != nil && ctx.Err() == nil {
+	if err := c.vol.Chains.End(chain.DigestPolicy{Admit: admit, Step: ctx.Err}); err != nil && ctx.Err() == nil {
 		c.opts.Log.Warn("cannot record the digests of snapshots: a repair would leave them unverified",
 			"device", c.dev.Path, "err", err)
 	}

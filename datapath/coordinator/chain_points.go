@@ -1,7 +1,6 @@
 package coordinator
 
 import (
-	"cmp"
 	"errors"
 	"os"
 	"slices"
@@ -37,21 +36,21 @@ func (s *snapshotBuilder) addPoint(source *os.File, st protocol.Stat, stub *os.F
 func (s *snapshotBuilder) preparePoint(source *os.File, st protocol.Stat, stub *os.File) (*chain.Pending, error) {
 	c := s.c
 	if s.copies {
-		view, err := c.chains.OpenView(source, st) // a conversion needs namesMu, so it is still a stub
+		view, err := c.vol.Chains.OpenView(source, st) // a conversion needs NamesMu, so it is still a stub
 		if err != nil {
 			return nil, err
 		}
 		defer view.Close()
 		return view.PrepareCopy(stub)
 	}
-	if c.chains.Token() == "" {
+	if c.vol.Chains.Token() == "" {
 		if err := c.changeToken(newToken()); err != nil {
 			return nil, err
 		}
 	}
 	var pending *chain.Pending
-	err := c.snapshots.Unsealed(st.ID, func() (err error) { // a new chain links the image, and seals only itself
-		pending, err = c.chains.Prepare(source, stub)
+	err := c.vol.Snapshots.Unsealed(st.ID, func() (err error) { // a new chain links the image, and seals only itself
+		pending, err = c.vol.Chains.Prepare(source, stub)
 		return err
 	})
 	return pending, err
@@ -60,7 +59,7 @@ func (s *snapshotBuilder) preparePoint(source *os.File, st protocol.Stat, stub *
 func (s *snapshotBuilder) recordPoints() error {
 	for _, p := range s.points {
 		if err := p.Record(); err != nil {
-			return explain(p.source.Path, "record", err)
+			return catalog.Explain(p.source.Path, "record", err)
 		}
 	}
 	return nil
@@ -75,41 +74,9 @@ func (s *snapshotBuilder) releasePoints() {
 	s.points = nil
 }
 
-// examinePoints sets CopyBeforeWrite and Damaged of listed images. It leaves both as they are, and sets Unexamined, if a
-// file cannot be read now.
-func (c *Coordinator) examinePoints(all []protocol.Snapshot) []protocol.Snapshot {
-	for i := range all {
-		c.examinePoint(&all[i])
-	}
-	return all
-}
-
-// examinePoint is examinePoints for one image. It reports whether Damaged and Unverified are known.
-func (c *Coordinator) examinePoint(s *protocol.Snapshot) (known bool) {
-	if !s.CopyBeforeWrite {
-		return true
-	}
-	open := func() (*os.File, error) {
-		f, st, err := c.snapshots.OpenImage(s.Name, s.Path)
-		if err == nil && st.ID != s.ID {
-			return nil, errors.Join(ErrNotFound, f.Close())
-		}
-		return f, err
-	}
-	isStub, damage, err := c.chains.Examine(s.ID, open)
-	s.Unexamined = err != nil
-	if err == nil {
-		s.CopyBeforeWrite = isStub
-		s.Damaged = cmp.Or(damage, s.Damaged) // a plain file may be unverified too
-		s.BadBlock, s.Unexamined = c.chains.Faults(s.ID)
-		s.Unverified = chain.IsUnverified(s.Damaged)
-	}
-	return err == nil
-}
-
 // pointExclusive returns the space of a point, or 0 if another snapshot of the same instant holds it too.
 func (c *Coordinator) pointExclusive(stub protocol.ImageID) (int64, error) {
-	h, err := c.chains.Holding(stub)
+	h, err := c.vol.Chains.Holding(stub)
 	if err != nil || len(h.Stubs) > 1 {
 		return 0, err
 	}
@@ -118,12 +85,12 @@ func (c *Coordinator) pointExclusive(stub protocol.ImageID) (int64, error) {
 
 // findExclusivePoint returns errFoundExclusive if a stub among the images has space of its own, and else the plain files.
 func (c *Coordinator) findExclusivePoint(images []protocol.Snapshot) (plain []protocol.Snapshot, err error) {
-	for _, s := range c.examinePoints(images) {
+	for _, s := range c.vol.ExaminePoints(images) {
 		if !s.CopyBeforeWrite {
 			plain = append(plain, s)
 			continue
 		}
-		if _, known := c.chains.ChainOf(s.ID); !known && s.Damaged == "" {
+		if _, known := c.vol.Chains.ChainOf(s.ID); !known && s.Damaged == "" {
 			return nil, errFoundExclusive // it could not be examined
 		}
 		n, err := c.pointExclusive(s.ID)
@@ -147,7 +114,7 @@ func (scan *spaceScan) countPoints(groups map[string][]protocol.Snapshot) (found
 				continue
 			}
 			found = true
-			h, err := scan.c.chains.Holding(s.ID)
+			h, err := scan.c.vol.Chains.Holding(s.ID)
 			if err != nil {
 				return found, err
 			}
@@ -165,7 +132,7 @@ func (scan *spaceScan) countPoints(groups map[string][]protocol.Snapshot) (found
 
 // withoutChainLink hides the link that an image's chain has to it.
 func (c *Coordinator) withoutChainLink(f protocol.File) protocol.File {
-	if f.Links > 1 && c.chains.Has(f.ID) {
+	if f.Links > 1 && c.vol.Chains.Has(f.ID) {
 		f.Links--
 	}
 	return f

@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/coordinator/internal/chain"
+	"lunar/datapath/coordinator/internal/effect"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
@@ -94,9 +95,9 @@ func (im *image) saveByCloning(ctx context.Context, r, suspect layout.Range) err
 		return err
 	}
 	units := w.Units(r).Intersect(protocol.Everywhere)
-	err = im.change(ctx, units, func() (mappingEffect, error) {
+	err = im.change(ctx, units, func() (effect.Kind, error) {
 		w = im.saver.Load()
-		return effectRemapped, im.saveData(ctx, units, true)
+		return effect.Remapped, im.saveData(ctx, units, true)
 	})
 	if err == nil && !w.Obsolete() {
 		im.c.term.Go(func() { im.reportBadBlock(w, suspect) })

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/coordinator/internal/catalog"
+	"lunar/datapath/coordinator/internal/effect"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
@@ -27,10 +28,10 @@ func (c *Coordinator) saveUnit() int64 { return max(c.allocationUnit(), c.fs.Pag
 // openChain finds the view of a stub, or the chain of an image, that is being opened.
 func (im *image) openChain(st protocol.Stat) (err error) {
 	if im.readOnly {
-		im.view, err = im.c.chains.OpenAcceptedView(im.file, st, true) // each holder is checked when it joins
+		im.view, err = im.c.vol.Chains.OpenAcceptedView(im.file, st, true) // each holder is checked when it joins
 		return err
 	}
-	w, err := im.c.chains.NewWriter(im.id, im.file, st.Size, im.c.saveUnit())
+	w, err := im.c.vol.Chains.NewWriter(im.id, im.file, st.Size, im.c.saveUnit())
 	if w == nil && (err != nil || !im.isCloned()) { // the source of an unfinished snapshot has a seal too
 		return err
 	}
@@ -82,13 +83,13 @@ func (im *image) startPoints(points []*pendingPoint) error {
 func (im *image) restartSaving(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, maxQuiesce)
 	defer cancel()
-	return im.change(ctx, protocol.Everywhere, func() (mappingEffect, error) {
-		w, err := im.c.chains.NewWriter(im.id, im.file, im.size(), im.c.saveUnit())
+	return im.change(ctx, protocol.Everywhere, func() (effect.Kind, error) {
+		w, err := im.c.vol.Chains.NewWriter(im.id, im.file, im.size(), im.c.saveUnit())
 		if w == nil {
-			return effectNone, err
+			return effect.None, err
 		}
 		im.saver.Swap(w).Close()
-		return effectRevoked, nil
+		return effect.Revoked, nil
 	})
 }
 
@@ -226,11 +227,11 @@ func (im *image) prepareSaveByCloning(ctx context.Context, r layout.Range) (clon
 }
 
 // effectOfFailedSave returns the effect of a change that has failed after saveData had begun.
-func effectOfFailedSave(clone bool) mappingEffect {
+func effectOfFailedSave(clone bool) effect.Kind {
 	if clone {
-		return effectFreed // the layout has to learn what is shared now, unless the term has ended
+		return effect.Freed // the layout has to learn what is shared now, unless the term has ended
 	}
-	return effectNone
+	return effect.None
 }
 
 // saveData saves the data of r, which the caller has exclusively, and leaves out its holes. Once it has begun, only the end

@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"lunar/datapath/coordinator/internal/catalog"
 	"lunar/datapath/coordinator/internal/chain"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
@@ -55,7 +56,7 @@ func (im *image) mappedInView(ctx context.Context, off int64) (mapped bool, n in
 
 // cloneView is cloneFile for a stub's content. It clones the image as it is now, and then puts back what has been saved.
 func (c *Coordinator) cloneView(ctx context.Context, view *chain.View, target *os.File) error {
-	if err := c.withoutNames(func() error { return view.AwaitMaps(c.term.Ctx) }); err != nil {
+	if err := c.vol.WithoutNames(func() error { return view.AwaitMaps(c.term.Ctx) }); err != nil {
 		return err
 	}
 	defer c.unshare.recheckFile(view.BaseID()) // the clone has given up the blocks that were changed since
@@ -63,12 +64,12 @@ func (c *Coordinator) cloneView(ctx context.Context, view *chain.View, target *o
 		return err
 	}
 	c.fs.CrashPoint("base cloned")
-	return c.withoutNames(func() error { return view.FillClone(c.term.Ctx, target) })
+	return c.vol.WithoutNames(func() error { return view.FillClone(c.term.Ctx, target) })
 }
 
 // HasChains reports whether the volume has copy-before-write snapshots, or remains that keep release 0.7 from mounting it.
 // It only reads memory.
-func (c *Coordinator) HasChains() bool { return !c.chains.Empty() || c.chains.Token() != "" }
+func (c *Coordinator) HasChains() bool { return !c.vol.Chains.Empty() || c.vol.Chains.Token() != "" }
 
 // maxConversionRounds bounds how often ConvertSnapshots looks for snapshots that have been copied or renamed meanwhile.
 const maxConversionRounds = 8
@@ -99,10 +100,10 @@ func (c *Coordinator) ConvertSnapshots(ctx context.Context, progress func(done, 
 				progress(done, done+len(stubs)-i)
 			}
 			if err := c.convertStub(ctx, s); err != nil {
-				return explainOf("snapshot "+s.Path+"@"+s.Name, "convert", err)
+				return catalog.ExplainOf("snapshot "+s.Path+"@"+s.Name, "convert", err)
 			}
 			done++
-			c.steps.count(s.ID)
+			c.vol.Steps.Count(s.ID)
 		}
 		if progress != nil {
 			progress(done, done)
@@ -120,11 +121,11 @@ func (c *Coordinator) listStubs(ctx context.Context) (stubs, damaged []protocol.
 			}
 		}
 	}
-	names, err := c.snapshots.ChainedNames()
+	names, err := c.vol.Snapshots.ChainedNames()
 	for _, name := range names {
 		own, err := c.publishUnlessChained(name)
 		if err = errors.Join(err, c.term.CheckActive(ctx)); err != nil {
-			return nil, nil, explainOf("snapshot "+name, "convert", err)
+			return nil, nil, catalog.ExplainOf("snapshot "+name, "convert", err)
 		}
 		for _, s := range own {
 			if s.Damaged != "" {
@@ -139,17 +140,17 @@ func (c *Coordinator) listStubs(ctx context.Context) (stubs, damaged []protocol.
 
 // publishUnlessChained returns the stubs of a snapshot, or moves it among the plain snapshots if it has none.
 func (c *Coordinator) publishUnlessChained(name string) ([]protocol.Snapshot, error) {
-	c.namesMu.Lock()
-	defer c.namesMu.Unlock()
-	images, err := c.snapshots.ListWhole(name)
+	c.vol.NamesMu.Lock()
+	defer c.vol.NamesMu.Unlock()
+	images, err := c.vol.Snapshots.ListWhole(name)
 	if errors.Is(err, os.ErrNotExist) || err == nil && c.unfinished.named(name) != nil {
 		return nil, nil
 	}
-	stubs := slices.DeleteFunc(c.examinePoints(images), func(s protocol.Snapshot) bool { return !s.CopyBeforeWrite })
+	stubs := slices.DeleteFunc(c.vol.ExaminePoints(images), func(s protocol.Snapshot) bool { return !s.CopyBeforeWrite })
 	if err != nil || len(stubs) > 0 {
 		return stubs, err
 	}
-	return nil, c.snapshots.Publish(name, false)
+	return nil, c.vol.Snapshots.Publish(name, false)
 }
 
 // convertStub fills a stub with its content, and detaches it. A clone of the view comes first, so that the stub keeps its
@@ -157,9 +158,9 @@ func (c *Coordinator) publishUnlessChained(name string) ([]protocol.Snapshot, er
 func (c *Coordinator) convertStub(ctx context.Context, s protocol.Snapshot) error {
 	c.conversionMu.Lock()
 	defer c.conversionMu.Unlock()
-	c.namesMu.Lock()
-	defer c.namesMu.Unlock()
-	f, st, err := c.snapshots.OpenImage(s.Name, s.Path)
+	c.vol.NamesMu.Lock()
+	defer c.vol.NamesMu.Unlock()
+	f, st, err := c.vol.Snapshots.OpenImage(s.Name, s.Path)
 	if errors.Is(err, ErrNotFound) {
 		return nil
 	}
@@ -167,7 +168,7 @@ func (c *Coordinator) convertStub(ctx context.Context, s protocol.Snapshot) erro
 		return err
 	}
 	defer func() { _ = f.Close() }()
-	view, err := c.chains.OpenView(f, st)
+	view, err := c.vol.Chains.OpenView(f, st)
 	if view == nil {
 		return err
 	}
@@ -177,20 +178,20 @@ func (c *Coordinator) convertStub(ctx context.Context, s protocol.Snapshot) erro
 		return err
 	}
 	defer func() { _ = stub.Close() }()
-	err = c.tree.WithScratchFile(func(plain *os.File) error {
+	err = c.vol.Tree.WithScratchFile(func(plain *os.File) error {
 		if err := c.cloneView(ctx, view, plain); err != nil {
 			return err
 		}
-		return c.withoutNames(func() error { return c.fillStub(ctx, plain, stub) })
+		return c.vol.WithoutNames(func() error { return c.fillStub(ctx, plain, stub) })
 	})
 	if err != nil {
 		return err
 	}
 	c.fs.CrashPoint("stub filled")
-	if err := c.snapshots.SetComplete(stub); err != nil {
+	if err := c.vol.Snapshots.SetComplete(stub); err != nil {
 		return err
 	}
-	return c.chains.Detach(stub, st.ID)
+	return c.vol.Chains.Detach(stub, st.ID)
 }
 
 // fillStub durably makes stub a clone of plain. An interrupted conversion has left only blocks with the same content.
@@ -229,15 +230,15 @@ func (c *Coordinator) endConversion(ctx context.Context, damaged []protocol.Snap
 	if err := c.cleanAllChains(ctx); err != nil {
 		return fmt.Errorf("remove the snapshot chains: %w", err)
 	}
-	c.namesMu.Lock()
-	defer c.namesMu.Unlock()
+	c.vol.NamesMu.Lock()
+	defer c.vol.NamesMu.Unlock()
 	switch {
-	case !c.chains.Empty():
+	case !c.vol.Chains.Empty():
 		return fmt.Errorf("a converted snapshot %w: unmap it or let its backup end, and convert again", ErrInUse)
-	case c.chains.Token() == "":
+	case c.vol.Chains.Token() == "":
 		return nil
 	}
-	if err := c.chains.RemoveCleanEnd(); err != nil {
+	if err := c.vol.Chains.RemoveCleanEnd(); err != nil {
 		return err
 	}
 	return c.changeToken("")

@@ -7,6 +7,7 @@ import (
 	"sort"
 	"sync"
 
+	"lunar/datapath/coordinator/internal/extent"
 	"lunar/datapath/coordinator/internal/term"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
@@ -53,9 +54,9 @@ type blockClaim struct {
 // newClaim returns a claim of the extents of a file.
 func newClaim(file protocol.ImageID, extents []layout.Extent) *blockClaim {
 	k := &blockClaim{file: file, returned: make(chan struct{})}
-	extents = slices.DeleteFunc(extents, func(e layout.Extent) bool { return !isShared(e) && !isWritten(e) })
+	extents = slices.DeleteFunc(extents, func(e layout.Extent) bool { return !extent.IsShared(e) && !extent.IsWritten(e) })
 	k.blocks = deviceRuns(extents)
-	k.shared = deviceRuns(slices.DeleteFunc(extents, isWritten))
+	k.shared = deviceRuns(slices.DeleteFunc(extents, extent.IsWritten))
 	return k
 }
 
@@ -208,11 +209,11 @@ func (im *image) giveUp(r layout.Range, change func() error) error {
 // which the shorter size ends.
 func (c *Coordinator) setSize(id protocol.ImageID, f *os.File, from, to int64, key protocol.Key) error {
 	resize := func() error {
-		return c.unsealed(id, func() error {
+		return c.vol.Unsealed(id, func() error {
 			if err := c.allocateGrowth(f, from, to); err != nil {
 				return err
 			}
-			return c.tree.SetSize(f, to, key)
+			return c.vol.Tree.SetSize(f, to, key)
 		})
 	}
 	if c.fs.Type() != filesystem.XFS {
@@ -321,5 +322,5 @@ func (im *image) writeBufferedClaimed(p []byte, off int64) error {
 		return im.writeBufferedClaimed(p[half:], off+half)
 	}
 	write := func() error { return filesystem.WriteBuffered(im.file, p, off) }
-	return im.c.withClaim(k, func() error { return im.c.unsealed(im.id, write) })
+	return im.c.withClaim(k, func() error { return im.c.vol.Unsealed(im.id, write) })
 }

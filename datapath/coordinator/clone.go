@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"lunar/datapath/coordinator/internal/effect"
 	"lunar/datapath/coordinator/internal/term"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
@@ -114,7 +115,7 @@ func (k *liveClone) inSteps(step func(budget int) (more bool, err error)) error 
 		if k.c.term.Ctx.Err() != nil {
 			return term.ErrEnded
 		}
-		k.c.steps.count(k.from, k.into)
+		k.c.vol.Steps.Count(k.from, k.into)
 		k.mu.turn.Lock()
 		time.Sleep(clonePause)
 		more, err = once()
@@ -214,7 +215,7 @@ func (k *liveClone) share(r layout.Range) error {
 }
 
 // cloneFile makes the empty target of BuildFile a clone of source, which may be open as an image. The caller
-// holds namesMu, which is released meanwhile. The work goes on if the caller has given up,
+// holds NamesMu, which is released meanwhile. The work goes on if the caller has given up,
 // whose retry then finds the result, but not beyond the term.
 func (c *Coordinator) cloneFile(ctx context.Context, source, target *os.File) error {
 	k, err := c.newClone(source, target)
@@ -223,17 +224,17 @@ func (c *Coordinator) cloneFile(ctx context.Context, source, target *os.File) er
 	}
 	defer k.stop()
 	if many, _ := c.fs.HasManyExtents(source); many {
-		c.tree.Stage(target)
+		c.vol.Tree.Stage(target)
 	}
 	if im := c.images.find(k.from); im != nil && !im.readOnly {
-		start := func() (mappingEffect, error) { return effectShared, k.start() }
+		start := func() (effect.Kind, error) { return effect.Shared, k.start() }
 		err = c.besideNamespace(ctx, im, func() error { return im.change(ctx, protocol.Everywhere, start) })
 	} else {
 		err = k.start()
 	}
 	if err == nil {
 		protocol.ReportLongWork(ctx)
-		err = c.withoutNames(func() error { return k.finishWhenWarm(c.term.Ctx) })
+		err = c.vol.WithoutNames(func() error { return k.finishWhenWarm(c.term.Ctx) })
 	}
 	return err
 }

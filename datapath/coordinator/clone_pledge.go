@@ -6,6 +6,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"lunar/datapath/coordinator/internal/extent"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
@@ -32,7 +33,7 @@ func (p *clonePledge) recordCloned(r layout.Range, extents []layout.Extent) {
 	if p == nil {
 		return
 	}
-	for _, run := range runs(extents) {
+	for _, run := range extent.Runs(extents) {
 		p.bare.Remove(run.Intersect(r))
 	}
 }
@@ -44,7 +45,7 @@ func (p *clonePledge) skipInherited(k *liveClone, run layout.Range, limit int) (
 		return 0, nil
 	}
 	extents, _, err := filesystem.FirstExtents(k.target, run, limit)
-	for _, done := range runs(extents) {
+	for _, done := range extent.Runs(extents) {
 		k.left.Remove(done.Intersect(run))
 	}
 	p.recordCloned(run, extents)
@@ -66,27 +67,27 @@ func (p *clonePledge) markHoles(k *liveClone, r layout.Range) error {
 // revoke tells a successor not to finish the clone, and reports whether that was allowed and done.
 // It commits, since the log does not order the overwrites that may follow.
 func (p *clonePledge) revoke(k *liveClone) bool {
-	return !p.binding && k.c.snapshots.ReleaseSource(k.into) == nil && k.c.fs.CommitUnsharing() == nil
+	return !p.binding && k.c.vol.Snapshots.ReleaseSource(k.into) == nil && k.c.fs.CommitUnsharing() == nil
 }
 
 // redeem is one step of what remains after the last extent: it records the target as complete, frees
 // the marks, and releases the source.
 func (p *clonePledge) redeem(k *liveClone, budget int) (more bool, err error) {
 	if !p.complete {
-		if err := k.c.snapshots.SetComplete(k.target); err != nil {
+		if err := k.c.vol.Snapshots.SetComplete(k.target); err != nil {
 			return false, err
 		}
 		p.complete, p.bare = true, protocol.Uncloned{}
 	}
 	if !p.marked || p.swept == layout.MaxSize {
-		return false, k.c.snapshots.ReleaseSource(k.into)
+		return false, k.c.vol.Snapshots.ReleaseSource(k.into)
 	}
 	extents, front, err := filesystem.FirstExtents(k.target, layout.Range{Off: p.swept, Len: layout.MaxSize - p.swept}, budget)
 	if err != nil {
 		return false, err
 	}
 	marks := slices.DeleteFunc(extents, func(e layout.Extent) bool { return e.State != layout.Unwritten })
-	for _, mark := range runs(marks) {
+	for _, mark := range extent.Runs(marks) {
 		// A mark that stays only takes space.
 		if err := k.c.fs.PunchHole(k.target, mark); err != nil && !errors.Is(err, unix.ENOSPC) {
 			return false, err

@@ -10,7 +10,7 @@ import (
 
 // AwaitExtentMap waits for the extent map of an image, or of an image of a snapshot.
 func (c *Coordinator) AwaitExtentMap(ctx context.Context, p string) error {
-	f, _, err := c.tree.OpenImageOrSnapshot(p)
+	f, _, err := c.vol.Tree.OpenImageOrSnapshot(p)
 	if err != nil {
 		return err
 	}
@@ -26,7 +26,7 @@ func (*Coordinator) WaitsForMap() bool {
 
 // NeedsWriteback reports whether a long read of an image's extent map would have to wait.
 func (c *Coordinator) NeedsWriteback(p string) (bool, error) {
-	f, _, err := c.tree.OpenImageOrSnapshot(p)
+	f, _, err := c.vol.Tree.OpenImageOrSnapshot(p)
 	if err != nil {
 		return false, err
 	}
@@ -70,6 +70,6 @@ func (c *Coordinator) IsShutDown() bool {
 
 // LockNames locks the namespace until unlock is called.
 func (c *Coordinator) LockNames() (unlock func()) {
-	c.namesMu.Lock()
-	return c.namesMu.Unlock
+	c.vol.NamesMu.Lock()
+	return c.vol.NamesMu.Unlock
 }

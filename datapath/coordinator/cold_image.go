@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"lunar/datapath/coordinator/internal/catalog"
 	"lunar/datapath/protocol"
 )
 
@@ -129,14 +130,14 @@ func (im *image) admitIO(ctx context.Context, call protocol.Call) error {
 		return nil
 	}
 	if _, limited := ctx.Deadline(); !limited && call.Once.Node == "" {
-		return explain(im.name(), "access", im.awaitWarm(ctx))
+		return catalog.Explain(im.name(), "access", im.awaitWarm(ctx))
 	}
 	w := im.runningWarmUp()
 	select {
 	case <-w.done:
-		return explain(im.name(), "access", w.err)
+		return catalog.Explain(im.name(), "access", w.err)
 	default: // after ErrLoading the node would hold back the image's reads too
-		return explain(im.name(), "access", cmp.Or(im.cloneError(), protocol.ErrLoading))
+		return catalog.Explain(im.name(), "access", cmp.Or(im.cloneError(), protocol.ErrLoading))
 	}
 }
 

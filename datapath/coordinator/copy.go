@@ -7,6 +7,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"lunar/datapath/coordinator/internal/effect"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
@@ -145,17 +146,17 @@ func (s *rangeCopy) runBetween(ctx context.Context, wait changeWait, first, seco
 // up.
 func (s *rangeCopy) runLocked(ctx context.Context, target, source lockedRange) error {
 	reached := false
-	err := target.im.runChange(ctx, target.op, func() (mappingEffect, error) {
+	err := target.im.runChange(ctx, target.op, func() (effect.Kind, error) {
 		if target.wait.overAfterRecall() {
-			return effectNone, s.delayGrantsIfLate(errWriteWaited)
+			return effect.None, s.delayGrantsIfLate(errWriteWaited)
 		}
 		reached = true
-		did := effectNone // a late try needs no commit
-		err := source.im.runChange(ctx, source.op, func() (mappingEffect, error) {
+		did := effect.None // a late try needs no commit
+		err := source.im.runChange(ctx, source.op, func() (effect.Kind, error) {
 			if source.wait.overAfterRecall() {
-				return effectNone, s.delayGrantsIfLate(errWriteWaited)
+				return effect.None, s.delayGrantsIfLate(errWriteWaited)
 			}
-			did = effectRemapped
+			did = effect.Remapped
 			return s.clone(ctx)
 		})
 		return did, err
@@ -190,15 +191,15 @@ type imageRange struct {
 }
 
 // clone makes the target share the source's blocks.
-func (s *rangeCopy) clone(ctx context.Context) (mappingEffect, error) {
+func (s *rangeCopy) clone(ctx context.Context) (effect.Kind, error) {
 	if err := errors.Join(s.source.c.fs.RecordReflinkFlag(s.source.file), s.target.c.fs.RecordReflinkFlag(s.target.file)); err != nil {
-		return effectNone, err
+		return effect.None, err
 	}
 	if err := s.target.saveData(ctx, s.at, true); err != nil {
-		return effectNone, err
+		return effect.None, err
 	}
 	if err := s.target.preserveForWrite(s.at); err != nil {
-		return effectNone, err
+		return effect.None, err
 	}
 	source, target := s.source.fd(), s.target.fd()
 	_ = unix.Fadvise(source, s.r.Off, s.r.Len, unix.FADV_DONTNEED)
@@ -206,7 +207,7 @@ func (s *rangeCopy) clone(ctx context.Context) (mappingEffect, error) {
 	err := s.target.giveUp(s.at, func() error { return filesystem.CloneRange(target, s.at.Off, source, s.r) })
 	if errors.Is(err, unix.EOPNOTSUPP) {
 		s.source.c.noReflink.Store(true)
-		return effectNone, fmt.Errorf("%w: %s cannot share blocks here", ErrUnsupported, s.source.c.fs.Type())
+		return effect.None, fmt.Errorf("%w: %s cannot share blocks here", ErrUnsupported, s.source.c.fs.Type())
 	}
-	return effectRemapped, err
+	return effect.Remapped, err
 }

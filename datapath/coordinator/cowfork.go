@@ -6,6 +6,8 @@ import (
 	"os"
 	"slices"
 
+	"lunar/datapath/coordinator/internal/effect"
+	"lunar/datapath/coordinator/internal/extent"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
@@ -19,7 +21,7 @@ import (
 
 // cowFork is what is known of an open image's copy-on-write fork. image.mu guards it.
 type cowFork struct {
-	spare rangeSet
+	spare extent.Set
 	// wide means that XFS sets more blocks aside than are written. It is fixed while the image is open.
 	wide bool
 	// spreading means that the file is wide and may share blocks. Any write may then leave spare
@@ -34,14 +36,14 @@ type cowFork struct {
 func (f *cowFork) beginSpreading() {
 	if f.sharings++; f.wide {
 		f.spreading = true
-		f.spare.add(protocol.Everywhere)
+		f.spare.Add(protocol.Everywhere)
 	}
 }
 
 // recordWrite records that whole blocks were written, which has used up their spare ones.
 func (f *cowFork) recordWrite(blocks layout.Range) {
 	if !f.spreading {
-		f.spare.remove(blocks)
+		f.spare.Remove(blocks)
 	}
 }
 
@@ -49,7 +51,7 @@ func (f *cowFork) recordWrite(blocks layout.Range) {
 // holds mu.
 func (im *image) recordFailure(r layout.Range) {
 	if im.shares.Load() {
-		im.fork.spare.add(r.Align(im.c.fs.BlockSize()))
+		im.fork.spare.Add(r.Align(im.c.fs.BlockSize()))
 	}
 }
 
@@ -60,7 +62,7 @@ func (im *image) writeBuffered(p []byte, off int64) (err error) {
 		return err
 	}
 	im.mu.Lock()
-	spare := im.fork.spare.overlaps(blocks)
+	spare := im.fork.spare.Overlaps(blocks)
 	im.mu.Unlock()
 	if spare { // over a hole, XFS would take the rest of the block from a failed write's spare one
 		if p, err = im.completeBlocks(p, off, blocks); err != nil {
@@ -108,9 +110,9 @@ func (im *image) noticeSpreading() {
 }
 
 // openFork returns the fork of an image that is being opened and has these extents. The caller holds
-// namesMu.
+// NamesMu.
 func (c *Coordinator) openFork(id protocol.ImageID, f *os.File, extents []layout.Extent) (fork cowFork, err error) {
-	if slices.ContainsFunc(extents, isWritten) {
+	if slices.ContainsFunc(extents, extent.IsWritten) {
 		if err := c.fs.CommitUnsharing(); err != nil {
 			return fork, err
 		}
@@ -121,48 +123,45 @@ func (c *Coordinator) openFork(id protocol.ImageID, f *os.File, extents []layout
 	fork.spare = c.closedSpares[id]
 	if c.fs.AlwaysCopies() {
 		fork.wide, fork.sharers = true, 1 // for good
-	} else if !slices.ContainsFunc(extents, isShared) {
+	} else if !slices.ContainsFunc(extents, extent.IsShared) {
 		return fork, nil
 	}
 	fork.beginSpreading()
 	return fork, c.fs.RecordReflinkFlag(f)
 }
 
-func isShared(e layout.Extent) bool  { return e.State == layout.Shared }
-func isWritten(e layout.Extent) bool { return e.State == layout.Written }
-
 // maxClosedSpares bounds the ranges that are remembered of a closed image. Beyond it, all of the
 // image counts as having spare blocks.
 const maxClosedSpares = 1024
 
-// keepSpares remembers the spare blocks of an image that has been closed. The caller holds namesMu.
+// keepSpares remembers the spare blocks of an image that has been closed. The caller holds NamesMu.
 func (c *Coordinator) keepSpares(im *image) {
 	im.mu.Lock()
 	defer im.mu.Unlock()
 	im.unassumeSpreading()
 	spare := im.fork.spare
-	if spare.l == nil {
+	if spare.IsEmpty() {
 		delete(c.closedSpares, im.id)
 		return
 	}
-	if spare.l.Len() > maxClosedSpares {
-		spare.add(protocol.Everywhere)
+	if spare.Len() > maxClosedSpares {
+		spare.Add(protocol.Everywhere)
 	}
 	c.closedSpares[im.id] = spare
 }
 
 // prepareClosedResize must be called before a file that is not open gets a new size. XFS zeroes the
 // rest of the block in which the shorter size ends, which is a copy on write if that is shared. The
-// caller holds namesMu.
+// caller holds NamesMu.
 func (c *Coordinator) prepareClosedResize(f *os.File, st protocol.Stat, size int64) error {
 	if end := min(st.Size, size); end%c.fs.BlockSize() != 0 {
 		last, err := filesystem.Extents(f, layout.Range{Off: end, Len: 1})
 		if err != nil {
 			return err
 		}
-		if slices.ContainsFunc(last, isShared) {
-			var all rangeSet
-			all.add(protocol.Everywhere)
+		if slices.ContainsFunc(last, extent.IsShared) {
+			var all extent.Set
+			all.Add(protocol.Everywhere)
 			c.closedSpares[st.ID] = all
 		}
 	}
@@ -189,11 +188,11 @@ func (im *image) prepareSharing(ctx context.Context) (done func(), err error) {
 	}
 	switch {
 	case spreads && !errors.Is(im.c.fs.ProbeReflink(), ErrUnsupported):
-		err = im.change(ctx, protocol.Everywhere, func() (mappingEffect, error) { return effectShared, nil })
+		err = im.change(ctx, protocol.Everywhere, func() (effect.Kind, error) { return effect.Shared, nil })
 	case !im.shares.Load():
-		err = im.change(ctx, protocol.Everywhere, func() (mappingEffect, error) {
+		err = im.change(ctx, protocol.Everywhere, func() (effect.Kind, error) {
 			im.shares.Store(true)
-			return effectNone, nil
+			return effect.None, nil
 		})
 	}
 	return done, err
@@ -221,7 +220,7 @@ func (im *image) checkSpreading(ctx context.Context) error {
 		window := layout.Range{Off: off, Len: sharingWindow}
 		err := im.withShared(ctx, window, func() error {
 			extents, front, err := filesystem.FirstExtents(im.file, window, maxFrozenExtents)
-			off, ok = front.End(), !slices.ContainsFunc(extents, isShared)
+			off, ok = front.End(), !slices.ContainsFunc(extents, extent.IsShared)
 			return err
 		})
 		if err != nil {

@@ -8,6 +8,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"lunar/datapath/coordinator/internal/effect"
+	"lunar/datapath/coordinator/internal/extent"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
@@ -55,9 +57,9 @@ func (d *defragmentJob) crowdedRuns(piece layout.Range) (runs []layout.Range, co
 
 // crowdedUnits returns the units of a region that have blocks, if it is crowded.
 func crowdedUnits(l *layout.Layout, region layout.Range, unit int64) (units []layout.Range) {
-	extents := slices.DeleteFunc(slices.Collect(l.In(region)), func(e layout.Extent) bool { return isHole(e.State) })
+	extents := slices.DeleteFunc(slices.Collect(l.In(region)), func(e layout.Extent) bool { return extent.IsHole(e.State) })
 	for at := region.Off; at < region.End(); at += unit {
-		if u := (layout.Range{Off: at, Len: unit}).Intersect(region); !l.Is(u, isHole) {
+		if u := (layout.Range{Off: at, Len: unit}).Intersect(region); !l.Is(u, extent.IsHole) {
 			units = append(units, u)
 		}
 	}
@@ -110,7 +112,7 @@ func (d *defragmentJob) rewriteCrowded(ctx context.Context, w layout.Range) erro
 		done, err := d.im.prepareSharing(ctx)
 		defer done()
 		if err == nil {
-			err = d.im.change(ctx, piece, func() (mappingEffect, error) { return effectRemapped, d.rewritePiece(piece) })
+			err = d.im.change(ctx, piece, func() (effect.Kind, error) { return effect.Remapped, d.rewritePiece(piece) })
 		}
 		d.report(piece.End())
 		return errors.Join(err, d.freeDonor(piece))

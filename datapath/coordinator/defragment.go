@@ -11,6 +11,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"lunar/datapath/coordinator/internal/catalog"
+	"lunar/datapath/coordinator/internal/effect"
+	"lunar/datapath/coordinator/internal/extent"
 	"lunar/datapath/coordinator/internal/term"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
@@ -62,7 +65,7 @@ func (c *Coordinator) defragment(
 	if err = im.awaitWarm(ctx); err == nil {
 		err = d.run(ctx)
 	}
-	return d.DefragmentProgress, explain(path, "defragment", err)
+	return d.DefragmentProgress, catalog.Explain(path, "defragment", err)
 }
 
 // idleHolder keeps an image open and does no I/O.
@@ -102,7 +105,7 @@ type defragmentJob struct {
 // recount sets Now. The kernel could count by itself, but XFS would lock the file until it is done.
 func (d *defragmentJob) recount(ctx context.Context) error {
 	n := 0
-	err := d.im.c.visitExtents(ctx, d.im.file, d.im.size(), func(layout.Extent) { n++ })
+	err := d.im.c.vol.VisitExtents(ctx, d.im.file, d.im.size(), func(layout.Extent) { n++ })
 	if err == nil {
 		d.Now = n
 	}
@@ -150,7 +153,7 @@ func (d *defragmentJob) moveWindow(ctx context.Context, w layout.Range) error {
 		return err
 	}
 	defer d.report(w.End())
-	if len(parts) <= len(runs(parts)) {
+	if len(parts) <= len(extent.Runs(parts)) {
 		return nil
 	}
 	n, err := d.allocate(w, parts)
@@ -165,7 +168,7 @@ func (d *defragmentJob) moveWindow(ctx context.Context, w layout.Range) error {
 		return errors.Join(err, d.freeDonor(w))
 	}
 	if better {
-		for _, run := range runs(parts) {
+		for _, run := range extent.Runs(parts) {
 			if err = d.moveRun(ctx, run); err != nil {
 				break
 			}
@@ -176,7 +179,7 @@ func (d *defragmentJob) moveWindow(ctx context.Context, w layout.Range) error {
 
 // movable returns the written, unshared extents of r.
 func (d *defragmentJob) movable(r layout.Range) (out []layout.Extent, err error) {
-	extents, err := grantableExtents(d.im.file, r, d.im.readOnly)
+	extents, err := extent.Grantable(d.im.file, r, d.im.readOnly)
 	for _, e := range extents {
 		e = e.Clip(r.Off, r.End())
 		if e.Len > 0 && e.State == layout.Written && (e.FileOff|e.Len)&(d.im.c.fs.BlockSize()-1) == 0 {
@@ -186,18 +189,10 @@ func (d *defragmentJob) movable(r layout.Range) (out []layout.Extent, err error)
 	return out, err
 }
 
-// runs joins extents that follow each other in the file.
-func runs(parts []layout.Extent) (out []layout.Range) {
-	for _, e := range parts {
-		out = layout.AppendRange(out, e.Range())
-	}
-	return out
-}
-
 // allocate allocates all runs in the donor file and returns how many extents that took. For a full
 // volume it returns math.MaxInt, and no error.
 func (d *defragmentJob) allocate(w layout.Range, parts []layout.Extent) (extents int, err error) {
-	for _, r := range runs(parts) {
+	for _, r := range extent.Runs(parts) {
 		err := unix.Fallocate(int(d.donor.Fd()), 0, r.Off, r.Len)
 		if errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) {
 			return math.MaxInt, nil
@@ -226,7 +221,7 @@ func (d *defragmentJob) moveRun(ctx context.Context, run layout.Range) error {
 			return err
 		}
 		piece := layout.Range{Off: at, Len: min(defragPiece, run.End()-at)}
-		if err := d.im.change(ctx, piece, func() (mappingEffect, error) { return effectRemapped, d.movePiece(piece) }); err != nil {
+		if err := d.im.change(ctx, piece, func() (effect.Kind, error) { return effect.Remapped, d.movePiece(piece) }); err != nil {
 			return err
 		}
 		d.report(piece.End())
@@ -240,7 +235,7 @@ func (d *defragmentJob) movePiece(r layout.Range) error {
 	if err != nil {
 		return err
 	}
-	for _, part := range runs(parts) {
+	for _, part := range extent.Runs(parts) {
 		if err := d.move(d, part); err != nil {
 			return err
 		}

@@ -89,7 +89,7 @@ type autoDefragmenter struct {
 	AutoDefragment
 	c      *Coordinator
 	status atomic.Pointer[DefragmentStatus] // for any goroutine
-	open   *openPass                        // guarded by namesMu; nil unless a pass has its image open
+	open   *openPass                        // guarded by NamesMu; nil unless a pass has its image open
 
 	pacer     *pace.Pacer
 	notBefore time.Time
@@ -191,7 +191,7 @@ func (a *autoDefragmenter) try(ctx context.Context, p *defragmentPass) (ended bo
 	pause := imageBackoff{until: time.Now().Add(backoffDelays * a.Delay)}
 	switch {
 	case errors.Is(err, errPaused) || errors.Is(err, context.Canceled) || ctx.Err() != nil:
-		return c.tree.IDAt(p.Path) != p.ID
+		return c.vol.Tree.IDAt(p.Path) != p.ID
 	case errors.Is(err, context.DeadlineExceeded):
 		pause = imageBackoff{time.Now().Add(a.Delay), "the I/O of " + p.Path + " is slow"}
 	case err != nil:
@@ -269,7 +269,7 @@ func (a *autoDefragmenter) isCompared(ctx context.Context, st protocol.Stat) boo
 		a.compared = map[string]bool{}
 		for _, s := range all {
 			isBase := protocol.OwnerOf(s.Name).Base
-			if chain, _ := c.chains.ChainOf(s.ID); !s.CopyBeforeWrite || isBase && chain != c.tree.IDAt(s.Path) {
+			if chain, _ := c.vol.Chains.ChainOf(s.ID); !s.CopyBeforeWrite || isBase && chain != c.vol.Tree.IDAt(s.Path) {
 				a.compared[s.Path] = true
 			}
 		}
@@ -304,5 +304,5 @@ func readPassRecord(f *os.File) (r passRecord) {
 func (r passRecord) write(c *Coordinator, id protocol.ImageID, f *os.File) error {
 	value := fmt.Append(nil, r.next, r.extents, r.moved, r.limited, r.retry)
 	set := func() error { return unix.Fsetxattr(int(f.Fd()), passAttribute, value, 0) }
-	return filesystem.AsReadError(c.unsealed(id, set)) // it may concern one sector
+	return filesystem.AsReadError(c.vol.Unsealed(id, set)) // it may concern one sector
 }

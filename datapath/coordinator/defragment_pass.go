@@ -13,6 +13,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"lunar/datapath/coordinator/internal/effect"
+	"lunar/datapath/coordinator/internal/extent"
 	"lunar/datapath/coordinator/internal/term"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
@@ -69,7 +71,7 @@ func (p *defragmentPass) openFile() (*os.File, error) {
 // isAvailable reports whether the image is still at its path, and is being neither moved nor cloned.
 func (p *defragmentPass) isAvailable() bool {
 	c := p.a.c
-	return c.tree.IDAt(p.Path) == p.ID && !c.inTransit(p.ID) && !c.departures.isWatched(p.ID) &&
+	return c.vol.Tree.IDAt(p.Path) == p.ID && !c.inTransit(p.ID) && !c.departures.isWatched(p.ID) &&
 		len(c.clones.of(p.ID).all) == 0
 }
 
@@ -81,7 +83,7 @@ func (p *defragmentPass) examine(ctx context.Context) (isDue bool, obstacle stri
 	}
 	defer func() { _ = f.Close() }()
 	p.record = readPassRecord(f)
-	p.a.c.countExtents(f, &p.Stat)
+	p.a.c.vol.CountExtents(f, &p.Stat)
 	switch {
 	case p.a.c.fs.Type() != filesystem.XFS:
 	case !p.isDue(ctx):
@@ -176,7 +178,7 @@ func (p *defragmentPass) completeSurvey(ctx context.Context) (passSurvey, error)
 	err := p.eachWindow(ctx, s.next, func(window layout.Range, extents []layout.Extent, plan []joinRun) error {
 		s.next = window.End()
 		s.extents += len(extents)
-		s.shares = s.shares || slices.ContainsFunc(extents, isShared)
+		s.shares = s.shares || slices.ContainsFunc(extents, extent.IsShared)
 		for _, r := range plan {
 			s.joins += r.joins
 			s.moves = s.moves || r.moves
@@ -187,7 +189,7 @@ func (p *defragmentPass) completeSurvey(ctx context.Context) (passSurvey, error)
 	if err == nil {
 		p.survey = passSurvey{}
 		p.Extents = result.extents
-		p.a.c.countExtents(p.file, &p.Stat)
+		p.a.c.vol.CountExtents(p.file, &p.Stat)
 	}
 	return result, err
 }
@@ -198,7 +200,7 @@ func (p *defragmentPass) eachWindow(
 ) error {
 	c := p.a.c
 	for end := p.Size &^ (c.fs.BlockSize() - 1); off < end; { // a partial last block stays
-		first, _, err := c.readExtents(ctx, p.file, layout.Range{Off: off, Len: end - off}, 1)
+		first, _, err := c.vol.ReadExtents(ctx, p.file, layout.Range{Off: off, Len: end - off}, 1)
 		if err != nil || len(first) == 0 {
 			return err
 		}
@@ -221,7 +223,7 @@ func (p *defragmentPass) eachWindow(
 }
 
 func (p *defragmentPass) plan(ctx context.Context, r layout.Range, limited bool) ([]layout.Extent, []joinRun, error) {
-	extents, _, err := p.a.c.readExtents(ctx, p.file, r, math.MaxInt)
+	extents, _, err := p.a.c.vol.ReadExtents(ctx, p.file, r, math.MaxInt)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -243,7 +245,7 @@ func (p *defragmentPass) pay(ctx context.Context, n, need int64) error {
 
 // finish records the end of the pass.
 func (p *defragmentPass) finish(ctx context.Context) error {
-	if p.a.c.countExtents(p.file, &p.Stat); p.a.c.fs.Type() != filesystem.XFS {
+	if p.a.c.vol.CountExtents(p.file, &p.Stat); p.a.c.fs.Type() != filesystem.XFS {
 		if _, err := p.completeSurvey(ctx); err != nil {
 			return err
 		}
@@ -270,8 +272,8 @@ func (p *defragmentPass) withImage(ctx context.Context, work func(context.Contex
 	c := p.a.c
 	ctx, stop := context.WithCancel(context.WithValue(ctx, optionalWork{}, true))
 	defer stop()
-	c.namesMu.Lock()
-	defer c.namesMu.Unlock()
+	c.vol.NamesMu.Lock()
+	defer c.vol.NamesMu.Unlock()
 	if im := c.images.find(p.ID); !p.isAvailable() || c.reverting[p.ID] != nil || im != nil && im.shrunk != nil {
 		return errPaused
 	}
@@ -286,7 +288,7 @@ func (p *defragmentPass) withImage(ctx context.Context, work func(context.Contex
 	p.a.open = &openPass{im: im, stop: stop, closed: make(chan struct{})}
 	defer close(p.a.open.closed)
 	im.defragmenting.Store(true)
-	err = c.withoutNames(func() error {
+	err = c.vol.WithoutNames(func() error {
 		err := work(ctx, im)
 		if im.holderCount() == 0 {
 			im.awaitChanges(ctx)
@@ -299,18 +301,20 @@ func (p *defragmentPass) withImage(ctx context.Context, work func(context.Contex
 }
 
 // yieldDefragmentation returns nil unless only a background pass keeps an image at or below these paths open. Else it
-// ends the pass, and waits for its current piece as repeatAfter does. The caller holds namesMu.
+// ends the pass, and waits for its current piece as RepeatAfter does. The caller holds NamesMu.
 func (c *Coordinator) yieldDefragmentation(ctx context.Context, paths ...string) error {
 	pass := c.defragmenter.open
 	if pass == nil || pass.im.holderCount() > 0 {
 		return nil
 	}
-	affects := func(p string) bool { return c.tree.IDAt(p) == pass.im.id || strings.HasPrefix(pass.im.name(), p+"/") }
+	affects := func(p string) bool {
+		return c.vol.Tree.IDAt(p) == pass.im.id || strings.HasPrefix(pass.im.name(), p+"/")
+	}
 	if !slices.ContainsFunc(paths, affects) {
 		return nil
 	}
 	pass.stop()
-	return c.repeatAfter(func() error {
+	return c.vol.RepeatAfter(func() error {
 		select {
 		case <-pass.closed: // at the latest with the term
 			return nil
@@ -403,13 +407,13 @@ func (p *defragmentPass) step(ctx context.Context, first joinRun, window layout.
 	next, cost := piece.End(), int64(0)
 	waiting, cancel := context.WithTimeout(ctx, maxPassWait)
 	defer cancel()
-	err := im.change(waiting, piece, func() (mappingEffect, error) {
+	err := im.change(waiting, piece, func() (effect.Kind, error) {
 		if im.isCloned() { // its blocks only look unshared
-			return effectNone, errPaused
+			return effect.None, errPaused
 		}
 		_, plan, err := p.plan(ctx, piece, limited) // again, since hosts may have written meanwhile
 		if err != nil {
-			return effectNone, err
+			return effect.None, err
 		}
 		plan = slices.DeleteFunc(plan, func(r joinRun) bool { return r.End() <= first.Off || r.moves && !mayMove })
 		began := time.Now()
@@ -419,14 +423,14 @@ func (p *defragmentPass) step(ctx context.Context, first joinRun, window layout.
 				break
 			}
 			if err := p.job.join(r); errors.Is(err, term.ErrEnded) {
-				return effectFreed, err // the handover must not wait for the new extents
+				return effect.Freed, err // the handover must not wait for the new extents
 			} else if err != nil {
-				return effectRemapped, err
+				return effect.Remapped, err
 			}
 			p.record.moved += r.Len
 			cost += max(r.Len, int64(len(r.parts))*costOfMovedExtent)
 		}
-		return effectRemapped, nil
+		return effect.Remapped, nil
 	})
 	// A piece with a bad sector is left behind, so that a later try reaches the rest of the image.
 	if err != nil && (!filesystem.IsReadError(err) || errors.Is(err, unix.ENOSPC)) {

@@ -3,6 +3,7 @@ package coordinator
 import (
 	"slices"
 
+	"lunar/datapath/coordinator/internal/extent"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 )
@@ -68,9 +69,9 @@ func joinable(l *layout.Layout, region layout.Range, limited bool) []layout.Exte
 	var own, shared, unwritten int64
 	for _, e := range extents {
 		switch {
-		case isWritten(e):
+		case extent.IsWritten(e):
 			own += e.Len
-		case isShared(e):
+		case extent.IsShared(e):
 			shared += e.Len
 		case isUnwritten(e):
 			unwritten += e.Len
@@ -79,6 +80,6 @@ func joinable(l *layout.Layout, region layout.Range, limited bool) []layout.Exte
 	all := !limited && (shared <= maxUnshared*own && unwritten <= maxFilled*own ||
 		shared+unwritten <= maxIfCrowded*own && crowdedUnits(l, region, protocol.DefaultAllocationUnit) != nil)
 	return slices.DeleteFunc(extents, func(e layout.Extent) bool {
-		return !isWritten(e) && !(all && (isShared(e) || isUnwritten(e)))
+		return !extent.IsWritten(e) && !(all && (extent.IsShared(e) || isUnwritten(e)))
 	})
 }

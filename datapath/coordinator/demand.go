@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"lunar/datapath/coordinator/internal/extent"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
@@ -143,7 +144,7 @@ func (im *image) grantFront(window layout.Range) (end int64, err error) {
 		return 0, err
 	}
 	if im.readOnly || cloned {
-		forbidWrites(extents)
+		extent.ForbidWrites(extents)
 	}
 	front.Len &^= protocol.Region - 1
 	return front.End(), im.grantRemote(front, extents, cloned)
@@ -158,7 +159,7 @@ func (im *image) grantRemote(window layout.Range, extents []layout.Extent, clone
 		return nil
 	}
 	// FIEMAP shows neither spare blocks, nor whether the end of a sharing is durable.
-	extents = im.saver.Load().Restrict(restrictWrites(extents, im.layout, layout.State.Writable))
+	extents = im.saver.Load().Restrict(extent.RestrictWrites(extents, im.layout, layout.State.Writable))
 	l, err := layout.New(im.layout.Size(), extents)
 	staying := im.ungrantable(r)
 	for _, part := range slices.Concat(staying, im.failedRanges(r)) {

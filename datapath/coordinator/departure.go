@@ -52,7 +52,7 @@ type Departure struct {
 
 // departureTable has the images that are about to move, and the files that have.
 type departureTable struct {
-	mu       sync.Mutex // guards what follows; taken after namesMu
+	mu       sync.Mutex // guards what follows; taken after NamesMu
 	watched  map[protocol.ImageID]*Departure
 	departed []protocol.ImageID
 }
@@ -67,8 +67,8 @@ func (c *Coordinator) BeginDeparture(ctx context.Context, move string, id protoc
 	if err := c.term.AwaitBarrier(ctx); err != nil {
 		return nil, err
 	}
-	c.namesMu.Lock()
-	defer c.namesMu.Unlock()
+	c.vol.NamesMu.Lock()
+	defer c.vol.NamesMu.Unlock()
 	im := c.images.find(id)
 	if im == nil || im.joining.Load() > 0 {
 		return nil, ErrDisturbed
@@ -115,12 +115,12 @@ func (d *Departure) Seal(ctx context.Context) (err error) {
 		return err
 	}
 	defer c.term.Exit(&err)
-	for !c.namesMu.TryLock() { // the caller holds the image's I/O, and cannot wait for long
+	for !c.vol.NamesMu.TryLock() { // the caller holds the image's I/O, and cannot wait for long
 		if err := clock.Sleep(ctx, sealPoll); err != nil {
 			return err
 		}
 	}
-	defer c.namesMu.Unlock()
+	defer c.vol.NamesMu.Unlock()
 	if d.im.size() != d.Size { // by a holder's write beyond the end
 		return ErrDisturbed
 	}
@@ -168,7 +168,7 @@ const SupersededAttribute = "user.lunar.superseded"
 
 // MarkSuperseded durably gives the departed file at p its SupersededAttribute. It does nothing if that file is gone.
 func (c *Coordinator) MarkSuperseded(ctx context.Context, p string, id protocol.ImageID, by string) error {
-	return c.changeEntry(ctx, protocol.Meta{Epoch: c.opts.Epoch}, p, "mark as superseded", func() error {
+	return c.vol.ChangeEntry(ctx, protocol.Meta{Epoch: c.opts.Epoch}, p, "mark as superseded", func() error {
 		found, there, err := catalog.Find(c.fs, protocol.Meta{}, p)
 		if err != nil || !there || found.ID != id {
 			return err
@@ -182,7 +182,7 @@ func (c *Coordinator) MarkSuperseded(ctx context.Context, p string, id protocol.
 		}
 		defer func() { _ = f.Close() }()
 		mark := func() error { return unix.Fsetxattr(int(f.Fd()), SupersededAttribute, []byte(DiskPrefix(id)+by), 0) }
-		if err := c.unsealed(id, func() error { return c.fs.WithReserve(mark) }); err != nil {
+		if err := c.vol.Unsealed(id, func() error { return c.fs.WithReserve(mark) }); err != nil {
 			return err
 		}
 		return filesystem.SyncFile(f)
@@ -197,13 +197,13 @@ func (c *Coordinator) ForgetDeparted(id protocol.ImageID) {
 	t.departed = slices.DeleteFunc(t.departed, func(other protocol.ImageID) bool { return other == id })
 }
 
-// awaitSeals returns nil if none of the images at paths is sealed. Else it waits as repeatAfter does.
+// awaitSeals returns nil if none of the images at paths is sealed. Else it waits as RepeatAfter does.
 func (c *Coordinator) awaitSeals(ctx context.Context, paths ...string) error {
 	sealed := c.departures.sealOf(paths)
 	if sealed == nil {
 		return nil
 	}
-	return c.repeatAfter(func() error {
+	return c.vol.RepeatAfter(func() error {
 		ctx, cancel := context.WithTimeout(ctx, sealWait)
 		defer cancel()
 		select {
@@ -234,7 +234,7 @@ func (t *departureTable) isWatched(id protocol.ImageID) bool {
 	return t.watched[id] != nil
 }
 
-// admit lets a new writer at an image, which disturbs its departure. The caller holds namesMu.
+// admit lets a new writer at an image, which disturbs its departure. The caller holds NamesMu.
 func (t *departureTable) admit(id protocol.ImageID) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -278,7 +278,7 @@ func (c *Coordinator) inTransit(id protocol.ImageID) bool {
 }
 
 // checkNoTransit refuses to rename or replace the entry at p if it is a file in transit, or a folder with one:
-// the move would not find that file to delete it. The caller holds namesMu.
+// the move would not find that file to delete it. The caller holds NamesMu.
 func (c *Coordinator) checkNoTransit(p string) error {
 	files := c.filesInTransit()
 	if len(files) == 0 || strings.HasPrefix(p, protocol.MoveFolder) {

@@ -10,8 +10,8 @@ import (
 func (c *Coordinator) LateClose(call protocol.Call) func() error {
 	im := c.images.find(call.Image)
 	return func() error {
-		c.namesMu.Lock()
-		defer c.namesMu.Unlock()
+		c.vol.NamesMu.Lock()
+		defer c.vol.NamesMu.Unlock()
 		return c.closeIfUnused(context.Background(), im)
 	}
 }

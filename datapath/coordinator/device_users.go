@@ -128,5 +128,5 @@ func (c *Coordinator) visitFile(ctx context.Context, p string, visit func(layout
 	if err := c.loadExtentMap(ctx, f); err != nil {
 		return err
 	}
-	return c.visitExtents(ctx, f, layout.MaxSize, visit)
+	return c.vol.VisitExtents(ctx, f, layout.MaxSize, visit)
 }

@@ -22,7 +22,7 @@ func DiskPrefix(id protocol.ImageID) string { return catalog.DiskPrefix(id) }
 
 // setDiskIdentity stores an image's DiskAttribute durably.
 func (c *Coordinator) setDiskIdentity(ctx context.Context, m protocol.Meta, p string, value []byte) error {
-	return c.changeAndExplain(ctx, m, "image "+p, "store its identity", func() error {
+	return c.vol.ChangeAndExplain(ctx, m, "image "+p, "store its identity", func() error {
 		f, st, err := c.fs.OpenImage(p)
 		if err != nil {
 			return err

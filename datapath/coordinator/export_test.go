@@ -7,6 +7,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"lunar/datapath/coordinator/internal/effect"
 	"lunar/datapath/device"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
@@ -111,7 +112,7 @@ func (c *Coordinator) RenameUnlocked(from, to string) error { return c.fs.Rename
 
 // EvictAttributes gives a snapshot's file so large an attribute that all its attributes move to a block of their own.
 func (c *Coordinator) EvictAttributes(name, p string) error {
-	f, _, err := c.snapshots.OpenImage(name, p)
+	f, _, err := c.vol.Snapshots.OpenImage(name, p)
 	if err != nil {
 		return err
 	}
@@ -135,7 +136,7 @@ func (c *Coordinator) DefragmentBlindly(ctx context.Context, call protocol.Call,
 	if err != nil {
 		return err
 	}
-	return im.change(ctx, r, func() (mappingEffect, error) { return effectRemapped, d.move(d, r) })
+	return im.change(ctx, r, func() (effect.Kind, error) { return effect.Remapped, d.move(d, r) })
 }
 
 // AccountedMemory returns an image's part of LayoutMemory.
@@ -171,7 +172,7 @@ func (c *Coordinator) SweepOrigins() { c.sweepOrigins(c.term.Ctx, ".") }
 
 // LoseName moves an entry to lost+found as a repair does, which leaves its snapshots and its chain's seal alone.
 func (c *Coordinator) LoseName(p, name string) error {
-	return c.unsealed(c.tree.IDAt(p), func() error { return c.fs.RenameNew(p, filesystem.LostAndFound+"/"+name) })
+	return c.vol.Unsealed(c.vol.Tree.IDAt(p), func() error { return c.fs.RenameNew(p, filesystem.LostAndFound+"/"+name) })
 }
 
 // SetOrigin replaces the origin of an entry, as an older release leaves it behind.
@@ -181,7 +182,7 @@ func (c *Coordinator) SetOrigin(p, origin string) error {
 		return err
 	}
 	defer f.Close()
-	return c.unsealed(c.tree.IDAt(p), func() error { return filesystem.SetOrigin(f, origin) })
+	return c.vol.Unsealed(c.vol.Tree.IDAt(p), func() error { return filesystem.SetOrigin(f, origin) })
 }
 
 // OriginOf returns the origin of an entry.

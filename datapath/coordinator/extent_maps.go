@@ -9,6 +9,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -20,7 +21,7 @@ import (
 
 // XFS needs seconds or minutes to read the extent map of a fragmented file, and locks the inode meanwhile: see
 // filesystem.ExtentMap. MapBeforeUse: that read runs on a goroutine of its own, and whoever needs the map waits for it
-// with no lock and no range held. A read begins only under namesMu. So a caller that holds namesMu and finds no read
+// with no lock and no range held. A read begins only under NamesMu. So a caller that holds NamesMu and finds no read
 // of a file can link, rename or remove that file without blocking.
 
 // maxMapReads bounds the extent maps that are read at once on a volume. Each takes a thread, and has one request at
@@ -64,12 +65,15 @@ type mapRead struct {
 type mapReads struct {
 	slots chan struct{} // a token for each read
 
-	mu      sync.Mutex // guards the fields below; taken after namesMu
+	mu      sync.Mutex // guards the fields below; taken after NamesMu
 	running map[protocol.ImageID]*mapRead
 	stopped MapReadStop
 	changed chan struct{} // closed and replaced when reads resume, a read ends, or an image begins a long wait
 
 	inspections []*context.CancelCauseFunc // of running checks, which read maps too; guarded by mu
+
+	stepsMu  sync.Mutex             // guards readEnds
+	readEnds map[*mapRead]time.Time // until when each running read counts as progress
 }
 
 func (reads *mapReads) init() {
@@ -251,8 +255,8 @@ func (c *Coordinator) startInSlot(x *filesystem.ExtentMap) (read *mapRead, start
 	if err := x.Sync(); err != nil {
 		return nil, false, err
 	}
-	c.namesMu.Lock()
-	defer c.namesMu.Unlock()
+	c.vol.NamesMu.Lock()
+	defer c.vol.NamesMu.Unlock()
 	if read := c.maps.of(x.ID); read != nil {
 		return read, false, nil
 	}

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"os"
 	"path"
 	"slices"
@@ -20,21 +19,9 @@ import (
 // The calls in this file serve programs that use the volume as files. Their errors keep the errno,
 // which the program receives.
 
-// readEntry runs fn, which reads the namespace at p, as a call of this term.
-func (c *Coordinator) readEntry(p, operation string, fn func() error) (err error) {
-	if err := c.term.Enter(); err != nil {
-		return err
-	}
-	defer c.term.Exit(&err)
-	if err := fn(); err != nil {
-		return fmt.Errorf("%s %q: %w", operation, p, err)
-	}
-	return nil
-}
-
 // File describes the entry at p; "" is the root folder.
 func (c *Coordinator) File(_ context.Context, p string) (out protocol.File, err error) {
-	err = c.readEntry(p, "look at", func() error {
+	err = c.vol.ReadEntry(p, "look at", func() error {
 		f, err := c.fs.OpenEntry(p)
 		if err != nil {
 			return err
@@ -51,7 +38,7 @@ func (c *Coordinator) File(_ context.Context, p string) (out protocol.File, err 
 
 // Folder describes the entries of the folder at p, except devices, sorted by name.
 func (c *Coordinator) Folder(_ context.Context, p string) (out []protocol.File, err error) {
-	err = c.readEntry(p, "list", func() error {
+	err = c.vol.ReadEntry(p, "list", func() error {
 		if err := filesystem.CheckPathOrRoot(p); err != nil {
 			return err
 		}
@@ -75,14 +62,6 @@ func (c *Coordinator) Folder(_ context.Context, p string) (out []protocol.File, 
 	return out, err
 }
 
-// changeEntry runs a change of the namespace at p and keeps its errno.
-func (c *Coordinator) changeEntry(ctx context.Context, m protocol.Meta, p, operation string, fn func() error) error {
-	if err := c.runChange(ctx, m, fn); err != nil {
-		return fmt.Errorf("%s %q: %w", operation, p, err)
-	}
-	return nil
-}
-
 // MakeFile makes an empty image, a folder, a symbolic link, a pipe or a socket in an existing
 // folder. It appears atomically, with its owner, and is durable on return. In a folder with the
 // set-group-ID bit it gets that folder's group.
@@ -90,7 +69,7 @@ func (c *Coordinator) MakeFile(ctx context.Context, m protocol.Meta, p string, n
 	if err := filesystem.CheckPath(p); err != nil {
 		return err
 	}
-	return c.changeEntry(ctx, m, p, "make", func() error {
+	return c.vol.ChangeEntry(ctx, m, p, "make", func() error {
 		if err := c.awaitSnapshotsAt(ctx, p); err != nil {
 			return err
 		}
@@ -104,9 +83,9 @@ func (c *Coordinator) MakeFile(ctx context.Context, m protocol.Meta, p string, n
 		}
 		switch n.Mode & unix.S_IFMT {
 		case unix.S_IFREG:
-			return c.tree.BuildImage(m, p, func(f *os.File) error { return filesystem.SetOwnerAndMode(f, n) })
+			return c.vol.Tree.BuildImage(m, p, func(f *os.File) error { return filesystem.SetOwnerAndMode(f, n) })
 		case unix.S_IFDIR, unix.S_IFLNK, unix.S_IFIFO, unix.S_IFSOCK:
-			return c.tree.MakeSpecial(m, folder, p, n)
+			return c.vol.Tree.MakeSpecial(m, folder, p, n)
 		}
 		return ErrUnsupported
 	})
@@ -118,7 +97,7 @@ func (c *Coordinator) RemoveFile(ctx context.Context, m protocol.Meta, p string)
 	if err := filesystem.CheckPath(p); err != nil {
 		return err
 	}
-	return c.changeEntry(ctx, m, p, "remove", func() error {
+	return c.vol.ChangeEntry(ctx, m, p, "remove", func() error {
 		if err := c.awaitRemovable(ctx, p); err != nil {
 			return err
 		}
@@ -127,7 +106,7 @@ func (c *Coordinator) RemoveFile(ctx context.Context, m protocol.Meta, p string)
 			return err
 		}
 		if !there || f.Mode&unix.S_IFMT == unix.S_IFREG {
-			return c.tree.Unlink(m, p)
+			return c.vol.Tree.Unlink(m, p)
 		}
 		if f.Mode&unix.S_IFMT == unix.S_IFDIR {
 			return c.fs.Remove(p, unix.AT_REMOVEDIR)
@@ -143,13 +122,13 @@ func (c *Coordinator) MoveFile(ctx context.Context, m protocol.Meta, from, to st
 	if err := errors.Join(filesystem.CheckPath(from), filesystem.CheckPath(to)); err != nil {
 		return err
 	}
-	return c.changeEntry(ctx, m, from, "rename to "+to, func() error {
+	return c.vol.ChangeEntry(ctx, m, from, "rename to "+to, func() error {
 		f, there, err := catalog.LookUp(c.fs, m, from)
 		if err != nil {
 			return err
 		}
 		if !there {
-			return c.tree.ConfirmMoved(m, from, to)
+			return c.vol.Tree.ConfirmMoved(m, from, to)
 		}
 		if err := c.yieldDefragmentation(ctx, from, to); err != nil {
 			return err
@@ -161,7 +140,7 @@ func (c *Coordinator) MoveFile(ctx context.Context, m protocol.Meta, from, to st
 			return err
 		}
 		if !replace {
-			return c.renamed(to, c.snapshots.FollowRename(from, to, func() error { return c.renameToNew(from, to) }))
+			return c.renamed(to, c.vol.Snapshots.FollowRename(from, to, func() error { return c.renameToNew(from, to) }))
 		}
 		if g, there, err := catalog.LookUp(c.fs, protocol.Meta{}, to); there {
 			if err := cmp.Or(c.images.checkUnused(&g), c.checkNoTransit(to)); err != nil {
@@ -170,7 +149,7 @@ func (c *Coordinator) MoveFile(ctx context.Context, m protocol.Meta, from, to st
 		} else if !errors.Is(err, unix.ENOENT) {
 			return err
 		}
-		return c.renamed(to, c.snapshots.FollowRename(from, to, func() error { return c.fs.Rename(from, to, 0) }))
+		return c.renamed(to, c.vol.Snapshots.FollowRename(from, to, func() error { return c.fs.Rename(from, to, 0) }))
 	})
 }
 
@@ -180,7 +159,7 @@ func (c *Coordinator) renameToNew(from, to string) error {
 	rename := func() error { return c.fs.Rename(from, to, unix.RENAME_NOREPLACE) }
 	if strings.HasPrefix(to, protocol.MoveFolder) {
 		// The seal is lifted first, because nothing may wait for a chain while it has the reserve.
-		return c.unsealed(c.tree.IDAt(from), func() error { return c.fs.WithReserve(rename) })
+		return c.vol.Unsealed(c.vol.Tree.IDAt(from), func() error { return c.fs.WithReserve(rename) })
 	}
 	return rename()
 }
@@ -227,7 +206,7 @@ func timeOf(t *int64) unix.Timespec {
 
 // changeInode runs fn on the entry at p and makes the result durable. A retry may run fn again.
 func (c *Coordinator) changeInode(ctx context.Context, m protocol.Meta, p, operation string, fn func(f *os.File) error) error {
-	return c.changeEntry(ctx, m, p, operation, func() error {
+	return c.vol.ChangeEntry(ctx, m, p, operation, func() error {
 		first := m
 		first.Retry = false // a missing file is an error for a retry too
 		st, _, err := catalog.LookUp(c.fs, first, p)
@@ -242,7 +221,7 @@ func (c *Coordinator) changeInode(ctx context.Context, m protocol.Meta, p, opera
 			return err
 		}
 		defer func() { _ = f.Close() }()
-		if err := c.unsealed(st.ID, func() error { return fn(f) }); err != nil {
+		if err := c.vol.Unsealed(st.ID, func() error { return fn(f) }); err != nil {
 			return err
 		}
 		c.fs.CrashPoint("changed")

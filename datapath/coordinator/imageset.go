@@ -9,10 +9,11 @@ import (
 	"strings"
 	"sync"
 
+	"lunar/datapath/coordinator/internal/catalog"
 	"lunar/datapath/protocol"
 )
 
-// imageSet holds the open images. Adding or removing one also needs Coordinator.namesMu.
+// imageSet holds the open images. Adding or removing one also needs NamesMu.
 type imageSet struct {
 	mu   sync.Mutex // guards byID; no other lock is taken under it
 	byID map[protocol.ImageID]*image
@@ -101,7 +102,7 @@ func (set *imageSet) regrant(ctx context.Context, one func(*image, context.Conte
 		work.Go(func() {
 			defer func() { <-room }()
 			if err := one(im, ctx); err != nil && !errors.Is(err, ErrNotFound) { // closed meanwhile
-				errs[i] = explain(im.name(), "grant", err)
+				errs[i] = catalog.Explain(im.name(), "grant", err)
 			}
 		})
 	}

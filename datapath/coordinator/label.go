@@ -53,7 +53,7 @@ func PeekMarks(ctx context.Context, dev *device.Device) (VolumeMarks, error) {
 
 // SetLabel stores the label durably, unless the volume has it.
 func (c *Coordinator) SetLabel(l VolumeLabel) error {
-	return c.readEntry(".", "label", func() error {
+	return c.vol.ReadEntry(".", "label", func() error {
 		root, buf := int(c.fs.Root().Fd()), make([]byte, maxOwner)
 		if n, err := filesystem.GetXattr(c.fs.Root(), labelAttribute, buf); err == nil && parseLabel(buf[:n]) == l {
 			return nil
@@ -73,7 +73,7 @@ const MaxSetup = 8 << 20
 
 // ReadSetup returns what WriteSetup has stored, if anything. It cuts what exceeds MaxSetup.
 func (c *Coordinator) ReadSetup() (data []byte, err error) {
-	err = c.readEntry(setupFile, "read", func() error {
+	err = c.vol.ReadEntry(setupFile, "read", func() error {
 		f, err := c.fs.Open(setupFile, unix.O_RDONLY|unix.O_NONBLOCK, 0) // a stranger may have put a pipe there
 		if errors.Is(err, unix.ENOENT) {
 			return nil
@@ -97,7 +97,7 @@ func (c *Coordinator) WriteSetup(data []byte) error {
 		return fmt.Errorf("%w: a setup of %d bytes, at most %d", ErrSize, len(data), MaxSetup)
 	}
 	const next = setupFile + ".new"
-	return c.readEntry(setupFile, "write", func() error {
+	return c.vol.ReadEntry(setupFile, "write", func() error {
 		if err := c.fs.MkdirAll(filesystem.HiddenFolder); err != nil {
 			return err
 		}

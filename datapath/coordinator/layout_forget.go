@@ -4,6 +4,8 @@ import (
 	"context"
 	"time"
 
+	"lunar/datapath/coordinator/internal/effect"
+	"lunar/datapath/coordinator/internal/extent"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
@@ -28,10 +30,10 @@ const (
 
 // layoutForgetting is what an image knows of the forgotten parts of its layout. image.mu guards it.
 type layoutForgetting struct {
-	allowed   bool     // the image is published, so nobody reads its layout without mu
-	begun     bool     // a window has been forgotten
-	next      int64    // index of the window that is examined next
-	uncertain rangeSet // regions in which something is Withheld for another reason
+	allowed   bool       // the image is published, so nobody reads its layout without mu
+	begun     bool       // a window has been forgotten
+	next      int64      // index of the window that is examined next
+	uncertain extent.Set // regions in which something is Withheld for another reason
 
 	late recentRegions // whose description has just made a write late
 }
@@ -40,7 +42,7 @@ type layoutForgetting struct {
 func (f *layoutForgetting) recordWithheld(extents []layout.Extent) {
 	for _, e := range extents {
 		if e.State == layout.Withheld {
-			f.uncertain.add(protocol.Regions(e.Range()))
+			f.uncertain.Add(protocol.Regions(e.Range()))
 		}
 	}
 }
@@ -49,8 +51,8 @@ func (f *layoutForgetting) recordWithheld(extents []layout.Extent) {
 // Withheld. The caller holds mu.
 func (im *image) recordDescribed(r layout.Range) {
 	r = protocol.Regions(r)
-	if f := &im.forgetting; f.uncertain.overlaps(r) && im.layout.Is(r, isDescribed) {
-		f.uncertain.remove(r)
+	if f := &im.forgetting; f.uncertain.Overlaps(r) && im.layout.Is(r, isDescribed) {
+		f.uncertain.Remove(r)
 	}
 }
 
@@ -97,13 +99,13 @@ func (im *image) forget(r layout.Range) {
 
 // withheldIsForgotten reports whether all that is Withheld in r has only been forgotten. The caller holds mu.
 func (im *image) withheldIsForgotten(r layout.Range) bool {
-	return im.forgetting.begun && !im.forgetting.uncertain.overlaps(r) && !im.load.left.overlaps(r)
+	return im.forgetting.begun && !im.forgetting.uncertain.Overlaps(r) && !im.load.left.Overlaps(r)
 }
 
 // canDescribe reports whether describeForgotten has work in r. The caller holds mu.
 func (im *image) canDescribe(r layout.Range) bool {
 	f := &im.forgetting
-	return f.begun && !im.layout.Is(r, isDescribed) && !im.load.left.overlaps(protocol.Regions(r)) &&
+	return f.begun && !im.layout.Is(r, isDescribed) && !im.load.left.Overlaps(protocol.Regions(r)) &&
 		f.late.settled(protocol.Regions(r).Off, time.Now())
 }
 
@@ -120,13 +122,13 @@ func (im *image) describeForgotten(ctx context.Context, wait changeWait, r layou
 		return nil
 	}
 	r = protocol.Regions(r)
-	err := im.change(ctx, r, func() (mappingEffect, error) {
+	err := im.change(ctx, r, func() (effect.Kind, error) {
 		im.mu.Lock()
 		defer im.mu.Unlock()
 		if im.withheldIsForgotten(r) {
-			return effectCommitted, nil
+			return effect.Committed, nil
 		}
-		return effectRemapped, nil
+		return effect.Remapped, nil
 	})
 	if wait.over() {
 		im.mu.Lock()
@@ -181,11 +183,11 @@ func (im *image) hasOnlyForgotten() bool {
 
 // readWholeLayout returns what the layout would be without forgetting. The caller has frozen all of the image.
 func (im *image) readWholeLayout() (*layout.Layout, error) {
-	extents, size, err := im.readMapping(protocol.Everywhere, effectNone)
+	extents, size, err := im.readMapping(protocol.Everywhere, effect.None)
 	if err != nil {
 		return nil, err
 	}
 	im.mu.Lock()
 	defer im.mu.Unlock()
-	return layout.New(layout.Sectors(size), im.fork.spare.restrict(extents))
+	return layout.New(layout.Sectors(size), im.fork.spare.Restrict(extents))
 }

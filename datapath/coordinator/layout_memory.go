@@ -63,7 +63,7 @@ func (im *image) accountLayout() {
 		im.account = b.open(im)
 	}
 	own := im.layout.Memory()
-	all := own + im.table.Memory() + im.fork.spare.l.Memory() + im.load.left.l.Memory() + im.forgetting.uncertain.l.Memory() +
+	all := own + im.table.Memory() + im.fork.spare.Memory() + im.load.left.Memory() + im.forgetting.uncertain.Memory() +
 		im.saver.Load().Memory()
 	b.all.Add(all - im.account.all.Swap(all))
 	if b.layouts.Add(own-im.account.layout.Swap(own)) > b.limit.Load() && b.trimming.CompareAndSwap(false, true) {

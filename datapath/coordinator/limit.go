@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"lunar/datapath/coordinator/internal/effect"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 )
@@ -59,7 +60,7 @@ func (w changeWait) overAfterRecall() bool { return w.abandoned() || w.granted &
 
 // changeInTime is like change, but fails with errWriteWaited if fn would be late.
 func (im *image) changeInTime(
-	ctx context.Context, remote bool, r layout.Range, fn func() (mappingEffect, error),
+	ctx context.Context, remote bool, r layout.Range, fn func() (effect.Kind, error),
 ) error {
 	return im.runInTime(ctx, waitOf(ctx).shortenedFor(remote), &protocol.Op{Range: r}, fn)
 }
@@ -68,16 +69,16 @@ func (im *image) changeInTime(
 // granted any of it, every newer write waits for op. So time stops counting there: on a slow disk
 // the wait for local I/O, and fn itself, could make every try fail.
 func (im *image) runInTime(
-	ctx context.Context, wait changeWait, op *protocol.Op, fn func() (mappingEffect, error),
+	ctx context.Context, wait changeWait, op *protocol.Op, fn func() (effect.Kind, error),
 ) error {
 	op, err := im.lockInTime(ctx, &wait, op)
 	if err != nil {
 		return err
 	}
-	return im.runChange(ctx, op, func() (mappingEffect, error) {
+	return im.runChange(ctx, op, func() (effect.Kind, error) {
 		if wait.overAfterRecall() {
 			im.recordAllocation(op.Range) // so that the next try needs no recall
-			return effectNone, errWriteWaited
+			return effect.None, errWriteWaited
 		}
 		return fn()
 	})

@@ -7,6 +7,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"lunar/datapath/coordinator/internal/extent"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
@@ -22,14 +23,14 @@ const maxLoadSteps = 4
 
 // layoutLoad is the state of an image whose layout was not read at once. image.mu guards it.
 type layoutLoad struct {
-	left    rangeSet // not loaded yet, and Withheld in the layout
-	started bool     // the file's extents may be read
-	used    int64    // bytes that the file occupied when it was opened
+	left    extent.Set // not loaded yet, and Withheld in the layout
+	started bool       // the file's extents may be read
+	used    int64      // bytes that the file occupied when it was opened
 
 	// Until all is loaded, a file on XFS is assumed to share blocks.
 	assumed  bool
-	sharings uint64   // cowFork.sharings as long as nothing bears that out
-	spare    rangeSet // cowFork.spare without the assumption
+	sharings uint64     // cowFork.sharings as long as nothing bears that out
+	spare    extent.Set // cowFork.spare without the assumption
 }
 
 // readAtOnce returns all extents of an image that is being opened, unless it has many.
@@ -57,7 +58,7 @@ func (im *image) readFront(window layout.Range) (extents []layout.Extent, front 
 	shared := im.countsAsShared() // first: a clone may end meanwhile, but none can begin
 	extents, front, err = filesystem.FirstExtents(im.file, window, maxFrozenExtents)
 	if shared {
-		forbidWrites(extents)
+		extent.ForbidWrites(extents)
 	}
 	return extents, front, err
 }
@@ -68,7 +69,7 @@ func (im *image) countsAsShared() bool { return im.readOnly || im.isCloned() }
 
 // deferLoading leaves the layout Withheld until startLoading. The image is not published yet.
 func (im *image) deferLoading(used int64) {
-	im.load.left.add(layout.Range{Len: im.layout.Size()})
+	im.load.left.Add(layout.Range{Len: im.layout.Size()})
 	im.load.used = used
 	if im.c.fs.Type() != filesystem.XFS {
 		return
@@ -91,7 +92,7 @@ func (im *image) startLoading() {
 
 // startLoadingLocked is startLoading for a caller that holds mu.
 func (im *image) startLoadingLocked() {
-	if im.load.started || im.load.left.l == nil {
+	if im.load.started || im.load.left.IsEmpty() {
 		return
 	}
 	im.load.started = true
@@ -158,7 +159,7 @@ func (im *image) loadAhead(ctx context.Context, off int64) error {
 
 // awaitsLoading reports whether loadRange has work in r. The caller holds mu.
 func (im *image) awaitsLoading(r layout.Range) bool {
-	return im.load.started && im.load.left.overlaps(r)
+	return im.load.started && im.load.left.Overlaps(r)
 }
 
 // firstUnloaded returns the first run within r that can be loaded.
@@ -166,11 +167,7 @@ func (im *image) firstUnloaded(r layout.Range) (run layout.Range, ok bool) {
 	im.mu.Lock()
 	defer im.mu.Unlock()
 	if im.awaitsLoading(r) {
-		for e := range im.load.left.l.In(r) {
-			if !isHole(e.State) {
-				return e.Range(), true
-			}
-		}
+		return im.load.left.First(r)
 	}
 	return run, false
 }
@@ -186,11 +183,11 @@ func (im *image) loadFront(ctx context.Context, window layout.Range) (front layo
 		if extents, front, err = im.readFront(run); err != nil {
 			return filesystem.AsReadError(err)
 		}
-		shared := slices.ContainsFunc(extents, isShared)
+		shared := slices.ContainsFunc(extents, extent.IsShared)
 		if shared && !im.readOnly {
 			err = im.c.fs.RecordReflinkFlag(im.file)
 		}
-		if slices.ContainsFunc(extents, isWritten) {
+		if slices.ContainsFunc(extents, extent.IsWritten) {
 			err = errors.Join(err, im.c.fs.CommitUnsharing())
 		}
 		if err != nil {
@@ -205,13 +202,13 @@ func (im *image) loadFront(ctx context.Context, window layout.Range) (front layo
 func (im *image) recordLoaded(r layout.Range, extents []layout.Extent, shared bool) error {
 	im.mu.Lock()
 	defer im.mu.Unlock()
-	if err := im.replaceExtents(im.length, r, im.fork.spare.restrict(atFileOffsets(extents))); err != nil {
+	if err := im.replaceExtents(im.length, r, im.fork.spare.Restrict(atFileOffsets(extents))); err != nil {
 		return err
 	}
 	if shared {
 		im.fork.sharings++
 	}
-	im.load.left.remove(r)
+	im.load.left.Remove(r)
 	im.table.MarkMissing(r)
 	im.grantLocal(r)
 	return nil
@@ -223,10 +220,10 @@ func (im *image) usedBytes() int64 {
 	if im.forgetting.begun && unix.Fstat(im.fd(), &st) == nil { // forgotten holes would count as allocated
 		return min(st.Blocks*layout.Sector, im.layout.Allocated())
 	}
-	if im.load.left.l == nil {
+	if im.load.left.IsEmpty() {
 		return im.layout.Allocated()
 	}
-	return max(im.load.used, im.layout.Allocated()-im.load.left.l.Bytes(layout.Withheld))
+	return max(im.load.used, im.layout.Allocated()-im.load.left.Bytes())
 }
 
 // sharesNothingLoaded reports whether sharing is only assumed: no block has been loaded as shared,

@@ -5,18 +5,20 @@ import (
 	"os"
 	"slices"
 
+	"lunar/datapath/coordinator/internal/catalog"
+	"lunar/datapath/coordinator/internal/mounted"
 	"lunar/datapath/protocol"
 )
 
-// A change of the namespace waits for the extent maps that are being read of its files, and releases namesMu
-// meanwhile. The callers in this file hold namesMu. If a function returns nil, its files are not locked and stay so
-// until namesMu is released.
+// A change of the namespace waits for the extent maps that are being read of its files, and releases NamesMu
+// meanwhile. The callers in this file hold NamesMu. If a function returns nil, its files are not locked and stay so
+// until NamesMu is released.
 
-// awaitUnlocked returns nil if no extent map of these files is being read. Else it waits as repeatAfter does.
+// awaitUnlocked returns nil if no extent map of these files is being read. Else it waits as RepeatAfter does.
 func (c *Coordinator) awaitUnlocked(ctx context.Context, ids ...protocol.ImageID) error {
 	for _, id := range ids {
 		if read := c.maps.of(id); read != nil {
-			return c.repeatAfter(func() error { return c.awaitMapEvent(ctx, read.done) })
+			return c.vol.RepeatAfter(func() error { return c.awaitMapEvent(ctx, read.done) })
 		}
 	}
 	return nil
@@ -33,7 +35,7 @@ func (c *Coordinator) awaitRemovable(ctx context.Context, paths ...string) error
 	}
 	var ids []protocol.ImageID
 	for _, p := range paths {
-		if id := c.tree.IDAt(p); !c.images.isOpen(id) {
+		if id := c.vol.Tree.IDAt(p); !c.images.isOpen(id) {
 			ids = append(ids, id)
 		}
 	}
@@ -47,7 +49,7 @@ func (c *Coordinator) awaitSnapshotsAt(ctx context.Context, paths ...string) err
 		return nil
 	}
 	for _, p := range paths {
-		ids, err := c.snapshots.IDsAt(p)
+		ids, err := c.vol.Snapshots.IDsAt(p)
 		if err == nil {
 			err = c.awaitUnlocked(ctx, ids...)
 		}
@@ -68,7 +70,7 @@ func (c *Coordinator) awaitRenamable(ctx context.Context, from, to string) error
 
 // awaitOrphans is awaitSnapshotsAt for a change that has filled a new image for p, and so must not start anew.
 func (c *Coordinator) awaitOrphans(ctx context.Context, p string) error {
-	return untilDone(func() error { return c.awaitSnapshotsAt(ctx, p) })
+	return mounted.UntilDone(func() error { return c.awaitSnapshotsAt(ctx, p) })
 }
 
 // awaitSnapshotRemovable is awaitUnlocked for the image p of a snapshot, or for all of its images. An unfinished
@@ -77,7 +79,7 @@ func (c *Coordinator) awaitSnapshotRemovable(ctx context.Context, name, p string
 	if c.maps.idle() {
 		return nil
 	}
-	images, _ := c.snapshots.List(name) // the removal reports an error
+	images, _ := c.vol.Snapshots.List(name) // the removal reports an error
 	var ids []protocol.ImageID
 	for _, s := range images {
 		if (p == "" || s.Path == p) && !c.images.isOpen(s.ID) {
@@ -95,21 +97,21 @@ func (c *Coordinator) awaitSnapshotRemovable(ctx context.Context, name, p string
 }
 
 // requireExtentMap returns nil if the kernel has the extent map of f. Else it has the map read, and waits as
-// repeatAfter does.
+// RepeatAfter does.
 func (c *Coordinator) requireExtentMap(ctx context.Context, f *os.File) error {
 	if c.hasExtentMap(f) {
 		return nil
 	}
-	return c.repeatAfter(func() error { return c.awaitExtentMap(ctx, f) })
+	return c.vol.RepeatAfter(func() error { return c.awaitExtentMap(ctx, f) })
 }
 
 // awaitSources is awaitUnlocked for the sources of a snapshot, which get another link. The extent map of a source is
-// needed only if its last page is partial, or if the snapshot is finished under namesMu.
+// needed only if its last page is partial, or if the snapshot is finished under NamesMu.
 func (s *snapshotBuilder) awaitSources(ctx context.Context, paths []string, open snapshotSource) error {
 	for _, p := range paths {
 		f, st, err := open(p)
 		if err != nil {
-			return explain(p, "open", err)
+			return catalog.Explain(p, "open", err)
 		}
 		if err = s.c.awaitUnlocked(ctx, st.ID); err == nil && (s.locked && !s.early || st.Size%s.c.fs.PageSize() != 0) {
 			err = s.c.requireExtentMap(ctx, f)

@@ -7,72 +7,26 @@ import (
 	"slices"
 	"strings"
 
+	"lunar/datapath/coordinator/internal/catalog"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 )
 
-// withNamesLocked runs fn as a call that holds namesMu, and explains its error.
-func (c *Coordinator) withNamesLocked(p, operation string, fn func() error) (err error) {
-	if err := filesystem.CheckPathOrRecovered(p); err != nil {
-		return err
-	}
-	if err := c.term.Enter(); err != nil {
-		return explain(p, operation, err)
-	}
-	defer c.term.Exit(&err)
-	c.namesMu.Lock()
-	defer c.namesMu.Unlock()
-	return explain(p, operation, fn())
-}
-
-// changeImage runs a change of the image at p.
-func (c *Coordinator) changeImage(ctx context.Context, m protocol.Meta, p, operation string, fn func() error) error {
-	if err := filesystem.CheckPath(p); err != nil {
-		return err
-	}
-	return c.changeAndExplain(ctx, m, "image "+p, operation, fn)
-}
-
-// changeAndExplain runs a change and prefixes its error with what and operation.
-func (c *Coordinator) changeAndExplain(ctx context.Context, m protocol.Meta, what, operation string, fn func() error) error {
-	return explainOf(what, operation, c.runChange(ctx, m, fn))
-}
-
-// runChange runs fn under namesMu, once per key of m. It waits for the barrier before it locks, so
-// that nodes can attach in the meantime.
-func (c *Coordinator) runChange(ctx context.Context, m protocol.Meta, fn func() error) (err error) {
-	if err := c.term.EnterEpoch(m.Epoch); err != nil {
-		return err
-	}
-	defer c.term.Exit(&err)
-	if err := c.term.AwaitBarrier(ctx); err != nil {
-		return err
-	}
-	endTurn, err := c.turns.take(ctx, m.Key)
-	if err != nil {
-		return err
-	}
-	defer endTurn()
-	c.namesMu.Lock()
-	defer c.namesMu.Unlock()
-	return untilDone(func() error { return c.done.Once(c.fs, m, fn) })
-}
-
 // Create makes an image, and the folders above it. It appears whole or not at all, also after a
 // crash, and is durable on return.
 func (c *Coordinator) Create(ctx context.Context, m protocol.Meta, p string, o protocol.CreateOptions) (err error) {
 	if err := checkSizeLimits(o.Size); err != nil {
-		return explain(p, "create", err)
+		return catalog.Explain(p, "create", err)
 	}
 	if unit := max(512, int64(c.dev.LogicalBlock)); o.Size%unit != 0 {
-		return explain(p, "create", fmt.Errorf("%w: %d: give a multiple of %d", ErrSize, o.Size, unit))
+		return catalog.Explain(p, "create", fmt.Errorf("%w: %d: give a multiple of %d", ErrSize, o.Size, unit))
 	}
 	if err := filesystem.CheckPath(p); err != nil {
 		return err
 	}
 	if err := c.term.EnterEpoch(m.Epoch); err != nil {
-		return explain(p, "create", err)
+		return catalog.Explain(p, "create", err)
 	}
 	defer c.term.Exit(&err)
 	// The namespace is locked late: writing zeroes may take minutes, and the file has no name until
@@ -80,19 +34,19 @@ func (c *Coordinator) Create(ctx context.Context, m protocol.Meta, p string, o p
 	locked := false
 	defer func() {
 		if locked {
-			c.namesMu.Unlock()
+			c.vol.NamesMu.Unlock()
 		}
 	}()
 	shape := func(f *os.File) error {
 		err := c.fs.Provision(f, o, func() error { return c.term.CheckActive(ctx) })
-		c.namesMu.Lock()
+		c.vol.NamesMu.Lock()
 		locked = true
 		if err != nil {
 			return err
 		}
 		return c.awaitOrphans(ctx, p)
 	}
-	return explain(p, "create", c.done.Once(c.fs, m, func() error { return c.tree.BuildImage(m, p, shape) }))
+	return catalog.Explain(p, "create", c.vol.Once(m, func() error { return c.vol.Tree.BuildImage(m, p, shape) }))
 }
 
 // Delete removes an image permanently. It returns ErrInUse while the image is open.
@@ -102,7 +56,7 @@ func (c *Coordinator) Delete(ctx context.Context, m protocol.Meta, p string) err
 			return err
 		}
 		defer c.unshare.recheck(nil) // it may have shared blocks with an open image
-		return c.tree.Unlink(m, p)
+		return c.vol.Tree.Unlink(m, p)
 	})
 }
 
@@ -122,7 +76,7 @@ func (c *Coordinator) Rename(ctx context.Context, m protocol.Meta, from, to stri
 		if err := c.awaitRenamable(ctx, from, to); err != nil {
 			return err
 		}
-		return c.renamed(to, c.tree.Rename(m, from, to))
+		return c.renamed(to, c.vol.Tree.Rename(m, from, to))
 	})
 }
 
@@ -145,7 +99,7 @@ func (c *Coordinator) Clone(ctx context.Context, m protocol.Meta, from, to strin
 			return err
 		}
 		begun := false
-		err = c.tree.BuildImage(m, to, func(target *os.File) error {
+		err = c.vol.Tree.BuildImage(m, to, func(target *os.File) error {
 			cloned, err := c.reserveForClone(from, to)
 			if err != nil {
 				return err
@@ -186,7 +140,7 @@ func (c *Coordinator) List(_ context.Context) (_ []protocol.Stat, err error) {
 
 // Stat describes one image.
 func (c *Coordinator) Stat(_ context.Context, p string) (s protocol.Stat, err error) {
-	err = c.withNamesLocked(p, "show", func() error {
+	err = c.vol.WithNamesLocked(p, "show", func() error {
 		f, st, err := c.openSettled(p)
 		if err != nil {
 			return err
@@ -197,7 +151,7 @@ func (c *Coordinator) Stat(_ context.Context, p string) (s protocol.Stat, err er
 			}
 		}
 		c.images.addOpenStats(&s)
-		c.countExtents(f, &s)
+		c.vol.CountExtents(f, &s)
 		return f.Close()
 	})
 	return s, err

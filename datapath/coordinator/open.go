@@ -9,6 +9,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"lunar/datapath/coordinator/internal/catalog"
+	"lunar/datapath/coordinator/internal/mounted"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
@@ -27,7 +29,7 @@ func (c *Coordinator) Attach(
 	defer c.term.Excuse(node)()
 	im, err := c.beginJoin(ctx, path)
 	if err != nil {
-		return g, 0, explain(path, "open", err)
+		return g, 0, catalog.Explain(path, "open", err)
 	}
 	incarnation, _ := c.term.Admit(node)
 	m := attachedHolder{Holder: h, node: node, incarnation: incarnation}
@@ -43,20 +45,20 @@ func (c *Coordinator) Attach(
 	}
 	im.joining.Add(-1)
 	// Also after a success: an Expel that has removed the holder just now has left the image open.
-	return g, id, errors.Join(explain(path, "open", err), c.closeWhenIdle(ctx, im))
+	return g, id, errors.Join(catalog.Explain(path, "open", err), c.closeWhenIdle(ctx, im))
 }
 
 // beginJoin opens an image and keeps it open for a holder, which may have to wait for a long change.
 func (c *Coordinator) beginJoin(ctx context.Context, path string) (*image, error) {
-	c.namesMu.Lock()
-	defer c.namesMu.Unlock()
+	c.vol.NamesMu.Lock()
+	defer c.vol.NamesMu.Unlock()
 	var im *image
-	err := untilDone(func() (err error) {
+	err := mounted.UntilDone(func() (err error) {
 		if err = c.awaitSeals(ctx, path); err == nil {
 			im, err = c.openImage(path)
 		}
 		if errors.Is(err, filesystem.ErrInodeLocked) { // a file that no coordinator has opened before lacks a hint
-			return cmp.Or(c.awaitRemovable(ctx, path), errRepeat)
+			return cmp.Or(c.awaitRemovable(ctx, path), mounted.ErrRepeat)
 		}
 		return err
 	})
@@ -84,14 +86,14 @@ func (im *image) inUse() bool {
 	return im.joining.Load() > 0 || im.defragmenting.Load() || im.holderCount() > 0
 }
 
-// openImage finds or opens the image at path. The caller holds namesMu.
+// openImage finds or opens the image at path. The caller holds NamesMu.
 func (c *Coordinator) openImage(path string) (*image, error) {
 	if err := c.checkRecovered(path); errors.Is(err, unix.ENOENT) {
 		return nil, filesystem.CheckPath(path)
 	} else if err != nil {
 		return nil, err
 	}
-	f, st, err := c.tree.OpenImageOrSnapshot(path)
+	f, st, err := c.vol.Tree.OpenImageOrSnapshot(path)
 	if err != nil {
 		return nil, err
 	}
@@ -162,7 +164,7 @@ func (c *Coordinator) newImage(path string, f *os.File, st protocol.Stat) (*imag
 		return im, nil
 	}
 	im.shares.Store(im.fork.spreading)
-	err = im.replaceExtents(st.Size, protocol.Everywhere, im.fork.spare.restrict(atFileOffsets(extents)))
+	err = im.replaceExtents(st.Size, protocol.Everywhere, im.fork.spare.Restrict(atFileOffsets(extents)))
 	return im, err
 }
 
@@ -184,8 +186,8 @@ func (c *Coordinator) closeWhenIdle(ctx context.Context, im *image) error {
 		return nil
 	}
 	im.awaitChanges(ctx)
-	c.namesMu.Lock()
-	defer c.namesMu.Unlock()
+	c.vol.NamesMu.Lock()
+	defer c.vol.NamesMu.Unlock()
 	return c.closeIfUnused(ctx, im)
 }
 
@@ -194,7 +196,7 @@ func (im *image) awaitChanges(ctx context.Context) {
 	_ = im.withShared(context.WithoutCancel(ctx), protocol.Everywhere, func() error { return nil })
 }
 
-// closeIfUnused closes an image that has no holder. The caller holds namesMu. While it waited for
+// closeIfUnused closes an image that has no holder. The caller holds NamesMu. While it waited for
 // that, the image may have been closed, and its file opened again.
 func (c *Coordinator) closeIfUnused(ctx context.Context, im *image) error {
 	if im.inUse() || c.images.find(im.id) != im {

@@ -85,15 +85,15 @@ func (c *Coordinator) sweepOrigins(ctx context.Context, folder string) {
 			return
 		}
 		if f.ID != 0 {
-			c.namesMu.Lock()
+			c.vol.NamesMu.Lock()
 			c.noteOrigin(f.Path)
-			c.namesMu.Unlock()
+			c.vol.NamesMu.Unlock()
 		}
 	}
 }
 
 // noteOrigin follows a change that has given the entry at p its name. For a folder it only starts a sweep. The caller
-// holds namesMu.
+// holds NamesMu.
 func (c *Coordinator) noteOrigin(p string) {
 	if filesystem.CheckPath(p) != nil {
 		return
@@ -119,10 +119,10 @@ func (c *Coordinator) correctOrigin(f *os.File, id protocol.ImageID, p string) e
 	if err != nil || origin == p {
 		return err
 	}
-	if filesystem.CheckPath(origin) == nil && c.tree.IDAt(origin) == id { // another name of the same file
+	if filesystem.CheckPath(origin) == nil && c.vol.Tree.IDAt(origin) == id { // another name of the same file
 		return nil
 	}
-	return c.unsealed(id, func() error { return filesystem.SetOrigin(f, p) })
+	return c.vol.Unsealed(id, func() error { return filesystem.SetOrigin(f, p) })
 }
 
 // renamed passes on the result of a rename, and records the new path after a success.

@@ -115,7 +115,7 @@ func (c *Coordinator) claimVolume(previous volumeOwner, distrust bool) error {
 	}
 	mine := volumeOwner{cluster: c.opts.Cluster, epoch: c.opts.Epoch}
 	switch {
-	case c.chains.Empty():
+	case c.vol.Chains.Empty():
 	case previous.token == "" || distrust:
 		mine.token = newToken()
 	default:
@@ -137,7 +137,7 @@ func (c *Coordinator) writeOwner(o volumeOwner) (err error) {
 	if o.cluster == "" && o.token == "" {
 		err = filesystem.RemoveXattr(root, ownerAttribute)
 		if errors.Is(err, unix.ENODATA) || errors.Is(err, unix.EOPNOTSUPP) {
-			c.chains.SetToken("", "")
+			c.vol.Chains.SetToken("", "")
 			return nil
 		}
 	} else {
@@ -146,11 +146,11 @@ func (c *Coordinator) writeOwner(o volumeOwner) (err error) {
 	if err != nil {
 		return fmt.Errorf("record the volume's owner: %w", err)
 	}
-	c.chains.SetToken(o.token, o.generation)
+	c.vol.Chains.SetToken(o.token, o.generation)
 	return root.Sync()
 }
 
-// changeToken keeps the owner, and gives it another token or none. The caller holds namesMu, and there is no chain.
+// changeToken keeps the owner, and gives it another token or none. The caller holds NamesMu, and there is no chain.
 func (c *Coordinator) changeToken(token string) error {
 	c.ownerMu.Lock()
 	defer c.ownerMu.Unlock()
@@ -166,17 +166,17 @@ func (c *Coordinator) changeToken(token string) error {
 // Disown removes the volume's owner, as part of ejecting it. Snapshots that were not converted stay valid for this release.
 func (c *Coordinator) Disown() error {
 	_, _ = c.shrinkReserve(c.reserve.size.Load(), 0) // nothing else could use that space; it only wastes room
-	idle := c.namesMu.TryLock()                      // else a snapshot may be about to make the first chain
+	idle := c.vol.NamesMu.TryLock()                  // else a snapshot may be about to make the first chain
 	if idle {
-		defer c.namesMu.Unlock()
+		defer c.vol.NamesMu.Unlock()
 	}
 	c.ownerMu.Lock()
 	defer c.ownerMu.Unlock()
 	if err := c.removeNodeMark(); err != nil {
 		return err
 	}
-	if idle && c.chains.Empty() {
+	if idle && c.vol.Chains.Empty() {
 		return c.writeOwner(volumeOwner{})
 	}
-	return c.writeOwner(volumeOwner{token: c.chains.Token(), generation: c.chains.Generation()})
+	return c.writeOwner(volumeOwner{token: c.vol.Chains.Token(), generation: c.vol.Chains.Generation()})
 }

@@ -57,7 +57,7 @@ func (c *Coordinator) listRecovered() (all []protocol.RecoveredImage, err error)
 
 // describeRecovered returns ErrNotFound for a file in lost+found that is no image.
 func (c *Coordinator) describeRecovered(p string) (protocol.RecoveredImage, error) {
-	r, isImage, err := c.tree.DescribeRecovered(p, c.chains.Has)
+	r, isImage, err := c.vol.Tree.DescribeRecovered(p, c.vol.Chains.Has)
 	if err == nil && (!isImage || c.inTransit(r.ID)) {
 		err = fmt.Errorf("%w: the file there is no recovered image", ErrNotFound)
 	}
@@ -81,24 +81,24 @@ func (c *Coordinator) askSnapshotsForOrigins(all []protocol.RecoveredImage) (map
 	followed, newest := map[protocol.ImageID]string{}, map[protocol.ImageID]protocol.Snapshot{}
 	chained := map[protocol.ImageID]bool{}
 	for _, r := range all {
-		if c.chains.Has(r.ID) {
+		if c.vol.Chains.Has(r.ID) {
 			chained[r.ID] = true
 		}
 	}
 	if len(chained) == 0 {
 		return followed, nil
 	}
-	names, err := c.snapshots.Names()
+	names, err := c.vol.Snapshots.Names()
 	if err != nil {
 		return nil, err
 	}
 	for _, name := range slices.DeleteFunc(names, chain.IsRecoveredName) { // their paths may be made up
-		some, _ := c.snapshots.List(name) // an unreadable snapshot tells nothing
-		for _, s := range c.examinePoints(some) {
-			switch id, known := c.chains.ChainOf(s.ID); {
+		some, _ := c.vol.Snapshots.List(name) // an unreadable snapshot tells nothing
+		for _, s := range c.vol.ExaminePoints(some) {
+			switch id, known := c.vol.Chains.ChainOf(s.ID); {
 			case !known || !chained[id]:
 			case !protocol.OwnerOf(name).Base:
-				if owned, _ := c.snapshots.Owns(s.Path, name, s.ID); owned { // an orphan follows no rename
+				if owned, _ := c.vol.Snapshots.Owns(s.Path, name, s.ID); owned { // an orphan follows no rename
 					followed[id] = s.Path
 				}
 			case s.Taken > newest[id].Taken:
@@ -114,7 +114,7 @@ func (c *Coordinator) askSnapshotsForOrigins(all []protocol.RecoveredImage) (map
 
 // findHome returns the path whose snapshots belong to a recovered image that is put back at to. An origin that no
 // snapshot proves may be outdated, and the snapshots there a later image's. So it counts only if there are no snapshots
-// at to, and no other recovered image may have had that path. The caller holds namesMu.
+// at to, and no other recovered image may have had that path. The caller holds NamesMu.
 func (c *Coordinator) findHome(r protocol.RecoveredImage, to string) (string, error) {
 	found := []protocol.RecoveredImage{r}
 	proven, err := c.askSnapshotsForOrigins(found)
@@ -122,7 +122,7 @@ func (c *Coordinator) findHome(r protocol.RecoveredImage, to string) (string, er
 	if err != nil || origin == to || proven[r.ID] != "" {
 		return origin, err
 	}
-	owned, err := c.snapshots.OwnedPathsAt(to)
+	owned, err := c.vol.Snapshots.OwnedPathsAt(to)
 	if err != nil {
 		return "", err
 	}
@@ -145,14 +145,14 @@ func (c *Coordinator) findHome(r protocol.RecoveredImage, to string) (string, er
 }
 
 // checkNotAwaited refuses to make orphans of the snapshots at paths while a recovered image other than except has lost
-// one of these paths. The caller holds namesMu.
+// one of these paths. The caller holds NamesMu.
 func (c *Coordinator) checkNotAwaited(paths []string, except protocol.ImageID) error {
 	all, err := c.listRecovered()
 	if err != nil {
 		return filesystem.AsReadError(err)
 	}
 	for _, r := range all {
-		if r.ID != except && slices.Contains(paths, r.Origin) && c.tree.IDAt(r.Origin) == 0 {
+		if r.ID != except && slices.Contains(paths, r.Origin) && c.vol.Tree.IDAt(r.Origin) == 0 {
 			return fmt.Errorf("the name %s %w: a repair has moved that image to %s: put it back with "+
 				"`lunarctl image recover`, or delete it", r.Origin, ErrInUse, r.Path)
 		}
@@ -160,13 +160,13 @@ func (c *Coordinator) checkNotAwaited(paths []string, except protocol.ImageID) e
 	return nil
 }
 
-// changeSource is changeImage for a change that also accepts a recovered image.
+// changeSource is ChangeImage for a change that also accepts a recovered image.
 func (c *Coordinator) changeSource(ctx context.Context, m protocol.Meta, p, operation string, fn func() error) error {
 	if !filesystem.IsRecovered(p) {
-		return c.changeImage(ctx, m, p, operation, fn)
+		return c.vol.ChangeImage(ctx, m, p, operation, fn)
 	}
-	return c.changeAndExplain(ctx, m, "image "+p, operation, func() error {
-		if c.tree.IDAt(p) == 0 { // fn refuses the call, or recognizes a retry
+	return c.vol.ChangeAndExplain(ctx, m, "image "+p, operation, func() error {
+		if c.vol.Tree.IDAt(p) == 0 { // fn refuses the call, or recognizes a retry
 			return fn()
 		}
 		if err := c.checkRecovered(p); err != nil {
@@ -176,12 +176,12 @@ func (c *Coordinator) changeSource(ctx context.Context, m protocol.Meta, p, oper
 	})
 }
 
-// putBack is Rename for a recovered image. The caller holds namesMu.
+// putBack is Rename for a recovered image. The caller holds NamesMu.
 func (c *Coordinator) putBack(ctx context.Context, m protocol.Meta, from, to string) error {
 	if _, there, err := catalog.LookUp(c.fs, m, from); err != nil {
 		return err
 	} else if !there { // a retry; the folder of from may be gone
-		return c.tree.ConfirmMoved(m, to, to)
+		return c.vol.Tree.ConfirmMoved(m, to, to)
 	}
 	r, err := c.describeRecovered(from)
 	if err != nil {
@@ -197,7 +197,7 @@ func (c *Coordinator) putBack(ctx context.Context, m protocol.Meta, from, to str
 	if err := c.awaitSnapshotsAt(ctx, home, to); err != nil {
 		return err
 	}
-	if err := c.unsealed(r.ID, func() error { return c.tree.PutBack(r.ID, from, home, to) }); err != nil {
+	if err := c.vol.Unsealed(r.ID, func() error { return c.vol.Tree.PutBack(r.ID, from, home, to) }); err != nil {
 		return err
 	}
 	c.noteOrigin(to)

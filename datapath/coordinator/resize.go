@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"lunar/datapath/coordinator/internal/catalog"
+	"lunar/datapath/coordinator/internal/effect"
 	"lunar/datapath/coordinator/internal/term"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
@@ -33,9 +34,9 @@ func checkSizeLimits(size int64) error {
 // data needs force (ErrHoldsData).
 func (c *Coordinator) Resize(ctx context.Context, m protocol.Meta, p string, size int64, force bool) error {
 	if err := checkSizeLimits(size); err != nil {
-		return explain(p, "resize", err)
+		return catalog.Explain(p, "resize", err)
 	}
-	return c.changeImage(ctx, m, p, "resize", func() error {
+	return c.vol.ChangeImage(ctx, m, p, "resize", func() error {
 		if err := c.awaitSeals(ctx, p); err != nil {
 			return err
 		}
@@ -55,7 +56,7 @@ func (c *Coordinator) Resize(ctx context.Context, m protocol.Meta, p string, siz
 		case m.Retry && done: // keep later changes
 			return filesystem.SyncFile(f)
 		case im == nil && !c.hasExtentMap(f):
-			return c.repeatAfter(func() error { return c.awaitExtentMap(ctx, f) })
+			return c.vol.RepeatAfter(func() error { return c.awaitExtentMap(ctx, f) })
 		case im != nil && im.shrunk != nil:
 			return c.awaitShrinks(ctx, []string{im.name()})
 		case size < st.Size && im != nil:
@@ -67,7 +68,7 @@ func (c *Coordinator) Resize(ctx context.Context, m protocol.Meta, p string, siz
 		if err != nil {
 			return err
 		}
-		if !many && (size >= st.Size || len(c.clones.of(st.ID).all) == 0 && !c.chains.Has(st.ID)) {
+		if !many && (size >= st.Size || len(c.clones.of(st.ID).all) == 0 && !c.vol.Chains.Has(st.ID)) {
 			return c.resizeClosed(f, st, size, m.Key, force)
 		}
 		if im, err = c.openImage(p); err != nil {
@@ -87,11 +88,11 @@ func (c *Coordinator) Resize(ctx context.Context, m protocol.Meta, p string, siz
 }
 
 // awaitShrinks returns nil if none of the images at paths is being shrunk, which holds it for long.
-// Else it waits for that as repeatAfter does. The caller holds namesMu.
+// Else it waits for that as RepeatAfter does. The caller holds NamesMu.
 func (c *Coordinator) awaitShrinks(ctx context.Context, paths []string) error {
 	for _, im := range c.images.all() {
 		if shrunk := im.shrunk; shrunk != nil && slices.Contains(paths, im.name()) {
-			return c.repeatAfter(func() error {
+			return c.vol.RepeatAfter(func() error {
 				select {
 				case <-shrunk: // at the latest with the term
 					return nil
@@ -104,7 +105,7 @@ func (c *Coordinator) awaitShrinks(ctx context.Context, paths []string) error {
 	return nil
 }
 
-// resizeClosed resizes a file that is not open. The caller holds namesMu.
+// resizeClosed resizes a file that is not open. The caller holds NamesMu.
 func (c *Coordinator) resizeClosed(f *os.File, st protocol.Stat, size int64, key protocol.Key, force bool) error {
 	if err := c.prepareClosedResize(f, st, size); err != nil {
 		return err
@@ -126,10 +127,10 @@ func (c *Coordinator) checkCut(f *os.File, from, to int64, force bool) error {
 	return filesystem.AsReadError(c.fs.ConfirmZeroes(f, layout.Range{Off: to, Len: from - to}))
 }
 
-// besideNamespace keeps an image open and runs fn without namesMu, which the caller holds.
+// besideNamespace keeps an image open and runs fn without NamesMu, which the caller holds.
 func (c *Coordinator) besideNamespace(ctx context.Context, im *image, fn func() error) error {
 	im.joining.Add(1)
-	err := c.withoutNames(func() error {
+	err := c.vol.WithoutNames(func() error {
 		err := fn()
 		if im.holderCount() == 0 {
 			im.awaitChanges(ctx)
@@ -145,11 +146,11 @@ func (im *image) grow(ctx context.Context, size int64, key protocol.Key) error {
 	if err := im.awaitWarm(ctx); err != nil {
 		return err
 	}
-	return im.resize(ctx, im.tailRange(size), func() (mappingEffect, error) {
+	return im.resize(ctx, im.tailRange(size), func() (effect.Kind, error) {
 		if size < im.size() {
-			return effectNone, nil
+			return effect.None, nil
 		}
-		return effectRemapped, im.c.setSize(im.id, im.file, im.size(), size, key)
+		return effect.Remapped, im.c.setSize(im.id, im.file, im.size(), size, key)
 	})
 }
 
@@ -168,11 +169,11 @@ func (im *image) shrink(ctx context.Context, size int64, key protocol.Key, force
 		return err
 	}
 	defer done()
-	return im.resize(ctx, im.tailRange(size), func() (mappingEffect, error) {
+	return im.resize(ctx, im.tailRange(size), func() (effect.Kind, error) {
 		protocol.ReportLongWork(ctx)
 		im.c.fs.CrashPoint("shrinking")
 		if err := im.c.checkCut(im.file, im.size(), size, force); err != nil {
-			return effectNone, err
+			return effect.None, err
 		}
 		if err := im.preserveForUnmap(ctx, im.tailRange(size), clone); err != nil {
 			return effectOfFailedSave(clone), err
@@ -199,20 +200,20 @@ func (im *image) planCuts(size int64) (cuts []int64, err error) {
 
 // cutInSteps gives the image each of these sizes, the last one first. Only the final size gets the key,
 // so a retry goes on from any other.
-func (im *image) cutInSteps(cuts []int64, key protocol.Key) (mappingEffect, error) {
+func (im *image) cutInSteps(cuts []int64, key protocol.Key) (effect.Kind, error) {
 	for _, size := range slices.Backward(cuts[1:]) {
 		if err := im.c.setSize(im.id, im.file, im.size(), size, protocol.Key{}); err != nil {
-			return effectRemapped, err
+			return effect.Remapped, err
 		}
 		im.mu.Lock()
 		err := im.replaceExtents(size, layout.Range{}, nil)
 		im.mu.Unlock()
 		if err != nil {
-			return effectRemapped, err
+			return effect.Remapped, err
 		}
 		if im.c.term.Ctx.Err() != nil {
-			return effectNone, term.ErrEnded // the layout is right, and reading it again would hold the successor up
+			return effect.None, term.ErrEnded // the layout is right, and reading it again would hold the successor up
 		}
 	}
-	return effectRemapped, im.c.setSize(im.id, im.file, im.size(), cuts[0], key)
+	return effect.Remapped, im.c.setSize(im.id, im.file, im.size(), cuts[0], key)
 }

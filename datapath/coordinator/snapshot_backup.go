@@ -17,14 +17,14 @@ func (c *Coordinator) CopySnapshot(ctx context.Context, m protocol.Meta, from, t
 		return err
 	}
 	s := &snapshotBuilder{c: c, m: m, name: to, early: c.answersEarly(), copies: true}
-	return c.changeSnapshot(ctx, m, to, "copy of "+from, func() error {
+	return c.vol.ChangeSnapshot(ctx, m, to, "copy of "+from, func() error {
 		if made, err := s.prepare(ctx); made || err != nil {
 			return err
 		}
 		if original := c.unfinished.named(from); original != nil {
-			return c.repeatAfter(func() error { return c.finishSnapshot(ctx, original) })
+			return c.vol.RepeatAfter(func() error { return c.finishSnapshot(ctx, original) })
 		}
-		all, err := c.snapshots.ListWhole(from)
+		all, err := c.vol.Snapshots.ListWhole(from)
 		if err != nil {
 			return err
 		}
@@ -33,11 +33,11 @@ func (c *Coordinator) CopySnapshot(ctx context.Context, m protocol.Meta, from, t
 			paths, s.taken = append(paths, one.Path), time.Unix(0, one.Taken)
 		}
 		original := func(p string) (*os.File, protocol.Stat, error) {
-			f, st, err := c.snapshots.OpenImage(from, p)
+			f, st, err := c.vol.Snapshots.OpenImage(from, p)
 			if err != nil {
 				return nil, st, err
 			}
-			isStub, err := c.chains.IsStub(f)
+			isStub, err := c.vol.Chains.IsStub(f)
 			if !isStub && err == nil {
 				err = errors.Join(checkComplete(f), catalog.CheckVerified(f))
 			}

@@ -26,10 +26,10 @@ import (
 // ErrNotFound.
 func (c *Coordinator) Snapshot(ctx context.Context, m protocol.Meta, name string, paths []string) (hold time.Duration, err error) {
 	if err := checkSnapshotPaths(paths); err != nil {
-		return 0, explainOf("snapshot "+name, "create", err)
+		return 0, catalog.ExplainOf("snapshot "+name, "create", err)
 	}
 	s := &snapshotBuilder{c: c, m: m, name: name, early: c.answersEarly(), chained: c.wantsChains()}
-	err = c.changeSnapshot(ctx, m, name, "create", func() error {
+	err = c.vol.ChangeSnapshot(ctx, m, name, "create", func() error {
 		if made, err := s.prepare(ctx); made || err != nil {
 			return err
 		}
@@ -73,26 +73,17 @@ func checkSnapshotPaths(paths []string) error {
 	return nil
 }
 
-// changeSnapshot is changeImage for a snapshot.
-func (c *Coordinator) changeSnapshot(ctx context.Context, m protocol.Meta, name, operation string, fn func() error) error {
-	what := "snapshot " + name
-	if err := protocol.CheckSnapshotName(name); err != nil {
-		return explainOf(what, operation, err)
-	}
-	return c.changeAndExplain(ctx, m, what, operation, fn)
-}
-
 // snapshotBuilder makes one snapshot. It puts all files in a staging folder, and names that after the
-// instant. Its caller holds namesMu.
+// instant. Its caller holds NamesMu.
 type snapshotBuilder struct {
 	c      *Coordinator
 	m      protocol.Meta
 	name   string
 	early  bool // see answersEarly
-	locked bool // namesMu stays locked until the answer
+	locked bool // NamesMu stays locked until the answer
 	copies bool // its sources are the files of another snapshot, whose formats it keeps
 
-	chained bool // the answer of wantsChains before namesMu was locked
+	chained bool // the answer of wantsChains before NamesMu was locked
 
 	waited   bool // see awaitChanges
 	made     *unfinishedSnapshot
@@ -111,7 +102,7 @@ func (s *snapshotBuilder) folder() string { return path.Join(catalog.StagingFold
 // prepare reports whether an earlier try has made the snapshot, and else waits until there is room.
 func (s *snapshotBuilder) prepare(ctx context.Context) (made bool, err error) {
 	c := s.c
-	if made, s.paused, err = c.snapshots.AlreadyTaken(s.m, s.name); err != nil {
+	if made, s.paused, err = c.vol.Snapshots.AlreadyTaken(s.m, s.name); err != nil {
 		return made, err
 	}
 	awaited := c.unfinished.named(s.name)
@@ -123,12 +114,12 @@ func (s *snapshotBuilder) prepare(ctx context.Context) (made bool, err error) {
 	case s.early:
 		return made, awaited.bind()
 	}
-	return made, c.repeatAfter(func() error { return c.finishSnapshot(ctx, awaited) })
+	return made, c.vol.RepeatAfter(func() error { return c.finishSnapshot(ctx, awaited) })
 }
 
 // takeImages is take for the volume's images.
 func (s *snapshotBuilder) takeImages(ctx context.Context, paths []string) error {
-	if err := s.c.snapshots.CheckSpace(); err != nil {
+	if err := s.c.vol.Snapshots.CheckSpace(); err != nil {
 		return err
 	}
 	if err := s.c.awaitShrinks(ctx, paths); err != nil {
@@ -188,8 +179,8 @@ func (s *snapshotBuilder) sealSources() error {
 		return nil
 	}
 	for _, k := range s.made.clones {
-		if err := s.c.snapshots.SealSource(k.from, k.into, s.c.opts.Epoch); err != nil {
-			return explain(k.source.Name(), "seal", err)
+		if err := s.c.vol.Snapshots.SealSource(k.from, k.into, s.c.opts.Epoch); err != nil {
+			return catalog.Explain(k.source.Name(), "seal", err)
 		}
 	}
 	return nil
@@ -201,13 +192,13 @@ func (s *snapshotBuilder) announce() error {
 	s.made.hidden = len(s.made.clones) == 0
 	c.unfinished.add(s.made) // lists see the name before it is durable
 	if !s.made.hidden {
-		if err := c.snapshots.Announce(s.folder(), s.name); err != nil {
+		if err := c.vol.Snapshots.Announce(s.folder(), s.name); err != nil {
 			return s.withdraw(err)
 		}
 		return nil
 	}
 	defer c.unfinished.remove(s.made) // a failed commit shuts XFS down, so no list shows its rename
-	err := c.snapshots.AnnounceChained(s.folder(), s.name)
+	err := c.vol.Snapshots.AnnounceChained(s.folder(), s.name)
 	if err != nil && !c.term.IsDown() {
 		_ = c.removeSnapshot(protocol.Meta{Key: s.m.Key, Image: s.set}, s.name, "") // if only the commit has failed
 		s.discard()
@@ -230,7 +221,7 @@ func (s *snapshotBuilder) begin(paths []string, source snapshotSource) error {
 	chained := s.chained && s.c.wantsChains() // a conversion may have begun since
 	for _, p := range paths {
 		if err := s.add(p, source, chained); err != nil {
-			return explain(p, "open", err)
+			return catalog.Explain(p, "open", err)
 		}
 	}
 	return nil
@@ -247,11 +238,11 @@ func (s *snapshotBuilder) add(p string, open snapshotSource, chained bool) error
 		return errors.Join(err, source.Close())
 	}
 	if s.copies {
-		if chained, err = c.chains.IsStub(source); err != nil {
+		if chained, err = c.vol.Chains.IsStub(source); err != nil {
 			return errors.Join(err, source.Close(), target.Close())
 		}
 	}
-	if chained && (s.copies || !c.chains.IsUnreadable(st.ID)) { // else a clone keeps backups going
+	if chained && (s.copies || !c.vol.Chains.IsUnreadable(st.ID)) { // else a clone keeps backups going
 		return s.addPoint(source, st, target)
 	}
 	if !isUsers(protocol.OwnerOf(s.name)) {
@@ -262,7 +253,7 @@ func (s *snapshotBuilder) add(p string, open snapshotSource, chained bool) error
 	if s.made.clones = append(s.made.clones, k); err != nil {
 		return err
 	}
-	return c.snapshots.KeepSource(source, target, k.into)
+	return c.vol.Snapshots.KeepSource(source, target, k.into)
 }
 
 func (s *snapshotBuilder) makeTarget(p string) (*os.File, error) {
@@ -322,7 +313,7 @@ func (s *snapshotBuilder) conclude() (err error) {
 	if s.locked { // no read of an extent map could begin now: see awaitSources
 		err = s.made.shareAll(c.term.Ctx, (*liveClone).finish)
 	} else {
-		err = c.withoutNames(func() error { return s.made.shareAll(c.term.Ctx, (*liveClone).finishWhenWarm) })
+		err = c.vol.WithoutNames(func() error { return s.made.shareAll(c.term.Ctx, (*liveClone).finishWhenWarm) })
 	}
 	if err == nil {
 		err = c.publishSnapshot(s.made)

@@ -138,7 +138,7 @@ func (c *Coordinator) compareOnce(ctx context.Context, order comparison, twoChai
 
 // takeComparisonSlot waits for a slot. That counts as progress on the file while the running comparisons advance.
 func (c *Coordinator) takeComparisonSlot(ctx context.Context, file protocol.ImageID) (release func(), err error) {
-	defer c.steps.joinComparisonQueue(file)()
+	defer c.vol.Steps.JoinComparisonQueue(file)()
 	return c.term.TakeSlot(ctx, c.comparisonSlots)
 }
 

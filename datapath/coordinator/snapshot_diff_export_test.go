@@ -11,7 +11,7 @@ import (
 
 // WholeLayout reads all extents of a snapshot's image at once.
 func (c *Coordinator) WholeLayout(name, p string) (*layout.Layout, error) {
-	f, st, err := c.snapshots.OpenImage(name, p)
+	f, st, err := c.vol.Snapshots.OpenImage(name, p)
 	if err != nil {
 		return nil, err
 	}
@@ -51,18 +51,14 @@ func (c *Coordinator) MeasureInWindows(groups map[string][]protocol.Snapshot, wi
 // StepsAt returns the volume's steps as if it were that time.
 func (c *Coordinator) StepsAt(now time.Time) uint64 {
 	c.countMapReads(now)
-	return c.steps.all.Load()
+	return c.vol.Steps.Sum()
 }
 
 // MaxComparisons exports maxComparisons.
 const MaxComparisons = maxComparisons
 
 // QueuedComparisons returns how many comparisons wait for a slot.
-func (c *Coordinator) QueuedComparisons() int {
-	c.steps.queueMu.Lock()
-	defer c.steps.queueMu.Unlock()
-	return len(c.steps.queued)
-}
+func (c *Coordinator) QueuedComparisons() int { return c.vol.Steps.Queued() }
 
 // LimitRanges replaces the limit for the result of a comparison.
 func (c *Coordinator) LimitRanges(n int) { c.maxRanges = n }

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/coordinator/internal/catalog"
+	"lunar/datapath/coordinator/internal/mounted"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
@@ -38,7 +39,7 @@ func (c *Coordinator) HasExclusive(ctx context.Context, name, p string) (found b
 	if err := protocol.CheckSnapshotName(name); err != nil {
 		return false, err
 	}
-	images, err := c.snapshots.ListPart(name, p)
+	images, err := c.vol.Snapshots.ListPart(name, p)
 	if errors.Is(err, os.ErrNotExist) && len(images) == 0 {
 		return false, nil
 	}
@@ -53,7 +54,7 @@ func (c *Coordinator) HasExclusive(ctx context.Context, name, p string) (found b
 			return true, nil
 		}
 	}
-	return false, explainOf("snapshot "+name, "examine", err)
+	return false, catalog.ExplainOf("snapshot "+name, "examine", err)
 }
 
 // findExclusiveAfterDeletions is findExclusive for the time when the files that were deleted before are freed.
@@ -135,7 +136,7 @@ func (c *Coordinator) findInTrash(ctx context.Context, trashed protocol.Stat, bl
 		return err
 	}
 	overlaps := func(e layout.Extent) bool { return blocks.Overlaps(layout.Range{Off: e.DevOff, Len: e.Len}) }
-	return c.visitPages(ctx, f, trashed.Size, extentsPerCheck, func(page []layout.Extent) error {
+	return c.vol.VisitPages(ctx, f, trashed.Size, mounted.ExtentsPerCheck, func(page []layout.Extent) error {
 		if slices.ContainsFunc(page, overlaps) {
 			return errSharesWithTrash
 		}

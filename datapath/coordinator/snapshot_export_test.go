@@ -46,4 +46,4 @@ func (c *Coordinator) StallSnapshot(name string) {
 }
 
 // RemainingChains counts the chains. HasChains also reports the mark that stays on the volume until a conversion.
-func (c *Coordinator) RemainingChains() int { return len(c.chains.IDs()) }
+func (c *Coordinator) RemainingChains() int { return len(c.vol.Chains.IDs()) }

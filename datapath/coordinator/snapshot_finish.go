@@ -34,7 +34,7 @@ type unfinishedSnapshot struct {
 	stalled  error        // of the last try; guarded by unfinishedSet.mu
 }
 
-// unfinishedSet holds a volume's unfinished snapshots. Adding or removing one also needs namesMu.
+// unfinishedSet holds a volume's unfinished snapshots. Adding or removing one also needs NamesMu.
 type unfinishedSet struct {
 	mu     sync.Mutex
 	oldest []*unfinishedSnapshot // first
@@ -144,18 +144,18 @@ func (c *Coordinator) finishSnapshot(ctx context.Context, s *unfinishedSnapshot)
 	if err := s.shareAll(ctx, (*liveClone).finishWhenWarm); err != nil {
 		return err
 	}
-	c.namesMu.Lock()
-	defer c.namesMu.Unlock()
+	c.vol.NamesMu.Lock()
+	defer c.vol.NamesMu.Unlock()
 	return c.publishSnapshot(s)
 }
 
-// publishSnapshot ends a snapshot whose clones are finished. The caller holds namesMu.
+// publishSnapshot ends a snapshot whose clones are finished. The caller holds NamesMu.
 func (c *Coordinator) publishSnapshot(s *unfinishedSnapshot) error {
 	if c.unfinished.named(s.name) != s {
 		return nil
 	}
 	c.fs.CrashPoint("shared")
-	if err := c.snapshots.Publish(s.name, s.hasStubs); err != nil {
+	if err := c.vol.Snapshots.Publish(s.name, s.hasStubs); err != nil {
 		return err
 	}
 	c.unfinished.remove(s)
@@ -215,7 +215,7 @@ func (c *Coordinator) AwaitSnapshots(ctx context.Context) (err error) {
 	defer c.term.Exit(&err)
 	for _, s := range c.unfinished.all() {
 		if failure := c.tryFinishing(ctx, s); failure != nil {
-			err = errors.Join(err, explainOf("snapshot "+s.name, "finish", failure))
+			err = errors.Join(err, catalog.ExplainOf("snapshot "+s.name, "finish", failure))
 			if c.term.CheckActive(ctx) != nil {
 				break
 			}
@@ -270,14 +270,14 @@ func checkComplete(f *os.File) error {
 }
 
 // removeSnapshot deletes the image p of a snapshot, or all of it. A clone is stopped only once its
-// target is gone, since a successor would finish it. The caller holds namesMu.
+// target is gone, since a successor would finish it. The caller holds NamesMu.
 func (c *Coordinator) removeSnapshot(m protocol.Meta, name, p string) error {
-	err := c.snapshots.Remove(m, name, p)
+	err := c.vol.Snapshots.Remove(m, name, p)
 	s := c.unfinished.named(name)
 	if s == nil {
 		return err
 	}
-	rest, listErr := c.snapshots.List(name)
+	rest, listErr := c.vol.Snapshots.List(name)
 	gone := errors.Is(listErr, os.ErrNotExist)
 	if listErr != nil && !gone {
 		return errors.Join(err, listErr)
@@ -296,6 +296,6 @@ func (c *Coordinator) removeSnapshot(m protocol.Meta, name, p string) error {
 // abandonClone stops a clone whose target no snapshot has. Its image gets its blocks back for writing.
 func (c *Coordinator) abandonClone(k *liveClone) {
 	k.close()
-	_ = c.snapshots.ReleaseSource(k.into) // else the next mount does
+	_ = c.vol.Snapshots.ReleaseSource(k.into) // else the next mount does
 	c.unshare.recheckFile(k.from)
 }

@@ -43,7 +43,7 @@ func (c *Coordinator) recordHeir() error {
 	heir := volumeOwner{cluster: c.opts.Cluster, epoch: c.opts.Epoch}
 	err := unix.Fsetxattr(int(c.fs.Root().Fd()), heirAttribute, []byte(heir.String()), 0)
 	if errors.Is(err, unix.ENOSPC) {
-		if names, listErr := c.snapshots.UnfinishedNames(); listErr == nil && len(names) == 0 {
+		if names, listErr := c.vol.Snapshots.UnfinishedNames(); listErr == nil && len(names) == 0 {
 			c.opts.Log.Warn("the volume is full: snapshots take longer to return until the next mount",
 				"device", c.dev.Path)
 			c.noHeir, err = true, nil
@@ -60,7 +60,7 @@ func (c *Coordinator) recordHeir() error {
 func (c *Coordinator) inheritSnapshots() error {
 	var names []string
 	failure := chain.Retry(func() (err error) {
-		names, err = c.snapshots.UnfinishedNames()
+		names, err = c.vol.Snapshots.UnfinishedNames()
 		return err
 	})
 	if failure != nil {
@@ -70,7 +70,7 @@ func (c *Coordinator) inheritSnapshots() error {
 	c.restoreUnverified()
 	for _, name := range names {
 		if err := c.inheritOrDiscard(name); err != nil {
-			failure = errors.Join(failure, explainOf("unfinished snapshot "+name, "take over", err))
+			failure = errors.Join(failure, catalog.ExplainOf("unfinished snapshot "+name, "take over", err))
 		}
 	}
 	if err := c.concludeInheritance(failure); err != nil {
@@ -96,7 +96,7 @@ func (c *Coordinator) inheritOrDiscard(name string) error {
 	if errors.Is(err, errUnfinishable) || errors.Is(err, unix.EUCLEAN) || errors.Is(err, unix.EBADMSG) {
 		c.opts.Log.Error("unfinished snapshot discarded", "name", name, "err", err)
 		c.discarded = append(c.discarded, name)
-		return c.snapshots.Discard(protocol.NewKey(), name)
+		return c.vol.Snapshots.Discard(protocol.NewKey(), name)
 	}
 	if err != nil {
 		return err
@@ -132,7 +132,7 @@ func (c *Coordinator) concludeInheritance(failure error) error {
 			targets = append(targets, k.into)
 		}
 	}
-	if err := c.snapshots.ReleaseOtherSources(targets); err != nil {
+	if err := c.vol.Snapshots.ReleaseOtherSources(targets); err != nil {
 		c.opts.Log.Warn("cannot release the source files of snapshots", "device", c.dev.Path, "err", err)
 	}
 	return nil
@@ -144,9 +144,9 @@ func (c *Coordinator) rescueSources() {
 	if c.history.marked {
 		return
 	}
-	if err := c.snapshots.RescueSources(c.chains.LinkAsLost); err != nil {
+	if err := c.vol.Snapshots.RescueSources(c.vol.Chains.LinkAsLost); err != nil {
 		c.opts.Log.Warn("cannot recover the image of an unfinished snapshot", "device", c.dev.Path, "err", err)
-		c.chains.Freeze() // the marker stays unset, so that the next mount tries again
+		c.vol.Chains.Freeze() // the marker stays unset, so that the next mount tries again
 	}
 }
 
@@ -155,9 +155,9 @@ func (c *Coordinator) restoreUnverified() {
 	if !c.history.repaired {
 		return
 	}
-	if err := chain.Retry(c.snapshots.RestoreUnverified); err != nil {
+	if err := chain.Retry(c.vol.Snapshots.RestoreUnverified); err != nil {
 		c.opts.Log.Warn("cannot check the marks of unverified snapshots", "device", c.dev.Path, "err", err)
-		c.chains.Freeze() // the marker stays unset, so that the next mount tries again
+		c.vol.Chains.Freeze() // the marker stays unset, so that the next mount tries again
 	}
 }
 
@@ -165,7 +165,7 @@ func (c *Coordinator) restoreUnverified() {
 func (c *Coordinator) DiscardedSnapshots() []string { return c.discarded }
 
 func (c *Coordinator) inheritSnapshot(s *unfinishedSnapshot) error {
-	images, err := c.snapshots.List(s.name)
+	images, err := c.vol.Snapshots.List(s.name)
 	if err != nil {
 		return err
 	}
@@ -183,11 +183,11 @@ func (c *Coordinator) inheritSnapshot(s *unfinishedSnapshot) error {
 
 // inheritClone resumes the clone into one image of a snapshot. It returns nil if that needs none.
 func (c *Coordinator) inheritClone(s *unfinishedSnapshot, image protocol.Snapshot) (*liveClone, error) {
-	target, _, err := c.snapshots.OpenUnfinished(image.Name, image.Path)
+	target, _, err := c.vol.Snapshots.OpenUnfinished(image.Name, image.Path)
 	if err != nil {
 		return nil, err
 	}
-	if isStub, err := c.chains.IsStub(target); isStub || err != nil {
+	if isStub, err := c.vol.Chains.IsStub(target); isStub || err != nil {
 		s.hasStubs = true
 		return nil, errors.Join(err, target.Close())
 	}
@@ -195,7 +195,7 @@ func (c *Coordinator) inheritClone(s *unfinishedSnapshot, image protocol.Snapsho
 	if err != nil {
 		return nil, errors.Join(err, target.Close())
 	}
-	source, err := c.snapshots.OpenSource(image.ID)
+	source, err := c.vol.Snapshots.OpenSource(image.ID)
 	switch missing := errors.Is(err, os.ErrNotExist); {
 	case missing && complete:
 		return nil, target.Close()
@@ -228,19 +228,19 @@ const (
 // judgeClone leaves the target of an inherited clone unverified if anything but Lunar may have changed the source, and
 // seals the source for this term. A repair may also remove the attribute that says that the target lacks blocks.
 func (c *Coordinator) judgeClone(name string, k *liveClone) error {
-	sealed, broken, err := c.snapshots.CheckSeal(k.into, c.history.previous.knownEpoch())
+	sealed, broken, err := c.vol.Snapshots.CheckSeal(k.into, c.history.previous.knownEpoch())
 	switch {
 	case err != nil:
 	case c.history.repaired:
-		err = c.snapshots.SetUnverified(name, k.target, k.into, repairedUnfinished)
+		err = c.vol.Snapshots.SetUnverified(name, k.target, k.into, repairedUnfinished)
 	case k.pledge.complete:
 	case c.disinherited:
-		err = c.snapshots.SetUnverified(name, k.target, k.into, absentUnfinished)
+		err = c.vol.Snapshots.SetUnverified(name, k.target, k.into, absentUnfinished)
 	case broken:
-		err = c.snapshots.SetUnverified(name, k.target, k.into, touchedUnfinished)
+		err = c.vol.Snapshots.SetUnverified(name, k.target, k.into, touchedUnfinished)
 	}
 	if err != nil || !sealed || k.pledge.complete {
 		return err
 	}
-	return c.snapshots.SealSource(k.from, k.into, c.opts.Epoch)
+	return c.vol.Snapshots.SealSource(k.from, k.into, c.opts.Epoch)
 }

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"lunar/datapath/coordinator/internal/catalog"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
@@ -14,9 +15,9 @@ import (
 // OwnSnapshots describes the snapshots of the image at p, but none of an earlier image there, of a backup or
 // of a replica. It leaves Exclusive at 0, and fails if one cannot be read.
 func (c *Coordinator) OwnSnapshots(_ context.Context, p string) (all []protocol.Snapshot, err error) {
-	err = c.withNamesLocked(p, "list the snapshots", func() error {
-		all, err = c.snapshots.OwnedBy(p)
-		all = c.examinePoints(all)
+	err = c.vol.WithNamesLocked(p, "list the snapshots", func() error {
+		all, err = c.vol.Snapshots.OwnedBy(p)
+		all = c.vol.ExaminePoints(all)
 		return err
 	})
 	return all, err
@@ -28,12 +29,12 @@ func (c *Coordinator) AdoptSnapshot(ctx context.Context, m protocol.Meta, from, 
 	if err := errors.Join(filesystem.CheckPath(from), filesystem.CheckPath(p)); err != nil {
 		return err
 	}
-	return c.changeSnapshot(ctx, m, name, "adopt "+p, func() error {
+	return c.vol.ChangeSnapshot(ctx, m, name, "adopt "+p, func() error {
 		if err := c.awaitRemovable(ctx, from); err != nil {
 			return err
 		}
 		defer c.reserveForAdopted(name, p)
-		return c.tree.MoveIntoSnapshot(m, from, name, p, time.Unix(0, taken))
+		return c.vol.Tree.MoveIntoSnapshot(m, from, name, p, time.Unix(0, taken))
 	})
 }
 
@@ -65,7 +66,7 @@ func (c *Coordinator) FindData(
 		for r.Len > 0 {
 			data, err := v.findData(ctx, r)
 			if err != nil {
-				return nil, explain(file.Path, "compare", errors.Join(filesystem.AsReadError(err), active()))
+				return nil, catalog.Explain(file.Path, "compare", errors.Join(filesystem.AsReadError(err), active()))
 			}
 			if data.Len == 0 {
 				break

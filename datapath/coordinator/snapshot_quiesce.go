@@ -11,6 +11,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"lunar/datapath/coordinator/internal/catalog"
+	"lunar/datapath/coordinator/internal/effect"
 	"lunar/datapath/protocol"
 )
 
@@ -29,7 +31,7 @@ type heldImage struct {
 }
 
 // awaitChanges returns nil if none of the images at paths is being changed, as by an UNMAP of all of it.
-// Else it waits for that as repeatAfter does, but only once, since changes may never cease.
+// Else it waits for that as RepeatAfter does, but only once, since changes may never cease.
 func (s *snapshotBuilder) awaitChanges(ctx context.Context, paths []string) error {
 	busy := slices.DeleteFunc(s.c.images.all(), func(im *image) bool {
 		im.mu.Lock()
@@ -40,13 +42,13 @@ func (s *snapshotBuilder) awaitChanges(ctx context.Context, paths []string) erro
 		return nil
 	}
 	s.waited = true
-	return s.c.repeatAfter(func() error {
+	return s.c.vol.RepeatAfter(func() error {
 		ctx, cancel := context.WithTimeout(ctx, maxQuiesce)
 		defer cancel()
 		for _, im := range busy {
 			err := im.withShared(ctx, protocol.Everywhere, func() error { return nil })
 			if err != nil && !errors.Is(err, ErrNotFound) { // closed meanwhile
-				return explain(im.name(), "hold", err)
+				return catalog.Explain(im.name(), "hold", err)
 			}
 		}
 		return nil
@@ -54,7 +56,7 @@ func (s *snapshotBuilder) awaitChanges(ctx context.Context, paths []string) erro
 }
 
 // startClones starts all clones at one instant. Closed images stay closed, since the caller holds
-// namesMu.
+// NamesMu.
 func (s *snapshotBuilder) startClones(ctx context.Context) error {
 	var open []*heldImage
 	held := func(id protocol.ImageID) *heldImage {
@@ -73,7 +75,7 @@ func (s *snapshotBuilder) startClones(ctx context.Context) error {
 		if h := held(k.from); h != nil {
 			h.clones = append(h.clones, k)
 		} else if err := k.start(); err != nil {
-			return explain(k.source.Name(), "share", err)
+			return catalog.Explain(k.source.Name(), "share", err)
 		}
 	}
 	for _, p := range s.points {
@@ -131,15 +133,15 @@ func (s *snapshotBuilder) quiesce(ctx context.Context, open []*heldImage) error 
 	return nil
 }
 
-// awaitResume waits without namesMu for the images that quiesce has left paused, and corrects the
+// awaitResume waits without NamesMu for the images that quiesce has left paused, and corrects the
 // snapshot's record of the pause.
 func (s *snapshotBuilder) awaitResume() {
 	c, h := s.c, s.resuming
 	if h == nil {
 		return
 	}
-	_ = c.withoutNames(func() error { <-h.resumed; return nil })
-	if c.snapshots.CorrectHold(s.name, s.set, s.taken, h.paused) == nil {
+	_ = c.vol.WithoutNames(func() error { <-h.resumed; return nil })
+	if c.vol.Snapshots.CorrectHold(s.name, s.set, s.taken, h.paused) == nil {
 		s.paused = h.paused
 	}
 }
@@ -147,13 +149,13 @@ func (s *snapshotBuilder) awaitResume() {
 // startClones pauses the image's I/O until the snapshot's instant.
 func (m *heldImage) startClones(ctx context.Context, h *quiesceGroup) error {
 	arrive := func() error { return h.acquired.arrive(ctx, h) }
-	err := m.im.changeAfter(ctx, &protocol.Op{Range: protocol.Everywhere}, arrive, func() (_ mappingEffect, err error) {
+	err := m.im.changeAfter(ctx, &protocol.Op{Range: protocol.Everywhere}, arrive, func() (_ effect.Kind, err error) {
 		if err := h.recalled.arrive(ctx, h); err != nil {
-			return effectNone, err
+			return effect.None, err
 		}
-		did := effectShared
+		did := effect.Shared
 		if len(m.points) > 0 {
-			did = effectRevoked
+			did = effect.Revoked
 			err = m.im.startPoints(m.points)
 		}
 		for _, k := range m.clones {
@@ -167,7 +169,7 @@ func (m *heldImage) startClones(ctx context.Context, h *quiesceGroup) error {
 		}
 		return did, err
 	})
-	return explain(m.im.name(), "hold", err)
+	return catalog.Explain(m.im.name(), "hold", err)
 }
 
 // quiesceGroup synchronizes the images of one snapshot.

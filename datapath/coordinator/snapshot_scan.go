@@ -139,7 +139,7 @@ func (scan *spaceScan) withOpen(file *scannedFile, use func(*os.File) error) err
 func (scan *spaceScan) findAgain(file *scannedFile) (err error) {
 	var now []protocol.Snapshot
 	if file.Name != "" {
-		now, err = scan.c.snapshots.List(file.Name)
+		now, err = scan.c.vol.Snapshots.List(file.Name)
 	} else if now, err = scan.listImages(); errors.Is(err, fs.ErrNotExist) {
 		return nil // a folder has been renamed during the search, so the caller searches again
 	}
@@ -164,7 +164,7 @@ func (scan *spaceScan) withOpenAtPath(file *scannedFile, use func(*os.File) erro
 	var f *os.File
 	var st protocol.Stat
 	if file.Name != "" {
-		f, st, err = scan.c.snapshots.OpenImage(file.Name, file.Path)
+		f, st, err = scan.c.vol.Snapshots.OpenImage(file.Name, file.Path)
 	} else if f, err = scan.c.fs.Open(file.Path, unix.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0); err == nil {
 		if st, err = filesystem.StatAt(int(f.Fd()), "", file.Path); err != nil {
 			_ = f.Close()
@@ -215,7 +215,7 @@ func (scan *spaceScan) readPage(ctx context.Context, file *scannedFile, f *os.Fi
 		}
 	}
 	rest := layout.Range{Off: file.read, Len: file.Size - file.read}
-	extents, front, err := scan.c.readExtents(ctx, f, rest, limit)
+	extents, front, err := scan.c.vol.ReadExtents(ctx, f, rest, limit)
 	if err != nil {
 		return err
 	}

@@ -169,15 +169,18 @@ func TestUnfinishedSnapshotStaysSealedUnderOwnRecords(t *testing.T) {
 // A change that lifts only the seal of the chain breaks that of an unfinished snapshot.
 func TestSealsAreLiftedTogether(t *testing.T) {
 	t.Parallel()
-	files, err := filepath.Glob("*.go")
-	if err != nil || !slices.Contains(files, "seals.go") {
+	const seals = "internal/mounted/seals.go"
+	core, coreErr := filepath.Glob("*.go")
+	parts, partsErr := filepath.Glob("internal/*/*.go")
+	files := slices.Concat(core, parts)
+	if err := errors.Join(coreErr, partsErr); err != nil || len(core) == 0 || !slices.Contains(files, seals) {
 		t.Fatal("the sources are missing:", err)
 	}
 	for _, name := range files {
 		source, err := os.ReadFile(name)
 		mustSucceed(t, err)
-		if name != "seals.go" && strings.Contains(string(source), "chains."+"Unsealed") {
-			t.Errorf("%s lifts only the seal of the chain: use Coordinator.unsealed", name)
+		if name != seals && strings.Contains(strings.ToLower(string(source)), "chains."+"unsealed") {
+			t.Errorf("%s lifts only the seal of the chain: use Volume.Unsealed", name)
 		}
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"lunar/datapath/coordinator/internal/mounted"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
@@ -133,7 +134,7 @@ func (c *Coordinator) measureSnapshots(
 	defer release()
 	pacer := pace.New(measureRate)
 	spend := func(extents int) error { return pacer.Wait(ctx, int64(extents)) }
-	scan := spaceScan{c: c, page: extentsPerCheck, window: window, spend: spend}
+	scan := spaceScan{c: c, page: mounted.ExtentsPerCheck, window: window, spend: spend}
 	if held, err = scan.run(ctx, groups); err == nil {
 		c.lastSpace.Store(&held)
 	}
@@ -197,7 +198,7 @@ func (c *Coordinator) exclusiveBytes(ctx context.Context, s protocol.Snapshot, b
 	if err := b.spend(0); err != nil {
 		return 0, err
 	}
-	f, _, err := c.snapshots.OpenImage(s.Name, s.Path)
+	f, _, err := c.vol.Snapshots.OpenImage(s.Name, s.Path)
 	if err != nil {
 		return 0, err
 	}
@@ -206,7 +207,7 @@ func (c *Coordinator) exclusiveBytes(ctx context.Context, s protocol.Snapshot, b
 		return 0, err
 	}
 	before := b.extents
-	err = c.visitPages(ctx, f, s.Size, quickPage, func(page []layout.Extent) error {
+	err = c.vol.VisitPages(ctx, f, s.Size, quickPage, func(page []layout.Extent) error {
 		n += exclusiveIn(page)
 		if err := b.spend(len(page)); err != nil || b.extents-before <= filesystem.FewExtents {
 			return err
@@ -227,9 +228,9 @@ func exclusiveIn(extents []layout.Extent) (n int64) {
 	return n
 }
 
-// visitSnapshot is visitPages for a listed image of a snapshot. It waits for the extent map.
+// visitSnapshot is VisitPages for a listed image of a snapshot. It waits for the extent map.
 func (c *Coordinator) visitSnapshot(ctx context.Context, s protocol.Snapshot, visit func([]layout.Extent) error) error {
-	f, st, err := c.snapshots.OpenImage(s.Name, s.Path)
+	f, st, err := c.vol.Snapshots.OpenImage(s.Name, s.Path)
 	if err != nil {
 		return err
 	}
@@ -240,5 +241,5 @@ func (c *Coordinator) visitSnapshot(ctx context.Context, s protocol.Snapshot, vi
 	if err := c.loadExtentMap(ctx, f); err != nil {
 		return err
 	}
-	return c.visitPages(ctx, f, s.Size, extentsPerCheck, visit)
+	return c.vol.VisitPages(ctx, f, s.Size, mounted.ExtentsPerCheck, visit)
 }

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/coordinator/internal/chain"
+	"lunar/datapath/coordinator/internal/mounted"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/protocol"
 )
@@ -19,17 +20,17 @@ import (
 // Exclusive may be unmeasured. It leaves Exclusive at 0 for those of replicas, which are many, and are not shown. A
 // snapshot whose folder or all of whose images cannot be read has one entry, which is Unexamined and has only a name.
 func (c *Coordinator) Snapshots(ctx context.Context) ([]protocol.Snapshot, error) {
-	return c.listSnapshots(ctx, c.snapshots.Names, c.quickExclusive())
+	return c.listSnapshots(ctx, c.vol.Snapshots.Names, c.quickExclusive())
 }
 
 // ExactSnapshots is Snapshots that reads all extents, so that only an unreadable image is unmeasured.
 func (c *Coordinator) ExactSnapshots(ctx context.Context) ([]protocol.Snapshot, error) {
-	return c.listSnapshots(ctx, c.snapshots.Names, c.exactExclusive)
+	return c.listSnapshots(ctx, c.vol.Snapshots.Names, c.exactExclusive)
 }
 
 // SnapshotEntries is Snapshots without Exclusive, and so reads no extents.
 func (c *Coordinator) SnapshotEntries(ctx context.Context) ([]protocol.Snapshot, error) {
-	return c.listSnapshots(ctx, c.snapshots.Names, nil)
+	return c.listSnapshots(ctx, c.vol.Snapshots.Names, nil)
 }
 
 // UnfinishedSnapshots is SnapshotEntries for the unfinished ones. It reads nothing of the others.
@@ -82,8 +83,8 @@ func (c *Coordinator) listSnapshots(
 // which each backup depends.
 func (c *Coordinator) listSnapshot(name string) (images []protocol.Snapshot, readable bool, err error) {
 	err = chain.Retry(func() (err error) {
-		if images, err = c.snapshots.List(name); err == nil && len(images) == 0 {
-			images, err = c.snapshots.ListWhole(name) // a snapshot without a readable image has not been deleted
+		if images, err = c.vol.Snapshots.List(name); err == nil && len(images) == 0 {
+			images, err = c.vol.Snapshots.ListWhole(name) // a snapshot without a readable image has not been deleted
 		}
 		if errors.Is(err, unix.ENOENT) { // deleted concurrently
 			return nil
@@ -93,7 +94,7 @@ func (c *Coordinator) listSnapshot(name string) (images []protocol.Snapshot, rea
 	if err != nil {
 		return nil, false, c.term.Probe()
 	}
-	return c.examinePoints(c.unfinished.mark(name, images)), true, nil
+	return c.vol.ExaminePoints(c.unfinished.mark(name, images)), true, nil
 }
 
 // DeleteSnapshot removes one image of a snapshot, or all of them if p is empty. It returns ErrInUse
@@ -105,7 +106,7 @@ func (c *Coordinator) DeleteSnapshot(ctx context.Context, m protocol.Meta, name,
 			return err
 		}
 	}
-	return c.changeSnapshot(ctx, m, name, "delete", func() error {
+	return c.vol.ChangeSnapshot(ctx, m, name, "delete", func() error {
 		if err := c.awaitSnapshotRemovable(ctx, name, p); err != nil {
 			return err
 		}
@@ -121,13 +122,13 @@ func (c *Coordinator) DeleteSnapshot(ctx context.Context, m protocol.Meta, name,
 // from protocol.AcceptUnverified.
 func (c *Coordinator) CloneSnapshot(ctx context.Context, m protocol.Meta, name, p, to string) error {
 	name, accepted := protocol.CutAccepted(name)
-	return c.changeImage(ctx, m, to, "clone of "+p+"@"+name, func() error {
-		f, st, err := c.snapshots.OpenImage(name, p)
+	return c.vol.ChangeImage(ctx, m, to, "clone of "+p+"@"+name, func() error {
+		f, st, err := c.vol.Snapshots.OpenImage(name, p)
 		if err != nil {
 			return err
 		}
 		defer func() { _ = f.Close() }()
-		return c.tree.BuildFile(m, to, func(target *os.File) error {
+		return c.vol.Tree.BuildFile(m, to, func(target *os.File) error {
 			cloned, err := c.reserveForClone(p, to)
 			if err != nil {
 				return err
@@ -139,10 +140,10 @@ func (c *Coordinator) CloneSnapshot(ctx context.Context, m protocol.Meta, name, 
 			if err := c.awaitOrphans(c.term.Ctx, to); err != nil { //nolint:contextcheck // a clone goes on if its caller gives up
 				return err
 			}
-			if owns, err := c.snapshots.Owns(to, name, st.ID); owns || err != nil {
+			if owns, err := c.vol.Snapshots.Owns(to, name, st.ID); owns || err != nil {
 				return err // a restored image keeps its snapshots
 			}
-			return c.snapshots.OrphanAt(to)
+			return c.vol.Snapshots.OrphanAt(to)
 		})
 	})
 }
@@ -150,16 +151,16 @@ func (c *Coordinator) CloneSnapshot(ctx context.Context, m protocol.Meta, name, 
 // cloneSnapshotFile is cloneFile for an image of a snapshot, which may be unfinished or a stub.
 func (c *Coordinator) cloneSnapshotFile(ctx context.Context, f *os.File, st protocol.Stat, target *os.File, accepted bool) error {
 	protocol.ReportLongWork(ctx)
-	view, err := c.chains.OpenAcceptedView(f, st, accepted)
+	view, err := c.vol.Chains.OpenAcceptedView(f, st, accepted)
 	if err != nil {
 		return err
 	}
 	if view != nil {
 		defer view.Close()
-		c.tree.Stage(target)
+		c.vol.Tree.Stage(target)
 		return c.cloneView(ctx, view, target)
 	}
-	if err := c.withoutNames(func() error { return c.completeFile(c.term.Ctx, f, st.ID, accepted) }); err != nil {
+	if err := c.vol.WithoutNames(func() error { return c.completeFile(c.term.Ctx, f, st.ID, accepted) }); err != nil {
 		return err
 	}
 	return c.cloneFile(ctx, f, target)
@@ -168,25 +169,25 @@ func (c *Coordinator) cloneSnapshotFile(ctx context.Context, f *os.File, st prot
 // Revert atomically restores an image's content and size from a snapshot. It returns ErrInUse if the
 // image is open at any time until the end, since its users rely on the present content.
 func (c *Coordinator) Revert(ctx context.Context, m protocol.Meta, name, p string) error {
-	return c.changeImage(ctx, m, p, "revert to "+name, func() error {
+	return c.vol.ChangeImage(ctx, m, p, "revert to "+name, func() error {
 		if err := c.yieldDefragmentation(ctx, p); err != nil {
 			return err
 		}
-		if err := c.snapshots.FinishRename(); err != nil { // it may still have to mark this snapshot as an orphan
+		if err := c.vol.Snapshots.FinishRename(); err != nil { // it may still have to mark this snapshot as an orphan
 			return err
 		}
-		f, st, err := c.snapshots.OpenImage(name, p)
+		f, st, err := c.vol.Snapshots.OpenImage(name, p)
 		if err != nil {
 			return err
 		}
 		defer func() { _ = f.Close() }()
-		if done, err := c.tree.AlreadyReverted(m, p); done || err != nil {
+		if done, err := c.vol.Tree.AlreadyReverted(m, p); done || err != nil {
 			return err
 		}
 		if err := c.checkNoTransit(p); err != nil {
 			return err
 		}
-		owns, err := c.snapshots.Owns(p, name, st.ID)
+		owns, err := c.vol.Snapshots.Owns(p, name, st.ID)
 		if err != nil {
 			return err
 		}
@@ -194,13 +195,13 @@ func (c *Coordinator) Revert(ctx context.Context, m protocol.Meta, name, p strin
 			return fmt.Errorf("the snapshot %w for this image: it is of an earlier image of that name, which was deleted or replaced; "+
 				"clone the snapshot to get at its content", ErrNotFound)
 		}
-		return c.tree.Replace(m, p, func(old protocol.ImageID, target *os.File) error {
+		return c.vol.Tree.Replace(m, p, func(old protocol.ImageID, target *os.File) error {
 			return c.unlessJoined(old, func() error {
 				if err := c.cloneSnapshotFile(ctx, f, st, target, false); err != nil {
 					return err
 				}
 				c.allocateReverted(p, target)
-				return untilDone(func() error { return c.awaitRemovable(c.term.Ctx, p) })
+				return mounted.UntilDone(func() error { return c.awaitRemovable(c.term.Ctx, p) })
 			})
 		})
 	})
@@ -209,7 +210,7 @@ func (c *Coordinator) Revert(ctx context.Context, m protocol.Meta, name, p strin
 // joinCount counts the holders that have come to an image during its reverts.
 type joinCount struct{ reverts, count int }
 
-// unlessJoined runs work, which may release namesMu, and fails if a holder has opened the image meanwhile.
+// unlessJoined runs work, which may release NamesMu, and fails if a holder has opened the image meanwhile.
 // The revert's caller may have given up long ago, and that holder's writes would be lost.
 func (c *Coordinator) unlessJoined(id protocol.ImageID, work func() error) error {
 	joins := cmp.Or(c.reverting[id], &joinCount{})
@@ -238,20 +239,20 @@ func (c *Coordinator) ReplaceImage(ctx context.Context, m protocol.Meta, from, p
 	s := &snapshotBuilder{c: c, m: protocol.Meta{Key: m.Key}, name: snapshot, early: c.answersEarly(), locked: true}
 	s.chained = c.wantsChains()
 	keep := func() error { return s.takeAnew(ctx, p) }
-	return c.changeImage(ctx, m, p, "replace", func() error {
+	return c.vol.ChangeImage(ctx, m, p, "replace", func() error {
 		if err := cmp.Or(c.checkNoTransit(from), c.checkNoTransit(p)); err != nil {
 			return err
 		}
 		if err := c.awaitRemovable(ctx, from, p); err != nil {
 			return err
 		}
-		return c.renamed(p, c.tree.MoveOver(m, from, p, keep))
+		return c.renamed(p, c.vol.Tree.MoveOver(m, from, p, keep))
 	})
 }
 
 // takeAnew discards what an earlier try has taken, since the image may have been written since.
 func (s *snapshotBuilder) takeAnew(ctx context.Context, p string) error {
-	outdated, _, err := s.c.snapshots.AlreadyTaken(s.m, s.name)
+	outdated, _, err := s.c.vol.Snapshots.AlreadyTaken(s.m, s.name)
 	if outdated && err == nil {
 		if err = s.c.awaitSnapshotRemovable(ctx, s.name, ""); err == nil {
 			err = s.c.removeSnapshot(s.m, s.name, "")

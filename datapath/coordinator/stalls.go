@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"lunar/datapath/coordinator/internal/extent"
 	"lunar/datapath/coordinator/internal/term"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
@@ -81,5 +82,5 @@ func (im *image) publishStalls() {
 func (im *image) isSettledHole(r layout.Range) bool {
 	im.mu.Lock()
 	defer im.mu.Unlock()
-	return im.layout.Is(r, isHole) && !im.writes.pending.Overlaps(r) && !im.table.Changes(r)
+	return im.layout.Is(r, extent.IsHole) && !im.writes.pending.Overlaps(r) && !im.table.Changes(r)
 }

@@ -8,6 +8,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"lunar/datapath/coordinator/internal/effect"
+	"lunar/datapath/coordinator/internal/extent"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
@@ -53,7 +55,7 @@ func (im *image) unmapThick(ctx context.Context, r layout.Range, remote bool, un
 	wait := waitOf(ctx).shortenedFor(remote)
 	var kept int64
 	for e := range im.currentLayout().In(r) {
-		if !e.State.Zero() && (isShared(e) || im.saver.Load().Needs(e.Range())) {
+		if !e.State.Zero() && (extent.IsShared(e) || im.saver.Load().Needs(e.Range())) {
 			kept += e.Len
 		}
 	}
@@ -100,9 +102,9 @@ func (im *image) allocate(ctx context.Context, r layout.Range) error {
 	if err := im.checkFloor(); err != nil {
 		return err
 	}
-	return im.change(ctx, r, func() (_ mappingEffect, err error) {
+	return im.change(ctx, r, func() (_ effect.Kind, err error) {
 		im.c.fs.Allocate(func() { err = filesystem.Preallocate(im.file, r) })
-		return effectFreed, err // as after a punch, no data has moved
+		return effect.Freed, err // as after a punch, no data has moved
 	})
 }
 
@@ -112,7 +114,7 @@ func (c *Coordinator) allocateReverted(p string, target *os.File) {
 	if kind, _, _ := c.provisioningAt(p); kind != markedThick || !c.protectsThick() {
 		return
 	}
-	if err := c.withoutNames(func() error { return c.allocateHoles(target) }); err != nil {
+	if err := c.vol.WithoutNames(func() error { return c.allocateHoles(target) }); err != nil {
 		c.opts.Log.Warn("cannot allocate all of a reverted thick image, so writes to it can fail",
 			"device", c.dev.Path, "image", p, "err", err)
 	}

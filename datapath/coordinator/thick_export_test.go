@@ -8,7 +8,7 @@ import (
 
 // CleanAndSkipSaved cleans the chain of an open image, and takes the first step for a full volume.
 func (c *Coordinator) CleanAndSkipSaved(ctx context.Context, call protocol.Call) (found bool, err error) {
-	if err := c.chains.Clean(ctx, call.Image); err != nil {
+	if err := c.vol.Chains.Clean(ctx, call.Image); err != nil {
 		return false, err
 	}
 	return c.images.find(call.Image).saver.Load().SkipSaved(ctx)

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/coordinator/internal/catalog"
+	"lunar/datapath/coordinator/internal/extent"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
@@ -82,12 +83,12 @@ func (c *Coordinator) ReserveForPin(_ context.Context, match func(name string) b
 		return err
 	}
 	defer c.term.Exit(&err)
-	c.namesMu.Lock()
-	defer c.namesMu.Unlock()
+	c.vol.NamesMu.Lock()
+	defer c.vol.NamesMu.Unlock()
 	var paths []string
 	finder := imageFinder{c: c}
 	add := func(s protocol.Snapshot) { paths = append(paths, finder.sourceOf(s)) }
-	_ = c.eachSnapshot(match, add) // a later survey finds the rest
+	_ = c.vol.EachSnapshot(match, add) // a later survey finds the rest
 	return c.reserveFor("", paths)
 }
 
@@ -95,7 +96,7 @@ func (c *Coordinator) ReserveForPin(_ context.Context, match func(name string) b
 func (c *Coordinator) findUnverified() {
 	found, marked, finder := map[string]bool{}, map[string]bool{}, imageFinder{c: c}
 	isInternal := func(name string) bool { return c.term.Ctx.Err() == nil && !protocol.UserSnapshots.Owns(name) }
-	_ = c.eachSnapshot(isInternal, func(s protocol.Snapshot) { // surveys are not whole while one is unreadable
+	_ = c.vol.EachSnapshot(isInternal, func(s protocol.Snapshot) { // surveys are not whole while one is unreadable
 		if found[s.Name] || !s.CopyBeforeWrite && !s.Unverified {
 			return
 		}
@@ -104,7 +105,7 @@ func (c *Coordinator) findUnverified() {
 			kind, _, _ := c.provisioningAt(p)
 			marked[p] = kind == markedThick
 		}
-		if marked[p] && c.examinePoint(&s) && s.Unverified {
+		if marked[p] && c.vol.ExaminePoint(&s) && s.Unverified {
 			found[s.Name] = true
 		}
 	})
@@ -117,7 +118,7 @@ func (c *Coordinator) findUnverified() {
 // followKept reports whether other snapshots have to be kept than at the last call. The reserve is owed for new ones.
 func (c *Coordinator) followKept() (changed bool) {
 	k, now := &c.reserve.kept, map[string]bool{}
-	names, _ := c.snapshots.Names() // the next call tries again
+	names, _ := c.vol.Snapshots.Names() // the next call tries again
 	for _, name := range names {
 		if kept, _ := k.has(name); kept {
 			if now[name] = true; !k.known[name] {
@@ -152,8 +153,8 @@ func (f *imageFinder) pathOf(id protocol.ImageID) string {
 
 // sourceOf returns the path of a snapshot's image. Only the snapshots of users follow a rename.
 func (f *imageFinder) sourceOf(s protocol.Snapshot) string {
-	id, isPoint := f.c.chains.ChainOf(s.ID)
-	if isPoint && protocol.OwnerOf(s.Name).Base && f.c.tree.IDAt(s.Path) != id {
+	id, isPoint := f.c.vol.Chains.ChainOf(s.ID)
+	if isPoint && protocol.OwnerOf(s.Name).Base && f.c.vol.Tree.IDAt(s.Path) != id {
 		if p := f.pathOf(id); p != "" {
 			return p
 		}
@@ -161,7 +162,7 @@ func (f *imageFinder) sourceOf(s protocol.Snapshot) string {
 	return s.Path
 }
 
-// reserveForClone precedes a clone of the image at from, or of a snapshot of it. The caller holds namesMu, and unless
+// reserveForClone precedes a clone of the image at from, or of a snapshot of it. The caller holds NamesMu, and unless
 // this fails calls done once the clone has ended. The temporary clone of a move or an export is never refused, since
 // it is the way out of a full volume.
 func (c *Coordinator) reserveForClone(from, to string) (done func(), err error) {
@@ -276,7 +277,7 @@ func (c *Coordinator) sharedBytes(p string, known *clonedImage) (shared int64, e
 		return st.Size, err
 	}
 	for _, e := range extents {
-		if isShared(e) {
+		if extent.IsShared(e) {
 			shared += e.Len
 		}
 	}

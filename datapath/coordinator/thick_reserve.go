@@ -63,9 +63,9 @@ type snapshotReserve struct {
 
 	kept keptData
 
-	warned bool // of the shortfall of what is owed; guarded by namesMu
+	warned bool // of the shortfall of what is owed; guarded by NamesMu
 
-	mu sync.Mutex // held while the file changes; taken after namesMu
+	mu sync.Mutex // held while the file changes; taken after NamesMu
 }
 
 // reserveDemand describes the thick images that have clones, or snapshots that cannot be given up.
@@ -146,24 +146,6 @@ func (c *Coordinator) provisioningAt(p string) (provisioning, protocol.Stat, err
 	return provisioningOf(f)
 }
 
-// eachSnapshot visits the images of the snapshots whose names match. After an error it goes on with the others.
-func (c *Coordinator) eachSnapshot(match func(name string) bool, visit func(protocol.Snapshot)) error {
-	names, err := c.snapshots.Names()
-	for _, name := range names {
-		if !match(name) {
-			continue
-		}
-		images, listErr := c.snapshots.List(name)
-		if listErr != nil && !errors.Is(listErr, unix.ENOENT) {
-			err = listErr
-		}
-		for _, s := range images {
-			visit(s)
-		}
-	}
-	return err
-}
-
 func isUsers(owner *protocol.SnapshotOwner) bool { return owner == protocol.UserSnapshots }
 
 // surveyReserve finds the images that the reserve is for, with those at the paths of a new snapshot. The result is not
@@ -180,7 +162,7 @@ func (c *Coordinator) surveyReserve(paths ...string) (demand *reserveDemand, who
 		return kept || protocol.UserSnapshots.Owns(name)
 	}
 	whole = true
-	err := c.eachSnapshot(mustKeep, func(s protocol.Snapshot) { snapshotted[finder.sourceOf(s)] = true })
+	err := c.vol.EachSnapshot(mustKeep, func(s protocol.Snapshot) { snapshotted[finder.sourceOf(s)] = true })
 	whole = whole && err == nil
 	demand = &reserveDemand{images: map[protocol.ImageID]provisioning{}, sizes: map[protocol.ImageID]int64{}}
 	for p := range snapshotted {
@@ -206,7 +188,7 @@ func (c *Coordinator) surveyReserve(paths ...string) (demand *reserveDemand, who
 	return demand, whole
 }
 
-// reserveFor precedes a snapshot of the images at paths (ReservedOrRefused). The caller holds namesMu.
+// reserveFor precedes a snapshot of the images at paths (ReservedOrRefused). The caller holds NamesMu.
 func (c *Coordinator) reserveFor(name string, paths []string) error {
 	isThick := func(p string) bool {
 		kind, _, _ := c.provisioningAt(p) // the snapshot reports an image that cannot be read
@@ -241,7 +223,7 @@ func (c *Coordinator) requireReserve(demand *reserveDemand, purpose string) erro
 func (c *Coordinator) largestMarked(demand *reserveDemand, paths []string) (largest string) {
 	var size int64
 	for _, p := range paths {
-		if id := c.tree.IDAt(p); demand.images[id] == markedThick && demand.sizes[id] > size {
+		if id := c.vol.Tree.IDAt(p); demand.images[id] == markedThick && demand.sizes[id] > size {
 			largest, size = p, demand.sizes[id]
 		}
 	}
@@ -395,7 +377,7 @@ func (c *Coordinator) followSnapshots(ctx context.Context) {
 	}
 }
 
-// reserveOwed reserves what the snapshots of marked images would have reserved. The caller holds namesMu.
+// reserveOwed reserves what the snapshots of marked images would have reserved. The caller holds NamesMu.
 func (c *Coordinator) reserveOwed(demand *reserveDemand, whole bool) {
 	r := &c.reserve
 	err := c.growReserve(demand.required, c.floor())
@@ -408,8 +390,8 @@ func (c *Coordinator) reserveOwed(demand *reserveDemand, whole bool) {
 }
 
 func (c *Coordinator) fitReserve(grow bool) {
-	c.namesMu.Lock() // else it could miss a snapshot for which the reserve has just grown
-	defer c.namesMu.Unlock()
+	c.vol.NamesMu.Lock() // else it could miss a snapshot for which the reserve has just grown
+	defer c.vol.NamesMu.Unlock()
 	demand, whole := c.surveyReserve()
 	if c.reserve.owed.Load() {
 		c.reserveOwed(demand, whole)

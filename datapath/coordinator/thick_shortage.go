@@ -144,7 +144,7 @@ func (im *image) giveUpSnapshots(ctx context.Context) (deleted bool) {
 	defer cancel()
 	var all []protocol.Snapshot
 	releasable := func(name string) bool { return c.hasRelease(protocol.OwnerOf(name)) }
-	_ = c.eachSnapshot(releasable, func(s protocol.Snapshot) { all = append(all, s) }) // the others may suffice
+	_ = c.vol.EachSnapshot(releasable, func(s protocol.Snapshot) { all = append(all, s) }) // the others may suffice
 	for _, s := range all {
 		if !im.mayGiveUp(ctx, s) {
 			continue
@@ -166,7 +166,7 @@ func (c *Coordinator) awaitOwners(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, ownerLimit)
 	defer cancel()
-	names, _ := c.snapshots.Names()
+	names, _ := c.vol.Snapshots.Names()
 	for _, owner := range []*protocol.SnapshotOwner{protocol.BackupSnapshots, protocol.ReplicaSnapshots} {
 		for slices.ContainsFunc(names, owner.Owns) && !c.hasRelease(owner) {
 			if clock.Sleep(ctx, shortagePoll) != nil {
@@ -185,14 +185,14 @@ func (c *Coordinator) hasRelease(owner *protocol.SnapshotOwner) bool {
 // mayGiveUp reports whether s is known to be a snapshot of this image, and not to be unverified. An unverified one may
 // be the only good copy, so only an administrator deletes it.
 func (im *image) mayGiveUp(ctx context.Context, s protocol.Snapshot) bool {
-	return im.isSourceOf(ctx, s) && im.c.examinePoint(&s) && !s.Unverified
+	return im.isSourceOf(ctx, s) && im.c.vol.ExaminePoint(&s) && !s.Unverified
 }
 
 // isSourceOf reports whether s is known to be a snapshot of this image. Neither an equal size nor shared blocks
 // prove that for a reflink snapshot with another path: it could be the last copy of a deleted clone.
 func (im *image) isSourceOf(ctx context.Context, s protocol.Snapshot) bool {
 	c := im.c
-	if id, isPoint := c.chains.ChainOf(s.ID); isPoint {
+	if id, isPoint := c.vol.Chains.ChainOf(s.ID); isPoint {
 		return id == im.id
 	}
 	if !im.shares.Load() || protocol.IsWorkFile(s.Path) {
@@ -201,11 +201,11 @@ func (im *image) isSourceOf(ctx context.Context, s protocol.Snapshot) bool {
 	if c.notedSource(s) == im.id {
 		return true
 	}
-	if c.tree.IDAt(s.Path) != im.id {
+	if c.vol.Tree.IDAt(s.Path) != im.id {
 		return false
 	}
 	if !protocol.ReplicaSnapshots.Owns(s.Name) {
-		owns, _ := c.snapshots.Owns(s.Path, s.Name, s.ID)
+		owns, _ := c.vol.Snapshots.Owns(s.Path, s.Name, s.ID)
 		return owns
 	}
 	// The snapshots of replicas get no orphan mark when another image takes their path.
@@ -228,7 +228,7 @@ func noteSource(target *os.File, id protocol.ImageID) {
 
 // notedSource returns the ID that noteSource has stored, or 0.
 func (c *Coordinator) notedSource(s protocol.Snapshot) protocol.ImageID {
-	f, st, err := c.snapshots.OpenImage(s.Name, s.Path)
+	f, st, err := c.vol.Snapshots.OpenImage(s.Name, s.Path)
 	if err != nil {
 		return 0
 	}

@@ -6,6 +6,8 @@ import (
 	"fmt"
 
 	"golang.org/x/sys/unix"
+
+	"lunar/datapath/coordinator/internal/catalog"
 )
 
 // Trim discards the file system's free blocks, so that a thin device can reuse them. It returns the
@@ -18,11 +20,11 @@ func (c *Coordinator) Trim(ctx context.Context, progress func(looked, all int64)
 	}
 	defer c.term.Exit(&err)
 	if err := c.fs.Sync(); err != nil { // freed blocks are trimmed only once committed
-		return 0, explainOf("volume on "+c.dev.Path, "trim", err)
+		return 0, catalog.ExplainOf("volume on "+c.dev.Path, "trim", err)
 	}
 	piece, err := c.fs.TrimUnit()
 	if err != nil {
-		return 0, explainOf("volume on "+c.dev.Path, "trim", err)
+		return 0, catalog.ExplainOf("volume on "+c.dev.Path, "trim", err)
 	}
 	for at := int64(0); at < c.fs.Size(); at += piece {
 		if err := c.term.CheckActive(ctx); err != nil {
@@ -33,7 +35,7 @@ func (c *Coordinator) Trim(ctx context.Context, progress func(looked, all int64)
 			break
 		}
 		if err != nil {
-			return discarded, explainOf("volume on "+c.dev.Path, "trim", err)
+			return discarded, catalog.ExplainOf("volume on "+c.dev.Path, "trim", err)
 		}
 		discarded += n
 		progress(min(at+piece, c.fs.Size()), c.fs.Size())

@@ -7,6 +7,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"lunar/datapath/coordinator/internal/effect"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
@@ -85,7 +86,7 @@ func (im *image) describeFailedFills(b writeBatch) {
 	im.c.term.Go(func() {
 		for _, e := range failed { // after an error it stays withheld
 			r := im.pageRange(e.Range())
-			_ = im.change(im.c.term.Ctx, r, func() (mappingEffect, error) { return effectCommitted, nil })
+			_ = im.change(im.c.term.Ctx, r, func() (effect.Kind, error) { return effect.Committed, nil })
 		}
 	})
 }

@@ -3,6 +3,7 @@ package coordinator
 import (
 	"slices"
 
+	"lunar/datapath/coordinator/internal/extent"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/protocol"
 )
@@ -23,5 +24,5 @@ func (c *Coordinator) ExhaustBut(call protocol.Call, exhaust func()) error {
 // SharesBlocks reports whether the file system shows a block of an open image as shared.
 func (c *Coordinator) SharesBlocks(call protocol.Call) bool {
 	extents, _ := filesystem.Extents(c.images.find(call.Image).file, protocol.Everywhere)
-	return slices.ContainsFunc(extents, isShared)
+	return slices.ContainsFunc(extents, extent.IsShared)
 }

@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"lunar/datapath/coordinator/internal/extent"
 	"lunar/datapath/coordinator/internal/term"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
@@ -207,7 +208,7 @@ func (im *image) recordUnshared(window layout.Range, extents []layout.Extent) er
 		}
 	}
 	im.mu.Lock()
-	own = slices.DeleteFunc(im.fork.spare.restrict(own), isShared)
+	own = slices.DeleteFunc(im.fork.spare.Restrict(own), extent.IsShared)
 	im.mu.Unlock()
 	if len(own) == 0 {
 		return nil

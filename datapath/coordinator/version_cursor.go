@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 
+	"lunar/datapath/coordinator/internal/catalog"
 	"lunar/datapath/coordinator/internal/chain"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
@@ -15,7 +16,7 @@ import (
 // snapshotVersion names an image of a snapshot by Name, Path, and ID unless that is 0.
 func (c *Coordinator) snapshotVersion(s protocol.Snapshot) versionOpener {
 	return func(ctx context.Context) (*versionCursor, error) {
-		f, st, err := c.snapshots.OpenImage(s.Name, s.Path)
+		f, st, err := c.vol.Snapshots.OpenImage(s.Name, s.Path)
 		if err != nil {
 			return nil, err
 		}
@@ -32,9 +33,9 @@ func (c *Coordinator) snapshotVersion(s protocol.Snapshot) versionOpener {
 // fileVersion names any file. Its blocks that have no place on the disk yet count as data, and as changed.
 func (c *Coordinator) fileVersion(ref FileRef, unchanging bool) versionOpener {
 	return func(ctx context.Context) (*versionCursor, error) {
-		f, st, err := c.tree.OpenImageOrSnapshot(ref.Path)
+		f, st, err := c.vol.Tree.OpenImageOrSnapshot(ref.Path)
 		if err != nil {
-			return nil, explain(ref.Path, "compare", err)
+			return nil, catalog.Explain(ref.Path, "compare", err)
 		}
 		v := &versionCursor{c: c, f: f, id: ref.ID, path: ref.Path, size: st.Size, unchanging: unchanging}
 		if st.ID != ref.ID {
@@ -48,10 +49,10 @@ func (c *Coordinator) fileVersion(ref FileRef, unchanging bool) versionOpener {
 
 // openSnapshot opens the view of a stub, or finishes a plain file of a snapshot.
 func (v *versionCursor) openSnapshot(ctx context.Context, st protocol.Stat) (err error) {
-	if v.view, err = v.c.chains.OpenView(v.f, st); v.view == nil && err == nil {
+	if v.view, err = v.c.vol.Chains.OpenView(v.f, st); v.view == nil && err == nil {
 		err = v.c.completeFile(ctx, v.f, st.ID, false)
 	}
-	return explain(v.path, "compare", err)
+	return catalog.Explain(v.path, "compare", err)
 }
 
 func (v *versionCursor) unlessFailed(err error) (*versionCursor, error) {
@@ -90,9 +91,9 @@ func (v *versionCursor) awaitMap(ctx context.Context) error {
 		return nil
 	}
 	if v.view != nil {
-		return explain(v.path, "compare", v.view.AwaitMaps(ctx))
+		return catalog.Explain(v.path, "compare", v.view.AwaitMaps(ctx))
 	}
-	return explain(v.path, "compare", v.c.loadExtentMap(ctx, v.f))
+	return catalog.Explain(v.path, "compare", v.c.loadExtentMap(ctx, v.f))
 }
 
 // findData is filesystem.Mount.FindData for the version.
@@ -114,14 +115,14 @@ func (v *versionCursor) at(ctx context.Context, r layout.Range) (layout.Extent, 
 	r = r.Intersect(layout.Range{Len: v.end()})
 	if v.view != nil {
 		e, err := v.inView(ctx, r)
-		return e, explain(v.path, "compare", err)
+		return e, catalog.Explain(v.path, "compare", err)
 	}
 	for len(v.window) > 0 && v.window[0].End() <= r.Off {
 		v.window = v.window[1:]
 	}
 	if len(v.window) == 0 {
 		if err := v.readWindow(ctx, r); err != nil {
-			return layout.Extent{}, explain(v.path, "compare", err)
+			return layout.Extent{}, catalog.Explain(v.path, "compare", err)
 		}
 	}
 	return v.window[0], nil
@@ -135,7 +136,7 @@ var errOpaque = fmt.Errorf("%w: the file system does not report the location of 
 
 func (v *versionCursor) inView(ctx context.Context, r layout.Range) (layout.Extent, error) {
 	if v.asked++; v.asked%compareWindow == 0 {
-		v.c.steps.countWindow(v.id)
+		v.c.vol.Steps.CountWindow(v.id)
 		if err := v.c.term.CheckActive(ctx); err != nil {
 			return layout.Extent{}, err
 		}
@@ -148,7 +149,7 @@ func (v *versionCursor) inView(ctx context.Context, r layout.Range) (layout.Exte
 }
 
 func (v *versionCursor) readWindow(ctx context.Context, rest layout.Range) error {
-	extents, front, err := v.c.readExtents(ctx, v.f, rest, compareWindow)
+	extents, front, err := v.c.vol.ReadExtents(ctx, v.f, rest, compareWindow)
 	if err != nil {
 		return err
 	}
@@ -156,7 +157,7 @@ func (v *versionCursor) readWindow(ctx context.Context, rest layout.Range) error
 		return err
 	}
 	if v.read > 0 {
-		v.c.steps.countWindow(v.id)
+		v.c.vol.Steps.CountWindow(v.id)
 	}
 	v.read = front.End()
 	for _, e := range v.window {

@@ -7,6 +7,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"lunar/datapath/coordinator/internal/effect"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
@@ -76,7 +77,7 @@ func (im *image) writeByMode(ctx context.Context, wait changeWait, r layout.Rang
 		made := false
 		held := im.rangeToHold(r)
 		if pages := im.pageRange(held); partial && im.places.has(pages) { // sharing would wait for that lock
-			return im.runInTime(ctx, wait, &protocol.Op{Range: pages}, func() (mappingEffect, error) {
+			return im.runInTime(ctx, wait, &protocol.Op{Range: pages}, func() (effect.Kind, error) {
 				return im.writePartialBlocks(p, r, pages, fua)
 			})
 		}
@@ -106,7 +107,7 @@ func (im *image) writeByMode(ctx context.Context, wait changeWait, r layout.Rang
 			continue
 		case mode == writePartial:
 			held = im.pageRange(held)
-			return im.changeInTime(ctx, remote, held, func() (mappingEffect, error) {
+			return im.changeInTime(ctx, remote, held, func() (effect.Kind, error) {
 				return im.writePartialBlocks(p, r, held, fua)
 			})
 		}
@@ -143,44 +144,44 @@ func (im *image) overwrite(p []byte, off int64, fua bool) error {
 }
 
 // writeExclusive writes p to r. The caller has held, which has the pages of r, exclusively.
-func (im *image) writeExclusive(p []byte, r, held layout.Range, fua bool) (mappingEffect, error) {
+func (im *image) writeExclusive(p []byte, r, held layout.Range, fua bool) (effect.Kind, error) {
 	im.mu.Lock()
 	mode := im.chooseMode(r)
 	im.mu.Unlock()
 	switch mode {
 	case writeInPlace:
-		return effectNone, im.overwrite(p, r.Off, fua)
+		return effect.None, im.overwrite(p, r.Off, fua)
 	case writePartial:
 		return im.writePartialBlocks(p, r, held, fua)
 	}
-	return effectNone, im.writeAndCommit(p, r.Off, held)
+	return effect.None, im.writeAndCommit(p, r.Off, held)
 }
 
 // writePartialBlocks writes p to an unaligned r. The caller has held, which has the pages of r,
 // exclusively. Blocks are read, modified and written back whole, which needs no commit if they are
 // unshared.
-func (im *image) writePartialBlocks(p []byte, r, held layout.Range, fua bool) (mappingEffect, error) {
+func (im *image) writePartialBlocks(p []byte, r, held layout.Range, fua bool) (effect.Kind, error) {
 	blocks := r.Align(im.c.fs.BlockSize())
 	inPlace := im.currentLayout().Is(blocks, layout.State.Writable)
 	if blocks.End() > im.size() || !inPlace {
 		im.recordAllocation(r)
 	}
 	if blocks.End() > im.size() {
-		return effectRemapped, im.writeBuffered(p, r.Off)
+		return effect.Remapped, im.writeBuffered(p, r.Off)
 	}
 	whole := filesystem.AlignedBuffer(int(blocks.Len))
 	if err := im.pread(whole, blocks.Off); err != nil { // r may be about to replace a bad sector
 		if err := im.readAround(whole, blocks.Off, r); err != nil {
-			return effectNone, err
+			return effect.None, err
 		}
 	} else if !inPlace && held == im.pageRange(r) { // there is no unit to fill
-		return effectRemapped, im.writeBuffered(p, r.Off)
+		return effect.Remapped, im.writeBuffered(p, r.Off)
 	}
 	copy(whole[r.Off-blocks.Off:], p)
 	if inPlace {
-		return effectNone, im.overwrite(whole, blocks.Off, fua)
+		return effect.None, im.overwrite(whole, blocks.Off, fua)
 	}
-	return effectNone, im.writeAndCommit(whole, blocks.Off, held)
+	return effect.None, im.writeAndCommit(whole, blocks.Off, held)
 }
 
 // readAround fills p, which begins at off, except for the range r within it.

@@ -19,7 +19,7 @@ func (c *Coordinator) Attribute(_ context.Context, p, name string) (value []byte
 	if err := catalog.CheckAttribute(name); err != nil {
 		return nil, err
 	}
-	err = c.readEntry(p, "read an attribute of", func() error {
+	err = c.vol.ReadEntry(p, "read an attribute of", func() error {
 		value, err = c.fs.ReadXattrs(p, func(f *os.File, buf []byte) (int, error) {
 			return filesystem.GetXattr(f, name, buf)
 		})
@@ -30,7 +30,7 @@ func (c *Coordinator) Attribute(_ context.Context, p, name string) (value []byte
 
 // Attributes lists the names that Attribute takes.
 func (c *Coordinator) Attributes(_ context.Context, p string) (names []string, err error) {
-	err = c.readEntry(p, "list the attributes of", func() error {
+	err = c.vol.ReadEntry(p, "list the attributes of", func() error {
 		all, err := c.fs.ReadXattrs(p, filesystem.ListXattrs)
 		for name := range strings.SplitSeq(string(all), "\x00") {
 			if catalog.CheckAttribute(name) == nil {
