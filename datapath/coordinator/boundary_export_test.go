@@ -4,12 +4,14 @@ import (
 	"context"
 	"fmt"
 	"time"
+
+	"lunar/datapath/coordinator/internal/extentmap"
 )
 
 // Limits of the manual.
 const (
-	MaxMapReads     = maxMapReads
-	ShortMapExtents = shortMapExtents
+	MaxMapReads     = extentmap.MaxReads
+	ShortMapExtents = extentmap.ShortExtents
 	QuickExtents    = quickExtents
 	QuickFiles      = quickFiles
 	MeasureRate     = measureRate
@@ -38,11 +40,7 @@ func (c *Coordinator) CheckDefragmentDue(ctx context.Context, path string) (err 
 }
 
 // RunningMapReads counts the extent maps that are being read.
-func (c *Coordinator) RunningMapReads() int {
-	c.maps.mu.Lock()
-	defer c.maps.mu.Unlock()
-	return len(c.maps.running)
-}
+func (c *Coordinator) RunningMapReads() int { return c.maps.Running() }
 
 // LimitedLayoutMemory returns the bytes that count towards MaxLayoutMemory.
 func LimitedLayoutMemory() int64 { return nodeBudget.layouts.Load() }

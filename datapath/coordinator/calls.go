@@ -55,3 +55,14 @@ func (c *Coordinator) ExchangeStalls(ctx context.Context, node protocol.NodeID, 
 
 // ExpectNoStalls calls term.Term.ExpectNoStalls.
 func (c *Coordinator) ExpectNoStalls(node protocol.NodeID) { c.term.ExpectNoStalls(node) }
+
+// StopMapReads calls extentmap.Reader.StopMapReads.
+func (c *Coordinator) StopMapReads(which MapReadStop) (wait func(ctx context.Context) error) {
+	return c.maps.StopMapReads(which)
+}
+
+// ResumeMapReads calls extentmap.Reader.ResumeMapReads.
+func (c *Coordinator) ResumeMapReads() { c.maps.ResumeMapReads() }
+
+// AwaitedMapReads calls extentmap.Reader.AwaitedMapReads.
+func (c *Coordinator) AwaitedMapReads() []string { return c.maps.AwaitedMapReads() }

@@ -216,10 +216,10 @@ func (c *Coordinator) cleanAllChains(ctx context.Context) error {
 type chainHost struct{ c *Coordinator }
 
 // AwaitMap implements chain.Host.
-func (h chainHost) AwaitMap(ctx context.Context, f *os.File) error { return h.c.loadExtentMap(ctx, f) }
+func (h chainHost) AwaitMap(ctx context.Context, f *os.File) error { return h.c.maps.Load(ctx, f) }
 
 // HasMap implements chain.Host.
-func (h chainHost) HasMap(f *os.File) bool { return h.c.hasExtentMap(f) }
+func (h chainHost) HasMap(f *os.File) bool { return h.c.maps.Has(f) }
 
 // Step implements chain.Host.
 func (h chainHost) Step(ctx context.Context) error {
@@ -240,7 +240,7 @@ func (h chainHost) Remove(ctx context.Context, p string) error {
 	}
 	c.vol.NamesMu.Lock()
 	defer c.vol.NamesMu.Unlock()
-	if err := mounted.UntilDone(func() error { return c.awaitUnlocked(ctx, ids...) }); err != nil {
+	if err := mounted.UntilDone(func() error { return c.maps.AwaitUnlocked(ctx, ids...) }); err != nil {
 		return err
 	}
 	return c.fs.RemoveAll(p)

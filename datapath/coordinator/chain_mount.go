@@ -202,7 +202,7 @@ func (c *Coordinator) endChains(ctx context.Context) {
 		if hurry && budget < extentsPerFile {
 			cancel()
 		}
-		if err != nil || hurry && n+extentsPerFile > budget || !c.hasExtentMap(f) {
+		if err != nil || hurry && n+extentsPerFile > budget || !c.maps.Has(f) {
 			return false
 		}
 		budget -= n + extentsPerFile

@@ -15,13 +15,13 @@ func (c *Coordinator) AwaitExtentMap(ctx context.Context, p string) error {
 		return err
 	}
 	defer f.Close()
-	return c.awaitExtentMap(ctx, f)
+	return c.maps.Await(ctx, f)
 }
 
 // WaitsForMap reports whether a goroutine of this process waits for an extent map where it can be interrupted.
 func (*Coordinator) WaitsForMap() bool {
 	stacks := make([]byte, 1<<20)
-	return bytes.Contains(stacks[:runtime.Stack(stacks, true)], []byte(".awaitMapEvent("))
+	return bytes.Contains(stacks[:runtime.Stack(stacks, true)], []byte(".AwaitEvent("))
 }
 
 // NeedsWriteback reports whether a long read of an image's extent map would have to wait.

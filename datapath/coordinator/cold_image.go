@@ -34,10 +34,10 @@ type warmUp struct {
 // hasMaps reports whether the kernel has the extent maps that the image needs, and does not wait for them.
 func (im *image) hasMaps() bool {
 	if im.view != nil {
-		return im.view.HasMaps(im.c.hasExtentMap)
+		return im.view.HasMaps(im.c.maps.Has)
 	}
 	lacksMaps := func(k *liveClone) bool { return !k.hasMaps() }
-	return im.c.hasExtentMap(im.file) && !slices.ContainsFunc(im.relatedClones(), lacksMaps)
+	return im.c.maps.Has(im.file) && !slices.ContainsFunc(im.relatedClones(), lacksMaps)
 }
 
 // relatedClones returns the clones whose files the image's I/O accesses.
@@ -68,7 +68,7 @@ func (im *image) runningWarmUp() *warmUp {
 				files = append(files, k.target)
 			}
 		}
-		errs := im.c.awaitExtentMaps(im.c.term.Ctx, im, files...)
+		errs := im.c.maps.AwaitAll(im.c.term.Ctx, &im.longWaits, files...)
 		if im.view != nil && errs[0] == nil {
 			errs[0] = im.view.AwaitMaps(im.c.term.Ctx)
 		}
@@ -117,7 +117,7 @@ func (im *image) awaitWarm(ctx context.Context) error {
 		return nil
 	}
 	w := im.runningWarmUp()
-	if err := im.c.awaitMapEvent(ctx, w.done); err != nil {
+	if err := im.c.maps.AwaitEvent(ctx, w.done); err != nil {
 		return err
 	}
 	return w.err
@@ -191,7 +191,7 @@ func (c *Coordinator) enterAdmitted(
 
 // hasMaps reports whether the kernel has the extent maps of both files, and does not wait for them.
 func (k *liveClone) hasMaps() bool {
-	return k.warm.Load() || k.c.hasExtentMap(k.source) && k.c.hasExtentMap(k.target)
+	return k.warm.Load() || k.c.maps.Has(k.source) && k.c.maps.Has(k.target)
 }
 
 // awaitMaps must precede the steps of a clone whose source may be closed. The caller holds no lock.
@@ -199,7 +199,7 @@ func (k *liveClone) awaitMaps(ctx context.Context) error {
 	if k.warm.Load() {
 		return nil
 	}
-	err := cmp.Or(k.c.awaitExtentMaps(ctx, nil, k.source, k.target)...)
+	err := cmp.Or(k.c.maps.AwaitAll(ctx, nil, k.source, k.target)...)
 	if err == nil {
 		k.warm.Store(true)
 	}

@@ -161,7 +161,7 @@ func (a *autoDefragmenter) whyPaused(need int64) string {
 		return "no node reaches the disk"
 	case c.withheld.Load():
 		return "the volume is held"
-	case !c.maps.admits(true):
+	case !c.maps.Admits(true):
 		return "the volume is moving to another node"
 	}
 	if size, free, err := c.fs.Space(); err != nil || free-need < size/100*DefragmentHeadroom {

@@ -15,6 +15,7 @@ import (
 
 	"lunar/datapath/coordinator/internal/effect"
 	"lunar/datapath/coordinator/internal/extent"
+	"lunar/datapath/coordinator/internal/extentmap"
 	"lunar/datapath/coordinator/internal/term"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
@@ -109,7 +110,7 @@ func (p *defragmentPass) isCold(f *os.File) bool {
 		return false
 	}
 	defer x.Close()
-	return isLongRead(x) && !p.a.c.hasExtentMap(f)
+	return extentmap.IsLongRead(x) && !p.a.c.maps.Has(f)
 }
 
 // isDue reports whether a pass is unfinished, or may achieve more than the last pass.
@@ -139,7 +140,7 @@ func (p *defragmentPass) run(ctx context.Context) (err error) {
 	if p.isCold(p.file) {
 		return nil
 	}
-	if err := c.loadExtentMap(ctx, p.file); err != nil {
+	if err := c.maps.Load(ctx, p.file); err != nil {
 		return err
 	}
 	if p.record.next == 0 && !p.begun {
@@ -165,7 +166,7 @@ func (p *defragmentPass) begin(ctx context.Context) (worthwhile bool, err error)
 	}
 	// A reflink flag that cannot be cleared slows writes for good. Only a long read of the extent map is worse.
 	keepsFlag := s.moves && p.Extents-s.joins > maxFlagExtents && p.a.c.fs.LacksReflinkFlag(p.file)
-	if s.joins*10 >= p.Extents && (!keepsFlag || p.Extents > shortMapExtents) {
+	if s.joins*10 >= p.Extents && (!keepsFlag || p.Extents > extentmap.ShortExtents) {
 		p.begun = true
 		return true, nil
 	}

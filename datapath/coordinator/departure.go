@@ -173,7 +173,7 @@ func (c *Coordinator) MarkSuperseded(ctx context.Context, p string, id protocol.
 		if err != nil || !there || found.ID != id {
 			return err
 		}
-		if err := c.awaitUnlocked(ctx, id); err != nil {
+		if err := c.maps.AwaitUnlocked(ctx, id); err != nil {
 			return err
 		}
 		f, _, err := c.fs.OpenImage(p)
@@ -251,12 +251,12 @@ func (t *departureTable) admit(id protocol.ImageID) error {
 	return nil
 }
 
-// admitChange is admit for a change of the inode at p, which first waits as awaitSeals and awaitUnlocked do.
+// admitChange is admit for a change of the inode at p, which first waits as awaitSeals and AwaitUnlocked do.
 func (c *Coordinator) admitChange(ctx context.Context, p string, id protocol.ImageID) error {
 	if err := c.awaitSeals(ctx, p); err != nil {
 		return err
 	}
-	if err := c.awaitUnlocked(ctx, id); err != nil {
+	if err := c.maps.AwaitUnlocked(ctx, id); err != nil {
 		return err
 	}
 	return c.departures.admit(id)

@@ -125,7 +125,7 @@ func (c *Coordinator) visitFile(ctx context.Context, p string, visit func(layout
 		return err
 	}
 	defer func() { _ = f.Close() }()
-	if err := c.loadExtentMap(ctx, f); err != nil {
+	if err := c.maps.Load(ctx, f); err != nil {
 		return err
 	}
 	return c.vol.VisitExtents(ctx, f, layout.MaxSize, visit)

@@ -4,6 +4,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/coordinator/internal/chain"
+	"lunar/datapath/coordinator/internal/extentmap"
 	"lunar/datapath/coordinator/internal/term"
 	"lunar/datapath/filesystem"
 )
@@ -17,6 +18,7 @@ var (
 	ErrDamaged    = chain.ErrDamaged    // of a snapshot; it also matches ErrNotFound
 	ErrUnverified = chain.ErrUnverified // of a copy-before-write snapshot; it also matches ErrDamaged
 
+	ErrCheckStopped  = extentmap.ErrCheckStopped
 	ErrTooManyRanges = filesystem.NewSentinel("the image has too many separate ranges of data or changes", unix.E2BIG)
 )
 

@@ -1,12 +1,8 @@
 package coordinator
 
 import (
-	"context"
-	"os"
-
 	"golang.org/x/sys/unix"
 
-	"lunar/datapath/filesystem"
 	"lunar/datapath/protocol"
 )
 
@@ -21,9 +17,4 @@ func (c *Coordinator) countListedExtents(s *protocol.Stat) {
 		}
 		_ = f.Close()
 	}
-}
-
-// loadExtentMap is awaitExtentMap for work that only reads f, and that must not end the term if f alone is damaged.
-func (c *Coordinator) loadExtentMap(ctx context.Context, f *os.File) error {
-	return filesystem.AsReadError(c.awaitExtentMap(ctx, f))
 }

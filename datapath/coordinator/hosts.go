@@ -1,6 +1,10 @@
 package coordinator
 
-import "lunar/datapath/protocol"
+import (
+	"slices"
+
+	"lunar/datapath/protocol"
+)
 
 // host gives the parts access to the open images. Each part declares the methods that it needs.
 type host struct{ c *Coordinator }
@@ -20,4 +24,16 @@ func (h host) DropHolders(node protocol.NodeID, incarnation uint64) {
 			}
 		})
 	}
+}
+
+func (h host) KeepsMap(id protocol.ImageID) bool {
+	if im := h.c.images.find(id); im != nil && !im.cold.Load() {
+		return true
+	}
+	isWarm := func(k *liveClone) bool { return k != nil && k.warm.Load() }
+	return isWarm(h.c.clones.into(id)) || slices.ContainsFunc(h.c.clones.of(id).all, isWarm)
+}
+
+func (h host) HasLongWait() bool {
+	return slices.ContainsFunc(h.c.images.all(), func(im *image) bool { return im.longWaits.Load() > 0 })
 }

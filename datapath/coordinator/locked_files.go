@@ -2,7 +2,6 @@ package coordinator
 
 import (
 	"context"
-	"os"
 	"slices"
 
 	"lunar/datapath/coordinator/internal/catalog"
@@ -14,23 +13,13 @@ import (
 // meanwhile. The callers in this file hold NamesMu. If a function returns nil, its files are not locked and stay so
 // until NamesMu is released.
 
-// awaitUnlocked returns nil if no extent map of these files is being read. Else it waits as RepeatAfter does.
-func (c *Coordinator) awaitUnlocked(ctx context.Context, ids ...protocol.ImageID) error {
-	for _, id := range ids {
-		if read := c.maps.of(id); read != nil {
-			return c.vol.RepeatAfter(func() error { return c.awaitMapEvent(ctx, read.done) })
-		}
-	}
-	return nil
-}
-
-// awaitRemovable is awaitUnlocked for the files at paths, which are about to be renamed, replaced or removed. It skips
+// awaitRemovable is AwaitUnlocked for the files at paths, which are about to be renamed, replaced or removed. It skips
 // folders, and open images, whose change is refused. It ends a background pass that keeps such a file open.
 func (c *Coordinator) awaitRemovable(ctx context.Context, paths ...string) error {
 	if err := c.yieldDefragmentation(ctx, paths...); err != nil {
 		return err
 	}
-	if c.maps.idle() {
+	if c.maps.Running() == 0 {
 		return nil
 	}
 	var ids []protocol.ImageID
@@ -39,19 +28,19 @@ func (c *Coordinator) awaitRemovable(ctx context.Context, paths ...string) error
 			ids = append(ids, id)
 		}
 	}
-	return c.awaitUnlocked(ctx, ids...)
+	return c.maps.AwaitUnlocked(ctx, ids...)
 }
 
-// awaitSnapshotsAt is awaitUnlocked for the snapshots' files at or below paths, which are about to follow a rename or
+// awaitSnapshotsAt is AwaitUnlocked for the snapshots' files at or below paths, which are about to follow a rename or
 // to be marked as orphans.
 func (c *Coordinator) awaitSnapshotsAt(ctx context.Context, paths ...string) error {
-	if c.maps.idle() {
+	if c.maps.Running() == 0 {
 		return nil
 	}
 	for _, p := range paths {
 		ids, err := c.vol.Snapshots.IDsAt(p)
 		if err == nil {
-			err = c.awaitUnlocked(ctx, ids...)
+			err = c.maps.AwaitUnlocked(ctx, ids...)
 		}
 		if err != nil {
 			return err
@@ -60,7 +49,7 @@ func (c *Coordinator) awaitSnapshotsAt(ctx context.Context, paths ...string) err
 	return nil
 }
 
-// awaitRenamable is awaitUnlocked for all files that a rename changes.
+// awaitRenamable is AwaitUnlocked for all files that a rename changes.
 func (c *Coordinator) awaitRenamable(ctx context.Context, from, to string) error {
 	if err := c.awaitRemovable(ctx, from, to); err != nil {
 		return err
@@ -73,10 +62,10 @@ func (c *Coordinator) awaitOrphans(ctx context.Context, p string) error {
 	return mounted.UntilDone(func() error { return c.awaitSnapshotsAt(ctx, p) })
 }
 
-// awaitSnapshotRemovable is awaitUnlocked for the image p of a snapshot, or for all of its images. An unfinished
+// awaitSnapshotRemovable is AwaitUnlocked for the image p of a snapshot, or for all of its images. An unfinished
 // snapshot also has links to its sources.
 func (c *Coordinator) awaitSnapshotRemovable(ctx context.Context, name, p string) error {
-	if c.maps.idle() {
+	if c.maps.Running() == 0 {
 		return nil
 	}
 	images, _ := c.vol.Snapshots.List(name) // the removal reports an error
@@ -93,19 +82,10 @@ func (c *Coordinator) awaitSnapshotRemovable(ctx context.Context, name, p string
 			}
 		}
 	}
-	return c.awaitUnlocked(ctx, ids...)
+	return c.maps.AwaitUnlocked(ctx, ids...)
 }
 
-// requireExtentMap returns nil if the kernel has the extent map of f. Else it has the map read, and waits as
-// RepeatAfter does.
-func (c *Coordinator) requireExtentMap(ctx context.Context, f *os.File) error {
-	if c.hasExtentMap(f) {
-		return nil
-	}
-	return c.vol.RepeatAfter(func() error { return c.awaitExtentMap(ctx, f) })
-}
-
-// awaitSources is awaitUnlocked for the sources of a snapshot, which get another link. The extent map of a source is
+// awaitSources is AwaitUnlocked for the sources of a snapshot, which get another link. The extent map of a source is
 // needed only if its last page is partial, or if the snapshot is finished under NamesMu.
 func (s *snapshotBuilder) awaitSources(ctx context.Context, paths []string, open snapshotSource) error {
 	for _, p := range paths {
@@ -113,8 +93,8 @@ func (s *snapshotBuilder) awaitSources(ctx context.Context, paths []string, open
 		if err != nil {
 			return catalog.Explain(p, "open", err)
 		}
-		if err = s.c.awaitUnlocked(ctx, st.ID); err == nil && (s.locked && !s.early || st.Size%s.c.fs.PageSize() != 0) {
-			err = s.c.requireExtentMap(ctx, f)
+		if err = s.c.maps.AwaitUnlocked(ctx, st.ID); err == nil && (s.locked && !s.early || st.Size%s.c.fs.PageSize() != 0) {
+			err = s.c.maps.Require(ctx, f)
 		}
 		_ = f.Close()
 		if err != nil {

@@ -95,7 +95,7 @@ func (c *Coordinator) Clone(ctx context.Context, m protocol.Meta, from, to strin
 			return err
 		}
 		defer func() { _ = f.Close() }()
-		if err := c.requireExtentMap(ctx, f); err != nil {
+		if err := c.maps.Require(ctx, f); err != nil {
 			return err
 		}
 		begun := false

@@ -107,7 +107,7 @@ func (c *Coordinator) noteOrigin(p string) {
 	case err != nil:
 	case entry.Mode&unix.S_IFMT == unix.S_IFDIR && !protocol.IsWorkFile(p):
 		c.origins.add(p)
-	case entry.Mode&unix.S_IFMT == unix.S_IFREG && c.maps.of(entry.ID) == nil:
+	case entry.Mode&unix.S_IFMT == unix.S_IFREG && !c.maps.IsReading(entry.ID):
 		if err := c.correctOrigin(f, entry.ID, p); err != nil {
 			c.opts.Log.Debug("cannot record the path of an image", "device", c.dev.Path, "image", p, "err", err)
 		}

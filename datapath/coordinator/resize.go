@@ -55,8 +55,8 @@ func (c *Coordinator) Resize(ctx context.Context, m protocol.Meta, p string, siz
 			return err
 		case m.Retry && done: // keep later changes
 			return filesystem.SyncFile(f)
-		case im == nil && !c.hasExtentMap(f):
-			return c.vol.RepeatAfter(func() error { return c.awaitExtentMap(ctx, f) })
+		case im == nil && !c.maps.Has(f):
+			return c.vol.RepeatAfter(func() error { return c.maps.Await(ctx, f) })
 		case im != nil && im.shrunk != nil:
 			return c.awaitShrinks(ctx, []string{im.name()})
 		case size < st.Size && im != nil:

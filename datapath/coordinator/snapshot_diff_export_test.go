@@ -50,7 +50,7 @@ func (c *Coordinator) MeasureInWindows(groups map[string][]protocol.Snapshot, wi
 
 // StepsAt returns the volume's steps as if it were that time.
 func (c *Coordinator) StepsAt(now time.Time) uint64 {
-	c.countMapReads(now)
+	c.maps.CountSteps(now)
 	return c.vol.Steps.Sum()
 }
 

@@ -132,7 +132,7 @@ func (c *Coordinator) findInTrash(ctx context.Context, trashed protocol.Stat, bl
 		return err
 	}
 	defer func() { _ = f.Close() }()
-	if err := c.loadExtentMap(ctx, f); err != nil {
+	if err := c.maps.Load(ctx, f); err != nil {
 		return err
 	}
 	overlaps := func(e layout.Extent) bool { return blocks.Overlaps(layout.Range{Off: e.DevOff, Len: e.Len}) }

@@ -243,7 +243,7 @@ func (c *Coordinator) completeFile(ctx context.Context, f *os.File, id protocol.
 	if err := checkComplete(f); err != nil {
 		return err
 	}
-	return c.awaitExtentMap(ctx, f)
+	return c.maps.Await(ctx, f)
 }
 
 // finishClones finishes the clones of the image, so that FIEMAP shows all that it shares. The caller

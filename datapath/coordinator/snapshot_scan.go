@@ -210,7 +210,7 @@ func (scan *spaceScan) readFiles(ctx context.Context) error {
 func (scan *spaceScan) readPage(ctx context.Context, file *scannedFile, f *os.File, limit int) error {
 	// The map of an open image stays in memory, and its I/O would make it look cold at every page.
 	if scan.budget == nil && (file.read == 0 || !scan.c.images.isOpen(file.ID)) {
-		if err := scan.c.loadExtentMap(ctx, f); err != nil {
+		if err := scan.c.maps.Load(ctx, f); err != nil {
 			return err
 		}
 	}

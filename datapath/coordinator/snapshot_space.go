@@ -238,7 +238,7 @@ func (c *Coordinator) visitSnapshot(ctx context.Context, s protocol.Snapshot, vi
 	if st.ID != s.ID {
 		return fmt.Errorf("image %s: %w: another file has that name now", s.Path, ErrNotFound)
 	}
-	if err := c.loadExtentMap(ctx, f); err != nil {
+	if err := c.maps.Load(ctx, f); err != nil {
 		return err
 	}
 	return c.vol.VisitPages(ctx, f, s.Size, mounted.ExtentsPerCheck, visit)

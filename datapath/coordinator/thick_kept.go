@@ -268,7 +268,7 @@ func (c *Coordinator) sharedBytes(p string, known *clonedImage) (shared int64, e
 		return st.Size, err
 	}
 	defer func() { _ = f.Close() }()
-	if known.running > 0 || !c.hasExtentMap(f) {
+	if known.running > 0 || !c.maps.Has(f) {
 		return st.Size, nil
 	}
 	rest := layout.Range{Off: known.unshared, Len: max(0, st.Size-known.unshared)}

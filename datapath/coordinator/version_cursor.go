@@ -93,7 +93,7 @@ func (v *versionCursor) awaitMap(ctx context.Context) error {
 	if v.view != nil {
 		return catalog.Explain(v.path, "compare", v.view.AwaitMaps(ctx))
 	}
-	return catalog.Explain(v.path, "compare", v.c.loadExtentMap(ctx, v.f))
+	return catalog.Explain(v.path, "compare", v.c.maps.Load(ctx, v.f))
 }
 
 // findData is filesystem.Mount.FindData for the version.

@@ -1,4 +1,4 @@
-package coordinator
+package extentmap
 
 import (
 	"cmp"
@@ -14,28 +14,25 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/coordinator/internal/catalog"
+	"lunar/datapath/coordinator/internal/mounted"
 	"lunar/datapath/coordinator/internal/term"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/protocol"
 )
 
-// XFS needs seconds or minutes to read the extent map of a fragmented file, and locks the inode meanwhile: see
-// filesystem.ExtentMap. MapBeforeUse: that read runs on a goroutine of its own, and whoever needs the map waits for it
-// with no lock and no range held. A read begins only under NamesMu. So a caller that holds NamesMu and finds no read
-// of a file can link, rename or remove that file without blocking.
-
-// maxMapReads bounds the extent maps that are read at once on a volume. Each takes a thread, and has one request at
+// MaxReads bounds the extent maps that are read at once on a volume. Each takes a thread, and has one request at
 // the disk.
-const maxMapReads = 64
+const MaxReads = 64
 
-// shortMapExtents separates short reads from long reads. XFS needs about 1,200 disk reads for that many extents.
-const shortMapExtents = 1 << 18
+// ShortExtents separates short reads from long reads. XFS needs about 1,200 disk reads for that many extents.
+const ShortExtents = 1 << 18
 
-// AllMapReadsAreLong lets tests treat small files as if they had more than shortMapExtents.
+// AllMapReadsAreLong lets tests treat small files as if they had more than ShortExtents.
 var AllMapReadsAreLong atomic.Bool
 
-func isLongRead(x *filesystem.ExtentMap) bool {
-	return x.Extents > shortMapExtents || AllMapReadsAreLong.Load()
+// IsLongRead reports whether x has more than ShortExtents.
+func IsLongRead(x *filesystem.ExtentMap) bool {
+	return x.Extents > ShortExtents || AllMapReadsAreLong.Load()
 }
 
 // MapReadStop says which reads of extent maps may not begin.
@@ -61,8 +58,20 @@ type mapRead struct {
 	err     error // set before done is closed
 }
 
-// mapReads holds the reads of extent maps that are running.
-type mapReads struct {
+// Users knows the open images and the clones in progress.
+type Users interface {
+	// KeepsMap reports whether a user of the file has had its extent map read, and still keeps the file open.
+	KeepsMap(id protocol.ImageID) bool
+	// HasLongWait reports whether an open image waits for a long read.
+	HasLongWait() bool
+}
+
+// Reader holds the reads of extent maps that are running on a volume.
+type Reader struct {
+	vol   *mounted.Volume
+	fs    *filesystem.Mount
+	term  *term.Term
+	users Users
 	slots chan struct{} // a token for each read
 
 	mu      sync.Mutex // guards the fields below; taken after NamesMu
@@ -76,20 +85,20 @@ type mapReads struct {
 	readEnds map[*mapRead]time.Time // until when each running read counts as progress
 }
 
-func (reads *mapReads) init() {
-	reads.slots = make(chan struct{}, maxMapReads)
-	reads.running = map[protocol.ImageID]*mapRead{}
-	reads.changed = make(chan struct{})
+// NewReader returns the Reader of a volume.
+func NewReader(vol *mounted.Volume, users Users) *Reader {
+	return &Reader{vol: vol, fs: vol.FS, term: vol.Term, users: users, slots: make(chan struct{}, MaxReads),
+		running: map[protocol.ImageID]*mapRead{}, changed: make(chan struct{})}
 }
 
 // nextChange returns a channel that the next call of announce closes.
-func (reads *mapReads) nextChange() <-chan struct{} {
+func (reads *Reader) nextChange() <-chan struct{} {
 	reads.mu.Lock()
 	defer reads.mu.Unlock()
 	return reads.changed
 }
 
-func (reads *mapReads) announce() {
+func (reads *Reader) announce() {
 	reads.mu.Lock()
 	defer reads.mu.Unlock()
 	close(reads.changed)
@@ -97,32 +106,35 @@ func (reads *mapReads) announce() {
 }
 
 // of returns the running read of a file, or nil.
-func (reads *mapReads) of(id protocol.ImageID) *mapRead {
+func (reads *Reader) of(id protocol.ImageID) *mapRead {
 	reads.mu.Lock()
 	defer reads.mu.Unlock()
 	return reads.running[id]
 }
 
-// idle reports whether no read is running.
-func (reads *mapReads) idle() bool {
+// IsReading reports whether the extent map of a file is being read.
+func (reads *Reader) IsReading(id protocol.ImageID) bool { return reads.of(id) != nil }
+
+// Running counts the reads.
+func (reads *Reader) Running() int {
 	reads.mu.Lock()
 	defer reads.mu.Unlock()
-	return len(reads.running) == 0
+	return len(reads.running)
 }
 
-// admits reports whether a read may begin.
-func (reads *mapReads) admits(long bool) bool {
+// Admits reports whether a read may begin.
+func (reads *Reader) Admits(long bool) bool {
 	reads.mu.Lock()
 	defer reads.mu.Unlock()
 	return reads.admitsLocked(long)
 }
 
-func (reads *mapReads) admitsLocked(long bool) bool {
+func (reads *Reader) admitsLocked(long bool) bool {
 	return reads.stopped == stopNoReads || reads.stopped == StopLongReads && !long
 }
 
 // add registers a read, unless such reads are stopped.
-func (reads *mapReads) add(id protocol.ImageID, read *mapRead) bool {
+func (reads *Reader) add(id protocol.ImageID, read *mapRead) bool {
 	reads.mu.Lock()
 	defer reads.mu.Unlock()
 	admitted := reads.admitsLocked(read.long)
@@ -133,7 +145,7 @@ func (reads *mapReads) add(id protocol.ImageID, read *mapRead) bool {
 }
 
 // end frees the slot of a read, and wakes its waiters.
-func (reads *mapReads) end(id protocol.ImageID, read *mapRead, err error) {
+func (reads *Reader) end(id protocol.ImageID, read *mapRead, err error) {
 	reads.mu.Lock()
 	delete(reads.running, id)
 	reads.mu.Unlock()
@@ -143,62 +155,62 @@ func (reads *mapReads) end(id protocol.ImageID, read *mapRead, err error) {
 	reads.announce()
 }
 
-// awaitExtentMap returns nil once the kernel has the extent map of f, which then stays there until f is closed. It
+// Await returns nil once the kernel has the extent map of f, which then stays there until f is closed. It
 // returns at once for a file with few extents. Otherwise the end of ctx or of the term ends the wait, but not the read.
 // The caller is a call of the term or its background work, and holds no lock and no range.
-func (c *Coordinator) awaitExtentMap(ctx context.Context, f *os.File) error {
-	return c.awaitExtentMapFor(ctx, nil, f)
+func (reads *Reader) Await(ctx context.Context, f *os.File) error {
+	return reads.awaitExtentMapFor(ctx, nil, f)
 }
 
-// awaitExtentMapFor is awaitExtentMap on behalf of an open image, which may be nil.
-func (c *Coordinator) awaitExtentMapFor(ctx context.Context, im *image, f *os.File) error {
+// awaitExtentMapFor is Await for an open image, which counts its long waits. longWaits may be nil.
+func (reads *Reader) awaitExtentMapFor(ctx context.Context, longWaits *atomic.Int32, f *os.File) error {
 	for {
-		x, err := c.fs.OpenExtentMap(f)
+		x, err := reads.fs.OpenExtentMap(f)
 		if x == nil {
 			return err
 		}
-		if err := c.awaitMapRead(ctx, im, x); !errors.Is(err, errReadStopped) {
+		if err := reads.awaitMapRead(ctx, longWaits, x); !errors.Is(err, errReadStopped) {
 			return err
 		}
 	}
 }
 
 // awaitMapRead takes x over. It returns errReadStopped when a read that was stopped may be tried again.
-func (c *Coordinator) awaitMapRead(ctx context.Context, im *image, x *filesystem.ExtentMap) (err error) {
-	read, long := c.maps.of(x.ID), isLongRead(x)
-	if read == nil && c.isInMemory(x) {
+func (reads *Reader) awaitMapRead(ctx context.Context, longWaits *atomic.Int32, x *filesystem.ExtentMap) (err error) {
+	read, long := reads.of(x.ID), IsLongRead(x)
+	if read == nil && reads.isInMemory(x) {
 		x.Close()
 		return nil
 	}
-	if im != nil && long {
-		im.longWaits.Add(1)
-		defer im.longWaits.Add(-1)
-		c.maps.announce()
+	if longWaits != nil && long {
+		longWaits.Add(1)
+		defer longWaits.Add(-1)
+		reads.announce()
 	}
 	if read == nil {
-		read, err = c.startMapRead(ctx, x)
+		read, err = reads.startMapRead(ctx, x)
 	} else {
 		x.Close()
 	}
 	if err == nil {
-		if err = c.awaitMapEvent(ctx, read.done); err == nil {
+		if err = reads.AwaitEvent(ctx, read.done); err == nil {
 			err = read.err
 		}
 	}
 	if errors.Is(err, errReadStopped) { // the successor reads the map, unless the handover is called off
-		err = cmp.Or(c.awaitMapState(ctx, func() bool { return c.term.Ctx.Err() == nil && c.maps.admits(long) }), err)
+		err = cmp.Or(reads.awaitMapState(ctx, func() bool { return reads.term.Ctx.Err() == nil && reads.Admits(long) }), err)
 	}
 	return err
 }
 
-// awaitExtentMaps is awaitExtentMapFor for several files at once, and returns the result of each. It skips files that
+// AwaitAll is awaitExtentMapFor for several files at once, and returns the result of each. It skips files that
 // have been closed.
-func (c *Coordinator) awaitExtentMaps(ctx context.Context, im *image, files ...*os.File) []error {
+func (reads *Reader) AwaitAll(ctx context.Context, longWaits *atomic.Int32, files ...*os.File) []error {
 	errs := make([]error, len(files))
 	var all sync.WaitGroup
 	for i, f := range files {
 		all.Go(func() {
-			if err := c.awaitExtentMapFor(ctx, im, f); !errors.Is(err, os.ErrClosed) {
+			if err := reads.awaitExtentMapFor(ctx, longWaits, f); !errors.Is(err, os.ErrClosed) {
 				errs[i] = err
 			}
 		})
@@ -207,64 +219,60 @@ func (c *Coordinator) awaitExtentMaps(ctx context.Context, im *image, files ...*
 	return errs
 }
 
-// hasExtentMap reports whether an access to f would not wait for its extent map. It does not wait either.
-func (c *Coordinator) hasExtentMap(f *os.File) bool {
-	x, err := c.fs.OpenExtentMap(f)
+// Has reports whether an access to f would not wait for its extent map. It does not wait either.
+func (reads *Reader) Has(f *os.File) bool {
+	x, err := reads.fs.OpenExtentMap(f)
 	if x == nil {
 		return err == nil
 	}
 	defer x.Close()
-	return c.maps.of(x.ID) == nil && c.isInMemory(x)
+	return reads.of(x.ID) == nil && reads.isInMemory(x)
 }
 
 // isInMemory reports whether the kernel has an extent map. The kernel often cannot tell for a busy file, so this asks
 // the file's users first.
-func (c *Coordinator) isInMemory(x *filesystem.ExtentMap) bool {
-	if im := c.images.find(x.ID); im != nil && !im.cold.Load() {
-		return true
-	}
-	isWarm := func(k *liveClone) bool { return k != nil && k.warm.Load() }
-	return isWarm(c.clones.into(x.ID)) || slices.ContainsFunc(c.clones.of(x.ID).all, isWarm) || x.InMemory()
+func (reads *Reader) isInMemory(x *filesystem.ExtentMap) bool {
+	return reads.users.KeepsMap(x.ID) || x.InMemory()
 }
 
 // startMapRead waits for a slot and starts the read of x, or returns the read that another caller has started. It
 // takes x over.
-func (c *Coordinator) startMapRead(ctx context.Context, x *filesystem.ExtentMap) (*mapRead, error) {
+func (reads *Reader) startMapRead(ctx context.Context, x *filesystem.ExtentMap) (*mapRead, error) {
 	select {
-	case c.maps.slots <- struct{}{}:
-	case <-c.term.Ctx.Done():
+	case reads.slots <- struct{}{}:
+	case <-reads.term.Ctx.Done():
 		x.Close()
 		return nil, term.ErrEnded
 	case <-ctx.Done():
 		x.Close()
 		return nil, mapWaitError(ctx)
 	}
-	read, started, err := c.startInSlot(x) //nolint:contextcheck // the read outlives its caller
+	read, started, err := reads.startInSlot(x) //nolint:contextcheck // the read outlives its caller
 	if !started {
 		x.Close()
-		<-c.maps.slots
+		<-reads.slots
 	}
 	return read, err
 }
 
 // startInSlot returns errReadStopped if reads are stopped. If started is set, the read owns x and the caller's slot.
-func (c *Coordinator) startInSlot(x *filesystem.ExtentMap) (read *mapRead, started bool, err error) {
-	if read := c.maps.of(x.ID); read != nil {
+func (reads *Reader) startInSlot(x *filesystem.ExtentMap) (read *mapRead, started bool, err error) {
+	if read := reads.of(x.ID); read != nil {
 		return read, false, nil
 	}
 	if err := x.Sync(); err != nil {
 		return nil, false, err
 	}
-	c.vol.NamesMu.Lock()
-	defer c.vol.NamesMu.Unlock()
-	if read := c.maps.of(x.ID); read != nil {
+	reads.vol.NamesMu.Lock()
+	defer reads.vol.NamesMu.Unlock()
+	if read := reads.of(x.ID); read != nil {
 		return read, false, nil
 	}
-	wanted, abandon := context.WithCancel(c.term.Ctx)
-	read = &mapRead{path: x.Path, long: isLongRead(x), abandon: abandon}
+	wanted, abandon := context.WithCancel(reads.term.Ctx)
+	read = &mapRead{path: x.Path, long: IsLongRead(x), abandon: abandon}
 	read.begun = make(chan struct{})
 	read.done = make(chan struct{})
-	if c.term.Ctx.Err() != nil || !c.maps.add(x.ID, read) {
+	if reads.term.Ctx.Err() != nil || !reads.add(x.ID, read) {
 		abandon()
 		return nil, false, errReadStopped
 	}
@@ -282,17 +290,17 @@ func (c *Coordinator) startInSlot(x *filesystem.ExtentMap) (read *mapRead, start
 		err := run()
 		abandon()
 		x.Close()
-		c.maps.end(x.ID, read, err)
+		reads.end(x.ID, read, err)
 	}()
 	return read, true, nil
 }
 
-// awaitMapEvent waits until done is closed, or ctx or the term ends.
-func (c *Coordinator) awaitMapEvent(ctx context.Context, done <-chan struct{}) error {
+// AwaitEvent waits until done is closed, or ctx or the term ends.
+func (reads *Reader) AwaitEvent(ctx context.Context, done <-chan struct{}) error {
 	select {
 	case <-done:
 		return nil
-	case <-c.term.Ctx.Done():
+	case <-reads.term.Ctx.Done():
 		return term.ErrEnded
 	case <-ctx.Done():
 		return mapWaitError(ctx)
@@ -300,13 +308,13 @@ func (c *Coordinator) awaitMapEvent(ctx context.Context, done <-chan struct{}) e
 }
 
 // awaitMapState waits until reached returns true, or ctx or the term ends.
-func (c *Coordinator) awaitMapState(ctx context.Context, reached func() bool) error {
+func (reads *Reader) awaitMapState(ctx context.Context, reached func() bool) error {
 	for {
-		changed := c.maps.nextChange()
+		changed := reads.nextChange()
 		if reached() {
 			return nil
 		}
-		if err := c.awaitMapEvent(ctx, changed); err != nil {
+		if err := reads.AwaitEvent(ctx, changed); err != nil {
 			return err
 		}
 	}
@@ -317,7 +325,7 @@ func mapWaitError(ctx context.Context) error {
 }
 
 // stop prevents further reads, also those that still wait for a writeback, and returns the registered reads.
-func (reads *mapReads) stop(which MapReadStop) (running []*mapRead) {
+func (reads *Reader) stop(which MapReadStop) (running []*mapRead) {
 	reads.mu.Lock()
 	defer reads.mu.Unlock()
 	reads.stopped = max(reads.stopped, which)
@@ -348,38 +356,37 @@ func (read *mapRead) isRunning() bool {
 // image's hosts would wait twice.
 //
 // A running check is stopped too, and always awaited.
-func (c *Coordinator) StopMapReads(which MapReadStop) (wait func(ctx context.Context) error) {
-	running := c.maps.stop(which)
+func (reads *Reader) StopMapReads(which MapReadStop) (wait func(ctx context.Context) error) {
+	running := reads.stop(which)
 	over := func() bool {
-		if c.maps.isInspected() {
+		if reads.isInspected() {
 			return false
 		}
-		return !slices.ContainsFunc(running, (*mapRead).isRunning) ||
-			slices.ContainsFunc(c.images.all(), func(im *image) bool { return im.longWaits.Load() > 0 })
+		return !slices.ContainsFunc(running, (*mapRead).isRunning) || reads.users.HasLongWait()
 	}
 	if over() {
 		return nil
 	}
-	return func(ctx context.Context) error { return c.awaitMapState(ctx, over) }
+	return func(ctx context.Context) error { return reads.awaitMapState(ctx, over) }
 }
 
 // ResumeMapReads undoes StopMapReads, for a handover that was called off.
-func (c *Coordinator) ResumeMapReads() {
-	c.maps.mu.Lock()
-	c.maps.stopped = stopNoReads
-	c.maps.mu.Unlock()
-	c.maps.announce()
+func (reads *Reader) ResumeMapReads() {
+	reads.mu.Lock()
+	reads.stopped = stopNoReads
+	reads.mu.Unlock()
+	reads.announce()
 }
 
 // AwaitedMapReads names the files whose extent maps are still being read after StopMapReads, as users know them
 // and sorted. It only reads memory.
-func (c *Coordinator) AwaitedMapReads() (paths []string) {
-	c.maps.mu.Lock()
-	defer c.maps.mu.Unlock()
-	if c.maps.stopped == stopNoReads {
+func (reads *Reader) AwaitedMapReads() (paths []string) {
+	reads.mu.Lock()
+	defer reads.mu.Unlock()
+	if reads.stopped == stopNoReads {
 		return nil
 	}
-	for _, read := range c.maps.running {
+	for _, read := range reads.running {
 		paths = append(paths, catalog.DisplayPath(read.path))
 	}
 	slices.Sort(paths)
@@ -395,13 +402,13 @@ func (read *mapRead) needsInterrupt() bool {
 	return read.isRunning()
 }
 
-// interruptMapReads ends the reads that would hold up the unmount. Only a shutdown does that, so it first commits
+// Interrupt ends the reads that would hold up the unmount. Only a shutdown does that, so it first commits
 // everything; the next mount replays the log. No call or background work is running any more.
-func (c *Coordinator) interruptMapReads() (err error) {
-	running := c.maps.stop(StopAllReads)
-	if slices.ContainsFunc(running, (*mapRead).needsInterrupt) && !c.term.IsDown() {
-		err = errors.Join(c.fs.Sync(), filesystem.CheckLog(c.fs.Root()), c.Shutdown())
-		c.opts.Log.Warn("file system shut down to interrupt extent map reads", "device", c.dev.Path,
+func (reads *Reader) Interrupt() (err error) {
+	running := reads.stop(StopAllReads)
+	if slices.ContainsFunc(running, (*mapRead).needsInterrupt) && !reads.term.IsDown() {
+		err = errors.Join(reads.fs.Sync(), filesystem.CheckLog(reads.fs.Root()), reads.term.Shutdown())
+		reads.vol.Log.Warn("file system shut down to interrupt extent map reads", "device", reads.vol.Dev.Path,
 			"reads", len(running), "err", err)
 	}
 	for _, read := range running {
