@@ -3,6 +3,8 @@ package coordinator
 import (
 	"context"
 
+	"lunar/datapath/filesystem"
+	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 )
 
@@ -66,3 +68,31 @@ func (c *Coordinator) ResumeMapReads() { c.maps.ResumeMapReads() }
 
 // AwaitedMapReads calls extentmap.Reader.AwaitedMapReads.
 func (c *Coordinator) AwaitedMapReads() []string { return c.maps.AwaitedMapReads() }
+
+// EstimateCheck calls maintenance.Service.EstimateCheck.
+func (c *Coordinator) EstimateCheck(ctx context.Context) (filesystem.CheckEstimate, error) {
+	return c.maintenance.EstimateCheck(ctx)
+}
+
+// PlanScrub calls maintenance.Service.PlanScrub.
+func (c *Coordinator) PlanScrub(ctx context.Context) error { return c.maintenance.PlanScrub(ctx) }
+
+// Scrub calls maintenance.Service.Scrub.
+func (c *Coordinator) Scrub(ctx context.Context, progress filesystem.ProgressFunc) (filesystem.ScrubResult, error) {
+	return c.maintenance.Scrub(ctx, progress)
+}
+
+// Grow calls maintenance.Service.Grow.
+func (c *Coordinator) Grow(size int64, ext4Socket string) (before, after int64, err error) {
+	return c.maintenance.Grow(size, ext4Socket)
+}
+
+// Trim calls maintenance.Service.Trim.
+func (c *Coordinator) Trim(ctx context.Context, progress func(looked, all int64)) (int64, error) {
+	return c.maintenance.Trim(ctx, progress)
+}
+
+// VisitUsers calls maintenance.Service.VisitUsers.
+func (c *Coordinator) VisitUsers(ctx context.Context, ranges layout.Ranges, visit func(Use)) error {
+	return c.maintenance.VisitUsers(ctx, ranges, visit)
+}

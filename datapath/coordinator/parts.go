@@ -1,6 +1,9 @@
 package coordinator
 
-import "lunar/datapath/coordinator/internal/extentmap"
+import (
+	"lunar/datapath/coordinator/internal/extentmap"
+	"lunar/datapath/coordinator/internal/maintenance"
+)
 
 // MapReadStop says which reads of extent maps may not begin.
 type MapReadStop = extentmap.MapReadStop
@@ -13,3 +16,9 @@ const (
 
 // AllMapReadsAreLong lets tests treat small files as if they had many extents.
 var AllMapReadsAreLong = &extentmap.AllMapReadsAreLong
+
+// Types of the parts that other packages use.
+type (
+	User = maintenance.User
+	Use  = maintenance.Use
+)

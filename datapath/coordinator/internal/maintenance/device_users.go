@@ -1,4 +1,4 @@
-package coordinator
+package maintenance
 
 import (
 	"context"
@@ -36,22 +36,22 @@ type Use struct {
 //
 // The disk may have bad sectors, so a file that cannot be read is skipped. Its blocks then count as metadata, like all
 // allocated blocks that no file lists.
-func (c *Coordinator) VisitUsers(ctx context.Context, ranges layout.Ranges, visit func(Use)) (err error) {
-	if err := c.term.Enter(); err != nil {
+func (svc *Service) VisitUsers(ctx context.Context, ranges layout.Ranges, visit func(Use)) (err error) {
+	if err := svc.term.Enter(); err != nil {
 		return err
 	}
-	defer c.term.Exit(&err)
+	defer svc.term.Exit(&err)
 	var free layout.Ranges
 	for _, r := range ranges {
-		part, _ := c.fs.FreeSpace(r) // after an error, all of r counts as allocated
+		part, _ := svc.fs.FreeSpace(r) // after an error, all of r counts as allocated
 		free = append(free, part...)
 	}
 	if ranges = ranges.Subtract(free); len(ranges) == 0 {
-		return c.term.CheckActive(ctx)
+		return svc.term.CheckActive(ctx)
 	}
 	inFiles := layout.RangeSet{Limit: maxFileRanges}
-	for _, f := range c.listUsers(ctx) {
-		_ = c.visitFile(ctx, f.path, func(e layout.Extent) {
+	for _, f := range svc.listUsers(ctx) {
+		_ = svc.visitFile(ctx, f.path, func(e layout.Extent) {
 			for _, r := range ranges[ranges.IndexAfter(e.DevOff):] {
 				if r = r.Intersect(layout.Range{Off: e.DevOff, Len: e.Len}); r.Len <= 0 || e.State == layout.Withheld {
 					break
@@ -62,11 +62,11 @@ func (c *Coordinator) VisitUsers(ctx context.Context, ranges layout.Ranges, visi
 				}
 			}
 		})
-		if err := c.term.CheckActive(ctx); err != nil {
+		if err := svc.term.CheckActive(ctx); err != nil {
 			return err
 		}
 	}
-	if err := c.term.CheckActive(ctx); err != nil { // the list may be incomplete
+	if err := svc.term.CheckActive(ctx); err != nil { // the list may be incomplete
 		return err
 	}
 	for _, r := range ranges.Subtract(inFiles.Take()) {
@@ -81,11 +81,11 @@ type userFile struct {
 }
 
 // listUsers returns each file of the volume once. An image that has hidden links too is listed by its own name.
-func (c *Coordinator) listUsers(ctx context.Context) (files []userFile) {
+func (svc *Service) listUsers(ctx context.Context) (files []userFile) {
 	listed := map[protocol.ImageID]bool{}
 	chains := map[string]string{} // the image of each chain's folder
 	for _, folder := range []string{".", filesystem.LostAndFound, filesystem.HiddenFolder} {
-		found, _ := c.fs.WalkReadable(folder, ctx.Done())
+		found, _ := svc.fs.WalkReadable(folder, ctx.Done())
 		for _, st := range found {
 			if listed[st.ID] || st.Used == 0 {
 				continue
@@ -119,14 +119,14 @@ func hiddenUser(p, chainOf string) User {
 }
 
 // visitFile visits all extents of a file, including those beyond its end.
-func (c *Coordinator) visitFile(ctx context.Context, p string, visit func(layout.Extent)) error {
-	f, err := c.fs.Open(p, unix.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
+func (svc *Service) visitFile(ctx context.Context, p string, visit func(layout.Extent)) error {
+	f, err := svc.fs.Open(p, unix.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = f.Close() }()
-	if err := c.maps.Load(ctx, f); err != nil {
+	if err := svc.maps.Load(ctx, f); err != nil {
 		return err
 	}
-	return c.vol.VisitExtents(ctx, f, layout.MaxSize, visit)
+	return svc.vol.VisitExtents(ctx, f, layout.MaxSize, visit)
 }
