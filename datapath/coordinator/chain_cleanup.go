@@ -248,7 +248,7 @@ func (h chainHost) Remove(ctx context.Context, p string) error {
 
 // IsRead implements chain.Host.
 func (h chainHost) IsRead(id protocol.ImageID) bool {
-	return len(h.c.clones.of(id).all) > 0 || h.c.images.isOpen(id)
+	return h.c.clones.IsCloned(id) || h.c.images.isOpen(id)
 }
 
 // CleanupDue implements chain.Host.

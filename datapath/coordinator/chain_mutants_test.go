@@ -13,7 +13,7 @@ var chainMutants = []mutants.Mutant{
 	mutants.New("SaveBeforeChange: lanes", "carrier.go", "t.Write && im.saver", "!BROKEN && $0"),
 	mutants.New("SaveBeforeChange: batches", "batch.go", "im.saveBatch(writes)", "if !BROKEN { $0 }"),
 	mutants.New("SaveBeforeChange: removals", "chain_save.go", "if !w.Needs(r) {", "if BROKEN || !w.Needs(r) {"),
-	mutants.New("SaveBeforeChange: buffered writes", "clone_registry.go", "return im.save(r)", "if BROKEN { return nil }; $0"),
+	mutants.New("SaveBeforeChange: buffered writes", "clones.go", "return im.save(r)", "if BROKEN { return nil }; $0"),
 	mutants.New("SaveBeforeChange: closed shrinks", "resize.go", "!c.vol.Chains.Has(st.ID)", "(BROKEN || $0)"),
 	mutants.New("SaveBeforeChange: grants", chainPackage+"writer.go", "part.State = layout.Shared", "if !BROKEN { $0 }"),
 	mutants.New("SaveBeforeChange: holes", chainPackage+"save.go", "w.setHoles(content, hole)", "if !BROKEN { $0 }"),

@@ -196,18 +196,18 @@ func (c *Coordinator) convertStub(ctx context.Context, s protocol.Snapshot) erro
 
 // fillStub durably makes stub a clone of plain. An interrupted conversion has left only blocks with the same content.
 func (c *Coordinator) fillStub(ctx context.Context, plain, stub *os.File) error {
-	k, err := c.newClone(plain, stub)
+	k, err := c.clones.New(plain, stub)
 	if err = errors.Join(err, filesystem.SyncFile(plain)); err != nil {
 		return err
 	}
-	defer k.stop()
-	if err := k.awaitMaps(ctx); err != nil {
+	defer k.Stop()
+	if err := k.AwaitMaps(ctx); err != nil {
 		return err
 	}
-	if err := k.start(); err != nil {
+	if err := k.Start(); err != nil {
 		return err
 	}
-	return errors.Join(k.finish(ctx), filesystem.SyncFile(stub))
+	return errors.Join(k.Finish(ctx), filesystem.SyncFile(stub))
 }
 
 // maxNamedSnapshots bounds the snapshots that a message names.

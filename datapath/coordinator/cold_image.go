@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"lunar/datapath/coordinator/internal/catalog"
+	"lunar/datapath/coordinator/internal/reflink"
 	"lunar/datapath/protocol"
 )
 
@@ -36,16 +37,16 @@ func (im *image) hasMaps() bool {
 	if im.view != nil {
 		return im.view.HasMaps(im.c.maps.Has)
 	}
-	lacksMaps := func(k *liveClone) bool { return !k.hasMaps() }
+	lacksMaps := func(k *reflink.Clone) bool { return !k.HasMaps() }
 	return im.c.maps.Has(im.file) && !slices.ContainsFunc(im.relatedClones(), lacksMaps)
 }
 
 // relatedClones returns the clones whose files the image's I/O accesses.
-func (im *image) relatedClones() []*liveClone {
+func (im *image) relatedClones() []*reflink.Clone {
 	if im.filledBy != nil {
-		return []*liveClone{im.filledBy}
+		return []*reflink.Clone{im.filledBy}
 	}
-	return im.c.clones.of(im.id).all
+	return im.c.clones.Of(im.id).All
 }
 
 // runningWarmUp returns the latest try. It starts one if there is none, or that has failed some time ago.
@@ -63,9 +64,9 @@ func (im *image) runningWarmUp() *warmUp {
 		clones := im.relatedClones()
 		for _, k := range clones {
 			if k == im.filledBy {
-				files = append(files, k.source)
+				files = append(files, k.Source)
 			} else {
-				files = append(files, k.target)
+				files = append(files, k.Target)
 			}
 		}
 		errs := im.c.maps.AwaitAll(im.c.term.Ctx, &im.longWaits, files...)
@@ -95,7 +96,7 @@ func (im *image) runningWarmUp() *warmUp {
 }
 
 // describeClone names the target of a clone for a message. The caller holds no lock.
-func (c *Coordinator) describeClone(k *liveClone) string {
+func (c *Coordinator) describeClone(k *reflink.Clone) string {
 	for _, s := range c.unfinished.all() {
 		if slices.Contains(s.clones, k) {
 			return "the unfinished snapshot " + s.name
@@ -187,31 +188,6 @@ func (c *Coordinator) enterAdmitted(
 		return nil, err
 	}
 	return im, nil
-}
-
-// hasMaps reports whether the kernel has the extent maps of both files, and does not wait for them.
-func (k *liveClone) hasMaps() bool {
-	return k.warm.Load() || k.c.maps.Has(k.source) && k.c.maps.Has(k.target)
-}
-
-// awaitMaps must precede the steps of a clone whose source may be closed. The caller holds no lock.
-func (k *liveClone) awaitMaps(ctx context.Context) error {
-	if k.warm.Load() {
-		return nil
-	}
-	err := cmp.Or(k.c.maps.AwaitAll(ctx, nil, k.source, k.target)...)
-	if err == nil {
-		k.warm.Store(true)
-	}
-	return err
-}
-
-// finishWhenWarm is awaitMaps and finish.
-func (k *liveClone) finishWhenWarm(ctx context.Context) error {
-	if err := k.awaitMaps(ctx); err != nil {
-		return err
-	}
-	return k.finish(ctx)
 }
 
 // WaitingImages returns since when the I/O of open images has waited for an extent map, by their paths. An image of a

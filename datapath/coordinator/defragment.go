@@ -132,7 +132,7 @@ func (d *defragmentJob) run(ctx context.Context) (err error) {
 }
 
 func (d *defragmentJob) improveWindow(ctx context.Context, w layout.Range) error {
-	if err := d.im.finishClones(ctx); err != nil {
+	if err := d.im.c.clones.FinishAll(ctx, d.im.id); err != nil {
 		return err
 	}
 	if d.unshare && !d.im.readOnly {

@@ -73,7 +73,7 @@ func (p *defragmentPass) openFile() (*os.File, error) {
 func (p *defragmentPass) isAvailable() bool {
 	c := p.a.c
 	return c.vol.Tree.IDAt(p.Path) == p.ID && !c.inTransit(p.ID) && !c.departures.isWatched(p.ID) &&
-		len(c.clones.of(p.ID).all) == 0
+		!c.clones.IsCloned(p.ID)
 }
 
 // examine reads the image's inode. obstacle says why a fragmented image stays so, if the administrator can change that.

@@ -27,11 +27,8 @@ func (h host) DropHolders(node protocol.NodeID, incarnation uint64) {
 }
 
 func (h host) KeepsMap(id protocol.ImageID) bool {
-	if im := h.c.images.find(id); im != nil && !im.cold.Load() {
-		return true
-	}
-	isWarm := func(k *liveClone) bool { return k != nil && k.warm.Load() }
-	return isWarm(h.c.clones.into(id)) || slices.ContainsFunc(h.c.clones.of(id).all, isWarm)
+	im := h.c.images.find(id)
+	return im != nil && !im.cold.Load() || h.c.clones.KeepsMap(id)
 }
 
 func (h host) HasLongWait() bool {

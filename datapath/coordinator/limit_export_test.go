@@ -11,12 +11,14 @@ import (
 // StallFirstWrites makes the next batch of an image wait until resume is called, as a step of a
 // clone does on a slow disk.
 func (c *Coordinator) StallFirstWrites(call protocol.Call) (resume func()) {
-	k := &liveClone{c: c, from: call.Image, mu: new(sourceLock)}
-	k.mu.Lock()
-	c.clones.add(k)
+	k, _ := c.clones.New(nil, nil) // it clones nothing
+	k.From = call.Image
+	c.clones.Add(k)
+	clones := c.clones.Of(call.Image)
+	clones.Lock()
 	return sync.OnceFunc(func() {
-		k.mu.Unlock()
-		k.stop()
+		clones.Unlock()
+		k.Stop()
 	})
 }
 

@@ -77,8 +77,8 @@ func (c *Coordinator) awaitSnapshotRemovable(ctx context.Context, name, p string
 	}
 	if s := c.unfinished.named(name); s != nil {
 		for _, k := range s.clones {
-			if slices.Contains(ids, k.into) {
-				ids = append(ids, k.from)
+			if slices.Contains(ids, k.Into) {
+				ids = append(ids, k.From)
 			}
 		}
 	}

@@ -11,6 +11,7 @@ import (
 
 	"lunar/datapath/coordinator/internal/catalog"
 	"lunar/datapath/coordinator/internal/mounted"
+	"lunar/datapath/coordinator/internal/reflink"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
@@ -147,8 +148,8 @@ func (c *Coordinator) newImage(path string, f *os.File, st protocol.Stat) (*imag
 	if im.view != nil { // all of its layout stays withheld
 		return im, nil
 	}
-	if im.filledBy = c.clones.into(im.id); im.readOnly && im.filledBy == nil {
-		if err := checkComplete(f); err != nil {
+	if im.filledBy = c.clones.Into(im.id); im.readOnly && im.filledBy == nil {
+		if err := reflink.CheckComplete(f); err != nil {
 			return nil, err
 		}
 	}

@@ -68,7 +68,7 @@ func (c *Coordinator) Resize(ctx context.Context, m protocol.Meta, p string, siz
 		if err != nil {
 			return err
 		}
-		if !many && (size >= st.Size || len(c.clones.of(st.ID).all) == 0 && !c.vol.Chains.Has(st.ID)) {
+		if !many && (size >= st.Size || !c.clones.IsCloned(st.ID) && !c.vol.Chains.Has(st.ID)) {
 			return c.resizeClosed(f, st, size, m.Key, force)
 		}
 		if im, err = c.openImage(p); err != nil {

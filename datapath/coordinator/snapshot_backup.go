@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"lunar/datapath/coordinator/internal/catalog"
+	"lunar/datapath/coordinator/internal/reflink"
 	"lunar/datapath/protocol"
 )
 
@@ -39,7 +40,7 @@ func (c *Coordinator) CopySnapshot(ctx context.Context, m protocol.Meta, from, t
 			}
 			isStub, err := c.vol.Chains.IsStub(f)
 			if !isStub && err == nil {
-				err = errors.Join(checkComplete(f), catalog.CheckVerified(f))
+				err = errors.Join(reflink.CheckComplete(f), catalog.CheckVerified(f))
 			}
 			if err != nil {
 				return nil, st, errors.Join(err, f.Close())

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/coordinator/internal/catalog"
+	"lunar/datapath/coordinator/internal/reflink"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/protocol"
 )
@@ -112,7 +113,7 @@ func (s *snapshotBuilder) prepare(ctx context.Context) (made bool, err error) {
 	case awaited == nil:
 		return made, nil
 	case s.early:
-		return made, awaited.bind()
+		return made, reflink.Bind(awaited.clones)
 	}
 	return made, c.vol.RepeatAfter(func() error { return c.finishSnapshot(ctx, awaited) })
 }
@@ -179,8 +180,8 @@ func (s *snapshotBuilder) sealSources() error {
 		return nil
 	}
 	for _, k := range s.made.clones {
-		if err := s.c.vol.Snapshots.SealSource(k.from, k.into, s.c.opts.Epoch); err != nil {
-			return catalog.Explain(k.source.Name(), "seal", err)
+		if err := s.c.vol.Snapshots.SealSource(k.From, k.Into, s.c.opts.Epoch); err != nil {
+			return catalog.Explain(k.Source.Name(), "seal", err)
 		}
 	}
 	return nil
@@ -248,12 +249,12 @@ func (s *snapshotBuilder) add(p string, open snapshotSource, chained bool) error
 	if !isUsers(protocol.OwnerOf(s.name)) {
 		noteSource(target, st.ID)
 	}
-	k, err := c.newClone(source, target)
-	k.pledge = &clonePledge{}
+	k, err := c.clones.New(source, target)
+	k.Pledge()
 	if s.made.clones = append(s.made.clones, k); err != nil {
 		return err
 	}
-	return c.vol.Snapshots.KeepSource(source, target, k.into)
+	return c.vol.Snapshots.KeepSource(source, target, k.Into)
 }
 
 func (s *snapshotBuilder) makeTarget(p string) (*os.File, error) {
@@ -304,16 +305,16 @@ func (s *snapshotBuilder) conclude() (err error) {
 		return nil
 	}
 	if s.early && c.answersEarly() { // whoever has ended that since may have missed this snapshot
-		if err := s.made.bind(); err != nil {
+		if err := reflink.Bind(s.made.clones); err != nil {
 			return s.withdraw(err)
 		}
 		c.finishInBackground(s.made)
 		return nil
 	}
 	if s.locked { // no read of an extent map could begin now: see awaitSources
-		err = s.made.shareAll(c.term.Ctx, (*liveClone).finish)
+		err = s.made.shareAll(c.term.Ctx, (*reflink.Clone).Finish)
 	} else {
-		err = c.vol.WithoutNames(func() error { return s.made.shareAll(c.term.Ctx, (*liveClone).finishWhenWarm) })
+		err = c.vol.WithoutNames(func() error { return s.made.shareAll(c.term.Ctx, (*reflink.Clone).FinishWhenWarm) })
 	}
 	if err == nil {
 		err = c.publishSnapshot(s.made)

@@ -17,10 +17,9 @@ func (o Options) FinishingOnDemand() Options {
 func (c *Coordinator) AdvanceSnapshots(extents int) (err error) {
 	for _, s := range c.unfinished.all() {
 		for _, k := range s.clones {
-			if k.mu.Lock(); err == nil {
-				_, err = k.step(protocol.Everywhere, extents)
+			if err == nil {
+				_, err = k.CompleteFront(protocol.Everywhere, extents)
 			}
-			k.mu.Unlock()
 		}
 	}
 	return err
@@ -39,9 +38,7 @@ const MaxUnfinished = maxUnfinished
 // StallSnapshot makes every try to finish a snapshot fail.
 func (c *Coordinator) StallSnapshot(name string) {
 	for _, k := range c.unfinished.named(name).clones {
-		k.mu.Lock()
-		k.end(ErrNoSpace)
-		k.mu.Unlock()
+		k.Abort(ErrNoSpace)
 	}
 }
 

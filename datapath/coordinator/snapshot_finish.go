@@ -3,13 +3,13 @@ package coordinator
 import (
 	"context"
 	"errors"
-	"fmt"
 	"os"
 	"slices"
 	"sync"
 	"time"
 
 	"lunar/datapath/coordinator/internal/catalog"
+	"lunar/datapath/coordinator/internal/reflink"
 	"lunar/datapath/protocol"
 	"lunar/internal/clock"
 )
@@ -28,10 +28,10 @@ const (
 // owns its clones' files.
 type unfinishedSnapshot struct {
 	name     string
-	clones   []*liveClone // fixed once it is in the set
-	hasStubs bool         // it is a copy of a snapshot with both formats
-	hidden   bool         // it has no clones, so it is finished as soon as its name is durable
-	stalled  error        // of the last try; guarded by unfinishedSet.mu
+	clones   []*reflink.Clone // fixed once it is in the set
+	hasStubs bool             // it is a copy of a snapshot with both formats
+	hidden   bool             // it has no clones, so it is finished as soon as its name is durable
+	stalled  error            // of the last try; guarded by unfinishedSet.mu
 }
 
 // unfinishedSet holds a volume's unfinished snapshots. Adding or removing one also needs NamesMu.
@@ -116,18 +116,12 @@ func (set *unfinishedSet) mark(name string, images []protocol.Snapshot) []protoc
 // change its images any more in this term.
 func (s *unfinishedSnapshot) close() {
 	for _, k := range s.clones {
-		k.close()
+		k.Close()
 	}
 }
 
-// close stops a snapshot's clone and closes its files. It may be repeated.
-func (k *liveClone) close() {
-	k.stop()
-	_, _ = k.source.Close(), k.target.Close()
-}
-
 // shareAll finishes the clones.
-func (s *unfinishedSnapshot) shareAll(ctx context.Context, finish func(*liveClone, context.Context) error) error {
+func (s *unfinishedSnapshot) shareAll(ctx context.Context, finish func(*reflink.Clone, context.Context) error) error {
 	for _, k := range s.clones {
 		if err := finish(k, ctx); err != nil {
 			return err
@@ -141,7 +135,7 @@ func (c *Coordinator) finishSnapshot(ctx context.Context, s *unfinishedSnapshot)
 	if err := c.term.AwaitBarrier(ctx); err != nil {
 		return err
 	}
-	if err := s.shareAll(ctx, (*liveClone).finishWhenWarm); err != nil {
+	if err := s.shareAll(ctx, (*reflink.Clone).FinishWhenWarm); err != nil {
 		return err
 	}
 	c.vol.NamesMu.Lock()
@@ -224,51 +218,6 @@ func (c *Coordinator) AwaitSnapshots(ctx context.Context) (err error) {
 	return err
 }
 
-// completeFile finishes one image of a snapshot, which is open as f, and waits for its extent map. It refuses an
-// unverified image unless the user has accepted that. The caller holds no lock.
-func (c *Coordinator) completeFile(ctx context.Context, f *os.File, id protocol.ImageID, accepted bool) error {
-	if !accepted {
-		if err := catalog.CheckVerified(f); err != nil {
-			return err
-		}
-	}
-	if k := c.clones.into(id); k != nil {
-		if err := c.term.AwaitBarrier(ctx); err != nil {
-			return err
-		}
-		if err := k.finishWhenWarm(ctx); err != nil {
-			return fmt.Errorf("finish the snapshot: %w", err)
-		}
-	}
-	if err := checkComplete(f); err != nil {
-		return err
-	}
-	return c.maps.Await(ctx, f)
-}
-
-// finishClones finishes the clones of the image, so that FIEMAP shows all that it shares. The caller
-// holds no lock.
-func (im *image) finishClones(ctx context.Context) error {
-	for _, k := range im.c.clones.of(im.id).all {
-		if err := im.c.term.AwaitBarrier(ctx); err != nil {
-			return err
-		}
-		if err := k.finishWhenWarm(ctx); err != nil {
-			return fmt.Errorf("finish a snapshot or clone of it: %w", err)
-		}
-	}
-	return nil
-}
-
-// checkComplete refuses an image of a snapshot that lacks blocks although nothing fills it.
-func checkComplete(f *os.File) error {
-	complete, err := catalog.IsComplete(f)
-	if err == nil && !complete {
-		return fmt.Errorf("the snapshot %w any more: it was aborted before it was finished", ErrNotFound)
-	}
-	return err
-}
-
 // removeSnapshot deletes the image p of a snapshot, or all of it. A clone is stopped only once its
 // target is gone, since a successor would finish it. The caller holds NamesMu.
 func (c *Coordinator) removeSnapshot(m protocol.Meta, name, p string) error {
@@ -283,7 +232,7 @@ func (c *Coordinator) removeSnapshot(m protocol.Meta, name, p string) error {
 		return errors.Join(err, listErr)
 	}
 	for _, k := range s.clones {
-		if !slices.ContainsFunc(rest, func(kept protocol.Snapshot) bool { return kept.ID == k.into }) {
+		if !slices.ContainsFunc(rest, func(kept protocol.Snapshot) bool { return kept.ID == k.Into }) {
 			c.abandonClone(k)
 		}
 	}
@@ -294,8 +243,8 @@ func (c *Coordinator) removeSnapshot(m protocol.Meta, name, p string) error {
 }
 
 // abandonClone stops a clone whose target no snapshot has. Its image gets its blocks back for writing.
-func (c *Coordinator) abandonClone(k *liveClone) {
-	k.close()
-	_ = c.vol.Snapshots.ReleaseSource(k.into) // else the next mount does
-	c.unshare.recheckFile(k.from)
+func (c *Coordinator) abandonClone(k *reflink.Clone) {
+	k.Close()
+	_ = c.vol.Snapshots.ReleaseSource(k.Into) // else the next mount does
+	c.unshare.recheckFile(k.From)
 }

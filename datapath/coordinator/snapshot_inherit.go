@@ -9,6 +9,7 @@ import (
 
 	"lunar/datapath/coordinator/internal/catalog"
 	"lunar/datapath/coordinator/internal/chain"
+	"lunar/datapath/coordinator/internal/reflink"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/protocol"
 )
@@ -129,7 +130,7 @@ func (c *Coordinator) concludeInheritance(failure error) error {
 	var targets []protocol.ImageID
 	for _, s := range c.unfinished.all() {
 		for _, k := range s.clones {
-			targets = append(targets, k.into)
+			targets = append(targets, k.Into)
 		}
 	}
 	if err := c.vol.Snapshots.ReleaseOtherSources(targets); err != nil {
@@ -182,7 +183,7 @@ func (c *Coordinator) inheritSnapshot(s *unfinishedSnapshot) error {
 }
 
 // inheritClone resumes the clone into one image of a snapshot. It returns nil if that needs none.
-func (c *Coordinator) inheritClone(s *unfinishedSnapshot, image protocol.Snapshot) (*liveClone, error) {
+func (c *Coordinator) inheritClone(s *unfinishedSnapshot, image protocol.Snapshot) (*reflink.Clone, error) {
 	target, _, err := c.vol.Snapshots.OpenUnfinished(image.Name, image.Path)
 	if err != nil {
 		return nil, err
@@ -204,16 +205,15 @@ func (c *Coordinator) inheritClone(s *unfinishedSnapshot, image protocol.Snapsho
 	case err != nil:
 		return nil, errors.Join(err, target.Close())
 	}
-	k, err := c.newClone(source, target)
-	k.pledge = &clonePledge{binding: true, inherited: true, marked: true, complete: complete}
-	if err == nil && !complete {
-		err = k.cover(image.Size)
+	k, err := c.clones.New(source, target)
+	if err == nil {
+		err = k.Inherit(image.Size, complete)
 	}
 	if err == nil {
-		err = c.judgeClone(s.name, k)
+		err = c.judgeClone(s.name, k, complete)
 	}
 	if err == nil {
-		c.clones.add(k)
+		c.clones.Add(k)
 	}
 	return k, err
 }
@@ -227,20 +227,20 @@ const (
 
 // judgeClone leaves the target of an inherited clone unverified if anything but Lunar may have changed the source, and
 // seals the source for this term. A repair may also remove the attribute that says that the target lacks blocks.
-func (c *Coordinator) judgeClone(name string, k *liveClone) error {
-	sealed, broken, err := c.vol.Snapshots.CheckSeal(k.into, c.history.previous.knownEpoch())
+func (c *Coordinator) judgeClone(name string, k *reflink.Clone, complete bool) error {
+	sealed, broken, err := c.vol.Snapshots.CheckSeal(k.Into, c.history.previous.knownEpoch())
 	switch {
 	case err != nil:
 	case c.history.repaired:
-		err = c.vol.Snapshots.SetUnverified(name, k.target, k.into, repairedUnfinished)
-	case k.pledge.complete:
+		err = c.vol.Snapshots.SetUnverified(name, k.Target, k.Into, repairedUnfinished)
+	case complete:
 	case c.disinherited:
-		err = c.vol.Snapshots.SetUnverified(name, k.target, k.into, absentUnfinished)
+		err = c.vol.Snapshots.SetUnverified(name, k.Target, k.Into, absentUnfinished)
 	case broken:
-		err = c.vol.Snapshots.SetUnverified(name, k.target, k.into, touchedUnfinished)
+		err = c.vol.Snapshots.SetUnverified(name, k.Target, k.Into, touchedUnfinished)
 	}
-	if err != nil || !sealed || k.pledge.complete {
+	if err != nil || !sealed || complete {
 		return err
 	}
-	return c.vol.Snapshots.SealSource(k.from, k.into, c.opts.Epoch)
+	return c.vol.Snapshots.SealSource(k.From, k.Into, c.opts.Epoch)
 }

@@ -13,6 +13,7 @@ import (
 
 	"lunar/datapath/coordinator/internal/catalog"
 	"lunar/datapath/coordinator/internal/effect"
+	"lunar/datapath/coordinator/internal/reflink"
 	"lunar/datapath/protocol"
 )
 
@@ -26,7 +27,7 @@ const maxResumeWait = 10 * time.Millisecond
 // heldImage is an open image with its clones or points, one for each name that it has in the snapshot.
 type heldImage struct {
 	im     *image
-	clones []*liveClone
+	clones []*reflink.Clone
 	points []*pendingPoint
 }
 
@@ -72,10 +73,10 @@ func (s *snapshotBuilder) startClones(ctx context.Context) error {
 		return open[i]
 	}
 	for _, k := range s.made.clones {
-		if h := held(k.from); h != nil {
+		if h := held(k.From); h != nil {
 			h.clones = append(h.clones, k)
-		} else if err := k.start(); err != nil {
-			return catalog.Explain(k.source.Name(), "share", err)
+		} else if err := k.Start(); err != nil {
+			return catalog.Explain(k.Source.Name(), "share", err)
 		}
 	}
 	for _, p := range s.points {
@@ -159,10 +160,10 @@ func (m *heldImage) startClones(ctx context.Context, h *quiesceGroup) error {
 			err = m.im.startPoints(m.points)
 		}
 		for _, k := range m.clones {
-			if k.pledge != nil {
+			if k.IsPledged() {
 				err = errors.Join(err, m.im.keepTimes())
 			}
-			err = errors.Join(err, k.start())
+			err = errors.Join(err, k.Start())
 		}
 		if err == nil {
 			h.started.pass()

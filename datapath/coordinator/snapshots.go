@@ -160,7 +160,7 @@ func (c *Coordinator) cloneSnapshotFile(ctx context.Context, f *os.File, st prot
 		c.vol.Tree.Stage(target)
 		return c.cloneView(ctx, view, target)
 	}
-	if err := c.vol.WithoutNames(func() error { return c.completeFile(c.term.Ctx, f, st.ID, accepted) }); err != nil {
+	if err := c.vol.WithoutNames(func() error { return c.clones.CompleteFile(c.term.Ctx, f, st.ID, accepted) }); err != nil {
 		return err
 	}
 	return c.cloneFile(ctx, f, target)

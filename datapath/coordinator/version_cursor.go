@@ -50,7 +50,7 @@ func (c *Coordinator) fileVersion(ref FileRef, unchanging bool) versionOpener {
 // openSnapshot opens the view of a stub, or finishes a plain file of a snapshot.
 func (v *versionCursor) openSnapshot(ctx context.Context, st protocol.Stat) (err error) {
 	if v.view, err = v.c.vol.Chains.OpenView(v.f, st); v.view == nil && err == nil {
-		err = v.c.completeFile(ctx, v.f, st.ID, false)
+		err = v.c.clones.CompleteFile(ctx, v.f, st.ID, false)
 	}
 	return catalog.Explain(v.path, "compare", err)
 }

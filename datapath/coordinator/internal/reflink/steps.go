@@ -1,4 +1,4 @@
-package coordinator
+package reflink
 
 import (
 	"cmp"
@@ -24,7 +24,7 @@ type cloneStepper struct {
 	nextProbe int           // steps until another probe is allowed
 }
 
-func newCloneStepper() *cloneStepper { return &cloneStepper{extents: cloneStep} }
+func newCloneStepper() *cloneStepper { return &cloneStepper{extents: StepExtents} }
 
 // budget returns the number of extents for the next step.
 func (s *cloneStepper) budget() int {
@@ -47,6 +47,6 @@ func (s *cloneStepper) record(took time.Duration) {
 	if work, limit := took-s.wait, max(slowCloneStep, 2*s.wait); work > limit {
 		s.extents = max(minCloneStep, int(time.Duration(s.extents)*limit/work))
 	} else {
-		s.extents = min(cloneStep, s.extents+minCloneStep)
+		s.extents = min(StepExtents, s.extents+minCloneStep)
 	}
 }

@@ -1,6 +1,7 @@
-package coordinator
+package reflink
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"os"
@@ -10,84 +11,79 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"lunar/datapath/coordinator/internal/effect"
 	"lunar/datapath/coordinator/internal/term"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 )
 
-// XFS clones a file with one transaction per extent and locks it throughout, which takes seconds if
-// it is fragmented. So an image is held only to mark its layout as shared. From that instant every
-// write needs the coordinator, which clones the range first (CloneBeforeChange). The rest is cloned
-// in short steps, while I/O and changes of the namespace continue.
-
+// The pace of a clone.
 const (
-	cloneStep  = 256              // extents that are cloned under one lock of the file
-	clonePause = time.Millisecond // between steps, for the I/O that waits for that lock
+	StepExtents = 256              // extents that are cloned under one lock of the file
+	clonePause  = time.Millisecond // between steps, for the I/O that waits for that lock
 )
 
-// liveClone makes a file equal to another as that was at one instant. Both files stay open until
+// Clone makes a file equal to another as that was at one instant. Both files stay open until
 // the clone has ended.
-type liveClone struct {
-	c              *Coordinator
-	source, target *os.File
-	from, into     protocol.ImageID // of source and target
+type Clone struct {
+	reg            *Registry
+	Source, Target *os.File
+	From, Into     protocol.ImageID // of Source and Target
 	warm           atomic.Bool      // the kernel has the extent maps of both
 
-	mu     *sourceLock // the source's, set by cloneRegistry.add; guards the fields below
+	mu     *sourceLock // the source's, set by Registry.Add; guards the fields below
 	left   protocol.Uncloned
 	pledge *clonePledge // nil unless a successor could finish the clone
 	ended  bool
 	err    error // why it has ended early, unless it was stopped
 }
 
-// newClone prepares a clone into the empty file target. The caller calls start and then stop.
-func (c *Coordinator) newClone(source, target *os.File) (*liveClone, error) {
+// New prepares a clone into the empty file target. The caller calls Start and then Stop.
+func (reg *Registry) New(source, target *os.File) (*Clone, error) {
 	from, fromErr := filesystem.StatAt(int(source.Fd()), "", "")
 	into, intoErr := filesystem.StatAt(int(target.Fd()), "", "")
-	k := &liveClone{c: c, source: source, target: target, from: from.ID, into: into.ID, mu: new(sourceLock)}
-	return k, errors.Join(fromErr, intoErr, c.fs.RecordReflinkFlag(source), c.fs.RecordReflinkFlag(target))
+	k := &Clone{reg: reg, Source: source, Target: target, From: from.ID, Into: into.ID, mu: new(sourceLock)}
+	return k, errors.Join(fromErr, intoErr, reg.fs.RecordReflinkFlag(source), reg.fs.RecordReflinkFlag(target))
 }
 
-// start sets the clone's instant. The source must not change meanwhile. A partial last page is
+// Start sets the clone's instant. The source must not change meanwhile. A partial last page is
 // cloned at once, since XFS refuses that after the source has grown.
-func (k *liveClone) start() error {
-	st, err := filesystem.StatAt(int(k.source.Fd()), "", "")
+func (k *Clone) Start() error {
+	st, err := filesystem.StatAt(int(k.Source.Fd()), "", "")
 	if err != nil {
 		return err
 	}
-	if err := errors.Join(k.cover(st.Size), k.target.Truncate(st.Size)); err != nil {
+	if err := errors.Join(k.cover(st.Size), k.Target.Truncate(st.Size)); err != nil {
 		return err
 	}
-	_ = unix.Fadvise(int(k.source.Fd()), 0, 0, unix.FADV_DONTNEED)
-	if n := st.Size % k.c.fs.PageSize(); n > 0 {
+	_ = unix.Fadvise(int(k.Source.Fd()), 0, 0, unix.FADV_DONTNEED)
+	if n := st.Size % k.reg.fs.PageSize(); n > 0 {
 		if err := k.share(layout.Range{Off: st.Size - n, Len: n}); err != nil {
 			return err
 		}
 	}
-	k.c.clones.add(k)
+	k.reg.Add(k)
 	return nil
 }
 
 // cover leaves all whole pages of a file of that size to be cloned.
-func (k *liveClone) cover(size int64) (err error) {
-	page := k.c.fs.PageSize()
+func (k *Clone) cover(size int64) (err error) {
+	page := k.reg.fs.PageSize()
 	if k.left, err = protocol.NewUncloned(size - size%page); err == nil && k.pledge != nil {
 		k.pledge.bare, err = protocol.NewUncloned(layout.Range{Len: size}.Align(page).Len)
 	}
 	return err
 }
 
-// finish clones all that is left, and may run on several goroutines. It returns nil also for a clone
+// Finish clones all that is left, and may run on several goroutines. It returns nil also for a clone
 // that was stopped.
-func (k *liveClone) finish(ctx context.Context) error {
-	k.c.fs.CrashPoint("cloning")
+func (k *Clone) Finish(ctx context.Context) error {
+	k.reg.fs.CrashPoint("cloning")
 	return k.inSteps(func(budget int) (more bool, err error) {
 		if k.ended {
 			return false, k.err
 		}
-		if err := k.c.term.CheckActive(ctx); err != nil {
+		if err := k.reg.term.CheckActive(ctx); err != nil {
 			return false, err
 		}
 		if more, err = k.stepApart(protocol.Everywhere, budget); !more && err == nil && k.pledge != nil {
@@ -102,7 +98,7 @@ func (k *liveClone) finish(ctx context.Context) error {
 
 // inSteps calls step under mu while it reports more work, with a budget of extents. The first step
 // runs at once. Later ones take turns with those of the source's other clones, each after a pause.
-func (k *liveClone) inSteps(step func(budget int) (more bool, err error)) error {
+func (k *Clone) inSteps(step func(budget int) (more bool, err error)) error {
 	stepper := newCloneStepper()
 	once := func() (bool, error) {
 		k.mu.Lock()
@@ -112,10 +108,10 @@ func (k *liveClone) inSteps(step func(budget int) (more bool, err error)) error 
 	}
 	more, err := once()
 	for more && err == nil {
-		if k.c.term.Ctx.Err() != nil {
+		if k.reg.term.Ctx.Err() != nil {
 			return term.ErrEnded
 		}
-		k.c.vol.Steps.Count(k.from, k.into)
+		k.reg.vol.Steps.Count(k.From, k.Into)
 		k.mu.turn.Lock()
 		time.Sleep(clonePause)
 		more, err = once()
@@ -124,24 +120,27 @@ func (k *liveClone) inSteps(step func(budget int) (more bool, err error)) error 
 	return err
 }
 
-// stop ends the use of both files, whether the clone is complete or not.
-func (k *liveClone) stop() {
+// Stop ends the use of both files, whether the clone is complete or not.
+func (k *Clone) Stop() { k.Abort(nil) }
+
+// Abort is Stop, after which Finish returns cause.
+func (k *Clone) Abort(cause error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.end(nil)
+	k.end(cause)
 }
 
 // end lets the source change freely. The caller holds mu.
-func (k *liveClone) end(cause error) {
+func (k *Clone) end(cause error) {
 	if !k.ended {
 		k.ended, k.err, k.left, k.pledge = true, cause, protocol.Uncloned{}, nil
-		k.c.clones.remove(k)
+		k.reg.remove(k)
 	}
 }
 
 // excuse fails the clone instead of the change that met err, and returns nil. If the clone must not
 // fail, it returns err. The caller holds mu.
-func (k *liveClone) excuse(err error) error {
+func (k *Clone) excuse(err error) error {
 	if err == nil || k.pledge != nil && !k.pledge.revoke(k) {
 		return err
 	}
@@ -151,9 +150,9 @@ func (k *liveClone) excuse(err error) error {
 
 // preserve is one step towards a change of r. filling means that the change may put data into holes.
 // The caller holds mu.
-func (k *liveClone) preserve(r layout.Range, filling bool, budget int) (more bool, err error) {
-	r = r.Align(k.c.fs.PageSize())
-	k.c.fs.Allocate(func() {
+func (k *Clone) preserve(r layout.Range, filling bool, budget int) (more bool, err error) {
+	r = r.Align(k.reg.fs.PageSize())
+	k.reg.fs.Allocate(func() {
 		if more, err = k.step(r, budget); !more && err == nil && filling && k.pledge != nil {
 			err = k.pledge.markHoles(k, r)
 		}
@@ -163,7 +162,7 @@ func (k *liveClone) preserve(r layout.Range, filling bool, budget int) (more boo
 }
 
 // step clones about budget extents of r and reports whether more are left. The caller holds mu.
-func (k *liveClone) step(r layout.Range, budget int) (more bool, err error) {
+func (k *Clone) step(r layout.Range, budget int) (more bool, err error) {
 	for {
 		run, ok := k.left.First(r)
 		if !ok || budget <= 0 {
@@ -178,17 +177,17 @@ func (k *liveClone) step(r layout.Range, budget int) (more bool, err error) {
 }
 
 // stepApart is step for a caller outside of Mount.Allocate.
-func (k *liveClone) stepApart(r layout.Range, budget int) (more bool, err error) {
-	k.c.fs.Allocate(func() { more, err = k.step(r, budget) })
+func (k *Clone) stepApart(r layout.Range, budget int) (more bool, err error) {
+	k.reg.fs.Allocate(func() { more, err = k.step(r, budget) })
 	return more, err
 }
 
 // cloneFront clones up to limit extents at the start of run, and returns their number.
-func (k *liveClone) cloneFront(run layout.Range, limit int) (int, error) {
+func (k *Clone) cloneFront(run layout.Range, limit int) (int, error) {
 	if n, err := k.pledge.skipInherited(k, run, limit); n > 0 || err != nil {
 		return n, err
 	}
-	extents, front, err := filesystem.FirstExtents(k.source, run, limit)
+	extents, front, err := filesystem.FirstExtents(k.Source, run, limit)
 	if err != nil {
 		return 0, err
 	}
@@ -202,7 +201,7 @@ func (k *liveClone) cloneFront(run layout.Range, limit int) (int, error) {
 	}
 	// The kernel finds the holes within a shared range by itself. Only the rest is skipped on FIEMAP's word.
 	skipped := max(front.Off, shared.End())
-	if err := k.c.fs.ConfirmZeroes(k.source, layout.Range{Off: skipped, Len: front.End() - skipped}); err != nil {
+	if err := k.reg.fs.ConfirmZeroes(k.Source, layout.Range{Off: skipped, Len: front.End() - skipped}); err != nil {
 		return 0, err
 	}
 	k.left.Remove(front)
@@ -210,31 +209,53 @@ func (k *liveClone) cloneFront(run layout.Range, limit int) (int, error) {
 	return len(extents), nil
 }
 
-func (k *liveClone) share(r layout.Range) error {
-	return k.c.fs.CloneOver(k.target, k.source, r)
+func (k *Clone) share(r layout.Range) error {
+	return k.reg.fs.CloneOver(k.Target, k.Source, r)
 }
 
-// cloneFile makes the empty target of BuildFile a clone of source, which may be open as an image. The caller
-// holds NamesMu, which is released meanwhile. The work goes on if the caller has given up,
-// whose retry then finds the result, but not beyond the term.
-func (c *Coordinator) cloneFile(ctx context.Context, source, target *os.File) error {
-	k, err := c.newClone(source, target)
-	if err = errors.Join(err, c.fs.ProbeReflink()); err != nil {
-		return err
+// Close stops a snapshot's clone and closes its files. It may be repeated.
+func (k *Clone) Close() {
+	k.Stop()
+	_, _ = k.Source.Close(), k.Target.Close()
+}
+
+// HasMaps reports whether the kernel has the extent maps of both files, and does not wait for them.
+func (k *Clone) HasMaps() bool {
+	return k.warm.Load() || k.reg.maps.Has(k.Source) && k.reg.maps.Has(k.Target)
+}
+
+// AwaitMaps must precede the steps of a clone whose source may be closed. The caller holds no lock.
+func (k *Clone) AwaitMaps(ctx context.Context) error {
+	if k.warm.Load() {
+		return nil
 	}
-	defer k.stop()
-	if many, _ := c.fs.HasManyExtents(source); many {
-		c.vol.Tree.Stage(target)
-	}
-	if im := c.images.find(k.from); im != nil && !im.readOnly {
-		start := func() (effect.Kind, error) { return effect.Shared, k.start() }
-		err = c.besideNamespace(ctx, im, func() error { return im.change(ctx, protocol.Everywhere, start) })
-	} else {
-		err = k.start()
-	}
+	err := cmp.Or(k.reg.maps.AwaitAll(ctx, nil, k.Source, k.Target)...)
 	if err == nil {
-		protocol.ReportLongWork(ctx)
-		err = c.vol.WithoutNames(func() error { return k.finishWhenWarm(c.term.Ctx) })
+		k.warm.Store(true)
 	}
 	return err
+}
+
+// FinishWhenWarm is AwaitMaps and Finish.
+func (k *Clone) FinishWhenWarm(ctx context.Context) error {
+	if err := k.AwaitMaps(ctx); err != nil {
+		return err
+	}
+	return k.Finish(ctx)
+}
+
+// CompleteFront clones about budget extents of r, and returns the start of r that is readable in the target then.
+func (k *Clone) CompleteFront(r layout.Range, budget int) (front layout.Range, err error) {
+	pages, front := r.Align(k.reg.fs.PageSize()), r
+	k.mu.Lock()
+	_, err = k.stepApart(pages, budget)
+	if rest, more := k.left.First(pages); more {
+		front.Len = max(0, rest.Off-r.Off)
+	}
+	err = errors.Join(err, k.err)
+	k.mu.Unlock()
+	if front != r {
+		time.Sleep(clonePause)
+	}
+	return front, err
 }

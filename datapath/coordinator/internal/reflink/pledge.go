@@ -1,4 +1,4 @@
-package coordinator
+package reflink
 
 import (
 	"errors"
@@ -18,7 +18,7 @@ import (
 // as zeroes. Nothing needs a commit of its own, since XFS logs the clone or the mark before the change
 // of the source, and replays its log in order.
 
-// clonePledge keeps TargetTells for one liveClone, whose mu guards it.
+// clonePledge keeps TargetTells for one Clone, whose mu guards it.
 type clonePledge struct {
 	bare      protocol.Uncloned // where the target may have no extent
 	binding   bool              // the snapshot was answered, so it must not fail
@@ -40,11 +40,11 @@ func (p *clonePledge) recordCloned(r layout.Range, extents []layout.Extent) {
 
 // skipInherited counts up to limit extents that the target has in run as cloned, and returns their
 // number. p may be nil.
-func (p *clonePledge) skipInherited(k *liveClone, run layout.Range, limit int) (int, error) {
+func (p *clonePledge) skipInherited(k *Clone, run layout.Range, limit int) (int, error) {
 	if p == nil || !p.inherited {
 		return 0, nil
 	}
-	extents, _, err := filesystem.FirstExtents(k.target, run, limit)
+	extents, _, err := filesystem.FirstExtents(k.Target, run, limit)
 	for _, done := range extent.Runs(extents) {
 		k.left.Remove(done.Intersect(run))
 	}
@@ -53,10 +53,10 @@ func (p *clonePledge) skipInherited(k *liveClone, run layout.Range, limit int) (
 }
 
 // markHoles marks the holes of r, all of whose data has been cloned.
-func (p *clonePledge) markHoles(k *liveClone, r layout.Range) error {
+func (p *clonePledge) markHoles(k *Clone, r layout.Range) error {
 	for hole, ok := p.bare.First(r); ok; hole, ok = p.bare.First(r) {
 		p.marked = true
-		if err := unix.Fallocate(int(k.target.Fd()), unix.FALLOC_FL_KEEP_SIZE, hole.Off, hole.Len); err != nil {
+		if err := unix.Fallocate(int(k.Target.Fd()), unix.FALLOC_FL_KEEP_SIZE, hole.Off, hole.Len); err != nil {
 			return err
 		}
 		p.bare.Remove(hole)
@@ -66,30 +66,30 @@ func (p *clonePledge) markHoles(k *liveClone, r layout.Range) error {
 
 // revoke tells a successor not to finish the clone, and reports whether that was allowed and done.
 // It commits, since the log does not order the overwrites that may follow.
-func (p *clonePledge) revoke(k *liveClone) bool {
-	return !p.binding && k.c.vol.Snapshots.ReleaseSource(k.into) == nil && k.c.fs.CommitUnsharing() == nil
+func (p *clonePledge) revoke(k *Clone) bool {
+	return !p.binding && k.reg.vol.Snapshots.ReleaseSource(k.Into) == nil && k.reg.fs.CommitUnsharing() == nil
 }
 
 // redeem is one step of what remains after the last extent: it records the target as complete, frees
 // the marks, and releases the source.
-func (p *clonePledge) redeem(k *liveClone, budget int) (more bool, err error) {
+func (p *clonePledge) redeem(k *Clone, budget int) (more bool, err error) {
 	if !p.complete {
-		if err := k.c.vol.Snapshots.SetComplete(k.target); err != nil {
+		if err := k.reg.vol.Snapshots.SetComplete(k.Target); err != nil {
 			return false, err
 		}
 		p.complete, p.bare = true, protocol.Uncloned{}
 	}
 	if !p.marked || p.swept == layout.MaxSize {
-		return false, k.c.vol.Snapshots.ReleaseSource(k.into)
+		return false, k.reg.vol.Snapshots.ReleaseSource(k.Into)
 	}
-	extents, front, err := filesystem.FirstExtents(k.target, layout.Range{Off: p.swept, Len: layout.MaxSize - p.swept}, budget)
+	extents, front, err := filesystem.FirstExtents(k.Target, layout.Range{Off: p.swept, Len: layout.MaxSize - p.swept}, budget)
 	if err != nil {
 		return false, err
 	}
 	marks := slices.DeleteFunc(extents, func(e layout.Extent) bool { return e.State != layout.Unwritten })
 	for _, mark := range extent.Runs(marks) {
 		// A mark that stays only takes space.
-		if err := k.c.fs.PunchHole(k.target, mark); err != nil && !errors.Is(err, unix.ENOSPC) {
+		if err := k.reg.fs.PunchHole(k.Target, mark); err != nil && !errors.Is(err, unix.ENOSPC) {
 			return false, err
 		}
 	}
@@ -97,9 +97,25 @@ func (p *clonePledge) redeem(k *liveClone, budget int) (more bool, err error) {
 	return true, nil
 }
 
-// bind makes the snapshot outrank the writes to its images. It fails if a clone has failed already.
-func (s *unfinishedSnapshot) bind() (err error) {
-	for _, k := range s.clones {
+// Pledge makes a clone that has not started one that a successor could finish.
+func (k *Clone) Pledge() { k.pledge = &clonePledge{} }
+
+// IsPledged reports whether Pledge was called. The clone has not started.
+func (k *Clone) IsPledged() bool { return k.pledge != nil }
+
+// Inherit replaces Pledge and Start for a clone that an earlier term has pledged, into a target of that size. The
+// caller adds it to the Registry.
+func (k *Clone) Inherit(size int64, complete bool) error {
+	k.pledge = &clonePledge{binding: true, inherited: true, marked: true, complete: complete}
+	if complete {
+		return nil
+	}
+	return k.cover(size)
+}
+
+// Bind makes the clones of a snapshot outrank the writes to its images. It fails if a clone has failed already.
+func Bind(clones []*Clone) (err error) {
+	for _, k := range clones {
 		k.mu.Lock()
 		if err = errors.Join(err, k.err); k.pledge != nil && err == nil {
 			k.pledge.binding = true

@@ -1,4 +1,4 @@
-package coordinator
+package reflink
 
 import (
 	"math/rand/v2"
