@@ -96,3 +96,43 @@ func (c *Coordinator) Trim(ctx context.Context, progress func(looked, all int64)
 func (c *Coordinator) VisitUsers(ctx context.Context, ranges layout.Ranges, visit func(Use)) error {
 	return c.maintenance.VisitUsers(ctx, ranges, visit)
 }
+
+// Diff implements protocol.Coordinator.
+func (c *Coordinator) Diff(ctx context.Context, p, from, to string) ([]layout.Range, error) {
+	return c.comparer.Diff(ctx, p, from, to)
+}
+
+// Changes calls compare.Comparer.Changes.
+func (c *Coordinator) Changes(ctx context.Context, p, from, to string) ([]Change, error) {
+	return c.comparer.Changes(ctx, p, from, to)
+}
+
+// MapSnapshot calls compare.Comparer.MapSnapshot.
+func (c *Coordinator) MapSnapshot(ctx context.Context, image, base protocol.Snapshot) (SnapshotMap, error) {
+	return c.comparer.MapSnapshot(ctx, image, base)
+}
+
+// MapAroundChanges calls compare.Comparer.MapAroundChanges.
+func (c *Coordinator) MapAroundChanges(ctx context.Context, image, base protocol.Snapshot, unit int64) (SnapshotMap, error) {
+	return c.comparer.MapAroundChanges(ctx, image, base, unit)
+}
+
+// MapChanges calls compare.Comparer.MapChanges.
+func (c *Coordinator) MapChanges(ctx context.Context, image, base protocol.Snapshot) (SnapshotMap, error) {
+	return c.comparer.MapChanges(ctx, image, base)
+}
+
+// Compare calls compare.Comparer.Compare.
+func (c *Coordinator) Compare(ctx context.Context, file, base FileRef) (SnapshotMap, error) {
+	return c.comparer.Compare(ctx, file, base)
+}
+
+// SampleSnapshot calls compare.Comparer.SampleSnapshot.
+func (c *Coordinator) SampleSnapshot(ctx context.Context, image protocol.Snapshot) (layout.Sample, error) {
+	return c.comparer.SampleSnapshot(ctx, image)
+}
+
+// FindData calls compare.Comparer.FindData.
+func (c *Coordinator) FindData(ctx context.Context, file FileRef, ranges []layout.Range) ([]layout.Range, error) {
+	return c.comparer.FindData(ctx, file, ranges)
+}

@@ -1,9 +1,8 @@
 package coordinator
 
 import (
-	"golang.org/x/sys/unix"
-
 	"lunar/datapath/coordinator/internal/chain"
+	"lunar/datapath/coordinator/internal/compare"
 	"lunar/datapath/coordinator/internal/extentmap"
 	"lunar/datapath/coordinator/internal/term"
 	"lunar/datapath/filesystem"
@@ -19,7 +18,7 @@ var (
 	ErrUnverified = chain.ErrUnverified // of a copy-before-write snapshot; it also matches ErrDamaged
 
 	ErrCheckStopped  = extentmap.ErrCheckStopped
-	ErrTooManyRanges = filesystem.NewSentinel("the image has too many separate ranges of data or changes", unix.E2BIG)
+	ErrTooManyRanges = compare.ErrTooManyRanges
 )
 
 // Errors of the file system that calls of a Coordinator return too.

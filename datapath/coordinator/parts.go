@@ -1,8 +1,10 @@
 package coordinator
 
 import (
+	"lunar/datapath/coordinator/internal/compare"
 	"lunar/datapath/coordinator/internal/extentmap"
 	"lunar/datapath/coordinator/internal/maintenance"
+	"lunar/datapath/layout"
 )
 
 // MapReadStop says which reads of extent maps may not begin.
@@ -19,6 +21,12 @@ var AllMapReadsAreLong = &extentmap.AllMapReadsAreLong
 
 // Types of the parts that other packages use.
 type (
-	User = maintenance.User
-	Use  = maintenance.Use
+	Change      = compare.Change
+	SnapshotMap = compare.SnapshotMap
+	FileRef     = compare.FileRef
+	User        = maintenance.User
+	Use         = maintenance.Use
 )
+
+// RangesOf returns the bytes of an ordered list.
+func RangesOf(changes []Change) layout.Ranges { return compare.RangesOf(changes) }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"lunar/datapath/coordinator/internal/compare"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
@@ -26,21 +27,17 @@ func (c *Coordinator) WholeLayout(name, p string) (*layout.Layout, error) {
 // ChangesBetween compares two whole layouts. It is the reference for the comparison in windows.
 func ChangesBetween(before, after *layout.Layout) (changes []Change) {
 	for d := range layout.Diff(before, after) {
-		if !sameContent(d.Before, d.After) {
-			changes = appendChange(changes, Change{d.After.Range(), d.Before.State.Zero()})
+		was, is := d.Before, d.After
+		if was.State.Zero() && is.State.Zero() || was.State.Readable() && is.State.Readable() && was.DevOff == is.DevOff {
+			continue
+		}
+		if n := len(changes); n > 0 && changes[n-1].End() == is.FileOff && changes[n-1].New == was.State.Zero() {
+			changes[n-1].Len += is.Len
+		} else {
+			changes = append(changes, Change{Range: is.Range(), New: was.State.Zero()})
 		}
 	}
 	return changes
-}
-
-// MapOfSieve maps a version whose window has n separate blocks of data.
-func MapOfSieve(n int64) (SnapshotMap, error) {
-	file := &versionCursor{size: n * 8192}
-	for off := int64(0); off < file.size; off += 8192 {
-		file.window = append(file.window, layout.Extent{FileOff: off, Len: 4096, State: layout.Shared},
-			layout.Extent{FileOff: off + 4096, Len: 4096, State: layout.Hole})
-	}
-	return mapCursors(context.Background(), file, nil, comparison{}, rangesLimit())
 }
 
 // MeasureInWindows is MeasureSnapshots with another window.
@@ -54,11 +51,11 @@ func (c *Coordinator) StepsAt(now time.Time) uint64 {
 	return c.vol.Steps.Sum()
 }
 
-// MaxComparisons exports maxComparisons.
-const MaxComparisons = maxComparisons
+// MaxComparisons exports MaxComparisons.
+const MaxComparisons = compare.MaxComparisons
 
 // QueuedComparisons returns how many comparisons wait for a slot.
 func (c *Coordinator) QueuedComparisons() int { return c.vol.Steps.Queued() }
 
 // LimitRanges replaces the limit for the result of a comparison.
-func (c *Coordinator) LimitRanges(n int) { c.maxRanges = n }
+func (c *Coordinator) LimitRanges(n int) { c.comparer.MaxRanges = n }

@@ -194,17 +194,6 @@ func TestComparisonHoldsOnlyItsWindows(t *testing.T) {
 	}
 }
 
-// Joined ranges would turn holes into data, which fills the destination of a copy.
-func TestMapOfManyRangesIsExact(t *testing.T) {
-	const ranges = 1<<19 + 1000
-	m, err := coordinator.MapOfSieve(ranges)
-	if err != nil || len(m.Data) != ranges || slices.ContainsFunc(m.Data, func(c coordinator.Change) bool {
-		return c.Len != 4096
-	}) {
-		t.Errorf("%d ranges, %v", len(m.Data), err)
-	}
-}
-
 // partsWithin returns the parts of data that lie in changes.
 func partsWithin(data, changes []coordinator.Change) (parts []layout.Range) {
 	for _, c := range changes {

@@ -209,12 +209,7 @@ func (im *image) isSourceOf(ctx context.Context, s protocol.Snapshot) bool {
 		return owns
 	}
 	// The snapshots of replicas get no orphan mark when another image takes their path.
-	then, err := c.sampleVersion(ctx, c.snapshotVersion(s))
-	if err != nil {
-		return false
-	}
-	now, err := c.sampleVersion(ctx, c.fileVersion(FileRef{Path: s.Path, ID: im.id}, false))
-	return err == nil && now.Shared(&then) > 0
+	return c.comparer.SharesBlocks(ctx, s, FileRef{Path: s.Path, ID: im.id})
 }
 
 // sourceAttribute has the ID of the image of a reflink snapshot of a backup or replica, which keeps its path when the

@@ -1,4 +1,4 @@
-package coordinator
+package compare
 
 import (
 	"context"
@@ -13,16 +13,22 @@ import (
 	"lunar/datapath/protocol"
 )
 
+// FileRef names an image, or by its protocol.SnapshotPath an image of a snapshot.
+type FileRef struct {
+	Path string
+	ID   protocol.ImageID
+}
+
 // snapshotVersion names an image of a snapshot by Name, Path, and ID unless that is 0.
-func (c *Coordinator) snapshotVersion(s protocol.Snapshot) versionOpener {
+func (cr *Comparer) snapshotVersion(s protocol.Snapshot) versionOpener {
 	return func(ctx context.Context) (*versionCursor, error) {
-		f, st, err := c.vol.Snapshots.OpenImage(s.Name, s.Path)
+		f, st, err := cr.vol.Snapshots.OpenImage(s.Name, s.Path)
 		if err != nil {
 			return nil, err
 		}
-		v := &versionCursor{c: c, f: f, id: st.ID, path: s.Path, size: st.Size, unchanging: true, refusesOpaque: true}
+		v := &versionCursor{comparer: cr, f: f, id: st.ID, path: s.Path, size: st.Size, unchanging: true, refusesOpaque: true}
 		if s.ID != 0 && st.ID != s.ID {
-			err = fmt.Errorf("snapshot %s of image %s: %w: another file has that name now", s.Name, s.Path, ErrNotFound)
+			err = fmt.Errorf("snapshot %s of image %s: %w: another file has that name now", s.Name, s.Path, filesystem.ErrNotFound)
 		} else {
 			err = v.openSnapshot(ctx, st)
 		}
@@ -31,15 +37,15 @@ func (c *Coordinator) snapshotVersion(s protocol.Snapshot) versionOpener {
 }
 
 // fileVersion names any file. Its blocks that have no place on the disk yet count as data, and as changed.
-func (c *Coordinator) fileVersion(ref FileRef, unchanging bool) versionOpener {
+func (cr *Comparer) fileVersion(ref FileRef, unchanging bool) versionOpener {
 	return func(ctx context.Context) (*versionCursor, error) {
-		f, st, err := c.vol.Tree.OpenImageOrSnapshot(ref.Path)
+		f, st, err := cr.vol.Tree.OpenImageOrSnapshot(ref.Path)
 		if err != nil {
 			return nil, catalog.Explain(ref.Path, "compare", err)
 		}
-		v := &versionCursor{c: c, f: f, id: ref.ID, path: ref.Path, size: st.Size, unchanging: unchanging}
+		v := &versionCursor{comparer: cr, f: f, id: ref.ID, path: ref.Path, size: st.Size, unchanging: unchanging}
 		if st.ID != ref.ID {
-			err = fmt.Errorf("image %s: %w: another file has that name now", ref.Path, ErrNotFound)
+			err = fmt.Errorf("image %s: %w: another file has that name now", ref.Path, filesystem.ErrNotFound)
 		} else if _, _, snapshot := protocol.CutSnapshotPath(ref.Path); snapshot {
 			err = v.openSnapshot(ctx, st)
 		}
@@ -49,8 +55,8 @@ func (c *Coordinator) fileVersion(ref FileRef, unchanging bool) versionOpener {
 
 // openSnapshot opens the view of a stub, or finishes a plain file of a snapshot.
 func (v *versionCursor) openSnapshot(ctx context.Context, st protocol.Stat) (err error) {
-	if v.view, err = v.c.vol.Chains.OpenView(v.f, st); v.view == nil && err == nil {
-		err = v.c.clones.CompleteFile(ctx, v.f, st.ID, false)
+	if v.view, err = v.comparer.vol.Chains.OpenView(v.f, st); v.view == nil && err == nil {
+		err = v.comparer.clones.CompleteFile(ctx, v.f, st.ID, false)
 	}
 	return catalog.Explain(v.path, "compare", err)
 }
@@ -66,7 +72,7 @@ func (v *versionCursor) unlessFailed(err error) (*versionCursor, error) {
 // versionCursor reads the extents of a file from its start to its end, one window at a time. The file stays open, so
 // a snapshot that is deleted meanwhile keeps its blocks, and no other file can get them.
 type versionCursor struct {
-	c             *Coordinator
+	comparer      *Comparer
 	f             *os.File
 	view          *chain.View // has the content if f is a stub
 	id            protocol.ImageID
@@ -93,7 +99,7 @@ func (v *versionCursor) awaitMap(ctx context.Context) error {
 	if v.view != nil {
 		return catalog.Explain(v.path, "compare", v.view.AwaitMaps(ctx))
 	}
-	return catalog.Explain(v.path, "compare", v.c.maps.Load(ctx, v.f))
+	return catalog.Explain(v.path, "compare", v.comparer.maps.Load(ctx, v.f))
 }
 
 // findData is filesystem.Mount.FindData for the version.
@@ -101,7 +107,7 @@ func (v *versionCursor) findData(ctx context.Context, r layout.Range) (layout.Ra
 	if v.view != nil {
 		return v.view.FindData(ctx, r)
 	}
-	return v.c.fs.FindData(v.f, r, func() error { return v.c.term.CheckActive(ctx) })
+	return v.comparer.fs.FindData(v.f, r, func() error { return v.comparer.term.CheckActive(ctx) })
 }
 
 func (v *versionCursor) end() int64 { return layout.Sectors(v.size) }
@@ -132,12 +138,12 @@ func (v *versionCursor) at(ctx context.Context, r layout.Range) (layout.Extent, 
 // of its reference count, and a step must still end often enough to count as progress.
 const compareWindow = 512
 
-var errOpaque = fmt.Errorf("%w: the file system does not report the location of all its blocks", ErrUnsupported)
+var errOpaque = fmt.Errorf("%w: the file system does not report the location of all its blocks", filesystem.ErrUnsupported)
 
 func (v *versionCursor) inView(ctx context.Context, r layout.Range) (layout.Extent, error) {
 	if v.asked++; v.asked%compareWindow == 0 {
-		v.c.vol.Steps.CountWindow(v.id)
-		if err := v.c.term.CheckActive(ctx); err != nil {
+		v.comparer.vol.Steps.CountWindow(v.id)
+		if err := v.comparer.term.CheckActive(ctx); err != nil {
 			return layout.Extent{}, err
 		}
 	}
@@ -149,7 +155,7 @@ func (v *versionCursor) inView(ctx context.Context, r layout.Range) (layout.Exte
 }
 
 func (v *versionCursor) readWindow(ctx context.Context, rest layout.Range) error {
-	extents, front, err := v.c.vol.ReadExtents(ctx, v.f, rest, compareWindow)
+	extents, front, err := v.comparer.vol.ReadExtents(ctx, v.f, rest, compareWindow)
 	if err != nil {
 		return err
 	}
@@ -157,7 +163,7 @@ func (v *versionCursor) readWindow(ctx context.Context, rest layout.Range) error
 		return err
 	}
 	if v.read > 0 {
-		v.c.vol.Steps.CountWindow(v.id)
+		v.comparer.vol.Steps.CountWindow(v.id)
 	}
 	v.read = front.End()
 	for _, e := range v.window {
@@ -181,8 +187,8 @@ func (v *versionCursor) confirmHoles(ctx context.Context) error {
 		}
 	}
 	for _, hole := range holes {
-		err := filesystem.AsReadError(v.c.fs.ConfirmZeroes(v.f, hole))
-		if err = errors.Join(err, v.c.term.CheckActive(ctx)); err != nil {
+		err := filesystem.AsReadError(v.comparer.fs.ConfirmZeroes(v.f, hole))
+		if err = errors.Join(err, v.comparer.term.CheckActive(ctx)); err != nil {
 			return err
 		}
 	}

@@ -1,6 +1,10 @@
-package coordinator
+package compare
 
-import "lunar/datapath/layout"
+import (
+	"slices"
+
+	"lunar/datapath/layout"
+)
 
 // Change is a range that differs between two snapshots of an image.
 type Change struct {
@@ -18,12 +22,12 @@ type SnapshotMap struct {
 }
 
 // appendChange adds a range that lies after all the others.
-func appendChange(all []Change, c Change) []Change {
-	if n := len(all); n > 0 && all[n-1].End() == c.Off && all[n-1].New == c.New {
-		all[n-1].Len += c.Len
+func appendChange(all []Change, change Change) []Change {
+	if n := len(all); n > 0 && all[n-1].End() == change.Off && all[n-1].New == change.New {
+		all[n-1].Len += change.Len
 		return all
 	}
-	return append(all, c)
+	return append(all, change)
 }
 
 // dataFilter leaves out of SnapshotMap.Data the ranges that lie only in units without a change.
@@ -36,8 +40,8 @@ type dataFilter struct {
 // add takes the next range of the file, and returns data with what is now known to be needed.
 func (f *dataFilter) add(data []Change, r layout.Range, isData, changed bool) []Change {
 	if changed && f.unit > 0 {
-		for _, c := range f.undecided {
-			data = appendChange(data, c)
+		for _, change := range f.undecided {
+			data = appendChange(data, change)
 		}
 		f.undecided = f.undecided[:0]
 		f.neededEnd = r.Align(f.unit).End()
@@ -60,8 +64,30 @@ func (f *dataFilter) add(data []Change, r layout.Range, isData, changed bool) []
 
 // RangesOf returns the bytes of an ordered list.
 func RangesOf(changes []Change) (out layout.Ranges) {
-	for _, c := range changes {
-		out = out.Append(c.Range)
+	for _, change := range changes {
+		out = out.Append(change.Range)
 	}
 	return out
+}
+
+// AllowForResize corrects Changes for a base of another size, which its reader cuts or fills with zeroes. The
+// sector in which the shorter file ends always counts.
+func (m *SnapshotMap) AllowForResize(size, baseSize int64) {
+	if size == baseSize {
+		return
+	}
+	var changes []Change
+	add := func(all []Change, from, to int64) {
+		for _, change := range all {
+			if change.Range = change.Intersect(layout.Range{Off: from, Len: to - from}); change.Len > 0 {
+				changes = append(changes, change)
+			}
+		}
+	}
+	common := min(size, baseSize)
+	before, after := common-common%layout.Sector, layout.Sectors(common)
+	add(m.Changes, 0, before)
+	add([]Change{{Range: layout.Range{Len: after}}}, before, after)
+	add(m.Data, after, layout.MaxSize)
+	m.Changes = slices.Clip(changes)
 }

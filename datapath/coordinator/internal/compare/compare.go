@@ -1,21 +1,49 @@
-package coordinator
+package compare
 
 import (
 	"context"
 	"errors"
 
+	"golang.org/x/sys/unix"
+
+	"lunar/datapath/coordinator/internal/extentmap"
+	"lunar/datapath/coordinator/internal/mounted"
+	"lunar/datapath/coordinator/internal/reflink"
+	"lunar/datapath/coordinator/internal/term"
+	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 )
 
-// maxComparisons bounds the comparisons that run at once on a volume. Each holds two windows of extents. The bound is
+// MaxComparisons bounds the comparisons that run at once on a volume. Each holds two windows of extents. The bound is
 // not the node's, since a volume whose disk has stalled would then stop the jobs of all others.
-const maxComparisons = 16
+const MaxComparisons = 16
+
+// ErrTooManyRanges means that a result would exceed MaxRanges.
+var ErrTooManyRanges = filesystem.NewSentinel("the image has too many separate ranges of data or changes", unix.E2BIG)
+
+// Comparer compares the versions of a volume's images. Its methods are safe for concurrent use.
+type Comparer struct {
+	MaxRanges int // in the result of one comparison
+
+	vol    *mounted.Volume
+	fs     *filesystem.Mount
+	term   *term.Term
+	maps   *extentmap.Reader
+	clones *reflink.Registry
+	slots  chan struct{} // a token for each running comparison
+}
+
+// New returns the Comparer of a volume.
+func New(vol *mounted.Volume, maps *extentmap.Reader, clones *reflink.Registry) *Comparer {
+	return &Comparer{vol: vol, fs: vol.FS, term: vol.Term, maps: maps, clones: clones,
+		MaxRanges: rangesLimit(), slots: make(chan struct{}, MaxComparisons)}
+}
 
 // Diff returns, in order, the ranges of an image whose blocks two snapshots do not share. A range
 // rewritten with the same data counts as different.
-func (c *Coordinator) Diff(ctx context.Context, p, from, to string) (changed []layout.Range, err error) {
-	changes, err := c.Changes(ctx, p, from, to)
+func (cr *Comparer) Diff(ctx context.Context, p, from, to string) (changed []layout.Range, err error) {
+	changes, err := cr.Changes(ctx, p, from, to)
 	for _, d := range changes {
 		changed = layout.AppendRange(changed, d.Range)
 	}
@@ -23,10 +51,10 @@ func (c *Coordinator) Diff(ctx context.Context, p, from, to string) (changed []l
 }
 
 // Changes is like Diff, with details for callers that narrow the result down by reading.
-func (c *Coordinator) Changes(ctx context.Context, p, from, to string) (changes []Change, err error) {
-	m, err := c.compareVersions(ctx, comparison{
-		file: c.snapshotVersion(protocol.Snapshot{Name: to, Path: p}),
-		base: c.snapshotVersion(protocol.Snapshot{Name: from, Path: p}), changesOnly: true,
+func (cr *Comparer) Changes(ctx context.Context, p, from, to string) (changes []Change, err error) {
+	m, err := cr.compareVersions(ctx, comparison{
+		file: cr.snapshotVersion(protocol.Snapshot{Name: to, Path: p}),
+		base: cr.snapshotVersion(protocol.Snapshot{Name: from, Path: p}), changesOnly: true,
 	})
 	return m.Changes, err
 }
@@ -34,42 +62,42 @@ func (c *Coordinator) Changes(ctx context.Context, p, from, to string) (changes 
 // MapSnapshot maps an image of a snapshot, and compares it with base unless that has no Name. The
 // two may have different paths. It uses their Name, Path and ID, and returns ErrNotFound if one has
 // been moved or deleted.
-func (c *Coordinator) MapSnapshot(ctx context.Context, image, base protocol.Snapshot) (SnapshotMap, error) {
-	order := comparison{file: c.snapshotVersion(image)}
+func (cr *Comparer) MapSnapshot(ctx context.Context, image, base protocol.Snapshot) (SnapshotMap, error) {
+	order := comparison{file: cr.snapshotVersion(image)}
 	if base.Name != "" {
-		order.base = c.snapshotVersion(base)
+		order.base = cr.snapshotVersion(base)
 	}
-	return c.compareVersions(ctx, order)
+	return cr.compareVersions(ctx, order)
 }
 
 // MapAroundChanges is MapSnapshot for a reader that widens Changes to multiples of unit, a power of 2. With a base, Data
 // is complete only in the units that have a change, and in the unit in which the shorter version ends.
-func (c *Coordinator) MapAroundChanges(
+func (cr *Comparer) MapAroundChanges(
 	ctx context.Context, image, base protocol.Snapshot, unit int64,
 ) (SnapshotMap, error) {
 	if base.Name == "" || unit < layout.Sector || unit > layout.MaxSize || unit&(unit-1) != 0 {
-		return c.MapSnapshot(ctx, image, base)
+		return cr.MapSnapshot(ctx, image, base)
 	}
-	return c.compareVersions(ctx, comparison{file: c.snapshotVersion(image), base: c.snapshotVersion(base), dataUnit: unit})
+	return cr.compareVersions(ctx, comparison{file: cr.snapshotVersion(image), base: cr.snapshotVersion(base), dataUnit: unit})
 }
 
 // MapChanges is MapSnapshot for a reader that copies exactly the Changes since base, whose size may differ. Data is
 // complete only within Changes, so the result does not grow with the unchanged part of the image.
-func (c *Coordinator) MapChanges(ctx context.Context, image, base protocol.Snapshot) (SnapshotMap, error) {
-	return c.compareVersions(ctx, comparison{
-		file: c.snapshotVersion(image), base: c.snapshotVersion(base), dataUnit: layout.Sector, allowForResize: true,
+func (cr *Comparer) MapChanges(ctx context.Context, image, base protocol.Snapshot) (SnapshotMap, error) {
+	return cr.compareVersions(ctx, comparison{
+		file: cr.snapshotVersion(image), base: cr.snapshotVersion(base), dataUnit: layout.Sector, allowForResize: true,
 	})
 }
 
 // Compare is MapChanges for any two files. Without a base, all data counts as changed.
 // file may be written meanwhile; the result then lacks at most what those writes change. base must not change.
-func (c *Coordinator) Compare(ctx context.Context, file, base FileRef) (SnapshotMap, error) {
-	order := comparison{file: c.fileVersion(file, false), allowForResize: true}
+func (cr *Comparer) Compare(ctx context.Context, file, base FileRef) (SnapshotMap, error) {
+	order := comparison{file: cr.fileVersion(file, false), allowForResize: true}
 	if base.Path != "" {
-		order.base = c.fileVersion(base, true)
+		order.base = cr.fileVersion(base, true)
 		order.dataUnit = layout.Sector
 	}
-	m, err := c.compareVersions(ctx, order)
+	m, err := cr.compareVersions(ctx, order)
 	if order.base == nil {
 		m.Changes = m.Data
 	}
@@ -93,21 +121,21 @@ type versionOpener func(ctx context.Context) (*versionCursor, error)
 // Views of two chains are compared twice. Nothing pins the image's blocks that a view has cached: a host may free such
 // a block, and the other chain may get it for the same offset, which then looks shared. Both views have that offset in
 // a layer afterwards, so only one of two passes can be misled.
-func (c *Coordinator) compareVersions(ctx context.Context, order comparison) (SnapshotMap, error) {
+func (cr *Comparer) compareVersions(ctx context.Context, order comparison) (SnapshotMap, error) {
 	var twoChains bool
-	m, err := c.compareOnce(ctx, order, &twoChains)
+	m, err := cr.compareOnce(ctx, order, &twoChains)
 	if err != nil || !twoChains {
 		return m, err
 	}
 	order.alsoChanged = RangesOf(m.Changes)
-	return c.compareOnce(ctx, order, &twoChains)
+	return cr.compareOnce(ctx, order, &twoChains)
 }
 
-func (c *Coordinator) compareOnce(ctx context.Context, order comparison, twoChains *bool) (_ SnapshotMap, err error) {
-	if err := c.term.Enter(); err != nil {
+func (cr *Comparer) compareOnce(ctx context.Context, order comparison, twoChains *bool) (_ SnapshotMap, err error) {
+	if err := cr.term.Enter(); err != nil {
 		return SnapshotMap{}, err
 	}
-	defer c.term.Exit(&err)
+	defer cr.term.Exit(&err)
 	var base *versionCursor
 	if order.base != nil {
 		if base, err = order.base(ctx); err != nil {
@@ -123,13 +151,13 @@ func (c *Coordinator) compareOnce(ctx context.Context, order comparison, twoChai
 	if err := errors.Join(base.awaitMap(ctx), file.awaitMap(ctx)); err != nil {
 		return SnapshotMap{}, err
 	}
-	release, err := c.takeComparisonSlot(ctx, file.id)
+	release, err := cr.takeComparisonSlot(ctx, file.id)
 	if err != nil {
 		return SnapshotMap{}, err
 	}
 	defer release()
 	*twoChains = base != nil && base.view != nil && file.view != nil && !file.view.Related(base.view)
-	m, err := mapCursors(ctx, file, base, order, c.maxRanges)
+	m, err := mapCursors(ctx, file, base, order, cr.MaxRanges)
 	if err == nil && base != nil && order.allowForResize {
 		m.AllowForResize(file.size, base.size)
 	}
@@ -137,9 +165,9 @@ func (c *Coordinator) compareOnce(ctx context.Context, order comparison, twoChai
 }
 
 // takeComparisonSlot waits for a slot. That counts as progress on the file while the running comparisons advance.
-func (c *Coordinator) takeComparisonSlot(ctx context.Context, file protocol.ImageID) (release func(), err error) {
-	defer c.vol.Steps.JoinComparisonQueue(file)()
-	return c.term.TakeSlot(ctx, c.comparisonSlots)
+func (cr *Comparer) takeComparisonSlot(ctx context.Context, file protocol.ImageID) (release func(), err error) {
+	defer cr.vol.Steps.JoinComparisonQueue(file)()
+	return cr.term.TakeSlot(ctx, cr.slots)
 }
 
 // mapCursors walks both versions to their ends. base may be nil. All beyond the shorter version counts as changed.
