@@ -6,22 +6,21 @@ import (
 	"time"
 
 	"lunar/datapath/coordinator/internal/extentmap"
+	"lunar/datapath/coordinator/internal/measure"
 )
 
 // Limits of the manual.
 const (
 	MaxMapReads     = extentmap.MaxReads
 	ShortMapExtents = extentmap.ShortExtents
-	QuickExtents    = quickExtents
-	QuickFiles      = quickFiles
-	MeasureRate     = measureRate
+	QuickExtents    = measure.QuickExtents
+	QuickFiles      = measure.QuickFiles
+	MeasureRate     = measure.Rate
 )
 
 // MeasureQuickly measures as SnapshotSpace does, but without the time limit, which a busy machine would hit first.
 func (c *Coordinator) MeasureQuickly(ctx context.Context) error {
-	budget := &extentBudget{deadline: time.Now().Add(time.Hour)}
-	scan := spaceScan{c: c, page: quickPage, window: scanWindow, budget: budget, spend: budget.spend}
-	_, err := scan.run(ctx, nil)
+	_, err := c.meter.MeasureWithin(ctx, nil, time.Hour)
 	return err
 }
 

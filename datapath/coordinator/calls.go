@@ -136,3 +136,18 @@ func (c *Coordinator) SampleSnapshot(ctx context.Context, image protocol.Snapsho
 func (c *Coordinator) FindData(ctx context.Context, file FileRef, ranges []layout.Range) ([]layout.Range, error) {
 	return c.comparer.FindData(ctx, file, ranges)
 }
+
+// SnapshotSpace calls measure.Meter.SnapshotSpace.
+func (c *Coordinator) SnapshotSpace(ctx context.Context, groups map[string][]protocol.Snapshot) (HeldSpace, error) {
+	return c.meter.SnapshotSpace(ctx, groups)
+}
+
+// MeasureSnapshots calls measure.Meter.MeasureSnapshots.
+func (c *Coordinator) MeasureSnapshots(ctx context.Context, groups map[string][]protocol.Snapshot) (HeldSpace, error) {
+	return c.meter.MeasureSnapshots(ctx, groups)
+}
+
+// HasExclusive implements protocol.Coordinator.
+func (c *Coordinator) HasExclusive(ctx context.Context, name, p string) (bool, error) {
+	return c.meter.HasExclusive(ctx, name, p)
+}

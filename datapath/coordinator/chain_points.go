@@ -3,7 +3,6 @@ package coordinator
 import (
 	"errors"
 	"os"
-	"slices"
 
 	"lunar/datapath/coordinator/internal/catalog"
 	"lunar/datapath/coordinator/internal/chain"
@@ -72,62 +71,6 @@ func (s *snapshotBuilder) releasePoints() {
 		p.Release()
 	}
 	s.points = nil
-}
-
-// pointExclusive returns the space of a point, or 0 if another snapshot of the same instant holds it too.
-func (c *Coordinator) pointExclusive(stub protocol.ImageID) (int64, error) {
-	h, err := c.vol.Chains.Holding(stub)
-	if err != nil || len(h.Stubs) > 1 {
-		return 0, err
-	}
-	return h.Bytes, nil
-}
-
-// findExclusivePoint returns errFoundExclusive if a stub among the images has space of its own, and else the plain files.
-func (c *Coordinator) findExclusivePoint(images []protocol.Snapshot) (plain []protocol.Snapshot, err error) {
-	for _, s := range c.vol.ExaminePoints(images) {
-		if !s.CopyBeforeWrite {
-			plain = append(plain, s)
-			continue
-		}
-		if _, known := c.vol.Chains.ChainOf(s.ID); !known && s.Damaged == "" {
-			return nil, errFoundExclusive // it could not be examined
-		}
-		n, err := c.pointExclusive(s.ID)
-		if err != nil {
-			return nil, err
-		}
-		if n > 0 {
-			return nil, errFoundExclusive
-		}
-	}
-	return plain, nil
-}
-
-// countPoints adds the space of the groups' points to the result, and reports whether there are any.
-func (scan *spaceScan) countPoints(groups map[string][]protocol.Snapshot) (found bool, err error) {
-	counted := map[protocol.ImageID]bool{}
-	for name, group := range groups {
-		scan.held.Alone[name] += 0 // a missing group would mean that it was not measured
-		for _, s := range group {
-			if !s.CopyBeforeWrite || counted[s.ID] {
-				continue
-			}
-			found = true
-			h, err := scan.c.vol.Chains.Holding(s.ID)
-			if err != nil {
-				return found, err
-			}
-			for _, stub := range h.Stubs {
-				counted[stub] = true
-			}
-			scan.held.Total += h.Bytes
-			if !slices.ContainsFunc(h.Stubs, func(stub protocol.ImageID) bool { return scan.held.groupOf[stub] != name }) {
-				scan.held.Alone[name] += h.Bytes
-			}
-		}
-	}
-	return found, nil
 }
 
 // withoutChainLink hides the link that an image's chain has to it.

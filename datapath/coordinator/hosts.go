@@ -34,3 +34,6 @@ func (h host) KeepsMap(id protocol.ImageID) bool {
 func (h host) HasLongWait() bool {
 	return slices.ContainsFunc(h.c.images.all(), func(im *image) bool { return im.longWaits.Load() > 0 })
 }
+
+func (h host) IsOpen(id protocol.ImageID) bool { return h.c.images.isOpen(id) }
+func (h host) EmptyTrashSoon()                 { h.c.emptyTrashSoon() }

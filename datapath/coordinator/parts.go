@@ -4,6 +4,7 @@ import (
 	"lunar/datapath/coordinator/internal/compare"
 	"lunar/datapath/coordinator/internal/extentmap"
 	"lunar/datapath/coordinator/internal/maintenance"
+	"lunar/datapath/coordinator/internal/measure"
 	"lunar/datapath/layout"
 )
 
@@ -21,6 +22,7 @@ var AllMapReadsAreLong = &extentmap.AllMapReadsAreLong
 
 // Types of the parts that other packages use.
 type (
+	HeldSpace   = measure.HeldSpace
 	Change      = compare.Change
 	SnapshotMap = compare.SnapshotMap
 	FileRef     = compare.FileRef

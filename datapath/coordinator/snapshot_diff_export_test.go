@@ -42,7 +42,7 @@ func ChangesBetween(before, after *layout.Layout) (changes []Change) {
 
 // MeasureInWindows is MeasureSnapshots with another window.
 func (c *Coordinator) MeasureInWindows(groups map[string][]protocol.Snapshot, window int) (HeldSpace, error) {
-	return c.measureSnapshots(context.Background(), groups, window)
+	return c.meter.MeasureInWindows(context.Background(), groups, window)
 }
 
 // StepsAt returns the volume's steps as if it were that time.

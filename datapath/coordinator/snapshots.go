@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/coordinator/internal/chain"
+	"lunar/datapath/coordinator/internal/measure"
 	"lunar/datapath/coordinator/internal/mounted"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/protocol"
@@ -20,12 +21,12 @@ import (
 // Exclusive may be unmeasured. It leaves Exclusive at 0 for those of replicas, which are many, and are not shown. A
 // snapshot whose folder or all of whose images cannot be read has one entry, which is Unexamined and has only a name.
 func (c *Coordinator) Snapshots(ctx context.Context) ([]protocol.Snapshot, error) {
-	return c.listSnapshots(ctx, c.vol.Snapshots.Names, c.quickExclusive())
+	return c.listSnapshots(ctx, c.vol.Snapshots.Names, c.meter.QuickExclusive())
 }
 
 // ExactSnapshots is Snapshots that reads all extents, so that only an unreadable image is unmeasured.
 func (c *Coordinator) ExactSnapshots(ctx context.Context) ([]protocol.Snapshot, error) {
-	return c.listSnapshots(ctx, c.vol.Snapshots.Names, c.exactExclusive)
+	return c.listSnapshots(ctx, c.vol.Snapshots.Names, c.meter.ExactExclusive)
 }
 
 // SnapshotEntries is Snapshots without Exclusive, and so reads no extents.
@@ -40,7 +41,7 @@ func (c *Coordinator) UnfinishedSnapshots(ctx context.Context) ([]protocol.Snaps
 }
 
 func (c *Coordinator) listSnapshots(
-	ctx context.Context, listNames func() ([]string, error), exclusive exclusiveCounter,
+	ctx context.Context, listNames func() ([]string, error), exclusive measure.ExclusiveCounter,
 ) (all []protocol.Snapshot, err error) {
 	if err := c.term.Enter(); err != nil {
 		return nil, err
@@ -70,7 +71,7 @@ func (c *Coordinator) listSnapshots(
 		}
 	}
 	if exclusive != nil {
-		if err := c.fillExclusive(ctx, all, exclusive); err != nil {
+		if err := c.meter.FillExclusive(ctx, all, exclusive); err != nil {
 			return nil, fmt.Errorf("list snapshots: %w", err)
 		}
 	}

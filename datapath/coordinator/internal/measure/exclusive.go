@@ -1,4 +1,4 @@
-package coordinator
+package measure
 
 import (
 	"context"
@@ -21,6 +21,8 @@ import (
 // trashStallLimit is how long HasExclusive waits for a trash in which nothing is freed.
 const trashStallLimit = time.Minute
 
+const trashPoll = 200 * time.Millisecond
+
 var (
 	errFoundExclusive  = errors.New("found an extent that no other file has")
 	errSharesWithTrash = errors.New("found an extent that a deleted file has")
@@ -31,15 +33,15 @@ var (
 // snapshot counts as having one, a missing snapshot as having none, and an unreadable image is an error.
 //
 // A block looks shared until a deleted file that has it is freed, so the answer false may have to wait for that.
-func (c *Coordinator) HasExclusive(ctx context.Context, name, p string) (found bool, err error) {
-	if err := c.term.Enter(); err != nil {
+func (mt *Meter) HasExclusive(ctx context.Context, name, p string) (found bool, err error) {
+	if err := mt.term.Enter(); err != nil {
 		return false, err
 	}
-	defer c.term.Exit(&err)
+	defer mt.term.Exit(&err)
 	if err := protocol.CheckSnapshotName(name); err != nil {
 		return false, err
 	}
-	images, err := c.vol.Snapshots.ListPart(name, p)
+	images, err := mt.vol.Snapshots.ListPart(name, p)
 	if errors.Is(err, os.ErrNotExist) && len(images) == 0 {
 		return false, nil
 	}
@@ -47,8 +49,8 @@ func (c *Coordinator) HasExclusive(ctx context.Context, name, p string) (found b
 		if images[0].Unfinished {
 			return true, nil
 		}
-		if images, err = c.findExclusivePoint(images); err == nil && len(images) > 0 {
-			err = c.findExclusiveAfterDeletions(ctx, images)
+		if images, err = mt.findExclusivePoint(images); err == nil && len(images) > 0 {
+			err = mt.findExclusiveAfterDeletions(ctx, images)
 		}
 		if errors.Is(err, errFoundExclusive) {
 			return true, nil
@@ -58,29 +60,29 @@ func (c *Coordinator) HasExclusive(ctx context.Context, name, p string) (found b
 }
 
 // findExclusiveAfterDeletions is findExclusive for the time when the files that were deleted before are freed.
-func (c *Coordinator) findExclusiveAfterDeletions(ctx context.Context, images []protocol.Snapshot) error {
-	trashed, err := c.listTrash()
+func (mt *Meter) findExclusiveAfterDeletions(ctx context.Context, images []protocol.Snapshot) error {
+	trashed, err := mt.listTrash()
 	if err != nil {
 		return err
 	}
 	if len(trashed) > 0 {
-		if err := c.findExclusive(ctx, images); err != nil { // that answer needs no wait
+		if err := mt.findExclusive(ctx, images); err != nil { // that answer needs no wait
 			return err
 		}
-		if err := c.awaitFreed(ctx, c.mayShare(ctx, trashed, images)); err != nil {
+		if err := mt.awaitFreed(ctx, mt.mayShare(ctx, trashed, images)); err != nil {
 			return err
 		}
 	}
-	if err := c.fs.AwaitDeletions(); err != nil {
+	if err := mt.fs.AwaitDeletions(); err != nil {
 		return err
 	}
-	return c.findExclusive(ctx, images)
+	return mt.findExclusive(ctx, images)
 }
 
 // findExclusive returns errFoundExclusive at the first extent that is not shared.
-func (c *Coordinator) findExclusive(ctx context.Context, images []protocol.Snapshot) error {
+func (mt *Meter) findExclusive(ctx context.Context, images []protocol.Snapshot) error {
 	for _, s := range images {
-		err := c.visitSnapshot(ctx, s, func(page []layout.Extent) error {
+		err := mt.visitSnapshot(ctx, s, func(page []layout.Extent) error {
 			if slices.ContainsFunc(page, isExclusive) {
 				return errFoundExclusive
 			}
@@ -93,8 +95,8 @@ func (c *Coordinator) findExclusive(ctx context.Context, images []protocol.Snaps
 	return nil
 }
 
-func (c *Coordinator) listTrash() ([]protocol.Stat, error) {
-	trashed, err := c.fs.Walk(filesystem.TrashFolder)
+func (mt *Meter) listTrash() ([]protocol.Stat, error) {
+	trashed, err := mt.fs.Walk(filesystem.TrashFolder)
 	if errors.Is(err, os.ErrNotExist) {
 		err = nil
 	}
@@ -103,11 +105,11 @@ func (c *Coordinator) listTrash() ([]protocol.Stat, error) {
 
 // mayShare returns those of the trashed files that may have a block of the images. Reading the extents of a file is
 // much faster than freeing them. It returns all files if the images have too many extents to keep in memory.
-func (c *Coordinator) mayShare(ctx context.Context, trashed []protocol.Stat, images []protocol.Snapshot) []protocol.Stat {
+func (mt *Meter) mayShare(ctx context.Context, trashed []protocol.Stat, images []protocol.Snapshot) []protocol.Stat {
 	var blocks catalog.BlockSet
 	extents := 0
 	for _, s := range images {
-		err := c.visitSnapshot(ctx, s, func(page []layout.Extent) error {
+		err := mt.visitSnapshot(ctx, s, func(page []layout.Extent) error {
 			if extents += len(page); extents > scanWindow {
 				return errOverBudget
 			}
@@ -121,22 +123,22 @@ func (c *Coordinator) mayShare(ctx context.Context, trashed []protocol.Stat, ima
 		}
 	}
 	return slices.DeleteFunc(trashed, func(st protocol.Stat) bool {
-		return extents == 0 || c.findInTrash(ctx, st, &blocks) == nil
+		return extents == 0 || mt.findInTrash(ctx, st, &blocks) == nil
 	})
 }
 
 // findInTrash returns errSharesWithTrash if a trashed file has one of the blocks.
-func (c *Coordinator) findInTrash(ctx context.Context, trashed protocol.Stat, blocks *catalog.BlockSet) error {
-	f, err := c.fs.Open(trashed.Path, unix.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
+func (mt *Meter) findInTrash(ctx context.Context, trashed protocol.Stat, blocks *catalog.BlockSet) error {
+	f, err := mt.fs.Open(trashed.Path, unix.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = f.Close() }()
-	if err := c.maps.Load(ctx, f); err != nil {
+	if err := mt.maps.Load(ctx, f); err != nil {
 		return err
 	}
 	overlaps := func(e layout.Extent) bool { return blocks.Overlaps(layout.Range{Off: e.DevOff, Len: e.Len}) }
-	return c.vol.VisitPages(ctx, f, trashed.Size, mounted.ExtentsPerCheck, func(page []layout.Extent) error {
+	return mt.vol.VisitPages(ctx, f, trashed.Size, mounted.ExtentsPerCheck, func(page []layout.Extent) error {
 		if slices.ContainsFunc(page, overlaps) {
 			return errSharesWithTrash
 		}
@@ -145,14 +147,14 @@ func (c *Coordinator) findInTrash(ctx context.Context, trashed protocol.Stat, bl
 }
 
 // awaitFreed waits until the files have left the trash. It fails if nothing there is freed for trashStallLimit.
-func (c *Coordinator) awaitFreed(ctx context.Context, files []protocol.Stat) error {
+func (mt *Meter) awaitFreed(ctx context.Context, files []protocol.Stat) error {
 	if len(files) == 0 {
 		return nil
 	}
-	c.emptyTrashSoon() // an earlier sweep may have failed
+	mt.host.EmptyTrashSoon() // an earlier sweep may have failed
 	var lastUsed int64
 	for changed := time.Now(); ; {
-		trashed, err := c.listTrash()
+		trashed, err := mt.listTrash()
 		if err != nil {
 			return err
 		}
@@ -170,11 +172,41 @@ func (c *Coordinator) awaitFreed(ctx context.Context, files []protocol.Stat) err
 			changed = time.Now()
 		case time.Since(changed) > trashStallLimit:
 			return fmt.Errorf("%w: a deleted image or snapshot that may share its blocks is not freed yet; try again later",
-				ErrInUse)
+				filesystem.ErrInUse)
 		}
-		c.fs.CrashPoint("awaiting trash")
-		if err := errors.Join(clock.Sleep(ctx, trashRetry), c.term.CheckActive(ctx)); err != nil {
+		mt.fs.CrashPoint("awaiting trash")
+		if err := errors.Join(clock.Sleep(ctx, trashPoll), mt.term.CheckActive(ctx)); err != nil {
 			return err
 		}
 	}
+}
+
+// pointExclusive returns the space of a point, or 0 if another snapshot of the same instant holds it too.
+func (mt *Meter) pointExclusive(stub protocol.ImageID) (int64, error) {
+	h, err := mt.vol.Chains.Holding(stub)
+	if err != nil || len(h.Stubs) > 1 {
+		return 0, err
+	}
+	return h.Bytes, nil
+}
+
+// findExclusivePoint returns errFoundExclusive if a stub among the images has space of its own, and else the plain files.
+func (mt *Meter) findExclusivePoint(images []protocol.Snapshot) (plain []protocol.Snapshot, err error) {
+	for _, s := range mt.vol.ExaminePoints(images) {
+		if !s.CopyBeforeWrite {
+			plain = append(plain, s)
+			continue
+		}
+		if _, known := mt.vol.Chains.ChainOf(s.ID); !known && s.Damaged == "" {
+			return nil, errFoundExclusive // it could not be examined
+		}
+		n, err := mt.pointExclusive(s.ID)
+		if err != nil {
+			return nil, err
+		}
+		if n > 0 {
+			return nil, errFoundExclusive
+		}
+	}
+	return plain, nil
 }

@@ -1,4 +1,4 @@
-package coordinator
+package measure
 
 import (
 	"context"
@@ -6,9 +6,12 @@ import (
 	"fmt"
 	"os"
 	"sync"
+	"sync/atomic"
 	"time"
 
+	"lunar/datapath/coordinator/internal/extentmap"
 	"lunar/datapath/coordinator/internal/mounted"
+	"lunar/datapath/coordinator/internal/term"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
@@ -20,8 +23,8 @@ import (
 
 // The size of an extentBudget.
 const (
-	quickExtents = 16384
-	quickFiles   = 2048
+	QuickExtents = 16384
+	QuickFiles   = 2048
 	quickPage    = 256 // extents that are read between two looks at the budget
 
 	// XFS looks each extent up in its tree of reference counts, which may take a disk read for each. So time
@@ -30,13 +33,35 @@ const (
 	timelessExtents = 1024
 )
 
-// measureRate is how many extents MeasureSnapshots reads in a second. That takes about half of a core.
-const measureRate = 250_000
+// Rate is how many extents MeasureSnapshots reads in a second. That takes about half of a core.
+const Rate = 250_000
 
 // measurementSlot lets one MeasureSnapshots run in this process at a time.
 var measurementSlot = make(chan struct{}, 1)
 
 var errOverBudget = errors.New("too many extents to read at once")
+
+// Host knows the open images, and empties the trash.
+type Host interface {
+	IsOpen(id protocol.ImageID) bool
+	// EmptyTrashSoon does not block.
+	EmptyTrashSoon()
+}
+
+// Meter measures the snapshots of a volume. Its methods are safe for concurrent use.
+type Meter struct {
+	vol       *mounted.Volume
+	fs        *filesystem.Mount
+	term      *term.Term
+	maps      *extentmap.Reader
+	host      Host
+	lastSpace atomic.Pointer[HeldSpace] // the result of the last MeasureSnapshots
+}
+
+// New returns the Meter of a volume.
+func New(vol *mounted.Volume, maps *extentmap.Reader, host Host) *Meter {
+	return &Meter{vol: vol, fs: vol.FS, term: vol.Term, maps: maps, host: host}
+}
 
 // extentBudget bounds the work of a call that must answer at once.
 type extentBudget struct {
@@ -63,7 +88,7 @@ func (b *extentBudget) admit(m *filesystem.Mount, f *os.File) error {
 // wherever a part of it is shared.
 func (b *extentBudget) spend(extents int) error {
 	b.extents += extents
-	if b.files > quickFiles || b.extents > quickExtents || b.extents > timelessExtents && time.Now().After(b.deadline) {
+	if b.files > QuickFiles || b.extents > QuickExtents || b.extents > timelessExtents && time.Now().After(b.deadline) {
 		return errOverBudget
 	}
 	return nil
@@ -95,75 +120,84 @@ func (held *HeldSpace) appliesTo(groups map[string][]protocol.Snapshot) bool {
 
 // SnapshotSpace measures the groups of snapshots if the volume has few extents. Otherwise it returns the last result
 // of MeasureSnapshots if none of those snapshots is gone, or else the zero value.
-func (c *Coordinator) SnapshotSpace(
+func (mt *Meter) SnapshotSpace(
 	ctx context.Context, groups map[string][]protocol.Snapshot,
 ) (held HeldSpace, err error) {
-	if err := c.term.Enter(); err != nil {
+	if err := mt.term.Enter(); err != nil {
 		return HeldSpace{}, err
 	}
-	defer c.term.Exit(&err)
-	budget := newExtentBudget()
-	scan := spaceScan{c: c, page: quickPage, window: scanWindow, budget: budget, spend: budget.spend}
-	if held, err = scan.run(ctx, groups); !errors.Is(err, errOverBudget) {
+	defer mt.term.Exit(&err)
+	if held, err = mt.MeasureWithin(ctx, groups, quickTime); !errors.Is(err, errOverBudget) {
 		return held, err
 	}
-	if last := c.lastSpace.Load(); last != nil && last.appliesTo(groups) {
+	if last := mt.lastSpace.Load(); last != nil && last.appliesTo(groups) {
 		held = *last
 		held.Cached = true
 	}
 	return held, nil
 }
 
-// MeasureSnapshots reads the extents of all files at a limited rate, and keeps the result for SnapshotSpace and
-// Snapshots. It waits for the measurements of other volumes.
-func (c *Coordinator) MeasureSnapshots(ctx context.Context, groups map[string][]protocol.Snapshot) (HeldSpace, error) {
-	return c.measureSnapshots(ctx, groups, scanWindow)
+// MeasureWithin measures within an extentBudget with that time, and fails beyond it. The caller is a call of the term.
+func (mt *Meter) MeasureWithin(
+	ctx context.Context, groups map[string][]protocol.Snapshot, limit time.Duration,
+) (HeldSpace, error) {
+	budget := &extentBudget{deadline: time.Now().Add(limit)}
+	scan := spaceScan{meter: mt, page: quickPage, window: scanWindow, budget: budget, spend: budget.spend}
+	return scan.run(ctx, groups)
 }
 
-func (c *Coordinator) measureSnapshots(
+// MeasureSnapshots reads the extents of all files at a limited rate, and keeps the result for SnapshotSpace and
+// Snapshots. It waits for the measurements of other volumes.
+func (mt *Meter) MeasureSnapshots(ctx context.Context, groups map[string][]protocol.Snapshot) (HeldSpace, error) {
+	return mt.MeasureInWindows(ctx, groups, scanWindow)
+}
+
+// MeasureInWindows is MeasureSnapshots that reads that many extents before it counts their blocks.
+func (mt *Meter) MeasureInWindows(
 	ctx context.Context, groups map[string][]protocol.Snapshot, window int,
 ) (held HeldSpace, err error) {
-	if err := c.term.Enter(); err != nil {
+	if err := mt.term.Enter(); err != nil {
 		return HeldSpace{}, err
 	}
-	defer c.term.Exit(&err)
-	release, err := c.term.TakeSlot(ctx, measurementSlot)
+	defer mt.term.Exit(&err)
+	release, err := mt.term.TakeSlot(ctx, measurementSlot)
 	if err != nil {
 		return HeldSpace{}, err
 	}
 	defer release()
-	pacer := pace.New(measureRate)
+	pacer := pace.New(Rate)
 	spend := func(extents int) error { return pacer.Wait(ctx, int64(extents)) }
-	scan := spaceScan{c: c, page: mounted.ExtentsPerCheck, window: window, spend: spend}
+	scan := spaceScan{meter: mt, page: mounted.ExtentsPerCheck, window: window, spend: spend}
 	if held, err = scan.run(ctx, groups); err == nil {
-		c.lastSpace.Store(&held)
+		mt.lastSpace.Store(&held)
 	}
 	return held, err
 }
 
-// exclusiveCounter returns how many bytes an image of a snapshot shares with no other file.
-type exclusiveCounter func(context.Context, protocol.Snapshot) (int64, error)
+// ExclusiveCounter returns how many bytes an image of a snapshot shares with no other file.
+type ExclusiveCounter func(context.Context, protocol.Snapshot) (int64, error)
 
-// quickExclusive returns a counter with one extentBudget for all its calls.
-func (c *Coordinator) quickExclusive() exclusiveCounter {
+// QuickExclusive returns a counter with one extentBudget for all its calls.
+func (mt *Meter) QuickExclusive() ExclusiveCounter {
 	budget := sync.OnceValue(newExtentBudget) // its time begins after the listing
 	return func(ctx context.Context, s protocol.Snapshot) (int64, error) {
-		return c.exclusiveBytes(ctx, s, budget())
+		return mt.exclusiveBytes(ctx, s, budget())
 	}
 }
 
-func (c *Coordinator) exactExclusive(ctx context.Context, s protocol.Snapshot) (n int64, err error) {
-	err = c.visitSnapshot(ctx, s, func(page []layout.Extent) error {
+// ExactExclusive is an ExclusiveCounter that reads all extents.
+func (mt *Meter) ExactExclusive(ctx context.Context, s protocol.Snapshot) (n int64, err error) {
+	err = mt.visitSnapshot(ctx, s, func(page []layout.Extent) error {
 		n += exclusiveIn(page)
 		return nil
 	})
 	return n, err
 }
 
-// fillExclusive sets Exclusive of the finished snapshots that users see. Those that it cannot count are unmeasured, with
+// FillExclusive sets Exclusive of the finished snapshots that users see. Those that it cannot count are unmeasured, with
 // the figure of the last measurement. It fails only when ctx or the term ends.
-func (c *Coordinator) fillExclusive(ctx context.Context, all []protocol.Snapshot, count exclusiveCounter) error {
-	last := c.lastSpace.Load()
+func (mt *Meter) FillExclusive(ctx context.Context, all []protocol.Snapshot, count ExclusiveCounter) error {
+	last := mt.lastSpace.Load()
 	for i := range all {
 		s := &all[i]
 		if s.Unfinished || protocol.OwnerOf(s.Name).Hidden {
@@ -171,14 +205,14 @@ func (c *Coordinator) fillExclusive(ctx context.Context, all []protocol.Snapshot
 		}
 		var err error
 		if s.CopyBeforeWrite {
-			s.Exclusive, err = c.pointExclusive(s.ID)
+			s.Exclusive, err = mt.pointExclusive(s.ID)
 		} else {
 			s.Exclusive, err = count(ctx, *s)
 		}
 		if err == nil {
 			continue
 		}
-		if err := c.term.CheckActive(ctx); err != nil {
+		if err := mt.term.CheckActive(ctx); err != nil {
 			return err
 		}
 		s.SetUnmeasured()
@@ -194,20 +228,20 @@ func (c *Coordinator) fillExclusive(ctx context.Context, all []protocol.Snapshot
 }
 
 // exclusiveBytes returns how many bytes an image of a snapshot shares with no other file, or errOverBudget.
-func (c *Coordinator) exclusiveBytes(ctx context.Context, s protocol.Snapshot, b *extentBudget) (n int64, err error) {
+func (mt *Meter) exclusiveBytes(ctx context.Context, s protocol.Snapshot, b *extentBudget) (n int64, err error) {
 	if err := b.spend(0); err != nil {
 		return 0, err
 	}
-	f, _, err := c.vol.Snapshots.OpenImage(s.Name, s.Path)
+	f, _, err := mt.vol.Snapshots.OpenImage(s.Name, s.Path)
 	if err != nil {
 		return 0, err
 	}
 	defer func() { _ = f.Close() }()
-	if err := b.admit(c.fs, f); err != nil {
+	if err := b.admit(mt.fs, f); err != nil {
 		return 0, err
 	}
 	before := b.extents
-	err = c.vol.VisitPages(ctx, f, s.Size, quickPage, func(page []layout.Extent) error {
+	err = mt.vol.VisitPages(ctx, f, s.Size, quickPage, func(page []layout.Extent) error {
 		n += exclusiveIn(page)
 		if err := b.spend(len(page)); err != nil || b.extents-before <= filesystem.FewExtents {
 			return err
@@ -229,17 +263,17 @@ func exclusiveIn(extents []layout.Extent) (n int64) {
 }
 
 // visitSnapshot is VisitPages for a listed image of a snapshot. It waits for the extent map.
-func (c *Coordinator) visitSnapshot(ctx context.Context, s protocol.Snapshot, visit func([]layout.Extent) error) error {
-	f, st, err := c.vol.Snapshots.OpenImage(s.Name, s.Path)
+func (mt *Meter) visitSnapshot(ctx context.Context, s protocol.Snapshot, visit func([]layout.Extent) error) error {
+	f, st, err := mt.vol.Snapshots.OpenImage(s.Name, s.Path)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = f.Close() }()
 	if st.ID != s.ID {
-		return fmt.Errorf("image %s: %w: another file has that name now", s.Path, ErrNotFound)
+		return fmt.Errorf("image %s: %w: another file has that name now", s.Path, filesystem.ErrNotFound)
 	}
-	if err := c.maps.Load(ctx, f); err != nil {
+	if err := mt.maps.Load(ctx, f); err != nil {
 		return err
 	}
-	return c.vol.VisitPages(ctx, f, s.Size, mounted.ExtentsPerCheck, visit)
+	return mt.vol.VisitPages(ctx, f, s.Size, mounted.ExtentsPerCheck, visit)
 }

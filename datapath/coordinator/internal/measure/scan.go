@@ -1,4 +1,4 @@
-package coordinator
+package measure
 
 import (
 	"cmp"
@@ -30,7 +30,7 @@ const maxSearches = 4
 // Snapshots and clones share a block at the same offset, so all owners of a block meet in one window. Only an
 // offloaded copy shares a block at another offset. If that is in another window, the block counts once in each.
 type spaceScan struct {
-	c      *Coordinator
+	meter  *Meter
 	page   int                     // most extents that are read from a file at once
 	window int                     // see scanWindow
 	spend  func(extents int) error // is called after each page
@@ -96,7 +96,7 @@ func (scan *spaceScan) listFiles(groups map[string][]protocol.Snapshot) error {
 
 // listImages returns the readable images, as snapshots without a Name.
 func (scan *spaceScan) listImages() (images []protocol.Snapshot, err error) {
-	all, err := scan.c.fs.Walk(".")
+	all, err := scan.meter.fs.Walk(".")
 	for _, st := range all {
 		if !st.Unreadable() {
 			images = append(images, protocol.Snapshot{Path: st.Path, ID: st.ID, Size: st.Size})
@@ -110,11 +110,11 @@ func (scan *spaceScan) admitFiles() error {
 	if scan.budget == nil {
 		return nil
 	}
-	if len(scan.queue) > quickFiles {
+	if len(scan.queue) > QuickFiles {
 		return errOverBudget
 	}
 	for _, file := range scan.queue {
-		err := scan.withOpen(file, func(f *os.File) error { return scan.budget.admit(scan.c.fs, f) })
+		err := scan.withOpen(file, func(f *os.File) error { return scan.budget.admit(scan.meter.fs, f) })
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
@@ -132,14 +132,14 @@ func (scan *spaceScan) withOpen(file *scannedFile, use func(*os.File) error) err
 			return err
 		}
 	}
-	return fmt.Errorf("image %s: %w: it keeps being renamed or replaced", file.Path, ErrInUse)
+	return fmt.Errorf("image %s: %w: it keeps being renamed or replaced", file.Path, filesystem.ErrInUse)
 }
 
 // findAgain looks for a file by its ID. Otherwise the scan of an image goes on in the file that has its path now.
 func (scan *spaceScan) findAgain(file *scannedFile) (err error) {
 	var now []protocol.Snapshot
 	if file.Name != "" {
-		now, err = scan.c.vol.Snapshots.List(file.Name)
+		now, err = scan.meter.vol.Snapshots.List(file.Name)
 	} else if now, err = scan.listImages(); errors.Is(err, fs.ErrNotExist) {
 		return nil // a folder has been renamed during the search, so the caller searches again
 	}
@@ -164,8 +164,8 @@ func (scan *spaceScan) withOpenAtPath(file *scannedFile, use func(*os.File) erro
 	var f *os.File
 	var st protocol.Stat
 	if file.Name != "" {
-		f, st, err = scan.c.vol.Snapshots.OpenImage(file.Name, file.Path)
-	} else if f, err = scan.c.fs.Open(file.Path, unix.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0); err == nil {
+		f, st, err = scan.meter.vol.Snapshots.OpenImage(file.Name, file.Path)
+	} else if f, err = scan.meter.fs.Open(file.Path, unix.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0); err == nil {
 		if st, err = filesystem.StatAt(int(f.Fd()), "", file.Path); err != nil {
 			_ = f.Close()
 		}
@@ -209,13 +209,13 @@ func (scan *spaceScan) readFiles(ctx context.Context) error {
 
 func (scan *spaceScan) readPage(ctx context.Context, file *scannedFile, f *os.File, limit int) error {
 	// The map of an open image stays in memory, and its I/O would make it look cold at every page.
-	if scan.budget == nil && (file.read == 0 || !scan.c.images.isOpen(file.ID)) {
-		if err := scan.c.maps.Load(ctx, f); err != nil {
+	if scan.budget == nil && (file.read == 0 || !scan.meter.host.IsOpen(file.ID)) {
+		if err := scan.meter.maps.Load(ctx, f); err != nil {
 			return err
 		}
 	}
 	rest := layout.Range{Off: file.read, Len: file.Size - file.read}
-	extents, front, err := scan.c.vol.ReadExtents(ctx, f, rest, limit)
+	extents, front, err := scan.meter.vol.ReadExtents(ctx, f, rest, limit)
 	if err != nil {
 		return err
 	}
@@ -248,4 +248,30 @@ func (scan *spaceScan) countBefore(end int64) {
 	for i, name := range scan.groups {
 		scan.held.Alone[name] += alone[i]
 	}
+}
+
+// countPoints adds the space of the groups' points to the result, and reports whether there are any.
+func (scan *spaceScan) countPoints(groups map[string][]protocol.Snapshot) (found bool, err error) {
+	counted := map[protocol.ImageID]bool{}
+	for name, group := range groups {
+		scan.held.Alone[name] += 0 // a missing group would mean that it was not measured
+		for _, s := range group {
+			if !s.CopyBeforeWrite || counted[s.ID] {
+				continue
+			}
+			found = true
+			h, err := scan.meter.vol.Chains.Holding(s.ID)
+			if err != nil {
+				return found, err
+			}
+			for _, stub := range h.Stubs {
+				counted[stub] = true
+			}
+			scan.held.Total += h.Bytes
+			if !slices.ContainsFunc(h.Stubs, func(stub protocol.ImageID) bool { return scan.held.groupOf[stub] != name }) {
+				scan.held.Alone[name] += h.Bytes
+			}
+		}
+	}
+	return found, nil
 }
