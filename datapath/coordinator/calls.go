@@ -151,3 +151,21 @@ func (c *Coordinator) MeasureSnapshots(ctx context.Context, groups map[string][]
 func (c *Coordinator) HasExclusive(ctx context.Context, name, p string) (bool, error) {
 	return c.meter.HasExclusive(ctx, name, p)
 }
+
+// BeginDeparture calls departure.Table.BeginDeparture.
+func (c *Coordinator) BeginDeparture(ctx context.Context, move string, id protocol.ImageID) (*Departure, error) {
+	return c.departures.BeginDeparture(ctx, move, id)
+}
+
+// EndDeparture calls departure.Table.EndDeparture.
+func (c *Coordinator) EndDeparture(move string, id protocol.ImageID, departed bool) {
+	c.departures.EndDeparture(move, id, departed)
+}
+
+// MarkSuperseded calls departure.Table.MarkSuperseded.
+func (c *Coordinator) MarkSuperseded(ctx context.Context, p string, id protocol.ImageID, by string) error {
+	return c.departures.MarkSuperseded(ctx, p, id, by)
+}
+
+// ForgetDeparted calls departure.Table.ForgetDeparted.
+func (c *Coordinator) ForgetDeparted(id protocol.ImageID) { c.departures.ForgetDeparted(id) }

@@ -72,7 +72,7 @@ func (p *defragmentPass) openFile() (*os.File, error) {
 // isAvailable reports whether the image is still at its path, and is being neither moved nor cloned.
 func (p *defragmentPass) isAvailable() bool {
 	c := p.a.c
-	return c.vol.Tree.IDAt(p.Path) == p.ID && !c.inTransit(p.ID) && !c.departures.isWatched(p.ID) &&
+	return c.vol.Tree.IDAt(p.Path) == p.ID && !c.departures.InTransit(p.ID) && !c.departures.IsWatched(p.ID) &&
 		!c.clones.IsCloned(p.ID)
 }
 

@@ -31,7 +31,7 @@ func (c *Coordinator) setDiskIdentity(ctx context.Context, m protocol.Meta, p st
 		if m.Image != 0 && m.Image != st.ID {
 			return ErrNotFound
 		}
-		if err := c.admitChange(ctx, p, st.ID); err != nil {
+		if err := c.departures.AdmitChange(ctx, p, st.ID); err != nil {
 			return err
 		}
 		set := func() error { return unix.Fsetxattr(int(f.Fd()), DiskAttribute, value, 0) }

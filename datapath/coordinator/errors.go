@@ -3,6 +3,7 @@ package coordinator
 import (
 	"lunar/datapath/coordinator/internal/chain"
 	"lunar/datapath/coordinator/internal/compare"
+	"lunar/datapath/coordinator/internal/departure"
 	"lunar/datapath/coordinator/internal/extentmap"
 	"lunar/datapath/coordinator/internal/term"
 	"lunar/datapath/filesystem"
@@ -18,6 +19,7 @@ var (
 	ErrUnverified = chain.ErrUnverified // of a copy-before-write snapshot; it also matches ErrDamaged
 
 	ErrCheckStopped  = extentmap.ErrCheckStopped
+	ErrDisturbed     = departure.ErrDisturbed
 	ErrTooManyRanges = compare.ErrTooManyRanges
 )
 

@@ -27,7 +27,7 @@ func (c *Coordinator) File(_ context.Context, p string) (out protocol.File, err 
 			return err
 		}
 		defer func() { _ = f.Close() }()
-		if out, err = filesystem.DescribeAt(f, "", p); err == nil && c.inTransit(out.ID) {
+		if out, err = filesystem.DescribeAt(f, "", p); err == nil && c.departures.InTransit(out.ID) {
 			return unix.ENOENT
 		}
 		out = c.withoutChainLink(out)
@@ -53,7 +53,7 @@ func (c *Coordinator) Folder(_ context.Context, p string) (out []protocol.File, 
 			at := path.Join(p, name)
 			// else gone or hidden
 			f, err := filesystem.DescribeAt(folder, name, at)
-			if err == nil && filesystem.CheckPath(at) == nil && !c.inTransit(f.ID) {
+			if err == nil && filesystem.CheckPath(at) == nil && !c.departures.InTransit(f.ID) {
 				out = append(out, c.withoutChainLink(f))
 			}
 		}
@@ -133,7 +133,7 @@ func (c *Coordinator) MoveFile(ctx context.Context, m protocol.Meta, from, to st
 		if err := c.yieldDefragmentation(ctx, from, to); err != nil {
 			return err
 		}
-		if err := cmp.Or(c.images.checkUnused(&f), c.checkNoTransit(from)); err != nil {
+		if err := cmp.Or(c.images.checkUnused(&f), c.departures.CheckNoTransit(from)); err != nil {
 			return err
 		}
 		if err := c.awaitRenamable(ctx, from, to); err != nil {
@@ -143,7 +143,7 @@ func (c *Coordinator) MoveFile(ctx context.Context, m protocol.Meta, from, to st
 			return c.renamed(to, c.vol.Snapshots.FollowRename(from, to, func() error { return c.renameToNew(from, to) }))
 		}
 		if g, there, err := catalog.LookUp(c.fs, protocol.Meta{}, to); there {
-			if err := cmp.Or(c.images.checkUnused(&g), c.checkNoTransit(to)); err != nil {
+			if err := cmp.Or(c.images.checkUnused(&g), c.departures.CheckNoTransit(to)); err != nil {
 				return err
 			}
 		} else if !errors.Is(err, unix.ENOENT) {
@@ -211,7 +211,7 @@ func (c *Coordinator) changeInode(ctx context.Context, m protocol.Meta, p, opera
 		first.Retry = false // a missing file is an error for a retry too
 		st, _, err := catalog.LookUp(c.fs, first, p)
 		if err == nil {
-			err = c.admitChange(ctx, p, st.ID)
+			err = c.departures.AdmitChange(ctx, p, st.ID)
 		}
 		if err != nil {
 			return err

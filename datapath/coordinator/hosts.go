@@ -3,6 +3,7 @@ package coordinator
 import (
 	"slices"
 
+	"lunar/datapath/coordinator/internal/departure"
 	"lunar/datapath/protocol"
 )
 
@@ -37,3 +38,17 @@ func (h host) HasLongWait() bool {
 
 func (h host) IsOpen(id protocol.ImageID) bool { return h.c.images.isOpen(id) }
 func (h host) EmptyTrashSoon()                 { h.c.emptyTrashSoon() }
+
+func (h host) Settled(id protocol.ImageID) (departure.Image, bool) {
+	im := h.c.images.find(id)
+	if im == nil || im.joining.Load() > 0 {
+		return departure.Image{}, false
+	}
+	im.mu.Lock()
+	defer im.mu.Unlock()
+	settled := departure.Image{Path: im.path, Size: im.size}
+	for _, h := range im.holders {
+		settled.Holders = append(settled.Holders, h.node)
+	}
+	return settled, true
+}

@@ -70,7 +70,7 @@ func (c *Coordinator) Rename(ctx context.Context, m protocol.Meta, from, to stri
 		if filesystem.IsRecovered(from) {
 			return c.putBack(ctx, m, from, to)
 		}
-		if err := c.checkNoTransit(from); err != nil {
+		if err := c.departures.CheckNoTransit(from); err != nil {
 			return err
 		}
 		if err := c.awaitRenamable(ctx, from, to); err != nil {
@@ -87,7 +87,7 @@ func (c *Coordinator) Clone(ctx context.Context, m protocol.Meta, from, to strin
 		return err
 	}
 	return c.changeSource(ctx, m, from, "clone to "+to, func() error {
-		if err := c.awaitSeals(ctx, from); err != nil {
+		if err := c.departures.AwaitSeals(ctx, from); err != nil {
 			return err
 		}
 		f, st, err := c.openSettled(from)
@@ -128,7 +128,7 @@ func (c *Coordinator) List(_ context.Context) (_ []protocol.Stat, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("list images: %w", err)
 	}
-	hidden := c.filesInTransit()
+	hidden := c.departures.FilesInTransit()
 	found = slices.DeleteFunc(found, func(f protocol.Stat) bool { return slices.Contains(hidden, f.ID) })
 	slices.SortFunc(found, func(a, b protocol.Stat) int { return strings.Compare(a.Path, b.Path) })
 	for i := range found {

@@ -55,7 +55,7 @@ func (c *Coordinator) beginJoin(ctx context.Context, path string) (*image, error
 	defer c.vol.NamesMu.Unlock()
 	var im *image
 	err := mounted.UntilDone(func() (err error) {
-		if err = c.awaitSeals(ctx, path); err == nil {
+		if err = c.departures.AwaitSeals(ctx, path); err == nil {
 			im, err = c.openImage(path)
 		}
 		if errors.Is(err, filesystem.ErrInodeLocked) { // a file that no coordinator has opened before lacks a hint
@@ -98,7 +98,7 @@ func (c *Coordinator) openImage(path string) (*image, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := c.departures.admit(st.ID); err != nil {
+	if err := c.departures.Admit(st.ID); err != nil {
 		return nil, errors.Join(err, f.Close())
 	}
 	if im := c.images.find(st.ID); im != nil {

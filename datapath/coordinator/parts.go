@@ -2,6 +2,7 @@ package coordinator
 
 import (
 	"lunar/datapath/coordinator/internal/compare"
+	"lunar/datapath/coordinator/internal/departure"
 	"lunar/datapath/coordinator/internal/extentmap"
 	"lunar/datapath/coordinator/internal/maintenance"
 	"lunar/datapath/coordinator/internal/measure"
@@ -22,6 +23,7 @@ var AllMapReadsAreLong = &extentmap.AllMapReadsAreLong
 
 // Types of the parts that other packages use.
 type (
+	Departure   = departure.Departure
 	HeldSpace   = measure.HeldSpace
 	Change      = compare.Change
 	SnapshotMap = compare.SnapshotMap
@@ -32,3 +34,6 @@ type (
 
 // RangesOf returns the bytes of an ordered list.
 func RangesOf(changes []Change) layout.Ranges { return compare.RangesOf(changes) }
+
+// SupersededAttribute marks a file that has moved to another volume.
+const SupersededAttribute = departure.SupersededAttribute

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"path"
 	"slices"
 	"strings"
@@ -58,7 +59,7 @@ func (c *Coordinator) listRecovered() (all []protocol.RecoveredImage, err error)
 // describeRecovered returns ErrNotFound for a file in lost+found that is no image.
 func (c *Coordinator) describeRecovered(p string) (protocol.RecoveredImage, error) {
 	r, isImage, err := c.vol.Tree.DescribeRecovered(p, c.vol.Chains.Has)
-	if err == nil && (!isImage || c.inTransit(r.ID)) {
+	if err == nil && (!isImage || c.departures.InTransit(r.ID)) {
 		err = fmt.Errorf("%w: the file there is no recovered image", ErrNotFound)
 	}
 	return r, err
@@ -205,4 +206,16 @@ func (c *Coordinator) putBack(ctx context.Context, m protocol.Meta, from, to str
 		dir = path.Dir(dir)
 	}
 	return nil
+}
+
+// openSettled opens an image, but no file in transit.
+func (c *Coordinator) openSettled(p string) (*os.File, protocol.Stat, error) {
+	if err := c.checkRecovered(p); err != nil {
+		return nil, protocol.Stat{}, err
+	}
+	f, st, err := c.fs.OpenImage(p)
+	if err == nil && c.departures.InTransit(st.ID) {
+		return nil, protocol.Stat{}, errors.Join(fmt.Errorf("%w: it is on another volume", ErrNotFound), f.Close())
+	}
+	return f, st, err
 }

@@ -37,7 +37,7 @@ func (c *Coordinator) Resize(ctx context.Context, m protocol.Meta, p string, siz
 		return catalog.Explain(p, "resize", err)
 	}
 	return c.vol.ChangeImage(ctx, m, p, "resize", func() error {
-		if err := c.awaitSeals(ctx, p); err != nil {
+		if err := c.departures.AwaitSeals(ctx, p); err != nil {
 			return err
 		}
 		f, st, err := c.openSettled(p)
@@ -45,7 +45,7 @@ func (c *Coordinator) Resize(ctx context.Context, m protocol.Meta, p string, siz
 			return err
 		}
 		defer func() { _ = f.Close() }()
-		if err := c.departures.admit(st.ID); err != nil {
+		if err := c.departures.Admit(st.ID); err != nil {
 			return err
 		}
 		done, err := catalog.HasKey(f, catalog.SizeAttribute, m.Key)

@@ -129,7 +129,7 @@ func (s *snapshotBuilder) takeImages(ctx context.Context, paths []string) error 
 	if err := s.awaitChanges(ctx, paths); err != nil {
 		return err
 	}
-	if err := s.c.awaitSeals(ctx, paths...); err != nil {
+	if err := s.c.departures.AwaitSeals(ctx, paths...); err != nil {
 		return err
 	}
 	if !s.locked { // an image that is about to be replaced is not overwritten

@@ -185,7 +185,7 @@ func (c *Coordinator) Revert(ctx context.Context, m protocol.Meta, name, p strin
 		if done, err := c.vol.Tree.AlreadyReverted(m, p); done || err != nil {
 			return err
 		}
-		if err := c.checkNoTransit(p); err != nil {
+		if err := c.departures.CheckNoTransit(p); err != nil {
 			return err
 		}
 		owns, err := c.vol.Snapshots.Owns(p, name, st.ID)
@@ -241,7 +241,7 @@ func (c *Coordinator) ReplaceImage(ctx context.Context, m protocol.Meta, from, p
 	s.chained = c.wantsChains()
 	keep := func() error { return s.takeAnew(ctx, p) }
 	return c.vol.ChangeImage(ctx, m, p, "replace", func() error {
-		if err := cmp.Or(c.checkNoTransit(from), c.checkNoTransit(p)); err != nil {
+		if err := cmp.Or(c.departures.CheckNoTransit(from), c.departures.CheckNoTransit(p)); err != nil {
 			return err
 		}
 		if err := c.awaitRemovable(ctx, from, p); err != nil {
