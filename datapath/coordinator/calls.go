@@ -169,3 +169,17 @@ func (c *Coordinator) MarkSuperseded(ctx context.Context, p string, id protocol.
 
 // ForgetDeparted calls departure.Table.ForgetDeparted.
 func (c *Coordinator) ForgetDeparted(id protocol.ImageID) { c.departures.ForgetDeparted(id) }
+
+// SetLabel calls owner.Claim.SetLabel.
+func (c *Coordinator) SetLabel(l VolumeLabel) error { return c.claim.SetLabel(l) }
+
+// ReadSetup calls owner.Claim.ReadSetup.
+func (c *Coordinator) ReadSetup() ([]byte, error) { return c.claim.ReadSetup() }
+
+// WriteSetup calls owner.Claim.WriteSetup.
+func (c *Coordinator) WriteSetup(data []byte) error { return c.claim.WriteSetup(data) }
+
+// PrepareForRepair calls owner.Claim.PrepareForRepair.
+func (c *Coordinator) PrepareForRepair(ctx context.Context) error {
+	return c.claim.PrepareForRepair(ctx)
+}

@@ -253,3 +253,20 @@ func (h chainHost) IsRead(id protocol.ImageID) bool {
 
 // CleanupDue implements chain.Host.
 func (h chainHost) CleanupDue(id protocol.ImageID) { h.c.cleaner.add(id) }
+
+// recordSnapshotOrigins lets a recovery find the places of the snapshots that an older release has taken.
+func (c *Coordinator) recordSnapshotOrigins(ctx context.Context) {
+	if c.term.AwaitBarrier(ctx) != nil {
+		return
+	}
+	_ = c.fs.RecordFixedOrigins()
+	names, _ := c.vol.Snapshots.Names() // the next mount tries again
+	for _, name := range names {
+		if ctx.Err() != nil {
+			return
+		}
+		c.vol.NamesMu.Lock()
+		_ = c.vol.Snapshots.RecordOrigins(name)
+		c.vol.NamesMu.Unlock()
+	}
+}

@@ -43,7 +43,7 @@ func (s *snapshotBuilder) preparePoint(source *os.File, st protocol.Stat, stub *
 		return view.PrepareCopy(stub)
 	}
 	if c.vol.Chains.Token() == "" {
-		if err := c.changeToken(newToken()); err != nil {
+		if err := c.claim.SetToken(); err != nil {
 			return nil, err
 		}
 	}

@@ -241,5 +241,5 @@ func (c *Coordinator) endConversion(ctx context.Context, damaged []protocol.Snap
 	if err := c.vol.Chains.RemoveCleanEnd(); err != nil {
 		return err
 	}
-	return c.changeToken("")
+	return c.claim.RemoveToken()
 }

@@ -5,6 +5,7 @@ import (
 	"lunar/datapath/coordinator/internal/compare"
 	"lunar/datapath/coordinator/internal/departure"
 	"lunar/datapath/coordinator/internal/extentmap"
+	"lunar/datapath/coordinator/internal/owner"
 	"lunar/datapath/coordinator/internal/term"
 	"lunar/datapath/filesystem"
 )
@@ -20,6 +21,7 @@ var (
 
 	ErrCheckStopped  = extentmap.ErrCheckStopped
 	ErrDisturbed     = departure.ErrDisturbed
+	ErrForeign       = owner.ErrForeign
 	ErrTooManyRanges = compare.ErrTooManyRanges
 )
 

@@ -202,7 +202,7 @@ func ClaimAndCrash(ctx context.Context, dev *device.Device, o Options) error {
 		return err
 	}
 	c := newCoordinator(dev, m, o.withDefaults())
-	if err := c.openChains(); err != nil {
+	if err := c.claim.OpenChains(chainHost{c}); err != nil {
 		return errors.Join(err, c.Close(ctx))
 	}
 	return errors.Join(c.Shutdown(), c.Handover(ctx))

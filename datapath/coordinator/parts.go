@@ -1,11 +1,15 @@
 package coordinator
 
 import (
+	"context"
+
 	"lunar/datapath/coordinator/internal/compare"
 	"lunar/datapath/coordinator/internal/departure"
 	"lunar/datapath/coordinator/internal/extentmap"
 	"lunar/datapath/coordinator/internal/maintenance"
 	"lunar/datapath/coordinator/internal/measure"
+	"lunar/datapath/coordinator/internal/owner"
+	"lunar/datapath/device"
 	"lunar/datapath/layout"
 )
 
@@ -23,6 +27,9 @@ var AllMapReadsAreLong = &extentmap.AllMapReadsAreLong
 
 // Types of the parts that other packages use.
 type (
+	NodeMark    = owner.NodeMark
+	VolumeLabel = owner.VolumeLabel
+	VolumeMarks = owner.VolumeMarks
 	Departure   = departure.Departure
 	HeldSpace   = measure.HeldSpace
 	Change      = compare.Change
@@ -37,3 +44,8 @@ func RangesOf(changes []Change) layout.Ranges { return compare.RangesOf(changes)
 
 // SupersededAttribute marks a file that has moved to another volume.
 const SupersededAttribute = departure.SupersededAttribute
+
+// PeekMarks reads the marks of a device that is not mounted: see owner.PeekMarks.
+func PeekMarks(ctx context.Context, dev *device.Device) (VolumeMarks, error) {
+	return owner.PeekMarks(ctx, dev)
+}

@@ -50,7 +50,7 @@ func (c *Coordinator) Snapshot(ctx context.Context, m protocol.Meta, name string
 
 // answersEarly reports whether a snapshot may be answered before it is finished.
 func (c *Coordinator) answersEarly() bool {
-	return !c.noHeir && c.opts.Inheritable != nil && c.opts.Inheritable()
+	return c.claim.IsHeir() && c.opts.Inheritable != nil && c.opts.Inheritable()
 }
 
 func (c *Coordinator) wantsChains() bool {
@@ -216,7 +216,7 @@ func (s *snapshotBuilder) begin(paths []string, source snapshotSource) error {
 	if err := errors.Join(fs.RemoveAll(s.folder()), fs.MkdirAll(catalog.SnapshotFolder), fs.MkdirAll(s.folder())); err != nil {
 		return err
 	}
-	if err := s.c.markVolume(); err != nil {
+	if err := s.c.claim.MarkVolume(); err != nil {
 		return err
 	}
 	chained := s.chained && s.c.wantsChains() // a conversion may have begun since

@@ -10,51 +10,11 @@ import (
 	"lunar/datapath/coordinator/internal/catalog"
 	"lunar/datapath/coordinator/internal/chain"
 	"lunar/datapath/coordinator/internal/reflink"
-	"lunar/datapath/filesystem"
 	"lunar/datapath/protocol"
 )
 
 // errUnfinishable means that what a snapshot lacks can no longer be taken from its images.
 var errUnfinishable = errors.New("it cannot be finished")
-
-// heirAttribute, on the root folder, is the ownerAttribute of the last term that kept TargetTells. An
-// older release removes unfinished snapshots when it mounts, but goes on if that fails.
-const heirAttribute = "trusted.lunar.heir"
-
-// claimInheritance checks that the term of the previous owner was an heir, before that is replaced.
-func (c *Coordinator) claimInheritance(previous volumeOwner) error {
-	heir, err := readOwner(c.fs, heirAttribute)
-	if err != nil && !errors.Is(err, ErrForeign) {
-		return err
-	}
-	c.disinherited = c.opts.TakeOver || c.opts.ChangedUnmounted ||
-		previous.cluster != "" && (heir.cluster != previous.cluster || heir.epoch < previous.epoch)
-	if c.disinherited {
-		return nil // recordHeir follows when the snapshots are marked as unverified
-	}
-	return c.recordHeir()
-}
-
-// recordHeir is durable with the next commit, and so before any snapshot of this term. A volume that
-// is too full for it is mounted all the same, unless the successor would distrust an answered snapshot.
-func (c *Coordinator) recordHeir() error {
-	if c.opts.Cluster == "" || c.fs.Type() != filesystem.XFS {
-		return nil
-	}
-	heir := volumeOwner{cluster: c.opts.Cluster, epoch: c.opts.Epoch}
-	err := unix.Fsetxattr(int(c.fs.Root().Fd()), heirAttribute, []byte(heir.String()), 0)
-	if errors.Is(err, unix.ENOSPC) {
-		if names, listErr := c.vol.Snapshots.UnfinishedNames(); listErr == nil && len(names) == 0 {
-			c.opts.Log.Warn("the volume is full: snapshots take longer to return until the next mount",
-				"device", c.dev.Path)
-			c.noHeir, err = true, nil
-		}
-	}
-	if err != nil {
-		return fmt.Errorf("set %s: %w", heirAttribute, err)
-	}
-	return nil
-}
 
 // inheritSnapshots takes over the snapshots that earlier terms left unfinished. It runs before any
 // image is opened, and reads no extents. After an error no image may be changed.
@@ -111,21 +71,10 @@ func (c *Coordinator) inheritOrDiscard(name string) error {
 // read it finishes it as unverified.
 func (c *Coordinator) concludeInheritance(failure error) error {
 	if failure != nil {
-		if c.opts.Cluster == "" || c.term.Probe() != nil { // without a cluster, terms record no heir
-			return failure
-		}
-		c.opts.Log.Error("unfinished snapshots stay unreadable until the volume is repaired",
-			"device", c.dev.Path, "err", failure)
-		c.noHeir = true
-		if err := filesystem.RemoveXattr(c.fs.Root(), heirAttribute); err != nil && !errors.Is(err, unix.ENODATA) {
-			return errors.Join(failure, err)
-		}
-		return filesystem.SyncFile(c.fs.Root())
+		return c.claim.RenounceInheritance(failure)
 	}
-	if c.disinherited {
-		if err := c.recordHeir(); err != nil {
-			return err
-		}
+	if err := c.claim.AcceptInheritance(); err != nil {
+		return err
 	}
 	var targets []protocol.ImageID
 	for _, s := range c.unfinished.all() {
@@ -142,7 +91,7 @@ func (c *Coordinator) concludeInheritance(failure error) error {
 // rescueSources saves the images that only unfinished snapshots have kept from a repair's lost+found. Only the volume's
 // marker proves that there was no repair, and so that a user has deleted such an image.
 func (c *Coordinator) rescueSources() {
-	if c.history.marked {
+	if c.claim.Inheritance().Marked {
 		return
 	}
 	if err := c.vol.Snapshots.RescueSources(c.vol.Chains.LinkAsLost); err != nil {
@@ -153,7 +102,7 @@ func (c *Coordinator) rescueSources() {
 
 // restoreUnverified follows a repair, which may have dropped the marks of unverified snapshots.
 func (c *Coordinator) restoreUnverified() {
-	if !c.history.repaired {
+	if !c.claim.Inheritance().Repaired {
 		return
 	}
 	if err := chain.Retry(c.vol.Snapshots.RestoreUnverified); err != nil {
@@ -228,13 +177,14 @@ const (
 // judgeClone leaves the target of an inherited clone unverified if anything but Lunar may have changed the source, and
 // seals the source for this term. A repair may also remove the attribute that says that the target lacks blocks.
 func (c *Coordinator) judgeClone(name string, k *reflink.Clone, complete bool) error {
-	sealed, broken, err := c.vol.Snapshots.CheckSeal(k.Into, c.history.previous.knownEpoch())
+	inherited := c.claim.Inheritance()
+	sealed, broken, err := c.vol.Snapshots.CheckSeal(k.Into, inherited.Epoch)
 	switch {
 	case err != nil:
-	case c.history.repaired:
+	case inherited.Repaired:
 		err = c.vol.Snapshots.SetUnverified(name, k.Target, k.Into, repairedUnfinished)
 	case complete:
-	case c.disinherited:
+	case inherited.Disinherited:
 		err = c.vol.Snapshots.SetUnverified(name, k.Target, k.Into, absentUnfinished)
 	case broken:
 		err = c.vol.Snapshots.SetUnverified(name, k.Target, k.Into, touchedUnfinished)

@@ -1,4 +1,4 @@
-package coordinator
+package owner
 
 import (
 	"context"
@@ -52,16 +52,16 @@ func PeekMarks(ctx context.Context, dev *device.Device) (VolumeMarks, error) {
 }
 
 // SetLabel stores the label durably, unless the volume has it.
-func (c *Coordinator) SetLabel(l VolumeLabel) error {
-	return c.vol.ReadEntry(".", "label", func() error {
-		root, buf := int(c.fs.Root().Fd()), make([]byte, maxOwner)
-		if n, err := filesystem.GetXattr(c.fs.Root(), labelAttribute, buf); err == nil && parseLabel(buf[:n]) == l {
+func (cl *Claim) SetLabel(l VolumeLabel) error {
+	return cl.vol.ReadEntry(".", "label", func() error {
+		root, buf := int(cl.fs.Root().Fd()), make([]byte, maxOwner)
+		if n, err := filesystem.GetXattr(cl.fs.Root(), labelAttribute, buf); err == nil && parseLabel(buf[:n]) == l {
 			return nil
 		}
 		if err := unix.Fsetxattr(root, labelAttribute, []byte(l.ID+" "+l.UUID), 0); err != nil {
 			return err
 		}
-		return filesystem.SyncFile(c.fs.Root())
+		return filesystem.SyncFile(cl.fs.Root())
 	})
 }
 
@@ -72,9 +72,9 @@ const setupFile = filesystem.HiddenFolder + "/setup.json"
 const MaxSetup = 8 << 20
 
 // ReadSetup returns what WriteSetup has stored, if anything. It cuts what exceeds MaxSetup.
-func (c *Coordinator) ReadSetup() (data []byte, err error) {
-	err = c.vol.ReadEntry(setupFile, "read", func() error {
-		f, err := c.fs.Open(setupFile, unix.O_RDONLY|unix.O_NONBLOCK, 0) // a stranger may have put a pipe there
+func (cl *Claim) ReadSetup() (data []byte, err error) {
+	err = cl.vol.ReadEntry(setupFile, "read", func() error {
+		f, err := cl.fs.Open(setupFile, unix.O_RDONLY|unix.O_NONBLOCK, 0) // a stranger may have put a pipe there
 		if errors.Is(err, unix.ENOENT) {
 			return nil
 		}
@@ -92,19 +92,19 @@ func (c *Coordinator) ReadSetup() (data []byte, err error) {
 }
 
 // WriteSetup replaces the volume's setup, atomically and durably. Calls must not overlap.
-func (c *Coordinator) WriteSetup(data []byte) error {
+func (cl *Claim) WriteSetup(data []byte) error {
 	if len(data) > MaxSetup {
-		return fmt.Errorf("%w: a setup of %d bytes, at most %d", ErrSize, len(data), MaxSetup)
+		return fmt.Errorf("%w: a setup of %d bytes, at most %d", filesystem.ErrSize, len(data), MaxSetup)
 	}
 	const next = setupFile + ".new"
-	return c.vol.ReadEntry(setupFile, "write", func() error {
-		if err := c.fs.MkdirAll(filesystem.HiddenFolder); err != nil {
+	return cl.vol.ReadEntry(setupFile, "write", func() error {
+		if err := cl.fs.MkdirAll(filesystem.HiddenFolder); err != nil {
 			return err
 		}
-		if err := c.fs.Remove(next, 0); err != nil && !errors.Is(err, os.ErrNotExist) {
+		if err := cl.fs.Remove(next, 0); err != nil && !errors.Is(err, os.ErrNotExist) {
 			return err
 		}
-		f, err := c.fs.Open(next, unix.O_WRONLY|unix.O_CREAT|unix.O_EXCL, 0o600)
+		f, err := cl.fs.Open(next, unix.O_WRONLY|unix.O_CREAT|unix.O_EXCL, 0o600)
 		if err != nil {
 			return err
 		}
@@ -112,9 +112,9 @@ func (c *Coordinator) WriteSetup(data []byte) error {
 		if err := errors.Join(err, filesystem.SyncFile(f), f.Close()); err != nil {
 			return err
 		}
-		if err := c.fs.Rename(next, setupFile, 0); err != nil {
+		if err := cl.fs.Rename(next, setupFile, 0); err != nil {
 			return err
 		}
-		return c.fs.SyncParent(setupFile)
+		return cl.fs.SyncParent(setupFile)
 	})
 }

@@ -1,4 +1,4 @@
-package coordinator
+package owner
 
 import (
 	"errors"
@@ -59,71 +59,71 @@ func (m VolumeMarks) CheckOwner(cluster, nodeID string) error {
 // markForNode refuses the volume of another standalone node, and marks one that is new to this node or cluster. The mark
 // is written back at once, since other nodes look for it without replaying the log. A cluster marks the volume this
 // way too until claimVolume, when files may be open.
-func (c *Coordinator) markForNode(previous volumeOwner) error {
-	mine := c.opts.Node
-	if mine.ID == "" || previous.cluster != "" && previous.cluster == c.opts.Cluster {
+func (cl *Claim) markForNode(previous volumeOwner) error {
+	mine := cl.opts.Node
+	if mine.ID == "" || previous.cluster != "" && previous.cluster == cl.opts.Cluster {
 		return nil
 	}
-	found, err := readNodeMark(c.fs)
-	if err == nil && found.ID != c.opts.FormerNodeID {
+	found, err := readNodeMark(cl.fs)
+	if err == nil && found.ID != cl.opts.FormerNodeID {
 		err = VolumeMarks{Node: found}.CheckOwner("", mine.ID)
 	}
-	if err != nil && !c.opts.TakeOver {
-		return fmt.Errorf("volume on %s: %w", c.dev.Path, err)
+	if err != nil && !cl.opts.TakeOver {
+		return fmt.Errorf("volume on %s: %w", cl.vol.Dev.Path, err)
 	}
 	if found != mine || previous.cluster != "" {
-		if err := c.replaceMarks(previous, found); err != nil {
+		if err := cl.replaceMarks(previous, found); err != nil {
 			return err
 		}
 	}
-	return c.showInUse()
+	return cl.showInUse()
 }
 
 // replaceMarks sets the node's mark, removes the name of the previous cluster, and writes both back. Otherwise a member
 // of that cluster would find its own name, and replay the log of this mount. The epoch and the token stay for
 // claimVolume, also if a crash makes it necessary to repeat the take-over.
-func (c *Coordinator) replaceMarks(previous volumeOwner, found NodeMark) error {
+func (cl *Claim) replaceMarks(previous volumeOwner, found NodeMark) error {
 	if previous.cluster != "" {
 		previous.cluster = takenOver
-		if err := unix.Fsetxattr(int(c.fs.Root().Fd()), ownerAttribute, []byte(previous.String()), 0); err != nil {
+		if err := unix.Fsetxattr(int(cl.fs.Root().Fd()), ownerAttribute, []byte(previous.String()), 0); err != nil {
 			return fmt.Errorf("record the volume's owner: %w", err)
 		}
 	}
-	switch err := c.setNodeMark(); {
-	case hasNoRoom(err) && (found.ID == "" || found.ID == c.opts.Node.ID):
-		c.opts.Log.Warn("cannot mark the volume as this node's; the next mount tries again",
-			"device", c.dev.Path, "err", err)
+	switch err := cl.setNodeMark(); {
+	case hasNoRoom(err) && (found.ID == "" || found.ID == cl.opts.Node.ID):
+		cl.vol.Log.Warn("cannot mark the volume as this node's; the next mount tries again",
+			"device", cl.vol.Dev.Path, "err", err)
 		if previous.cluster == "" {
 			return nil
 		}
 	case err != nil:
 		return err
 	}
-	err := c.fs.WriteBack(c.awaitOtherWriters)
-	if !c.fs.MayWrite() {
-		c.term.RecordShutdown()
+	err := cl.fs.WriteBack(cl.awaitOtherWriters)
+	if !cl.fs.MayWrite() {
+		cl.term.RecordShutdown()
 	}
 	if errors.Is(err, filesystem.ErrOtherWriter) {
-		return fmt.Errorf("volume on %s: %w: %w", c.dev.Path, ErrForeign, err)
+		return fmt.Errorf("volume on %s: %w: %w", cl.vol.Dev.Path, ErrForeign, err)
 	}
 	return err
 }
 
 // showInUse makes the log dirty, which a mount of XFS alone does not. That keeps a node with a restored copy of this
 // node's database away. In a cluster, claimVolume has the same effect.
-func (c *Coordinator) showInUse() error {
-	if c.opts.Cluster != "" || c.fs.Type() != filesystem.XFS {
+func (cl *Claim) showInUse() error {
+	if cl.opts.Cluster != "" || cl.fs.Type() != filesystem.XFS {
 		return nil
 	}
-	if err := c.setNodeMark(); err != nil && !hasNoRoom(err) {
+	if err := cl.setNodeMark(); err != nil && !hasNoRoom(err) {
 		return err
 	}
-	return filesystem.SyncFile(c.fs.Root())
+	return filesystem.SyncFile(cl.fs.Root())
 }
 
-func (c *Coordinator) setNodeMark() error {
-	value := c.opts.Node.ID + " " + c.opts.Node.Name
-	if err := unix.Fsetxattr(int(c.fs.Root().Fd()), nodeAttribute, []byte(value), 0); err != nil {
+func (cl *Claim) setNodeMark() error {
+	value := cl.opts.Node.ID + " " + cl.opts.Node.Name
+	if err := unix.Fsetxattr(int(cl.fs.Root().Fd()), nodeAttribute, []byte(value), 0); err != nil {
 		return fmt.Errorf("record the volume's owner: %w", err)
 	}
 	return nil
@@ -134,16 +134,16 @@ func hasNoRoom(err error) bool { return errors.Is(err, unix.ENOSPC) || errors.Is
 // otherWriterWait is the time in which a node that found the disk unmarked at the same moment writes its own mark.
 const otherWriterWait = time.Second
 
-func (c *Coordinator) awaitOtherWriters() {
+func (cl *Claim) awaitOtherWriters() {
 	const loopMajor, drbdMajor = 7, 147 // no other machine sees a loop device, and DRBD has one primary
-	if c.dev.Major != loopMajor && c.dev.Major != drbdMajor {
+	if cl.vol.Dev.Major != loopMajor && cl.vol.Dev.Major != drbdMajor {
 		time.Sleep(otherWriterWait)
 	}
 }
 
 // removeNodeMark is durable with the next commit.
-func (c *Coordinator) removeNodeMark() error {
-	err := filesystem.RemoveXattr(c.fs.Root(), nodeAttribute)
+func (cl *Claim) removeNodeMark() error {
+	err := filesystem.RemoveXattr(cl.fs.Root(), nodeAttribute)
 	if err != nil && !errors.Is(err, unix.ENODATA) && !errors.Is(err, unix.EOPNOTSUPP) {
 		return fmt.Errorf("remove the volume's owner: %w", err)
 	}

@@ -1,4 +1,4 @@
-package coordinator
+package owner
 
 import (
 	"cmp"
@@ -8,9 +8,14 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
+	"sync"
+	"sync/atomic"
 
 	"golang.org/x/sys/unix"
 
+	"lunar/datapath/coordinator/internal/extentmap"
+	"lunar/datapath/coordinator/internal/mounted"
+	"lunar/datapath/coordinator/internal/term"
 	"lunar/datapath/filesystem"
 )
 
@@ -90,54 +95,88 @@ func readOwner(m *filesystem.Mount, attribute string) (volumeOwner, error) {
 	return parseOwner(string(buf[:n]))
 }
 
+// Options are the parts of the coordinator's options that a Claim uses. They are described there.
+type Options struct {
+	Cluster          string
+	TakeOver         bool
+	Node             NodeMark
+	FormerNodeID     string
+	ChangedUnmounted bool
+	Repaired         bool
+	CleanLog         string
+}
+
+// Claim is one term's ownership of a volume.
+type Claim struct {
+	vol  *mounted.Volume
+	fs   *filesystem.Mount
+	term *term.Term
+	maps *extentmap.Reader
+	opts Options
+
+	// Set while the volume is opened.
+	history      mountHistory
+	disinherited bool // the unfinished snapshots of earlier terms become unverified
+	chainsBegun  bool // the record of the last clean end is withdrawn
+	noHeir       bool // the successor will distrust the unfinished snapshots of this term
+
+	repairFollows atomic.Bool // after PrepareForRepair
+	mu            sync.Mutex  // held while the owner attribute is changed; taken after NamesMu
+}
+
+// New returns a Claim of a volume that has just been mounted. OpenChains makes it.
+func New(vol *mounted.Volume, maps *extentmap.Reader, o Options) *Claim {
+	return &Claim{vol: vol, fs: vol.FS, term: vol.Term, maps: maps, opts: o}
+}
+
 // checkOwner takes the result of readOwner. It returns ErrForeign if another cluster has not ejected the volume, and
 // ErrStaleEpoch if the volume is newer than the cluster's database.
-func (c *Coordinator) checkOwner(is volumeOwner, readErr error) error {
+func (cl *Claim) checkOwner(is volumeOwner, readErr error) error {
 	switch {
-	case c.opts.TakeOver:
+	case cl.opts.TakeOver:
 	case readErr != nil:
 		return readErr
-	case is.cluster != "" && is.cluster != c.opts.Cluster:
-		return fmt.Errorf("volume on %s: %w (cluster %s)", c.dev.Path, ErrForeign, is.cluster)
-	case is.cluster != "" && is.epoch >= c.opts.Epoch:
+	case is.cluster != "" && is.cluster != cl.opts.Cluster:
+		return fmt.Errorf("volume on %s: %w (cluster %s)", cl.vol.Dev.Path, ErrForeign, is.cluster)
+	case is.cluster != "" && is.epoch >= cl.term.Epoch():
 		return fmt.Errorf("volume on %s: it was mounted in epoch %d, and this is epoch %d: the cluster's "+
 			"database was restored to an older state: %w",
-			c.dev.Path, is.epoch, c.opts.Epoch, ErrStaleEpoch)
+			cl.vol.Dev.Path, is.epoch, cl.term.Epoch(), term.ErrStaleEpoch)
 	}
 	return nil
 }
 
 // claimVolume records this cluster and epoch as the volume's owner. distrust replaces the token, which leaves all
 // copy-before-write snapshots unverified.
-func (c *Coordinator) claimVolume(previous volumeOwner, distrust bool) error {
-	if err := c.claimInheritance(previous); err != nil {
+func (cl *Claim) claimVolume(previous volumeOwner, distrust bool) error {
+	if err := cl.claimInheritance(previous); err != nil {
 		return err
 	}
-	mine := volumeOwner{cluster: c.opts.Cluster, epoch: c.opts.Epoch}
+	mine := volumeOwner{cluster: cl.opts.Cluster, epoch: cl.term.Epoch()}
 	switch {
-	case c.vol.Chains.Empty():
+	case cl.vol.Chains.Empty():
 	case previous.token == "" || distrust:
 		mine.token = newToken()
 	default:
 		mine.token = previous.token
 		mine.generation = previous.generation
 	}
-	if err := c.writeOwner(mine); err != nil || mine.cluster == "" || previous.cluster == mine.cluster {
+	if err := cl.writeOwner(mine); err != nil || mine.cluster == "" || previous.cluster == mine.cluster {
 		return err
 	}
-	return c.removeNodeMark() // only now, so that a crash leaves an owner
+	return cl.removeNodeMark() // only now, so that a crash leaves an owner
 }
 
-// writeOwner durably replaces the owner. The caller holds ownerMu, or opens the volume.
-func (c *Coordinator) writeOwner(o volumeOwner) (err error) {
-	root := c.fs.Root()
+// writeOwner durably replaces the owner. The caller holds mu, or opens the volume.
+func (cl *Claim) writeOwner(o volumeOwner) (err error) {
+	root := cl.fs.Root()
 	if o.token != "" && o.generation == "" {
 		o.generation = newToken()
 	}
 	if o.cluster == "" && o.token == "" {
 		err = filesystem.RemoveXattr(root, ownerAttribute)
 		if errors.Is(err, unix.ENODATA) || errors.Is(err, unix.EOPNOTSUPP) {
-			c.vol.Chains.SetToken("", "")
+			cl.vol.Chains.SetToken("", "")
 			return nil
 		}
 	} else {
@@ -146,37 +185,42 @@ func (c *Coordinator) writeOwner(o volumeOwner) (err error) {
 	if err != nil {
 		return fmt.Errorf("record the volume's owner: %w", err)
 	}
-	c.vol.Chains.SetToken(o.token, o.generation)
+	cl.vol.Chains.SetToken(o.token, o.generation)
 	return root.Sync()
 }
 
+// SetToken gives the volume a token, before its first chain. The caller holds NamesMu.
+func (cl *Claim) SetToken() error { return cl.changeToken(newToken()) }
+
+// RemoveToken follows the end of the last chain. The caller holds NamesMu.
+func (cl *Claim) RemoveToken() error { return cl.changeToken("") }
+
 // changeToken keeps the owner, and gives it another token or none. The caller holds NamesMu, and there is no chain.
-func (c *Coordinator) changeToken(token string) error {
-	c.ownerMu.Lock()
-	defer c.ownerMu.Unlock()
-	o, err := readOwner(c.fs, ownerAttribute)
+func (cl *Claim) changeToken(token string) error {
+	cl.mu.Lock()
+	defer cl.mu.Unlock()
+	o, err := readOwner(cl.fs, ownerAttribute)
 	if err != nil {
 		return err
 	}
 	o.token = token
 	o.generation = ""
-	return c.writeOwner(o)
+	return cl.writeOwner(o)
 }
 
 // Disown removes the volume's owner, as part of ejecting it. Snapshots that were not converted stay valid for this release.
-func (c *Coordinator) Disown() error {
-	_, _ = c.shrinkReserve(c.reserve.size.Load(), 0) // nothing else could use that space; it only wastes room
-	idle := c.vol.NamesMu.TryLock()                  // else a snapshot may be about to make the first chain
+func (cl *Claim) Disown() error {
+	idle := cl.vol.NamesMu.TryLock() // else a snapshot may be about to make the first chain
 	if idle {
-		defer c.vol.NamesMu.Unlock()
+		defer cl.vol.NamesMu.Unlock()
 	}
-	c.ownerMu.Lock()
-	defer c.ownerMu.Unlock()
-	if err := c.removeNodeMark(); err != nil {
+	cl.mu.Lock()
+	defer cl.mu.Unlock()
+	if err := cl.removeNodeMark(); err != nil {
 		return err
 	}
-	if idle && c.vol.Chains.Empty() {
-		return c.writeOwner(volumeOwner{})
+	if idle && cl.vol.Chains.Empty() {
+		return cl.writeOwner(volumeOwner{})
 	}
-	return c.writeOwner(volumeOwner{token: c.vol.Chains.Token(), generation: c.vol.Chains.Generation()})
+	return cl.writeOwner(volumeOwner{token: cl.vol.Chains.Token(), generation: cl.vol.Chains.Generation()})
 }
