@@ -183,3 +183,8 @@ func (c *Coordinator) WriteSetup(data []byte) error { return c.claim.WriteSetup(
 func (c *Coordinator) PrepareForRepair(ctx context.Context) error {
 	return c.claim.PrepareForRepair(ctx)
 }
+
+// AwaitChainCleanup calls cleanup.Chains.AwaitChainCleanup.
+func (c *Coordinator) AwaitChainCleanup(ctx context.Context) error {
+	return c.cleaner.AwaitChainCleanup(ctx)
+}

@@ -3,7 +3,6 @@ package coordinator
 import (
 	"context"
 	"errors"
-	"os"
 	"slices"
 	"sync"
 	"time"
@@ -12,7 +11,6 @@ import (
 
 	"lunar/datapath/coordinator/internal/catalog"
 	"lunar/datapath/coordinator/internal/effect"
-	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 	"lunar/datapath/uring"
@@ -342,75 +340,4 @@ func (im *image) saveAndOverwrite(f *activeTransfer) error {
 		return errWriteWaited
 	}
 	return im.overwrite(f.t.Buf, f.t.Off, f.t.FUA)
-}
-
-// Copy implements chain.Host. It reads and writes as many ranges at once as a buffer holds.
-func (h chainHost) Copy(from, to *os.File, ranges []layout.Range) (err error) {
-	h.c.fs.Allocate(func() { err = h.copyRanges(from, to, ranges) }) // before the buffer, as in a fill
-	return err
-}
-
-// copyBuffer returns a buffer for a copy of the ranges. For one unit it prefers the engine's pool, whose huge pages make
-// the buffer a single segment for the disk. The fill buffer bounds such loans.
-func (h chainHost) copyBuffer(ranges []layout.Range) (buf []byte, release func()) {
-	fill := h.c.fillBuffers.get()
-	if engine := h.c.opts.Engine; engine != nil && len(ranges) == 1 && ranges[0].Len <= h.c.saveUnit() {
-		if buf := engine.Pool().Get(int(ranges[0].Len)); buf != nil {
-			return buf, func() {
-				engine.Pool().Put(buf)
-				h.c.fillBuffers.put(fill)
-			}
-		}
-	}
-	return fill[:], func() { h.c.fillBuffers.put(fill) }
-}
-
-func (h chainHost) copyRanges(from, to *os.File, ranges []layout.Range) error {
-	buf, release := h.copyBuffer(ranges)
-	defer release()
-	var pieces []*mappingWrite
-	free := buf
-	for _, r := range ranges {
-		for r.Len > 0 {
-			if len(free) == 0 || len(pieces) == aioDepth {
-				if err := h.copyPieces(from, to, pieces); err != nil {
-					return err
-				}
-				pieces = nil
-				free = buf
-			}
-			n := min(r.Len, int64(len(free)))
-			pieces = append(pieces, &mappingWrite{p: free[:n], off: r.Off})
-			free = free[n:]
-			r = layout.Range{Off: r.Off + n, Len: r.Len - n}
-		}
-	}
-	return h.copyPieces(from, to, pieces)
-}
-
-// copyPieces leaves what AIO has not done to plain calls, which finish it or yield the error.
-func (h chainHost) copyPieces(from, to *os.File, pieces []*mappingWrite) error {
-	if len(pieces) == 0 {
-		return nil
-	}
-	h.c.transferAll(int(from.Fd()), iocbPread, pieces)
-	for _, piece := range pieces {
-		if !piece.done {
-			if err := filesystem.ReadPadded(from, piece.p, piece.off); err != nil {
-				return filesystem.AsReadError(&unreadableError{piece.data(), err})
-			}
-		}
-		piece.done = false
-	}
-	if len(pieces) > 1 {
-		h.c.transferAll(int(to.Fd()), iocbPwrite, pieces)
-	}
-	for _, piece := range pieces {
-		if !piece.done {
-			if err := filesystem.WriteFull(int(to.Fd()), piece.p, piece.off, false); err != nil {
-				return err
-			}
-		}
-	}
-	return nil
 }

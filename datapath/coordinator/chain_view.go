@@ -227,7 +227,7 @@ func (c *Coordinator) endConversion(ctx context.Context, damaged []protocol.Snap
 		return fmt.Errorf("a snapshot %w, and would pass for good after a conversion: %s (%d in all)",
 			ErrUnverified, strings.Join(names[true][:min(n, maxNamedSnapshots)], ", "), n)
 	}
-	if err := c.cleanAllChains(ctx); err != nil {
+	if err := c.cleaner.CleanAll(ctx); err != nil {
 		return fmt.Errorf("remove the snapshot chains: %w", err)
 	}
 	c.vol.NamesMu.Lock()

@@ -37,7 +37,7 @@ func (h host) HasLongWait() bool {
 }
 
 func (h host) IsOpen(id protocol.ImageID) bool { return h.c.images.isOpen(id) }
-func (h host) EmptyTrashSoon()                 { h.c.emptyTrashSoon() }
+func (h host) EmptyTrashSoon()                 { h.c.trash.EmptySoon() }
 
 func (h host) Settled(id protocol.ImageID) (departure.Image, bool) {
 	im := h.c.images.find(id)
@@ -52,3 +52,5 @@ func (h host) Settled(id protocol.ImageID) (departure.Image, bool) {
 	}
 	return settled, true
 }
+
+func (h host) RecheckSharing(deleted []protocol.Snapshot) { h.c.unshare.recheck(deleted) }

@@ -128,10 +128,7 @@ func (im *image) giveUpUnlessAsked(ctx context.Context, interval time.Duration) 
 
 // awaitFreeing pauses and returns true while the snapshots that the image has given up may still take space.
 func (im *image) awaitFreeing(ctx context.Context) bool {
-	q := &im.c.cleaner
-	q.mu.Lock()
-	cleaning := q.idle != nil
-	q.mu.Unlock()
+	cleaning := im.c.cleaner.IsBusy()
 	since := time.Since(im.shortage.deleted)
 	return (since < minFreeingTime || cleaning && since < maxFreeingTime) && clock.Sleep(ctx, shortagePoll) == nil
 }

@@ -118,7 +118,7 @@ func (s *unshareTracker) sweepTrash() (open []string, err error) {
 	if err := s.term.AwaitBarrier(s.term.Ctx); err != nil {
 		return nil, err
 	}
-	open, _ = s.fs.SweepTrash(s.term.Ctx) // emptyTrashSoon reports it
+	open, _ = s.fs.SweepTrash(s.term.Ctx) // EmptySoon reports it
 	return open, s.term.Ctx.Err()
 }
 
@@ -260,4 +260,14 @@ func (im *image) clearReflinkFlag() (bool, error) {
 // canClearReflinkFlag reports whether ClearReflinkFlag would change no block of a file with this layout.
 func canClearReflinkFlag(l *layout.Layout) bool {
 	return l.Bytes(layout.Shared)+l.Bytes(layout.Withheld) == 0 && l.Bytes(layout.Written) > 0
+}
+
+// trashSwept follows a sweep of the trash: see cleanup.NewTrash.
+func (s *unshareTracker) trashSwept(open []string, inherited bool) {
+	s.recheckPostponed(open)
+	if inherited {
+		for _, im := range s.images.all() {
+			s.recheckImage(im)
+		}
+	}
 }
