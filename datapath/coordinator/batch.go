@@ -349,3 +349,19 @@ func (im *image) holesIn(ranges []layout.Range) (unwritten []layout.Extent) {
 	}
 	return unwritten
 }
+
+// refuseBelowFloor empties the writes of a batch that need space which their image may not have. They fail when the
+// batch is committed.
+func (im *image) refuseBelowFloor(writes []*mappingWrite) {
+	err := im.c.reserve.CheckFloor(im.id)
+	if err == nil {
+		return
+	}
+	hasBlock := func(s layout.State) bool { return s == layout.Written || s == layout.Unwritten }
+	for _, w := range writes {
+		if len(w.p) > 0 && !im.currentLayout().Is(w.data(), hasBlock) {
+			w.p = nil
+			w.err = err
+		}
+	}
+}

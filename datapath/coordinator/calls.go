@@ -188,3 +188,16 @@ func (c *Coordinator) PrepareForRepair(ctx context.Context) error {
 func (c *Coordinator) AwaitChainCleanup(ctx context.Context) error {
 	return c.cleaner.AwaitChainCleanup(ctx)
 }
+
+// SetPinned calls thick.Reserve.SetPinned.
+func (c *Coordinator) SetPinned(pinned func(name string) bool) { c.reserve.SetPinned(pinned) }
+
+// ReserveForPin calls thick.Reserve.ReserveForPin.
+func (c *Coordinator) ReserveForPin(ctx context.Context, match func(name string) bool) error {
+	return c.reserve.ReserveForPin(ctx, match)
+}
+
+// OnShortage calls thick.Reserve.OnShortage.
+func (c *Coordinator) OnShortage(owner *protocol.SnapshotOwner, release SnapshotRelease) {
+	c.reserve.OnShortage(owner, release)
+}

@@ -21,7 +21,7 @@ import (
 //     would after a reflink snapshot, and the snapshots keep exactly what they had, bad sectors included. So nothing has
 //     to be recorded as lost, and a passing error costs no data.
 //   - A layer that takes no more data is replaced.
-//   - A full volume is left to thick_shortage.go.
+//   - A full volume is left to package thick.
 
 // saveError is the failure of a Writer. The change that needed the save has not begun.
 type saveError struct {
@@ -55,7 +55,7 @@ func (im *image) despiteSnapshots(
 	ctx context.Context, r layout.Range, remote bool, change func(context.Context) error,
 ) error {
 	wait := waitOf(ctx).shortenedFor(remote)
-	steps := im.shortage.steps.Load()
+	steps := im.shortage.Steps()
 	err := change(ctx)
 	var cloned, replaced bool
 	for err != nil {
@@ -63,7 +63,7 @@ func (im *image) despiteSnapshots(
 		unreadable, isRead := errors.AsType[*unreadableError](err)
 		var remedyErr error
 		switch {
-		case errors.Is(err, unix.ENOSPC) && im.makeRoom(r, steps):
+		case errors.Is(err, unix.ENOSPC) && im.shortage.MakeRoom(r.Len, steps):
 		case isSave && isRead && !cloned:
 			remedyErr = im.saveByCloning(ctx, r, unreadable.r)
 			cloned = !errors.Is(remedyErr, unix.ENOSPC)
@@ -76,7 +76,7 @@ func (im *image) despiteSnapshots(
 		if err = remedyErr; err != nil {
 			continue
 		}
-		steps = im.shortage.steps.Load()
+		steps = im.shortage.Steps()
 		err = change(protocol.WithLimit(ctx, wait.limit))
 	}
 	return nil

@@ -114,7 +114,7 @@ func (im *image) save(ranges ...layout.Range) error {
 	if !slices.ContainsFunc(ranges, w.Needs) {
 		return nil
 	}
-	if err := im.checkFloor(); err != nil {
+	if err := im.c.reserve.CheckFloor(im.id); err != nil {
 		return &saveError{w, err}
 	}
 	if err := w.Save(ranges...); err != nil {

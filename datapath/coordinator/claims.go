@@ -210,7 +210,7 @@ func (im *image) giveUp(r layout.Range, change func() error) error {
 func (c *Coordinator) setSize(id protocol.ImageID, f *os.File, from, to int64, key protocol.Key) error {
 	resize := func() error {
 		return c.vol.Unsealed(id, func() error {
-			if err := c.allocateGrowth(f, from, to); err != nil {
+			if err := c.reserve.AllocateGrowth(f, from, to); err != nil {
 				return err
 			}
 			return c.vol.Tree.SetSize(f, to, key)
@@ -264,7 +264,7 @@ func (im *image) giveUpInSteps(r layout.Range, change func(part layout.Range) er
 // punchHole frees the whole blocks of r. A thick image gets unwritten blocks instead.
 func (im *image) punchHole(r layout.Range) error {
 	punch := im.c.fs.PunchHole
-	if im.c.isMarkedThick(im.file) {
+	if im.c.reserve.IsMarkedThick(im.file) {
 		punch = im.c.fs.PunchAndPreallocate
 	}
 	return im.giveUpInSteps(r, func(part layout.Range) error { return punch(im.file, part) })

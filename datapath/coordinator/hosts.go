@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"context"
 	"slices"
 
 	"lunar/datapath/coordinator/internal/departure"
@@ -54,3 +55,13 @@ func (h host) Settled(id protocol.ImageID) (departure.Image, bool) {
 }
 
 func (h host) RecheckSharing(deleted []protocol.Snapshot) { h.c.unshare.recheck(deleted) }
+
+func (h host) RevokeReaders(stub protocol.ImageID, cause error) {
+	if im := h.c.images.find(stub); im != nil {
+		im.view.Revoke(cause)
+	}
+}
+
+func (h host) DeleteSnapshot(ctx context.Context, m protocol.Meta, name, p string) error {
+	return h.c.DeleteSnapshot(ctx, m, name, p)
+}

@@ -100,7 +100,7 @@ func (c *Coordinator) Clone(ctx context.Context, m protocol.Meta, from, to strin
 		}
 		begun := false
 		err = c.vol.Tree.BuildImage(m, to, func(target *os.File) error {
-			cloned, err := c.reserveForClone(from, to)
+			cloned, err := c.reserve.ForClone(from, to)
 			if err != nil {
 				return err
 			}

@@ -9,6 +9,7 @@ import (
 	"lunar/datapath/coordinator/internal/maintenance"
 	"lunar/datapath/coordinator/internal/measure"
 	"lunar/datapath/coordinator/internal/owner"
+	"lunar/datapath/coordinator/internal/thick"
 	"lunar/datapath/device"
 	"lunar/datapath/layout"
 )
@@ -27,16 +28,17 @@ var AllMapReadsAreLong = &extentmap.AllMapReadsAreLong
 
 // Types of the parts that other packages use.
 type (
-	NodeMark    = owner.NodeMark
-	VolumeLabel = owner.VolumeLabel
-	VolumeMarks = owner.VolumeMarks
-	Departure   = departure.Departure
-	HeldSpace   = measure.HeldSpace
-	Change      = compare.Change
-	SnapshotMap = compare.SnapshotMap
-	FileRef     = compare.FileRef
-	User        = maintenance.User
-	Use         = maintenance.Use
+	SnapshotRelease = thick.SnapshotRelease
+	NodeMark        = owner.NodeMark
+	VolumeLabel     = owner.VolumeLabel
+	VolumeMarks     = owner.VolumeMarks
+	Departure       = departure.Departure
+	HeldSpace       = measure.HeldSpace
+	Change          = compare.Change
+	SnapshotMap     = compare.SnapshotMap
+	FileRef         = compare.FileRef
+	User            = maintenance.User
+	Use             = maintenance.Use
 )
 
 // RangesOf returns the bytes of an ordered list.

@@ -13,6 +13,7 @@ import (
 
 	"lunar/datapath/coordinator/internal/catalog"
 	"lunar/datapath/coordinator/internal/reflink"
+	"lunar/datapath/coordinator/internal/thick"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/protocol"
 )
@@ -133,7 +134,7 @@ func (s *snapshotBuilder) takeImages(ctx context.Context, paths []string) error 
 		return err
 	}
 	if !s.locked { // an image that is about to be replaced is not overwritten
-		if err := s.c.reserveFor(s.name, paths); err != nil {
+		if err := s.c.reserve.ForSnapshot(s.name, paths); err != nil {
 			return err
 		}
 	}
@@ -246,8 +247,8 @@ func (s *snapshotBuilder) add(p string, open snapshotSource, chained bool) error
 	if chained && (s.copies || !c.vol.Chains.IsUnreadable(st.ID)) { // else a clone keeps backups going
 		return s.addPoint(source, st, target)
 	}
-	if !isUsers(protocol.OwnerOf(s.name)) {
-		noteSource(target, st.ID)
+	if protocol.OwnerOf(s.name) != protocol.UserSnapshots {
+		thick.NoteSource(target, st.ID)
 	}
 	k, err := c.clones.New(source, target)
 	k.Pledge()

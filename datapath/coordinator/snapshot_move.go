@@ -30,7 +30,7 @@ func (c *Coordinator) AdoptSnapshot(ctx context.Context, m protocol.Meta, from, 
 		if err := c.awaitRemovable(ctx, from); err != nil {
 			return err
 		}
-		defer c.reserveForAdopted(name, p)
+		defer c.reserve.ForAdopted(name, p)
 		return c.vol.Tree.MoveIntoSnapshot(m, from, name, p, time.Unix(0, taken))
 	})
 }

@@ -130,7 +130,7 @@ func (c *Coordinator) CloneSnapshot(ctx context.Context, m protocol.Meta, name, 
 		}
 		defer func() { _ = f.Close() }()
 		return c.vol.Tree.BuildFile(m, to, func(target *os.File) error {
-			cloned, err := c.reserveForClone(p, to)
+			cloned, err := c.reserve.ForClone(p, to)
 			if err != nil {
 				return err
 			}
@@ -201,7 +201,7 @@ func (c *Coordinator) Revert(ctx context.Context, m protocol.Meta, name, p strin
 				if err := c.cloneSnapshotFile(ctx, f, st, target, false); err != nil {
 					return err
 				}
-				c.allocateReverted(p, target)
+				c.reserve.AllocateReverted(p, target)
 				return mounted.UntilDone(func() error { return c.awaitRemovable(c.term.Ctx, p) })
 			})
 		})

@@ -16,10 +16,10 @@ func (c *Coordinator) CleanAndSkipSaved(ctx context.Context, call protocol.Call)
 
 // MayGiveUp reports whether an open image would ask for s on a full volume.
 func (c *Coordinator) MayGiveUp(ctx context.Context, call protocol.Call, s protocol.Snapshot) bool {
-	return c.images.find(call.Image).mayGiveUp(ctx, s)
+	return c.images.find(call.Image).shortage.MayGiveUp(ctx, s)
 }
 
 // GiveUpSnapshots takes the second step for a full volume.
 func (c *Coordinator) GiveUpSnapshots(ctx context.Context, call protocol.Call) bool {
-	return c.images.find(call.Image).giveUpSnapshots(ctx)
+	return c.images.find(call.Image).shortage.GiveUpSnapshots(ctx)
 }

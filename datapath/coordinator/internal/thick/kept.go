@@ -1,4 +1,4 @@
-package coordinator
+package thick
 
 import (
 	"context"
@@ -66,8 +66,8 @@ func (k *keptData) has(name string) (kept, known bool) {
 
 // SetPinned tells which snapshots of replicas are not given up for a thick image. The reserve follows as soon as it
 // fits. pinned must not block.
-func (c *Coordinator) SetPinned(pinned func(name string) bool) {
-	k := &c.reserve.kept
+func (r *Reserve) SetPinned(pinned func(name string) bool) {
+	k := &r.kept
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.pinned = pinned
@@ -78,51 +78,51 @@ func (c *Coordinator) SetPinned(pinned func(name string) bool) {
 }
 
 // ReserveForPin reserves space for the matching snapshots, which are about to be pinned, or returns ErrNoSpace.
-func (c *Coordinator) ReserveForPin(_ context.Context, match func(name string) bool) (err error) {
-	if err := c.term.Enter(); err != nil {
+func (r *Reserve) ReserveForPin(_ context.Context, match func(name string) bool) (err error) {
+	if err := r.term.Enter(); err != nil {
 		return err
 	}
-	defer c.term.Exit(&err)
-	c.vol.NamesMu.Lock()
-	defer c.vol.NamesMu.Unlock()
+	defer r.term.Exit(&err)
+	r.vol.NamesMu.Lock()
+	defer r.vol.NamesMu.Unlock()
 	var paths []string
-	finder := imageFinder{c: c}
+	finder := imageFinder{reserve: r}
 	add := func(s protocol.Snapshot) { paths = append(paths, finder.sourceOf(s)) }
-	_ = c.vol.EachSnapshot(match, add) // a later survey finds the rest
-	return c.reserveFor("", paths)
+	_ = r.vol.EachSnapshot(match, add) // a later survey finds the rest
+	return r.ForSnapshot("", paths)
 }
 
 // findUnverified notes the unverified snapshots that backups and replicas have of marked images. Only a mount adds any.
-func (c *Coordinator) findUnverified() {
-	found, marked, finder := map[string]bool{}, map[string]bool{}, imageFinder{c: c}
-	isInternal := func(name string) bool { return c.term.Ctx.Err() == nil && !protocol.UserSnapshots.Owns(name) }
-	_ = c.vol.EachSnapshot(isInternal, func(s protocol.Snapshot) { // surveys are not whole while one is unreadable
+func (r *Reserve) findUnverified() {
+	found, marked, finder := map[string]bool{}, map[string]bool{}, imageFinder{reserve: r}
+	isInternal := func(name string) bool { return r.term.Ctx.Err() == nil && !protocol.UserSnapshots.Owns(name) }
+	_ = r.vol.EachSnapshot(isInternal, func(s protocol.Snapshot) { // surveys are not whole while one is unreadable
 		if found[s.Name] || !s.CopyBeforeWrite && !s.Unverified {
 			return
 		}
 		p := finder.sourceOf(s)
 		if _, seen := marked[p]; !seen {
-			kind, _, _ := c.provisioningAt(p)
+			kind, _, _ := r.provisioningAt(p)
 			marked[p] = kind == markedThick
 		}
-		if marked[p] && c.vol.ExaminePoint(&s) && s.Unverified {
+		if marked[p] && r.vol.ExaminePoint(&s) && s.Unverified {
 			found[s.Name] = true
 		}
 	})
-	k := &c.reserve.kept
+	k := &r.kept
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.unverified = found
 }
 
 // followKept reports whether other snapshots have to be kept than at the last call. The reserve is owed for new ones.
-func (c *Coordinator) followKept() (changed bool) {
-	k, now := &c.reserve.kept, map[string]bool{}
-	names, _ := c.vol.Snapshots.Names() // the next call tries again
+func (r *Reserve) followKept() (changed bool) {
+	k, now := &r.kept, map[string]bool{}
+	names, _ := r.vol.Snapshots.Names() // the next call tries again
 	for _, name := range names {
 		if kept, _ := k.has(name); kept {
 			if now[name] = true; !k.known[name] {
-				c.reserve.owed.Store(true)
+				r.owed.Store(true)
 			}
 		}
 	}
@@ -133,15 +133,15 @@ func (c *Coordinator) followKept() (changed bool) {
 
 // imageFinder finds images by their IDs. It walks the volume at most once.
 type imageFinder struct {
-	c      *Coordinator
-	paths  map[protocol.ImageID]string
-	failed bool
+	reserve *Reserve
+	paths   map[protocol.ImageID]string
+	failed  bool
 }
 
 // pathOf returns "" for a deleted image.
 func (f *imageFinder) pathOf(id protocol.ImageID) string {
 	if f.paths == nil {
-		all, err := f.c.fs.Walk(".")
+		all, err := f.reserve.fs.Walk(".")
 		f.failed = err != nil
 		f.paths = map[protocol.ImageID]string{}
 		for _, st := range all {
@@ -153,8 +153,8 @@ func (f *imageFinder) pathOf(id protocol.ImageID) string {
 
 // sourceOf returns the path of a snapshot's image. Only the snapshots of users follow a rename.
 func (f *imageFinder) sourceOf(s protocol.Snapshot) string {
-	id, isPoint := f.c.vol.Chains.ChainOf(s.ID)
-	if isPoint && protocol.OwnerOf(s.Name).Base && f.c.vol.Tree.IDAt(s.Path) != id {
+	id, isPoint := f.reserve.vol.Chains.ChainOf(s.ID)
+	if isPoint && protocol.OwnerOf(s.Name).Base && f.reserve.vol.Tree.IDAt(s.Path) != id {
 		if p := f.pathOf(id); p != "" {
 			return p
 		}
@@ -162,26 +162,26 @@ func (f *imageFinder) sourceOf(s protocol.Snapshot) string {
 	return s.Path
 }
 
-// reserveForClone precedes a clone of the image at from, or of a snapshot of it. The caller holds NamesMu, and unless
+// ForClone precedes a clone of the image at from, or of a snapshot of it. The caller holds NamesMu, and unless
 // this fails calls done once the clone has ended. The temporary clone of a move or an export is never refused, since
 // it is the way out of a full volume.
-func (c *Coordinator) reserveForClone(from, to string) (done func(), err error) {
-	kind, st, _ := c.provisioningAt(from) // the clone reports an image that cannot be read
+func (r *Reserve) ForClone(from, to string) (done func(), err error) {
+	kind, st, _ := r.provisioningAt(from) // the clone reports an image that cannot be read
 	temporary := protocol.IsWorkFile(to) || strings.HasPrefix(to, protocol.TransferFolder)
-	if !c.protectsThick() || kind != markedThick || temporary && !c.images.isOpen(st.ID) {
+	if !r.protectsThick() || kind != markedThick || temporary && !r.host.IsOpen(st.ID) {
 		return func() {}, nil
 	}
-	k := &c.reserve.kept
+	k := &r.kept
 	k.countClone(st.ID, 1)
 	done = func() { k.countClone(st.ID, -1) }
-	demand, _ := c.surveyReserve()
-	err = c.requireReserve(demand, "for a clone of the thick image "+from+", which needs space to be overwritten once")
+	demand, _ := r.surveyReserve()
+	err = r.requireReserve(demand, "for a clone of the thick image "+from+", which needs space to be overwritten once")
 	if err == nil {
-		err = c.storeCloned()
+		err = r.storeCloned()
 	}
 	if err != nil && !temporary {
 		done()
-		c.reserve.recheck()
+		r.Recheck()
 		return nil, err
 	}
 	return done, nil
@@ -198,8 +198,8 @@ func (k *keptData) countClone(id protocol.ImageID, delta int) {
 }
 
 // storeCloned writes clonedAttribute. The clone's commit makes it durable.
-func (c *Coordinator) storeCloned() error {
-	k := &c.reserve.kept
+func (r *Reserve) storeCloned() error {
+	k := &r.kept
 	var value []byte
 	k.mu.Lock()
 	for id := range k.cloned {
@@ -209,7 +209,7 @@ func (c *Coordinator) storeCloned() error {
 	if len(value) == 0 {
 		return nil
 	}
-	f, err := c.fs.Open(catalog.ReserveFile, unix.O_RDWR, 0)
+	f, err := r.fs.Open(catalog.ReserveFile, unix.O_RDWR, 0)
 	if err != nil {
 		return err
 	}
@@ -226,14 +226,14 @@ func (k *keptData) loadCloned(reserve *os.File) {
 
 // addClones adds to demand what the cloned images still share, and forgets those that share nothing. That comes on top
 // of a snapshot's demand: a first write to a shared block takes one block for the layer, and another for the image.
-func (c *Coordinator) addClones(demand *reserveDemand, finder *imageFinder) {
-	k := &c.reserve.kept
+func (r *Reserve) addClones(demand *reserveDemand, finder *imageFinder) {
+	k := &r.kept
 	k.mu.Lock()
 	cloned := maps.Clone(k.cloned)
 	k.mu.Unlock()
 	for id, was := range cloned {
 		now := was
-		shared, err := c.sharedBytes(finder.pathOf(id), &now)
+		shared, err := r.sharedBytes(finder.pathOf(id), &now)
 		if finder.failed = finder.failed || err != nil; shared > 0 {
 			need := shared + shared/metadataShare
 			demand.images[id] = markedThick
@@ -247,7 +247,7 @@ func (c *Coordinator) addClones(demand *reserveDemand, finder *imageFinder) {
 			delete(k.cloned, id)
 		case now != was:
 			k.cloned[id] = now
-			c.reserve.recheck()
+			r.Recheck()
 		}
 		k.mu.Unlock()
 	}
@@ -255,20 +255,20 @@ func (c *Coordinator) addClones(demand *reserveDemand, finder *imageFinder) {
 
 // sharedBytes returns at least what a marked image shares, and 0 for any other path. It waits for no extent map. It
 // advances known.unshared.
-func (c *Coordinator) sharedBytes(p string, known *clonedImage) (shared int64, err error) {
+func (r *Reserve) sharedBytes(p string, known *clonedImage) (shared int64, err error) {
 	if p == "" {
 		return 0, nil
 	}
-	kind, st, err := c.provisioningAt(p)
+	kind, st, err := r.provisioningAt(p)
 	if kind != markedThick {
 		return 0, err
 	}
-	f, err := c.fs.Open(p, unix.O_RDONLY|unix.O_DIRECT, 0)
+	f, err := r.fs.Open(p, unix.O_RDONLY|unix.O_DIRECT, 0)
 	if err != nil {
 		return st.Size, err
 	}
 	defer func() { _ = f.Close() }()
-	if known.running > 0 || !c.maps.Has(f) {
+	if known.running > 0 || !r.maps.Has(f) {
 		return st.Size, nil
 	}
 	rest := layout.Range{Off: known.unshared, Len: max(0, st.Size-known.unshared)}

@@ -1,4 +1,4 @@
-package coordinator
+package thick
 
 import (
 	"context"
@@ -14,24 +14,14 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/coordinator/internal/catalog"
+	"lunar/datapath/coordinator/internal/cleanup"
+	"lunar/datapath/coordinator/internal/compare"
+	"lunar/datapath/coordinator/internal/extentmap"
+	"lunar/datapath/coordinator/internal/mounted"
+	"lunar/datapath/coordinator/internal/term"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/protocol"
 )
-
-// After a snapshot of either format, overwriting an image once takes as much space as the image has. With
-// Options.ProtectThick, a write to a thick image still does not fail for lack of that space. The snapshots of users are
-// covered by the snapshot reserve, a file of unwritten blocks. Lunar's own snapshots are given up instead
-// (thick_shortage.go), unless they have to be kept. The reserve covers those, and clones, too (thick_kept.go).
-//
-//   - ReservedOrRefused: when a user's snapshot of a thick image is taken, the reserve has the size of all thick images
-//     with such snapshots. An image that only looks thick, as those of release 0.8 do, is included if there is ample room.
-//   - DrawnLast: the reserve is released in small steps, and only after a write to such an image has found the volume full.
-//   - FloorIsTheirs: while there is a reserve, other images cannot allocate the volume's last free blocks. A step is
-//     smaller than that floor, so they get nothing of it.
-//   - SavedOnce: before the reserve is drawn on, a chain stops saving what an earlier term has saved.
-//
-// The file has no content, and the only state is its size and the list of cloned images. So a power cut or a lost file
-// can cost the promise until the next snapshot or clone, but never data.
 
 const (
 	// The floor is a hundredth of the volume, within these bounds.
@@ -54,8 +44,28 @@ const (
 	markedThick
 )
 
-// snapshotReserve is the state of catalog.ReserveFile.
-type snapshotReserve struct {
+// Host knows the open images, and the lifecycle of snapshots.
+type Host interface {
+	IsOpen(id protocol.ImageID) bool
+	// RevokeReaders fails the reads of a stub with cause, if it is open.
+	RevokeReaders(stub protocol.ImageID, cause error)
+	DeleteSnapshot(ctx context.Context, m protocol.Meta, name, p string) error
+}
+
+// Reserve is the state of catalog.ReserveFile.
+type Reserve struct {
+	vol      *mounted.Volume
+	fs       *filesystem.Mount
+	term     *term.Term
+	maps     *extentmap.Reader
+	comparer *compare.Comparer
+	cleaner  *cleanup.Chains
+	host     Host
+	enabled  bool
+
+	releases      sync.Map    // a SnapshotRelease for each *protocol.SnapshotOwner
+	ownersAwaited atomic.Bool // see awaitOwners
+
 	size    atomic.Int64                  // changed under mu
 	covered atomic.Pointer[reserveDemand] // the result of the last survey; may be nil
 	owed    atomic.Bool                   // marked images may have snapshots for which nothing was reserved
@@ -68,6 +78,23 @@ type snapshotReserve struct {
 	mu sync.Mutex // held while the file changes; taken after NamesMu
 }
 
+// New returns the Reserve of a volume, which stays empty unless enabled is set. The caller calls Start.
+func New(
+	vol *mounted.Volume, maps *extentmap.Reader, comparer *compare.Comparer, cleaner *cleanup.Chains,
+	host Host, enabled bool,
+) *Reserve {
+	return &Reserve{vol: vol, fs: vol.FS, term: vol.Term, maps: maps, comparer: comparer, cleaner: cleaner, host: host,
+		enabled: enabled, wake: make(chan struct{}, 1), kept: keptData{pinsRead: make(chan struct{}, 1)}}
+}
+
+// Size returns the bytes that are reserved.
+func (r *Reserve) Size() int64 { return r.size.Load() }
+
+// ReleaseAll precedes an eject, after which nothing could use the reserve.
+func (r *Reserve) ReleaseAll() {
+	_, _ = r.shrinkReserve(r.size.Load(), 0) // it only wastes room
+}
+
 // reserveDemand describes the thick images that have clones, or snapshots that cannot be given up.
 type reserveDemand struct {
 	images           map[protocol.ImageID]provisioning
@@ -75,7 +102,7 @@ type reserveDemand struct {
 	required, wanted int64 // bytes for the marked images, and for all
 }
 
-func (r *snapshotReserve) coverOf(id protocol.ImageID) provisioning {
+func (r *Reserve) coverOf(id protocol.ImageID) provisioning {
 	if demand := r.covered.Load(); demand != nil {
 		return demand.images[id]
 	}
@@ -83,7 +110,7 @@ func (r *snapshotReserve) coverOf(id protocol.ImageID) provisioning {
 }
 
 // widenCover covers the images of demand in addition to those that are covered.
-func (r *snapshotReserve) widenCover(demand *reserveDemand) {
+func (r *Reserve) widenCover(demand *reserveDemand) {
 	wider := &reserveDemand{images: map[protocol.ImageID]provisioning{}, required: demand.required}
 	if had := r.covered.Load(); had != nil {
 		maps.Copy(wider.images, had.images)
@@ -94,7 +121,7 @@ func (r *snapshotReserve) widenCover(demand *reserveDemand) {
 }
 
 // serves reports whether the reserve has space for the image.
-func (r *snapshotReserve) serves(id protocol.ImageID) bool {
+func (r *Reserve) serves(id protocol.ImageID) bool {
 	demand := r.covered.Load()
 	if demand == nil {
 		return false
@@ -103,14 +130,16 @@ func (r *snapshotReserve) serves(id protocol.ImageID) bool {
 	return kind == markedThick || kind == looksThick && r.size.Load() > demand.required
 }
 
-func (r *snapshotReserve) recheck() {
+// Recheck has the reserve follow the snapshots and clones. It does not block.
+func (r *Reserve) Recheck() {
 	select {
 	case r.wake <- struct{}{}:
 	default:
 	}
 }
 
-func (c *Coordinator) floor() int64 { return min(maxFloor, max(minFloor, c.fs.Size()/100)) }
+// Floor returns the free bytes that only the covered images may have (FloorIsTheirs).
+func (r *Reserve) Floor() int64 { return min(maxFloor, max(minFloor, r.fs.Size()/100)) }
 
 // provisioningOf examines an image, which may be open with O_PATH.
 func provisioningOf(f *os.File) (provisioning, protocol.Stat, error) {
@@ -134,8 +163,8 @@ func provisioningOf(f *os.File) (provisioning, protocol.Stat, error) {
 }
 
 // provisioningAt returns thin for a path without an image.
-func (c *Coordinator) provisioningAt(p string) (provisioning, protocol.Stat, error) {
-	f, err := c.fs.Open(p, unix.O_PATH, 0)
+func (r *Reserve) provisioningAt(p string) (provisioning, protocol.Stat, error) {
+	f, err := r.fs.Open(p, unix.O_PATH, 0)
 	if errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ENOTDIR) {
 		return thin, protocol.Stat{}, nil
 	}
@@ -150,23 +179,23 @@ func isUsers(owner *protocol.SnapshotOwner) bool { return owner == protocol.User
 
 // surveyReserve finds the images that the reserve is for, with those at the paths of a new snapshot. The result is not
 // whole if something cannot be read, and then no image loses its cover.
-func (c *Coordinator) surveyReserve(paths ...string) (demand *reserveDemand, whole bool) {
+func (r *Reserve) surveyReserve(paths ...string) (demand *reserveDemand, whole bool) {
 	snapshotted := map[string]bool{}
 	for _, p := range paths {
 		snapshotted[p] = true
 	}
-	finder := imageFinder{c: c}
+	finder := imageFinder{reserve: r}
 	mustKeep := func(name string) bool {
-		kept, known := c.reserve.kept.has(name)
+		kept, known := r.kept.has(name)
 		whole = whole && known
 		return kept || protocol.UserSnapshots.Owns(name)
 	}
 	whole = true
-	err := c.vol.EachSnapshot(mustKeep, func(s protocol.Snapshot) { snapshotted[finder.sourceOf(s)] = true })
+	err := r.vol.EachSnapshot(mustKeep, func(s protocol.Snapshot) { snapshotted[finder.sourceOf(s)] = true })
 	whole = whole && err == nil
 	demand = &reserveDemand{images: map[protocol.ImageID]provisioning{}, sizes: map[protocol.ImageID]int64{}}
 	for p := range snapshotted {
-		kind, st, err := c.provisioningAt(p)
+		kind, st, err := r.provisioningAt(p)
 		whole = whole && err == nil
 		if kind == thin || demand.images[st.ID] != thin {
 			continue
@@ -179,114 +208,112 @@ func (c *Coordinator) surveyReserve(paths ...string) (demand *reserveDemand, who
 			demand.required += need
 		}
 	}
-	c.addClones(demand, &finder)
+	r.addClones(demand, &finder)
 	if whole = whole && !finder.failed; whole {
-		c.reserve.covered.Store(demand)
+		r.covered.Store(demand)
 	} else {
-		c.reserve.widenCover(demand)
+		r.widenCover(demand)
 	}
 	return demand, whole
 }
 
-// reserveFor precedes a snapshot of the images at paths (ReservedOrRefused). The caller holds NamesMu.
-func (c *Coordinator) reserveFor(name string, paths []string) error {
+// ForSnapshot precedes a snapshot of the images at paths (ReservedOrRefused). The caller holds NamesMu.
+func (r *Reserve) ForSnapshot(name string, paths []string) error {
 	isThick := func(p string) bool {
-		kind, _, _ := c.provisioningAt(p) // the snapshot reports an image that cannot be read
+		kind, _, _ := r.provisioningAt(p) // the snapshot reports an image that cannot be read
 		return kind != thin
 	}
-	if !c.protectsThick() || !isUsers(protocol.OwnerOf(name)) || !slices.ContainsFunc(paths, isThick) {
+	if !r.protectsThick() || !isUsers(protocol.OwnerOf(name)) || !slices.ContainsFunc(paths, isThick) {
 		return nil
 	}
-	demand, _ := c.surveyReserve(paths...)
-	if marked := c.largestMarked(demand, paths); marked != "" {
-		if err := c.requireReserve(demand, protocol.NoReserveFor(marked)); err != nil {
+	demand, _ := r.surveyReserve(paths...)
+	if marked := r.largestMarked(demand, paths); marked != "" {
+		if err := r.requireReserve(demand, protocol.NoReserveFor(marked)); err != nil {
 			return err
 		}
 	}
-	c.growReserveIfAmple(demand)
+	r.growReserveIfAmple(demand)
 	return nil
 }
 
 // requireReserve reserves what the marked images need, or returns an error that names the purpose.
-func (c *Coordinator) requireReserve(demand *reserveDemand, purpose string) error {
-	err := c.growReserve(demand.required, c.floor())
+func (r *Reserve) requireReserve(demand *reserveDemand, purpose string) error {
+	err := r.growReserve(demand.required, r.Floor())
 	if !errors.Is(err, unix.ENOSPC) {
 		return err
 	}
 	const mib = 1 << 20
-	lacking := demand.required - c.reserve.size.Load() + c.floor() - c.fs.FreeBytes()
+	lacking := demand.required - r.size.Load() + r.Floor() - r.fs.FreeBytes()
 	return fmt.Errorf("%w %s: free another %d MiB, or enlarge the LUN and run `lunarctl volume grow`",
 		errNoReserve, purpose, max(1, (lacking+mib-1)/mib))
 }
 
 // largestMarked returns the path of the largest image that is marked thick, or "". Schedules leave it out first.
-func (c *Coordinator) largestMarked(demand *reserveDemand, paths []string) (largest string) {
+func (r *Reserve) largestMarked(demand *reserveDemand, paths []string) (largest string) {
 	var size int64
 	for _, p := range paths {
-		if id := c.vol.Tree.IDAt(p); demand.images[id] == markedThick && demand.sizes[id] > size {
+		if id := r.vol.Tree.IDAt(p); demand.images[id] == markedThick && demand.sizes[id] > size {
 			largest, size = p, demand.sizes[id]
 		}
 	}
 	return largest
 }
 
-// reserveForAdopted follows the arrival of a snapshot of the image at p, which cannot be refused.
-func (c *Coordinator) reserveForAdopted(name, p string) {
-	if kind, _, _ := c.provisioningAt(p); kind == markedThick && isUsers(protocol.OwnerOf(name)) {
-		c.reserve.owed.Store(true)
-		c.reserve.recheck()
+// ForAdopted follows the arrival of a snapshot of the image at p, which cannot be refused.
+func (r *Reserve) ForAdopted(name, p string) {
+	if kind, _, _ := r.provisioningAt(p); kind == markedThick && isUsers(protocol.OwnerOf(name)) {
+		r.owed.Store(true)
+		r.Recheck()
 	}
 }
 
-var errNoReserve = filesystem.NewSentinel("the volume has too little space", ErrNoSpace)
+var errNoReserve = filesystem.NewSentinel("the volume has too little space", filesystem.ErrNoSpace)
 
-func (c *Coordinator) protectsThick() bool {
-	return c.opts.ProtectThick && c.fs.Type() == filesystem.XFS
+func (r *Reserve) protectsThick() bool {
+	return r.enabled && r.fs.Type() == filesystem.XFS
 }
 
-func (c *Coordinator) growReserveIfAmple(demand *reserveDemand) {
+func (r *Reserve) growReserveIfAmple(demand *reserveDemand) {
 	for _, size := range []int64{demand.wanted, demand.required} {
-		if c.growReserve(size, c.fs.Size()/ampleShare) == nil {
+		if r.growReserve(size, r.fs.Size()/ampleShare) == nil {
 			return
 		}
 	}
 }
 
 // growReserve gives the reserve at least that size, unless less than spare bytes would stay free.
-func (c *Coordinator) growReserve(size, spare int64) error {
-	r := &c.reserve
+func (r *Reserve) growReserve(size, spare int64) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	had := r.size.Load()
 	if size <= had {
 		return nil
 	}
-	if c.fs.FreeBytes()-(size-had) < spare {
+	if r.fs.FreeBytes()-(size-had) < spare {
 		return unix.ENOSPC
 	}
-	if err := c.fs.MkdirAll(catalog.StagingFolder); err != nil {
+	if err := r.fs.MkdirAll(catalog.StagingFolder); err != nil {
 		return err
 	}
-	f, err := c.fs.Open(catalog.ReserveFile, unix.O_CREAT|unix.O_RDWR, 0o600)
+	f, err := r.fs.Open(catalog.ReserveFile, unix.O_CREAT|unix.O_RDWR, 0o600)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = f.Close() }()
 	_ = filesystem.SetOrigin(f, catalog.ReserveFile) // only tells the finder what the file is
-	c.fs.Allocate(func() { err = unix.Fallocate(int(f.Fd()), 0, had, size-had) })
+	r.fs.Allocate(func() { err = unix.Fallocate(int(f.Fd()), 0, had, size-had) })
 	if err != nil {
 		return errors.Join(err, f.Truncate(had))
 	}
 	r.size.Store(size) // the snapshot's commit makes it durable
 	if had == 0 {
-		_ = c.storeCloned() // the next clone tries again
+		_ = r.storeCloned() // the next clone tries again
 	}
 	return nil
 }
 
 // shrinkReserve releases up to n bytes, but none of the first keep bytes. It reports whether it has released any.
-func (c *Coordinator) shrinkReserve(n, keep int64) (released bool, err error) {
-	r := &c.reserve
+func (r *Reserve) shrinkReserve(n, keep int64) (released bool, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	had := r.size.Load()
@@ -294,7 +321,7 @@ func (c *Coordinator) shrinkReserve(n, keep int64) (released bool, err error) {
 	if size >= had {
 		return false, nil
 	}
-	f, err := c.fs.Open(catalog.ReserveFile, unix.O_RDWR, 0)
+	f, err := r.fs.Open(catalog.ReserveFile, unix.O_RDWR, 0)
 	if err != nil {
 		return false, err
 	}
@@ -303,72 +330,71 @@ func (c *Coordinator) shrinkReserve(n, keep int64) (released bool, err error) {
 		return false, err
 	}
 	if r.size.Store(size); size == 0 {
-		_ = c.fs.Remove(catalog.ReserveFile, 0) // it takes no space any more
+		_ = r.fs.Remove(catalog.ReserveFile, 0) // it takes no space any more
 	}
 	return true, nil
 }
 
 // drawReserve releases one step for an image that has found the volume full (DrawnLast).
-func (c *Coordinator) drawReserve(id protocol.ImageID, kind provisioning) (released bool, err error) {
-	if c.reserve.size.Load() == 0 {
+func (r *Reserve) drawReserve(id protocol.ImageID, kind provisioning) (released bool, err error) {
+	if r.size.Load() == 0 {
 		return false, nil
 	}
-	if c.reserve.coverOf(id) == thin {
-		if _, whole := c.surveyReserve(); !whole && kind == markedThick { // the unreadable snapshot may be its own
-			c.reserve.widenCover(&reserveDemand{images: map[protocol.ImageID]provisioning{id: kind}})
+	if r.coverOf(id) == thin {
+		if _, whole := r.surveyReserve(); !whole && kind == markedThick { // the unreadable snapshot may be its own
+			r.widenCover(&reserveDemand{images: map[protocol.ImageID]provisioning{id: kind}})
 		}
 	}
-	demand := c.reserve.covered.Load()
+	demand := r.covered.Load()
 	switch demand.images[id] {
 	case markedThick:
-		return c.shrinkReserve(c.floor()/2, 0)
+		return r.shrinkReserve(r.Floor()/2, 0)
 	case looksThick:
-		return c.shrinkReserve(c.floor()/2, demand.required)
+		return r.shrinkReserve(r.Floor()/2, demand.required)
 	}
 	return false, nil
 }
 
-// checkFloor returns ENOSPC if the image may not allocate now (FloorIsTheirs).
-func (im *image) checkFloor() error {
-	c := im.c
-	if c.reserve.size.Load() > 0 && !c.reserve.serves(im.id) && c.fs.FreeBytes() < c.floor() {
+// CheckFloor returns ENOSPC if the image may not allocate now (FloorIsTheirs).
+func (r *Reserve) CheckFloor(id protocol.ImageID) error {
+	if r.size.Load() > 0 && !r.serves(id) && r.fs.FreeBytes() < r.Floor() {
 		return unix.ENOSPC
 	}
 	return nil
 }
 
-// startReserve finds the reserve of an earlier term, and keeps it at the size that the snapshots need.
-func (c *Coordinator) startReserve() {
-	if !c.protectsThick() {
+// Start finds the reserve of an earlier term, and keeps it at the size that the snapshots need.
+func (r *Reserve) Start() {
+	if !r.protectsThick() {
 		return
 	}
-	if f, err := c.fs.Open(catalog.ReserveFile, unix.O_PATH, 0); err == nil {
+	if f, err := r.fs.Open(catalog.ReserveFile, unix.O_PATH, 0); err == nil {
 		if st, err := filesystem.StatAt(int(f.Fd()), "", ""); err == nil {
-			c.reserve.size.Store(st.Size)
+			r.size.Store(st.Size)
 		}
-		c.reserve.kept.loadCloned(f)
+		r.kept.loadCloned(f)
 		_ = f.Close()
 	}
-	c.reserve.owed.Store(c.reserve.size.Load() == 0) // an eject or a term of release 0.8 leaves no reserve
-	c.term.Go(func() { c.followSnapshots(c.term.Ctx) })
+	r.owed.Store(r.size.Load() == 0) // an eject or a term of release 0.8 leaves no reserve
+	r.term.Go(func() { r.followSnapshots(r.term.Ctx) })
 }
 
-func (c *Coordinator) followSnapshots(ctx context.Context) {
-	if c.term.AwaitBarrier(ctx) != nil {
+func (r *Reserve) followSnapshots(ctx context.Context) {
+	if r.term.AwaitBarrier(ctx) != nil {
 		return
 	}
 	recheck := time.NewTicker(reserveRecheck)
 	defer recheck.Stop()
-	c.findUnverified()
+	r.findUnverified()
 	for first, due := true, true; ; first = false {
-		due = c.followKept() || due
-		if first || due && (c.reserve.owed.Load() || c.reserve.size.Load() > 0) {
-			c.fitReserve(first)
+		due = r.followKept() || due
+		if first || due && (r.owed.Load() || r.size.Load() > 0) {
+			r.fitReserve(first)
 		}
 		due = true
 		select {
-		case <-c.reserve.wake:
-		case <-c.reserve.kept.pinsRead:
+		case <-r.wake:
+		case <-r.kept.pinsRead:
 			due = false
 		case <-recheck.C:
 		case <-ctx.Done():
@@ -378,28 +404,27 @@ func (c *Coordinator) followSnapshots(ctx context.Context) {
 }
 
 // reserveOwed reserves what the snapshots of marked images would have reserved. The caller holds NamesMu.
-func (c *Coordinator) reserveOwed(demand *reserveDemand, whole bool) {
-	r := &c.reserve
-	err := c.growReserve(demand.required, c.floor())
+func (r *Reserve) reserveOwed(demand *reserveDemand, whole bool) {
+	err := r.growReserve(demand.required, r.Floor())
 	if err != nil && !r.warned {
-		c.opts.Log.Warn("cannot reserve space for the snapshots of thick images yet, so writes to them can fail",
-			"device", c.dev.Path, "lacking", demand.required-r.size.Load(), "err", err)
+		r.vol.Log.Warn("cannot reserve space for the snapshots of thick images yet, so writes to them can fail",
+			"device", r.vol.Dev.Path, "lacking", demand.required-r.size.Load(), "err", err)
 	}
 	r.warned = err != nil
 	r.owed.Store(err != nil || !whole && r.size.Load() == 0)
 }
 
-func (c *Coordinator) fitReserve(grow bool) {
-	c.vol.NamesMu.Lock() // else it could miss a snapshot for which the reserve has just grown
-	defer c.vol.NamesMu.Unlock()
-	demand, whole := c.surveyReserve()
-	if c.reserve.owed.Load() {
-		c.reserveOwed(demand, whole)
+func (r *Reserve) fitReserve(grow bool) {
+	r.vol.NamesMu.Lock() // else it could miss a snapshot for which the reserve has just grown
+	defer r.vol.NamesMu.Unlock()
+	demand, whole := r.surveyReserve()
+	if r.owed.Load() {
+		r.reserveOwed(demand, whole)
 	}
 	if grow {
-		c.growReserveIfAmple(demand)
+		r.growReserveIfAmple(demand)
 	}
 	if whole {
-		_, _ = c.shrinkReserve(c.reserve.size.Load(), demand.wanted) // the next call tries again
+		_, _ = r.shrinkReserve(r.size.Load(), demand.wanted) // the next call tries again
 	}
 }

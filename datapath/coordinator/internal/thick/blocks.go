@@ -1,0 +1,90 @@
+package thick
+
+import (
+	"errors"
+	"fmt"
+	"os"
+
+	"golang.org/x/sys/unix"
+
+	"lunar/datapath/filesystem"
+	"lunar/datapath/layout"
+)
+
+// An image that is marked thick stays wholly allocated when it is grown or reverted.
+
+// extentsPerStep bounds the extents between two looks at the term.
+const extentsPerStep = 256
+
+// IsMarkedThick is false if the image's attributes cannot be read.
+func (r *Reserve) IsMarkedThick(f *os.File) bool {
+	if !r.protectsThick() {
+		return false
+	}
+	kind, _, _ := provisioningOf(f)
+	return kind == markedThick
+}
+
+// AllocateGrowth allocates what a thick image is about to gain. The caller has lifted the seal.
+func (r *Reserve) AllocateGrowth(f *os.File, from, to int64) (err error) {
+	if to <= from || !r.IsMarkedThick(f) {
+		return nil
+	}
+	if free := r.UnreservedBytes(); free < to-from {
+		return fmt.Errorf("%w: a thick image needs all %d added bytes, and %d are free", filesystem.ErrNoSpace, to-from, free)
+	}
+	r.fs.Allocate(func() { err = filesystem.Preallocate(f, layout.Range{Off: from, Len: to - from}) })
+	if err != nil {
+		return errors.Join(err, f.Truncate(from))
+	}
+	return nil
+}
+
+// UnreservedBytes returns the free space that any image may have (FloorIsTheirs).
+func (r *Reserve) UnreservedBytes() int64 {
+	if r.size.Load() == 0 {
+		return r.fs.FreeBytes()
+	}
+	return max(0, r.fs.FreeBytes()-r.Floor())
+}
+
+// AllocateReverted fills the holes of the file that replaces the thick image at p, because a clone lacks the unwritten
+// blocks of its source. A revert must work on a full volume too, so this only warns.
+func (r *Reserve) AllocateReverted(p string, target *os.File) {
+	if kind, _, _ := r.provisioningAt(p); kind != markedThick || !r.protectsThick() {
+		return
+	}
+	if err := r.vol.WithoutNames(func() error { return r.allocateHoles(target) }); err != nil {
+		r.vol.Log.Warn("cannot allocate all of a reverted thick image, so writes to it can fail",
+			"device", r.vol.Dev.Path, "image", p, "err", err)
+	}
+}
+
+func (r *Reserve) allocateHoles(f *os.File) error {
+	st, err := filesystem.StatAt(int(f.Fd()), "", "")
+	if err != nil || st.Used >= st.Size {
+		return err
+	}
+	if r.fs.FreeBytes()-r.Floor() < st.Size-st.Used {
+		return unix.ENOSPC
+	}
+	for off := int64(0); off < st.Size; {
+		extents, front, err := filesystem.FirstExtents(f, layout.Range{Off: off, Len: st.Size - off}, extentsPerStep)
+		if err != nil {
+			return err
+		}
+		for _, e := range append(extents, layout.Extent{FileOff: front.End()}) {
+			if hole := (layout.Range{Off: off, Len: e.FileOff - off}); hole.Len > 0 && err == nil {
+				r.fs.Allocate(func() { err = filesystem.Preallocate(f, hole) })
+			}
+			off = max(off, e.End())
+		}
+		if err != nil {
+			return err
+		}
+		if err := r.term.CheckActive(r.term.Ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
