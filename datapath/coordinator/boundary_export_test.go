@@ -7,6 +7,7 @@ import (
 
 	"lunar/datapath/coordinator/internal/extentmap"
 	"lunar/datapath/coordinator/internal/measure"
+	"lunar/datapath/protocol"
 )
 
 // Limits of the manual.
@@ -26,13 +27,12 @@ func (c *Coordinator) MeasureQuickly(ctx context.Context) error {
 
 // CheckDefragmentDue returns nil if background defragmentation with the default settings would take an image.
 func (c *Coordinator) CheckDefragmentDue(ctx context.Context, path string) (err error) {
-	p := &defragmentPass{a: &c.defragmenter}
-	p.a.AutoDefragment = AutoDefragment{}.withDefaults()
-	p.a.c = c
+	c.defragmenter.Configure(AutoDefragment{})
+	p := c.defragmenter.NewPass(protocol.Stat{})
 	if p.Stat, err = c.Stat(ctx, path); err != nil {
 		return err
 	}
-	if due, obstacle := p.examine(ctx); !due {
+	if due, obstacle := p.Examine(ctx); !due {
 		return fmt.Errorf("not due: %s", obstacle)
 	}
 	return nil

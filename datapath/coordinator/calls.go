@@ -201,3 +201,18 @@ func (c *Coordinator) ReserveForPin(ctx context.Context, match func(name string)
 func (c *Coordinator) OnShortage(owner *protocol.SnapshotOwner, release SnapshotRelease) {
 	c.reserve.OnShortage(owner, release)
 }
+
+// Defragment calls defrag.Defragmenter.Defragment.
+func (c *Coordinator) Defragment(ctx context.Context, node protocol.NodeID, path string, progress func(DefragmentProgress)) (DefragmentProgress, error) {
+	return c.defragmenter.Defragment(ctx, node, path, progress)
+}
+
+// DefragmentShared calls defrag.Defragmenter.DefragmentShared.
+func (c *Coordinator) DefragmentShared(ctx context.Context, node protocol.NodeID, path string, progress func(DefragmentProgress)) (DefragmentProgress, error) {
+	return c.defragmenter.DefragmentShared(ctx, node, path, progress)
+}
+
+// DefragmentStatus calls defrag.Defragmenter.DefragmentStatus.
+func (c *Coordinator) DefragmentStatus() DefragmentStatus {
+	return c.defragmenter.DefragmentStatus()
+}

@@ -5,26 +5,21 @@ import (
 	"time"
 
 	"lunar/datapath/protocol"
-	"lunar/internal/pace"
 )
 
 // DefragmentOnce runs one background pass at once, in a term without background defragmentation.
 func (c *Coordinator) DefragmentOnce(ctx context.Context, path string) (m DefragmentProgress, err error) {
-	a := &c.defragmenter
-	a.AutoDefragment = AutoDefragment{
+	c.defragmenter.Configure(AutoDefragment{
 		Policy:   func() DefragmentPolicy { return DefragmentPolicy{} },
 		Finished: func(_ string, result DefragmentProgress) { m = result },
 		Delay:    time.Minute, MinExtents: 2,
-	}
-	a.c = c
-	a.pacer = pace.New(0)
-	a.listedAt = time.Time{}
-	p := &defragmentPass{a: a}
+	})
+	p := c.defragmenter.NewPass(protocol.Stat{})
 	if p.Stat, err = c.Stat(ctx, path); err != nil {
 		return m, err
 	}
-	if due, _ := p.examine(ctx); due {
-		err = p.run(ctx)
+	if due, _ := p.Examine(ctx); due {
+		err = p.Run(ctx)
 	}
 	return m, err
 }

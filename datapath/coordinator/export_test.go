@@ -126,17 +126,17 @@ func (c *Coordinator) DefragmentBlindly(ctx context.Context, call protocol.Call,
 		return err
 	}
 	defer c.term.Exit(&err)
-	d := &defragmentJob{im: im, move: movers[c.fs.Type()], buf: filesystem.AlignedBuffer(defragBuffer)}
-	if d.donor, err = c.fs.Open(".", unix.O_TMPFILE|unix.O_RDWR|unix.O_DIRECT, 0o600); err != nil {
+	d, err := c.defragmenter.NewJob(lentImage{im})
+	if err != nil {
 		return err
 	}
-	defer d.donor.Close()
+	defer d.Close()
 	done, err := im.prepareSharing(ctx)
 	defer done()
 	if err != nil {
 		return err
 	}
-	return im.change(ctx, r, func() (effect.Kind, error) { return effect.Remapped, d.move(d, r) })
+	return im.change(ctx, r, func() (effect.Kind, error) { return effect.Remapped, d.Move(r) })
 }
 
 // AccountedMemory returns an image's part of LayoutMemory.

@@ -130,7 +130,7 @@ func (c *Coordinator) MoveFile(ctx context.Context, m protocol.Meta, from, to st
 		if !there {
 			return c.vol.Tree.ConfirmMoved(m, from, to)
 		}
-		if err := c.yieldDefragmentation(ctx, from, to); err != nil {
+		if err := c.defragmenter.Yield(ctx, from, to); err != nil {
 			return err
 		}
 		if err := cmp.Or(c.images.checkUnused(&f), c.departures.CheckNoTransit(from)); err != nil {

@@ -2,8 +2,10 @@ package coordinator
 
 import (
 	"context"
+	"errors"
 	"slices"
 
+	"lunar/datapath/coordinator/internal/defrag"
 	"lunar/datapath/coordinator/internal/departure"
 	"lunar/datapath/protocol"
 )
@@ -65,3 +67,44 @@ func (h host) RevokeReaders(stub protocol.ImageID, cause error) {
 func (h host) DeleteSnapshot(ctx context.Context, m protocol.Meta, name, p string) error {
 	return h.c.DeleteSnapshot(ctx, m, name, p)
 }
+
+func (h host) IsWithheld() bool      { return h.c.withheld.Load() }
+func (h host) AllocationUnit() int64 { return h.c.allocationUnit() }
+
+func (h host) SnapshotEntries(ctx context.Context) ([]protocol.Snapshot, error) {
+	return h.c.SnapshotEntries(ctx)
+}
+
+func (h host) IsBeingReplaced(id protocol.ImageID) bool {
+	im := h.c.images.find(id)
+	return h.c.reverting[id] != nil || im != nil && im.shrunk != nil
+}
+
+func (h host) OpenImage(path string) (defrag.Image, error) {
+	im, err := h.c.openImage(path)
+	return lentImage{im}, err
+}
+
+func (h host) WithImage(ctx context.Context, node protocol.NodeID, path string, work func(defrag.Image) error) (err error) {
+	c := h.c
+	g, id, err := c.Attach(ctx, node, path, idleHolder{})
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, c.Detach(context.WithoutCancel(ctx), g.Call, id)) }()
+	im, err := c.enterImage(g.Call)
+	if err != nil {
+		return err
+	}
+	defer c.term.Exit(&err)
+	return work(lentImage{im})
+}
+
+// idleHolder keeps an image open and does no I/O.
+type idleHolder struct{}
+
+// Recall implements protocol.Holder.
+func (idleHolder) Recall(context.Context, protocol.Recall) error { return nil }
+
+// Publish implements protocol.Holder.
+func (idleHolder) Publish(protocol.Grant) {}

@@ -2,8 +2,14 @@ package coordinator
 
 import (
 	"context"
+	"errors"
 	"os"
 
+	"lunar/datapath/coordinator/internal/defrag"
+	"lunar/datapath/coordinator/internal/effect"
+	"lunar/datapath/coordinator/internal/reflink"
+	"lunar/datapath/filesystem"
+	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 )
 
@@ -21,4 +27,70 @@ func (l lentImage) SkipSaved(ctx context.Context) bool {
 		l.im.c.term.Go(func() { _ = l.im.endSaving(ctx) }) // grants those units
 	}
 	return found
+}
+
+func (l lentImage) Size() int64      { return l.im.size() }
+func (l lentImage) ReadOnly() bool   { return l.im.readOnly }
+func (l lentImage) HasHolders() bool { return l.im.holderCount() > 0 }
+func (l lentImage) RecheckSharing()  { l.im.c.unshare.recheckImage(l.im) }
+
+func (l lentImage) AwaitWarm(ctx context.Context) error { return l.im.awaitWarm(ctx) }
+func (l lentImage) PrepareSharing(ctx context.Context) (func(), error) {
+	return l.im.prepareSharing(ctx)
+}
+func (l lentImage) Pread(p []byte, off int64) error   { return l.im.pread(p, off) }
+func (l lentImage) Save(ranges ...layout.Range) error { return l.im.save(ranges...) }
+
+func (l lentImage) Change(ctx context.Context, r layout.Range, fn func() (effect.Kind, error)) error {
+	return l.im.change(ctx, r, fn)
+}
+
+func (l lentImage) GiveUpInSteps(r layout.Range, change func(part layout.Range) error) error {
+	return l.im.giveUpInSteps(r, change)
+}
+
+func (l lentImage) LeavesSpareBlocks() bool {
+	l.im.mu.Lock()
+	defer l.im.mu.Unlock()
+	return l.im.fork.wide
+}
+
+func (l lentImage) KeepOpen(ctx context.Context, work func(context.Context) error) error {
+	im := l.im
+	ctx = context.WithValue(ctx, optionalWork{}, true)
+	im.defragmenting.Store(true)
+	err := im.withoutNames(ctx, func() error { return work(ctx) })
+	im.defragmenting.Store(false)
+	return errors.Join(err, im.c.closeIfUnused(ctx, im))
+}
+
+func (l lentImage) DropFlagAfterPass(ctx context.Context) error {
+	im := l.im
+	if im.c.fs.Type() != filesystem.XFS {
+		return nil
+	}
+	if n, err := filesystem.MappedExtents(im.file); err != nil || n > reflink.MaxFlagExtents {
+		return err
+	}
+	if err := im.loadRange(ctx, layout.Range{Len: im.size()}); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, defrag.MaxWait)
+	defer cancel()
+	return im.freezeMapping(ctx, protocol.Everywhere, func() error {
+		if im.isCloned() {
+			return nil
+		}
+		if cleared, err := im.clearReflinkFlag(); !cleared || err != nil {
+			return err
+		}
+		lacksFlag := im.c.fs.LacksReflinkFlag(im.file)
+		im.mu.Lock()
+		defer im.mu.Unlock()
+		if lacksFlag && im.fork.sharers == 0 {
+			im.shares.Store(false)
+			im.load.assumed = false
+		}
+		return nil
+	})
 }

@@ -16,7 +16,7 @@ import (
 // awaitRemovable is AwaitUnlocked for the files at paths, which are about to be renamed, replaced or removed. It skips
 // folders, and open images, whose change is refused. It ends a background pass that keeps such a file open.
 func (c *Coordinator) awaitRemovable(ctx context.Context, paths ...string) error {
-	if err := c.yieldDefragmentation(ctx, paths...); err != nil {
+	if err := c.defragmenter.Yield(ctx, paths...); err != nil {
 		return err
 	}
 	if c.maps.Running() == 0 {

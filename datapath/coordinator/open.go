@@ -237,3 +237,22 @@ func (c *Coordinator) Layout(call protocol.Call) (*layout.Layout, error) {
 	defer im.mu.Unlock()
 	return im.layout, nil
 }
+
+// besideNamespace keeps an image open and runs fn without NamesMu, which the caller holds.
+func (c *Coordinator) besideNamespace(ctx context.Context, im *image, fn func() error) error {
+	im.joining.Add(1)
+	err := im.withoutNames(ctx, fn)
+	im.joining.Add(-1)
+	return errors.Join(err, c.closeIfUnused(ctx, im))
+}
+
+// withoutNames runs fn without NamesMu. If the image may be closed next, it also waits for the changes that are left.
+func (im *image) withoutNames(ctx context.Context, fn func() error) error {
+	return im.c.vol.WithoutNames(func() error {
+		err := fn()
+		if im.holderCount() == 0 {
+			im.awaitChanges(ctx)
+		}
+		return err
+	})
+}

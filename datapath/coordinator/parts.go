@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"lunar/datapath/coordinator/internal/compare"
+	"lunar/datapath/coordinator/internal/defrag"
 	"lunar/datapath/coordinator/internal/departure"
 	"lunar/datapath/coordinator/internal/extentmap"
 	"lunar/datapath/coordinator/internal/maintenance"
@@ -28,17 +29,21 @@ var AllMapReadsAreLong = &extentmap.AllMapReadsAreLong
 
 // Types of the parts that other packages use.
 type (
-	SnapshotRelease = thick.SnapshotRelease
-	NodeMark        = owner.NodeMark
-	VolumeLabel     = owner.VolumeLabel
-	VolumeMarks     = owner.VolumeMarks
-	Departure       = departure.Departure
-	HeldSpace       = measure.HeldSpace
-	Change          = compare.Change
-	SnapshotMap     = compare.SnapshotMap
-	FileRef         = compare.FileRef
-	User            = maintenance.User
-	Use             = maintenance.Use
+	AutoDefragment     = defrag.AutoDefragment
+	DefragmentPolicy   = defrag.DefragmentPolicy
+	DefragmentProgress = defrag.DefragmentProgress
+	DefragmentStatus   = defrag.DefragmentStatus
+	SnapshotRelease    = thick.SnapshotRelease
+	NodeMark           = owner.NodeMark
+	VolumeLabel        = owner.VolumeLabel
+	VolumeMarks        = owner.VolumeMarks
+	Departure          = departure.Departure
+	HeldSpace          = measure.HeldSpace
+	Change             = compare.Change
+	SnapshotMap        = compare.SnapshotMap
+	FileRef            = compare.FileRef
+	User               = maintenance.User
+	Use                = maintenance.Use
 )
 
 // RangesOf returns the bytes of an ordered list.
@@ -51,3 +56,6 @@ const SupersededAttribute = departure.SupersededAttribute
 func PeekMarks(ctx context.Context, dev *device.Device) (VolumeMarks, error) {
 	return owner.PeekMarks(ctx, dev)
 }
+
+// MinDefragmentExtents is the default of AutoDefragment.MinExtents.
+const MinDefragmentExtents = defrag.MinDefragmentExtents

@@ -60,7 +60,7 @@ func (c *Coordinator) Resize(ctx context.Context, m protocol.Meta, p string, siz
 		case im != nil && im.shrunk != nil:
 			return c.awaitShrinks(ctx, []string{im.name()})
 		case size < st.Size && im != nil:
-			return cmp.Or(c.yieldDefragmentation(ctx, p), errShrinkInUse)
+			return cmp.Or(c.defragmenter.Yield(ctx, p), errShrinkInUse)
 		case im != nil:
 			return c.besideNamespace(ctx, im, func() error { return im.grow(ctx, size, m.Key) })
 		}
@@ -125,20 +125,6 @@ func (c *Coordinator) checkCut(f *os.File, from, to int64, force bool) error {
 		return err
 	}
 	return filesystem.AsReadError(c.fs.ConfirmZeroes(f, layout.Range{Off: to, Len: from - to}))
-}
-
-// besideNamespace keeps an image open and runs fn without NamesMu, which the caller holds.
-func (c *Coordinator) besideNamespace(ctx context.Context, im *image, fn func() error) error {
-	im.joining.Add(1)
-	err := c.vol.WithoutNames(func() error {
-		err := fn()
-		if im.holderCount() == 0 {
-			im.awaitChanges(ctx)
-		}
-		return err
-	})
-	im.joining.Add(-1)
-	return errors.Join(err, c.closeIfUnused(ctx, im))
 }
 
 // grow makes an open image larger, unless a write has done so meanwhile.

@@ -171,7 +171,7 @@ func (c *Coordinator) cloneSnapshotFile(ctx context.Context, f *os.File, st prot
 // image is open at any time until the end, since its users rely on the present content.
 func (c *Coordinator) Revert(ctx context.Context, m protocol.Meta, name, p string) error {
 	return c.vol.ChangeImage(ctx, m, p, "revert to "+name, func() error {
-		if err := c.yieldDefragmentation(ctx, p); err != nil {
+		if err := c.defragmenter.Yield(ctx, p); err != nil {
 			return err
 		}
 		if err := c.vol.Snapshots.FinishRename(); err != nil { // it may still have to mark this snapshot as an orphan

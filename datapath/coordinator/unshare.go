@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/coordinator/internal/extent"
+	"lunar/datapath/coordinator/internal/reflink"
 	"lunar/datapath/coordinator/internal/term"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
@@ -222,10 +223,6 @@ func (im *image) recordUnshared(window layout.Range, extents []layout.Extent) er
 	return im.overlay(nil, nil, own)
 }
 
-// maxFlagExtents bounds the extents of an open image whose reflink flag is cleared. XFS holds all
-// I/O to the file while it examines them.
-const maxFlagExtents = 32 << 10
-
 // dropReflinkFlag asks XFS to treat the file as unshared. XFS may silently decline, so the image's
 // writeUnit stays.
 func (im *image) dropReflinkFlag() error {
@@ -241,7 +238,7 @@ func (im *image) clearReflinkFlag() (bool, error) {
 	if !forgotten && !canClearReflinkFlag(l) {
 		return false, nil
 	}
-	if n, err := filesystem.MappedExtents(im.file); err != nil || n > maxFlagExtents {
+	if n, err := filesystem.MappedExtents(im.file); err != nil || n > reflink.MaxFlagExtents {
 		return im.c.fs.LacksReflinkFlag(im.file), err
 	}
 	if forgotten {

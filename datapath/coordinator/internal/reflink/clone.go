@@ -259,3 +259,7 @@ func (k *Clone) CompleteFront(r layout.Range, budget int) (front layout.Range, e
 	}
 	return front, err
 }
+
+// MaxFlagExtents bounds the extents of an open image whose reflink flag is cleared. XFS holds all
+// I/O to the file while it examines them.
+const MaxFlagExtents = 32 << 10

@@ -1,4 +1,4 @@
-package coordinator
+package defrag
 
 import (
 	"context"
@@ -23,16 +23,16 @@ const unshareHeadroom = 5
 
 // DefragmentShared is like Defragment, but also rewrites crowded regions with shared or unwritten blocks.
 // It stops with ErrNoSpace before the volume is full; what it has rewritten stays so.
-func (c *Coordinator) DefragmentShared(
+func (a *Defragmenter) DefragmentShared(
 	ctx context.Context, node protocol.NodeID, path string, progress func(DefragmentProgress),
 ) (DefragmentProgress, error) {
-	return c.defragment(ctx, node, path, &defragmentJob{progress: progress, unshare: true})
+	return a.defragment(ctx, node, path, &Job{progress: progress, unshare: true})
 }
 
 // crowdedRuns returns the runs of units that have blocks and lie in the crowded regions of piece, and
 // the bytes that rewriting them takes from the volume.
-func (d *defragmentJob) crowdedRuns(piece layout.Range) (runs []layout.Range, cost int64, err error) {
-	extents, err := filesystem.Extents(d.im.file, piece)
+func (d *Job) crowdedRuns(piece layout.Range) (runs []layout.Range, cost int64, err error) {
+	extents, err := filesystem.Extents(d.im.File(), piece)
 	if err != nil {
 		return nil, 0, err
 	}
@@ -40,7 +40,7 @@ func (d *defragmentJob) crowdedRuns(piece layout.Range) (runs []layout.Range, co
 	if err != nil {
 		return nil, 0, err
 	}
-	unit := max(d.im.c.allocationUnit(), protocol.DefaultAllocationUnit)
+	unit := max(d.a.host.AllocationUnit(), protocol.DefaultAllocationUnit)
 	for at := piece.Off; at < piece.End(); at += protocol.Region {
 		region := layout.Range{Off: at, Len: protocol.Region}.Intersect(piece)
 		for _, u := range crowdedUnits(l, region, unit) {
@@ -70,13 +70,13 @@ func crowdedUnits(l *layout.Layout, region layout.Range, unit int64) (units []la
 }
 
 // eachCrowded calls fn for each piece of w that has crowded regions.
-func (d *defragmentJob) eachCrowded(
+func (d *Job) eachCrowded(
 	ctx context.Context, w layout.Range, fn func(piece layout.Range, cost int64) error,
 ) error {
 	for at := w.Off; at < w.End(); at += defragPiece {
 		piece := layout.Range{Off: at, Len: defragPiece}.Intersect(w)
 		runs, cost, err := d.crowdedRuns(piece)
-		if err = errors.Join(err, d.im.c.term.CheckActive(ctx)); err == nil && len(runs) > 0 {
+		if err = errors.Join(err, d.a.term.CheckActive(ctx)); err == nil && len(runs) > 0 {
 			err = fn(piece, cost)
 		}
 		if err != nil {
@@ -87,7 +87,7 @@ func (d *defragmentJob) eachCrowded(
 }
 
 // countCrowded adds what is still crowded in w to the progress.
-func (d *defragmentJob) countCrowded(ctx context.Context, w layout.Range) error {
+func (d *Job) countCrowded(ctx context.Context, w layout.Range) error {
 	return d.eachCrowded(ctx, w, func(_ layout.Range, cost int64) error {
 		d.Crowded, d.WouldTake = true, d.WouldTake+cost
 		return nil
@@ -95,10 +95,10 @@ func (d *defragmentJob) countCrowded(ctx context.Context, w layout.Range) error 
 }
 
 // rewriteCrowded rewrites the crowded regions of w.
-func (d *defragmentJob) rewriteCrowded(ctx context.Context, w layout.Range) error {
-	defer d.im.c.unshare.recheck(nil)
+func (d *Job) rewriteCrowded(ctx context.Context, w layout.Range) error {
+	defer d.a.host.RecheckSharing(nil)
 	return d.eachCrowded(ctx, w, func(piece layout.Range, _ int64) error {
-		size, free, err := d.im.c.fs.Space()
+		size, free, err := d.a.fs.Space()
 		if err != nil {
 			return err
 		}
@@ -107,12 +107,12 @@ func (d *defragmentJob) rewriteCrowded(ctx context.Context, w layout.Range) erro
 				return err
 			}
 			return fmt.Errorf("stopped at %d extents of %d after taking %d MiB, to leave %d %% of the volume free: %w",
-				d.Now, d.Before, d.Taken>>20, unshareHeadroom, ErrNoSpace)
+				d.Now, d.Before, d.Taken>>20, unshareHeadroom, filesystem.ErrNoSpace)
 		}
-		done, err := d.im.prepareSharing(ctx)
+		done, err := d.im.PrepareSharing(ctx)
 		defer done()
 		if err == nil {
-			err = d.im.change(ctx, piece, func() (effect.Kind, error) { return effect.Remapped, d.rewritePiece(piece) })
+			err = d.im.Change(ctx, piece, func() (effect.Kind, error) { return effect.Remapped, d.rewritePiece(piece) })
 		}
 		d.report(piece.End())
 		return errors.Join(err, d.freeDonor(piece))
@@ -120,7 +120,7 @@ func (d *defragmentJob) rewriteCrowded(ctx context.Context, w layout.Range) erro
 }
 
 // rewritePiece moves what is crowded in piece, which the caller has exclusively.
-func (d *defragmentJob) rewritePiece(piece layout.Range) error {
+func (d *Job) rewritePiece(piece layout.Range) error {
 	runs, cost, err := d.crowdedRuns(piece)
 	if err != nil {
 		return err
@@ -129,12 +129,12 @@ func (d *defragmentJob) rewritePiece(piece layout.Range) error {
 		if err := unix.Fallocate(int(d.donor.Fd()), 0, r.Off, r.Len); err != nil {
 			return fmt.Errorf("allocate %d bytes: %w", r.Len, err)
 		}
-		if d.im.c.fs.Type() == filesystem.Ext4 { // its move leaves holes and unwritten blocks as they are
-			if err := d.copyTo(d.im.file, r); err != nil {
+		if d.a.fs.Type() == filesystem.Ext4 { // its move leaves holes and unwritten blocks as they are
+			if err := d.copyTo(d.im.File(), r); err != nil {
 				return err
 			}
 		}
-		if err := d.move(d, r); err != nil {
+		if err := d.Move(r); err != nil {
 			return err
 		}
 		d.Moved += r.Len

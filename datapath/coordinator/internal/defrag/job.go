@@ -1,4 +1,4 @@
-package coordinator
+package defrag
 
 import (
 	"cmp"
@@ -42,40 +42,24 @@ type DefragmentProgress struct {
 // a range, copies it to contiguous blocks, remaps it and grants it again. A crash leaves each piece
 // either moved or not. It skips unwritten blocks, and blocks shared with a snapshot, which moving
 // would duplicate.
-func (c *Coordinator) Defragment(
+func (a *Defragmenter) Defragment(
 	ctx context.Context, node protocol.NodeID, path string, progress func(DefragmentProgress),
 ) (DefragmentProgress, error) {
-	return c.defragment(ctx, node, path, &defragmentJob{progress: progress})
+	return a.defragment(ctx, node, path, &Job{progress: progress})
 }
 
-func (c *Coordinator) defragment(
-	ctx context.Context, node protocol.NodeID, path string, d *defragmentJob,
+func (a *Defragmenter) defragment(
+	ctx context.Context, node protocol.NodeID, path string, d *Job,
 ) (m DefragmentProgress, err error) {
-	g, id, err := c.Attach(ctx, node, path, idleHolder{})
-	if err != nil {
-		return m, err
-	}
-	defer func() { err = errors.Join(err, c.Detach(context.WithoutCancel(ctx), g.Call, id)) }()
-	im, err := c.enterImage(g.Call)
-	if err != nil {
-		return m, err
-	}
-	defer c.term.Exit(&err)
-	d.im, d.move = im, movers[c.fs.Type()]
-	if err = im.awaitWarm(ctx); err == nil {
-		err = d.run(ctx)
-	}
-	return d.DefragmentProgress, catalog.Explain(path, "defragment", err)
+	err = a.host.WithImage(ctx, node, path, func(im Image) (err error) {
+		d.a, d.im = a, im
+		if err = im.AwaitWarm(ctx); err == nil {
+			err = d.run(ctx)
+		}
+		return catalog.Explain(path, "defragment", err)
+	})
+	return d.DefragmentProgress, err
 }
-
-// idleHolder keeps an image open and does no I/O.
-type idleHolder struct{}
-
-// Recall implements protocol.Holder.
-func (idleHolder) Recall(context.Context, protocol.Recall) error { return nil }
-
-// Publish implements protocol.Holder.
-func (idleHolder) Publish(protocol.Grant) {}
 
 // Defragmentation replaces its source, but needs no second check of the extent map, because no content is derived from
 // that map. The map only chooses ranges. A mover reads all of its range through the file, with holes as zeroes, writes
@@ -84,45 +68,63 @@ func (idleHolder) Publish(protocol.Grant) {}
 // A map that omits extents leaves them where they are; a map that invents extents allocates zeroes.
 // TestDefragmentByAWrongMap gives the movers a range that disregards the map.
 
-// movers move a range of the image, with its content, to the donor file's blocks. The caller has
-// the range exclusively.
-var movers = map[filesystem.Type]func(d *defragmentJob, r layout.Range) error{
-	filesystem.XFS:  (*defragmentJob).remap,
-	filesystem.Ext4: (*defragmentJob).swap,
-}
-
-type defragmentJob struct {
+// Job moves the blocks of one open image.
+type Job struct {
 	DefragmentProgress
-	im       *image
+	a        *Defragmenter
+	im       Image
 	donor    *os.File // has blocks for the window, at the same offsets
 	timeless *os.File // the image, for changes that leave its times alone; may be nil
 	progress func(DefragmentProgress)
-	move     func(*defragmentJob, layout.Range) error
 	buf      []byte
 	unshare  bool // it rewrites crowded regions
 }
 
+// NewJob returns a Job that only moves the ranges that it is given. The caller closes it.
+func (a *Defragmenter) NewJob(im Image) (*Job, error) {
+	d := &Job{a: a, im: im}
+	return d, d.openDonor()
+}
+
+func (d *Job) openDonor() (err error) {
+	d.buf = filesystem.AlignedBuffer(defragBuffer)
+	d.donor, err = d.a.fs.Open(".", unix.O_TMPFILE|unix.O_RDWR|unix.O_DIRECT, 0o600)
+	return err
+}
+
+// Close frees the donor file.
+func (d *Job) Close() error { return d.donor.Close() }
+
+// Move moves a range of the image, with its content, to the donor file's blocks. The caller has the range exclusively.
+func (d *Job) Move(r layout.Range) error {
+	if d.a.fs.Type() == filesystem.Ext4 {
+		return d.swap(r)
+	}
+	return d.remap(r)
+}
+
+func fd(f *os.File) int { return int(f.Fd()) }
+
 // recount sets Now. The kernel could count by itself, but XFS would lock the file until it is done.
-func (d *defragmentJob) recount(ctx context.Context) error {
+func (d *Job) recount(ctx context.Context) error {
 	n := 0
-	err := d.im.c.vol.VisitExtents(ctx, d.im.file, d.im.size(), func(layout.Extent) { n++ })
+	err := d.a.vol.VisitExtents(ctx, d.im.File(), d.im.Size(), func(layout.Extent) { n++ })
 	if err == nil {
 		d.Now = n
 	}
 	return err
 }
 
-func (d *defragmentJob) run(ctx context.Context) (err error) {
+func (d *Job) run(ctx context.Context) (err error) {
 	if err := d.recount(ctx); err != nil {
 		return err
 	}
 	d.Before = d.Now
-	d.buf = filesystem.AlignedBuffer(defragBuffer)
-	if d.donor, err = d.im.c.fs.Open(".", unix.O_TMPFILE|unix.O_RDWR|unix.O_DIRECT, 0o600); err != nil {
+	if err := d.openDonor(); err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, d.donor.Close()) }()
-	size := d.im.size() &^ (d.im.c.fs.BlockSize() - 1) // a partial last block stays
+	defer func() { err = errors.Join(err, d.Close()) }()
+	size := d.im.Size() &^ (d.a.fs.BlockSize() - 1) // a partial last block stays
 	for at := int64(0); at < size; at += defragWindow {
 		if err := d.improveWindow(ctx, layout.Range{Off: at, Len: min(defragWindow, size-at)}); err != nil {
 			return err
@@ -131,23 +133,23 @@ func (d *defragmentJob) run(ctx context.Context) (err error) {
 	return d.recount(ctx)
 }
 
-func (d *defragmentJob) improveWindow(ctx context.Context, w layout.Range) error {
-	if err := d.im.c.clones.FinishAll(ctx, d.im.id); err != nil {
+func (d *Job) improveWindow(ctx context.Context, w layout.Range) error {
+	if err := d.a.clones.FinishAll(ctx, d.im.ID()); err != nil {
 		return err
 	}
-	if d.unshare && !d.im.readOnly {
+	if d.unshare && !d.im.ReadOnly() {
 		if err := d.rewriteCrowded(ctx, w); err != nil {
 			return err
 		}
 	}
-	if err := d.moveWindow(ctx, w); err != nil || d.im.readOnly {
+	if err := d.moveWindow(ctx, w); err != nil || d.im.ReadOnly() {
 		return err
 	}
 	return d.countCrowded(ctx, w)
 }
 
 // moveWindow moves the fragmented parts of w, unless the free space is as fragmented.
-func (d *defragmentJob) moveWindow(ctx context.Context, w layout.Range) error {
+func (d *Job) moveWindow(ctx context.Context, w layout.Range) error {
 	parts, err := d.movable(w)
 	if err != nil {
 		return err
@@ -160,8 +162,8 @@ func (d *defragmentJob) moveWindow(ctx context.Context, w layout.Range) error {
 	better := n < len(parts)
 	if err == nil && better {
 		var done func()
-		done, err = d.im.prepareSharing(ctx)
-		defer d.im.c.unshare.recheck(nil)
+		done, err = d.im.PrepareSharing(ctx)
+		defer d.a.host.RecheckSharing(nil)
 		defer done()
 	}
 	if err != nil {
@@ -178,11 +180,11 @@ func (d *defragmentJob) moveWindow(ctx context.Context, w layout.Range) error {
 }
 
 // movable returns the written, unshared extents of r.
-func (d *defragmentJob) movable(r layout.Range) (out []layout.Extent, err error) {
-	extents, err := extent.Grantable(d.im.file, r, d.im.readOnly)
+func (d *Job) movable(r layout.Range) (out []layout.Extent, err error) {
+	extents, err := extent.Grantable(d.im.File(), r, d.im.ReadOnly())
 	for _, e := range extents {
 		e = e.Clip(r.Off, r.End())
-		if e.Len > 0 && e.State == layout.Written && (e.FileOff|e.Len)&(d.im.c.fs.BlockSize()-1) == 0 {
+		if e.Len > 0 && e.State == layout.Written && (e.FileOff|e.Len)&(d.a.fs.BlockSize()-1) == 0 {
 			out = append(out, e)
 		}
 	}
@@ -191,7 +193,7 @@ func (d *defragmentJob) movable(r layout.Range) (out []layout.Extent, err error)
 
 // allocate allocates all runs in the donor file and returns how many extents that took. For a full
 // volume it returns math.MaxInt, and no error.
-func (d *defragmentJob) allocate(w layout.Range, parts []layout.Extent) (extents int, err error) {
+func (d *Job) allocate(w layout.Range, parts []layout.Extent) (extents int, err error) {
 	for _, r := range extent.Runs(parts) {
 		err := unix.Fallocate(int(d.donor.Fd()), 0, r.Off, r.Len)
 		if errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) {
@@ -211,17 +213,17 @@ func (d *defragmentJob) allocate(w layout.Range, parts []layout.Extent) (extents
 }
 
 // freeDonor frees r in the donor file.
-func (d *defragmentJob) freeDonor(r layout.Range) error {
-	return d.im.c.fs.PunchHole(d.donor, r)
+func (d *Job) freeDonor(r layout.Range) error {
+	return d.a.fs.PunchHole(d.donor, r)
 }
 
-func (d *defragmentJob) moveRun(ctx context.Context, run layout.Range) error {
+func (d *Job) moveRun(ctx context.Context, run layout.Range) error {
 	for at := run.Off; at < run.End(); at += defragPiece {
-		if err := d.im.c.term.CheckActive(ctx); err != nil {
+		if err := d.a.term.CheckActive(ctx); err != nil {
 			return err
 		}
 		piece := layout.Range{Off: at, Len: min(defragPiece, run.End()-at)}
-		if err := d.im.change(ctx, piece, func() (effect.Kind, error) { return effect.Remapped, d.movePiece(piece) }); err != nil {
+		if err := d.im.Change(ctx, piece, func() (effect.Kind, error) { return effect.Remapped, d.movePiece(piece) }); err != nil {
 			return err
 		}
 		d.report(piece.End())
@@ -230,13 +232,13 @@ func (d *defragmentJob) moveRun(ctx context.Context, run layout.Range) error {
 }
 
 // movePiece moves the parts of r that are still unshared. The caller has r exclusively.
-func (d *defragmentJob) movePiece(r layout.Range) error {
+func (d *Job) movePiece(r layout.Range) error {
 	parts, err := d.movable(r)
 	if err != nil {
 		return err
 	}
 	for _, part := range extent.Runs(parts) {
-		if err := d.move(d, part); err != nil {
+		if err := d.Move(part); err != nil {
 			return err
 		}
 		d.Moved += part.Len
@@ -244,20 +246,20 @@ func (d *defragmentJob) movePiece(r layout.Range) error {
 	return nil
 }
 
-func (d *defragmentJob) report(off int64) {
+func (d *Job) report(off int64) {
 	d.Looked = max(d.Looked, off)
 	d.progress(d.DefragmentProgress)
 }
 
 // copyTo copies r of the image to f. A full thin device fails here, before any remapping. A failed write has changed no
 // content, so like a failed read it ends the term only if the disk does not answer.
-func (d *defragmentJob) copyTo(f *os.File, r layout.Range) error {
+func (d *Job) copyTo(f *os.File, r layout.Range) error {
 	for at := r.Off; at < r.End(); {
-		if d.im.c.term.Ctx.Err() != nil {
+		if d.a.term.Ctx.Err() != nil {
 			return term.ErrEnded
 		}
 		p := d.buf[:min(int64(len(d.buf)), r.End()-at)]
-		if err := d.im.pread(p, at); err != nil {
+		if err := d.im.Pread(p, at); err != nil {
 			return err
 		}
 		if err := filesystem.WriteFull(int(f.Fd()), p, at, false); err != nil {
@@ -270,34 +272,34 @@ func (d *defragmentJob) copyTo(f *os.File, r layout.Range) error {
 
 // remap clones the donor file's blocks into the image and then frees them in the donor. The image's
 // content is the same throughout.
-func (d *defragmentJob) remap(r layout.Range) error {
+func (d *Job) remap(r layout.Range) error {
 	if err := d.copyTo(d.donor, r); err != nil {
 		return err
 	}
-	if err := d.im.c.fs.RecordReflinkFlag(d.im.file); err != nil {
+	if err := d.a.fs.RecordReflinkFlag(d.im.File()); err != nil {
 		return err
 	}
-	_ = unix.Fadvise(d.im.fd(), r.Off, r.Len, unix.FADV_DONTNEED)
-	err := d.im.giveUpInSteps(r, func(part layout.Range) error {
-		return filesystem.CloneRange(int(cmp.Or(d.timeless, d.im.file).Fd()), part.Off, int(d.donor.Fd()), part)
+	_ = unix.Fadvise(fd(d.im.File()), r.Off, r.Len, unix.FADV_DONTNEED)
+	err := d.im.GiveUpInSteps(r, func(part layout.Range) error {
+		return filesystem.CloneRange(int(cmp.Or(d.timeless, d.im.File()).Fd()), part.Off, int(d.donor.Fd()), part)
 	})
 	if errors.Is(err, unix.EOPNOTSUPP) {
-		return fmt.Errorf("%w: an XFS without reflink cannot be defragmented while it is in use", ErrUnsupported)
+		return fmt.Errorf("%w: an XFS without reflink cannot be defragmented while it is in use", filesystem.ErrUnsupported)
 	}
 	return errors.Join(err, d.freeDonor(r))
 }
 
 // swap makes ext4 exchange the two files' blocks. ext4 copies r through the page cache, which must
 // hold no stale pages. If the device refuses that copy, the blocks have the content already.
-func (d *defragmentJob) swap(r layout.Range) error {
+func (d *Job) swap(r layout.Range) error {
 	if err := d.copyTo(d.donor, r); err != nil {
 		return err
 	}
-	_ = unix.Fadvise(d.im.fd(), r.Off, r.Len, unix.FADV_DONTNEED)
-	if err := d.im.c.fs.ExchangeBlocks(d.im.file, d.donor, r); err != nil {
+	_ = unix.Fadvise(fd(d.im.File()), r.Off, r.Len, unix.FADV_DONTNEED)
+	if err := d.a.fs.ExchangeBlocks(d.im.File(), d.donor, r); err != nil {
 		return err
 	}
-	err := filesystem.SyncData(d.im.file)
-	_ = unix.Fadvise(d.im.fd(), r.Off, r.Len, unix.FADV_DONTNEED)
+	err := filesystem.SyncData(d.im.File())
+	_ = unix.Fadvise(fd(d.im.File()), r.Off, r.Len, unix.FADV_DONTNEED)
 	return err
 }

@@ -1,4 +1,4 @@
-package coordinator
+package defrag
 
 import (
 	"cmp"
@@ -12,6 +12,11 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"lunar/datapath/coordinator/internal/departure"
+	"lunar/datapath/coordinator/internal/extentmap"
+	"lunar/datapath/coordinator/internal/mounted"
+	"lunar/datapath/coordinator/internal/reflink"
+	"lunar/datapath/coordinator/internal/term"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/protocol"
 	"lunar/internal/clock"
@@ -19,7 +24,7 @@ import (
 )
 
 // One goroutine defragments the volume's images in the background, one image at a time. This file chooses the image and
-// the time, defragment_pass.go works on the image, and defragment_plan.go chooses its ranges.
+// the time, pass.go works on the image, and plan.go chooses its ranges.
 
 // Defaults of AutoDefragment.
 const (
@@ -56,11 +61,6 @@ type DefragmentPolicy struct {
 }
 
 func (o AutoDefragment) withDefaults() AutoDefragment {
-	if invariants && o.Delay == 0 { // lets tests of whole nodes see passes over small images
-		if o.Delay, _ = time.ParseDuration(os.Getenv("LUNAR_DEFRAGMENT_DELAY")); o.Delay > 0 {
-			o.MinExtents = 4
-		}
-	}
 	o.Delay = cmp.Or(o.Delay, DefaultDefragmentDelay)
 	o.MinExtents = cmp.Or(o.MinExtents, MinDefragmentExtents)
 	return o
@@ -74,8 +74,8 @@ type DefragmentStatus struct {
 }
 
 // DefragmentStatus only reads memory.
-func (c *Coordinator) DefragmentStatus() DefragmentStatus {
-	if s := c.defragmenter.status.Load(); s != nil {
+func (a *Defragmenter) DefragmentStatus() DefragmentStatus {
+	if s := a.status.Load(); s != nil {
 		return *s
 	}
 	return DefragmentStatus{}
@@ -84,21 +84,35 @@ func (c *Coordinator) DefragmentStatus() DefragmentStatus {
 // errPaused interrupts a pass, which continues later from its record.
 var errPaused = errors.New("defragmentation is paused")
 
-// autoDefragmenter is the state of background defragmentation. Its goroutine owns the fields without a comment.
-type autoDefragmenter struct {
+// Defragmenter defragments the images of a volume. Its goroutine owns the fields from pacer on.
+type Defragmenter struct {
 	AutoDefragment
-	c      *Coordinator
+	vol        *mounted.Volume
+	fs         *filesystem.Mount
+	term       *term.Term
+	maps       *extentmap.Reader
+	clones     *reflink.Registry
+	departures *departure.Table
+	host       Host
+
 	status atomic.Pointer[DefragmentStatus] // for any goroutine
 	open   *openPass                        // guarded by NamesMu; nil unless a pass has its image open
 
 	pacer     *pace.Pacer
 	notBefore time.Time
 	stopped   imageBackoff                      // of all images
-	due       []*defragmentPass                 // they keep their progress through pauses
+	due       []*Pass                           // they keep their progress through pauses
 	backoffs  map[protocol.ImageID]imageBackoff // of the images that exist
 	leftAlone string                            // why an image that needs a pass gets none
 	compared  map[string]bool                   // see isCompared
 	listedAt  time.Time                         // when compared was filled
+}
+
+// New returns the Defragmenter of a volume. It works only on request until Start.
+func New(
+	vol *mounted.Volume, maps *extentmap.Reader, clones *reflink.Registry, departures *departure.Table, host Host,
+) *Defragmenter {
+	return &Defragmenter{vol: vol, fs: vol.FS, term: vol.Term, maps: maps, clones: clones, departures: departures, host: host}
 }
 
 // imageBackoff is a pause after an error or a pass.
@@ -107,20 +121,25 @@ type imageBackoff struct {
 	why   string // may be empty
 }
 
-func (c *Coordinator) startDefragmenter() {
-	a := &c.defragmenter
-	if c.opts.Defragment.Policy == nil {
-		return
-	}
-	a.AutoDefragment = c.opts.Defragment.withDefaults()
-	a.c = c
+// Configure replaces the options. No pass may be running.
+func (a *Defragmenter) Configure(o AutoDefragment) {
+	a.AutoDefragment = o.withDefaults()
 	a.pacer = pace.New(0)
-	a.notBefore = time.Now().Add(a.Delay)
+	a.listedAt = time.Time{}
 	a.backoffs = map[protocol.ImageID]imageBackoff{}
-	c.term.Go(func() { a.run(c.term.Ctx) })
 }
 
-func (a *autoDefragmenter) run(ctx context.Context) {
+// Start starts background defragmentation, unless o has no Policy.
+func (a *Defragmenter) Start(o AutoDefragment) {
+	if o.Policy == nil {
+		return
+	}
+	a.Configure(o)
+	a.notBefore = time.Now().Add(a.Delay)
+	a.term.Go(func() { a.run(a.term.Ctx) })
+}
+
+func (a *Defragmenter) run(ctx context.Context) {
 	var nextSearch time.Time
 	for {
 		if why := a.whyPaused(a.window()); why != "" {
@@ -130,7 +149,7 @@ func (a *autoDefragmenter) run(ctx context.Context) {
 				a.search(ctx)
 				nextSearch = time.Now().Add(a.Delay)
 			}
-			a.due = slices.DeleteFunc(a.due, func(p *defragmentPass) bool { return a.try(ctx, p) })
+			a.due = slices.DeleteFunc(a.due, func(p *Pass) bool { return a.try(ctx, p) })
 			a.reportIdle()
 		}
 		if clock.Sleep(ctx, min(a.Delay, defragmentPoll)) != nil {
@@ -140,38 +159,37 @@ func (a *autoDefragmenter) run(ctx context.Context) {
 }
 
 // window returns how many bytes a pass allocates at a time. That is a multiple of a piece, and less on a small volume.
-func (a *autoDefragmenter) window() int64 {
+func (a *Defragmenter) window() int64 {
 	const share = 32
-	return min(maxPassWindow, max(1, a.c.fs.Size()/share/defragPiece)*defragPiece)
+	return min(maxPassWindow, max(1, a.fs.Size()/share/defragPiece)*defragPiece)
 }
 
 // whyPaused returns "" if a step may run that allocates up to need bytes.
-func (a *autoDefragmenter) whyPaused(need int64) string {
-	c := a.c
+func (a *Defragmenter) whyPaused(need int64) string {
 	policy := a.Policy()
 	a.pacer.SetRate(policy.Rate)
 	switch {
 	case policy.Pause != "":
 		return policy.Pause
-	case time.Now().Before(a.notBefore) || !c.term.BarrierPassed():
+	case time.Now().Before(a.notBefore) || !a.term.BarrierPassed():
 		return "the coordinator has started recently"
 	case time.Now().Before(a.stopped.until):
 		return a.stopped.why
-	case c.term.ArrayDown():
+	case a.term.ArrayDown():
 		return "no node reaches the disk"
-	case c.withheld.Load():
+	case a.host.IsWithheld():
 		return "the volume is held"
-	case !c.maps.Admits(true):
+	case !a.maps.Admits(true):
 		return "the volume is moving to another node"
 	}
-	if size, free, err := c.fs.Space(); err != nil || free-need < size/100*DefragmentHeadroom {
+	if size, free, err := a.fs.Space(); err != nil || free-need < size/100*DefragmentHeadroom {
 		return fmt.Sprintf("it leaves %d %% of the volume free", DefragmentHeadroom)
 	}
 	return ""
 }
 
 // pay waits until n more bytes are within the rate. It returns errPaused unless the next step may run.
-func (a *autoDefragmenter) pay(ctx context.Context, n, need int64) error {
+func (a *Defragmenter) pay(ctx context.Context, n, need int64) error {
 	if err := cmp.Or(a.pacer.Wait(ctx, n), ctx.Err()); err != nil {
 		return err
 	}
@@ -182,27 +200,26 @@ func (a *autoDefragmenter) pay(ctx context.Context, n, need int64) error {
 }
 
 // try runs a pass, and reports whether it has ended. A pass that was interrupted is tried again.
-func (a *autoDefragmenter) try(ctx context.Context, p *defragmentPass) (ended bool) {
-	c := a.c
+func (a *Defragmenter) try(ctx context.Context, p *Pass) (ended bool) {
 	if ctx.Err() != nil || a.whyPaused(a.window()) != "" {
 		return false
 	}
-	err := p.run(ctx)
+	err := p.Run(ctx)
 	pause := imageBackoff{until: time.Now().Add(backoffDelays * a.Delay)}
 	switch {
 	case errors.Is(err, errPaused) || errors.Is(err, context.Canceled) || ctx.Err() != nil:
-		return c.vol.Tree.IDAt(p.Path) != p.ID
+		return a.vol.Tree.IDAt(p.Path) != p.ID
 	case errors.Is(err, context.DeadlineExceeded):
 		pause = imageBackoff{time.Now().Add(a.Delay), "the I/O of " + p.Path + " is slow"}
 	case err != nil:
-		c.opts.Log.Warn("image not defragmented", "device", c.dev.Path, "image", p.Path, "err", err)
+		a.vol.Log.Warn("image not defragmented", "device", a.vol.Dev.Path, "image", p.Path, "err", err)
 		pause.why = fmt.Sprintf("%s has failed: %v", p.Path, err)
 		if errors.Is(err, unix.ENOSPC) && a.whyPaused(0) == "" { // the file system has room
 			a.stopped = imageBackoff{pause.until, "the disk had no space for a write; the next try is a day later"}
 		} else if errors.Is(err, unix.EUCLEAN) || errors.Is(err, unix.EBADMSG) {
 			a.stopped = imageBackoff{time.Now().Add(retryDelays * a.Delay), "the file system is damaged"}
 		}
-	case c.fs.Type() == filesystem.XFS:
+	case a.fs.Type() == filesystem.XFS:
 		return true
 	}
 	a.backoffs[p.ID] = pause
@@ -210,7 +227,7 @@ func (a *autoDefragmenter) try(ctx context.Context, p *defragmentPass) (ended bo
 	return true
 }
 
-func (a *autoDefragmenter) reportIdle() {
+func (a *Defragmenter) reportIdle() {
 	why := a.leftAlone
 	if len(a.due) > 0 {
 		why = cmp.Or(a.whyPaused(a.window()), "another operation uses "+a.due[0].Path)
@@ -219,11 +236,10 @@ func (a *autoDefragmenter) reportIdle() {
 }
 
 // search fills due: first with the unfinished passes, then by the number of extents. It reads only inodes.
-func (a *autoDefragmenter) search(ctx context.Context) {
-	c := a.c
-	files, err := c.fs.WalkUntil(".", ctx.Done())
+func (a *Defragmenter) search(ctx context.Context) {
+	files, err := a.fs.WalkUntil(".", ctx.Done())
 	if err != nil && ctx.Err() == nil {
-		c.opts.Log.Warn("not all images were searched for fragmentation", "device", c.dev.Path, "err", err)
+		a.vol.Log.Warn("not all images were searched for fragmentation", "device", a.vol.Dev.Path, "err", err)
 	}
 	queued := map[protocol.ImageID]bool{}
 	for _, p := range a.due {
@@ -238,19 +254,19 @@ func (a *autoDefragmenter) search(ctx context.Context) {
 			a.leftAlone = cmp.Or(a.leftAlone, pause.why)
 			continue
 		}
-		small := st.Used < int64(a.MinExtents)*c.fs.BlockSize()
+		small := st.Used < int64(a.MinExtents)*a.fs.BlockSize()
 		if ctx.Err() != nil || small || queued[st.ID] || protocol.IsWorkFile(st.Path) {
 			continue
 		}
-		p := &defragmentPass{a: a, Stat: st}
-		isDue, obstacle := p.examine(ctx)
+		p := a.NewPass(st)
+		isDue, obstacle := p.Examine(ctx)
 		if isDue {
 			queued[st.ID] = true
 			a.due = append(a.due, p)
 		}
 		a.leftAlone = cmp.Or(a.leftAlone, obstacle)
 	}
-	slices.SortFunc(a.due, func(p, q *defragmentPass) int {
+	slices.SortFunc(a.due, func(p, q *Pass) int {
 		return cmp.Or(cmp.Compare(q.record.next, p.record.next), cmp.Compare(q.Extents, p.Extents))
 	})
 }
@@ -258,10 +274,9 @@ func (a *autoDefragmenter) search(ctx context.Context) {
 // isCompared reports whether a snapshot of the image may be compared with a later snapshot by the places of its blocks.
 // Each block that is unshared or filled would then count as changed. The snapshots in the image's own chain are compared
 // by their layers. A snapshot in another chain precedes a revert, and counts only if a backup or a replica builds on it.
-func (a *autoDefragmenter) isCompared(ctx context.Context, st protocol.Stat) bool {
-	c := a.c
+func (a *Defragmenter) isCompared(ctx context.Context, st protocol.Stat) bool {
 	if time.Since(a.listedAt) > a.Delay/10 {
-		all, err := c.SnapshotEntries(ctx)
+		all, err := a.host.SnapshotEntries(ctx)
 		if err != nil {
 			return true
 		}
@@ -269,7 +284,7 @@ func (a *autoDefragmenter) isCompared(ctx context.Context, st protocol.Stat) boo
 		a.compared = map[string]bool{}
 		for _, s := range all {
 			isBase := protocol.OwnerOf(s.Name).Base
-			if chain, _ := c.vol.Chains.ChainOf(s.ID); !s.CopyBeforeWrite || isBase && chain != c.vol.Tree.IDAt(s.Path) {
+			if chain, _ := a.vol.Chains.ChainOf(s.ID); !s.CopyBeforeWrite || isBase && chain != a.vol.Tree.IDAt(s.Path) {
 				a.compared[s.Path] = true
 			}
 		}
@@ -301,8 +316,8 @@ func readPassRecord(f *os.File) (r passRecord) {
 	return r
 }
 
-func (r passRecord) write(c *Coordinator, id protocol.ImageID, f *os.File) error {
+func (r passRecord) write(a *Defragmenter, id protocol.ImageID, f *os.File) error {
 	value := fmt.Append(nil, r.next, r.extents, r.moved, r.limited, r.retry)
 	set := func() error { return unix.Fsetxattr(int(f.Fd()), passAttribute, value, 0) }
-	return filesystem.AsReadError(c.vol.Unsealed(id, set)) // it may concern one sector
+	return filesystem.AsReadError(a.vol.Unsealed(id, set)) // it may concern one sector
 }

@@ -1,4 +1,4 @@
-package coordinator
+package defrag
 
 import (
 	"cmp"
@@ -16,6 +16,7 @@ import (
 	"lunar/datapath/coordinator/internal/effect"
 	"lunar/datapath/coordinator/internal/extent"
 	"lunar/datapath/coordinator/internal/extentmap"
+	"lunar/datapath/coordinator/internal/reflink"
 	"lunar/datapath/coordinator/internal/term"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
@@ -23,7 +24,7 @@ import (
 )
 
 // A background pass keeps its image open, but is no holder. Whatever an open image would refuse first ends the pass
-// (yieldDefragmentation). The pass changes no content, so it saves only holes for a chain, and it keeps the
+// (Yield). The pass changes no content, so it saves only holes for a chain, and it keeps the
 // image's modification time, which is the chain's seal.
 
 const (
@@ -33,20 +34,25 @@ const (
 	costOfListedExtent = 512
 	costOfMovedExtent  = 64 << 10 // at least
 
-	maxPassWait = 3 * time.Second       // for a range and its recall, during which hosts wait too
 	maxPassHold = 50 * time.Millisecond // after which a change begins no further run
 )
 
-// defragmentPass is the background defragmentation of one image.
-type defragmentPass struct {
+// MaxWait bounds the wait of a pass for a range and its recall, during which hosts wait too.
+const MaxWait = 3 * time.Second
+
+// Pass is the background defragmentation of one image.
+type Pass struct {
 	protocol.Stat
-	a      *autoDefragmenter
+	a      *Defragmenter
 	record passRecord
-	file   *os.File       // open during run
-	job    *defragmentJob // set while the image is open
+	file   *os.File // open during run
+	job    *Job     // set while the image is open
 	survey passSurvey
 	begun  bool // the survey has found the pass worthwhile
 }
+
+// NewPass returns a pass over an image. Examine tells whether it is due.
+func (a *Defragmenter) NewPass(st protocol.Stat) *Pass { return &Pass{a: a, Stat: st} }
 
 // passSurvey counts what a pass would achieve.
 type passSurvey struct {
@@ -56,8 +62,8 @@ type passSurvey struct {
 }
 
 // openFile returns errPaused unless the image is available.
-func (p *defragmentPass) openFile() (*os.File, error) {
-	f, st, err := p.a.c.fs.OpenImage(p.Path)
+func (p *Pass) openFile() (*os.File, error) {
+	f, st, err := p.a.fs.OpenImage(p.Path)
 	if err != nil && p.isAvailable() {
 		return nil, err
 	}
@@ -70,23 +76,23 @@ func (p *defragmentPass) openFile() (*os.File, error) {
 }
 
 // isAvailable reports whether the image is still at its path, and is being neither moved nor cloned.
-func (p *defragmentPass) isAvailable() bool {
-	c := p.a.c
-	return c.vol.Tree.IDAt(p.Path) == p.ID && !c.departures.InTransit(p.ID) && !c.departures.IsWatched(p.ID) &&
-		!c.clones.IsCloned(p.ID)
+func (p *Pass) isAvailable() bool {
+	a := p.a
+	return a.vol.Tree.IDAt(p.Path) == p.ID && !a.departures.InTransit(p.ID) && !a.departures.IsWatched(p.ID) &&
+		!a.clones.IsCloned(p.ID)
 }
 
-// examine reads the image's inode. obstacle says why a fragmented image stays so, if the administrator can change that.
-func (p *defragmentPass) examine(ctx context.Context) (isDue bool, obstacle string) {
+// Examine reads the image's inode. obstacle says why a fragmented image stays so, if the administrator can change that.
+func (p *Pass) Examine(ctx context.Context) (isDue bool, obstacle string) {
 	f, err := p.openFile()
 	if err != nil {
 		return false, ""
 	}
 	defer func() { _ = f.Close() }()
 	p.record = readPassRecord(f)
-	p.a.c.vol.CountExtents(f, &p.Stat)
+	p.a.vol.CountExtents(f, &p.Stat)
 	switch {
-	case p.a.c.fs.Type() != filesystem.XFS:
+	case p.a.fs.Type() != filesystem.XFS:
 	case !p.isDue(ctx):
 		if p.record.limited && p.isFragmented() {
 			obstacle = p.Path + " stays fragmented until its reflink snapshots, or those from before a revert, have gone"
@@ -98,23 +104,23 @@ func (p *defragmentPass) examine(ctx context.Context) (isDue bool, obstacle stri
 	return true, ""
 }
 
-func (p *defragmentPass) isFragmented() bool {
+func (p *Pass) isFragmented() bool {
 	return p.Extents >= p.a.MinExtents && p.Used/int64(p.Extents) < largeExtent
 }
 
 // isCold reports whether the pass would start a long read of the extent map. Nothing could slow that read down, and a
 // deletion, a rename or a handover would have to wait for it.
-func (p *defragmentPass) isCold(f *os.File) bool {
-	x, _ := p.a.c.fs.OpenExtentMap(f)
+func (p *Pass) isCold(f *os.File) bool {
+	x, _ := p.a.fs.OpenExtentMap(f)
 	if x == nil {
 		return false
 	}
 	defer x.Close()
-	return extentmap.IsLongRead(x) && !p.a.c.maps.Has(f)
+	return extentmap.IsLongRead(x) && !p.a.maps.Has(f)
 }
 
 // isDue reports whether a pass is unfinished, or may achieve more than the last pass.
-func (p *defragmentPass) isDue(ctx context.Context) bool {
+func (p *Pass) isDue(ctx context.Context) bool {
 	last := p.record
 	change := max(p.Extents-last.extents, last.extents-p.Extents)
 	retry := last.retry != 0 && time.Now().Unix() >= last.retry
@@ -122,17 +128,17 @@ func (p *defragmentPass) isDue(ctx context.Context) bool {
 		p.isFragmented() && (change > last.extents/4 || retry || last.limited && !p.a.isCompared(ctx, p.Stat))
 }
 
-func (p *defragmentPass) retryLater() {
+func (p *Pass) retryLater() {
 	p.record.retry = time.Now().Add(retryDelays * p.a.Delay).Unix()
 }
 
-// run does the pass, or the rest of it.
-func (p *defragmentPass) run(ctx context.Context) (err error) {
-	c := p.a.c
-	if err := c.term.Enter(); err != nil {
+// Run does the pass, or the rest of it.
+func (p *Pass) Run(ctx context.Context) (err error) {
+	a := p.a
+	if err := a.term.Enter(); err != nil {
 		return errPaused
 	}
-	defer c.term.Exit(&err)
+	defer a.term.Exit(&err)
 	if p.file, err = p.openFile(); err != nil {
 		return filesystem.AsReadError(err)
 	}
@@ -140,7 +146,7 @@ func (p *defragmentPass) run(ctx context.Context) (err error) {
 	if p.isCold(p.file) {
 		return nil
 	}
-	if err := c.maps.Load(ctx, p.file); err != nil {
+	if err := a.maps.Load(ctx, p.file); err != nil {
 		return err
 	}
 	if p.record.next == 0 && !p.begun {
@@ -155,7 +161,7 @@ func (p *defragmentPass) run(ctx context.Context) (err error) {
 }
 
 // begin reports whether a pass would save a tenth of the extents. Otherwise it records the pass as ended.
-func (p *defragmentPass) begin(ctx context.Context) (worthwhile bool, err error) {
+func (p *Pass) begin(ctx context.Context) (worthwhile bool, err error) {
 	s, err := p.completeSurvey(ctx)
 	if err != nil || !p.isDue(ctx) {
 		return false, err
@@ -165,16 +171,16 @@ func (p *defragmentPass) begin(ctx context.Context) (worthwhile bool, err error)
 		p.retryLater()
 	}
 	// A reflink flag that cannot be cleared slows writes for good. Only a long read of the extent map is worse.
-	keepsFlag := s.moves && p.Extents-s.joins > maxFlagExtents && p.a.c.fs.LacksReflinkFlag(p.file)
+	keepsFlag := s.moves && p.Extents-s.joins > reflink.MaxFlagExtents && p.a.fs.LacksReflinkFlag(p.file)
 	if s.joins*10 >= p.Extents && (!keepsFlag || p.Extents > extentmap.ShortExtents) {
 		p.begun = true
 		return true, nil
 	}
-	return false, p.record.write(p.a.c, p.ID, p.file)
+	return false, p.record.write(p.a, p.ID, p.file)
 }
 
 // completeSurvey starts or continues a survey, and sets Extents.
-func (p *defragmentPass) completeSurvey(ctx context.Context) (passSurvey, error) {
+func (p *Pass) completeSurvey(ctx context.Context) (passSurvey, error) {
 	s := &p.survey
 	err := p.eachWindow(ctx, s.next, func(window layout.Range, extents []layout.Extent, plan []joinRun) error {
 		s.next = window.End()
@@ -190,18 +196,18 @@ func (p *defragmentPass) completeSurvey(ctx context.Context) (passSurvey, error)
 	if err == nil {
 		p.survey = passSurvey{}
 		p.Extents = result.extents
-		p.a.c.vol.CountExtents(p.file, &p.Stat)
+		p.a.vol.CountExtents(p.file, &p.Stat)
 	}
 	return result, err
 }
 
 // eachWindow calls fn for each window from off on that has blocks, within the rate.
-func (p *defragmentPass) eachWindow(
+func (p *Pass) eachWindow(
 	ctx context.Context, off int64, fn func(window layout.Range, extents []layout.Extent, plan []joinRun) error,
 ) error {
-	c := p.a.c
-	for end := p.Size &^ (c.fs.BlockSize() - 1); off < end; { // a partial last block stays
-		first, _, err := c.vol.ReadExtents(ctx, p.file, layout.Range{Off: off, Len: end - off}, 1)
+	a := p.a
+	for end := p.Size &^ (a.fs.BlockSize() - 1); off < end; { // a partial last block stays
+		first, _, err := a.vol.ReadExtents(ctx, p.file, layout.Range{Off: off, Len: end - off}, 1)
 		if err != nil || len(first) == 0 {
 			return err
 		}
@@ -223,8 +229,8 @@ func (p *defragmentPass) eachWindow(
 	return nil
 }
 
-func (p *defragmentPass) plan(ctx context.Context, r layout.Range, limited bool) ([]layout.Extent, []joinRun, error) {
-	extents, _, err := p.a.c.vol.ReadExtents(ctx, p.file, r, math.MaxInt)
+func (p *Pass) plan(ctx context.Context, r layout.Range, limited bool) ([]layout.Extent, []joinRun, error) {
+	extents, _, err := p.a.vol.ReadExtents(ctx, p.file, r, math.MaxInt)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -232,11 +238,11 @@ func (p *defragmentPass) plan(ctx context.Context, r layout.Range, limited bool)
 	return extents, plan, err
 }
 
-func (p *defragmentPass) report() {
+func (p *Pass) report() {
 	p.a.status.Store(&DefragmentStatus{Path: p.Path, Done: min(p.record.next, p.Size), Size: p.Size})
 }
 
-func (p *defragmentPass) pay(ctx context.Context, n, need int64) error {
+func (p *Pass) pay(ctx context.Context, n, need int64) error {
 	err := p.a.pay(ctx, n, need)
 	if err == nil && !p.isAvailable() {
 		return errPaused
@@ -245,8 +251,8 @@ func (p *defragmentPass) pay(ctx context.Context, n, need int64) error {
 }
 
 // finish records the end of the pass.
-func (p *defragmentPass) finish(ctx context.Context) error {
-	if p.a.c.vol.CountExtents(p.file, &p.Stat); p.a.c.fs.Type() != filesystem.XFS {
+func (p *Pass) finish(ctx context.Context) error {
+	if p.a.vol.CountExtents(p.file, &p.Stat); p.a.fs.Type() != filesystem.XFS {
 		if _, err := p.completeSurvey(ctx); err != nil {
 			return err
 		}
@@ -254,7 +260,7 @@ func (p *defragmentPass) finish(ctx context.Context) error {
 	m := DefragmentProgress{Before: p.record.extents, Now: p.Extents, Looked: p.Size, Moved: p.record.moved}
 	p.record.next = 0
 	p.record.extents = p.Extents
-	err := p.record.write(p.a.c, p.ID, p.file)
+	err := p.record.write(p.a, p.ID, p.file)
 	if err == nil && m.Moved > 0 && p.a.Finished != nil {
 		p.a.Finished(p.Path, m)
 	}
@@ -263,59 +269,50 @@ func (p *defragmentPass) finish(ctx context.Context) error {
 
 // openPass is a pass that keeps its image open.
 type openPass struct {
-	im     *image
+	im     Image
 	stop   context.CancelFunc
 	closed chan struct{}
 }
 
 // withImage keeps the image open during work, whose context ends when the pass has to yield.
-func (p *defragmentPass) withImage(ctx context.Context, work func(context.Context, *image) error) error {
-	c := p.a.c
-	ctx, stop := context.WithCancel(context.WithValue(ctx, optionalWork{}, true))
+func (p *Pass) withImage(ctx context.Context, work func(context.Context, Image) error) error {
+	a := p.a
+	ctx, stop := context.WithCancel(ctx)
 	defer stop()
-	c.vol.NamesMu.Lock()
-	defer c.vol.NamesMu.Unlock()
-	if im := c.images.find(p.ID); !p.isAvailable() || c.reverting[p.ID] != nil || im != nil && im.shrunk != nil {
+	a.vol.NamesMu.Lock()
+	defer a.vol.NamesMu.Unlock()
+	if !p.isAvailable() || a.host.IsBeingReplaced(p.ID) {
 		return errPaused
 	}
-	im, err := c.openImage(p.Path)
+	im, err := a.host.OpenImage(p.Path)
 	if errors.Is(err, filesystem.ErrInodeLocked) {
 		return errPaused
 	}
 	if err != nil {
 		return err
 	}
-	p.Size = im.size()
+	p.Size = im.Size()
 	p.a.open = &openPass{im: im, stop: stop, closed: make(chan struct{})}
 	defer close(p.a.open.closed)
-	im.defragmenting.Store(true)
-	err = c.vol.WithoutNames(func() error {
-		err := work(ctx, im)
-		if im.holderCount() == 0 {
-			im.awaitChanges(ctx)
-		}
-		return err
-	})
-	im.defragmenting.Store(false)
-	p.a.open = nil
-	return errors.Join(err, c.closeIfUnused(ctx, im))
+	defer func() { p.a.open = nil }()
+	return im.KeepOpen(ctx, func(ctx context.Context) error { return work(ctx, im) })
 }
 
-// yieldDefragmentation returns nil unless only a background pass keeps an image at or below these paths open. Else it
+// Yield returns nil unless only a background pass keeps an image at or below these paths open. Else it
 // ends the pass, and waits for its current piece as RepeatAfter does. The caller holds NamesMu.
-func (c *Coordinator) yieldDefragmentation(ctx context.Context, paths ...string) error {
-	pass := c.defragmenter.open
-	if pass == nil || pass.im.holderCount() > 0 {
+func (a *Defragmenter) Yield(ctx context.Context, paths ...string) error {
+	pass := a.open
+	if pass == nil || pass.im.HasHolders() {
 		return nil
 	}
 	affects := func(p string) bool {
-		return c.vol.Tree.IDAt(p) == pass.im.id || strings.HasPrefix(pass.im.name(), p+"/")
+		return a.vol.Tree.IDAt(p) == pass.im.ID() || strings.HasPrefix(pass.im.Name(), p+"/")
 	}
 	if !slices.ContainsFunc(paths, affects) {
 		return nil
 	}
 	pass.stop()
-	return c.vol.RepeatAfter(func() error {
+	return a.vol.RepeatAfter(func() error {
 		select {
 		case <-pass.closed: // at the latest with the term
 			return nil
@@ -326,23 +323,20 @@ func (c *Coordinator) yieldDefragmentation(ctx context.Context, paths ...string)
 }
 
 // rewrite joins the extents from the recorded offset on.
-func (p *defragmentPass) rewrite(ctx context.Context, im *image) (err error) {
-	im.mu.Lock()
-	wide := im.fork.wide
-	im.mu.Unlock()
-	if wide { // sharing the donor's blocks would make each write a first write
+func (p *Pass) rewrite(ctx context.Context, im Image) (err error) {
+	if im.LeavesSpareBlocks() { // sharing the donor's blocks would make each write a first write
 		return nil
 	}
-	if err := im.awaitWarm(ctx); err != nil {
+	if err := im.AwaitWarm(ctx); err != nil {
 		return err
 	}
-	d := &defragmentJob{im: im, move: movers[im.c.fs.Type()], buf: filesystem.AlignedBuffer(defragBuffer)}
+	d, err := p.a.NewJob(im)
 	p.job = d
-	if d.donor, err = im.c.fs.Open(".", unix.O_TMPFILE|unix.O_RDWR|unix.O_DIRECT, 0o600); err != nil {
+	if err != nil {
 		return filesystem.AsReadError(err)
 	}
-	defer func() { err = errors.Join(err, d.donor.Close()) }()
-	if d.timeless, err = im.c.fs.Reopen(im.file, unix.O_RDWR|unix.O_DIRECT); err != nil {
+	defer func() { err = errors.Join(err, d.Close()) }()
+	if d.timeless, err = p.a.fs.Reopen(im.File(), unix.O_RDWR|unix.O_DIRECT); err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, d.timeless.Close()) }()
@@ -357,16 +351,16 @@ func (p *defragmentPass) rewrite(ctx context.Context, im *image) (err error) {
 		return filesystem.AsReadError(d.freeDonor(window))
 	})
 	if err == nil && p.record.moved > 0 {
-		return im.dropFlagAfterPass(ctx)
+		return im.DropFlagAfterPass(ctx)
 	}
 	if d.Moved > 0 && ctx.Err() == nil { // the pause may be long
-		im.c.unshare.recheckImage(im)
+		im.RecheckSharing()
 	}
 	return err
 }
 
 // rewriteWindow moves no run unless the free space has at most half as many extents as those runs.
-func (p *defragmentPass) rewriteWindow(ctx context.Context, window layout.Range, plan []joinRun) error {
+func (p *Pass) rewriteWindow(ctx context.Context, window layout.Range, plan []joinRun) error {
 	var moving []layout.Extent
 	for _, r := range plan {
 		if r.moves {
@@ -379,8 +373,8 @@ func (p *defragmentPass) rewriteWindow(ctx context.Context, window layout.Range,
 	}
 	mayMove := len(moving) > 0 && n <= len(moving)/2
 	if mayMove {
-		limited, cancel := context.WithTimeout(ctx, maxPassWait)
-		done, err := p.job.im.prepareSharing(limited)
+		limited, cancel := context.WithTimeout(ctx, MaxWait)
+		done, err := p.job.im.PrepareSharing(limited)
 		cancel()
 		defer done()
 		if err != nil {
@@ -402,14 +396,14 @@ func (p *defragmentPass) rewriteWindow(ctx context.Context, window layout.Range,
 
 // step rewrites first and further runs of its piece in one change, and returns the offset up to which it has looked.
 // mayMove says that the caller has prepared the image for sharing.
-func (p *defragmentPass) step(ctx context.Context, first joinRun, window layout.Range, mayMove bool) (int64, error) {
+func (p *Pass) step(ctx context.Context, first joinRun, window layout.Range, mayMove bool) (int64, error) {
 	im, piece := p.job.im, first.Align(defragPiece).Intersect(window)
 	limited := p.a.isCompared(ctx, p.Stat)
 	next, cost := piece.End(), int64(0)
-	waiting, cancel := context.WithTimeout(ctx, maxPassWait)
+	waiting, cancel := context.WithTimeout(ctx, MaxWait)
 	defer cancel()
-	err := im.change(waiting, piece, func() (effect.Kind, error) {
-		if im.isCloned() { // its blocks only look unshared
+	err := im.Change(waiting, piece, func() (effect.Kind, error) {
+		if p.a.clones.IsCloned(p.ID) { // its blocks only look unshared
 			return effect.None, errPaused
 		}
 		_, plan, err := p.plan(ctx, piece, limited) // again, since hosts may have written meanwhile
@@ -442,7 +436,7 @@ func (p *defragmentPass) step(ctx context.Context, first joinRun, window layout.
 	}
 	p.record.limited = p.record.limited || limited
 	p.report()
-	if err := errors.Join(err, p.record.write(p.a.c, p.ID, p.file)); err != nil {
+	if err := errors.Join(err, p.record.write(p.a, p.ID, p.file)); err != nil {
 		return 0, err
 	}
 	return next, p.pay(ctx, cost, 0)
@@ -456,15 +450,15 @@ func (p *defragmentPass) step(ctx context.Context, first joinRun, window layout.
 //
 // A fill leaves the written blocks alone, which a failed write could destroy. Like a mover, it writes what it has read at
 // the same place, and does not trust the extent map.
-func (d *defragmentJob) join(r joinRun) error {
-	fs := d.im.c.fs
+func (d *Job) join(r joinRun) error {
+	fs := d.a.fs
 	var unwritten []layout.Range
 	for _, e := range r.parts {
 		if isUnwritten(e) {
 			unwritten = append(unwritten, e.Range())
 		}
 	}
-	if err := d.im.save(unwritten...); err != nil {
+	if err := d.im.Save(unwritten...); err != nil {
 		return filesystem.AsReadError(err)
 	}
 	if !r.moves || fs.Type() == filesystem.Ext4 { // ext4's move leaves unwritten blocks as they are
@@ -475,41 +469,10 @@ func (d *defragmentJob) join(r joinRun) error {
 		}
 	}
 	if r.moves {
-		if err := d.move(d, r.Range); err != nil {
+		if err := d.Move(r.Range); err != nil {
 			return err
 		}
 	}
 	d.Moved += r.Len
 	return nil
-}
-
-// dropFlagAfterPass takes back the reflink flag that the donor has given the image, unless the image shares blocks.
-func (im *image) dropFlagAfterPass(ctx context.Context) error {
-	if im.c.fs.Type() != filesystem.XFS {
-		return nil
-	}
-	if n, err := filesystem.MappedExtents(im.file); err != nil || n > maxFlagExtents {
-		return err
-	}
-	if err := im.loadRange(ctx, layout.Range{Len: im.size()}); err != nil {
-		return err
-	}
-	ctx, cancel := context.WithTimeout(ctx, maxPassWait)
-	defer cancel()
-	return im.freezeMapping(ctx, protocol.Everywhere, func() error {
-		if im.isCloned() {
-			return nil
-		}
-		if cleared, err := im.clearReflinkFlag(); !cleared || err != nil {
-			return err
-		}
-		lacksFlag := im.c.fs.LacksReflinkFlag(im.file)
-		im.mu.Lock()
-		defer im.mu.Unlock()
-		if lacksFlag && im.fork.sharers == 0 {
-			im.shares.Store(false)
-			im.load.assumed = false
-		}
-		return nil
-	})
 }
