@@ -216,3 +216,83 @@ func (c *Coordinator) DefragmentShared(ctx context.Context, node protocol.NodeID
 func (c *Coordinator) DefragmentStatus() DefragmentStatus {
 	return c.defragmenter.DefragmentStatus()
 }
+
+// Create implements protocol.Coordinator.
+func (c *Coordinator) Create(ctx context.Context, m protocol.Meta, p string, o protocol.CreateOptions) error {
+	return c.names.Create(ctx, m, p, o)
+}
+
+// Delete implements protocol.Coordinator.
+func (c *Coordinator) Delete(ctx context.Context, m protocol.Meta, p string) error {
+	return c.names.Delete(ctx, m, p)
+}
+
+// Rename implements protocol.Coordinator.
+func (c *Coordinator) Rename(ctx context.Context, m protocol.Meta, from, to string) error {
+	return c.names.Rename(ctx, m, from, to)
+}
+
+// Clone implements protocol.Coordinator.
+func (c *Coordinator) Clone(ctx context.Context, m protocol.Meta, from, to string) error {
+	return c.names.Clone(ctx, m, from, to)
+}
+
+// List implements protocol.Coordinator.
+func (c *Coordinator) List(ctx context.Context) ([]protocol.Stat, error) {
+	return c.names.List(ctx)
+}
+
+// Stat implements protocol.Coordinator.
+func (c *Coordinator) Stat(ctx context.Context, p string) (protocol.Stat, error) {
+	return c.names.Stat(ctx, p)
+}
+
+// File implements protocol.Coordinator.
+func (c *Coordinator) File(ctx context.Context, p string) (protocol.File, error) {
+	return c.names.File(ctx, p)
+}
+
+// Folder implements protocol.Coordinator.
+func (c *Coordinator) Folder(ctx context.Context, p string) ([]protocol.File, error) {
+	return c.names.Folder(ctx, p)
+}
+
+// MakeFile implements protocol.Coordinator.
+func (c *Coordinator) MakeFile(ctx context.Context, m protocol.Meta, p string, n protocol.NewFile) error {
+	return c.names.MakeFile(ctx, m, p, n)
+}
+
+// RemoveFile implements protocol.Coordinator.
+func (c *Coordinator) RemoveFile(ctx context.Context, m protocol.Meta, p string) error {
+	return c.names.RemoveFile(ctx, m, p)
+}
+
+// MoveFile implements protocol.Coordinator.
+func (c *Coordinator) MoveFile(ctx context.Context, m protocol.Meta, from, to string, replace bool) error {
+	return c.names.MoveFile(ctx, m, from, to, replace)
+}
+
+// ChangeFile implements protocol.Coordinator.
+func (c *Coordinator) ChangeFile(ctx context.Context, m protocol.Meta, p string, n protocol.FileChange) error {
+	return c.names.ChangeFile(ctx, m, p, n)
+}
+
+// Attribute implements protocol.Coordinator.
+func (c *Coordinator) Attribute(ctx context.Context, p, name string) ([]byte, error) {
+	return c.names.Attribute(ctx, p, name)
+}
+
+// Attributes implements protocol.Coordinator.
+func (c *Coordinator) Attributes(ctx context.Context, p string) ([]string, error) {
+	return c.names.Attributes(ctx, p)
+}
+
+// ChangeAttribute implements protocol.Coordinator.
+func (c *Coordinator) ChangeAttribute(ctx context.Context, m protocol.Meta, p string, a protocol.AttributeChange) error {
+	return c.names.ChangeAttribute(ctx, m, p, a)
+}
+
+// Recovered implements protocol.Coordinator.
+func (c *Coordinator) Recovered(ctx context.Context) ([]protocol.RecoveredImage, error) {
+	return c.names.Recovered(ctx)
+}

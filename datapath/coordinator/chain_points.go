@@ -72,11 +72,3 @@ func (s *snapshotBuilder) releasePoints() {
 	}
 	s.points = nil
 }
-
-// withoutChainLink hides the link that an image's chain has to it.
-func (c *Coordinator) withoutChainLink(f protocol.File) protocol.File {
-	if f.Links > 1 && c.vol.Chains.Has(f.ID) {
-		f.Links--
-	}
-	return f
-}

@@ -54,13 +54,14 @@ func (im *image) mappedInView(ctx context.Context, off int64) (mapped bool, n in
 	return mapped, at - off, nil
 }
 
-// cloneView is cloneFile for a stub's content. It clones the image as it is now, and then puts back what has been saved.
+// cloneView is CloneFile for a stub's content. It clones the image as it is now, and then puts back what has been
+// saved.
 func (c *Coordinator) cloneView(ctx context.Context, view *chain.View, target *os.File) error {
 	if err := c.vol.WithoutNames(func() error { return view.AwaitMaps(c.term.Ctx) }); err != nil {
 		return err
 	}
 	defer c.unshare.recheckFile(view.BaseID()) // the clone has given up the blocks that were changed since
-	if err := c.cloneFile(ctx, view.Base(), target); err != nil {
+	if err := (host{c}).CloneFile(ctx, view.Base(), target); err != nil {
 		return err
 	}
 	c.fs.CrashPoint("base cloned")

@@ -85,10 +85,11 @@ func (im *image) completeFront(r layout.Range) (front layout.Range, err error) {
 	return im.filledBy.CompleteFront(r, reflink.StepExtents)
 }
 
-// cloneFile makes the empty target of BuildFile a clone of source, which may be open as an image. The caller
+// CloneFile makes the empty target of BuildFile a clone of source, which may be open as an image. The caller
 // holds NamesMu, which is released meanwhile. The work goes on if the caller has given up,
 // whose retry then finds the result, but not beyond the term.
-func (c *Coordinator) cloneFile(ctx context.Context, source, target *os.File) error {
+func (h host) CloneFile(ctx context.Context, source, target *os.File) error {
+	c := h.c
 	k, err := c.clones.New(source, target)
 	if err = errors.Join(err, c.fs.ProbeReflink()); err != nil {
 		return err

@@ -168,7 +168,7 @@ func (c *Coordinator) RecordFailedWrite(call protocol.Call, r layout.Range) {
 }
 
 // SweepOrigins runs the sweep that follows a mount after a delay.
-func (c *Coordinator) SweepOrigins() { c.sweepOrigins(c.term.Ctx, ".") }
+func (c *Coordinator) SweepOrigins() { c.names.SweepOrigins(c.term.Ctx, ".") }
 
 // LoseName moves an entry to lost+found as a repair does, which leaves its snapshots and its chain's seal alone.
 func (c *Coordinator) LoseName(p, name string) error {

@@ -3,7 +3,9 @@ package coordinator
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
+	"strings"
 
 	"lunar/datapath/coordinator/internal/defrag"
 	"lunar/datapath/coordinator/internal/departure"
@@ -108,3 +110,20 @@ func (idleHolder) Recall(context.Context, protocol.Recall) error { return nil }
 
 // Publish implements protocol.Holder.
 func (idleHolder) Publish(protocol.Grant) {}
+
+func (h host) RecheckFile(id protocol.ImageID) { h.c.unshare.recheckFile(id) }
+
+func (h host) CheckUnused(f *protocol.File) error {
+	for _, im := range h.c.images.all() {
+		if im.id == f.ID || strings.HasPrefix(im.path, f.Path+"/") {
+			return fmt.Errorf("image %s: %w: unmap it from its targets first", im.path, ErrInUse)
+		}
+	}
+	return nil
+}
+
+func (h host) AddOpenStats(s *protocol.Stat) {
+	if im := h.c.images.find(s.ID); im != nil {
+		s.Opens, s.Extents = im.holderCount(), im.currentLayout().Len()
+	}
+}

@@ -3,10 +3,8 @@ package coordinator
 import (
 	"context"
 	"errors"
-	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"sync"
 
 	"lunar/datapath/coordinator/internal/catalog"
@@ -63,22 +61,6 @@ func (set *imageSet) isOpen(id protocol.ImageID) bool { return set.find(id) != n
 func (set *imageSet) isReadable(id protocol.ImageID) bool {
 	im := set.find(id)
 	return im != nil && !im.view.Closed()
-}
-
-// checkUnused refuses an open image and a folder that contains one.
-func (set *imageSet) checkUnused(f *protocol.File) error {
-	for _, im := range set.all() {
-		if im.id == f.ID || strings.HasPrefix(im.path, f.Path+"/") {
-			return fmt.Errorf("image %s: %w: unmap it from its targets first", im.path, ErrInUse)
-		}
-	}
-	return nil
-}
-
-func (set *imageSet) addOpenStats(s *protocol.Stat) {
-	if im := set.find(s.ID); im != nil {
-		s.Opens, s.Extents = im.holderCount(), im.currentLayout().Len()
-	}
 }
 
 // closeLaneFiles waits until no lane uses an image's file.

@@ -59,7 +59,7 @@ func (c *Coordinator) beginJoin(ctx context.Context, path string) (*image, error
 			im, err = c.openImage(path)
 		}
 		if errors.Is(err, filesystem.ErrInodeLocked) { // a file that no coordinator has opened before lacks a hint
-			return cmp.Or(c.awaitRemovable(ctx, path), mounted.ErrRepeat)
+			return cmp.Or(c.names.AwaitRemovable(ctx, path), mounted.ErrRepeat)
 		}
 		return err
 	})
@@ -89,7 +89,7 @@ func (im *image) inUse() bool {
 
 // openImage finds or opens the image at path. The caller holds NamesMu.
 func (c *Coordinator) openImage(path string) (*image, error) {
-	if err := c.checkRecovered(path); errors.Is(err, unix.ENOENT) {
+	if err := c.names.CheckRecovered(path); errors.Is(err, unix.ENOENT) {
 		return nil, filesystem.CheckPath(path)
 	} else if err != nil {
 		return nil, err
@@ -105,7 +105,7 @@ func (c *Coordinator) openImage(path string) (*image, error) {
 		return im, f.Close()
 	}
 	if !protocol.IsWorkFile(path) {
-		c.noteOrigin(path)
+		c.names.NoteOrigin(path)
 	}
 	im, err := c.newImage(path, f, st)
 	if err == nil {

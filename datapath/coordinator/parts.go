@@ -3,6 +3,7 @@ package coordinator
 import (
 	"context"
 
+	"lunar/datapath/coordinator/internal/catalog"
 	"lunar/datapath/coordinator/internal/compare"
 	"lunar/datapath/coordinator/internal/defrag"
 	"lunar/datapath/coordinator/internal/departure"
@@ -13,6 +14,7 @@ import (
 	"lunar/datapath/coordinator/internal/thick"
 	"lunar/datapath/device"
 	"lunar/datapath/layout"
+	"lunar/datapath/protocol"
 )
 
 // MapReadStop says which reads of extent maps may not begin.
@@ -59,3 +61,12 @@ func PeekMarks(ctx context.Context, dev *device.Device) (VolumeMarks, error) {
 
 // MinDefragmentExtents is the default of AutoDefragment.MinExtents.
 const MinDefragmentExtents = defrag.MinDefragmentExtents
+
+// DiskAttribute is the extended attribute in which an image keeps the identity that hosts know it
+// by. The value begins with DiskPrefix of the image's ID, so that it does not hold for a copy of
+// the file; the rest is the caller's. Revert keeps it. Its
+// namespace is user because coordinators of every release serve that one.
+const DiskAttribute = catalog.DiskAttribute
+
+// DiskPrefix returns what the DiskAttribute of the image with that ID begins with.
+func DiskPrefix(id protocol.ImageID) string { return catalog.DiskPrefix(id) }

@@ -10,6 +10,7 @@ import (
 
 	"lunar/datapath/coordinator/internal/catalog"
 	"lunar/datapath/coordinator/internal/effect"
+	"lunar/datapath/coordinator/internal/namespace"
 	"lunar/datapath/coordinator/internal/term"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
@@ -18,29 +19,17 @@ import (
 
 var errShrinkInUse = fmt.Errorf("shrink: %w: unmap it from its targets first", ErrInUse)
 
-// checkSizeLimits refuses a size that no image can have.
-func checkSizeLimits(size int64) error {
-	const exbibyte = 1 << 60
-	switch {
-	case size < 0:
-		return fmt.Errorf("%w: %d is negative", ErrSize, size)
-	case size > layout.MaxSize:
-		return fmt.Errorf("%w: %d bytes are beyond the limit of %dEiB", ErrSize, size, layout.MaxSize/exbibyte)
-	}
-	return nil
-}
-
 // Resize changes an image's size. An open image can grow but not shrink (ErrInUse). Cutting off
 // data needs force (ErrHoldsData).
 func (c *Coordinator) Resize(ctx context.Context, m protocol.Meta, p string, size int64, force bool) error {
-	if err := checkSizeLimits(size); err != nil {
+	if err := namespace.CheckSizeLimits(size); err != nil {
 		return catalog.Explain(p, "resize", err)
 	}
 	return c.vol.ChangeImage(ctx, m, p, "resize", func() error {
 		if err := c.departures.AwaitSeals(ctx, p); err != nil {
 			return err
 		}
-		f, st, err := c.openSettled(p)
+		f, st, err := c.names.OpenSettled(p)
 		if err != nil {
 			return err
 		}

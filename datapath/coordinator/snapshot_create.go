@@ -138,7 +138,7 @@ func (s *snapshotBuilder) takeImages(ctx context.Context, paths []string) error 
 			return err
 		}
 	}
-	return s.take(ctx, paths, s.c.openSettled)
+	return s.take(ctx, paths, s.c.names.OpenSettled)
 }
 
 // take sets the snapshot's instant and names it, durably. The caller concludes it unless that fails.
@@ -351,4 +351,23 @@ func (s *snapshotBuilder) withdraw(cause error) error {
 		s.discard()
 	}
 	return cause
+}
+
+// awaitSources is AwaitUnlocked for the sources of a snapshot, which get another link. The extent map of a source is
+// needed only if its last page is partial, or if the snapshot is finished under NamesMu.
+func (s *snapshotBuilder) awaitSources(ctx context.Context, paths []string, open snapshotSource) error {
+	for _, p := range paths {
+		f, st, err := open(p)
+		if err != nil {
+			return catalog.Explain(p, "open", err)
+		}
+		if err = s.c.maps.AwaitUnlocked(ctx, st.ID); err == nil && (s.locked && !s.early || st.Size%s.c.fs.PageSize() != 0) {
+			err = s.c.maps.Require(ctx, f)
+		}
+		_ = f.Close()
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }

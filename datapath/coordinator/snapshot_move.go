@@ -27,7 +27,7 @@ func (c *Coordinator) AdoptSnapshot(ctx context.Context, m protocol.Meta, from, 
 		return err
 	}
 	return c.vol.ChangeSnapshot(ctx, m, name, "adopt "+p, func() error {
-		if err := c.awaitRemovable(ctx, from); err != nil {
+		if err := c.names.AwaitRemovable(ctx, from); err != nil {
 			return err
 		}
 		defer c.reserve.ForAdopted(name, p)

@@ -138,7 +138,7 @@ func (c *Coordinator) CloneSnapshot(ctx context.Context, m protocol.Meta, name, 
 			if err := c.cloneSnapshotFile(ctx, f, st, target, accepted); err != nil {
 				return err
 			}
-			if err := c.awaitOrphans(c.term.Ctx, to); err != nil { //nolint:contextcheck // a clone goes on if its caller gives up
+			if err := c.names.AwaitOrphans(c.term.Ctx, to); err != nil { //nolint:contextcheck // a clone goes on if its caller gives up
 				return err
 			}
 			if owns, err := c.vol.Snapshots.Owns(to, name, st.ID); owns || err != nil {
@@ -149,7 +149,7 @@ func (c *Coordinator) CloneSnapshot(ctx context.Context, m protocol.Meta, name, 
 	})
 }
 
-// cloneSnapshotFile is cloneFile for an image of a snapshot, which may be unfinished or a stub.
+// cloneSnapshotFile is CloneFile for an image of a snapshot, which may be unfinished or a stub.
 func (c *Coordinator) cloneSnapshotFile(ctx context.Context, f *os.File, st protocol.Stat, target *os.File, accepted bool) error {
 	protocol.ReportLongWork(ctx)
 	view, err := c.vol.Chains.OpenAcceptedView(f, st, accepted)
@@ -164,7 +164,7 @@ func (c *Coordinator) cloneSnapshotFile(ctx context.Context, f *os.File, st prot
 	if err := c.vol.WithoutNames(func() error { return c.clones.CompleteFile(c.term.Ctx, f, st.ID, accepted) }); err != nil {
 		return err
 	}
-	return c.cloneFile(ctx, f, target)
+	return (host{c}).CloneFile(ctx, f, target)
 }
 
 // Revert atomically restores an image's content and size from a snapshot. It returns ErrInUse if the
@@ -202,7 +202,7 @@ func (c *Coordinator) Revert(ctx context.Context, m protocol.Meta, name, p strin
 					return err
 				}
 				c.reserve.AllocateReverted(p, target)
-				return mounted.UntilDone(func() error { return c.awaitRemovable(c.term.Ctx, p) })
+				return mounted.UntilDone(func() error { return c.names.AwaitRemovable(c.term.Ctx, p) })
 			})
 		})
 	})
@@ -244,10 +244,10 @@ func (c *Coordinator) ReplaceImage(ctx context.Context, m protocol.Meta, from, p
 		if err := cmp.Or(c.departures.CheckNoTransit(from), c.departures.CheckNoTransit(p)); err != nil {
 			return err
 		}
-		if err := c.awaitRemovable(ctx, from, p); err != nil {
+		if err := c.names.AwaitRemovable(ctx, from, p); err != nil {
 			return err
 		}
-		return c.renamed(p, c.vol.Tree.MoveOver(m, from, p, keep))
+		return c.names.Renamed(p, c.vol.Tree.MoveOver(m, from, p, keep))
 	})
 }
 
@@ -269,4 +269,27 @@ func (s *snapshotBuilder) takeAnew(ctx context.Context, p string) error {
 		return err
 	}
 	return s.conclude()
+}
+
+// awaitSnapshotRemovable is AwaitUnlocked for the image p of a snapshot, or for all of its images. An unfinished
+// snapshot also has links to its sources.
+func (c *Coordinator) awaitSnapshotRemovable(ctx context.Context, name, p string) error {
+	if c.maps.Running() == 0 {
+		return nil
+	}
+	images, _ := c.vol.Snapshots.List(name) // the removal reports an error
+	var ids []protocol.ImageID
+	for _, s := range images {
+		if (p == "" || s.Path == p) && !c.images.isOpen(s.ID) {
+			ids = append(ids, s.ID)
+		}
+	}
+	if s := c.unfinished.named(name); s != nil {
+		for _, k := range s.clones {
+			if slices.Contains(ids, k.Into) {
+				ids = append(ids, k.From)
+			}
+		}
+	}
+	return c.maps.AwaitUnlocked(ctx, ids...)
 }

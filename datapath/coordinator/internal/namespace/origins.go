@@ -1,4 +1,4 @@
-package coordinator
+package namespace
 
 import (
 	"context"
@@ -54,18 +54,19 @@ func (q *originQueue) take() (folders []string) {
 	return folders
 }
 
-func (c *Coordinator) startOriginSweeps() {
-	c.term.Go(func() {
-		ctx := c.term.Ctx
+// StartOriginSweeps starts the goroutine that corrects origins.
+func (ns *Namespace) StartOriginSweeps() {
+	ns.term.Go(func() {
+		ctx := ns.term.Ctx
 		whole := time.NewTimer(originSweepDelay)
 		defer whole.Stop()
 		for {
 			select {
 			case <-whole.C:
-				c.origins.add(".")
-			case <-c.origins.wake:
-				for _, folder := range c.origins.take() {
-					c.sweepOrigins(ctx, folder)
+				ns.origins.add(".")
+			case <-ns.origins.wake:
+				for _, folder := range ns.origins.take() {
+					ns.SweepOrigins(ctx, folder)
 				}
 			case <-ctx.Done():
 				return
@@ -74,31 +75,31 @@ func (c *Coordinator) startOriginSweeps() {
 	})
 }
 
-// sweepOrigins corrects the origins of the images below a folder.
-func (c *Coordinator) sweepOrigins(ctx context.Context, folder string) {
-	if c.term.AwaitBarrier(ctx) != nil {
+// SweepOrigins corrects the origins of the images below a folder.
+func (ns *Namespace) SweepOrigins(ctx context.Context, folder string) {
+	if ns.term.AwaitBarrier(ctx) != nil {
 		return
 	}
-	files, _ := c.fs.WalkUntil(folder, ctx.Done()) // it returns the files that precede an error
+	files, _ := ns.fs.WalkUntil(folder, ctx.Done()) // it returns the files that precede an error
 	for _, f := range files {
 		if clock.Sleep(ctx, originPause) != nil {
 			return
 		}
 		if f.ID != 0 {
-			c.vol.NamesMu.Lock()
-			c.noteOrigin(f.Path)
-			c.vol.NamesMu.Unlock()
+			ns.vol.NamesMu.Lock()
+			ns.NoteOrigin(f.Path)
+			ns.vol.NamesMu.Unlock()
 		}
 	}
 }
 
-// noteOrigin follows a change that has given the entry at p its name. For a folder it only starts a sweep. The caller
+// NoteOrigin follows a change that has given the entry at p its name. For a folder it only starts a sweep. The caller
 // holds NamesMu.
-func (c *Coordinator) noteOrigin(p string) {
+func (ns *Namespace) NoteOrigin(p string) {
 	if filesystem.CheckPath(p) != nil {
 		return
 	}
-	f, err := c.fs.OpenEntry(p)
+	f, err := ns.fs.OpenEntry(p)
 	if err != nil {
 		return
 	}
@@ -106,29 +107,29 @@ func (c *Coordinator) noteOrigin(p string) {
 	switch entry, err := filesystem.DescribeAt(f, "", p); {
 	case err != nil:
 	case entry.Mode&unix.S_IFMT == unix.S_IFDIR && !protocol.IsWorkFile(p):
-		c.origins.add(p)
-	case entry.Mode&unix.S_IFMT == unix.S_IFREG && !c.maps.IsReading(entry.ID):
-		if err := c.correctOrigin(f, entry.ID, p); err != nil {
-			c.opts.Log.Debug("cannot record the path of an image", "device", c.dev.Path, "image", p, "err", err)
+		ns.origins.add(p)
+	case entry.Mode&unix.S_IFMT == unix.S_IFREG && !ns.maps.IsReading(entry.ID):
+		if err := ns.correctOrigin(f, entry.ID, p); err != nil {
+			ns.vol.Log.Debug("cannot record the path of an image", "device", ns.vol.Dev.Path, "image", p, "err", err)
 		}
 	}
 }
 
-func (c *Coordinator) correctOrigin(f *os.File, id protocol.ImageID, p string) error {
+func (ns *Namespace) correctOrigin(f *os.File, id protocol.ImageID, p string) error {
 	origin, err := filesystem.Origin(f)
 	if err != nil || origin == p {
 		return err
 	}
-	if filesystem.CheckPath(origin) == nil && c.vol.Tree.IDAt(origin) == id { // another name of the same file
+	if filesystem.CheckPath(origin) == nil && ns.vol.Tree.IDAt(origin) == id { // another name of the same file
 		return nil
 	}
-	return c.vol.Unsealed(id, func() error { return filesystem.SetOrigin(f, p) })
+	return ns.vol.Unsealed(id, func() error { return filesystem.SetOrigin(f, p) })
 }
 
-// renamed passes on the result of a rename, and records the new path after a success.
-func (c *Coordinator) renamed(to string, err error) error {
+// Renamed passes on the result of a rename, and records the new path after a success.
+func (ns *Namespace) Renamed(to string, err error) error {
 	if err == nil {
-		c.noteOrigin(to)
+		ns.NoteOrigin(to)
 	}
 	return err
 }

@@ -1,4 +1,4 @@
-package coordinator
+package namespace
 
 import (
 	"cmp"
@@ -23,20 +23,20 @@ import (
 // Its snapshots stay at its former path meanwhile, and no other image can take that path from them.
 
 // Recovered describes the recovered images, in the order of their paths.
-func (c *Coordinator) Recovered(context.Context) (_ []protocol.RecoveredImage, err error) {
-	if err := c.term.Enter(); err != nil {
+func (ns *Namespace) Recovered(context.Context) (_ []protocol.RecoveredImage, err error) {
+	if err := ns.term.Enter(); err != nil {
 		return nil, err
 	}
-	defer c.term.Exit(&err)
-	all, err := c.listRecovered()
+	defer ns.term.Exit(&err)
+	all, err := ns.listRecovered()
 	if err != nil {
 		return nil, fmt.Errorf("list %s: %w", filesystem.LostAndFound, filesystem.AsReadError(err))
 	}
 	return all, nil
 }
 
-func (c *Coordinator) listRecovered() (all []protocol.RecoveredImage, err error) {
-	files, err := c.fs.Walk(filesystem.LostAndFound)
+func (ns *Namespace) listRecovered() (all []protocol.RecoveredImage, err error) {
+	files, err := ns.fs.Walk(filesystem.LostAndFound)
 	if errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ENOTDIR) || errors.Is(err, unix.ELOOP) {
 		err = nil
 	}
@@ -44,7 +44,7 @@ func (c *Coordinator) listRecovered() (all []protocol.RecoveredImage, err error)
 		return nil, err
 	}
 	for _, f := range files {
-		switch r, err := c.describeRecovered(f.Path); {
+		switch r, err := ns.describeRecovered(f.Path); {
 		case err == nil:
 			all = append(all, r)
 		case !errors.Is(err, unix.ENOENT):
@@ -52,25 +52,25 @@ func (c *Coordinator) listRecovered() (all []protocol.RecoveredImage, err error)
 		}
 	}
 	slices.SortFunc(all, func(a, b protocol.RecoveredImage) int { return strings.Compare(a.Path, b.Path) })
-	_, err = c.askSnapshotsForOrigins(all)
+	_, err = ns.askSnapshotsForOrigins(all)
 	return all, err
 }
 
 // describeRecovered returns ErrNotFound for a file in lost+found that is no image.
-func (c *Coordinator) describeRecovered(p string) (protocol.RecoveredImage, error) {
-	r, isImage, err := c.vol.Tree.DescribeRecovered(p, c.vol.Chains.Has)
-	if err == nil && (!isImage || c.departures.InTransit(r.ID)) {
-		err = fmt.Errorf("%w: the file there is no recovered image", ErrNotFound)
+func (ns *Namespace) describeRecovered(p string) (protocol.RecoveredImage, error) {
+	r, isImage, err := ns.vol.Tree.DescribeRecovered(p, ns.vol.Chains.Has)
+	if err == nil && (!isImage || ns.departures.InTransit(r.ID)) {
+		err = fmt.Errorf("%w: the file there is no recovered image", filesystem.ErrNotFound)
 	}
 	return r, err
 }
 
-// checkRecovered refuses a path in lost+found that names no recovered image, and accepts any other path.
-func (c *Coordinator) checkRecovered(p string) error {
+// CheckRecovered refuses a path in lost+found that names no recovered image, and accepts any other path.
+func (ns *Namespace) CheckRecovered(p string) error {
 	if !filesystem.IsRecovered(p) {
 		return nil
 	}
-	_, err := c.describeRecovered(p)
+	_, err := ns.describeRecovered(p)
 	return err
 }
 
@@ -78,28 +78,28 @@ func (c *Coordinator) checkRecovered(p string) error {
 // image, in every release, so its path is more reliable than the attribute. The snapshots of backups and replicas keep
 // their paths, so the newest of these only stands in for a missing origin.
 // It returns the origins that users' snapshots prove.
-func (c *Coordinator) askSnapshotsForOrigins(all []protocol.RecoveredImage) (map[protocol.ImageID]string, error) {
+func (ns *Namespace) askSnapshotsForOrigins(all []protocol.RecoveredImage) (map[protocol.ImageID]string, error) {
 	followed, newest := map[protocol.ImageID]string{}, map[protocol.ImageID]protocol.Snapshot{}
 	chained := map[protocol.ImageID]bool{}
 	for _, r := range all {
-		if c.vol.Chains.Has(r.ID) {
+		if ns.vol.Chains.Has(r.ID) {
 			chained[r.ID] = true
 		}
 	}
 	if len(chained) == 0 {
 		return followed, nil
 	}
-	names, err := c.vol.Snapshots.Names()
+	names, err := ns.vol.Snapshots.Names()
 	if err != nil {
 		return nil, err
 	}
 	for _, name := range slices.DeleteFunc(names, chain.IsRecoveredName) { // their paths may be made up
-		some, _ := c.vol.Snapshots.List(name) // an unreadable snapshot tells nothing
-		for _, s := range c.vol.ExaminePoints(some) {
-			switch id, known := c.vol.Chains.ChainOf(s.ID); {
+		some, _ := ns.vol.Snapshots.List(name) // an unreadable snapshot tells nothing
+		for _, s := range ns.vol.ExaminePoints(some) {
+			switch id, known := ns.vol.Chains.ChainOf(s.ID); {
 			case !known || !chained[id]:
 			case !protocol.OwnerOf(name).Base:
-				if owned, _ := c.vol.Snapshots.Owns(s.Path, name, s.ID); owned { // an orphan follows no rename
+				if owned, _ := ns.vol.Snapshots.Owns(s.Path, name, s.ID); owned { // an orphan follows no rename
 					followed[id] = s.Path
 				}
 			case s.Taken > newest[id].Taken:
@@ -116,24 +116,24 @@ func (c *Coordinator) askSnapshotsForOrigins(all []protocol.RecoveredImage) (map
 // findHome returns the path whose snapshots belong to a recovered image that is put back at to. An origin that no
 // snapshot proves may be outdated, and the snapshots there a later image's. So it counts only if there are no snapshots
 // at to, and no other recovered image may have had that path. The caller holds NamesMu.
-func (c *Coordinator) findHome(r protocol.RecoveredImage, to string) (string, error) {
+func (ns *Namespace) findHome(r protocol.RecoveredImage, to string) (string, error) {
 	found := []protocol.RecoveredImage{r}
-	proven, err := c.askSnapshotsForOrigins(found)
+	proven, err := ns.askSnapshotsForOrigins(found)
 	origin := found[0].Origin
 	if err != nil || origin == to || proven[r.ID] != "" {
 		return origin, err
 	}
-	owned, err := c.vol.Snapshots.OwnedPathsAt(to)
+	owned, err := ns.vol.Snapshots.OwnedPathsAt(to)
 	if err != nil {
 		return "", err
 	}
 	if len(owned) > 0 {
-		return to, c.checkNotAwaited(owned, r.ID)
+		return to, ns.CheckNotAwaited(owned, r.ID)
 	}
 	if origin == "" {
 		return to, nil
 	}
-	all, err := c.listRecovered()
+	all, err := ns.listRecovered()
 	if err != nil {
 		return "", filesystem.AsReadError(err)
 	}
@@ -145,32 +145,32 @@ func (c *Coordinator) findHome(r protocol.RecoveredImage, to string) (string, er
 	return origin, nil
 }
 
-// checkNotAwaited refuses to make orphans of the snapshots at paths while a recovered image other than except has lost
+// CheckNotAwaited refuses to make orphans of the snapshots at paths while a recovered image other than except has lost
 // one of these paths. The caller holds NamesMu.
-func (c *Coordinator) checkNotAwaited(paths []string, except protocol.ImageID) error {
-	all, err := c.listRecovered()
+func (ns *Namespace) CheckNotAwaited(paths []string, except protocol.ImageID) error {
+	all, err := ns.listRecovered()
 	if err != nil {
 		return filesystem.AsReadError(err)
 	}
 	for _, r := range all {
-		if r.ID != except && slices.Contains(paths, r.Origin) && c.vol.Tree.IDAt(r.Origin) == 0 {
+		if r.ID != except && slices.Contains(paths, r.Origin) && ns.vol.Tree.IDAt(r.Origin) == 0 {
 			return fmt.Errorf("the name %s %w: a repair has moved that image to %s: put it back with "+
-				"`lunarctl image recover`, or delete it", r.Origin, ErrInUse, r.Path)
+				"`lunarctl image recover`, or delete it", r.Origin, filesystem.ErrInUse, r.Path)
 		}
 	}
 	return nil
 }
 
 // changeSource is ChangeImage for a change that also accepts a recovered image.
-func (c *Coordinator) changeSource(ctx context.Context, m protocol.Meta, p, operation string, fn func() error) error {
+func (ns *Namespace) changeSource(ctx context.Context, m protocol.Meta, p, operation string, fn func() error) error {
 	if !filesystem.IsRecovered(p) {
-		return c.vol.ChangeImage(ctx, m, p, operation, fn)
+		return ns.vol.ChangeImage(ctx, m, p, operation, fn)
 	}
-	return c.vol.ChangeAndExplain(ctx, m, "image "+p, operation, func() error {
-		if c.vol.Tree.IDAt(p) == 0 { // fn refuses the call, or recognizes a retry
+	return ns.vol.ChangeAndExplain(ctx, m, "image "+p, operation, func() error {
+		if ns.vol.Tree.IDAt(p) == 0 { // fn refuses the call, or recognizes a retry
 			return fn()
 		}
-		if err := c.checkRecovered(p); err != nil {
+		if err := ns.CheckRecovered(p); err != nil {
 			return err
 		}
 		return fn()
@@ -178,44 +178,44 @@ func (c *Coordinator) changeSource(ctx context.Context, m protocol.Meta, p, oper
 }
 
 // putBack is Rename for a recovered image. The caller holds NamesMu.
-func (c *Coordinator) putBack(ctx context.Context, m protocol.Meta, from, to string) error {
-	if _, there, err := catalog.LookUp(c.fs, m, from); err != nil {
+func (ns *Namespace) putBack(ctx context.Context, m protocol.Meta, from, to string) error {
+	if _, there, err := catalog.LookUp(ns.fs, m, from); err != nil {
 		return err
 	} else if !there { // a retry; the folder of from may be gone
-		return c.vol.Tree.ConfirmMoved(m, to, to)
+		return ns.vol.Tree.ConfirmMoved(m, to, to)
 	}
-	r, err := c.describeRecovered(from)
+	r, err := ns.describeRecovered(from)
 	if err != nil {
 		return err
 	}
-	home, err := c.findHome(r, to)
+	home, err := ns.findHome(r, to)
 	if err != nil {
 		return err
 	}
-	if err := c.awaitRemovable(ctx, from); err != nil {
+	if err := ns.AwaitRemovable(ctx, from); err != nil {
 		return err
 	}
-	if err := c.awaitSnapshotsAt(ctx, home, to); err != nil {
+	if err := ns.awaitSnapshotsAt(ctx, home, to); err != nil {
 		return err
 	}
-	if err := c.vol.Unsealed(r.ID, func() error { return c.vol.Tree.PutBack(r.ID, from, home, to) }); err != nil {
+	if err := ns.vol.Unsealed(r.ID, func() error { return ns.vol.Tree.PutBack(r.ID, from, home, to) }); err != nil {
 		return err
 	}
-	c.noteOrigin(to)
-	for dir := path.Dir(from); dir != filesystem.LostAndFound && c.fs.Remove(dir, unix.AT_REMOVEDIR) == nil; {
+	ns.NoteOrigin(to)
+	for dir := path.Dir(from); dir != filesystem.LostAndFound && ns.fs.Remove(dir, unix.AT_REMOVEDIR) == nil; {
 		dir = path.Dir(dir)
 	}
 	return nil
 }
 
-// openSettled opens an image, but no file in transit.
-func (c *Coordinator) openSettled(p string) (*os.File, protocol.Stat, error) {
-	if err := c.checkRecovered(p); err != nil {
+// OpenSettled opens an image, but no file in transit.
+func (ns *Namespace) OpenSettled(p string) (*os.File, protocol.Stat, error) {
+	if err := ns.CheckRecovered(p); err != nil {
 		return nil, protocol.Stat{}, err
 	}
-	f, st, err := c.fs.OpenImage(p)
-	if err == nil && c.departures.InTransit(st.ID) {
-		return nil, protocol.Stat{}, errors.Join(fmt.Errorf("%w: it is on another volume", ErrNotFound), f.Close())
+	f, st, err := ns.fs.OpenImage(p)
+	if err == nil && ns.departures.InTransit(st.ID) {
+		return nil, protocol.Stat{}, errors.Join(fmt.Errorf("%w: it is on another volume", filesystem.ErrNotFound), f.Close())
 	}
 	return f, st, err
 }

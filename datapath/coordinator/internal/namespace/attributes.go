@@ -1,4 +1,4 @@
-package coordinator
+package namespace
 
 import (
 	"bytes"
@@ -15,12 +15,12 @@ import (
 )
 
 // Attribute returns the value of an extended attribute of the entry at p, or ENODATA.
-func (c *Coordinator) Attribute(_ context.Context, p, name string) (value []byte, err error) {
+func (ns *Namespace) Attribute(_ context.Context, p, name string) (value []byte, err error) {
 	if err := catalog.CheckAttribute(name); err != nil {
 		return nil, err
 	}
-	err = c.vol.ReadEntry(p, "read an attribute of", func() error {
-		value, err = c.fs.ReadXattrs(p, func(f *os.File, buf []byte) (int, error) {
+	err = ns.vol.ReadEntry(p, "read an attribute of", func() error {
+		value, err = ns.fs.ReadXattrs(p, func(f *os.File, buf []byte) (int, error) {
 			return filesystem.GetXattr(f, name, buf)
 		})
 		return err
@@ -29,9 +29,9 @@ func (c *Coordinator) Attribute(_ context.Context, p, name string) (value []byte
 }
 
 // Attributes lists the names that Attribute takes.
-func (c *Coordinator) Attributes(_ context.Context, p string) (names []string, err error) {
-	err = c.vol.ReadEntry(p, "list the attributes of", func() error {
-		all, err := c.fs.ReadXattrs(p, filesystem.ListXattrs)
+func (ns *Namespace) Attributes(_ context.Context, p string) (names []string, err error) {
+	err = ns.vol.ReadEntry(p, "list the attributes of", func() error {
+		all, err := ns.fs.ReadXattrs(p, filesystem.ListXattrs)
 		for name := range strings.SplitSeq(string(all), "\x00") {
 			if catalog.CheckAttribute(name) == nil {
 				names = append(names, name)
@@ -43,14 +43,14 @@ func (c *Coordinator) Attributes(_ context.Context, p string) (names []string, e
 }
 
 // ChangeAttribute sets or removes an extended attribute, durably.
-func (c *Coordinator) ChangeAttribute(ctx context.Context, m protocol.Meta, p string, a protocol.AttributeChange) error {
+func (ns *Namespace) ChangeAttribute(ctx context.Context, m protocol.Meta, p string, a protocol.AttributeChange) error {
 	if err := catalog.CheckAttribute(a.Name); err != nil {
 		return err
 	}
-	if a.Name == DiskAttribute && !a.Remove {
-		return c.setDiskIdentity(ctx, m, p, a.Value)
+	if a.Name == catalog.DiskAttribute && !a.Remove {
+		return ns.setDiskIdentity(ctx, m, p, a.Value)
 	}
-	return c.changeInode(ctx, m, p, "change an attribute of", func(f *os.File) error {
+	return ns.changeInode(ctx, m, p, "change an attribute of", func(f *os.File) error {
 		if a.Remove {
 			err := filesystem.RemoveXattrNow(f, a.Name)
 			if m.Retry && errors.Is(err, unix.ENODATA) {
@@ -79,4 +79,23 @@ func hasAttribute(f *os.File, a protocol.AttributeChange) (bool, error) {
 	buf := make([]byte, filesystem.MaxXattr)
 	n, err := unix.Getxattr(filesystem.ProcPath(f), a.Name, buf)
 	return err == nil && bytes.Equal(buf[:n], a.Value), err
+}
+
+// setDiskIdentity stores an image's catalog.DiskAttribute durably.
+func (ns *Namespace) setDiskIdentity(ctx context.Context, m protocol.Meta, p string, value []byte) error {
+	return ns.vol.ChangeAndExplain(ctx, m, "image "+p, "store its identity", func() error {
+		f, st, err := ns.fs.OpenImage(p)
+		if err != nil {
+			return err
+		}
+		defer func() { _ = f.Close() }()
+		if m.Image != 0 && m.Image != st.ID {
+			return filesystem.ErrNotFound
+		}
+		if err := ns.departures.AdmitChange(ctx, p, st.ID); err != nil {
+			return err
+		}
+		set := func() error { return unix.Fsetxattr(int(f.Fd()), catalog.DiskAttribute, value, 0) }
+		return errors.Join(ns.fs.Unsealed(f, set), filesystem.SyncFile(f))
+	})
 }
