@@ -2,6 +2,7 @@ package coordinator
 
 import (
 	"context"
+	"time"
 
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
@@ -295,4 +296,85 @@ func (c *Coordinator) ChangeAttribute(ctx context.Context, m protocol.Meta, p st
 // Recovered implements protocol.Coordinator.
 func (c *Coordinator) Recovered(ctx context.Context) ([]protocol.RecoveredImage, error) {
 	return c.names.Recovered(ctx)
+}
+
+// Snapshot implements protocol.Coordinator.
+func (c *Coordinator) Snapshot(ctx context.Context, m protocol.Meta, name string, paths []string) (time.Duration, error) {
+	return c.snapshots.Snapshot(ctx, m, name, paths)
+}
+
+// CopySnapshot calls snapshot.Manager.CopySnapshot.
+func (c *Coordinator) CopySnapshot(ctx context.Context, m protocol.Meta, from, to string) error {
+	return c.snapshots.CopySnapshot(ctx, m, from, to)
+}
+
+// StalledSnapshots calls snapshot.Manager.StalledSnapshots.
+func (c *Coordinator) StalledSnapshots() map[string]string {
+	return c.snapshots.StalledSnapshots()
+}
+
+// AwaitSnapshots implements protocol.Coordinator.
+func (c *Coordinator) AwaitSnapshots(ctx context.Context) error {
+	return c.snapshots.AwaitSnapshots(ctx)
+}
+
+// DiscardedSnapshots calls snapshot.Manager.DiscardedSnapshots.
+func (c *Coordinator) DiscardedSnapshots() []string { return c.snapshots.DiscardedSnapshots() }
+
+// HasChains calls snapshot.Manager.HasChains.
+func (c *Coordinator) HasChains() bool { return c.snapshots.HasChains() }
+
+// ConvertSnapshots calls snapshot.Manager.ConvertSnapshots.
+func (c *Coordinator) ConvertSnapshots(ctx context.Context, progress func(done, total int)) error {
+	return c.snapshots.ConvertSnapshots(ctx, progress)
+}
+
+// Snapshots implements protocol.Coordinator.
+func (c *Coordinator) Snapshots(ctx context.Context) ([]protocol.Snapshot, error) {
+	return c.snapshots.Snapshots(ctx)
+}
+
+// ExactSnapshots implements protocol.Coordinator.
+func (c *Coordinator) ExactSnapshots(ctx context.Context) ([]protocol.Snapshot, error) {
+	return c.snapshots.ExactSnapshots(ctx)
+}
+
+// SnapshotEntries implements protocol.Coordinator.
+func (c *Coordinator) SnapshotEntries(ctx context.Context) ([]protocol.Snapshot, error) {
+	return c.snapshots.SnapshotEntries(ctx)
+}
+
+// UnfinishedSnapshots implements protocol.Coordinator.
+func (c *Coordinator) UnfinishedSnapshots(ctx context.Context) ([]protocol.Snapshot, error) {
+	return c.snapshots.UnfinishedSnapshots(ctx)
+}
+
+// OwnSnapshots calls snapshot.Manager.OwnSnapshots.
+func (c *Coordinator) OwnSnapshots(ctx context.Context, p string) ([]protocol.Snapshot, error) {
+	return c.snapshots.OwnSnapshots(ctx, p)
+}
+
+// DeleteSnapshot implements protocol.Coordinator.
+func (c *Coordinator) DeleteSnapshot(ctx context.Context, m protocol.Meta, name, p string) error {
+	return c.snapshots.DeleteSnapshot(ctx, m, name, p)
+}
+
+// CloneSnapshot implements protocol.Coordinator.
+func (c *Coordinator) CloneSnapshot(ctx context.Context, m protocol.Meta, name, p, to string) error {
+	return c.snapshots.CloneSnapshot(ctx, m, name, p, to)
+}
+
+// Revert implements protocol.Coordinator.
+func (c *Coordinator) Revert(ctx context.Context, m protocol.Meta, name, p string) error {
+	return c.snapshots.Revert(ctx, m, name, p)
+}
+
+// ReplaceImage implements protocol.Coordinator.
+func (c *Coordinator) ReplaceImage(ctx context.Context, m protocol.Meta, from, p, snapshot string) error {
+	return c.snapshots.ReplaceImage(ctx, m, from, p, snapshot)
+}
+
+// AdoptSnapshot implements protocol.Coordinator.
+func (c *Coordinator) AdoptSnapshot(ctx context.Context, m protocol.Meta, from, name, p string, taken int64) error {
+	return c.snapshots.AdoptSnapshot(ctx, m, from, name, p, taken)
 }

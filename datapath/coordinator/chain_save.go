@@ -10,7 +10,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/coordinator/internal/catalog"
+	"lunar/datapath/coordinator/internal/chain"
 	"lunar/datapath/coordinator/internal/effect"
+	"lunar/datapath/coordinator/internal/snapshot"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 	"lunar/datapath/uring"
@@ -66,7 +68,7 @@ func (im *image) keepTimes() error {
 }
 
 // startPoints sets the instant of the image's new points. The caller has recalled all of the image.
-func (im *image) startPoints(points []*pendingPoint) error {
+func (im *image) startPoints(points []*chain.Pending) error {
 	if err := im.keepTimes(); err != nil {
 		return err
 	}
@@ -79,7 +81,7 @@ func (im *image) startPoints(points []*pendingPoint) error {
 
 // restartSaving completes the image's layer, so that it can be merged.
 func (im *image) restartSaving(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, maxQuiesce)
+	ctx, cancel := context.WithTimeout(ctx, snapshot.MaxQuiesce)
 	defer cancel()
 	return im.change(ctx, protocol.Everywhere, func() (effect.Kind, error) {
 		w, err := im.c.vol.Chains.NewWriter(im.id, im.file, im.size(), im.c.saveUnit())

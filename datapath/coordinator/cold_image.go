@@ -95,16 +95,6 @@ func (im *image) runningWarmUp() *warmUp {
 	return w
 }
 
-// describeClone names the target of a clone for a message. The caller holds no lock.
-func (c *Coordinator) describeClone(k *reflink.Clone) string {
-	for _, s := range c.unfinished.all() {
-		if slices.Contains(s.clones, k) {
-			return "the unfinished snapshot " + s.name
-		}
-	}
-	return "an unfinished copy"
-}
-
 // cloneError returns an error if the kernel has the image's own extent map, but could not read the map of a clone.
 func (im *image) cloneError() error {
 	im.mu.Lock()
@@ -202,4 +192,14 @@ func (c *Coordinator) WaitingImages() map[string]time.Time {
 		im.mu.Unlock()
 	}
 	return waiting
+}
+
+// describeClone names the target of a clone for a message. The caller holds no lock.
+func (c *Coordinator) describeClone(k *reflink.Clone) string {
+	for name, clones := range c.snapshots.Unfinished() {
+		if slices.Contains(clones, k) {
+			return "the unfinished snapshot " + name
+		}
+	}
+	return "an unfinished copy"
 }

@@ -9,6 +9,7 @@ import (
 
 	"lunar/datapath/coordinator/internal/defrag"
 	"lunar/datapath/coordinator/internal/departure"
+	"lunar/datapath/coordinator/internal/snapshot"
 	"lunar/datapath/protocol"
 )
 
@@ -79,7 +80,7 @@ func (h host) SnapshotEntries(ctx context.Context) ([]protocol.Snapshot, error) 
 
 func (h host) IsBeingReplaced(id protocol.ImageID) bool {
 	im := h.c.images.find(id)
-	return h.c.reverting[id] != nil || im != nil && im.shrunk != nil
+	return h.c.snapshots.IsReverting(id) || im != nil && im.shrunk != nil
 }
 
 func (h host) OpenImage(path string) (defrag.Image, error) {
@@ -126,4 +127,27 @@ func (h host) AddOpenStats(s *protocol.Stat) {
 	if im := h.c.images.find(s.ID); im != nil {
 		s.Opens, s.Extents = im.holderCount(), im.currentLayout().Len()
 	}
+}
+
+func (h host) Writable(id protocol.ImageID) snapshot.Image {
+	if im := h.c.images.find(id); im != nil && !im.readOnly {
+		return lentImage{im}
+	}
+	return nil
+}
+
+func (h host) Changing(paths []string) (busy []snapshot.Image) {
+	for _, im := range h.c.images.all() {
+		im.mu.Lock()
+		if im.table.Changing() && slices.Contains(paths, im.path) {
+			busy = append(busy, lentImage{im})
+		}
+		im.mu.Unlock()
+	}
+	return busy
+}
+
+func (h host) ExcludeCopies() (end func()) {
+	h.c.multiImageMu.Lock()
+	return h.c.multiImageMu.Unlock
 }

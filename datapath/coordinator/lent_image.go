@@ -5,6 +5,7 @@ import (
 	"errors"
 	"os"
 
+	"lunar/datapath/coordinator/internal/chain"
 	"lunar/datapath/coordinator/internal/defrag"
 	"lunar/datapath/coordinator/internal/effect"
 	"lunar/datapath/coordinator/internal/reflink"
@@ -93,4 +94,15 @@ func (l lentImage) DropFlagAfterPass(ctx context.Context) error {
 		}
 		return nil
 	})
+}
+
+func (l lentImage) StartPoints(points []*chain.Pending) error { return l.im.startPoints(points) }
+func (l lentImage) KeepTimes() error                          { return l.im.keepTimes() }
+
+func (l lentImage) AwaitChanges(ctx context.Context) error {
+	return l.im.withShared(ctx, protocol.Everywhere, func() error { return nil })
+}
+
+func (l lentImage) ChangeAll(ctx context.Context, first func() error, fn func() (effect.Kind, error)) error {
+	return l.im.changeAfter(ctx, &protocol.Op{Range: protocol.Everywhere}, first, fn)
 }

@@ -75,9 +75,7 @@ func (c *Coordinator) beginJoin(ctx context.Context, path string) (*image, error
 	if im.shrunk != nil {
 		return nil, fmt.Errorf("%w: it is being shrunk: try again afterwards", ErrInUse)
 	}
-	if joins := c.reverting[im.id]; joins != nil {
-		joins.count++
-	}
+	c.snapshots.RecordJoin(im.id)
 	im.joining.Add(1)
 	return im, nil
 }

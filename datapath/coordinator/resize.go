@@ -47,7 +47,7 @@ func (c *Coordinator) Resize(ctx context.Context, m protocol.Meta, p string, siz
 		case im == nil && !c.maps.Has(f):
 			return c.vol.RepeatAfter(func() error { return c.maps.Await(ctx, f) })
 		case im != nil && im.shrunk != nil:
-			return c.awaitShrinks(ctx, []string{im.name()})
+			return host{c}.AwaitShrinks(ctx, []string{im.name()})
 		case size < st.Size && im != nil:
 			return cmp.Or(c.defragmenter.Yield(ctx, p), errShrinkInUse)
 		case im != nil:
@@ -76,12 +76,12 @@ func (c *Coordinator) Resize(ctx context.Context, m protocol.Meta, p string, siz
 	})
 }
 
-// awaitShrinks returns nil if none of the images at paths is being shrunk, which holds it for long.
+// AwaitShrinks returns nil if none of the images at paths is being shrunk, which holds it for long.
 // Else it waits for that as RepeatAfter does. The caller holds NamesMu.
-func (c *Coordinator) awaitShrinks(ctx context.Context, paths []string) error {
-	for _, im := range c.images.all() {
+func (h host) AwaitShrinks(ctx context.Context, paths []string) error {
+	for _, im := range h.c.images.all() {
 		if shrunk := im.shrunk; shrunk != nil && slices.Contains(paths, im.name()) {
-			return c.vol.RepeatAfter(func() error {
+			return h.c.vol.RepeatAfter(func() error {
 				select {
 				case <-shrunk: // at the latest with the term
 					return nil

@@ -1,8 +1,10 @@
 package coordinator
 
 import (
+	"maps"
 	"time"
 
+	"lunar/datapath/coordinator/internal/snapshot"
 	"lunar/datapath/protocol"
 )
 
@@ -15,8 +17,8 @@ func (o Options) FinishingOnDemand() Options {
 
 // AdvanceSnapshots clones about that many extents for each image of each unfinished snapshot.
 func (c *Coordinator) AdvanceSnapshots(extents int) (err error) {
-	for _, s := range c.unfinished.all() {
-		for _, k := range s.clones {
+	for _, clones := range c.snapshots.Unfinished() {
+		for _, k := range clones {
 			if err == nil {
 				_, err = k.CompleteFront(protocol.Everywhere, extents)
 			}
@@ -26,18 +28,14 @@ func (c *Coordinator) AdvanceSnapshots(extents int) (err error) {
 }
 
 // FinishInBackground ends the delay of FinishingOnDemand.
-func (c *Coordinator) FinishInBackground() {
-	for _, s := range c.unfinished.all() {
-		c.term.Go(func() { c.keepFinishing(s, 0) })
-	}
-}
+func (c *Coordinator) FinishInBackground() { c.snapshots.FinishAll(0) }
 
 // MaxUnfinished exports the bound.
-const MaxUnfinished = maxUnfinished
+const MaxUnfinished = snapshot.MaxUnfinished
 
 // StallSnapshot makes every try to finish a snapshot fail.
 func (c *Coordinator) StallSnapshot(name string) {
-	for _, k := range c.unfinished.named(name).clones {
+	for _, k := range maps.Collect(c.snapshots.Unfinished())[name] {
 		k.Abort(ErrNoSpace)
 	}
 }

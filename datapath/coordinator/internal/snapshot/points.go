@@ -1,4 +1,4 @@
-package coordinator
+package snapshot
 
 import (
 	"errors"
@@ -33,23 +33,23 @@ func (s *snapshotBuilder) addPoint(source *os.File, st protocol.Stat, stub *os.F
 }
 
 func (s *snapshotBuilder) preparePoint(source *os.File, st protocol.Stat, stub *os.File) (*chain.Pending, error) {
-	c := s.c
+	mgr := s.mgr
 	if s.copies {
-		view, err := c.vol.Chains.OpenView(source, st) // a conversion needs NamesMu, so it is still a stub
+		view, err := mgr.vol.Chains.OpenView(source, st) // a conversion needs NamesMu, so it is still a stub
 		if err != nil {
 			return nil, err
 		}
 		defer view.Close()
 		return view.PrepareCopy(stub)
 	}
-	if c.vol.Chains.Token() == "" {
-		if err := c.claim.SetToken(); err != nil {
+	if mgr.vol.Chains.Token() == "" {
+		if err := mgr.claim.SetToken(); err != nil {
 			return nil, err
 		}
 	}
 	var pending *chain.Pending
-	err := c.vol.Snapshots.Unsealed(st.ID, func() (err error) { // a new chain links the image, and seals only itself
-		pending, err = c.vol.Chains.Prepare(source, stub)
+	err := mgr.vol.Snapshots.Unsealed(st.ID, func() (err error) { // a new chain links the image, and seals only itself
+		pending, err = mgr.vol.Chains.Prepare(source, stub)
 		return err
 	})
 	return pending, err

@@ -1,4 +1,4 @@
-package coordinator
+package snapshot
 
 import (
 	"context"
@@ -26,12 +26,12 @@ import (
 // It returns ErrUnsupported if the file system cannot share blocks, ErrNoSpace if too little is
 // free for later writes, ErrRecall if a node did not return an image in time, ErrExists or
 // ErrNotFound.
-func (c *Coordinator) Snapshot(ctx context.Context, m protocol.Meta, name string, paths []string) (hold time.Duration, err error) {
+func (mgr *Manager) Snapshot(ctx context.Context, m protocol.Meta, name string, paths []string) (hold time.Duration, err error) {
 	if err := checkSnapshotPaths(paths); err != nil {
 		return 0, catalog.ExplainOf("snapshot "+name, "create", err)
 	}
-	s := &snapshotBuilder{c: c, m: m, name: name, early: c.answersEarly(), chained: c.wantsChains()}
-	err = c.vol.ChangeSnapshot(ctx, m, name, "create", func() error {
+	s := &snapshotBuilder{mgr: mgr, m: m, name: name, early: mgr.answersEarly(), chained: mgr.wantsChains()}
+	err = mgr.vol.ChangeSnapshot(ctx, m, name, "create", func() error {
 		if made, err := s.prepare(ctx); made || err != nil {
 			return err
 		}
@@ -50,12 +50,12 @@ func (c *Coordinator) Snapshot(ctx context.Context, m protocol.Meta, name string
 }
 
 // answersEarly reports whether a snapshot may be answered before it is finished.
-func (c *Coordinator) answersEarly() bool {
-	return c.claim.IsHeir() && c.opts.Inheritable != nil && c.opts.Inheritable()
+func (mgr *Manager) answersEarly() bool {
+	return mgr.claim.IsHeir() && mgr.opts.Inheritable != nil && mgr.opts.Inheritable()
 }
 
-func (c *Coordinator) wantsChains() bool {
-	return c.opts.CopyBeforeWrite != nil && c.opts.CopyBeforeWrite()
+func (mgr *Manager) wantsChains() bool {
+	return mgr.opts.CopyBeforeWrite != nil && mgr.opts.CopyBeforeWrite()
 }
 
 // checkSnapshotPaths validates the list of a snapshot's images.
@@ -78,7 +78,7 @@ func checkSnapshotPaths(paths []string) error {
 // snapshotBuilder makes one snapshot. It puts all files in a staging folder, and names that after the
 // instant. Its caller holds NamesMu.
 type snapshotBuilder struct {
-	c      *Coordinator
+	mgr    *Manager
 	m      protocol.Meta
 	name   string
 	early  bool // see answersEarly
@@ -103,47 +103,47 @@ func (s *snapshotBuilder) folder() string { return path.Join(catalog.StagingFold
 
 // prepare reports whether an earlier try has made the snapshot, and else waits until there is room.
 func (s *snapshotBuilder) prepare(ctx context.Context) (made bool, err error) {
-	c := s.c
-	if made, s.paused, err = c.vol.Snapshots.AlreadyTaken(s.m, s.name); err != nil {
+	mgr := s.mgr
+	if made, s.paused, err = mgr.vol.Snapshots.AlreadyTaken(s.m, s.name); err != nil {
 		return made, err
 	}
-	awaited := c.unfinished.named(s.name)
-	switch all := c.unfinished.all(); {
-	case !made && len(all) >= maxUnfinished:
+	awaited := mgr.unfinished.named(s.name)
+	switch all := mgr.unfinished.all(); {
+	case !made && len(all) >= MaxUnfinished:
 		awaited = all[0]
 	case awaited == nil:
 		return made, nil
 	case s.early:
 		return made, reflink.Bind(awaited.clones)
 	}
-	return made, c.vol.RepeatAfter(func() error { return c.finishSnapshot(ctx, awaited) })
+	return made, mgr.vol.RepeatAfter(func() error { return mgr.finishSnapshot(ctx, awaited) })
 }
 
 // takeImages is take for the volume's images.
 func (s *snapshotBuilder) takeImages(ctx context.Context, paths []string) error {
-	if err := s.c.vol.Snapshots.CheckSpace(); err != nil {
+	if err := s.mgr.vol.Snapshots.CheckSpace(); err != nil {
 		return err
 	}
-	if err := s.c.awaitShrinks(ctx, paths); err != nil {
+	if err := s.mgr.host.AwaitShrinks(ctx, paths); err != nil {
 		return err
 	}
 	if err := s.awaitChanges(ctx, paths); err != nil {
 		return err
 	}
-	if err := s.c.departures.AwaitSeals(ctx, paths...); err != nil {
+	if err := s.mgr.departures.AwaitSeals(ctx, paths...); err != nil {
 		return err
 	}
 	if !s.locked { // an image that is about to be replaced is not overwritten
-		if err := s.c.reserve.ForSnapshot(s.name, paths); err != nil {
+		if err := s.mgr.reserve.ForSnapshot(s.name, paths); err != nil {
 			return err
 		}
 	}
-	return s.take(ctx, paths, s.c.names.OpenSettled)
+	return s.take(ctx, paths, s.mgr.names.OpenSettled)
 }
 
 // take sets the snapshot's instant and names it, durably. The caller concludes it unless that fails.
 func (s *snapshotBuilder) take(ctx context.Context, paths []string, source snapshotSource) error {
-	c := s.c
+	mgr := s.mgr
 	if err := s.awaitSources(ctx, paths, source); err != nil {
 		return err
 	}
@@ -151,11 +151,11 @@ func (s *snapshotBuilder) take(ctx context.Context, paths []string, source snaps
 	defer s.releasePoints()
 	err := s.begin(paths, source)
 	if err == nil {
-		c.fs.CrashPoint("files made")
+		mgr.fs.CrashPoint("files made")
 		err = s.startClones(ctx)
 	}
 	if err == nil {
-		c.fs.CrashPoint("taken")
+		mgr.fs.CrashPoint("taken")
 		err = s.recordPoints()
 	}
 	if err == nil {
@@ -171,7 +171,7 @@ func (s *snapshotBuilder) take(ctx context.Context, paths []string, source snaps
 	if err := s.announce(); err != nil {
 		return err
 	}
-	c.opts.Log.Info("snapshot taken", "name", s.name, "images", len(paths), "hold", s.paused)
+	mgr.vol.Log.Info("snapshot taken", "name", s.name, "images", len(paths), "hold", s.paused)
 	return nil
 }
 
@@ -181,7 +181,7 @@ func (s *snapshotBuilder) sealSources() error {
 		return nil
 	}
 	for _, k := range s.made.clones {
-		if err := s.c.vol.Snapshots.SealSource(k.From, k.Into, s.c.opts.Epoch); err != nil {
+		if err := s.mgr.vol.Snapshots.SealSource(k.From, k.Into, s.mgr.term.Epoch()); err != nil {
 			return catalog.Explain(k.Source.Name(), "seal", err)
 		}
 	}
@@ -190,19 +190,19 @@ func (s *snapshotBuilder) sealSources() error {
 
 // announce durably gives the snapshot its name. A snapshot without clones is finished then.
 func (s *snapshotBuilder) announce() error {
-	c := s.c
+	mgr := s.mgr
 	s.made.hidden = len(s.made.clones) == 0
-	c.unfinished.add(s.made) // lists see the name before it is durable
+	mgr.unfinished.add(s.made) // lists see the name before it is durable
 	if !s.made.hidden {
-		if err := c.vol.Snapshots.Announce(s.folder(), s.name); err != nil {
+		if err := mgr.vol.Snapshots.Announce(s.folder(), s.name); err != nil {
 			return s.withdraw(err)
 		}
 		return nil
 	}
-	defer c.unfinished.remove(s.made) // a failed commit shuts XFS down, so no list shows its rename
-	err := c.vol.Snapshots.AnnounceChained(s.folder(), s.name)
-	if err != nil && !c.term.IsDown() {
-		_ = c.removeSnapshot(protocol.Meta{Key: s.m.Key, Image: s.set}, s.name, "") // if only the commit has failed
+	defer mgr.unfinished.remove(s.made) // a failed commit shuts XFS down, so no list shows its rename
+	err := mgr.vol.Snapshots.AnnounceChained(s.folder(), s.name)
+	if err != nil && !mgr.term.IsDown() {
+		_ = mgr.removeSnapshot(protocol.Meta{Key: s.m.Key, Image: s.set}, s.name, "") // if only the commit has failed
 		s.discard()
 	}
 	return err
@@ -210,17 +210,17 @@ func (s *snapshotBuilder) announce() error {
 
 // begin makes the staging folder, with an empty file for each image.
 func (s *snapshotBuilder) begin(paths []string, source snapshotSource) error {
-	fs := s.c.fs
+	fs := s.mgr.fs
 	if err := fs.ProbeReflink(); err != nil {
 		return err
 	}
 	if err := errors.Join(fs.RemoveAll(s.folder()), fs.MkdirAll(catalog.SnapshotFolder), fs.MkdirAll(s.folder())); err != nil {
 		return err
 	}
-	if err := s.c.claim.MarkVolume(); err != nil {
+	if err := s.mgr.claim.MarkVolume(); err != nil {
 		return err
 	}
-	chained := s.chained && s.c.wantsChains() // a conversion may have begun since
+	chained := s.chained && s.mgr.wantsChains() // a conversion may have begun since
 	for _, p := range paths {
 		if err := s.add(p, source, chained); err != nil {
 			return catalog.Explain(p, "open", err)
@@ -230,7 +230,7 @@ func (s *snapshotBuilder) begin(paths []string, source snapshotSource) error {
 }
 
 func (s *snapshotBuilder) add(p string, open snapshotSource, chained bool) error {
-	c := s.c
+	mgr := s.mgr
 	source, st, err := open(p)
 	if err != nil {
 		return err
@@ -240,37 +240,37 @@ func (s *snapshotBuilder) add(p string, open snapshotSource, chained bool) error
 		return errors.Join(err, source.Close())
 	}
 	if s.copies {
-		if chained, err = c.vol.Chains.IsStub(source); err != nil {
+		if chained, err = mgr.vol.Chains.IsStub(source); err != nil {
 			return errors.Join(err, source.Close(), target.Close())
 		}
 	}
-	if chained && (s.copies || !c.vol.Chains.IsUnreadable(st.ID)) { // else a clone keeps backups going
+	if chained && (s.copies || !mgr.vol.Chains.IsUnreadable(st.ID)) { // else a clone keeps backups going
 		return s.addPoint(source, st, target)
 	}
 	if protocol.OwnerOf(s.name) != protocol.UserSnapshots {
 		thick.NoteSource(target, st.ID)
 	}
-	k, err := c.clones.New(source, target)
+	k, err := mgr.clones.New(source, target)
 	k.Pledge()
 	if s.made.clones = append(s.made.clones, k); err != nil {
 		return err
 	}
-	return c.vol.Snapshots.KeepSource(source, target, k.Into)
+	return mgr.vol.Snapshots.KeepSource(source, target, k.Into)
 }
 
 func (s *snapshotBuilder) makeTarget(p string) (*os.File, error) {
 	at := path.Join(s.folder(), p)
-	if err := s.c.fs.MkdirAll(path.Dir(at)); err != nil {
+	if err := s.mgr.fs.MkdirAll(path.Dir(at)); err != nil {
 		return nil, err
 	}
-	f, err := s.c.fs.Open(at, unix.O_CREAT|unix.O_EXCL|unix.O_RDWR|unix.O_DIRECT, 0o600)
+	f, err := s.mgr.fs.Open(at, unix.O_CREAT|unix.O_EXCL|unix.O_RDWR|unix.O_DIRECT, 0o600)
 	if err != nil {
 		return nil, err
 	}
 	// With its folder's extent size hint, a mark would cover data that is not cloned yet.
-	wide, err := s.c.fs.LimitCopyOnWrite(f)
+	wide, err := s.mgr.fs.LimitCopyOnWrite(f)
 	if wide && err == nil {
-		err = fmt.Errorf("%w: the volume's extent size hint cannot be removed from a new file", ErrUnsupported)
+		err = fmt.Errorf("%w: the volume's extent size hint cannot be removed from a new file", filesystem.ErrUnsupported)
 	}
 	if err != nil {
 		return nil, errors.Join(err, f.Close())
@@ -282,7 +282,7 @@ func (s *snapshotBuilder) makeTarget(p string) (*os.File, error) {
 // describe makes the staging folder durable, with the snapshot's key and time. That also flushes the
 // disk's cache, and with it what other nodes wrote before the instant.
 func (s *snapshotBuilder) describe() error {
-	folder, err := s.c.fs.OpenDir(s.folder())
+	folder, err := s.mgr.fs.OpenDir(s.folder())
 	if err != nil {
 		return err
 	}
@@ -294,31 +294,31 @@ func (s *snapshotBuilder) describe() error {
 		catalog.SetTaken(folder, s.taken, s.paused), filesystem.SyncFile(folder)); err != nil {
 		return err
 	}
-	s.c.fs.CrashPoint("set durable")
+	s.mgr.fs.CrashPoint("set durable")
 	return nil
 }
 
 // conclude makes the snapshot fit for its answer. Unless that is early, it finishes it,
 // even if the caller has given up, whose retry then finds the result.
 func (s *snapshotBuilder) conclude() (err error) {
-	c := s.c
+	mgr := s.mgr
 	if len(s.made.clones) == 0 {
 		return nil
 	}
-	if s.early && c.answersEarly() { // whoever has ended that since may have missed this snapshot
+	if s.early && mgr.answersEarly() { // whoever has ended that since may have missed this snapshot
 		if err := reflink.Bind(s.made.clones); err != nil {
 			return s.withdraw(err)
 		}
-		c.finishInBackground(s.made)
+		mgr.finishInBackground(s.made)
 		return nil
 	}
 	if s.locked { // no read of an extent map could begin now: see awaitSources
-		err = s.made.shareAll(c.term.Ctx, (*reflink.Clone).Finish)
+		err = s.made.shareAll(mgr.term.Ctx, (*reflink.Clone).Finish)
 	} else {
-		err = c.vol.WithoutNames(func() error { return s.made.shareAll(c.term.Ctx, (*reflink.Clone).FinishWhenWarm) })
+		err = mgr.vol.WithoutNames(func() error { return s.made.shareAll(mgr.term.Ctx, (*reflink.Clone).FinishWhenWarm) })
 	}
 	if err == nil {
-		err = c.publishSnapshot(s.made)
+		err = mgr.publishSnapshot(s.made)
 	}
 	if err != nil {
 		return s.withdraw(err)
@@ -328,10 +328,10 @@ func (s *snapshotBuilder) conclude() (err error) {
 
 // discard removes a snapshot that has no name.
 func (s *snapshotBuilder) discard() {
-	if !s.c.term.IsDown() {
-		_ = s.c.fs.RemoveAll(s.folder()) // the next mount removes any rest
+	if !s.mgr.term.IsDown() {
+		_ = s.mgr.fs.RemoveAll(s.folder()) // the next mount removes any rest
 		for _, k := range s.made.clones {
-			s.c.abandonClone(k)
+			s.mgr.abandonClone(k)
 		}
 	}
 	s.made.close()
@@ -340,13 +340,13 @@ func (s *snapshotBuilder) discard() {
 // withdraw removes a snapshot that may have its name, and returns cause. If the term has ended, it is
 // left to the caller's retry, and if it cannot be removed, it is finished.
 func (s *snapshotBuilder) withdraw(cause error) error {
-	c := s.c
-	if c.term.Ctx.Err() != nil || c.term.IsDown() || c.unfinished.named(s.name) != s.made {
+	mgr := s.mgr
+	if mgr.term.Ctx.Err() != nil || mgr.term.IsDown() || mgr.unfinished.named(s.name) != s.made {
 		return cause
 	}
-	_ = c.removeSnapshot(protocol.Meta{Key: s.m.Key}, s.name, "")
-	if c.unfinished.named(s.name) == s.made {
-		c.finishInBackground(s.made)
+	_ = mgr.removeSnapshot(protocol.Meta{Key: s.m.Key}, s.name, "")
+	if mgr.unfinished.named(s.name) == s.made {
+		mgr.finishInBackground(s.made)
 	} else {
 		s.discard()
 	}
@@ -361,8 +361,8 @@ func (s *snapshotBuilder) awaitSources(ctx context.Context, paths []string, open
 		if err != nil {
 			return catalog.Explain(p, "open", err)
 		}
-		if err = s.c.maps.AwaitUnlocked(ctx, st.ID); err == nil && (s.locked && !s.early || st.Size%s.c.fs.PageSize() != 0) {
-			err = s.c.maps.Require(ctx, f)
+		if err = s.mgr.maps.AwaitUnlocked(ctx, st.ID); err == nil && (s.locked && !s.early || st.Size%s.mgr.fs.PageSize() != 0) {
+			err = s.mgr.maps.Require(ctx, f)
 		}
 		_ = f.Close()
 		if err != nil {
@@ -370,4 +370,48 @@ func (s *snapshotBuilder) awaitSources(ctx context.Context, paths []string, open
 		}
 	}
 	return nil
+}
+
+// CopySnapshot makes a snapshot named to with the images that the snapshot from has. It pauses no
+// I/O.
+func (mgr *Manager) CopySnapshot(ctx context.Context, m protocol.Meta, from, to string) error {
+	if err := protocol.CheckSnapshotName(from); err != nil {
+		return err
+	}
+	s := &snapshotBuilder{mgr: mgr, m: m, name: to, early: mgr.answersEarly(), copies: true}
+	return mgr.vol.ChangeSnapshot(ctx, m, to, "copy of "+from, func() error {
+		if made, err := s.prepare(ctx); made || err != nil {
+			return err
+		}
+		if original := mgr.unfinished.named(from); original != nil {
+			return mgr.vol.RepeatAfter(func() error { return mgr.finishSnapshot(ctx, original) })
+		}
+		all, err := mgr.vol.Snapshots.ListWhole(from)
+		if err != nil {
+			return err
+		}
+		var paths []string
+		for _, one := range all {
+			paths, s.taken = append(paths, one.Path), time.Unix(0, one.Taken)
+		}
+		original := func(p string) (*os.File, protocol.Stat, error) {
+			f, st, err := mgr.vol.Snapshots.OpenImage(from, p)
+			if err != nil {
+				return nil, st, err
+			}
+			isStub, err := mgr.vol.Chains.IsStub(f)
+			if !isStub && err == nil {
+				err = errors.Join(reflink.CheckComplete(f), catalog.CheckVerified(f))
+			}
+			if err != nil {
+				return nil, st, errors.Join(err, f.Close())
+			}
+			return f, st, nil
+		}
+		if err := s.take(ctx, paths, original); err != nil {
+			return err
+		}
+		protocol.ReportLongWork(ctx)
+		return s.conclude()
+	})
 }

@@ -1,8 +1,9 @@
-package coordinator
+package snapshot
 
 import (
 	"context"
 	"errors"
+	"iter"
 	"os"
 	"slices"
 	"sync"
@@ -15,9 +16,9 @@ import (
 )
 
 const (
-	// maxUnfinished bounds the unfinished snapshots of a volume, and so the clones that one write
+	// MaxUnfinished bounds the unfinished snapshots of a volume, and so the clones that one write
 	// serves. A further snapshot waits for the oldest.
-	maxUnfinished = 16
+	MaxUnfinished = 16
 	// stallRetry is the delay before another try at a snapshot that could not be finished.
 	stallRetry = time.Second
 	// stallOver is how long a try must last for its snapshot to count as getting on again.
@@ -131,69 +132,87 @@ func (s *unfinishedSnapshot) shareAll(ctx context.Context, finish func(*reflink.
 }
 
 // finishSnapshot finishes s, unless it is deleted first. It may run on several goroutines.
-func (c *Coordinator) finishSnapshot(ctx context.Context, s *unfinishedSnapshot) error {
-	if err := c.term.AwaitBarrier(ctx); err != nil {
+func (mgr *Manager) finishSnapshot(ctx context.Context, s *unfinishedSnapshot) error {
+	if err := mgr.term.AwaitBarrier(ctx); err != nil {
 		return err
 	}
 	if err := s.shareAll(ctx, (*reflink.Clone).FinishWhenWarm); err != nil {
 		return err
 	}
-	c.vol.NamesMu.Lock()
-	defer c.vol.NamesMu.Unlock()
-	return c.publishSnapshot(s)
+	mgr.vol.NamesMu.Lock()
+	defer mgr.vol.NamesMu.Unlock()
+	return mgr.publishSnapshot(s)
 }
 
 // publishSnapshot ends a snapshot whose clones are finished. The caller holds NamesMu.
-func (c *Coordinator) publishSnapshot(s *unfinishedSnapshot) error {
-	if c.unfinished.named(s.name) != s {
+func (mgr *Manager) publishSnapshot(s *unfinishedSnapshot) error {
+	if mgr.unfinished.named(s.name) != s {
 		return nil
 	}
-	c.fs.CrashPoint("shared")
-	if err := c.vol.Snapshots.Publish(s.name, s.hasStubs); err != nil {
+	mgr.fs.CrashPoint("shared")
+	if err := mgr.vol.Snapshots.Publish(s.name, s.hasStubs); err != nil {
 		return err
 	}
-	c.unfinished.remove(s)
+	mgr.unfinished.remove(s)
 	s.close()
-	c.opts.Log.Debug("snapshot finished", "name", s.name)
+	mgr.vol.Log.Debug("snapshot finished", "name", s.name)
 	return nil
 }
 
-func (c *Coordinator) finishInBackground(s *unfinishedSnapshot) {
-	c.term.Go(func() { c.keepFinishing(s, c.opts.finishDelay) })
+func (mgr *Manager) finishInBackground(s *unfinishedSnapshot) {
+	mgr.term.Go(func() { mgr.keepFinishing(s, mgr.opts.FinishDelay) })
+}
+
+// FinishAll has the background finish all unfinished snapshots, after delay.
+func (mgr *Manager) FinishAll(delay time.Duration) {
+	for _, s := range mgr.unfinished.all() {
+		mgr.term.Go(func() { mgr.keepFinishing(s, delay) })
+	}
+}
+
+// Unfinished returns the clones of each unfinished snapshot, oldest first. It only reads memory.
+func (mgr *Manager) Unfinished() iter.Seq2[string, []*reflink.Clone] {
+	return func(yield func(string, []*reflink.Clone) bool) {
+		for _, s := range mgr.unfinished.all() {
+			if !yield(s.name, s.clones) {
+				return
+			}
+		}
+	}
 }
 
 // keepFinishing tries to finish s, after delay, until that is done or the term ends.
-func (c *Coordinator) keepFinishing(s *unfinishedSnapshot, delay time.Duration) {
-	for ctx := c.term.Ctx; clock.Sleep(ctx, delay) == nil; delay = stallRetry {
-		err := c.tryFinishing(ctx, s)
-		if err == nil || ctx.Err() != nil || c.term.IsDown() {
+func (mgr *Manager) keepFinishing(s *unfinishedSnapshot, delay time.Duration) {
+	for ctx := mgr.term.Ctx; clock.Sleep(ctx, delay) == nil; delay = stallRetry {
+		err := mgr.tryFinishing(ctx, s)
+		if err == nil || ctx.Err() != nil || mgr.term.IsDown() {
 			return
 		}
-		if c.term.FailIfFatal(err) {
+		if mgr.term.FailIfFatal(err) {
 			return
 		}
 	}
 }
 
 // tryFinishing is finishSnapshot, and records whether s is stalled.
-func (c *Coordinator) tryFinishing(ctx context.Context, s *unfinishedSnapshot) error {
-	gettingOn := time.AfterFunc(stallOver, func() { c.unfinished.setStalled(s, nil) })
-	err := c.finishSnapshot(ctx, s)
+func (mgr *Manager) tryFinishing(ctx context.Context, s *unfinishedSnapshot) error {
+	gettingOn := time.AfterFunc(stallOver, func() { mgr.unfinished.setStalled(s, nil) })
+	err := mgr.finishSnapshot(ctx, s)
 	gettingOn.Stop()
-	if err == nil || c.term.CheckActive(ctx) != nil {
+	if err == nil || mgr.term.CheckActive(ctx) != nil {
 		return err
 	}
-	if !c.unfinished.setStalled(s, err) {
-		c.opts.Log.Warn("snapshot not finished; trying again", "name", s.name, "err", err)
+	if !mgr.unfinished.setStalled(s, err) {
+		mgr.vol.Log.Warn("snapshot not finished; trying again", "name", s.name, "err", err)
 	}
 	return err
 }
 
 // StalledSnapshots returns why snapshots do not get on, by their names. It only reads memory.
-func (c *Coordinator) StalledSnapshots() map[string]string {
+func (mgr *Manager) StalledSnapshots() map[string]string {
 	stalled := map[string]string{}
-	for _, name := range c.unfinished.names() {
-		if why := c.unfinished.whyStalled(name); why != "" {
+	for _, name := range mgr.unfinished.names() {
+		if why := mgr.unfinished.whyStalled(name); why != "" {
 			stalled[name] = why
 		}
 	}
@@ -202,15 +221,15 @@ func (c *Coordinator) StalledSnapshots() map[string]string {
 
 // AwaitSnapshots finishes the snapshots that are unfinished now. It fails if one is stalled, but
 // only after it has tried all.
-func (c *Coordinator) AwaitSnapshots(ctx context.Context) (err error) {
-	if err := c.term.Enter(); err != nil {
+func (mgr *Manager) AwaitSnapshots(ctx context.Context) (err error) {
+	if err := mgr.term.Enter(); err != nil {
 		return err
 	}
-	defer c.term.Exit(&err)
-	for _, s := range c.unfinished.all() {
-		if failure := c.tryFinishing(ctx, s); failure != nil {
+	defer mgr.term.Exit(&err)
+	for _, s := range mgr.unfinished.all() {
+		if failure := mgr.tryFinishing(ctx, s); failure != nil {
 			err = errors.Join(err, catalog.ExplainOf("snapshot "+s.name, "finish", failure))
-			if c.term.CheckActive(ctx) != nil {
+			if mgr.term.CheckActive(ctx) != nil {
 				break
 			}
 		}
@@ -220,31 +239,31 @@ func (c *Coordinator) AwaitSnapshots(ctx context.Context) (err error) {
 
 // removeSnapshot deletes the image p of a snapshot, or all of it. A clone is stopped only once its
 // target is gone, since a successor would finish it. The caller holds NamesMu.
-func (c *Coordinator) removeSnapshot(m protocol.Meta, name, p string) error {
-	err := c.vol.Snapshots.Remove(m, name, p)
-	s := c.unfinished.named(name)
+func (mgr *Manager) removeSnapshot(m protocol.Meta, name, p string) error {
+	err := mgr.vol.Snapshots.Remove(m, name, p)
+	s := mgr.unfinished.named(name)
 	if s == nil {
 		return err
 	}
-	rest, listErr := c.vol.Snapshots.List(name)
+	rest, listErr := mgr.vol.Snapshots.List(name)
 	gone := errors.Is(listErr, os.ErrNotExist)
 	if listErr != nil && !gone {
 		return errors.Join(err, listErr)
 	}
 	for _, k := range s.clones {
 		if !slices.ContainsFunc(rest, func(kept protocol.Snapshot) bool { return kept.ID == k.Into }) {
-			c.abandonClone(k)
+			mgr.abandonClone(k)
 		}
 	}
 	if gone {
-		c.unfinished.remove(s)
+		mgr.unfinished.remove(s)
 	}
 	return err
 }
 
 // abandonClone stops a clone whose target no snapshot has. Its image gets its blocks back for writing.
-func (c *Coordinator) abandonClone(k *reflink.Clone) {
+func (mgr *Manager) abandonClone(k *reflink.Clone) {
 	k.Close()
-	_ = c.vol.Snapshots.ReleaseSource(k.Into) // else the next mount does
-	c.unshare.recheckFile(k.From)
+	_ = mgr.vol.Snapshots.ReleaseSource(k.Into) // else the next mount does
+	mgr.host.RecheckFile(k.From)
 }

@@ -1,4 +1,4 @@
-package coordinator
+package snapshot
 
 import (
 	"context"
@@ -12,13 +12,15 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/coordinator/internal/catalog"
+	"lunar/datapath/coordinator/internal/chain"
 	"lunar/datapath/coordinator/internal/effect"
 	"lunar/datapath/coordinator/internal/reflink"
+	"lunar/datapath/filesystem"
 	"lunar/datapath/protocol"
 )
 
-// maxQuiesce bounds how long a snapshot pauses the I/O of its images before it gives up.
-const maxQuiesce = 10 * time.Second
+// MaxQuiesce bounds how long a snapshot pauses the I/O of its images before it gives up.
+const MaxQuiesce = 10 * time.Second
 
 // maxResumeWait bounds how long a snapshot that has its instant keeps the namespace locked for the
 // layouts of its images, which take longer the more extents they have.
@@ -26,30 +28,26 @@ const maxResumeWait = 10 * time.Millisecond
 
 // heldImage is an open image with its clones or points, one for each name that it has in the snapshot.
 type heldImage struct {
-	im     *image
+	im     Image
 	clones []*reflink.Clone
-	points []*pendingPoint
+	points []*chain.Pending
 }
 
 // awaitChanges returns nil if none of the images at paths is being changed, as by an UNMAP of all of it.
 // Else it waits for that as RepeatAfter does, but only once, since changes may never cease.
 func (s *snapshotBuilder) awaitChanges(ctx context.Context, paths []string) error {
-	busy := slices.DeleteFunc(s.c.images.all(), func(im *image) bool {
-		im.mu.Lock()
-		defer im.mu.Unlock()
-		return !im.table.Changing() || !slices.Contains(paths, im.path)
-	})
+	busy := s.mgr.host.Changing(paths)
 	if s.waited || len(busy) == 0 {
 		return nil
 	}
 	s.waited = true
-	return s.c.vol.RepeatAfter(func() error {
-		ctx, cancel := context.WithTimeout(ctx, maxQuiesce)
+	return s.mgr.vol.RepeatAfter(func() error {
+		ctx, cancel := context.WithTimeout(ctx, MaxQuiesce)
 		defer cancel()
 		for _, im := range busy {
-			err := im.withShared(ctx, protocol.Everywhere, func() error { return nil })
-			if err != nil && !errors.Is(err, ErrNotFound) { // closed meanwhile
-				return catalog.Explain(im.name(), "hold", err)
+			err := im.AwaitChanges(ctx)
+			if err != nil && !errors.Is(err, filesystem.ErrNotFound) { // closed meanwhile
+				return catalog.Explain(im.Name(), "hold", err)
 			}
 		}
 		return nil
@@ -61,8 +59,8 @@ func (s *snapshotBuilder) awaitChanges(ctx context.Context, paths []string) erro
 func (s *snapshotBuilder) startClones(ctx context.Context) error {
 	var open []*heldImage
 	held := func(id protocol.ImageID) *heldImage {
-		im := s.c.images.find(id)
-		if im == nil || im.readOnly {
+		im := s.mgr.host.Writable(id)
+		if im == nil {
 			return nil
 		}
 		i := slices.IndexFunc(open, func(h *heldImage) bool { return h.im == im })
@@ -81,7 +79,7 @@ func (s *snapshotBuilder) startClones(ctx context.Context) error {
 	}
 	for _, p := range s.points {
 		if h := held(p.source.ID); h != nil {
-			h.points = append(h.points, p)
+			h.points = append(h.points, p.Pending)
 		} else {
 			p.Start(p.source.Size)
 		}
@@ -101,10 +99,9 @@ func (s *snapshotBuilder) startClones(ctx context.Context) error {
 // back only a subset of their rights, and a crash discards the snapshot, which has no name yet.
 func (s *snapshotBuilder) quiesce(ctx context.Context, open []*heldImage) error {
 	if len(open) > 1 { // a copy holds one image while it waits for another
-		s.c.multiImageMu.Lock()
-		defer s.c.multiImageMu.Unlock()
+		defer s.mgr.host.ExcludeCopies()()
 	}
-	ctx, cancel := context.WithTimeout(ctx, maxQuiesce)
+	ctx, cancel := context.WithTimeout(ctx, MaxQuiesce)
 	defer cancel()
 	h := newQuiesceGroup(len(open))
 	began := time.Now()
@@ -112,7 +109,7 @@ func (s *snapshotBuilder) quiesce(ctx context.Context, open []*heldImage) error 
 	for _, m := range open {
 		all.Go(func() { h.abort(m.startClones(ctx, h)) })
 	}
-	s.c.term.Go(func() {
+	s.mgr.term.Go(func() {
 		all.Wait()
 		h.paused = time.Since(began)
 		close(h.resumed)
@@ -137,12 +134,12 @@ func (s *snapshotBuilder) quiesce(ctx context.Context, open []*heldImage) error 
 // awaitResume waits without NamesMu for the images that quiesce has left paused, and corrects the
 // snapshot's record of the pause.
 func (s *snapshotBuilder) awaitResume() {
-	c, h := s.c, s.resuming
+	mgr, h := s.mgr, s.resuming
 	if h == nil {
 		return
 	}
-	_ = c.vol.WithoutNames(func() error { <-h.resumed; return nil })
-	if c.vol.Snapshots.CorrectHold(s.name, s.set, s.taken, h.paused) == nil {
+	_ = mgr.vol.WithoutNames(func() error { <-h.resumed; return nil })
+	if mgr.vol.Snapshots.CorrectHold(s.name, s.set, s.taken, h.paused) == nil {
 		s.paused = h.paused
 	}
 }
@@ -150,18 +147,18 @@ func (s *snapshotBuilder) awaitResume() {
 // startClones pauses the image's I/O until the snapshot's instant.
 func (m *heldImage) startClones(ctx context.Context, h *quiesceGroup) error {
 	arrive := func() error { return h.acquired.arrive(ctx, h) }
-	err := m.im.changeAfter(ctx, &protocol.Op{Range: protocol.Everywhere}, arrive, func() (_ effect.Kind, err error) {
+	err := m.im.ChangeAll(ctx, arrive, func() (_ effect.Kind, err error) {
 		if err := h.recalled.arrive(ctx, h); err != nil {
 			return effect.None, err
 		}
 		did := effect.Shared
 		if len(m.points) > 0 {
 			did = effect.Revoked
-			err = m.im.startPoints(m.points)
+			err = m.im.StartPoints(m.points)
 		}
 		for _, k := range m.clones {
 			if k.IsPledged() {
-				err = errors.Join(err, m.im.keepTimes())
+				err = errors.Join(err, m.im.KeepTimes())
 			}
 			err = errors.Join(err, k.Start())
 		}
@@ -170,7 +167,7 @@ func (m *heldImage) startClones(ctx context.Context, h *quiesceGroup) error {
 		}
 		return did, err
 	})
-	return catalog.Explain(m.im.name(), "hold", err)
+	return catalog.Explain(m.im.Name(), "hold", err)
 }
 
 // quiesceGroup synchronizes the images of one snapshot.
