@@ -185,7 +185,7 @@ func (im *image) writeBatch(writes []*mappingWrite) writeBatch {
 // commitBatch makes a batch durable with one call and completes each of its writes.
 func (im *image) commitBatch(b writeBatch) {
 	im.c.fs.CrashPoint("batch written")
-	err := im.c.commitClaims(im.id, im.file)
+	err := im.c.claims.Commit(im.id, im.file)
 	all := slices.Concat(b.writes, b.fills)
 	for _, w := range all {
 		if w.err == nil {

@@ -63,11 +63,7 @@ const (
 )
 
 // UncommittedClaims returns the number of claims that wait for a commit.
-func (c *Coordinator) UncommittedClaims() int {
-	c.claims.mu.Lock()
-	defer c.claims.mu.Unlock()
-	return len(c.claims.all)
-}
+func (c *Coordinator) UncommittedClaims() int { return c.claims.Len() }
 
 // WithAllocationsHeld calls fn as a user of the reserve pool, which keeps all allocations waiting.
 func (c *Coordinator) WithAllocationsHeld(fn func()) {
