@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"lunar/datapath/coordinator/internal/aio"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/uring"
@@ -17,23 +18,20 @@ import (
 // mappingWrite is a write of whole blocks to an image's file that may change its mapping: it
 // allocates, converts or unshares blocks.
 type mappingWrite struct {
-	p    []byte // aligned and on the heap; nil only commits earlier changes
-	off  int64
-	held layout.Range // what the caller holds of the image, if that is more than the write: see unit.go
-	wait changeWait
-	end  func(error) // called once, on any goroutine; nil means durable
-	done bool        // AIO wrote all of it
-	err  error
+	aio.Transfer              // without data, it only commits earlier changes
+	held         layout.Range // what the caller holds of the image, if that is more than the write: see unit.go
+	wait         changeWait
+	end          func(error) // called once, on any goroutine; nil means durable
+	err          error
 
-	submitted bool // the kernel has taken it
-	partial   bool // it was split, and a piece is written
+	partial bool // it was split, and a piece is written
 }
 
 // errPartlyWritten accompanies the error of a write of which a piece is stored.
 var errPartlyWritten = errors.New("a part is written")
 
 // data returns the range of p.
-func (w *mappingWrite) data() layout.Range { return layout.Range{Off: w.off, Len: int64(len(w.p))} }
+func (w *mappingWrite) data() layout.Range { return layout.Range{Off: w.Off, Len: int64(len(w.P))} }
 
 // blocks returns all that the write may change, with the units that it may fill.
 func (w *mappingWrite) blocks() layout.Range { return cmp.Or(w.held, w.data()) }
@@ -92,7 +90,7 @@ func (im *image) writeInTime(wait changeWait, p []byte, off int64, held layout.R
 		p = filesystem.AlignedCopy(p)
 	}
 	done := make(chan error, 1)
-	im.enqueueWrite(&mappingWrite{p: p, off: off, held: held, wait: wait, end: func(err error) { done <- err }})
+	im.enqueueWrite(&mappingWrite{P: p, Off: off, held: held, wait: wait, end: func(err error) { done <- err }})
 	return <-done
 }
 
@@ -206,36 +204,20 @@ func (im *image) finishPlainly(writes []*mappingWrite, begun bool) {
 	if !begun {
 		dropLate(writes)
 		if begun = len(writes) > 1; begun {
-			im.c.transferAll(im.fd(), iocbPwrite, writes)
+			im.c.aios.TransferAll(im.fd(), aio.Write, writes)
 		}
 	}
 	for _, w := range writes {
 		switch {
-		case w.done || len(w.p) == 0:
+		case w.Done || len(w.P) == 0:
 		case begun && w.wait.over(): // a part may be written, so it counts as failed
 			w.err = errWriteWaited
 		default: // a plain write finishes it or yields the error
-			w.err = filesystem.WriteFull(im.fd(), w.p, w.off, false)
+			w.err = filesystem.WriteFull(im.fd(), w.P, w.Off, false)
 		}
 		if w.err != nil && w.partial {
 			w.err = fmt.Errorf("%w: %w", errPartlyWritten, w.err)
 		}
-	}
-}
-
-// transferAll reads or writes all at once, and marks those that completed in full.
-func (c *Coordinator) transferAll(fd int, opcode uint16, all []*mappingWrite) {
-	switch w := all[0]; {
-	case len(all) > 1:
-		if a, err := c.aios.get(); err == nil { // else the system is out of AIO contexts
-			a.transfer(fd, opcode, all)
-			c.aios.put(a)
-		}
-	case opcode == iocbPread:
-		n, err := unix.Pread(fd, w.p, w.off)
-		w.done = err == nil && n == len(w.p)
-	default:
-		w.submitted, w.done = true, filesystem.WriteFull(fd, w.p, w.off, false) == nil
 	}
 }
 
@@ -250,7 +232,7 @@ func (im *image) preallocate(writes []*mappingWrite) (reserved []layout.Range) {
 	l, size := im.layout, im.length&^(im.c.fs.BlockSize()-1)
 	im.mu.Unlock()
 	for _, w := range writes {
-		if e, ok := l.At(w.off); len(w.p) == 0 || !ok || e.State != layout.Hole {
+		if e, ok := l.At(w.Off); len(w.P) == 0 || !ok || e.State != layout.Hole {
 			continue
 		}
 		unit := w.blocks().Align(preallocation).Intersect(layout.Range{Len: size})
@@ -319,8 +301,8 @@ func (im *image) overlay(allocated, failed, own []layout.Extent) error {
 func mergeWrites(writes []*mappingWrite, as layout.State) (merged []layout.Extent) {
 	parts := make([]layout.Extent, 0, len(writes))
 	for _, w := range writes {
-		if (w.err == nil) == (as == layout.Written) && len(w.p) > 0 {
-			parts = append(parts, layout.Extent{FileOff: w.off, DevOff: w.off, Len: int64(len(w.p)), State: as})
+		if (w.err == nil) == (as == layout.Written) && len(w.P) > 0 {
+			parts = append(parts, layout.Extent{FileOff: w.Off, DevOff: w.Off, Len: int64(len(w.P)), State: as})
 		}
 	}
 	slices.SortFunc(parts, func(a, b layout.Extent) int { return cmp.Compare(a.FileOff, b.FileOff) })
@@ -359,8 +341,8 @@ func (im *image) refuseBelowFloor(writes []*mappingWrite) {
 	}
 	hasBlock := func(s layout.State) bool { return s == layout.Written || s == layout.Unwritten }
 	for _, w := range writes {
-		if len(w.p) > 0 && !im.currentLayout().Is(w.data(), hasBlock) {
-			w.p = nil
+		if len(w.P) > 0 && !im.currentLayout().Is(w.data(), hasBlock) {
+			w.P = nil
 			w.err = err
 		}
 	}

@@ -220,7 +220,7 @@ func (im *image) prepareTransfer(t *protocol.Transfer) *activeTransfer {
 	f.im, f.batch = im, mode == writeBatched
 	f.saving = t.Write && im.saver.Load().Needs(f.rangeOp.Range)
 	if f.batch {
-		f.write.p, f.write.off, f.write.done, f.write.err = t.Buf, t.Off, false, nil
+		f.write.P, f.write.Off, f.write.Done, f.write.err = t.Buf, t.Off, false, nil
 		f.write.held, f.write.wait, f.write.partial = f.rangeOp.Range, changeWait{limit: t.Limit}, false
 		return f
 	}
@@ -336,7 +336,7 @@ func (f *activeTransfer) finish(done bool) *protocol.Transfer {
 	}
 	f.im.releaseLocked(&f.rangeOp)
 	f.im.mu.Unlock()
-	f.im, f.carrier, f.io.Buf, f.io.File, f.write.p = nil, nil, nil, nil, nil
+	f.im, f.carrier, f.io.Buf, f.io.File, f.write.P = nil, nil, nil, nil, nil
 	f.t.Done = done
 	c.term.Leave()
 	return f.t

@@ -73,7 +73,7 @@ func TestChainSaveTakesNoBufferBeforeTheAllocationLock(t *testing.T) { // not pa
 			}
 		})
 		eventually.True(t, "the save waits for the lock", func() bool {
-			return coordinator.GoroutineIsIn("chainHost.Copy", "Mount).Allocate")
+			return coordinator.GoroutineIsIn("chainhost.(*Host).Copy", "Mount).Allocate")
 		})
 		if n := v.LentBuffers(); n != 0 {
 			t.Errorf("the save holds %d buffers", n)

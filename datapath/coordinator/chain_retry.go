@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/coordinator/internal/chain"
+	"lunar/datapath/coordinator/internal/chainhost"
 	"lunar/datapath/coordinator/internal/effect"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
@@ -37,15 +38,6 @@ func (e *saveError) Error() string {
 // Unwrap returns the cause.
 func (e *saveError) Unwrap() error { return e.err }
 
-// unreadableError is a failed read of old data.
-type unreadableError struct {
-	r layout.Range
-	error
-}
-
-// Unwrap returns the cause.
-func (e *unreadableError) Unwrap() error { return e.error }
-
 // newLayerInterval bounds the layers that failing saves add to a chain.
 const newLayerInterval = 10 * time.Second
 
@@ -60,12 +52,12 @@ func (im *image) despiteSnapshots(
 	var cloned, replaced bool
 	for err != nil {
 		failed, isSave := errors.AsType[*saveError](err)
-		unreadable, isRead := errors.AsType[*unreadableError](err)
+		unreadable, isRead := errors.AsType[*chainhost.UnreadableError](err)
 		var remedyErr error
 		switch {
 		case errors.Is(err, unix.ENOSPC) && im.shortage.MakeRoom(r.Len, steps):
 		case isSave && isRead && !cloned:
-			remedyErr = im.saveByCloning(ctx, r, unreadable.r)
+			remedyErr = im.saveByCloning(ctx, r, unreadable.Range)
 			cloned = !errors.Is(remedyErr, unix.ENOSPC)
 		case isSave && !replaced && im.c.concernsLayer(err):
 			replaced = true

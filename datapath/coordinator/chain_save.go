@@ -178,7 +178,7 @@ func (im *image) saveBatch(writes []*mappingWrite) {
 	if im.saver.Load().Obsolete() {
 		return
 	}
-	writes = slices.DeleteFunc(slices.Clone(writes), func(w *mappingWrite) bool { return len(w.p) == 0 })
+	writes = slices.DeleteFunc(slices.Clone(writes), func(w *mappingWrite) bool { return len(w.P) == 0 })
 	ranges := make([]layout.Range, len(writes))
 	for i, w := range writes {
 		ranges[i] = w.blocks()
@@ -189,7 +189,7 @@ func (im *image) saveBatch(writes []*mappingWrite) {
 	for _, w := range writes {
 		w.forgoFills()
 		if err := im.save(w.blocks()); err != nil {
-			w.p = nil
+			w.P = nil
 			w.err = err
 		}
 	}

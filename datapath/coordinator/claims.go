@@ -110,7 +110,7 @@ func (im *image) punchHole(r layout.Range) error {
 func (im *image) writeClaimed(writes []*mappingWrite, unit int64) (fills []*mappingWrite) {
 	ranges := make([]layout.Range, len(writes))
 	for i, w := range writes {
-		if len(w.p) > 0 {
+		if len(w.P) > 0 {
 			ranges[i] = w.blocks()
 		}
 	}
@@ -133,7 +133,7 @@ func (im *image) writeClaimed(writes []*mappingWrite, unit int64) (fills []*mapp
 	}
 	if err != nil {
 		for _, w := range writes {
-			w.p, w.err = nil, err
+			w.P, w.err = nil, err
 		}
 		im.claimUnits(writes, unit) // they count as unrecorded until their commit
 	}

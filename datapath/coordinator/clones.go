@@ -56,7 +56,7 @@ func (im *image) preserveAndWrite(writes []*mappingWrite, write func()) {
 			err = clones.PreserveNow(w.blocks())
 		}
 		if err != nil {
-			w.p, w.err = nil, err
+			w.P, w.err = nil, err
 		}
 	}
 	write()

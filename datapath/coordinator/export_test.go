@@ -86,7 +86,7 @@ func (k *Carrier) Queued() int {
 }
 
 // LentBuffers returns how many fill buffers are in use.
-func (c *Coordinator) LentBuffers() int { return len(c.fillBuffers.lent) }
+func (c *Coordinator) LentBuffers() int { return c.fillBuffers.Lent() }
 
 // TermEnded is closed when background work has to stop.
 func (c *Coordinator) TermEnded() <-chan struct{} { return c.term.Ctx.Done() }
@@ -159,7 +159,7 @@ func LimitLayouts(bytes int64) (kept func() bool) {
 
 // RecordFailedWrite notes a write of r as failed.
 func (c *Coordinator) RecordFailedWrite(call protocol.Call, r layout.Range) {
-	failed := &mappingWrite{p: make([]byte, r.Len), off: r.Off, err: unix.EIO}
+	failed := &mappingWrite{P: make([]byte, r.Len), Off: r.Off, err: unix.EIO}
 	c.images.find(call.Image).recordWritten([]*mappingWrite{failed}, nil)
 }
 
@@ -198,7 +198,7 @@ func ClaimAndCrash(ctx context.Context, dev *device.Device, o Options) error {
 		return err
 	}
 	c := newCoordinator(dev, m, o.withDefaults())
-	if err := c.claim.OpenChains(chainHost{c}); err != nil {
+	if err := c.claim.OpenChains(c.chainHost()); err != nil {
 		return errors.Join(err, c.Close(ctx))
 	}
 	return errors.Join(c.Shutdown(), c.Handover(ctx))

@@ -57,7 +57,7 @@ func TestFailedWriteIsNoHole(t *testing.T) {
 	near := &recordingHolder{layout: l}
 	im := &image{c: &Coordinator{}, layout: l, holders: map[protocol.HolderID]attachedHolder{1: {Holder: near, local: near}}}
 	p := filesystem.AlignedBuffer(4096)
-	im.recordWritten([]*mappingWrite{{p: p}, {p: p, off: 4096, err: unix.EIO}, {p: p, off: 8192}, {err: unix.EIO}}, nil)
+	im.recordWritten([]*mappingWrite{{P: p}, {P: p, Off: 4096, err: unix.EIO}, {P: p, Off: 8192}, {err: unix.EIO}}, nil)
 	want := []layout.Extent{{Len: 4096, State: layout.Written}, {FileOff: 4096, Len: 4096},
 		{FileOff: 8192, DevOff: 8192, Len: 4096, State: layout.Written}, {FileOff: 12288, Len: size - 12288, State: layout.Hole}}
 	if got := im.layout.Extents(); !slices.Equal(got, want) {
@@ -67,7 +67,7 @@ func TestFailedWriteIsNoHole(t *testing.T) {
 		t.Errorf("who goes by the file has %v, want %v", got, want)
 	}
 	im.c.withheld.Store(true)
-	im.recordWritten([]*mappingWrite{{p: p, off: 16384}}, nil)
+	im.recordWritten([]*mappingWrite{{P: p, Off: 16384}}, nil)
 	if e, _ := near.layout.At(16384); e.State != layout.Withheld {
 		t.Errorf("written while nothing is granted, and said to be %v", e)
 	}

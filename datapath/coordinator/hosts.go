@@ -151,3 +151,29 @@ func (h host) ExcludeCopies() (end func()) {
 	h.c.multiImageMu.Lock()
 	return h.c.multiImageMu.Unlock
 }
+
+func (h host) ChainCleaned(ctx context.Context, id protocol.ImageID) error {
+	c := h.c
+	if c.vol.Chains.Has(id) {
+		// A new layer makes each unit be saved again, which is worth it only when space is short.
+		if im := c.images.find(id); im != nil && im.saver.Load().LostItsPoint() && c.vol.Snapshots.CheckSpace() != nil {
+			return unlessClosed(im.restartSaving(ctx))
+		}
+		return nil
+	}
+	c.vol.NamesMu.Lock() // an image that was being opened has its Writer after this
+	im := c.images.find(id)
+	c.vol.NamesMu.Unlock()
+	if im != nil && im.saver.Load() != nil {
+		return unlessClosed(im.endSaving(ctx))
+	}
+	return nil
+}
+
+// unlessClosed drops the error which says that an image has been closed meanwhile.
+func unlessClosed(err error) error {
+	if errors.Is(err, ErrNotFound) {
+		return nil
+	}
+	return err
+}

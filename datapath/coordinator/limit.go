@@ -130,7 +130,7 @@ func (q *writeQueue) sweep() {
 func dropLate(writes []*mappingWrite) {
 	for _, w := range writes {
 		if w.wait.over() {
-			w.p, w.err = nil, errWriteWaited
+			w.P, w.err = nil, errWriteWaited
 		}
 	}
 }

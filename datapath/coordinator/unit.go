@@ -3,12 +3,11 @@ package coordinator
 import (
 	"context"
 	"slices"
-	"sync"
 
 	"golang.org/x/sys/unix"
 
+	"lunar/datapath/coordinator/internal/aio"
 	"lunar/datapath/coordinator/internal/effect"
-	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 )
@@ -58,8 +57,8 @@ func (im *image) writeFilling(writes []*mappingWrite, unit int64) (fills []*mapp
 	dropLate(writes)
 	units, shared := im.claimUnits(writes, unit)
 	if len(units) > 0 {
-		buf := im.c.fillBuffers.get()
-		defer im.c.fillBuffers.put(buf)
+		buf := im.c.fillBuffers.Get()
+		defer im.c.fillBuffers.Put(buf)
 		fills = im.readUnits(units, buf[:])
 		im.c.fs.CrashPoint("units read")
 		im.fills.begin(shared)
@@ -67,13 +66,13 @@ func (im *image) writeFilling(writes []*mappingWrite, unit int64) (fills []*mapp
 		im.fills.end()
 	}
 	im.finishPlainly(writes, len(fills) > 0)
-	return slices.DeleteFunc(fills, func(f *mappingWrite) bool { return !f.submitted })
+	return slices.DeleteFunc(fills, func(f *mappingWrite) bool { return !f.Submitted })
 }
 
 // hasRoomForFills reports whether all fills that can run at once fit the volume. A failed fill keeps
 // the space that it has got, which the plain write then lacks.
 func (c *Coordinator) hasRoomForFills() bool {
-	return c.fs.FreeBytes() >= maxFillBuffers*fillBufferSize
+	return c.fs.FreeBytes() >= aio.MaxBuffers*aio.BufferSize
 }
 
 // describeFailedFills ends the withholding of the failed fills of a committed batch, in the background.
@@ -116,10 +115,10 @@ func (im *image) claimUnits(writes []*mappingWrite, unit int64) (units, shared [
 	defer im.mu.Unlock()
 	blocks := layout.Range{Len: im.length &^ (im.c.fs.BlockSize() - 1)}
 	for _, w := range writes {
-		if len(w.p) == 0 {
+		if len(w.P) == 0 {
 			continue
 		}
-		for _, edge := range [...]int64{w.off, w.data().End() - 1} {
+		for _, edge := range [...]int64{w.Off, w.data().End() - 1} {
 			u := layout.Range{Off: edge &^ (unit - 1), Len: unit}.Intersect(blocks)
 			covers := func(other *mappingWrite) bool { return other.data().Contains(u) }
 			if !w.held.Contains(u) || slices.ContainsFunc(writes, covers) ||
@@ -133,7 +132,7 @@ func (im *image) claimUnits(writes []*mappingWrite, unit int64) (units, shared [
 	}
 	for _, w := range writes {
 		var r layout.Range
-		if len(w.p) > 0 {
+		if len(w.P) > 0 {
 			r = w.blocks()
 		}
 		im.unrecorded = append(im.unrecorded, r)
@@ -158,10 +157,10 @@ func (im *image) mayFill(u layout.Range) bool {
 // too, so that no neighbour depends on the layout being up to date.
 func (im *image) readUnits(units []layout.Range, buf []byte) (fills []*mappingWrite) {
 	for _, u := range units {
-		fills, buf = append(fills, &mappingWrite{p: buf[:u.Len], off: u.Off}), buf[u.Len:]
+		fills, buf = append(fills, &mappingWrite{P: buf[:u.Len], Off: u.Off}), buf[u.Len:]
 	}
-	im.c.transferAll(im.fd(), iocbPread, fills)
-	return slices.DeleteFunc(fills, func(f *mappingWrite) bool { return !f.done })
+	im.c.aios.TransferAll(im.fd(), aio.Read, fills)
+	return slices.DeleteFunc(fills, func(f *mappingWrite) bool { return !f.Done })
 }
 
 // writeMerged copies the writes into the fills, and writes those and the rest of each write. It marks
@@ -174,7 +173,7 @@ func (im *image) writeMerged(writes, fills []*mappingWrite) []*mappingWrite {
 		piecesOf[i] = w.mergeInto(fills)
 		for _, piece := range piecesOf[i] {
 			if !slices.Contains(pieces, piece) {
-				piece.submitted, piece.done = false, false
+				piece.Submitted, piece.Done = false, false
 				pieces = append(pieces, piece)
 			}
 		}
@@ -183,13 +182,13 @@ func (im *image) writeMerged(writes, fills []*mappingWrite) []*mappingWrite {
 	if len(fills) == 0 {
 		return nil
 	}
-	im.c.transferAll(im.fd(), iocbPwrite, pieces)
+	im.c.aios.TransferAll(im.fd(), aio.Write, pieces)
 	for i, w := range writes {
-		w.done = !slices.ContainsFunc(piecesOf[i], func(piece *mappingWrite) bool { return !piece.done })
-		w.partial = !w.done && slices.ContainsFunc(piecesOf[i], func(piece *mappingWrite) bool { return piece.done })
+		w.Done = !slices.ContainsFunc(piecesOf[i], func(piece *mappingWrite) bool { return !piece.Done })
+		w.partial = !w.Done && slices.ContainsFunc(piecesOf[i], func(piece *mappingWrite) bool { return piece.Done })
 	}
 	for _, f := range fills {
-		if !f.done {
+		if !f.Done {
 			f.err = unix.EIO // only that it failed counts
 		}
 	}
@@ -199,49 +198,24 @@ func (im *image) writeMerged(writes, fills []*mappingWrite) []*mappingWrite {
 // mergeInto copies w's edges into the fills that they lie in. It returns those fills, and a write of
 // what lies between them. w covers no fill entirely.
 func (w *mappingWrite) mergeInto(fills []*mappingWrite) (pieces []*mappingWrite) {
-	from, to := w.off, w.data().End()
+	from, to := w.Off, w.data().End()
 	for _, f := range fills {
 		part := w.data().Intersect(f.data())
 		if part.Len == 0 {
 			continue
 		}
-		copy(f.p[part.Off-f.off:], w.p[part.Off-w.off:][:part.Len])
-		if pieces = append(pieces, f); part.Off == w.off {
+		copy(f.P[part.Off-f.Off:], w.P[part.Off-w.Off:][:part.Len])
+		if pieces = append(pieces, f); part.Off == w.Off {
 			from = part.End()
 		} else {
 			to = part.Off
 		}
 	}
 	if from < to {
-		pieces = append(pieces, &mappingWrite{p: w.p[from-w.off : to-w.off], off: from})
+		pieces = append(pieces, &mappingWrite{P: w.P[from-w.Off : to-w.Off], Off: from})
 	}
 	return pieces
 }
 
-// Bounds of the memory for fills.
-const (
-	fillBufferSize = 4 << 20 // for one chunk of a batch
-	maxFillBuffers = 16      // in use on a volume; further writers wait
-)
-
 // writesPerChunk returns how many writes are made at once: the two edges of each fit a fill buffer.
-func writesPerChunk(unit int64) int { return int(min(aioWrites, fillBufferSize/(2*unit))) }
-
-// fillBufferPool lends buffers for fills. The garbage collector takes idle ones.
-type fillBufferPool struct {
-	lent chan struct{} // of capacity maxFillBuffers
-	idle sync.Pool
-}
-
-func (p *fillBufferPool) get() *[fillBufferSize]byte {
-	p.lent <- struct{}{}
-	if buf, ok := p.idle.Get().(*[fillBufferSize]byte); ok {
-		return buf
-	}
-	return (*[fillBufferSize]byte)(filesystem.AlignedBuffer(fillBufferSize))
-}
-
-func (p *fillBufferPool) put(buf *[fillBufferSize]byte) {
-	p.idle.Put(buf)
-	<-p.lent
-}
+func writesPerChunk(unit int64) int { return int(min(aio.MaxWrites, aio.BufferSize/(2*unit))) }

@@ -1,4 +1,4 @@
-package coordinator
+package aio
 
 import (
 	"errors"
@@ -7,11 +7,14 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"lunar/datapath/filesystem"
 )
 
+// Bounds of what is in flight.
 const (
-	aioWrites = 64            // of a batch that are made at once
-	aioDepth  = 3 * aioWrites // transfers in flight on one context: a write and the fills at its edges
+	MaxWrites = 64            // of a batch that are made at once
+	Depth     = 3 * MaxWrites // transfers in flight on one context: a write and the fills at its edges
 )
 
 // struct iocb and struct io_event of linux/aio_abi.h, little endian.
@@ -33,24 +36,38 @@ type ioEvent struct {
 	res, res2 int64
 }
 
+// The operations.
 const (
-	iocbPread  = 0 // IOCB_CMD_PREAD
-	iocbPwrite = 1 // IOCB_CMD_PWRITE
+	Read  = 0 // IOCB_CMD_PREAD
+	Write = 1 // IOCB_CMD_PWRITE
 )
+
+// Transfer is one read or write.
+type Transfer struct {
+	P         []byte // aligned and on the heap
+	Off       int64
+	Submitted bool // the kernel has taken it
+	Done      bool // all of it was transferred
+}
+
+func (t *Transfer) io() *Transfer { return t }
+
+// Request is a Transfer, or a struct that embeds one.
+type Request interface{ io() *Transfer }
 
 // aioContext is a context of the kernel's native AIO, used for writes that change a mapping. XFS
 // starts these one after the other inside io_submit(2), whereas io_uring would hand each to a
 // thread of its own.
 type aioContext struct {
 	id     uintptr
-	blocks [aioDepth]iocb
-	list   [aioDepth]*iocb
-	events [aioDepth]ioEvent
+	blocks [Depth]iocb
+	list   [Depth]*iocb
+	events [Depth]ioEvent
 }
 
 func newAIOContext() (*aioContext, error) {
 	a := &aioContext{}
-	if _, _, errno := unix.Syscall(unix.SYS_IO_SETUP, aioDepth, uintptr(unsafe.Pointer(&a.id)), 0); errno != 0 {
+	if _, _, errno := unix.Syscall(unix.SYS_IO_SETUP, Depth, uintptr(unsafe.Pointer(&a.id)), 0); errno != 0 {
 		return nil, fmt.Errorf("io_setup: %w", errno)
 	}
 	for i := range a.list {
@@ -68,14 +85,15 @@ func (a *aioContext) close() error {
 
 // transfer submits at most aioDepth reads or writes, waits for all, and marks those that completed in
 // full. The buffers are on the heap, so their addresses do not change.
-func (a *aioContext) transfer(fd int, opcode uint16, writes []*mappingWrite) {
-	for i, w := range writes {
+func (a *aioContext) transfer[R Request](fd int, opcode uint16, writes []R) {
+	for i, r := range writes {
+		w := r.io()
 		a.blocks[i] = iocb{data: uint64(i), opcode: opcode, fd: uint32(fd),
-			buf: uint64(uintptr(unsafe.Pointer(unsafe.SliceData(w.p)))), bytes: uint64(len(w.p)), offset: w.off}
+			buf: uint64(uintptr(unsafe.Pointer(unsafe.SliceData(w.P)))), bytes: uint64(len(w.P)), offset: w.Off}
 	}
 	begun := a.submit(len(writes))
 	for _, w := range writes[:begun] {
-		w.submitted = true
+		w.io().Submitted = true
 	}
 	for ended := 0; ended < begun; {
 		left := uintptr(begun - ended)
@@ -84,8 +102,8 @@ func (a *aioContext) transfer(fd int, opcode uint16, writes []*mappingWrite) {
 			continue
 		}
 		for _, e := range a.events[:n] {
-			w := writes[e.data]
-			w.done = e.res == int64(len(w.p))
+			w := writes[e.data].io()
+			w.Done = e.res == int64(len(w.P))
 		}
 		ended += int(n)
 	}
@@ -106,13 +124,13 @@ func (a *aioContext) submit(n int) (begun int) {
 	return begun
 }
 
-// aioPool holds idle contexts. It grows to the number that were in use at once.
-type aioPool struct {
+// Pool holds idle contexts. It grows to the number that were in use at once.
+type Pool struct {
 	mu   sync.Mutex // guards free
 	free []*aioContext
 }
 
-func (p *aioPool) get() (*aioContext, error) {
+func (p *Pool) get() (*aioContext, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	n := len(p.free)
@@ -124,14 +142,14 @@ func (p *aioPool) get() (*aioContext, error) {
 	return a, nil
 }
 
-func (p *aioPool) put(a *aioContext) {
+func (p *Pool) put(a *aioContext) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.free = append(p.free, a)
 }
 
-// close destroys all contexts. None may be in use.
-func (p *aioPool) close() error {
+// Close destroys all contexts. None may be in use.
+func (p *Pool) Close() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	var errs []error
@@ -140,4 +158,20 @@ func (p *aioPool) close() error {
 	}
 	p.free = nil
 	return errors.Join(errs...)
+}
+
+// TransferAll reads or writes all at once, and marks those that completed in full.
+func (p *Pool) TransferAll[R Request](fd int, opcode uint16, all []R) {
+	switch w := all[0].io(); {
+	case len(all) > 1:
+		if a, err := p.get(); err == nil { // else the system is out of AIO contexts
+			a.transfer(fd, opcode, all)
+			p.put(a)
+		}
+	case opcode == Read:
+		n, err := unix.Pread(fd, w.P, w.Off)
+		w.Done = err == nil && n == len(w.P)
+	default:
+		w.Submitted, w.Done = true, filesystem.WriteFull(fd, w.P, w.Off, false) == nil
+	}
 }
