@@ -42,4 +42,4 @@ func (c *Coordinator) CheckDefragmentDue(ctx context.Context, path string) (err 
 func (c *Coordinator) RunningMapReads() int { return c.maps.Running() }
 
 // LimitedLayoutMemory returns the bytes that count towards MaxLayoutMemory.
-func LimitedLayoutMemory() int64 { return nodeBudget.layouts.Load() }
+func LimitedLayoutMemory() int64 { return nodeBudget.Layouts() }

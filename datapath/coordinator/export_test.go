@@ -140,7 +140,7 @@ func (c *Coordinator) AccountedMemory(call protocol.Call) int64 {
 	im := c.images.find(call.Image)
 	im.mu.Lock()
 	defer im.mu.Unlock()
-	return im.account.all.Load()
+	return im.account.Total()
 }
 
 // ForgetLayout forgets the regions of r, as if the layouts had reached their limit.
@@ -153,8 +153,8 @@ func (c *Coordinator) ForgetLayout(call protocol.Call, r layout.Range) {
 
 // LimitLayouts sets the limit for all layouts of the process, and returns a function that reports whether they keep it.
 func LimitLayouts(bytes int64) (kept func() bool) {
-	nodeBudget.limit.Store(bytes)
-	return func() bool { return nodeBudget.layouts.Load() <= bytes }
+	nodeBudget.SetLimit(bytes)
+	return func() bool { return nodeBudget.Layouts() <= bytes }
 }
 
 // RecordFailedWrite notes a write of r as failed.

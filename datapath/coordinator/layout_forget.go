@@ -2,10 +2,13 @@ package coordinator
 
 import (
 	"context"
+	"os"
+	"strconv"
 	"time"
 
 	"lunar/datapath/coordinator/internal/effect"
 	"lunar/datapath/coordinator/internal/extent"
+	"lunar/datapath/coordinator/internal/layoutmem"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
@@ -190,4 +193,30 @@ func (im *image) readWholeLayout() (*layout.Layout, error) {
 	im.mu.Lock()
 	defer im.mu.Unlock()
 	return layout.New(layout.Sectors(size), im.fork.spare.Restrict(extents))
+}
+
+// MaxLayoutMemory limits the layouts of all coordinators of the process, in bytes.
+const MaxLayoutMemory = 24 << 20
+
+var nodeBudget = layoutmem.New(layoutLimit(), settleTime)
+
+func layoutLimit() int64 {
+	if n, err := strconv.ParseInt(os.Getenv("LUNAR_LAYOUT_MEMORY"), 10, 64); invariants && err == nil {
+		return n // lets tests reach the limit with small images
+	}
+	return MaxLayoutMemory
+}
+
+// LayoutMemory returns the bytes that the coordinators of this process use for the layouts of open images.
+func LayoutMemory() int64 { return nodeBudget.Total() }
+
+// accountLayout follows a change of the layout or of the grants. The caller holds mu.
+func (im *image) accountLayout() {
+	if im.account == nil {
+		im.account = nodeBudget.Open(im, (*image).forgetWindow)
+	}
+	own := im.layout.Memory()
+	all := own + im.table.Memory() + im.fork.spare.Memory() + im.load.left.Memory() + im.forgetting.uncertain.Memory() +
+		im.saver.Load().Memory()
+	nodeBudget.Record(im.account, own, all)
 }

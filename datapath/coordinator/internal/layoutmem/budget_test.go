@@ -1,4 +1,4 @@
-package coordinator
+package layoutmem
 
 import (
 	"testing"
@@ -8,9 +8,10 @@ import (
 
 // A region that a write has described again must be granted before the next trim, unless memory is really short.
 func TestPauseBetweenTrims(t *testing.T) {
+	const settleTime = 500 * time.Millisecond
 	synctest.Test(t, func(t *testing.T) {
 		timeOfTrim := func(excess int64) time.Duration {
-			b, began := newLayoutBudget(), time.Now()
+			b, began := New(1<<20, settleTime), time.Now()
 			b.layouts.Store(b.limit.Load() + excess)
 			b.trim()
 			return time.Since(began)
