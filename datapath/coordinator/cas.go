@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"lunar/datapath/coordinator/internal/effect"
+	"lunar/datapath/coordinator/internal/term"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
@@ -26,24 +27,24 @@ import (
 func (c *Coordinator) CompareAndWrite(
 	ctx context.Context, call protocol.Call, expect, data []byte, off int64, fua bool,
 ) (miscompare int, err error) {
-	t, again, err := c.cas.begin(ctx, c.term, call)
+	t, again, err := c.term.BeginCAS(ctx, call)
 	switch {
 	case err != nil:
 		return -1, fmt.Errorf("compare and write: %w", err)
 	case again:
-		return t.miscompare, t.err
+		return t.Miscompare, t.Err
 	}
-	t.miscompare, t.err = c.compareAndWrite(ctx, t, call, expect, data, off, fua)
+	t.Miscompare, t.Err = c.compareAndWrite(ctx, t, call, expect, data, off, fua)
 	// the blocks may hold all or part of the data
-	if t.decided && t.err != nil && (t.partial || !errors.Is(t.err, ErrNoSpace)) {
-		t.err = fmt.Errorf("%w: %s", protocol.ErrOutcome, t.err.Error())
+	if t.Decided && t.Err != nil && (t.Partial || !errors.Is(t.Err, ErrNoSpace)) {
+		t.Err = fmt.Errorf("%w: %s", protocol.ErrOutcome, t.Err.Error())
 	}
-	close(t.done)
-	return t.miscompare, t.err
+	t.Finish()
+	return t.Miscompare, t.Err
 }
 
 func (c *Coordinator) compareAndWrite(
-	ctx context.Context, t *casResult, call protocol.Call, expect, data []byte, off int64, fua bool,
+	ctx context.Context, t *term.CASResult, call protocol.Call, expect, data []byte, off int64, fua bool,
 ) (miscompare int, err error) {
 	im, err := c.enterIO(ctx, call)
 	if err != nil {
@@ -60,10 +61,10 @@ func (c *Coordinator) compareAndWrite(
 	miscompare = -1
 	remote := call.Once.Node != ""
 	err = im.despiteSnapshots(ctx, r, remote, func(ctx context.Context) error {
-		if t.partial { // the earlier try has changed what would be compared
+		if t.Partial { // the earlier try has changed what would be compared
 			return errPartlyWritten
 		}
-		t.decided = false
+		t.Decided = false
 		around, held := im.pageRange(r), im.pageRange(im.rangeToHold(r))
 		return im.changeInTime(ctx, remote, held, func() (effect.Kind, error) {
 			at, did, err := im.compareAndWrite(t, expect, data, r, held, fua)
@@ -79,18 +80,18 @@ func (c *Coordinator) compareAndWrite(
 }
 
 func (im *image) compareAndWrite(
-	t *casResult, expect, data []byte, r, held layout.Range, fua bool,
+	t *term.CASResult, expect, data []byte, r, held layout.Range, fua bool,
 ) (int, effect.Kind, error) {
 	present := filesystem.AlignedBuffer(len(expect))
 	if err := im.pread(present, r.Off); err != nil {
 		return -1, effect.None, err
 	}
-	t.decided = true
+	t.Decided = true
 	if at := firstDifference(present, expect); at >= 0 {
 		return at, effect.None, nil
 	}
 	did, err := im.writeExclusive(data, r, held, fua)
-	t.partial = errors.Is(err, errPartlyWritten)
+	t.Partial = errors.Is(err, errPartlyWritten)
 	return -1, did, err
 }
 

@@ -4,6 +4,7 @@
 //   - term.go: calls, background work and the barrier
 //   - nodes.go, fence.go: the nodes' processes, and the fencing of silent ones
 //   - locks.go: file locks
+//   - cas_results.go: the results of COMPARE AND WRITE, which runs once in a term
 //   - stalls.go: passing stalled writes on to all nodes, under the rules of protocol/stall.go
 //   - failure.go: errors that end the term
 //

@@ -47,6 +47,7 @@ type Term struct {
 	background sync.WaitGroup // goroutines that end with Ctx
 	fencer     nodeFencer
 	stalls     stallExchange
+	cas        casResults
 
 	handingOver atomic.Bool // see AnnounceHandover
 	down        atomic.Bool // after Shutdown
