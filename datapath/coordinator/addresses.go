@@ -33,6 +33,8 @@ var addressMemory atomic.Int64
 
 // addressCache has the addresses of an image's blocks. Changes need image.mu.
 type addressCache struct {
+	im *image
+
 	known      atomic.Pointer[layout.Layout] // unknown regions are Withheld; nil if all are
 	generation atomic.Uint64                 // counts the times that addresses were forgotten
 	looking    atomic.Bool                   // a lookup, or the pause after it, is running
@@ -78,7 +80,7 @@ func (l *laneFile) Locate(r layout.Range) (e layout.Extent, generation uint64) {
 		e, _ = known.At(r.Off)
 	}
 	if e.State == layout.Withheld && !a.looking.Load() {
-		l.im.startLookup(r.Off)
+		l.im.addresses.startLookup(r.Off)
 	}
 	return e.Clip(r.Off, r.End()), generation
 }
@@ -90,51 +92,51 @@ func (l *laneFile) StillLocated(generation uint64) bool {
 
 // startLookup looks up the addresses from off to the end of its window. The files of snapshots and of unfinished clones
 // are left out, because operations on other images change them.
-func (im *image) startLookup(off int64) {
-	t := im.c.term
-	if !im.addresses.looking.CompareAndSwap(false, true) || im.readOnly || im.filledBy != nil || t.Enter() != nil {
+func (a *addressCache) startLookup(off int64) {
+	t := a.im.c.term
+	if !a.looking.CompareAndSwap(false, true) || a.im.readOnly || a.im.filledBy != nil || t.Enter() != nil {
 		return
 	}
 	defer t.Leave()
 	t.Go(func() {
 		start := off &^ (protocol.Region - 1)
-		_ = clock.Sleep(t.Ctx, im.lookUp(layout.Range{Off: start, Len: grantWindow - start%grantWindow}))
-		im.addresses.looking.Store(false)
+		_ = clock.Sleep(t.Ctx, a.lookUp(layout.Range{Off: start, Len: grantWindow - start%grantWindow}))
+		a.looking.Store(false)
 	})
 }
 
 // lookUp looks up the front of window, and returns the pause before the next lookup. After an error the reads go on
 // using the file.
-func (im *image) lookUp(window layout.Range) (pause time.Duration) {
+func (a *addressCache) lookUp(window layout.Range) (pause time.Duration) {
 	began := time.Now()
-	im.mu.Lock()
-	due := im.isLocatable(window.Off, began) && !im.writes.timer.HasStalled() && !im.cold.Load()
+	a.im.mu.Lock()
+	due := a.isLocatable(window.Off, began) && !a.im.writes.timer.HasStalled() && !a.im.warmer.cold.Load()
 	isFull := addressMemory.Load() >= maxAddressMemory
 	if isFull { // so that the images which are being read share the memory in turn
-		im.addresses.forget(protocol.Everywhere)
+		a.forget(protocol.Everywhere)
 	}
-	im.mu.Unlock()
+	a.im.mu.Unlock()
 	if isFull {
 		return fullPause
 	}
 	if due {
-		ctx, cancel := context.WithTimeout(im.c.term.Ctx, protocol.StallAge)
+		ctx, cancel := context.WithTimeout(a.im.c.term.Ctx, protocol.StallAge)
 		defer cancel()
-		_ = im.freezeMapping(ctx, window, func() error { return im.storeAddresses(window) })
+		_ = a.im.locks.freezeMapping(ctx, window, func() error { return a.storeAddresses(window) })
 	}
 	return min(max(lookupPauseFactor*time.Since(began), minLookupPause), fullPause)
 }
 
 // isLocatable reports whether a region has settled, and has no range that has failed or is not loaded. The caller holds
-// mu.
-func (im *image) isLocatable(region int64, now time.Time) bool {
+// image.mu.
+func (a *addressCache) isLocatable(region int64, now time.Time) bool {
 	isKnown := func(s layout.State) bool { return s != layout.Withheld }
-	return im.regions.settled(region, now) && im.layout.Is(layout.Range{Off: region, Len: protocol.Region}, isKnown)
+	return a.im.remote.regions.settled(region, now) && a.im.layout.Is(layout.Range{Off: region, Len: protocol.Region}, isKnown)
 }
 
 // storeAddresses reads the addresses of whole regions at the start of a frozen window.
-func (im *image) storeAddresses(window layout.Range) error {
-	extents, front, err := filesystem.FirstExtents(im.file, window, maxFrozenExtents)
+func (a *addressCache) storeAddresses(window layout.Range) error {
+	extents, front, err := filesystem.FirstExtents(a.im.file, window, maxFrozenExtents)
 	if err != nil {
 		return err
 	}
@@ -143,9 +145,9 @@ func (im *image) storeAddresses(window layout.Range) error {
 	if err != nil {
 		return err
 	}
-	im.mu.Lock()
-	defer im.mu.Unlock()
-	known := im.addresses.known.Load()
+	a.im.mu.Lock()
+	defer a.im.mu.Unlock()
+	known := a.known.Load()
 	if known == nil {
 		known = found.Withhold(protocol.Everywhere)
 	}
@@ -154,14 +156,14 @@ func (im *image) storeAddresses(window layout.Range) error {
 	}
 	var unknown []layout.Range
 	for at, now := front.Off, time.Now(); at < front.End(); at += protocol.Region {
-		if !im.isLocatable(at, now) {
+		if !a.isLocatable(at, now) {
 			unknown = layout.AppendRange(unknown, layout.Range{Off: at, Len: protocol.Region})
 		}
 	}
 	for _, r := range unknown {
-		im.addresses.forget(r) // a later change finds the range withheld, and would not warn a read that is under way
+		a.forget(r) // a later change finds the range withheld, and would not warn a read that is under way
 		known = known.Withhold(r)
 	}
-	im.addresses.store(known)
+	a.store(known)
 	return nil
 }

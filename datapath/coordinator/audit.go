@@ -19,66 +19,72 @@ const (
 	auditExtents = 1024        // read in one check
 )
 
-// auditGrant notes extents that the remote holders have been sent for r. The caller holds mu.
-func (im *image) auditGrant(r layout.Range, extents []layout.Extent) {
-	if !invariants || !im.hasRemoteHolder() {
+// auditor checks one image.
+type auditor struct {
+	im      *image
+	granted *layout.Layout // what the remote holders have; may be nil; guarded by image.mu
+}
+
+// noteGrant notes extents that the remote holders have been sent for r. The caller holds mu.
+func (au *auditor) noteGrant(r layout.Range, extents []layout.Extent) {
+	if !invariants || !au.hasRemoteHolder() {
 		return
 	}
-	if im.audited == nil {
-		im.audited, _ = layout.New(layout.MaxSize, []layout.Extent{{Len: layout.MaxSize}}) // all withheld
+	if au.granted == nil {
+		au.granted, _ = layout.New(layout.MaxSize, []layout.Extent{{Len: layout.MaxSize}}) // all withheld
 	}
 	var err error
-	if im.audited, err = im.audited.Replace(r, extents); err != nil {
-		im.violated("a grant is no layout: %v", err)
+	if au.granted, err = au.granted.Replace(r, extents); err != nil {
+		au.violated("a grant is no layout: %v", err)
 	}
 }
 
-// auditReturn notes that the remote holders have returned the regions of r.
-func (im *image) auditReturn(r layout.Range) {
+// noteReturn notes that the remote holders have returned the regions of r.
+func (au *auditor) noteReturn(r layout.Range) {
 	if !invariants {
 		return
 	}
-	im.auditGrants(protocol.Regions(r))
-	im.mu.Lock()
-	defer im.mu.Unlock()
-	im.auditWithdrawal(r)
+	au.checkGrants(protocol.Regions(r))
+	au.im.mu.Lock()
+	defer au.im.mu.Unlock()
+	au.noteWithdrawal(r)
 }
 
-// auditWithdrawal notes that no remote holder has the regions of r. The caller holds mu.
-func (im *image) auditWithdrawal(r layout.Range) {
+// noteWithdrawal notes that no remote holder has the regions of r. The caller holds mu.
+func (au *auditor) noteWithdrawal(r layout.Range) {
 	if invariants {
 		r = protocol.Regions(r).Intersect(protocol.Everywhere)
-		im.auditGrant(r, []layout.Extent{{FileOff: r.Off, Len: r.Len}})
+		au.noteGrant(r, []layout.Extent{{FileOff: r.Off, Len: r.Len}})
 	}
 }
 
-// auditedGrants returns what the remote holders have. It may be nil.
-func (im *image) auditedGrants() *layout.Layout {
+// grants returns what the remote holders have. It may be nil.
+func (au *auditor) grants() *layout.Layout {
 	if !invariants {
 		return nil
 	}
-	im.mu.Lock()
-	defer im.mu.Unlock()
-	return im.audited
+	au.im.mu.Lock()
+	defer au.im.mu.Unlock()
+	return au.granted
 }
 
-// auditKeptReadable notes that the remote holders may read again what they had before a recall. The caller holds mu.
-func (im *image) auditKeptReadable(granted *layout.Layout) {
-	if invariants && granted != nil && im.audited != nil { // else they have all left since
-		im.audited = granted.Share()
+// noteKeptReadable notes that the remote holders may read again what they had before a recall. The caller holds mu.
+func (au *auditor) noteKeptReadable(granted *layout.Layout) {
+	if invariants && granted != nil && au.granted != nil { // else they have all left since
+		au.granted = granted.Share()
 	}
 }
 
-// auditLeave forgets the grants after the last remote holder. The caller holds mu.
-func (im *image) auditLeave() {
-	if invariants && !im.hasRemoteHolder() {
-		im.audited = nil
+// noteLeave forgets the grants after the last remote holder. The caller holds mu.
+func (au *auditor) noteLeave() {
+	if invariants && !au.hasRemoteHolder() {
+		au.granted = nil
 	}
 }
 
-// hasRemoteHolder reports whether another node has the image open. The caller holds mu.
-func (im *image) hasRemoteHolder() bool {
-	for _, h := range im.holders {
+// hasRemoteHolder reports whether another node has the image open. The caller holds image.mu.
+func (au *auditor) hasRemoteHolder() bool {
+	for _, h := range au.im.holders {
 		if h.local == nil {
 			return true
 		}
@@ -86,54 +92,54 @@ func (im *image) hasRemoteHolder() bool {
 	return false
 }
 
-// auditUngranted checks RecallBeforeChange: no other node has any of r, which is about to change.
-func (im *image) auditUngranted(r layout.Range) {
+// checkUngranted checks RecallBeforeChange: no other node has any of r, which is about to change.
+func (au *auditor) checkUngranted(r layout.Range) {
 	if !invariants {
 		return
 	}
-	im.mu.Lock()
-	defer im.mu.Unlock()
-	if im.audited != nil && !im.audited.Is(r, isWithheld) {
-		im.violated("RecallBeforeChange: %v changes while it is granted", r)
+	au.im.mu.Lock()
+	defer au.im.mu.Unlock()
+	if au.granted != nil && !au.granted.Is(r, isWithheld) {
+		au.violated("RecallBeforeChange: %v changes while it is granted", r)
 	}
 }
 
-// auditGrants checks BlocksStay for the start of r, and returns the end of what it has checked. No
+// checkGrants checks BlocksStay for the start of r, and returns the end of what it has checked. No
 // grant of r may be made meanwhile.
-func (im *image) auditGrants(r layout.Range) (end int64) {
+func (au *auditor) checkGrants(r layout.Range) (end int64) {
 	if !invariants {
 		return r.End()
 	}
 	// Grants are read after FIEMAP, so that those which are returned in between do not count.
-	return im.auditAgainstFile("granted", r, func() *layout.Layout { return im.audited }, true)
+	return au.checkAgainstFile("granted", r, func() *layout.Layout { return au.granted }, true)
 }
 
-// auditLayout checks the layout at the start of r, which the caller has exclusively.
-func (im *image) auditLayout(r layout.Range) {
+// checkLayout checks the layout at the start of r, which the caller has exclusively.
+func (au *auditor) checkLayout(r layout.Range) {
 	if invariants {
-		im.auditAgainstFile("known", r, func() *layout.Layout { return im.layout }, false)
+		au.checkAgainstFile("known", r, func() *layout.Layout { return au.im.layout }, false)
 	}
 }
 
-// auditAgainstFile compares the start of r in the layout that claims returns, under mu, with FIEMAP.
-func (im *image) auditAgainstFile(what string, r layout.Range, claims func() *layout.Layout, onDevice bool) int64 {
-	if im.cold.Load() {
+// checkAgainstFile compares the start of r in the layout that claims returns, under image.mu, with FIEMAP.
+func (au *auditor) checkAgainstFile(what string, r layout.Range, claims func() *layout.Layout, onDevice bool) int64 {
+	if au.im.warmer.cold.Load() {
 		return r.End()
 	}
-	extents, front, err := filesystem.FirstExtents(im.file, r.Intersect(layout.Range{Len: im.size()}), auditExtents)
+	extents, front, err := filesystem.FirstExtents(au.im.file, r.Intersect(layout.Range{Len: au.im.size()}), auditExtents)
 	if err == nil {
 		extents, err = layout.Tile(front, extents)
 	}
-	if err != nil || front.Len == 0 || filesystem.CheckRunning(im.file) != nil {
+	if err != nil || front.Len == 0 || filesystem.CheckRunning(au.im.file) != nil {
 		return r.End()
 	}
-	im.mu.Lock()
-	defer im.mu.Unlock()
+	au.im.mu.Lock()
+	defer au.im.mu.Unlock()
 	l := claims()
 	for i := 0; l != nil && i < len(extents); i++ {
 		for claimed := range l.In(extents[i].Range()) {
-			if is := extents[i].Clip(claimed.FileOff, claimed.End()); !im.bearsOut(is, claimed, onDevice) {
-				im.violated("BlocksStay: %s as %v, but FIEMAP says %v", what, claimed, is)
+			if is := extents[i].Clip(claimed.FileOff, claimed.End()); !au.bearsOut(is, claimed, onDevice) {
+				au.violated("BlocksStay: %s as %v, but FIEMAP says %v", what, claimed, is)
 			}
 		}
 	}
@@ -141,20 +147,20 @@ func (im *image) auditAgainstFile(what string, r layout.Range, claims func() *la
 }
 
 // bearsOut reports whether I/O by the claimed extent is right for a range that is as FIEMAP says.
-func (im *image) bearsOut(is, claimed layout.Extent, onDevice bool) bool {
+func (au *auditor) bearsOut(is, claimed layout.Extent, onDevice bool) bool {
 	switch {
 	case claimed.State == layout.Withheld:
 		return true
 	case claimed.State.Zero(): // ext4 may write zeroes rather than split an unwritten extent
-		return is.State.Zero() || is.State == layout.Written && im.c.fs.Type() == filesystem.Ext4
+		return is.State.Zero() || is.State == layout.Written && au.im.c.fs.Type() == filesystem.Ext4
 	case onDevice && is.DevOff != claimed.DevOff:
 		return false
 	}
 	return is.State == layout.Written || is.State == claimed.State
 }
 
-func (im *image) violated(format string, args ...any) {
-	panic(fmt.Sprintf("invariant violated: image %s: ", im.path) + fmt.Sprintf(format, args...))
+func (au *auditor) violated(format string, args ...any) {
+	panic(fmt.Sprintf("invariant violated: image %s: ", au.im.path) + fmt.Sprintf(format, args...))
 }
 
 // auditImages checks all grants again and again, until the term ends. That finds blocks which
@@ -162,20 +168,20 @@ func (im *image) violated(format string, args ...any) {
 func (c *Coordinator) auditImages() {
 	for ctx := c.term.Ctx; ctx.Err() == nil; _ = clock.Sleep(ctx, auditPeriod) {
 		for _, im := range c.images.all() {
-			for off, err := int64(0), error(nil); err == nil && im.isAuditedFrom(off); {
+			for off, err := int64(0), error(nil); err == nil && im.audit.isGrantedFrom(off); {
 				window := layout.Range{Off: off, Len: sharingWindow}
-				err = im.withShared(ctx, window, func() error { off = im.auditGrants(window); return nil })
+				err = im.locks.withShared(ctx, window, func() error { off = im.audit.checkGrants(window); return nil })
 			}
 		}
 	}
 }
 
-// isAuditedFrom reports whether anything from off on is granted.
-func (im *image) isAuditedFrom(off int64) bool {
-	im.mu.Lock()
-	defer im.mu.Unlock()
-	rest := layout.Range{Off: off, Len: im.length - off}
-	return im.audited != nil && rest.Len > 0 && !im.audited.Is(rest, isWithheld)
+// isGrantedFrom reports whether anything from off on is granted.
+func (au *auditor) isGrantedFrom(off int64) bool {
+	au.im.mu.Lock()
+	defer au.im.mu.Unlock()
+	rest := layout.Range{Off: off, Len: au.im.length - off}
+	return au.granted != nil && rest.Len > 0 && !au.granted.Is(rest, isWithheld)
 }
 
 func isWithheld(s layout.State) bool { return s == layout.Withheld }

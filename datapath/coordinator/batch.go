@@ -62,9 +62,16 @@ type writeBatch struct {
 	reserved []layout.Range  // allocated around them
 }
 
-// enqueueWrite starts w. The caller holds its range, at least shared, until w.end is called.
-func (im *image) enqueueWrite(w *mappingWrite) {
-	q := &im.firstWrites
+// firstWriter is the one writer of an image's first writes. It fills their units, and commits them in batches.
+type firstWriter struct {
+	im         *image
+	queue      writeQueue
+	unrecorded []layout.Range // one for each write that is not in the layout yet, oldest first; guarded by image.mu
+}
+
+// enqueue starts w. The caller holds its range, at least shared, until w.end is called.
+func (fw *firstWriter) enqueue(w *mappingWrite) {
+	q := &fw.queue
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.next = append(q.next, w)
@@ -73,46 +80,46 @@ func (im *image) enqueueWrite(w *mappingWrite) {
 		return
 	}
 	q.writing = true
-	im.c.term.Go(im.writeBatches)
+	fw.im.c.term.Go(fw.writeBatches)
 	uring.Delegate()
 }
 
 // writeAndCommit writes whole blocks and waits until they and all earlier changes are durable. It may
 // fill the units in held, which the caller holds.
-func (im *image) writeAndCommit(p []byte, off int64, held layout.Range) error {
-	return im.writeInTime(changeWait{}, p, off, held)
+func (fw *firstWriter) writeAndCommit(p []byte, off int64, held layout.Range) error {
+	return fw.writeInTime(changeWait{}, p, off, held)
 }
 
 // writeInTime is writeAndCommit for a caller that only shares the range, so that a newer write may
 // overtake this one. It fails with errWriteWaited if wait is over before the write begins.
-func (im *image) writeInTime(wait changeWait, p []byte, off int64, held layout.Range) error {
+func (fw *firstWriter) writeInTime(wait changeWait, p []byte, off int64, held layout.Range) error {
 	if !filesystem.IsAligned(p) {
 		p = filesystem.AlignedCopy(p)
 	}
 	done := make(chan error, 1)
-	im.enqueueWrite(&mappingWrite{P: p, Off: off, held: held, wait: wait, end: func(err error) { done <- err }})
+	fw.enqueue(&mappingWrite{P: p, Off: off, held: held, wait: wait, end: func(err error) { done <- err }})
 	return <-done
 }
 
 // commit makes all earlier changes durable.
-func (im *image) commit() error { return im.writeAndCommit(nil, 0, layout.Range{}) }
+func (fw *firstWriter) commit() error { return fw.writeAndCommit(nil, 0, layout.Range{}) }
 
 // writeBatches writes batches until the queue is empty. It commits the last one itself, which
 // spares a lone write a change of goroutine.
-func (im *image) writeBatches() {
+func (fw *firstWriter) writeBatches() {
 	var done writeBatch
 	for {
-		next, commit := im.firstWrites.advance(done)
+		next, commit := fw.queue.advance(done)
 		if len(next) == 0 {
 			if commit {
-				im.commitBatches()
+				fw.commitBatches()
 			}
 			return
 		}
 		if commit {
-			im.c.term.Go(im.commitBatches)
+			fw.im.c.term.Go(fw.commitBatches)
 		}
-		done = im.writeBatch(next)
+		done = fw.writeBatch(next)
 	}
 }
 
@@ -150,49 +157,49 @@ func (q *writeQueue) takeWritten() (b writeBatch) {
 }
 
 // commitBatches commits until nothing written is left.
-func (im *image) commitBatches() {
-	for b := im.firstWrites.takeWritten(); len(b.writes) > 0; b = im.firstWrites.takeWritten() {
-		im.commitBatch(b)
+func (fw *firstWriter) commitBatches() {
+	for b := fw.queue.takeWritten(); len(b.writes) > 0; b = fw.queue.takeWritten() {
+		fw.commitBatch(b)
 	}
 }
 
 // writeBatch performs writes and does not commit them.
-func (im *image) writeBatch(writes []*mappingWrite) writeBatch {
+func (fw *firstWriter) writeBatch(writes []*mappingWrite) writeBatch {
 	b := writeBatch{writes: writes}
 	for _, w := range writes {
-		im.auditUngranted(w.blocks())
+		fw.im.audit.checkUngranted(w.blocks())
 	}
-	if slices.ContainsFunc(writes, (*mappingWrite).holdsMore) && !im.c.hasRoomForFills() {
+	if slices.ContainsFunc(writes, (*mappingWrite).holdsMore) && !fw.im.c.hasRoomForFills() {
 		for _, w := range writes {
 			w.forgoFills()
 		}
 	}
-	im.refuseBelowFloor(writes)
-	im.saveBatch(writes)
-	im.preserveAndWrite(writes, func() {
+	fw.refuseBelowFloor(writes)
+	fw.saveBatch(writes)
+	fw.preserveAndWrite(writes, func() {
 		dropLate(writes)
-		im.c.fs.Allocate(func() { b.reserved = im.preallocate(writes) })
-		unit := im.c.allocationUnit()
+		fw.im.c.fs.Allocate(func() { b.reserved = fw.preallocate(writes) })
+		unit := fw.im.c.allocationUnit()
 		for some := range slices.Chunk(writes, writesPerChunk(unit)) {
-			b.fills = append(b.fills, im.writeClaimed(some, unit)...)
+			b.fills = append(b.fills, fw.writeClaimed(some, unit)...)
 		}
 	})
 	return b
 }
 
 // commitBatch makes a batch durable with one call and completes each of its writes.
-func (im *image) commitBatch(b writeBatch) {
-	im.c.fs.CrashPoint("batch written")
-	err := im.c.claims.Commit(im.id, im.file)
+func (fw *firstWriter) commitBatch(b writeBatch) {
+	fw.im.c.fs.CrashPoint("batch written")
+	err := fw.im.c.claims.Commit(fw.im.id, fw.im.file)
 	all := slices.Concat(b.writes, b.fills)
 	for _, w := range all {
 		if w.err == nil {
 			w.err = err
 		}
 	}
-	im.recordWritten(all, b.reserved)
-	im.dropUnrecorded(len(b.writes))
-	im.describeFailedFills(b)
+	fw.recordWritten(all, b.reserved)
+	fw.dropUnrecorded(len(b.writes))
+	fw.describeFailedFills(b)
 	for _, w := range b.writes {
 		w.end(w.err)
 	}
@@ -200,11 +207,11 @@ func (im *image) commitBatch(b writeBatch) {
 
 // finishPlainly performs the writes that are not done, unless they are late, and records the result of
 // each. If begun is set, parts of them may have been written.
-func (im *image) finishPlainly(writes []*mappingWrite, begun bool) {
+func (fw *firstWriter) finishPlainly(writes []*mappingWrite, begun bool) {
 	if !begun {
 		dropLate(writes)
 		if begun = len(writes) > 1; begun {
-			im.c.aios.TransferAll(im.fd(), aio.Write, writes)
+			fw.im.c.aios.TransferAll(fw.im.fd(), aio.Write, writes)
 		}
 	}
 	for _, w := range writes {
@@ -213,7 +220,7 @@ func (im *image) finishPlainly(writes []*mappingWrite, begun bool) {
 		case begun && w.wait.over(): // a part may be written, so it counts as failed
 			w.err = errWriteWaited
 		default: // a plain write finishes it or yields the error
-			w.err = filesystem.WriteFull(im.fd(), w.P, w.Off, false)
+			w.err = filesystem.WriteFull(fw.im.fd(), w.P, w.Off, false)
 		}
 		if w.err != nil && w.partial {
 			w.err = fmt.Errorf("%w: %w", errPartlyWritten, w.err)
@@ -227,10 +234,10 @@ const preallocation = 256 << 10
 
 // preallocate allocates the blocks around writes into holes and returns the allocated ranges. On a
 // nearly full volume each write allocates only what it needs.
-func (im *image) preallocate(writes []*mappingWrite) (reserved []layout.Range) {
-	im.mu.Lock()
-	l, size := im.layout, im.length&^(im.c.fs.BlockSize()-1)
-	im.mu.Unlock()
+func (fw *firstWriter) preallocate(writes []*mappingWrite) (reserved []layout.Range) {
+	fw.im.mu.Lock()
+	l, size := fw.im.layout, fw.im.length&^(fw.im.c.fs.BlockSize()-1)
+	fw.im.mu.Unlock()
 	for _, w := range writes {
 		if e, ok := l.At(w.Off); len(w.P) == 0 || !ok || e.State != layout.Hole {
 			continue
@@ -239,7 +246,7 @@ func (im *image) preallocate(writes []*mappingWrite) (reserved []layout.Range) {
 		if slices.ContainsFunc(reserved, func(r layout.Range) bool { return r.Contains(unit) }) {
 			continue
 		}
-		if unix.Fallocate(im.fd(), unix.FALLOC_FL_KEEP_SIZE, unit.Off, unit.Len) == nil {
+		if unix.Fallocate(fw.im.fd(), unix.FALLOC_FL_KEEP_SIZE, unit.Off, unit.Len) == nil {
 			reserved = append(reserved, unit)
 		}
 	}
@@ -249,20 +256,20 @@ func (im *image) preallocate(writes []*mappingWrite) (reserved []layout.Range) {
 // recordWritten adds committed writes and preallocated ranges to the layout. A failed write may
 // have left part of its data, durable or not, so its range is withheld until a later change
 // describes it.
-func (im *image) recordWritten(writes []*mappingWrite, reserved []layout.Range) {
+func (fw *firstWriter) recordWritten(writes []*mappingWrite, reserved []layout.Range) {
 	slices.SortFunc(reserved, func(a, b layout.Range) int { return cmp.Compare(a.Off, b.Off) })
 	own, failed := mergeWrites(writes, layout.Written), mergeWrites(writes, layout.Withheld)
-	im.mu.Lock()
-	defer im.mu.Unlock()
+	fw.im.mu.Lock()
+	defer fw.im.mu.Unlock()
 	for _, e := range failed {
-		im.recordFailure(e.Range())
+		fw.im.fork.recordFailure(e.Range())
 	}
 	for _, e := range own {
-		im.fork.recordWrite(e.Range())
+		fw.im.fork.recordWrite(e.Range())
 	}
-	if err := im.overlay(im.holesIn(reserved), failed, im.fork.spare.Restrict(own)); err != nil {
+	if err := fw.im.overlay(fw.holesIn(reserved), failed, fw.im.fork.spare.Restrict(own)); err != nil {
 		// They stay first writes.
-		im.c.opts.Log.Error("cannot record written blocks in the layout", "image", im.path, "err", err)
+		fw.im.c.opts.Log.Error("cannot record written blocks in the layout", "image", fw.im.path, "err", err)
 	}
 }
 
@@ -282,10 +289,10 @@ func (im *image) overlay(allocated, failed, own []layout.Extent) error {
 	im.layout = l
 	im.forgetting.recordWithheld(failed)
 	for _, e := range own {
-		im.recordDescribed(e.Range())
+		im.forgetting.recordDescribed(e.Range())
 	}
-	im.accountLayout()
-	if own = im.saver.Load().Restrict(own); im.c.withheld.Load() {
+	im.forgetting.accountLayout()
+	if own = im.saver.writer.Load().Restrict(own); im.c.withheld.Load() {
 		own = withoutBlocks(own)
 	}
 	for _, h := range im.holders { // a holder that still saw a hole would skip an unmap
@@ -316,12 +323,12 @@ func mergeWrites(writes []*mappingWrite, as layout.State) (merged []layout.Exten
 	return merged
 }
 
-// holesIn returns the holes within the sorted ranges as unwritten extents. The caller holds mu.
-func (im *image) holesIn(ranges []layout.Range) (unwritten []layout.Extent) {
+// holesIn returns the holes within the sorted ranges as unwritten extents. The caller holds image.mu.
+func (fw *firstWriter) holesIn(ranges []layout.Range) (unwritten []layout.Extent) {
 	from := int64(0)
 	for _, r := range ranges {
 		r = r.Intersect(layout.Range{Off: from, Len: layout.MaxSize - from})
-		for e := range im.layout.In(r) {
+		for e := range fw.im.layout.In(r) {
 			if e.State == layout.Hole {
 				e.State, e.DevOff = layout.Unwritten, e.FileOff
 				unwritten = append(unwritten, e)
@@ -334,16 +341,94 @@ func (im *image) holesIn(ranges []layout.Range) (unwritten []layout.Extent) {
 
 // refuseBelowFloor empties the writes of a batch that need space which their image may not have. They fail when the
 // batch is committed.
-func (im *image) refuseBelowFloor(writes []*mappingWrite) {
-	err := im.c.reserve.CheckFloor(im.id)
+func (fw *firstWriter) refuseBelowFloor(writes []*mappingWrite) {
+	err := fw.im.c.reserve.CheckFloor(fw.im.id)
 	if err == nil {
 		return
 	}
 	hasBlock := func(s layout.State) bool { return s == layout.Written || s == layout.Unwritten }
 	for _, w := range writes {
-		if len(w.P) > 0 && !im.currentLayout().Is(w.data(), hasBlock) {
+		if len(w.P) > 0 && !fw.im.currentLayout().Is(w.data(), hasBlock) {
 			w.P = nil
 			w.err = err
 		}
 	}
+}
+
+// saveBatch saves all that a batch may change. A write whose range could not be saved is emptied, and fails when the batch
+// is committed.
+func (fw *firstWriter) saveBatch(writes []*mappingWrite) {
+	if fw.im.saver.writer.Load().Obsolete() {
+		return
+	}
+	writes = slices.DeleteFunc(slices.Clone(writes), func(w *mappingWrite) bool { return len(w.P) == 0 })
+	ranges := make([]layout.Range, len(writes))
+	for i, w := range writes {
+		ranges[i] = w.blocks()
+	}
+	if fw.im.saver.save(ranges...) == nil {
+		return
+	}
+	for _, w := range writes {
+		w.forgoFills()
+		if err := fw.im.saver.save(w.blocks()); err != nil {
+			w.P = nil
+			w.err = err
+		}
+	}
+}
+
+// preserveAndWrite clones the ranges of a batch and calls write. No step runs during that call:
+// each write of the batch could have to wait for another one. A write whose range could not be
+// cloned is emptied, and fails when the batch is committed.
+func (fw *firstWriter) preserveAndWrite(writes []*mappingWrite, write func()) {
+	clones := fw.im.c.clones.Of(fw.im.id)
+	clones.Lock()
+	defer clones.Unlock()
+	for _, w := range writes {
+		err := clones.PreserveNow(w.blocks())
+		if err != nil && w.holdsMore() { // its own blocks may fit
+			w.forgoFills()
+			err = clones.PreserveNow(w.blocks())
+		}
+		if err != nil {
+			w.P, w.err = nil, err
+		}
+	}
+	write()
+}
+
+// writeClaimed is writeFilling under a claim. Writes to several owners of one block are made one after
+// the other, and each of those in one system call.
+func (fw *firstWriter) writeClaimed(writes []*mappingWrite, unit int64) (fills []*mappingWrite) {
+	ranges := make([]layout.Range, len(writes))
+	for i, w := range writes {
+		if len(w.P) > 0 {
+			ranges[i] = w.blocks()
+		}
+	}
+	k, err := fw.im.claimOf(ranges...)
+	if err == nil && k.HasTwins() {
+		if len(writes) > 1 {
+			for i := range writes {
+				fills = append(fills, fw.writeClaimed(writes[i:i+1], unit)...)
+			}
+			return fills
+		}
+		writes[0].forgoFills()
+	}
+	write := func() error {
+		fw.im.c.fs.Allocate(func() { fills = fw.writeFilling(writes, unit) })
+		return nil
+	}
+	if err == nil {
+		err = fw.im.c.claims.With(k, write)
+	}
+	if err != nil {
+		for _, w := range writes {
+			w.P, w.err = nil, err
+		}
+		fw.claimUnits(writes, unit) // they count as unrecorded until their commit
+	}
+	return fills
 }

@@ -52,7 +52,7 @@ func (im *image) writeThroughCache(r layout.Range, p []byte) (effect.Kind, error
 	size := im.size()
 	err := im.writeBuffered(p, r.Off)
 	if err == nil {
-		err = im.commit()
+		err = im.writer.commit()
 	}
 	if err == nil {
 		return effect.Committed, nil

@@ -115,7 +115,7 @@ func (k *Carrier) Start(batch []*protocol.Transfer) (rest []*protocol.Transfer) 
 		return batch
 	}
 	defer k.c.term.Leave()
-	if k.c.term.IsDown() || im.cold.Load() {
+	if k.c.term.IsDown() || im.warmer.cold.Load() {
 		return batch
 	}
 	k.mu.Lock()
@@ -138,7 +138,7 @@ func (k *Carrier) enqueue(im *image, batch []*protocol.Transfer) (rest []*protoc
 	for _, t := range batch {
 		f := im.prepareTransfer(t)
 		if k.remote { // after prepareTransfer, so that a region being allocated is not granted
-			im.grantOnDemand(layout.Range{Off: t.Off, Len: int64(len(t.Buf))})
+			im.remote.grantOnDemand(layout.Range{Off: t.Off, Len: int64(len(t.Buf))})
 		}
 		if f == nil {
 			rest = append(rest, t)
@@ -148,9 +148,9 @@ func (k *Carrier) enqueue(im *image, batch []*protocol.Transfer) (rest []*protoc
 		k.c.term.Extend() // Start's own call keeps the count above 0
 		switch {
 		case f.saving:
-			im.enqueueSave(f)
+			im.saver.enqueue(f)
 		case f.batch:
-			im.enqueueWrite(&f.write)
+			im.writer.enqueue(&f.write)
 		default:
 			k.queue = append(k.queue, f)
 		}
@@ -188,8 +188,8 @@ func (im *image) prepareTransfer(t *protocol.Transfer) *activeTransfer {
 		im.filledBy != nil && im.load.left.Overlaps(r) {
 		return nil
 	}
-	if t.Write && im.canDescribe(r) {
-		im.regions.record(r, time.Now()) // a grant would be recalled at once
+	if t.Write && im.forgetting.canDescribe(r) {
+		im.remote.regions.record(r, time.Now()) // a grant would be recalled at once
 		return nil
 	}
 	f, ok := t.Executor.(*activeTransfer)
@@ -203,7 +203,7 @@ func (im *image) prepareTransfer(t *protocol.Transfer) *activeTransfer {
 		f.rangeOp.Range = im.unitsAround(r)
 	}
 	if im.table.Begin(&f.rangeOp); !f.rangeOp.Runnable() { // a change holds the range
-		im.wake(im.table.End(&f.rangeOp))
+		im.locks.wake(im.table.End(&f.rangeOp))
 		return nil
 	}
 	mode := writeInPlace
@@ -211,14 +211,14 @@ func (im *image) prepareTransfer(t *protocol.Transfer) *activeTransfer {
 		mode = im.chooseMode(r)
 	}
 	if mode != writeInPlace && (mode != writeBatched || !im.c.term.BarrierPassed()) {
-		im.wake(im.table.End(&f.rangeOp))
+		im.locks.wake(im.table.End(&f.rangeOp))
 		return nil
 	}
 	if t.Write {
-		im.beginSharedWrite(&f.pending, r, t.Limit)
+		im.writes.begin(&f.pending, r, t.Limit)
 	}
 	f.im, f.batch = im, mode == writeBatched
-	f.saving = t.Write && im.saver.Load().Needs(f.rangeOp.Range)
+	f.saving = t.Write && im.saver.writer.Load().Needs(f.rangeOp.Range)
 	if f.batch {
 		f.write.P, f.write.Off, f.write.Done, f.write.err = t.Buf, t.Off, false, nil
 		f.write.held, f.write.wait, f.write.partial = f.rangeOp.Range, changeWait{limit: t.Limit}, false
@@ -243,7 +243,7 @@ func (f *activeTransfer) saveDone(err error) {
 		return
 	}
 	if f.batch {
-		f.im.enqueueWrite(&f.write)
+		f.im.writer.enqueue(&f.write)
 		return
 	}
 	k.mu.Lock()
@@ -334,7 +334,7 @@ func (f *activeTransfer) finish(done bool) *protocol.Transfer {
 	if f.t.Write {
 		f.im.writes.pending.End(&f.pending)
 	}
-	f.im.releaseLocked(&f.rangeOp)
+	f.im.locks.releaseLocked(&f.rangeOp)
 	f.im.mu.Unlock()
 	f.im, f.carrier, f.io.Buf, f.io.File, f.write.P = nil, nil, nil, nil, nil
 	f.t.Done = done

@@ -69,12 +69,12 @@ func (c *Coordinator) compareAndWrite(
 		return im.changeInTime(ctx, remote, held, func() (effect.Kind, error) {
 			at, did, err := im.compareAndWrite(t, expect, data, r, held, fua)
 			miscompare = at
-			im.keepRange(around)
+			im.kept.keep(around)
 			return did, err
 		})
 	})
-	if r, many := im.idleRange(time.Time{}); many {
-		im.releaseRange(r, time.Time{})
+	if r, many := im.kept.idleRange(time.Time{}); many {
+		im.kept.releaseRange(r, time.Time{})
 	}
 	return miscompare, im.explain(err, "compare and write", off, len(data))
 }
@@ -108,52 +108,58 @@ func firstDifference(present, expect []byte) int {
 	return -1
 }
 
-// keepRange withholds r from the holders until it is idle. The caller has r exclusively.
-func (im *image) keepRange(r layout.Range) {
-	im.mu.Lock()
-	defer im.mu.Unlock()
-	im.table.Keep(r, time.Now())
-	if !im.releasing {
-		im.releasing = true
-		im.c.term.Go(im.releaseIdleRanges)
+// keptRanges withholds the ranges of an image that COMPARE AND WRITE has used.
+type keptRanges struct {
+	im        *image
+	releasing bool // releaseIdleRanges is running; guarded by image.mu
+}
+
+// keep withholds r from the holders until it is idle. The caller has r exclusively.
+func (kr *keptRanges) keep(r layout.Range) {
+	kr.im.mu.Lock()
+	defer kr.im.mu.Unlock()
+	kr.im.table.Keep(r, time.Now())
+	if !kr.releasing {
+		kr.releasing = true
+		kr.im.c.term.Go(kr.releaseIdleRanges)
 	}
 }
 
 // releaseIdleRanges releases kept ranges as they become idle, and returns after the last. It also
 // ends with the image or the term, after which no range can be released.
-func (im *image) releaseIdleRanges() {
-	for quiet := im.c.opts.Quiet; ; {
-		im.mu.Lock()
-		used, some := im.table.OldestUse()
-		im.releasing = some && !im.closed && im.c.term.Ctx.Err() == nil
-		on := im.releasing
-		im.mu.Unlock()
+func (kr *keptRanges) releaseIdleRanges() {
+	for quiet := kr.im.c.opts.Quiet; ; {
+		kr.im.mu.Lock()
+		used, some := kr.im.table.OldestUse()
+		kr.releasing = some && !kr.im.closed && kr.im.c.term.Ctx.Err() == nil
+		on := kr.releasing
+		kr.im.mu.Unlock()
 		if !on {
 			return
 		}
-		_ = clock.Sleep(im.c.term.Ctx, time.Until(used.Add(quiet)))
+		_ = clock.Sleep(kr.im.c.term.Ctx, time.Until(used.Add(quiet)))
 		before := time.Now().Add(-quiet)
-		for r, ok := im.idleRange(before); ok; r, ok = im.idleRange(before) {
-			if !im.releaseRange(r, before) {
+		for r, ok := kr.idleRange(before); ok; r, ok = kr.idleRange(before) {
+			if !kr.releaseRange(r, before) {
 				break
 			}
 		}
 	}
 }
 
-func (im *image) idleRange(before time.Time) (layout.Range, bool) {
-	im.mu.Lock()
-	defer im.mu.Unlock()
-	return im.table.IdleRange(before)
+func (kr *keptRanges) idleRange(before time.Time) (layout.Range, bool) {
+	kr.im.mu.Lock()
+	defer kr.im.mu.Unlock()
+	return kr.im.table.IdleRange(before)
 }
 
 // releaseRange grants r again, unless its last use is later than before.
-func (im *image) releaseRange(r layout.Range, before time.Time) (ok bool) {
-	_ = im.withShared(im.c.term.Ctx, r, func() error {
-		im.mu.Lock()
-		defer im.mu.Unlock()
-		if ok = im.table.Release(r, before); ok {
-			im.grantLocal(r)
+func (kr *keptRanges) releaseRange(r layout.Range, before time.Time) (ok bool) {
+	_ = kr.im.locks.withShared(kr.im.c.term.Ctx, r, func() error {
+		kr.im.mu.Lock()
+		defer kr.im.mu.Unlock()
+		if ok = kr.im.table.Release(r, before); ok {
+			kr.im.grantLocal(r)
 		}
 		return nil
 	})

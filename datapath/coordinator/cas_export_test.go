@@ -14,7 +14,7 @@ func (c *Coordinator) Releasing(call protocol.Call) func() bool {
 	return func() bool {
 		im.mu.Lock()
 		defer im.mu.Unlock()
-		return im.releasing
+		return im.kept.releasing
 	}
 }
 
@@ -24,5 +24,5 @@ func (c *Coordinator) SkipQuiet(call protocol.Call, kept layout.Range) {
 	im.mu.Lock()
 	defer im.mu.Unlock()
 	im.table.Keep(kept, time.Now().Add(-c.opts.Quiet))
-	c.term.Go(im.releaseIdleRanges) // the one that runs sleeps on
+	c.term.Go(im.kept.releaseIdleRanges) // the one that runs sleeps on
 }

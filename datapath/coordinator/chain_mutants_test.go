@@ -11,9 +11,9 @@ const chainPackage = "internal/chain/"
 
 var chainMutants = []mutants.Mutant{
 	mutants.New("SaveBeforeChange: lanes", "carrier.go", "t.Write && im.saver", "!BROKEN && $0"),
-	mutants.New("SaveBeforeChange: batches", "batch.go", "im.saveBatch(writes)", "if !BROKEN { $0 }"),
+	mutants.New("SaveBeforeChange: batches", "batch.go", "fw.saveBatch(writes)", "if !BROKEN { $0 }"),
 	mutants.New("SaveBeforeChange: removals", "chain_save.go", "if !w.Needs(r) {", "if BROKEN || !w.Needs(r) {"),
-	mutants.New("SaveBeforeChange: buffered writes", "clones.go", "return im.save(r)", "if BROKEN { return nil }; $0"),
+	mutants.New("SaveBeforeChange: buffered writes", "clones.go", "return im.saver.save(r)", "if BROKEN { return nil }; $0"),
 	mutants.New("SaveBeforeChange: closed shrinks", "resize.go", "!c.vol.Chains.Has(st.ID)", "(BROKEN || $0)"),
 	mutants.New("SaveBeforeChange: grants", chainPackage+"writer.go", "part.State = layout.Shared", "if !BROKEN { $0 }"),
 	mutants.New("SaveBeforeChange: holes", chainPackage+"save.go", "w.setHoles(content, hole)", "if !BROKEN { $0 }"),
@@ -41,7 +41,7 @@ var chainMutants = []mutants.Mutant{
 	mutants.New("Validated: a clean end", chainPackage+"mount.go", "s.Empty() || Retry(open)", "BROKEN || $0"),
 	mutants.New("NamesFirst", chainPackage+"judge.go", "return p.rescue(stub)", "if BROKEN { return nil }; $0"),
 	mutants.New("DeletionRecorded", chainPackage+"recover.go", "!ch.hasBase || ch.status.deleted", "BROKEN || $0"),
-	mutants.New("Sealed: Lunar's writes", "chain_save.go", "if im.keepsTimes {", "if BROKEN || im.keepsTimes {"),
+	mutants.New("Sealed: Lunar's writes", "chain_save.go", "if sv.keepsTimes {", "if BROKEN || sv.keepsTimes {"),
 }
 
 func TestChainMutantsFit(t *testing.T) { mutants.Apply(t, chainMutants) }

@@ -57,11 +57,11 @@ func (im *image) despiteSnapshots(
 		switch {
 		case errors.Is(err, unix.ENOSPC) && im.shortage.MakeRoom(r.Len, steps):
 		case isSave && isRead && !cloned:
-			remedyErr = im.saveByCloning(ctx, r, unreadable.Range)
+			remedyErr = im.saver.saveByCloning(ctx, r, unreadable.Range)
 			cloned = !errors.Is(remedyErr, unix.ENOSPC)
 		case isSave && !replaced && im.c.concernsLayer(err):
 			replaced = true
-			remedyErr = im.replaceLayer(ctx, failed)
+			remedyErr = im.saver.replaceLayer(ctx, failed)
 		default:
 			return err
 		}
@@ -75,34 +75,34 @@ func (im *image) despiteSnapshots(
 }
 
 // saveByCloning saves the units of r without reading them, and then looks for a bad block in suspect.
-func (im *image) saveByCloning(ctx context.Context, r, suspect layout.Range) error {
-	w := im.saver.Load()
+func (sv *chainSaver) saveByCloning(ctx context.Context, r, suspect layout.Range) error {
+	w := sv.writer.Load()
 	if !w.Needs(r) {
 		return nil
 	}
-	done, err := im.prepareSharing(ctx)
-	defer im.c.unshare.recheckImage(im)
+	done, err := sv.im.fork.prepareSharing(ctx)
+	defer sv.im.c.unshare.recheckImage(sv.im)
 	defer done()
 	if err != nil {
 		return err
 	}
 	units := w.Units(r).Intersect(protocol.Everywhere)
-	err = im.change(ctx, units, func() (effect.Kind, error) {
-		w = im.saver.Load()
-		return effect.Remapped, im.saveData(ctx, units, true)
+	err = sv.im.change(ctx, units, func() (effect.Kind, error) {
+		w = sv.writer.Load()
+		return effect.Remapped, sv.saveData(ctx, units, true)
 	})
 	if err == nil && !w.Obsolete() {
-		im.c.term.Go(func() { im.reportBadBlock(w, suspect) })
+		sv.im.c.term.Go(func() { sv.reportBadBlock(w, suspect) })
 	}
 	return err
 }
 
-func (im *image) reportBadBlock(w *chain.Writer, suspect layout.Range) {
-	c := im.c
+func (sv *chainSaver) reportBadBlock(w *chain.Writer, suspect layout.Range) {
+	c := sv.im.c
 	marked, err := w.MarkBadBlock(c.term.Ctx, suspect)
 	if marked > 0 || err != nil && c.term.Ctx.Err() == nil {
 		c.opts.Log.Error("old data of an image cannot be read; its snapshots keep the unreadable blocks",
-			"device", c.dev.Path, "image", im.name(), "offset", suspect.Off, "snapshots", marked, "err", err)
+			"device", c.dev.Path, "image", sv.im.name(), "offset", suspect.Off, "snapshots", marked, "err", err)
 	}
 }
 
@@ -113,17 +113,17 @@ func (c *Coordinator) concernsLayer(err error) bool {
 }
 
 // replaceLayer gives the image a new layer, unless it has just got one.
-func (im *image) replaceLayer(ctx context.Context, failed *saveError) error {
-	im.saves.replaceMu.Lock()
-	defer im.saves.replaceMu.Unlock()
-	if im.saver.Load() != failed.writer || time.Since(im.saves.replaced) < newLayerInterval {
+func (sv *chainSaver) replaceLayer(ctx context.Context, failed *saveError) error {
+	sv.replaceMu.Lock()
+	defer sv.replaceMu.Unlock()
+	if sv.writer.Load() != failed.writer || time.Since(sv.replaced) < newLayerInterval {
 		return nil
 	}
-	im.c.opts.Log.Warn("cannot write to a snapshot layer; starting a new one",
-		"device", im.c.dev.Path, "image", im.name(), "err", failed.err)
-	if err := im.restartSaving(ctx); err != nil {
+	sv.im.c.opts.Log.Warn("cannot write to a snapshot layer; starting a new one",
+		"device", sv.im.c.dev.Path, "image", sv.im.name(), "err", failed.err)
+	if err := sv.restart(ctx); err != nil {
 		return errors.Join(failed, err)
 	}
-	im.saves.replaced = time.Now()
+	sv.replaced = time.Now()
 	return nil
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -22,6 +23,17 @@ import (
 // only granted as Shared, so a write to it reaches the coordinator, which saves the unit and then overwrites it in place.
 // No block moves, so nothing is recalled, and other nodes go on reading.
 
+// chainSaver gives the old data of an image to its chain.
+type chainSaver struct {
+	im         *image
+	writer     atomic.Pointer[chain.Writer] // nil without a chain; replaced only with all of the image held
+	keepsTimes bool                         // the image's file leaves its times alone; guarded like writer
+	queue      saveQueue
+
+	replaceMu sync.Mutex // held during replaceLayer, and so taken before any range; guards replaced
+	replaced  time.Time
+}
+
 // saveUnit returns how many bytes a first write saves.
 func (c *Coordinator) saveUnit() int64 { return max(c.allocationUnit(), c.fs.PageSize()) }
 
@@ -35,8 +47,8 @@ func (im *image) openChain(st protocol.Stat) (err error) {
 	if w == nil && (err != nil || !im.isCloned()) { // the source of an unfinished snapshot has a seal too
 		return err
 	}
-	im.saver.Store(w) // it has nothing to close before the first change
-	return im.keepTimes()
+	im.saver.writer.Store(w) // it has nothing to close before the first change
+	return im.saver.keepTimes()
 }
 
 // checkVerified returns ErrUnverified for an image of a snapshot that a holder must accept as such.
@@ -49,148 +61,125 @@ func (im *image) checkVerified() error {
 
 func (im *image) closeChain() {
 	im.view.Close()
-	im.saver.Swap(nil).Close()
+	im.saver.writer.Swap(nil).Close()
 }
 
 // keepTimes makes the image's descriptor one that leaves the file's times alone, as the chain's seal demands. The caller
 // holds all of the image, or has not published it.
-func (im *image) keepTimes() error {
-	if im.keepsTimes {
+func (sv *chainSaver) keepTimes() error {
+	if sv.keepsTimes {
 		return nil
 	}
-	f, err := im.c.fs.Reopen(im.file, unix.O_RDWR|unix.O_DIRECT)
+	f, err := sv.im.c.fs.Reopen(sv.im.file, unix.O_RDWR|unix.O_DIRECT)
 	if err != nil {
 		return err
 	}
-	err = unix.Dup3(int(f.Fd()), im.fd(), unix.O_CLOEXEC)
-	im.keepsTimes = err == nil
+	err = unix.Dup3(int(f.Fd()), sv.im.fd(), unix.O_CLOEXEC)
+	sv.keepsTimes = err == nil
 	return errors.Join(err, f.Close())
 }
 
 // startPoints sets the instant of the image's new points. The caller has recalled all of the image.
-func (im *image) startPoints(points []*chain.Pending) error {
-	if err := im.keepTimes(); err != nil {
+func (sv *chainSaver) startPoints(points []*chain.Pending) error {
+	if err := sv.keepTimes(); err != nil {
 		return err
 	}
 	for _, p := range points {
-		p.Start(im.size())
+		p.Start(sv.im.size())
 	}
-	im.saver.Swap(points[0].NewWriter(im.file, im.c.saveUnit())).Close()
+	sv.writer.Swap(points[0].NewWriter(sv.im.file, sv.im.c.saveUnit())).Close()
 	return nil
 }
 
-// restartSaving completes the image's layer, so that it can be merged.
-func (im *image) restartSaving(ctx context.Context) error {
+// restart completes the image's layer, so that it can be merged.
+func (sv *chainSaver) restart(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, snapshot.MaxQuiesce)
 	defer cancel()
-	return im.change(ctx, protocol.Everywhere, func() (effect.Kind, error) {
-		w, err := im.c.vol.Chains.NewWriter(im.id, im.file, im.size(), im.c.saveUnit())
+	return sv.im.change(ctx, protocol.Everywhere, func() (effect.Kind, error) {
+		w, err := sv.im.c.vol.Chains.NewWriter(sv.im.id, sv.im.file, sv.im.size(), sv.im.c.saveUnit())
 		if w == nil {
 			return effect.None, err
 		}
-		im.saver.Swap(w).Close()
+		sv.writer.Swap(w).Close()
 		return effect.Revoked, nil
 	})
 }
 
-// endSaving gives the holders their write access back after the image's chain has gone.
-func (im *image) endSaving(ctx context.Context) error {
-	err := im.freezeMapping(ctx, protocol.Everywhere, func() error {
-		if im.saver.Load().Obsolete() {
-			im.saver.Swap(nil).Close()
+// end gives the holders their write access back after the image's chain has gone.
+func (sv *chainSaver) end(ctx context.Context) error {
+	err := sv.im.locks.freezeMapping(ctx, protocol.Everywhere, func() error {
+		if sv.writer.Load().Obsolete() {
+			sv.writer.Swap(nil).Close()
 		}
-		im.mu.Lock()
-		defer im.mu.Unlock()
-		im.table.MarkMissing(protocol.Everywhere)
+		sv.im.mu.Lock()
+		defer sv.im.mu.Unlock()
+		sv.im.table.MarkMissing(protocol.Everywhere)
 		return nil
 	})
 	if err != nil {
 		return err
 	}
-	return im.grantAgain(ctx)
+	return sv.im.grantAgain(ctx)
 }
 
 // save gives the chain the old content of the ranges, which the caller holds.
-func (im *image) save(ranges ...layout.Range) error {
-	w := im.saver.Load()
+func (sv *chainSaver) save(ranges ...layout.Range) error {
+	w := sv.writer.Load()
 	if !slices.ContainsFunc(ranges, w.Needs) {
 		return nil
 	}
-	if err := im.c.reserve.CheckFloor(im.id); err != nil {
+	if err := sv.im.c.reserve.CheckFloor(sv.im.id); err != nil {
 		return &saveError{w, err}
 	}
 	if err := w.Save(ranges...); err != nil {
 		return &saveError{w, err}
 	}
-	im.c.fs.CrashPoint("saved")
-	im.mu.Lock()
-	defer im.mu.Unlock()
+	sv.im.c.fs.CrashPoint("saved")
+	sv.im.mu.Lock()
+	defer sv.im.mu.Unlock()
 	for _, r := range ranges { // other nodes get write access once the region has no more first writes
-		im.table.MarkMissing(r)
-		im.regions.record(r, time.Now())
+		sv.im.table.MarkMissing(r)
+		sv.im.remote.regions.record(r, time.Now())
 	}
-	im.accountLayout()
+	sv.im.forgetting.accountLayout()
 	return nil
 }
 
 // saveAndGrant is save for a caller that shares the ranges, so that nobody is recalling them. It lets the local holders
 // overwrite them.
-func (im *image) saveAndGrant(ranges ...layout.Range) error {
-	if !slices.ContainsFunc(ranges, im.saver.Load().Needs) {
+func (sv *chainSaver) saveAndGrant(ranges ...layout.Range) error {
+	if !slices.ContainsFunc(ranges, sv.writer.Load().Needs) {
 		return nil
 	}
-	if err := im.save(ranges...); err != nil {
+	if err := sv.save(ranges...); err != nil {
 		return err
 	}
-	im.grantAllSaved(ranges...)
+	sv.grantAllSaved(ranges...)
 	return nil
 }
 
-func (im *image) grantAllSaved(ranges ...layout.Range) {
-	im.mu.Lock()
-	defer im.mu.Unlock()
+func (sv *chainSaver) grantAllSaved(ranges ...layout.Range) {
+	sv.im.mu.Lock()
+	defer sv.im.mu.Unlock()
 	for _, r := range ranges {
-		im.grantSaved(r)
+		sv.grantSaved(r)
 	}
 }
 
-// grantSaved describes the written blocks of r to the local holders. The caller holds mu.
-func (im *image) grantSaved(r layout.Range) {
+// grantSaved describes the written blocks of r to the local holders. The caller holds image.mu.
+func (sv *chainSaver) grantSaved(r layout.Range) {
 	var written []layout.Extent
-	for e := range im.layout.In(r) {
+	for e := range sv.im.layout.In(r) {
 		if e.State == layout.Written {
 			written = append(written, e)
 		}
 	}
-	if len(written) == 0 || im.c.withheld.Load() {
+	if len(written) == 0 || sv.im.c.withheld.Load() {
 		return
 	}
-	for _, h := range im.holders {
+	for _, h := range sv.im.holders {
 		if h.local != nil {
-			h.local.Describe(im.grantableLocally(written))
-		}
-	}
-}
-
-// saveBatch saves all that a batch may change. A write whose range could not be saved is emptied, and fails when the batch
-// is committed.
-func (im *image) saveBatch(writes []*mappingWrite) {
-	if im.saver.Load().Obsolete() {
-		return
-	}
-	writes = slices.DeleteFunc(slices.Clone(writes), func(w *mappingWrite) bool { return len(w.P) == 0 })
-	ranges := make([]layout.Range, len(writes))
-	for i, w := range writes {
-		ranges[i] = w.blocks()
-	}
-	if im.save(ranges...) == nil {
-		return
-	}
-	for _, w := range writes {
-		w.forgoFills()
-		if err := im.save(w.blocks()); err != nil {
-			w.P = nil
-			w.err = err
+			h.local.Describe(sv.im.grantableLocally(written))
 		}
 	}
 }
@@ -201,10 +190,10 @@ const maxCopiedRemoval = 8 << 20
 
 // prepareSaveByCloning reports whether the removal of r should save its blocks by cloning them, and prepares that. Unless it
 // fails, the caller calls done after the change.
-func (im *image) prepareSaveByCloning(ctx context.Context, r layout.Range) (clone bool, done func(), err error) {
-	w := im.saver.Load()
+func (sv *chainSaver) prepareSaveByCloning(ctx context.Context, r layout.Range) (clone bool, done func(), err error) {
+	w := sv.writer.Load()
 	var data int64
-	for e := range im.currentLayout().In(r) {
+	for e := range sv.im.currentLayout().In(r) {
 		if w.Obsolete() || data > maxCopiedRemoval {
 			break
 		}
@@ -212,17 +201,17 @@ func (im *image) prepareSaveByCloning(ctx context.Context, r layout.Range) (clon
 			data += e.Len
 		}
 	}
-	if data == 0 || data <= maxCopiedRemoval && im.c.hasRoomForFills() {
+	if data == 0 || data <= maxCopiedRemoval && sv.im.c.hasRoomForFills() {
 		return false, func() {}, nil
 	}
-	sharingDone, err := im.prepareSharing(ctx)
+	sharingDone, err := sv.im.fork.prepareSharing(ctx)
 	if err != nil {
 		sharingDone()
 		return false, nil, err
 	}
 	return true, func() {
 		sharingDone()
-		im.c.unshare.recheckImage(im)
+		sv.im.c.unshare.recheckImage(sv.im)
 	}, nil
 }
 
@@ -236,20 +225,20 @@ func effectOfFailedSave(clone bool) effect.Kind {
 
 // saveData saves the data of r, which the caller has exclusively, and leaves out its holes. Once it has begun, only the end
 // of the term stops it.
-func (im *image) saveData(ctx context.Context, r layout.Range, clone bool) error {
-	w := im.saver.Load()
+func (sv *chainSaver) saveData(ctx context.Context, r layout.Range, clone bool) error {
+	w := sv.writer.Load()
 	if !w.Needs(r) {
 		return nil
 	}
 	if clone {
-		if err := im.c.fs.RecordReflinkFlag(im.file); err != nil {
+		if err := sv.im.c.fs.RecordReflinkFlag(sv.im.file); err != nil {
 			return err
 		}
 	}
 	if err := w.SaveData(context.WithoutCancel(ctx), r, clone); err != nil {
 		return &saveError{w, err}
 	}
-	im.c.fs.CrashPoint("saved")
+	sv.im.c.fs.CrashPoint("saved")
 	return nil
 }
 
@@ -263,21 +252,18 @@ type saveQueue struct {
 	waiting []*activeTransfer
 	savers  int
 	idle    bool // a saver has been started, and has not taken a batch yet
-
-	replaceMu sync.Mutex // held during replaceLayer, and so taken before any range; guards replaced
-	replaced  time.Time
 }
 
-// enqueueSave saves the range of f, and then continues its write.
-func (im *image) enqueueSave(f *activeTransfer) {
-	q := &im.saves
+// enqueue saves the range of f, and then continues its write.
+func (sv *chainSaver) enqueue(f *activeTransfer) {
+	q := &sv.queue
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.waiting = append(q.waiting, f)
 	if !q.idle && q.savers < maxSavers {
 		q.savers++
 		q.idle = true
-		im.c.term.Go(im.saveBatches)
+		sv.im.c.term.Go(sv.saveBatches)
 		uring.Delegate()
 	}
 }
@@ -301,10 +287,10 @@ func (q *saveQueue) hasNoOtherWork() bool {
 	return q.savers == 1 && len(q.waiting) == 0
 }
 
-func (im *image) saveBatches() {
-	for batch := im.saves.take(); len(batch) > 0; batch = im.saves.take() {
-		if f := batch[0]; len(batch) == 1 && f.t.FUA && !f.batch && im.saves.hasNoOtherWork() {
-			f.write.err = im.saveAndOverwrite(f)
+func (sv *chainSaver) saveBatches() {
+	for batch := sv.queue.take(); len(batch) > 0; batch = sv.queue.take() {
+		if f := batch[0]; len(batch) == 1 && f.t.FUA && !f.batch && sv.queue.hasNoOtherWork() {
+			f.write.err = sv.saveAndOverwrite(f)
 			f.batchDone(f.write.err)
 			continue
 		}
@@ -314,9 +300,9 @@ func (im *image) saveBatches() {
 				ranges = append(ranges, f.rangeOp.Range)
 			}
 		}
-		err := im.saveAndGrant(ranges...)
+		err := sv.saveAndGrant(ranges...)
 		for _, f := range batch {
-			if err == nil && im.saver.Load().Needs(f.rangeOp.Range) {
+			if err == nil && sv.writer.Load().Needs(f.rangeOp.Range) {
 				f.saveDone(errWriteWaited)
 			} else {
 				f.saveDone(err)
@@ -327,19 +313,19 @@ func (im *image) saveBatches() {
 
 // saveAndOverwrite executes a first write with FUA on the caller's thread, which saves two thread switches: a lane would
 // have to be woken, and would leave the flush to a thread of the kernel. The grant is made while the disk writes.
-func (im *image) saveAndOverwrite(f *activeTransfer) error {
+func (sv *chainSaver) saveAndOverwrite(f *activeTransfer) error {
 	if f.t.Limit.Passed() {
 		return errWriteWaited
 	}
-	if err := im.save(f.rangeOp.Range); err != nil {
+	if err := sv.save(f.rangeOp.Range); err != nil {
 		return err
 	}
 	var granting sync.WaitGroup
 	defer granting.Wait() // the range is held until then
-	granting.Go(func() { im.grantAllSaved(f.rangeOp.Range) })
+	granting.Go(func() { sv.grantAllSaved(f.rangeOp.Range) })
 	uring.Delegate()
-	if im.c.term.IsDown() || f.t.Limit.Passed() {
+	if sv.im.c.term.IsDown() || f.t.Limit.Passed() {
 		return errWriteWaited
 	}
-	return im.overwrite(f.t.Buf, f.t.Off, f.t.FUA)
+	return sv.im.overwrite(f.t.Buf, f.t.Off, f.t.FUA)
 }

@@ -88,7 +88,7 @@ func (im *image) giveUpInSteps(r layout.Range, change func(part layout.Range) er
 			return term.ErrEnded
 		}
 		if step%stepsPerCommit == 0 {
-			if err = im.commit(); err != nil {
+			if err = im.writer.commit(); err != nil {
 				return err
 			}
 		}
@@ -103,41 +103,6 @@ func (im *image) punchHole(r layout.Range) error {
 		punch = im.c.fs.PunchAndPreallocate
 	}
 	return im.giveUpInSteps(r, func(part layout.Range) error { return punch(im.file, part) })
-}
-
-// writeClaimed is writeFilling under a claim. Writes to several owners of one block are made one after
-// the other, and each of those in one system call.
-func (im *image) writeClaimed(writes []*mappingWrite, unit int64) (fills []*mappingWrite) {
-	ranges := make([]layout.Range, len(writes))
-	for i, w := range writes {
-		if len(w.P) > 0 {
-			ranges[i] = w.blocks()
-		}
-	}
-	k, err := im.claimOf(ranges...)
-	if err == nil && k.HasTwins() {
-		if len(writes) > 1 {
-			for i := range writes {
-				fills = append(fills, im.writeClaimed(writes[i:i+1], unit)...)
-			}
-			return fills
-		}
-		writes[0].forgoFills()
-	}
-	write := func() error {
-		im.c.fs.Allocate(func() { fills = im.writeFilling(writes, unit) })
-		return nil
-	}
-	if err == nil {
-		err = im.c.claims.With(k, write)
-	}
-	if err != nil {
-		for _, w := range writes {
-			w.P, w.err = nil, err
-		}
-		im.claimUnits(writes, unit) // they count as unrecorded until their commit
-	}
-	return fills
 }
 
 // writeBufferedClaimed is filesystem.WriteBuffered under a claim. Pages are written back at any time, so

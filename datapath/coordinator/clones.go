@@ -22,7 +22,7 @@ func (im *image) preserveForWrite(r layout.Range) error {
 	if err := im.c.clones.Preserve(im.id, r, true); err != nil {
 		return err
 	}
-	return im.save(r)
+	return im.saver.save(r)
 }
 
 // preserveForUnmap is preserveForWrite for a change that leaves holes as they are. The caller has r exclusively. With
@@ -31,7 +31,7 @@ func (im *image) preserveForUnmap(ctx context.Context, r layout.Range, clone boo
 	if err := im.c.clones.Preserve(im.id, r, false); err != nil {
 		return err
 	}
-	return im.saveData(ctx, r, clone)
+	return im.saver.saveData(ctx, r, clone)
 }
 
 // preserveAhead does the bulk of the clones' work for a large r, before the caller holds it.
@@ -40,26 +40,6 @@ func (im *image) preserveAhead(ctx context.Context, r layout.Range) error {
 		return err
 	}
 	return im.c.clones.Preserve(im.id, r, false)
-}
-
-// preserveAndWrite clones the ranges of a batch and calls write. No step runs during that call:
-// each write of the batch could have to wait for another one. A write whose range could not be
-// cloned is emptied, and fails when the batch is committed.
-func (im *image) preserveAndWrite(writes []*mappingWrite, write func()) {
-	clones := im.c.clones.Of(im.id)
-	clones.Lock()
-	defer clones.Unlock()
-	for _, w := range writes {
-		err := clones.PreserveNow(w.blocks())
-		if err != nil && w.holdsMore() { // its own blocks may fit
-			w.forgoFills()
-			err = clones.PreserveNow(w.blocks())
-		}
-		if err != nil {
-			w.P, w.err = nil, err
-		}
-	}
-	write()
 }
 
 // completeRange makes r of an image of an unfinished snapshot readable. It does nothing for others.

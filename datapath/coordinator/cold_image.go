@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"lunar/datapath/coordinator/internal/catalog"
@@ -32,113 +33,124 @@ type warmUp struct {
 	err   error
 }
 
+// warmer has the extent maps of an image read.
+type warmer struct {
+	im        *image
+	cold      atomic.Bool
+	longWaits atomic.Int32 // long reads of extent maps that the latest try waits for
+
+	// Guarded by image.mu.
+	latest   *warmUp // nil unless the image was opened cold
+	cloneErr error   // why only the extent map of an unfinished clone is missing; may be nil
+}
+
 // hasMaps reports whether the kernel has the extent maps that the image needs, and does not wait for them.
-func (im *image) hasMaps() bool {
-	if im.view != nil {
-		return im.view.HasMaps(im.c.maps.Has)
+func (wm *warmer) hasMaps() bool {
+	if wm.im.view != nil {
+		return wm.im.view.HasMaps(wm.im.c.maps.Has)
 	}
 	lacksMaps := func(k *reflink.Clone) bool { return !k.HasMaps() }
-	return im.c.maps.Has(im.file) && !slices.ContainsFunc(im.relatedClones(), lacksMaps)
+	return wm.im.c.maps.Has(wm.im.file) && !slices.ContainsFunc(wm.relatedClones(), lacksMaps)
 }
 
 // relatedClones returns the clones whose files the image's I/O accesses.
-func (im *image) relatedClones() []*reflink.Clone {
-	if im.filledBy != nil {
-		return []*reflink.Clone{im.filledBy}
+func (wm *warmer) relatedClones() []*reflink.Clone {
+	if wm.im.filledBy != nil {
+		return []*reflink.Clone{wm.im.filledBy}
 	}
-	return im.c.clones.Of(im.id).All
+	return wm.im.c.clones.Of(wm.im.id).All
 }
 
 // runningWarmUp returns the latest try. It starts one if there is none, or that has failed some time ago.
-func (im *image) runningWarmUp() *warmUp {
-	im.mu.Lock()
-	defer im.mu.Unlock()
-	if w := im.warmUp; w != nil && (w.err == nil || time.Since(w.ended) < failedMapTime) {
+func (wm *warmer) runningWarmUp() *warmUp {
+	wm.im.mu.Lock()
+	defer wm.im.mu.Unlock()
+	if w := wm.latest; w != nil && (w.err == nil || time.Since(w.ended) < failedMapTime) {
 		return w
 	}
 	w := &warmUp{began: time.Now(), done: make(chan struct{})}
-	im.warmUp = w
-	im.c.term.Go(func() {
+	wm.latest = w
+	wm.im.c.term.Go(func() {
 		defer close(w.done)
-		files := []*os.File{im.file}
-		clones := im.relatedClones()
+		files := []*os.File{wm.im.file}
+		clones := wm.relatedClones()
 		for _, k := range clones {
-			if k == im.filledBy {
+			if k == wm.im.filledBy {
 				files = append(files, k.Source)
 			} else {
 				files = append(files, k.Target)
 			}
 		}
-		errs := im.c.maps.AwaitAll(im.c.term.Ctx, &im.longWaits, files...)
-		if im.view != nil && errs[0] == nil {
-			errs[0] = im.view.AwaitMaps(im.c.term.Ctx)
+		errs := wm.im.c.maps.AwaitAll(wm.im.c.term.Ctx, &wm.longWaits, files...)
+		if wm.im.view != nil && errs[0] == nil {
+			errs[0] = wm.im.view.AwaitMaps(wm.im.c.term.Ctx)
 		}
 		err := cmp.Or(errs...)
 		var cloneErr error
-		if err != nil && errs[0] == nil && im.filledBy == nil && im.c.term.Ctx.Err() == nil {
+		if err != nil && errs[0] == nil && wm.im.filledBy == nil && wm.im.c.term.Ctx.Err() == nil {
 			err = fmt.Errorf("it cannot be changed while %s is unreadable: %w",
-				im.c.describeClone(clones[slices.Index(errs, err)-1]), err)
+				wm.im.c.describeClone(clones[slices.Index(errs, err)-1]), err)
 			cloneErr = err
 		}
-		im.mu.Lock()
-		defer im.mu.Unlock()
-		im.cloneErr = cloneErr
+		wm.im.mu.Lock()
+		defer wm.im.mu.Unlock()
+		wm.cloneErr = cloneErr
 		w.ended = time.Now()
 		w.err = err
 		if err == nil {
-			im.startLoadingLocked() // first: LoadBeforeChange holds only once loading has started
-			im.cold.Store(false)
-		} else if im.c.term.Ctx.Err() == nil {
-			im.c.opts.Log.Warn("cannot read the extent map", "image", im.path, "err", err)
+			wm.im.load.startLocked() // first: LoadBeforeChange holds only once loading has started
+			wm.cold.Store(false)
+		} else if wm.im.c.term.Ctx.Err() == nil {
+			wm.im.c.opts.Log.Warn("cannot read the extent map", "image", wm.im.path, "err", err)
 		}
 	})
 	return w
 }
 
 // cloneError returns an error if the kernel has the image's own extent map, but could not read the map of a clone.
-func (im *image) cloneError() error {
-	im.mu.Lock()
-	defer im.mu.Unlock()
-	return im.cloneErr
+func (wm *warmer) cloneError() error {
+	wm.im.mu.Lock()
+	defer wm.im.mu.Unlock()
+	return wm.cloneErr
 }
 
-// awaitWarm waits until the image is no longer cold. The caller holds no lock and no range.
-func (im *image) awaitWarm(ctx context.Context) error {
-	if !im.cold.Load() {
+// await waits until the image is no longer cold. The caller holds no lock and no range.
+func (wm *warmer) await(ctx context.Context) error {
+	if !wm.cold.Load() {
 		return nil
 	}
-	w := im.runningWarmUp()
-	if err := im.c.maps.AwaitEvent(ctx, w.done); err != nil {
+	w := wm.runningWarmUp()
+	if err := wm.im.c.maps.AwaitEvent(ctx, w.done); err != nil {
 		return err
 	}
 	return w.err
 }
 
-// admitIO is awaitWarm for I/O. It refuses a node's call at once, with protocol.ErrLoading: the waiting calls of one
+// admitIO is await for I/O. It refuses a node's call at once, with protocol.ErrLoading: the waiting calls of one
 // image would take all of the node's workers and connection slots. A node's call names the node or has a deadline.
-func (im *image) admitIO(ctx context.Context, call protocol.Call) error {
-	if !im.cold.Load() {
+func (wm *warmer) admitIO(ctx context.Context, call protocol.Call) error {
+	if !wm.cold.Load() {
 		return nil
 	}
 	if _, limited := ctx.Deadline(); !limited && call.Once.Node == "" {
-		return catalog.Explain(im.name(), "access", im.awaitWarm(ctx))
+		return catalog.Explain(wm.im.name(), "access", wm.await(ctx))
 	}
-	w := im.runningWarmUp()
+	w := wm.runningWarmUp()
 	select {
 	case <-w.done:
-		return catalog.Explain(im.name(), "access", w.err)
+		return catalog.Explain(wm.im.name(), "access", w.err)
 	default: // after ErrLoading the node would hold back the image's reads too
-		return catalog.Explain(im.name(), "access", cmp.Or(im.cloneError(), protocol.ErrLoading))
+		return catalog.Explain(wm.im.name(), "access", cmp.Or(wm.cloneError(), protocol.ErrLoading))
 	}
 }
 
 // admitRead is admitIO for a call that changes nothing, and so can do without an unreadable map of a clone.
-func (im *image) admitRead(ctx context.Context, call protocol.Call) error {
-	cloneFailed := func() bool { return im.cloneError() != nil }
-	if !im.cold.Load() || cloneFailed() {
+func (wm *warmer) admitRead(ctx context.Context, call protocol.Call) error {
+	cloneFailed := func() bool { return wm.cloneError() != nil }
+	if !wm.cold.Load() || cloneFailed() {
 		return nil
 	}
-	if err := im.admitIO(ctx, call); err != nil && !cloneFailed() {
+	if err := wm.admitIO(ctx, call); err != nil && !cloneFailed() {
 		return err
 	}
 	return nil
@@ -146,10 +158,10 @@ func (im *image) admitRead(ctx context.Context, call protocol.Call) error {
 
 // admitCopy is admitIO for both images of a copy. ErrLoading always concerns the call's own image, the target.
 func admitCopy(ctx context.Context, call protocol.Call, source, target *image) error {
-	if err := target.admitIO(ctx, call); err != nil {
+	if err := target.warmer.admitIO(ctx, call); err != nil {
 		return err
 	}
-	err := source.admitIO(ctx, call)
+	err := source.warmer.admitIO(ctx, call)
 	if errors.Is(err, protocol.ErrLoading) {
 		return fmt.Errorf("the source %s is not ready: %w", source.name(), protocol.ErrUnsent)
 	}
@@ -158,22 +170,22 @@ func admitCopy(ctx context.Context, call protocol.Call, source, target *image) e
 
 // enterIO is enterImage for a call that accesses the image's data: see admitIO.
 func (c *Coordinator) enterIO(ctx context.Context, call protocol.Call) (*image, error) {
-	return c.enterAdmitted(ctx, call, (*image).admitIO)
+	return c.enterAdmitted(ctx, call, (*warmer).admitIO)
 }
 
 // enterRead is enterIO for a call that changes nothing: see admitRead.
 func (c *Coordinator) enterRead(ctx context.Context, call protocol.Call) (*image, error) {
-	return c.enterAdmitted(ctx, call, (*image).admitRead)
+	return c.enterAdmitted(ctx, call, (*warmer).admitRead)
 }
 
 func (c *Coordinator) enterAdmitted(
-	ctx context.Context, call protocol.Call, admit func(*image, context.Context, protocol.Call) error,
+	ctx context.Context, call protocol.Call, admit func(*warmer, context.Context, protocol.Call) error,
 ) (*image, error) {
 	im, err := c.enterImage(call)
 	if err != nil {
 		return nil, err
 	}
-	if err := admit(im, ctx, call); err != nil {
+	if err := admit(&im.warmer, ctx, call); err != nil {
 		c.term.Exit(&err)
 		return nil, err
 	}
@@ -186,7 +198,7 @@ func (c *Coordinator) WaitingImages() map[string]time.Time {
 	waiting := map[string]time.Time{}
 	for _, im := range c.images.all() {
 		im.mu.Lock()
-		if w := im.warmUp; w != nil && w.ended.IsZero() && im.cloneErr == nil {
+		if w := im.warmer.latest; w != nil && w.ended.IsZero() && im.warmer.cloneErr == nil {
 			waiting[im.path] = w.began
 		}
 		im.mu.Unlock()

@@ -74,9 +74,9 @@ func (s *rangeCopy) check() error {
 // to avoid deadlock.
 func (s *rangeCopy) run(ctx context.Context) error {
 	wait := waitOf(ctx).shortenedFor(s.remote)
-	sourceDone, sourceErr := s.source.prepareSharing(ctx)
+	sourceDone, sourceErr := s.source.fork.prepareSharing(ctx)
 	defer sourceDone()
-	targetDone, targetErr := s.target.prepareSharing(ctx)
+	targetDone, targetErr := s.target.fork.prepareSharing(ctx)
 	defer targetDone()
 	if err := errors.Join(sourceErr, targetErr); err != nil {
 		return err
@@ -109,7 +109,7 @@ func (s *rangeCopy) runWithin(ctx context.Context, wait changeWait) error {
 	if err := errors.Join(im.prepareChange(ctx, target.op), im.prepareChange(ctx, source.op)); err != nil {
 		return err
 	}
-	if err := im.acquireBothInTime(ctx, &target, &source); err != nil {
+	if err := im.places.acquireBothInTime(ctx, &target, &source); err != nil {
 		return s.delayGrantsIfLate(err)
 	}
 	return s.runLocked(ctx, target, source)
@@ -125,11 +125,11 @@ func (s *rangeCopy) runBetween(ctx context.Context, wait changeWait, first, seco
 	}
 	secondOp, err := second.im.lockInTime(ctx, &secondWait, &protocol.Op{Range: second.r})
 	if errors.Is(err, errWriteWaited) && !secondWait.abandoned() {
-		first.im.keepPlace(firstOp)
+		first.im.places.keep(firstOp)
 		return s.delayGrantsIfLate(err)
 	}
 	if err != nil {
-		first.im.release(firstOp)
+		first.im.locks.release(firstOp)
 		return err
 	}
 	target, source := lockedRange{first.im, firstWait, firstOp}, lockedRange{second.im, secondWait, secondOp}
@@ -162,7 +162,7 @@ func (s *rangeCopy) runLocked(ctx context.Context, target, source lockedRange) e
 		return did, err
 	})
 	if !reached {
-		source.im.release(source.op)
+		source.im.locks.release(source.op)
 	}
 	return err
 }
@@ -171,8 +171,8 @@ func (s *rangeCopy) runLocked(ctx context.Context, target, source lockedRange) e
 // range could be granted again while the other is recalled, and every try would be late.
 func (s *rangeCopy) delayGrantsIfLate(err error) error {
 	if errors.Is(err, errWriteWaited) {
-		s.target.recordAllocation(s.at)
-		s.source.recordAllocation(s.r)
+		s.target.remote.recordAllocation(s.at)
+		s.source.remote.recordAllocation(s.r)
 	}
 	return err
 }
@@ -195,7 +195,7 @@ func (s *rangeCopy) clone(ctx context.Context) (effect.Kind, error) {
 	if err := errors.Join(s.source.c.fs.RecordReflinkFlag(s.source.file), s.target.c.fs.RecordReflinkFlag(s.target.file)); err != nil {
 		return effect.None, err
 	}
-	if err := s.target.saveData(ctx, s.at, true); err != nil {
+	if err := s.target.saver.saveData(ctx, s.at, true); err != nil {
 		return effect.None, err
 	}
 	if err := s.target.preserveForWrite(s.at); err != nil {

@@ -21,6 +21,8 @@ import (
 
 // cowFork is what is known of an open image's copy-on-write fork. image.mu guards it.
 type cowFork struct {
+	im *image
+
 	spare extent.Set
 	// wide means that XFS sets more blocks aside than are written. It is fixed while the image is open.
 	wide bool
@@ -48,10 +50,10 @@ func (f *cowFork) recordWrite(blocks layout.Range) {
 }
 
 // recordFailure records that a write to r has failed. It may have got spare blocks first. The caller
-// holds mu.
-func (im *image) recordFailure(r layout.Range) {
-	if im.shares.Load() {
-		im.fork.spare.Add(r.Align(im.c.fs.BlockSize()))
+// holds image.mu.
+func (f *cowFork) recordFailure(r layout.Range) {
+	if f.im.shares.Load() {
+		f.spare.Add(r.Align(f.im.c.fs.BlockSize()))
 	}
 }
 
@@ -70,7 +72,7 @@ func (im *image) writeBuffered(p []byte, off int64) (err error) {
 		}
 		off = blocks.Off
 	}
-	if err := im.recordBuffering(); err != nil {
+	if err := im.load.recordBuffering(); err != nil {
 		return err
 	}
 	if err := im.writeBufferedClaimed(p, off); err != nil {
@@ -102,32 +104,11 @@ func (c *Coordinator) warnOfHint(path string) {
 }
 
 // noticeSpreading warns of an image that has been opened and spreads, and checks whether it must.
-func (im *image) noticeSpreading() {
-	if im.spreads() && !im.c.fs.AlwaysCopies() {
-		im.c.warnOfHint(im.name())
-		im.c.unshare.recheckImage(im) // XFS may still be deleting the other owner of its blocks
+func (f *cowFork) noticeSpreading() {
+	if f.spreads() && !f.im.c.fs.AlwaysCopies() {
+		f.im.c.warnOfHint(f.im.name())
+		f.im.c.unshare.recheckImage(f.im) // XFS may still be deleting the other owner of its blocks
 	}
-}
-
-// openFork returns the fork of an image that is being opened and has these extents. The caller holds
-// NamesMu.
-func (c *Coordinator) openFork(id protocol.ImageID, f *os.File, extents []layout.Extent) (fork cowFork, err error) {
-	if slices.ContainsFunc(extents, extent.IsWritten) {
-		if err := c.fs.CommitUnsharing(); err != nil {
-			return fork, err
-		}
-	}
-	if fork.wide, err = c.fs.LimitCopyOnWrite(f); err != nil {
-		return fork, err
-	}
-	fork.spare = c.closedSpares[id]
-	if c.fs.AlwaysCopies() {
-		fork.wide, fork.sharers = true, 1 // for good
-	} else if !slices.ContainsFunc(extents, extent.IsShared) {
-		return fork, nil
-	}
-	fork.beginSpreading()
-	return fork, c.fs.RecordReflinkFlag(f)
 }
 
 // maxClosedSpares bounds the ranges that are remembered of a closed image. Beyond it, all of the
@@ -138,7 +119,7 @@ const maxClosedSpares = 1024
 func (c *Coordinator) keepSpares(im *image) {
 	im.mu.Lock()
 	defer im.mu.Unlock()
-	im.unassumeSpreading()
+	im.load.unassumeSpreading()
 	spare := im.fork.spare
 	if spare.IsEmpty() {
 		delete(c.closedSpares, im.id)
@@ -172,26 +153,26 @@ func (c *Coordinator) prepareClosedResize(f *os.File, st protocol.Stat, size int
 // an error. From then on XFS buffers every write of a partial block anywhere in the file, so local
 // holders must stop issuing them, and no holder may overwrite a wide file. It recalls nothing if
 // that is so already.
-func (im *image) prepareSharing(ctx context.Context) (done func(), err error) {
-	if im.readOnly || im.c.fs.Type() != filesystem.XFS {
+func (f *cowFork) prepareSharing(ctx context.Context) (done func(), err error) {
+	if f.im.readOnly || f.im.c.fs.Type() != filesystem.XFS {
 		return func() {}, nil
 	}
-	im.mu.Lock()
-	im.fork.sharers++
-	im.fork.sharings++
-	spreads := im.fork.wide && !im.fork.spreading
-	im.mu.Unlock()
+	f.im.mu.Lock()
+	f.sharers++
+	f.sharings++
+	spreads := f.wide && !f.spreading
+	f.im.mu.Unlock()
 	done = func() {
-		im.mu.Lock()
-		defer im.mu.Unlock()
-		im.fork.sharers--
+		f.im.mu.Lock()
+		defer f.im.mu.Unlock()
+		f.sharers--
 	}
 	switch {
-	case spreads && !errors.Is(im.c.fs.ProbeReflink(), ErrUnsupported):
-		err = im.change(ctx, protocol.Everywhere, func() (effect.Kind, error) { return effect.Shared, nil })
-	case !im.shares.Load():
-		err = im.change(ctx, protocol.Everywhere, func() (effect.Kind, error) {
-			im.shares.Store(true)
+	case spreads && !errors.Is(f.im.c.fs.ProbeReflink(), ErrUnsupported):
+		err = f.im.change(ctx, protocol.Everywhere, func() (effect.Kind, error) { return effect.Shared, nil })
+	case !f.im.shares.Load():
+		err = f.im.change(ctx, protocol.Everywhere, func() (effect.Kind, error) {
+			f.im.shares.Store(true)
 			return effect.None, nil
 		})
 	}
@@ -199,27 +180,27 @@ func (im *image) prepareSharing(ctx context.Context) (done func(), err error) {
 }
 
 // spreads reports whether every write to the image is a first write.
-func (im *image) spreads() bool {
-	im.mu.Lock()
-	defer im.mu.Unlock()
-	return im.fork.spreading
+func (f *cowFork) spreads() bool {
+	f.im.mu.Lock()
+	defer f.im.mu.Unlock()
+	return f.spreading
 }
 
 // sharingStamp returns a number that changes when blocks may become shared. ok is false while they do.
-func (im *image) sharingStamp() (stamp uint64, ok bool) {
-	im.mu.Lock()
-	defer im.mu.Unlock()
-	return im.fork.sharings, im.fork.sharers == 0 && !im.isCloned()
+func (f *cowFork) sharingStamp() (stamp uint64, ok bool) {
+	f.im.mu.Lock()
+	defer f.im.mu.Unlock()
+	return f.sharings, f.sharers == 0 && !f.im.isCloned()
 }
 
 // checkSpreading ends the spreading of an image that shares no block any more. Each block is then
 // written once more as a first write.
-func (im *image) checkSpreading(ctx context.Context) error {
-	stamp, ok := im.sharingStamp()
-	for off := int64(0); ok && off < im.size(); {
+func (f *cowFork) checkSpreading(ctx context.Context) error {
+	stamp, ok := f.sharingStamp()
+	for off := int64(0); ok && off < f.im.size(); {
 		window := layout.Range{Off: off, Len: sharingWindow}
-		err := im.withShared(ctx, window, func() error {
-			extents, front, err := filesystem.FirstExtents(im.file, window, maxFrozenExtents)
+		err := f.im.locks.withShared(ctx, window, func() error {
+			extents, front, err := filesystem.FirstExtents(f.im.file, window, maxFrozenExtents)
 			off, ok = front.End(), !slices.ContainsFunc(extents, extent.IsShared)
 			return err
 		})
@@ -230,13 +211,35 @@ func (im *image) checkSpreading(ctx context.Context) error {
 	if !ok {
 		return nil
 	}
-	if err := im.c.fs.CommitUnsharing(); err != nil {
+	if err := f.im.c.fs.CommitUnsharing(); err != nil {
 		return err
 	}
-	return im.freezeMapping(ctx, protocol.Everywhere, func() error { // earlier writes have been recorded
-		im.mu.Lock()
-		defer im.mu.Unlock()
-		im.fork.spreading = im.fork.sharings != stamp
+	return f.im.locks.freezeMapping(ctx, protocol.Everywhere, func() error { // earlier writes have been recorded
+		f.im.mu.Lock()
+		defer f.im.mu.Unlock()
+		f.spreading = f.sharings != stamp
 		return nil
 	})
+}
+
+// open sets the fork up for an image that is being opened and has these extents. The caller holds
+// NamesMu.
+func (f *cowFork) open(extents []layout.Extent) (err error) {
+	c := f.im.c
+	if slices.ContainsFunc(extents, extent.IsWritten) {
+		if err := c.fs.CommitUnsharing(); err != nil {
+			return err
+		}
+	}
+	if f.wide, err = c.fs.LimitCopyOnWrite(f.im.file); err != nil {
+		return err
+	}
+	f.spare = c.closedSpares[f.im.id]
+	if c.fs.AlwaysCopies() {
+		f.wide, f.sharers = true, 1 // for good
+	} else if !slices.ContainsFunc(extents, extent.IsShared) {
+		return nil
+	}
+	f.beginSpreading()
+	return c.fs.RecordReflinkFlag(f.im.file)
 }

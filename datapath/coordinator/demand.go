@@ -23,13 +23,19 @@ const (
 	maxRecent   = 4096                   // regions whose last allocation is remembered
 )
 
+// remoteGrants makes the grants of an image to other nodes. image.mu guards it.
+type remoteGrants struct {
+	im         *image
+	regions    recentRegions
+	granting   bool // a grant is being prepared
+	forReading bool // a grant has left out write access because the image was being cloned
+}
+
 // recentRegions tracks which regions of an image had blocks allocated recently.
 type recentRegions struct {
-	granting bool                // a grant is being prepared
-	recent   map[int64]time.Time // last allocation, by the region's offset
-	all      time.Time           // counts as an allocation in every region
+	recent map[int64]time.Time // last allocation, by the region's offset
+	all    time.Time           // counts as an allocation in every region
 
-	forReading bool // a grant has left out write access because the image was being cloned
 }
 
 // record notes an event in r, such as an allocation.
@@ -51,29 +57,29 @@ func (o *recentRegions) settled(region int64, now time.Time) bool {
 }
 
 // grantOnDemand starts a grant of r to the remote holders, unless they have it or it must stay
-// withheld. The caller holds mu.
-func (im *image) grantOnDemand(r layout.Range) {
-	c := im.c
-	if im.regions.forReading && !im.isCloned() {
-		im.regions.forReading = false
-		im.table.MarkMissing(protocol.Everywhere)
+// withheld. The caller holds image.mu.
+func (rg *remoteGrants) grantOnDemand(r layout.Range) {
+	c := rg.im.c
+	if rg.forReading && !rg.im.isCloned() {
+		rg.forReading = false
+		rg.im.table.MarkMissing(protocol.Everywhere)
 	}
-	if im.regions.granting || im.view != nil || c.opts.SharedKernel || c.withheld.Load() || !im.table.NeedsGrant(r) ||
-		!im.regions.settled(protocol.Regions(r).Off, time.Now()) || im.writes.timer.HasStalled() {
+	if rg.granting || rg.im.view != nil || c.opts.SharedKernel || c.withheld.Load() || !rg.im.table.NeedsGrant(r) ||
+		!rg.regions.settled(protocol.Regions(r).Off, time.Now()) || rg.im.writes.timer.HasStalled() {
 		return
 	}
-	im.regions.granting = true
+	rg.granting = true
 	c.term.Go(func() {
 		window := r.Align(grantWindow)
 		window.Len = min(window.Len, grantWindow)
-		err := im.grantInSteps(c.term.Ctx, window)
-		im.mu.Lock()
-		defer im.mu.Unlock()
-		im.regions.granting = false
-		if err != nil && c.term.Ctx.Err() == nil && !im.closed {
-			im.regions.all = time.Now() // delay the next try
+		err := rg.grantInSteps(c.term.Ctx, window)
+		rg.im.mu.Lock()
+		defer rg.im.mu.Unlock()
+		rg.granting = false
+		if err != nil && c.term.Ctx.Err() == nil && !rg.im.closed {
+			rg.regions.all = time.Now() // delay the next try
 			if !errors.Is(err, context.DeadlineExceeded) {
-				c.opts.Log.Warn("cannot grant a layout to other nodes", "image", im.path, "off", window.Off, "err", err)
+				c.opts.Log.Warn("cannot grant a layout to other nodes", "image", rg.im.path, "off", window.Off, "err", err)
 			}
 		}
 	})
@@ -104,16 +110,16 @@ func (c *Coordinator) Regrant(
 
 // grantInSteps grants a window to the remote holders, and lets waiting I/O run between the steps. All redirected I/O
 // of the window queues behind a step, so the grant is given up if a step would wait for a stalled write.
-func (im *image) grantInSteps(ctx context.Context, window layout.Range) (err error) {
-	err = im.loadRange(ctx, window)
+func (rg *remoteGrants) grantInSteps(ctx context.Context, window layout.Range) (err error) {
+	err = rg.im.load.require(ctx, window)
 	for at := window.Off; err == nil; {
-		rest := im.fromFirstDue(layout.Range{Off: at, Len: window.End() - at})
+		rest := rg.fromFirstDue(layout.Range{Off: at, Len: window.End() - at})
 		if rest.Len <= 0 {
 			break
 		}
 		step, cancel := context.WithTimeout(ctx, protocol.StallAge)
-		err = im.freezeMapping(step, rest, func() (err error) {
-			at, err = im.grantFront(rest)
+		err = rg.im.locks.freezeMapping(step, rest, func() (err error) {
+			at, err = rg.grantFront(rest)
 			return err
 		})
 		cancel()
@@ -122,11 +128,11 @@ func (im *image) grantInSteps(ctx context.Context, window layout.Range) (err err
 }
 
 // fromFirstDue returns window from its first region that has settled and needs a grant.
-func (im *image) fromFirstDue(window layout.Range) layout.Range {
-	im.mu.Lock()
-	defer im.mu.Unlock()
-	for at, now := window.Off, time.Now(); at < min(window.End(), im.length); at += protocol.Region {
-		if im.regions.settled(at, now) && im.table.NeedsGrant(layout.Range{Off: at, Len: protocol.Region}) {
+func (rg *remoteGrants) fromFirstDue(window layout.Range) layout.Range {
+	rg.im.mu.Lock()
+	defer rg.im.mu.Unlock()
+	for at, now := window.Off, time.Now(); at < min(window.End(), rg.im.length); at += protocol.Region {
+		if rg.regions.settled(at, now) && rg.im.table.NeedsGrant(layout.Range{Off: at, Len: protocol.Region}) {
 			return layout.Range{Off: at, Len: window.End() - at}
 		}
 	}
@@ -135,34 +141,34 @@ func (im *image) fromFirstDue(window layout.Range) layout.Range {
 
 // grantFront grants whole regions at the start of a frozen window, and returns their end.
 // CloneBeforeChange: it grants no write access to an image that is being cloned.
-func (im *image) grantFront(window layout.Range) (end int64, err error) {
-	cloned := im.isCloned() // first: a clone may end meanwhile, but none can begin
-	im.auditGrants(window)
-	im.auditLayout(window)
-	extents, front, err := filesystem.FirstExtents(im.file, window, maxFrozenExtents)
+func (rg *remoteGrants) grantFront(window layout.Range) (end int64, err error) {
+	cloned := rg.im.isCloned() // first: a clone may end meanwhile, but none can begin
+	rg.im.audit.checkGrants(window)
+	rg.im.audit.checkLayout(window)
+	extents, front, err := filesystem.FirstExtents(rg.im.file, window, maxFrozenExtents)
 	if err != nil {
 		return 0, err
 	}
-	if im.readOnly || cloned {
+	if rg.im.readOnly || cloned {
 		extent.ForbidWrites(extents)
 	}
 	front.Len &^= protocol.Region - 1
-	return front.End(), im.grantRemote(front, extents, cloned)
+	return front.End(), rg.grant(front, extents, cloned)
 }
 
-// grantRemote grants a frozen window, which has these extents, to the remote holders.
-func (im *image) grantRemote(window layout.Range, extents []layout.Extent, cloned bool) error {
-	im.mu.Lock()
-	defer im.mu.Unlock()
-	r := window.Intersect(layout.Range{Len: im.layout.Size()})
-	if im.c.withheld.Load() || r.Len <= 0 {
+// grant grants a frozen window, which has these extents, to the remote holders.
+func (rg *remoteGrants) grant(window layout.Range, extents []layout.Extent, cloned bool) error {
+	rg.im.mu.Lock()
+	defer rg.im.mu.Unlock()
+	r := window.Intersect(layout.Range{Len: rg.im.layout.Size()})
+	if rg.im.c.withheld.Load() || r.Len <= 0 {
 		return nil
 	}
 	// FIEMAP shows neither spare blocks, nor whether the end of a sharing is durable.
-	extents = im.saver.Load().Restrict(extent.RestrictWrites(extents, im.layout, layout.State.Writable))
-	l, err := layout.New(im.layout.Size(), extents)
-	staying := im.ungrantable(r)
-	for _, part := range slices.Concat(staying, im.failedRanges(r)) {
+	extents = rg.im.saver.writer.Load().Restrict(extent.RestrictWrites(extents, rg.im.layout, layout.State.Writable))
+	l, err := layout.New(rg.im.layout.Size(), extents)
+	staying := rg.ungrantable(r)
+	for _, part := range slices.Concat(staying, rg.failedRanges(r)) {
 		if err == nil {
 			l, err = l.Replace(part, []layout.Extent{{FileOff: part.Off, Len: part.Len, State: layout.Withheld}})
 		}
@@ -170,15 +176,15 @@ func (im *image) grantRemote(window layout.Range, extents []layout.Extent, clone
 	if err != nil {
 		return err
 	}
-	im.table.Grant(r)
-	im.regions.forReading = im.regions.forReading || cloned && !im.readOnly
+	rg.im.table.Grant(r)
+	rg.forReading = rg.forReading || cloned && !rg.im.readOnly
 	for _, part := range staying {
-		im.table.Withdraw(part)
+		rg.im.table.Withdraw(part)
 	}
-	g := im.emptyGrant(r, 0)
+	g := rg.im.emptyGrant(r, 0)
 	g.Extents = slices.Collect(l.In(r))
-	im.auditGrant(r, g.Extents)
-	for _, h := range im.holders {
+	rg.im.audit.noteGrant(r, g.Extents)
+	for _, h := range rg.im.holders {
 		if h.local == nil {
 			h.Publish(g)
 		}
@@ -187,15 +193,15 @@ func (im *image) grantRemote(window layout.Range, extents []layout.Extent, clone
 }
 
 // failedRanges returns the parts of r that may not be durable because a change or write failed. The
-// caller holds mu.
-func (im *image) failedRanges(r layout.Range) (parts []layout.Range) {
-	for e := range im.layout.In(r) {
+// caller holds image.mu.
+func (rg *remoteGrants) failedRanges(r layout.Range) (parts []layout.Range) {
+	for e := range rg.im.layout.In(r) {
 		if e.State != layout.Withheld {
 			continue
 		}
 		for at := e.FileOff; at < e.End(); {
 			part := protocol.Regions(layout.Range{Off: at, Len: 1}).Intersect(e.Range())
-			if !im.withheldIsForgotten(part) {
+			if !rg.im.forgetting.withheldIsForgotten(part) {
 				parts = layout.AppendRange(parts, part)
 			}
 			at = part.End()
@@ -205,12 +211,12 @@ func (im *image) failedRanges(r layout.Range) (parts []layout.Range) {
 }
 
 // ungrantable returns the runs of regions in r that must not be granted now. It omits regions that
-// remote holders have, since only a recall takes those back. The caller holds mu.
-func (im *image) ungrantable(r layout.Range) (runs []layout.Range) {
+// remote holders have, since only a recall takes those back. The caller holds image.mu.
+func (rg *remoteGrants) ungrantable(r layout.Range) (runs []layout.Range) {
 	now := time.Now()
 	for at := r.Off; at < r.End(); at += protocol.Region {
 		one := layout.Range{Off: at, Len: protocol.Region}
-		if im.table.Granted(one) || im.regions.settled(at, now) && !im.table.KeepsAny(one) {
+		if rg.im.table.Granted(one) || rg.regions.settled(at, now) && !rg.im.table.KeepsAny(one) {
 			continue
 		}
 		if n := len(runs); n > 0 && runs[n-1].End() == at {
@@ -222,20 +228,37 @@ func (im *image) ungrantable(r layout.Range) (runs []layout.Range) {
 	return runs
 }
 
-// recallRemote recalls the regions of r from the remote holders before an allocation.
-func (im *image) recallRemote(ctx context.Context, r layout.Range) error {
+// recall recalls the regions of r from the remote holders before an allocation.
+func (rg *remoteGrants) recall(ctx context.Context, r layout.Range) error {
 	op := &protocol.Op{Range: r, Change: true, Recalls: protocol.FromOthers}
-	if err := im.acquire(ctx, op); err != nil {
+	if err := rg.im.locks.acquire(ctx, op); err != nil {
 		return err
 	}
-	abandoned, err := im.recall(ctx, op)
+	abandoned, err := rg.im.recalls.recall(ctx, op)
 	if abandoned {
 		return err
 	}
-	im.mu.Lock()
-	im.regions.record(r, time.Now()) // before a node can demand it again
-	im.mu.Unlock()
-	im.publish(op)
-	im.release(op)
+	rg.im.mu.Lock()
+	rg.regions.record(r, time.Now()) // before a node can demand it again
+	rg.im.mu.Unlock()
+	rg.im.publish(op)
+	rg.im.locks.release(op)
 	return err
+}
+
+// recordDemand starts a grant of r if the call that has just read or written it names its node.
+func (rg *remoteGrants) recordDemand(call protocol.Call, r layout.Range) {
+	if call.Once.Node == "" || rg.im.warmer.cold.Load() {
+		return
+	}
+	rg.im.mu.Lock()
+	defer rg.im.mu.Unlock()
+	rg.grantOnDemand(r)
+}
+
+// recordAllocation keeps the regions of r from being granted for settleTime.
+func (rg *remoteGrants) recordAllocation(r layout.Range) {
+	rg.im.mu.Lock()
+	defer rg.im.mu.Unlock()
+	rg.regions.record(r, time.Now())
 }

@@ -24,8 +24,8 @@ func (c *Coordinator) IsFatal(err error) bool { return c.term.IsFatal(err) }
 func (c *Coordinator) Settle() {
 	for _, im := range c.images.all() {
 		im.mu.Lock()
-		im.regions.all = time.Time{}
-		clear(im.regions.recent)
+		im.remote.regions.all = time.Time{}
+		clear(im.remote.regions.recent)
 		im.mu.Unlock()
 	}
 }
@@ -42,7 +42,7 @@ func (c *Coordinator) AwaitDeletions() error {
 // GrantByExtents runs the check for unshared blocks and a grant to the remote holders.
 func (c *Coordinator) GrantByExtents(call protocol.Call) error {
 	im := c.images.find(call.Image)
-	return errors.Join(im.checkSharing(c.term.Ctx), im.grantInSteps(c.term.Ctx, layout.Range{Len: grantWindow}))
+	return errors.Join(im.checkSharing(c.term.Ctx), im.remote.grantInSteps(c.term.Ctx, layout.Range{Len: grantWindow}))
 }
 
 // RangeWaiters returns a function that counts the operations which wait for a range of an image. It
@@ -52,7 +52,7 @@ func (c *Coordinator) RangeWaiters(call protocol.Call) func() int {
 	return func() int {
 		im.mu.Lock()
 		defer im.mu.Unlock()
-		return len(im.waiting)
+		return len(im.locks.waiting)
 	}
 }
 
@@ -127,7 +127,7 @@ func (c *Coordinator) DefragmentBlindly(ctx context.Context, call protocol.Call,
 		return err
 	}
 	defer d.Close()
-	done, err := im.prepareSharing(ctx)
+	done, err := im.fork.prepareSharing(ctx)
 	defer done()
 	if err != nil {
 		return err
@@ -140,7 +140,7 @@ func (c *Coordinator) AccountedMemory(call protocol.Call) int64 {
 	im := c.images.find(call.Image)
 	im.mu.Lock()
 	defer im.mu.Unlock()
-	return im.account.Total()
+	return im.forgetting.account.Total()
 }
 
 // ForgetLayout forgets the regions of r, as if the layouts had reached their limit.
@@ -148,7 +148,7 @@ func (c *Coordinator) ForgetLayout(call protocol.Call, r layout.Range) {
 	im := c.images.find(call.Image)
 	im.mu.Lock()
 	defer im.mu.Unlock()
-	im.forget(protocol.Regions(r))
+	im.forgetting.forget(protocol.Regions(r))
 }
 
 // LimitLayouts sets the limit for all layouts of the process, and returns a function that reports whether they keep it.
@@ -160,7 +160,7 @@ func LimitLayouts(bytes int64) (kept func() bool) {
 // RecordFailedWrite notes a write of r as failed.
 func (c *Coordinator) RecordFailedWrite(call protocol.Call, r layout.Range) {
 	failed := &mappingWrite{P: make([]byte, r.Len), Off: r.Off, err: unix.EIO}
-	c.images.find(call.Image).recordWritten([]*mappingWrite{failed}, nil)
+	c.images.find(call.Image).writer.recordWritten([]*mappingWrite{failed}, nil)
 }
 
 // SweepOrigins runs the sweep that follows a mount after a delay.

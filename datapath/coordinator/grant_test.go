@@ -16,18 +16,19 @@ import (
 // TestGrantTakesNothingBack checks that a grant never withholds what remote holders have, since
 // grants are not acknowledged.
 func TestGrantTakesNothingBack(t *testing.T) {
-	im := &image{regions: recentRegions{all: time.Now(), recent: map[int64]time.Time{}}}
+	im := newImage(&Coordinator{}, 0, "", nil, nil)
+	im.remote.regions.all = time.Now()
 	im.table.Join(1)
 	im.table.Grant(layout.Range{Off: protocol.Region, Len: protocol.Region})
 	im.table.Keep(layout.Range{Off: 4 * protocol.Region, Len: 512}, time.Now())
 	window := layout.Range{Len: 6 * protocol.Region}
 	want := []layout.Range{{Len: protocol.Region}, {Off: 2 * protocol.Region, Len: 4 * protocol.Region}}
-	if got := im.ungrantable(window); !slices.Equal(got, want) {
+	if got := im.remote.ungrantable(window); !slices.Equal(got, want) {
 		t.Errorf("%v stay while every region may have been given blocks, want %v", got, want)
 	}
-	im.regions.all = time.Time{}
+	im.remote.regions.all = time.Time{}
 	want = []layout.Range{{Off: 4 * protocol.Region, Len: protocol.Region}}
-	if got := im.ungrantable(window); !slices.Equal(got, want) {
+	if got := im.remote.ungrantable(window); !slices.Equal(got, want) {
 		t.Errorf("%v stay, want %v", got, want)
 	}
 }
@@ -55,9 +56,10 @@ func TestFailedWriteIsNoHole(t *testing.T) {
 		t.Fatal(err)
 	}
 	near := &recordingHolder{layout: l}
-	im := &image{c: &Coordinator{}, layout: l, holders: map[protocol.HolderID]attachedHolder{1: {Holder: near, local: near}}}
+	im := newImage(&Coordinator{}, 0, "", nil, l)
+	im.holders[1] = attachedHolder{Holder: near, local: near}
 	p := filesystem.AlignedBuffer(4096)
-	im.recordWritten([]*mappingWrite{{P: p}, {P: p, Off: 4096, err: unix.EIO}, {P: p, Off: 8192}, {err: unix.EIO}}, nil)
+	im.writer.recordWritten([]*mappingWrite{{P: p}, {P: p, Off: 4096, err: unix.EIO}, {P: p, Off: 8192}, {err: unix.EIO}}, nil)
 	want := []layout.Extent{{Len: 4096, State: layout.Written}, {FileOff: 4096, Len: 4096},
 		{FileOff: 8192, DevOff: 8192, Len: 4096, State: layout.Written}, {FileOff: 12288, Len: size - 12288, State: layout.Hole}}
 	if got := im.layout.Extents(); !slices.Equal(got, want) {
@@ -67,7 +69,7 @@ func TestFailedWriteIsNoHole(t *testing.T) {
 		t.Errorf("who goes by the file has %v, want %v", got, want)
 	}
 	im.c.withheld.Store(true)
-	im.recordWritten([]*mappingWrite{{P: p, Off: 16384}}, nil)
+	im.writer.recordWritten([]*mappingWrite{{P: p, Off: 16384}}, nil)
 	if e, _ := near.layout.At(16384); e.State != layout.Withheld {
 		t.Errorf("written while nothing is granted, and said to be %v", e)
 	}

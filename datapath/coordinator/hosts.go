@@ -35,11 +35,11 @@ func (h host) DropHolders(node protocol.NodeID, incarnation uint64) {
 
 func (h host) KeepsMap(id protocol.ImageID) bool {
 	im := h.c.images.find(id)
-	return im != nil && !im.cold.Load() || h.c.clones.KeepsMap(id)
+	return im != nil && !im.warmer.cold.Load() || h.c.clones.KeepsMap(id)
 }
 
 func (h host) HasLongWait() bool {
-	return slices.ContainsFunc(h.c.images.all(), func(im *image) bool { return im.longWaits.Load() > 0 })
+	return slices.ContainsFunc(h.c.images.all(), func(im *image) bool { return im.warmer.longWaits.Load() > 0 })
 }
 
 func (h host) IsOpen(id protocol.ImageID) bool { return h.c.images.isOpen(id) }
@@ -156,16 +156,16 @@ func (h host) ChainCleaned(ctx context.Context, id protocol.ImageID) error {
 	c := h.c
 	if c.vol.Chains.Has(id) {
 		// A new layer makes each unit be saved again, which is worth it only when space is short.
-		if im := c.images.find(id); im != nil && im.saver.Load().LostItsPoint() && c.vol.Snapshots.CheckSpace() != nil {
-			return unlessClosed(im.restartSaving(ctx))
+		if im := c.images.find(id); im != nil && im.saver.writer.Load().LostItsPoint() && c.vol.Snapshots.CheckSpace() != nil {
+			return unlessClosed(im.saver.restart(ctx))
 		}
 		return nil
 	}
 	c.vol.NamesMu.Lock() // an image that was being opened has its Writer after this
 	im := c.images.find(id)
 	c.vol.NamesMu.Unlock()
-	if im != nil && im.saver.Load() != nil {
-		return unlessClosed(im.endSaving(ctx))
+	if im != nil && im.saver.writer.Load() != nil {
+		return unlessClosed(im.saver.end(ctx))
 	}
 	return nil
 }

@@ -33,6 +33,9 @@ const (
 
 // layoutForgetting is what an image knows of the forgotten parts of its layout. image.mu guards it.
 type layoutForgetting struct {
+	im      *image
+	account *layoutmem.Account
+
 	allowed   bool       // the image is published, so nobody reads its layout without mu
 	begun     bool       // a window has been forgotten
 	next      int64      // index of the window that is examined next
@@ -51,64 +54,62 @@ func (f *layoutForgetting) recordWithheld(extents []layout.Extent) {
 }
 
 // recordDescribed follows a change of r in the layout. It ends the uncertainty of r's regions if none of them has anything
-// Withheld. The caller holds mu.
-func (im *image) recordDescribed(r layout.Range) {
+// Withheld. The caller holds image.mu.
+func (f *layoutForgetting) recordDescribed(r layout.Range) {
 	r = protocol.Regions(r)
-	if f := &im.forgetting; f.uncertain.Overlaps(r) && im.layout.Is(r, isDescribed) {
+	if f.uncertain.Overlaps(r) && f.im.layout.Is(r, isDescribed) {
 		f.uncertain.Remove(r)
 	}
 }
 
-// allowForgetting is called once the image has been opened.
-func (im *image) allowForgetting() {
-	im.mu.Lock()
-	defer im.mu.Unlock()
-	im.forgetting.allowed = true
-	im.forgetting.late.recent = map[int64]time.Time{}
-	im.accountLayout()
+// allow is called once the image has been opened.
+func (f *layoutForgetting) allow() {
+	f.im.mu.Lock()
+	defer f.im.mu.Unlock()
+	f.allowed = true
+	f.late.recent = map[int64]time.Time{}
+	f.accountLayout()
 }
 
 // forgetWindow forgets the next window that has at least the average number of extents, and reports whether there was one.
-func (im *image) forgetWindow() bool {
-	im.mu.Lock()
-	defer im.mu.Unlock()
-	if !im.forgetting.allowed {
+func (f *layoutForgetting) forgetWindow() bool {
+	f.im.mu.Lock()
+	defer f.im.mu.Unlock()
+	if !f.allowed {
 		return false
 	}
-	length := protocol.Regions(layout.Range{Len: im.layout.Size()/forgetWindows + 1}).Len
-	windows := im.layout.Size()/length + 1
-	dense := max(minWindowExtents, im.layout.Len()/int(windows))
-	f := &im.forgetting
+	length := protocol.Regions(layout.Range{Len: f.im.layout.Size()/forgetWindows + 1}).Len
+	windows := f.im.layout.Size()/length + 1
+	dense := max(minWindowExtents, f.im.layout.Len()/int(windows))
 	for range windows {
 		window := layout.Range{Off: f.next % windows * length, Len: length}
 		f.next++
-		if im.layout.LenIn(window) >= dense {
-			im.forget(window)
+		if f.im.layout.LenIn(window) >= dense {
+			f.forget(window)
 			return true
 		}
 	}
 	return false
 }
 
-// forget forgets r. The caller holds mu.
-func (im *image) forget(r layout.Range) {
-	if !im.forgetting.begun { // not under mu, which the lanes take
-		go im.c.opts.Log.Info("the layout cache has reached its limit; evicting entries", "image", im.path)
+// forget forgets r. The caller holds image.mu.
+func (f *layoutForgetting) forget(r layout.Range) {
+	if !f.begun { // not under mu, which the lanes take
+		go f.im.c.opts.Log.Info("the layout cache has reached its limit; evicting entries", "image", f.im.path)
 	}
-	im.forgetting.begun = true
-	im.layout = im.layout.Withhold(r)
-	im.accountLayout()
+	f.begun = true
+	f.im.layout = f.im.layout.Withhold(r)
+	f.accountLayout()
 }
 
-// withheldIsForgotten reports whether all that is Withheld in r has only been forgotten. The caller holds mu.
-func (im *image) withheldIsForgotten(r layout.Range) bool {
-	return im.forgetting.begun && !im.forgetting.uncertain.Overlaps(r) && !im.load.left.Overlaps(r)
+// withheldIsForgotten reports whether all that is Withheld in r has only been forgotten. The caller holds image.mu.
+func (f *layoutForgetting) withheldIsForgotten(r layout.Range) bool {
+	return f.begun && !f.uncertain.Overlaps(r) && !f.im.load.left.Overlaps(r)
 }
 
-// canDescribe reports whether describeForgotten has work in r. The caller holds mu.
-func (im *image) canDescribe(r layout.Range) bool {
-	f := &im.forgetting
-	return f.begun && !im.layout.Is(r, isDescribed) && !im.load.left.Overlaps(protocol.Regions(r)) &&
+// canDescribe reports whether describeForgotten has work in r. The caller holds image.mu.
+func (f *layoutForgetting) canDescribe(r layout.Range) bool {
+	return f.begun && !f.im.layout.Is(r, isDescribed) && !f.im.load.left.Overlaps(protocol.Regions(r)) &&
 		f.late.settled(protocol.Regions(r).Off, time.Now())
 }
 
@@ -117,58 +118,58 @@ func isDescribed(s layout.State) bool { return s != layout.Withheld }
 // describeForgotten reads the extents of r's regions again before a write, which could otherwise neither overwrite in place
 // nor fill its unit. They may be forgotten again at once. If that work makes the write late, its next try goes without.
 // The caller holds no range of the image.
-func (im *image) describeForgotten(ctx context.Context, wait changeWait, r layout.Range) error {
-	im.mu.Lock()
-	due := im.canDescribe(r)
-	im.mu.Unlock()
+func (f *layoutForgetting) describeForgotten(ctx context.Context, wait changeWait, r layout.Range) error {
+	f.im.mu.Lock()
+	due := f.canDescribe(r)
+	f.im.mu.Unlock()
 	if !due {
 		return nil
 	}
 	r = protocol.Regions(r)
-	err := im.change(ctx, r, func() (effect.Kind, error) {
-		im.mu.Lock()
-		defer im.mu.Unlock()
-		if im.withheldIsForgotten(r) {
+	err := f.im.change(ctx, r, func() (effect.Kind, error) {
+		f.im.mu.Lock()
+		defer f.im.mu.Unlock()
+		if f.withheldIsForgotten(r) {
 			return effect.Committed, nil
 		}
 		return effect.Remapped, nil
 	})
 	if wait.over() {
-		im.mu.Lock()
-		defer im.mu.Unlock()
-		im.forgetting.late.record(r, time.Now())
+		f.im.mu.Lock()
+		defer f.im.mu.Unlock()
+		f.late.record(r, time.Now())
 	}
 	return err
 }
 
 // describeForUnmap is describeForgotten for an unmap, which would take forgotten holes for data. Of a long range it
 // describes only the ends, where the unmap might write zeroes.
-func (im *image) describeForUnmap(ctx context.Context, wait changeWait, r layout.Range) error {
+func (f *layoutForgetting) describeForUnmap(ctx context.Context, wait changeWait, r layout.Range) error {
 	if r.Len <= maxDescribedUnmap {
-		return im.describeForgotten(ctx, wait, r)
+		return f.describeForgotten(ctx, wait, r)
 	}
-	if err := im.describeForgotten(ctx, wait, layout.Range{Off: r.Off, Len: 1}); err != nil {
+	if err := f.describeForgotten(ctx, wait, layout.Range{Off: r.Off, Len: 1}); err != nil {
 		return err
 	}
-	return im.describeForgotten(ctx, wait, layout.Range{Off: r.End() - 1, Len: 1})
+	return f.describeForgotten(ctx, wait, layout.Range{Off: r.End() - 1, Len: 1})
 }
 
 // layoutAt returns a layout that describes off and a few more extents, even if the image's own layout has forgotten them.
 // It serves only to tell holes from data.
-func (im *image) layoutAt(ctx context.Context, off int64) (l *layout.Layout, err error) {
-	im.mu.Lock()
-	l = im.layout
+func (f *layoutForgetting) layoutAt(ctx context.Context, off int64) (l *layout.Layout, err error) {
+	f.im.mu.Lock()
+	l = f.im.layout
 	window := layout.Range{Off: off / layout.Sector * layout.Sector, Len: sharingWindow}.Intersect(layout.Range{Len: l.Size()})
-	if !im.withheldIsForgotten(window) {
+	if !f.withheldIsForgotten(window) {
 		window = window.Intersect(protocol.Regions(layout.Range{Off: off, Len: 1}))
 	}
-	forgotten := im.withheldIsForgotten(window) && l.Is(layout.Range{Off: off, Len: 1}, isWithheld)
-	im.mu.Unlock()
+	forgotten := f.withheldIsForgotten(window) && l.Is(layout.Range{Off: off, Len: 1}, isWithheld)
+	f.im.mu.Unlock()
 	if !forgotten {
 		return l, nil
 	}
-	err = im.withShared(ctx, window, func() error {
-		extents, front, err := filesystem.FirstExtents(im.file, window, lookupExtents)
+	err = f.im.locks.withShared(ctx, window, func() error {
+		extents, front, err := filesystem.FirstExtents(f.im.file, window, lookupExtents)
 		if err == nil {
 			l, err = l.Replace(front, extents)
 		}
@@ -178,21 +179,21 @@ func (im *image) layoutAt(ctx context.Context, off int64) (l *layout.Layout, err
 }
 
 // hasOnlyForgotten reports whether the layout withholds something, and has only forgotten it.
-func (im *image) hasOnlyForgotten() bool {
-	im.mu.Lock()
-	defer im.mu.Unlock()
-	return im.withheldIsForgotten(protocol.Everywhere) && im.layout.Bytes(layout.Withheld) > 0
+func (f *layoutForgetting) hasOnlyForgotten() bool {
+	f.im.mu.Lock()
+	defer f.im.mu.Unlock()
+	return f.withheldIsForgotten(protocol.Everywhere) && f.im.layout.Bytes(layout.Withheld) > 0
 }
 
 // readWholeLayout returns what the layout would be without forgetting. The caller has frozen all of the image.
-func (im *image) readWholeLayout() (*layout.Layout, error) {
-	extents, size, err := im.readMapping(protocol.Everywhere, effect.None)
+func (f *layoutForgetting) readWholeLayout() (*layout.Layout, error) {
+	extents, size, err := f.im.readMapping(protocol.Everywhere, effect.None)
 	if err != nil {
 		return nil, err
 	}
-	im.mu.Lock()
-	defer im.mu.Unlock()
-	return layout.New(layout.Sectors(size), im.fork.spare.Restrict(extents))
+	f.im.mu.Lock()
+	defer f.im.mu.Unlock()
+	return layout.New(layout.Sectors(size), f.im.fork.spare.Restrict(extents))
 }
 
 // MaxLayoutMemory limits the layouts of all coordinators of the process, in bytes.
@@ -210,13 +211,13 @@ func layoutLimit() int64 {
 // LayoutMemory returns the bytes that the coordinators of this process use for the layouts of open images.
 func LayoutMemory() int64 { return nodeBudget.Total() }
 
-// accountLayout follows a change of the layout or of the grants. The caller holds mu.
-func (im *image) accountLayout() {
-	if im.account == nil {
-		im.account = nodeBudget.Open(im, (*image).forgetWindow)
+// accountLayout follows a change of the layout or of the grants. The caller holds image.mu.
+func (f *layoutForgetting) accountLayout() {
+	if f.account == nil {
+		f.account = nodeBudget.Open(f.im, func(of *image) bool { return of.forgetting.forgetWindow() })
 	}
-	own := im.layout.Memory()
-	all := own + im.table.Memory() + im.fork.spare.Memory() + im.load.left.Memory() + im.forgetting.uncertain.Memory() +
-		im.saver.Load().Memory()
-	nodeBudget.Record(im.account, own, all)
+	own := f.im.layout.Memory()
+	all := own + f.im.table.Memory() + f.im.fork.spare.Memory() + f.im.load.left.Memory() + f.uncertain.Memory() +
+		f.im.saver.writer.Load().Memory()
+	nodeBudget.Record(f.account, own, all)
 }

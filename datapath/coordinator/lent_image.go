@@ -23,9 +23,9 @@ func (l lentImage) Name() string         { return l.im.name() }
 func (l lentImage) Shares() bool         { return l.im.shares.Load() }
 
 func (l lentImage) SkipSaved(ctx context.Context) bool {
-	found, _ := l.im.saver.Load().SkipSaved(ctx) // the next failed change tries again
+	found, _ := l.im.saver.writer.Load().SkipSaved(ctx) // the next failed change tries again
 	if found {
-		l.im.c.term.Go(func() { _ = l.im.endSaving(ctx) }) // grants those units
+		l.im.c.term.Go(func() { _ = l.im.saver.end(ctx) }) // grants those units
 	}
 	return found
 }
@@ -35,12 +35,12 @@ func (l lentImage) ReadOnly() bool   { return l.im.readOnly }
 func (l lentImage) HasHolders() bool { return l.im.holderCount() > 0 }
 func (l lentImage) RecheckSharing()  { l.im.c.unshare.recheckImage(l.im) }
 
-func (l lentImage) AwaitWarm(ctx context.Context) error { return l.im.awaitWarm(ctx) }
+func (l lentImage) AwaitWarm(ctx context.Context) error { return l.im.warmer.await(ctx) }
 func (l lentImage) PrepareSharing(ctx context.Context) (func(), error) {
-	return l.im.prepareSharing(ctx)
+	return l.im.fork.prepareSharing(ctx)
 }
 func (l lentImage) Pread(p []byte, off int64) error   { return l.im.pread(p, off) }
-func (l lentImage) Save(ranges ...layout.Range) error { return l.im.save(ranges...) }
+func (l lentImage) Save(ranges ...layout.Range) error { return l.im.saver.save(ranges...) }
 
 func (l lentImage) Change(ctx context.Context, r layout.Range, fn func() (effect.Kind, error)) error {
 	return l.im.change(ctx, r, fn)
@@ -73,12 +73,12 @@ func (l lentImage) DropFlagAfterPass(ctx context.Context) error {
 	if n, err := filesystem.MappedExtents(im.file); err != nil || n > reflink.MaxFlagExtents {
 		return err
 	}
-	if err := im.loadRange(ctx, layout.Range{Len: im.size()}); err != nil {
+	if err := im.load.require(ctx, layout.Range{Len: im.size()}); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, defrag.MaxWait)
 	defer cancel()
-	return im.freezeMapping(ctx, protocol.Everywhere, func() error {
+	return im.locks.freezeMapping(ctx, protocol.Everywhere, func() error {
 		if im.isCloned() {
 			return nil
 		}
@@ -96,11 +96,11 @@ func (l lentImage) DropFlagAfterPass(ctx context.Context) error {
 	})
 }
 
-func (l lentImage) StartPoints(points []*chain.Pending) error { return l.im.startPoints(points) }
-func (l lentImage) KeepTimes() error                          { return l.im.keepTimes() }
+func (l lentImage) StartPoints(points []*chain.Pending) error { return l.im.saver.startPoints(points) }
+func (l lentImage) KeepTimes() error                          { return l.im.saver.keepTimes() }
 
 func (l lentImage) AwaitChanges(ctx context.Context) error {
-	return l.im.withShared(ctx, protocol.Everywhere, func() error { return nil })
+	return l.im.locks.withShared(ctx, protocol.Everywhere, func() error { return nil })
 }
 
 func (l lentImage) ChangeAll(ctx context.Context, first func() error, fn func() (effect.Kind, error)) error {

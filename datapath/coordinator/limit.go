@@ -77,7 +77,7 @@ func (im *image) runInTime(
 	}
 	return im.runChange(ctx, op, func() (effect.Kind, error) {
 		if wait.overAfterRecall() {
-			im.recordAllocation(op.Range) // so that the next try needs no recall
+			im.remote.recordAllocation(op.Range) // so that the next try needs no recall
 			return effect.None, errWriteWaited
 		}
 		return fn()
@@ -89,7 +89,7 @@ func (im *image) lockInTime(ctx context.Context, wait *changeWait, op *protocol.
 	if err := im.prepareChange(ctx, op); err != nil {
 		return nil, err
 	}
-	return im.acquireInTime(ctx, wait, op)
+	return im.places.acquireInTime(ctx, wait, op)
 }
 
 // sweepInterval is how often a writeQueue looks for writes whose wait is over. Returning them only

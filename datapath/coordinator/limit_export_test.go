@@ -25,7 +25,7 @@ func (c *Coordinator) StallFirstWrites(call protocol.Call) (resume func()) {
 // FirstWrites returns whether a batch of an image is being written, and how many writes wait behind
 // it.
 func (c *Coordinator) FirstWrites(call protocol.Call) (writing bool, waiting int) {
-	q := &c.images.find(call.Image).firstWrites
+	q := &c.images.find(call.Image).writer.queue
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return q.writing, len(q.next)
@@ -34,7 +34,7 @@ func (c *Coordinator) FirstWrites(call protocol.Call) (writing bool, waiting int
 // HoldRange holds r of an image as a slow read does, until release is called.
 func (c *Coordinator) HoldRange(call protocol.Call, r layout.Range) (release func(), err error) {
 	im, op := c.images.find(call.Image), &protocol.Op{Range: r}
-	return sync.OnceFunc(func() { im.release(op) }), im.acquire(c.term.Ctx, op)
+	return sync.OnceFunc(func() { im.locks.release(op) }), im.locks.acquire(c.term.Ctx, op)
 }
 
 // GrantDelayedSince reports whether the grant of the region at off has been delayed since t.
@@ -42,7 +42,7 @@ func (c *Coordinator) GrantDelayedSince(call protocol.Call, off int64, t time.Ti
 	im := c.images.find(call.Image)
 	im.mu.Lock()
 	defer im.mu.Unlock()
-	return !im.regions.settled(off, t.Add(settleTime))
+	return !im.remote.regions.settled(off, t.Add(settleTime))
 }
 
 // MaxRemoteWait exports the limit.

@@ -23,6 +23,8 @@ const maxLoadSteps = 4
 
 // layoutLoad is the state of an image whose layout was not read at once. image.mu guards it.
 type layoutLoad struct {
+	im *image
+
 	left    extent.Set // not loaded yet, and Withheld in the layout
 	started bool       // the file's extents may be read
 	used    int64      // bytes that the file occupied when it was opened
@@ -34,15 +36,15 @@ type layoutLoad struct {
 }
 
 // readAtOnce returns all extents of an image that is being opened, unless it has many.
-func (im *image) readAtOnce() (extents []layout.Extent, whole bool, err error) {
-	if im.filledBy != nil {
+func (ld *layoutLoad) readAtOnce() (extents []layout.Extent, whole bool, err error) {
+	if ld.im.filledBy != nil {
 		return nil, false, nil
 	}
-	if many, err := im.c.fs.HasManyExtents(im.file); many || err != nil {
+	if many, err := ld.im.c.fs.HasManyExtents(ld.im.file); many || err != nil {
 		return nil, false, err
 	}
-	all := layout.Range{Len: im.layout.Size()}
-	extents, front, err := im.readFront(all)
+	all := layout.Range{Len: ld.im.layout.Size()}
+	extents, front, err := ld.readFront(all)
 	if err != nil || front.End() < all.End() {
 		return nil, false, err
 	}
@@ -51,12 +53,12 @@ func (im *image) readAtOnce() (extents []layout.Extent, whole bool, err error) {
 
 // readFront returns a bounded number of extents at the start of a frozen window, and the range that
 // they describe. Every extent that is loaded comes from here.
-func (im *image) readFront(window layout.Range) (extents []layout.Extent, front layout.Range, err error) {
-	if window, err = im.completeFront(window); err != nil {
+func (ld *layoutLoad) readFront(window layout.Range) (extents []layout.Extent, front layout.Range, err error) {
+	if window, err = ld.im.completeFront(window); err != nil {
 		return nil, front, err
 	}
-	shared := im.countsAsShared() // first: a clone may end meanwhile, but none can begin
-	extents, front, err = filesystem.FirstExtents(im.file, window, maxFrozenExtents)
+	shared := ld.im.countsAsShared() // first: a clone may end meanwhile, but none can begin
+	extents, front, err = filesystem.FirstExtents(ld.im.file, window, maxFrozenExtents)
 	if shared {
 		extent.ForbidWrites(extents)
 	}
@@ -67,64 +69,64 @@ func (im *image) readFront(window layout.Range) (extents []layout.Extent, front 
 // CloneBeforeChange: blocks that have yet to be cloned only look unshared.
 func (im *image) countsAsShared() bool { return im.readOnly || im.isCloned() }
 
-// deferLoading leaves the layout Withheld until startLoading. The image is not published yet.
-func (im *image) deferLoading(used int64) {
-	im.load.left.Add(layout.Range{Len: im.layout.Size()})
-	im.load.used = used
-	if im.c.fs.Type() != filesystem.XFS {
+// deferLoading leaves the layout Withheld until start. The image is not published yet.
+func (ld *layoutLoad) deferLoading(used int64) {
+	ld.left.Add(layout.Range{Len: ld.im.layout.Size()})
+	ld.used = used
+	if ld.im.c.fs.Type() != filesystem.XFS {
 		return
 	}
-	im.shares.Store(true)
-	if !im.readOnly {
-		im.load.assumed, im.load.spare = true, im.fork.spare
-		im.fork.beginSpreading()
-		im.load.sharings = im.fork.sharings
+	ld.im.shares.Store(true)
+	if !ld.im.readOnly {
+		ld.assumed, ld.spare = true, ld.im.fork.spare
+		ld.im.fork.beginSpreading()
+		ld.sharings = ld.im.fork.sharings
 	}
 }
 
-// startLoading loads in the background what deferLoading has left. The caller is a call of the term,
+// start loads in the background what deferLoading has left. The caller is a call of the term,
 // or its background work.
-func (im *image) startLoading() {
-	im.mu.Lock()
-	defer im.mu.Unlock()
-	im.startLoadingLocked()
+func (ld *layoutLoad) start() {
+	ld.im.mu.Lock()
+	defer ld.im.mu.Unlock()
+	ld.startLocked()
 }
 
-// startLoadingLocked is startLoading for a caller that holds mu.
-func (im *image) startLoadingLocked() {
-	if im.load.started || im.load.left.IsEmpty() {
+// startLocked is start for a caller that holds image.mu.
+func (ld *layoutLoad) startLocked() {
+	if ld.started || ld.left.IsEmpty() {
 		return
 	}
-	im.load.started = true
-	im.c.term.Go(func() {
-		ctx := im.c.term.Ctx
-		err := im.loadInBackground(ctx)
+	ld.started = true
+	ld.im.c.term.Go(func() {
+		ctx := ld.im.c.term.Ctx
+		err := ld.loadInBackground(ctx)
 		if err == nil {
-			err = im.settleSharing(ctx)
+			err = ld.settleSharing(ctx)
 		}
 		if err != nil && ctx.Err() == nil && !errors.Is(err, ErrNotFound) {
-			im.c.opts.Log.Warn("extents are loaded only on demand", "image", im.name(), "err", err)
+			ld.im.c.opts.Log.Warn("extents are loaded only on demand", "image", ld.im.name(), "err", err)
 		}
 	})
 }
 
 // loadInBackground loads all that is left. Its window follows the density of the extents, so that
 // little I/O waits for a step, and an empty terabyte takes few.
-func (im *image) loadInBackground(ctx context.Context) error {
+func (ld *layoutLoad) loadInBackground(ctx context.Context) error {
 	for length := int64(sharingWindow); ; {
-		window, ok := im.firstUnloaded(protocol.Everywhere)
+		window, ok := ld.firstUnloaded(protocol.Everywhere)
 		if !ok {
 			return nil
 		}
 		window.Len = min(window.Len, length)
-		im.c.fs.CrashPoint("loading")
+		ld.im.c.fs.CrashPoint("loading")
 		select {
-		case im.c.loadSteps <- struct{}{}:
+		case ld.im.c.loadSteps <- struct{}{}:
 		case <-ctx.Done():
 			return ctx.Err()
 		}
-		front, err := im.loadFront(ctx, window)
-		<-im.c.loadSteps
+		front, err := ld.loadFront(ctx, window)
+		<-ld.im.c.loadSteps
 		if err != nil {
 			return err
 		}
@@ -132,85 +134,85 @@ func (im *image) loadInBackground(ctx context.Context) error {
 	}
 }
 
-// loadRange loads the regions of r, unless loading has not started. The caller holds no range of
+// require loads the regions of r, unless loading has not started. The caller holds no range of
 // the image.
-func (im *image) loadRange(ctx context.Context, r layout.Range) error {
+func (ld *layoutLoad) require(ctx context.Context, r layout.Range) error {
 	for {
-		window, ok := im.firstUnloaded(protocol.Regions(r))
+		window, ok := ld.firstUnloaded(protocol.Regions(r))
 		if !ok {
 			return nil
 		}
-		if _, err := im.loadFront(ctx, window); err != nil {
+		if _, err := ld.loadFront(ctx, window); err != nil {
 			return err
 		}
 	}
 }
 
-// loadAhead loads off, and as much after it as one step can.
-func (im *image) loadAhead(ctx context.Context, off int64) error {
+// requireAhead loads off, and as much after it as one step can.
+func (ld *layoutLoad) requireAhead(ctx context.Context, off int64) error {
 	at := protocol.Regions(layout.Range{Off: off, Len: 1})
-	if run, ok := im.firstUnloaded(at); ok {
-		if _, err := im.loadFront(ctx, layout.Range{Off: run.Off, Len: grantWindow}); err != nil {
+	if run, ok := ld.firstUnloaded(at); ok {
+		if _, err := ld.loadFront(ctx, layout.Range{Off: run.Off, Len: grantWindow}); err != nil {
 			return err
 		}
 	}
-	return im.loadRange(ctx, at)
+	return ld.require(ctx, at)
 }
 
-// awaitsLoading reports whether loadRange has work in r. The caller holds mu.
-func (im *image) awaitsLoading(r layout.Range) bool {
-	return im.load.started && im.load.left.Overlaps(r)
+// isDue reports whether require has work in r. The caller holds mu.
+func (ld *layoutLoad) isDue(r layout.Range) bool {
+	return ld.started && ld.left.Overlaps(r)
 }
 
 // firstUnloaded returns the first run within r that can be loaded.
-func (im *image) firstUnloaded(r layout.Range) (run layout.Range, ok bool) {
-	im.mu.Lock()
-	defer im.mu.Unlock()
-	if im.awaitsLoading(r) {
-		return im.load.left.First(r)
+func (ld *layoutLoad) firstUnloaded(r layout.Range) (run layout.Range, ok bool) {
+	ld.im.mu.Lock()
+	defer ld.im.mu.Unlock()
+	if ld.isDue(r) {
+		return ld.left.First(r)
 	}
 	return run, false
 }
 
 // loadFront loads the start of what is still unloaded in window, and returns the range of that.
-func (im *image) loadFront(ctx context.Context, window layout.Range) (front layout.Range, err error) {
-	err = im.freezeMapping(ctx, window, func() (err error) {
-		run, ok := im.firstUnloaded(window)
+func (ld *layoutLoad) loadFront(ctx context.Context, window layout.Range) (front layout.Range, err error) {
+	err = ld.im.locks.freezeMapping(ctx, window, func() (err error) {
+		run, ok := ld.firstUnloaded(window)
 		if !ok {
 			return nil
 		}
 		var extents []layout.Extent
-		if extents, front, err = im.readFront(run); err != nil {
+		if extents, front, err = ld.readFront(run); err != nil {
 			return filesystem.AsReadError(err)
 		}
 		shared := slices.ContainsFunc(extents, extent.IsShared)
-		if shared && !im.readOnly {
-			err = im.c.fs.RecordReflinkFlag(im.file)
+		if shared && !ld.im.readOnly {
+			err = ld.im.c.fs.RecordReflinkFlag(ld.im.file)
 		}
 		if slices.ContainsFunc(extents, extent.IsWritten) {
-			err = errors.Join(err, im.c.fs.CommitUnsharing())
+			err = errors.Join(err, ld.im.c.fs.CommitUnsharing())
 		}
 		if err != nil {
 			return err
 		}
-		return im.recordLoaded(front, extents, shared)
+		return ld.recordLoaded(front, extents, shared)
 	})
 	return front, err
 }
 
 // recordLoaded describes the frozen range r by extents, and grants it.
-func (im *image) recordLoaded(r layout.Range, extents []layout.Extent, shared bool) error {
-	im.mu.Lock()
-	defer im.mu.Unlock()
-	if err := im.replaceExtents(im.length, r, im.fork.spare.Restrict(atFileOffsets(extents))); err != nil {
+func (ld *layoutLoad) recordLoaded(r layout.Range, extents []layout.Extent, shared bool) error {
+	ld.im.mu.Lock()
+	defer ld.im.mu.Unlock()
+	if err := ld.im.replaceExtents(ld.im.length, r, ld.im.fork.spare.Restrict(atFileOffsets(extents))); err != nil {
 		return err
 	}
 	if shared {
-		im.fork.sharings++
+		ld.im.fork.sharings++
 	}
-	im.load.left.Remove(r)
-	im.table.MarkMissing(r)
-	im.grantLocal(r)
+	ld.left.Remove(r)
+	ld.im.table.MarkMissing(r)
+	ld.im.grantLocal(r)
 	return nil
 }
 
@@ -227,65 +229,65 @@ func (im *image) usedBytes() int64 {
 }
 
 // sharesNothingLoaded reports whether sharing is only assumed: no block has been loaded as shared,
-// and none was shared since. The caller holds mu.
-func (im *image) sharesNothingLoaded() bool {
-	return im.load.assumed && im.fork.sharings == im.load.sharings && im.fork.sharers == 0 && !im.countsAsShared()
+// and none was shared since. The caller holds image.mu.
+func (ld *layoutLoad) sharesNothingLoaded() bool {
+	return ld.assumed && ld.im.fork.sharings == ld.sharings && ld.im.fork.sharers == 0 && !ld.im.countsAsShared()
 }
 
 // unassumeSpreading forgets the spare blocks that were only assumed, and reports whether there were
-// any. It is called when all is loaded or the image is closed. The caller holds mu.
-func (im *image) unassumeSpreading() bool {
-	if !im.fork.wide || !im.sharesNothingLoaded() {
+// any. It is called when all is loaded or the image is closed. The caller holds image.mu.
+func (ld *layoutLoad) unassumeSpreading() bool {
+	if !ld.im.fork.wide || !ld.sharesNothingLoaded() {
 		return false
 	}
-	im.fork.spreading, im.fork.spare = false, im.load.spare
+	ld.im.fork.spreading, ld.im.fork.spare = false, ld.spare
 	return true
 }
 
 // settleSharing drops the assumption that a loaded image shares blocks, if it is proven wrong.
-func (im *image) settleSharing(ctx context.Context) error {
-	im.mu.Lock()
-	restricted := im.unassumeSpreading()
-	im.mu.Unlock()
+func (ld *layoutLoad) settleSharing(ctx context.Context) error {
+	ld.im.mu.Lock()
+	restricted := ld.unassumeSpreading()
+	ld.im.mu.Unlock()
 	if restricted {
-		if err := im.findUnshared(ctx); err != nil {
+		if err := ld.im.findUnshared(ctx); err != nil {
 			return err
 		}
 	}
-	im.noticeSpreading()
-	defer im.c.fs.CrashPoint("loaded")
-	return im.freezeMapping(ctx, protocol.Everywhere, im.restoreWriteUnit)
+	ld.im.fork.noticeSpreading()
+	defer ld.im.c.fs.CrashPoint("loaded")
+	return ld.im.locks.freezeMapping(ctx, protocol.Everywhere, ld.restoreWriteUnit)
 }
 
 // restoreWriteUnit allows writes of partial blocks again if XFS has certainly cleared the reflink
 // flag. The caller has frozen all of the image.
-func (im *image) restoreWriteUnit() error {
-	im.mu.Lock()
-	unshared := im.sharesNothingLoaded()
-	im.mu.Unlock()
-	if !unshared || im.c.fs.MayKeepReflinkFlag(im.id) {
+func (ld *layoutLoad) restoreWriteUnit() error {
+	ld.im.mu.Lock()
+	unshared := ld.sharesNothingLoaded()
+	ld.im.mu.Unlock()
+	if !unshared || ld.im.c.fs.MayKeepReflinkFlag(ld.im.id) {
 		return nil
 	}
-	if cleared, err := im.clearReflinkFlag(); !cleared || err != nil {
+	if cleared, err := ld.im.clearReflinkFlag(); !cleared || err != nil {
 		return err
 	}
-	im.mu.Lock()
-	defer im.mu.Unlock()
-	if im.sharesNothingLoaded() {
-		im.shares.Store(false)
-		im.load.assumed = false
+	ld.im.mu.Lock()
+	defer ld.im.mu.Unlock()
+	if ld.sharesNothingLoaded() {
+		ld.im.shares.Store(false)
+		ld.assumed = false
 	}
 	return nil
 }
 
 // recordBuffering must be called before a change may pass through the page cache. XFS could decline
 // to clear the reflink flag after that.
-func (im *image) recordBuffering() error {
-	im.mu.Lock()
-	assumed := im.sharesNothingLoaded()
-	im.mu.Unlock()
+func (ld *layoutLoad) recordBuffering() error {
+	ld.im.mu.Lock()
+	assumed := ld.sharesNothingLoaded()
+	ld.im.mu.Unlock()
 	if !assumed {
 		return nil
 	}
-	return im.c.fs.RecordReflinkFlag(im.file)
+	return ld.im.c.fs.RecordReflinkFlag(ld.im.file)
 }

@@ -114,16 +114,16 @@ func (c *Coordinator) openImage(path string) (*image, error) {
 	if err != nil {
 		return nil, errors.Join(err, f.Close())
 	}
-	im.cold.Store(!im.hasMaps())
+	im.warmer.cold.Store(!im.warmer.hasMaps())
 	c.images.add(im)
-	im.allowForgetting()
+	im.forgetting.allow()
 	if !im.load.assumed {
-		im.noticeSpreading()
+		im.fork.noticeSpreading()
 	}
-	if im.cold.Load() {
-		im.runningWarmUp()
+	if im.warmer.cold.Load() {
+		im.warmer.runningWarmUp()
 	} else {
-		im.startLoading()
+		im.load.start()
 	}
 	return im, nil
 }
@@ -151,15 +151,15 @@ func (c *Coordinator) newImage(path string, f *os.File, st protocol.Stat) (*imag
 			return nil, err
 		}
 	}
-	extents, whole, err := im.readAtOnce()
+	extents, whole, err := im.load.readAtOnce()
 	if err == nil && !im.readOnly {
-		im.fork, err = c.openFork(im.id, f, extents)
+		err = im.fork.open(extents)
 	}
 	if err != nil {
 		return nil, err
 	}
 	if !whole {
-		im.deferLoading(st.Used)
+		im.load.deferLoading(st.Used)
 		return im, nil
 	}
 	im.shares.Store(im.fork.spreading)
@@ -192,7 +192,7 @@ func (c *Coordinator) closeWhenIdle(ctx context.Context, im *image) error {
 
 // awaitChanges waits for the changes of the image that have begun, or for the end of the term.
 func (im *image) awaitChanges(ctx context.Context) {
-	_ = im.withShared(context.WithoutCancel(ctx), protocol.Everywhere, func() error { return nil })
+	_ = im.locks.withShared(context.WithoutCancel(ctx), protocol.Everywhere, func() error { return nil })
 }
 
 // closeIfUnused closes an image that has no holder. The caller holds NamesMu. While it waited for

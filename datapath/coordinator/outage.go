@@ -13,7 +13,7 @@ func (c *Coordinator) AwaitIO(ctx context.Context) error {
 	}
 	defer c.term.Leave()
 	for _, im := range c.images.all() {
-		if err := im.freezeMapping(ctx, protocol.Everywhere, func() error { return nil }); err != nil {
+		if err := im.locks.freezeMapping(ctx, protocol.Everywhere, func() error { return nil }); err != nil {
 			return err
 		}
 	}

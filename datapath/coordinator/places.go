@@ -25,6 +25,8 @@ const keepPlaceFor = 250 * time.Millisecond
 
 // keptPlaces holds the locks of an image's returned changes. Each is exclusive, and nothing was recalled for it yet.
 type keptPlaces struct {
+	im *image
+
 	mu  sync.Mutex // guards ops
 	ops []*keptPlace
 }
@@ -59,15 +61,15 @@ func (k *keptPlaces) has(r layout.Range) bool {
 	return slices.ContainsFunc(k.ops, func(p *keptPlace) bool { return p.Range == r })
 }
 
-// keepPlace keeps op's range locked for keepPlaceFor, unless acquireInTime takes the lock over.
-func (im *image) keepPlace(op *protocol.Op) {
+// keep keeps op's range locked for keepPlaceFor, unless acquireInTime takes the lock over.
+func (k *keptPlaces) keep(op *protocol.Op) {
 	place := &keptPlace{op}
-	im.places.mu.Lock()
-	defer im.places.mu.Unlock()
-	im.places.ops = append(im.places.ops, place)
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.ops = append(k.ops, place)
 	time.AfterFunc(keepPlaceFor, func() {
-		if im.places.take(func(p *keptPlace) bool { return p == place }) != nil {
-			im.release(op)
+		if k.take(func(p *keptPlace) bool { return p == place }) != nil {
+			k.im.locks.release(op)
 		}
 	})
 }
@@ -77,46 +79,46 @@ func (im *image) keepPlace(op *protocol.Op) {
 //
 // It sets wait.granted before its last look at the deadline. Once the deadline has passed, a node may write newer data and
 // then lose its grant to a recall for the same region, so a later reading would let the late change run.
-func (im *image) acquireInTime(ctx context.Context, wait *changeWait, op *protocol.Op) (*protocol.Op, error) {
+func (k *keptPlaces) acquireInTime(ctx context.Context, wait *changeWait, op *protocol.Op) (*protocol.Op, error) {
 	if wait.over() {
 		return nil, errWriteWaited
 	}
-	if kept := im.places.takeFor(op); kept != nil {
+	if kept := k.takeFor(op); kept != nil {
 		op = kept
-	} else if err := im.acquire(ctx, op); err != nil {
+	} else if err := k.im.locks.acquire(ctx, op); err != nil {
 		return nil, err
 	}
-	im.mu.Lock()
-	wait.granted = im.table.Granted(op.Range)
-	im.mu.Unlock()
+	k.im.mu.Lock()
+	wait.granted = k.im.table.Granted(op.Range)
+	k.im.mu.Unlock()
 	switch {
 	case !wait.over():
 		return op, nil
 	case wait.abandoned():
-		im.release(op)
+		k.im.locks.release(op)
 	default:
-		im.keepPlace(op)
+		k.keep(op)
 	}
 	return nil, errWriteWaited
 }
 
 // acquireBothInTime is acquireInTime for two ranges of the image that do not overlap. Their waits have the same limit.
-func (im *image) acquireBothInTime(ctx context.Context, a, b *lockedRange) error {
+func (k *keptPlaces) acquireBothInTime(ctx context.Context, a, b *lockedRange) error {
 	if a.wait.over() {
 		return errWriteWaited
 	}
-	if err := im.acquireBoth(ctx, a, b); err != nil {
+	if err := k.acquireBoth(ctx, a, b); err != nil {
 		return err
 	}
-	im.mu.Lock()
-	a.wait.granted, b.wait.granted = im.table.Granted(a.op.Range), im.table.Granted(b.op.Range)
-	im.mu.Unlock()
+	k.im.mu.Lock()
+	a.wait.granted, b.wait.granted = k.im.table.Granted(a.op.Range), k.im.table.Granted(b.op.Range)
+	k.im.mu.Unlock()
 	if !a.wait.over() {
 		return nil
 	}
-	giveBack := im.keepPlace
+	giveBack := k.keep
 	if a.wait.abandoned() {
-		giveBack = im.release
+		giveBack = k.im.locks.release
 	}
 	giveBack(a.op)
 	giveBack(b.op)
@@ -125,25 +127,25 @@ func (im *image) acquireBothInTime(ctx context.Context, a, b *lockedRange) error
 
 // acquireBoth takes over two kept locks, or else queues both operations at once. It never holds one range while it
 // queues for the other: a change of both could have queued in between, and each would wait for the other.
-func (im *image) acquireBoth(ctx context.Context, a, b *lockedRange) error {
-	keptA, keptB := im.places.takeFor(a.op), im.places.takeFor(b.op)
+func (k *keptPlaces) acquireBoth(ctx context.Context, a, b *lockedRange) error {
+	keptA, keptB := k.takeFor(a.op), k.takeFor(b.op)
 	if keptA != nil && keptB != nil {
 		a.op, b.op = keptA, keptB
 		return nil
 	}
 	if single := cmp.Or(keptA, keptB); single != nil {
-		im.release(single)
+		k.im.locks.release(single)
 	}
-	im.mu.Lock()
-	readyA := im.enqueue(a.op)
-	readyB := im.enqueue(b.op)
-	im.mu.Unlock()
-	if err := im.awaitRange(ctx, a.op, readyA); err != nil {
-		im.release(b.op)
+	k.im.mu.Lock()
+	readyA := k.im.locks.enqueue(a.op)
+	readyB := k.im.locks.enqueue(b.op)
+	k.im.mu.Unlock()
+	if err := k.im.locks.awaitRange(ctx, a.op, readyA); err != nil {
+		k.im.locks.release(b.op)
 		return err
 	}
-	if err := im.awaitRange(ctx, b.op, readyB); err != nil {
-		im.release(a.op)
+	if err := k.im.locks.awaitRange(ctx, b.op, readyB); err != nil {
+		k.im.locks.release(a.op)
 		return err
 	}
 	return nil

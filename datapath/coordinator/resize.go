@@ -118,7 +118,7 @@ func (c *Coordinator) checkCut(f *os.File, from, to int64, force bool) error {
 
 // grow makes an open image larger, unless a write has done so meanwhile.
 func (im *image) grow(ctx context.Context, size int64, key protocol.Key) error {
-	if err := im.awaitWarm(ctx); err != nil {
+	if err := im.warmer.await(ctx); err != nil {
 		return err
 	}
 	return im.resize(ctx, im.tailRange(size), func() (effect.Kind, error) {
@@ -136,10 +136,10 @@ const shrinkStep = 1024
 // shrink truncates an image that has been opened only for that, and that no holder can join. It cuts
 // from the end, so one that is interrupted leaves a size in between, and all data before that.
 func (im *image) shrink(ctx context.Context, size int64, key protocol.Key, force bool) error {
-	if err := im.awaitWarm(ctx); err != nil {
+	if err := im.warmer.await(ctx); err != nil {
 		return err
 	}
-	clone, done, err := im.prepareSaveByCloning(ctx, im.tailRange(size))
+	clone, done, err := im.saver.prepareSaveByCloning(ctx, im.tailRange(size))
 	if err != nil {
 		return err
 	}

@@ -40,40 +40,42 @@ func (im *image) isHeldBy(node protocol.NodeID) (open, writable, remote bool) {
 
 // sharedWrites tracks an image's writes that only share their range, so that a newer write could overtake them.
 type sharedWrites struct {
+	im *image
+
 	pending protocol.PendingSet
 	timer   protocol.StallTimer
 }
 
-// beginSharedWrite tracks a write until the caller removes it from pending. The write has waited on its node before,
+// begin tracks a write until the caller removes it from pending. The write has waited on its node before,
 // so it counts as stalled at the end of its limit at the latest. The caller holds mu.
-func (im *image) beginSharedWrite(p *protocol.PendingIO, r layout.Range, limit protocol.Limit) {
+func (sw *sharedWrites) begin(p *protocol.PendingIO, r layout.Range, limit protocol.Limit) {
 	stallsAt := time.Now().Add(protocol.StallAge)
 	if !limit.Deadline.IsZero() && limit.Deadline.Before(stallsAt) {
 		stallsAt = limit.Deadline
 	}
-	im.writes.pending.BeginWrite(p, r, stallsAt, nil)
-	im.writes.timer.Watch(stallsAt)
+	sw.pending.BeginWrite(p, r, stallsAt, nil)
+	sw.timer.Watch(stallsAt)
 }
 
-// asSharedWrite tracks write, which writes r under a shared lock.
-func (im *image) asSharedWrite(ctx context.Context, r layout.Range, write func() error) error {
+// track tracks write, which writes r under a shared lock.
+func (sw *sharedWrites) track(ctx context.Context, r layout.Range, write func() error) error {
 	p := &protocol.PendingIO{}
-	im.mu.Lock()
-	im.beginSharedWrite(p, r, protocol.LimitOf(ctx))
-	im.mu.Unlock()
+	sw.im.mu.Lock()
+	sw.begin(p, r, protocol.LimitOf(ctx))
+	sw.im.mu.Unlock()
 	err := write()
-	im.mu.Lock()
-	defer im.mu.Unlock()
-	im.writes.pending.End(p)
+	sw.im.mu.Lock()
+	defer sw.im.mu.Unlock()
+	sw.pending.End(p)
 	return err
 }
 
 // publishStalls passes the image's stalled writes on to the nodes (StallsAreReported).
-func (im *image) publishStalls() {
-	im.mu.Lock()
-	defer im.mu.Unlock()
-	if stalled, changed := im.writes.timer.Scan(&im.writes.pending); changed {
-		im.c.term.SetOwnStalls(im.id, stalled)
+func (sw *sharedWrites) publishStalls() {
+	sw.im.mu.Lock()
+	defer sw.im.mu.Unlock()
+	if stalled, changed := sw.timer.Scan(&sw.pending); changed {
+		sw.im.c.term.SetOwnStalls(sw.im.id, stalled)
 	}
 }
 

@@ -11,7 +11,7 @@ func (c *Coordinator) CleanAndSkipSaved(ctx context.Context, call protocol.Call)
 	if err := c.vol.Chains.Clean(ctx, call.Image); err != nil {
 		return false, err
 	}
-	return c.images.find(call.Image).saver.Load().SkipSaved(ctx)
+	return c.images.find(call.Image).saver.writer.Load().SkipSaved(ctx)
 }
 
 // MayGiveUp reports whether an open image would ask for s on a full volume.

@@ -18,7 +18,7 @@ func (im *image) unmapThick(ctx context.Context, r layout.Range, remote bool, un
 	wait := waitOf(ctx).shortenedFor(remote)
 	var kept int64
 	for e := range im.currentLayout().In(r) {
-		if !e.State.Zero() && (extent.IsShared(e) || im.saver.Load().Needs(e.Range())) {
+		if !e.State.Zero() && (extent.IsShared(e) || im.saver.writer.Load().Needs(e.Range())) {
 			kept += e.Len
 		}
 	}

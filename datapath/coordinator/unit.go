@@ -34,7 +34,7 @@ func (c *Coordinator) allocationUnit() int64 {
 // or else r. The caller holds mu.
 func (im *image) unitsAround(r layout.Range) layout.Range {
 	held := r
-	if w := im.saver.Load(); w.Needs(r) {
+	if w := im.saver.writer.Load(); w.Needs(r) {
 		held = w.Units(r)
 	}
 	// Where spare blocks spread, a filled unit would be filled again by every write.
@@ -53,19 +53,19 @@ func (im *image) rangeToHold(r layout.Range) layout.Range {
 
 // writeFilling writes a chunk of a batch, and returns the fills that it has tried. What a fill has
 // not written is left to a plain write, which needs less space and reads nothing.
-func (im *image) writeFilling(writes []*mappingWrite, unit int64) (fills []*mappingWrite) {
+func (fw *firstWriter) writeFilling(writes []*mappingWrite, unit int64) (fills []*mappingWrite) {
 	dropLate(writes)
-	units, shared := im.claimUnits(writes, unit)
+	units, shared := fw.claimUnits(writes, unit)
 	if len(units) > 0 {
-		buf := im.c.fillBuffers.Get()
-		defer im.c.fillBuffers.Put(buf)
-		fills = im.readUnits(units, buf[:])
-		im.c.fs.CrashPoint("units read")
-		im.fills.begin(shared)
-		fills = im.writeMerged(writes, fills)
-		im.fills.end()
+		buf := fw.im.c.fillBuffers.Get()
+		defer fw.im.c.fillBuffers.Put(buf)
+		fills = fw.readUnits(units, buf[:])
+		fw.im.c.fs.CrashPoint("units read")
+		fw.im.fills.begin(shared)
+		fills = fw.writeMerged(writes, fills)
+		fw.im.fills.end()
 	}
-	im.finishPlainly(writes, len(fills) > 0)
+	fw.finishPlainly(writes, len(fills) > 0)
 	return slices.DeleteFunc(fills, func(f *mappingWrite) bool { return !f.Submitted })
 }
 
@@ -77,15 +77,15 @@ func (c *Coordinator) hasRoomForFills() bool {
 
 // describeFailedFills ends the withholding of the failed fills of a committed batch, in the background.
 // If a write has failed too, the disk is left alone.
-func (im *image) describeFailedFills(b writeBatch) {
+func (fw *firstWriter) describeFailedFills(b writeBatch) {
 	failed := mergeWrites(b.fills, layout.Withheld)
 	if len(failed) == 0 || len(mergeWrites(b.writes, layout.Withheld)) > 0 {
 		return
 	}
-	im.c.term.Go(func() {
+	fw.im.c.term.Go(func() {
 		for _, e := range failed { // after an error it stays withheld
-			r := im.pageRange(e.Range())
-			_ = im.change(im.c.term.Ctx, r, func() (effect.Kind, error) { return effect.Committed, nil })
+			r := fw.im.pageRange(e.Range())
+			_ = fw.im.change(fw.im.c.term.Ctx, r, func() (effect.Kind, error) { return effect.Committed, nil })
 		}
 	})
 }
@@ -100,7 +100,7 @@ func (im *image) fillEdges(ctx context.Context, r layout.Range) {
 			continue
 		}
 		im.mu.Lock()
-		fills := im.mayFill(im.unitsAround(edge)) && !im.layout.Is(edge, layout.State.Zero)
+		fills := im.writer.mayFill(im.unitsAround(edge)) && !im.layout.Is(edge, layout.State.Zero)
 		im.mu.Unlock()
 		if fills && im.c.hasRoomForFills() {
 			_ = im.write(ctx, edge, make([]byte, edge.Len), false, false)
@@ -110,10 +110,10 @@ func (im *image) fillEdges(ctx context.Context, r layout.Range) {
 
 // claimUnits returns the units that the writes may fill, and those of them that have shared blocks. It
 // adds the writes to unrecorded.
-func (im *image) claimUnits(writes []*mappingWrite, unit int64) (units, shared []layout.Range) {
-	im.mu.Lock()
-	defer im.mu.Unlock()
-	blocks := layout.Range{Len: im.length &^ (im.c.fs.BlockSize() - 1)}
+func (fw *firstWriter) claimUnits(writes []*mappingWrite, unit int64) (units, shared []layout.Range) {
+	fw.im.mu.Lock()
+	defer fw.im.mu.Unlock()
+	blocks := layout.Range{Len: fw.im.length &^ (fw.im.c.fs.BlockSize() - 1)}
 	for _, w := range writes {
 		if len(w.P) == 0 {
 			continue
@@ -122,10 +122,10 @@ func (im *image) claimUnits(writes []*mappingWrite, unit int64) (units, shared [
 			u := layout.Range{Off: edge &^ (unit - 1), Len: unit}.Intersect(blocks)
 			covers := func(other *mappingWrite) bool { return other.data().Contains(u) }
 			if !w.held.Contains(u) || slices.ContainsFunc(writes, covers) ||
-				slices.Contains(units, u) || !im.mayFill(u) {
+				slices.Contains(units, u) || !fw.mayFill(u) {
 				continue
 			}
-			if units = append(units, u); !im.layout.Is(u, layout.State.Zero) {
+			if units = append(units, u); !fw.im.layout.Is(u, layout.State.Zero) {
 				shared = append(shared, u)
 			}
 		}
@@ -135,37 +135,37 @@ func (im *image) claimUnits(writes []*mappingWrite, unit int64) (units, shared [
 		if len(w.P) > 0 {
 			r = w.blocks()
 		}
-		im.unrecorded = append(im.unrecorded, r)
+		fw.unrecorded = append(fw.unrecorded, r)
 	}
 	return units, shared
 }
 
 // dropUnrecorded is called when the oldest n unrecorded writes are in the layout.
-func (im *image) dropUnrecorded(n int) {
-	im.mu.Lock()
-	defer im.mu.Unlock()
-	im.unrecorded = slices.Delete(im.unrecorded, 0, n)
+func (fw *firstWriter) dropUnrecorded(n int) {
+	fw.im.mu.Lock()
+	defer fw.im.mu.Unlock()
+	fw.unrecorded = slices.Delete(fw.unrecorded, 0, n)
 }
 
-// mayFill reports whether only the writer can write any block of u. The caller holds mu.
-func (im *image) mayFill(u layout.Range) bool {
-	return !im.fork.spreading && !slices.ContainsFunc(im.unrecorded, u.Overlaps) &&
-		im.layout.Is(u, func(s layout.State) bool { return s == layout.Shared || s.Zero() })
+// mayFill reports whether only the writer can write any block of u. The caller holds image.mu.
+func (fw *firstWriter) mayFill(u layout.Range) bool {
+	return !fw.im.fork.spreading && !slices.ContainsFunc(fw.unrecorded, u.Overlaps) &&
+		fw.im.layout.Is(u, func(s layout.State) bool { return s == layout.Shared || s.Zero() })
 }
 
 // readUnits reads the units into buf, and returns a write of each that could be read. Holes are read
 // too, so that no neighbour depends on the layout being up to date.
-func (im *image) readUnits(units []layout.Range, buf []byte) (fills []*mappingWrite) {
+func (fw *firstWriter) readUnits(units []layout.Range, buf []byte) (fills []*mappingWrite) {
 	for _, u := range units {
 		fills, buf = append(fills, &mappingWrite{P: buf[:u.Len], Off: u.Off}), buf[u.Len:]
 	}
-	im.c.aios.TransferAll(im.fd(), aio.Read, fills)
+	fw.im.c.aios.TransferAll(fw.im.fd(), aio.Read, fills)
 	return slices.DeleteFunc(fills, func(f *mappingWrite) bool { return !f.Done })
 }
 
 // writeMerged copies the writes into the fills, and writes those and the rest of each write. It marks
 // the writes that are complete. It returns the fills without those that only late writes had asked for.
-func (im *image) writeMerged(writes, fills []*mappingWrite) []*mappingWrite {
+func (fw *firstWriter) writeMerged(writes, fills []*mappingWrite) []*mappingWrite {
 	dropLate(writes)
 	var pieces []*mappingWrite
 	piecesOf := make([][]*mappingWrite, len(writes))
@@ -182,7 +182,7 @@ func (im *image) writeMerged(writes, fills []*mappingWrite) []*mappingWrite {
 	if len(fills) == 0 {
 		return nil
 	}
-	im.c.aios.TransferAll(im.fd(), aio.Write, pieces)
+	fw.im.c.aios.TransferAll(fw.im.fd(), aio.Write, pieces)
 	for i, w := range writes {
 		w.Done = !slices.ContainsFunc(piecesOf[i], func(piece *mappingWrite) bool { return !piece.Done })
 		w.partial = !w.Done && slices.ContainsFunc(piecesOf[i], func(piece *mappingWrite) bool { return piece.Done })

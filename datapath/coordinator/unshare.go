@@ -64,7 +64,7 @@ func (s *unshareTracker) recheck(deleted []protocol.Snapshot) {
 	for _, im := range s.images.all() {
 		path := im.name()
 		ofImage := func(s protocol.Snapshot) bool { return s.Path == path }
-		if slices.ContainsFunc(deleted, ofImage) || im.spreads() {
+		if slices.ContainsFunc(deleted, ofImage) || im.fork.spreads() {
 			s.recheckImage(im)
 		}
 	}
@@ -156,23 +156,23 @@ func (s *unshareTracker) recheckPostponed(open []string) {
 
 // checkSharing updates the layout, window by window, and then the reflink flag.
 func (im *image) checkSharing(ctx context.Context) error {
-	if im.cold.Load() && im.currentLayout().Is(protocol.Everywhere, isWithheld) {
+	if im.warmer.cold.Load() && im.currentLayout().Is(protocol.Everywhere, isWithheld) {
 		return nil // loading finds out later, and the other images must not wait for that
 	}
-	if im.spreads() {
-		return im.checkSpreading(ctx)
+	if im.fork.spreads() {
+		return im.fork.checkSpreading(ctx)
 	}
 	if err := im.findUnshared(ctx); err != nil {
 		return err
 	}
-	return im.freezeMapping(ctx, protocol.Everywhere, im.dropReflinkFlag)
+	return im.locks.freezeMapping(ctx, protocol.Everywhere, im.dropReflinkFlag)
 }
 
 // findUnshared marks the blocks as writable that are shared no longer.
 func (im *image) findUnshared(ctx context.Context) error {
 	for off := int64(0); off < im.size(); {
 		window := layout.Range{Off: off, Len: sharingWindow}
-		err := im.freezeMapping(ctx, window, func() (err error) {
+		err := im.locks.freezeMapping(ctx, window, func() (err error) {
 			off, err = im.checkWindow(window)
 			return err
 		})
@@ -234,7 +234,7 @@ func (im *image) dropReflinkFlag() error {
 // frozen all of the image.
 func (im *image) clearReflinkFlag() (bool, error) {
 	l := im.currentLayout()
-	forgotten := im.hasOnlyForgotten() && l.Bytes(layout.Shared) == 0
+	forgotten := im.forgetting.hasOnlyForgotten() && l.Bytes(layout.Shared) == 0
 	if !forgotten && !canClearReflinkFlag(l) {
 		return false, nil
 	}
@@ -243,7 +243,7 @@ func (im *image) clearReflinkFlag() (bool, error) {
 	}
 	if forgotten {
 		var err error
-		if l, err = im.readWholeLayout(); err != nil || !canClearReflinkFlag(l) {
+		if l, err = im.forgetting.readWholeLayout(); err != nil || !canClearReflinkFlag(l) {
 			return false, err
 		}
 	}

@@ -27,7 +27,7 @@ func (c *Coordinator) Write(ctx context.Context, call protocol.Call, p []byte, o
 		remote := call.Once.Node != ""
 		write := func(ctx context.Context) error { return im.write(ctx, r, p, fua, remote) }
 		if err = im.despiteSnapshots(ctx, r, remote, write); err == nil {
-			im.recordDemand(call, r)
+			im.remote.recordDemand(call, r)
 		}
 	}
 	return im.explain(err, "write", off, len(p))
@@ -50,21 +50,21 @@ func (im *image) chooseMode(r layout.Range) writeMode {
 	switch {
 	case (r.Off|r.Len)&(unit-1) == 0 && im.layout.Is(r, layout.State.Writable):
 		return writeInPlace
-	case im.awaitsLoading(protocol.Regions(r)):
+	case im.load.isDue(protocol.Regions(r)):
 		return writeAfterLoading
 	case (r.Off|r.Len)&(im.c.fs.BlockSize()-1) != 0:
 		return writePartial
 	case im.table.Granted(r):
 		return writeAfterRecall
 	}
-	im.regions.record(r, time.Now())
+	im.remote.regions.record(r, time.Now())
 	im.addresses.forget(r)
 	return writeBatched
 }
 
 func (im *image) write(ctx context.Context, r layout.Range, p []byte, fua, remote bool) error {
 	wait := waitOf(ctx).shortenedFor(remote)
-	if err := im.describeForgotten(ctx, wait, r); err != nil {
+	if err := im.forgetting.describeForgotten(ctx, wait, r); err != nil {
 		return err
 	}
 	return im.writeByMode(ctx, wait, r, p, fua, remote)
@@ -81,7 +81,7 @@ func (im *image) writeByMode(ctx context.Context, wait changeWait, r layout.Rang
 				return im.writePartialBlocks(p, r, pages, fua)
 			})
 		}
-		err := im.withShared(ctx, held, func() error {
+		err := im.locks.withShared(ctx, held, func() error {
 			im.mu.Lock()
 			mode = im.chooseMode(r)
 			im.mu.Unlock()
@@ -90,10 +90,10 @@ func (im *image) writeByMode(ctx context.Context, wait changeWait, r layout.Rang
 				return errWriteWaited
 			case mode == writeInPlace:
 				made = true
-				return im.asSharedWrite(ctx, r, func() error { return im.overwriteInTime(wait, p, r.Off, held, fua) })
+				return im.writes.track(ctx, r, func() error { return im.overwriteInTime(wait, p, r.Off, held, fua) })
 			case mode == writeBatched && im.c.term.BarrierPassed():
 				made = true
-				return im.asSharedWrite(ctx, r, func() error { return im.writeInTime(waitOf(ctx), p, r.Off, held) })
+				return im.writes.track(ctx, r, func() error { return im.writer.writeInTime(waitOf(ctx), p, r.Off, held) })
 			}
 			return nil
 		})
@@ -101,7 +101,7 @@ func (im *image) writeByMode(ctx context.Context, wait changeWait, r layout.Rang
 		case err != nil || made:
 			return err
 		case mode == writeAfterLoading:
-			if err := im.loadRange(ctx, r); err != nil {
+			if err := im.load.require(ctx, r); err != nil {
 				return err
 			}
 			continue
@@ -114,7 +114,7 @@ func (im *image) writeByMode(ctx context.Context, wait changeWait, r layout.Rang
 		if err := im.c.term.AwaitBarrier(ctx); err != nil {
 			return err
 		}
-		if err := im.recallRemote(ctx, r); err != nil {
+		if err := im.remote.recall(ctx, r); err != nil {
 			return err
 		}
 	}
@@ -123,7 +123,7 @@ func (im *image) writeByMode(ctx context.Context, wait changeWait, r layout.Rang
 // overwriteInTime is overwrite for a caller that only shares held, so that a newer write may overtake this one during
 // the save. It fails with errWriteWaited if wait is over by then.
 func (im *image) overwriteInTime(wait changeWait, p []byte, off int64, held layout.Range, fua bool) error {
-	if err := im.saveAndGrant(held); err != nil {
+	if err := im.saver.saveAndGrant(held); err != nil {
 		return err
 	}
 	if wait.over() {
@@ -134,7 +134,7 @@ func (im *image) overwriteInTime(wait changeWait, p []byte, off int64, held layo
 
 // overwrite writes p at off, where the blocks are written and unshared.
 func (im *image) overwrite(p []byte, off int64, fua bool) error {
-	if err := im.save(layout.Range{Off: off, Len: int64(len(p))}); err != nil {
+	if err := im.saver.save(layout.Range{Off: off, Len: int64(len(p))}); err != nil {
 		return err
 	}
 	if !filesystem.IsAligned(p) {
@@ -154,7 +154,7 @@ func (im *image) writeExclusive(p []byte, r, held layout.Range, fua bool) (effec
 	case writePartial:
 		return im.writePartialBlocks(p, r, held, fua)
 	}
-	return effect.None, im.writeAndCommit(p, r.Off, held)
+	return effect.None, im.writer.writeAndCommit(p, r.Off, held)
 }
 
 // writePartialBlocks writes p to an unaligned r. The caller has held, which has the pages of r,
@@ -164,7 +164,7 @@ func (im *image) writePartialBlocks(p []byte, r, held layout.Range, fua bool) (e
 	blocks := r.Align(im.c.fs.BlockSize())
 	inPlace := im.currentLayout().Is(blocks, layout.State.Writable)
 	if blocks.End() > im.size() || !inPlace {
-		im.recordAllocation(r)
+		im.remote.recordAllocation(r)
 	}
 	if blocks.End() > im.size() {
 		return effect.Remapped, im.writeBuffered(p, r.Off)
@@ -181,7 +181,7 @@ func (im *image) writePartialBlocks(p []byte, r, held layout.Range, fua bool) (e
 	if inPlace {
 		return effect.None, im.overwrite(whole, blocks.Off, fua)
 	}
-	return effect.None, im.writeAndCommit(whole, blocks.Off, held)
+	return effect.None, im.writer.writeAndCommit(whole, blocks.Off, held)
 }
 
 // readAround fills p, which begins at off, except for the range r within it.
@@ -195,13 +195,6 @@ func (im *image) readAround(p []byte, off int64, r layout.Range) error {
 		return im.pread(tail, r.End())
 	}
 	return nil
-}
-
-// recordAllocation keeps the regions of r from being granted for settleTime.
-func (im *image) recordAllocation(r layout.Range) {
-	im.mu.Lock()
-	defer im.mu.Unlock()
-	im.regions.record(r, time.Now())
 }
 
 // pageRange widens r to whole pages, which a change must hold if it may use the page cache.
