@@ -131,7 +131,8 @@ func (a *addressCache) lookUp(window layout.Range) (pause time.Duration) {
 // image.mu.
 func (a *addressCache) isLocatable(region int64, now time.Time) bool {
 	isKnown := func(s layout.State) bool { return s != layout.Withheld }
-	return a.im.remote.regions.settled(region, now) && a.im.layout.Is(layout.Range{Off: region, Len: protocol.Region}, isKnown)
+	return a.im.remote.regions.settled(region, now) &&
+		a.im.layout.Is(layout.Range{Off: region, Len: protocol.Region}, isKnown)
 }
 
 // storeAddresses reads the addresses of whole regions at the start of a frozen window.

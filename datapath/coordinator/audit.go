@@ -126,7 +126,8 @@ func (au *auditor) checkAgainstFile(what string, r layout.Range, claims func() *
 	if au.im.warmer.cold.Load() {
 		return r.End()
 	}
-	extents, front, err := filesystem.FirstExtents(au.im.file, r.Intersect(layout.Range{Len: au.im.size()}), auditExtents)
+	inside := r.Intersect(layout.Range{Len: au.im.size()})
+	extents, front, err := filesystem.FirstExtents(au.im.file, inside, auditExtents)
 	if err == nil {
 		extents, err = layout.Tile(front, extents)
 	}

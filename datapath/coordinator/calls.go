@@ -31,7 +31,9 @@ func (c *Coordinator) Expel(node protocol.NodeID, incarnation uint64) {
 func (c *Coordinator) AnnounceHandover() { c.term.AnnounceHandover() }
 
 // Lock implements protocol.Coordinator.
-func (c *Coordinator) Lock(ctx context.Context, node protocol.NodeID, r protocol.LockRequest) (protocol.LockAnswer, error) {
+func (c *Coordinator) Lock(
+	ctx context.Context, node protocol.NodeID, r protocol.LockRequest,
+) (protocol.LockAnswer, error) {
 	return c.term.Lock(ctx, node, r)
 }
 
@@ -41,7 +43,9 @@ func (c *Coordinator) AwaitLock(ctx context.Context, node protocol.NodeID, r pro
 }
 
 // ClaimLocks implements protocol.Coordinator.
-func (c *Coordinator) ClaimLocks(ctx context.Context, node protocol.NodeID, epoch uint64, claim protocol.Claim) (protocol.Claimed, error) {
+func (c *Coordinator) ClaimLocks(
+	ctx context.Context, node protocol.NodeID, epoch uint64, claim protocol.Claim,
+) (protocol.Claimed, error) {
 	return c.term.ClaimLocks(ctx, node, epoch, claim)
 }
 
@@ -52,7 +56,9 @@ func (c *Coordinator) Shutdown() error { return c.term.Shutdown() }
 func (c *Coordinator) Abort() error { return c.term.Abort() }
 
 // ExchangeStalls calls term.Term.ExchangeStalls.
-func (c *Coordinator) ExchangeStalls(ctx context.Context, node protocol.NodeID, r protocol.StallReport) (protocol.StallNotice, error) {
+func (c *Coordinator) ExchangeStalls(
+	ctx context.Context, node protocol.NodeID, r protocol.StallReport,
+) (protocol.StallNotice, error) {
 	return c.term.ExchangeStalls(ctx, node, r)
 }
 
@@ -114,7 +120,9 @@ func (c *Coordinator) MapSnapshot(ctx context.Context, image, base protocol.Snap
 }
 
 // MapAroundChanges calls compare.Comparer.MapAroundChanges.
-func (c *Coordinator) MapAroundChanges(ctx context.Context, image, base protocol.Snapshot, unit int64) (SnapshotMap, error) {
+func (c *Coordinator) MapAroundChanges(
+	ctx context.Context, image, base protocol.Snapshot, unit int64,
+) (SnapshotMap, error) {
 	return c.comparer.MapAroundChanges(ctx, image, base, unit)
 }
 
@@ -204,12 +212,16 @@ func (c *Coordinator) OnShortage(owner *protocol.SnapshotOwner, release Snapshot
 }
 
 // Defragment calls defrag.Defragmenter.Defragment.
-func (c *Coordinator) Defragment(ctx context.Context, node protocol.NodeID, path string, progress func(DefragmentProgress)) (DefragmentProgress, error) {
+func (c *Coordinator) Defragment(
+	ctx context.Context, node protocol.NodeID, path string, progress func(DefragmentProgress),
+) (DefragmentProgress, error) {
 	return c.defragmenter.Defragment(ctx, node, path, progress)
 }
 
 // DefragmentShared calls defrag.Defragmenter.DefragmentShared.
-func (c *Coordinator) DefragmentShared(ctx context.Context, node protocol.NodeID, path string, progress func(DefragmentProgress)) (DefragmentProgress, error) {
+func (c *Coordinator) DefragmentShared(
+	ctx context.Context, node protocol.NodeID, path string, progress func(DefragmentProgress),
+) (DefragmentProgress, error) {
 	return c.defragmenter.DefragmentShared(ctx, node, path, progress)
 }
 
@@ -299,7 +311,9 @@ func (c *Coordinator) Recovered(ctx context.Context) ([]protocol.RecoveredImage,
 }
 
 // Snapshot implements protocol.Coordinator.
-func (c *Coordinator) Snapshot(ctx context.Context, m protocol.Meta, name string, paths []string) (time.Duration, error) {
+func (c *Coordinator) Snapshot(
+	ctx context.Context, m protocol.Meta, name string, paths []string,
+) (time.Duration, error) {
 	return c.snapshots.Snapshot(ctx, m, name, paths)
 }
 

@@ -109,7 +109,8 @@ func (sv *chainSaver) reportBadBlock(w *chain.Writer, suspect layout.Range) {
 // concernsLayer reports whether another layer might not have the error of a save. A fatal error ends the term, and the
 // next term has a new layer anyway.
 func (c *Coordinator) concernsLayer(err error) bool {
-	return !filesystem.IsReadError(err) && !errors.Is(err, unix.ENOSPC) && c.term.Ctx.Err() == nil && !c.term.IsFatal(err)
+	return !filesystem.IsReadError(err) && !errors.Is(err, unix.ENOSPC) &&
+		c.term.Ctx.Err() == nil && !c.term.IsFatal(err)
 }
 
 // replaceLayer gives the image a new layer, unless it has just got one.

@@ -79,7 +79,8 @@ func (rg *remoteGrants) grantOnDemand(r layout.Range) {
 		if err != nil && c.term.Ctx.Err() == nil && !rg.im.closed {
 			rg.regions.all = time.Now() // delay the next try
 			if !errors.Is(err, context.DeadlineExceeded) {
-				c.opts.Log.Warn("cannot grant a layout to other nodes", "image", rg.im.path, "off", window.Off, "err", err)
+				c.opts.Log.Warn("cannot grant a layout to other nodes",
+					"image", rg.im.path, "off", window.Off, "err", err)
 			}
 		}
 	})

@@ -1,31 +1,20 @@
-// Package coordinator serves a volume on the node that has it mounted. It owns the namespace,
-// grants and recalls the layouts of images, and executes the I/O that holders may not do directly:
-// whatever allocates, frees or unshares blocks, or must be atomic. Package filesystem provides the
-// mount, and package protocol the state machines.
+// Package coordinator serves a volume on the node that has it mounted. This package is the core: it grants and recalls
+// the layouts of open images, and executes the I/O that holders may not do directly, which is whatever allocates, frees
+// or unshares blocks, or must be atomic. Every other subject is a package below internal, with its own state and
+// invariants. Those packages never import the core.
 //
-//   - coordinator.go, term.go, termstate.go: start, barrier and end of a term
-//   - owner.go, fence.go, failure.go, outage.go: the owning cluster; silent nodes; a failed volume; a paused array
-//   - open.go, load.go, imageset.go, image.go: open images, their range locks and layouts
-//   - extent_maps.go, cold_image.go, locked_files.go: XFS's slow first read of a file's extent map
-//   - local.go, demand.go, recall.go, withhold.go, unshare.go: grants and recalls
-//   - layout_memory.go: the memory of layouts
+//   - coordinator.go, term.go: assembling the parts; the start and end of a term
+//   - calls.go, parts.go: the calls that the parts serve, for nodes and for services
+//   - hosts.go, lent_image.go: all that the parts can do with open images
+//   - open.go, imageset.go, image.go, range_locks.go: open images, their layouts and their changes
+//   - local.go, addresses.go, demand.go, recall.go, withhold.go, unshare.go: grants and recalls
+//   - cold_image.go, load.go, layout_forget.go: layouts that are not known yet, or not any more
+//   - redirect.go, write.go, bytes.go, copy.go, cas.go, resize.go, thick_unmap.go: blocking I/O
+//   - carrier.go, batch.go, unit.go, fill_log.go: I/O on lanes; first writes, which fill their allocation units
+//   - limit.go, places.go, stalls.go: changes that are late; locks that are kept for their retries; stalled writes
 //   - cowfork.go, claims.go: blocks that XFS may move when they are overwritten, or may not
+//   - clones.go, chain_*.go: what a change owes to the snapshots of its image; reads of a stub
 //   - audit.go, invariants_*.go: checks against FIEMAP, under the build tag invariants
-//   - redirect.go, write.go, bytes.go, copy.go, cas*.go: blocking I/O
-//   - limit.go, places.go: changes that are late, and the locks that are kept for their retries
-//   - stalls.go: passing stalled writes on to all nodes, under the rules of protocol/stall.go
-//   - carrier.go, batch.go, aio.go: I/O on lanes; batches of allocating writes
-//   - unit.go, fill_log.go: first writes fill their allocation units, which bounds the extents
-//   - namespace.go, resize.go, files.go, xattr.go, disk_identity.go, locks.go: calls on images and files
-//   - internal/catalog, change_turns.go: how namespace changes are made and retried
-//   - origins.go, recovered.go: the images that a repair has moved to lost+found, and how they find their way back
-//   - departure.go, snapshot_move.go: an image that moves to another volume
-//   - extents.go, progress.go: walks over the extents of whole files; the progress of long work
-//   - device_users.go: what a range of the device belongs to
-//   - internal/chain, chain_*.go: copy-before-write snapshots
-//   - thick_*.go: the space that thick images need after a snapshot, a clone, a discard or a resize
-//   - version_cursor.go, change_guide.go: the extents of images and snapshots of either format, for comparisons
-//   - snapshot*.go, clone*.go, defragment*.go, crowded.go, trim.go, trash.go: snapshots and maintenance
 //
 // These invariants make direct access safe next to a mounted file system:
 //
@@ -36,25 +25,21 @@
 //   - RecallBeforeChange: a change runs once every holder has returned its range (image.change).
 //   - ForgetBeforeChange: a local holder's address of a block ends before that block moves (addresses.go).
 //   - BlocksStay: a block that an overwrite could move is not granted for writing (cowfork.go).
-//   - CommitBeforeReuse: a shared block is overwritten only once its other owners have durably
-//     given it up (claims.go).
 //   - NeighboursStay: a fill rewrites only blocks that nobody else can write meanwhile (unit.go).
-//   - CloneBeforeChange: a snapshot in progress gets a range before it is changed (clone.go).
+//   - CloneBeforeChange: a snapshot in progress gets a range before it is changed (clones.go).
 //   - SaveBeforeChange: a chain gets a unit before it is changed or granted for writing (chain_save.go).
 //   - ReadsStayGranted: other nodes keep their read access through a snapshot, so a later change
 //     still recalls it (image.publishShared).
 //   - LoadBeforeChange: the extents of a range are loaded before its data changes (load.go).
 //   - RecallBeforeDescribing, FailedIsNotForgotten: a layout may forget ranges to save memory (layout_forget.go).
-//   - MapBeforeUse: nobody waits for an extent map with a lock or a range held (extent_maps.go).
-//   - TargetTells: a successor sees in a snapshot's file what it still lacks (clone_pledge.go).
-//   - NoFalseHole: before content is dropped for being a hole, NextData confirms what FIEMAP has said (clone.go,
-//     resize.go, confirmHoles, FindData).
+//   - NoFalseHole: before content is dropped for being a hole, NextData confirms what FIEMAP has said (resize.go, and
+//     packages reflink and compare).
 //   - ExclusiveWrite, NoLeak: only written, unshared extents are granted for writing. Preallocated
-//     blocks stay unwritten and read as zeroes (image.preallocate).
-//   - EpochOrder: a call of another epoch or an ended term is refused (termState.EnterEpoch).
-//   - Once: a file keeps the key of the call that made it, which a retry looks for (catalog).
-//   - SoleWriters: an image departs only if nobody has opened it since its holders were named (departure.go).
+//     blocks stay unwritten and read as zeroes (firstWriter.preallocate).
 //   - Atomic: the range of a COMPARE AND WRITE is withheld until it is idle (cas.go).
+//
+// The core also relies on these, which the named packages explain: EpochOrder (term), Once (mounted), MapBeforeUse
+// (extentmap), CommitBeforeReuse (claims), TargetTells (reflink) and SoleWriters (departure).
 //
 // A term ends with Handover, even with images open, or when the volume fails on this node. Every
 // call then gets ErrStaleEpoch, and its caller waits for the next coordinator.
@@ -63,5 +48,6 @@
 // node has it mounted, and calls from goroutines that may block. It closes every image before the
 // Coordinator, unless it hands over, and the Coordinator before the Device.
 //
-// The design is in appliance/docs/development/: coordinator.md, snapshots.md and large-images.md.
+// appliance/docs/development/coordinator.md has the design and a drawing of the parts. See also snapshots.md and
+// large-images.md there.
 package coordinator

@@ -88,7 +88,9 @@ func (h host) OpenImage(path string) (defrag.Image, error) {
 	return lentImage{im}, err
 }
 
-func (h host) WithImage(ctx context.Context, node protocol.NodeID, path string, work func(defrag.Image) error) (err error) {
+func (h host) WithImage(
+	ctx context.Context, node protocol.NodeID, path string, work func(defrag.Image) error,
+) (err error) {
 	c := h.c
 	g, id, err := c.Attach(ctx, node, path, idleHolder{})
 	if err != nil {
@@ -156,7 +158,8 @@ func (h host) ChainCleaned(ctx context.Context, id protocol.ImageID) error {
 	c := h.c
 	if c.vol.Chains.Has(id) {
 		// A new layer makes each unit be saved again, which is worth it only when space is short.
-		if im := c.images.find(id); im != nil && im.saver.writer.Load().LostItsPoint() && c.vol.Snapshots.CheckSpace() != nil {
+		im := c.images.find(id)
+		if im != nil && im.saver.writer.Load().LostItsPoint() && c.vol.Snapshots.CheckSpace() != nil {
 			return unlessClosed(im.saver.restart(ctx))
 		}
 		return nil

@@ -69,7 +69,7 @@ func (ld *layoutLoad) readFront(window layout.Range) (extents []layout.Extent, f
 // CloneBeforeChange: blocks that have yet to be cloned only look unshared.
 func (im *image) countsAsShared() bool { return im.readOnly || im.isCloned() }
 
-// deferLoading leaves the layout Withheld until start. The image is not published yet.
+// deferLoading leaves the layout Withheld until loading starts. The image is not published yet.
 func (ld *layoutLoad) deferLoading(used int64) {
 	ld.left.Add(layout.Range{Len: ld.im.layout.Size()})
 	ld.used = used

@@ -38,7 +38,8 @@ func (im *image) refillHoles(ctx context.Context, r layout.Range) {
 	c := im.c
 	for e := range im.currentLayout().In(r) {
 		for rest := e.Range().Intersect(r); e.State == layout.Hole && rest.Len > 0; {
-			most := max(c.reserve.Floor(), c.reserve.UnreservedBytes()) / 2 &^ (c.fs.PageSize() - 1) // at least one step of the reserve
+			// This is at least one step of the reserve.
+			most := max(c.reserve.Floor(), c.reserve.UnreservedBytes()) / 2 &^ (c.fs.PageSize() - 1)
 			step := layout.Range{Off: rest.Off, Len: min(rest.Len, most)}
 			allocate := func(ctx context.Context) error { return im.allocate(ctx, im.pageRange(step)) }
 			if im.despiteSnapshots(ctx, step, false, allocate) != nil {

@@ -93,7 +93,8 @@ func (im *image) writeByMode(ctx context.Context, wait changeWait, r layout.Rang
 				return im.writes.track(ctx, r, func() error { return im.overwriteInTime(wait, p, r.Off, held, fua) })
 			case mode == writeBatched && im.c.term.BarrierPassed():
 				made = true
-				return im.writes.track(ctx, r, func() error { return im.writer.writeInTime(waitOf(ctx), p, r.Off, held) })
+				write := func() error { return im.writer.writeInTime(waitOf(ctx), p, r.Off, held) }
+				return im.writes.track(ctx, r, write)
 			}
 			return nil
 		})

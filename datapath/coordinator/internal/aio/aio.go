@@ -83,7 +83,7 @@ func (a *aioContext) close() error {
 	return nil
 }
 
-// transfer submits at most aioDepth reads or writes, waits for all, and marks those that completed in
+// transfer submits at most Depth reads or writes, waits for all, and marks those that completed in
 // full. The buffers are on the heap, so their addresses do not change.
 func (a *aioContext) transfer[R Request](fd int, opcode uint16, writes []R) {
 	for i, r := range writes {

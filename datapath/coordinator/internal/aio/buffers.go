@@ -14,7 +14,7 @@ const (
 
 // Buffers lends buffers for fills. The garbage collector takes idle ones.
 type Buffers struct {
-	lent chan struct{} // of capacity maxFillBuffers
+	lent chan struct{} // of capacity MaxBuffers
 	idle sync.Pool
 }
 

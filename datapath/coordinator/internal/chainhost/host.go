@@ -119,7 +119,8 @@ func (h *Host) copyPieces(from, to *os.File, pieces []*aio.Transfer) error {
 	for _, piece := range pieces {
 		if !piece.Done {
 			if err := filesystem.ReadPadded(from, piece.P, piece.Off); err != nil {
-				return filesystem.AsReadError(&UnreadableError{layout.Range{Off: piece.Off, Len: int64(len(piece.P))}, err})
+				r := layout.Range{Off: piece.Off, Len: int64(len(piece.P))}
+				return filesystem.AsReadError(&UnreadableError{r, err})
 			}
 		}
 		piece.Done = false

@@ -46,7 +46,9 @@ type Claim struct {
 // New returns a claim of the extents of a file.
 func New(file protocol.ImageID, extents []layout.Extent) *Claim {
 	k := &Claim{file: file, returned: make(chan struct{})}
-	extents = slices.DeleteFunc(extents, func(e layout.Extent) bool { return !extent.IsShared(e) && !extent.IsWritten(e) })
+	extents = slices.DeleteFunc(extents, func(e layout.Extent) bool {
+		return !extent.IsShared(e) && !extent.IsWritten(e)
+	})
 	k.blocks = deviceRuns(extents)
 	k.shared = deviceRuns(slices.DeleteFunc(extents, extent.IsWritten))
 	return k

@@ -78,7 +78,9 @@ func (cr *Comparer) MapAroundChanges(
 	if base.Name == "" || unit < layout.Sector || unit > layout.MaxSize || unit&(unit-1) != 0 {
 		return cr.MapSnapshot(ctx, image, base)
 	}
-	return cr.compareVersions(ctx, comparison{file: cr.snapshotVersion(image), base: cr.snapshotVersion(base), dataUnit: unit})
+	return cr.compareVersions(ctx, comparison{
+		file: cr.snapshotVersion(image), base: cr.snapshotVersion(base), dataUnit: unit,
+	})
 }
 
 // MapChanges is MapSnapshot for a reader that copies exactly the Changes since base, whose size may differ. Data is

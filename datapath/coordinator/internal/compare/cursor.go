@@ -26,9 +26,11 @@ func (cr *Comparer) snapshotVersion(s protocol.Snapshot) versionOpener {
 		if err != nil {
 			return nil, err
 		}
-		v := &versionCursor{comparer: cr, f: f, id: st.ID, path: s.Path, size: st.Size, unchanging: true, refusesOpaque: true}
+		v := &versionCursor{comparer: cr, f: f, id: st.ID, path: s.Path, size: st.Size,
+			unchanging: true, refusesOpaque: true}
 		if s.ID != 0 && st.ID != s.ID {
-			err = fmt.Errorf("snapshot %s of image %s: %w: another file has that name now", s.Name, s.Path, filesystem.ErrNotFound)
+			err = fmt.Errorf("snapshot %s of image %s: %w: another file has that name now",
+				s.Name, s.Path, filesystem.ErrNotFound)
 		} else {
 			err = v.openSnapshot(ctx, st)
 		}
@@ -138,7 +140,8 @@ func (v *versionCursor) at(ctx context.Context, r layout.Range) (layout.Extent, 
 // of its reference count, and a step must still end often enough to count as progress.
 const compareWindow = 512
 
-var errOpaque = fmt.Errorf("%w: the file system does not report the location of all its blocks", filesystem.ErrUnsupported)
+var errOpaque = fmt.Errorf("%w: the file system does not report the location of all its blocks",
+	filesystem.ErrUnsupported)
 
 func (v *versionCursor) inView(ctx context.Context, r layout.Range) (layout.Extent, error) {
 	if v.asked++; v.asked%compareWindow == 0 {

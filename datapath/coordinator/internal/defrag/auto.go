@@ -112,7 +112,8 @@ type Defragmenter struct {
 func New(
 	vol *mounted.Volume, maps *extentmap.Reader, clones *reflink.Registry, departures *departure.Table, host Host,
 ) *Defragmenter {
-	return &Defragmenter{vol: vol, fs: vol.FS, term: vol.Term, maps: maps, clones: clones, departures: departures, host: host}
+	return &Defragmenter{vol: vol, fs: vol.FS, term: vol.Term, maps: maps, clones: clones,
+		departures: departures, host: host}
 }
 
 // imageBackoff is a pause after an error or a pass.
@@ -284,7 +285,8 @@ func (a *Defragmenter) isCompared(ctx context.Context, st protocol.Stat) bool {
 		a.compared = map[string]bool{}
 		for _, s := range all {
 			isBase := protocol.OwnerOf(s.Name).Base
-			if chain, _ := a.vol.Chains.ChainOf(s.ID); !s.CopyBeforeWrite || isBase && chain != a.vol.Tree.IDAt(s.Path) {
+			chain, _ := a.vol.Chains.ChainOf(s.ID)
+			if !s.CopyBeforeWrite || isBase && chain != a.vol.Tree.IDAt(s.Path) {
 				a.compared[s.Path] = true
 			}
 		}

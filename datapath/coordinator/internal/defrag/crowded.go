@@ -57,7 +57,9 @@ func (d *Job) crowdedRuns(piece layout.Range) (runs []layout.Range, cost int64, 
 
 // crowdedUnits returns the units of a region that have blocks, if it is crowded.
 func crowdedUnits(l *layout.Layout, region layout.Range, unit int64) (units []layout.Range) {
-	extents := slices.DeleteFunc(slices.Collect(l.In(region)), func(e layout.Extent) bool { return extent.IsHole(e.State) })
+	extents := slices.DeleteFunc(slices.Collect(l.In(region)), func(e layout.Extent) bool {
+		return extent.IsHole(e.State)
+	})
 	for at := region.Off; at < region.End(); at += unit {
 		if u := (layout.Range{Off: at, Len: unit}).Intersect(region); !l.Is(u, extent.IsHole) {
 			units = append(units, u)

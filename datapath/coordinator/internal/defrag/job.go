@@ -223,7 +223,8 @@ func (d *Job) moveRun(ctx context.Context, run layout.Range) error {
 			return err
 		}
 		piece := layout.Range{Off: at, Len: min(defragPiece, run.End()-at)}
-		if err := d.im.Change(ctx, piece, func() (effect.Kind, error) { return effect.Remapped, d.movePiece(piece) }); err != nil {
+		move := func() (effect.Kind, error) { return effect.Remapped, d.movePiece(piece) }
+		if err := d.im.Change(ctx, piece, move); err != nil {
 			return err
 		}
 		d.report(piece.End())
@@ -284,7 +285,8 @@ func (d *Job) remap(r layout.Range) error {
 		return filesystem.CloneRange(int(cmp.Or(d.timeless, d.im.File()).Fd()), part.Off, int(d.donor.Fd()), part)
 	})
 	if errors.Is(err, unix.EOPNOTSUPP) {
-		return fmt.Errorf("%w: an XFS without reflink cannot be defragmented while it is in use", filesystem.ErrUnsupported)
+		return fmt.Errorf("%w: an XFS without reflink cannot be defragmented while it is in use",
+			filesystem.ErrUnsupported)
 	}
 	return errors.Join(err, d.freeDonor(r))
 }

@@ -105,7 +105,8 @@ func (t *Table) BeginDeparture(ctx context.Context, move string, id protocol.Ima
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.watched[id] != nil || slices.Contains(t.departed, id) {
-		return nil, fmt.Errorf("image %s: %w: an earlier move to another volume has not finished", d.path, filesystem.ErrInUse)
+		return nil, fmt.Errorf("image %s: %w: an earlier move to another volume has not finished",
+			d.path, filesystem.ErrInUse)
 	}
 	t.watched[id] = d
 	return d, nil
@@ -272,7 +273,7 @@ func (t *Table) Admit(id protocol.ImageID) error {
 	return nil
 }
 
-// AdmitChange is admit for a change of the inode at p, which first waits as AwaitSeals and AwaitUnlocked do.
+// AdmitChange is Admit for a change of the inode at p, which first waits as AwaitSeals and AwaitUnlocked do.
 func (t *Table) AdmitChange(ctx context.Context, p string, id protocol.ImageID) error {
 	if err := t.AwaitSeals(ctx, p); err != nil {
 		return err

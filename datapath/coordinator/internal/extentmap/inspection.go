@@ -24,7 +24,8 @@ func (reads *Reader) Inspect(ctx context.Context, look func(context.Context) err
 	defer reads.term.Leave()
 	inTerm, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	defer context.AfterFunc(reads.term.Ctx, func() { cancel(nil) })() //nolint:contextcheck // a second cause for the end of ctx
+	//nolint:contextcheck // a second cause for the end of ctx
+	defer context.AfterFunc(reads.term.Ctx, func() { cancel(nil) })()
 	if !reads.beginInspection(&cancel) {
 		return cmp.Or(reads.term.CheckActive(ctx), ErrCheckStopped)
 	}
@@ -49,7 +50,9 @@ func (reads *Reader) beginInspection(cancel *context.CancelCauseFunc) bool {
 
 func (reads *Reader) endInspection(cancel *context.CancelCauseFunc) {
 	reads.mu.Lock()
-	reads.inspections = slices.DeleteFunc(reads.inspections, func(reads *context.CancelCauseFunc) bool { return reads == cancel })
+	reads.inspections = slices.DeleteFunc(reads.inspections, func(c *context.CancelCauseFunc) bool {
+		return c == cancel
+	})
 	reads.mu.Unlock()
 	reads.announce()
 }

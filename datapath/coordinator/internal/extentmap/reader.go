@@ -198,7 +198,8 @@ func (reads *Reader) awaitMapRead(ctx context.Context, longWaits *atomic.Int32, 
 		}
 	}
 	if errors.Is(err, errReadStopped) { // the successor reads the map, unless the handover is called off
-		err = cmp.Or(reads.awaitMapState(ctx, func() bool { return reads.term.Ctx.Err() == nil && reads.Admits(long) }), err)
+		resumed := func() bool { return reads.term.Ctx.Err() == nil && reads.Admits(long) }
+		err = cmp.Or(reads.awaitMapState(ctx, resumed), err)
 	}
 	return err
 }

@@ -1,5 +1,5 @@
-// Package maintenance works on a mounted file system as a whole, while its images are in use. Nothing here moves or frees
-// a block of an image, so it needs no recall and takes no lock.
+// Package maintenance works on a mounted file system as a whole, while its images are in use. Nothing here moves or
+// frees a block of an image, so it needs no recall and takes no lock.
 //
 //   - check.go: online checks, and the estimate for an offline check
 //   - space.go: growing, and discarding the free blocks

@@ -194,8 +194,8 @@ func (mt *Meter) ExactExclusive(ctx context.Context, s protocol.Snapshot) (n int
 	return n, err
 }
 
-// FillExclusive sets Exclusive of the finished snapshots that users see. Those that it cannot count are unmeasured, with
-// the figure of the last measurement. It fails only when ctx or the term ends.
+// FillExclusive sets Exclusive of the finished snapshots that users see. Those that it cannot count are unmeasured,
+// with the figure of the last measurement. It fails only when ctx or the term ends.
 func (mt *Meter) FillExclusive(ctx context.Context, all []protocol.Snapshot, count ExclusiveCounter) error {
 	last := mt.lastSpace.Load()
 	for i := range all {

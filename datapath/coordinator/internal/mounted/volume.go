@@ -41,8 +41,8 @@ func (v *Volume) Once(m protocol.Meta, change func() error) error {
 	return v.done.Once(v.FS, m, change)
 }
 
-// ExaminePoints sets CopyBeforeWrite and Damaged of listed images. It leaves both as they are, and sets Unexamined, if a
-// file cannot be read now.
+// ExaminePoints sets CopyBeforeWrite and Damaged of listed images. It leaves both as they are, and sets Unexamined, if
+// a file cannot be read now.
 func (v *Volume) ExaminePoints(all []protocol.Snapshot) []protocol.Snapshot {
 	for i := range all {
 		v.ExaminePoint(&all[i])

@@ -1,5 +1,5 @@
-// Package namespace makes, lists, renames and removes the images and files of a volume. Package catalog makes each change
-// atomic and durable; this package decides whether and when it may run.
+// Package namespace makes, lists, renames and removes the images and files of a volume. Package catalog makes each
+// change atomic and durable; this package decides whether and when it may run.
 //
 //   - images.go: calls on images
 //   - files.go, attributes.go: calls of programs that use the volume as files

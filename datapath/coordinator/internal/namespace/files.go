@@ -140,7 +140,8 @@ func (ns *Namespace) MoveFile(ctx context.Context, m protocol.Meta, from, to str
 			return err
 		}
 		if !replace {
-			return ns.Renamed(to, ns.vol.Snapshots.FollowRename(from, to, func() error { return ns.renameToNew(from, to) }))
+			rename := func() error { return ns.renameToNew(from, to) }
+			return ns.Renamed(to, ns.vol.Snapshots.FollowRename(from, to, rename))
 		}
 		if g, there, err := catalog.LookUp(ns.fs, protocol.Meta{}, to); there {
 			if err := cmp.Or(ns.host.CheckUnused(&g), ns.departures.CheckNoTransit(to)); err != nil {
@@ -149,7 +150,8 @@ func (ns *Namespace) MoveFile(ctx context.Context, m protocol.Meta, from, to str
 		} else if !errors.Is(err, unix.ENOENT) {
 			return err
 		}
-		return ns.Renamed(to, ns.vol.Snapshots.FollowRename(from, to, func() error { return ns.fs.Rename(from, to, 0) }))
+		rename := func() error { return ns.fs.Rename(from, to, 0) }
+		return ns.Renamed(to, ns.vol.Snapshots.FollowRename(from, to, rename))
 	})
 }
 
@@ -205,7 +207,9 @@ func timeOf(t *int64) unix.Timespec {
 }
 
 // changeInode runs fn on the entry at p and makes the result durable. A retry may run fn again.
-func (ns *Namespace) changeInode(ctx context.Context, m protocol.Meta, p, operation string, fn func(f *os.File) error) error {
+func (ns *Namespace) changeInode(
+	ctx context.Context, m protocol.Meta, p, operation string, fn func(f *os.File) error,
+) error {
 	return ns.vol.ChangeEntry(ctx, m, p, operation, func() error {
 		first := m
 		first.Retry = false // a missing file is an error for a retry too

@@ -65,7 +65,8 @@ func CheckSizeLimits(size int64) error {
 	case size < 0:
 		return fmt.Errorf("%w: %d is negative", filesystem.ErrSize, size)
 	case size > layout.MaxSize:
-		return fmt.Errorf("%w: %d bytes are beyond the limit of %dEiB", filesystem.ErrSize, size, layout.MaxSize/exbibyte)
+		return fmt.Errorf("%w: %d bytes are beyond the limit of %dEiB",
+			filesystem.ErrSize, size, layout.MaxSize/exbibyte)
 	}
 	return nil
 }
@@ -77,7 +78,8 @@ func (ns *Namespace) Create(ctx context.Context, m protocol.Meta, p string, o pr
 		return catalog.Explain(p, "create", err)
 	}
 	if unit := max(512, int64(ns.vol.Dev.LogicalBlock)); o.Size%unit != 0 {
-		return catalog.Explain(p, "create", fmt.Errorf("%w: %d: give a multiple of %d", filesystem.ErrSize, o.Size, unit))
+		return catalog.Explain(p, "create",
+			fmt.Errorf("%w: %d: give a multiple of %d", filesystem.ErrSize, o.Size, unit))
 	}
 	if err := filesystem.CheckPath(p); err != nil {
 		return err

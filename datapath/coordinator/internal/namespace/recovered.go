@@ -215,7 +215,8 @@ func (ns *Namespace) OpenSettled(p string) (*os.File, protocol.Stat, error) {
 	}
 	f, st, err := ns.fs.OpenImage(p)
 	if err == nil && ns.departures.InTransit(st.ID) {
-		return nil, protocol.Stat{}, errors.Join(fmt.Errorf("%w: it is on another volume", filesystem.ErrNotFound), f.Close())
+		err = fmt.Errorf("%w: it is on another volume", filesystem.ErrNotFound)
+		return nil, protocol.Stat{}, errors.Join(err, f.Close())
 	}
 	return f, st, err
 }

@@ -21,8 +21,8 @@ type mountHistory struct {
 	marked   bool // the volume's repair marker is set; guarded by NamesMu
 }
 
-// MarkVolume sets the volume's repair marker. All that a repair has left without a name has one again by then. The caller
-// holds NamesMu, or opens the volume.
+// MarkVolume sets the volume's repair marker. All that a repair has left without a name has one again by then. The
+// caller holds NamesMu, or opens the volume.
 func (cl *Claim) MarkVolume() error {
 	if cl.history.marked {
 		return nil

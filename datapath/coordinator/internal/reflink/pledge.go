@@ -82,7 +82,8 @@ func (p *clonePledge) redeem(k *Clone, budget int) (more bool, err error) {
 	if !p.marked || p.swept == layout.MaxSize {
 		return false, k.reg.vol.Snapshots.ReleaseSource(k.Into)
 	}
-	extents, front, err := filesystem.FirstExtents(k.Target, layout.Range{Off: p.swept, Len: layout.MaxSize - p.swept}, budget)
+	rest := layout.Range{Off: p.swept, Len: layout.MaxSize - p.swept}
+	extents, front, err := filesystem.FirstExtents(k.Target, rest, budget)
 	if err != nil {
 		return false, err
 	}

@@ -56,7 +56,8 @@ func (mgr *Manager) CloneSnapshot(ctx context.Context, m protocol.Meta, name, p,
 			if err := mgr.cloneSnapshotFile(ctx, f, st, target, accepted); err != nil {
 				return err
 			}
-			if err := mgr.names.AwaitOrphans(mgr.term.Ctx, to); err != nil { //nolint:contextcheck // a clone goes on if its caller gives up
+			//nolint:contextcheck // a clone goes on if its caller gives up
+			if err := mgr.names.AwaitOrphans(mgr.term.Ctx, to); err != nil {
 				return err
 			}
 			if owns, err := mgr.vol.Snapshots.Owns(to, name, st.ID); owns || err != nil {
@@ -68,7 +69,9 @@ func (mgr *Manager) CloneSnapshot(ctx context.Context, m protocol.Meta, name, p,
 }
 
 // cloneSnapshotFile is CloneFile for an image of a snapshot, which may be unfinished or a stub.
-func (mgr *Manager) cloneSnapshotFile(ctx context.Context, f *os.File, st protocol.Stat, target *os.File, accepted bool) error {
+func (mgr *Manager) cloneSnapshotFile(
+	ctx context.Context, f *os.File, st protocol.Stat, target *os.File, accepted bool,
+) error {
 	protocol.ReportLongWork(ctx)
 	view, err := mgr.vol.Chains.OpenAcceptedView(f, st, accepted)
 	if err != nil {
@@ -79,7 +82,8 @@ func (mgr *Manager) cloneSnapshotFile(ctx context.Context, f *os.File, st protoc
 		mgr.vol.Tree.Stage(target)
 		return mgr.cloneView(ctx, view, target)
 	}
-	if err := mgr.vol.WithoutNames(func() error { return mgr.clones.CompleteFile(mgr.term.Ctx, f, st.ID, accepted) }); err != nil {
+	complete := func() error { return mgr.clones.CompleteFile(mgr.term.Ctx, f, st.ID, accepted) }
+	if err := mgr.vol.WithoutNames(complete); err != nil {
 		return err
 	}
 	return mgr.host.CloneFile(ctx, f, target)
@@ -151,7 +155,8 @@ func (mgr *Manager) unlessJoined(id protocol.ImageID, work func() error) error {
 		delete(mgr.reverting, id)
 	}
 	if err == nil && joins.count != before {
-		return fmt.Errorf("%w: it was opened during the revert: keep it unmapped, and revert again", filesystem.ErrInUse)
+		return fmt.Errorf("%w: it was opened during the revert: keep it unmapped, and revert again",
+			filesystem.ErrInUse)
 	}
 	return err
 }
@@ -165,7 +170,8 @@ func (mgr *Manager) ReplaceImage(ctx context.Context, m protocol.Meta, from, p, 
 	if err := errors.Join(filesystem.CheckPath(from), protocol.CheckSnapshotName(snapshot)); err != nil {
 		return err
 	}
-	s := &snapshotBuilder{mgr: mgr, m: protocol.Meta{Key: m.Key}, name: snapshot, early: mgr.answersEarly(), locked: true}
+	s := &snapshotBuilder{mgr: mgr, m: protocol.Meta{Key: m.Key}, name: snapshot,
+		early: mgr.answersEarly(), locked: true}
 	s.chained = mgr.wantsChains()
 	keep := func() error { return s.takeAnew(ctx, p) }
 	return mgr.vol.ChangeImage(ctx, m, p, "replace", func() error {

@@ -72,7 +72,8 @@ func (mgr *Manager) ConvertSnapshots(ctx context.Context, progress func(done, to
 			progress(done, done)
 		}
 	}
-	return fmt.Errorf("convert snapshots: the volume %w: new copy-before-write snapshots keep appearing", filesystem.ErrInUse)
+	return fmt.Errorf("convert snapshots: the volume %w: new copy-before-write snapshots keep appearing",
+		filesystem.ErrInUse)
 }
 
 // listStubs returns the stubs that can be converted, and the others. It publishes snapshots without stubs.
@@ -109,7 +110,9 @@ func (mgr *Manager) publishUnlessChained(name string) ([]protocol.Snapshot, erro
 	if errors.Is(err, os.ErrNotExist) || err == nil && mgr.unfinished.named(name) != nil {
 		return nil, nil
 	}
-	stubs := slices.DeleteFunc(mgr.vol.ExaminePoints(images), func(s protocol.Snapshot) bool { return !s.CopyBeforeWrite })
+	stubs := slices.DeleteFunc(mgr.vol.ExaminePoints(images), func(s protocol.Snapshot) bool {
+		return !s.CopyBeforeWrite
+	})
 	if err != nil || len(stubs) > 0 {
 		return stubs, err
 	}
@@ -197,7 +200,8 @@ func (mgr *Manager) endConversion(ctx context.Context, damaged []protocol.Snapsh
 	defer mgr.vol.NamesMu.Unlock()
 	switch {
 	case !mgr.vol.Chains.Empty():
-		return fmt.Errorf("a converted snapshot %w: unmap it or let its backup end, and convert again", filesystem.ErrInUse)
+		return fmt.Errorf("a converted snapshot %w: unmap it or let its backup end, and convert again",
+			filesystem.ErrInUse)
 	case mgr.vol.Chains.Token() == "":
 		return nil
 	}

@@ -26,7 +26,9 @@ import (
 // It returns ErrUnsupported if the file system cannot share blocks, ErrNoSpace if too little is
 // free for later writes, ErrRecall if a node did not return an image in time, ErrExists or
 // ErrNotFound.
-func (mgr *Manager) Snapshot(ctx context.Context, m protocol.Meta, name string, paths []string) (hold time.Duration, err error) {
+func (mgr *Manager) Snapshot(
+	ctx context.Context, m protocol.Meta, name string, paths []string,
+) (hold time.Duration, err error) {
 	if err := checkSnapshotPaths(paths); err != nil {
 		return 0, catalog.ExplainOf("snapshot "+name, "create", err)
 	}
@@ -270,7 +272,8 @@ func (s *snapshotBuilder) makeTarget(p string) (*os.File, error) {
 	// With its folder's extent size hint, a mark would cover data that is not cloned yet.
 	wide, err := s.mgr.fs.LimitCopyOnWrite(f)
 	if wide && err == nil {
-		err = fmt.Errorf("%w: the volume's extent size hint cannot be removed from a new file", filesystem.ErrUnsupported)
+		err = fmt.Errorf("%w: the volume's extent size hint cannot be removed from a new file",
+			filesystem.ErrUnsupported)
 	}
 	if err != nil {
 		return nil, errors.Join(err, f.Close())
@@ -315,7 +318,9 @@ func (s *snapshotBuilder) conclude() (err error) {
 	if s.locked { // no read of an extent map could begin now: see awaitSources
 		err = s.made.shareAll(mgr.term.Ctx, (*reflink.Clone).Finish)
 	} else {
-		err = mgr.vol.WithoutNames(func() error { return s.made.shareAll(mgr.term.Ctx, (*reflink.Clone).FinishWhenWarm) })
+		err = mgr.vol.WithoutNames(func() error {
+			return s.made.shareAll(mgr.term.Ctx, (*reflink.Clone).FinishWhenWarm)
+		})
 	}
 	if err == nil {
 		err = mgr.publishSnapshot(s.made)
@@ -361,7 +366,8 @@ func (s *snapshotBuilder) awaitSources(ctx context.Context, paths []string, open
 		if err != nil {
 			return catalog.Explain(p, "open", err)
 		}
-		if err = s.mgr.maps.AwaitUnlocked(ctx, st.ID); err == nil && (s.locked && !s.early || st.Size%s.mgr.fs.PageSize() != 0) {
+		err = s.mgr.maps.AwaitUnlocked(ctx, st.ID)
+		if err == nil && (s.locked && !s.early || st.Size%s.mgr.fs.PageSize() != 0) {
 			err = s.mgr.maps.Require(ctx, f)
 		}
 		_ = f.Close()

@@ -1,5 +1,5 @@
-// Package snapshot runs the lifecycle of a volume's snapshots, in both formats. Package reflink fills the files of reflink
-// snapshots, package chain keeps copy-before-write snapshots, and package catalog names both.
+// Package snapshot runs the lifecycle of a volume's snapshots, in both formats. Package reflink fills the files of
+// reflink snapshots, package chain keeps copy-before-write snapshots, and package catalog names both.
 //
 //   - manager.go: the state, and what it needs of the open images
 //   - create.go, points.go, quiesce.go: taking a snapshot of several images at one instant
@@ -12,7 +12,8 @@
 //   - No image resumes before all images of the snapshot have been recalled. That is the instant.
 //   - A snapshot is durable when it is answered, and absent after an error. From its answer on, it outranks the writes
 //     to its images.
-//   - An unfinished snapshot enters and leaves its set only under NamesMu, and is taken over before any image is opened.
+//   - An unfinished snapshot enters and leaves its set only under NamesMu, and is taken over before any image is
+//     opened.
 //   - A revert fails if a holder has opened the image meanwhile.
 //
 // The design is in appliance/docs/development/snapshots.md.

@@ -39,7 +39,8 @@ func (t *Term) Exit(err *error) {
 
 // IsFatal reports whether err means that this node cannot continue with the volume.
 func (t *Term) IsFatal(err error) bool {
-	if t.failed.Load() || errors.Is(err, ErrRecall) || errors.Is(err, ErrClosed) || errors.Is(err, ErrReadOnly) || isContext(err) {
+	if t.failed.Load() || errors.Is(err, ErrRecall) || errors.Is(err, ErrClosed) ||
+		errors.Is(err, ErrReadOnly) || isContext(err) {
 		return false
 	}
 	for _, errno := range pathErrnos {

@@ -13,7 +13,9 @@ const lockWaitLimit = 20 * time.Second
 
 // Lock sets the locks that an owner on a node holds on a file, or reports the conflict. It does not
 // wait.
-func (t *Term) Lock(_ context.Context, node protocol.NodeID, r protocol.LockRequest) (a protocol.LockAnswer, err error) {
+func (t *Term) Lock(
+	_ context.Context, node protocol.NodeID, r protocol.LockRequest,
+) (a protocol.LockAnswer, err error) {
 	if err := t.EnterEpoch(r.Epoch); err != nil {
 		return a, err
 	}

@@ -31,7 +31,8 @@ func (r *Reserve) AllocateGrowth(f *os.File, from, to int64) (err error) {
 		return nil
 	}
 	if free := r.UnreservedBytes(); free < to-from {
-		return fmt.Errorf("%w: a thick image needs all %d added bytes, and %d are free", filesystem.ErrNoSpace, to-from, free)
+		return fmt.Errorf("%w: a thick image needs all %d added bytes, and %d are free",
+			filesystem.ErrNoSpace, to-from, free)
 	}
 	r.fs.Allocate(func() { err = filesystem.Preallocate(f, layout.Range{Off: from, Len: to - from}) })
 	if err != nil {

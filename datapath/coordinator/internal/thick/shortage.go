@@ -87,8 +87,8 @@ func (r *Reserve) ShortageOf(im Image) *Shortage { return &Shortage{reserve: r, 
 // Steps counts the steps that were taken.
 func (s *Shortage) Steps() uint64 { return s.steps.Load() }
 
-// MakeRoom takes the next step for a change of n bytes, and reports whether to repeat the change. seen is the number of steps
-// before its last try.
+// MakeRoom takes the next step for a change of n bytes, and reports whether to repeat the change. seen is the number of
+// steps before its last try.
 func (s *Shortage) MakeRoom(n int64, seen uint64) bool {
 	r := s.reserve
 	s.mu.Lock()
@@ -151,7 +151,8 @@ func (s *Shortage) GiveUpSnapshots(ctx context.Context) (deleted bool) {
 	defer cancel()
 	var all []protocol.Snapshot
 	releasable := func(name string) bool { return r.hasRelease(protocol.OwnerOf(name)) }
-	_ = r.vol.EachSnapshot(releasable, func(snap protocol.Snapshot) { all = append(all, snap) }) // the others may suffice
+	add := func(snap protocol.Snapshot) { all = append(all, snap) }
+	_ = r.vol.EachSnapshot(releasable, add) // the others may suffice
 	for _, snap := range all {
 		if !s.MayGiveUp(ctx, snap) {
 			continue
@@ -189,8 +190,8 @@ func (r *Reserve) hasRelease(owner *protocol.SnapshotOwner) bool {
 	return ok
 }
 
-// MayGiveUp reports whether snap is known to be a snapshot of this image, and not to be unverified. An unverified one may
-// be the only good copy, so only an administrator deletes it.
+// MayGiveUp reports whether snap is known to be a snapshot of this image, and not to be unverified. An unverified one
+// may be the only good copy, so only an administrator deletes it.
 func (s *Shortage) MayGiveUp(ctx context.Context, snap protocol.Snapshot) bool {
 	return s.isSourceOf(ctx, snap) && s.reserve.vol.ExaminePoint(&snap) && !snap.Unverified
 }
