@@ -81,7 +81,7 @@ func (sv *chainSaver) saveByCloning(ctx context.Context, r, suspect layout.Range
 		return nil
 	}
 	done, err := sv.im.fork.prepareSharing(ctx)
-	defer sv.im.c.unshare.recheckImage(sv.im)
+	defer sv.im.c.unshare.RecheckImage(lentImage{sv.im})
 	defer done()
 	if err != nil {
 		return err

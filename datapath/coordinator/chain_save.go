@@ -211,7 +211,7 @@ func (sv *chainSaver) prepareSaveByCloning(ctx context.Context, r layout.Range) 
 	}
 	return true, func() {
 		sharingDone()
-		sv.im.c.unshare.recheckImage(sv.im)
+		sv.im.c.unshare.RecheckImage(lentImage{sv.im})
 	}, nil
 }
 

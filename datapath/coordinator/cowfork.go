@@ -107,7 +107,7 @@ func (c *Coordinator) warnOfHint(path string) {
 func (f *cowFork) noticeSpreading() {
 	if f.spreads() && !f.im.c.fs.AlwaysCopies() {
 		f.im.c.warnOfHint(f.im.name())
-		f.im.c.unshare.recheckImage(f.im) // XFS may still be deleting the other owner of its blocks
+		f.im.c.unshare.RecheckImage(lentImage{f.im}) // XFS may still be deleting the other owner of its blocks
 	}
 }
 

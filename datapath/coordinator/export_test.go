@@ -36,7 +36,7 @@ func (c *Coordinator) AwaitDeletions() error {
 		_, err := c.fs.SweepTrash(c.term.Ctx)
 		return err
 	}
-	return c.unshare.awaitDeletions(nil)
+	return c.unshare.AwaitDeletions(nil)
 }
 
 // GrantByExtents runs the check for unshared blocks and a grant to the remote holders.
@@ -94,13 +94,9 @@ func (c *Coordinator) TermEnded() <-chan struct{} { return c.term.Ctx.Done() }
 // RecheckAll looks for unshared blocks in all open images, and returns a function that reports the end.
 func (c *Coordinator) RecheckAll() (done func() bool) {
 	for _, im := range c.images.all() {
-		c.unshare.recheckImage(im)
+		c.unshare.RecheckImage(lentImage{im})
 	}
-	return func() bool {
-		c.unshare.mu.Lock()
-		defer c.unshare.mu.Unlock()
-		return !c.unshare.running
-	}
+	return func() bool { return !c.unshare.IsBusy() }
 }
 
 // RenameUnlocked renames a file without the namespace lock.

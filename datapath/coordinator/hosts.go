@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"lunar/datapath/coordinator/internal/cleanup"
 	"lunar/datapath/coordinator/internal/defrag"
 	"lunar/datapath/coordinator/internal/departure"
 	"lunar/datapath/coordinator/internal/snapshot"
@@ -59,7 +60,7 @@ func (h host) Settled(id protocol.ImageID) (departure.Image, bool) {
 	return settled, true
 }
 
-func (h host) RecheckSharing(deleted []protocol.Snapshot) { h.c.unshare.recheck(deleted) }
+func (h host) RecheckSharing(deleted []protocol.Snapshot) { h.c.unshare.Recheck(deleted) }
 
 func (h host) RevokeReaders(stub protocol.ImageID, cause error) {
 	if im := h.c.images.find(stub); im != nil {
@@ -114,7 +115,7 @@ func (idleHolder) Recall(context.Context, protocol.Recall) error { return nil }
 // Publish implements protocol.Holder.
 func (idleHolder) Publish(protocol.Grant) {}
 
-func (h host) RecheckFile(id protocol.ImageID) { h.c.unshare.recheckFile(id) }
+func (h host) RecheckFile(id protocol.ImageID) { h.c.unshare.RecheckFile(id) }
 
 func (h host) CheckUnused(f *protocol.File) error {
 	for _, im := range h.c.images.all() {
@@ -179,4 +180,18 @@ func unlessClosed(err error) error {
 		return nil
 	}
 	return err
+}
+
+func (h host) All() (all []cleanup.Image) {
+	for _, im := range h.c.images.all() {
+		all = append(all, lentImage{im})
+	}
+	return all
+}
+
+func (h host) Find(id protocol.ImageID) cleanup.Image {
+	if im := h.c.images.find(id); im != nil {
+		return lentImage{im}
+	}
+	return nil
 }

@@ -20,6 +20,7 @@ type lentImage struct{ im *image }
 func (l lentImage) ID() protocol.ImageID { return l.im.id }
 func (l lentImage) File() *os.File       { return l.im.file }
 func (l lentImage) Name() string         { return l.im.name() }
+func (l lentImage) Spreads() bool        { return l.im.fork.spreads() }
 func (l lentImage) Shares() bool         { return l.im.shares.Load() }
 
 func (l lentImage) SkipSaved(ctx context.Context) bool {
@@ -33,9 +34,10 @@ func (l lentImage) SkipSaved(ctx context.Context) bool {
 func (l lentImage) Size() int64      { return l.im.size() }
 func (l lentImage) ReadOnly() bool   { return l.im.readOnly }
 func (l lentImage) HasHolders() bool { return l.im.holderCount() > 0 }
-func (l lentImage) RecheckSharing()  { l.im.c.unshare.recheckImage(l.im) }
+func (l lentImage) RecheckSharing()  { l.im.c.unshare.RecheckImage(l) }
 
-func (l lentImage) AwaitWarm(ctx context.Context) error { return l.im.warmer.await(ctx) }
+func (l lentImage) CheckSharing(ctx context.Context) error { return l.im.checkSharing(ctx) }
+func (l lentImage) AwaitWarm(ctx context.Context) error    { return l.im.warmer.await(ctx) }
 func (l lentImage) PrepareSharing(ctx context.Context) (func(), error) {
 	return l.im.fork.prepareSharing(ctx)
 }

@@ -22,17 +22,16 @@ const chainRecheck = 30 * time.Second
 type Images interface {
 	// ChainCleaned lets the image follow the cleanup of its chain, if it is open.
 	ChainCleaned(ctx context.Context, id protocol.ImageID) error
-	// RecheckSharing looks in the background for the blocks that images shared with deleted snapshots.
-	RecheckSharing(deleted []protocol.Snapshot)
 }
 
 // Chains queues the chains that may have something to free. Each is queued at most once.
 type Chains struct {
-	vol    *mounted.Volume
-	fs     *filesystem.Mount
-	term   *term.Term
-	images Images
-	wake   chan struct{}
+	vol     *mounted.Volume
+	fs      *filesystem.Mount
+	term    *term.Term
+	images  Images
+	sharing *Sharing
+	wake    chan struct{}
 
 	mu      sync.Mutex // guards the fields below; no other lock is taken under it
 	queue   []protocol.ImageID
@@ -43,8 +42,9 @@ type Chains struct {
 }
 
 // NewChains returns the cleaner of a volume's chains. It only queues them until Start.
-func NewChains(vol *mounted.Volume, images Images) *Chains {
-	return &Chains{vol: vol, fs: vol.FS, term: vol.Term, images: images, wake: make(chan struct{}, 1),
+func NewChains(vol *mounted.Volume, sharing *Sharing, images Images) *Chains {
+	return &Chains{vol: vol, fs: vol.FS, term: vol.Term, sharing: sharing, images: images,
+		wake:   make(chan struct{}, 1),
 		queued: map[protocol.ImageID]bool{}, failed: map[protocol.ImageID]error{}}
 }
 
@@ -145,7 +145,7 @@ func (q *Chains) cleanQueuedChains(ctx context.Context) {
 		id, ok, deleted := q.take()
 		if !ok {
 			if len(deleted) > 0 { // clones of those snapshots may have their blocks to themselves now
-				q.images.RecheckSharing(deleted)
+				q.sharing.Recheck(deleted)
 			}
 			return
 		}

@@ -2,6 +2,7 @@
 //
 //   - chains.go: the layers that no snapshot needs any more
 //   - trash.go: deleted files, whose extents take long to free
+//   - sharing.go: the open images that have their blocks to themselves again afterwards
 //
 // Its invariants:
 //

@@ -17,20 +17,14 @@ const trashRetry = 200 * time.Millisecond
 
 // Trash frees a volume's deleted files.
 type Trash struct {
-	vol   *mounted.Volume
-	fs    *filesystem.Mount
-	term  *term.Term
-	swept func(open []string, inherited bool)
+	vol     *mounted.Volume
+	fs      *filesystem.Mount
+	term    *term.Term
+	sharing *Sharing
 
 	mu        sync.Mutex  // held by the goroutine that empties the trash
 	due       atomic.Bool // another one waits for it
 	inherited atomic.Bool // it has files of earlier terms, and has not been swept
-}
-
-// NewTrash returns the Trash of a volume. It calls swept after each sweep, with the names of the files that are still
-// open. inherited means that the sweep was the first to meet files of earlier terms.
-func NewTrash(vol *mounted.Volume, swept func(open []string, inherited bool)) *Trash {
-	return &Trash{vol: vol, fs: vol.FS, term: vol.Term, swept: swept}
 }
 
 // EmptySoon frees deleted files in the background, once the barrier has passed.
@@ -57,7 +51,7 @@ func (tr *Trash) EmptySoon() {
 func (tr *Trash) emptyTrash(ctx context.Context) error {
 	for {
 		open, err := tr.fs.SweepTrash(ctx)
-		tr.swept(open, tr.inherited.Swap(false))
+		tr.sharing.trashSwept(open, tr.inherited.Swap(false))
 		if err != nil || len(open) == 0 {
 			return err
 		}
