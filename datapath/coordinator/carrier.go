@@ -83,7 +83,7 @@ type activeTransfer struct {
 	write   mappingWrite // instead of io
 	batch   bool         // write is in use
 	saving  bool         // it waits for the image's saveQueue
-	stamp   uint64       // of the fillLog, when a read began
+	stamp   uint64       // of the filllog.Log, when a read began
 }
 
 // Carrier returns a Carrier for an image that another node has open, or nil if there is no engine.
@@ -224,7 +224,7 @@ func (im *image) prepareTransfer(t *protocol.Transfer) *activeTransfer {
 		f.write.held, f.write.wait, f.write.partial = f.rangeOp.Range, changeWait{limit: t.Limit}, false
 		return f
 	}
-	f.io.Code, f.io.FUA, f.stamp = uring.Read, false, im.fills.stamp()
+	f.io.Code, f.io.FUA, f.stamp = uring.Read, false, im.fills.Stamp()
 	if t.Write {
 		f.io.Code, f.io.FUA = uring.Write, t.FUA
 	}
@@ -316,7 +316,7 @@ func (k *Carrier) submitQueued() {
 // stays in flight.
 func (f *activeTransfer) ioDone(op *uring.Op) {
 	if k := f.carrier; !op.Held {
-		moved := !f.t.Write && f.im.fills.movedSince(f.stamp, f.rangeOp.Range)
+		moved := !f.t.Write && f.im.fills.MovedSince(f.stamp, f.rangeOp.Range)
 		k.complete(f.finish(op.Err == nil && !moved && (!op.FUA || f.im.lanes.Alive() == nil)))
 	}
 }

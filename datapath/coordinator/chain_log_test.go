@@ -92,7 +92,7 @@ func (v *chainVolume) logSectors(t *testing.T) (first, n int64) {
 	return first, blocks * size / layout.Sector
 }
 
-// fillLog commits more than size bytes to the log.
+// filllog.Log commits more than size bytes to the log.
 func fillLog(root string, size int64) error {
 	const names = 200
 	f, err := os.Create(root + "/filler")

@@ -86,11 +86,11 @@ func (l *laneFile) Alive() error {
 }
 
 // Stamp implements protocol.LocalFile.
-func (l *laneFile) Stamp() uint64 { return l.im.fills.stamp() }
+func (l *laneFile) Stamp() uint64 { return l.im.fills.Stamp() }
 
 // MovedSince implements protocol.LocalFile.
 func (l *laneFile) MovedSince(stamp uint64, r layout.Range) bool {
-	return l.im.fills.movedSince(stamp, r)
+	return l.im.fills.MovedSince(stamp, r)
 }
 
 // Carrier implements protocol.LocalFile.

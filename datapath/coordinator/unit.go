@@ -61,9 +61,9 @@ func (fw *firstWriter) writeFilling(writes []*mappingWrite, unit int64) (fills [
 		defer fw.im.c.fillBuffers.Put(buf)
 		fills = fw.readUnits(units, buf[:])
 		fw.im.c.fs.CrashPoint("units read")
-		fw.im.fills.begin(shared)
+		fw.im.fills.Begin(shared)
 		fills = fw.writeMerged(writes, fills)
-		fw.im.fills.end()
+		fw.im.fills.End()
 	}
 	fw.finishPlainly(writes, len(fills) > 0)
 	return slices.DeleteFunc(fills, func(f *mappingWrite) bool { return !f.Submitted })
