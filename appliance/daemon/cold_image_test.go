@@ -134,7 +134,7 @@ func TestPostponedHandover(t *testing.T) {
 		first, second, ctx := c.all[0], c.mounted(), t.Context()
 		must(t, first.client.UnmapLUN(ctx, iqn, 0, true))
 		eventually.True(t, "the closed image", func() bool { return len(second.WaitingImages()) == 0 })
-		waits := func() bool { return len(second.AwaitedMapReads()) > 0 }
+		waits := func() bool { return len(second.Parts().ExtentMaps.AwaitedMapReads()) > 0 }
 		calledOff := func() bool { return !waits() }
 
 		check, cancel := context.WithCancel(ctx)
@@ -176,7 +176,7 @@ func TestEjectWaitsForExtentMap(t *testing.T) {
 		if err == nil || !strings.Contains(err.Error(), "extent map of disk.img") {
 			t.Fatalf("the eject: %v", err)
 		}
-		if c.mounted() != second || len(second.AwaitedMapReads()) > 0 {
+		if c.mounted() != second || len(second.Parts().ExtentMaps.AwaitedMapReads()) > 0 {
 			t.Error("the refused eject has ended the term, or left reads stopped")
 		}
 		c.disk.Heal(t)
@@ -241,7 +241,7 @@ func TestStopAwaitsExtentMapsTogether(t *testing.T) {
 	eventually.True(t, "both volumes wait while they are mounted", func() bool {
 		return !slices.ContainsFunc(terms, func(c *coordinator.Coordinator) bool {
 			_, err := c.List(ctx)
-			return err != nil || len(c.AwaitedMapReads()) == 0
+			return err != nil || len(c.Parts().ExtentMaps.AwaitedMapReads()) == 0
 		})
 	})
 }

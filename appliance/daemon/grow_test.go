@@ -148,7 +148,7 @@ func TestGrowWaitsOutAHandover(t *testing.T) {
 	must(t, err)
 	v, err := one.daemon.parts.volumes.ByName("Volume1")
 	must(t, err)
-	_, term := one.daemon.parts.failover.CoordinatorUntil(v)
+	_, term := one.daemon.parts.failover.PartsUntil(v)
 	moved := make(chan error, 1)
 	go func() {
 		_, err := one.client.MoveVolume(ctx, "Volume1", "n2")

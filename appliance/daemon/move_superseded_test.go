@@ -31,7 +31,7 @@ func TestResumedMoveKeepsTheImageThatHasMoved(t *testing.T) {
 	}
 	from, source, file := create("Volume1")
 	to, _, arrival := create("Volume2")
-	must(t, source.MarkSuperseded(b.ctx, "a.img", file, "Volume2/a.img"))
+	must(t, source.Parts().Departures.MarkSuperseded(b.ctx, "a.img", file, "Volume2/a.img"))
 
 	moves := b.daemon.db.MoveStore()
 	m := records.Move{From: from, To: to, File: uint64(file), MoveWork: records.MoveWork{Arrival: uint64(arrival)}}

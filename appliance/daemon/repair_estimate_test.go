@@ -16,8 +16,7 @@ import (
 
 // currentTerm returns the volume's Coordinator, which every offline check replaces.
 func (r *repairFixture) currentTerm() *coordinator.Coordinator {
-	c, _ := r.daemon.parts.failover.CoordinatorUntil(r.daemon.parts.volumes.All()[0])
-	return c
+	return r.daemon.parts.failover.LocalCoordinator(r.daemon.parts.volumes.All()[0])
 }
 
 // A check whose estimate exceeds the limit is refused before any pause. Here the estimate is wrong, because a damaged
@@ -77,7 +76,7 @@ func TestOnlineCheck(t *testing.T) {
 	b := newRepairFixture(t, "xfs")
 	b.createThick()
 	term := b.currentTerm()
-	if _, err := term.Scrub(b.ctx, func(string) {}); errors.Is(err, filesystem.ErrUnsupported) {
+	if _, err := term.Parts().Maintenance.Scrub(b.ctx, func(string) {}); errors.Is(err, filesystem.ErrUnsupported) {
 		t.Skip("this kernel lacks CONFIG_XFS_ONLINE_SCRUB")
 	}
 	out, err := b.repair(api.Repair{CheckOnly: true, Online: true})

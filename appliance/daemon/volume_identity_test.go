@@ -281,7 +281,7 @@ func (b *testNode) awaitOnDisk(text string) {
 		if term == nil {
 			return false
 		}
-		data, _ := term.ReadSetup()
+		data, _ := term.Parts().Ownership.ReadSetup()
 		return bytes.Contains(data, []byte(text))
 	})
 }

@@ -91,7 +91,7 @@ func TestLimitOfTheMeasurementRate(t *testing.T) {
 	v := volumeWithExtents(t, coordinator.MeasureRate)
 	must(t, v.AwaitExtentMap(ctx, "0"))
 	began := time.Now()
-	_, err := v.MeasureSnapshots(ctx, nil)
+	_, err := v.Parts().Meter.MeasureSnapshots(ctx, nil)
 	if took := time.Since(began); err != nil || took < 900*time.Millisecond {
 		t.Errorf("the extents of one second were read in %v: %v", took, err)
 	}

@@ -231,7 +231,7 @@ func provisionMetadata(t *testing.T, v *volume, fill string) {
 	if err := errors.Join(resize("400m"), unix.Fallocate(int(lun.Fd()), 0, 0, 400*mib)); err != nil {
 		t.Fatal(err)
 	}
-	_, err = v.Trim(ctx, func(int64, int64) {})
+	_, err = v.Parts().Maintenance.Trim(ctx, func(int64, int64) {})
 	if err := errors.Join(err, resize("160m")); err != nil {
 		t.Fatal(err)
 	}

@@ -109,12 +109,13 @@ func TestDamagedChains(t *testing.T) {
 				v.wantDamaged(t, "new", c.reason)
 			}
 			v.reflink.Store(true)
-			if err := v.ConvertSnapshots(ctx, nil); !errors.Is(err, coordinator.ErrDamaged) || !strings.Contains(err.Error(), "a@old") {
+			if err := v.Parts().Snapshots.ConvertSnapshots(ctx, nil); !errors.Is(err, coordinator.ErrDamaged) ||
+				!strings.Contains(err.Error(), "a@old") {
 				t.Error("conversion:", err)
 			}
 			v.dropSnapshot(t, "old")
 			v.dropSnapshot(t, "new")
-			mustSucceed(t, v.ConvertSnapshots(ctx, nil))
+			mustSucceed(t, v.Parts().Snapshots.ConvertSnapshots(ctx, nil))
 		})
 	}
 }
@@ -126,10 +127,10 @@ func (v *chainVolume) wantDamaged(t *testing.T, name, reason string) {
 		t.Errorf("snapshot %s is listed with the damage %q", name, s.Damaged)
 	}
 	_, _, attachErr := v.Attach(ctx, "n1", protocol.SnapshotPath(name, "a"), noopHolder{})
-	_, mapErr := v.MapSnapshot(ctx, s, protocol.Snapshot{})
+	_, mapErr := v.Parts().Comparer.MapSnapshot(ctx, s, protocol.Snapshot{})
 	for i, err := range []error{
 		attachErr, mapErr, v.CloneSnapshot(ctx, v.meta(), name, "a", "clone"), v.Revert(ctx, v.meta(), name, "a"),
-		v.CopySnapshot(ctx, v.meta(), name, "copy"),
+		v.Parts().Snapshots.CopySnapshot(ctx, v.meta(), name, "copy"),
 	} {
 		if !errors.Is(err, coordinator.ErrDamaged) {
 			t.Errorf("use %d of the damaged snapshot %s: %v", i, name, err)
@@ -200,12 +201,12 @@ func TestChainDamageSparesAConvertedSnapshot(t *testing.T) {
 	a.write(t, pattern(4096, 2), 0)
 	v.attach(t, protocol.SnapshotPath("s", "a"))
 	v.reflink.Store(true)
-	if err := v.ConvertSnapshots(ctx, nil); !errors.Is(err, coordinator.ErrInUse) {
+	if err := v.Parts().Snapshots.ConvertSnapshots(ctx, nil); !errors.Is(err, coordinator.ErrInUse) {
 		t.Fatal(err)
 	}
 	v.nextTerm(t, func(o *coordinator.Options) { o.Repaired = true })
 	v.wantSnapshot(t, "s", pattern(mib, 1))
-	mustSucceed(t, v.ConvertSnapshots(ctx, nil))
+	mustSucceed(t, v.Parts().Snapshots.ConvertSnapshots(ctx, nil))
 }
 
 // An unverified snapshot is read only by those who ask for it, even while it is open.

@@ -167,7 +167,7 @@ func TestBadSectorStaysInItsSnapshots(t *testing.T) {
 	must(t, v.CloneSnapshot(ctx, v.meta(), "first", "a", "clone"))
 	v.wantOnlyBadSectorLost(t, "clone")
 	v.reflink.Store(true)
-	must(t, v.ConvertSnapshots(ctx, nil))
+	must(t, v.Parts().Snapshots.ConvertSnapshots(ctx, nil))
 	v.wantOnlyBadSectorLost(t, first)
 
 	v.disk.Set(t, faultdisk.Faults{})
@@ -223,7 +223,8 @@ func TestUnreadableLayerCostsOnlyItsSnapshots(t *testing.T) {
 	v.breakExtentMap(t, v.chainFiles(t, "layer-1-*")[0])
 	v.takeSnapshot(t, "next", "a")
 	v.wantSnapshot(t, "old", old)
-	if _, err := v.MapAroundChanges(ctx, v.listed(t, "next"), v.listed(t, "backup"), 64<<10); err == nil {
+	if _, err := v.Parts().Comparer.MapAroundChanges(ctx, v.listed(t, "next"), v.listed(t, "backup"),
+		64<<10); err == nil {
 		t.Fatal("the layer can be read")
 	}
 	must(t, v.AwaitChainCleanup(ctx))

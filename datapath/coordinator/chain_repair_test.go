@@ -148,7 +148,7 @@ func TestChainIsPreparedForARepair(t *testing.T) {
 	v := newChainVolume(t).withHistory(t, 2)
 	mustSucceed(t, v.SyncAndShutDown())
 	v.nextTerm(t, withoutCleanup)
-	mustSucceed(t, v.PrepareForRepair(ctx))
+	mustSucceed(t, v.Parts().Ownership.PrepareForRepair(ctx))
 	v.repairByHand(t, nil)
 	v.wantHistory(t, 0, 2)
 }

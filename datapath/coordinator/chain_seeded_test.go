@@ -42,11 +42,11 @@ func TestChainHistories(t *testing.T) {
 			}
 			h.verify()
 			h.v.reflink.Store(true)
-			mustSucceed(t, h.v.ConvertSnapshots(ctx, nil))
+			mustSucceed(t, h.v.Parts().Snapshots.ConvertSnapshots(ctx, nil))
 			for _, name := range h.names {
 				wantBytes(t, "the file of "+name, h.v.plainFile(t, protocol.SnapshotPath(name, "a")), h.kept[name])
 			}
-			if h.v.HasChains() {
+			if h.v.Parts().Snapshots.HasChains() {
 				t.Error("chains are left after the conversion")
 			}
 		})
@@ -147,11 +147,11 @@ func (h *chainHistory) rare() {
 	case 1:
 		h.whileClosed(func() { h.v.nextTerm(h) })
 	case 2:
-		mustSucceed(h, h.v.CopySnapshot(ctx, h.v.meta(), name, h.newName(h.kept[name])))
+		mustSucceed(h, h.v.Parts().Snapshots.CopySnapshot(ctx, h.v.meta(), name, h.newName(h.kept[name])))
 	case 3:
 		wantBytes(h, "a clone of "+name, h.v.content(h, name, "a", len(h.kept[name])), h.kept[name])
 	case 4:
-		_, err := h.v.DefragmentShared(ctx, "n1", "a", func(coordinator.DefragmentProgress) {})
+		_, err := h.v.Parts().Defragmenter.DefragmentShared(ctx, "n1", "a", func(coordinator.DefragmentProgress) {})
 		mustSucceed(h, err)
 	}
 }
@@ -166,27 +166,27 @@ func (h *chainHistory) verify() {
 // compare rebuilds one version from another, as a replica and a backup do.
 func (h *chainHistory) compare() {
 	base, image := h.v.listed(h, h.someSnapshot()), h.v.listed(h, h.someSnapshot())
-	m, err := h.v.MapChanges(ctx, image, base)
+	m, err := h.v.Parts().Comparer.MapChanges(ctx, image, base)
 	mustSucceed(h, err)
 	h.wantRebuilt(m, 1, h.kept[base.Name], h.kept[image.Name])
 
 	if base.Size == image.Size {
-		m, err = h.v.MapAroundChanges(ctx, image, base, 256<<10)
+		m, err = h.v.Parts().Comparer.MapAroundChanges(ctx, image, base, 256<<10)
 		mustSucceed(h, err)
 		h.wantRebuilt(m, 256<<10, h.kept[base.Name], h.kept[image.Name])
 	}
 
-	m, err = h.v.MapSnapshot(ctx, image, base)
+	m, err = h.v.Parts().Comparer.MapSnapshot(ctx, image, base)
 	mustSucceed(h, err)
 	m.Changes = m.Data
 	h.wantRebuilt(m, 1, nil, h.kept[image.Name])
 
 	baseFile := coordinator.FileRef{Path: protocol.SnapshotPath(base.Name, "a"), ID: base.ID}
-	m, err = h.v.Compare(ctx, coordinator.FileRef{Path: "a", ID: h.image.call.Image}, baseFile)
+	m, err = h.v.Parts().Comparer.Compare(ctx, coordinator.FileRef{Path: "a", ID: h.image.call.Image}, baseFile)
 	mustSucceed(h, err)
 	h.wantRebuilt(m, 1, h.kept[base.Name], h.content)
 
-	found, err := h.v.FindData(ctx, baseFile, []layout.Range{{Len: base.Size}})
+	found, err := h.v.Parts().Comparer.FindData(ctx, baseFile, []layout.Range{{Len: base.Size}})
 	mustSucceed(h, err)
 	rest := slices.Clone(h.kept[base.Name])
 	for _, r := range found {

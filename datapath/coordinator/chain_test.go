@@ -282,13 +282,13 @@ func TestConversionKeepsIDsAndOpenSnapshots(t *testing.T) {
 	a.write(t, pattern(4096, 2), 0)
 	before, open := v.listed(t, "s"), v.attach(t, protocol.SnapshotPath("s", "a"))
 	v.reflink.Store(true)
-	if err := v.ConvertSnapshots(ctx, nil); !errors.Is(err, coordinator.ErrInUse) {
+	if err := v.Parts().Snapshots.ConvertSnapshots(ctx, nil); !errors.Is(err, coordinator.ErrInUse) {
 		t.Fatal("a conversion beside an open snapshot:", err)
 	}
 	a.write(t, pattern(4096, 3), mib)
 	wantBytes(t, "the open snapshot", open.read(t, 0, len(content)), content)
 	v.detach(t, open)
-	mustSucceed(t, v.ConvertSnapshots(ctx, nil))
+	mustSucceed(t, v.Parts().Snapshots.ConvertSnapshots(ctx, nil))
 	if after := v.listed(t, "s"); after.CopyBeforeWrite || after.ID != before.ID || after.Set != before.Set || after.Taken != before.Taken {
 		t.Errorf("%+v has become %+v", before, after)
 	}

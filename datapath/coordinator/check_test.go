@@ -15,13 +15,13 @@ import (
 func TestScrubEndsWithTerm(t *testing.T) {
 	v := scratch(t, filesystem.XFS)
 	handedOver := make(chan error, 1)
-	_, err := v.Scrub(ctx, func(step string) {
+	_, err := v.Parts().Maintenance.Scrub(ctx, func(step string) {
 		if step != "files" {
 			return
 		}
 		go func() { handedOver <- v.Handover(ctx) }()
 		eventually.True(t, "the term ends", func() bool {
-			_, err := v.EstimateCheck(ctx)
+			_, err := v.Parts().Maintenance.EstimateCheck(ctx)
 			return errors.Is(err, coordinator.ErrStaleEpoch)
 		})
 	})
@@ -48,15 +48,15 @@ func TestHandoverAwaitsCheck(t *testing.T) {
 	defer disk.Heal(t)
 	checked := make(chan error, 1)
 	go func() {
-		_, err := v.EstimateCheck(ctx)
+		_, err := v.Parts().Maintenance.EstimateCheck(ctx)
 		checked <- err
 	}()
 	eventually.True(t, "the check waits for the disk", func() bool { return disk.Outcome(t).Matched > 0 })
-	wait := v.StopMapReads(coordinator.StopLongReads)
+	wait := v.Parts().ExtentMaps.StopMapReads(coordinator.StopLongReads)
 	if wait == nil {
 		t.Fatal("the handover would begin during the check")
 	}
-	if _, err := v.EstimateCheck(ctx); !errors.Is(err, coordinator.ErrCheckStopped) {
+	if _, err := v.Parts().Maintenance.EstimateCheck(ctx); !errors.Is(err, coordinator.ErrCheckStopped) {
 		t.Errorf("another check: %v", err)
 	}
 	_, err = v.File(ctx, "")
@@ -66,7 +66,7 @@ func TestHandoverAwaitsCheck(t *testing.T) {
 	if err := <-checked; !errors.Is(err, coordinator.ErrCheckStopped) {
 		t.Errorf("the check: %v", err)
 	}
-	v.ResumeMapReads()
-	_, err = v.EstimateCheck(ctx)
+	v.Parts().ExtentMaps.ResumeMapReads()
+	_, err = v.Parts().Maintenance.EstimateCheck(ctx)
 	mustSucceed(t, err)
 }

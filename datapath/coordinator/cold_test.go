@@ -124,7 +124,7 @@ func useOthers(v *volume) error {
 	_, folderErr := v.Folder(ctx, "")
 	_, snapshotsErr := v.SnapshotEntries(ctx)
 	_, statErr := v.Stat(ctx, "aged")
-	_, ownErr := v.OwnSnapshots(ctx, "aged")
+	_, ownErr := v.Parts().Snapshots.OwnSnapshots(ctx, "aged")
 	return errors.Join(listErr, folderErr, snapshotsErr, statErr, ownErr,
 		v.Create(ctx, v.meta(), "new", protocol.CreateOptions{Size: mib}),
 		v.Rename(ctx, v.meta(), "new", "renamed"), v.Delete(ctx, v.meta(), "renamed"))
@@ -271,7 +271,9 @@ func (d coldDisk) testChanges(t *testing.T) {
 			_, err := v.Snapshot(ctx, v.meta(), "t", []string{"aged"})
 			return err
 		}},
-		{"copy snapshot", snapshot, func(v *volume) error { return v.CopySnapshot(ctx, v.meta(), "s", "t") }},
+		{"copy snapshot", snapshot, func(v *volume) error {
+			return v.Parts().Snapshots.CopySnapshot(ctx, v.meta(), "s", "t")
+		}},
 		{"delete snapshot", snapshot, func(v *volume) error { return v.DeleteSnapshot(ctx, v.meta(), "s", "") }},
 		{"delete unfinished", "fed", func(v *volume) error { return v.DeleteSnapshot(ctx, v.meta(), "u", "") }},
 		{"orphan", snapshot, func(v *volume) error {
@@ -282,21 +284,24 @@ func (d coldDisk) testChanges(t *testing.T) {
 		{"find data", "", func(v *volume) error {
 			st, err := v.Stat(ctx, "aged")
 			if err == nil {
-				_, err = v.FindData(ctx, coordinator.FileRef{Path: "aged", ID: st.ID}, []layout.Range{{Len: 4096}})
+				_, err = v.Parts().Comparer.FindData(ctx, coordinator.FileRef{Path: "aged", ID: st.ID},
+					[]layout.Range{{Len: 4096}})
 			}
 			return err
 		}},
 		{"compare", "", func(v *volume) error {
 			st, err := v.Stat(ctx, "aged")
 			if err == nil {
-				_, err = v.Compare(ctx, coordinator.FileRef{Path: "aged", ID: st.ID}, coordinator.FileRef{})
+				_, err = v.Parts().Comparer.Compare(ctx, coordinator.FileRef{Path: "aged", ID: st.ID},
+					coordinator.FileRef{})
 			}
 			return err
 		}},
 		{"defragment", "", func(v *volume) error {
 			stopped, stop := context.WithCancel(ctx)
 			defer stop()
-			_, err := v.Defragment(stopped, "n1", "aged", func(coordinator.DefragmentProgress) { stop() })
+			_, err := v.Parts().Defragmenter.Defragment(stopped, "n1", "aged",
+				func(coordinator.DefragmentProgress) { stop() })
 			if errors.Is(err, context.Canceled) {
 				return nil
 			}
@@ -339,8 +344,9 @@ func (d coldDisk) testTrash(t *testing.T) {
 	d.completes(t, "the deletion", func() error { return v.DeleteSnapshot(ctx, v.meta(), "s", "") })
 	d.awaitHeld(t, 1)
 	d.completes(t, "the namespace", func() error { return errors.Join(useOthers(v), v.Delete(ctx, v.meta(), "aged")) })
-	if v.StopMapReads(coordinator.StopLongReads) == nil || !slices.Equal(v.AwaitedMapReads(), []string{"a deleted file"}) {
-		t.Errorf("a handover would wait for %q", v.AwaitedMapReads())
+	if v.Parts().ExtentMaps.StopMapReads(coordinator.StopLongReads) == nil ||
+		!slices.Equal(v.Parts().ExtentMaps.AwaitedMapReads(), []string{"a deleted file"}) {
+		t.Errorf("a handover would wait for %q", v.Parts().ExtentMaps.AwaitedMapReads())
 	}
 }
 
@@ -381,7 +387,7 @@ func (d coldDisk) testHandoverBeforeWriteback(t *testing.T) {
 	v := d.mountHeld(t, coordinator.Options{})
 	must(t, v.DeleteSnapshot(ctx, v.meta(), "s", ""))
 	eventually.True(t, "the sweep of the trash", v.WaitsForMap)
-	if wait := v.StopMapReads(coordinator.StopLongReads); wait != nil {
+	if wait := v.Parts().ExtentMaps.StopMapReads(coordinator.StopLongReads); wait != nil {
 		d.completes(t, "the wait", func() error { return wait(ctx) })
 	}
 	d.completes(t, "the handover", func() error { return v.Handover(ctx) })
@@ -393,8 +399,8 @@ func (d coldDisk) testHandoverBeforeWriteback(t *testing.T) {
 // beginHandover returns the wait of a handover for the extent map of a closed snapshot.
 func (d coldDisk) beginHandover(t *testing.T, v *volume) <-chan error {
 	d.startReading(t, v, protocol.SnapshotPath("s", "aged"))
-	wait := v.StopMapReads(coordinator.StopLongReads)
-	if got := v.AwaitedMapReads(); wait == nil || !slices.Equal(got, []string{"aged@s"}) {
+	wait := v.Parts().ExtentMaps.StopMapReads(coordinator.StopLongReads)
+	if got := v.Parts().ExtentMaps.AwaitedMapReads(); wait == nil || !slices.Equal(got, []string{"aged@s"}) {
 		t.Fatalf("the handover waits for %q", got)
 	}
 	return begin(func() error { return wait(ctx) })
@@ -427,9 +433,9 @@ func (d coldDisk) testHandoverCalledOff(t *testing.T) {
 	waited := d.beginHandover(t, v)
 	d.attachAs(t, v, "n1", "aged")
 	must(t, d.await(t, "the handover beside an open image", waited))
-	v.ResumeMapReads()
+	v.Parts().ExtentMaps.ResumeMapReads()
 	d.awaitHeld(t, 2)
-	if v.StopMapReads(coordinator.StopLongReads) != nil {
+	if v.Parts().ExtentMaps.StopMapReads(coordinator.StopLongReads) != nil {
 		t.Error("the hosts of the open image would wait twice")
 	}
 }

@@ -38,12 +38,13 @@ func TestCrowdedRegionsAreRewritten(t *testing.T) {
 			o.crowd(t, layout.Range{Len: mib}, want)
 			v.takeSnapshot(t, "s2", "a")
 			shared = mib + 26*fsBlock
-			if m, err := v.Defragment(ctx, "n1", "a", noProgress); err != nil || !m.Crowded || m.WouldTake != shared {
+			if m, err := v.Parts().Defragmenter.Defragment(ctx, "n1", "a", noProgress); err != nil || !m.Crowded ||
+				m.WouldTake != shared {
 				t.Errorf("without unsharing: %+v, %v", m, err)
 			}
 		}
 		o.grantedAll(t)
-		m, err := v.DefragmentShared(ctx, "n1", "a", noProgress)
+		m, err := v.Parts().Defragmenter.DefragmentShared(ctx, "n1", "a", noProgress)
 		if err != nil || m.Now > 4 || m.Crowded || m.Taken != shared {
 			t.Errorf("%+v, %v", m, err)
 		}
@@ -72,7 +73,9 @@ func TestRewritingStopsBeforeTheVolumeIsFull(t *testing.T) {
 	if err = errors.Join(err, v.Create(ctx, v.meta(), "filler", filler)); err != nil {
 		t.Fatal(err)
 	}
-	if m, err := v.DefragmentShared(ctx, "n1", "a", noProgress); !errors.Is(err, coordinator.ErrNoSpace) || m.Moved != 0 {
+	defragmenter := v.Parts().Defragmenter
+	if m, err := defragmenter.DefragmentShared(ctx, "n1", "a", noProgress); !errors.Is(err, coordinator.ErrNoSpace) ||
+		m.Moved != 0 {
 		t.Errorf("%+v, %v", m, err)
 	}
 	if !bytes.Equal(o.read(t, 0, 16*mib), want) {

@@ -62,12 +62,17 @@ func (v *autoVolume) awaitPass(t *testing.T) coordinator.DefragmentProgress {
 func (v *autoVolume) awaitFirstPiece(t *testing.T, path string) {
 	t.Helper()
 	v.rate.Store(crawl)
-	eventually.True(t, "the first piece", func() bool { s := v.DefragmentStatus(); return s.Path == path && s.Done > 0 })
+	eventually.True(t, "the first piece", func() bool {
+		s := v.Parts().Defragmenter.DefragmentStatus()
+		return s.Path == path && s.Done > 0
+	})
 }
 
 func (v *autoVolume) awaitPause(t *testing.T, why string) {
 	t.Helper()
-	eventually.True(t, "a pause: "+why, func() bool { return strings.Contains(v.DefragmentStatus().Waiting, why) })
+	eventually.True(t, "a pause: "+why, func() bool {
+		return strings.Contains(v.Parts().Defragmenter.DefragmentStatus().Waiting, why)
+	})
 }
 
 // thinImage returns an image whose pieces were allocated in random order, and are half written.
@@ -234,14 +239,17 @@ func TestBackgroundPassYields(t *testing.T) {
 		"rename folder": func(v *autoVolume) error { return v.MoveFile(ctx, v.meta(), "d", "e", false) },
 		"revert":        func(v *autoVolume) error { return v.Revert(ctx, v.meta(), "s", path) },
 		"shrink":        func(v *autoVolume) error { return v.Resize(ctx, v.meta(), path, mib, true) },
-		"convert":       func(v *autoVolume) error { v.reflink.Store(true); return v.ConvertSnapshots(ctx, nil) },
-		"close":         func(v *autoVolume) error { deviceMu.Lock(); defer deviceMu.Unlock(); return v.Close(ctx) },
+		"convert": func(v *autoVolume) error {
+			v.reflink.Store(true)
+			return v.Parts().Snapshots.ConvertSnapshots(ctx, nil)
+		},
+		"close": func(v *autoVolume) error { deviceMu.Lock(); defer deviceMu.Unlock(); return v.Close(ctx) },
 		"move": func(v *autoVolume) error {
 			o, err := v.tryAttach(path)
 			if err != nil {
 				return err
 			}
-			d, err := v.BeginDeparture(ctx, "m", o.call.Image)
+			d, err := v.Parts().Departures.BeginDeparture(ctx, "m", o.call.Image)
 			if err == nil && len(d.Holders) != 1 {
 				err = errors.New("the pass counts as a holder")
 			}
@@ -347,7 +355,7 @@ func TestBackgroundPassSavesHolesFirst(t *testing.T) {
 	o, want := thinImage(t, v.volume, "a")
 	v.takeSnapshot(t, "s", "a")
 	v.defragmentOnce(t, "a")
-	m, err := v.MapSnapshot(ctx, v.listed(t, "s"), protocol.Snapshot{})
+	m, err := v.Parts().Comparer.MapSnapshot(ctx, v.listed(t, "s"), protocol.Snapshot{})
 	must(t, mapsAllData(t, m, err, thinSize/2))
 	o.write(t, pattern(thinPiece, 9), 0)
 	v.wantSnapshot(t, "s", want)

@@ -55,7 +55,7 @@ func TestDefragmentWhileTheImageIsWritten(t *testing.T) {
 			}
 		})
 		looks := 0
-		m, err := v.Defragment(ctx, "n1", "a", func(coordinator.DefragmentProgress) { looks++ })
+		m, err := v.Parts().Defragmenter.Defragment(ctx, "n1", "a", func(coordinator.DefragmentProgress) { looks++ })
 		close(stop)
 		writer.Wait()
 		if err != nil {
@@ -104,7 +104,7 @@ func TestDefragmentLeavesWhatSnapshotsShare(t *testing.T) {
 	v := scratch(t, filesystem.XFS)
 	o, want := fragmented(t, v, "a", 16*mib)
 	v.takeSnapshot(t, "s", "a")
-	m, err := v.Defragment(ctx, "n1", "a", func(coordinator.DefragmentProgress) {})
+	m, err := v.Parts().Defragmenter.Defragment(ctx, "n1", "a", func(coordinator.DefragmentProgress) {})
 	if err != nil || m.Moved != 0 || m.Now != m.Before {
 		t.Errorf("%+v, %v", m, err)
 	}
@@ -117,7 +117,7 @@ func TestDefragmentEndsWithItsCaller(t *testing.T) {
 	v := scratch(t, filesystem.XFS)
 	_, want := fragmented(t, v, "a", 32*mib)
 	short, cancel := context.WithCancel(ctx)
-	if _, err := v.Defragment(short, "n1", "a", func(m coordinator.DefragmentProgress) {
+	if _, err := v.Parts().Defragmenter.Defragment(short, "n1", "a", func(m coordinator.DefragmentProgress) {
 		if m.Moved > 0 {
 			cancel()
 		}
@@ -128,7 +128,7 @@ func TestDefragmentEndsWithItsCaller(t *testing.T) {
 	if !bytes.Equal(o.read(t, 0, 32*mib), want) {
 		t.Error("the content is another one")
 	}
-	if _, err := v.Defragment(ctx, "n1", "none", nil); !errors.Is(err, coordinator.ErrNotFound) {
+	if _, err := v.Parts().Defragmenter.Defragment(ctx, "n1", "none", nil); !errors.Is(err, coordinator.ErrNotFound) {
 		t.Error(err)
 	}
 }
@@ -150,7 +150,7 @@ func TestTrim(t *testing.T) {
 		before := allocated(t, v.dev)
 		eventually.True(t, "the backing file shrinks", func() bool { // XFS frees a deleted file a little later
 			looked := int64(0)
-			n, err := v.Trim(ctx, func(at, _ int64) { looked = at })
+			n, err := v.Parts().Maintenance.Trim(ctx, func(at, _ int64) { looked = at })
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -207,7 +207,8 @@ func TestDefragmentOnFullDevice(t *testing.T) {
 			}
 			o, want := fragmented(t, v, "a", 24*mib)
 			fillDevice(t, fill)
-			if m, err := v.Defragment(ctx, "n1", "a", func(coordinator.DefragmentProgress) {}); err == nil {
+			if m, err := v.Parts().Defragmenter.Defragment(ctx, "n1", "a",
+				func(coordinator.DefragmentProgress) {}); err == nil {
 				t.Errorf("%+v", m)
 			}
 			if !bytes.Equal(o.read(t, 0, len(want)), want) {

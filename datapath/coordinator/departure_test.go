@@ -16,8 +16,8 @@ import (
 
 func (v *volume) beginDeparture(t *testing.T, id protocol.ImageID) *coordinator.Departure {
 	t.Helper()
-	v.EndDeparture("move", id, false)
-	d, err := v.BeginDeparture(ctx, "move", id)
+	v.Parts().Departures.EndDeparture("move", id, false)
+	d, err := v.Parts().Departures.BeginDeparture(ctx, "move", id)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -68,7 +68,7 @@ func TestOnlyAnUndisturbedImageDeparts(t *testing.T) {
 		}
 	}
 	succeed(t, v.beginDeparture(t, id).Seal(ctx))
-	v.EndDeparture("another move of the file", id, false)
+	v.Parts().Departures.EndDeparture("another move of the file", id, false)
 	for name, use := range v.usesOf() {
 		brief, cancel := context.WithTimeout(ctx, 20*time.Millisecond)
 		if err := use(brief); err == nil {
@@ -76,7 +76,7 @@ func TestOnlyAnUndisturbedImageDeparts(t *testing.T) {
 		}
 		cancel()
 	}
-	v.EndDeparture("move", id, true)
+	v.Parts().Departures.EndDeparture("move", id, true)
 	succeed(t, v.Detach(ctx, o.call, o.id))
 	v.expectDeparted(t)
 	succeed(t, v.Handover(ctx))
@@ -123,7 +123,7 @@ func TestDepartedFileKeepsItsName(t *testing.T) {
 	v.closedImage(t, "other/b", mib, 2)
 	_, err := v.Snapshot(ctx, v.meta(), "s", []string{"vms/d/a"})
 	succeed(t, err)
-	v.EndDeparture("move", id, true)
+	v.Parts().Departures.EndDeparture("move", id, true)
 	replacing := v.meta()
 	replacing.Image = id
 	for name, err := range map[string]error{
@@ -176,7 +176,7 @@ func TestAdoptSnapshot(t *testing.T) {
 			t.Errorf("another time or a taken path: %v", err)
 		}
 	}
-	own, err := v.OwnSnapshots(ctx, "d/a")
+	own, err := v.Parts().Snapshots.OwnSnapshots(ctx, "d/a")
 	if err != nil || len(own) != 1 || own[0].Taken != taken || !v.holds(t, protocol.SnapshotPath("s", "b"), mib, 2) {
 		t.Fatalf("%v, %v", own, err)
 	}
@@ -193,9 +193,9 @@ func TestCompareImageWithItsSnapshot(t *testing.T) {
 	v.takeSnapshot(t, "s", "a")
 	succeed(t, v.Resize(ctx, v.meta(), "a", 8*mib, false), v.Unmap(ctx, o.call, []layout.Range{{Len: mib}}))
 	o.write(t, pattern(mib, 2), 6*mib)
-	own, err := v.OwnSnapshots(ctx, "a")
+	own, err := v.Parts().Snapshots.OwnSnapshots(ctx, "a")
 	succeed(t, err)
-	m, err := v.Compare(ctx, coordinator.FileRef{Path: "a", ID: v.idOf(t, "a")},
+	m, err := v.Parts().Comparer.Compare(ctx, coordinator.FileRef{Path: "a", ID: v.idOf(t, "a")},
 		coordinator.FileRef{Path: protocol.SnapshotPath("s", "a"), ID: own[0].ID})
 	var changed []layout.Range
 	for _, c := range m.Changes {

@@ -12,7 +12,7 @@ import (
 
 func (v *volume) usersOf(t *testing.T, r layout.Range) (uses []coordinator.Use) {
 	t.Helper()
-	must(t, v.VisitUsers(ctx, layout.Ranges{r}, func(u coordinator.Use) { uses = append(uses, u) }))
+	must(t, v.Parts().Maintenance.VisitUsers(ctx, layout.Ranges{r}, func(u coordinator.Use) { uses = append(uses, u) }))
 	return uses
 }
 

@@ -103,7 +103,7 @@ func (s *errorSweep) chainedChanges() []sweptOperation {
 			return v.Resize(ctx, v.meta(), chainedPath, at+layout.Sector, true)
 		}, result: volumeContents{chainedPath: image[:at+layout.Sector]}, inParts: true},
 		{name: "defragment", run: func(_ *testing.T, v *volume) error {
-			_, err := v.DefragmentShared(ctx, "n1", chainedPath, noProgress)
+			_, err := v.Parts().Defragmenter.DefragmentShared(ctx, "n1", chainedPath, noProgress)
 			return err
 		}},
 	}
@@ -143,7 +143,7 @@ func (s *errorSweep) chainedOperations() []sweptOperation {
 			return v.CloneSnapshot(ctx, v.meta(), "first", chainedPath, "clone")
 		}, result: volumeContents{"clone": first}},
 		{name: "copy-snapshot", run: func(_ *testing.T, v *volume) error {
-			if err := v.withFormat(true).CopySnapshot(ctx, v.meta(), "first", "copy"); err != nil {
+			if err := v.withFormat(true).Parts().Snapshots.CopySnapshot(ctx, v.meta(), "first", "copy"); err != nil {
 				return err
 			}
 			return v.AwaitSnapshots(ctx)
@@ -162,7 +162,7 @@ func (s *errorSweep) chainedOperations() []sweptOperation {
 
 func (s *errorSweep) mapChained(t *testing.T, v *volume) error {
 	first, last := s.baseline[chainedSnapshot("first")], s.baseline[chainedSnapshot("last")]
-	m, err := v.MapSnapshot(ctx,
+	m, err := v.Parts().Comparer.MapSnapshot(ctx,
 		protocol.Snapshot{Name: "last", Path: chainedPath}, protocol.Snapshot{Name: "first", Path: chainedPath})
 	if err == nil && !bytes.Equal(copyByMap(nil, last, m.Data, m.Data), last) {
 		t.Errorf("the map omits data: %v", m.Data)

@@ -261,7 +261,7 @@ func (s *errorSweep) commonOperations(path string, data, lastData int64) []swept
 			if err != nil {
 				return err
 			}
-			m, err := v.Compare(ctx, coordinator.FileRef{Path: path, ID: f.ID}, coordinator.FileRef{})
+			m, err := v.Parts().Comparer.Compare(ctx, coordinator.FileRef{Path: path, ID: f.ID}, coordinator.FileRef{})
 			return mapsAllData(t, m, err, data)
 		}},
 		{name: "find-data", run: func(t *testing.T, v *volume) error { // what a move checks its copy by
@@ -270,7 +270,7 @@ func (s *errorSweep) commonOperations(path string, data, lastData int64) []swept
 				return err
 			}
 			r := layout.Range{Off: lastData - sweepBlock, Len: 3 * sweepBlock}
-			found, err := v.FindData(ctx, coordinator.FileRef{Path: path, ID: f.ID}, []layout.Range{r})
+			found, err := v.Parts().Comparer.FindData(ctx, coordinator.FileRef{Path: path, ID: f.ID}, []layout.Range{r})
 			if err == nil && !slices.ContainsFunc(found, layout.Range{Off: lastData, Len: sweepBlock}.Overlaps) {
 				t.Errorf("the data at %d is not among %v", lastData, found)
 			}
@@ -301,7 +301,7 @@ func (s *errorSweep) commonOperations(path string, data, lastData int64) []swept
 			return v.Resize(ctx, v.meta(), "scattered", scatteredSize+sweepBlock, false)
 		}, result: volumeContents{"scattered": slices.Concat(s.baseline["scattered"], make([]byte, sweepBlock))}},
 		{name: "defragment", run: func(_ *testing.T, v *volume) error {
-			p, err := v.Defragment(ctx, "n1", "scattered", noProgress)
+			p, err := v.Parts().Defragmenter.Defragment(ctx, "n1", "scattered", noProgress)
 			if err == nil && p.Moved == 0 {
 				return fmt.Errorf("nothing was moved: %+v", p)
 			}
@@ -353,10 +353,11 @@ func (s *errorSweep) snapshotOperations() []sweptOperation {
 			return v.CloneSnapshot(ctx, v.meta(), "old", "image", "clone")
 		}, result: volumeContents{"clone": old}},
 		{name: "copy-snapshot", run: func(_ *testing.T, v *volume) error {
-			return v.CopySnapshot(ctx, v.meta(), "old", "copy")
+			return v.Parts().Snapshots.CopySnapshot(ctx, v.meta(), "old", "copy")
 		}, result: volumeContents{protocol.SnapshotPath("copy", "image"): old}},
 		{name: "map-snapshot", run: func(t *testing.T, v *volume) error { // what a backup or replica reads
-			m, err := v.MapSnapshot(ctx, protocol.Snapshot{Name: "old", Path: "image"}, protocol.Snapshot{})
+			m, err := v.Parts().Comparer.MapSnapshot(ctx, protocol.Snapshot{Name: "old", Path: "image"},
+				protocol.Snapshot{})
 			return mapsAllData(t, m, err, sampleExtents*sweepBlock)
 		}},
 	}

@@ -24,7 +24,7 @@ func (v *volume) withFormat(copyBeforeWrite bool) *volume {
 
 // convertToReflinks makes all snapshots plain files. Later snapshots are reflinks too.
 func (v *volume) convertToReflinks() error {
-	return v.withFormat(false).ConvertSnapshots(ctx, func(int, int) {})
+	return v.withFormat(false).Parts().Snapshots.ConvertSnapshots(ctx, func(int, int) {})
 }
 
 // countChained returns the number of copy-before-write snapshots. It fails the test if a snapshot is damaged, which

@@ -27,7 +27,7 @@ func TestLongWorkIsReportedOrStops(t *testing.T) {
 	})
 	for _, call := range []func() error{
 		func() error { _, err := v.Snapshot(long, v.meta(), "s", []string{"a"}); return err },
-		func() error { return v.CopySnapshot(long, v.meta(), "s", "t") },
+		func() error { return v.Parts().Snapshots.CopySnapshot(long, v.meta(), "s", "t") },
 		func() error { return v.Clone(long, v.meta(), "a", "b") },
 		func() error { return v.CloneSnapshot(long, v.meta(), "s", "a", "c") },
 		func() error { return v.Revert(long, v.meta(), "s", "a") },

@@ -93,7 +93,7 @@ func TestPartsOfBlocksOfTheCoordinatorsNode(t *testing.T) {
 }
 
 func defragmented(v *volume, path string) error {
-	_, err := v.Defragment(ctx, "n1", path, func(coordinator.DefragmentProgress) {})
+	_, err := v.Parts().Defragmenter.Defragment(ctx, "n1", path, func(coordinator.DefragmentProgress) {})
 	return err
 }
 

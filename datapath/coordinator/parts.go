@@ -13,9 +13,120 @@ import (
 	"lunar/datapath/coordinator/internal/owner"
 	"lunar/datapath/coordinator/internal/thick"
 	"lunar/datapath/device"
+	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 )
+
+// Parts is all that a service may use of a Coordinator. A term has one Parts, so pointers to it identify the term.
+type Parts struct {
+	Volume       Volume
+	Comparer     Comparer
+	Meter        Meter
+	Snapshots    Snapshots
+	Reserve      Reserve
+	Defragmenter Defragmenter
+	Departures   Departures
+	Maintenance  Maintenance
+	Ownership    Ownership
+	ExtentMaps   ExtentMaps
+}
+
+// Parts returns the parts for services. It returns nil if c is nil.
+func (c *Coordinator) Parts() *Parts {
+	if c == nil {
+		return nil
+	}
+	return &c.parts
+}
+
+// Volume describes a mounted volume and its term.
+type Volume interface {
+	Epoch() uint64
+	Followed(ctx context.Context) error
+	FS() filesystem.Type
+	Space(ctx context.Context) (protocol.Space, error)
+	Stat(ctx context.Context, p string) (protocol.Stat, error)
+	Folder(ctx context.Context, p string) ([]protocol.File, error)
+}
+
+// Comparer tells what versions of an image contain, and how they differ. See package compare.
+type Comparer interface {
+	MapSnapshot(ctx context.Context, image, base protocol.Snapshot) (SnapshotMap, error)
+	MapAroundChanges(ctx context.Context, image, base protocol.Snapshot, unit int64) (SnapshotMap, error)
+	MapChanges(ctx context.Context, image, base protocol.Snapshot) (SnapshotMap, error)
+	Compare(ctx context.Context, file, base FileRef) (SnapshotMap, error)
+	SampleSnapshot(ctx context.Context, image protocol.Snapshot) (layout.Sample, error)
+	FindData(ctx context.Context, file FileRef, ranges []layout.Range) ([]layout.Range, error)
+}
+
+// Meter measures the space that snapshots hold. See package measure.
+type Meter interface {
+	SnapshotSpace(ctx context.Context, groups map[string][]protocol.Snapshot) (HeldSpace, error)
+	MeasureSnapshots(ctx context.Context, groups map[string][]protocol.Snapshot) (HeldSpace, error)
+}
+
+// Snapshots has the calls on snapshots that only the coordinator's node makes. See package snapshot.
+type Snapshots interface {
+	SnapshotEntries(ctx context.Context) ([]protocol.Snapshot, error)
+	OwnSnapshots(ctx context.Context, p string) ([]protocol.Snapshot, error)
+	StalledSnapshots() map[string]string
+	DiscardedSnapshots() []string
+	CopySnapshot(ctx context.Context, m protocol.Meta, from, to string) error
+	HasChains() bool
+	ConvertSnapshots(ctx context.Context, progress func(done, total int)) error
+}
+
+// Reserve lets the owners of snapshots make room for thick images. See package thick.
+type Reserve interface {
+	OnShortage(owner *protocol.SnapshotOwner, release SnapshotRelease)
+	SetPinned(pinned func(name string) bool)
+	ReserveForPin(ctx context.Context, match func(name string) bool) error
+}
+
+// Defragmenter defragments images. See package defrag.
+type Defragmenter interface {
+	Defragment(
+		ctx context.Context, node protocol.NodeID, path string, progress func(DefragmentProgress),
+	) (DefragmentProgress, error)
+	DefragmentShared(
+		ctx context.Context, node protocol.NodeID, path string, progress func(DefragmentProgress),
+	) (DefragmentProgress, error)
+	DefragmentStatus() DefragmentStatus
+}
+
+// Departures watches the images that move to another volume. See package departure.
+type Departures interface {
+	BeginDeparture(ctx context.Context, move string, id protocol.ImageID) (*Departure, error)
+	EndDeparture(move string, id protocol.ImageID, departed bool)
+	MarkSuperseded(ctx context.Context, p string, id protocol.ImageID, by string) error
+	ForgetDeparted(id protocol.ImageID)
+}
+
+// Maintenance works on the file system as a whole. See package maintenance.
+type Maintenance interface {
+	EstimateCheck(ctx context.Context) (filesystem.CheckEstimate, error)
+	PlanScrub(ctx context.Context) error
+	Scrub(ctx context.Context, progress filesystem.ProgressFunc) (filesystem.ScrubResult, error)
+	Trim(ctx context.Context, progress func(looked, all int64)) (int64, error)
+	Grow(size int64, ext4Socket string) (before, after int64, err error)
+	VisitUsers(ctx context.Context, ranges layout.Ranges, visit func(Use)) error
+}
+
+// Ownership keeps what a volume says about itself to its next mount. See package owner.
+type Ownership interface {
+	SetLabel(l VolumeLabel) error
+	ReadSetup() ([]byte, error)
+	WriteSetup(data []byte) error
+	PrepareForRepair(ctx context.Context) error
+}
+
+// ExtentMaps keeps the reads of extent maps from holding up a handover. See package extentmap.
+type ExtentMaps interface {
+	StopMapReads(which MapReadStop) (wait func(ctx context.Context) error)
+	ResumeMapReads()
+	AwaitedMapReads() []string
+}
 
 // MapReadStop says which reads of extent maps may not begin.
 type MapReadStop = extentmap.MapReadStop

@@ -98,7 +98,7 @@ func TestStalledComparisonsHoldUpOnlyTheirVolume(t *testing.T) {
 		<-resume
 	})
 	compare := func(file coordinator.FileRef) {
-		if _, err := v.Compare(ctx, file, coordinator.FileRef{}); err != nil {
+		if _, err := v.Parts().Comparer.Compare(ctx, file, coordinator.FileRef{}); err != nil {
 			t.Error(err)
 		}
 	}
@@ -112,7 +112,7 @@ func TestStalledComparisonsHoldUpOnlyTheirVolume(t *testing.T) {
 	limited, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
 	elsewhere := coordinator.FileRef{Path: "a", ID: other.idOf(t, "a")}
-	if _, err := other.Compare(limited, elsewhere, coordinator.FileRef{}); err != nil {
+	if _, err := other.Parts().Comparer.Compare(limited, elsewhere, coordinator.FileRef{}); err != nil {
 		t.Errorf("another volume: %v", err)
 	}
 	before, _ := v.Steps(ctx, small.ID)

@@ -102,7 +102,8 @@ func TestWindowsGiveWhatWholeLayoutsGive(t *testing.T) {
 				}
 			}
 			windows = 0
-			got, err := v.MapSnapshot(ctx, protocol.Snapshot{Name: "s", Path: name}, protocol.Snapshot{Name: "s", Path: base})
+			got, err := v.Parts().Comparer.MapSnapshot(ctx, protocol.Snapshot{Name: "s", Path: name},
+				protocol.Snapshot{Name: "s", Path: base})
 			check("MapSnapshot", got, err)
 			if name == "aged" && base == "aged" && windows != 2*(agedExtents/windowExtents+1) {
 				t.Errorf("two files of %d extents were read in %d windows", agedExtents, windows)
@@ -119,9 +120,10 @@ func TestWindowsGiveWhatWholeLayoutsGive(t *testing.T) {
 						len(got.Data), len(got.Changes), len(needed), len(want.Changes), err)
 				}
 			}
-			got, err = v.MapChanges(ctx, protocol.Snapshot{Name: "s", Path: name}, protocol.Snapshot{Name: "s", Path: base})
+			got, err = v.Parts().Comparer.MapChanges(ctx, protocol.Snapshot{Name: "s", Path: name},
+				protocol.Snapshot{Name: "s", Path: base})
 			check("MapChanges", got, err)
-			got, err = v.Compare(ctx, coordinator.FileRef{Path: name, ID: v.idOf(t, name)},
+			got, err = v.Parts().Comparer.Compare(ctx, coordinator.FileRef{Path: name, ID: v.idOf(t, name)},
 				coordinator.FileRef{Path: base, ID: v.idOf(t, base)})
 			check("Compare", got, err)
 		}
@@ -143,7 +145,7 @@ func TestComparisonConfirmsHoles(t *testing.T) {
 				im.write(t, pattern(4096, 1), off)
 			}
 		})
-		if _, err := v.Compare(ctx, file, file); !errors.Is(err, unix.EIO) {
+		if _, err := v.Parts().Comparer.Compare(ctx, file, file); !errors.Is(err, unix.EIO) {
 			t.Errorf("data in the %s hole: %v", name, err)
 		}
 	}
@@ -187,7 +189,7 @@ func TestComparisonHoldsOnlyItsWindows(t *testing.T) {
 			peak = max(peak, liveHeap()-before)
 		}
 	})
-	m, err := v.Compare(ctx, large, large)
+	m, err := v.Parts().Comparer.Compare(ctx, large, large)
 	t.Logf("%d windows, %d KiB", windows, peak>>10)
 	if err != nil || len(m.Data) != 1 || len(m.Changes) != 0 || windows != 2<<doublings/windowExtents || peak > mib {
 		t.Errorf("%+v, %v: %d windows, %d bytes held", m, err, windows, peak)
@@ -211,7 +213,8 @@ func partsWithin(data, changes []coordinator.Change) (parts []layout.Range) {
 func (v *volume) checkMapAroundChanges(t *testing.T, name, base string, whole coordinator.SnapshotMap, shorter int64) {
 	const unit = 64 << 10
 	t.Helper()
-	got, err := v.MapAroundChanges(ctx, protocol.Snapshot{Name: "s", Path: name}, protocol.Snapshot{Name: "s", Path: base},
+	got, err := v.Parts().Comparer.MapAroundChanges(ctx, protocol.Snapshot{Name: "s", Path: name},
+		protocol.Snapshot{Name: "s", Path: base},
 		unit)
 	units := []coordinator.Change{{Range: layout.Range{Off: max(0, shorter-1), Len: 1}.Align(unit)}}
 	for _, c := range whole.Changes {

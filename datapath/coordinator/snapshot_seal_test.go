@@ -39,7 +39,7 @@ func (v *chainVolume) wantOnlyOnRequest(t *testing.T, p string, want []byte) {
 	t.Helper()
 	for range 2 {
 		v.wantUnverified(t, "s", want)
-		_, diffErr := v.MapSnapshot(ctx, v.listed(t, "s"), protocol.Snapshot{})
+		_, diffErr := v.Parts().Comparer.MapSnapshot(ctx, v.listed(t, "s"), protocol.Snapshot{})
 		_, openErr := v.tryAttach(protocol.SnapshotPath("s", p))
 		for _, err := range []error{
 			openErr, diffErr, v.CloneSnapshot(ctx, v.meta(), "s", p, "clone"), v.Revert(ctx, v.meta(), "s", p),
@@ -51,7 +51,7 @@ func (v *chainVolume) wantOnlyOnRequest(t *testing.T, p string, want []byte) {
 		mustSucceed(t, v.AwaitSnapshots(ctx))
 		v.nextTerm(t)
 	}
-	if err := v.CopySnapshot(ctx, v.meta(), "s", "copy"); !errors.Is(err, coordinator.ErrUnverified) {
+	if err := v.Parts().Snapshots.CopySnapshot(ctx, v.meta(), "s", "copy"); !errors.Is(err, coordinator.ErrUnverified) {
 		t.Errorf("a copy would pass for good: %v", err)
 	}
 	v.inRoot(t, func(root string) error { // this attribute makes release 0.8 refuse the file
@@ -140,7 +140,7 @@ func TestUnfinishedSnapshotStaysSealedUnderOwnRecords(t *testing.T) {
 			mustSucceed(t, v.checkOrigin("a"))
 		},
 		"superseded": func(t *testing.T, v *chainVolume, id protocol.ImageID) {
-			mustSucceed(t, v.MarkSuperseded(ctx, "a", id, "other/a"))
+			mustSucceed(t, v.Parts().Departures.MarkSuperseded(ctx, "a", id, "other/a"))
 		},
 		"new chain": func(t *testing.T, v *chainVolume, _ protocol.ImageID) {
 			v.reflink.Store(false)
@@ -159,7 +159,8 @@ func TestUnfinishedSnapshotStaysSealedUnderOwnRecords(t *testing.T) {
 			mustSucceed(t, v.SyncAndShutDown())
 			v.nextTerm(t, finishingOnDemand)
 			if got := v.unfinished(t); !slices.Contains(got, "a@s") {
-				t.Fatalf("the unfinished snapshots are %q, and the discarded ones %q", got, v.DiscardedSnapshots())
+				t.Fatalf("the unfinished snapshots are %q, and the discarded ones %q", got,
+					v.Parts().Snapshots.DiscardedSnapshots())
 			}
 			v.wantSnapshot(t, "s", pattern(mib, 1))
 		})

@@ -298,7 +298,7 @@ func (r *randomRun) rename() {
 
 func (r *randomRun) defragment() {
 	r.attempt("defragment", func(protocol.Meta) error {
-		_, err := r.v.DefragmentShared(ctx, "n1", r.path, noProgress)
+		_, err := r.v.Parts().Defragmenter.DefragmentShared(ctx, "n1", r.path, noProgress)
 		return err
 	})
 }
@@ -308,8 +308,8 @@ func (r *randomRun) cleanUp() error { return r.v.AwaitChainCleanup(ctx) }
 func (r *randomRun) convert() {
 	r.closeReader()
 	r.attempt("convert", func(protocol.Meta) error { return r.v.convertToReflinks() })
-	if left := r.v.countChained(r.t); left > 0 || r.v.HasChains() {
-		r.t.Fatalf("the conversion has left %d snapshots; chains: %t", left, r.v.HasChains())
+	if left := r.v.countChained(r.t); left > 0 || r.v.Parts().Snapshots.HasChains() {
+		r.t.Fatalf("the conversion has left %d snapshots; chains: %t", left, r.v.Parts().Snapshots.HasChains())
 	}
 }
 
@@ -335,7 +335,9 @@ func (r *randomRun) takeSnapshot() {
 func (r *randomRun) copySnapshot(from string) {
 	name := r.prepareSnapshot()
 	if content, exists := r.snapshots[from]; exists {
-		r.attempt("copy "+from+" to "+name, func(m protocol.Meta) error { return r.v.CopySnapshot(ctx, m, from, name) })
+		r.attempt("copy "+from+" to "+name, func(m protocol.Meta) error {
+			return r.v.Parts().Snapshots.CopySnapshot(ctx, m, from, name)
+		})
 		r.snapshots[name] = content
 	}
 }
@@ -440,7 +442,7 @@ func (r *randomRun) checkMaps(name string) {
 	content, base := r.snapshots[name], r.snapshots[baseName]
 	file, baseFile := protocol.Snapshot{Name: name, Path: r.path}, protocol.Snapshot{Name: baseName, Path: r.path}
 
-	m, err := r.v.MapSnapshot(ctx, file, baseFile)
+	m, err := r.v.Parts().Comparer.MapSnapshot(ctx, file, baseFile)
 	must(r.t, err)
 	r.wantEqual("a full copy by MapSnapshot", copyByMap(nil, content, m.Data, m.Data), content)
 	r.wantEqual("an increment by MapSnapshot", copyByMap(base, content, m.Changes, m.Data), content)
@@ -451,23 +453,23 @@ func (r *randomRun) checkMaps(name string) {
 	}
 
 	const unit = 64 << 10
-	m, err = r.v.MapAroundChanges(ctx, file, baseFile, unit)
+	m, err = r.v.Parts().Comparer.MapAroundChanges(ctx, file, baseFile, unit)
 	must(r.t, err)
 	for i, c := range m.Changes {
 		m.Changes[i].Range = c.Align(unit)
 	}
 	r.wantEqual("an increment by MapAroundChanges", copyByMap(base, content, m.Changes, m.Data), content)
 
-	m, err = r.v.MapChanges(ctx, file, baseFile)
+	m, err = r.v.Parts().Comparer.MapChanges(ctx, file, baseFile)
 	must(r.t, err)
 	r.wantEqual("an increment by MapChanges", copyByMap(base, content, m.Changes, m.Data), content)
 
 	ref := r.snapshotRef(name)
-	m, err = r.v.Compare(ctx, coordinator.FileRef{Path: r.path, ID: r.v.idOf(r.t, r.path)}, ref)
+	m, err = r.v.Parts().Comparer.Compare(ctx, coordinator.FileRef{Path: r.path, ID: r.v.idOf(r.t, r.path)}, ref)
 	must(r.t, err)
 	r.wantEqual("the image by Compare", copyByMap(content, r.image, m.Changes, m.Data), r.image)
 
-	found, err := r.v.FindData(ctx, ref, ranges(0, int64(len(content))))
+	found, err := r.v.Parts().Comparer.FindData(ctx, ref, ranges(0, int64(len(content))))
 	must(r.t, err)
 	r.wantEqual("a full copy by FindData", copyRanges(content, found), content)
 	r.wantEqual("a full copy by Mapped", copyRanges(content, r.mappedRanges(ref.Path)), content)

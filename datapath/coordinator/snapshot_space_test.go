@@ -86,7 +86,7 @@ func TestListsReadNoLargeExtentMap(t *testing.T) {
 		t.Errorf("small: %+v", s)
 	}
 	wantPages("the list", 1)
-	if held, err := v.SnapshotSpace(ctx, groups); err != nil || !held.Measured.IsZero() {
+	if held, err := v.Parts().Meter.SnapshotSpace(ctx, groups); err != nil || !held.Measured.IsZero() {
 		t.Errorf("%+v, %v", held, err)
 	}
 	wantPages("the space", 0)
@@ -106,7 +106,7 @@ func TestListsReadNoLargeExtentMap(t *testing.T) {
 		t.Error("the lists have read an extent map")
 	}
 
-	measured, err := v.MeasureSnapshots(ctx, groups)
+	measured, err := v.Parts().Meter.MeasureSnapshots(ctx, groups)
 	if err != nil || measured.Cached || measured.Total != mib || measured.Alone["small"] != mib {
 		t.Fatalf("%+v, %v", measured, err)
 	}
@@ -116,7 +116,7 @@ func TestListsReadNoLargeExtentMap(t *testing.T) {
 		s.LastMeasured != measured.Measured.UnixNano() {
 		t.Errorf("large, after the measurement: %+v", s)
 	}
-	held, err := v.SnapshotSpace(ctx, groups)
+	held, err := v.Parts().Meter.SnapshotSpace(ctx, groups)
 	if err != nil || !held.Cached || held.Total != mib || !held.Measured.Equal(measured.Measured) {
 		t.Errorf("%+v, %v", held, err)
 	}
@@ -128,7 +128,8 @@ func TestListsReadNoLargeExtentMap(t *testing.T) {
 		t.Errorf("exact: %+v, %v", exact, err)
 	}
 	must(t, v.DeleteSnapshot(ctx, v.meta(), "small", ""))
-	if held, err := v.SnapshotSpace(ctx, v.byName(t)); err != nil || !held.Measured.IsZero() || held.Total != 0 {
+	if held, err := v.Parts().Meter.SnapshotSpace(ctx, v.byName(t)); err != nil || !held.Measured.IsZero() ||
+		held.Total != 0 {
 		t.Errorf("without a measured snapshot: %+v, %v", held, err)
 	}
 }
@@ -174,7 +175,7 @@ func TestMeasurementInWindowsIsExact(t *testing.T) {
 		}
 	}
 	groups := v.byName(t)
-	want, err := v.SnapshotSpace(ctx, groups) // in one window
+	want, err := v.Parts().Meter.SnapshotSpace(ctx, groups) // in one window
 	if err != nil || want.Total == 0 || want.Alone["s1"] == 0 {
 		t.Fatalf("%+v, %v", want, err)
 	}
@@ -206,7 +207,7 @@ func TestHandoverEndsAMeasurement(t *testing.T) {
 	v := manyExtentsVolume(t, 13)
 	handOver, unmounted := v.handOverOnce(t)
 	v.at("extents visited", handOver)
-	if _, err := v.MeasureSnapshots(ctx, nil); !errors.Is(err, coordinator.ErrStaleEpoch) {
+	if _, err := v.Parts().Meter.MeasureSnapshots(ctx, nil); !errors.Is(err, coordinator.ErrStaleEpoch) {
 		t.Errorf("the handover has waited for the measurement: %v", err)
 	}
 	unmounted()

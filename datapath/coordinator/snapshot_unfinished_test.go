@@ -155,11 +155,11 @@ func TestUnfinishedSnapshotIsUsable(t *testing.T) {
 			return "a"
 		},
 		"copy the snapshot": func(t *testing.T, v *volume) string {
-			must(t, v.CopySnapshot(ctx, v.meta(), "s", "t"), v.DeleteSnapshot(ctx, v.meta(), "s", ""))
+			must(t, v.Parts().Snapshots.CopySnapshot(ctx, v.meta(), "s", "t"), v.DeleteSnapshot(ctx, v.meta(), "s", ""))
 			return protocol.SnapshotPath("t", "a")
 		},
 		"map": func(t *testing.T, v *volume) string {
-			m, err := v.MapSnapshot(ctx, protocol.Snapshot{Name: "s", Path: "a"}, protocol.Snapshot{})
+			m, err := v.Parts().Comparer.MapSnapshot(ctx, protocol.Snapshot{Name: "s", Path: "a"}, protocol.Snapshot{})
 			if err != nil || len(m.Data) != 1 || m.Data[0].Range != (layout.Range{Len: mib}) {
 				t.Errorf("the data is %v: %v", m.Data, err)
 			}
@@ -366,7 +366,7 @@ func TestCloningHoldsUpNoOtherImage(t *testing.T) {
 			return errors.Join(v.Detach(ctx, a.call, a.id), v.Clone(ctx, v.meta(), "a", "of-closed"))
 		},
 		func() error { _, err := v.Snapshot(ctx, v.meta(), "t", []string{"a"}); return err },
-		func() error { return v.CopySnapshot(ctx, v.meta(), "s", "u") },
+		func() error { return v.Parts().Snapshots.CopySnapshot(ctx, v.meta(), "s", "u") },
 		func() error { return v.CloneSnapshot(ctx, v.meta(), "s", "a", "of-snapshot") },
 		func() error { return v.Revert(ctx, v.meta(), "s", "a") },
 	} {
@@ -425,7 +425,8 @@ func TestDefragmentLeavesWhatUnfinishedSnapshotsLack(t *testing.T) {
 	v := earlyVolume(t)
 	fragmented(t, v, "a", 16*mib)
 	v.takeSnapshot(t, "s", "a")
-	if m, err := v.Defragment(ctx, "n1", "a", noProgress); err != nil || m.Before < 2 || m.Moved != 0 {
+	if m, err := v.Parts().Defragmenter.Defragment(ctx, "n1", "a", noProgress); err != nil || m.Before < 2 ||
+		m.Moved != 0 {
 		t.Errorf("%+v, %v", m, err)
 	}
 }

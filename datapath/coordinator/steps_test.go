@@ -180,7 +180,7 @@ func TestHealingLocksTheFileInSteps(t *testing.T) {
 			parts.Add(1)
 		}
 	})
-	m, err := v.DefragmentShared(ctx, "n1", "aged", noProgress)
+	m, err := v.Parts().Defragmenter.DefragmentShared(ctx, "n1", "aged", noProgress)
 	if err != nil || m.Before != agedExtents || m.Now > 100 {
 		t.Errorf("%+v, %v", m, err)
 	}

@@ -29,7 +29,7 @@ type thickVolume struct {
 func newThickVolume(t *testing.T) *thickVolume {
 	v := &thickVolume{chainVolume: newChainVolume(t), old: pattern(thickSize, 1)}
 	v.nextTerm(t, protectThick)
-	v.OnShortage(protocol.BackupSnapshots, agree)
+	v.Parts().Reserve.OnShortage(protocol.BackupSnapshots, agree)
 	v.a = v.filledImage(t, v.old)
 	v.markThick(t, "a")
 	must(t, v.Create(ctx, v.meta(), "thin", protocol.CreateOptions{Size: 400 * mib}))
@@ -38,7 +38,7 @@ func newThickVolume(t *testing.T) *thickVolume {
 
 func (v *thickVolume) restart(t *testing.T) {
 	v.nextTerm(t, protectThick)
-	v.OnShortage(protocol.BackupSnapshots, agree)
+	v.Parts().Reserve.OnShortage(protocol.BackupSnapshots, agree)
 	v.a = v.attach(t, "a")
 }
 

@@ -72,7 +72,7 @@ func TestReserveServesOnlyItsThickImage(t *testing.T) {
 
 			var filled atomic.Int64
 			for term := range int64(3) {
-				v.OnShortage(protocol.BackupSnapshots, agree)
+				v.Parts().Reserve.OnShortage(protocol.BackupSnapshots, agree)
 				stop := v.keepFilling(t, &filled)
 				a = v.attach(t, "a")
 				for off := int64(0); off < (term+1)*size/3 && err == nil; off += mib {
@@ -102,7 +102,7 @@ func TestShortageSparesAnUnverifiedSnapshot(t *testing.T) {
 	v.takeSnapshot(t, name, "a")
 	v.inRoot(t, func(root string) error { return unix.Setxattr(root, ownerAttribute, []byte("c 1"), 0) })
 	v.nextTerm(t, protectThick)
-	v.OnShortage(protocol.BackupSnapshots, agree)
+	v.Parts().Reserve.OnShortage(protocol.BackupSnapshots, agree)
 	v.takeSnapshot(t, "backup-00000001", "a")
 	v.awaitReserve(t, true)
 	space, err := v.Space(ctx)
@@ -166,8 +166,8 @@ func TestShortageSparesSnapshotsOfOtherImages(t *testing.T) {
 	a := v.filledImage(t, pattern(size, 3))
 	v.takeSnapshot(t, "backup-00000001", "a")
 	v.takeSnapshot(t, replica+"1", "a")
-	v.OnShortage(protocol.BackupSnapshots, agree)
-	v.OnShortage(protocol.ReplicaSnapshots, agree)
+	v.Parts().Reserve.OnShortage(protocol.BackupSnapshots, agree)
+	v.Parts().Reserve.OnShortage(protocol.ReplicaSnapshots, agree)
 	v.GiveUpSnapshots(ctx, a.call)
 	all, err := v.SnapshotEntries(ctx)
 	must(t, err)
@@ -202,7 +202,9 @@ func TestShortageAwaitsTheOwners(t *testing.T) {
 	v := newChainVolume(t)
 	a := v.filledImage(t, pattern(mib, 1))
 	v.takeSnapshot(t, "backup-00000000", "a")
-	defer time.AfterFunc(100*time.Millisecond, func() { v.OnShortage(protocol.BackupSnapshots, agree) }).Stop()
+	defer time.AfterFunc(100*time.Millisecond, func() {
+		v.Parts().Reserve.OnShortage(protocol.BackupSnapshots, agree)
+	}).Stop()
 	if !v.GiveUpSnapshots(ctx, a.call) {
 		t.Error("nothing was given up")
 	}

@@ -223,7 +223,7 @@ func (m *taggedImage) step() error {
 	case choice < 76:
 		return m.rareStep(first)
 	}
-	_, err := v.DefragmentShared(ctx, "n1", m.name, noProgress)
+	_, err := v.Parts().Defragmenter.DefragmentShared(ctx, "n1", m.name, noProgress)
 	return err
 }
 

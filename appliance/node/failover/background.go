@@ -16,7 +16,7 @@ import (
 const leaveLimit = 10 * time.Second
 
 // TermWork is background work on a volume that this node coordinates. It must return when ctx ends.
-type TermWork func(ctx context.Context, v *volumes.Volume, c *coordinator.Coordinator)
+type TermWork func(ctx context.Context, v *volumes.Volume, c *coordinator.Parts)
 
 // WhileCoordinating runs work on each volume that this node coordinates, until ctx ends. The context of work ends with
 // the term, or when the volume goes offline. If the volume stays online after all, work starts again. Two calls for one
@@ -28,7 +28,7 @@ func (mgr *Manager) WhileCoordinating(ctx context.Context, work TermWork) {
 	for ctx.Err() == nil {
 		changed := mgr.Work.changed.Next()
 		for _, v := range mgr.volumes.All() {
-			c, term := mgr.CoordinatorUntil(v)
+			c, term := mgr.PartsUntil(v)
 			if _, busy := running.Load(v.ID); busy || c == nil || term.Err() != nil {
 				continue
 			}

@@ -60,11 +60,12 @@ func (pt *Participant) postponeHandOver(own *mountedTerm, req *handOverRequest) 
 	case own.maps.cancel != nil:
 		return true
 	}
-	wait := own.coord.StopMapReads(coordinator.StopLongReads)
+	wait := own.coord.Parts().ExtentMaps.StopMapReads(coordinator.StopLongReads)
 	if wait == nil {
 		return false
 	}
-	pt.log.Info("the handover waits for extent maps or a check", "files", own.coord.AwaitedMapReads())
+	pt.log.Info("the handover waits for extent maps or a check",
+		"files", own.coord.Parts().ExtentMaps.AwaitedMapReads())
 	ctx, cancel := context.WithCancel(own.ctx)
 	own.maps.cancel = cancel
 	own.tasks.Go(func() {
@@ -103,7 +104,7 @@ func (pt *Participant) callOffIfVoid() {
 	own.maps.cancel = nil
 	own.maps.awaited = false
 	if own.maps.offlineBy.IsZero() {
-		own.coord.ResumeMapReads()
+		own.coord.Parts().ExtentMaps.ResumeMapReads()
 	}
 	pt.log.Info("the postponed handover was cancelled")
 }
@@ -128,7 +129,7 @@ func (pt *Participant) stopMapReads(which coordinator.MapReadStop) (wait func(co
 	if pt.own.maps.offlineBy.IsZero() {
 		pt.own.maps.offlineBy = time.Now().Add(offlineMapWait)
 	}
-	return pt.own.coord.StopMapReads(which), pt.own.maps.offlineBy
+	return pt.own.coord.Parts().ExtentMaps.StopMapReads(which), pt.own.maps.offlineBy
 }
 
 // awaitMapReads precedes the handover of a volume that goes offline, which interrupts the reads that are left. If the
@@ -149,14 +150,14 @@ func (pt *Participant) awaitMapReads(ctx context.Context, cleanLog bool) error {
 		return nil
 	}
 	own := pt.own
-	files := own.coord.AwaitedMapReads()
+	files := own.coord.Parts().ExtentMaps.AwaitedMapReads()
 	if len(files) == 0 {
 		return nil
 	}
 	own.maps.offlineBy = time.Time{}
-	own.coord.ResumeMapReads()
+	own.coord.Parts().ExtentMaps.ResumeMapReads()
 	if own.maps.cancel != nil {
-		own.coord.StopMapReads(coordinator.StopLongReads)
+		own.coord.Parts().ExtentMaps.StopMapReads(coordinator.StopLongReads)
 	}
 	return api.Errorf(api.Busy, "volume %s cannot be unmounted cleanly while the extent map of %s is being read",
 		pt.v.Name(), strings.Join(files, ", ")).WithHint("try again in a minute")
@@ -173,7 +174,8 @@ type MapWait struct {
 func (mgr *Manager) MapWaits() (waits []MapWait) {
 	for _, v := range mgr.volumes.All() {
 		if c := mgr.LocalCoordinator(v); c != nil {
-			waits = append(waits, MapWait{Volume: v, Images: c.WaitingImages(), HandOver: c.AwaitedMapReads()})
+			waits = append(waits,
+				MapWait{Volume: v, Images: c.WaitingImages(), HandOver: c.Parts().ExtentMaps.AwaitedMapReads()})
 		}
 	}
 	return waits

@@ -100,10 +100,10 @@ func (mgr *Manager) Participant(v *volumes.Volume) *Participant {
 	return mgr.participants[v]
 }
 
-// CoordinatorUntil returns v's local coordinator, and a context that ends as soon as its term begins
+// PartsUntil returns the parts of v's local coordinator, and a context that ends as soon as its term begins
 // to end. A handover waits for the coordinator's calls, so one that sleeps must end with that context.
 // Both are nil if there is no local coordinator.
-func (mgr *Manager) CoordinatorUntil(v *volumes.Volume) (*coordinator.Coordinator, context.Context) {
+func (mgr *Manager) PartsUntil(v *volumes.Volume) (*coordinator.Parts, context.Context) {
 	pt := mgr.Participant(v)
 	if pt == nil {
 		return nil, nil
@@ -113,7 +113,7 @@ func (mgr *Manager) CoordinatorUntil(v *volumes.Volume) (*coordinator.Coordinato
 	if !pt.own.isServing() {
 		return nil, nil
 	}
-	return pt.own.coord, pt.own.ctx
+	return pt.own.coord.Parts(), pt.own.ctx
 }
 
 // setParticipant is called before a volume is attached, and with nil after it is detached.
@@ -346,7 +346,12 @@ func (mgr *Manager) explainNoCoordinator(v *volumes.Volume, err error) error {
 	return fmt.Errorf("volume %s: no node was elected its coordinator: %w", pt.v.Name(), err)
 }
 
-// LocalCoordinator returns nil unless this node coordinates v, which may be nil.
+// LocalParts returns nil unless this node coordinates v, which may be nil.
+func (mgr *Manager) LocalParts(v *volumes.Volume) *coordinator.Parts {
+	return mgr.LocalCoordinator(v).Parts()
+}
+
+// LocalCoordinator returns nil unless this node coordinates v, which may be nil. Services use LocalParts.
 func (mgr *Manager) LocalCoordinator(v *volumes.Volume) *coordinator.Coordinator {
 	if v == nil {
 		return nil

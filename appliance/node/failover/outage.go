@@ -22,7 +22,7 @@ func (mgr *Manager) watchHooks(v *volumes.Volume) volumes.WatchHooks {
 				mgr.PublishPath(v, att)
 			}
 		},
-		Coordinator: func() *coordinator.Coordinator { return mgr.LocalCoordinator(v) },
+		Coordinator: func() *coordinator.Parts { return mgr.LocalParts(v) },
 		AwaitCoordinatorIO: func(ctx context.Context) error {
 			if c := mgr.LocalCoordinator(v); c != nil {
 				return c.AwaitIO(ctx)

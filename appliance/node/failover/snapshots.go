@@ -15,7 +15,7 @@ import (
 
 // reportDiscarded tells the user of the snapshots that a new coordinator has not inherited.
 func (mgr *Manager) reportDiscarded(ctx context.Context, v *volumes.Volume, c *coordinator.Coordinator) {
-	for _, name := range c.DiscardedSnapshots() {
+	for _, name := range c.Parts().Snapshots.DiscardedSnapshots() {
 		mgr.events.Record(ctx, records.Event{Kind: "snapshot.discard", Volume: v.Name(), Text: fmt.Sprintf(
 			"snapshot %s@%s was discarded: it was unfinished, and a file that it needs is lost or damaged",
 			v.Name(), name)})
@@ -40,7 +40,7 @@ func (mgr *Manager) FinishSnapshots(ctx context.Context, v *volumes.Volume) erro
 func (mgr *Manager) StalledSnapshots() (stalled []api.Snapshot) {
 	for _, v := range mgr.volumes.All() {
 		if c := mgr.LocalCoordinator(v); c != nil {
-			why := c.StalledSnapshots()
+			why := c.Parts().Snapshots.StalledSnapshots()
 			for _, name := range slices.Sorted(maps.Keys(why)) {
 				stalled = append(stalled, api.Snapshot{Volume: v.Name(), Name: name, Stalled: why[name]})
 			}

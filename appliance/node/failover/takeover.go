@@ -230,7 +230,7 @@ func (mgr *Manager) recordMount(
 			r.MarkedAs = mgr.db.MarkID()
 		}
 		r.Restored = false
-		r.HasChains = r.HasChains || c.HasChains() // its disk may come from another cluster
+		r.HasChains = r.HasChains || c.Parts().Snapshots.HasChains() // its disk may come from another cluster
 		return nil
 	})
 	if err != nil {
@@ -238,7 +238,7 @@ func (mgr *Manager) recordMount(
 	}
 	v.SetRecord(record)
 	// A full volume must mount without it. The next term tries again.
-	if err := c.SetLabel(coordinator.VolumeLabel{ID: v.ID, UUID: record.UUID}); err != nil {
+	if err := c.Parts().Ownership.SetLabel(coordinator.VolumeLabel{ID: v.ID, UUID: record.UUID}); err != nil {
 		mgr.log.Warn("cannot write the volume ID to the volume's label", "volume", record.Name, "error", err)
 	}
 	return nil

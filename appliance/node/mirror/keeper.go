@@ -40,7 +40,7 @@ type Hooks struct {
 	Mounted func() bool
 	// ReadFromCopy is volume.Volume.ReadFromCopy.
 	ReadFromCopy func(permit context.Context, disk *device.Device) error
-	// VisitUsers is coordinator.Coordinator.VisitUsers. It returns ErrNotMounted while this node has no coordinator.
+	// VisitUsers is coordinator.Maintenance.VisitUsers. It returns ErrNotMounted while this node has no coordinator.
 	VisitUsers func(context.Context, layout.Ranges, func(coordinator.Use)) error
 }
 

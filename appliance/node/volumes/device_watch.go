@@ -103,8 +103,8 @@ type WatchHooks struct {
 	PathChanged func()
 	// AwaitCoordinatorIO waits for the I/O that a coordinator on this node has begun.
 	AwaitCoordinatorIO func(context.Context) error
-	// Coordinator returns the coordinator that serves the volume on this node, or nil.
-	Coordinator func() *coordinator.Coordinator
+	// Coordinator returns the parts of the coordinator that serves the volume on this node, or nil.
+	Coordinator func() *coordinator.Parts
 }
 
 // WatchDevice watches the device until the volume is detached.

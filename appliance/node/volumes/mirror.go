@@ -54,7 +54,7 @@ func (attacher *Attacher) mirrorHooks(v *Volume, att *Attachment, hooks WatchHoo
 			if c == nil {
 				return mirror.ErrNotMounted
 			}
-			return c.VisitUsers(ctx, ranges, visit)
+			return c.Maintenance.VisitUsers(ctx, ranges, visit)
 		},
 		WhileIdle: func(ctx context.Context, do func() error) error {
 			return attacher.WhileIdle(ctx, v, att, func() error {

@@ -100,17 +100,18 @@ func (svc *Service) callCoordinator(
 }
 
 func (svc *Service) serveSnapshotCall(ctx context.Context, call snapshotCall) (out snapshotAnswer, err error) {
-	c := svc.failover.LocalCoordinator(svc.volumes.ByID(call.VolumeID))
+	c := svc.failover.LocalParts(svc.volumes.ByID(call.VolumeID))
 	switch {
 	case c == nil:
 		err = api.Errorf(api.Unavailable, "node %s does not coordinate volume %s", svc.name, svc.volumes.NameOf(call.VolumeID)).
 			WithHint("check the state of the nodes with `lunarctl volume show VOLUME`, then try again")
 	case call.Sample:
-		out.Sample, err = c.SampleSnapshot(ctx, call.Image.snapshot())
+		out.Sample, err = c.Comparer.SampleSnapshot(ctx, call.Image.snapshot())
 	case call.CopyTo == "":
-		out.SnapshotMap, err = mapSnapshot(ctx, c, call)
+		out.SnapshotMap, err = mapSnapshot(ctx, c.Comparer, call)
 	default:
-		err = c.CopySnapshot(ctx, protocol.Meta{Key: protocol.NewKey(), Epoch: c.Epoch()}, call.Image.Name, call.CopyTo)
+		err = c.Snapshots.CopySnapshot(ctx, protocol.Meta{Key: protocol.NewKey(), Epoch: c.Volume.Epoch()},
+			call.Image.Name, call.CopyTo)
 		if errors.Is(err, coordinator.ErrExists) { // the name is random: an earlier try made it
 			err = nil
 		}
@@ -121,7 +122,7 @@ func (svc *Service) serveSnapshotCall(ctx context.Context, call snapshotCall) (o
 // mapSnapshot refuses a comparison that meets a read error twice, so that the caller does not wait for it to pass, and
 // tries without the base.
 func mapSnapshot(
-	ctx context.Context, c *coordinator.Coordinator, call snapshotCall,
+	ctx context.Context, c coordinator.Comparer, call snapshotCall,
 ) (m coordinator.SnapshotMap, err error) {
 	for range 2 {
 		m, err = c.MapAroundChanges(ctx, call.Image.snapshot(), call.Base.snapshot(), call.DataUnit)

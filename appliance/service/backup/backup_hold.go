@@ -98,7 +98,7 @@ func (b *activeBackup) coordinate(ctx context.Context) error {
 	}
 	limited, cancel := context.WithTimeout(ctx, viewLimit)
 	defer cancel()
-	for b.svc.failover.LocalCoordinator(b.v) == nil && clock.Sleep(limited, failover.HoldPoll) == nil {
+	for b.svc.failover.LocalParts(b.v) == nil && clock.Sleep(limited, failover.HoldPoll) == nil {
 	}
 	return b.hold.AwaitRedirected(ctx)
 }

@@ -27,7 +27,7 @@ type sweepState struct {
 
 // RunSweeper deletes the snapshots of backups that were interrupted by the loss of their node. It is a
 // failover.TermWork, and sweeps once per term and after each backup.
-func (svc *Service) RunSweeper(ctx context.Context, v *volumes.Volume, _ *coordinator.Coordinator) {
+func (svc *Service) RunSweeper(ctx context.Context, v *volumes.Volume, _ *coordinator.Parts) {
 	for state := (sweepState{}); clock.Sleep(ctx, clock.UntilTick(sweepInterval)) == nil; {
 		state = svc.sweepIfChanged(ctx, v, state)
 	}

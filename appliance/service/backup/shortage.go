@@ -10,8 +10,8 @@ import (
 
 // YieldSpace lets the coordinator delete the snapshots of backups when a thick image needs their space. That ends a backup
 // that is reading one, and costs the next backup a full copy. It is a failover.TermWork.
-func (svc *Service) YieldSpace(_ context.Context, v *volumes.Volume, c *coordinator.Coordinator) {
-	c.OnShortage(protocol.BackupSnapshots, func(ctx context.Context, s protocol.Snapshot) bool {
+func (svc *Service) YieldSpace(_ context.Context, v *volumes.Volume, c *coordinator.Parts) {
+	c.Reserve.OnShortage(protocol.BackupSnapshots, func(ctx context.Context, s protocol.Snapshot) bool {
 		for _, h := range volumes.Backups(svc.holds.Of(v.ID)) {
 			if isPartOf(s.Name, h.Backup.Snapshot) {
 				reason := endReason{Reason: "the volume is full, and the thick image " + s.Path + " needs its space"}

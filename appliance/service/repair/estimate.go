@@ -18,13 +18,13 @@ const estimateLimit = 20 * time.Second
 // A damaged volume must stay repairable. So the check proceeds if no estimate can be made, and --wait overrides the
 // refusal. In every case failover.RepairWaitLimit still ends a check that takes longer than expected.
 func (r *repairRun) estimatePause(ctx context.Context) error {
-	c, _ := r.svc.failover.CoordinatorUntil(r.v)
+	c, _ := r.svc.failover.PartsUntil(r.v)
 	if c == nil {
 		return nil // the volume is not mounted, so the check pauses no I/O
 	}
 	limited, cancel := context.WithTimeout(ctx, estimateLimit)
 	defer cancel()
-	e, err := c.EstimateCheck(limited)
+	e, err := c.Maintenance.EstimateCheck(limited)
 	if err != nil {
 		r.report(api.RepairStep{Phase: failover.PhaseEstimate, Text: fmt.Sprintf("the pause cannot be estimated: %v", err)})
 		return ctx.Err()
@@ -42,7 +42,7 @@ func (r *repairRun) estimatePause(ctx context.Context) error {
 		return nil
 	}
 	hint := "stop the VMs and add --wait, or first delete snapshots or defragment images"
-	if !r.request.Online && planOnline(ctx, c) == nil {
+	if !r.request.Online && planOnline(ctx, c.Maintenance) == nil {
 		hint += "; --check-only without --offline checks this volume online, which is less thorough"
 	}
 	return api.Errorf(api.Refused, "volume %s was not checked: %s, and the limit is %v",

@@ -30,7 +30,7 @@ func (r *repairRun) checkFileSystem(ctx context.Context) error {
 }
 
 // planOnline returns nil if an online check is expected to be complete.
-func planOnline(ctx context.Context, c *coordinator.Coordinator) error {
+func planOnline(ctx context.Context, c coordinator.Maintenance) error {
 	ctx, cancel := context.WithTimeout(ctx, estimateLimit)
 	defer cancel()
 	return c.PlanScrub(ctx)
@@ -39,11 +39,11 @@ func planOnline(ctx context.Context, c *coordinator.Coordinator) error {
 // checkOnline scrubs the mounted file system. No I/O is redirected. It returns nil without a result if the volume needs
 // the offline check instead.
 func (r *repairRun) checkOnline(ctx context.Context) error {
-	c, _ := r.svc.failover.CoordinatorUntil(r.v)
+	c, _ := r.svc.failover.PartsUntil(r.v)
 	if c == nil {
 		return nil
 	}
-	if err := planOnline(ctx, c); err != nil {
+	if err := planOnline(ctx, c.Maintenance); err != nil {
 		if errors.Is(err, coordinator.ErrCheckStopped) {
 			return r.termEnded("")
 		}
@@ -54,8 +54,8 @@ func (r *repairRun) checkOnline(ctx context.Context) error {
 	}
 	var found filesystem.ScrubResult
 	err := r.whileHeld(ctx, false, func(ctx context.Context, _ *failover.Hold) error {
-		return r.whileCoordinating(ctx, func(ctx context.Context, c *coordinator.Coordinator) (err error) {
-			found, err = c.Scrub(ctx, func(step string) {
+		return r.whileCoordinating(ctx, func(ctx context.Context, c *coordinator.Parts) (err error) {
+			found, err = c.Maintenance.Scrub(ctx, func(step string) {
 				r.report(api.RepairStep{Phase: failover.PhaseCheck, Text: "online: " + step})
 			})
 			return err

@@ -259,8 +259,8 @@ func (r *repairRun) run(ctx context.Context) (err error) {
 		return nil
 	}
 	return r.whileHeld(ctx, false, func(ctx context.Context, _ *failover.Hold) error {
-		return r.whileCoordinating(ctx, func(ctx context.Context, c *coordinator.Coordinator) error {
-			return errors.Join(r.defragment(ctx, c), r.trim(ctx, c))
+		return r.whileCoordinating(ctx, func(ctx context.Context, c *coordinator.Parts) error {
+			return errors.Join(r.defragment(ctx, c), r.trim(ctx, c.Maintenance))
 		})
 	})
 }
@@ -475,9 +475,9 @@ func (r *repairRun) termEnded(detail string) error {
 // whileCoordinating calls do, and cancels it when the term begins to end. Paced work sleeps within a
 // call of the coordinator, for which a handover waits.
 func (r *repairRun) whileCoordinating(
-	ctx context.Context, do func(context.Context, *coordinator.Coordinator) error,
+	ctx context.Context, do func(context.Context, *coordinator.Parts) error,
 ) error {
-	c, term := r.svc.failover.CoordinatorUntil(r.v)
+	c, term := r.svc.failover.PartsUntil(r.v)
 	if c == nil {
 		return r.termEnded("")
 	}
@@ -497,17 +497,17 @@ func (r *repairRun) whileCoordinating(
 }
 
 // defragment defragments the requested images one at a time.
-func (r *repairRun) defragment(ctx context.Context, c *coordinator.Coordinator) error {
+func (r *repairRun) defragment(ctx context.Context, c *coordinator.Parts) error {
 	pacer := pace.New(r.request.Bandwidth)
 	for _, image := range r.request.Defragment {
 		_, path, _ := api.SplitImage(image) // validated by checkRepair
-		size, err := r.sizeOf(ctx, c, path)
+		size, err := r.sizeOf(ctx, c.Volume, path)
 		if err != nil {
 			return err
 		}
-		last, defragment := time.Now(), c.Defragment
+		last, defragment := time.Now(), c.Defragmenter.Defragment
 		if r.request.Unshare {
-			defragment = c.DefragmentShared
+			defragment = c.Defragmenter.DefragmentShared
 		}
 		var paid int64
 		m, err := defragment(ctx, protocol.NodeID(r.svc.name), path, func(m coordinator.DefragmentProgress) {
@@ -529,13 +529,13 @@ func (r *repairRun) defragment(ctx context.Context, c *coordinator.Coordinator) 
 	return nil
 }
 
-func (r *repairRun) sizeOf(ctx context.Context, c *coordinator.Coordinator, path string) (int64, error) {
+func (r *repairRun) sizeOf(ctx context.Context, c coordinator.Volume, path string) (int64, error) {
 	st, err := c.Stat(ctx, path)
 	return st.Size, err
 }
 
 // trim discards the file system's free space on the device, if requested.
-func (r *repairRun) trim(ctx context.Context, c *coordinator.Coordinator) (err error) {
+func (r *repairRun) trim(ctx context.Context, c coordinator.Maintenance) (err error) {
 	if !r.request.Trim {
 		return nil
 	}

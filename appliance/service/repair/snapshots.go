@@ -33,11 +33,11 @@ func (r *repairRun) finishSnapshots(ctx context.Context) (done func()) {
 // prepareValidation lets the unmount before the repair record the digests that validate the snapshots afterwards. It
 // does not fail either.
 func (r *repairRun) prepareValidation(ctx context.Context) {
-	c, _ := r.svc.failover.CoordinatorUntil(r.v)
-	if c == nil || !c.HasChains() {
+	c, _ := r.svc.failover.PartsUntil(r.v)
+	if c == nil || !c.Snapshots.HasChains() {
 		return
 	}
-	if err := c.PrepareForRepair(ctx); err != nil {
+	if err := c.Ownership.PrepareForRepair(ctx); err != nil {
 		r.report(api.RepairStep{Phase: failover.PhaseRedirect,
 			Text: fmt.Sprintf("%v; if damage is found, some snapshots may be unverified after the repair", err)})
 	}

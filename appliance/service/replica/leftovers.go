@@ -26,7 +26,7 @@ const (
 )
 
 // watchLeftovers adopts them. It is a failover.TermWork.
-func (svc *Service) watchLeftovers(ctx context.Context, v *volumes.Volume, _ *coordinator.Coordinator) {
+func (svc *Service) watchLeftovers(ctx context.Context, v *volumes.Volume, _ *coordinator.Parts) {
 	for wait := leftoverRetry; clock.Sleep(ctx, wait) == nil; {
 		wait = leftoverEvery
 		if _, err := svc.AdoptReplicas(ctx, v); err != nil {

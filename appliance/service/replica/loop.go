@@ -21,7 +21,7 @@ const retryPause = 2 * time.Second
 type replicaLoop struct {
 	record   replicaRecord
 	volumeID string
-	term     *coordinator.Coordinator
+	term     *coordinator.Parts
 	cancel   context.CancelFunc
 	news     chan struct{} // capacity 1
 
@@ -43,7 +43,7 @@ type pointBacklog struct {
 }
 
 // startLoop needs mu.
-func (n *nodeRunner) startLoop(ctx context.Context, r *records.Replica, term *coordinator.Coordinator) {
+func (n *nodeRunner) startLoop(ctx context.Context, r *records.Replica, term *coordinator.Parts) {
 	ctx, end, err := n.svc.deps.Failover.Work.Begin(ctx, r.VolumeID)
 	if err != nil {
 		return
@@ -163,7 +163,7 @@ func (v *stepVolume) UnmapPromoted(ctx context.Context, term string) error {
 }
 
 func (v *stepVolume) inTerm(ctx context.Context) context.Context {
-	return volume.InEpoch(ctx, v.loop.volumeID, v.loop.term.Epoch())
+	return volume.InEpoch(ctx, v.loop.volumeID, v.loop.term.Volume.Epoch())
 }
 
 // checkTerm ends the loop if its term is over, before its context ends.

@@ -120,13 +120,13 @@ func (n *nodeRunner) setRunning(ctx context.Context, running bool) {
 }
 
 // termOf returns nil unless this node coordinates the volume.
-func (n *nodeRunner) termOf(volumeID string) *coordinator.Coordinator {
-	return n.svc.deps.Failover.LocalCoordinator(n.svc.deps.Volumes.ByID(volumeID))
+func (n *nodeRunner) termOf(volumeID string) *coordinator.Parts {
+	return n.svc.deps.Failover.LocalParts(n.svc.deps.Volumes.ByID(volumeID))
 }
 
 // runLoops runs a loop for each replica on a volume. It is a failover.TermWork.
-func (n *nodeRunner) runLoops(ctx context.Context, v *volumes.Volume, term *coordinator.Coordinator) {
-	term.OnShortage(protocol.ReplicaSnapshots, n.releasePoint)
+func (n *nodeRunner) runLoops(ctx context.Context, v *volumes.Volume, term *coordinator.Parts) {
+	term.Reserve.OnShortage(protocol.ReplicaSnapshots, n.releasePoint)
 	for ctx.Err() == nil && n.termOf(v.ID) == term {
 		changed := n.changed.Next()
 		n.mu.Lock()
@@ -139,7 +139,7 @@ func (n *nodeRunner) runLoops(ctx context.Context, v *volumes.Volume, term *coor
 		}
 		n.mu.Unlock()
 		if n.known.Load() != nil {
-			term.SetPinned(n.isPinned)
+			term.Reserve.SetPinned(n.isPinned)
 		}
 		select {
 		case <-changed:

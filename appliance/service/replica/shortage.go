@@ -49,7 +49,7 @@ func (n *nodeRunner) reserveForPin(ctx context.Context, r *records.Replica, stor
 	if record := engineRecord(r); term == nil || !record.ProtectsImages(stored) || !record.CanSpare(stored) {
 		return nil
 	}
-	return operation.APIError(term.ReserveForPin(ctx, func(name string) bool {
+	return operation.APIError(term.Reserve.ReserveForPin(ctx, func(name string) bool {
 		id, point := points.PointOf(name)
 		return protocol.ReplicaSnapshots.Owns(name) && id == r.ID && point == stored
 	}))

@@ -49,7 +49,7 @@ type Carrier struct {
 func (c *Carrier) Changed() { c.changes.Add(1) }
 
 // Run keeps the copy on a volume current. It is a failover.TermWork.
-func (c *Carrier) Run(ctx context.Context, v *volumes.Volume, _ *coordinator.Coordinator) {
+func (c *Carrier) Run(ctx context.Context, v *volumes.Volume, _ *coordinator.Parts) {
 	var seen uint64
 	var retry time.Time
 	for current := false; clock.Sleep(ctx, clock.UntilTick(carryInterval)) == nil; {
@@ -79,7 +79,7 @@ func (c *Carrier) RegisterPeerRoutes(mux *http.ServeMux) {
 func (c *Carrier) syncHere(ctx context.Context, volumeID string) (waiting bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, carryLimit)
 	defer cancel()
-	term := c.Failover.LocalCoordinator(c.Setups.deps.Volumes.ByID(volumeID))
+	term := c.Failover.LocalParts(c.Setups.deps.Volumes.ByID(volumeID))
 	if term == nil {
 		return false, peers.Decline(errors.New("this node does not coordinate the volume"))
 	}
@@ -90,7 +90,7 @@ func (c *Carrier) syncHere(ctx context.Context, volumeID string) (waiting bool, 
 		return false, err
 	}
 	defer end()
-	if err := c.Setups.syncDisk(ctx, volumeID, term); err != nil {
+	if err := c.Setups.syncDisk(ctx, volumeID, term.Ownership); err != nil {
 		return false, err
 	}
 	w, err := c.Setups.deps.DB.WaitingStore().Get(ctx, volumeID)
@@ -101,7 +101,7 @@ func hashOf(data []byte) string { return fmt.Sprintf("%.16x", sha256.Sum256(data
 
 // syncDisk takes in a copy that is news to the database, and then writes the present one. The history
 // learns of that first, so a copy is news only if it comes from another cluster or a later state of this one.
-func (svc *Service) syncDisk(ctx context.Context, volumeID string, disk *coordinator.Coordinator) error {
+func (svc *Service) syncDisk(ctx context.Context, volumeID string, disk coordinator.Ownership) error {
 	stored, err := disk.ReadSetup()
 	if err != nil {
 		return err

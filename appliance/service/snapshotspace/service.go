@@ -75,7 +75,7 @@ func (svc *Service) ask(ctx context.Context, volume string, call spaceCall) (api
 
 func (svc *Service) serve(ctx context.Context, call spaceCall) (api.SnapshotSpace, error) {
 	v := svc.deps.Volumes.ByID(call.VolumeID)
-	c := svc.deps.Failover.LocalCoordinator(v)
+	c := svc.deps.Failover.LocalParts(v)
 	if c == nil {
 		name := svc.deps.Volumes.NameOf(call.VolumeID)
 		return api.SnapshotSpace{}, api.Errorf(api.Unavailable, "the coordinator of volume %s is changing", name).
@@ -90,9 +90,9 @@ func (svc *Service) serve(ctx context.Context, call spaceCall) (api.SnapshotSpac
 }
 
 func (svc *Service) describe(
-	ctx context.Context, v *volumes.Volume, c *coordinator.Coordinator, measure bool,
+	ctx context.Context, v *volumes.Volume, c *coordinator.Parts, measure bool,
 ) (api.SnapshotSpace, error) {
-	all, err := c.SnapshotEntries(ctx)
+	all, err := c.Snapshots.SnapshotEntries(ctx)
 	if err != nil || len(all) == 0 {
 		return api.SnapshotSpace{Measured: time.Now().UTC(), Owners: []api.SnapshotOwner{}}, err
 	}
@@ -105,9 +105,9 @@ func (svc *Service) describe(
 		return api.SnapshotSpace{}, err
 	}
 	space, keys, groups := byOwner(&record, schedules, all)
-	find := c.SnapshotSpace
+	find := c.Meter.SnapshotSpace
 	if measure {
-		find = c.MeasureSnapshots
+		find = c.Meter.MeasureSnapshots
 	}
 	held, err := find(ctx, groups)
 	setFigures(&space, keys, held)

@@ -84,8 +84,8 @@ func (svc *Service) localReports(ctx context.Context) map[string]volumeReport {
 
 // coordinatedSpace returns the space of a volume that this node coordinates, or nil.
 func (svc *Service) coordinatedSpace(ctx context.Context, v *volumes.Volume) *protocol.Space {
-	if c := svc.failover.LocalCoordinator(v); c != nil {
-		if space, err := c.Space(ctx); err == nil {
+	if c := svc.failover.LocalParts(v); c != nil {
+		if space, err := c.Volume.Space(ctx); err == nil {
 			return &space
 		}
 	}

@@ -48,11 +48,11 @@ func (svc *Service) SetAutoDefragment(ctx context.Context, name string, r api.Au
 
 // defragmentStatus returns nil unless this node coordinates v.
 func (svc *Service) defragmentStatus(v *volumes.Volume) *api.DefragmentStatus {
-	c := svc.failover.LocalCoordinator(v)
+	c := svc.failover.LocalParts(v)
 	if c == nil {
 		return nil
 	}
-	s := c.DefragmentStatus()
+	s := c.Defragmenter.DefragmentStatus()
 	out := &api.DefragmentStatus{Done: s.Done, Total: s.Size, Waiting: s.Waiting}
 	if s.Path != "" {
 		out.Image = v.Name() + "/" + s.Path

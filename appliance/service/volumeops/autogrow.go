@@ -63,7 +63,7 @@ type growAttempt struct {
 }
 
 // RunAutoGrow grows a volume with its LUN, if the volume is set to. It is a failover.TermWork.
-func (svc *Service) RunAutoGrow(ctx context.Context, v *volumes.Volume, _ *coordinator.Coordinator) {
+func (svc *Service) RunAutoGrow(ctx context.Context, v *volumes.Volume, _ *coordinator.Parts) {
 	var last growAttempt
 	for clock.Sleep(ctx, clock.UntilTick(autoGrowInterval)) == nil {
 		room := svc.roomToUse(v)

@@ -43,8 +43,8 @@ func explainPeerError(err error) error {
 	return err
 }
 
-func (svc *Service) localCoordinator(v *volumes.Volume) (*coordinator.Coordinator, error) {
-	if c := svc.failover.LocalCoordinator(v); c != nil {
+func (svc *Service) localCoordinator(v *volumes.Volume) (*coordinator.Parts, error) {
+	if c := svc.failover.LocalParts(v); c != nil {
 		return c, nil
 	}
 	return nil, errCoordinatorAbsent
@@ -55,7 +55,7 @@ var errCoordinatorAbsent = api.Errorf(api.Unavailable, "the volume has no coordi
 
 // hasTerm reports whether this node coordinates v, which may be nil, and has not begun to hand it over.
 func (svc *Service) hasTerm(v *volumes.Volume) bool {
-	c, term := svc.failover.CoordinatorUntil(v)
+	c, term := svc.failover.PartsUntil(v)
 	return c != nil && term.Err() == nil
 }
 
@@ -97,7 +97,7 @@ func (svc *Service) grow(ctx context.Context, v *volumes.Volume, withMirror bool
 		return out, err
 	}
 	out.Volume = v.Name()
-	if out.Before, out.After, err = c.Grow(size, svc.growSocket); err != nil {
+	if out.Before, out.After, err = c.Maintenance.Grow(size, svc.growSocket); err != nil {
 		return out, fmt.Errorf("node %s: %w", svc.name, err)
 	}
 	svc.alerts.Resolve(ctx, growAlertKey(v.ID))

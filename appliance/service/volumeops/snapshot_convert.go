@@ -137,7 +137,7 @@ func (svc *Service) errNoCoordinator(order conversionOrder) error {
 func (svc *Service) convertLocal(ctx context.Context, order conversionOrder, report func(conversionStep)) error {
 	v := svc.volumes.ByID(order.VolumeID)
 	noCoordinator := svc.errNoCoordinator(order)
-	c, term := svc.failover.CoordinatorUntil(v)
+	c, term := svc.failover.PartsUntil(v)
 	if c == nil {
 		return noCoordinator
 	}
@@ -150,7 +150,7 @@ func (svc *Service) convertLocal(ctx context.Context, order conversionOrder, rep
 	record, err := svc.db.Volume(ctx, v.ID)
 	if err == nil {
 		v.SetRecord(record) // it has the format that the caller has just set
-		err = convertAll(ctx, c, report)
+		err = convertAll(ctx, c.Snapshots, report)
 	}
 	if err != nil && term.Err() != nil {
 		return noCoordinator
@@ -159,11 +159,11 @@ func (svc *Service) convertLocal(ctx context.Context, order conversionOrder, rep
 		return err
 	}
 	record, err = svc.db.UpdateVolume(ctx, v.ID, func(r *records.Volume) error {
-		if c.HasChains() || !order.Eject && r.NewSnapshotFormat() != records.FormatReflink {
+		if c.Snapshots.HasChains() || !order.Eject && r.NewSnapshotFormat() != records.FormatReflink {
 			return api.Errorf(api.Busy, "the snapshot format of volume %s was changed during the conversion", r.Name)
 		}
 		// A later coordinator may have begun a chain.
-		if r.Epoch != c.Epoch() {
+		if r.Epoch != c.Volume.Epoch() {
 			return noCoordinator
 		}
 		r.HasChains = false
@@ -175,7 +175,7 @@ func (svc *Service) convertLocal(ctx context.Context, order conversionOrder, rep
 	return err
 }
 
-func convertAll(ctx context.Context, c *coordinator.Coordinator, report func(conversionStep)) error {
+func convertAll(ctx context.Context, c coordinator.Snapshots, report func(conversionStep)) error {
 	all, err := c.SnapshotEntries(ctx)
 	if err != nil {
 		return err

@@ -121,7 +121,7 @@ func (d departingImage) Depart() { d.depart() }
 func (a *moveAttempt) whileTracked(
 	ctx context.Context, source *volume.Image, work func(l *swap.Leader, size int64) error,
 ) error {
-	d, err := a.coordinator.BeginDeparture(ctx, a.move.ID, source.ID())
+	d, err := a.coordinator.Departures.BeginDeparture(ctx, a.move.ID, source.ID())
 	if err != nil {
 		return err
 	}
@@ -133,7 +133,7 @@ func (a *moveAttempt) whileTracked(
 	defer line.Close()
 	l, err := swap.Track(ctx, swap.LeaderDeps{
 		Move: swap.Move{ID: a.move.ID, From: a.move.From, To: a.move.To, File: a.move.File}, Node: a.svc.deps.Node,
-		Source:  departingImage{d, func() { a.coordinator.EndDeparture(a.move.ID, source.ID(), true) }},
+		Source:  departingImage{d, func() { a.coordinator.Departures.EndDeparture(a.move.ID, source.ID(), true) }},
 		Arbiter: databaseArbiter{a.svc.deps.DB}, Propose: a.propose,
 		Call: func(ctx context.Context, node string, o swap.Order) (swap.Report, error) {
 			return a.svc.call(ctx, line, node, o)
@@ -145,7 +145,7 @@ func (a *moveAttempt) whileTracked(
 	a.leader.Store(l)
 	err = work(l, d.Size)
 	if l.Close(ctx); err == nil {
-		a.coordinator.EndDeparture(a.move.ID, source.ID(), false) // a departure that has been made stays
+		a.coordinator.Departures.EndDeparture(a.move.ID, source.ID(), false) // a departure that has been made stays
 	}
 	return err
 }
@@ -210,7 +210,7 @@ func (a *moveAttempt) withCopy(
 // restartForSnapshots returns errAgain if the image has a snapshot without a copy. One that is copied after the swap
 // shares only with the points before it.
 func (a *moveAttempt) restartForSnapshots(ctx context.Context) error {
-	snapshots, err := a.coordinator.OwnSnapshots(ctx, a.move.From.Path)
+	snapshots, err := a.coordinator.Snapshots.OwnSnapshots(ctx, a.move.From.Path)
 	lacksCopy := func(s protocol.Snapshot) bool { return !s.Unverified && a.copies[a.copyPath(s.ID)] == 0 }
 	if err != nil || !slices.ContainsFunc(snapshots, lacksCopy) || a.restarts == maxRestarts {
 		return err

@@ -94,7 +94,8 @@ func (a *moveAttempt) finish(ctx context.Context) error {
 	a.svc.syncNodes(ctx)
 	err := a.findVolumes(ctx)
 	// The old file stays hidden until the move ends, so only a move that leaves it behind has to wait for its mark.
-	marked := a.coordinator.MarkSuperseded(ctx, a.move.From.Path, protocol.ImageID(a.move.File), a.destinationName())
+	marked := a.coordinator.Departures.MarkSuperseded(ctx, a.move.From.Path, protocol.ImageID(a.move.File),
+		a.destinationName())
 	if marked != nil {
 		a.svc.deps.Log.Warn("cannot mark the old file of a moved image", "image", a.move.From.Path, "error", marked)
 	}
@@ -159,7 +160,7 @@ func (a *moveAttempt) listSnapshots(ctx context.Context) error {
 	if a.record.SnapshotsListed {
 		return nil
 	}
-	own, err := a.coordinator.OwnSnapshots(ctx, a.move.From.Path)
+	own, err := a.coordinator.Snapshots.OwnSnapshots(ctx, a.move.From.Path)
 	if err != nil {
 		return err
 	}

@@ -67,7 +67,7 @@ func (a *moveAttempt) isCopied(p sourcePoint) bool { return a.copies[a.copyPath(
 // copyPoints copies the image's snapshots, and the clone with which an earlier step was busy. It returns all points
 // that have a copy, and keeps only one clone among them.
 func (a *moveAttempt) copyPoints(ctx context.Context) ([]sourcePoint, error) {
-	snapshots, err := a.coordinator.OwnSnapshots(ctx, a.move.From.Path)
+	snapshots, err := a.coordinator.Snapshots.OwnSnapshots(ctx, a.move.From.Path)
 	if err != nil {
 		return nil, err
 	}
@@ -161,9 +161,9 @@ func (a *moveAttempt) copyHistory(ctx context.Context, image sourcePoint) ([]sou
 
 // mayClone reports whether both volumes can share blocks, and the source has room for the writes that follow.
 func (a *moveAttempt) mayClone(ctx context.Context) bool {
-	space, err := a.coordinator.Space(ctx)
+	space, err := a.coordinator.Volume.Space(ctx)
 	return err == nil && space.Free >= 2*images.Reserve(space.Size) && !a.noClones.Load() &&
-		a.coordinator.FS() == filesystem.XFS && a.to.sharesBlocks()
+		a.coordinator.Volume.FS() == filesystem.XFS && a.to.sharesBlocks()
 }
 
 // watchClones takes over the clones of earlier attempts, and deletes them if the source has no room for them.
@@ -185,7 +185,7 @@ func (a *moveAttempt) checkSourceRoom(ctx context.Context) error {
 	if !a.hasClone.Load() {
 		return nil
 	}
-	if space, err := a.coordinator.Space(ctx); err == nil && space.Free < images.Reserve(space.Size) {
+	if space, err := a.coordinator.Volume.Space(ctx); err == nil && space.Free < images.Reserve(space.Size) {
 		a.noClones.Store(true)
 		return errAgain
 	}
@@ -221,7 +221,7 @@ func (a *moveAttempt) difference(ctx context.Context, p, base sourcePoint) (poin
 	if base.ID == 0 && a.thick {
 		return pointDifference{ranges: []layout.Range{{Len: p.size}}, bytes: p.size, solid: true}, nil
 	}
-	m, err := a.coordinator.Compare(ctx, p.FileRef, base.FileRef)
+	m, err := a.coordinator.Comparer.Compare(ctx, p.FileRef, base.FileRef)
 	if errors.Is(err, coordinator.ErrTooManyRanges) {
 		return pointDifference{}, fatal("%v", err)
 	}

@@ -213,7 +213,7 @@ func (svc *Service) review(ctx context.Context, moves []records.Move) {
 }
 
 // runMoves runs the moves from a volume. It is a failover.TermWork.
-func (svc *Service) runMoves(ctx context.Context, v *volumes.Volume, c *coordinator.Coordinator) {
+func (svc *Service) runMoves(ctx context.Context, v *volumes.Volume, c *coordinator.Parts) {
 	for {
 		select {
 		case <-svc.reviewed.Next(): // it repeats while there are moves
@@ -231,7 +231,7 @@ func (svc *Service) runMoves(ctx context.Context, v *volumes.Volume, c *coordina
 }
 
 // start needs mu. The term does not wait for the task, so a move to a hung disk delays no move of the next term.
-func (svc *Service) start(ctx context.Context, m *records.Move, c *coordinator.Coordinator) {
+func (svc *Service) start(ctx context.Context, m *records.Move, c *coordinator.Parts) {
 	ctx, end, err := svc.deps.Failover.Work.Begin(ctx, m.From.VolumeID, m.To.VolumeID)
 	if err != nil {
 		return

@@ -26,16 +26,16 @@ const sweepInterval = 30 * time.Second
 var moveID = regexp.MustCompile(`^[0-9a-f]{16}$`)
 
 // RunSweeper removes the files of moves that have ended. It is a failover.TermWork.
-func (svc *Service) RunSweeper(ctx context.Context, v *volumes.Volume, c *coordinator.Coordinator) {
+func (svc *Service) RunSweeper(ctx context.Context, v *volumes.Volume, c *coordinator.Parts) {
 	for clock.Sleep(ctx, clock.UntilTick(sweepInterval)) == nil {
-		if err := svc.sweep(ctx, v, c); err != nil && !isAbsent(err) {
+		if err := svc.sweep(ctx, v, c.Volume); err != nil && !isAbsent(err) {
 			svc.deps.Log.Debug("the files of moves are not swept yet", "volume", v.Name(), "error", err)
 		}
 	}
 }
 
 // sweep removes what moves have left on a volume that was away at their end. None of it is the only copy of anything.
-func (svc *Service) sweep(ctx context.Context, v *volumes.Volume, c *coordinator.Coordinator) error {
+func (svc *Service) sweep(ctx context.Context, v *volumes.Volume, c coordinator.Volume) error {
 	folders, err := c.Folder(ctx, path.Clean(protocol.MoveFolder)) // first, so that each has its record by now
 	if err != nil || len(folders) == 0 {
 		return err

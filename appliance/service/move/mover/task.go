@@ -39,7 +39,7 @@ var errAgain = errors.New("the move is being retried")
 type moveTask struct {
 	svc         *Service
 	move        records.Move // as it was at the start; only what never changes counts
-	coordinator *coordinator.Coordinator
+	coordinator *coordinator.Parts
 
 	done, total atomic.Int64 // bytes
 	leader      atomic.Pointer[swap.Leader]
@@ -92,9 +92,9 @@ func (t *moveTask) run(ctx context.Context) bool {
 // if that is gone.
 func (t *moveTask) release(ended *records.Move) {
 	file := protocol.ImageID(t.move.File)
-	t.coordinator.EndDeparture(t.move.ID, file, false)
+	t.coordinator.Departures.EndDeparture(t.move.ID, file, false)
 	if ended.Swapped() || ended.Lost { // or the file may have departed by another move
-		t.coordinator.ForgetDeparted(file)
+		t.coordinator.Departures.ForgetDeparted(file)
 	}
 }
 
@@ -121,7 +121,7 @@ func (t *moveTask) begin(ctx context.Context) (records.Move, error) {
 	t.attempt, t.proposed, t.reported = m.Attempt, time.Time{}, m.Done
 	t.done.Store(m.Done)
 	t.total.Store(m.Total)
-	t.coordinator.EndDeparture(m.ID, protocol.ImageID(m.File), m.Swapped())
+	t.coordinator.Departures.EndDeparture(m.ID, protocol.ImageID(m.File), m.Swapped())
 	return m, nil
 }
 
@@ -196,7 +196,7 @@ func (t *moveTask) propose(ctx context.Context) (swap.Proposal, error) {
 		return swap.Proposal{}, errAgain
 	}
 	t.proposed = time.Now()
-	p, err := t.svc.deps.DB.MoveStore().Propose(ctx, &m, t.coordinator.Epoch())
+	p, err := t.svc.deps.DB.MoveStore().Propose(ctx, &m, t.coordinator.Volume.Epoch())
 	if errors.Is(err, store.ErrFull) || errors.Is(err, store.ErrInUse) {
 		err = fatalError{err}
 	}

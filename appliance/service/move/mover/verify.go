@@ -38,7 +38,7 @@ type holeCheck struct {
 	size int64
 	// mapped describes the copy, like volume.Image.AskMapped.
 	mapped func(ctx context.Context, off int64) (mapped bool, n int64, err error)
-	// findData describes the source, like coordinator.Coordinator.FindData.
+	// findData describes the source, like coordinator.Comparer.FindData.
 	findData func(ctx context.Context, ranges []layout.Range) ([]layout.Range, error)
 }
 
@@ -50,7 +50,7 @@ func (c *rangeCopier) verify(ctx context.Context, source sourcePoint) (err error
 		check.name = "snapshot " + source.snapshot
 	}
 	check.findData = func(ctx context.Context, ranges []layout.Range) ([]layout.Range, error) {
-		return a.coordinator.FindData(ctx, source.FileRef, ranges)
+		return a.coordinator.Comparer.FindData(ctx, source.FileRef, ranges)
 	}
 	if c.leader == nil {
 		err = check.verifyStatic(ctx)

@@ -183,7 +183,7 @@ func (x *extentReader) mapData(ctx context.Context, key string) error {
 	if c == nil {
 		return nil
 	}
-	m, err := c.MapSnapshot(ctx, f, protocol.Snapshot{})
+	m, err := c.Comparer.MapSnapshot(ctx, f, protocol.Snapshot{})
 	x.data = m.Data
 	return err
 }

@@ -88,7 +88,7 @@ func (g *groupVolume) findOrigins(ctx context.Context, s *storedPoint) error {
 			copied = append(copied, f)
 		}
 	}
-	for _, d := range snapshot.FindOrigins(ctx, c.SampleSnapshot, copied, fresh) {
+	for _, d := range snapshot.FindOrigins(ctx, c.Comparer.SampleSnapshot, copied, fresh) {
 		if origin := byFile[d.Origin.ID]; origin != nil {
 			byFile[d.Image.ID].Origin = origin.Key
 		}

@@ -203,7 +203,7 @@ func (g *groupVolume) mapImage(
 		return basis, m, api.Errorf(api.Unavailable, "this node no longer coordinates volume %s", g.volume.Name())
 	}
 	if holds == holdsBase && base.Name != "" {
-		m, err = c.MapChanges(ctx, f, base)
+		m, err = c.Comparer.MapChanges(ctx, f, base)
 		if err == nil || ctx.Err() != nil || errors.Is(err, coordinator.ErrStaleEpoch) { // else base may be unreadable
 			return stream.Base, m, err
 		}
@@ -211,7 +211,7 @@ func (g *groupVolume) mapImage(
 	if basis = stream.Unknown; holds == holdsNothing {
 		basis = stream.Empty
 	}
-	m, err = c.MapSnapshot(ctx, f, protocol.Snapshot{})
+	m, err = c.Comparer.MapSnapshot(ctx, f, protocol.Snapshot{})
 	return basis, m, err
 }
 

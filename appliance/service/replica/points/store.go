@@ -32,7 +32,7 @@ type Deps struct {
 	Targets  *export.Service
 	Sessions *export.SessionList
 
-	Coordinator func(*volumes.Volume) *coordinator.Coordinator // nil unless it is on this node
+	Coordinator func(*volumes.Volume) *coordinator.Parts // nil unless it is on this node
 }
 
 // Store gives a node the points of all replicas. It remembers their manifests, which never change.

@@ -110,7 +110,7 @@ func (g *grantRun) change() string {
 		copy(want, p[:512])
 	case kind < 22:
 		what = "defragment"
-		_, err := g.coord.Defragment(ctx, "n3", im.path, func(coordinator.DefragmentProgress) {})
+		_, err := g.coord.Parts().Defragmenter.Defragment(ctx, "n3", im.path, func(coordinator.DefragmentProgress) {})
 		g.must(err)
 	case kind < 24:
 		what, im.want = "grow", append(im.want, make([]byte, r.Len)...)

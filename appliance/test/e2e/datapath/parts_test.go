@@ -29,7 +29,8 @@ func TestPartsOfBlocksAfterSharing(t *testing.T) {
 		},
 		"copy": func(n *node, im *volume.Image) error { return n.copyFrom(0, im, im, 0, 8*mib, mib) },
 		"defragmentation": func(n *node, im *volume.Image) error {
-			m, err := n.coord.Defragment(ctx, "", im.Path(), func(coordinator.DefragmentProgress) {})
+			m, err := n.coord.Parts().Defragmenter.Defragment(ctx, "", im.Path(),
+				func(coordinator.DefragmentProgress) {})
 			if m.Moved == 0 {
 				err = errors.Join(err, fmt.Errorf("nothing was moved: %+v", m))
 			}

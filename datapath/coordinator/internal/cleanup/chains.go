@@ -177,17 +177,8 @@ func (q *Chains) SnapshotsDeleted(deleted []protocol.Snapshot) {
 	}
 }
 
-// AwaitChainCleanup waits until the layers of deleted snapshots have been dropped or merged. Their blocks may still be in
-// the trash.
-func (q *Chains) AwaitChainCleanup(ctx context.Context) (err error) {
-	if err := q.term.Enter(); err != nil {
-		return err
-	}
-	defer q.term.Exit(&err)
-	return q.CleanAll(ctx)
-}
-
-// CleanAll is AwaitChainCleanup for a caller that is a call of the term.
+// CleanAll waits until the layers of deleted snapshots have been dropped or merged. Their blocks may still be in the
+// trash. The caller is a call of the term.
 func (q *Chains) CleanAll(ctx context.Context) error {
 	failed, _ := q.failures()
 	q.Add(append(failed, q.vol.Chains.IDs()...)...)

@@ -11,7 +11,7 @@ import (
 	"lunar/datapath/protocol"
 )
 
-// Errors that never mean that the volume has failed. Each wraps the errno that it stands for.
+// Errors of calls. Each wraps the errno that it stands for.
 var (
 	ErrReadOnly   = filesystem.NewSentinel("a snapshot cannot be written", unix.EROFS)
 	ErrStaleEpoch = fmt.Errorf("not of this coordinator's term: %w: %w", protocol.ErrStale, unix.ESTALE)
