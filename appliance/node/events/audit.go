@@ -81,8 +81,8 @@ func auditText(text string) string {
 	}, text)
 }
 
-// Audit implements server.Audit. The entry is in this node's log when it returns, and reaches the
-// cluster's later. Blocked calls pass a RateLimit first, because anybody can cause them.
+// Audit adds an entry with this node's name and time. It never blocks. The entry is in this node's log when it returns,
+// and reaches the cluster's later. Blocked calls pass a RateLimit first, because anybody can cause them.
 func (rec *Recorder) Audit(e api.AuditEntry) {
 	name := sectionOf(&e)
 	section, now := rec.audit[name], time.Now()
@@ -102,7 +102,7 @@ func (rec *Recorder) Audit(e api.AuditEntry) {
 	}
 }
 
-// AuditLog implements server.Audit.
+// AuditLog serves GET /v1/audit.
 func (rec *Recorder) AuditLog(ctx context.Context, follow bool, fn func(api.AuditEntry) error) error {
 	limited, cancel := context.WithTimeout(ctx, operation.DatabaseTimeout)
 	_ = rec.Flush(limited) // a full database can still be read

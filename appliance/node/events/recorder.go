@@ -86,7 +86,7 @@ func (rec *Recorder) LogOnly(_ context.Context, e records.Event) {
 	rec.log.Info(e.Text, "event", e.Kind, "volume", e.Volume, "epoch", e.Epoch)
 }
 
-// Events implements server.Events.
+// Events calls fn with each event, oldest first. With follow it waits for new events until ctx ends.
 func (rec *Recorder) Events(ctx context.Context, follow bool, fn func(api.Event) error) error {
 	past, revision, err := rec.db.Events(ctx)
 	if err != nil {

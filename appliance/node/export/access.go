@@ -42,7 +42,7 @@ func parseGrant(initiators ...string) (func(*records.Target), error) {
 	}, nil
 }
 
-// Allow implements server.Targets. The first entry restricts an open target to its allow list.
+// Allow serves PUT /v1/targets/{target}/allow/{initiator}. The first entry restricts an open target to its allow list.
 func (svc *Service) Allow(ctx context.Context, name, initiator string, force bool) error {
 	return svc.AllowInitiators(ctx, name, []string{initiator}, force)
 }
@@ -69,7 +69,8 @@ func (svc *Service) AllowInitiators(ctx context.Context, name string, initiators
 	})
 }
 
-// Disallow implements server.Targets. After the last entry is removed, no initiator may log in.
+// Disallow serves DELETE /v1/targets/{target}/allow/{initiator}. After the last entry is removed, no initiator may log
+// in.
 func (svc *Service) Disallow(ctx context.Context, name, initiator string, force bool) error {
 	initiator = strings.ToLower(initiator)
 	r := revocation{svc: svc, force: force, hint: logOutHint}
@@ -83,7 +84,7 @@ func (svc *Service) Disallow(ctx context.Context, name, initiator string, force 
 		})
 }
 
-// SetCHAP implements server.Targets.
+// SetCHAP serves PUT /v1/targets/{target}/chap.
 func (svc *Service) SetCHAP(ctx context.Context, name string, r api.SetCHAP) error {
 	if err := checkCHAP(r); err != nil {
 		return err

@@ -41,7 +41,7 @@ func attachedTarget(volumeID, path string) string {
 	return fmt.Sprintf("%s%s:%x", attachedPrefix, readable[max(0, len(readable)-readableSuffix):], sum[:12])
 }
 
-// Attachments implements server.Attachments.
+// Attachments serves GET /v1/volumes/{volume}/attachments.
 func (svc *Service) Attachments(ctx context.Context, volume string) ([]api.Attachment, error) {
 	v, err := svc.volumes.ByName(volume)
 	if err != nil {
@@ -58,7 +58,7 @@ func (svc *Service) Attachments(ctx context.Context, volume string) ([]api.Attac
 	return out, operation.APIError(err)
 }
 
-// Attachment implements server.Attachments.
+// Attachment serves GET /v1/images/{volume}/{path}/attachment.
 func (svc *Service) Attachment(ctx context.Context, volume, path string) (api.Attachment, error) {
 	v, err := svc.volumes.ByName(volume)
 	if err != nil {
@@ -140,7 +140,7 @@ func parseHost(r *api.AttachedHost) (records.Host, error) {
 	return h, nil
 }
 
-// AttachImage implements server.Attachments. If the LUN is unavailable on this node, it fails and
+// AttachImage serves POST /v1/images/{volume}/{path}/attachment. If the LUN is unavailable on this node, it fails and
 // the host stays attached: another call may have succeeded for the same host.
 func (svc *Service) AttachImage(ctx context.Context, volume, path string, r api.AttachImage) (api.Attachment, error) {
 	r.Initiator = strings.ToLower(r.Initiator)
@@ -245,7 +245,7 @@ func conflictAsUnavailable(err error) error {
 	return err
 }
 
-// DetachImage implements server.Attachments.
+// DetachImage serves DELETE /v1/images/{volume}/{path}/attachment.
 func (svc *Service) DetachImage(ctx context.Context, volume, path string, r api.DetachImage) error {
 	initiator := strings.ToLower(r.Initiator)
 	if err := iscsi.ValidName(initiator); err != nil && initiator != api.AllInitiators {

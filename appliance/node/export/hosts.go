@@ -15,13 +15,14 @@ import (
 	"lunar/appliance/node/operation"
 )
 
-// HostService implements server.HostAccess. See "Hosts and host groups" in docs/development/exports.md.
+// HostService defines hosts and host groups, and gives them disks. See "Hosts and host groups" in
+// docs/development/exports.md.
 type HostService struct{ svc *Service }
 
 // NewHostService returns a HostService.
 func NewHostService(svc *Service) HostService { return HostService{svc} }
 
-// CreateHost implements server.HostAccess.
+// CreateHost serves POST /v1/hosts.
 func (h HostService) CreateHost(ctx context.Context, r api.CreateHost) error {
 	event := hostEvent(records.KindHost, r.Name, "create", "defined with "+describeMembers(r.Initiators))
 	return h.change(ctx, event, func(x *records.HostChange) error {
@@ -29,7 +30,7 @@ func (h HostService) CreateHost(ctx context.Context, r api.CreateHost) error {
 	})
 }
 
-// CreateHostGroup implements server.HostAccess.
+// CreateHostGroup serves POST /v1/host-groups.
 func (h HostService) CreateHostGroup(ctx context.Context, r api.CreateHostGroup) error {
 	members := slices.Clone(r.Hosts)
 	for _, n := range r.NewHosts {
@@ -46,12 +47,12 @@ func (h HostService) CreateHostGroup(ctx context.Context, r api.CreateHostGroup)
 	})
 }
 
-// ChangeHost implements server.HostAccess.
+// ChangeHost serves PATCH /v1/hosts/{name}.
 func (h HostService) ChangeHost(ctx context.Context, name string, r api.ChangeMembers) error {
 	return h.setMembers(ctx, records.KindHost, name, r)
 }
 
-// ChangeHostGroup implements server.HostAccess.
+// ChangeHostGroup serves PATCH /v1/host-groups/{name}.
 func (h HostService) ChangeHostGroup(ctx context.Context, name string, r api.ChangeMembers) error {
 	return h.setMembers(ctx, records.KindGroup, name, r)
 }
@@ -80,12 +81,12 @@ func (h HostService) setMembers(ctx context.Context, kind records.HostKind, name
 	})
 }
 
-// DeleteHost implements server.HostAccess.
+// DeleteHost serves DELETE /v1/hosts/{name}.
 func (h HostService) DeleteHost(ctx context.Context, name string) error {
 	return h.deleteEntry(ctx, records.KindHost, name)
 }
 
-// DeleteHostGroup implements server.HostAccess.
+// DeleteHostGroup serves DELETE /v1/host-groups/{name}.
 func (h HostService) DeleteHostGroup(ctx context.Context, name string) error {
 	return h.deleteEntry(ctx, records.KindGroup, name)
 }
@@ -107,12 +108,12 @@ func (h HostService) deleteEntry(ctx context.Context, kind records.HostKind, nam
 	})
 }
 
-// SetHostCHAP implements server.HostAccess.
+// SetHostCHAP serves PUT /v1/hosts/{name}/chap.
 func (h HostService) SetHostCHAP(ctx context.Context, name string, r api.SetCHAP) error {
 	return h.setCHAP(ctx, records.KindHost, name, r)
 }
 
-// SetHostGroupCHAP implements server.HostAccess.
+// SetHostGroupCHAP serves PUT /v1/host-groups/{name}/chap.
 func (h HostService) SetHostGroupCHAP(ctx context.Context, name string, r api.SetCHAP) error {
 	return h.setCHAP(ctx, records.KindGroup, name, r)
 }
@@ -140,12 +141,12 @@ func (h HostService) setCHAP(ctx context.Context, kind records.HostKind, name st
 	return revoked.confirmEnded(ctx)
 }
 
-// MapToHost implements server.HostAccess.
+// MapToHost serves POST /v1/hosts/{name}/disks.
 func (h HostService) MapToHost(ctx context.Context, name string, r api.Map) (api.HostDisk, error) {
 	return h.mapDisk(ctx, records.KindHost, name, r)
 }
 
-// MapToHostGroup implements server.HostAccess.
+// MapToHostGroup serves POST /v1/host-groups/{name}/disks.
 func (h HostService) MapToHostGroup(ctx context.Context, name string, r api.Map) (api.HostDisk, error) {
 	return h.mapDisk(ctx, records.KindGroup, name, r)
 }

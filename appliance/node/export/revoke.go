@@ -195,7 +195,7 @@ func selects(r api.EndSessions, s *api.Session) bool {
 		(r.Target == "" || strings.EqualFold(s.Target, r.Target))
 }
 
-// EndSessions implements server.Targets.
+// EndSessions serves POST /v1/sessions/end.
 func (svc *Service) EndSessions(ctx context.Context, r api.EndSessions) (api.Sessions, error) {
 	if r.Initiator == "" {
 		return api.Sessions{}, api.Errorf(api.Invalid, "name the initiator whose sessions should end")

@@ -40,8 +40,7 @@ type Deps struct {
 	AttachmentNodes int // iscsi.attachment_nodes
 }
 
-// Service implements server.Targets and server.Attachments: it changes the database, and then the
-// Table.
+// Service manages iSCSI targets and attachments: it changes the database, and then the Table.
 type Service struct {
 	db       *cluster.DB
 	front    *iscsi.Server
@@ -70,7 +69,7 @@ func NewService(d Deps) *Service {
 // maxTargets bounds the targets of a node.
 const maxTargets = 1024
 
-// Targets implements server.Targets. It asks no other node, so it counts only the sessions of this one.
+// Targets serves GET /v1/targets. It asks no other node, so it counts only the sessions of this one.
 func (svc *Service) Targets(context.Context) ([]api.Target, error) {
 	members := svc.table.memberNames()
 	sessions := map[string]int{}
@@ -125,7 +124,7 @@ func describeLUN(l *mappedLUN, names map[string]string) api.LUN {
 	return out
 }
 
-// CreateTarget implements server.Targets.
+// CreateTarget serves POST /v1/targets.
 func (svc *Service) CreateTarget(ctx context.Context, r api.CreateTarget) (api.Target, error) {
 	if svc.witness {
 		return api.Target{}, errWitness
@@ -183,7 +182,7 @@ func (svc *Service) checkRoomForTarget() error {
 	return nil
 }
 
-// DeleteTarget implements server.Targets.
+// DeleteTarget serves DELETE /v1/targets/{target}.
 func (svc *Service) DeleteTarget(ctx context.Context, name string, force bool) error {
 	end, err := svc.changes.Acquire(ctx)
 	if err != nil {
@@ -244,7 +243,7 @@ func (svc *Service) checkLoggedOutHere(target string) error {
 	return nil
 }
 
-// Map implements server.Targets.
+// Map serves POST /v1/targets/{target}/luns.
 func (svc *Service) Map(ctx context.Context, name string, r api.Map) (api.LUN, error) {
 	wanted, err := wantedDiskID(r)
 	if err != nil {
@@ -377,7 +376,7 @@ func (svc *Service) mapNew(ctx context.Context, t *exportedTarget, added records
 	return out, nil
 }
 
-// Unmap implements server.Targets. Unless image is empty, the LUN must have that image.
+// Unmap serves DELETE /v1/targets/{target}/luns/{lun}. Unless image is empty, the LUN must have that image.
 func (svc *Service) Unmap(ctx context.Context, name string, number uint16, image string, force bool) error {
 	end, err := svc.changes.Acquire(ctx)
 	if err != nil {

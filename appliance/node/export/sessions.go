@@ -45,7 +45,7 @@ var sessionsCall = peers.Route[peers.None, []api.Session]{
 	Method: http.MethodGet, Path: "/node/v1/sessions", Timeout: peers.Timeout,
 }
 
-// Sessions implements server.Sessions. It lists the sessions of all nodes.
+// Sessions serves GET /v1/sessions. It lists the sessions of all nodes.
 func (sl *SessionList) Sessions(ctx context.Context) (api.Sessions, error) {
 	return sl.collect(ctx, sl.peers.All()), nil
 }

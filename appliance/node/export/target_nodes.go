@@ -13,7 +13,7 @@ import (
 	"lunar/iscsi"
 )
 
-// SetTargetNodes implements server.Targets.
+// SetTargetNodes serves PUT /v1/targets/{target}/nodes.
 func (svc *Service) SetTargetNodes(ctx context.Context, name string, r api.TargetNodes) error {
 	members := svc.table.memberNames()
 	named := slices.Compact(slices.Sorted(slices.Values(r.Nodes)))

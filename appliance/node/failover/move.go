@@ -13,7 +13,7 @@ import (
 	"lunar/appliance/node/volumes"
 )
 
-// MoveVolume implements server.Volumes. It waits until the new coordinator serves.
+// MoveVolume serves POST /v1/volumes/{volume}/move. It waits until the new coordinator serves.
 func (mgr *Manager) MoveVolume(ctx context.Context, name, to string) (api.MovedVolume, error) {
 	v, err := mgr.volumes.ByName(name)
 	if err != nil {

@@ -64,7 +64,7 @@ type Guarded struct {
 	Require  func(ctx context.Context, feature string) error
 }
 
-// SetNetwork implements server.Networks. The role none needs Force while hosts are logged in on the network.
+// SetNetwork serves PATCH /v1/networks/{network}. The role none needs Force while hosts are logged in on the network.
 func (g Guarded) SetNetwork(ctx context.Context, name string, r api.SetNetwork) (api.Network, error) {
 	if r.Role == nil || *r.Role != api.RoleNone || g.db.InCluster() == "" {
 		return g.Service.SetNetwork(ctx, name, r)

@@ -71,7 +71,7 @@ func NewService(d Deps) *Service {
 	return svc
 }
 
-// Networks implements server.Networks. A node in no cluster lists its own networks.
+// Networks serves GET /v1/networks. A node in no cluster lists its own networks.
 func (svc *Service) Networks(ctx context.Context) (api.Networks, error) {
 	out := api.Networks{Node: svc.name, Networks: []api.Network{}}
 	view, number, err := svc.View(ctx)
@@ -167,7 +167,7 @@ func toStrings[T fmt.Stringer](values []T) []string {
 // setNetworkAttempts bounds the attempts of SetNetwork when concurrent changes conflict.
 const setNetworkAttempts = 5
 
-// SetNetwork implements server.Networks.
+// SetNetwork serves PATCH /v1/networks/{network}.
 func (svc *Service) SetNetwork(ctx context.Context, name string, r api.SetNetwork) (api.Network, error) {
 	if svc.db.InCluster() == "" {
 		return api.Network{}, operation.APIError(fmt.Errorf("network set: %w", members.ErrAlone))
@@ -264,7 +264,7 @@ func changeSetting(view network.View, name string, r api.SetNetwork) ([]network.
 	return settings, nil
 }
 
-// Heartbeats implements server.Networks.
+// Heartbeats serves GET /v1/heartbeats.
 func (svc *Service) Heartbeats(context.Context) (api.Heartbeats, error) {
 	p := svc.fabric.profile()
 	out := api.Heartbeats{

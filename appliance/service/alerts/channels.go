@@ -47,7 +47,7 @@ func (s *Service) channel(ctx context.Context, name string) (records.AlertChanne
 	return channels[i], nil
 }
 
-// AlertChannels implements server.Alerts.
+// AlertChannels serves GET /v1/alerts/channels.
 func (s *Service) AlertChannels(ctx context.Context) ([]api.AlertChannel, error) {
 	out := []api.AlertChannel{}
 	channels, err := s.store.Channels(ctx)
@@ -68,7 +68,7 @@ func (s *Service) AlertChannels(ctx context.Context) ([]api.AlertChannel, error)
 	return out, nil
 }
 
-// SetAlertChannel implements server.Alerts.
+// SetAlertChannel serves PUT /v1/alerts/channels/{name}.
 func (s *Service) SetAlertChannel(ctx context.Context, name string, r api.SetAlertChannel) (api.AlertChannel, error) {
 	if !validName.MatchString(name) {
 		return api.AlertChannel{}, api.Errorf(api.Invalid, "%.80q is not a valid name for an alert channel", name).
@@ -92,7 +92,7 @@ func (s *Service) SetAlertChannel(ctx context.Context, name string, r api.SetAle
 	return describe(c, &alertJournal{}), nil
 }
 
-// RemoveAlertChannel implements server.Alerts.
+// RemoveAlertChannel serves DELETE /v1/alerts/channels/{name}.
 func (s *Service) RemoveAlertChannel(ctx context.Context, name string) error {
 	err := s.store.RemoveChannel(ctx, name)
 	if errors.Is(err, store.ErrNotFound) {
@@ -104,7 +104,7 @@ func (s *Service) RemoveAlertChannel(ctx context.Context, name string) error {
 	return operation.APIError(err)
 }
 
-// TestAlertChannel implements server.Alerts.
+// TestAlertChannel serves POST /v1/alerts/channels/{name}/test.
 func (s *Service) TestAlertChannel(ctx context.Context, name string) error {
 	select {
 	case s.tests <- struct{}{}:
@@ -125,7 +125,7 @@ func (s *Service) TestAlertChannel(ctx context.Context, name string) error {
 	return nil
 }
 
-// StoredProblems implements server.Alerts. It returns the raised problems and the failing channels.
+// StoredProblems implements health.Alerts. It returns the raised problems and the failing channels.
 func (s *Service) StoredProblems(ctx context.Context) (out []api.Problem, err error) {
 	raised, err := s.store.Raised(ctx)
 	if err != nil {

@@ -53,7 +53,7 @@ func (s *Service) others() []records.Member {
 	return slices.DeleteFunc(all, func(m records.Member) bool { return m.Name == s.deps.Node })
 }
 
-// PeerProblems implements server.Alerts.
+// PeerProblems implements health.Alerts.
 func (s *Service) PeerProblems(ctx context.Context) (out []api.Problem) {
 	for _, r := range problemsCall.OnOthers(ctx, s.deps.Peers, nil) {
 		for _, p := range r.Value {

@@ -28,7 +28,7 @@ func silenceOf(r records.Silence) api.Silence {
 
 func expired(r records.Silence, now time.Time) bool { return !r.Until.IsZero() && !now.Before(r.Until) }
 
-// Silences implements server.Alerts.
+// Silences serves GET /v1/alerts/silences.
 func (s *Service) Silences(ctx context.Context) ([]api.Silence, error) {
 	stored, err := s.store.Silences(ctx)
 	out := []api.Silence{}
@@ -63,7 +63,7 @@ func newSilence(r api.SilenceAlert, current []api.Problem, now time.Time) (recor
 	return out, nil
 }
 
-// SilenceAlert implements server.Alerts.
+// SilenceAlert acknowledges or mutes a problem. It needs the current problems, the worst first.
 func (s *Service) SilenceAlert(ctx context.Context, r api.SilenceAlert, current []api.Problem) (api.Silence, error) {
 	record, err := newSilence(r, current, time.Now().UTC())
 	if err != nil {
@@ -85,7 +85,7 @@ func (s *Service) SilenceAlert(ctx context.Context, r api.SilenceAlert, current 
 	return silenceOf(record), nil
 }
 
-// RemoveSilence implements server.Alerts.
+// RemoveSilence serves DELETE /v1/alerts/silences.
 func (s *Service) RemoveSilence(ctx context.Context, problem string) error {
 	err := s.store.RemoveSilence(ctx, problem)
 	if errors.Is(err, store.ErrNotFound) {

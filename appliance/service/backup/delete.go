@@ -11,7 +11,7 @@ import (
 	"lunar/appliance/service/backup/destination"
 )
 
-// DeleteBackup implements server.BackupPoints.
+// DeleteBackup serves POST /v1/backup-points/delete.
 func (svc *Service) DeleteBackup(ctx context.Context, order api.DeleteBackup) (api.BackupDeletion, error) {
 	c, err := svc.newDeletion(order)
 	if err != nil {
@@ -36,7 +36,7 @@ func (svc *Service) newDeletion(order api.DeleteBackup) (c *folderCleanup, err e
 	return c, err
 }
 
-// PruneBackups implements server.BackupPoints.
+// PruneBackups serves POST /v1/backup-points/prune.
 func (svc *Service) PruneBackups(ctx context.Context, order api.PruneBackups) (api.BackupDeletion, error) {
 	c, err := svc.newPruning(order)
 	if err != nil {

@@ -12,7 +12,7 @@ import (
 	"lunar/appliance/service/setup"
 )
 
-// BackupPoints implements server.BackupPoints.
+// BackupPoints serves GET /v1/backup-points.
 func (svc *Service) BackupPoints(ctx context.Context, from, envFile, volume string) ([]api.BackupPoint, error) {
 	var l api.BackupListing
 	err := svc.listDestination(ctx, from, envFile, func(ctx context.Context, s destination.Store) (err error) {
@@ -26,7 +26,7 @@ func (svc *Service) BackupPoints(ctx context.Context, from, envFile, volume stri
 	return l.Points, err
 }
 
-// BackupListing implements server.BackupPoints.
+// BackupListing serves GET /v1/backup-points/listing.
 func (svc *Service) BackupListing(ctx context.Context, from, envFile, volume string) (l api.BackupListing, err error) {
 	err = svc.listDestination(ctx, from, envFile, func(ctx context.Context, s destination.Store) (err error) {
 		if l, err = svc.listPoints(ctx, s, volume); err != nil {

@@ -43,7 +43,7 @@ type mappingTable struct {
 	byID  sync.Map
 }
 
-// MapBackup implements server.BackupPoints.
+// MapBackup serves POST /v1/backup-mappings.
 func (svc *Service) MapBackup(ctx context.Context, r api.MapBackup) (api.BackupMapping, error) {
 	m, err := svc.newMapping(ctx, r)
 	if err != nil {
@@ -201,7 +201,7 @@ func (svc *Service) EndMappings() {
 	}
 }
 
-// BackupMappings implements server.BackupPoints.
+// BackupMappings serves GET /v1/backup-mappings.
 func (svc *Service) BackupMappings(ctx context.Context) ([]api.BackupMapping, error) {
 	all, _ := svc.ownMappings(ctx, struct{}{})
 	for _, r := range listMappings.OnOthers(ctx, svc.peers, struct{}{}) {
@@ -224,7 +224,7 @@ func (svc *Service) ownMappings(context.Context, struct{}) ([]api.BackupMapping,
 	return all, nil
 }
 
-// UnmapBackup implements server.BackupPoints.
+// UnmapBackup serves DELETE /v1/backup-mappings/{id}.
 func (svc *Service) UnmapBackup(ctx context.Context, id string, force bool) error {
 	order := unmapOrder{id, force}
 	found, err := svc.endOwnMapping(ctx, order)

@@ -15,7 +15,7 @@ import (
 	"lunar/appliance/service/backup/destination"
 )
 
-// PinBackup implements server.BackupPoints.
+// PinBackup serves POST /v1/backup-points/pin.
 func (svc *Service) PinBackup(ctx context.Context, r api.PinBackup) (out api.PinnedBackup, err error) {
 	out.Point, err = svc.changePins(ctx, r, "pinned", func(s destination.Store, p *archive.VolumePoint) error {
 		pin := archive.Pin{Point: p.Name}
@@ -53,7 +53,7 @@ func (svc *Service) mayBeWriting(ctx context.Context, folder string) bool {
 	return false
 }
 
-// UnpinBackup implements server.BackupPoints.
+// UnpinBackup serves POST /v1/backup-points/unpin.
 func (svc *Service) UnpinBackup(ctx context.Context, r api.PinBackup) (out api.PinnedBackup, err error) {
 	mappings, err := svc.BackupMappings(ctx)
 	if err != nil {

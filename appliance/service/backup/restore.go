@@ -50,8 +50,8 @@ func (svc *Service) withStore(
 	return withShellNote(operation.APIError(use(ctx, store)), o)
 }
 
-// RestoreBackup implements server.BackupPoints. It needs only the destination, not the volume or
-// the cluster that wrote it.
+// RestoreBackup serves POST /v1/backup-points/restore. It needs only the destination, not the volume or the cluster
+// that wrote it.
 func (svc *Service) RestoreBackup(ctx context.Context, r api.RestoreBackup) (out api.Image, err error) {
 	volume, image, err := api.SplitImage(r.Image)
 	if err != nil {

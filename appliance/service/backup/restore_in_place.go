@@ -23,7 +23,7 @@ import (
 // replacedSnapshot is the time layout that names the snapshot of what a restore in place replaces.
 const replacedSnapshot = "before-restore-20060102-150405.000"
 
-// RestoreInPlace implements server.BackupPoints.
+// RestoreInPlace serves POST /v1/backup-points/restore-in-place.
 func (svc *Service) RestoreInPlace(ctx context.Context, r api.RestoreInPlace) (out api.ReplacedImage, err error) {
 	volume, image, err := api.SplitImage(r.Image)
 	if err != nil {

@@ -45,7 +45,7 @@ type volumeRestore struct {
 	earlier map[string]map[string]setup.Image // by point and path, of the setups that were read for an identity
 }
 
-// RestoreVolume implements server.BackupPoints. Like RestoreBackup, it needs only the destination.
+// RestoreVolume serves POST /v1/backup-points/restore-volume. Like RestoreBackup, it needs only the destination.
 func (svc *Service) RestoreVolume(ctx context.Context, order api.RestoreVolume) (out api.VolumeRestore, err error) {
 	if order.Volume == "" || strings.Contains(order.Volume+order.As, "/") {
 		return out, api.Errorf(api.Invalid, "a volume restore requires volume names as its source and destination").

@@ -128,7 +128,7 @@ func (r *backupRun) snapshotPrefix() string {
 	return SnapshotPrefix(r.options.Location, r.options.EnvFile)
 }
 
-// RunBackup implements server.BackupPoints.
+// RunBackup serves POST /v1/backup-points.
 func (svc *Service) RunBackup(ctx context.Context, order api.RunBackup) (api.BackupRun, error) {
 	order.Extra = order.Extra || api.TokenOf(ctx) != nil // its series may be one that root prunes
 	r, err := svc.newRun(order)

@@ -64,7 +64,7 @@ type AlertRegistry interface {
 	Keys(ctx context.Context) ([]string, error)
 }
 
-// Service implements server.Backups, and owns the backups that this node serves.
+// Service serves point-in-time copies of volumes to backup tools, and owns the backups that this node serves.
 type Service struct {
 	name       string
 	log        *slog.Logger
@@ -219,7 +219,7 @@ func (b *backupRegistry) stop() {
 	b.running.Wait()
 }
 
-// BeginBackup implements server.Backups.
+// BeginBackup serves POST /v1/backups.
 func (svc *Service) BeginBackup(ctx context.Context, r api.BeginBackup) (api.Backup, error) {
 	if r.Node == "" || r.Node == svc.name {
 		b, err := svc.beginBackup(ctx, r)
@@ -232,8 +232,8 @@ func (svc *Service) BeginBackup(ctx context.Context, r api.BeginBackup) (api.Bac
 	return b, operation.APIError(err)
 }
 
-// Backups implements server.Backups. It lists the backups in the cluster database, with details
-// from the nodes that serve them.
+// Backups serves GET /v1/backups. It lists the backups in the cluster database, with details from the nodes that serve
+// them.
 func (svc *Service) Backups(ctx context.Context) ([]api.Backup, error) {
 	view := svc.membership.LastView(ctx)
 	out := []api.Backup{}
@@ -263,8 +263,8 @@ func (svc *Service) ownBackup(_ context.Context, in backupID) (api.Backup, error
 	return b.describe(), nil
 }
 
-// EndBackup implements server.Backups. A volume's name never means a `backup run`, so that a tool's
-// script does not end the work of a schedule.
+// EndBackup completes a backup, given its ID or its volume's name. A volume's name never means a `backup run`, so that
+// a tool's script does not end the work of a schedule.
 func (svc *Service) EndBackup(ctx context.Context, name string) error {
 	view := svc.membership.LastView(ctx)
 	var node string
@@ -305,7 +305,8 @@ func (svc *Service) endOwnBackup(ctx context.Context, id string, reason endReaso
 	}
 }
 
-// AwaitBackup implements server.Backups. It renews the backup's lease while it waits.
+// AwaitBackup waits for the end of an attached backup and returns the reason. If ctx ends first, it ends the backup. It
+// renews the backup's lease while it waits.
 func (svc *Service) AwaitBackup(ctx context.Context, b api.Backup) string {
 	for {
 		if clock.Sleep(ctx, backupRenewal) != nil {

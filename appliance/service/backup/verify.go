@@ -32,7 +32,7 @@ type verifyRun struct {
 	result  archive.Verification
 }
 
-// VerifyBackup implements server.BackupPoints.
+// VerifyBackup serves POST /v1/backup-points/verify.
 func (svc *Service) VerifyBackup(ctx context.Context, order api.VerifyBackup) (api.BackupVerification, error) {
 	if order.ReadPercent < 0 || order.ReadPercent > 100 {
 		return api.BackupVerification{}, api.Errorf(api.Invalid, "%d%% is not a valid percentage of files to read",

@@ -13,8 +13,8 @@ import (
 	"lunar/appliance/node/operation"
 )
 
-// FenceNode implements server.Nodes. It ends every wait for the node's return, and then applies each volume's fencing
-// method, even if another proof exists. So it also tests a fence agent.
+// FenceNode serves POST /v1/nodes/{node}/fence. It ends every wait for the node's return, and then applies each
+// volume's fencing method, even if another proof exists. So it also tests a fence agent.
 func (svc *Service) FenceNode(ctx context.Context, name string, force bool) (api.Fenced, error) {
 	out := api.Fenced{Node: name, Volumes: []string{}}
 	m, err := svc.member(ctx, name)

@@ -6,8 +6,8 @@ import (
 	"lunar/appliance/api"
 )
 
-// TestFenceAgent implements server.Nodes. The node need not be a member, so that an agent can be tested before the
-// node joins.
+// TestFenceAgent serves POST /v1/nodes/{node}/fence/test. The node need not be a member, so that an agent can be tested
+// before the node joins.
 func (svc *Service) TestFenceAgent(ctx context.Context, name string) (api.FenceTest, error) {
 	agents := svc.attacher.FenceAgents()
 	n, err := svc.Node(ctx, name)

@@ -32,7 +32,7 @@ const (
 	nodeEvictLimit = time.Minute
 )
 
-// Nodes implements server.Nodes.
+// Nodes serves GET /v1/nodes.
 func (svc *Service) Nodes(ctx context.Context) ([]api.Node, error) {
 	c, err := svc.Cluster(ctx)
 	if err == nil && len(c.Nodes) == 0 {
@@ -78,7 +78,7 @@ func nodeState(m *members.MemberStatus, n *api.Node) api.NodeState {
 	return api.NodeUp
 }
 
-// Node implements server.Nodes.
+// Node serves GET /v1/nodes/{node}.
 func (svc *Service) Node(ctx context.Context, name string) (api.NodeDetail, error) {
 	all, err := svc.Nodes(ctx)
 	if err != nil {
@@ -121,9 +121,9 @@ func (svc *Service) member(ctx context.Context, name string) (records.Member, er
 	return m, operation.APIError(err)
 }
 
-// DrainNode implements server.Nodes. It waits until the node's volumes have moved, except those
-// that no other node can take. If the wait times out, the drain continues in the background.
-// A drain announces a stop, so without force it refuses a node that cannot be spared.
+// DrainNode serves POST /v1/nodes/{node}/drain. It waits until the node's volumes have moved, except those that no
+// other node can take. If the wait times out, the drain continues in the background. A drain announces a stop, so
+// without force it refuses a node that cannot be spared.
 func (svc *Service) DrainNode(ctx context.Context, name string, force bool) (api.Drained, error) {
 	out := api.Drained{Node: name, Moved: []string{}}
 	if _, err := svc.member(ctx, name); err != nil {
@@ -207,7 +207,7 @@ func othersCanTake(v *elections.View, volumeID, node string) bool {
 	return slices.ContainsFunc(v.Rank(volumeID), func(o string) bool { return o != node && !v.Nodes[o].Draining })
 }
 
-// ResumeNode implements server.Nodes.
+// ResumeNode serves POST /v1/nodes/{node}/resume.
 func (svc *Service) ResumeNode(ctx context.Context, name string) error {
 	if _, err := svc.member(ctx, name); err != nil {
 		return err
@@ -223,8 +223,8 @@ func (svc *Service) ResumeNode(ctx context.Context, name string) error {
 	return nil
 }
 
-// EvictNode implements server.Nodes. It fences the node from every volume and then removes it from
-// the cluster. A live node may start a new incarnation in between, which is then fenced too.
+// EvictNode serves DELETE /v1/nodes/{node}. It fences the node from every volume and then removes it from the cluster.
+// A live node may start a new incarnation in between, which is then fenced too.
 func (svc *Service) EvictNode(ctx context.Context, name string, force bool) (api.Evicted, error) {
 	out := api.Evicted{Node: name, Fenced: []string{}}
 	m, err := svc.member(ctx, name)

@@ -56,7 +56,7 @@ type Deps struct {
 	Stopper    Stopper
 }
 
-// Service implements server.Cluster and server.Nodes.
+// Service manages the cluster and its members.
 type Service struct {
 	name       string
 	log        *slog.Logger
@@ -90,8 +90,7 @@ func NewService(d Deps) *Service {
 	}
 }
 
-// Cluster implements server.Cluster. If the database is unavailable, it returns what is known
-// locally.
+// Cluster serves GET /v1/cluster. If the database is unavailable, it returns what is known locally.
 func (svc *Service) Cluster(ctx context.Context) (api.Cluster, error) {
 	st, err := svc.db.Status(ctx)
 	if err != nil && !errors.Is(err, store.ErrUnavailable) {
@@ -124,7 +123,7 @@ func (svc *Service) evicted() bool {
 	}
 }
 
-// InitCluster implements server.Cluster. Volumes, targets and their LUNs stay.
+// InitCluster serves POST /v1/cluster/init. Volumes, targets and their LUNs stay.
 func (svc *Service) InitCluster(ctx context.Context) (api.Cluster, error) {
 	end, err := svc.changes.Acquire(ctx)
 	if err != nil {
@@ -140,7 +139,7 @@ func (svc *Service) InitCluster(ctx context.Context) (api.Cluster, error) {
 	return svc.entered(ctx)
 }
 
-// JoinCluster implements server.Cluster.
+// JoinCluster serves POST /v1/cluster/join.
 func (svc *Service) JoinCluster(ctx context.Context, r api.Join) (api.Cluster, error) {
 	end, err := svc.changes.Acquire(ctx)
 	if err != nil {
@@ -207,7 +206,7 @@ func (svc *Service) checkCanEnter(what string) error {
 	return svc.sessions.CheckNone(what)
 }
 
-// LeaveCluster implements server.Cluster: the other nodes keep the cluster's volumes and targets.
+// LeaveCluster serves POST /v1/cluster/leave: the other nodes keep the cluster's volumes and targets.
 func (svc *Service) LeaveCluster(ctx context.Context, r api.Leave) error {
 	end, err := svc.changes.Acquire(ctx)
 	if err != nil {
@@ -245,7 +244,7 @@ func (svc *Service) checkCanLeave(ctx context.Context) error {
 	return svc.sessions.CheckNone("cluster leave")
 }
 
-// NewToken implements server.Cluster.
+// NewToken serves POST /v1/cluster/token.
 func (svc *Service) NewToken(ctx context.Context, r api.NewToken) (api.Token, error) {
 	life := time.Duration(r.Seconds) * time.Second
 	if r.Seconds < 0 || life/time.Second != time.Duration(r.Seconds) {
@@ -279,8 +278,8 @@ func ownAddresses() (addresses []string) {
 	return addresses
 }
 
-// SaveCluster implements server.Cluster. The returned file is already unlinked, because it holds
-// the cluster's secrets.
+// SaveCluster returns a file of Saved.Bytes bytes, which the caller closes. The file is already unlinked, because it
+// holds the cluster's secrets.
 func (svc *Service) SaveCluster(ctx context.Context) (api.Saved, io.ReadCloser, error) {
 	dir, err := os.MkdirTemp(svc.stateDir, "save-*") // mode 0700
 	if err != nil {

@@ -31,8 +31,8 @@ type Stopper interface {
 	Stop(ctx context.Context, powerOff bool) error
 }
 
-// ShutDownCluster implements server.Cluster. The other nodes stop first, so that this node can report how they ended.
-// They keep their votes until this node has left too: see members.Engine.AwaitOthers.
+// ShutDownCluster serves POST /v1/cluster/shutdown. The other nodes stop first, so that this node can report how they
+// ended. They keep their votes until this node has left too: see members.Engine.AwaitOthers.
 //
 // A node that does not answer, or a lost quorum, does not prevent the shutdown, since the power may be about to fail.
 func (svc *Service) ShutDownCluster(ctx context.Context, r api.ShutDown) (api.Stopped, error) {

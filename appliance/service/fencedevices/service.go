@@ -17,7 +17,7 @@ import (
 	"lunar/appliance/service/machines"
 )
 
-// Service implements server.FenceDevices.
+// Service manages the nodes' BMCs.
 type Service struct {
 	Node     string // this node's name
 	Witness  bool   // this node fences nobody
@@ -32,7 +32,7 @@ type Service struct {
 	ownProblems atomic.Pointer[[]api.Problem]
 }
 
-// FenceDevices implements server.FenceDevices.
+// FenceDevices serves GET /v1/fence-devices.
 func (svc *Service) FenceDevices(ctx context.Context) ([]api.FenceDevice, error) {
 	out := []api.FenceDevice{}
 	if svc.Store.DB.InCluster() == "" {
@@ -59,7 +59,7 @@ func (svc *Service) FenceDevices(ctx context.Context) ([]api.FenceDevice, error)
 	return out, operation.APIError(err)
 }
 
-// SetFenceDevice implements server.FenceDevices.
+// SetFenceDevice serves PUT /v1/nodes/{node}/fence-device.
 func (svc *Service) SetFenceDevice(
 	ctx context.Context, node string, r api.SetFenceDevice,
 ) (api.FenceDeviceTest, error) {
@@ -165,7 +165,7 @@ func (svc *Service) find(ctx context.Context, node string) (*records.FenceDevice
 	return d, operation.APIError(err)
 }
 
-// TestFenceDevice implements server.FenceDevices.
+// TestFenceDevice serves POST /v1/nodes/{node}/fence-device/test.
 func (svc *Service) TestFenceDevice(ctx context.Context, node string) (api.FenceDeviceTest, error) {
 	d, err := svc.find(ctx, node)
 	if err != nil {
@@ -182,7 +182,7 @@ func (svc *Service) TestFenceDevice(ctx context.Context, node string) (api.Fence
 	return t.FenceDeviceTest, err
 }
 
-// RemoveFenceDevice implements server.FenceDevices.
+// RemoveFenceDevice serves DELETE /v1/nodes/{node}/fence-device.
 func (svc *Service) RemoveFenceDevice(ctx context.Context, node string) error {
 	d, err := svc.find(ctx, node)
 	if err != nil {

@@ -49,7 +49,7 @@ func parsePortal(text string) (portal, error) {
 	return p, nil
 }
 
-// ConnectionGuides implements server.Hosts. Commas separate the portals.
+// ConnectionGuides serves GET /v1/connection-guides. Commas separate the portals.
 func (s *Service) ConnectionGuides(ctx context.Context, target, portals string) ([]api.ConnectionGuide, error) {
 	t := &api.Target{Name: "TARGET"}
 	if target != "" {

@@ -8,7 +8,7 @@ import (
 	"lunar/appliance/api"
 )
 
-// RestrictTarget implements server.Hosts. It leaves a restricted target as it is.
+// RestrictTarget serves POST /v1/targets/{target}/restrict. It leaves a restricted target as it is.
 func (s *Service) RestrictTarget(ctx context.Context, name string) (api.Target, error) {
 	t, err := s.findTarget(ctx, name)
 	if err != nil || t.Restricted {

@@ -51,7 +51,7 @@ type Service struct {
 // NewService returns a Service. It starts no goroutine.
 func NewService(d Deps) *Service { return &Service{d: d} }
 
-// Hosts implements server.Hosts.
+// Hosts serves GET /v1/hosts.
 func (s *Service) Hosts(ctx context.Context) (api.Hosts, error) {
 	lost, silent := s.collect(ctx, nil)
 	live := s.hosts(ctx, lost, silent)
@@ -140,7 +140,7 @@ func (s *Service) excuseNodes(ctx context.Context, all map[string][]sessionRecor
 	}
 }
 
-// ForgetHostPaths implements server.Hosts. It takes the name of a host or of an initiator.
+// ForgetHostPaths serves DELETE /v1/hosts/{name}/lost-paths. It takes the name of a host or of an initiator.
 func (s *Service) ForgetHostPaths(ctx context.Context, name string) error {
 	names := s.Names(ctx)
 	lost, _ := s.collect(ctx, nil)

@@ -59,7 +59,7 @@ func limitInEffect(r *records.Volume, path string) *api.ImageLimit {
 	return nil
 }
 
-// ImageLimits implements server.ImageLimits.
+// ImageLimits serves GET /v1/limits.
 func (svc *Service) ImageLimits(ctx context.Context, volume string) ([]api.ImageLimit, error) {
 	return volumes.Collect(ctx, svc.volumes, volume, func(ctx context.Context, volume string) ([]api.ImageLimit, error) {
 		v, err := svc.volumes.ByName(volume)
@@ -74,7 +74,7 @@ func (svc *Service) ImageLimits(ctx context.Context, volume string) ([]api.Image
 	})
 }
 
-// ImageLimit implements server.ImageLimits.
+// ImageLimit serves GET /v1/limits/{volume}.
 func (svc *Service) ImageLimit(ctx context.Context, volume, path string) (api.ImageLimit, error) {
 	v, err := svc.volumes.ByName(volume)
 	if err == nil {
@@ -110,7 +110,7 @@ func (svc *Service) checkLimitable(ctx context.Context, volume, path string) err
 	return err
 }
 
-// SetImageLimit implements server.ImageLimits.
+// SetImageLimit serves PUT /v1/limits/{volume}.
 func (svc *Service) SetImageLimit(
 	ctx context.Context, volume, path string, r api.SetImageLimit,
 ) (api.ImageLimit, error) {
@@ -133,7 +133,7 @@ func (svc *Service) SetImageLimit(
 	})
 }
 
-// ClearImageLimit implements server.ImageLimits. It also clears the limit of an image that is gone.
+// ClearImageLimit serves DELETE /v1/limits/{volume}. It also clears the limit of an image that is gone.
 func (svc *Service) ClearImageLimit(ctx context.Context, volume, path string) (api.ImageLimit, error) {
 	v, err := svc.volumes.ByName(volume)
 	if err != nil {

@@ -20,7 +20,7 @@ import (
 	"lunar/datapath/protocol"
 )
 
-// RecoveredImages implements server.RecoveredImages. The listing of all volumes skips those that are offline.
+// RecoveredImages serves GET /v1/recovered-images. The listing of all volumes skips those that are offline.
 func (svc *Service) RecoveredImages(ctx context.Context, volume string) ([]api.RecoveredImage, error) {
 	return volumes.Collect(ctx, svc.volumes, volume, svc.recoveredOn)
 }
@@ -85,7 +85,7 @@ func isTaken(ctx context.Context, att *volumes.Attachment, path string) bool {
 	return err == nil
 }
 
-// RecoverImages implements server.RecoveredImages. An image that fails does not keep the others in lost+found.
+// RecoverImages serves POST /v1/volumes/{volume}/recover. An image that fails does not keep the others in lost+found.
 func (svc *Service) RecoverImages(ctx context.Context, volume string, order api.RecoverImages) (api.Recovery, error) {
 	out := api.Recovery{PutBack: []api.RecoveredImage{}, Left: []api.RecoveredImage{}}
 	all, err := svc.recoveredOn(ctx, volume)

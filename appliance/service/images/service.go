@@ -76,7 +76,7 @@ func (svc *Service) imageOf(v *volumes.Volume, s protocol.Stat) api.Image {
 	}
 }
 
-// Images implements server.Images. The listing of all volumes skips those that are off line.
+// Images serves GET /v1/images. The listing of all volumes skips those that are off line.
 func (svc *Service) Images(ctx context.Context, volume string) ([]api.Image, error) {
 	return volumes.Collect(ctx, svc.volumes, volume, svc.OnVolume)
 }
@@ -97,7 +97,7 @@ func (svc *Service) OnVolume(ctx context.Context, volume string) ([]api.Image, e
 	return out, err
 }
 
-// Image implements server.Images.
+// Image serves GET /v1/images/{volume}/{path}.
 func (svc *Service) Image(ctx context.Context, volume, path string) (out api.Image, err error) {
 	err = svc.volumes.With(volume, func(v *volumes.Volume, att *volumes.Attachment) error {
 		s, err := svc.stat(ctx, v, att, path)
@@ -107,7 +107,7 @@ func (svc *Service) Image(ctx context.Context, volume, path string) (out api.Ima
 	return out, err
 }
 
-// CreateImage implements server.Images.
+// CreateImage serves POST /v1/images.
 func (svc *Service) CreateImage(ctx context.Context, r api.CreateImage) (api.Image, error) {
 	volume, path, err := api.SplitImage(r.Image)
 	if err != nil {
@@ -164,7 +164,7 @@ func (svc *Service) CreateImage(ctx context.Context, r api.CreateImage) (api.Ima
 	return svc.Image(ctx, volume, path)
 }
 
-// ChangeImage implements server.Images.
+// ChangeImage serves PATCH /v1/images/{volume}/{path}.
 func (svc *Service) ChangeImage(ctx context.Context, volume, path string, r api.ChangeImage) (api.Image, error) {
 	switch {
 	case r.BackupExempt != nil && (r.Name != "" || r.Size != 0):
@@ -296,7 +296,7 @@ func (svc *Service) copyHint(ctx context.Context, volume, path, to string) strin
 		terminal.ShellWord(volume+"/"+path), terminal.ShellWord(to), size)
 }
 
-// DeleteImage implements server.Images.
+// DeleteImage serves DELETE /v1/images/{volume}/{path}.
 func (svc *Service) DeleteImage(ctx context.Context, volume, path string, force bool) error {
 	end, err := svc.changes.Acquire(ctx)
 	if err != nil {

@@ -9,7 +9,7 @@ import (
 	"lunar/datapath/protocol"
 )
 
-// ImageSnapshots implements server.ImageSnapshots.
+// ImageSnapshots serves GET /v1/images/{volume}/{path}/snapshots.
 func (svc *Service) ImageSnapshots(ctx context.Context, volume, path string) ([]api.ImageSnapshot, error) {
 	out := []api.ImageSnapshot{}
 	err := svc.volumes.With(volume, func(_ *volumes.Volume, att *volumes.Attachment) error {

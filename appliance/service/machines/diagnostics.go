@@ -42,7 +42,7 @@ func (d *Diagnostics) RegisterPeerRoutes(mux *http.ServeMux) {
 	supportCall.Serve(d.Relay.Peers, mux, d.collectLocal)
 }
 
-// Machine implements server.Diagnostics.
+// Machine serves GET /v1/nodes/{node}/machine.
 func (d *Diagnostics) Machine(ctx context.Context, node string) (api.Machine, error) {
 	ctx, cancel := context.WithTimeout(ctx, describeTimeout)
 	defer cancel()
@@ -62,7 +62,7 @@ func (d *Diagnostics) describeLocal(ctx context.Context, none struct{}) (api.Mac
 	return m, err
 }
 
-// SupportBundle implements server.Diagnostics.
+// SupportBundle writes the bundle of a node, or of all nodes, to the writer that begin returns.
 func (d *Diagnostics) SupportBundle(ctx context.Context, node string, begin func(fileName string) io.Writer) error {
 	nodes, err := d.selectNodes(node)
 	if err != nil {

@@ -54,7 +54,7 @@ func (svc *Service) cancel(ctx context.Context, m *records.Move, force bool) err
 	return err
 }
 
-// CancelImageMove implements server.Moves.
+// CancelImageMove serves DELETE /v1/moves/{id}.
 func (svc *Service) CancelImageMove(ctx context.Context, id string, force bool) (api.ImageMove, error) {
 	m, err := svc.find(ctx, id)
 	if err != nil {
@@ -111,8 +111,8 @@ func (svc *Service) acceptSource(ctx context.Context, m *records.Move) error {
 	})
 }
 
-// CancelDrain implements server.Moves. It begins with the newest, so that none starts in the place of a canceled one.
-// It gives up failed moves too, but not a lost one, whose source is stale.
+// CancelDrain serves DELETE /v1/volumes/{volume}/drain. It begins with the newest, so that none starts in the place of
+// a canceled one. It gives up failed moves too, but not a lost one, whose source is stale.
 func (svc *Service) CancelDrain(ctx context.Context, volume string) ([]api.ImageMove, error) {
 	v, err := svc.deps.Volumes.ByName(volume)
 	if err != nil {

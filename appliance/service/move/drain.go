@@ -22,7 +22,7 @@ import (
 // maxSpecialFiles bounds the symbolic links, pipes and sockets that a drain names.
 const maxSpecialFiles = 100
 
-// DrainVolume implements server.Moves.
+// DrainVolume serves POST /v1/volumes/{volume}/drain.
 func (svc *Service) DrainVolume(ctx context.Context, volume string, r api.DrainVolume) (api.DrainPlan, error) {
 	survey, end, err := svc.begin(ctx, r.MoveOptions)
 	if err != nil {

@@ -12,8 +12,8 @@ import (
 	"lunar/datapath/protocol"
 )
 
-// Forwards implements server.Moves. A token that has only an earlier volume of an image is told too, so that it
-// does not take the image for deleted.
+// Forwards serves GET /v1/forwards. A token that has only an earlier volume of an image is told too, so that it does
+// not take the image for deleted.
 func (svc *Service) Forwards(ctx context.Context, path string) ([]api.Forward, error) {
 	all, err := svc.deps.Catalog.MoveStore().Forwards(ctx, path)
 	var moves []records.Move
@@ -39,7 +39,7 @@ func (svc *Service) Forwards(ctx context.Context, path string) ([]api.Forward, e
 	return out, operation.APIError(err)
 }
 
-// CheckNotForwarded implements server.Moves.
+// CheckNotForwarded refuses a name that a Kubernetes volume has left.
 func (svc *Service) CheckNotForwarded(ctx context.Context, volume, path string) error {
 	v, err := svc.deps.Volumes.ByName(volume)
 	if err == nil {
@@ -48,7 +48,7 @@ func (svc *Service) CheckNotForwarded(ctx context.Context, volume, path string) 
 	return err
 }
 
-// DeleteForward implements server.Moves.
+// DeleteForward serves DELETE /v1/forwards/{volume}/{path}.
 func (svc *Service) DeleteForward(ctx context.Context, volume, path string, force bool) error {
 	survey, end, err := svc.begin(ctx, api.MoveOptions{})
 	if err != nil {

@@ -27,7 +27,7 @@ type Deps struct {
 	NodeStates func(ctx context.Context, v *volumes.Volume) []api.VolumeNode
 }
 
-// Service implements server.Moves.
+// Service moves images between volumes.
 type Service struct {
 	deps  Deps
 	store *records.MoveStore
@@ -40,7 +40,7 @@ func NewService(d Deps) *Service {
 	return &Service{deps: d, store: d.Catalog.MoveStore(), planning: operation.NewChangeLock()}
 }
 
-// MoveImage implements server.Moves.
+// MoveImage serves POST /v1/moves.
 func (svc *Service) MoveImage(ctx context.Context, r api.MoveImage) (api.MovePlan, error) {
 	volume, from, err := api.SplitImage(r.Image)
 	if err != nil {
@@ -228,7 +228,7 @@ func (svc *Service) visible(ctx context.Context) ([]records.Move, error) {
 	return all, operation.APIError(err)
 }
 
-// ImageMoves implements server.Moves.
+// ImageMoves serves GET /v1/moves.
 func (svc *Service) ImageMoves(ctx context.Context, volume string) ([]api.ImageMove, error) {
 	var only *volumes.Volume
 	all, err := svc.visible(ctx)
@@ -247,7 +247,7 @@ func (svc *Service) ImageMoves(ctx context.Context, volume string) ([]api.ImageM
 	return out, nil
 }
 
-// ImageMove implements server.Moves.
+// ImageMove serves GET /v1/moves/{id}.
 func (svc *Service) ImageMove(ctx context.Context, id string) (api.ImageMove, error) {
 	m, err := svc.find(ctx, id)
 	if err != nil {

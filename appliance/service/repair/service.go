@@ -45,7 +45,7 @@ type Deps struct {
 	Jobs       *operation.JobList
 }
 
-// Service implements server.Repairs.
+// Service checks and repairs volumes.
 type Service struct {
 	name       string
 	db         *cluster.DB
@@ -122,8 +122,8 @@ func (r *repairRegistry) stop() {
 	}
 }
 
-// RepairVolume implements server.Repairs. The repair runs on the volume's coordinator, or here if
-// there is none.
+// RepairVolume serves POST /v1/volumes/{volume}/repair. The repair runs on the volume's coordinator, or here if there
+// is none. It reports each step. The end of ctx cancels it.
 func (svc *Service) RepairVolume(
 	ctx context.Context, name string, r api.Repair, progress func(api.RepairStep) error,
 ) (api.RepairResult, error) {

@@ -159,7 +159,7 @@ func (svc *Service) checkVacant(ctx context.Context, r, granted *records.Replica
 	return err
 }
 
-// ReplicaPlaces implements server.Replicas.
+// ReplicaPlaces serves GET /v1/replica-places.
 func (svc *Service) ReplicaPlaces(ctx context.Context) ([]api.ReplicaPlace, error) {
 	all, err := svc.deps.Store.List(ctx)
 	places := []api.ReplicaPlace{}

@@ -15,7 +15,7 @@ import (
 // deletePoll is the interval at which DeleteReplica looks for the loop's result.
 const deletePoll = 100 * time.Millisecond
 
-// ChangeReplica implements server.Replicas.
+// ChangeReplica serves PATCH /v1/replicas/{name}.
 func (svc *Service) ChangeReplica(ctx context.Context, name string, order api.ChangeReplica) (api.Replica, error) {
 	old, err := svc.find(ctx, name)
 	if err != nil {
@@ -112,7 +112,7 @@ func setPaused(r *records.Replica, paused bool) {
 	}
 }
 
-// DeleteReplica implements server.Replicas. The loop removes the points, so that none is made beside that.
+// DeleteReplica serves DELETE /v1/replicas/{name}. The loop removes the points, so that none is made beside that.
 func (svc *Service) DeleteReplica(ctx context.Context, name string, force bool) error {
 	r, err := svc.find(ctx, name)
 	if api.CodeOf(err) == api.NotFound && validID.MatchString(name) {

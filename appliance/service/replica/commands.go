@@ -58,7 +58,7 @@ func (svc *Service) command(
 	return svc.whileCoordinated(ctx, r, func(ctx context.Context) error { return run(ctx, r, svc.engine(r, far)) })
 }
 
-// RunReplica implements server.Replicas.
+// RunReplica serves POST /v1/replicas/{name}/run.
 func (svc *Service) RunReplica(ctx context.Context, name string) (point api.ReplicaPoint, err error) {
 	err = svc.command(ctx, name, func(ctx context.Context, _ *records.Replica, e *roles.Engine) (err error) {
 		point, err = e.Run(ctx)
@@ -67,7 +67,7 @@ func (svc *Service) RunReplica(ctx context.Context, name string) (point api.Repl
 	return point, err
 }
 
-// FailoverReplica implements server.Replicas.
+// FailoverReplica serves POST /v1/replicas/{name}/failover.
 func (svc *Service) FailoverReplica(ctx context.Context, name string, order api.FailoverReplica) (api.Replica, error) {
 	err := svc.command(ctx, name, func(ctx context.Context, r *records.Replica, e *roles.Engine) error {
 		if order.Unverified { // Until 0.10: a 0.8 coordinator would refuse the point halfway.
@@ -92,7 +92,7 @@ func (svc *Service) FailoverReplica(ctx context.Context, name string, order api.
 	return out, nil
 }
 
-// ReleaseReplica implements server.Replicas.
+// ReleaseReplica serves POST /v1/replicas/{name}/release.
 func (svc *Service) ReleaseReplica(ctx context.Context, name string, order api.ReleaseReplica) (api.Replica, error) {
 	err := svc.command(ctx, name, func(ctx context.Context, _ *records.Replica, e *roles.Engine) error {
 		return e.Release(ctx, order.Force)
@@ -103,7 +103,7 @@ func (svc *Service) ReleaseReplica(ctx context.Context, name string, order api.R
 	return svc.Replica(ctx, name)
 }
 
-// DeleteReplicaPoint implements server.Replicas.
+// DeleteReplicaPoint serves DELETE /v1/replicas/{name}/points/{point}.
 func (svc *Service) DeleteReplicaPoint(ctx context.Context, name, point string, force bool) error {
 	return svc.command(ctx, name, func(ctx context.Context, r *records.Replica, e *roles.Engine) error {
 		err := e.DeletePoint(ctx, point, force)

@@ -35,8 +35,8 @@ type replicaRequest struct {
 	Rejoin *rejoinTerms `json:"rejoin,omitempty"` // only at pathRejoin
 }
 
-// CreateReplica implements server.Replicas. The other site's record comes first: if this one's is never
-// written, the same command takes it up again.
+// CreateReplica serves POST /v1/replicas. The other site's record comes first: if this one's is never written, the same
+// command takes it up again.
 func (svc *Service) CreateReplica(ctx context.Context, order api.CreateReplica) (api.Replica, error) {
 	r, err := svc.newPrimary(ctx, &order)
 	if err != nil {

@@ -16,7 +16,7 @@ import (
 // its volume. The loss of at least half of the images pins the point permanently.
 const lossPinTime = 14 * 24 * time.Hour
 
-// PinReplicaPoint implements server.Replicas.
+// PinReplicaPoint serves PUT /v1/replicas/{name}/points/{point}/pin.
 func (svc *Service) PinReplicaPoint(ctx context.Context, name, point string) error {
 	return svc.command(ctx, name, func(ctx context.Context, r *records.Replica, e *roles.Engine) error {
 		p, err := e.Find(ctx, point, true)
@@ -33,7 +33,7 @@ func (svc *Service) PinReplicaPoint(ctx context.Context, name, point string) err
 	})
 }
 
-// UnpinReplicaPoint implements server.Replicas.
+// UnpinReplicaPoint serves DELETE /v1/replicas/{name}/points/{point}/pin.
 func (svc *Service) UnpinReplicaPoint(ctx context.Context, name, point string) error {
 	return svc.command(ctx, name, func(ctx context.Context, r *records.Replica, e *roles.Engine) error {
 		err := e.Unpin(ctx, point, "")

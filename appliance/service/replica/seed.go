@@ -11,7 +11,7 @@ import (
 	"lunar/appliance/service/backup"
 )
 
-// SeedReplica implements server.Replicas. A seed is never trusted: the first transfer compares all of it.
+// SeedReplica serves POST /v1/replicas/{name}/seed. A seed is never trusted: the first transfer compares all of it.
 func (svc *Service) SeedReplica(ctx context.Context, name string, order api.SeedReplica) (api.SeededReplica, error) {
 	r, err := svc.findUsable(ctx, name)
 	if err == nil {

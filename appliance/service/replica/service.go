@@ -48,7 +48,7 @@ type Deps struct {
 	Targets  func(context.Context) ([]records.Target, error)
 }
 
-// Service implements server.Replicas.
+// Service manages the groups of images that a second site has too.
 type Service struct {
 	deps   Deps
 	runner *nodeRunner

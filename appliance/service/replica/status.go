@@ -99,7 +99,7 @@ func (svc *Service) describe(r *records.Replica) api.Replica {
 	return out
 }
 
-// Replica implements server.Replicas.
+// Replica serves GET /v1/replicas/{name}.
 func (svc *Service) Replica(ctx context.Context, name string) (api.Replica, error) {
 	r, err := svc.find(ctx, name)
 	if err != nil {
@@ -112,7 +112,7 @@ func (svc *Service) Replica(ctx context.Context, name string) (api.Replica, erro
 	return out, nil
 }
 
-// Replicas implements server.Replicas.
+// Replicas serves GET /v1/replicas.
 func (svc *Service) Replicas(ctx context.Context) ([]api.Replica, error) {
 	all, _, err := svc.assess(ctx)
 	return all, err

@@ -14,7 +14,8 @@ import (
 // undoLimit bounds the removal of a test that has failed half way.
 const undoLimit = time.Minute
 
-// TestReplica implements server.Replicas. The record names the test first, so that one that breaks off can be ended.
+// TestReplica serves POST /v1/replicas/{name}/test. The record names the test first, so that one that breaks off can be
+// ended.
 func (svc *Service) TestReplica(ctx context.Context, name string, order api.TestReplica) (api.ReplicaTest, error) {
 	r, err := svc.findUsable(ctx, name)
 	if err != nil {
@@ -97,7 +98,7 @@ func (svc *Service) replaceTest(
 
 var errTestEnded = api.Errorf(api.Failed, "the test was ended during the operation")
 
-// EndReplicaTest implements server.Replicas.
+// EndReplicaTest serves DELETE /v1/replicas/{name}/test.
 func (svc *Service) EndReplicaTest(ctx context.Context, name string, force bool) error {
 	r, err := svc.findUsable(ctx, name)
 	if err != nil {

@@ -31,7 +31,7 @@ func setVerifyInterval(r *records.Replica, every time.Duration) error {
 	return nil
 }
 
-// VerifyReplica implements server.Replicas.
+// VerifyReplica serves POST /v1/replicas/{name}/verify.
 func (svc *Service) VerifyReplica(ctx context.Context, name string) (out api.ReplicaVerification, err error) {
 	err = svc.command(ctx, name, func(ctx context.Context, _ *records.Replica, e *roles.Engine) error {
 		result, err := e.Verify(ctx)

@@ -61,7 +61,7 @@ func NewService(d Deps) *Service {
 	return &Service{d: d, agent: local, wake: make(chan struct{}, 1)}
 }
 
-// ClusterUpdate implements server.Updates.
+// ClusterUpdate serves GET /v1/cluster/update.
 func (s *Service) ClusterUpdate(ctx context.Context) (api.ClusterUpdate, error) {
 	r, err := s.d.Store.Get(ctx)
 	return describe(&r.Value), operation.APIError(err)
@@ -81,12 +81,12 @@ func describe(r *records.Rollout) api.ClusterUpdate {
 	return out
 }
 
-// CancelUpdate implements server.Updates.
+// CancelUpdate serves POST /v1/cluster/update/cancel.
 func (s *Service) CancelUpdate(ctx context.Context) (api.ClusterUpdate, error) {
 	return s.change(ctx, steps.Cancel)
 }
 
-// ResumeUpdate implements server.Updates.
+// ResumeUpdate serves POST /v1/cluster/update/resume.
 func (s *Service) ResumeUpdate(ctx context.Context) (api.ClusterUpdate, error) {
 	return s.change(ctx, steps.Resume)
 }

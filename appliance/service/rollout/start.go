@@ -17,7 +17,7 @@ import (
 	"lunar/internal/querytimeout"
 )
 
-// StartUpdate implements server.Updates. Every node checks the signature before the rest of the bundle is read.
+// StartUpdate serves PUT /v1/cluster/update. Every node checks the signature before the rest of the bundle is read.
 func (s *Service) StartUpdate(ctx context.Context, o api.UpdateOptions, body io.Reader) (api.ClusterUpdate, error) {
 	var none api.ClusterUpdate
 	if !s.uploading.CompareAndSwap(false, true) {
@@ -117,7 +117,7 @@ func (s *Service) order(nodes []api.Node) (names []string) {
 	return append(names, s.d.Node)
 }
 
-// RebootNode implements server.Updates.
+// RebootNode serves POST /v1/nodes/{node}/reboot.
 func (s *Service) RebootNode(ctx context.Context, node string, force bool) error {
 	machine := s.d.Machines.To(node)
 	if _, err := maintenance.ReadBoot.Call(ctx, machine, struct{}{}); err != nil && !force {

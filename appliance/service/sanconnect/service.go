@@ -23,7 +23,7 @@ import (
 	"lunar/datapath/device"
 )
 
-// Service implements server.SANConnections.
+// Service connects nodes to their arrays.
 type Service struct {
 	Node     string // this node's name
 	Witness  bool   // this node needs no array
@@ -35,7 +35,7 @@ type Service struct {
 	problems atomic.Pointer[[]api.Problem]
 }
 
-// SAN implements server.SANConnections.
+// SAN serves GET /v1/nodes/{node}/san.
 func (svc *Service) SAN(ctx context.Context, node string) (api.SAN, error) {
 	out, err := san.Status.Call(ctx, svc.Machines.To(node), struct{}{})
 	out.Node = node
@@ -50,7 +50,7 @@ func (svc *Service) SAN(ctx context.Context, node string) (api.SAN, error) {
 	return out, err
 }
 
-// ConnectSAN implements server.SANConnections.
+// ConnectSAN serves PUT /v1/nodes/{node}/san/connections/{name}.
 func (svc *Service) ConnectSAN(
 	ctx context.Context, node, name string, all bool, r api.ConnectSAN,
 ) (api.SANChange, error) {
@@ -90,7 +90,7 @@ func checkDistinctNames(protocol string, states []api.SAN) error {
 	return nil
 }
 
-// DisconnectSAN implements server.SANConnections.
+// DisconnectSAN serves DELETE /v1/nodes/{node}/san/connections/{name}.
 func (svc *Service) DisconnectSAN(ctx context.Context, node, name string, all bool) error {
 	before, err := svc.statesBeforeChange(ctx, node, all)
 	if err != nil {
@@ -109,7 +109,7 @@ func (svc *Service) DisconnectSAN(ctx context.Context, node, name string, all bo
 	return err
 }
 
-// RescanSAN implements server.SANConnections.
+// RescanSAN serves POST /v1/nodes/{node}/san/rescan.
 func (svc *Service) RescanSAN(ctx context.Context, node string, all bool) (api.SANChange, error) {
 	nodes := []string{node}
 	if all {

@@ -207,7 +207,7 @@ func volumeList(names []string) string {
 	return list
 }
 
-// ForgetSANPaths implements server.SANPaths. The node then expects the paths that its kernel has now.
+// ForgetSANPaths serves DELETE /v1/nodes/{node}/lost-paths. The node then expects the paths that its kernel has now.
 func (m *Monitor) ForgetSANPaths(ctx context.Context, node string) error {
 	_, err := forgetCall.On(ctx, m.d.Peers, node, struct{}{})
 	if err == nil {

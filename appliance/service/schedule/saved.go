@@ -10,7 +10,7 @@ import (
 	"lunar/appliance/node/operation"
 )
 
-// BackupAges implements server.Schedules.
+// BackupAges serves GET /v1/backup-ages.
 func (svc *Service) BackupAges(ctx context.Context) ([]api.BackupAge, error) {
 	out := []api.BackupAge{}
 	schedules, err := svc.deps.Store.List(ctx)

@@ -84,7 +84,7 @@ type Deps struct {
 	CheckDestination func(to string) error // checks the form of a backup's destination
 }
 
-// Service implements server.Schedules.
+// Service manages the tasks that the cluster repeats.
 type Service struct {
 	deps  Deps
 	clock wallClock
@@ -103,7 +103,7 @@ func explain(name string, err error) error {
 	return operation.APIError(err)
 }
 
-// Schedules implements server.Schedules.
+// Schedules serves GET /v1/schedules.
 func (svc *Service) Schedules(ctx context.Context) ([]api.Schedule, error) {
 	all, err := svc.deps.Store.List(ctx)
 	out := make([]api.Schedule, len(all))
@@ -113,7 +113,7 @@ func (svc *Service) Schedules(ctx context.Context) ([]api.Schedule, error) {
 	return out, operation.APIError(err)
 }
 
-// Schedule implements server.Schedules.
+// Schedule serves GET /v1/schedules/{name}.
 func (svc *Service) Schedule(ctx context.Context, name string) (api.Schedule, error) {
 	s, err := svc.deps.Store.Get(ctx, name)
 	if err != nil {
@@ -174,7 +174,7 @@ func describeRun(r *records.ScheduleRun) *api.ScheduleRun {
 	return &api.ScheduleRun{Number: r.Number, Started: r.Started, Ended: r.Ended, Node: r.Node, Result: r.Result, Text: r.Text, Missed: r.Missed}
 }
 
-// CreateSchedule implements server.Schedules.
+// CreateSchedule serves POST /v1/schedules.
 func (svc *Service) CreateSchedule(ctx context.Context, r api.ScheduleSpec) (api.Schedule, error) {
 	zone, err := svc.zoneOrLocal(r.Zone)
 	if err != nil {
@@ -231,7 +231,7 @@ func (svc *Service) recordChange(ctx context.Context, kind, what string, s *api.
 	svc.deps.Events.Record(ctx, records.Event{Kind: kind, Volume: s.Volume, Text: text})
 }
 
-// ChangeSchedule implements server.Schedules.
+// ChangeSchedule serves PATCH /v1/schedules/{name}.
 func (svc *Service) ChangeSchedule(ctx context.Context, name string, r api.ChangeSchedule) (api.Schedule, error) {
 	warnings, err := svc.tryChange(ctx, name, &r)
 	if err != nil {
@@ -339,7 +339,7 @@ func setIfGiven[T any](field, value *T) {
 	}
 }
 
-// DeleteSchedule implements server.Schedules.
+// DeleteSchedule serves DELETE /v1/schedules/{name}.
 func (svc *Service) DeleteSchedule(ctx context.Context, name string) error {
 	if err := svc.deps.Store.Remove(ctx, name); err != nil {
 		return explain(name, err)
@@ -355,7 +355,7 @@ const (
 	awaitedPostpones = 4
 )
 
-// RunSchedule implements server.Schedules.
+// RunSchedule serves POST /v1/schedules/{name}/run.
 func (svc *Service) RunSchedule(ctx context.Context, name string) (api.ScheduleRun, error) {
 	asked, err := svc.deps.Store.Update(ctx, name, func(s *records.Schedule) error {
 		if s.Paused {

@@ -29,7 +29,7 @@ type ScheduleAdopter interface {
 	Adopt(ctx context.Context, s records.Schedule, force bool) error
 }
 
-// Approver implements server.Approvals.
+// Approver shows and approves the hooks and schedules that came with a volume.
 type Approver struct {
 	Setups    *Service
 	Hooks     HookSetter
@@ -76,7 +76,7 @@ func (a *Approver) Problems(ctx context.Context) (problems []api.Problem, unknow
 	return problems, problemkind.SetupWaiting.UnknownIf(err)
 }
 
-// WaitingSetup implements server.Approvals.
+// WaitingSetup serves GET /v1/volumes/{volume}/waiting.
 func (a *Approver) WaitingSetup(ctx context.Context, volume string) (api.WaitingSetup, error) {
 	v, err := a.Setups.deps.Volumes.ByName(volume)
 	if err != nil {
@@ -86,7 +86,7 @@ func (a *Approver) WaitingSetup(ctx context.Context, volume string) (api.Waiting
 	return describeWaiting(volume, &w), operation.APIError(err)
 }
 
-// WaitingSchedules implements server.Approvals.
+// WaitingSchedules serves GET /v1/waiting-schedules.
 func (a *Approver) WaitingSchedules(ctx context.Context) ([]api.WaitingSchedule, error) {
 	all, err := a.Setups.deps.DB.WaitingStore().All(ctx)
 	out := []api.WaitingSchedule{}
@@ -114,7 +114,7 @@ func (a *Approver) selectSchedule(ctx context.Context, volume string, w *records
 	return unhooked
 }
 
-// ApproveSetup implements server.Approvals. Hooks are set before a schedule can run.
+// ApproveSetup serves POST /v1/volumes/{volume}/approve. Hooks are set before a schedule can run.
 func (a *Approver) ApproveSetup(ctx context.Context, volume string, r api.ApproveSetup) error {
 	deps := &a.Setups.deps
 	v, err := deps.Volumes.ByName(volume)

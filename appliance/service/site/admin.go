@@ -16,7 +16,7 @@ import (
 // autoAddresses in api.ChangeSite.Addresses lets a site's addresses follow what it tells again.
 const autoAddresses = "auto"
 
-// Sites implements server.Sites.
+// Sites serves GET /v1/sites.
 func (s *Service) Sites(ctx context.Context) ([]api.Site, error) {
 	view, err := s.refresh(ctx)
 	if err != nil {
@@ -25,7 +25,7 @@ func (s *Service) Sites(ctx context.Context) ([]api.Site, error) {
 	return s.describe(ctx, slices.Sorted(maps.Keys(view.Sites)), false)
 }
 
-// Site implements server.Sites. It also asks whether the site can call this one.
+// Site serves GET /v1/sites/{name}. It also asks whether the site can call this one.
 func (s *Service) Site(ctx context.Context, name string) (api.Site, error) {
 	return s.describeOne(ctx, name, true)
 }
@@ -86,7 +86,7 @@ func (s *Service) warnings(view *pairingView, site *records.Site, answer *helloA
 	return warnings
 }
 
-// ChangeSite implements server.Sites.
+// ChangeSite serves PATCH /v1/sites/{name}.
 func (s *Service) ChangeSite(ctx context.Context, name string, r api.ChangeSite) (_ api.Site, err error) {
 	var allow []records.SiteFolder
 	var keep string
@@ -128,7 +128,7 @@ func (s *Service) ChangeSite(ctx context.Context, name string, r api.ChangeSite)
 	return s.describeOne(ctx, name, false)
 }
 
-// RemoveSite implements server.Sites. It also withdraws an unused token of that name. With the last of them the
+// RemoveSite serves DELETE /v1/sites/{name}. It also withdraws an unused token of that name. With the last of them the
 // cluster forgets its key, so that one that was stolen or copied can be replaced.
 func (s *Service) RemoveSite(ctx context.Context, name string, force bool) error {
 	replicas, err := s.replicas(ctx)

@@ -33,7 +33,7 @@ type pairCall struct {
 	Secret sitetoken.Secret `json:"secret"`
 }
 
-// CreateSiteToken implements server.Sites. An unused token for the same name becomes void.
+// CreateSiteToken serves POST /v1/site-tokens. An unused token for the same name becomes void.
 func (s *Service) CreateSiteToken(ctx context.Context, r api.CreateSiteToken) (api.SiteToken, error) {
 	terms, err := s.parseTerms(ctx, r.Name, r.SiteRules, r.Addresses)
 	if err != nil {
@@ -194,7 +194,7 @@ func (s *Service) answerPair(w http.ResponseWriter, r *http.Request, fingerprint
 var errItself = api.Errorf(api.Invalid, "the token was created by this cluster").WithHint("use it at the other site; " +
 	"a cluster that was restored from that site's database gets its own key once all its sites are removed")
 
-// PairSite implements server.Sites. It can be repeated with the same token.
+// PairSite serves POST /v1/sites. It can be repeated with the same token.
 func (s *Service) PairSite(ctx context.Context, r api.PairSite) (api.Site, error) {
 	token, err := sitetoken.Parse(r.Token)
 	if err == nil {

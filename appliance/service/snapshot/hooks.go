@@ -35,7 +35,7 @@ type HookDeps struct {
 	Settings *images.SettingsStore
 }
 
-// HookService implements server.Hooks, and runs the hooks of images around their snapshots.
+// HookService manages the hooks that quiesce applications during a snapshot, and runs them.
 type HookService struct {
 	name     string
 	log      *slog.Logger
@@ -67,7 +67,7 @@ const hookQueueLimit = 15 * time.Minute
 // maxParallelHooks bounds how many hooks of one snapshot begin or end concurrently.
 const maxParallelHooks = 16
 
-// Hook implements server.Hooks.
+// Hook serves GET /v1/images/{volume}/{path}/hook.
 func (svc *HookService) Hook(ctx context.Context, volume, path string) (api.Hook, error) {
 	v, err := svc.volumes.ByName(volume)
 	if err != nil {
@@ -89,7 +89,7 @@ func describeHook(volume, path string, h *records.Hook) api.Hook {
 	return api.Hook{Image: volume + "/" + path, Node: h.Node, Before: h.Before, After: h.After, Agent: h.Agent, LimitNS: int64(h.Limit)}
 }
 
-// SetHook implements server.Hooks.
+// SetHook serves PUT /v1/images/{volume}/{path}/hook.
 func (svc *HookService) SetHook(ctx context.Context, volume, path string, r api.Hook) (api.Hook, error) {
 	h := records.Hook{Node: r.Node, Before: r.Before, After: r.After, Agent: r.Agent, Limit: time.Duration(r.LimitNS)}
 	if h.Limit == 0 {
@@ -116,7 +116,7 @@ func (svc *HookService) SetHook(ctx context.Context, volume, path string, r api.
 	return describeHook(volume, path, &h), nil
 }
 
-// ClearHook implements server.Hooks.
+// ClearHook serves DELETE /v1/images/{volume}/{path}/hook.
 func (svc *HookService) ClearHook(ctx context.Context, volume, path string) error {
 	if _, err := svc.Hook(ctx, volume, path); err != nil {
 		return err

@@ -13,7 +13,8 @@ import (
 // trialSnapshot is the value of LUNAR_SNAPSHOT during a test.
 const trialSnapshot = "hook-test"
 
-// TestHook implements server.Hooks. It runs both steps on the hook's node, and takes no snapshot.
+// TestHook serves POST /v1/images/{volume}/{path}/hook/test. It runs both steps on the hook's node, and takes no
+// snapshot.
 func (svc *HookService) TestHook(ctx context.Context, volume, path string) (api.HookTest, error) {
 	h, err := svc.Hook(ctx, volume, path)
 	if err != nil {

@@ -47,7 +47,8 @@ func NewService(d Deps) *Service {
 	}
 }
 
-// Snapshots implements server.Snapshots. The list for all volumes skips those that are offline.
+// Snapshots serves GET /v1/snapshots. The list for all volumes skips those that are offline. It measures nothing if
+// brief is set, and all if exact is set.
 func (svc *Service) Snapshots(ctx context.Context, volume string, brief, exact bool) ([]api.Snapshot, error) {
 	if brief && exact {
 		return nil, api.Errorf(api.Invalid, "a list cannot be both brief and exact")
@@ -96,7 +97,7 @@ func describe(volume string, s protocol.Snapshot) api.Snapshot {
 	return out
 }
 
-// CreateSnapshot implements server.Snapshots.
+// CreateSnapshot serves POST /v1/snapshots.
 func (svc *Service) CreateSnapshot(ctx context.Context, r api.CreateSnapshot) (api.SnapshotSet, error) {
 	volume, paths, err := ImagesOfOneVolume(r.Images)
 	if err != nil {
@@ -131,7 +132,7 @@ func (svc *Service) CreateSnapshot(ctx context.Context, r api.CreateSnapshot) (a
 	return out, nil
 }
 
-// DeleteSnapshot implements server.Snapshots.
+// DeleteSnapshot serves DELETE /v1/snapshots/{volume}/{name}. An empty path means all of the snapshot.
 func (svc *Service) DeleteSnapshot(ctx context.Context, volume, path, name string, force bool) error {
 	if err := checkNameSyntax(name); err != nil {
 		return err
@@ -182,7 +183,7 @@ func (svc *Service) checkNoBackupUses(ctx context.Context, v *volumes.Volume, sn
 	return nil
 }
 
-// Revert implements server.Snapshots.
+// Revert serves POST /v1/snapshots/{volume}/{name}/revert.
 func (svc *Service) Revert(ctx context.Context, volume, path, name string, force bool) (api.Image, error) {
 	if path == "" {
 		return api.Image{}, api.Errorf(api.Invalid, "no image was specified").
@@ -216,7 +217,7 @@ func (svc *Service) Revert(ctx context.Context, volume, path, name string, force
 	return svc.images.Image(ctx, volume, path)
 }
 
-// Diff implements server.Snapshots.
+// Diff serves GET /v1/snapshots/{volume}/diff.
 func (svc *Service) Diff(ctx context.Context, volume, path, from, to string) (api.SnapshotDiff, error) {
 	out := api.SnapshotDiff{Image: volume + "/" + path, From: from, To: to, Changed: []api.ByteRange{}}
 	if err := checkNameSyntax(from, to); err != nil {

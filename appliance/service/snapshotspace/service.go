@@ -28,7 +28,7 @@ type Deps struct {
 	Jobs     *operation.JobList
 }
 
-// Service implements server.SnapshotSpace.
+// Service tells what snapshots hold.
 type Service struct {
 	deps Deps
 }

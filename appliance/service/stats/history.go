@@ -42,8 +42,8 @@ type HistoryDeps struct {
 	HostNames func(context.Context) map[string]string // by initiator, in lower case
 }
 
-// History implements server.History. Each node records the I/O that it serves, from the counters that the lanes
-// keep anyway, and a query merges the nodes.
+// History returns what the nodes have recorded during the last 30 days. Each node records the I/O that it serves, from
+// the counters that the lanes keep anyway, and a query merges the nodes.
 type History struct {
 	deps    HistoryDeps
 	store   func() *timeseries.Store         // opens the store at the first use, so that it delays no start

@@ -82,7 +82,7 @@ func (h *History) Forecast(v *api.Volume) (out api.CapacityHistory, ready bool) 
 	return out, true
 }
 
-// CapacityHistory implements server.History.
+// CapacityHistory serves GET /v1/history/capacity.
 func (h *History) CapacityHistory(ctx context.Context, volume string) ([]api.CapacityHistory, error) {
 	volumes, err := h.deps.Volumes(ctx)
 	if err != nil {

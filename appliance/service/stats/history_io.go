@@ -37,7 +37,7 @@ func (h *History) localIO(q timeseries.Query) nodeHistory {
 	return out
 }
 
-// IOHistory implements server.History.
+// IOHistory serves GET /v1/history/io.
 func (h *History) IOHistory(ctx context.Context, q api.IOHistoryQuery) (api.IOHistory, error) {
 	now := time.Now().Truncate(time.Second).Add(time.Second)
 	out := api.IOHistory{Until: cmp.Or(q.Until, now).UTC(), Samples: []api.IOSample{}}

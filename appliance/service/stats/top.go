@@ -36,7 +36,7 @@ type ProfilerDeps struct {
 	Exports    *export.Table
 }
 
-// Profiler implements server.Traces: `lunarctl top` and `lunarctl trace io`.
+// Profiler measures where I/O spends its time: `lunarctl top` and `lunarctl trace io`.
 type Profiler struct {
 	name       string
 	log        *slog.Logger
@@ -119,7 +119,7 @@ type topVolume struct {
 	Split api.Split `json:"split"`
 }
 
-// Top implements server.Traces. All nodes measure at the same time.
+// Top measures the whole cluster for q.Window. All nodes measure at the same time.
 func (prof *Profiler) Top(ctx context.Context, q api.TopQuery) (api.Top, error) {
 	own := make(chan peers.Result[nodeLoad], 1)
 	go func() {

@@ -40,7 +40,7 @@ type traceReader struct {
 	rings   [3]iotrace.Histogram
 }
 
-// TraceIO implements server.Traces.
+// TraceIO calls fn each q.Interval, until q.For has passed, ctx ends or fn fails.
 func (prof *Profiler) TraceIO(ctx context.Context, q api.TraceQuery, fn func(api.TraceIO) error) error {
 	if q.Volume != "" {
 		if _, err := prof.volumes.ByName(q.Volume); err != nil {

@@ -48,7 +48,7 @@ type Deps struct {
 	Images     *images.Service
 }
 
-// Service implements server.Transfers: imports and exports of images by NBD.
+// Service imports and exports the content of images by NBD.
 type Service struct {
 	name       string
 	log        *slog.Logger
@@ -210,7 +210,8 @@ func (t *transferRegistry) stop() {
 	t.ended.Wait()
 }
 
-// Transfer implements server.Transfers.
+// Transfer opens an image, passes its endpoint to ready, and waits until the transfer is finished or dropped. The end
+// of ctx drops it.
 func (svc *Service) Transfer(ctx context.Context, r api.Transfer, ready func(api.TransferPoint) error) error {
 	return svc.transfer(ctx, r, nil, ready)
 }
@@ -460,7 +461,7 @@ func (t *imageTransfer) open(_ context.Context, name string, _ nbd.Peer) (nbd.Ex
 	return t.export, nil
 }
 
-// FinishTransfer implements server.Transfers.
+// FinishTransfer completes a transfer whose content was copied.
 func (svc *Service) FinishTransfer(ctx context.Context, id string) (api.Image, error) {
 	t, ok := svc.registry.claim(id)
 	if !ok {
@@ -485,7 +486,7 @@ func (svc *Service) FinishTransfer(ctx context.Context, id string) (api.Image, e
 	return svc.images.Image(ctx, t.v.Name(), t.path)
 }
 
-// DropTransfer implements server.Transfers.
+// DropTransfer aborts a transfer and waits for its cleanup.
 func (svc *Service) DropTransfer(_ context.Context, id string) error {
 	t, ok := svc.registry.claim(id)
 	if !ok {

@@ -23,7 +23,7 @@ func (t *transferRegistry) find(id string) (*imageTransfer, error) {
 		WithHint("a reverse proxy has to send all its connections to one node, and must not buffer responses")
 }
 
-// TransferImage implements server.Streams.
+// TransferImage returns the image of a running transfer, as VOLUME/PATH.
 func (svc *Service) TransferImage(id string) (string, error) {
 	t, err := svc.registry.find(id)
 	if err != nil {
@@ -42,7 +42,7 @@ func (svc *Service) Export(id string) (nbd.Export, error) {
 	return t.export, nil
 }
 
-// DialTransfer implements server.Streams.
+// DialTransfer connects to a running transfer's NBD server.
 func (svc *Service) DialTransfer(ctx context.Context, id string) (net.Conn, error) {
 	t, err := svc.registry.find(id)
 	if err != nil {
@@ -51,7 +51,8 @@ func (svc *Service) DialTransfer(ctx context.Context, id string) (net.Conn, erro
 	return new(net.Dialer).DialContext(ctx, "unix", t.point.Socket)
 }
 
-// Download implements server.Streams.
+// Download writes an image to the writer that begin returns, unless that is nil. taken is the instant that it shows, or
+// zero if it may show several.
 func (svc *Service) Download(
 	ctx context.Context, image string, unverified bool, begin func(int64, time.Time) io.Writer,
 ) error {

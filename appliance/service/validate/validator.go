@@ -141,7 +141,7 @@ type volumeFacts struct {
 	XFSFeatures uint32 `json:"xfsFeatures,omitempty"` // see filesystem.Superblock
 }
 
-// ValidateCluster implements server.Networks.
+// ValidateCluster serves POST /v1/cluster/validate.
 func (val *Validator) ValidateCluster(ctx context.Context) (api.Validation, error) {
 	ck := clusterChecker{self: val.name, volumes: map[string]string{}, facts: map[string]nodeFacts{},
 		missing: map[string]error{}, clocks: map[string]clockOffset{}, mirrors: map[string]*records.Mirror{}}

@@ -19,8 +19,7 @@ import (
 	"lunar/datapath/filesystem"
 )
 
-// AddVolume implements server.Volumes. It formats the device if requested, records the volume, and
-// brings it online.
+// AddVolume serves POST /v1/volumes. It formats the device if requested, records the volume, and brings it online.
 func (svc *Service) AddVolume(ctx context.Context, r api.AddVolume) (api.Volume, error) {
 	if r.Name != "" {
 		if err := checkVolumeName(r.Name); err != nil {

@@ -10,7 +10,7 @@ import (
 	"lunar/datapath/protocol"
 )
 
-// SetAllocationUnit implements server.Capacity.
+// SetAllocationUnit serves PUT /v1/volumes/{volume}/allocation-unit.
 func (svc *Service) SetAllocationUnit(ctx context.Context, name string, r api.SetAllocationUnit) (api.Volume, error) {
 	v, err := svc.volumes.ByName(name)
 	if err != nil {

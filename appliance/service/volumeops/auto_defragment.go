@@ -10,7 +10,7 @@ import (
 	"lunar/appliance/node/volumes"
 )
 
-// SetAutoDefragment implements server.Capacity.
+// SetAutoDefragment serves PUT /v1/volumes/{volume}/auto-defragment.
 func (svc *Service) SetAutoDefragment(ctx context.Context, name string, r api.AutoDefragment) (api.Volume, error) {
 	v, err := svc.volumes.ByName(name)
 	if err != nil {

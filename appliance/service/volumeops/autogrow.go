@@ -31,7 +31,7 @@ func growAlertKey(volumeID string) string {
 	return problemkind.AutoGrowFailed.Key(problemkind.Subject{ID: volumeID})
 }
 
-// SetAutoGrow implements server.Capacity.
+// SetAutoGrow serves PUT /v1/volumes/{volume}/auto-grow.
 func (svc *Service) SetAutoGrow(ctx context.Context, name string, r api.SetAutoGrow) error {
 	v, err := svc.volumes.ByName(name)
 	if err != nil {

@@ -18,7 +18,7 @@ import (
 // endlessQueueCall takes a WWID, and returns the node's result of LeaseWouldNotEnd.
 var endlessQueueCall = peers.Route[string, bool]{Path: "/node/v1/fencing/endless-queue", Timeout: 3 * peers.Timeout}
 
-// SetFencing implements server.VolumeDisks.
+// SetFencing serves PUT /v1/volumes/{volume}/fencing.
 func (svc *Service) SetFencing(ctx context.Context, name string, r api.SetFencing) (api.Volume, error) {
 	end, err := svc.changes.Acquire(ctx)
 	if err != nil {

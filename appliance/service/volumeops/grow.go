@@ -23,8 +23,8 @@ var (
 	rescanCall = peers.Route[string, int64]{Path: "/node/v1/rescan", Timeout: volumes.RescanLimit + 5*time.Second}
 )
 
-// GrowVolume implements server.Volumes. It has the coordinator extend the file system to the size
-// of the LUN.
+// GrowVolume serves POST /v1/volumes/{volume}/grow. It has the coordinator extend the file system to the size of the
+// LUN.
 func (svc *Service) GrowVolume(ctx context.Context, name string) (out api.GrownVolume, err error) {
 	v, err := svc.volumes.ByName(name)
 	if err != nil {

@@ -93,7 +93,8 @@ func (c *mirrorChange) checkSourceAvailable() error {
 			"lunarctl volume mirror use %s NODE", c.v.Name())
 }
 
-// RemoveMirrorCopy implements server.Mirrors. It moves the volume away from the node first, and leaves the disk's data.
+// RemoveMirrorCopy serves DELETE /v1/volumes/{volume}/mirror/copies/{node}. It moves the volume away from the node
+// first, and leaves the disk's data.
 func (svc *Service) RemoveMirrorCopy(ctx context.Context, name, node string) (api.Volume, error) {
 	return svc.changeMirror(ctx, name, func(c *mirrorChange) (string, error) {
 		if err := svc.checkConverted(ctx, c.v, &c.record); err != nil {
@@ -195,7 +196,7 @@ func (svc *Service) awaitCopyReleased(ctx context.Context, volumeID, node string
 		})
 }
 
-// UseMirrorCopy implements server.Mirrors.
+// UseMirrorCopy serves POST /v1/volumes/{volume}/mirror/use.
 func (svc *Service) UseMirrorCopy(ctx context.Context, name string, r api.UseMirrorCopy) (api.Volume, error) {
 	return svc.changeMirror(ctx, name, func(c *mirrorChange) (string, error) {
 		chosen, err := c.copyOn(r.Node)
@@ -260,7 +261,8 @@ func (svc *Service) useLocalCopy(ctx context.Context, volumeID string) (struct{}
 	return struct{}{}, svc.withKeeper(volumeID, func(k *mirror.Keeper) error { return k.Use(ctx) })
 }
 
-// VerifyMirror implements server.Mirrors. It requests a verification, which the coordinator runs in the background.
+// VerifyMirror serves POST /v1/volumes/{volume}/mirror/verify. It requests a verification, which the coordinator runs
+// in the background.
 func (svc *Service) VerifyMirror(ctx context.Context, name string) (api.Volume, error) {
 	return svc.changeMirror(ctx, name, func(c *mirrorChange) (string, error) {
 		if err := svc.checkConverted(ctx, c.v, &c.record); err != nil {
@@ -280,7 +282,7 @@ func (svc *Service) VerifyMirror(ctx context.Context, name string) (api.Volume, 
 	})
 }
 
-// SetResyncLimit implements server.Mirrors.
+// SetResyncLimit serves PUT /v1/volumes/{volume}/mirror/limit.
 func (svc *Service) SetResyncLimit(ctx context.Context, name string, r api.SetResyncLimit) (api.Volume, error) {
 	if r.Bandwidth != 0 && (r.Bandwidth < mirror.MinResyncLimit || r.Bandwidth > mirror.MaxResyncLimit) {
 		return api.Volume{}, api.Errorf(api.Invalid, "the resync limit must be between %s/s and %s/s",

@@ -10,7 +10,7 @@ import (
 	"lunar/appliance/node/mirror/raid"
 )
 
-// AddMirrorCopy implements server.Mirrors. The new copy is resynced in the background.
+// AddMirrorCopy serves POST /v1/volumes/{volume}/mirror/copies. The new copy is resynced in the background.
 func (svc *Service) AddMirrorCopy(ctx context.Context, name string, r api.AddMirrorCopy) (api.Volume, error) {
 	return svc.changeMirror(ctx, name, func(c *mirrorChange) (string, error) {
 		if c.record.Copy(r.Node) != nil {
@@ -22,7 +22,8 @@ func (svc *Service) AddMirrorCopy(ctx context.Context, name string, r api.AddMir
 	})
 }
 
-// ReplaceMirrorDisk implements server.Mirrors. The old disk stays in use until the new one is current.
+// ReplaceMirrorDisk serves POST /v1/volumes/{volume}/mirror/replacement. The old disk stays in use until the new one is
+// current.
 func (svc *Service) ReplaceMirrorDisk(ctx context.Context, name string, r api.AddMirrorCopy) (api.Volume, error) {
 	return svc.changeMirror(ctx, name, func(c *mirrorChange) (string, error) {
 		old, err := c.copyOn(r.Node)
@@ -34,7 +35,7 @@ func (svc *Service) ReplaceMirrorDisk(ctx context.Context, name string, r api.Ad
 	})
 }
 
-// CancelMirrorReplacement implements server.Mirrors.
+// CancelMirrorReplacement serves DELETE /v1/volumes/{volume}/mirror/replacement.
 func (svc *Service) CancelMirrorReplacement(ctx context.Context, name string) (api.Volume, error) {
 	return svc.changeMirror(ctx, name, func(c *mirrorChange) (string, error) {
 		id := c.record.Replacement.ID()

@@ -13,7 +13,7 @@ import (
 	"lunar/appliance/node/volumes"
 )
 
-// OnlineVolume implements server.Lines.
+// OnlineVolume serves POST /v1/volumes/{volume}/online.
 func (svc *Service) OnlineVolume(ctx context.Context, name string) (api.Volume, error) {
 	end, err := svc.changes.Acquire(ctx)
 	if err != nil {
@@ -45,7 +45,7 @@ func (svc *Service) OnlineVolume(ctx context.Context, name string) (api.Volume, 
 	return svc.describe(ctx, v), nil
 }
 
-// OfflineVolume implements server.Lines. The setting survives a restart.
+// OfflineVolume serves POST /v1/volumes/{volume}/offline. The setting survives a restart.
 func (svc *Service) OfflineVolume(ctx context.Context, name string, force bool) error {
 	v, err := svc.volumes.ByName(name)
 	if err != nil {
@@ -112,7 +112,7 @@ func (svc *Service) recordOffline(ctx context.Context, v *volumes.Volume, off bo
 // followInterval is how often FollowVolume polls. A poll only reads memory.
 const followInterval = 250 * time.Millisecond
 
-// FollowVolume implements server.Lines.
+// FollowVolume calls fn at once and at each change, until a line with End or until ctx or the node ends.
 func (svc *Service) FollowVolume(ctx context.Context, name string, fn func(api.VolumeLine) error) error {
 	v, err := svc.volumes.ByName(name)
 	if err != nil {

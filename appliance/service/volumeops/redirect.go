@@ -17,7 +17,7 @@ import (
 // allNodesLimit bounds the wait for all nodes to apply a change of redirection.
 const allNodesLimit = 15 * time.Second
 
-// RedirectVolume implements server.Volumes. The setting survives a restart. With AllNodes it waits
+// RedirectVolume serves POST /v1/volumes/{volume}/redirect. The setting survives a restart. With AllNodes it waits
 // until every node that serves the volume has applied it.
 func (svc *Service) RedirectVolume(ctx context.Context, name string, r api.RedirectVolume) error {
 	v, err := svc.volumes.ByName(name)

@@ -15,7 +15,7 @@ import (
 	"lunar/datapath/device"
 )
 
-// ReplaceVolume implements server.VolumeDisks. The volume keeps its ID, and so all that refers to it.
+// ReplaceVolume serves POST /v1/volumes/{volume}/replace. The volume keeps its ID, and so all that refers to it.
 func (svc *Service) ReplaceVolume(ctx context.Context, name string, r api.ReplaceVolume) (api.ReplacedVolume, error) {
 	if !r.Force {
 		if err := svc.checkNoMoves(ctx, name); err != nil {

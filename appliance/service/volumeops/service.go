@@ -114,7 +114,7 @@ func checkVolumeName(name string) error {
 	return nil
 }
 
-// Volumes implements server.Volumes.
+// Volumes serves GET /v1/volumes.
 func (svc *Service) Volumes(ctx context.Context) ([]api.Volume, error) {
 	all := svc.volumes.All()
 	out := make([]api.Volume, len(all))
@@ -126,7 +126,7 @@ func (svc *Service) Volumes(ctx context.Context) ([]api.Volume, error) {
 	return out, nil
 }
 
-// Volume implements server.Volumes.
+// Volume serves GET /v1/volumes/{volume}.
 func (svc *Service) Volume(ctx context.Context, name string) (api.VolumeDetail, error) {
 	v, err := svc.volumes.ByName(name)
 	if err != nil {
@@ -182,7 +182,7 @@ func (svc *Service) describeWith(v *volumes.Volume, spaceOf spaceSource) api.Vol
 	return out
 }
 
-// RenameVolume implements server.Volumes.
+// RenameVolume serves POST /v1/volumes/{volume}/rename.
 func (svc *Service) RenameVolume(ctx context.Context, name, to string) error {
 	if err := checkVolumeName(to); err != nil {
 		return err
@@ -204,8 +204,8 @@ func (svc *Service) RenameVolume(ctx context.Context, name, to string) error {
 	return nil
 }
 
-// EjectVolume implements server.Volumes. It unmounts the volume and deletes its record, but keeps
-// its files. It refuses while a LUN maps one of its images. With force, copy-before-write snapshots stay as they are.
+// EjectVolume serves DELETE /v1/volumes/{volume}. It unmounts the volume and deletes its record, but keeps its files.
+// It refuses while a LUN maps one of its images. With force, copy-before-write snapshots stay as they are.
 func (svc *Service) EjectVolume(ctx context.Context, name string, force bool) error {
 	if v, _ := svc.volumes.ByName(name); v != nil && svc.failover.CheckCanCoordinate(ctx, v) != nil {
 		return svc.forwardEject(ctx, v, force)

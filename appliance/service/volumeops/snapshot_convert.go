@@ -39,7 +39,7 @@ type conversionStep struct {
 	Error       *api.Error
 }
 
-// ConvertSnapshots implements server.SnapshotFormats.
+// ConvertSnapshots serves POST /v1/volumes/{volume}/convert-snapshots.
 func (svc *Service) ConvertSnapshots(ctx context.Context, name string) (api.ConvertedSnapshots, error) {
 	out := api.ConvertedSnapshots{Volume: name}
 	v, err := svc.volumes.ByName(name)

@@ -10,7 +10,7 @@ import (
 	"lunar/appliance/node/volumes"
 )
 
-// SetSnapshotFormat implements server.SnapshotFormats.
+// SetSnapshotFormat serves PUT /v1/volumes/{volume}/snapshot-format.
 func (svc *Service) SetSnapshotFormat(ctx context.Context, name string, r api.SetSnapshotFormat) (api.Volume, error) {
 	v, err := svc.volumes.ByName(name)
 	if err != nil {

@@ -9,7 +9,7 @@ import (
 	"lunar/appliance/service/images"
 )
 
-// VolumeSpace implements server.Capacity.
+// VolumeSpace serves GET /v1/volumes/{volume}/space.
 func (svc *Service) VolumeSpace(ctx context.Context, name string) (out api.VolumeSpace, err error) {
 	err = svc.volumes.With(name, func(_ *volumes.Volume, att *volumes.Attachment) error {
 		space, err := att.IO.Space(ctx)

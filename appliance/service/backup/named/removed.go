@@ -38,7 +38,7 @@ func (s *Service) checkSamePassphrase(old, next records.Destination) error {
 		WithHint("if no backup needs that passphrase, as root: lunarctl backup destination purge %s", old.Name)
 }
 
-// PurgeBackupDestination implements server.Destinations.
+// PurgeBackupDestination serves POST /v1/backup-destinations/{name}/purge.
 func (s *Service) PurgeBackupDestination(ctx context.Context, name string) error {
 	removed, err := s.DB.DestinationStore().Removed(ctx)
 	if err != nil {

@@ -20,7 +20,7 @@ import (
 	"lunar/appliance/service/backup/destination"
 )
 
-// Service implements server.Destinations and destination.Connector.
+// Service manages the named backup destinations, and implements destination.Connector.
 type Service struct {
 	Node     string // this node's name
 	Witness  bool
@@ -61,7 +61,7 @@ func describe(d records.Destination, schedules []records.Schedule) api.BackupDes
 	return out
 }
 
-// BackupDestinations implements server.Destinations.
+// BackupDestinations serves GET /v1/backup-destinations.
 func (s *Service) BackupDestinations(ctx context.Context) ([]api.BackupDestination, error) {
 	all, err := s.DB.DestinationStore().List(ctx)
 	if err != nil {
@@ -93,7 +93,7 @@ func (s *Service) test(ctx context.Context, d records.Destination) (api.TestedDe
 	return api.TestedDestination{BackupDestination: describe(d, schedules), Tests: s.tryEverywhere(ctx, d)}, nil
 }
 
-// TestBackupDestination implements server.Destinations.
+// TestBackupDestination serves POST /v1/backup-destinations/{name}/test.
 func (s *Service) TestBackupDestination(ctx context.Context, name string) (api.TestedDestination, error) {
 	d, err := s.get(ctx, name)
 	if err != nil {
@@ -102,7 +102,7 @@ func (s *Service) TestBackupDestination(ctx context.Context, name string) (api.T
 	return s.test(ctx, d)
 }
 
-// AddBackupDestination implements server.Destinations.
+// AddBackupDestination serves POST /v1/backup-destinations.
 func (s *Service) AddBackupDestination(
 	ctx context.Context, r api.DestinationSpec,
 ) (out api.TestedDestination, err error) {
@@ -205,7 +205,7 @@ func (s *Service) checkRepeated(ctx context.Context, r api.DestinationSpec) erro
 		WithHint("choose another name, or change the destination with --replace")
 }
 
-// RemoveBackupDestination implements server.Destinations. It does not contact the destination's server.
+// RemoveBackupDestination serves DELETE /v1/backup-destinations/{name}. It does not contact the destination's server.
 func (s *Service) RemoveBackupDestination(ctx context.Context, name string) error {
 	d, err := s.get(ctx, name)
 	if err != nil {
