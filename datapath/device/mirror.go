@@ -45,13 +45,15 @@ func IsMirrorLayer(path string) bool { return isMirrorLayerAt(sysOf(path)) }
 
 // IsMirrorFront reports whether the block device with a major and minor number is the front of a mirrored volume.
 func IsMirrorFront(number uint64) bool {
-	sys := fmt.Sprintf("/sys/dev/block/%d:%d", unix.Major(number), unix.Minor(number))
+	return isMirrorFrontAt(fmt.Sprintf("/sys/dev/block/%d:%d", unix.Major(number), unix.Minor(number)))
+}
+
+func isMirrorFrontAt(sys string) bool {
 	return strings.HasPrefix(readAttr(sys, "dm/uuid"), MirrorFrontPrefix)
 }
 
 func isMirrorLayerAt(sys string) bool {
-	return strings.HasPrefix(filepath.Base(sys), "drbd") ||
-		strings.HasPrefix(readAttr(sys, "dm/uuid"), MirrorFrontPrefix) || restsOnLeg(sys)
+	return strings.HasPrefix(filepath.Base(sys), "drbd") || isMirrorFrontAt(sys) || restsOnLeg(sys)
 }
 
 // restsOnLeg reports whether a device is a leg, a partition of one, or stacked on one.

@@ -20,7 +20,8 @@ import (
 type DiskStatus struct {
 	// LegStatus has only Failed and Problem, until the View adds what the coordinator knows.
 	LegStatus
-	Serving bool `json:"serving,omitempty"` // a coordinator can connect to it
+	Serving    bool `json:"serving,omitempty"`    // a coordinator can connect to it
+	Restarting bool `json:"restarting,omitempty"` // it has lost its copy server, and waits for a new gate process
 }
 
 // CopyStatus is what a node publishes about its copy of a mirrored volume.

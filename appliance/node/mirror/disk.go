@@ -28,9 +28,6 @@ const (
 	hungLimit = 10 * time.Second
 )
 
-// restarting is the problem of a disk that has lost its copy server.
-const restarting = "the gate process of its node is restarting"
-
 // localDisks has this node's disks of a mirror: its copy, a replacement, and those that it has yet to release.
 type localDisks struct {
 	mu   sync.Mutex
@@ -170,17 +167,15 @@ func (k *Keeper) watchDisks(ctx context.Context) {
 		for _, d := range k.disks.all() {
 			select {
 			case d.turn <- struct{}{}:
-				go func() { // a hung disk can block it, so Close waits only for the disk's turn
-					defer func() { <-d.turn }()
-					k.tendDisk(ctx, d, new(k.record()))
-				}()
+				k.tendDisk(ctx, d, new(k.record()))
 			default:
 			}
 		}
 	}
 }
 
-// tendDisk checks a disk if that is due, or forgets one that has been released. The caller holds the disk's turn.
+// tendDisk starts the check of a disk if that is due, or forgets a disk that has been released. It takes over the
+// disk's turn from the caller.
 func (k *Keeper) tendDisk(ctx context.Context, d *localDisk, m *records.Mirror) {
 	last, isNamed := d.status.Load(), m.Disk(d.id) != nil
 	switch {
@@ -190,8 +185,13 @@ func (k *Keeper) tendDisk(ctx context.Context, d *localDisk, m *records.Mirror) 
 		}
 	case !isNamed, time.Now().After(d.next), d.server != nil && d.process.Err() != nil,
 		d.server == nil && !last.Failed && !isUnconverted(m, k.host.Node):
-		k.checkDisk(ctx, d, m)
+		go func() { // a hung disk can block it, so Close waits only for the disk's turn
+			k.checkDisk(ctx, d, m)
+			<-d.turn
+		}()
+		return
 	}
+	<-d.turn
 }
 
 // checkDisk runs keepDisk, and publishes the outcome. The caller holds the disk's turn.
@@ -221,7 +221,7 @@ func (k *Keeper) keepDisk(ctx context.Context, d *localDisk, m *records.Mirror) 
 		}
 	}
 	if d.server != nil && d.process.Err() != nil { // a new process takes a while, which the next term must not wait for
-		d.status.Store(&elections.DiskStatus{Problem: restarting})
+		d.status.Store(&elections.DiskStatus{Restarting: true, Problem: "the gate process of its node is restarting"})
 	}
 	// A disk that has failed is released too, because it may return with another name.
 	if err := d.closeServer(ctx); err != nil || own == nil || failure != nil {

@@ -139,7 +139,7 @@ func (g *gates) checkReady(ctx context.Context, c records.MirrorCopy, current bo
 		switch {
 		case status.Serving && !status.Failed:
 			return nil
-		case !current || !present || node.Stopping || status.Failed || status.Problem == restarting,
+		case !current || !present || node.Stopping || status.Failed || status.Restarting,
 			time.Since(began) > arrivalLimit:
 			return errNotReady
 		}
@@ -218,8 +218,9 @@ func (g *gates) createLeg(ctx context.Context, c records.MirrorCopy) (l *leg, er
 }
 
 func (g *gates) hasLeg(id records.CopyID) bool {
-	_, err := g.diskSize(id)
-	return err == nil
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.legs[id] != nil
 }
 
 func (g *gates) diskSize(id records.CopyID) (int64, error) {

@@ -64,7 +64,10 @@ func (k *Keeper) report(ctx context.Context, waiting string, failure error) {
 func (k *Keeper) describeCopy(m *records.Mirror) *elections.CopyStatus {
 	own := m.Copy(k.host.Node)
 	if own == nil {
-		isServed := func(d *localDisk) bool { return d.describe() != nil && d.describe().Serving }
+		isServed := func(d *localDisk) bool {
+			status := d.describe()
+			return status != nil && status.Serving
+		}
 		if slices.ContainsFunc(k.disks.all(), isServed) { // the next command may reuse the disk
 			return &elections.CopyStatus{}
 		}
