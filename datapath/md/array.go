@@ -114,7 +114,10 @@ func (a Array) awaitEmptyResync(ctx context.Context) error {
 		if err == nil && position != "none" {
 			return cmp.Or(watch.Step(a), error(unix.EBUSY))
 		}
-		return err
+		if err != nil {
+			return err
+		}
+		return a.pauseBefore(nil) // the watch may have set a pause just as the resync ended
 	})
 }
 

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/device/loopdev"
+	"lunar/datapath/layout"
 	"lunar/internal/eventually"
 )
 
@@ -328,6 +329,14 @@ func TestLongListOfBadBlocksIsCutOff(t *testing.T) {
 	if m := r.member(a); m.MoreBadBlocks != (len(m.BadBlocks) < 500) {
 		t.Errorf("%d ranges are listed, and MoreBadBlocks is %v", len(m.BadBlocks), m.MoreBadBlocks)
 	}
+}
+
+func TestResyncCanPauseBelowAnEarlierCheck(t *testing.T) {
+	loopdev.NeedsDirect(t)
+	r, _, _ := newMirror(t)
+	r.check(Range{16 * mib, mib}, CheckResult{Complete: true})
+	must(t, r.restartUntil(layout.Span(mib, blockSize)))
+	r.has("sync_max", fmt.Sprint(mib/sectorSize))
 }
 
 func TestGrow(t *testing.T) {

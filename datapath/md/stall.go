@@ -13,7 +13,7 @@ import (
 // write_error. It would also leave them out of writes to their bad blocks, so all writes are held while it is set.
 
 const (
-	// stallLimit is how long a resync may show no progress; md updates its position every 5 s.
+	// stallLimit is how long a resync may show no progress. RAID1 updates its position at the bitmap's interval, 5 s.
 	stallLimit = 12 * time.Second
 	// passLimit is how long writes are held for one range at most.
 	passLimit = time.Second
@@ -55,9 +55,19 @@ func (w *ResyncWatch) Step(a Array) error {
 		w.furthest, w.since = s.Position, time.Now()
 	case time.Since(w.since) > stallLimit:
 		*w = ResyncWatch{ahead: bad}
-		return a.withoutSync(func() error { return a.pauseBefore(bad) })
+		return a.restartUntil(bad)
 	}
 	return nil
+}
+
+// restartUntil restarts the resync, which then pauses at the first of ranges.
+func (a Array) restartUntil(ranges layout.Ranges) error {
+	return a.withoutSync(func() error {
+		if err := a.set("sync_min", "0"); err != nil { // a check leaves it behind, and sync_max cannot be lower
+			return err
+		}
+		return a.pauseBefore(ranges)
+	})
 }
 
 func (s Status) badEverywhere() layout.Ranges {
