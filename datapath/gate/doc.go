@@ -75,10 +75,10 @@
 //     copies that are not current for a full resync when an administrator chooses a copy, another copy is added, or a
 //     term with an incomplete bitmap ends without an orderly stop. After any crash it also marks a copy whose resync
 //     had begun, because rule 4 did not cover that leg. The mark stays until the copy is current, and each attempt
-//     gives the copy a spare's superblock. A copy that has missed a grow needs a full resync too, as does one whose
-//     resync was interrupted, if it or its source has bad blocks. No resync begins while a gate is failing, because it
-//     makes its target incomplete at once. A lost bitmap is rewritten with all bits set before its leg is attached. A
-//     resync that md gives up is reported, and not repeated in that term.
+//     gives the copy a spare's superblock. A copy that has missed a grow or has bad blocks needs a full resync too, as
+//     does one whose resync was interrupted, if its source has bad blocks. No resync begins while a gate is failing,
+//     because it makes its target incomplete at once. A lost bitmap is rewritten with all bits set before its leg is
+//     attached. A resync that md gives up is reported, and not repeated in that term.
 //  13. RestoredKnowsNothing: a restored database names no current copy. All copies must then be reachable, and the
 //     complete copy with the highest event count wins. An administrator must choose if two copies have run alone, if
 //     another copy may have been filled from a later one, or if copies tie without the same orderly stop. The same

@@ -149,9 +149,9 @@ func chooseRecovery(c *records.MirrorCopy, sb md.Superblock, array md.Status) md
 		// The last attempt may have written garbage for an unreadable sector and cleared the bit, and have ended before
 		// the copy's bad-block log was stored.
 		return md.InFull
-	case c.ResyncBegun && len(sb.BadBlocks) > 0:
-		// Rule 16 did not cover the last attempt. A write may have healed such a sector and had its bit cleared, while
-		// the copy's log still hides it.
+	case len(sb.BadBlocks) > 0:
+		// Rule 16 did not cover an earlier attempt. A write may have healed such a sector and had its bit cleared, while
+		// the copy's log still hides it. And Linux 6.12 gives up a recovery that has to list a bad block again.
 		return md.InFull
 	}
 	return md.ByBitmap

@@ -91,6 +91,7 @@ func TestChooseRecovery(t *testing.T) {
 		"stale":             {records.MirrorCopy{}, stale, md.ByBitmap},
 		"interrupted":       {records.MirrorCopy{ResyncBegun: true}, stale, md.ByBitmap},
 		"with an old log":   {records.MirrorCopy{ResyncBegun: true}, hiding, md.InFull},
+		"with bad blocks":   {records.MirrorCopy{}, hiding, md.InFull},
 		"marked":            {records.MirrorCopy{FullResync: true}, stale, md.InFull},
 		"never filled":      {records.MirrorCopy{}, md.Superblock{Size: 2, Slot: md.Spare}, md.InFull},
 		"older than a grow": {records.MirrorCopy{}, md.Superblock{Size: 1, Slot: 1}, md.InFull},
