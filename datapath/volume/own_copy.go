@@ -157,13 +157,11 @@ func (read *copyRead) done(op *uring.Op) {
 		c.pauses.Add(1)
 	}
 	if op.Held && read.inPlace {
-		read.blockRecalls(r)
-	}
-	req.im.lanes[req.lane].direct.End(&read.pending)
-	if read.unblock != nil {
+		read.blockRecalls()
 		req.release(req.im.lateError())
 		return
 	}
+	req.im.lanes[req.lane].direct.End(&read.pending)
 	if !op.Held {
 		read.release()
 	}
@@ -174,12 +172,12 @@ func (read *copyRead) done(op *uring.Op) {
 }
 
 // blockRecalls keeps the blocks of a held read from going to another image, whose data the disk could then put into an
-// initiator's buffer. That ends with the read, or with the permit, after which the copy gets no more writes.
-func (read *copyRead) blockRecalls(r layout.Range) {
-	im, lane, pending := read.req.im, read.req.lane, &protocol.PendingIO{}
-	im.lanes[lane].direct.Begin(pending, r)
-	end := sync.OnceFunc(func() { im.lanes[lane].direct.End(pending) })
-	stop := context.AfterFunc(read.from.permit, func() { _ = im.v.opts.Lanes[lane].Post(end) })
+// initiator's buffer. The read stays pending, because a recall may already wait for it. That ends with the read, or with
+// the permit, so that a hung disk does not block recalls for ever.
+func (read *copyRead) blockRecalls() {
+	im, lane := read.req.im, read.req.lane
+	end := sync.OnceFunc(func() { im.lanes[lane].direct.End(&read.pending) })
+	stop := context.AfterFunc(read.from.permit, func() { _ = im.v.post(context.Background(), lane, end) })
 	read.unblock = func() {
 		stop()
 		end()

@@ -223,6 +223,12 @@ func TestReadsFallBackFromTheCopy(t *testing.T) {
 
 // TestHeldReadOfAnInitiatorIsNotRepeatedInItsBuffer has a read that is large enough to use the request's buffer.
 func TestHeldReadOfAnInitiatorIsNotRepeatedInItsBuffer(t *testing.T) {
+	t.Run("later discard", func(t *testing.T) { holdReadOfInitiator(t, false) })
+	t.Run("waiting discard", func(t *testing.T) { holdReadOfInitiator(t, true) })
+}
+
+// holdReadOfInitiator discards the blocks of a read that the copy holds, before or after the read has timed out.
+func holdReadOfInitiator(t *testing.T, early bool) {
 	const length = 256 << 10
 	disk := faultdisk.New(t)
 	n := startWithCopy(t, filesystem.XFS, disk.Path)
@@ -232,10 +238,14 @@ func TestHeldReadOfAnInitiatorIsNotRepeatedInItsBuffer(t *testing.T) {
 	write(t, unit.Image, onDevice, 0)
 	n.putOnCopy(disk, "a", onCopy)
 	n.awaitCopyRead(unit.Image, 0)
+	var unmapped <-chan error
+	unmap := func() {
+		unmapped = n.startChange(nil, func(lane int, _ []byte, done func(error)) { unit.Image.Unmap(lane, 0, length, done) })
+	}
 	expect := func(want []byte, wantErr error) {
 		t.Helper()
 		var got []byte
-		err := <-n.startChange(make([]byte, length), func(lane int, p []byte, done func(error)) {
+		result := n.startChange(make([]byte, length), func(lane int, p []byte, done func(error)) {
 			unit.For(lane, new(atomic.Bool))
 			unit.Read(lane, p, 0, func(err error) {
 				if err == nil {
@@ -244,16 +254,20 @@ func TestHeldReadOfAnInitiatorIsNotRepeatedInItsBuffer(t *testing.T) {
 				done(err)
 			})
 		})
-		if !errors.Is(err, wantErr) || !bytes.Equal(got, want) {
+		if early && wantErr != nil {
+			unmap()
+		}
+		if err := <-result; !errors.Is(err, wantErr) || !bytes.Equal(got, want) {
 			t.Fatalf("the read has returned %.8q, %v", got, err)
 		}
 	}
 	expect(onCopy, nil)
 	disk.Set(t, faultdisk.Faults{Hold: "COPY"})
 	expect(nil, volume.ErrLate)
-	expect(onDevice, nil)
-
-	unmapped := n.startChange(nil, func(lane int, _ []byte, done func(error)) { unit.Image.Unmap(lane, 0, length, done) })
+	if !early {
+		expect(onDevice, nil)
+		unmap()
+	}
 	select {
 	case err := <-unmapped:
 		t.Fatalf("the blocks of a held read were freed: %v", err)
