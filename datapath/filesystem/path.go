@@ -93,23 +93,25 @@ const maxImages = 100_000
 // Walk lists the regular files below dir. It does not descend into reserved folders. An image whose
 // inode cannot be read has only its Path, and so has a damaged folder. Such a file fails the walk while its
 // snapshot is being made.
-func (m *Mount) Walk(dir string) ([]protocol.Stat, error) { return m.walk(dir, nil, nil, isDamage) }
+func (m *Mount) Walk(dir string) ([]protocol.Stat, error) { return m.WalkUntil(dir, nil) }
 
 // WalkUntil is Walk that fails with context.Canceled as soon as stop is closed.
 func (m *Mount) WalkUntil(dir string, stop <-chan struct{}) ([]protocol.Stat, error) {
-	return m.walk(dir, nil, stop, isDamage)
+	return m.walk(dir, nil, stop, func(folder string, err error) bool {
+		return isDamage(err) && !strings.HasPrefix(folder, HiddenFolder+"/")
+	})
 }
 
-// WalkReadable is WalkUntil, for which a folder with an unreadable sector counts as damaged too.
+// WalkReadable is WalkUntil that goes on after any folder that is damaged or has an unreadable sector.
 func (m *Mount) WalkReadable(dir string, stop <-chan struct{}) ([]protocol.Stat, error) {
-	return m.walk(dir, nil, stop, func(err error) bool {
+	return m.walk(dir, nil, stop, func(_ string, err error) bool {
 		return isDamage(err) || errors.Is(err, unix.EIO) || errors.Is(err, unix.ENODATA)
 	})
 }
 
-// walk appends the regular files below dir to found.
+// walk appends the regular files below dir to found, and the folders whose error is to be skipped.
 func (m *Mount) walk(
-	dir string, found []protocol.Stat, stop <-chan struct{}, damaged func(error) bool,
+	dir string, found []protocol.Stat, stop <-chan struct{}, skip func(folder string, err error) bool,
 ) ([]protocol.Stat, error) {
 	folder, err := m.Open(dir, unix.O_RDONLY|unix.O_DIRECTORY, 0)
 	if err != nil {
@@ -129,9 +131,9 @@ func (m *Mount) walk(
 		at := path.Join(dir, e.Name())
 		switch {
 		case e.IsDir() && at != LostAndFound && at != HiddenFolder:
-			found, err = m.walk(at, found, stop, damaged)
+			found, err = m.walk(at, found, stop, skip)
 			switch {
-			case damaged(err) && !strings.HasPrefix(at, HiddenFolder+"/"):
+			case skip(at, err):
 				found = append(found, protocol.Stat{Path: at})
 			case errors.Is(err, fs.ErrNotExist) && protocol.IsWorkFile(at+"/"):
 			case err != nil && !errors.Is(err, unix.ENAMETOOLONG): // deeper than a path can name: no image
