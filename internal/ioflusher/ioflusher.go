@@ -5,8 +5,11 @@ package ioflusher
 
 import (
 	"errors"
+	"fmt"
+	"os"
 	"os/exec"
 	"runtime"
+	"sync"
 	"syscall"
 
 	"golang.org/x/sys/unix"
@@ -27,8 +30,23 @@ func IsSet() bool {
 }
 
 // StartWithout starts a program that must not be a flusher, because it may exhaust the memory: the allocations of a
-// flusher never invoke the OOM killer.
+// flusher never invoke the OOM killer. The program also loses this process's protection from the OOM killer.
 func StartWithout(cmd *exec.Cmd) error {
+	if err := startWithoutFlag(cmd); err != nil {
+		return err
+	}
+	var writing sync.WaitGroup
+	writing.Go(func() { // the caller's thread may be confined
+		_ = os.WriteFile(fmt.Sprintf("/proc/%d/oom_score_adj", cmd.Process.Pid), []byte(programScore), 0o600)
+	})
+	writing.Wait()
+	return nil
+}
+
+// programScore makes the OOM killer prefer such a program to guests and services.
+const programScore = "500"
+
+func startWithoutFlag(cmd *exec.Cmd) error {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	if !IsSet() {
