@@ -4,7 +4,6 @@ import (
 	"bufio"
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"os"
 	"os/exec"
@@ -100,8 +99,6 @@ func (p *helperProgram) start(ctx context.Context, stdin io.Reader, stdout io.Wr
 		defer runtime.UnlockOSThread()
 		err := ioflusher.StartWithout(cmd)
 		if err == nil {
-			// It must not inherit lunard's protection from the OOM killer.
-			_ = os.WriteFile(fmt.Sprintf("/proc/%d/oom_score_adj", cmd.Process.Pid), []byte("500"), 0o600)
 			err = cmd.Wait()
 		}
 		if err != nil {

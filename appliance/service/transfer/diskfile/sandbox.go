@@ -10,6 +10,8 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"lunar/internal/ioflusher"
 )
 
 // Landlock access rights for files, and for folders of programs and libraries.
@@ -58,7 +60,11 @@ func runConfined(cmd *exec.Cmd, a pathAccess) error {
 			done <- err
 			return
 		}
-		done <- cmd.Run() // Pdeathsig requires the thread to outlive the program
+		if err := ioflusher.StartWithout(cmd); err != nil {
+			done <- err
+			return
+		}
+		done <- cmd.Wait() // Pdeathsig requires the thread to outlive the program
 	}()
 	return <-done
 }
