@@ -19,6 +19,9 @@ func (r *repairRun) checkFileSystem(ctx context.Context) error {
 			return err
 		}
 	}
+	if err := r.svc.failover.CheckCanCoordinate(ctx, r.v); err != nil { // the offline check needs a new term here
+		return err
+	}
 	if err := r.estimatePause(ctx); err != nil {
 		return err
 	}
