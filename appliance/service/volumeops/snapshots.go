@@ -25,6 +25,9 @@ func (svc *Service) settleSnapshots(ctx context.Context, name string, force bool
 	if err != nil || len(svc.exports.MappedOn(v.ID)) > 0 || svc.holds.CheckNone(ctx, v) != nil { // the eject is refused
 		return err
 	}
+	if node, _ := svc.failover.Locator(v)(); node != "" && svc.failover.Participant(v) == nil {
+		return nil // the eject is refused, because the volume is offline here and online on that node
+	}
 	return svc.convertForEject(ctx, v)
 }
 
