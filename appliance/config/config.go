@@ -134,7 +134,8 @@ type Cluster struct {
 	Address string `toml:"address"`
 	// Database election timeout: default (1s), fast (0.5s, for round trips well under 50ms) or relaxed (5s, for
 	// overcommitted or emulated machines). Cluster-wide; never mix relaxed with fast. Relaxed also lengthens other
-	// database timeouts. Before using it, raise every node's lease to at least 10s, or healthy nodes can be fenced.
+	// timeouts of the database and of mirrors. Before using it, raise every node's lease to at least 10s, or healthy
+	// nodes can be fenced.
 	Profile string `toml:"profile"`
 	// Timeout for an unresponsive node, 1–60 whole seconds. Above about 17s, [resets and PREEMPT AND
 	// ABORT](hosts.md#scsi-behavior) fail temporarily after a node failure.
@@ -166,6 +167,14 @@ const (
 
 // RelaxedFactor is how many times longer the database's timeouts are with ProfileRelaxed than by default.
 const RelaxedFactor = 5
+
+// Slowdown returns the factor by which the profile lengthens the timeouts of the database and of mirrors.
+func (c *Cluster) Slowdown() int {
+	if c.Profile == ProfileRelaxed {
+		return RelaxedFactor
+	}
+	return 1
+}
 
 // The values of cluster.role. A witness keeps a copy of the cluster database and votes; it serves
 // no volume and no target.

@@ -189,7 +189,7 @@ func (d *Daemon) buildCore(p *nodeParts) {
 	p.fenceStore = fencedevices.NewStore(d.db, p.membership)
 	p.mirrors = mirror.NewHost(mirror.HostDeps{
 		Node: d.config.Node.Name, Log: d.log, DB: d.db, Storage: d.config.Storage, Events: p.events,
-		Membership: p.membership, Peers: p.peers, OnTrial: p.machines.OnTrial,
+		Membership: p.membership, Peers: p.peers, OnTrial: p.machines.OnTrial, Slowdown: d.config.Cluster.Slowdown(),
 	})
 	p.attacher = volumes.NewAttacher(volumes.AttacherDeps{
 		Node: d.config.Node.Name, Log: d.log, DB: d.db, Engine: d.engine, Shutdown: d.shutdown,

@@ -42,6 +42,8 @@ var ErrClosed = errors.New("the gates are closed")
 // return machine.Unknown after any error, so that they are called again.
 type Options struct {
 	Array md.Array
+	// Slowdown multiplies the time that copies and callbacks have to answer. 0 means 1.
+	Slowdown int
 	// Dial opens a session with a copy, in the array's term. The context bounds only the opening.
 	Dial func(ctx context.Context, name string) (link.Session, error)
 	// Drop writes the record without a copy, even if that is not current. The same transaction refuses to drop the last
@@ -71,7 +73,20 @@ type Array struct {
 }
 
 // New returns an Array without gates.
-func New(o Options) *Array { return newArray(o, machine.DefaultLimits()) }
+func New(o Options) *Array {
+	limits := machine.DefaultLimits()
+	for _, limit := range []*int{&limits.Timeout, &limits.QueueTimeout, &limits.DiscardTimeout, &limits.Patience} {
+		*limit *= o.slowdown()
+	}
+	return newArray(o, limits)
+}
+
+func (o *Options) slowdown() int { return max(o.Slowdown, 1) }
+
+// beginAttempt applies attemptTimeout to a callback.
+func (a *Array) beginAttempt(ctx context.Context) (context.Context, context.CancelFunc) {
+	return context.WithTimeout(ctx, attemptTimeout*time.Duration(a.options.slowdown()))
+}
 
 func newArray(o Options, limits machine.Limits) *Array {
 	a := &Array{options: o, machine: machine.New(limits), changed: make(chan struct{})}

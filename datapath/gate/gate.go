@@ -203,7 +203,7 @@ func (g *gate) isInUse() (bool, error) {
 
 func (g *gate) startDrop(cause machine.Cause) {
 	g.array.tasks.Go(func() {
-		ctx, cancel := context.WithTimeout(g.ctx, attemptTimeout)
+		ctx, cancel := g.array.beginAttempt(g.ctx)
 		defer cancel()
 		outcome := g.array.options.Drop(ctx, g.name, cause)
 		if outcome == machine.Recorded && !g.isOver() {
@@ -229,7 +229,7 @@ func (g *gate) failLeg() {
 }
 
 func (a *Array) mark() {
-	ctx, cancel := context.WithTimeout(a.ctx, attemptTimeout)
+	ctx, cancel := a.beginAttempt(a.ctx)
 	defer cancel()
 	outcome := a.options.Mark(ctx)
 	a.mu.Lock()
@@ -246,7 +246,7 @@ func (g *gate) reconnect() {
 		g.progress.Wait()
 	}
 	a.mu.Unlock()
-	ctx, cancel := context.WithTimeout(g.ctx, attemptTimeout)
+	ctx, cancel := a.beginAttempt(g.ctx)
 	defer cancel()
 	s, err := a.options.Dial(ctx, g.name)
 	if err != nil {

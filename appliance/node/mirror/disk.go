@@ -57,10 +57,10 @@ func (all *localDisks) forget(id records.CopyID) {
 
 // localDisk has a turn of its own, so that a hung disk can hold up neither the array nor another disk.
 type localDisk struct {
-	id        records.CopyID
-	status    atomic.Pointer[elections.DiskStatus] // of the last search or check; nil until the first has ended
-	busySince atomic.Pointer[time.Time]            // nil unless a search or check is running
-	served    atomic.Pointer[servedDisk]           // nil without a server
+	id     records.CopyID
+	status atomic.Pointer[elections.DiskStatus] // of the last search or check; nil until the first has ended
+	hungAt atomic.Pointer[time.Time]            // when the running search or check counts as hung; nil without one
+	served atomic.Pointer[servedDisk]           // nil without a server
 
 	turn    chan struct{} // full while the disk is in use; guards what follows
 	path    string
@@ -112,7 +112,7 @@ func (d *localDisk) take(ctx context.Context) error {
 
 // describe returns nil until the disk has been searched for.
 func (d *localDisk) describe() *elections.DiskStatus {
-	if since := d.busySince.Load(); since != nil && time.Since(*since) > hungLimit {
+	if limit := d.hungAt.Load(); limit != nil && time.Now().After(*limit) {
 		return &elections.DiskStatus{Failed: true, Problem: "its disk does not answer"}
 	}
 	return d.status.Load()
@@ -196,8 +196,8 @@ func (k *Keeper) tendDisk(ctx context.Context, d *localDisk, m *records.Mirror) 
 
 // checkDisk runs keepDisk, and publishes the outcome. The caller holds the disk's turn.
 func (k *Keeper) checkDisk(ctx context.Context, d *localDisk, m *records.Mirror) {
-	d.busySince.Store(new(time.Now()))
-	defer d.busySince.Store(nil)
+	d.hungAt.Store(new(time.Now().Add(k.host.scaled(hungLimit))))
+	defer d.hungAt.Store(nil)
 	ctx, cancel := context.WithTimeout(ctx, stepLimit)
 	defer cancel()
 	err := k.keepDisk(ctx, d, m)

@@ -79,7 +79,7 @@ func (k *Keeper) newGates(ctx context.Context, record raid.Record) (*gates, erro
 		legs: map[records.CopyID]*leg{}, failures: map[records.CopyID]*copyFailure{},
 	}
 	g.array, err = process.NewArray(ctx, gateproc.ArrayOptions{
-		VolumeID: k.volumeID, Term: termNumber(record.Term),
+		VolumeID: k.volumeID, Term: termNumber(record.Term), Slowdown: k.host.Slowdown,
 		Drop: func(ctx context.Context, name string, cause machine.Cause) machine.Outcome {
 			id, err := copyOfGate(name)
 			if id.Node == k.host.Node {
@@ -112,7 +112,7 @@ func (g *gates) Open(ctx context.Context, c records.MirrorCopy, current bool) (m
 	if err := g.checkReady(ctx, c, current); err != nil {
 		return md.Leg{}, err
 	}
-	limited, cancel := context.WithTimeout(ctx, copyLimit)
+	limited, cancel := context.WithTimeout(ctx, g.keeper.host.scaled(copyLimit))
 	defer cancel()
 	path, err := g.open(limited, c, current)
 	if err != nil && ctx.Err() == nil {
@@ -140,7 +140,7 @@ func (g *gates) checkReady(ctx context.Context, c records.MirrorCopy, current bo
 		case status.Serving && !status.Failed:
 			return nil
 		case !current || !present || node.Stopping || status.Failed || status.Restarting,
-			time.Since(began) > arrivalLimit:
+			time.Since(began) > h.scaled(arrivalLimit):
 			return errNotReady
 		}
 		if err := clock.Sleep(ctx, lease.ViewPoll); err != nil {
@@ -238,7 +238,7 @@ func (g *gates) Superblock(ctx context.Context, id records.CopyID) (md.Superbloc
 	if err != nil {
 		return md.Superblock{}, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, copyLimit)
+	ctx, cancel := context.WithTimeout(ctx, g.keeper.host.scaled(copyLimit))
 	defer cancel()
 	return md.ReadSuperblock(g.array.Disk(ctx, gateName(id)), size)
 }
@@ -318,7 +318,7 @@ func (g *gates) CloseAll(ctx context.Context) error {
 	}
 	g.end(errGatesClosed)
 	g.keeper.ownReads.revoke()
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), (maxMissedPings+1)*pingInterval)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), g.keeper.host.scaled((maxSilentTicks+1)*pingInterval))
 	defer cancel()
 	if err := g.array.Close(ctx); err != nil {
 		g.keeper.host.closeProcess(ctx, g.process)

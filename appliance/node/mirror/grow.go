@@ -128,7 +128,7 @@ func (k *Keeper) isServed(node string) bool {
 }
 
 func (k *Keeper) askDiskSize(ctx context.Context, node string) (int64, error) {
-	ctx, cancel := context.WithTimeout(ctx, copyLimit)
+	ctx, cancel := context.WithTimeout(ctx, k.host.scaled(copyLimit))
 	defer cancel()
 	return diskSizeCall.On(ctx, k.host.Peers, node, k.volumeID)
 }
@@ -178,7 +178,7 @@ func (k *Keeper) moveMetadata(ctx context.Context, m *records.Mirror, term int64
 }
 
 func (k *Keeper) askForMove(ctx context.Context, node string, term int64) (oldSize int64, err error) {
-	ctx, cancel := context.WithTimeout(ctx, copyLimit)
+	ctx, cancel := context.WithTimeout(ctx, k.host.scaled(copyLimit))
 	defer cancel()
 	m, err := k.host.DB.MirrorInTerm(ctx, k.volumeID, term)
 	if err != nil {

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net/http"
 	"sync"
+	"time"
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster"
@@ -26,6 +27,8 @@ type HostDeps struct {
 	Events     *events.Recorder
 	Membership *lease.Manager
 	Peers      *peers.Client
+	// Slowdown multiplies the timeouts for copies, disks and the gate process. None of them protects data.
+	Slowdown int
 	// OnTrial reports whether this machine may still return to its previous release by itself.
 	OnTrial func(context.Context) (bool, error)
 }
@@ -46,6 +49,9 @@ type Host struct {
 func NewHost(d HostDeps) *Host {
 	return &Host{HostDeps: d, keepers: map[string]*Keeper{}, lingering: map[string]*lingeringCopy{}}
 }
+
+// scaled applies the slowdown to a time that was chosen for the default profile.
+func (h *Host) scaled(d time.Duration) time.Duration { return d * time.Duration(h.Slowdown) }
 
 // RegisterPeerRoutes registers the calls of other nodes.
 func (h *Host) RegisterPeerRoutes(mux *http.ServeMux) {

@@ -134,7 +134,7 @@ func (k *Keeper) Close(ctx context.Context) error {
 	if k.hooks.Mounted != nil && k.hooks.Mounted() {
 		return errors.New("the mirror stays attached, because the volume is still mounted")
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeLimit)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), k.host.scaled(closeLimit))
 	defer cancel()
 	if err := k.endTerm(ctx); err != nil {
 		return err

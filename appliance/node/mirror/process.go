@@ -17,11 +17,11 @@ import (
 )
 
 const (
-	// pingInterval is how often the gate process gets the node's credentials, and how long it has to confirm them.
+	// pingInterval is how often the gate process gets the node's credentials, which it has to confirm.
 	pingInterval = time.Second
-	// maxMissedPings is the silence after which the gate process is killed. Pings are counted, because a clock would
-	// also blame the process for a stall of lunard.
-	maxMissedPings = 8
+	// maxSilentTicks is the number of those intervals without an answer after which the gate process is killed. They are
+	// counted, because a clock would also blame the process for a stall of lunard.
+	maxSilentTicks = 8
 	// exitLimit bounds the wait for a killed gate process, which a hung disk can keep from exiting.
 	exitLimit = 2 * time.Second
 )
@@ -54,25 +54,39 @@ func (h *Host) gateProcess(ctx context.Context) (*gateproc.Process, error) {
 
 // supervise keeps a process's credentials current until the process is lost, and kills one that does not answer.
 func (h *Host) supervise(ctx context.Context, p *gateproc.Process) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
 	defer h.closeProcess(ctx, p)
-	tick := time.NewTicker(pingInterval)
+	tick := time.NewTicker(h.scaled(pingInterval))
 	defer tick.Stop()
-	for missed := 0; missed < maxMissedPings; {
+	if !answersPings(p.Done(), tick.C, func() { _ = h.serve(ctx, p) }) {
+		h.Log.Error("killing the gate process, because it does not answer")
+	}
+}
+
+// answersPings starts a ping at each tick at which the last one has returned. It returns true once done is closed, and
+// false if one ping lasts for maxSilentTicks.
+func answersPings(done <-chan struct{}, ticks <-chan time.Time, ping func()) bool {
+	idle := make(chan struct{}, 1)
+	idle <- struct{}{}
+	for silent := 0; silent < maxSilentTicks; {
 		select {
-		case <-p.Done():
-			return
-		case <-tick.C:
+		case <-done:
+			return true
+		case <-ticks:
 		}
-		limited, cancel := context.WithTimeout(ctx, pingInterval)
-		err := h.serve(limited, p)
-		cancel()
-		if errors.Is(err, context.DeadlineExceeded) {
-			missed++
-		} else {
-			missed = 0
+		select {
+		case <-idle:
+			silent = 0
+			go func() {
+				ping()
+				idle <- struct{}{}
+			}()
+		default:
+			silent++
 		}
 	}
-	h.Log.Error("killing the gate process, because it does not answer")
+	return false
 }
 
 func (h *Host) closeProcess(ctx context.Context, p *gateproc.Process) {

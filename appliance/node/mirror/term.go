@@ -130,7 +130,7 @@ func (k *Keeper) endTerm(ctx context.Context) error {
 	if g == nil {
 		return nil
 	}
-	orderly, cancel := context.WithTimeout(ctx, orderlyStopLimit)
+	orderly, cancel := context.WithTimeout(ctx, k.host.scaled(orderlyStopLimit))
 	defer cancel()
 	defer g.abandonWhenOver(orderly)() // this also releases a step that waits for md
 	if err := k.takeTurn(ctx); err != nil {

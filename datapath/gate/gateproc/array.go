@@ -14,10 +14,12 @@ import (
 	"lunar/datapath/md"
 )
 
-// ArrayOptions describe the gates of one term. Drop and Mark are those of gate.Options, and run in this process.
+// ArrayOptions describe the gates of one term. The last three are those of gate.Options, and the callbacks run in this
+// process.
 type ArrayOptions struct {
 	VolumeID string
 	Term     uint64 // for link.Hello
+	Slowdown int
 	Drop     func(ctx context.Context, name string, cause machine.Cause) machine.Outcome
 	Mark     func(ctx context.Context) machine.Outcome
 }
@@ -58,7 +60,8 @@ func (p *Process) NewArray(ctx context.Context, o ArrayOptions) (*Array, error) 
 	}
 	a := &Array{process: p, id: p.lastID.Add(1), options: o, turn: make(semaphore, 1)}
 	_, err := a.call(ctx, nil, request{
-		Op: opNewArray, Hello: link.Hello{Volume: o.VolumeID, Term: o.Term}, undo: &request{Op: opCloseArray, ID: a.id},
+		Op: opNewArray, Hello: link.Hello{Volume: o.VolumeID, Term: o.Term}, Slowdown: o.Slowdown,
+		undo: &request{Op: opCloseArray, ID: a.id},
 	})
 	if err != nil {
 		return nil, err

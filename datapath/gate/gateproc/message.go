@@ -57,6 +57,8 @@ type request struct {
 	Cause   machine.Cause `json:",omitzero"`
 	Seen    []gate.Status `json:",omitzero"`
 
+	Slowdown int `json:",omitzero"`
+
 	socket *os.File // travels as a descriptor
 	undo   *request // is sent if the request succeeds after its caller has given up
 }

@@ -24,11 +24,12 @@ type servedArray struct {
 	targets map[string]Target // of the open gates, for the replacement of a session
 }
 
-func newServedArray(s *server, id uint64, hello link.Hello) *servedArray {
+func newServedArray(s *server, id uint64, hello link.Hello, slowdown int) *servedArray {
 	g := &servedArray{server: s, hello: hello, targets: map[string]Target{}}
 	g.Array = gate.New(gate.Options{
-		Array: md.ArrayOf(hello.Volume),
-		Dial:  g.dial,
+		Array:    md.ArrayOf(hello.Volume),
+		Slowdown: slowdown,
+		Dial:     g.dial,
 		Drop: func(ctx context.Context, name string, cause machine.Cause) machine.Outcome {
 			return g.record(ctx, request{Op: opRecordDrop, ID: id, Gate: name, Cause: cause})
 		},

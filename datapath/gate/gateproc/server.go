@@ -89,7 +89,7 @@ func (s *server) newArray(r request) error {
 	if len(s.arrays) >= maxArrays {
 		return fmt.Errorf("the gate process already has %d arrays", maxArrays)
 	}
-	s.arrays[r.ID] = newServedArray(s, r.ID, r.Hello)
+	s.arrays[r.ID] = newServedArray(s, r.ID, r.Hello, r.Slowdown)
 	return nil
 }
 
