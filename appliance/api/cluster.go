@@ -24,6 +24,14 @@ type Cluster struct {
 	Nodes   []Node   `json:"nodes"`            // sorted by name
 	Advice  []string `json:"advice,omitempty"` // what to do, in sentences
 	Notes   []string `json:"notes,omitempty"`  // only from an init or join: the volumes that cannot be shared yet
+
+	AdviceIDs []string `json:"adviceIds,omitempty"` // a stable ID for each advice, whose problem has the key cluster/ID
+}
+
+// Advise appends an advice with its ID.
+func (c *Cluster) Advise(id, text string) {
+	c.AdviceIDs = append(c.AdviceIDs, id)
+	c.Advice = append(c.Advice, text)
 }
 
 // Join takes a node into a cluster.
@@ -178,7 +186,7 @@ type NodeDetail struct {
 // NotSpare returns the refusal to stop a node that has such NodeDetail.Outages.
 func NotSpare(node string, outages []string) *Error {
 	return Errorf(Refused, "node %s cannot be stopped without an outage: %s", node, strings.Join(outages, "; ")).
-		WithHint("restore the redundancy first, or use --force to accept an outage")
+		WithForceHint("restore the redundancy first, or use --force to accept an outage")
 }
 
 // Drained is the result of draining a node.

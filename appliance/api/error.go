@@ -62,6 +62,9 @@ type Error struct {
 	Code    Code   `json:"code"`
 	Message string `json:"message"`        // what failed and why
 	Hint    string `json:"hint,omitempty"` // what to do
+
+	Reason  ErrorReason `json:"reason,omitempty"`  // set if a caller may act on this particular error
+	Subject string      `json:"subject,omitempty"` // the object that the reason is about, if it has one
 }
 
 // Error returns the message, followed by the hint.
@@ -75,6 +78,13 @@ func (e *Error) Error() string {
 // Errorf makes an Error without a hint.
 func Errorf(code Code, format string, args ...any) *Error {
 	return &Error{Code: code, Message: fmt.Sprintf(format, args...)}
+}
+
+// Reworded returns a copy of e with another message.
+func (e *Error) Reworded(format string, args ...any) *Error {
+	out := *e
+	out.Message = fmt.Sprintf(format, args...)
+	return &out
 }
 
 // WithHint sets the advice for the user and returns e.

@@ -21,10 +21,24 @@ type Event struct {
 	By     string    `json:"by,omitempty"`  // the user who caused it, if any
 	Seq    int64     `json:"seq,omitempty"` // rises with each event, alike on all nodes
 
+	Severity Severity `json:"severity,omitempty"` // absent only from a node of release 0.8
+	Schedule string   `json:"schedule,omitempty"` // the schedule that an event of a kind schedule.* is about
+	Unlisted string   `json:"unlisted,omitempty"` // the initiator of a refused login, if Target only has to allow it
+
 	VolumeID string `json:"-"` // of Volume at the time, if known; set only inside a node
 
 	StateReason // set only if Reason names a cause
 }
+
+// Severity says how grave an event is.
+type Severity string
+
+// The severities.
+const (
+	SeverityInfo    Severity = "info"
+	SeverityWarning Severity = "warning"
+	SeverityError   Severity = "error"
+)
 
 // Log calls fn with each event, oldest first. A volume name selects that volume's events. With
 // follow, Log waits for new events until ctx ends.

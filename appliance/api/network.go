@@ -188,6 +188,8 @@ type Check struct {
 	Name    string  `json:"check"`
 	Found   string  `json:"found"`            // in words
 	Advice  string  `json:"advice,omitempty"` // what to do, unless it passed
+
+	NotApplicable bool `json:"notApplicable,omitempty"` // it passed because it had nothing to look at
 }
 
 // Validation is the result of `cluster validate`.

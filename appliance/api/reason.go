@@ -30,7 +30,7 @@ type Cause struct {
 	Name   CauseName
 }
 
-// causes explains each CauseName. The keys of alerts are derived from What; see problemkind.IDOfText.
+// causes explains each CauseName.
 var causes = []Cause{
 	{"an administrator requested it", "`lunarctl volume redirect VOLUME off` ends the redirection", CauseUserRequest},
 	{"this node has no path to the LUN",

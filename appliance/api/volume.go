@@ -104,6 +104,8 @@ type VolumeNode struct {
 	Reason     string `json:"reason,omitempty"`
 	DeviceSize int64  `json:"deviceSize,omitempty"` // bytes of the LUN that this node sees
 
+	TakenOffline bool `json:"takenOffline,omitempty"` // by an administrator, on this node
+
 	Paths DiskPaths `json:"paths,omitzero"` // absent if unknown
 
 	Defragment *DefragmentStatus `json:"defragment,omitempty"` // only of the coordinator

@@ -2,7 +2,8 @@ package describe
 
 const introduction = "Every node serves this API on its unix socket and, with `[api] address`, over " +
 	"HTTPS. Later releases add calls, fields and values, and remove none.\n\nErrors: each status of " +
-	"400 or above has a JSON body with a `code`, a `message` and often a `hint`.\n\nJobs: with `Prefer: " +
+	"400 or above has a JSON body with a `code`, a `message` and often a `hint`. " +
+	"Programs rely on the `code` and the `reason`, because the texts may change.\n\nJobs: with `Prefer: " +
 	"respond-async` a change returns 202 immediately. On any node, GET `/v1/jobs/{id}` shows its " +
 	"progress and outcome, and DELETE cancels it.\n\nRetries: a change with an `Idempotency-Key` is made " +
 	"at most once. A retry on any node returns the first response, or the code `unknown` if the node that " +
