@@ -3,6 +3,7 @@ package members
 import (
 	"context"
 	"fmt"
+	"hash/crc32"
 	"sync"
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -21,8 +22,19 @@ type Status struct {
 	Voters     int // of the database
 	LiveVoters int // voters that answer this node
 	Leader     string
-	Full       bool     // the database refuses to grow
-	Advice     []string // what a user should do, in sentences
+	Full       bool // the database refuses to grow
+	Advice     []Advice
+}
+
+// Advice says what a user should do. The ID is part of an alert's key, and never changes.
+type Advice struct{ ID, Text string }
+
+// badDiskID returns the ID of the advice about a node's state disk. The sentence is only the input of the checksum that
+// released keys contain.
+func badDiskID(node string) string {
+	seed := "The disk of the state directory of node " + node +
+		" is nearly full or fails: free some space there, or replace it."
+	return fmt.Sprintf("%08x", crc32.ChecksumIEEE([]byte(seed)))
 }
 
 // RaftRole is a member's role in the database.
@@ -120,15 +132,16 @@ func (st *Status) summarize(external bool) {
 		witnesses += asInt(m.Witness())
 		nodes += asInt(!m.Witness())
 		if m.badDisk && (m.Name != st.Node || !st.Full) {
-			st.Advice = append(st.Advice, "The disk of the state directory of node "+m.Name+
-				" is nearly full or fails: free some space there, or replace it.")
+			st.Advice = append(st.Advice, Advice{badDiskID(m.Name), "The disk of the state directory of node " +
+				m.Name + " is nearly full or fails: free some space there, or replace it."})
 		}
 	}
 	if !external && nodes == 2 && witnesses == 0 {
-		st.Advice = append(st.Advice, "A two-node cluster may lose quorum when one node fails: add a witness on "+
-			"any third machine, or a third node.")
+		st.Advice = append(st.Advice, Advice{"540ad2d0", "A two-node cluster may lose quorum when one node fails: " +
+			"add a witness on any third machine, or a third node."})
 	}
 	if st.Full {
-		st.Advice = append(st.Advice, "The disk of the state directory is nearly full: free some space there.")
+		st.Advice = append(st.Advice,
+			Advice{"e31968b7", "The disk of the state directory is nearly full: free some space there."})
 	}
 }

@@ -90,6 +90,13 @@ func NewService(d Deps) *Service {
 	}
 }
 
+// The IDs of advice. They are part of the keys of alerts, and never change.
+const (
+	quorumAtRiskID = "08218a12"
+	noQuorumID     = "ed6b2fc0"
+	evictedID      = "d0853fd0"
+)
+
 // Cluster serves GET /v1/cluster. If the database is unavailable, it returns what is known locally.
 func (svc *Service) Cluster(ctx context.Context) (api.Cluster, error) {
 	st, err := svc.db.Status(ctx)
@@ -98,18 +105,23 @@ func (svc *Service) Cluster(ctx context.Context) (api.Cluster, error) {
 	}
 	out := api.Cluster{
 		ID: st.ID, Node: st.Node, Address: st.Address, Leader: st.Leader, Voters: st.Voters, Living: st.LiveVoters,
-		Full: st.Full, Advice: st.Advice, Nodes: svc.DescribeNodes(&st, svc.membership.LastView(ctx)),
+		Full: st.Full, Nodes: svc.DescribeNodes(&st, svc.membership.LastView(ctx)),
 	}
-	out.Advice = append(out.Advice, quorumAdvice(&out)...)
+	for _, advice := range st.Advice {
+		out.Advise(advice.ID, advice.Text)
+	}
+	for _, text := range quorumAdvice(&out) {
+		out.Advise(quorumAtRiskID, text)
+	}
 	if err != nil {
 		out.Reason = err.Error()
-		out.Advice = append(out.Advice, "Start the other nodes: the database needs a majority of its voters for "+
+		out.Advise(noQuorumID, "Start the other nodes: the database needs a majority of its voters for "+
 			"quorum. If they are permanently lost, `lunarctl cluster restore` rebuilds the cluster from a "+
 			"saved file.")
 	}
 	if svc.evicted() {
 		out.Reason = "this node was evicted from the cluster"
-		out.Advice = []string{lease.EvictedAdvice}
+		out.Advice, out.AdviceIDs = []string{lease.EvictedAdvice}, []string{evictedID}
 	}
 	return out, nil
 }
@@ -236,7 +248,7 @@ func (svc *Service) checkCanLeave(ctx context.Context) error {
 	}
 	if len(members) < 2 {
 		return api.Errorf(api.Busy, "this is the last node: leaving deletes the cluster and its database").
-			WithHint("save the database with `lunarctl cluster save FILE`, then use --force")
+			WithForceHint("save the database with `lunarctl cluster save FILE`, then use --force")
 	}
 	if err := svc.checkNoLastCopy(ctx, svc.name); err != nil {
 		return err

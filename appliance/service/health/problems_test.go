@@ -22,7 +22,9 @@ func everyProblem() []api.Problem {
 	a.targets(nil, failed)
 	a.sessions(api.Sessions{}, failed)
 
-	a.cluster(api.Cluster{Reason: "no leader", Advice: []string{"100% of the voters are needed"}}, nil)
+	a.cluster(api.Cluster{
+		Reason: "no leader", Advice: []string{"100% of the voters are needed"}, AdviceIDs: []string{"e6b6c2e1"},
+	}, nil)
 	a.nodes([]api.Node{
 		{Name: "n2", State: api.NodeDown}, {Name: "n3", State: api.NodeDrained}, {Name: "n4", State: api.NodeLeaving},
 	}, nil)

@@ -34,12 +34,7 @@ func (a *statusBuilder) nodeSources(sources []NodeSource) {
 // restart would end its alerts and raise them again.
 func (a *statusBuilder) keepProblemsOfAbsentNodes() {
 	for _, node := range a.down {
-		for _, kind := range []*problemkind.Kind{
-			problemkind.SANPortal, problemkind.FenceDeviceFailing, problemkind.EndlessQueue,
-			problemkind.SANPaths, problemkind.CertificateExpiring, problemkind.ListenerDown, problemkind.FenceAgentMissing,
-		} {
-			a.unknown = append(a.unknown, kind.Key(named(node))) // without an ID, the key is a prefix
-		}
+		a.unknown = append(a.unknown, problemkind.NodeKeyPrefixes(node)...)
 	}
 }
 

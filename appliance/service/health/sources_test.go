@@ -25,10 +25,31 @@ func TestProblemsOfAnAbsentNodeAreUnknown(t *testing.T) {
 	a.keepProblemsOfAbsentNodes()
 	for key, want := range map[string]bool{
 		"node/n2/san-paths": true, "node/n2/certificate/api.cert_file": true,
+		"node/n2/network-change": true, "node/n2/network-settings": true, "node/n2/network": false,
 		"node/n2/drained": false, "node/n22/san-paths": false,
 	} {
 		if got := slices.ContainsFunc(a.unknown, func(prefix string) bool { return strings.HasPrefix(key, prefix) }); got != want {
 			t.Errorf("%s is unknown: %v", key, got)
 		}
+	}
+}
+
+// Receivers of alerts and nodes of other releases know these keys, whatever the texts are.
+func TestKeysDoNotDependOnTheWording(t *testing.T) {
+	for name, id := range map[api.CauseName]string{
+		api.CauseUserRequest: "9e96ebe2", api.CauseFenced: "7ae446de", api.CauseBackup: "7dd7f8e1", "Later": "Later",
+	} {
+		var a statusBuilder
+		reason := api.StateReason{Causes: []api.Cause{{Name: name, What: "other words"}}}
+		a.explain(problemkind.VolumeAlarm, "V", "volume V", api.Redirected, reason)
+		if got := a.Problems[0].Key; got != "volume/V/access/"+id {
+			t.Errorf("%s has the key %s", name, got)
+		}
+	}
+	var a statusBuilder
+	var c api.Cluster
+	c.Advise("08218a12", "other words")
+	if a.cluster(c, nil); a.Problems[0].Key != "cluster/08218a12" {
+		t.Errorf("%+v", a.Problems)
 	}
 }

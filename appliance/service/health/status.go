@@ -1,6 +1,7 @@
 package health
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -167,8 +168,8 @@ func (a *statusBuilder) cluster(c api.Cluster, err error) {
 	if c.Reason != "" {
 		a.addf(problemkind.ClusterDatabase, noSubject, "%s", c.Reason)
 	}
-	for _, advice := range c.Advice {
-		a.addf(problemkind.ClusterAdvice, problemkind.Subject{ID: problemkind.IDOfText(advice)}, "%s", advice)
+	for i, advice := range c.Advice {
+		a.addf(problemkind.ClusterAdvice, problemkind.Subject{ID: c.AdviceIDs[i]}, "%s", advice)
 	}
 }
 
@@ -261,6 +262,20 @@ func (a *statusBuilder) volumeAccess(v *api.Volume) {
 	a.explain(kind, v.Name, "volume "+v.Name, v.State, v.StateReason)
 }
 
+// releasedCauseIDs has the IDs that released keys contain. The ID of any other cause is its name.
+var releasedCauseIDs = map[api.CauseName]string{
+	api.CauseUserRequest:        "9e96ebe2",
+	api.CauseNoDiskConnectivity: "130c0f76",
+	api.CauseBackup:             "7dd7f8e1",
+	api.CauseMaintenance:        "bb8db299",
+	api.CauseInitialisingLayout: "08b0b621",
+	api.CauseFenced:             "7ae446de",
+	api.CauseLeaseLost:          "5367c457",
+	api.CauseSharedKernel:       "d928f3f3",
+	api.CauseArrayPause:         "2b3bb8ba",
+	api.CauseMirrorUnserved:     "0d1453d6",
+}
+
 // explain adds a problem for each cause in a volume's reason, and one of that kind for its alarms.
 // Their texts begin with lead.
 func (a *statusBuilder) explain(kind *problemkind.Kind, volume, lead string, state api.State, reason api.StateReason) {
@@ -282,7 +297,7 @@ func (a *statusBuilder) explain(kind *problemkind.Kind, volume, lead string, sta
 		if c.Name == api.CauseMirror || c.Name == api.CauseMirrorUnserved && (len(reason.Causes) > 1 || alarms != "") {
 			continue // every node but a mirror's coordinator has the first, and the second follows from the rest
 		}
-		subject := problemkind.Subject{Name: volume, ID: problemkind.IDOfText(c.What)}
+		subject := problemkind.Subject{Name: volume, ID: cmp.Or(releasedCauseIDs[c.Name], string(c.Name))}
 		p := causeKind.Newf(subject, "%s: %s", lead, c.What)
 		p.Advice = strings.ReplaceAll(c.Advice, "VOLUME", volume)
 		a.Problems = append(a.Problems, p)

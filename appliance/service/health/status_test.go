@@ -10,7 +10,7 @@ import (
 // TestAssessment checks that each problem is reported once, with advice, the worst first.
 func TestAssessment(t *testing.T) {
 	var a statusBuilder
-	a.cluster(api.Cluster{Advice: []string{"Not one more voter may fail."}}, nil)
+	a.cluster(api.Cluster{Advice: []string{"Not one more voter may fail."}, AdviceIDs: []string{"08218a12"}}, nil)
 	a.nodes([]api.Node{{Name: "n1", State: api.NodeUp}, {Name: "n2", State: api.NodeDown}, {Name: "n3", State: api.NodeDrained}}, nil)
 	a.volumes([]api.Volume{
 		{Name: "A", State: api.Direct, StateReason: parsed("the LUN shrank"), Size: 100 << 30, Free: 50 << 30},

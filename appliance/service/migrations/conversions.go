@@ -72,11 +72,26 @@ func completeEjection(ctx context.Context, kv *store.KV, r record) error {
 	return nil
 }
 
+// storedKind returns the kind of a problem that 0.6 has stored. The problems of a schedule differ only in their
+// advice, whose wording in that release is repeated here.
+func storedKind(key string, health api.Health, advice string) string {
+	switch {
+	case !strings.HasPrefix(key, "schedule/"):
+	case strings.Contains(advice, "; to cancel the run: "):
+		return "schedule-overrun"
+	case strings.HasPrefix(advice, "run it less often: "):
+		return "schedule-slow"
+	case strings.HasPrefix(advice, "look for an outage, "):
+		return "schedule-missed"
+	}
+	return problemkind.NameByKey(key, health)
+}
+
 // completedProblem returns a stored problem with the kind, page and impact that it may lack.
 func completedProblem(o store.Object) api.Problem {
 	key, health, advice := text(o, "key"), api.Health(text(o, "health")), text(o, "advice")
 	return problemkind.Complete(api.Problem{
-		Kind: cmp.Or(text(o, "kind"), problemkind.Recognize(key, health, advice)), Key: key, Health: health,
+		Kind: cmp.Or(text(o, "kind"), storedKind(key, health, advice)), Key: key, Health: health,
 		Advice: advice, Page: api.ConsolePage(text(o, "page")), Impact: text(o, "impact"),
 	})
 }

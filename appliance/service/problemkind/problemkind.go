@@ -1,9 +1,8 @@
 // Package problemkind has the table of all kinds of problems, and makes each api.Problem from a row.
 //
-// A new kind needs a row in table.go. Its name and its key are promises: receivers of alerts filter by them, and nodes
-// of different releases must agree on the key. `make reference` copies the row and the comment above the row to
-// docs/reference/problems.md, to which the comment's links are relative. The console follows the first link.
-// A warning or critical kind also needs an entry in impact.go.
+// A new kind needs a row in table_*.go. Its name and its key are promises: receivers of alerts filter by them, and
+// nodes of different releases must agree on the key. `make reference` copies the row and the comment above the row
+// to docs/reference/problems.md, to which the comment's links are relative. The console follows the first link.
 package problemkind
 
 import (
@@ -22,7 +21,9 @@ type Kind struct {
 	key    string
 	health api.Health
 	page   api.ConsolePage
+	scope  scope
 	about  string
+	impact string
 	advice string
 }
 
@@ -30,7 +31,7 @@ type Kind struct {
 type Subject struct {
 	Name   string // {name}: a node, volume, network, schedule, replica or channel
 	Target string // {target}
-	ID     string // {id}: a volume's ID, or the IDOfText of what has no name
+	ID     string // {id}: a volume's ID, or a constant for what has no name
 }
 
 func (s Subject) expand(template string) string {
@@ -49,7 +50,7 @@ func (k *Kind) KeyPrefix() string {
 // Newf returns the subject's problem with a formatted text.
 func (k *Kind) Newf(s Subject, format string, args ...any) api.Problem {
 	return api.Problem{
-		Kind: k.name, Key: k.Key(s), Health: k.health, Page: k.page, Impact: impacts[k],
+		Kind: k.name, Key: k.Key(s), Health: k.health, Page: k.page, Impact: k.impact,
 		About: s.expand(k.about), Text: fmt.Sprintf(format, args...), Advice: s.expand(k.advice),
 	}
 }
@@ -59,7 +60,7 @@ func (k *Kind) Newf(s Subject, format string, args ...any) api.Problem {
 func Complete(p api.Problem) api.Problem {
 	if k := kindOf(p); k != nil {
 		p.Page = cmp.Or(p.Page, k.page)
-		p.Impact = cmp.Or(p.Impact, impacts[k])
+		p.Impact = cmp.Or(p.Impact, k.impact)
 	}
 	p.Page = cmp.Or(p.Page, api.PageCluster)
 	return p
@@ -77,22 +78,26 @@ func kindOf(p api.Problem) *Kind {
 	return table[i]
 }
 
-// Recognize returns the kind of a problem that was stored without one, or "". It is for package migrations. Among the
-// rows that share a key it prefers that with the same advice, and then that with the same health.
-func Recognize(key string, health api.Health, advice string) string {
+// NameByKey returns the kind of a problem that was stored without one, or "". Among the rows that share a key it
+// prefers the first with that health.
+func NameByKey(key string, health api.Health) string {
 	var found Kind
-	advised := false
 	for _, k := range table {
-		s, ok := k.subjectOf(key)
-		switch {
-		case !ok:
-		case advice != "" && s.expand(k.advice) == advice && (!advised || k.health == health):
-			found, advised = *k, true
-		case found.name == "", !advised && found.health != health && k.health == health:
+		if _, ok := k.subjectOf(key); ok && (found.name == "" || found.health != health && k.health == health) {
 			found = *k
 		}
 	}
 	return found.name
+}
+
+// NodeKeyPrefixes returns what the keys of the problems begin with that only this node can see.
+func NodeKeyPrefixes(node string) (prefixes []string) {
+	for _, k := range table {
+		if k.scope == nodeScope {
+			prefixes = append(prefixes, k.Key(Subject{Name: node})) // without an ID, the key is a prefix
+		}
+	}
+	return prefixes
 }
 
 // subjectOf reverses Key. A key has at most one placeholder, or ends with "/{id}" after one.

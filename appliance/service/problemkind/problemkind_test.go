@@ -70,32 +70,16 @@ func TestOnlyTheTableMakesProblems(t *testing.T) {
 	}
 }
 
-// Released nodes store or pass on these problems, without a kind and a page.
-func TestReleasedProblemsAreCompleted(t *testing.T) {
-	const lessOften = "run it less often: lunarctl schedule set N --when TIMES"
-	for _, c := range []struct {
-		kind               *Kind
-		key, about, advice string
-	}{
-		{ScheduleFailed, "schedule/N", "schedule N", "remove the cause, then: lunarctl schedule run N"},
-		{ScheduleOverrun, "schedule/N", "schedule N", lessOften + "; to cancel the run: lunarctl schedule pause N"},
-		{ScheduleSlow, "schedule/N", "schedule N", lessOften},
-		{ScheduleMissed, "schedule/N", "schedule N", "look for an outage, a wrong clock or a long run: lunarctl log; " +
-			"to end this alert now: lunarctl schedule run N"},
-		{AutoGrowFailed, "auto-grow/01ab", "N", "`lunarctl volume grow N` tries again at once"},
-		{TargetClosed, "targets/login", "iqn.a", "`lunarctl target show iqn.a` shows its settings"},
-		{LUNUnavailable, "volume/N/luns", "iqn.a", "`lunarctl log --volume N` tells what happened"},
-		{VolumeCause, "volume/N/access/01ab", "N", ""},
-		{VolumeUnavailableCause, "volume/N/access/01ab", "N", ""},
-		{TargetsUnknown, "error/targets", "targets", ""},
-	} {
-		released := api.Problem{Key: c.key, Health: c.kind.health, About: c.about, Text: "x", Advice: c.advice}
-		want := c.kind.Newf(Subject{Name: "N", Target: "iqn.a", ID: "01ab"}, "x")
-		want.Advice = c.advice // the released wording stays
-		released.Kind = Recognize(released.Key, released.Health, released.Advice)
-		if got := Complete(released); got != want {
-			t.Errorf("%+v, want %+v", got, want)
+func TestNodeScopeHasTheNodeInItsKey(t *testing.T) {
+	scopes := map[string]scope{}
+	for _, k := range table {
+		if k.scope == nodeScope && !strings.HasPrefix(k.key, "node/{name}/") {
+			t.Errorf("%s has the scope of a node, and the key %s", k.name, k.key)
 		}
+		if other, shared := scopes[k.key]; shared && other != k.scope {
+			t.Errorf("the kinds with the key %s differ in their scope", k.key)
+		}
+		scopes[k.key] = k.scope
 	}
 }
 

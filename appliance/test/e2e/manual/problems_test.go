@@ -8,7 +8,7 @@ import (
 
 // problemParts lists the kinds of problems and the internal limits, each with the comment above its declaration.
 func problemParts(t *testing.T) map[string]string {
-	code, api := readSource(t, "appliance/service/problemkind/table.go"), readSource(t, "appliance/api/*.go")
+	code, api := readSource(t, "appliance/service/problemkind/table*.go"), readSource(t, "appliance/api/*.go")
 	// apiText evaluates a constant of package api, or the table's alias for such a constant.
 	apiText := func(e ast.Expr) string {
 		if alias, ok := e.(*ast.Ident); ok {
@@ -20,11 +20,11 @@ func problemParts(t *testing.T) map[string]string {
 		}
 		return api.text(selector.Sel)
 	}
-	kinds := []string{tableHead("Kind", "Key", "Health", "Page", "Meaning")}
+	kinds := []string{tableHead("Kind", "Key", "Health", "Page", "Scope", "Meaning")}
 	for _, call := range nodes[*ast.CallExpr](code) {
 		if args := call.Args; isName(call.Fun, "define") {
 			kinds = append(kinds, tableRow("`"+code.text(args[0])+"`", "`"+code.text(args[1])+"`",
-				apiText(args[2]), apiText(args[3]), code.description(t, call)))
+				apiText(args[2]), apiText(args[3]), code.text(args[4]), code.description(t, call)))
 		}
 	}
 
