@@ -40,8 +40,28 @@ var (
 	ErrUnclean     = filesystem.ErrUnclean
 )
 
-// Sentinels returns the errors that keep their identity when sent between nodes.
-func Sentinels() []error {
-	return []error{ErrNoSpace, ErrExists, ErrNotFound, ErrInUse, ErrPath, ErrSize, ErrHoldsData, ErrStaleEpoch, ErrRecall,
-		ErrClosed, ErrUnsupported, ErrShrunk, ErrNoVolume, ErrForeign, ErrDamaged, ErrTooManyRanges, ErrUnverified}
+// Sentinels returns the errors that keep their identity when sent between nodes, by their names on the wire. A name
+// never changes with its error's text: most are the texts by which release 0.8 knows these errors.
+func Sentinels() map[string]error {
+	return map[string]error{
+		"the volume is full":                         ErrNoSpace,
+		"exists already":                             ErrExists,
+		"does not exist":                             ErrNotFound,
+		"is in use":                                  ErrInUse,
+		"bad image path":                             ErrPath,
+		"bad size":                                   ErrSize,
+		"holds data that would be lost":              ErrHoldsData,
+		"a layout could not be recalled":             ErrRecall,
+		"the volume is closed":                       ErrClosed,
+		"not supported":                              ErrUnsupported,
+		"the device is smaller than its file system": ErrShrunk,
+		"no file system that can be a volume":        ErrNoVolume,
+		"belongs to another cluster":                 ErrForeign,
+		"is damaged":                                 ErrDamaged,
+		"is unverified":                              ErrUnverified,
+
+		"the image has too many separate ranges of data or changes": ErrTooManyRanges,
+
+		"not of this coordinator's term: older than the current epoch or generation: stale file handle": ErrStaleEpoch,
+	}
 }

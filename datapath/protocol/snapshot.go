@@ -156,11 +156,18 @@ func OnlyUnfinished(all []Snapshot) []Snapshot {
 	return slices.DeleteFunc(all, func(s Snapshot) bool { return !s.Unfinished })
 }
 
-// NoReserveFor is the part of a snapshot's error that names the thick image for which space is lacking. Callers on
-// other nodes recognize the image by it.
-func NoReserveFor(path string) string {
-	return "for a snapshot of the thick image " + path + ", which needs space to be overwritten once"
+// NoReserveError refuses a snapshot, because a thick image would lack the space to be overwritten once. It keeps its
+// type and its path when it is sent to another node.
+type NoReserveError struct {
+	Path string // of the image
+	Err  error
 }
+
+// Error implements error.
+func (e *NoReserveError) Error() string { return e.Err.Error() }
+
+// Unwrap returns Err.
+func (e *NoReserveError) Unwrap() error { return e.Err }
 
 // Attributes that say how an image is provisioned. An image with neither counts as thick if it is wholly allocated.
 const (

@@ -137,6 +137,15 @@ func FuzzToNode(f *testing.F) {
 	})
 }
 
+func TestErrorsKeepTheirIdentityWhenReworded(t *testing.T) {
+	sent, known := errors.New("some words"), errors.New("other words")
+	failure := newErrorCodec(map[string]error{"full": sent}).encode(&protocol.NoReserveError{Path: "a:b", Err: sent})
+	err := newErrorCodec(map[string]error{"full": known}).decode(failure)
+	if thick, ok := errors.AsType[*protocol.NoReserveError](err); !ok || thick.Path != "a:b" || !errors.Is(err, known) {
+		t.Errorf("%#v", err)
+	}
+}
+
 // FuzzFailure decodes arbitrary Failure messages.
 func FuzzFailure(f *testing.F) {
 	b, err := proto.Marshal(newErrorCodec(nil).encode(protocol.ErrStale))

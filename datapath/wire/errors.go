@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"syscall"
@@ -24,7 +25,7 @@ type namedError struct {
 	err  error
 }
 
-func newErrorCodec(more []error) errorCodec {
+func newErrorCodec(more map[string]error) errorCodec {
 	t := errorCodec{
 		{"stale", protocol.ErrStale},
 		{"unreachable", protocol.ErrUnreachable},
@@ -35,11 +36,14 @@ func newErrorCodec(more []error) errorCodec {
 		{"draining", protocol.ErrDraining},
 		{"deadline", context.DeadlineExceeded},
 	}
-	for _, err := range more {
-		t = append(t, namedError{err.Error(), err})
+	for _, name := range slices.Sorted(maps.Keys(more)) {
+		t = append(t, namedError{name, more[name]})
 	}
 	return t
 }
+
+// noReservePrefix and a path make the name of a protocol.NoReserveError.
+const noReservePrefix = "no-reserve:"
 
 // Bounds of a Failure. Longer text is truncated and further causes are dropped.
 const (
@@ -57,6 +61,9 @@ func (t errorCodec) encode(err error) *wirepb.Failure {
 		if errors.Is(err, s.err) {
 			f.Sentinels = append(f.Sentinels, s.name)
 		}
+	}
+	if thick, ok := errors.AsType[*protocol.NoReserveError](err); ok {
+		f.Sentinels = append(f.Sentinels, noReservePrefix+strings.ToValidUTF8(thick.Path, "\uFFFD"))
 	}
 	f.Errnos = appendErrnos(nil, err)
 	return f
@@ -108,6 +115,11 @@ func (t errorCodec) decode(f *wirepb.Failure) error {
 	for _, errno := range f.GetErrnos() {
 		if errno > 0 && errno < 4096 && len(e.causes) < 2*maxCauses {
 			e.causes = append(e.causes, syscall.Errno(errno))
+		}
+	}
+	for _, name := range f.GetSentinels() {
+		if path, ok := strings.CutPrefix(name, noReservePrefix); ok {
+			return &protocol.NoReserveError{Path: path, Err: e}
 		}
 	}
 	return e

@@ -34,8 +34,8 @@ type ServerOptions struct {
 	// node still follows the term, so that the coordinator does not wait for it. MayAttach must not block.
 	MayAttach func(volume string, node protocol.NodeID, incarnation uint64) error
 	// Sentinels are errors that still match errors.Is on the other side. They are identified by
-	// their text. Errnos, protocol.ErrStale and protocol.ErrUnreachable always match.
-	Sentinels []error
+	// their key. Errnos, protocol.ErrStale and protocol.ErrUnreachable always match.
+	Sentinels map[string]error
 	// Disconnected, if set, is called when a node's stream has ended. It must not block.
 	Disconnected func(protocol.NodeID)
 	Limits       Limits
@@ -73,7 +73,7 @@ type ClientOptions struct {
 	Node        protocol.NodeID   // the common name of TLS's certificate
 	Incarnation uint64            // greater with each start of this node's process; not 0
 	Data        protocol.DataPath // its errors pass through
-	Sentinels   []error           // as in ServerOptions
+	Sentinels   map[string]error  // as in ServerOptions
 	// Pool, if set, shares a connection among the Clients with the same Address, ServerID, Node and Incarnation.
 	// Their TLS, Dial, Limits and Timing must be equivalent.
 	Pool     *Pool

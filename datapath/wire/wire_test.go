@@ -133,8 +133,8 @@ func TestCallsArriveWhole(t *testing.T) {
 }
 
 func TestErrorsKeepWhatTheyAre(t *testing.T) {
-	p := newTestServer(t, func(o *ServerOptions) { o.Sentinels = []error{errFull} })
-	c := p.client(func(o *ClientOptions) { o.Sentinels = []error{errFull} })
+	p := newTestServer(t, func(o *ServerOptions) { o.Sentinels = map[string]error{"full": errFull} })
+	c := p.client(func(o *ClientOptions) { o.Sentinels = map[string]error{"full": errFull} })
 	for _, want := range [][]error{{unix.ENOSPC, errFull}, {protocol.ErrStale, unix.ESTALE},
 		{unix.EBUSY}, {protocol.ErrUnreachable}, {errors.New("words alone")}} {
 		p.coord.called = func(context.Context, string) error { return errors.Join(want...) }

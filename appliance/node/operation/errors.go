@@ -15,6 +15,7 @@ import (
 	"lunar/appliance/node/fence"
 	"lunar/datapath/coordinator"
 	"lunar/datapath/device"
+	"lunar/datapath/protocol"
 	"lunar/datapath/volume"
 	"lunar/iscsi"
 )
@@ -88,15 +89,23 @@ var errorCodes = []struct {
 	{fs.ErrPermission, api.Refused, ""},
 }
 
+// errorReasons has the reasons of the rows of errorCodes that have one.
+var errorReasons = map[error]api.ErrorReason{
+	coordinator.ErrForeign: api.NeedsTakeOver, coordinator.ErrHoldsData: api.NeedsForce,
+}
+
 // APIError converts err to an *api.Error, unless it is nil or wraps one already.
 func APIError(err error) error {
 	var e *api.Error
 	if err == nil || errors.As(err, &e) {
 		return err
 	}
+	if thick, ok := errors.AsType[*protocol.NoReserveError](err); ok {
+		return &api.Error{Code: api.Full, Message: err.Error(), Reason: api.NoReserve, Subject: thick.Path}
+	}
 	for _, c := range errorCodes {
 		if errors.Is(err, c.err) {
-			return &api.Error{Code: c.code, Message: err.Error(), Hint: c.hint}
+			return &api.Error{Code: c.code, Message: err.Error(), Hint: c.hint, Reason: errorReasons[c.err]}
 		}
 	}
 	return &api.Error{Code: api.Failed, Message: err.Error()}

@@ -3,6 +3,7 @@ package schedule
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"path"
 	"slices"
@@ -288,11 +289,12 @@ func (a *taskAttempt) takeFitting(ctx context.Context, name string, paths []stri
 // withoutRefused calls take with paths, and again without each thick image that it refuses. It returns the last paths.
 func withoutRefused(paths []string, take func([]string) error) (rest []string, err error) {
 	for {
-		if err = take(paths); api.CodeOf(err) != api.Full || len(paths) == 1 {
+		err = take(paths)
+		refusal, ok := errors.AsType[*api.Error](err)
+		if !ok || refusal.Reason != api.NoReserve || len(paths) == 1 {
 			return paths, err
 		}
-		isNamed := func(p string) bool { return strings.Contains(err.Error(), protocol.NoReserveFor(p)) }
-		i := slices.IndexFunc(paths, isNamed)
+		i := slices.Index(paths, refusal.Subject)
 		if i < 0 {
 			return paths, err
 		}

@@ -1,17 +1,19 @@
 package schedule
 
 import (
+	"errors"
 	"slices"
 	"testing"
 
 	"lunar/appliance/api"
+	"lunar/appliance/node/operation"
 	"lunar/datapath/protocol"
 )
 
 func TestRefusedThickImageIsLeftOut(t *testing.T) {
 	take := func(paths []string) error {
 		if slices.Contains(paths, "thick2") {
-			return api.Errorf(api.Full, "no space %s", protocol.NoReserveFor("thick2"))
+			return operation.APIError(&protocol.NoReserveError{Path: "thick2", Err: errors.New("no space for thick")})
 		}
 		return nil
 	}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"slices"
 
 	"golang.org/x/sys/unix"
@@ -286,8 +287,9 @@ func (svc *Service) checkNotCopy(dev *device.Device) error {
 func adviseFormat(err error) error {
 	switch {
 	case errors.Is(err, device.ErrNotEmpty):
-		return api.Errorf(api.Refused, "%v", err).WithHint("an XFS or ext4 file system is used as it is, without " +
-			"--format; `--format xfs --force` creates a new file system: all data on the device is lost")
+		return api.Errorf(api.Refused, "%v", err).
+			WithForceHint("an XFS or ext4 file system is used as it is, without " +
+				"--format; `--format xfs --force` creates a new file system: all data on the device is lost")
 	case errors.Is(err, coordinator.ErrNoVolume):
 		return api.Errorf(api.Refused, "%v", err).WithHint("add `--format xfs` to create a file system")
 	}
@@ -301,7 +303,8 @@ func explainMount(dev *device.Device, err error) error {
 		check = "e2fsck -fn " + dev.Path
 	}
 	switch {
-	case slices.ContainsFunc(coordinator.Sentinels(), func(known error) bool { return errors.Is(err, known) }):
+	case slices.ContainsFunc(slices.Collect(maps.Values(coordinator.Sentinels())),
+		func(known error) bool { return errors.Is(err, known) }):
 	case errors.Is(err, unix.EINVAL):
 		return api.Errorf(api.Unavailable,
 			"%v: this kernel does not support the file system's features, or the file system is damaged", err).

@@ -228,7 +228,12 @@ func (r *Reserve) ForSnapshot(name string, paths []string) error {
 	}
 	demand, _ := r.surveyReserve(paths...)
 	if marked := r.largestMarked(demand, paths); marked != "" {
-		if err := r.requireReserve(demand, protocol.NoReserveFor(marked)); err != nil {
+		purpose := "for a snapshot of the thick image " + marked + ", which needs space to be overwritten once"
+		err := r.requireReserve(demand, purpose)
+		if errors.Is(err, errNoReserve) {
+			return &protocol.NoReserveError{Path: marked, Err: err}
+		}
+		if err != nil {
 			return err
 		}
 	}
