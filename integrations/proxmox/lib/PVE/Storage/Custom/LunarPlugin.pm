@@ -393,8 +393,8 @@ sub deactivate_volume($class, $storeid, $scfg, $volname, $snapname = undef, @) {
     my ($host, $disks) = host_and_disks($storeid, $scfg);
     my $unused = eval { $host->deactivate($disks->file($volname, $snapname)) ? 1 : 0 };
     if (!defined($unused)) {
-        die $@ if $@ !~ /^Lunar: (.*)/;
-        warn "Lunar is told later that this node has deactivated disk '$volname': $1\n";
+        my $cause = PVE::Storage::Custom::Lunar::Client::failure_text($@) // die $@;
+        warn "Lunar is told later that this node has deactivated disk '$volname': $cause\n";
     } elsif (!$unused) {
         warn "disk '$volname' is still in use on this node and stays active\n";
     }

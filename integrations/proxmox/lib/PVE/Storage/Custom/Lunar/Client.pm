@@ -28,6 +28,17 @@ use constant {
     UPLOAD_BYTES => 1 << 20,
 };
 
+my %last_failure;
+
+# Dies because of Lunar's answer or absence. Proxmox needs a string, so failure_text knows the error by its identity.
+sub fail($text) {
+    %last_failure = (text => $text, error => "Lunar: $text\n");
+    die $last_failure{error};
+}
+
+# Returns the text of an error that comes from fail, or undef.
+sub failure_text($error) { $error eq ($last_failure{error} // '') ? $last_failure{text} : undef }
+
 my %failed_at; # by server, so that a daemon does not begin each call at a dead node
 my %outages; # by the list of servers: since when calls fail, and when the last one did
 
@@ -94,7 +105,7 @@ sub _send_head($self, $connection, @request) {
 my sub read_answer($connection, $status) {
     my $text = '';
     $connection->read_body(sub ($piece) {
-        die "Lunar: the answer is too long\n" if length($text .= $piece) > MAX_ANSWER_BYTES;
+        fail("the answer is too long") if length($text .= $piece) > MAX_ANSWER_BYTES;
     });
     return { value => {} } if $status == 204;
     my ($untainted) = $text =~ /(.*)/s;
@@ -227,7 +238,7 @@ sub call($self, $method, $path, %options) {
         return $answer->{value} if !$code;
         if (now() - $since >= ($limits{$code} // 0)) {
             return undef if $code eq ($options{tolerate} // '');
-            die 'Lunar: ' . describe($answer) . "\n";
+            fail(describe($answer));
         }
         sleep($pause * (0.5 + rand));
     }
@@ -238,7 +249,7 @@ sub _stream($self, $exchange) {
     $self->call(GET => '/v1/version');
     my $answer = $self->_connected($exchange);
     delete $self->{connection};
-    die 'Lunar: ' . describe($answer) . "\n" if $answer->{code};
+    fail(describe($answer)) if $answer->{code};
 }
 
 # Passes the size to $begin and the content to $sink.
@@ -247,7 +258,7 @@ sub download($self, $path, $begin, $sink) {
         $self->_send_head($connection, GET => $path);
         my ($status, $size) = ($connection->read_head, $connection->header('content-length'));
         return read_answer($connection, $status) if $status != 200;
-        $begin->($size // die "Lunar: the download has no Content-Length\n");
+        $begin->($size // fail("the download has no Content-Length"));
         $connection->read_body($sink);
         return {};
     });

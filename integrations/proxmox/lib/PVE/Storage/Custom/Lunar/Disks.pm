@@ -16,6 +16,8 @@ use POSIX qw(ceil);
 use Time::Local qw(timegm);
 use URI::Escape qw(uri_escape uri_unescape);
 
+use PVE::Storage::Custom::Lunar::Client;
+
 use constant {
     MAX_FILE_BYTES => 180, # with a snapshot's name it must fit a file name on the host
     MAX_DISKS_PER_GUEST => 1024,
@@ -363,7 +365,8 @@ sub import_from($self, $fh, $name, $may_rename) {
 # These values go into command lines and QEMU's options.
 my sub checked($attachment) {
     my ($target, $naa, $portals) = $attachment->@{qw(target naa portals)};
-    die "Lunar: the node names no usable target; do the versions of lunard and lunar-proxmox match?\n"
+    PVE::Storage::Custom::Lunar::Client::fail(
+        'the node names no usable target; do the versions of lunard and lunar-proxmox match?')
         if ($target // '') !~ /^iqn\.[\w.:-]+\z/a
         || ($naa // '') =~ /[^\da-f]/a
         || !@{ $portals // [] }

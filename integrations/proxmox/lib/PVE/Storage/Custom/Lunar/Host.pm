@@ -7,6 +7,7 @@ use v5.36;
 
 use List::Util qw(any);
 
+use PVE::Storage::Custom::Lunar::Client;
 use PVE::Storage::Custom::Lunar::Guests;
 use PVE::Storage::Custom::Lunar::Multipath;
 use PVE::Storage::Custom::Lunar::OtherHosts;
@@ -140,7 +141,7 @@ sub deactivate($self, $file) {
         return 1 if $state->other_tasks($file);
         $self->_disconnect($file, undef, CLOSE_SECONDS);
     }
-    die "Lunar: its API does not answer\n" if $disks->in_outage;
+    PVE::Storage::Custom::Lunar::Client::fail('its API does not answer') if $disks->in_outage;
     return $self->end_activation($file, $disks->attachment($file, brief => 1), LOGOUT_SECONDS);
 }
 
