@@ -47,6 +47,8 @@ type chapExchange struct {
 	hash      func([]byte) []byte
 	id        byte
 	challenge []byte
+
+	failure AuthFailure // of the step that has failed
 }
 
 // step takes the keys of one Login Request and returns those of the answer. The error wraps
@@ -78,6 +80,7 @@ func (x *chapExchange) start(algorithms string) ([]pdu.Pair, error) {
 			{Key: "CHAP_C", Value: encodeBinary(x.challenge)},
 		}, nil
 	}
+	x.failure = AuthAlgorithm
 	return nil, fmt.Errorf("%w: no algorithm in common with %.64q", errCHAP, algorithms)
 }
 
@@ -91,6 +94,7 @@ func (x *chapExchange) finish(keys map[string]string) ([]pdu.Pair, error) {
 	right := subtle.ConstantTimeCompare(response, x.respond(x.id, x.creds.Secret, x.challenge))
 	right &= subtle.ConstantTimeCompare([]byte(keys["CHAP_N"]), []byte(x.creds.User))
 	if right != 1 {
+		x.failure = AuthCredentials
 		return nil, fmt.Errorf("%w: wrong user or secret", errCHAP)
 	}
 	x.state = chapDone
@@ -102,6 +106,7 @@ func (x *chapExchange) finish(keys map[string]string) ([]pdu.Pair, error) {
 
 func (x *chapExchange) authenticateTarget(id, challenge string) ([]pdu.Pair, error) {
 	if x.creds.MutualUser == "" {
+		x.failure = AuthNoMutual
 		return nil, fmt.Errorf("%w: mutual CHAP asked for, but the target has no secret for it", errCHAP)
 	}
 	n, ok := parseNumber(id)

@@ -34,6 +34,7 @@ type loginExchange struct {
 	exported  *Export
 	creds     *Credentials // nil if CHAP is not required
 	method    string       // the chosen AuthMethod
+	auth      AuthFailure  // of a refusal
 	chap      chapExchange
 	neg       *keyNegotiation
 	out       []byte
@@ -130,6 +131,7 @@ func (l *loginExchange) begin(req loginStep) pdu.LoginStatus {
 		return status
 	}
 	if l.stage != pdu.StageSecurity && l.creds != nil {
+		l.auth = AuthCredentials
 		return l.refuse(pdu.LoginAuthFailure, "CHAP is required and the security stage was skipped")
 	}
 	return pdu.LoginSuccess
@@ -196,6 +198,7 @@ func (l *loginExchange) securityStage(req loginStep) pdu.LoginStatus {
 		return status
 	}
 	if req.transit && l.creds != nil && l.method == "" {
+		l.auth = AuthCredentials
 		return l.refuse(pdu.LoginAuthFailure, "CHAP is required")
 	}
 	return pdu.LoginSuccess
@@ -211,6 +214,10 @@ func (l *loginExchange) chooseMethod(list string) pdu.LoginStatus {
 		return l.refuse(pdu.LoginInitiatorError, "AuthMethod twice")
 	}
 	if answer, _ := choiceRule(want)(nil, list); answer != want {
+		l.auth = AuthUnwanted
+		if l.creds != nil {
+			l.auth = AuthCredentials
+		}
 		return l.refuse(pdu.LoginAuthFailure, "AuthMethod %s is required, offered is %.64q", want, list)
 	}
 	l.method = want

@@ -155,6 +155,34 @@ func TestCHAPRefuses(t *testing.T) {
 	}
 }
 
+func TestAuthFailures(t *testing.T) {
+	check := func(l *loginExchange, want AuthFailure) {
+		t.Helper()
+		var got RefusedLogin
+		c := &conn{}
+		c.loginProgress.login = l
+		(&Notices{Refused: func(r RefusedLogin) { got = r }}).notifyRefused(c, pdu.LoginAuthFailure)
+		if got.Auth != want {
+			t.Errorf("%+v, want %d", got, want)
+		}
+	}
+	oneWay := &Policy{CHAP: mutualCHAP()}
+	oneWay.CHAP.MutualUser = ""
+	l := newTestLogin(nil)
+	l.step(request(t, true, 0, 1, with(hello, "AuthMethod", "CHAP")...))
+	check(l, AuthUnwanted)
+	l = newTestLogin(oneWay)
+	l.step(request(t, true, 0, 1, with(hello, "AuthMethod", "None")...))
+	check(l, AuthCredentials)
+	for want, c := range map[AuthFailure]struct{ alg, user string }{
+		AuthAlgorithm: {"6", "joe"}, AuthCredentials: {"5", "jim"}, AuthNoMutual: {"5", "joe"},
+	} {
+		l = newTestLogin(oneWay)
+		runCHAP(t, l, c.alg, c.user, initiatorSecret, "CHAP_I", "200", "CHAP_C", "0bAQIDBA==")
+		check(l, want)
+	}
+}
+
 func TestMutualCHAP(t *testing.T) {
 	l := newTestLogin(&Policy{CHAP: mutualCHAP()})
 	r := runCHAP(t, l, "5", "joe", initiatorSecret, "CHAP_I", "200", "CHAP_C", "0bAQIDBA==")

@@ -1,6 +1,7 @@
 package iscsi
 
 import (
+	"cmp"
 	"errors"
 	"time"
 
@@ -13,7 +14,19 @@ type RefusedLogin struct {
 	Remote            string // host:port
 	Status            pdu.LoginStatus
 	Reason            string
+	Auth              AuthFailure // set for the failures of an authentication that a setting can cure
 }
+
+// AuthFailure says why an initiator has failed to authenticate.
+type AuthFailure int
+
+// The values of AuthFailure. 0 stands for any other refusal.
+const (
+	AuthUnwanted    AuthFailure = iota + 1 // the initiator requires authentication, and the target has no credentials
+	AuthNoMutual                           // the initiator requires mutual CHAP, and the target has no secret for it
+	AuthAlgorithm                          // they have no CHAP algorithm in common
+	AuthCredentials                        // the initiator's CHAP credentials are missing or wrong
+)
 
 // ReplacedSession is a session that ended because its initiator logged in again.
 type ReplacedSession struct {
@@ -45,6 +58,7 @@ func (n *Notices) notifyRefused(c *conn, status pdu.LoginStatus) {
 	r := RefusedLogin{Remote: c.remote, Status: status}
 	if l := c.loginProgress.login; l != nil {
 		r.Initiator, r.Target = l.initiator, l.target
+		r.Auth = cmp.Or(l.auth, l.chap.failure)
 		if l.reason != nil {
 			r.Reason = l.reason.Error()
 		}

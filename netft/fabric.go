@@ -23,6 +23,7 @@ type Fabric struct {
 	o          Options
 	log        *slog.Logger
 	method     string
+	noTCX      bool
 	kernel     *kernel.Heartbeat // nil if the sockets timestamp heartbeats
 	heartbeats *heartbeat.Service
 	links      *link.Watcher
@@ -155,6 +156,7 @@ func (f *Fabric) loadKernel() {
 	}
 	if err != nil {
 		f.method = MethodSocket + ": " + err.Error()
+		f.noTCX = errors.Is(err, kernel.ErrNoTCX)
 		f.log.Warn("heartbeats are stamped by socket, not by eBPF: while lunard is not running, the node appears down",
 			"error", err)
 		return
@@ -298,6 +300,9 @@ func (f *Fabric) View() network.View {
 
 // Method returns MethodKernel, or MethodSocket followed by why the kernel does not stamp.
 func (f *Fabric) Method() string { return f.method }
+
+// NoTCX reports whether the method is MethodSocket because the kernel is too old.
+func (f *Fabric) NoTCX() bool { return f.noTCX }
 
 // remote returns the destination of a path's heartbeats, which is also its route's next hop.
 func (f *Fabric) remote(p detector.Path) netip.Addr { return f.heartbeats.Remote(p) }

@@ -31,6 +31,9 @@ const (
 // caller then continues without the kernel's programs.
 var ErrUnsupported = errors.New("the kernel's heartbeat programs cannot be used")
 
+// ErrNoTCX accompanies ErrUnsupported if the kernel is too old.
+var ErrNoTCX = errors.New("no tcx, which Linux 6.6 brought")
+
 // ErrClosed means that the Heartbeat or the EventReader was closed.
 var ErrClosed = errors.New("heartbeat: closed")
 

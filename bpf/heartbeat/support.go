@@ -76,7 +76,7 @@ func probeTCX(p *ebpf.Program) error {
 		return l.Close()
 	}
 	if errors.Is(err, ebpf.ErrNotSupported) {
-		return fmt.Errorf("heartbeat: %w: no tcx, which Linux 6.6 brought: %w", ErrUnsupported, err)
+		return fmt.Errorf("heartbeat: %w: %w: %w", ErrUnsupported, ErrNoTCX, err)
 	}
 	if errors.Is(err, unix.ENODEV) {
 		return nil

@@ -29,8 +29,22 @@ func (d *Device) InUse() error {
 	if len(users) == 0 {
 		users = []string{"claimed by a mount in another namespace or by the kernel"}
 	}
-	return fmt.Errorf("device %s: %w: %s", d.Path, ErrInUse, strings.Join(users, ", "))
+	return &InUseError{d.Path, strings.Join(users, ", ")}
 }
+
+// InUseError is the ErrInUse of Device.InUse.
+type InUseError struct {
+	Path  string
+	Users string // in words
+}
+
+// Error implements error.
+func (e *InUseError) Error() string {
+	return fmt.Sprintf("device %s: %v: %s", e.Path, ErrInUse, e.Users)
+}
+
+// Unwrap returns ErrInUse.
+func (e *InUseError) Unwrap() error { return ErrInUse }
 
 // sysFolders returns the sysfs folders of the device and its partitions.
 func (d *Device) sysFolders() []string {

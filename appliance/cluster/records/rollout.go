@@ -23,6 +23,8 @@ type Rollout struct {
 	Reason   string        `json:"reason,omitempty"` // why it waits or has stopped
 	Progress int           `json:"progress"`         // rises with each step and each resumption
 	Nodes    []RolloutNode `json:"nodes"`
+
+	Routine bool `json:"routine,omitempty"` // Reason is a wait that every update has, and no fault
 }
 
 // RolloutNode is a node's part in a Rollout.

@@ -204,7 +204,19 @@ type Event struct {
 	By       string    `json:"by,omitempty"` // the requesting user
 
 	VolumeID string `json:"volumeId,omitempty"` // of Volume; not every event has it
+
+	// These are as in api.Event. A recorder fills in the usual severity of the kind.
+	Severity string `json:"severity,omitempty"`
+	Schedule string `json:"schedule,omitempty"`
+	Unlisted string `json:"unlisted,omitempty"`
 }
+
+// The values of Event.Severity.
+const (
+	SeverityInfo    = "info"
+	SeverityWarning = "warning"
+	SeverityError   = "error"
+)
 
 // OfflineOn reports whether the user has taken the volume offline on a node.
 func (v *Volume) OfflineOn(node string) bool { return slices.Contains(v.Offline, node) }

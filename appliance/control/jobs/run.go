@@ -185,7 +185,7 @@ func failure(err, cause error) (api.JobState, *api.Error) {
 	}
 	e := &api.Error{Code: api.Failed, Message: err.Error()}
 	errors.As(err, &e)
-	return api.JobFailed, &api.Error{Code: e.Code, Message: clip(e.Message), Hint: clip(e.Hint)}
+	return api.JobFailed, e.Reworded("%s", clip(e.Message)).WithHint("%s", clip(e.Hint))
 }
 
 // finish stores an outcome. It tries for storeLimit, or until the node stops.

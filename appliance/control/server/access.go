@@ -126,7 +126,8 @@ func (c *checkedRequest) checkRole(rule accessRule) error {
 }
 
 func needsSocket(what string) *api.Error {
-	return api.Errorf(api.Forbidden, "%s is not available to tokens", what).WithHint("run lunarctl as root on a node")
+	return api.Errorf(api.Forbidden, "%s is not available to tokens", what).WithHint("run lunarctl as root on a node").
+		WithReason(api.NeedsRoot)
 }
 
 // checkBody refuses a body of the wrong size or type, if possible without reading it.

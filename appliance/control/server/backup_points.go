@@ -64,7 +64,8 @@ func (c *checkedRequest) checkDestinationOf(location, envFile string, tasks ...s
 		return err
 	}
 	return needsSocket("a destination that no schedule uses on this node").
-		WithHint("write it as `lunarctl schedule show` does, or run lunarctl as root on a node")
+		WithHint("write it as `lunarctl schedule show` does, or run lunarctl as root on a node").
+		WithReason(api.NeedsRoot)
 }
 
 func backupPointsOptions(c *checkedRequest) error {

@@ -41,12 +41,13 @@ func requireSetup(c *checkedRequest) error {
 		c.r = c.r.WithContext(api.WithBrowserSetup(c.r.Context()))
 		return err
 	}
-	return api.Errorf(api.Forbidden, "browser setup is off").WithHint(turnSetupOn)
+	return api.Errorf(api.Forbidden, "browser setup is off").WithHint(turnSetupOn).WithReason(api.NeedsRoot)
 }
 
 func onlyTurnsSetupOff(_ *checkedRequest, r api.BrowserSetup) error {
 	if r.On {
-		return api.Errorf(api.Forbidden, "the console cannot turn browser setup on").WithHint(turnSetupOn)
+		return api.Errorf(api.Forbidden, "the console cannot turn browser setup on").WithHint(turnSetupOn).
+			WithReason(api.NeedsRoot)
 	}
 	return nil
 }
@@ -61,5 +62,5 @@ func onlyOnConsolePort(c *checkedRequest, r api.SetEndpoint) error {
 		return err
 	}
 	return api.Errorf(api.Forbidden, "the console can only turn the remote API on at its own HTTPS port").
-		WithHint("use `lunarctl api enable` as root on the node")
+		WithHint("use `lunarctl api enable` as root on the node").WithReason(api.NeedsRoot)
 }

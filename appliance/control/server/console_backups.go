@@ -15,7 +15,7 @@ import (
 // needsRoot is the refusal for a browser. The pages show the command for it.
 func needsRoot(what string) *api.Error {
 	return api.Errorf(api.Forbidden, "%s is not available in the console", what).
-		WithHint("run lunarctl as root on a node")
+		WithHint("run lunarctl as root on a node").WithReason(api.NeedsRoot)
 }
 
 // checkConsoleUse refuses the destination of use unless it is named, an offered folder, or a schedule has it on

@@ -68,7 +68,7 @@ func (s *Server) instrument(rt Route) http.Handler {
 // setErrorTrailer keeps the trailer short, because clients limit it to a few kilobytes.
 func setErrorTrailer(w http.ResponseWriter, err error) {
 	e := asError(err)
-	if text, err := json.Marshal(api.Errorf(e.Code, "%.300s", e.Message)); err == nil {
+	if text, err := json.Marshal(api.Errorf(e.Code, "%.300s", e.Message).WithReason(e.Reason)); err == nil {
 		w.Header().Set(http.TrailerPrefix+api.ErrorTrailer, string(text))
 	}
 }

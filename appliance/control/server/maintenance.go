@@ -43,7 +43,7 @@ func updateOptions() argument[api.UpdateOptions] {
 func signedOnly(c *checkedRequest) error {
 	if wantsUnsigned(c.r) {
 		return api.Errorf(api.Forbidden, "tokens and console users can only install signed bundles").
-			WithHint("run lunarctl as root on a node")
+			WithHint("run lunarctl as root on a node").WithReason(api.NeedsRoot)
 	}
 	return nil
 }

@@ -4,13 +4,14 @@ import (
 	"errors"
 
 	"lunar/appliance/api"
+	"lunar/appliance/internal/oldwording"
 )
 
-// The reasons of rollbacks that an administrator requested.
-const (
-	reasonCanceled = "an administrator canceled the change"
-	reasonScreen   = "the settings were changed on the machine's screen"
-)
+// rollbackCause says why a change is rolled back.
+type rollbackCause struct {
+	text      string
+	requested bool // by an administrator, so it is no fault
+}
 
 // Faults is what an administrator may not know about a machine's network.
 type Faults struct {
@@ -33,7 +34,8 @@ func (m *Manager) faults(appliance bool) (Faults, error) {
 	if s.Trial == nil { // a trial that fails is about to be rolled back
 		faults.NotApplied = s.Problem
 	}
-	if r := s.RolledBack; r != nil && r.Reason != reasonCanceled && r.Reason != reasonScreen {
+	// Until 0.10: 0.8 has stored only the reason.
+	if r := s.RolledBack; r != nil && !s.RollbackRequested && !oldwording.RollbackRequested(r.Reason) {
 		faults.RolledBack = r
 	}
 	return faults, nil

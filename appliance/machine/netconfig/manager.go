@@ -87,7 +87,7 @@ func (s *state) adopt(boot BootSettings, reset Reset) {
 		s.LastNTP = boot.NTP
 	}
 	if reset.Network || reset.NTP {
-		s.abandon(reasonScreen)
+		s.abandon(rollbackCause{text: "the settings were changed on the machine's screen", requested: true})
 	}
 	s.transition(func() {
 		s.Boot = boot
@@ -185,7 +185,7 @@ func (m *Manager) admit(s *state, r Request, links linkSet) (overrides, error) {
 	}
 	if found := s.interruptions(next, links, users, r.ClusterInterfaces); len(found) > 0 {
 		return next, api.Errorf(api.Refused, "the change could interrupt %s", strings.Join(found, "; ")).
-			WithHint("drain the node or check that this traffic has another path, then use --force")
+			WithForceHint("drain the node or check that this traffic has another path, then use --force")
 	}
 	return next, nil
 }
@@ -244,16 +244,16 @@ func (m *Manager) cancel(id string) error {
 		case s.Trial == nil && s.RolledBack == nil:
 			return api.Errorf(api.Refused, "the network change is already confirmed")
 		}
-		return m.endTrial(s, reasonCanceled, replyDelay)
+		return m.endTrial(s, rollbackCause{text: "an administrator canceled the change", requested: true}, replyDelay)
 	})
 }
 
 // endTrial makes the confirmed settings the wanted state, to be activated after a delay.
-func (m *Manager) endTrial(s *state, reason string, delay time.Duration) error {
+func (m *Manager) endTrial(s *state, cause rollbackCause, delay time.Duration) error {
 	if s.Trial != nil {
-		m.log.Warn("rolling the network change back", "id", s.LastID, "reason", reason)
+		m.log.Warn("rolling the network change back", "id", s.LastID, "reason", cause.text)
 	}
-	s.abandon(reason)
+	s.abandon(cause)
 	s.ActivateAt = m.system.uptime() + delay
 	if err := m.save(s); err != nil {
 		m.log.Error("cannot save the network state; the rollback continues", "error", err)
@@ -262,7 +262,7 @@ func (m *Manager) endTrial(s *state, reason string, delay time.Duration) error {
 }
 
 func (m *Manager) rollBack(ctx context.Context, s *state, reason string) error {
-	if err := m.endTrial(s, reason, 0); err != nil {
+	if err := m.endTrial(s, rollbackCause{text: reason}, 0); err != nil {
 		return err
 	}
 	return m.activate(ctx, s)

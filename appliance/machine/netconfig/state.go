@@ -21,6 +21,8 @@ type savedState struct {
 	Unconfirmed bool                 `json:"unconfirmed,omitempty"` // the latest change is on trial
 	RolledBack  *api.NetworkRollback `json:"rolledBack,omitempty"`
 
+	RollbackRequested bool `json:"rollbackRequested,omitempty"` // an administrator has caused RolledBack
+
 	// The last nonempty values of Boot.Network and Boot.NTP.
 	LastNetwork string   `json:"lastNetwork,omitempty"`
 	LastNTP     []string `json:"lastNtp,omitempty"`
@@ -81,13 +83,14 @@ func union(set []string, more ...string) []string {
 }
 
 // abandon ends the unconfirmed change, if there is one.
-func (s *state) abandon(reason string) {
+func (s *state) abandon(cause rollbackCause) {
 	if !s.Unconfirmed {
 		return
 	}
 	s.transition(func() { s.Trial = nil })
 	s.Unconfirmed = false
-	s.RolledBack = &api.NetworkRollback{ID: s.LastID, Time: time.Now().UTC(), Reason: reason}
+	s.RolledBack = &api.NetworkRollback{ID: s.LastID, Time: time.Now().UTC(), Reason: cause.text}
+	s.RollbackRequested = cause.requested
 }
 
 func (m *Manager) statePath() string { return filepath.Join(m.dirs.Run, "network.json") }
@@ -146,7 +149,7 @@ func (m *Manager) loadSaved() *state {
 			s.DefaultMTU[settings.Name] = standardMTU
 		}
 	}
-	s.abandon("the machine restarted before the change was confirmed")
+	s.abandon(rollbackCause{text: "the machine restarted before the change was confirmed"})
 	return s
 }
 

@@ -66,7 +66,8 @@ func APIError(err error) error {
 			WithHint("install the publisher's public key there, or run lunarctl as root with --allow-unsigned")
 	case errors.Is(err, ErrOlder):
 		return api.Errorf(api.Refused, "%v", err).
-			WithHint("`lunarctl system rollback` returns to the previous version; --force installs this update anyway")
+			WithForceHint(
+				"`lunarctl system rollback` returns to the previous version; --force installs this update anyway")
 	case errors.Is(err, ErrState):
 		return api.Errorf(api.Unavailable, "%v", err).
 			WithHint("fix it on the machine's console first: its screen shows the cause; key m, then c, checks it")

@@ -1,6 +1,7 @@
 package events
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"sync/atomic"
@@ -9,6 +10,7 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/cluster"
 	"lunar/appliance/cluster/records"
+	"lunar/appliance/internal/oldwording"
 	"lunar/appliance/internal/secret"
 	"lunar/appliance/node/operation"
 )
@@ -48,6 +50,7 @@ func (rec *Recorder) ResolveVolumes(idOf func(name string) string) { rec.volumeI
 
 func (rec *Recorder) stamp(e *records.Event) {
 	e.Time = time.Now().UTC()
+	e.Severity = cmp.Or(e.Severity, severityOf(e.Kind))
 	if idOf := rec.volumeID.Load(); idOf != nil && e.Volume != "" {
 		e.VolumeID = (*idOf)(e.Volume)
 	}
@@ -108,8 +111,11 @@ func ToAPI(e records.Event) api.Event {
 	out := api.Event{
 		Time: e.Time, Node: e.Node, Kind: e.Kind, Volume: e.Volume, Target: e.Target,
 		Epoch: e.Epoch, Reason: e.Reason, By: e.By, VolumeID: e.VolumeID, Seq: e.Revision,
+		Severity: api.Severity(e.Severity), Schedule: e.Schedule, Unlisted: e.Unlisted,
 		Text: secret.WithoutHookCommand(e.Text),
 	}
+	oldwording.CompleteEvent(&out) // Until 0.10: 0.8 stores only the text.
+	out.Severity = cmp.Or(out.Severity, api.Severity(severityOf(e.Kind)))
 	// The log stores only the text. Without a cause it may be about something else, such as an election.
 	if reason := api.ParseReason(e.Reason); len(reason.Causes) > 0 {
 		out.StateReason = reason

@@ -75,7 +75,7 @@ func (h HostService) setMembers(ctx context.Context, kind records.HostKind, name
 			return err
 		}
 		if err := h.checkAllAdmitted(ctx, x.Written); err != nil {
-			return api.Errorf(api.Refused, "%v", err).WithHint(logOutHint)
+			return api.Errorf(api.Refused, "%v", err).WithForceHint(logOutHint)
 		}
 		return nil
 	})

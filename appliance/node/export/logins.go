@@ -78,13 +78,15 @@ func (l *loginReporter) refused(r iscsi.RefusedLogin) {
 	if !fresh {
 		return
 	}
-	who, advice := quotedName(r.Initiator), ""
+	who, advice, unlisted := quotedName(r.Initiator), "", ""
 	switch r.Status {
 	case pdu.LoginForbidden:
 		advice = fmt.Sprintf("; to allow access: lunarctl target allow %s %s",
 			terminal.ShellWord(r.Target), terminal.ShellWord(r.Initiator))
 		if records.IsHostTarget(r.Target) {
 			advice = "; to let it in, add the initiator to the host or host group of this target"
+		} else {
+			unlisted = r.Initiator
 		}
 	case pdu.LoginAuthFailure:
 		advice = authAdvice(&r)
@@ -97,7 +99,7 @@ func (l *loginReporter) refused(r iscsi.RefusedLogin) {
 	}
 	reason := strings.TrimPrefix(r.Reason, "iscsi: login refused: ")
 	l.record(records.Event{
-		Kind: "login.refused", Target: knownTarget(&r),
+		Kind: "login.refused", Target: knownTarget(&r), Unlisted: unlisted,
 		Text: fmt.Sprintf("%s at %s was refused by %s: %s%s", who, host(r.Remote), what, reason, advice),
 	})
 }
@@ -110,19 +112,18 @@ func authAdvice(r *iscsi.RefusedLogin) string {
 			set = fmt.Sprintf("lunarctl %s chap NAME --user USER", kind)
 		}
 	}
-	says := func(text string) bool { return strings.Contains(r.Reason, text) }
 	switch {
 	case r.Target == "":
 		return "; discovery has no CHAP: on the host, turn it off or make it optional for discovery"
 	case isAttached(r.Target):
 		return "; the plugin that has attached the image sets its CHAP: give all hosts the same secret or key there"
-	case says("AuthMethod None is required"):
+	case r.Auth == iscsi.AuthUnwanted:
 		return "; the host requires CHAP, but the target does not use it: turn it off on the host, or: " + set
-	case says("mutual CHAP asked for"):
+	case r.Auth == iscsi.AuthNoMutual:
 		return "; turn mutual CHAP off on the host, or: " + set + " --mutual"
-	case says("no algorithm in common"):
+	case r.Auth == iscsi.AuthAlgorithm:
 		return "; configure the host to offer MD5, SHA-256 or SHA3-256"
-	case says("CHAP is required"), says("wrong user or secret"):
+	case r.Auth == iscsi.AuthCredentials:
 		return "; the host needs the user and the secret that `" + set + "` has set"
 	}
 	return ""

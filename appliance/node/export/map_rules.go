@@ -18,13 +18,13 @@ func retiredRefusal(e *records.RetiredError, target string) error {
 	switch {
 	case e.Exhausted:
 		return api.Errorf(api.Full, "all free LUN numbers of %s are retired; LUN %d has been retired longest",
-			target, e.Number).WithHint(hint, "use another target")
+			target, e.Number).WithHint(hint, "use another target").WithReason(api.NeedsReuse)
 	case e.NAA == "":
 		return api.Errorf(api.Refused, "LUN %d of %s is retired: it may have belonged to another disk",
-			e.Number, target).WithHint(hint, "omit the number")
+			e.Number, target).WithHint(hint, "omit the number").WithReason(api.NeedsReuse)
 	}
 	return api.Errorf(api.Refused, "LUN %d of %s is retired: it belonged to the disk naa.%s", e.Number, target, e.NAA).
-		WithHint(hint, "omit the number")
+		WithHint(hint, "omit the number").WithReason(api.NeedsReuse)
 }
 
 // retiredLUNs lists a target's retired numbers. The caller holds Table.mu.
@@ -54,7 +54,7 @@ func (svc *Service) checkNotShared(
 	}
 	return api.Errorf(api.Refused, "%s/%s already belongs to %s", volume, path, describeHolder(holders[0])).
 		WithHint("unmap it there first; or, if the hosts coordinate their writes, use --share: " +
-			"hosts that do not coordinate corrupt the disk")
+			"hosts that do not coordinate corrupt the disk").WithReason(api.NeedsShare)
 }
 
 func describeHolder(t *records.Target) string {

@@ -149,7 +149,7 @@ func (tbl *Table) CheckNoInitiators(v *volumes.Volume) error {
 			return api.Errorf(api.Refused,
 				"%s is logged in to target %s on this node from %s, and its LUNs on volume %s would become unavailable",
 				s.Initiator, s.Target, s.Remote, v.Name()).
-				WithHint("log it out, or use --force: I/O through this node will fail, and continue through any " +
+				WithForceHint("log it out, or use --force: I/O through this node will fail, and continue through any " +
 					"other nodes to which the initiator has a path")
 		}
 	}

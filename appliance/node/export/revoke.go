@@ -63,10 +63,10 @@ func (r *revocation) check(ctx context.Context, target string, remaining *iscsi.
 	case len(r.ending) > 0:
 		s := &r.ending[0]
 		return api.Errorf(api.Refused, "%s is logged in to target %s on node %s", s.Initiator, target, s.Node).
-			WithHint("%s", r.hint)
+			WithForceHint("%s", r.hint)
 	case len(all.Silent) > 0:
 		return api.Errorf(api.Refused, "node %s does not list its sessions", all.Silent[0]).
-			WithHint("see `lunarctl cluster status`, or use --force")
+			WithForceHint("see `lunarctl cluster status`, or use --force")
 	}
 	return nil
 }

@@ -220,7 +220,7 @@ func (svc *Service) checkUnused(ctx context.Context, t *exportedTarget) error {
 	}
 	if len(t.luns) > 0 {
 		return api.Errorf(api.Refused, "target %s has %s mapped", t.name, words.Count(len(t.luns), "LUN")).
-			WithHint("unmap them, or use --force; the images are kept")
+			WithForceHint("unmap them, or use --force; the images are kept")
 	}
 	return nil
 }
@@ -237,7 +237,7 @@ func (svc *Service) checkLoggedOutHere(target string) error {
 	for _, s := range svc.front.Sessions() {
 		if s.Target == target {
 			return api.Errorf(api.Refused, "%s is logged in to target %s from %s", s.Initiator, target, s.Remote).
-				WithHint("log it out, or use --force: its I/O will fail")
+				WithForceHint("log it out, or use --force: its I/O will fail")
 		}
 	}
 	return nil

@@ -117,13 +117,13 @@ func (sl *SessionList) checkNoneElsewhere(ctx context.Context, target string) er
 	for i := range all.Sessions {
 		if s := &all.Sessions[i]; s.Target == target && s.Node != sl.name {
 			return api.Errorf(api.Refused, "%s is logged in to target %s from %s, on node %s", s.Initiator, target, s.Remote, s.Node).
-				WithHint("log it out, or use --force: its I/O will fail")
+				WithForceHint("log it out, or use --force: its I/O will fail")
 		}
 	}
 	if len(all.Silent) > 0 {
 		return api.Errorf(api.Refused, "node %s did not report whether initiators are logged in to target %s there",
 			all.Silent[0], target).
-			WithHint("see `lunarctl cluster status`, or use --force: their I/O will fail")
+			WithForceHint("see `lunarctl cluster status`, or use --force: their I/O will fail")
 	}
 	return nil
 }

@@ -144,7 +144,8 @@ func (c *fsChecker) refuseUndamaged(out *checkOutcome) error {
 	err := api.Errorf(api.Refused, "volume %s does not mount, but the check has found no damage: %v",
 		c.v.Name(), out.mountErr)
 	if out.BlocksReplay(out.mountErr) {
-		return err.WithHint("the kernel reports damage; `lunarctl volume repair %s --force` repairs it anyway", c.v.Name())
+		return err.
+			WithForceHint("the kernel reports damage; `lunarctl volume repair %s --force` repairs it anyway", c.v.Name())
 	}
 	return err.WithHint(mountHint)
 }
@@ -157,7 +158,7 @@ func (c *fsChecker) refuseReplayable(mountErr error) error {
 func (c *fsChecker) refuseBadSectors(bad []layout.Range) error {
 	return api.Errorf(api.Refused, "volume %s cannot be repaired while its disk cannot read %s",
 		c.v.Name(), describeSectors(bad)).
-		WithHint("check the disk and its paths, because the error may be temporary; "+
+		WithForceHint("check the disk and its paths, because the error may be temporary; "+
 			"`lunarctl volume repair %s --force` overwrites these sectors with zeroes: "+
 			"the images that depend on them can be lost", c.v.Name())
 }
@@ -233,7 +234,8 @@ func (c *fsChecker) repair(
 	}
 	if !req.Request.Force {
 		return api.Errorf(api.Refused, "volume %s: %v", c.v.Name(), err).
-			WithHint("`lunarctl volume repair %s --force` discards the log: the recent changes that it holds are lost",
+			WithForceHint(
+				"`lunarctl volume repair %s --force` discards the log: the recent changes that it holds are lost",
 				c.v.Name())
 	}
 	out.discardLog = true

@@ -8,6 +8,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/elections"
+	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/lease"
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/volumes"
@@ -212,9 +213,11 @@ func (pt *Participant) logRegrant(own *mountedTerm, withheld bool, took time.Dur
 	switch took = took.Round(time.Microsecond); {
 	case own.ctx.Err() != nil:
 	case err != nil:
-		pt.recordEvent(own.ctx, "volume.recall", own.term.Epoch,
-			fmt.Sprintf("the layouts of volume %s could not be recalled or granted after %v: %v",
-				pt.v.Name(), took, err))
+		pt.mgr.events.RecordAsync(own.ctx, records.Event{
+			Kind: "volume.recall", Severity: records.SeverityError, Volume: pt.v.Name(), Epoch: own.term.Epoch,
+			Text: fmt.Sprintf("the layouts of volume %s could not be recalled or granted after %v: %v",
+				pt.v.Name(), took, err),
+		})
 	case withheld:
 		pt.recordEvent(own.ctx, "volume.recall", own.term.Epoch,
 			fmt.Sprintf("the layouts of volume %s were recalled from all nodes within %v: their I/O goes through node %s",

@@ -144,7 +144,7 @@ func (mgr *Manager) BringOnline(ctx context.Context, v *volumes.Volume) error {
 	}
 	defer mgr.publishDetached()
 	if err := mgr.membership.CheckReady(); err != nil {
-		v.SetAttachment(nil, err.Error())
+		v.SetAttachError(err)
 		return err
 	}
 	record := v.Record()
@@ -158,7 +158,7 @@ func (mgr *Manager) BringOnline(ctx context.Context, v *volumes.Volume) error {
 	}
 	att, err := mgr.attacher.Attach(ctx, record)
 	if err != nil {
-		v.SetAttachment(nil, err.Error())
+		v.SetAttachError(err)
 		return err
 	}
 	pt := mgr.newParticipant(v)

@@ -93,12 +93,13 @@ func checkNoHosts(networks []network.Network, name string, all api.Sessions) err
 		at, _ := netip.ParseAddrPort(s.Local) // an invalid address is on no network
 		if w := networkOf(networks, at.Addr().Unmap()); w != nil && w.Name == name && s.Target != "" {
 			return api.Errorf(api.Refused, "%s is logged in on network %s, at node %s", s.Initiator, name, s.Node).
-				WithHint("choose the role %s to keep iSCSI there, or use --force to end the sessions", api.RoleClient)
+				WithForceHint(
+					"choose the role %s to keep iSCSI there, or use --force to end the sessions", api.RoleClient)
 		}
 	}
 	if len(all.Silent) > 0 {
 		return api.Errorf(api.Refused, "node %s does not list its sessions", all.Silent[0]).
-			WithHint("see `lunarctl cluster status`, or use --force")
+			WithForceHint("see `lunarctl cluster status`, or use --force")
 	}
 	return nil
 }

@@ -43,6 +43,21 @@ func TestOnReachesAnyNode(t *testing.T) {
 	}
 }
 
+func TestReasonReachesTheCaller(t *testing.T) {
+	a, b, _ := newNodes(t)
+	refusals := map[string]*api.Error{
+		"new": {Code: api.Exists, Message: "any words", Reason: api.AlreadyVolume, Subject: "V"},
+		"0.8": {Code: api.Exists, Message: "/dev/sdb is volume V already (w)"},
+	}
+	nameCall.Serve(b.Client, b.mux, func(_ context.Context, in string) (string, error) { return "", refusals[in] })
+	for release := range refusals {
+		_, err := nameCall.On(t.Context(), a.Client, "b", release)
+		if e, ok := errors.AsType[*api.Error](err); !ok || e.Reason != api.AlreadyVolume || e.Subject != "V" {
+			t.Errorf("%s: %#v", release, err)
+		}
+	}
+}
+
 func TestOnAllReturnsEachResultInOrder(t *testing.T) {
 	a, b, _ := newNodes(t)
 	serveName(a, b) // c has an older release

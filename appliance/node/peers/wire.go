@@ -14,6 +14,7 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/members"
 	"lunar/appliance/cluster/records"
+	"lunar/appliance/internal/oldwording"
 	"lunar/appliance/node/operation"
 )
 
@@ -141,6 +142,7 @@ func readRefusal(node string, resp *http.Response) error {
 		}
 		return &NoAnswerError{node, err}
 	}
+	oldwording.CompleteError(refused) // Until 0.10: 0.8 sends no reason.
 	if resp.Header.Get(declinedHeader) != "" {
 		return Decline(refused)
 	}

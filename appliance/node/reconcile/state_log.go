@@ -62,6 +62,7 @@ func (mon *Monitor) logState(ctx context.Context, v *volumes.Volume, att *volume
 		record(ctx, event)
 	}
 	event.Kind = "volume.state"
+	event.Severity = stateSeverities[now.state]
 	event.Text = fmt.Sprintf("volume %s is %s on node %s%s", name, now.state, mon.name, reasonSuffix(now.reason))
 	if !first {
 		event.Text += fmt.Sprintf("; it was %s%s", before.state, reasonSuffix(before.reason))
@@ -70,6 +71,12 @@ func (mon *Monitor) logState(ctx context.Context, v *volumes.Volume, att *volume
 		event.Text += "; " + cause.What
 	}
 	record(ctx, event)
+}
+
+var stateSeverities = map[api.State]string{
+	api.StateAbsent: records.SeverityError,
+	api.Redirected:  records.SeverityWarning,
+	api.Paused:      records.SeverityWarning,
 }
 
 func deviceSuffix(att *volumes.Attachment) string {

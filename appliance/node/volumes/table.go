@@ -236,8 +236,10 @@ func (tbl *Table) checkLUNFree(dev *device.Device, exceptID string, allowUnfence
 		case allowUnfenced && !r.AllowUnfenced:
 			return RefuseFencingFlag(r.Name)
 		}
-		// lunarctl knows these words, which every release has.
-		return api.Errorf(api.Exists, "%s is volume %s already (%s)", dev.Path, r.Name, dev.WWID)
+		// Until 0.10: lunarctl of 0.8 knows these words.
+		refusal := api.Errorf(api.Exists, "%s is volume %s already (%s)", dev.Path, r.Name, dev.WWID)
+		refusal.Subject = r.Name
+		return refusal.WithReason(api.AlreadyVolume)
 	}
 	return nil
 }

@@ -46,6 +46,7 @@ type Volume struct {
 	attachMu   sync.RWMutex // read-locked by borrowers, write-locked to change the attachment
 	attachment *Attachment  // nil: off line
 	reason     string       // why it is off line
+	attachErr  error
 }
 
 // Name returns the volume's current name.
@@ -107,6 +108,22 @@ func (v *Volume) SetAttachment(att *Attachment, reason string) {
 	v.attachMu.Lock()
 	defer v.attachMu.Unlock()
 	v.attachment, v.reason = att, reason
+	v.attachErr = nil
+}
+
+// SetAttachError is SetAttachment for an attempt that has failed.
+func (v *Volume) SetAttachError(err error) {
+	v.attachMu.Lock()
+	defer v.attachMu.Unlock()
+	v.attachment, v.reason = nil, err.Error()
+	v.attachErr = err
+}
+
+// AttachError returns the error behind OfflineReason, or nil.
+func (v *Volume) AttachError() error {
+	v.attachMu.RLock()
+	defer v.attachMu.RUnlock()
+	return v.attachErr
 }
 
 // ReasonEjected is the OfflineReason of a volume that is ejected from the cluster.

@@ -43,7 +43,8 @@ func (s *Service) resolveOptions(ctx context.Context, name string, r *api.SetAle
 	}
 	if r.RemoteOnly && namesLocalHost(r.URL) {
 		return api.Errorf(api.Invalid, "alert channel %s: %v", name, errLocalAddress).
-			WithHint("root can add it on a node: lunarctl alert add %s --type %s", name, r.Type)
+			WithHint("root can add it on a node: lunarctl alert add %s --type %s", name, r.Type).
+			WithReason(api.NeedsRoot)
 	}
 	return nil
 }

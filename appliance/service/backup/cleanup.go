@@ -76,13 +76,17 @@ func (c *folderCleanup) mayGiveUp(unreachable error) bool {
 func (c *folderCleanup) record(ctx context.Context, kind string, err error) {
 	outcome := fmt.Sprintf("copies were deleted from %s (%d removed entirely); %s freed",
 		words.Count(len(c.result.Points), "point"), len(c.result.Dropped), api.RoundSize(c.result.Freed))
+	severity := records.SeverityInfo
 	if err != nil {
+		severity = records.SeverityError
 		outcome = "failed: " + err.Error()
 	} else if len(c.result.LastCopies) > 0 {
+		severity = records.SeverityWarning
 		outcome += "; no good copy is left of " + strings.Join(c.result.LastCopies, ", ")
 	}
-	c.svc.events.Record(context.WithoutCancel(ctx), records.Event{Kind: kind, Volume: c.folder.Volume,
-		Text: fmt.Sprintf("cleanup of folder %s at %s: %s", c.folder.Name, c.order.From, outcome)})
+	c.svc.events.Record(context.WithoutCancel(ctx), records.Event{Kind: kind, Severity: severity,
+		Volume: c.folder.Volume,
+		Text:   fmt.Sprintf("cleanup of folder %s at %s: %s", c.folder.Name, c.order.From, outcome)})
 }
 
 // findFolder takes the order's volume for one of the cluster, else for a folder, else for a name in a catalog.

@@ -67,12 +67,12 @@ func (c *folderCleanup) checkDeletion(plan archive.CopyRemoval) error {
 	case image != "" && len(c.order.Points)+len(c.order.Series) == 0 && c.mayExist(plan):
 		return api.Errorf(api.Refused,
 			"image %s still exists, under this name or another, or its deletion cannot be confirmed",
-			c.order.Image).WithHint("--force deletes its copies anyway")
+			c.order.Image).WithForceHint("--force deletes its copies anyway")
 	case len(plan.LastGood) == 0 || c.order.DryRun || image != "" && !c.mayExist(plan):
 		return nil
 	}
 	return api.Errorf(api.Refused, "that would leave %s without a good copy of %s", c.order.From,
-		strings.Join(imageNames(c.folder.Volume, plan.LastGood), ", ")).WithHint("--force deletes them anyway")
+		strings.Join(imageNames(c.folder.Volume, plan.LastGood), ", ")).WithForceHint("--force deletes them anyway")
 }
 
 // mayExist reports whether the volume may have the selected image, under any name.

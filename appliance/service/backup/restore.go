@@ -84,7 +84,7 @@ func (svc *Service) RestoreBackup(ctx context.Context, r api.RestoreBackup) (out
 			svc.jobs.SetTotal(job, c.Size)
 			if out, err = svc.importCopy(ctx, c, name, restoreMeter{job, pacer}); err == nil {
 				out.RestoredFrom, out.Warnings = originOf(c), slices.Concat(warnings, search.warnings)
-				svc.recordRestore(ctx, c.Folder(), out.Volume,
+				svc.recordRestore(ctx, records.SeverityInfo, c.Folder(), out.Volume,
 					fmt.Sprintf("image %s of point %s at %s was restored as %s", r.Image, c.Point, r.From, name),
 					fmt.Sprintf("image %s was restored from a backup", name))
 			}
@@ -104,11 +104,11 @@ func (svc *Service) RestoreBackup(ctx context.Context, r api.RestoreBackup) (out
 
 // recordRestore logs a restore from a destination's folder into a volume. That volume's tokens read
 // its events, so they get only brief if the folder is another volume's.
-func (svc *Service) recordRestore(ctx context.Context, folder, volume, whole, brief string) {
+func (svc *Service) recordRestore(ctx context.Context, severity, folder, volume, whole, brief string) {
 	ctx = context.WithoutCancel(ctx) // a client that has gone learns the outcome only here
-	event := records.Event{Kind: "backup.restore", Volume: volume, Text: whole}
+	event := records.Event{Kind: "backup.restore", Severity: severity, Volume: volume, Text: whole}
 	if v, err := svc.volumes.ByName(volume); err != nil || !strings.HasSuffix(folder, "-"+v.ID) {
-		svc.events.Record(ctx, records.Event{Kind: event.Kind, Text: whole})
+		svc.events.Record(ctx, records.Event{Kind: event.Kind, Severity: severity, Text: whole})
 		event.Text = brief
 	}
 	svc.events.Record(ctx, event)
@@ -118,7 +118,7 @@ func (svc *Service) recordRestore(ctx context.Context, folder, volume, whole, br
 // run of this cluster can mend the image's newest copy.
 func (svc *Service) reportDamagedCopy(ctx context.Context, r api.RestoreBackup, c *archive.Copy, cause error) error {
 	failure := damagedCopyError(c, r.From, cause)
-	event := records.Event{Kind: "backup.restore", Text: failure.Message}
+	event := records.Event{Kind: "backup.restore", Severity: records.SeverityError, Text: failure.Message}
 	if v := svc.volumes.ByID(c.VolumeID()); v != nil {
 		event.Volume = v.Name()
 		at := destination.Options{Location: r.From, EnvFile: r.EnvFile}

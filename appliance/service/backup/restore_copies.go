@@ -151,7 +151,7 @@ func (r *volumeRestore) avoidDamage(
 	}
 	if !r.order.SkipDamaged {
 		e := damagedCopyError(c, r.order.From, fmt.Errorf("it is known to be damaged, or to lack a file: %w", cause))
-		return nil, api.Errorf(e.Code, "%s", e.Message).
+		return nil, e.Reworded("%s", e.Message).
 			WithHint("%s; --skip-damaged restores the newest good copy of each affected image, if there is one", e.Hint)
 	}
 	earlier := r.point.EarlierGood(ctx, c, inUse)

@@ -111,7 +111,8 @@ func (svc *Service) recordReplacement(ctx context.Context, c *archive.Copy, from
 		kept = "; snapshot " + out.Snapshot + " preserves its previous contents"
 	}
 	source := fmt.Sprintf("%s of point %s at %s", nameOf(c), out.Point, from)
-	svc.recordRestore(ctx, c.Folder(), out.Image.Volume, done+source+kept, done+"a backup"+kept)
+	svc.recordRestore(ctx, records.SeverityInfo, c.Folder(), out.Image.Volume,
+		done+source+kept, done+"a backup"+kept)
 }
 
 // planReplacement says how a copy is to replace an image. A deleted one is made as the point describes it.

@@ -154,7 +154,7 @@ func (r *volumeRestore) planSetup(ctx context.Context) (*setup.Plan, error) {
 	}
 	plan, err := r.svc.setups.Plan(ctx, r.v.ID, r.setup, parts)
 	if e, ok := errors.AsType[*api.Error](err); ok && (e.Code == api.Exists || e.Code == api.Refused) {
-		return nil, api.Errorf(e.Code, "%s", e.Message).WithHint("%s; or %s", e.Hint, imagesOnlyHint)
+		return nil, e.Reworded("%s", e.Message).WithHint("%s; or %s", e.Hint, imagesOnlyHint)
 	}
 	if err == nil {
 		r.result.Targets, r.result.AutoGrow, r.result.Waiting = plan.Targets, plan.AutoGrow, plan.Waiting

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
 	"lunar/appliance/internal/words"
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/volumes"
@@ -89,14 +90,16 @@ func (r *volumeRestore) run(ctx context.Context) error {
 		r.v.Name(), r.point.Name, r.order.From,
 		words.Count(len(r.copies), "image"), words.Count(len(r.result.Targets), "target"))
 	brief := "volume " + r.v.Name() + " was restored from a backup"
+	severity := records.SeverityInfo
 	if err != nil {
+		severity = records.SeverityError
 		brief = "the restore of volume " + r.v.Name() + " has failed"
 		text = fmt.Sprintf("the restore of volume %s from point %s at %s has failed: %v",
 			r.v.Name(), r.point.Name, r.order.From, err)
 	}
-	r.svc.recordRestore(ctx, r.point.Folder, r.v.Name(), text, brief)
+	r.svc.recordRestore(ctx, severity, r.point.Folder, r.v.Name(), text, brief)
 	if e, ok := errors.AsType[*api.Error](operation.APIError(err)); ok {
-		return api.Errorf(e.Code, "%s", e.Message).WithHint("%s", strings.TrimPrefix(
+		return e.Reworded("%s", e.Message).WithHint("%s", strings.TrimPrefix(
 			e.Hint+"; completed images are kept; repeat the command to restore the rest", "; "))
 	}
 	return err

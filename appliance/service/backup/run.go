@@ -161,14 +161,18 @@ func (svc *Service) RunBackup(ctx context.Context, order api.RunBackup) (api.Bac
 	outcome := fmt.Sprintf("has written point %s: %s, %s read, %s expired",
 		r.result.Point.Name, words.Count(len(r.result.Point.Images), "image"), api.RoundSize(r.result.Read),
 		words.Count(len(r.result.Expired), "point"))
+	severity := records.SeverityInfo
 	if len(r.result.LeftOut) > 0 {
+		severity = records.SeverityWarning
 		outcome += "; it lacks " + strings.Join(r.result.LeftOut, ", ")
 	}
 	if err != nil {
+		severity = records.SeverityError
 		outcome = "has failed: " + err.Error()
 	}
 	svc.events.Record(context.WithoutCancel(ctx), records.Event{Kind: "backup.run", Volume: r.v.Name(),
-		Text: fmt.Sprintf("backup %s of volume %s to %s %s", r.record.ID, r.v.Name(), order.To, outcome)})
+		Severity: severity,
+		Text:     fmt.Sprintf("backup %s of volume %s to %s %s", r.record.ID, r.v.Name(), order.To, outcome)})
 	if err == nil {
 		r.reportLeftOut(ctx)
 	}

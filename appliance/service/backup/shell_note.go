@@ -14,5 +14,5 @@ func withShellNote(err error, o destination.Options) error {
 	if !ok || e.Code != api.NotFound {
 		return err
 	}
-	return &api.Error{Code: e.Code, Message: e.Message, Hint: strings.TrimPrefix(e.Hint+o.ShellNote(), "; ")}
+	return e.Reworded("%s", e.Message).WithHint("%s", strings.TrimPrefix(e.Hint+o.ShellNote(), "; "))
 }

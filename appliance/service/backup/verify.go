@@ -61,6 +61,7 @@ func (r *verifyRun) record(ctx context.Context, failure error) {
 		event.Volume = v.Name()
 	}
 	if failure != nil {
+		event.Severity = records.SeverityError
 		event.Text = fmt.Sprintf("the verification of the backups at %s has failed: %v", r.order.From, failure)
 	}
 	r.svc.events.Record(context.WithoutCancel(ctx), event)

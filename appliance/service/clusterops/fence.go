@@ -56,7 +56,7 @@ func (svc *Service) checkCanFence(ctx context.Context, m *records.Member, force 
 	n, err := svc.Node(ctx, m.Name)
 	if err == nil && (n.Answers || n.Present) && !force {
 		return api.Errorf(api.Refused, "node %s is alive", m.Name).
-			WithHint("--force fences it anyway: its hosts lose their paths, and a fence agent may power it off")
+			WithForceHint("--force fences it anyway: its hosts lose their paths, and a fence agent may power it off")
 	}
 	return err
 }

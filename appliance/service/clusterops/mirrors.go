@@ -46,6 +46,7 @@ func (svc *Service) checkNoLastCopy(ctx context.Context, node string) error {
 		return nil
 	}
 	return api.Errorf(api.Refused, "node %s has the last current copy of %s", node, listSome(names)).
-		WithHint("wait until `lunarctl volume list` shows a second current copy; if the node is permanently lost, " +
-			"run `lunarctl volume mirror use` first; --force gives up the writes that only this copy has")
+		WithForceHint(
+			"wait until `lunarctl volume list` shows a second current copy; if the node is permanently lost, " +
+				"run `lunarctl volume mirror use` first; --force gives up the writes that only this copy has")
 }

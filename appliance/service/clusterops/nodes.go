@@ -245,7 +245,8 @@ func (svc *Service) EvictNode(ctx context.Context, name string, force bool) (api
 	}
 	if len(unproven) > 0 && !force {
 		return out, api.Errorf(api.Refused, "node %s was not evicted: %s", name, unproven[0]).
-			WithHint("make sure that it is powered off, then use --force: a node that still writes would destroy data")
+			WithForceHint(
+				"make sure that it is powered off, then use --force: a node that still writes would destroy data")
 	}
 	if err := svc.db.Evict(ctx, name); err != nil {
 		return out, operation.APIError(err)
@@ -287,8 +288,9 @@ func (svc *Service) checkCanEvict(ctx context.Context, name string, force bool) 
 	for i := range all {
 		if m := &all[i]; m.Name == name && (m.Answers || m.Present) && !force {
 			return api.Errorf(api.Refused, "node %s is alive", name).
-				WithHint("to remove it cleanly, run `lunarctl cluster leave` there; `--force` fences it, and the " +
-					"I/O of its initiators fails")
+				WithForceHint(
+					"to remove it cleanly, run `lunarctl cluster leave` there; `--force` fences it, and the " +
+						"I/O of its initiators fails")
 		}
 	}
 	return nil

@@ -71,7 +71,7 @@ func (svc *Service) checkCanShutDown(ctx context.Context, r api.ShutDown) error 
 	all, err := svc.sessions.Sessions(ctx)
 	if err == nil && len(all.Sessions) > 0 {
 		return api.Errorf(api.Busy, "hosts are logged in with %s", words.Count(len(all.Sessions), "session")).
-			WithHint("stop the guests first; --force disconnects the hosts")
+			WithForceHint("stop the guests first; --force disconnects the hosts")
 	}
 	return err
 }

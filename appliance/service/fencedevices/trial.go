@@ -117,7 +117,7 @@ func (t testResult) checkVerified() error {
 		return nil
 	}
 	return api.Errorf(api.Refused, "%s", strings.Join(causes, "; ")).
-		WithHint("%s, and then use --force", strings.Join(hints, "; "))
+		WithForceHint("%s, and then use --force", strings.Join(hints, "; "))
 }
 
 // bindingOf returns a device's binding. An administrator who forced the device while the node's UUID was unknown has

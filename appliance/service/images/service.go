@@ -313,7 +313,7 @@ func (svc *Service) DeleteImage(ctx context.Context, volume, path string, force 
 		}
 		if s.Used > 0 && !force {
 			return api.Errorf(api.Refused, "image %s/%s holds %s of data", volume, path, api.FormatSize(s.Used)).
-				WithHint("--force deletes it anyway, and that data is lost")
+				WithForceHint("--force deletes it anyway, and that data is lost")
 		}
 		if err := att.IO.Delete(ctx, path); err != nil {
 			return err

@@ -29,7 +29,7 @@ func (n NodeNetworks) ChangeNodeNetwork(
 		if err != nil {
 			return api.NodeNetwork{}, api.Errorf(api.Refused,
 				"the interfaces that the cluster uses are unknown: %v", err).
-				WithHint("use --force to change the network without this check")
+				WithForceHint("use --force to change the network without this check")
 		}
 		request.ClusterInterfaces = clusterInterfaces(all.Networks, node)
 	}

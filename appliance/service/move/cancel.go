@@ -76,7 +76,7 @@ func (svc *Service) CancelImageMove(ctx context.Context, id string, force bool) 
 				terminal.ShellWord(out.From))
 	case errors.Is(err, errSwapped):
 		return out, api.Errorf(api.Refused, "image %s is already at %s, and the move is finishing", out.From, out.To).
-			WithHint(
+			WithForceHint(
 				"wait for the move to finish; --force leaves the snapshots that are not copied yet on the old volume")
 	case err != nil:
 		return out, operation.APIError(err)

@@ -69,7 +69,7 @@ func (svc *Service) DeleteForward(ctx context.Context, volume, path string, forc
 	}
 	if !force && !svc.isGone(ctx, f.ImagePlace) {
 		return api.Errorf(api.Refused, "image %s or a snapshot of it may still exist", name).
-			WithHint("with --force, Kubernetes no longer finds them by an earlier name")
+			WithForceHint("with --force, Kubernetes no longer finds them by an earlier name")
 	}
 	if err := svc.deps.Catalog.MoveStore().DeleteForward(ctx, f); err != nil {
 		return operation.APIError(err)

@@ -167,12 +167,14 @@ func refusal(p *api.MovePlan, force bool) error {
 	if len(blocking) > 1 {
 		hints = append(hints, "--dry-run shows "+words.Count(len(blocking)-1, "more reason"))
 	}
+	var reason api.ErrorReason
 	if first.Effect == api.MoveLoss {
+		reason = api.NeedsForce
 		hints = append(hints, "--force moves it anyway")
 	}
 	hints = slices.DeleteFunc(hints, func(hint string) bool { return hint == "" })
 	return api.Errorf(code, "image %s cannot be moved: %s", p.From, first.Text).
-		WithHint("%s", strings.Join(hints, "; "))
+		WithHint("%s", strings.Join(hints, "; ")).WithReason(reason)
 }
 
 // acceptedLosses returns the end of an event's text, with what Force has accepted.

@@ -308,10 +308,18 @@ func (r *repairRun) recordOutcome(ctx context.Context, err error) {
 	ctx = context.WithoutCancel(ctx)
 	text := fmt.Sprintf("maintenance of volume %s has ended after %v: %s",
 		r.v.Name(), time.Duration(r.result.TookNS).Round(time.Millisecond), r.summary())
-	if err != nil {
+	severity := records.SeverityInfo
+	switch {
+	case err != nil:
+		severity = records.SeverityError
 		text = fmt.Sprintf("maintenance of volume %s was not completed: %v", r.v.Name(), err)
+	case r.result.Repaired:
+		severity = records.SeverityWarning
+	case r.result.Damaged:
+		severity = records.SeverityError
 	}
-	r.svc.events.Record(ctx, records.Event{Kind: "volume.maintained", Volume: r.v.Name(), Text: text})
+	r.svc.events.Record(ctx,
+		records.Event{Kind: "volume.maintained", Severity: severity, Volume: r.v.Name(), Text: text})
 }
 
 // summary describes the result in words.

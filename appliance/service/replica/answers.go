@@ -76,7 +76,10 @@ func answer[In, Out any](svc *Service, path string, do answerFunc[In, Out]) {
 }
 
 // errNotShared has no hint, since the remedy is at the site that reads it.
-var errNotShared = api.Errorf(api.NotFound, "it has no such replica, or has it with a site of another name")
+//
+// Until 0.10: sites of 0.8 know it by these words.
+var errNotShared = api.Errorf(api.NotFound, "it has no such replica, or has it with a site of another name").
+	WithReason(api.ReplicaUnknown)
 
 func byEngine[In, Out any](svc *Service, do func(*roles.Engine, context.Context, In) (Out, error)) answerFunc[In, Out] {
 	return func(ctx context.Context, r *records.Replica, in In) (Out, error) {

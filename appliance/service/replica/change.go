@@ -158,7 +158,7 @@ func (svc *Service) forget(ctx context.Context, r *records.Replica, force bool) 
 	if !force {
 		return api.Errorf(api.Refused,
 			"volume %s is not in the cluster, so the points of replica %s would remain on it",
-			svc.volumeName(r), r.Name).WithHint("add the volume again first, or use --force")
+			svc.volumeName(r), r.Name).WithForceHint("add the volume again first, or use --force")
 	}
 	if err := svc.deps.Store.Remove(ctx, r.ID); err != nil {
 		return explain(r.Name, err)

@@ -3,7 +3,6 @@ package replica
 import (
 	"context"
 	"errors"
-	"strings"
 	"time"
 
 	"lunar/appliance/api"
@@ -96,8 +95,8 @@ func send[Out, In any](ctx context.Context, f *farSite, path string, limit callL
 	ctx, cancel := limit(ctx)
 	defer cancel()
 	out, err = site.Call[Out](ctx, f.link, path, replicaCall[In]{f.record.id, in})
-	if refusal, ok := errors.AsType[*api.Error](err); ok && strings.HasSuffix(refusal.Message, errNotShared.Message) {
-		return out, api.Errorf(api.NotFound, "%s", refusal.Message).
+	if refusal, ok := errors.AsType[*api.Error](err); ok && refusal.Reason == api.ReplicaUnknown {
+		return out, api.Errorf(api.NotFound, "%s", refusal.Message).WithReason(refusal.Reason).
 			WithHint("to send it again, at the primary: lunarctl replica set NAME --to VOLUME/FOLDER; or delete it here too")
 	}
 	return out, f.check(err)

@@ -93,7 +93,7 @@ func (svc *Service) deleteLeftover(ctx context.Context, id string, force bool) e
 		}
 		if !force {
 			return api.Errorf(api.Refused, "the points of %s on volume %s may have data that exists nowhere else",
-				id, v.Name()).WithHint("use --force to delete them")
+				id, v.Name()).WithForceHint("use --force to delete them")
 		}
 		r := &records.Replica{ID: id, Name: id, VolumeID: v.ID}
 		if err := svc.points(r).Remove(ctx); err != nil {

@@ -56,7 +56,7 @@ func (svc *Service) rejoin(ctx context.Context, r *records.Replica) error {
 // trackSite follows the answer to a call that has located the replica. A site that lacks the replica and has a new key
 // was rebuilt, and gets the replica again. With the same key, its administrator has deleted the replica.
 func (svc *Service) trackSite(ctx context.Context, r *records.Replica, answer error) (rejoined bool, _ error) {
-	lacks := answer != nil && strings.Contains(answer.Error(), errNotShared.Message)
+	lacks := api.ReasonOf(answer) == api.ReplicaUnknown
 	if answer != nil && !lacks {
 		return false, answer
 	}

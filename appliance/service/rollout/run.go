@@ -11,7 +11,6 @@ import (
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/machine/agent"
 	"lunar/appliance/machine/maintenance"
-	"lunar/appliance/node/volumes"
 	"lunar/appliance/service/rollout/steps"
 	"lunar/internal/clock"
 	"lunar/internal/querytimeout"
@@ -208,8 +207,7 @@ func (s *Service) observeTurn(ctx context.Context, r *records.Rollout, nodes []a
 func (s *Service) onlineVolumes(ctx context.Context) []api.VolumeDetail {
 	all := s.d.Volumes(ctx)
 	for i := range all {
-		offline := volumes.ReasonTakenOffline(all[i].Name)
-		all[i].Nodes = slices.DeleteFunc(all[i].Nodes, func(n api.VolumeNode) bool { return n.Reason == offline })
+		all[i].Nodes = slices.DeleteFunc(all[i].Nodes, func(n api.VolumeNode) bool { return n.TakenOffline })
 	}
 	return all
 }
@@ -246,7 +244,7 @@ func (s *Service) checkSpare(ctx context.Context, node string, members int, stal
 	case members == 1 && len(steps.CountLogins(s.d.Sessions(ctx).Sessions, node)) > 0:
 		return api.Errorf(api.Refused,
 			"node %s is the only node, and its hosts would lose their disks during the reboot", node).
-			WithHint("log the hosts out, or use --force to accept an outage")
+			WithForceHint("log the hosts out, or use --force to accept an outage")
 	}
 	return nil
 }

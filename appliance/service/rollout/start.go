@@ -138,14 +138,14 @@ func (s *Service) RebootNode(ctx context.Context, node string, force bool) error
 func (s *Service) checkReboot(ctx context.Context, node string) error {
 	nodes, err := s.members(ctx)
 	if err != nil {
-		return refusalOf(err).WithHint("use --force to reboot without the check for an outage")
+		return refusalOf(err).WithForceHint("use --force to reboot without the check for an outage")
 	}
 	r, err := s.d.Store.Get(ctx)
 	if err != nil {
 		return err
 	}
 	if r.Value.State == steps.Running {
-		return api.Errorf(api.Busy, "%s", summary(&r.Value)).WithHint("wait for it to finish, or use --force")
+		return api.Errorf(api.Busy, "%s", summary(&r.Value)).WithForceHint("wait for it to finish, or use --force")
 	}
 	return s.checkSpare(ctx, node, len(nodes), steps.Stall{})
 }
@@ -158,5 +158,5 @@ func refusalOf(err error) *api.Error {
 
 func onNode(name string, err error) error {
 	refusal := refusalOf(err)
-	return api.Errorf(refusal.Code, "node %s: %s", name, refusal.Message).WithHint("%s", refusal.Hint)
+	return refusal.Reworded("node %s: %s", name, refusal.Message)
 }

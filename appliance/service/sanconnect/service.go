@@ -206,6 +206,7 @@ func onEach(nodes []string, defaultHint string, work func(i int) error) error {
 		e := api.Errorf(api.Failed, "%v", err)
 		errors.As(err, &e)
 		out.Code = cmp.Or(out.Code, e.Code)
+		out.Reason = cmp.Or(out.Reason, e.Reason)
 		out.Hint = cmp.Or(out.Hint, e.Hint, defaultHint)
 		if failed[e.Message] == nil {
 			causes = append(causes, e.Message)

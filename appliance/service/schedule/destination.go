@@ -183,7 +183,7 @@ func (svc *Service) tryDestination(ctx context.Context, s *records.Schedule, for
 	}
 	if len(failures) > 0 && !force {
 		return nil, api.Errorf(api.Refused, "the %s would fail %s", runName(s), strings.Join(failures, "; and ")).
-			WithHint("correct the problem, use --node with a node that can access the destination, or use --force")
+			WithForceHint("correct the problem, use --node with a node that can access the destination, or use --force")
 	}
 	for _, text := range failures {
 		warnings = append(warnings, "the "+runName(s)+" would fail "+text)

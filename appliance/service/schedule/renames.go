@@ -33,7 +33,8 @@ func (svc *Service) Renamed(ctx context.Context, r images.Rename) {
 			text = fmt.Sprintf("schedule %s could not be updated for the rename of %s to %s: %v",
 				s.Name, r.From, r.To, err)
 		}
-		svc.deps.Events.Record(ctx, records.Event{Kind: "schedule.change", Volume: r.Volume.Name(), Text: text})
+		svc.deps.Events.Record(ctx,
+			records.Event{Kind: "schedule.change", Schedule: s.Name, Volume: r.Volume.Name(), Text: text})
 	}
 }
 

@@ -301,6 +301,6 @@ func (r *nodeRunner) logChange(ctx context.Context, t *trackedSchedule, s *recor
 	}
 	if text != "" {
 		r.svc.deps.Events.RecordAsync(ctx, records.Event{Kind: kind, Volume: r.svc.deps.Volumes.NameOf(s.VolumeID),
-			Text: "schedule " + s.Name + ": " + text})
+			Schedule: s.Name, Text: "schedule " + s.Name + ": " + text})
 	}
 }

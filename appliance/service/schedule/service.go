@@ -228,7 +228,7 @@ func (svc *Service) recordChange(ctx context.Context, kind, what string, s *api.
 	if s.State == api.SchedulePaused {
 		text += "; it is paused"
 	}
-	svc.deps.Events.Record(ctx, records.Event{Kind: kind, Volume: s.Volume, Text: text})
+	svc.deps.Events.Record(ctx, records.Event{Kind: kind, Schedule: s.Name, Volume: s.Volume, Text: text})
 }
 
 // ChangeSchedule serves PATCH /v1/schedules/{name}.
@@ -345,7 +345,8 @@ func (svc *Service) DeleteSchedule(ctx context.Context, name string) error {
 		return explain(name, err)
 	}
 	svc.deps.Alerts.Resolve(ctx, alertKey(name))
-	svc.deps.Events.Record(ctx, records.Event{Kind: "schedule.delete", Text: "schedule " + name + " was deleted"})
+	svc.deps.Events.Record(ctx,
+		records.Event{Kind: "schedule.delete", Schedule: name, Text: "schedule " + name + " was deleted"})
 	return nil
 }
 

@@ -160,9 +160,10 @@ func (a *Approver) ApproveSetup(ctx context.Context, volume string, r api.Approv
 	}
 	if len(failures) > 0 {
 		return api.Errorf(api.Refused, "still awaiting approval: %s", strings.Join(failures, "; ")).
-			WithHint("correct the problem, and run `lunarctl volume approve %s` again; --node replaces an unknown "+
-				"node, --force accepts a failing destination or a missing hook, --discard discards the "+
-				"remaining items", volume)
+			WithForceHint(
+				"correct the problem, and run `lunarctl volume approve %s` again; --node replaces an unknown "+
+					"node, --force accepts a failing destination or a missing hook, --discard discards the "+
+					"remaining items", volume)
 	}
 	return operation.APIError(err)
 }

@@ -114,7 +114,8 @@ func (svc *Service) avoidRetired(
 		case parts&Renumber == 0:
 			return api.Errorf(api.Refused, "LUN %d of %s is retired: it belonged to the disk naa.%s",
 				u.Number, wanted.Name, u.NAA).
-				WithHint("once every host has deleted its device for that disk, use --reuse")
+				WithHint("once every host has deleted its device for that disk, use --reuse").
+				WithReason(api.NeedsReuse)
 		case !slices.Contains(wanted.Reused, u):
 			p.renumber(wanted, at, used, u.NAA)
 		}

@@ -140,7 +140,7 @@ func (s *Service) RemoveSite(ctx context.Context, name string, force bool) error
 		switch {
 		case p.Sites[name] != nil && len(replicas[name]) > 0 && !force:
 			return api.Errorf(api.Refused, "site %s has replicas: %s", name, strings.Join(replicas[name], ", ")).
-				WithHint("delete them first; with --force they are kept, and can still fail over")
+				WithForceHint("delete them first; with --force they are kept, and can still fail over")
 		case p.Sites[name] != nil:
 			delete(p.Sites, name)
 			text = "site %s was removed"

@@ -59,7 +59,9 @@ func (s *Service) greet(ctx context.Context, name, prefer string, callBack bool)
 		return answer, err
 	})
 	if refused, ok := errors.AsType[*api.Error](r.err); ok {
-		return nil, helloAnswer{}, &api.Error{Code: api.Unavailable, Message: refused.Message, Hint: refused.Hint}
+		unavailable := *refused
+		unavailable.Code = api.Unavailable
+		return nil, helloAnswer{}, &unavailable
 	}
 	if r.err == nil && callBack {
 		hello.CallBack = true

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"lunar/appliance/api"
+	"lunar/appliance/internal/oldwording"
 	"lunar/appliance/internal/terminal"
 )
 
@@ -197,7 +198,10 @@ func parseRefusal(site string, status int, data []byte) *api.Error {
 		}
 		return api.Errorf(api.Failed, "site %s answers with status %d", site, status)
 	}
+	oldwording.CompleteError(&far) // Until 0.10: 0.8 sends no reason.
 	out := api.Errorf(far.Code, "site %s: %s", site, farText(far.Message))
+	out.Reason = api.ErrorReason(farText(string(far.Reason)))
+	out.Subject = farText(far.Subject)
 	if far.Hint != "" {
 		out.Hint = fmt.Sprintf("at site %s: %s", site, farText(far.Hint))
 	}

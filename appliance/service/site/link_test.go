@@ -232,3 +232,14 @@ func FuzzParseRefusal(f *testing.F) {
 		}
 	})
 }
+
+func TestReasonOfASitesRefusal(t *testing.T) {
+	for _, body := range []string{
+		`{"code":"not-found","message":"any words","reason":"replica-unknown"}`,
+		`{"code":"not-found","message":"it has no such replica, or has it with a site of another name"}`, // 0.8
+	} {
+		if e := parseRefusal("b", http.StatusNotFound, []byte(body)); e.Reason != api.ReplicaUnknown {
+			t.Errorf("%s becomes %#v", body, e)
+		}
+	}
+}

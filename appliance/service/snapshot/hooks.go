@@ -240,7 +240,7 @@ func (sh *snapshotHooks) begin(ctx context.Context) error {
 	if err == nil {
 		return nil
 	}
-	sh.svc.events.Record(ctx, records.Event{Kind: "snapshot.hook", Volume: sh.v.Name(),
+	sh.svc.events.Record(ctx, records.Event{Kind: "snapshot.hook", Severity: records.SeverityError, Volume: sh.v.Name(),
 		Text: fmt.Sprintf("snapshot %s was not taken: %v", sh.snapshot, err)})
 	return sh.blame(api.Errorf(api.Refused, "%v", err).WithHint("fix the hook, or repeat the command with --no-hooks"))
 }
@@ -295,12 +295,15 @@ func (svc *HookService) Recover(ctx context.Context) {
 	err := hook.Recover(ctx, filepath.Join(svc.stateDir, hookFolder), func(r hook.Recovered) {
 		text := fmt.Sprintf("the hook after snapshot %s of image %s ran late, because the daemon had stopped",
 			r.Job.Snapshot, r.Job.Image)
+		severity := records.SeverityWarning
 		if r.Err != nil {
+			severity = records.SeverityError
 			text = fmt.Sprintf(
 				"the hook after snapshot %s of image %s, run late because the daemon had stopped, has failed: %v",
 				r.Job.Snapshot, r.Job.Image, r.Err)
 		}
-		svc.events.Record(ctx, records.Event{Kind: "snapshot.hook", Volume: r.Job.Volume, Text: text})
+		svc.events.Record(ctx,
+			records.Event{Kind: "snapshot.hook", Severity: severity, Volume: r.Job.Volume, Text: text})
 	})
 	if err != nil {
 		svc.log.Warn("cannot recover the snapshot hooks of the previous lunard process", "error", err)

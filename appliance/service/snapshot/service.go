@@ -144,11 +144,12 @@ func (svc *Service) DeleteSnapshot(ctx context.Context, volume, path, name strin
 	// The name alone decides, so that a snapshot stays protected after its schedule is deleted.
 	if api.TokenOf(ctx) != nil && (api.IsScheduledSnapshot(name) || protocol.OwnerOf(name).Base) {
 		return api.Errorf(api.Forbidden, "no token may delete %s, a snapshot of a schedule, backup or replica", what).
-			WithHint("run lunarctl as root on a node")
+			WithHint("run lunarctl as root on a node").WithReason(api.NeedsRoot)
 	}
 	if protocol.OwnerOf(name).Hidden && !force {
 		return api.Errorf(api.Refused, "snapshot %s is a part of a replica's point", what).
-			WithHint("lunarctl replica delete NAME --point POINT; --force deletes it anyway, and the point is lost")
+			WithForceHint(
+				"lunarctl replica delete NAME --point POINT; --force deletes it anyway, and the point is lost")
 	}
 	if err := svc.exports.CheckSnapshotNotMapped(volume, name, path); err != nil {
 		return err
@@ -204,7 +205,7 @@ func (svc *Service) Revert(ctx context.Context, volume, path, name string, force
 		}
 		if !force {
 			return api.Errorf(api.Refused, "image %s/%s would lose what was written since snapshot %s", volume, path, name).
-				WithHint("--force reverts it anyway; to keep both: lunarctl image clone %s %s/NEWPATH",
+				WithForceHint("--force reverts it anyway; to keep both: lunarctl image clone %s %s/NEWPATH",
 					terminal.ShellWord(volume+"/"+path+"@"+name), volume)
 		}
 		return att.IO.Revert(ctx, name, path)

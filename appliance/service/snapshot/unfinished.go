@@ -55,7 +55,7 @@ func checkNothingExclusive(ctx context.Context, att *volumes.Attachment, what, n
 	err := att.IO.AwaitSnapshots(ctx, imagesOf(name, path))
 	if errors.Is(err, volume.ErrStalled) {
 		return api.Errorf(api.Refused, "snapshot %s is unfinished, and may hold the only copy of some data", what).
-			WithHint(force)
+			WithForceHint(force)
 	}
 	if err != nil {
 		return err
@@ -66,7 +66,7 @@ func checkNothingExclusive(ctx context.Context, att *volumes.Attachment, what, n
 			what, err)
 	}
 	if found {
-		return api.Errorf(api.Refused, "snapshot %s holds the only copy of some data", what).WithHint(force)
+		return api.Errorf(api.Refused, "snapshot %s holds the only copy of some data", what).WithForceHint(force)
 	}
 	return nil
 }

@@ -132,7 +132,7 @@ func (t *imageTransfer) checkNoHost(ctx context.Context) error {
 	err := t.svc.targets.CheckNoHost(ctx, t.v.ID, t.path)
 	if e, ok := errors.AsType[*api.Error](err); ok && e.Code == api.Refused {
 		return api.Errorf(e.Code, "image %s may be in use: %s", t.request.Image, e.Message).
-			WithHint("stop all VMs of that target and log the host out; " +
+			WithForceHint("stop all VMs of that target and log the host out; " +
 				"or stop everything that uses this disk on the host, and use --force")
 	}
 	return err

@@ -384,7 +384,7 @@ func (t *imageTransfer) checkNameFree(ctx context.Context, att *volumes.Attachme
 	case !t.request.Force:
 		return api.Errorf(api.Exists, "image %s already exists, with %s of data",
 			t.request.Image, api.FormatSize(s.Used)).
-			WithHint("--force replaces it: that data is lost")
+			WithForceHint("--force replaces it: that data is lost")
 	}
 	return t.svc.exports.CheckNotMapped(t.v, t.path)
 }

@@ -135,10 +135,6 @@ func (ck *clusterChecker) eachPair(do func(a, b *records.Member)) {
 	}
 }
 
-// noTCX occurs in nodeFacts.Fallback if the kernel is too old to stamp heartbeats. See
-// bpf/heartbeat.
-const noTCX = "no tcx"
-
 func (ck *clusterChecker) heartbeats() {
 	var bad []api.Check
 	for _, name := range slices.Sorted(maps.Keys(ck.facts)) {
@@ -153,7 +149,7 @@ func (ck *clusterChecker) heartbeats() {
 		case f.Method == "" && len(ck.members) > 1:
 			bad = append(bad, warning("see the node's journal for the cause",
 				"%s sends no heartbeats: its failure can be detected only by a timeout in the database", name))
-		case strings.Contains(f.Fallback, noTCX):
+		case f.NoTCX:
 			bad = append(bad, api.Check{Outcome: api.Pass,
 				Found: "heartbeats of " + name + " are timestamped by its sockets: its kernel is older than Linux 6.6"})
 		case f.Fallback != "":
@@ -249,7 +245,7 @@ func (ck *clusterChecker) diskPaths() {
 		for _, node := range ck.storageNodes() {
 			v, ok := ck.facts[node].Volumes[id]
 			switch {
-			case v.State == api.StateAbsent && strings.Contains(v.Reason, fence.ErrUnfenced.Error()):
+			case v.Unfenced:
 				bad = append(bad, failure(volumes.UnfencedAdvice(name),
 					"%s reaches the LUN of %s, but cannot be fenced from it", node, name))
 			case !ok || v.State == api.StateAbsent:
@@ -271,7 +267,7 @@ func (ck *clusterChecker) diskPaths() {
 				"the nodes use different LUNs for %s: %s", name, describeWWIDs(wwids)))
 		}
 	})
-	ck.add("disk-paths", ck.ofSharedVolumes("every node reaches the LUN of every volume"), bad)
+	ck.addOfSharedVolumes("disk-paths", "every node reaches the LUN of every volume", bad)
 }
 
 // sameLUN reports whether wwid names a LUN in wwids, either as a multipath map or as one of its
@@ -364,7 +360,7 @@ func (ck *clusterChecker) reservations() {
 			bad = append(bad, warning(volumes.UnfencedAdvice(name), "no fencing is active for %s yet", name))
 		}
 	})
-	ck.add("reservations", ck.ofSharedVolumes("every volume is fenced by reservations or an agent"), bad)
+	ck.addOfSharedVolumes("reservations", "every volume is fenced by reservations or an agent", bad)
 }
 
 // watchdogs finds watchdogs that restart the machine even after a clean stop of lunard.
@@ -435,6 +431,7 @@ func (ck *clusterChecker) markNotApplicable() {
 	for i := range ck.results {
 		if c := &ck.results[i]; len(ck.members) == 1 && c.Outcome == api.Pass && slices.Contains(multiNodeChecks, c.Name) {
 			c.Found = "not applicable: there is one node"
+			c.NotApplicable = true
 		}
 	}
 }

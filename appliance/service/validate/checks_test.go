@@ -118,7 +118,7 @@ func TestValidation(t *testing.T) {
 			alter(ck, func(f *nodeFacts) { f.Watchdog = "/dev/watchdog0" })
 		}, api.Warning, "watchdogs", "/dev/watchdog0 of n2"},
 		"an older kernel": {func(ck *clusterChecker) {
-			alter(ck, func(f *nodeFacts) { f.Fallback = "heartbeat: not supported: no tcx, which Linux 6.6 brought" })
+			alter(ck, func(f *nodeFacts) { f.Fallback, f.NoTCX = "the kernel is too old", true })
 		}, api.Pass, "networks:heartbeats", "older than Linux 6.6"},
 		"a long stand": {func(ck *clusterChecker) {
 			ck.facts["n1"].Volumes["id"] = volumeFacts{State: api.Direct, WWID: "w", Method: "lease",

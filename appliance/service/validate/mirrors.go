@@ -38,17 +38,18 @@ func (ck *clusterChecker) eachSharedVolume(do func(id, name string)) {
 	})
 }
 
-// ofSharedVolumes returns good, or why a check of shared disks has nothing to look at.
-func (ck *clusterChecker) ofSharedVolumes(good string) string {
+// addOfSharedVolumes is add for a check of shared disks, which may have nothing to look at.
+func (ck *clusterChecker) addOfSharedVolumes(name, good string, bad []api.Check) {
 	switch {
+	case len(bad) > 0:
 	case len(ck.volumes) == 0:
-		return "there are no volumes yet"
+		good = "there are no volumes yet"
 	case len(ck.volumes) == len(ck.mirrors):
-		return "not applicable: all volumes are mirrored"
+		bad = []api.Check{{Outcome: api.Pass, Found: "not applicable: all volumes are mirrored", NotApplicable: true}}
 	case len(ck.mirrors) > 0:
-		return good + ", apart from the mirrors"
+		good += ", apart from the mirrors"
 	}
-	return good
+	ck.add(name, good, bad)
 }
 
 // mayCoordinate returns the storage nodes that could mount a volume.

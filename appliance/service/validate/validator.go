@@ -2,6 +2,7 @@ package validate
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"net"
 	"net/http"
@@ -12,6 +13,8 @@ import (
 	"lunar/appliance/cluster"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/config"
+	"lunar/appliance/internal/oldwording"
+	"lunar/appliance/node/fence"
 	"lunar/appliance/node/fence/guard"
 	"lunar/appliance/node/lease"
 	"lunar/appliance/node/networks"
@@ -95,6 +98,7 @@ type nodeFacts struct {
 	IPv6     bool                   `json:"ipv6"`
 	Method   string                 `json:"method,omitempty"` // how heartbeats are stamped
 	Fallback string                 `json:"fallback,omitempty"`
+	NoTCX    bool                   `json:"noTcx,omitempty"` // the fallback is due to an old kernel
 	Silent   []silentPath           `json:"silent,omitempty"`
 	Sessions []string               `json:"sessions,omitempty"` // local addresses of iSCSI sessions
 	Volumes  map[string]volumeFacts `json:"volumes"`            // by ID
@@ -139,6 +143,8 @@ type volumeFacts struct {
 	EndlessQueue bool          `json:"endlessQueue,omitempty"` // see device.LateWrites
 
 	XFSFeatures uint32 `json:"xfsFeatures,omitempty"` // see filesystem.Superblock
+
+	Unfenced bool `json:"unfenced,omitempty"` // it is absent because the node cannot be fenced from it
 }
 
 // ValidateCluster serves POST /v1/cluster/validate.
@@ -182,9 +188,21 @@ func (val *Validator) gather(ctx context.Context, ck *clusterChecker) error {
 			ck.missing[h.Peer.Name] = h.Err
 			continue
 		}
-		ck.facts[h.Peer.Name] = h.Value
+		ck.facts[h.Peer.Name] = withCodes(h.Value)
 	}
 	return nil
+}
+
+// withCodes completes another node's facts.
+//
+// Until 0.10: 0.8 sends only the texts.
+func withCodes(f nodeFacts) nodeFacts {
+	f.NoTCX = f.NoTCX || oldwording.NoTCX(f.Fallback)
+	for id, v := range f.Volumes {
+		v.Unfenced = v.Unfenced || v.State == api.StateAbsent && oldwording.Unfenced(v.Reason)
+		f.Volumes[id] = v
+	}
+	return f
 }
 
 // others returns all other members, including witnesses.
@@ -197,6 +215,7 @@ func (val *Validator) ownFacts(ctx context.Context) nodeFacts {
 	out := nodeFacts{Node: val.name, Version: api.BuildVersion().Version, IPv6: val.fabric.IPv6(), Volumes: map[string]volumeFacts{}}
 	if running := val.fabric.Running(); running != nil {
 		out.Method, out.Fallback = networks.StampMethod(running)
+		out.NoTCX = running.NoTCX()
 		paths := settledPaths(ctx, running)
 		out.Probes = probeResults(paths)
 		for _, p := range paths {
@@ -228,7 +247,8 @@ func (val *Validator) ownFacts(ctx context.Context) nodeFacts {
 func (val *Validator) volumeFacts(v *volumes.Volume) volumeFacts {
 	att, release := v.Borrow()
 	if att == nil {
-		return volumeFacts{State: api.StateAbsent, Reason: v.OfflineReason()}
+		unfenced := errors.Is(v.AttachError(), fence.ErrUnfenced)
+		return volumeFacts{State: api.StateAbsent, Reason: v.OfflineReason(), Unfenced: unfenced}
 	}
 	defer release()
 	out := volumeFacts{WWID: device.Identity(att.Device.Path), Method: att.Fencer.Method(),

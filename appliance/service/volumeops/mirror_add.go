@@ -130,7 +130,7 @@ func (svc *Service) checkOwners(
 	isRead := func(d *nodeDisk) bool { return d.Unread == nil }
 	if len(copies) > 0 && !takeOver && !slices.ContainsFunc(copies, isRead) {
 		return 0, api.Errorf(api.Refused, "node %s: %s", copies[0].node, copies[0].Unread.Message).
-			WithHint("check the disks, and try again; or, %s", takeOverHint)
+			WithHint("check the disks, and try again; or, %s", takeOverHint).WithReason(api.NeedsTakeOver)
 	}
 	// Only the node that runs the command takes a volume over, and it needs a current copy for that.
 	wayOut := takeOverHint
@@ -207,7 +207,7 @@ func (svc *Service) explainNoCopy(v *volumes.Volume, err error) error {
 		states = append(states, m.Waiting)
 	}
 	if refusal, ok := errors.AsType[*api.Error](err); ok {
-		return api.Errorf(refusal.Code, "%s (%s)", refusal.Message, strings.Join(states, "; ")).
+		return refusal.Reworded("%s (%s)", refusal.Message, strings.Join(states, "; ")).
 			WithHint("%s", cmp.Or(refusal.Hint, "`lunarctl log` shows the cause"))
 	}
 	return fmt.Errorf("%w (%s)", err, strings.Join(states, "; "))

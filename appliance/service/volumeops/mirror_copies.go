@@ -215,7 +215,8 @@ func (svc *Service) UseMirrorCopy(ctx context.Context, name string, r api.UseMir
 		if !r.AcceptLoss {
 			return "", api.Errorf(api.Refused, "using the copy of volume %s on node %s may lose data: %s", name, r.Node, loss).
 				WithHint("bring the node of a current copy back if you can; otherwise stop the VMs of this volume and " +
-					"add --accept-loss. The other copies are then overwritten when their nodes return")
+					"add --accept-loss. The other copies are then overwritten when their nodes return").
+				WithReason(api.NeedsAcceptLoss)
 		}
 		if _, err := callOn(ctx, svc, r.Node, useCopyCall, c.v.ID); err != nil {
 			return "", err
@@ -311,7 +312,7 @@ func (svc *Service) checkOtherCopyServes(ctx context.Context, v *volumes.Volume)
 		return nil
 	}
 	return api.Errorf(api.Refused, "node %s has the last available current copy of volume %s", svc.name, v.Name()).
-		WithHint("wait for a second current copy; --force stops the volume on all nodes")
+		WithForceHint("wait for a second current copy; --force stops the volume on all nodes")
 }
 
 // refuseMirror returns an error for a command that concerns only shared disks, if v is mirrored.

@@ -145,7 +145,7 @@ func checkOverwrite(d *nodeDisk, size int64, force bool) error {
 			d, api.FormatSize(md.Room(d.DiskSize)), api.FormatSize(size))
 	case d.Content != "" && !force:
 		return api.Errorf(api.Refused, "%s holds %s", d, d.Content).
-			WithHint("--force overwrites it: all data on the disk is lost")
+			WithForceHint("--force overwrites it: all data on the disk is lost")
 	}
 	return nil
 }

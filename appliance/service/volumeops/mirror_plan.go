@@ -38,7 +38,7 @@ func planMirror(a, b *nodeDisk, r *api.AddVolume) (mirrorPlan, error) {
 	case b.UUID == "" && b.FileSystem == a.UUID:
 		return mirrorPlan{}, api.Errorf(api.Refused, "%s has this volume's file system too, and may be newer than %s, "+
 			"but it has no usable metadata of a mirror: it may have been enlarged", b, a).
-			WithHint("check both with `mount -o ro,norecovery`; to give up %s, erase it with `wipefs --all` and "+
+			WithForceHint("check both with `mount -o ro,norecovery`; to give up %s, erase it with `wipefs --all` and "+
 				"repeat the command with --force", b)
 	case b.UUID == "":
 		return planOneCopy(a, b, r.Force)
@@ -89,20 +89,20 @@ func planTwoCopies(a, b *nodeDisk, force bool) (mirrorPlan, error) {
 			return planOneCopy(a, b, force)
 		}
 		return p, api.Errorf(api.Refused, "%s is unusable, because its resync had not finished", b).
-			WithHint("to fill it from %s, erase it with `wipefs --all`, and repeat the command with --force", a)
+			WithForceHint("to fill it from %s, erase it with `wipefs --all`, and repeat the command with --force", a)
 	}
 	const choose = "erase the copy that you do not want with `wipefs --all`, and repeat the command with --force"
 	if !decidable {
 		return p, api.Errorf(api.Refused, "it is unknown whether %s or %s has the latest writes: they were not stopped "+
-			"together, and neither is known to be stale", a, b).WithHint(choose)
+			"together, and neither is known to be stale", a, b).WithForceHint(choose)
 	}
 	if stale == nil {
 		return p, api.Errorf(api.Refused, "%s and %s differ: one of them has been mounted since the eject, or both "+
-			"have gone on alone", a, b).WithHint(choose)
+			"have gone on alone", a, b).WithForceHint(choose)
 	}
 	if !force {
 		return p, api.Errorf(api.Refused, "%s and %s differ: %s was stale at the eject", a, b, stale).
-			WithHint("--force overwrites the stale copy, including anything that was written to it since")
+			WithForceHint("--force overwrites the stale copy, including anything that was written to it since")
 	}
 	if stale == a {
 		return planOneCopy(b, a, force)

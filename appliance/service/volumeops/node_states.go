@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"lunar/appliance/api"
+	"lunar/appliance/internal/oldwording"
 	"lunar/appliance/node/peers"
 	"lunar/appliance/node/volumes"
 )
@@ -52,6 +53,7 @@ func peerRow(node string, row api.VolumeNode, err error) api.VolumeNode {
 		return absentRow(node, noAnswer)
 	}
 	row.Node = node
+	row.TakenOffline = row.TakenOffline || oldwording.TakenOffline(row.Reason) // Until 0.10: 0.8 sends only the text.
 	return row
 }
 
@@ -69,7 +71,9 @@ func absentRow(node, why string) api.VolumeNode {
 func (svc *Service) LocalState(v *volumes.Volume) api.VolumeNode {
 	att, release := v.Borrow()
 	if att == nil {
-		return absentRow(svc.name, v.OfflineReason())
+		row := absentRow(svc.name, v.OfflineReason())
+		row.TakenOffline = new(v.Record()).OfflineOn(svc.name)
+		return row
 	}
 	defer release()
 	row := api.VolumeNode{Node: svc.name, Paths: v.DiskPaths(), Defragment: svc.defragmentStatus(v)}

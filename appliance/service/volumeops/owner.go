@@ -49,11 +49,11 @@ func (svc *Service) checkNotForeign(disk string, owner diskOwner, wayOut string)
 	marks := coordinator.VolumeMarks{Cluster: owner.Cluster, Node: owner.Node}
 	if err := marks.CheckOwner(cluster, nodeID); err != nil {
 		return api.Errorf(api.Refused, "%s %v, which may have it mounted", disk, err).
-			WithHint("eject it there; or, %s", wayOut)
+			WithHint("eject it there; or, %s", wayOut).WithReason(api.NeedsTakeOver)
 	}
 	if owner.Dirty {
 		return api.Errorf(api.Refused, "the file system on %s was not unmounted, so another machine may be using it",
-			disk).WithHint("unmount it there; or, %s", wayOut)
+			disk).WithHint("unmount it there; or, %s", wayOut).WithReason(api.NeedsTakeOver)
 	}
 	return nil
 }
@@ -71,7 +71,8 @@ func (svc *Service) claimDisk(
 	}
 	if reserved != nil {
 		return release, api.Errorf(api.Refused, "%s: %v", path, reserved).
-			WithHint("stop those hosts from using it, and clear their keys with sg_persist; or, %s", takeOverHint)
+			WithHint("stop those hosts from using it, and clear their keys with sg_persist; or, %s", takeOverHint).
+			WithReason(api.NeedsTakeOver)
 	}
 	return release, nil
 }

@@ -54,7 +54,7 @@ func (d peekedDisk) labelToAdd(uuid string, force bool) (id string, notes []stri
 		_, cause := d.marks()
 		return "", []string{fmt.Sprintf("its volume ID was not read (%v): %s", cause, loss)}, nil
 	}
-	return "", nil, refusal.WithHint("%s; --force adds it anyway: %s", refusal.Hint, loss)
+	return "", nil, refusal.WithForceHint("%s; --force adds it anyway: %s", refusal.Hint, loss)
 }
 
 func (d peekedDisk) explainUnread(err error) error {

@@ -90,7 +90,7 @@ func (svc *Service) replaceDisk(
 	}
 	err = fmt.Errorf("volume %s has the disk %s now, but is not online: %w", old.Name, dev.Path, err)
 	if errors.Is(err, coordinator.ErrForeign) { // its owner was only in the log
-		return out, api.Errorf(api.Refused, "%v", err).WithHint(takeOverHint)
+		return out, api.Errorf(api.Refused, "%v", err).WithHint(takeOverHint).WithReason(api.NeedsTakeOver)
 	}
 	return out, err
 }
@@ -176,13 +176,13 @@ func (svc *Service) checkDiskLost(ctx context.Context, v *volumes.Volume) error 
 	for name, p := range view.Nodes {
 		if p.Paths[v.ID] {
 			return api.Errorf(api.Refused, "the disk of volume %s still works on node %s", record.Name, name).
-				WithHint("%s", force)
+				WithForceHint("%s", force)
 		}
 	}
 	// A node that has not attached the volume says nothing about its path.
 	if (len(record.Offline) > 0 || svc.failover.Participant(v) == nil) && svc.attacher.Finds(ctx, record) {
 		return api.Errorf(api.Refused, "the disk of volume %s is still present, and the volume is only offline",
-			record.Name).WithHint("`lunarctl volume show %s` shows the cause; %s", record.Name, force)
+			record.Name).WithForceHint("`lunarctl volume show %s` shows the cause; %s", record.Name, force)
 	}
 	for _, other := range svc.membership.Current().Others() {
 		if _, present := view.Nodes[other.Name]; present {
@@ -194,7 +194,8 @@ func (svc *Service) checkDiskLost(ctx context.Context, v *volumes.Volume) error 
 		}
 		if last != 0 && !e.LeftInOrder(ctx, other.Name, last) {
 			return api.Errorf(api.Refused, "node %s is absent, and may still write to the disk of volume %s",
-				other.Name, record.Name).WithHint("start it; or make sure that it is switched off, and use --force")
+				other.Name, record.Name).
+				WithForceHint("start it; or make sure that it is switched off, and use --force")
 		}
 	}
 	return nil

@@ -72,7 +72,7 @@ func (svc *Service) convertForEject(ctx context.Context, v *volumes.Volume) erro
 		hint = cause.Hint + "; or " + hint
 	}
 	return api.Errorf(cause.Code, "volume %s was not ejected, since its copy-before-write snapshots were not converted: %s",
-		v.Name(), cause.Message).WithHint("%s", hint)
+		v.Name(), cause.Message).WithForceHint("%s", hint)
 }
 
 // convert runs a conversion as a job of this node, and returns the number of snapshots that it has converted.

@@ -66,7 +66,7 @@ func (svc *Service) finishBeforeOffline(ctx context.Context, v *volumes.Volume, 
 	}
 	err := svc.failover.FinishSnapshots(ctx, v)
 	if refusal, ok := errors.AsType[*api.Error](err); ok && refusal.Code == api.Busy {
-		return refusal.WithHint("%s; `volume offline --force` leaves it to the next coordinator", refusal.Hint)
+		return refusal.WithForceHint("%s; `volume offline --force` leaves it to the next coordinator", refusal.Hint)
 	}
 	return err
 }

@@ -3,6 +3,7 @@ package webconsole
 import (
 	"cmp"
 	"context"
+	"errors"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -158,11 +159,11 @@ func probeDisk(d *api.Disk) error {
 		return nil
 	}
 	if err := dev.InUse(); err != nil {
-		_, users, inUse := strings.Cut(err.Error(), device.ErrInUse.Error()+": ")
-		if !inUse {
+		inUse, ok := errors.AsType[*device.InUseError](err)
+		if !ok {
 			return err
 		}
-		d.State, d.Detail = api.DiskInUse, users
+		d.State, d.Detail = api.DiskInUse, inUse.Users
 		return nil
 	}
 	found, err := dev.Probe()

@@ -73,7 +73,7 @@ func (w *Service) UseTOTPCode(ctx context.Context, user, code string) error {
 		secret, err := w.db.Unseal(state.Sealed, totpUse(user))
 		if err != nil {
 			return api.Errorf(api.Refused, "the account's TOTP secret cannot be read").
-				WithHint("run `lunarctl web user reset-totp %s` as root", user)
+				WithHint("run `lunarctl web user reset-totp %s` as root", user).WithReason(api.NeedsRoot)
 		}
 		refusal = useCode(state, string(secret), code, time.Now())
 		return nil

@@ -73,6 +73,6 @@ func withOtherFolders(err error, entries []destination.Entry, refused string) er
 	if !ok || e.Code != api.Refused || len(others) == 0 {
 		return err
 	}
-	return api.Errorf(e.Code, "%s", e.Message).
+	return e.Reworded("%s", e.Message).
 		WithHint("%s; or specify a volume other than %s: %s", e.Hint, refused, strings.Join(others, ", "))
 }

@@ -43,7 +43,7 @@ func (by Claimant) admit(c *Catalog) (formerNode string, err error) {
 			return "", api.Errorf(api.Refused, "folder %s at the destination belongs to another cluster: "+
 				"its node %s wrote point %s, whose snapshot is not here", c.folder, formerNode, p.Name).
 				WithHint("two clusters with copies of one disk need separate destinations; if the other cluster " +
-					"has stopped permanently, run lunarctl with --take-over once")
+					"has stopped permanently, run lunarctl with --take-over once").WithReason(api.NeedsTakeOver)
 		}
 	}
 	c.Owner = &folderOwner{by.Cluster, by.Node}

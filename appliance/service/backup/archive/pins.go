@@ -214,13 +214,13 @@ func (w *Writer) CheckNoStandIns(removed CopyRemoval) error {
 	}
 	if c, found := w.findStandIn(w.Catalog, func(file string) bool { return files[file] }); found {
 		return api.Errorf(api.Refused, "a pinned point lacks a good copy of image %s, and may restore it from point %s",
-			c.image.Path, c.point.Name).WithHint(hint)
+			c.image.Path, c.point.Name).WithForceHint(hint)
 	}
 	setups := w.setupStandIns()
 	for _, name := range removed.Dropped {
 		if setups[name] {
 			return api.Errorf(api.Refused, "a pinned point lacks a good setup, and may restore the setup of point %s",
-				name).WithHint(hint)
+				name).WithForceHint(hint)
 		}
 	}
 	return nil

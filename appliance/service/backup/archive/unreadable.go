@@ -32,7 +32,8 @@ func (e advisedError) Unwrap() []error { return []error{e.advice, e.cause} }
 // adviseMoving explains the failure to read the stored file at path. check is what to try first, or "".
 func adviseMoving(path string, err error, check, moveAway string) error {
 	advice := api.Errorf(api.CodeOf(err), "%s cannot be read: %s", path, messageOf(err)).
-		WithHint("%s", strings.TrimPrefix(check+"; if only this file stays unreadable, "+moveAway, "; "))
+		WithHint("%s", strings.TrimPrefix(check+"; if only this file stays unreadable, "+moveAway, "; ")).
+		WithReason(api.ReasonOf(err))
 	return advisedError{advice, err}
 }
 

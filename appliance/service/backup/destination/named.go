@@ -50,7 +50,7 @@ func CheckName(name string) error {
 func IsNamed(location string) bool { return strings.HasPrefix(location, api.DestinationPrefix) }
 
 func (o Options) prefixed(cause *api.Error) error {
-	return api.Errorf(cause.Code, "destination %s: %s", o.Location, cause.Message).WithHint("%s", cause.Hint)
+	return cause.Reworded("destination %s: %s", o.Location, cause.Message)
 }
 
 // openNamed returns a Store without encryption, which closes its connection when it is closed.

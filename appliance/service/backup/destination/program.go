@@ -37,7 +37,8 @@ type helperProgram struct {
 
 func checkInstalled(name string) error {
 	if _, err := exec.LookPath(name); err != nil {
-		return api.Errorf(api.Unavailable, "%s is not installed on this node", name).WithHint("apt install %s", name)
+		return api.Errorf(api.Unavailable, "%s is not installed on this node", name).WithHint("apt install %s", name).
+			WithReason(api.NotInstalled)
 	}
 	return nil
 }

@@ -195,13 +195,14 @@ func Inconclusive(err error) bool {
 		slices.Contains([]api.Code{api.Refused, api.Busy, api.Full}, api.CodeOf(err))
 }
 
-// deniedMessage matches the failures of a destination that is there, or that was not even tried.
+// deniedMessage matches what restic, rclone and the kernel say about a destination that is there.
 var deniedMessage = regexp.MustCompile(`(?i)(wrong|empty) password|permission denied|access ?denied|forbidden|` +
-	`unauthorized|is not installed`)
+	`unauthorized`)
 
 // MayBeLost reports whether a failure of Open or List is one that a destination has which no longer exists.
 func MayBeLost(err error) bool {
-	return api.CodeOf(err) == api.Unavailable && !deniedMessage.MatchString(err.Error())
+	return api.CodeOf(err) == api.Unavailable && api.ReasonOf(err) != api.NotInstalled &&
+		!deniedMessage.MatchString(err.Error())
 }
 
 func stalledError(location string, timeout time.Duration) error {

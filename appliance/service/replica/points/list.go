@@ -186,7 +186,8 @@ func (g *groupVolume) drop(ctx context.Context, snapshots *snapshotIndex, stored
 	if err := g.clearRelease(ctx, stored); errors.Is(err, unix.ENOTEMPTY) {
 		return api.Errorf(api.Refused, "a release of replica %s has moved images that are not in any intact point",
 			g.Name).
-			WithHint("if the release cannot continue, move the images back with: lunarctl replica delete %s --force",
+			WithForceHint(
+				"if the release cannot continue, move the images back with: lunarctl replica delete %s --force",
 				g.Name)
 	} else if err != nil {
 		return err

@@ -48,12 +48,12 @@ func (g *groupVolume) checkNoHost(ctx context.Context, targets []records.Target,
 		s := &all.Sessions[i]
 		if slices.ContainsFunc(targets, func(t records.Target) bool { return t.Name == s.Target }) {
 			return api.Errorf(api.Refused, "%s is logged in to target %s from %s", s.Initiator, s.Target, s.Remote).
-				WithHint("log the host out; or, to proceed and let its I/O fail: %s", hint)
+				WithForceHint("log the host out; or, to proceed and let its I/O fail: %s", hint)
 		}
 	}
 	if len(all.Silent) > 0 {
 		return api.Errorf(api.Refused, "node %s did not report whether hosts are logged in there", all.Silent[0]).
-			WithHint("see `lunarctl cluster status`; or, to proceed and let their I/O fail: %s", hint)
+			WithForceHint("see `lunarctl cluster status`; or, to proceed and let their I/O fail: %s", hint)
 	}
 	return nil
 }

@@ -199,10 +199,10 @@ func (e *Engine) DeletePoint(ctx context.Context, name string, force bool) error
 			return api.Errorf(api.Busy, "point %s is being promoted", name)
 		case r.pinned(p) && !force:
 			return api.Errorf(api.Refused, "point %s is pinned", name).
-				WithHint("see why with lunarctl replica show %s, or use --force", r.Name)
+				WithForceHint("see why with lunarctl replica show %s, or use --force", r.Name)
 		case !force && !r.covered(p):
 			return api.Errorf(api.Refused, "point %s may have data that no other point at this site has", name).
-				WithHint("inspect it with lunarctl replica test %s --point %s, or use --force", r.Name, name)
+				WithForceHint("inspect it with lunarctl replica test %s --point %s, or use --force", r.Name, name)
 		}
 		stored = p.Stored
 		r.discard(stored)
@@ -218,7 +218,7 @@ func (e *Engine) DeletePoint(ctx context.Context, name string, force bool) error
 func (r *Record) discardStray(stored string, force bool) error {
 	if !force {
 		return api.Errorf(api.Refused, "point %s has no manifest, and may have data that no other point has", stored).
-			WithHint("--force deletes it anyway")
+			WithForceHint("--force deletes it anyway")
 	}
 	r.Stray = slices.DeleteFunc(r.Stray, func(name string) bool { return name == stored })
 	r.discard(stored)

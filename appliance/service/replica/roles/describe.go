@@ -158,13 +158,13 @@ func (r *Record) CheckDelete(force bool) error {
 	case force:
 	case r.Role == releasing || r.Role == promoting:
 		return api.Errorf(api.Refused, "replica %s is %s, and some images may exist only in its files", r.Name, r.Role).
-			WithHint("wait for the operation to finish, or use --force")
+			WithForceHint("wait for the operation to finish, or use --force")
 	case len(unique) > 0:
 		return api.Errorf(api.Refused, "replica %s has data that exists nowhere else at this site, in point %s",
-			r.Name, strings.Join(unique[max(0, len(unique)-maxNamed):], ", ")).WithHint("%s", hint)
+			r.Name, strings.Join(unique[max(0, len(unique)-maxNamed):], ", ")).WithForceHint("%s", hint)
 	case r.tookOver():
 		return api.Errorf(api.Refused, "replica %s keeps hosts from writing to both sites until it is released "+
-			"at site %s", r.Name, r.Site).WithHint("%s", hint)
+			"at site %s", r.Name, r.Site).WithForceHint("%s", hint)
 	}
 	return nil
 }

@@ -33,7 +33,7 @@ func checkFailover(req api.FailoverReplica) error {
 	}
 	if req.NewIdentity && req.KeepIdentity {
 		return api.Errorf(api.Invalid, "the disks cannot both keep their identities and get new ones").
-			WithHint("choose --new-identity or --keep-identity")
+			WithHint("choose --new-identity or --keep-identity").WithReason(api.NeedsIdentity)
 	}
 	return nil
 }
@@ -86,7 +86,8 @@ func (r *Record) askForIdentityChoice() error {
 		"choose their identities; nothing was changed", r.Site).
 		WithHint("%s gives the disks new WWIDs, so that no host can confuse the sites, but you must update whatever "+
 			"names a disk by its WWID; --keep-identity keeps the WWIDs, but a host that reaches both sites can then "+
-			"write to either and corrupt its data, so first remove site %s's portals from every host", renew, r.Site)
+			"write to either and corrupt its data, so first remove site %s's portals from every host", renew, r.Site).
+		WithReason(api.NeedsIdentity)
 }
 
 // failOverInPlace does what a failover means for a site that is no standby. undecided means that the failover needs a

@@ -23,11 +23,7 @@ const (
 	SettleTime = 30 * time.Second
 )
 
-const (
-	settling     = "the hosts are reinstating their paths"
-	awaitsResync = "waiting for the resync of volume" // begins a reason
-	maxReason    = 1000                               // characters
-)
+const maxReason = 1000 // characters
 
 // Facts are what a node has observed after it read the record.
 type Facts struct {
@@ -168,7 +164,7 @@ func (d *stepDecision) proceed() Action {
 		d.advance(Verified)
 		return Verify
 	case d.Unhealthy == "" && d.Resyncing != "":
-		d.wait(StepLimit, d.Resyncing)
+		d.waitRoutinely(d.Resyncing)
 	case obstacle != "":
 		d.wait(HealthLimit, obstacle)
 	case step == Verified:
@@ -211,9 +207,9 @@ func (d *stepDecision) awaitRecovery() {
 	case obstacle != "":
 		d.wait(RecoveryLimit, obstacle)
 	case d.Resyncing != "":
-		d.wait(StepLimit, d.Resyncing)
+		d.waitRoutinely(d.Resyncing)
 	case d.HasHosts && d.Settled < SettleTime:
-		d.wait(StepLimit, settling)
+		d.waitRoutinely("the hosts are reinstating their paths")
 	default:
 		d.advance(Done)
 	}
@@ -227,6 +223,7 @@ func (d *stepDecision) advance(step string) {
 	}
 	if d.State == Running || d.State == Finished {
 		d.Reason = ""
+		d.Routine = false
 	}
 }
 
@@ -236,12 +233,22 @@ func (d *stepDecision) wait(limit time.Duration, reason string) {
 		d.stop(reason)
 	} else if d.State == Running {
 		d.Reason = shorten(reason)
+		d.Routine = false
+	}
+}
+
+// waitRoutinely waits for something that is no fault, so the time does not count as Blocked.
+func (d *stepDecision) waitRoutinely(reason string) {
+	d.wait(StepLimit, reason)
+	if d.State == Running {
+		d.Routine = true
 	}
 }
 
 func (d *stepDecision) stop(reason string) {
 	if d.State == Running {
 		d.State = Stopped
+		d.Routine = false
 		d.Reason = shorten(reason)
 	}
 }

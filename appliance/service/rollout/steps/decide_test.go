@@ -60,7 +60,8 @@ func TestSettlingIgnoresTheRecord(t *testing.T) {
 		"no observation": func(_ *Facts, s *Stopwatch) { s.RestartSettling() },
 	} {
 		r := records.Rollout{
-			ID: "id", State: Running, Reason: settling, Nodes: []records.RolloutNode{{Name: "a", Step: Recovering}},
+			ID: "id", State: Running, Reason: "settling", Routine: true,
+			Nodes: []records.RolloutNode{{Name: "a", Step: Recovering}},
 		}
 		var stopwatch Stopwatch
 		for second := 0; second <= 60; second += 10 {

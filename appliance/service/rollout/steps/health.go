@@ -39,7 +39,7 @@ func Unhealthy(nodes []api.Node, volumes []api.VolumeDetail, except string) stri
 func Resyncing(volumes []api.VolumeDetail) string {
 	for i := range volumes {
 		if v := &volumes[i]; copyBehind(v) != nil {
-			return fmt.Sprintf("%s %s: %s", awaitsResync, v.Name, v.Mirror.Text())
+			return fmt.Sprintf("waiting for the resync of volume %s: %s", v.Name, v.Mirror.Text())
 		}
 	}
 	return ""

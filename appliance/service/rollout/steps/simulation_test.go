@@ -160,7 +160,7 @@ func (s *simulation) view(actor *simNode) (r records.Rollout, proxy string, n *s
 	if s.mirrored && actor.boot.Version == oldVersion { // it knows of neither proxies nor stalls
 		f = s.observe(actor)
 		if len(f.Stall.Volumes) > 0 {
-			f.Resyncing = awaitsResync
+			f.Resyncing = "waiting for a resync"
 		}
 		f.Stall = Stall{}
 		return s.stored, "", actor, f

@@ -1,7 +1,6 @@
 package steps
 
 import (
-	"strings"
 	"time"
 
 	"lunar/appliance/cluster/records"
@@ -44,8 +43,7 @@ func (s *Stopwatch) Measure(r *records.Rollout, f *Facts, now time.Time) {
 	}
 	f.InStep = now.Sub(s.stepped)
 	f.Down = now.Sub(s.lastUp)
-	expected := r.Reason == settling || strings.HasPrefix(r.Reason, awaitsResync)
-	f.Blocked = s.blocked.observe(r.Reason != "" && !expected, now)
+	f.Blocked = s.blocked.observe(r.Reason != "" && !r.Routine, now)
 	f.Settled = s.settled.observe(f.recovered(), now)
 }
 

@@ -10,7 +10,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strings"
 	"syscall"
 	"time"
 
@@ -232,7 +231,7 @@ func recoverOne(ctx context.Context, path string) (r hookRecord, afterError stri
 	if ctx.Err() != nil {
 		return *known, "", errors.Join(ctx.Err(), k.cmd.Process.Release())
 	}
-	if errors.Is(err, io.EOF) && !strings.Contains(err.Error(), "unexpected") { // finished already
+	if errors.Is(err, io.EOF) { // finished already
 		err = nil
 	}
 	return *known, t.After, errors.Join(err, k.cmd.Wait())

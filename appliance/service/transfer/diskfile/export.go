@@ -74,7 +74,7 @@ func CheckDestination(path string, force bool) error {
 		return api.Errorf(api.Invalid, "%s exists, and is not a regular file", path).
 			WithHint("specify the path of a new file")
 	case !force:
-		return api.Errorf(api.Exists, "%s already exists", path).WithHint("--force replaces it")
+		return api.Errorf(api.Exists, "%s already exists", path).WithForceHint("--force replaces it")
 	}
 	return nil
 }

@@ -72,8 +72,8 @@ func (m ovfManifest) listsDisk(d ovfDisk) bool {
 // nameManifest adds to the error about a wrong checksum which manifest was used, if its name does not tell.
 func (p *ovfPackage) nameManifest(err error) error {
 	e, ok := errors.AsType[*api.Error](err)
-	if !ok || p.otherManifest == "" || !strings.HasSuffix(e.Message, wrongChecksum) {
+	if !ok || p.otherManifest == "" || e.Reason != api.WrongChecksum {
 		return err
 	}
-	return api.Errorf(e.Code, "%s, %s", e.Message, p.otherManifest).WithHint("%s", e.Hint)
+	return e.Reworded("%s, %s", e.Message, p.otherManifest)
 }

@@ -88,8 +88,6 @@ func (m ovfManifest) matches(ctx context.Context, c *fileContent) (bool, error) 
 	return false, ctx.Err()
 }
 
-const wrongChecksum = "does not have the checksum that the manifest lists"
-
 // verify refuses a file whose checksum differs. It reports whether m has one for it.
 func (m ovfManifest) verify(ctx context.Context, c *fileContent) (listed bool, err error) {
 	if m[c.base] == nil {
@@ -102,6 +100,6 @@ func (m ovfManifest) verify(ctx context.Context, c *fileContent) (listed bool, e
 	if hasEnding(c.base, ".ovf") {
 		hint = "copy it again; if you have edited it, remove its line from the .mf file"
 	}
-	return true, api.Errorf(api.Failed, "%s %s", c.name, wrongChecksum).
-		WithHint("%s", hint)
+	return true, api.Errorf(api.Failed, "%s does not have the checksum that the manifest lists", c.name).
+		WithHint("%s", hint).WithReason(api.WrongChecksum)
 }
