@@ -6,6 +6,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cmd/lunarctl/display"
+	"lunar/appliance/internal/oldwording"
 )
 
 func (c clusterCommands) validate(ctx context.Context, _ []string) error {
@@ -37,7 +38,7 @@ func (c clusterCommands) printValidation(v *api.Validation) error {
 			text += ": " + k.Advice
 		}
 		outcome := string(k.Outcome)
-		if k.Outcome == api.Pass && strings.HasPrefix(text, "not applicable") {
+		if k.NotApplicable || k.Outcome == api.Pass && oldwording.NotApplicable(k.Found) { // Until 0.10: for 0.8.
 			outcome = "-"
 			passed--
 		}

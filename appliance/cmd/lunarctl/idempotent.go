@@ -2,10 +2,12 @@ package main
 
 import (
 	"context"
+	"errors"
 	"path/filepath"
 	"strings"
 
 	"lunar/appliance/api"
+	"lunar/appliance/internal/oldwording"
 )
 
 // Commands are idempotent, so that a script can run twice: they succeed if the requested state
@@ -56,7 +58,12 @@ func (c targetCommands) disallow(ctx context.Context, target, initiator string, 
 // addedAlready returns the existing volume that made r fail, if it is what r would have created. It
 // returns nil with --force, where the user expects the device to change.
 func (c volumeCommands) addedAlready(ctx context.Context, r api.AddVolume, refused error) *api.Volume {
-	if api.CodeOf(refused) != api.Exists || r.Force {
+	refusal, ok := errors.AsType[*api.Error](refused)
+	if !ok || r.Force {
+		return nil
+	}
+	oldwording.CompleteError(refusal) // Until 0.10: 0.8 sends no reason.
+	if refusal.Reason != api.AlreadyVolume {
 		return nil
 	}
 	all, err := c.client.Volumes(ctx)
@@ -65,9 +72,9 @@ func (c volumeCommands) addedAlready(ctx context.Context, r api.AddVolume, refus
 	}
 	device := realPath(r.Device)
 	for i := range all {
-		// Only the node can tell whether the device holds the volume. Every release says so in these words.
+		// Only the node can tell whether the device holds the volume.
 		v := &all[i]
-		isIt := realPath(v.Device) == device && strings.Contains(refused.Error(), " is volume "+v.Name+" already")
+		isIt := realPath(v.Device) == device && v.Name == refusal.Subject
 		if isIt && (r.Name == "" || r.Name == v.Name) && (r.Format == "" || r.Format == v.FileSystem) {
 			return v
 		}

@@ -120,7 +120,7 @@ func (c *moveRun) concludeDryRun(plan *api.MovePlan) error {
 	}
 	refused := api.Errorf(api.Refused, "the move would be refused")
 	if !plan.Blocked(true) {
-		refused.Hint = "--force accepts the losses"
+		refused = refused.WithForceHint("--force accepts the losses")
 	}
 	return refused
 }

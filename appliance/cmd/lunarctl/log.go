@@ -17,10 +17,14 @@ import (
 
 // eventQuery selects events of the log.
 type eventQuery struct {
-	volume string
-	since  time.Time
-	last   int // maximum number of past events; 0: all
+	volume   string
+	severity api.Severity // the lowest; "": any
+	since    time.Time
+	last     int // maximum number of past events; 0: all
 }
+
+// severities lists the severities of events, from the lowest.
+var severities = []string{string(api.SeverityInfo), string(api.SeverityWarning), string(api.SeverityError)}
 
 // logCommands implements `lunarctl log`.
 type logCommands struct{ *cli }
@@ -29,7 +33,7 @@ func (c logCommands) command() *cobra.Command {
 	var follow, audit bool
 	var since string
 	var q eventQuery
-	cmd := c.verb("log [--follow] [--volume V | --audit] [--since T] [-n N]",
+	cmd := c.verb("log [--follow] [--volume V | --audit] [--severity S] [--since T] [-n N]",
 		"Print the cluster's log of actions and events",
 		"lunarctl log\n"+
 			"lunarctl log --since 2h\n"+
@@ -40,6 +44,9 @@ func (c logCommands) command() *cobra.Command {
 			}
 			if q.last < 0 {
 				return usagef("-n: %d is not a valid number of events", q.last)
+			}
+			if q.severity != "" && !slices.Contains(severities, string(q.severity)) {
+				return usagef("--severity: use one of %s", strings.Join(severities, ", "))
 			}
 			if audit {
 				return c.auditLog(ctx, q, follow)
@@ -52,13 +59,26 @@ func (c logCommands) command() *cobra.Command {
 		"only events since this time: 2h, 3d, today, 2026-01-31 or \"2026-01-31 14:00\"")
 	cmd.Flags().IntVarP(&q.last, "lines", "n", 0, "only the last N events")
 	cmd.Flags().BoolVar(&audit, "audit", false, "the audit log instead: who called what, from where, with which result")
+	cmd.Flags().StringVar((*string)(&q.severity), "severity", "", "only events at least this grave: warning or error")
 	cmd.MarkFlagsMutuallyExclusive("audit", "volume")
+	cmd.MarkFlagsMutuallyExclusive("audit", "severity")
+	c.completeFlag(cmd, "severity", fixedWords(severities...))
 	c.completeFlag(cmd, "since", fixedWords("10m", "1h", "24h"))
 	return cmd
 }
 
 func (c logCommands) log(ctx context.Context, q eventQuery, follow bool) error {
-	read := func(follow bool, fn func(api.Event) error) error { return c.client.Log(ctx, q.volume, follow, fn) }
+	read := func(follow bool, fn func(api.Event) error) error {
+		return c.client.Log(ctx, q.volume, follow, func(e api.Event) error {
+			if q.severity != "" && e.Severity == "" { // Until 0.10: 0.8 sends no severity.
+				return api.Errorf(api.Refused, "the node's release does not support --severity").WithHint("upgrade it")
+			}
+			if slices.Index(severities, string(e.Severity)) < slices.Index(severities, string(q.severity)) {
+				return nil
+			}
+			return fn(e)
+		})
+	}
 	return printLog(q, follow, read, func(e api.Event) time.Time { return e.Time }, c.printEvent)
 }
 

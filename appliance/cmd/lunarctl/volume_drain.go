@@ -104,7 +104,7 @@ func (c *moveRun) notEmpty(plan *api.DrainPlan, format string, args ...any) erro
 	refused := api.Errorf(api.Refused, format, args...)
 	needsForce := func(p api.MovePlan) bool { return p.Blocked(c.options.Force) && !p.Blocked(true) }
 	if slices.ContainsFunc(plan.Images, needsForce) {
-		return refused.WithHint("--force accepts the losses")
+		return refused.WithForceHint("--force accepts the losses")
 	}
 	return refused.WithHint("`lunarctl volume drain %s --dry-run` shows what is left, and why", plan.Volume)
 }

@@ -9,6 +9,7 @@ export class Refusal extends Error {
     super(e.message || `the node returned HTTP status ${status}`);
     this.hint = e.hint || '';
     this.code = e.code || '';
+    this.reason = e.reason || '';
     this.status = status;
   }
 }

@@ -177,7 +177,7 @@ function requestOf(v, old) {
 async function save(name, request) {
   /** @type {Channel} */
   const saved = await change('PUT', pathOf(name), request).catch((/** @type {import('../api.js').Refusal} */ e) => {
-    if (!e.hint?.includes('lunarctl alert add')) throw e;
+    if (e.reason !== 'needs-root') throw e;
     const words = ['lunarctl', 'alert', 'add', name, '--type', request.type, '--level', request.level];
     throw Object.assign(new Error(e.message), {
       detail: rootCommand(words, 'To add this channel, run as root on a node:'),

@@ -82,7 +82,7 @@ export async function orRootCommand(call, words) {
   try {
     return await call;
   } catch (e) {
-    if (!(e instanceof Refusal && e.status === 403 && e.hint.includes('as root'))) throw e;
+    if (!(e instanceof Refusal && e.reason === 'needs-root')) throw e;
     throw Object.assign(e, { hint: '', detail: rootCommand(words) });
   }
 }

@@ -4,7 +4,6 @@ import { prose, reason, sentence } from '../prose.js';
 import { button, dialog, facts, h, when } from '../ui.js';
 import { allow } from './access.js';
 import { choice, showFeed } from './feed.js';
-import { severityOf } from './severity.js';
 
 /** @typedef {Schema<'Event'>} LogEvent */
 
@@ -20,8 +19,8 @@ const severities = [
   ['error', 'Errors'],
 ];
 
-// The end of an event about a login that the target's list of initiators refused.
-const allowCommand = /[;:][^;:]*: `?lunarctl target allow \S+ ([^\s"`]+)`?$/;
+// The advice at the end of an event about an unlisted initiator. A button takes its place.
+const allowCommand = /[;:][^;:]*: `?lunarctl target allow \S+ [^\s"`]+`?$/;
 
 /** @param {LogEvent} e */
 const textOf = (e) => e.text.replace(allowCommand, '');
@@ -54,8 +53,8 @@ function filters(changed) {
     '': () => true,
     changes: (e) => Boolean(e.by),
     refused: (e) => e.kind.startsWith('login.'),
-    warning: (e) => severityOf(e) !== 'info',
-    error: (e) => severityOf(e) === 'error',
+    warning: (e) => e.severity !== 'info',
+    error: (e) => e.severity === 'error',
   };
   return [view, least].map((el) => ({ el, test: () => tests[el.value] }));
 }
@@ -65,7 +64,7 @@ const causesOf = (e) => (e.causes ?? []).map((c) => c.What);
 
 /** @param {LogEvent} e */
 function cells(e) {
-  const severity = severityOf(e);
+  const { severity } = e;
   const mark = severity !== 'info' && h('span', { class: `pill ${severity === 'error' ? 'bad' : 'warn'}` }, severity);
   const what = h('span', { class: 'text' }, mark && [mark, ' '], prose(textOf(e)));
   const untold = [...causesOf(e), ...(e.alarms ?? [])].filter((cause) => !what.textContent?.includes(cause));
@@ -92,9 +91,8 @@ function details(e) {
  * @param {LogEvent} event
  * @param {() => void} close
  */
-function allowButton({ kind, target, text }, close) {
-  const initiator = text.match(allowCommand)?.[1];
-  if (kind !== 'login.refused' || !target || !initiator) return null;
+function allowButton({ target, unlisted: initiator }, close) {
+  if (!target || !initiator) return null;
   const open = () => {
     close();
     allow({ name: target, restricted: true }, initiator);

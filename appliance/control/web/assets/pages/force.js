@@ -14,7 +14,7 @@ import { ask, h } from '../ui.js';
  * @property {string} title
  * @property {string} verb of the button that forces, such as "Unmap anyway"
  * @property {Form} form the one that the user has just sent
- * @property {string} [flag] by which the node names the way, if that is not --force
+ * @property {string} [flag] that overrides the refusal, if not --force; the reason for --FLAG is needs-FLAG
  * @property {string} [loss] stands for a hint of the node that names other flags too
  * @property {string} [confirm] a name that has to be typed
  * @property {string} [unconfirmed] says what was left undone if another is typed
@@ -24,7 +24,7 @@ import { ask, h } from '../ui.js';
 const commandOrFlag = (/** @type {string} */ flag) => new RegExp(`\`[^\`]*\`|(give |use |add )?${flag}`, 'g');
 
 /**
- * askBeforeForce runs an attempt without force. If the node refuses and names force as the way, a dialog shows the
+ * askBeforeForce runs an attempt without force. If the node refuses for lack of force, a dialog shows the
  * refusal and offers to run it again. It returns the message of a first attempt that succeeds.
  * @param {Question} question
  * @param {(force: boolean, form: Form) => Promise<string | undefined>} attempt
@@ -33,7 +33,7 @@ export async function askBeforeForce(question, attempt) {
   try {
     return await attempt(false, question.form);
   } catch (e) {
-    const forcible = e instanceof Refusal && e.hint.includes(question.flag ?? '--force');
+    const forcible = e instanceof Refusal && e.reason === `needs-${(question.flag ?? '--force').slice(2)}`;
     if (!forcible || question.form.signal.aborted) throw e;
     offerForce(question, e, attempt);
     return undefined;

@@ -266,12 +266,12 @@ function failoverEffects(r, v) {
 }
 
 /**
- * withIdentityField rethrows a refusal. If its hint names lunarctl's identity flags, it names the form's field instead.
+ * withIdentityField rethrows a refusal. If that needs a choice of identities, its hint names the form's field.
  * @param {import('../api.js').Refusal} e
  * @returns {never}
  */
 function withIdentityField(e) {
-  if (e.hint?.includes('--keep-identity')) e.hint = 'under “Disk identities”, choose how to continue';
+  if (e.reason === 'needs-identity') e.hint = 'under “Disk identities”, choose how to continue';
   throw e;
 }
 

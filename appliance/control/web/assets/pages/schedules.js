@@ -165,8 +165,8 @@ function scheduleFacts(s) {
 async function historyOf(s, signal) {
   /** @type {Schema<'Event'>[]} */
   const events = [];
-  const isAbout = (/** @type {Schema<'Event'>} */ { kind, text, by }) => {
-    if (kind.startsWith('schedule.')) return text.split(/:? /)[1] === s.name;
+  const isAbout = (/** @type {Schema<'Event'>} */ { kind, schedule, by }) => {
+    if (kind.startsWith('schedule.')) return schedule === s.name;
     return by === `schedule ${s.name}` && kind !== 'backup.begin' && kind !== 'backup.end';
   };
   const keep = (/** @type {Schema<'Event'>[]} */ more) => events.push(...more.filter(isAbout));

@@ -17,7 +17,7 @@ export function validate() {
 }
 
 /** @param {Check} c */
-const notApplicable = (c) => c.found.startsWith('not applicable');
+const notApplicable = (c) => Boolean(c.notApplicable);
 
 /**
  * findings lists the checks that need attention first, and the inapplicable ones last.
