@@ -6,6 +6,7 @@ import (
 	"net/http"
 
 	"lunar/appliance/api"
+	"lunar/appliance/internal/oldwording"
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/peers"
 	"lunar/appliance/node/volumes"
@@ -57,6 +58,7 @@ func (svc *Service) callRepair(
 	case err != nil:
 		return api.RepairResult{}, err
 	case last.Error != nil:
+		oldwording.CompleteError(last.Error) // Until 0.10: 0.8 sends no reason.
 		return api.RepairResult{}, last.Error
 	}
 	return *last.Result, nil
