@@ -102,6 +102,8 @@ const (
 	// FeatureAutoDefragment means that a coordinator defragments images in the background, and SetAutoDefragment.
 	FeatureAutoDefragment = "auto-defragment"
 
+	// FeatureVolumeSettings means the routes of ChangeVolume and VolumeSettings.
+	FeatureVolumeSettings = "volume-settings"
 	// FeatureRecoveredImages means the routes of the images that a repair has moved to lost+found.
 	FeatureRecoveredImages = "recovered-images"
 	// FeatureUnverified means that a node keeps unverified snapshots and points, and uses them on request.
@@ -172,6 +174,7 @@ var abilities = map[string]string{
 	FeatureMDMirrors:        "use the mirror format of release 0.9",
 	FeatureRevocation:       "end iSCSI sessions or close a network to hosts",
 	FeatureRecoveredImages:  "list or put back recovered images",
+	FeatureVolumeSettings:   "change several settings of a volume at once",
 	FeatureUnverified:       "use an unverified snapshot",
 	FeatureProtectionChoice: "require CHAP for a mapped backup or a replica's test",
 }

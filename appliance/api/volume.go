@@ -82,6 +82,15 @@ type Volume struct {
 	StateReason
 }
 
+// ChangeVolume changes settings of a volume. Nil fields stay as they are.
+type ChangeVolume struct {
+	SnapshotFormat *SnapshotFormat `json:"snapshotFormat,omitempty"` // of new snapshots
+	AutoGrow       *bool           `json:"autoGrow,omitempty"`       // it grows with its LUN
+	AllocationUnit *int64          `json:"allocationUnit,omitempty"` // bytes: a power of two from 4 KiB to 1 MiB
+	AutoDefragment *AutoDefragment `json:"autoDefragment,omitempty"`
+	AllowUnfenced  *bool           `json:"allowUnfenced,omitempty"` // it may be fenced by lease
+}
+
 // Count is a number of I/Os and their bytes.
 type Count struct {
 	IOs   uint64 `json:"ios"`

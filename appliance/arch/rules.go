@@ -98,9 +98,10 @@ var applianceLayers = []Layer{
 	{"appliance/arch", nil},
 	{"appliance/docs", nil},
 	{"appliance/internal", []string{"appliance/api"}},
+	{"appliance/internal/volumesetting", []string{"appliance/api", "datapath/protocol"}},
 	{"appliance/config", []string{"appliance/internal"}},
 	{"appliance/machine", []string{"appliance/api", "appliance/internal", "iscsi/pdu"}},
-	{"appliance/cluster", []string{"appliance/config", "appliance/internal"}},
+	{"appliance/cluster", []string{"appliance/config", "appliance/internal", "appliance/internal/volumesetting"}},
 	{"appliance/node", []string{
 		"appliance/api", "appliance/cluster", "appliance/config", "appliance/internal", "appliance/node/fence/guard",
 		"datapath/coordinator", "datapath/device", "datapath/filesystem", "datapath/layout", "datapath/protocol",
@@ -119,10 +120,12 @@ var applianceLayers = []Layer{
 		"appliance/node/mirror/raid", "bpf", "datapath/drbdmeta", "datapath/gate/gateproc", "datapath/md",
 		"datapath/coordinator", "datapath/device", "datapath/filesystem", "datapath/layout", "datapath/protocol",
 		"datapath/trace", "datapath/uring", "datapath/volume", "datapath/wire/nbd", "iscsi", "iscsi/scsi", "netft",
+		"appliance/internal/volumesetting",
 	}},
 	{"appliance/control", []string{
 		"appliance/api", "appliance/cluster", "appliance/config", "appliance/docs", "appliance/internal",
 		"appliance/node", "appliance/service", "appliance/service/transfer/diskfile", "datapath/device",
+		"appliance/internal/volumesetting",
 	}},
 	{"appliance/daemon", []string{Everything}},
 	{"appliance/cmd/lunard", []string{"appliance/daemon"}},
@@ -139,6 +142,7 @@ var standaloneLayers = []Layer{
 	{"appliance/cmd/lunarctl", []string{
 		"appliance/api", "appliance/internal", "appliance/machine", "appliance/service/clusterfs/publish",
 		"appliance/service/backup/encryption", "appliance/service/transfer/diskfile", "datapath/filesystem",
+		"appliance/internal/volumesetting",
 	}},
 	{"integrations/csi/host", nil},
 	{"integrations/csi/driver", []string{"appliance/api", "integrations/csi/host"}},

@@ -277,6 +277,7 @@ func (d *Daemon) buildImages(p *nodeParts) {
 	})
 	p.setups = setup.NewService(setup.Deps{
 		DB: d.db, Events: p.events, Volumes: p.volumes, Targets: export.NewSetupAccess(p.targets),
+		Require: p.peers.Require,
 	})
 	p.destinations = d.newDestinations(p)
 	p.backups = backup.NewService(backup.Deps{

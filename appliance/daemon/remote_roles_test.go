@@ -64,7 +64,7 @@ var whoMayCall = map[string]string{
 		GET nodes/*/disks, POST volumes/*/mirror/copies, DELETE volumes/*/mirror/copies/*, POST volumes/*/mirror/use,
 		POST volumes/*/mirror/verify, PUT volumes/*/mirror/limit,
 		POST volumes/*/mirror/replacement, DELETE volumes/*/mirror/replacement,
-		PUT volumes/*/fencing, PATCH sites/*, DELETE sites/*,
+		PATCH volumes/*, GET volumes/*/settings, PUT volumes/*/fencing, PATCH sites/*, DELETE sites/*,
 		POST replicas, PATCH replicas/*, DELETE replicas/*, POST replicas/*/failover,
 		POST replicas/*/release, POST replicas/*/seed,
 		DELETE hosts/*/lost-paths, DELETE nodes/*/lost-paths,

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"lunar/appliance/config"
+	"lunar/appliance/internal/volumesetting"
 )
 
 // Volume is a back-end LUN with its file system.
@@ -60,8 +61,13 @@ type Volume struct {
 	Destinations map[string]string `json:"destinations,omitempty"`
 }
 
-// DefragmentOff is the Volume.DefragmentRate of a volume that is not defragmented in the background.
-const DefragmentOff = -1
+// Settings returns a view through which the volume's settings are read and changed.
+func (v *Volume) Settings() volumesetting.Record {
+	return volumesetting.Record{
+		Stored: &v.VolumeSettings, AllowUnfenced: &v.AllowUnfenced, HasChains: &v.HasChains,
+		Name: v.Name, FileSystem: v.FileSystem, NewSnapshotFormat: v.NewSnapshotFormat(),
+	}
+}
 
 // UnfinishedBackup marks the named snapshot of a backup that has not completed. The snapshot is
 // kept only on success: otherwise the coordinator removes it when the backup's hold has gone.
@@ -247,11 +253,5 @@ type Member struct {
 // Witness reports whether the member only votes.
 func (m *Member) Witness() bool { return m.Role == config.RoleWitness }
 
-// VolumeSettings are the settings that a volume keeps through an eject, a backup and a restore. A zero value means the
-// default. Each field has a row in volumeSettings of package setup, which names its feature.
-type VolumeSettings struct {
-	AutoGrow       bool   `json:"autoGrow,omitempty"`       // it grows with its LUN
-	AllocationUnit int64  `json:"allocationUnit,omitempty"` // bytes
-	SnapshotFormat string `json:"snapshotFormat,omitempty"` // of new snapshots; use NewSnapshotFormat
-	DefragmentRate int64  `json:"defragmentRate,omitempty"` // bytes per second, or DefragmentOff
-}
+// VolumeSettings are the settings that a volume keeps through an eject, a backup and a restore.
+type VolumeSettings = volumesetting.Stored

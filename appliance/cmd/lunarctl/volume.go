@@ -8,6 +8,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cmd/lunarctl/display"
+	"lunar/appliance/internal/volumesetting"
 )
 
 // volumeCommands implements `lunarctl volume`.
@@ -82,7 +83,7 @@ func (c volumeCommands) addCommand() *cobra.Command {
 	cmd.Flags().BoolVar(&r.Force, "force", false,
 		"with --format: erase the data on the device; without: accept an unreadable volume ID")
 	cmd.Flags().BoolVar(&r.TakeOver, "take-over", false, takeOverHelp)
-	cmd.Flags().BoolVar(&r.AllowUnfenced, "allow-unfenced", false, allowUnfencedHelp)
+	cmd.Flags().BoolVar(&r.AllowUnfenced, "allow-unfenced", false, volumesetting.AllowUnfencedHelp)
 	c.completeFlag(cmd, "format", fixedWords("xfs", "ext4"))
 	return cmd
 }

@@ -8,6 +8,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cmd/lunarctl/display"
+	"lunar/appliance/internal/volumesetting"
 )
 
 func (c volumeCommands) replaceCommand() *cobra.Command {
@@ -30,98 +31,11 @@ func (c volumeCommands) replaceCommand() *cobra.Command {
 	cmd.Flags().BoolVar(&r.Erase, "erase", false, "create a new file system: the data on the device is lost")
 	cmd.Flags().BoolVar(&r.Force, "force", false, "even if the old disk works, or an absent node may still write to it")
 	cmd.Flags().BoolVar(&r.TakeOver, "take-over", false, takeOverHelp)
-	cmd.Flags().BoolVar(&r.AllowUnfenced, "allow-unfenced", false, allowUnfencedHelp)
+	cmd.Flags().BoolVar(&r.AllowUnfenced, "allow-unfenced", false, volumesetting.AllowUnfencedHelp)
 	return cmd
 }
 
 const takeOverHelp = "take a disk that was not ejected or unmounted: a machine that still uses it loses its data"
-
-const allowUnfencedHelp = "share a device without reservations: the cluster then only waits for a failed node " +
-	"instead of fencing it"
-
-func (c volumeCommands) setCommand() *cobra.Command {
-	var allow, unit, format, defragment string
-	cmd := c.verb("set VOLUME --allow-unfenced on|off | --allocation-unit S | --snapshot-format F | "+
-		"--auto-defragment on|off|B",
-		"Change a volume's setting, while it is in use",
-		"lunarctl volume set Volume1 --allow-unfenced on\n"+
-			"lunarctl volume set Volume1 --allocation-unit 16KiB\n"+
-			"lunarctl volume set Volume1 --snapshot-format reflink\n"+
-			"lunarctl volume set Volume1 --auto-defragment 50MiB",
-		takes(c.volumeNames), func(ctx context.Context, args []string) error {
-			given := slices.DeleteFunc([]string{allow, unit, format, defragment}, func(s string) bool { return s == "" })
-			switch {
-			case len(given) != 1:
-				return usagef("use one of --allow-unfenced, --allocation-unit, --snapshot-format and --auto-defragment")
-			case defragment != "":
-				return c.setAutoDefragment(ctx, args[0], defragment)
-			case format != "":
-				return c.setSnapshotFormat(ctx, args[0], api.SnapshotFormat(format))
-			case unit != "":
-				return c.setAllocationUnit(ctx, args[0], unit)
-			}
-			on, err := parseOnOff(allow)
-			if err != nil {
-				return err
-			}
-			v, err := c.client.SetFencing(ctx, args[0], api.SetFencing{AllowUnfenced: on})
-			if err != nil {
-				return err
-			}
-			if v.Fencing == "" {
-				return c.printOne(v, "%s: allow-unfenced is %s", v.Name, allow)
-			}
-			return c.printOne(v, "%s: allow-unfenced is %s\nfencing: %s", v.Name, allow, v.Fencing)
-		})
-	cmd.Flags().StringVar(&allow, "allow-unfenced", "", "on: "+allowUnfencedHelp)
-	cmd.Flags().StringVar(&unit, "allocation-unit", "",
-		"how much a first write copies or allocates: 4KiB to 1MiB; initially 64KiB")
-	cmd.Flags().StringVar(&format, "snapshot-format", "",
-		"format of new snapshots: copy-before-write (default) or reflink")
-	cmd.Flags().StringVar(&defragment, "auto-defragment", "",
-		"defragment images in the background: on, off, or maximum bytes per second; initially on, with 16MiB")
-	c.completeFlag(cmd, "allow-unfenced", fixedWords("on", "off"))
-	c.completeFlag(cmd, "auto-defragment", fixedWords("on", "off"))
-	c.completeFlag(cmd, "snapshot-format", fixedWords("reflink", "copy-before-write"))
-	return cmd
-}
-
-func (c volumeCommands) setAutoDefragment(ctx context.Context, volume, value string) (err error) {
-	setting := api.AutoDefragment{On: value != "off"}
-	if value != "on" && value != "off" {
-		if setting.Bandwidth, err = api.ParseBandwidth(value); err != nil || setting.Bandwidth == 0 {
-			return usagef("--auto-defragment: use on, off, or bytes per second, such as 50MiB")
-		}
-	}
-	v, err := c.client.SetAutoDefragment(ctx, volume, setting)
-	if err != nil {
-		return err
-	}
-	return c.printOne(v, "%s: automatic defragmentation is %s", v.Name, display.DefragmentSetting(&v))
-}
-
-func (c volumeCommands) setSnapshotFormat(ctx context.Context, volume string, format api.SnapshotFormat) error {
-	if format.Check() != nil {
-		return usagef("--snapshot-format: use %s or %s", api.FormatReflink, api.FormatCopyBeforeWrite)
-	}
-	v, err := c.client.SetSnapshotFormat(ctx, volume, api.SetSnapshotFormat{Format: format})
-	if err != nil {
-		return err
-	}
-	return c.printOne(v, "%s: new snapshots have the format %s", v.Name, v.SnapshotFormat)
-}
-
-func (c volumeCommands) setAllocationUnit(ctx context.Context, volume, size string) error {
-	bytes, err := api.ParseSize(size)
-	if err != nil {
-		return usagef("--allocation-unit: %v", err)
-	}
-	v, err := c.client.SetAllocationUnit(ctx, volume, api.SetAllocationUnit{Bytes: bytes})
-	if err != nil {
-		return err
-	}
-	return c.printOne(v, "%s: the allocation unit is %s", v.Name, api.FormatSize(v.AllocationUnit))
-}
 
 func (c volumeCommands) ejectCommand() *cobra.Command {
 	var force bool

@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"net/http"
 	"net/url"
 	"slices"
@@ -12,12 +13,13 @@ import (
 	"sync"
 
 	"lunar/appliance/api"
+	"lunar/appliance/internal/volumesetting"
 )
 
 // auditedArguments are the only query parameters and body fields that reach the audit log, so that
 // a new field with a secret stays out of it. TestEveryArgumentHasAnAuditDecision lists the others. An entry is cut
 // at its end, so the arguments that change the meaning of a call come first.
-var auditedArguments = []string{
+var auditedArguments = withVolumeSettings([]string{
 	"dryRun", "dry_run", dryRunParameter, "checkOnly",
 	"force", "acceptLoss", "name", "volume", "image", "as", "point", "path",
 	"from", "to", "device", "mirror", "format", "size", "lun", "export", "snapshot", "node",
@@ -37,15 +39,28 @@ var auditedArguments = []string{
 	"defragment", "noCheck", "online", "trim", "unshare", "bytes", "metric", "liveMigration",
 	"server", "share", "remoteOnly", "keepSecret",
 	"initiators", "hosts", "newHosts", "add", "adopt", "schedule",
+})
+
+// withVolumeSettings adds the fields of api.ChangeVolume that names lacks.
+func withVolumeSettings(names []string) []string {
+	for _, s := range volumesetting.All {
+		if !slices.Contains(names, s.JSONName()) {
+			names = append(names, s.JSONName())
+		}
+	}
+	return names
 }
+
+// volumeSettingFields are the only arguments whose value may be an object.
+var volumeSettingFields = withVolumeSettings(nil)
 
 // dryRunParameter counts by its presence in a query, whatever its value.
 const dryRunParameter = "dry-run"
 
 // auditedSwitches are the arguments for which false is an order, not a default.
-var auditedSwitches = []string{
+var auditedSwitches = withVolumeSettings([]string{
 	"on", "paused", "strict", "backupExempt", "compress", "noCompress", "encrypt", "unencrypted", "noHooks",
-}
+})
 
 // auditDetail lists a request's audited arguments.
 func auditDetail(query url.Values, body []byte) string {
@@ -87,11 +102,27 @@ func auditedFields(body []byte) map[string]string {
 		}
 		key, _ := name.(string)
 		i := slices.IndexFunc(auditedArguments, func(known string) bool { return strings.EqualFold(known, key) })
-		if text, ok := plainValue(value); ok && i >= 0 {
+		if i < 0 {
+			continue
+		}
+		if object, ok := value.(map[string]any); ok && slices.Contains(volumeSettingFields, auditedArguments[i]) {
+			value = auditedMembers(object)
+		}
+		if text, ok := plainValue(value); ok {
 			fields[auditedArguments[i]] = text
 		}
 	}
 	return fields
+}
+
+// auditedMembers lists the audited arguments in an object, as NAME:VALUE.
+func auditedMembers(object map[string]any) (members []any) {
+	for _, name := range slices.Sorted(maps.Keys(object)) {
+		if text, ok := plainValue(object[name]); ok && slices.Contains(auditedArguments, strings.ToLower(name)) {
+			members = append(members, name+":"+text)
+		}
+	}
+	return members
 }
 
 // plainValue formats a JSON scalar or a list of them. An object in a list appears by its name.

@@ -66,6 +66,7 @@ func TestAuditSaysWhatWasDone(t *testing.T) {
 		`{"server":"https://me:secret@s3.example"}`:            "server=s3.example",
 
 		`{"mirror":[{"node":"a","device":"/x"},{"Node":"b","Device":"/y"}]}`: "mirror=a:/x,b:/y",
+		`{"autoGrow":false,"autoDefragment":{"on":false,"secret":"s"}}`:      "autoGrow=false autoDefragment=on:false",
 		`{"node":"a","acceptLoss":true}`:                                     "acceptLoss=true node=a",
 	} {
 		if got := server.AuditDetail(nil, []byte(body)); got != want {

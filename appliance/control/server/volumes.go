@@ -39,6 +39,9 @@ func volumeRoutes(o *Options) []Route {
 
 func volumeSettingRoutes(b *volumeops.Service) []Route {
 	return []Route{
+		value2("PATCH /v1/volumes/{volume}", b.ChangeVolume, volumeArg, body[api.ChangeVolume]()).
+			token(admin).console(api.WebAdmin),
+		value1("GET /v1/volumes/{volume}/settings", b.VolumeSettings, volumeArg).token(admin).console(api.WebAdmin),
 		action2("PUT /v1/volumes/{volume}/auto-grow", b.SetAutoGrow, volumeArg, body[api.SetAutoGrow]()).
 			token(admin).console(api.WebAdmin),
 		value2("PUT /v1/volumes/{volume}/allocation-unit", b.SetAllocationUnit, volumeArg, body[api.SetAllocationUnit]()).

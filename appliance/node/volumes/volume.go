@@ -228,10 +228,4 @@ func ReasonTakenOffline(name string) string {
 }
 
 // AutoDefragment returns the setting of background defragmentation, with the bandwidth that applies.
-func (v *Volume) AutoDefragment() api.AutoDefragment {
-	rate := v.Record().DefragmentRate
-	if rate < 0 {
-		return api.AutoDefragment{}
-	}
-	return api.AutoDefragment{On: true, Bandwidth: cmp.Or(rate, api.DefaultDefragmentBandwidth)}
-}
+func (v *Volume) AutoDefragment() api.AutoDefragment { return v.Record().AutoDefragment() }

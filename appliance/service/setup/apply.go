@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"lunar/appliance/cluster/records"
+	"lunar/appliance/internal/volumesetting"
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/volumes"
 	"lunar/datapath/layout"
@@ -65,8 +66,8 @@ func PaddedSize(att *volumes.Attachment, size int64) int64 {
 func (svc *Service) applySettings(ctx context.Context, p *Plan) error {
 	if p.settings != (records.VolumeSettings{}) || len(p.exempt) > 0 {
 		_, err := svc.deps.DB.UpdateVolume(ctx, p.volume.ID, func(v *records.Volume) error {
-			for _, setting := range volumeSettings {
-				setting.fill(&v.VolumeSettings, p.settings)
+			for _, setting := range volumesetting.All {
+				setting.Fill(&v.VolumeSettings, p.settings)
 			}
 			for _, path := range p.exempt {
 				if err := v.RestoreExemption(path); err != nil {

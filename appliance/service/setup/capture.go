@@ -28,6 +28,7 @@ type Deps struct {
 	Events  *events.Recorder
 	Volumes *volumes.Table
 	Targets export.SetupAccess
+	Require func(ctx context.Context, feature string) error // refuses a feature that a node lacks
 }
 
 // Service captures, plans and applies setups. Only Disks and Targets need the volume to be online, and

@@ -9,6 +9,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
+	"lunar/appliance/internal/volumesetting"
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/volumes"
 	"lunar/datapath/protocol"
@@ -43,7 +44,7 @@ func (svc *Service) Plan(ctx context.Context, volumeID string, d *Description, p
 	}
 	p := &Plan{volume: record}
 	if parts&Settings != 0 {
-		p.planSettings(d)
+		p.planSettings(d, func(feature string) error { return svc.deps.Require(ctx, feature) })
 	}
 	if parts&Targets != 0 {
 		p.forwards = d.Forwards
@@ -62,19 +63,17 @@ func (p *Plan) warn(format string, args ...any) {
 }
 
 // planSettings adds the settings that the volume lacks, and warns of those that it cannot have.
-func (p *Plan) planSettings(d *Description) {
-	for _, setting := range volumeSettings {
+func (p *Plan) planSettings(d *Description, require func(feature string) error) {
+	for _, setting := range volumesetting.All {
 		v := p.volume
-		if !setting.fill(&v.VolumeSettings, d.VolumeSettings) {
+		if !setting.Fill(&v.VolumeSettings, d.VolumeSettings) {
 			continue
 		}
-		if setting.check != nil {
-			if err := setting.check(&v); err != nil {
-				p.warn("%s is left out: %v", setting.title, err)
-				continue
-			}
+		if err := setting.CheckStored(v.Settings(), require); err != nil {
+			p.warn("the setting %s is left out: %v", setting.Name, err)
+			continue
 		}
-		setting.fill(&p.settings, d.VolumeSettings)
+		setting.Fill(&p.settings, d.VolumeSettings)
 	}
 	p.AutoGrow = p.settings.AutoGrow
 	p.exempt = d.BackupExempt

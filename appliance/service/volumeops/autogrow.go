@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"lunar/appliance/api"
-	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/volumes"
 	"lunar/appliance/service/problemkind"
@@ -29,30 +28,6 @@ type Alerts interface {
 // growAlertKey names the alert about a volume that fails to grow by itself.
 func growAlertKey(volumeID string) string {
 	return problemkind.AutoGrowFailed.Key(problemkind.Subject{ID: volumeID})
-}
-
-// SetAutoGrow serves PUT /v1/volumes/{volume}/auto-grow.
-func (svc *Service) SetAutoGrow(ctx context.Context, name string, r api.SetAutoGrow) error {
-	v, err := svc.volumes.ByName(name)
-	if err != nil {
-		return err
-	}
-	end, err := svc.changes.Acquire(ctx)
-	if err != nil {
-		return err
-	}
-	defer end()
-	record, err := svc.db.UpdateVolume(ctx, v.ID, func(record *records.Volume) error { record.AutoGrow = r.On; return nil })
-	if err != nil {
-		return operation.APIError(err)
-	}
-	text := "volume " + name + " grows with its LUN"
-	if !r.On {
-		text = "volume " + name + " grows only on request"
-		defer svc.alerts.Resolve(ctx, growAlertKey(v.ID))
-	}
-	svc.events.Record(ctx, records.Event{Kind: "volume.auto-grow", Volume: name, Text: text})
-	return operation.APIError(svc.reconciler.UpdateVolume(ctx, v, record))
 }
 
 // growAttempt is the last attempt to grow a volume automatically.

@@ -4,9 +4,10 @@
 //   - node_states.go: the row of each node in `volume show`
 //   - add.go: add, and the refusal of copies
 //   - grow.go: grow, once all nodes see the larger LUN
-//   - autogrow.go, space.go, allocation_unit.go: automatic growth; overcommitment; the unit of first writes
-//   - auto_defragment.go: the setting and the status of background defragmentation
-//   - snapshot_format.go, snapshot_convert.go: the format of new snapshots; conversion to plain files
+//   - settings.go, fencing.go: changes of the settings of package volumesetting; checks of the fencing method
+//   - autogrow.go, space.go: automatic growth; overcommitment
+//   - auto_defragment.go: the status of background defragmentation
+//   - snapshot_convert.go: conversion of snapshots to plain files
 //   - online.go, redirect.go: online, offline and redirect
 //   - mirror_*.go: creation, copies, growth, state and eject of a mirrored volume
 //

@@ -8,7 +8,6 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/fence"
-	"lunar/appliance/node/operation"
 	"lunar/appliance/node/peers"
 	"lunar/appliance/node/volumes"
 	"lunar/appliance/service/problemkind"
@@ -18,46 +17,21 @@ import (
 // endlessQueueCall takes a WWID, and returns the node's result of LeaseWouldNotEnd.
 var endlessQueueCall = peers.Route[string, bool]{Path: "/node/v1/fencing/endless-queue", Timeout: 3 * peers.Timeout}
 
-// SetFencing serves PUT /v1/volumes/{volume}/fencing.
-func (svc *Service) SetFencing(ctx context.Context, name string, r api.SetFencing) (api.Volume, error) {
-	end, err := svc.changes.Acquire(ctx)
-	if err != nil {
-		return api.Volume{}, err
+// checkFencingSetting checks r.AllowUnfenced against the nodes, or removes it from r if the record has that value.
+func (svc *Service) checkFencingSetting(
+	ctx context.Context, v *volumes.Volume, record *records.Volume, r *api.ChangeVolume,
+) error {
+	if r.AllowUnfenced == nil {
+		return nil
 	}
-	defer end()
-	v, err := svc.volumes.ByName(name)
-	if err != nil {
-		return api.Volume{}, err
-	}
-	if err := svc.setFencing(ctx, v, r.AllowUnfenced); err != nil {
-		return api.Volume{}, operation.APIError(err)
-	}
-	return svc.describe(ctx, v), nil
-}
-
-func (svc *Service) setFencing(ctx context.Context, v *volumes.Volume, allow bool) error {
 	if err := refuseMirror(v, "it needs no fencing"); err != nil {
 		return err
 	}
-	record, err := svc.db.Volume(ctx, v.ID)
-	if err != nil {
-		return err
+	if record.AllowUnfenced == *r.AllowUnfenced {
+		r.AllowUnfenced = nil
+		return nil
 	}
-	if record.AllowUnfenced != allow {
-		if err := svc.checkFencingChange(ctx, v, allow); err != nil {
-			return err
-		}
-		change := func(r *records.Volume) error { r.AllowUnfenced = allow; return nil }
-		if record, err = svc.db.UpdateVolume(ctx, v.ID, change); err != nil {
-			return err
-		}
-		text := "volume " + record.Name + " may be fenced by lease"
-		if !allow {
-			text = "volume " + record.Name + " needs reservations or a fence agent"
-		}
-		svc.events.Record(ctx, records.Event{Kind: "volume.fencing", Volume: record.Name, Text: text})
-	}
-	return svc.reconciler.UpdateVolume(ctx, v, record)
+	return svc.checkFencingChange(ctx, v, *r.AllowUnfenced)
 }
 
 // checkFencingChange refuses a change after which nodes would use different methods, or none.

@@ -12,6 +12,7 @@ import (
 	"lunar/appliance/cluster"
 	"lunar/appliance/cluster/elections"
 	"lunar/appliance/cluster/records"
+	"lunar/appliance/internal/volumesetting"
 	"lunar/appliance/node/events"
 	"lunar/appliance/node/export"
 	"lunar/appliance/node/failover"
@@ -153,13 +154,11 @@ func querySpace(ctx context.Context) spaceSource {
 
 func (svc *Service) describeWith(v *volumes.Volume, spaceOf spaceSource) api.Volume {
 	r := v.Record()
-	defragment := v.AutoDefragment()
 	out := api.Volume{
 		Name: r.Name, WWID: r.WWID, Device: r.Device, FileSystem: r.FileSystem, Epoch: r.Epoch, Created: r.Created,
-		State: api.StateAbsent, AutoGrow: r.AutoGrow, AllowUnfenced: r.AllowUnfenced, AllocationUnit: v.AllocationUnit(),
-		SnapshotFormat: api.SnapshotFormat(r.NewSnapshotFormat()), NeedsCopyBeforeWrite: r.NeedsCopyBeforeWrite(),
-		AutoDefragment: &defragment,
+		State: api.StateAbsent, NeedsCopyBeforeWrite: r.NeedsCopyBeforeWrite(),
 	}
+	volumesetting.Describe(r.Settings(), &out)
 	if r.Mirrored() {
 		out.Mirror = describeMirror(svc.membership.Current().View(), v.ID)
 	}

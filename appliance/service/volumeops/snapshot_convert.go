@@ -42,11 +42,8 @@ type conversionStep struct {
 // ConvertSnapshots serves POST /v1/volumes/{volume}/convert-snapshots.
 func (svc *Service) ConvertSnapshots(ctx context.Context, name string) (api.ConvertedSnapshots, error) {
 	out := api.ConvertedSnapshots{Volume: name}
-	v, err := svc.volumes.ByName(name)
+	v, err := svc.changeSettings(ctx, name, api.ChangeVolume{SnapshotFormat: new(api.FormatReflink)})
 	if err != nil {
-		return out, err
-	}
-	if err := svc.setSnapshotFormat(ctx, v, api.FormatReflink); err != nil {
 		return out, operation.APIError(err)
 	}
 	// HasChains is stored only while the format is copy-before-write, so it cannot appear from here on.

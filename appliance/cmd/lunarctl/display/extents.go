@@ -8,14 +8,6 @@ import (
 	"lunar/appliance/internal/terminal"
 )
 
-// unitCell is empty for a node that has no allocation units.
-func unitCell(v *api.Volume) string {
-	if v.AllocationUnit == 0 {
-		return ""
-	}
-	return api.FormatSize(v.AllocationUnit)
-}
-
 // ExtentsCell returns the number of an image's extents if it is known, with advice if they are too many.
 func ExtentsCell(i *api.Image) string {
 	switch {

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"lunar/appliance/api"
+	"lunar/appliance/internal/volumesetting"
 )
 
 // VolumeFields returns the names and values of a volume's properties, in turns.
@@ -13,40 +14,9 @@ func VolumeFields(detail *api.VolumeDetail, space api.VolumeSpace, snapshots *ap
 	v := &detail.Volume
 	return slices.Concat([]string{"Volume", v.Name}, diskFields(v), []string{"File system", v.FileSystem,
 		"Size", SizeCell(v.Size), "Free", SizeCell(v.Free), "Provisioned", promisedCell(space),
-		"Snapshots", SnapshotSummary(snapshots), "Snapshot format", snapshotFormatCell(v),
-		"Can grow by", growableCell(v), "Auto-grow", YesOrEmpty(v.AutoGrow), "Allocation unit", unitCell(v),
-		"Auto-defragment", defragmentCell(detail), "Coordinator", v.Coordinator, "Epoch", fmt.Sprint(v.Epoch),
-		"Fencing", v.Fencing, "Added", TimeCell(v.Created)})
-}
-
-// DefragmentSetting returns the setting of background defragmentation, or "" if the node lacks that feature.
-func DefragmentSetting(v *api.Volume) string {
-	if v.AutoDefragment == nil {
-		return ""
-	}
-	return v.AutoDefragment.Text()
-}
-
-func defragmentCell(v *api.VolumeDetail) string {
-	text := DefragmentSetting(&v.Volume)
-	i := slices.IndexFunc(v.Nodes, func(n api.VolumeNode) bool { return n.Defragment != nil })
-	if i < 0 || text == "" || !v.AutoDefragment.On {
-		return text
-	}
-	switch s := v.Nodes[i].Defragment; {
-	case s.Image != "":
-		return fmt.Sprintf("%s; at %s, %s of %s", text, s.Image, api.RoundSize(s.Done), api.RoundSize(s.Total))
-	case s.Waiting != "":
-		return text + "; waits: " + s.Waiting
-	}
-	return text + "; no image needs it"
-}
-
-func snapshotFormatCell(v *api.Volume) string {
-	if v.SnapshotFormat == api.FormatReflink && v.NeedsCopyBeforeWrite {
-		return "reflink; earlier snapshots may be copy-before-write"
-	}
-	return string(v.SnapshotFormat)
+		"Snapshots", SnapshotSummary(snapshots), "Can grow by", growableCell(v)}, volumesetting.Lines(detail),
+		[]string{"Coordinator", v.Coordinator, "Epoch", fmt.Sprint(v.Epoch), "Fencing", v.Fencing,
+			"Added", TimeCell(v.Created)})
 }
 
 // VolumeTables prints why nodes are in their states, whose the snapshots are, and one row per node.

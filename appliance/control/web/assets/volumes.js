@@ -5,9 +5,10 @@ import { reason } from './prose.js';
 import { diskPanel, eject, repair } from './disks.js';
 import { grow, promised } from './capacity.js';
 import { drainVolume } from './pages/drain.js';
-import { chooseFormat, convertSnapshots } from './pages/snapshot-format.js';
-import { chooseDefragment, defragmentSetting, defragmentStatus } from './pages/auto-defragment.js';
+import { convertSnapshots } from './pages/snapshot-format.js';
+import { defragmentSetting, defragmentStatus } from './pages/auto-defragment.js';
 import { copyTable, mirrorActions, mirrorFacts } from './pages/mirror.js';
+import { changeSettings } from './pages/volume-settings.js';
 import { backUpNow } from './pages/restore.js';
 
 export function show(main, signal) {
@@ -48,8 +49,7 @@ function card(v, nodes, signal) {
       admin() && [mirrorActions(v), nodes.length > 1 && action('Move', move),
         !v.mirror && (nodes.length > 1 || v.state === 'Redirected') && action('Redirect', redirect),
         action('Grow', grow, v.growable ? 'primary' : ''), action('Back up', () => orToast(backUpNow(v.name))), action('Repair', repair), action('Rename', rename),
-        v.snapshotFormat && action('Snapshot format', chooseFormat), v.needsCopyBeforeWrite && action('Convert snapshots', convertSnapshots),
-        v.autoDefragment && action('Auto-defragment', chooseDefragment),
+        action('Settings', () => orToast(changeSettings(v.name))), v.needsCopyBeforeWrite && action('Convert snapshots', convertSnapshots),
         action('Drain', () => orToast(drainVolume(v.name))), action('Eject', eject, 'danger')]));
 }
 
