@@ -13,9 +13,11 @@ import (
 	"lunar/appliance/node/peers"
 )
 
-const (
-	listPath   = "/v1/jobs"
-	cancelPath = "/v1/jobs/cancel"
+var (
+	listCall = peers.Route[peers.None, []operation.OwnedJob]{
+		Method: http.MethodGet, Path: "/v1/jobs", Timeout: peers.Timeout,
+	}
+	cancelCall = peers.Route[string, struct{}]{Path: "/v1/jobs/cancel"}
 )
 
 // PeerNodes implements Nodes by calls between the nodes, and answers those calls.
@@ -27,17 +29,17 @@ type PeerNodes struct {
 
 // RegisterPeerRoutes adds the calls of other nodes to mux.
 func (p PeerNodes) RegisterPeerRoutes(mux *http.ServeMux) {
-	mux.HandleFunc("GET "+listPath, func(w http.ResponseWriter, _ *http.Request) {
-		p.Peers.Reply(w, p.Local.Owned(), nil)
+	listCall.Serve(p.Peers, mux, func(context.Context, peers.None) ([]operation.OwnedJob, error) {
+		return p.Local.Owned(), nil
 	})
-	peers.Serve(p.Peers, mux, "POST "+cancelPath, func(_ context.Context, id string) (struct{}, error) {
+	cancelCall.Serve(p.Peers, mux, func(_ context.Context, id string) (struct{}, error) {
 		return struct{}{}, p.Local.Cancel(id)
 	})
 }
 
 // Running implements Nodes.
 func (p PeerNodes) Running(ctx context.Context) (out []operation.OwnedJob) {
-	for _, r := range peers.CallAll[[]operation.OwnedJob](ctx, p.Peers, p.Peers.Present(), peers.Timeout, http.MethodGet, listPath, nil) {
+	for _, r := range listCall.OnOthers(ctx, p.Peers, nil) {
 		out = append(out, r.Value...)
 	}
 	return out
@@ -52,9 +54,7 @@ func (p PeerNodes) RunningOn(ctx context.Context, node string) ([]operation.Owne
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, peers.Timeout)
-	defer cancel()
-	jobs, err := peers.Call[[]operation.OwnedJob](ctx, p.Peers, m, http.MethodGet, listPath, nil)
+	jobs, err := listCall.OnMember(ctx, p.Peers, m, nil)
 	present := slices.ContainsFunc(p.Peers.Present(), func(m records.Member) bool { return m.Name == node })
 	if !present {
 		return jobs, nil
@@ -68,7 +68,7 @@ func (p PeerNodes) Cancel(ctx context.Context, node, id string) error {
 	defer cancel()
 	m, err := p.Member(ctx, node)
 	if err == nil {
-		_, err = peers.Call[struct{}](ctx, p.Peers, m, http.MethodPost, cancelPath, id)
+		_, err = cancelCall.OnMember(ctx, p.Peers, m, id)
 	}
 	if err != nil && api.CodeOf(err) == api.Failed {
 		return api.Errorf(api.Unavailable, "the job's node does not answer: %v", err).WithHint("try again")
