@@ -11,7 +11,7 @@ import (
 
 func (d *Daemon) newDestinations(p *nodeParts) *named.Service {
 	return &named.Service{
-		Node: d.config.Node.Name, Witness: d.config.Cluster.Role == config.RoleWitness, StateDir: d.config.StateDir,
+		Witness: d.config.Cluster.Role == config.RoleWitness, StateDir: d.config.StateDir,
 		Log: d.log, DB: d.db, Events: p.events, Peers: p.peers, Agent: p.machines.Local,
 	}
 }

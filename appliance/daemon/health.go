@@ -35,7 +35,7 @@ func (d *Daemon) buildMonitors(p *nodeParts) {
 		Node: node, Log: d.log, StateDir: d.config.StateDir, Events: p.events, Peers: p.peers, Volumes: p.volumes,
 	})
 	p.hosts = hostpaths.NewService(hostpaths.Deps{
-		Node: node, History: d.hostHistory, Events: p.events, Peers: p.peers, Sessions: p.sessions,
+		History: d.hostHistory, Events: p.events, Peers: p.peers, Sessions: p.sessions,
 		Targets: p.targets, Directory: d.db.HostDirectory,
 		Nodes: func(ctx context.Context) ([]api.Node, error) { return p.clusterOps.Nodes(ctx) },
 	})

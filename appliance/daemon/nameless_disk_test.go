@@ -18,7 +18,7 @@ func TestVolumeOnANamelessDiskIsKnownUnderAnotherName(t *testing.T) {
 	defer func() { must(t, dev.Close()) }()
 	must(t, filesystem.Format(t.Context(), dev, filesystem.FormatOptions{}))
 	dev.WWID = "name.vdc"
-	table := volumes.NewTable(volumes.TableDeps{})
+	table := volumes.NewTable()
 	table.Add(records.Volume{ID: "1", Name: "other", WWID: "name.vda", UUID: "another file system"})
 	must(t, table.CheckNew(dev, api.AddVolume{}))
 	table.Add(records.Volume{ID: "2", Name: "live", WWID: "name.vdb", UUID: volumes.FileSystemID(dev)})

@@ -184,7 +184,7 @@ func (d *Daemon) buildCore(p *nodeParts) {
 		Delay: time.Duration(d.config.Alerts.Delay), Witness: d.config.Cluster.Role == config.RoleWitness,
 		Registry: p.alerts, Events: p.events, Membership: p.membership, Peers: p.peers,
 	})
-	p.volumes = volumes.NewTable(volumes.TableDeps{Log: d.log, DB: d.db})
+	p.volumes = volumes.NewTable()
 	p.holds = volumes.NewHolds(p.membership)
 	p.fenceStore = fencedevices.NewStore(d.db, p.membership)
 	p.mirrors = mirror.NewHost(mirror.HostDeps{
@@ -333,7 +333,7 @@ func (d *Daemon) buildAdmin(p *nodeParts) {
 	})
 	p.database = clusterops.NewDatabaseMonitor(clusterops.MonitorDeps{Log: d.log, DB: d.db})
 	p.validator = validate.NewValidator(validate.Deps{
-		Node: d.config.Node.Name, Log: d.log, DB: d.db, Fabric: d.fabric,
+		Node: d.config.Node.Name, DB: d.db, Fabric: d.fabric,
 		StateDir: d.config.StateDir, Lease: time.Duration(d.config.Cluster.Lease),
 		GuardOptions: d.guardOptions(), Membership: p.membership, Peers: p.peers,
 		Networks: p.networks, Volumes: p.volumes, Sessions: p.sessions,

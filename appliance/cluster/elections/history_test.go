@@ -286,3 +286,21 @@ func TestHistoryModelRefuses(t *testing.T) {
 		}
 	}
 }
+
+// Evict ends the given term (Assignment.Term) without its coordinator's consent, if it is still
+// current. The successor finds the node as Previous and fences it. Suspect ends all of a node's
+// terms at once.
+func (c *Coordinators) Evict(ctx context.Context, volume string, term int64, reason string) error {
+	err := c.db.kv.Retry(ctx, func(ctx context.Context) error {
+		s, err := c.db.readAssignment(ctx, volume)
+		if err != nil || term == 0 || s.Term != term {
+			return err
+		}
+		after := s.evict(reason)
+		return c.db.writeAssignment(ctx, &s, &after)
+	})
+	if err != nil {
+		return fmt.Errorf("cluster: evict the coordinator of volume %s: %w", volume, err)
+	}
+	return nil
+}

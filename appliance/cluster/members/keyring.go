@@ -111,16 +111,6 @@ func (k *Keyring) Number() uint16 {
 	return 0
 }
 
-// Hash returns the 16 bits that identify the cluster in reservation keys, or 0 outside a cluster.
-func (k *Keyring) Hash() uint16 {
-	s := k.identity.Load()
-	if s == nil {
-		return 0
-	}
-	h := clusterHash(s.membership().ID)
-	return uint16(h[0])<<8 | uint16(h[1])
-}
-
 // NodeCertificate returns this node's certificate, or nil outside a cluster.
 func (k *Keyring) NodeCertificate() *x509.Certificate {
 	if s := k.identity.Load(); s != nil {

@@ -51,7 +51,6 @@ type Network interface {
 
 // NetworkStart holds the arguments of Network.Up.
 type NetworkStart struct {
-	Cluster string // cluster ID
 	Node    string
 	Number  uint16
 	Address netip.Addr // zero if the address is configured manually
@@ -243,7 +242,7 @@ func (mgr *Manager) networkUp(ctx context.Context, s *nodeIdentity) error {
 		}
 		return nil
 	}
-	start := NetworkStart{Cluster: id.ID, Node: id.Node, Number: id.Number, Peers: peers}
+	start := NetworkStart{Node: id.Node, Number: id.Number, Peers: peers}
 	var err error
 	if start.Key, err = heartbeatKey(id.ID, mgr.Keyring.vault.Load().key); err != nil {
 		return err

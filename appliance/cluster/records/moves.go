@@ -111,11 +111,6 @@ func (m *Move) Involves(volumeID string) bool {
 	return m.From.VolumeID == volumeID || m.To.VolumeID == volumeID
 }
 
-// SharesPlace reports whether either end of the move is an end of the other too.
-func (m *Move) SharesPlace(other *Move) bool {
-	return m.From == other.From || m.From == other.To || m.To == other.From || m.To == other.To
-}
-
 // MoveStore reads and writes moves. Each source has one record, which its next move replaces.
 type MoveStore struct{ kv *store.KV }
 

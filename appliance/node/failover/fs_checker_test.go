@@ -29,7 +29,7 @@ func TestMain(m *testing.M) {
 }
 
 func newChecker() *fsChecker {
-	v := volumes.NewTable(volumes.TableDeps{}).Add(records.Volume{Name: "Volume1"})
+	v := volumes.NewTable().Add(records.Volume{Name: "Volume1"})
 	return &fsChecker{mgr: &Manager{}, v: v, log: slog.New(slog.DiscardHandler)}
 }
 
@@ -149,7 +149,7 @@ func newRepairRig(t *testing.T) *repairRig {
 	r.recordEvent = func(context.Context, string, uint64, string) {}
 	record, err := r.mgr.db.AddVolume(t.Context(), records.Volume{Name: "Volume1", WWID: "disk", FileSystem: "xfs"})
 	must(t, err)
-	r.v = volumes.NewTable(volumes.TableDeps{}).Add(record)
+	r.v = volumes.NewTable().Add(record)
 	return r
 }
 

@@ -51,7 +51,7 @@ var errInjected = errors.New("injected failure")
 
 // idleParticipant returns a Participant whose goroutine does not run, on a node without a guard.
 func idleParticipant(node string) *Participant {
-	table := volumes.NewTable(volumes.TableDeps{})
+	table := volumes.NewTable()
 	mgr := NewManager(Deps{Node: node, Volumes: table, Membership: new(lease.Manager)})
 	return &Participant{mgr: mgr, v: table.Add(records.Volume{ID: "v"}), wake: make(chan struct{}, 1)}
 }

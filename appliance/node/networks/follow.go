@@ -256,6 +256,3 @@ func clientAddresses(networks []network.Network, number uint16) []netip.Addr {
 
 // Running returns netft, or nil while no heartbeats are sent.
 func (svc *Service) Running() *netft.Fabric { return svc.fabric.Running() }
-
-// LastKnown returns the topology that was last applied, or nil before the first.
-func (svc *Service) LastKnown() *Topology { return svc.topology.Load() }

@@ -172,9 +172,6 @@ func (l *JobList) List() []api.Job {
 	return out
 }
 
-// Jobs lists the long operations that run on this node.
-func (l *JobList) Jobs(context.Context) ([]api.Job, error) { return l.List(), nil }
-
 // SetTotal sets the size of a job in bytes, once it is known.
 func (l *JobList) SetTotal(job *Job, total int64) {
 	l.mu.Lock()

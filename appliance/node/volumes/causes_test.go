@@ -56,7 +56,7 @@ func TestChangeOfDeviceIsNotReportedAsFencing(t *testing.T) {
 				}
 			}
 			var during api.StateReason
-			v := NewTable(TableDeps{}).Add(records.Volume{Name: "V"})
+			v := NewTable().Add(records.Volume{Name: "V"})
 			err := new(Attacher).WhileIdle(t.Context(), v, att, func() error {
 				_, during = att.State()
 				return nil

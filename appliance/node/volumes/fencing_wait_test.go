@@ -51,7 +51,7 @@ func TestOpeningAnImageDoesNotOutwaitASlowFencing(t *testing.T) {
 		t.Fatal("a dead coordinator was followed")
 	}
 	io.Orphan()
-	v := NewTable(TableDeps{}).Add(records.Volume{Name: "V"})
+	v := NewTable().Add(records.Volume{Name: "V"})
 	err := v.UnlessVacant(ctx, &Attachment{IO: io}, func(ctx context.Context) error {
 		v.fencingSince.Store(new(time.Now().Add(-longFencing)))
 		_, err := io.OpenImage(ctx, "a")

@@ -4,29 +4,18 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"log/slog"
 	"slices"
 	"sync"
 	"time"
 
 	"lunar/appliance/api"
-	"lunar/appliance/cluster"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/operation"
 	"lunar/datapath/device"
 )
 
-// TableDeps holds the arguments of NewTable.
-type TableDeps struct {
-	Log *slog.Logger
-	DB  *cluster.DB
-}
-
 // Table lists the volumes that this node knows, on line or not.
 type Table struct {
-	log *slog.Logger
-	db  *cluster.DB
-
 	mu            sync.RWMutex // guards the maps and each volume's record; no other lock is taken under it
 	byID          map[string]*Volume
 	formerNames   map[string]string // by ID; nil until the table has been compared with the database
@@ -34,12 +23,7 @@ type Table struct {
 }
 
 // NewTable returns an empty table.
-func NewTable(d TableDeps) *Table {
-	return &Table{
-		log: d.Log, db: d.DB,
-		byID: map[string]*Volume{},
-	}
-}
+func NewTable() *Table { return &Table{byID: map[string]*Volume{}} }
 
 // RecordVersion grows whenever the record of a volume is replaced.
 func (tbl *Table) RecordVersion() uint64 {

@@ -22,7 +22,7 @@ func TestResponsive(t *testing.T) {
 
 // A reconciler reads a record, an administrator changes a setting, and only then the reconciler stores what it has read.
 func TestOlderRecordDoesNotReplaceANewerOne(t *testing.T) {
-	tbl := NewTable(TableDeps{})
+	tbl := NewTable()
 	v, other := tbl.Add(records.Volume{ID: "a"}), tbl.Add(records.Volume{ID: "b"})
 	readAt := tbl.RecordVersion()
 	v.SetRecord(records.Volume{ID: "a", Name: "newer"})

@@ -102,7 +102,7 @@ func (m *backupSimulation) someFaults() *simFaults {
 
 // begin starts a command in a cluster. It does what Service.newRun does.
 func (m *backupSimulation) begin(c *simCluster, f *simFaults, order api.RunBackup) *simStore {
-	table := volumes.NewTable(volumes.TableDeps{})
+	table := volumes.NewTable()
 	svc := &Service{name: c.id, volumes: table, alerts: c, jobs: &operation.JobList{},
 		clusterID:  func() (string, error) { return c.id, nil },
 		pointsSeen: func(context.Context, string, destination.Options, []api.BackupPoint) {}}

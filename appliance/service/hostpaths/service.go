@@ -31,7 +31,6 @@ var (
 
 // Deps holds the arguments of NewService.
 type Deps struct {
-	Node     string // this node's name
 	History  *History
 	Events   *events.Recorder
 	Peers    *peers.Client

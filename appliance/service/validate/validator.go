@@ -3,7 +3,6 @@ package validate
 import (
 	"context"
 	"errors"
-	"log/slog"
 	"net"
 	"net/http"
 	"slices"
@@ -37,7 +36,6 @@ type Sessions interface {
 // Deps holds the arguments of NewValidator.
 type Deps struct {
 	Node         string // this node's name
-	Log          *slog.Logger
 	DB           *cluster.DB
 	Fabric       *networks.Fabric
 	StateDir     string
@@ -58,7 +56,6 @@ type Deps struct {
 // Validator gathers facts from all nodes and judges them.
 type Validator struct {
 	name         string
-	log          *slog.Logger
 	db           *cluster.DB
 	fabric       *networks.Fabric
 	stateDir     string
@@ -78,7 +75,7 @@ type Validator struct {
 // NewValidator returns a Validator. It starts no goroutine.
 func NewValidator(d Deps) *Validator {
 	return &Validator{
-		name: d.Node, log: d.Log, db: d.DB, fabric: d.Fabric, stateDir: d.StateDir, lease: d.Lease,
+		name: d.Node, db: d.DB, fabric: d.Fabric, stateDir: d.StateDir, lease: d.Lease,
 		guardOptions: d.GuardOptions, membership: d.Membership, peers: d.Peers,
 		networks: d.Networks, volumes: d.Volumes, sessions: d.Sessions,
 		host: newHostReader(&d), sanPaths: d.SANPaths, expiry: d.Expiry, sharedKernel: d.Storage.SharedKernel,

@@ -140,7 +140,7 @@ func viewOf(m records.Mirror, status map[string]elections.CopyStatus) *elections
 }
 
 func TestStatesAndRemovalOfCopies(t *testing.T) {
-	v := volumes.NewTable(volumes.TableDeps{}).Add(records.Volume{ID: "v", Name: "V"})
+	v := volumes.NewTable().Add(records.Volume{ID: "v", Name: "V"})
 	type statuses = map[string]elections.CopyStatus
 	ready, both := elections.CopyStatus{Promotable: true}, mirrorOf("n1", "n2")
 	for _, c := range []struct {

@@ -22,7 +22,6 @@ import (
 
 // Service manages the named backup destinations, and implements destination.Connector.
 type Service struct {
-	Node     string // this node's name
 	Witness  bool
 	StateDir string
 	Log      *slog.Logger
