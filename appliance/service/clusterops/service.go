@@ -28,18 +28,12 @@ import (
 	"lunar/iscsi"
 )
 
-// PortalGroup is what the iSCSI server has to be told when the node leaves its cluster.
-type PortalGroup interface {
-	SetGroup(group uint16)
-	SetPeers(peers []iscsi.Peer)
-}
-
 // Deps holds the arguments of NewService.
 type Deps struct {
 	Node       string // this node's name
 	Log        *slog.Logger
 	DB         *cluster.DB
-	Front      PortalGroup
+	Front      *iscsi.Server
 	Jobs       *operation.JobList
 	StateDir   string
 	StartTasks func(context.Context, *lease.Membership) // for each new membership
@@ -61,7 +55,7 @@ type Service struct {
 	name       string
 	log        *slog.Logger
 	db         *cluster.DB
-	front      PortalGroup
+	front      *iscsi.Server
 	jobs       *operation.JobList
 	stateDir   string
 	startTasks func(context.Context, *lease.Membership)

@@ -18,17 +18,11 @@ import (
 	"lunar/appliance/node/events"
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/peers"
+	"lunar/appliance/service/clusterops"
 	"lunar/appliance/service/machines"
 	"lunar/appliance/service/problemkind"
 	"lunar/appliance/service/rollout/steps"
 )
-
-// Cluster describes the members.
-type Cluster interface {
-	Cluster(ctx context.Context) (api.Cluster, error)
-	Node(ctx context.Context, name string) (api.NodeDetail, error)
-	OutagesBesidesMirrors(ctx context.Context, name string) ([]string, error)
-}
 
 // Deps holds the arguments of NewService.
 type Deps struct {
@@ -39,7 +33,7 @@ type Deps struct {
 	Events   *events.Recorder
 	Peers    *peers.Client
 	Machines *machines.Relay
-	Cluster  Cluster
+	Cluster  *clusterops.Service
 	Volumes  func(context.Context) []api.VolumeDetail
 	Sessions func(context.Context) api.Sessions
 }

@@ -15,29 +15,17 @@ import (
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/cluster/store"
 	"lunar/appliance/node/events"
+	"lunar/appliance/node/export"
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/peers"
 	"lunar/appliance/node/volumes"
+	"lunar/appliance/service/alerts"
 	"lunar/appliance/service/backup/destination"
 	"lunar/appliance/service/backup/retention"
+	"lunar/appliance/service/images"
+	"lunar/appliance/service/repair"
+	"lunar/appliance/service/snapshot"
 )
-
-// Images lists a volume's images.
-type Images interface {
-	Images(ctx context.Context, volume string) ([]api.Image, error)
-	StandbyReplicas(ctx context.Context, volume string) ([]records.Replica, error)
-}
-
-// Snapshots takes snapshots with their hooks. Deleting one that is in use fails with api.Busy.
-type Snapshots interface {
-	CreateSnapshot(ctx context.Context, r api.CreateSnapshot) (api.SnapshotSet, error)
-	DeleteSnapshot(ctx context.Context, volume, path, name string, force bool) error
-}
-
-// Exports knows which snapshots are LUNs.
-type Exports interface {
-	CheckSnapshotNotMapped(volume, name, path string) error
-}
 
 // Backups writes restore points and applies their retention.
 type Backups interface {
@@ -47,17 +35,6 @@ type Backups interface {
 	TryDestination(ctx context.Context, to, envFile, volumeID string, encrypt bool) error
 	TryDatabaseDestination(ctx context.Context, to, envFile, seriesID string, encrypt bool) error
 	ExerciseDestination(ctx context.Context, to, envFile string, images bool) error
-}
-
-// Repairs checks, repairs and trims volumes.
-type Repairs interface {
-	RepairVolume(ctx context.Context, name string, r api.Repair, progress func(api.RepairStep) error) (api.RepairResult, error)
-}
-
-// Alerts reports problems to people.
-type Alerts interface {
-	Raise(ctx context.Context, p api.Problem)
-	Resolve(ctx context.Context, key string)
 }
 
 // Deps holds the arguments of NewService.
@@ -71,15 +48,15 @@ type Deps struct {
 	Events    *events.Recorder
 	Peers     *peers.Client
 	Volumes   *volumes.Table
-	Images    Images
-	Snapshots Snapshots
-	Exports   Exports
+	Images    *images.Service
+	Snapshots *snapshot.Service
+	Exports   *export.Table
 	Backups   Backups
 	Named     destination.Connector
 	Databases Databases
-	Repairs   Repairs
+	Repairs   *repair.Service
 	Mirrors   Mirrors // nil: mirrors are not verified
-	Alerts    Alerts
+	Alerts    *alerts.Registry
 
 	CheckDestination func(to string) error // checks the form of a backup's destination
 }

@@ -15,25 +15,14 @@ import (
 	"lunar/appliance/node/operation"
 	"lunar/appliance/service/problemkind"
 	"lunar/appliance/service/schedule"
+	"lunar/appliance/service/snapshot"
 )
-
-// HookSetter checks and sets the hooks of images.
-type HookSetter interface {
-	Hook(ctx context.Context, volume, path string) (api.Hook, error)
-	SetHook(ctx context.Context, volume, path string, h api.Hook) (api.Hook, error)
-}
-
-// ScheduleAdopter checks and stores a schedule that was made elsewhere. One that its volume has is no error.
-type ScheduleAdopter interface {
-	HasNode(name string) bool
-	Adopt(ctx context.Context, s records.Schedule, force bool) error
-}
 
 // Approver shows and approves the hooks and schedules that came with a volume.
 type Approver struct {
 	Setups    *Service
-	Hooks     HookSetter
-	Schedules ScheduleAdopter
+	Hooks     *snapshot.HookService
+	Schedules *schedule.Service
 }
 
 func describeWaiting(volume string, w *records.WaitingSetup) api.WaitingSetup {

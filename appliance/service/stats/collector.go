@@ -8,45 +8,23 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/cluster"
 	"lunar/appliance/cluster/elections"
-	"lunar/appliance/cluster/members"
 	"lunar/appliance/cluster/store"
 	"lunar/appliance/internal/metrics"
 	"lunar/appliance/node/events"
 	"lunar/appliance/node/export"
 	"lunar/appliance/node/failover"
 	"lunar/appliance/node/lease"
+	"lunar/appliance/node/networks"
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/volumes"
+	"lunar/appliance/service/backup"
+	"lunar/appliance/service/clusterops"
+	"lunar/appliance/service/repair"
 	"lunar/datapath/coordinator"
 	"lunar/datapath/uring"
 	"lunar/datapath/volume"
+	"lunar/iscsi"
 )
-
-// NetworkSource reports networks and heartbeats.
-type NetworkSource interface {
-	HeartbeatStats() *metrics.HeartbeatStats
-	NetworkStats() []metrics.NetworkStats
-}
-
-// BackupSource reports the backups that this node serves.
-type BackupSource interface {
-	Stats() (out []metrics.BackupStats)
-}
-
-// RepairSource counts the repairs under way.
-type RepairSource interface {
-	Count() int
-}
-
-// NodeSource derives the state of each node.
-type NodeSource interface {
-	DescribeNodes(st *members.Status, view *elections.View) []api.Node
-}
-
-// DatabaseSource reports why the cluster database does not answer.
-type DatabaseSource interface {
-	Alarm() string
-}
 
 // ConsoleSource reports the sessions of the web console.
 type ConsoleSource interface {
@@ -58,20 +36,20 @@ type CollectorDeps struct {
 	Node       string // this node's name
 	DB         *cluster.DB
 	Engine     *uring.Engine
-	Front      SessionCounter
+	Front      *iscsi.Server
 	Tracing    *Tracing
 	Counters   *events.Counters
 	Jobs       *operation.JobList
 	PoolBytes  int64 // size of the engine's buffer pool
 	Membership *lease.Manager
-	Networks   NetworkSource
+	Networks   *networks.Service
 	Volumes    *volumes.Table
 	Exports    *export.Table
 	Failover   *failover.Manager
-	Backups    BackupSource
-	Repairs    RepairSource
-	ClusterOps NodeSource
-	Database   DatabaseSource
+	Backups    *backup.Service
+	Repairs    *repair.Service
+	ClusterOps *clusterops.Service
+	Database   *clusterops.DatabaseMonitor
 	Console    ConsoleSource
 	LimitWaits func() map[string]metrics.LimitWaits
 	Replicas   func(context.Context) ([]api.Replica, error)
@@ -84,20 +62,20 @@ type Collector struct {
 	name       string
 	db         *cluster.DB
 	engine     *uring.Engine
-	front      SessionCounter
+	front      *iscsi.Server
 	tracing    *Tracing
 	counters   *events.Counters
 	jobs       *operation.JobList
 	poolBytes  int64
 	membership *lease.Manager
-	networks   NetworkSource
+	networks   *networks.Service
 	volumes    *volumes.Table
 	exports    *export.Table
 	failover   *failover.Manager
-	backups    BackupSource
-	repairs    RepairSource
-	clusterOps NodeSource
-	database   DatabaseSource
+	backups    *backup.Service
+	repairs    *repair.Service
+	clusterOps *clusterops.Service
+	database   *clusterops.DatabaseMonitor
 	console    ConsoleSource
 	limitWaits func() map[string]metrics.LimitWaits
 	replicas   func(context.Context) ([]api.Replica, error)

@@ -20,6 +20,7 @@ import (
 	"lunar/appliance/node/peers"
 	"lunar/appliance/node/volumes"
 	"lunar/datapath/trace"
+	"lunar/iscsi"
 )
 
 // ProfilerDeps holds the arguments of NewProfiler.
@@ -27,7 +28,7 @@ type ProfilerDeps struct {
 	Node       string // this node's name
 	Log        *slog.Logger
 	DB         *cluster.DB
-	Front      SessionCounter
+	Front      *iscsi.Server
 	Tracing    *Tracing
 	Shutdown   *operation.Shutdown
 	Membership *lease.Manager
@@ -41,7 +42,7 @@ type Profiler struct {
 	name       string
 	log        *slog.Logger
 	db         *cluster.DB
-	front      SessionCounter
+	front      *iscsi.Server
 	tracing    *Tracing
 	shutdown   *operation.Shutdown
 	membership *lease.Manager

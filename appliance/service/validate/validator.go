@@ -13,6 +13,7 @@ import (
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/config"
 	"lunar/appliance/internal/oldwording"
+	"lunar/appliance/node/export"
 	"lunar/appliance/node/fence"
 	"lunar/appliance/node/fence/guard"
 	"lunar/appliance/node/lease"
@@ -28,11 +29,6 @@ import (
 	"lunar/netft/network"
 )
 
-// Sessions lists the iSCSI sessions of this node.
-type Sessions interface {
-	Local() []api.Session
-}
-
 // Deps holds the arguments of NewValidator.
 type Deps struct {
 	Node         string // this node's name
@@ -45,7 +41,7 @@ type Deps struct {
 	Peers        *peers.Client
 	Networks     *networks.Service
 	Volumes      *volumes.Table
-	Sessions     Sessions
+	Sessions     *export.SessionList
 	SANPaths     *sanpaths.Monitor
 	Expiry       *expiry.Monitor
 
@@ -65,7 +61,7 @@ type Validator struct {
 	peers        *peers.Client
 	networks     *networks.Service
 	volumes      *volumes.Table
-	sessions     Sessions
+	sessions     *export.SessionList
 	sanPaths     *sanpaths.Monitor
 	expiry       *expiry.Monitor
 	host         *hostReader

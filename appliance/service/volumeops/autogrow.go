@@ -19,12 +19,6 @@ const (
 	maxGrowPause = 5 * time.Minute
 )
 
-// Alerts keeps problems until they are resolved.
-type Alerts interface {
-	Raise(ctx context.Context, p api.Problem)
-	Resolve(ctx context.Context, key string)
-}
-
 // growAlertKey names the alert about a volume that fails to grow by itself.
 func growAlertKey(volumeID string) string {
 	return problemkind.AutoGrowFailed.Key(problemkind.Subject{ID: volumeID})

@@ -20,20 +20,13 @@ import (
 	"lunar/appliance/node/mirror"
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/peers"
+	"lunar/appliance/node/reconcile"
 	"lunar/appliance/node/volumes"
+	"lunar/appliance/service/alerts"
 	"lunar/appliance/service/problemkind"
+	"lunar/appliance/service/setup"
 	"lunar/datapath/protocol"
 )
-
-// Reconciler applies a changed record to a volume.
-type Reconciler interface {
-	UpdateVolume(ctx context.Context, v *volumes.Volume, r records.Volume) error
-}
-
-// SetupCarrier keeps a volume's setup on its disk.
-type SetupCarrier interface {
-	Sync(ctx context.Context, v *volumes.Volume) (waiting bool, err error)
-}
 
 // Deps holds the arguments of NewService.
 type Deps struct {
@@ -52,11 +45,11 @@ type Deps struct {
 	Mirrors    *mirror.Host
 	Exports    *export.Table
 	Failover   *failover.Manager
-	Reconciler Reconciler
-	Alerts     Alerts
+	Reconciler *reconcile.Reconciler
+	Alerts     *alerts.Registry
 	GrowSocket string // of the service that grows ext4; empty: there is none
 
-	Carrier      SetupCarrier
+	Carrier      *setup.Carrier
 	AwaitRestore func(ctx context.Context, volumeID string) (paused []string, err error) // pauses its backups
 	CheckNoMoves func(ctx context.Context, volume string) error
 }
@@ -81,11 +74,11 @@ type Service struct {
 	mirrors    *mirror.Host
 	exports    *export.Table
 	failover   *failover.Manager
-	reconciler Reconciler
-	alerts     Alerts
+	reconciler *reconcile.Reconciler
+	alerts     *alerts.Registry
 	growSocket string
 
-	carrier      SetupCarrier
+	carrier      *setup.Carrier
 	awaitRestore func(ctx context.Context, volumeID string) ([]string, error)
 	checkNoMoves func(ctx context.Context, volume string) error
 }

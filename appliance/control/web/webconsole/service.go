@@ -29,13 +29,10 @@ import (
 	"lunar/appliance/node/events"
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/volumes"
+	"lunar/appliance/service/stats"
+	"lunar/appliance/service/transfer"
 	"lunar/internal/connlimit"
 )
-
-// Profiler measures the load of all nodes.
-type Profiler interface {
-	Top(ctx context.Context, q api.TopQuery) (api.Top, error)
-}
 
 // Deps holds the arguments of NewService.
 type Deps struct {
@@ -51,10 +48,10 @@ type Deps struct {
 	Changes   *operation.ChangeLock
 	Events    *events.Recorder
 	Volumes   *volumes.Table
-	Transfers Transfers
+	Transfers *transfer.Service
 	// ConvertSocket is that of the service which runs qemu-img on uploads, or empty.
 	ConvertSocket string
-	Profiler      Profiler
+	Profiler      *stats.Profiler
 	OneTime       web.OneTimePasswords
 }
 
@@ -73,9 +70,9 @@ type Service struct {
 	changes       *operation.ChangeLock
 	events        *events.Recorder
 	volumes       *volumes.Table
-	transfers     Transfers
+	transfers     *transfer.Service
 	convertSocket string
-	profiler      Profiler
+	profiler      *stats.Profiler
 	oneTime       web.OneTimePasswords
 	refused       atomic.Uint64
 

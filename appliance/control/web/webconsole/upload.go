@@ -13,14 +13,6 @@ import (
 	"lunar/appliance/service/transfer/diskfile"
 )
 
-// Transfers imports an image.
-type Transfers interface {
-	DropTransfer(_ context.Context, id string) error
-	FinishTransfer(ctx context.Context, id string) (api.Image, error)
-	Stage(ctx context.Context, image string, size int64, use func(*transfer.StagingArea) error) error
-	Transfer(ctx context.Context, r api.Transfer, ready func(api.TransferPoint) error) error
-}
-
 // uploadHead is the part of a file by which a dry run judges it.
 const uploadHead = 64 << 10
 

@@ -14,6 +14,7 @@ import (
 	"lunar/appliance/cluster"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/events"
+	"lunar/appliance/node/export"
 	"lunar/appliance/node/failover"
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/peers"
@@ -36,12 +37,6 @@ const (
 	syncLimit      = 5 * time.Second
 )
 
-// DiskIdentities reads and writes the identity that is stored with an image.
-type DiskIdentities interface {
-	StoredDiskID(ctx context.Context, volume, path string) (records.DiskID, error)
-	StoreDiskID(ctx context.Context, volume, path string, id records.DiskID) error
-}
-
 // Deps holds the arguments of NewService.
 type Deps struct {
 	Node       string // this node's name
@@ -51,7 +46,7 @@ type Deps struct {
 	Peers      *peers.Client
 	Volumes    *volumes.Table
 	PoolBytes  int64 // of the engine's buffers
-	Identities DiskIdentities
+	Identities export.SetupAccess
 	OpenMoving swap.OpenFunc
 	Failover   *failover.Manager
 	Reconcile  func(context.Context) error // applies the database to this node
