@@ -7,6 +7,8 @@ import (
 	"time"
 
 	systemd "github.com/coreos/go-systemd/v22/daemon"
+
+	"lunar/internal/clock"
 )
 
 // systemdNotifier sends sd_notify messages. Without NOTIFY_SOCKET it does nothing.
@@ -28,18 +30,11 @@ func (n systemdNotifier) feedWatchdog(ctx context.Context, alive func(ctx contex
 	if err != nil || interval <= 0 {
 		return
 	}
-	tick := time.NewTicker(interval / 3)
-	defer tick.Stop()
-	for {
+	for range clock.NowAndTicks(ctx, interval/3) {
 		if err := alive(ctx, interval/3); err == nil {
 			n.send(systemd.SdNotifyWatchdog)
 		} else if ctx.Err() == nil {
 			n.log.Error("health check failed; the systemd watchdog was not notified", "error", err)
-		}
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			return
 		}
 	}
 }

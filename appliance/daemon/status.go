@@ -10,6 +10,7 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/internal/statusline"
 	"lunar/appliance/internal/words"
+	"lunar/internal/clock"
 )
 
 // statusInterval is how often the status text and the volumes' units are updated. A poll only reads
@@ -35,15 +36,8 @@ func (d *Daemon) setStatusText(text string) {
 
 // updateStatusText keeps the unit's status text current until ctx ends.
 func (d *Daemon) updateStatusText(ctx context.Context) {
-	tick := time.NewTicker(statusInterval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-tick.C:
-			d.setStatusText(d.describe())
-		case <-ctx.Done():
-			return
-		}
+	for range clock.Ticks(ctx, statusInterval) {
+		d.setStatusText(d.describe())
 	}
 }
 

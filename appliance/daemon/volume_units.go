@@ -11,6 +11,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/service/volumeops"
+	"lunar/internal/clock"
 )
 
 // volumeUnitEnv is the environment variable that names the template of the volumes' systemd units,
@@ -39,15 +40,8 @@ func (u *volumeUnits) run(ctx context.Context, lines func() []api.VolumeLine) {
 	if u.template == "" {
 		return
 	}
-	tick := time.NewTicker(statusInterval)
-	defer tick.Stop()
-	for {
+	for range clock.NowAndTicks(ctx, statusInterval) {
 		u.startNew(ctx, lines())
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			return
-		}
 	}
 }
 

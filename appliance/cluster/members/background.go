@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"lunar/appliance/cluster/store"
+	"lunar/internal/clock"
 	"lunar/internal/durable"
 )
 
@@ -96,10 +97,7 @@ const retryPause = time.Second
 func repeatUntilDone(ctx context.Context, fn func() error) {
 	for ctx.Err() == nil {
 		_ = fn()
-		select {
-		case <-ctx.Done():
-		case <-time.After(retryPause):
-		}
+		_ = clock.Sleep(ctx, retryPause)
 	}
 }
 

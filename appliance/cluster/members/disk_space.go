@@ -15,6 +15,7 @@ import (
 
 	"lunar/appliance/cluster/etcd"
 	"lunar/appliance/cluster/store"
+	"lunar/internal/clock"
 )
 
 // etcd dies when its disk is full. The last free space is therefore kept for elections, members and
@@ -29,15 +30,10 @@ const (
 
 // watchSpace monitors free space and clears etcd's NOSPACE alarm, until ctx ends.
 func (eng *Engine) watchSpace(ctx context.Context) {
-	tick := time.NewTicker(spaceCheck)
-	defer tick.Stop()
 	reserve := newSpaceReserve(&eng.options)
-	for ticks := 1; ; ticks++ {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
+	ticks := 0
+	for range clock.Ticks(ctx, spaceCheck) {
+		ticks++
 		eng.checkDisk()
 		reserve.adjust()
 		if s := eng.keyring.identity.Load(); s != nil {

@@ -92,15 +92,9 @@ const pollsToForget = 5
 // watchLeader maintains recentLeader until ctx ends. Whenever there is no leader, it closes stalled peer connections
 // and lets a deposed leader campaign.
 func (eng *Engine) watchLeader(ctx context.Context) {
-	tick := time.NewTicker(eng.options.scaled(leaderPoll))
-	defer tick.Stop()
 	wasLeader := false
-	for silent := 0; ; {
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			return
-		}
+	silent := 0
+	for range clock.Ticks(ctx, eng.options.scaled(leaderPoll)) {
 		m, _ := eng.running()
 		var leader types.ID
 		if m != nil {

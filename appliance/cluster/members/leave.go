@@ -13,6 +13,7 @@ import (
 	"lunar/appliance/cluster/etcd"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/cluster/store"
+	"lunar/internal/clock"
 	"lunar/internal/durable"
 )
 
@@ -98,10 +99,8 @@ func (mgr *Manager) handVoteOver(ctx context.Context) error {
 		if m, _ := mgr.Engine.running(); err == nil && own.EtcdID == 0 && m == nil {
 			return nil
 		}
-		select {
-		case <-ctx.Done():
+		if clock.Sleep(ctx, leavePoll) != nil {
 			return fmt.Errorf("%w: no other node could take this node's vote in the cluster database; see `lunarctl cluster status`", store.ErrUnavailable)
-		case <-time.After(leavePoll):
 		}
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/cmd/lunarctl/display"
 	"lunar/appliance/internal/terminal"
+	"lunar/internal/clock"
 )
 
 // progressInterval is the time between updates of the progress line.
@@ -32,19 +33,12 @@ const (
 )
 
 func (c *cli) showJob(ctx context.Context, object string) {
-	tick := time.NewTicker(progressInterval)
-	defer tick.Stop()
 	defer func() { _, _ = fmt.Fprint(c.err, clearLine) }()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case now := <-tick.C:
-			jobs, _ := c.client.Jobs(ctx) // the main call reports errors
-			for i := range jobs {
-				if jobs[i].Object == object {
-					_, _ = display.Fprintf(c.err, clearLine+"%s", jobLine(&jobs[i], now))
-				}
+	for now := range clock.Ticks(ctx, progressInterval) {
+		jobs, _ := c.client.Jobs(ctx) // the main call reports errors
+		for i := range jobs {
+			if jobs[i].Object == object {
+				_, _ = display.Fprintf(c.err, clearLine+"%s", jobLine(&jobs[i], now))
 			}
 		}
 	}

@@ -14,6 +14,7 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/cmd/lunarctl/display"
 	"lunar/appliance/machine/slot"
+	"lunar/internal/clock"
 )
 
 // confirmCommand returns the hidden command that lunar-slot-good.service runs.
@@ -108,10 +109,8 @@ func (c systemCommands) resume(ctx context.Context) error {
 			return nil
 		}
 		_, _ = display.Fprintf(c.err, "lunarctl: this node stays drained for now: %v\n", err)
-		select {
-		case <-ctx.Done():
+		if clock.Sleep(ctx, 10*time.Second) != nil {
 			return err
-		case <-time.After(10 * time.Second):
 		}
 	}
 }
@@ -136,10 +135,8 @@ func awaitLunard(ctx context.Context, works func() bool) error {
 		case works():
 			return nil
 		}
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-time.After(readyFor):
+		if err := clock.Sleep(ctx, readyFor); err != nil {
+			return err
 		}
 	}
 }

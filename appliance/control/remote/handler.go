@@ -12,6 +12,7 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/control/server"
 	"lunar/appliance/control/web"
+	"lunar/internal/clock"
 )
 
 // Authenticator checks tokens. Package tokens implements it.
@@ -117,10 +118,7 @@ func (h *tokenHandler) watchToken(ctx context.Context, secret, from string, cutO
 		if _, err := h.tokens.Authenticate(ctx, secret, from, func() bool { return false }); api.CodeOf(err) == api.Unauthorized {
 			cutOff()
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(recheckInterval):
-		}
+		_ = clock.Sleep(ctx, recheckInterval)
 	}
 }
 

@@ -19,6 +19,7 @@ import (
 	"lunar/appliance/config"
 	"lunar/appliance/control/web"
 	"lunar/appliance/internal/listen"
+	"lunar/internal/clock"
 )
 
 // Deps holds the arguments of NewListener.
@@ -95,10 +96,8 @@ func (l *Listener) serve(ctx context.Context) error {
 	l.setState(listener, first)
 	l.running.Go(func() {
 		for err := first; err != nil; {
-			select {
-			case <-ctx.Done():
+			if clock.Sleep(ctx, listenRetry) != nil {
 				return
-			case <-time.After(listenRetry):
 			}
 			listener, err = l.open(ctx, l.calls)
 			l.setState(listener, err)

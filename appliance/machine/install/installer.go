@@ -16,6 +16,7 @@ import (
 
 	"lunar/appliance/internal/terminal"
 	"lunar/appliance/machine/firstboot"
+	"lunar/internal/clock"
 )
 
 const (
@@ -91,7 +92,7 @@ func (in *Installer) Unattended(ctx context.Context) error {
 		return err
 	}
 	defer unlock()
-	if err := pause(ctx); err != nil { // lets the consoles show the result
+	if err := clock.Sleep(ctx, quietTime); err != nil { // lets the consoles show the result
 		return err
 	}
 	return in.shutDown(settings.Finish == firstboot.FinishPowerOff)
@@ -107,20 +108,11 @@ func (in *Installer) scanUntilStable(ctx context.Context) ([]disk, error) {
 			return disks, err
 		}
 		previous = names(disks)
-		if err := pause(ctx); err != nil {
+		if err := clock.Sleep(ctx, quietTime); err != nil {
 			return nil, err
 		}
 	}
 	return nil, errors.New("disks keep appearing or disappearing")
-}
-
-func pause(ctx context.Context) error {
-	select {
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-time.After(quietTime):
-		return nil
-	}
 }
 
 func (in *Installer) announce(d disk) {

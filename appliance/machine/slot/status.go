@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"time"
+
+	"lunar/internal/clock"
 )
 
 // Slot describes one of the two slots.
@@ -195,10 +197,8 @@ func (s *System) waitLock(ctx context.Context) (unlock func() error, err error) 
 		if !errors.Is(err, ErrBusy) {
 			return nil, err
 		}
-		select {
-		case <-ctx.Done():
-			return nil, ctx.Err()
-		case <-time.After(lockPoll):
+		if err := clock.Sleep(ctx, lockPoll); err != nil {
+			return nil, err
 		}
 	}
 }

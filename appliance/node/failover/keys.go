@@ -8,6 +8,7 @@ import (
 
 	"lunar/appliance/node/fence"
 	"lunar/appliance/node/volumes"
+	"lunar/internal/clock"
 )
 
 // pathInterval is how often the paths to the LUNs are checked.
@@ -16,15 +17,8 @@ const pathInterval = 5 * time.Second
 // WatchKeys keeps this node's reservation key registered on each path to its LUNs, including new
 // paths, until ctx ends.
 func (mgr *Manager) WatchKeys(ctx context.Context) {
-	tick := time.NewTicker(pathInterval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-tick.C:
-			mgr.checkAllKeys(ctx)
-		case <-ctx.Done():
-			return
-		}
+	for range clock.Ticks(ctx, pathInterval) {
+		mgr.checkAllKeys(ctx)
 	}
 }
 

@@ -21,6 +21,7 @@ import (
 	"lunar/datapath/volume"
 	"lunar/datapath/wire"
 	"lunar/datapath/wire/mux"
+	"lunar/internal/clock"
 )
 
 // Exports passes changes of the cluster on to initiators.
@@ -285,30 +286,22 @@ func (mgr *Manager) StepError(v *volumes.Volume) error {
 func (mgr *Manager) AwaitCoordinator(ctx context.Context, v *volumes.Volume) error {
 	ctx, cancel := context.WithTimeout(ctx, volumes.CoordinatorLimit)
 	defer cancel()
-	for tick := time.NewTicker(5 * time.Millisecond); ; {
+	for range clock.NowAndTicks(ctx, 5*time.Millisecond) {
 		att, release := v.Borrow()
 		if att == nil {
-			tick.Stop()
 			return api.Errorf(api.Unavailable, "volume %s: %s", v.Name(), v.OfflineReason())
 		}
 		s, pt := att.IO.Status(), mgr.Participant(v)
 		unreachable := cmp.Or(att.CheckReachable(), v.CheckFirstTerm(att))
 		release()
 		if pt == nil { // it is going offline
-			tick.Stop()
 			return api.Errorf(api.Unavailable, "volume %s is offline", v.Name())
 		}
 		if err := cmp.Or(unreachable, pt.TakeoverError()); err != nil || s.Epoch > 0 && !s.Orphan {
-			tick.Stop()
 			return err
 		}
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			tick.Stop()
-			return mgr.explainNoCoordinator(v, ctx.Err())
-		}
 	}
+	return mgr.explainNoCoordinator(v, ctx.Err())
 }
 
 // AwaitCoordinators waits for the coordinators of all online volumes in parallel. It logs a volume

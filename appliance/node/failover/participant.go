@@ -13,6 +13,7 @@ import (
 	"lunar/appliance/node/lease"
 	"lunar/appliance/node/volumes"
 	"lunar/datapath/coordinator"
+	"lunar/internal/clock"
 )
 
 // Timing of a Participant's steps.
@@ -207,7 +208,7 @@ func (pt *Participant) TakeoverError() error {
 func (pt *Participant) HandOverAndWait(ctx context.Context, reason string) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*lease.HandOverLimit)
 	defer cancel()
-	for tick := time.NewTicker(2 * time.Millisecond); ; {
+	for range clock.NowAndTicks(ctx, 2*time.Millisecond) {
 		pt.mu.Lock()
 		own := pt.own
 		if own != nil && pt.handOverDue == nil {
@@ -221,17 +222,11 @@ func (pt *Participant) HandOverAndWait(ctx context.Context, reason string) error
 		idle := own == nil && !pt.busy
 		pt.mu.Unlock()
 		if idle {
-			tick.Stop()
 			return nil
 		}
 		pt.kick()
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			tick.Stop()
-			return fmt.Errorf("volume %s was not handed over: %w", pt.v.Name(), ctx.Err())
-		}
 	}
+	return fmt.Errorf("volume %s was not handed over: %w", pt.v.Name(), ctx.Err())
 }
 
 // stopTerm handles a term that another node has ended. It shuts the file system down at once, so

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"lunar/datapath/device"
+	"lunar/internal/clock"
 )
 
 // Options of a Fencer.
@@ -207,13 +208,7 @@ func (f *Fencer) wrap(what string, err error) error {
 
 // backOff sleeps for *length and doubles it. It returns ctx's error if ctx ends first.
 func backOff(ctx context.Context, length *time.Duration) error {
-	timer := time.NewTimer(max(*length, firstPause))
-	defer timer.Stop()
-	*length = min(max(*length, firstPause)*2, maxPause)
-	select {
-	case <-timer.C:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
+	pause := max(*length, firstPause)
+	*length = min(pause*2, maxPause)
+	return clock.Sleep(ctx, pause)
 }

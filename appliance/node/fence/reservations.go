@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/device"
+	"lunar/internal/clock"
 )
 
 // reservationDriver fences by persistent reservations.
@@ -459,12 +460,8 @@ func sleepUntil(ctx context.Context, until time.Duration) error {
 		if left <= 0 {
 			return nil
 		}
-		timer := time.NewTimer(left)
-		select {
-		case <-timer.C:
-		case <-ctx.Done():
-			timer.Stop()
-			return ctx.Err()
+		if err := clock.Sleep(ctx, left); err != nil {
+			return err
 		}
 	}
 }

@@ -202,10 +202,7 @@ func (m *Membership) disarm(ctx context.Context, stop uint64) {
 			m.mgr.log.Info("the guard is disarmed: all I/O on this node is suspended, and nothing is mounted")
 			return
 		}
-		select {
-		case <-time.After(IdlePoll):
-		case <-ctx.Done():
-		}
+		_ = clock.Sleep(ctx, IdlePoll)
 	}
 }
 

@@ -16,6 +16,7 @@ import (
 	"lunar/datapath/wire"
 	"lunar/datapath/wire/mux"
 	"lunar/datapath/wire/nbd"
+	"lunar/internal/clock"
 )
 
 // standaloneTTL is the session's TTL on a node in no cluster. Such a node shares no LUN, so the TTL
@@ -104,10 +105,7 @@ func (m *Membership) Repeat(ctx context.Context, what string, do func() error) {
 		if err := do(); err != nil && ctx.Err() == nil {
 			m.mgr.log.Warn("a watch failed; restarting it", "what", what, "error", err)
 		}
-		select {
-		case <-time.After(watchPause):
-		case <-ctx.Done():
-		}
+		_ = clock.Sleep(ctx, watchPause)
 	}
 }
 

@@ -4,6 +4,8 @@ import (
 	"context"
 	"sync"
 	"time"
+
+	"lunar/internal/clock"
 )
 
 // DatabaseTimeout bounds one call to the cluster database, and the wait for other nodes to apply a
@@ -24,10 +26,8 @@ func CanLock(ctx context.Context, mu *sync.RWMutex, within time.Duration) bool {
 			mu.RUnlock()
 			return true
 		}
-		select {
-		case <-ctx.Done():
+		if clock.Sleep(ctx, lockPoll) != nil {
 			return false
-		case <-time.After(lockPoll):
 		}
 		if time.Now().After(end) {
 			return false

@@ -12,6 +12,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/internal/textfile"
+	"lunar/internal/clock"
 )
 
 // Names of the systemd credentials with which a new node joins a cluster. See LoadCredential= in
@@ -63,9 +64,7 @@ func (svc *Service) JoinByCredential(ctx context.Context) {
 			return
 		}
 		svc.joining.Store(&JoinStatus{Progress: fmt.Sprintf("joining the cluster of %s: %v", address, err)})
-		select {
-		case <-time.After(joinRetry):
-		case <-ctx.Done():
+		if clock.Sleep(ctx, joinRetry) != nil {
 			return
 		}
 	}

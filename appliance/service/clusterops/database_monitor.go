@@ -48,16 +48,9 @@ func (mon *DatabaseMonitor) Alarm() string {
 // Run checks the database periodically until ctx ends. It logs failures, and calls changed when the
 // alarm is raised or cleared.
 func (mon *DatabaseMonitor) Run(ctx context.Context, changed func()) {
-	tick := time.NewTicker(pingInterval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-tick.C:
-			if mon.check(ctx) {
-				changed()
-			}
-		case <-ctx.Done():
-			return
+	for range clock.Ticks(ctx, pingInterval) {
+		if mon.check(ctx) {
+			changed()
 		}
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/failover"
 	"lunar/appliance/node/lease"
+	"lunar/internal/clock"
 )
 
 // maxFenceRounds bounds how often a fencing follows volumes to their next coordinators.
@@ -104,19 +105,13 @@ func (svc *Service) unansweredVolumes(proofs, failed map[string]string) (ids []s
 func awaitTakeovers(ctx context.Context, e *elections.Coordinators, done func(*elections.View) bool) *elections.View {
 	ctx, cancel := context.WithTimeout(ctx, nodeEvictLimit)
 	defer cancel()
-	tick := time.NewTicker(lease.NodePoll)
-	defer tick.Stop()
-	for {
+	for range clock.NowAndTicks(ctx, lease.NodePoll) {
 		view, err := e.View(ctx)
 		if err == nil && done(view) {
 			return view
 		}
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			return nil
-		}
 	}
+	return nil
 }
 
 // haveNewTerms reports whether each of the volumes that some node can take is served in another term than before.

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"lunar/appliance/node/lease"
+	"lunar/internal/clock"
 	"lunar/iscsi"
 )
 
@@ -62,9 +63,7 @@ func (svc *Service) rejoin(ctx context.Context) error {
 			return nil
 		}
 		svc.log.Error("cannot start this node's cluster membership yet", "error", err)
-		select {
-		case <-time.After(rejoinPause):
-		case <-ctx.Done():
+		if clock.Sleep(ctx, rejoinPause) != nil {
 			return fmt.Errorf(
 				"this node is not participating in the cluster, and its volumes are offline; restart lunard: %w", err)
 		}

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"lunar/internal/clock"
 )
 
 const (
@@ -82,10 +84,8 @@ func poll(ctx context.Context, limit time.Duration, try func() error) error {
 		if err == nil || errors.Is(err, ErrRefused) {
 			return err
 		}
-		select {
-		case <-ctx.Done():
+		if clock.Sleep(ctx, pause) != nil {
 			return fmt.Errorf("%w: %w", ErrNotReady, err)
-		case <-time.After(pause):
 		}
 	}
 }

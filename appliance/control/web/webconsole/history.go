@@ -9,6 +9,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/control/web/history"
+	"lunar/internal/clock"
 )
 
 const (
@@ -46,9 +47,7 @@ func (w *Service) measure(ctx context.Context) {
 		w.history.Add(&top)
 		return
 	}
-	select {
-	case <-ctx.Done():
-	case <-time.After(history.Window):
+	if clock.Sleep(ctx, history.Window) == nil {
 		w.log.Debug("the load was not measured", "error", err)
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"lunar/appliance/api"
+	"lunar/internal/clock"
 )
 
 // resticStore keeps each file as one snapshot of a restic repository, tagged with resticTag and its
@@ -83,10 +84,7 @@ func (s *resticStore) whenUnlocked(ctx context.Context, wait time.Duration, call
 		if !isLocked(err) || pause > 0 && time.Now().After(end) {
 			return err
 		}
-		select {
-		case <-time.After(pause):
-		case <-ctx.Done():
-		}
+		_ = clock.Sleep(ctx, pause)
 		if _, err := s.program.output(ctx, "unlock"); err != nil {
 			return err
 		}

@@ -9,6 +9,8 @@ import (
 	"fmt"
 	"net"
 	"time"
+
+	"lunar/internal/clock"
 )
 
 // Limits and constants of the guest agent protocol.
@@ -143,9 +145,7 @@ func thaw(ctx context.Context, socket string) (n int, err error) {
 		if n, err = thawOnce(ctx, socket); err == nil {
 			return n, nil
 		}
-		select {
-		case <-time.After(thawRetry):
-		case <-ctx.Done():
+		if clock.Sleep(ctx, thawRetry) != nil {
 			return 0, err
 		}
 	}
