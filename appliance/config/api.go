@@ -74,10 +74,3 @@ func checkAPICertFile(c *Config) (string, string) {
 	}
 	return optionalPath(c.API.CertFile)
 }
-
-func checkAPIKeyFile(c *Config) (string, string) {
-	if (c.API.CertFile == "") != (c.API.KeyFile == "") {
-		return "cert_file and key_file must be set together", "set both or neither"
-	}
-	return optionalPath(c.API.KeyFile)
-}

@@ -48,7 +48,7 @@ var keyRules = []keyRule{
 	{"metrics.listen", checkMetrics},
 	{"web.address", checkWebAddress},
 	{"web.cert_file", func(c *Config) (string, string) { return optionalPath(c.Web.CertFile) }},
-	{"web.key_file", checkWebKeyFile},
+	{"web.key_file", func(c *Config) (string, string) { return checkKeyFile(c.Web.CertFile, c.Web.KeyFile) }},
 	{"web.backup_root", func(c *Config) (string, string) { return optionalPath(c.Web.BackupRoot) }},
 	{"oidc.issuer", withOIDC(checkIssuer)},
 	{"oidc.issuer_ca_file", func(c *Config) (string, string) { return optionalPath(c.OIDC.IssuerCAFile) }},
@@ -59,7 +59,7 @@ var keyRules = []keyRule{
 	{"alerts.delay", checkAlertDelay},
 	{"api.address", checkAPIAddress},
 	{"api.cert_file", checkAPICertFile},
-	{"api.key_file", checkAPIKeyFile},
+	{"api.key_file", func(c *Config) (string, string) { return checkKeyFile(c.API.CertFile, c.API.KeyFile) }},
 	{"api.rate_limit", func(c *Config) (string, string) { return intRange(c.API.RateLimit, 1, maxRateLimit) }},
 	{"replication.address", checkReplicationAddress},
 	{"iscsi.portals", checkPortals},
@@ -98,7 +98,7 @@ var keyRules = []keyRule{
 	{"cluster.endpoints", checkEndpoints},
 	{"cluster.ca_file", func(c *Config) (string, string) { return optionalPath(c.Cluster.CAFile) }},
 	{"cluster.cert_file", func(c *Config) (string, string) { return optionalPath(c.Cluster.CertFile) }},
-	{"cluster.key_file", checkKeyFile},
+	{"cluster.key_file", func(c *Config) (string, string) { return checkKeyFile(c.Cluster.CertFile, c.Cluster.KeyFile) }},
 	{"network.profile", func(c *Config) (string, string) { return oneOf(c.Network.Profile, ProfileDefault, ProfileFast) }},
 	{"network.period", checkPeriod},
 	{"network.missed", checkMissed},
@@ -352,9 +352,9 @@ func checkEndpoints(c *Config) (string, string) {
 	return "", ""
 }
 
-func checkKeyFile(c *Config) (string, string) {
-	if (c.Cluster.CertFile == "") != (c.Cluster.KeyFile == "") {
+func checkKeyFile(certFile, keyFile string) (string, string) {
+	if (certFile == "") != (keyFile == "") {
 		return "cert_file and key_file must be set together", "set both or neither"
 	}
-	return optionalPath(c.Cluster.KeyFile)
+	return optionalPath(keyFile)
 }

@@ -38,10 +38,3 @@ func checkWebAddress(c *Config) (string, string) {
 	}
 	return problem, `write it as ADDRESS:PORT, such as "127.0.0.1:9443" or "[::]:9443"; "" turns the console off`
 }
-
-func checkWebKeyFile(c *Config) (string, string) {
-	if (c.Web.CertFile == "") != (c.Web.KeyFile == "") {
-		return "cert_file and key_file must be set together", "set both or neither"
-	}
-	return optionalPath(c.Web.KeyFile)
-}
