@@ -19,7 +19,7 @@ const (
 func (svc *Service) RunSweeper(ctx context.Context) {
 	for clock.Sleep(ctx, sweepInterval) == nil {
 		if err := svc.sweep(ctx, time.Now()); err != nil {
-			svc.log.Debug("old jobs were not deleted", "error", err)
+			svc.deps.Log.Debug("old jobs were not deleted", "error", err)
 		}
 	}
 }
@@ -27,7 +27,7 @@ func (svc *Service) RunSweeper(ctx context.Context) {
 func (svc *Service) sweep(ctx context.Context, now time.Time) error {
 	ctx, cancel := context.WithTimeout(ctx, sweepLimit)
 	defer cancel()
-	stored, err := svc.table.List(ctx, "")
+	stored, err := svc.deps.Table.List(ctx, "")
 	if err != nil {
 		return err
 	}
@@ -45,14 +45,14 @@ func (svc *Service) makeRoom(ctx context.Context, owner string) error {
 }
 
 func (svc *Service) trim(ctx context.Context, prefix string, keep int) error {
-	if n, err := svc.table.Count(ctx, prefix); err != nil || n < keep+svc.limits.slack {
+	if n, err := svc.deps.Table.Count(ctx, prefix); err != nil || n < keep+svc.limits.slack {
 		return err
 	}
 	if !svc.trimming.TryLock() {
 		return nil
 	}
 	defer svc.trimming.Unlock()
-	stored, err := svc.table.List(ctx, prefix)
+	stored, err := svc.deps.Table.List(ctx, prefix)
 	if err != nil {
 		return err
 	}
@@ -68,5 +68,5 @@ func (svc *Service) deleteEnded(ctx context.Context, stored []records.Job, n int
 			ended = append(ended, stored[i])
 		}
 	}
-	return svc.table.Delete(ctx, ended...)
+	return svc.deps.Table.Delete(ctx, ended...)
 }

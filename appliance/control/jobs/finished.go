@@ -23,7 +23,7 @@ func (svc *Service) Track(ctx context.Context, work func(context.Context) error)
 	if first.Load() == nil {
 		return err
 	}
-	out := api.JobDetail{Job: svc.local.Describe(first.Load()).Job}
+	out := api.JobDetail{Job: svc.deps.Local.Describe(first.Load()).Job}
 	out.ID = jobID(trackedOwner, out.ID)
 	out.Object = clip(out.Object)
 	out.Ended = time.Now().UTC()
@@ -39,7 +39,7 @@ func (svc *Service) Track(ctx context.Context, work func(context.Context) error)
 		out.State, out.Error = failure(err, nil)
 	}
 	if storeErr := svc.storeFinished(ctx, &out); storeErr != nil {
-		svc.log.Debug("a finished job was not recorded", "kind", out.Kind, "error", storeErr)
+		svc.deps.Log.Debug("a finished job was not recorded", "kind", out.Kind, "error", storeErr)
 	}
 	return err
 }
@@ -52,7 +52,7 @@ func (svc *Service) storeFinished(ctx context.Context, job *api.JobDetail) error
 		err = svc.makeRoom(ctx, trackedOwner)
 	}
 	if err == nil {
-		_, err = svc.table.Claim(ctx, records.Job{ID: job.ID, Owner: trackedOwner, Detail: detail})
+		_, err = svc.deps.Table.Claim(ctx, records.Job{ID: job.ID, Owner: trackedOwner, Detail: detail})
 	}
 	return err
 }

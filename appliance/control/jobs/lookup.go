@@ -47,7 +47,7 @@ func (svc *Service) ListJobs(ctx context.Context, all bool) ([]api.Job, error) {
 }
 
 func (svc *Service) running(ctx context.Context) []operation.OwnedJob {
-	return append(svc.local.Owned(), svc.nodes.Running(ctx)...)
+	return append(svc.deps.Local.Owned(), svc.deps.Nodes.Running(ctx)...)
 }
 
 // addRecorded adds the records that the caller may see.
@@ -56,7 +56,7 @@ func (svc *Service) addRecorded(ctx context.Context, byID map[string]api.Job) er
 	if owner, admin := operation.OwnerOf(ctx); !admin {
 		prefix = ownerPrefix(owner)
 	}
-	stored, err := svc.table.List(ctx, prefix)
+	stored, err := svc.deps.Table.List(ctx, prefix)
 	if err != nil {
 		return err
 	}
@@ -139,10 +139,10 @@ func (svc *Service) CancelJob(ctx context.Context, id string) error {
 		return job.Error
 	case job.State != api.JobRunning:
 		return nil
-	case job.Node == svc.local.Node:
-		return svc.local.Cancel(id)
+	case job.Node == svc.deps.Local.Node:
+		return svc.deps.Local.Cancel(id)
 	}
-	return svc.nodes.Cancel(ctx, job.Node, id)
+	return svc.deps.Nodes.Cancel(ctx, job.Node, id)
 }
 
 func findJob(jobs []operation.OwnedJob, id string) (operation.OwnedJob, bool) {
@@ -156,7 +156,7 @@ func findJob(jobs []operation.OwnedJob, id string) (operation.OwnedJob, bool) {
 func (svc *Service) get(ctx context.Context, id string) (records.Job, error) {
 	ctx, cancel := context.WithTimeout(ctx, operation.DatabaseTimeout)
 	defer cancel()
-	return svc.table.Get(ctx, id)
+	return svc.deps.Table.Get(ctx, id)
 }
 
 // recorded returns the present state of a job that has a record, or store.ErrNotFound.
@@ -204,9 +204,9 @@ func (svc *Service) resolve(ctx context.Context, r *records.Job, asked nodeAnswe
 }
 
 func (svc *Service) ask(ctx context.Context, node string) nodeAnswer {
-	if node == svc.local.Node {
-		return nodeAnswer{jobs: svc.local.Owned()}
+	if node == svc.deps.Local.Node {
+		return nodeAnswer{jobs: svc.deps.Local.Owned()}
 	}
-	jobs, err := svc.nodes.RunningOn(ctx, node)
+	jobs, err := svc.deps.Nodes.RunningOn(ctx, node)
 	return nodeAnswer{jobs, err != nil}
 }

@@ -94,21 +94,22 @@ func (svc *Service) admit(ctx context.Context, a *activeRequest, id string) (con
 	case len(svc.active) >= svc.limits.active || own >= svc.limits.activePerOwner:
 		return nil, api.Errorf(api.Busy,
 			"node %s is running %d jobs, %d of them for this caller, and cannot accept more",
-			svc.local.Node, len(svc.active), own).WithHint("wait for them to finish, or cancel some: lunarctl job list")
+			svc.deps.Local.Node, len(svc.active), own).
+			WithHint("wait for them to finish, or cancel some: lunarctl job list")
 	}
 	if !a.Upload {
 		ctx = context.WithoutCancel(ctx)
 	}
 	work, interrupt := context.WithCancelCause(ctx)
 	a.interrupt = interrupt
-	work, a.job = svc.local.StartRequest(work, id, a.Method, clip(a.Path))
+	work, a.job = svc.deps.Local.StartRequest(work, id, a.Method, clip(a.Path))
 	svc.active[a] = true
 	svc.requests.Add(1)
 	return work, nil
 }
 
 func (svc *Service) release(a *activeRequest) {
-	svc.local.End(a.job)
+	svc.deps.Local.End(a.job)
 	a.interrupt(nil)
 	svc.mu.Lock()
 	delete(svc.active, a)
@@ -117,7 +118,7 @@ func (svc *Service) release(a *activeRequest) {
 }
 
 func (svc *Service) describe(a *activeRequest) api.JobDetail {
-	job := svc.local.Describe(a.job).Job
+	job := svc.deps.Local.Describe(a.job).Job
 	job.Object = clip(job.Object)
 	return api.JobDetail{Job: job}
 }
@@ -136,7 +137,7 @@ func (svc *Service) claim(ctx context.Context, a *activeRequest, begun *api.JobD
 	if err := svc.makeRoom(ctx, a.owner); err != nil {
 		return false, err
 	}
-	a.claim, err = svc.table.Claim(ctx, mine)
+	a.claim, err = svc.deps.Table.Claim(ctx, mine)
 	return err == nil && a.claim.Attempt == mine.Attempt, err
 }
 
@@ -168,8 +169,8 @@ func (svc *Service) complete(ctx context.Context, a *activeRequest) api.JobDetai
 func (svc *Service) work(ctx context.Context, a *activeRequest) (result server.JobResult, err error) {
 	defer func() {
 		if p := recover(); p != nil {
-			svc.log.Error("a job panicked", "path", a.Path, "panic", p, "stack", string(debug.Stack()))
-			err = api.Errorf(api.Failed, "internal error").WithHint("see the journal of node %s", svc.local.Node)
+			svc.deps.Log.Error("a job panicked", "path", a.Path, "panic", p, "stack", string(debug.Stack()))
+			err = api.Errorf(api.Failed, "internal error").WithHint("see the journal of node %s", svc.deps.Local.Node)
 		}
 	}()
 	return a.Work(ctx)
@@ -196,7 +197,7 @@ func (svc *Service) finish(ctx context.Context, a *activeRequest, out api.JobDet
 		err = svc.storeOutcome(ctx, a, &out)
 	}
 	if err != nil {
-		svc.log.Warn("a job's outcome was not stored", "job", out.ID, "state", out.State, "error", err)
+		svc.deps.Log.Warn("a job's outcome was not stored", "job", out.ID, "state", out.State, "error", err)
 	}
 }
 
@@ -205,12 +206,12 @@ func (svc *Service) storeOutcome(ctx context.Context, a *activeRequest, out *api
 	defer cancel()
 	r := a.claim
 	if a.Upload && out.State == api.JobFailed {
-		return svc.table.Delete(ctx, r)
+		return svc.deps.Table.Delete(ctx, r)
 	}
 	if r.Detail, err = json.Marshal(out); err != nil {
 		return err
 	}
-	return svc.table.Replace(ctx, r)
+	return svc.deps.Table.Replace(ctx, r)
 }
 
 // awaitFirst returns the job of a request that was repeated. Unless async, it waits for its end.
@@ -255,6 +256,6 @@ func (svc *Service) Stop(ctx context.Context) {
 	select {
 	case <-ended:
 	case <-time.After(stopLimit):
-		svc.log.Warn("jobs have not ended; their outcome will be unknown")
+		svc.deps.Log.Warn("jobs have not ended; their outcome will be unknown")
 	}
 }

@@ -60,10 +60,7 @@ type Deps struct {
 
 // Service implements server.ClusterJobs.
 type Service struct {
-	log     *slog.Logger
-	table   records.JobTable
-	local   *operation.JobList
-	nodes   Nodes
+	deps    Deps
 	limits  jobLimits
 	sources []Source
 
@@ -85,7 +82,7 @@ type jobLimits struct {
 // NewService returns a Service. It starts no goroutine.
 func NewService(d Deps) *Service {
 	return &Service{
-		log: d.Log, table: d.Table, local: d.Local, nodes: d.Nodes,
+		deps:   d,
 		limits: jobLimits{active: 256, activePerOwner: 128, kept: 4000, keptPerOwner: 1000, slack: 100},
 		active: map[*activeRequest]bool{},
 	}

@@ -43,7 +43,7 @@ func newCluster(t *testing.T) (c *testCluster, n1, n2 *Service) {
 }
 
 func (c *testCluster) Running(context.Context) []operation.OwnedJob {
-	return c.nodes["n1"].local.Owned()
+	return c.nodes["n1"].deps.Local.Owned()
 }
 
 func (c *testCluster) RunningOn(_ context.Context, node string) ([]operation.OwnedJob, error) {
@@ -54,11 +54,11 @@ func (c *testCluster) RunningOn(_ context.Context, node string) ([]operation.Own
 	case c.silent.Load():
 		return nil, errors.New("silent")
 	}
-	return c.nodes[node].local.Owned(), nil
+	return c.nodes[node].deps.Local.Owned(), nil
 }
 
 func (c *testCluster) Cancel(_ context.Context, node, id string) error {
-	return c.nodes[node].local.Cancel(id)
+	return c.nodes[node].deps.Local.Cancel(id)
 }
 
 func caller(t *testing.T, id, role string) context.Context {
@@ -191,7 +191,7 @@ func TestBounds(t *testing.T) {
 	a, b := caller(t, "a", api.TokenOperator), caller(t, "b", api.TokenOperator)
 	wantKept := func(want int) {
 		t.Helper()
-		if n, err := n1.table.Count(a, ""); err != nil || n != want {
+		if n, err := n1.deps.Table.Count(a, ""); err != nil || n != want {
 			t.Fatalf("%d records, %v; want %d", n, err, want)
 		}
 	}

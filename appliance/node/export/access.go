@@ -113,11 +113,11 @@ func (svc *Service) applyCHAP(t *records.Target, r api.SetCHAP) error {
 			WithHint("set the initiator's secret first, without --mutual")
 	case r.Mutual:
 		t.CHAP.MutualUser = r.User
-		t.CHAP.MutualSealed = svc.db.Seal(members.Secret(r.Secret), mutualSealLabel(t.Name, r.User))
+		t.CHAP.MutualSealed = svc.deps.DB.Seal(members.Secret(r.Secret), mutualSealLabel(t.Name, r.User))
 	case t.CHAP == nil:
-		t.CHAP = &records.CHAP{User: r.User, Sealed: svc.db.Seal(members.Secret(r.Secret), chapSealLabel(t.Name, r.User))}
+		t.CHAP = &records.CHAP{User: r.User, Sealed: svc.deps.DB.Seal(members.Secret(r.Secret), chapSealLabel(t.Name, r.User))}
 	default:
-		t.CHAP.User, t.CHAP.Sealed = r.User, svc.db.Seal(members.Secret(r.Secret), chapSealLabel(t.Name, r.User))
+		t.CHAP.User, t.CHAP.Sealed = r.User, svc.deps.DB.Seal(members.Secret(r.Secret), chapSealLabel(t.Name, r.User))
 	}
 	return svc.checkSecretsDiffer(t)
 }
@@ -149,7 +149,7 @@ func (svc *Service) checkSecretsDiffer(t *records.Target) error {
 	if t.CHAP == nil || t.CHAP.MutualUser == "" {
 		return nil
 	}
-	c, err := svc.table.credentials(t)
+	c, err := svc.deps.Exports.credentials(t)
 	if err == nil && bytes.Equal(c.Secret, c.MutualSecret) {
 		return errSameSecrets
 	}
@@ -165,7 +165,7 @@ func (svc *Service) changeAdmission(
 
 // changeAccess changes a target's access rules in the database and then in the server.
 func (svc *Service) changeAccess(ctx context.Context, name, kind, what string, change func(*records.Target) error) error {
-	end, err := svc.changes.Acquire(ctx)
+	end, err := svc.deps.Changes.Acquire(ctx)
 	if err != nil {
 		return err
 	}
@@ -174,21 +174,22 @@ func (svc *Service) changeAccess(ctx context.Context, name, kind, what string, c
 	if err != nil {
 		return err
 	}
-	record, err := svc.db.UpdateTarget(ctx, t.name, change)
+	record, err := svc.deps.DB.UpdateTarget(ctx, t.name, change)
 	if err != nil {
 		return operation.APIError(err)
 	}
-	policy, accessErr := svc.table.accessPolicy(&record)
-	if err := svc.table.Gate.set(t.name, policy); err != nil {
+	policy, accessErr := svc.deps.Exports.accessPolicy(&record)
+	if err := svc.deps.Exports.Gate.set(t.name, policy); err != nil {
 		return operation.APIError(errors.Join(accessErr, err))
 	}
-	svc.table.mu.Lock()
+	svc.deps.Exports.mu.Lock()
 	t.record = record
-	svc.table.publishSubset(record)
+	svc.deps.Exports.publishSubset(record)
 	if t.reason = ""; accessErr != nil {
 		t.reason = accessErr.Error()
 	}
-	svc.table.mu.Unlock()
-	svc.events.Record(ctx, records.Event{Kind: kind, Target: t.name, Text: fmt.Sprintf("target %s: %s", t.name, what)})
-	return operation.APIError(svc.table.dropForbidden(ctx, t.name))
+	svc.deps.Exports.mu.Unlock()
+	svc.deps.Events.Record(ctx, records.Event{Kind: kind, Target: t.name,
+		Text: fmt.Sprintf("target %s: %s", t.name, what)})
+	return operation.APIError(svc.deps.Exports.dropForbidden(ctx, t.name))
 }

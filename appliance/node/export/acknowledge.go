@@ -92,7 +92,7 @@ func (s *reservationStore) publish(ctx context.Context, naa string) error {
 	if ack, needed := s.acknowledgement(naa); needed {
 		return s.acknowledge(ctx, ack)
 	}
-	if s.tbl.shutdown.Draining() {
+	if s.tbl.deps.Shutdown.Draining() {
 		return nil // the end of this node's session has the same effect
 	}
 	s.noteLease(0, elections.Acknowledgement{NAA: naa})
@@ -144,7 +144,7 @@ func (s *reservationStore) publishPatiently(ctx context.Context, naa string) {
 			return
 		}
 		if pause == minPublishPause {
-			s.tbl.log.Warn("cannot acknowledge a reservation change; retrying", "unit", naa, "error", err)
+			s.tbl.deps.Log.Warn("cannot acknowledge a reservation change; retrying", "unit", naa, "error", err)
 		}
 	}
 }

@@ -64,7 +64,7 @@ type volumeAccess struct {
 func (tbl *Table) UpdateAccessStates() {
 	tbl.statesMu.Lock()
 	defer tbl.statesMu.Unlock()
-	m := tbl.membership.Current()
+	m := tbl.deps.Membership.Current()
 	isolated := m != nil && m.Isolated()
 	states := tbl.applyVolumeStates(isolated)
 	cache := portGroupCache{}
@@ -75,12 +75,12 @@ func (tbl *Table) UpdateAccessStates() {
 			continue
 		}
 		if err := tbl.setUnitState(key, u, v.access, cache); err != nil {
-			tbl.log.Error("cannot set the ALUA access state", "image", key.path, "error", err)
+			tbl.deps.Log.Error("cannot set the ALUA access state", "image", key.path, "error", err)
 		}
 	}
 	for lu, key := range tbl.placeholderUnits() {
 		if err := tbl.setPlaceholderState(key, lu, cache); err != nil {
-			tbl.log.Error("cannot set the ALUA access state", "image", key.path, "error", err)
+			tbl.deps.Log.Error("cannot set the ALUA access state", "image", key.path, "error", err)
 		}
 	}
 }
@@ -100,14 +100,14 @@ func (tbl *Table) placeholderUnits() map[*scsi.LogicalUnit]unitKey {
 // fails the waiting I/O of initiators, which would otherwise hang. A volume that is being attached
 // or detached is left to the next call.
 func (tbl *Table) applyVolumeStates(isolated bool) map[string]volumeAccess {
-	out, others := map[string]volumeAccess{}, tbl.membership.OthersServe()
-	for _, v := range tbl.volumes.All() {
+	out, others := map[string]volumeAccess{}, tbl.deps.Membership.OthersServe()
+	for _, v := range tbl.deps.Volumes.All() {
 		if att, release := v.TryBorrow(); att != nil {
 			state, _ := att.State()
 			cutOff := others && att.IO.Status().Reason&(volume.LeaseLost|volume.Fenced) != 0
 			access := volumeAccess{state: accessStateOf(v, state, cutOff, time.Now())}
 			if att.IO.Outage() != volume.ArrayLost { // else the hosts have waited already
-				access.singlePathHold = singlePathHoldOf(v, tbl.singlePathHold, time.Now())
+				access.singlePathHold = singlePathHoldOf(v, tbl.deps.SinglePathHold, time.Now())
 			}
 			out[v.ID] = access
 			att.IO.SetIsolated(isolated)
@@ -126,11 +126,11 @@ func portGroups(number uint16, state scsi.AccessState) []scsi.PortGroup {
 // groupsFor returns the target port groups of a volume's units, one per node. own is this node's
 // state.
 func (tbl *Table) groupsFor(volumeID string, own scsi.AccessState) []scsi.PortGroup {
-	m := tbl.membership.Current()
+	m := tbl.deps.Membership.Current()
 	if m == nil || !m.Shared {
 		return portGroups(iscsi.DefaultGroup, own)
 	}
-	groups := slices.Grow(portGroups(tbl.db.Number(), own), len(m.Members()))
+	groups := slices.Grow(portGroups(tbl.deps.DB.Number(), own), len(m.Members()))
 	// multipath ranks a preferred path above all others whatever its state, so only a direct one is.
 	groups[0].PreferredLocally = own == scsi.ActiveOptimized
 	view := m.View()
@@ -145,7 +145,7 @@ func (tbl *Table) groupsFor(volumeID string, own scsi.AccessState) []scsi.PortGr
 func (tbl *Table) peerAccessState(view *elections.View, volumeID, node string) scsi.AccessState {
 	present, ok := view.Nodes[node]
 	reached, known := present.Paths[volumeID]
-	v := tbl.volumes.ByID(volumeID)
+	v := tbl.deps.Volumes.ByID(volumeID)
 	switch {
 	case !ok || !known:
 		return scsi.Unavailable
@@ -161,7 +161,7 @@ func (tbl *Table) peerAccessState(view *elections.View, volumeID, node string) s
 
 // UpdatePeerPortals sets the portals of other nodes that discovery reports to initiators.
 func (tbl *Table) UpdatePeerPortals() {
-	m := tbl.membership.Current()
+	m := tbl.deps.Membership.Current()
 	if m == nil || !m.Shared {
 		return
 	}
@@ -172,5 +172,5 @@ func (tbl *Table) UpdatePeerPortals() {
 			peers = append(peers, iscsi.Peer{Address: address, Group: o.Number})
 		}
 	}
-	tbl.front.SetPeers(peers)
+	tbl.deps.Front.SetPeers(peers)
 }

@@ -25,7 +25,7 @@ type announcement struct {
 func (tbl *Table) AnnounceLUNs(targets []*records.Target) (finish func()) {
 	var units []string
 	online := map[string]bool{}
-	for _, v := range tbl.volumes.All() {
+	for _, v := range tbl.deps.Volumes.All() {
 		online[v.ID] = v.OfflineReason() == ""
 	}
 	tbl.mu.RLock()
@@ -85,7 +85,7 @@ func (s *reservationStore) publishExpected() {
 	ctx, cancel := context.WithTimeout(s.lifetime, operation.DatabaseTimeout)
 	defer cancel()
 	if err := s.publishAnnouncements(ctx, units); err != nil {
-		s.tbl.log.Warn("cannot announce the LUNs to the other nodes in one batch", "error", err)
+		s.tbl.deps.Log.Warn("cannot announce the LUNs to the other nodes in one batch", "error", err)
 	}
 }
 

@@ -43,11 +43,11 @@ func attachedTarget(volumeID, path string) string {
 
 // Attachments serves GET /v1/volumes/{volume}/attachments.
 func (svc *Service) Attachments(ctx context.Context, volume string) ([]api.Attachment, error) {
-	v, err := svc.volumes.ByName(volume)
+	v, err := svc.deps.Volumes.ByName(volume)
 	if err != nil {
 		return nil, err
 	}
-	all, err := svc.db.SharedTargets(ctx)
+	all, err := svc.deps.DB.SharedTargets(ctx)
 	out := []api.Attachment{}
 	for i := range all {
 		if l, ok := all[i].LUN(0); ok && l.VolumeID == v.ID && isAttached(all[i].Name) {
@@ -60,7 +60,7 @@ func (svc *Service) Attachments(ctx context.Context, volume string) ([]api.Attac
 
 // Attachment serves GET /v1/images/{volume}/{path}/attachment.
 func (svc *Service) Attachment(ctx context.Context, volume, path string) (api.Attachment, error) {
-	v, err := svc.volumes.ByName(volume)
+	v, err := svc.deps.Volumes.ByName(volume)
 	if err != nil {
 		return api.Attachment{}, err
 	}
@@ -68,7 +68,7 @@ func (svc *Service) Attachment(ctx context.Context, volume, path string) (api.At
 	if err != nil {
 		return api.Attachment{}, err
 	}
-	t, err := svc.db.Target(ctx, name)
+	t, err := svc.deps.DB.Target(ctx, name)
 	if err != nil && !errors.Is(err, store.ErrNotFound) {
 		return api.Attachment{}, operation.APIError(err)
 	}
@@ -99,10 +99,10 @@ func (svc *Service) describeAttachment(ctx context.Context, v *volumes.Volume, i
 // AttachedInitiators returns the initiator names of all attached hosts. Aliases are left out: they are the same on
 // every host, and are bound to addresses.
 func (svc *Service) AttachedInitiators() map[string]bool {
-	svc.table.mu.RLock()
-	defer svc.table.mu.RUnlock()
+	svc.deps.Exports.mu.RLock()
+	defer svc.deps.Exports.mu.RUnlock()
 	names := map[string]bool{}
-	for name, t := range svc.table.targets {
+	for name, t := range svc.deps.Exports.targets {
 		if !isAttached(name) {
 			continue
 		}
@@ -144,7 +144,7 @@ func parseHost(r *api.AttachedHost) (records.Host, error) {
 // the host stays attached: another call may have succeeded for the same host.
 func (svc *Service) AttachImage(ctx context.Context, volume, path string, r api.AttachImage) (api.Attachment, error) {
 	r.Initiator = strings.ToLower(r.Initiator)
-	v, err := svc.volumes.ByName(volume)
+	v, err := svc.deps.Volumes.ByName(volume)
 	if err != nil {
 		return api.Attachment{}, err
 	}
@@ -153,11 +153,11 @@ func (svc *Service) AttachImage(ctx context.Context, volume, path string, r api.
 		return api.Attachment{}, err
 	}
 	if added {
-		svc.events.Record(ctx, records.Event{Kind: "image.attach", Volume: volume, Target: t.Name,
+		svc.deps.Events.Record(ctx, records.Event{Kind: "image.attach", Volume: volume, Target: t.Name,
 			Text: fmt.Sprintf("image %s/%s was attached to %s", volume, path, r.Initiator)})
 	}
 	diskIDStore{svc}.storeAll(ctx, t.LUNs...)
-	syncTargetCall.OnOthers(ctx, svc.peers, t.Name) // a node that fails only delays one of several paths
+	syncTargetCall.OnOthers(ctx, svc.deps.Peers, t.Name) // a node that fails only delays one of several paths
 	if err := svc.syncTarget(ctx, t.Name); err != nil {
 		return api.Attachment{}, operation.APIError(err)
 	}
@@ -176,7 +176,7 @@ func (svc *Service) recordHost(ctx context.Context, v *volumes.Volume, path stri
 		return t, false, err
 	}
 	image, disk := v.Name()+"/"+path, records.Disk{VolumeID: v.ID}
-	end, err := svc.changes.Acquire(ctx)
+	end, err := svc.deps.Changes.Acquire(ctx)
 	if err != nil {
 		return t, false, err
 	}
@@ -191,7 +191,7 @@ func (svc *Service) recordHost(ctx context.Context, v *volumes.Volume, path stri
 	if disk.Stored, err = (diskIDStore{svc}).load(ctx, v.Name(), disk.Path); err != nil {
 		return t, false, err
 	}
-	t, err = svc.db.Attach(ctx, name, disk, func(t *records.Target) error {
+	t, err = svc.deps.DB.Attach(ctx, name, disk, func(t *records.Target) error {
 		if len(t.LUNs) == 0 && svc.attachedCount() >= maxAttached {
 			return api.Errorf(api.Full, "hosts are attached to %d images, which is the limit", maxAttached)
 		}
@@ -251,7 +251,7 @@ func (svc *Service) DetachImage(ctx context.Context, volume, path string, r api.
 	if err := iscsi.ValidName(initiator); err != nil && initiator != api.AllInitiators {
 		return operation.APIError(err)
 	}
-	v, err := svc.volumes.ByName(volume)
+	v, err := svc.deps.Volumes.ByName(volume)
 	if err != nil {
 		return err
 	}
@@ -259,7 +259,7 @@ func (svc *Service) DetachImage(ctx context.Context, volume, path string, r api.
 	if err != nil {
 		return err
 	}
-	removed, err := svc.db.Detach(ctx, name, func(t *records.Target) error {
+	removed, err := svc.deps.DB.Detach(ctx, name, func(t *records.Target) error {
 		if err := checkOnlyLUN(t, v, path); err != nil {
 			return err
 		}
@@ -276,7 +276,7 @@ func (svc *Service) DetachImage(ctx context.Context, volume, path string, r api.
 		return operation.APIError(conflictAsUnavailable(err))
 	}
 	if removed {
-		svc.events.Record(ctx, records.Event{Kind: "image.detach", Volume: volume, Target: name,
+		svc.deps.Events.Record(ctx, records.Event{Kind: "image.detach", Volume: volume, Target: name,
 			Text: fmt.Sprintf("image %s/%s was detached from %s", volume, path, initiator)})
 	}
 	// Also if nothing was removed: an earlier call may have ended before this point.

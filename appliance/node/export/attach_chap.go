@@ -41,9 +41,10 @@ func (svc *Service) adoptCHAP(t *records.Target, image string, c *api.Attachment
 	case c == nil:
 	case len(t.Allow) == 0:
 		t.CHAP = &records.CHAP{User: c.User, MutualUser: c.MutualUser}
-		t.CHAP.Sealed = svc.db.Seal(members.Secret(c.Secret), chapSealLabel(t.Name, c.User))
+		t.CHAP.Sealed = svc.deps.DB.Seal(members.Secret(c.Secret), chapSealLabel(t.Name, c.User))
 		if c.MutualUser != "" {
-			t.CHAP.MutualSealed = svc.db.Seal(members.Secret(c.MutualSecret), mutualSealLabel(t.Name, c.MutualUser))
+			t.CHAP.MutualSealed = svc.deps.DB.Seal(members.Secret(c.MutualSecret),
+				mutualSealLabel(t.Name, c.MutualUser))
 		}
 	case !svc.hasCHAP(t, c):
 		return api.Errorf(api.Refused, "hosts are attached to image %s with other CHAP credentials, or without CHAP",
@@ -57,7 +58,7 @@ func (svc *Service) hasCHAP(t *records.Target, c *api.AttachmentCHAP) bool {
 	if t.CHAP == nil {
 		return false
 	}
-	own, err := svc.table.credentials(t)
+	own, err := svc.deps.Exports.credentials(t)
 	return err == nil && own.User == c.User && own.MutualUser == c.MutualUser &&
 		subtle.ConstantTimeCompare(own.Secret, []byte(c.Secret))&
 			subtle.ConstantTimeCompare(own.MutualSecret, []byte(c.MutualSecret)) == 1

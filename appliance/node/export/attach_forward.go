@@ -33,7 +33,7 @@ func FindForward(
 
 // attachedName returns the name of an image's target. After moves it is the one that the first volume gave it.
 func (svc *Service) attachedName(ctx context.Context, v *volumes.Volume, path string) (string, error) {
-	f, err := FindForward(ctx, svc.db.Catalog, svc.volumes, v, path)
+	f, err := FindForward(ctx, svc.deps.DB.Catalog, svc.deps.Volumes, v, path)
 	if f != nil {
 		return attachedTarget(f.Former[0].ID, path), nil
 	}

@@ -25,7 +25,7 @@ const abortLimit = 2 * time.Second
 func (svc *Service) ShutOutDetached(ctx context.Context) error {
 	reading, cancel := context.WithTimeout(ctx, operation.DatabaseTimeout)
 	defer cancel()
-	stored, err := svc.db.SharedTargets(reading)
+	stored, err := svc.deps.DB.SharedTargets(reading)
 	if err != nil {
 		return err
 	}
@@ -34,14 +34,14 @@ func (svc *Service) ShutOutDetached(ctx context.Context) error {
 	for _, r := range stored {
 		ceiling[r.Name] = r
 		if r.CHAP != nil && r.CHAP.EndsSessions() {
-			accounts[r.Name], _ = svc.table.credentials(r) // the reconciler reports a secret that does not open
+			accounts[r.Name], _ = svc.deps.Exports.credentials(r) // the reconciler reports a secret that does not open
 		}
 	}
-	narrowed, err := svc.table.Gate.lower(ceiling, accounts)
+	narrowed, err := svc.deps.Exports.Gate.lower(ceiling, accounts)
 	ending, cancel := context.WithTimeout(ctx, abortLimit)
 	defer cancel()
 	for _, name := range narrowed {
-		_ = svc.front.DropForbidden(ending, name)
+		_ = svc.deps.Front.DropForbidden(ending, name)
 	}
 	return err
 }

@@ -16,10 +16,10 @@ var errWitness = api.Errorf(api.Refused, "this node is a witness, and has no tar
 // watch may not have brought yet. It drops the stale LUNs of other targets too, whose images this one
 // may have taken over. The caller holds the change lock.
 func (svc *Service) currentTarget(ctx context.Context, name string) (*exportedTarget, error) {
-	if svc.witness {
+	if svc.deps.Witness {
 		return nil, errWitness
 	}
-	stored, err := svc.db.SharedTargets(ctx)
+	stored, err := svc.deps.DB.SharedTargets(ctx)
 	if err != nil {
 		return nil, operation.APIError(err)
 	}
@@ -27,7 +27,7 @@ func (svc *Service) currentTarget(ctx context.Context, name string) (*exportedTa
 	ctx = context.WithoutCancel(ctx)
 	removing, cancel := context.WithTimeout(ctx, syncLimit)
 	defer cancel()
-	if err := svc.table.RemoveStale(removing, stored); err != nil {
+	if err := svc.deps.Exports.RemoveStale(removing, stored); err != nil {
 		return nil, operation.APIError(err)
 	}
 	ctx, cancel = context.WithTimeout(ctx, syncLimit)
@@ -36,8 +36,8 @@ func (svc *Service) currentTarget(ctx context.Context, name string) (*exportedTa
 	if i, found := searchTarget(stored, strings.ToLower(name)); found {
 		named = stored[i : i+1]
 	}
-	if err := svc.table.Apply(ctx, named); err != nil {
+	if err := svc.deps.Exports.Apply(ctx, named); err != nil {
 		return nil, operation.APIError(err)
 	}
-	return svc.table.target(name)
+	return svc.deps.Exports.target(name)
 }

@@ -92,7 +92,7 @@ func readDiskID(ctx context.Context, att *volumes.Attachment, path string) (stri
 
 // load returns the identity stored with an image, or zero if it has none.
 func (d diskIDStore) load(ctx context.Context, volume, path string) (id records.DiskID, err error) {
-	err = d.svc.volumes.With(volume, func(v *volumes.Volume, att *volumes.Attachment) error {
+	err = d.svc.deps.Volumes.With(volume, func(v *volumes.Volume, att *volumes.Attachment) error {
 		if _, _, ok := protocol.CutSnapshotPath(path); ok {
 			id, err = d.ofSnapshot(ctx, v, att, path)
 			return err
@@ -100,7 +100,7 @@ func (d diskIDStore) load(ctx context.Context, volume, path string) (id records.
 		value, file, err := readDiskID(ctx, att, path)
 		stored, device := parseDiskID(value, file)
 		isOriginal := func(other *volumes.Volume) bool { return d.wwidChecksum(other) == device }
-		if isOriginal(v) || !slices.ContainsFunc(d.svc.volumes.All(), isOriginal) {
+		if isOriginal(v) || !slices.ContainsFunc(d.svc.deps.Volumes.All(), isOriginal) {
 			id = stored
 		}
 		return err
@@ -114,7 +114,7 @@ func (d diskIDStore) load(ctx context.Context, volume, path string) (id records.
 func (d diskIDStore) storeFirst(ctx context.Context, volume, path string) (id records.DiskID) {
 	ctx, cancel := context.WithTimeout(ctx, diskIDLimit)
 	defer cancel()
-	_ = d.svc.volumes.With(volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
+	_ = d.svc.deps.Volumes.With(volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
 		value, file, err := readDiskID(ctx, att, path)
 		if stored, _ := parseDiskID(value, file); err == nil && stored == (records.DiskID{}) {
 			id = records.NewDiskID()
@@ -145,12 +145,12 @@ func (d diskIDStore) storeAll(ctx context.Context, luns ...records.LUN) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), diskIDLimit)
 	defer cancel()
 	for _, l := range luns {
-		v := d.svc.volumes.ByID(l.VolumeID)
+		v := d.svc.deps.Volumes.ByID(l.VolumeID)
 		if _, _, snapshot := protocol.CutSnapshotPath(l.Path); snapshot || v == nil {
 			continue
 		}
 		if err := d.store(ctx, v.Name(), l); err != nil {
-			d.svc.events.Record(ctx, records.Event{Kind: "image.identity", Volume: v.Name(), Text: fmt.Sprintf(
+			d.svc.deps.Events.Record(ctx, records.Event{Kind: "image.identity", Volume: v.Name(), Text: fmt.Sprintf(
 				"image %s/%s may not have stored its identity (%v); to keep it, map it with --naa %s --serial %q",
 				v.Name(), l.Path, err, l.NAA, l.Serial)})
 		}
@@ -158,7 +158,7 @@ func (d diskIDStore) storeAll(ctx context.Context, luns ...records.LUN) {
 }
 
 func (d diskIDStore) store(ctx context.Context, volume string, l records.LUN) error {
-	return d.svc.volumes.With(volume, func(v *volumes.Volume, att *volumes.Attachment) error {
+	return d.svc.deps.Volumes.With(volume, func(v *volumes.Volume, att *volumes.Attachment) error {
 		old, file, err := readDiskID(ctx, att, l.Path)
 		value := coordinator.DiskPrefix(file) + d.wwidChecksum(v) + " " + l.NAA + " " + l.Serial
 		if err != nil || old == value {

@@ -184,7 +184,7 @@ func (h HostService) mapDisk(
 	if disk.LUN, err = h.svc.Map(ctx, disk.Target, r); err != nil {
 		return api.HostDisk{}, err
 	}
-	syncTargetCall.OnOthers(ctx, h.svc.peers, disk.Target) // a node that fails only delays one of several paths
+	syncTargetCall.OnOthers(ctx, h.svc.deps.Peers, disk.Target) // a node that fails only delays one of several paths
 	return disk, nil
 }
 
@@ -199,15 +199,15 @@ func sameAccounts(a, b *records.CHAP) bool {
 }
 
 func (h HostService) commit(ctx context.Context, edit func(*records.HostChange) error) ([]records.Target, error) {
-	if h.svc.witness {
+	if h.svc.deps.Witness {
 		return nil, errWitness
 	}
-	end, err := h.svc.changes.Acquire(ctx)
+	end, err := h.svc.deps.Changes.Acquire(ctx)
 	if err != nil {
 		return nil, err
 	}
 	defer end()
-	written, err := h.svc.db.ChangeHosts(ctx, edit)
+	written, err := h.svc.deps.DB.ChangeHosts(ctx, edit)
 	return written, operation.APIError(conflictAsUnavailable(err))
 }
 
@@ -217,7 +217,7 @@ func (h HostService) change(ctx context.Context, event records.Event, edit func(
 	if err != nil {
 		return err
 	}
-	h.svc.events.Record(ctx, event)
+	h.svc.deps.Events.Record(ctx, event)
 	for i := range written {
 		t := &written[i]
 		err = errors.Join(err, h.svc.syncTarget(ctx, t.Name), h.svc.confirmDetach(ctx, t.Name))
@@ -233,7 +233,7 @@ func (h HostService) checkAllAdmitted(ctx context.Context, targets []records.Tar
 	if len(targets) == 0 {
 		return nil
 	}
-	all := h.svc.sessions.OnPresentNodes(ctx)
+	all := h.svc.deps.Sessions.OnPresentNodes(ctx)
 	for i := range targets {
 		if s := firstForbidden(all.Sessions, targets[i].Name, allowList(&targets[i])); s != nil {
 			return fmt.Errorf("%s is logged in to target %s on node %s", s.Initiator, s.Target, s.Node)

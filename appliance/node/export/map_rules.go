@@ -45,7 +45,7 @@ func (svc *Service) checkNotShared(
 	if _, _, snapshot := protocol.CutSnapshotPath(path); snapshot || len(holders) == 0 {
 		return nil
 	}
-	hosts, err := svc.db.HostDirectory(ctx)
+	hosts, err := svc.deps.DB.HostDirectory(ctx)
 	if err != nil {
 		return err
 	}

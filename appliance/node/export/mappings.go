@@ -105,7 +105,7 @@ func imageName(volume, path string) (name string, readOnly bool) {
 // CheckSnapshotNotMapped refuses to delete a snapshot that a LUN maps on any node. If path is set,
 // it checks only that image of the snapshot.
 func (tbl *Table) CheckSnapshotNotMapped(volume, name, path string) error {
-	v, err := tbl.volumes.ByName(volume)
+	v, err := tbl.deps.Volumes.ByName(volume)
 	if err != nil {
 		return err
 	}
@@ -144,7 +144,7 @@ func (tbl *Table) CheckNoInitiators(v *volumes.Volume) error {
 			exported[t.name] = exported[t.name] || l.unit != nil && l.record.VolumeID == v.ID
 		}
 	}
-	for _, s := range tbl.front.Sessions() {
+	for _, s := range tbl.deps.Front.Sessions() {
 		if exported[s.Target] {
 			return api.Errorf(api.Refused,
 				"%s is logged in to target %s on this node from %s, and its LUNs on volume %s would become unavailable",

@@ -58,7 +58,7 @@ func keyOf(p records.ImagePlace) unitKey { return unitKey{p.VolumeID, p.Path} }
 
 // withVolume does not keep the volume borrowed: the images that are open keep it online.
 func (mi *movingImage) withVolume(id string, fn func(*volume.Volume) error) error {
-	v := mi.tbl.volumes.ByID(id)
+	v := mi.tbl.deps.Volumes.ByID(id)
 	if v == nil {
 		return api.Errorf(api.Unavailable, "the source or destination volume is unknown to node %s", mi.node)
 	}
@@ -168,7 +168,7 @@ func (mi *movingImage) Close(ctx context.Context) {
 			continue
 		}
 		if err := closeImage(ctx, im); err != nil {
-			mi.tbl.log.Warn("cannot close an image during a move", "image", im.Path(), "error", err)
+			mi.tbl.deps.Log.Warn("cannot close an image during a move", "image", im.Path(), "error", err)
 		}
 	}
 }

@@ -15,19 +15,19 @@ import (
 // volume come first. Among equals the order depends on the target, which spreads the initiators that use only
 // the first portal.
 func (svc *Service) portalsFor(ctx context.Context, volumeID string, t *records.Target) []string {
-	m := svc.table.membership.Current()
+	m := svc.deps.Exports.deps.Membership.Current()
 	if m == nil || !m.Shared {
 		return svc.ownPortals(ctx)
 	}
 	view := m.View()
 	rank := func(node string) int {
-		r := 2 * int(svc.table.peerAccessState(view, volumeID, node))
+		r := 2 * int(svc.deps.Exports.peerAccessState(view, volumeID, node))
 		if view.Nodes[node].Draining {
 			r++
 		}
 		return r
 	}
-	offered := svc.table.offeredNodes(t)
+	offered := svc.deps.Exports.offeredNodes(t)
 	nodes := rankNodes(t.Name, slices.DeleteFunc(slices.Collect(maps.Keys(view.Nodes)), func(node string) bool {
 		return len(offered) > 0 && !slices.Contains(offered, node)
 	}))
@@ -53,11 +53,11 @@ func (svc *Service) ownPortals(ctx context.Context) []string {
 }
 
 func (svc *Service) ownPortalsAt(called net.IP) []string {
-	if len(svc.advertised) > 0 {
-		return svc.advertised
+	if len(svc.deps.Advertised) > 0 {
+		return svc.deps.Advertised
 	}
 	out := []string{}
-	for _, portal := range svc.front.Portals() {
+	for _, portal := range svc.deps.Front.Portals() {
 		if a, ok := portal.(*net.TCPAddr); ok && (a.IP == nil || a.IP.IsUnspecified()) {
 			portal = &net.TCPAddr{IP: called, Port: a.Port}
 		}
@@ -69,7 +69,7 @@ func (svc *Service) ownPortalsAt(called net.IP) []string {
 // OfferedPortals returns the portals for connection instructions: those of the present nodes, or of the named nodes
 // if there are any. The address of a portal is empty if a standalone node listens on all addresses.
 func (svc *Service) OfferedPortals(nodes []string) (out []string) {
-	if m := svc.table.membership.Current(); m != nil && m.Shared {
+	if m := svc.deps.Exports.deps.Membership.Current(); m != nil && m.Shared {
 		view := m.View()
 		for _, node := range slices.Sorted(maps.Keys(view.Nodes)) {
 			if len(nodes) == 0 || slices.Contains(nodes, node) {

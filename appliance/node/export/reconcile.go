@@ -71,7 +71,7 @@ func (tbl *Table) removeStale(ctx context.Context, t *exportedTarget, stored []*
 	tbl.setApplied(t, nil)
 	i, found := searchTarget(stored, t.name)
 	if !found && isAttached(t.name) {
-		tbl.front.MarkRemoved(t.name) // its last host may give up what it has queued
+		tbl.deps.Front.MarkRemoved(t.name) // its last host may give up what it has queued
 	}
 	// If the target was made again, its old sessions must not reach the new image.
 	if !found || isAttached(t.name) && !stored[i].Created.Equal(t.record.Created) {
@@ -114,8 +114,9 @@ func (tbl *Table) Apply(ctx context.Context, stored []*records.Target) error {
 		}
 	}
 	var errs []error
-	if tbl.refreshSiteRules != nil && slices.ContainsFunc(changed, tbl.hasNewLUN) { // a failover may have mapped it
-		if err := tbl.refreshSiteRules(ctx); err != nil {
+	// A failover may have mapped the new LUN.
+	if tbl.deps.RefreshSiteRules != nil && slices.ContainsFunc(changed, tbl.hasNewLUN) {
+		if err := tbl.deps.RefreshSiteRules(ctx); err != nil {
 			errs = append(errs, err)
 			changed = slices.DeleteFunc(changed, tbl.hasNewLUN)
 		}
@@ -213,10 +214,10 @@ func (tbl *Table) RetryLUNsOf(ctx context.Context, selected func(volumeID string
 	defer tbl.announceUnavailable(luns)()
 	for t, l := range luns {
 		limited, cancel := context.WithTimeout(ctx, operation.RecordTimeout)
-		stored, err := tbl.db.Target(limited, t.name)
+		stored, err := tbl.deps.DB.Target(limited, t.name)
 		cancel()
 		if err != nil && !errors.Is(err, store.ErrNotFound) {
-			tbl.log.Warn("cannot retry unavailable LUNs: the database read failed", "error", err)
+			tbl.deps.Log.Warn("cannot retry unavailable LUNs: the database read failed", "error", err)
 			break
 		}
 		if now, ok := stored.LUN(l.record.Number); !ok || now != l.record {
@@ -224,7 +225,7 @@ func (tbl *Table) RetryLUNsOf(ctx context.Context, selected func(volumeID string
 		}
 		if tbl.attach(ctx, t, l); l.unit != nil {
 			recovered = true
-			tbl.log.Info("a LUN is back", "target", t.name, "lun", l.record.Number)
+			tbl.deps.Log.Info("a LUN is back", "target", t.name, "lun", l.record.Number)
 		}
 	}
 	return recovered
@@ -241,7 +242,7 @@ func (tbl *Table) unavailableLUNs(selected func(volumeID string) bool) iter.Seq2
 	tbl.mu.RLock()
 	for _, t := range tbl.targets {
 		for _, l := range t.luns {
-			if l.unit == nil && selected(l.record.VolumeID) && tbl.volumes.ByID(l.record.VolumeID) != nil {
+			if l.unit == nil && selected(l.record.VolumeID) && tbl.deps.Volumes.ByID(l.record.VolumeID) != nil {
 				found = append(found, pair{t: t, l: l})
 			}
 		}
@@ -249,7 +250,7 @@ func (tbl *Table) unavailableLUNs(selected func(volumeID string) bool) iter.Seq2
 	tbl.mu.RUnlock()
 	return func(yield func(*exportedTarget, *mappedLUN) bool) {
 		for _, f := range found {
-			if v := tbl.volumes.ByID(f.l.record.VolumeID); v.OfflineReason() == "" && !yield(f.t, f.l) {
+			if v := tbl.deps.Volumes.ByID(f.l.record.VolumeID); v.OfflineReason() == "" && !yield(f.t, f.l) {
 				return
 			}
 		}
@@ -269,7 +270,7 @@ func (tbl *Table) DetachTargets(ctx context.Context) error {
 func (tbl *Table) RemoveTargets(ctx context.Context) error {
 	for _, t := range tbl.sortedTargets() {
 		if err := tbl.removeTarget(ctx, t); err != nil {
-			tbl.log.Warn("a target was not removed cleanly", "target", t.name, "error", err)
+			tbl.deps.Log.Warn("a target was not removed cleanly", "target", t.name, "error", err)
 		}
 	}
 	return nil

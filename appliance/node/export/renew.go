@@ -20,7 +20,7 @@ const maintenanceInterval = 2 * time.Second
 func (tbl *Table) MaintainReservations(ctx context.Context) {
 	for {
 		if err := tbl.reservations.maintain(ctx); err != nil {
-			tbl.log.Debug("the maintenance of reservations has failed, and will be repeated", "error", err)
+			tbl.deps.Log.Debug("the maintenance of reservations has failed, and will be repeated", "error", err)
 		}
 		if clock.Sleep(ctx, maintenanceInterval) != nil {
 			return
@@ -117,7 +117,7 @@ func (s *reservationStore) applyMissed(ctx context.Context) error {
 	return s.db.ReadReservations(ctx, missed, func(naa string, r records.Reservations) {
 		if err := s.apply(naa, scsi.Saved{Record: r.Blob, Revision: r.Revision}); err != nil {
 			// The record is unreadable. A retry would not help, and would keep the node from serving other units.
-			s.tbl.log.Error("cannot apply another node's SCSI reservations", "unit", naa, "error", err)
+			s.tbl.deps.Log.Error("cannot apply another node's SCSI reservations", "unit", naa, "error", err)
 		}
 	})
 }

@@ -167,7 +167,7 @@ func (s *reservationStore) applyStored(job *saveRequest, revision int64) {
 	}
 	s.mu.Unlock()
 	if err := s.apply(job.naa, scsi.Saved{Record: job.record, Revision: revision}); err != nil {
-		s.tbl.log.Warn("a reservation change was stored, but not acknowledged", "unit", job.naa, "error", err)
+		s.tbl.deps.Log.Warn("a reservation change was stored, but not acknowledged", "unit", job.naa, "error", err)
 	}
 }
 
@@ -324,7 +324,7 @@ func (s *reservationStore) follow(ctx context.Context) error {
 		saved := scsi.Saved{Record: blob, Revision: revision}
 		s.space.note(naa, saved)
 		if err := s.apply(naa, saved); err != nil {
-			s.tbl.log.Error("cannot apply another node's SCSI reservations", "unit", naa, "error", err)
+			s.tbl.deps.Log.Error("cannot apply another node's SCSI reservations", "unit", naa, "error", err)
 		}
 	})
 }

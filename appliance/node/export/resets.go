@@ -63,7 +63,7 @@ func (s *reservationStore) runResets(ctx context.Context) {
 		err := s.reset(limited, &job)
 		cancel()
 		if err != nil {
-			s.tbl.log.Warn("a reset is rejected, since it may not have reached every node",
+			s.tbl.deps.Log.Warn("a reset is rejected, since it may not have reached every node",
 				"unit", job.naa, "error", err)
 		}
 		job.done(err)

@@ -52,7 +52,7 @@ func notInForce(err error) error {
 
 // check notes the sessions of a target that the policy remaining does not admit.
 func (r *revocation) check(ctx context.Context, target string, remaining *iscsi.Policy) error {
-	all := r.svc.sessions.OnPresentNodes(ctx)
+	all := r.svc.deps.Sessions.OnPresentNodes(ctx)
 	r.revokes = true
 	r.ending = slices.DeleteFunc(all.Sessions, func(s api.Session) bool {
 		return s.Target != target || remaining.AllowsFrom(s.Initiator, s.Remote)
@@ -78,7 +78,7 @@ func (r *revocation) confirmEnded(ctx context.Context) error {
 	if len(r.ending) == 0 {
 		return nil
 	}
-	for _, s := range r.svc.sessions.OnPresentNodes(ctx).Sessions {
+	for _, s := range r.svc.deps.Sessions.OnPresentNodes(ctx).Sessions {
 		same := func(o api.Session) bool { return o.Node == s.Node && o.TSIH == s.TSIH && o.Since.Equal(s.Since) }
 		if slices.ContainsFunc(r.ending, same) {
 			return api.Errorf(api.Unavailable, "the change is saved, but node %s has kept a session of %s", s.Node,
@@ -115,18 +115,18 @@ func (svc *Service) hasAccount(t *records.Target, r api.SetCHAP) bool {
 	if t.CHAP == nil || t.CHAP.User != r.User {
 		return false
 	}
-	secret, err := svc.db.Unseal(t.CHAP.Sealed, chapSealLabel(t.Name, r.User))
+	secret, err := svc.deps.DB.Unseal(t.CHAP.Sealed, chapSealLabel(t.Name, r.User))
 	return err == nil && subtle.ConstantTimeCompare([]byte(secret), []byte(r.Secret)) == 1
 }
 
 // checkOwnerCovers refuses a LUN for a target that a confined token has made, unless that token may use the image. The
 // token has chosen the target's initiators, and may have taken a name that an administrator uses later.
 func (svc *Service) checkOwnerCovers(ctx context.Context, t *records.Target, image, volumeID string) error {
-	owner, err := svc.db.TokenStore().TargetOwner(ctx, t)
+	owner, err := svc.deps.DB.TokenStore().TargetOwner(ctx, t)
 	if err != nil || owner == "" {
 		return operation.APIError(err)
 	}
-	all, err := svc.db.TokenStore().All(ctx)
+	all, err := svc.deps.DB.TokenStore().All(ctx)
 	if err != nil {
 		return operation.APIError(err)
 	}
@@ -162,15 +162,15 @@ type ForeignLUN struct {
 
 // ForeignLUNs returns the first foreign LUN of each target. Map refuses such LUNs, but release 0.8 did not.
 func (svc *Service) ForeignLUNs(ctx context.Context) (found []ForeignLUN, _ error) {
-	owners, err := svc.db.TokenStore().TargetOwners(ctx)
+	owners, err := svc.deps.DB.TokenStore().TargetOwners(ctx)
 	if err != nil || len(owners) == 0 {
 		return nil, err
 	}
-	tokens, err := svc.db.TokenStore().All(ctx)
+	tokens, err := svc.deps.DB.TokenStore().All(ctx)
 	if err != nil {
 		return nil, err
 	}
-	targets, err := svc.db.SharedTargets(ctx)
+	targets, err := svc.deps.DB.SharedTargets(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -200,10 +200,10 @@ func (svc *Service) EndSessions(ctx context.Context, r api.EndSessions) (api.Ses
 	if r.Initiator == "" {
 		return api.Sessions{}, api.Errorf(api.Invalid, "name the initiator whose sessions should end")
 	}
-	all := svc.sessions.OnPresentNodes(ctx)
+	all := svc.deps.Sessions.OnPresentNodes(ctx)
 	ending := slices.DeleteFunc(all.Sessions, func(s api.Session) bool { return !selects(r, &s) })
 	_, err := svc.endSessionsHere(ctx, r)
-	for _, peer := range svc.peers.Present() {
+	for _, peer := range svc.deps.Peers.Present() {
 		silent := slices.Contains(all.Silent, peer.Name) && (r.Node == "" || r.Node == peer.Name)
 		if silent || slices.ContainsFunc(ending, func(s api.Session) bool { return s.Node == peer.Name }) {
 			err = errors.Join(err, svc.endSessionsOn(ctx, peer, r))
@@ -214,28 +214,28 @@ func (svc *Service) EndSessions(ctx context.Context, r api.EndSessions) (api.Ses
 			quotedName(r.Initiator), err).WithHint("check `lunarctl session list`")
 	}
 	if len(ending) > 0 {
-		svc.events.Record(ctx, records.Event{Kind: "session.end", Text: fmt.Sprintf("%s of %s ended on request",
+		svc.deps.Events.Record(ctx, records.Event{Kind: "session.end", Text: fmt.Sprintf("%s of %s ended on request",
 			words.Count(len(ending), "session"), quotedName(r.Initiator))})
 	}
 	return api.Sessions{Sessions: ending}, nil
 }
 
 func (svc *Service) endSessionsOn(ctx context.Context, peer records.Member, r api.EndSessions) error {
-	if err := svc.peers.RequireOf(ctx, peer, api.FeatureRevocation); err != nil {
+	if err := svc.deps.Peers.RequireOf(ctx, peer, api.FeatureRevocation); err != nil {
 		return err
 	}
-	_, err := endSessionsCall.OnMember(ctx, svc.peers, peer, r)
+	_, err := endSessionsCall.OnMember(ctx, svc.deps.Peers, peer, r)
 	return err
 }
 
 func (svc *Service) endSessionsHere(ctx context.Context, r api.EndSessions) (ended []api.Session, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, logoutLimit)
 	defer cancel()
-	for _, s := range svc.sessions.Local() {
+	for _, s := range svc.deps.Sessions.Local() {
 		if !selects(r, &s) {
 			continue
 		}
-		if err := svc.front.DropSession(ctx, s.TSIH); err != nil && !errors.Is(err, iscsi.ErrNoSession) {
+		if err := svc.deps.Front.DropSession(ctx, s.TSIH); err != nil && !errors.Is(err, iscsi.ErrNoSession) {
 			return ended, err
 		}
 		ended = append(ended, s)

@@ -42,28 +42,12 @@ type Deps struct {
 
 // Service manages iSCSI targets and attachments: it changes the database, and then the Table.
 type Service struct {
-	db       *cluster.DB
-	front    *iscsi.Server
-	changes  *operation.ChangeLock
-	events   *events.Recorder
-	volumes  *volumes.Table
-	table    *Table
-	sessions *SessionList
-	peers    *peers.Client
-
-	advertised []string
-	witness    bool
-
-	attachmentNodes int
+	deps Deps
 }
 
 // NewService returns a Service. It starts no goroutine.
 func NewService(d Deps) *Service {
-	return &Service{
-		db: d.DB, front: d.Front, changes: d.Changes, events: d.Events, volumes: d.Volumes,
-		table: d.Exports, sessions: d.Sessions, peers: d.Peers, advertised: d.Advertised, witness: d.Witness,
-		attachmentNodes: d.AttachmentNodes,
-	}
+	return &Service{deps: d}
 }
 
 // maxTargets bounds the targets of a node.
@@ -71,15 +55,15 @@ const maxTargets = 1024
 
 // Targets serves GET /v1/targets. It asks no other node, so it counts only the sessions of this one.
 func (svc *Service) Targets(context.Context) ([]api.Target, error) {
-	members := svc.table.memberNames()
+	members := svc.deps.Exports.memberNames()
 	sessions := map[string]int{}
-	for _, s := range svc.front.Sessions() {
+	for _, s := range svc.deps.Front.Sessions() {
 		sessions[s.Target]++
 	}
-	svc.table.mu.RLock()
-	defer svc.table.mu.RUnlock()
-	out, names := make([]api.Target, 0, len(svc.table.targets)), svc.volumes.Names()
-	for _, t := range svc.table.targets {
+	svc.deps.Exports.mu.RLock()
+	defer svc.deps.Exports.mu.RUnlock()
+	out, names := make([]api.Target, 0, len(svc.deps.Exports.targets)), svc.deps.Volumes.Names()
+	for _, t := range svc.deps.Exports.targets {
 		d := describeTarget(t, names)
 		if stored := t.record.Nodes; len(stored) > 0 {
 			d.Nodes = subsetOf(t.name, members, stored, len(stored))
@@ -126,7 +110,7 @@ func describeLUN(l *mappedLUN, names map[string]string) api.LUN {
 
 // CreateTarget serves POST /v1/targets.
 func (svc *Service) CreateTarget(ctx context.Context, r api.CreateTarget) (api.Target, error) {
-	if svc.witness {
+	if svc.deps.Witness {
 		return api.Target{}, errWitness
 	}
 	name := strings.ToLower(r.Name)
@@ -148,7 +132,7 @@ func (svc *Service) CreateTarget(ctx context.Context, r api.CreateTarget) (api.T
 	if err != nil {
 		return api.Target{}, err
 	}
-	end, err := svc.changes.Acquire(ctx)
+	end, err := svc.deps.Changes.Acquire(ctx)
 	if err != nil {
 		return api.Target{}, err
 	}
@@ -156,26 +140,27 @@ func (svc *Service) CreateTarget(ctx context.Context, r api.CreateTarget) (api.T
 	if err := svc.checkRoomForTarget(); err != nil {
 		return api.Target{}, err
 	}
-	record, err := svc.db.CreateTarget(ctx, name, grant)
+	record, err := svc.deps.DB.CreateTarget(ctx, name, grant)
 	if errors.Is(err, store.ErrExists) {
 		return api.Target{}, api.Errorf(api.Exists, "target %s already exists", name)
 	}
 	if err != nil {
 		return api.Target{}, operation.APIError(err)
 	}
-	t, err := svc.table.addTarget(ctx, record)
+	t, err := svc.deps.Exports.addTarget(ctx, record)
 	if err != nil {
-		return api.Target{}, operation.APIError(errors.Join(err, svc.db.DeleteTarget(context.WithoutCancel(ctx), name)))
+		return api.Target{}, operation.APIError(errors.Join(err,
+			svc.deps.DB.DeleteTarget(context.WithoutCancel(ctx), name)))
 	}
-	svc.events.Record(ctx, records.Event{Kind: "target.create", Target: name, Text: fmt.Sprintf("target %s was created",
-		name)})
-	svc.table.mu.RLock()
-	defer svc.table.mu.RUnlock()
-	return describeTarget(t, svc.volumes.Names()), nil
+	svc.deps.Events.Record(ctx, records.Event{Kind: "target.create", Target: name,
+		Text: fmt.Sprintf("target %s was created", name)})
+	svc.deps.Exports.mu.RLock()
+	defer svc.deps.Exports.mu.RUnlock()
+	return describeTarget(t, svc.deps.Volumes.Names()), nil
 }
 
 func (svc *Service) checkRoomForTarget() error {
-	if svc.table.TargetCount()-svc.attachedCount() >= maxTargets {
+	if svc.deps.Exports.TargetCount()-svc.attachedCount() >= maxTargets {
 		return api.Errorf(api.Full, "a node can have at most %d targets", maxTargets).
 			WithHint("map several LUNs in one target")
 	}
@@ -184,7 +169,7 @@ func (svc *Service) checkRoomForTarget() error {
 
 // DeleteTarget serves DELETE /v1/targets/{target}.
 func (svc *Service) DeleteTarget(ctx context.Context, name string, force bool) error {
-	end, err := svc.changes.Acquire(ctx)
+	end, err := svc.deps.Changes.Acquire(ctx)
 	if err != nil {
 		return err
 	}
@@ -204,12 +189,12 @@ func (svc *Service) DeleteTarget(ctx context.Context, name string, force bool) e
 		luns = append(luns, l.record)
 	}
 	diskIDStore{svc}.storeAll(ctx, luns...)
-	if err := svc.db.DeleteTarget(records.WithTargetCheck(ctx, checkUnmanaged), t.name); err != nil {
+	if err := svc.deps.DB.DeleteTarget(records.WithTargetCheck(ctx, checkUnmanaged), t.name); err != nil {
 		return operation.APIError(err)
 	}
 	ctx = context.WithoutCancel(ctx)
-	err = svc.table.removeTarget(ctx, t)
-	svc.events.Record(ctx, records.Event{Kind: "target.delete", Target: t.name, Text: fmt.Sprintf("target %s was deleted", t.name)})
+	err = svc.deps.Exports.removeTarget(ctx, t)
+	svc.deps.Events.Record(ctx, records.Event{Kind: "target.delete", Target: t.name, Text: fmt.Sprintf("target %s was deleted", t.name)})
 	return operation.APIError(err)
 }
 
@@ -230,11 +215,11 @@ func (svc *Service) checkLoggedOut(ctx context.Context, target string) error {
 	if err := svc.checkLoggedOutHere(target); err != nil {
 		return err
 	}
-	return svc.sessions.checkNoneElsewhere(ctx, target)
+	return svc.deps.Sessions.checkNoneElsewhere(ctx, target)
 }
 
 func (svc *Service) checkLoggedOutHere(target string) error {
-	for _, s := range svc.front.Sessions() {
+	for _, s := range svc.deps.Front.Sessions() {
 		if s.Target == target {
 			return api.Errorf(api.Refused, "%s is logged in to target %s from %s", s.Initiator, target, s.Remote).
 				WithForceHint("log it out, or use --force: its I/O will fail")
@@ -253,7 +238,7 @@ func (svc *Service) Map(ctx context.Context, name string, r api.Map) (api.LUN, e
 	if err != nil {
 		return api.LUN{}, err
 	}
-	end, err := svc.changes.Acquire(ctx)
+	end, err := svc.deps.Changes.Acquire(ctx)
 	if err != nil {
 		return api.LUN{}, err
 	}
@@ -265,7 +250,7 @@ func (svc *Service) Map(ctx context.Context, name string, r api.Map) (api.LUN, e
 	if path, err = svc.resolvePath(ctx, volume, path); err != nil {
 		return api.LUN{}, err
 	}
-	v, err := svc.volumes.ByName(volume)
+	v, err := svc.deps.Volumes.ByName(volume)
 	if err != nil {
 		return api.LUN{}, err
 	}
@@ -285,7 +270,7 @@ func (svc *Service) Map(ctx context.Context, name string, r api.Map) (api.LUN, e
 	if err != nil {
 		return api.LUN{}, err
 	}
-	err = svc.volumes.With(volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
+	err = svc.deps.Volumes.With(volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
 		return checkNotSuperseded(ctx, att, path)
 	})
 	if err != nil {
@@ -300,7 +285,7 @@ func (svc *Service) Map(ctx context.Context, name string, r api.Map) (api.LUN, e
 			return svc.checkNotShared(ctx, volume, path, t, holders)
 		}
 	}
-	record, err := svc.db.Map(ctx, t.name, disk, number)
+	record, err := svc.deps.DB.Map(ctx, t.name, disk, number)
 	if err != nil {
 		return api.LUN{}, mapRefusal(err, t.name, r.Image, number)
 	}
@@ -335,12 +320,12 @@ const unmapHint = "when no host uses it any more, unmap it first: lunarctl targe
 // existingLUN returns the LUN of that number if it maps the image already, or nil. A negative
 // number matches the lowest such LUN. This makes Map idempotent. The caller holds the change lock.
 func (svc *Service) existingLUN(t *exportedTarget, image unitKey, number int) *api.LUN {
-	svc.table.mu.RLock()
-	defer svc.table.mu.RUnlock()
+	svc.deps.Exports.mu.RLock()
+	defer svc.deps.Exports.mu.RUnlock()
 	for _, i := range slices.Sorted(maps.Keys(t.luns)) {
 		l := t.luns[i]
 		if l.record.VolumeID == image.volumeID && l.record.Path == image.path && (number < 0 || number == int(i)) {
-			out := describeLUN(l, svc.volumes.Names())
+			out := describeLUN(l, svc.deps.Volumes.Names())
 			return &out
 		}
 	}
@@ -351,25 +336,26 @@ func (svc *Service) existingLUN(t *exportedTarget, image unitKey, number int) *a
 func (svc *Service) mapNew(ctx context.Context, t *exportedTarget, added records.NewLUN) (api.LUN, error) {
 	record := added.LUN
 	if previous := t.luns[record.Number]; previous != nil { // another node has unmapped it during this command
-		if err := svc.table.detach(ctx, t, previous); err != nil {
-			svc.table.log.Warn("an unmapped LUN was not closed", "target", t.name, "lun", record.Number, "error", err)
+		if err := svc.deps.Exports.detach(ctx, t, previous); err != nil {
+			svc.deps.Exports.deps.Log.Warn("an unmapped LUN was not closed",
+				"target", t.name, "lun", record.Number, "error", err)
 		}
-		svc.table.dropLUN(t, previous)
+		svc.deps.Exports.dropLUN(t, previous)
 	}
 	l := &mappedLUN{record: record}
-	svc.table.attach(ctx, t, l)
+	svc.deps.Exports.attach(ctx, t, l)
 	if l.unit == nil {
 		ctx = context.WithoutCancel(ctx)
-		err := svc.db.UndoMap(ctx, t.name, added)
-		return api.LUN{}, operation.APIError(errors.Join(errors.New(l.reason), err, svc.table.detach(ctx, t, l)))
+		err := svc.deps.DB.UndoMap(ctx, t.name, added)
+		return api.LUN{}, operation.APIError(errors.Join(errors.New(l.reason), err, svc.deps.Exports.detach(ctx, t, l)))
 	}
-	svc.table.addLUN(t, l)
-	svc.table.mu.RLock()
-	out := describeLUN(l, svc.volumes.Names())
-	svc.table.mu.RUnlock()
-	svc.table.UpdateAccessStates()
+	svc.deps.Exports.addLUN(t, l)
+	svc.deps.Exports.mu.RLock()
+	out := describeLUN(l, svc.deps.Volumes.Names())
+	svc.deps.Exports.mu.RUnlock()
+	svc.deps.Exports.UpdateAccessStates()
 	diskIDStore{svc}.storeAll(ctx, record)
-	svc.events.Record(ctx, records.Event{
+	svc.deps.Events.Record(ctx, records.Event{
 		Kind: "target.map", Target: t.name,
 		Text: fmt.Sprintf("LUN %d of %s is image %s, naa.%s", record.Number, t.name, out.Image, record.NAA),
 	})
@@ -378,7 +364,7 @@ func (svc *Service) mapNew(ctx context.Context, t *exportedTarget, added records
 
 // Unmap serves DELETE /v1/targets/{target}/luns/{lun}. Unless image is empty, the LUN must have that image.
 func (svc *Service) Unmap(ctx context.Context, name string, number uint16, image string, force bool) error {
-	end, err := svc.changes.Acquire(ctx)
+	end, err := svc.deps.Changes.Acquire(ctx)
 	if err != nil {
 		return err
 	}
@@ -391,7 +377,7 @@ func (svc *Service) Unmap(ctx context.Context, name string, number uint16, image
 	if l == nil {
 		return api.Errorf(api.NotFound, "target %s has no LUN %d", t.name, number)
 	}
-	has, _ := imageName(cmp.Or(svc.volumes.Names()[l.record.VolumeID], "?"), l.record.Path)
+	has, _ := imageName(cmp.Or(svc.deps.Volumes.Names()[l.record.VolumeID], "?"), l.record.Path)
 	if image != "" && image != has {
 		return api.Errorf(api.Refused, "LUN %d of %s is %s, not %s", number, t.name, has, image)
 	}
@@ -401,13 +387,13 @@ func (svc *Service) Unmap(ctx context.Context, name string, number uint16, image
 		}
 	}
 	diskIDStore{svc}.storeAll(ctx, l.record)
-	if _, err := svc.db.Unmap(records.WithTargetCheck(ctx, expectLUN(l.record)), t.name, number); err != nil {
+	if _, err := svc.deps.DB.Unmap(records.WithTargetCheck(ctx, expectLUN(l.record)), t.name, number); err != nil {
 		return operation.APIError(err)
 	}
 	ctx = context.WithoutCancel(ctx)
-	err = svc.table.detach(ctx, t, l)
-	svc.table.dropLUN(t, l)
-	svc.events.Record(ctx, records.Event{
+	err = svc.deps.Exports.detach(ctx, t, l)
+	svc.deps.Exports.dropLUN(t, l)
+	svc.deps.Events.Record(ctx, records.Event{
 		Kind: "target.unmap", Target: t.name,
 		Text: fmt.Sprintf("LUN %d of %s was unmapped from image %s", number, t.name, has),
 	})
@@ -420,7 +406,7 @@ func (svc *Service) resolvePath(ctx context.Context, volume, path string) (strin
 		return "", api.Errorf(api.Invalid, "a recovered image cannot be mapped").
 			WithHint("put it back first: lunarctl image recover %s", volume)
 	}
-	err := svc.volumes.With(volume, func(_ *volumes.Volume, att *volumes.Attachment) (err error) {
+	err := svc.deps.Volumes.With(volume, func(_ *volumes.Volume, att *volumes.Attachment) (err error) {
 		if s, _ := att.SnapshotAt(ctx, path); s != nil && s.Unverified { // ResolveImage reports an error
 			return fmt.Errorf("snapshot %s/%s %w: %s", volume, path, coordinator.ErrUnverified, s.Damaged)
 		}

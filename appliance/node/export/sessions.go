@@ -26,18 +26,12 @@ type SessionDeps struct {
 
 // SessionList lists the iSCSI sessions of this node and of the others.
 type SessionList struct {
-	name       string
-	log        *slog.Logger
-	front      *iscsi.Server
-	membership *lease.Manager
-	peers      *peers.Client
+	deps SessionDeps
 }
 
 // NewSessionList returns a SessionList. It starts no goroutine.
 func NewSessionList(d SessionDeps) *SessionList {
-	return &SessionList{
-		name: d.Node, log: d.Log, front: d.Front, membership: d.Membership, peers: d.Peers,
-	}
+	return &SessionList{deps: d}
 }
 
 // sessionsCall lists a node's iSCSI sessions.
@@ -47,12 +41,12 @@ var sessionsCall = peers.Route[peers.None, []api.Session]{
 
 // Sessions serves GET /v1/sessions. It lists the sessions of all nodes.
 func (sl *SessionList) Sessions(ctx context.Context) (api.Sessions, error) {
-	return sl.collect(ctx, sl.peers.All()), nil
+	return sl.collect(ctx, sl.deps.Peers.All()), nil
 }
 
 // OnPresentNodes is Sessions, but does not wait for nodes that are known to be absent.
 func (sl *SessionList) OnPresentNodes(ctx context.Context) api.Sessions {
-	return sl.collect(ctx, sl.peers.Present())
+	return sl.collect(ctx, sl.deps.Peers.Present())
 }
 
 // Count sets the sessions of targets to those of all nodes. It does not wait for nodes that are known to be absent.
@@ -69,14 +63,14 @@ func (sl *SessionList) Count(ctx context.Context, targets []api.Target) {
 // collect lists the sessions of this node and of others.
 func (sl *SessionList) collect(ctx context.Context, others []records.Member) api.Sessions {
 	out := api.Sessions{Sessions: sl.Local()}
-	view := sl.membership.LastView(ctx)
-	for _, reply := range sessionsCall.OnEach(ctx, sl.peers, others, nil) {
+	view := sl.deps.Membership.LastView(ctx)
+	for _, reply := range sessionsCall.OnEach(ctx, sl.deps.Peers, others, nil) {
 		_, present := view.Nodes[reply.Peer.Name]
 		switch {
 		case reply.Err == nil:
 			out.Sessions = append(out.Sessions, reply.Value...)
 		case present: // an absent node serves no initiator
-			sl.log.Debug("a node does not tell its sessions", "node", reply.Peer.Name, "error", reply.Err)
+			sl.deps.Log.Debug("a node does not tell its sessions", "node", reply.Peer.Name, "error", reply.Err)
 			out.Silent = append(out.Silent, reply.Peer.Name)
 		}
 	}
@@ -88,13 +82,13 @@ func (sl *SessionList) collect(ctx context.Context, others []records.Member) api
 
 // Local returns this node's sessions.
 func (sl *SessionList) Local() []api.Session {
-	all := sl.front.Sessions()
+	all := sl.deps.Front.Sessions()
 	out := make([]api.Session, len(all))
 	for i := range all {
 		s := &all[i]
 		out[i] = api.Session{
-			Node: sl.name, Initiator: s.Initiator, Alias: s.Alias, Target: s.Target, Remote: s.Remote, Local: s.Local,
-			ISID: hex.EncodeToString(s.ISID[:]), TSIH: s.TSIH, Lane: s.Lane, InFlight: s.InFlight,
+			Node: sl.deps.Node, Initiator: s.Initiator, Alias: s.Alias, Target: s.Target, Remote: s.Remote,
+			Local: s.Local, ISID: hex.EncodeToString(s.ISID[:]), TSIH: s.TSIH, Lane: s.Lane, InFlight: s.InFlight,
 			Commands: s.Commands, Read: s.BytesOut, Written: s.BytesIn, Since: s.Since,
 		}
 	}
@@ -103,7 +97,7 @@ func (sl *SessionList) Local() []api.Session {
 
 // RegisterPeerRoutes adds the route by which other nodes list this node's sessions.
 func (sl *SessionList) RegisterPeerRoutes(mux *http.ServeMux) {
-	sessionsCall.Serve(sl.peers, mux, func(context.Context, peers.None) ([]api.Session, error) {
+	sessionsCall.Serve(sl.deps.Peers, mux, func(context.Context, peers.None) ([]api.Session, error) {
 		return sl.Local(), nil
 	})
 }
@@ -115,7 +109,7 @@ func (sl *SessionList) checkNoneElsewhere(ctx context.Context, target string) er
 		return err
 	}
 	for i := range all.Sessions {
-		if s := &all.Sessions[i]; s.Target == target && s.Node != sl.name {
+		if s := &all.Sessions[i]; s.Target == target && s.Node != sl.deps.Node {
 			return api.Errorf(api.Refused, "%s is logged in to target %s from %s, on node %s", s.Initiator, target, s.Remote, s.Node).
 				WithForceHint("log it out, or use --force: its I/O will fail")
 		}
@@ -132,7 +126,7 @@ func (sl *SessionList) checkNoneElsewhere(ctx context.Context, target string) er
 // since its I/O would fail. The caller holds the change lock. An initiator that logs in after the
 // check briefly finds no LUN.
 func (sl *SessionList) CheckNone(what string) error {
-	for _, s := range sl.front.Sessions() {
+	for _, s := range sl.deps.Front.Sessions() {
 		if s.Target != "" {
 			return api.Errorf(api.Busy,
 				"%s briefly takes this node's LUNs offline, and %s is logged in to target %s from %s",

@@ -46,8 +46,8 @@ func (a SetupAccess) StoreDiskID(ctx context.Context, volume, path string, id re
 
 // Secrets returns the CHAP secrets of a target that has CHAP. One that cannot be unsealed is empty.
 func (a SetupAccess) Secrets(t *records.Target) (secret, mutual string) {
-	first, _ := a.svc.db.Unseal(t.CHAP.Sealed, chapSealLabel(t.Name, t.CHAP.User))
-	second, _ := a.svc.db.Unseal(t.CHAP.MutualSealed, mutualSealLabel(t.Name, t.CHAP.MutualUser))
+	first, _ := a.svc.deps.DB.Unseal(t.CHAP.Sealed, chapSealLabel(t.Name, t.CHAP.User))
+	second, _ := a.svc.deps.DB.Unseal(t.CHAP.MutualSealed, mutualSealLabel(t.Name, t.CHAP.MutualUser))
 	return string(first), string(second)
 }
 
@@ -55,10 +55,10 @@ func (a SetupAccess) Secrets(t *records.Target) (secret, mutual string) {
 func (a SetupAccess) Seal(target string, users api.CHAP, secret, mutual string) *records.CHAP {
 	c := &records.CHAP{User: users.User, MutualUser: users.MutualUser}
 	if secret != "" {
-		c.Sealed = a.svc.db.Seal(members.Secret(secret), chapSealLabel(target, c.User))
+		c.Sealed = a.svc.deps.DB.Seal(members.Secret(secret), chapSealLabel(target, c.User))
 	}
 	if mutual != "" {
-		c.MutualSealed = a.svc.db.Seal(members.Secret(mutual), mutualSealLabel(target, c.MutualUser))
+		c.MutualSealed = a.svc.deps.DB.Seal(members.Secret(mutual), mutualSealLabel(target, c.MutualUser))
 	}
 	return c
 }
@@ -69,20 +69,20 @@ func (a SetupAccess) Serve(ctx context.Context, name string, luns []uint16) erro
 	if err := a.svc.syncTarget(ctx, name); err != nil {
 		return operation.APIError(err)
 	}
-	syncTargetCall.OnOthers(ctx, a.svc.peers, name)
-	end, err := a.svc.changes.Acquire(ctx)
+	syncTargetCall.OnOthers(ctx, a.svc.deps.Peers, name)
+	end, err := a.svc.deps.Changes.Acquire(ctx)
 	if err != nil {
 		return err
 	}
 	defer end()
-	if a.svc.table.RetryLUNs(ctx) {
-		a.svc.table.UpdateAccessStates()
+	if a.svc.deps.Exports.RetryLUNs(ctx) {
+		a.svc.deps.Exports.UpdateAccessStates()
 	}
-	t, err := a.svc.table.target(name)
+	t, err := a.svc.deps.Exports.target(name)
 	if err != nil {
 		return err
 	}
-	for number, l := range a.svc.table.lunsOf(t) {
+	for number, l := range a.svc.deps.Exports.lunsOf(t) {
 		if slices.Contains(luns, number) && l.unit == nil {
 			return api.Errorf(api.Unavailable, "LUN %d of %s is unavailable: %s", number, name, l.reason)
 		}

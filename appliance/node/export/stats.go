@@ -39,7 +39,7 @@ func (tbl *Table) LUNStats() []metrics.LUNStats {
 	tbl.mu.RLock()
 	defer tbl.mu.RUnlock()
 	var out []metrics.LUNStats
-	names := tbl.volumes.Names()
+	names := tbl.deps.Volumes.Names()
 	for _, t := range tbl.targets {
 		for number, l := range t.luns {
 			one := metrics.LUNStats{Target: t.name, Number: number, Image: "/" + l.record.Path, Available: l.unit != nil}
@@ -72,7 +72,7 @@ type LUNImage struct{ Image, Volume string }
 func (tbl *Table) LUNImages() LUNImages {
 	tbl.mu.RLock()
 	defer tbl.mu.RUnlock()
-	out, names := LUNImages{}, tbl.volumes.Names()
+	out, names := LUNImages{}, tbl.deps.Volumes.Names()
 	for _, t := range tbl.targets {
 		for number, l := range t.luns {
 			e := LUNImage{Volume: names[l.record.VolumeID]}

@@ -44,15 +44,7 @@ type TableDeps struct {
 type Table struct {
 	Gate *AccessGate
 
-	log        *slog.Logger
-	db         *cluster.DB
-	engine     *uring.Engine
-	front      *iscsi.Server
-	shutdown   *operation.Shutdown
-	membership *lease.Manager
-	volumes    *volumes.Table
-
-	singlePathHold time.Duration
+	deps TableDeps
 
 	directory      *unitDirectory
 	reservations   *reservationStore
@@ -63,8 +55,7 @@ type Table struct {
 
 	subsets sync.Map // by name, the *records.Target that have Nodes; lanes read it
 
-	siteRules        atomic.Pointer[[]SiteRule]
-	refreshSiteRules func(ctx context.Context) error
+	siteRules atomic.Pointer[[]SiteRule]
 
 	withheld withheldImages           // guarded by the change lock
 	applied  map[*records.Target]bool // likewise; see setApplied
@@ -79,9 +70,7 @@ type Table struct {
 // NewTable returns an empty table. The caller must Close it.
 func NewTable(d TableDeps) *Table {
 	tbl := &Table{
-		log: d.Log, db: d.DB, engine: d.Engine, front: d.Front, shutdown: d.Shutdown,
-		membership: d.Membership, volumes: d.Volumes, refreshSiteRules: d.RefreshSiteRules,
-		singlePathHold: d.SinglePathHold,
+		deps: d,
 
 		directory:    newUnitDirectory(),
 		targets:      map[string]*exportedTarget{},
@@ -157,7 +146,7 @@ func (tbl *Table) TargetCount() int {
 func (tbl *Table) addTarget(ctx context.Context, record records.Target) (*exportedTarget, error) {
 	t := &exportedTarget{name: record.Name, record: record, luns: map[uint16]*mappedLUN{}}
 	t.scsi = scsi.NewTarget(record.Name, scsi.TargetOptions{
-		Buffers: tbl.engine.Pool(), Log: tbl.log, Post: tbl.post,
+		Buffers: tbl.deps.Engine.Pool(), Log: tbl.deps.Log, Post: tbl.post,
 		Units:        tbl.directory.viewFrom(record.Name),
 		Reservations: scsi.ReservationOptions{Store: tbl.reservations},
 	})
@@ -168,7 +157,8 @@ func (tbl *Table) addTarget(ctx context.Context, record records.Target) (*export
 	access, err := tbl.accessPolicy(&record)
 	if err != nil {
 		t.reason = err.Error()
-		tbl.log.Error("cannot load a target's access rules; all logins are refused", "target", t.name, "error", err)
+		tbl.deps.Log.Error("cannot load a target's access rules; all logins are refused",
+			"target", t.name, "error", err)
 	}
 	tbl.publishSubset(record)
 	if err := tbl.Gate.add(iscsi.Export{Name: t.name, Target: t.scsi}, access); err != nil {
@@ -185,7 +175,7 @@ func (tbl *Table) addTarget(ctx context.Context, record records.Target) (*export
 	return t, nil
 }
 
-func (tbl *Table) post(lane int, fn func()) error { return tbl.engine.Ring(lane).Post(fn) }
+func (tbl *Table) post(lane int, fn func()) error { return tbl.deps.Engine.Ring(lane).Post(fn) }
 
 // attach brings a LUN on line. If that fails, it records the reason and maps a placeholder, which
 // initiators see as not ready. The caller holds the change lock.
@@ -206,7 +196,7 @@ func (tbl *Table) attach(ctx context.Context, t *exportedTarget, l *mappedLUN) {
 	defer tbl.mu.Unlock()
 	if err != nil {
 		if l.reason != err.Error() { // thousands of LUNs may fail in the same way at every retry
-			tbl.log.Warn("a LUN is not available", "target", t.name, "lun", l.record.Number, "error", err)
+			tbl.deps.Log.Warn("a LUN is not available", "target", t.name, "lun", l.record.Number, "error", err)
 		}
 		l.unit, l.reason = nil, err.Error()
 		return
@@ -292,7 +282,7 @@ func (tbl *Table) removeTarget(ctx context.Context, t *exportedTarget) error {
 	if isGenerated(t.name) { // a detached host gets no time to log out
 		err = errors.Join(tbl.Gate.set(t.name, &iscsi.Policy{Initiators: []string{}}), tbl.dropForbidden(wait, t.name))
 	}
-	err = errors.Join(err, tbl.front.RemoveTarget(wait, t.name))
+	err = errors.Join(err, tbl.deps.Front.RemoveTarget(wait, t.name))
 	tbl.Gate.forget(t.name)
 	err = errors.Join(err, tbl.detachAll(ctx, t))
 	tbl.mu.Lock()
@@ -343,7 +333,7 @@ func (tbl *Table) credentials(t *records.Target) (*iscsi.Credentials, error) {
 	if t.CHAP.LacksSecret() {
 		return nil, errNoSecret
 	}
-	secret, err := tbl.db.Unseal(t.CHAP.Sealed, chapSealLabel(t.Name, t.CHAP.User))
+	secret, err := tbl.deps.DB.Unseal(t.CHAP.Sealed, chapSealLabel(t.Name, t.CHAP.User))
 	if err != nil {
 		return nil, err
 	}
@@ -351,7 +341,7 @@ func (tbl *Table) credentials(t *records.Target) (*iscsi.Credentials, error) {
 	if t.CHAP.MutualUser == "" {
 		return c, nil
 	}
-	if secret, err = tbl.db.Unseal(t.CHAP.MutualSealed, mutualSealLabel(t.Name, t.CHAP.MutualUser)); err != nil {
+	if secret, err = tbl.deps.DB.Unseal(t.CHAP.MutualSealed, mutualSealLabel(t.Name, t.CHAP.MutualUser)); err != nil {
 		return nil, err
 	}
 	c.MutualUser, c.MutualSecret = t.CHAP.MutualUser, []byte(secret)

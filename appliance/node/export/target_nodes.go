@@ -15,7 +15,7 @@ import (
 
 // SetTargetNodes serves PUT /v1/targets/{target}/nodes.
 func (svc *Service) SetTargetNodes(ctx context.Context, name string, r api.TargetNodes) error {
-	members := svc.table.memberNames()
+	members := svc.deps.Exports.memberNames()
 	named := slices.Compact(slices.Sorted(slices.Values(r.Nodes)))
 	what := "it is offered on " + strings.Join(named, ", ")
 	switch unknown := without(named, members); {
@@ -46,21 +46,21 @@ func (svc *Service) SetTargetNodes(ctx context.Context, name string, r api.Targe
 // nodesOfNewAttachment returns the nodes for the new target of an attached image, or nil for all nodes. It prefers
 // the nodes that reach the volume's disk.
 func (svc *Service) nodesOfNewAttachment(volumeID, target string) []string {
-	members := svc.table.memberNames()
-	if svc.attachmentNodes > 0 && len(members) > svc.attachmentNodes {
+	members := svc.deps.Exports.memberNames()
+	if svc.deps.AttachmentNodes > 0 && len(members) > svc.deps.AttachmentNodes {
 		var direct []string
-		if m := svc.table.membership.Current(); m != nil {
+		if m := svc.deps.Exports.deps.Membership.Current(); m != nil {
 			view := m.View()
 			direct = slices.DeleteFunc(slices.Clone(members), func(node string) bool { return !view.Eligible(node, volumeID) })
 		}
-		return subsetOf(target, members, direct, svc.attachmentNodes)
+		return subsetOf(target, members, direct, svc.deps.AttachmentNodes)
 	}
 	return nil
 }
 
 // memberNames returns the members that are not witnesses, or nil outside a cluster.
 func (tbl *Table) memberNames() (names []string) {
-	if m := tbl.membership.Current(); m != nil && m.Shared {
+	if m := tbl.deps.Membership.Current(); m != nil && m.Shared {
 		for _, member := range m.Members() {
 			if !member.Witness() {
 				names = append(names, member.Name)
@@ -72,7 +72,7 @@ func (tbl *Table) memberNames() (names []string) {
 
 // offeredNodes returns the nodes on which hosts are offered a target now, or nothing for all nodes.
 func (tbl *Table) offeredNodes(t *records.Target) []string {
-	m := tbl.membership.Current()
+	m := tbl.deps.Membership.Current()
 	if len(t.Nodes) == 0 || m == nil || !m.Shared {
 		return nil
 	}
@@ -121,7 +121,7 @@ func (tbl *Table) FilterPortals(target string, portals []iscsi.Peer) []iscsi.Pee
 	}
 	stored, _ := tbl.subsets.Load(target)
 	t, found := stored.(*records.Target)
-	m := tbl.membership.Current()
+	m := tbl.deps.Membership.Current()
 	if !found || m == nil {
 		return portals
 	}

@@ -63,7 +63,7 @@ func (svc *Service) TemporaryInitiators(ctx context.Context, allow []string) (in
 func (svc *Service) initiatorsOfHost(ctx context.Context, name string) ([]string, error) {
 	ctx, cancel := context.WithTimeout(ctx, operation.DatabaseTimeout)
 	defer cancel()
-	hosts, err := svc.table.db.HostDirectory(ctx)
+	hosts, err := svc.deps.Exports.deps.DB.HostDirectory(ctx)
 	if err != nil {
 		return nil, operation.APIError(err)
 	}
@@ -79,7 +79,7 @@ func (svc *Service) initiatorsOfHost(ctx context.Context, name string) ([]string
 func (svc *Service) AddTemporary(
 	id string, size int64, initiators []string, chap *api.AttachmentCHAP, readOnly bool,
 ) (*TemporaryTarget, error) {
-	if svc.witness {
+	if svc.deps.Witness {
 		return nil, errWitness
 	}
 	policy := &iscsi.Policy{Initiators: []string{}}
@@ -90,7 +90,7 @@ func (svc *Service) AddTemporary(
 	for _, name := range initiators {
 		policy.Initiators = append(policy.Initiators, strings.ToLower(name))
 	}
-	tbl := svc.table
+	tbl := svc.deps.Exports
 	t := &TemporaryTarget{temporaryPrefix + id, svc, &queuedDisk{
 		table: tbl, size: size, requests: make(chan queuedRequest, maxTemporaryRequests),
 	}}
@@ -101,16 +101,17 @@ func (svc *Service) AddTemporary(
 	if err != nil {
 		return nil, err
 	}
-	target := scsi.NewTarget(t.Name, scsi.TargetOptions{Buffers: tbl.engine.Pool(), Log: tbl.log, Post: tbl.post})
+	target := scsi.NewTarget(t.Name,
+		scsi.TargetOptions{Buffers: tbl.deps.Engine.Pool(), Log: tbl.deps.Log, Post: tbl.post})
 	if err := cmp.Or(lu.SetPortGroups(portGroups(tbl.ownGroup(), scsi.ActiveOptimized)), target.Map(0, lu)); err != nil {
 		return nil, err
 	}
-	return t, svc.front.AddTarget(iscsi.Export{Name: t.Name, Target: target, Access: policy})
+	return t, svc.deps.Front.AddTarget(iscsi.Export{Name: t.Name, Target: target, Access: policy})
 }
 
 func (tbl *Table) ownGroup() uint16 {
-	if m := tbl.membership.Current(); m != nil && m.Shared {
-		return tbl.db.Number()
+	if m := tbl.deps.Membership.Current(); m != nil && m.Shared {
+		return tbl.deps.DB.Number()
 	}
 	return iscsi.DefaultGroup
 }
@@ -144,11 +145,11 @@ func (t *TemporaryTarget) Serve(ctx context.Context, read, write func(p []byte, 
 	}
 	ending, cancel := context.WithTimeout(context.WithoutCancel(ctx), abortLimit)
 	defer cancel()
-	front := t.svc.front
+	front := t.svc.deps.Front
 	err := errors.Join(front.SetAccess(t.Name, &iscsi.Policy{Initiators: []string{}}),
 		front.DropForbidden(ending, t.Name), front.RemoveTarget(ending, t.Name))
 	if err != nil {
-		d.table.log.Warn("a target was not removed cleanly", "target", t.Name, "error", err)
+		d.table.deps.Log.Warn("a target was not removed cleanly", "target", t.Name, "error", err)
 	}
 }
 
@@ -202,7 +203,7 @@ func (d *queuedDisk) CompareAndWrite(lane int, expect, data []byte, off int64, _
 func (d *queuedDisk) submit(r queuedRequest) {
 	var err error = unix.EBUSY
 	waiting := d.table.temporaryBytes.Add(r.bytes) - r.bytes
-	if waiting < d.table.engine.Pool().Size()/temporaryPoolShare {
+	if waiting < d.table.deps.Engine.Pool().Size()/temporaryPoolShare {
 		err = d.enqueue(r)
 	}
 	if err != nil {

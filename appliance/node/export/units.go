@@ -57,7 +57,7 @@ func (tbl *Table) acquireUnit(ctx context.Context, l records.LUN) (*Unit, error)
 	if tbl.withheld.has(key) {
 		return nil, errWithheld
 	}
-	v := tbl.volumes.ByID(l.VolumeID)
+	v := tbl.deps.Volumes.ByID(l.VolumeID)
 	if v == nil {
 		return nil, api.Errorf(api.NotFound, "its volume no longer exists")
 	}
@@ -113,7 +113,7 @@ func (tbl *Table) OpenUnit(ctx context.Context, att *volumes.Attachment, l recor
 	if err == nil { // before any host sees it
 		state, _ := att.State()
 		tbl.delayUnit(key, u)
-		access := volumeAccess{state: accessStates[state], singlePathHold: tbl.singlePathHold}
+		access := volumeAccess{state: accessStates[state], singlePathHold: tbl.deps.SinglePathHold}
 		err = tbl.setUnitState(key, u, access, portGroupCache{})
 	}
 	if err != nil {
@@ -140,7 +140,7 @@ func checkNotSuperseded(ctx context.Context, att *volumes.Attachment, path strin
 func (tbl *Table) unitOptions(l records.LUN, naa []byte) scsi.UnitOptions {
 	_, readOnly := imageName("", l.Path)
 	return scsi.UnitOptions{
-		NAA: naa, Serial: l.Serial, Thin: true, ReadOnly: readOnly, Shared: tbl.membership.Current().Shared,
+		NAA: naa, Serial: l.Serial, Thin: true, ReadOnly: readOnly, Shared: tbl.deps.Membership.Current().Shared,
 		Predecessors: tbl.lineage.predecessors(l.NAA),
 	}
 }
@@ -236,7 +236,7 @@ func (tbl *Table) unit(key unitKey) *Unit {
 
 // CapacityChanged is like CheckUnitSize, but takes the volume's name.
 func (tbl *Table) CapacityChanged(volume, path string) {
-	v, err := tbl.volumes.ByName(volume)
+	v, err := tbl.deps.Volumes.ByName(volume)
 	if err != nil {
 		return
 	}

@@ -37,7 +37,7 @@ type withholdOrder struct {
 
 // CheckNoHost refuses an image while an initiator is logged in to a target that maps it, on any node.
 func (svc *Service) CheckNoHost(ctx context.Context, volumeID, path string) error {
-	targets, err := svc.db.SharedTargets(ctx)
+	targets, err := svc.deps.DB.SharedTargets(ctx)
 	if err != nil {
 		return operation.APIError(err)
 	}
@@ -82,7 +82,7 @@ func (svc *Service) withholdEverywhere(ctx context.Context, order withholdOrder)
 	ctx, cancel := context.WithTimeout(ctx, syncLimit)
 	defer cancel()
 	_, err := svc.withholdHere(ctx, order)
-	for _, r := range withholdCall.OnOthers(ctx, svc.peers, order) {
+	for _, r := range withholdCall.OnOthers(ctx, svc.deps.Peers, order) {
 		if r.Err != nil && err == nil {
 			err = api.Errorf(api.Unavailable, "node %s did not confirm the state of the image's LUNs: %v",
 				r.Peer.Name, r.Err).WithHint("see `lunarctl cluster status`, and try again")
@@ -92,7 +92,7 @@ func (svc *Service) withholdEverywhere(ctx context.Context, order withholdOrder)
 }
 
 func (svc *Service) withholdHere(ctx context.Context, order withholdOrder) (none struct{}, err error) {
-	end, err := svc.changes.Acquire(ctx)
+	end, err := svc.deps.Changes.Acquire(ctx)
 	if err != nil {
 		return none, err
 	}
@@ -102,11 +102,11 @@ func (svc *Service) withholdHere(ctx context.Context, order withholdOrder) (none
 	defer cancel()
 	key := unitKey{order.VolumeID, string(order.Path)}
 	if !order.End {
-		return none, svc.table.closeUnit(ctx, key)
+		return none, svc.deps.Exports.closeUnit(ctx, key)
 	}
-	delete(svc.table.withheld, key)
-	if svc.table.RetryLUNs(ctx) {
-		svc.table.UpdateAccessStates()
+	delete(svc.deps.Exports.withheld, key)
+	if svc.deps.Exports.RetryLUNs(ctx) {
+		svc.deps.Exports.UpdateAccessStates()
 	}
 	return none, nil
 }

@@ -19,7 +19,7 @@ func (mgr *Manager) autoDefragment(
 		Finished: func(path string, m coordinator.DefragmentProgress) {
 			text := fmt.Sprintf("image %s/%s was defragmented in the background: %d extents, was %d; %s rewritten",
 				v.Name(), path, m.Now, m.Before, api.RoundSize(m.Moved))
-			mgr.events.RecordAsync(ctx, records.Event{Kind: "image.defragmented", Volume: v.Name(), Text: text})
+			mgr.deps.Events.RecordAsync(ctx, records.Event{Kind: "image.defragmented", Volume: v.Name(), Text: text})
 		},
 	}
 }
@@ -36,7 +36,7 @@ func (mgr *Manager) defragmentPolicy(
 		policy.Pause = "the volume is moving to another node"
 	case v.Record().DamageFound || att.FileSystemAlarm.Load() != nil:
 		policy.Pause = "the file system is damaged: run `lunarctl volume repair " + v.Name() + "`"
-	case len(mgr.holds.Of(v.ID)) > 0:
+	case len(mgr.deps.Holds.Of(v.ID)) > 0:
 		policy.Pause = "a backup or maintenance holds the volume"
 	}
 	return policy

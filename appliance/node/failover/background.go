@@ -27,7 +27,7 @@ func (mgr *Manager) WhileCoordinating(ctx context.Context, work TermWork) {
 	var running sync.Map // by volume ID
 	for ctx.Err() == nil {
 		changed := mgr.Work.changed.Next()
-		for _, v := range mgr.volumes.All() {
+		for _, v := range mgr.deps.Volumes.All() {
 			c, term := mgr.PartsUntil(v)
 			if _, busy := running.Load(v.ID); busy || c == nil || term.Err() != nil {
 				continue

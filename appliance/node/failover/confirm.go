@@ -23,7 +23,7 @@ func (c confirmedTerm) covers(t confirmedTerm) bool {
 // otherwise mount the old disk, or apply the new one's layouts to it. The reconciler opens it anew.
 func (pt *Participant) confirmDisk(ctx context.Context, att *volumes.Attachment, t confirmedTerm) error {
 	if !pt.confirmed.covers(t) {
-		record, err := pt.mgr.db.Volume(ctx, pt.v.ID)
+		record, err := pt.mgr.deps.DB.Volume(ctx, pt.v.ID)
 		if err != nil {
 			return err
 		}
@@ -44,7 +44,7 @@ func (pt *Participant) confirmOwner(ctx context.Context, att *volumes.Attachment
 			return err
 		}
 		marks, _ := coordinator.PeekMarks(ctx, att.Device) // a damaged volume must reach its repair
-		if record.Restored && pt.mgr.db.SharesDatabase(marks.Node.ID) {
+		if record.Restored && pt.mgr.deps.DB.SharesDatabase(marks.Node.ID) {
 			pt.formerMark = marks.Node.ID // it may come from an earlier restore of the same file
 		}
 		if err := pt.checkMarks(ctx, att, marks, record.Restored); err != nil {
@@ -60,16 +60,16 @@ func (pt *Participant) confirmOwner(ctx context.Context, att *volumes.Attachment
 func (pt *Participant) checkMarks(
 	ctx context.Context, att *volumes.Attachment, marks coordinator.VolumeMarks, restored bool,
 ) error {
-	own := pt.mgr.db.MarkID()
+	own := pt.mgr.deps.DB.MarkID()
 	if marks.Node.ID == own { // beside another cluster's mark, the rest of a take-over is still in the log
 		return nil
 	}
 	if marks.Node.ID == "" || marks.Node.ID != pt.formerMark {
-		if err := marks.CheckOwner(pt.mgr.db.InCluster(), own); err != nil {
+		if err := marks.CheckOwner(pt.mgr.deps.DB.InCluster(), own); err != nil {
 			return err
 		}
 	}
-	if !restored || marks.Cluster != "" && marks.Cluster == pt.mgr.db.InCluster() {
+	if !restored || marks.Cluster != "" && marks.Cluster == pt.mgr.deps.DB.InCluster() {
 		return nil
 	}
 	dirty, err := filesystem.HasDirtyLog(ctx, att.Device)

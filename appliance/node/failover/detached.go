@@ -16,12 +16,12 @@ import (
 // The view is read before the participants. A volume that comes online after the check follows that view or a later
 // one, so it gets no layout of an older epoch.
 func (mgr *Manager) publishDetached() {
-	m := mgr.membership.Current()
-	if m == nil || !m.Shared || mgr.membership.CheckReady() != nil {
+	m := mgr.deps.Membership.Current()
+	if m == nil || !m.Shared || mgr.deps.Membership.CheckReady() != nil {
 		return
 	}
 	view, epochs := m.View(), map[string]uint64{}
-	for _, v := range mgr.volumes.All() {
+	for _, v := range mgr.deps.Volumes.All() {
 		if epoch := view.Assignments[v.ID].Epoch; epoch != 0 && mgr.Participant(v) == nil {
 			epochs[v.ID] = epoch
 		}
@@ -36,7 +36,7 @@ func (pt *Participant) acknowledgeDetached(view *elections.View) {
 		return
 	}
 	for name, present := range view.Nodes {
-		if name != pt.mgr.name && present.Detached[pt.v.ID] >= c.Epoch() {
+		if name != pt.mgr.deps.Node && present.Detached[pt.v.ID] >= c.Epoch() {
 			// It fails only if the term has ended or the node is expelled. Nothing waits for the node then.
 			_ = c.Acknowledge(context.Background(), protocol.NodeID(name), c.Epoch())
 		}

@@ -33,7 +33,7 @@ func (mgr *Manager) ElectionCallbacks(m *lease.Membership) elections.Callbacks {
 			}
 		},
 		Changed: func(v *elections.View) { mgr.viewChanged(m, v) },
-		Hears:   mgr.membership.HearsDaemon,
+		Hears:   mgr.deps.Membership.HearsDaemon,
 	}
 }
 
@@ -51,14 +51,14 @@ func (mgr *Manager) viewChanged(m *lease.Membership, v *elections.View) {
 	}
 	mgr.publishDetached()
 	mgr.applyHolds(m, v)
-	mgr.exports.UpdatePeerPortals()
-	mgr.exports.UpdateAccessStates()
+	mgr.deps.Exports.UpdatePeerPortals()
+	mgr.deps.Exports.UpdateAccessStates()
 }
 
 // noteSharing remembers that another node has v, as one with a fence agent can while this one has no method.
 func (mgr *Manager) noteSharing(v *volumes.Volume, view *elections.View) {
 	for name, p := range view.Nodes {
-		if _, takesPart := p.Paths[v.ID]; takesPart && name != mgr.name {
+		if _, takesPart := p.Paths[v.ID]; takesPart && name != mgr.deps.Node {
 			v.Shared.Store(true)
 		}
 	}
@@ -72,7 +72,7 @@ func (mgr *Manager) reportPathLost(v *volumes.Volume) {
 		release()
 	}
 	v.PathLost.Store(true)
-	if m := mgr.membership.Current(); m != nil && m.Session != nil {
+	if m := mgr.deps.Membership.Current(); m != nil && m.Session != nil {
 		m.Session.SetCopy(v.ID, nil)
 		m.Session.SetPath(v.ID, false)
 	}
@@ -84,7 +84,7 @@ func (mgr *Manager) PublishPath(v *volumes.Volume, att *volumes.Attachment) {
 	lost := !att.Reaches()
 	v.PathLost.Store(lost)
 	pt := mgr.Participant(v)
-	if m := mgr.membership.Current(); m != nil && m.Session != nil && pt != nil && !pt.leaving.Load() {
+	if m := mgr.deps.Membership.Current(); m != nil && m.Session != nil && pt != nil && !pt.leaving.Load() {
 		m.Session.SetPath(v.ID, !lost)
 		m.Session.SetCopy(v.ID, att.CopyStatus())
 		if lost && att.MustHandOver() {

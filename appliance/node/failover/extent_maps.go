@@ -111,7 +111,7 @@ func (pt *Participant) callOffIfVoid() {
 
 // PrepareStop stops long reads of extent maps on all volumes, so that their waits in TakeOffline overlap.
 func (mgr *Manager) PrepareStop() {
-	for _, v := range mgr.volumes.All() {
+	for _, v := range mgr.deps.Volumes.All() {
 		if pt := mgr.Participant(v); pt != nil {
 			pt.stopMapReads(coordinator.StopLongReads)
 		}
@@ -172,7 +172,7 @@ type MapWait struct {
 
 // MapWaits returns what waits for extent maps on this node's volumes. It only reads memory.
 func (mgr *Manager) MapWaits() (waits []MapWait) {
-	for _, v := range mgr.volumes.All() {
+	for _, v := range mgr.deps.Volumes.All() {
 		if c := mgr.LocalCoordinator(v); c != nil {
 			waits = append(waits,
 				MapWait{Volume: v, Images: c.WaitingImages(), HandOver: c.Parts().ExtentMaps.AwaitedMapReads()})

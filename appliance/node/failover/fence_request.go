@@ -47,7 +47,7 @@ type FenceResult struct {
 // FenceHere fences a node from the volumes that this node coordinates.
 func (mgr *Manager) FenceHere(ctx context.Context, o FenceRequest) FenceResult {
 	out := FenceResult{Proofs: map[string]string{}, Failed: map[string]string{}}
-	for _, v := range mgr.volumes.All() {
+	for _, v := range mgr.deps.Volumes.All() {
 		pt := mgr.Participant(v)
 		if pt == nil || pt.Coordinator(0) == nil || len(o.Volumes) > 0 && !slices.Contains(o.Volumes, v.ID) {
 			continue
@@ -70,7 +70,7 @@ func (pt *Participant) fenceOnRequest(ctx context.Context, o FenceRequest) (fenc
 	}
 	defer release()
 	if att.Fencer.Alone() { // unless the others have just been let in
-		record, err := pt.mgr.db.Volume(ctx, pt.v.ID)
+		record, err := pt.mgr.deps.DB.Volume(ctx, pt.v.ID)
 		if err == nil {
 			err = att.Fencer.Follow(ctx, &record)
 		}
@@ -81,14 +81,14 @@ func (pt *Participant) fenceOnRequest(ctx context.Context, o FenceRequest) (fenc
 	if att.Fencer.Alone() && !pt.v.Shared.Load() {
 		return fence.Proof{Method: "none needed", Detail: "the volume was never shared with another node"}, nil
 	}
-	m := pt.mgr.membership.Current()
+	m := pt.mgr.deps.Membership.Current()
 	if att.Fencer.Method() == string(fence.Lease) { // the other methods are quick, and an agent is to be called
 		if standing, err := m.Elections.Standing(ctx, o.Node, o.Incarnation, pt.v.ID); err == nil && standing.Recorded != "" {
 			return fence.Proof{Method: fence.Lease, Detail: "the node was already fenced"}, nil
 		}
 	}
 	proof, err := att.Fencer.Fence(ctx, o.victim(m.TTL))
-	pt.mgr.counters.CountFencing(proof.Took, err)
+	pt.mgr.deps.Counters.CountFencing(proof.Took, err)
 	if err != nil {
 		return proof, err
 	}

@@ -15,7 +15,7 @@ import (
 
 // fenceUnresponsive is called by the coordinator to fence a node that does not answer recalls.
 func (pt *Participant) fenceUnresponsive(ctx context.Context, att *volumes.Attachment, node string) error {
-	incarnation, err := pt.mgr.db.LastIncarnation(ctx, node)
+	incarnation, err := pt.mgr.deps.DB.LastIncarnation(ctx, node)
 	if err != nil {
 		return err
 	}
@@ -26,7 +26,7 @@ func (pt *Participant) fenceUnresponsive(ctx context.Context, att *volumes.Attac
 // fenceIncarnation ends an incarnation of a node, and returns nil once it provably cannot write to
 // the volume.
 func (pt *Participant) fenceIncarnation(ctx context.Context, att *volumes.Attachment, owner elections.MountOwner, reason string) error {
-	m := pt.mgr.membership.Current()
+	m := pt.mgr.deps.Membership.Current()
 	left, err := m.Elections.Suspect(ctx, owner.Node, owner.Incarnation, reason)
 	if err != nil {
 		return fmt.Errorf("evict node %s: %w", owner.Node, err)
@@ -40,7 +40,7 @@ func (pt *Participant) fenceIncarnation(ctx context.Context, att *volumes.Attach
 		pt.log.Info(err.Error(), "node", owner.Node, "incarnation", owner.Incarnation)
 		return nil
 	}
-	pt.mgr.counters.CountFencing(proof.Took, err)
+	pt.mgr.deps.Counters.CountFencing(proof.Took, err)
 	if err != nil {
 		return fmt.Errorf("fence node %s: %w", owner.Node, err)
 	}
@@ -53,7 +53,7 @@ func (pt *Participant) fenceIncarnation(ctx context.Context, att *volumes.Attach
 func (pt *Participant) prove(
 	ctx context.Context, att *volumes.Attachment, owner elections.MountOwner, left time.Duration,
 ) (fence.Proof, error) {
-	evicted, membership := time.Now(), pt.mgr.membership
+	evicted, membership := time.Now(), pt.mgr.deps.Membership
 	victim := fence.Victim{
 		Node:   fence.Node{Name: owner.Node, Number: membership.NumberOf(owner.Node), Incarnation: uint32(owner.Incarnation)},
 		Silent: membership.Current().TTL - left,
@@ -78,7 +78,7 @@ func (pt *Participant) expelAbsent(view *elections.View) {
 	if !own.isServing() || own.tasksStopped {
 		return
 	}
-	for _, o := range pt.mgr.membership.Current().Others() {
+	for _, o := range pt.mgr.deps.Membership.Current().Others() {
 		if _, present := view.Nodes[o.Name]; present {
 			continue
 		}
@@ -101,7 +101,7 @@ const expelRetry = time.Second
 // fences each incarnation only once, even if the fencing could not be recorded.
 func (pt *Participant) expelWhenAbsent(own *mountedTerm, node string, missed <-chan struct{}) {
 	var fenced uint64
-	if previous := fencedPredecessor(own.term, pt.mgr.name); previous != nil && previous.Node == node {
+	if previous := fencedPredecessor(own.term, pt.mgr.deps.Node); previous != nil && previous.Node == node {
 		fenced = previous.Incarnation
 	}
 	var retry <-chan time.Time
@@ -127,8 +127,8 @@ func (pt *Participant) expel(own *mountedTerm, node string, fenced *uint64) erro
 		return nil
 	}
 	defer release()
-	ctx, m := own.ctx, pt.mgr.membership.Current()
-	last, err := pt.mgr.db.LastIncarnation(ctx, node) // first, or it could be a new, live one
+	ctx, m := own.ctx, pt.mgr.deps.Membership.Current()
+	last, err := pt.mgr.deps.DB.LastIncarnation(ctx, node) // first, or it could be a new, live one
 	if err != nil {
 		return err
 	}

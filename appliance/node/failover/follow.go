@@ -34,9 +34,9 @@ type remoteCoordinator struct {
 
 // dial returns the clients for coordinator c. They connect in the background.
 func (mgr *Manager) dial(volumeID string, c elections.Coordinator, address string) (_ *remoteCoordinator, err error) {
-	self, incarnation := protocol.NodeID(mgr.name), mgr.membership.Incarnation()
+	self, incarnation := protocol.NodeID(mgr.deps.Node), mgr.deps.Membership.Incarnation()
 	r := &remoteCoordinator{node: c.Node, epoch: c.Epoch, incarnation: incarnation}
-	tls, err := mgr.db.ClientTLS(c.Node)
+	tls, err := mgr.deps.DB.ClientTLS(c.Node)
 	if err != nil {
 		return nil, err
 	}
@@ -50,8 +50,8 @@ func (mgr *Manager) dial(volumeID string, c elections.Coordinator, address strin
 	}
 	r.calls, err = wire.Dial(wire.ClientOptions{
 		Address: net.JoinHostPort(address, strconv.Itoa(lease.LayoutPort)), TLS: tls, Volume: volumeID, Epoch: c.Epoch,
-		Node: self, Incarnation: incarnation, Data: r.data, Sentinels: coordinator.Sentinels(), Log: mgr.log,
-		Dial: mgr.dialer(c), Timing: mgr.membership.WireTiming(),
+		Node: self, Incarnation: incarnation, Data: r.data, Sentinels: coordinator.Sentinels(), Log: mgr.deps.Log,
+		Dial: mgr.dialer(c), Timing: mgr.deps.Membership.WireTiming(),
 		Pool: &mgr.links, ServerID: serverID,
 	})
 	if err != nil {
@@ -63,11 +63,11 @@ func (mgr *Manager) dial(volumeID string, c elections.Coordinator, address strin
 // dialer returns the dial function for c's node. A refused connection means that lunard has died
 // there, so it reports the node as suspect.
 func (mgr *Manager) dialer(c elections.Coordinator) func(ctx context.Context, address string) (net.Conn, error) {
-	dial := wire.DialTCP(mgr.membership.PeerSilence())
+	dial := wire.DialTCP(mgr.deps.Membership.PeerSilence())
 	return func(ctx context.Context, address string) (net.Conn, error) {
 		conn, err := dial(ctx, address)
 		if errors.Is(err, unix.ECONNREFUSED) {
-			mgr.membership.Suspect(c.Node, c.Incarnation) //nolint:contextcheck // it outlives the connection that failed
+			mgr.deps.Membership.Suspect(c.Node, c.Incarnation) //nolint:contextcheck // it outlives the connection that failed
 		}
 		return peerconn.Outgoing(conn), err
 	}
@@ -86,7 +86,7 @@ func (pt *Participant) follow(ctx context.Context) error {
 	}
 	defer release()
 	c := seen.Coordinator
-	switch chooseFollow(followFacts{self: pt.mgr.name, mounted: own != nil, seen: c}) {
+	switch chooseFollow(followFacts{self: pt.mgr.deps.Node, mounted: own != nil, seen: c}) {
 	case followOwn:
 	case followNobody:
 		att.IO.OrphanAfterAnswers()
@@ -97,7 +97,7 @@ func (pt *Participant) follow(ctx context.Context) error {
 			att.IO.OrphanAfterAnswers()
 		}
 	case followOther:
-		if !pt.remote.serves(att.IO, *c, pt.mgr.membership.Incarnation()) {
+		if !pt.remote.serves(att.IO, *c, pt.mgr.deps.Membership.Incarnation()) {
 			return pt.followRemote(ctx, att, *c)
 		}
 	}
@@ -116,20 +116,20 @@ func isMounted(s elections.TermState) bool {
 func (pt *Participant) followRemote(ctx context.Context, att *volumes.Attachment, c elections.Coordinator) error {
 	vol := att.IO
 	// StopIO misses a volume that comes online after it. Without a coordinator, that volume can do no I/O.
-	if !pt.mgr.membership.Current().Guarded() && vol.Status().Reason&volume.LeaseLost == 0 {
+	if !pt.mgr.deps.Membership.Current().Guarded() && vol.Status().Reason&volume.LeaseLost == 0 {
 		return fmt.Errorf("follow node %s: %w", c.Node, elections.ErrSessionLost)
 	}
-	address, ok := pt.mgr.membership.AddressOf(c.Node)
+	address, ok := pt.mgr.deps.Membership.AddressOf(c.Node)
 	if !ok {
 		return fmt.Errorf("volume %s: its coordinator %s is not a member known to this node", pt.v.Name(), c.Node)
 	}
 	limited, cancel := pt.termContext(ctx, c)
 	defer cancel()
-	if err := pt.confirmDisk(limited, att, confirmedTerm{pt.mgr.membership.Incarnation(), c.Epoch}); err != nil {
+	if err := pt.confirmDisk(limited, att, confirmedTerm{pt.mgr.deps.Membership.Incarnation(), c.Epoch}); err != nil {
 		return fmt.Errorf("follow node %s: %w", c.Node, err)
 	}
 	was := pt.remote
-	if was.matches(c, pt.mgr.membership.Incarnation()) {
+	if was.matches(c, pt.mgr.deps.Membership.Incarnation()) {
 		return pt.followVia(limited, vol, c, was, func() {})
 	}
 	if was != nil && was.epoch == c.Epoch {
@@ -219,7 +219,7 @@ func (pt *Participant) renewIfExpelled(err error, c elections.Coordinator) {
 	}
 	if time.Since(pt.refusedSince) > expelledAfter {
 		pt.refusedSince = time.Time{}
-		pt.mgr.membership.Current().Session.Renew("the coordinator of volume " + pt.v.Name() + " has expelled it")
+		pt.mgr.deps.Membership.Current().Session.Renew("the coordinator of volume " + pt.v.Name() + " has expelled it")
 	}
 }
 

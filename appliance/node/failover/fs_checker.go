@@ -178,7 +178,7 @@ func describeSectors(bad []layout.Range) string {
 // replayLog replays the log left by a coordinator that died or failed to mount. If it fails, the
 // check sees the file system without the logged changes.
 func (c *fsChecker) replayLog(ctx context.Context, att *volumes.Attachment) error {
-	err := filesystem.Replay(ctx, att.Device, c.mgr.sharesKernel)
+	err := filesystem.Replay(ctx, att.Device, c.mgr.deps.SharesKernel)
 	if err != nil {
 		c.log.Warn("cannot mount the volume to replay its log before the check", "error", err)
 	}
@@ -219,7 +219,7 @@ func (c *fsChecker) repair(
 		return err
 	}
 	c.recordEvent(ctx, "volume.repair", t.Epoch, fmt.Sprintf("the repair of volume %s started on node %s",
-		c.v.Name(), c.mgr.name))
+		c.v.Name(), c.mgr.deps.Node))
 	err := c.runRepair(ctx, att, t, req, out)
 	if !errors.Is(err, filesystem.ErrDirtyLog) {
 		return err
@@ -281,7 +281,7 @@ func (c *fsChecker) runRecorded(
 	ctx context.Context, att *volumes.Attachment, t *elections.Term, req *RepairRequest, out *checkOutcome,
 ) error {
 	force := out.discardLog
-	record := repairRecord{own: records.PendingRepair{Node: c.mgr.name, Epoch: t.Epoch,
+	record := repairRecord{own: records.PendingRepair{Node: c.mgr.deps.Node, Epoch: t.Epoch,
 		Since: time.Now().UTC(), Force: force}}
 	if err := c.updateRecord(ctx, record.begin); err != nil {
 		return err
@@ -339,7 +339,7 @@ func (c *fsChecker) resumeRepair(ctx context.Context, att *volumes.Attachment, t
 	}
 	c.recordEvent(ctx, "volume.repaired", t.Epoch,
 		fmt.Sprintf("volume %s: the repair that was interrupted on node %s was completed by node %s within %v",
-			c.v.Name(), pending.Node, c.mgr.name, time.Since(began).Round(time.Millisecond)))
+			c.v.Name(), pending.Node, c.mgr.deps.Node, time.Since(began).Round(time.Millisecond)))
 	return nil
 }
 
@@ -377,7 +377,7 @@ func (rec *repairRecord) end(r *records.Volume, wrote bool) {
 func (c *fsChecker) updateRecord(ctx context.Context, change func(*records.Volume)) error {
 	ctx, cancel := context.WithTimeout(ctx, operation.RecordTimeout)
 	defer cancel()
-	_, err := c.mgr.db.UpdateVolume(ctx, c.v.ID, func(r *records.Volume) error {
+	_, err := c.mgr.deps.DB.UpdateVolume(ctx, c.v.ID, func(r *records.Volume) error {
 		change(r)
 		return nil
 	})

@@ -145,9 +145,10 @@ type repairRig struct {
 func newRepairRig(t *testing.T) *repairRig {
 	r := &repairRig{fsChecker: newChecker(), t: t, disk: faultdisk.New(t)}
 	r.dev = formatDirty(t, r.disk.Path)
-	r.mgr.db = &cluster.DB{Catalog: records.NewCatalog(etcdtest.Start(t))}
+	r.mgr.deps.DB = &cluster.DB{Catalog: records.NewCatalog(etcdtest.Start(t))}
 	r.recordEvent = func(context.Context, string, uint64, string) {}
-	record, err := r.mgr.db.AddVolume(t.Context(), records.Volume{Name: "Volume1", WWID: "disk", FileSystem: "xfs"})
+	record, err := r.mgr.deps.DB.AddVolume(t.Context(),
+		records.Volume{Name: "Volume1", WWID: "disk", FileSystem: "xfs"})
 	must(t, err)
 	r.v = volumes.NewTable().Add(record)
 	return r
@@ -167,7 +168,7 @@ func (r *repairRig) run(force bool) (records.Volume, error) {
 	ctx := r.t.Context()
 	req := &RepairRequest{Request: api.Repair{Force: force}, Progress: func(api.RepairStep) {}, Ctx: ctx}
 	failure := r.check(ctx, &volumes.Attachment{Device: r.dev}, &elections.Term{Epoch: 1}, req, nil)
-	record, err := r.mgr.db.Volume(ctx, r.v.ID)
+	record, err := r.mgr.deps.DB.Volume(ctx, r.v.ID)
 	must(r.t, err)
 	if req.Unfinished || record.PendingRepair != nil {
 		r.t.Fatalf("the repair stays pending after: %v", failure)

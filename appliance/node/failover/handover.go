@@ -37,7 +37,7 @@ func (pt *Participant) handOver(ctx context.Context, own *mountedTerm, req *hand
 	pt.mu.Lock()
 	pt.own = nil
 	pt.mu.Unlock()
-	pt.mgr.membership.EndServing(pt.v.ID, own.term.Epoch)
+	pt.mgr.deps.Membership.EndServing(pt.v.ID, own.term.Epoch)
 	closing := <-recorded
 	if err != nil {
 		closed := pt.closeMount(context.WithoutCancel(ctx), own)
@@ -46,7 +46,7 @@ func (pt *Participant) handOver(ctx context.Context, own *mountedTerm, req *hand
 	}
 	err = errors.Join(closing, disowned, pt.endMountedTerm(ctx, &unrecordedEnd{term: own.term, next: req.next}))
 	pt.recordEvent(ctx, "coordinator.moved", own.term.Epoch, fmt.Sprintf("node %s handed volume %s over (epoch %d), %s, within %v",
-		pt.mgr.name, pt.v.Name(), own.term.Epoch, req.reason, time.Since(began).Round(time.Millisecond)))
+		pt.mgr.deps.Node, pt.v.Name(), own.term.Epoch, req.reason, time.Since(began).Round(time.Millisecond)))
 	return err
 }
 
@@ -62,9 +62,9 @@ func (pt *Participant) closeStoppedTerm(ctx context.Context, own *mountedTerm) e
 	pt.own = nil
 	pt.mu.Unlock()
 	pt.recordEvent(ctx, "coordinator.lost", own.term.Epoch, fmt.Sprintf("node %s ends its term as coordinator of volume %s (epoch %d): %s",
-		pt.mgr.name, pt.v.Name(), own.term.Epoch, own.stopReason))
+		pt.mgr.deps.Node, pt.v.Name(), own.term.Epoch, own.stopReason))
 	pt.mgr.reportPathLost(pt.v)
-	pt.mgr.membership.EndServing(pt.v.ID, own.term.Epoch)
+	pt.mgr.deps.Membership.EndServing(pt.v.ID, own.term.Epoch)
 	if err := pt.closeMount(context.WithoutCancel(ctx), own); err != nil {
 		return errors.Join(err, pt.abandon(ctx, own.term, err))
 	}
@@ -108,7 +108,7 @@ func (pt *Participant) unmount(ctx context.Context, end func(context.Context) er
 }
 
 func (pt *Participant) unguardMount() error {
-	g := pt.mgr.membership.Guard()
+	g := pt.mgr.deps.Membership.Guard()
 	if g == nil {
 		return nil
 	}

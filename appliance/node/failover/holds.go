@@ -66,7 +66,7 @@ func (mgr *Manager) Hold(ctx context.Context, v *volumes.Volume, reason volume.R
 // HoldWith is like Hold, but takes the whole record. A suffix after a dot distinguishes several
 // holds for one reason.
 func (mgr *Manager) HoldWith(ctx context.Context, v *volumes.Volume, reason string, record elections.VolumeHold) (*Hold, error) {
-	e, err := mgr.membership.Elections(ctx)
+	e, err := mgr.deps.Membership.Elections(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -91,7 +91,8 @@ func (h *Hold) End(ctx context.Context) {
 	defer cancel()
 	h.mgr.ownHolds.end(h.key)
 	if err := h.Release(ctx); err != nil {
-		h.mgr.log.Warn("cannot release a volume's hold yet", "volume", h.v.Name(), "reason", h.Reason, "error", err)
+		h.mgr.deps.Log.Warn("cannot release a volume's hold yet",
+			"volume", h.v.Name(), "reason", h.Reason, "error", err)
 	}
 }
 
@@ -124,21 +125,21 @@ func (h *Hold) AwaitRedirected(ctx context.Context) error {
 // applyHolds applies the holds in v to all volumes, and releases this node's holds that no
 // operation owns any more. It does not block.
 func (mgr *Manager) applyHolds(m *lease.Membership, v *elections.View) {
-	for _, volume := range mgr.volumes.All() {
+	for _, volume := range mgr.deps.Volumes.All() {
 		if pt := mgr.Participant(volume); pt != nil {
 			pt.ApplyHolds(v.Holds[volume.ID])
 		}
 	}
 	for id, holds := range v.Holds {
 		for reason, h := range holds {
-			if h.Node != mgr.name || m.Session == nil || h.Incarnation != m.Session.Incarnation() || mgr.ownHolds.has(id+"/"+reason) {
+			if h.Node != mgr.deps.Node || m.Session == nil || h.Incarnation != m.Session.Incarnation() || mgr.ownHolds.has(id+"/"+reason) {
 				continue
 			}
 			m.Go(func() {
 				ctx, cancel := context.WithTimeout(context.Background(), operation.RecordTimeout)
 				defer cancel()
 				if err := m.Elections.EndHold(ctx, id, h); err != nil {
-					mgr.log.Warn("cannot release an orphaned hold on a volume",
+					mgr.deps.Log.Warn("cannot release an orphaned hold on a volume",
 						"volume", id, "reason", reason, "error", err)
 				}
 			})
@@ -213,7 +214,7 @@ func (pt *Participant) logRegrant(own *mountedTerm, withheld bool, took time.Dur
 	switch took = took.Round(time.Microsecond); {
 	case own.ctx.Err() != nil:
 	case err != nil:
-		pt.mgr.events.RecordAsync(own.ctx, records.Event{
+		pt.mgr.deps.Events.RecordAsync(own.ctx, records.Event{
 			Kind: "volume.recall", Severity: records.SeverityError, Volume: pt.v.Name(), Epoch: own.term.Epoch,
 			Text: fmt.Sprintf("the layouts of volume %s could not be recalled or granted after %v: %v",
 				pt.v.Name(), took, err),
@@ -221,7 +222,7 @@ func (pt *Participant) logRegrant(own *mountedTerm, withheld bool, took time.Dur
 	case withheld:
 		pt.recordEvent(own.ctx, "volume.recall", own.term.Epoch,
 			fmt.Sprintf("the layouts of volume %s were recalled from all nodes within %v: their I/O goes through node %s",
-				pt.v.Name(), took, pt.mgr.name))
+				pt.v.Name(), took, pt.mgr.deps.Node))
 	default:
 		pt.recordEvent(own.ctx, "volume.grant", own.term.Epoch,
 			fmt.Sprintf("the layouts of volume %s were granted to all nodes again within %v", pt.v.Name(), took))

@@ -26,7 +26,7 @@ func (mgr *Manager) checkAllKeys(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, volumes.PathLimit)
 	defer cancel()
 	var vols sync.WaitGroup
-	for _, v := range mgr.volumes.All() {
+	for _, v := range mgr.deps.Volumes.All() {
 		vols.Go(func() { mgr.CheckKeys(ctx, v) })
 	}
 	vols.Wait()
@@ -42,7 +42,7 @@ func (mgr *Manager) CheckKeys(ctx context.Context, v *volumes.Volume) {
 	f := att.Fencer
 	err := f.CheckPaths(ctx, false)
 	if att.KeyMissing() && f.Reachable(ctx) {
-		err = mgr.attacher.WhileIdle(ctx, v, att, func() error { _, err := f.Register(ctx); return err })
+		err = mgr.deps.Attacher.WhileIdle(ctx, v, att, func() error { _, err := f.Register(ctx); return err })
 	}
 	if err == nil && mgr.Coordinates(v) {
 		err = f.SweepKeys(ctx)
@@ -50,15 +50,15 @@ func (mgr *Manager) CheckKeys(ctx context.Context, v *volumes.Volume) {
 	release()
 	switch {
 	case errors.Is(err, fence.ErrPathUnregistered):
-		mgr.log.Warn("found a path on which this node's reservation key is not registered",
+		mgr.deps.Log.Warn("found a path on which this node's reservation key is not registered",
 			"volume", v.Name(), "error", err)
 		err = mgr.registerPaths(ctx, v, err)
 	case errors.Is(err, fence.ErrFenced):
-		mgr.membership.ReportFenced(v.ID, err)
+		mgr.deps.Membership.ReportFenced(v.ID, err)
 		return
 	}
 	if err != nil && ctx.Err() == nil {
-		mgr.log.Warn("cannot check the paths to a LUN", "volume", v.Name(), "error", err)
+		mgr.deps.Log.Warn("cannot check the paths to a LUN", "volume", v.Name(), "error", err)
 	}
 }
 
@@ -69,7 +69,7 @@ func (mgr *Manager) registerPaths(ctx context.Context, v *volumes.Volume, cause 
 	if mgr.Coordinates(v) {
 		_, err := mgr.MoveVolume(ctx, v.Name(), "")
 		if mgr.Coordinates(v) {
-			mgr.membership.ReportFenced(v.ID, errors.Join(cause, err))
+			mgr.deps.Membership.ReportFenced(v.ID, errors.Join(cause, err))
 			return nil
 		}
 	}
@@ -78,5 +78,5 @@ func (mgr *Manager) registerPaths(ctx context.Context, v *volumes.Volume, cause 
 		return nil // the next check retries
 	}
 	defer release()
-	return mgr.attacher.WhileIdle(ctx, v, att, func() error { return att.Fencer.CheckPaths(ctx, true) })
+	return mgr.deps.Attacher.WhileIdle(ctx, v, att, func() error { return att.Fencer.CheckPaths(ctx, true) })
 }

@@ -53,21 +53,8 @@ type Deps struct {
 type Manager struct {
 	Work BackgroundWork
 
-	name           string
-	log            *slog.Logger
-	db             *cluster.DB
-	engine         *uring.Engine
-	redirector     *mux.Client
-	counters       *events.Counters
-	sharesKernel   bool
-	rebalanceAfter time.Duration
-	bootGrace      time.Duration
-	events         *events.Recorder
-	membership     *lease.Manager
-	volumes        *volumes.Table
-	holds          *volumes.Holds
-	attacher       *volumes.Attacher
-	exports        Exports
+	deps       Deps
+	redirector *mux.Client
 
 	links    wire.Pool // to the coordinators on other nodes
 	ownHolds ownHolds
@@ -84,10 +71,7 @@ type Manager struct {
 // NewManager returns a Manager. It starts no goroutine.
 func NewManager(d Deps) *Manager {
 	return &Manager{
-		name: d.Node, log: d.Log, db: d.DB, engine: d.Engine, redirector: mux.NewClient(d.Engine), counters: d.Counters,
-		sharesKernel: d.SharesKernel, rebalanceAfter: d.RebalanceAfter, events: d.Events,
-		membership: d.Membership, volumes: d.Volumes, holds: d.Holds, attacher: d.Attacher,
-		exports: d.Exports, bootGrace: d.BootGrace,
+		deps: d, redirector: mux.NewClient(d.Engine),
 		ends:         newEndQueue(),
 		followed:     followedVolumes{wake: make(chan struct{}, 1)},
 		participants: map[*volumes.Volume]*Participant{},
@@ -130,7 +114,7 @@ func (mgr *Manager) setParticipant(v *volumes.Volume, pt *Participant) {
 
 // participantByID returns nil while the volume is unknown or offline on this node.
 func (mgr *Manager) participantByID(volumeID string) *Participant {
-	v := mgr.volumes.ByID(volumeID)
+	v := mgr.deps.Volumes.ByID(volumeID)
 	if v == nil {
 		return nil
 	}
@@ -144,7 +128,7 @@ func (mgr *Manager) BringOnline(ctx context.Context, v *volumes.Volume) error {
 		return nil // a second attachment would hide the first one's mount and I/O from fencing
 	}
 	defer mgr.publishDetached()
-	if err := mgr.membership.CheckReady(); err != nil {
+	if err := mgr.deps.Membership.CheckReady(); err != nil {
 		v.SetAttachError(err)
 		return err
 	}
@@ -153,27 +137,27 @@ func (mgr *Manager) BringOnline(ctx context.Context, v *volumes.Volume) error {
 		v.SetAttachment(nil, "it is being ejected or replaced; if that was interrupted, repeat the command")
 		return api.Errorf(api.Unavailable, "volume %s is being ejected", record.Name)
 	}
-	if record.OfflineOn(mgr.name) {
+	if record.OfflineOn(mgr.deps.Node) {
 		v.SetAttachment(nil, volumes.ReasonTakenOffline(record.Name))
 		return api.Errorf(api.Unavailable, "volume %s: %s", record.Name, volumes.ReasonTakenOffline(record.Name))
 	}
-	att, err := mgr.attacher.Attach(ctx, record)
+	att, err := mgr.deps.Attacher.Attach(ctx, record)
 	if err != nil {
 		v.SetAttachError(err)
 		return err
 	}
 	pt := mgr.newParticipant(v)
 	mgr.setParticipant(v, pt)
-	mgr.attacher.WatchDevice(ctx, v, att, mgr.watchHooks(v))
+	mgr.deps.Attacher.WatchDevice(ctx, v, att, mgr.watchHooks(v))
 	v.SetAttachment(att, "")
-	err = att.Redirect(ctx, record.RedirectedOn(mgr.name)) // v stays attached even if this fails
-	pt.start()                                             //nolint:contextcheck // it lives until the volume goes offline
+	err = att.Redirect(ctx, record.RedirectedOn(mgr.deps.Node)) // v stays attached even if this fails
+	pt.start()                                                  //nolint:contextcheck // it lives until the volume goes offline
 	mgr.viewMu.Lock()
-	if seen, ok := mgr.membership.Current().View().Assignments[v.ID]; ok {
+	if seen, ok := mgr.deps.Membership.Current().View().Assignments[v.ID]; ok {
 		pt.observe(seen)
 	}
 	mgr.viewMu.Unlock()
-	pt.ApplyHolds(mgr.holds.Of(v.ID)) // those that arrived before SetAttachment had no effect
+	pt.ApplyHolds(mgr.deps.Holds.Of(v.ID)) // those that arrived before SetAttachment had no effect
 	mgr.PublishPath(v, att)
 	return err
 }
@@ -207,7 +191,7 @@ func (mgr *Manager) takeOffline(ctx context.Context, v *volumes.Volume, reason s
 		return err
 	}
 	pt.leaving.Store(true)
-	mgr.membership.ForgetPath(v.ID)
+	mgr.deps.Membership.ForgetPath(v.ID)
 	err := pt.HandOverAndWait(ctx, reason)
 	pt.Stop()
 	if pt.own != nil { // ctx ended before the hand-over began; the mount must not outlive pt
@@ -219,7 +203,7 @@ func (mgr *Manager) takeOffline(ctx context.Context, v *volumes.Volume, reason s
 	}
 	err = errors.Join(err, v.Detach(ctx, reason, func() {
 		mgr.setParticipant(v, nil)
-		mgr.membership.ForgetPath(v.ID) // again: a borrower may have reported the path since
+		mgr.deps.Membership.ForgetPath(v.ID) // again: a borrower may have reported the path since
 	}))
 	if mgr.Participant(v) != nil { // an image was opened in between, so the volume stays
 		pt.start() //nolint:contextcheck // it lives until the volume goes offline
@@ -251,9 +235,9 @@ func (mgr *Manager) CoordinatorName(v *volumes.Volume) string {
 // volume is paused for a repair, after this node has failed to take it over, or if it is offline and has none.
 func (mgr *Manager) Locator(v *volumes.Volume) peers.Locator {
 	return func() (node string, expected bool) {
-		switch pt, m := mgr.Participant(v), mgr.membership.Current(); {
+		switch pt, m := mgr.Participant(v), mgr.deps.Membership.Current(); {
 		case mgr.Coordinates(v):
-			node, expected = mgr.name, true
+			node, expected = mgr.deps.Node, true
 		case pt != nil:
 			node, expected = mgr.CoordinatorName(v), pt.TakeoverError() == nil
 		case m != nil: // the volume may be online on other nodes
@@ -261,7 +245,7 @@ func (mgr *Manager) Locator(v *volumes.Volume) peers.Locator {
 				node, expected = c.Node, true
 			}
 		}
-		for _, h := range mgr.holds.Of(v.ID) {
+		for _, h := range mgr.deps.Holds.Of(v.ID) {
 			if h.Redirect && h.Reason == volume.Maintenance.String() {
 				return node, false
 			}
@@ -308,13 +292,13 @@ func (mgr *Manager) AwaitCoordinator(ctx context.Context, v *volumes.Volume) err
 // that gets none, whose LUNs are opened later.
 func (mgr *Manager) AwaitCoordinators(ctx context.Context) {
 	var all sync.WaitGroup
-	for _, v := range mgr.volumes.All() {
+	for _, v := range mgr.deps.Volumes.All() {
 		if mgr.Participant(v) == nil {
 			continue
 		}
 		all.Go(func() {
 			if err := mgr.AwaitCoordinator(ctx, v); err != nil {
-				mgr.log.Error("a volume is not available", "error", err)
+				mgr.deps.Log.Error("a volume is not available", "error", err)
 			}
 		})
 	}

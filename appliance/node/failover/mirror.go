@@ -12,23 +12,23 @@ import (
 
 // CheckCanCoordinate refuses a volume that only other nodes can coordinate, because this node has no current copy.
 func (mgr *Manager) CheckCanCoordinate(ctx context.Context, v *volumes.Volume) error {
-	if v.Record().Abilities().AnyCoordinator || mgr.membership.LastView(ctx).Eligible(mgr.name, v.ID) {
+	if v.Record().Abilities().AnyCoordinator || mgr.deps.Membership.LastView(ctx).Eligible(mgr.deps.Node, v.ID) {
 		return nil
 	}
-	return api.Errorf(api.Refused, "node %s has no current copy of volume %s", mgr.name, v.Name()).
+	return api.Errorf(api.Refused, "node %s has no current copy of volume %s", mgr.deps.Node, v.Name()).
 		WithHint("run the command on a node with a current copy; `lunarctl volume show %s` lists the copies", v.Name())
 }
 
 // RestartTerm hands a volume that this node coordinates over to this node, and waits until a new term serves it.
 func (mgr *Manager) RestartTerm(ctx context.Context, v *volumes.Volume, reason string) error {
-	e, err := mgr.membership.Elections(ctx)
+	e, err := mgr.deps.Membership.Elections(ctx)
 	if err != nil {
 		return err
 	}
 	pt := mgr.Participant(v)
 	epoch := pt.requestRestart(reason)
 	if epoch == 0 {
-		return api.Errorf(api.Busy, "node %s does not coordinate volume %s any more", mgr.name, v.Name()).
+		return api.Errorf(api.Busy, "node %s does not coordinate volume %s any more", mgr.deps.Node, v.Name()).
 			WithHint("run the command again")
 	}
 	defer pt.withdrawRestart()
@@ -54,7 +54,7 @@ func (pt *Participant) requestRestart(reason string) (epoch uint64) {
 	if !pt.own.isServing() {
 		return 0
 	}
-	pt.restart = &handOverRequest{pt.own.term, pt.mgr.name, reason}
+	pt.restart = &handOverRequest{pt.own.term, pt.mgr.deps.Node, reason}
 	if pt.handOverDue == nil {
 		pt.handOverDue = pt.restart
 	}

@@ -15,16 +15,16 @@ import (
 
 // MoveVolume serves POST /v1/volumes/{volume}/move. It waits until the new coordinator serves.
 func (mgr *Manager) MoveVolume(ctx context.Context, name, to string) (api.MovedVolume, error) {
-	v, err := mgr.volumes.ByName(name)
+	v, err := mgr.deps.Volumes.ByName(name)
 	if err != nil {
 		return api.MovedVolume{}, err
 	}
-	e, err := mgr.membership.Elections(ctx)
+	e, err := mgr.deps.Membership.Elections(ctx)
 	if err != nil {
 		return api.MovedVolume{}, err
 	}
 	move := volumeMove{id: v.ID, name: name, to: strings.TrimSpace(to)}
-	if c := mgr.membership.LastView(ctx).Assignments[v.ID].Coordinator; c != nil {
+	if c := mgr.deps.Membership.LastView(ctx).Assignments[v.ID].Coordinator; c != nil {
 		move.from = c.Node
 	}
 	assignment, err := move.run(ctx, e)
@@ -32,7 +32,7 @@ func (mgr *Manager) MoveVolume(ctx context.Context, name, to string) (api.MovedV
 		return api.MovedVolume{}, operation.APIError(err)
 	}
 	where := assignment.Coordinator.Node
-	mgr.events.Record(ctx, records.Event{Kind: "volume.move", Volume: name, Epoch: assignment.Epoch,
+	mgr.deps.Events.Record(ctx, records.Event{Kind: "volume.move", Volume: name, Epoch: assignment.Epoch,
 		Text: fmt.Sprintf("volume %s was moved to node %s on request", name, where)})
 	return api.MovedVolume{Volume: name, Node: where, Epoch: assignment.Epoch}, nil
 }
@@ -78,13 +78,13 @@ func (m volumeMove) check(coordinator string) error {
 // Rebalance takes over this node's share of the volumes each time it returns to the cluster, until
 // ctx ends.
 func (mgr *Manager) Rebalance(ctx context.Context, m *lease.Membership) {
-	if mgr.rebalanceAfter == 0 {
+	if mgr.deps.RebalanceAfter == 0 {
 		return
 	}
-	m.Elections.Balance(ctx, mgr.rebalanceAfter, m.View, func(s elections.Assignment, from string) {
-		name := mgr.volumes.NameOf(s.Volume)
-		text := fmt.Sprintf("volume %s was moved from node %s to node %s to balance the coordinators", name, from, mgr.name)
-		mgr.events.Record(ctx, records.Event{Kind: "volume.rebalance", Volume: name, Epoch: s.Epoch, Text: text})
+	m.Elections.Balance(ctx, mgr.deps.RebalanceAfter, m.View, func(s elections.Assignment, from string) {
+		name := mgr.deps.Volumes.NameOf(s.Volume)
+		text := fmt.Sprintf("volume %s was moved from node %s to node %s to balance the coordinators", name, from, mgr.deps.Node)
+		mgr.deps.Events.Record(ctx, records.Event{Kind: "volume.rebalance", Volume: name, Epoch: s.Epoch, Text: text})
 	})
 }
 
@@ -92,14 +92,14 @@ func (mgr *Manager) Rebalance(ctx context.Context, m *lease.Membership) {
 // cleanly: a remote coordinator whose assignment is deleted shuts the file system down without
 // flushing its log.
 func (mgr *Manager) CoordinateHere(ctx context.Context, v *volumes.Volume) error {
-	c := mgr.membership.LastView(ctx).Assignments[v.ID].Coordinator
-	if c == nil || c.Node == mgr.name {
+	c := mgr.deps.Membership.LastView(ctx).Assignments[v.ID].Coordinator
+	if c == nil || c.Node == mgr.deps.Node {
 		return nil
 	}
 	if err := mgr.CheckCanCoordinate(ctx, v); err != nil {
 		return err
 	}
-	if _, err := mgr.MoveVolume(ctx, v.Name(), mgr.name); err != nil {
+	if _, err := mgr.MoveVolume(ctx, v.Name(), mgr.deps.Node); err != nil {
 		return fmt.Errorf("this operation requires this node to coordinate the volume: %w", err)
 	}
 	return nil

@@ -104,7 +104,7 @@ type handOverRequest struct {
 }
 
 func (mgr *Manager) newParticipant(v *volumes.Volume) *Participant {
-	return &Participant{mgr: mgr, v: v, log: mgr.log.With("volume", v.Name()), wake: make(chan struct{}, 1)}
+	return &Participant{mgr: mgr, v: v, log: mgr.deps.Log.With("volume", v.Name()), wake: make(chan struct{}, 1)}
 }
 
 // start launches run, which continues until Stop.
@@ -359,5 +359,5 @@ func (pt *Participant) beginStep() stepFacts {
 }
 
 func (pt *Participant) recordEvent(ctx context.Context, kind string, epoch uint64, text string) {
-	pt.mgr.events.RecordAsync(ctx, records.Event{Kind: kind, Volume: pt.v.Name(), Epoch: epoch, Text: text})
+	pt.mgr.deps.Events.RecordAsync(ctx, records.Event{Kind: kind, Volume: pt.v.Name(), Epoch: epoch, Text: text})
 }

@@ -52,7 +52,7 @@ func (pt *Participant) searchProof(
 	ctx context.Context, att *volumes.Attachment, owner elections.MountOwner, victim fence.Victim,
 ) (fence.Proof, error) {
 	s := &proofSearch{
-		pt: pt, m: pt.mgr.membership.Current(), fencer: att.Fencer, owner: owner, victim: victim,
+		pt: pt, m: pt.mgr.deps.Membership.Current(), fencer: att.Fencer, owner: owner, victim: victim,
 		byGuard: make(chan proofResult, 1),
 	}
 	began := time.Now()
@@ -101,13 +101,13 @@ func (s *proofSearch) run(ctx context.Context) proofResult {
 // step acts on the victim's standing, and reports whether the search has its result.
 func (s *proofSearch) step(ctx context.Context, standing elections.Standing) (_ proofResult, done bool) {
 	mgr := s.pt.mgr
-	signs := lifeSigns{heard: mgr.membership.Hears(s.owner.Node), refuses: s.refused.Load(), returned: standing.Returned}
+	signs := lifeSigns{heard: mgr.deps.Membership.Hears(s.owner.Node), refuses: s.refused.Load(), returned: standing.Returned}
 	step := chooseProofStep(proofFacts{
 		Standing: standing, byAgent: s.byAgent(), isolated: s.m.Isolated(), aliveFor: s.life.observe(signs, time.Now()),
-		bootGrace: mgr.bootGrace,
+		bootGrace: mgr.deps.BootGrace,
 	})
 	if step == proofBooting {
-		s.announce(ctx, mgr.bootGrace-standing.Missing[elections.LongOutage])
+		s.announce(ctx, mgr.deps.BootGrace-standing.Missing[elections.LongOutage])
 	} else {
 		mgr.awaited.remove(s)
 	}
@@ -154,7 +154,7 @@ func (s *proofSearch) stopMethod(otherwise error) proofResult {
 // askGuard gets the proof from the victim's guard if only lunard has ended there. The guard is not called while lunard
 // listens, since it would kill a process that is about to give the proof itself.
 func (s *proofSearch) askGuard(ctx context.Context) {
-	membership := s.pt.mgr.membership
+	membership := s.pt.mgr.deps.Membership
 	if membership.AwaitRefusal(ctx, s.owner.Node) != nil {
 		return
 	}
@@ -186,7 +186,7 @@ func (s *proofSearch) record(ctx context.Context, r proofResult) {
 	if !r.everywhere {
 		f.Volume = s.pt.v.ID // an agent may have cut only the path to this disk
 	}
-	err := recordStep(ctx, store.CallTimeout, func(ctx context.Context) error { return s.pt.mgr.db.RecordFencing(ctx, f) })
+	err := recordStep(ctx, store.CallTimeout, func(ctx context.Context) error { return s.pt.mgr.deps.DB.RecordFencing(ctx, f) })
 	if err != nil {
 		s.pt.log.Warn("cannot record that a node was fenced; it may be fenced again", "node", f.Node, "error", err)
 	}
@@ -200,14 +200,14 @@ func (pt *Participant) awaitReadsEnd(
 	waiting, stop := context.WithCancel(ctx)
 	var watcher sync.WaitGroup
 	watcher.Go(func() {
-		e := pt.mgr.membership.Current().Elections
+		e := pt.mgr.deps.Membership.Current().Elections
 		for clock.Sleep(waiting, standingPoll) == nil {
 			if standing, err := e.Standing(waiting, owner.Node, owner.Incarnation, pt.v.ID); err == nil && standing.Retired {
 				stop()
 			}
 		}
 	})
-	_ = pt.mgr.membership.AwaitSessionEnd(waiting, victim, left) // fails only if waiting has ended
+	_ = pt.mgr.deps.Membership.AwaitSessionEnd(waiting, victim, left) // fails only if waiting has ended
 	stop()
 	watcher.Wait()
 	return ctx.Err()

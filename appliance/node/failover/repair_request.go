@@ -55,7 +55,7 @@ func (pt *Participant) RequestRepair(req *RepairRequest) error {
 }
 
 func (pt *Participant) handOverForCheck(own *mountedTerm) *handOverRequest {
-	return &handOverRequest{own.term, pt.mgr.name, "for its check"}
+	return &handOverRequest{own.term, pt.mgr.deps.Node, "for its check"}
 }
 
 // CancelRepair withdraws req. It reports false if req has begun already.
@@ -83,7 +83,7 @@ func (pt *Participant) markIOPaused(began time.Time) {
 // the volume must not be mounted.
 func (pt *Participant) repairIfDue(ctx context.Context, att *volumes.Attachment, t *elections.Term) error {
 	pt.cleanLog = ""
-	record, err := pt.mgr.db.Volume(ctx, pt.v.ID)
+	record, err := pt.mgr.deps.DB.Volume(ctx, pt.v.ID)
 	if err != nil {
 		return err
 	}

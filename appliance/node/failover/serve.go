@@ -24,7 +24,7 @@ func (mgr *Manager) Lookup(volumeID string, epoch uint64) (wire.Backend, error) 
 
 // coordinator returns the local coordinator of a volume. Epoch 0 means the current one.
 func (mgr *Manager) coordinator(volumeID string, epoch uint64) (*coordinator.Coordinator, error) {
-	v := mgr.volumes.ByID(volumeID)
+	v := mgr.deps.Volumes.ByID(volumeID)
 	if v == nil {
 		return nil, fmt.Errorf("volume %s is not available on this node yet: %w", volumeID, protocol.ErrUnreachable)
 	}

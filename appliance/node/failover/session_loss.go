@@ -20,9 +20,9 @@ import (
 func (mgr *Manager) StopIO(ctx context.Context, limit time.Duration) (all bool) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	mgr.log.Error("I/O stops: this node cannot renew its session with the cluster")
+	mgr.deps.Log.Error("I/O stops: this node cannot renew its session with the cluster")
 	mgr.resumeMu.Lock() // a cancelled ResumeIO may be resuming a volume
-	known := mgr.volumes.All()
+	known := mgr.deps.Volumes.All()
 	mgr.resumeMu.Unlock()
 	var volumes sync.WaitGroup
 	var busy atomic.Bool
@@ -35,7 +35,7 @@ func (mgr *Manager) StopIO(ctx context.Context, limit time.Duration) (all bool) 
 			defer release()
 			if err := att.IO.Suspend(ctx, volume.LeaseLost); err != nil {
 				busy.Store(true)
-				mgr.log.Error("cannot suspend a volume: I/O is still in flight", "volume", v.Name(), "error", err)
+				mgr.deps.Log.Error("cannot suspend a volume: I/O is still in flight", "volume", v.Name(), "error", err)
 				return
 			}
 			if pt := mgr.Participant(v); pt != nil {
@@ -50,12 +50,12 @@ func (mgr *Manager) StopIO(ctx context.Context, limit time.Duration) (all bool) 
 // ResumeIO resumes I/O under the current session, after renewing each volume's right to write to
 // its LUN. StopIO may run beside it once ctx has ended, and no volume resumes after that.
 func (mgr *Manager) ResumeIO(ctx context.Context) {
-	mgr.log.Info("resuming I/O: this node's cluster session was renewed")
-	if err := mgr.exports.RenewReservations(ctx); err != nil {
-		mgr.log.Error("cannot refresh the SCSI reservation records", "error", err)
+	mgr.deps.Log.Info("resuming I/O: this node's cluster session was renewed")
+	if err := mgr.deps.Exports.RenewReservations(ctx); err != nil {
+		mgr.deps.Log.Error("cannot refresh the SCSI reservation records", "error", err)
 	}
 	var all sync.WaitGroup
-	for _, v := range mgr.volumes.All() {
+	for _, v := range mgr.deps.Volumes.All() {
 		all.Go(func() { mgr.resumeVolume(ctx, v) })
 	}
 	all.Wait()
@@ -69,7 +69,7 @@ func (mgr *Manager) resumeVolume(ctx context.Context, v *volumes.Volume) {
 	defer release()
 	err := att.Fencer.Renew(ctx)
 	if err != nil && ctx.Err() == nil {
-		mgr.log.Error("the volume remains suspended: cannot renew this node's write access to its LUN",
+		mgr.deps.Log.Error("the volume remains suspended: cannot renew this node's write access to its LUN",
 			"volume", v.Name(), "error", err)
 	}
 	mgr.resumeMu.Lock()
@@ -87,7 +87,7 @@ func (mgr *Manager) resumeVolume(ctx context.Context, v *volumes.Volume) {
 func (mgr *Manager) SuspendIO(ctx context.Context, limit time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	for _, v := range mgr.volumes.All() {
+	for _, v := range mgr.deps.Volumes.All() {
 		if err := v.SuspendIO(ctx); err != nil {
 			return err
 		}
@@ -104,18 +104,18 @@ func (mgr *Manager) stopTermOf(v *volumes.Volume, reason string) {
 
 // StopAllTerms shuts down every file system that this node has mounted.
 func (mgr *Manager) StopAllTerms(reason string) {
-	for _, v := range mgr.volumes.All() {
+	for _, v := range mgr.deps.Volumes.All() {
 		mgr.stopTermOf(v, reason)
 	}
 }
 
 // HandOverAll hands all volumes over that this node coordinates.
 func (mgr *Manager) HandOverAll(ctx context.Context, reason string) {
-	for _, v := range mgr.volumes.All() {
+	for _, v := range mgr.deps.Volumes.All() {
 		if pt := mgr.Participant(v); pt != nil {
 			mgr.reportPathLost(v)
 			if err := pt.HandOverAndWait(ctx, reason); err != nil {
-				mgr.log.Error("a volume was not handed over", "volume", pt.v.Name(), "error", err)
+				mgr.deps.Log.Error("a volume was not handed over", "volume", pt.v.Name(), "error", err)
 			}
 		}
 	}
@@ -124,7 +124,7 @@ func (mgr *Manager) HandOverAll(ctx context.Context, reason string) {
 // MountedByAnother returns an error if a mount made by any other incarnation of this node may still
 // exist.
 func (mgr *Manager) MountedByAnother(incarnation uint64) error {
-	for _, v := range mgr.volumes.All() {
+	for _, v := range mgr.deps.Volumes.All() {
 		if by := v.MountedBy.Load(); by != 0 && by != incarnation {
 			return fmt.Errorf("%w: volume %s is not unmounted yet by incarnation %d", guard.ErrRefused, v.Name(), by)
 		}
@@ -134,7 +134,7 @@ func (mgr *Manager) MountedByAnother(incarnation uint64) error {
 
 // MountsMayWrite reports whether a mount, a mount in progress or a repair may still begin a write to a device.
 func (mgr *Manager) MountsMayWrite() bool {
-	return slices.ContainsFunc(mgr.volumes.All(), func(v *volumes.Volume) bool {
+	return slices.ContainsFunc(mgr.deps.Volumes.All(), func(v *volumes.Volume) bool {
 		if v.MountedBy.Load() == 0 {
 			return false
 		}
@@ -149,7 +149,7 @@ func (mgr *Manager) MountsMayWrite() bool {
 
 // AllDetached reports whether this node has neither an attachment nor a mount left.
 func (mgr *Manager) AllDetached() bool {
-	for _, v := range mgr.volumes.All() {
+	for _, v := range mgr.deps.Volumes.All() {
 		if att, release := v.Borrow(); att != nil {
 			release()
 			return false
@@ -161,7 +161,7 @@ func (mgr *Manager) AllDetached() bool {
 // MayQueueIO reports whether a volume is still attached through a multipath map. Whether the map queues at this
 // moment does not matter, since multipathd may turn that on again.
 func (mgr *Manager) MayQueueIO() bool {
-	return slices.ContainsFunc(mgr.volumes.All(), func(v *volumes.Volume) bool {
+	return slices.ContainsFunc(mgr.deps.Volumes.All(), func(v *volumes.Volume) bool {
 		att, release := v.Borrow()
 		defer release()
 		return att != nil && device.UsesMultipath(att.Device.Path)
@@ -171,12 +171,12 @@ func (mgr *Manager) MayQueueIO() bool {
 // RegisterWithGuard hands all devices and mounts to a new guard process.
 func (mgr *Manager) RegisterWithGuard() error {
 	var errs []error
-	for _, v := range mgr.volumes.All() {
+	for _, v := range mgr.deps.Volumes.All() {
 		att, release := v.Borrow()
 		if att == nil {
 			continue
 		}
-		errs = append(errs, mgr.membership.GuardDevice(v.ID, att.Device))
+		errs = append(errs, mgr.deps.Membership.GuardDevice(v.ID, att.Device))
 		release()
 		if pt := mgr.Participant(v); pt != nil {
 			pt.guardReplaced.Store(true)

@@ -24,12 +24,12 @@ func (mgr *Manager) useCopyBeforeWrite(ctx context.Context, v *volumes.Volume) b
 	}
 	ctx, cancel := context.WithTimeout(ctx, chainRecordLimit)
 	defer cancel()
-	record, err := mgr.db.UpdateVolume(ctx, v.ID, func(r *records.Volume) error {
+	record, err := mgr.deps.DB.UpdateVolume(ctx, v.ID, func(r *records.Volume) error {
 		r.HasChains = r.HasChains || wanted(r)
 		return nil
 	})
 	if err != nil {
-		mgr.log.Warn("the database is not responding; the snapshot uses the reflink format",
+		mgr.deps.Log.Warn("the database is not responding; the snapshot uses the reflink format",
 			"volume", v.Name(), "error", err)
 		return false
 	}

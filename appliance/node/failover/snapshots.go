@@ -16,7 +16,7 @@ import (
 // reportDiscarded tells the user of the snapshots that a new coordinator has not inherited.
 func (mgr *Manager) reportDiscarded(ctx context.Context, v *volumes.Volume, c *coordinator.Coordinator) {
 	for _, name := range c.Parts().Snapshots.DiscardedSnapshots() {
-		mgr.events.Record(ctx, records.Event{Kind: "snapshot.discard", Volume: v.Name(), Text: fmt.Sprintf(
+		mgr.deps.Events.Record(ctx, records.Event{Kind: "snapshot.discard", Volume: v.Name(), Text: fmt.Sprintf(
 			"snapshot %s@%s was discarded: it was unfinished, and a file that it needs is lost or damaged",
 			v.Name(), name)})
 	}
@@ -31,14 +31,14 @@ func (mgr *Manager) FinishSnapshots(ctx context.Context, v *volumes.Volume) erro
 	if all, err := c.UnfinishedSnapshots(ctx); err != nil || len(all) == 0 {
 		return ctx.Err() // a coordinator that has failed finishes nothing, and must not keep its volume here
 	}
-	return mgr.volumes.With(v.Name(), func(_ *volumes.Volume, att *volumes.Attachment) error {
+	return mgr.deps.Volumes.With(v.Name(), func(_ *volumes.Volume, att *volumes.Attachment) error {
 		return att.IO.AwaitSnapshots(ctx, func(protocol.Snapshot) bool { return true })
 	})
 }
 
 // StalledSnapshots returns the snapshots that this node fails to finish, without their images. It only reads memory.
 func (mgr *Manager) StalledSnapshots() (stalled []api.Snapshot) {
-	for _, v := range mgr.volumes.All() {
+	for _, v := range mgr.deps.Volumes.All() {
 		if c := mgr.LocalCoordinator(v); c != nil {
 			why := c.Parts().Snapshots.StalledSnapshots()
 			for _, name := range slices.Sorted(maps.Keys(why)) {

@@ -43,7 +43,7 @@ func (pt *Participant) takeOver(ctx context.Context, t *elections.Term) (err err
 		pt.completeRepair(err)
 		if err != nil {
 			pt.recordEvent(ctx, "coordinator.failed", t.Epoch,
-				fmt.Sprintf("volume %s: node %s could not take over: %v", pt.v.Name(), pt.mgr.name, err))
+				fmt.Sprintf("volume %s: node %s could not take over: %v", pt.v.Name(), pt.mgr.deps.Node, err))
 			pt.unrecorded = pt.demoteAndEnd(ctx, att, chooseEnd(t, pt.v.MountedBy.Load(), err))
 			err = errors.Join(err, pt.recordEnd(context.WithoutCancel(ctx)))
 		}
@@ -53,7 +53,7 @@ func (pt *Participant) takeOver(ctx context.Context, t *elections.Term) (err err
 	if err := pt.confirmDisk(step, att, term); err != nil {
 		return err
 	}
-	for _, stage := range chooseStages(t, pt.mgr.name) {
+	for _, stage := range chooseStages(t, pt.mgr.deps.Node) {
 		if err := pt.prepare(step, stage, att, t); err != nil {
 			return err
 		}
@@ -63,7 +63,7 @@ func (pt *Participant) takeOver(ctx context.Context, t *elections.Term) (err err
 		return pt.explainMountError(att, err)
 	}
 	pt.recordEvent(ctx, "coordinator.chosen", t.Epoch, fmt.Sprintf("node %s coordinates volume %s (epoch %d), %v after it was chosen",
-		pt.mgr.name, pt.v.Name(), t.Epoch, time.Since(began).Round(time.Millisecond)))
+		pt.mgr.deps.Node, pt.v.Name(), t.Epoch, time.Since(began).Round(time.Millisecond)))
 	limited, cancel := context.WithTimeout(ctx, followLimit)
 	defer cancel()
 	if err := att.IO.Follow(limited, own.coord); err != nil {
@@ -109,7 +109,7 @@ func (pt *Participant) prepare(ctx context.Context, s takeoverStage, att *volume
 // a mount of this term may exist. It returns device.ErrInUse if the mount of an earlier term
 // remains.
 func (pt *Participant) claimMount(ctx context.Context, att *volumes.Attachment, t *elections.Term) error {
-	m := pt.mgr.membership.Current()
+	m := pt.mgr.deps.Membership.Current()
 	for !m.Guarded() {
 		if err := clock.Sleep(ctx, lease.IdlePoll); err != nil {
 			return fmt.Errorf("this node's session is expiring, or an earlier session is not over: %w", err)
@@ -149,9 +149,9 @@ func imageIDs(files []uint64) (ids []protocol.ImageID) {
 func (pt *Participant) mount(ctx context.Context, att *volumes.Attachment, t *elections.Term) (*mountedTerm, error) {
 	own := &mountedTerm{term: t, absent: map[string]chan struct{}{}}
 	own.ctx, own.cancel = context.WithCancel(context.Background())
-	own.wantWithheld = volumes.RedirectReason(pt.mgr.holds.Of(pt.v.ID)) != 0
+	own.wantWithheld = volumes.RedirectReason(pt.mgr.deps.Holds.Of(pt.v.ID)) != 0
 	own.withheld = own.wantWithheld
-	record, err := pt.mgr.db.Volume(ctx, pt.v.ID)
+	record, err := pt.mgr.deps.DB.Volume(ctx, pt.v.ID)
 	if err == nil {
 		err = att.IO.ReleaseDevice(ctx)
 	}
@@ -160,10 +160,10 @@ func (pt *Participant) mount(ctx context.Context, att *volumes.Attachment, t *el
 		return nil, errors.Join(err, pt.disclaimMount(att))
 	}
 	own.coord, err = coordinator.Open(ctx, att.Device, coordinator.Options{
-		Epoch: t.Epoch, Cluster: pt.mgr.db.InCluster(), TakeOver: pt.v.AllowForeign.Load(),
-		Node: coordinator.NodeMark{ID: pt.mgr.db.MarkID(), Name: pt.mgr.name}, FormerNodeID: pt.formerMark,
-		Log: pt.log, Members: append(pt.mgr.membership.LayoutHolders(), protocol.NodeID(pt.mgr.name)),
-		Twin: pt.mgr.sharesKernel, SharedKernel: pt.mgr.sharesKernel, Engine: pt.mgr.engine,
+		Epoch: t.Epoch, Cluster: pt.mgr.deps.DB.InCluster(), TakeOver: pt.v.AllowForeign.Load(),
+		Node: coordinator.NodeMark{ID: pt.mgr.deps.DB.MarkID(), Name: pt.mgr.deps.Node}, FormerNodeID: pt.formerMark,
+		Log: pt.log, Members: append(pt.mgr.deps.Membership.LayoutHolders(), protocol.NodeID(pt.mgr.deps.Node)),
+		Twin: pt.mgr.deps.SharesKernel, SharedKernel: pt.mgr.deps.SharesKernel, Engine: pt.mgr.deps.Engine,
 		Withheld: own.withheld, AllocationUnit: pt.v.AllocationUnit, ChangedUnmounted: record.ChangedUnmounted,
 		Inheritable: func() bool { return !pt.v.UnmountExpected() },
 		ArrayDown:   att.ArrayDown,
@@ -186,11 +186,11 @@ func (pt *Participant) mount(ctx context.Context, att *volumes.Attachment, t *el
 	}
 	pt.mounted.Store(own.coord)
 	pt.mgr.reportDiscarded(ctx, pt.v, own.coord)
-	if previous := fencedPredecessor(t, pt.mgr.name); previous != nil {
+	if previous := fencedPredecessor(t, pt.mgr.deps.Node); previous != nil {
 		own.coord.Expel(protocol.NodeID(previous.Node), previous.Incarnation)
 	}
 	if err = pt.guardMount(own.coord); err == nil {
-		err = own.coord.Hello(ctx, protocol.NodeID(pt.mgr.name), t.Incarnation)
+		err = own.coord.Hello(ctx, protocol.NodeID(pt.mgr.deps.Node), t.Incarnation)
 	}
 	if err == nil {
 		err = pt.mgr.recordMount(ctx, pt.v, att, own.coord, &record)
@@ -208,7 +208,7 @@ func (pt *Participant) mount(ctx context.Context, att *volumes.Attachment, t *el
 	if err != nil {
 		return nil, errors.Join(err, pt.closeMount(context.WithoutCancel(ctx), own))
 	}
-	view := pt.mgr.membership.Current().View()
+	view := pt.mgr.deps.Membership.Current().View()
 	pt.expelAbsent(view)
 	pt.acknowledgeDetached(view) //nolint:contextcheck // it does not wait
 	pt.ApplyHolds(view.Holds[pt.v.ID])
@@ -221,13 +221,13 @@ func (pt *Participant) mount(ctx context.Context, att *volumes.Attachment, t *el
 func (mgr *Manager) recordMount(
 	ctx context.Context, v *volumes.Volume, att *volumes.Attachment, c *coordinator.Coordinator, opened *records.Volume,
 ) error {
-	record, err := mgr.db.UpdateVolume(ctx, v.ID, func(r *records.Volume) error {
+	record, err := mgr.deps.DB.UpdateVolume(ctx, v.ID, func(r *records.Volume) error {
 		r.Device, r.FileSystem = att.Device.Path, string(c.FS())
 		r.UUID = cmp.Or(r.UUID, att.FileSystemID())
 		r.ChangedUnmounted = r.ChangedUnmounted && !opened.ChangedUnmounted
 		r.Repaired = r.Repaired && !opened.Repaired
-		if r.MarkedAs = ""; mgr.db.InCluster() == "" {
-			r.MarkedAs = mgr.db.MarkID()
+		if r.MarkedAs = ""; mgr.deps.DB.InCluster() == "" {
+			r.MarkedAs = mgr.deps.DB.MarkID()
 		}
 		r.Restored = false
 		r.HasChains = r.HasChains || c.Parts().Snapshots.HasChains() // its disk may come from another cluster
@@ -239,7 +239,7 @@ func (mgr *Manager) recordMount(
 	v.SetRecord(record)
 	// A full volume must mount without it. The next term tries again.
 	if err := c.Parts().Ownership.SetLabel(coordinator.VolumeLabel{ID: v.ID, UUID: record.UUID}); err != nil {
-		mgr.log.Warn("cannot write the volume ID to the volume's label", "volume", record.Name, "error", err)
+		mgr.deps.Log.Warn("cannot write the volume ID to the volume's label", "volume", record.Name, "error", err)
 	}
 	return nil
 }
@@ -264,7 +264,7 @@ func (pt *Participant) explainMountError(att *volumes.Attachment, err error) err
 // guardMount hands the mount to the guard process.
 func (pt *Participant) guardMount(c *coordinator.Coordinator) error {
 	pt.unmounting.Store(false) // an earlier mount's failed unmount must not keep this one with the guard
-	g := pt.mgr.membership.Guard()
+	g := pt.mgr.deps.Membership.Guard()
 	if g == nil {
 		return nil
 	}
@@ -278,7 +278,7 @@ func (pt *Participant) guardMount(c *coordinator.Coordinator) error {
 // guardMountAgain hands the mount to a new guard process.
 func (pt *Participant) guardMountAgain(own *mountedTerm) error {
 	pt.guardReplaced.Store(false) // first, so that the next replacement is not missed
-	if g := pt.mgr.membership.Guard(); g != nil {
+	if g := pt.mgr.deps.Membership.Guard(); g != nil {
 		_ = g.Remove(pt.v.ID) // it already has a mount made since its start
 	}
 	if err := pt.guardMount(own.coord); err != nil {

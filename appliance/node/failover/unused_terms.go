@@ -78,7 +78,7 @@ func (mgr *Manager) ReleaseUnusedTerms(ctx context.Context) {
 			if err := end.record(ctx); errors.Is(err, store.ErrUnavailable) {
 				mgr.ends.add(end)
 			} else if err != nil && ctx.Err() == nil {
-				mgr.log.Warn("cannot release an unused coordinator term", "volume", id, "error", err)
+				mgr.deps.Log.Warn("cannot release an unused coordinator term", "volume", id, "error", err)
 			}
 		}
 	}

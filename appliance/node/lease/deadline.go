@@ -33,7 +33,7 @@ func (d *ioDeadline) renewed(at int64) {
 	d.at = at
 	d.mu.Unlock()
 	if err := d.m.renewGuard(at); err != nil {
-		d.m.mgr.log.Error("cannot send the session deadline to the guard process", "error", err)
+		d.m.mgr.deps.Log.Error("cannot send the session deadline to the guard process", "error", err)
 	}
 	d.kick()
 }

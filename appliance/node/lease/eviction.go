@@ -28,11 +28,11 @@ const HandOverLimit = guard.UnmountGrace
 // mounted. While multipath may still queue writes, it stays, and ends lunard at its deadline.
 func (m *Membership) awaitEviction(ctx context.Context) {
 	select {
-	case <-m.mgr.db.Evicted():
+	case <-m.mgr.deps.DB.Evicted():
 	case <-ctx.Done():
 		return
 	}
-	m.mgr.log.Error("this node was evicted from its cluster: stopping I/O. " + EvictedAdvice)
+	m.mgr.deps.Log.Error("this node was evicted from its cluster: stopping I/O. " + EvictedAdvice)
 	drained := m.mgr.failover.StopIO(ctx, m.deadline.margin())
 	m.mgr.failover.StopAllTerms("this node was evicted from the cluster")
 	m.stop() // the watches will get no more updates
@@ -73,7 +73,7 @@ func (mgr *Manager) Suspect(node string, incarnation uint64) {
 		}
 		if _, err := m.Elections.Suspect(ctx, node, incarnation,
 			"its machine refuses connections: lunard has stopped"); err != nil {
-			mgr.log.Warn("a node was not evicted", "node", node, "error", err)
+			mgr.deps.Log.Warn("a node was not evicted", "node", node, "error", err)
 		}
 	})
 }
@@ -82,7 +82,7 @@ func (mgr *Manager) Suspect(node string, incarnation uint64) {
 func (m *Membership) replaceLeader(ctx context.Context, lost string) {
 	m.leaderMu.Lock()
 	defer m.leaderMu.Unlock()
-	m.mgr.db.ReplaceLeader(ctx, lost)
+	m.mgr.deps.DB.ReplaceLeader(ctx, lost)
 }
 
 // checkDisconnected suspects a node that has disconnected, if its lunard has exited. Otherwise

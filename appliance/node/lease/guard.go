@@ -33,8 +33,8 @@ const maxLateWrite = 15 * time.Minute
 // lateWriteLimit returns the longest that other nodes may wait for this node's late writes, over
 // all allowed devices.
 func (mgr *Manager) lateWriteLimit() time.Duration {
-	longest := mgr.inFlight
-	for _, path := range mgr.storage.Allowed(device.Paths()) {
+	longest := mgr.deps.InFlight
+	for _, path := range mgr.deps.Storage.Allowed(device.Paths()) {
 		longest = max(longest, min(device.LateWritesOf(path).Limit, maxLateWrite))
 	}
 	return longest
@@ -43,7 +43,7 @@ func (mgr *Manager) lateWriteLimit() time.Duration {
 // startGuard starts a guard process. If it replaces one that has exited, it inherits the
 // incarnation and the deadline, but no legs, devices or mounts.
 func (m *Membership) startGuard(ctx context.Context) error {
-	options := m.mgr.guardOptions
+	options := m.mgr.deps.GuardOptions
 	options.Linger = m.TTL + m.mgr.lateWriteLimit() + guardLinger
 	g, err := guard.Start(ctx, options)
 	if err != nil {
@@ -73,7 +73,7 @@ func (m *Membership) inheritDeadline(g *guard.Guard, previous time.Duration) {
 	}
 	if at != 0 {
 		if err := g.Renew(at); err != nil {
-			m.mgr.log.Error("cannot send the session deadline to the new guard process", "error", err)
+			m.mgr.deps.Log.Error("cannot send the session deadline to the new guard process", "error", err)
 		}
 	}
 }
@@ -98,9 +98,9 @@ func (m *Membership) superviseGuard(ctx context.Context) {
 		if ctx.Err() != nil || m.guardReleased() {
 			return
 		}
-		m.mgr.log.Error("the guard process has exited; restarting it", "pid", g.PID())
+		m.mgr.deps.Log.Error("the guard process has exited; restarting it", "pid", g.PID())
 		for err := m.startGuard(ctx); err != nil; err = m.startGuard(ctx) {
-			m.mgr.log.Error("cannot start the guard process: handing over the volumes that this node coordinates",
+			m.mgr.deps.Log.Error("cannot start the guard process: handing over the volumes that this node coordinates",
 				"error", err)
 			m.mgr.failover.HandOverAll(ctx, "its guard process cannot be started")
 			if clock.Sleep(ctx, guardRetry) != nil {
@@ -115,7 +115,7 @@ func (m *Membership) superviseGuard(ctx context.Context) {
 		case m.guardReplaced <- struct{}{}:
 		default:
 		}
-		m.mgr.log.Info("a new guard process is monitoring this node", "pid", m.guard.Load().PID())
+		m.mgr.deps.Log.Info("a new guard process is monitoring this node", "pid", m.guard.Load().PID())
 	}
 }
 
@@ -130,7 +130,7 @@ func (m *Membership) registerWithGuard(ctx context.Context) bool {
 		if err == nil {
 			return true
 		}
-		m.mgr.log.Error("cannot register all devices with the new guard process; it cannot answer other nodes yet",
+		m.mgr.deps.Log.Error("cannot register all devices with the new guard process; it cannot answer other nodes yet",
 			"error", err)
 		if clock.Sleep(ctx, guardRetry) != nil {
 			return false
@@ -152,12 +152,12 @@ func (m *Membership) guardReleased() bool {
 // sendCredentials gives the guard the current TLS credentials for answering other nodes, if they
 // differ from the previous ones. It returns those that the guard has afterwards.
 func (m *Membership) sendCredentials(g *guard.Guard, previous guard.Credentials) (guard.Credentials, error) {
-	c, err := m.mgr.db.Credentials()
+	c, err := m.mgr.deps.DB.Credentials()
 	if err != nil {
 		return previous, err
 	}
 	current := guard.Credentials{
-		Address:     net.JoinHostPort(m.mgr.db.Address(), strconv.Itoa(guard.Port)),
+		Address:     net.JoinHostPort(m.mgr.deps.DB.Address(), strconv.Itoa(guard.Port)),
 		Certificate: c.Certificate, Key: c.Key, CA: c.CA, Revoked: c.Revoked,
 	}
 	if reflect.DeepEqual(previous, current) {
@@ -182,7 +182,8 @@ func (m *Membership) refreshCredentials(ctx context.Context) {
 		}
 		var err error
 		if sent, err = m.sendCredentials(g, sent); err != nil && !m.unguarded.Load() {
-			m.mgr.log.Error("cannot send credentials to the guard process; it may not answer other nodes", "error", err)
+			m.mgr.deps.Log.Error("cannot send credentials to the guard process; it may not answer other nodes",
+				"error", err)
 		}
 		select {
 		case <-tick.C:
@@ -199,7 +200,7 @@ func (m *Membership) refreshCredentials(ctx context.Context) {
 func (m *Membership) disarm(ctx context.Context, stop uint64) {
 	for ctx.Err() == nil && !m.unguarded.Load() && m.deadline.expiredSince(stop) {
 		if m.tryDisarm(stop) {
-			m.mgr.log.Info("the guard is disarmed: all I/O on this node is suspended, and nothing is mounted")
+			m.mgr.deps.Log.Info("the guard is disarmed: all I/O on this node is suspended, and nothing is mounted")
 			return
 		}
 		_ = clock.Sleep(ctx, IdlePoll)
@@ -232,9 +233,9 @@ func (m *Membership) tryDisarm(stop uint64) (done bool) {
 		return false
 	}
 	if began, err := g.BeginGrace(); err != nil {
-		m.mgr.log.Error("cannot start the guard's grace period", "error", err)
+		m.mgr.deps.Log.Error("cannot start the guard's grace period", "error", err)
 	} else if began {
-		m.mgr.log.Info("all file systems are shut down: the guard waits for their unmounts", "limit", guard.UnmountGrace)
+		m.mgr.deps.Log.Info("all file systems are shut down: the guard waits for their unmounts", "limit", guard.UnmountGrace)
 	}
 	return false
 }
@@ -261,7 +262,7 @@ func (mgr *Manager) GuardDevice(volumeID string, dev *device.Device) error {
 func (mgr *Manager) UnguardDevice(volumeID string) {
 	if g := mgr.Guard(); g != nil {
 		if err := g.Forget(volumeID); err != nil {
-			mgr.log.Warn("cannot unregister a device from the guard process", "volume", volumeID, "error", err)
+			mgr.deps.Log.Warn("cannot unregister a device from the guard process", "volume", volumeID, "error", err)
 		}
 	}
 }
@@ -272,12 +273,12 @@ func (mgr *Manager) FenceByGuard(ctx context.Context, victim fence.Node) (proof 
 	if !ok {
 		return "", fmt.Errorf("node %s is not a cluster member", victim.Name)
 	}
-	tls, err := mgr.db.ClientTLS(victim.Name)
+	tls, err := mgr.deps.DB.ClientTLS(victim.Name)
 	if err != nil {
 		return "", err
 	}
 	return guard.Ask(ctx, net.JoinHostPort(address, strconv.Itoa(guard.Port)), tls,
-		uint64(victim.Incarnation), "node "+mgr.name+" fences it")
+		uint64(victim.Incarnation), "node "+mgr.deps.Node+" fences it")
 }
 
 // Guard returns the guard process, or nil on a standalone node and after the guard's release.

@@ -42,7 +42,7 @@ func (m *Membership) catchUp(ctx context.Context) bool {
 	}
 	err := m.mgr.onReturn(ctx)
 	if err != nil {
-		m.mgr.log.Warn("I/O remains suspended until this node has read the changes that it missed", "error", err)
+		m.mgr.deps.Log.Warn("I/O remains suspended until this node has read the changes that it missed", "error", err)
 	}
 	return err == nil
 }
@@ -56,7 +56,8 @@ func (m *Membership) rejoin(ctx context.Context) {
 	m.mustRejoin.Store(false) // first, so that a loss meanwhile counts
 	if err := m.mgr.afterDrain(ctx); err != nil {
 		m.mustRejoin.Store(true)
-		m.mgr.log.Warn("I/O remains suspended until this node has applied the changes that it missed", "error", err)
+		m.mgr.deps.Log.Warn("I/O remains suspended until this node has applied the changes that it missed",
+			"error", err)
 	}
 }
 
@@ -71,7 +72,7 @@ func (m *Membership) finishDrain(ctx context.Context, resumed func()) bool {
 	}
 	drainedFor := m.sessionIncarnation() // a volume may come online under this one after SuspendIO has passed it
 	if err := m.mgr.failover.SuspendIO(ctx, m.deadline.margin()); err != nil {
-		m.mgr.log.Debug("the next session waits for what the one before has under way", "error", err)
+		m.mgr.deps.Log.Debug("the next session waits for what the one before has under way", "error", err)
 		return false
 	}
 	m.guardMu.Lock()
@@ -87,7 +88,7 @@ func (m *Membership) finishDrain(ctx context.Context, resumed func()) bool {
 	if g := m.guard.Load(); g != nil && !m.unguarded.Load() {
 		g.SetIncarnation(m.guardedIncarnation)
 		if err := g.Renew(time.Duration(at)); err != nil {
-			m.mgr.log.Error("cannot send the session deadline to the guard process", "error", err)
+			m.mgr.deps.Log.Error("cannot send the session deadline to the guard process", "error", err)
 		}
 	}
 	resumed()

@@ -34,7 +34,7 @@ func (m *Membership) watchIsolation(ctx context.Context) {
 			m.Session.EndShortOutage(ctx)
 		}
 		if m.isolated.Swap(isolated) != isolated {
-			m.mgr.log.Warn("this node's connectivity to the cluster has changed", "isolated", isolated)
+			m.mgr.deps.Log.Warn("this node's connectivity to the cluster has changed", "isolated", isolated)
 			m.mgr.exports.UpdateAccessStates()
 		}
 	}

@@ -59,7 +59,7 @@ func (mgr *Manager) unguardLeg(id uint64) {
 		return
 	}
 	if err := l.guard.RemoveLeg(id); err != nil && !errors.Is(err, guard.ErrLost) {
-		mgr.log.Warn("cannot unregister a leg from the guard process", "leg", l.path, "error", err)
+		mgr.deps.Log.Warn("cannot unregister a leg from the guard process", "leg", l.path, "error", err)
 	}
 }
 

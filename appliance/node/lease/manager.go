@@ -70,15 +70,7 @@ type Deps struct {
 
 // Manager holds this node's current Membership. It lives as long as the daemon.
 type Manager struct {
-	name         string
-	log          *slog.Logger
-	db           *cluster.DB
-	front        PortalGroup
-	lease        time.Duration
-	storage      config.Storage
-	inFlight     time.Duration
-	guardOptions guard.Options
-	redirected   mux.ServerOptions
+	deps Deps
 
 	heartbeatPeriod time.Duration
 
@@ -101,8 +93,8 @@ type Manager struct {
 func NewManager(d Deps) *Manager {
 	period, _ := d.Network.Heartbeats()
 	return &Manager{
-		name: d.Node, log: d.Log, db: d.DB, front: d.Front, lease: d.Lease, storage: d.Storage,
-		inFlight: d.InFlight, guardOptions: d.GuardOptions, heartbeatPeriod: period, redirected: d.Redirected,
+		deps:            d,
+		heartbeatPeriod: period,
 	}
 }
 
@@ -124,7 +116,7 @@ func (mgr *Manager) RetireEarlier() { mgr.earlierRetired.Store(true) }
 // brought on line afterwards.
 func (mgr *Manager) Open(ctx context.Context) (_ *Membership, err error) {
 	m := &Membership{
-		mgr: mgr, Shared: mgr.db.InCluster() != "", TTL: standaloneTTL,
+		mgr: mgr, Shared: mgr.deps.DB.InCluster() != "", TTL: standaloneTTL,
 		ready: make(chan struct{}), guardReplaced: make(chan struct{}, 1), newIncarnation: make(chan struct{}, 1),
 	}
 	m.deadline = newIODeadline(m)
@@ -138,23 +130,23 @@ func (mgr *Manager) Open(ctx context.Context) (_ *Membership, err error) {
 		}
 	}()
 	if m.Shared {
-		m.TTL = mgr.lease
+		m.TTL = mgr.deps.Lease
 		if err := m.openShared(ctx); err != nil {
 			return m, err
 		}
 	}
 	mgr.current.Store(m) // the session's callbacks need it
-	m.Session, err = mgr.db.StartSession(ctx, elections.SessionOptions{
-		Address: mgr.db.Address(), Portals: mgr.networks.PortalAddresses(), TTL: m.TTL, Log: mgr.log,
+	m.Session, err = mgr.deps.DB.StartSession(ctx, elections.SessionOptions{
+		Address: mgr.deps.DB.Address(), Portals: mgr.networks.PortalAddresses(), TTL: m.TTL, Log: mgr.deps.Log,
 		Features: api.Features(), EarlierRetired: mgr.earlierRetired.Swap(false),
-		Unshared:    !m.Shared && !mgr.db.External(),
+		Unshared:    !m.Shared && !mgr.deps.DB.External(),
 		Established: m.established, Renewed: m.deadline.renewed, Lost: m.sessionLost, AwaitDrained: m.awaitDisarmed,
 		WildcardPorts: mgr.networks.WildcardPorts(),
 	})
 	if err != nil {
 		return m, err
 	}
-	m.Elections = mgr.db.Coordinators(m.Session)
+	m.Elections = mgr.deps.DB.Coordinators(m.Session)
 	close(m.ready)
 	return m, nil
 }
@@ -200,7 +192,7 @@ func (mgr *Manager) ForgetPath(volumeID string) {
 // ReportFenced handles a LUN that refuses this node's writes by starting a new incarnation. The
 // node was fenced, or one of its paths has come back without its key.
 func (mgr *Manager) ReportFenced(volumeID string, cause error) {
-	mgr.log.Error("the LUN refuses this node's writes", "volume", volumeID, "error", cause)
+	mgr.deps.Log.Error("the LUN refuses this node's writes", "volume", volumeID, "error", cause)
 	mgr.EndIncarnation("a LUN refuses this node's writes: it was fenced")
 }
 

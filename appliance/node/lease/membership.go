@@ -62,7 +62,7 @@ type Membership struct {
 
 // openShared loads the members, and starts the guard and the servers for other nodes.
 func (m *Membership) openShared(ctx context.Context) (err error) {
-	members, err := m.mgr.db.Members(ctx)
+	members, err := m.mgr.deps.DB.Members(ctx)
 	if err != nil {
 		return err
 	}
@@ -72,7 +72,7 @@ func (m *Membership) openShared(ctx context.Context) (err error) {
 		return fmt.Errorf("guard process: %w", err)
 	}
 	m.servingGuard.Store(m.guard.Load())
-	m.mgr.front.SetGroup(m.mgr.db.Number())
+	m.mgr.deps.Front.SetGroup(m.mgr.deps.DB.Number())
 	return m.serve(ctx)
 }
 
@@ -89,7 +89,7 @@ func (m *Membership) Start(ctx context.Context) context.Context {
 		m.Go(func() { m.keepOldNodesOut(ctx) })
 		m.Go(func() {
 			m.Repeat(ctx, "members", func() error {
-				return m.mgr.db.WatchMembers(ctx, func(members []records.Member) error { return m.membersChanged(ctx, members) })
+				return m.mgr.deps.DB.WatchMembers(ctx, func(members []records.Member) error { return m.membersChanged(ctx, members) })
 			})
 		})
 	}
@@ -103,7 +103,7 @@ const watchPause = 200 * time.Millisecond
 func (m *Membership) Repeat(ctx context.Context, what string, do func() error) {
 	for ctx.Err() == nil {
 		if err := do(); err != nil && ctx.Err() == nil {
-			m.mgr.log.Warn("a watch failed; restarting it", "what", what, "error", err)
+			m.mgr.deps.Log.Warn("a watch failed; restarting it", "what", what, "error", err)
 		}
 		_ = clock.Sleep(ctx, watchPause)
 	}
@@ -120,7 +120,7 @@ func (m *Membership) membersChanged(ctx context.Context, members []records.Membe
 // established is the session's callback for a new incarnation. Suspended I/O then resumes with new
 // layouts.
 func (m *Membership) established(incarnation uint64) {
-	m.mgr.log.Info("this node is present in the cluster", "incarnation", incarnation)
+	m.mgr.deps.Log.Info("this node is present in the cluster", "incarnation", incarnation)
 	m.setGuardIncarnation(incarnation)
 	m.mgr.incarnation.Store(incarnation)
 	select {
@@ -133,7 +133,7 @@ func (m *Membership) established(incarnation uint64) {
 func (m *Membership) NewIncarnation() <-chan struct{} { return m.newIncarnation }
 
 func (m *Membership) sessionLost(incarnation uint64, reason error) {
-	m.mgr.log.Error("this node is no longer present in the cluster", "incarnation", incarnation, "reason", reason)
+	m.mgr.deps.Log.Error("this node is no longer present in the cluster", "incarnation", incarnation, "reason", reason)
 	m.beginDrain()
 	m.deadline.sessionLost()
 }
@@ -173,7 +173,7 @@ func (m *Membership) Others() []records.Member { return slices.Collect(m.EachOth
 // EachOther iterates over Others without allocating.
 func (m *Membership) EachOther(yield func(records.Member) bool) {
 	for _, o := range m.Members() {
-		if o.Name != m.mgr.name && o.Role != config.RoleWitness && !yield(o) {
+		if o.Name != m.mgr.deps.Node && o.Role != config.RoleWitness && !yield(o) {
 			return
 		}
 	}

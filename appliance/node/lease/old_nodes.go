@@ -20,7 +20,7 @@ func (m *Membership) OldNodes() (names []string) {
 		if session, present := m.View().Nodes[member.Name]; present {
 			features = session.Features
 		}
-		if member.Name != m.mgr.name && release.TooOld(features) {
+		if member.Name != m.mgr.deps.Node && release.TooOld(features) {
 			names = append(names, member.Name)
 		}
 	}
@@ -45,7 +45,7 @@ func (m *Membership) keepOldNodesOut(ctx context.Context) {
 		if !unsettled && len(old) == 0 {
 			continue
 		}
-		locked, err := m.mgr.db.LockOutOldNodes(ctx)
+		locked, err := m.mgr.deps.DB.LockOutOldNodes(ctx)
 		unsettled = locked || err != nil
 		for _, name := range old {
 			if locked && err == nil {
@@ -53,7 +53,7 @@ func (m *Membership) keepOldNodesOut(ctx context.Context) {
 			}
 		}
 		if err != nil {
-			m.mgr.log.Debug("the lockout of old nodes is not up to date", "error", err)
+			m.mgr.deps.Log.Debug("the lockout of old nodes is not up to date", "error", err)
 		}
 	}
 }
@@ -65,7 +65,7 @@ func (m *Membership) endOldSession(ctx context.Context, node string) error {
 	if !present || !release.TooOld(session.Features) {
 		return nil
 	}
-	if err := m.mgr.db.SetFeatures(ctx, node, session.Features); err != nil {
+	if err := m.mgr.deps.DB.SetFeatures(ctx, node, session.Features); err != nil {
 		return err
 	}
 	_, err := m.Elections.Suspect(ctx, node, session.Incarnation, "its release is too old")

@@ -23,21 +23,21 @@ const (
 
 // serve starts the layout server and the NBD server.
 func (m *Membership) serve(ctx context.Context) error {
-	tls, err := m.mgr.db.ServerTLS()
+	tls, err := m.mgr.deps.DB.ServerTLS()
 	if err != nil {
 		return err
 	}
 	m.layoutServer, err = wire.NewServer(wire.ServerOptions{
-		TLS: tls, Lookup: m.mgr.failover.Lookup, Sentinels: coordinator.Sentinels(), Disconnected: m.mgr.checkDisconnected, Log: m.mgr.log,
+		TLS: tls, Lookup: m.mgr.failover.Lookup, Sentinels: coordinator.Sentinels(), Disconnected: m.mgr.checkDisconnected, Log: m.mgr.deps.Log,
 		Timing:    m.mgr.WireTiming(),
 		MayAttach: func(_ string, node protocol.NodeID, _ uint64) error { return m.mgr.RefuseOldNode(string(node)) },
 	})
 	if err != nil {
 		return err
 	}
-	m.muxServer = mux.NewServer(m.mgr.redirected)
+	m.muxServer = mux.NewServer(m.mgr.deps.Redirected)
 	m.nbdServer, err = nbd.NewServer(nbd.Options{
-		TLS: tls, RequireTLS: true, Open: m.mgr.openForNode, Upgrade: m.muxServer.Accept, Log: m.mgr.log,
+		TLS: tls, RequireTLS: true, Open: m.mgr.openForNode, Upgrade: m.muxServer.Accept, Log: m.mgr.deps.Log,
 	})
 	if err != nil {
 		return err
@@ -58,13 +58,13 @@ func (mgr *Manager) openForNode(ctx context.Context, name string, peer nbd.Peer)
 
 // listen opens a port on the cluster address and runs serve as a task of the membership.
 func (m *Membership) listen(ctx context.Context, port int, serve func(net.Listener) error) error {
-	l, err := new(net.ListenConfig).Listen(ctx, "tcp", net.JoinHostPort(m.mgr.db.Address(), strconv.Itoa(port)))
+	l, err := new(net.ListenConfig).Listen(ctx, "tcp", net.JoinHostPort(m.mgr.deps.DB.Address(), strconv.Itoa(port)))
 	if err != nil {
 		return fmt.Errorf("listen for other nodes: %w", err)
 	}
 	m.Go(func() {
 		if err := serve(peerconn.Listener{Listener: l}); err != nil && !errors.Is(err, nbd.ErrStopped) {
-			m.mgr.log.Error("a server for other nodes failed", "address", l.Addr(), "error", err)
+			m.mgr.deps.Log.Error("a server for other nodes failed", "address", l.Addr(), "error", err)
 		}
 	})
 	return nil

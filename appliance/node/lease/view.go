@@ -194,6 +194,6 @@ func (mgr *Manager) AbsentMembers(ctx context.Context) (names []string, err erro
 // StandaloneStatus returns the member status that a node in no cluster shows for itself.
 func (mgr *Manager) StandaloneStatus() members.MemberStatus {
 	return members.MemberStatus{
-		Member: records.Member{Name: mgr.name, Address: mgr.db.Address(), Role: config.RoleNode}, RaftRole: members.RaftVoter, Alive: true,
+		Member: records.Member{Name: mgr.deps.Node, Address: mgr.deps.DB.Address(), Role: config.RoleNode}, RaftRole: members.RaftVoter, Alive: true,
 	}
 }

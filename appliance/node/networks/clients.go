@@ -43,8 +43,8 @@ func (svc *Service) servesHostsAt(local netip.Addr) bool {
 
 // applyAddressFilter also ends the sessions that servesHostsAt rejects.
 func (svc *Service) applyAddressFilter() {
-	if svc.front != nil {
-		svc.front.SetAddressFilter(svc.servesHostsAt)
+	if svc.deps.Front != nil {
+		svc.deps.Front.SetAddressFilter(svc.servesHostsAt)
 	}
 }
 
@@ -66,7 +66,7 @@ type Guarded struct {
 
 // SetNetwork serves PATCH /v1/networks/{network}. The role none needs Force while hosts are logged in on the network.
 func (g Guarded) SetNetwork(ctx context.Context, name string, r api.SetNetwork) (api.Network, error) {
-	if r.Role == nil || *r.Role != api.RoleNone || g.db.InCluster() == "" {
+	if r.Role == nil || *r.Role != api.RoleNone || g.deps.DB.InCluster() == "" {
 		return g.Service.SetNetwork(ctx, name, r)
 	}
 	// Until 0.10: a node of 0.8 would go on serving hosts there, and would drop Setting.NoClients.

@@ -22,7 +22,7 @@ func TestRoleNoneCarriesNoISCSI(t *testing.T) {
 		if w, _ := view.Find(name); roleName(&w) != role {
 			t.Errorf("the role %s is shown as %s", role, roleName(&w))
 		}
-		svc := &Service{advertised: []string{"10.0.2.1:3260"}}
+		svc := &Service{deps: Deps{Advertised: []string{"10.0.2.1:3260"}}}
 		svc.topology.Store(&Topology{View: view})
 		if svc.servesHostsAt(netip.MustParseAddr("10.0.2.1")) == closed ||
 			!svc.servesHostsAt(netip.MustParseAddr("10.0.1.1")) {

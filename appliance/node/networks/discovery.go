@@ -11,10 +11,10 @@ import (
 
 // WildcardPorts returns the iSCSI ports on which this node may be offered at any of its addresses.
 func (svc *Service) WildcardPorts() (ports []uint16) {
-	if len(svc.advertised) > 0 {
+	if len(svc.deps.Advertised) > 0 {
 		return nil
 	}
-	for _, portal := range svc.portals {
+	for _, portal := range svc.deps.Portals {
 		if a, ok := portal.(*net.TCPAddr); ok && a.IP.IsUnspecified() {
 			ports = append(ports, a.AddrPort().Port())
 		}
@@ -24,7 +24,7 @@ func (svc *Service) WildcardPorts() (ports []uint16) {
 
 // ChoosePortals is the node's iscsi.PortalChooser. It reads only cached state.
 func (svc *Service) ChoosePortals(called netip.Addr, listed []iscsi.Peer) []iscsi.Peer {
-	m, topo := svc.membership.Current(), svc.topology.Load()
+	m, topo := svc.deps.Membership.Current(), svc.topology.Load()
 	if m == nil || !m.Shared || topo == nil {
 		return listed
 	}
@@ -34,7 +34,7 @@ func (svc *Service) ChoosePortals(called netip.Addr, listed []iscsi.Peer) []iscs
 	for _, member := range m.Members() {
 		p := present[member.Name]
 		n := nodePortals{number: member.Number, published: p.Portals, wildcardPorts: p.WildcardPorts}
-		if member.Name == svc.name {
+		if member.Name == svc.deps.Node {
 			own = n
 		} else if !member.Witness() {
 			others = append(others, n)

@@ -57,7 +57,7 @@ func decodeTopology(members []records.Member, n members.NetworkRecords) (*Topolo
 
 // Follow watches the network records, applies them to netft, and stores the names of new networks.
 func (svc *Service) Follow(ctx context.Context, m *lease.Membership) error {
-	return svc.db.WatchNetworks(ctx, func(n members.NetworkRecords) error {
+	return svc.deps.DB.WatchNetworks(ctx, func(n members.NetworkRecords) error {
 		members := svc.applyNetworks(m.Members, n)
 		if len(members) == 0 {
 			return nil // the watch of the members will call Refresh
@@ -71,7 +71,7 @@ func (svc *Service) Follow(ctx context.Context, m *lease.Membership) error {
 // older records. Stale data would remove a node that has just joined, and cut it off from the
 // database.
 func (svc *Service) applyNetworks(currentMembers func() []records.Member, n members.NetworkRecords) []records.Member {
-	f := svc.fabric
+	f := svc.deps.Fabric
 	f.configMu.Lock()
 	defer f.configMu.Unlock()
 	if n.Read >= f.latest.Read {
@@ -88,26 +88,26 @@ func (svc *Service) applyNetworks(currentMembers func() []records.Member, n memb
 func (svc *Service) configureFabric(nodes []records.Member, networks members.NetworkRecords) {
 	topo, err := decodeTopology(nodes, networks)
 	if err != nil {
-		svc.log.Error("cannot decode the network configuration; keeping the current settings", "error", err)
+		svc.deps.Log.Error("cannot decode the network configuration; keeping the current settings", "error", err)
 		return
 	}
 	svc.topology.Store(topo)
 	svc.applyAddressFilter()
-	running := svc.fabric.Running()
+	running := svc.deps.Fabric.Running()
 	if running == nil {
 		return
 	}
 	var peers []members.NetworkPeer
 	for _, m := range nodes {
-		if m.Name != svc.name {
+		if m.Name != svc.deps.Node {
 			peers = append(peers, members.NetworkPeer{
 				Name: m.Name, Number: m.Number, Address: m.Address, Interfaces: networks.Interfaces[m.Name],
 			})
 		}
 	}
 	running.SetSettings(topo.settings)
-	if err := running.SetPeers(peersOf(peers, svc.db.Family() != members.FamilyManual)); err != nil {
-		svc.log.Warn("cannot monitor all nodes with heartbeats", "error", err)
+	if err := running.SetPeers(peersOf(peers, svc.deps.DB.Family() != members.FamilyManual)); err != nil {
+		svc.deps.Log.Warn("cannot monitor all nodes with heartbeats", "error", err)
 	}
 	svc.publishPortals()
 }
@@ -131,28 +131,28 @@ func (svc *Service) storeSettings(ctx context.Context, revision int64, settings 
 	if err != nil {
 		return err
 	}
-	return svc.db.StoreNetworks(ctx, revision, text)
+	return svc.deps.DB.StoreNetworks(ctx, revision, text)
 }
 
 // Refresh reads the network records and applies them, after a change of the members. A starting member calls it
 // before it opens its portals.
 func (svc *Service) Refresh(ctx context.Context, m *lease.Membership) {
 	svc.needsTopology.Store(true)
-	n, err := svc.db.Networks(ctx)
+	n, err := svc.deps.DB.Networks(ctx)
 	if err != nil {
-		svc.log.Warn("cannot read the nodes' interfaces yet", "error", err)
+		svc.deps.Log.Warn("cannot read the nodes' interfaces yet", "error", err)
 		return
 	}
 	members := svc.applyNetworks(m.Members, n)
 	if err := svc.storeNewNetworks(ctx, members, n); err != nil {
-		svc.log.Warn("the networks' names were not stored", "error", err)
+		svc.deps.Log.Warn("the networks' names were not stored", "error", err)
 	}
 }
 
 // PublishInterfaces stores this node's interfaces in the database whenever they change, until ctx
 // ends.
 func (svc *Service) PublishInterfaces(ctx context.Context) {
-	f := svc.fabric
+	f := svc.deps.Fabric
 	for {
 		select {
 		case <-f.changed:
@@ -162,7 +162,7 @@ func (svc *Service) PublishInterfaces(ctx context.Context) {
 		wait := publishPause
 		if err := svc.publish(ctx); err != nil {
 			if ctx.Err() == nil {
-				svc.log.Warn("cannot publish this node's interfaces to the other nodes", "error", err)
+				svc.deps.Log.Warn("cannot publish this node's interfaces to the other nodes", "error", err)
 			}
 			wait = publishRetry
 			f.kick()
@@ -176,16 +176,16 @@ func (svc *Service) PublishInterfaces(ctx context.Context) {
 func (svc *Service) publish(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, operation.DatabaseTimeout)
 	defer cancel()
-	interfaces, err := svc.fabric.Interfaces(ctx)
+	interfaces, err := svc.deps.Fabric.Interfaces(ctx)
 	if err != nil {
 		return err
 	}
-	return svc.db.PublishInterfaces(ctx, interfaces)
+	return svc.deps.DB.PublishInterfaces(ctx, interfaces)
 }
 
 // publishPortals updates the portals that other nodes advertise to initiators for this node.
 func (svc *Service) publishPortals() {
-	m := svc.membership.Current()
+	m := svc.deps.Membership.Current()
 	if m == nil {
 		return
 	}
@@ -200,11 +200,11 @@ func (svc *Service) publishPortals() {
 // to the cluster address if that was set by hand, and otherwise to this node's addresses on the
 // client networks.
 func (svc *Service) PortalAddresses() []string {
-	if len(svc.advertised) > 0 {
-		return svc.withoutClosed(slices.Clone(svc.advertised))
+	if len(svc.deps.Advertised) > 0 {
+		return svc.withoutClosed(slices.Clone(svc.deps.Advertised))
 	}
 	var out []string
-	for _, a := range svc.portals {
+	for _, a := range svc.deps.Portals {
 		host, port, err := net.SplitHostPort(a.String())
 		if ip := net.ParseIP(host); err != nil || ip == nil || !ip.IsUnspecified() {
 			out = append(out, a.String())
@@ -220,8 +220,8 @@ func (svc *Service) PortalAddresses() []string {
 }
 
 func (svc *Service) addressesForClients() []string {
-	if svc.db.Family() == members.FamilyManual {
-		if address := svc.db.Address(); address != "" {
+	if svc.deps.DB.Family() == members.FamilyManual {
+		if address := svc.deps.DB.Address(); address != "" {
 			return []string{address}
 		}
 		return nil
@@ -231,7 +231,7 @@ func (svc *Service) addressesForClients() []string {
 		return nil
 	}
 	var out []string
-	for _, a := range clientAddresses(topo.View.Networks, svc.db.Number()) {
+	for _, a := range clientAddresses(topo.View.Networks, svc.deps.DB.Number()) {
 		out = append(out, a.String())
 	}
 	return out
@@ -255,4 +255,4 @@ func clientAddresses(networks []network.Network, number uint16) []netip.Addr {
 }
 
 // Running returns netft, or nil while no heartbeats are sent.
-func (svc *Service) Running() *netft.Fabric { return svc.fabric.Running() }
+func (svc *Service) Running() *netft.Fabric { return svc.deps.Fabric.Running() }

@@ -64,8 +64,8 @@ func TestPublishedInterfacesAreBounded(t *testing.T) {
 // withoutDatabase returns the service of n1, and its interfaces as others would read them.
 func withoutDatabase(t *testing.T) (*Service, json.RawMessage) {
 	t.Helper()
-	svc := &Service{name: "n1", log: slog.New(slog.DiscardHandler)}
-	svc.fabric = NewFabric(&config.Config{Cluster: config.Cluster{Address: "127.0.0.1"}}, svc.log)
+	svc := &Service{deps: Deps{Node: "n1", Log: slog.New(slog.DiscardHandler)}}
+	svc.deps.Fabric = NewFabric(&config.Config{Cluster: config.Cluster{Address: "127.0.0.1"}}, svc.deps.Log)
 	text, err := json.Marshal(twoNets()[0].Interfaces)
 	must(t, err)
 	return svc, text
@@ -106,7 +106,7 @@ func TestStaleNetworksAreNotApplied(t *testing.T) {
 	if got := len(svc.topology.Load().nodes[0].Interfaces); got != 2 {
 		t.Fatalf("netft knows %d interfaces of the node that told of 2", got)
 	}
-	must(t, svc.fabric.Up(t.Context(), members.NetworkStart{}))
+	must(t, svc.deps.Fabric.Up(t.Context(), members.NetworkStart{}))
 	svc.applyNetworks(current, members.NetworkRecords{Read: 3})
 	if got := len(svc.topology.Load().nodes[0].Interfaces); got != 0 {
 		t.Fatalf("netft knows %d interfaces of another cluster", got)

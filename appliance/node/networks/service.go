@@ -43,15 +43,7 @@ type Deps struct {
 // Service keeps netft in step with the database, acts on its verdicts, and answers the API's
 // network calls.
 type Service struct {
-	name       string
-	log        *slog.Logger
-	db         *cluster.DB
-	fabric     *Fabric
-	front      *iscsi.Server
-	portals    []net.Addr
-	advertised []string
-	events     *events.Recorder
-	membership *lease.Manager
+	deps Deps
 
 	topology      atomic.Pointer[Topology] // nil: not read yet, or in no cluster
 	needsTopology atomic.Bool              // the node has opened a cluster's membership
@@ -63,8 +55,7 @@ type Service struct {
 // NewService returns a Service. It starts no goroutine.
 func NewService(d Deps) *Service {
 	svc := &Service{
-		name: d.Node, log: d.Log, db: d.DB, fabric: d.Fabric, front: d.Front, portals: d.Portals,
-		advertised: d.Advertised, events: d.Events, membership: d.Membership,
+		deps:     d,
 		verdicts: map[string]uint64{},
 	}
 	svc.applyAddressFilter()
@@ -73,13 +64,13 @@ func NewService(d Deps) *Service {
 
 // Networks serves GET /v1/networks. A node in no cluster lists its own networks.
 func (svc *Service) Networks(ctx context.Context) (api.Networks, error) {
-	out := api.Networks{Node: svc.name, Networks: []api.Network{}}
+	out := api.Networks{Node: svc.deps.Node, Networks: []api.Network{}}
 	view, number, err := svc.View(ctx)
 	if err != nil {
 		return out, operation.APIError(err)
 	}
 	var paths []netft.PathStats
-	if running := svc.fabric.Running(); running != nil {
+	if running := svc.deps.Fabric.Running(); running != nil {
 		out.Method, out.Fallback = StampMethod(running)
 		paths = running.Paths()
 		out.FallbackRoutes = fallbackRoutes(running)
@@ -105,9 +96,9 @@ func describeNetworks(view network.View, self uint16, paths []netft.PathStats) [
 // View returns the networks and this node's number. If the database does not answer, it returns the
 // last known networks.
 func (svc *Service) View(ctx context.Context) (network.View, uint16, error) {
-	if svc.db.InCluster() == "" {
-		own, err := svc.fabric.listInterfaces(ctx)
-		return network.Group([]network.Node{{Number: 1, Name: svc.name, Interfaces: own}}, nil), 1, err
+	if svc.deps.DB.InCluster() == "" {
+		own, err := svc.deps.Fabric.listInterfaces(ctx)
+		return network.Group([]network.Node{{Number: 1, Name: svc.deps.Node, Interfaces: own}}, nil), 1, err
 	}
 	topo, err := svc.readTopology(ctx)
 	if err != nil {
@@ -115,17 +106,17 @@ func (svc *Service) View(ctx context.Context) (network.View, uint16, error) {
 			return network.View{}, 0, err
 		}
 	}
-	return topo.View, svc.db.Number(), nil
+	return topo.View, svc.deps.DB.Number(), nil
 }
 
 func (svc *Service) readTopology(ctx context.Context) (*Topology, error) {
 	ctx, cancel := context.WithTimeout(ctx, operation.DatabaseTimeout)
 	defer cancel()
-	members, err := svc.db.Members(ctx)
+	members, err := svc.deps.DB.Members(ctx)
 	if err != nil {
 		return nil, err
 	}
-	networks, err := svc.db.Networks(ctx)
+	networks, err := svc.deps.DB.Networks(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -169,7 +160,7 @@ const setNetworkAttempts = 5
 
 // SetNetwork serves PATCH /v1/networks/{network}.
 func (svc *Service) SetNetwork(ctx context.Context, name string, r api.SetNetwork) (api.Network, error) {
-	if svc.db.InCluster() == "" {
+	if svc.deps.DB.InCluster() == "" {
 		return api.Network{}, operation.APIError(fmt.Errorf("network set: %w", members.ErrAlone))
 	}
 	for range setNetworkAttempts {
@@ -207,12 +198,12 @@ func (svc *Service) trySetNetwork(ctx context.Context, name string, r api.SetNet
 	if after.ChosenForMigration(name) {
 		text += ", chosen for live migration"
 	}
-	svc.events.Record(ctx, records.Event{Kind: "network.set", Text: text})
+	svc.deps.Events.Record(ctx, records.Event{Kind: "network.set", Text: text})
 	var paths []netft.PathStats
-	if running := svc.fabric.Running(); running != nil {
+	if running := svc.deps.Fabric.Running(); running != nil {
 		paths = running.Paths()
 	}
-	all := describeNetworks(after, svc.db.Number(), paths)
+	all := describeNetworks(after, svc.deps.DB.Number(), paths)
 	return all[slices.IndexFunc(all, func(o api.Network) bool { return o.Name == name })], nil
 }
 
@@ -266,12 +257,12 @@ func changeSetting(view network.View, name string, r api.SetNetwork) ([]network.
 
 // Heartbeats serves GET /v1/heartbeats.
 func (svc *Service) Heartbeats(context.Context) (api.Heartbeats, error) {
-	p := svc.fabric.profile()
+	p := svc.deps.Fabric.profile()
 	out := api.Heartbeats{
-		Node: svc.name, Time: time.Now().UTC(), Interval: p.Interval, Threshold: p.Threshold(),
+		Node: svc.deps.Node, Time: time.Now().UTC(), Interval: p.Interval, Threshold: p.Threshold(),
 		Paths: []api.HeartbeatPath{},
 	}
-	running := svc.fabric.Running()
+	running := svc.deps.Fabric.Running()
 	if running == nil {
 		return out, nil
 	}
@@ -306,7 +297,7 @@ func heartbeatPaths(paths []netft.PathStats) []api.HeartbeatPath {
 
 // HeartbeatStats returns the heartbeats' metrics, or nil while netft does not run.
 func (svc *Service) HeartbeatStats() *metrics.HeartbeatStats {
-	running := svc.fabric.Running()
+	running := svc.deps.Fabric.Running()
 	if running == nil {
 		return nil
 	}
@@ -325,14 +316,14 @@ func (svc *Service) HeartbeatStats() *metrics.HeartbeatStats {
 
 // NetworkStats returns the networks for the metrics, or nil while netft does not run.
 func (svc *Service) NetworkStats() []metrics.NetworkStats {
-	topo, running := svc.topology.Load(), svc.fabric.Running()
+	topo, running := svc.topology.Load(), svc.deps.Fabric.Running()
 	if topo == nil || running == nil {
 		return nil
 	}
 	paths := running.Paths()
 	var out []metrics.NetworkStats
 	for i := range topo.View.Networks {
-		w := describeNetwork(&topo.View.Networks[i], svc.db.Number(), paths)
+		w := describeNetwork(&topo.View.Networks[i], svc.deps.DB.Number(), paths)
 		out = append(out, metrics.NetworkStats{Name: w.Name, Role: w.Role, Metric: w.Metric, State: w.State, Members: w.Members})
 	}
 	return out

@@ -39,7 +39,7 @@ func (svc *Service) ActOnVerdicts(ctx context.Context) {
 	h := verdictHandler{svc: svc, heard: map[string]bool{}, lostPaths: map[string]bool{}}
 	for {
 		select {
-		case v := <-svc.fabric.verdicts:
+		case v := <-svc.deps.Fabric.verdicts:
 			h.handle(ctx, &v)
 		case <-ctx.Done():
 			return
@@ -52,9 +52,9 @@ func (h *verdictHandler) handle(ctx context.Context, v *netft.Verdict) {
 	svc.countVerdict(v.Kind)
 	e := records.Event{Kind: "network." + strings.ReplaceAll(v.Kind.String(), " ", "-"), Text: text}
 	if h.shouldRecord(v) {
-		svc.events.RecordAsync(ctx, e)
+		svc.deps.Events.RecordAsync(ctx, e)
 	} else {
-		svc.log.Info(text, "event", e.Kind)
+		svc.deps.Log.Info(text, "event", e.Kind)
 	}
 	switch v.Kind {
 	case detector.NodeAlive, detector.NodeRestarted:
@@ -106,7 +106,7 @@ func (svc *Service) countVerdict(k detector.Kind) {
 // suspectSilent evicts a node whose kernel is silent on all networks. That only starts the
 // takeover, which fences the node as usual.
 func (svc *Service) suspectSilent(node, reason string) {
-	m := svc.membership.Current()
+	m := svc.deps.Membership.Current()
 	if m == nil || !m.Shared {
 		return
 	}
@@ -131,7 +131,7 @@ func (svc *Service) suspectSilent(node, reason string) {
 			return err
 		})
 		if err != nil {
-			svc.log.Warn("cannot evict an unresponsive node", "node", node, "error", err)
+			svc.deps.Log.Warn("cannot evict an unresponsive node", "node", node, "error", err)
 		}
 	})
 }
@@ -172,7 +172,7 @@ func attemptWhileSilent(ctx context.Context, silent func() bool, suspect func(co
 
 // isSilent reports whether the verdict still justifies an eviction.
 func (svc *Service) isSilent(v *silenceVerdict) bool {
-	running := svc.fabric.Running()
+	running := svc.deps.Fabric.Running()
 	return running != nil && v.holds(running.Paths(), running.FallbackRoutes())
 }
 

@@ -26,12 +26,9 @@ type Deps struct {
 
 // Client lists the other nodes, and holds the connections and handlers of this node's calls.
 type Client struct {
-	name       string
-	log        *slog.Logger
-	db         *cluster.DB
-	membership *lease.Manager
-	listings   listingPool
-	handlers   sync.Map // by endpoint, for the calls of this node
+	deps     Deps
+	listings listingPool
+	handlers sync.Map // by endpoint, for the calls of this node
 
 	// The package's tests replace these, to run nodes without a cluster.
 	present   func() []records.Member
@@ -41,10 +38,10 @@ type Client struct {
 
 // NewClient returns a Client. It starts no goroutine.
 func NewClient(d Deps) *Client {
-	c := &Client{name: d.Node, log: d.Log, db: d.DB, membership: d.Membership}
-	c.clientTLS = func(node string) (*tls.Config, error) { return c.db.ClientTLS(node) }
+	c := &Client{deps: d}
+	c.clientTLS = func(node string) (*tls.Config, error) { return c.deps.DB.ClientTLS(node) }
 	c.present = func() []records.Member {
-		return slices.DeleteFunc(c.All(), func(m records.Member) bool { return !c.membership.HasSession(m.Name) })
+		return slices.DeleteFunc(c.All(), func(m records.Member) bool { return !c.deps.Membership.HasSession(m.Name) })
 	}
 	c.address = func(m records.Member) string { return net.JoinHostPort(m.Address, strconv.Itoa(members.NodePort)) }
 	return c
@@ -54,11 +51,11 @@ func NewClient(d Deps) *Client {
 const Timeout = time.Second
 
 // Self returns this node as the target of a call. Only its name is set.
-func (c *Client) Self() records.Member { return records.Member{Name: c.name} }
+func (c *Client) Self() records.Member { return records.Member{Name: c.deps.Node} }
 
 // All returns the other nodes, except witnesses.
 func (c *Client) All() []records.Member {
-	if m := c.membership.Current(); m != nil && m.Shared {
+	if m := c.deps.Membership.Current(); m != nil && m.Shared {
 		return m.Others()
 	}
 	return nil
@@ -69,7 +66,7 @@ func (c *Client) Present() []records.Member { return c.present() }
 
 // Absent returns the other nodes that have no session.
 func (c *Client) Absent() []records.Member {
-	return slices.DeleteFunc(c.All(), func(m records.Member) bool { return c.membership.HasSession(m.Name) })
+	return slices.DeleteFunc(c.All(), func(m records.Member) bool { return c.deps.Membership.HasSession(m.Name) })
 }
 
 // Find returns the other node of that name, or a NotFound error unless it has a session.

@@ -37,7 +37,7 @@ func (c *Client) transport(node, method string) (*http.Transport, error) {
 		tlsConfig, err := c.clientTLS(node)
 		return &http.Transport{TLSClientConfig: tlsConfig, DisableKeepAlives: true}, err
 	}
-	p, current := &c.listings, c.membership.Current()
+	p, current := &c.listings, c.deps.Membership.Current()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.byNode == nil || p.membership != current {

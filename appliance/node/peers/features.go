@@ -27,7 +27,7 @@ func (c *Client) Require(ctx context.Context, feature string) error {
 
 // RequireOf is Require for a command that concerns one node.
 func (c *Client) RequireOf(_ context.Context, member records.Member, feature string) error {
-	return api.RequireFeature(member.Name, featuresOf(c.membership.Current(), &member), feature)
+	return api.RequireFeature(member.Name, featuresOf(c.deps.Membership.Current(), &member), feature)
 }
 
 // featuresOf prefers the session to the record, which is out of date after a node went back a release.
@@ -46,8 +46,8 @@ func (c *Client) RecordFeatures(ctx context.Context, m *lease.Membership) {
 			if slices.Equal(features, member.Features) {
 				continue
 			}
-			if err := c.db.SetFeatures(ctx, member.Name, features); err != nil {
-				c.log.Debug("a node's features are not recorded yet", "node", member.Name, "error", err)
+			if err := c.deps.DB.SetFeatures(ctx, member.Name, features); err != nil {
+				c.deps.Log.Debug("a node's features are not recorded yet", "node", member.Name, "error", err)
 			}
 		}
 	}

@@ -24,7 +24,7 @@ type boundRoutes struct {
 
 // NewHandler returns a Handler without routes.
 func NewHandler(node string, log *slog.Logger) *Handler {
-	return &Handler{starting: &Client{name: node, log: log}}
+	return &Handler{starting: &Client{deps: Deps{Node: node, Log: log}}}
 }
 
 // Serve sets the routes, which are served as soon as m has a membership.
@@ -36,7 +36,7 @@ func (h *Handler) Serve(mux http.Handler, m *lease.Manager) {
 func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	routes := h.routes.Load()
 	if routes == nil || routes.membership.Current() == nil {
-		h.starting.refuse(w, Decline(api.Errorf(api.Unavailable, "node %s is still starting", h.starting.name)))
+		h.starting.refuse(w, Decline(api.Errorf(api.Unavailable, "node %s is still starting", h.starting.deps.Node)))
 		return
 	}
 	if err := routes.membership.RefuseOldNode(members.Caller(r)); err != nil {

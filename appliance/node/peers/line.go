@@ -22,7 +22,7 @@ func (c *Client) NewLine() *Line { return &Line{client: c, byNode: map[string]*h
 
 // OnLine is OnMember over a Line.
 func (r Route[In, Out]) OnLine(ctx context.Context, l *Line, member records.Member, in In) (Out, error) {
-	if member.Name == l.client.name {
+	if member.Name == l.client.deps.Node {
 		return r.OnMember(ctx, l.client, member, in)
 	}
 	out, err := r.remote(ctx, l.client, l.transport, member, in)

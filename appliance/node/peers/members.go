@@ -7,9 +7,9 @@ import (
 
 // Members returns the other members as last known, including witnesses and nodes that are down. It needs no quorum.
 func (c *Client) Members() (others []records.Member) {
-	if m := c.membership.Current(); m != nil && m.Shared {
+	if m := c.deps.Membership.Current(); m != nil && m.Shared {
 		for _, member := range m.Members() {
-			if member.Name != c.name {
+			if member.Name != c.deps.Node {
 				others = append(others, member)
 			}
 		}

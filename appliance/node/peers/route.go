@@ -67,7 +67,7 @@ func (r Route[In, Out]) Serve(c *Client, mux *http.ServeMux, handler func(contex
 // On makes the call on this node, or on another node that Client.Find knows.
 func (r Route[In, Out]) On(ctx context.Context, c *Client, node string, in In) (out Out, err error) {
 	member := c.Self()
-	if node != c.name {
+	if node != c.deps.Node {
 		if member, err = c.Find(node); err != nil {
 			return out, err
 		}
@@ -77,7 +77,7 @@ func (r Route[In, Out]) On(ctx context.Context, c *Client, node string, in In) (
 
 // OnMember is On for any member, including a witness and a node without a session.
 func (r Route[In, Out]) OnMember(ctx context.Context, c *Client, member records.Member, in In) (out Out, err error) {
-	if member.Name == c.name {
+	if member.Name == c.deps.Node {
 		out, err = r.local(ctx, c, in)
 	} else {
 		out, err = r.remote(ctx, c, c.transport, member, in)
@@ -116,7 +116,7 @@ func (r Route[In, Out]) local(ctx context.Context, c *Client, in In) (out Out, e
 	if err != nil {
 		return out, err
 	}
-	return handler(withCaller(ctx, c.name), in)
+	return handler(withCaller(ctx, c.deps.Node), in)
 }
 
 func (r Route[In, Out]) remote(
@@ -141,7 +141,7 @@ func handlerOf[Func any](c *Client, e endpoint) (Func, error) {
 	stored, _ := c.handlers.Load(e)
 	handler, ok := stored.(Func)
 	if !ok {
-		return handler, api.Errorf(api.Failed, "node %s has no handler for %s", c.name, e)
+		return handler, api.Errorf(api.Failed, "node %s has no handler for %s", c.deps.Node, e)
 	}
 	return handler, nil
 }

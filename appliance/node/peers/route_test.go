@@ -20,7 +20,8 @@ var nameCall = Route[string, string]{Path: "/name"}
 // serveName answers with the node's name and the request.
 func serveName(nodes ...*testNode) {
 	for _, n := range nodes {
-		nameCall.Serve(n.Client, n.mux, func(_ context.Context, in string) (string, error) { return n.name + in, nil })
+		nameCall.Serve(n.Client, n.mux,
+			func(_ context.Context, in string) (string, error) { return n.deps.Node + in, nil })
 	}
 }
 
@@ -31,11 +32,11 @@ func TestOnReachesAnyNode(t *testing.T) {
 	line := a.NewLine()
 	defer line.Close()
 	for _, n := range []*testNode{a, b} {
-		if got, err := nameCall.On(t.Context(), a.Client, n.name, "!"); got != n.name+"!" || err != nil {
-			t.Errorf("node %s answers %q, %v", n.name, got, err)
+		if got, err := nameCall.On(t.Context(), a.Client, n.deps.Node, "!"); got != n.deps.Node+"!" || err != nil {
+			t.Errorf("node %s answers %q, %v", n.deps.Node, got, err)
 		}
-		if got, err := nameCall.OnLine(t.Context(), line, n.member(), "!"); got != n.name+"!" || err != nil {
-			t.Errorf("node %s answers %q, %v over a line", n.name, got, err)
+		if got, err := nameCall.OnLine(t.Context(), line, n.member(), "!"); got != n.deps.Node+"!" || err != nil {
+			t.Errorf("node %s answers %q, %v over a line", n.deps.Node, got, err)
 		}
 	}
 	if _, err := nameCall.On(t.Context(), a.Client, "d", ""); api.CodeOf(err) != api.NotFound {

@@ -46,7 +46,7 @@ func newNodes(t *testing.T) (a, b, c *testNode) {
 }
 
 func (n *testNode) member() records.Member {
-	return records.Member{Name: n.name, Address: n.server.Listener.Addr().String()}
+	return records.Member{Name: n.deps.Node, Address: n.server.Listener.Addr().String()}
 }
 
 // testVolume has a coordinator that a test can move.

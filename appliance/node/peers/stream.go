@@ -68,7 +68,7 @@ func (s Stream[In, Step]) OnCoordinator(
 			if err != nil {
 				return last, err
 			}
-			return handler(withCaller(ctx, c.name), in, report)
+			return handler(withCaller(ctx, c.deps.Node), in, report)
 		},
 		remote: func(ctx context.Context, peer records.Member) (last Step, err error) {
 			body, err := c.send(ctx, c.transport, peer, e, in)

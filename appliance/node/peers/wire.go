@@ -161,7 +161,7 @@ func serve[In any](
 		}
 		if _, none := body.(*None); !none {
 			if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, api.MaxBody)).Decode(body); err != nil {
-				c.refuse(w, api.Errorf(api.Invalid, "node %s cannot read the request: %v", c.name, err))
+				c.refuse(w, api.Errorf(api.Invalid, "node %s cannot read the request: %v", c.deps.Node, err))
 				return
 			}
 		}
@@ -185,7 +185,7 @@ func (c *Client) reply(w http.ResponseWriter, status int, value any) {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)
 	if err := json.NewEncoder(w).Encode(value); err != nil {
-		c.log.Debug("answer to another node", "error", err)
+		c.deps.Log.Debug("answer to another node", "error", err)
 	}
 }
 

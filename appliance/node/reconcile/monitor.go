@@ -34,15 +34,7 @@ type MonitorDeps struct {
 
 // Monitor polls what changes without a command: free space, paths, sizes and states.
 type Monitor struct {
-	name     string
-	log      *slog.Logger
-	events   *events.Recorder
-	volumes  *volumes.Table
-	holds    *volumes.Holds
-	exports  *export.Table
-	failover *failover.Manager
-	limits   *throttle.Limiter
-	kick     func()
+	deps MonitorDeps
 
 	logged stateLogger
 	burst  stateBurst
@@ -50,10 +42,7 @@ type Monitor struct {
 
 // NewMonitor returns a Monitor. It starts no goroutine.
 func NewMonitor(d MonitorDeps) *Monitor {
-	return &Monitor{
-		name: d.Node, log: d.Log, events: d.Events, volumes: d.Volumes, holds: d.Holds,
-		exports: d.Exports, failover: d.Failover, limits: d.Limits, kick: d.Kick,
-	}
+	return &Monitor{deps: d}
 }
 
 // Run polls once per pollInterval, and queries the coordinators for free space once in
@@ -75,11 +64,11 @@ func (mon *Monitor) Run(ctx context.Context) {
 // space.
 func (mon *Monitor) Poll(ctx context.Context, space bool) {
 	mon.pollVolumes(ctx, space)
-	if gone := mon.exports.CheckUnits(); gone {
-		mon.kick()
+	if gone := mon.deps.Exports.CheckUnits(); gone {
+		mon.deps.Kick()
 	}
-	mon.exports.UpdateAccessStates()
-	mon.limits.Refresh() // for the units that have come without the Reconciler
+	mon.deps.Exports.UpdateAccessStates()
+	mon.deps.Limits.Refresh() // for the units that have come without the Reconciler
 	mon.logStates(ctx)
 }
 
@@ -89,7 +78,7 @@ func (mon *Monitor) pollVolumes(ctx context.Context, space bool) {
 	if space {
 		mon.querySpace(ctx)
 	}
-	for _, v := range mon.volumes.All() {
+	for _, v := range mon.deps.Volumes.All() {
 		att, release := v.TryBorrow()
 		if att == nil {
 			continue
@@ -97,14 +86,14 @@ func (mon *Monitor) pollVolumes(ctx context.Context, space bool) {
 		if space {
 			mon.checkExt4Errors(ctx, v, att)
 		}
-		mon.failover.PublishPath(v, att)
-		if pt := mon.failover.Participant(v); pt != nil {
-			pt.ApplyHolds(mon.holds.Of(v.ID)) // catches up on changes missed during an attach
+		mon.deps.Failover.PublishPath(v, att)
+		if pt := mon.deps.Failover.Participant(v); pt != nil {
+			pt.ApplyHolds(mon.deps.Holds.Of(v.ID)) // catches up on changes missed during an attach
 		}
 		if att.CheckSize() {
 			_, reason := att.State()
-			mon.log.Error("the size of a volume's device has changed", "volume", v.Name(), "device", att.Device.Path,
-				"reason", reason.ReasonText())
+			mon.deps.Log.Error("the size of a volume's device has changed",
+				"volume", v.Name(), "device", att.Device.Path, "reason", reason.ReasonText())
 		}
 		release()
 	}
@@ -114,7 +103,7 @@ func (mon *Monitor) pollVolumes(ctx context.Context, space bool) {
 // delays the poll only once.
 func (mon *Monitor) querySpace(ctx context.Context) {
 	var asked sync.WaitGroup
-	for _, v := range mon.volumes.All() {
+	for _, v := range mon.deps.Volumes.All() {
 		if att, release := v.TryBorrow(); att != nil {
 			asked.Go(func() {
 				defer release()
@@ -139,5 +128,5 @@ func (mon *Monitor) checkExt4Errors(ctx context.Context, v *volumes.Volume, att 
 	if was := att.FileSystemAlarm.Swap(&alarm); was != nil {
 		return // already reported
 	}
-	mon.events.Record(ctx, records.Event{Kind: "volume.damaged", Volume: v.Name(), Text: "volume " + v.Name() + ": " + alarm})
+	mon.deps.Events.Record(ctx, records.Event{Kind: "volume.damaged", Volume: v.Name(), Text: "volume " + v.Name() + ": " + alarm})
 }

@@ -36,17 +36,7 @@ type Deps struct {
 
 // Reconciler makes this node's volumes and targets match the database.
 type Reconciler struct {
-	name     string
-	log      *slog.Logger
-	db       *cluster.DB
-	shutdown *operation.Shutdown
-	witness  bool
-	changes  *operation.ChangeLock
-	events   *events.Recorder
-	volumes  *volumes.Table
-	exports  *export.Table
-	failover *failover.Manager
-	limits   *throttle.Limiter
+	deps Deps
 
 	wake   chan struct{}
 	kicked atomic.Bool // the next pass also searches for gone images
@@ -55,9 +45,7 @@ type Reconciler struct {
 // NewReconciler returns a Reconciler. It starts no goroutine.
 func NewReconciler(d Deps) *Reconciler {
 	return &Reconciler{
-		name: d.Node, log: d.Log, db: d.DB, shutdown: d.Shutdown, witness: d.Witness,
-		changes: d.Changes, events: d.Events, volumes: d.Volumes, exports: d.Exports,
-		failover: d.Failover, limits: d.Limits,
+		deps: d,
 		wake: make(chan struct{}, 1),
 	}
 }
@@ -88,7 +76,7 @@ func (rec *Reconciler) Run(ctx context.Context) {
 		case <-again.C:
 		}
 		if err := rec.reconcile(ctx, rec.kicked.Swap(false)); err != nil && ctx.Err() == nil {
-			rec.log.Warn("cannot apply the cluster configuration to this node; retrying", "error", err)
+			rec.deps.Log.Warn("cannot apply the cluster configuration to this node; retrying", "error", err)
 			again.Reset(volumes.RetryInterval)
 		}
 	}
@@ -98,80 +86,80 @@ func (rec *Reconciler) Run(ctx context.Context) {
 func (rec *Reconciler) Reconcile(ctx context.Context) error { return rec.reconcile(ctx, true) }
 
 func (rec *Reconciler) reconcile(ctx context.Context, reopenGone bool) error {
-	if rec.witness {
+	if rec.deps.Witness {
 		return nil
 	}
-	end, err := rec.changes.Acquire(ctx)
+	end, err := rec.deps.Changes.Acquire(ctx)
 	if err != nil {
 		return err
 	}
 	defer end()
-	rec.exports.Gate.Lift()
-	version := rec.volumes.RecordVersion()
+	rec.deps.Exports.Gate.Lift()
+	version := rec.deps.Volumes.RecordVersion()
 	volumes, targets, err := rec.readRecords(ctx)
 	if err != nil {
 		return err
 	}
-	err = rec.exports.RemoveStale(ctx, targets)
+	err = rec.deps.Exports.RemoveStale(ctx, targets)
 	if reopenGone {
-		err = errors.Join(err, rec.exports.ReopenGoneImages(ctx))
+		err = errors.Join(err, rec.deps.Exports.ReopenGoneImages(ctx))
 	}
-	err = errors.Join(err, rec.reconcileVolumes(ctx, volumes, version), rec.exports.Apply(ctx, targets))
-	rec.exports.UpdateAccessStates()
-	rec.limits.Refresh()
+	err = errors.Join(err, rec.reconcileVolumes(ctx, volumes, version), rec.deps.Exports.Apply(ctx, targets))
+	rec.deps.Exports.UpdateAccessStates()
+	rec.deps.Limits.Refresh()
 	return err
 }
 
 // readRecords reads all volumes and targets from the database.
 func (rec *Reconciler) readRecords(ctx context.Context) (volumes []records.Volume, targets []*records.Target, err error) {
-	if volumes, err = rec.db.Volumes(ctx); err == nil {
-		targets, err = rec.db.SharedTargets(ctx)
+	if volumes, err = rec.deps.DB.Volumes(ctx); err == nil {
+		targets, err = rec.deps.DB.SharedTargets(ctx)
 	}
 	return volumes, targets, err
 }
 
 func (rec *Reconciler) reconcileVolumes(ctx context.Context, stored []records.Volume, version uint64) error {
 	var errs []error
-	for _, v := range rec.volumes.All() {
+	for _, v := range rec.deps.Volumes.All() {
 		if !slices.ContainsFunc(stored, func(r records.Volume) bool { return r.ID == v.ID }) {
 			errs = append(errs, rec.detach(ctx, v, volumes.ReasonEjected))
-			if rec.failover.Participant(v) == nil { // or its return would attach it twice
-				errs = append(errs, rec.volumes.Remove(v.ID))
+			if rec.deps.Failover.Participant(v) == nil { // or its return would attach it twice
+				errs = append(errs, rec.deps.Volumes.Remove(v.ID))
 			}
 		}
 	}
 	for _, r := range stored {
-		if v := rec.volumes.ByID(r.ID); v == nil {
+		if v := rec.deps.Volumes.ByID(r.ID); v == nil {
 			rec.addVolume(ctx, r)
 		} else {
 			errs = append(errs, rec.updateVolume(ctx, v, r, version))
 		}
 	}
-	histories, err := rec.db.VolumeHistories(ctx)
+	histories, err := rec.deps.DB.VolumeHistories(ctx)
 	if err == nil {
-		rec.volumes.SetHistories(histories)
+		rec.deps.Volumes.SetHistories(histories)
 	}
 	return errors.Join(append(errs, err)...)
 }
 
 // detach takes a volume and its LUNs off line.
 func (rec *Reconciler) detach(ctx context.Context, v *volumes.Volume, reason string) error {
-	if rec.failover.Participant(v) == nil {
+	if rec.deps.Failover.Participant(v) == nil {
 		return nil
 	}
-	return errors.Join(rec.exports.DetachVolume(ctx, v, reason), rec.failover.TakeOffline(ctx, v, reason))
+	return errors.Join(rec.deps.Exports.DetachVolume(ctx, v, reason), rec.deps.Failover.TakeOffline(ctx, v, reason))
 }
 
 // addVolume brings a volume on line that another node has added. Without a path to its LUN it stays
 // off line until RetryVolumes succeeds.
 func (rec *Reconciler) addVolume(ctx context.Context, r records.Volume) {
-	v := rec.volumes.Add(r)
-	err := rec.failover.BringOnline(ctx, v)
+	v := rec.deps.Volumes.Add(r)
+	err := rec.deps.Failover.BringOnline(ctx, v)
 	if err == nil {
-		err = rec.failover.AwaitCoordinator(ctx, v)
+		err = rec.deps.Failover.AwaitCoordinator(ctx, v)
 	}
 	if err != nil {
-		rec.log.Warn("a volume is not available on this node", "volume", r.Name, "wwid", r.WWID, "error", err)
+		rec.deps.Log.Warn("a volume is not available on this node", "volume", r.Name, "wwid", r.WWID, "error", err)
 	}
 }
 
@@ -200,16 +188,16 @@ func (rec *Reconciler) updateVolume(ctx context.Context, v *volumes.Volume, r re
 	}
 	mayOpenNow := outdated || !was.Created.Equal(r.Created) || was.AllowUnfenced != r.AllowUnfenced
 	// A failure becomes the volume's reason, and RetryVolumes tries again.
-	if mayOpenNow && rec.failover.Participant(v) == nil && rec.failover.BringOnline(ctx, v) == nil {
-		if rec.failover.AwaitCoordinator(ctx, v) == nil {
-			rec.exports.RetryLUNs(ctx)
+	if mayOpenNow && rec.deps.Failover.Participant(v) == nil && rec.deps.Failover.BringOnline(ctx, v) == nil {
+		if rec.deps.Failover.AwaitCoordinator(ctx, v) == nil {
+			rec.deps.Exports.RetryLUNs(ctx)
 		}
 	}
 	if att, release = v.Borrow(); att == nil {
 		return nil
 	}
 	defer release()
-	return errors.Join(att.Fencer.Follow(ctx, &r), att.Redirect(ctx, r.RedirectedOn(rec.name)))
+	return errors.Join(att.Fencer.Follow(ctx, &r), att.Redirect(ctx, r.RedirectedOn(rec.deps.Node)))
 }
 
 // storeRecord replaces this node's copy of a record, but never by an older record. Settings of images are stored
@@ -220,8 +208,8 @@ func (rec *Reconciler) storeRecord(ctx context.Context, v *volumes.Volume, r rec
 		if v.SetRecordReadAt(r, version) {
 			return nil
 		}
-		version = rec.volumes.RecordVersion()
-		if r, err = rec.db.Volume(ctx, v.ID); err != nil {
+		version = rec.deps.Volumes.RecordVersion()
+		if r, err = rec.deps.DB.Volume(ctx, v.ID); err != nil {
 			return err
 		}
 	}

@@ -19,33 +19,33 @@ import (
 // Restore brings the recorded volumes and targets on line at the daemon's start. An unavailable
 // volume or LUN is no error: it is logged and left to RetryVolumes.
 func (rec *Reconciler) Restore(ctx context.Context) error {
-	end, err := rec.changes.Acquire(ctx)
+	end, err := rec.deps.Changes.Acquire(ctx)
 	if err != nil {
 		return err
 	}
 	defer end()
-	if rec.witness {
+	if rec.deps.Witness {
 		return nil
 	}
-	if err := rec.db.SweepReservations(ctx); err != nil {
+	if err := rec.deps.DB.SweepReservations(ctx); err != nil {
 		return err
 	}
-	volumes, err := rec.db.Volumes(ctx)
+	volumes, err := rec.deps.DB.Volumes(ctx)
 	if err != nil {
 		return err
 	}
 	for _, r := range volumes {
-		rec.volumes.Add(r)
+		rec.deps.Volumes.Add(r)
 	}
 	rec.bringAllOnline(ctx, rec.logUnavailable)
-	rec.failover.AwaitCoordinators(ctx)
-	targets, err := rec.db.SharedTargets(ctx)
+	rec.deps.Failover.AwaitCoordinators(ctx)
+	targets, err := rec.deps.DB.SharedTargets(ctx)
 	if err != nil {
 		return err
 	}
-	defer rec.exports.AnnounceLUNs(targets)()
+	defer rec.deps.Exports.AnnounceLUNs(targets)()
 	for _, r := range targets {
-		if err := rec.exports.Export(ctx, *r); err != nil {
+		if err := rec.deps.Exports.Export(ctx, *r); err != nil {
 			return fmt.Errorf("restore target %s: %w", r.Name, err)
 		}
 	}
@@ -60,14 +60,14 @@ const maxParallelAttach = 32
 func (rec *Reconciler) bringAllOnline(ctx context.Context, done func(*volumes.Volume, error)) {
 	var all sync.WaitGroup
 	slots := make(chan struct{}, maxParallelAttach)
-	for _, v := range rec.volumes.All() {
-		if rec.failover.Participant(v) != nil {
+	for _, v := range rec.deps.Volumes.All() {
+		if rec.deps.Failover.Participant(v) != nil {
 			continue
 		}
 		slots <- struct{}{}
 		all.Go(func() {
 			defer func() { <-slots }()
-			done(v, rec.failover.BringOnline(ctx, v))
+			done(v, rec.deps.Failover.BringOnline(ctx, v))
 		})
 	}
 	all.Wait()
@@ -75,7 +75,7 @@ func (rec *Reconciler) bringAllOnline(ctx context.Context, done func(*volumes.Vo
 
 func (rec *Reconciler) logUnavailable(v *volumes.Volume, err error) {
 	if err != nil {
-		rec.log.Error("a volume is not available", "volume", v.Name(), "wwid", v.Record().WWID, "error", err)
+		rec.deps.Log.Error("a volume is not available", "volume", v.Name(), "wwid", v.Record().WWID, "error", err)
 	}
 }
 
@@ -90,7 +90,7 @@ func (rec *Reconciler) RetryVolumes(ctx context.Context, changed func()) {
 			if rec.retry(ctx) {
 				changed()
 			}
-		case <-rec.failover.Followed():
+		case <-rec.deps.Failover.Followed():
 			if rec.retryFollowed(ctx) {
 				changed()
 			}
@@ -103,18 +103,18 @@ func (rec *Reconciler) RetryVolumes(ctx context.Context, changed func()) {
 // retryFollowed tries the unavailable LUNs of the volumes that have just got a coordinator, and reports whether any
 // has recovered. The LUNs of other volumes could make it wait for their coordinators.
 func (rec *Reconciler) retryFollowed(ctx context.Context) bool {
-	end, err := rec.changes.Acquire(ctx)
+	end, err := rec.deps.Changes.Acquire(ctx)
 	if err != nil {
 		return false
 	}
 	defer end()
-	followed := rec.failover.TakeFollowed()
-	return rec.exports.RetryLUNsOf(ctx, func(volumeID string) bool { return followed[volumeID] })
+	followed := rec.deps.Failover.TakeFollowed()
+	return rec.deps.Exports.RetryLUNsOf(ctx, func(volumeID string) bool { return followed[volumeID] })
 }
 
 // retry tries each unavailable volume and LUN once, and reports whether any has recovered.
 func (rec *Reconciler) retry(ctx context.Context) bool {
-	end, err := rec.changes.Acquire(ctx)
+	end, err := rec.deps.Changes.Acquire(ctx)
 	if err != nil {
 		return false
 	}
@@ -124,27 +124,27 @@ func (rec *Reconciler) retry(ctx context.Context) bool {
 		if err != nil {
 			return
 		}
-		record := rec.events.Record
+		record := rec.deps.Events.Record
 		if recovered.Add(1) > burstVolumes { // the Monitor summarizes their states
-			record = rec.events.LogOnly
+			record = rec.deps.Events.LogOnly
 		}
 		record(ctx, records.Event{Kind: "volume.online", Volume: v.Name(),
 			Text: fmt.Sprintf("volume %s is available again on %s", v.Name(), v.Record().Device)})
 	})
-	return rec.exports.RetryLUNs(ctx) || recovered.Load() > 0
+	return rec.deps.Exports.RetryLUNs(ctx) || recovered.Load() > 0
 }
 
 // StopAll takes every LUN and volume off line. The caller has ended all iSCSI sessions.
 func (rec *Reconciler) StopAll(ctx context.Context) error {
-	rec.shutdown.Drain()
-	end, err := rec.changes.Acquire(ctx)
+	rec.deps.Shutdown.Drain()
+	end, err := rec.deps.Changes.Acquire(ctx)
 	if err != nil {
 		return err
 	}
 	defer end()
-	rec.failover.PrepareStop()
-	errs := []error{rec.exports.DetachTargets(ctx)}
-	for _, v := range rec.volumes.All() {
+	rec.deps.Failover.PrepareStop()
+	errs := []error{rec.deps.Exports.DetachTargets(ctx)}
+	for _, v := range rec.deps.Volumes.All() {
 		if err := rec.stopVolume(ctx, v); err != nil {
 			errs = append(errs, fmt.Errorf("volume %s: %w", v.Name(), err))
 		}
@@ -156,7 +156,7 @@ func (rec *Reconciler) StopAll(ctx context.Context) error {
 // coordinator, as after a disk has failed. Such calls must fail now, or they would outlast the engine.
 func (rec *Reconciler) stopVolume(ctx context.Context, v *volumes.Volume) error {
 	const reason = "the node is stopping"
-	err := rec.failover.TakeOffline(ctx, v, reason)
+	err := rec.deps.Failover.TakeOffline(ctx, v, reason)
 	if !errors.Is(err, volume.ErrInUse) {
 		return err
 	}
@@ -164,7 +164,7 @@ func (rec *Reconciler) stopVolume(ctx context.Context, v *volumes.Volume) error 
 		rec.awaitClosedImages(ctx, v, att.IO)
 		release()
 	}
-	return rec.failover.TakeOffline(ctx, v, reason)
+	return rec.deps.Failover.TakeOffline(ctx, v, reason)
 }
 
 // How long a stopping node waits for background work to close its images, and how often it checks.
@@ -178,7 +178,7 @@ func (rec *Reconciler) awaitClosedImages(ctx context.Context, v *volumes.Volume,
 	ctx, cancel := context.WithTimeout(ctx, imageCloseLimit)
 	defer cancel()
 	for offline := false; io.Status().Images > 0; {
-		if !offline && !rec.failover.Coordinates(v) {
+		if !offline && !rec.deps.Failover.Coordinates(v) {
 			io.GoOffline()
 			offline = true
 		}
@@ -191,8 +191,8 @@ func (rec *Reconciler) awaitClosedImages(ctx context.Context, v *volumes.Volume,
 // TakeVolumesOffline takes all volumes off line before an init, join or leave. It fails only if a
 // volume stays on line.
 func (rec *Reconciler) TakeVolumesOffline(ctx context.Context) error {
-	for _, v := range rec.volumes.All() {
-		err := rec.failover.TakeOffline(ctx, v, "the node's cluster membership is changing")
+	for _, v := range rec.deps.Volumes.All() {
+		err := rec.deps.Failover.TakeOffline(ctx, v, "the node's cluster membership is changing")
 		if err == nil {
 			continue
 		}
@@ -200,7 +200,7 @@ func (rec *Reconciler) TakeVolumesOffline(ctx context.Context) error {
 			release()
 			return err
 		}
-		rec.log.Warn("a volume was not taken offline cleanly", "volume", v.Name(), "error", err)
+		rec.deps.Log.Warn("a volume was not taken offline cleanly", "volume", v.Name(), "error", err)
 	}
 	return nil
 }
@@ -209,12 +209,12 @@ func (rec *Reconciler) TakeVolumesOffline(ctx context.Context) error {
 // them. It leaves new records to Run, and unavailable volumes to RetryVolumes.
 func (rec *Reconciler) Resume(ctx context.Context) {
 	if err := rec.dropUnknown(ctx); err != nil {
-		rec.log.Warn("cannot check volumes and targets against the database yet", "error", err)
+		rec.deps.Log.Warn("cannot check volumes and targets against the database yet", "error", err)
 	}
 	rec.bringAllOnline(ctx, rec.logUnavailable)
-	rec.failover.AwaitCoordinators(ctx)
-	rec.exports.RetryLUNs(ctx)
-	rec.exports.UpdateAccessStates()
+	rec.deps.Failover.AwaitCoordinators(ctx)
+	rec.deps.Exports.RetryLUNs(ctx)
+	rec.deps.Exports.UpdateAccessStates()
 	rec.Kick()
 }
 
@@ -227,11 +227,11 @@ func (rec *Reconciler) dropUnknown(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	err = rec.exports.RemoveStale(ctx, targets)
-	for _, v := range rec.volumes.All() {
+	err = rec.deps.Exports.RemoveStale(ctx, targets)
+	for _, v := range rec.deps.Volumes.All() {
 		i := slices.IndexFunc(volumes, func(r records.Volume) bool { return r.ID == v.ID })
 		if i < 0 {
-			err = errors.Join(err, rec.volumes.Remove(v.ID))
+			err = errors.Join(err, rec.deps.Volumes.Remove(v.ID))
 			continue
 		}
 		v.SetRecord(volumes[i])

@@ -50,20 +50,21 @@ func (mon *Monitor) logState(ctx context.Context, v *volumes.Volume, att *volume
 		return
 	}
 	name := v.Name()
-	record := mon.events.RecordAsync
+	record := mon.deps.Events.RecordAsync
 	if !mon.burst.admit(time.Now(), name, string(now.state)) {
-		record = mon.events.LogOnly
+		record = mon.deps.Events.LogOnly
 	}
 	event := records.Event{Volume: name, Epoch: epoch, Reason: now.reason}
 	if first && att != nil || !first && before.direct != now.direct {
 		event.Kind = "volume.direct-io"
 		can := map[bool]string{true: "can", false: "cannot"}[now.direct]
-		event.Text = fmt.Sprintf("node %s %s use direct I/O for volume %s%s", mon.name, can, name, deviceSuffix(att))
+		event.Text = fmt.Sprintf("node %s %s use direct I/O for volume %s%s", mon.deps.Node, can, name,
+			deviceSuffix(att))
 		record(ctx, event)
 	}
 	event.Kind = "volume.state"
 	event.Severity = stateSeverities[now.state]
-	event.Text = fmt.Sprintf("volume %s is %s on node %s%s", name, now.state, mon.name, reasonSuffix(now.reason))
+	event.Text = fmt.Sprintf("volume %s is %s on node %s%s", name, now.state, mon.deps.Node, reasonSuffix(now.reason))
 	if !first {
 		event.Text += fmt.Sprintf("; it was %s%s", before.state, reasonSuffix(before.reason))
 	}
@@ -130,13 +131,14 @@ func (l *stateLogger) retain(all []*volumes.Volume) {
 
 // logStates records the state changes of all volumes.
 func (mon *Monitor) logStates(ctx context.Context) {
-	all := mon.volumes.All()
+	all := mon.deps.Volumes.All()
 	mon.logged.retain(all)
 	for _, v := range all {
 		v.TryInspect(func(att *volumes.Attachment, reason string) { mon.logState(ctx, v, att, reason) })
 	}
 	if summary := mon.burst.finish(time.Now()); summary != "" {
-		mon.events.RecordAsync(ctx, records.Event{Kind: "volume.state",
-			Text: fmt.Sprintf("more volumes have changed their state on node %s, and are now %s", mon.name, summary)})
+		mon.deps.Events.RecordAsync(ctx, records.Event{Kind: "volume.state",
+			Text: fmt.Sprintf("more volumes have changed their state on node %s, and are now %s", mon.deps.Node,
+				summary)})
 	}
 }

@@ -39,8 +39,8 @@ type sharingNodes struct {
 func (s sharingNodes) even() float64 { return 1 / float64(len(s.names)) }
 
 func (l *Limiter) sharers() sharingNodes {
-	s, first := sharingNodes{names: []string{l.name}}, l.name
-	for _, m := range l.peers.Present() {
+	s, first := sharingNodes{names: []string{l.deps.Node}}, l.deps.Node
+	for _, m := range l.deps.Peers.Present() {
 		if s.names = append(s.names, m.Name); m.Name < first {
 			s.keeper, first = &m, m.Name
 		}
@@ -80,9 +80,9 @@ func (l *Limiter) exchange(ctx context.Context) (busy bool) {
 	ctx, cancel := context.WithTimeout(ctx, reportLimit)
 	defer cancel()
 	for images := range slices.Chunk(all, imagesPerReport) {
-		shares, err := l.askShares(ctx, nodes, usageReport{Node: l.name, Images: images})
+		shares, err := l.askShares(ctx, nodes, usageReport{Node: l.deps.Node, Images: images})
 		if err != nil {
-			l.log.Debug("this node takes even shares of the limits of images", "error", err)
+			l.deps.Log.Debug("this node takes even shares of the limits of images", "error", err)
 			shares = slices.Repeat([]amounts{both(nodes.even())}, len(images))
 		}
 		for i := range images {
@@ -96,7 +96,7 @@ func (l *Limiter) askShares(ctx context.Context, nodes sharingNodes, r usageRepo
 	if nodes.keeper == nil {
 		return l.settle(r, nodes.names), nil
 	}
-	shares, err := sharesCall.OnMember(ctx, l.peers, *nodes.keeper, r)
+	shares, err := sharesCall.OnMember(ctx, l.deps.Peers, *nodes.keeper, r)
 	if err == nil && (len(shares) != len(r.Images) || slices.ContainsFunc(shares, amounts.lacksOne)) {
 		err = fmt.Errorf("node %s did not return a QoS share for each image", nodes.keeper.Name)
 	}
@@ -121,7 +121,7 @@ func (l *Limiter) settle(r usageReport, present []string) []amounts {
 
 // RegisterPeerRoutes serves sharesCall.
 func (l *Limiter) RegisterPeerRoutes(mux *http.ServeMux) {
-	sharesCall.Serve(l.peers, mux, func(_ context.Context, in usageReport) ([]amounts, error) {
+	sharesCall.Serve(l.deps.Peers, mux, func(_ context.Context, in usageReport) ([]amounts, error) {
 		return l.settle(in, l.sharers().names), nil
 	})
 }

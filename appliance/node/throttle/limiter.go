@@ -30,12 +30,8 @@ type Deps struct {
 
 // Limiter keeps a bucket for each limited image that this node serves.
 type Limiter struct {
-	name    string
-	log     *slog.Logger
-	peers   *peers.Client
-	volumes *volumes.Table
-	units   iter.Seq[export.ServedUnit]
-	wake    chan struct{} // a bucket has become busy
+	deps Deps
+	wake chan struct{} // a bucket has become busy
 
 	mu      sync.Mutex // guards buckets and files
 	buckets map[imageKey]*bucket
@@ -50,7 +46,7 @@ type Limiter struct {
 // NewLimiter returns a Limiter. It starts no goroutine.
 func NewLimiter(d Deps) *Limiter {
 	return &Limiter{
-		name: d.Node, log: d.Log, peers: d.Peers, volumes: d.Volumes, units: d.Units,
+		deps: d,
 		wake: make(chan struct{}, 1), buckets: map[imageKey]*bucket{}, files: map[*FileLimit]struct{}{},
 	}
 }
@@ -70,7 +66,7 @@ func (l *Limiter) Refresh() {
 		}
 		return b
 	}
-	for u := range l.units {
+	for u := range l.deps.Units {
 		if b := use(imageKey{u.VolumeID, u.Path}); b != nil {
 			u.Unit.SetThrottle(b)
 		} else {
@@ -88,7 +84,7 @@ func (l *Limiter) Refresh() {
 
 // anyLimits reports whether any image or folder has a limit.
 func (l *Limiter) anyLimits() bool {
-	for _, v := range l.volumes.All() {
+	for _, v := range l.deps.Volumes.All() {
 		if r := v.Record(); len(r.OwnIOLimits()) > 0 {
 			return true
 		}
@@ -98,7 +94,7 @@ func (l *Limiter) anyLimits() bool {
 
 // bucketOf returns an image's bucket with its present limit, or nil if it has none. The caller holds mu.
 func (l *Limiter) bucketOf(key imageKey) *bucket {
-	v := l.volumes.ByID(key.Volume)
+	v := l.deps.Volumes.ByID(key.Volume)
 	if v == nil {
 		return nil
 	}
@@ -131,7 +127,7 @@ func (l *Limiter) allBuckets() map[imageKey]*bucket {
 
 // Waits returns the counts of each limited image that this node serves, by VOLUME/PATH in valid UTF-8.
 func (l *Limiter) Waits() map[string]metrics.LimitWaits {
-	out, names := map[string]metrics.LimitWaits{}, l.volumes.Names()
+	out, names := map[string]metrics.LimitWaits{}, l.deps.Volumes.Names()
 	for key, b := range l.allBuckets() {
 		out[strings.ToValidUTF8(names[key.Volume]+"/"+key.Path, "?")] = b.waitCounts()
 	}

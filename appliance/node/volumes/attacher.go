@@ -43,32 +43,15 @@ type AttacherDeps struct {
 
 // Attacher finds a volume's device, registers this node on it, and opens the data path.
 type Attacher struct {
-	name             string
-	log              *slog.Logger
-	db               *cluster.DB
-	engine           *uring.Engine
-	shutdown         *operation.Shutdown
-	storage          config.Storage
-	fenceAgent       fence.AgentOptions
-	inFlight         time.Duration
-	volumeClock      func(lane int) volume.CommandTimer
-	openReservations func(path string) (ReservedLUN, error)
-	changes          *operation.ChangeLock
-	events           *events.Recorder
-	membership       *lease.Manager
-	volumes          *Table
-	mirrors          *mirror.Host
-	scanner          deviceScanner
-	outagePoller     clock.Poller
+	deps         AttacherDeps
+	scanner      deviceScanner
+	outagePoller clock.Poller
 }
 
 // NewAttacher returns an Attacher. It starts no goroutine.
 func NewAttacher(d AttacherDeps) *Attacher {
 	return &Attacher{
-		name: d.Node, log: d.Log, db: d.DB, engine: d.Engine, shutdown: d.Shutdown,
-		storage: d.Storage, fenceAgent: d.FenceAgent, inFlight: d.InFlight,
-		volumeClock: d.VolumeClock, openReservations: d.OpenReservations, changes: d.Changes,
-		events: d.Events, membership: d.Membership, volumes: d.Volumes, mirrors: d.Mirrors,
+		deps:         d,
 		outagePoller: clock.Poller{Period: outageInterval},
 	}
 }
@@ -114,14 +97,14 @@ func (attacher *Attacher) attachDevice(
 	if att.Fencer, err = attacher.openFencer(ctx, r, dev.Path, att.lun); err != nil {
 		return nil, err
 	}
-	if err := attacher.membership.GuardDevice(r.ID, dev); err != nil {
+	if err := attacher.deps.Membership.GuardDevice(r.ID, dev); err != nil {
 		return nil, errors.Join(err, att.Fencer.close(ctx))
 	}
-	att.unguard = func() { attacher.membership.UnguardDevice(r.ID) }
+	att.unguard = func() { attacher.deps.Membership.UnguardDevice(r.ID) }
 	att.IO, err = volume.Open(ctx, volume.Options{
-		ID: r.ID, Name: r.Name, Node: protocol.NodeID(attacher.name), Device: dev, Engine: attacher.engine,
-		Log: attacher.log, Verify: att.lun.verify, Unreadable: unreadable,
-		Fenced: func(err error) { attacher.membership.ReportFenced(r.ID, err) }, Clock: attacher.volumeClock,
+		ID: r.ID, Name: r.Name, Node: protocol.NodeID(attacher.deps.Node), Device: dev, Engine: attacher.deps.Engine,
+		Log: attacher.deps.Log, Verify: att.lun.verify, Unreadable: unreadable,
+		Fenced: func(err error) { attacher.deps.Membership.ReportFenced(r.ID, err) }, Clock: attacher.deps.VolumeClock,
 	})
 	if err != nil {
 		att.unguard()
@@ -147,7 +130,7 @@ func (attacher *Attacher) WhileIdle(ctx context.Context, v *Volume, att *Attachm
 	}
 	switch chooseIdleEnd(idleFacts{err: err, wasFenced: was != 0}) {
 	case idleReportFenced:
-		attacher.membership.ReportFenced(v.ID, err)
+		attacher.deps.Membership.ReportFenced(v.ID, err)
 	case idleResume:
 		att.IO.Resume(volume.Fenced)
 	case idleStay:

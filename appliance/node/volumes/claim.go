@@ -15,15 +15,15 @@ import (
 func (attacher *Attacher) ClaimLUN(ctx context.Context, path string, takeOver bool) (release func(), err error) {
 	warn := func(err error) {
 		if err != nil && !errors.Is(err, device.ErrNoReservations) {
-			attacher.log.Warn("a reservation command for a new disk has failed", "device", path, "error", err)
+			attacher.deps.Log.Warn("a reservation command for a new disk has failed", "device", path, "error", err)
 		}
 	}
-	lun, err := attacher.openReservations(path)
+	lun, err := attacher.deps.OpenReservations(path)
 	if err != nil {
 		warn(err)
 		return func() {}, nil
 	}
-	claim := fence.Claim{LUN: lun, Owner: attacher.db.OwnerID(), Cluster: attacher.db.InCluster()}
+	claim := fence.Claim{LUN: lun, Owner: attacher.deps.DB.OwnerID(), Cluster: attacher.deps.DB.InCluster()}
 	release = sync.OnceFunc(func() { warn(errors.Join(claim.Release(ctx), lun.Close())) })
 	limited, cancel := context.WithTimeout(ctx, PathLimit)
 	defer cancel()

@@ -37,7 +37,8 @@ type deviceFinder struct {
 
 func (attacher *Attacher) finder(r records.Volume) *deviceFinder {
 	return &deviceFinder{
-		volume: r, storage: &attacher.storage, scanner: &attacher.scanner, standalone: attacher.db.InCluster() == "",
+		volume: r, storage: &attacher.deps.Storage, scanner: &attacher.scanner,
+		standalone: attacher.deps.DB.InCluster() == "",
 	}
 }
 

@@ -76,7 +76,7 @@ func (w *deviceWatcher) watchSize(ctx context.Context) {
 		}
 		if facts.rescanDue() {
 			if err := rescan(ctx, path); err != nil { // `volume grow` reports it to the user
-				w.attacher.log.Debug("rescan", "volume", w.v.Name(), "error", err)
+				w.attacher.deps.Log.Debug("rescan", "volume", w.v.Name(), "error", err)
 			}
 			last = time.Now()
 		}

@@ -165,16 +165,16 @@ func (w *deviceWatcher) check(ctx context.Context) {
 		return
 	}
 	if err := w.replace(ctx); err != nil && ctx.Err() == nil {
-		w.attacher.log.Warn("cannot switch to a volume's new device yet", "volume", w.v.Name(), "error", err)
+		w.attacher.deps.Log.Warn("cannot switch to a volume's new device yet", "volume", w.v.Name(), "error", err)
 	}
 	w.lastSearch = time.Now()
 }
 
 func (w *deviceWatcher) recordEvent(ctx context.Context, text string) {
 	attacher, name := w.attacher, w.v.Name()
-	attacher.events.RecordAsync(ctx, records.Event{
+	attacher.deps.Events.RecordAsync(ctx, records.Event{
 		Kind: "volume.device", Volume: name,
-		Text: fmt.Sprintf("volume %s on node %s: %s", name, attacher.name, text),
+		Text: fmt.Sprintf("volume %s on node %s: %s", name, attacher.deps.Node, text),
 	})
 }
 
@@ -209,7 +209,7 @@ func (w *deviceWatcher) replace(ctx context.Context) error {
 	if dev.Path == w.att.Device.Path && !w.att.Device.Removed() || device.MapAbove(dev.Path) != "" {
 		return dev.Close()
 	}
-	end, err := attacher.changes.Acquire(ctx) // keeps the volume on line
+	end, err := attacher.deps.Changes.Acquire(ctx) // keeps the volume on line
 	if err == nil {
 		defer end()
 		err = w.attacher.WhileIdle(ctx, w.v, w.att, func() error { return w.swap(ctx, r, dev) })
@@ -236,11 +236,11 @@ func (w *deviceWatcher) swap(ctx context.Context, r records.Volume, dev *device.
 	}
 	defer w.v.attachMu.Unlock()
 	replaced := false
-	if err = attacher.membership.GuardDevice(r.ID, dev); err == nil {
+	if err = attacher.deps.Membership.GuardDevice(r.ID, dev); err == nil {
 		replaced, err = att.IO.UseDevice(dev)
 	}
 	if !replaced {
-		return errors.Join(err, attacher.membership.GuardDevice(r.ID, att.Device), fencer.close(ctx))
+		return errors.Join(err, attacher.deps.Membership.GuardDevice(r.ID, att.Device), fencer.close(ctx))
 	}
 	err = errors.Join(err, att.Fencer.close(ctx), att.Device.Close())
 	att.Device, att.Fencer = dev, fencer

@@ -46,11 +46,11 @@ type ReservedLUN interface {
 // CheckFenceable refuses a device whose nodes could not be fenced, before anything is written to
 // it.
 func (attacher *Attacher) CheckFenceable(ctx context.Context, r api.AddVolume, path string) error {
-	m := attacher.membership.Current()
+	m := attacher.deps.Membership.Current()
 	if !m.Shared || len(m.Others()) == 0 {
 		return nil
 	}
-	record := records.Volume{Name: attacher.volumes.NameOrDefault(r.Name), AllowUnfenced: r.AllowUnfenced}
+	record := records.Volume{Name: attacher.deps.Volumes.NameOrDefault(r.Name), AllowUnfenced: r.AllowUnfenced}
 	_, err := attacher.tryFencer(ctx, record, path)
 	if errors.Is(err, fence.ErrUnfenced) {
 		return api.Errorf(api.Refused, "%v", err).WithHint("--allow-unfenced accepts fencing by lease only")
@@ -59,7 +59,7 @@ func (attacher *Attacher) CheckFenceable(ctx context.Context, r api.AddVolume, p
 }
 
 // FenceAgents returns the configuration of this node's fence agents.
-func (attacher *Attacher) FenceAgents() fence.AgentOptions { return attacher.fenceAgent }
+func (attacher *Attacher) FenceAgents() fence.AgentOptions { return attacher.deps.FenceAgent }
 
 // tryFencer chooses a method, and registers nothing.
 func (attacher *Attacher) tryFencer(ctx context.Context, r records.Volume, path string) (fence.Method, error) {
@@ -67,7 +67,7 @@ func (attacher *Attacher) tryFencer(ctx context.Context, r records.Volume, path 
 	if err != nil {
 		return "", err
 	}
-	f.options.Self.Incarnation = uint32(attacher.membership.Incarnation())
+	f.options.Self.Incarnation = uint32(attacher.deps.Membership.Incarnation())
 	chosen, err := fence.Open(ctx, f.options)
 	if err != nil {
 		return "", errors.Join(err, f.close(ctx))
@@ -78,7 +78,7 @@ func (attacher *Attacher) tryFencer(ctx context.Context, r records.Volume, path 
 // openFencer registers this node on a volume before its first I/O there. It returns nil on a
 // standalone node. It accepts a device without fencing while the cluster has no other node.
 func (attacher *Attacher) openFencer(ctx context.Context, r records.Volume, path string, check *lunCheck) (*Fencer, error) {
-	m := attacher.membership.Current()
+	m := attacher.deps.Membership.Current()
 	if !m.Shared {
 		return nil, nil
 	}
@@ -88,7 +88,8 @@ func (attacher *Attacher) openFencer(ctx context.Context, r records.Volume, path
 	}
 	f.check = check
 	if _, err = f.Register(ctx); errors.Is(err, fence.ErrNotKept) {
-		attacher.log.Error("treating the LUN as not supporting persistent reservations", "volume", r.Name, "error", err)
+		attacher.deps.Log.Error("treating the LUN as not supporting persistent reservations",
+			"volume", r.Name, "error", err)
 		f.options.LUN = nil
 		if _, err = f.Register(ctx); err != nil {
 			err = fmt.Errorf("%w: %w", fence.ErrNotKept, err)
@@ -98,7 +99,8 @@ func (attacher *Attacher) openFencer(ctx context.Context, r records.Volume, path
 	case err == nil:
 		return f, nil
 	case errors.Is(err, fence.ErrUnfenced) && len(m.Others()) == 0:
-		attacher.log.Warn("the volume cannot be fenced, so only this node can use it", "volume", r.Name, "reason", err)
+		attacher.deps.Log.Warn("the volume cannot be fenced, so only this node can use it",
+			"volume", r.Name, "reason", err)
 		f.alone.Store(true)
 		return f, nil
 	case errors.Is(err, fence.ErrUnfenced):
@@ -108,13 +110,15 @@ func (attacher *Attacher) openFencer(ctx context.Context, r records.Volume, path
 }
 
 func (attacher *Attacher) newFencer(r records.Volume, path string) (*Fencer, error) {
-	m := attacher.membership.Current()
+	m := attacher.deps.Membership.Current()
 	f := &Fencer{attacher: attacher, switched: make(chan struct{}), options: fence.Options{
-		Volume: r.Name, Device: path, Cluster: attacher.db.InCluster(), Self: fence.Node{Name: attacher.name, Number: attacher.db.Number()},
-		Admission: attacher.membership, Log: attacher.log, AllowUnfenced: r.AllowUnfenced, Agent: attacher.fenceAgent,
-		HasLeft: attacher.membership.HasLeft, Owner: attacher.db.OwnerID(),
+		Volume: r.Name, Device: path, Cluster: attacher.deps.DB.InCluster(), Self: fence.Node{Name: attacher.deps.Node, Number: attacher.deps.DB.Number()},
+		Admission: attacher.deps.Membership, Log: attacher.deps.Log, AllowUnfenced: r.AllowUnfenced,
+		Agent:   attacher.deps.FenceAgent,
+		HasLeft: attacher.deps.Membership.HasLeft, Owner: attacher.deps.DB.OwnerID(),
 		Lease: fence.LeaseOptions{
-			TTL: m.TTL, InFlight: attacher.inFlight, Margin: leaseMargin(m.TTL), Ask: attacher.membership.FenceByGuard,
+			TTL: m.TTL, InFlight: attacher.deps.InFlight, Margin: leaseMargin(m.TTL),
+			Ask:  attacher.deps.Membership.FenceByGuard,
 			Late: func() device.LateWrites { return device.LateWritesOf(path) },
 		},
 	}}
@@ -122,7 +126,7 @@ func (attacher *Attacher) newFencer(r records.Volume, path string) (*Fencer, err
 		f.options.Method = fence.Mirror
 		return f, nil
 	}
-	lun, err := attacher.openReservations(path)
+	lun, err := attacher.deps.OpenReservations(path)
 	if err != nil { // no fallback to a weaker method: reservations may work once a path is back
 		return nil, err
 	}
@@ -136,7 +140,7 @@ func (attacher *Attacher) newFencer(r records.Volume, path string) (*Fencer, err
 func (f *Fencer) Register(ctx context.Context) (*fence.Fencer, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	incarnation := uint32(f.attacher.membership.Incarnation())
+	incarnation := uint32(f.attacher.deps.Membership.Incarnation())
 	if f.fencer != nil && f.options.Self.Incarnation == incarnation {
 		f.check.noKey.Store(false)
 		return f.fencer, nil
@@ -183,7 +187,7 @@ func (f *Fencer) Renew(ctx context.Context) error {
 	if err == nil || ctx.Err() != nil || errors.Is(err, fence.ErrFenced) || errors.Is(err, fence.ErrNotAdmitted) {
 		return err
 	}
-	f.attacher.log.Error("this node has no reservation key on a LUN", "volume", f.options.Volume, "error", err)
+	f.attacher.deps.Log.Error("this node has no reservation key on a LUN", "volume", f.options.Volume, "error", err)
 	f.check.noKey.Store(true)
 	return nil
 }

@@ -32,7 +32,7 @@ func (f *Fencer) Follow(ctx context.Context, r *records.Volume) error {
 	case !r.AllowUnfenced && f.hasStoredDevices() && f.byLease():
 		return f.switchTo(ctx, fence.Agent)
 	case !r.AllowUnfenced && !f.hasStoredDevices():
-		if f.byLease() && len(f.attacher.membership.Current().Others()) == 0 {
+		if f.byLease() && len(f.attacher.deps.Membership.Current().Others()) == 0 {
 			f.mu.Lock()
 			defer f.mu.Unlock()
 			f.fencer = nil
@@ -100,7 +100,8 @@ func (f *Fencer) fenceUntilSwitch(ctx context.Context, v fence.Victim) (fence.Pr
 // leaseWithdrawn reports whether this node shares the volume by a lease that r no longer allows, and that Follow
 // cannot replace.
 func (f *Fencer) leaseWithdrawn(r *records.Volume) bool {
-	return !r.AllowUnfenced && f.byLease() && !f.hasStoredDevices() && len(f.attacher.membership.Current().Others()) > 0
+	return !r.AllowUnfenced && f.byLease() && !f.hasStoredDevices() &&
+		len(f.attacher.deps.Membership.Current().Others()) > 0
 }
 
 func (f *Fencer) byLease() bool { return f.Method() == string(fence.Lease) }
@@ -122,7 +123,7 @@ func (attacher *Attacher) LacksFencing(ctx context.Context, r records.Volume) bo
 // LeaseWouldNotEnd reports whether this node would fence a LUN by lease if that were allowed, although its multipath
 // map queues without a time limit. It writes nothing.
 func (attacher *Attacher) LeaseWouldNotEnd(ctx context.Context, wwid string) (bool, error) {
-	all, err := attacher.scanner.scan(attacher.storage.Allowed)
+	all, err := attacher.scanner.scan(attacher.deps.Storage.Allowed)
 	if err != nil {
 		return false, err
 	}

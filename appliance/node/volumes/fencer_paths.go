@@ -27,7 +27,7 @@ func (f *Fencer) current() *fence.Fencer {
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	present := f.attacher.membership.Incarnation()&math.MaxUint32 == uint64(f.options.Self.Incarnation)
+	present := f.attacher.deps.Membership.Incarnation()&math.MaxUint32 == uint64(f.options.Self.Incarnation)
 	if f.fencer == nil || f.fencer.Method() != fence.Reservations || !present {
 		return nil
 	}
@@ -64,7 +64,7 @@ func (f *Fencer) rescan() {
 		return
 	}
 	if _, err := f.lun.Rescan(); err != nil {
-		f.attacher.log.Warn("cannot open a path", "volume", f.options.Volume, "error", err)
+		f.attacher.deps.Log.Warn("cannot open a path", "volume", f.options.Volume, "error", err)
 	}
 }
 
@@ -83,9 +83,9 @@ func (f *Fencer) SweepKeys(ctx context.Context) error {
 	if !due {
 		return nil
 	}
-	gone, err := fencer.SweepFunc(ctx, f.attacher.membership.PresentNodes)
+	gone, err := fencer.SweepFunc(ctx, f.attacher.deps.Membership.PresentNodes)
 	if len(gone) > 0 {
-		f.attacher.log.Info("removed the reservation keys of departed nodes from a LUN",
+		f.attacher.deps.Log.Info("removed the reservation keys of departed nodes from a LUN",
 			"volume", f.options.Volume, "keys", gone)
 	}
 	return err
@@ -98,9 +98,9 @@ func (f *Fencer) PrepareEject(ctx context.Context) {
 	if f.current() == nil {
 		return
 	}
-	away, err := f.attacher.membership.AbsentMembers(ctx)
+	away, err := f.attacher.deps.Membership.AbsentMembers(ctx)
 	if err != nil || len(away) > 0 {
-		f.attacher.events.Record(ctx, records.Event{Kind: "volume.reserved", Volume: f.options.Volume, Text: fmt.Sprintf(
+		f.attacher.deps.Events.Record(ctx, records.Event{Kind: "volume.reserved", Volume: f.options.Volume, Text: fmt.Sprintf(
 			"the reservation of volume %s remains on %s, since %s did not answer: once each such node is "+
 				"confirmed to be off, clear it with sg_persist --out --clear (NVMe: nvme resv-release --rrela=1)",
 			f.options.Volume, f.options.Device, strings.Join(away, ", "))})
@@ -131,7 +131,7 @@ func (f *Fencer) leave(ctx context.Context) error {
 		err = f.fencer.Eject(ctx)
 	}
 	if err != nil { // this must not fail the eject
-		f.attacher.log.Error("the reservation stays on the LUN: clear it with sg_persist --out --clear", "volume", f.options.Volume,
+		f.attacher.deps.Log.Error("the reservation stays on the LUN: clear it with sg_persist --out --clear", "volume", f.options.Volume,
 			"device", f.options.Device, "error", err)
 		return f.fencer.Leave(ctx)
 	}

@@ -28,7 +28,7 @@ const (
 
 // attachMirror is Attach for a mirrored volume.
 func (attacher *Attacher) attachMirror(ctx context.Context, r records.Volume) (*Attachment, error) {
-	keeper, err := attacher.mirrors.Open(ctx, &r)
+	keeper, err := attacher.deps.Mirrors.Open(ctx, &r)
 	if err != nil {
 		return nil, err
 	}

@@ -35,7 +35,7 @@ type outageWatcher struct {
 }
 
 func (w *deviceWatcher) newOutageWatcher() *outageWatcher {
-	tracker := outageTracker{timing: newOutageTiming(time.Duration(w.attacher.storage.ArrayPause))}
+	tracker := outageTracker{timing: newOutageTiming(time.Duration(w.attacher.deps.Storage.ArrayPause))}
 	tracker.gaveUp = w.att.IO.Disk() != volume.DiskWorking // it has no write to wait for
 	return &outageWatcher{deviceWatcher: w, tracker: tracker, began: time.Now()}
 }
@@ -49,9 +49,9 @@ type outageInputs struct {
 
 func (w *outageWatcher) inputs() outageInputs {
 	in := outageInputs{
-		disk: w.att.IO.Disk(), closing: w.attacher.shutdown.ClosingIO(), goingOffline: w.att.IO.GoingOffline(),
+		disk: w.att.IO.Disk(), closing: w.attacher.deps.Shutdown.ClosingIO(), goingOffline: w.att.IO.GoingOffline(),
 	}
-	if m := w.attacher.membership.Current(); m != nil {
+	if m := w.attacher.deps.Membership.Current(); m != nil {
 		in.view = m.View()
 	}
 	return in
@@ -73,21 +73,21 @@ func (w *outageWatcher) run(ctx context.Context) {
 func (w *outageWatcher) step(ctx context.Context) {
 	io, was := w.att.IO, w.att.verdict()
 	if w.last.view != nil { // its nodes were present during the skipped steps too
-		w.absent.update(time.Since(w.began), w.last.view, w.attacher.name, w.v.ID, was.arrayDown())
+		w.absent.update(time.Since(w.began), w.last.view, w.attacher.deps.Node, w.v.ID, was.arrayDown())
 	}
 	w.last = w.inputs()
 	disk := w.last.disk
 	w.drained = was.arrayDown() && disk == volume.DiskWorking && (w.drained || w.awaitIO(ctx))
-	status, closing := io.Status(), w.attacher.shutdown.ClosingIO()
+	status, closing := io.Status(), w.attacher.deps.Shutdown.ClosingIO()
 	facts := outageFacts{
 		disk: disk, drained: w.drained, stopping: closing || io.GoingOffline(),
 		exiting: closing, coordinates: w.v.MountedBy.Load() != 0 && !status.Orphan,
 	}
 	at := time.Since(w.began)
-	if m := w.attacher.membership.Current(); m != nil {
+	if m := w.attacher.deps.Membership.Current(); m != nil {
 		view := m.View()
-		facts.addCluster(view, w.attacher.name, w.v.ID)
-		facts.othersLost = w.absent.update(at, view, w.attacher.name, w.v.ID, was.arrayDown()) || facts.othersLost
+		facts.addCluster(view, w.attacher.deps.Node, w.v.ID)
+		facts.othersLost = w.absent.update(at, view, w.attacher.deps.Node, w.v.ID, was.arrayDown()) || facts.othersLost
 	}
 	now := w.judge(at, facts)
 	// First, so that no queued write follows one that is resumed. A node without a session must end its I/O.

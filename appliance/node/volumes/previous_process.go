@@ -27,14 +27,14 @@ const (
 // retired reports that no mount or repair tool of that process is left either. If one is, the node starts all the same,
 // and other nodes fence the old incarnation before they take its volumes over.
 func (attacher *Attacher) AwaitPreviousProcess(ctx context.Context) (retired bool, err error) {
-	if attacher.db.InCluster() == "" {
+	if attacher.deps.DB.InCluster() == "" {
 		return false, nil
 	}
 	paths, unknown, err := attacher.pathsUsedBefore(ctx)
 	if err != nil {
 		return false, err
 	}
-	fronts, err := attacher.mirrors.AbandonLeftovers(ctx)
+	fronts, err := attacher.deps.Mirrors.AbandonLeftovers(ctx)
 	if err != nil {
 		return false, fmt.Errorf("stop the previous lunard's mirrors: %w", err)
 	}
@@ -46,11 +46,11 @@ func (attacher *Attacher) AwaitPreviousProcess(ctx context.Context) (retired boo
 		}
 	}
 	if err := awaitUnused(ctx, append(paths, unknown...)); err != nil {
-		attacher.log.Warn("cannot verify that this node's previous mounts are gone", "error", err)
+		attacher.deps.Log.Warn("cannot verify that this node's previous mounts are gone", "error", err)
 		return false, nil
 	}
-	if err := attacher.mirrors.ReleaseEjected(ctx); err != nil {
-		attacher.log.Warn("cannot remove the device of an ejected mirror", "error", err)
+	if err := attacher.deps.Mirrors.ReleaseEjected(ctx); err != nil {
+		attacher.deps.Log.Warn("cannot remove the device of an ejected mirror", "error", err)
 	}
 	return true, nil
 }
@@ -74,11 +74,11 @@ func keepFailingQueues(ctx context.Context, paths []string, stopQueueing func(st
 // the devices of this process. A volume whose disk has no identity may also be on one of the unknown devices, whose
 // file systems cannot be read.
 func (attacher *Attacher) pathsUsedBefore(ctx context.Context) (known, unknown []string, err error) {
-	volumes, err := attacher.db.Volumes(ctx)
+	volumes, err := attacher.deps.DB.Volumes(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
-	all, err := attacher.scanner.scan(attacher.storage.Allowed)
+	all, err := attacher.scanner.scan(attacher.deps.Storage.Allowed)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -88,7 +88,7 @@ func (attacher *Attacher) pathsUsedBefore(ctx context.Context) (known, unknown [
 		known, nameless = append(known, paths...), nameless || device.NamedByKernel(r.WWID)
 	}
 	if nameless {
-		unknown = attacher.storage.Allowed(device.Paths())
+		unknown = attacher.deps.Storage.Allowed(device.Paths())
 		ids := fileSystemIDs(ctx, unknown...)
 		unknown = slices.DeleteFunc(unknown, func(path string) bool { _, read := ids[path]; return read })
 	}

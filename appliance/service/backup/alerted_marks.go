@@ -27,7 +27,7 @@ type alertedMarks struct {
 func (svc *Service) withAlertedMarks(
 	ctx context.Context, s destination.Store, o destination.Options,
 ) destination.Store {
-	keys, _ := svc.alerts.Keys(ctx)
+	keys, _ := svc.deps.Alerts.Keys(ctx)
 	raised := map[string]bool{}
 	for _, key := range keys {
 		if strings.Contains(key, fileInfix) {
@@ -45,7 +45,7 @@ func (m alertedMarks) List(ctx context.Context) ([]destination.Entry, error) {
 	all, err := m.Store.List(ctx)
 	for _, e := range all {
 		folder := path.Dir(e.Name)
-		v := m.svc.volumes.ByID(folder[strings.LastIndex(folder, "-")+1:])
+		v := m.svc.deps.Volumes.ByID(folder[strings.LastIndex(folder, "-")+1:])
 		if v == nil {
 			continue
 		}
@@ -65,7 +65,7 @@ func (m alertedMarks) Delete(ctx context.Context, entries []destination.Entry) e
 	isAlert := func(e destination.Entry) bool { return e.Version == alertVersion }
 	for _, e := range entries {
 		if key := m.keyOf[e.Name]; isAlert(e) {
-			m.svc.alerts.Resolve(ctx, key)
+			m.svc.deps.Alerts.Resolve(ctx, key)
 			delete(m.raised, key)
 		}
 	}

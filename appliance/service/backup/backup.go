@@ -83,7 +83,7 @@ func (b *activeBackup) requestEnd(reason endReason) {
 
 // newBackup validates r and returns a backup that has not begun yet.
 func (svc *Service) newBackup(r api.BeginBackup) (*activeBackup, error) {
-	v, err := svc.volumes.ByName(r.Volume)
+	v, err := svc.deps.Volumes.ByName(r.Volume)
 	if err != nil {
 		return nil, err
 	}
@@ -115,7 +115,7 @@ func (svc *Service) newBackup(r api.BeginBackup) (*activeBackup, error) {
 	b := &activeBackup{svc: svc, v: v, request: r, begun: time.Now().UTC(), endRequests: make(chan endReason, 1), done: make(chan struct{})}
 	b.record = elections.Backup{ID: hex.EncodeToString(id[:]), Snapshot: r.Snapshot, Since: r.Since,
 		Wait: time.Duration(wait), Ends: b.begun.Add(time.Duration(limit))}
-	b.socket, b.pacer = svc.socket+"."+b.record.ID, pacer
+	b.socket, b.pacer = svc.deps.Socket+"."+b.record.ID, pacer
 	if b.record.Snapshot == "" {
 		b.record.Snapshot = b.record.Served()
 	}
@@ -151,10 +151,10 @@ func (svc *Service) beginBackup(ctx context.Context, r api.BeginBackup) (_ api.B
 	}
 	out := b.describe()
 	out.Keys = b.keys
-	svc.events.Record(ctx, records.Event{Kind: "backup.begin", Volume: b.v.Name(), Reason: volume.Backup.String(), Text: fmt.Sprintf(
+	svc.deps.Events.Record(ctx, records.Event{Kind: "backup.begin", Volume: b.v.Name(), Reason: volume.Backup.String(), Text: fmt.Sprintf(
 		"backup %s of volume %s: %s in snapshot %s on node %s, I/O was paused for %v",
 		b.record.ID, b.v.Name(), words.Count(len(b.images), "image"), b.record.Snapshot,
-		svc.name, time.Duration(b.taken.holdNS).Round(time.Microsecond))})
+		svc.deps.Node, time.Duration(b.taken.holdNS).Round(time.Microsecond))})
 	go func() { //nolint:gosec,contextcheck // it outlives the call; registry.stop waits for it
 		defer leave()
 		b.run()
@@ -234,7 +234,7 @@ func (b *activeBackup) takeWithHooks(
 	ctx context.Context, att *volumes.Attachment, name string, paths []string, taken *takenSnapshot,
 ) (err error) {
 	group := snapshot.Group{Name: name, Paths: paths, Hooked: paths, NoHooks: b.request.NoHooks}
-	out, err := b.svc.hooks.TakeGroup(ctx, b.v, att, group)
+	out, err := b.svc.deps.Hooks.TakeGroup(ctx, b.v, att, group)
 	taken.holdNS = int64(out.Hold)
 	taken.mayExist = out.MayExist
 	taken.hooks, taken.warnings = out.Hooks, out.Warnings
@@ -302,7 +302,7 @@ func (b *activeBackup) listImages(ctx context.Context) (paths []string, unreadab
 		}
 		return paths, nil, err
 	}
-	all, err := b.svc.images.OnVolume(ctx, b.v.Name())
+	all, err := b.svc.deps.Images.OnVolume(ctx, b.v.Name())
 	switch {
 	case err != nil:
 		return nil, nil, err
@@ -322,7 +322,9 @@ func (b *activeBackup) listImages(ctx context.Context) (paths []string, unreadab
 
 // withAttachment borrows the volume's attachment for the duration of call.
 func (b *activeBackup) withAttachment(call func(att *volumes.Attachment) error) error {
-	return b.svc.volumes.With(b.v.Name(), func(_ *volumes.Volume, att *volumes.Attachment) error { return call(att) })
+	return b.svc.deps.Volumes.With(b.v.Name(), func(_ *volumes.Volume, att *volumes.Attachment) error {
+		return call(att)
+	})
 }
 
 // backupLimits bounds the connections and concurrent requests on each socket of a backup.
@@ -345,9 +347,9 @@ func (b *activeBackup) serveTLS(ctx context.Context) error {
 	l, err := new(net.ListenConfig).Listen(ctx, "tcp", b.request.Listen)
 	if err != nil {
 		return api.Errorf(api.Invalid, "a backup cannot be served on %q: %v", b.request.Listen, err).
-			WithHint("specify an address of node %s and a free port, such as 192.0.2.1:10810", b.svc.name)
+			WithHint("specify an address of node %s and a free port, such as 192.0.2.1:10810", b.svc.deps.Node)
 	}
-	config, keys, err := backupTLS(b.svc.name, l.Addr(), b.record.Ends)
+	config, keys, err := backupTLS(b.svc.deps.Node, l.Addr(), b.record.Ends)
 	if err != nil {
 		return errors.Join(err, l.Close())
 	}
@@ -358,7 +360,7 @@ func (b *activeBackup) serveTLS(ctx context.Context) error {
 // startServer serves NBD on l. If config is not nil, clients must use TLS.
 func (b *activeBackup) startServer(l net.Listener, config *tls.Config) error {
 	s, err := nbd.NewServer(nbd.Options{Open: b.export, List: b.exportNames, TLS: config,
-		RequireTLS: config != nil, Limits: backupLimits, Log: b.svc.log})
+		RequireTLS: config != nil, Limits: backupLimits, Log: b.svc.deps.Log})
 	if err != nil {
 		return errors.Join(err, l.Close())
 	}
@@ -367,7 +369,7 @@ func (b *activeBackup) startServer(l net.Listener, config *tls.Config) error {
 	go func() {
 		defer close(ended)
 		if err := s.Serve(l); !errors.Is(err, nbd.ErrStopped) {
-			b.svc.log.Error("a backup's NBD server failed", "backup", b.record.ID, "error", err)
+			b.svc.deps.Log.Error("a backup's NBD server failed", "backup", b.record.ID, "error", err)
 		}
 	}()
 	return nil
@@ -398,9 +400,9 @@ func (b *activeBackup) run() {
 		text += "; its snapshot will be deleted when it is no longer being read"
 		err = nil
 	case err != nil:
-		b.svc.log.Warn("cannot clean up after a backup; retrying later", "backup", b.record.ID, "error", err)
+		b.svc.deps.Log.Warn("cannot clean up after a backup; retrying later", "backup", b.record.ID, "error", err)
 	}
-	b.svc.events.Record(context.Background(), records.Event{Kind: "backup.end", Volume: b.v.Name(), Reason: volume.Backup.String(),
+	b.svc.deps.Events.Record(context.Background(), records.Event{Kind: "backup.end", Volume: b.v.Name(), Reason: volume.Backup.String(),
 		Text: text})
 	b.cleanupErr = err
 	b.svc.registry.remove(b.record.ID, reason)
@@ -419,7 +421,7 @@ func (b *activeBackup) awaitEnd() endReason {
 		case <-limit.C:
 			return endReason{Reason: fmt.Sprintf("its time limit of %v was reached", b.record.Ends.Sub(b.begun))}
 		case <-b.hold.Lost():
-			return endReason{Reason: "node " + b.svc.name + " has lost its session"}
+			return endReason{Reason: "node " + b.svc.deps.Node + " has lost its session"}
 		case <-tick.C:
 			silent := time.Since(time.Unix(0, b.renewed.Load()))
 			if b.request.Attached && silent > backupLease {
@@ -483,7 +485,7 @@ func ignoreNotFound(err error) error {
 
 // describe returns the backup in the API's form, without its keys.
 func (b *activeBackup) describe() api.Backup {
-	out := api.Backup{ID: b.record.ID, Volume: b.v.Name(), Node: b.svc.name, Snapshot: b.record.Snapshot,
+	out := api.Backup{ID: b.record.ID, Volume: b.v.Name(), Node: b.svc.deps.Node, Snapshot: b.record.Snapshot,
 		Since: b.record.Since, Keep: b.request.Snapshot != "",
 		Redirect: b.request.Redirect, Attached: b.request.Attached, Begun: b.begun, Until: b.record.Ends,
 		WaitNS: int64(b.record.Wait), HoldNS: b.taken.holdNS, Hooks: b.taken.hooks, Warnings: b.taken.warnings,

@@ -91,7 +91,7 @@ func (svc *Service) callCoordinator(
 	ctx, cancel := v.WithProgressLimit(ctx, snapshotCallTime, call.files()...)
 	defer cancel()
 	call.VolumeID = v.ID
-	out, err = snapshotRoute.OnCoordinator(ctx, svc.peers, svc.failover.Locator(v), call)
+	out, err = snapshotRoute.OnCoordinator(ctx, svc.deps.Peers, svc.deps.Failover.Locator(v), call)
 	if failed, ok := errors.AsType[*peers.NoAnswerError](err); ok && errors.Is(err, peers.ErrResponseTooLarge) {
 		return out, api.Errorf(api.Refused, "%v for a backup on this node", coordinator.ErrTooManyRanges).
 			WithHint("run the backup on the volume's coordinator, node %s", failed.Node)
@@ -100,10 +100,10 @@ func (svc *Service) callCoordinator(
 }
 
 func (svc *Service) serveSnapshotCall(ctx context.Context, call snapshotCall) (out snapshotAnswer, err error) {
-	c := svc.failover.LocalParts(svc.volumes.ByID(call.VolumeID))
+	c := svc.deps.Failover.LocalParts(svc.deps.Volumes.ByID(call.VolumeID))
 	switch {
 	case c == nil:
-		err = api.Errorf(api.Unavailable, "node %s does not coordinate volume %s", svc.name, svc.volumes.NameOf(call.VolumeID)).
+		err = api.Errorf(api.Unavailable, "node %s does not coordinate volume %s", svc.deps.Node, svc.deps.Volumes.NameOf(call.VolumeID)).
 			WithHint("check the state of the nodes with `lunarctl volume show VOLUME`, then try again")
 	case call.Sample:
 		out.Sample, err = c.Comparer.SampleSnapshot(ctx, call.Image.snapshot())

@@ -33,7 +33,7 @@ func (b *activeBackup) holdAs(ctx context.Context, suffix string) (err error) {
 		return err
 	}
 	record := b.record
-	b.hold, err = b.svc.failover.HoldWith(ctx, b.v, name, elections.VolumeHold{
+	b.hold, err = b.svc.deps.Failover.HoldWith(ctx, b.v, name, elections.VolumeHold{
 		Redirect: b.request.Redirect, Operation: "backup " + record.ID + " of volume " + b.v.Name(), Backup: &record,
 	})
 	if err != nil {
@@ -47,7 +47,7 @@ func (b *activeBackup) holdAs(ctx context.Context, suffix string) (err error) {
 // hold name.
 func (b *activeBackup) checkOtherHolds(ctx context.Context, name string) error {
 	others := 0
-	for _, h := range b.svc.membership.LastView(ctx).Holds[b.v.ID] {
+	for _, h := range b.svc.deps.Membership.LastView(ctx).Holds[b.v.ID] {
 		switch {
 		case h.Operation == volumes.Growing:
 		case h.Backup == nil:
@@ -74,7 +74,7 @@ func (b *activeBackup) awaitView(ctx context.Context, want bool) {
 	ctx, cancel := context.WithTimeout(ctx, viewLimit)
 	defer cancel()
 	for {
-		h := b.svc.holds.Of(b.v.ID)[b.hold.Reason]
+		h := b.svc.deps.Holds.Of(b.v.ID)[b.hold.Reason]
 		if has := h.Backup != nil && h.Backup.ID == b.record.ID; has == want || clock.Sleep(ctx, failover.HoldPoll) != nil {
 			return
 		}
@@ -85,20 +85,20 @@ func (b *activeBackup) awaitView(ctx context.Context, want bool) {
 // the request needs the role, it stays where another tool's backup has put it.
 func (b *activeBackup) coordinate(ctx context.Context) error {
 	needsRole := b.request.Node != "" || b.request.Redirect
-	if !needsRole && b.svc.failover.CheckCanCoordinate(ctx, b.v) != nil {
+	if !needsRole && b.svc.deps.Failover.CheckCanCoordinate(ctx, b.v) != nil {
 		return nil
 	}
-	for _, h := range volumes.Backups(b.svc.holds.Of(b.v.ID)) {
+	for _, h := range volumes.Backups(b.svc.deps.Holds.Of(b.v.ID)) {
 		if h.Backup.ID != b.record.ID && h.Backup.To == "" && !needsRole {
 			return nil
 		}
 	}
-	if err := b.svc.failover.CoordinateHere(ctx, b.v); err != nil || !b.request.Redirect {
+	if err := b.svc.deps.Failover.CoordinateHere(ctx, b.v); err != nil || !b.request.Redirect {
 		return err
 	}
 	limited, cancel := context.WithTimeout(ctx, viewLimit)
 	defer cancel()
-	for b.svc.failover.LocalParts(b.v) == nil && clock.Sleep(limited, failover.HoldPoll) == nil {
+	for b.svc.deps.Failover.LocalParts(b.v) == nil && clock.Sleep(limited, failover.HoldPoll) == nil {
 	}
 	return b.hold.AwaitRedirected(ctx)
 }

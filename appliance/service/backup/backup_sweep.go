@@ -35,7 +35,7 @@ func (svc *Service) RunSweeper(ctx context.Context, v *volumes.Volume, _ *coordi
 
 func (svc *Service) sweepIfChanged(ctx context.Context, v *volumes.Volume, was sweepState) sweepState {
 	now := sweepState{swept: true}
-	for _, h := range volumes.Backups(svc.holds.Of(v.ID)) {
+	for _, h := range volumes.Backups(svc.deps.Holds.Of(v.ID)) {
 		now.running += h.Backup.ID
 	}
 	if now == was {
@@ -48,7 +48,7 @@ func (svc *Service) sweepIfChanged(ctx context.Context, v *volumes.Volume, was s
 		return now
 	}
 	if ctx.Err() == nil {
-		svc.log.Warn("cannot clean up after an earlier backup yet", "volume", v.Name(), "error", err)
+		svc.deps.Log.Warn("cannot clean up after an earlier backup yet", "volume", v.Name(), "error", err)
 	}
 	return sweepState{}
 }
@@ -61,7 +61,7 @@ func (svc *Service) Sweep(ctx context.Context, v *volumes.Volume) error {
 		return nil
 	}
 	defer release()
-	before, err := svc.db.Volume(ctx, v.ID)
+	before, err := svc.deps.DB.Volume(ctx, v.ID)
 	if err != nil {
 		return err
 	}
@@ -69,7 +69,7 @@ func (svc *Service) Sweep(ctx context.Context, v *volumes.Volume) error {
 	if err != nil {
 		return err
 	}
-	view, err := svc.membership.View(ctx)
+	view, err := svc.deps.Membership.View(ctx)
 	if err != nil {
 		return err
 	}
@@ -94,7 +94,7 @@ func (svc *Service) Sweep(ctx context.Context, v *volumes.Volume) error {
 func (svc *Service) sweepUnfinished(
 	ctx context.Context, v *volumes.Volume, att *volumes.Attachment, snapshots []protocol.Snapshot, before records.Volume,
 ) error {
-	now, err := svc.db.Volume(ctx, v.ID)
+	now, err := svc.deps.DB.Volume(ctx, v.ID)
 	if err != nil {
 		return err
 	}
@@ -113,7 +113,7 @@ func (svc *Service) sweepUnfinished(
 				errs = append(errs, err)
 				continue
 			}
-			svc.log.Info("the snapshot of a backup that was cut off is removed", "volume", v.Name(), "snapshot", u.Snapshot, "backup", u.ID)
+			svc.deps.Log.Info("the snapshot of a backup that was cut off is removed", "volume", v.Name(), "snapshot", u.Snapshot, "backup", u.ID)
 		}
 		errs = append(errs, svc.clearUnfinished(ctx, v, u.ID))
 	}
@@ -137,7 +137,7 @@ func hasSnapshotLeftBy(u records.UnfinishedBackup, all []protocol.Snapshot) (boo
 
 // RecordUnfinished records that a backup's snapshot is to be deleted unless the backup completes.
 func (svc *Service) RecordUnfinished(ctx context.Context, v *volumes.Volume, u records.UnfinishedBackup) error {
-	_, err := svc.db.UpdateVolume(ctx, v.ID, func(r *records.Volume) error {
+	_, err := svc.deps.DB.UpdateVolume(ctx, v.ID, func(r *records.Volume) error {
 		r.UnfinishedBackups = append(slices.DeleteFunc(r.UnfinishedBackups, func(o records.UnfinishedBackup) bool {
 			return o.ID == u.ID
 		}), u)
@@ -148,7 +148,7 @@ func (svc *Service) RecordUnfinished(ctx context.Context, v *volumes.Volume, u r
 
 // clearUnfinished removes the entry that RecordUnfinished made.
 func (svc *Service) clearUnfinished(ctx context.Context, v *volumes.Volume, id string) error {
-	_, err := svc.db.UpdateVolume(ctx, v.ID, func(r *records.Volume) error {
+	_, err := svc.deps.DB.UpdateVolume(ctx, v.ID, func(r *records.Volume) error {
 		r.UnfinishedBackups = slices.DeleteFunc(r.UnfinishedBackups, func(o records.UnfinishedBackup) bool { return o.ID == id })
 		return nil
 	})

@@ -84,7 +84,7 @@ func (c *folderCleanup) record(ctx context.Context, kind string, err error) {
 		severity = records.SeverityWarning
 		outcome += "; no good copy is left of " + strings.Join(c.result.LastCopies, ", ")
 	}
-	c.svc.events.Record(context.WithoutCancel(ctx), records.Event{Kind: kind, Severity: severity,
+	c.svc.deps.Events.Record(context.WithoutCancel(ctx), records.Event{Kind: kind, Severity: severity,
 		Volume: c.folder.Volume,
 		Text:   fmt.Sprintf("cleanup of folder %s at %s: %s", c.folder.Name, c.order.From, outcome)})
 }
@@ -92,7 +92,7 @@ func (c *folderCleanup) record(ctx context.Context, kind string, err error) {
 // findFolder takes the order's volume for one of the cluster, else for a folder, else for a name in a catalog.
 func (c *folderCleanup) findFolder(all []archive.VolumeFolder) error {
 	name := c.order.Volume
-	v, absent := c.svc.volumes.ByName(name)
+	v, absent := c.svc.deps.Volumes.ByName(name)
 	var found []archive.VolumeFolder
 	var namesakes []string
 	for _, f := range all {
@@ -123,7 +123,7 @@ func (c *folderCleanup) nothingError(what string) error {
 }
 
 func (c *folderCleanup) whileHeld(ctx context.Context, work func(context.Context) error) (err error) {
-	v := c.svc.volumes.ByID(c.folder.VolumeID)
+	v := c.svc.deps.Volumes.ByID(c.folder.VolumeID)
 	if v == nil {
 		return work(ctx)
 	}
@@ -223,7 +223,7 @@ func (c *folderCleanup) cleanCatalog(ctx context.Context, store destination.Stor
 	}
 	if c.result.Freed += orphans; !c.folder.Spare {
 		c.tidyVolume(ctx)
-		c.svc.pointsSeen(ctx, c.folder.VolumeID, c.options, c.writer.DescribePoints())
+		c.svc.deps.PointsSeen(ctx, c.folder.VolumeID, c.options, c.writer.DescribePoints())
 	}
 	if unfreed != nil {
 		return api.Errorf(api.CodeOf(unfreed), "the cleanup removed or trimmed %s, but the space is not freed: %v",
@@ -310,7 +310,7 @@ func (c *folderCleanup) tidyVolume(ctx context.Context) {
 
 // alertKeys returns the keys of all alerts about the volume's backups at the destination.
 func (c *folderCleanup) alertKeys(ctx context.Context) []string {
-	keys, err := c.svc.alerts.Keys(ctx)
+	keys, err := c.svc.deps.Alerts.Keys(ctx)
 	c.warn("its alerts may remain active", err)
 	subject := subjectID(c.folder.VolumeID, c.options)
 	return slices.DeleteFunc(keys, func(key string) bool { return !strings.Contains(key, subject) })
@@ -318,7 +318,7 @@ func (c *folderCleanup) alertKeys(ctx context.Context) []string {
 
 func (c *folderCleanup) resolveAlerts(ctx context.Context) {
 	for _, key := range c.alertKeys(ctx) {
-		c.svc.alerts.Resolve(ctx, key)
+		c.svc.deps.Alerts.Resolve(ctx, key)
 	}
 }
 
@@ -339,7 +339,7 @@ func (c *folderCleanup) giveUpUnseen(ctx context.Context, unreachable error) err
 	if !c.order.DryRun {
 		c.resolveAlerts(ctx)
 		c.run.writer = &archive.Writer{Catalog: &archive.Catalog{}}
-		c.svc.pointsSeen(ctx, c.folder.VolumeID, c.options, nil)
+		c.svc.deps.PointsSeen(ctx, c.folder.VolumeID, c.options, nil)
 		err = c.run.deleteOldSnapshots(ctx, live)
 	}
 	c.warn("only the volume's snapshots and alerts for the destination are deleted", cmp.Or(unreachable, nothing))

@@ -55,7 +55,7 @@ func FetchDatabase(
 	if err := os.MkdirAll(stateDir, 0o700); err != nil {
 		return "", err
 	}
-	o, err := (&Service{stateDir: stateDir, named: named}).destinationOptions(from, envFile, 0)
+	o, err := (&Service{deps: Deps{StateDir: stateDir, Named: named}}).destinationOptions(from, envFile, 0)
 	if err == nil {
 		err = o.LoadPassphrase(ctx)
 	}

@@ -27,7 +27,7 @@ type liveFile struct {
 
 // readLiveDisks returns an empty liveDisks with its error.
 func (svc *Service) readLiveDisks(ctx context.Context) (*liveDisks, error) {
-	all, unread, err := svc.setups.LiveDisks(ctx)
+	all, unread, err := svc.deps.Setups.LiveDisks(ctx)
 	if err != nil {
 		return &liveDisks{}, err
 	}
@@ -44,7 +44,7 @@ func (svc *Service) readLiveDisks(ctx context.Context) (*liveDisks, error) {
 
 // wasBackedUpOn reports whether an image remembers a backup on that volume.
 func (svc *Service) wasBackedUpOn(ctx context.Context, d *setup.LiveDisk, volumeID string) (was bool, err error) {
-	err = svc.volumes.With(d.Volume, func(_ *volumes.Volume, att *volumes.Attachment) (err error) {
+	err = svc.deps.Volumes.With(d.Volume, func(_ *volumes.Volume, att *volumes.Attachment) (err error) {
 		was, err = snapshot.WasBackedUpOn(ctx, att, d.Path, volumeID)
 		return err
 	})

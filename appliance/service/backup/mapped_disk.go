@@ -51,7 +51,7 @@ func (svc *Service) reportFault(ctx context.Context, m *pointMapping, text strin
 	}
 	m.mu.Unlock()
 	if isNew && ctx.Err() == nil {
-		svc.events.Record(ctx, records.Event{Kind: "backup.map",
+		svc.deps.Events.Record(ctx, records.Event{Kind: "backup.map",
 			Text: fmt.Sprintf("mapping %s of image %s: %s", m.ID, m.Image, text)})
 	}
 }

@@ -57,7 +57,7 @@ func (svc *Service) MapBackup(ctx context.Context, r api.MapBackup) (api.BackupM
 		api.Errorf(api.Unavailable, "the mapping has reached its time limit").WithHint("use a longer --limit"))
 	m.reader.onFault = func(text string) { svc.reportFault(lifetime, m, text) }
 	read := func(p []byte, off int64) error { return m.reader.read(lifetime, p, off) }
-	m.overlay = overlay.New(read, svc.stateDir, m.OverlaySize)
+	m.overlay = overlay.New(read, svc.deps.StateDir, m.OverlaySize)
 	finish := func() {
 		m.end()
 		m.overlay.Close()
@@ -68,14 +68,14 @@ func (svc *Service) MapBackup(ctx context.Context, r api.MapBackup) (api.BackupM
 		close(m.done)
 		leave()
 	}
-	ctx, job := svc.jobs.Start(ctx, "backup.map", r.Image, 0)
-	defer svc.jobs.End(job)
+	ctx, job := svc.deps.Jobs.Start(ctx, "backup.map", r.Image, 0)
+	defer svc.deps.Jobs.End(job)
 	detach := context.AfterFunc(ctx, m.end)
 	defer detach()
 	if svc.mappings.count.Add(1) > maxMappings {
 		err = api.Errorf(api.Full, "a node maps at most %d backups", maxMappings).WithHint("see `lunarctl backup mappings`")
 	} else if err = svc.openMapping(lifetime, m, r, job); err == nil {
-		m.target, err = svc.targets.AddTemporary(m.ID, m.Size, m.Allow, r.CHAP, r.ReadOnly)
+		m.target, err = svc.deps.Targets.AddTemporary(m.ID, m.Size, m.Allow, r.CHAP, r.ReadOnly)
 	}
 	if err != nil {
 		finish()
@@ -83,7 +83,7 @@ func (svc *Service) MapBackup(ctx context.Context, r api.MapBackup) (api.BackupM
 	}
 	m.Target = m.target.Name
 	svc.mappings.byID.Store(m.ID, m)
-	svc.events.Record(ctx, records.Event{Kind: "backup.map", Text: fmt.Sprintf("image %s of point %s at %s is mapped as %s",
+	svc.deps.Events.Record(ctx, records.Event{Kind: "backup.map", Text: fmt.Sprintf("image %s of point %s at %s is mapped as %s",
 		m.Image, m.Point, r.From, m.Target)})
 	go func() {
 		defer finish()
@@ -101,12 +101,12 @@ func (svc *Service) newMapping(ctx context.Context, r api.MapBackup) (_ *pointMa
 	if err := export.CheckTemporaryCHAP(r.CHAP, r.NoCHAP); err != nil {
 		return nil, err
 	}
-	m := &pointMapping{done: make(chan struct{}), reader: mappedReader{log: svc.log, damaged: map[string]bool{}}}
-	m.BackupMapping = api.BackupMapping{ID: store.NewID(), Node: svc.name, Until: time.Now().Add(limit).UTC()}
+	m := &pointMapping{done: make(chan struct{}), reader: mappedReader{log: svc.deps.Log, damaged: map[string]bool{}}}
+	m.BackupMapping = api.BackupMapping{ID: store.NewID(), Node: svc.deps.Node, Until: time.Now().Add(limit).UTC()}
 	if m.OverlaySize, err = overlaySizeOf(r); err != nil {
 		return nil, err
 	}
-	if m.Allow, err = svc.targets.TemporaryInitiators(ctx, r.Allow); err != nil {
+	if m.Allow, err = svc.deps.Targets.TemporaryInitiators(ctx, r.Allow); err != nil {
 		return nil, err
 	}
 	return m, nil
@@ -148,7 +148,7 @@ func (svc *Service) openMapping(ctx context.Context, m *pointMapping, r api.MapB
 		if c.Damaged() {
 			m.Warnings = append(m.Warnings, "this copy is known to be damaged: reads of its damaged parts fail")
 		}
-		progress := func(done, total int64) { svc.jobs.SetTotal(job, total); job.SetDone(done) }
+		progress := func(done, total int64) { svc.deps.Jobs.SetTotal(job, total); job.SetDone(done) }
 		if reader.chain, err = c.OpenRandom(ctx, s, progress); err == nil {
 			reader.noteDamage(ctx, reader.chain.Incomplete())
 		}
@@ -188,7 +188,7 @@ func (svc *Service) unpinMapping(ctx context.Context, m *pointMapping) {
 		err = archive.RemovePins(ctx, s, m.reader.source.Folder(), func(p archive.Pin) bool { return p.Mapping == m.ID })
 	}
 	if err != nil {
-		svc.log.Warn("cannot unpin a point after its mapping", "point", m.Point, "until", m.Until, "error", err)
+		svc.deps.Log.Warn("cannot unpin a point after its mapping", "point", m.Point, "until", m.Until, "error", err)
 	}
 }
 
@@ -204,7 +204,7 @@ func (svc *Service) EndMappings() {
 // BackupMappings serves GET /v1/backup-mappings.
 func (svc *Service) BackupMappings(ctx context.Context) ([]api.BackupMapping, error) {
 	all, _ := svc.ownMappings(ctx, struct{}{})
-	for _, r := range listMappings.OnOthers(ctx, svc.peers, struct{}{}) {
+	for _, r := range listMappings.OnOthers(ctx, svc.deps.Peers, struct{}{}) {
 		if r.Err != nil {
 			return nil, operation.APIError(r.Err)
 		}
@@ -232,7 +232,7 @@ func (svc *Service) UnmapBackup(ctx context.Context, id string, force bool) erro
 		return err
 	}
 	err = api.Errorf(api.NotFound, "there is no mapping %.64q", id).WithHint("see `lunarctl backup mappings`")
-	for _, r := range endMapping.OnOthers(ctx, svc.peers, order) {
+	for _, r := range endMapping.OnOthers(ctx, svc.deps.Peers, order) {
 		if r.Value {
 			return nil
 		}
@@ -256,6 +256,6 @@ func (svc *Service) endOwnMapping(ctx context.Context, order unmapOrder) (found 
 	}
 	m.end()
 	<-m.done
-	svc.events.Record(ctx, records.Event{Kind: "backup.map", Text: "target " + m.Target + " was removed"})
+	svc.deps.Events.Record(ctx, records.Event{Kind: "backup.map", Text: "target " + m.Target + " was removed"})
 	return true, nil
 }

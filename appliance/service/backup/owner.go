@@ -43,7 +43,7 @@ func clusterIDFunc(d Deps) func() (string, error) {
 
 // claimant returns this cluster's claim to the folder of a volume that has those snapshots.
 func (svc *Service) claimant(kept []protocol.Snapshot, takeOver bool) (by archive.Claimant, err error) {
-	by = archive.Claimant{Node: svc.name, TakeOver: takeOver}
+	by = archive.Claimant{Node: svc.deps.Node, TakeOver: takeOver}
 	for _, s := range kept {
 		by.Snapshots = append(by.Snapshots, s.Name)
 	}

@@ -41,7 +41,7 @@ func (svc *Service) PinBackup(ctx context.Context, r api.PinBackup) (out api.Pin
 func (svc *Service) mayBeWriting(ctx context.Context, folder string) bool {
 	ctx, cancel := context.WithTimeout(ctx, operation.DatabaseTimeout)
 	defer cancel()
-	view, err := svc.membership.View(ctx)
+	view, err := svc.deps.Membership.View(ctx)
 	if err != nil {
 		return true
 	}
@@ -85,7 +85,7 @@ func (svc *Service) changePins(
 		return "", api.Errorf(api.Invalid, "a pin keeps all images of a point: specify the volume")
 	}
 	var ownID string
-	if v, err := svc.volumes.ByName(r.Volume); err == nil {
+	if v, err := svc.deps.Volumes.ByName(r.Volume); err == nil {
 		ownID = v.ID
 	}
 	err = svc.withDestination(ctx, r.From, r.EnvFile, 0, func(ctx context.Context, s destination.Store) error {
@@ -96,7 +96,7 @@ func (svc *Service) changePins(
 	})
 	if err == nil {
 		text := fmt.Sprintf("point %s of %s at %s was %s", point, r.Volume, r.From, done)
-		svc.events.Record(ctx, records.Event{Kind: "backup.pin", Text: text})
+		svc.deps.Events.Record(ctx, records.Event{Kind: "backup.pin", Text: text})
 	}
 	return point, err
 }

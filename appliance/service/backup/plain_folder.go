@@ -22,7 +22,7 @@ func encryptsTo(s *records.Schedule, o destination.Options) bool {
 func (svc *Service) checkPlain(
 	ctx context.Context, s destination.Store, from, envFile, folder string,
 ) (warnings []string, refusal *api.Error) {
-	o := destination.Options{Location: from, EnvFile: envFile, Named: svc.named}
+	o := destination.Options{Location: from, EnvFile: envFile, Named: svc.deps.Named}
 	if err := o.LoadPassphrase(ctx); err != nil {
 		return nil, api.Errorf(api.Unavailable, "destination %s: %v", from, err)
 	}
@@ -33,7 +33,7 @@ func (svc *Service) checkPlain(
 		warnings = []string{fmt.Sprintf("folder %s is not encrypted, although a password is set; "+
 			"if the folder was created encrypted, it has been replaced", folder)}
 	}
-	all, _ := svc.db.ScheduleStore().List(ctx) // a node without its database still reads backups
+	all, _ := svc.deps.DB.ScheduleStore().List(ctx) // a node without its database still reads backups
 	for i := range all {
 		if encryptsTo(&all[i], o) && strings.HasSuffix(folder, "-"+all[i].VolumeID) {
 			return nil, api.Errorf(api.Refused, "folder %s is not encrypted, although schedule %s encrypts it: "+

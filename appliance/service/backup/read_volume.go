@@ -61,7 +61,7 @@ func (svc *Service) readImage(
 	if err != nil {
 		return err
 	}
-	svc.jobs.SetTotal(r.Job, c.Size)
+	svc.deps.Jobs.SetTotal(r.Job, c.Size)
 	r.Job.SetDone(0)
 	err = p.Read(ctx, c, func() error {
 		_, err := svc.importCopy(ctx, c, image, restoreMeter{job: r.Job})

@@ -61,8 +61,8 @@ func (svc *Service) RestoreBackup(ctx context.Context, r api.RestoreBackup) (out
 	if err != nil {
 		return out, err
 	}
-	ctx, job := svc.jobs.Start(ctx, "backup.restore", r.Image, 0)
-	defer svc.jobs.End(job)
+	ctx, job := svc.deps.Jobs.Start(ctx, "backup.restore", r.Image, 0)
+	defer svc.deps.Jobs.End(job)
 	err = svc.withDestination(ctx, r.From, r.EnvFile, r.TimeoutNS, func(ctx context.Context, s destination.Store) error {
 		var tried *archive.Copy
 		search := &imageSearch{volume: volume, path: image, point: r.Point}
@@ -77,11 +77,11 @@ func (svc *Service) RestoreBackup(ctx context.Context, r api.RestoreBackup) (out
 			suffix := path.Ext(image)
 			name := cmp.Or(r.As, strings.TrimSuffix(search.name, suffix)+"-"+c.Point+suffix)
 			if to, at, _ := strings.Cut(name, "/"); name == search.name {
-				if err := svc.images.CheckNotAtStandby(ctx, to, at); err != nil {
+				if err := svc.deps.Images.CheckNotAtStandby(ctx, to, at); err != nil {
 					return err
 				}
 			}
-			svc.jobs.SetTotal(job, c.Size)
+			svc.deps.Jobs.SetTotal(job, c.Size)
 			if out, err = svc.importCopy(ctx, c, name, restoreMeter{job, pacer}); err == nil {
 				out.RestoredFrom, out.Warnings = originOf(c), slices.Concat(warnings, search.warnings)
 				svc.recordRestore(ctx, records.SeverityInfo, c.Folder(), out.Volume,
@@ -107,11 +107,11 @@ func (svc *Service) RestoreBackup(ctx context.Context, r api.RestoreBackup) (out
 func (svc *Service) recordRestore(ctx context.Context, severity, folder, volume, whole, brief string) {
 	ctx = context.WithoutCancel(ctx) // a client that has gone learns the outcome only here
 	event := records.Event{Kind: "backup.restore", Severity: severity, Volume: volume, Text: whole}
-	if v, err := svc.volumes.ByName(volume); err != nil || !strings.HasSuffix(folder, "-"+v.ID) {
-		svc.events.Record(ctx, records.Event{Kind: event.Kind, Severity: severity, Text: whole})
+	if v, err := svc.deps.Volumes.ByName(volume); err != nil || !strings.HasSuffix(folder, "-"+v.ID) {
+		svc.deps.Events.Record(ctx, records.Event{Kind: event.Kind, Severity: severity, Text: whole})
 		event.Text = brief
 	}
-	svc.events.Record(ctx, event)
+	svc.deps.Events.Record(ctx, event)
 }
 
 // reportDamagedCopy logs a restore that has met damage, and returns its error. It raises an alert if a
@@ -119,19 +119,19 @@ func (svc *Service) recordRestore(ctx context.Context, severity, folder, volume,
 func (svc *Service) reportDamagedCopy(ctx context.Context, r api.RestoreBackup, c *archive.Copy, cause error) error {
 	failure := damagedCopyError(c, r.From, cause)
 	event := records.Event{Kind: "backup.restore", Severity: records.SeverityError, Text: failure.Message}
-	if v := svc.volumes.ByID(c.VolumeID()); v != nil {
+	if v := svc.deps.Volumes.ByID(c.VolumeID()); v != nil {
 		event.Volume = v.Name()
 		at := destination.Options{Location: r.From, EnvFile: r.EnvFile}
-		svc.pointsSeen(ctx, v.ID, at, c.Points())
+		svc.deps.PointsSeen(ctx, v.ID, at, c.Points())
 		subject := problemSubject(v, at)
 		if c.Unmarked != "" {
 			subject = fileSubject(subject, c.Unmarked)
 		}
 		if c.Unmarked != "" || c.NewestIsDamaged() {
-			svc.alerts.Raise(ctx, problemkind.BackupDamaged.Newf(subject, "%s", failure.Message))
+			svc.deps.Alerts.Raise(ctx, problemkind.BackupDamaged.Newf(subject, "%s", failure.Message))
 		}
 	}
-	svc.events.Record(ctx, event)
+	svc.deps.Events.Record(ctx, event)
 	return failure
 }
 
@@ -150,7 +150,7 @@ func (svc *Service) importCopy(
 ) (out api.Image, _ error) {
 	t := api.Transfer{Image: name}
 	volume, _, _ := strings.Cut(name, "/")
-	err := svc.volumes.With(volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
+	err := svc.deps.Volumes.With(volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
 		_, err := images.Room(ctx, volume, att.IO, c.Size, "")
 		return err
 	})
@@ -171,13 +171,13 @@ func (svc *Service) importAs(
 	ctx context.Context, c *archive.Copy, t api.Transfer, meter restoreMeter, filled func(id string) error,
 ) (out api.Image, err error) {
 	t.Size = max(1, c.Size)
-	err = svc.transfers.Transfer(ctx, t, func(p api.TransferPoint) error {
+	err = svc.deps.Transfers.Transfer(ctx, t, func(p api.TransferPoint) error {
 		err := svc.sendCopy(ctx, c, p, meter)
 		if err == nil {
 			err = filled(p.ID)
 		}
 		if err == nil {
-			out, err = svc.transfers.FinishTransfer(ctx, p.ID)
+			out, err = svc.deps.Transfers.FinishTransfer(ctx, p.ID)
 		}
 		return err
 	})
@@ -185,14 +185,14 @@ func (svc *Service) importAs(
 		return out, err
 	}
 	out.Size = c.Size // an import has whole sectors, which a plain file need not have
-	return out, svc.volumes.With(out.Volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
+	return out, svc.deps.Volumes.With(out.Volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
 		return att.IO.Resize(ctx, out.Path, c.Size, true)
 	})
 }
 
 // sendCopy writes a copy into the image of an import.
 func (svc *Service) sendCopy(ctx context.Context, c *archive.Copy, to api.TransferPoint, meter restoreMeter) error {
-	image, err := svc.transfers.Export(to.ID)
+	image, err := svc.deps.Transfers.Export(to.ID)
 	if err != nil {
 		return err
 	}
@@ -209,7 +209,7 @@ func (svc *Service) sendCopy(ctx context.Context, c *archive.Copy, to api.Transf
 		meter.job.Reached(done.Add(int64(len(p))))
 		return meter.pacer.Wait(ctx, int64(len(p)))
 	}
-	overlay := svc.transfers.Overlay(to.ID)
+	overlay := svc.deps.Transfers.Overlay(to.ID)
 	if overlay == nil {
 		return c.Restore(ctx, send)
 	}

@@ -35,7 +35,7 @@ func (o restoreOrigin) use(ctx context.Context, restore func(context.Context, re
 // writes would then need new space.
 func (svc *Service) liveOrigin(ctx context.Context, c *archive.Copy, name string) (origin restoreOrigin) {
 	volume, _, _ := strings.Cut(name, "/")
-	_ = svc.volumes.With(volume, func(v *volumes.Volume, att *volumes.Attachment) error { // the import reports it
+	_ = svc.deps.Volumes.With(volume, func(v *volumes.Volume, att *volumes.Attachment) error { // the import reports it
 		all, err := att.IO.List(ctx)
 		present := map[string]protocol.Stat{}
 		for _, f := range all {

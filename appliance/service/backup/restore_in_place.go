@@ -33,8 +33,8 @@ func (svc *Service) RestoreInPlace(ctx context.Context, r api.RestoreInPlace) (o
 	if err != nil {
 		return out, err
 	}
-	ctx, job := svc.jobs.Start(ctx, "backup.restore", r.Image, 0)
-	defer svc.jobs.End(job)
+	ctx, job := svc.deps.Jobs.Start(ctx, "backup.restore", r.Image, 0)
+	defer svc.deps.Jobs.End(job)
 	search := &imageSearch{volume: volume, path: image, point: r.Point}
 	if search.live, err = svc.readLiveDisks(ctx); err != nil {
 		return out, err
@@ -51,7 +51,7 @@ func (svc *Service) RestoreInPlace(ctx context.Context, r api.RestoreInPlace) (o
 				"point %s was read", r.Image, tried.Point).WithHint("try again, with --point")
 		}
 		tried = c
-		svc.jobs.SetTotal(job, c.Size)
+		svc.deps.Jobs.SetTotal(job, c.Size)
 		order, warnings, err := svc.planReplacement(ctx, c, &r, search)
 		if err != nil {
 			return err
@@ -95,7 +95,7 @@ func (svc *Service) replaceBy(
 		if order.Data, err = c.DataBytes(ctx, origin.saved, origin.unit); err != nil {
 			return err
 		}
-		out, err = svc.transfers.Replace(ctx, order, func(p api.TransferPoint) error {
+		out, err = svc.deps.Transfers.Replace(ctx, order, func(p api.TransferPoint) error {
 			err := svc.sendCopy(ctx, c, p, meter)
 			filled = err == nil
 			return err
@@ -130,17 +130,17 @@ func (svc *Service) planReplacement(
 	if err != nil {
 		return order, nil, err
 	}
-	v, err := svc.volumes.ByName(volume)
+	v, err := svc.deps.Volumes.ByName(volume)
 	if err == nil {
 		err = svc.checkNotMoving(ctx, order.Image, records.ImagePlace{VolumeID: v.ID, Path: path})
 	}
 	if err != nil {
 		return order, nil, err
 	}
-	if _, err = svc.images.Image(ctx, volume, path); api.CodeOf(err) != api.NotFound {
+	if _, err = svc.deps.Images.Image(ctx, volume, path); api.CodeOf(err) != api.NotFound {
 		return order, nil, err
 	}
-	if err := svc.images.CheckNotAtStandby(ctx, volume, path); err != nil {
+	if err := svc.deps.Images.CheckNotAtStandby(ctx, volume, path); err != nil {
 		return order, nil, err
 	}
 	saved, unknown := savedImageOf(ctx, c)
@@ -149,7 +149,7 @@ func (svc *Service) planReplacement(
 	}
 	saved.Path = path
 	if unknown == nil {
-		_, unknown = svc.setups.Plan(ctx, v.ID, &setup.Description{Images: []setup.Image{saved}}, setup.Disks)
+		_, unknown = svc.deps.Setups.Plan(ctx, v.ID, &setup.Description{Images: []setup.Image{saved}}, setup.Disks)
 	}
 	if unknown != nil {
 		return order, []string{fmt.Sprintf("the identity of %s is not restored from point %s: %v",
@@ -257,7 +257,7 @@ func (s *imageSearch) isTwin(c *archive.Copy, image *setup.LiveDisk) bool {
 
 // checkNotMoving refuses an image that a move is taking from or to its place.
 func (svc *Service) checkNotMoving(ctx context.Context, image string, at records.ImagePlace) error {
-	moves, err := svc.db.MoveStore().List(ctx)
+	moves, err := svc.deps.DB.MoveStore().List(ctx)
 	for i := range moves {
 		if m := &moves[i]; !m.State.Ended() && (m.From == at || m.To == at) {
 			return api.Errorf(api.Busy, "image %s was not replaced: it is being moved to another volume", image).

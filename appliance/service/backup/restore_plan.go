@@ -36,7 +36,7 @@ func (r *volumeRestore) plan(ctx context.Context) (err error) {
 	if len(r.result.LeftOut) > 0 && len(p.OtherFolders) > 0 {
 		r.warn("another folder may have the missing images: lunarctl backup restore %s/IMAGE", p.OtherFolders[0])
 	}
-	if r.v, err = r.svc.volumes.ByName(r.volumeName()); api.CodeOf(err) == api.NotFound {
+	if r.v, err = r.svc.deps.Volumes.ByName(r.volumeName()); api.CodeOf(err) == api.NotFound {
 		return api.Errorf(api.NotFound, "there is no volume %s for the %s of images in point %s",
 			r.volumeName(), api.RoundSize(r.mostNeeded()), p.Name).
 			WithHint("create it: lunarctl volume add DISK --name %s --format xfs; or specify another volume with --as",
@@ -111,10 +111,10 @@ func (r *volumeRestore) checkVolume(ctx context.Context) error {
 	for i := range r.copies {
 		paths = append(paths, r.setup.Images[i].Path)
 	}
-	if err := r.svc.images.CheckNotAtStandby(ctx, r.v.Name(), paths...); err != nil {
+	if err := r.svc.deps.Images.CheckNotAtStandby(ctx, r.v.Name(), paths...); err != nil {
 		return err
 	}
-	err := r.svc.volumes.With(r.v.Name(), func(_ *volumes.Volume, att *volumes.Attachment) error {
+	err := r.svc.deps.Volumes.With(r.v.Name(), func(_ *volumes.Volume, att *volumes.Attachment) error {
 		space, err := att.IO.Space(ctx)
 		for i := 0; err == nil && i < len(r.copies); i++ {
 			out.Images[i].Kept, err = r.isRestored(ctx, att, r.setup.Images[i].Path, r.copies[i])
@@ -152,7 +152,7 @@ func (r *volumeRestore) planSetup(ctx context.Context) (*setup.Plan, error) {
 	if r.order.Reuse {
 		parts |= setup.ReuseNumbers
 	}
-	plan, err := r.svc.setups.Plan(ctx, r.v.ID, r.setup, parts)
+	plan, err := r.svc.deps.Setups.Plan(ctx, r.v.ID, r.setup, parts)
 	if e, ok := errors.AsType[*api.Error](err); ok && (e.Code == api.Exists || e.Code == api.Refused) {
 		return nil, e.Reworded("%s", e.Message).WithHint("%s; or %s", e.Hint, imagesOnlyHint)
 	}

@@ -56,10 +56,10 @@ func (svc *Service) RestoreVolume(ctx context.Context, order api.RestoreVolume) 
 	if err != nil {
 		return out, err
 	}
-	ctx, job := svc.jobs.Start(ctx, "backup.restore", order.Volume, 0)
-	defer svc.jobs.End(job)
+	ctx, job := svc.deps.Jobs.Start(ctx, "backup.restore", order.Volume, 0)
+	defer svc.deps.Jobs.End(job)
 	var ownID string
-	if v, err := svc.volumes.ByName(order.Volume); err == nil {
+	if v, err := svc.deps.Volumes.ByName(order.Volume); err == nil {
 		ownID = v.ID
 	}
 	err = svc.withDestination(ctx, order.From, order.EnvFile, order.TimeoutNS,
@@ -113,7 +113,7 @@ func (r *volumeRestore) restoreAll(ctx context.Context) error {
 	}
 	plan, err := r.planSetup(ctx) // the cluster may have changed in these hours
 	if err == nil {
-		err = r.svc.setups.Apply(ctx, plan)
+		err = r.svc.deps.Setups.Apply(ctx, plan)
 	}
 	if err != nil {
 		return err
@@ -142,14 +142,14 @@ func (r *volumeRestore) restoreImage(ctx context.Context, i int) error {
 	if im.Kept {
 		return nil
 	}
-	r.svc.jobs.SetTotal(r.job, c.Size)
+	r.svc.deps.Jobs.SetTotal(r.job, c.Size)
 	if r.alone {
 		ctx = transfer.WithoutReserve(ctx)
 	}
 	meter := restoreMeter{r.job, r.pacer}
 	return r.origins[i].use(ctx, func(ctx context.Context, _ restoreOrigin) error {
 		_, err := r.svc.importAs(ctx, c, api.Transfer{Image: im.Image, Thick: im.Thick}, meter, func(id string) error {
-			return r.mark(ctx, images.TransferPath(r.svc.name, id), r.point.Name+" "+c.File)
+			return r.mark(ctx, images.TransferPath(r.svc.deps.Node, id), r.point.Name+" "+c.File)
 		})
 		return err
 	})
@@ -157,7 +157,7 @@ func (r *volumeRestore) restoreImage(ctx context.Context, i int) error {
 
 // mark sets images.RestoredAttribute, or removes it if text is empty.
 func (r *volumeRestore) mark(ctx context.Context, path, text string) error {
-	return r.svc.volumes.With(r.v.Name(), func(_ *volumes.Volume, att *volumes.Attachment) error {
+	return r.svc.deps.Volumes.With(r.v.Name(), func(_ *volumes.Volume, att *volumes.Attachment) error {
 		f, err := att.IO.File(ctx, path)
 		if err != nil {
 			return err

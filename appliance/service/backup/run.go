@@ -61,8 +61,8 @@ type backupRun struct {
 func CheckDestination(to string) error { return destination.Check(to) }
 
 func (svc *Service) destinationOptions(location, envFile string, timeoutNS int64) (destination.Options, error) {
-	o := destination.Options{Location: location, EnvFile: envFile, Home: filepath.Join(svc.stateDir, "backup"),
-		Timeout: cmp.Or(time.Duration(timeoutNS), api.BackupTimeout), Named: svc.named}
+	o := destination.Options{Location: location, EnvFile: envFile, Home: filepath.Join(svc.deps.StateDir, "backup"),
+		Timeout: cmp.Or(time.Duration(timeoutNS), api.BackupTimeout), Named: svc.deps.Named}
 	if o.Timeout < time.Second || o.Timeout > api.BackupLimit {
 		return o, api.Errorf(api.Invalid, "%v is not a valid timeout", o.Timeout).
 			WithHint("use 1s to %v", api.BackupLimit)
@@ -146,8 +146,8 @@ func (svc *Service) RunBackup(ctx context.Context, order api.RunBackup) (api.Bac
 		return api.BackupRun{}, err
 	}
 	defer leave()
-	ctx, r.job = svc.jobs.Start(ctx, "backup.run", order.Volume, 0)
-	defer svc.jobs.End(r.job)
+	ctx, r.job = svc.deps.Jobs.Start(ctx, "backup.run", order.Volume, 0)
+	defer svc.deps.Jobs.End(r.job)
 	write := func(ctx context.Context) error { return r.options.OutwaitLock(ctx, r.write) }
 	err = operation.APIError(r.whileHeld(ctx, write))
 	if order.Scheduled && api.CodeOf(err) == api.NotFound && r.writer == nil {
@@ -155,7 +155,7 @@ func (svc *Service) RunBackup(ctx context.Context, order api.RunBackup) (api.Bac
 	}
 	r.result.Read = r.read.Load()
 	if r.result.Point.Name != "" && !order.Scheduled {
-		svc.pointsSeen(ctx, r.v.ID, r.options, r.writer.DescribePoints())
+		svc.deps.PointsSeen(ctx, r.v.ID, r.options, r.writer.DescribePoints())
 	}
 	_ = r.recordDestination(ctx) // the next run tries again
 	outcome := fmt.Sprintf("has written point %s: %s, %s read, %s expired",
@@ -170,7 +170,7 @@ func (svc *Service) RunBackup(ctx context.Context, order api.RunBackup) (api.Bac
 		severity = records.SeverityError
 		outcome = "has failed: " + err.Error()
 	}
-	svc.events.Record(context.WithoutCancel(ctx), records.Event{Kind: "backup.run", Volume: r.v.Name(),
+	svc.deps.Events.Record(context.WithoutCancel(ctx), records.Event{Kind: "backup.run", Volume: r.v.Name(),
 		Severity: severity,
 		Text:     fmt.Sprintf("backup %s of volume %s to %s %s", r.record.ID, r.v.Name(), order.To, outcome)})
 	if err == nil {
@@ -200,7 +200,7 @@ func fileSubject(s problemkind.Subject, file string) problemkind.Subject {
 
 // markAlertedFiles marks the files that have such an alert.
 func (r *backupRun) markAlertedFiles(ctx context.Context) (err error) {
-	if r.raised, err = r.svc.alerts.Keys(ctx); err != nil {
+	if r.raised, err = r.svc.deps.Alerts.Keys(ctx); err != nil {
 		return fmt.Errorf("look for alerts about damaged backups: %w", err)
 	}
 	subject := problemSubject(r.v, r.options)
@@ -214,7 +214,7 @@ func (r *backupRun) markAlertedFiles(ctx context.Context) (err error) {
 func (r *backupRun) resolveAll(ctx context.Context, infix string) {
 	for _, key := range r.raised {
 		if strings.Contains(key, problemSubject(r.v, r.options).ID+infix) {
-			r.svc.alerts.Resolve(ctx, key)
+			r.svc.deps.Alerts.Resolve(ctx, key)
 		}
 	}
 }
@@ -236,10 +236,10 @@ func (svc *Service) alertUnprotected(
 	}
 	subject := problemSubject(v, at)
 	if len(paths) == 0 {
-		svc.alerts.Resolve(ctx, problemkind.BackupDamaged.Key(subject))
+		svc.deps.Alerts.Resolve(ctx, problemkind.BackupDamaged.Key(subject))
 		return
 	}
-	svc.alerts.Raise(ctx, problemkind.BackupDamaged.Newf(subject, "at %s, the newest backup of %s is damaged",
+	svc.deps.Alerts.Raise(ctx, problemkind.BackupDamaged.Newf(subject, "at %s, the newest backup of %s is damaged",
 		at.Location, strings.Join(paths, ", ")))
 }
 
@@ -255,12 +255,12 @@ func (r *backupRun) reportLeftOut(ctx context.Context) {
 	}
 	switch {
 	case len(r.result.LeftOut) == 0:
-		r.svc.alerts.Resolve(ctx, problemkind.BackupIncomplete.Key(subject))
+		r.svc.deps.Alerts.Resolve(ctx, problemkind.BackupIncomplete.Key(subject))
 		if len(r.order.Images) == 0 {
 			r.resolveAll(ctx, imagesInfix)
 		}
 	case !r.order.Scheduled:
-		r.svc.alerts.Raise(ctx, problemkind.BackupIncomplete.Newf(subject, "the backup to %s does not include %s",
+		r.svc.deps.Alerts.Raise(ctx, problemkind.BackupIncomplete.Newf(subject, "the backup to %s does not include %s",
 			r.order.To, strings.Join(r.result.LeftOut, ", ")))
 	}
 }
@@ -455,7 +455,7 @@ func (r *backupRun) openArchive(ctx context.Context, store destination.Store) (*
 	if errors.Is(err, archive.ErrEmpty) {
 		return nil, api.Errorf(api.Unavailable, "destination %s is empty, but volume %s was backed up there", r.order.To, r.v.Name()).
 			WithHint("check that it is mounted on node %s; `lunarctl backup run --full` starts over%s",
-				r.svc.name, r.options.ShellNote())
+				r.svc.deps.Node, r.options.ShellNote())
 	}
 	if err != nil {
 		return nil, err

@@ -29,7 +29,7 @@ func (r *backupRun) recordDestination(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	_, err = r.svc.db.UpdateVolume(ctx, r.v.ID, func(v *records.Volume) error {
+	_, err = r.svc.deps.DB.UpdateVolume(ctx, r.v.ID, func(v *records.Volume) error {
 		known := map[string]string{prefix: r.order.To}
 		maps.Copy(known, v.Destinations)
 		maps.DeleteFunc(known, func(prefix, _ string) bool {
@@ -44,7 +44,7 @@ func (r *backupRun) recordDestination(ctx context.Context) error {
 // encryptAsScheduled makes the run encrypt if a schedule of its volume and destination does. A plain run into
 // a new folder would expose the images, and keep that schedule out for good.
 func (r *backupRun) encryptAsScheduled(ctx context.Context) error {
-	all, err := r.svc.db.ScheduleStore().List(ctx)
+	all, err := r.svc.deps.DB.ScheduleStore().List(ctx)
 	r.options.Encrypt = r.options.Encrypt || slices.ContainsFunc(all, func(s records.Schedule) bool {
 		return s.VolumeID == r.v.ID && encryptsTo(&s, r.options)
 	})

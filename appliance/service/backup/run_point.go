@@ -195,7 +195,7 @@ func (r *backupRun) writeImage(ctx context.Context, p *archive.Point, c plannedC
 	if source.Compress {
 		r.total += toRead.Bytes() // it is read twice
 	}
-	r.svc.jobs.SetTotal(r.job, r.total)
+	r.svc.deps.Jobs.SetTotal(r.job, r.total)
 	return r.writer.Add(ctx, p, source)
 }
 

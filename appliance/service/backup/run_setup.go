@@ -16,7 +16,7 @@ import (
 func (b *activeBackup) captureSetup(
 	ctx context.Context, parts setup.Parts, chosen func(path string) bool,
 ) (*setup.Description, error) {
-	return b.svc.setups.CaptureFor(ctx, b.v.ID, parts, chosen)
+	return b.svc.deps.Setups.CaptureFor(ctx, b.v.ID, parts, chosen)
 }
 
 // addDeparted adds the disks with copies in the run's folder that have moved to other volumes. Without that a
@@ -24,13 +24,13 @@ func (b *activeBackup) captureSetup(
 func (b *activeBackup) addDeparted(
 	ctx context.Context, d *setup.Description, parts setup.Parts, w *archive.Writer, prefix string,
 ) error {
-	schedules, err := b.svc.db.ScheduleStore().List(ctx)
+	schedules, err := b.svc.deps.DB.ScheduleStore().List(ctx)
 	if err != nil {
 		return err
 	}
 	elsewhere := func(volumeID string) string {
 		used := map[string]string{}
-		if v := b.svc.volumes.ByID(volumeID); v != nil {
+		if v := b.svc.deps.Volumes.ByID(volumeID); v != nil {
 			maps.Copy(used, v.Record().Destinations)
 		}
 		for i := range schedules {
@@ -53,7 +53,7 @@ func (b *activeBackup) addDeparted(
 			BackedUpTo: elsewhere(disk.VolumeID), Unproven: !proven, ProofUnread: err != nil}
 	}
 	return searchMissing(ctx, w, b.v.ID, d, func(missing map[string]bool) error {
-		return b.svc.setups.AddDeparted(ctx, d, b.v.ID, missing, parts, describe)
+		return b.svc.deps.Setups.AddDeparted(ctx, d, b.v.ID, missing, parts, describe)
 	})
 }
 

@@ -66,27 +66,8 @@ type AlertRegistry interface {
 
 // Service serves point-in-time copies of volumes to backup tools, and owns the backups that this node serves.
 type Service struct {
-	name       string
-	log        *slog.Logger
-	db         *cluster.DB
-	socket     string
-	events     *events.Recorder
-	membership *lease.Manager
-	peers      *peers.Client
-	volumes    *volumes.Table
-	holds      *volumes.Holds
-	failover   *failover.Manager
-	images     *images.Service
-	hooks      *snapshot.HookService
-	transfers  *transfer.Service
-	setups     *setup.Service
-	targets    *export.Service
-	jobs       *operation.JobList
-	alerts     AlertRegistry
-	stateDir   string
-	named      destination.Connector
-	pointsSeen PointObserver
-	clusterID  func() (string, error)
+	deps      Deps
+	clusterID func() (string, error)
 
 	registry backupRegistry
 	mappings mappingTable
@@ -95,11 +76,8 @@ type Service struct {
 // NewService returns a Service. It starts no goroutine.
 func NewService(d Deps) *Service {
 	return &Service{
-		name: d.Node, log: d.Log, db: d.DB, socket: d.Socket, events: d.Events,
-		membership: d.Membership, peers: d.Peers, volumes: d.Volumes, holds: d.Holds,
-		failover: d.Failover, images: d.Images, hooks: d.Hooks, setups: d.Setups,
-		transfers: d.Transfers, jobs: d.Jobs, alerts: d.Alerts, stateDir: d.StateDir, pointsSeen: d.PointsSeen,
-		clusterID: clusterIDFunc(d), named: d.Named, targets: d.Targets,
+		deps:      d,
+		clusterID: clusterIDFunc(d),
 	}
 }
 
@@ -214,30 +192,30 @@ func (b *backupRegistry) stop() {
 	}
 	b.mu.Unlock()
 	for _, one := range b.list() {
-		one.requestEnd(endReason{Reason: "node " + one.svc.name + " was stopped"})
+		one.requestEnd(endReason{Reason: "node " + one.svc.deps.Node + " was stopped"})
 	}
 	b.running.Wait()
 }
 
 // BeginBackup serves POST /v1/backups.
 func (svc *Service) BeginBackup(ctx context.Context, r api.BeginBackup) (api.Backup, error) {
-	if r.Node == "" || r.Node == svc.name {
+	if r.Node == "" || r.Node == svc.deps.Node {
 		b, err := svc.beginBackup(ctx, r)
 		return b, operation.APIError(err)
 	}
-	v, _ := svc.volumes.ByName(r.Volume) // the other node refuses an unknown volume
+	v, _ := svc.deps.Volumes.ByName(r.Volume) // the other node refuses an unknown volume
 	ctx, cancel := v.WithProgressLimit(ctx, backupBeginLimit+backupOpenLimit)
 	defer cancel()
-	b, err := beginCall.On(ctx, svc.peers, r.Node, r)
+	b, err := beginCall.On(ctx, svc.deps.Peers, r.Node, r)
 	return b, operation.APIError(err)
 }
 
 // Backups serves GET /v1/backups. It lists the backups in the cluster database, with details from the nodes that serve
 // them.
 func (svc *Service) Backups(ctx context.Context) ([]api.Backup, error) {
-	view := svc.membership.LastView(ctx)
+	view := svc.deps.Membership.LastView(ctx)
 	out := []api.Backup{}
-	for _, v := range svc.volumes.All() {
+	for _, v := range svc.deps.Volumes.All() {
 		for _, h := range volumes.Backups(view.Holds[v.ID]) {
 			out = append(out, svc.describeBackup(ctx, v, h))
 		}
@@ -246,7 +224,7 @@ func (svc *Service) Backups(ctx context.Context) ([]api.Backup, error) {
 }
 
 func (svc *Service) describeBackup(ctx context.Context, v *volumes.Volume, h elections.VolumeHold) api.Backup {
-	b, err := describeCall.On(ctx, svc.peers, h.Node, backupID{ID: h.Backup.ID})
+	b, err := describeCall.On(ctx, svc.deps.Peers, h.Node, backupID{ID: h.Backup.ID})
 	if err == nil {
 		return b
 	}
@@ -266,10 +244,10 @@ func (svc *Service) ownBackup(_ context.Context, in backupID) (api.Backup, error
 // EndBackup completes a backup, given its ID or its volume's name. A volume's name never means a `backup run`, so that
 // a tool's script does not end the work of a schedule.
 func (svc *Service) EndBackup(ctx context.Context, name string) error {
-	view := svc.membership.LastView(ctx)
+	view := svc.deps.Membership.LastView(ctx)
 	var node string
 	var ids []string
-	for _, v := range svc.volumes.All() {
+	for _, v := range svc.deps.Volumes.All() {
 		for _, h := range volumes.Backups(view.Holds[v.ID]) {
 			if h.Backup.ID == name || v.Name() == name && h.Backup.To == "" {
 				node, ids = h.Node, append(ids, h.Backup.ID)
@@ -287,7 +265,7 @@ func (svc *Service) EndBackup(ctx context.Context, name string) error {
 }
 
 func (svc *Service) endBackup(ctx context.Context, node, id string, reason endReason) error {
-	_, err := endCall.On(ctx, svc.peers, node, peers.ByID[endReason]{ID: id, Body: reason})
+	_, err := endCall.On(ctx, svc.deps.Peers, node, peers.ByID[endReason]{ID: id, Body: reason})
 	return err
 }
 
@@ -312,14 +290,14 @@ func (svc *Service) AwaitBackup(ctx context.Context, b api.Backup) string {
 		if clock.Sleep(ctx, backupRenewal) != nil {
 			return svc.abandonBackup(context.WithoutCancel(ctx), b)
 		}
-		reason, err := renewCall.On(ctx, svc.peers, b.Node, backupID{ID: b.ID})
+		reason, err := renewCall.On(ctx, svc.deps.Peers, b.Node, backupID{ID: b.ID})
 		switch {
 		case err == nil && reason.Reason == "":
 		case err == nil:
 			return reason.Reason
 		case api.CodeOf(operation.APIError(err)) == api.NotFound:
 			return "it no longer exists"
-		case !svc.membership.HasSession(b.Node):
+		case !svc.deps.Membership.HasSession(b.Node):
 			return "node " + b.Node + " has gone"
 		}
 	}
@@ -331,7 +309,7 @@ func (svc *Service) abandonBackup(ctx context.Context, b api.Backup) string {
 	defer cancel()
 	gone := endReason{Reason: "its client disconnected"}
 	if err := svc.endBackup(ctx, b.Node, b.ID, gone); err != nil && api.CodeOf(err) != api.NotFound {
-		svc.log.Warn("cannot end a backup yet after its client disconnected",
+		svc.deps.Log.Warn("cannot end a backup yet after its client disconnected",
 			"backup", b.ID, "node", b.Node, "error", err)
 	}
 	return gone.Reason
@@ -365,16 +343,16 @@ var (
 
 // RegisterPeerRoutes serves the calls about backups and mappings.
 func (svc *Service) RegisterPeerRoutes(mux *http.ServeMux) {
-	listMappings.Serve(svc.peers, mux, svc.ownMappings)
-	endMapping.Serve(svc.peers, mux, svc.endOwnMapping)
-	snapshotRoute.Serve(svc.peers, mux, svc.serveSnapshotCall)
-	beginCall.Serve(svc.peers, mux, func(ctx context.Context, in api.BeginBackup) (api.Backup, error) {
-		in.Node = svc.name
+	listMappings.Serve(svc.deps.Peers, mux, svc.ownMappings)
+	endMapping.Serve(svc.deps.Peers, mux, svc.endOwnMapping)
+	snapshotRoute.Serve(svc.deps.Peers, mux, svc.serveSnapshotCall)
+	beginCall.Serve(svc.deps.Peers, mux, func(ctx context.Context, in api.BeginBackup) (api.Backup, error) {
+		in.Node = svc.deps.Node
 		return svc.BeginBackup(ctx, in)
 	})
-	describeCall.Serve(svc.peers, mux, svc.ownBackup)
-	renewCall.Serve(svc.peers, mux, svc.renewOwnBackup)
-	endCall.Serve(svc.peers, mux, func(ctx context.Context, in peers.ByID[endReason]) (struct{}, error) {
+	describeCall.Serve(svc.deps.Peers, mux, svc.ownBackup)
+	renewCall.Serve(svc.deps.Peers, mux, svc.renewOwnBackup)
+	endCall.Serve(svc.deps.Peers, mux, func(ctx context.Context, in peers.ByID[endReason]) (struct{}, error) {
 		return struct{}{}, svc.endOwnBackup(ctx, in.ID, in.Body)
 	})
 }

@@ -12,7 +12,7 @@ import (
 // that is reading one, and costs the next backup a full copy. It is a failover.TermWork.
 func (svc *Service) YieldSpace(_ context.Context, v *volumes.Volume, c *coordinator.Parts) {
 	c.Reserve.OnShortage(protocol.BackupSnapshots, func(ctx context.Context, s protocol.Snapshot) bool {
-		for _, h := range volumes.Backups(svc.holds.Of(v.ID)) {
+		for _, h := range volumes.Backups(svc.deps.Holds.Of(v.ID)) {
 			if isPartOf(s.Name, h.Backup.Snapshot) {
 				reason := endReason{Reason: "the volume is full, and the thick image " + s.Path + " needs its space"}
 				_ = svc.endBackup(ctx, h.Node, h.Backup.ID, reason) // the coordinator asks again while s is open

@@ -103,9 +103,10 @@ func (m *backupSimulation) someFaults() *simFaults {
 // begin starts a command in a cluster. It does what Service.newRun does.
 func (m *backupSimulation) begin(c *simCluster, f *simFaults, order api.RunBackup) *simStore {
 	table := volumes.NewTable()
-	svc := &Service{name: c.id, volumes: table, alerts: c, jobs: &operation.JobList{},
-		clusterID:  func() (string, error) { return c.id, nil },
-		pointsSeen: func(context.Context, string, destination.Options, []api.BackupPoint) {}}
+	svc := &Service{deps: Deps{Node: c.id, Volumes: table, Alerts: c, Jobs: &operation.JobList{},
+		PointsSeen: func(context.Context, string, destination.Options, []api.BackupPoint) {}},
+		clusterID: func() (string, error) { return c.id, nil },
+	}
 	r := &backupRun{source: c, order: order, policy: m.keep, zone: time.UTC, job: &operation.Job{},
 		activeBackup: &activeBackup{svc: svc, v: table.Add(records.Volume{ID: simVolumeID, Name: "V"})}}
 	r.record.Snapshot = fmt.Sprint(r.snapshotPrefix(), m.next())

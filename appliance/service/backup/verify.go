@@ -43,8 +43,8 @@ func (svc *Service) VerifyBackup(ctx context.Context, order api.VerifyBackup) (a
 		return api.BackupVerification{}, err
 	}
 	r := &verifyRun{svc: svc, order: order, options: destination.Options{Location: order.From, EnvFile: order.EnvFile}}
-	ctx, r.job = svc.jobs.Start(ctx, "backup.verify", cmp.Or(order.Volume, order.From), 0)
-	defer svc.jobs.End(r.job)
+	ctx, r.job = svc.deps.Jobs.Start(ctx, "backup.verify", cmp.Or(order.Volume, order.From), 0)
+	defer svc.deps.Jobs.End(r.job)
 	err := svc.withDestination(ctx, order.From, order.EnvFile, order.TimeoutNS, r.verify)
 	if api.CodeOf(err) != api.Invalid {
 		r.record(ctx, cmp.Or(err, r.result.Err()))
@@ -64,25 +64,25 @@ func (r *verifyRun) record(ctx context.Context, failure error) {
 		event.Severity = records.SeverityError
 		event.Text = fmt.Sprintf("the verification of the backups at %s has failed: %v", r.order.From, failure)
 	}
-	r.svc.events.Record(context.WithoutCancel(ctx), event)
+	r.svc.deps.Events.Record(context.WithoutCancel(ctx), event)
 }
 
 // namedVolume returns the cluster's volume that the order names, or nil.
 func (r *verifyRun) namedVolume() *volumes.Volume {
 	if r.order.VolumeID != "" {
-		return r.svc.volumes.ByID(r.order.VolumeID)
+		return r.svc.deps.Volumes.ByID(r.order.VolumeID)
 	}
-	v, _ := r.svc.volumes.ByName(r.order.Volume) // it need not exist
+	v, _ := r.svc.deps.Volumes.ByName(r.order.Volume) // it need not exist
 	return v
 }
 
 func (r *verifyRun) verify(ctx context.Context, s destination.Store) (err error) {
 	o := archive.VerifyOptions{Volume: r.order.Volume, VolumeID: r.order.VolumeID, ReadPercent: r.order.ReadPercent}
-	o.Progress = func(done, total int64) { r.svc.jobs.SetTotal(r.job, total); r.job.SetDone(done) }
+	o.Progress = func(done, total int64) { r.svc.deps.Jobs.SetTotal(r.job, total); r.job.SetDone(done) }
 	if o.VolumeID != "" {
 		o.Volume = "" // the folder may have an earlier name
 	}
-	turns, inTurns := r.svc.db.ScheduleStore(), o.ReadPercent%100 != 0
+	turns, inTurns := r.svc.deps.DB.ScheduleStore(), o.ReadPercent%100 != 0
 	turn := shortHash(r.options.Identity()) + "-" + cmp.Or(o.VolumeID, shortHash(o.Volume))
 	if inTurns {
 		if o.FirstSlot, err = turns.VerifyTurn(ctx, turn); err != nil {
@@ -137,7 +137,7 @@ func (r *verifyRun) reportPlain(ctx context.Context, s destination.Store) {
 // verifyDatabases adds the folders of saved databases to the result.
 func (r *verifyRun) verifyDatabases(ctx context.Context, s destination.Store) error {
 	o := r.options
-	o.Named = r.svc.named
+	o.Named = r.svc.deps.Named
 	if err := o.LoadPassphrase(ctx); err != nil {
 		return err
 	}
@@ -159,11 +159,12 @@ func (r *verifyRun) backedUpVolumes(ctx context.Context) (found []*volumes.Volum
 	defer cancel()
 	prefix, named := SnapshotPrefix(r.order.From, r.order.EnvFile), r.namedVolume()
 	isBase := func(s protocol.Snapshot) bool { return strings.HasPrefix(s.Name, prefix) }
-	for _, v := range r.svc.volumes.All() {
+	for _, v := range r.svc.deps.Volumes.All() {
 		if r.order.Volume != "" && v != named {
 			continue
 		}
-		_ = r.svc.volumes.With(v.Name(), func(_ *volumes.Volume, att *volumes.Attachment) error { // it may be offline
+		// The volume may be offline.
+		_ = r.svc.deps.Volumes.With(v.Name(), func(_ *volumes.Volume, att *volumes.Attachment) error {
 			all, err := att.IO.SnapshotEntries(ctx)
 			if slices.ContainsFunc(all, isBase) {
 				found = append(found, v)
@@ -200,7 +201,7 @@ func (r *verifyRun) reportAbsent(expected []*volumes.Volume) {
 
 // reportFolder raises the alerts that a restore would, if a run of this cluster can mend the damage.
 func (r *verifyRun) reportFolder(ctx context.Context, f archive.VerifiedFolder) {
-	v := r.svc.volumes.ByID(f.VolumeID)
+	v := r.svc.deps.Volumes.ByID(f.VolumeID)
 	if n := len(f.Unmarked); n > maxFileAlerts || n > 0 && v == nil {
 		r.warnf("the destination cannot record %d damaged files of %s: use --full for its next backup", n, f.Volume)
 	} else if n > 0 {
@@ -212,15 +213,15 @@ func (r *verifyRun) reportFolder(ctx context.Context, f archive.VerifiedFolder) 
 	}
 	subject := problemSubject(v, r.options)
 	for _, file := range f.Unmarked[:min(len(f.Unmarked), maxFileAlerts)] {
-		r.svc.alerts.Raise(ctx, problemkind.BackupDamaged.Newf(fileSubject(subject, file),
+		r.svc.deps.Alerts.Raise(ctx, problemkind.BackupDamaged.Newf(fileSubject(subject, file),
 			"at %s, %s is damaged", r.order.From, file))
 	}
-	live, offline := r.svc.images.Images(ctx, v.Name())
+	live, offline := r.svc.deps.Images.Images(ctx, v.Name())
 	exists := map[string]bool{}
 	for i := range live {
 		exists[archive.StoredPath(live[i].Path)] = true
 	}
 	mayExist := func(path string) bool { return exists[path] || offline != nil }
 	r.svc.alertUnprotected(ctx, v, r.options, f.Catalog, mayExist)
-	r.svc.pointsSeen(ctx, v.ID, r.options, f.DescribePoints())
+	r.svc.deps.PointsSeen(ctx, v.ID, r.options, f.DescribePoints())
 }

@@ -34,12 +34,13 @@ const maxCredential = 4096
 func (svc *Service) JoinByCredential(ctx context.Context) {
 	r, err := joinCredentials(os.Getenv("CREDENTIALS_DIRECTORY"))
 	if err != nil {
-		svc.log.Error("cannot join a cluster with the systemd credentials", "error", err)
+		svc.deps.Log.Error("cannot join a cluster with the systemd credentials", "error", err)
 		svc.joining.Store(&JoinStatus{Alarm: "it cannot join a cluster: " + err.Error()})
 		return
 	}
 	address := joinAddresses(r)
-	if address == "" || svc.db.InCluster() != "" || len(svc.volumes.All())+svc.exports.TargetCount() > 0 {
+	if address == "" || svc.deps.DB.InCluster() != "" ||
+		len(svc.deps.Volumes.All())+svc.deps.Exports.TargetCount() > 0 {
 		return
 	}
 	svc.joining.Store(&JoinStatus{Progress: "joining the cluster of " + address})
@@ -47,17 +48,17 @@ func (svc *Service) JoinByCredential(ctx context.Context) {
 		_, err := svc.JoinCluster(ctx, r)
 		code := api.CodeOf(err)
 		if code == api.Exists { // an earlier attempt was recorded but did not finish
-			err = svc.membership.CheckReady()
+			err = svc.deps.Membership.CheckReady()
 		}
 		if err == nil {
-			svc.log.Info("this node joined a cluster with its systemd credentials", "address", address)
+			svc.deps.Log.Info("this node joined a cluster with its systemd credentials", "address", address)
 			svc.joining.Store(nil)
 			return
 		}
 		if ctx.Err() != nil {
 			return
 		}
-		svc.log.Warn("this node has not joined the cluster yet", "address", address, "error", err)
+		svc.deps.Log.Warn("this node has not joined the cluster yet", "address", address, "error", err)
 		if code == api.Invalid || code == api.Refused {
 			svc.joining.Store(&JoinStatus{Alarm: fmt.Sprintf("the cluster of %s refuses this node: %v; create a "+
 				"new token there, and run `lunarctl cluster join` here", address, err)})

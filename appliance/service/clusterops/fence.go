@@ -24,7 +24,7 @@ func (svc *Service) FenceNode(ctx context.Context, name string, force bool) (api
 	if err := svc.checkCanFence(ctx, &m, force); err != nil {
 		return out, err
 	}
-	defer svc.jobs.End(svc.jobs.Begin("node.fence", name, 0))
+	defer svc.deps.Jobs.End(svc.deps.Jobs.Begin("node.fence", name, 0))
 	last, err := svc.incarnationOf(ctx, name)
 	if err != nil {
 		return out, operation.APIError(err)
@@ -34,10 +34,10 @@ func (svc *Service) FenceNode(ctx context.Context, name string, force bool) (api
 		return out, operation.APIError(err)
 	}
 	for id, proof := range proofs {
-		out.Volumes = append(out.Volumes, svc.volumes.NameOf(id)+": "+proof)
+		out.Volumes = append(out.Volumes, svc.deps.Volumes.NameOf(id)+": "+proof)
 	}
 	slices.Sort(out.Volumes)
-	svc.events.Record(context.WithoutCancel(ctx), records.Event{Kind: "node.fence",
+	svc.deps.Events.Record(context.WithoutCancel(ctx), records.Event{Kind: "node.fence",
 		Text: fmt.Sprintf("an administrator fenced node %s from %s", name, words.Count(len(proofs), "volume"))})
 	if len(unproven) > 0 {
 		return out, api.Errorf(api.Failed, "the fencing of node %s is incomplete: %s", name, strings.Join(unproven, "; ")).
@@ -48,7 +48,7 @@ func (svc *Service) FenceNode(ctx context.Context, name string, force bool) (api
 
 func (svc *Service) checkCanFence(ctx context.Context, m *records.Member, force bool) error {
 	switch {
-	case m.Name == svc.name:
+	case m.Name == svc.deps.Node:
 		return api.Errorf(api.Invalid, "node %s cannot fence itself", m.Name).WithHint("run the command on another node")
 	case m.Witness():
 		return api.Errorf(api.Invalid, "node %s is a witness and has no access to volumes", m.Name)

@@ -26,7 +26,7 @@ func (svc *Service) fenceNode(
 	if o.Incarnation == 0 {
 		return nil, nil, nil // it never reached a volume
 	}
-	e, err := svc.membership.Elections(ctx)
+	e, err := svc.deps.Membership.Elections(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -36,7 +36,7 @@ func (svc *Service) fenceNode(
 	}
 	evicted := time.Now()
 	// No takeover should go on waiting for the node's return.
-	err = svc.db.RecordFencing(ctx, elections.Fencing{Node: o.Node, Incarnation: o.Incarnation, Urgent: true})
+	err = svc.deps.DB.RecordFencing(ctx, elections.Fencing{Node: o.Node, Incarnation: o.Incarnation, Urgent: true})
 	if err != nil {
 		return nil, nil, err
 	}
@@ -81,18 +81,19 @@ func (svc *Service) collectProofs(
 		delete(failed, id)
 	}
 	for id, reason := range failed {
-		unproven = append(unproven, fmt.Sprintf("it is not fenced from volume %s: %s", svc.volumes.NameOf(id), reason))
+		unproven = append(unproven,
+			fmt.Sprintf("it is not fenced from volume %s: %s", svc.deps.Volumes.NameOf(id), reason))
 	}
 	for _, id := range o.Volumes {
 		unproven = append(unproven,
-			fmt.Sprintf("it is not fenced from volume %s, which no node coordinates now", svc.volumes.NameOf(id)))
+			fmt.Sprintf("it is not fenced from volume %s, which no node coordinates now", svc.deps.Volumes.NameOf(id)))
 	}
 	return proofs, unproven
 }
 
 // unansweredVolumes lists the IDs of the volumes that have neither a proof nor a failure.
 func (svc *Service) unansweredVolumes(proofs, failed map[string]string) (ids []string) {
-	for _, v := range svc.volumes.All() {
+	for _, v := range svc.deps.Volumes.All() {
 		_, hasFailed := failed[v.ID]
 		if _, proven := proofs[v.ID]; !proven && !hasFailed {
 			ids = append(ids, v.ID)
@@ -133,13 +134,13 @@ func (svc *Service) fenceEverywhere(
 ) (all failover.FenceResult, notes []string) {
 	ctx, cancel := context.WithTimeout(ctx, fenceLimit)
 	defer cancel()
-	view := svc.membership.LastView(ctx)
-	all = svc.failover.FenceHere(ctx, o)
-	others := slices.DeleteFunc(svc.peers.All(), func(m records.Member) bool {
+	view := svc.deps.Membership.LastView(ctx)
+	all = svc.deps.Failover.FenceHere(ctx, o)
+	others := slices.DeleteFunc(svc.deps.Peers.All(), func(m records.Member) bool {
 		_, present := view.Nodes[m.Name]
 		return m.Name == o.Node || len(o.Volumes) > 0 && !present // a silent node must not delay every round
 	})
-	for _, h := range fenceCall.OnEach(ctx, svc.peers, others, o) {
+	for _, h := range fenceCall.OnEach(ctx, svc.deps.Peers, others, o) {
 		if _, present := view.Nodes[h.Peer.Name]; h.Err != nil && present {
 			notes = append(notes, fmt.Sprintf("node %s did not confirm the fencing: %v", h.Peer.Name, h.Err))
 		}

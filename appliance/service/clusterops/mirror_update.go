@@ -14,7 +14,7 @@ func (svc *Service) OutagesBesidesMirrors(ctx context.Context, name string) ([]s
 	if err != nil {
 		return nil, err
 	}
-	r, err := svc.readRedundancy(ctx, all, svc.membership.LastView(ctx))
+	r, err := svc.readRedundancy(ctx, all, svc.deps.Membership.LastView(ctx))
 	if err != nil {
 		return nil, operation.APIError(err)
 	}

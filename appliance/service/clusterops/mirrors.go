@@ -34,13 +34,13 @@ func lastCopiesOn(view *elections.View, node string) (ids []string) {
 
 // checkNoLastCopy refuses to remove a node that would take the last current copy of a volume with it.
 func (svc *Service) checkNoLastCopy(ctx context.Context, node string) error {
-	view, err := svc.membership.View(ctx)
+	view, err := svc.deps.Membership.View(ctx)
 	if err != nil {
 		return operation.APIError(err)
 	}
 	var names []string
 	for _, id := range lastCopiesOn(view, node) {
-		names = append(names, svc.volumes.NameOf(id))
+		names = append(names, svc.deps.Volumes.NameOf(id))
 	}
 	if len(names) == 0 {
 		return nil

@@ -45,7 +45,7 @@ func (svc *Service) Nodes(ctx context.Context) ([]api.Node, error) {
 func (svc *Service) DescribeNodes(st *members.Status, view *elections.View) []api.Node {
 	nodes := st.Members
 	if st.ID == "" {
-		nodes = []members.MemberStatus{svc.membership.StandaloneStatus()}
+		nodes = []members.MemberStatus{svc.deps.Membership.StandaloneStatus()}
 	}
 	out := make([]api.Node, len(nodes))
 	for i := range nodes {
@@ -88,8 +88,8 @@ func (svc *Service) Node(ctx context.Context, name string) (api.NodeDetail, erro
 	if i < 0 {
 		return api.NodeDetail{}, nodeNotFound(name)
 	}
-	out, view := api.NodeDetail{Node: all[i], Volumes: []api.NodePath{}}, svc.membership.LastView(ctx)
-	for _, v := range svc.volumes.All() {
+	out, view := api.NodeDetail{Node: all[i], Volumes: []api.NodePath{}}, svc.deps.Membership.LastView(ctx)
+	for _, v := range svc.deps.Volumes.All() {
 		r := v.Record()
 		c := view.Assignments[r.ID].Coordinator
 		out.Volumes = append(out.Volumes, api.NodePath{
@@ -111,10 +111,10 @@ func nodeNotFound(name string) error {
 
 // member returns a node's record from the cluster database.
 func (svc *Service) member(ctx context.Context, name string) (records.Member, error) {
-	if svc.db.InCluster() == "" {
+	if svc.deps.DB.InCluster() == "" {
 		return records.Member{}, operation.APIError(fmt.Errorf("node %s: %w", name, members.ErrAlone))
 	}
-	m, err := svc.db.Member(ctx, name)
+	m, err := svc.deps.DB.Member(ctx, name)
 	if errors.Is(err, store.ErrNotFound) {
 		return m, nodeNotFound(name)
 	}
@@ -129,7 +129,7 @@ func (svc *Service) DrainNode(ctx context.Context, name string, force bool) (api
 	if _, err := svc.member(ctx, name); err != nil {
 		return out, err
 	}
-	e, err := svc.membership.Elections(ctx)
+	e, err := svc.deps.Membership.Elections(ctx)
 	if err != nil {
 		return out, err
 	}
@@ -144,8 +144,8 @@ func (svc *Service) DrainNode(ctx context.Context, name string, force bool) (api
 	if err != nil {
 		return out, operation.APIError(err)
 	}
-	ctx, job := svc.jobs.Start(ctx, "node.drain", name, 0)
-	defer svc.jobs.End(job)
+	ctx, job := svc.deps.Jobs.Start(ctx, "node.drain", name, 0)
+	defer svc.deps.Jobs.End(job)
 	after, err := svc.awaitDrained(ctx, e, name)
 	if err != nil {
 		return out, err
@@ -155,14 +155,14 @@ func (svc *Service) DrainNode(ctx context.Context, name string, force bool) (api
 			continue
 		}
 		if c := after.Assignments[id].Coordinator; c != nil && c.Node == name {
-			out.Stay = append(out.Stay, svc.volumes.NameOf(id))
+			out.Stay = append(out.Stay, svc.deps.Volumes.NameOf(id))
 		} else {
-			out.Moved = append(out.Moved, svc.volumes.NameOf(id))
+			out.Moved = append(out.Moved, svc.deps.Volumes.NameOf(id))
 		}
 	}
 	slices.Sort(out.Stay)
 	slices.Sort(out.Moved)
-	svc.events.Record(ctx, records.Event{Kind: "node.drain",
+	svc.deps.Events.Record(ctx, records.Event{Kind: "node.drain",
 		Text: fmt.Sprintf("node %s is drained: %s moved, %d not moved because no other node can take over",
 			name, words.Count(len(out.Moved), "volume"), len(out.Stay))})
 	return out, nil
@@ -212,14 +212,14 @@ func (svc *Service) ResumeNode(ctx context.Context, name string) error {
 	if _, err := svc.member(ctx, name); err != nil {
 		return err
 	}
-	e, err := svc.membership.Elections(ctx)
+	e, err := svc.deps.Membership.Elections(ctx)
 	if err == nil {
 		err = e.Resume(ctx, name)
 	}
 	if err != nil {
 		return operation.APIError(err)
 	}
-	svc.events.Record(ctx, records.Event{Kind: "node.resume", Text: fmt.Sprintf("node %s may coordinate volumes again", name)})
+	svc.deps.Events.Record(ctx, records.Event{Kind: "node.resume", Text: fmt.Sprintf("node %s may coordinate volumes again", name)})
 	return nil
 }
 
@@ -234,7 +234,7 @@ func (svc *Service) EvictNode(ctx context.Context, name string, force bool) (api
 	if err := svc.checkCanEvict(ctx, name, force); err != nil {
 		return out, err
 	}
-	defer svc.jobs.End(svc.jobs.Begin("node.evict", name, 0))
+	defer svc.deps.Jobs.End(svc.deps.Jobs.Begin("node.evict", name, 0))
 	first, err := svc.incarnationOf(ctx, name)
 	if err != nil {
 		return out, operation.APIError(err)
@@ -248,7 +248,7 @@ func (svc *Service) EvictNode(ctx context.Context, name string, force bool) (api
 			WithForceHint(
 				"make sure that it is powered off, then use --force: a node that still writes would destroy data")
 	}
-	if err := svc.db.Evict(ctx, name); err != nil {
+	if err := svc.deps.DB.Evict(ctx, name); err != nil {
 		return out, operation.APIError(err)
 	}
 	ctx = context.WithoutCancel(ctx)
@@ -262,17 +262,17 @@ func (svc *Service) EvictNode(ctx context.Context, name string, force bool) (api
 		unproven = append(unproven, "it may be running again: "+err.Error())
 	}
 	for id, proof := range proofs {
-		out.Fenced = append(out.Fenced, svc.volumes.NameOf(id)+": "+proof)
+		out.Fenced = append(out.Fenced, svc.deps.Volumes.NameOf(id)+": "+proof)
 	}
 	slices.Sort(out.Fenced)
 	out.Notes = unproven
-	svc.events.Record(ctx, records.Event{Kind: "node.evict",
+	svc.deps.Events.Record(ctx, records.Event{Kind: "node.evict",
 		Text: fmt.Sprintf("node %s was evicted, fenced from %s", name, words.Count(len(out.Fenced), "volume"))})
 	return out, nil
 }
 
 func (svc *Service) checkCanEvict(ctx context.Context, name string, force bool) error {
-	if name == svc.name {
+	if name == svc.deps.Node {
 		return api.Errorf(api.Invalid, "node %s cannot evict itself", name).
 			WithHint("use `lunarctl cluster leave` there")
 	}
@@ -299,17 +299,18 @@ func (svc *Service) checkCanEvict(ctx context.Context, name string, force bool) 
 func (svc *Service) incarnationOf(ctx context.Context, name string) (uint64, error) {
 	ctx, cancel := context.WithTimeout(ctx, operation.DatabaseTimeout)
 	defer cancel()
-	return svc.db.LastIncarnation(ctx, name)
+	return svc.deps.DB.LastIncarnation(ctx, name)
 }
 
 // RegisterPeerRoutes answers other nodes' requests to fence a node, and to stop.
 func (svc *Service) RegisterPeerRoutes(mux *http.ServeMux) {
-	stopCall.Serve(svc.peers, mux, svc.serveStop)
-	fenceCall.Serve(svc.peers, mux, func(ctx context.Context, o failover.FenceRequest) (failover.FenceResult, error) {
-		if o.Node == "" || o.Node == svc.name {
-			return failover.FenceResult{}, api.Errorf(api.Invalid, "node %s cannot fence %q", svc.name, o.Node)
-		}
-		svc.log.Warn("a node is fenced by another's order", "node", o.Node, "by", peers.Caller(ctx))
-		return svc.failover.FenceHere(ctx, o), nil
-	})
+	stopCall.Serve(svc.deps.Peers, mux, svc.serveStop)
+	fenceCall.Serve(svc.deps.Peers, mux,
+		func(ctx context.Context, o failover.FenceRequest) (failover.FenceResult, error) {
+			if o.Node == "" || o.Node == svc.deps.Node {
+				return failover.FenceResult{}, api.Errorf(api.Invalid, "node %s cannot fence %q", svc.deps.Node, o.Node)
+			}
+			svc.deps.Log.Warn("a node is fenced by another's order", "node", o.Node, "by", peers.Caller(ctx))
+			return svc.deps.Failover.FenceHere(ctx, o), nil
+		})
 }

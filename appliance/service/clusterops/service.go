@@ -52,36 +52,14 @@ type Deps struct {
 
 // Service manages the cluster and its members.
 type Service struct {
-	name       string
-	log        *slog.Logger
-	db         *cluster.DB
-	front      *iscsi.Server
-	jobs       *operation.JobList
-	stateDir   string
-	startTasks func(context.Context, *lease.Membership)
-	changes    *operation.ChangeLock
-	events     *events.Recorder
-	membership *lease.Manager
-	peers      *peers.Client
-	volumes    *volumes.Table
-	exports    *export.Table
-	sessions   *export.SessionList
-	failover   *failover.Manager
-	reconciler *reconcile.Reconciler
-	attacher   *volumes.Attacher
-	stopper    Stopper
+	deps Deps
 
 	joining atomic.Pointer[JoinStatus] // nil: no join by credentials
 }
 
 // NewService returns a Service. It starts no goroutine.
 func NewService(d Deps) *Service {
-	return &Service{
-		name: d.Node, log: d.Log, db: d.DB, front: d.Front, jobs: d.Jobs, stateDir: d.StateDir,
-		startTasks: d.StartTasks, changes: d.Changes, events: d.Events, membership: d.Membership,
-		peers: d.Peers, volumes: d.Volumes, exports: d.Exports, sessions: d.Sessions,
-		failover: d.Failover, reconciler: d.Reconciler, attacher: d.Attacher, stopper: d.Stopper,
-	}
+	return &Service{deps: d}
 }
 
 // The IDs of advice. They are part of the keys of alerts, and never change.
@@ -93,13 +71,13 @@ const (
 
 // Cluster serves GET /v1/cluster. If the database is unavailable, it returns what is known locally.
 func (svc *Service) Cluster(ctx context.Context) (api.Cluster, error) {
-	st, err := svc.db.Status(ctx)
+	st, err := svc.deps.DB.Status(ctx)
 	if err != nil && !errors.Is(err, store.ErrUnavailable) {
 		return api.Cluster{}, operation.APIError(err)
 	}
 	out := api.Cluster{
 		ID: st.ID, Node: st.Node, Address: st.Address, Leader: st.Leader, Voters: st.Voters, Living: st.LiveVoters,
-		Full: st.Full, Nodes: svc.DescribeNodes(&st, svc.membership.LastView(ctx)),
+		Full: st.Full, Nodes: svc.DescribeNodes(&st, svc.deps.Membership.LastView(ctx)),
 	}
 	for _, advice := range st.Advice {
 		out.Advise(advice.ID, advice.Text)
@@ -122,7 +100,7 @@ func (svc *Service) Cluster(ctx context.Context) (api.Cluster, error) {
 
 func (svc *Service) evicted() bool {
 	select {
-	case <-svc.db.Evicted():
+	case <-svc.deps.DB.Evicted():
 		return true
 	default:
 		return false
@@ -131,7 +109,7 @@ func (svc *Service) evicted() bool {
 
 // InitCluster serves POST /v1/cluster/init. Volumes, targets and their LUNs stay.
 func (svc *Service) InitCluster(ctx context.Context) (api.Cluster, error) {
-	end, err := svc.changes.Acquire(ctx)
+	end, err := svc.deps.Changes.Acquire(ctx)
 	if err != nil {
 		return api.Cluster{}, err
 	}
@@ -139,7 +117,7 @@ func (svc *Service) InitCluster(ctx context.Context) (api.Cluster, error) {
 	if err := svc.checkCanEnter("cluster init"); err != nil {
 		return api.Cluster{}, err
 	}
-	if err := svc.switchCluster(ctx, svc.exports.DetachTargets, svc.db.Init); err != nil {
+	if err := svc.switchCluster(ctx, svc.deps.Exports.DetachTargets, svc.deps.DB.Init); err != nil {
 		return api.Cluster{}, operation.APIError(err)
 	}
 	return svc.entered(ctx)
@@ -147,7 +125,7 @@ func (svc *Service) InitCluster(ctx context.Context) (api.Cluster, error) {
 
 // JoinCluster serves POST /v1/cluster/join.
 func (svc *Service) JoinCluster(ctx context.Context, r api.Join) (api.Cluster, error) {
-	end, err := svc.changes.Acquire(ctx)
+	end, err := svc.deps.Changes.Acquire(ctx)
 	if err != nil {
 		return api.Cluster{}, err
 	}
@@ -155,14 +133,14 @@ func (svc *Service) JoinCluster(ctx context.Context, r api.Join) (api.Cluster, e
 	if err := svc.checkCanEnter("cluster join"); err != nil {
 		return api.Cluster{}, err
 	}
-	if err := svc.db.CheckJoin(ctx, r.Token); err != nil {
+	if err := svc.deps.DB.CheckJoin(ctx, r.Token); err != nil {
 		return api.Cluster{}, operation.APIError(err)
 	}
-	deleted, err := svc.db.DeletedTargets(ctx)
+	deleted, err := svc.deps.DB.DeletedTargets(ctx)
 	if err != nil {
 		return api.Cluster{}, operation.APIError(err)
 	}
-	err = svc.switchCluster(ctx, svc.exports.DetachTargets, func(ctx context.Context) error { return svc.db.Join(ctx, r.Address, r.Token) })
+	err = svc.switchCluster(ctx, svc.deps.Exports.DetachTargets, func(ctx context.Context) error { return svc.deps.DB.Join(ctx, r.Address, r.Token) })
 	if err != nil {
 		return api.Cluster{}, operation.APIError(err)
 	}
@@ -178,7 +156,7 @@ func (svc *Service) bringRetiredNumbers(ctx context.Context, deleted map[string]
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), switchLimit)
 	defer cancel()
 	for name, used := range deleted {
-		if err := svc.db.RetireNumbers(ctx, name, used); err != nil {
+		if err := svc.deps.DB.RetireNumbers(ctx, name, used); err != nil {
 			notes = append(notes, fmt.Sprintf("%v; if you create that target again, give each disk its previous "+
 				"number with --lun", err))
 		}
@@ -194,9 +172,9 @@ func (svc *Service) entered(ctx context.Context) (api.Cluster, error) {
 	out, err := svc.Cluster(ctx)
 	ctx, cancel := context.WithTimeout(ctx, fencingNotesLimit)
 	defer cancel()
-	all, _ := svc.db.Volumes(ctx) // the status tells the same later
+	all, _ := svc.deps.DB.Volumes(ctx) // the status tells the same later
 	for _, r := range all {
-		if ctx.Err() == nil && svc.attacher.LacksFencing(ctx, r) {
+		if ctx.Err() == nil && svc.deps.Attacher.LacksFencing(ctx, r) {
 			out.Notes = append(out.Notes, fmt.Sprintf("volume %s is on a LUN without reservations; "+
 				"before a second node can use it, %s", r.Name, volumes.UnfencedAdvice(r.Name)))
 		}
@@ -206,37 +184,37 @@ func (svc *Service) entered(ctx context.Context) (api.Cluster, error) {
 
 // checkCanEnter checks the preconditions of init and join, before anything is taken offline.
 func (svc *Service) checkCanEnter(what string) error {
-	if svc.db.InCluster() != "" {
+	if svc.deps.DB.InCluster() != "" {
 		return operation.APIError(fmt.Errorf("%s: %w", what, members.ErrMember))
 	}
-	return svc.sessions.CheckNone(what)
+	return svc.deps.Sessions.CheckNone(what)
 }
 
 // LeaveCluster serves POST /v1/cluster/leave: the other nodes keep the cluster's volumes and targets.
 func (svc *Service) LeaveCluster(ctx context.Context, r api.Leave) error {
-	end, err := svc.changes.Acquire(ctx)
+	end, err := svc.deps.Changes.Acquire(ctx)
 	if err != nil {
 		return err
 	}
 	defer end()
-	id := svc.db.InCluster()
+	id := svc.deps.DB.InCluster()
 	if id == "" {
 		return operation.APIError(fmt.Errorf("cluster leave: %w", members.ErrAlone))
 	}
 	if err := svc.checkCanLeave(ctx); err != nil && !r.Force {
 		return err
 	}
-	err = svc.switchCluster(ctx, svc.exports.RemoveTargets, func(ctx context.Context) error { return svc.db.Leave(ctx, r.Force) })
+	err = svc.switchCluster(ctx, svc.deps.Exports.RemoveTargets, func(ctx context.Context) error { return svc.deps.DB.Leave(ctx, r.Force) })
 	if err != nil {
 		return operation.APIError(err)
 	}
-	svc.events.Record(ctx, records.Event{Kind: "cluster.leave", Text: fmt.Sprintf("node %s left cluster %s", svc.name, id)})
+	svc.deps.Events.Record(ctx, records.Event{Kind: "cluster.leave", Text: fmt.Sprintf("node %s left cluster %s", svc.deps.Node, id)})
 	return nil
 }
 
 // checkCanLeave checks the preconditions of leave, before anything is taken offline.
 func (svc *Service) checkCanLeave(ctx context.Context) error {
-	members, err := svc.db.Members(ctx)
+	members, err := svc.deps.DB.Members(ctx)
 	if err != nil {
 		return operation.APIError(err)
 	}
@@ -244,10 +222,10 @@ func (svc *Service) checkCanLeave(ctx context.Context) error {
 		return api.Errorf(api.Busy, "this is the last node: leaving deletes the cluster and its database").
 			WithForceHint("save the database with `lunarctl cluster save FILE`, then use --force")
 	}
-	if err := svc.checkNoLastCopy(ctx, svc.name); err != nil {
+	if err := svc.checkNoLastCopy(ctx, svc.deps.Node); err != nil {
 		return err
 	}
-	return svc.sessions.CheckNone("cluster leave")
+	return svc.deps.Sessions.CheckNone("cluster leave")
 }
 
 // NewToken serves POST /v1/cluster/token.
@@ -256,9 +234,9 @@ func (svc *Service) NewToken(ctx context.Context, r api.NewToken) (api.Token, er
 	if r.Seconds < 0 || life/time.Second != time.Duration(r.Seconds) {
 		return api.Token{}, api.Errorf(api.Invalid, "%d s is not a valid token lifetime", r.Seconds)
 	}
-	issue := svc.db.NewToken
+	issue := svc.deps.DB.NewToken
 	if api.ByBrowserSetup(ctx) {
-		issue = svc.db.NewBrowserToken
+		issue = svc.deps.DB.NewBrowserToken
 	}
 	token, err := issue(ctx, life)
 	if err != nil {
@@ -270,7 +248,7 @@ func (svc *Service) NewToken(ctx context.Context, r api.NewToken) (api.Token, er
 	if life == 0 {
 		life = members.DefaultTokenLife
 	}
-	svc.events.Record(ctx, records.Event{Kind: "cluster.token", Text: "a join token for one node was created"})
+	svc.deps.Events.Record(ctx, records.Event{Kind: "cluster.token", Text: "a join token for one node was created"})
 	return api.Token{Token: token, Expires: time.Now().Add(life).UTC().Truncate(time.Second)}, nil
 }
 
@@ -287,13 +265,13 @@ func ownAddresses() (addresses []string) {
 // SaveCluster returns a file of Saved.Bytes bytes, which the caller closes. The file is already unlinked, because it
 // holds the cluster's secrets.
 func (svc *Service) SaveCluster(ctx context.Context) (api.Saved, io.ReadCloser, error) {
-	dir, err := os.MkdirTemp(svc.stateDir, "save-*") // mode 0700
+	dir, err := os.MkdirTemp(svc.deps.StateDir, "save-*") // mode 0700
 	if err != nil {
 		return api.Saved{}, nil, err
 	}
 	defer func() { _ = os.RemoveAll(dir) }()
 	path := dir + "/cluster"
-	saved, err := svc.db.Save(ctx, path)
+	saved, err := svc.deps.DB.Save(ctx, path)
 	if err != nil {
 		return api.Saved{}, nil, operation.APIError(err)
 	}
@@ -301,7 +279,7 @@ func (svc *Service) SaveCluster(ctx context.Context) (api.Saved, io.ReadCloser, 
 	if err != nil {
 		return api.Saved{}, nil, err
 	}
-	svc.events.Record(ctx, records.Event{Kind: "cluster.save",
+	svc.deps.Events.Record(ctx, records.Event{Kind: "cluster.save",
 		Text: fmt.Sprintf("the cluster's database was saved at revision %d", saved.Revision)})
 	return SavedOf(saved), file, nil
 }

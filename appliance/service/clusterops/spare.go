@@ -46,8 +46,8 @@ func newRedundancy(nodes []api.Node, view *elections.View, nameOf func(id string
 
 // readRedundancy takes the disk paths from view, and asks the nodes for their sessions.
 func (svc *Service) readRedundancy(ctx context.Context, nodes []api.Node, view *elections.View) (*redundancy, error) {
-	r := newRedundancy(nodes, view, svc.volumes.NameOf)
-	targets, err := svc.db.Targets(ctx)
+	r := newRedundancy(nodes, view, svc.deps.Volumes.NameOf)
+	targets, err := svc.deps.DB.Targets(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -56,7 +56,7 @@ func (svc *Service) readRedundancy(ctx context.Context, nodes []api.Node, view *
 			r.targets[targets[i].Name] = append(r.targets[targets[i].Name], lun.VolumeID)
 		}
 	}
-	r.sessions = svc.sessions.OnPresentNodes(ctx)
+	r.sessions = svc.deps.Sessions.OnPresentNodes(ctx)
 	return r, nil
 }
 
@@ -176,7 +176,7 @@ func listSome(names []string) string {
 
 // checkSpare refuses if the named node cannot stop without an outage.
 func (svc *Service) checkSpare(ctx context.Context, view *elections.View, name string) error {
-	st, err := svc.db.Status(ctx)
+	st, err := svc.deps.DB.Status(ctx)
 	if err != nil {
 		return err
 	}

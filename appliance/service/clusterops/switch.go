@@ -23,10 +23,10 @@ func (svc *Service) switchCluster(ctx context.Context, stopTargets, change func(
 	ctx = context.WithoutCancel(ctx)
 	limited, cancel := context.WithTimeout(ctx, switchLimit)
 	defer cancel()
-	err := errors.Join(stopTargets(limited), svc.reconciler.TakeVolumesOffline(limited))
+	err := errors.Join(stopTargets(limited), svc.deps.Reconciler.TakeVolumesOffline(limited))
 	if err == nil {
-		if closeErr := svc.membership.Current().Close(limited); closeErr != nil {
-			svc.log.Warn("this node's cluster session did not end cleanly", "error", closeErr)
+		if closeErr := svc.deps.Membership.Current().Close(limited); closeErr != nil {
+			svc.deps.Log.Warn("this node's cluster session did not end cleanly", "error", closeErr)
 		}
 		err = change(limited)
 		back, cancel := context.WithTimeout(ctx, switchLimit)
@@ -37,12 +37,12 @@ func (svc *Service) switchCluster(ctx context.Context, stopTargets, change func(
 	}
 	back, cancelBack := context.WithTimeout(ctx, switchLimit)
 	defer cancelBack()
-	svc.reconciler.Resume(back)
+	svc.deps.Reconciler.Resume(back)
 	if err == nil {
 		return nil
 	}
-	targets, readErr := svc.db.SharedTargets(back)
-	return errors.Join(err, readErr, svc.exports.Apply(back, targets))
+	targets, readErr := svc.deps.DB.SharedTargets(back)
+	return errors.Join(err, readErr, svc.deps.Exports.Apply(back, targets))
 }
 
 // rejoin opens the membership that the database now describes. It retries until ctx ends, because a
@@ -50,19 +50,19 @@ func (svc *Service) switchCluster(ctx context.Context, stopTargets, change func(
 func (svc *Service) rejoin(ctx context.Context) error {
 	for {
 		var m *lease.Membership
-		err := svc.db.CheckReleases(ctx) // the member that admitted this node may tolerate older releases
+		err := svc.deps.DB.CheckReleases(ctx) // the member that admitted this node may tolerate older releases
 		if err == nil {
-			m, err = svc.membership.Open(ctx)
+			m, err = svc.deps.Membership.Open(ctx)
 		}
 		if err == nil {
 			if !m.Shared {
-				svc.front.SetGroup(iscsi.DefaultGroup)
-				svc.front.SetPeers(nil)
+				svc.deps.Front.SetGroup(iscsi.DefaultGroup)
+				svc.deps.Front.SetPeers(nil)
 			}
-			svc.startTasks(ctx, m)
+			svc.deps.StartTasks(ctx, m)
 			return nil
 		}
-		svc.log.Error("cannot start this node's cluster membership yet", "error", err)
+		svc.deps.Log.Error("cannot start this node's cluster membership yet", "error", err)
 		if clock.Sleep(ctx, rejoinPause) != nil {
 			return fmt.Errorf(
 				"this node is not participating in the cluster, and its volumes are offline; restart lunard: %w", err)

@@ -14,9 +14,9 @@ func (svc *Service) exemptImage(ctx context.Context, volume, path string, exempt
 	if err != nil {
 		return image, err
 	}
-	v, err := svc.volumes.ByName(volume)
+	v, err := svc.deps.Volumes.ByName(volume)
 	if err == nil {
-		err = svc.settings.Change(ctx, v, image.Path, func(s *records.ImageSettings) { s.BackupExempt = exempt })
+		err = svc.deps.Settings.Change(ctx, v, image.Path, func(s *records.ImageSettings) { s.BackupExempt = exempt })
 	}
 	if err != nil {
 		return image, operation.APIError(err)
@@ -25,6 +25,6 @@ func (svc *Service) exemptImage(ctx context.Context, volume, path string, exempt
 	if image.BackupExempt = exempt; exempt {
 		text = "image " + image.Name() + " is exempt from backups"
 	}
-	svc.events.Record(ctx, records.Event{Kind: "image.exempt", Volume: image.Volume, Text: text})
+	svc.deps.Events.Record(ctx, records.Event{Kind: "image.exempt", Volume: image.Volume, Text: text})
 	return image, nil
 }

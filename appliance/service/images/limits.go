@@ -61,12 +61,12 @@ func limitInEffect(r *records.Volume, path string) *api.ImageLimit {
 
 // ImageLimits serves GET /v1/limits.
 func (svc *Service) ImageLimits(ctx context.Context, volume string) ([]api.ImageLimit, error) {
-	return volumes.Collect(ctx, svc.volumes, volume, func(ctx context.Context, volume string) ([]api.ImageLimit, error) {
-		v, err := svc.volumes.ByName(volume)
+	return volumes.Collect(ctx, svc.deps.Volumes, volume, func(ctx context.Context, volume string) ([]api.ImageLimit, error) {
+		v, err := svc.deps.Volumes.ByName(volume)
 		if err != nil {
 			return nil, err
 		}
-		r, out := svc.settings.latestRecord(ctx, v), []api.ImageLimit{}
+		r, out := svc.deps.Settings.latestRecord(ctx, v), []api.ImageLimit{}
 		for _, path := range slices.Sorted(maps.Keys(r.OwnIOLimits())) {
 			out = append(out, *limitInEffect(&r, path))
 		}
@@ -76,14 +76,14 @@ func (svc *Service) ImageLimits(ctx context.Context, volume string) ([]api.Image
 
 // ImageLimit serves GET /v1/limits/{volume}.
 func (svc *Service) ImageLimit(ctx context.Context, volume, path string) (api.ImageLimit, error) {
-	v, err := svc.volumes.ByName(volume)
+	v, err := svc.deps.Volumes.ByName(volume)
 	if err == nil {
 		err = svc.checkLimitable(ctx, volume, path)
 	}
 	if err != nil {
 		return api.ImageLimit{}, err
 	}
-	r := svc.settings.latestRecord(ctx, v)
+	r := svc.deps.Settings.latestRecord(ctx, v)
 	out, _ := describeLimit(&r, path)
 	return out, nil
 }
@@ -120,7 +120,7 @@ func (svc *Service) SetImageLimit(
 	if r.Exempt != (r.IOLimit == api.IOLimit{}) {
 		return api.ImageLimit{}, api.Errorf(api.Invalid, "specify IOPS, a bandwidth or both, or else an exemption")
 	}
-	v, err := svc.volumes.ByName(volume)
+	v, err := svc.deps.Volumes.ByName(volume)
 	if err == nil {
 		err = svc.checkLimitable(ctx, volume, path)
 	}
@@ -135,11 +135,11 @@ func (svc *Service) SetImageLimit(
 
 // ClearImageLimit serves DELETE /v1/limits/{volume}. It also clears the limit of an image that is gone.
 func (svc *Service) ClearImageLimit(ctx context.Context, volume, path string) (api.ImageLimit, error) {
-	v, err := svc.volumes.ByName(volume)
+	v, err := svc.deps.Volumes.ByName(volume)
 	if err != nil {
 		return api.ImageLimit{}, err
 	}
-	r := svc.settings.latestRecord(ctx, v)
+	r := svc.deps.Settings.latestRecord(ctx, v)
 	if _, set := r.OwnIOLimit(path); !set {
 		if err := svc.checkLimitable(ctx, volume, path); err != nil {
 			return api.ImageLimit{}, err
@@ -153,7 +153,7 @@ func (svc *Service) changeLimit(
 	ctx context.Context, v *volumes.Volume, path string, change func(*records.Volume) error,
 ) (out api.ImageLimit, err error) {
 	var changed bool
-	err = svc.settings.update(ctx, v, func(record *records.Volume) error {
+	err = svc.deps.Settings.update(ctx, v, func(record *records.Volume) error {
 		before, had := record.OwnIOLimit(path)
 		err := change(record)
 		after, has := record.OwnIOLimit(path)
@@ -169,6 +169,6 @@ func (svc *Service) changeLimit(
 		subject = "each image in "
 	}
 	text := subject + out.Name() + " now has " + out.Summary()
-	svc.events.Record(ctx, records.Event{Kind: "image.limit", Volume: out.Volume, Text: text})
+	svc.deps.Events.Record(ctx, records.Event{Kind: "image.limit", Volume: out.Volume, Text: text})
 	return out, nil
 }

@@ -18,7 +18,7 @@ func (svc *Service) WithImage(
 	ctx context.Context, volume, path string, change func(*volumes.Volume, *volumes.Attachment) error,
 ) error {
 	from := records.ImagePlace{Path: path}
-	err := svc.volumes.With(volume, func(v *volumes.Volume, att *volumes.Attachment) error {
+	err := svc.deps.Volumes.With(volume, func(v *volumes.Volume, att *volumes.Attachment) error {
 		from.VolumeID = v.ID
 		return change(v, att)
 	})
@@ -27,7 +27,7 @@ func (svc *Service) WithImage(
 	}
 	name := volume + "/" + path
 	busy := api.Errorf(api.Busy, "image %s is being moved to another volume", name)
-	switch m, unknown := svc.latestMove(ctx, from); {
+	switch m, unknown := svc.deps.LatestMove(ctx, from); {
 	case unknown == nil && m.State == records.MoveCopying:
 		return busy.WithHint("wait for the move to finish, or cancel it: lunarctl image move %s --cancel",
 			terminal.ShellWord(name))

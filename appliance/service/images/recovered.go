@@ -22,12 +22,12 @@ import (
 
 // RecoveredImages serves GET /v1/recovered-images. The listing of all volumes skips those that are offline.
 func (svc *Service) RecoveredImages(ctx context.Context, volume string) ([]api.RecoveredImage, error) {
-	return volumes.Collect(ctx, svc.volumes, volume, svc.recoveredOn)
+	return volumes.Collect(ctx, svc.deps.Volumes, volume, svc.recoveredOn)
 }
 
 func (svc *Service) recoveredOn(ctx context.Context, volume string) ([]api.RecoveredImage, error) {
 	out := []api.RecoveredImage{}
-	err := svc.volumes.With(volume, func(v *volumes.Volume, att *volumes.Attachment) error {
+	err := svc.deps.Volumes.With(volume, func(v *volumes.Volume, att *volumes.Attachment) error {
 		all, err := svc.listRecovered(ctx, v, att)
 		claims := map[string]int{}
 		for _, r := range all {
@@ -35,7 +35,7 @@ func (svc *Service) recoveredOn(ctx context.Context, volume string) ([]api.Recov
 		}
 		for _, r := range all {
 			one := api.RecoveredImage{Volume: v.Name(), Path: r.Path, Size: r.Size, Allocated: r.Used, Origin: r.Origin,
-				Mapped: svc.exports.Mappings(v.ID, r.Origin), Obstacle: obstacleOf(ctx, att, r, claims[r.Origin])}
+				Mapped: svc.deps.Exports.Mappings(v.ID, r.Origin), Obstacle: obstacleOf(ctx, att, r, claims[r.Origin])}
 			if !r.Unreadable() {
 				one.Modified = time.Unix(r.ModTime, 0).UTC()
 			}
@@ -54,7 +54,7 @@ func (svc *Service) listRecovered(
 	if len(all) == 0 {
 		return nil, err
 	}
-	return svc.exports.FindOrigins(v.ID, all), err
+	return svc.deps.Exports.FindOrigins(v.ID, all), err
 }
 
 // obstacleOf says why an image cannot simply go back to its origin, which that many recovered images have.
@@ -144,19 +144,19 @@ func (svc *Service) recoverAs(ctx context.Context, volume, path, to string) (api
 
 // putBack moves an image out of lost+found. If to is not its origin, that is also a rename from the origin.
 func (svc *Service) putBack(ctx context.Context, volume, path, origin, to string) error {
-	end, err := svc.changes.Acquire(ctx)
+	end, err := svc.deps.Changes.Acquire(ctx)
 	if err != nil {
 		return err
 	}
 	defer end()
-	err = svc.volumes.With(volume, func(v *volumes.Volume, att *volumes.Attachment) error {
+	err = svc.deps.Volumes.With(volume, func(v *volumes.Volume, att *volumes.Attachment) error {
 		if to == origin {
 			return att.IO.Rename(ctx, path, to)
 		}
 		return svc.renameUnmapped(ctx, v, att, path, Rename{Volume: v, From: origin, To: to})
 	})
 	if err == nil {
-		svc.events.Record(ctx, records.Event{Kind: "image.recover", Volume: volume,
+		svc.deps.Events.Record(ctx, records.Event{Kind: "image.recover", Volume: volume,
 			Text: fmt.Sprintf("the recovered image %[1]s/%[2]s is now %[1]s/%[3]s", volume, path, to)})
 	}
 	return err
@@ -164,9 +164,9 @@ func (svc *Service) putBack(ctx context.Context, volume, path, origin, to string
 
 // retryLUNs brings this node's LUNs back at once. The other nodes retry theirs every few seconds.
 func (svc *Service) retryLUNs(ctx context.Context) {
-	if end, err := svc.changes.Acquire(ctx); err == nil {
+	if end, err := svc.deps.Changes.Acquire(ctx); err == nil {
 		defer end()
-		svc.exports.RetryLUNs(ctx)
+		svc.deps.Exports.RetryLUNs(ctx)
 	}
 }
 
@@ -201,7 +201,7 @@ func (svc *Service) stat(
 
 // Problems is a health.ClusterSource for recovered images.
 func (svc *Service) Problems(ctx context.Context) (problems []api.Problem, unknown []string) {
-	all := svc.volumes.All()
+	all := svc.deps.Volumes.All()
 	list := func(ctx context.Context, att *volumes.Attachment) ([]protocol.RecoveredImage, error) {
 		return att.IO.Recovered(ctx)
 	}

@@ -41,36 +41,21 @@ type Deps struct {
 
 // Service answers the API's calls about images.
 type Service struct {
-	jobs    *operation.JobList
-	changes *operation.ChangeLock
-	events  *events.Recorder
-	volumes *volumes.Table
-	exports *export.Table
-
-	settings  *SettingsStore
-	followers *Followers
-
-	latestMove MoveFunc
-	replicas   *records.ReplicaStore
-	checkPlace PlaceCheck
+	deps Deps
 
 	recovered Findings[protocol.RecoveredImage]
 }
 
 // NewService returns a Service. It starts no goroutine.
 func NewService(d Deps) *Service {
-	return &Service{
-		jobs: d.Jobs, changes: d.Changes, events: d.Events, volumes: d.Volumes,
-		exports: d.Exports, settings: d.Settings, followers: d.Followers, latestMove: d.LatestMove,
-		replicas: d.Replicas, checkPlace: d.CheckPlace,
-	}
+	return &Service{deps: d}
 }
 
 func (svc *Service) imageOf(v *volumes.Volume, s protocol.Stat) api.Image {
 	r := v.Record()
 	return api.Image{
 		Volume: r.Name, Path: s.Path, Size: s.Size, Allocated: s.Used, Unreadable: s.Unreadable(),
-		Modified: time.Unix(s.ModTime, 0).UTC(), Mapped: svc.exports.Mappings(r.ID, s.Path),
+		Modified: time.Unix(s.ModTime, 0).UTC(), Mapped: svc.deps.Exports.Mappings(r.ID, s.Path),
 		BackupExempt: r.ImageSettings(s.Path).BackupExempt, Extents: s.Extents, Crowded: s.Crowded(),
 		Limit: limitInEffect(&r, s.Path),
 	}
@@ -78,13 +63,13 @@ func (svc *Service) imageOf(v *volumes.Volume, s protocol.Stat) api.Image {
 
 // Images serves GET /v1/images. The listing of all volumes skips those that are off line.
 func (svc *Service) Images(ctx context.Context, volume string) ([]api.Image, error) {
-	return volumes.Collect(ctx, svc.volumes, volume, svc.OnVolume)
+	return volumes.Collect(ctx, svc.deps.Volumes, volume, svc.OnVolume)
 }
 
 // OnVolume lists the images of one volume, sorted by path.
 func (svc *Service) OnVolume(ctx context.Context, volume string) ([]api.Image, error) {
 	out := []api.Image{}
-	err := svc.volumes.With(volume, func(v *volumes.Volume, att *volumes.Attachment) error {
+	err := svc.deps.Volumes.With(volume, func(v *volumes.Volume, att *volumes.Attachment) error {
 		stats, err := att.IO.List(ctx)
 		for _, s := range stats {
 			if !IsReserved(s.Path) {
@@ -99,7 +84,7 @@ func (svc *Service) OnVolume(ctx context.Context, volume string) ([]api.Image, e
 
 // Image serves GET /v1/images/{volume}/{path}.
 func (svc *Service) Image(ctx context.Context, volume, path string) (out api.Image, err error) {
-	err = svc.volumes.With(volume, func(v *volumes.Volume, att *volumes.Attachment) error {
+	err = svc.deps.Volumes.With(volume, func(v *volumes.Volume, att *volumes.Attachment) error {
 		s, err := svc.stat(ctx, v, att, path)
 		out = svc.imageOf(v, s)
 		return err
@@ -117,8 +102,8 @@ func (svc *Service) CreateImage(ctx context.Context, r api.CreateImage) (api.Ima
 		return api.Image{}, operation.APIError(err)
 	}
 	build := func(_ *volumes.Volume, att *volumes.Attachment) error {
-		ctx, job := svc.jobs.Start(ctx, "image.create", r.Image, r.Size)
-		defer svc.jobs.End(job)
+		ctx, job := svc.deps.Jobs.Start(ctx, "image.create", r.Image, r.Size)
+		defer svc.deps.Jobs.End(job)
 		err := att.IO.Create(ctx, path, protocol.CreateOptions{Size: r.Size, Thick: r.Thick, Eager: r.Thick, Progress: job.SetDone})
 		if err == nil {
 			MarkNew(ctx, att, path, r.Thick)
@@ -150,7 +135,7 @@ func (svc *Service) CreateImage(ctx context.Context, r api.CreateImage) (api.Ima
 	if err != nil {
 		return api.Image{}, err
 	}
-	err = svc.volumes.With(volume, func(v *volumes.Volume, att *volumes.Attachment) error {
+	err = svc.deps.Volumes.With(volume, func(v *volumes.Volume, att *volumes.Attachment) error {
 		if err := svc.checkNotRecovered(ctx, v, att, path); api.CodeOf(err) == api.Busy {
 			return err
 		}
@@ -159,8 +144,8 @@ func (svc *Service) CreateImage(ctx context.Context, r api.CreateImage) (api.Ima
 	if err != nil {
 		return api.Image{}, err
 	}
-	svc.events.Record(ctx, records.Event{Kind: "image.create", Volume: volume, Text: fmt.Sprintf("image %s was created",
-		r.Image)})
+	svc.deps.Events.Record(ctx, records.Event{Kind: "image.create", Volume: volume,
+		Text: fmt.Sprintf("image %s was created", r.Image)})
 	return svc.Image(ctx, volume, path)
 }
 
@@ -217,8 +202,8 @@ func (svc *Service) resizeImage(ctx context.Context, volume, path string, r api.
 	if err != nil {
 		return api.Image{}, err
 	}
-	svc.exports.CapacityChanged(volume, path)
-	svc.events.Record(ctx, records.Event{Kind: "image.resize", Volume: volume,
+	svc.deps.Exports.CapacityChanged(volume, path)
+	svc.deps.Events.Record(ctx, records.Event{Kind: "image.resize", Volume: volume,
 		Text: fmt.Sprintf("image %s/%s was resized from %s to %s", volume, path, api.FormatSize(before), api.FormatSize(r.Size))})
 	return svc.Image(ctx, volume, path)
 }
@@ -254,7 +239,7 @@ func (svc *Service) renameImage(ctx context.Context, volume, path, name string) 
 	if filesystem.IsRecovered(path) {
 		return svc.recoverAs(ctx, volume, path, to)
 	}
-	end, err := svc.changes.Acquire(ctx)
+	end, err := svc.deps.Changes.Acquire(ctx)
 	if err != nil {
 		return api.Image{}, err
 	}
@@ -265,7 +250,7 @@ func (svc *Service) renameImage(ctx context.Context, volume, path, name string) 
 	if err != nil {
 		return api.Image{}, err
 	}
-	svc.events.Record(ctx, records.Event{
+	svc.deps.Events.Record(ctx, records.Event{
 		Kind: "image.rename", Volume: volume,
 		Text: fmt.Sprintf("image %s/%s is now %s", volume, path, name),
 	})
@@ -276,13 +261,14 @@ func (svc *Service) renameImage(ctx context.Context, volume, path, name string) 
 func (svc *Service) renameUnmapped(
 	ctx context.Context, v *volumes.Volume, att *volumes.Attachment, path string, r Rename,
 ) error {
-	if err := cmp.Or(svc.exports.CheckNotMapped(v, r.From), svc.exports.CheckNoSnapshotMapped(v, r.From)); err != nil {
+	if err := cmp.Or(svc.deps.Exports.CheckNotMapped(v, r.From),
+		svc.deps.Exports.CheckNoSnapshotMapped(v, r.From)); err != nil {
 		return err
 	}
 	if err := att.IO.Rename(ctx, path, r.To); err != nil {
 		return err
 	}
-	svc.followers.Renamed(ctx, r)
+	svc.deps.Followers.Renamed(ctx, r)
 	return nil
 }
 
@@ -298,7 +284,7 @@ func (svc *Service) copyHint(ctx context.Context, volume, path, to string) strin
 
 // DeleteImage serves DELETE /v1/images/{volume}/{path}.
 func (svc *Service) DeleteImage(ctx context.Context, volume, path string, force bool) error {
-	end, err := svc.changes.Acquire(ctx)
+	end, err := svc.deps.Changes.Acquire(ctx)
 	if err != nil {
 		return err
 	}
@@ -308,7 +294,7 @@ func (svc *Service) DeleteImage(ctx context.Context, volume, path string, force 
 		if err != nil {
 			return err
 		}
-		if err := svc.exports.CheckNotMapped(v, path); err != nil {
+		if err := svc.deps.Exports.CheckNotMapped(v, path); err != nil {
 			return err
 		}
 		if s.Used > 0 && !force {
@@ -318,13 +304,13 @@ func (svc *Service) DeleteImage(ctx context.Context, volume, path string, force 
 		if err := att.IO.Delete(ctx, path); err != nil {
 			return err
 		}
-		svc.settings.Deleted(ctx, v, path)
+		svc.deps.Settings.Deleted(ctx, v, path)
 		return nil
 	})
 	if err != nil {
 		return err
 	}
-	svc.events.Record(ctx, records.Event{Kind: "image.delete", Volume: volume, Text: fmt.Sprintf("image %s/%s was deleted", volume, path)})
+	svc.deps.Events.Record(ctx, records.Event{Kind: "image.delete", Volume: volume, Text: fmt.Sprintf("image %s/%s was deleted", volume, path)})
 	return nil
 }
 

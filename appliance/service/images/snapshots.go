@@ -12,7 +12,7 @@ import (
 // ImageSnapshots serves GET /v1/images/{volume}/{path}/snapshots.
 func (svc *Service) ImageSnapshots(ctx context.Context, volume, path string) ([]api.ImageSnapshot, error) {
 	out := []api.ImageSnapshot{}
-	err := svc.volumes.With(volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
+	err := svc.deps.Volumes.With(volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
 		all, err := att.IO.SnapshotEntries(ctx)
 		for _, s := range all {
 			if s.Path == path && !protocol.OwnerOf(s.Name).Hidden {

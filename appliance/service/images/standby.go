@@ -12,11 +12,11 @@ import (
 // StandbyReplicas returns the replicas on a volume whose images this site does not serve. Those images have no files
 // here, but are not deleted.
 func (svc *Service) StandbyReplicas(ctx context.Context, volume string) ([]records.Replica, error) {
-	v, err := svc.volumes.ByName(volume)
+	v, err := svc.deps.Volumes.ByName(volume)
 	if err != nil {
 		return nil, err
 	}
-	all, err := svc.replicas.List(ctx)
+	all, err := svc.deps.Replicas.List(ctx)
 	return slices.DeleteFunc(all, func(r records.Replica) bool {
 		role := api.ReplicaRole(r.Role)
 		return r.VolumeID != v.ID || r.Deleting || role == api.ReplicaPrimary || role == api.ReplicaStale
@@ -53,7 +53,7 @@ func (svc *Service) CheckBlocksNoFailover(ctx context.Context, volume, path stri
 	}
 	for i := range replicas {
 		if r := &replicas[i]; r.Covers(path) {
-			return svc.checkPlace(ctx, r, path)
+			return svc.deps.CheckPlace(ctx, r, path)
 		}
 	}
 	return nil

@@ -19,7 +19,7 @@ func (r *repairRun) countAftermath(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, aftermathLimit)
 	defer cancel()
-	_ = r.svc.volumes.With(r.v.Name(), func(_ *volumes.Volume, att *volumes.Attachment) error {
+	_ = r.svc.deps.Volumes.With(r.v.Name(), func(_ *volumes.Volume, att *volumes.Attachment) error {
 		snapshots, _ := att.IO.SnapshotEntries(ctx)
 		for _, s := range snapshots {
 			switch {

@@ -18,7 +18,7 @@ const estimateLimit = 20 * time.Second
 // A damaged volume must stay repairable. So the check proceeds if no estimate can be made, and --wait overrides the
 // refusal. In every case failover.RepairWaitLimit still ends a check that takes longer than expected.
 func (r *repairRun) estimatePause(ctx context.Context) error {
-	c, _ := r.svc.failover.PartsUntil(r.v)
+	c, _ := r.svc.deps.Failover.PartsUntil(r.v)
 	if c == nil {
 		return nil // the volume is not mounted, so the check pauses no I/O
 	}

@@ -19,7 +19,7 @@ func (r *repairRun) checkFileSystem(ctx context.Context) error {
 			return err
 		}
 	}
-	if err := r.svc.failover.CheckCanCoordinate(ctx, r.v); err != nil { // the offline check needs a new term here
+	if err := r.svc.deps.Failover.CheckCanCoordinate(ctx, r.v); err != nil { // the offline check needs a new term here
 		return err
 	}
 	if err := r.estimatePause(ctx); err != nil {
@@ -42,7 +42,7 @@ func planOnline(ctx context.Context, c coordinator.Maintenance) error {
 // checkOnline scrubs the mounted file system. No I/O is redirected. It returns nil without a result if the volume needs
 // the offline check instead.
 func (r *repairRun) checkOnline(ctx context.Context) error {
-	c, _ := r.svc.failover.PartsUntil(r.v)
+	c, _ := r.svc.deps.Failover.PartsUntil(r.v)
 	if c == nil {
 		return nil
 	}

@@ -21,17 +21,17 @@ var repairCall = peers.Stream[peers.ByID[api.Repair], api.RepairStep]{
 
 // RegisterPeerRoutes serves repairCall.
 func (svc *Service) RegisterPeerRoutes(mux *http.ServeMux) {
-	repairCall.Serve(svc.peers, mux, svc.serveRepair)
+	repairCall.Serve(svc.deps.Peers, mux, svc.serveRepair)
 }
 
 func (svc *Service) serveRepair(
 	ctx context.Context, in peers.ByID[api.Repair], progress func(api.RepairStep) error,
 ) (last api.RepairStep, _ error) {
-	v := svc.volumes.ByID(in.ID)
+	v := svc.deps.Volumes.ByID(in.ID)
 	if v == nil {
-		return last, api.Errorf(api.Invalid, "node %s does not know the volume", svc.name)
+		return last, api.Errorf(api.Invalid, "node %s does not know the volume", svc.deps.Node)
 	}
-	if peers.Caller(ctx) == svc.name { // another node calls only the coordinator
+	if peers.Caller(ctx) == svc.deps.Node { // another node calls only the coordinator
 		if err := svc.checkCanRunHere(ctx, v, in.Body); err != nil {
 			return last, err
 		}
@@ -48,7 +48,7 @@ func (svc *Service) callRepair(
 	ctx context.Context, v *volumes.Volume, r api.Repair, progress func(api.RepairStep) error,
 ) (api.RepairResult, error) {
 	in := peers.ByID[api.Repair]{ID: v.ID, Body: r}
-	last, err := repairCall.OnCoordinator(ctx, svc.peers, svc.failover.Locator(v), in, progress)
+	last, err := repairCall.OnCoordinator(ctx, svc.deps.Peers, svc.deps.Failover.Locator(v), in, progress)
 	switch failed, _ := errors.AsType[*peers.NoAnswerError](err); {
 	case failed != nil && errors.Is(err, peers.ErrInterrupted):
 		return api.RepairResult{}, api.Errorf(api.Failed, "node %s did not report the result of the repair: %v",

@@ -47,28 +47,14 @@ type Deps struct {
 
 // Service checks and repairs volumes.
 type Service struct {
-	name       string
-	db         *cluster.DB
-	shutdown   *operation.Shutdown
-	events     *events.Recorder
-	membership *lease.Manager
-	peers      *peers.Client
-	volumes    *volumes.Table
-	holds      *volumes.Holds
-	failover   *failover.Manager
-	volumeOps  VolumeStates
-	jobs       *operation.JobList
+	deps Deps
 
 	registry repairRegistry
 }
 
 // NewService returns a Service. It starts no goroutine.
 func NewService(d Deps) *Service {
-	return &Service{
-		name: d.Node, db: d.DB, shutdown: d.Shutdown, events: d.Events, membership: d.Membership,
-		peers: d.Peers, volumes: d.Volumes, holds: d.Holds, failover: d.Failover,
-		volumeOps: d.VolumeOps, jobs: d.Jobs,
-	}
+	return &Service{deps: d}
 }
 
 // Limits of a repair's steps.
@@ -127,17 +113,17 @@ func (r *repairRegistry) stop() {
 func (svc *Service) RepairVolume(
 	ctx context.Context, name string, r api.Repair, progress func(api.RepairStep) error,
 ) (api.RepairResult, error) {
-	v, err := svc.volumes.ByName(name)
+	v, err := svc.deps.Volumes.ByName(name)
 	if err == nil {
 		err = checkRepair(name, r)
 	}
 	if err != nil {
 		return api.RepairResult{}, err
 	}
-	ctx, job := svc.jobs.Start(ctx, "volume.repair", name, 0)
-	defer svc.jobs.End(job)
+	ctx, job := svc.deps.Jobs.Start(ctx, "volume.repair", name, 0)
+	defer svc.deps.Jobs.End(job)
 	report := func(step api.RepairStep) error {
-		svc.jobs.SetTotal(job, step.Total)
+		svc.deps.Jobs.SetTotal(job, step.Total)
 		job.SetDone(step.Done)
 		return progress(step)
 	}
@@ -147,11 +133,11 @@ func (svc *Service) RepairVolume(
 // checkCanRunHere refuses work on a mirror of which this node has no current copy. Work on the mounted volume needs only
 // its coordinator, which may be serving from another node's copy.
 func (svc *Service) checkCanRunHere(ctx context.Context, v *volumes.Volume, r api.Repair) error {
-	refusal := svc.failover.CheckCanCoordinate(ctx, v)
+	refusal := svc.deps.Failover.CheckCanCoordinate(ctx, v)
 	switch {
 	case refusal == nil || !r.NoCheck && !r.Online:
 		return refusal
-	case svc.failover.CoordinatorName(v) == svc.name:
+	case svc.deps.Failover.CoordinatorName(v) == svc.deps.Node:
 		return nil
 	}
 	return api.Errorf(api.Unavailable, "volume %s has no coordinator", v.Name()).
@@ -237,18 +223,18 @@ func (r *repairRun) report(step api.RepairStep) {
 
 func (r *repairRun) run(ctx context.Context) (err error) {
 	svc, began := r.svc, time.Now()
-	if err := svc.holds.CheckNone(ctx, r.v); err != nil {
+	if err := svc.deps.Holds.CheckNone(ctx, r.v); err != nil {
 		return err
 	}
 	r.result.Volume, r.result.FileSystem = r.v.Name(), r.v.Record().FileSystem
 	defer func() {
 		r.result.TookNS = int64(time.Since(began))
-		r.result.Coordinator = r.svc.failover.CoordinatorName(r.v)
+		r.result.Coordinator = r.svc.deps.Failover.CoordinatorName(r.v)
 		err = errors.Join(err, r.recordDamage(ctx))
 		r.recordOutcome(ctx, err)
 	}()
-	svc.events.Record(ctx, records.Event{Kind: "volume.maintenance", Volume: r.v.Name(),
-		Text: fmt.Sprintf("maintenance of volume %s started on node %s: %s", r.v.Name(), svc.name, r.describe())})
+	svc.deps.Events.Record(ctx, records.Event{Kind: "volume.maintenance", Volume: r.v.Name(),
+		Text: fmt.Sprintf("maintenance of volume %s started on node %s: %s", r.v.Name(), svc.deps.Node, r.describe())})
 	if !r.request.NoCheck {
 		if err := r.checkFileSystem(ctx); err != nil {
 			return err
@@ -273,7 +259,7 @@ func (r *repairRun) recordDamage(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), operation.DatabaseTimeout)
 	defer cancel()
-	record, err := r.svc.db.UpdateVolume(ctx, r.v.ID, func(record *records.Volume) error {
+	record, err := r.svc.deps.DB.UpdateVolume(ctx, r.v.ID, func(record *records.Volume) error {
 		record.DamageFound = damaged
 		return nil
 	})
@@ -318,7 +304,7 @@ func (r *repairRun) recordOutcome(ctx context.Context, err error) {
 	case r.result.Damaged:
 		severity = records.SeverityError
 	}
-	r.svc.events.Record(ctx,
+	r.svc.deps.Events.Record(ctx,
 		records.Event{Kind: "volume.maintained", Severity: severity, Volume: r.v.Name(), Text: text})
 }
 
@@ -350,7 +336,7 @@ func (r *repairRun) summary() string {
 
 // whileHeld calls do under a maintenance hold on the volume, and cancels it if the hold is lost.
 func (r *repairRun) whileHeld(ctx context.Context, redirect bool, do func(context.Context, *failover.Hold) error) error {
-	h, err := r.svc.failover.Hold(ctx, r.v, volume.Maintenance, redirect, r.describe())
+	h, err := r.svc.deps.Failover.Hold(ctx, r.v, volume.Maintenance, redirect, r.describe())
 	if err != nil {
 		return err
 	}
@@ -372,7 +358,7 @@ func (r *repairRun) whileHeld(ctx context.Context, redirect bool, do func(contex
 // check waits until all I/O is redirected, then has the volume's Participant check and repair the
 // file system.
 func (r *repairRun) check(ctx context.Context, h *failover.Hold) error {
-	pt := r.svc.failover.Participant(r.v)
+	pt := r.svc.deps.Failover.Participant(r.v)
 	if pt == nil {
 		return api.Errorf(api.Unavailable, "volume %s is not available on this node: %s", r.v.Name(), r.v.OfflineReason())
 	}
@@ -414,7 +400,7 @@ func (r *repairRun) awaitDirect(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), directLimit)
 	defer cancel()
 	maintained := func(row api.VolumeNode) bool { return row.HasCause(api.CauseMaintenance) }
-	for !r.redirectedAt.IsZero() && slices.ContainsFunc(r.svc.volumeOps.NodeStates(ctx, r.v), maintained) &&
+	for !r.redirectedAt.IsZero() && slices.ContainsFunc(r.svc.deps.VolumeOps.NodeStates(ctx, r.v), maintained) &&
 		clock.Sleep(ctx, failover.HoldPoll) == nil {
 	}
 	if !r.redirectedAt.IsZero() {
@@ -444,10 +430,10 @@ func (r *repairRun) awaitCheck(ctx context.Context, pt *failover.Participant, re
 		case <-timeout.C:
 			if pt.CancelRepair(req) {
 				return errors.Join(api.Errorf(api.Unavailable, "node %s did not become the coordinator of volume %s within %v",
-					r.svc.name, r.v.Name(), electionLimit), pt.TakeoverError())
+					r.svc.deps.Node, r.v.Name(), electionLimit), pt.TakeoverError())
 			}
 		case <-canceled:
-			if pt.CancelRepair(req) || r.svc.shutdown.Draining() {
+			if pt.CancelRepair(req) || r.svc.deps.Shutdown.Draining() {
 				return ctx.Err()
 			}
 			canceled = nil // a check stops by itself; a repair that has begun to write continues
@@ -459,8 +445,8 @@ func (r *repairRun) awaitCheck(ctx context.Context, pt *failover.Participant, re
 // retries.
 func (r *repairRun) requestTerm(ctx context.Context, pt *failover.Participant) {
 	repairing := pt.Repairing()
-	if e, err := r.svc.membership.Elections(ctx); err == nil && !repairing {
-		_, _ = e.Move(ctx, r.v.ID, r.svc.name)
+	if e, err := r.svc.deps.Membership.Elections(ctx); err == nil && !repairing {
+		_, _ = e.Move(ctx, r.v.ID, r.svc.deps.Node)
 	}
 }
 
@@ -485,7 +471,7 @@ func (r *repairRun) termEnded(detail string) error {
 func (r *repairRun) whileCoordinating(
 	ctx context.Context, do func(context.Context, *coordinator.Parts) error,
 ) error {
-	c, term := r.svc.failover.PartsUntil(r.v)
+	c, term := r.svc.deps.Failover.PartsUntil(r.v)
 	if c == nil {
 		return r.termEnded("")
 	}
@@ -518,7 +504,7 @@ func (r *repairRun) defragment(ctx context.Context, c *coordinator.Parts) error 
 			defragment = c.Defragmenter.DefragmentShared
 		}
 		var paid int64
-		m, err := defragment(ctx, protocol.NodeID(r.svc.name), path, func(m coordinator.DefragmentProgress) {
+		m, err := defragment(ctx, protocol.NodeID(r.svc.deps.Node), path, func(m coordinator.DefragmentProgress) {
 			_ = pacer.Wait(ctx, m.Moved-paid) // between two pieces; the next one notices the end of ctx
 			paid = m.Moved
 			if time.Since(last) >= progressInterval {

@@ -22,7 +22,7 @@ func (r *repairRun) finishSnapshots(ctx context.Context) (done func()) {
 		r.report(api.RepairStep{Phase: failover.PhaseEstimate, Text: forceLeavesUnverified})
 	}
 	done = r.v.ExpectUnmount()
-	if err := r.svc.failover.FinishSnapshots(ctx, r.v); err != nil {
+	if err := r.svc.deps.Failover.FinishSnapshots(ctx, r.v); err != nil {
 		r.report(api.RepairStep{Phase: failover.PhaseRedirect,
 			Text: fmt.Sprintf("%v; if damage is found, the repair leaves unfinished snapshots unverified", err)})
 	}
@@ -33,7 +33,7 @@ func (r *repairRun) finishSnapshots(ctx context.Context) (done func()) {
 // prepareValidation lets the unmount before the repair record the digests that validate the snapshots afterwards. It
 // does not fail either.
 func (r *repairRun) prepareValidation(ctx context.Context) {
-	c, _ := r.svc.failover.PartsUntil(r.v)
+	c, _ := r.svc.deps.Failover.PartsUntil(r.v)
 	if c == nil || !c.Snapshots.HasChains() {
 		return
 	}

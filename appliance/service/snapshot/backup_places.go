@@ -73,7 +73,7 @@ func (svc *Service) findMovedImages(ctx context.Context, all []api.Snapshot) {
 	if !slices.ContainsFunc(all, func(s api.Snapshot) bool { return protocol.BackupSnapshots.Owns(s.Name) }) {
 		return
 	}
-	live, _ := svc.images.Images(ctx, "")
+	live, _ := svc.deps.Images.Images(ctx, "")
 	exists := map[string]bool{}
 	for i := range live {
 		exists[live[i].Name()] = true
@@ -84,13 +84,13 @@ func (svc *Service) findMovedImages(ctx context.Context, all []api.Snapshot) {
 		if !protocol.BackupSnapshots.Owns(s.Name) || exists[s.Volume+"/"+s.Path] {
 			continue
 		}
-		if v, err := svc.volumes.ByName(s.Volume); err == nil {
+		if v, err := svc.deps.Volumes.ByName(s.Volume); err == nil {
 			entry, _ := placeEntry(v.ID, s.Path, s.Name)
 			orphans[entry] = s
 		}
 	}
 	for i := 0; i < len(live) && len(orphans) > 0; i++ {
-		_ = svc.volumes.With(live[i].Volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
+		_ = svc.deps.Volumes.With(live[i].Volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
 			places, err := readPlaces(ctx, att, live[i].Path)
 			for _, place := range places {
 				if s := orphans[place]; s != nil {

@@ -15,7 +15,7 @@ import (
 // Problems is a health.ClusterSource for damaged, unverified and unreadable snapshots. It lists only volumes that may
 // have copy-before-write snapshots, and reads no extents.
 func (svc *Service) Problems(ctx context.Context) (problems []api.Problem, unknown []string) {
-	all := slices.DeleteFunc(svc.volumes.All(), func(v *volumes.Volume) bool { return !v.Record().HasChains })
+	all := slices.DeleteFunc(svc.deps.Volumes.All(), func(v *volumes.Volume) bool { return !v.Record().HasChains })
 	found, failures := svc.untrusted.Ask(ctx, all, listUntrusted)
 	for i, v := range all {
 		subject := problemkind.Subject{Name: v.Name()}

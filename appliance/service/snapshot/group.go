@@ -53,7 +53,7 @@ func (svc *HookService) TakeGroup(
 	if len(sh.hooks) > 0 { // or one snapshot would resume an application under another
 		limited, cancel := context.WithTimeout(ctx, hookQueueLimit)
 		defer cancel()
-		unlock, err := svc.db.LockHooks(limited, v.ID)
+		unlock, err := svc.deps.DB.LockHooks(limited, v.ID)
 		if err != nil {
 			return out, err
 		}
@@ -64,7 +64,7 @@ func (svc *HookService) TakeGroup(
 	}
 	sh.finish(ctx, err == nil, func(*imageHook) bool { return true })
 	for _, w := range append(slices.Clone(sh.warnings), errorLines(sh.late)...) {
-		svc.events.Record(ctx, records.Event{Kind: "snapshot.hook", Volume: v.Name(),
+		svc.deps.Events.Record(ctx, records.Event{Kind: "snapshot.hook", Volume: v.Name(),
 			Text: fmt.Sprintf("snapshot %s: %s", g.Name, w)})
 	}
 	switch {

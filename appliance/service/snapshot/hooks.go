@@ -37,25 +37,14 @@ type HookDeps struct {
 
 // HookService manages the hooks that quiesce applications during a snapshot, and runs them.
 type HookService struct {
-	name     string
-	log      *slog.Logger
-	db       *cluster.DB
-	stateDir string
-	events   *events.Recorder
-	peers    *peers.Client
-	volumes  *volumes.Table
-	images   *images.Service
-	settings *images.SettingsStore
+	deps HookDeps
 
 	remote remoteHooks
 }
 
 // NewHookService returns a HookService. It starts no goroutine.
 func NewHookService(d HookDeps) *HookService {
-	return &HookService{
-		name: d.Node, log: d.Log, db: d.DB, stateDir: d.StateDir, events: d.Events, peers: d.Peers,
-		volumes: d.Volumes, images: d.Images, settings: d.Settings,
-	}
+	return &HookService{deps: d}
 }
 
 // hookFolder, in the state directory, holds a record of each running hook.
@@ -69,11 +58,11 @@ const maxParallelHooks = 16
 
 // Hook serves GET /v1/images/{volume}/{path}/hook.
 func (svc *HookService) Hook(ctx context.Context, volume, path string) (api.Hook, error) {
-	v, err := svc.volumes.ByName(volume)
+	v, err := svc.deps.Volumes.ByName(volume)
 	if err != nil {
 		return api.Hook{}, err
 	}
-	s, err := svc.settings.Get(ctx, v, path)
+	s, err := svc.deps.Settings.Get(ctx, v, path)
 	if err != nil {
 		return api.Hook{}, err
 	}
@@ -96,22 +85,22 @@ func (svc *HookService) SetHook(ctx context.Context, volume, path string, r api.
 		h.Limit = hook.DefaultLimit
 	}
 	if h.Node == "" {
-		h.Node = svc.name
+		h.Node = svc.deps.Node
 	}
 	if err := specOf(&h).Validate(); err != nil {
 		return api.Hook{}, api.Errorf(api.Invalid, "%v", err)
 	}
-	if h.Node != svc.name && !slices.ContainsFunc(svc.peers.All(), func(m records.Member) bool { return m.Name == h.Node }) {
+	if h.Node != svc.deps.Node && !slices.ContainsFunc(svc.deps.Peers.All(), func(m records.Member) bool { return m.Name == h.Node }) {
 		return api.Hook{}, api.Errorf(api.NotFound, "there is no node %q in the cluster", h.Node).
 			WithHint("`lunarctl node list` shows the nodes")
 	}
-	if _, err := svc.images.Image(ctx, volume, path); err != nil {
+	if _, err := svc.deps.Images.Image(ctx, volume, path); err != nil {
 		return api.Hook{}, err
 	}
 	if err := svc.storeHook(ctx, volume, path, h); err != nil {
 		return api.Hook{}, err
 	}
-	svc.events.Record(ctx, records.Event{Kind: "image.hook", Volume: volume,
+	svc.deps.Events.Record(ctx, records.Event{Kind: "image.hook", Volume: volume,
 		Text: fmt.Sprintf("image %s/%s now has a snapshot hook on node %s", volume, path, h.Node)})
 	return describeHook(volume, path, &h), nil
 }
@@ -124,17 +113,17 @@ func (svc *HookService) ClearHook(ctx context.Context, volume, path string) erro
 	if err := svc.storeHook(ctx, volume, path, records.Hook{}); err != nil {
 		return err
 	}
-	svc.events.Record(ctx, records.Event{Kind: "image.hook", Volume: volume,
+	svc.deps.Events.Record(ctx, records.Event{Kind: "image.hook", Volume: volume,
 		Text: fmt.Sprintf("image %s/%s no longer has a hook", volume, path)})
 	return nil
 }
 
 func (svc *HookService) storeHook(ctx context.Context, volume, path string, h records.Hook) error {
-	v, err := svc.volumes.ByName(volume)
+	v, err := svc.deps.Volumes.ByName(volume)
 	if err != nil {
 		return err
 	}
-	return svc.settings.Change(ctx, v, path, func(s *records.ImageSettings) { s.Hook = h })
+	return svc.deps.Settings.Change(ctx, v, path, func(s *records.ImageSettings) { s.Hook = h })
 }
 
 func specOf(h *records.Hook) hook.Spec {
@@ -199,7 +188,7 @@ func (sh *snapshotHooks) takeAndThaw(ctx context.Context, take func(atInstant fu
 
 // load reads the hooks of the given images from the volume's record.
 func (sh *snapshotHooks) load(ctx context.Context, paths []string) error {
-	record, err := sh.svc.db.Volume(ctx, sh.v.ID)
+	record, err := sh.svc.deps.DB.Volume(ctx, sh.v.ID)
 	if err != nil {
 		return fmt.Errorf("the images' hooks: %w", err)
 	}
@@ -229,7 +218,7 @@ func (sh *snapshotHooks) forEach(fn func(*imageHook) error) error {
 
 func (sh *snapshotHooks) begin(ctx context.Context) error {
 	err := sh.forEach(func(b *imageHook) (err error) {
-		if b.hook.Node == sh.svc.name {
+		if b.hook.Node == sh.svc.deps.Node {
 			b.end, err = sh.beginLocal(ctx, b)
 		} else {
 			b.end, err = sh.beginRemote(ctx, b)
@@ -240,8 +229,8 @@ func (sh *snapshotHooks) begin(ctx context.Context) error {
 	if err == nil {
 		return nil
 	}
-	sh.svc.events.Record(ctx, records.Event{Kind: "snapshot.hook", Severity: records.SeverityError, Volume: sh.v.Name(),
-		Text: fmt.Sprintf("snapshot %s was not taken: %v", sh.snapshot, err)})
+	sh.svc.deps.Events.Record(ctx, records.Event{Kind: "snapshot.hook", Severity: records.SeverityError,
+		Volume: sh.v.Name(), Text: fmt.Sprintf("snapshot %s was not taken: %v", sh.snapshot, err)})
 	return sh.blame(api.Errorf(api.Refused, "%v", err).WithHint("fix the hook, or repeat the command with --no-hooks"))
 }
 
@@ -257,7 +246,7 @@ func (svc *HookService) startHook(
 	ctx context.Context, v *volumes.Volume, path string, h *records.Hook, snapshot string,
 ) (*hook.Keeper, error) {
 	volume := v.Name()
-	return hook.Start(ctx, filepath.Join(svc.stateDir, hookFolder), specOf(h),
+	return hook.Start(ctx, filepath.Join(svc.deps.StateDir, hookFolder), specOf(h),
 		hook.Job{Volume: volume, Image: volume + "/" + path, Snapshot: snapshot})
 }
 
@@ -292,7 +281,7 @@ func errorLines(err error) []string {
 
 // Recover runs the after steps that were still due when an earlier daemon died.
 func (svc *HookService) Recover(ctx context.Context) {
-	err := hook.Recover(ctx, filepath.Join(svc.stateDir, hookFolder), func(r hook.Recovered) {
+	err := hook.Recover(ctx, filepath.Join(svc.deps.StateDir, hookFolder), func(r hook.Recovered) {
 		text := fmt.Sprintf("the hook after snapshot %s of image %s ran late, because the daemon had stopped",
 			r.Job.Snapshot, r.Job.Image)
 		severity := records.SeverityWarning
@@ -302,11 +291,11 @@ func (svc *HookService) Recover(ctx context.Context) {
 				"the hook after snapshot %s of image %s, run late because the daemon had stopped, has failed: %v",
 				r.Job.Snapshot, r.Job.Image, r.Err)
 		}
-		svc.events.Record(ctx,
+		svc.deps.Events.Record(ctx,
 			records.Event{Kind: "snapshot.hook", Severity: severity, Volume: r.Job.Volume, Text: text})
 	})
 	if err != nil {
-		svc.log.Warn("cannot recover the snapshot hooks of the previous lunard process", "error", err)
+		svc.deps.Log.Warn("cannot recover the snapshot hooks of the previous lunard process", "error", err)
 	}
 }
 
@@ -321,7 +310,7 @@ var (
 
 // RegisterPeerRoutes lets other nodes run this node's hooks around their snapshots.
 func (svc *HookService) RegisterPeerRoutes(mux *http.ServeMux) {
-	beginHookCall.Serve(svc.peers, mux, svc.beginForPeer)
-	endHookCall.Serve(svc.peers, mux, svc.endForPeer)
-	testHookCall.Serve(svc.peers, mux, svc.testLocal)
+	beginHookCall.Serve(svc.deps.Peers, mux, svc.beginForPeer)
+	endHookCall.Serve(svc.deps.Peers, mux, svc.endForPeer)
+	testHookCall.Serve(svc.deps.Peers, mux, svc.testLocal)
 }

@@ -45,19 +45,19 @@ type hookResult struct {
 // dies, the other one ends the hook at its time limit.
 func (sh *snapshotHooks) beginRemote(ctx context.Context, b *imageHook) (func(context.Context, bool) error, error) {
 	svc := sh.svc
-	peer, err := svc.peers.Find(b.hook.Node)
+	peer, err := svc.deps.Peers.Find(b.hook.Node)
 	if err != nil {
 		return nil, fmt.Errorf("image %s: its hook runs on node %s, which is currently unavailable",
 			b.path, b.hook.Node)
 	}
 	wait := 2*b.hook.Limit + hookCallMargin
-	begun, err := beginHookCall.Within(wait).OnMember(ctx, svc.peers, peer,
+	begun, err := beginHookCall.Within(wait).OnMember(ctx, svc.deps.Peers, peer,
 		hookRequest{VolumeID: sh.v.ID, Path: b.path, Snapshot: sh.snapshot})
 	if err != nil {
 		return nil, withoutCommand(fmt.Errorf("image %s, node %s: %w", b.path, b.hook.Node, err))
 	}
 	return func(ctx context.Context, taken bool) error {
-		end, err := endHookCall.Within(wait).OnMember(ctx, svc.peers, peer,
+		end, err := endHookCall.Within(wait).OnMember(ctx, svc.deps.Peers, peer,
 			peers.ByID[hookRequest]{ID: begun.ID, Body: hookRequest{Taken: taken}})
 		switch {
 		case err != nil:
@@ -164,18 +164,18 @@ func (h *remoteHooks) stop() {
 
 // ownHook returns the hook that a request names, if that hook runs on this node.
 func (svc *HookService) ownHook(ctx context.Context, o hookRequest) (*volumes.Volume, records.Hook, error) {
-	v := svc.volumes.ByID(o.VolumeID)
+	v := svc.deps.Volumes.ByID(o.VolumeID)
 	if v == nil {
-		return nil, records.Hook{}, api.Errorf(api.NotFound, "node %s does not know the volume yet", svc.name)
+		return nil, records.Hook{}, api.Errorf(api.NotFound, "node %s does not know the volume yet", svc.deps.Node)
 	}
-	record, err := svc.db.Volume(ctx, v.ID)
+	record, err := svc.deps.DB.Volume(ctx, v.ID)
 	if err != nil {
 		return nil, records.Hook{}, err
 	}
 	h := record.ImageSettings(o.Path).Hook
-	if h.Node != svc.name {
+	if h.Node != svc.deps.Node {
 		return nil, records.Hook{},
-			api.Errorf(api.NotFound, "node %s has no hook for image %s/%s", svc.name, record.Name, o.Path)
+			api.Errorf(api.NotFound, "node %s has no hook for image %s/%s", svc.deps.Node, record.Name, o.Path)
 	}
 	return v, h, nil
 }

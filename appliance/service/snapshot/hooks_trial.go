@@ -20,23 +20,23 @@ func (svc *HookService) TestHook(ctx context.Context, volume, path string) (api.
 	if err != nil {
 		return api.HookTest{}, err
 	}
-	v, err := svc.volumes.ByName(volume)
+	v, err := svc.deps.Volumes.ByName(volume)
 	if err != nil {
 		return api.HookTest{}, err
 	}
 	limited, cancel := context.WithTimeout(ctx, hookQueueLimit)
 	defer cancel()
-	unlock, err := svc.db.LockHooks(limited, v.ID) // or the test would resume an application during a snapshot
+	unlock, err := svc.deps.DB.LockHooks(limited, v.ID) // or the test would resume an application during a snapshot
 	if err != nil {
 		return api.HookTest{}, err
 	}
 	defer unlock()
-	svc.events.Record(ctx, records.Event{Kind: "image.hook", Volume: volume,
+	svc.deps.Events.Record(ctx, records.Event{Kind: "image.hook", Volume: volume,
 		Text: fmt.Sprintf("an administrator is testing the hook of image %s on node %s", h.Image, h.Node)})
-	if h.Node != svc.name { // the lock must be held until the after step has run, even if the caller gives up
+	if h.Node != svc.deps.Node { // the lock must be held until the after step has run, even if the caller gives up
 		ctx = context.WithoutCancel(ctx)
 	}
-	return testHookCall.On(ctx, svc.peers, h.Node, hookRequest{VolumeID: v.ID, Path: path})
+	return testHookCall.On(ctx, svc.deps.Peers, h.Node, hookRequest{VolumeID: v.ID, Path: path})
 }
 
 func (svc *HookService) testLocal(ctx context.Context, request hookRequest) (api.HookTest, error) {
@@ -45,14 +45,14 @@ func (svc *HookService) testLocal(ctx context.Context, request hookRequest) (api
 		return api.HookTest{}, err
 	}
 	job := hook.Job{Volume: v.Name(), Image: v.Name() + "/" + request.Path, Snapshot: trialSnapshot}
-	trial, err := hook.Try(ctx, filepath.Join(svc.stateDir, hookFolder), specOf(&h), job)
+	trial, err := hook.Try(ctx, filepath.Join(svc.deps.StateDir, hookFolder), specOf(&h), job)
 	if err != nil {
 		return api.HookTest{}, api.Errorf(api.Failed, "%v", err)
 	}
 	if trial.After.Failure == "" {
 		trial.After.Failure = trial.Late
 	}
-	out := api.HookTest{Image: job.Image, Node: svc.name}
+	out := api.HookTest{Image: job.Image, Node: svc.deps.Node}
 	if h.Agent != "" || h.Before != "" {
 		out.Steps = append(out.Steps, describeStep("before", trial.Before))
 	}

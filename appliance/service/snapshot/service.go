@@ -29,22 +29,14 @@ type Deps struct {
 
 // Service answers the API's calls about snapshots.
 type Service struct {
-	events  *events.Recorder
-	volumes *volumes.Table
-	holds   *volumes.Holds
-	exports *export.Table
-	images  *images.Service
-	hooks   *HookService
+	deps Deps
 
 	untrusted images.Findings[protocol.Snapshot]
 }
 
 // NewService returns a Service. It starts no goroutine.
 func NewService(d Deps) *Service {
-	return &Service{
-		events: d.Events, volumes: d.Volumes, holds: d.Holds,
-		exports: d.Exports, images: d.Images, hooks: d.Hooks,
-	}
+	return &Service{deps: d}
 }
 
 // Snapshots serves GET /v1/snapshots. The list for all volumes skips those that are offline. It measures nothing if
@@ -53,7 +45,7 @@ func (svc *Service) Snapshots(ctx context.Context, volume string, brief, exact b
 	if brief && exact {
 		return nil, api.Errorf(api.Invalid, "a list cannot be both brief and exact")
 	}
-	all, err := volumes.Collect(ctx, svc.volumes, volume, func(ctx context.Context, name string) ([]api.Snapshot, error) {
+	all, err := volumes.Collect(ctx, svc.deps.Volumes, volume, func(ctx context.Context, name string) ([]api.Snapshot, error) {
 		return svc.snapshotsOn(ctx, name, brief, exact)
 	})
 	if err == nil && volume == "" && !api.TokenOf(ctx).Limited() {
@@ -64,7 +56,7 @@ func (svc *Service) Snapshots(ctx context.Context, volume string, brief, exact b
 
 func (svc *Service) snapshotsOn(ctx context.Context, volume string, brief, exact bool) ([]api.Snapshot, error) {
 	out := []api.Snapshot{}
-	err := svc.volumes.With(volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
+	err := svc.deps.Volumes.With(volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
 		list := att.IO.Snapshots
 		if brief {
 			list = att.IO.SnapshotEntries
@@ -113,8 +105,8 @@ func (svc *Service) CreateSnapshot(ctx context.Context, r api.CreateSnapshot) (a
 	if err := CheckName(out.Name); err != nil {
 		return out, err
 	}
-	err = svc.volumes.With(volume, func(v *volumes.Volume, att *volumes.Attachment) (err error) {
-		taken, err := svc.hooks.TakeGroup(ctx, v, att, Group{out.Name, paths, paths, r.NoHooks})
+	err = svc.deps.Volumes.With(volume, func(v *volumes.Volume, att *volumes.Attachment) (err error) {
+		taken, err := svc.deps.Hooks.TakeGroup(ctx, v, att, Group{out.Name, paths, paths, r.NoHooks})
 		out.HoldNS = int64(taken.Hold)
 		out.Hooks, out.Warnings = taken.Hooks, taken.Warnings
 		return err
@@ -122,7 +114,7 @@ func (svc *Service) CreateSnapshot(ctx context.Context, r api.CreateSnapshot) (a
 	if err != nil {
 		return api.SnapshotSet{}, err
 	}
-	svc.events.Record(ctx, records.Event{Kind: "snapshot.create", Volume: volume,
+	svc.deps.Events.Record(ctx, records.Event{Kind: "snapshot.create", Volume: volume,
 		Text: fmt.Sprintf("snapshot %s of %s was taken, I/O was held for %v",
 			out.Name, strings.Join(r.Images, ", "), time.Duration(out.HoldNS).Round(time.Microsecond))})
 	if r.Wait {
@@ -151,10 +143,10 @@ func (svc *Service) DeleteSnapshot(ctx context.Context, volume, path, name strin
 			WithForceHint(
 				"lunarctl replica delete NAME --point POINT; --force deletes it anyway, and the point is lost")
 	}
-	if err := svc.exports.CheckSnapshotNotMapped(volume, name, path); err != nil {
+	if err := svc.deps.Exports.CheckSnapshotNotMapped(volume, name, path); err != nil {
 		return err
 	}
-	err := svc.volumes.With(volume, func(v *volumes.Volume, att *volumes.Attachment) error {
+	err := svc.deps.Volumes.With(volume, func(v *volumes.Volume, att *volumes.Attachment) error {
 		if err := svc.checkNoBackupUses(ctx, v, name); err != nil {
 			return err
 		}
@@ -171,12 +163,12 @@ func (svc *Service) DeleteSnapshot(ctx context.Context, volume, path, name strin
 	if err != nil {
 		return err
 	}
-	svc.events.Record(ctx, records.Event{Kind: "snapshot.delete", Volume: volume, Text: fmt.Sprintf("snapshot %s was deleted", what)})
+	svc.deps.Events.Record(ctx, records.Event{Kind: "snapshot.delete", Volume: volume, Text: fmt.Sprintf("snapshot %s was deleted", what)})
 	return nil
 }
 
 func (svc *Service) checkNoBackupUses(ctx context.Context, v *volumes.Volume, snapshot string) error {
-	for _, h := range svc.holds.CurrentBackups(ctx, v.ID) {
+	for _, h := range svc.deps.Holds.CurrentBackups(ctx, v.ID) {
 		if h.Backup.Uses(snapshot) {
 			return BackupInProgress(v, h)
 		}
@@ -199,8 +191,8 @@ func (svc *Service) Revert(ctx context.Context, volume, path, name string, force
 	}
 	// It takes no change lock, which would be held for as long as the image has extents. If the image
 	// is mapped meanwhile, on any node, the coordinator refuses to replace it.
-	err := svc.images.WithImage(ctx, volume, path, func(v *volumes.Volume, att *volumes.Attachment) error {
-		if err := svc.exports.CheckNotMapped(v, path); err != nil {
+	err := svc.deps.Images.WithImage(ctx, volume, path, func(v *volumes.Volume, att *volumes.Attachment) error {
+		if err := svc.deps.Exports.CheckNotMapped(v, path); err != nil {
 			return err
 		}
 		if !force {
@@ -213,9 +205,9 @@ func (svc *Service) Revert(ctx context.Context, volume, path, name string, force
 	if err != nil {
 		return api.Image{}, err
 	}
-	svc.events.Record(ctx, records.Event{Kind: "snapshot.revert", Volume: volume,
+	svc.deps.Events.Record(ctx, records.Event{Kind: "snapshot.revert", Volume: volume,
 		Text: fmt.Sprintf("image %s/%s was reverted to snapshot %s", volume, path, name)})
-	return svc.images.Image(ctx, volume, path)
+	return svc.deps.Images.Image(ctx, volume, path)
 }
 
 // Diff serves GET /v1/snapshots/{volume}/diff.
@@ -224,7 +216,7 @@ func (svc *Service) Diff(ctx context.Context, volume, path, from, to string) (ap
 	if err := checkNameSyntax(from, to); err != nil {
 		return out, err
 	}
-	err := svc.volumes.With(volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
+	err := svc.deps.Volumes.With(volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
 		changed, err := att.IO.Diff(ctx, path, from, to)
 		for _, r := range changed {
 			out.Bytes += r.Len

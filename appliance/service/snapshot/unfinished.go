@@ -25,7 +25,7 @@ const finishedQueryLimit = 5 * time.Second
 func (svc *Service) isFinished(ctx context.Context, volume, name string) (finished bool) {
 	ctx, cancel := context.WithTimeout(ctx, finishedQueryLimit)
 	defer cancel()
-	err := svc.volumes.With(volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
+	err := svc.deps.Volumes.With(volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
 		all, err := att.IO.UnfinishedSnapshots(ctx, imagesOf(name, ""))
 		finished = len(all) == 0
 		return err
@@ -35,7 +35,7 @@ func (svc *Service) isFinished(ctx context.Context, volume, name string) (finish
 
 // awaitNew waits until a snapshot that was just taken is finished. The snapshot stays if that fails.
 func (svc *Service) awaitNew(ctx context.Context, volume, name string) error {
-	return svc.volumes.With(volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
+	return svc.deps.Volumes.With(volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
 		if err := att.IO.AwaitSnapshots(ctx, imagesOf(name, "")); err != nil {
 			return fmt.Errorf("snapshot %s@%s was taken, but: %w", volume, name, err)
 		}

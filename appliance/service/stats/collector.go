@@ -59,41 +59,14 @@ type CollectorDeps struct {
 
 // Collector gathers the metrics of all parts at each scrape.
 type Collector struct {
-	name       string
-	db         *cluster.DB
-	engine     *uring.Engine
-	front      *iscsi.Server
-	tracing    *Tracing
-	counters   *events.Counters
-	jobs       *operation.JobList
-	poolBytes  int64
-	membership *lease.Manager
-	networks   *networks.Service
-	volumes    *volumes.Table
-	exports    *export.Table
-	failover   *failover.Manager
-	backups    *backup.Service
-	repairs    *repair.Service
-	clusterOps *clusterops.Service
-	database   *clusterops.DatabaseMonitor
-	console    ConsoleSource
-	limitWaits func() map[string]metrics.LimitWaits
-	replicas   func(context.Context) ([]api.Replica, error)
-	health     func() *metrics.HealthStats
-	expiry     func() metrics.ExpiryStats
+	deps CollectorDeps
 
 	commands commandCounters
 }
 
 // NewCollector returns a Collector. It starts no goroutine.
 func NewCollector(d CollectorDeps) *Collector {
-	return &Collector{
-		name: d.Node, db: d.DB, engine: d.Engine, front: d.Front, tracing: d.Tracing,
-		counters: d.Counters, jobs: d.Jobs, poolBytes: d.PoolBytes, membership: d.Membership,
-		networks: d.Networks, volumes: d.Volumes, exports: d.Exports, failover: d.Failover,
-		backups: d.Backups, repairs: d.Repairs, clusterOps: d.ClusterOps, database: d.Database,
-		console: d.Console, replicas: d.Replicas, limitWaits: d.LimitWaits, health: d.Health, expiry: d.Expiry,
-	}
+	return &Collector{deps: d}
 }
 
 // spaceLimit bounds the query to a coordinator for its volume's space.
@@ -105,23 +78,24 @@ const statsLimit = 2 * time.Second
 
 // Stats returns the current values of all metrics.
 func (col *Collector) Stats() metrics.Stats {
-	t := col.front.Totals()
+	t := col.deps.Front.Totals()
 	s := metrics.Stats{
-		Sessions: len(col.front.Sessions()), Connections: col.front.Connections(),
+		Sessions: len(col.deps.Front.Sessions()), Connections: col.deps.Front.Connections(),
 		ConnectionsTotal: t.Connections, RefusedTotal: t.Refused,
 		LoginsTotal: t.Logins, LoginFailuresTotal: t.LoginFailures, RejectsTotal: t.Rejects,
 		CommandsTotal: t.Commands, ReadBytesTotal: t.BytesOut, WriteBytesTotal: t.BytesIn,
 		LayoutCacheBytes: volume.NodeLayouts.Size(), CoordinatorLayoutBytes: coordinator.LayoutMemory(),
-		PoolBuffers: col.engine.Pool().InUse(), PoolBytes: col.poolBytes, Lanes: col.engine.Rings(),
-		Jobs: len(col.jobs.List()), DatabaseUp: col.database.Alarm() == "", Heartbeats: col.networks.HeartbeatStats(),
+		PoolBuffers: col.deps.Engine.Pool().InUse(), PoolBytes: col.deps.PoolBytes, Lanes: col.deps.Engine.Rings(),
+		Jobs: len(col.deps.Jobs.List()), DatabaseUp: col.deps.Database.Alarm() == "",
+		Heartbeats: col.deps.Networks.HeartbeatStats(),
 	}
-	for _, v := range col.volumes.All() {
+	for _, v := range col.deps.Volumes.All() {
 		s.Volumes = append(s.Volumes, col.volumeStats(v))
 	}
-	col.exports.CountLUNs(&s)
+	col.deps.Exports.CountLUNs(&s)
 	col.addServiceStats(&s)
-	s.Health = col.health()
-	s.Expiry = col.expiry() // after the assessment, which reads the tokens
+	s.Health = col.deps.Health()
+	s.Expiry = col.deps.Expiry() // after the assessment, which reads the tokens
 	return s
 }
 
@@ -132,7 +106,7 @@ func (col *Collector) volumeStats(v *volumes.Volume) metrics.VolumeStats {
 		return out
 	}
 	defer release()
-	if pt := col.failover.Participant(v); pt != nil {
+	if pt := col.deps.Failover.Participant(v); pt != nil {
 		out.Coordinates, out.Epoch = pt.Coordinator(0) != nil, pt.KnownEpoch()
 	}
 	status := att.IO.Status()
@@ -150,38 +124,38 @@ func (col *Collector) volumeStats(v *volumes.Volume) metrics.VolumeStats {
 
 // addServiceStats adds the metrics of events, services, commands and the cluster to s.
 func (col *Collector) addServiceStats(s *metrics.Stats) {
-	s.Events, s.Fencings, s.FencingSeconds = col.counters.Totals()
-	s.Repairs = col.repairs.Count()
-	s.Backups = col.backups.Stats()
+	s.Events, s.Fencings, s.FencingSeconds = col.deps.Counters.Totals()
+	s.Repairs = col.deps.Repairs.Count()
+	s.Backups = col.deps.Backups.Stats()
 	s.Initiators = col.initiatorStats()
-	s.EachLUN = col.exports.LUNStats()
-	s.LimitWaits = col.limitWaits()
-	s.Web = col.console.Stats()
+	s.EachLUN = col.deps.Exports.LUNStats()
+	s.LimitWaits = col.deps.LimitWaits()
+	s.Web = col.deps.Console.Stats()
 	s.Replicas = col.replicaStats()
 	ctx, cancel := context.WithTimeout(context.Background(), statsLimit)
 	defer cancel()
 	s.Commands = col.commandStats(ctx, s)
-	if col.db.InCluster() == "" {
+	if col.deps.DB.InCluster() == "" {
 		return
 	}
 	s.Cluster = col.clusterStats(ctx)
-	s.Networks = col.networks.NetworkStats()
+	s.Networks = col.deps.Networks.NetworkStats()
 }
 
 // replicaStats has a time limit of its own, so that it costs no other metric.
 func (col *Collector) replicaStats() []api.Replica {
-	if col.database.Alarm() != "" {
+	if col.deps.Database.Alarm() != "" {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), statsLimit)
 	defer cancel()
-	all, _ := col.replicas(ctx)
+	all, _ := col.deps.Replicas(ctx)
 	return all
 }
 
 func (col *Collector) initiatorStats() []metrics.InitiatorStats {
 	counts := map[[2]string]int{}
-	for _, s := range col.front.Sessions() {
+	for _, s := range col.deps.Front.Sessions() {
 		counts[[2]string{s.Initiator, s.Target}]++
 	}
 	out := make([]metrics.InitiatorStats, 0, len(counts))
@@ -193,18 +167,19 @@ func (col *Collector) initiatorStats() []metrics.InitiatorStats {
 
 // clusterStats returns the cluster's metrics, or nil if its status cannot be read.
 func (col *Collector) clusterStats(ctx context.Context) *metrics.ClusterStats {
-	st, err := col.db.Status(ctx)
+	st, err := col.deps.DB.Status(ctx)
 	if err != nil && !errors.Is(err, store.ErrUnavailable) {
 		return nil
 	}
 	view := &elections.View{}
-	if m := col.membership.Current(); m != nil {
+	if m := col.deps.Membership.Current(); m != nil {
 		if last := m.View(); last != nil {
 			view = last
 		}
 	}
-	out := &metrics.ClusterStats{Voters: st.Voters, Living: st.LiveVoters, Leads: st.Leader == col.name, Full: st.Full}
-	for _, one := range col.clusterOps.DescribeNodes(&st, view) {
+	out := &metrics.ClusterStats{Voters: st.Voters, Living: st.LiveVoters, Leads: st.Leader == col.deps.Node,
+		Full: st.Full}
+	for _, one := range col.deps.ClusterOps.DescribeNodes(&st, view) {
 		out.Nodes = append(out.Nodes, metrics.NodeStats{
 			Name: one.Name, State: one.State, Coordinates: one.Coordinates, Maintenance: one.Maintenance,
 		})

@@ -34,14 +34,14 @@ func (col *Collector) IncompleteScrapes() uint64 { return col.commands.incomplet
 // commandStats returns the command metrics. It returns nil if commands are not timed, or if the
 // lanes do not answer before ctx ends. existing has the present LUNs and initiators.
 func (col *Collector) commandStats(ctx context.Context, existing *metrics.Stats) *metrics.CommandStats {
-	if col.tracing == nil || !col.tracing.commands.Enabled() {
+	if col.deps.Tracing == nil || !col.deps.Tracing.commands.Enabled() {
 		return nil
 	}
 	cc := &col.commands
 	cc.mu.Lock()
 	defer cc.mu.Unlock()
 	if cc.watch == nil {
-		w, err := col.tracing.commands.Watch(ctx)
+		w, err := col.deps.Tracing.commands.Watch(ctx)
 		if err != nil {
 			return nil
 		}

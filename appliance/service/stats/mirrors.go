@@ -11,7 +11,7 @@ import (
 // Mirrors returns the copies of the mirrored volumes, as describe reports them. It does not call describe in a cluster
 // without mirrors.
 func (col *Collector) Mirrors(describe func(context.Context) ([]api.Volume, error)) (out []api.MirroredVolume) {
-	if !slices.ContainsFunc(col.volumes.All(), func(v *volumes.Volume) bool { return v.Record().Mirrored() }) {
+	if !slices.ContainsFunc(col.deps.Volumes.All(), func(v *volumes.Volume) bool { return v.Record().Mirrored() }) {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), statsLimit)

@@ -39,25 +39,12 @@ type ProfilerDeps struct {
 
 // Profiler measures where I/O spends its time: `lunarctl top` and `lunarctl trace io`.
 type Profiler struct {
-	name       string
-	log        *slog.Logger
-	db         *cluster.DB
-	front      *iscsi.Server
-	tracing    *Tracing
-	shutdown   *operation.Shutdown
-	membership *lease.Manager
-	peers      *peers.Client
-	volumes    *volumes.Table
-	exports    *export.Table
+	deps ProfilerDeps
 }
 
 // NewProfiler returns a Profiler. It starts no goroutine.
 func NewProfiler(d ProfilerDeps) *Profiler {
-	return &Profiler{
-		name: d.Node, log: d.Log, db: d.DB, front: d.Front, tracing: d.Tracing,
-		shutdown: d.Shutdown, membership: d.Membership, peers: d.Peers, volumes: d.Volumes,
-		exports: d.Exports,
-	}
+	return &Profiler{deps: d}
 }
 
 // topCall takes an api.TopQuery, and measures a node's load.
@@ -127,19 +114,20 @@ func (prof *Profiler) Top(ctx context.Context, q api.TopQuery) (api.Top, error) 
 		load, err := prof.measureLoad(ctx, q)
 		own <- peers.Result[nodeLoad]{Value: load, Err: err}
 	}()
-	others := topCall.Within(q.Window+peers.Timeout).OnEach(ctx, prof.peers, prof.peers.All(), peers.Query(q.Values()))
+	others := topCall.Within(q.Window+peers.Timeout).OnEach(ctx, prof.deps.Peers, prof.deps.Peers.All(),
+		peers.Query(q.Values()))
 	mine := <-own
 	if mine.Err != nil {
 		return api.Top{}, operation.APIError(mine.Err)
 	}
-	out := api.Top{Node: prof.name, Time: time.Now(), Window: q.Window}
+	out := api.Top{Node: prof.deps.Node, Time: time.Now(), Window: q.Window}
 	loads := []nodeLoad{mine.Value}
 	for i := range others {
 		switch h := &others[i]; {
 		case h.Err == nil:
 			loads = append(loads, h.Value)
-		case prof.membership.HasSession(h.Peer.Name):
-			prof.log.Debug("a node does not tell its I/O", "node", h.Peer.Name, "error", h.Err)
+		case prof.deps.Membership.HasSession(h.Peer.Name):
+			prof.deps.Log.Debug("a node does not tell its I/O", "node", h.Peer.Name, "error", h.Err)
 			out.Silent = append(out.Silent, h.Peer.Name)
 		}
 	}
@@ -149,13 +137,13 @@ func (prof *Profiler) Top(ctx context.Context, q api.TopQuery) (api.Top, error) 
 
 // RegisterPeerRoutes serves topCall.
 func (prof *Profiler) RegisterPeerRoutes(mux *http.ServeMux) {
-	topCall.Serve(prof.peers, mux, func(ctx context.Context, in peers.Query) (load nodeLoad, err error) {
+	topCall.Serve(prof.deps.Peers, mux, func(ctx context.Context, in peers.Query) (load nodeLoad, err error) {
 		q, err := api.ParseTopQuery(url.Values(in))
 		if err == nil {
 			load, err = prof.measureLoad(ctx, q)
 		}
 		if err != nil {
-			return load, api.Errorf(api.Unavailable, "node %s: %v", prof.name, err)
+			return load, api.Errorf(api.Unavailable, "node %s: %v", prof.deps.Node, err)
 		}
 		return load, nil
 	})
@@ -163,7 +151,7 @@ func (prof *Profiler) RegisterPeerRoutes(mux *http.ServeMux) {
 
 // measureLoad measures this node's load for q.Window.
 func (prof *Profiler) measureLoad(ctx context.Context, q api.TopQuery) (nodeLoad, error) {
-	w, err := prof.tracing.commands.Watch(ctx)
+	w, err := prof.deps.Tracing.commands.Watch(ctx)
 	if err != nil {
 		return nodeLoad{}, err
 	}
@@ -175,20 +163,20 @@ func (prof *Profiler) measureLoad(ctx context.Context, q api.TopQuery) (nodeLoad
 	case <-timer.C:
 	case <-ctx.Done():
 		return nodeLoad{}, ctx.Err()
-	case <-prof.shutdown.Begun(): // consoles poll constantly and would delay a stop
+	case <-prof.deps.Shutdown.Begun(): // consoles poll constantly and would delay a stop
 		return nodeLoad{}, operation.ErrStopping
 	}
 	seen, err := w.Take(ctx)
 	if err != nil {
 		return nodeLoad{}, err
 	}
-	out := nodeLoad{Node: prof.name, Window: time.Since(began), Sessions: len(prof.front.Sessions()),
-		Trace: prof.tracing.status(), Notes: prof.traceNotes(),
+	out := nodeLoad{Node: prof.deps.Node, Window: time.Since(began), Sessions: len(prof.deps.Front.Sessions()),
+		Trace: prof.deps.Tracing.status(), Notes: prof.traceNotes(),
 		Volumes: map[string]*topVolume{}, RTT: roundTripsSince(prof.roundTrips(), peers)}
 	for name, now := range prof.splitCounts() {
 		out.Volumes[name] = &topVolume{Split: now.since(split[name], out.Window)}
 	}
-	out.fill(&seen, prof.exports.LUNImages(), q)
+	out.fill(&seen, prof.deps.Exports.LUNImages(), q)
 	return out, nil
 }
 
@@ -275,7 +263,7 @@ func flow(bytes uint64, h *api.Histogram, window time.Duration) api.Flow {
 // splitCounts returns the direct and redirected I/O counts by volume name.
 func (prof *Profiler) splitCounts() map[string]splitCount {
 	out := map[string]splitCount{}
-	for _, v := range prof.volumes.All() {
+	for _, v := range prof.deps.Volumes.All() {
 		c := splitCount{}
 		if att, release := v.TryBorrow(); att != nil {
 			k := att.Counters()
@@ -306,9 +294,9 @@ func (c splitCount) since(before splitCount, window time.Duration) api.Split {
 func (prof *Profiler) roundTrips() map[string]api.Histogram {
 	out := map[string]api.Histogram{}
 	names := prof.initiatorNames()
-	all, err := prof.tracing.kernel.Peers()
+	all, err := prof.deps.Tracing.kernel.Peers()
 	if err != nil {
-		prof.log.Debug("round trips of connections", "error", err)
+		prof.deps.Log.Debug("round trips of connections", "error", err)
 	}
 	for i := range all {
 		if name := names[all[i].Peer.String()]; name != "" {
@@ -392,11 +380,11 @@ func (prof *Profiler) mergeLoads(ctx context.Context, out *api.Top, loads []node
 
 func (prof *Profiler) listVolumes(ctx context.Context, out *api.Top, volumes map[string]*topVolume) {
 	out.Volumes = []api.TopVolume{}
-	view := prof.membership.LastView(ctx)
+	view := prof.deps.Membership.LastView(ctx)
 	for _, name := range slices.Sorted(maps.Keys(volumes)) {
 		v := volumes[name]
 		row := api.TopVolume{Volume: name, Rates: v.Ops.rates(out.Window), Split: v.Split}
-		if state, err := prof.volumes.ByName(name); err == nil {
+		if state, err := prof.deps.Volumes.ByName(name); err == nil {
 			row.Coordinator = coordinatorOf(view, state.ID)
 		}
 		out.Volumes = append(out.Volumes, row)

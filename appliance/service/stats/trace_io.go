@@ -43,7 +43,7 @@ type traceReader struct {
 // TraceIO calls fn each q.Interval, until q.For has passed, ctx ends or fn fails.
 func (prof *Profiler) TraceIO(ctx context.Context, q api.TraceQuery, fn func(api.TraceIO) error) error {
 	if q.Volume != "" {
-		if _, err := prof.volumes.ByName(q.Volume); err != nil {
+		if _, err := prof.deps.Volumes.ByName(q.Volume); err != nil {
 			return err
 		}
 	}
@@ -64,7 +64,7 @@ func (prof *Profiler) TraceIO(ctx context.Context, q api.TraceQuery, fn func(api
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-prof.shutdown.Begun():
+		case <-prof.deps.Shutdown.Begun():
 			return nil
 		case <-over:
 			last = true
@@ -83,10 +83,10 @@ func (prof *Profiler) TraceIO(ctx context.Context, q api.TraceQuery, fn func(api
 
 func (prof *Profiler) openTraceReader(ctx context.Context, q api.TraceQuery) (tr *traceReader, err error) {
 	tr = &traceReader{prof: prof, query: q, notes: prof.traceNotes()}
-	if tr.ring, err = prof.tracing.kernel.Ring(); err != nil && len(prof.tracing.kernel.Missing()) == 0 {
-		tr.notes = append(tr.notes, fmt.Sprintf("node %s cannot measure io_uring latency: %v", prof.name, err))
+	if tr.ring, err = prof.deps.Tracing.kernel.Ring(); err != nil && len(prof.deps.Tracing.kernel.Missing()) == 0 {
+		tr.notes = append(tr.notes, fmt.Sprintf("node %s cannot measure io_uring latency: %v", prof.deps.Node, err))
 	}
-	if tr.watch, err = prof.tracing.commands.Watch(ctx); err != nil {
+	if tr.watch, err = prof.deps.Tracing.commands.Watch(ctx); err != nil {
 		tr.close()
 		return nil, err
 	}
@@ -102,7 +102,7 @@ func (tr *traceReader) close() {
 	}
 	if tr.ring != nil {
 		if err := tr.ring.Close(); err != nil {
-			tr.prof.log.Warn("cannot unload the eBPF programs that time io_uring", "error", err)
+			tr.prof.deps.Log.Warn("cannot unload the eBPF programs that time io_uring", "error", err)
 		}
 	}
 }
@@ -114,10 +114,10 @@ func (tr *traceReader) report(ctx context.Context) (api.TraceIO, error) {
 		return api.TraceIO{}, err
 	}
 	now := time.Now()
-	out := api.TraceIO{Node: tr.prof.name, Time: now, Window: now.Sub(tr.began), Notes: slices.Clone(tr.notes),
+	out := api.TraceIO{Node: tr.prof.deps.Node, Time: now, Window: now.Sub(tr.began), Notes: slices.Clone(tr.notes),
 		Rows: []api.TraceRow{}, Slow: []api.SlowCommand{}}
 	tr.began = now
-	exports := tr.prof.exports.LUNImages()
+	exports := tr.prof.deps.Exports.LUNImages()
 	var sum [trace.NumStages]trace.Histogram
 	for key, counts := range seen.Counts {
 		e := exports.Of(key)
@@ -215,11 +215,11 @@ func (tr *traceReader) kernelStages() (out []api.Stage) {
 func (tr *traceReader) readDevices() (map[uint64]string, map[uint64]iotrace.DeviceTimes) {
 	names, err := tr.prof.watchDevices(tr.query.Volume)
 	if err != nil {
-		tr.prof.log.Debug("devices that the kernel does not time", "error", err)
+		tr.prof.deps.Log.Debug("devices that the kernel does not time", "error", err)
 	}
-	all, err := tr.prof.tracing.kernel.Devices()
+	all, err := tr.prof.deps.Tracing.kernel.Devices()
 	if err != nil {
-		tr.prof.log.Debug("times of devices", "error", err)
+		tr.prof.deps.Log.Debug("times of devices", "error", err)
 	}
 	out := map[uint64]iotrace.DeviceTimes{}
 	for _, d := range all {
@@ -248,7 +248,7 @@ func (tr *traceReader) addSlowest(ctx context.Context, out *api.TraceIO, slow []
 	}
 	ctx, cancel := context.WithTimeout(ctx, peers.Timeout)
 	defer cancel()
-	events, _, err := tr.prof.db.Events(ctx)
+	events, _, err := tr.prof.deps.DB.Events(ctx)
 	if err != nil {
 		out.Notes = append(out.Notes, fmt.Sprintf("the cluster's activity during this period is unknown: %v", err))
 		return

@@ -79,11 +79,11 @@ func (t *Tracing) status() string {
 
 // traceNotes returns a message for each measurement that is unavailable on this node.
 func (prof *Profiler) traceNotes() (out []string) {
-	if !prof.tracing.commands.Enabled() {
-		out = append(out, fmt.Sprintf("node %s does not time commands: trace.commands is false in its configuration", prof.name))
+	if !prof.deps.Tracing.commands.Enabled() {
+		out = append(out, fmt.Sprintf("node %s does not time commands: trace.commands is false in its configuration", prof.deps.Node))
 	}
-	for _, m := range prof.tracing.kernel.Missing() {
-		out = append(out, fmt.Sprintf("node %s cannot measure %s", prof.name, m))
+	for _, m := range prof.deps.Tracing.kernel.Missing() {
+		out = append(out, fmt.Sprintf("node %s cannot measure %s", prof.deps.Node, m))
 	}
 	return out
 }
@@ -93,7 +93,7 @@ func (prof *Profiler) traceNotes() (out []string) {
 func (prof *Profiler) watchDevices(volume string) (names map[uint64]string, err error) {
 	names = map[uint64]string{}
 	var all []uint64
-	for _, v := range prof.volumes.All() {
+	for _, v := range prof.deps.Volumes.All() {
 		att, release := v.TryBorrow()
 		if att == nil {
 			continue
@@ -109,7 +109,7 @@ func (prof *Profiler) watchDevices(volume string) (names map[uint64]string, err 
 		}
 		release()
 	}
-	return names, prof.tracing.kernel.SetDevices(all)
+	return names, prof.deps.Tracing.kernel.SetDevices(all)
 }
 
 // devicePaths returns the names of dev and of the devices below it in the device mapper, by device
@@ -133,7 +133,7 @@ func devicePaths(dev uint64, name string) map[uint64]string {
 // initiatorNames returns the names of the connected initiators by host:port.
 func (prof *Profiler) initiatorNames() map[string]string {
 	out := map[string]string{}
-	for _, s := range prof.front.Sessions() {
+	for _, s := range prof.deps.Front.Sessions() {
 		out[s.Remote] = s.Initiator
 	}
 	return out

@@ -44,7 +44,7 @@ func (t *imageTransfer) blameOrigin(err error) error {
 	if err == nil || errors.Is(err, unix.ENOSPC) || errors.Is(err, context.Canceled) {
 		return err
 	}
-	t.svc.log.Warn(ErrOrigin.Message, "image", t.request.Image, "error", err)
+	t.svc.deps.Log.Warn(ErrOrigin.Message, "image", t.request.Image, "error", err)
 	return ErrOrigin
 }
 

@@ -76,7 +76,7 @@ func (svc *Service) Replace(
 // awaitKept waits until the snapshot of a replaced image is finished, since it is the only copy.
 func (svc *Service) awaitKept(ctx context.Context, image, snapshot string) error {
 	volume, _, _ := api.SplitImage(image) // validated by the transfer
-	return svc.volumes.With(volume, func(v *volumes.Volume, att *volumes.Attachment) error {
+	return svc.deps.Volumes.With(volume, func(v *volumes.Volume, att *volumes.Attachment) error {
 		ctx, cancel := v.WithProgressLimit(ctx, replaceLimit)
 		defer cancel()
 		kept := func(s protocol.Snapshot) bool { return s.Name == snapshot }
@@ -105,7 +105,7 @@ func (t *imageTransfer) checkReplaceable(ctx context.Context, att *volumes.Attac
 	if want := t.replacing.Expected; want != nil && *want != old.ID {
 		return t.replacing.explain(coordinator.ErrExists)
 	}
-	if old.Opens > 0 && len(t.svc.exports.Mappings(t.v.ID, t.path)) == 0 {
+	if old.Opens > 0 && len(t.svc.deps.Exports.Mappings(t.v.ID, t.path)) == 0 {
 		return api.Errorf(api.Busy, "a program has image %s open", t.request.Image).WithHint("stop it first")
 	}
 	if t.replacing.old = old.ID; old.Size > 0 {
@@ -129,7 +129,7 @@ func (t *imageTransfer) checkNoHost(ctx context.Context) error {
 	if t.replacing.Force {
 		return nil
 	}
-	err := t.svc.targets.CheckNoHost(ctx, t.v.ID, t.path)
+	err := t.svc.deps.Targets.CheckNoHost(ctx, t.v.ID, t.path)
 	if e, ok := errors.AsType[*api.Error](err); ok && e.Code == api.Refused {
 		return api.Errorf(e.Code, "image %s may be in use: %s", t.request.Image, e.Message).
 			WithForceHint("stop all VMs of that target and log the host out; " +
@@ -143,7 +143,7 @@ func (t *imageTransfer) replace(ctx context.Context) error {
 	ctx, cancel := t.v.WithProgressLimit(ctx, replaceLimit, t.replacing.old)
 	defer cancel()
 	// An import has whole sectors, which only a mapped image needs.
-	if size := t.replacing.Size; size != t.request.Size && len(t.svc.exports.Mappings(t.v.ID, t.path)) == 0 {
+	if size := t.replacing.Size; size != t.request.Size && len(t.svc.deps.Exports.Mappings(t.v.ID, t.path)) == 0 {
 		shrink := func(att *volumes.Attachment) error { return att.IO.Resize(ctx, t.workPath, size, true) }
 		if err := t.withAttachment(shrink); err != nil {
 			return err
@@ -153,7 +153,7 @@ func (t *imageTransfer) replace(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	t.replacing.result.Warnings, err = t.svc.targets.Withhold(ctx, t.v.ID, t.path, func() error {
+	t.replacing.result.Warnings, err = t.svc.deps.Targets.Withhold(ctx, t.v.ID, t.path, func() error {
 		if err := t.checkNoHost(ctx); err != nil {
 			return err
 		}
@@ -166,7 +166,7 @@ func (t *imageTransfer) replace(ctx context.Context) error {
 func (t *imageTransfer) swap(ctx context.Context, att *volumes.Attachment) error {
 	r := t.replacing
 	if r.old == 0 && r.Identity.NAA != "" {
-		if err := export.NewSetupAccess(t.svc.targets).StoreDiskID(ctx, t.v.Name(), t.workPath, r.Identity); err != nil {
+		if err := export.NewSetupAccess(t.svc.deps.Targets).StoreDiskID(ctx, t.v.Name(), t.workPath, r.Identity); err != nil {
 			return err
 		}
 	}

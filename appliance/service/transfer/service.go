@@ -50,29 +50,14 @@ type Deps struct {
 
 // Service imports and exports the content of images by NBD.
 type Service struct {
-	name       string
-	log        *slog.Logger
-	jobs       *operation.JobList
-	socket     string
-	changes    *operation.ChangeLock
-	events     *events.Recorder
-	membership *lease.Manager
-	volumes    *volumes.Table
-	exports    *export.Table
-	targets    *export.Service
-	sessions   *export.SessionList
-	images     *images.Service
+	deps Deps
 
 	registry transferRegistry
 }
 
 // NewService returns a Service. It starts no goroutine.
 func NewService(d Deps) *Service {
-	return &Service{
-		name: d.Node, log: d.Log, jobs: d.Jobs, socket: d.Socket, changes: d.Changes,
-		events: d.Events, membership: d.Membership, volumes: d.Volumes,
-		exports: d.Exports, targets: d.Targets, sessions: d.Sessions, images: d.Images,
-	}
+	return &Service{deps: d}
 }
 
 // Limits of transfers.
@@ -226,8 +211,8 @@ func (svc *Service) transfer(
 	leave = sync.OnceFunc(leave)
 	defer leave()
 	kind := map[bool]string{false: "image.import", true: "image.export"}[r.Export]
-	ctx, job := svc.jobs.Start(ctx, kind, r.Image, r.Size)
-	endJob := sync.OnceFunc(func() { svc.jobs.End(job) })
+	ctx, job := svc.deps.Jobs.Start(ctx, kind, r.Image, r.Size)
+	endJob := sync.OnceFunc(func() { svc.deps.Jobs.End(job) })
 	defer endJob()
 	t, err := svc.openTransfer(ctx, r, replacing, job, endJob)
 	if err != nil {
@@ -271,12 +256,12 @@ func (svc *Service) openTransfer(
 	if err != nil {
 		return nil, err
 	}
-	v, err := svc.volumes.ByName(volume)
+	v, err := svc.deps.Volumes.ByName(volume)
 	if err != nil {
 		return nil, err
 	}
 	if !r.Export && replacing == nil {
-		if err := svc.images.CheckBlocksNoFailover(ctx, volume, path); err != nil {
+		if err := svc.deps.Images.CheckBlocksNoFailover(ctx, volume, path); err != nil {
 			return nil, err
 		}
 	}
@@ -285,10 +270,10 @@ func (svc *Service) openTransfer(
 	t := &imageTransfer{svc: svc, request: r, v: v, path: path, job: job, endJob: endJob, done: make(chan struct{})}
 	t.replacing = replacing
 	t.point.ID = hex.EncodeToString(id[:])
-	t.point.Name, t.point.Socket = r.Image, svc.socket+"."+t.point.ID[:8]
-	t.workPath = images.TransferPath(svc.name, t.point.ID)
+	t.point.Name, t.point.Socket = r.Image, svc.deps.Socket+"."+t.point.ID[:8]
+	t.workPath = images.TransferPath(svc.deps.Node, t.point.ID)
 	open := map[bool]func(context.Context, *volumes.Attachment) error{false: t.openImport, true: t.openExport}[r.Export]
-	err = svc.volumes.With(volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
+	err = svc.deps.Volumes.With(volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
 		err := open(ctx, att)
 		if err == nil {
 			t.image, err = att.IO.OpenImage(ctx, t.servedPath())
@@ -300,7 +285,7 @@ func (svc *Service) openTransfer(
 	})
 	if err == nil {
 		t.point.Size = t.image.Size()
-		svc.jobs.SetTotal(t.job, t.point.Size)
+		svc.deps.Jobs.SetTotal(t.job, t.point.Size)
 		t.export = &transferExport{t: t, image: t.image, readOnly: r.Export}
 		err = t.serve()
 	}
@@ -386,7 +371,7 @@ func (t *imageTransfer) checkNameFree(ctx context.Context, att *volumes.Attachme
 			t.request.Image, api.FormatSize(s.Used)).
 			WithForceHint("--force replaces it: that data is lost")
 	}
-	return t.svc.exports.CheckNotMapped(t.v, t.path)
+	return t.svc.deps.Exports.CheckNotMapped(t.v, t.path)
 }
 
 // openExport makes the export show one point in time. A snapshot is served itself, which needs no space, and an image
@@ -415,11 +400,11 @@ func (t *imageTransfer) openExport(ctx context.Context, att *volumes.Attachment)
 
 // checkUnused refuses an image to which initiators are logged in.
 func (t *imageTransfer) checkUnused(ctx context.Context) error {
-	all, err := t.svc.sessions.Sessions(ctx)
+	all, err := t.svc.deps.Sessions.Sessions(ctx)
 	if err != nil {
 		return err
 	}
-	for _, m := range t.svc.exports.Mappings(t.v.ID, t.path) {
+	for _, m := range t.svc.deps.Exports.Mappings(t.v.ID, t.path) {
 		for i := range all.Sessions {
 			if s := &all.Sessions[i]; s.Target == m.Target {
 				return api.Errorf(api.Busy, "%s is logged in to target %s, which maps image %s", s.Initiator, m.Target, t.request.Image).
@@ -440,7 +425,7 @@ func (t *imageTransfer) serve() error {
 	// An upload's connection is made before its converter starts.
 	const handshakeLimit = 5 * time.Minute
 	limits := nbd.Limits{Connections: 4, Handshakes: 4, Handshake: handshakeLimit, Window: 8}
-	t.server, err = nbd.NewServer(nbd.Options{Open: t.open, Limits: limits, Log: t.svc.log})
+	t.server, err = nbd.NewServer(nbd.Options{Open: t.open, Limits: limits, Log: t.svc.deps.Log})
 	if err != nil {
 		return errors.Join(err, l.Close())
 	}
@@ -448,7 +433,7 @@ func (t *imageTransfer) serve() error {
 	go func(s *nbd.Server) {
 		defer close(t.served)
 		if err := s.Serve(l); !errors.Is(err, nbd.ErrStopped) {
-			t.svc.log.Error("the NBD server of an import or export failed", "image", t.request.Image, "error", err)
+			t.svc.deps.Log.Error("the NBD server of an import or export failed", "image", t.request.Image, "error", err)
 		}
 	}(t.server)
 	return nil
@@ -478,12 +463,12 @@ func (svc *Service) FinishTransfer(ctx context.Context, id string) (api.Image, e
 	}
 	if t.replacing == nil { // its caller knows more
 		text := fmt.Sprintf("image %s was %s", t.request.Image, done)
-		svc.events.Record(ctx, records.Event{Kind: kind, Volume: t.v.Name(), Text: text})
+		svc.deps.Events.Record(ctx, records.Event{Kind: kind, Volume: t.v.Name(), Text: text})
 	}
 	if s := t.snapshot; s != nil {
 		return api.Image{Volume: t.v.Name(), Path: t.path, Size: s.Size, Allocated: s.Exclusive, Modified: t.point.Taken}, nil
 	}
-	return svc.images.Image(ctx, t.v.Name(), t.path)
+	return svc.deps.Images.Image(ctx, t.v.Name(), t.path)
 }
 
 // DropTransfer aborts a transfer and waits for its cleanup.
@@ -546,7 +531,7 @@ func (t *imageTransfer) closeImage(ctx context.Context) error {
 
 // rename gives the temporary image its final name. It replaces an existing image atomically.
 func (t *imageTransfer) rename(ctx context.Context) error {
-	end, err := t.svc.changes.Acquire(ctx)
+	end, err := t.svc.deps.Changes.Acquire(ctx)
 	if err != nil {
 		return err
 	}
@@ -572,7 +557,9 @@ func (t *imageTransfer) rename(ctx context.Context) error {
 
 // withAttachment borrows the volume's attachment for the duration of call.
 func (t *imageTransfer) withAttachment(call func(att *volumes.Attachment) error) error {
-	return t.svc.volumes.With(t.v.Name(), func(_ *volumes.Volume, att *volumes.Attachment) error { return call(att) })
+	return t.svc.deps.Volumes.With(t.v.Name(), func(_ *volumes.Volume, att *volumes.Attachment) error {
+		return call(att)
+	})
 }
 
 // drop aborts the transfer and deletes its temporary image. A transfer in the registry must be
@@ -610,7 +597,7 @@ func (svc *Service) RunSweeper(ctx context.Context) {
 	svc.sweepSockets()
 	swept := map[string]time.Time{}
 	for {
-		for _, v := range svc.volumes.All() {
+		for _, v := range svc.deps.Volumes.All() {
 			due := time.Since(swept[v.ID]) > sweepAgain || v.Record().Created.After(swept[v.ID]) // it has returned
 			if due && svc.sweepTransfers(ctx, v) {
 				swept[v.ID] = time.Now()
@@ -624,7 +611,7 @@ func (svc *Service) RunSweeper(ctx context.Context) {
 
 // sweepSockets removes sockets of transfers that a killed daemon left.
 func (svc *Service) sweepSockets() {
-	left, _ := filepath.Glob(svc.socket + ".????????")
+	left, _ := filepath.Glob(svc.deps.Socket + ".????????")
 	for _, path := range left {
 		c, err := net.DialTimeout("unix", path, time.Second)
 		if err == nil {
@@ -655,7 +642,8 @@ func (svc *Service) sweepTransfers(ctx context.Context, v *volumes.Volume) (done
 			continue
 		}
 		if err := att.IO.Delete(ctx, s.Path); err != nil && !errors.Is(err, coordinator.ErrNotFound) {
-			svc.log.Warn("cannot clean up after an import or export", "volume", v.Name(), "path", s.Path, "error", err)
+			svc.deps.Log.Warn("cannot clean up after an import or export",
+				"volume", v.Name(), "path", s.Path, "error", err)
 			done = false
 		}
 	}
@@ -665,8 +653,8 @@ func (svc *Service) sweepTransfers(ctx context.Context, v *volumes.Volume) (done
 // mayBeActive reports whether the temporary image at path may belong to a running transfer.
 func (svc *Service) mayBeActive(path string) bool {
 	node, id, ok := strings.Cut(strings.TrimPrefix(path, images.TransferFolder), "/")
-	if !ok || node != svc.name {
-		return ok && svc.membership.HasSession(node)
+	if !ok || node != svc.deps.Node {
+		return ok && svc.deps.Membership.HasSession(node)
 	}
 	svc.registry.mu.Lock()
 	defer svc.registry.mu.Unlock()

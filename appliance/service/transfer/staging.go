@@ -44,7 +44,7 @@ func (svc *Service) Stage(ctx context.Context, image string, size int64, use fun
 		return err
 	}
 	var room int64
-	err = svc.volumes.With(volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
+	err = svc.deps.Volumes.With(volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
 		space, err := att.IO.Space(ctx)
 		if err == nil && size > space.Free/2 {
 			return noStagingRoom(volume, size, space.Free)
@@ -60,10 +60,10 @@ func (svc *Service) Stage(ctx context.Context, image string, size int64, use fun
 		if err != nil {
 			return err
 		}
-		svc.jobs.SetTotal(t.job, size)
+		svc.deps.Jobs.SetTotal(t.job, size)
 		err = use(&StagingArea{t: t, ctx: ctx, size: size, files: map[string]diskfile.File{}})
 		if dropped := svc.DropTransfer(ctx, p.ID); dropped != nil && api.CodeOf(dropped) != api.NotFound {
-			svc.log.Warn("cannot delete an upload's files; the next cleanup will retry",
+			svc.deps.Log.Warn("cannot delete an upload's files; the next cleanup will retry",
 				"image", image, "error", dropped)
 		}
 		return operation.APIError(err)

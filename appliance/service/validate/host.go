@@ -87,7 +87,7 @@ func newHostReader(d *Deps) *hostReader {
 
 // usesOwnLUNs reports whether this machine is logged in to a target of its own cluster.
 func (val *Validator) usesOwnLUNs(ctx context.Context) bool {
-	exported, _ := volumes.ExportedDisks(ctx, val.db, device.Paths()) // other checks need the database too
+	exported, _ := volumes.ExportedDisks(ctx, val.deps.DB, device.Paths()) // other checks need the database too
 	return len(exported) > 0
 }
 

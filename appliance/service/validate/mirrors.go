@@ -13,9 +13,9 @@ import (
 // mirrorFault returns why this node cannot run a mirror, or "". It asks only if the node has a copy, because the
 // question loads kernel modules.
 func (val *Validator) mirrorFault(ctx context.Context) string {
-	mirrors := val.membership.LastView(ctx).Mirrors
+	mirrors := val.deps.Membership.LastView(ctx).Mirrors
 	for id := range mirrors {
-		if m := mirrors[id]; m.Copy(val.name) == nil {
+		if m := mirrors[id]; m.Copy(val.deps.Node) == nil {
 			continue
 		}
 		if val.sharedKernel {

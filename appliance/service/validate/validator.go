@@ -51,19 +51,7 @@ type Deps struct {
 
 // Validator gathers facts from all nodes and judges them.
 type Validator struct {
-	name         string
-	db           *cluster.DB
-	fabric       *networks.Fabric
-	stateDir     string
-	lease        time.Duration
-	guardOptions guard.Options
-	membership   *lease.Manager
-	peers        *peers.Client
-	networks     *networks.Service
-	volumes      *volumes.Table
-	sessions     *export.SessionList
-	sanPaths     *sanpaths.Monitor
-	expiry       *expiry.Monitor
+	deps         Deps
 	host         *hostReader
 	sharedKernel bool
 }
@@ -71,10 +59,8 @@ type Validator struct {
 // NewValidator returns a Validator. It starts no goroutine.
 func NewValidator(d Deps) *Validator {
 	return &Validator{
-		name: d.Node, db: d.DB, fabric: d.Fabric, stateDir: d.StateDir, lease: d.Lease,
-		guardOptions: d.GuardOptions, membership: d.Membership, peers: d.Peers,
-		networks: d.Networks, volumes: d.Volumes, sessions: d.Sessions,
-		host: newHostReader(&d), sanPaths: d.SANPaths, expiry: d.Expiry, sharedKernel: d.Storage.SharedKernel,
+		deps: d,
+		host: newHostReader(&d), sharedKernel: d.Storage.SharedKernel,
 	}
 }
 
@@ -142,41 +128,41 @@ type volumeFacts struct {
 
 // ValidateCluster serves POST /v1/cluster/validate.
 func (val *Validator) ValidateCluster(ctx context.Context) (api.Validation, error) {
-	ck := clusterChecker{self: val.name, volumes: map[string]string{}, facts: map[string]nodeFacts{},
+	ck := clusterChecker{self: val.deps.Node, volumes: map[string]string{}, facts: map[string]nodeFacts{},
 		missing: map[string]error{}, clocks: map[string]clockOffset{}, mirrors: map[string]*records.Mirror{}}
 	if err := val.gather(ctx, &ck); err != nil {
 		return api.Validation{}, err
 	}
-	return api.Validation{Node: val.name, Time: time.Now().UTC(), Checks: ck.checks()}, nil
+	return api.Validation{Node: val.deps.Node, Time: time.Now().UTC(), Checks: ck.checks()}, nil
 }
 
 func (val *Validator) gather(ctx context.Context, ck *clusterChecker) error {
-	ck.members = []records.Member{val.membership.StandaloneStatus().Member}
-	if val.db.InCluster() != "" {
-		members, err := val.db.Members(ctx)
+	ck.members = []records.Member{val.deps.Membership.StandaloneStatus().Member}
+	if val.deps.DB.InCluster() != "" {
+		members, err := val.deps.DB.Members(ctx)
 		if err != nil {
 			return operation.APIError(err)
 		}
-		ck.members, ck.family = members, val.db.Family()
+		ck.members, ck.family = members, val.deps.DB.Family()
 	}
-	view, _, err := val.networks.View(ctx)
+	view, _, err := val.deps.Networks.View(ctx)
 	if err != nil {
 		return operation.APIError(err)
 	}
 	ck.view = view
-	mirrors := val.membership.LastView(ctx).Mirrors
-	for _, v := range val.volumes.All() {
+	mirrors := val.deps.Membership.LastView(ctx).Mirrors
+	for _, v := range val.deps.Volumes.All() {
 		ck.volumes[v.ID] = v.Name()
 		if m, mirrored := mirrors[v.ID]; mirrored {
 			ck.mirrors[v.ID] = &m
 		}
 	}
-	expiring, unknown := val.expiry.ClusterProblems(ctx)
+	expiring, unknown := val.deps.Expiry.ClusterProblems(ctx)
 	ck.expiring = expiring
 	ck.expiryUnknown = len(unknown) > 0
 	val.gatherClocks(ctx, ck)
-	ck.facts[val.name] = val.ownFacts(ctx)
-	for _, h := range factsCall.OnEach(ctx, val.peers, ck.others(), nil) {
+	ck.facts[val.deps.Node] = val.ownFacts(ctx)
+	for _, h := range factsCall.OnEach(ctx, val.deps.Peers, ck.others(), nil) {
 		if h.Err != nil {
 			ck.missing[h.Peer.Name] = h.Err
 			continue
@@ -205,8 +191,8 @@ func (ck *clusterChecker) others() []records.Member {
 
 // ownFacts gathers this node's report.
 func (val *Validator) ownFacts(ctx context.Context) nodeFacts {
-	out := nodeFacts{Node: val.name, Version: api.BuildVersion().Version, IPv6: val.fabric.IPv6(), Volumes: map[string]volumeFacts{}}
-	if running := val.fabric.Running(); running != nil {
+	out := nodeFacts{Node: val.deps.Node, Version: api.BuildVersion().Version, IPv6: val.deps.Fabric.IPv6(), Volumes: map[string]volumeFacts{}}
+	if running := val.deps.Fabric.Running(); running != nil {
 		out.Method, out.Fallback = networks.StampMethod(running)
 		out.NoTCX = running.NoTCX()
 		paths := settledPaths(ctx, running)
@@ -217,22 +203,22 @@ func (val *Validator) ownFacts(ctx context.Context) nodeFacts {
 			}
 		}
 	}
-	for _, s := range val.sessions.Local() {
+	for _, s := range val.deps.Sessions.Local() {
 		if host, _, err := net.SplitHostPort(s.Local); err == nil && !slices.Contains(out.Sessions, host) {
 			out.Sessions = append(out.Sessions, host)
 		}
 	}
-	out.Expiring = val.expiry.NodeProblems()
-	val.sanPaths.Count()
-	for _, v := range val.volumes.All() {
+	out.Expiring = val.deps.Expiry.NodeProblems()
+	val.deps.SANPaths.Count()
+	for _, v := range val.deps.Volumes.All() {
 		out.Volumes[v.ID] = val.volumeFacts(v)
 	}
-	if name := val.guardOptions.Watchdog; name != "" && guard.Unstoppable(name) {
+	if name := val.deps.GuardOptions.Watchdog; name != "" && guard.Unstoppable(name) {
 		out.Watchdog = name
 	}
 	out.MirrorFault = val.mirrorFault(ctx)
 	out.Kernel = filesystem.KernelRelease()
-	out.StateDisk = measureStateDisk(val.stateDir, val.lease)
+	out.StateDisk = measureStateDisk(val.deps.StateDir, val.deps.Lease)
 	out.Host = val.host.facts(ctx, val.usesOwnLUNs(ctx))
 	return out
 }
@@ -278,7 +264,7 @@ func (val *Validator) gatherClocks(ctx context.Context, ck *clusterChecker) {
 	for _, m := range ck.others() {
 		for range clockRounds {
 			began := time.Now()
-			peerTime, err := timeCall.OnMember(ctx, val.peers, m, nil)
+			peerTime, err := timeCall.OnMember(ctx, val.deps.Peers, m, nil)
 			took := time.Since(began)
 			if err != nil {
 				break // the nodes check reports a peer that does not answer
@@ -293,10 +279,10 @@ func (val *Validator) gatherClocks(ctx context.Context, ck *clusterChecker) {
 
 // RegisterPeerRoutes serves factsCall and timeCall.
 func (val *Validator) RegisterPeerRoutes(mux *http.ServeMux) {
-	factsCall.Serve(val.peers, mux, func(ctx context.Context, _ peers.None) (nodeFacts, error) {
+	factsCall.Serve(val.deps.Peers, mux, func(ctx context.Context, _ peers.None) (nodeFacts, error) {
 		return val.ownFacts(ctx), nil
 	})
-	timeCall.Serve(val.peers, mux, func(context.Context, peers.None) (time.Time, error) { return time.Now(), nil })
+	timeCall.Serve(val.deps.Peers, mux, func(context.Context, peers.None) (time.Time, error) { return time.Now(), nil })
 }
 
 // sharedNetworks returns the networks that carry cluster traffic and on which both nodes have a

@@ -27,7 +27,7 @@ func (svc *Service) AddVolume(ctx context.Context, r api.AddVolume) (api.Volume,
 			return api.Volume{}, err
 		}
 	}
-	end, err := svc.changes.Acquire(ctx)
+	end, err := svc.deps.Changes.Acquire(ctx)
 	if err != nil {
 		return api.Volume{}, err
 	}
@@ -37,7 +37,7 @@ func (svc *Service) AddVolume(ctx context.Context, r api.AddVolume) (api.Volume,
 		return api.Volume{}, operation.APIError(adviseFormat(err))
 	}
 	record := v.Record()
-	svc.events.Record(ctx, records.Event{Kind: "volume.add", Volume: record.Name,
+	svc.deps.Events.Record(ctx, records.Event{Kind: "volume.add", Volume: record.Name,
 		Text: fmt.Sprintf("device %s is volume %s, %s", svc.disksOf(v), record.Name, record.FileSystem)})
 	out := svc.describe(ctx, v)
 	out.Notes = notes
@@ -46,7 +46,7 @@ func (svc *Service) AddVolume(ctx context.Context, r api.AddVolume) (api.Volume,
 
 // openDisk opens a device to probe and format it. An attachment opens it again.
 func (svc *Service) openDisk(ctx context.Context, path string) (*device.Device, error) {
-	exported, err := volumes.ExportedDisks(ctx, svc.db, []string{path})
+	exported, err := volumes.ExportedDisks(ctx, svc.deps.DB, []string{path})
 	if err != nil {
 		return nil, err
 	}
@@ -105,19 +105,21 @@ func (svc *Service) addVolume(ctx context.Context, r api.AddVolume) (v *volumes.
 		return nil, nil, err
 	}
 	svc.releaseInCluster(release)
-	record := records.Volume{Name: svc.volumes.NameOrDefault(r.Name), WWID: dev.WWID, UUID: volumes.FileSystemID(dev),
-		Device: dev.Path, AllowUnfenced: r.AllowUnfenced, ChangedUnmounted: r.Format == ""}
+	record := records.Volume{Name: svc.deps.Volumes.NameOrDefault(r.Name), WWID: dev.WWID,
+		UUID: volumes.FileSystemID(dev), Device: dev.Path,
+		AllowUnfenced: r.AllowUnfenced, ChangedUnmounted: r.Format == ""}
 	if notes, err = svc.chooseID(ctx, peeked, &record, r); err != nil {
 		return nil, nil, err
 	}
-	if svc.volumes.ByID(record.ID) != nil {
-		return nil, nil, api.Errorf(api.Busy, "node %s has not released the volume since it was ejected", svc.name).
+	if svc.deps.Volumes.ByID(record.ID) != nil {
+		return nil, nil, api.Errorf(api.Busy, "node %s has not released the volume since it was ejected",
+			svc.deps.Node).
 			WithHint("close its files there, and try again")
 	}
-	if record, err = svc.db.AddVolume(ctx, record); err != nil {
+	if record, err = svc.deps.DB.AddVolume(ctx, record); err != nil {
 		return nil, nil, err
 	}
-	v = svc.volumes.Add(record)
+	v = svc.deps.Volumes.Add(record)
 	more, err := svc.startAdded(ctx, v, r, func(err error) error { return explainMount(dev, err) })
 	return v, append(notes, more...), err
 }
@@ -131,18 +133,18 @@ func (svc *Service) startAdded(
 	defer v.Adding.Store(false)
 	if err := svc.start(ctx, v, r.TakeOver); err != nil {
 		ctx = context.WithoutCancel(ctx)
-		return nil, errors.Join(explain(err), svc.failover.TakeOffline(ctx, v, "it was not added"),
-			svc.db.RemoveVolume(ctx, v.ID), svc.volumes.Remove(v.ID))
+		return nil, errors.Join(explain(err), svc.deps.Failover.TakeOffline(ctx, v, "it was not added"),
+			svc.deps.DB.RemoveVolume(ctx, v.ID), svc.deps.Volumes.Remove(v.ID))
 	}
 	return addedVolume{svc, v}.settle(ctx, r.Format != ""), nil
 }
 
 // checkNewDisk refuses a device that cannot become another volume.
 func (svc *Service) checkNewDisk(ctx context.Context, dev *device.Device, r api.AddVolume) error {
-	if err := svc.volumes.CheckNew(dev, r); err != nil {
+	if err := svc.deps.Volumes.CheckNew(dev, r); err != nil {
 		return err
 	}
-	if err := svc.db.CheckRoomForVolume(ctx); err != nil {
+	if err := svc.deps.DB.CheckRoomForVolume(ctx); err != nil {
 		return err
 	}
 	if err := svc.checkFenceable(ctx, r, dev); err != nil || r.Format != "" {
@@ -155,7 +157,7 @@ func (svc *Service) checkNewDisk(ctx context.Context, dev *device.Device, r api.
 func (svc *Service) start(ctx context.Context, v *volumes.Volume, takeOver bool) error {
 	v.AllowForeign.Store(takeOver)
 	defer v.AllowForeign.Store(false)
-	if err := svc.failover.BringOnline(ctx, v); err != nil {
+	if err := svc.deps.Failover.BringOnline(ctx, v); err != nil {
 		return err
 	}
 	if v.Record().Mirrored() {
@@ -163,7 +165,7 @@ func (svc *Service) start(ctx context.Context, v *volumes.Volume, takeOver bool)
 			return err
 		}
 	}
-	return svc.failover.AwaitCoordinator(ctx, v)
+	return svc.deps.Failover.AwaitCoordinator(ctx, v)
 }
 
 // format creates the file system if requested. It refuses a device that is in use and, without
@@ -175,14 +177,14 @@ func (svc *Service) format(ctx context.Context, dev *device.Device, r api.AddVol
 	if dev.ReadOnly {
 		return api.Errorf(api.Refused, "device %s is read-only", dev.Path)
 	}
-	ctx, job := svc.jobs.Start(ctx, "volume.add", r.Device, 0)
-	defer svc.jobs.End(job)
+	ctx, job := svc.deps.Jobs.Start(ctx, "volume.add", r.Device, 0)
+	defer svc.deps.Jobs.End(job)
 	return filesystem.Format(ctx, dev, filesystem.FormatOptions{FS: filesystem.Type(r.Format), Force: r.Force})
 }
 
 // movedTo returns the volume that r names, if dev holds its file system under another identity.
 func (svc *Service) movedTo(dev *device.Device, r api.AddVolume) *volumes.Volume {
-	v, err := svc.volumes.ByName(r.Name)
+	v, err := svc.deps.Volumes.ByName(r.Name)
 	if err != nil || r.Format != "" {
 		return nil
 	}
@@ -197,7 +199,7 @@ func (svc *Service) movedTo(dev *device.Device, r api.AddVolume) *volumes.Volume
 // adoptLUN makes dev the LUN of v, provided that no node still reaches the old one. Targets and
 // exported LUNs keep their identities. The caller holds the change lock.
 func (svc *Service) adoptLUN(ctx context.Context, v *volumes.Volume, dev *device.Device, takeOver bool) error {
-	view, err := svc.membership.Current().Elections.View(ctx)
+	view, err := svc.deps.Membership.Current().Elections.View(ctx)
 	if err != nil {
 		return err
 	}
@@ -208,10 +210,10 @@ func (svc *Service) adoptLUN(ctx context.Context, v *volumes.Volume, dev *device
 					"choose another --name")
 		}
 	}
-	if err := svc.volumes.CheckNew(dev, api.AddVolume{}); err != nil {
+	if err := svc.deps.Volumes.CheckNew(dev, api.AddVolume{}); err != nil {
 		return err
 	}
-	history, err := svc.db.VolumeHistory(ctx, v.ID)
+	history, err := svc.deps.DB.VolumeHistory(ctx, v.ID)
 	if err != nil {
 		return err
 	}
@@ -226,20 +228,20 @@ func (svc *Service) adoptLUN(ctx context.Context, v *volumes.Volume, dev *device
 		return err
 	}
 	ctx = context.WithoutCancel(ctx) // each step has its limit, and none may be left half done
-	defer svc.exports.UpdateAccessStates()
+	defer svc.deps.Exports.UpdateAccessStates()
 	var record records.Volume
 	if err = svc.releaseDisk(ctx, v, true); err == nil {
-		record, err = svc.db.SetVolumeLUN(ctx, v.ID, dev.WWID, dev.Path)
+		record, err = svc.deps.DB.SetVolumeLUN(ctx, v.ID, dev.WWID, dev.Path)
 	}
 	if err != nil {
 		svc.keepDisk(ctx, v)
 		return err
 	}
 	v.SetRecord(record)
-	if record.OfflineOn(svc.name) {
+	if record.OfflineOn(svc.deps.Node) {
 		return nil // `volume online` attaches the new LUN
 	}
-	defer svc.exports.RetryLUNs(ctx)
+	defer svc.deps.Exports.RetryLUNs(ctx)
 	return svc.start(ctx, v, takeOver)
 }
 
@@ -264,7 +266,7 @@ func (svc *Service) checkNotCopy(dev *device.Device) error {
 	if id == "" {
 		return nil
 	}
-	for _, v := range svc.volumes.All() {
+	for _, v := range svc.deps.Volumes.All() {
 		att, release := v.Borrow()
 		if att == nil {
 			continue

@@ -18,12 +18,12 @@ type addedVolume struct {
 // settle finishes the addition, and returns notes for the user.
 func (av addedVolume) settle(ctx context.Context, formatted bool) (notes []string) {
 	if err := av.coordinate(ctx); err != nil {
-		notes = append(notes, fmt.Sprintf("node %s does not coordinate it: %v", av.svc.name, err))
+		notes = append(notes, fmt.Sprintf("node %s does not coordinate it: %v", av.svc.deps.Node, err))
 	}
 	if !formatted {
 		notes = append(notes, av.takeInSetup(ctx)...)
 	}
-	if record, err := av.svc.db.Volume(ctx, av.v.ID); err == nil { // with its file system and its disk's settings
+	if record, err := av.svc.deps.DB.Volume(ctx, av.v.ID); err == nil { // with its file system and its disk's settings
 		av.v.SetRecord(record)
 	}
 	if !formatted {
@@ -41,7 +41,7 @@ func (av addedVolume) settle(ctx context.Context, formatted bool) (notes []strin
 func (av addedVolume) coordinate(ctx context.Context) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, volumes.CoordinatorLimit)
 	defer cancel()
-	if !av.svc.failover.Coordinates(av.v) {
+	if !av.svc.deps.Failover.Coordinates(av.v) {
 		err = av.moveHere(ctx)
 	}
 	if att, release := av.v.Borrow(); att != nil {
@@ -54,22 +54,22 @@ func (av addedVolume) coordinate(ctx context.Context) (err error) {
 // moveHere leaves the volume where it is while this node is drained, or lacks a current copy of its mirror.
 func (av addedVolume) moveHere(ctx context.Context) error {
 	svc := av.svc
-	e, err := svc.membership.Elections(ctx)
+	e, err := svc.deps.Membership.Elections(ctx)
 	if err != nil {
 		return err
 	}
 	view, err := lease.AwaitView(ctx, e, volumes.CoordinatorLimit, func(view *elections.View) bool {
-		return av.v.Record().Mirrored() || view.Eligible(svc.name, av.v.ID) // a move here is refused before that
+		return av.v.Record().Mirrored() || view.Eligible(svc.deps.Node, av.v.ID) // a move here is refused before that
 	})
-	if err != nil || view.Nodes[svc.name].Draining || !view.Eligible(svc.name, av.v.ID) {
+	if err != nil || view.Nodes[svc.deps.Node].Draining || !view.Eligible(svc.deps.Node, av.v.ID) {
 		return err
 	}
-	return svc.failover.CoordinateHere(ctx, av.v)
+	return svc.deps.Failover.CoordinateHere(ctx, av.v)
 }
 
 // takeInSetup reads the setup that the volume carries, and returns what the user should know of it.
 func (av addedVolume) takeInSetup(ctx context.Context) (notes []string) {
-	switch waiting, err := av.svc.carrier.Sync(ctx, av.v); {
+	switch waiting, err := av.svc.deps.Carrier.Sync(ctx, av.v); {
 	case err != nil:
 		return []string{fmt.Sprintf("the setup on its disk has not been imported yet: %v", err)}
 	case waiting:

@@ -27,11 +27,11 @@ type nodeReports = peers.Result[map[string]volumeReport]
 
 // VolumeDetails returns what Volume returns, for all volumes. It makes one query to each node.
 func (svc *Service) VolumeDetails(ctx context.Context) []api.VolumeDetail {
-	all := svc.volumes.All()
+	all := svc.deps.Volumes.All()
 	if len(all) == 0 {
 		return nil
 	}
-	answers := statesCall.OnOthers(ctx, svc.peers, nil)
+	answers := statesCall.OnOthers(ctx, svc.deps.Peers, nil)
 	var asked sync.WaitGroup
 	out := make([]api.VolumeDetail, len(all))
 	for i, v := range all {
@@ -43,7 +43,7 @@ func (svc *Service) VolumeDetails(ctx context.Context) []api.VolumeDetail {
 
 func (svc *Service) detailFrom(ctx context.Context, v *volumes.Volume, answers []nodeReports) api.VolumeDetail {
 	space := querySpace(ctx)
-	coordinator := svc.failover.CoordinatorName(v)
+	coordinator := svc.deps.Failover.CoordinatorName(v)
 	rows := make([]api.VolumeNode, len(answers))
 	for i, a := range answers {
 		report, known := a.Value[v.ID]
@@ -63,7 +63,7 @@ func (svc *Service) detailFrom(ctx context.Context, v *volumes.Volume, answers [
 
 // localReports returns this node's report on each volume, by its ID.
 func (svc *Service) localReports(ctx context.Context) map[string]volumeReport {
-	all := svc.volumes.All()
+	all := svc.deps.Volumes.All()
 	var spaces map[string]*protocol.Space
 	var asked sync.WaitGroup
 	asked.Go(func() { spaces = volumes.Gather(ctx, all, stateLimit, svc.coordinatedSpace) })
@@ -75,7 +75,7 @@ func (svc *Service) localReports(ctx context.Context) map[string]volumeReport {
 	for _, v := range all {
 		state, answered := states[v.ID]
 		if !answered {
-			state = absentRow(svc.name, noAnswer)
+			state = absentRow(svc.deps.Node, noAnswer)
 		}
 		reports[v.ID] = volumeReport{State: state, Space: spaces[v.ID]}
 	}
@@ -84,7 +84,7 @@ func (svc *Service) localReports(ctx context.Context) map[string]volumeReport {
 
 // coordinatedSpace returns the space of a volume that this node coordinates, or nil.
 func (svc *Service) coordinatedSpace(ctx context.Context, v *volumes.Volume) *protocol.Space {
-	if c := svc.failover.LocalParts(v); c != nil {
+	if c := svc.deps.Failover.LocalParts(v); c != nil {
 		if space, err := c.Volume.Space(ctx); err == nil {
 			return &space
 		}

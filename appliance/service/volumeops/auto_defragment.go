@@ -7,7 +7,7 @@ import (
 
 // defragmentStatus returns nil unless this node coordinates v.
 func (svc *Service) defragmentStatus(v *volumes.Volume) *api.DefragmentStatus {
-	c := svc.failover.LocalParts(v)
+	c := svc.deps.Failover.LocalParts(v)
 	if c == nil {
 		return nil
 	}

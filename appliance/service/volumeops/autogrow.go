@@ -69,6 +69,6 @@ func (svc *Service) autoGrow(ctx context.Context, v *volumes.Volume) {
 		return
 	}
 	name := v.Name()
-	svc.alerts.Raise(ctx, problemkind.AutoGrowFailed.Newf(problemkind.Subject{Name: name, ID: v.ID},
+	svc.deps.Alerts.Raise(ctx, problemkind.AutoGrowFailed.Newf(problemkind.Subject{Name: name, ID: v.ID},
 		"volume %s cannot grow with its LUN: %v", name, err))
 }

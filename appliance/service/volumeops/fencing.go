@@ -36,11 +36,11 @@ func (svc *Service) checkFencingSetting(
 
 // checkFencingChange refuses a change after which nodes would use different methods, or none.
 func (svc *Service) checkFencingChange(ctx context.Context, v *volumes.Volume, allow bool) error {
-	view, err := svc.membership.Current().Elections.View(ctx)
+	view, err := svc.deps.Membership.Current().Elections.View(ctx)
 	if err != nil {
 		return err
 	}
-	shared := len(svc.membership.Current().Others()) > 0
+	shared := len(svc.deps.Membership.Current().Others()) > 0
 	hasDevices, err := svc.allHaveFenceDevices(ctx)
 	if err != nil {
 		return err
@@ -69,7 +69,7 @@ func (svc *Service) checkFencingChange(ctx context.Context, v *volumes.Volume, a
 
 // checkFenceable refuses a volume's new disk if its nodes could not be fenced.
 func (svc *Service) checkFenceable(ctx context.Context, r api.AddVolume, dev *device.Device) error {
-	if err := svc.attacher.CheckFenceable(ctx, r, dev.Path); err != nil || !r.AllowUnfenced {
+	if err := svc.deps.Attacher.CheckFenceable(ctx, r, dev.Path); err != nil || !r.AllowUnfenced {
 		return err
 	}
 	return svc.checkLeaseEnds(ctx, dev.WWID)
@@ -78,18 +78,18 @@ func (svc *Service) checkFenceable(ctx context.Context, r api.AddVolume, dev *de
 // checkLeaseEnds refuses the lease method for a LUN if a failover would wait forever for queued writes. A node that
 // does not answer is no obstacle, because the method may be needed to take over from that node.
 func (svc *Service) checkLeaseEnds(ctx context.Context, wwid string) error {
-	if !svc.membership.Current().Shared {
+	if !svc.deps.Membership.Current().Shared {
 		return nil
 	}
-	endless, err := svc.attacher.LeaseWouldNotEnd(ctx, wwid)
+	endless, err := svc.deps.Attacher.LeaseWouldNotEnd(ctx, wwid)
 	if err != nil {
 		return err
 	}
 	var nodes []string
 	if endless {
-		nodes = append(nodes, svc.name)
+		nodes = append(nodes, svc.deps.Node)
 	}
-	for _, answer := range endlessQueueCall.OnOthers(ctx, svc.peers, wwid) {
+	for _, answer := range endlessQueueCall.OnOthers(ctx, svc.deps.Peers, wwid) {
 		if answer.Err == nil && answer.Value {
 			nodes = append(nodes, answer.Peer.Name)
 		}
@@ -105,11 +105,11 @@ func (svc *Service) checkLeaseEnds(ctx context.Context, wwid string) error {
 
 // allHaveFenceDevices reports whether every storage node has a confirmed fence device.
 func (svc *Service) allHaveFenceDevices(ctx context.Context) (bool, error) {
-	agents := svc.attacher.FenceAgents()
+	agents := svc.deps.Attacher.FenceAgents()
 	if err := agents.Stored.Refresh(ctx); err != nil {
 		return false, err
 	}
-	missing := slices.ContainsFunc(svc.membership.Current().Members(), func(m records.Member) bool {
+	missing := slices.ContainsFunc(svc.deps.Membership.Current().Members(), func(m records.Member) bool {
 		return !m.Witness() && !agents.HasConfirmedDevice(ctx, m.Name)
 	})
 	return !missing, nil

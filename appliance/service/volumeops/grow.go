@@ -26,11 +26,11 @@ var (
 // GrowVolume serves POST /v1/volumes/{volume}/grow. It has the coordinator extend the file system to the size of the
 // LUN.
 func (svc *Service) GrowVolume(ctx context.Context, name string) (out api.GrownVolume, err error) {
-	v, err := svc.volumes.ByName(name)
+	v, err := svc.deps.Volumes.ByName(name)
 	if err != nil {
 		return out, err
 	}
-	out, err = growCall.OnCoordinator(ctx, svc.peers, svc.failover.Locator(v), v.ID)
+	out, err = growCall.OnCoordinator(ctx, svc.deps.Peers, svc.deps.Failover.Locator(v), v.ID)
 	return out, explainPeerError(err)
 }
 
@@ -44,7 +44,7 @@ func explainPeerError(err error) error {
 }
 
 func (svc *Service) localCoordinator(v *volumes.Volume) (*coordinator.Parts, error) {
-	if c := svc.failover.LocalParts(v); c != nil {
+	if c := svc.deps.Failover.LocalParts(v); c != nil {
 		return c, nil
 	}
 	return nil, errCoordinatorAbsent
@@ -55,13 +55,13 @@ var errCoordinatorAbsent = api.Errorf(api.Unavailable, "the volume has no coordi
 
 // hasTerm reports whether this node coordinates v, which may be nil, and has not begun to hand it over.
 func (svc *Service) hasTerm(v *volumes.Volume) bool {
-	c, term := svc.failover.PartsUntil(v)
+	c, term := svc.deps.Failover.PartsUntil(v)
 	return c != nil && term.Err() == nil
 }
 
 // growLocal grows a volume that this node coordinates, on a user's request.
 func (svc *Service) growLocal(ctx context.Context, id string) (api.GrownVolume, error) {
-	v := svc.volumes.ByID(id)
+	v := svc.deps.Volumes.ByID(id)
 	if !svc.hasTerm(v) {
 		return api.GrownVolume{}, peers.Decline(errCoordinatorAbsent)
 	}
@@ -74,11 +74,11 @@ func (svc *Service) grow(ctx context.Context, v *volumes.Volume, withMirror bool
 	if _, err := svc.localCoordinator(v); err != nil {
 		return out, err
 	}
-	name, err := svc.holds.GrowHold(ctx, v)
+	name, err := svc.deps.Holds.GrowHold(ctx, v)
 	if err != nil {
 		return out, err
 	}
-	hold, err := svc.failover.HoldWith(ctx, v, name, elections.VolumeHold{Operation: volumes.Growing})
+	hold, err := svc.deps.Failover.HoldWith(ctx, v, name, elections.VolumeHold{Operation: volumes.Growing})
 	if err != nil {
 		return out, err
 	}
@@ -97,12 +97,12 @@ func (svc *Service) grow(ctx context.Context, v *volumes.Volume, withMirror bool
 		return out, err
 	}
 	out.Volume = v.Name()
-	if out.Before, out.After, err = c.Maintenance.Grow(size, svc.growSocket); err != nil {
-		return out, fmt.Errorf("node %s: %w", svc.name, err)
+	if out.Before, out.After, err = c.Maintenance.Grow(size, svc.deps.GrowSocket); err != nil {
+		return out, fmt.Errorf("node %s: %w", svc.deps.Node, err)
 	}
-	svc.alerts.Resolve(ctx, growAlertKey(v.ID))
+	svc.deps.Alerts.Resolve(ctx, growAlertKey(v.ID))
 	if out.After > out.Before {
-		svc.events.Record(ctx, records.Event{Kind: "volume.grow", Volume: out.Volume,
+		svc.deps.Events.Record(ctx, records.Event{Kind: "volume.grow", Volume: out.Volume,
 			Text: fmt.Sprintf("volume %s grew from %s to %s", out.Volume, api.FormatSize(out.Before), api.FormatSize(out.After))})
 	}
 	return out, nil
@@ -110,13 +110,13 @@ func (svc *Service) grow(ctx context.Context, v *volumes.Volume, withMirror bool
 
 // rescanLocal returns the size of the volume's LUN on this node, or 0 if it is not attached.
 func (svc *Service) rescanLocal(ctx context.Context, id string) (int64, error) {
-	v := svc.volumes.ByID(id)
+	v := svc.deps.Volumes.ByID(id)
 	if v == nil {
 		return 0, nil
 	}
 	size, err := v.Rescan(ctx)
 	if err != nil {
-		return 0, api.Errorf(api.Refused, "node %s cannot rescan the LUN of %s: %v", svc.name, v.Name(), err).
+		return 0, api.Errorf(api.Refused, "node %s cannot rescan the LUN of %s: %v", svc.deps.Node, v.Name(), err).
 			WithHint("on that node, %s", volumes.RescanAdvice)
 	}
 	return size, nil
@@ -129,8 +129,8 @@ func (svc *Service) commonSize(ctx context.Context, v *volumes.Volume) (int64, e
 	if err != nil {
 		return 0, err
 	}
-	sizes := map[string]int64{svc.name: largest}
-	for _, r := range rescanCall.OnOthers(ctx, svc.peers, v.ID) {
+	sizes := map[string]int64{svc.deps.Node: largest}
+	for _, r := range rescanCall.OnOthers(ctx, svc.deps.Peers, v.ID) {
 		if r.Err != nil {
 			return 0, explainPeerError(r.Err)
 		}

@@ -81,7 +81,8 @@ const unseenEpochs = 1 << 20
 // firstEpoch returns an epoch beyond those in which this cluster has mounted a disk, if the database has lost
 // them.
 func (svc *Service) firstEpoch(owner diskOwner, past *records.VolumeHistory) uint64 {
-	if owner.Cluster == "" || owner.Cluster != svc.db.InCluster() || past != nil && owner.Epoch <= past.Last.Epoch {
+	if owner.Cluster == "" || owner.Cluster != svc.deps.DB.InCluster() ||
+		past != nil && owner.Epoch <= past.Last.Epoch {
 		return 0
 	}
 	return owner.Epoch + unseenEpochs
@@ -97,10 +98,10 @@ func (svc *Service) chooseID(
 			return nil, err
 		}
 	}
-	if d.volumes, err = svc.db.Volumes(ctx); err != nil {
+	if d.volumes, err = svc.deps.DB.Volumes(ctx); err != nil {
 		return nil, err
 	}
-	if d.histories, err = svc.db.VolumeHistories(ctx); err != nil {
+	if d.histories, err = svc.deps.DB.VolumeHistories(ctx); err != nil {
 		return nil, err
 	}
 	const own = "it is a separate volume, without the schedules, tokens and backups of "

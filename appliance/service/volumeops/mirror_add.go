@@ -40,7 +40,7 @@ func checkMirrorRequest(r *api.AddVolume) error {
 
 // checkMirrorCluster refuses a cluster that could not fail a mirror over.
 func (svc *Service) checkMirrorCluster() error {
-	m := svc.membership.Current()
+	m := svc.deps.Membership.Current()
 	embedded := slices.ContainsFunc(m.Members(), func(m records.Member) bool { return m.EtcdID != 0 })
 	if !m.Shared || embedded && len(m.Members()) < minVoters {
 		return api.Errorf(api.Refused, "a mirrored volume needs a cluster with %d voters, because the majority decides "+
@@ -74,7 +74,7 @@ func (svc *Service) addMirror(ctx context.Context, r api.AddVolume) (*volumes.Vo
 	}
 	// The ID follows from the file system, so that any cluster finds it again without a mount.
 	record := records.Volume{
-		ID: records.DeriveVolumeID(plan.uuid), Name: svc.volumes.NameOrDefault(r.Name), UUID: plan.uuid,
+		ID: records.DeriveVolumeID(plan.uuid), Name: svc.deps.Volumes.NameOrDefault(r.Name), UUID: plan.uuid,
 		ChangedUnmounted: r.Format == "",
 	}
 	if err := svc.checkNewMirror(ctx, &record); err != nil {
@@ -95,30 +95,30 @@ func (svc *Service) addMirror(ctx context.Context, r api.AddVolume) (*volumes.Vo
 	if m.Copies[0].Node != a.node { // in the order of the request
 		slices.Reverse(m.Copies)
 	}
-	if record, err = svc.db.AddMirroredVolume(ctx, record, m); err != nil {
+	if record, err = svc.deps.DB.AddMirroredVolume(ctx, record, m); err != nil {
 		return nil, nil, err
 	}
-	v := svc.volumes.Add(record)
+	v := svc.deps.Volumes.Add(record)
 	notes, err := svc.startAdded(ctx, v, r, func(err error) error { return svc.explainNoCopy(v, err) })
 	return v, append(plan.notes, notes...), err
 }
 
 func (svc *Service) checkNewMirror(ctx context.Context, record *records.Volume) error {
-	if v := svc.volumes.ByID(record.ID); v != nil {
+	if v := svc.deps.Volumes.ByID(record.ID); v != nil {
 		return api.Errorf(api.Exists, "the disks belong to volume %s", v.Name()).
 			WithHint("`lunarctl volume mirror add` gives that volume another copy")
 	}
-	if v, _ := svc.volumes.ByName(record.Name); v != nil {
+	if v, _ := svc.deps.Volumes.ByName(record.Name); v != nil {
 		return api.Errorf(api.Exists, "volume %s already exists", record.Name).WithHint("choose another --name")
 	}
-	return svc.db.CheckRoomForVolume(ctx)
+	return svc.deps.DB.CheckRoomForVolume(ctx)
 }
 
 // checkOwners refuses copies that another cluster has not ejected, and returns the volume's first epoch.
 func (svc *Service) checkOwners(
 	ctx context.Context, volumeID string, copies []*nodeDisk, takeOver bool,
 ) (epoch uint64, err error) {
-	histories, err := svc.db.VolumeHistories(ctx)
+	histories, err := svc.deps.DB.VolumeHistories(ctx)
 	if err != nil {
 		return 0, err
 	}
@@ -134,7 +134,7 @@ func (svc *Service) checkOwners(
 	}
 	// Only the node that runs the command takes a volume over, and it needs a current copy for that.
 	wayOut := takeOverHint
-	if !slices.ContainsFunc(copies, func(d *nodeDisk) bool { return d.node == svc.name }) && len(copies) > 0 {
+	if !slices.ContainsFunc(copies, func(d *nodeDisk) bool { return d.node == svc.deps.Node }) && len(copies) > 0 {
 		takeOver = false
 		wayOut = "on node " + copies[0].node + ", " + wayOut
 	}
@@ -156,9 +156,9 @@ func (svc *Service) writeCopies(
 	order := mirror.NewCopy{Zero: format != "", Format: format, UUID: plan.uuid}
 	for i, d := range plan.overwrite {
 		order.Metadata = metadata[i]
-		working, job := svc.jobs.Start(ctx, "volume.add", d.String(), 0)
+		working, job := svc.deps.Jobs.Start(ctx, "volume.add", d.String(), 0)
 		created, err := svc.createCopy(working, d, order)
-		svc.jobs.End(job)
+		svc.deps.Jobs.End(job)
 		if err != nil {
 			return m, err
 		}
@@ -180,8 +180,8 @@ func (svc *Service) awaitCandidate(ctx context.Context, v *volumes.Volume) error
 	ctx, cancel := context.WithTimeout(ctx, firstCopyLimit)
 	defer cancel()
 	for {
-		view := svc.membership.Current().View()
-		err := svc.volumes.With(v.Name(), func(_ *volumes.Volume, att *volumes.Attachment) error {
+		view := svc.deps.Membership.Current().View()
+		err := svc.deps.Volumes.With(v.Name(), func(_ *volumes.Volume, att *volumes.Attachment) error {
 			return att.CheckReachable()
 		})
 		if err == nil && view.Assignments[v.ID].Coordinator != nil {
@@ -195,7 +195,7 @@ func (svc *Service) awaitCandidate(ctx context.Context, v *volumes.Volume) error
 
 // explainNoCopy adds the states of the copies to the error of a mirror that has not come online.
 func (svc *Service) explainNoCopy(v *volumes.Volume, err error) error {
-	m := describeMirror(svc.membership.Current().View(), v.ID)
+	m := describeMirror(svc.deps.Membership.Current().View(), v.ID)
 	if m == nil {
 		return err
 	}

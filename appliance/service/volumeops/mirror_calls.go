@@ -25,13 +25,13 @@ var (
 const mirrorCallLimit = 5 * time.Minute
 
 func (svc *Service) registerMirrorRoutes(mux *http.ServeMux) {
-	inspectDiskCall.Serve(svc.peers, mux, svc.inspectLocalDisk)
-	createCopyCall.Serve(svc.peers, mux, svc.mirrors.CreateCopy)
-	useCopyCall.Serve(svc.peers, mux, svc.useLocalCopy)
-	removeCopyCall.Serve(svc.peers, mux, svc.removeCurrentCopy)
-	ejectCall.Serve(svc.peers, mux, svc.serveEject)
-	awaitReleaseCall.Serve(svc.peers, mux, func(ctx context.Context, none struct{}) (struct{}, error) {
-		svc.mirrors.AwaitReleased(ctx)
+	inspectDiskCall.Serve(svc.deps.Peers, mux, svc.inspectLocalDisk)
+	createCopyCall.Serve(svc.deps.Peers, mux, svc.deps.Mirrors.CreateCopy)
+	useCopyCall.Serve(svc.deps.Peers, mux, svc.useLocalCopy)
+	removeCopyCall.Serve(svc.deps.Peers, mux, svc.removeCurrentCopy)
+	ejectCall.Serve(svc.deps.Peers, mux, svc.serveEject)
+	awaitReleaseCall.Serve(svc.deps.Peers, mux, func(ctx context.Context, none struct{}) (struct{}, error) {
+		svc.deps.Mirrors.AwaitReleased(ctx)
 		return none, nil
 	})
 }
@@ -42,6 +42,6 @@ func callOn[In, Out any](
 ) (Out, error) {
 	ctx, cancel := context.WithTimeout(ctx, mirrorCallLimit)
 	defer cancel()
-	out, err := route.On(ctx, svc.peers, node, in)
+	out, err := route.On(ctx, svc.deps.Peers, node, in)
 	return out, explainPeerError(err)
 }

@@ -29,11 +29,11 @@ type mirrorChange struct {
 func (svc *Service) changeMirror(
 	ctx context.Context, name string, change func(*mirrorChange) (event string, err error),
 ) (api.Volume, error) {
-	v, err := svc.volumes.ByName(name)
+	v, err := svc.deps.Volumes.ByName(name)
 	if err != nil {
 		return api.Volume{}, err
 	}
-	view, err := svc.membership.View(ctx)
+	view, err := svc.deps.Membership.View(ctx)
 	if err != nil {
 		return api.Volume{}, operation.APIError(err)
 	}
@@ -49,9 +49,9 @@ func (svc *Service) changeMirror(
 	if err != nil {
 		return api.Volume{}, operation.APIError(err)
 	}
-	svc.events.Record(ctx, records.Event{Kind: "volume.mirror", Volume: name, Text: text})
+	svc.deps.Events.Record(ctx, records.Event{Kind: "volume.mirror", Volume: name, Text: text})
 	out := svc.describe(ctx, v)
-	out.Mirror = describeMirror(svc.membership.LastView(ctx), v.ID)
+	out.Mirror = describeMirror(svc.deps.Membership.LastView(ctx), v.ID)
 	return out, nil
 }
 
@@ -145,7 +145,7 @@ func (c *mirrorChange) checkRemoval(node string) error {
 // removeCopy leaves a current copy to the coordinator, which alone knows that the other copies still work.
 func (svc *Service) removeCopy(ctx context.Context, c *mirrorChange, node string) error {
 	if c.record.IsStale(node) {
-		return svc.db.UpdateMirror(ctx, c.v.ID, func(m *records.Mirror) error {
+		return svc.deps.DB.UpdateMirror(ctx, c.v.ID, func(m *records.Mirror) error {
 			if m.IsCurrent(node) {
 				return store.ErrConflict
 			}
@@ -159,7 +159,7 @@ func (svc *Service) removeCopy(ctx context.Context, c *mirrorChange, node string
 	coordinator := holder.Node
 	if coordinator == node {
 		coordinator = otherEligible(c.view, c.v.ID, node)
-		if _, err := svc.failover.MoveVolume(ctx, c.v.Name(), coordinator); err != nil {
+		if _, err := svc.deps.Failover.MoveVolume(ctx, c.v.Name(), coordinator); err != nil {
 			return err
 		}
 	}
@@ -174,12 +174,12 @@ type copyRemoval struct {
 
 // removeCurrentCopy runs on the coordinator. It checks again, because a move may have cost a copy.
 func (svc *Service) removeCurrentCopy(ctx context.Context, r copyRemoval) (none struct{}, err error) {
-	view, err := svc.membership.View(ctx)
+	view, err := svc.deps.Membership.View(ctx)
 	if err != nil {
 		return none, operation.APIError(err)
 	}
 	return none, svc.withKeeper(r.VolumeID, func(k *mirror.Keeper) error {
-		change := mirrorChange{svc.volumes.ByID(r.VolumeID), view, view.Mirrors[r.VolumeID]}
+		change := mirrorChange{svc.deps.Volumes.ByID(r.VolumeID), view, view.Mirrors[r.VolumeID]}
 		if err := change.checkRemoval(r.Node); err != nil {
 			return err
 		}
@@ -189,7 +189,7 @@ func (svc *Service) removeCurrentCopy(ctx context.Context, r copyRemoval) (none 
 
 // awaitCopyReleased waits briefly until a node has released its disk, which the next command may reuse.
 func (svc *Service) awaitCopyReleased(ctx context.Context, volumeID, node string) {
-	_, _ = lease.AwaitView(ctx, svc.membership.Current().Elections, volumes.CoordinatorLimit,
+	_, _ = lease.AwaitView(ctx, svc.deps.Membership.Current().Elections, volumes.CoordinatorLimit,
 		func(view *elections.View) bool {
 			_, holds := view.Nodes[node].Copies[volumeID]
 			return !holds
@@ -222,11 +222,11 @@ func (svc *Service) UseMirrorCopy(ctx context.Context, name string, r api.UseMir
 			return "", err
 		}
 		text := fmt.Sprintf("volume %s was forced online from the copy on node %s: %s", name, r.Node, loss)
-		svc.events.Record(ctx, records.Event{Kind: "volume.mirror", Volume: name, Text: text})
+		svc.deps.Events.Record(ctx, records.Event{Kind: "volume.mirror", Volume: name, Text: text})
 		if err := svc.awaitCandidate(ctx, c.v); err != nil {
 			return "", svc.explainNoCopy(c.v, err)
 		}
-		return fmt.Sprintf("volume %s is online again", name), svc.failover.AwaitCoordinator(ctx, c.v)
+		return fmt.Sprintf("volume %s is online again", name), svc.deps.Failover.AwaitCoordinator(ctx, c.v)
 	})
 }
 
@@ -246,11 +246,11 @@ func describeLoss(m *records.Mirror, c *records.MirrorCopy) string {
 }
 
 func (svc *Service) withKeeper(volumeID string, call func(*mirror.Keeper) error) error {
-	v := svc.volumes.ByID(volumeID)
+	v := svc.deps.Volumes.ByID(volumeID)
 	if v == nil {
-		return unknownVolume(svc.name)
+		return unknownVolume(svc.deps.Node)
 	}
-	return svc.volumes.With(v.Name(), func(_ *volumes.Volume, att *volumes.Attachment) error {
+	return svc.deps.Volumes.With(v.Name(), func(_ *volumes.Volume, att *volumes.Attachment) error {
 		if att.Mirror == nil {
 			return api.Errorf(api.Refused, "volume %s is not mirrored", v.Name())
 		}
@@ -270,7 +270,7 @@ func (svc *Service) VerifyMirror(ctx context.Context, name string) (api.Volume, 
 			return "", err
 		}
 		return "the verification of volume " + name + " was requested",
-			svc.db.UpdateMirror(ctx, c.v.ID, func(m *records.Mirror) error {
+			svc.deps.DB.UpdateMirror(ctx, c.v.ID, func(m *records.Mirror) error {
 				if len(m.Current) < 2 {
 					return api.Errorf(api.Refused, "volume %s has no two current copies to compare", name).
 						WithHint("`lunarctl volume show %s` shows the copies", name)
@@ -294,7 +294,7 @@ func (svc *Service) SetResyncLimit(ctx context.Context, name string, r api.SetRe
 		if r.Bandwidth == 0 {
 			text = "volume " + name + " has the default resync limit"
 		}
-		return text, svc.db.UpdateMirror(ctx, c.v.ID, func(m *records.Mirror) error {
+		return text, svc.deps.DB.UpdateMirror(ctx, c.v.ID, func(m *records.Mirror) error {
 			m.ResyncLimit = r.Bandwidth
 			return nil
 		})
@@ -306,12 +306,12 @@ func (svc *Service) checkOtherCopyServes(ctx context.Context, v *volumes.Volume)
 	if !v.Record().Mirrored() {
 		return nil
 	}
-	view := svc.membership.LastView(ctx)
+	view := svc.deps.Membership.LastView(ctx)
 	m := view.Mirrors[v.ID]
-	if !m.IsCurrent(svc.name) || otherEligible(view, v.ID, svc.name) != "" {
+	if !m.IsCurrent(svc.deps.Node) || otherEligible(view, v.ID, svc.deps.Node) != "" {
 		return nil
 	}
-	return api.Errorf(api.Refused, "node %s has the last available current copy of volume %s", svc.name, v.Name()).
+	return api.Errorf(api.Refused, "node %s has the last available current copy of volume %s", svc.deps.Node, v.Name()).
 		WithForceHint("wait for a second current copy; --force stops the volume on all nodes")
 }
 

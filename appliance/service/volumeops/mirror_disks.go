@@ -47,12 +47,12 @@ func (d *nodeDisk) newRecord() records.MirrorCopy {
 //
 // Until 0.10.
 func (svc *Service) requireMD(ctx context.Context, includeAbsent bool) error {
-	m := svc.membership.Current()
+	m := svc.deps.Membership.Current()
 	for _, member := range m.Members() {
 		if _, present := m.View().Nodes[member.Name]; member.Witness() || !present && !includeAbsent {
 			continue
 		}
-		if err := svc.peers.RequireOf(ctx, member, api.FeatureMDMirrors); err != nil {
+		if err := svc.deps.Peers.RequireOf(ctx, member, api.FeatureMDMirrors); err != nil {
 			return err
 		}
 	}
@@ -60,7 +60,7 @@ func (svc *Service) requireMD(ctx context.Context, includeAbsent bool) error {
 }
 
 func (svc *Service) inspectDisk(ctx context.Context, disk api.MirrorDisk) (*nodeDisk, error) {
-	members := svc.membership.Current().Members()
+	members := svc.deps.Membership.Current().Members()
 	i := slices.IndexFunc(members, func(m records.Member) bool { return m.Name == disk.Node })
 	switch {
 	case i < 0:
@@ -78,7 +78,7 @@ func (svc *Service) inspectLocalDisk(ctx context.Context, path string) (info ins
 	if err := svc.requireMD(ctx, false); err != nil { // the caller may be such a server
 		return info, err
 	}
-	if info.DiskInfo, err = svc.mirrors.Inspect(ctx, path); err != nil {
+	if info.DiskInfo, err = svc.deps.Mirrors.Inspect(ctx, path); err != nil {
 		return info, err
 	}
 	dev, err := device.Open(info.Path)
@@ -86,7 +86,7 @@ func (svc *Service) inspectLocalDisk(ctx context.Context, path string) (info ins
 		return info, err
 	}
 	defer func() { _ = dev.Close() }()
-	err = cmp.Or(svc.volumes.CheckNotAnother(dev, ""), svc.checkNotRecordedCopy(dev))
+	err = cmp.Or(svc.deps.Volumes.CheckNotAnother(dev, ""), svc.checkNotRecordedCopy(dev))
 	if err == nil && info.UUID != "" {
 		peeked := svc.peekAt(ctx, dev)
 		info.Owner = peeked.owner()
@@ -101,11 +101,11 @@ func (svc *Service) inspectLocalDisk(ctx context.Context, path string) (info ins
 // checkNotRecordedCopy refuses the disk of a mirror's copy, which may be detached at the moment.
 func (svc *Service) checkNotRecordedCopy(dev *device.Device) error {
 	size, _ := dev.Size()
-	for id, m := range svc.membership.Current().View().Mirrors {
+	for id, m := range svc.deps.Membership.Current().View().Mirrors {
 		for _, c := range m.Disks() {
 			for _, end := range []int64{size, c.DiskSize} { // the disk may have grown
 				if found, err := mirror.ReadCopyMetadata(dev, end); err == nil && found.DiskID == c.DiskID {
-					name := svc.volumes.NameOf(id)
+					name := svc.deps.Volumes.NameOf(id)
 					command := "lunarctl volume mirror remove " + name + " " + c.Node
 					if c.ID() == m.Replacement.ID() {
 						command = "lunarctl volume mirror cancel-replace " + name

@@ -19,13 +19,13 @@ type ejectRequest struct {
 
 // forwardEject has no time limit of its own, because the conversion of snapshots takes as long as their size demands.
 func (svc *Service) forwardEject(ctx context.Context, v *volumes.Volume, force bool) error {
-	_, err := ejectCall.OnCoordinator(ctx, svc.peers, svc.failover.Locator(v), ejectRequest{v.ID, force})
+	_, err := ejectCall.OnCoordinator(ctx, svc.deps.Peers, svc.deps.Failover.Locator(v), ejectRequest{v.ID, force})
 	if err != nil {
 		return explainPeerError(err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, volumes.CoordinatorLimit)
 	defer cancel()
-	for svc.volumes.ByID(v.ID) == v { // the next command here must not find the volume
+	for svc.deps.Volumes.ByID(v.ID) == v { // the next command here must not find the volume
 		if clock.Sleep(ctx, followInterval) != nil {
 			break
 		}
@@ -34,9 +34,9 @@ func (svc *Service) forwardEject(ctx context.Context, v *volumes.Volume, force b
 }
 
 func (svc *Service) serveEject(ctx context.Context, r ejectRequest) (none struct{}, err error) {
-	v := svc.volumes.ByID(r.VolumeID)
+	v := svc.deps.Volumes.ByID(r.VolumeID)
 	if v == nil {
-		return none, unknownVolume(svc.name)
+		return none, unknownVolume(svc.deps.Node)
 	}
 	return none, svc.ejectHere(ctx, v.Name(), r.Force)
 }

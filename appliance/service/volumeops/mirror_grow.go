@@ -12,7 +12,7 @@ const restartReason = "to move the mirror's metadata"
 
 // growMirror extends the mirror of a volume that this node coordinates to the size of the smallest disk.
 func (svc *Service) growMirror(ctx context.Context, v *volumes.Volume) error {
-	if err := svc.checkConverted(ctx, v, new(svc.membership.LastView(ctx).Mirrors[v.ID])); err != nil {
+	if err := svc.checkConverted(ctx, v, new(svc.deps.Membership.LastView(ctx).Mirrors[v.ID])); err != nil {
 		return err
 	}
 	var size int64
@@ -25,7 +25,7 @@ func (svc *Service) growMirror(ctx context.Context, v *volumes.Volume) error {
 		return err
 	}
 	if mustRestart {
-		if err := svc.failover.RestartTerm(ctx, v, restartReason); err != nil {
+		if err := svc.deps.Failover.RestartTerm(ctx, v, restartReason); err != nil {
 			return err
 		}
 	}
@@ -34,7 +34,7 @@ func (svc *Service) growMirror(ctx context.Context, v *volumes.Volume) error {
 
 // moveMetadataForEject lets `volume add` recognize the copies of a mirror whose disks were enlarged without a grow.
 func (svc *Service) moveMetadataForEject(ctx context.Context, v *volumes.Volume) error {
-	if !v.Record().Mirrored() || !svc.failover.Coordinates(v) {
+	if !v.Record().Mirrored() || !svc.deps.Failover.Coordinates(v) {
 		return nil
 	}
 	var mustRestart bool
@@ -45,8 +45,8 @@ func (svc *Service) moveMetadataForEject(ctx context.Context, v *volumes.Volume)
 	if err != nil || !mustRestart {
 		return err
 	}
-	if err := svc.failover.RestartTerm(ctx, v, restartReason); err != nil {
+	if err := svc.deps.Failover.RestartTerm(ctx, v, restartReason); err != nil {
 		return err
 	}
-	return svc.failover.CoordinateHere(ctx, v)
+	return svc.deps.Failover.CoordinateHere(ctx, v)
 }

@@ -42,7 +42,9 @@ func (svc *Service) CancelMirrorReplacement(ctx context.Context, name string) (a
 		if !c.record.IsReplacing() {
 			return "", api.Errorf(api.NotFound, "no disk of volume %s is being replaced", name)
 		}
-		err := svc.db.UpdateMirror(ctx, c.v.ID, func(m *records.Mirror) error { return raid.CancelReplacement(m, id) })
+		err := svc.deps.DB.UpdateMirror(ctx, c.v.ID, func(m *records.Mirror) error {
+			return raid.CancelReplacement(m, id)
+		})
 		return fmt.Sprintf("the replacement of the disk of volume %s on node %s was canceled", name, id.Node), err
 	})
 }
@@ -75,7 +77,7 @@ func (svc *Service) addDisk(
 	if _, err := svc.createCopy(ctx, disk, order); err != nil {
 		return "", err
 	}
-	return disk.String(), svc.db.UpdateMirror(ctx, c.v.ID, func(m *records.Mirror) error { return add(m, added) })
+	return disk.String(), svc.deps.DB.UpdateMirror(ctx, c.v.ID, func(m *records.Mirror) error { return add(m, added) })
 }
 
 func (c *mirrorChange) checkNewDisk(disk *nodeDisk, force bool) error {

@@ -69,7 +69,7 @@ func describeDamage(all []records.MirrorDamage) (out []api.MirrorDamage) {
 
 // disksOf names a volume's disk, or its copies with their states, for the cluster's log.
 func (svc *Service) disksOf(v *volumes.Volume) string {
-	m := describeMirror(svc.membership.Current().View(), v.ID)
+	m := describeMirror(svc.deps.Membership.Current().View(), v.ID)
 	if m == nil {
 		return v.Record().Device
 	}

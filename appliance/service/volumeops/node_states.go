@@ -25,7 +25,7 @@ var stateCall = peers.Route[peers.ByID[peers.None], api.VolumeNode]{
 // NodeStates returns the state of v on each node, sorted by node name.
 func (svc *Service) NodeStates(ctx context.Context, v *volumes.Volume) []api.VolumeNode {
 	var rows []api.VolumeNode
-	for _, h := range stateCall.OnOthers(ctx, svc.peers, peers.ByID[peers.None]{ID: v.ID}) {
+	for _, h := range stateCall.OnOthers(ctx, svc.deps.Peers, peers.ByID[peers.None]{ID: v.ID}) {
 		rows = append(rows, peerRow(h.Peer.Name, h.Value, h.Err))
 	}
 	return svc.withOtherRows(v, rows)
@@ -34,7 +34,7 @@ func (svc *Service) NodeStates(ctx context.Context, v *volumes.Volume) []api.Vol
 // withOtherRows adds this node and the absent nodes to the rows of the nodes that were asked, and sorts the result.
 func (svc *Service) withOtherRows(v *volumes.Volume, asked []api.VolumeNode) []api.VolumeNode {
 	out := append([]api.VolumeNode{svc.LocalState(v)}, asked...)
-	for _, other := range svc.peers.All() {
+	for _, other := range svc.deps.Peers.All() {
 		if !slices.ContainsFunc(asked, func(row api.VolumeNode) bool { return row.Node == other.Name }) {
 			out = append(out, absentRow(other.Name, "the node is not present in the cluster"))
 		}
@@ -71,12 +71,12 @@ func absentRow(node, why string) api.VolumeNode {
 func (svc *Service) LocalState(v *volumes.Volume) api.VolumeNode {
 	att, release := v.Borrow()
 	if att == nil {
-		row := absentRow(svc.name, v.OfflineReason())
-		row.TakenOffline = new(v.Record()).OfflineOn(svc.name)
+		row := absentRow(svc.deps.Node, v.OfflineReason())
+		row.TakenOffline = new(v.Record()).OfflineOn(svc.deps.Node)
 		return row
 	}
 	defer release()
-	row := api.VolumeNode{Node: svc.name, Paths: v.DiskPaths(), Defragment: svc.defragmentStatus(v)}
+	row := api.VolumeNode{Node: svc.deps.Node, Paths: v.DiskPaths(), Defragment: svc.defragmentStatus(v)}
 	row.State, row.StateReason = att.State()
 	row.Reason = row.ReasonText()
 	row.Counters, row.FencingMethod = att.Counters(), att.Fencer.Method()
@@ -86,18 +86,18 @@ func (svc *Service) LocalState(v *volumes.Volume) api.VolumeNode {
 
 // RegisterPeerRoutes serves the calls about volumes and mirrors.
 func (svc *Service) RegisterPeerRoutes(mux *http.ServeMux) {
-	growCall.Serve(svc.peers, mux, svc.growLocal)
-	rescanCall.Serve(svc.peers, mux, svc.rescanLocal)
-	endlessQueueCall.Serve(svc.peers, mux, svc.attacher.LeaseWouldNotEnd)
+	growCall.Serve(svc.deps.Peers, mux, svc.growLocal)
+	rescanCall.Serve(svc.deps.Peers, mux, svc.rescanLocal)
+	endlessQueueCall.Serve(svc.deps.Peers, mux, svc.deps.Attacher.LeaseWouldNotEnd)
 	svc.registerMirrorRoutes(mux)
-	convertCall.Serve(svc.peers, mux, svc.serveConvert)
-	statesCall.Serve(svc.peers, mux, func(ctx context.Context, _ peers.None) (map[string]volumeReport, error) {
+	convertCall.Serve(svc.deps.Peers, mux, svc.serveConvert)
+	statesCall.Serve(svc.deps.Peers, mux, func(ctx context.Context, _ peers.None) (map[string]volumeReport, error) {
 		return svc.localReports(ctx), nil
 	})
-	stateCall.Serve(svc.peers, mux, func(_ context.Context, in peers.ByID[peers.None]) (api.VolumeNode, error) {
-		v := svc.volumes.ByID(in.ID)
+	stateCall.Serve(svc.deps.Peers, mux, func(_ context.Context, in peers.ByID[peers.None]) (api.VolumeNode, error) {
+		v := svc.deps.Volumes.ByID(in.ID)
 		if v == nil {
-			return api.VolumeNode{}, unknownVolume(svc.name)
+			return api.VolumeNode{}, unknownVolume(svc.deps.Node)
 		}
 		return svc.LocalState(v), nil
 	})

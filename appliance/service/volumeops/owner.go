@@ -31,7 +31,7 @@ func (svc *Service) ownerOrDirty(ctx context.Context, d peekedDisk) diskOwner {
 	}
 	var err error
 	if owner.Dirty, err = filesystem.HasDirtyLog(ctx, d.Device); err != nil {
-		svc.log.Debug("cannot tell whether a disk was unmounted", "device", d.Path, "error", err)
+		svc.deps.Log.Debug("cannot tell whether a disk was unmounted", "device", d.Path, "error", err)
 	}
 	return owner
 }
@@ -42,8 +42,9 @@ const takeOverHint = "if you are sure that no other machine uses the disk or wil
 // checkNotForeign refuses a disk that another machine may have mounted. The mount would refuse an owned disk too, but
 // only after it has replayed the owner's log.
 func (svc *Service) checkNotForeign(disk string, owner diskOwner, wayOut string) error {
-	cluster, nodeID := svc.db.InCluster(), svc.db.MarkID()
-	if cluster == "" && owner.Node.Name != svc.name { // machines that were cloned from one installation share the ID
+	cluster, nodeID := svc.deps.DB.InCluster(), svc.deps.DB.MarkID()
+	// Machines that were cloned from one installation share the ID.
+	if cluster == "" && owner.Node.Name != svc.deps.Node {
 		nodeID = ""
 	}
 	marks := coordinator.VolumeMarks{Cluster: owner.Cluster, Node: owner.Node}
@@ -63,7 +64,7 @@ func (svc *Service) checkNotForeign(disk string, owner diskOwner, wayOut string)
 func (svc *Service) claimDisk(
 	ctx context.Context, path string, takeOver bool, owner func() diskOwner,
 ) (release func(), err error) {
-	release, reserved := svc.attacher.ClaimLUN(ctx, path, takeOver)
+	release, reserved := svc.deps.Attacher.ClaimLUN(ctx, path, takeOver)
 	if !takeOver {
 		if err := svc.checkNotForeign(path, owner(), takeOverHint); err != nil {
 			return release, err
@@ -79,7 +80,7 @@ func (svc *Service) claimDisk(
 
 // releaseInCluster ends a claim before the volume is attached. A standalone node keeps it until the disk is marked.
 func (svc *Service) releaseInCluster(release func()) {
-	if svc.db.InCluster() != "" {
+	if svc.deps.DB.InCluster() != "" {
 		release()
 	}
 }

@@ -22,7 +22,7 @@ func (svc *Service) peekAt(ctx context.Context, dev *device.Device) peekedDisk {
 	return peekedDisk{dev, sync.OnceValues(func() (coordinator.VolumeMarks, error) {
 		marks, err := coordinator.PeekMarks(ctx, dev)
 		if err != nil {
-			svc.log.Warn("cannot read a disk's label and owner", "device", dev.Path, "error", err)
+			svc.deps.Log.Warn("cannot read a disk's label and owner", "device", dev.Path, "error", err)
 		}
 		return marks, err
 	})}

@@ -20,16 +20,16 @@ const allNodesLimit = 15 * time.Second
 // RedirectVolume serves POST /v1/volumes/{volume}/redirect. The setting survives a restart. With AllNodes it waits
 // until every node that serves the volume has applied it.
 func (svc *Service) RedirectVolume(ctx context.Context, name string, r api.RedirectVolume) error {
-	v, err := svc.volumes.ByName(name)
+	v, err := svc.deps.Volumes.ByName(name)
 	if err != nil {
 		return err
 	}
 	if err := svc.setRedirected(ctx, v, r); err != nil {
 		return operation.APIError(err)
 	}
-	who := map[bool]string{true: "all nodes", false: "node " + svc.name}[r.AllNodes]
+	who := map[bool]string{true: "all nodes", false: "node " + svc.deps.Node}[r.AllNodes]
 	how := map[bool]string{true: "redirected", false: "direct"}[r.On]
-	svc.events.Record(ctx, records.Event{Kind: "volume.redirect", Volume: name,
+	svc.deps.Events.Record(ctx, records.Event{Kind: "volume.redirect", Volume: name,
 		Text: fmt.Sprintf("volume %s: I/O of %s is %s by the user's request", name, who, how)})
 	if !r.AllNodes {
 		return nil
@@ -39,12 +39,12 @@ func (svc *Service) RedirectVolume(ctx context.Context, name string, r api.Redir
 
 // setRedirected records the setting and applies it on this node.
 func (svc *Service) setRedirected(ctx context.Context, v *volumes.Volume, r api.RedirectVolume) error {
-	end, err := svc.changes.Acquire(ctx)
+	end, err := svc.deps.Changes.Acquire(ctx)
 	if err != nil {
 		return err
 	}
 	defer end()
-	record, err := svc.db.UpdateVolume(ctx, v.ID, func(record *records.Volume) error {
+	record, err := svc.deps.DB.UpdateVolume(ctx, v.ID, func(record *records.Volume) error {
 		switch {
 		case r.AllNodes:
 			record.SetRedirectedOnAll(r.On)
@@ -52,14 +52,14 @@ func (svc *Service) setRedirected(ctx context.Context, v *volumes.Volume, r api.
 			return api.Errorf(api.Refused, "volume %s is redirected on all nodes", record.Name).
 				WithHint("`lunarctl volume redirect %s off --all-nodes` ends that", record.Name)
 		}
-		record.SetRedirected(svc.name, r.On)
+		record.SetRedirected(svc.deps.Node, r.On)
 		return nil
 	})
 	if err != nil {
 		return err
 	}
-	defer svc.exports.UpdateAccessStates()
-	return svc.reconciler.UpdateVolume(ctx, v, record)
+	defer svc.deps.Exports.UpdateAccessStates()
+	return svc.deps.Reconciler.UpdateVolume(ctx, v, record)
 }
 
 func (svc *Service) awaitRedirected(ctx context.Context, v *volumes.Volume, on bool) error {

@@ -18,16 +18,16 @@ import (
 // ReplaceVolume serves POST /v1/volumes/{volume}/replace. The volume keeps its ID, and so all that refers to it.
 func (svc *Service) ReplaceVolume(ctx context.Context, name string, r api.ReplaceVolume) (api.ReplacedVolume, error) {
 	if !r.Force {
-		if err := svc.checkNoMoves(ctx, name); err != nil {
+		if err := svc.deps.CheckNoMoves(ctx, name); err != nil {
 			return api.ReplacedVolume{}, err
 		}
 	}
-	end, err := svc.changes.Acquire(ctx)
+	end, err := svc.deps.Changes.Acquire(ctx)
 	if err != nil {
 		return api.ReplacedVolume{}, err
 	}
 	defer end()
-	v, err := svc.volumes.ByName(name)
+	v, err := svc.deps.Volumes.ByName(name)
 	if err != nil {
 		return api.ReplacedVolume{}, err
 	}
@@ -45,7 +45,7 @@ func (svc *Service) replaceDisk(
 	if err := refuseMirror(v, replaceMirrorHint); err != nil {
 		return out, err
 	}
-	if err := svc.holds.CheckNone(ctx, v); err != nil {
+	if err := svc.deps.Holds.CheckNone(ctx, v); err != nil {
 		return out, err
 	}
 	dev, err := svc.openDisk(ctx, r.Device)
@@ -73,16 +73,16 @@ func (svc *Service) replaceDisk(
 		return out, err
 	}
 	ctx = context.WithoutCancel(ctx) // each step has its limit, and none may be left half done
-	defer svc.exports.UpdateAccessStates()
-	defer svc.exports.RetryLUNs(ctx)
+	defer svc.deps.Exports.UpdateAccessStates()
+	defer svc.deps.Exports.RetryLUNs(ctx)
 	if out.Paused, err = svc.switchDisk(ctx, v, dev, r, out.Blank, release); err != nil {
 		release()
 		svc.keepDisk(ctx, v)
 		return out, err
 	}
-	svc.events.Record(ctx, records.Event{Kind: "volume.replace", Volume: old.Name,
+	svc.deps.Events.Record(ctx, records.Event{Kind: "volume.replace", Volume: old.Name,
 		Text: fmt.Sprintf("%s (%s) replaces LUN %s of volume %s", dev.Path, dev.WWID, old.WWID, old.Name)})
-	if old.OfflineOn(svc.name) {
+	if old.OfflineOn(svc.deps.Node) {
 		return out, nil
 	}
 	if err = svc.start(ctx, v, r.TakeOver); err == nil {
@@ -112,7 +112,7 @@ func (svc *Service) checkReplacement(
 	if dev.ReadOnly {
 		return false, api.Errorf(api.Refused, "device %s is read-only", dev.Path)
 	}
-	if err := svc.volumes.CheckNotAnother(dev, old.ID); err != nil {
+	if err := svc.deps.Volumes.CheckNotAnother(dev, old.ID); err != nil {
 		return false, err
 	}
 	found, err := dev.Probe()
@@ -168,7 +168,7 @@ func checkCopyOf(v *records.Volume, dev peekedDisk, uuid, holds string) error {
 // checkDiskLost refuses unless every node either says that it cannot reach the volume's disk, or has left in order.
 func (svc *Service) checkDiskLost(ctx context.Context, v *volumes.Volume) error {
 	const force = "--force replaces it anyway: hosts lose the data on the old disk"
-	record, e := v.Record(), svc.membership.Current().Elections
+	record, e := v.Record(), svc.deps.Membership.Current().Elections
 	view, err := e.View(ctx)
 	if err != nil {
 		return err
@@ -180,15 +180,15 @@ func (svc *Service) checkDiskLost(ctx context.Context, v *volumes.Volume) error 
 		}
 	}
 	// A node that has not attached the volume says nothing about its path.
-	if (len(record.Offline) > 0 || svc.failover.Participant(v) == nil) && svc.attacher.Finds(ctx, record) {
+	if (len(record.Offline) > 0 || svc.deps.Failover.Participant(v) == nil) && svc.deps.Attacher.Finds(ctx, record) {
 		return api.Errorf(api.Refused, "the disk of volume %s is still present, and the volume is only offline",
 			record.Name).WithForceHint("`lunarctl volume show %s` shows the cause; %s", record.Name, force)
 	}
-	for _, other := range svc.membership.Current().Others() {
+	for _, other := range svc.deps.Membership.Current().Others() {
 		if _, present := view.Nodes[other.Name]; present {
 			continue
 		}
-		last, err := svc.db.LastIncarnation(ctx, other.Name)
+		last, err := svc.deps.DB.LastIncarnation(ctx, other.Name)
 		if err != nil {
 			return err
 		}
@@ -207,9 +207,9 @@ func (svc *Service) releaseDisk(ctx context.Context, v *volumes.Volume, despiteM
 		return err
 	}
 	// A lost disk fails its unmount. It is enough that the mount is gone.
-	err := svc.reconciler.UpdateVolume(ctx, v, v.Record())
-	if svc.failover.Participant(v) != nil || v.MountedBy.Load() != 0 {
-		return errors.Join(api.Errorf(api.Busy, "node %s still uses the old disk", svc.name), err)
+	err := svc.deps.Reconciler.UpdateVolume(ctx, v, v.Record())
+	if svc.deps.Failover.Participant(v) != nil || v.MountedBy.Load() != 0 {
+		return errors.Join(api.Errorf(api.Busy, "node %s still uses the old disk", svc.deps.Node), err)
 	}
 	return svc.awaitUnmounted(ctx, v.ID)
 }
@@ -217,7 +217,7 @@ func (svc *Service) releaseDisk(ctx context.Context, v *volumes.Volume, despiteM
 // keepDisk undoes releaseDisk.
 func (svc *Service) keepDisk(ctx context.Context, v *volumes.Volume) {
 	if svc.endEjecting(ctx, v) == nil {
-		_ = svc.failover.BringOnline(ctx, v) // a failure becomes the volume's reason
+		_ = svc.deps.Failover.BringOnline(ctx, v) // a failure becomes the volume's reason
 	}
 }
 
@@ -240,8 +240,8 @@ func (svc *Service) switchDisk(
 	if disk.UUID == "" {
 		return nil, api.Errorf(api.Unavailable, "the file system on %s cannot be read", dev.Path)
 	}
-	if paused, err = svc.awaitRestore(ctx, v.ID); err == nil {
-		disk, err = svc.db.ReplaceVolumeDisk(ctx, v.ID, disk)
+	if paused, err = svc.deps.AwaitRestore(ctx, v.ID); err == nil {
+		disk, err = svc.deps.DB.ReplaceVolumeDisk(ctx, v.ID, disk)
 	}
 	if err != nil && len(paused) > 0 {
 		err = fmt.Errorf("%w; these schedules stay paused: %s", err, strings.Join(paused, ", "))

@@ -59,39 +59,12 @@ type Service struct {
 	// AdoptReplicas takes in the replicas of an added volume, and returns notes. Set it before the first request.
 	AdoptReplicas func(context.Context, *volumes.Volume) ([]string, error)
 
-	name       string
-	log        *slog.Logger
-	db         *cluster.DB
-	jobs       *operation.JobList
-	shutdown   *operation.Shutdown
-	changes    *operation.ChangeLock
-	events     *events.Recorder
-	membership *lease.Manager
-	peers      *peers.Client
-	volumes    *volumes.Table
-	holds      *volumes.Holds
-	attacher   *volumes.Attacher
-	mirrors    *mirror.Host
-	exports    *export.Table
-	failover   *failover.Manager
-	reconciler *reconcile.Reconciler
-	alerts     *alerts.Registry
-	growSocket string
-
-	carrier      *setup.Carrier
-	awaitRestore func(ctx context.Context, volumeID string) ([]string, error)
-	checkNoMoves func(ctx context.Context, volume string) error
+	deps Deps
 }
 
 // NewService returns a Service. It starts no goroutine.
 func NewService(d Deps) *Service {
-	return &Service{
-		name: d.Node, log: d.Log, db: d.DB, jobs: d.Jobs, shutdown: d.Shutdown, changes: d.Changes,
-		events: d.Events, membership: d.Membership, peers: d.Peers, volumes: d.Volumes,
-		holds: d.Holds, attacher: d.Attacher, exports: d.Exports, failover: d.Failover,
-		reconciler: d.Reconciler, alerts: d.Alerts, growSocket: d.GrowSocket,
-		carrier: d.Carrier, awaitRestore: d.AwaitRestore, checkNoMoves: d.CheckNoMoves, mirrors: d.Mirrors,
-	}
+	return &Service{deps: d}
 }
 
 // maxVolumeName bounds a volume's name, which is also a folder of /ClusterStorage.
@@ -110,7 +83,7 @@ func checkVolumeName(name string) error {
 
 // Volumes serves GET /v1/volumes.
 func (svc *Service) Volumes(ctx context.Context) ([]api.Volume, error) {
-	all := svc.volumes.All()
+	all := svc.deps.Volumes.All()
 	out := make([]api.Volume, len(all))
 	var asked sync.WaitGroup
 	for i, v := range all {
@@ -122,7 +95,7 @@ func (svc *Service) Volumes(ctx context.Context) ([]api.Volume, error) {
 
 // Volume serves GET /v1/volumes/{volume}.
 func (svc *Service) Volume(ctx context.Context, name string) (api.VolumeDetail, error) {
-	v, err := svc.volumes.ByName(name)
+	v, err := svc.deps.Volumes.ByName(name)
 	if err != nil {
 		return api.VolumeDetail{}, err
 	}
@@ -153,7 +126,7 @@ func (svc *Service) describeWith(v *volumes.Volume, spaceOf spaceSource) api.Vol
 	}
 	volumesetting.Describe(r.Settings(), &out)
 	if r.Mirrored() {
-		out.Mirror = describeMirror(svc.membership.Current().View(), v.ID)
+		out.Mirror = describeMirror(svc.deps.Membership.Current().View(), v.ID)
 	}
 	att, release := v.Borrow()
 	if att == nil {
@@ -162,7 +135,8 @@ func (svc *Service) describeWith(v *volumes.Volume, spaceOf spaceSource) api.Vol
 		return out
 	}
 	defer release()
-	out.Coordinator, out.Device, out.Fencing = svc.failover.CoordinatorName(v), att.Device.Path, att.Fencer.Describe()
+	out.Coordinator = svc.deps.Failover.CoordinatorName(v)
+	out.Device, out.Fencing = att.Device.Path, att.Fencer.Describe()
 	out.Epoch = att.IO.Status().Epoch
 	out.State, out.StateReason = att.State()
 	out.Reason = out.ReasonText()
@@ -179,69 +153,69 @@ func (svc *Service) RenameVolume(ctx context.Context, name, to string) error {
 	if err := checkVolumeName(to); err != nil {
 		return err
 	}
-	end, err := svc.changes.Acquire(ctx)
+	end, err := svc.deps.Changes.Acquire(ctx)
 	if err != nil {
 		return err
 	}
 	defer end()
-	v, err := svc.volumes.ByName(name)
+	v, err := svc.deps.Volumes.ByName(name)
 	if err != nil {
 		return err
 	}
-	if err := svc.db.RenameVolume(ctx, v.ID, to); err != nil {
+	if err := svc.deps.DB.RenameVolume(ctx, v.ID, to); err != nil {
 		return operation.APIError(err)
 	}
 	v.SetName(to)
-	svc.events.Record(ctx, records.Event{Kind: "volume.rename", Volume: to, Text: fmt.Sprintf("volume %s is now %s", name, to)})
+	svc.deps.Events.Record(ctx, records.Event{Kind: "volume.rename", Volume: to, Text: fmt.Sprintf("volume %s is now %s", name, to)})
 	return nil
 }
 
 // EjectVolume serves DELETE /v1/volumes/{volume}. It unmounts the volume and deletes its record, but keeps its files.
 // It refuses while a LUN maps one of its images. With force, copy-before-write snapshots stay as they are.
 func (svc *Service) EjectVolume(ctx context.Context, name string, force bool) error {
-	if v, _ := svc.volumes.ByName(name); v != nil && svc.failover.CheckCanCoordinate(ctx, v) != nil {
+	if v, _ := svc.deps.Volumes.ByName(name); v != nil && svc.deps.Failover.CheckCanCoordinate(ctx, v) != nil {
 		return svc.forwardEject(ctx, v, force)
 	}
 	return svc.ejectHere(ctx, name, force)
 }
 
 func (svc *Service) ejectHere(ctx context.Context, name string, force bool) error {
-	if err := svc.checkNoMoves(ctx, name); err != nil {
+	if err := svc.deps.CheckNoMoves(ctx, name); err != nil {
 		return err
 	}
 	if err := svc.settleSnapshots(ctx, name, force); err != nil {
 		return err
 	}
-	end, err := svc.changes.Acquire(ctx)
+	end, err := svc.deps.Changes.Acquire(ctx)
 	if err != nil {
 		return err
 	}
 	defer end()
-	v, err := svc.volumes.ByName(name)
+	v, err := svc.deps.Volumes.ByName(name)
 	if err != nil {
 		return err
 	}
-	if m := svc.exports.MappedOn(v.ID); len(m) > 0 {
+	if m := svc.deps.Exports.MappedOn(v.ID); len(m) > 0 {
 		return api.Errorf(api.Busy, "volume %s is exported: %s maps LUN %d to it", name, m[0].Target, m[0].LUN).
 			WithHint("unmap its LUNs first: lunarctl target unmap %s %d", m[0].Target, m[0].LUN)
 	}
-	if err := svc.holds.CheckNone(ctx, v); err != nil {
+	if err := svc.deps.Holds.CheckNone(ctx, v); err != nil {
 		return err
 	}
-	if err := svc.failover.CoordinateHere(ctx, v); err != nil {
+	if err := svc.deps.Failover.CoordinateHere(ctx, v); err != nil {
 		return err
 	}
 	if err := svc.moveMetadataForEject(ctx, v); err != nil {
 		return operation.APIError(err)
 	}
-	if svc.failover.Coordinates(v) {
-		if _, err := svc.carrier.Sync(ctx, v); err != nil { // a full volume must come out too
-			svc.events.Record(ctx, records.Event{Kind: "volume.setup", Volume: name,
+	if svc.deps.Failover.Coordinates(v) {
+		if _, err := svc.deps.Carrier.Sync(ctx, v); err != nil { // a full volume must come out too
+			svc.deps.Events.Record(ctx, records.Event{Kind: "volume.setup", Volume: name,
 				Text: fmt.Sprintf("volume %s: another cluster would find an older setup on its disk: %v", name, err)})
 		}
 	}
 	if err = svc.awaitOthersDetached(ctx, v, false); err == nil {
-		err = svc.failover.FinishSnapshots(ctx, v) // those taken since; later ones are answered when finished
+		err = svc.deps.Failover.FinishSnapshots(ctx, v) // those taken since; later ones are answered when finished
 	}
 	if err == nil && !force {
 		err = svc.convertForEject(ctx, v) // those taken since; later ones are reflinks
@@ -255,30 +229,30 @@ func (svc *Service) ejectHere(ctx context.Context, name string, force bool) erro
 		release()
 	}
 	disks := svc.disksOf(v)
-	err = svc.failover.TakeOfflineForEject(ctx, v)
+	err = svc.deps.Failover.TakeOfflineForEject(ctx, v)
 	if err == nil {
-		err = svc.db.RemoveVolume(ctx, v.ID)
+		err = svc.deps.DB.RemoveVolume(ctx, v.ID)
 	}
 	if err != nil {
 		ctx = context.WithoutCancel(ctx)
-		return operation.APIError(errors.Join(err, svc.endEjecting(ctx, v), svc.failover.BringOnline(ctx, v)))
+		return operation.APIError(errors.Join(err, svc.endEjecting(ctx, v), svc.deps.Failover.BringOnline(ctx, v)))
 	}
-	svc.alerts.Resolve(ctx, growAlertKey(v.ID))
-	svc.alerts.Resolve(ctx, problemkind.ReplicaLeftover.Key(problemkind.Subject{ID: v.ID}))
-	if err := errors.Join(svc.volumes.Remove(v.ID), svc.awaitUnmounted(ctx, v.ID)); err != nil {
+	svc.deps.Alerts.Resolve(ctx, growAlertKey(v.ID))
+	svc.deps.Alerts.Resolve(ctx, problemkind.ReplicaLeftover.Key(problemkind.Subject{ID: v.ID}))
+	if err := errors.Join(svc.deps.Volumes.Remove(v.ID), svc.awaitUnmounted(ctx, v.ID)); err != nil {
 		return operation.APIError(err)
 	}
 	if v.Record().Mirrored() {
-		awaitReleaseCall.OnOthers(ctx, svc.peers, struct{}{})
+		awaitReleaseCall.OnOthers(ctx, svc.deps.Peers, struct{}{})
 	}
-	svc.events.Record(ctx, records.Event{Kind: "volume.eject", Volume: name,
+	svc.deps.Events.Record(ctx, records.Event{Kind: "volume.eject", Volume: name,
 		Text: fmt.Sprintf("volume %s on %s was ejected", name, disks)})
 	return nil
 }
 
 // endEjecting clears the flag that keeps nodes from attaching v.
 func (svc *Service) endEjecting(ctx context.Context, v *volumes.Volume) error {
-	record, err := svc.db.UpdateVolume(ctx, v.ID, func(r *records.Volume) error { r.Ejecting = false; return nil })
+	record, err := svc.deps.DB.UpdateVolume(ctx, v.ID, func(r *records.Volume) error { r.Ejecting = false; return nil })
 	if err != nil {
 		return err
 	}
@@ -289,16 +263,16 @@ func (svc *Service) endEjecting(ctx context.Context, v *volumes.Volume) error {
 // awaitOthersDetached marks v as being ejected and waits until all other nodes have detached it, so
 // that none mounts it after this one. Only with despiteMoves may a move of v be finishing.
 func (svc *Service) awaitOthersDetached(ctx context.Context, v *volumes.Volume, despiteMoves bool) error {
-	record, err := svc.db.BeginEjecting(ctx, v.ID, despiteMoves)
+	record, err := svc.deps.DB.BeginEjecting(ctx, v.ID, despiteMoves)
 	if err != nil {
 		return err
 	}
 	v.SetRecord(record)
 	other := ""
-	_, err = lease.AwaitView(ctx, svc.membership.Current().Elections, volumes.CoordinatorLimit, func(view *elections.View) bool {
+	_, err = lease.AwaitView(ctx, svc.deps.Membership.Current().Elections, volumes.CoordinatorLimit, func(view *elections.View) bool {
 		other = ""
 		for _, p := range view.Nodes {
-			if _, takesPart := p.Paths[v.ID]; takesPart && p.Node != svc.name {
+			if _, takesPart := p.Paths[v.ID]; takesPart && p.Node != svc.deps.Node {
 				other = p.Node
 			}
 		}
@@ -312,7 +286,7 @@ func (svc *Service) awaitOthersDetached(ctx context.Context, v *volumes.Volume, 
 
 // awaitUnmounted waits until the volume has no coordinator.
 func (svc *Service) awaitUnmounted(ctx context.Context, volumeID string) error {
-	view, err := lease.AwaitView(ctx, svc.membership.Current().Elections, volumes.CoordinatorLimit, func(view *elections.View) bool {
+	view, err := lease.AwaitView(ctx, svc.deps.Membership.Current().Elections, volumes.CoordinatorLimit, func(view *elections.View) bool {
 		return view.Assignments[volumeID].Coordinator == nil
 	})
 	if lease.IsViewTimeout(err) {

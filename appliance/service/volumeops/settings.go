@@ -12,7 +12,7 @@ import (
 
 // VolumeSettings returns the fields of the console's form.
 func (svc *Service) VolumeSettings(_ context.Context, name string) ([]api.VolumeSetting, error) {
-	v, err := svc.volumes.ByName(name)
+	v, err := svc.deps.Volumes.ByName(name)
 	if err != nil {
 		return nil, err
 	}
@@ -33,27 +33,27 @@ func (svc *Service) changeSettings(ctx context.Context, name string, r api.Chang
 	if len(volumesetting.Given(&r)) == 0 {
 		return nil, api.Errorf(api.Invalid, "no setting is given")
 	}
-	end, err := svc.changes.Acquire(ctx)
+	end, err := svc.deps.Changes.Acquire(ctx)
 	if err != nil {
 		return nil, err
 	}
 	defer end()
-	v, err := svc.volumes.ByName(name)
+	v, err := svc.deps.Volumes.ByName(name)
 	if err != nil {
 		return nil, err
 	}
-	record, err := svc.db.Volume(ctx, v.ID)
+	record, err := svc.deps.DB.Volume(ctx, v.ID)
 	if err != nil {
 		return nil, err
 	}
-	require := func(feature string) error { return svc.peers.Require(ctx, feature) }
+	require := func(feature string) error { return svc.deps.Peers.Require(ctx, feature) }
 	if err := volumesetting.Check(record.Settings(), &r, require); err != nil {
 		return nil, err
 	}
 	if err := svc.checkFencingSetting(ctx, v, &record, &r); err != nil {
 		return nil, err
 	}
-	record, err = svc.db.UpdateVolume(ctx, v.ID, func(record *records.Volume) error {
+	record, err = svc.deps.DB.UpdateVolume(ctx, v.ID, func(record *records.Volume) error {
 		volumesetting.Store(record.Settings(), &r)
 		return nil
 	})
@@ -61,12 +61,13 @@ func (svc *Service) changeSettings(ctx context.Context, name string, r api.Chang
 		return nil, err
 	}
 	for _, s := range volumesetting.Given(&r) {
-		svc.events.Record(ctx, records.Event{Kind: s.EventKind, Volume: record.Name, Text: s.Event(record.Settings())})
+		svc.deps.Events.Record(ctx, records.Event{Kind: s.EventKind, Volume: record.Name,
+			Text: s.Event(record.Settings())})
 	}
 	if r.AutoGrow != nil && !*r.AutoGrow {
-		defer svc.alerts.Resolve(ctx, growAlertKey(v.ID))
+		defer svc.deps.Alerts.Resolve(ctx, growAlertKey(v.ID))
 	}
-	return v, svc.reconciler.UpdateVolume(ctx, v, record)
+	return v, svc.deps.Reconciler.UpdateVolume(ctx, v, record)
 }
 
 // The remaining methods serve the released routes that change one setting each. A new setting needs no such route.

@@ -55,7 +55,7 @@ func (svc *Service) ConvertSnapshots(ctx context.Context, name string) (api.Conv
 
 // convertForEject makes all snapshots of v plain files. The volume stays in service if that fails.
 func (svc *Service) convertForEject(ctx context.Context, v *volumes.Volume) error {
-	record, err := svc.db.Volume(ctx, v.ID) // this node's copy may not have the first chain yet
+	record, err := svc.deps.DB.Volume(ctx, v.ID) // this node's copy may not have the first chain yet
 	if err != nil || !record.HasChains {
 		return operation.APIError(err)
 	}
@@ -74,8 +74,8 @@ func (svc *Service) convertForEject(ctx context.Context, v *volumes.Volume) erro
 
 // convert runs a conversion as a job of this node, and returns the number of snapshots that it has converted.
 func (svc *Service) convert(ctx context.Context, v *volumes.Volume, order conversionOrder) (converted int, err error) {
-	ctx, job := svc.jobs.Start(ctx, "snapshot.convert", v.Name(), 0)
-	defer svc.jobs.End(job)
+	ctx, job := svc.deps.Jobs.Start(ctx, "snapshot.convert", v.Name(), 0)
+	defer svc.deps.Jobs.End(job)
 	limited, cancel := v.WithProgressLimit(ctx, convertLimit)
 	defer cancel()
 	report := func(step conversionStep) error {
@@ -84,12 +84,12 @@ func (svc *Service) convert(ctx context.Context, v *volumes.Volume, order conver
 			progress.Report(limited)
 		}
 		if step.Total > 0 {
-			svc.jobs.SetTotal(job, step.Bytes)
+			svc.deps.Jobs.SetTotal(job, step.Bytes)
 			job.SetDone(step.Bytes / int64(step.Total) * int64(step.Done))
 		}
 		return nil
 	}
-	last, err := convertCall.OnCoordinator(limited, svc.peers, svc.failover.Locator(v), order, report)
+	last, err := convertCall.OnCoordinator(limited, svc.deps.Peers, svc.deps.Failover.Locator(v), order, report)
 	if last.Error != nil {
 		err = last.Error
 	}
@@ -103,10 +103,10 @@ func (svc *Service) convert(ctx context.Context, v *volumes.Volume, order conver
 	case err != nil:
 		return converted, err
 	case converted > 0:
-		svc.events.Record(ctx, records.Event{Kind: "snapshot.convert", Volume: v.Name(),
+		svc.deps.Events.Record(ctx, records.Event{Kind: "snapshot.convert", Volume: v.Name(),
 			Text: fmt.Sprintf("volume %s: %s converted to reflink", v.Name(), words.Count(converted, "snapshot"))})
 	}
-	record, err := svc.db.Volume(ctx, v.ID) // so that a rollback on this node is allowed at once
+	record, err := svc.deps.DB.Volume(ctx, v.ID) // so that a rollback on this node is allowed at once
 	if err == nil {
 		v.SetRecord(record)
 	}
@@ -116,7 +116,7 @@ func (svc *Service) convert(ctx context.Context, v *volumes.Volume, order conver
 func (svc *Service) serveConvert(
 	ctx context.Context, order conversionOrder, report func(conversionStep) error,
 ) (last conversionStep, _ error) {
-	if !svc.hasTerm(svc.volumes.ByID(order.VolumeID)) {
+	if !svc.hasTerm(svc.deps.Volumes.ByID(order.VolumeID)) {
 		return last, peers.Decline(svc.errNoCoordinator(order))
 	}
 	err := svc.convertLocal(ctx, order, func(step conversionStep) { _ = report(step) }) // a failed write also ends ctx
@@ -126,15 +126,15 @@ func (svc *Service) serveConvert(
 }
 
 func (svc *Service) errNoCoordinator(order conversionOrder) error {
-	return api.Errorf(api.Unavailable, "volume %s has no coordinator now", svc.volumes.NameOf(order.VolumeID)).
+	return api.Errorf(api.Unavailable, "volume %s has no coordinator now", svc.deps.Volumes.NameOf(order.VolumeID)).
 		WithHint("run the command again when the volume is online")
 }
 
 // convertLocal converts the snapshots of a volume that this node coordinates, and then clears its HasChains.
 func (svc *Service) convertLocal(ctx context.Context, order conversionOrder, report func(conversionStep)) error {
-	v := svc.volumes.ByID(order.VolumeID)
+	v := svc.deps.Volumes.ByID(order.VolumeID)
 	noCoordinator := svc.errNoCoordinator(order)
-	c, term := svc.failover.PartsUntil(v)
+	c, term := svc.deps.Failover.PartsUntil(v)
 	if c == nil {
 		return noCoordinator
 	}
@@ -144,7 +144,7 @@ func (svc *Service) convertLocal(ctx context.Context, order conversionOrder, rep
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(term, cancel)() //nolint:contextcheck // a handover waits for the coordinator's calls
-	record, err := svc.db.Volume(ctx, v.ID)
+	record, err := svc.deps.DB.Volume(ctx, v.ID)
 	if err == nil {
 		v.SetRecord(record) // it has the format that the caller has just set
 		err = convertAll(ctx, c.Snapshots, report)
@@ -155,7 +155,7 @@ func (svc *Service) convertLocal(ctx context.Context, order conversionOrder, rep
 	if err != nil {
 		return err
 	}
-	record, err = svc.db.UpdateVolume(ctx, v.ID, func(r *records.Volume) error {
+	record, err = svc.deps.DB.UpdateVolume(ctx, v.ID, func(r *records.Volume) error {
 		if c.Snapshots.HasChains() || !order.Eject && r.NewSnapshotFormat() != records.FormatReflink {
 			return api.Errorf(api.Busy, "the snapshot format of volume %s was changed during the conversion", r.Name)
 		}

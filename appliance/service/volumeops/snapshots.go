@@ -21,11 +21,11 @@ func (svc *Service) settleSnapshots(ctx context.Context, name string, force bool
 	if err := svc.awaitSnapshotsAnywhere(ctx, name); err != nil || force {
 		return err
 	}
-	v, err := svc.volumes.ByName(name)
-	if err != nil || len(svc.exports.MappedOn(v.ID)) > 0 || svc.holds.CheckNone(ctx, v) != nil { // the eject is refused
-		return err
+	v, err := svc.deps.Volumes.ByName(name)
+	if err != nil || len(svc.deps.Exports.MappedOn(v.ID)) > 0 || svc.deps.Holds.CheckNone(ctx, v) != nil {
+		return err // the eject is refused
 	}
-	if node, _ := svc.failover.Locator(v)(); node != "" && svc.failover.Participant(v) == nil {
+	if node, _ := svc.deps.Failover.Locator(v)(); node != "" && svc.deps.Failover.Participant(v) == nil {
 		return nil // the eject is refused, because the volume is offline here and online on that node
 	}
 	return svc.convertForEject(ctx, v)
@@ -34,15 +34,15 @@ func (svc *Service) settleSnapshots(ctx context.Context, name string, force bool
 // awaitSnapshotsAnywhere lets the coordinator of a volume that is to be ejected finish its snapshots, and
 // refuses if one is stalled. A volume that is offline, or has no coordinator that answers, must come out too.
 func (svc *Service) awaitSnapshotsAnywhere(ctx context.Context, name string) error {
-	v, err := svc.volumes.ByName(name)
-	if err != nil || len(svc.exports.MappedOn(v.ID)) > 0 { // the eject is refused
+	v, err := svc.deps.Volumes.ByName(name)
+	if err != nil || len(svc.deps.Exports.MappedOn(v.ID)) > 0 { // the eject is refused
 		return err
 	}
 	limited, cancel := context.WithTimeout(ctx, nextTermLimit)
 	defer cancel()
-	_ = svc.failover.AwaitCoordinator(limited, v) // returns at once if the volume is offline or does not mount
+	_ = svc.deps.Failover.AwaitCoordinator(limited, v) // returns at once if the volume is offline or does not mount
 	var waited error
-	err = svc.volumes.With(name, func(_ *volumes.Volume, att *volumes.Attachment) error {
+	err = svc.deps.Volumes.With(name, func(_ *volumes.Volume, att *volumes.Attachment) error {
 		if !att.IO.Status().Orphan {
 			waited = att.IO.AwaitSnapshots(ctx, func(protocol.Snapshot) bool { return true })
 		}
@@ -62,9 +62,9 @@ func (svc *Service) finishBeforeOffline(ctx context.Context, v *volumes.Volume, 
 	if force {
 		limited, cancel := context.WithTimeout(ctx, forcedFinishLimit)
 		defer cancel()
-		return svc.failover.FinishSnapshots(limited, v)
+		return svc.deps.Failover.FinishSnapshots(limited, v)
 	}
-	err := svc.failover.FinishSnapshots(ctx, v)
+	err := svc.deps.Failover.FinishSnapshots(ctx, v)
 	if refusal, ok := errors.AsType[*api.Error](err); ok && refusal.Code == api.Busy {
 		return refusal.WithForceHint("%s; `volume offline --force` leaves it to the next coordinator", refusal.Hint)
 	}

@@ -11,7 +11,7 @@ import (
 
 // VolumeSpace serves GET /v1/volumes/{volume}/space.
 func (svc *Service) VolumeSpace(ctx context.Context, name string) (out api.VolumeSpace, err error) {
-	err = svc.volumes.With(name, func(_ *volumes.Volume, att *volumes.Attachment) error {
+	err = svc.deps.Volumes.With(name, func(_ *volumes.Volume, att *volumes.Attachment) error {
 		space, err := att.IO.Space(ctx)
 		if err != nil {
 			return err

@@ -22,10 +22,10 @@ const addressFile = "web-address"
 
 // addressAtStart returns the configured address, or else the stored one.
 func (w *Service) addressAtStart() string {
-	if w.config.Address != "" {
-		return w.config.Address
+	if w.deps.Config.Address != "" {
+		return w.deps.Config.Address
 	}
-	text, err := os.ReadFile(filepath.Join(w.stateDir, addressFile))
+	text, err := os.ReadFile(filepath.Join(w.deps.StateDir, addressFile))
 	address := strings.TrimSpace(string(text))
 	if err == nil {
 		err = w.checkAddress(address)
@@ -34,15 +34,15 @@ func (w *Service) addressAtStart() string {
 		return address
 	}
 	if !errors.Is(err, fs.ErrNotExist) {
-		w.log.Error("the web console stays off until `lunarctl web enable` is run again", "error", err)
+		w.deps.Log.Error("the web console stays off until `lunarctl web enable` is run again", "error", err)
 	}
 	return ""
 }
 
 func (w *Service) checkAddress(address string) error {
-	wanted := w.config
+	wanted := w.deps.Config
 	wanted.Address = address
-	remote := w.api
+	remote := w.deps.API
 	remote.Address = *w.apiAddress.Load()
 	if problem := config.CheckWebAddress(wanted, remote); problem != "" {
 		return api.Errorf(api.Invalid, "the console cannot use the address %q: %s", address, problem).
@@ -53,7 +53,7 @@ func (w *Service) checkAddress(address string) error {
 
 // current returns the console's settings with the address that it has now.
 func (w *Service) current() *config.Web {
-	current := w.config
+	current := w.deps.Config
 	current.Address = *w.address.Load()
 	return &current
 }
@@ -69,7 +69,7 @@ func (w *Service) SetWeb(ctx context.Context, r api.SetWeb) (api.Web, error) {
 	if err := w.checkAddress(r.Address); err != nil {
 		return api.Web{}, err
 	}
-	if configured := w.config.Address; configured == r.Address && configured != "" {
+	if configured := w.deps.Config.Address; configured == r.Address && configured != "" {
 		return w.Web(ctx)
 	} else if configured != "" {
 		return api.Web{}, api.Errorf(api.Refused, "the configuration sets web.address to %s", configured).
@@ -84,11 +84,12 @@ func (w *Service) SetWeb(ctx context.Context, r api.SetWeb) (api.Web, error) {
 	if err := <-s.done; err != nil {
 		return api.Web{}, err
 	}
-	event := records.Event{Kind: "web.enable", Text: "the web console of node " + w.name + " is on, at " + r.Address}
+	event := records.Event{Kind: "web.enable",
+		Text: "the web console of node " + w.deps.Node + " is on, at " + r.Address}
 	if r.Address == "" {
-		event = records.Event{Kind: "web.disable", Text: "the web console of node " + w.name + " is off"}
+		event = records.Event{Kind: "web.disable", Text: "the web console of node " + w.deps.Node + " is off"}
 	}
-	w.events.RecordAsync(ctx, event)
+	w.deps.Events.RecordAsync(ctx, event)
 	return w.Web(ctx)
 }
 
@@ -111,7 +112,7 @@ func (w *Service) Serve(ctx context.Context, calls http.Handler) {
 		}
 		before := *w.address.Load()
 		if s.address == before && failed == nil {
-			s.done <- storeAddress(w.stateDir, s.address)
+			s.done <- storeAddress(w.deps.StateDir, s.address)
 			continue
 		}
 		moveTo := func(address string) {
@@ -125,7 +126,7 @@ func (w *Service) Serve(ctx context.Context, calls http.Handler) {
 			err = api.Errorf(api.Refused, "the console cannot listen at %s: %v", s.address, failed).
 				WithHint("specify a free port with --address, or the remote API's address to share its port")
 		} else {
-			err = storeAddress(w.stateDir, s.address)
+			err = storeAddress(w.deps.StateDir, s.address)
 		}
 		if err != nil {
 			moveTo(before)

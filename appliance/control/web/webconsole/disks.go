@@ -24,7 +24,7 @@ const diskProbeLimit = 5 * time.Second
 // Disks implements server.Web. A probe claims its disk for a moment, which would fail a mount
 // or a mkfs: so volumes are not probed, and no volume is added during the call.
 func (w *Service) Disks(ctx context.Context) ([]api.Disk, error) {
-	end, err := w.changes.Acquire(ctx)
+	end, err := w.deps.Changes.Acquire(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -33,8 +33,8 @@ func (w *Service) Disks(ctx context.Context) ([]api.Disk, error) {
 	if err != nil {
 		return nil, err
 	}
-	paths := w.storage.Allowed(device.Paths())
-	exported, err := volumes.ExportedDisks(ctx, w.db, paths)
+	paths := w.deps.Storage.Allowed(device.Paths())
+	exported, err := volumes.ExportedDisks(ctx, w.deps.DB, paths)
 	if err != nil {
 		return nil, err
 	}
@@ -63,7 +63,7 @@ func (w *Service) Disks(ctx context.Context) ([]api.Disk, error) {
 // volumeDisks returns the devices that are a volume, or have one in a partition, by path.
 func (w *Service) volumeDisks(ctx context.Context) (map[string]api.Disk, error) {
 	out := map[string]api.Disk{}
-	for _, v := range w.volumes.All() {
+	for _, v := range w.deps.Volumes.All() {
 		r := v.Record()
 		wwids, err := w.localDisks(ctx, &r)
 		if err != nil {
@@ -95,9 +95,9 @@ func (w *Service) localDisks(ctx context.Context, r *records.Volume) (wwids []st
 	if !r.Mirrored() {
 		return []string{r.WWID}, nil
 	}
-	m, err := w.db.Mirror(ctx, r.ID)
+	m, err := w.deps.DB.Mirror(ctx, r.ID)
 	for _, c := range m.Disks() {
-		if c.Node == w.name {
+		if c.Node == w.deps.Node {
 			wwids = append(wwids, c.WWID)
 		}
 	}

@@ -23,9 +23,9 @@ func (w *Service) History() api.History { return w.history.Until(time.Now()) }
 // recordHistory measures until ctx ends. It records the load of all nodes, so that the charts keep
 // the share of a node that has died since.
 func (w *Service) recordHistory(ctx context.Context) {
-	path := filepath.Join(w.stateDir, historyFile)
+	path := filepath.Join(w.deps.StateDir, historyFile)
 	if err := w.history.Load(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		w.log.Warn("the console's charts begin empty", "error", err)
+		w.deps.Log.Warn("the console's charts begin empty", "error", err)
 	}
 	for saved := time.Now(); ctx.Err() == nil; {
 		w.measure(ctx)
@@ -34,7 +34,7 @@ func (w *Service) recordHistory(ctx context.Context) {
 		}
 		saved = time.Now()
 		if err := w.history.Save(path, saved); err != nil {
-			w.log.Warn("the console's charts were not saved", "error", err)
+			w.deps.Log.Warn("the console's charts were not saved", "error", err)
 		}
 	}
 }
@@ -42,12 +42,12 @@ func (w *Service) recordHistory(ctx context.Context) {
 // measure adds one sample to the history. It takes at least history.Window even if it fails, which
 // leaves a gap in the charts.
 func (w *Service) measure(ctx context.Context) {
-	top, err := w.profiler.Top(ctx, api.TopQuery{Window: history.Window, Limit: 1, Order: api.ByIOPS})
+	top, err := w.deps.Profiler.Top(ctx, api.TopQuery{Window: history.Window, Limit: 1, Order: api.ByIOPS})
 	if err == nil {
 		w.history.Add(&top)
 		return
 	}
 	if clock.Sleep(ctx, history.Window) == nil {
-		w.log.Debug("the load was not measured", "error", err)
+		w.deps.Log.Debug("the load was not measured", "error", err)
 	}
 }

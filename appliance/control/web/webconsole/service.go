@@ -41,7 +41,7 @@ type Deps struct {
 	DB        *cluster.DB
 	StateDir  string
 	Storage   config.Storage
-	Config    config.Web
+	Config    config.Web // its Address may be empty although the console is on: see current
 	API       config.API // the console shares its port if both have one address
 	OIDC      config.OIDC
 	Settings  []api.Setting
@@ -58,23 +58,8 @@ type Deps struct {
 // Service runs the console. A fault of it never stops lunard: it is logged, reported by Web, and
 // retried.
 type Service struct {
-	name          string
-	log           *slog.Logger
-	db            *cluster.DB
-	stateDir      string
-	storage       config.Storage
-	config        config.Web // its Address may be empty although the console is on: see current
-	api           config.API
-	oidc          config.OIDC
-	settings      []api.Setting
-	changes       *operation.ChangeLock
-	events        *events.Recorder
-	volumes       *volumes.Table
-	transfers     *transfer.Service
-	convertSocket string
-	profiler      *stats.Profiler
-	oneTime       web.OneTimePasswords
-	refused       atomic.Uint64
+	deps    Deps
+	refused atomic.Uint64
 
 	history history.Store
 	probes  diskProbes
@@ -97,11 +82,9 @@ type Service struct {
 // NewService returns a Service. It starts no goroutine.
 func NewService(d Deps) *Service {
 	w := &Service{
-		name: d.Node, log: d.Log, db: d.DB, stateDir: d.StateDir, storage: d.Storage,
-		config: d.Config, settings: d.Settings, changes: d.Changes, events: d.Events,
-		volumes: d.Volumes, transfers: d.Transfers, profiler: d.Profiler, oidc: d.OIDC,
-		convertSocket: d.ConvertSocket, oneTime: d.OneTime, apiMoves: make(chan apiMove),
-		api: d.API, switches: make(chan addressSwitch),
+		deps:     d,
+		apiMoves: make(chan apiMove),
+		switches: make(chan addressSwitch),
 	}
 	w.SetAPIAddress(d.API.Address)
 	w.address.Store(new(w.addressAtStart()))
@@ -128,15 +111,16 @@ func (w *Service) setError(err error) {
 		return
 	}
 	if w.err == nil || w.err.Error() != err.Error() {
-		w.log.Error("the web console does not serve; it is tried again", "address", w.current().Address, "error", err)
+		w.deps.Log.Error("the web console does not serve; it is tried again",
+			"address", w.current().Address, "error", err)
 	}
 	w.err = err
 }
 
 func (w *Service) newSite(calls http.Handler, secure bool) (*web.Console, error) {
 	return web.New(web.Options{
-		API: calls, Routes: w.routes, Users: w, Secure: secure, Node: w.name, Log: w.log,
-		OIDC: openid.NewClient(w.oidc), Audit: w.events.Audit, OneTime: w.oneTime, SecondFactors: w,
+		API: calls, Routes: w.routes, Users: w, Secure: secure, Node: w.deps.Node, Log: w.deps.Log,
+		OIDC: openid.NewClient(w.deps.OIDC), Audit: w.deps.Events.Audit, OneTime: w.deps.OneTime, SecondFactors: w,
 	})
 }
 
@@ -164,10 +148,10 @@ func (w *Service) open(ctx context.Context, calls http.Handler) (serve func() er
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.console, w.certs, w.addr, w.err = site, certs, at, nil
-	w.log.Info("the web console serves", "address", at.String(), "tls", certs != nil)
+	w.deps.Log.Info("the web console serves", "address", at.String(), "tls", certs != nil)
 	s := &http.Server{
 		Handler: site.Handler(), ReadHeaderTimeout: 10 * time.Second, IdleTimeout: time.Minute,
-		MaxHeaderBytes: 16 << 10, ErrorLog: slog.NewLogLogger(w.log.Handler(), slog.LevelDebug),
+		MaxHeaderBytes: 16 << 10, ErrorLog: slog.NewLogLogger(w.deps.Log.Handler(), slog.LevelDebug),
 	}
 	return func() error {
 		defer context.AfterFunc(ctx, func() { _ = s.Close() })()
@@ -190,8 +174,8 @@ func (w *Service) serving() (net.Addr, *web.Console, *web.Certificates) {
 
 func (w *Service) certificates(ctx context.Context, at net.Addr) (*web.Certificates, error) {
 	return web.NewCertificates(ctx, web.CertificateOptions{
-		CertFile: w.config.CertFile, KeyFile: w.config.KeyFile, Path: filepath.Join(w.stateDir, certificateFile), Node: w.name,
-		IPs: func() []net.IP { return listen.URLAddresses(at) }, Authority: w.db, Log: w.log,
+		CertFile: w.deps.Config.CertFile, KeyFile: w.deps.Config.KeyFile, Path: filepath.Join(w.deps.StateDir, certificateFile), Node: w.deps.Node,
+		IPs: func() []net.IP { return listen.URLAddresses(at) }, Authority: w.deps.DB, Log: w.deps.Log,
 	})
 }
 
@@ -218,7 +202,7 @@ func (w *Service) Web(ctx context.Context) (api.Web, error) {
 	listenErr := w.err
 	w.mu.Unlock()
 	at, site, certs := w.serving()
-	out := api.Web{Node: w.name, TLS: w.sharesPort() || w.current().TLS()}
+	out := api.Web{Node: w.deps.Node, TLS: w.sharesPort() || w.current().TLS()}
 	switch {
 	case w.current().Address == "":
 		out.TLS, out.Reason = false, "`lunarctl web enable` turns it on, as does web.address in the configuration"
@@ -240,7 +224,7 @@ func (w *Service) Web(ctx context.Context) (api.Web, error) {
 
 // WebUser implements web.Users.
 func (w *Service) WebUser(ctx context.Context, name string) (web.User, error) {
-	u, err := w.db.WebUser(ctx, name)
+	u, err := w.deps.DB.WebUser(ctx, name)
 	if errors.Is(err, store.ErrNotFound) {
 		return web.User{}, web.ErrNoUser
 	}
@@ -251,7 +235,7 @@ func (w *Service) WebUser(ctx context.Context, name string) (web.User, error) {
 
 // WebUsers implements server.Web.
 func (w *Service) WebUsers(ctx context.Context) ([]api.WebUser, error) {
-	all, err := w.db.WebUsers(ctx)
+	all, err := w.deps.DB.WebUsers(ctx)
 	out := make([]api.WebUser, len(all))
 	for i := range all {
 		out[i] = api.WebUser{Name: all[i].Name, Role: all[i].Role, Changed: all[i].Changed, TOTP: all[i].HasTOTP()}
@@ -281,10 +265,10 @@ func (w *Service) AddWebUser(ctx context.Context, r api.AddWebUser) (api.WebUser
 	if err := checkNewUser(r); err != nil {
 		return api.WebUser{}, err
 	}
-	if err := w.db.AddWebUser(ctx, records.WebUser{Name: r.Name, Role: r.Role, Hash: web.Hash(r.Password)}); err != nil {
+	if err := w.deps.DB.AddWebUser(ctx, records.WebUser{Name: r.Name, Role: r.Role, Hash: web.Hash(r.Password)}); err != nil {
 		return api.WebUser{}, operation.APIError(err)
 	}
-	w.events.Record(ctx, records.Event{Kind: "web.user-add", Text: fmt.Sprintf("user %s of the web console added, %s", r.Name, r.Role)})
+	w.deps.Events.Record(ctx, records.Event{Kind: "web.user-add", Text: fmt.Sprintf("user %s of the web console added, %s", r.Name, r.Role)})
 	return api.WebUser{Name: r.Name, Role: r.Role, Changed: time.Now().UTC()}, nil
 }
 
@@ -293,10 +277,10 @@ func (w *Service) SetWebPassword(ctx context.Context, name, password string) err
 	if err := web.CheckPassword(password); err != nil {
 		return api.Errorf(api.Invalid, "%v", err)
 	}
-	if err := w.db.SetWebUserHash(ctx, name, web.Hash(password)); err != nil {
+	if err := w.deps.DB.SetWebUserHash(ctx, name, web.Hash(password)); err != nil {
 		return operation.APIError(err)
 	}
-	w.events.Record(ctx, records.Event{Kind: "web.user-password",
+	w.deps.Events.Record(ctx, records.Event{Kind: "web.user-password",
 		Text: fmt.Sprintf("user %s of the web console has a new password", name)})
 	time.Sleep(web.UserChangeWait)
 	return nil
@@ -304,10 +288,10 @@ func (w *Service) SetWebPassword(ctx context.Context, name, password string) err
 
 // RemoveWebUser implements server.Web.
 func (w *Service) RemoveWebUser(ctx context.Context, name string) error {
-	if err := w.db.RemoveWebUser(ctx, name); err != nil {
+	if err := w.deps.DB.RemoveWebUser(ctx, name); err != nil {
 		return operation.APIError(err)
 	}
-	w.events.Record(ctx, records.Event{Kind: "web.user-remove", Text: fmt.Sprintf("user %s of the web console removed", name)})
+	w.deps.Events.Record(ctx, records.Event{Kind: "web.user-remove", Text: fmt.Sprintf("user %s of the web console removed", name)})
 	time.Sleep(web.UserChangeWait)
 	return nil
 }

@@ -12,7 +12,7 @@ import (
 )
 
 // Settings implements server.Web.
-func (w *Service) Settings() []api.Setting { return w.settings }
+func (w *Service) Settings() []api.Setting { return w.deps.Settings }
 
 var urlCredentials = regexp.MustCompile(`://[^/"]*@`)
 

@@ -33,7 +33,7 @@ func (w *Service) EnableTOTP(ctx context.Context, user, secret, code string) err
 		if u.HasTOTP() {
 			return api.Errorf(api.Exists, "two-factor authentication is already on").WithHint("turn it off first")
 		}
-		u.SetTOTP(&records.WebTOTP{Sealed: w.db.Seal(members.Secret(secret), totpUse(user)), LastStep: step})
+		u.SetTOTP(&records.WebTOTP{Sealed: w.deps.DB.Seal(members.Secret(secret), totpUse(user)), LastStep: step})
 		return nil
 	})
 }
@@ -52,13 +52,13 @@ func (w *Service) ResetWebTOTP(ctx context.Context, user string) error {
 }
 
 func (w *Service) changeTOTP(ctx context.Context, user, state string, change func(*records.WebUser) error) error {
-	switch err := w.db.UpdateWebUser(ctx, user, change); {
+	switch err := w.deps.DB.UpdateWebUser(ctx, user, change); {
 	case errors.Is(err, errNoTOTP):
 		return nil
 	case err != nil:
 		return operation.APIError(err)
 	}
-	w.events.Record(ctx, records.Event{Kind: "web.user-totp",
+	w.deps.Events.Record(ctx, records.Event{Kind: "web.user-totp",
 		Text: "two-factor authentication was turned " + state + " for console user " + user})
 	time.Sleep(web.UserChangeWait)
 	return nil
@@ -68,9 +68,9 @@ func (w *Service) changeTOTP(ctx context.Context, user, state string, change fun
 // accept a code.
 func (w *Service) UseTOTPCode(ctx context.Context, user, code string) error {
 	var refusal error
-	err := w.db.UpdateWebUser(ctx, user, func(u *records.WebUser) error {
+	err := w.deps.DB.UpdateWebUser(ctx, user, func(u *records.WebUser) error {
 		state := cmp.Or(u.TOTP, &records.WebTOTP{})
-		secret, err := w.db.Unseal(state.Sealed, totpUse(user))
+		secret, err := w.deps.DB.Unseal(state.Sealed, totpUse(user))
 		if err != nil {
 			return api.Errorf(api.Refused, "the account's TOTP secret cannot be read").
 				WithHint("run `lunarctl web user reset-totp %s` as root", user).WithReason(api.NeedsRoot)

@@ -76,8 +76,8 @@ func (w *Service) importRaw(ctx context.Context, u api.Upload, body io.Reader, a
 	}
 	request := api.Transfer{Image: u.Image, Size: u.Size}
 	if u.DryRun {
-		return api.Image{}, w.transfers.Transfer(ctx, request, func(p api.TransferPoint) error {
-			return w.transfers.DropTransfer(ctx, p.ID)
+		return api.Image{}, w.deps.Transfers.Transfer(ctx, request, func(p api.TransferPoint) error {
+			return w.deps.Transfers.DropTransfer(ctx, p.ID)
 		})
 	}
 	image, err := w.fill(ctx, request, func(ctx context.Context, p api.TransferPoint) error {
@@ -93,10 +93,10 @@ func (w *Service) importRaw(ctx context.Context, u api.Upload, body io.Reader, a
 func (w *Service) fill(
 	ctx context.Context, r api.Transfer, use func(context.Context, api.TransferPoint) error,
 ) (image api.Image, err error) {
-	err = w.transfers.Transfer(ctx, r, func(p api.TransferPoint) error {
+	err = w.deps.Transfers.Transfer(ctx, r, func(p api.TransferPoint) error {
 		err := use(ctx, p)
 		if err == nil {
-			image, err = w.transfers.FinishTransfer(ctx, p.ID)
+			image, err = w.deps.Transfers.FinishTransfer(ctx, p.ID)
 		}
 		return err
 	})
@@ -109,7 +109,7 @@ func (w *Service) convert(ctx context.Context, u api.Upload, files []api.UploadF
 		return api.Image{}, err
 	}
 	var result diskfile.ImportResult
-	err := w.transfers.Stage(ctx, u.Image, u.Size, func(area *transfer.StagingArea) (err error) {
+	err := w.deps.Transfers.Stage(ctx, u.Image, u.Size, func(area *transfer.StagingArea) (err error) {
 		if u.DryRun {
 			return nil
 		}
@@ -117,7 +117,7 @@ func (w *Service) convert(ctx context.Context, u api.Upload, files []api.UploadF
 			return err
 		}
 		result, err = diskfile.Import(ctx, diskfile.ImportRequest{
-			Folder: area, Path: u.File, User: &nobody, Converter: w.convertSocket,
+			Folder: area, Path: u.File, User: &nobody, Converter: w.deps.ConvertSocket,
 			Target: api.Transfer{Image: u.Image}, Free: area.Free, Transfer: w.fill,
 		})
 		return err

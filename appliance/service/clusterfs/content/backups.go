@@ -30,8 +30,8 @@ type visibleBackup struct {
 
 // visibleBackups returns the running backups in this node's last known view.
 func (t *Tree) visibleBackups() (out []visibleBackup) {
-	for _, v := range t.volumes.All() {
-		for _, h := range volumes.Backups(t.holds.Of(v.ID)) {
+	for _, v := range t.deps.Volumes.All() {
+		for _, h := range volumes.Backups(t.deps.Holds.Of(v.ID)) {
 			if h.Backup.To == "" {
 				out = append(out, visibleBackup{v, *h.Backup})
 			}

@@ -35,15 +35,7 @@ type Deps struct {
 
 // Tree implements clusterfs.Tree with this node's volumes.
 type Tree struct {
-	log       *slog.Logger
-	counters  *events.Counters
-	changes   *operation.ChangeLock
-	events    *events.Recorder
-	volumes   *volumes.Table
-	holds     *volumes.Holds
-	exports   *export.Table
-	settings  *images.SettingsStore
-	followers *images.Followers
+	deps Deps
 
 	eventLimit  events.RateLimit // for creations, renames and deletions
 	backupCache backupFileCache
@@ -51,10 +43,7 @@ type Tree struct {
 
 // NewTree returns a Tree. It starts no goroutine.
 func NewTree(d Deps) *Tree {
-	return &Tree{
-		log: d.Log, counters: d.Counters, changes: d.Changes, events: d.Events, volumes: d.Volumes,
-		holds: d.Holds, exports: d.Exports, settings: d.Settings, followers: d.Followers,
-	}
+	return &Tree{deps: d}
 }
 
 // The errors that programs get for reserved paths.
@@ -66,7 +55,7 @@ var (
 // Volumes implements clusterfs.Tree.
 func (t *Tree) Volumes() []clusterfs.Volume {
 	var out []clusterfs.Volume
-	for _, v := range t.volumes.All() {
+	for _, v := range t.deps.Volumes.All() {
 		out = append(out, clusterfs.Volume{ID: v.ID, Name: v.Name()})
 	}
 	if len(t.visibleBackups()) > 0 {
@@ -80,7 +69,7 @@ func (t *Tree) withVolume(id string, call func(v *volumes.Volume, att *volumes.A
 	if id == BackupFolder {
 		return errReadOnly
 	}
-	v := t.volumes.ByID(id)
+	v := t.deps.Volumes.ByID(id)
 	if v == nil {
 		return fmt.Errorf("the volume was ejected: %w", syscall.ENOENT)
 	}
@@ -173,11 +162,11 @@ func (t *Tree) recordChange(ctx context.Context, v *volumes.Volume, what string,
 	name := v.Name()
 	e := records.Event{Kind: kind + "." + what, Volume: name, Text: fmt.Sprintf("%s %s/%s %s", kind, name, path, done)}
 	if t.eventLimit.Allow(time.Now()) {
-		t.events.RecordAsync(ctx, e)
+		t.deps.Events.RecordAsync(ctx, e)
 		return
 	}
-	t.counters.CountEvent(e.Kind)
-	t.log.Debug(e.Text, "event", e.Kind, "volume", e.Volume)
+	t.deps.Counters.CountEvent(e.Kind)
+	t.deps.Log.Debug(e.Text, "event", e.Kind, "volume", e.Volume)
 }
 
 // Rename implements clusterfs.Tree.
@@ -186,12 +175,13 @@ func (t *Tree) Rename(ctx context.Context, volume, from, to string, replace bool
 		return errReserved
 	}
 	return t.changeUnmapped(ctx, volume, from, func(v *volumes.Volume, att *volumes.Attachment, f *protocol.File) error {
-		if err := errors.Join(t.exports.CheckNotMapped(v, to), t.exports.CheckNoSnapshotMapped(v, from)); err != nil {
+		if err := errors.Join(t.deps.Exports.CheckNotMapped(v, to),
+			t.deps.Exports.CheckNoSnapshotMapped(v, from)); err != nil {
 			return errors.Join(err, syscall.EBUSY)
 		}
 		err := att.IO.MoveFile(ctx, from, f.ID, to, replace)
 		if err == nil {
-			t.followers.Renamed(ctx, images.Rename{Volume: v, From: from, To: to, ByProgram: true})
+			t.deps.Followers.Renamed(ctx, images.Rename{Volume: v, From: from, To: to, ByProgram: true})
 		}
 		t.recordChange(ctx, v, "rename", f.Mode, from, "is now "+v.Name()+"/"+to, err)
 		return err
@@ -203,7 +193,7 @@ func (t *Tree) Delete(ctx context.Context, volume, path string) error {
 	return t.changeUnmapped(ctx, volume, path, func(v *volumes.Volume, att *volumes.Attachment, f *protocol.File) error {
 		err := att.IO.RemoveFile(ctx, path, f.ID)
 		if err == nil {
-			t.settings.Deleted(ctx, v, path)
+			t.deps.Settings.Deleted(ctx, v, path)
 		}
 		t.recordChange(ctx, v, "delete", f.Mode, path, "was deleted", err)
 		return err
@@ -280,13 +270,13 @@ func (t *Tree) changeUnmapped(
 	if images.IsReserved(path) {
 		return errHidden
 	}
-	end, err := t.changes.Acquire(ctx)
+	end, err := t.deps.Changes.Acquire(ctx)
 	if err != nil {
 		return errors.Join(err, syscall.EBUSY)
 	}
 	defer end()
 	return t.withVolume(volume, func(v *volumes.Volume, att *volumes.Attachment) error {
-		if err := t.exports.CheckNotMapped(v, path); err != nil {
+		if err := t.deps.Exports.CheckNotMapped(v, path); err != nil {
 			return errors.Join(err, syscall.EBUSY)
 		}
 		f, err := att.IO.File(ctx, path)
@@ -303,7 +293,7 @@ func (t *Tree) Resize(ctx context.Context, volume, path string, size int64) erro
 	if err != nil {
 		return err
 	}
-	t.exports.CheckUnitSize(volume, path)
+	t.deps.Exports.CheckUnitSize(volume, path)
 	return nil
 }
 
