@@ -4,6 +4,22 @@
 //
 // A package's TestMain calls Main. Register anything that must end before the lab with t.Cleanup
 // after Open.
+//
+// A test of several nodes passes its lab to StartCluster. The Cluster that it gets has waits, lunarctl, the
+// coordinator, restarts and a checked load, and collects the evidence of a failure. A suite embeds it in a type that
+// adds only what is specific to the suite:
+//
+//	ctx, l := labtest.Open(t, 5*time.Minute, "ip", "mkfs.xfs", "xfs_repair", "qemu-io")
+//	c := labtest.StartCluster(ctx, t, l, lab.ClusterConfig{})
+//	c.Check(c.Serve(ctx, 256<<20))
+//	c.StartLoad(50 * time.Millisecond)
+//	c.Ctl("snapshot create %s --wait", lab.ClusterImage)
+//	c.AwaitProgress(100)
+//	c.FinishLoad()
+//	c.EjectStopAndCheck()
+//
+// A wait fails at once when a daemon has crashed or the load has failed. It also fails when a daemon has ended
+// unexpectedly, so a test adds a node to Cluster.Harmed before it causes a fault that may end the node's daemon.
 package labtest
 
 import (

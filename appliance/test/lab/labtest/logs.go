@@ -1,13 +1,15 @@
 package labtest
 
 import (
+	"bytes"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 )
 
-// showLogs prints the end of each program's output if the test failed, and keeps all of it in keepFolder.
+// showLogs prints the end of each program's output if the test failed, and keeps all of it in keepFolder. It does not
+// print the stacks from Lab.QuitDaemons, which would displace the last messages.
 func showLogs(t testing.TB, dir string) {
 	const maxBytes = 12 << 10
 	keep := keepFolder(t.Failed())
@@ -24,6 +26,7 @@ func showLogs(t testing.TB, dir string) {
 			}
 		}
 		if t.Failed() {
+			text, _, _ = bytes.Cut(text, []byte("SIGQUIT: quit\n"))
 			t.Logf("%s:\n%s", filepath.Base(path), text[max(0, len(text)-maxBytes):])
 		}
 	}
