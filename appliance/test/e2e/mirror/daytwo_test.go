@@ -75,11 +75,11 @@ func TestTwoVoters(t *testing.T) {
 
 // checksum returns a hash of the disks' content.
 func (s *testCluster) checksum(disks ...*lab.LocalDisk) string {
-	s.t.Helper()
+	s.T.Helper()
 	hash := crc32.NewIEEE()
 	for _, d := range disks {
 		_, err := io.Copy(hash, io.NewSectionReader(d.File, 0, 2*diskSize))
-		s.check(err)
+		s.Check(err)
 	}
 	return string(hash.Sum(nil))
 }
@@ -88,19 +88,19 @@ func (s *testCluster) checksum(disks ...*lab.LocalDisk) string {
 func (s *testCluster) refusedUnwritten(
 	what, pattern string, disks []*lab.LocalDisk, request func() (api.Volume, error),
 ) {
-	s.t.Helper()
+	s.T.Helper()
 	before := s.checksum(disks...)
 	_, err := request()
 	s.refused(what, err, pattern)
 	if s.checksum(disks...) != before {
-		s.t.Errorf("%s: a disk was written before the refusal", what)
+		s.T.Errorf("%s: a disk was written before the refusal", what)
 	}
 }
 
 func (s *testCluster) refuseMirror(what, pattern string, disks ...*lab.LocalDisk) {
-	s.t.Helper()
+	s.T.Helper()
 	s.refusedUnwritten(what, pattern, disks, func() (api.Volume, error) {
-		return s.Nodes[0].API.AddVolume(s.ctx, api.AddVolume{Name: "New", Format: "xfs", Mirror: lab.MirrorDisks(disks...)})
+		return s.Nodes[0].API.AddVolume(s.Ctx, api.AddVolume{Name: "New", Format: "xfs", Mirror: lab.MirrorDisks(disks...)})
 	})
 }
 
@@ -108,10 +108,10 @@ func (s *testCluster) refuseBadDisks() {
 	a, b := s.Nodes[0].Disks, s.Nodes[1].Disks
 	s.refuseMirror("different sector sizes", "sector", a[largerDisk], b[disk4K])
 	s.refuseMirror("two disks of one node", "node", a[largerDisk], a[smallDisk])
-	_, err := s.Nodes[1].Run(s.ctx, "mkfs.ext4", "-q", b[smallDisk].Path)
-	s.check(err)
+	_, err := s.Nodes[1].Run(s.Ctx, "mkfs.ext4", "-q", b[smallDisk].Path)
+	s.Check(err)
 	s.refuseMirror("a disk with data", "ext4", a[smallDisk], b[smallDisk])
-	_, err = s.Nodes[0].API.AddVolume(s.ctx, api.AddVolume{
+	_, err = s.Nodes[0].API.AddVolume(s.Ctx, api.AddVolume{
 		Name: "New", Format: "xfs", Force: true, Mirror: lab.MirrorDisks(a[largerDisk], b[0]),
 	})
 	s.refused("a disk of another mirror", err, lab.ClusterVolume+"|in use")
@@ -121,8 +121,8 @@ func (s *testCluster) refuseBadDisks() {
 func (s *testCluster) refuseUnusableKernels() {
 	third := s.third()
 	shell := func(script string) {
-		_, err := third.Host.Shell(s.ctx, script)
-		s.check(err)
+		_, err := third.Host.Shell(s.Ctx, script)
+		s.Check(err)
 	}
 	disks := []*lab.LocalDisk{third.Disks[largerDisk], s.primary().Disks[largerDisk]}
 	for _, module := range []string{"raid1", "nbd"} {
@@ -143,7 +143,7 @@ func (s *testCluster) third() *lab.ClusterNode {
 
 func (s *testCluster) powerOffThird() {
 	third := s.third()
-	s.refused("a move to a node without a copy", s.Move(s.ctx, third), "copy")
+	s.refused("a move to a node without a copy", s.Move(s.Ctx, third), "copy")
 	s.keepingBothCurrent(func() {
 		s.pause("power-off of the server without a copy", lostServerBar, s.Others(third), func() { s.powerOff(third) })
 	})
@@ -163,7 +163,7 @@ func (s *testCluster) sendOnlyChanges(pattern byte, n *lab.ClusterNode) {
 	}
 	s.stopAndVerify()
 	s.bulk(s.primary(), "write", pattern, oldData)
-	s.await("md to clear its bitmap", func() error {
+	s.Await("md to clear its bitmap", func() error {
 		dirty, err := md.ReadDirty(s.diskOf(n).File, diskSize)
 		if err == nil && len(dirty) > 0 {
 			err = fmt.Errorf("it has %v", dirty)
@@ -176,9 +176,9 @@ func (s *testCluster) sendOnlyChanges(pattern byte, n *lab.ClusterNode) {
 	s.awaitStruckOut(other, n)
 	s.awaitWhole()
 	got := s.received(n) - before
-	s.logf("%s has received %d KiB; %d KiB of %d KiB had changed", n.Name, got>>10, changedData>>10, oldData>>10)
+	s.Logf("%s has received %d KiB; %d KiB of %d KiB had changed", n.Name, got>>10, changedData>>10, oldData>>10)
 	if got < changedData || got > changedData+metadataSlack {
-		s.t.Errorf("%s has received %d bytes for a change of %d", n.Name, got, changedData)
+		s.T.Errorf("%s has received %d bytes for a change of %d", n.Name, got, changedData)
 	}
 }
 
@@ -198,44 +198,44 @@ func (s *testCluster) snapshotAndClone() {
 	primary, secondary := s.roles()
 	s.stopAndVerify()
 	s.bulk(primary, "write", before, changedData)
-	_, err := secondary.API.CreateSnapshot(s.ctx, api.CreateSnapshot{Images: []string{lab.ClusterImage}, Name: "s"})
-	s.check(err)
+	_, err := secondary.API.CreateSnapshot(s.Ctx, api.CreateSnapshot{Images: []string{lab.ClusterImage}, Name: "s"})
+	s.Check(err)
 	s.bulk(secondary, "write", after, changedData)
 	s.powerOff(primary)
 	s.bulk(secondary, "read", after, changedData)
 	s.awaitWhole()
 	const clone, target = lab.ClusterVolume + "/clone.img", lab.ClusterTarget + "-clone"
-	s.check(primary.Script(s.ctx, "image clone "+lab.ClusterImage+"@s "+clone))
+	s.Check(primary.Script(s.Ctx, "image clone "+lab.ClusterImage+"@s "+clone))
 	s.mapImage(clone, target)
-	_, err = lab.QemuIO(s.ctx, primary.URL(target), fmt.Sprintf("read -P %d %d %d", before, bulkAt, changedData))
-	s.check(err)
-	s.check(primary.API.DeleteTarget(s.ctx, target, true))
+	_, err = lab.QemuIO(s.Ctx, primary.URL(target), fmt.Sprintf("read -P %d %d %d", before, bulkAt, changedData))
+	s.Check(err)
+	s.Check(primary.API.DeleteTarget(s.Ctx, target, true))
 }
 
 // backUpAndRestore gives both commands to the server without a copy, and moves the volume in between.
 func (s *testCluster) backUpAndRestore() {
 	const saved, later = 0x77, 0x78
 	folder := filepath.Join(filepath.Dir(s.Nodes[0].ConfigPath), "backups")
-	s.check(os.Mkdir(folder, 0o700))
+	s.Check(os.Mkdir(folder, 0o700))
 	s.stopAndVerify()
 	s.bulk(s.third(), "write", saved, changedData)
-	s.check(s.third().Script(s.ctx, "backup run "+lab.ClusterVolume+" --to "+folder))
+	s.Check(s.third().Script(s.Ctx, "backup run "+lab.ClusterVolume+" --to "+folder))
 	s.bulk(s.third(), "write", later, changedData)
-	s.check(s.Move(s.ctx, s.secondary()))
+	s.Check(s.Move(s.Ctx, s.secondary()))
 	const restored, target = lab.ClusterVolume + "/restored.img", lab.ClusterTarget + "-restored"
-	s.check(s.third().Script(s.ctx, "backup restore "+lab.ClusterImage+" --from "+folder+" --as "+restored))
+	s.Check(s.third().Script(s.Ctx, "backup restore "+lab.ClusterImage+" --from "+folder+" --as "+restored))
 	s.mapImage(restored, target)
-	_, err := lab.QemuIO(s.ctx, s.third().URL(target), fmt.Sprintf("read -P %d %d %d", saved, bulkAt, changedData))
-	s.check(err)
-	s.check(s.third().API.DeleteTarget(s.ctx, target, true))
-	s.check(s.third().Script(s.ctx, "image delete "+restored+" --force"))
+	_, err := lab.QemuIO(s.Ctx, s.third().URL(target), fmt.Sprintf("read -P %d %d %d", saved, bulkAt, changedData))
+	s.Check(err)
+	s.Check(s.third().API.DeleteTarget(s.Ctx, target, true))
+	s.Check(s.third().Script(s.Ctx, "image delete "+restored+" --force"))
 }
 
 func (s *testCluster) addSANVolume(n *lab.ClusterNode) {
-	_, err := n.API.AddVolume(s.ctx, api.AddVolume{
+	_, err := n.API.AddVolume(s.Ctx, api.AddVolume{
 		Device: n.OtherPath.Path, Name: lab.OtherVolume, Format: "xfs", Force: true, AllowUnfenced: true,
 	})
-	s.check(err)
+	s.Check(err)
 }
 
 // stallBesideSAN lets both disks of the mirror hang under writes. The coordinator must go on serving another volume.
@@ -243,7 +243,7 @@ func (s *testCluster) stallBesideSAN() {
 	const target = lab.ClusterTarget + "-san"
 	primary := s.primary()
 	s.addSANVolume(primary)
-	s.check(s.Export(s.ctx, lab.OtherVolume+"/beside.img", target, 8*mib))
+	s.Check(s.Export(s.Ctx, lab.OtherVolume+"/beside.img", target, 8*mib))
 	s.bulk(primary, "write", 0x7a, changedData)
 	for _, d := range s.Copies {
 		d.Pause(true)
@@ -251,49 +251,49 @@ func (s *testCluster) stallBesideSAN() {
 	overwritten := make(chan error, 1)
 	go func() { // md makes the submitter of the second write wait for the first
 		overwrite := fmt.Sprintf("aio_write -P 0x7b %d 4k", bulkAt)
-		_, err := lab.QemuIO(s.ctx, primary.URL(lab.ClusterTarget), overwrite, overwrite, "aio_flush")
+		_, err := lab.QemuIO(s.Ctx, primary.URL(lab.ClusterTarget), overwrite, overwrite, "aio_flush")
 		overwritten <- err
 	}()
 	time.Sleep(time.Second)
-	ctx, cancel := context.WithTimeout(s.ctx, 2*lostServerBar)
+	ctx, cancel := context.WithTimeout(s.Ctx, 2*lostServerBar)
 	defer cancel()
 	_, err := lab.QemuIO(ctx, primary.URL(target), "write -P 9 0 1M", "flush", "read -P 9 0 1M")
 	for _, d := range s.Copies {
 		d.Pause(false)
 	}
-	s.check(errors.Join(err, <-overwritten))
-	s.check(primary.API.DeleteTarget(s.ctx, target, true))
-	s.check(primary.API.EjectVolume(s.ctx, lab.OtherVolume))
+	s.Check(errors.Join(err, <-overwritten))
+	s.Check(primary.API.DeleteTarget(s.Ctx, target, true))
+	s.Check(primary.API.EjectVolume(s.Ctx, lab.OtherVolume))
 }
 
 func (s *testCluster) moveImageToSANAndBack() {
 	first := s.Nodes[0]
 	s.addSANVolume(first)
 	for _, way := range [][2]string{{lab.ClusterVolume, lab.OtherVolume}, {lab.OtherVolume, lab.ClusterVolume}} {
-		_, err := first.Ctl(s.ctx, "image", "move", way[0]+"/disk.img", way[1])
-		s.check(err)
-		_, err = first.API.Image(s.ctx, way[1]+"/disk.img")
-		s.check(err)
+		_, err := first.Ctl(s.Ctx, "image", "move", way[0]+"/disk.img", way[1])
+		s.Check(err)
+		_, err = first.API.Image(s.Ctx, way[1]+"/disk.img")
+		s.Check(err)
 		s.awaitWrites(s.Nodes...)
 	}
-	s.check(first.API.EjectVolume(s.ctx, lab.OtherVolume))
+	s.Check(first.API.EjectVolume(s.Ctx, lab.OtherVolume))
 }
 
 // verifyCopies compares copies under writes, which must not count as differences.
 func (s *testCluster) verifyCopies() {
 	if different := s.verification(); different != 0 {
-		s.t.Errorf("the verification of equal copies reports %d different bytes", different)
+		s.T.Errorf("the verification of equal copies reports %d different bytes", different)
 	}
 }
 
 func (s *testCluster) verification() (different int64) {
-	s.t.Helper()
+	s.T.Helper()
 	client, asked := s.third().API, time.Now()
-	v, err := client.VerifyMirror(s.ctx, lab.ClusterVolume)
-	s.check(err)
+	v, err := client.VerifyMirror(s.Ctx, lab.ClusterVolume)
+	s.Check(err)
 	requested := v.Mirror.Verification.Requested
-	s.await("the verification", func() error {
-		v, err := client.Volume(s.ctx, lab.ClusterVolume)
+	s.Await("the verification", func() error {
+		v, err := client.Volume(s.Ctx, lab.ClusterVolume)
 		if err != nil {
 			return err
 		}
@@ -304,7 +304,7 @@ func (s *testCluster) verification() (different int64) {
 		different = last.Different
 		return nil
 	})
-	s.logf("verified within %v: %d bytes differ", since(asked), different)
+	s.Logf("verified within %v: %d bytes differ", since(asked), different)
 	return different
 }
 
@@ -312,20 +312,20 @@ func (s *testCluster) verification() (different int64) {
 func (s *testCluster) replaceCopy(old *lab.ClusterNode, next *lab.LocalDisk) {
 	client := s.third().API
 	add := func(d *lab.LocalDisk) (api.Volume, error) {
-		return client.AddMirrorCopy(s.ctx, lab.ClusterVolume, api.AddMirrorCopy{MirrorDisk: lab.MirrorDisks(d)[0]})
+		return client.AddMirrorCopy(s.Ctx, lab.ClusterVolume, api.AddMirrorCopy{MirrorDisk: lab.MirrorDisks(d)[0]})
 	}
 	s.pause("the removal of a copy", plannedBar, s.Others(old), func() {
-		_, err := client.RemoveMirrorCopy(s.ctx, lab.ClusterVolume, old.Name)
-		s.check(err)
+		_, err := client.RemoveMirrorCopy(s.Ctx, lab.ClusterVolume, old.Name)
+		s.Check(err)
 	})
-	_, err := client.RemoveMirrorCopy(s.ctx, lab.ClusterVolume, s.primary().Name)
+	_, err := client.RemoveMirrorCopy(s.Ctx, lab.ClusterVolume, s.primary().Name)
 	s.refused("the removal of the last copy", err, "copy")
 	for pattern, i := range map[string]int{"sector": disk4K, "room": smallDisk} {
 		disks := next.Node.Disks[i : i+1]
 		s.refusedUnwritten("an unsuitable disk", pattern, disks, func() (api.Volume, error) { return add(disks[0]) })
 	}
 	_, err = add(next)
-	s.check(err)
+	s.Check(err)
 	s.NoteReplacement(s.diskOf(old), next)
 }
 
@@ -336,22 +336,22 @@ func (s *testCluster) replaceWorkingDisk() {
 	next := s.third().Disks[largestDisk]
 	client := other.API
 	add := func(d *lab.LocalDisk) (api.Volume, error) {
-		return client.AddMirrorCopy(s.ctx, name, api.AddMirrorCopy{MirrorDisk: lab.MirrorDisks(d)[0]})
+		return client.AddMirrorCopy(s.Ctx, name, api.AddMirrorCopy{MirrorDisk: lab.MirrorDisks(d)[0]})
 	}
 	second := old.Disks[largestDisk]
 	s.refusedUnwritten("a second disk of one node", "already has a copy", []*lab.LocalDisk{second},
 		func() (api.Volume, error) { return add(second) })
 
-	s.check(other.Script(s.ctx, "volume mirror limit "+name+" 1MiB"))
+	s.Check(other.Script(s.Ctx, "volume mirror limit "+name+" 1MiB"))
 	_, err := add(next)
-	s.check(err)
+	s.Check(err)
 	s.awaitCopy(other, next.Node, api.CopyResyncing)
-	_, err = client.RemoveMirrorCopy(s.ctx, name, old.Name)
+	_, err = client.RemoveMirrorCopy(s.Ctx, name, old.Name)
 	s.refused("a removal during the new copy's resync", err, "only one current copy")
-	s.check(other.Script(s.ctx, "volume mirror limit "+name+" default"))
-	s.await("the new copy", func() error {
-		s.check(s.CheckCurrent(s.ctx))
-		c, err := next.Node.Copy(s.ctx, next.Node)
+	s.Check(other.Script(s.Ctx, "volume mirror limit "+name+" default"))
+	s.Await("the new copy", func() error {
+		s.Check(s.CheckCurrent(s.Ctx))
+		c, err := next.Node.Copy(s.Ctx, next.Node)
 		if err == nil && c.State != api.CopyCurrent {
 			err = fmt.Errorf("%+v", c)
 		}
@@ -360,8 +360,8 @@ func (s *testCluster) replaceWorkingDisk() {
 	s.NoteReplacement(s.diskOf(old), next)
 	s.keepingBothCurrent(func() {
 		s.pause("the removal of the coordinator's copy", plannedBar, s.Nodes, func() {
-			_, err := client.RemoveMirrorCopy(s.ctx, name, old.Name)
-			s.check(err)
+			_, err := client.RemoveMirrorCopy(s.Ctx, name, old.Name)
+			s.Check(err)
 		})
 	})
 }
@@ -387,20 +387,20 @@ func (s *testCluster) replaceServer() {
 // grow needs the larger disks that the replacements have brought.
 func (s *testCluster) grow() {
 	client := s.third().API
-	before, err := client.Volume(s.ctx, lab.ClusterVolume)
-	s.check(err)
+	before, err := client.Volume(s.Ctx, lab.ClusterVolume)
+	s.Check(err)
 	s.pause("growth", plannedBar, s.Nodes, func() {
-		_, err := client.GrowVolume(s.ctx, lab.ClusterVolume)
-		s.check(err)
+		_, err := client.GrowVolume(s.Ctx, lab.ClusterVolume)
+		s.Check(err)
 	})
 	s.awaitWhole()
 	s.powerOffPrimary()
 	s.awaitWhole()
 	for _, n := range s.Nodes {
-		after, err := n.API.Volume(s.ctx, lab.ClusterVolume)
-		s.check(err)
+		after, err := n.API.Volume(s.Ctx, lab.ClusterVolume)
+		s.Check(err)
 		if after.Size-before.Size < 60*mib {
-			s.t.Errorf("%s reports %d bytes after the growth, and there were %d", n.Name, after.Size, before.Size)
+			s.T.Errorf("%s reports %d bytes after the growth, and there were %d", n.Name, after.Size, before.Size)
 		}
 	}
 }
@@ -410,27 +410,27 @@ func (s *testCluster) bystander() *lab.ClusterNode { return cmp.Or(s.third(), s.
 
 func (s *testCluster) unmapAndEject() {
 	s.stopAndVerify()
-	s.check(s.bystander().API.DeleteTarget(s.ctx, lab.ClusterTarget, true))
-	s.check(s.bystander().API.EjectVolume(s.ctx, lab.ClusterVolume))
+	s.Check(s.bystander().API.DeleteTarget(s.Ctx, lab.ClusterTarget, true))
+	s.Check(s.bystander().API.EjectVolume(s.Ctx, lab.ClusterVolume))
 }
 
 func (s *testCluster) ejectAndAdd() {
 	s.unmapAndEject()
-	s.check(s.CheckFileSystem(s.ctx))
+	s.Check(s.CheckFileSystem(s.Ctx))
 	for _, d := range s.Copies {
 		s.refusedUnwritten("one bare copy", "mirror", s.Copies, func() (api.Volume, error) {
-			return d.Node.API.AddVolume(s.ctx, api.AddVolume{Device: d.Path, AllowUnfenced: true})
+			return d.Node.API.AddVolume(s.Ctx, api.AddVolume{Device: d.Path, AllowUnfenced: true})
 		})
 	}
 	s.keepingBothCurrent(s.addAgain)
 }
 
 func (s *testCluster) refuseAddAgain(what, pattern string, force bool) {
-	s.t.Helper()
+	s.T.Helper()
 	request := s.AddVolumeRequest()
 	request.Force = force
 	s.refusedUnwritten(what, pattern, s.Copies, func() (api.Volume, error) {
-		return s.bystander().API.AddVolume(s.ctx, request)
+		return s.bystander().API.AddVolume(s.Ctx, request)
 	})
 }
 
@@ -439,11 +439,11 @@ func (s *testCluster) ejectAndMount() {
 	s.unmapAndEject()
 	changed := s.Copies[0]
 	const write = `at=$(mktemp -d); mount -t xfs $1 $at; echo >$at/note; umount $at`
-	_, err := changed.Node.Host.Shell(s.ctx, write, changed.Path)
-	s.check(err)
+	_, err := changed.Node.Host.Shell(s.Ctx, write, changed.Path)
+	s.Check(err)
 	s.refuseAddAgain("a copy that was mounted", "mounted since the eject", true)
-	_, err = changed.Node.Run(s.ctx, "wipefs", "--all", changed.Path)
-	s.check(err)
+	_, err = changed.Node.Run(s.Ctx, "wipefs", "--all", changed.Path)
+	s.Check(err)
 	s.refuseAddAgain("an erased copy", "holds one copy", false)
 	s.addAgainWith(true)
 }
@@ -451,11 +451,11 @@ func (s *testCluster) ejectAndMount() {
 func (s *testCluster) ejectBesideStaleCopy() {
 	const pattern = 0x79
 	current, stale := s.roles()
-	s.check(stale.CutMirrorLink(s.ctx))
+	s.Check(stale.CutMirrorLink(s.Ctx))
 	s.awaitStruckOut(current, stale)
 	s.bulk(current, "write", pattern, changedData)
 	s.unmapAndEject()
-	s.check(stale.RestoreMirrorLink(s.ctx))
+	s.Check(stale.RestoreMirrorLink(s.Ctx))
 	s.refuseAddAgain("a stale copy", stale.Name+`:\S+ was stale`, false)
 	s.addAgainWith(true)
 	s.bulk(stale, "read", pattern, changedData)
@@ -468,8 +468,8 @@ func (s *testCluster) addAgain() { s.addAgainWith(false) }
 func (s *testCluster) addAgainWith(force bool) {
 	request := s.AddVolumeRequest()
 	request.Force = force
-	_, err := s.bystander().API.AddVolume(s.ctx, request)
-	s.check(err)
+	_, err := s.bystander().API.AddVolume(s.Ctx, request)
+	s.Check(err)
 	s.mapImage(lab.ClusterImage, lab.ClusterTarget)
 	s.stopAndVerify(s.Nodes...)
 }
@@ -477,12 +477,12 @@ func (s *testCluster) addAgainWith(force bool) {
 // mapImage creates a target for an image, and waits until all nodes have it.
 func (s *testCluster) mapImage(image, target string) {
 	client := s.Nodes[0].API
-	_, err := client.CreateTargetFor(s.ctx, target, api.AllInitiators)
-	s.check(err)
-	_, err = client.Map(s.ctx, target, api.Map{Image: image})
-	s.check(err)
+	_, err := client.CreateTargetFor(s.Ctx, target, api.AllInitiators)
+	s.Check(err)
+	_, err = client.Map(s.Ctx, target, api.Map{Image: image})
+	s.Check(err)
 	for _, n := range s.Nodes {
-		s.check(n.AwaitLUN(s.ctx, target))
+		s.Check(n.AwaitLUN(s.Ctx, target))
 	}
 }
 
@@ -490,18 +490,18 @@ func (s *testCluster) mapImage(image, target string) {
 func (s *testCluster) mirrorOtherDisks() {
 	const name, target = "Large-Sectors", lab.ClusterTarget + "-4k"
 	a, b := s.Nodes[0], s.Nodes[2]
-	_, err := a.API.AddVolume(s.ctx, api.AddVolume{
+	_, err := a.API.AddVolume(s.Ctx, api.AddVolume{
 		Name: name, Format: "xfs", Mirror: lab.MirrorDisks(a.Disks[disk4K], b.Disks[disk4K]),
 	})
-	s.check(err)
-	s.check(s.Export(s.ctx, name+"/disk.img", target, 8*mib))
+	s.Check(err)
+	s.Check(s.Export(s.Ctx, name+"/disk.img", target, 8*mib))
 	for i, n := range s.Nodes {
-		_, err := lab.QemuIO(s.ctx, n.URL(target), fmt.Sprintf("write -P 9 %dM 1M", i), fmt.Sprintf("read -P 9 0 %dM", i+1))
-		s.check(err)
-		v, err := n.API.Volume(s.ctx, name)
-		s.check(err)
+		_, err := lab.QemuIO(s.Ctx, n.URL(target), fmt.Sprintf("write -P 9 %dM 1M", i), fmt.Sprintf("read -P 9 0 %dM", i+1))
+		s.Check(err)
+		v, err := n.API.Volume(s.Ctx, name)
+		s.Check(err)
 		if v.SectorSize != 4096 {
-			s.t.Errorf("%s reports sectors of %d bytes", n.Name, v.SectorSize)
+			s.T.Errorf("%s reports sectors of %d bytes", n.Name, v.SectorSize)
 		}
 	}
 }

@@ -19,8 +19,8 @@ func (s *testCluster) failDisk(n *lab.ClusterNode) {
 		s.diskOf(n).Fail(true)
 		s.awaitStruckOut(other, n)
 	})
-	_, err := n.Ctl(s.ctx, "volume", "repair", lab.ClusterVolume, "--no-check", "--defragment", lab.ClusterImage)
-	s.check(err) // also on a coordinator that serves from the other copy
+	_, err := n.Ctl(s.Ctx, "volume", "repair", lab.ClusterVolume, "--no-check", "--defragment", lab.ClusterImage)
+	s.Check(err) // also on a coordinator that serves from the other copy
 	s.awaitCopy(other, n, api.CopyFailed)
 	s.awaitWrites(s.Nodes...)
 	s.diskOf(n).Fail(false)
@@ -30,18 +30,18 @@ func (s *testCluster) failDisk(n *lab.ClusterNode) {
 // acknowledged that this copy lacks.
 func (s *testCluster) failDiskWithoutDatabase(n *lab.ClusterNode) {
 	for _, o := range s.Nodes {
-		s.harmed[o] = true
-		s.check(o.CutDatabase(s.ctx))
+		s.Harmed[o] = true
+		s.Check(o.CutDatabase(s.Ctx))
 	}
 	s.diskOf(n).Fail(true)
 	time.Sleep(2 * s.lease)
-	s.check(s.hosts.ledger().CheckDisk(s.diskOf(n)))
+	s.Check(s.hosts.ledger().CheckDisk(s.diskOf(n)))
 	for _, o := range s.Nodes {
-		s.check(o.ReconnectDatabase(s.ctx))
+		s.Check(o.ReconnectDatabase(s.Ctx))
 	}
-	s.await("writes without the failed disk", func() error {
-		s.startExited()
-		if c, err := s.Others(n)[0].Copy(s.ctx, n); err != nil || c.Complete {
+	s.Await("writes without the failed disk", func() error {
+		s.StartExited()
+		if c, err := s.Others(n)[0].Copy(s.Ctx, n); err != nil || c.Complete {
 			return errors.Join(err, errors.New("its copy is still current"))
 		}
 		return nil
@@ -53,7 +53,7 @@ func (s *testCluster) failDiskWithoutDatabase(n *lab.ClusterNode) {
 // failBothDisks has no copy to go on with. Hosts must wait until the disks work again, and see no error.
 func (s *testCluster) failBothDisks() {
 	for _, d := range s.Copies {
-		s.harmed[d.Node] = true
+		s.Harmed[d.Node] = true
 		d.Fail(true)
 	}
 	time.Sleep(2 * s.lease)
@@ -91,13 +91,13 @@ func (s *testCluster) overtakeWrite(n *lab.ClusterNode, meanwhile func()) {
 	s.diskOf(n).Stall(vdisk.Stall{For: stall, Containing: bytes.Repeat([]byte{older}, 512), Began: began})
 	s.bulk(other, "write", older, length)
 	lands := time.Now().Add(stall)
-	s.awaitClosed("the write to reach the disk", began)
+	s.AwaitClosed("the write to reach the disk", began)
 	s.bulk(other, "write", newer, length)
 	meanwhile()
 	time.Sleep(time.Until(lands))
 	s.awaitWhole()
 	if s.primary() != n {
-		s.check(s.Move(s.ctx, n))
+		s.Check(s.Move(s.Ctx, n))
 	}
 	s.bulk(n, "read", newer, length)
 }
@@ -108,7 +108,7 @@ func (s *testCluster) landWriteLate(n *lab.ClusterNode) { s.overtakeWrite(n, fun
 func (s *testCluster) landWriteOfKilledDaemon(n *lab.ClusterNode) {
 	s.overtakeWrite(n, func() {
 		s.kill(n)
-		s.start(n)
+		s.StartNodes(n)
 	})
 }
 
@@ -118,10 +118,10 @@ func (s *testCluster) trim(slow *lab.ClusterNode, stall time.Duration) <-chan er
 	isDiscard := func(io vdisk.IO) bool { return !io.Flush && io.Length == 0 }
 	s.diskOf(slow).Stall(vdisk.Stall{For: stall, Match: isDiscard, Began: began})
 	go func() {
-		_, err := primary.Ctl(s.ctx, "volume", "repair", lab.ClusterVolume, "--no-check", "--trim")
+		_, err := primary.Ctl(s.Ctx, "volume", "repair", lab.ClusterVolume, "--no-check", "--trim")
 		result <- err
 	}()
-	s.awaitClosed("a discard", began)
+	s.AwaitClosed("a discard", began)
 	return result
 }
 
@@ -133,7 +133,7 @@ const slowDiscard = 20 * time.Second
 func (s *testCluster) avoidAllocations() (undo func()) {
 	s.hosts.stop()
 	s.hosts.omitHoles = true
-	s.hosts.start(s.ctx)
+	s.hosts.start(s.Ctx)
 	s.awaitWrites(s.Nodes...)
 	return func() { s.hosts.omitHoles = false }
 }
@@ -142,7 +142,7 @@ func (s *testCluster) avoidAllocations() (undo func()) {
 func (s *testCluster) trimSlowly(n *lab.ClusterNode) {
 	defer s.avoidAllocations()()
 	s.keepingBothCurrent(func() {
-		s.pause("a slow trim on "+n.Name, trimBar, s.Nodes, func() { s.check(<-s.trim(n, slowDiscard)) })
+		s.pause("a slow trim on "+n.Name, trimBar, s.Nodes, func() { s.Check(<-s.trim(n, slowDiscard)) })
 	})
 }
 
@@ -151,7 +151,7 @@ func (s *testCluster) powerOffDuringTrim() {
 	secondary := s.secondary()
 	result := s.trim(secondary, slowDiscard)
 	s.powerOffSecondary()
-	s.check(<-result)
+	s.Check(<-result)
 }
 
 // renameDisk gives the copy's old name to an empty disk, which must stay empty.
@@ -163,6 +163,6 @@ func (s *testCluster) renameDisk(n *lab.ClusterNode) {
 	s.awaitWhole()
 	s.move()
 	if written := spare.Written(); written > 0 {
-		s.t.Errorf("%d bytes were written to the disk that has the copy's old name", written)
+		s.T.Errorf("%d bytes were written to the disk that has the copy's old name", written)
 	}
 }

@@ -75,16 +75,16 @@ func onSecondary(fault func(*testCluster, *lab.ClusterNode)) func(*testCluster) 
 func (s *testCluster) cutLink() {
 	primary, secondary := s.roles()
 	assemblies := s.kernelCount(secondary, assembly)
-	s.survive("a cut of the mirror's link", lostServerBar, s.Nodes, func() { s.check(secondary.CutMirrorLink(s.ctx)) })
+	s.survive("a cut of the mirror's link", lostServerBar, s.Nodes, func() { s.Check(secondary.CutMirrorLink(s.Ctx)) })
 	s.awaitStruckOut(primary, secondary)
-	s.refused("a move to the stale copy", s.Move(s.ctx, secondary), "copy")
-	_, err := secondary.API.DrainNode(s.ctx, primary.Name)
+	s.refused("a move to the stale copy", s.Move(s.Ctx, secondary), "copy")
+	_, err := secondary.API.DrainNode(s.Ctx, primary.Name)
 	s.refused("a drain of the last current copy", err, "copy")
 	s.awaitWrites(s.Nodes...)
 	if s.kernelCount(secondary, assembly) != assemblies {
-		s.t.Error("the node of the stale copy has assembled the array")
+		s.T.Error("the node of the stale copy has assembled the array")
 	}
-	s.check(secondary.RestoreMirrorLink(s.ctx))
+	s.Check(secondary.RestoreMirrorLink(s.Ctx))
 }
 
 // watchLink searches the traffic between the servers for a guest's data. The same search must find that data on its way
@@ -95,21 +95,21 @@ func (s *testCluster) watchLink() {
 	text := bytes.Repeat([]byte{pattern}, 64)
 	write := func() { s.bulk(primary, "write", pattern, mib) }
 	front, err := primary.Host.Capture(s.Front, text, write)
-	s.check(err)
+	s.Check(err)
 	if front.Showing == 0 {
-		s.t.Errorf("the capture has missed the host's own traffic: %+v", front)
+		s.T.Errorf("the capture has missed the host's own traffic: %+v", front)
 	}
 	var carried int64
 	for _, network := range []*lab.Network{s.Network, s.Second} {
 		traffic, err := secondary.Host.Capture(network, text, write)
-		s.check(err)
+		s.Check(err)
 		if traffic.Showing > 0 {
-			s.t.Errorf("%d frames on %v show the guest's data", traffic.Showing, network.Subnet)
+			s.T.Errorf("%d frames on %v show the guest's data", traffic.Showing, network.Subnet)
 		}
 		carried += traffic.Bytes
 	}
 	if carried < mib {
-		s.t.Errorf("the capture has only %d bytes, so it has missed the link", carried)
+		s.T.Errorf("the capture has only %d bytes, so it has missed the link", carried)
 	}
 }
 
@@ -126,10 +126,10 @@ func (s *testCluster) loseEachNetwork(cut, restore func(*lab.Host, context.Conte
 	for _, network := range []*lab.Network{s.Network, s.Second} {
 		s.keepingBothCurrent(func() {
 			s.pause("the loss of one of two networks", plannedBar, s.Nodes, func() {
-				s.check(cut(primary.Host, s.ctx, network))
+				s.Check(cut(primary.Host, s.Ctx, network))
 				time.Sleep(2 * lostServerBar) // longer than a gate waits for a copy
 			})
-			s.check(restore(primary.Host, s.ctx, network))
+			s.Check(restore(primary.Host, s.Ctx, network))
 			time.Sleep(networkReturn)
 		})
 	}
@@ -140,17 +140,17 @@ const networkReturn = 10 * time.Second
 
 // isolate cuts a node off from the others, while hosts still reach it.
 func (s *testCluster) isolate(n *lab.ClusterNode) {
-	s.harmed[n] = true
+	s.Harmed[n] = true
 	other := s.Others(n)[0]
-	s.survive("isolation of "+n.Name, lostServerBar, s.Others(n), func() { s.check(n.Isolate(s.ctx)) })
+	s.survive("isolation of "+n.Name, lostServerBar, s.Others(n), func() { s.Check(n.Isolate(s.Ctx)) })
 	s.awaitStruckOut(other, n)
 	before := s.hosts.acknowledgedThrough(n)
 	time.Sleep(s.lease)
 	s.awaitWrites(other)
 	if more := s.hosts.acknowledgedThrough(n) - before; more > 0 {
-		s.t.Errorf("the isolated node has acknowledged %d writes", more)
+		s.T.Errorf("the isolated node has acknowledged %d writes", more)
 	}
-	s.check(n.Reconnect(s.ctx))
+	s.Check(n.Reconnect(s.Ctx))
 }
 
 func (s *testCluster) powerOffSecondary() {
@@ -161,20 +161,20 @@ func (s *testCluster) powerOffSecondary() {
 }
 
 func (s *testCluster) kill(n *lab.ClusterNode) {
-	s.harmed[n] = true
+	s.Harmed[n] = true
 	s.survive("kill -9 of lunard on "+n.Name, lostServerBar, s.Others(n), n.Kill)
 }
 
 // freeze stops lunard, but neither its guard nor its gate process.
 func (s *testCluster) freeze(n *lab.ClusterNode) {
-	s.harmed[n] = true
-	s.survive("SIGSTOP of lunard on "+n.Name, lostServerBar, s.Others(n), func() { s.check(n.Freeze(s.ctx)) })
+	s.Harmed[n] = true
+	s.survive("SIGSTOP of lunard on "+n.Name, lostServerBar, s.Others(n), func() { s.Check(n.Freeze(s.Ctx)) })
 	n.Thaw()
 }
 
 // suspend stops a whole kernel until the other node has taken over. It then wakes up as a primary with writes in hand.
 func (s *testCluster) suspend(n *lab.ClusterNode) {
-	s.harmed[n] = true
+	s.Harmed[n] = true
 	s.survive("a standstill of the kernel of "+n.Name, lostServerBar, s.Others(n), n.Suspend)
 	s.awaitStruckOut(s.Others(n)[0], n)
 	n.Resume()
@@ -182,8 +182,8 @@ func (s *testCluster) suspend(n *lab.ClusterNode) {
 
 // restart stops lunard in an orderly way. The step's end starts it again.
 func (s *testCluster) restart(n *lab.ClusterNode) {
-	s.harmed[n] = true
-	s.survive("an orderly stop of "+n.Name, plannedBar, s.Others(n), func() { s.check(n.Stop()) })
+	s.Harmed[n] = true
+	s.survive("an orderly stop of "+n.Name, plannedBar, s.Others(n), func() { s.Check(n.Stop()) })
 }
 
 func (s *testCluster) reboot(n *lab.ClusterNode) {
@@ -200,7 +200,7 @@ func (s *testCluster) cutLinkUnderLoad() {
 	primary, secondary := s.roles()
 	s.bulk(primary, "write", 0x40, streams*region) // an allocation would wait for the log
 	received := s.received(secondary)
-	ctx, cancel := context.WithCancel(s.ctx)
+	ctx, cancel := context.WithCancel(s.Ctx)
 	var writing sync.WaitGroup
 	defer writing.Wait()
 	defer cancel()
@@ -212,16 +212,16 @@ func (s *testCluster) cutLinkUnderLoad() {
 		commands := slices.Repeat(append(round, "aio_flush"), 200)
 		writing.Go(func() { _, _ = lab.QemuIO(ctx, primary.URL(lab.ClusterTarget), commands...) }) // until cancelled
 	}
-	s.await("the large writes", func() error {
+	s.Await("the large writes", func() error {
 		if s.received(secondary) < received+region {
 			return errors.New("they have not begun")
 		}
 		return nil
 	})
 	s.survive("a cut of the link under large writes", lostServerBar, s.Nodes, func() {
-		s.check(secondary.CutMirrorLink(s.ctx))
+		s.Check(secondary.CutMirrorLink(s.Ctx))
 		s.awaitStruckOut(primary, secondary)
 		cancel()
 	})
-	s.check(secondary.RestoreMirrorLink(s.ctx))
+	s.Check(secondary.RestoreMirrorLink(s.Ctx))
 }

@@ -43,33 +43,33 @@ func TestGrow(t *testing.T) {
 func (g *growingCluster) enlarge() {
 	g.size += enlargement
 	for _, d := range g.Copies {
-		g.check(d.SetPartition(g.ctx, g.size))
+		g.Check(d.SetPartition(g.Ctx, g.size))
 	}
 }
 
 // growAndCheck grows the volume over the disks' last enlargement.
 func (g *growingCluster) growAndCheck(disks ...*lab.LocalDisk) {
-	g.t.Helper()
-	_, err := g.Nodes[1].API.GrowVolume(g.ctx, lab.ClusterVolume)
-	g.check(err)
+	g.T.Helper()
+	_, err := g.Nodes[1].API.GrowVolume(g.Ctx, lab.ClusterVolume)
+	g.Check(err)
 	g.checkGrown(disks...)
 }
 
 func (g *growingCluster) checkGrown(disks ...*lab.LocalDisk) {
-	g.t.Helper()
+	g.T.Helper()
 	for _, d := range disks {
 		if sb, err := md.ReadSuperblock(d.File, g.size); err != nil || sb.Size != md.DataSize(g.size) {
-			g.t.Errorf("the end of the disk on %s has %+v: %v", d.Node.Name, sb, err)
+			g.T.Errorf("the end of the disk on %s has %+v: %v", d.Node.Name, sb, err)
 		}
 		if _, err := md.ReadSuperblock(d.File, g.size-enlargement); !errors.Is(err, md.ErrNoMetadata) {
-			g.t.Errorf("the old superblock on %s is left: %v", d.Node.Name, err)
+			g.T.Errorf("the old superblock on %s is left: %v", d.Node.Name, err)
 		}
 	}
 	// A repeated grow changes nothing, and reports the file system's size.
-	grown, err := g.Nodes[0].API.GrowVolume(g.ctx, lab.ClusterVolume)
-	g.check(err)
+	grown, err := g.Nodes[0].API.GrowVolume(g.Ctx, lab.ClusterVolume)
+	g.Check(err)
 	if grown.Before != grown.After || grown.After <= md.DataSize(g.size-enlargement) {
-		g.t.Errorf("on disks of %d bytes, a second grow reports %+v", g.size, grown)
+		g.T.Errorf("on disks of %d bytes, a second grow reports %+v", g.size, grown)
 	}
 }
 
@@ -95,13 +95,12 @@ func (g *growingCluster) interrupt(victim *lab.ClusterNode, afterRecord bool) {
 	}})
 	grown := make(chan error, 1)
 	go func() {
-		_, err := primary.API.GrowVolume(g.ctx, lab.ClusterVolume)
+		_, err := primary.API.GrowVolume(g.Ctx, lab.ClusterVolume)
 		grown <- err
 	}()
-	g.awaitClosed("the write of a superblock", began)
-	g.harmed[victim] = true
-	victim.Kill()
-	g.logf("the interrupted grow has returned: %v", <-grown)
+	g.AwaitClosed("the write of a superblock", began)
+	g.Kill(victim)
+	g.Logf("the interrupted grow has returned: %v", <-grown)
 	g.checkCurrentDisks(g.Others(victim)[0])
 	g.awaitWhole()
 	g.growAndCheck(g.Copies...)
@@ -109,13 +108,13 @@ func (g *growingCluster) interrupt(victim *lab.ClusterNode, afterRecord bool) {
 
 func (g *growingCluster) growOneCopy() {
 	primary, secondary := g.roles()
-	_, err := primary.API.RemoveMirrorCopy(g.ctx, lab.ClusterVolume, secondary.Name)
-	g.check(err)
+	_, err := primary.API.RemoveMirrorCopy(g.Ctx, lab.ClusterVolume, secondary.Name)
+	g.Check(err)
 	g.enlarge()
 	g.pause("a grow of one copy", plannedBar, g.Nodes, func() { g.growAndCheck(g.diskOf(primary)) })
 	request := api.AddMirrorCopy{MirrorDisk: lab.MirrorDisks(g.diskOf(secondary))[0], Force: true}
-	_, err = primary.API.AddMirrorCopy(g.ctx, lab.ClusterVolume, request)
-	g.check(err)
+	_, err = primary.API.AddMirrorCopy(g.Ctx, lab.ClusterVolume, request)
+	g.Check(err)
 }
 
 // restoreFromBeforeGrow restores a database that has the old size, and the old places of the metadata.
@@ -126,7 +125,7 @@ func (g *growingCluster) restoreFromBeforeGrow() {
 	g.settle()
 	restore()
 	g.awaitWhole()
-	g.hosts.start(g.ctx)
+	g.hosts.start(g.Ctx)
 	g.awaitWrites(g.Nodes...)
 	g.checkGrown(g.Copies...)
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"lunar/appliance/test/lab"
+	"lunar/appliance/test/lab/labtest"
 	"lunar/internal/bars"
 )
 
@@ -43,7 +44,7 @@ func TestHelperProcesses(t *testing.T) {
 		step{"memory", (*testCluster).writeWithoutMemory})
 	s.ejectAndCheck()
 	for _, n := range s.Nodes {
-		s.await("the removal of the mirror's devices", func() error {
+		s.Await("the removal of the mirror's devices", func() error {
 			if after := s.shell(n, describeForeignDevices); after != before[n] {
 				return fmt.Errorf("%s had\n%s\nand now has\n%s", n.Name, before[n], after)
 			}
@@ -55,12 +56,12 @@ func TestHelperProcesses(t *testing.T) {
 
 // shell runs a script on a node, and returns its output. A script that hangs ends the test.
 func (s *testCluster) shell(n *lab.ClusterNode, script string, args ...string) string {
-	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.ctx, 2*waitLimit)
+	s.T.Helper()
+	ctx, cancel := context.WithTimeout(s.Ctx, 2*waitLimit)
 	defer cancel()
 	out, err := n.Host.Shell(ctx, script, args...)
 	if err != nil {
-		s.t.Fatalf("%v\n%s%s", err, out, s.describe())
+		s.Fatalf("%v\n%s", err, out)
 	}
 	return out
 }
@@ -92,9 +93,9 @@ func (s *testCluster) signalOtherGates(signal syscall.Signal) {
 	primary, secondary := s.roles()
 	recoveries := s.kernelCount(primary, resyncing)
 	s.survive(fmt.Sprintf("the other copy's gate process is %v", signal), lostServerBar, s.Nodes, func() {
-		s.check(secondary.SignalGates(signal))
+		s.Check(secondary.SignalGates(signal))
 	})
-	s.await("the return of the copy", func() error {
+	s.Await("the return of the copy", func() error {
 		if s.kernelCount(primary, resyncing) == recoveries {
 			return fmt.Errorf("%s has not resynced it", primary.Name)
 		}
@@ -105,32 +106,32 @@ func (s *testCluster) signalOtherGates(signal syscall.Signal) {
 // signalOwnGates harms the coordinator's gate process. Its held I/O can be failed only after lunard's end.
 func (s *testCluster) signalOwnGates(signal syscall.Signal, bar time.Duration) {
 	primary, _ := s.roles()
-	s.harmed[primary] = true
+	s.Harmed[primary] = true
 	s.survive(fmt.Sprintf("the coordinator's gate process is %v", signal), bar, s.Others(primary), func() {
-		s.check(primary.SignalGates(signal))
+		s.Check(primary.SignalGates(signal))
 	})
 }
 
 // killGatesOfLastCopy leaves no successor that could ask the guard to end lunard.
 func (s *testCluster) killGatesOfLastCopy() {
 	primary, secondary := s.roles()
-	s.check(secondary.CutMirrorLink(s.ctx))
+	s.Check(secondary.CutMirrorLink(s.Ctx))
 	s.awaitStruckOut(primary, secondary)
-	s.harmed[primary] = true
-	s.awaitExit(primary, func() { s.check(primary.SignalGates(syscall.SIGKILL)) })
-	s.start(primary)
+	s.Harmed[primary] = true
+	s.awaitExit(primary, func() { s.Check(primary.SignalGates(syscall.SIGKILL)) })
+	s.StartNodes(primary)
 	s.checkCurrentDisks(primary)
-	s.check(secondary.RestoreMirrorLink(s.ctx))
+	s.Check(secondary.RestoreMirrorLink(s.Ctx))
 }
 
 // awaitExit holds the time from a fault until the exit of the node's lunard against the bar.
 func (s *testCluster) awaitExit(n *lab.ClusterNode, fault func()) {
-	s.t.Helper()
+	s.T.Helper()
 	fault()
 	began := time.Now()
-	s.awaitClosed("the exit of lunard on "+n.Name, n.Exited())
-	s.logf("lunard has exited after %v", since(began))
-	bars.PromiseWithMargin(s.t, "the exit of lunard", since(began), lostServerBar, busyMargin)
+	s.AwaitClosed("the exit of lunard on "+n.Name, n.Exited())
+	s.Logf("lunard has exited after %v", since(began))
+	bars.PromiseWithMargin(s.T, "the exit of lunard", since(began), lostServerBar, busyMargin)
 }
 
 // blockDaemon stops the gate process $1, and returns when a thread of lunard waits for a leg, where no signal can end
@@ -145,10 +146,10 @@ kill -STOP $lunard
 `
 
 func (s *testCluster) killBlockedDaemon(n *lab.ClusterNode, folder, victims string) {
-	s.t.Helper()
+	s.T.Helper()
 	gates, err := n.GatePID()
-	s.check(err)
-	s.harmed[n] = true
+	s.Check(err)
+	s.Harmed[n] = true
 	s.shell(n, blockDaemon+"kill -KILL "+victims, strconv.Itoa(gates), filesMount+"/"+lab.ClusterVolume+"/"+folder)
 }
 
@@ -157,8 +158,8 @@ func (s *testCluster) killWithNewGuard() {
 	const ready = "a new guard process is monitoring"
 	primary, _ := s.roles()
 	guards := strings.Count(primary.Log(), ready)
-	s.check(primary.KillGuard())
-	s.await("the new guard", func() error {
+	s.Check(primary.KillGuard())
+	s.Await("the new guard", func() error {
 		if strings.Count(primary.Log(), ready) == guards {
 			return fmt.Errorf("%s has not logged %q", primary.Name, ready)
 		}
@@ -174,10 +175,10 @@ func (s *testCluster) killWithGuard() {
 	primary, secondary := s.roles()
 	s.killBlockedDaemon(primary, "no-guard", "$children $lunard")
 	s.checkCurrentDisks(secondary)
-	if hasExited(primary) {
-		s.t.Error("lunard has exited, although its legs are connected")
+	if labtest.HasExited(primary) {
+		s.T.Error("lunard has exited, although its legs are connected")
 	}
-	s.start(primary)
+	s.StartNodes(primary)
 }
 
 // writeThroughCache writes more to the file $1 than the free memory holds, and reads it back. Files of the volume have no
@@ -208,6 +209,6 @@ func (s *testCluster) writeWithoutMemory() {
 	primary, _ := s.roles()
 	began := time.Now()
 	s.shell(primary, writeThroughCache, filesMount+"/"+lab.ClusterVolume+"/cached.img")
-	s.logf("the writes took %v", since(began))
+	s.Logf("the writes took %v", since(began))
 	s.checkCurrentDisks(primary)
 }

@@ -23,37 +23,37 @@ func TestMirror(t *testing.T) {
 // must be stopped.
 func (s *testCluster) checkTheChecks() {
 	disk, ledger := s.diskOf(s.secondary()), s.hosts.ledger()
-	s.check(ledger.CheckDisk(disk))
+	s.Check(ledger.CheckDisk(disk))
 	disk.Cache.Flush()
 	block, magic := make([]byte, load.Block), []byte("LUNR\x01")
 	at := int64(0)
 	for ; !bytes.HasPrefix(block, magic); at += load.Block {
 		_, err := disk.File.ReadAt(block, at)
-		s.check(err)
+		s.Check(err)
 	}
 	at -= load.Block
 	_, err := disk.File.WriteAt(make([]byte, load.Block), at)
-	s.check(err)
+	s.Check(err)
 	if ledger.CheckDisk(disk) == nil || s.AwaitEqualCopies(time.Second) == nil {
-		s.t.Errorf("the loss of the block at byte %d has gone unnoticed", at)
+		s.T.Errorf("the loss of the block at byte %d has gone unnoticed", at)
 	}
 	_, err = disk.File.WriteAt(block, at)
-	s.check(err)
+	s.Check(err)
 }
 
 func (s *testCluster) move() {
 	_, secondary := s.roles()
 	s.keepingBothCurrent(func() {
-		s.pause("a planned move", plannedBar, s.Nodes, func() { s.check(s.Move(s.ctx, secondary)) })
+		s.pause("a planned move", plannedBar, s.Nodes, func() { s.Check(s.Move(s.Ctx, secondary)) })
 	})
 	if now, _ := s.roles(); now != secondary {
-		s.t.Errorf("%s coordinates after the move to %s", now.Name, secondary.Name)
+		s.T.Errorf("%s coordinates after the move to %s", now.Name, secondary.Name)
 	}
 }
 
 func (s *testCluster) killPrimary() {
 	primary, _ := s.roles()
-	s.harmed[primary] = true
+	s.Harmed[primary] = true
 	s.survive("kill -9 of the primary's lunard", lostServerBar, s.Others(primary), primary.Kill)
 }
 

@@ -40,9 +40,9 @@ func TestOutages(t *testing.T) {
 
 // checkWaits demands that a node which has booted and has a majority leaves its copy unused.
 func (s *testCluster) checkWaits(n *lab.ClusterNode) {
-	s.t.Helper()
-	s.await("a majority", func() error {
-		c, err := n.API.Cluster(s.ctx)
+	s.T.Helper()
+	s.Await("a majority", func() error {
+		c, err := n.API.Cluster(s.Ctx)
 		for _, o := range c.Nodes {
 			if o.Present != (o.Name == n.Name) && o.Name != s.Witness.Name {
 				err = fmt.Errorf("%+v", o)
@@ -52,22 +52,22 @@ func (s *testCluster) checkWaits(n *lab.ClusterNode) {
 	})
 	before := s.hosts.acknowledged()
 	time.Sleep(2*s.lease + lostServerBar) // a takeover would have ended
-	session, err := load.Login(s.ctx, n.Portal(), lab.ClusterTarget, initiator+"-late", 1, plannedBar)
-	s.check(err)
+	session, err := load.Login(s.Ctx, n.Portal(), lab.ClusterTarget, initiator+"-late", 1, plannedBar)
+	s.Check(err)
 	defer session.Close()
-	s.check(session.DeclareMultipath())
+	s.Check(session.DeclareMultipath())
 	if result, err := session.Do(load.Read(0, load.Block), nil, load.Block); err == nil && result.Err() == nil {
-		s.t.Errorf("a host has read through %s", n.Name)
+		s.T.Errorf("a host has read through %s", n.Name)
 	}
 	if more := s.hosts.acknowledged() - before; more > 0 {
-		s.t.Errorf("%d writes were acknowledged", more)
+		s.T.Errorf("%d writes were acknowledged", more)
 	}
 	if s.kernelCount(n, assembly+"|"+mounting) > 0 {
-		s.t.Fatalf("%s has assembled or mounted its copy", n.Name)
+		s.T.Fatalf("%s has assembled or mounted its copy", n.Name)
 	}
-	v, err := n.API.Volume(s.ctx, lab.ClusterVolume)
-	s.check(err)
-	s.logf("%s reports %s (%s), %+v", n.Name, v.State, v.Reason, v.Mirror.Copies)
+	v, err := n.API.Volume(s.Ctx, lab.ClusterVolume)
+	s.Check(err)
+	s.Logf("%s reports %s (%s), %+v", n.Name, v.State, v.Reason, v.Mirror.Copies)
 }
 
 // returnAlone cuts the power of both servers. Either copy has every acknowledged write.
@@ -85,9 +85,9 @@ func (s *testCluster) returnAfterBlackout(n *lab.ClusterNode) {
 func (s *testCluster) resumeWith(n *lab.ClusterNode, voters ...*lab.ClusterNode) {
 	ledger := s.hosts.ledger()
 	for _, d := range s.Copies {
-		s.check(ledger.CheckDisk(d))
+		s.Check(ledger.CheckDisk(d))
 	}
-	s.start(append(voters, n)...)
+	s.StartNodes(append(voters, n)...)
 	s.awaitWrites(n)
 	s.awaitStruckOut(n, s.Others(n)[0])
 	s.checkCurrentDisks(n)
@@ -97,15 +97,15 @@ func (s *testCluster) resumeWith(n *lab.ClusterNode, voters ...*lab.ClusterNode)
 // the witness is back.
 func (s *testCluster) stopWithQuorum(n *lab.ClusterNode) {
 	survivor := s.Others(n)[0]
-	s.harmed[s.Witness] = true
-	s.check(s.Witness.Stop())
+	s.Harmed[s.Witness] = true
+	s.Check(s.Witness.Stop())
 	s.awaitWrites(s.Nodes...)
-	s.harmed[n] = true
-	s.check(n.Stop())
+	s.Harmed[n] = true
+	s.Check(n.Stop())
 	time.Sleep(2 * s.lease)
-	s.check(s.checkDaemons())
-	s.harmed[survivor] = true // it loses its session
-	s.start(s.Witness)
+	s.Check(s.CheckDaemons())
+	s.Harmed[survivor] = true // it loses its session
+	s.StartNodes(s.Witness)
 	s.awaitStruckOut(survivor, n)
 	s.awaitWrites(survivor)
 }
@@ -115,22 +115,22 @@ func (s *testCluster) stopOneByOne() {
 	primary, secondary := s.roles()
 	s.stopAndVerify()
 	for _, n := range []*lab.ClusterNode{s.Witness, primary, secondary} {
-		s.harmed[n] = true
-		s.check(n.Stop())
+		s.Harmed[n] = true
+		s.Check(n.Stop())
 	}
 }
 
 // stopTogether can take a copy and the quorum from the coordinator while it still unmounts.
 func (s *testCluster) stopTogether() {
 	for _, n := range s.Members() {
-		s.harmed[n] = true
+		s.Harmed[n] = true
 	}
-	s.check(s.Stop())
+	s.Check(s.Stop())
 }
 
 // makeStale powers the secondary off, and lets the primary acknowledge writes alone.
 func (s *testCluster) makeStale() (current, stale *lab.ClusterNode) {
-	s.t.Helper()
+	s.T.Helper()
 	current, stale = s.roles()
 	s.powerOff(stale)
 	s.awaitStruckOut(current, stale)
@@ -141,10 +141,10 @@ func (s *testCluster) makeStale() (current, stale *lab.ClusterNode) {
 func (s *testCluster) leaveStaleCopyAlone() {
 	current, stale := s.makeStale()
 	s.powerOff(current)
-	s.start(stale)
+	s.StartNodes(stale)
 	s.awaitCopy(stale, stale, api.CopyStale)
 	s.checkWaits(stale)
-	_, err := stale.API.UseMirrorCopy(s.ctx, lab.ClusterVolume, api.UseMirrorCopy{Node: stale.Name})
+	_, err := stale.API.UseMirrorCopy(s.Ctx, lab.ClusterVolume, api.UseMirrorCopy{Node: stale.Name})
 	s.refused("use of the stale copy without AcceptLoss", err, "writes")
 	s.checkWaits(stale)
 }
@@ -153,7 +153,7 @@ func (s *testCluster) leaveStaleCopyAlone() {
 func (s *testCluster) returnOnlyCurrentCopy() {
 	current, _ := s.makeStale()
 	s.powerOff(current)
-	s.start(current)
+	s.StartNodes(current)
 	s.awaitWrites(current)
 }
 
@@ -167,11 +167,11 @@ func (s *testCluster) acceptLoss() {
 	s.awaitStruckOut(current, stale)
 	s.bulk(current, "write", lost, mib)
 	s.powerOff(current)
-	s.start(stale)
+	s.StartNodes(stale)
 	s.checkWaits(stale)
-	_, err := stale.API.UseMirrorCopy(s.ctx, lab.ClusterVolume, api.UseMirrorCopy{Node: stale.Name, AcceptLoss: true})
-	s.check(err)
-	s.hosts.start(s.ctx)
+	_, err := stale.API.UseMirrorCopy(s.Ctx, lab.ClusterVolume, api.UseMirrorCopy{Node: stale.Name, AcceptLoss: true})
+	s.Check(err)
+	s.hosts.start(s.Ctx)
 	s.awaitWrites(stale)
 	s.bulk(stale, "read", before, mib)
 	s.awaitWhole()
@@ -189,13 +189,13 @@ const (
 func (s *testCluster) duringResync(pattern byte, fault func(source, target *lab.ClusterNode)) {
 	source, target := s.roles()
 	s.limitResync(source, slowResync)
-	s.check(target.CutMirrorLink(s.ctx))
+	s.Check(target.CutMirrorLink(s.Ctx))
 	s.awaitStruckOut(source, target)
 	s.bulk(source, "write", pattern, resyncBytes)
-	s.check(target.RestoreMirrorLink(s.ctx))
+	s.Check(target.RestoreMirrorLink(s.Ctx))
 	first := s.awaitCopy(source, target, api.CopyResyncing)
-	s.await("progress", func() error {
-		c, err := source.Copy(s.ctx, target)
+	s.Await("progress", func() error {
+		c, err := source.Copy(s.Ctx, target)
 		if err == nil && (c.State != api.CopyResyncing || c.Complete || c.Percent <= first.Percent || c.Remaining == 0) {
 			err = fmt.Errorf("%+v, then %+v", first, c)
 		}
@@ -209,9 +209,9 @@ func (s *testCluster) duringResync(pattern byte, fault func(source, target *lab.
 }
 
 func (s *testCluster) limitResync(through *lab.ClusterNode, bandwidth int64) {
-	s.t.Helper()
-	_, err := through.API.SetResyncLimit(s.ctx, lab.ClusterVolume, api.SetResyncLimit{Bandwidth: bandwidth})
-	s.check(err)
+	s.T.Helper()
+	_, err := through.API.SetResyncLimit(s.Ctx, lab.ClusterVolume, api.SetResyncLimit{Bandwidth: bandwidth})
+	s.Check(err)
 }
 
 // loseSourceOfResync leaves only a half-written copy, which must not serve.
@@ -222,9 +222,9 @@ func (s *testCluster) loseSourceOfResync() {
 		s.awaitCopy(target, target, api.CopyStale)
 		time.Sleep(2*s.lease + lostServerBar)
 		if s.kernelCount(target, assembly+"|"+mounting) != before {
-			s.t.Fatalf("%s has assembled or mounted its half-written copy", target.Name)
+			s.T.Fatalf("%s has assembled or mounted its half-written copy", target.Name)
 		}
-		s.start(source)
+		s.StartNodes(source)
 	})
 }
 
@@ -237,9 +237,9 @@ func (s *testCluster) loseTargetOfResync() {
 func (s *testCluster) cutLinkOfResync() {
 	s.duringResync(0x63, func(_, target *lab.ClusterNode) {
 		s.survive("a cut of the link during a resync", lostServerBar, s.Nodes, func() {
-			s.check(target.CutMirrorLink(s.ctx))
+			s.Check(target.CutMirrorLink(s.Ctx))
 		})
-		s.check(target.RestoreMirrorLink(s.ctx))
+		s.Check(target.RestoreMirrorLink(s.Ctx))
 	})
 }
 
@@ -264,10 +264,10 @@ func (s *testCluster) failSourceOfResync() {
 
 func (s *testCluster) killGatesOfResync() {
 	s.duringResync(0x66, func(source, _ *lab.ClusterNode) {
-		s.harmed[source] = true
-		s.check(source.SignalGates(syscall.SIGKILL))
-		s.awaitClosed("the end of lunard", source.Exited())
-		s.start(source)
+		s.Harmed[source] = true
+		s.Check(source.SignalGates(syscall.SIGKILL))
+		s.AwaitClosed("the end of lunard", source.Exited())
+		s.StartNodes(source)
 	})
 }
 
@@ -275,6 +275,6 @@ func (s *testCluster) killGatesOfResync() {
 func (s *testCluster) cutAllPowerOfResync() {
 	s.duringResync(0x67, func(_, _ *lab.ClusterNode) {
 		s.powerOff(s.Members()...)
-		s.startExited()
+		s.StartExited()
 	})
 }

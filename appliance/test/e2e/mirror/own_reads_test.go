@@ -18,17 +18,17 @@ func (s *testCluster) missWrite(n *lab.ClusterNode) {
 		return fmt.Sprintf("%s -P %d %d %d", verb, pattern, bulkAt, length)
 	}
 	arrayReads := func() int64 {
-		stat, err := n.Host.Shell(s.ctx, "cat /sys/block/md_lunar_*/stat")
-		s.check(err)
+		stat, err := n.Host.Shell(s.Ctx, "cat /sys/block/md_lunar_*/stat")
+		s.Check(err)
 		sectors, err := strconv.ParseInt(strings.Fields(stat)[2], 10, 64)
-		s.check(err)
+		s.Check(err)
 		return sectors * 512
 	}
 	s.bulk(n, "write", 1, mib)
-	s.await("a read beside md", func() error {
+	s.Await("a read beside md", func() error {
 		before := arrayReads()
-		_, err := lab.QemuIO(s.ctx, n.URL(lab.ClusterTarget), command("read", 1))
-		s.check(err)
+		_, err := lab.QemuIO(s.Ctx, n.URL(lab.ClusterTarget), command("read", 1))
+		s.Check(err)
 		if arrayReads()-before >= length {
 			return errors.New("it went through md")
 		}
@@ -39,11 +39,11 @@ func (s *testCluster) missWrite(n *lab.ClusterNode) {
 		Match:    func(io vdisk.IO) bool { return io.Write && io.Length == length },
 		Happened: func() { close(failed) },
 	})
-	_, err := lab.QemuIO(s.ctx, n.URL(lab.ClusterTarget), command("write", 2), command("read", 2))
-	s.check(err)
+	_, err := lab.QemuIO(s.Ctx, n.URL(lab.ClusterTarget), command("write", 2), command("read", 2))
+	s.Check(err)
 	select {
 	case <-failed:
 	default:
-		s.t.Fatal("the disk has not missed the write")
+		s.T.Fatal("the disk has not missed the write")
 	}
 }

@@ -28,28 +28,28 @@ func TestRecovery(t *testing.T) {
 
 func (s *testCluster) refuseOfflineOfLastCopy() {
 	primary, secondary := s.roles()
-	s.check(secondary.CutMirrorLink(s.ctx))
+	s.Check(secondary.CutMirrorLink(s.Ctx))
 	s.awaitStruckOut(primary, secondary)
-	s.refused("taking the last current copy offline", primary.API.OfflineVolume(s.ctx, lab.ClusterVolume, false), "copy")
-	s.check(secondary.RestoreMirrorLink(s.ctx))
+	s.refused("taking the last current copy offline", primary.API.OfflineVolume(s.Ctx, lab.ClusterVolume, false), "copy")
+	s.Check(secondary.RestoreMirrorLink(s.Ctx))
 }
 
 // saveDatabase returns a function that restores the present database.
 func (s *testCluster) saveDatabase() (restore func()) {
 	file := filepath.Join(filepath.Dir(s.Nodes[0].ConfigPath), fmt.Sprint("saved-", time.Now().UnixNano()))
-	s.check(s.Nodes[0].Script(s.ctx, "cluster save --unencrypted "+file))
+	s.Check(s.Nodes[0].Script(s.Ctx, "cluster save --unencrypted "+file))
 	return func() {
 		s.stopAndVerify()
 		for _, n := range s.Members() {
-			s.harmed[n] = true
+			s.Harmed[n] = true
 		}
-		s.check(s.RestoreDatabase(s.ctx, file))
+		s.Check(s.RestoreDatabase(s.Ctx, file))
 	}
 }
 
 // checkNoMount demands that no node mounts the volume after do.
 func (s *testCluster) checkNoMount(do func()) {
-	s.t.Helper()
+	s.T.Helper()
 	count := func() (mounts int) {
 		for _, n := range s.Nodes {
 			mounts += s.kernelCount(n, `XFS \(dm-\d+\): Mounting`)
@@ -59,10 +59,10 @@ func (s *testCluster) checkNoMount(do func()) {
 	do()
 	before := count()
 	time.Sleep(2*s.lease + lostServerBar)
-	v, err := s.Nodes[0].API.Volume(s.ctx, lab.ClusterVolume)
-	s.check(err)
+	v, err := s.Nodes[0].API.Volume(s.Ctx, lab.ClusterVolume)
+	s.Check(err)
 	if v.Coordinator != "" || count() != before {
-		s.t.Fatalf("the volume was mounted\n%s", s.describe())
+		s.Fatalf("the volume was mounted")
 	}
 }
 
@@ -71,18 +71,18 @@ func (s *testCluster) restoreBesideStaleCopy() {
 	const pattern = 0x81
 	primary, secondary := s.roles()
 	restore := s.saveDatabase()
-	s.check(secondary.CutMirrorLink(s.ctx))
+	s.Check(secondary.CutMirrorLink(s.Ctx))
 	s.awaitStruckOut(primary, secondary)
 	s.bulk(primary, "write", pattern, changedData)
 	restore()
-	s.hosts.start(s.ctx)
+	s.hosts.start(s.Ctx)
 	s.checkCurrentDisks(primary)
 	if c := s.awaitCopy(primary, secondary, api.CopyStale); c.Complete {
-		s.t.Errorf("the restored database has made a stale copy current: %+v", c)
+		s.T.Errorf("the restored database has made a stale copy current: %+v", c)
 	}
-	s.check(secondary.RestoreMirrorLink(s.ctx))
+	s.Check(secondary.RestoreMirrorLink(s.Ctx))
 	s.awaitWhole()
-	s.check(s.Move(s.ctx, secondary))
+	s.Check(s.Move(s.Ctx, secondary))
 	s.bulk(secondary, "read", pattern, changedData)
 }
 
@@ -103,8 +103,8 @@ func (s *testCluster) restoreAfterReplacement() {
 	s.replaceBoth(largerDisk)
 	s.checkNoMount(restore)
 	third := s.third()
-	s.check(third.API.DeleteTarget(s.ctx, lab.ClusterTarget, true))
-	s.check(third.API.EjectVolume(s.ctx, lab.ClusterVolume))
+	s.Check(third.API.DeleteTarget(s.Ctx, lab.ClusterTarget, true))
+	s.Check(third.API.EjectVolume(s.Ctx, lab.ClusterVolume))
 	s.addAgainWith(true) // the node that was stopped first for the restore has a stale copy
 }
 
@@ -112,25 +112,25 @@ func (s *testCluster) restoreAfterReplacement() {
 func (s *testCluster) interruptGrow(fault func(primary, secondary *lab.ClusterNode)) {
 	primary, secondary := s.roles()
 	s.stopAndVerify()
-	before, err := primary.API.Volume(s.ctx, lab.ClusterVolume)
-	s.check(err)
+	before, err := primary.API.Volume(s.Ctx, lab.ClusterVolume)
+	s.Check(err)
 	began, magic := make(chan struct{}), []byte{0xfc, 0x4e, 0x2b, 0xa9}
 	s.diskOf(secondary).Stall(vdisk.Stall{For: 2 * lostServerBar, Containing: magic, Began: began})
 	grown := make(chan error, 1)
 	go func() {
-		_, err := primary.API.GrowVolume(s.ctx, lab.ClusterVolume)
+		_, err := primary.API.GrowVolume(s.Ctx, lab.ClusterVolume)
 		grown <- err
 	}()
-	s.awaitClosed("the write of a superblock", began)
+	s.AwaitClosed("the write of a superblock", began)
 	fault(primary, secondary)
-	s.logf("the interrupted grow has returned: %v", <-grown)
+	s.Logf("the interrupted grow has returned: %v", <-grown)
 	s.awaitWhole()
-	_, err = s.third().API.GrowVolume(s.ctx, lab.ClusterVolume)
-	s.check(err)
-	after, err := s.primary().API.Volume(s.ctx, lab.ClusterVolume)
-	s.check(err)
+	_, err = s.third().API.GrowVolume(s.Ctx, lab.ClusterVolume)
+	s.Check(err)
+	after, err := s.primary().API.Volume(s.Ctx, lab.ClusterVolume)
+	s.Check(err)
 	if after.Size-before.Size < 60*mib {
-		s.t.Errorf("the volume has %d bytes after the repeated grow, and had %d", after.Size, before.Size)
+		s.T.Errorf("the volume has %d bytes after the repeated grow, and had %d", after.Size, before.Size)
 	}
 }
 
@@ -148,10 +148,9 @@ func (s *testCluster) cutPowerOfGrow() {
 func (s *testCluster) ejectBesideKilledDaemon() {
 	primary, secondary := s.roles()
 	s.stopAndVerify()
-	s.harmed[secondary] = true
-	secondary.Kill()
-	s.check(primary.API.DeleteTarget(s.ctx, lab.ClusterTarget, true))
-	s.check(primary.API.EjectVolume(s.ctx, lab.ClusterVolume))
-	s.start(secondary)
+	s.Kill(secondary)
+	s.Check(primary.API.DeleteTarget(s.Ctx, lab.ClusterTarget, true))
+	s.Check(primary.API.EjectVolume(s.Ctx, lab.ClusterVolume))
+	s.StartNodes(secondary)
 	s.addAgainWith(true)
 }

@@ -33,15 +33,15 @@ func (s *testCluster) spareOf(n *lab.ClusterNode) *lab.LocalDisk {
 
 // beginReplacement returns when a node's other disk is being filled slowly.
 func (s *testCluster) beginReplacement(n *lab.ClusterNode) {
-	s.check(n.Script(s.ctx, "volume mirror limit "+lab.ClusterVolume+" 2MiB"))
-	s.check(n.Script(s.ctx, fmt.Sprintf("volume mirror replace %s %s:%s --force", lab.ClusterVolume, n.Name, s.spareOf(n).Path)))
+	s.Check(n.Script(s.Ctx, "volume mirror limit "+lab.ClusterVolume+" 2MiB"))
+	s.Check(n.Script(s.Ctx, fmt.Sprintf("volume mirror replace %s %s:%s --force", lab.ClusterVolume, n.Name, s.spareOf(n).Path)))
 	s.awaitReplacement(n, func(r *api.MirrorCopy) bool { return r != nil && r.State == api.CopyResyncing })
 }
 
 func (s *testCluster) awaitReplacement(asked *lab.ClusterNode, is func(*api.MirrorCopy) bool) {
-	s.t.Helper()
-	s.await("the replacement", func() error {
-		v, err := asked.API.Volume(s.ctx, lab.ClusterVolume)
+	s.T.Helper()
+	s.Await("the replacement", func() error {
+		v, err := asked.API.Volume(s.Ctx, lab.ClusterVolume)
 		if err == nil && !is(v.Mirror.Replacement) {
 			err = fmt.Errorf("the mirror has %s", v.Mirror.Text())
 		}
@@ -51,20 +51,20 @@ func (s *testCluster) awaitReplacement(asked *lab.ClusterNode, is func(*api.Mirr
 
 // finishReplacement returns when the node has released its old disk.
 func (s *testCluster) finishReplacement(n *lab.ClusterNode) (old *lab.LocalDisk) {
-	s.check(n.Script(s.ctx, "volume mirror limit "+lab.ClusterVolume+" default"))
+	s.Check(n.Script(s.Ctx, "volume mirror limit "+lab.ClusterVolume+" default"))
 	s.awaitReplacement(n, func(r *api.MirrorCopy) bool { return r == nil })
 	old, next := s.diskOf(n), s.spareOf(n)
 	s.NoteReplacement(old, next)
 	if c := s.awaitCopy(n, n, api.CopyCurrent); c.Device != next.Path {
-		s.t.Fatalf("the copy is on %s instead of %s", c.Device, next.Path)
+		s.T.Fatalf("the copy is on %s instead of %s", c.Device, next.Path)
 	}
 	return old
 }
 
 func (s *testCluster) awaitReleased(d *lab.LocalDisk) {
-	s.t.Helper()
-	s.await("the release of "+d.Path, func() error {
-		disks, err := d.Node.API.Disks(s.ctx)
+	s.T.Helper()
+	s.Await("the release of "+d.Path, func() error {
+		disks, err := d.Node.API.Disks(s.Ctx)
 		isReleased := func(o api.Disk) bool { return o.Path == d.Path && o.State == api.DiskHasData }
 		if err == nil && !slices.ContainsFunc(disks, isReleased) {
 			err = fmt.Errorf("%+v", disks)
@@ -76,17 +76,17 @@ func (s *testCluster) awaitReleased(d *lab.LocalDisk) {
 // cancelReplacement gives up a new disk that has failed. That must cost no copy.
 func (s *testCluster) cancelReplacement(n *lab.ClusterNode) {
 	const name = lab.ClusterVolume
-	_, err := n.API.CancelMirrorReplacement(s.ctx, name)
+	_, err := n.API.CancelMirrorReplacement(s.Ctx, name)
 	s.refused("a cancellation without a replacement", err, "no disk")
 	s.beginReplacement(n)
-	_, err = n.API.RemoveMirrorCopy(s.ctx, name, n.Name)
+	_, err = n.API.RemoveMirrorCopy(s.Ctx, name, n.Name)
 	s.refused("the removal of the old copy", err, "being replaced")
 	s.pause("the failure of the new disk", lostServerBar, s.Nodes, func() {
 		s.spareOf(n).Fail(true)
 		s.awaitReplacement(n, func(r *api.MirrorCopy) bool { return r.State == api.CopyFailed })
 	})
-	s.check(s.CheckCurrent(s.ctx))
-	s.check(n.Script(s.ctx, "volume mirror cancel-replace "+name))
+	s.Check(s.CheckCurrent(s.Ctx))
+	s.Check(n.Script(s.Ctx, "volume mirror cancel-replace "+name))
 	s.spareOf(n).Fail(false)
 	s.awaitReleased(s.spareOf(n))
 }
@@ -108,9 +108,9 @@ func (s *testCluster) replaceBesideBadSector(n *lab.ClusterNode) {
 		s.awaitWrites(s.Nodes...)
 		s.bulk(n, "read", pattern, 4096)
 	})
-	s.check(s.CheckCurrent(s.ctx))
+	s.Check(s.CheckCurrent(s.Ctx))
 	if s.kernelCount(n, assembly) != assemblies {
-		s.t.Error("the replacement has ended the term")
+		s.T.Error("the replacement has ended the term")
 	}
 }
 
@@ -124,7 +124,7 @@ func (s *testCluster) loseOtherServerWhileReplacing(n *lab.ClusterNode) {
 	s.awaitWhole()
 	s.awaitReplacement(n, func(r *api.MirrorCopy) bool { return r.State == api.CopyResyncing })
 	if got := s.received(other) - before; got > diskSize/4 {
-		s.t.Errorf("the other copy has received %d bytes", got)
+		s.T.Errorf("the other copy has received %d bytes", got)
 	}
 	s.awaitReleased(s.finishReplacement(n))
 }
@@ -136,6 +136,6 @@ func (s *testCluster) replaceHungDisk(n *lab.ClusterNode) {
 	s.awaitStruckOut(s.Others(n)[0], n)
 	s.beginReplacement(n)
 	s.finishReplacement(n)
-	s.check(s.Move(s.ctx, n))
+	s.Check(s.Move(s.Ctx, n))
 	s.checkCurrentDisks(n)
 }

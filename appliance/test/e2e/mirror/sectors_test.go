@@ -54,16 +54,16 @@ func (m markedSector) place() string {
 }
 
 func (s *testCluster) imageIO(through *lab.ClusterNode, commands ...string) error {
-	_, err := lab.QemuIO(s.ctx, through.URL(lab.ClusterTarget), commands...)
+	_, err := lab.QemuIO(s.Ctx, through.URL(lab.ClusterTarget), commands...)
 	return err
 }
 
 // markSector writes the nth marked sector.
 func (s *testCluster) markSector(n int) markedSector {
-	s.t.Helper()
+	s.T.Helper()
 	m := markedSector{pattern: byte(0xa0 + n), area: bulkAt + int64(n)*mib}
 	m.block = m.area + 75*blockSize
-	s.check(s.imageIO(s.Nodes[0], fmt.Sprintf("write -P %d %d %d", filler, m.area, mib), m.command("write")))
+	s.Check(s.imageIO(s.Nodes[0], fmt.Sprintf("write -P %d %d %d", filler, m.area, mib), m.command("write")))
 	return m
 }
 
@@ -73,9 +73,9 @@ func (s *testCluster) spoil(n *lab.ClusterNode, m markedSector) {
 
 // awaitMirror waits until a node's view of the mirror meets a condition.
 func (s *testCluster) awaitMirror(asked *lab.ClusterNode, what string, is func(*api.Mirror) bool) (m *api.Mirror) {
-	s.t.Helper()
-	s.await(what, func() error {
-		v, err := asked.API.Volume(s.ctx, lab.ClusterVolume)
+	s.T.Helper()
+	s.Await(what, func() error {
+		v, err := asked.API.Volume(s.Ctx, lab.ClusterVolume)
 		if m = v.Mirror; err == nil && !is(m) {
 			err = fmt.Errorf("%+v, verification %+v", m, m.Verification)
 		}
@@ -86,23 +86,23 @@ func (s *testCluster) awaitMirror(asked *lab.ClusterNode, what string, is func(*
 
 // verifyWhile runs a verification, and calls meanwhile after its request.
 func (s *testCluster) verifyWhile(meanwhile func()) *api.Mirror {
-	s.t.Helper()
+	s.T.Helper()
 	began := time.Now()
-	v, err := s.Nodes[0].API.VerifyMirror(s.ctx, lab.ClusterVolume)
-	s.check(err)
+	v, err := s.Nodes[0].API.VerifyMirror(s.Ctx, lab.ClusterVolume)
+	s.Check(err)
 	meanwhile()
 	m := s.awaitMirror(s.Nodes[0], "the verification", func(m *api.Mirror) bool {
 		return m.Verification.Requested.Equal(v.Mirror.Verification.Requested) && !m.Verification.Finished.IsZero()
 	})
-	s.logf("verified within %v: %+v, %+v", since(began), m.Verification, m.Damage)
+	s.Logf("verified within %v: %+v, %+v", since(began), m.Verification, m.Damage)
 	return m
 }
 
 // awaitProblems waits until a node reports one problem of a kind for each text, and no other.
 func (s *testCluster) awaitProblems(asked *lab.ClusterNode, kind string, texts ...string) {
-	s.t.Helper()
-	s.await(fmt.Sprintf("the problems %s with %q", kind, texts), func() error {
-		status, err := asked.API.Status(s.ctx)
+	s.T.Helper()
+	s.Await(fmt.Sprintf("the problems %s with %q", kind, texts), func() error {
+		status, err := asked.API.Status(s.Ctx)
 		if err != nil {
 			return err
 		}
@@ -114,7 +114,7 @@ func (s *testCluster) awaitProblems(asked *lab.ClusterNode, kind string, texts .
 			return fmt.Errorf("%s reports %+v", asked.Name, status.Problems)
 		}
 		for _, p := range found {
-			s.logf("%s: %s", p.Kind, p.Text)
+			s.Logf("%s: %s", p.Kind, p.Text)
 		}
 		return nil
 	})
@@ -128,7 +128,7 @@ func (s *testCluster) repairEachDisk() {
 	read, first, second := s.markSector(0), s.markSector(1), s.markSector(2)
 	s.keepingBothCurrent(func() {
 		s.spoil(primary, read)
-		s.check(s.imageIO(secondary, read.command("read")))
+		s.Check(s.imageIO(secondary, read.command("read")))
 		s.awaitProblems(secondary, "mirror-read-errors", diskText(s.diskOf(primary)))
 
 		s.spoil(primary, first)
@@ -139,51 +139,51 @@ func (s *testCluster) repairEachDisk() {
 				return d.Kind == api.DamageRepaired && d.Image == "disk.img" && d.Offset <= bad.block &&
 					bad.block < d.Offset+d.Length
 			}) {
-				s.t.Errorf("the repair at byte %d of the image is not reported", bad.block)
+				s.T.Errorf("the repair at byte %d of the image is not reported", bad.block)
 			}
 		}
 		if v := m.Verification; v.Different != 0 || v.Repaired == 0 || v.Repaired > 8*mib { // reads are merged
-			s.t.Errorf("the verification reports %+v", v)
+			s.T.Errorf("the verification reports %+v", v)
 		}
 		s.awaitProblems(secondary, "mirror-read-errors", diskText(s.diskOf(primary)), diskText(s.diskOf(secondary)))
 		s.awaitProblems(secondary, "mirror-unreadable")
 
 		if m = s.verifyWhile(func() {}); m.Verification.Repaired != 0 || len(m.Damage) > 0 {
-			s.t.Errorf("the second verification reports %+v, %+v", m.Verification, m.Damage)
+			s.T.Errorf("the second verification reports %+v, %+v", m.Verification, m.Damage)
 		}
 		s.awaitProblems(secondary, "mirror-read-errors")
 	})
-	s.check(s.imageIO(primary, read.command("read"), first.command("read"), second.command("read")))
+	s.Check(s.imageIO(primary, read.command("read"), first.command("read"), second.command("read")))
 }
 
 // lastBlockWith returns the offset of the last block of a disk that begins with prefix.
 func (s *testCluster) lastBlockWith(d *lab.LocalDisk, prefix []byte) int64 {
-	s.t.Helper()
+	s.T.Helper()
 	d.Cache.Flush()
 	size, err := d.DataSize()
-	s.check(err)
+	s.Check(err)
 	found := make([]byte, len(prefix))
 	for at := size - blockSize; at >= 0; at -= blockSize {
 		_, err := d.File.ReadAt(found, at)
-		if s.check(err); bytes.Equal(found, prefix) {
+		if s.Check(err); bytes.Equal(found, prefix) {
 			return at
 		}
 	}
-	s.t.Fatalf("%s has no block that begins with %q", diskText(d), prefix)
+	s.T.Fatalf("%s has no block that begins with %q", diskText(d), prefix)
 	return 0
 }
 
 // overwrite changes a disk beneath the mirror.
 func (s *testCluster) overwrite(d *lab.LocalDisk, offset int64, length int) (undo func()) {
-	s.t.Helper()
+	s.T.Helper()
 	good := make([]byte, length)
 	_, err := d.File.ReadAt(good, offset)
-	s.check(err)
+	s.Check(err)
 	_, err = d.File.WriteAt(labtest.RandomBytes(length), offset)
-	s.check(err)
+	s.Check(err)
 	return func() {
 		_, err := d.File.WriteAt(good, offset)
-		s.check(err)
+		s.Check(err)
 	}
 }
 
@@ -198,16 +198,16 @@ func (s *testCluster) findDifferences() {
 	s.limitResync(primary, 32*mib)
 	m := s.verifyWhile(func() {
 		before := s.awaitMirror(secondary, "progress", func(m *api.Mirror) bool { return m.Verification.Percent >= 40 })
-		s.check(s.Move(s.ctx, secondary))
+		s.Check(s.Move(s.Ctx, secondary))
 		s.awaitMirror(secondary, "further progress", func(m *api.Mirror) bool {
 			if v := m.Verification; v.Finished.IsZero() && v.Percent < before.Verification.Percent {
-				s.t.Fatalf("the verification has begun again after the move: %+v", v)
+				s.T.Fatalf("the verification has begun again after the move: %+v", v)
 			}
 			return !m.Verification.Finished.IsZero()
 		})
 	})
 	if m.Verification.Different != blockSize {
-		s.t.Errorf("%d bytes differ, not one block", m.Verification.Different)
+		s.T.Errorf("%d bytes differ, not one block", m.Verification.Different)
 	}
 	s.awaitProblems(primary, "mirror-differs", changed.place())
 	undo()
@@ -219,7 +219,7 @@ func (s *testCluster) findDifferences() {
 	defer s.overwrite(disk, metadata+blockSize/2, 8)()
 	want := []api.MirrorDamage{{Kind: api.DamageDifferent, Offset: metadata, Length: blockSize}}
 	if m = s.verifyWhile(func() {}); !slices.Equal(m.Damage, want) {
-		s.t.Errorf("the damage is %+v, want %+v", m.Damage, want)
+		s.T.Errorf("the damage is %+v, want %+v", m.Damage, want)
 	}
 }
 
@@ -227,54 +227,53 @@ func (s *testCluster) findDifferences() {
 func (s *testCluster) loseSectorOfLastCopy() {
 	primary, secondary := s.roles()
 	bad := s.markSector(4)
-	_, err := primary.API.RemoveMirrorCopy(s.ctx, lab.ClusterVolume, secondary.Name)
-	s.check(err)
+	_, err := primary.API.RemoveMirrorCopy(s.Ctx, lab.ClusterVolume, secondary.Name)
+	s.Check(err)
 	s.awaitProblems(primary, "mirror-one-copy", primary.Name)
 	s.awaitWrites(s.Nodes...)
 	s.spoil(primary, bad)
 	if s.imageIO(secondary, fmt.Sprintf("read %d %d", bad.area, mib)) == nil {
-		s.t.Fatal("a read across the unreadable sector has succeeded")
+		s.T.Fatal("a read across the unreadable sector has succeeded")
 	}
 	s.awaitProblems(secondary, "mirror-unreadable", bad.place())
 	s.checkOnlyBlockFails(bad)
 
-	s.logf("the next term must find the sector without a host's read")
-	s.harmed[primary] = true
-	primary.Kill()
-	s.awaitClosed("the end of lunard", primary.Exited())
+	s.Logf("the next term must find the sector without a host's read")
+	s.Kill(primary)
+	s.AwaitClosed("the end of lunard", primary.Exited())
 	counted := s.awaitMirror(secondary, "the copy", func(*api.Mirror) bool { return true }).Copies[0].ReadErrors
-	s.start(primary)
+	s.StartNodes(primary)
 	s.awaitMirror(secondary, "a new read error", func(m *api.Mirror) bool { return m.Copies[0].ReadErrors > counted })
 	s.awaitWrites(s.Nodes...)
 	s.awaitProblems(primary, "mirror-unreadable", bad.place())
 
 	spare := secondary.Disks[1]
-	_, err = primary.API.AddMirrorCopy(s.ctx, lab.ClusterVolume, api.AddMirrorCopy{MirrorDisk: lab.MirrorDisks(spare)[0]})
-	s.check(err)
+	_, err = primary.API.AddMirrorCopy(s.Ctx, lab.ClusterVolume, api.AddMirrorCopy{MirrorDisk: lab.MirrorDisks(spare)[0]})
+	s.Check(err)
 	s.Copies[slices.Index(s.Copies, s.diskOf(secondary))] = spare
 	s.awaitWhole()
 	s.move()
 	s.checkOnlyBlockFails(bad)
 	s.awaitProblems(secondary, "mirror-unreadable", bad.place())
 	if m := s.verifyWhile(func() {}); m.Verification.Different != 0 {
-		s.t.Errorf("the garbage in the new copy counts as a difference: %+v", m.Damage)
+		s.T.Errorf("the garbage in the new copy counts as a difference: %+v", m.Damage)
 	}
 
-	s.check(s.imageIO(primary, fmt.Sprintf("write -P %d %d %d", filler, bad.block, blockSize)))
+	s.Check(s.imageIO(primary, fmt.Sprintf("write -P %d %d %d", filler, bad.block, blockSize)))
 	s.awaitProblems(primary, "mirror-unreadable")
-	s.check(s.imageIO(primary, fmt.Sprintf("read -P %d %d %d", filler, bad.area, mib)))
+	s.Check(s.imageIO(primary, fmt.Sprintf("read -P %d %d %d", filler, bad.area, mib)))
 }
 
 func (s *testCluster) checkOnlyBlockFails(bad markedSector) {
-	s.t.Helper()
+	s.T.Helper()
 	after := bad.block + blockSize
 	for _, n := range s.Nodes {
 		began := time.Now()
 		if s.imageIO(n, fmt.Sprintf("read %d %d", bad.block, sectorSize)) == nil {
-			s.t.Fatalf("the unreadable sector was read through %s", n.Name)
+			s.T.Fatalf("the unreadable sector was read through %s", n.Name)
 		}
-		s.logf("the read through %s failed after %v", n.Name, since(began))
-		s.check(s.imageIO(n, fmt.Sprintf("read -P %d %d %d", filler, bad.area, bad.block-bad.area),
+		s.Logf("the read through %s failed after %v", n.Name, since(began))
+		s.Check(s.imageIO(n, fmt.Sprintf("read -P %d %d %d", filler, bad.area, bad.block-bad.area),
 			fmt.Sprintf("read -P %d %d %d", filler, after, bad.area+mib-after)))
 	}
 	s.awaitWrites(s.Nodes...)
