@@ -30,12 +30,12 @@ type disk struct {
 
 // createDisk makes an image, with further flags of lunarctl, whose first bytes are random.
 func (c *twoVolumes) createDisk(image string, size, written int64, flags string) *disk {
-	c.t.Helper()
-	twin, err := c.lab.NewTwin(path.Base(image), size)
-	c.check(err)
+	c.T.Helper()
+	twin, err := c.Lab.NewTwin(path.Base(image), size)
+	c.Check(err)
 	d := &disk{image: image, target: lab.InitiatorPrefix + path.Base(image), twin: twin}
-	c.ctl("image create %s --size %d %s", image, size, flags)
-	c.ctl("target create --allow all %s", d.target)
+	c.Ctl("image create %s --size %d %s", image, size, flags)
+	c.Ctl("target create --allow all %s", d.target)
 	c.export(d)
 	if written > 0 {
 		c.write(d, 0, written)
@@ -44,37 +44,37 @@ func (c *twoVolumes) createDisk(image string, size, written int64, flags string)
 }
 
 func (c *twoVolumes) export(d *disk) {
-	c.t.Helper()
-	c.ctl("target map %s %s --lun 0", d.target, d.image)
+	c.T.Helper()
+	c.Ctl("target map %s %s --lun 0", d.target, d.image)
 	for _, n := range c.Nodes {
-		c.check(n.AwaitLUN(c.ctx, d.target))
+		c.Check(n.AwaitLUN(c.Ctx, d.target))
 	}
 }
 
 // write puts new random data there.
 func (c *twoVolumes) write(d *disk, offset, length int64) {
-	c.t.Helper()
-	data := c.lab.Path("data")
-	c.check(os.WriteFile(data, labtest.RandomBytes(int(length)), 0o600))
-	c.check(d.twin.Do(c.ctx, c.Nodes[0].URL(d.target), fmt.Sprintf("write -s %s %d %d", data, offset, length)))
+	c.T.Helper()
+	data := c.Lab.Path("data")
+	c.Check(os.WriteFile(data, labtest.RandomBytes(int(length)), 0o600))
+	c.Check(d.twin.Do(c.Ctx, c.Nodes[0].URL(d.target), fmt.Sprintf("write -s %s %d %d", data, offset, length)))
 }
 
 // serves fails unless each node's LUN equals the twin.
 func (c *twoVolumes) serves(d *disk) {
-	c.t.Helper()
+	c.T.Helper()
 	for _, n := range c.Nodes {
-		if err := lab.Equal(c.ctx, string(d.twin), n.URL(d.target)); err != nil {
-			c.t.Fatalf("%s differs through %s: %v", d.image, n.Name, err)
+		if err := lab.Equal(c.Ctx, string(d.twin), n.URL(d.target)); err != nil {
+			c.T.Fatalf("%s differs through %s: %v", d.image, n.Name, err)
 		}
 	}
 }
 
 // snapshot takes one, and returns its twin.
 func (c *twoVolumes) snapshot(d *disk, name string) lab.TwinFile {
-	c.t.Helper()
-	c.ctl("snapshot create %s --name %s --wait", d.image, name)
-	twin, err := d.twin.Copy(c.ctx, path.Base(d.image)+"@"+name)
-	c.check(err)
+	c.T.Helper()
+	c.Ctl("snapshot create %s --name %s --wait", d.image, name)
+	twin, err := d.twin.Copy(c.Ctx, path.Base(d.image)+"@"+name)
+	c.Check(err)
 	return twin
 }
 
@@ -96,13 +96,13 @@ const (
 var hostCount atomic.Uint32
 
 func (c *twoVolumes) logIn(d *disk, n *lab.ClusterNode) *host {
-	c.t.Helper()
+	c.T.Helper()
 	id := hostCount.Add(1)
-	s, err := load.Login(c.ctx, n.Portal(), d.target, fmt.Sprint(lab.InitiatorPrefix, "host-", id), id, eventually.Limit)
-	c.check(err)
-	c.t.Cleanup(s.Close)
+	s, err := load.Login(c.Ctx, n.Portal(), d.target, fmt.Sprint(lab.InitiatorPrefix, "host-", id), id, eventually.Limit)
+	c.Check(err)
+	c.T.Cleanup(s.Close)
 	h := &host{s, n.Name, c.attentions}
-	c.await("the unit attentions of a new session", func() error { _, err := h.do(load.Capacity(), nil, 32); return err })
+	c.Await("the unit attentions of a new session", func() error { _, err := h.do(load.Capacity(), nil, 32); return err })
 	return h
 }
 
@@ -161,18 +161,19 @@ type writers struct {
 
 // startWriters starts the given hosts, or else a new one at each node, and returns when each has written.
 func (c *twoVolumes) startWriters(d *disk, work workload, hosts ...*host) *writers {
-	c.t.Helper()
+	c.T.Helper()
 	if hosts == nil {
 		for _, n := range c.Nodes {
 			hosts = append(hosts, c.logIn(d, n))
 		}
 	}
 	twin, err := os.OpenFile(string(d.twin), os.O_RDWR, 0)
-	c.check(err)
+	c.Check(err)
 	w := &writers{c: c, written: make([]atomic.Int64, len(hosts)), commands: load.NewLatencyLog(), began: time.Now()}
-	c.t.Cleanup(func() { w.stopping.Store(true); w.running.Wait(); twin.Close() })
+	c.T.Cleanup(func() { w.stopping.Store(true); w.running.Wait(); twin.Close() })
+	c.Watch(w.err)
 	for i, h := range hosts {
-		random := rand.New(rand.NewPCG(seeds.One(c.t), uint64(i)))
+		random := rand.New(rand.NewPCG(seeds.One(c.T), uint64(i)))
 		own := func() int64 { // the hosts' blocks alternate
 			return (random.Int64N(work.span/load.Block/int64(len(hosts)))*int64(len(hosts)) + int64(i)) * load.Block
 		}
@@ -219,26 +220,31 @@ func (h *host) compare(twin *os.File, offset int64) error {
 	return err
 }
 
+func (w *writers) err() error { return errors.Join(w.commands.Errors()...) }
+
 // goOn waits until each host has written some more.
 func (w *writers) goOn() {
-	w.c.t.Helper()
+	w.c.T.Helper()
 	for i := range w.written {
 		want := w.written[i].Load() + 20*load.Block
-		eventually.True(w.c.t, "a host's writes", func() bool {
-			return w.written[i].Load() >= want || len(w.commands.Errors()) > 0
+		w.c.Await("a host's writes", func() error {
+			if missing := want - w.written[i].Load(); missing > 0 {
+				return fmt.Errorf("%d bytes are missing", missing)
+			}
+			return nil
 		})
 	}
-	w.c.check(errors.Join(w.commands.Errors()...))
+	w.c.Check(w.err())
 }
 
 // stop fails if a command has.
 func (w *writers) stop() {
-	w.c.t.Helper()
+	w.c.T.Helper()
 	w.goOn()
 	w.stopping.Store(true)
 	w.running.Wait()
-	w.c.check(errors.Join(w.commands.Errors()...))
+	w.c.Check(w.err())
 	longest := w.commands.Longest(load.Direct, w.began, time.Now(), nil)
-	w.c.t.Logf("%d changes within %v; the longest took %v", w.commands.Count(load.Direct),
+	w.c.T.Logf("%d changes within %v; the longest took %v", w.commands.Count(load.Direct),
 		time.Since(w.began).Round(time.Millisecond), longest.Took)
 }

@@ -21,7 +21,7 @@ var calmWork = workload{span: 12 * mib, pause: 2 * time.Millisecond, unmaps: tru
 
 // An image moves to another name and back. Its hosts notice nothing, and it keeps all that it was given.
 func TestMoveUnderWrites(t *testing.T) {
-	c := newLab(t).start(lab.ClusterConfig{})
+	c := newTwoVolumes(t, lab.ClusterConfig{})
 	emptyFirst, emptyOther := c.free(first), c.free(other)
 	d := c.createDisk(first+"/vms/a.img", 256*mib, 8*mib, "")
 	c.write(d, 255*mib, mib)
@@ -32,9 +32,9 @@ func TestMoveUnderWrites(t *testing.T) {
 
 	for _, to := range []string{other + "/new/folder/b.img", first + "/vms/a.img"} {
 		w := c.startWriters(d, calmWork, hosts...)
-		t.Log(c.ctl("image move %s %s", d.image, to))
+		t.Log(c.Ctl("image move %s %s", d.image, to))
 		w.stop()
-		if _, err := c.api.Image(c.ctx, d.image); api.CodeOf(err) != api.NotFound {
+		if _, err := c.api.Image(c.Ctx, d.image); api.CodeOf(err) != api.NotFound {
 			t.Errorf("%s after its move: %v", d.image, err)
 		}
 		d.image = to
@@ -48,10 +48,10 @@ func TestMoveUnderWrites(t *testing.T) {
 			t.Errorf("the thin image is %+v", im)
 		}
 		for _, n := range c.Nodes {
-			c.check(c.logIn(d, n).isKeptOut())
+			c.Check(c.logIn(d, n).isKeptOut())
 		}
 		c.serves(d)
-		c.check(monday.CompareExport(c.ctx, c.last().Lunard, to+"@monday"))
+		c.Check(monday.CompareExport(c.Ctx, c.last().Lunard, to+"@monday"))
 		if to != first+"/vms/a.img" {
 			c.regains(first, emptyFirst)
 		}
@@ -61,37 +61,37 @@ func TestMoveUnderWrites(t *testing.T) {
 }
 
 func (c *twoVolumes) giveSettings(image string) {
-	c.t.Helper()
-	c.ctl("image hook %s --before true --after true --limit 7s", image)
-	c.ctl("image limit %s --iops 5000", image)
-	c.check(os.Chown(c.file(image), 107, 108))
-	c.check(os.Chmod(c.file(image), 0o640))
-	c.check(unix.Setxattr(c.file(image), "user.colour", []byte("blue"), 0))
+	c.T.Helper()
+	c.Ctl("image hook %s --before true --after true --limit 7s", image)
+	c.Ctl("image limit %s --iops 5000", image)
+	c.Check(os.Chown(c.file(image), 107, 108))
+	c.Check(os.Chmod(c.file(image), 0o640))
+	c.Check(unix.Setxattr(c.file(image), "user.colour", []byte("blue"), 0))
 }
 
 func (c *twoVolumes) settingsOf(image string) string {
-	c.t.Helper()
-	hook, err := c.api.Hook(c.ctx, image)
-	c.check(err)
+	c.T.Helper()
+	hook, err := c.api.Hook(c.Ctx, image)
+	c.Check(err)
 	hook.Image = ""
-	limit, err := c.api.ImageLimit(c.ctx, image)
-	c.check(err)
+	limit, err := c.api.ImageLimit(c.Ctx, image)
+	c.Check(err)
 	return fmt.Sprintf("%+v, %+v, %s", hook, limit.IOLimit, c.metadataOf(image))
 }
 
 // metadataOf returns a file's owner, mode and attributes.
 func (c *twoVolumes) metadataOf(image string) string {
-	c.t.Helper()
+	c.T.Helper()
 	var stat unix.Stat_t
-	c.check(unix.Stat(c.file(image), &stat))
+	c.Check(unix.Stat(c.file(image), &stat))
 	text, buffer := fmt.Sprintf("%d:%d %o", stat.Uid, stat.Gid, stat.Mode), make([]byte, 4096)
 	n, err := unix.Listxattr(c.file(image), buffer)
-	c.check(err)
+	c.Check(err)
 	names := bytes.FieldsFunc(bytes.Clone(buffer[:n]), func(r rune) bool { return r == 0 })
 	slices.SortFunc(names, bytes.Compare)
 	for _, name := range names {
 		n, err := unix.Getxattr(c.file(image), string(name), buffer)
-		c.check(err)
+		c.Check(err)
 		text += fmt.Sprintf(" %s=%q", name, buffer[:n])
 	}
 	return text
@@ -99,10 +99,10 @@ func (c *twoVolumes) metadataOf(image string) string {
 
 // reserve returns a registered host at each node. The first has reserved the disk and turned its write cache off.
 func (c *twoVolumes) reserve(d *disk) (hosts []*host) {
-	c.t.Helper()
+	c.T.Helper()
 	order := func(h *host, cdb, list []byte) {
 		_, err := h.do(cdb, list, 0)
-		c.check(err)
+		c.Check(err)
 	}
 	for i, n := range c.Nodes {
 		h, key := c.logIn(d, n), uint64(i+1)
@@ -119,10 +119,10 @@ func (c *twoVolumes) reserve(d *disk) (hosts []*host) {
 }
 
 func (c *twoVolumes) viewsOf(hosts []*host) (views []string) {
-	c.t.Helper()
+	c.T.Helper()
 	for _, h := range hosts {
 		view, err := h.view()
-		c.check(err)
+		c.Check(err)
 		views = append(views, view)
 	}
 	return views
@@ -131,21 +131,21 @@ func (c *twoVolumes) viewsOf(hosts []*host) (views []string) {
 // Snapshots arrive with their content and time, and take no more space than they did. After a revert the image
 // shares its blocks with an old one, and not with the newest.
 func TestSnapshotsGoAlong(t *testing.T) {
-	c := newLab(t).start(lab.ClusterConfig{})
+	c := newTwoVolumes(t, lab.ClusterConfig{})
 	emptyFirst, emptyOther := c.free(first), c.free(other)
 	d := c.createDisk(first+"/a.img", 64*mib, 16*mib, "")
 	twins := map[string]lab.TwinFile{"one": c.snapshot(d, "one")}
 	c.write(d, mib, mib)
-	c.check(d.twin.Do(c.ctx, c.last().URL(d.target), "write -z -u 14M 2M"))
+	c.Check(d.twin.Do(c.Ctx, c.last().URL(d.target), "write -z -u 14M 2M"))
 	twins["two"] = c.snapshot(d, "two")
 	c.write(d, 2*mib, 10*mib)
 	twins["three"] = c.snapshot(d, "three")
 
-	c.ctl("target unmap %s 0 --force", d.target)
-	c.await("revert", func() error { _, err := c.try("snapshot revert %s@one --force", d.image); return err })
+	c.Ctl("target unmap %s 0 --force", d.target)
+	c.Await("revert", func() error { _, err := c.TryCtl("snapshot revert %s@one --force", d.image); return err })
 	var err error
-	d.twin, err = twins["one"].Copy(c.ctx, "reverted")
-	c.check(err)
+	d.twin, err = twins["one"].Copy(c.Ctx, "reverted")
+	c.Check(err)
 	c.export(d)
 	c.write(d, 40*mib, mib)
 	twins["four"] = c.snapshot(d, "four")
@@ -160,22 +160,22 @@ func TestSnapshotsGoAlong(t *testing.T) {
 	names := []string{d.image}
 	for name, twin := range twins {
 		names = append(names, d.image+"@"+name)
-		c.check(twin.CompareExport(c.ctx, c.last().Lunard, d.image+"@"+name))
+		c.Check(twin.CompareExport(c.Ctx, c.last().Lunard, d.image+"@"+name))
 	}
 	c.serves(d)
 	c.regains(other, emptyOther-used)
 	c.regains(first, emptyFirst)
 
-	c.ctl("target unmap %s 0 --force", d.target) // they are still this image's
-	c.await("revert", func() error { _, err := c.try("snapshot revert %s@three --force", d.image); return err })
-	c.check(twins["three"].CompareExport(c.ctx, c.last().Lunard, d.image))
+	c.Ctl("target unmap %s 0 --force", d.target) // they are still this image's
+	c.Await("revert", func() error { _, err := c.TryCtl("snapshot revert %s@three --force", d.image); return err })
+	c.Check(twins["three"].CompareExport(c.Ctx, c.last().Lunard, d.image))
 	c.finish(names...)
 }
 
 func (c *twoVolumes) snapshotsOn(volume string) (lines []string) {
-	c.t.Helper()
-	all, err := c.api.Snapshots(c.ctx, volume)
-	c.check(err)
+	c.T.Helper()
+	all, err := c.api.Snapshots(c.Ctx, volume)
+	c.Check(err)
 	for _, s := range all {
 		lines = append(lines, fmt.Sprintf("%s@%s: %d bytes, taken %v", s.Path, s.Name, s.Size, s.Taken.UTC()))
 	}
@@ -184,16 +184,16 @@ func (c *twoVolumes) snapshotsOn(volume string) (lines []string) {
 
 // A drain takes files of all kinds along, and joins the images of one snapshot again.
 func TestDrain(t *testing.T) {
-	c := newLab(t).start(lab.ClusterConfig{})
+	c := newTwoVolumes(t, lab.ClusterConfig{})
 	empty := c.free(first)
 	thick := c.createDisk(first+"/thick.img", 24*mib, mib, "--thick")
 	written := c.createDisk(first+"/vms/written.img", 2*mib, 2*mib, "") // thin, although it has no hole
-	c.ctl("image create %s/vms/blank.img --size 1T", first)
-	c.ctl("snapshot create %s %s/vms/blank.img --name both --wait", written.image, first)
+	c.Ctl("image create %s/vms/blank.img --size 1T", first)
+	c.Ctl("snapshot create %s %s/vms/blank.img --name both --wait", written.image, first)
 	files := map[string][]byte{"odd.iso": labtest.RandomBytes(mib + 333), "short": {1}, "empty": {}}
 	metadata := map[string]string{}
 	for name, data := range files {
-		c.check(os.WriteFile(c.file(first+"/"+name), data, 0o604))
+		c.Check(os.WriteFile(c.file(first+"/"+name), data, 0o604))
 	}
 	paths := []string{"thick.img", "vms/written.img", "vms/blank.img", "odd.iso", "short", "empty"}
 	for _, name := range paths {
@@ -202,7 +202,7 @@ func TestDrain(t *testing.T) {
 	snapshots := c.snapshotsOn(first)
 
 	w := c.startWriters(thick, workload{span: 4 * mib, pause: calmWork.pause})
-	t.Log(c.ctl("volume drain %s --force", first))
+	t.Log(c.Ctl("volume drain %s --force", first))
 	w.stop()
 	c.serves(thick)
 	c.serves(written)
@@ -232,7 +232,7 @@ func TestDrain(t *testing.T) {
 
 // ext4 has no clones, so the move copies from the image itself.
 func TestFromExt4AndBack(t *testing.T) {
-	c := newLab(t).start(lab.ClusterConfig{Format: "ext4"})
+	c := newTwoVolumes(t, lab.ClusterConfig{Format: "ext4"})
 	d := c.createDisk(first+"/a.img", 64*mib, 8*mib, "")
 	for _, to := range []string{other, first} {
 		w := c.startWriters(d, calmWork)
@@ -245,7 +245,7 @@ func TestFromExt4AndBack(t *testing.T) {
 
 // A full volume is the usual reason for a move. Its hosts' overwrites need no space, and must not come to need any.
 func TestFromFullVolume(t *testing.T) {
-	c := newLab(t).start(lab.ClusterConfig{})
+	c := newTwoVolumes(t, lab.ClusterConfig{})
 	d := c.createDisk(first+"/a.img", 24*mib, 24*mib, "")
 	c.fill(first, 2*mib)
 	c.attentions = append(c.attentions, spaceIsLow)
@@ -258,26 +258,26 @@ func TestFromFullVolume(t *testing.T) {
 }
 
 func TestCancel(t *testing.T) {
-	c := newLab(t).start(lab.ClusterConfig{})
+	c := newTwoVolumes(t, lab.ClusterConfig{})
 	d := c.createDisk(first+"/a.img", slowSize, slowSize, "")
 	monday := c.snapshot(d, "monday")
 	empty := c.free(other)
 	w := c.startWriters(d, calmWork)
 	m := c.beginSlowly(d.image, other)
-	if images, err := c.api.Images(c.ctx, other); err != nil || len(images) > 0 {
+	if images, err := c.api.Images(c.Ctx, other); err != nil || len(images) > 0 {
 		t.Errorf("the destination shows %+v, %v", images, err)
 	}
 	c.cancel(m)
 	c.regains(other, empty)
 	w.stop()
 	c.serves(d)
-	c.check(monday.CompareExport(c.ctx, c.last().Lunard, d.image+"@monday"))
+	c.Check(monday.CompareExport(c.Ctx, c.last().Lunard, d.image+"@monday"))
 	c.finish(d.image, d.image+"@monday")
 }
 
 func (c *twoVolumes) cancel(m api.ImageMove) {
-	c.t.Helper()
-	_, err := c.api.CancelImageMove(c.ctx, m.ID, false)
-	c.check(err)
+	c.T.Helper()
+	_, err := c.api.CancelImageMove(c.Ctx, m.ID, false)
+	c.Check(err)
 	c.ends(m, api.MoveCanceled)
 }

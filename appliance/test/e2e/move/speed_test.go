@@ -29,18 +29,18 @@ func TestSpeed(t *testing.T) {
 	if n, err := strconv.ParseInt(os.Getenv("LUNAR_MIB"), 10, 64); err == nil {
 		data = n * mib
 	}
-	c := newLab(t).start(lab.ClusterConfig{Size: data + data/4 + volumeSize, Disk: true, PoolMiB: defaultPoolMiB})
+	c := newTwoVolumes(t, lab.ClusterConfig{Size: data + data/4 + volumeSize, Disk: true, PoolMiB: defaultPoolMiB})
 	r := &speedRig{twoVolumes: c, size: 2 * data, empty: c.free(other)}
 	r.source = c.createDisk(first+"/source.img", r.size, 0, "")
-	file, err := c.lab.RandomFile("random.raw", r.size, int(data/(4*mib)))
-	c.check(err)
+	file, err := c.Lab.RandomFile("random.raw", r.size, int(data/(4*mib)))
+	c.Check(err)
 	r.source.twin = lab.TwinFile(file)
 	r.run("qemu-img", "convert", "-n", "--target-is-zero", "-t", "none", "-f", "raw", "-O", "raw", file,
 		c.Nodes[0].URL(r.source.target))
-	c.ctl("target create --allow all %s", copyTarget)
+	c.Ctl("target create --allow all %s", copyTarget)
 
 	r.compareSpeed("two coordinators")
-	c.coordinate(other, c.Nodes[0])
+	c.PlaceCoordinator(other, c.Nodes[0])
 	r.compareSpeed("one coordinator")
 }
 
@@ -83,31 +83,31 @@ func (r *speedRig) compareSpeed(placement string) {
 	}
 	ours, fastest := labtest.Median(ways[0].times), time.Duration(math.MaxInt64)
 	for i, way := range ways {
-		if r.t.Logf("%s: %-35s %v of %v", placement, way.name, labtest.Median(way.times), way.times); i > 0 {
+		if r.T.Logf("%s: %-35s %v of %v", placement, way.name, labtest.Median(way.times), way.times); i > 0 {
 			fastest = min(fastest, labtest.Median(way.times))
 		}
 	}
-	r.t.Logf("%s: ratio %.2f", placement, ours.Seconds()/fastest.Seconds())
-	bars.AtMost(r.t, "a move with "+placement+", against the fastest qemu-img", ours,
+	r.T.Logf("%s: ratio %.2f", placement, ours.Seconds()/fastest.Seconds())
+	bars.AtMost(r.T, "a move with "+placement+", against the fastest qemu-img", ours,
 		time.Duration(speedBar*float64(fastest)))
 }
 
 func (r *speedRig) run(argv ...string) time.Duration {
-	r.t.Helper()
+	r.T.Helper()
 	began := time.Now()
-	_, err := lab.Run(r.ctx, argv...)
-	r.check(err)
+	_, err := lab.Run(r.Ctx, argv...)
+	r.Check(err)
 	return time.Since(began)
 }
 
 // moveThere measures the command, which ends when the source is deleted.
 func (r *speedRig) moveThere() time.Duration {
 	began := time.Now()
-	r.ctl("image move %s %s", r.source.image, other)
+	r.Ctl("image move %s %s", r.source.image, other)
 	took := time.Since(began)
-	r.check(lab.Equal(r.ctx, string(r.source.twin), r.last().URL(r.source.target)))
+	r.Check(lab.Equal(r.Ctx, string(r.source.twin), r.last().URL(r.source.target)))
 	r.regains(first, r.empty)
-	r.ctl("image move %s/source.img %s", other, first)
+	r.Ctl("image move %s/source.img %s", other, first)
 	return took
 }
 
@@ -116,29 +116,29 @@ func (r *speedRig) convert(flags, from, to string) time.Duration {
 	argv := strings.Fields("qemu-img convert -n --target-is-zero -T none -t none -f raw -O raw " + flags)
 	took := r.run(append(argv, from, to)...)
 	if got, want := r.image(copyImage).Allocated, r.size/2; got < want || got > want+want/10 {
-		r.t.Errorf("the copy takes %d bytes for %d of data", got, want)
+		r.T.Errorf("the copy takes %d bytes for %d of data", got, want)
 	}
 	return took
 }
 
 // byLUNs reaches each volume at its coordinator.
 func (r *speedRig) byLUNs(flags string) time.Duration {
-	n, err := r.CoordinatorOf(r.ctx, other)
-	r.check(err)
-	r.ctl("image create %s --size %d", copyImage, r.size)
+	n, err := r.CoordinatorOf(r.Ctx, other)
+	r.Check(err)
+	r.Ctl("image create %s --size %d", copyImage, r.size)
 	defer r.deleteCopy()
-	r.ctl("target map %s %s --lun 0 --reuse", copyTarget, copyImage)
-	defer r.ctl("target unmap %s 0 --force", copyTarget)
-	r.check(n.AwaitLUN(r.ctx, copyTarget))
+	r.Ctl("target map %s %s --lun 0 --reuse", copyTarget, copyImage)
+	defer r.Ctl("target unmap %s 0 --force", copyTarget)
+	r.Check(n.AwaitLUN(r.Ctx, copyTarget))
 	return r.convert(flags, r.Nodes[0].URL(r.source.target), n.URL(copyTarget))
 }
 
 func (r *speedRig) byFiles(n *lab.ClusterNode, flags string) time.Duration {
-	r.ctl("image create %s --size %d", copyImage, r.size)
+	r.Ctl("image create %s --size %d", copyImage, r.size)
 	defer r.deleteCopy()
 	return r.convert(flags, r.fileOn(n, r.source.image), r.fileOn(n, copyImage))
 }
 
 func (r *speedRig) deleteCopy() {
-	r.await("delete the copy", func() error { return r.api.DeleteImage(r.ctx, copyImage, true) })
+	r.Await("delete the copy", func() error { return r.api.DeleteImage(r.Ctx, copyImage, true) })
 }
