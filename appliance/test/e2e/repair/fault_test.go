@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"lunar/appliance/test/lab"
-	"lunar/appliance/test/lab/labtest"
 )
 
 // coordinatorFault is a way in which a volume loses its coordinator, and how the node comes back.
@@ -42,13 +41,13 @@ func reconnect(ctx context.Context, n *lab.ClusterNode) error {
 
 // awaitOtherThan waits until a node other than n is the coordinator.
 func (b *testCluster) awaitOtherThan(n *lab.ClusterNode) {
-	b.t.Helper()
+	b.T.Helper()
 	other := b.Others(n)[0]
-	labtest.Check(b.t, lab.Poll(time.Minute, func() error {
-		all, err := other.API.Volumes(b.ctx)
+	b.AwaitWithin(time.Minute, "another coordinator", func() error {
+		all, err := other.API.Volumes(b.Ctx)
 		if err == nil && (len(all) != 1 || all[0].Coordinator == "" || all[0].Coordinator == n.Name) {
 			err = fmt.Errorf("node %s is still the coordinator: %+v", n.Name, all)
 		}
 		return err
-	}))
+	})
 }

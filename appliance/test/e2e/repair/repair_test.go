@@ -29,26 +29,25 @@ func TestRepairUnderLoad(t *testing.T) {
 }
 
 func (b *testCluster) underLoad() {
-	t := b.t
+	t := b.T
 	t.Helper()
 	b.fragment()
 	b.damage()
-	b.startPatientLoad()
-	b.awaitProgress()
-	coordinator, err := b.Coordinator(b.ctx)
-	labtest.Check(t, err)
+	b.StartPatientLoad()
+	b.AwaitProgress(progress)
+	coordinator := b.CurrentCoordinator()
 	other := b.Others(coordinator)[0]
 	began := time.Now()
 	var steps []string
 	r, err := b.repair(other, api.Repair{}, func(s api.RepairStep) { steps = append(steps, s.Phase) })
-	labtest.Check(t, err)
+	b.Check(err)
 	ended := time.Now()
 	t.Logf("%d steps: %+v", len(steps), r)
 	if !r.Damaged || !r.Repaired || len(r.Findings) == 0 || r.Coordinator != coordinator.Name || len(steps) < 10 {
 		t.Errorf("%+v, %q", r, steps)
 	}
 	b.awaitDirect(ended)
-	b.awaitProgress()
+	b.AwaitProgress(progress)
 	if r.Waited() <= 0 || r.Waited() > ended.Sub(began) {
 		t.Errorf("a repair of %v reports a stall of %v", ended.Sub(began), r.Waited())
 	}
@@ -58,7 +57,7 @@ func (b *testCluster) underLoad() {
 			t.Errorf("node %s was not redirected: %v", n.Name, err)
 		}
 	}
-	out, err := lab.Run(b.ctx, filepath.Join(b.lab.Bin, "lunarctl"), "--socket", other.Socket,
+	out, err := lab.Run(b.Ctx, filepath.Join(b.Lab.Bin, "lunarctl"), "--socket", other.Socket,
 		"volume", "repair", lab.ClusterVolume, "--check-only", "--offline")
 	if err != nil || !strings.Contains(out, b.fs.name+", clean") {
 		t.Errorf("after the repair: %v, %s", err, out)
@@ -67,7 +66,7 @@ func (b *testCluster) underLoad() {
 
 	began = time.Now()
 	r, err = b.repair(other, api.Repair{NoCheck: true, Trim: true, Defragment: []string{lab.ClusterImage}}, func(api.RepairStep) {})
-	labtest.Check(t, err)
+	b.Check(err)
 	t.Logf("%+v", r)
 	if d := r.Defragmented[0]; d.Before < 20 || d.After*2 > d.Before || d.Moved < pieces*mib {
 		t.Errorf("%+v", d)
@@ -75,42 +74,40 @@ func (b *testCluster) underLoad() {
 	if r.Trimmed == 0 {
 		t.Errorf("nothing was trimmed: %+v", r)
 	}
-	b.awaitProgress()
+	b.AwaitProgress(progress)
 	b.checkReportedStall(began, time.Second, 10*time.Second)
-	b.finish()
+	b.FinishLoad()
 	for _, n := range b.Nodes {
 		b.verifyFragments(n)
 	}
-	labtest.Check(t, b.Eject(b.ctx))
-	labtest.Check(t, b.Stop())
-	labtest.Check(t, b.CheckFileSystem(b.ctx))
+	b.EjectStopAndCheck()
 }
 
 // awaitDirect waits until every node's I/O is direct, and holds the time after since against its bar.
 func (b *testCluster) awaitDirect(since time.Time) {
-	b.t.Helper()
+	b.T.Helper()
 	for _, n := range b.Nodes {
-		labtest.Check(b.t, n.AwaitState(b.ctx, api.Direct, eventually.Limit))
+		b.Check(n.AwaitState(b.Ctx, api.Direct, eventually.Limit))
 	}
-	bars.PromiseWithMargin(b.t, "the return to direct I/O", time.Since(since), 3*time.Second, 10*time.Second)
-	b.t.Logf("all nodes are direct %v after the end", time.Since(since).Round(time.Millisecond))
+	bars.PromiseWithMargin(b.T, "the return to direct I/O", time.Since(since), 3*time.Second, 10*time.Second)
+	b.T.Logf("all nodes are direct %v after the end", time.Since(since).Round(time.Millisecond))
 }
 
 // checkReportedStall compares the initiators' longest wait with the reported one. A wait beyond limit fails in
 // every tier.
 func (b *testCluster) checkReportedStall(began time.Time, printed, limit time.Duration) {
-	b.t.Helper()
+	b.T.Helper()
 	now := time.Now()
-	late := b.ioLoad.Record.Longest(load.TimerLag, began, now, nil).Took
+	late := b.Load.Record.Longest(load.TimerLag, began, now, nil).Took
 	for _, kind := range []load.OperationKind{load.Direct, load.Redirected, load.Metadata} {
-		o := b.ioLoad.Record.Longest(kind, began, now, nil)
-		b.t.Logf("%s: longest %v, through %s; bar %v; this machine late by up to %v", kind, o.Took.Round(time.Millisecond), o.Path,
+		o := b.Load.Record.Longest(kind, began, now, nil)
+		b.T.Logf("%s: longest %v, through %s; bar %v; this machine late by up to %v", kind, o.Took.Round(time.Millisecond), o.Path,
 			printed.Round(time.Millisecond), late.Round(time.Millisecond))
-		bars.AtMost(b.t, fmt.Sprint(kind, " I/O"), o.Took, printed+4*late+time.Second)
-		bars.Promise(b.t, fmt.Sprint(kind, " I/O"), o.Took, limit+4*late)
+		bars.AtMost(b.T, fmt.Sprint(kind, " I/O"), o.Took, printed+4*late+time.Second)
+		bars.Promise(b.T, fmt.Sprint(kind, " I/O"), o.Took, limit+4*late)
 	}
-	if n := b.ioLoad.Record.Count(load.PathLost); n > 0 {
-		b.t.Errorf("%d times an initiator lost its path", n)
+	if n := b.Load.Record.Count(load.PathLost); n > 0 {
+		b.T.Errorf("%d times an initiator lost its path", n)
 	}
 }
 
@@ -134,7 +131,7 @@ const survivors = 2
 
 // interruptRepairs calls interruptRepair for each run.
 func (b *testCluster) interruptRepairs() {
-	t := b.t
+	t := b.T
 	t.Helper()
 	seed := seeds.One(t)
 	random := rand.New(rand.NewPCG(seed, 1))
@@ -149,50 +146,48 @@ func (b *testCluster) interruptRepairs() {
 		}
 	}
 	t.Logf("seed %d: of %d repairs that were cut off another node ended %d", seed, labtest.Runs(1), ended)
-	labtest.Check(t, b.Eject(b.ctx))
-	labtest.Check(t, b.Stop())
-	labtest.Check(t, b.CheckFileSystem(b.ctx))
+	b.EjectStopAndCheck()
 }
 
 // interruptRepair injects the fault at a step, and reports whether another node had to finish.
 func (b *testCluster) interruptRepair(at int, f coordinatorFault) (ended bool) {
-	b.t.Helper()
+	b.T.Helper()
 	b.damage()
-	b.startLoad()
-	b.awaitProgress()
-	coordinator, err := b.Coordinator(b.ctx)
-	labtest.Check(b.t, err)
+	b.StartLoad(50 * time.Millisecond)
+	b.AwaitProgress(progress)
+	coordinator := b.CurrentCoordinator()
 	other := b.Others(coordinator)[0]
 	request := api.Repair{Wait: true} // on a slow kernel the estimated stall may exceed the default limit
 	seen := 0
-	_, err = b.repair(coordinator, request, func(api.RepairStep) {
+	b.Harmed[coordinator] = true
+	_, err := b.repair(coordinator, request, func(api.RepairStep) {
 		if seen++; seen == at {
-			labtest.Check(b.t, f.begin(b.ctx, coordinator))
+			b.Check(f.begin(b.Ctx, coordinator))
 		}
 	})
 	if err == nil && seen < at { // the repair finished first
-		labtest.Check(b.t, f.begin(b.ctx, coordinator))
+		b.Check(f.begin(b.Ctx, coordinator))
 	}
 	b.awaitOtherThan(coordinator)
-	b.awaitProgress()
-	labtest.Check(b.t, f.end(b.ctx, coordinator))
+	b.AwaitProgress(progress)
+	b.Check(f.end(b.Ctx, coordinator))
 	ended = b.hasNewEvent("was interrupted on node " + coordinator.Name + " was completed by node")
 	r, err := b.repair(other, request, func(api.RepairStep) {})
-	labtest.Check(b.t, err)
+	b.Check(err)
 	if ended && r.Damaged {
-		b.t.Errorf("a repair that another node ended has left damage: %+v", r)
+		b.T.Errorf("a repair that another node ended has left damage: %+v", r)
 	}
-	b.t.Logf("%s at step %d; ended by another node: %v; damage was left: %v", f.name, at, ended, r.Damaged)
-	b.finish()
-	b.ioLoad = nil
+	b.T.Logf("%s at step %d; ended by another node: %v; damage was left: %v", f.name, at, ended, r.Damaged)
+	b.FinishLoad()
+	clear(b.Harmed)
 	return ended
 }
 
 // hasNewEvent reports whether the cluster has logged the words since the last call.
 func (b *testCluster) hasNewEvent(words string) bool {
-	b.t.Helper()
+	b.T.Helper()
 	found := false
-	labtest.Check(b.t, b.Nodes[0].API.Log(b.ctx, lab.ClusterVolume, false, func(e api.Event) error {
+	b.Check(b.Nodes[0].API.Log(b.Ctx, lab.ClusterVolume, false, func(e api.Event) error {
 		found = found || bytes.Contains([]byte(e.Text), []byte(words)) && e.Time.After(b.eventsReadAt)
 		return nil
 	}))

@@ -2,7 +2,6 @@ package repair
 
 import (
 	"bytes"
-	"context"
 	"fmt"
 	"math/rand/v2"
 	"testing"
@@ -11,7 +10,6 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/test/lab"
 	"lunar/appliance/test/lab/labtest"
-	"lunar/appliance/test/load"
 )
 
 const (
@@ -20,6 +18,7 @@ const (
 	imageSize = 256 * mib
 	pieces    = 64        // of the fragmented part
 	partBegin = 128 * mib // its offset; the writers stay below it
+	progress  = 200       // writes that show that the load goes on
 )
 
 func TestMain(m *testing.M) { labtest.Main(m) }
@@ -45,12 +44,8 @@ var fileSystems = []fileSystem{
 
 // testCluster is a cluster with one image.
 type testCluster struct {
-	*lab.Cluster
+	*labtest.Cluster
 	fs           fileSystem
-	t            *testing.T
-	ctx          context.Context //nolint:containedctx // of the test, whose helpers all need it
-	lab          *lab.Lab
-	ioLoad       *load.ClusterLoad
 	eventsReadAt time.Time // last call of hasNewEvent
 }
 
@@ -61,57 +56,10 @@ func newTestCluster(t *testing.T, fs fileSystem, config lab.ClusterConfig, optio
 	for _, option := range options {
 		option(l)
 	}
-	b := &testCluster{t: t, ctx: ctx, lab: l, fs: fs}
-	t.Cleanup(func() {
-		if b.ioLoad != nil {
-			b.ioLoad.Abandon()
-		}
-	})
-	var err error
 	config.Format = fs.name
-	b.Cluster, err = l.Cluster(ctx, config)
-	labtest.Check(t, err)
-	labtest.Check(t, b.Serve(ctx, imageSize))
+	b := &testCluster{Cluster: labtest.StartCluster(ctx, t, l, config), fs: fs}
+	b.Check(b.Serve(ctx, imageSize))
 	return b
-}
-
-// startLoad starts writers through all nodes, which check what they read.
-func (b *testCluster) startLoad() {
-	b.t.Helper()
-	var err error
-	b.ioLoad, err = load.StartPacedClusterLoad(b.ctx, b.Cluster, 50*time.Millisecond)
-	labtest.Check(b.t, err)
-}
-
-// startPatientLoad is startLoad for a test in which no path fails. A repair on a busy machine stalls I/O for longer
-// than an initiator's usual limit.
-func (b *testCluster) startPatientLoad() {
-	b.t.Helper()
-	var err error
-	b.ioLoad, err = load.StartPatientClusterLoad(b.ctx, b.Cluster)
-	labtest.Check(b.t, err)
-}
-
-// finish stops the writers, and reads through every node all that was acknowledged.
-func (b *testCluster) finish() {
-	b.t.Helper()
-	b.ioLoad.Finish(b.ctx)
-	for _, err := range b.ioLoad.Record.Errors() {
-		b.t.Error(err)
-	}
-	b.t.Log(b.ioLoad)
-}
-
-// awaitProgress waits until the writers have written some more.
-func (b *testCluster) awaitProgress() {
-	b.t.Helper()
-	before := b.ioLoad.Acknowledged()
-	labtest.Check(b.t, lab.Poll(time.Minute, func() error {
-		if n := b.ioLoad.Acknowledged(); n < before+200 {
-			return fmt.Errorf("%d records were acknowledged, of 200", n-before)
-		}
-		return nil
-	}))
 }
 
 // pieceByte returns the byte that fills a piece of the fragmented part.
@@ -119,53 +67,47 @@ func pieceByte(piece int) int { return piece%250 + 1 }
 
 // fragment writes a part of the image out of order.
 func (b *testCluster) fragment() {
-	b.t.Helper()
+	b.T.Helper()
 	var commands []string
 	for _, i := range rand.New(rand.NewPCG(1, 1)).Perm(pieces) {
 		commands = append(commands, fmt.Sprintf("write -P %d %d %d", pieceByte(i), partBegin+int64(i)*mib, mib))
 	}
-	_, err := lab.QemuIO(b.ctx, b.Nodes[0].URL(lab.ClusterTarget), commands...)
-	labtest.Check(b.t, err)
+	_, err := lab.QemuIO(b.Ctx, b.Nodes[0].URL(lab.ClusterTarget), commands...)
+	b.Check(err)
 }
 
 // verifyFragments reads the fragmented part through a node.
 func (b *testCluster) verifyFragments(n *lab.ClusterNode) {
-	b.t.Helper()
+	b.T.Helper()
 	var commands []string
 	for i := range pieces {
 		commands = append(commands, fmt.Sprintf("read -P %d %d %d", pieceByte(i), partBegin+int64(i)*mib, mib))
 	}
-	out, err := lab.QemuIO(b.ctx, n.URL(lab.ClusterTarget), commands...)
-	labtest.Check(b.t, err)
+	out, err := lab.QemuIO(b.Ctx, n.URL(lab.ClusterTarget), commands...)
+	b.Check(err)
 	if bytes.Contains([]byte(out), []byte("verification failed")) {
-		b.t.Errorf("through %s: %s", n.Name, out)
+		b.T.Errorf("through %s: %s", n.Name, out)
 	}
 }
 
 // damage stops all nodes, flips bits of the volume's metadata, and starts them again.
 func (b *testCluster) damage() {
-	b.t.Helper()
-	labtest.Check(b.t, b.Stop())
-	labtest.Check(b.t, b.CheckFileSystem(b.ctx))
+	b.T.Helper()
+	b.Check(b.Stop())
+	b.Check(b.CheckFileSystem(b.Ctx))
 	for _, flip := range b.fs.damage {
-		if out, err := lab.Run(b.ctx, append(flip, b.Device.Path)...); err != nil {
-			b.t.Fatalf("%v: %v: %s", flip, err, out)
+		if out, err := lab.Run(b.Ctx, append(flip, b.Device.Path)...); err != nil {
+			b.T.Fatalf("%v: %v: %s", flip, err, out)
 		}
 	}
-	labtest.Check(b.t, b.Device.DropCache())
-	if b.CheckFileSystem(b.ctx) == nil {
-		b.t.Fatal("nothing is found after the bits were flipped")
+	b.Check(b.Device.DropCache())
+	if b.CheckFileSystem(b.Ctx) == nil {
+		b.T.Fatal("nothing is found after the bits were flipped")
 	}
-	errs := make(chan error, len(b.Nodes))
-	for _, n := range b.Nodes { // together: one alone has no majority
-		go func() { errs <- n.Restart(b.ctx) }()
-	}
-	for range b.Nodes {
-		labtest.Check(b.t, <-errs)
-	}
+	b.RestartNodes(b.Nodes...)
 }
 
 // repair requests a repair through a node; step receives its progress.
 func (b *testCluster) repair(n *lab.ClusterNode, r api.Repair, step func(api.RepairStep)) (api.RepairResult, error) {
-	return n.API.RepairVolume(b.ctx, lab.ClusterVolume, r, step)
+	return n.API.RepairVolume(b.Ctx, lab.ClusterVolume, r, step)
 }
