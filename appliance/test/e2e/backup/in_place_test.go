@@ -18,7 +18,8 @@ import (
 
 // TestRestoreInPlace restores a mapped image while a host is logged in to another node.
 func TestRestoreInPlace(t *testing.T) {
-	ctx, l, c := newCluster(t)
+	c := newCluster(t)
+	ctx, l := c.Ctx, c.Lab
 	to, asked, other := l.Path("destination"), c.Nodes[1], c.Nodes[2]
 	n := &singleNode{Lunard: asked.Lunard, t: t, ctx: ctx, lab: l, url: other.URL(target(0))}
 	identity := func() string { return runTool(ctx, t, "iscsi-inq", "-e", "1", "-c", "128", n.url) }
@@ -28,7 +29,10 @@ func TestRestoreInPlace(t *testing.T) {
 	n.write("write -P 1 0 1M", "write -P 2 30M 1M")
 	saved, first, was := n.export(image(0)), backUp(), identity()
 	n.script("snapshot create "+image(0)+" --name own", "image resize "+image(0)+" --size 48M")
-	labtest.Check(t, lab.Poll(limit, func() error { _, err := lab.QemuIO(ctx, n.url, "write -P 3 40M 1M"); return err }))
+	c.AwaitWithin(limit, "the new size", func() error {
+		_, err := lab.QemuIO(ctx, n.url, "write -P 3 40M 1M")
+		return err
+	})
 	n.write("write -P 4 0 2M")
 	replaced := n.export(image(0))
 	backUp()

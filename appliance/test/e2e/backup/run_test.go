@@ -1,7 +1,6 @@
 package backup
 
 import (
-	"context"
 	"fmt"
 	"math/rand/v2"
 	"os"
@@ -181,43 +180,42 @@ func TestBadDestinations(t *testing.T) {
 
 // runFromTwoNodes stalls a run at its destination. Another node is refused there, and can end the
 // run. It then writes a point without becoming the coordinator.
-func runFromTwoNodes(ctx context.Context, t *testing.T, c *lab.Cluster, w *load.ChainWriters, to string) {
-	t.Helper()
-	coordinator, err := c.Coordinator(ctx)
-	labtest.Check(t, err)
+func runFromTwoNodes(c *labtest.Cluster, w *load.ChainWriters, to string) {
+	c.T.Helper()
+	coordinator := c.CurrentCoordinator()
 	first, second := c.Others(coordinator)[0].API, c.Others(coordinator)[1].API
 	order := api.RunBackup{Volume: lab.ClusterVolume, To: to}
-	_, err = first.RunBackup(ctx, order)
-	labtest.Check(t, err)
-	thaw, ended := freeze(ctx, t, to), make(chan error, 1)
-	go func() { _, err := first.RunBackup(ctx, order); ended <- err }()
+	_, err := first.RunBackup(c.Ctx, order)
+	c.Check(err)
+	thaw, ended := freeze(c.Ctx, c.T, to), make(chan error, 1)
+	go func() { _, err := first.RunBackup(c.Ctx, order); ended <- err }()
 	var all []api.Backup
-	labtest.Check(t, lab.Poll(time.Minute, func() error {
-		if all, err = first.Backups(ctx); len(all) != 1 || all[0].Silent != "" {
+	c.AwaitWithin(time.Minute, "the stalled run", func() error {
+		if all, err = first.Backups(c.Ctx); len(all) != 1 || all[0].Silent != "" {
 			return fmt.Errorf("backups %+v: %w", all, err)
 		}
 		return nil
-	}))
-	_, err = second.RunBackup(ctx, order)
-	apitest.WantRefusal(t, err, api.Busy, all[0].ID)
-	apitest.WantRefusal(t, second.EndBackup(ctx, lab.ClusterVolume), api.NotFound)
-	labtest.Check(t, w.AwaitProgress(20))
-	labtest.Check(t, second.EndBackup(ctx, all[0].ID))
-	apitest.WantRefusal(t, <-ended, api.Failed, "on request")
+	})
+	_, err = second.RunBackup(c.Ctx, order)
+	apitest.WantRefusal(c.T, err, api.Busy, all[0].ID)
+	apitest.WantRefusal(c.T, second.EndBackup(c.Ctx, lab.ClusterVolume), api.NotFound)
+	c.Check(w.AwaitProgress(20))
+	c.Check(second.EndBackup(c.Ctx, all[0].ID))
+	apitest.WantRefusal(c.T, <-ended, api.Failed, "on request")
 	thaw()
 
 	var r api.BackupRun
-	labtest.Check(t, lab.Poll(time.Minute, func() error { r, err = second.RunBackup(ctx, order); return err }))
-	if now, err := c.Coordinator(ctx); err != nil || now != coordinator || r.Point.Images[0].Full {
-		t.Errorf("the coordinator has moved (%v), or this is no increment: %+v", err, r)
+	c.AwaitWithin(time.Minute, "the next run", func() error { r, err = second.RunBackup(c.Ctx, order); return err })
+	if now, err := c.Coordinator(c.Ctx); err != nil || now != coordinator || r.Point.Images[0].Full {
+		c.T.Errorf("the coordinator has moved (%v), or this is no increment: %+v", err, r)
 	}
 	var copies [][]byte
-	raw := filepath.Join(t.TempDir(), "raw")
+	raw := filepath.Join(c.T.TempDir(), "raw")
 	for _, f := range r.Point.Images[:images] {
-		runTool(ctx, t, "qemu-img", "convert", filepath.Join(to, f.File), raw)
+		runTool(c.Ctx, c.T, "qemu-img", "convert", filepath.Join(to, f.File), raw)
 		data, err := os.ReadFile(raw)
-		labtest.Check(t, err)
+		c.Check(err)
 		copies = append(copies, data)
 	}
-	labtest.Check(t, w.VerifyCopies(copies))
+	c.Check(w.VerifyCopies(copies))
 }

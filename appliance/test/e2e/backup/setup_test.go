@@ -12,7 +12,6 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/test/lab"
 	"lunar/appliance/test/lab/labtest"
-	"lunar/appliance/test/load"
 )
 
 const (
@@ -34,35 +33,27 @@ func openLab(t *testing.T) (context.Context, *lab.Lab) {
 	return labtest.Open(t, limit, "mkfs.xfs", "ip", "nbdcopy", "nbdinfo", "qemu-img", "qemu-io")
 }
 
-func newCluster(t *testing.T) (context.Context, *lab.Lab, *lab.Cluster) {
+func newCluster(t *testing.T) *labtest.Cluster {
 	t.Helper()
 	ctx, l := openLab(t)
 	mountDestination(ctx, t, l, 512*mib) // before the nodes get their mount namespaces
-	c, err := l.Cluster(ctx, lab.ClusterConfig{Nodes: nodes})
-	labtest.Check(t, err)
-	_, err = c.Nodes[0].API.AddVolume(ctx, api.AddVolume{Device: c.Nodes[0].Path.Path,
-		Name: lab.ClusterVolume, Format: "xfs", AllowUnfenced: true})
-	labtest.Check(t, err)
+	c := labtest.StartCluster(ctx, t, l, lab.ClusterConfig{Nodes: nodes})
+	c.AddEmptyVolume()
 	for i := range images {
-		labtest.Check(t, c.Export(ctx, image(i), target(i), imageSize))
+		c.Check(c.Export(ctx, image(i), target(i), imageSize))
 	}
-	return ctx, l, c
+	return c
 }
 
 func image(i int) string  { return fmt.Sprintf("%s/i%d.img", lab.ClusterVolume, i) }
 func target(i int) string { return fmt.Sprintf("iqn.2026-01.lunar.test:i%d", i) }
 
-// startChains starts one chain per node.
-func startChains(ctx context.Context, t *testing.T, on []*lab.ClusterNode) *load.ChainWriters {
-	t.Helper()
-	var targets []string
+// targets returns those of newCluster.
+func targets() (all []string) {
 	for i := range images {
-		targets = append(targets, target(i))
+		all = append(all, target(i))
 	}
-	w, err := load.StartChains(ctx, nodes, targets, on...)
-	labtest.Check(t, err)
-	t.Cleanup(func() { _ = w.Finish() })
-	return w
+	return all
 }
 
 // runTool runs a program that reads a backup.
@@ -96,15 +87,15 @@ func listBackups(ctx context.Context, n *lab.Lunard) (all []api.Backup, err erro
 var errLeft = errors.New("something of the backup is left")
 
 // awaitReleased waits until all nodes have released the backup.
-func awaitReleased(ctx context.Context, t *testing.T, n *lab.ClusterNode, b api.Backup) time.Duration {
-	t.Helper()
+func awaitReleased(c *labtest.Cluster, n *lab.ClusterNode, b api.Backup) time.Duration {
+	c.T.Helper()
 	began := time.Now()
-	labtest.Check(t, lab.Poll(time.Minute, func() error {
-		all, err := n.API.Backups(ctx)
+	c.AwaitWithin(time.Minute, "the release of the backup", func() error {
+		all, err := n.API.Backups(c.Ctx)
 		if err != nil || len(all) > 0 {
 			return fmt.Errorf("%w: %+v, %w", errLeft, all, err)
 		}
-		snapshots, err := n.API.Snapshots(ctx, lab.ClusterVolume)
+		snapshots, err := n.API.Snapshots(c.Ctx, lab.ClusterVolume)
 		if err != nil {
 			return err
 		}
@@ -114,8 +105,8 @@ func awaitReleased(ctx context.Context, t *testing.T, n *lab.ClusterNode, b api.
 			}
 		}
 		name := lab.ClusterVolume + "/after.img"
-		_, err = n.API.CreateImage(ctx, api.CreateImage{Image: name, Size: mib})
-		return errors.Join(err, n.API.DeleteImage(ctx, name, true))
-	}))
+		_, err = n.API.CreateImage(c.Ctx, api.CreateImage{Image: name, Size: mib})
+		return errors.Join(err, n.API.DeleteImage(c.Ctx, name, true))
+	})
 	return time.Since(began).Round(time.Millisecond)
 }
