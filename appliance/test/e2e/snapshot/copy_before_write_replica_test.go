@@ -5,24 +5,21 @@ import (
 	"fmt"
 	"testing"
 
-	"golang.org/x/sync/errgroup"
-
 	"lunar/appliance/api"
 	"lunar/appliance/test/lab"
 	"lunar/appliance/test/lab/labtest"
-	"lunar/internal/eventually"
 )
 
 // replicateTo pairs the sites, and waits for the first copy of the replica "vm".
 func (c *chainedImage) replicateTo(far *chainedImage) {
-	c.t.Helper()
-	_, err := c.lab.Link(c.ctx, c.Network, far.Network, lab.LongLine)
-	c.must(err)
+	c.T.Helper()
+	_, err := c.Lab.Link(c.Ctx, c.Network, far.Network, lab.LongLine)
+	c.Check(err)
 	rules := api.SiteRules{Allow: []string{lab.ClusterVolume}}
-	c.must(lab.Pair(c.ctx, c.Cluster, "near", far.Cluster, "far", rules))
-	c.ctl("replica create vm %s --site far --to %s/standby --every 24h", lab.ClusterVolume, lab.ClusterVolume)
-	eventually.NoError(c.t, "the first copy", func() error {
-		r, err := c.node.API.Replica(c.ctx, "vm")
+	c.Check(lab.Pair(c.Ctx, c.Cluster.Cluster, "near", far.Cluster.Cluster, "far", rules))
+	c.Ctl("replica create vm %s --site far --to %s/standby --every 24h", lab.ClusterVolume, lab.ClusterVolume)
+	c.Await("the first copy", func() error {
+		r, err := c.Via.API.Replica(c.Ctx, "vm")
 		if err == nil && r.Newest == "" {
 			err = fmt.Errorf("the replica is %+v", r)
 		}
@@ -32,23 +29,23 @@ func (c *chainedImage) replicateTo(far *chainedImage) {
 
 // sendPoint changes the image, expects that only the change is sent, and compares the standby with the image.
 func (c *chainedImage) sendPoint(far *chainedImage) {
-	c.t.Helper()
+	c.T.Helper()
 	c.change()
-	point, err := c.node.API.RunReplica(c.ctx, "vm")
+	point, err := c.Via.API.RunReplica(c.Ctx, "vm")
 	if err != nil || point.Sent > mib {
-		c.t.Fatalf("point %+v, %v", point, err)
+		c.T.Fatalf("point %+v, %v", point, err)
 	}
 	var test api.ReplicaTest
-	far.must(json.Unmarshal([]byte(far.ctl("replica test vm --json")), &test))
-	far.must(c.twin.CompareExport(far.ctx, far.node.Lunard, test.Images[0]))
-	far.ctl("replica test vm --end --force")
+	far.Check(json.Unmarshal([]byte(far.Ctl("replica test vm --json")), &test))
+	far.Check(c.twin.CompareExport(far.Ctx, far.Via.Lunard, test.Images[0]))
+	far.Ctl("replica test vm --end --force")
 }
 
 // convertChained converts the snapshots, and fails unless some were copy-before-write.
 func (c *chainedImage) convertChained() {
-	c.t.Helper()
-	if result, err := c.node.API.ConvertSnapshots(c.ctx, lab.ClusterVolume); err != nil || result.Converted == 0 {
-		c.t.Fatalf("convert: %+v, %v", result, err)
+	c.T.Helper()
+	if result, err := c.Via.API.ConvertSnapshots(c.Ctx, lab.ClusterVolume); err != nil || result.Converted == 0 {
+		c.T.Fatalf("convert: %+v, %v", result, err)
 	}
 }
 
@@ -74,13 +71,11 @@ func TestCopyBeforeWriteAfterAnUpgrade(t *testing.T) {
 	near.replicateTo(far)
 	near.expectChained(0, 0)
 	for _, site := range []*chainedImage{far, near} {
-		site.must(site.Stop())
-		var starts errgroup.Group
+		site.Check(site.Stop())
 		for _, n := range site.Nodes {
-			n.Bin = site.lab.Bin
-			starts.Go(func() error { return n.Restart(site.ctx) })
+			n.Bin = site.Lab.Bin
 		}
-		site.must(starts.Wait())
+		site.RestartNodes(site.Nodes...)
 	}
 	for range 2 {
 		near.sendPoint(far)

@@ -41,115 +41,94 @@ func imageCount() int {
 
 func TestMain(m *testing.M) { labtest.Main(m) }
 
-func newCluster(t *testing.T) (context.Context, *lab.Cluster) {
-	t.Helper()
-	ctx, l := labtest.Open(t, limit, "mkfs.xfs", "xfs_repair", "ip")
-	c, err := l.Cluster(ctx, lab.ClusterConfig{Nodes: nodes})
-	labtest.Check(t, err)
-	_, err = c.Nodes[0].API.AddVolume(ctx, api.AddVolume{Device: c.Nodes[0].Path.Path,
-		Name: lab.ClusterVolume, Format: "xfs", AllowUnfenced: true})
-	labtest.Check(t, err)
-	return ctx, c
-}
-
 func image(i int) string  { return fmt.Sprintf("%s/i%d.img", lab.ClusterVolume, i) }
 func target(i int) string { return fmt.Sprintf("iqn.2026-01.lunar.test:i%d", i) }
 
 // TestSnapshotsUnderLoad takes snapshots of several images while initiators write through all
 // nodes.
 func TestSnapshotsUnderLoad(t *testing.T) {
-	ctx, c := newCluster(t)
-	var names []string
+	ctx, l := labtest.Open(t, limit, "mkfs.xfs", "xfs_repair", "ip")
+	c := labtest.StartCluster(ctx, t, l, lab.ClusterConfig{Nodes: nodes})
+	c.AddEmptyVolume()
+	var names, targets []string
 	for i := range imageCount() {
-		labtest.Check(t, c.Export(ctx, image(i), target(i), imageSize))
+		c.Check(c.Export(ctx, image(i), target(i), imageSize))
 		names = append(names, image(i))
+		targets = append(targets, target(i))
 	}
-	w := startChains(ctx, t, c)
+	w := c.StartChains(writers, targets)
 	var holds []time.Duration
 	const taken = 3
 	for s := range taken {
-		labtest.Check(t, w.AwaitProgress(int64(imageCount()*10)))
+		c.Check(w.AwaitProgress(int64(imageCount() * 10)))
 		set, err := c.Nodes[s%nodes].API.CreateSnapshot(ctx, api.CreateSnapshot{Images: names, Name: fmt.Sprint("s", s)})
-		labtest.Check(t, err)
+		c.Check(err)
 		holds = append(holds, time.Duration(set.HoldNS))
 	}
-	labtest.Check(t, w.AwaitProgress(int64(imageCount()*10)))
-	labtest.Check(t, w.Finish())
+	c.Check(w.AwaitProgress(int64(imageCount() * 10)))
+	c.Check(w.Finish())
 	slices.Sort(holds)
 	t.Logf("%d images, %d writers on %d nodes: I/O was held for %v (bar %v)", imageCount(), writers, nodes, holds, stallBar)
 	bars.PromiseWithMargin(t, "the longest hold", holds[len(holds)-1], stallBar, 5*time.Second)
 	t.Log(w)
 	for s := range taken {
-		verifySnapshot(ctx, t, c, w, s)
+		verifySnapshot(c, w, s)
 	}
-	verifyThroughFailover(ctx, t, c)
-	finishClean(ctx, t, c)
-}
-
-func startChains(ctx context.Context, t *testing.T, c *lab.Cluster) *load.ChainWriters {
-	t.Helper()
-	var targets []string
-	for i := range imageCount() {
-		targets = append(targets, target(i))
-	}
-	w, err := load.StartChains(ctx, writers, targets, c.Nodes...)
-	labtest.Check(t, err)
-	t.Cleanup(func() { _ = w.Finish() })
-	return w
+	verifyThroughFailover(c)
+	finishClean(c)
 }
 
 // verifySnapshot reads a snapshot's images through a node, by clones.
-func verifySnapshot(ctx context.Context, t *testing.T, c *lab.Cluster, w *load.ChainWriters, s int) {
-	t.Helper()
+func verifySnapshot(c *labtest.Cluster, w *load.ChainWriters, s int) {
+	c.T.Helper()
 	var all [][]byte
 	for i := range imageCount() {
-		data, err := readClone(ctx, c.Nodes[(s+1)%nodes], fmt.Sprintf("%s@s%d", image(i), s),
+		data, err := readClone(c.Ctx, c.Nodes[(s+1)%nodes], fmt.Sprintf("%s@s%d", image(i), s),
 			fmt.Sprintf("%s/s%d-%d.img", lab.ClusterVolume, s, i),
 			fmt.Sprintf("iqn.2026-01.lunar.test:s%d-%d", s, i))
-		labtest.Check(t, err)
+		c.Check(err)
 		all = append(all, data)
 	}
 	if err := w.VerifyCopies(all); err != nil {
-		t.Errorf("snapshot s%d: %v", s, err)
+		c.T.Errorf("snapshot s%d: %v", s, err)
 	}
 }
 
 // verifyThroughFailover reads a snapshot's image as a read-only LUN before and after the
 // coordinator is killed. The snapshot must stay during that time.
-func verifyThroughFailover(ctx context.Context, t *testing.T, c *lab.Cluster) {
-	t.Helper()
+func verifyThroughFailover(c *labtest.Cluster) {
+	c.T.Helper()
 	const name = "iqn.2026-01.lunar.test:snapshot"
-	coordinator, err := c.Coordinator(ctx)
-	labtest.Check(t, err)
+	coordinator := c.CurrentCoordinator()
 	n := c.Others(coordinator)[0]
-	_, err = lab.CreateOpenTarget(ctx, n.API, name)
-	labtest.Check(t, err)
-	lun, err := n.API.Map(ctx, name, api.Map{Image: image(0) + "@s1"})
-	labtest.Check(t, err)
+	_, err := lab.CreateOpenTarget(c.Ctx, n.API, name)
+	c.Check(err)
+	lun, err := n.API.Map(c.Ctx, name, api.Map{Image: image(0) + "@s1"})
+	c.Check(err)
 	if !lun.ReadOnly {
-		t.Errorf("%+v", lun)
+		c.T.Errorf("%+v", lun)
 	}
-	before, err := read(ctx, n, name)
-	labtest.Check(t, err)
-	coordinator.Kill()
-	after, err := read(ctx, n, name)
-	labtest.Check(t, err)
+	before, err := read(c.Ctx, n, name)
+	c.Check(err)
+	c.Kill(coordinator)
+	after, err := read(c.Ctx, n, name)
+	c.Check(err)
 	if len(before) == 0 || !bytes.Equal(before, after) {
-		t.Error("the snapshot changed with the coordinator")
+		c.T.Error("the snapshot changed with the coordinator")
 	}
-	labtest.Check(t, coordinator.Start(ctx))
-	labtest.Check(t, coordinator.AwaitLUN(ctx, name))
-	again, err := read(ctx, coordinator, name)
-	labtest.Check(t, err)
+	c.StartNodes(coordinator)
+	c.Check(coordinator.AwaitLUN(c.Ctx, name))
+	again, err := read(c.Ctx, coordinator, name)
+	c.Check(err)
 	if !bytes.Equal(before, again) {
-		t.Error("the node that was killed reads another content")
+		c.T.Error("the node that was killed reads another content")
 	}
 	for _, n := range c.Nodes {
-		if err := n.API.DeleteSnapshot(ctx, lab.ClusterVolume+"@s1", true); api.CodeOf(err) != api.Busy {
-			t.Errorf("node %s deletes a snapshot that is mapped: %v", n.Name, err)
+		if err := n.API.DeleteSnapshot(c.Ctx, lab.ClusterVolume+"@s1", true); api.CodeOf(err) != api.Busy {
+			c.T.Errorf("node %s deletes a snapshot that is mapped: %v", n.Name, err)
 		}
 	}
-	labtest.Check(t, n.API.DeleteTarget(ctx, name, true))
+	c.Check(n.API.DeleteTarget(c.Ctx, name, true))
 }
 
 func readClone(ctx context.Context, n *lab.ClusterNode, from, to, target string) (data []byte, err error) {
@@ -192,17 +171,15 @@ func read(ctx context.Context, n *lab.ClusterNode, target string) (data []byte, 
 }
 
 // finishClean deletes everything and checks the file system.
-func finishClean(ctx context.Context, t *testing.T, c *lab.Cluster) {
-	t.Helper()
+func finishClean(c *labtest.Cluster) {
+	c.T.Helper()
 	for s := range 2 {
-		labtest.Check(t, c.Nodes[s].API.DeleteSnapshot(ctx, fmt.Sprintf("%s@s%d", lab.ClusterVolume, s), true))
+		c.Check(c.Nodes[s].API.DeleteSnapshot(c.Ctx, fmt.Sprintf("%s@s%d", lab.ClusterVolume, s), true))
 	}
-	left, err := c.Nodes[2].API.Snapshots(ctx, lab.ClusterVolume)
-	labtest.Check(t, err)
+	left, err := c.Nodes[2].API.Snapshots(c.Ctx, lab.ClusterVolume)
+	c.Check(err)
 	if len(left) != imageCount() {
-		t.Errorf("%d snapshots are left of %d", len(left), imageCount())
+		c.T.Errorf("%d snapshots are left of %d", len(left), imageCount())
 	}
-	labtest.Check(t, c.Eject(ctx))
-	labtest.Check(t, c.Stop())
-	labtest.Check(t, c.CheckFileSystem(ctx))
+	c.EjectStopAndCheck()
 }

@@ -46,13 +46,11 @@ func newAgedImage(t *testing.T) *agedImage {
 }
 
 // inCluster serves the image by three nodes. The helpers work through one that does not coordinate.
-func (a *agedImage) inCluster() (c *lab.Cluster, coordinator *lab.ClusterNode) {
+func (a *agedImage) inCluster() (c *labtest.Cluster, coordinator *lab.ClusterNode) {
 	a.t.Helper()
-	c, err := a.lab.Cluster(a.ctx, lab.ClusterConfig{Size: volumeSize})
-	a.must(err)
+	c = labtest.StartCluster(a.ctx, a.t, a.lab, lab.ClusterConfig{Size: volumeSize})
 	a.must(c.Serve(a.ctx, agedSize))
-	coordinator, err = c.Coordinator(a.ctx)
-	a.must(err)
+	coordinator = c.CurrentCoordinator()
 	a.must(coordinator.UseReflinks(a.ctx, lab.ClusterVolume))
 	a.node = c.Others(coordinator)[0].Lunard
 	a.fragment()

@@ -29,19 +29,19 @@ func TestUnfinishedSnapshots(t *testing.T) {
 
 	instant := a.take("inherited")
 	a.lab.FinishDelay = 0
-	coordinator.Kill()
+	c.Kill(coordinator)
 	a.change()
 	a.expectUnfinished("inherited", true)
-	a.must(coordinator.Restart(a.ctx))
+	c.RestartNodes(coordinator)
 	a.must(c.Move(a.ctx, coordinator))
-	eventually.True(t, "the successor finishes it unasked", func() bool {
-		s, exists := a.find("inherited")
-		return exists && !s.Unfinished
+	c.Await("the successor to finish it unasked", func() error {
+		if s, exists := a.find("inherited"); !exists || s.Unfinished {
+			return fmt.Errorf("listed %t, %+v", exists, s)
+		}
+		return nil
 	})
 	a.expectWhole("inherited", instant)
-	a.must(c.Eject(a.ctx))
-	a.must(c.Stop())
-	a.must(c.CheckFileSystem(a.ctx))
+	c.EjectStopAndCheck()
 }
 
 // useAtOnce gives each use a snapshot of its own, since some of them finish it.
