@@ -98,7 +98,9 @@ var keyRules = []keyRule{
 	{"cluster.endpoints", checkEndpoints},
 	{"cluster.ca_file", func(c *Config) (string, string) { return optionalPath(c.Cluster.CAFile) }},
 	{"cluster.cert_file", func(c *Config) (string, string) { return optionalPath(c.Cluster.CertFile) }},
-	{"cluster.key_file", func(c *Config) (string, string) { return checkKeyFile(c.Cluster.CertFile, c.Cluster.KeyFile) }},
+	{"cluster.key_file", func(c *Config) (string, string) {
+		return checkKeyFile(c.Cluster.CertFile, c.Cluster.KeyFile)
+	}},
 	{"network.profile", func(c *Config) (string, string) { return oneOf(c.Network.Profile, ProfileDefault, ProfileFast) }},
 	{"network.period", checkPeriod},
 	{"network.missed", checkMissed},
