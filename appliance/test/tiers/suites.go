@@ -205,7 +205,8 @@ var longParts = inSuites([]Part{
 	{Name: "repair-online", Suite: "repair", Make: "repair-online",
 		Tests: "datapath/filesystem:Scrub.* datapath/coordinator:Scrub.* daemon:OnlineCheck",
 		About: "datapath/filesystem/scrub.go datapath/filesystem/xfs_survey.go " +
-			"datapath/coordinator/internal/maintenance/check.go service/repair/online.go"},
+			"datapath/coordinator/internal/maintenance/check.go datapath/coordinator/internal/extentmap/inspection.go " +
+			"service/repair/online.go"},
 
 	{Name: "replication", Tests: "e2e/replication -e2e/replication:OnMirror service/replica/roles",
 		Debian: "initiator link", Needs: "releases",
