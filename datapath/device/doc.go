@@ -16,5 +16,4 @@
 //	probe.go                     signatures of content
 //	multipath.go, latewrites.go  multipath maps; how long the kernel may retry a write
 //	reservation*.go              reservations by ioctl, SG_IO and NVMe commands
-//	fault.go                     fault injection for tests
 package device
