@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"lunar/datapath/coordinator/internal/defrag"
 	"lunar/datapath/coordinator/internal/extentmap"
 	"lunar/datapath/coordinator/internal/measure"
 	"lunar/datapath/protocol"
@@ -17,6 +18,8 @@ const (
 	QuickExtents    = measure.QuickExtents
 	QuickFiles      = measure.QuickFiles
 	MeasureRate     = measure.Rate
+
+	MinDefragmentExtents = defrag.MinDefragmentExtents
 )
 
 // MeasureQuickly measures as SnapshotSpace does, but without the time limit, which a busy machine would hit first.

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"lunar/datapath/coordinator"
+	"lunar/datapath/coordinator/internal/departure"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
@@ -63,7 +64,7 @@ func TestOnlyAnUndisturbedImageDeparts(t *testing.T) {
 		if succeed(t, d.Check()); len(d.Holders) != 1 {
 			t.Fatalf("holders %v", d.Holders)
 		}
-		if row.disturb(); !errors.Is(d.Seal(ctx), coordinator.ErrDisturbed) {
+		if row.disturb(); !errors.Is(d.Seal(ctx), departure.ErrDisturbed) {
 			t.Errorf("SoleWriters: it is sealed after this: %s", row.name)
 		}
 	}

@@ -3,7 +3,6 @@ package coordinator
 import (
 	"lunar/datapath/coordinator/internal/chain"
 	"lunar/datapath/coordinator/internal/compare"
-	"lunar/datapath/coordinator/internal/departure"
 	"lunar/datapath/coordinator/internal/extentmap"
 	"lunar/datapath/coordinator/internal/owner"
 	"lunar/datapath/coordinator/internal/term"
@@ -20,7 +19,6 @@ var (
 	ErrUnverified = chain.ErrUnverified // of a copy-before-write snapshot; it also matches ErrDamaged
 
 	ErrCheckStopped  = extentmap.ErrCheckStopped
-	ErrDisturbed     = departure.ErrDisturbed
 	ErrForeign       = owner.ErrForeign
 	ErrTooManyRanges = compare.ErrTooManyRanges
 )

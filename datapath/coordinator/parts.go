@@ -43,7 +43,6 @@ func (c *Coordinator) Parts() *Parts {
 // Volume describes a mounted volume and its term.
 type Volume interface {
 	Epoch() uint64
-	Followed(ctx context.Context) error
 	FS() filesystem.Type
 	Space(ctx context.Context) (protocol.Space, error)
 	Stat(ctx context.Context, p string) (protocol.Stat, error)
@@ -169,9 +168,6 @@ const SupersededAttribute = departure.SupersededAttribute
 func PeekMarks(ctx context.Context, dev *device.Device) (VolumeMarks, error) {
 	return owner.PeekMarks(ctx, dev)
 }
-
-// MinDefragmentExtents is the default of AutoDefragment.MinExtents.
-const MinDefragmentExtents = defrag.MinDefragmentExtents
 
 // DiskAttribute is the extended attribute in which an image keeps the identity that hosts know it
 // by. The value begins with DiskPrefix of the image's ID, so that it does not hold for a copy of

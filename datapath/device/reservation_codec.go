@@ -91,23 +91,6 @@ func (o reservationOut) encode() (cdb, list []byte) {
 	return cdb, list
 }
 
-// decodeOut is the inverse of encode, for a LUN in tests.
-func decodeOut(cdb, list []byte) (o reservationOut, err error) {
-	switch {
-	case len(cdb) < 10 || cdb[0] != opPersistentReserveOut:
-		return o, malformed("no PERSISTENT RESERVE OUT command")
-	case len(list) < outListBytes || binary.BigEndian.Uint32(cdb[5:]) != outListBytes:
-		return o, malformed("parameter list of %d bytes", len(list))
-	}
-	return reservationOut{
-		action:    cdb[1] & 0x1f,
-		kind:      ReservationType(cdb[2] & 0x0f),
-		key:       ReservationKey(binary.BigEndian.Uint64(list)),
-		actionKey: ReservationKey(binary.BigEndian.Uint64(list[8:])),
-		aptpl:     list[20]&1 != 0,
-	}, nil
-}
-
 // decodeKeys reads READ KEYS data (SPC-4 6.15.2). whole is how many bytes would hold all keys;
 // keys that do not fit into data are left out.
 func decodeKeys(data []byte) (r Registrations, whole int, err error) {

@@ -3,6 +3,7 @@ package device
 import (
 	"bytes"
 	"context"
+	"encoding/binary"
 	"encoding/hex"
 	"errors"
 	"slices"
@@ -229,4 +230,21 @@ func FuzzReservationData(f *testing.F) {
 			}
 		}
 	})
+}
+
+// decodeOut is the inverse of encode.
+func decodeOut(cdb, list []byte) (o reservationOut, err error) {
+	switch {
+	case len(cdb) < 10 || cdb[0] != opPersistentReserveOut:
+		return o, malformed("no PERSISTENT RESERVE OUT command")
+	case len(list) < outListBytes || binary.BigEndian.Uint32(cdb[5:]) != outListBytes:
+		return o, malformed("parameter list of %d bytes", len(list))
+	}
+	return reservationOut{
+		action:    cdb[1] & 0x1f,
+		kind:      ReservationType(cdb[2] & 0x0f),
+		key:       ReservationKey(binary.BigEndian.Uint64(list)),
+		actionKey: ReservationKey(binary.BigEndian.Uint64(list[8:])),
+		aptpl:     list[20]&1 != 0,
+	}, nil
 }

@@ -279,14 +279,6 @@ func (d *Detector) emit(v Verdict, p *peerState, now time.Duration) {
 	d.out = append(d.out, v)
 }
 
-// Network returns the best state of the network's paths to the peer.
-func (d *Detector) Network(number, network uint16) State {
-	if p := d.byNumber[number]; p != nil {
-		return p.best(network)
-	}
-	return None
-}
-
 // Path returns the state of a path.
 func (d *Detector) Path(p Path) State {
 	if path := d.paths[p]; path != nil {

@@ -43,20 +43,14 @@ func New(vol *mounted.Volume, maps *extentmap.Reader, clones *reflink.Registry) 
 // Diff returns, in order, the ranges of an image whose blocks two snapshots do not share. A range
 // rewritten with the same data counts as different.
 func (cr *Comparer) Diff(ctx context.Context, p, from, to string) (changed []layout.Range, err error) {
-	changes, err := cr.Changes(ctx, p, from, to)
-	for _, d := range changes {
-		changed = layout.AppendRange(changed, d.Range)
-	}
-	return changed, err
-}
-
-// Changes is like Diff, with details for callers that narrow the result down by reading.
-func (cr *Comparer) Changes(ctx context.Context, p, from, to string) (changes []Change, err error) {
 	m, err := cr.compareVersions(ctx, comparison{
 		file: cr.snapshotVersion(protocol.Snapshot{Name: to, Path: p}),
 		base: cr.snapshotVersion(protocol.Snapshot{Name: from, Path: p}), changesOnly: true,
 	})
-	return m.Changes, err
+	for _, d := range m.Changes {
+		changed = layout.AppendRange(changed, d.Range)
+	}
+	return changed, err
 }
 
 // MapSnapshot maps an image of a snapshot, and compares it with base unless that has no Name. The

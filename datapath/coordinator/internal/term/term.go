@@ -187,16 +187,14 @@ func (t *Term) AwaitBarrier(ctx context.Context) error {
 	}
 }
 
-// End refuses new calls and fails waiting ones. It returns false if the term had already ended.
-func (t *Term) End() bool {
+// End refuses new calls and fails waiting ones.
+func (t *Term) End() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.nodes.Ended() {
-		return false
+	if !t.nodes.Ended() {
+		t.nodes.End()
+		t.cancel()
 	}
-	t.nodes.End()
-	t.cancel()
-	return true
 }
 
 // wrapStale wraps protocol.ErrStale in ErrStaleEpoch.
