@@ -60,8 +60,6 @@ func (h host) Settled(id protocol.ImageID) (departure.Image, bool) {
 	return settled, true
 }
 
-func (h host) RecheckSharing(deleted []protocol.Snapshot) { h.c.unshare.Recheck(deleted) }
-
 func (h host) RevokeReaders(stub protocol.ImageID, cause error) {
 	if im := h.c.images.find(stub); im != nil {
 		im.view.Revoke(cause)
@@ -114,8 +112,6 @@ func (idleHolder) Recall(context.Context, protocol.Recall) error { return nil }
 
 // Publish implements protocol.Holder.
 func (idleHolder) Publish(protocol.Grant) {}
-
-func (h host) RecheckFile(id protocol.ImageID) { h.c.unshare.RecheckFile(id) }
 
 func (h host) CheckUnused(f *protocol.File) error {
 	for _, im := range h.c.images.all() {

@@ -34,7 +34,6 @@ func (l lentImage) SkipSaved(ctx context.Context) bool {
 func (l lentImage) Size() int64      { return l.im.size() }
 func (l lentImage) ReadOnly() bool   { return l.im.readOnly }
 func (l lentImage) HasHolders() bool { return l.im.holderCount() > 0 }
-func (l lentImage) RecheckSharing()  { l.im.c.unshare.RecheckImage(l) }
 
 func (l lentImage) CheckSharing(ctx context.Context) error { return l.im.checkSharing(ctx) }
 func (l lentImage) AwaitWarm(ctx context.Context) error    { return l.im.warmer.await(ctx) }

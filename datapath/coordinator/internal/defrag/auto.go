@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"lunar/datapath/coordinator/internal/cleanup"
 	"lunar/datapath/coordinator/internal/departure"
 	"lunar/datapath/coordinator/internal/extentmap"
 	"lunar/datapath/coordinator/internal/mounted"
@@ -92,6 +93,7 @@ type Defragmenter struct {
 	term       *term.Term
 	maps       *extentmap.Reader
 	clones     *reflink.Registry
+	sharing    *cleanup.Sharing
 	departures *departure.Table
 	host       Host
 
@@ -110,9 +112,10 @@ type Defragmenter struct {
 
 // New returns the Defragmenter of a volume. It works only on request until Start.
 func New(
-	vol *mounted.Volume, maps *extentmap.Reader, clones *reflink.Registry, departures *departure.Table, host Host,
+	vol *mounted.Volume, maps *extentmap.Reader, clones *reflink.Registry, sharing *cleanup.Sharing,
+	departures *departure.Table, host Host,
 ) *Defragmenter {
-	return &Defragmenter{vol: vol, fs: vol.FS, term: vol.Term, maps: maps, clones: clones,
+	return &Defragmenter{vol: vol, fs: vol.FS, term: vol.Term, maps: maps, clones: clones, sharing: sharing,
 		departures: departures, host: host}
 }
 

@@ -98,7 +98,7 @@ func (d *Job) countCrowded(ctx context.Context, w layout.Range) error {
 
 // rewriteCrowded rewrites the crowded regions of w.
 func (d *Job) rewriteCrowded(ctx context.Context, w layout.Range) error {
-	defer d.a.host.RecheckSharing(nil)
+	defer d.a.sharing.Recheck(nil)
 	return d.eachCrowded(ctx, w, func(piece layout.Range, _ int64) error {
 		size, free, err := d.a.fs.Space()
 		if err != nil {

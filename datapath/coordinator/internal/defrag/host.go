@@ -17,8 +17,6 @@ type Host interface {
 	OpenImage(path string) (Image, error)
 	// IsBeingReplaced reports whether a revert or a shrink of the image is running. The caller holds NamesMu.
 	IsBeingReplaced(id protocol.ImageID) bool
-	// RecheckSharing looks in the background for blocks that the open images no longer share.
-	RecheckSharing(deleted []protocol.Snapshot)
 	IsWithheld() bool
 	AllocationUnit() int64
 	SnapshotEntries(ctx context.Context) ([]protocol.Snapshot, error)
@@ -44,8 +42,6 @@ type Image interface {
 	PrepareSharing(ctx context.Context) (done func(), err error)
 	// Change acquires r exclusively, recalls it from every holder, runs fn, and grants r again.
 	Change(ctx context.Context, r layout.Range, fn func() (effect.Kind, error)) error
-	// RecheckSharing looks in the background for blocks that the image no longer shares.
-	RecheckSharing()
 	// DropFlagAfterPass takes back the reflink flag that the donor has given the image, unless it shares blocks.
 	DropFlagAfterPass(ctx context.Context) error
 

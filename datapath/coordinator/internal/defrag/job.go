@@ -163,7 +163,7 @@ func (d *Job) moveWindow(ctx context.Context, w layout.Range) error {
 	if err == nil && better {
 		var done func()
 		done, err = d.im.PrepareSharing(ctx)
-		defer d.a.host.RecheckSharing(nil)
+		defer d.a.sharing.Recheck(nil)
 		defer done()
 	}
 	if err != nil {

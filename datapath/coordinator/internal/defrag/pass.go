@@ -354,7 +354,7 @@ func (p *Pass) rewrite(ctx context.Context, im Image) (err error) {
 		return im.DropFlagAfterPass(ctx)
 	}
 	if d.Moved > 0 && ctx.Err() == nil { // the pause may be long
-		im.RecheckSharing()
+		p.a.sharing.RecheckFile(im.ID())
 	}
 	return err
 }

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/coordinator/internal/catalog"
+	"lunar/datapath/coordinator/internal/cleanup"
 	"lunar/datapath/coordinator/internal/defrag"
 	"lunar/datapath/coordinator/internal/departure"
 	"lunar/datapath/coordinator/internal/extentmap"
@@ -30,10 +31,6 @@ type Host interface {
 	AddOpenStats(s *protocol.Stat)
 	// CloneFile makes the empty target a clone of source, which may be open. It releases NamesMu meanwhile.
 	CloneFile(ctx context.Context, source, target *os.File) error
-	// RecheckSharing looks in the background for blocks that the open images no longer share.
-	RecheckSharing(deleted []protocol.Snapshot)
-	// RecheckFile does so for one file, if it is open.
-	RecheckFile(id protocol.ImageID)
 }
 
 // Namespace serves the calls on a volume's images and files. Its methods are safe for concurrent use.
@@ -42,6 +39,7 @@ type Namespace struct {
 	fs           *filesystem.Mount
 	term         *term.Term
 	maps         *extentmap.Reader
+	sharing      *cleanup.Sharing
 	departures   *departure.Table
 	reserve      *thick.Reserve
 	defragmenter *defrag.Defragmenter
@@ -51,11 +49,11 @@ type Namespace struct {
 
 // New returns the Namespace of a volume. The caller calls StartOriginSweeps.
 func New(
-	vol *mounted.Volume, maps *extentmap.Reader, departures *departure.Table, reserve *thick.Reserve,
-	defragmenter *defrag.Defragmenter, host Host,
+	vol *mounted.Volume, maps *extentmap.Reader, sharing *cleanup.Sharing, departures *departure.Table,
+	reserve *thick.Reserve, defragmenter *defrag.Defragmenter, host Host,
 ) *Namespace {
-	return &Namespace{vol: vol, fs: vol.FS, term: vol.Term, maps: maps, departures: departures, reserve: reserve,
-		defragmenter: defragmenter, host: host, origins: originQueue{wake: make(chan struct{}, 1)}}
+	return &Namespace{vol: vol, fs: vol.FS, term: vol.Term, maps: maps, sharing: sharing, departures: departures,
+		reserve: reserve, defragmenter: defragmenter, host: host, origins: originQueue{wake: make(chan struct{}, 1)}}
 }
 
 // CheckSizeLimits refuses a size that no image can have.
@@ -114,7 +112,7 @@ func (ns *Namespace) Delete(ctx context.Context, m protocol.Meta, p string) erro
 		if err := ns.AwaitRemovable(ctx, p); err != nil {
 			return err
 		}
-		defer ns.host.RecheckSharing(nil) // it may have shared blocks with an open image
+		defer ns.sharing.Recheck(nil) // it may have shared blocks with an open image
 		return ns.vol.Tree.Unlink(m, p)
 	})
 }
@@ -171,7 +169,7 @@ func (ns *Namespace) Clone(ctx context.Context, m protocol.Meta, from, to string
 			return ns.AwaitOrphans(ns.term.Ctx, to) //nolint:contextcheck // a clone goes on if its caller gives up
 		})
 		if err != nil && begun { // only now is the target deleted
-			ns.host.RecheckFile(st.ID)
+			ns.sharing.RecheckFile(st.ID)
 		}
 		return err
 	})

@@ -95,15 +95,26 @@ func readOwner(m *filesystem.Mount, attribute string) (volumeOwner, error) {
 	return parseOwner(string(buf[:n]))
 }
 
-// Options are the parts of the coordinator's options that a Claim uses. They are described there.
+// Options configure a Claim. The coordinator's Options embed them, and Open is that of the coordinator.
 type Options struct {
-	Cluster          string
-	TakeOver         bool
-	Node             NodeMark
-	FormerNodeID     string
+	// Cluster becomes the volume's owner; "" means none. Unless TakeOver is set, Open refuses a
+	// volume of another cluster (ErrForeign) and one that was mounted in this or a later epoch
+	// (ErrStaleEpoch). TakeOver leaves unfinished snapshots unverified, since anybody may have changed their images.
+	Cluster  string
+	TakeOver bool
+	// Node becomes the owner if there is no Cluster. Unless TakeOver is set, Open refuses the volume of another node
+	// (ErrForeign). With the zero value, Open ignores the marks of nodes.
+	Node NodeMark
+	// FormerNodeID, if set, is an earlier ID of Node. Open replaces a mark that has it.
+	FormerNodeID string
+	// ChangedUnmounted does only that, for a volume that was repaired or has been out of the cluster.
 	ChangedUnmounted bool
-	Repaired         bool
-	CleanLog         string
+	// Repaired means that a repair has changed the file system since the last mount, even if its markers do not show
+	// that. Open then validates the copy-before-write snapshots.
+	Repaired bool
+	// CleanLog is filesystem.Findings.CleanLog of a repair that has just ended. It must not be stored: any other mount or
+	// repair makes it wrong.
+	CleanLog string
 }
 
 // Claim is one term's ownership of a volume.

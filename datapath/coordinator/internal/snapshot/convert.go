@@ -22,7 +22,7 @@ func (mgr *Manager) cloneView(ctx context.Context, view *chain.View, target *os.
 	if err := mgr.vol.WithoutNames(func() error { return view.AwaitMaps(mgr.term.Ctx) }); err != nil {
 		return err
 	}
-	defer mgr.host.RecheckFile(view.BaseID()) // the clone has given up the blocks that were changed since
+	defer mgr.sharing.RecheckFile(view.BaseID()) // the clone has given up the blocks that were changed since
 	if err := mgr.host.CloneFile(ctx, view.Base(), target); err != nil {
 		return err
 	}

@@ -265,5 +265,5 @@ func (mgr *Manager) removeSnapshot(m protocol.Meta, name, p string) error {
 func (mgr *Manager) abandonClone(k *reflink.Clone) {
 	k.Close()
 	_ = mgr.vol.Snapshots.ReleaseSource(k.Into) // else the next mount does
-	mgr.host.RecheckFile(k.From)
+	mgr.sharing.RecheckFile(k.From)
 }

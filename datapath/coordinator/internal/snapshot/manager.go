@@ -30,21 +30,6 @@ type Options struct {
 	FinishDelay     time.Duration
 }
 
-// Deps are the parts that a Manager builds on.
-type Deps struct {
-	Volume       *mounted.Volume
-	Maps         *extentmap.Reader
-	Clones       *reflink.Registry
-	Claim        *owner.Claim
-	Meter        *measure.Meter
-	Cleaner      *cleanup.Chains
-	Reserve      *thick.Reserve
-	Departures   *departure.Table
-	Defragmenter *defrag.Defragmenter
-	Names        *namespace.Namespace
-	Host         Host
-}
-
 // Host knows the open images.
 type Host interface {
 	IsOpen(id protocol.ImageID) bool
@@ -58,8 +43,6 @@ type Host interface {
 	ExcludeCopies() (end func())
 	// CloneFile makes the empty target a clone of source, which may be open. It releases NamesMu meanwhile.
 	CloneFile(ctx context.Context, source, target *os.File) error
-	// RecheckFile looks in the background for blocks that a file no longer shares, if it is open.
-	RecheckFile(id protocol.ImageID)
 }
 
 // Image is an open image. Two values for the same image are equal.
@@ -85,6 +68,7 @@ type Manager struct {
 	clones       *reflink.Registry
 	claim        *owner.Claim
 	meter        *measure.Meter
+	sharing      *cleanup.Sharing
 	cleaner      *cleanup.Chains
 	reserve      *thick.Reserve
 	departures   *departure.Table
@@ -100,10 +84,14 @@ type Manager struct {
 }
 
 // New returns the Manager of a volume. The caller calls Inherit before any image is opened.
-func New(d Deps, o Options) *Manager {
-	return &Manager{vol: d.Volume, fs: d.Volume.FS, term: d.Volume.Term, maps: d.Maps, clones: d.Clones, claim: d.Claim,
-		meter: d.Meter, cleaner: d.Cleaner, reserve: d.Reserve, departures: d.Departures, defragmenter: d.Defragmenter,
-		names: d.Names, host: d.Host, opts: o, reverting: map[protocol.ImageID]*joinCount{}}
+func New(
+	vol *mounted.Volume, maps *extentmap.Reader, clones *reflink.Registry, claim *owner.Claim, meter *measure.Meter,
+	sharing *cleanup.Sharing, cleaner *cleanup.Chains, reserve *thick.Reserve, departures *departure.Table,
+	defragmenter *defrag.Defragmenter, names *namespace.Namespace, host Host, o Options,
+) *Manager {
+	return &Manager{vol: vol, fs: vol.FS, term: vol.Term, maps: maps, clones: clones, claim: claim, meter: meter,
+		sharing: sharing, cleaner: cleaner, reserve: reserve, departures: departures, defragmenter: defragmenter,
+		names: names, host: host, opts: o, reverting: map[protocol.ImageID]*joinCount{}}
 }
 
 // Close closes the files of the unfinished snapshots, once no call and no background work is left.

@@ -14,16 +14,31 @@ import (
 	"lunar/datapath/protocol"
 )
 
-// Options are the parts of the coordinator's options that a Term uses. They are described there.
+// Options configure a Term. The coordinator's Options embed them, and supply the defaults.
 type Options struct {
-	Epoch           uint64
-	Members         []protocol.NodeID
-	RecallTimeout   time.Duration
+	Epoch         uint64        // of this term; greater than every earlier one of the volume
+	RecallTimeout time.Duration // of a node that does not answer; default 35 s
+	Log           *slog.Logger  // default slog.Default()
+
+	// SlowDiskTimeout takes the place of RecallTimeout for a node that answers, but whose I/O is
+	// still with the disk. The default is 3 minutes, in which Linux gives a SCSI command up.
 	SlowDiskTimeout time.Duration
-	ArrayDown       func() bool
-	Fence           func(ctx context.Context, node protocol.NodeID) error
-	Failed          func(error)
-	Log             *slog.Logger
+	// ArrayDown reports whether no node reaches the disk. SlowDiskTimeout starts again while that is so. It must not
+	// block or call the Coordinator, and may be nil.
+	ArrayDown func() bool
+	// Members are the nodes, including this one, that may hold file locks or layouts of older
+	// epochs. Until each has acknowledged this term or is expelled, nothing is freed, moved,
+	// shared, deleted or renamed, and no lock is granted.
+	Members []protocol.NodeID
+	// Fence stops a node from writing to the device and returns nil once that is proven. It is
+	// called, until it succeeds, for a node that did not answer a recall in time. Its context ends
+	// with the term. Without Fence a failed recall fails the change.
+	Fence func(ctx context.Context, node protocol.NodeID) error
+	// Failed is called once when this node cannot continue: it has lost the device or the file
+	// system, or a later term exists. The term has ended by then, and every call, including those
+	// in progress, fails with ErrStaleEpoch. Failed must not block or call the Coordinator; the
+	// owner should call Close soon. Without Failed, errors pass through and the term continues.
+	Failed func(error)
 }
 
 // Holders knows which nodes have which images open. A Term calls it with no lock held.
