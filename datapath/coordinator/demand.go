@@ -220,11 +220,7 @@ func (rg *remoteGrants) ungrantable(r layout.Range) (runs []layout.Range) {
 		if rg.im.table.Granted(one) || rg.regions.settled(at, now) && !rg.im.table.KeepsAny(one) {
 			continue
 		}
-		if n := len(runs); n > 0 && runs[n-1].End() == at {
-			runs[n-1].Len += one.Len
-		} else {
-			runs = append(runs, one)
-		}
+		runs = layout.AppendRange(runs, one)
 	}
 	return runs
 }

@@ -90,33 +90,27 @@ func (m *Mount) RemoveAll(dir string) error {
 
 // Rename durably renames an entry between existing folders, with the flags of renameat2(2).
 func (m *Mount) Rename(from, to string, flags uint) error {
-	source, err := m.OpenParent(from, false)
-	if err != nil {
-		return err
-	}
-	defer func() { _ = source.Close() }()
-	target, err := m.OpenParent(to, false)
-	if err != nil {
-		return err
-	}
-	defer func() { _ = target.Close() }()
-	return m.RenameBetween(source, target, from, to, flags)
+	return m.rename(from, to, false, flags)
 }
 
 // RenameNew durably renames an entry and creates missing folders. It fails with EEXIST if to
 // exists.
 func (m *Mount) RenameNew(from, to string) error {
-	source, err := m.OpenParent(from, true)
+	return m.rename(from, to, true, unix.RENAME_NOREPLACE)
+}
+
+func (m *Mount) rename(from, to string, mkdir bool, flags uint) error {
+	source, err := m.OpenParent(from, mkdir)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = source.Close() }()
-	target, err := m.OpenParent(to, true)
+	target, err := m.OpenParent(to, mkdir)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = target.Close() }()
-	return m.RenameBetween(source, target, from, to, unix.RENAME_NOREPLACE)
+	return m.RenameBetween(source, target, from, to, flags)
 }
 
 // RenameBetween durably renames from, in the open folder source, to to, in target, with the flags

@@ -120,12 +120,23 @@ func (m *Mount) OpenFile(p string, access uint64) (*os.File, protocol.Stat, erro
 // checkFile examines the entry at p before it is opened: opening some files has side effects, or
 // fails with an unclear error.
 func (m *Mount) checkFile(p string) error {
-	f, err := m.Open(p, unix.O_PATH|unix.O_NOFOLLOW, 0)
+	return m.WithFile(p, unix.O_PATH|unix.O_NOFOLLOW, checkAttributes)
+}
+
+// Query calls query with the entry at p, which is open with those flags meanwhile.
+func (m *Mount) Query[T any](p string, flags uint64, query func(*os.File) (T, error)) (result T, err error) {
+	f, err := m.Open(p, flags, 0)
 	if err != nil {
-		return err
+		return result, err
 	}
 	defer func() { _ = f.Close() }()
-	return checkAttributes(f)
+	return query(f)
+}
+
+// WithFile is Query for a function without a result.
+func (m *Mount) WithFile(p string, flags uint64, use func(*os.File) error) error {
+	_, err := m.Query(p, flags, func(f *os.File) (struct{}, error) { return struct{}{}, use(f) })
+	return err
 }
 
 // OpenEntry opens the entry at p, of any type, with O_PATH.

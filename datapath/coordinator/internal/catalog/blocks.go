@@ -35,11 +35,7 @@ func (s *BlockSet) merge() {
 	slices.SortFunc(s.ranges, func(a, b layout.Range) int { return cmp.Compare(a.Off, b.Off) })
 	out := s.ranges[:0]
 	for _, r := range s.ranges {
-		if last := len(out) - 1; last >= 0 && r.Off <= out[last].End() {
-			out[last].Len = max(out[last].End(), r.End()) - out[last].Off
-		} else {
-			out = append(out, r)
-		}
+		out = layout.AppendRange(out, r)
 	}
 	s.ranges, s.merged = out, len(out)
 }

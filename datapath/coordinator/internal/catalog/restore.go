@@ -106,12 +106,11 @@ func (ss *SnapshotStore) restore(e lostEntry) error {
 
 // leaveForGood gives an entry an origin to which nothing returns, and which no recovered image has.
 func (ss *SnapshotStore) leaveForGood(e lostEntry) error {
-	f, err := ss.fs.Open(e.at, unix.O_PATH, 0)
-	if err != nil {
-		return err
-	}
-	defer func() { _ = f.Close() }()
-	return filesystem.SetOrigin(f, path.Join(StagingFolder, e.origin))
+	return ss.setOrigin(e.at, path.Join(StagingFolder, e.origin))
+}
+
+func (ss *SnapshotStore) setOrigin(p, origin string) error {
+	return ss.fs.WithFile(p, unix.O_PATH, func(f *os.File) error { return filesystem.SetOrigin(f, origin) })
 }
 
 // restoreUnderNewName makes a snapshot of the stubs that are still at from. They keep their layers, and could otherwise
@@ -269,18 +268,12 @@ func (ss *SnapshotStore) RecordOrigins(name string) error {
 
 // recordOrigin records the origin of the entry at p, which lies in one of the snapshotFolders.
 func (ss *SnapshotStore) recordOrigin(p string) error {
-	f, err := ss.fs.Open(p, unix.O_PATH, 0)
-	if err != nil {
-		return err
-	}
-	defer func() { _ = f.Close() }()
 	for _, folder := range snapshotFolders {
 		if rest, ok := strings.CutPrefix(p, folder+"/"); ok {
-			p = path.Join(SnapshotFolder, rest)
-			break
+			return ss.setOrigin(p, path.Join(SnapshotFolder, rest))
 		}
 	}
-	return filesystem.SetOrigin(f, p)
+	return ss.setOrigin(p, p)
 }
 
 // StubFolders lists the folders in which stubs can be.

@@ -2,7 +2,6 @@ package catalog
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"os"
 	"path"
@@ -142,12 +141,7 @@ func whyUnverified(f *os.File) (string, error) {
 
 // whyUnverifiedAt is whyUnverified for the file at a path.
 func (ss *SnapshotStore) whyUnverifiedAt(p string) (string, error) {
-	f, err := ss.fs.Open(p, unix.O_PATH, 0)
-	if err != nil {
-		return "", err
-	}
-	reason, err := whyUnverified(f)
-	return reason, errors.Join(err, f.Close())
+	return ss.fs.Query(p, unix.O_PATH, whyUnverified)
 }
 
 // CheckVerified returns chain.ErrUnverified if f, a plain file of a snapshot, is unverified.

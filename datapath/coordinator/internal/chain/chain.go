@@ -182,12 +182,8 @@ func (ch *chain) setMarker() error {
 
 // describe describes an entry of the chain's folder.
 func (ch *chain) describe(name string) (protocol.File, error) {
-	f, err := ch.store.fs.Open(ch.pathOf(name), unix.O_PATH, 0)
-	if err != nil {
-		return protocol.File{}, err
-	}
-	defer func() { _ = f.Close() }()
-	return filesystem.DescribeAt(f, "", name)
+	describe := func(f *os.File) (protocol.File, error) { return filesystem.DescribeAt(f, "", name) }
+	return ch.store.fs.Query(ch.pathOf(name), unix.O_PATH, describe)
 }
 
 // link gives f a name in the chain's folder.
@@ -203,12 +199,8 @@ func (ch *chain) linkWithReserve(f *os.File, name string) error {
 }
 
 func (ch *chain) inFolder(change func(folder int) error) error {
-	folder, err := ch.store.fs.OpenDir(ch.folder)
-	if err != nil {
-		return err
-	}
-	defer func() { _ = folder.Close() }()
-	return change(int(folder.Fd()))
+	use := func(folder *os.File) error { return change(int(folder.Fd())) }
+	return ch.store.fs.WithFile(ch.folder, unix.O_RDONLY|unix.O_DIRECTORY, use)
 }
 
 func setAttribute(f *os.File, name, value string) error {

@@ -63,12 +63,7 @@ func (s *Store) digestOf(f *os.File, step func() error) (uint64, error) {
 }
 
 func (s *Store) withFile(p string, use func(*os.File) error) error {
-	f, err := s.fs.Open(p, unix.O_RDONLY, 0)
-	if err != nil {
-		return err
-	}
-	defer func() { _ = f.Close() }()
-	return use(f)
+	return s.fs.WithFile(p, unix.O_RDONLY, use)
 }
 
 // layerVersion identifies the state of a layer that its digest describes. Every write to a layer and every merge,

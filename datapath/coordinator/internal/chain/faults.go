@@ -2,8 +2,8 @@ package chain
 
 import (
 	"context"
-	"errors"
 	"maps"
+	"os"
 	"slices"
 	"sync"
 	"time"
@@ -200,12 +200,8 @@ func (ch *chain) markBadBlock(oldest, newest int64) (marked int, err error) {
 		if !p.linked || p.number < oldest || p.number > newest {
 			continue
 		}
-		stub, err := ch.store.fs.Open(p.path(), unix.O_PATH, 0)
-		if err != nil {
-			return marked, err
-		}
-		err = setAttribute(stub, badBlockAttribute, "1")
-		if err := errors.Join(err, stub.Close()); err != nil {
+		mark := func(stub *os.File) error { return setAttribute(stub, badBlockAttribute, "1") }
+		if err := p.withStub(mark); err != nil {
 			return marked, err
 		}
 		ch.store.faults.noteBadBlock(p.stub, true)

@@ -147,12 +147,7 @@ func (ch *chain) isNameless(base protocol.File) bool {
 }
 
 func (p *point) withStub(use func(stub *os.File) error) error {
-	stub, err := p.chain.store.fs.Open(p.path(), unix.O_PATH, 0)
-	if err != nil {
-		return err
-	}
-	defer func() { _ = stub.Close() }()
-	return use(stub)
+	return p.chain.store.fs.WithFile(p.path(), unix.O_PATH, use)
 }
 
 // restore marks a stub with the reason, if there is one. Unless the names are intact, it also gives the stub back what a

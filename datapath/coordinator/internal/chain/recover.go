@@ -310,16 +310,12 @@ func IsStaleLayer(fs *filesystem.Mount, origin string) (bool, error) {
 	if err != nil {
 		return false, err
 	}
+	damageOf := func(stub *os.File) (string, error) { return attribute(stub, damageAttribute) }
 	for _, name := range names {
 		if number, _, isPoint := parsePointName(name); !isPoint || number > l.last {
 			continue
 		}
-		stub, err := fs.Open(path.Join(folder, name), unix.O_PATH, 0)
-		if err != nil {
-			return false, err
-		}
-		damage, err := attribute(stub, damageAttribute)
-		_ = stub.Close()
+		damage, err := fs.Query(path.Join(folder, name), unix.O_PATH, damageOf)
 		if damage == "" {
 			return err == nil, err
 		}

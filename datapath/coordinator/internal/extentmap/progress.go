@@ -40,12 +40,7 @@ func (reads *Reader) CountSteps(now time.Time) {
 
 // mapReadTime returns the time for a read. The size of the map was recorded before the read began.
 func (reads *Reader) mapReadTime(read *mapRead) time.Duration {
-	f, err := reads.fs.Open(read.path, unix.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
-	if err != nil {
-		return unknownMapReadTime
-	}
-	defer func() { _ = f.Close() }()
-	extents, err := filesystem.MappedExtents(f)
+	extents, err := reads.fs.Query(read.path, unix.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, filesystem.MappedExtents)
 	if err != nil {
 		return unknownMapReadTime
 	}

@@ -185,10 +185,8 @@ func (t *Term) BarrierPassed() bool {
 
 // AwaitBarrier waits until every node has left the older epochs (RecallBeforeChange).
 func (t *Term) AwaitBarrier(ctx context.Context) error {
-	select {
-	case <-t.barrier:
+	if t.BarrierPassed() {
 		return nil
-	default:
 	}
 	select {
 	case <-t.barrier:
