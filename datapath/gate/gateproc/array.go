@@ -137,12 +137,6 @@ func (a *Array) Status(ctx context.Context) ([]gate.Status, error) {
 	return answer.Gates, err
 }
 
-// AwaitChange returns the Status once it differs from seen. It fails when the term must end.
-func (a *Array) AwaitChange(ctx context.Context, seen []gate.Status) ([]gate.Status, error) {
-	answer, err := a.call(ctx, nil, request{Op: opAwait, Seen: seen})
-	return answer.Gates, err
-}
-
 // Disk returns an open copy's disk, for its metadata, until ctx ends. It refuses writes once the copy has a leg.
 func (a *Array) Disk(ctx context.Context, name string) md.Disk { return disk{ctx, a, name} }
 

@@ -23,7 +23,6 @@ const (
 	opCloseArray operation = "close array"
 	opAwaitEnd   operation = "await end"
 	opStatus     operation = "status"
-	opAwait      operation = "await change"
 	opOpen       operation = "open"
 	opRead       operation = "read"
 	opWrite      operation = "write"
@@ -55,7 +54,6 @@ type request struct {
 	Data    []byte        `json:",omitzero"`
 	Current bool          `json:",omitzero"`
 	Cause   machine.Cause `json:",omitzero"`
-	Seen    []gate.Status `json:",omitzero"`
 
 	Slowdown int `json:",omitzero"`
 

@@ -298,15 +298,15 @@ func (m *mirror) try(to Target) error {
 
 func (m *mirror) awaitGate(node string, state machine.State) gate.Status {
 	m.t.Helper()
-	ctx, cancel := context.WithTimeout(m.t.Context(), eventually.Limit)
-	defer cancel()
-	var seen []gate.Status
-	for {
-		var err error
-		seen, err = m.AwaitChange(ctx, seen)
+	var found gate.Status
+	eventually.True(m.t, "the gate of "+node+" reaches its state", func() bool {
+		gates, err := m.Status(m.t.Context())
 		must(m.t, err)
-		if i := slices.IndexFunc(seen, func(s gate.Status) bool { return s.Copy == node && s.State == state }); i >= 0 {
-			return seen[i]
+		i := slices.IndexFunc(gates, func(s gate.Status) bool { return s.Copy == node && s.State == state })
+		if i >= 0 {
+			found = gates[i]
 		}
-	}
+		return i >= 0
+	})
+	return found
 }

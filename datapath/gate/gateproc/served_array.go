@@ -4,8 +4,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"reflect"
-	"slices"
 	"sync"
 
 	"lunar/datapath/gate"
@@ -61,11 +59,9 @@ func (g *servedArray) dial(ctx context.Context, name string) (link.Session, erro
 func (g *servedArray) handle(ctx context.Context, r request) (answer reply, err error) {
 	switch r.Op {
 	case opAwaitEnd:
-		err = g.await(ctx, nil)
+		err = g.awaitEnd(ctx)
 	case opStatus:
 		answer.Gates, _ = g.Status()
-	case opAwait:
-		answer.Gates, err = g.awaitChange(ctx, r.Seen)
 	case opOpen:
 		answer.Disk, err = g.open(ctx, r.Target)
 	case opRead, opWrite:
@@ -86,33 +82,14 @@ func (g *servedArray) handle(ctx context.Context, r request) (answer reply, err 
 	return answer, err
 }
 
-// await returns nil when changed is closed, or why the term or the call has ended.
-func (g *servedArray) await(ctx context.Context, changed <-chan struct{}) error {
+// awaitEnd returns why the term or the call has ended.
+func (g *servedArray) awaitEnd(ctx context.Context) error {
 	select {
-	case <-changed:
-		return nil
 	case <-g.Done():
 		return g.Err()
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
-}
-
-func (g *servedArray) awaitChange(ctx context.Context, seen []gate.Status) ([]gate.Status, error) {
-	for {
-		now, changed := g.Status()
-		if !slices.EqualFunc(now, seen, sameStatus) {
-			return now, nil
-		}
-		if err := g.await(ctx, changed); err != nil {
-			return nil, err
-		}
-	}
-}
-
-// sameStatus ignores Detail, which JSON alters if it is not UTF-8.
-func sameStatus(a, b gate.Status) bool {
-	return a.Copy == b.Copy && reflect.DeepEqual(a.Status, b.Status)
 }
 
 func (g *servedArray) open(ctx context.Context, t Target) (link.Disk, error) {
