@@ -33,7 +33,6 @@ type Device struct {
 	Major, Minor  uint32
 	LogicalBlock  int // the unit of direct I/O, bytes
 	PhysicalBlock int // the unit that the device writes without reading, bytes
-	Rotational    bool
 	ReadOnly      bool
 	WWID          string // the LUN's identity, the same on every node and path
 	WWIDSource    string // where WWID was found, in words
@@ -154,7 +153,6 @@ func (d *Device) describe() error {
 		return fmt.Errorf("read-only flag: %w", err)
 	}
 	d.PhysicalBlock, d.ReadOnly = int(physical), readOnly != 0
-	d.Rotational = d.attribute("queue/rotational") == "1" || d.attribute("../queue/rotational") == "1"
 	d.WWID, d.WWIDSource = identify(d.sys)
 	return nil
 }
