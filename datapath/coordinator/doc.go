@@ -1,7 +1,7 @@
 // Package coordinator serves a volume on the node that has it mounted. This package is the core: it grants and recalls
 // the layouts of open images, and executes the I/O that holders may not do directly, which is whatever allocates, frees
 // or unshares blocks, or must be atomic. Every other subject is a package below internal, with its own state and
-// invariants. Those packages never import the core.
+// invariants. Those packages never import the core, and share only the lock of the namespace with it.
 //
 //   - coordinator.go, term.go: assembling the parts; the start and end of a term
 //   - calls.go, parts.go: the calls that the parts serve, for nodes and for services

@@ -9,6 +9,8 @@
 // Its invariants:
 //
 //   - Once: the tries of a change run one after the other, and a retry recognizes the work of an earlier try.
+//   - The core and all parts share NamesMu. Images are opened under it, so a closed image stays closed while it is
+//     held, and can be changed without a recall.
 //   - A change waits for the barrier before it takes NamesMu, so that nodes can attach meanwhile.
 //   - Work that grows with an image releases NamesMu (WithoutNames). A change that has only waited starts anew
 //     (RepeatAfter).
