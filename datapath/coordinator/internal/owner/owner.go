@@ -107,13 +107,14 @@ type Options struct {
 	Node NodeMark
 	// FormerNodeID, if set, is an earlier ID of Node. Open replaces a mark that has it.
 	FormerNodeID string
-	// ChangedUnmounted does only that, for a volume that was repaired or has been out of the cluster.
+	// ChangedUnmounted only leaves unfinished snapshots unverified, for a volume that was repaired or has been out of
+	// the cluster.
 	ChangedUnmounted bool
 	// Repaired means that a repair has changed the file system since the last mount, even if its markers do not show
 	// that. Open then validates the copy-before-write snapshots.
 	Repaired bool
-	// CleanLog is filesystem.Findings.CleanLog of a repair that has just ended. It must not be stored: any other mount or
-	// repair makes it wrong.
+	// CleanLog is filesystem.Findings.CleanLog of a repair that has just ended. It must not be stored: any other mount
+	// or repair makes it wrong.
 	CleanLog string
 }
 
