@@ -79,9 +79,6 @@ func (t *RangeTable) Leave(h HolderID) (runnable []*Op) {
 	return runnable
 }
 
-// Holders returns the number of holders.
-func (t *RangeTable) Holders() int { return len(t.holders) }
-
 // Changing reports whether a Change has its range, or waits for it.
 func (t *RangeTable) Changing() bool {
 	return slices.ContainsFunc(t.ops, func(op *Op) bool { return op.Change })
