@@ -14,6 +14,9 @@ import (
 
 var alreadyVolume = regexp.MustCompile(` is volume (.+) already \(`)
 
+// otherCommand matches the hints whose flag belongs to another command than the refused one.
+var otherCommand = regexp.MustCompile(`lunarctl (site remove|replica delete|snapshot delete VOLUME@NAME) |--point POINT`)
+
 // hintReasons maps words in a hint to its reason. The first match counts.
 var hintReasons = []struct {
 	words  string
@@ -32,7 +35,7 @@ func CompleteError(e *api.Error) {
 		e.Subject = m[1]
 	case strings.HasSuffix(e.Message, "it has no such replica, or has it with a site of another name"):
 		e.Reason = api.ReplicaUnknown
-	default:
+	case !otherCommand.MatchString(e.Hint):
 		for _, h := range hintReasons {
 			if strings.Contains(e.Hint, h.words) {
 				e.Reason = h.reason

@@ -17,6 +17,7 @@ func TestRefusalsOfThePreviousRelease(t *testing.T) {
 		{api.Error{Message: "it has no such replica, or has it with a site of another name"}, api.ReplicaUnknown, ""},
 		{api.Error{Hint: "--force deletes it anyway, and that data is lost"}, api.NeedsForce, ""},
 		{api.Error{Hint: "repeat the command with --take-over"}, api.NeedsTakeOver, ""},
+		{api.Error{Hint: "first run: lunarctl site remove b --force"}, "", ""},
 		{api.Error{Hint: "use --force", Reason: "later"}, "later", ""},
 	} {
 		if CompleteError(&c.given); c.given.Reason != c.reason || c.given.Subject != c.subject {

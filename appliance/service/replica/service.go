@@ -133,7 +133,7 @@ func errDeleting(r *records.Replica) error {
 
 func (svc *Service) errEjected(r *records.Replica) error {
 	return api.Errorf(api.Unavailable, "volume %s is not in the cluster", svc.volumeName(r)).
-		WithForceHint("add it again, or: lunarctl replica delete %s --force", r.Name)
+		WithHint("add it again, or: lunarctl replica delete %s --force", r.Name)
 }
 
 func (svc *Service) volumeName(r *records.Replica) string { return svc.deps.Volumes.NameOf(r.VolumeID) }

@@ -53,6 +53,9 @@ func (svc *Service) changeSettings(ctx context.Context, name string, r api.Chang
 	if err := svc.checkFencingSetting(ctx, v, &record, &r); err != nil {
 		return nil, err
 	}
+	if len(volumesetting.Given(&r)) == 0 { // nothing changes, so this works with a full database too
+		return v, svc.deps.Reconciler.UpdateVolume(ctx, v, record)
+	}
 	record, err = svc.deps.DB.UpdateVolume(ctx, v.ID, func(record *records.Volume) error {
 		volumesetting.Store(record.Settings(), &r)
 		return nil
