@@ -140,6 +140,8 @@ const (
 var AllMapReadsAreLong = &extentmap.AllMapReadsAreLong
 
 // Types of the parts that other packages use.
+//
+//nolint:revive // the parts document them
 type (
 	AutoDefragment     = defrag.AutoDefragment
 	DefragmentPolicy   = defrag.DefragmentPolicy

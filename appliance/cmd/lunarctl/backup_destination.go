@@ -36,7 +36,7 @@ func (c destinationCommands) addCommand() *cobra.Command {
 		"lunarctl backup destination add nas nas.example.org:/srv/backups --passphrase-file key.txt\n"+
 			"lunarctl backup destination add files //files.example.org/backups --user lunar <password.txt\n"+
 			"lunarctl backup destination add offsite https://s3.example.org/backups --user ACCESSKEY <secret-key.txt",
-		takes(noWords, noWords), func(ctx context.Context, args []string) error {
+		takes(noWords, noWords), func(ctx context.Context, args []string) error { //nolint:gocritic // two arguments
 			r.Name = args[0]
 			if err := parseDestinationAddress(args[1], &r.DestinationSettings); err != nil {
 				return err

@@ -172,7 +172,8 @@ func (c systemCommands) rollbackCommand() *cobra.Command {
 func (c systemCommands) bundleCommand() *cobra.Command {
 	var version, key string
 	cmd := c.verb("bundle IMAGE FILE --version V [--key SECRET]", "Create an update bundle from a slot's image",
-		"lunarctl system bundle slot.img lunar-2.0.lunar --version 2.0 --key secret.pem", takes(fileNames, fileNames),
+		"lunarctl system bundle slot.img lunar-2.0.lunar --version 2.0 --key secret.pem",
+		takes(fileNames, fileNames), //nolint:gocritic // two arguments
 		func(_ context.Context, args []string) error {
 			if err := rejectPipe(args[1], "the update"); err != nil {
 				return err

@@ -83,7 +83,8 @@ type Job struct {
 // NewJob returns a Job that only moves the ranges that it is given. The caller closes it.
 func (a *Defragmenter) NewJob(im Image) (*Job, error) {
 	d := &Job{a: a, im: im}
-	return d, d.openDonor()
+	err := d.openDonor()
+	return d, err
 }
 
 func (d *Job) openDonor() (err error) {

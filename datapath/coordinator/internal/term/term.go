@@ -82,7 +82,7 @@ func New(dev *device.Device, fs *filesystem.Mount, holders Holders, o Options) *
 	t.fencer = nodeFencer{opts: &t.opts, term: t, fencing: map[protocol.NodeID]bool{},
 		waits: map[protocol.NodeID]barrierWait{}, attaching: map[protocol.NodeID]runningAttaches{}}
 	t.stalls.init(o.Members)
-	t.Ctx, t.cancel = context.WithCancel(context.Background()) //nolint:fatcontext // set once per term
+	t.Ctx, t.cancel = context.WithCancel(context.Background())
 	return t
 }
 
