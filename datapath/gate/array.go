@@ -73,12 +73,19 @@ type Array struct {
 }
 
 // New returns an Array without gates.
-func New(o Options) *Array {
+func New(o Options) *Array { return newArray(o, o.Limits()) }
+
+// maxTimeoutSlowdown keeps the wait for a hung copy shorter than the time that a node has to hand a volume over.
+const maxTimeoutSlowdown = 2
+
+// Limits returns the limits of the gates.
+func (o *Options) Limits() machine.Limits {
 	limits := machine.DefaultLimits()
-	for _, limit := range []*int{&limits.Timeout, &limits.QueueTimeout, &limits.DiscardTimeout, &limits.Patience} {
-		*limit *= o.slowdown()
-	}
-	return newArray(o, limits)
+	limits.Timeout *= min(o.slowdown(), maxTimeoutSlowdown)
+	limits.QueueTimeout *= o.slowdown()
+	limits.DiscardTimeout *= o.slowdown()
+	limits.Patience *= o.slowdown()
+	return limits
 }
 
 func (o *Options) slowdown() int { return max(o.Slowdown, 1) }

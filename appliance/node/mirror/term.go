@@ -27,6 +27,8 @@ const (
 const (
 	// orderlyStopLimit is how long an array may take to stop in order. It leaves time to drop a copy that hangs.
 	orderlyStopLimit = 8 * time.Second
+	// maxStopLimit bounds that under a slowdown, because the caller hands the volume over within lease.HandOverLimit.
+	maxStopLimit = 12 * time.Second
 	// permitInterval is how often the permit for reads beside md is reviewed.
 	permitInterval = time.Second
 	// returnLimit is how long a replacement waits for a copy that has become stale, as it does for a reboot.
@@ -130,7 +132,7 @@ func (k *Keeper) endTerm(ctx context.Context) error {
 	if g == nil {
 		return nil
 	}
-	orderly, cancel := context.WithTimeout(ctx, k.host.scaled(orderlyStopLimit))
+	orderly, cancel := context.WithTimeout(ctx, k.host.stopLimit())
 	defer cancel()
 	defer g.abandonWhenOver(orderly)() // this also releases a step that waits for md
 	if err := k.takeTurn(ctx); err != nil {
@@ -152,6 +154,8 @@ func (k *Keeper) endTerm(ctx context.Context) error {
 	k.termGates.Store(nil)
 	return nil
 }
+
+func (h *Host) stopLimit() time.Duration { return min(h.scaled(orderlyStopLimit), maxStopLimit) }
 
 // stepTerm brings the array one step closer to the record, and reports whether more may be due. The caller holds the
 // keeper's turn.
