@@ -137,7 +137,7 @@ func TestCalls(t *testing.T) {
 		admin = admin || path == "/v1/backup-folders" || path == "/v1/backup-points/listing"
 		admin = admin || strings.HasPrefix(path, "/v1/downloads/") || path == "/v1/support-bundle"
 		admin = admin || path == "/v1/backup-destinations" || path == "/v1/backup-mappings"
-		admin = admin || path == "/v1/nodes/a%2Fb/disks"
+		admin = admin || path == "/v1/nodes/a%2Fb/disks" || path == "/v1/volumes/a%2Fb/settings"
 		t.Run(one.pattern, func(t *testing.T) {
 			if admin != (one.role == api.WebAdmin) {
 				t.Errorf("%s is for %s", method, one.role)
