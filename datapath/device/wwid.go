@@ -73,10 +73,6 @@ func resolve(path string) string {
 	return path
 }
 
-func (d *Device) attribute(name string) string {
-	return strings.TrimSpace(readAttr(resolve(d.sys), name))
-}
-
 // cleanID trims a sysfs value and replaces its white space with underscores.
 func cleanID(b []byte) string {
 	return strings.Join(strings.Fields(strings.Trim(string(b), "\x00 \n")), "_")

@@ -15,8 +15,9 @@ func (c volumeCommands) setCommand() *cobra.Command {
 	values := make([]string, len(volumesetting.All))
 	var flags, examples []string
 	for _, s := range volumesetting.All {
-		flags = append(flags, "--"+s.Name)
-		examples = append(examples, "lunarctl volume set Volume1 --"+s.Name+" "+s.Example)
+		flag := "--" + s.Name
+		flags = append(flags, flag)
+		examples = append(examples, "lunarctl volume set Volume1 "+flag+" "+s.Example)
 	}
 	cmd := c.verb("set VOLUME --SETTING VALUE...", "Change a volume's settings, while it is in use",
 		strings.Join(examples, "\n"), takes(c.volumeNames), func(ctx context.Context, args []string) error {
