@@ -28,7 +28,7 @@ type Deps struct {
 type Client struct {
 	deps     Deps
 	listings listingPool
-	handlers sync.Map // by endpoint, for the calls of this node
+	handlers sync.Map // by routePattern, for the calls of this node
 
 	// The package's tests replace these, to run nodes without a cluster.
 	present   func() []records.Member

@@ -42,8 +42,8 @@ type Result[Out any] struct {
 	Err   error
 }
 
-func (r Route[In, Out]) endpoint() endpoint {
-	return endpoint{cmp.Or(r.Method, http.MethodPost), r.Path}
+func (r Route[In, Out]) pattern() routePattern {
+	return routePattern{cmp.Or(r.Method, http.MethodPost), r.Path}
 }
 
 // Within returns the route with another Timeout.
@@ -54,8 +54,8 @@ func (r Route[In, Out]) Within(timeout time.Duration) Route[In, Out] {
 
 // Serve registers the handler, for the calls of the other nodes and of this node.
 func (r Route[In, Out]) Serve(c *Client, mux *http.ServeMux, handler func(context.Context, In) (Out, error)) {
-	c.handlers.Store(r.endpoint(), handler)
-	serve(c, mux, r.endpoint(), func(ctx context.Context, w http.ResponseWriter, in In) error {
+	c.handlers.Store(r.pattern(), handler)
+	serve(c, mux, r.pattern(), func(ctx context.Context, w http.ResponseWriter, in In) error {
 		out, err := handler(ctx, in)
 		if err == nil {
 			c.reply(w, http.StatusOK, out)
@@ -112,7 +112,7 @@ func (r Route[In, Out]) OnAll(ctx context.Context, c *Client, in In) []Result[Ou
 }
 
 func (r Route[In, Out]) local(ctx context.Context, c *Client, in In) (out Out, err error) {
-	handler, err := handlerOf[func(context.Context, In) (Out, error)](c, r.endpoint())
+	handler, err := handlerOf[func(context.Context, In) (Out, error)](c, r.pattern())
 	if err != nil {
 		return out, err
 	}
@@ -127,7 +127,7 @@ func (r Route[In, Out]) remote(
 		ctx, cancel = context.WithTimeout(ctx, r.Timeout)
 		defer cancel()
 	}
-	body, err := c.send(ctx, via, peer, r.endpoint(), in)
+	body, err := c.send(ctx, via, peer, r.pattern(), in)
 	if err != nil {
 		return out, err
 	}
@@ -137,7 +137,7 @@ func (r Route[In, Out]) remote(
 }
 
 // handlerOf returns the handler that this node has registered.
-func handlerOf[Func any](c *Client, e endpoint) (Func, error) {
+func handlerOf[Func any](c *Client, e routePattern) (Func, error) {
 	stored, _ := c.handlers.Load(e)
 	handler, ok := stored.(Func)
 	if !ok {

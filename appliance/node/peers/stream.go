@@ -35,7 +35,7 @@ var ErrInterrupted = errors.New("the response was interrupted")
 
 // Serve registers the handler, for the calls of the other nodes and of this node.
 func (s Stream[In, Step]) Serve(c *Client, mux *http.ServeMux, handler StreamHandler[In, Step]) {
-	e := endpoint{http.MethodPost, s.Path}
+	e := routePattern{http.MethodPost, s.Path}
 	c.handlers.Store(e, handler)
 	serve(c, mux, e, func(ctx context.Context, w http.ResponseWriter, in In) error {
 		lines, control := json.NewEncoder(w), http.NewResponseController(w)
@@ -60,7 +60,7 @@ func (s Stream[In, Step]) Serve(c *Client, mux *http.ServeMux, handler StreamHan
 func (s Stream[In, Step]) OnCoordinator(
 	ctx context.Context, c *Client, locate Locator, in In, report func(Step) error,
 ) (Step, error) {
-	e := endpoint{http.MethodPost, s.Path}
+	e := routePattern{http.MethodPost, s.Path}
 	return coordinatorCall[Step]{
 		client: c, locate: locate, takeover: s.Takeover,
 		local: func(ctx context.Context) (last Step, err error) {
@@ -107,7 +107,7 @@ type Download[In any] struct{ Path string }
 
 // Serve registers the function that opens the file. A read error truncates the response, so the caller must verify it.
 func (d Download[In]) Serve(c *Client, mux *http.ServeMux, open func(In) (io.ReadCloser, error)) {
-	serve(c, mux, endpoint{http.MethodPost, d.Path}, func(_ context.Context, w http.ResponseWriter, in In) error {
+	serve(c, mux, routePattern{http.MethodPost, d.Path}, func(_ context.Context, w http.ResponseWriter, in In) error {
 		file, err := open(in)
 		if err != nil {
 			return err
@@ -120,6 +120,6 @@ func (d Download[In]) Serve(c *Client, mux *http.ServeMux, open func(In) (io.Rea
 
 // From requests the file from another member. The caller closes it.
 func (d Download[In]) From(ctx context.Context, c *Client, peer records.Member, in In) (io.ReadCloser, error) {
-	file, err := c.send(ctx, c.transport, peer, endpoint{http.MethodPost, d.Path}, in)
+	file, err := c.send(ctx, c.transport, peer, routePattern{http.MethodPost, d.Path}, in)
 	return file, withoutDecline(err)
 }

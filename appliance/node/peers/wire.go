@@ -82,14 +82,14 @@ func noAnswer(node string, err error) error {
 // ErrResponseTooLarge is the cause of a NoAnswerError for a response beyond the route's limit.
 var ErrResponseTooLarge = errors.New("the response is too large")
 
-type endpoint struct{ method, path string }
+type routePattern struct{ method, path string }
 
 // String returns the pattern for an http.ServeMux.
-func (e endpoint) String() string { return e.method + " " + e.path }
+func (e routePattern) String() string { return e.method + " " + e.path }
 
 // send makes a request, and returns the body of a successful response. The caller closes the body.
 func (c *Client) send(
-	ctx context.Context, via transportFunc, peer records.Member, e endpoint, in any,
+	ctx context.Context, via transportFunc, peer records.Member, e routePattern, in any,
 ) (io.ReadCloser, error) {
 	target := e.path
 	if encoder, ok := in.(urlEncoder); ok {
@@ -151,7 +151,7 @@ func readRefusal(node string, resp *http.Response) error {
 
 // serve registers a function that writes the response to a decoded request, or returns an error without writing.
 func serve[In any](
-	c *Client, mux *http.ServeMux, e endpoint, respond func(context.Context, http.ResponseWriter, In) error,
+	c *Client, mux *http.ServeMux, e routePattern, respond func(context.Context, http.ResponseWriter, In) error,
 ) {
 	mux.HandleFunc(e.String(), func(w http.ResponseWriter, r *http.Request) {
 		var in In
