@@ -110,7 +110,7 @@ func (a *addressCache) startLookup(off int64) {
 func (a *addressCache) lookUp(window layout.Range) (pause time.Duration) {
 	began := time.Now()
 	a.im.mu.Lock()
-	due := a.isLocatable(window.Off, began) && !a.im.writes.timer.HasStalled() && !a.im.warmer.cold.Load()
+	due := a.isLocatable(window.Off, began) && !a.im.writes.timer.HasStalled() && !a.im.mapLoader.cold.Load()
 	isFull := addressMemory.Load() >= maxAddressMemory
 	if isFull { // so that the images which are being read share the memory in turn
 		a.forget(protocol.Everywhere)

@@ -19,14 +19,14 @@ const (
 	auditExtents = 1024        // read in one check
 )
 
-// auditor checks one image.
-type auditor struct {
+// layoutAuditor checks one image.
+type layoutAuditor struct {
 	im      *image
 	granted *layout.Layout // what the remote holders have; may be nil; guarded by image.mu
 }
 
 // noteGrant notes extents that the remote holders have been sent for r. The caller holds mu.
-func (au *auditor) noteGrant(r layout.Range, extents []layout.Extent) {
+func (au *layoutAuditor) noteGrant(r layout.Range, extents []layout.Extent) {
 	if !invariants || !au.hasRemoteHolder() {
 		return
 	}
@@ -40,7 +40,7 @@ func (au *auditor) noteGrant(r layout.Range, extents []layout.Extent) {
 }
 
 // noteReturn notes that the remote holders have returned the regions of r.
-func (au *auditor) noteReturn(r layout.Range) {
+func (au *layoutAuditor) noteReturn(r layout.Range) {
 	if !invariants {
 		return
 	}
@@ -51,7 +51,7 @@ func (au *auditor) noteReturn(r layout.Range) {
 }
 
 // noteWithdrawal notes that no remote holder has the regions of r. The caller holds mu.
-func (au *auditor) noteWithdrawal(r layout.Range) {
+func (au *layoutAuditor) noteWithdrawal(r layout.Range) {
 	if invariants {
 		r = protocol.Regions(r).Intersect(protocol.Everywhere)
 		au.noteGrant(r, []layout.Extent{{FileOff: r.Off, Len: r.Len}})
@@ -59,7 +59,7 @@ func (au *auditor) noteWithdrawal(r layout.Range) {
 }
 
 // grants returns what the remote holders have. It may be nil.
-func (au *auditor) grants() *layout.Layout {
+func (au *layoutAuditor) grants() *layout.Layout {
 	if !invariants {
 		return nil
 	}
@@ -69,21 +69,21 @@ func (au *auditor) grants() *layout.Layout {
 }
 
 // noteKeptReadable notes that the remote holders may read again what they had before a recall. The caller holds mu.
-func (au *auditor) noteKeptReadable(granted *layout.Layout) {
+func (au *layoutAuditor) noteKeptReadable(granted *layout.Layout) {
 	if invariants && granted != nil && au.granted != nil { // else they have all left since
 		au.granted = granted.Share()
 	}
 }
 
 // noteLeave forgets the grants after the last remote holder. The caller holds mu.
-func (au *auditor) noteLeave() {
+func (au *layoutAuditor) noteLeave() {
 	if invariants && !au.hasRemoteHolder() {
 		au.granted = nil
 	}
 }
 
 // hasRemoteHolder reports whether another node has the image open. The caller holds image.mu.
-func (au *auditor) hasRemoteHolder() bool {
+func (au *layoutAuditor) hasRemoteHolder() bool {
 	for _, h := range au.im.holders {
 		if h.local == nil {
 			return true
@@ -93,7 +93,7 @@ func (au *auditor) hasRemoteHolder() bool {
 }
 
 // checkUngranted checks RecallBeforeChange: no other node has any of r, which is about to change.
-func (au *auditor) checkUngranted(r layout.Range) {
+func (au *layoutAuditor) checkUngranted(r layout.Range) {
 	if !invariants {
 		return
 	}
@@ -106,7 +106,7 @@ func (au *auditor) checkUngranted(r layout.Range) {
 
 // checkGrants checks BlocksStay for the start of r, and returns the end of what it has checked. No
 // grant of r may be made meanwhile.
-func (au *auditor) checkGrants(r layout.Range) (end int64) {
+func (au *layoutAuditor) checkGrants(r layout.Range) (end int64) {
 	if !invariants {
 		return r.End()
 	}
@@ -115,15 +115,17 @@ func (au *auditor) checkGrants(r layout.Range) (end int64) {
 }
 
 // checkLayout checks the layout at the start of r, which the caller has exclusively.
-func (au *auditor) checkLayout(r layout.Range) {
+func (au *layoutAuditor) checkLayout(r layout.Range) {
 	if invariants {
 		au.checkAgainstFile("known", r, func() *layout.Layout { return au.im.layout }, false)
 	}
 }
 
 // checkAgainstFile compares the start of r in the layout that claims returns, under image.mu, with FIEMAP.
-func (au *auditor) checkAgainstFile(what string, r layout.Range, claims func() *layout.Layout, onDevice bool) int64 {
-	if au.im.warmer.cold.Load() {
+func (au *layoutAuditor) checkAgainstFile(
+	what string, r layout.Range, claims func() *layout.Layout, onDevice bool,
+) int64 {
+	if au.im.mapLoader.cold.Load() {
 		return r.End()
 	}
 	inside := r.Intersect(layout.Range{Len: au.im.size()})
@@ -148,7 +150,7 @@ func (au *auditor) checkAgainstFile(what string, r layout.Range, claims func() *
 }
 
 // bearsOut reports whether I/O by the claimed extent is right for a range that is as FIEMAP says.
-func (au *auditor) bearsOut(is, claimed layout.Extent, onDevice bool) bool {
+func (au *layoutAuditor) bearsOut(is, claimed layout.Extent, onDevice bool) bool {
 	switch {
 	case claimed.State == layout.Withheld:
 		return true
@@ -160,7 +162,7 @@ func (au *auditor) bearsOut(is, claimed layout.Extent, onDevice bool) bool {
 	return is.State == layout.Written || is.State == claimed.State
 }
 
-func (au *auditor) violated(format string, args ...any) {
+func (au *layoutAuditor) violated(format string, args ...any) {
 	panic(fmt.Sprintf("invariant violated: image %s: ", au.im.path) + fmt.Sprintf(format, args...))
 }
 
@@ -178,7 +180,7 @@ func (c *Coordinator) auditImages() {
 }
 
 // isGrantedFrom reports whether anything from off on is granted.
-func (au *auditor) isGrantedFrom(off int64) bool {
+func (au *layoutAuditor) isGrantedFrom(off int64) bool {
 	au.im.mu.Lock()
 	defer au.im.mu.Unlock()
 	rest := layout.Range{Off: off, Len: au.im.length - off}

@@ -115,7 +115,7 @@ func (k *Carrier) Start(batch []*protocol.Transfer) (rest []*protocol.Transfer) 
 		return batch
 	}
 	defer k.c.term.Leave()
-	if k.c.term.IsDown() || im.warmer.cold.Load() {
+	if k.c.term.IsDown() || im.mapLoader.cold.Load() {
 		return batch
 	}
 	k.mu.Lock()

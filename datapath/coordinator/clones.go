@@ -68,7 +68,7 @@ func (im *image) completeFront(r layout.Range) (front layout.Range, err error) {
 // CloneFile makes the empty target of BuildFile a clone of source, which may be open as an image. The caller
 // holds NamesMu, which is released meanwhile. The work goes on if the caller has given up,
 // whose retry then finds the result, but not beyond the term.
-func (h host) CloneFile(ctx context.Context, source, target *os.File) error {
+func (h imageAccess) CloneFile(ctx context.Context, source, target *os.File) error {
 	c := h.c
 	k, err := c.clones.New(source, target)
 	if err = errors.Join(err, c.fs.ProbeReflink()); err != nil {

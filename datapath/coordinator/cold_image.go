@@ -33,8 +33,8 @@ type warmUp struct {
 	err   error
 }
 
-// warmer has the extent maps of an image read.
-type warmer struct {
+// extentMapLoader has the extent maps of an image read.
+type extentMapLoader struct {
 	im        *image
 	cold      atomic.Bool
 	longWaits atomic.Int32 // long reads of extent maps that the latest try waits for
@@ -45,7 +45,7 @@ type warmer struct {
 }
 
 // hasMaps reports whether the kernel has the extent maps that the image needs, and does not wait for them.
-func (wm *warmer) hasMaps() bool {
+func (wm *extentMapLoader) hasMaps() bool {
 	if wm.im.view != nil {
 		return wm.im.view.HasMaps(wm.im.c.maps.Has)
 	}
@@ -54,7 +54,7 @@ func (wm *warmer) hasMaps() bool {
 }
 
 // relatedClones returns the clones whose files the image's I/O accesses.
-func (wm *warmer) relatedClones() []*reflink.Clone {
+func (wm *extentMapLoader) relatedClones() []*reflink.Clone {
 	if wm.im.filledBy != nil {
 		return []*reflink.Clone{wm.im.filledBy}
 	}
@@ -62,7 +62,7 @@ func (wm *warmer) relatedClones() []*reflink.Clone {
 }
 
 // runningWarmUp returns the latest try. It starts one if there is none, or that has failed some time ago.
-func (wm *warmer) runningWarmUp() *warmUp {
+func (wm *extentMapLoader) runningWarmUp() *warmUp {
 	wm.im.mu.Lock()
 	defer wm.im.mu.Unlock()
 	if w := wm.latest; w != nil && (w.err == nil || time.Since(w.ended) < failedMapTime) {
@@ -108,14 +108,14 @@ func (wm *warmer) runningWarmUp() *warmUp {
 }
 
 // cloneError returns an error if the kernel has the image's own extent map, but could not read the map of a clone.
-func (wm *warmer) cloneError() error {
+func (wm *extentMapLoader) cloneError() error {
 	wm.im.mu.Lock()
 	defer wm.im.mu.Unlock()
 	return wm.cloneErr
 }
 
 // await waits until the image is no longer cold. The caller holds no lock and no range.
-func (wm *warmer) await(ctx context.Context) error {
+func (wm *extentMapLoader) await(ctx context.Context) error {
 	if !wm.cold.Load() {
 		return nil
 	}
@@ -128,7 +128,7 @@ func (wm *warmer) await(ctx context.Context) error {
 
 // admitIO is await for I/O. It refuses a node's call at once, with protocol.ErrLoading: the waiting calls of one
 // image would take all of the node's workers and connection slots. A node's call names the node or has a deadline.
-func (wm *warmer) admitIO(ctx context.Context, call protocol.Call) error {
+func (wm *extentMapLoader) admitIO(ctx context.Context, call protocol.Call) error {
 	if !wm.cold.Load() {
 		return nil
 	}
@@ -145,7 +145,7 @@ func (wm *warmer) admitIO(ctx context.Context, call protocol.Call) error {
 }
 
 // admitRead is admitIO for a call that changes nothing, and so can do without an unreadable map of a clone.
-func (wm *warmer) admitRead(ctx context.Context, call protocol.Call) error {
+func (wm *extentMapLoader) admitRead(ctx context.Context, call protocol.Call) error {
 	cloneFailed := func() bool { return wm.cloneError() != nil }
 	if !wm.cold.Load() || cloneFailed() {
 		return nil
@@ -158,10 +158,10 @@ func (wm *warmer) admitRead(ctx context.Context, call protocol.Call) error {
 
 // admitCopy is admitIO for both images of a copy. ErrLoading always concerns the call's own image, the target.
 func admitCopy(ctx context.Context, call protocol.Call, source, target *image) error {
-	if err := target.warmer.admitIO(ctx, call); err != nil {
+	if err := target.mapLoader.admitIO(ctx, call); err != nil {
 		return err
 	}
-	err := source.warmer.admitIO(ctx, call)
+	err := source.mapLoader.admitIO(ctx, call)
 	if errors.Is(err, protocol.ErrLoading) {
 		return fmt.Errorf("the source %s is not ready: %w", source.name(), protocol.ErrUnsent)
 	}
@@ -170,22 +170,22 @@ func admitCopy(ctx context.Context, call protocol.Call, source, target *image) e
 
 // enterIO is enterImage for a call that accesses the image's data: see admitIO.
 func (c *Coordinator) enterIO(ctx context.Context, call protocol.Call) (*image, error) {
-	return c.enterAdmitted(ctx, call, (*warmer).admitIO)
+	return c.enterAdmitted(ctx, call, (*extentMapLoader).admitIO)
 }
 
 // enterRead is enterIO for a call that changes nothing: see admitRead.
 func (c *Coordinator) enterRead(ctx context.Context, call protocol.Call) (*image, error) {
-	return c.enterAdmitted(ctx, call, (*warmer).admitRead)
+	return c.enterAdmitted(ctx, call, (*extentMapLoader).admitRead)
 }
 
 func (c *Coordinator) enterAdmitted(
-	ctx context.Context, call protocol.Call, admit func(*warmer, context.Context, protocol.Call) error,
+	ctx context.Context, call protocol.Call, admit func(*extentMapLoader, context.Context, protocol.Call) error,
 ) (*image, error) {
 	im, err := c.enterImage(call)
 	if err != nil {
 		return nil, err
 	}
-	if err := admit(&im.warmer, ctx, call); err != nil {
+	if err := admit(&im.mapLoader, ctx, call); err != nil {
 		c.term.Exit(&err)
 		return nil, err
 	}
@@ -198,7 +198,7 @@ func (c *Coordinator) WaitingImages() map[string]time.Time {
 	waiting := map[string]time.Time{}
 	for _, im := range c.images.all() {
 		im.mu.Lock()
-		if w := im.warmer.latest; w != nil && w.ended.IsZero() && im.warmer.cloneErr == nil {
+		if w := im.mapLoader.latest; w != nil && w.ended.IsZero() && im.mapLoader.cloneErr == nil {
 			waiting[im.path] = w.began
 		}
 		im.mu.Unlock()

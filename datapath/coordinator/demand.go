@@ -245,7 +245,7 @@ func (rg *remoteGrants) recall(ctx context.Context, r layout.Range) error {
 
 // recordDemand starts a grant of r if the call that has just read or written it names its node.
 func (rg *remoteGrants) recordDemand(call protocol.Call, r layout.Range) {
-	if call.Once.Node == "" || rg.im.warmer.cold.Load() {
+	if call.Once.Node == "" || rg.im.mapLoader.cold.Load() {
 		return
 	}
 	rg.im.mu.Lock()

@@ -14,12 +14,12 @@ import (
 	"lunar/datapath/protocol"
 )
 
-// host gives the parts access to the open images. Each part declares the methods that it needs.
-type host struct{ c *Coordinator }
+// imageAccess gives the parts access to the open images. Each part declares the methods that it needs.
+type imageAccess struct{ c *Coordinator }
 
 // DropHolders removes a node's holders up to that incarnation. Its next process may be opening
 // images already.
-func (h host) DropHolders(node protocol.NodeID, incarnation uint64) {
+func (h imageAccess) DropHolders(node protocol.NodeID, incarnation uint64) {
 	c := h.c
 	for _, im := range c.images.all() {
 		im.expel(node, incarnation)
@@ -34,19 +34,19 @@ func (h host) DropHolders(node protocol.NodeID, incarnation uint64) {
 	}
 }
 
-func (h host) KeepsMap(id protocol.ImageID) bool {
+func (h imageAccess) KeepsMap(id protocol.ImageID) bool {
 	im := h.c.images.find(id)
-	return im != nil && !im.warmer.cold.Load() || h.c.clones.KeepsMap(id)
+	return im != nil && !im.mapLoader.cold.Load() || h.c.clones.KeepsMap(id)
 }
 
-func (h host) HasLongWait() bool {
-	return slices.ContainsFunc(h.c.images.all(), func(im *image) bool { return im.warmer.longWaits.Load() > 0 })
+func (h imageAccess) HasLongWait() bool {
+	return slices.ContainsFunc(h.c.images.all(), func(im *image) bool { return im.mapLoader.longWaits.Load() > 0 })
 }
 
-func (h host) IsOpen(id protocol.ImageID) bool { return h.c.images.isOpen(id) }
-func (h host) EmptyTrashSoon()                 { h.c.trash.EmptySoon() }
+func (h imageAccess) IsOpen(id protocol.ImageID) bool { return h.c.images.isOpen(id) }
+func (h imageAccess) EmptyTrashSoon()                 { h.c.trash.EmptySoon() }
 
-func (h host) Settled(id protocol.ImageID) (departure.Image, bool) {
+func (h imageAccess) Settled(id protocol.ImageID) (departure.Image, bool) {
 	im := h.c.images.find(id)
 	if im == nil || im.joining.Load() > 0 {
 		return departure.Image{}, false
@@ -60,34 +60,34 @@ func (h host) Settled(id protocol.ImageID) (departure.Image, bool) {
 	return settled, true
 }
 
-func (h host) RevokeReaders(stub protocol.ImageID, cause error) {
+func (h imageAccess) RevokeReaders(stub protocol.ImageID, cause error) {
 	if im := h.c.images.find(stub); im != nil {
 		im.view.Revoke(cause)
 	}
 }
 
-func (h host) DeleteSnapshot(ctx context.Context, m protocol.Meta, name, p string) error {
+func (h imageAccess) DeleteSnapshot(ctx context.Context, m protocol.Meta, name, p string) error {
 	return h.c.DeleteSnapshot(ctx, m, name, p)
 }
 
-func (h host) IsWithheld() bool      { return h.c.withheld.Load() }
-func (h host) AllocationUnit() int64 { return h.c.allocationUnit() }
+func (h imageAccess) IsWithheld() bool      { return h.c.withheld.Load() }
+func (h imageAccess) AllocationUnit() int64 { return h.c.allocationUnit() }
 
-func (h host) SnapshotEntries(ctx context.Context) ([]protocol.Snapshot, error) {
+func (h imageAccess) SnapshotEntries(ctx context.Context) ([]protocol.Snapshot, error) {
 	return h.c.SnapshotEntries(ctx)
 }
 
-func (h host) IsBeingReplaced(id protocol.ImageID) bool {
+func (h imageAccess) IsBeingReplaced(id protocol.ImageID) bool {
 	im := h.c.images.find(id)
 	return h.c.snapshots.IsReverting(id) || im != nil && im.shrunk != nil
 }
 
-func (h host) OpenImage(path string) (defrag.Image, error) {
+func (h imageAccess) OpenImage(path string) (defrag.Image, error) {
 	im, err := h.c.openImage(path)
 	return lentImage{im}, err
 }
 
-func (h host) WithImage(
+func (h imageAccess) WithImage(
 	ctx context.Context, node protocol.NodeID, path string, work func(defrag.Image) error,
 ) (err error) {
 	c := h.c
@@ -113,7 +113,7 @@ func (idleHolder) Recall(context.Context, protocol.Recall) error { return nil }
 // Publish implements protocol.Holder.
 func (idleHolder) Publish(protocol.Grant) {}
 
-func (h host) CheckUnused(f *protocol.File) error {
+func (h imageAccess) CheckUnused(f *protocol.File) error {
 	for _, im := range h.c.images.all() {
 		if im.id == f.ID || strings.HasPrefix(im.path, f.Path+"/") {
 			return fmt.Errorf("image %s: %w: unmap it from its targets first", im.path, ErrInUse)
@@ -122,20 +122,20 @@ func (h host) CheckUnused(f *protocol.File) error {
 	return nil
 }
 
-func (h host) AddOpenStats(s *protocol.Stat) {
+func (h imageAccess) AddOpenStats(s *protocol.Stat) {
 	if im := h.c.images.find(s.ID); im != nil {
 		s.Opens, s.Extents = im.holderCount(), im.currentLayout().Len()
 	}
 }
 
-func (h host) Writable(id protocol.ImageID) snapshot.Image {
+func (h imageAccess) Writable(id protocol.ImageID) snapshot.Image {
 	if im := h.c.images.find(id); im != nil && !im.readOnly {
 		return lentImage{im}
 	}
 	return nil
 }
 
-func (h host) Changing(paths []string) (busy []snapshot.Image) {
+func (h imageAccess) Changing(paths []string) (busy []snapshot.Image) {
 	for _, im := range h.c.images.all() {
 		im.mu.Lock()
 		if im.table.Changing() && slices.Contains(paths, im.path) {
@@ -146,12 +146,12 @@ func (h host) Changing(paths []string) (busy []snapshot.Image) {
 	return busy
 }
 
-func (h host) ExcludeCopies() (end func()) {
+func (h imageAccess) ExcludeCopies() (end func()) {
 	h.c.multiImageMu.Lock()
 	return h.c.multiImageMu.Unlock
 }
 
-func (h host) ChainCleaned(ctx context.Context, id protocol.ImageID) error {
+func (h imageAccess) ChainCleaned(ctx context.Context, id protocol.ImageID) error {
 	c := h.c
 	if c.vol.Chains.Has(id) {
 		// A new layer makes each unit be saved again, which is worth it only when space is short.
@@ -178,14 +178,14 @@ func unlessClosed(err error) error {
 	return err
 }
 
-func (h host) All() (all []cleanup.Image) {
+func (h imageAccess) All() (all []cleanup.Image) {
 	for _, im := range h.c.images.all() {
 		all = append(all, lentImage{im})
 	}
 	return all
 }
 
-func (h host) Find(id protocol.ImageID) cleanup.Image {
+func (h imageAccess) Find(id protocol.ImageID) cleanup.Image {
 	if im := h.c.images.find(id); im != nil {
 		return lentImage{im}
 	}

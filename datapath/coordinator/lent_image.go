@@ -36,7 +36,7 @@ func (l lentImage) ReadOnly() bool   { return l.im.readOnly }
 func (l lentImage) HasHolders() bool { return l.im.holderCount() > 0 }
 
 func (l lentImage) CheckSharing(ctx context.Context) error { return l.im.checkSharing(ctx) }
-func (l lentImage) AwaitWarm(ctx context.Context) error    { return l.im.warmer.await(ctx) }
+func (l lentImage) AwaitWarm(ctx context.Context) error    { return l.im.mapLoader.await(ctx) }
 func (l lentImage) PrepareSharing(ctx context.Context) (func(), error) {
 	return l.im.fork.prepareSharing(ctx)
 }

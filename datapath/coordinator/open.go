@@ -114,14 +114,14 @@ func (c *Coordinator) openImage(path string) (*image, error) {
 	if err != nil {
 		return nil, errors.Join(err, f.Close())
 	}
-	im.warmer.cold.Store(!im.warmer.hasMaps())
+	im.mapLoader.cold.Store(!im.mapLoader.hasMaps())
 	c.images.add(im)
 	im.forgetting.allow()
 	if !im.load.assumed {
 		im.fork.noticeSpreading()
 	}
-	if im.warmer.cold.Load() {
-		im.warmer.runningWarmUp()
+	if im.mapLoader.cold.Load() {
+		im.mapLoader.runningWarmUp()
 	} else {
 		im.load.start()
 	}

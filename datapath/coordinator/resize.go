@@ -47,7 +47,7 @@ func (c *Coordinator) Resize(ctx context.Context, m protocol.Meta, p string, siz
 		case im == nil && !c.maps.Has(f):
 			return c.vol.RepeatAfter(func() error { return c.maps.Await(ctx, f) })
 		case im != nil && im.shrunk != nil:
-			return host{c}.AwaitShrinks(ctx, []string{im.name()})
+			return imageAccess{c}.AwaitShrinks(ctx, []string{im.name()})
 		case size < st.Size && im != nil:
 			return cmp.Or(c.defragmenter.Yield(ctx, p), errShrinkInUse)
 		case im != nil:
@@ -78,7 +78,7 @@ func (c *Coordinator) Resize(ctx context.Context, m protocol.Meta, p string, siz
 
 // AwaitShrinks returns nil if none of the images at paths is being shrunk, which holds it for long.
 // Else it waits for that as RepeatAfter does. The caller holds NamesMu.
-func (h host) AwaitShrinks(ctx context.Context, paths []string) error {
+func (h imageAccess) AwaitShrinks(ctx context.Context, paths []string) error {
 	for _, im := range h.c.images.all() {
 		if shrunk := im.shrunk; shrunk != nil && slices.Contains(paths, im.name()) {
 			return h.c.vol.RepeatAfter(func() error {
@@ -118,7 +118,7 @@ func (c *Coordinator) checkCut(f *os.File, from, to int64, force bool) error {
 
 // grow makes an open image larger, unless a write has done so meanwhile.
 func (im *image) grow(ctx context.Context, size int64, key protocol.Key) error {
-	if err := im.warmer.await(ctx); err != nil {
+	if err := im.mapLoader.await(ctx); err != nil {
 		return err
 	}
 	return im.resize(ctx, im.tailRange(size), func() (effect.Kind, error) {
@@ -136,7 +136,7 @@ const shrinkStep = 1024
 // shrink truncates an image that has been opened only for that, and that no holder can join. It cuts
 // from the end, so one that is interrupted leaves a size in between, and all data before that.
 func (im *image) shrink(ctx context.Context, size int64, key protocol.Key, force bool) error {
-	if err := im.warmer.await(ctx); err != nil {
+	if err := im.mapLoader.await(ctx); err != nil {
 		return err
 	}
 	clone, done, err := im.saver.prepareSaveByCloning(ctx, im.tailRange(size))

@@ -11,7 +11,7 @@ import (
 	"lunar/datapath/protocol"
 )
 
-func (h host) HeldBy(node protocol.NodeID) (held term.HeldImages) {
+func (h imageAccess) HeldBy(node protocol.NodeID) (held term.HeldImages) {
 	for _, im := range h.c.images.all() {
 		open, writable, remote := im.isHeldBy(node)
 		held.Any = held.Any || open

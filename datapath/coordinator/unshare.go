@@ -23,7 +23,7 @@ const sharingWindow = 256 << 20
 
 // checkSharing updates the layout, window by window, and then the reflink flag.
 func (im *image) checkSharing(ctx context.Context) error {
-	if im.warmer.cold.Load() && im.currentLayout().Is(protocol.Everywhere, isWithheld) {
+	if im.mapLoader.cold.Load() && im.currentLayout().Is(protocol.Everywhere, isWithheld) {
 		return nil // loading finds out later, and the other images must not wait for that
 	}
 	if im.fork.spreads() {
