@@ -65,8 +65,9 @@ func (mgr *Manager) serveNodes(s *nodeIdentity) (*nodeServer, error) {
 	}
 	listener = connlimit.NewListener(listener, maxNodeConns, &mgr.refused)
 	n := &nodeServer{log: mgr.log, listener: listener, http: &http.Server{
-		Handler: mux, TLSConfig: mgr.Keyring.serverTLS(s, tls.RequestClientCert), ReadHeaderTimeout: headerTimeout,
-		IdleTimeout: idleTimeout, MaxHeaderBytes: maxHeaderBytes, ErrorLog: slog.NewLogLogger(mgr.log.Handler(), slog.LevelDebug),
+		Handler: mux, TLSConfig: mgr.Keyring.serverTLS(s, tls.RequestClientCert),
+		ReadHeaderTimeout: mgr.options.scaled(headerTimeout), // it includes the TLS handshake
+		IdleTimeout:       idleTimeout, MaxHeaderBytes: maxHeaderBytes, ErrorLog: slog.NewLogLogger(mgr.log.Handler(), slog.LevelDebug),
 	}}
 	return n, nil
 }

@@ -33,7 +33,8 @@ func TestOnMirror(t *testing.T) {
 	second := s.nodes[1]
 	first.retry("lunarctl cluster status --json | grep '\"living\": *3'")
 	first.retry(`test "$(lunarctl cluster status --json | grep -c '"present": *true')" -ge 3`)
-	first.show(fmt.Sprintf("lunarctl volume add n1:%[1]sn1 n2:%[1]sn2 --name Volume1 --format xfs", localDisk))
+	first.retryUntilApplied("lunarctl volume show Volume1",
+		fmt.Sprintf("lunarctl volume add n1:%[1]sn1 n2:%[1]sn2 --name Volume1 --format xfs", localDisk))
 	first.retryUntilApplied("lunarctl image list Volume1 | grep vm.img", "lunarctl image create Volume1/vm.img --size 64MiB")
 	first.retryUntilApplied("lunarctl target list | grep "+target, "lunarctl target create --allow all "+target)
 	first.retryUntilApplied("lunarctl target show "+target+" | grep vm.img",
