@@ -406,12 +406,18 @@ func (c *Cluster) awaitVotes(ctx context.Context) error {
 // Serve makes the LUN, or Copies, a volume, with an image of size bytes that all nodes export, and waits until
 // they do.
 func (c *Cluster) Serve(ctx context.Context, size int64) error {
-	add := c.AddVolumeRequest()
-	add.Format = c.format
-	if _, err := c.Nodes[0].API.AddVolume(ctx, add); err != nil {
+	if err := c.FormatVolume(ctx); err != nil {
 		return err
 	}
 	return c.Export(ctx, ClusterImage, ClusterTarget, size)
+}
+
+// FormatVolume makes the LUN, or Copies, an empty volume.
+func (c *Cluster) FormatVolume(ctx context.Context) error {
+	add := c.AddVolumeRequest()
+	add.Format = c.format
+	_, err := c.Nodes[0].API.AddVolume(ctx, add)
+	return err
 }
 
 // Export makes an image and a target with it as LUN 0, and waits until every node has it.

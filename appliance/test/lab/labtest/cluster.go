@@ -1,7 +1,6 @@
 package labtest
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -77,10 +76,7 @@ func (c *Cluster) Logf(format string, args ...any) {
 // AddEmptyVolume is like Serve, but creates no image.
 func (c *Cluster) AddEmptyVolume() {
 	c.T.Helper()
-	add := c.AddVolumeRequest()
-	add.Format = cmp.Or(c.config.Format, "xfs")
-	_, err := c.Nodes[0].API.AddVolume(c.Ctx, add)
-	c.Check(err)
+	c.Check(c.FormatVolume(c.Ctx))
 }
 
 // EjectStopAndCheck ejects the volume, stops all nodes, and fails unless the file system is clean.

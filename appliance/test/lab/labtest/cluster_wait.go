@@ -44,11 +44,12 @@ func (c *Cluster) poll(limit time.Duration, ready func() error) error {
 		if err := c.failure(); err != nil {
 			return err
 		}
+		late := time.Since(began) > limit // before the look, so that a stalled test has one more
 		err := ready()
 		if err == nil {
 			return nil
 		}
-		if time.Since(began) > limit {
+		if late {
 			return fmt.Errorf("not ready after %v: %w", limit, err)
 		}
 	}
