@@ -56,7 +56,7 @@ func (m *mirror) newCopy(name string, slot int) {
 	m.serve(name, m.disks[name].Path)
 	m.t.Cleanup(func() {
 		if m.t.Failed() && len(m.legs) > 0 {
-			gates, _ := m.Status()
+			gates := m.Status()
 			log, _ := exec.Command("sh", "-c", "dmesg | tail -20").Output()
 			m.t.Logf("%+v\n%v\n%s", gates, m.Err(), log)
 		}

@@ -190,10 +190,8 @@ func TestRequestsAllocateNothing(t *testing.T) {
 
 func TestUnreachableLastCopyEndsTheTerm(t *testing.T) {
 	c := newClient(t, "b")
-	_, changed := c.Status()
 	c.locked(func() { c.cutOff = true })
 	c.breakLink("b")
-	<-changed
 	<-c.Done()
 	if !strings.Contains(c.Err().Error(), "copy b cannot be dropped: the connection broke") {
 		t.Error(c.Err())

@@ -142,7 +142,7 @@ func (r *rig) isCurrent(name string) (is bool) {
 }
 
 func (r *rig) status(name string) Status {
-	all, _ := r.Status()
+	all := r.Status()
 	return all[slices.IndexFunc(all, func(s Status) bool { return s.Copy == name })]
 }
 

@@ -11,16 +11,14 @@ type Status struct {
 	Detail string
 }
 
-// announcedStatus has the parts of a Status whose changes are announced.
+// announcedStatus has the parts of a Status on which Drop and Remove depend.
 type announcedStatus struct {
-	state        machine.State
-	covered      bool
-	mediumErrors int
-	unreadable   int
+	state   machine.State
+	covered bool
 }
 
-// Status describes the gates, and returns a channel that is closed after the next change.
-func (a *Array) Status() (gates []Status, changed <-chan struct{}) {
+// Status describes the gates.
+func (a *Array) Status() (gates []Status) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, g := range a.gates {
@@ -33,8 +31,8 @@ func (a *Array) Status() (gates []Status, changed <-chan struct{}) {
 		}
 		gates = append(gates, s)
 	}
-	a.announce() // so that a change which is undone before the next tick is announced too
-	return gates, a.changed
+	a.announce() // so that Remove knows what the caller has seen
+	return gates
 }
 
 // announce closes changed if a gate has changed. It is not on the path of a request; the next tick makes up for that.
@@ -44,7 +42,7 @@ func (a *Array) announce() {
 			continue
 		}
 		s := a.machine.Status(g.number)
-		now := announcedStatus{s.State, s.Covered, s.MediumErrors, len(s.Unreadable)}
+		now := announcedStatus{s.State, s.Covered}
 		if s.State == machine.Working {
 			g.detail = ""
 		}

@@ -61,7 +61,7 @@ func (g *servedArray) handle(ctx context.Context, r request) (answer reply, err 
 	case opAwaitEnd:
 		err = g.awaitEnd(ctx)
 	case opStatus:
-		answer.Gates, _ = g.Status()
+		answer.Gates = g.Status()
 	case opOpen:
 		answer.Disk, err = g.open(ctx, r.Target)
 	case opRead, opWrite:
