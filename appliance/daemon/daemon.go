@@ -122,7 +122,7 @@ func (d *Daemon) openDatabase(ctx context.Context) (err error) {
 	d.fabric = networks.NewFabric(&d.config, d.log)
 	d.db, err = cluster.Open(ctx, members.Options{
 		Dir: d.config.StateDir, Node: d.config.Node.Name, Config: d.config.Cluster, Log: d.log, NodeAPI: d.peerHandler, Network: d.fabric,
-		PeerAddresses: d.fabric.PeerAddresses,
+		PeerAddresses: d.fabric.PeerAddresses, Features: api.Features(),
 	})
 	return explainFailedOpen(err, func() string { return d.fabric.AddressChange(ctx) })
 }

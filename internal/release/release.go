@@ -22,12 +22,6 @@ func IsCurrent(features []string) bool { return slices.Contains(features, Curren
 // TooOld reports whether a node with those features runs a release before Previous.
 func TooOld(features []string) bool { return !slices.Contains(features, PreviousFeature) }
 
-// IsProvisional reports whether features only name this release, as those of a node before its first session do.
-func IsProvisional(features []string) bool {
-	isOther := func(feature string) bool { return feature != CurrentFeature && feature != PreviousFeature }
-	return IsCurrent(features) && !slices.ContainsFunc(features, isOther)
-}
-
 // TooOldText completes a sentence about a node or a site. It includes the upgrade step, since some old releases show no
 // hint.
 const TooOldText = "runs a release before " + Previous + ", which does not work with release " + Current +

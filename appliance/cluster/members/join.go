@@ -53,7 +53,8 @@ type joinRequest struct {
 	Role    string `json:"role"`
 	Request []byte `json:"request"` // PEM, RFC 2986
 
-	Release string `json:"release,omitempty"`
+	Release  string   `json:"release,omitempty"`
+	Features []string `json:"features,omitempty"`
 	// Until 0.10: a 0.8 member needs these to admit a node.
 	SnapshotFormats []string `json:"snapshotFormats,omitempty"` // besides reflink
 	Mirrors         bool     `json:"mirrors,omitempty"`         // it can use mirrored volumes
@@ -240,7 +241,8 @@ func (mgr *Manager) requestJoin(ctx context.Context, address string, t *joinToke
 	}
 	req := joinRequest{
 		Cluster: t.cluster[:], Secret: t.secret[:], Node: mgr.node, Address: mgr.options.Config.Address, Role: role, Request: csr,
-		Release: release.Current, SnapshotFormats: []string{records.FormatCopyBeforeWrite}, Mirrors: true,
+		Release: release.Current, Features: mgr.options.Features,
+		SnapshotFormats: []string{records.FormatCopyBeforeWrite}, Mirrors: true,
 	}
 	if net := mgr.options.Network; net != nil {
 		req.IPv6 = net.IPv6()

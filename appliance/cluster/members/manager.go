@@ -35,6 +35,8 @@ type Options struct {
 	// PeerAddresses returns the last known interface addresses of the other nodes, which still
 	// answer a node whose cluster route they have removed. It may be nil.
 	PeerAddresses func() []string
+	// Features are this node's. A cluster that it joins knows them before its first session.
+	Features []string
 	// VoterTimeout is how long a voter may be silent before another node replaces it; 0 means
 	// DefaultVoterTimeout.
 	VoterTimeout time.Duration

@@ -173,6 +173,8 @@ func (s *releaseSurvey) checkRunning(starting bool) error {
 func (req *joinRequest) features() []string {
 	// Until 0.10: 0.8 names no release, and only 0.8 and later send Mirrors.
 	switch {
+	case len(req.Features) > 0:
+		return req.Features
 	case req.Release != "":
 		return currentFeatures()
 	case req.Mirrors:

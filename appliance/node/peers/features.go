@@ -9,7 +9,6 @@ import (
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/lease"
 	"lunar/internal/clock"
-	"lunar/internal/release"
 )
 
 // featurePoll is the interval at which the members' records follow their sessions.
@@ -28,17 +27,7 @@ func (c *Client) Require(ctx context.Context, feature string) error {
 
 // RequireOf is Require for a command that concerns one node.
 func (c *Client) RequireOf(_ context.Context, member records.Member, feature string) error {
-	return requireFeature(member.Name, featuresOf(c.deps.Membership.Current(), &member), feature)
-}
-
-// requireFeature does not take a node that has yet to report its features for an old one.
-func requireFeature(node string, has []string, wanted string) error {
-	err := api.RequireFeature(node, has, wanted)
-	if err != nil && release.IsProvisional(has) {
-		return api.Errorf(api.Unavailable, "node %s has joined the cluster, but has not come up yet", node).
-			WithHint("run the command again when `lunarctl cluster status` shows that node as up")
-	}
-	return err
+	return api.RequireFeature(member.Name, featuresOf(c.deps.Membership.Current(), &member), feature)
 }
 
 // featuresOf prefers the session to the record, which is out of date after a node went back a release.
