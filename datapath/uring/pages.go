@@ -21,6 +21,11 @@ type Pages struct {
 	socket   *Socket
 	bufIndex uint16 // in the ring's buffer table, or noBufIndex
 	closed   bool   // guarded by socketPools.mu
+
+	// Positions count the bytes of the socket's stream.
+	sentUntil    []int64  // by a buffer's first page: where its last send ends
+	acknowledged int64    // by TCP, when last asked
+	queued       [][]byte // put back, but perhaps still in the send queue
 }
 
 const (
@@ -63,8 +68,9 @@ func (r *Ring) unregister(p *Pages) {
 //
 // Send does not copy large buffers of the pool. The network stack references their pages until the
 // peer has read them, which is later than done, and a write to such a buffer changes what the peer
-// reads. Only the peer's protocol shows when it has read them, and a peer may lie. The pool must
-// therefore only ever hold data that this peer is allowed to see.
+// reads. Only the peer's protocol shows when it has read them, and a peer may lie. So Get returns no
+// buffer that is still in the send queue. A peer on this machine can refer to pages that TCP has
+// acknowledged, so the pool must still hold only data that is meant for this peer.
 func (s *Socket) Pages(size int64) (*Pages, error) {
 	switch {
 	case s.closing:
@@ -79,10 +85,50 @@ func (s *Socket) Pages(size int64) (*Pages, error) {
 	if err != nil {
 		return nil, err
 	}
-	s.pages = &Pages{Pool: pool, socket: s}
+	s.pages = &Pages{Pool: pool, socket: s, sentUntil: make([]int64, size/PageSize)}
 	s.ring.engine.socketPools.add(s.pages)
 	s.ring.register(s.pages)
 	return s.pages, nil
+}
+
+// noteSend notes that b, if it is part of the pool, is sent up to the position end.
+func (p *Pages) noteSend(b []byte, end int64) {
+	if off, ok := p.chunk(b); ok {
+		p.sentUntil[off/PageSize] = end
+	}
+}
+
+// Put is Pool.Put, but keeps a buffer until TCP has acknowledged it. A read may fill a buffer with the blocks of
+// another image before it is rejected and repeated, and a peer that withholds its window would then receive those.
+func (p *Pages) Put(b []byte) {
+	if off, ok := p.chunk(b); ok && p.sentUntil[off/PageSize] > p.acknowledged {
+		p.queued = append(p.queued, b)
+		return
+	}
+	p.Pool.Put(b)
+}
+
+// Get is Pool.Get, after it has freed the buffers that have left the send queue.
+func (p *Pages) Get(n int) []byte {
+	if len(p.queued) > 0 && !p.socket.closing {
+		p.acknowledged = max(p.acknowledged, p.socket.acknowledged())
+		queued := p.queued
+		p.queued = queued[:0]
+		for _, b := range queued {
+			p.Put(b)
+		}
+	}
+	return p.Pool.Get(n)
+}
+
+// acknowledged returns a position before which the send queue has nothing. The system call is raw because it never
+// blocks.
+func (s *Socket) acknowledged() int64 {
+	var left int32
+	if _, _, e := syscall.RawSyscall(unix.SYS_IOCTL, uintptr(s.fd), unix.SIOCOUTQ, uintptr(unsafe.Pointer(&left))); e != 0 {
+		return 0
+	}
+	return s.tx.accepted - int64(left)
 }
 
 // Close unmaps the pool even if buffers are still allocated. Pages that the network stack

@@ -12,6 +12,7 @@ import (
 
 	"lunar/datapath/uring"
 	"lunar/datapath/uring/uringtest"
+	"lunar/internal/eventually"
 )
 
 // tcpPair attaches one end of a TCP connection, with a large send buffer, to ring 0.
@@ -100,6 +101,32 @@ func TestPagesByReference(t *testing.T) {
 			t.Errorf("not all of a piece is %q", part.want)
 		}
 	}
+	closeSocket(t, e, s)
+}
+
+// A peer that claims to have read a buffer, and keeps its window closed, must not receive the buffer's next content.
+func TestPagesInTheSendQueueAreNotReused(t *testing.T) {
+	const size = 1 << 20
+	e := uringtest.Open(t, uring.Options{})
+	s, peer := tcpPair(t, e)
+	p := pagesOf(t, e, s, size)
+	get := func() (b []byte) {
+		onRing(t, e, func(*uring.Ring) { b = p.Get(size) })
+		return b
+	}
+	sent := get()
+	if err := wait(t, send(t, e, s, [][]byte{sent})); err != nil {
+		t.Fatal(err)
+	}
+	onRing(t, e, func(*uring.Ring) { p.Put(sent) })
+	if get() != nil {
+		t.Fatal("a buffer was handed out that the peer has yet to receive")
+	}
+	if _, err := io.ReadFull(peer, make([]byte, size)); err != nil {
+		t.Fatal(err)
+	}
+	eventually.True(t, "the buffer's return", func() bool { return get() != nil })
+	closePages(t, e, p)
 	closeSocket(t, e, s)
 }
 

@@ -49,6 +49,8 @@ type socketSender struct {
 	from   int // the first vector that is not sent
 	msg    unix.Msghdr
 	done   func(err error)
+
+	accepted int64 // bytes that the kernel has taken since Attach
 }
 
 // Attach puts a connected stream socket on the ring and, if it succeeds, owns the descriptor. The
@@ -202,9 +204,14 @@ func (x *socketSender) setMessage(v []unix.Iovec) {
 // load builds a vector for each buffer that is not empty.
 func (x *socketSender) load(bufs [][]byte) {
 	x.iov, x.from = x.iov[:0], 0
+	end := x.accepted
 	for _, b := range bufs {
 		if len(b) > 0 {
 			x.iov = append(x.iov, vector(b))
+		}
+		end += int64(len(b))
+		if p := x.socket.pages; p != nil && len(b) >= minZeroCopy {
+			p.noteSend(b, end)
 		}
 	}
 }
@@ -243,6 +250,7 @@ func (x *socketSender) complete(r *Ring, _ uint32, res int32, _ uint32) {
 
 // advance skips n bytes that were sent.
 func (x *socketSender) advance(n uint64) {
+	x.accepted += int64(n)
 	for n > 0 {
 		v := &x.iov[x.from]
 		if n < v.Len {
