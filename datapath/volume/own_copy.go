@@ -21,6 +21,8 @@ const (
 	copyDeadline = 500 * time.Millisecond
 	// copyPause is how long a copy is left to md and its gate after a read has failed.
 	copyPause = 5 * time.Second
+	// maxRecallDelay is how long a read that the disk holds blocks recalls, after it has been given up.
+	maxRecallDelay = 3 * time.Second
 	// maxCopyReads bounds the reads of one copy in flight.
 	maxCopyReads = 256
 	// copyPoolShare bounds what the reads of all copies take from the buffer pool, and so what hung disks can keep.
@@ -172,14 +174,16 @@ func (read *copyRead) done(op *uring.Op) {
 }
 
 // blockRecalls keeps the blocks of a held read from going to another image, whose data the disk could then put into an
-// initiator's buffer. The read stays pending, because a recall may already wait for it. That ends with the read, or with
-// the permit, so that a hung disk does not block recalls for ever.
+// initiator's buffer. The read stays pending, because a recall may already wait for it. That ends with the read, with
+// the permit, or after maxRecallDelay, because a hung disk must not block recalls for ever.
 func (read *copyRead) blockRecalls() {
 	im, lane := read.req.im, read.req.lane
 	end := sync.OnceFunc(func() { im.lanes[lane].direct.End(&read.pending) })
-	stop := context.AfterFunc(read.from.permit, func() { _ = im.v.post(context.Background(), lane, end) })
+	blocking, cancel := context.WithTimeout(read.from.permit, maxRecallDelay)
+	stop := context.AfterFunc(blocking, func() { _ = im.v.post(context.Background(), lane, end) })
 	read.unblock = func() {
 		stop()
+		cancel()
 		end()
 	}
 }

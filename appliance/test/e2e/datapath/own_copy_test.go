@@ -273,7 +273,9 @@ func holdReadOfInitiator(t *testing.T, early bool) {
 		t.Fatalf("the blocks of a held read were freed: %v", err)
 	case <-time.After(300 * time.Millisecond):
 	}
-	n.revoke()
+	if early { // otherwise the permit lasts, and the discard must go on all the same
+		n.revoke()
+	}
 	n.must(<-unmapped)
 }
 
