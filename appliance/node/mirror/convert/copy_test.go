@@ -20,7 +20,9 @@ func TestMain(m *testing.M) { os.Exit(etcdtest.Run(m)) }
 
 func TestEveryInterruptionCanBeResumed(t *testing.T) {
 	random := rand.New(rand.NewPCG(seeds.One(t), 0))
-	for name, current := range map[string]string{"clean": "ab", "enlarged": "ab", "half-grown": "a", "degraded": "a"} {
+	for name, current := range map[string]string{
+		"clean": "ab", "enlarged": "ab", "half-grown": "a", "degraded": "a", "crashed": "ab", "degraded-crashed": "a",
+	} {
 		for f := range faults {
 			t.Run(fmt.Sprint(name, "/fault=", f), func(t *testing.T) {
 				for _, node := range nodes {
