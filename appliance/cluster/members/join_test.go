@@ -13,7 +13,7 @@ func TestJoiningNodeHasItsFeaturesAtOnce(t *testing.T) {
 	a, b := newNode(t, "a"), openNode(t, o)
 	must(t, a.Init(t.Context()))
 	must(t, b.Join(t.Context(), "", newTokenOf(t, a)))
-	member, err := a.Member(t.Context(), "b")
+	member, err := a.Registry.Member(t.Context(), "b")
 	must(t, err)
 	if !slices.Equal(member.Features, o.Features) {
 		t.Errorf("the record has the features %q", member.Features)
