@@ -14,15 +14,18 @@ import (
 
 // failDisk demands that hosts see no error through either node, and that the disk is used again once it works.
 func (s *testCluster) failDisk(n *lab.ClusterNode) {
+	const small = lab.ClusterVolume + "/small.img" // a coordinator without its copy hands the volume over after 10 s
 	other := s.Others(n)[0]
+	s.Ctl("image create %s --size 1MiB", small)
 	s.survive("the failure of the disk of "+n.Name, lostServerBar, s.Nodes, func() {
 		s.diskOf(n).Fail(true)
 		s.awaitStruckOut(other, n)
 	})
-	_, err := n.Ctl(s.Ctx, "volume", "repair", lab.ClusterVolume, "--no-check", "--defragment", lab.ClusterImage)
+	_, err := n.Ctl(s.Ctx, "volume", "repair", lab.ClusterVolume, "--no-check", "--defragment", small)
 	s.Check(err) // also on a coordinator that serves from the other copy
 	s.awaitCopy(other, n, api.CopyFailed)
 	s.awaitWrites(s.Nodes...)
+	s.Ctl("image delete %s --force", small)
 	s.diskOf(n).Fail(false)
 }
 
