@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"lunar/appliance/test/lab/labtest"
 )
@@ -18,6 +19,7 @@ const localDisk = "/dev/disk/by-id/virtio-local-"
 func TestOnMirror(t *testing.T) {
 	requireImage(t)
 	s := newSite(t)
+	s.slowClock = &slowClock{start: time.Now()}
 	first := s.startMirrorNode()
 	s.startHypervisor()
 	first.awaitShell()
@@ -33,8 +35,7 @@ func TestOnMirror(t *testing.T) {
 	second := s.nodes[1]
 	first.retry("lunarctl cluster status --json | grep '\"living\": *3'")
 	first.retry(`test "$(lunarctl cluster status --json | grep -c '"present": *true')" -ge 3`)
-	first.retryUntilApplied("lunarctl volume show Volume1",
-		fmt.Sprintf("lunarctl volume add n1:%[1]sn1 n2:%[1]sn2 --name Volume1 --format xfs", localDisk))
+	first.show(fmt.Sprintf("lunarctl volume add n1:%[1]sn1 n2:%[1]sn2 --name Volume1 --format xfs", localDisk))
 	first.retryUntilApplied("lunarctl image list Volume1 | grep vm.img", "lunarctl image create Volume1/vm.img --size 64MiB")
 	first.retryUntilApplied("lunarctl target list | grep "+target, "lunarctl target create --allow all "+target)
 	first.retryUntilApplied("lunarctl target show "+target+" | grep vm.img",
