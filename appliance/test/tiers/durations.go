@@ -21,7 +21,7 @@ var longMinutes = map[string]int{
 	"mirror-md-trixie": 4, "mirror-package": 5, "mirror-conversion": 14, "mirror-daytwo-trixie": 20,
 	"mirror-trixie-conversion": 14,
 	"mirror-seeds":             4, "mirror-mutants": 6, "mirror-faults": 20, "mirror-daytwo": 40, "mirror-services": 10,
-	"mirror-image": 12, "mirror-model": 7, "mirror-torture": 7, "mirror-faults-trixie": 20, "mirror-soak-trixie": 14,
+	"mirror-image": 25, "mirror-model": 7, "mirror-torture": 7, "mirror-faults-trixie": 20, "mirror-soak-trixie": 14,
 	"model-sectors": 20, "model-mutants": 4, "model-mux-mutants": 3, "model-moves": 15,
 	"move": 20, "move-seeds": 4, "move-mutants": 3,
 	"namespace": 25, "namespace-speed": 3, "networks": 20, "node-network": 6, "node-network-seeds": 2,
