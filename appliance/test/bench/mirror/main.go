@@ -29,6 +29,8 @@ import (
 const (
 	readGoal  = 0.9
 	writeGoal = 0.6
+	// emulationDivisor shortens the workloads for servers in QEMU.
+	emulationDivisor = 4
 )
 
 // workload is one row of the table.
@@ -109,6 +111,9 @@ func run(ctx context.Context, o options) (err error) {
 	fmt.Printf("%-26s %8s %8s %18s  %s\n", "", "IOPS", "of 0.8", "ratio (quartiles)", "gates' system calls per request")
 	var missed error
 	for _, w := range workloads {
+		if o.beneath != "" {
+			w.many /= emulationDivisor
+		}
 		seconds, err := measure(ctx, clusters, w, o.rounds)
 		if err != nil {
 			return err

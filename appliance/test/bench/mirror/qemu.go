@@ -30,7 +30,7 @@ listen = ""
 [namespace]
 mount = ""
 [storage]
-devices = ["/dev/nullb0"]
+devices = ["/dev/loop0"]
 [engine]
 rings = 1
 buffer_pool_mib = 32
@@ -98,7 +98,7 @@ func (s *server) boot(ctx context.Context, l *lab.Lab, o options, network *lab.N
 	name, address := fmt.Sprint("n", i), network.Address(i).String()
 	socket, config := l.Path(name+"-sock"), l.Path(name+".toml")
 	*s = server{
-		name: name, disk: "/dev/nullb0", api: api.NewClient(socket),
+		name: name, disk: "/dev/loop0", api: api.NewClient(socket),
 		portal: address + ":3260", counter: address + ":7003",
 	}
 	if err := os.WriteFile(config, fmt.Appendf(nil, serverConfig+clusterSection, name, address), 0o600); err != nil {
