@@ -12,7 +12,7 @@ packages_of() {
 		libnet-http-perl libio-socket-ssl-perl libjson-perl liburi-perl drbd-utils nftables ;;
 	go) echo golang-go ca-certificates ;;
 	bench) echo gcc libc6-dev libiscsi-dev fio xfsprogs util-linux iproute2 ;;
-	bench-qemu) echo socat linux-perf procps ;;
+	bench-qemu) echo socat linux-perf procps libfaketime ;;
 	guest) echo qemu-system-x86 openssl ;;
 	beneath) echo qemu-system-x86 kmod ;;
 	initiator) echo open-iscsi multipath-tools udev dmsetup socat ;;

@@ -21,6 +21,13 @@ var serverScript string
 // Emulated servers are slow, and four of them share the processors.
 const clusterSection = "\n[cluster]\naddress = %q\nprofile = \"relaxed\"\nlease = \"60s\"\n"
 
+// The periodic work of four emulated servers would take both processors, so their clocks run at a quarter of real time.
+// The client measures real time.
+const (
+	slowClockLibrary = "LD_PRELOAD=/usr/$LIB/faketime/libfaketimeMT.so.1"
+	slowClockRate    = "FAKETIME=+0 x0.25"
+)
+
 const serverConfig = `state_dir = "/var/tmp/lunar"
 socket = "/run/lunard.sock"
 [node]
@@ -108,7 +115,8 @@ func (s *server) boot(ctx context.Context, l *lab.Lab, o options, network *lab.N
 		return nil, err
 	}
 	tap := fmt.Sprint(network.Bridge, "-", name)
-	machine, err := l.Start(o.beneath, "-kernel", o.kernel, "-cpus", "1", "-mib", "1536", "-limit", "2h", "-tap", tap,
+	machine, err := l.Start("env", slowClockLibrary, slowClockRate,
+		o.beneath, "-kernel", o.kernel, "-cpus", "1", "-mib", "1536", "-limit", "2h", "-tap", tap,
 		"sh", "-ec", serverScript, "server.sh",
 		filepath.Join(l.Bin, "lunard"), config, address, strconv.Itoa(diskSize>>20))
 	if err != nil {

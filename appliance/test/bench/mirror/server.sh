@@ -1,4 +1,5 @@
 # The only job of a server in QEMU. Arguments: lunard, its configuration, the address, and the disk's size in MiB.
+unset LD_PRELOAD
 export PATH=/usr/sbin:/usr/bin:/sbin:/bin
 modprobe -a virtio_net loop dummy
 ip link set eth0 address "02:02:00:00:00:0${3##*.}" up
