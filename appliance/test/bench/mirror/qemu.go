@@ -8,6 +8,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -26,6 +27,8 @@ const clusterSection = "\n[cluster]\naddress = %q\nprofile = \"relaxed\"\nlease 
 const (
 	slowClockLibrary = "LD_PRELOAD=/usr/$LIB/faketime/libfaketimeMT.so.1"
 	slowClockRate    = "FAKETIME=+0 x0.25"
+	// clockFiles are deleted by libfaketime only at a normal exit.
+	clockFiles = "/dev/shm/*faketime_*"
 )
 
 const serverConfig = `state_dir = "/var/tmp/lunar"
@@ -58,18 +61,25 @@ func startQEMU(ctx context.Context, l *lab.Lab, o options) (*cluster, error) {
 		return nil, err
 	}
 	c := &cluster{}
+	others, _ := filepath.Glob(clockFiles)
 	machines := []*lab.Process{witness.Process}
 	c.powerOff = func() {
 		for _, m := range machines {
 			m.Kill()
 		}
+		left, _ := filepath.Glob(clockFiles)
+		for _, path := range left {
+			if !slices.Contains(others, path) {
+				_ = os.Remove(path) // the other cluster may have removed it
+			}
+		}
 	}
 	for i := range c.servers {
-		machine, err := c.servers[i].boot(ctx, l, o, network, byte(i+1))
+		started, err := c.servers[i].boot(ctx, l, o, network, byte(i+1))
 		if err != nil {
 			return nil, err
 		}
-		machines = append(machines, machine)
+		machines = append(machines, started...)
 	}
 	for _, s := range c.servers {
 		err := await(ctx, func() error {
@@ -100,8 +110,10 @@ func startWitness(ctx context.Context, l *lab.Lab, network *lab.Network) (*lab.L
 	})
 }
 
-// boot starts the i-th server of a network, without waiting for it.
-func (s *server) boot(ctx context.Context, l *lab.Lab, o options, network *lab.Network, i byte) (*lab.Process, error) {
+// boot starts the i-th server of a network and the relay to its API, without waiting for them.
+func (s *server) boot(
+	ctx context.Context, l *lab.Lab, o options, network *lab.Network, i byte,
+) ([]*lab.Process, error) {
 	name, address := fmt.Sprint("n", i), network.Address(i).String()
 	socket, config := l.Path(name+"-sock"), l.Path(name+".toml")
 	*s = server{
@@ -111,7 +123,8 @@ func (s *server) boot(ctx context.Context, l *lab.Lab, o options, network *lab.N
 	if err := os.WriteFile(config, fmt.Appendf(nil, serverConfig+clusterSection, name, address), 0o600); err != nil {
 		return nil, err
 	}
-	if _, err := l.Start("socat", "UNIX-LISTEN:"+socket+",fork", "TCP:"+address+":7002"); err != nil {
+	relay, err := l.Start("socat", "UNIX-LISTEN:"+socket+",fork", "TCP:"+address+":7002")
+	if err != nil {
 		return nil, err
 	}
 	tap := fmt.Sprint(network.Bridge, "-", name)
@@ -122,7 +135,7 @@ func (s *server) boot(ctx context.Context, l *lab.Lab, o options, network *lab.N
 	if err != nil {
 		return nil, err
 	}
-	return machine, await(ctx, func() error { // beneath may have to fetch the kernel first
+	return []*lab.Process{machine, relay}, await(ctx, func() error { // beneath may have to fetch the kernel first
 		_, err := lab.Run(ctx, "ip", "link", "set", tap, "master", network.Bridge, "up")
 		return err
 	})

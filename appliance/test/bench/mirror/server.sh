@@ -19,4 +19,5 @@ cat >/run/count <<'END'
 perf stat -x, -e raw_syscalls:sys_enter -p "$(pgrep -f 'lunard gates$')" -- sh -c 'echo; read -r _' 2>&1
 END
 socat -t 60 TCP-LISTEN:7003,fork,reuseaddr 'EXEC:sh /run/count' &
-"$1" --config "$2"
+# QEMU emulates the instructions for AES-GCM very slowly. Without them, TLS uses ChaCha20.
+GODEBUG=cpu.aes=off,cpu.pclmulqdq=off "$1" --config "$2"
