@@ -19,5 +19,5 @@ cat >/run/count <<'END'
 perf stat -x, -e raw_syscalls:sys_enter -p "$(pgrep -f 'lunard gates$')" -- sh -c 'echo; read -r _' 2>&1
 END
 socat -t 60 TCP-LISTEN:7003,fork,reuseaddr 'EXEC:sh /run/count' &
-# QEMU emulates the instructions for AES-GCM very slowly. Without them, TLS uses ChaCha20.
+# QEMU emulates the instructions for AES-GCM slowly. Without them, TLS uses ChaCha20, which is no faster there.
 GODEBUG=cpu.aes=off,cpu.pclmulqdq=off "$1" --config "$2"
