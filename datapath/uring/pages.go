@@ -21,8 +21,11 @@ type Pages struct {
 	socket   *Socket
 	bufIndex uint16 // in the ring's buffer table, or noBufIndex
 	closed   bool   // guarded by socketPools.mu
+	sends    *sendLog
+}
 
-	// Positions count the bytes of the socket's stream.
+// sendLog says which buffers of a Pages may be in the send queue. Positions count the bytes of the socket's stream.
+type sendLog struct {
 	sentUntil    []int64  // by a buffer's first page: where its last send ends
 	acknowledged int64    // by TCP, when last asked
 	queued       [][]byte // put back, but perhaps still in the send queue
@@ -85,7 +88,7 @@ func (s *Socket) Pages(size int64) (*Pages, error) {
 	if err != nil {
 		return nil, err
 	}
-	s.pages = &Pages{Pool: pool, socket: s, sentUntil: make([]int64, size/PageSize)}
+	s.pages = &Pages{Pool: pool, socket: s, sends: &sendLog{sentUntil: make([]int64, size/PageSize)}}
 	s.ring.engine.socketPools.add(s.pages)
 	s.ring.register(s.pages)
 	return s.pages, nil
@@ -94,26 +97,26 @@ func (s *Socket) Pages(size int64) (*Pages, error) {
 // noteSend notes that b, if it is part of the pool, is sent up to the position end.
 func (p *Pages) noteSend(b []byte, end int64) {
 	if off, ok := p.chunk(b); ok {
-		p.sentUntil[off/PageSize] = end
+		p.sends.sentUntil[off/PageSize] = end
 	}
 }
 
 // Put is Pool.Put, but keeps a buffer until TCP has acknowledged it. A read may fill a buffer with the blocks of
 // another image before it is rejected and repeated, and a peer that withholds its window would then receive those.
-func (p *Pages) Put(b []byte) {
-	if off, ok := p.chunk(b); ok && p.sentUntil[off/PageSize] > p.acknowledged {
-		p.queued = append(p.queued, b)
+func (p Pages) Put(b []byte) {
+	if off, ok := p.chunk(b); ok && p.sends.sentUntil[off/PageSize] > p.sends.acknowledged {
+		p.sends.queued = append(p.sends.queued, b)
 		return
 	}
 	p.Pool.Put(b)
 }
 
 // Get is Pool.Get, after it has freed the buffers that have left the send queue.
-func (p *Pages) Get(n int) []byte {
-	if len(p.queued) > 0 && !p.socket.closing {
-		p.acknowledged = max(p.acknowledged, p.socket.acknowledged())
-		queued := p.queued
-		p.queued = queued[:0]
+func (p Pages) Get(n int) []byte {
+	if len(p.sends.queued) > 0 && !p.socket.closing {
+		p.sends.acknowledged = max(p.sends.acknowledged, p.socket.acknowledged())
+		queued := p.sends.queued
+		p.sends.queued = queued[:0]
 		for _, b := range queued {
 			p.Put(b)
 		}
