@@ -6,7 +6,7 @@ ip link set eth0 address "02:02:00:00:00:0${3##*.}" up
 ip address add "$3/24" dev eth0
 mkdir -p /run/lock /var/lib/drbd
 
-# A loop device zeroes itself, which spares a first resync that would take a quarter of an hour. 0.8 refuses a cache.
+# A loop device zeroes itself, which shortens the first resync. 0.8 refuses a cache.
 mkdir /run/disk
 mount -t tmpfs none /run/disk
 truncate -s "$4M" "/run/disk/$3"
