@@ -289,7 +289,7 @@ func (s *testCluster) kernelCount(n *lab.ClusterNode, pattern string) int {
 // Messages of the kernel.
 const (
 	assembly  = `md/raid1:md_lunar\S+: active with`
-	resyncing = `md: recovery of RAID array|md/raid1:md_lunar\S+: not clean`
+	resyncing = `md: recovery? of RAID array|md/raid1:md_lunar\S+: not clean` // Linux 6.12 says "recover"
 	mounting  = `XFS \(\S+\): Mounting`
 )
 
