@@ -335,7 +335,7 @@ func TestResyncCanPauseBelowAnEarlierCheck(t *testing.T) {
 	loopdev.NeedsDirect(t)
 	r, _, _ := newMirror(t)
 	r.check(Range{16 * mib, mib}, CheckResult{Complete: true})
-	must(t, r.restartUntil(layout.Span(mib, blockSize)))
+	must(t, r.restartUntil(layout.Span(mib, mib+blockSize)))
 	r.has("sync_max", fmt.Sprint(mib/sectorSize))
 }
 
