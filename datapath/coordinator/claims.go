@@ -102,7 +102,11 @@ func (im *image) punchHole(r layout.Range) error {
 	if im.c.reserve.IsMarkedThick(im.file) {
 		punch = im.c.fs.PunchAndPreallocate
 	}
-	return im.giveUpInSteps(r, func(part layout.Range) error { return punch(im.file, part) })
+	return im.giveUpInSteps(r, func(part layout.Range) error {
+		im.punchMu.Lock()
+		defer im.punchMu.Unlock()
+		return punch(im.file, part)
+	})
 }
 
 // writeBufferedClaimed is filesystem.WriteBuffered under a claim. Pages are written back at any time, so

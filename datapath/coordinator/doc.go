@@ -11,6 +11,7 @@
 //   - cold_image.go, load.go, layout_forget.go: layouts that are not known yet, or not any more
 //   - redirect.go, write.go, bytes.go, copy.go, cas.go, resize.go, thick_unmap.go: blocking I/O
 //   - carrier.go, batch.go, unit.go: I/O on lanes; first writes, which fill their allocation units
+//   - commit_group.go: UNMAPs that share a commit
 //   - limit.go, places.go, stalls.go: changes that are late; locks that are kept for their retries; stalled writes
 //   - cowfork.go, claims.go: blocks that XFS may move when they are overwritten, or may not
 //   - clones.go, chain_*.go: what a change owes to the snapshots of its image; reads of a stub
