@@ -145,13 +145,13 @@ func (rc *remoteCall) tryContext(t *term) (ctx context.Context, done func()) {
 	}
 }
 
-// cancel fails the cancelled unmaps. If one is in the running batch, the whole batch is abandoned
+// cancel fails the cancelled unmaps. If one is in a running batch, that whole batch is abandoned
 // and the others are sent again.
 func (q *unmapQueue) cancel() {
-	if q.aborted != nil {
-		for _, u := range q.batch {
+	for _, b := range q.running {
+		for _, u := range b.requests {
 			if u.limit.cancelled() {
-				q.aborted.Store(true)
+				b.aborted.Store(true)
 			}
 		}
 	}

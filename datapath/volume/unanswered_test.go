@@ -7,9 +7,6 @@ import (
 	"testing"
 	"time"
 
-	"golang.org/x/sys/unix"
-
-	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 	"lunar/datapath/uring"
 )
@@ -119,48 +116,5 @@ func TestLaterTryDoesNotShortenTheWaitForAnUnansweredOne(t *testing.T) {
 	rc.recordTry(remote, now, now.Add(firstTryWait), protocol.ErrUnreachable)
 	if wait := rc.unanswered.deadline.Sub(now); wait != MaxWriteWait {
 		t.Errorf("it waits %v for a try that may begin within %v", wait, MaxWriteWait)
-	}
-}
-
-// oneRangeCoordinator returns every second unmap, and fails those at 4096.
-type oneRangeCoordinator struct {
-	*fakeCoordinator
-	calls atomic.Int32
-}
-
-func (c *oneRangeCoordinator) Unmap(ctx context.Context, call protocol.Call, ranges []layout.Range) error {
-	for i, r := range ranges {
-		switch {
-		case c.calls.Add(1)%2 == 0:
-			return protocol.ErrUnsent
-		case r.Off == 4096:
-			return unix.EIO
-		}
-		_ = c.fakeCoordinator.Unmap(ctx, call, ranges[i:i+1])
-	}
-	return nil
-}
-
-// On a slow disk a try may not get through a batch, so the next one must not start at its beginning.
-func TestBatchOfUnmapsContinuesWhereItWasReturned(t *testing.T) {
-	im, fake := openGranted(t, func(r *uring.Ring) Lane { return r })
-	if err := im.v.Follow(t.Context(), &oneRangeCoordinator{fakeCoordinator: fake}); err != nil {
-		t.Fatal(err)
-	}
-	var answers [5]chan error
-	_ = im.runOnLane(func(lane int, done func(error)) {
-		for i := range answers { // all but the first form a batch
-			answers[i] = make(chan error, 1)
-			im.Unmap(lane, int64(i)*1024, 512, func(err error) { answers[i] <- err })
-		}
-		done(nil)
-	})
-	for i, answer := range answers {
-		if err := <-answer; i < 4 && err != nil || i == 4 && !errors.Is(err, unix.EIO) {
-			t.Errorf("unmap %d: %v", i, err)
-		}
-	}
-	if n := fake.unmapped.Load(); n != 4 {
-		t.Errorf("%d ranges were unmapped", n)
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -15,13 +16,25 @@ import (
 // maxUnmaps bounds the unmaps of an image that wait on one lane while others are executed.
 const maxUnmaps = 4096
 
-// unmapQueue batches an image's unmaps on one lane: those that arrive while a batch runs form the
-// next. Only the lane's thread uses it.
+// A lane runs several batches of an image at once, so that the coordinator can commit them together. Each takes a
+// worker, and may need space for a snapshot's copy of its data before it frees any. So their number and their total
+// length are bounded. A longer batch runs alone.
+const (
+	maxUnmapBatches = 16
+	maxUnmapBytes   = 16 << 20
+)
+
+// unmapQueue holds an image's unmaps on one lane. Only the lane's thread uses it.
 type unmapQueue struct {
 	waiting []unmapRequest
-	batch   []unmapRequest // being executed
-	running bool
-	aborted *atomic.Bool // cancels the batch
+	running []*unmapBatch
+}
+
+// unmapBatch is one call of the coordinator, for unmaps that together form one range.
+type unmapBatch struct {
+	layout.Range
+	requests []unmapRequest
+	aborted  *atomic.Bool // cancels the call; nil for the unmaps of programs
 }
 
 type unmapRequest struct {
@@ -69,76 +82,81 @@ func (q *unmapQueue) add(u unmapRequest) error {
 	return nil
 }
 
-// take returns the next batch, unless one is running. It does not mix unmaps of initiators with
+// take returns the next batch, or nil if none may start now. It does not mix unmaps of initiators with
 // those of programs, which may wait longer.
-func (q *unmapQueue) take() (all []unmapRequest) {
-	if q.running || len(q.waiting) == 0 {
+func (q *unmapQueue) take() *unmapBatch {
+	if len(q.waiting) == 0 || !q.admits(q.waiting[0].Range) {
 		return nil
 	}
-	var others []unmapRequest
-	for _, u := range q.waiting {
-		if (u.limit.aborted == nil) == (q.waiting[0].limit.aborted == nil) {
-			all = append(all, u)
-		} else {
-			others = append(others, u)
+	r, ofInitiators, n := q.waiting[0].Range, q.waiting[0].limit.aborted != nil, 1
+	for _, u := range q.waiting[1:] {
+		if (u.limit.aborted != nil) != ofInitiators || u.Off > r.End() || u.End() < r.Off {
+			break
 		}
+		off := min(r.Off, u.Off)
+		r = layout.Range{Off: off, Len: max(r.End(), u.End()) - off}
+		n++
 	}
-	q.waiting, q.running = others, true
-	return all
+	if !q.admits(r) {
+		return nil
+	}
+	b := &unmapBatch{Range: r, requests: slices.Clone(q.waiting[:n])}
+	if ofInitiators {
+		b.aborted = new(atomic.Bool)
+	}
+	q.waiting = slices.Delete(q.waiting, 0, n)
+	q.running = append(q.running, b)
+	return b
 }
 
-// unmapNext sends the next batch, unless one is running, whose completion calls it again. Called on
-// the lane.
+// admits reports whether a batch of r may start. One that shares a page with a running batch would only wait at the
+// coordinator. It waits here instead, where later unmaps can join it.
+func (q *unmapQueue) admits(r layout.Range) bool {
+	pages, total := r.Align(int64(os.Getpagesize())), r.Len
+	for _, b := range q.running {
+		total += b.Len
+		if total > maxUnmapBytes || b.Overlaps(pages) {
+			return false
+		}
+	}
+	return len(q.running) < maxUnmapBatches
+}
+
+// unmapNext sends the batches that may start. The completion of each calls it again. Called on the lane.
 func (im *Image) unmapNext(lane int) {
 	q := &im.lanes[lane].unmaps
-	all := q.take()
-	if len(all) == 0 {
-		return
+	for b := q.take(); b != nil; b = q.take() {
+		im.sendUnmaps(lane, b)
 	}
-	left := mergeRanges(all) // a later try continues where the last one stopped
-	limit := earliestLimit(all)
-	if limit.aborted = nil; all[0].limit.aborted != nil {
-		limit.aborted = new(atomic.Bool)
-	}
-	q.batch, q.aborted = all, limit.aborted
-	do := func(ctx context.Context, c protocol.Coordinator, call protocol.Call) error {
-		defer im.flushes.add()
-		for ; len(left) > 0; left = left[1:] {
-			if err := c.Unmap(ctx, call, left[:1]); err != nil {
-				return err
-			}
-			im.v.countMetadata(left[0].Len)
-		}
-		return nil
-	}
-	done := func(err error) {
-		for _, u := range all {
-			im.logChange(u.Range, err)
-		}
-		q.endBatch(left, err)
-		im.unmapNext(lane)
-	}
-	im.sendSince(all[0].since, &remoteCall{lane: lane, limit: limit, do: do, done: done, change: true})
 }
 
-// endBatch completes the running batch. err is the result of the sorted ranges that are left; all
-// before them are unmapped.
-func (q *unmapQueue) endBatch(left []layout.Range, err error) {
-	var made, failed []unmapRequest
-	for _, u := range q.batch {
-		if len(left) == 0 || u.Off < left[0].Off {
-			made = append(made, u)
-		} else {
-			failed = append(failed, u)
+func (im *Image) sendUnmaps(lane int, b *unmapBatch) {
+	limit := earliestLimit(b.requests)
+	limit.aborted = b.aborted
+	do := func(ctx context.Context, c protocol.Coordinator, call protocol.Call) error {
+		defer im.flushes.add()
+		err := c.Unmap(ctx, call, []layout.Range{b.Range})
+		if err == nil {
+			im.v.countMetadata(b.Len)
 		}
+		return err
 	}
+	done := func(err error) {
+		im.logChange(b.Range, err)
+		im.lanes[lane].unmaps.endBatch(b, err)
+		im.unmapNext(lane)
+	}
+	im.sendSince(b.requests[0].since, &remoteCall{lane: lane, limit: limit, do: do, done: done, change: true})
+}
+
+// endBatch completes a running batch.
+func (q *unmapQueue) endBatch(b *unmapBatch, err error) {
+	ended := b.requests
 	if errors.Is(err, ErrLate) { // only some are late; the others are sent again
-		failed = q.requeueUnexpired(failed)
+		ended = q.requeueUnexpired(ended)
 	}
-	q.batch, q.aborted = nil, nil
-	completeAll(made, nil) // before running is cleared, so that new unmaps queue
-	completeAll(failed, err)
-	q.running = false
+	q.running = slices.DeleteFunc(q.running, func(other *unmapBatch) bool { return other == b })
+	completeAll(ended, err)
 }
 
 // requeueUnexpired puts the unmaps that may still run back in the queue, and returns the others.
@@ -169,21 +187,4 @@ func completeAll(all []unmapRequest, err error) {
 	for _, u := range all {
 		u.done(err)
 	}
-}
-
-// mergeRanges joins ranges that touch.
-func mergeRanges(all []unmapRequest) (out []layout.Range) {
-	sorted := make([]layout.Range, len(all))
-	for i, u := range all {
-		sorted[i] = u.Range
-	}
-	slices.SortFunc(sorted, func(a, b layout.Range) int { return int(min(1, max(-1, a.Off-b.Off))) })
-	for _, r := range sorted {
-		if n := len(out); n > 0 && r.Off <= out[n-1].End() {
-			out[n-1].Len = max(out[n-1].End(), r.End()) - out[n-1].Off
-			continue
-		}
-		out = append(out, r)
-	}
-	return out
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -18,41 +17,6 @@ import (
 
 // The tests with a coordinator are in appliance/test/e2e/datapath.
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
-
-func TestMergeJoinsRangesThatTouch(t *testing.T) {
-	var all []unmapRequest
-	for _, r := range []layout.Range{{Off: 4096, Len: 4096}, {Off: 0, Len: 4096}, {Off: 20480, Len: 512}, {Off: 6000, Len: 1000}, {Off: 8192, Len: 8}} {
-		all = append(all, unmapRequest{Range: r})
-	}
-	want := []layout.Range{{Off: 0, Len: 8200}, {Off: 20480, Len: 512}}
-	if got := mergeRanges(all); !slices.Equal(got, want) {
-		t.Fatalf("%v, want %v", got, want)
-	}
-}
-
-func TestUnmapsGatherWhileOneRuns(t *testing.T) {
-	var q unmapQueue
-	for i := range maxUnmaps {
-		if err := q.add(unmapRequest{}); err != nil {
-			t.Fatal(i, err)
-		}
-	}
-	if err := q.add(unmapRequest{}); !errors.Is(err, ErrBusy) {
-		t.Fatal("no bound", err)
-	}
-	if n := len(q.take()); n != maxUnmaps {
-		t.Fatal(n)
-	}
-	if err := q.add(unmapRequest{}); err != nil || q.take() != nil {
-		t.Fatal("two runs at once", err)
-	}
-	if q.running = false; len(q.take()) != 1 {
-		t.Fatal("lost one")
-	}
-	if q.running = false; q.take() != nil {
-		t.Fatal("runs with nothing to do")
-	}
-}
 
 func TestWorkersRunEverything(t *testing.T) {
 	w := newWorkers(3)

@@ -170,12 +170,12 @@ func TestProgramsChangeIsMadeAfterALongRecall(t *testing.T) {
 	})
 }
 
-// No range of a batch begins after the deadline, whichever range has caused the wait.
+// None of several unmaps begins after its deadline.
 func TestBatchOfUnmapsEndsAtItsDeadline(t *testing.T) {
 	n, im := startPatient(t, false)
 	before, h, unit := read(t, im, 0, 8*mib), n.attachTardy(im), volume.Unit{Image: im}
 	first := n.startChange(make([]byte, 512), func(lane int, _ []byte, done func(error)) {
-		im.Unmap(lane, 3*mib, 4096, done) // the next two form a batch behind it
+		im.Unmap(lane, 3*mib, 4096, done) // a program's, which may wait longer
 	})
 	var answers []<-chan error
 	for _, off := range []int64{0, 2 * mib} {

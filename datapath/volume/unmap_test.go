@@ -1,0 +1,128 @@
+package volume
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync/atomic"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"lunar/datapath/layout"
+	"lunar/datapath/protocol"
+	"lunar/internal/eventually"
+)
+
+// start queues the ranges, and returns those of the batches that may start.
+func (q *unmapQueue) start(t *testing.T, ranges ...layout.Range) (started []layout.Range) {
+	t.Helper()
+	for _, r := range ranges {
+		if err := q.add(unmapRequest{Range: r, done: func(error) {}}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for b := q.take(); b != nil; b = q.take() {
+		started = append(started, b.Range)
+	}
+	return started
+}
+
+func TestUnmapsThatTouchFormOneBatch(t *testing.T) {
+	var q unmapQueue
+	apart := layout.Range{Off: 1 << 20, Len: 512}
+	got := q.start(t, layout.Range{Off: 4096, Len: 4096}, layout.Range{Len: 4096}, layout.Range{Off: 6000, Len: 1000},
+		layout.Range{Off: 8192, Len: 8}, apart)
+	if want := []layout.Range{{Len: 8200}, apart}; !slices.Equal(got, want) {
+		t.Fatalf("%v, want %v", got, want)
+	}
+	if got = q.start(t, layout.Range{Off: 8200, Len: 8}, layout.Range{Off: 8208, Len: 8}); got != nil {
+		t.Fatalf("%v runs in the page of another batch", got)
+	}
+	q.endBatch(q.running[0], nil)
+	if got = q.start(t); !slices.Equal(got, []layout.Range{{Off: 8200, Len: 16}}) {
+		t.Fatal(got)
+	}
+}
+
+func TestUnmapsAreBounded(t *testing.T) {
+	for length, want := range map[int64]int{4096: maxUnmapBatches, maxUnmapBytes / 2: 2, 2 * maxUnmapBytes: 1} {
+		var q unmapQueue
+		ranges := make([]layout.Range, maxUnmaps)
+		for i := range ranges {
+			ranges[i] = layout.Range{Off: int64(i) << 30, Len: length}
+		}
+		if n := len(q.start(t, ranges...)); n != want {
+			t.Fatalf("%d batches of %d bytes run, want %d", n, length, want)
+		}
+		q.endBatch(q.running[0], nil)
+		if got := q.start(t); !slices.Equal(got, ranges[want:want+1]) {
+			t.Fatalf("after the end of one: %v", got)
+		}
+		q.start(t, ranges[:want+1]...)
+		if err := q.add(unmapRequest{}); !errors.Is(err, ErrBusy) {
+			t.Fatal("no bound:", err)
+		}
+	}
+}
+
+// Offsets at which a gatheringCoordinator does not succeed.
+const (
+	returnedUnmap = 2 << 16 // at the first try
+	failingUnmap  = 4 << 16
+)
+
+// gatheringCoordinator answers no unmap before release is closed.
+type gatheringCoordinator struct {
+	*fakeCoordinator
+	calls   atomic.Int32
+	release chan struct{}
+}
+
+const gatheringSize = maxUnmapBatches << 16
+
+func (*gatheringCoordinator) Attach(
+	context.Context, protocol.NodeID, string, protocol.Holder,
+) (protocol.Grant, protocol.HolderID, error) {
+	g := wholeGrant(1)
+	g.Size, g.Range.Len = gatheringSize, gatheringSize
+	g.Extents = []layout.Extent{{Len: gatheringSize, State: layout.Written}}
+	return g, 1, nil
+}
+
+func (c *gatheringCoordinator) Unmap(ctx context.Context, call protocol.Call, ranges []layout.Range) error {
+	c.calls.Add(1)
+	<-c.release
+	switch {
+	case ranges[0].Off == returnedUnmap && !call.Retry:
+		return protocol.ErrUnsent
+	case ranges[0].Off == failingUnmap:
+		return unix.EIO
+	}
+	return c.fakeCoordinator.Unmap(ctx, call, ranges)
+}
+
+func TestUnmapsRunTogetherAndHaveTheirOwnResults(t *testing.T) {
+	im, fake := openGranted(t, plainLane)
+	c := &gatheringCoordinator{fakeCoordinator: fake, release: make(chan struct{})}
+	if err := im.v.Follow(t.Context(), c); err != nil {
+		t.Fatal(err)
+	}
+	eventually.True(t, "the image is attached again", func() bool { return im.Size() == gatheringSize })
+	answers := map[int64]<-chan error{}
+	for off := int64(0); off < gatheringSize; off += 1 << 16 {
+		answers[off] = start(t, im, func(done func(error)) { im.Unmap(0, off, 4096, done) })
+	}
+	func() {
+		defer close(c.release)
+		eventually.True(t, "all are at the coordinator", func() bool { return c.calls.Load() == maxUnmapBatches })
+	}()
+	for off, answer := range answers {
+		if err := <-answer; (err != nil) != (off == failingUnmap) || err != nil && !errors.Is(err, unix.EIO) {
+			t.Errorf("unmap at %d: %v", off, err)
+		}
+	}
+	if n, calls := fake.unmapped.Load(), c.calls.Load(); n != maxUnmapBatches-1 || calls != maxUnmapBatches+1 {
+		t.Errorf("%d ranges were unmapped in %d calls", n, calls)
+	}
+}
