@@ -8,11 +8,56 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+	"google.golang.org/grpc"
 
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 	"lunar/datapath/wire/wirepb"
 )
+
+// layouts names a call of the service by a method expression, such as layouts.Stat.
+type layouts = wirepb.LayoutsClient
+
+// rpc is the type of such an expression.
+type rpc[In, Out any] = func(layouts, context.Context, In, ...grpc.CallOption) (Out, error)
+
+// call runs a call that has no result other than its error.
+func (c *Client) call[In any](ctx context.Context, operation string, method rpc[In, *wirepb.Done], req In) error {
+	_, err := c.ask(ctx, operation, method, req)
+	return err
+}
+
+// ask runs a call and returns its reply. After an error the reply is nil, and its getters return zero values.
+func (c *Client) ask[In, Out any](ctx context.Context, operation string, method rpc[In, *Out], req In) (*Out, error) {
+	var reply *Out
+	err := c.do(ctx, operation, func(ctx context.Context, api layouts) (err error) {
+		reply, err = method(api, ctx, req)
+		return err
+	})
+	return reply, err
+}
+
+// stream runs a call that replies with a stream, and calls each for every message on the caller's goroutine.
+func (c *Client) stream[In, Out any](
+	ctx context.Context, operation string, method rpc[In, grpc.ServerStreamingClient[Out]], req In, each func(*Out),
+) error {
+	return c.do(ctx, operation, func(ctx context.Context, api layouts) error {
+		replies, err := method(api, ctx, req)
+		if err != nil {
+			return err
+		}
+		for {
+			m, err := replies.Recv()
+			switch {
+			case errors.Is(err, io.EOF):
+				return nil
+			case err != nil:
+				return err
+			}
+			each(m)
+		}
+	})
+}
 
 // Epoch returns the number of the coordinator's term.
 func (c *Client) Epoch() uint64 { return c.opts.Epoch }
@@ -94,17 +139,11 @@ func (c *Client) Detach(ctx context.Context, _ protocol.Call, h protocol.HolderI
 
 // Regrant asks again for a range that the holder has forgotten.
 func (c *Client) Regrant(ctx context.Context, _ protocol.Call, h protocol.HolderID, r layout.Range) error {
-	return c.do(ctx, "regrant", func(ctx context.Context, api wirepb.LayoutsClient) error {
-		_, err := api.Regrant(ctx, &wirepb.RegrantRequest{Holder: uint32(h), Range: rangeOut(r)})
-		return err
-	})
+	return c.call(ctx, "regrant", layouts.Regrant, &wirepb.RegrantRequest{Holder: uint32(h), Range: rangeOut(r)})
 }
 
 func (c *Client) callDetach(ctx context.Context, number uint32) error {
-	return c.do(ctx, "detach", func(ctx context.Context, api wirepb.LayoutsClient) error {
-		_, err := api.Detach(ctx, &wirepb.DetachRequest{Holder: number})
-		return err
-	})
+	return c.call(ctx, "detach", layouts.Detach, &wirepb.DetachRequest{Holder: number})
 }
 
 // Acknowledge reports that all images open on this node are attached under epoch.
@@ -112,10 +151,7 @@ func (c *Client) Acknowledge(ctx context.Context, node protocol.NodeID, epoch ui
 	if node != c.opts.Node {
 		return fmt.Errorf("acknowledge: node %s through the client of %s: %w", node, c.opts.Node, unix.EPERM)
 	}
-	return c.do(ctx, "acknowledge", func(ctx context.Context, api wirepb.LayoutsClient) error {
-		_, err := api.Acknowledge(ctx, &wirepb.AcknowledgeRequest{Epoch: epoch})
-		return err
-	})
+	return c.call(ctx, "acknowledge", layouts.Acknowledge, &wirepb.AcknowledgeRequest{Epoch: epoch})
 }
 
 // Read forwards to the DataPath.
@@ -140,10 +176,7 @@ func (c *Client) Unmap(ctx context.Context, call protocol.Call, ranges []layout.
 
 // WriteBytes stores p at off, with any alignment. A write beyond the end grows the image.
 func (c *Client) WriteBytes(ctx context.Context, call protocol.Call, p []byte, off int64) error {
-	return c.do(ctx, "write", func(ctx context.Context, api wirepb.LayoutsClient) error {
-		_, err := api.WriteBytes(ctx, &wirepb.WriteBytesRequest{Call: callOut(call), Off: off, Data: p})
-		return err
-	})
+	return c.call(ctx, "write", layouts.WriteBytes, &wirepb.WriteBytesRequest{Call: callOut(call), Off: off, Data: p})
 }
 
 // CompareAndWrite writes data at off if the present content equals expect, atomically; miscompare
@@ -151,34 +184,24 @@ func (c *Client) WriteBytes(ctx context.Context, call protocol.Call, p []byte, o
 func (c *Client) CompareAndWrite(
 	ctx context.Context, call protocol.Call, expect, data []byte, off int64, fua bool,
 ) (miscompare int, err error) {
-	miscompare = -1
 	m := &wirepb.CompareAndWriteRequest{Call: callOut(call), Off: off, Expect: expect, Data: data, Fua: fua,
 		Slot: call.Once.Slot, Serial: call.Once.Serial}
-	err = c.do(ctx, "compare and write", func(ctx context.Context, api wirepb.LayoutsClient) error {
-		reply, err := api.CompareAndWrite(ctx, m)
-		if err == nil {
-			miscompare = int(reply.GetMiscompare())
-		}
-		return err
-	})
-	return miscompare, err
+	reply, err := c.ask(ctx, "compare and write", layouts.CompareAndWrite, m)
+	if err != nil {
+		return -1, err
+	}
+	return int(reply.GetMiscompare()), nil
 }
 
 // Copy makes r.Len bytes at off of one image equal to r of another, by sharing blocks.
 func (c *Client) Copy(ctx context.Context, to protocol.Call, off int64, from protocol.Call, r layout.Range) error {
-	return c.do(ctx, "copy", func(ctx context.Context, api wirepb.LayoutsClient) error {
-		_, err := api.Copy(ctx, &wirepb.CopyRequest{To: callOut(to), Off: off, From: callOut(from), Range: rangeOut(r)})
-		return err
-	})
+	req := &wirepb.CopyRequest{To: callOut(to), Off: off, From: callOut(from), Range: rangeOut(r)}
+	return c.call(ctx, "copy", layouts.Copy, req)
 }
 
 // Mapped reports whether the byte at off is allocated, and for how many bytes that stays so.
 func (c *Client) Mapped(ctx context.Context, call protocol.Call, off int64) (mapped bool, n int64, err error) {
-	var reply *wirepb.MappedReply
-	err = c.do(ctx, "mapped", func(ctx context.Context, api wirepb.LayoutsClient) (err error) {
-		reply, err = api.Mapped(ctx, &wirepb.MappedRequest{Call: callOut(call), Off: off})
-		return err
-	})
+	reply, err := c.ask(ctx, "mapped", layouts.Mapped, &wirepb.MappedRequest{Call: callOut(call), Off: off})
 	return !reply.GetHole(), reply.GetLen(), err
 }
 
@@ -186,77 +209,42 @@ func (c *Client) Mapped(ctx context.Context, call protocol.Call, off int64) (map
 func (c *Client) Create(ctx context.Context, m protocol.Meta, path string, o protocol.CreateOptions) error {
 	req := &wirepb.CreateRequest{Meta: metaOut(m), Path: []byte(path), Size: o.Size,
 		Thick: o.Thick, Eager: o.Eager, Progress: o.Progress != nil}
-	return c.do(ctx, "create "+path, func(ctx context.Context, api wirepb.LayoutsClient) error {
-		stream, err := api.Create(ctx, req)
-		if err != nil {
-			return err
+	return c.stream(ctx, "create "+path, layouts.Create, req, func(p *wirepb.Progress) {
+		if o.Progress != nil {
+			o.Progress(p.GetBytes())
 		}
-		return drain(stream.Recv, func(p *wirepb.Progress) {
-			if o.Progress != nil {
-				o.Progress(p.GetBytes())
-			}
-		})
 	})
-}
-
-// drain calls each for every message of a stream.
-func drain[M any](recv func() (M, error), each func(M)) error {
-	for {
-		m, err := recv()
-		switch {
-		case errors.Is(err, io.EOF):
-			return nil
-		case err != nil:
-			return err
-		}
-		each(m)
-	}
 }
 
 // Delete removes an image.
 func (c *Client) Delete(ctx context.Context, m protocol.Meta, path string) error {
-	return c.do(ctx, "delete "+path, func(ctx context.Context, api wirepb.LayoutsClient) error {
-		_, err := api.Delete(ctx, &wirepb.DeleteRequest{Meta: metaOut(m), Path: []byte(path)})
-		return err
-	})
+	return c.call(ctx, "delete "+path, layouts.Delete, &wirepb.DeleteRequest{Meta: metaOut(m), Path: []byte(path)})
 }
 
 // Rename gives an image another path.
 func (c *Client) Rename(ctx context.Context, m protocol.Meta, from, to string) error {
-	return c.do(ctx, "rename "+from, func(ctx context.Context, api wirepb.LayoutsClient) error {
-		_, err := api.Rename(ctx, &wirepb.RenameRequest{Meta: metaOut(m), From: []byte(from), To: []byte(to)})
-		return err
-	})
+	req := &wirepb.RenameRequest{Meta: metaOut(m), From: []byte(from), To: []byte(to)}
+	return c.call(ctx, "rename "+from, layouts.Rename, req)
 }
 
 // Resize changes an image's size.
 func (c *Client) Resize(ctx context.Context, m protocol.Meta, path string, size int64, force bool) error {
-	return c.do(ctx, "resize "+path, func(ctx context.Context, api wirepb.LayoutsClient) error {
-		_, err := api.Resize(ctx, &wirepb.ResizeRequest{Meta: metaOut(m), Path: []byte(path), Size: size, Force: force})
-		return err
-	})
+	req := &wirepb.ResizeRequest{Meta: metaOut(m), Path: []byte(path), Size: size, Force: force}
+	return c.call(ctx, "resize "+path, layouts.Resize, req)
 }
 
 // Clone makes an image that shares the blocks of another.
 func (c *Client) Clone(ctx context.Context, m protocol.Meta, from, to string) error {
-	return c.do(ctx, "clone "+from, func(ctx context.Context, api wirepb.LayoutsClient) error {
-		_, err := api.Clone(ctx, &wirepb.CloneRequest{Meta: metaOut(m), From: []byte(from), To: []byte(to)})
-		return err
-	})
+	req := &wirepb.CloneRequest{Meta: metaOut(m), From: []byte(from), To: []byte(to)}
+	return c.call(ctx, "clone "+from, layouts.Clone, req)
 }
 
 // List describes every image.
 func (c *Client) List(ctx context.Context) (all []protocol.Stat, err error) {
-	err = c.do(ctx, "list", func(ctx context.Context, api wirepb.LayoutsClient) error {
-		stream, err := api.List(ctx, &wirepb.ListRequest{})
-		if err != nil {
-			return err
+	err = c.stream(ctx, "list", layouts.List, &wirepb.ListRequest{}, func(p *wirepb.StatPage) {
+		for _, s := range p.GetImages() {
+			all = append(all, statIn(s))
 		}
-		return drain(stream.Recv, func(p *wirepb.StatPage) {
-			for _, s := range p.GetImages() {
-				all = append(all, statIn(s))
-			}
-		})
 	})
 	if err != nil {
 		return nil, err
@@ -265,36 +253,24 @@ func (c *Client) List(ctx context.Context) (all []protocol.Stat, err error) {
 }
 
 // Stat describes one image.
-func (c *Client) Stat(ctx context.Context, path string) (s protocol.Stat, err error) {
-	err = c.do(ctx, "stat "+path, func(ctx context.Context, api wirepb.LayoutsClient) error {
-		m, err := api.Stat(ctx, &wirepb.StatRequest{Path: []byte(path)})
-		s = statIn(m)
-		return err
-	})
-	return s, err
+func (c *Client) Stat(ctx context.Context, path string) (protocol.Stat, error) {
+	m, err := c.ask(ctx, "stat "+path, layouts.Stat, &wirepb.StatRequest{Path: []byte(path)})
+	return statIn(m), err
 }
 
 // Space returns the size and free space of the volume.
-func (c *Client) Space(ctx context.Context) (s protocol.Space, err error) {
-	err = c.do(ctx, "space", func(ctx context.Context, api wirepb.LayoutsClient) error {
-		m, err := api.Space(ctx, &wirepb.SpaceRequest{})
-		s = protocol.Space{Size: m.GetSize(), Free: m.GetFree(), Sealed: m.GetSealed(),
-			SnapshotReserve: m.GetSnapshotReserve()}
-		return err
-	})
-	return s, err
+func (c *Client) Space(ctx context.Context) (protocol.Space, error) {
+	m, err := c.ask(ctx, "space", layouts.Space, &wirepb.SpaceRequest{})
+	return protocol.Space{Size: m.GetSize(), Free: m.GetFree(), Sealed: m.GetSealed(),
+		SnapshotReserve: m.GetSnapshotReserve()}, err
 }
 
 // Steps returns a number that changes while long work on the files, or on the volume, makes progress.
-func (c *Client) Steps(ctx context.Context, files ...protocol.ImageID) (steps uint64, err error) {
+func (c *Client) Steps(ctx context.Context, files ...protocol.ImageID) (uint64, error) {
 	r := &wirepb.SpaceRequest{StepsOnly: true}
 	for _, id := range files {
 		r.StepsOf = append(r.StepsOf, uint64(id))
 	}
-	err = c.do(ctx, "steps", func(ctx context.Context, api wirepb.LayoutsClient) error {
-		m, err := api.Space(ctx, r)
-		steps = m.GetSteps()
-		return err
-	})
-	return steps, err
+	m, err := c.ask(ctx, "steps", layouts.Space, r)
+	return m.GetSteps(), err
 }

@@ -64,24 +64,17 @@ func (sv *Server) ClaimLocks(ctx context.Context, m *wirepb.ClaimRequest) (*wire
 }
 
 // Lock sets the locks of an owner on this node to exactly r.Want, or returns the conflicting lock.
-func (c *Client) Lock(ctx context.Context, _ protocol.NodeID, r protocol.LockRequest) (a protocol.LockAnswer, err error) {
-	err = c.do(ctx, "lock", func(ctx context.Context, api wirepb.LayoutsClient) error {
-		m, err := api.Lock(ctx, lockOut(r))
-		a = protocol.LockAnswer{Granted: m.GetGranted(), Early: m.GetEarly(), By: protocol.Blocker{
-			Node: protocol.NodeID(m.GetNode()), PID: m.GetPid(),
-			Lock: protocol.Lock{First: m.GetFirst(), Last: m.GetLast(), Exclusive: m.GetExclusive()},
-		}}
-		return err
-	})
-	return a, err
+func (c *Client) Lock(ctx context.Context, _ protocol.NodeID, r protocol.LockRequest) (protocol.LockAnswer, error) {
+	m, err := c.ask(ctx, "lock", layouts.Lock, lockOut(r))
+	return protocol.LockAnswer{Granted: m.GetGranted(), Early: m.GetEarly(), By: protocol.Blocker{
+		Node: protocol.NodeID(m.GetNode()), PID: m.GetPid(),
+		Lock: protocol.Lock{First: m.GetFirst(), Last: m.GetLast(), Exclusive: m.GetExclusive()},
+	}}, err
 }
 
 // AwaitLock waits until a retry of r may succeed.
 func (c *Client) AwaitLock(ctx context.Context, _ protocol.NodeID, r protocol.LockRequest) error {
-	return c.do(ctx, "wait for a lock", func(ctx context.Context, api wirepb.LayoutsClient) error {
-		_, err := api.AwaitLock(ctx, lockOut(r))
-		return err
-	})
+	return c.call(ctx, "wait for a lock", layouts.AwaitLock, lockOut(r))
 }
 
 // ClaimLocks reports all locks that this node's programs hold.

@@ -145,16 +145,10 @@ func (c *Client) Snapshot(ctx context.Context, m protocol.Meta, name string, pat
 	for _, p := range paths {
 		req.Paths = append(req.Paths, []byte(p))
 	}
-	err = c.do(ctx, "snapshot "+name, func(ctx context.Context, api wirepb.LayoutsClient) error {
-		stream, err := api.Snapshot(ctx, req)
-		if err != nil {
-			return err
+	err = c.stream(ctx, "snapshot "+name, layouts.Snapshot, req, func(reply *wirepb.SnapshotReply) {
+		if hold = time.Duration(reply.GetHoldNs()); reply.GetInstant() {
+			protocol.ReportInstant(ctx)
 		}
-		return drain(stream.Recv, func(reply *wirepb.SnapshotReply) {
-			if hold = time.Duration(reply.GetHoldNs()); reply.GetInstant() {
-				protocol.ReportInstant(ctx)
-			}
-		})
 	})
 	return hold, err
 }
@@ -192,16 +186,10 @@ func (c *Client) AwaitSnapshots(ctx context.Context) error {
 }
 
 func (c *Client) listSnapshots(ctx context.Context, r *wirepb.SnapshotsRequest) (all []protocol.Snapshot, err error) {
-	err = c.do(ctx, "list snapshots", func(ctx context.Context, api wirepb.LayoutsClient) error {
-		stream, err := api.Snapshots(ctx, r)
-		if err != nil {
-			return err
+	err = c.stream(ctx, "list snapshots", layouts.Snapshots, r, func(p *wirepb.SnapshotPage) {
+		for _, s := range p.GetSnapshots() {
+			all = append(all, snapshotIn(s))
 		}
-		return drain(stream.Recv, func(p *wirepb.SnapshotPage) {
-			for _, s := range p.GetSnapshots() {
-				all = append(all, snapshotIn(s))
-			}
-		})
 	})
 	if err != nil {
 		return nil, err
@@ -211,62 +199,44 @@ func (c *Client) listSnapshots(ctx context.Context, r *wirepb.SnapshotsRequest) 
 
 // DeleteSnapshot removes one image of a snapshot, or with an empty path all of it.
 func (c *Client) DeleteSnapshot(ctx context.Context, m protocol.Meta, name, path string) error {
-	return c.do(ctx, "delete snapshot "+name, func(ctx context.Context, api wirepb.LayoutsClient) error {
-		_, err := api.DeleteSnapshot(ctx, &wirepb.DeleteSnapshotRequest{Meta: metaOut(m), Name: []byte(name), Path: []byte(path)})
-		return err
-	})
+	req := &wirepb.DeleteSnapshotRequest{Meta: metaOut(m), Name: []byte(name), Path: []byte(path)}
+	return c.call(ctx, "delete snapshot "+name, layouts.DeleteSnapshot, req)
 }
 
 // CloneSnapshot makes a new image from one of a snapshot.
 func (c *Client) CloneSnapshot(ctx context.Context, m protocol.Meta, name, path, to string) error {
-	return c.do(ctx, "clone "+path+"@"+name, func(ctx context.Context, api wirepb.LayoutsClient) error {
-		_, err := api.CloneSnapshot(ctx, &wirepb.CloneSnapshotRequest{Meta: metaOut(m),
-			Name: []byte(name), Path: []byte(path), To: []byte(to)})
-		return err
-	})
+	req := &wirepb.CloneSnapshotRequest{Meta: metaOut(m),
+		Name: []byte(name), Path: []byte(path), To: []byte(to)}
+	return c.call(ctx, "clone "+path+"@"+name, layouts.CloneSnapshot, req)
 }
 
 // Revert restores an image from a snapshot.
 func (c *Client) Revert(ctx context.Context, m protocol.Meta, name, path string) error {
-	return c.do(ctx, "revert "+path, func(ctx context.Context, api wirepb.LayoutsClient) error {
-		_, err := api.Revert(ctx, &wirepb.RevertRequest{Meta: metaOut(m), Name: []byte(name), Path: []byte(path)})
-		return err
-	})
+	req := &wirepb.RevertRequest{Meta: metaOut(m), Name: []byte(name), Path: []byte(path)}
+	return c.call(ctx, "revert "+path, layouts.Revert, req)
 }
 
 // ReplaceImage makes the file of one image that of another.
 func (c *Client) ReplaceImage(ctx context.Context, m protocol.Meta, from, path, snapshot string) error {
 	req := &wirepb.ReplaceImageRequest{Meta: metaOut(m), From: []byte(from), Path: []byte(path),
 		Snapshot: []byte(snapshot)}
-	return c.do(ctx, "replace "+path, func(ctx context.Context, api wirepb.LayoutsClient) error {
-		_, err := api.ReplaceImage(ctx, req)
-		return err
-	})
+	return c.call(ctx, "replace "+path, layouts.ReplaceImage, req)
 }
 
 // AdoptSnapshot makes an image a part of a snapshot.
 func (c *Client) AdoptSnapshot(ctx context.Context, m protocol.Meta, from, name, path string, taken int64) error {
 	req := &wirepb.AdoptSnapshotRequest{Meta: metaOut(m), From: []byte(from), Name: []byte(name), Path: []byte(path),
 		Taken: taken}
-	return c.do(ctx, "adopt snapshot "+name, func(ctx context.Context, api wirepb.LayoutsClient) error {
-		_, err := api.AdoptSnapshot(ctx, req)
-		return err
-	})
+	return c.call(ctx, "adopt snapshot "+name, layouts.AdoptSnapshot, req)
 }
 
 // Diff returns the ranges of an image that differ between two snapshots.
 func (c *Client) Diff(ctx context.Context, path, from, to string) (changed []layout.Range, err error) {
 	req := &wirepb.DiffRequest{Path: []byte(path), From: []byte(from), To: []byte(to)}
-	err = c.do(ctx, "diff "+path, func(ctx context.Context, api wirepb.LayoutsClient) error {
-		stream, err := api.Diff(ctx, req)
-		if err != nil {
-			return err
+	err = c.stream(ctx, "diff "+path, layouts.Diff, req, func(p *wirepb.DiffPage) {
+		for _, r := range p.GetChanged() {
+			changed = append(changed, layout.Range{Off: r.GetOff(), Len: r.GetLen()})
 		}
-		return drain(stream.Recv, func(p *wirepb.DiffPage) {
-			for _, r := range p.GetChanged() {
-				changed = append(changed, layout.Range{Off: r.GetOff(), Len: r.GetLen()})
-			}
-		})
 	})
 	if err != nil {
 		return nil, err
