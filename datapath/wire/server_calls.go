@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"golang.org/x/sys/unix"
+	"google.golang.org/grpc"
 
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
@@ -34,6 +35,20 @@ func runCall(ctx context.Context, fn func(s *nodeSession) error) (*wirepb.Done, 
 		return nil, err
 	}
 	return &wirepb.Done{}, nil
+}
+
+// sendPages sends all in pages of at most size items; add puts one item on a page. An empty list has no page.
+func sendPages[Page, T any](stream grpc.ServerStreamingServer[Page], all []T, size int, add func(*Page, T)) error {
+	for items := range slices.Chunk(all, size) {
+		page := new(Page)
+		for _, item := range items {
+			add(page, item)
+		}
+		if err := stream.Send(page); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // Attach implements the service. It returns once the grant has been sent.
@@ -274,16 +289,9 @@ func (sv *Server) List(_ *wirepb.ListRequest, stream wirepb.Layouts_ListServer) 
 	if err != nil {
 		return err
 	}
-	for page := range slices.Chunk(all, statPageSize) {
-		m := &wirepb.StatPage{}
-		for _, st := range page {
-			m.Images = append(m.Images, statOut(st))
-		}
-		if err := stream.Send(m); err != nil {
-			return err
-		}
-	}
-	return nil
+	return sendPages(stream, all, statPageSize, func(page *wirepb.StatPage, st protocol.Stat) {
+		page.Images = append(page.Images, statOut(st))
+	})
 }
 
 // Stat implements the service.

@@ -2,7 +2,6 @@ package wire
 
 import (
 	"context"
-	"slices"
 
 	"lunar/datapath/protocol"
 	"lunar/datapath/wire/wirepb"
@@ -31,16 +30,9 @@ func (sv *Server) ListFolder(m *wirepb.FileRequest, stream wirepb.Layouts_ListFo
 	if err != nil {
 		return err
 	}
-	for page := range slices.Chunk(all, statPageSize) {
-		m := &wirepb.FilePage{}
-		for i := range page {
-			m.Files = append(m.Files, fileOut(&page[i]))
-		}
-		if err := stream.Send(m); err != nil {
-			return err
-		}
-	}
-	return nil
+	return sendPages(stream, all, statPageSize, func(page *wirepb.FilePage, f protocol.File) {
+		page.Files = append(page.Files, fileOut(&f))
+	})
 }
 
 // ListRecovered implements the service.

@@ -3,7 +3,6 @@ package wire
 import (
 	"context"
 	"fmt"
-	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -70,16 +69,9 @@ func (sv *Server) Snapshots(r *wirepb.SnapshotsRequest, stream wirepb.Layouts_Sn
 	if err != nil {
 		return err
 	}
-	for page := range slices.Chunk(all, statPageSize) {
-		m := &wirepb.SnapshotPage{}
-		for _, one := range page {
-			m.Snapshots = append(m.Snapshots, snapshotOut(one))
-		}
-		if err := stream.Send(m); err != nil {
-			return err
-		}
-	}
-	return nil
+	return sendPages(stream, all, statPageSize, func(page *wirepb.SnapshotPage, one protocol.Snapshot) {
+		page.Snapshots = append(page.Snapshots, snapshotOut(one))
+	})
 }
 
 // DeleteSnapshot implements the service.
@@ -127,16 +119,9 @@ func (sv *Server) Diff(m *wirepb.DiffRequest, stream wirepb.Layouts_DiffServer) 
 	if err != nil {
 		return err
 	}
-	for page := range slices.Chunk(changed, diffPageSize) {
-		out := &wirepb.DiffPage{}
-		for _, r := range page {
-			out.Changed = append(out.Changed, rangeOut(r))
-		}
-		if err := stream.Send(out); err != nil {
-			return err
-		}
-	}
-	return nil
+	return sendPages(stream, changed, diffPageSize, func(page *wirepb.DiffPage, r layout.Range) {
+		page.Changed = append(page.Changed, rangeOut(r))
+	})
 }
 
 // Snapshot captures images at one instant and returns how long their I/O was paused.
