@@ -1,6 +1,7 @@
 package uring
 
 import (
+	"cmp"
 	"fmt"
 	"math/rand/v2"
 	"syscall"
@@ -65,7 +66,7 @@ func NewFaulty(next Submitter, plan Plan) (*Faulty, error) {
 	if plan.Errno == 0 {
 		plan.Errno = unix.EIO
 	}
-	plan.MaxDelay = orDefault(plan.MaxDelay, 10*time.Millisecond)
+	plan.MaxDelay = cmp.Or(plan.MaxDelay, 10*time.Millisecond)
 	return &Faulty{next: next, plan: plan, random: rand.New(rand.NewPCG(plan.Seed, 0))}, nil
 }
 

@@ -1,6 +1,7 @@
 package uring
 
 import (
+	"cmp"
 	"fmt"
 	"log/slog"
 	"time"
@@ -61,27 +62,20 @@ func (o *Options) clampFiles() error {
 
 // withDefaults fills the fields that are zero.
 func (o Options) withDefaults() Options {
-	o.Rings = orDefault(o.Rings, 1)
-	o.Entries = orDefault(o.Entries, 256)
-	o.InFlight = orDefault(o.InFlight, 256)
-	o.Queue = orDefault(o.Queue, 4096)
-	o.Sockets = orDefault(o.Sockets, 2048)
-	o.Files = orDefault(o.Files, defaultFiles)
-	o.PoolBytes = orDefault(o.PoolBytes, 64<<20)
-	o.Deadline = orDefault(o.Deadline, 30*time.Second)
-	o.Grace = orDefault(o.Grace, time.Second)
-	o.Spin = orDefault(o.Spin, defaultSpin)
+	o.Rings = cmp.Or(o.Rings, 1)
+	o.Entries = cmp.Or(o.Entries, 256)
+	o.InFlight = cmp.Or(o.InFlight, 256)
+	o.Queue = cmp.Or(o.Queue, 4096)
+	o.Sockets = cmp.Or(o.Sockets, 2048)
+	o.Files = cmp.Or(o.Files, defaultFiles)
+	o.PoolBytes = cmp.Or(o.PoolBytes, 64<<20)
+	o.Deadline = cmp.Or(o.Deadline, 30*time.Second)
+	o.Grace = cmp.Or(o.Grace, time.Second)
+	o.Spin = cmp.Or(o.Spin, defaultSpin)
 	if o.Log == nil {
 		o.Log = slog.Default()
 	}
 	return o
-}
-
-func orDefault[T ~int | ~int64](v, def T) T {
-	if v == 0 {
-		return def
-	}
-	return v
 }
 
 // Validate returns an error for the first invalid field. Zero fields count as their defaults.

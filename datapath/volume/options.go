@@ -1,6 +1,7 @@
 package volume
 
 import (
+	"cmp"
 	"fmt"
 	"log/slog"
 	"time"
@@ -50,9 +51,9 @@ type Options struct {
 }
 
 func (o Options) withDefaults() Options {
-	o.Workers = orDefault(o.Workers, 128)
-	o.Redirected = orDefault(o.Redirected, time.Minute)
-	o.Probe = orDefault(o.Probe, 500*time.Millisecond)
+	o.Workers = cmp.Or(o.Workers, 128)
+	o.Redirected = cmp.Or(o.Redirected, time.Minute)
+	o.Probe = cmp.Or(o.Probe, 500*time.Millisecond)
 	if o.Log == nil {
 		o.Log = slog.Default()
 	}
@@ -61,15 +62,8 @@ func (o Options) withDefaults() Options {
 			o.Lanes = append(o.Lanes, o.Engine.Ring(i))
 		}
 	}
-	o.Queue = orDefault(o.Queue, 4096*max(len(o.Lanes), 1))
+	o.Queue = cmp.Or(o.Queue, 4096*max(len(o.Lanes), 1))
 	return o
-}
-
-func orDefault[T ~int | ~int64](v, def T) T {
-	if v == 0 {
-		return def
-	}
-	return v
 }
 
 // Validate returns an error if o is not usable.

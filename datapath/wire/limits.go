@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 
@@ -20,14 +21,14 @@ type Limits struct {
 }
 
 func (l Limits) withDefaults() Limits {
-	l.Connections = orDefault(l.Connections, 1024)
-	l.Calls = orDefault(l.Calls, 256)
-	l.Waits = orDefault(l.Waits, 256)
-	l.Attaches = orDefault(l.Attaches, 4)
-	l.Holders = orDefault(l.Holders, 1<<16)
-	l.Recalls = orDefault(l.Recalls, 4096)
-	l.Window = orDefault(l.Window, 4<<20)
-	l.Message = orDefault(l.Message, 4<<20)
+	l.Connections = cmp.Or(l.Connections, 1024)
+	l.Calls = cmp.Or(l.Calls, 256)
+	l.Waits = cmp.Or(l.Waits, 256)
+	l.Attaches = cmp.Or(l.Attaches, 4)
+	l.Holders = cmp.Or(l.Holders, 1<<16)
+	l.Recalls = cmp.Or(l.Recalls, 4096)
+	l.Window = cmp.Or(l.Window, 4<<20)
+	l.Message = cmp.Or(l.Message, 4<<20)
 	return l
 }
 
@@ -62,10 +63,10 @@ const (
 )
 
 func (t Timing) withDefaults() Timing {
-	t.Ping = orDefault(t.Ping, 200*time.Millisecond)
-	t.Silence = orDefault(t.Silence, DefaultSilence)
-	t.Connect = orDefault(t.Connect, DefaultConnect)
-	t.Wait = orDefault(t.Wait, time.Second)
+	t.Ping = cmp.Or(t.Ping, 200*time.Millisecond)
+	t.Silence = cmp.Or(t.Silence, DefaultSilence)
+	t.Connect = cmp.Or(t.Connect, DefaultConnect)
+	t.Wait = cmp.Or(t.Wait, time.Second)
 	return t
 }
 
@@ -86,11 +87,4 @@ func (t Timing) validate() error {
 		return fmt.Errorf("wire: Timing.Silence %v is under two Pings of %v: %w", t.Silence, t.Ping, unix.EINVAL)
 	}
 	return nil
-}
-
-func orDefault[T ~int | ~int64](v, def T) T {
-	if v == 0 {
-		return def
-	}
-	return v
 }
