@@ -20,11 +20,12 @@ type commitGroups struct {
 	commit  func() error // makes all earlier changes durable
 	maxWait time.Duration
 
-	mu        sync.Mutex            // guards the fields below
-	announced map[layout.Range]bool // changes that are running, and have not asked for their commit yet
-	open      *commitGroup          // may be nil
-	last      *commitGroup          // the last one that was closed; may be nil
-	changed   chan struct{}         // wakes the leader of open
+	mu        sync.Mutex              // guards the fields below
+	announced map[layout.Range]uint64 // serials of the running changes that have not asked for their commit yet
+	serial    uint64
+	open      *commitGroup  // may be nil
+	last      *commitGroup  // the last one that was closed; may be nil
+	changed   chan struct{} // wakes the leader of open
 }
 
 // commitGroup is a set of changes that were all made before its commit began. Its first member leads it.
@@ -40,7 +41,7 @@ type commitGroup struct {
 
 func newCommitGroups(commit func() error) *commitGroups {
 	return &commitGroups{
-		commit: commit, maxWait: maxGathering, announced: map[layout.Range]bool{}, changed: make(chan struct{}, 1),
+		commit: commit, maxWait: maxGathering, announced: map[layout.Range]uint64{}, changed: make(chan struct{}, 1),
 	}
 }
 
@@ -49,17 +50,21 @@ func newCommitGroups(commit func() error) *commitGroups {
 func (cg *commitGroups) announce(r layout.Range) (withdraw func()) {
 	cg.mu.Lock()
 	defer cg.mu.Unlock()
-	cg.announced[r] = true
+	cg.serial++
+	serial := cg.serial
+	cg.announced[r] = serial
 	return func() {
 		cg.mu.Lock()
 		defer cg.mu.Unlock()
-		cg.remove(r)
+		if cg.announced[r] == serial { // r is unlocked by now, so the next change may have announced it
+			cg.remove(r)
+		}
 	}
 }
 
 // remove reports whether r was announced. The caller holds mu.
 func (cg *commitGroups) remove(r layout.Range) bool {
-	if !cg.announced[r] {
+	if cg.announced[r] == 0 {
 		return false
 	}
 	delete(cg.announced, r)
@@ -94,7 +99,7 @@ func (cg *commitGroups) commitChange(r layout.Range) error {
 
 // gather returns when it has closed the open group. The group waits for the previous commit and for the announced
 // changes. It also expects the hosts to replace the changes that have just been answered, but waits no longer for each
-// of those than another commit would take. So a host that sends one UNMAP at a time does not wait.
+// of those than another commit would take. So an UNMAP that is alone does not wait.
 func (cg *commitGroups) gather(previous *commitGroup) {
 	var expected int
 	var patience time.Duration

@@ -137,19 +137,25 @@ func TestConcurrentUnmapsShareTheirCommit(t *testing.T) {
 	}
 }
 
-// The first range fails when it is announced already, since the volume has no room for the copy of its unit.
+// The volume fills after the first unmap has chosen to copy its data, so it fails when it is announced already.
 func TestFailedUnmapHoldsUpNoCommit(t *testing.T) {
 	v := scratch(t, filesystem.XFS).withFormat(true)
 	o, old := v.image(t, "a", 4*mib), pattern(4*mib, 1)
 	o.write(t, old, 0)
 	v.takeSnapshot(t, "s", "a")
 	o.write(t, old[:mib], 0) // saves it
-	v.exhaust(t)
 	v.GatherWithoutLimit(o.call)
-	if err := v.Unmap(ctx, o.call, ranges(2*mib, 4096)); !errors.Is(err, coordinator.ErrNoSpace) {
+	release, err := v.HoldRange(o.call, layout.Range{Off: 2 * mib, Len: mib})
+	must(t, err)
+	defer release()
+	result, waiters := make(chan error, 1), v.RangeWaiters(o.call)
+	go func() { result <- v.Unmap(ctx, o.call, ranges(2*mib, mib)) }()
+	eventually.True(t, "the unmap waits for its range", func() bool { return waiters() > 0 })
+	v.exhaust(t)
+	release()
+	if err := <-result; !errors.Is(err, coordinator.ErrNoSpace) {
 		t.Fatal("a range that has to be saved:", err)
 	}
-	result := make(chan error, 1)
 	go func() { result <- v.Unmap(ctx, o.call, ranges(0, mib)) }()
 	eventually.True(t, "the next unmap is answered", func() bool { return len(result) > 0 })
 	must(t, <-result)

@@ -17,11 +17,10 @@ import (
 const maxUnmaps = 4096
 
 // A lane runs several batches of an image at once, so that the coordinator can commit them together. Each takes a
-// worker, and may need space for a snapshot's copy of its data before it frees any. So their number and their total
-// length are bounded. A longer batch runs alone.
+// worker, and may need space for a snapshot's copy of its data before it frees any. A lane may always run one batch.
 const (
-	maxUnmapBatches = 16
-	maxUnmapBytes   = 16 << 20
+	maxUnmapBatches = 16      // of all lanes; half of an image's workers remain for flushes and other calls
+	maxUnmapBytes   = 8 << 20 // of one lane
 )
 
 // unmapQueue holds an image's unmaps on one lane. Only the lane's thread uses it.
@@ -82,10 +81,10 @@ func (q *unmapQueue) add(u unmapRequest) error {
 	return nil
 }
 
-// take returns the next batch, or nil if none may start now. It does not mix unmaps of initiators with
-// those of programs, which may wait longer.
-func (q *unmapQueue) take() *unmapBatch {
-	if len(q.waiting) == 0 || !q.admits(q.waiting[0].Range) {
+// take returns the next batch, or nil if none may start beside the batches that all lanes are running. It does not mix
+// unmaps of initiators with those of programs, which may wait longer.
+func (q *unmapQueue) take(onAllLanes int) *unmapBatch {
+	if len(q.waiting) == 0 || len(q.running) > 0 && onAllLanes >= maxUnmapBatches || !q.admits(q.waiting[0].Range) {
 		return nil
 	}
 	r, ofInitiators, n := q.waiting[0].Range, q.waiting[0].limit.aborted != nil, 1
@@ -109,23 +108,28 @@ func (q *unmapQueue) take() *unmapBatch {
 	return b
 }
 
-// admits reports whether a batch of r may start. One that shares a page with a running batch would only wait at the
-// coordinator. It waits here instead, where later unmaps can join it.
+// admits reports whether a batch of r may start. One that touches a running batch waits, so that the later unmaps of a
+// sequence can join it. If the two share a page, it would only wait at the coordinator.
 func (q *unmapQueue) admits(r layout.Range) bool {
 	pages, total := r.Align(int64(os.Getpagesize())), r.Len
 	for _, b := range q.running {
 		total += b.Len
-		if total > maxUnmapBytes || b.Overlaps(pages) {
+		if total > maxUnmapBytes || b.Off <= pages.End() && pages.Off <= b.End() {
 			return false
 		}
 	}
-	return len(q.running) < maxUnmapBatches
+	return true
 }
 
 // unmapNext sends the batches that may start. The completion of each calls it again. Called on the lane.
 func (im *Image) unmapNext(lane int) {
 	q := &im.lanes[lane].unmaps
-	for b := q.take(); b != nil; b = q.take() {
+	for {
+		b := q.take(int(im.unmapping.Load()))
+		if b == nil {
+			return
+		}
+		im.unmapping.Add(1)
 		im.sendUnmaps(lane, b)
 	}
 }
@@ -142,6 +146,7 @@ func (im *Image) sendUnmaps(lane int, b *unmapBatch) {
 		return err
 	}
 	done := func(err error) {
+		im.unmapping.Add(-1)
 		im.logChange(b.Range, err)
 		im.lanes[lane].unmaps.endBatch(b, err)
 		im.unmapNext(lane)

@@ -22,7 +22,7 @@ func (q *unmapQueue) start(t *testing.T, ranges ...layout.Range) (started []layo
 			t.Fatal(err)
 		}
 	}
-	for b := q.take(); b != nil; b = q.take() {
+	for b := q.take(len(q.running)); b != nil; b = q.take(len(q.running)) {
 		started = append(started, b.Range)
 	}
 	return started
@@ -63,6 +63,28 @@ func TestUnmapsAreBounded(t *testing.T) {
 		if err := q.add(unmapRequest{}); !errors.Is(err, ErrBusy) {
 			t.Fatal("no bound:", err)
 		}
+	}
+}
+
+func TestSequentialUnmapsJoinBehindTheRunningOne(t *testing.T) {
+	var q unmapQueue
+	for i := range int64(maxUnmapBatches) {
+		q.start(t, layout.Range{Off: i << 20, Len: 1 << 20})
+	}
+	q.endBatch(q.running[0], nil)
+	if got := q.start(t); !slices.Equal(got, []layout.Range{{Off: 1 << 20, Len: (maxUnmapBatches - 1) << 20}}) {
+		t.Fatal(got)
+	}
+}
+
+func TestLanesShareTheBoundOnUnmaps(t *testing.T) {
+	var q unmapQueue
+	q.waiting = []unmapRequest{{Range: layout.Range{Len: 4096}}, {Range: layout.Range{Off: 1 << 20, Len: 4096}}}
+	if q.take(maxUnmapBatches) == nil {
+		t.Fatal("the lane runs nothing, and no completion would wake it")
+	}
+	if q.take(maxUnmapBatches) != nil {
+		t.Fatal("a second batch takes one of the remaining workers")
 	}
 }
 
@@ -121,6 +143,9 @@ func TestUnmapsRunTogetherAndHaveTheirOwnResults(t *testing.T) {
 		if err := <-answer; (err != nil) != (off == failingUnmap) || err != nil && !errors.Is(err, unix.EIO) {
 			t.Errorf("unmap at %d: %v", off, err)
 		}
+	}
+	if n := im.unmapping.Load(); n != 0 {
+		t.Errorf("%d batches still count as running", n)
 	}
 	if n, calls := fake.unmapped.Load(), c.calls.Load(); n != maxUnmapBatches-1 || calls != maxUnmapBatches+1 {
 		t.Errorf("%d ranges were unmapped in %d calls", n, calls)
