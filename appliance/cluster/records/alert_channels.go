@@ -7,8 +7,6 @@ import (
 	"fmt"
 	"slices"
 
-	clientv3 "go.etcd.io/etcd/client/v3"
-
 	"lunar/appliance/cluster/store"
 )
 
@@ -48,11 +46,7 @@ func (s *AlertStore) SetChannel(ctx context.Context, c AlertChannel) error {
 		default:
 			c.ID, c.Version = store.NewID(), 1
 		}
-		op, err := store.PutOp(store.AlertChannelKeys+c.Name, c)
-		if err != nil {
-			return false, err
-		}
-		return s.kv.Commit(ctx, []clientv3.Cmp{store.UnchangedSince(store.AlertChannelKeys, revision)}, op)
+		return s.kv.Put(ctx, store.AlertChannelKeys+c.Name, c, store.UnchangedSince(store.AlertChannelKeys, revision))
 	})
 }
 
@@ -73,10 +67,6 @@ func (s *AlertStore) Journal(ctx context.Context) (data json.RawMessage, revisio
 
 // SwapJournal replaces the journal if it is still at revision, and reports whether it was.
 func (s *AlertStore) SwapJournal(ctx context.Context, revision int64, data json.RawMessage) (bool, error) {
-	op, err := store.PutOp(store.AlertJournalKey, data)
-	if err != nil {
-		return false, err
-	}
 	read := store.Record[json.RawMessage]{Key: store.AlertJournalKey, Revision: revision}
-	return s.kv.Commit(ctx, []clientv3.Cmp{read.Unchanged()}, op)
+	return s.kv.Put(ctx, store.AlertJournalKey, data, read.Unchanged())
 }

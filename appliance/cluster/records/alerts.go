@@ -56,10 +56,7 @@ func (s *AlertStore) Raise(ctx context.Context, a RaisedAlert) error {
 	if others >= MaxRaisedAlerts {
 		return fmt.Errorf("%w: at most %d alerts", store.ErrFull, MaxRaisedAlerts)
 	}
-	op, err := store.PutOp(store.RaisedAlertKeys+a.Key, a)
-	if err == nil {
-		_, err = s.kv.Commit(ctx, nil, op)
-	}
+	_, err = s.kv.Put(ctx, store.RaisedAlertKeys+a.Key, a)
 	return err
 }
 

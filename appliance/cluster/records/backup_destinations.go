@@ -58,11 +58,7 @@ func (s *DestinationStore) Put(
 		case len(stored) >= MaxDestinations:
 			return false, fmt.Errorf("%w: at most %d backup destinations", store.ErrFull, MaxDestinations)
 		}
-		op, err := store.PutOp(store.DestinationKeys+d.Name, next)
-		if err != nil {
-			return false, err
-		}
-		return s.kv.Commit(ctx, []clientv3.Cmp{store.UnchangedSince(store.DestinationKeys, revision)}, op)
+		return s.kv.Put(ctx, store.DestinationKeys+d.Name, next, store.UnchangedSince(store.DestinationKeys, revision))
 	})
 }
 

@@ -2,7 +2,6 @@ package records
 
 import (
 	"context"
-	"errors"
 	"slices"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -60,20 +59,15 @@ func updateOrCreate[T any](
 	ctx context.Context, kv *store.KV, key string, change func(*T) ([]clientv3.Cmp, error),
 ) error {
 	return store.RetryOnConflict(func() (bool, error) {
-		r, err := store.Get[T](ctx, kv, key)
-		if err != nil && !errors.Is(err, store.ErrNotFound) {
+		r, err := store.GetOrEmpty[T](ctx, kv, key)
+		if err != nil {
 			return false, err
 		}
-		r.Key = key // an absent key has revision 0
 		guards, err := change(&r.Value)
 		if err != nil {
 			return false, err
 		}
-		op, err := store.PutOp(key, &r.Value)
-		if err != nil {
-			return false, err
-		}
-		return kv.Commit(ctx, append(guards, r.Unchanged()), op)
+		return kv.Put(ctx, key, &r.Value, append(guards, r.Unchanged())...)
 	})
 }
 
@@ -92,12 +86,9 @@ type verifyTurn struct {
 
 // VerifyTurn returns what SetVerifyTurn has stored, or 0.
 func (ss *ScheduleStore) VerifyTurn(ctx context.Context, of string) (int, error) {
-	r, err := store.Get[verifyTurns](ctx, ss.kv, store.VerifyTurnsKey)
+	r, err := store.GetOrEmpty[verifyTurns](ctx, ss.kv, store.VerifyTurnsKey)
 	if i := slices.IndexFunc(r.Value.Turns, func(t verifyTurn) bool { return t.Of == of }); i >= 0 {
 		return r.Value.Turns[i].Next, nil
-	}
-	if errors.Is(err, store.ErrNotFound) {
-		return 0, nil
 	}
 	return 0, err
 }

@@ -28,11 +28,7 @@ func (c *Catalog) Append(ctx context.Context, e Event) error {
 // AppendOnce sets the event's Node and adds it to the log, unless that has one with the ID.
 func (c *Catalog) AppendOnce(ctx context.Context, id string, e Event) error {
 	e.Node = c.kv.Node
-	op, err := store.PutOp(store.EventKeys+id, &e)
-	if err != nil {
-		return fmt.Errorf("cluster: append event: %w", err)
-	}
-	if _, err := c.kv.Commit(ctx, []clientv3.Cmp{store.Absent(store.EventKeys + id)}, op); err != nil {
+	if _, err := c.kv.Put(ctx, store.EventKeys+id, &e, store.Absent(store.EventKeys+id)); err != nil {
 		return fmt.Errorf("cluster: append event: %w", err)
 	}
 	if !c.mayNeedTrim(ctx) {

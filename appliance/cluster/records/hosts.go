@@ -2,7 +2,6 @@ package records
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -117,11 +116,10 @@ func (c *Catalog) HostDirectory(ctx context.Context) (*HostDirectory, error) {
 }
 
 func (c *Catalog) hostRecord(ctx context.Context) (store.Record[HostDirectory], error) {
-	r, err := store.Get[HostDirectory](ctx, c.kv, store.HostsKey)
-	if err != nil && !errors.Is(err, store.ErrNotFound) {
+	r, err := store.GetOrEmpty[HostDirectory](ctx, c.kv, store.HostsKey)
+	if err != nil {
 		return r, fmt.Errorf("cluster: hosts: %w", err)
 	}
-	r.Key = store.HostsKey
 	if r.Value.Entries == nil {
 		r.Value.Entries = map[string]*HostEntry{}
 	}

@@ -161,8 +161,8 @@ type deletedTarget struct {
 // The transaction that stores t must include forgetDeletedOp.
 func (c *Catalog) completeHistory(ctx context.Context, t *Target) error {
 	if len(t.History) == 0 {
-		r, err := store.Get[deletedTarget](ctx, c.kv, store.DeletedTargetKeys+t.Name)
-		if err != nil && !errors.Is(err, store.ErrNotFound) {
+		r, err := store.GetOrEmpty[deletedTarget](ctx, c.kv, store.DeletedTargetKeys+t.Name)
+		if err != nil {
 			return err
 		}
 		t.History = r.Value.History

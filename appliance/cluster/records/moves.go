@@ -161,11 +161,7 @@ func (ms *MoveStore) Add(ctx context.Context, m Move) (Move, error) {
 			m.ToCreated = v.Value.Created // the destination is the last
 			guards = append(guards, store.Present(store.VolumeKeys+id))
 		}
-		op, err := store.PutOp(last.Key, &m)
-		if err != nil {
-			return false, err
-		}
-		return ms.kv.Commit(ctx, guards, op)
+		return ms.kv.Put(ctx, last.Key, &m, guards...)
 	})
 	return m, err
 }

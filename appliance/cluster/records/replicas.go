@@ -179,12 +179,8 @@ func (rs *ReplicaStore) Update(ctx context.Context, id string, change func(*Repl
 		if err := change(&read.Value); err != nil {
 			return false, err
 		}
-		op, err := read.PutOp()
-		if err != nil {
-			return false, err
-		}
 		out = read.Value
-		return rs.kv.Commit(ctx, []clientv3.Cmp{read.Unchanged()}, op)
+		return read.Save(ctx, rs.kv)
 	})
 	return out, err
 }
@@ -206,13 +202,8 @@ func (rs *ReplicaStore) UpdateAmong(
 		if err := change(&read.Value, store.Values(slices.Delete(all, i, i+1))); err != nil {
 			return false, err
 		}
-		op, err := read.PutOp()
-		if err != nil {
-			return false, err
-		}
 		out = read.Value
-		guards := []clientv3.Cmp{read.Unchanged(), store.UnchangedSince(store.ReplicaKeys, revision)}
-		return rs.kv.Commit(ctx, guards, op)
+		return read.Save(ctx, rs.kv, store.UnchangedSince(store.ReplicaKeys, revision))
 	})
 	return out, err
 }
@@ -233,11 +224,7 @@ func (rs *ReplicaStore) Add(ctx context.Context, r *Replica, check func(others [
 		case len(others) >= MaxReplicas:
 			return false, fmt.Errorf("%w: at most %d replicas", store.ErrFull, MaxReplicas)
 		}
-		op, err := store.PutOp(store.ReplicaKeys+r.ID, r)
-		if err != nil {
-			return false, err
-		}
-		return rs.kv.Commit(ctx, []clientv3.Cmp{store.UnchangedSince(store.ReplicaKeys, revision)}, op)
+		return rs.kv.Put(ctx, store.ReplicaKeys+r.ID, r, store.UnchangedSince(store.ReplicaKeys, revision))
 	})
 }
 

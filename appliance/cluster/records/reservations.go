@@ -27,10 +27,7 @@ type Reservations struct {
 // LoadReservations returns the record of a logical unit, named by its NAA designator; Blob is nil
 // if there is none.
 func (c *Catalog) LoadReservations(ctx context.Context, naa string) (Reservations, error) {
-	r, err := store.Get[[]byte](ctx, c.kv, store.ReservationKeys+naa)
-	if errors.Is(err, store.ErrNotFound) {
-		return Reservations{}, nil
-	}
+	r, err := store.GetOrEmpty[[]byte](ctx, c.kv, store.ReservationKeys+naa)
 	if err != nil {
 		return Reservations{}, fmt.Errorf("cluster: reservations of %s: %w", naa, err)
 	}

@@ -2,7 +2,6 @@ package records
 
 import (
 	"context"
-	"errors"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -44,11 +43,7 @@ func (c *Catalog) RolloutStore() *RolloutStore { return &RolloutStore{c.kv} }
 
 // Get returns the record. Its value is zero if no update was ever started.
 func (s *RolloutStore) Get(ctx context.Context) (store.Record[Rollout], error) {
-	r, err := store.Get[Rollout](ctx, s.kv, store.RolloutKey)
-	if errors.Is(err, store.ErrNotFound) {
-		return store.Record[Rollout]{Key: store.RolloutKey}, nil
-	}
-	return r, err
+	return store.GetOrEmpty[Rollout](ctx, s.kv, store.RolloutKey)
 }
 
 // Swap stores next unless the record has changed since it was read, and reports whether it did.

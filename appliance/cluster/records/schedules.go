@@ -165,12 +165,8 @@ func (ss *ScheduleStore) Add(ctx context.Context, s Schedule) error {
 		if s.ID == "" || slices.Contains(store.Values(all), onlyID{s.ID}) {
 			s.ID = store.NewID()
 		}
-		op, err := store.PutOp(key, &s)
-		if err != nil {
-			return false, err
-		}
 		noneAdded := clientv3.Compare(clientv3.CreateRevision(store.ScheduleKeys).WithPrefix(), "<", revision+1)
-		return ss.kv.Commit(ctx, []clientv3.Cmp{noneAdded}, op)
+		return ss.kv.Put(ctx, key, &s, noneAdded)
 	})
 }
 
@@ -185,11 +181,7 @@ func (ss *ScheduleStore) Swap(ctx context.Context, s *Schedule) (bool, error) {
 		return false, err
 	}
 	read.Value = *s
-	op, err := read.PutOp()
-	if err != nil {
-		return false, err
-	}
-	return ss.kv.Commit(ctx, []clientv3.Cmp{read.Unchanged()}, op)
+	return read.Save(ctx, ss.kv)
 }
 
 // Update changes a schedule; change may run several times.

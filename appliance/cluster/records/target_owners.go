@@ -2,7 +2,6 @@ package records
 
 import (
 	"context"
-	"errors"
 	"strings"
 	"time"
 
@@ -31,8 +30,8 @@ func (s *TokenStore) TargetOwners(ctx context.Context) (map[string]TargetOwner, 
 
 // TargetOwner returns the name of the confined token that has made a target, or "" if there is none.
 func (s *TokenStore) TargetOwner(ctx context.Context, t *Target) (string, error) {
-	r, err := store.Get[TargetOwner](ctx, s.kv, store.TargetOwnerKeys+t.Name)
-	if err != nil && !errors.Is(err, store.ErrNotFound) {
+	r, err := store.GetOrEmpty[TargetOwner](ctx, s.kv, store.TargetOwnerKeys+t.Name)
+	if err != nil {
 		return "", err
 	}
 	if !r.Value.Created.Equal(t.Created) {

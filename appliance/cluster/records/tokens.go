@@ -2,7 +2,6 @@ package records
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"regexp"
 	"slices"
@@ -49,10 +48,7 @@ func (c *Catalog) TokenStore() *TokenStore { return &TokenStore{c.kv} }
 
 // Version returns a value that changes with the set of tokens. It is "" if there never was one.
 func (s *TokenStore) Version(ctx context.Context) (string, error) {
-	r, err := store.Get[string](ctx, s.kv, store.APITokenVersionKey)
-	if errors.Is(err, store.ErrNotFound) {
-		return "", nil
-	}
+	r, err := store.GetOrEmpty[string](ctx, s.kv, store.APITokenVersionKey)
 	return r.Value, err
 }
 
@@ -132,11 +128,7 @@ func (s *TokenStore) Delete(ctx context.Context, name string) error {
 
 // Uses returns the last use of each token, by its ID.
 func (s *TokenStore) Uses(ctx context.Context) (store.Record[map[string]TokenUse], error) {
-	r, err := store.Get[map[string]TokenUse](ctx, s.kv, store.APITokenUseKey)
-	if errors.Is(err, store.ErrNotFound) {
-		r.Key, err = store.APITokenUseKey, nil
-	}
-	return r, err
+	return store.GetOrEmpty[map[string]TokenUse](ctx, s.kv, store.APITokenUseKey)
 }
 
 // AddUses merges uses into the stored ones, and forgets those of revoked tokens.
@@ -156,11 +148,7 @@ func (s *TokenStore) AddUses(ctx context.Context, uses map[string]TokenUse) erro
 				merged[t.ID] = use
 			}
 		}
-		op, err := store.PutOp(stored.Key, merged)
-		if err != nil {
-			return false, err
-		}
-		return s.kv.Commit(ctx, []clientv3.Cmp{stored.Unchanged()}, op)
+		return s.kv.Put(ctx, stored.Key, merged, stored.Unchanged())
 	})
 }
 

@@ -55,11 +55,7 @@ func (c *Catalog) VolumeHistory(ctx context.Context, id string) (VolumeHistory, 
 }
 
 func (c *Catalog) storedHistory(ctx context.Context, id string) (store.Record[VolumeHistory], error) {
-	h, err := store.Get[VolumeHistory](ctx, c.kv, store.VolumeHistoryKeys+id)
-	if errors.Is(err, store.ErrNotFound) {
-		h.Key, err = store.VolumeHistoryKeys+id, nil
-	}
-	return h, err
+	return store.GetOrEmpty[VolumeHistory](ctx, c.kv, store.VolumeHistoryKeys+id)
 }
 
 // historyOp returns the operation that stores h.

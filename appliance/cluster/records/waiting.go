@@ -2,7 +2,6 @@ package records
 
 import (
 	"context"
-	"errors"
 	"strings"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -44,11 +43,7 @@ func (ws *WaitingStore) Get(ctx context.Context, volumeID string) (WaitingSetup,
 }
 
 func (ws *WaitingStore) read(ctx context.Context, volumeID string) (store.Record[WaitingSetup], error) {
-	r, err := store.Get[WaitingSetup](ctx, ws.kv, store.WaitingKeys+volumeID)
-	if errors.Is(err, store.ErrNotFound) {
-		return store.Record[WaitingSetup]{Key: store.WaitingKeys + volumeID}, nil
-	}
-	return r, err
+	return store.GetOrEmpty[WaitingSetup](ctx, ws.kv, store.WaitingKeys+volumeID)
 }
 
 // Update changes what waits for a volume; change may run several times.

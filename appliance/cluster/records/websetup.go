@@ -36,8 +36,8 @@ type WebSetupVersion struct{ on, left int64 }
 
 // Get returns the state of browser setup.
 func (s WebSetupStore) Get(ctx context.Context) (WebSetup, error) {
-	on, err := store.Get[bool](ctx, s.kv, store.WebSetupKey)
-	if err != nil && !errors.Is(err, store.ErrNotFound) {
+	on, err := store.GetOrEmpty[bool](ctx, s.kv, store.WebSetupKey)
+	if err != nil {
 		return WebSetup{}, err
 	}
 	left, err := store.Get[time.Duration](ctx, s.kv, store.WebSetupLeftKey)
@@ -76,19 +76,13 @@ func WebSetupIsOn() clientv3.Cmp {
 
 // PasswordHash returns the hash of the valid one-time password, or "".
 func (s WebSetupStore) PasswordHash(ctx context.Context) (string, error) {
-	r, err := store.Get[string](ctx, s.kv, store.WebPasswordKey)
-	if errors.Is(err, store.ErrNotFound) {
-		return "", nil
-	}
+	r, err := store.GetOrEmpty[string](ctx, s.kv, store.WebPasswordKey)
 	return r.Value, err
 }
 
 // SetPasswordHash replaces the valid one-time password.
 func (s WebSetupStore) SetPasswordHash(ctx context.Context, hash string) error {
-	op, err := store.PutOp(store.WebPasswordKey, hash)
-	if err == nil {
-		_, err = s.kv.Commit(ctx, nil, op)
-	}
+	_, err := s.kv.Put(ctx, store.WebPasswordKey, hash)
 	return err
 }
 

@@ -38,10 +38,8 @@ func (kv *KV) StoredFormat(ctx context.Context) (int, error) {
 }
 
 func (kv *KV) readFormat(ctx context.Context) (Record[formatRecord], error) {
-	r, err := Get[formatRecord](ctx, kv, FormatKey)
+	r, err := GetOrEmpty[formatRecord](ctx, kv, FormatKey)
 	switch {
-	case errors.Is(err, ErrNotFound):
-		return Record[formatRecord]{Key: FormatKey}, nil
 	case errors.Is(err, ErrDamaged):
 		return r, fmt.Errorf("the database's format is unknown: %w; install the release that the cluster ran last, or "+
 			"restore a saved database with `lunarctl cluster restore`", err)
@@ -60,11 +58,7 @@ func (kv *KV) RaiseFormat(ctx context.Context, number int) (stored int, err erro
 			return true, err
 		}
 		r.Value.Number = number
-		op, err := r.PutOp()
-		if err != nil {
-			return false, err
-		}
-		return kv.Commit(ctx, []clientv3.Cmp{r.Unchanged()}, op)
+		return r.Save(ctx, kv)
 	})
 	return stored, err
 }

@@ -116,6 +116,16 @@ func Get[T any](ctx context.Context, kv *KV, key string) (Record[T], error) {
 	return Decode[T](resp.Kvs[0])
 }
 
+// GetOrEmpty is Get, but returns an absent key as a record with a zero Value and revision 0. For that record, Unchanged
+// holds while the key is absent.
+func GetOrEmpty[T any](ctx context.Context, kv *KV, key string) (Record[T], error) {
+	r, err := Get[T](ctx, kv, key)
+	if errors.Is(err, ErrNotFound) {
+		return Record[T]{Key: key}, nil
+	}
+	return r, err
+}
+
 // List returns the records under prefix, sorted by key, and the revision of the read.
 func List[T any](ctx context.Context, kv *KV, prefix string, opts ...clientv3.OpOption) ([]Record[T], int64, error) {
 	resp, err := kv.readPrefix(ctx, prefix, opts...)
@@ -172,6 +182,26 @@ func (kv *KV) Commit(ctx context.Context, guards []clientv3.Cmp, ops ...clientv3
 	return resp.Succeeded, nil
 }
 
+// Put stores value as JSON if all guards hold, and reports whether they did. It keeps nothing of the previous value. A
+// record that was read is written back by Record.Save.
+func (kv *KV) Put(ctx context.Context, key string, value any, guards ...clientv3.Cmp) (bool, error) {
+	op, err := PutOp(key, value)
+	if err != nil {
+		return false, err
+	}
+	return kv.Commit(ctx, guards, op)
+}
+
+// Save writes the record back if it is Unchanged and all guards hold, and reports whether it did. Like Record.PutOp, it
+// preserves unknown fields.
+func (r *Record[T]) Save(ctx context.Context, kv *KV, guards ...clientv3.Cmp) (bool, error) {
+	op, err := r.PutOp()
+	if err != nil {
+		return false, err
+	}
+	return kv.Commit(ctx, append(guards, r.Unchanged()), op)
+}
+
 // RetryOnConflict repeats attempt until it commits or fails. After txnAttempts it returns
 // ErrConflict.
 func RetryOnConflict(attempt func() (committed bool, err error)) error {
@@ -196,12 +226,8 @@ func Update[T any](ctx context.Context, kv *KV, key string, change func(*T) ([]c
 		if err != nil {
 			return false, err
 		}
-		op, err := r.PutOp()
-		if err != nil {
-			return false, err
-		}
 		out = r.Value
-		return kv.Commit(ctx, append(guards, r.Unchanged()), op)
+		return r.Save(ctx, kv, guards...)
 	})
 	return out, err
 }

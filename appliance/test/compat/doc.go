@@ -12,8 +12,8 @@
 //
 // # Unknown fields of records
 //
-// A node preserves the fields of a record that it does not know through store.Update and Record.PutOp, except in
-// elections, jobs, join tokens, token uses, networks, reservations and the alert journal.
+// A node preserves the fields of a record that it does not know through store.Update, Record.Save and Record.PutOp,
+// except in elections, jobs, join tokens, token uses, networks, reservations and the alert journal.
 //
 // # Adding a feature or a record field
 //
