@@ -82,3 +82,26 @@ func TestRewritingStopsBeforeTheVolumeIsFull(t *testing.T) {
 		t.Error("the content is another one")
 	}
 }
+
+// Each window that is examined makes one report.
+func TestDefragmentSkipsHoles(t *testing.T) {
+	t.Parallel()
+	eachFileSystem(t, func(t *testing.T, v *volume) {
+		const size, far = 1 << 40, 1<<39 + 100*mib
+		o, want := v.image(t, "a", size), make([]byte, mib)
+		o.write(t, pattern(fsBlock, 1), 0)
+		v.withUnit(fsBlock)
+		for off := int64(0); off < mib; off += 5 * fsBlock {
+			o.write(t, pattern(fsBlock, 2), far+off)
+			copy(want[off:], pattern(fsBlock, 2))
+		}
+		v.withUnit(defaultUnit)
+		reports := 0
+		count := func(coordinator.DefragmentProgress) { reports++ }
+		m, err := v.Parts().Defragmenter.DefragmentShared(ctx, "n1", "a", count)
+		if err != nil || m.Now > 4 || m.Moved < mib || m.Looked != size || reports > 8 {
+			t.Errorf("%+v after %d reports: %v", m, reports, err)
+		}
+		wantBytes(t, "the rewritten region", o.read(t, far, mib), want)
+	})
+}

@@ -75,17 +75,13 @@ func crowdedUnits(l *layout.Layout, region layout.Range, unit int64) (units []la
 func (d *Job) eachCrowded(
 	ctx context.Context, w layout.Range, fn func(piece layout.Range, cost int64) error,
 ) error {
-	for at := w.Off; at < w.End(); at += defragPiece {
-		piece := layout.Range{Off: at, Len: defragPiece}.Intersect(w)
+	return d.eachAllocated(w, defragPiece, func(piece layout.Range) error {
 		runs, cost, err := d.crowdedRuns(piece)
 		if err = errors.Join(err, d.a.term.CheckActive(ctx)); err == nil && len(runs) > 0 {
 			err = fn(piece, cost)
 		}
-		if err != nil {
-			return err
-		}
-	}
-	return nil
+		return err
+	})
 }
 
 // countCrowded adds what is still crowded in w to the progress.

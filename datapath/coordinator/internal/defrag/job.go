@@ -125,13 +125,35 @@ func (d *Job) run(ctx context.Context) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, d.Close()) }()
-	size := d.im.Size() &^ (d.a.fs.BlockSize() - 1) // a partial last block stays
-	for at := int64(0); at < size; at += defragWindow {
-		if err := d.improveWindow(ctx, layout.Range{Off: at, Len: min(defragWindow, size-at)}); err != nil {
+	if err := d.a.clones.FinishAll(ctx, d.im.ID()); err != nil { // an unfinished snapshot lacks some of its blocks
+		return err
+	}
+	whole := layout.Range{Len: d.im.Size() &^ (d.a.fs.BlockSize() - 1)} // a partial last block stays
+	improve := func(w layout.Range) error { return d.improveWindow(ctx, w) }
+	if err := d.eachAllocated(whole, defragWindow, improve); err != nil {
+		return err
+	}
+	d.report(whole.End())
+	return d.recount(ctx)
+}
+
+// eachAllocated divides r at the multiples of step, and calls fn for each part that has blocks.
+func (d *Job) eachAllocated(r layout.Range, step int64, fn func(part layout.Range) error) error {
+	for r.Len > 0 {
+		first, _, err := filesystem.FirstExtents(d.im.File(), r, 1)
+		if err != nil || len(first) == 0 {
 			return err
 		}
+		part := layout.Range{Off: max(r.Off, first[0].FileOff), Len: 1}.Align(step).Intersect(r)
+		if part.Len <= 0 {
+			return nil
+		}
+		if err := fn(part); err != nil {
+			return err
+		}
+		r = layout.Range{Off: part.End(), Len: r.End() - part.End()}
 	}
-	return d.recount(ctx)
+	return nil
 }
 
 func (d *Job) improveWindow(ctx context.Context, w layout.Range) error {
