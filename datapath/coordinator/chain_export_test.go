@@ -3,6 +3,8 @@ package coordinator
 import (
 	"context"
 	"errors"
+
+	"lunar/datapath/coordinator/internal/chain"
 )
 
 // SyncAndShutDown ends the file system as a power cut after a commit would.
@@ -15,4 +17,17 @@ func (c *Coordinator) AwaitChainCleanup(ctx context.Context) (err error) {
 	}
 	defer c.term.Exit(&err)
 	return c.cleaner.CleanAll(ctx)
+}
+
+// IsCleaningChains reports whether a chain is queued or being cleaned.
+func (c *Coordinator) IsCleaningChains() bool { return c.cleaner.IsBusy() }
+
+// OpenView opens a stub as a comparison does, without an image.
+func (c *Coordinator) OpenView(path string) (*chain.View, error) {
+	f, st, err := c.vol.Tree.OpenImageOrSnapshot(path)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	return c.vol.Chains.OpenView(f, st)
 }

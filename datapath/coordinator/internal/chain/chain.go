@@ -83,12 +83,25 @@ func (ch *chain) removePoint(p *point) {
 	}
 }
 
-// unpin lets the cleanup end the point if its stub is gone.
+// unpin asks for a cleanup only if the pin may have held one up, because a cleanup opens every point of the chain.
 func (p *point) unpin() {
-	p.chain.mu.Lock()
+	ch := p.chain
+	ch.mu.Lock()
 	p.pins--
-	p.chain.mu.Unlock()
-	p.chain.store.host.CleanupDue(p.chain.id)
+	due := p.mayHaveEnded() || ch.isTrimDue()
+	ch.mu.Unlock()
+	if due {
+		ch.store.host.CleanupDue(ch.id)
+	}
+}
+
+// mayHaveEnded returns false only if the stub is certainly neither deleted nor detached. The caller holds mu.
+func (p *point) mayHaveEnded() bool {
+	if !p.linked || !p.examined {
+		return true
+	}
+	st, err := p.chain.describe(pointName(p.number, p.stub))
+	return err != nil || st.Links == 1
 }
 
 // setLayers replaces the list, which Views share. The caller holds mu.

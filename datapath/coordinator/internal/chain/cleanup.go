@@ -144,12 +144,17 @@ func (ch *chain) drop() (garbage []string, err error) {
 	return []string{staged}, nil
 }
 
+// isTrimDue reports whether trimBase may have work. The chain has a point, and the caller holds mu.
+func (ch *chain) isTrimDue() bool {
+	return ch.hasBase && ch.status.deleted && ch.trimmed != slices.MaxFunc(ch.points, byNumber).number+1
+}
+
 // trimBase frees the blocks of a deleted or replaced image that even the newest point reads from a layer.
 func (ch *chain) trimBase(ctx context.Context) error {
 	s := ch.store
 	ch.mu.Lock()
 	newest := slices.MaxFunc(ch.points, byNumber).number
-	due := ch.hasBase && ch.status.deleted && ch.trimmed != newest+1
+	due := ch.isTrimDue()
 	ch.mu.Unlock()
 	if !due {
 		return nil

@@ -108,7 +108,10 @@ func (p *Pending) Record() error {
 }
 
 // Release leaves the point to its stub.
-func (p *Pending) Release() { p.point.unpin() }
+func (p *Pending) Release() {
+	p.point.unpin()
+	p.point.chain.store.host.CleanupDue(p.point.chain.id)
+}
 
 // IsStub reports whether a file of a snapshot stands for a point.
 //
