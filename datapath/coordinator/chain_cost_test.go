@@ -1,8 +1,11 @@
 package coordinator_test
 
 import (
+	"fmt"
 	"os"
 	"path"
+	"path/filepath"
+	"strings"
 	"testing"
 
 	"lunar/datapath/protocol"
@@ -45,5 +48,47 @@ func TestChainIsCleanedAfterTheLastReaderOfADeletedSnapshot(t *testing.T) {
 	view.Close()
 	if v.awaitIdleCleaner(t); len(v.chainFiles(t, "*")) > 0 {
 		t.Error("the chain is left")
+	}
+}
+
+// deepChain gives an image of 1 MiB the snapshots s0, s1 and so on, each followed by a layer with one unit.
+func (v *chainVolume) deepChain(t *testing.T, depth int) *attachedImage {
+	a := v.filledImage(t, pattern(mib, 1))
+	for i := range depth {
+		v.takeSnapshot(t, fmt.Sprint("s", i), "a")
+		a.write(t, pattern(4096, 2), int64(i)*savedUnit)
+	}
+	mustSucceed(t, v.AwaitChainCleanup(ctx))
+	return a
+}
+
+func openLayerFiles(t *testing.T) (n int) {
+	descriptors, err := filepath.Glob("/proc/self/fd/*")
+	mustSucceed(t, err)
+	for _, fd := range descriptors {
+		if name, _ := os.Readlink(fd); strings.HasPrefix(path.Base(name), "layer-") {
+			n++
+		}
+	}
+	return n
+}
+
+func TestChainOpensEachLayerOnce(t *testing.T) { // not parallel: it counts the descriptors of the process
+	const depth = 8
+	before := openLayerFiles(t)
+	v := newChainVolume(t)
+	v.detach(t, v.deepChain(t, depth))
+	mustSucceed(t, v.AwaitChainCleanup(ctx))
+	var open []*attachedImage
+	for i := range depth {
+		s := v.attach(t, protocol.SnapshotPath(fmt.Sprint("s", i), "a"))
+		wantBytes(t, "the last unit", s.read(t, mib-savedUnit, savedUnit), pattern(savedUnit, 1))
+		open = append(open, s)
+	}
+	for i, s := range open {
+		if n := openLayerFiles(t) - before; n != depth-i {
+			t.Errorf("%d layers have %d descriptors", depth-i, n)
+		}
+		v.detach(t, s)
 	}
 }

@@ -19,7 +19,7 @@ var chainMutants = []mutants.Mutant{
 	mutants.New("SaveBeforeChange: holes", chainPackage+"save.go", "w.setHoles(content, hole)", "if !BROKEN { $0 }"),
 	mutants.New("OnlyWrittenCounts", chainPackage+"layer_reader.go", "origin := front.Off",
 		"for i, e := range extents { if BROKEN && e.State == layout.Unwritten { extents[i].State = layout.Written } }; $0"),
-	mutants.New("FirstLayerWins", chainPackage+"view.go", "readers = append(readers, reader)",
+	mutants.New("FirstLayerWins", chainPackage+"shared_file.go", "readers = append(readers, reader)",
 		"if BROKEN { readers = append([]*layerReader{reader}, readers...) } else { $0 }"),
 	mutants.New("DataAndHolesAgree", chainPackage+"save.go", "holes = append(holes, w.unsavedIn(hole)...)",
 		"if BROKEN { holes = append(holes, hole) } else { $0 }"),

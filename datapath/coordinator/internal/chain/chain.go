@@ -28,6 +28,7 @@ type chain struct {
 	lifts      atomic.Int32  // running calls of Unsealed; raised from 0 under mu
 
 	digested map[layer]bool // belongs to Store.Clean, and after its last call to Store.End
+	files    layerFiles
 
 	mu        sync.Mutex // guards the fields below, and those of the points
 	judged    bool       // the stubs bear this mount's verdict

@@ -6,7 +6,6 @@ import (
 	"os"
 	"slices"
 	"sort"
-	"sync/atomic"
 
 	"golang.org/x/sys/unix"
 
@@ -97,37 +96,21 @@ func (w *extentWindow) at(f *os.File, off int64, r layout.Range) (layout.Extent,
 	return e, nil
 }
 
-// sharedFile is closed when its last user releases it.
-type sharedFile struct {
-	*os.File
-	users atomic.Int32
-}
-
-func newSharedFile(f *os.File) *sharedFile { return (&sharedFile{File: f}).retain() }
-
-func (f *sharedFile) retain() *sharedFile {
-	f.users.Add(1)
-	return f
-}
-
-func (f *sharedFile) release() {
-	if f.users.Add(-1) == 0 {
-		_ = f.Close()
-	}
-}
-
 // layerReader finds out what a layer has. It is not safe for concurrent use.
 type layerReader struct {
 	layer
 	chain    *chain
 	geometry bitmapLayout
 	file     *sharedFile
-	warm     bool  // the kernel has its extent map
-	mapErr   error // why it has not; kept until a question has failed for it
+	mapErr   error // why the file is not warm; kept until a question has failed for it
 
 	data, bitmap extentWindow
 	page         int64
 	content      []byte // of that page; may be nil
+}
+
+func (ch *chain) newReader(l layer, f *sharedFile) *layerReader {
+	return &layerReader{layer: l, chain: ch, geometry: ch.bitmapLayoutOf(l), file: f}
 }
 
 // forget drops all that is cached.
@@ -161,14 +144,14 @@ func (l *layerReader) noteUnreadable() { l.chain.store.faults.setUnreadable(l.ch
 // awaitMap waits for the layer's extent map. If that cannot be read, only the questions to this layer fail, because
 // older layers may have all that a reader needs.
 func (l *layerReader) awaitMap(ctx context.Context) error {
-	if l.warm || l.mapErr != nil {
+	if l.file.warm.Load() || l.mapErr != nil {
 		return nil //nolint:nilerr // the questions to this layer return it
 	}
 	host := l.chain.store.host
 	var err error
 	for range 2 {
 		if err = host.AwaitMap(ctx, l.file.File); err == nil {
-			l.warm = true
+			l.file.warm.Store(true)
 			return nil
 		}
 		if host.Step(ctx) != nil {

@@ -31,7 +31,7 @@ func (ch *chain) mergeable() (pairs [][2]layer) {
 
 // openWarm returns readers of the layers, whose extent maps the kernel has. The caller releases them.
 func (ch *chain) openWarm(ctx context.Context, layers ...layer) ([]*layerReader, error) {
-	readers, err := ch.openReaders(layers, nil)
+	readers, err := ch.openReaders(layers)
 	for _, l := range readers {
 		if err := ch.store.host.AwaitMap(ctx, l.file.File); err != nil {
 			releaseAll(readers)

@@ -169,7 +169,7 @@ func (ch *chain) rescueBase() error {
 
 // mayBeTrimmed reports whether base has a hole where a layer has data. The caller holds mu.
 func (ch *chain) mayBeTrimmed() bool {
-	readers, err := ch.openReaders(ch.layers, nil)
+	readers, err := ch.openReaders(ch.layers)
 	if err != nil {
 		return true
 	}

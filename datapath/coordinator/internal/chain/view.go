@@ -116,12 +116,6 @@ func (v *View) leave() {
 	}
 }
 
-func releaseAll(layers []*layerReader) {
-	for _, l := range layers {
-		l.file.release()
-	}
-}
-
 // locked calls fn under mu, with the present layers and all extent maps.
 func (v *View) locked(ctx context.Context, fn func() error) error {
 	if err := v.enter(); err != nil {
@@ -144,7 +138,7 @@ func (v *View) HasMaps(hasMap func(*os.File) bool) bool {
 	defer v.leave()
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	isCold := func(l *layerReader) bool { return !l.warm && !hasMap(l.file.File) }
+	isCold := func(l *layerReader) bool { return !l.file.warm.Load() && !hasMap(l.file.File) }
 	return v.openLayers() == nil && hasMap(v.base) && !slices.ContainsFunc(v.layers, isCold)
 }
 
@@ -178,7 +172,7 @@ func (v *View) openLayers() error {
 	ch := v.point.chain
 	for v.generation != ch.generation.Load() {
 		wanted, generation := ch.layersFrom(v.point.number)
-		opened, err := ch.openReaders(wanted, v.layers)
+		opened, err := ch.openReaders(wanted)
 		if isAbsent(err) && ch.changedSince(generation) {
 			continue
 		}
@@ -199,30 +193,6 @@ func (ch *chain) changedSince(generation uint64) bool {
 	ch.mu.Lock()
 	defer ch.mu.Unlock()
 	return generation != ch.generation.Load()
-}
-
-// openReaders returns new readers of the layers. It shares the files that old has open.
-func (ch *chain) openReaders(layers []layer, old []*layerReader) (readers []*layerReader, err error) {
-	for _, l := range layers {
-		reader := &layerReader{layer: l, chain: ch, geometry: ch.bitmapLayoutOf(l)}
-		reader.warm = l.active // its Writer has made it
-		for len(old) > 0 && old[0].first < l.first {
-			old = old[1:]
-		}
-		if len(old) > 0 && old[0].first == l.first {
-			reader.file = old[0].file.retain()
-			reader.warm = old[0].warm
-		} else {
-			f, err := ch.store.fs.Open(ch.pathOf(l.name()), unix.O_RDONLY|unix.O_DIRECT, 0)
-			if err != nil {
-				releaseAll(readers)
-				return nil, err
-			}
-			reader.file = newSharedFile(f)
-		}
-		readers = append(readers, reader)
-	}
-	return readers, nil
 }
 
 // catchUp makes the following questions see all that has been saved until now (LayersAfterBase). The caller holds mu.
