@@ -1,6 +1,7 @@
 package uring
 
 import (
+	"os"
 	"syscall"
 	"time"
 
@@ -55,6 +56,9 @@ type Op struct {
 	Offset int64
 	Length int64 // Discard, WriteZeroes
 	FUA    bool  // Write: durable before Done (RWF_DSYNC)
+	// Sibling, if set, is read or written in place of File, so that many files of one device need only one Register.
+	// The operation still counts as one of File. The caller keeps Sibling open while the kernel has the operation.
+	Sibling *os.File
 	// Urgent starts the operation at once, beyond Options.InFlight and the depth of its device's queue, so that its
 	// result depends on that device alone. A ring has 1,024 further slots for this; without one it waits as usual.
 	Urgent bool

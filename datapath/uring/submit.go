@@ -133,7 +133,9 @@ func (r *Ring) start(op *Op) {
 	}
 	e := r.sqe()
 	codes[op.Code].prep(r, op, e)
-	if op.File != nil && !op.File.fixed {
+	if op.Sibling != nil && codes[op.Code].transfer {
+		e.UseDescriptor(int32(op.Sibling.Fd()))
+	} else if op.File != nil && !op.File.fixed {
 		e.UseDescriptor(int32(op.File.fd))
 	}
 	if op.File != nil && op.File.queue.blocks {
