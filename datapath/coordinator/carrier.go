@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"lunar/datapath/coordinator/internal/chain"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
@@ -48,6 +49,7 @@ func (c *Coordinator) openLanes() {
 //     never overlaps a change such as COMPARE AND WRITE (RecallBeforeChange, Atomic).
 //   - A write that allocates is durable when it completes (CommitBeforeAnswer).
 //   - A write begins only after the image's chain has the old data (SaveBeforeChange), and not after its Limit.
+//   - A read of a stub takes one layer or the base, and counts only if that is still its source afterwards.
 //
 // A transfer that has to wait, needs a recall, changes part of a block, is late or fails is left to
 // the blocking call, which alone interprets errors.
@@ -84,6 +86,7 @@ type activeTransfer struct {
 	batch   bool         // write is in use
 	saving  bool         // it waits for the image's saveQueue
 	stamp   uint64       // of the filllog.Log, when a read began
+	source  chain.Source // of a read of a stub
 }
 
 // Carrier returns a Carrier for an image that another node has open, or nil if there is no engine.
@@ -183,7 +186,7 @@ func (k *Carrier) takeQueued() (queued []*activeTransfer) {
 // need a wait or a recall. The caller holds mu.
 func (im *image) prepareTransfer(t *protocol.Transfer) *activeTransfer {
 	r := layout.Range{Off: t.Off, Len: int64(len(t.Buf))}
-	if im.closed || im.lanes == nil || im.view != nil || r.Len == 0 || r.Off < 0 || r.End() > im.length ||
+	if im.closed || im.lanes == nil || r.Len == 0 || r.Off < 0 || r.End() > im.length ||
 		!im.sectorAligned(r) || !filesystem.IsAligned(t.Buf) || t.Write && im.readOnly ||
 		im.filledBy != nil && im.load.left.Overlaps(r) {
 		return nil
@@ -210,7 +213,7 @@ func (im *image) prepareTransfer(t *protocol.Transfer) *activeTransfer {
 	if t.Write {
 		mode = im.chooseMode(r)
 	}
-	if mode != writeInPlace && (mode != writeBatched || !im.c.term.BarrierPassed()) {
+	if mode != writeInPlace && (mode != writeBatched || !im.c.term.BarrierPassed()) || !f.locate(im.view) {
 		im.locks.wake(im.table.End(&f.rangeOp))
 		return nil
 	}
@@ -227,6 +230,8 @@ func (im *image) prepareTransfer(t *protocol.Transfer) *activeTransfer {
 	f.io.Code, f.io.FUA, f.stamp = uring.Read, false, im.fills.Stamp()
 	if t.Write {
 		f.io.Code, f.io.FUA = uring.Write, t.FUA
+	} else if im.view != nil && f.io.Sibling == nil { // a hole
+		f.io.Code = uring.Nop
 	}
 	f.io.File, f.io.Buf, f.io.Offset = im.lanes.uring, t.Buf, t.Off
 	return f
@@ -316,7 +321,7 @@ func (k *Carrier) submitQueued() {
 // stays in flight.
 func (f *activeTransfer) ioDone(op *uring.Op) {
 	if k := f.carrier; !op.Held {
-		moved := !f.t.Write && f.im.fills.MovedSince(f.stamp, f.rangeOp.Range)
+		moved := !f.t.Write && f.im.fills.MovedSince(f.stamp, f.rangeOp.Range) || !f.endViewRead()
 		k.complete(f.finish(op.Err == nil && !moved && (!op.FUA || f.im.lanes.Alive() == nil)))
 	}
 }
@@ -336,6 +341,7 @@ func (f *activeTransfer) finish(done bool) *protocol.Transfer {
 	}
 	f.im.locks.releaseLocked(&f.rangeOp)
 	f.im.mu.Unlock()
+	f.releaseSource()
 	f.im, f.carrier, f.io.Buf, f.io.File, f.write.P = nil, nil, nil, nil, nil
 	f.t.Done = done
 	c.term.Leave()

@@ -3,8 +3,10 @@ package coordinator
 import (
 	"context"
 
+	"lunar/datapath/coordinator/internal/chain"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
+	"lunar/datapath/uring"
 )
 
 // readView reads r of a stub's content. It holds no range, since the view may have to wait for an extent map.
@@ -19,6 +21,40 @@ func (im *image) readView(ctx context.Context, r layout.Range, p []byte) error {
 	}
 	copy(p, whole[r.Off-blocks.Off:])
 	return nil
+}
+
+// locate reports whether a lane can do the transfer as far as the image's view is concerned, which may be nil.
+func (f *activeTransfer) locate(view *chain.View) (ok bool) {
+	if view == nil {
+		return true
+	}
+	f.source, ok = view.Locate(f.rangeOp.Range)
+	f.io.Sibling = f.source.File()
+	return ok
+}
+
+// endViewRead follows a transfer's I/O. It returns false if the buffer may lack the content of the image's view.
+func (f *activeTransfer) endViewRead() bool {
+	if f.io.Code == uring.Nop {
+		clear(f.t.Buf)
+	}
+	return f.im.view == nil || f.source.Confirm()
+}
+
+// releaseSource does not block. The volume stays mounted until the source's file is closed.
+func (f *activeTransfer) releaseSource() {
+	if f.io.Sibling == nil {
+		return
+	}
+	source, term := f.source, f.im.c.term
+	f.source, f.io.Sibling = chain.Source{}, nil
+	if !source.TryRelease() {
+		term.Extend()
+		go func() {
+			defer term.Leave()
+			source.Release()
+		}()
+	}
 }
 
 // These bound the extents that one answer of mappedInView joins. A hole may stand for hundreds of unwritten extents.

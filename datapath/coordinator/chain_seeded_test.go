@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"lunar/datapath/coordinator"
+	"lunar/datapath/coordinator/internal/chain"
+	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 	"lunar/internal/seeds"
@@ -23,6 +25,9 @@ type chainHistory struct {
 	names   []string
 	kept    map[string][]byte
 	taken   int
+
+	views   map[string]*chain.View // stay open through the changes, so that their indexes age
+	readRNG *rand.Rand
 }
 
 // Snapshots of both formats keep their content, and comparisons miss no change, through all that can happen to an image.
@@ -31,6 +36,8 @@ func TestChainHistories(t *testing.T) {
 	for _, seed := range seeds.List(t, 4) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			h := &chainHistory{T: t, v: newChainVolume(t), rng: rand.New(rand.NewPCG(seed, 48)), kept: map[string][]byte{}}
+			h.views, h.readRNG = map[string]*chain.View{}, rand.New(rand.NewPCG(seed, 49))
+			defer h.closeViews()
 			h.content = make([]byte, 3*mib)
 			h.image = h.v.image(t, "a", 3*mib)
 			steps := []func(){
@@ -39,8 +46,10 @@ func TestChainHistories(t *testing.T) {
 			}
 			for range 200 {
 				steps[h.rng.IntN(len(steps))]()
+				h.readViews()
 			}
 			h.verify()
+			h.closeViews()
 			h.v.reflink.Store(true)
 			mustSucceed(t, h.v.Parts().Snapshots.ConvertSnapshots(ctx, nil))
 			for _, name := range h.names {
@@ -117,6 +126,8 @@ func (h *chainHistory) someSnapshot() string {
 
 func (h *chainHistory) delete() {
 	name := h.someSnapshot()
+	h.views[name].Close()
+	delete(h.views, name)
 	h.v.dropSnapshot(h, name)
 	h.names = slices.DeleteFunc(h.names, func(other string) bool { return other == name })
 	h.verify()
@@ -145,6 +156,7 @@ func (h *chainHistory) rare() {
 		h.whileClosed(func() { mustSucceed(h, h.v.Revert(ctx, h.v.meta(), name, "a")) })
 		h.content = slices.Clone(h.kept[name])
 	case 1:
+		h.closeViews()
 		h.whileClosed(func() { h.v.nextTerm(h) })
 	case 2:
 		mustSucceed(h, h.v.Parts().Snapshots.CopySnapshot(ctx, h.v.meta(), name, h.newName(h.kept[name])))
@@ -161,6 +173,61 @@ func (h *chainHistory) verify() {
 	for _, name := range h.names {
 		h.v.wantSnapshot(h, name, h.kept[name])
 	}
+}
+
+func (h *chainHistory) closeViews() {
+	for _, view := range h.views {
+		view.Close()
+	}
+	clear(h.views)
+}
+
+// readViews reads some snapshots, first as a lane does and then by the blocking call. The others fall behind.
+func (h *chainHistory) readViews() {
+	for _, name := range h.names {
+		if h.readRNG.IntN(3) > 0 {
+			continue
+		}
+		if h.views[name] == nil {
+			view, err := h.v.OpenView(protocol.SnapshotPath(name, "a"))
+			mustSucceed(h, err)
+			h.views[name] = view
+		}
+		view, want := h.views[name], h.kept[name]
+		if view == nil { // a reflink snapshot
+			continue
+		}
+		blocks := len(want) / fsBlock
+		for range 16 {
+			off := h.readRNG.IntN(blocks) * fsBlock
+			if got := readLocated(h, view, int64(off)); got != nil {
+				wantBytes(h, "a located block of "+name, got, want[off:][:fsBlock])
+			}
+		}
+		first := h.readRNG.IntN(blocks)
+		got := filesystem.AlignedBuffer(min(blocks-first, 1<<h.readRNG.IntN(11)) * fsBlock)
+		mustSucceed(h, view.ReadAt(ctx, got, int64(first)*fsBlock))
+		wantBytes(h, "the open snapshot "+name, got, want[first*fsBlock:][:len(got)])
+	}
+}
+
+// readLocated returns the block at off, or nil if a lane would leave it to the blocking call.
+func readLocated(t testing.TB, view *chain.View, off int64) []byte {
+	source, ok := view.Locate(layout.Range{Off: off, Len: fsBlock})
+	if !ok {
+		return nil
+	}
+	block := filesystem.AlignedBuffer(fsBlock)
+	if f := source.File(); f != nil {
+		mustSucceed(t, filesystem.ReadPadded(f, block, off))
+	}
+	if !source.Confirm() {
+		block = nil
+	}
+	if !source.TryRelease() {
+		source.Release()
+	}
+	return block
 }
 
 // compare rebuilds one version from another, as a replica and a backup do.

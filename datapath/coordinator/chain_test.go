@@ -108,9 +108,15 @@ func TestChainGrantsOnlySavedUnitsForWriting(t *testing.T) {
 func TestChainReadIsOvertakenByAWrite(t *testing.T) {
 	t.Parallel()
 	v := newChainVolume(t)
-	content := pattern(mib, 1)
-	a := v.filledImage(t, content)
+	a := v.filledImage(t, pattern(mib, 1))
 	v.takeSnapshot(t, "s", "a")
+	v.overtakeReads(t, a)
+	if s := v.listed(t, "s"); s.Exclusive != 2*savedUnit {
+		t.Errorf("the writes have saved %d bytes", s.Exclusive)
+	}
+}
+
+func (v *chainVolume) overtakeReads(t *testing.T, a *attachedImage) {
 	for _, off := range []int64{0, 4 * savedUnit} { // the first write makes the layer, and the second adds to it
 		overwrite := sync.OnceFunc(func() { a.write(t, pattern(4096, 2), off) })
 		v.OnStep(func(step string) {
@@ -118,10 +124,7 @@ func TestChainReadIsOvertakenByAWrite(t *testing.T) {
 				overwrite()
 			}
 		})
-		v.wantSnapshot(t, "s", content)
-	}
-	if s := v.listed(t, "s"); s.Exclusive != 2*savedUnit {
-		t.Errorf("the writes have saved %d bytes", s.Exclusive)
+		v.wantSnapshot(t, "s", pattern(mib, 1))
 	}
 }
 
@@ -311,6 +314,8 @@ func TestChainIgnoresUnwrittenBlocks(t *testing.T) {
 		f, err := os.OpenFile(root+v.chainFiles(t, "layer-*")[0], os.O_RDWR, 0)
 		return errors.Join(err, unix.Fallocate(int(f.Fd()), 0, 0, mib), f.Close())
 	})
+	v.wantSnapshot(t, "s", content)
+	v.detach(t, a) // seals the layer, so that its extents are read
 	v.wantSnapshot(t, "s", content)
 }
 

@@ -125,26 +125,28 @@ func (ch *chain) layersFrom(number int64) (layers []layer, generation uint64) {
 // errDropped means that the chain's last point has ended.
 var errDropped = errors.New("the snapshot chain is gone")
 
-// addLayer durably makes the next layer of the image base, which is active until sealLayer.
-func (ch *chain) addLayer(base *os.File, span int64) (*os.File, layer, error) {
+// addLayer durably makes the next layer for w, which is active until sealLayer.
+func (ch *chain) addLayer(w *Writer) (*os.File, layer, error) {
 	ch.mu.Lock()
 	defer ch.mu.Unlock()
 	if ch.dropped.Load() {
 		return nil, layer{}, errDropped
 	}
 	if ch.load() != nil {
-		f, err := ch.addOverflowLayer(base, span)
+		f, err := ch.addOverflowLayer(w)
 		return f, layer{first: overflowNumber}, err
 	}
 	ch.noteInUse()
-	l := layer{first: ch.record.next, last: ch.record.next, span: span}
+	l := layer{first: ch.record.next, last: ch.record.next, span: w.span}
 	f, err := ch.createLayer(ch.pathOf(l.name()))
 	if err != nil {
 		return nil, l, err
 	}
 	ch.record.next++
 	err = errors.Join(ch.writeRecord(), ch.prepareLayer(f, l))
-	l.active = err == nil // else the empty layer stays, so that the numbers have no gap
+	if err == nil { // else the empty layer stays, so that the numbers have no gap
+		l.writer = w
+	}
 	ch.setLayers(append(slices.Clip(ch.layers), l))
 	if err != nil {
 		return nil, l, errors.Join(err, f.Close())
@@ -175,13 +177,13 @@ func (ch *chain) sealLayer(number int64) {
 	ch.mu.Lock()
 	defer ch.mu.Unlock()
 	if number == overflowNumber {
-		ch.overflow.writing = false
+		ch.overflow.writer = nil
 		number = ch.overflow.adoptedAs
 	}
 	layers := slices.Clone(ch.layers)
 	for i := range layers {
 		if layers[i].first == number {
-			layers[i].active = false
+			layers[i].writer = nil
 		}
 	}
 	ch.setLayers(layers)

@@ -86,7 +86,7 @@ func (ch *chain) prune() (garbage []string, err error) {
 	}
 	_ = ch.describeOlderFiles() // the next call tries again
 	oldest := slices.MinFunc(ch.points, byNumber).number
-	kept := slices.DeleteFunc(slices.Clone(ch.layers), func(l layer) bool { return l.last < oldest && !l.active })
+	kept := slices.DeleteFunc(slices.Clone(ch.layers), func(l layer) bool { return l.last < oldest && !l.active() })
 	if len(kept) < len(ch.layers) {
 		ch.setLayers(kept)
 	}
@@ -122,7 +122,7 @@ func (ch *chain) removeIfEnded(p *point) error {
 		}
 	}
 	ch.removePoint(p)
-	if n := len(ch.layers); n > 1 && ch.layers[n-1].active && ch.layers[n-1].first == p.number {
+	if n := len(ch.layers); n > 1 && ch.layers[n-1].active() && ch.layers[n-1].first == p.number {
 		ch.activeLostPoint = true
 	}
 	return nil

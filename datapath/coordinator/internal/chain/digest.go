@@ -132,7 +132,7 @@ func (ch *chain) digestLayers(policy DigestPolicy) (err error) {
 	layers, _ := ch.layersFrom(0)
 	done := make(map[layer]bool, len(layers))
 	for _, l := range layers {
-		if done[l] = ch.digested[l]; done[l] || l.active {
+		if done[l] = ch.digested[l]; done[l] || l.active() {
 			continue
 		}
 		if err := policy.Step(); err != nil {

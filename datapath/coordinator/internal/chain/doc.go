@@ -24,6 +24,11 @@
 //     and reads nothing of the others.
 //   - DataAndHolesAgree: a block whose bit is set has no data in that layer, or only zeroes. So a reader may look at the
 //     extents and the bitmap at different times.
+//   - HolesAtOnce: a page of the bitmap is written with all holes that its range has and that no earlier layer of the
+//     same points has, and data becomes a hole only after it has been saved. So a block that a reader has not found
+//     up to a layer with its page is data, and the reader may skip the bitmaps of later layers.
+//   - IndexOfSealedLayers: a View remembers only what sealed layers have, by their numbers. It asks the Writer about
+//     the active layer, and looks for new layers, at each read (index.go).
 //   - LayersAfterBase: whatever a View has learned from base counts only if the layers lack that block afterwards.
 //   - MergeAddsOnly: a merge gives the older layer only what a reader would have found in the younger layer. So it can be
 //     interrupted, and readers may use either state.

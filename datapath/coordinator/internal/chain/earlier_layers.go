@@ -58,7 +58,7 @@ func (ch *chain) sealedSinceNewestPoint() []layer {
 		return nil
 	}
 	newest := slices.MaxFunc(ch.points, byNumber).number
-	return slices.DeleteFunc(slices.Clone(ch.layers), func(l layer) bool { return l.first < newest || l.active })
+	return slices.DeleteFunc(slices.Clone(ch.layers), func(l layer) bool { return l.first < newest || l.active() })
 }
 
 // markSaved counts the units within r as saved. It waits for saveHoles, which relies on unsaved holes staying holes.

@@ -103,6 +103,7 @@ type layerReader struct {
 	geometry bitmapLayout
 	file     *sharedFile
 	mapErr   error // why the file is not warm; kept until a question has failed for it
+	dataOnly bool  // it is asked only about blocks that are known to have been data (HolesAtOnce)
 
 	data, bitmap extentWindow
 	page         int64
@@ -180,6 +181,9 @@ func (l *layerReader) lookUp(r layout.Range, ahead bool) (layout.Extent, error) 
 		e.State = layout.Shared
 		return e, nil
 	}
+	if l.dataOnly {
+		return layout.Extent{FileOff: r.Off, Len: e.Len, State: absent}, nil
+	}
 	hole, end, err := l.holeAt(e.Range(), wanted.End())
 	e = layout.Extent{FileOff: r.Off, Len: end - r.Off, State: absent}
 	if hole {
@@ -217,7 +221,7 @@ func (l *layerReader) holeAt(r layout.Range, wantedEnd int64) (hole bool, end in
 // absent, the reader is nil.
 func firstOf(layers []*layerReader, r layout.Range, ahead bool) (layout.Extent, *layerReader, error) {
 	for _, l := range layers {
-		e, err := l.at(r, ahead && !l.active) // an active layer's cache lasts only as long as that of base
+		e, err := l.at(r, ahead && !l.active()) // an active layer's cache lasts only as long as that of base
 		if err != nil || e.State != absent {
 			return e, l, err
 		}

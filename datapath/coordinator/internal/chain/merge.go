@@ -22,7 +22,8 @@ func (ch *chain) mergeable() (pairs [][2]layer) {
 	}
 	for i := 1; i < len(ch.layers); i++ {
 		older, younger := ch.layers[i-1], ch.layers[i]
-		if !starts[younger.first] && !older.active && !younger.active && older.last+1 == younger.first && older.span <= younger.span {
+		if !starts[younger.first] && !older.active() && !younger.active() &&
+			older.last+1 == younger.first && older.span <= younger.span {
 			pairs = append(pairs, [2]layer{older, younger})
 		}
 	}

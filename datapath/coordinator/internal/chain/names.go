@@ -53,8 +53,10 @@ const maxNumber = 1 << 62
 type layer struct {
 	first, last int64
 	span        int64
-	active      bool // a Writer adds to it
+	writer      *Writer // that adds to it; nil once it is sealed
 }
+
+func (l layer) active() bool { return l.writer != nil }
 
 func (l layer) name() string { return fmt.Sprintf("layer-%d-%d-%d", l.first, l.last, l.span) }
 

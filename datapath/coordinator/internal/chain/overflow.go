@@ -29,10 +29,10 @@ const overflowNumber = -1
 // overflow is the state of a chain's overflow folder. The chain's mu guards it.
 type overflow struct {
 	exists    bool
-	origin    string // the generation and the first state; "" until this mount has checked the seal
-	imagePath string // where the image was last found
-	writing   bool   // the newest overflow layer has a Writer
-	adoptedAs int64  // the number that the newest adopted layer has got
+	origin    string  // the generation and the first state; "" until this mount has checked the seal
+	imagePath string  // where the image was last found
+	writer    *Writer // of the newest overflow layer; may be nil
+	adoptedAs int64   // the number that the newest adopted layer has got
 }
 
 func (ch *chain) overflowFolder() string { return path.Join(overflowFolder, chainName(ch.id)) }
@@ -174,7 +174,8 @@ func (ch *chain) recordLateDeletion(base *os.File) {
 }
 
 // addOverflowLayer is addLayer for a chain that cannot be loaded. The caller holds mu.
-func (ch *chain) addOverflowLayer(base *os.File, span int64) (*os.File, error) {
+func (ch *chain) addOverflowLayer(w *Writer) (*os.File, error) {
+	base := w.base
 	if err := ch.liftOverflow(base); err != nil {
 		return nil, err
 	}
@@ -188,7 +189,7 @@ func (ch *chain) addOverflowLayer(base *os.File, span int64) (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	l := layer{span: span}
+	l := layer{span: w.span}
 	if len(others) > 0 {
 		l.first = others[len(others)-1].last + 1
 		l.last = l.first
@@ -200,7 +201,7 @@ func (ch *chain) addOverflowLayer(base *os.File, span int64) (*os.File, error) {
 	if err := ch.prepareLayer(f, l); err != nil {
 		return nil, errors.Join(err, f.Close())
 	}
-	ch.overflow.writing = true
+	ch.overflow.writer = w
 	return f, nil
 }
 
@@ -243,8 +244,8 @@ func (ch *chain) adoptOverflow(layers []layer) ([]layer, error) {
 		ch.overflow.adoptedAs = adopted.first
 		layers = append(layers, adopted)
 	}
-	if ch.overflow.writing && len(layers) > 0 {
-		layers[len(layers)-1].active = true
+	if len(layers) > 0 {
+		layers[len(layers)-1].writer = ch.overflow.writer
 	}
 	return layers, nil
 }

@@ -27,6 +27,9 @@ func (f *sharedFile) retain() *sharedFile {
 // tryRetain adds a user, unless the file has been closed.
 func (f *sharedFile) tryRetain() bool { return f.addIfAbove(0, 1) }
 
+// tryRelease removes a user, unless that would close the file.
+func (f *sharedFile) tryRelease() bool { return f.addIfAbove(1, -1) }
+
 func (f *sharedFile) addIfAbove(floor, delta int32) bool {
 	for n := f.users.Load(); n > floor; n = f.users.Load() {
 		if f.users.CompareAndSwap(n, n+delta) {
@@ -68,7 +71,7 @@ func (ch *chain) openReaders(layers []layer) (readers []*layerReader, err error)
 			file = newSharedFile(f)
 			files.byFirst[l.first] = file
 		}
-		if l.active { // its Writer has made it
+		if l.active() { // its Writer has made it
 			file.warm.Store(true)
 		}
 		reader := ch.newReader(l, file)

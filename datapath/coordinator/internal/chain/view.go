@@ -20,13 +20,14 @@ import (
 type View struct {
 	point *point
 	size  int64
-	base  *os.File
+	base  *sharedFile
+	index *index
 
 	usersMu sync.Mutex // guards users and closed
 	users   int        // running calls
 	closed  error      // what later calls return
 
-	mu         sync.Mutex // guards the fields below; not held while data is read
+	mu         sync.Mutex // guards the fields below; a read that the index answers does not take it
 	generation uint64
 	layers     []*layerReader
 	baseWarm   bool
@@ -48,22 +49,22 @@ func (s *Store) OpenAcceptedView(stub *os.File, st protocol.Stat, accepted bool)
 	if p == nil {
 		return nil, err
 	}
-	v := &View{point: p, size: st.Size}
+	var base *os.File
 	if err == nil {
-		v.base, err = s.fs.Open(p.chain.pathOf(baseName), unix.O_RDONLY|unix.O_DIRECT, 0)
+		base, err = s.fs.Open(p.chain.pathOf(baseName), unix.O_RDONLY|unix.O_DIRECT, 0)
 	}
 	if err != nil {
 		p.unpin()
 		return nil, filesystem.AsReadError(err)
 	}
-	return v, nil
+	return &View{point: p, size: st.Size, base: newSharedFile(base), index: newIndex(p.chain)}, nil
 }
 
 // Size returns the size that the image had.
 func (v *View) Size() int64 { return v.size }
 
 // Base returns the image's file, which may be changing. It is open until Close.
-func (v *View) Base() *os.File { return v.base }
+func (v *View) Base() *os.File { return v.base.File }
 
 // BaseID returns the ID of Base.
 func (v *View) BaseID() protocol.ImageID { return v.point.chain.id }
@@ -110,8 +111,9 @@ func (v *View) leave() {
 	last := v.closed != nil && v.users == 0
 	v.usersMu.Unlock()
 	if last {
+		v.index.close()
 		releaseAll(v.layers)
-		_ = v.base.Close()
+		v.base.release()
 		v.point.unpin()
 	}
 }
@@ -139,7 +141,7 @@ func (v *View) HasMaps(hasMap func(*os.File) bool) bool {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	isCold := func(l *layerReader) bool { return !l.file.warm.Load() && !hasMap(l.file.File) }
-	return v.openLayers() == nil && hasMap(v.base) && !slices.ContainsFunc(v.layers, isCold)
+	return v.openLayers() == nil && hasMap(v.base.File) && !slices.ContainsFunc(v.layers, isCold)
 }
 
 // AwaitMaps waits until the kernel has the extent maps of all files that the View reads.
@@ -151,7 +153,7 @@ func (v *View) AwaitMaps(ctx context.Context) error {
 func (v *View) refresh(ctx context.Context) error {
 	host := v.point.chain.store.host
 	if !v.baseWarm {
-		if err := host.AwaitMap(ctx, v.base); err != nil {
+		if err := host.AwaitMap(ctx, v.base.File); err != nil {
 			return err
 		}
 		v.baseWarm = true
@@ -164,6 +166,7 @@ func (v *View) refresh(ctx context.Context) error {
 			return err
 		}
 	}
+	v.index.follow(v.layers, v.generation)
 	return nil
 }
 
@@ -198,85 +201,11 @@ func (ch *chain) changedSince(generation uint64) bool {
 // catchUp makes the following questions see all that has been saved until now (LayersAfterBase). The caller holds mu.
 func (v *View) catchUp(ctx context.Context) error {
 	for _, l := range v.layers {
-		if l.active {
+		if l.active() {
 			l.forget()
 		}
 	}
 	return v.refresh(ctx)
-}
-
-// resolvedRange is a range that one source has. Its file is nil for a hole and for an absent range. The receiver releases it.
-type resolvedRange struct {
-	layout.Extent
-	file *sharedFile
-}
-
-// resolve returns what the layers have of the ranges now.
-func (v *View) resolve(ctx context.Context, ranges []layout.Range) (pieces []resolvedRange, err error) {
-	err = v.locked(ctx, func() error {
-		if err := v.catchUp(ctx); err != nil {
-			return err
-		}
-		for _, r := range ranges {
-			for r.Len > 0 {
-				e, l, err := firstOf(v.layers, r, false)
-				if err != nil {
-					return err
-				}
-				p := resolvedRange{Extent: e}
-				if e.State == layout.Shared {
-					p.file = l.file.retain()
-				}
-				pieces = append(pieces, p)
-				r = from(r, e.End())
-			}
-		}
-		return nil
-	})
-	return pieces, err
-}
-
-// ReadAt fills p from off. Both must suit direct I/O.
-func (v *View) ReadAt(ctx context.Context, p []byte, off int64) error {
-	if err := v.enter(); err != nil {
-		return err
-	}
-	defer v.leave()
-	unsaved, err := v.readSaved(ctx, p, off, []layout.Range{{Off: off, Len: int64(len(p))}})
-	if err != nil || len(unsaved) == 0 {
-		return err
-	}
-	fs := v.point.chain.store.fs
-	fs.CrashPoint("reading base")
-	for _, r := range unsaved {
-		if err := filesystem.ReadPadded(v.base, p[r.Off-off:][:r.Len], r.Off); err != nil {
-			return filesystem.AsReadError(err)
-		}
-	}
-	_, err = v.readSaved(ctx, p, off, unsaved) // LayersAfterBase
-	return err
-}
-
-// readSaved reads what the layers have of the ranges into p, which begins at off, and returns the rest.
-func (v *View) readSaved(
-	ctx context.Context, p []byte, off int64, ranges []layout.Range,
-) (unsaved []layout.Range, err error) {
-	pieces, err := v.resolve(ctx, ranges)
-	for _, piece := range pieces {
-		part := p[piece.FileOff-off:][:piece.Len]
-		switch {
-		case piece.file != nil:
-			if err == nil {
-				err = filesystem.AsReadError(filesystem.ReadFull(int(piece.file.Fd()), part, piece.FileOff, layout.Sector))
-			}
-			piece.file.release()
-		case piece.State == absent:
-			unsaved = layout.AppendRange(unsaved, piece.Range())
-		default:
-			clear(part)
-		}
-	}
-	return unsaved, err
 }
 
 // FillClone turns target, a clone of Base as it was at any time since the View was opened, into a plain file with the

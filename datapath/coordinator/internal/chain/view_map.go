@@ -34,7 +34,7 @@ func (v *View) tryExtent(r layout.Range) (e layout.Extent, done bool, err error)
 	}
 	inBase, ok := v.baseMap.find(r.Off)
 	if !ok {
-		return e, false, v.baseMap.load(v.base, r.Align(v.point.chain.store.fs.BlockSize()))
+		return e, false, v.baseMap.load(v.base.File, r.Align(v.point.chain.store.fs.BlockSize()))
 	}
 	e = inBase.Clip(r.Off, e.End())
 	if !e.State.Zero() {
@@ -52,7 +52,7 @@ func (v *View) confirmHole(r layout.Range) (bool, error) {
 	if v.noData.Contains(r) {
 		return true, nil
 	}
-	next, err := filesystem.NextData(v.base, r)
+	next, err := filesystem.NextData(v.base.File, r)
 	if err != nil {
 		return false, filesystem.AsReadError(err)
 	}
@@ -61,7 +61,7 @@ func (v *View) confirmHole(r layout.Range) (bool, error) {
 		return true, nil
 	}
 	ch := v.point.chain
-	data, err := ch.store.fs.FindData(v.base, r, func() error { return nil })
+	data, err := ch.store.fs.FindData(v.base.File, r, func() error { return nil })
 	if err != nil || data.Len == 0 {
 		return true, filesystem.AsReadError(err)
 	}

@@ -144,6 +144,24 @@ func (w *Writer) runAt(r layout.Range) (saved bool, end int64) {
 	return saved, min(end, r.End())
 }
 
+// layerAt is layerReader.at from memory, for a range that a reader has found in no earlier layer. A saved unit counts
+// as Shared even if it had holes, which read as zeroes in the layer's file (DataAndHolesAgree). A unit that is being
+// saved counts as absent, since base still has it. The answer stays right after Close.
+func (w *Writer) layerAt(r layout.Range) layout.Extent {
+	if r.Off >= w.span {
+		return layout.Extent{FileOff: r.Off, Len: r.Len, State: layout.Hole}
+	}
+	units := w.Units(r.Intersect(layout.Range{Len: w.span}))
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	saved, end := w.saved.run(units.Off/w.unit, units.End()/w.unit)
+	e := layout.Extent{FileOff: r.Off, Len: min(end*w.unit, r.End()) - r.Off, State: absent}
+	if saved {
+		e.State = layout.Shared
+	}
+	return e
+}
+
 // maxSplits bounds the extents that one call of Restrict adds, and so its time.
 const maxSplits = 1 << 15
 
@@ -232,7 +250,7 @@ func (w *Writer) openLayer() (*os.File, error) {
 	if f := w.layerFile(); f != nil {
 		return f, nil
 	}
-	f, l, err := w.chain.addLayer(w.base, w.span)
+	f, l, err := w.chain.addLayer(w)
 	if err != nil {
 		return nil, err
 	}

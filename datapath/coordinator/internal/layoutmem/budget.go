@@ -15,7 +15,7 @@ const (
 	urgentExcess    = 1 << 20                // bytes above the limit
 )
 
-// Budget accounts for the layouts of all coordinators of the process.
+// Budget accounts for the layouts, or for the indexes of snapshots, of all coordinators of the process.
 type Budget struct {
 	trimPause time.Duration
 
@@ -46,6 +46,9 @@ func (b *Budget) SetLimit(bytes int64) { b.limit.Store(bytes) }
 
 // Layouts returns the bytes that count towards the limit.
 func (b *Budget) Layouts() int64 { return b.layouts.Load() }
+
+// HasRoom reports whether the layouts are well below the limit, and below what a trim leaves.
+func (b *Budget) HasRoom() bool { return b.layouts.Load() < b.limit.Load()/4*3 }
 
 // Total returns the bytes of all accounts.
 func (b *Budget) Total() int64 { return b.all.Load() }
