@@ -74,3 +74,23 @@ func TestFewDescriptors(t *testing.T) {
 		}
 	}
 }
+
+// TestSibling writes and reads a file that is not registered, in place of a registered file.
+func TestSibling(t *testing.T) {
+	const text = "sibling"
+	e := uringtest.Open(t, uring.Options{})
+	disk := openFile(t, e, 4096)
+	sibling, err := os.Create(t.TempDir() + "/sibling")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = sibling.Close() }()
+	do(t, e, &uring.Op{Code: uring.Write, File: disk, Sibling: sibling, Buf: []byte(text), Offset: 512})
+	for from, want := range map[*os.File]string{sibling: text, nil: string(make([]byte, len(text)))} {
+		got := make([]byte, len(text))
+		do(t, e, &uring.Op{Code: uring.Read, File: disk, Sibling: from, Buf: got, Offset: 512})
+		if string(got) != want {
+			t.Errorf("read %q, want %q", got, want)
+		}
+	}
+}
