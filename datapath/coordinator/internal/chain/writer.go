@@ -82,6 +82,7 @@ func (w *Writer) Close() {
 	w.mu.Lock()
 	f := w.file
 	w.file = nil
+	w.saved = unitSet{} // an idle View keeps the Writer alive
 	w.mu.Unlock()
 	if f != nil {
 		_ = f.Close() // all that counts has been committed
@@ -146,7 +147,8 @@ func (w *Writer) runAt(r layout.Range) (saved bool, end int64) {
 
 // layerAt is layerReader.at from memory, for a range that a reader has found in no earlier layer. A saved unit counts
 // as Shared even if it had holes, which read as zeroes in the layer's file (DataAndHolesAgree). A unit that is being
-// saved counts as absent, since base still has it. The answer stays right after Close.
+// saved counts as absent, since base still has it. The extent is empty unless the Writer has its file: Close frees the
+// bits before it seals the layer, and a saved unit must not pass for absent meanwhile.
 func (w *Writer) layerAt(r layout.Range) layout.Extent {
 	if r.Off >= w.span {
 		return layout.Extent{FileOff: r.Off, Len: r.Len, State: layout.Hole}
@@ -154,6 +156,9 @@ func (w *Writer) layerAt(r layout.Range) layout.Extent {
 	units := w.Units(r.Intersect(layout.Range{Len: w.span}))
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	if w.file == nil {
+		return layout.Extent{FileOff: r.Off, State: absent}
+	}
 	saved, end := w.saved.run(units.Off/w.unit, units.End()/w.unit)
 	e := layout.Extent{FileOff: r.Off, Len: min(end*w.unit, r.End()) - r.Off, State: absent}
 	if saved {
