@@ -5,6 +5,7 @@ import (
 	"errors"
 
 	"lunar/datapath/coordinator/internal/chain"
+	"lunar/datapath/protocol"
 )
 
 // SyncAndShutDown ends the file system as a power cut after a commit would.
@@ -30,4 +31,15 @@ func (c *Coordinator) OpenView(path string) (*chain.View, error) {
 	}
 	defer f.Close()
 	return c.vol.Chains.OpenView(f, st)
+}
+
+// RevokeReaders closes the View of an open stub, as a shortage of space does.
+func (c *Coordinator) RevokeReaders(stub protocol.ImageID, cause error) {
+	imageAccess{c: c}.RevokeReaders(stub, cause)
+}
+
+// RefersToView reports whether a transfer that a Carrier has had keeps a View alive.
+func RefersToView(t *protocol.Transfer) bool {
+	f, ok := t.Executor.(*activeTransfer)
+	return ok && f.source != chain.Source{}
 }

@@ -36,6 +36,7 @@ var chainMutants = []mutants.Mutant{
 	mutants.New("IndexOfSealedLayers: merged layers", chainPackage+"index.go", "x.layers[i].last >= number",
 		"$0 && (!BROKEN || x.layers[i].first >= number)"),
 	mutants.New("HolesAtOnce", chainPackage+"index.go", "l.content != nil", "BROKEN || $0"),
+	mutants.New("HolesAtOnce: unverified points", chainPackage+"view.go", `damage == ""`, "BROKEN || $0"),
 	mutants.New("MergeAddsOnly", chainPackage+"merge.go", "s.eachSaved(ctx, readers, layout.Range{Len: older.span}",
 		"s.eachSaved(ctx, readers[map[bool]int{true: 1}[BROKEN]:], layout.Range{Len: older.span}"),
 	mutants.New("a merge keeps the holes", chainPackage+"page_update.go", "u.setHoles(u.content, part)", "if !BROKEN { $0 }"),

@@ -43,7 +43,7 @@ func (f *activeTransfer) endViewRead() bool {
 
 // releaseSource does not block. The volume stays mounted until the source's file is closed.
 func (f *activeTransfer) releaseSource() {
-	if f.io.Sibling == nil {
+	if f.im.view == nil {
 		return
 	}
 	source, term := f.source, f.im.c.term

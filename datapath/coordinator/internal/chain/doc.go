@@ -26,7 +26,8 @@
 //     extents and the bitmap at different times.
 //   - HolesAtOnce: a page of the bitmap is written with all holes that its range has and that no earlier layer of the
 //     same points has, and data becomes a hole only after it has been saved. So a block that a reader has not found
-//     up to a layer with its page is data, and the reader may skip the bitmaps of later layers.
+//     up to a layer with its page is data, and the reader may skip the bitmaps of later layers. This holds only for a
+//     verified point, since another program or a repair makes holes without a save.
 //   - IndexOfSealedLayers: a View remembers only what sealed layers have, by their numbers. It asks the Writer about
 //     the active layer, and looks for new layers, at each read (index.go).
 //   - LayersAfterBase: whatever a View has learned from base counts only if the layers lack that block afterwards.

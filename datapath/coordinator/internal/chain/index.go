@@ -4,6 +4,7 @@ import (
 	"slices"
 	"sort"
 	"sync"
+	"time"
 
 	"lunar/datapath/coordinator/internal/layoutmem"
 	"lunar/datapath/layout"
@@ -20,7 +21,8 @@ import (
 //     names layers by number, and a layer that has grown beyond the region's last number is indexed again.
 //   - A revert makes another file with another chain. The old base, which the View reads, stays as it is.
 //   - A layer whose metadata cannot be read is not indexed, nor is any after it. Reads that need those ask the layers
-//     themselves. The index holds no data, so a bad sector fails each read of it.
+//     themselves, and the region is tried again after indexRetry. The index holds no data, so a bad sector fails each
+//     read of it.
 
 const (
 	// MaxIndexBytes bounds the indexes of all Views of the process.
@@ -30,8 +32,11 @@ const (
 	// missesPerRegion rations new regions while the memory is short. Indexing a region costs more than one read saves,
 	// so scattered reads would otherwise be slower than without an index.
 	missesPerRegion = 64
+	// indexRetry is how long a region stays as it is after a read error. A bad sector may take seconds to fail, which
+	// reads that do not need it should rarely wait for.
+	indexRetry = 30 * time.Second
 
-	regionBytes, runBytes = 96, 16
+	regionBytes, runBytes = 128, 16
 )
 
 // IndexBudget is the memory of all indexes. Beyond it, the largest index forgets regions.
@@ -53,6 +58,8 @@ type region struct {
 	runs     []run
 	next     int64
 	dataOnly bool // one of those layers has the region's page, so all without a source was data (HolesAtOnce)
+
+	retryAt time.Time // set if the layer next could not be read
 }
 
 func (g region) runAt(off int64) run {
@@ -63,7 +70,7 @@ func (g region) runAt(off int64) run {
 }
 
 func (g region) memory() int64 {
-	if g.runs == nil {
+	if g.runs == nil && g.retryAt.IsZero() {
 		return 0
 	}
 	return regionBytes + runBytes*int64(cap(g.runs))
@@ -78,7 +85,7 @@ func (g *region) add(r run) {
 }
 
 // with returns the region, which covers bounds, with a further sealed layer. It fails if that cannot be read at once.
-func (g region) with(sealed *layerReader, bounds layout.Range) (_ region, ok bool) {
+func (g region) with(sealed *layerReader, bounds layout.Range, verified bool) (_ region, ok bool) {
 	if !sealed.file.warm.Load() || !sealed.file.tryRetain() {
 		return g, false
 	}
@@ -103,7 +110,7 @@ func (g region) with(sealed *layerReader, bounds layout.Range) (_ region, ok boo
 		grown.add(r)
 		rest = from(rest, r.end)
 	}
-	grown.dataOnly = g.dataOnly || l.content != nil
+	grown.dataOnly = verified && (g.dataOnly || l.content != nil)
 	return grown, true
 }
 
@@ -111,6 +118,7 @@ func (g region) with(sealed *layerReader, bounds layout.Range) (_ region, ok boo
 type index struct {
 	chain      *chain
 	regionSize int64 // within one page of the bitmaps
+	verified   bool  // of the point; constant, since a mount judges a chain only once, before any View of it opens
 	account    *layoutmem.Account
 	extending  [64]sync.Mutex // by region, so that its readers do the work once
 
@@ -122,8 +130,8 @@ type index struct {
 	misses     int
 }
 
-func newIndex(ch *chain) *index {
-	x := &index{chain: ch, regions: map[int64]region{}}
+func newIndex(ch *chain, verified bool) *index {
+	x := &index{chain: ch, verified: verified, regions: map[int64]region{}}
 	x.regionSize = min(maxRegion, ch.bitmapLayoutOf(layer{}).pageSpan())
 	x.account = IndexBudget.Open(x, (*index).forgetSome)
 	return x
@@ -193,20 +201,22 @@ func (x *index) extend(off int64) {
 	extending.Lock()
 	defer extending.Unlock()
 	g, layers, generation := x.admit(number)
-	bounds, before := layout.Range{Off: number * x.regionSize, Len: x.regionSize}, g.next
+	bounds, before := layout.Range{Off: number * x.regionSize, Len: x.regionSize}, g
 	for _, l := range layers {
 		if l.active() || g.runAt(off).source != noSource {
 			break
 		}
 		var ok bool
-		if g, ok = g.with(l, bounds); !ok {
+		if g, ok = g.with(l, bounds, x.verified); !ok {
+			g.retryAt = time.Now().Add(indexRetry)
 			break
 		}
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
+	changed := g.next > before.next || g.retryAt.After(before.retryAt)
 	// After a change of the layers, a file that has been read may have been merged and freed meanwhile.
-	if g.next > before && generation == x.generation && x.isCurrentLocked() {
+	if changed && generation == x.generation && x.isCurrentLocked() {
 		g.runs = slices.Clone(g.runs)
 		x.addBytes(g.memory() - x.regions[number].memory())
 		x.regions[number] = g
@@ -218,6 +228,9 @@ func (x *index) admit(number int64) (g region, layers []*layerReader, generation
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	g, known := x.regions[number]
+	if time.Now().Before(g.retryAt) {
+		return g, nil, x.generation
+	}
 	if !known && !IndexBudget.HasRoom() {
 		if x.misses++; x.misses%missesPerRegion != 0 {
 			return g, nil, x.generation

@@ -57,7 +57,7 @@ func (s *Store) OpenAcceptedView(stub *os.File, st protocol.Stat, accepted bool)
 		p.unpin()
 		return nil, filesystem.AsReadError(err)
 	}
-	return &View{point: p, size: st.Size, base: newSharedFile(base), index: newIndex(p.chain)}, nil
+	return &View{point: p, size: st.Size, base: newSharedFile(base), index: newIndex(p.chain, damage == "")}, nil
 }
 
 // Size returns the size that the image had.
