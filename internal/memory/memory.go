@@ -1,4 +1,5 @@
-// Package memory reports how much memory this process may use, for bounds that follow the size of the machine.
+// Package memory reports how much memory this process may use, for bounds that follow the size of the machine. It
+// also has the budget that jobs and uploads share.
 package memory
 
 import (

@@ -1,0 +1,171 @@
+package memory
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"lunar/internal/limittest"
+)
+
+const testBudget = 16 * Unreserved
+
+// hold reserves n bytes, or waits for them, until release is called.
+func hold(t *testing.T, b *Budget, n int64) (release func()) {
+	done := make(chan struct{})
+	go b.Run(t.Context(), func(r *Reservation) error {
+		err := r.Grow(n)
+		if err == nil {
+			<-done
+		}
+		return err
+	})
+	synctest.Wait()
+	return func() { close(done); synctest.Wait() }
+}
+
+func reserve(ctx context.Context, b *Budget, n int64) error {
+	return b.Run(ctx, func(r *Reservation) error { return r.Grow(n) })
+}
+
+func wantAllFree(t *testing.T, b *Budget) {
+	t.Helper()
+	if !b.free.TryAcquire(b.size) {
+		t.Fatal("a reservation is left")
+	}
+	b.free.Release(b.size)
+}
+
+func TestLimitOfUnreservedMemory(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := NewBudget(testBudget)
+		defer hold(t, b, testBudget)()
+		limittest.Max(t, int64(Unreserved), ErrBusy.Error(), func(n int64) error { return reserve(t.Context(), b, n) })
+	})
+}
+
+func TestLimitOfTheWaitForMemory(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := NewBudget(testBudget)
+		limittest.Max(t, maxWait-1, ErrBusy.Error(), func(d time.Duration) error {
+			release := hold(t, b, testBudget)
+			if d < maxWait {
+				time.AfterFunc(d, release)
+			} else {
+				defer release()
+			}
+			return reserve(t.Context(), b, testBudget)
+		})
+		wantAllFree(t, b)
+	})
+}
+
+func TestLimitOfTheBudget(t *testing.T) {
+	for total, want := range map[uint64]int64{0: minBudget, 2*minBudget - 2: minBudget, 1 << 30: 512 << 20} {
+		if got := jobsShare(total); got != want {
+			t.Errorf("%d bytes of %d, want %d", got, total, want)
+		}
+	}
+}
+
+// If they waited while they hold a part, none of them would end.
+func TestGrowingWorkTakesTurns(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := NewBudget(testBudget)
+		var mu sync.Mutex
+		var inUse int64
+		use := func(n int64) {
+			mu.Lock()
+			defer mu.Unlock()
+			if inUse += n; inUse > testBudget {
+				t.Errorf("%d bytes are in use", inUse)
+			}
+		}
+		var all sync.WaitGroup
+		for range 8 {
+			all.Go(func() {
+				calls := 0
+				err := b.Run(t.Context(), func(r *Reservation) error {
+					calls++
+					var own int64
+					defer func() { use(-own) }()
+					for n := int64(2 * Unreserved); n <= testBudget; n += Unreserved {
+						if err := r.Grow(n); err != nil {
+							return err
+						}
+						use(n - own)
+						own = n
+						time.Sleep(time.Millisecond)
+					}
+					return nil
+				})
+				if err != nil || calls > 5 {
+					t.Errorf("%d calls: %v", calls, err)
+				}
+			})
+		}
+		all.Wait()
+		wantAllFree(t, b)
+	})
+}
+
+func TestLaterWorkDoesNotPassAWaiter(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := NewBudget(testBudget)
+		release := hold(t, b, testBudget/2)
+		served := make(chan int64, 2)
+		for _, n := range []int64{2 * testBudget, testBudget / 4} { // the first gets the whole budget
+			go b.Run(t.Context(), func(r *Reservation) error {
+				err := r.Grow(n)
+				if err == nil {
+					served <- r.held
+				}
+				return err
+			})
+			synctest.Wait()
+		}
+		release()
+		if got := []int64{<-served, <-served}; !slices.Equal(got, []int64{testBudget, testBudget / 4}) {
+			t.Errorf("served in the order %v", got)
+		}
+	})
+}
+
+func TestEveryEndReleases(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b, failure := NewBudget(testBudget), errors.New("failure")
+		err := b.Run(t.Context(), func(r *Reservation) error {
+			if err := r.Grow(testBudget); err != nil {
+				return err
+			}
+			r.Shrink(testBudget / 2)
+			if err := reserve(t.Context(), b, testBudget/2); err != nil {
+				t.Errorf("after Shrink: %v", err)
+			}
+			return failure
+		})
+		if !errors.Is(err, failure) {
+			t.Errorf("failed work: %v", err)
+		}
+		wantAllFree(t, b)
+
+		release := hold(t, b, testBudget/2)
+		ctx, cancel := context.WithCancel(t.Context())
+		time.AfterFunc(time.Second, cancel)
+		err = b.Run(ctx, func(r *Reservation) error {
+			if err := r.Grow(testBudget / 2); err != nil {
+				return err
+			}
+			return r.Grow(testBudget)
+		})
+		if !errors.Is(err, context.Canceled) {
+			t.Errorf("canceled wait: %v", err)
+		}
+		release()
+		wantAllFree(t, b)
+	})
+}
