@@ -1,6 +1,9 @@
 package daemon
 
 import (
+	"bytes"
+	"context"
+	"os/exec"
 	"slices"
 	"strings"
 	"testing"
@@ -9,6 +12,7 @@ import (
 	"lunar/appliance/api/apitest"
 	"lunar/datapath/device"
 	"lunar/internal/eventually"
+	"lunar/internal/memory"
 )
 
 func TestWebDisks(t *testing.T) {
@@ -64,6 +68,38 @@ func TestWebUpload(t *testing.T) {
 	_, err = client.Map(ctx, iqn, api.Map{Image: "Volume1/up.img"})
 	must(t, err)
 	must(t, qemuIO(t, b.portal(), "", "read -P 0x5a 0 3M"))
+}
+
+func TestUploadWaitsForTheNodesMemory(t *testing.T) {
+	b, ctx := newTestNode(t), t.Context()
+	path := b.disk()
+	_, err := b.start().AddVolume(ctx, api.AddVolume{Device: path, Format: "xfs"})
+	must(t, err)
+	zstd := exec.Command("zstd", "--long=26")
+	zstd.Stdin = strings.NewReader(strings.Repeat("\x5a", 1<<20))
+	packed, err := zstd.Output()
+	must(t, err)
+	const left = memory.Unreserved + 1
+	noWait, cancel := context.WithCancel(ctx)
+	cancel()
+	uploaded := make(chan error, 1)
+	must(t, memory.Jobs().Run(ctx, func(other *memory.Reservation) error {
+		must(t, other.Grow(memory.Jobs().Size()-left))
+		go func() {
+			u := api.Upload{Image: "Volume1/up.img", File: "a.img.zst", Size: int64(len(packed))}
+			_, err := b.daemon.parts.console.Upload(ctx, u, bytes.NewReader(packed))
+			uploaded <- err
+		}()
+		eventually.True(t, "the upload has ended, or is ahead of later work", func() bool {
+			return len(uploaded) > 0 ||
+				memory.Jobs().Run(noWait, func(r *memory.Reservation) error { return r.Grow(left) }) != nil
+		})
+		if len(uploaded) > 0 {
+			t.Error("the upload did not wait")
+		}
+		return nil
+	}))
+	must(t, <-uploaded)
 }
 
 func TestWebHistoryOutlivesRestart(t *testing.T) {

@@ -11,6 +11,7 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/service/transfer"
 	"lunar/appliance/service/transfer/diskfile"
+	"lunar/internal/memory"
 )
 
 // uploadHead is the part of a file by which a dry run judges it.
@@ -118,7 +119,7 @@ func (w *Service) convert(ctx context.Context, u api.Upload, files []api.UploadF
 		}
 		result, err = diskfile.Import(ctx, diskfile.ImportRequest{
 			Folder: area, Path: u.File, User: &nobody, Converter: w.deps.ConvertSocket,
-			Target: api.Transfer{Image: u.Image}, Free: area.Free, Transfer: w.fill,
+			Target: api.Transfer{Image: u.Image}, Free: area.Free, Transfer: w.fill, Memory: memory.Jobs(),
 		})
 		return err
 	})

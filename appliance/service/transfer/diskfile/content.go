@@ -27,6 +27,8 @@ type fileContent struct {
 	sectorSize int    // of the device
 
 	accounted int64 // end of the last table or data that a tableWalk has found
+
+	reserve func(name string, n int64) error // for the spans of a disk that is decoded from this file; may be nil
 }
 
 // fileSpan places size bytes, which file holds from at on, at start.
@@ -74,13 +76,18 @@ func (s fileSpan) leadsTo(next fileSpan) bool {
 	return s.end() == next.start && s.at+s.size == next.at && s.file == next.file
 }
 
-// checkSpans refuses a disk that has too many pieces to keep them in memory.
+func (c *fileContent) spanMemory() int64 { return int64(len(c.spans)) * spanBytes }
+
+// checkSpans reserves memory for the pieces of a disk, and refuses a disk that has too many.
 func (c *fileContent) checkSpans() error {
-	if len(c.spans) <= maxSpans {
+	if len(c.spans) > maxSpans {
+		return api.Errorf(api.Invalid, "%s has more than %d fragments", c.name, maxSpans).
+			WithHint("defragment it on the source system")
+	}
+	if c.reserve == nil {
 		return nil
 	}
-	return api.Errorf(api.Invalid, "%s has more than %d fragments", c.name, maxSpans).
-		WithHint("defragment it on the source system")
+	return c.reserve(c.name, c.spanMemory())
 }
 
 // ReadAt implements io.ReaderAt.

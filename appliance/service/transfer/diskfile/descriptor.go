@@ -85,7 +85,7 @@ func openDescriptor(c *fileContent, text string, exact bool, open siblingOpener)
 	if err != nil {
 		return nil, err
 	}
-	disk := &fileContent{name: c.name, base: c.base}
+	disk := &fileContent{name: c.name, base: c.base, reserve: c.reserve}
 	for _, e := range d.extents {
 		if e.kind == "ZERO" {
 			disk.size += e.size

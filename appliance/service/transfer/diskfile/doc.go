@@ -8,6 +8,8 @@
 //     (tables.go and a file per format; rawdisk.go). qemu-img would read zeroes in place of what is missing.
 //  3. qemu-img checks and converts it (qemu.go). It reads what is no plain file by NBD (serve.go).
 //
+// In lunard, the windows of decoders and the spans of decoded disks draw on the node's budget (memory.go).
+//
 // Raw images can also pass through a pipe (stream.go).
 //
 // Files are untrusted: an image can name other files as the source of its content. Only files that

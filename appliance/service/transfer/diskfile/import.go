@@ -11,6 +11,7 @@ import (
 	"syscall"
 
 	"lunar/appliance/api"
+	"lunar/internal/memory"
 )
 
 // ImportRequest holds the arguments of Import.
@@ -29,6 +30,7 @@ type ImportRequest struct {
 	Free   func(context.Context) (int64, error) // returns the bytes that the volume has left
 	Notice func(text string)                    // is told what is found, and what takes long
 	User   *syscall.Credential                  // as whom qemu-img runs; only with a Folder
+	Memory *memory.Budget                       // for windows and spans
 
 	// Converter, if set, is the socket of the service that runs qemu-img, in place of User. Only with a Folder.
 	Converter string
@@ -41,11 +43,14 @@ type ImportResult struct {
 	Format       Format      `json:"-"`                      // of the first disk
 }
 
-// importJob is one call of Import.
+// importJob is one attempt of Import.
 type importJob struct {
 	ImportRequest
 	local *localFolder // nil if the caller gave the Folder
 	tried bool         // the node would make the first image
+
+	reservation *memory.Reservation // nil without Memory
+	spanMemory  int64               // bytes that the open disks keep
 
 	members []string // of the archive that is imported, as its main member names them; nil for any other file
 	listed  []string // the Folder's names, once neighbors has read them
@@ -71,13 +76,25 @@ func (j *importJob) neighbors() ([]string, error) {
 
 // Import makes an image of each disk in a file. It checks all of them first. An image appears, or replaces
 // another, only when it is complete.
-func Import(ctx context.Context, r ImportRequest) (ImportResult, error) {
-	j := &importJob{ImportRequest: r}
+func Import(ctx context.Context, r ImportRequest) (result ImportResult, err error) {
+	if r.Memory == nil {
+		return (&importJob{ImportRequest: r}).run(ctx)
+	}
+	err = r.Memory.Run(ctx, func(reservation *memory.Reservation) (err error) {
+		result, err = (&importJob{ImportRequest: r, reservation: reservation}).run(ctx)
+		return err
+	})
+	return result, explainBusy(r.Path, err)
+}
+
+// run reserves memory only while it opens the disks, so it never restarts after it has made an image.
+func (j *importJob) run(ctx context.Context) (ImportResult, error) {
 	defer j.close()
 	disks, err := j.open(ctx)
 	if err != nil {
 		return ImportResult{}, err
 	}
+	j.keepOnlySpans()
 	tool, err := Find()
 	if err != nil {
 		return ImportResult{}, err
@@ -213,6 +230,7 @@ func (j *importJob) checkChoice(name string, disks int) error {
 
 // openDisk inspects a file that holds or describes one disk.
 func (j *importJob) openDisk(c *fileContent, open siblingOpener) (disk *sourceDisk, err error) {
+	c.reserve = j.reserve
 	text, exact, err := c.readText()
 	switch {
 	case err != nil:
@@ -237,6 +255,7 @@ func (j *importJob) openDisk(c *fileContent, open siblingOpener) (disk *sourceDi
 	}
 	if err == nil {
 		j.warnOfSnapshots(disk, c)
+		j.spanMemory += disk.content.spanMemory()
 	}
 	return disk, err
 }

@@ -20,6 +20,7 @@ const (
 	qcow2Offset       = 1<<56 - sector
 	qcow2Compressed   = 1 << 62
 	qcow2Zero         = 1
+	qcow2MaxCluster   = 2 << 20
 )
 
 func qcow2Features(h fileHead) uint64 {
@@ -68,6 +69,10 @@ func inspectQCOW2(s *sourceDisk, h fileHead) error {
 	if w.clusters, ok = w.grid(be.Uint64(h[24:]), 1<<be.Uint32(h[20:])); !ok {
 		return w.err
 	}
+	if w.clusters.block > qcow2MaxCluster { // checkCompressed reads a cluster into memory
+		w.fail("it has clusters of %d bytes", w.clusters.block)
+		return w.err
+	}
 	width := uint64(8)
 	if w.features&qcow2Subclusters != 0 {
 		width = 16
@@ -113,7 +118,7 @@ func (w *qcow2Walk) checkCompressed(entry uint64) {
 	rest := bytes.NewReader(w.read("data", at, w.end-at))
 	var r io.Reader = flate.NewReader(rest)
 	if w.features&qcow2Zstd != 0 {
-		d := newZstdReader(rest)
+		d := newZstdReader(rest, smallWindow)
 		defer d.Close()
 		r = d
 	}

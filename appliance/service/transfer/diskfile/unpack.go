@@ -33,8 +33,8 @@ type compression struct {
 	signatures []string
 	endings    map[string]string // of the file, and what each becomes when it is unpacked
 	// open returns a reader that fails unless the file is complete and its checksums are right. If other
-	// bytes follow the compressed data, the reader ends with a trailerError.
-	open func(c *fileContent) (io.ReadCloser, error)
+	// bytes follow the compressed data, the reader ends with a trailerError. It keeps at most window bytes.
+	open func(c *fileContent, window int64) (io.ReadCloser, error)
 }
 
 var compressions = []compression{
@@ -53,7 +53,7 @@ type gzipMembers struct {
 	in     *packedReader
 }
 
-func openGzip(c *fileContent) (io.ReadCloser, error) {
+func openGzip(c *fileContent, _ int64) (io.ReadCloser, error) {
 	g := &gzipMembers{in: newPackedReader(c)}
 	return io.NopCloser(g), g.next()
 }
@@ -81,20 +81,21 @@ func (g *gzipMembers) Read(p []byte) (int, error) {
 	return n, err
 }
 
-func openBzip2(c *fileContent) (io.ReadCloser, error) {
+func openBzip2(c *fileContent, _ int64) (io.ReadCloser, error) {
 	in := newPackedReader(c)
 	mismatch := bzip2.StructuralError("bad magic value in continuation file")
 	return &trailerReader{io.NopCloser(bzip2.NewReader(in)), mismatch, func() int64 { return in.offset() - 2 }}, nil
 }
 
-func openZstd(c *fileContent) (io.ReadCloser, error) {
+func openZstd(c *fileContent, window int64) (io.ReadCloser, error) {
 	in := newPackedReader(c)
 	end := func() int64 { return in.offset() - 4 } // the decoder has read a signature
-	return &trailerReader{newZstdReader(in).IOReadCloser(), zstd.ErrMagicMismatch, end}, nil
+	return &trailerReader{newZstdReader(in, window).IOReadCloser(), zstd.ErrMagicMismatch, end}, nil
 }
 
-func newZstdReader(r io.Reader) *zstd.Decoder {
-	d, _ := zstd.NewReader(r, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(maxWindow)) // valid options
+func newZstdReader(r io.Reader, window int64) *zstd.Decoder {
+	// The options are valid.
+	d, _ := zstd.NewReader(r, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(uint64(window)))
 	return d
 }
 
@@ -138,9 +139,36 @@ func (j *importJob) unpack(ctx context.Context, c *fileContent) (*fileContent, e
 	if err := j.beginLongStep(ctx, "unpacking %s (%s)", c.name, z.name); err != nil {
 		return nil, err
 	}
+	window := int64(smallWindow)
+	if j.Memory == nil {
+		window = maxWindow
+	}
+	// Any frame of a zstd file may raise the window, so only the decoder can tell what is enough.
+	for {
+		to := &fileContent{name: c.name, base: base}
+		if unpacked, err := j.unpackWithin(ctx, c, z, to, window); !errors.Is(err, errWindow) {
+			return unpacked, err
+		}
+		window = min(2*window, maxWindow)
+		if to.size > 0 { // each further attempt would cost time and space
+			window = maxWindow
+		}
+		if err := j.reserve(c.name, window); err != nil {
+			return nil, err
+		}
+	}
+}
+
+// unpackWithin returns errWindow if the file needs a larger window, and a larger window is allowed.
+func (j *importJob) unpackWithin(
+	ctx context.Context, c *fileContent, z *compression, to *fileContent, window int64,
+) (*fileContent, error) {
 	explain := func(err error) error {
 		if errors.Is(err, zstd.ErrWindowSizeExceeded) || errors.Is(err, zstd.ErrDecoderSizeExceeded) {
 			err = errWindow
+		}
+		if errors.Is(err, errWindow) && window < maxWindow {
+			return errWindow
 		}
 		if _, ok := errors.AsType[trailerError](err); ok {
 			return z.doubtfulTrailerError(c.name)
@@ -151,13 +179,13 @@ func (j *importJob) unpack(ctx context.Context, c *fileContent) (*fileContent, e
 		}
 		return damagedError(c.name, z.name+" file", describeCut(err))
 	}
-	r, err := z.open(c)
+	r, err := z.open(c, window)
 	if err != nil {
 		return nil, explain(err)
 	}
 	defer func() { _ = r.Close() }()
 	data := &trailerSkipper{in: r, file: c, compression: z}
-	unpacked, err := j.store(ctx, &fileContent{name: c.name, base: base}, data, explain)
+	unpacked, err := j.store(ctx, to, data, explain)
 	if err == nil && data.skipped > 0 {
 		err = j.acceptTrailer(unpacked, z, data.skipped)
 	}

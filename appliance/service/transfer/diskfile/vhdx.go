@@ -48,7 +48,8 @@ func inspectVHDX(s *sourceDisk, _ fileHead) error {
 	if !ok {
 		return w.err
 	}
-	disk, decode := &fileContent{name: s.content.name, base: s.content.base}, s.sectorSize == largeSector
+	disk := &fileContent{name: s.content.name, base: s.content.base, reserve: s.content.reserve}
+	decode := s.sectorSize == largeSector
 	if decode && w.hasLog() {
 		return api.Errorf(api.Failed, "%s was not closed cleanly: its last changes are still in its log", disk.name).
 			WithHint("attach and detach it in Windows: Mount-VHD FILE; Dismount-VHD FILE (PowerShell)")

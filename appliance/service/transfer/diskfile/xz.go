@@ -21,18 +21,19 @@ const (
 var errXZIndex = errors.New("its index does not match its blocks")
 
 // openXZ first follows the indexes from the end of the file to its start. The decoder takes a file that
-// ends between two blocks for complete, and allocates whatever dictionary a block asks for.
-func openXZ(c *fileContent) (io.ReadCloser, error) {
+// ends between two blocks for complete, and would refuse a late block's dictionary only after all the work.
+func openXZ(c *fileContent, window int64) (io.ReadCloser, error) {
 	size, err := findXZEnd(c)
 	if err != nil {
 		return nil, err
 	}
 	for end := size; end > 0; {
-		if end, err = checkXZStream(c, end); err != nil {
+		if end, err = checkXZStream(c, end, window); err != nil {
 			return nil, err
 		}
 	}
-	r, err := xz.NewReader(bufio.NewReaderSize(io.NewSectionReader(c, 0, size), streamChunk))
+	in := bufio.NewReaderSize(io.NewSectionReader(c, 0, size), streamChunk)
+	r, err := xz.ReaderConfig{DictCap: int(window)}.NewReader(in)
 	if size == c.size {
 		return io.NopCloser(r), err
 	}
@@ -62,7 +63,7 @@ func isXZFooter(p []byte) bool {
 }
 
 // checkXZStream checks the stream that ends at end, and returns where it begins.
-func checkXZStream(c *fileContent, end int64) (int64, error) {
+func checkXZStream(c *fileContent, end, window int64) (int64, error) {
 	tail, err := c.read(max(0, end-xzMaxPadding), min(end, xzMaxPadding))
 	if err != nil {
 		return 0, err
@@ -83,7 +84,7 @@ func checkXZStream(c *fileContent, end int64) (int64, error) {
 	at := start
 	return start - xzHeader, eachXZBlock(c, indexAt, indexSize, func(size int64) error {
 		at += size
-		return checkXZBlock(c, at-size)
+		return checkXZBlock(c, at-size, window)
 	})
 }
 
@@ -105,8 +106,8 @@ func eachXZBlock(c *fileContent, at, size int64, visit func(size int64) error) e
 	return err
 }
 
-// checkXZBlock refuses a block whose dictionary exceeds maxWindow.
-func checkXZBlock(c *fileContent, at int64) error {
+// checkXZBlock refuses a block whose dictionary exceeds window.
+func checkXZBlock(c *fileContent, at, window int64) error {
 	const longest = 2 + 2*binary.MaxVarintLen64 + 3 // up to the dictionary's size
 	header, err := c.read(at, longest)
 	if err != nil || len(header) < 2 {
@@ -121,7 +122,7 @@ func checkXZBlock(c *fileContent, at int64) error {
 	if len(rest) < 3 || rest[0] != xzLZMA2 {
 		return errXZFilter
 	}
-	if bits := min(rest[2], 40); int64(2|bits&1)<<(bits/2+11) > maxWindow {
+	if bits := min(rest[2], 40); int64(2|bits&1)<<(bits/2+11) > window {
 		return errWindow
 	}
 	return nil

@@ -1,0 +1,45 @@
+package diskfile
+
+import (
+	"errors"
+	"unsafe"
+
+	"lunar/appliance/api"
+	"lunar/internal/memory"
+)
+
+const (
+	// heapFactor allows for garbage, which the collector lets grow to the size of the live data.
+	heapFactor = 2
+	// smallWindow needs no reservation. It is enough for the default levels of xz and zstd.
+	smallWindow = memory.Unreserved / heapFactor
+	spanBytes   = int64(unsafe.Sizeof(fileSpan{}))
+)
+
+// reserve makes room for n bytes beside the spans of the disks that are open. name is the file that needs them.
+func (j *importJob) reserve(name string, n int64) error {
+	if j.Memory == nil {
+		return nil
+	}
+	if n += j.spanMemory; n > j.Memory.Size() {
+		return api.Errorf(api.Refused, "%s needs more than the %s of memory that this node has for jobs and uploads",
+			name, api.FormatSize(j.Memory.Size())).
+			WithHint("unpack it or convert it to qcow2 first, or upload it to a node with more memory")
+	}
+	return j.reservation.Grow(heapFactor * n)
+}
+
+// keepOnlySpans releases the windows, once all disks are open.
+func (j *importJob) keepOnlySpans() {
+	if j.Memory != nil {
+		j.reservation.Shrink(heapFactor * j.spanMemory)
+	}
+}
+
+func explainBusy(name string, err error) error {
+	if errors.Is(err, memory.ErrBusy) {
+		return api.Errorf(api.Busy, "%s cannot be read now: %v", name, err).
+			WithHint("try again when they have ended; nothing was imported")
+	}
+	return err
+}
