@@ -7,6 +7,7 @@ import (
 	"lunar/datapath/coordinator/internal/owner"
 	"lunar/datapath/coordinator/internal/term"
 	"lunar/datapath/filesystem"
+	"lunar/internal/memory"
 )
 
 // Errors of this package. Each wraps the errno that it stands for.
@@ -59,6 +60,8 @@ func Sentinels() map[string]error {
 		"is unverified":                              ErrUnverified,
 
 		"the image has too many separate ranges of data or changes": ErrTooManyRanges,
+
+		"no memory": memory.ErrBusy,
 
 		"not of this coordinator's term: older than the current epoch or generation: stale file handle": ErrStaleEpoch,
 	}

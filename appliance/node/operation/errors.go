@@ -17,6 +17,7 @@ import (
 	"lunar/datapath/device"
 	"lunar/datapath/protocol"
 	"lunar/datapath/volume"
+	"lunar/internal/memory"
 	"lunar/iscsi"
 )
 
@@ -54,6 +55,7 @@ var errorCodes = []struct {
 	{coordinator.ErrSize, api.Invalid, ""},
 	{coordinator.ErrHoldsData, api.Refused, "`--force` proceeds anyway: that data is lost"},
 	{coordinator.ErrTooManyRanges, api.Refused, ""},
+	{memory.ErrBusy, api.Busy, "try again when they have ended"},
 	{coordinator.ErrRecall, api.Busy, "try again"},
 	{coordinator.ErrClosed, api.Unavailable, ""},
 	{coordinator.ErrUnsupported, api.Invalid, ""},

@@ -13,6 +13,7 @@ import (
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
+	"lunar/internal/memory"
 )
 
 // MaxComparisons bounds the comparisons that run at once on a volume. Each holds two windows of extents. The bound is
@@ -107,17 +108,27 @@ type comparison struct {
 	dataUnit       int64         // unless 0, Data is limited by a dataFilter
 	allowForResize bool          // apply SnapshotMap.AllowForResize
 	alsoChanged    layout.Ranges // by an earlier pass
+
+	memory *memory.Reservation // for the result
 }
 
 // versionOpener opens a version of an image, and finishes it if it is an unfinished snapshot.
 type versionOpener func(ctx context.Context) (*versionCursor, error)
 
 // compareVersions answers every question about what a version of an image contains, or how two versions differ.
-//
-// Views of two chains are compared twice. Nothing pins the image's blocks that a view has cached: a host may free such
-// a block, and the other chain may get it for the same offset, which then looks shared. Both views have that offset in
-// a layer afterwards, so only one of two passes can be misled.
-func (cr *Comparer) compareVersions(ctx context.Context, order comparison) (SnapshotMap, error) {
+func (cr *Comparer) compareVersions(ctx context.Context, order comparison) (m SnapshotMap, err error) {
+	err = cr.withMemory(ctx, func(r *memory.Reservation) (err error) {
+		order.memory = r
+		m, err = cr.comparePasses(ctx, order)
+		return err
+	})
+	return m, err
+}
+
+// comparePasses compares views of two chains twice. Nothing pins the image's blocks that a view has cached: a host may
+// free such a block, and the other chain may get it for the same offset, which then looks shared. Both views have that
+// offset in a layer afterwards, so only one of two passes can be misled.
+func (cr *Comparer) comparePasses(ctx context.Context, order comparison) (SnapshotMap, error) {
 	var twoChains bool
 	m, err := cr.compareOnce(ctx, order, &twoChains)
 	if err != nil || !twoChains {
@@ -204,7 +215,7 @@ func mapCursors(ctx context.Context, file, base *versionCursor, order comparison
 			isData := off < file.end() && !after.State.Zero()
 			m.Data = filter.add(m.Data, after.Range(), isData, changed || next == shorterEnd) // a resize changes that end
 		}
-		if err := m.checkSize(maxRanges); err != nil {
+		if err := m.reserve(order.memory, maxRanges); err != nil {
 			return SnapshotMap{}, err
 		}
 		off = next

@@ -2,10 +2,13 @@ package compare
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"testing"
 
+	"lunar/datapath/coordinator/internal/term"
 	"lunar/datapath/layout"
+	"lunar/internal/memory"
 )
 
 // Joined ranges would turn holes into data, which fills the destination of a copy.
@@ -19,12 +22,47 @@ func TestMapOfManyRangesIsExact(t *testing.T) {
 	}
 }
 
+func TestOnlyALargeComparisonWaitsForMemory(t *testing.T) {
+	const small = memory.Unreserved / bytesPerRange
+	cr := &Comparer{term: term.New(nil, nil, nil, term.Options{})}
+	compare := func(ranges int64) error {
+		return cr.withMemory(t.Context(), func(r *memory.Reservation) error {
+			_, err := mapCursors(t.Context(), sieve(ranges), nil, comparison{memory: r}, rangesLimit())
+			return err
+		})
+	}
+	cr.term.End() // which ends every wait
+	err := memory.Jobs().Run(t.Context(), func(other *memory.Reservation) error {
+		if err := other.Grow(memory.Jobs().Size()); err != nil {
+			return err
+		}
+		if err := compare(small + 1); !errors.Is(err, term.ErrEnded) {
+			t.Errorf("a large comparison without free memory: %v", err)
+		}
+		return compare(small)
+	})
+	if err != nil {
+		t.Errorf("a small comparison: %v", err)
+	}
+	if err := compare(small + 1); err != nil {
+		t.Errorf("a large comparison with free memory: %v", err)
+	}
+}
+
 // mapOfSieve maps a version whose window has n separate blocks of data.
-func mapOfSieve(n int64) (SnapshotMap, error) {
+func mapOfSieve(n int64) (m SnapshotMap, err error) {
+	err = memory.Jobs().Run(context.Background(), func(r *memory.Reservation) (err error) {
+		m, err = mapCursors(context.Background(), sieve(n), nil, comparison{memory: r}, rangesLimit())
+		return err
+	})
+	return m, err
+}
+
+func sieve(n int64) *versionCursor {
 	file := &versionCursor{size: n * 8192}
 	for off := int64(0); off < file.size; off += 8192 {
 		file.window = append(file.window, layout.Extent{FileOff: off, Len: 4096, State: layout.Shared},
 			layout.Extent{FileOff: off + 4096, Len: 4096, State: layout.Hole})
 	}
-	return mapCursors(context.Background(), file, nil, comparison{}, rangesLimit())
+	return file
 }

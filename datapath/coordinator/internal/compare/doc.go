@@ -11,4 +11,5 @@
 //   - NoFalseHole: each hole of a version that cannot change is confirmed before it is reported.
 //   - A version stays open while it is read, so no other file can get its blocks.
 //   - It holds neither NamesMu nor a range of an image, so hosts never wait for a comparison.
+//   - While it waits for memory, it holds no memory, no slot and no version.
 package compare

@@ -1,28 +1,34 @@
 package compare
 
 import (
+	"context"
 	"fmt"
 
+	"lunar/datapath/coordinator/internal/term"
 	"lunar/internal/memory"
 )
 
 // The result of a comparison is exact, so it grows with the change. A result that would exhaust the node's memory fails
 // its job, rather than all I/O of the node.
 
-const (
-	bytesPerRange  = 160     // includes the growth of the list, and the plan that a job makes from the list
-	minRangesLimit = 1 << 20 // on any machine
-)
+const bytesPerRange = 160 // includes the growth of the list, and the plan that a job makes from the list
 
-// rangesLimit returns how many ranges fit into half of the machine's memory.
-func rangesLimit() int {
-	return max(minRangesLimit, int(memory.Total()/2/bytesPerRange))
+// rangesLimit returns how many ranges fit into the node's budget.
+func rangesLimit() int { return int(memory.Jobs().Size() / bytesPerRange) }
+
+// withMemory runs work within the node's budget. The end of the term ends a wait for memory.
+func (cr *Comparer) withMemory(ctx context.Context, work func(*memory.Reservation) error) error {
+	inTerm, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	//nolint:contextcheck // a second cause for the end of ctx
+	defer context.AfterFunc(cr.term.Ctx, func() { cancel(term.ErrEnded) })()
+	return memory.Jobs().Run(inTerm, work)
 }
 
-// checkSize fails if both lists together have more than limit ranges.
-func (m *SnapshotMap) checkSize(limit int) error {
-	if len(m.Data)+len(m.Changes) <= limit {
-		return nil
+// reserve grows r to the size of both lists. It fails if they have more than limit ranges together.
+func (m *SnapshotMap) reserve(r *memory.Reservation, limit int) error {
+	if n := len(m.Data) + len(m.Changes); n <= limit {
+		return r.Grow(int64(n) * bytesPerRange)
 	}
 	return fmt.Errorf("%w: half of the coordinator's memory holds %d; add memory, or move the volume to a larger node",
 		ErrTooManyRanges, limit)
