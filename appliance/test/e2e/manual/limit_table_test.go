@@ -98,6 +98,12 @@ var limitTables = map[string][]limit{
 		{"size of an unpacked file", asSize, "appliance/service/transfer/diskfile.maxUnpacked",
 			"TestLimitOfUnpackedSize"},
 	},
+	"Memory for jobs and uploads": {
+		{"budget of a node, at least", asSize, "internal/memory.minBudget", "TestLimitOfTheBudget"},
+		{"memory of an upload or a comparison that needs no reservation", asSize, "internal/memory.Unreserved",
+			"TestLimitOfUnreservedMemory"},
+		{"wait for a reservation", asTime, "internal/memory.maxWait", "TestLimitOfTheWaitForMemory"},
+	},
 	"Moves": {
 		{"moves that have not ended", asCount, "appliance/cluster/records.MaxMoves",
 			"appliance/daemon.TestLimitsOfMoves"},
