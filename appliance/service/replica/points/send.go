@@ -15,6 +15,7 @@ import (
 	"lunar/datapath/coordinator"
 	"lunar/datapath/protocol"
 	"lunar/datapath/volume"
+	"lunar/internal/memory"
 )
 
 // transferPlan tells the sender what the receiver's files hold.
@@ -204,7 +205,8 @@ func (g *groupVolume) mapImage(
 	}
 	if holds == holdsBase && base.Name != "" {
 		m, err = c.Comparer.MapChanges(ctx, f, base)
-		if err == nil || ctx.Err() != nil || errors.Is(err, coordinator.ErrStaleEpoch) { // else base may be unreadable
+		passing := ctx.Err() != nil || errors.Is(err, coordinator.ErrStaleEpoch) || errors.Is(err, memory.ErrBusy)
+		if err == nil || passing { // else base may be unreadable
 			return stream.Base, m, err
 		}
 	}
