@@ -96,8 +96,18 @@ func (svc *Service) callCoordinator(
 		return out, api.Errorf(api.Refused, "%v for a backup on this node", coordinator.ErrTooManyRanges).
 			WithHint("run the backup on the volume's coordinator, node %s", failed.Node)
 	}
+	if api.CodeOf(err) == api.Busy {
+		err = coordinatorBusyError{err}
+	}
 	return out, err
 }
+
+// coordinatorBusyError means that the coordinator cannot serve a call now, as while other work has its node's memory.
+// The code alone does not tell: a base that cannot be finished has api.Busy too.
+type coordinatorBusyError struct{ error }
+
+// Unwrap returns the coordinator's error.
+func (e coordinatorBusyError) Unwrap() error { return e.error }
 
 func (svc *Service) serveSnapshotCall(ctx context.Context, call snapshotCall) (out snapshotAnswer, err error) {
 	c := svc.deps.Failover.LocalParts(svc.deps.Volumes.ByID(call.VolumeID))

@@ -200,9 +200,10 @@ func (r *backupRun) writeImage(ctx context.Context, p *archive.Point, c plannedC
 }
 
 // mayConcernBase reports whether a copy without a base might avoid the error of a comparison. A volume that is
-// unavailable for a moment is not worth a full copy.
+// unavailable for a moment, or a coordinator that is busy, is not worth a full copy.
 func mayConcernBase(ctx context.Context, err error) bool {
-	return ctx.Err() == nil && api.CodeOf(operation.APIError(err)) != api.Unavailable
+	return ctx.Err() == nil && api.CodeOf(operation.APIError(err)) != api.Unavailable &&
+		!errors.As(err, new(coordinatorBusyError))
 }
 
 // deleteOldSnapshots deletes what no later run to the destination can use. An older snapshot keeps

@@ -92,3 +92,13 @@ func TestUnreadableSnapshotWithoutACopyIsKept(t *testing.T) {
 		t.Errorf("it deletes %q: %v", source.deleted, err)
 	}
 }
+
+func TestBusyCoordinatorCausesNoFullCopy(t *testing.T) {
+	busy := api.Errorf(api.Busy, "not now")
+	if err := (coordinatorBusyError{busy}); mayConcernBase(t.Context(), err) || api.CodeOf(err) != api.Busy {
+		t.Error("a busy coordinator causes a full copy, or its error has lost the code")
+	}
+	if !mayConcernBase(t.Context(), busy) {
+		t.Error("a base that cannot be finished is not given up")
+	}
+}
