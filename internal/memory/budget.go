@@ -15,7 +15,7 @@ const (
 	Unreserved = 16 << 20
 
 	minBudget = 160 << 20       // on any machine
-	maxWait   = 4 * time.Minute // a backup gives up a comparison that makes no progress for 5 minutes
+	maxWait   = 4 * time.Minute // for all waits of a Run; a backup gives up after 5 minutes without progress
 )
 
 // ErrBusy means that other work has kept the memory for the whole wait. The caller may try again.
@@ -24,14 +24,21 @@ var ErrBusy = errors.New("other jobs and uploads are using the node's memory")
 var errRestart = errors.New("the work must wait for memory")
 
 // Budget bounds the sum of the memory that concurrent work uses. Work never waits for memory while it holds some, so
-// reservations cannot deadlock. Waiters are served in order, so later work cannot starve them.
+// reservations cannot deadlock. Waiters are served in order, and only work that already holds memory may pass them.
+// So a waiter depends on the holders and waiters that it finds, and later work cannot starve it.
 type Budget struct {
-	size int64
-	free *semaphore.Weighted
+	size  int64
+	free  *semaphore.Weighted // nobody waits in it, since that would keep holders from growing
+	turn  chan struct{}       // holds the token of the first waiter; the others wait to send theirs
+	freed chan struct{}       // wakes the first waiter
 }
 
 // NewBudget returns a budget of size bytes.
-func NewBudget(size int64) *Budget { return &Budget{size: size, free: semaphore.NewWeighted(size)} }
+func NewBudget(size int64) *Budget {
+	return &Budget{
+		size: size, free: semaphore.NewWeighted(size), turn: make(chan struct{}, 1), freed: make(chan struct{}, 1),
+	}
+}
 
 var jobs = sync.OnceValue(func() *Budget { return NewBudget(jobsShare(Total())) })
 
@@ -49,25 +56,37 @@ func (b *Budget) Size() int64 { return b.size }
 func (b *Budget) Run(ctx context.Context, work func(*Reservation) error) error {
 	r := &Reservation{budget: b}
 	defer r.Shrink(0)
-	for {
+	for waitLeft := maxWait; ; {
 		err := work(r)
 		wanted := r.wanted
 		if err == nil || wanted == 0 {
 			return err
 		}
 		r.Shrink(0)
-		if err := b.await(ctx, wanted); err != nil {
+		began := time.Now()
+		if err := b.await(ctx, wanted, waitLeft); err != nil {
 			return err
 		}
+		waitLeft -= time.Since(began)
 		r.held = wanted
 	}
 }
 
-func (b *Budget) await(ctx context.Context, n int64) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, maxWait, ErrBusy)
+func (b *Budget) await(ctx context.Context, n int64, limit time.Duration) error {
+	ctx, cancel := context.WithTimeoutCause(ctx, limit, ErrBusy)
 	defer cancel()
-	if b.free.Acquire(ctx, n) != nil {
+	select {
+	case b.turn <- struct{}{}:
+		defer func() { <-b.turn }()
+	case <-ctx.Done():
 		return context.Cause(ctx)
+	}
+	for !b.free.TryAcquire(n) {
+		select {
+		case <-b.freed:
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
 	}
 	return nil
 }
@@ -86,7 +105,7 @@ func (r *Reservation) Grow(n int64) error {
 	if n <= max(r.held, Unreserved) {
 		return nil
 	}
-	if !r.budget.free.TryAcquire(n - r.held) {
+	if mustQueue := r.held == 0 && len(r.budget.turn) > 0; mustQueue || !r.budget.free.TryAcquire(n-r.held) {
 		r.wanted = min(max(n, 2*r.held), r.budget.size)
 		return errRestart
 	}
@@ -104,5 +123,9 @@ func (r *Reservation) Shrink(n int64) {
 		runtime.GC() // otherwise the next holder's memory would come on top of this holder's garbage
 		r.budget.free.Release(r.held - n)
 		r.held = n
+		select {
+		case r.budget.freed <- struct{}{}:
+		default:
+		}
 	}
 }

@@ -64,6 +64,23 @@ func TestLimitOfTheWaitForMemory(t *testing.T) {
 	})
 }
 
+func TestWaitsOfOneRunAddUp(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := NewBudget(testBudget)
+		defer hold(t, b, testBudget/2)()
+		time.AfterFunc(time.Hour+maxWait/2, hold(t, b, testBudget/2))
+		began, calls := time.Now(), 0
+		err := b.Run(t.Context(), func(r *Reservation) error {
+			calls++
+			time.Sleep(time.Hour) // work is no wait
+			return r.Grow(int64(calls) * testBudget / 2)
+		})
+		if waited := time.Since(began) - 2*time.Hour; !errors.Is(err, ErrBusy) || calls != 2 || waited != maxWait {
+			t.Errorf("%d calls, and waits of %v: %v", calls, waited, err)
+		}
+	})
+}
+
 func TestLimitOfTheBudget(t *testing.T) {
 	for total, want := range map[uint64]int64{0: minBudget, 2*minBudget - 2: minBudget, 1 << 30: 512 << 20} {
 		if got := jobsShare(total); got != want {
@@ -132,6 +149,29 @@ func TestLaterWorkDoesNotPassAWaiter(t *testing.T) {
 		if got := []int64{<-served, <-served}; !slices.Equal(got, []int64{testBudget, testBudget / 4}) {
 			t.Errorf("served in the order %v", got)
 		}
+	})
+}
+
+func TestHolderGrowsPastAWaiter(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b, waiter := NewBudget(testBudget), make(chan error, 1)
+		releaseStalled := hold(t, b, testBudget/4)
+		err := b.Run(t.Context(), func(r *Reservation) error {
+			if err := r.Grow(testBudget / 4); err != nil {
+				return err
+			}
+			go func() { waiter <- reserve(t.Context(), b, testBudget) }()
+			synctest.Wait()
+			if err := r.Grow(testBudget * 3 / 4); err != nil {
+				t.Errorf("with free memory: %v", err)
+			}
+			return nil
+		})
+		releaseStalled()
+		if err := errors.Join(err, <-waiter); err != nil {
+			t.Error(err)
+		}
+		wantAllFree(t, b)
 	})
 }
 
