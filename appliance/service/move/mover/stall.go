@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"lunar/appliance/node/swap"
+	"lunar/internal/memory"
 )
 
 // StallLimit is how long a move is tried again while no attempt copies as much as realProgress, or for as long as
@@ -23,12 +24,13 @@ type stallClock struct {
 }
 
 // note reports whether a failed attempt was progress. To give up the swap again is none, however much of the
-// hosts' writes was copied for it.
+// hosts' writes was copied for it. An expired wait for memory counts as progress, since other work is the cause.
 func (s *stallClock) note(began, ended time.Time, copied int64, failure error) bool {
 	givenUp := errors.Is(failure, swap.ErrGivenUp)
 	again := givenUp && s.givenUp
 	s.givenUp = s.givenUp || givenUp
-	progress := !again && (copied >= realProgress || copied > 0 && ended.Sub(began) >= realWork)
+	progress := errors.Is(failure, memory.ErrBusy) ||
+		!again && (copied >= realProgress || copied > 0 && ended.Sub(began) >= realWork)
 	if progress {
 		s.since = ended
 	}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"lunar/appliance/node/swap"
+	"lunar/internal/memory"
 )
 
 func TestStallClock(t *testing.T) {
@@ -28,6 +29,7 @@ func TestStallClock(t *testing.T) {
 		{"the second swap", 2 * time.Minute, realProgress, givenUp, 2 * time.Minute},
 		{"a new coordinator at the destination", time.Minute, 0, io.EOF, 3 * time.Minute},
 		{"the third swap", 2 * time.Minute, 1 << 20, givenUp, 5 * time.Minute},
+		{"a wait for memory", 4 * time.Minute, 0, fmt.Errorf("comparing: %w", memory.ErrBusy), 0},
 	} {
 		began := now
 		now = now.Add(attempt.took)
