@@ -30,7 +30,7 @@ type ImportRequest struct {
 	Free   func(context.Context) (int64, error) // returns the bytes that the volume has left
 	Notice func(text string)                    // is told what is found, and what takes long
 	User   *syscall.Credential                  // as whom qemu-img runs; only with a Folder
-	Memory *memory.Budget                       // for windows and spans
+	Memory *memory.Budget                       // for windows and spans; only with a Folder
 
 	// Converter, if set, is the socket of the service that runs qemu-img, in place of User. Only with a Folder.
 	Converter string
@@ -51,6 +51,9 @@ type importJob struct {
 
 	reservation *memory.Reservation // nil without Memory
 	spanMemory  int64               // bytes that the open disks keep
+
+	stored []File // by this and earlier attempts, which all store the same files in the same order
+	stores int    // files of stored that this attempt has reached
 
 	members []string // of the archive that is imported, as its main member names them; nil for any other file
 	listed  []string // the Folder's names, once neighbors has read them
@@ -80,8 +83,11 @@ func Import(ctx context.Context, r ImportRequest) (result ImportResult, err erro
 	if r.Memory == nil {
 		return (&importJob{ImportRequest: r}).run(ctx)
 	}
+	var stored []File
 	err = r.Memory.Run(ctx, func(reservation *memory.Reservation) (err error) {
-		result, err = (&importJob{ImportRequest: r, reservation: reservation}).run(ctx)
+		j := &importJob{ImportRequest: r, reservation: reservation, stored: stored}
+		result, err = j.run(ctx)
+		stored = j.stored
 		return err
 	})
 	return result, explainBusy(r.Path, err)

@@ -29,6 +29,15 @@ func (j *importJob) reserve(name string, n int64) error {
 	return j.reservation.Grow(heapFactor * n)
 }
 
+// growWindow reserves the next larger window. The last one that it tries is all that the budget allows.
+func (j *importJob) growWindow(name string, window int64) (int64, error) {
+	next := min(2*window, maxWindow)
+	if room := j.Memory.Size() - j.spanMemory; window < room {
+		next = min(next, room)
+	}
+	return next, j.reserve(name, next)
+}
+
 // keepOnlySpans releases the windows, once all disks are open.
 func (j *importJob) keepOnlySpans() {
 	if j.Memory != nil {

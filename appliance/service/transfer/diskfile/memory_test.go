@@ -1,15 +1,18 @@
 package diskfile
 
 import (
+	"bytes"
 	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"io"
 	"slices"
 	"testing"
 	"testing/synctest"
 
 	"lunar/appliance/api"
+	"lunar/internal/eventually"
 	"lunar/internal/limittest"
 	"lunar/internal/memory"
 )
@@ -80,6 +83,95 @@ func TestLargestWindowOfAnUpload(t *testing.T) {
 	expectRefusal(t, within(b, "d.img", fileSet{"d.img": piped(t, "zstd --long=29", disk)}), api.Invalid, "window")
 }
 
+func TestWindowMayTakeTheWholeBudget(t *testing.T) {
+	disk, b := tinyDisk(), memory.NewBudget(48<<20)
+	for _, packed := range [][]byte{
+		slices.Concat(piped(t, "zstd", disk[:sector]), piped(t, "zstd --long=25", disk[sector:])),
+		piped(t, "xz --lzma2=dict=48MiB,mf=hc3", disk),
+	} {
+		expectDisk(t, within(b, "d.img", fileSet{"d.img": packed}), disk)
+	}
+}
+
+func TestWindowOfEveryZstdFrameIsFound(t *testing.T) {
+	disk := sampleDisk(1) // has compressed blocks, and blocks of one repeated byte
+	larger := piped(t, "zstd --long=24", disk)
+	for name, first := range map[string][]byte{
+		"checksum":    piped(t, "zstd", disk),
+		"no checksum": piped(t, "zstd --no-check", disk),
+		"raw block":   piped(t, "zstd --stream-size=1", []byte{1}),
+		"empty":       piped(t, "zstd", nil),
+		"skippable":   []byte("\x50\x2a\x4d\x18\x02\x00\x00\x00ab"),
+	} {
+		c := memoryContent(slices.Concat(first, larger))
+		if !hasLargerZstdWindow(buffered(c), 16<<20-1) || hasLargerZstdWindow(buffered(c), 16<<20) {
+			t.Errorf("%s: the next frame's window is not found", name)
+		}
+	}
+	oneSegment := memoryContent(piped(t, fmt.Sprint("zstd --stream-size=", len(disk)), disk))
+	if !hasLargerZstdWindow(buffered(oneSegment), int64(len(disk)-1)) {
+		t.Error("the size of a single segment is not its window")
+	}
+}
+
+// tightFolder has room for so many bytes. Like a staging area, it frees nothing.
+type tightFolder struct {
+	fileSet
+	free int64
+}
+
+func (f *tightFolder) Store(ctx context.Context, name string, r io.Reader) (File, error) {
+	file, err := f.fileSet.Store(ctx, name, r)
+	f.free -= file.Size
+	return file, err
+}
+
+// importAfterAWait imports while other work has the memory, which that releases once the upload waits.
+func importAfterAWait(t *testing.T, n *memoryNode, r ImportRequest) error {
+	t.Helper()
+	const left = memory.Unreserved + 1
+	r.Memory = memory.NewBudget(testBudget)
+	noWait, cancel := context.WithCancel(t.Context())
+	cancel()
+	imported := make(chan error, 1)
+	must(t, r.Memory.Run(t.Context(), func(other *memory.Reservation) error {
+		must(t, other.Grow(testBudget-left))
+		go func() { _, err := n.run(r); imported <- err }()
+		eventually.True(t, "the upload is ahead of later work", func() bool {
+			return r.Memory.Run(noWait, func(later *memory.Reservation) error { return later.Grow(left) }) != nil
+		})
+		return nil
+	}))
+	return <-imported
+}
+
+func TestUploadIsStoredOnce(t *testing.T) {
+	const grains = smallWindow/spanBytes + 1
+	first, second := sampleDisk(1), sampleDisk(2)
+	both := slices.Concat(first, second)
+	small, large := piped(t, "zstd", first), piped(t, "zstd --long=24", second)
+	ova := fileSet{"vm.ovf": ovfText("vm-1.zst", "vm-2.zst"), "vm-1.zst": small, "vm-2.zst": large}.archive(t)
+	split := fragmentedVMDK(int(grains)).archive(t)
+	for name, upload := range map[string]struct {
+		packed, disks   []byte
+		unpacked, spare int
+	}{
+		"vm.ova":   {ova, both, len(both), 2 * len(both)}, // the room for several images is checked
+		"d.tar.gz": {piped(t, "gzip", split), make([]byte, grains*sector), len(split), 0},
+		"d.zst":    {slices.Concat(small, large), both, len(both), 0},
+	} {
+		n := newNode(t)
+		folder := &tightFolder{fileSet{name: upload.packed}, int64(upload.unpacked + upload.spare)}
+		err := importAfterAWait(t, n, ImportRequest{Path: name, Folder: folder,
+			Free: func(context.Context) (int64, error) { return folder.free, nil }})
+		if err != nil || folder.free != int64(upload.spare) {
+			t.Errorf("%s: %d bytes are left, want %d: %v", name, folder.free, upload.spare, err)
+		} else if !bytes.Equal(append(n.images[imageName], n.images["V/a-2.img"]...), upload.disks) {
+			t.Errorf("%s: the images differ from the disks", name)
+		}
+	}
+}
+
 func TestUploadNeedsItsSpansInTheBudget(t *testing.T) {
 	const size = memory.Unreserved
 	r := within(memory.NewBudget(size), "d.vmdk", fragmentedVMDK(int(size/spanBytes)+1))
@@ -142,4 +234,19 @@ func TestLimitOfQCOW2Clusters(t *testing.T) {
 		_, err := inspect(memoryContent(p), "")
 		return err
 	})
+}
+
+func TestLastQCOW2ClusterMayDeclareALargeWindow(t *testing.T) {
+	find(t)
+	disk := bytes.Repeat([]byte("data"), grain/4)
+	clear(disk[:sector])
+	putPartition(disk, 0x83, 1, grain/sector-1)
+	p := encoded(t, disk, "d", "qcow2 -c -o compression_type=zstd")["d"]
+	at := bytes.LastIndex(p, []byte("\x28\xb5\x2f\xfd"))
+	cluster := piped(t, "zstd --long=24", disk)
+	p = append(p[:at], cluster...)
+	be := binary.BigEndian
+	l2 := be.Uint64(p[be.Uint64(p[40:]):]) & qcow2Offset
+	be.PutUint64(p[l2:], qcow2Compressed|uint64(len(cluster)/sector)<<54|uint64(at)) // it ends after the file
+	expectDisk(t, uploaded("d.qcow2", p), disk)
 }

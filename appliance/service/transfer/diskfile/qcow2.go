@@ -122,7 +122,8 @@ func (w *qcow2Walk) checkCompressed(entry uint64) {
 		defer d.Close()
 		r = d
 	}
-	if _, err := io.CopyN(io.Discard, r, int64(w.clusters.block)); err != nil {
+	// A cluster may declare a larger window than it needs. Then only qemu-img can unpack it.
+	if _, err := io.CopyN(io.Discard, r, int64(w.clusters.block)); err != nil && !exceedsZstdWindow(err) {
 		w.need("data", at, n)
 	}
 }

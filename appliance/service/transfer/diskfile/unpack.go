@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"math"
 	"path/filepath"
 	"strings"
 
@@ -34,6 +35,7 @@ type compression struct {
 	endings    map[string]string // of the file, and what each becomes when it is unpacked
 	// open returns a reader that fails unless the file is complete and its checksums are right. If other
 	// bytes follow the compressed data, the reader ends with a trailerError. It keeps at most window bytes.
+	// If the file needs more and window is below maxWindow, open itself returns errWindow.
 	open func(c *fileContent, window int64) (io.ReadCloser, error)
 }
 
@@ -88,9 +90,52 @@ func openBzip2(c *fileContent, _ int64) (io.ReadCloser, error) {
 }
 
 func openZstd(c *fileContent, window int64) (io.ReadCloser, error) {
+	if window < maxWindow && hasLargerZstdWindow(buffered(c), window) {
+		return nil, errWindow
+	}
 	in := newPackedReader(c)
 	end := func() int64 { return in.offset() - 4 } // the decoder has read a signature
 	return &trailerReader{newZstdReader(in, window).IOReadCloser(), zstd.ErrMagicMismatch, end}, nil
+}
+
+// hasLargerZstdWindow follows the headers of all frames and blocks (RFC 8878, 3.1), since any frame may raise the
+// window. It stops at what it cannot read, and leaves that to the decoder.
+func hasLargerZstdWindow(in *bufio.Reader, window int64) bool {
+	const (
+		maxHeader    = 18 // bytes of a frame's header, with its signature
+		blockHeader  = 3
+		checksum     = 4
+		repeatedByte = 1 // a type of block
+	)
+	for {
+		var h zstd.Header
+		head, _ := in.Peek(maxHeader) // a frame can be shorter
+		if err := h.Decode(head); err != nil {
+			return false
+		}
+		if h.WindowSize > uint64(window) || h.SingleSegment && h.FrameContentSize > uint64(window) {
+			return true
+		}
+		_, _ = in.Discard(h.HeaderSize + int(h.SkippableSize)) // the next Peek fails too
+		for last := h.Skippable; !last; {
+			p, err := in.Peek(blockHeader)
+			if err != nil {
+				return false
+			}
+			size := int(p[0])>>3 | int(p[1])<<5 | int(p[2])<<13
+			if p[0]>>1&3 == repeatedByte {
+				size = 1
+			}
+			if last = p[0]&1 != 0; last && h.HasCheckSum {
+				size += checksum
+			}
+			_, _ = in.Discard(blockHeader + size)
+		}
+	}
+}
+
+func exceedsZstdWindow(err error) bool {
+	return errors.Is(err, zstd.ErrWindowSizeExceeded) || errors.Is(err, zstd.ErrDecoderSizeExceeded)
 }
 
 func newZstdReader(r io.Reader, window int64) *zstd.Decoder {
@@ -143,32 +188,25 @@ func (j *importJob) unpack(ctx context.Context, c *fileContent) (*fileContent, e
 	if j.Memory == nil {
 		window = maxWindow
 	}
-	// Any frame of a zstd file may raise the window, so only the decoder can tell what is enough.
 	for {
-		to := &fileContent{name: c.name, base: base}
-		if unpacked, err := j.unpackWithin(ctx, c, z, to, window); !errors.Is(err, errWindow) {
+		unpacked, err := j.unpackWithin(ctx, c, z, &fileContent{name: c.name, base: base}, window)
+		if !errors.Is(err, errWindow) {
 			return unpacked, err
 		}
-		window = min(2*window, maxWindow)
-		if to.size > 0 { // each further attempt would cost time and space
-			window = maxWindow
-		}
-		if err := j.reserve(c.name, window); err != nil {
+		if window, err = j.growWindow(c.name, window); err != nil {
 			return nil, err
 		}
 	}
 }
 
-// unpackWithin returns errWindow if the file needs a larger window, and a larger window is allowed.
+// unpackWithin returns errWindow if the file needs a larger window, and a larger window is allowed. It has then stored
+// nothing.
 func (j *importJob) unpackWithin(
 	ctx context.Context, c *fileContent, z *compression, to *fileContent, window int64,
 ) (*fileContent, error) {
 	explain := func(err error) error {
-		if errors.Is(err, zstd.ErrWindowSizeExceeded) || errors.Is(err, zstd.ErrDecoderSizeExceeded) {
+		if exceedsZstdWindow(err) {
 			err = errWindow
-		}
-		if errors.Is(err, errWindow) && window < maxWindow {
-			return errWindow
 		}
 		if _, ok := errors.AsType[trailerError](err); ok {
 			return z.doubtfulTrailerError(c.name)
@@ -180,6 +218,9 @@ func (j *importJob) unpackWithin(
 		return damagedError(c.name, z.name+" file", describeCut(err))
 	}
 	r, err := z.open(c, window)
+	if errors.Is(err, errWindow) && window < maxWindow {
+		return nil, errWindow
+	}
 	if err != nil {
 		return nil, explain(err)
 	}
@@ -204,12 +245,8 @@ func describeCut(err error) string {
 func (j *importJob) store(
 	ctx context.Context, to *fileContent, r io.Reader, explain func(error) error,
 ) (*fileContent, error) {
-	free, err := j.freeSpace(ctx)
-	if err != nil {
-		return nil, err
-	}
-	m := &meteredReader{in: r, to: to, free: free, stop: ctx.Err, explain: explain}
-	f, err := j.Folder.Store(ctx, to.name, m)
+	m := &meteredReader{in: r, to: to, free: math.MaxInt64, stop: ctx.Err, explain: explain}
+	f, err := j.storeOnce(ctx, m)
 	switch {
 	case m.failed != nil:
 		return nil, m.failed
@@ -222,6 +259,22 @@ func (j *importJob) store(
 		to.spans[i].file = f.ReaderAt
 	}
 	return to, nil
+}
+
+// storeOnce reads m to its end, and returns a file with its bytes. A Folder cannot free a file, so an attempt that
+// follows a wait for memory uses the files of the earlier attempts.
+func (j *importJob) storeOnce(ctx context.Context, m *meteredReader) (f File, err error) {
+	if j.stores++; j.stores <= len(j.stored) {
+		_, err = io.Copy(io.Discard, m)
+		return j.stored[j.stores-1], err
+	}
+	if m.free, err = j.freeSpace(ctx); err != nil {
+		return File{}, err
+	}
+	if f, err = j.Folder.Store(ctx, m.to.name, m); err == nil {
+		j.stored = append(j.stored, f)
+	}
+	return f, err
 }
 
 // meteredReader bounds an unpacked stream, and notes where it has data.
