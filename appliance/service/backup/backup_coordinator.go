@@ -109,6 +109,8 @@ type coordinatorBusyError struct{ error }
 // Unwrap returns the coordinator's error.
 func (e coordinatorBusyError) Unwrap() error { return e.error }
 
+func isCoordinatorBusy(err error) bool { return errors.As(err, new(coordinatorBusyError)) }
+
 func (svc *Service) serveSnapshotCall(ctx context.Context, call snapshotCall) (out snapshotAnswer, err error) {
 	c := svc.deps.Failover.LocalParts(svc.deps.Volumes.ByID(call.VolumeID))
 	switch {

@@ -169,7 +169,7 @@ func (r *backupRun) writeImage(ctx context.Context, p *archive.Point, c plannedC
 		r.warn("the snapshot of "+s.Path+" stays open", im.close(ctx))
 	}()
 	m, err := im.open(ctx, s, base)
-	if err != nil && source.Base != nil && (c.base == nil || mayConcernBase(ctx, err)) {
+	if err != nil && source.Base != nil && (c.base == nil && !isCoordinatorBusy(err) || mayConcernBase(ctx, err)) {
 		cause := fmt.Errorf("it cannot be compared with the snapshot of its last backup: %w", err)
 		source.Base = nil
 		if m, err = im.open(ctx, s, protocol.Snapshot{}); err == nil && c.base != nil {
@@ -202,8 +202,7 @@ func (r *backupRun) writeImage(ctx context.Context, p *archive.Point, c plannedC
 // mayConcernBase reports whether a copy without a base might avoid the error of a comparison. A volume that is
 // unavailable for a moment, or a coordinator that is busy, is not worth a full copy.
 func mayConcernBase(ctx context.Context, err error) bool {
-	return ctx.Err() == nil && api.CodeOf(operation.APIError(err)) != api.Unavailable &&
-		!errors.As(err, new(coordinatorBusyError))
+	return ctx.Err() == nil && api.CodeOf(operation.APIError(err)) != api.Unavailable && !isCoordinatorBusy(err)
 }
 
 // deleteOldSnapshots deletes what no later run to the destination can use. An older snapshot keeps

@@ -13,6 +13,7 @@ import (
 	"lunar/appliance/service/backup/archive"
 	"lunar/appliance/service/backup/destination"
 	"lunar/appliance/service/backup/retention"
+	"lunar/datapath/coordinator"
 	"lunar/datapath/protocol"
 )
 
@@ -100,5 +101,48 @@ func TestBusyCoordinatorCausesNoFullCopy(t *testing.T) {
 	}
 	if !mayConcernBase(t.Context(), busy) {
 		t.Error("a base that cannot be finished is not given up")
+	}
+}
+
+// failingSource fails every map of an image, and counts them.
+type failingSource struct {
+	runSource
+	snapshotReader
+	err  error
+	maps int
+}
+
+func (f *failingSource) newReader(string, int64) snapshotReader { return f }
+
+func (f *failingSource) open(_ context.Context, _, _ protocol.Snapshot) (coordinator.SnapshotMap, error) {
+	f.maps++
+	return coordinator.SnapshotMap{}, f.err
+}
+
+func (*failingSource) close(context.Context) error { return nil }
+
+func TestOriginIsKeptWhileTheCoordinatorIsBusy(t *testing.T) {
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	ctx, p := t.Context(), &archive.Point{Taken: time.Unix(0, 0)}
+	s, err := destination.Open(ctx, destination.Options{Location: t.TempDir(), Timeout: time.Hour})
+	must(err)
+	w, err := archive.OpenWriter(ctx, s, "0123456789abcdef", "V", false)
+	must(err)
+	must(w.Begin(ctx, p))
+	must(w.Add(ctx, p, archive.Source{Image: archive.Image{Path: "origin", Size: 4096, SnapshotID: 1}}))
+	var clone plannedCopy
+	clone.Image = protocol.Snapshot{Path: "clone", Size: 4096, ID: 2}
+	clone.Origin.ID = 1
+	for failure, maps := range map[error]int{coordinatorBusyError{api.Errorf(api.Busy, "not now")}: 1, io.EOF: 2} {
+		source := &failingSource{err: failure}
+		r := &backupRun{source: source, writer: w}
+		if err := r.writeImage(ctx, p, clone, volumeListing{}); !errors.Is(err, failure) || source.maps != maps {
+			t.Errorf("%v: %d maps, want %d: %v", failure, source.maps, maps, err)
+		}
 	}
 }
