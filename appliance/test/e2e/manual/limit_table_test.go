@@ -102,7 +102,8 @@ var limitTables = map[string][]limit{
 		{"budget of a node, at least", asSize, "internal/memory.minBudget", "TestLimitOfTheBudget"},
 		{"memory of an upload or a comparison that needs no reservation", asSize, "internal/memory.Unreserved",
 			"TestLimitOfUnreservedMemory"},
-		{"wait for a reservation", asTime, "internal/memory.maxWait", "TestLimitOfTheWaitForMemory"},
+		{"all waits of an upload or a comparison together", asTime, "internal/memory.maxWait",
+			"TestLimitOfTheWaitForMemory"},
 	},
 	"Moves": {
 		{"moves that have not ended", asCount, "appliance/cluster/records.MaxMoves",
