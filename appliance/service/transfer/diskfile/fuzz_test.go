@@ -20,6 +20,24 @@ func (r *recordingFolder) Open(name string) (File, error) {
 	return r.fileSet.Open(name)
 }
 
+// FuzzZstdWindow puts any bytes behind a frame that needs a window of 16 MiB, and in front of it.
+func FuzzZstdWindow(f *testing.F) {
+	const frame = "\x28\xb5\x2f\xfd\x00\x70\x01\x00\x00" // its only block is empty
+	f.Add([]byte(frame))
+	f.Add([]byte("\x50\x2a\x4d\x18\x02\x00\x00\x00ab"))
+	f.Fuzz(func(t *testing.T, other []byte) {
+		exceeds := func(window int64, parts ...[]byte) bool {
+			return hasLargerZstdWindow(buffered(memoryContent(slices.Concat(parts...))), window)
+		}
+		if !exceeds(smallWindow, []byte(frame), other) {
+			t.Error("the first frame's window is not found")
+		}
+		if exceeds(maxWindow, other, []byte(frame)) && !exceeds(smallWindow, other, []byte(frame)) {
+			t.Error("a window exceeds only the larger limit")
+		}
+	})
+}
+
 // FuzzOpen takes a file through all that unwraps it, beside an extent and a manifest.
 func FuzzOpen(f *testing.F) {
 	disk := make([]byte, 2*sector)
