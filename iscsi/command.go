@@ -113,6 +113,18 @@ func (q *taskQueue) push(t *task) {
 	t.next = nil
 }
 
+// prepend moves the tasks of other to the front of q.
+func (q *taskQueue) prepend(other *taskQueue) {
+	if other.first == nil {
+		return
+	}
+	if q.first == nil {
+		q.last = other.last
+	}
+	other.last.next = q.first
+	q.first = other.takeAll()
+}
+
 func (q *taskQueue) takeAll() *task {
 	t := q.first
 	q.first, q.last = nil, nil
@@ -295,10 +307,10 @@ func (c *conn) acquireBuffer(t *task) bool {
 		t.buf = c.getZeroCopyBuffer(t)
 	}
 	if t.buf == nil {
-		t.buf = c.reactor.buffers.Get(t.bufLen)
-	}
-	if t.buf == nil {
-		return false
+		if t.buf = c.reactor.buffers.Get(t.bufLen); t.buf == nil {
+			return false
+		}
+		c.countPooled(poolCost(t.bufLen))
 	}
 	c.bufferBytes += t.bufLen
 	copy(t.buf, t.overflow)
@@ -306,8 +318,9 @@ func (c *conn) acquireBuffer(t *task) bool {
 	return true
 }
 
+// overBudget reports whether t has to wait because of what its own connection or host holds.
 func (c *conn) overBudget(t *task) bool {
-	return c.bufferBytes > 0 && c.bufferBytes+t.bufLen > c.opts().ConnectionBytes
+	return c.bufferBytes > 0 && c.bufferBytes+t.bufLen > c.opts().ConnectionBytes || !c.withinShare(t.bufLen)
 }
 
 func (c *conn) execute(t *task) {
@@ -417,8 +430,10 @@ func (c *conn) returnBuffer(t *task) {
 		c.putZeroCopyBuffer(t)
 	} else {
 		c.reactor.buffers.Put(t.buf)
+		c.countPooled(-poolCost(t.bufLen))
 	}
 	t.buf = nil
+	c.wakeHost()
 }
 
 // dropUnstartedTasks frees the commands of a closed connection that are not in the device server.

@@ -41,6 +41,7 @@ type conn struct {
 	sameMachine  bool         // as the initiator; constant
 	counters     connCounters // atomic
 	sock         Socket
+	host         *hostShare
 	pendingEntry *list.Element // guarded by pendingLogins.mu
 	evicted      atomic.Bool   // evicted from pendingLogins
 
@@ -63,6 +64,7 @@ type conn struct {
 	timing        connTiming
 
 	bufferBytes   int // total size of the command buffers in use
+	pooledBytes   int // what those from the pool cost
 	running       int // commands in the device server
 	awaitingPiece int // running writes that wait for their next piece
 

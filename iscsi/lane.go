@@ -50,6 +50,14 @@ type Buffers interface {
 	Put(p []byte)
 }
 
+// SizedBuffers are Buffers of a fixed total size. The server divides them among the lanes and the initiators'
+// addresses, so that an initiator that has died cannot hold them all.
+type SizedBuffers interface {
+	Buffers
+	// Size returns the size of the pool in bytes.
+	Size() int64
+}
+
 // Pages are buffers of one socket that Send can transmit without a copy. The network refers to them
 // until the peer has read them, which is later than done, so a buffer may be put back only after
 // the peer has acknowledged it. The methods are called on the lane.

@@ -16,7 +16,7 @@ var ErrOptions = errors.New("iscsi: invalid options")
 // Options configure a Server. Lanes and Buffers are required; the rest has defaults.
 type Options struct {
 	Lanes   []Lane
-	Buffers Buffers
+	Buffers Buffers // should be SizedBuffers if they can run out
 	// LaneBuffers returns a cache of Buffers that the server calls only on that lane. If LaneBuffers is nil, all
 	// lanes call Buffers.
 	LaneBuffers func(lane int) Buffers

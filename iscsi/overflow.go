@@ -4,15 +4,16 @@ package iscsi
 // receiving. TASK SET FULL is a last resort then, because QEMU retries only a few times before its
 // guest gets an I/O error. So that data waits on the heap, and moves into the command's buffer.
 
-// maxOverflow bounds such data on one lane. It covers two connections with the default limits.
-const maxOverflow = 64 << 20
+// maxOverflow bounds such data on one lane. A host's share covers three connections with the default limits.
+const maxOverflow = 128 << 20
 
-// allocateOverflow gives t room for n bytes of unsolicited data, unless the lane has too much.
+// allocateOverflow gives t room for n bytes of unsolicited data, unless its host has too much.
 func (c *conn) allocateOverflow(t *task, n int) bool {
-	if c.reactor.overflowBytes+n > c.reactor.server.overflowLimit {
+	if !leavesQuarter(c.host.overflow+n, c.reactor.server.overflowLimit-c.reactor.overflowBytes-n) {
 		return false
 	}
 	c.reactor.overflowBytes += n
+	c.host.overflow += n
 	t.overflow = make([]byte, n)
 	return true
 }
@@ -23,5 +24,6 @@ func (c *conn) freeOverflow(t *task) {
 		return
 	}
 	c.reactor.overflowBytes -= len(t.overflow)
+	c.host.overflow -= len(t.overflow)
 	t.overflow = nil
 }

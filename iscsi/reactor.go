@@ -17,17 +17,20 @@ type laneReactor struct {
 	conns           []*conn
 	dirty           []*conn // have PDUs to send at the end of the batch
 	queue           taskQueue
+	shares          laneShares
 	holds           laneHolds
 	tasks           taskPool
 	pdus            pduPool
 	overflowBytes   int  // of all tasks
 	released        bool // a buffer was freed, or its piece sent, in this round of endBatch
+	starved         bool // the last runQueue found the pool empty
 
 	warnings logLimit
 }
 
 func newReactor(s *Server, l Lane) *laneReactor {
 	r := &laneReactor{server: s, lane: l, buffers: s.opts.Buffers, clock: noClock{}, now: time.Now()}
+	r.shares = newLaneShares(&s.opts)
 	if s.opts.LaneBuffers != nil {
 		r.buffers = s.opts.LaneBuffers(l.Index())
 	}
@@ -69,11 +72,11 @@ func (r *laneReactor) batchTime() time.Time {
 }
 
 // runQueue resumes, in order, the queued commands that can get a buffer or whose initiator has
-// proved to be alive. A connection over its buffer budget does not block the others. A command that
-// has paused its connection's receiver goes before those that would send an R2T, since their data
-// could not be received.
+// proved to be alive. A command over its budget waits with its host, where it neither blocks the
+// others nor costs time in their batches. A command that has paused its connection's receiver goes
+// before those that would send an R2T, since their data could not be received.
 func (r *laneReactor) runQueue() {
-	starved := false
+	r.starved = false
 	for t := r.queue.takeAll(); t != nil; {
 		next := t.next
 		switch {
@@ -87,10 +90,12 @@ func (r *laneReactor) runQueue() {
 			t.conn.resumeTask(t)
 		case t.out.missing() && t.conn.starved != nil && t.conn.starved != t:
 			r.queue.push(t)
-		case !starved && t.conn.acquireBuffer(t):
+		case t.conn.overBudget(t):
+			t.conn.host.waiting.push(t)
+		case !r.starved && t.conn.acquireBuffer(t):
 			t.conn.resumeTask(t)
 		default:
-			starved = starved || !t.conn.overBudget(t)
+			r.starved = true
 			r.queue.push(t)
 		}
 		t = next
@@ -113,12 +118,17 @@ func (r *laneReactor) tick(now time.Time) {
 	if len(r.holds.queues) > 0 {
 		r.releaseDue()
 	}
+	r.each((*conn).wakeHost) // a share also grows when other hosts return buffers
 	r.endBatch()
+	if r.starved {
+		r.server.counters.shortages.Add(1)
+	}
 }
 
 func (r *laneReactor) addConn(c *conn) {
 	c.reactorIndex = len(r.conns)
 	r.conns = append(r.conns, c)
+	c.joinHost()
 }
 
 func (r *laneReactor) removeConn(c *conn) {
@@ -127,6 +137,7 @@ func (r *laneReactor) removeConn(c *conn) {
 	r.conns[c.reactorIndex], last.reactorIndex = last, c.reactorIndex
 	r.conns[end] = nil
 	r.conns = r.conns[:end]
+	c.leaveHost()
 }
 
 // each calls fn for every connection in a deterministic order. fn may end the one it is given.

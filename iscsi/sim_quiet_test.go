@@ -50,6 +50,7 @@ func (w *simWorld) checkIdle(c *conn) {
 	for what, n := range map[string]int{
 		"tasks": c.tasks.count, "running": c.running, "expecting": c.awaitingData, "bytes": c.bufferBytes, "managing": c.managing,
 		"window": c.win.used, "early": len(c.win.early), "queued": c.tx.queued, "in flight": int(c.counters.inFlight.Load()),
+		"pooled": c.pooledBytes, "host's buffers": c.host.buffers, "host's overflow": c.host.overflow,
 	} {
 		if n != 0 {
 			w.fail("NothingLeft", "%s: %d of %s", c.remote, n, what)
@@ -107,6 +108,9 @@ func (w *simWorld) checkEmpty() {
 		}
 		if tasks != simTaskStock || frames != simFrameStock {
 			w.fail("PoolsBack", "%d of %d tasks, %d of %d frames", tasks, simTaskStock, frames, simFrameStock)
+		}
+		if r.shares.used != 0 || len(r.shares.hosts) > len(r.conns) {
+			w.fail("NothingLeft", "%d hosts have %d bytes", len(r.shares.hosts), r.shares.used)
 		}
 		if r.queue.first != nil || len(r.dirty) > 0 {
 			w.fail("NothingLeft", "commands wait for buffers, or connections to be flushed")

@@ -127,6 +127,12 @@ func newWorld(t *testing.T, seed uint64, tracing bool) *simWorld {
 	if w.rnd.IntN(3) == 0 {
 		s.opts.ConnectionBytes, w.tight = 32<<10, true // Validate wants more
 	}
+	if seed%4 == 1 {
+		w.tight = true
+		for _, r := range s.reactors {
+			r.shares.budget = pickOne(w.rnd, 16<<10, 64<<10, 256<<10)
+		}
+	}
 	w.portal = &portalListener{Portal: Portal{Group: 1, Advertise: "target:3260"}, server: s}
 	s.listeners.Store(&[]*portalListener{w.portal})
 	w.target = scsi.NewTarget(testTarget, scsi.TargetOptions{Buffers: w.pool, Post: func(lane int, fn func()) error { return w.lanes[lane].Post(fn) }})
@@ -250,7 +256,7 @@ func (w *simWorld) dial(p *simPort) {
 	}
 	p.conn = c
 	w.conns = append(w.conns, c)
-	addr := &net.TCPAddr{IP: net.IPv4(10, 0, 0, byte(p.index)), Port: 1024 + n}
+	addr := &net.TCPAddr{IP: net.IPv4(10, 0, 0, byte(p.index/2)), Port: 1024 + n}
 	w.server.admit(w.portal, simDescriptor+n, addr, &net.TCPAddr{IP: net.IPv4(10, 0, 1, 1), Port: 3260})
 	c.startLogin()
 }

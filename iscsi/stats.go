@@ -13,7 +13,7 @@ type loadCount = atomic.Int32
 
 // serverCounters accumulate over the server's lifetime.
 type serverCounters struct {
-	connections, refused, logins, loginFailures, rejects, commands, bytesIn, bytesOut atomic.Uint64
+	connections, refused, logins, loginFailures, rejects, shortages, commands, bytesIn, bytesOut atomic.Uint64
 }
 
 // Totals are the server's counters since it was made.
@@ -26,6 +26,7 @@ type Totals struct {
 	Commands      uint64 // SCSI commands of past and current sessions
 	BytesIn       uint64 // written by initiators
 	BytesOut      uint64 // read by initiators
+	Shortages     uint64 // ticks of a lane at which commands waited because Buffers had none left
 }
 
 // connCounters are written by the connection's lane alone and read from anywhere.
@@ -94,7 +95,7 @@ func (s *Server) Totals() Totals {
 	t := &s.counters
 	sum := Totals{
 		Connections: t.connections.Load(), Refused: t.refused.Load(), Logins: t.logins.Load(),
-		LoginFailures: t.loginFailures.Load(), Rejects: t.rejects.Load(),
+		LoginFailures: t.loginFailures.Load(), Rejects: t.rejects.Load(), Shortages: t.shortages.Load(),
 		Commands: t.commands.Load(), BytesIn: t.bytesIn.Load(), BytesOut: t.bytesOut.Load(),
 	}
 	for _, x := range s.sessionTable.list("") {

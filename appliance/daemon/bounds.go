@@ -25,6 +25,12 @@ func (d *Daemon) bounds() []health.Bound {
 			Remedy: "raise iscsi.max_connections or iscsi.max_pending in lunard.toml, and restart lunard",
 			Hits:   func() uint64 { return d.front.Totals().Refused },
 		},
+		// Hosts' commands waited because the [buffer pool](limits.md#io-buffers) was empty.
+		{
+			ID: "io-buffers", What: "I/O buffers",
+			Remedy: "unless several hosts have failed, raise engine.buffer_pool_mib in lunard.toml, and restart lunard",
+			Hits:   func() uint64 { return d.front.Totals().Shortages },
+		},
 		// The remote API closed a connection beyond its [limits](limits.md#api-and-console).
 		{
 			ID: "api-connections", What: "connections to the remote API",

@@ -11,6 +11,9 @@ import (
 	"lunar/iscsi"
 )
 
+// The target shares out the pool only if it can ask for its size.
+var _ iscsi.SizedBuffers = (*uring.Pool)(nil)
+
 // ringLane adapts a ring to iscsi.Lane. Only Attach needs a wrapper, because it must return an
 // interface, and a nil one on failure.
 type ringLane struct{ *uring.Ring }
