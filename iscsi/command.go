@@ -191,6 +191,7 @@ func beginCommand(c *conn) {
 		return
 	}
 	t := c.newTask(h)
+	c.holds.noteLUN(t.cmd.LUN)
 	c.session.export.Target.Decode(&t.cmd)
 	t.planTransfer(h)
 	c.beginTiming(t)
@@ -208,7 +209,7 @@ func (c *conn) rejectReason(h pdu.SCSICommand) pdu.RejectReason {
 		return pdu.RejectField
 	case c.tasks.find(h.ITT()) != nil:
 		return pdu.RejectTaskInUse
-	case h.Immediate() && c.tasks.count >= 2*c.win.depth:
+	case h.Immediate() && c.tasks.count-c.holds.outside >= 2*c.win.depth:
 		return pdu.RejectImmediate
 	case !validAHS(c.rx.ahs):
 		return pdu.RejectProtocol
@@ -381,14 +382,10 @@ func (c *conn) dropTask(t *task) {
 	c.freeTask(t)
 }
 
-// dropSilently ends a command when no other response is due. If the initiator believes the window
-// closed, a NOP-In reports the new MaxCmdSN.
+// dropSilently ends a command when no other response is due.
 func (c *conn) dropSilently(t *task) {
 	c.dropTask(t)
-	if c.win.openedUnannounced() {
-		c.win.announced = c.win.maxCmdSN()
-		c.announceWindow()
-	}
+	c.announceIfOpened()
 }
 
 // unregisterTask removes a command from the task table and from the connection's counters.
@@ -417,6 +414,7 @@ func (c *conn) freeTask(t *task) {
 	t.mark = 0
 	c.returnBuffer(t)
 	c.freeOverflow(t)
+	c.endOutside(t)
 	c.reactor.tasks.put(t)
 }
 

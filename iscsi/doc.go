@@ -26,6 +26,7 @@
 //	share                     each host's share of the buffers
 //	overflow                  unsolicited data that waits for a buffer
 //	throttle, parked          commands that wait for their unit's limit, and their data
+//	outside                   such commands leave the window to other LUNs
 //	pieces, zerocopy          long transfers; large reads sent without a copy
 //	latewrite                 protection from writes on a path that the initiator has left
 //	refusal                   delayed refusals for initiators without another path

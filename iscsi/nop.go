@@ -31,8 +31,14 @@ func (c *conn) sendPing() {
 	c.sendNopIn(c.nopTag)
 }
 
-// announceWindow sends the new MaxCmdSN when no response is due to carry it, RFC 7143 §4.2.2.1.
-func (c *conn) announceWindow() { c.sendNopIn(pdu.NoTag) }
+// announceIfOpened sends the new MaxCmdSN if the initiator believes the window closed. It is for slots that open
+// without a response to carry that number, RFC 7143 §4.2.2.1.
+func (c *conn) announceIfOpened() {
+	if c.win.openedUnannounced() {
+		c.win.announced = c.win.maxCmdSN()
+		c.sendNopIn(pdu.NoTag)
+	}
+}
 
 func (c *conn) sendNopIn(tag uint32) {
 	f := c.newPDU(pdu.OpNopIn, pdu.FlagFinal, pdu.NoTag)

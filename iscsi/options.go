@@ -28,7 +28,8 @@ type Options struct {
 	// MaxPending bounds the connections from one address (IPv4), or one /64 (IPv6), that have not
 	// logged in; one more ends the oldest of them. Default 256.
 	MaxPending int
-	// QueueDepth is the number of commands that one session may have under way. Default 128.
+	// QueueDepth is the number of commands that one session may have under way. In a session with
+	// several LUNs, up to twice as many for each LUN may wait for a scsi.Throttle besides. Default 128.
 	QueueDepth int
 	// ConnectionBytes bounds the command buffers that one connection holds. Default 16 MiB.
 	ConnectionBytes int

@@ -19,6 +19,7 @@ type hostShare struct {
 	conns    int
 	buffers  int       // bytes of the pool
 	overflow int       // bytes of the heap: see overflow.go
+	outside  int       // bytes for held commands: see outside.go
 	waiting  taskQueue // commands that wait until the host returns a buffer
 }
 

@@ -7,9 +7,9 @@ import (
 	"lunar/iscsi/scsi"
 )
 
-// A command whose unit has a scsi.Throttle is held here until its turn. It keeps its slot in the
-// window, so the window closes. It has no buffer, so the connection goes on receiving, and other
-// LUNs lack nothing but those slots. It has not passed the checks of latewrite.go, which follow the wait.
+// A command whose unit has a scsi.Throttle is held here until its turn. It has no buffer, so the
+// connection goes on receiving, and it leaves its slot in the window to other LUNs (outside.go). It
+// has not passed the checks of latewrite.go, which follow the wait.
 
 const (
 	// minThrottleSleep lets a lane release a high rate in batches.
@@ -25,6 +25,7 @@ type heldQueue struct {
 	lun     uint64
 	tasks   []*task
 	ordered int       // ORDERED tasks among them
+	outside int       // tasks among them that have left the window
 	due     time.Time // when to look at the first again
 }
 
@@ -32,6 +33,7 @@ type heldQueue struct {
 type taskHold struct {
 	queue           *heldQueue // nil if it is not held
 	since, deadline time.Time
+	outsideCost     int // not 0 from leaveWindow until the task is freed
 }
 
 // connHolds is the state that a connection keeps for its held commands.
@@ -39,14 +41,19 @@ type connHolds struct {
 	count    int
 	byLUN    map[uint64]*heldQueue
 	withheld int // slots of the window that stay closed: see narrowWindow
+	outside  int // commands that have left the window, including those released since
+
+	lun                 uint64 // of the last command
+	hasLUN, severalLUNs bool
 }
 
 // laneHolds is the state that a lane keeps for its held commands.
 type laneHolds struct {
-	queues      []*heldQueue // releaseDue removes the empty ones
-	timer       *time.Timer  // nil until the first command is held
-	wakeAt      time.Time    // zero while the timer is not set
-	parkedBytes int
+	queues       []*heldQueue // releaseDue removes the empty ones
+	timer        *time.Timer  // nil until the first command is held
+	wakeAt       time.Time    // zero while the timer is not set
+	parkedBytes  int
+	outsideBytes int // the cost of all commands that have left their windows
 }
 
 // holdBack reports whether t has to wait for its unit's Throttle, or behind commands that do.
@@ -89,6 +96,7 @@ func (c *conn) hold(t *task, q *heldQueue) {
 	q.insert(t)
 	c.holds.count++
 	c.park(t)
+	c.leaveWindow(t)
 	if q.tasks[0] == t {
 		q.sleep(now, t.cmd.Delay())
 		r.wakeAt(q.due, now)
@@ -127,6 +135,9 @@ func (c *conn) unhold(t *task) {
 	q.tasks = slices.Delete(q.tasks, i, i+1)
 	if t.cmd.Attr == scsi.Ordered {
 		q.ordered--
+	}
+	if t.hold.outsideCost > 0 {
+		q.outside--
 	}
 	if len(q.tasks) == 0 {
 		delete(c.holds.byLUN, q.lun)

@@ -56,10 +56,6 @@ func withLimitedSession(t *testing.T, test func(*testing.T, limitedSession), cha
 		s.mapDisk(1, "\x61lunar-test-0002")
 		s.f.patience = time.Minute
 		s.rawInitiator = s.f.readyInitiator("FirstBurstLength", "65536")
-		h := s.command(cdb(0x00), 0, 0)
-		h.SetLUN(lun1)
-		s.send(h, nil)
-		s.expect(pdu.OpSCSIResponse) // its unit attention
 		s.f.target.Unit(0).SetThrottle(s.gate)
 		test(t, s)
 	})
@@ -75,6 +71,14 @@ func (s limitedSession) mapDisk(lun uint16, naa string) *memoryDisk {
 		s.f.t.Fatal(err)
 	}
 	return disk
+}
+
+// useLUN makes the session's first command to a LUN, which gets a unit attention.
+func (s limitedSession) useLUN(lun uint64) {
+	h := s.command(cdb(0x00), 0, 0)
+	h.SetLUN(lun)
+	s.send(h, nil)
+	s.expect(pdu.OpSCSIResponse)
 }
 
 func (s limitedSession) startWrite(lba int, data []byte) *pdu.Header {
@@ -107,6 +111,7 @@ func (s limitedSession) expectNothingWritten() {
 	s.f.expectContent(0, make([]byte, 512))
 }
 
+// In a session with one LUN, nothing else needs the slots.
 func TestHeldCommandsCloseTheWindow(t *testing.T) {
 	withLimitedSession(t, func(t *testing.T, s limitedSession) {
 		var writes []*pdu.Header
@@ -134,6 +139,7 @@ func TestHeldCommandsCloseTheWindow(t *testing.T) {
 
 func TestWhatPassesHeldCommands(t *testing.T) {
 	withLimitedSession(t, func(t *testing.T, s limitedSession) {
+		s.useLUN(lun1)
 		s.startWrite(0, pattern(512, 1))
 		began := time.Now()
 		s.expectDone(s.start(cdb(0x00), scsi.Simple), s.start(cdb(0x35), scsi.Simple))

@@ -7,7 +7,7 @@ import (
 )
 
 // commandWindow is the session's CmdSN window, RFC 7143 §4.2.2.1. A command occupies a slot from
-// its delivery until its response is sent, and MaxCmdSN advances only when a slot is free.
+// its delivery until its response is sent or leaveWindow, and MaxCmdSN advances only when a slot is free.
 type commandWindow struct {
 	expCmdSN  uint32
 	depth     int
@@ -127,4 +127,7 @@ func (c *conn) deliver(head *pdu.Header, t *task, data []byte, h *opcodeHandler)
 	c.win.used++
 	t.inWindow = true
 	c.startTask(t)
+	if c.holds.outside > 0 { // t may have taken the last slot that the initiator knows of
+		c.announceIfOpened()
+	}
 }
