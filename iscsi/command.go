@@ -32,6 +32,7 @@ type task struct {
 	confirmed     bool            // the initiator has proved to be alive
 	cancelled     bool            // aborted before it was delivered
 	zeroCopy      bool            // buf comes from the Pages
+	borrowed      bool            // buf counts against the server's spare, not against a share
 	dataSent      bool            // some of buf was sent
 	statSN        uint32          // of the response, once that is sent
 	mark          uint32          // identifies the command to the Clock
@@ -39,6 +40,7 @@ type task struct {
 	fault         *transportFault // replaces the command's own result
 
 	refusedAt time.Time // zero unless the response is delayed: see refusal.go
+	starvedAt time.Time // since when it waits for the empty pool; otherwise zero
 
 	hold  taskHold
 	out   dataOutState
@@ -97,6 +99,7 @@ func (p *taskPool) put(t *task) {
 	t.ordered, t.inWindow, t.running, t.queued, t.cancelled, t.abandoned = false, false, false, false, false, false
 	t.zeroCopy, t.dataSent, t.unconfirmed, t.confirmed, t.admitted = false, false, false, false, false
 	t.total, t.moved, t.betweenPieces, t.dataSN = 0, 0, false, 0
+	t.starvedAt = time.Time{}
 	p.free, t.next = t, p.free
 }
 
@@ -298,30 +301,42 @@ func (c *conn) advance(t *task) {
 
 // acquireBuffer gives the command a buffer. It returns false if none is available now.
 func (c *conn) acquireBuffer(t *task) bool {
-	if t.buf != nil {
+	if t.buf != nil || c.acquirePages(t) {
 		return true
 	}
 	if c.overBudget(t) {
 		return false
 	}
-	if t.bufLen == t.total {
-		t.buf = c.getZeroCopyBuffer(t)
+	if t.buf = c.reactor.buffers.Get(t.bufLen); t.buf == nil {
+		return false
 	}
-	if t.buf == nil {
-		if t.buf = c.reactor.buffers.Get(t.bufLen); t.buf == nil {
-			return false
-		}
-		c.countPooled(poolCost(t.bufLen))
-	}
+	t.borrowed = !c.withinShare(t.bufLen)
+	c.countPooled(t, poolCost(t.bufLen))
 	c.bufferBytes += t.bufLen
 	copy(t.buf, t.overflow)
 	c.freeOverflow(t)
 	return true
 }
 
-// overBudget reports whether t has to wait because of what its own connection or host holds.
+// acquirePages gives a large read a zero-copy buffer, which needs no share of the pool.
+func (c *conn) acquirePages(t *task) bool {
+	if t.bufLen != t.total || c.overOwnLimit(t) {
+		return false
+	}
+	if t.buf = c.getZeroCopyBuffer(t); t.buf == nil {
+		return false
+	}
+	c.bufferBytes += t.bufLen
+	return true
+}
+
+func (c *conn) overOwnLimit(t *task) bool {
+	return c.bufferBytes > 0 && c.bufferBytes+t.bufLen > c.opts().ConnectionBytes
+}
+
+// overBudget reports whether t has to wait for a buffer of the pool because of what its own connection or host holds.
 func (c *conn) overBudget(t *task) bool {
-	return c.bufferBytes > 0 && c.bufferBytes+t.bufLen > c.opts().ConnectionBytes || !c.withinShare(t.bufLen)
+	return c.overOwnLimit(t) || !c.withinShare(t.bufLen) && !c.reactor.shares.mayBorrow()
 }
 
 func (c *conn) execute(t *task) {
@@ -428,7 +443,7 @@ func (c *conn) returnBuffer(t *task) {
 		c.putZeroCopyBuffer(t)
 	} else {
 		c.reactor.buffers.Put(t.buf)
-		c.countPooled(-poolCost(t.bufLen))
+		c.countPooled(t, -poolCost(t.bufLen))
 	}
 	t.buf = nil
 	c.wakeHost()

@@ -185,10 +185,11 @@ func (s *testSocket) Close(closed func()) {
 
 // testBuffers implements Buffers and tracks those in use.
 type testBuffers struct {
-	mu    sync.Mutex // guards the rest
-	out   map[*byte]int
-	bytes int
-	limit int // bytes, 0 for none
+	mu      sync.Mutex // guards the rest
+	out     map[*byte]int
+	bytes   int
+	limit   int // bytes, 0 for none
+	refused int // calls of Get
 }
 
 func newTestBuffers() *testBuffers { return &testBuffers{out: map[*byte]int{}} }
@@ -197,12 +198,19 @@ func (b *testBuffers) Get(n int) []byte {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.limit > 0 && b.bytes+n > b.limit {
+		b.refused++
 		return nil
 	}
 	p := make([]byte, n)
 	b.out[&p[0]] = n
 	b.bytes += n
 	return p
+}
+
+func (b *testBuffers) refusals() int {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.refused
 }
 
 func (b *testBuffers) Put(p []byte) {

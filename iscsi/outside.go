@@ -24,7 +24,7 @@ func (h *connHolds) noteLUN(lun uint64) {
 // lane's room for parked data, so that those inside can still narrow the window before the room is used up.
 func (c *conn) leaveWindow(t *task) {
 	lane, q, cost := &c.reactor.holds, t.hold.queue, max(cap(t.overflow), minOutsideCost)
-	free := c.reactor.server.parkedLimit/2 - lane.outsideBytes - cost
+	free := c.reactor.parkedLimit()/2 - lane.outsideBytes - cost
 	if !t.inWindow || !c.holds.severalLUNs || q.outside >= outsideWindows*c.win.depth ||
 		!leavesQuarter(c.host.outside+cost, free) {
 		return

@@ -27,7 +27,7 @@ func (c *rawInitiator) expectStatus(want scsi.Status) {
 
 // Pausing a connection whose other commands wait for data would deadlock.
 func TestOverflowWhileGathering(t *testing.T) {
-	for _, limit := range []int{maxOverflow, 511} {
+	for _, limit := range []int{baseOverflow, 511} {
 		f := newTestServer(t)
 		f.onLanes(func() { f.server.overflowLimit = limit })
 		c := f.readyInitiator()

@@ -21,6 +21,11 @@ const (
 // parkedPools has unused memory by the binary logarithm of its size, up to scsi.MaxData and a piece.
 var parkedPools [32]sync.Pool
 
+// parkedLimit returns the lane's room for parked data, which shares the heap with overflow.
+func (r *laneReactor) parkedLimit() int {
+	return min(r.server.parkedLimit, r.server.heapLimit-r.overflowBytes)
+}
+
 // arrivedData returns the Data-Out that t has received.
 func (t *task) arrivedData() []byte {
 	n := min(t.out.requested, t.out.want)
@@ -66,7 +71,7 @@ func (c *conn) narrowWindow(t *task, now time.Time) {
 // widenWindow opens one such slot with the response of t, if there is room or t has waited long.
 func (c *conn) widenWindow(t *task, now time.Time) {
 	r := c.reactor
-	if c.holds.withheld > 0 && (r.holds.parkedBytes < r.server.parkedLimit/2 || now.Sub(t.hold.since) >= narrowWait) {
+	if c.holds.withheld > 0 && (r.holds.parkedBytes < r.parkedLimit()/2 || now.Sub(t.hold.since) >= narrowWait) {
 		c.holds.withheld--
 		c.win.used--
 	}

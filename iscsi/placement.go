@@ -18,15 +18,20 @@ func (s *Server) leastLoaded() *laneReactor {
 
 func (r *laneReactor) weight() int { return int(r.load.Load() + busyWeight*r.busy.Load()) }
 
-// countBusy records how many connections were busy since the last tick.
+// countBusy records how many connections were busy since the last tick, and how many were active at all.
 func (r *laneReactor) countBusy() {
 	var busy int32
+	r.shares.active = 0
 	for _, c := range r.conns {
 		commands := c.counters.commands.Load()
 		if commands-c.commandsAtTick >= busyCommands {
 			busy++
 		}
+		if commands != c.commandsAtTick || c.tasks.count > 0 || c.bufferBytes > 0 {
+			r.shares.active++
+		}
 		c.commandsAtTick = commands
 	}
+	r.shares.setFloors(len(r.conns))
 	r.busy.Store(min(busy, maxBusy))
 }

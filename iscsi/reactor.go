@@ -23,14 +23,14 @@ type laneReactor struct {
 	pdus            pduPool
 	overflowBytes   int  // of all tasks
 	released        bool // a buffer was freed, or its piece sent, in this round of endBatch
-	starved         bool // the last runQueue found the pool empty
+	shortage        bool // the last runQueue found a command that has waited shortageTime for the empty pool
 
 	warnings logLimit
 }
 
 func newReactor(s *Server, l Lane) *laneReactor {
 	r := &laneReactor{server: s, lane: l, buffers: s.opts.Buffers, clock: noClock{}, now: time.Now()}
-	r.shares = newLaneShares(&s.opts)
+	r.shares = laneShares{hosts: map[string]*hostShare{}, budget: s.laneBudget, spare: &s.spare}
 	if s.opts.LaneBuffers != nil {
 		r.buffers = s.opts.LaneBuffers(l.Index())
 	}
@@ -76,7 +76,8 @@ func (r *laneReactor) batchTime() time.Time {
 // others nor costs time in their batches. A command that has paused its connection's receiver goes
 // before those that would send an R2T, since their data could not be received.
 func (r *laneReactor) runQueue() {
-	r.starved = false
+	starved := false
+	r.shortage = false
 	for t := r.queue.takeAll(); t != nil; {
 		next := t.next
 		switch {
@@ -90,16 +91,33 @@ func (r *laneReactor) runQueue() {
 			t.conn.resumeTask(t)
 		case t.out.missing() && t.conn.starved != nil && t.conn.starved != t:
 			r.queue.push(t)
+		case t.conn.acquirePages(t):
+			t.conn.resumeTask(t)
 		case t.conn.overBudget(t):
+			t.starvedAt = time.Time{}
 			t.conn.host.waiting.push(t)
-		case !r.starved && t.conn.acquireBuffer(t):
+		case !starved && t.conn.acquireBuffer(t):
 			t.conn.resumeTask(t)
 		default:
-			r.starved = true
+			starved = true
+			r.noteStarved(t)
 			r.queue.push(t)
 		}
 		t = next
 	}
+}
+
+// shortageTime is how long a command waits for the empty pool before that counts as a shortage. Shorter waits are
+// normal under load.
+const shortageTime = time.Second
+
+// noteStarved records that t has found the pool empty.
+func (r *laneReactor) noteStarved(t *task) {
+	now := r.batchTime()
+	if t.starvedAt.IsZero() {
+		t.starvedAt = now
+	}
+	r.shortage = r.shortage || now.Sub(t.starvedAt) >= shortageTime
 }
 
 // laneStallTime is the gap between two ticks above which the lane or the machine has stalled.
@@ -120,7 +138,8 @@ func (r *laneReactor) tick(now time.Time) {
 	}
 	r.each((*conn).wakeHost) // a share also grows when other hosts return buffers
 	r.endBatch()
-	if r.starved {
+	r.shares.returnSpare()
+	if r.shortage {
 		r.server.counters.shortages.Add(1)
 	}
 }

@@ -43,8 +43,13 @@ type Server struct {
 	counters      serverCounters
 	removed       removedTargets
 	pieceSize     int // bytes per piece of a long transfer
-	overflowLimit int // maxOverflow, except in tests
-	parkedLimit   int // maxParked, likewise
+	parkedLimit   int // maxParked, except in tests
+
+	// dividePool sets these numbers of bytes. The limits are for each lane.
+	laneBudget    int
+	overflowLimit int
+	heapLimit     int          // of overflow and parked data together
+	spare         atomic.Int64 // what no lane has claimed
 
 	mu     sync.Mutex // guards closed and the replacing of exports and portals
 	closed bool
@@ -59,8 +64,9 @@ func New(opts Options) (*Server, error) {
 	opts.setDefaults()
 	s := &Server{
 		opts: opts, sessionTable: newSessionTable(), pending: newPendingLogins(opts.MaxPending),
-		stop: make(chan struct{}), pieceSize: scsi.MaxData, overflowLimit: maxOverflow, parkedLimit: maxParked,
+		stop: make(chan struct{}), pieceSize: scsi.MaxData, parkedLimit: maxParked,
 	}
+	s.dividePool()
 	s.exports.Store(&map[string]*Export{})
 	s.listeners.Store(&[]*portalListener{})
 	s.peers.Store(&[]Peer{})

@@ -4,6 +4,7 @@ import (
 	"math"
 	"math/bits"
 	"net"
+	"sync/atomic"
 
 	"lunar/iscsi/scsi"
 )
@@ -28,17 +29,30 @@ type laneShares struct {
 	hosts  map[string]*hostShare
 	budget int // bytes of the pool
 	used   int
-	floor  int // bytes that each connection can count on; all floors together are a quarter of the budget
+
+	active      int // connections that had commands at the last tick, or shortly before it
+	floor       int // bytes that each connection can count on; all floors together are a quarter of the budget
+	activeFloor int // that quarter divided among the active connections only
+
+	spare             *atomic.Int64 // the server's: see mayBorrow
+	claimed, borrowed int           // bytes that the lane has taken from spare, and those of them in use
 }
 
-// newLaneShares gives a lane its part of three quarters of the pool. The rest is for the pool's other users, among
-// them the commands that need further buffers in the device server.
-func newLaneShares(o *Options) laneShares {
-	s := laneShares{hosts: map[string]*hostShare{}, budget: math.MaxInt / 4}
-	if pool, ok := o.Buffers.(SizedBuffers); ok {
-		s.budget = int(pool.Size()) / 4 * 3 / len(o.Lanes)
+// dividePool sets the lanes' budgets, which are three quarters of the pool, and the limits that follow from them. The
+// rest is the spare, and room for the pool's other users, such as commands that need further buffers in the device
+// server. A lane does not take over the budgets of idle lanes, because it could not get them back from a dead host.
+func (s *Server) dividePool() {
+	s.laneBudget = math.MaxInt / 4
+	withheld := 0 // what one host cannot get of a lane's part of the pool
+	if pool, ok := s.opts.Buffers.(SizedBuffers); ok {
+		size, lanes := int(pool.Size()), len(s.opts.Lanes)
+		spare := max(size/8, min(size/4, s.opts.ConnectionBytes))
+		s.spare.Store(int64(spare))
+		s.laneBudget = size / 4 * 3 / lanes
+		withheld = (size-spare)/lanes - s.laneBudget/3
 	}
-	return s
+	s.overflowLimit = (baseOverflow + withheld + 2) / 3 * 4 // a host can take three quarters
+	s.heapLimit = max(s.overflowLimit, baseOverflow+maxParked)
 }
 
 // joinHost adds a connection to its host's share, after the reactor has listed it.
@@ -50,7 +64,7 @@ func (c *conn) joinHost() {
 		s.hosts[address] = c.host
 	}
 	c.host.conns++
-	s.setFloor(len(c.reactor.conns))
+	s.setFloors(len(c.reactor.conns))
 }
 
 // leaveHost undoes joinHost.
@@ -59,11 +73,14 @@ func (c *conn) leaveHost() {
 	if c.host.conns--; c.host.conns == 0 {
 		delete(s.hosts, c.host.address)
 	}
-	s.setFloor(len(c.reactor.conns))
+	s.setFloors(len(c.reactor.conns))
 	c.wakeHost() // its abandoned commands are freed in the reactor's queue
 }
 
-func (s *laneShares) setFloor(conns int) { s.floor = min(s.budget/4/max(conns, 1), scsi.MaxData) }
+func (s *laneShares) setFloors(conns int) {
+	s.floor = min(s.budget/4/max(conns, 1), scsi.MaxData)
+	s.activeFloor = min(s.budget/4/max(min(s.active, conns), 1), scsi.MaxData)
+}
 
 // wakeHost lets the waiting commands of the connection's host try again, ahead of younger commands.
 func (c *conn) wakeHost() { c.reactor.queue.prepend(&c.host.waiting) }
@@ -71,8 +88,13 @@ func (c *conn) wakeHost() { c.reactor.queue.prepend(&c.host.waiting) }
 // poolCost returns the bytes that a buffer of n bytes takes from a pool with classes of powers of two.
 func poolCost(n int) int { return 1 << bits.Len(uint(max(n, 4096)-1)) }
 
-// countPooled adds n bytes, which may be negative, to the accounts of the connection, its host and its lane.
-func (c *conn) countPooled(n int) {
+// countPooled adds n bytes of t, which may be negative, to the accounts of the connection, its host and its lane.
+// Borrowed bytes reduce no share.
+func (c *conn) countPooled(t *task, n int) {
+	if t.borrowed {
+		c.reactor.shares.borrowed += n
+		return
+	}
 	c.pooledBytes += n
 	c.host.buffers += n
 	c.reactor.shares.used += n
@@ -87,10 +109,33 @@ func (c *conn) withinShare(n int) bool {
 	switch {
 	case c.pooledBytes+poolCost(n) <= s.floor:
 		return leavesQuarter(held, free)
-	case c.pooledBytes < s.floor:
+	case c.pooledBytes < s.activeFloor:
 		return held <= free // half
 	}
 	return 2*held <= free // a third
+}
+
+// mayBorrow reports whether a command beyond its share may take a buffer from the spare, which serves all lanes in the
+// order of their requests. A lane keeps its claim until the tick, so that commands rarely write to shared memory.
+func (s *laneShares) mayBorrow() bool {
+	for s.borrowed+scsi.MaxData > s.claimed {
+		left := s.spare.Load()
+		if left < scsi.MaxData {
+			return false
+		}
+		if s.spare.CompareAndSwap(left, left-scsi.MaxData) {
+			s.claimed += scsi.MaxData
+		}
+	}
+	return true
+}
+
+// returnSpare gives back what the lane has claimed but does not use.
+func (s *laneShares) returnSpare() {
+	if s.claimed > s.borrowed {
+		s.spare.Add(int64(s.claimed - s.borrowed))
+		s.claimed = s.borrowed
+	}
 }
 
 // leavesQuarter reports whether a host holds at most three quarters of what the other hosts have left.

@@ -110,8 +110,8 @@ func (w *simWorld) checkEmpty() {
 		if tasks != simTaskStock || frames != simFrameStock {
 			w.fail("PoolsBack", "%d of %d tasks, %d of %d frames", tasks, simTaskStock, frames, simFrameStock)
 		}
-		if r.shares.used != 0 || len(r.shares.hosts) > len(r.conns) {
-			w.fail("NothingLeft", "%d hosts have %d bytes", len(r.shares.hosts), r.shares.used)
+		if r.shares.used != 0 || r.shares.borrowed != 0 || len(r.shares.hosts) > len(r.conns) {
+			w.fail("NothingLeft", "%d hosts have %d bytes", len(r.shares.hosts), r.shares.used+r.shares.borrowed)
 		}
 		if r.queue.first != nil || len(r.dirty) > 0 {
 			w.fail("NothingLeft", "commands wait for buffers, or connections to be flushed")

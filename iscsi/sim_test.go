@@ -123,9 +123,12 @@ func newWorld(t *testing.T, seed uint64, tracing bool) *simWorld {
 	}
 	w.server = s
 	s.pieceSize = pickOne(w.rnd, 512, 4096, 16<<10, scsi.MaxData)
-	s.overflowLimit = pickOne(w.rnd, 0, 16<<10, maxOverflow)
+	s.overflowLimit = pickOne(w.rnd, 0, 16<<10, baseOverflow)
 	if w.rnd.IntN(3) == 0 {
 		s.opts.ConnectionBytes, w.tight = 32<<10, true // Validate wants more
+	}
+	if seed%8 == 1 {
+		s.spare.Store(scsi.MaxData + 32<<10)
 	}
 	if seed%4 == 1 {
 		w.tight = true

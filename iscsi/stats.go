@@ -26,7 +26,7 @@ type Totals struct {
 	Commands      uint64 // SCSI commands of past and current sessions
 	BytesIn       uint64 // written by initiators
 	BytesOut      uint64 // read by initiators
-	Shortages     uint64 // ticks of a lane at which commands waited because Buffers had none left
+	Shortages     uint64 // ticks of a lane at which a command had waited a second because Buffers had none left
 }
 
 // connCounters are written by the connection's lane alone and read from anywhere.

@@ -101,7 +101,7 @@ func (c *conn) hold(t *task, q *heldQueue) {
 		q.sleep(now, t.cmd.Delay())
 		r.wakeAt(q.due, now)
 	}
-	for r.holds.parkedBytes > r.server.parkedLimit && len(q.tasks) > 0 {
+	for r.holds.parkedBytes > r.parkedLimit() && len(q.tasks) > 0 {
 		first := q.tasks[0]
 		first.cmd.Delay() // it is charged anyway
 		c.narrowWindow(first, now)

@@ -93,6 +93,10 @@ func (c *conn) reclaimAcknowledged(exp uint32) {
 		n++
 	}
 	z.sent = z.sent[:copy(z.sent, z.sent[n:])]
+	if n > 0 {
+		c.reactor.released = true
+		c.wakeHost() // reads that have no share of the pool wait for these pages
+	}
 }
 
 // closeIdlePages releases the pages of a connection that had no large read for IdleTime.
