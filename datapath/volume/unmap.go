@@ -19,7 +19,7 @@ const maxUnmaps = 4096
 // A lane runs several batches of an image at once, so that the coordinator can commit them together. Each takes a
 // worker, and may need space for a snapshot's copy of its data before it frees any. A lane may always run one batch.
 const (
-	maxUnmapBatches = 16      // of all lanes; half of an image's workers remain for flushes and other calls
+	maxUnmapBatches = 16      // of all lanes, so that an image's other workers remain for flushes and other calls
 	maxUnmapBytes   = 8 << 20 // of one lane
 )
 
