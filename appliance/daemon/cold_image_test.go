@@ -132,6 +132,9 @@ func TestMoveBesideColdImage(t *testing.T) {
 func TestPostponedHandover(t *testing.T) {
 	runOnColdCluster(t, func(c coldCluster) {
 		first, second, ctx := c.all[0], c.mounted(), t.Context()
+		// The check's estimate reads random blocks, and would hang if one of them belonged to the extent map.
+		eventually.True(t, "a held read", func() bool { return c.disk.Outcome(t).Matched > 0 })
+		c.disk.Set(t, faultdisk.Faults{KeepHeld: true})
 		must(t, first.client.UnmapLUN(ctx, iqn, 0, true))
 		eventually.True(t, "the closed image", func() bool { return len(second.WaitingImages()) == 0 })
 		waits := func() bool { return len(second.Parts().ExtentMaps.AwaitedMapReads()) > 0 }

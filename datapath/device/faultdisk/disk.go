@@ -57,6 +57,8 @@ type Faults struct {
 	Hold string
 	// HoldWrites does the same for the writes whose data begins with these bytes. Other requests overtake them.
 	HoldWrites string
+	// KeepHeld lets the requests that wait now go on waiting until the next Heal or Set, and holds no others.
+	KeepHeld bool
 }
 
 // Outcome says what the previous Faults have caused.

@@ -93,6 +93,9 @@ func (s *diskState) obey(c controlMessage) Outcome {
 	}
 	previous := s.outcome
 	s.faults = c.Faults
+	if c.Faults.KeepHeld {
+		return previous
+	}
 	s.release()
 	if c.Faults.Hold != "" || c.Faults.HoldWrites != "" {
 		s.held = make(chan struct{})
