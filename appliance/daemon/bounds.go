@@ -25,7 +25,7 @@ func (d *Daemon) bounds() []health.Bound {
 			Remedy: "raise iscsi.max_connections or iscsi.max_pending in lunard.toml, and restart lunard",
 			Hits:   func() uint64 { return d.front.Totals().Refused },
 		},
-		// A host's command waited for a second because the [buffer pool](limits.md#io-buffers) was empty.
+		// A host's command waited for a second because the [buffer pool](limits.md#buffer-pool) was empty.
 		{
 			ID: "io-buffers", What: "I/O buffers",
 			Remedy: "unless several hosts have failed, raise engine.buffer_pool_mib in lunard.toml, and restart lunard",
