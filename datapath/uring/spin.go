@@ -9,9 +9,10 @@ import (
 )
 
 // With a short queue, each command waits for two wake-ups of the ring's thread: when it arrives and
-// when the disk is done. A ring therefore busy-waits briefly before it sleeps, but only with
-// few operations in flight and while nearly all waits are short. An idle ring sleeps, and so
-// does one with a slow disk or a deep queue.
+// when the disk is done. A ring therefore busy-waits briefly before it sleeps. That pays only if a
+// wait is not much longer than the wake-up that it saves, so each wait earns a fixed allowance and is
+// charged with its length. A ring spins while it has credit and few operations in flight. It sleeps
+// with a light load, a slow disk or a deep queue.
 
 const (
 	// defaultSpin is longer than an SSD takes for a block, or a busy initiator between a response
@@ -19,10 +20,15 @@ const (
 	defaultSpin = 200 * time.Microsecond
 	// maxSpinDepth is the most operations in flight with which a ring spins. With more, it is seldom idle.
 	maxSpinDepth = 8
-	// A short wait earns one credit, up to maxCredit, and a long one costs spinAfter. The ring
-	// spins with spinAfter credits or more, so at most one wait in spinAfter+1 is a wasted spin.
-	spinAfter = 8
-	maxCredit = 3 * spinAfter
+	// waitAllowance is the longest mean wait with which a ring spins. A command waits twice, so that takes
+	// about 7,000 commands a second.
+	waitAllowance = 60 * time.Microsecond
+	// maxCharge keeps a single slow command from ending the spinning.
+	maxCharge = 500 * time.Microsecond
+	// A ring spins with a credit of spinAfter or more. Earning that takes dozens of waits, so a deep queue
+	// that drains for a moment does not start it.
+	spinAfter = 2 * time.Millisecond
+	maxCredit = 2 * spinAfter
 	// spinYield is the interval at which a spinning ring yields its CPU to other runnable work: the
 	// kernel's I/O worker, softirqs, a local initiator.
 	spinYield = 5 * time.Microsecond
@@ -38,8 +44,8 @@ const (
 
 // spinPolicy decides from a ring's past waits whether the next one spins.
 type spinPolicy struct {
-	limit  time.Duration // longest spin, and longest wait that counts as short; 0: never spin
-	credit int           // see spinAfter
+	limit  time.Duration // longest spin; 0: never spin
+	credit time.Duration // see waitAllowance
 	began  time.Duration // start of the current wait; 0 if there is none that counts
 	pause  time.Duration // length of the last pause
 	resume time.Duration // end of the last pause
@@ -59,14 +65,11 @@ func (s *spinPolicy) begin(now time.Duration, inFlight int) bool {
 
 // end records the end of a wait.
 func (s *spinPolicy) end(now time.Duration) {
-	switch {
-	case s.began == 0:
+	if s.began == 0 {
 		return
-	case now-s.began > s.limit:
-		s.credit = max(s.credit-spinAfter, 0)
-	case s.credit < maxCredit:
-		s.credit++
 	}
+	charge := min(now-s.began, maxCharge)
+	s.credit = min(max(s.credit+waitAllowance-charge, 0), maxCredit)
 	s.began = 0
 }
 

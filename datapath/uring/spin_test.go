@@ -11,29 +11,29 @@ import (
 	"lunar/internal/eventually"
 )
 
-// TestSpinLearns plays waits of 50 µs with one of another kind among them.
+// TestSpinLearns plays waits of 20 µs with one of another kind among them.
 func TestSpinLearns(t *testing.T) {
-	const short, row = 50 * time.Microsecond, 8
+	const short, row, count, odd = 20 * time.Microsecond, 50, 100, 80
 	for _, c := range []struct {
 		name     string
 		underWay int
-		odd      time.Duration // wait number 20 of 40
+		odd      time.Duration // the length of the wait with that number
 		busy     []int         // bounds of the ranges of waits that spin
 	}{
-		{"commands one at a time", 1, short, []int{row, 40}},
-		{"one slow command", 0, time.Millisecond, []int{row, 40}},
-		{"eight hosts at depth 1", 8, short, []int{row, 40}},
+		{"commands one at a time", 1, short, []int{row, count}},
+		{"one slow command", 0, time.Second, []int{row, count}},
+		{"eight hosts at depth 1", 8, short, []int{row, count}},
 		{"a deep queue", 9, short, nil},
-		{"a rival for the CPU", 1, -3 * time.Millisecond, []int{row, 21}},
+		{"a rival for the CPU", 1, -3 * time.Millisecond, []int{row, odd + 1}},
 	} {
-		want := make([]bool, 40)
+		want := make([]bool, count)
 		for span := range slices.Chunk(c.busy, 2) {
 			for i := span[0]; i < span[1]; i++ {
 				want[i] = true
 			}
 		}
-		waits := slices.Repeat([]time.Duration{short}, 40)
-		waits[20] = c.odd
+		waits := slices.Repeat([]time.Duration{short}, count)
+		waits[odd] = c.odd
 		if got := uring.Waits(c.underWay, waits...); !slices.Equal(got, want) {
 			t.Errorf("%s:\nbusy %v\nwant %v", c.name, got, want)
 		}
@@ -42,15 +42,18 @@ func TestSpinLearns(t *testing.T) {
 
 // TestSpinIsBounded repeats patterns of waits, and counts the share of busy ones.
 func TestSpinIsBounded(t *testing.T) {
-	const short, stolen = 50 * time.Microsecond, -3 * time.Millisecond
+	const short, stolen = 30 * time.Microsecond, -3 * time.Millisecond
 	for _, c := range []struct {
 		name        string
 		pattern     []time.Duration
 		least, most float64
 	}{
 		{"an initiator that thinks", []time.Duration{short, short, short, time.Millisecond}, 0, 0},
+		{"5,000 commands a second", []time.Duration{short, 130 * time.Microsecond}, 0, 0},
+		{"a host that waits for an array", []time.Duration{150 * time.Microsecond, 10 * time.Microsecond}, 0, 0},
+		{"a host that waits for an SSD", []time.Duration{70 * time.Microsecond, short}, 0.98, 1},
 		{"a rival that stays", []time.Duration{stolen}, 0, 0.001},
-		{"a stall each 100 ms", append(slices.Repeat([]time.Duration{short}, 2000), stolen), 0.98, 1},
+		{"a stall each 100 ms", append(slices.Repeat([]time.Duration{short}, 3300), stolen), 0.98, 1},
 	} {
 		all := uring.Waits(1, slices.Repeat(c.pattern, 100000/len(c.pattern))...)
 		busy := slices.DeleteFunc(slices.Clone(all), func(b bool) bool { return !b })
