@@ -43,30 +43,6 @@ func TestSubmitsWithinBatch(t *testing.T) {
 	}
 }
 
-// TestSubmitsAloneBeforeWaiting checks that a single operation is submitted before the ring waits,
-// whereas two are left to the enter that waits.
-func TestSubmitsAloneBeforeWaiting(t *testing.T) {
-	e := uringtest.Open(t, uring.Options{})
-	do(t, e, &uring.Op{}) // the ring's own first requests are submitted
-	for depth, want := range map[int]int{1: 0, 2: 2} {
-		left, done := make(chan int, 1), make(chan struct{}, depth)
-		if err := e.Ring(0).Post(func() {
-			for range depth {
-				e.Ring(0).Submit(&uring.Op{Done: func(*uring.Op) { done <- struct{}{} }})
-			}
-			left <- uring.SubmitIfSingle(e.Ring(0))
-		}); err != nil {
-			t.Fatal(err)
-		}
-		if got := <-left; got != want {
-			t.Errorf("%d of %d operations are left to submit, want %d", got, depth, want)
-		}
-		for range depth {
-			<-done
-		}
-	}
-}
-
 // TestSubmitsWithinCallback starts a burst of operations in one callback, as one receive of many commands does.
 func TestSubmitsWithinCallback(t *testing.T) {
 	const depth = 32

@@ -36,12 +36,6 @@ func AwaitDiscardWorker(e *Engine) { <-e.discards.ended }
 // Unsubmitted returns the number of requests that are built and not yet handed to the kernel.
 func Unsubmitted(r *Ring) int { return r.sys.Pending() }
 
-// SubmitIfSingle calls submitIfSingle and returns the number of requests left unsubmitted.
-func SubmitIfSingle(r *Ring) int {
-	r.submitIfSingle()
-	return r.sys.Pending()
-}
-
 // Limit sets the queue depth of f's device. It must be called before the device's first use.
 func Limit(f *File, n int) { f.queue.limit(n) }
 

@@ -239,7 +239,6 @@ func (r *Ring) enter() {
 		r.submitSQEs(true)
 		return
 	}
-	r.submitIfSingle()
 	if !r.mail.prepareSleep() {
 		r.submitSQEs(true)
 		return
@@ -252,15 +251,6 @@ func (r *Ring) enter() {
 		r.idleSignals++
 	}
 	r.checkEnter(e)
-}
-
-// submitIfSingle submits the only operation in flight ahead of the enter that waits for it. If a
-// kernel thread does the device's work, it can then run on this CPU while the ring is still
-// runnable. The ring finds the completion ready and needs no wake-up.
-func (r *Ring) submitIfSingle() {
-	if r.unsubmitted == 1 && r.inKernel == 1 {
-		r.submitSQEs(false)
-	}
 }
 
 // sleepLimit returns the time until the next deadline, or 0 if the tick comes first.
