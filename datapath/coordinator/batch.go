@@ -52,6 +52,8 @@ type writeQueue struct {
 	writing    bool // a goroutine is in writeBatches
 	sweepDue   bool // see scheduleSweep
 	written    writeBatch
+	batches    int  // how many are in written
+	gathering  bool // written waits for the batch that is being written
 	committing bool // a goroutine is in commitBatches
 }
 
@@ -136,7 +138,11 @@ func (q *writeQueue) advance(done writeBatch) (next []*mappingWrite, commit bool
 	q.written.writes = append(q.written.writes, done.writes...)
 	q.written.fills = append(q.written.fills, done.fills...)
 	q.written.reserved = append(q.written.reserved, done.reserved...)
-	commit = !q.committing && len(q.written.writes) > 0
+	if len(done.writes) > 0 {
+		q.batches++
+	}
+	q.gathering = q.shouldGather()
+	commit = !q.committing && !q.gathering && len(q.written.writes) > 0
 	q.committing = q.committing || commit
 	n := len(q.next)
 	if n > len(done.writes)+maxImbalance {
@@ -147,11 +153,39 @@ func (q *writeQueue) advance(done writeBatch) (next []*mappingWrite, commit bool
 	return next, commit
 }
 
-// takeWritten returns what waits for a commit. If that is empty, the committer must exit.
+// Bounds of the writes that wait for each other to share a commit. Larger ones take so long that overlapping them with
+// a commit gains more.
+const (
+	maxGatheredBatches = 3
+	maxGatheredWrites  = 16
+	maxGatheredBytes   = 1 << 20 // with the units that they may fill
+)
+
+// shouldGather reports whether the written batches should wait for the next one. A few small writes take less time than
+// a commit, and a host with a short queue would need two commits for each round. Only writes that have arrived are
+// awaited, so a write that is alone does not wait. The caller is the writer, and holds mu.
+func (q *writeQueue) shouldGather() bool {
+	if len(q.next) == 0 || q.batches >= maxGatheredBatches || len(q.written.writes)+len(q.next) > maxGatheredWrites {
+		return false
+	}
+	var bytes int64
+	for _, w := range slices.Concat(q.written.writes, q.next) {
+		if len(w.P) == 0 { // it may be the commit of a change, whose range stays recalled meanwhile
+			return false
+		}
+		bytes += w.blocks().Len
+	}
+	return bytes <= maxGatheredBytes
+}
+
+// takeWritten returns what is due for a commit. If that is empty, the committer must exit.
 func (q *writeQueue) takeWritten() (b writeBatch) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	b, q.written = q.written, writeBatch{}
+	if !q.gathering {
+		b, q.written = q.written, writeBatch{}
+		q.batches = 0
+	}
 	q.committing = len(b.writes) > 0
 	return b
 }

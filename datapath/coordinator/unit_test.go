@@ -200,10 +200,11 @@ func TestUncommittedUnitIsNotFilledAgain(t *testing.T) {
 	x, want := sharedFixture(t)
 	var reads, commits atomic.Int32
 	second, overwritten := make(chan struct{}), make(chan struct{})
+	large := pattern(mib+fsBlock, 3) // the first commit does not wait for it
 	x.v.OnStep(func(step string) {
 		switch {
 		case step == "units read" && reads.Add(1) == 1:
-			x.start(t, writeTransfer(pattern(fsBlock, 3), fsBlock), writeTransfer(pattern(fsBlock, 3), mib))
+			x.start(t, writeTransfer(pattern(fsBlock, 3), fsBlock), writeTransfer(large, mib))
 		case step == "units read":
 			close(second)
 			<-overwritten
@@ -215,7 +216,8 @@ func TestUncommittedUnitIsNotFilledAgain(t *testing.T) {
 	x.write(t, pattern(fsBlock, 4), 2*fsBlock)
 	close(overwritten)
 	x.await(t, 2, true)
-	for off, seed := range map[int]byte{0: 2, fsBlock: 3, mib: 3, 2 * fsBlock: 4} {
+	copy(want[mib:], large)
+	for off, seed := range map[int]byte{0: 2, fsBlock: 3, 2 * fsBlock: 4} {
 		copy(want[off:], pattern(fsBlock, seed))
 	}
 	if !bytes.Equal(x.read(t, 0, carriedSize), want) {
