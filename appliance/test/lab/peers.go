@@ -14,6 +14,8 @@ type Export struct {
 	URLs []string
 	// Target serves it.
 	Target *Process
+
+	control string // the number of tgtd's control socket
 }
 
 const (
@@ -54,11 +56,11 @@ func (l *Lab) Tgtd(ctx context.Context, store TgtdStore, path string, env ...str
 		return nil, err
 	}
 	l.onClose(func() error { p.Kill(); return nil }) // tgtd ignores SIGTERM while it has targets
-	admin := func(args ...string) error {
-		_, err := Run(ctx, append([]string{"tgtadm", "-C", control, "--lld", "iscsi"}, args...)...)
-		return err
+	export := newExport(p, "127.0.0.1", peerIQN, 1, ports...)
+	export.control = control
+	newTarget := func() error {
+		return export.Tgtadm(ctx, "--op", "new", "--mode", "target", "--tid", "1", "-T", peerIQN)
 	}
-	newTarget := func() error { return admin("--op", "new", "--mode", "target", "--tid", "1", "-T", peerIQN) }
 	if err := Poll(startLimit, newTarget); err != nil {
 		return nil, err
 	}
@@ -69,11 +71,17 @@ func (l *Lab) Tgtd(ctx context.Context, store TgtdStore, path string, env ...str
 		{"--op", "bind", "--mode", "target", "--tid", "1", "-I", "ALL"},
 	}
 	for _, step := range steps {
-		if err := admin(step...); err != nil {
+		if err := export.Tgtadm(ctx, step...); err != nil {
 			return nil, err
 		}
 	}
-	return newExport(p, "127.0.0.1", peerIQN, 1, ports...), nil
+	return export, nil
+}
+
+// Tgtadm runs tgtadm on the tgtd of an export from Tgtd. The target has the number 1.
+func (e *Export) Tgtadm(ctx context.Context, args ...string) error {
+	_, err := Run(ctx, append([]string{"tgtadm", "-C", e.control, "--lld", "iscsi"}, args...)...)
+	return err
 }
 
 // Gotgt exports path by gotgt, embedded in the program at bin (appliance/test/bench/gotgt), at one
