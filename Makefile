@@ -68,12 +68,11 @@ demo: build ## three nodes with a kernel each write to one LUN: a move, deaths a
 lint: golangci-lint ## golangci-lint with go vet's checks, and the table of layers
 	$(GO) test $(CHECKED) -vet=off -count=1 ./appliance/arch
 
-bench: build ## the target beside its peers, and redirected I/O: tables of ratios; SPDK=PROGRAM: beside that iscsi_tgt too, whose IOPS are the bar
-	@$(PACKAGES) client bench peers
-	$(GO) build -o $(BIN)/ ./appliance/test/bench/gotgt
-	@$(GO) build -o $(LAB)/ ./appliance/test/bench
-	@missed=0; for flags in "$(if $(SPDK),-spdk $(SPDK))" -redirected; do \
-		appliance/test/bench/network.sh $(LAB)/bench -bin $(BIN) $$flags || missed=1; done; exit $$missed
+bench: bench-program ## the target beside its peers, with goals; SPDK=ISCSI_TGT, ROWS=EXPRESSION, ROUNDS=N, PEERS=NAMES
+	@$(PACKAGES) peers
+	@$(if $(findstring gotgt,$(PEERS)),$(GO) build -o $(BIN)/ ./appliance/test/bench/gotgt)
+	@exec appliance/test/bench/network.sh $(LAB)/bench -bin $(BIN) -spdk '$(SPDK)' -rows '$(value ROWS)' \
+		-peers '$(PEERS)' $(if $(ROUNDS),-rounds $(ROUNDS))
 
 deb: needs-go ## Debian packages in build/deb: both programs, units, manual, completions; what makes a machine an appliance or a hypervisor; the Proxmox plugin; VERSION=… for another version than the commit's
 	@$(PACKAGES) deb

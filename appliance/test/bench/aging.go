@@ -55,11 +55,14 @@ var agingParts = []agingPart{
 	{"growth", (*agingRun).measureOtherSizes},
 }
 
-// selectRun parses the command line: that of the aging suite, or of the other benchmarks.
+// selectRun parses the command line: that of the aging suite, of a slow disk, or of the other benchmarks.
 func selectRun(args []string) (func(context.Context) error, error) {
 	if len(args) > 0 && args[0] == "aging" {
 		o, err := parseAging(args[1:])
 		return func(ctx context.Context) error { return runAging(ctx, o) }, err
+	}
+	if len(args) == 2 && args[0] == slowDiskCommand {
+		return func(ctx context.Context) error { return serveSlowDisk(ctx, args[1]) }, nil
 	}
 	o, err := parse(args)
 	return func(ctx context.Context) error { return runBenchmark(ctx, o) }, err

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"runtime"
 	"slices"
-	"strconv"
 	"time"
 
 	"lunar/appliance/api"
@@ -83,7 +82,7 @@ func (b *apiBench) setUp(ctx context.Context) error {
 			return err
 		}
 	}
-	if err := fill(ctx, b.client, []Target{{Name: lunardName, Export: b.export}}); err != nil {
+	if err := fill(ctx, b.client, &Target{Name: lunardName, Export: b.export}); err != nil {
 		return err
 	}
 	for i := range apiClients {
@@ -178,8 +177,9 @@ func (s *apiSeries) run(ctx context.Context, load Workload, iops float64) error 
 	if err != nil {
 		return err
 	}
+	load.Rate = int(iops)
 	output, err := lab.Run(ctx, slices.Concat([]string{"nice", "-n", "-10", b.client},
-		load.arguments(b.export.URLs[0], b.seconds), []string{strconv.Itoa(int(iops))})...)
+		load.arguments(b.export.URLs[0], b.seconds))...)
 	rate, workErr := stop()
 	if err := errors.Join(err, workErr); err != nil {
 		return err

@@ -16,18 +16,18 @@ import (
 // checkBlocks is about how many blocks a check writes: twice the deepest load's commands.
 const checkBlocks = 512
 
+// checkBytes bounds a check with large blocks.
+const checkBytes = 64 * mebibyte
+
 // checkData writes the start of the LUN at url with a load's block size, depth and connections, and
 // reads it back: through the target, and from its file.
 func checkData(ctx context.Context, batch, url, file string, load Workload) error {
 	ctx, cancel := context.WithTimeout(ctx, clientSlack)
 	defer cancel()
-	size := max(checkBlocks/load.Connections, 1) * load.Connections * load.Block
-	order := "sequential"
-	if load.Random {
-		order = "once"
-	}
-	output, err := lab.Run(ctx, batch, url, "check", order, strconv.Itoa(load.Block), strconv.Itoa(load.Depth),
-		strconv.Itoa(load.Connections), "0", "1", "0", strconv.Itoa(size))
+	size := max(min(checkBlocks, checkBytes/load.Block)/load.Connections, 1) * load.Connections * load.Block
+	load.Command, load.Size = "check", int64(size)
+	load.Once, load.Random = load.Random, false
+	output, err := lab.Run(ctx, append([]string{batch}, load.arguments(url, 0)...)...)
 	if err != nil {
 		return err
 	}

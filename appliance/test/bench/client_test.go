@@ -89,6 +89,30 @@ func TestClientTakesEachBlockOnce(t *testing.T) {
 	}
 }
 
+// A load of first writes must not return to a unit that it has filled, even if it has time left.
+func TestStrideTakesEachUnitOnce(t *testing.T) {
+	const blocksPerUnit = allocationUnit / testBlock
+	ctx, _, path, export := serveFile(t)
+	batch := path + "-batch"
+	if err := compile(ctx, "client/batch.c", batch); err != nil {
+		t.Fatal(err)
+	}
+	s, err := runClient(ctx, batch, export.URLs[0], scattered(testBlock, 1).writes(), 600)
+	if err != nil || s.Completed != testBlocks/blocksPerUnit {
+		t.Fatalf("%v commands, %v, want %d", s.Completed, err, testBlocks/blocksPerUnit)
+	}
+	content, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for i := range testBlocks {
+		want := i%blocksPerUnit == 0 && i+blocksPerUnit <= testBlocks
+		if written := content[(i+1)*testBlock-1] != 0; written != want {
+			t.Fatalf("block %d: written is %t, want %t", i, written, want)
+		}
+	}
+}
+
 func TestPollingTargetRunsOnlyWhileItIsMeasured(t *testing.T) {
 	ctx, client, _, export := serveFile(t)
 	// The kernel stops a process some time after the signal.

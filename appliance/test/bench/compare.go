@@ -1,103 +1,217 @@
 package main
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"io"
 	"os"
 	"slices"
 	"strings"
+	"time"
 )
 
-// targetComparison measures loads on running targets whose LUNs are filled.
-type targetComparison struct {
-	benchOptions
-	client, batch string // the programs
-	started       []Target
-	order         []Workload
+// rowRun is one run of a row on one target.
+type rowRun struct {
+	*targetSet
+	target  *Target
+	load    Workload
+	seconds float64
 }
 
-// fio and the peers without a bar take part in one of sparePeriod rounds, which keeps a whole run short.
-const sparePeriod = 5
+// rowMethod prepares a run and measures it.
+type rowMethod func(rowRun, context.Context) (Sample, error)
 
-var sparePeers = []string{tgtdAIO, "tgtd-rdwr", "gotgt"}
+// rowSide is one of the things that a row compares.
+type rowSide struct {
+	name   string
+	target string    // that it uses, if that has another name
+	method rowMethod // if it is not the row's
+	local  bool      // it does not run on the slow disk
+}
 
-// run runs each workload on the targets in turn, so that noise affects all of them alike.
-func (c *targetComparison) run(ctx context.Context) (MedianTable, error) {
-	samples := SampleSet{}
-	for round := range c.rounds {
-		limits := map[Workload]Sample{}
-		for i, load := range c.order {
-			fmt.Fprintf(os.Stderr, "round %d of %d, load %d of %d: %s\n", round+1, c.rounds, i+1, len(c.order), load)
-			runs, err := c.measureTargets(ctx, round, load)
-			if err != nil {
-				return nil, err
-			}
-			if round%sparePeriod == 0 {
-				if runs[fioPlain], err = c.limit(ctx, load, limits); err != nil {
-					return nil, fmt.Errorf("fio, %s: %w", load, err)
+// benchRow compares lunard with its peers under one load.
+type benchRow struct {
+	name    string // if it is not the load's
+	load    Workload
+	method  rowMethod // nil is rowRun.plain
+	mine    string    // the target that is judged, if it is not lunardName
+	peers   []rowSide
+	bars    []SpeedBar
+	seconds float64 // the least length of a run
+	local   bool    // it does not run on the slow disk
+}
+
+// benchSection is a group of rows that share their targets. Each section starts new targets on new disks.
+type benchSection struct {
+	name string
+	targetShape
+	// prepare, if not nil, runs on each lunard before the first row.
+	prepare func(rowRun, context.Context) error
+	local   bool // it does not run on the slow disk
+	anyPeer bool // its rows suit every target of -peers, and not only other builds of lunard
+	rows    []benchRow
+}
+
+// errBarMissed says that everything was measured, and that a goal was missed.
+var errBarMissed = errors.New("a goal is missed")
+
+// selectSections returns the sections with the requested rows, for each kind of disk. The rows have their full names,
+// the sides that will run, and the bars of their disk.
+func (o *benchOptions) selectSections(table []benchSection) (selected []benchSection) {
+	for _, slow := range []bool{false, true} {
+		for _, s := range table {
+			rows := s.rows
+			s.slow, s.rows = slow, nil
+			for _, row := range rows {
+				row.name = s.diskName() + "/" + s.name + "/" + cmp.Or(row.name, row.load.String())
+				if slow && (s.local || row.local) || !o.only.MatchString(row.name) {
+					continue
 				}
+				row.peers = o.selectPeers(s, row)
+				row.bars = slices.DeleteFunc(slices.Clone(row.bars), func(b SpeedBar) bool { return b.slow != slow })
+				s.rows = append(s.rows, row)
 			}
-			samples.addRound(load, runs)
+			if len(s.rows) > 0 {
+				selected = append(selected, s)
+			}
 		}
 	}
-	return samples.medians(), printHugePages(os.Stdout, c.started)
+	return selected
 }
 
-// measureTargets returns one round's runs by target. Every second round reverses the order of the targets.
-func (c *targetComparison) measureTargets(ctx context.Context, round int, load Workload) (map[string]Sample, error) {
-	client := c.client
-	if load.Batched {
-		client = c.batch
-	}
-	targets := slices.Clone(c.started)
-	if round%2 == 1 {
-		slices.Reverse(targets)
-	}
-	runs := map[string]Sample{}
-	for _, t := range targets {
-		if round%sparePeriod != 0 && slices.Contains(sparePeers, t.Name) {
-			continue
+func (o *benchOptions) selectPeers(s benchSection, row benchRow) []rowSide {
+	peers := slices.DeleteFunc(slices.Clone(row.peers), func(p rowSide) bool {
+		return o.spdk == "" && peerFamily(p.name) == spdk || p.local && s.slow
+	})
+	for _, name := range o.peers {
+		if s.anyPeer || s.cluster == nil && isLunard(name) {
+			peers = append(peers, rowSide{name: name})
 		}
-		s, err := t.measure(ctx, client, load, c.seconds)
+	}
+	return peers
+}
+
+func isLunard(target string) bool {
+	return target == lunardName || strings.HasPrefix(target, lunardName+"=")
+}
+
+// rowReport collects the outcomes of rows. A row that fails does not keep the others from running.
+type rowReport struct {
+	out      io.Writer
+	verdicts []barVerdict
+	failures error
+}
+
+// measure runs a row, and prints its result. start returns the run of a side on the target of that name.
+func (r *rowReport) measure(ctx context.Context, row benchRow, rounds int, start func(string) (rowRun, error)) {
+	result, err := row.measure(ctx, rounds, start)
+	if err != nil {
+		fmt.Fprintf(r.out, "%s\n  FAILED\n", row.name)
+		r.failures = errors.Join(r.failures, fmt.Errorf("%s: %w", row.name, err))
+		return
+	}
+	result.print(r.out, row.name, row.load)
+	for _, bar := range row.bars {
+		r.verdicts = append(r.verdicts, bar.judge(row.name, result))
+	}
+}
+
+// finish prints the goals. A failure takes precedence over errBarMissed.
+func (r *rowReport) finish() error {
+	printVerdicts(r.out, r.verdicts)
+	if r.failures == nil && anyMissed(r.verdicts) {
+		return errBarMissed
+	}
+	return r.failures
+}
+
+// measure lets the sides take turns, so that noise affects all of them alike. Every second round reverses their order.
+func (row benchRow) measure(ctx context.Context, rounds int, start func(string) (rowRun, error)) (rowResult, error) {
+	sides := append([]rowSide{{name: cmp.Or(row.mine, lunardName)}}, row.peers...)
+	runs, result := make([]rowRun, len(sides)), make(rowResult, len(sides))
+	for i, side := range sides {
+		run, err := start(cmp.Or(side.target, side.name))
 		if err != nil {
-			return nil, fmt.Errorf("%s, %s: %w", t.Name, load, err)
+			return nil, err
 		}
-		runs[t.Name] = s
+		run.load, run.seconds = row.load, max(run.seconds, row.seconds)
+		runs[i], result[i].name = run, side.name
 	}
-	return runs, nil
-}
-
-// limit returns fio's figures on the file of lunard, or without lunard on that of the first target.
-// A load and its batched twin share one run, which known keeps.
-func (c *targetComparison) limit(ctx context.Context, load Workload, known map[Workload]Sample) (Sample, error) {
-	load.Batched = false
-	if s, ok := known[load]; ok {
-		return s, nil
-	}
-	owner := c.started[max(slices.Index(c.targets, lunardName), 0)]
-	s, err := (&fioImage{path: owner.File, size: imageSize}).run(ctx, load, c.seconds)
-	known[load] = s
-	return s, err
-}
-
-// check lets each target prove, for each shape of load, that it stores and returns the right data.
-func (c *targetComparison) check(ctx context.Context) error {
-	checked := map[Workload]bool{}
-	for _, load := range c.order {
-		if load.Write, load.Batched = false, false; checked[load] {
-			continue
-		}
-		checked[load] = true
-		for _, t := range c.started {
-			if t.Name == floorPrefix+"null" { // it has no disk
-				continue
+	for round := range rounds {
+		for i := range sides {
+			if round%2 == 1 {
+				i = len(sides) - 1 - i
 			}
-			err := t.awake(func() error { return checkData(ctx, c.batch, t.Export.URLs[0], t.File, load) })
+			s, err := row.methodOf(sides[i])(runs[i], ctx)
 			if err != nil {
-				shape := strings.Replace(load.String(), " read", "", 1)
-				return fmt.Errorf("%s, check with %s: %w", t.Name, shape, err)
+				return nil, fmt.Errorf("%s: %w", sides[i].name, err)
 			}
+			result[i].runs = append(result[i].runs, s)
 		}
 	}
-	return nil
+	for _, side := range result {
+		if medians(side.runs).IOPS == 0 { // any ratio to it would meet its goal
+			return nil, fmt.Errorf("%s completed no command in most rounds", side.name)
+		}
+	}
+	return result, nil
+}
+
+func (row benchRow) methodOf(side rowSide) rowMethod {
+	switch {
+	case side.method != nil:
+		return side.method
+	case row.method != nil:
+		return row.method
+	}
+	return rowRun.plain
+}
+
+// compareTargets measures the sections one after another.
+func compareTargets(ctx context.Context, o benchOptions, programs benchPrograms, sections []benchSection) error {
+	report := rowReport{out: os.Stdout}
+	for _, s := range sections {
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+		began := time.Now()
+		fmt.Println()
+		printColumns(os.Stdout)
+		if err := s.measure(ctx, o, programs, &report); err != nil {
+			report.failures = errors.Join(report.failures, fmt.Errorf("%s/%s: %w", s.diskName(), s.name, err))
+		}
+		fmt.Printf("%s/%s took %.0f s.\n", s.diskName(), s.name, time.Since(began).Seconds())
+	}
+	return report.finish()
+}
+
+func (s benchSection) measure(ctx context.Context, o benchOptions, p benchPrograms, report *rowReport) (err error) {
+	set, err := openTargetSet(o, p, s.targetShape)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, set.close()) }()
+	start := func(name string) (rowRun, error) {
+		run := rowRun{targetSet: set, target: set.find(name), seconds: o.seconds}
+		if run.target != nil {
+			return run, nil
+		}
+		started, err := set.start(ctx, name)
+		run.target = started
+		if err == nil && s.prepare != nil && isLunard(name) {
+			err = s.prepare(run, ctx)
+		}
+		if err != nil {
+			set.broken = fmt.Errorf("start %s: %w", name, err)
+		}
+		return run, set.broken
+	}
+	for _, row := range s.rows {
+		if report.measure(ctx, row, o.rounds, start); set.broken != nil || ctx.Err() != nil {
+			return nil // the report has the failure
+		}
+	}
+	return printHugePages(os.Stdout, set.targets)
 }

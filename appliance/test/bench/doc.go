@@ -1,14 +1,12 @@
-// Command bench compares lunard's iSCSI target with Debian's tgtd (aio and rdwr, both bypassing the
-// page cache), the embedded gotgt and, optionally, SPDK's iscsi_tgt. All get the same two clients,
-// libiscsi and one that batches, and a file of the same size, each on its own XFS and loop device on
-// one disk. Each must first pass a check of its data. The targets and fio, on lunard's file, take
-// turns in each round, and the results are medians over the rounds. It then compares allocating
-// writes with fio on the same kind of file system. All have their buffers in huge pages.
+// Command bench compares lunard with tgtd, SPDK's iscsi_tgt, fio and other programs, on a local disk and on a disk
+// with 1 ms of latency. Each target has its own XFS and loop device.
 //
-// It prints a row per workload and target (IOPS, their share of fio's, p50, p99, CPU seconds per
-// 100,000 commands), then the ratios. It exits 1 if lunard has fewer IOPS than SPDK in a row. CPU time
-// is that of the target's process with all its threads; it excludes the kernel's work for the loop
-// device.
+//   - rows.go is the table of loads, peers and goals. A row's method (methods.go, tools.go) prepares and times one run.
+//   - compare.go selects the rows and lets their sides take turns. bars.go judges the goals, and table.go prints.
+//   - targets.go starts the targets of a section, and slowdisk.go serves the slow disk.
+//   - client/ has the two initiators: libiscsi, and one that batches its system calls.
+//
+// The exit status is 0 if every goal that could be checked is met, 3 if a goal is missed, and 1 if a row has failed.
 //
 // With -growth it measures lunard alone, with 1, 100 and 1,000 LUNs and sessions.
 //

@@ -5,11 +5,8 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"path/filepath"
 	"slices"
 	"strconv"
-
-	"golang.org/x/sys/unix"
 
 	"lunar/appliance/api"
 	"lunar/appliance/test/lab"
@@ -20,28 +17,15 @@ import (
 // for which lunard does not promise a cache flush either.
 const fioPlain = "fio"
 
-// startFirstWriteTargets starts lunard, or makes the file system that fio writes to, on a new loop
-// device.
-func startFirstWriteTargets(
-	ctx context.Context, l *lab.Lab, client, name string, unit int,
-) (firstWriteTargets, error) {
-	device, err := l.Loop("disk", deviceSize)
-	if err != nil {
-		return nil, err
-	}
-	if name == fioDsync {
-		path, err := sparseFile(ctx, l, device)
-		return firstWriteTargets{
-			{name: fioDsync, benchImage: &fioImage{path: path, size: imageSize, dsync: true}},
-			{name: fioPlain, benchImage: &fioImage{path: path, size: imageSize}, overwrites: true},
-		}, err
-	}
-	node, err := l.Lunard(ctx, lab.Config{})
-	if err != nil {
-		return nil, err
-	}
-	export, err := node.ServeImage(ctx, device.Path, strconv.Itoa(imageSize), iqn)
-	return firstWriteTargets{{name: name, benchImage: &lunImage{client, node, export, unit}}}, err
+const fioDsync = "fio-dsync"
+
+// benchImage is a sparse image that is written by a client of lunard or by fio.
+type benchImage interface {
+	// fill writes all of it once.
+	fill(ctx context.Context) error
+	// snapshot lets a second file share all of its blocks.
+	snapshot(ctx context.Context) error
+	write(ctx context.Context, l Workload, seconds float64) (Sample, error)
 }
 
 // lunImage is an image of lunard.
@@ -92,19 +76,7 @@ type fioImage struct {
 	path  string
 	size  int64
 	dsync bool // O_DSYNC: a write is answered when it is durable
-}
-
-// sparseFile makes an XFS as lunard does, with one file that is a hole.
-func sparseFile(ctx context.Context, l *lab.Lab, device *lab.Loop) (string, error) {
-	mkfs := []string{"mkfs.xfs", "-q", "-f", "-m", "reflink=1", "-l", "size=64m", device.Path}
-	if _, err := lab.Run(ctx, mkfs...); err != nil {
-		return "", err
-	}
-	mount, err := l.Mount(device.Path, "mount", "xfs", unix.MS_NOATIME)
-	if err != nil {
-		return "", err
-	}
-	return newSparse(filepath.Join(mount.Path, "disk.img"))
+	aio   bool // Linux AIO, as most programs use, in place of io_uring
 }
 
 func (f *fioImage) fill(ctx context.Context) error {
@@ -113,7 +85,8 @@ func (f *fioImage) fill(ctx context.Context) error {
 }
 
 func (f *fioImage) snapshot(ctx context.Context) error {
-	if _, err := lab.Run(ctx, "cp", "--reflink=always", f.path, f.path+".snapshot"); err != nil {
+	clone := []string{"cp", "--reflink=always", "--remove-destination", f.path, f.path + ".snapshot"}
+	if _, err := lab.Run(ctx, clone...); err != nil {
 		return err
 	}
 	_, err := lab.Run(ctx, "sync", "-f", f.path)
@@ -123,10 +96,9 @@ func (f *fioImage) snapshot(ctx context.Context) error {
 // write runs fio on the load's part of the file. Without time_based fio takes no block twice, and
 // ends early when none is left.
 func (f *fioImage) write(ctx context.Context, load Workload, seconds float64) (Sample, error) {
-	offset, size := load.part()
 	args := []string{
 		"--rw=randwrite", fmt.Sprint("--bs=", load.Block), fmt.Sprint("--iodepth=", load.Depth),
-		fmt.Sprint("--offset=", offset), fmt.Sprint("--size=", size),
+		fmt.Sprint("--offset=", load.Offset), fmt.Sprint("--size=", load.Size),
 		fmt.Sprintf("--ramp_time=%dms", warmUp(seconds).Milliseconds()),
 		fmt.Sprintf("--runtime=%.0fms", seconds*1000),
 	}
@@ -144,16 +116,20 @@ func (f *fioImage) run(ctx context.Context, load Workload, seconds float64) (Sam
 	if load.Random {
 		pattern = "rand" + pattern
 	}
+	engine := "--fixedbufs"
+	if f.aio {
+		engine = "--ioengine=libaio"
+	}
 	return f.fio(ctx, "--rw="+pattern, fmt.Sprint("--bs=", load.Block), fmt.Sprint("--iodepth=", depth),
 		fmt.Sprint("--iodepth_batch_submit=", depth), fmt.Sprint("--iodepth_batch_complete_max=", depth),
-		"--fixedbufs", "--norandommap", "--time_based",
+		engine, "--norandommap", "--time_based",
 		fmt.Sprintf("--ramp_time=%dms", warmUp(seconds).Milliseconds()), fmt.Sprintf("--runtime=%.0fms", seconds*1000))
 }
 
 func (f *fioImage) fio(ctx context.Context, args ...string) (Sample, error) {
 	output, err := lab.Run(ctx, append([]string{
 		"env", hugepages.FioEnv, "fio", hugepages.FioFlag,
-		"--name=image", "--filename=" + f.path, "--ioengine=io_uring", "--direct=1",
+		"--name=image", "--filename=" + f.path, "--ioengine=io_uring", "--direct=1", "--lat_percentiles=1",
 		"--fallocate=none", "--output-format=json", fmt.Sprint("--size=", f.size),
 	}, args...)...)
 	if err != nil {
@@ -166,9 +142,10 @@ func (f *fioImage) fio(ctx context.Context, args ...string) (Sample, error) {
 type fioFigures struct {
 	IOPS  float64 `json:"iops"`
 	Total float64 `json:"total_ios"`
-	Clat  struct {
+	// Latency includes the submission, as that of the iSCSI clients does.
+	Latency struct {
 		Percentile map[string]float64 `json:"percentile"` // nanoseconds
-	} `json:"clat_ns"`
+	} `json:"lat_ns"`
 }
 
 // parseFio extracts the statistics of fio's only job, which either writes or reads.
@@ -188,6 +165,6 @@ func parseFio(output []byte) (Sample, error) {
 	}
 	return Sample{
 		IOPS: w.IOPS, Completed: w.Total,
-		P50: w.Clat.Percentile["50.000000"] / 1000, P99: w.Clat.Percentile["99.000000"] / 1000,
+		P50: w.Latency.Percentile["50.000000"] / 1000, P99: w.Latency.Percentile["99.000000"] / 1000,
 	}, nil
 }

@@ -1,9 +1,9 @@
 package main
 
 import (
-	"cmp"
 	"fmt"
 	"strconv"
+	"strings"
 )
 
 // Workload describes the client's I/O.
@@ -13,11 +13,15 @@ type Workload struct {
 	Depth         int // commands under way per connection
 	Connections   int
 	LUNs          int // LUNs that share the commands; 0 is 1
-	// Into names the block state, such as "holes". Such a workload writes no block twice.
-	Into string
-	Size int64 // of the image, with Into; 0 is imageSize
-	// Batched is set for client/batch.c in place of libiscsi.
-	Batched bool
+	// Once takes the blocks in random order, and none of them twice.
+	Once         bool
+	Offset, Size int64 // of the range that is used; Size 0 is the whole LUN
+	Rate         int   // commands per second, for libiscsi; 0 is as many as possible
+	// Batched is set for client/batch.c in place of libiscsi. The other fields need it, and that file explains them.
+	Batched                                     bool
+	Command                                     string // "unmap", "zero" or "copy", in place of reads and writes
+	ReadPercent, Stride, Count, Skew, Neighbors int
+	FUA, Sync, Digests                          bool
 }
 
 // loads returns 4 KiB random I/O at depths 1 and 32, and 128 KiB sequential I/O at depth 16. Each
@@ -43,21 +47,39 @@ func loads(connections []int) []Workload {
 	return all
 }
 
-// String names the load, as in "4k random read QD32 ×8", "4k random read QD32 ×8 batched" or
-// "4k write into holes QD32".
+// String names the load, as in "4k random read QD32 ×8" or "4k random write QD32 ×1 FUA batched".
 func (l Workload) String() string {
-	if l.Into != "" {
-		return fmt.Sprintf("%dk %s into %s QD%d", l.Block>>10, l.verb(), l.Into, l.Depth)
+	size, verb := fmt.Sprintf("%dk", l.Block/kibibyte), l.verb()
+	switch {
+	case l.Block < kibibyte:
+		size = strconv.Itoa(l.Block)
+	case l.Block >= mebibyte:
+		size = fmt.Sprintf("%dM", l.Block/mebibyte)
 	}
-	name := fmt.Sprintf("%dk %s %s QD%d ×%d", l.Block>>10, l.order(), l.verb(), l.Depth, l.Connections)
-	if l.Batched {
-		name += " batched"
+	if l.ReadPercent > 0 {
+		verb = fmt.Sprintf("%d%% read", l.ReadPercent)
+	}
+	name := fmt.Sprintf("%s %s %s QD%d ×%d", size, strings.Replace(l.order(), "once", "random", 1), verb, l.Depth,
+		l.Connections)
+	for _, trait := range []struct {
+		has  bool
+		word string
+	}{
+		{l.Skew > 0, "unaligned"}, {l.FUA, "FUA"}, {l.Sync, "with flush"}, {l.Digests, "digests"},
+		{l.Rate > 0, fmt.Sprintf("at %d IOPS", l.Rate)}, {l.Batched, "batched"},
+	} {
+		if trait.has {
+			name += " " + trait.word
+		}
 	}
 	return name
 }
 
 func (l Workload) verb() string {
-	if l.Write {
+	switch {
+	case l.Command != "":
+		return l.Command
+	case l.Write:
 		return "write"
 	}
 	return "read"
@@ -65,7 +87,7 @@ func (l Workload) verb() string {
 
 func (l Workload) order() string {
 	switch {
-	case l.Into != "":
+	case l.Once:
 		return "once"
 	case l.Random:
 		return "random"
@@ -73,23 +95,26 @@ func (l Workload) order() string {
 	return "sequential"
 }
 
-// part returns the range that a workload uses; size 0 is the whole image. The two workloads of a
-// block state get half each, so that neither allocates the other's blocks.
-func (l Workload) part() (offset, size int64) {
-	half := cmp.Or(l.Size, imageSize) / 2
-	switch {
-	case l.Into == "":
-		return 0, 0
-	case l.Depth == 1:
-		return 0, half
-	}
-	return half, half
-}
-
 // arguments returns the client's arguments. With seconds 0 it fills the LUN once.
 func (l Workload) arguments(url string, seconds float64) []string {
-	offset, size := l.part()
-	return []string{url, l.verb(), l.order(), strconv.Itoa(l.Block), strconv.Itoa(l.Depth),
+	args := []string{url, l.verb(), l.order(), strconv.Itoa(l.Block), strconv.Itoa(l.Depth),
 		strconv.Itoa(l.Connections), strconv.FormatFloat(seconds, 'f', -1, 64),
-		strconv.Itoa(max(l.LUNs, 1)), strconv.FormatInt(offset, 10), strconv.FormatInt(size, 10)}
+		strconv.Itoa(max(l.LUNs, 1)), strconv.FormatInt(l.Offset, 10), strconv.FormatInt(l.Size, 10)}
+	if l.Rate > 0 {
+		args = append(args, strconv.Itoa(l.Rate))
+	}
+	numbers := map[string]int{
+		"reads": l.ReadPercent, "stride": l.Stride, "count": l.Count, "skew": l.Skew, "neighbors": l.Neighbors,
+	}
+	for option, value := range numbers {
+		if value > 0 {
+			args = append(args, fmt.Sprintf("%s=%d", option, value))
+		}
+	}
+	for option, set := range map[string]bool{"fua": l.FUA, "sync": l.Sync, "digests": l.Digests} {
+		if set {
+			args = append(args, option+"=1")
+		}
+	}
+	return args
 }

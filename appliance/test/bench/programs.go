@@ -24,6 +24,37 @@ func compile(ctx context.Context, source, program string, libraries ...string) e
 	return nil
 }
 
+// benchPrograms locates what the benchmarks run beside the product.
+type benchPrograms struct {
+	source        string // folder of the C programs
+	client, batch string
+	preload       string // the environment variable that loads preload/hugepages.c
+	spdk          string // SPDK's iscsi_tgt, or ""
+}
+
+// compilePrograms builds the C programs in the lab's folder.
+func compilePrograms(ctx context.Context, o benchOptions, l *lab.Lab) (benchPrograms, error) {
+	library := l.Path("hugepages.so")
+	p := benchPrograms{
+		source: o.source, client: l.Path("client"), batch: l.Path("batch"),
+		preload: "LD_PRELOAD=" + library, spdk: o.spdk,
+	}
+	if err := compile(ctx, filepath.Join(o.source, "client", "client.c"), p.client, "-liscsi"); err != nil {
+		return p, err
+	}
+	if err := compile(ctx, filepath.Join(o.source, "client", "batch.c"), p.batch); err != nil {
+		return p, err
+	}
+	return p, compile(ctx, filepath.Join(o.source, "preload", "hugepages.c"), library, "-shared", "-fPIC")
+}
+
+func (p benchPrograms) clientFor(load Workload) string {
+	if load.Batched {
+		return p.batch
+	}
+	return p.client
+}
+
 const (
 	floorPrefix = "floor-"
 	startLimit  = 15 * time.Second
@@ -31,13 +62,14 @@ const (
 
 // startFloor starts floor/floor.c, a minimal target. Like lunard's direct I/O, it uses a loop device
 // without going through a file system.
-func (f *targetSet) startFloor(ctx context.Context, name, mode string) (*lab.Export, string, error) {
-	device, err := f.lab.Loop(name+".disk", imageSize)
+func (f *targetSet) startFloor(ctx context.Context, t *Target, mode string) error {
+	device, err := f.newDisk(f.lab, t.Name+".disk", f.size)
 	if err != nil {
-		return nil, "", err
+		return err
 	}
-	export, err := f.startFloorOn(ctx, name, mode, device.Path)
-	return export, device.Path, err
+	t.device, t.File = device.Path, device.Path
+	t.Export, err = f.startFloorOn(ctx, t.Name, mode, device.Path)
+	return err
 }
 
 // startFloorOn is like startFloor, with an existing disk.
@@ -92,7 +124,7 @@ func checkSupported(target string, l Workload) error {
 		maxDepth, maxCount = 64, 8
 	}
 	if ok && (l.Depth > maxDepth || l.Connections > maxCount) {
-		return fmt.Errorf("%s takes at most depth %d and %d connections, not %s: choose by -loads and -connections",
+		return fmt.Errorf("%s takes at most depth %d and %d connections, not %s: choose by -rows",
 			target, maxDepth, maxCount, l)
 	}
 	return nil

@@ -4,11 +4,10 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"os"
 	"slices"
-	"strconv"
-	"strings"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"lunar/appliance/test/lab"
 )
@@ -23,12 +22,9 @@ type Sample struct {
 	Completed float64 `json:"completed"`
 	// CPU is the target's CPU seconds per 100,000 commands.
 	CPU float64 `json:"-"`
-	// PairedRatio is lunard's IOPS in the same round divided by IOPS, or 0 if the runs are not paired.
-	PairedRatio float64 `json:"-"`
+	// Reads, Writes and Flushes are the requests at the target's disk per command.
+	Reads, Writes, Flushes float64 `json:"-"`
 }
-
-// ticksPerSecond is USER_HZ, which Linux fixes for /proc.
-const ticksPerSecond = 100
 
 // warmUp returns the time before a run that the client excludes from its figures; see start_clock in client/load.h.
 func warmUp(seconds float64) time.Duration {
@@ -42,25 +38,32 @@ func warmUp(seconds float64) time.Duration {
 // target that hangs.
 const clientSlack = 5 * time.Minute
 
-// measure runs the client once and charges the target with the CPU time that it used meanwhile.
+// measure runs the client once and charges the target's process, if it has one, with the CPU time that it used.
 func measure(ctx context.Context, client string, export *lab.Export, load Workload, seconds float64) (Sample, error) {
-	limit, cancel := context.WithTimeout(ctx, time.Duration(seconds*float64(time.Second))+clientSlack)
-	defer cancel()
+	if export.Target == nil {
+		return runClient(ctx, client, export.URLs[0], load, seconds)
+	}
 	before, err := cpuSeconds(export.Target.PID())
 	if err != nil {
 		return Sample{}, err
 	}
-	output, err := lab.Run(limit, append([]string{client}, load.arguments(export.URLs[0], seconds)...)...)
+	s, err := runClient(ctx, client, export.URLs[0], load, seconds)
 	if err != nil {
 		return Sample{}, err
 	}
 	after, err := cpuSeconds(export.Target.PID())
+	s.CPU = (after - before) * 1e5 / s.Completed
+	return s, err
+}
+
+func runClient(ctx context.Context, client, url string, load Workload, seconds float64) (Sample, error) {
+	ctx, cancel := context.WithTimeout(ctx, time.Duration(seconds*float64(time.Second))+clientSlack)
+	defer cancel()
+	output, err := lab.Run(ctx, append([]string{client}, load.arguments(url, seconds)...)...)
 	if err != nil {
 		return Sample{}, err
 	}
-	s, err := parseClient(output)
-	s.CPU = (after - before) * 1e5 / s.Completed
-	return s, err
+	return parseClient(output)
 }
 
 func parseClient(output string) (s Sample, err error) {
@@ -70,32 +73,18 @@ func parseClient(output string) (s Sample, err error) {
 	return s, nil
 }
 
-// cpuSeconds returns the CPU time of all threads of a process.
+// cpuSeconds returns the CPU time of all threads of a process. The ticks in /proc are too coarse for short runs.
 func cpuSeconds(pid int) (float64, error) {
-	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-	if err != nil {
+	const schedulerClock = 2 // the clock's ID is that of clock_getcpuclockid(3)
+	var t unix.Timespec
+	if err := unix.ClockGettime(int32(^pid<<3|schedulerClock), &t); err != nil {
 		return 0, fmt.Errorf("the target is gone: %w", err)
 	}
-	return parseStat(string(stat))
+	return time.Duration(t.Nano()).Seconds(), nil
 }
 
-// parseStat adds utime and stime, fields 14 and 15 of proc(5); the name in field 2 may hold spaces.
-func parseStat(stat string) (float64, error) {
-	_, rest, found := strings.Cut(stat[strings.LastIndexByte(stat, ')')+1:], " ")
-	fields := strings.Fields(rest)
-	if !found || len(fields) < 13 {
-		return 0, fmt.Errorf("/proc/PID/stat: %q has too few fields", stat)
-	}
-	user, err := strconv.ParseUint(fields[11], 10, 64)
-	if err != nil {
-		return 0, fmt.Errorf("/proc/PID/stat: %w", err)
-	}
-	system, err := strconv.ParseUint(fields[12], 10, 64)
-	if err != nil {
-		return 0, fmt.Errorf("/proc/PID/stat: %w", err)
-	}
-	return float64(user+system) / ticksPerSecond, nil
-}
+// MedianTable holds the medians per load and target.
+type MedianTable map[Workload]map[string]Sample
 
 // SampleSet holds each run by its load and target.
 type SampleSet map[Workload]map[string][]Sample
@@ -105,15 +94,6 @@ func (s SampleSet) add(load Workload, target string, one Sample) {
 		s[load] = map[string][]Sample{}
 	}
 	s[load][target] = append(s[load][target], one)
-}
-
-// addRound adds the runs of one round, by target. It pairs each run with lunard's, so that a change in the machine's
-// speed between rounds does not affect the ratios.
-func (s SampleSet) addRound(load Workload, runs map[string]Sample) {
-	for name, run := range runs {
-		run.PairedRatio = runs[lunardName].IOPS / run.IOPS
-		s.add(load, name, run)
-	}
 }
 
 func (s SampleSet) medians() MedianTable {
@@ -142,7 +122,9 @@ func medians(samples []Sample) Sample {
 		P99:  of(func(s Sample) float64 { return s.P99 }),
 		CPU:  of(func(s Sample) float64 { return s.CPU }),
 
-		PairedRatio: of(func(s Sample) float64 { return s.PairedRatio }),
+		Reads:   of(func(s Sample) float64 { return s.Reads }),
+		Writes:  of(func(s Sample) float64 { return s.Writes }),
+		Flushes: of(func(s Sample) float64 { return s.Flushes }),
 	}
 }
 

@@ -4,22 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"path/filepath"
-	"text/tabwriter"
 
 	"golang.org/x/sys/unix"
 
 	"lunar/appliance/api"
 	"lunar/appliance/test/lab"
 	"lunar/datapath/device/loopdev"
-)
-
-// The nodes through which first writes are measured.
-const (
-	coordinatorNode = "coordinator"
-	otherNode       = "other node"
 )
 
 // snapshotBench measures a cluster of two nodes, and fio on the XFS of its volume.
@@ -77,56 +69,66 @@ func measureSnapshots(ctx context.Context, o benchOptions, l *lab.Lab, client st
 	return b.compareFirstWrites(ctx)
 }
 
-// loads returns the first writes at depths 32 and 1.
+// loads returns the first writes at depths 32 and 1, each on a half of the image.
 func (b *snapshotBench) loads() []Workload {
-	all := blockState{into: "shared blocks"}.loads()
-	all[0].Size, all[1].Size = b.size, b.size
-	return []Workload{all[1], all[0]}
+	deep := Workload{Write: true, Once: true, Block: 4 << 10, Depth: 32, Connections: 1, Size: b.size / 2}
+	single := deep
+	deep.Offset, single.Depth = b.size/2, 1
+	return []Workload{deep, single}
 }
 
-// compareFirstWrites gives each writer a new file in each round. They take turns to go first.
+// sharedWriteBar applies to the coordinator's first writes with a deep queue, against fio with O_DSYNC.
+const sharedWriteBar = 0.8
+
+// compareFirstWrites gives each writer a new file for each run. An emulated machine has no bar.
 func (b *snapshotBench) compareFirstWrites(ctx context.Context) error {
-	writers, samples := []string{fioDsync, coordinatorNode, otherNode}, SampleSet{}
-	for round := range b.rounds {
-		fmt.Fprintf(os.Stderr, "round %d of %d\n", round+1, b.rounds)
-		for i := range writers {
-			name := writers[(round+i)%len(writers)]
-			if err := b.measureWriter(ctx, name, samples); err != nil {
-				return fmt.Errorf("%s: %w", name, err)
-			}
+	report := rowReport{out: os.Stdout}
+	printColumns(os.Stdout)
+	for _, load := range b.loads() {
+		row := benchRow{
+			name: fmt.Sprint(load, " into shared blocks"), load: load, mine: coordinatorNode,
+			peers: []rowSide{{name: fioDsync}, {name: otherNode}},
+			method: func(r rowRun, ctx context.Context) (Sample, error) {
+				return b.measureWriter(ctx, r.target.Name, r.load)
+			},
 		}
+		if !b.direct && load.Depth > 1 {
+			row.bars = []SpeedBar{rateBar(fioDsync, sharedWriteBar)}
+		}
+		report.measure(ctx, row, b.rounds, func(name string) (rowRun, error) {
+			return rowRun{target: &Target{Name: name}}, nil
+		})
 	}
-	results := samples.medians()
-	results.print(os.Stdout, b.loads(), writers)
-	return b.printRatios(os.Stdout, results)
+	return report.finish()
 }
 
-func (b *snapshotBench) measureWriter(ctx context.Context, name string, samples SampleSet) error {
-	run := func(image benchImage) error {
-		if err := errors.Join(image.fill(ctx), image.snapshot(ctx)); err != nil {
+func (b *snapshotBench) measureWriter(ctx context.Context, name string, load Workload) (s Sample, err error) {
+	run := func(image benchImage) (err error) {
+		if err := image.fill(ctx); err != nil {
 			return err
 		}
-		for _, load := range b.loads() {
-			s, err := image.write(ctx, load, b.seconds)
-			if err != nil {
-				return err
-			}
-			samples.add(load, name, s)
+		if err := image.snapshot(ctx); err != nil {
+			return err
 		}
-		return nil
+		s, err = image.write(ctx, load, b.seconds)
+		return err
 	}
 	if name == fioDsync {
 		f := &fioImage{path: filepath.Join(b.mount, "fio.img"), size: b.size, dsync: true}
-		return errors.Join(os.WriteFile(f.path, nil, 0o600), os.Truncate(f.path, f.size),
-			run(f), os.Remove(f.path), os.Remove(f.path+".snapshot"))
+		if err := newSparse(f.path, f.size); err != nil {
+			return s, err
+		}
+		err = errors.Join(run(f), os.Remove(f.path), os.Remove(f.path+".snapshot"))
+		return s, err
 	}
-	return b.withImage(ctx, func() error {
+	err = b.withImage(ctx, func() error {
 		var image benchImage = b.lun(name)
 		if b.direct && name == otherNode {
 			image = grantedImage{b.lun(name), b.nodes[name]}
 		}
 		return errors.Join(run(image), b.deleteSnapshot(ctx, "first"))
 	})
+	return s, err
 }
 
 // withImage calls fn while both nodes export a new image.
@@ -150,29 +152,6 @@ func (b *snapshotBench) deleteSnapshot(ctx context.Context, name string) error {
 	return b.nodes[coordinatorNode].API.DeleteSnapshot(ctx, lab.ClusterVolume+"@"+name, true)
 }
 
-// sharedWriteBar applies to the coordinator's first writes with a deep queue, against fio with O_DSYNC.
-const sharedWriteBar = 0.8
-
-// printRatios returns an error if the coordinator misses its bar. An emulated machine has none.
-func (b *snapshotBench) printRatios(w io.Writer, results MedianTable) (err error) {
-	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', tabwriter.AlignRight)
-	fmt.Fprintln(t, "\nIOPS ÷ fio-dsync\tnode\tratio\tbar\tresult\t")
-	for _, load := range b.loads() {
-		for _, node := range []string{coordinatorNode, otherNode} {
-			got, want := ratio(results[load][node], results[load][fioDsync]), SpeedBar{}
-			if node == coordinatorNode && !b.direct && load.Depth > 1 {
-				want.IOPS = sharedWriteBar
-			}
-			if got.IOPS < want.IOPS {
-				err = fmt.Errorf("%s: the bar is missed", load)
-			}
-			fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t\n", load, node,
-				formatRatio(got.IOPS), formatRatio(want.IOPS), want.verdict(got))
-		}
-	}
-	return errors.Join(err, t.Flush())
-}
-
 // grantedImage is an image on a node that does its I/O by layout.
 type grantedImage struct {
 	*lunImage
@@ -188,28 +167,6 @@ func (g grantedImage) snapshot(ctx context.Context) error {
 // untilDirect repeats random I/O until a whole run of it has been direct.
 func (g grantedImage) untilDirect(ctx context.Context, write bool) error {
 	load := Workload{Write: write, Random: true, Block: 4 << 10, Depth: 32, Connections: 1}
-	return lab.Poll(2*startLimit, func() error {
-		before, errBefore := g.redirected(ctx)
-		s, err := measure(ctx, g.client, g.export, load, 0.5)
-		after, errAfter := g.redirected(ctx)
-		if err = errors.Join(errBefore, err, errAfter); err != nil {
-			return err
-		}
-		if after > before {
-			return fmt.Errorf("%s: %d commands were redirected", load, after-before)
-		}
-		fmt.Fprintf(os.Stderr, "%s by layout: %.0f IOPS\n", load, s.IOPS)
-		return nil
-	})
-}
-
-// redirected returns the number of reads and writes that the node has redirected.
-func (g grantedImage) redirected(ctx context.Context) (uint64, error) {
-	v, err := g.holder.API.Volume(ctx, lab.ClusterVolume)
-	for _, n := range v.Nodes {
-		if n.Node == g.holder.Name {
-			return n.RedirectedRead.IOs + n.RedirectedWrite.IOs, err
-		}
-	}
-	return 0, errors.Join(err, fmt.Errorf("node %s does not list itself", g.holder.Name))
+	_, err := untilDirect(ctx, g.holder, func() (Sample, error) { return measure(ctx, g.client, g.export, load, 0.5) })
+	return err
 }

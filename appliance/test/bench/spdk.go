@@ -14,13 +14,14 @@ import (
 	"lunar/appliance/test/lab"
 )
 
-// startSPDK exports path by SPDK's iscsi_tgt at program, with one reactor. preload gives it transparent huge
-// pages in place of reserved huge pages.
-func startSPDK(ctx context.Context, l *lab.Lab, program, path, preload string) (*lab.Export, error) {
-	if program == "" {
+// startSPDK exports path by SPDK's iscsi_tgt, with one reactor. name is spdkAIO or spdkUring. The preloaded library
+// gives it transparent huge pages in place of reserved huge pages.
+func (f *targetSet) startSPDK(ctx context.Context, name, path string) (*lab.Export, error) {
+	l := f.lab
+	if f.spdk == "" {
 		return nil, errors.New("which program? Give it with -spdk")
 	}
-	program, err := filepath.Abs(program) // it is started in another folder
+	program, err := filepath.Abs(f.spdk) // it is started in another folder
 	if err != nil {
 		return nil, err
 	}
@@ -28,20 +29,19 @@ func startSPDK(ctx context.Context, l *lab.Lab, program, path, preload string) (
 	if err != nil {
 		return nil, err
 	}
-	config, err := json.Marshal(spdkConfig(path, port))
+	config, err := json.Marshal(spdkConfig(name, path, port))
 	if err != nil {
 		return nil, err
 	}
-	configPath := l.Path("spdk.json")
+	configPath := l.Path(name + ".json")
 	if err := os.WriteFile(configPath, config, 0o600); err != nil {
 		return nil, err
 	}
 	// DPDK leaves a folder behind in RUNTIME_DIRECTORY, else in /var/run.
-	p, err := l.Start("env", "RUNTIME_DIRECTORY="+l.Dir, preload, program,
-		"--config", configPath, "--rpc-socket", l.Path("spdk.sock"),
+	p, err := l.Start("env", "RUNTIME_DIRECTORY="+l.Dir, f.preload, program,
+		"--config", configPath, "--rpc-socket", l.Path(name+".sock"),
 		"--cpumask", "0x1", "--disable-cpumask-locks", "--no-pci",
-		"--mem-size", "2560", "--iova-mode", "va",
-		"--env-context", "--no-huge --legacy-mem --no-telemetry")
+		"--mem-size", "2560", "--no-huge")
 	if err != nil {
 		return nil, err
 	}
@@ -62,13 +62,18 @@ func startSPDK(ctx context.Context, l *lab.Lab, program, path, preload string) (
 type jsonObject map[string]any
 
 // spdkConfig returns a configuration, in the format of save_config, with one file as LUN 0 of iqn.
-func spdkConfig(path string, port int) jsonObject {
+func spdkConfig(name, path string, port int) jsonObject {
+	sockets, createDisk := "posix", "bdev_aio_create"
+	if name == spdkUring {
+		sockets, createDisk = "uring", "bdev_uring_create"
+	}
 	call := func(method string, params jsonObject) jsonObject {
 		return jsonObject{"method": method, "params": params}
 	}
 	return jsonObject{"subsystems": []jsonObject{
+		{"subsystem": "sock", "config": []jsonObject{call("sock_set_default_impl", jsonObject{"impl_name": sockets})}},
 		{"subsystem": "bdev", "config": []jsonObject{
-			call("bdev_aio_create", jsonObject{"name": "disk", "filename": path, "block_size": 512}),
+			call(createDisk, jsonObject{"name": "disk", "filename": path, "block_size": 512}),
 		}},
 		{"subsystem": "iscsi", "config": []jsonObject{
 			// By default, only four writes above 8 KiB would be under way on a connection.

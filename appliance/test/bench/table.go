@@ -3,76 +3,70 @@ package main
 import (
 	"fmt"
 	"io"
-	"slices"
+	"strings"
 	"text/tabwriter"
 )
 
-// MedianTable holds the medians per load and target. Not every target has every load.
-type MedianTable map[Workload]map[string]Sample
+const noFigure = "–"
 
-// report prints the figures and, if lunard is among the targets, its ratios to the others. It
-// returns how many bars are missed.
-func (r MedianTable) report(w io.Writer, order []Workload, targets []string) (missed int) {
-	r.print(w, order, targets)
-	if !slices.Contains(targets, lunardName) {
-		return 0
+// formatRatio keeps two significant digits of a small ratio.
+func formatRatio(value float64) string {
+	if value > 0 && value < 0.1 {
+		return fmt.Sprintf("%.2g", value)
 	}
-	fmt.Fprintln(w)
-	return r.printRatios(w, order, without(targets, lunardName))
+	return fmt.Sprintf("%.2f", value)
 }
 
-func (r MedianTable) print(w io.Writer, order []Workload, targets []string) {
-	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', tabwriter.AlignRight)
-	fmt.Fprintln(t, "load\ttarget\tIOPS\t÷ fio\tMiB/s\tp50 µs\tp99 µs\tCPU s/100k\t")
-	for _, load := range order {
-		for _, name := range targets {
-			if s, ok := r[load][name]; ok {
-				fmt.Fprintf(t, "%s\t%s\t%.0f\t%s\t%.0f\t%.0f\t%.0f\t%s\t\n", load, name, s.IOPS,
-					formatRatio(r.shareOfFio(load, s)), s.IOPS*float64(load.Block)/(1<<20),
-					s.P50, s.P99, formatRatio(s.CPU))
-			}
-		}
+// formatKnown formats a figure that is 0 if it was not measured.
+func formatKnown(format string, value float64) string {
+	if value == 0 {
+		return noFigure
 	}
-	_ = t.Flush()
+	return fmt.Sprintf(format, value)
 }
 
-// shareOfFio returns s's IOPS divided by fio's under the same load, or 0 if fio did not run it.
-func (r MedianTable) shareOfFio(load Workload, s Sample) float64 {
-	limit, ok := r[load][fioPlain]
-	if !ok {
-		return 0
-	}
-	if s.PairedRatio != 0 {
-		return limit.PairedRatio / s.PairedRatio
-	}
-	return s.IOPS / limit.IOPS
+func printCells(w io.Writer, cells ...any) {
+	fmt.Fprintln(w, strings.TrimRight(fmt.Sprintf("  %-14s %8s %7s %8s %8s %8s  %-17s %9s %9s", cells...), " "))
 }
 
-// printRatios compares lunard with each peer and returns the number of missed bars.
-func (r MedianTable) printRatios(w io.Writer, order []Workload, peers []string) (missed int) {
-	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', tabwriter.AlignRight)
-	fmt.Fprintln(t, "lunard ÷ peer\tpeer\tIOPS\tbar\tIOPS per CPU s\tp50\tp99\tresult\t")
-	for _, load := range order {
-		for _, peer := range peers {
-			theirs, ok := r[load][peer]
-			if !ok {
+func printColumns(w io.Writer) {
+	printCells(w, "", "IOPS", "MiB/s", "p50 µs", "p99 µs", "CPU µs", "disk r/w/flush", "ratio", "per CPU s")
+}
+
+// print shows the medians of each side, and lunard's ratios to it. Only the faster variant of a peer appears.
+func (r rowResult) print(w io.Writer, name string, load Workload) {
+	fmt.Fprintln(w, name)
+	for i, side := range r {
+		s, ratio, perCPU, requests := medians(side.runs), "", "", noFigure
+		if i > 0 {
+			if best, _ := r.strongest(iopsRatio, peerFamily(side.name)); best.name != side.name {
 				continue
 			}
-			got, want := ratio(r[load][lunardName], theirs), barBeside(peer)
-			result := want.verdict(got)
-			if result == "missed" {
-				missed++
-			}
-			fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t\n", load, peer,
-				formatRatio(got.IOPS), formatRatio(want.IOPS), formatRatio(got.PerCPU),
-				formatRatio(got.P50), formatRatio(got.P99), result)
+			ratio = formatRatio(r.paired(iopsRatio, side))
 		}
+		if i > 0 && s.CPU > 0 {
+			perCPU = formatRatio(r.paired(perCPURatio, side))
+		}
+		if s.Reads+s.Writes+s.Flushes > 0 {
+			requests = fmt.Sprintf("%.2f/%.2f/%.2f", s.Reads, s.Writes, s.Flushes)
+		}
+		printCells(w, side.name, fmt.Sprintf("%.0f", s.IOPS),
+			formatKnown("%.0f", s.IOPS*float64(load.Block)/mebibyte), formatKnown("%.0f", s.P50),
+			formatKnown("%.0f", s.P99), formatKnown("%.1f", s.CPU*1e6/1e5), requests, ratio, perCPU)
 	}
-	_ = t.Flush()
-	return missed
+	if fio, found := r.strongest(iopsRatio, fioPlain); found && load.Depth*load.Connections == 1 {
+		fmt.Fprintf(w, "  %s adds %.0f µs to fio's median latency.\n", r[0].name, r.paired(addedMedian, fio))
+	}
 }
 
-// without returns names without name.
-func without(names []string, name string) []string {
-	return slices.DeleteFunc(slices.Clone(names), func(n string) bool { return n == name })
+func printVerdicts(w io.Writer, verdicts []barVerdict) {
+	if len(verdicts) == 0 {
+		return
+	}
+	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(t, "\nrow\tfigure\tvalue\tgoal\tresult")
+	for _, v := range verdicts {
+		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\n", v.row, v.figure, v.value, v.goal, v.outcome)
+	}
+	_ = t.Flush()
 }

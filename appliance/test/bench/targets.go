@@ -6,7 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path"
 	"path/filepath"
+	"slices"
+	"strconv"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -16,8 +19,23 @@ import (
 
 const (
 	deviceSize = 3 << 30
-	imageSize  = 1 << 30
-	iqn        = "iqn.2026-01.lunar.test:bench"
+	// sparseDeviceSize leaves room for the snapshots of many rounds.
+	sparseDeviceSize = 24 << 30
+	imageSize        = 1 << 30
+	iqn              = "iqn.2026-01.lunar.test:bench"
+)
+
+// The names of targets. lunardName is compared with all others.
+const (
+	lunardName = "lunard"
+	tgtdAIO    = "tgtd-aio"
+	tgtdRdwr   = "tgtd-rdwr"
+	spdk       = "spdk" // stands for the better of the next two
+	spdkAIO    = "spdk-aio"
+	spdkUring  = "spdk-uring"
+
+	coordinatorNode = "coordinator"
+	otherNode       = "other node"
 )
 
 // Target is one of the iSCSI targets that are compared.
@@ -28,6 +46,13 @@ type Target struct {
 	// Polls is set for one that needs a CPU even when it has nothing to do: it is stopped while
 	// others run.
 	Polls bool
+
+	device     string           // its disk, or "" if this kernel has no counters for that
+	node       *lab.Lunard      // nil for a peer
+	member     *lab.ClusterNode // nil outside a cluster
+	sharedFile string           // the image below lunard's /ClusterStorage
+	checked    []Workload       // the shapes that have passed the data check
+	snapshots  int              // how many lunard has taken
 }
 
 // measure runs a load on the target.
@@ -47,100 +72,242 @@ func (t *Target) awake(fn func() error) error {
 	return errors.Join(fn(), t.pause())
 }
 
-// lunardName names the target that is compared with all others.
-const lunardName = "lunard"
-
-// targetSet starts and owns the requested targets.
-type targetSet struct {
-	lab     *lab.Lab
-	source  string // folder of the C programs
-	spdk    string // SPDK's iscsi_tgt
-	preload string // see compilePreload
-	targets []Target
-	labs    []*lab.Lab // of lunards
+// countRequests adds the requests at the target's disk to the sample of a run.
+func (t *Target) countRequests(run func() (Sample, error)) (s Sample, err error) {
+	if t.device == "" {
+		return run()
+	}
+	counts, err := lab.CountRequests(func() error {
+		s, err = run()
+		return err
+	}, t.device)
+	commands := max(s.Completed, 1)
+	s.Reads = float64(counts.Reads) / commands
+	s.Writes = float64(counts.Writes) / commands
+	s.Flushes = float64(counts.Flushes) / commands
+	return s, err
 }
 
-func (f *targetSet) start(ctx context.Context, names []string) (err error) {
-	if f.preload, err = f.compilePreload(ctx); err != nil {
-		return err
+// lun returns the target with its i-th LUN in place of its first.
+func (t *Target) lun(i int) *Target {
+	target, number := path.Split(t.Export.URLs[0])
+	first, _ := strconv.Atoi(number) // the lab has formatted it
+	other := *t
+	other.Export = &lab.Export{URLs: []string{target + strconv.Itoa(first+i)}, Target: t.Export.Target}
+	return &other
+}
+
+// targetShape says what the targets of a section serve.
+type targetShape struct {
+	luns           int   // 0 is 1; only lunard and tgtd can have more
+	size           int64 // of each LUN; 0 is imageSize
+	empty          bool  // the LUNs are not filled
+	slow           bool  // the disks are those of newSlowDisk
+	clusterStorage bool  // lunard shows its volume as files
+	// cluster, if not nil, makes the targets the two nodes of a cluster: coordinatorNode and otherNode.
+	cluster *lab.ClusterConfig
+}
+
+func (s targetShape) diskName() string {
+	if s.slow {
+		return slowLatency.String()
 	}
-	for _, name := range names {
-		export, file, err := f.startTarget(ctx, name)
-		if err != nil {
-			return fmt.Errorf("%s: %w", name, err)
-		}
-		f.targets = append(f.targets, Target{Name: name, Export: export, File: file, Polls: name == spdk})
-		if err := f.targets[len(f.targets)-1].pause(); err != nil {
-			return err
-		}
+	return "local"
+}
+
+// targetSet starts and owns the targets of a section.
+type targetSet struct {
+	benchPrograms
+	targetShape
+	lab     *lab.Lab
+	targets []*Target
+	labs    []*lab.Lab // of lunards
+	broken  error      // of the target that has failed to start
+}
+
+func openTargetSet(o benchOptions, programs benchPrograms, shape targetShape) (*targetSet, error) {
+	dir, err := os.MkdirTemp(o.dir, "lunar-bench")
+	if err != nil {
+		return nil, err
+	}
+	l, err := lab.Open(dir, o.bin)
+	shape.luns = max(shape.luns, 1)
+	shape.size = cmp.Or(shape.size, imageSize)
+	return &targetSet{benchPrograms: programs, targetShape: shape, lab: l}, err
+}
+
+// find returns nil if the target has not been started.
+func (f *targetSet) find(name string) *Target {
+	if i := slices.IndexFunc(f.targets, func(t *Target) bool { return t.Name == name }); i >= 0 {
+		return f.targets[i]
 	}
 	return nil
 }
 
-// startTarget returns a new target and the file that it serves.
-func (f *targetSet) startTarget(ctx context.Context, name string) (*lab.Export, string, error) {
-	kind, bin, _ := strings.Cut(name, "=")
-	if kind == lunardName {
-		return f.startLunard(ctx, cmp.Or(bin, f.lab.Bin))
+// start starts a target and fills its LUNs.
+func (f *targetSet) start(ctx context.Context, name string) (*Target, error) {
+	if f.cluster != nil {
+		err := f.startCluster(ctx)
+		return f.find(name), err
 	}
-	if mode, ok := strings.CutPrefix(name, floorPrefix); ok {
-		return f.startFloor(ctx, name, mode)
+	t := &Target{Name: name, Polls: peerFamily(name) == spdk}
+	if err := f.startTarget(ctx, t); err != nil {
+		return nil, err
 	}
-	device, err := f.lab.Loop(name+".disk", deviceSize)
-	if err != nil {
-		return nil, "", err
+	f.targets = append(f.targets, t)
+	for i := 0; i < f.luns && !f.empty; i++ {
+		if err := fill(ctx, f.batch, t.lun(i)); err != nil {
+			return nil, err
+		}
 	}
-	path, err := f.fileOn(ctx, device, name)
-	if err != nil {
-		return nil, "", err
-	}
-	export, err := f.startPeer(ctx, name, path)
-	return export, path, err
+	return t, t.pause()
 }
 
-func (f *targetSet) startPeer(ctx context.Context, name, path string) (*lab.Export, error) {
+func (f *targetSet) startTarget(ctx context.Context, t *Target) (err error) {
+	if isLunard(t.Name) {
+		return f.startLunard(ctx, t)
+	}
+	if mode, ok := strings.CutPrefix(t.Name, floorPrefix); ok {
+		return f.startFloor(ctx, t, mode)
+	}
+	device, err := f.newDisk(f.lab, t.Name+".disk", sparseDeviceSize)
+	if err != nil {
+		return err
+	}
+	mount, err := f.lab.MountXFS(ctx, device, t.Name)
+	if err != nil {
+		return err
+	}
+	t.device, t.File = device.Path, filepath.Join(mount.Path, "disk.img")
+	if err := newSparse(t.File, f.size); err != nil {
+		return err
+	}
+	t.Export, err = f.startPeer(ctx, t.Name, t.File)
+	return err
+}
+
+func (f *targetSet) newDisk(l *lab.Lab, name string, size int64) (*lab.Loop, error) {
+	if f.slow {
+		return newSlowDisk(l, name, size)
+	}
+	return l.Loop(name, size)
+}
+
+func (f *targetSet) startPeer(ctx context.Context, name, file string) (*lab.Export, error) {
 	switch name {
 	case tgtdAIO:
-		return f.lab.Tgtd(ctx, lab.TgtdAIO, path, f.preload)
-	case "tgtd-rdwr":
-		return f.lab.Tgtd(ctx, lab.TgtdRdwr, path, f.preload)
+		return f.startTgtd(ctx, lab.TgtdAIO, file)
+	case tgtdRdwr:
+		return f.startTgtd(ctx, lab.TgtdRdwr, file)
 	case "gotgt":
-		return f.lab.Gotgt(filepath.Join(f.lab.Bin, "gotgt"), path)
-	case spdk:
-		return startSPDK(ctx, f.lab, f.spdk, path, f.preload)
+		return f.lab.Gotgt(filepath.Join(f.lab.Bin, "gotgt"), file)
+	case spdkAIO, spdkUring:
+		return f.startSPDK(ctx, name, file)
 	}
 	return nil, errors.New("unknown target: -help lists them")
 }
 
-// startLunard starts the build in the folder bin, in a lab of its own: there may be several.
-func (f *targetSet) startLunard(ctx context.Context, bin string) (*lab.Export, string, error) {
-	own, err := lab.Open(f.lab.Path(fmt.Sprint("l", len(f.targets))), bin)
+// tgtdKeys replace tgtd's defaults, which are segments of 8 KiB and no digests.
+var tgtdKeys = []string{
+	"MaxRecvDataSegmentLength=262144", "MaxXmitDataSegmentLength=262144", "FirstBurstLength=262144",
+	"MaxBurstLength=16776192", "HeaderDigest=CRC32C,None", "DataDigest=CRC32C,None",
+}
+
+func (f *targetSet) startTgtd(ctx context.Context, store lab.TgtdStore, file string) (*lab.Export, error) {
+	export, err := f.lab.Tgtd(ctx, store, file, f.preload)
 	if err != nil {
-		return nil, "", err
+		return nil, err
+	}
+	for _, pair := range tgtdKeys {
+		key, value, _ := strings.Cut(pair, "=")
+		err := export.Tgtadm(ctx, "--op", "update", "--mode", "target", "--tid", "1", "-n", key, "-v", value)
+		if err != nil {
+			return nil, err
+		}
+	}
+	for i := 1; i < f.luns; i++ {
+		next := file + strconv.Itoa(i)
+		if err := newSparse(next, f.size); err != nil {
+			return nil, err
+		}
+		add := []string{"--op", "new", "--mode", "logicalunit", "--tid", "1", "--lun", strconv.Itoa(1 + i), "-b", next}
+		if err := export.Tgtadm(ctx, append(add, store...)...); err != nil {
+			return nil, err
+		}
+	}
+	return export, nil
+}
+
+// lunImageName names the image of one of lunard's LUNs after the first.
+func lunImageName(lun int) string { return fmt.Sprintf("%s/disk%d.img", lab.ClusterVolume, lun) }
+
+// startLunard gives each build a lab of its own: there may be several.
+func (f *targetSet) startLunard(ctx context.Context, t *Target) error {
+	_, bin, _ := strings.Cut(t.Name, "=")
+	own, err := lab.Open(f.lab.Path(fmt.Sprint("l", len(f.labs))), cmp.Or(bin, f.lab.Bin))
+	if err != nil {
+		return err
 	}
 	f.labs = append(f.labs, own)
-	device, err := own.Loop("disk", deviceSize)
+	device, err := f.newDisk(own, "disk", sparseDeviceSize)
 	if err != nil {
-		return nil, "", err
+		return err
 	}
-	node, err := own.Lunard(ctx, lab.Config{Extra: "[engine]\nrings = 1\n"}) // as SPDK has one reactor
-	if err != nil {
-		return nil, "", err
+	config := fmt.Sprintf("[engine]\nrings = 1\n[cluster]\nlease = %q\n", lab.DefaultLease) // SPDK has one reactor
+	if f.clusterStorage {
+		config += fmt.Sprintf("[namespace]\nmount = %q\n", own.Path("files"))
+		t.sharedFile = own.Path("files/" + lab.ClusterImage)
 	}
-	export, err := node.ServeImage(ctx, device.Path, fmt.Sprint(imageSize), iqn)
-	if err != nil {
-		return nil, "", err
+	if t.node, err = own.Lunard(ctx, lab.Config{Extra: config}); err != nil {
+		return err
+	}
+	if t.Export, err = t.node.ServeImage(ctx, device.Path, fmt.Sprint(f.size), iqn); err != nil {
+		return err
+	}
+	for i := 1; i < f.luns; i++ {
+		err := t.node.Script(ctx, fmt.Sprintf("image create %s --size %d", lunImageName(i), f.size),
+			fmt.Sprintf("target map %s %s --lun %d", iqn, lunImageName(i), i))
+		if err != nil {
+			return err
+		}
 	}
 	// A second mount of the same device is a view of the same file system.
 	mount, err := own.Mount(device.Path, "volume", "xfs", unix.MS_NOATIME)
 	if err != nil {
-		return nil, "", err
+		return err
 	}
-	return export, filepath.Join(mount.Path, "disk.img"), nil
+	t.device, t.File = device.Path, filepath.Join(mount.Path, "disk.img")
+	return nil
 }
 
-// close stops the polling targets and closes the labs of the lunards. The rest ends with the main
-// lab.
+// startCluster starts both nodes, and fills their image through the coordinator.
+func (f *targetSet) startCluster(ctx context.Context) error {
+	config := *f.cluster
+	config.Nodes, config.Size = 2, f.size+1<<30
+	config.Lease, config.Profile = "30s", "default" // the load saturates the machine
+	c, err := f.lab.Cluster(ctx, config)
+	if err != nil {
+		return err
+	}
+	if err := c.Serve(ctx, f.size); err != nil {
+		return err
+	}
+	coordinator, err := c.Coordinator(ctx)
+	if err != nil {
+		return err
+	}
+	nodes := map[string]*lab.ClusterNode{coordinatorNode: coordinator, otherNode: c.Others(coordinator)[0]}
+	for name, n := range nodes {
+		t := &Target{Name: name, Export: n.Export(lab.ClusterTarget, 0), node: n.Lunard, member: n}
+		if config.OwnKernels {
+			t.Export.Target = nil // it is no process of this kernel
+		}
+		f.targets = append(f.targets, t)
+	}
+	return fill(ctx, f.client, f.find(coordinatorNode))
+}
+
+// close stops everything, and removes the disks.
 func (f *targetSet) close() (err error) {
 	for _, t := range f.targets {
 		if t.Polls {
@@ -150,22 +317,28 @@ func (f *targetSet) close() (err error) {
 	for _, l := range f.labs {
 		err = errors.Join(err, l.Close())
 	}
-	return err
+	return errors.Join(err, f.lab.Close(), os.RemoveAll(f.lab.Dir))
 }
 
-// fileOn creates an XFS with one sparse file and returns the file's path.
-func (f *targetSet) fileOn(ctx context.Context, device *lab.Loop, name string) (string, error) {
-	mount, err := f.lab.MountXFS(ctx, device, name)
-	if err != nil {
-		return "", err
+// wholeLUN fills a LUN once when it is run with a duration of 0.
+var wholeLUN = Workload{Write: true, Block: 1 << 20, Depth: 8, Connections: 1}
+
+// fill writes a LUN once, so that reads reach the disk and writes find their blocks allocated.
+func fill(ctx context.Context, client string, t *Target) error {
+	load := wholeLUN
+	if strings.HasPrefix(t.Name, floorPrefix) {
+		load.Block, load.Depth = 256<<10, 1
 	}
-	return newSparse(filepath.Join(mount.Path, "disk.img"))
+	if _, err := t.measure(ctx, client, load, 0); err != nil {
+		return fmt.Errorf("fill %s: %w", t.Name, err)
+	}
+	return nil
 }
 
-// newSparse makes a file of imageSize without blocks.
-func newSparse(path string) (string, error) {
-	if err := os.WriteFile(path, nil, 0o600); err != nil {
-		return "", err
+// newSparse makes a file without blocks.
+func newSparse(file string, size int64) error {
+	if err := os.WriteFile(file, nil, 0o600); err != nil {
+		return err
 	}
-	return path, os.Truncate(path, imageSize)
+	return os.Truncate(file, size)
 }

@@ -27,10 +27,12 @@ struct load {
 	int depth, connections;
 	double seconds;
 	uint64_t gap; /* nanoseconds between commands; 0: no rate */
+	uint64_t stride, count; /* see batch.c; 0: none */
 };
 
 struct share { /* of the LUN, for one connection */
-	uint64_t first, blocks, next; /* in units of load.block */
+	uint64_t first, step;         /* in units of load.block */
+	uint64_t blocks, next;        /* in steps */
 	uint64_t state;               /* of the random numbers */
 };
 
@@ -115,14 +117,23 @@ static uint64_t next_block(struct share *c)
 	if (load.once) {
 		if (c->next == c->blocks)
 			die("once", "no block is left: take less time or a larger LUN");
-		return c->first + scatter(c->next++, c->blocks);
+		return c->first + scatter(c->next++, c->blocks) * c->step;
 	}
-	return c->first + (load.random ? chance(c) : c->next++) % c->blocks;
+	uint64_t number = c->next++;
+	return c->first + (load.random ? chance(c) : number) % c->blocks * c->step;
+}
+
+/* has_window reports whether the figures cover a fixed time after a warm-up. Otherwise they cover all commands. */
+static bool has_window(void)
+{
+	return load.seconds > 0 && load.stride == 0;
 }
 
 static bool over(const struct share *c, uint64_t now)
 {
-	return load.seconds == 0 ? c->next >= c->blocks : now >= stop_at;
+	if (load.count > 0 && c->next >= load.count)
+		return true;
+	return now >= stop_at || (!has_window() && c->next >= c->blocks);
 }
 
 /* share_of returns what a connection uses of a LUN of so many bytes. */
@@ -130,14 +141,17 @@ static struct share share_of(uint64_t bytes, int number)
 {
 	if (load.offset > bytes || load.size > bytes - load.offset)
 		die("LUN", "ends before the part that is to be used");
-	uint64_t total = (load.size > 0 ? load.size : bytes - load.offset) / load.block;
+	uint64_t step = load.stride > 0 ? load.stride / load.block : 1;
+	uint64_t total = (load.size > 0 ? load.size : bytes - load.offset) / load.block / step;
 	uint64_t blocks = load.random ? total : total / (uint64_t)load.connections;
 	if (blocks == 0)
 		die("LUN", "too small");
 	return (struct share){
-		.first = load.offset / load.block + (load.random ? 0 : blocks * (uint64_t)number),
+		.first = load.offset / load.block + (load.random ? 0 : blocks * step * (uint64_t)number),
+		.step = step,
 		.blocks = blocks,
-		.state = 0x9E3779B97F4A7C15u * (uint64_t)(number + 1),
+		/* Each run takes other blocks, so that no cache profits from the run before. */
+		.state = 0x9E3779B97F4A7C15u * (now_ns() + (uint64_t)number) | 1,
 	};
 }
 
@@ -153,7 +167,7 @@ static void *new_buffer(void)
 static void start_clock(uint64_t now)
 {
 	uint64_t warm_up_ms = load.seconds < 0.5 ? SHORT_WARM_UP_MS : WARM_UP_MS;
-	measured_from = now + (load.seconds > 0 ? warm_up_ms * 1000000u : 0);
+	measured_from = now + (has_window() ? warm_up_ms * 1000000u : 0);
 	stop_at = load.seconds > 0 ? measured_from + (uint64_t)(load.seconds * 1e9) : UINT64_MAX;
 }
 
@@ -165,7 +179,7 @@ static void record(uint64_t submitted, uint64_t now)
 		longest = now - submitted;
 	if (interrupted && now < stop_at)
 		stop_at = now;
-	if (now >= measured_from && now <= stop_at) {
+	if (now >= measured_from && (now <= stop_at || !has_window())) {
 		histogram[bucket_of(now - submitted)]++;
 		finished++;
 	}
@@ -182,7 +196,7 @@ static double cpu_seconds(void)
 /* report prints the figures of a run that began at from. */
 static void report(uint64_t from)
 {
-	double elapsed = (double)(load.seconds > 0 ? stop_at - measured_from : now_ns() - from) / 1e9;
+	double elapsed = (double)(has_window() ? stop_at - measured_from : now_ns() - from) / 1e9;
 	printf("{\"completed\":%" PRIu64 ",\"seconds\":%.3f,\"iops\":%.1f,\"p50us\":%.1f,\"p99us\":%.1f,"
 	       "\"maxus\":%.1f,\"clientCPU\":%.3f}\n", completed, elapsed, (double)finished / elapsed,
 	       percentile_us(0.50), percentile_us(0.99), (double)longest / 1000.0, cpu_seconds());

@@ -1,6 +1,7 @@
 /*
- * An iSCSI session of one connection (RFC 7143), without authentication, digests or recovery. PDUs
- * are queued, and one sendmsg takes all of them. Whatever the target does wrong ends the program.
+ * An iSCSI session of one connection (RFC 7143), without authentication or recovery. PDUs
+ * are queued, and one sendmsg takes all of them. Whatever the target does wrong ends the program,
+ * except that its digests are not verified.
  */
 #include <arpa/inet.h>
 #include <endian.h>
@@ -12,7 +13,9 @@
 
 enum {
 	HEADER = 48,
-	MAX_SEGMENT = 256 << 10, /* offered for segments and bursts, as by libiscsi */
+	DIGEST = 4,
+	MAX_SEGMENT = 256 << 10, /* offered for segments and first bursts, as by libiscsi */
+	MAX_BURST = 16776192,    /* as offered by Linux */
 	MAX_TEXT = 8192,
 	MAX_LOGIN_STEPS = 8,
 	MAX_PINGS = 16, /* answers that wait to be sent */
@@ -49,7 +52,7 @@ enum {
 #define NO_TAG 0xffffffffu
 
 struct pdu {
-	uint8_t header[HEADER];
+	uint8_t header[HEADER + DIGEST], data_digest[DIGEST];
 	const void *data;
 };
 
@@ -59,10 +62,13 @@ struct session {
 	uint32_t cmd_sn, max_cmd_sn, exp_stat_sn;
 	bool immediate_data, initial_r2t;
 	uint32_t segment, first_burst, max_burst; /* the target's limits */
+	int agreed_digests;                       /* of header and data */
+	uint32_t digest;                          /* bytes of each: 0 or DIGEST */
 
 	struct pdu *queue; /* a ring */
 	size_t capacity, head, tail;
-	size_t sent; /* bytes of the PDU at head */
+	size_t sent;     /* bytes of the PDU at head */
+	size_t digested; /* the PDUs before it have their digests */
 };
 
 static uint32_t get32(const uint8_t *p)
@@ -84,6 +90,35 @@ static uint32_t padded(uint32_t length) { return (length + 3) & ~3u; }
 static bool window_open(const struct session *s) { return (int32_t)(s->max_cmd_sn - s->cmd_sn) >= 0; }
 static bool has_output(const struct session *s) { return s->head != s->tail; }
 
+static uint32_t header_bytes(const struct session *s) { return HEADER + s->digest; }
+
+static uint32_t pdu_bytes(const struct session *s, const uint8_t *h)
+{
+	return header_bytes(s) + (data_length(h) > 0 ? padded(data_length(h)) + s->digest : 0);
+}
+
+/* put_digest stores the CRC32C of data whose length is a multiple of four. */
+#ifdef __x86_64__
+__attribute__((target("sse4.2")))
+#endif
+static void put_digest(uint8_t *to, const uint8_t *data, uint32_t length)
+{
+	uint32_t crc = ~0u, at = 0;
+#ifdef __x86_64__
+	for (uint64_t word; at + 8 <= length; at += 8) {
+		memcpy(&word, data + at, 8);
+		crc = (uint32_t)__builtin_ia32_crc32di(crc, word);
+	}
+#endif
+	for (; at < length; at++) {
+		crc ^= data[at];
+		for (int bit = 0; bit < 8; bit++)
+			crc = crc >> 1 ^ (crc & 1 ? 0x82f63b78u : 0);
+	}
+	crc = htole32(~crc);
+	memcpy(to, &crc, DIGEST);
+}
+
 /* enqueue returns the header of a new PDU. Its data must stay as it is until it is sent. */
 static uint8_t *enqueue(struct session *s, uint8_t opcode, uint8_t flags, uint32_t task, const void *data,
 			uint32_t length)
@@ -104,14 +139,21 @@ static void flush(struct session *s)
 	static const uint8_t zeros[3];
 	static struct iovec parts[IOV_MAX];
 	struct msghdr m = {.msg_iov = parts};
-	for (size_t i = s->head; i != s->tail && m.msg_iovlen + 3 <= IOV_MAX; i++) {
+	for (size_t i = s->head; i != s->tail && m.msg_iovlen + 4 <= IOV_MAX; i++) {
 		struct pdu *p = &s->queue[i % s->capacity];
 		uint32_t length = data_length(p->header);
-		parts[m.msg_iovlen++] = (struct iovec){p->header, HEADER};
+		if (s->digest > 0 && i >= s->digested) {
+			put_digest(p->header + HEADER, p->header, HEADER);
+			put_digest(p->data_digest, p->data, length);
+			s->digested = i + 1;
+		}
+		parts[m.msg_iovlen++] = (struct iovec){p->header, header_bytes(s)};
 		if (length > 0)
 			parts[m.msg_iovlen++] = (struct iovec){(void *)p->data, length};
 		if (length != padded(length))
 			parts[m.msg_iovlen++] = (struct iovec){(void *)zeros, padded(length) - length};
+		if (length > 0 && s->digest > 0)
+			parts[m.msg_iovlen++] = (struct iovec){p->data_digest, DIGEST};
 	}
 	size_t skip = s->sent;
 	for (; skip >= m.msg_iov->iov_len; m.msg_iov++, m.msg_iovlen--)
@@ -121,7 +163,7 @@ static void flush(struct session *s)
 	if (n < 0 && errno != EAGAIN)
 		die("send", strerror(errno));
 	for (s->sent += n > 0 ? (size_t)n : 0; has_output(s); s->head++) {
-		size_t whole = HEADER + padded(data_length(s->queue[s->head % s->capacity].header));
+		size_t whole = pdu_bytes(s, s->queue[s->head % s->capacity].header);
 		if (s->sent < whole)
 			break;
 		s->sent -= whole;
@@ -160,8 +202,7 @@ static void take_key(struct session *s, const char *pair)
 		s->immediate_data = strcmp(word, "Yes") == 0;
 	if (sscanf(pair, "InitialR2T=%7s", word) == 1)
 		s->initial_r2t = strcmp(word, "No") != 0;
-	if (strstr(pair, "Digest=CRC32C") != NULL)
-		die("login", "the target wants digests");
+	s->agreed_digests += strstr(pair, "Digest=CRC32C") != NULL;
 }
 
 static void receive_all(struct session *s, void *to, size_t length)
@@ -190,15 +231,17 @@ static bool login_step(struct session *s, int number, const char *text, uint32_t
 	return answer[1] == TO_FULL_FEATURE;
 }
 
-static void log_in(struct session *s, int number, const char *target)
+static void log_in(struct session *s, int number, const char *target, bool digests)
 {
+	const char *digest = digests ? "CRC32C" : "None";
 	char text[MAX_TEXT];
 	int length = snprintf(text, sizeof(text),
 			      "InitiatorName=iqn.2026-01.lunar.test:client-%d TargetName=%s SessionType=Normal "
-			      "HeaderDigest=None DataDigest=None InitialR2T=No ImmediateData=Yes MaxBurstLength=%d "
+			      "HeaderDigest=%s DataDigest=%s InitialR2T=No ImmediateData=Yes MaxBurstLength=%d "
 			      "FirstBurstLength=%d MaxRecvDataSegmentLength=%d DefaultTime2Wait=2 DefaultTime2Retain=0 "
 			      "MaxOutstandingR2T=1 ErrorRecoveryLevel=0 MaxConnections=1 DataPDUInOrder=Yes "
-			      "DataSequenceInOrder=Yes ", number, target, MAX_SEGMENT, MAX_SEGMENT, MAX_SEGMENT);
+			      "DataSequenceInOrder=Yes ", number, target, digest, digest, MAX_BURST, MAX_SEGMENT,
+			      MAX_SEGMENT);
 	for (int i = 0; i < length; i++)
 		text[i] = text[i] == ' ' ? 0 : text[i];
 	for (int step = 0; !login_step(s, number, text, step == 0 ? (uint32_t)length : 0); step++)
@@ -206,11 +249,14 @@ static void log_in(struct session *s, int number, const char *target)
 			die("login", "does not end");
 	if (s->segment < SECTOR || s->first_burst < SECTOR || s->max_burst < SECTOR)
 		die("login", "a length below 512 bytes");
+	if (s->agreed_digests != (digests ? 2 : 0))
+		die("login", "the target wants other digests");
+	s->digest = digests ? DIGEST : 0;
 	s->first_burst = least(s->first_burst, least(s->max_burst, MAX_SEGMENT));
 }
 
 /* open_session logs in at iscsi://ADDRESS:PORT/TARGET/LUN. Its queue holds so many PDUs of commands. */
-static struct session open_session(const char *url, int number, size_t pdus)
+static struct session open_session(const char *url, int number, size_t pdus, bool digests)
 {
 	struct session s = {
 		.cmd_sn = 1, .capacity = pdus + MAX_PINGS,
@@ -232,6 +278,6 @@ static struct session open_session(const char *url, int number, size_t pdus)
 	    setsockopt(s.sock, SOL_SOCKET, SO_RCVTIMEO, &idle, sizeof(idle)) != 0 ||
 	    connect(s.sock, (struct sockaddr *)&to, sizeof(to)) != 0)
 		die("connect", strerror(errno));
-	log_in(&s, number, target);
+	log_in(&s, number, target, digests);
 	return s;
 }
