@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -149,5 +151,65 @@ func TestUnmapsRunTogetherAndHaveTheirOwnResults(t *testing.T) {
 	}
 	if n, calls := fake.unmapped.Load(), c.calls.Load(); n != maxUnmapBatches-1 || calls != maxUnmapBatches+1 {
 		t.Errorf("%d ranges were unmapped in %d calls", n, calls)
+	}
+}
+
+// holdingCoordinator holds each unmap until release is closed, or until its sender gives it up.
+type holdingCoordinator struct{ *gatheringCoordinator }
+
+func (c holdingCoordinator) Unmap(ctx context.Context, _ protocol.Call, ranges []layout.Range) error {
+	c.calls.Add(1)
+	select {
+	case <-c.release:
+	case <-ctx.Done():
+		return protocol.ErrUnsent
+	}
+	c.unmapped.Add(int32(ranges[0].Len / 4096))
+	return nil
+}
+
+// The cancelled unmap shares its batch with one of another session, and two other batches run beside it.
+func TestCancelAbandonsOnlyItsOwnBatchOfUnmaps(t *testing.T) {
+	im, fake := openGranted(t, plainLane)
+	c := holdingCoordinator{&gatheringCoordinator{fakeCoordinator: fake, release: make(chan struct{})}}
+	if err := im.v.Follow(t.Context(), c); err != nil {
+		t.Fatal(err)
+	}
+	eventually.True(t, "the image is attached again", func() bool { return im.Size() == gatheringSize })
+	release := sync.OnceFunc(func() { close(c.release) })
+	defer release()
+	gone, cancelled, others := new(atomic.Bool), make(chan error, 1), make(chan error, 3)
+	<-start(t, im, func(done func(error)) {
+		add := func(off int64, aborted *atomic.Bool, answer chan error) {
+			limit := waitLimit{maxWait: time.Hour, aborted: aborted}.started()
+			r := layout.Range{Off: off, Len: 4096}
+			request := unmapRequest{r, time.Now(), limit, func(err error) { answer <- err }}
+			if err := im.lanes[0].unmaps.add(request); err != nil {
+				t.Error(err)
+			}
+		}
+		add(0, new(atomic.Bool), others)
+		add(1<<16, new(atomic.Bool), others)
+		add(1<<16+4096, gone, cancelled)
+		add(2<<16, new(atomic.Bool), others)
+		im.unmapNext(0)
+		done(nil)
+	})
+	eventually.True(t, "three batches are at the coordinator", func() bool { return c.calls.Load() == 3 })
+	<-start(t, im, func(done func(error)) { gone.Store(true); Unit{im}.Cancel(0); done(nil) })
+	eventually.True(t, "the cancelled unmap ends, and its neighbor is sent again", func() bool {
+		return len(cancelled) == 1 && c.calls.Load() >= 4
+	})
+	if err := <-cancelled; !errors.Is(err, ErrLate) || len(others) > 0 {
+		t.Errorf("the cancelled unmap: %v; %d others have ended with it", err, len(others))
+	}
+	release()
+	for range cap(others) {
+		if err := <-others; err != nil {
+			t.Error("an unmap of another session:", err)
+		}
+	}
+	if blocks, calls := fake.unmapped.Load(), c.calls.Load(); blocks != 3 || calls != 4 || im.unmapping.Load() != 0 {
+		t.Errorf("%d blocks were unmapped in %d calls, and %d batches still run", blocks, calls, im.unmapping.Load())
 	}
 }
