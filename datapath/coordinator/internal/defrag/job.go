@@ -125,9 +125,6 @@ func (d *Job) run(ctx context.Context) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, d.Close()) }()
-	if err := d.a.clones.FinishAll(ctx, d.im.ID()); err != nil { // an unfinished snapshot lacks some of its blocks
-		return err
-	}
 	whole := layout.Range{Len: d.im.Size() &^ (d.a.fs.BlockSize() - 1)} // a partial last block stays
 	improve := func(w layout.Range) error { return d.improveWindow(ctx, w) }
 	if err := d.eachAllocated(whole, defragWindow, improve); err != nil {
@@ -157,6 +154,7 @@ func (d *Job) eachAllocated(r layout.Range, step int64, fn func(part layout.Rang
 }
 
 func (d *Job) improveWindow(ctx context.Context, w layout.Range) error {
+	// The blocks that an unfinished snapshot still lacks look unshared. One may be taken between two windows.
 	if err := d.a.clones.FinishAll(ctx, d.im.ID()); err != nil {
 		return err
 	}
