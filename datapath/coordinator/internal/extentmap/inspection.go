@@ -22,10 +22,8 @@ func (reads *Reader) Inspect(ctx context.Context, look func(context.Context) err
 		return err
 	}
 	defer reads.term.Leave()
-	inTerm, cancel := context.WithCancelCause(ctx)
+	inTerm, cancel := reads.term.Bound(ctx)
 	defer cancel(nil)
-	//nolint:contextcheck // a second cause for the end of ctx
-	defer context.AfterFunc(reads.term.Ctx, func() { cancel(nil) })()
 	if !reads.beginInspection(&cancel) {
 		return cmp.Or(reads.term.CheckActive(ctx), ErrCheckStopped)
 	}

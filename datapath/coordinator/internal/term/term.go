@@ -153,6 +153,16 @@ func (t *Term) CheckActive(ctx context.Context) error {
 	return ctx.Err()
 }
 
+// Bound returns a context that also ends with the term, with the cause ErrEnded. The caller calls cancel.
+func (t *Term) Bound(ctx context.Context) (_ context.Context, cancel context.CancelCauseFunc) {
+	inTerm, end := context.WithCancelCause(ctx)
+	stop := context.AfterFunc(t.Ctx, func() { end(ErrEnded) }) //nolint:contextcheck // a second cause for the end of ctx
+	return inTerm, func(cause error) {
+		stop()
+		end(cause)
+	}
+}
+
 // Admit returns a node's incarnation, and an error if it was expelled.
 func (t *Term) Admit(node protocol.NodeID) (incarnation uint64, err error) {
 	t.mu.Lock()
