@@ -84,7 +84,9 @@ func TestUploadWaitsForTheNodesMemory(t *testing.T) {
 	cancel()
 	uploaded := make(chan error, 1)
 	must(t, memory.Jobs().Run(ctx, func(other *memory.Reservation) error {
-		must(t, other.Grow(memory.Jobs().Size()-left))
+		if err := other.Grow(memory.Jobs().Size() - left); err != nil { // other tests may have borrowed buffers
+			return err
+		}
 		go func() {
 			u := api.Upload{Image: "Volume1/up.img", File: "a.img.zst", Size: int64(len(packed))}
 			_, err := b.daemon.parts.console.Upload(ctx, u, bytes.NewReader(packed))

@@ -4,18 +4,20 @@ import (
 	"context"
 	"errors"
 	"runtime"
+	"slices"
 	"sync"
 	"time"
-
-	"golang.org/x/sync/semaphore"
 )
 
 const (
 	// Unreserved is what any work may use without a reservation, so that small work never waits for large work.
 	Unreserved = 16 << 20
+	// HeapFactor allows for garbage, which the collector lets grow to the size of the live data.
+	HeapFactor = 2
 
-	minBudget = 160 << 20       // on any machine
-	maxWait   = 4 * time.Minute // for all waits of a Run; a backup gives up after 5 minutes without progress
+	minBudget   = 160 << 20       // on any machine
+	keptDivisor = 4               // the reservations of Keep share this part of a budget
+	maxWait     = 4 * time.Minute // for all waits of a call; a backup's comparison may be idle for 5 minutes
 )
 
 // ErrBusy means that other work has kept the memory for the whole wait. The caller may try again.
@@ -23,21 +25,37 @@ var ErrBusy = errors.New("other jobs and uploads are using the node's memory")
 
 var errRestart = errors.New("the work must wait for memory")
 
-// Budget bounds the sum of the memory that concurrent work uses. Work never waits for memory while it holds some, so
-// reservations cannot deadlock. Waiters are served in order, and only work that already holds memory may pass them.
-// So a waiter depends on the holders and waiters that it finds, and later work cannot starve it.
+// Budget bounds the sum of the memory that concurrent work uses. It has three kinds of users:
+//
+//   - Keep is for what a job holds until it ends, which may take days. It waits only for other calls of Keep.
+//   - Run is for a step that ends by itself. It waits only for other calls of Run, and for borrowed buffers.
+//   - A BufferWindow borrows what is left, for one request at a time. It waits only for its own requests.
+//
+// Work may hold one kind while it waits for a later kind in this list, but never for the same or an earlier kind. So
+// there is no deadlock, and no step waits for the end of a job. In return, kept memory can come on top of the
+// reservations of Run.
 type Budget struct {
-	size  int64
-	free  *semaphore.Weighted // nobody waits in it, since that would keep holders from growing
-	turn  chan struct{}       // holds the token of the first waiter; the others wait to send theirs
-	freed chan struct{}       // wakes the first waiter
+	size int64
+
+	mu          sync.Mutex
+	changed     sync.Cond // memory was released, or a waiter has left
+	steps, kept reservationQueue
+	borrowed    int64 // by all windows
+	windows     int64 // that have requests
+}
+
+// reservationQueue has the reservations of one kind. Waiters are served in order, and only work that already holds
+// memory may pass them. So later work cannot starve a waiter.
+type reservationQueue struct {
+	held    int64
+	waiting []*Reservation
 }
 
 // NewBudget returns a budget of size bytes.
 func NewBudget(size int64) *Budget {
-	return &Budget{
-		size: size, free: semaphore.NewWeighted(size), turn: make(chan struct{}, 1), freed: make(chan struct{}, 1),
-	}
+	b := &Budget{size: size}
+	b.changed.L = &b.mu
+	return b
 }
 
 var jobs = sync.OnceValue(func() *Budget { return NewBudget(jobsShare(Total())) })
@@ -50,13 +68,61 @@ func jobsShare(total uint64) int64 { return max(minBudget, int64(total/2)) }
 // Size returns the bytes of the whole budget.
 func (b *Budget) Size() int64 { return b.size }
 
+// free may be negative. The caller holds mu.
+func (b *Budget) free() int64 { return b.size - b.steps.held - b.kept.held - b.borrowed }
+
+// await waits until take has succeeded. The caller holds mu.
+func (b *Budget) await(ctx context.Context, take func() bool) error {
+	if take() {
+		return nil
+	}
+	defer context.AfterFunc(ctx, func() {
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		b.changed.Broadcast()
+	})()
+	for ctx.Err() == nil {
+		b.changed.Wait()
+		if take() {
+			return nil
+		}
+	}
+	return context.Cause(ctx)
+}
+
 // Run calls work with an empty reservation, which it releases afterwards. If work fails because the reservation could
 // not grow, Run releases it, waits for a larger one, and calls work again. That one is at least twice as large, or the
-// whole budget, which bounds the calls. work must not call Run. ctx only ends the wait.
+// whole budget, which bounds the calls. work must call neither Run nor Keep. ctx only ends the wait.
 func (b *Budget) Run(ctx context.Context, work func(*Reservation) error) error {
-	r := &Reservation{budget: b}
+	r := &Reservation{budget: b, queue: &b.steps}
 	defer r.Shrink(0)
+	return r.repeat(ctx, work)
+}
+
+// Keep is like Run, but after a success the size of the last Grow stays reserved until release is called. build may
+// call Run. The job must not call Keep again before it has called release.
+func (b *Budget) Keep(ctx context.Context, build func(*Reservation) error) (release func(), err error) {
+	r := &Reservation{budget: b, queue: &b.kept}
+	if err := r.repeat(ctx, build); err != nil {
+		r.Shrink(0)
+		return nil, err
+	}
+	r.Shrink(r.needed)
+	return func() { r.Shrink(0) }, nil
+}
+
+// Reservation is the part of a budget that one call of Run or Keep holds. It is not safe for concurrent use.
+type Reservation struct {
+	budget *Budget
+	queue  *reservationQueue
+	held   int64
+	needed int64 // by the last Grow of this attempt
+	wanted int64 // for the next attempt; 0 unless Grow has failed
+}
+
+func (r *Reservation) repeat(ctx context.Context, work func(*Reservation) error) error {
 	for waitLeft := maxWait; ; {
+		r.needed = 0
 		err := work(r)
 		wanted := r.wanted
 		if err == nil || wanted == 0 {
@@ -64,52 +130,54 @@ func (b *Budget) Run(ctx context.Context, work func(*Reservation) error) error {
 		}
 		r.Shrink(0)
 		began := time.Now()
-		if err := b.await(ctx, wanted, waitLeft); err != nil {
+		if err := r.awaitTurn(ctx, wanted, waitLeft); err != nil {
 			return err
 		}
 		waitLeft -= time.Since(began)
-		r.held = wanted
 	}
 }
 
-func (b *Budget) await(ctx context.Context, n int64, limit time.Duration) error {
+func (r *Reservation) awaitTurn(ctx context.Context, n int64, limit time.Duration) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, limit, ErrBusy)
 	defer cancel()
-	select {
-	case b.turn <- struct{}{}:
-		defer func() { <-b.turn }()
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	}
-	for !b.free.TryAcquire(n) {
-		select {
-		case <-b.freed:
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		}
-	}
-	return nil
+	b, q := r.budget, r.queue
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	q.waiting = append(q.waiting, r)
+	err := b.await(ctx, func() bool { return q.waiting[0] == r && r.take(n) })
+	q.waiting = slices.DeleteFunc(q.waiting, func(other *Reservation) bool { return other == r })
+	b.changed.Broadcast()
+	return err
 }
 
-// Reservation is the part of a budget that one call of Run holds. It is not safe for concurrent use.
-type Reservation struct {
-	budget *Budget
-	held   int64
-	wanted int64 // for the next attempt; 0 unless Grow has failed
+// take raises the reservation to n bytes if they fit, or if it has nobody to wait for. The caller holds mu.
+func (r *Reservation) take(n int64) bool {
+	b := r.budget
+	room, others := b.free(), b.steps.held-r.held+b.borrowed
+	if r.queue == &b.kept {
+		room, others = b.size/keptDivisor-b.kept.held, b.kept.held-r.held
+	}
+	if n-r.held > room && others > 0 {
+		return false
+	}
+	r.queue.held += n - r.held
+	r.held = n
+	return true
 }
 
-// Grow raises the reservation to n bytes, or to the whole budget if that is less: the caller refuses what can never
-// fit. Grow does not wait. If it fails, the work must drop what it has built and return an error.
+// Grow raises the reservation to n bytes. Work that exceeds the budget runs alone: the caller refuses what the node
+// cannot hold. Grow does not wait. If it fails, the work must drop what it has built and return an error.
 func (r *Reservation) Grow(n int64) error {
-	n = min(n, r.budget.size)
+	r.needed = n
 	if n <= max(r.held, Unreserved) {
 		return nil
 	}
-	if mustQueue := r.held == 0 && len(r.budget.turn) > 0; mustQueue || !r.budget.free.TryAcquire(n-r.held) {
-		r.wanted = min(max(n, 2*r.held), r.budget.size)
+	r.budget.mu.Lock()
+	defer r.budget.mu.Unlock()
+	if mustQueue := r.held == 0 && len(r.queue.waiting) > 0; mustQueue || !r.take(n) {
+		r.wanted = max(n, min(2*r.held, r.budget.size))
 		return errRestart
 	}
-	r.held = n
 	return nil
 }
 
@@ -119,13 +187,13 @@ func (r *Reservation) Shrink(n int64) {
 	if n <= Unreserved {
 		n = 0
 	}
-	if n < r.held {
-		runtime.GC() // otherwise the next holder's memory would come on top of this holder's garbage
-		r.budget.free.Release(r.held - n)
-		r.held = n
-		select {
-		case r.budget.freed <- struct{}{}:
-		default:
-		}
+	if n >= r.held {
+		return
 	}
+	runtime.GC() // otherwise the next holder's memory would come on top of this holder's garbage
+	r.budget.mu.Lock()
+	defer r.budget.mu.Unlock()
+	r.queue.held -= r.held - n
+	r.held = n
+	r.budget.changed.Broadcast()
 }

@@ -34,10 +34,11 @@ func reserve(ctx context.Context, b *Budget, n int64) error {
 
 func wantAllFree(t *testing.T, b *Budget) {
 	t.Helper()
-	if !b.free.TryAcquire(b.size) {
-		t.Fatal("a reservation is left")
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.free() != b.size || b.windows != 0 {
+		t.Fatalf("%d of %d bytes are free, and %d windows have requests", b.free(), b.size, b.windows)
 	}
-	b.free.Release(b.size)
 }
 
 func TestLimitOfUnreservedMemory(t *testing.T) {
@@ -135,7 +136,7 @@ func TestLaterWorkDoesNotPassAWaiter(t *testing.T) {
 		b := NewBudget(testBudget)
 		release := hold(t, b, testBudget/2)
 		served := make(chan int64, 2)
-		for _, n := range []int64{2 * testBudget, testBudget / 4} { // the first gets the whole budget
+		for _, n := range []int64{2 * testBudget, testBudget / 4} { // the first runs alone
 			go b.Run(t.Context(), func(r *Reservation) error {
 				err := r.Grow(n)
 				if err == nil {
@@ -146,7 +147,7 @@ func TestLaterWorkDoesNotPassAWaiter(t *testing.T) {
 			synctest.Wait()
 		}
 		release()
-		if got := []int64{<-served, <-served}; !slices.Equal(got, []int64{testBudget, testBudget / 4}) {
+		if got := []int64{<-served, <-served}; !slices.Equal(got, []int64{2 * testBudget, testBudget / 4}) {
 			t.Errorf("served in the order %v", got)
 		}
 	})
@@ -207,5 +208,99 @@ func TestEveryEndReleases(t *testing.T) {
 		}
 		release()
 		wantAllFree(t, b)
+	})
+}
+
+func keep(ctx context.Context, b *Budget, n int64) (release func(), err error) {
+	return b.Keep(ctx, func(r *Reservation) error { return r.Grow(n) })
+}
+
+func TestWaiterThatGivesUpLetsTheNextGo(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := NewBudget(testBudget)
+		defer hold(t, b, testBudget/2)()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		go reserve(ctx, b, testBudget)
+		synctest.Wait()
+		began := time.Now()
+		if err := reserve(t.Context(), b, testBudget/2); err != nil || time.Since(began) != time.Second {
+			t.Errorf("after %v: %v", time.Since(began), err)
+		}
+	})
+}
+
+func TestJobsKeepTheirShareInTurn(t *testing.T) {
+	const share = testBudget / keptDivisor
+	synctest.Test(t, func(t *testing.T) {
+		b := NewBudget(testBudget)
+		first, err := keep(t.Context(), b, share/2)
+		if err != nil {
+			t.Fatal(err)
+		}
+		limittest.Max(t, int64(share/2), ErrBusy.Error(), func(n int64) error {
+			release, err := keep(t.Context(), b, n)
+			if err == nil {
+				release()
+			}
+			return err
+		})
+		time.AfterFunc(time.Minute, first)
+		began := time.Now()
+		second, err := keep(t.Context(), b, 2*share)
+		if err != nil || time.Since(began) != time.Minute {
+			t.Fatalf("a job beyond the share, after %v: %v", time.Since(began), err)
+		}
+		second()
+		wantAllFree(t, b)
+	})
+}
+
+// Each job holds the lists of one image while the comparison of its next image needs the whole budget.
+func TestJobsAndTheirStepsDoNotDeadlock(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := NewBudget(testBudget)
+		var all sync.WaitGroup
+		for range 4 {
+			all.Go(func() {
+				release, err := b.Keep(t.Context(), func(r *Reservation) error {
+					for _, total := range []int64{2 * Unreserved, 3 * Unreserved} {
+						if err := reserve(t.Context(), b, testBudget); err != nil {
+							return err
+						}
+						if err := r.Grow(total); err != nil {
+							return err
+						}
+						time.Sleep(time.Second)
+					}
+					return nil
+				})
+				if err != nil {
+					t.Error(err)
+					return
+				}
+				defer release()
+				b.mu.Lock()
+				defer b.mu.Unlock()
+				if b.kept.held != 3*Unreserved {
+					t.Errorf("%d bytes are kept", b.kept.held)
+				}
+			})
+		}
+		all.Wait()
+		wantAllFree(t, b)
+	})
+}
+
+func TestKeptMemoryMakesStepsTakeTurns(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := NewBudget(testBudget)
+		release, err := keep(t.Context(), b, testBudget/4)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer release()
+		defer hold(t, b, testBudget/2)()
+		limittest.Max(t, int64(testBudget/4), ErrBusy.Error(), func(n int64) error { return reserve(t.Context(), b, n) })
 	})
 }
