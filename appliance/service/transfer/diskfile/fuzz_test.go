@@ -26,14 +26,14 @@ func FuzzZstdWindow(f *testing.F) {
 	f.Add([]byte(frame))
 	f.Add([]byte("\x50\x2a\x4d\x18\x02\x00\x00\x00ab"))
 	f.Fuzz(func(t *testing.T, other []byte) {
-		exceeds := func(window int64, parts ...[]byte) bool {
-			return hasLargerZstdWindow(buffered(memoryContent(slices.Concat(parts...))), window)
+		largest := func(parts ...[]byte) uint64 {
+			return largestZstdWindow(t.Context(), memoryContent(slices.Concat(parts...)))
 		}
-		if !exceeds(smallWindow, []byte(frame), other) {
-			t.Error("the first frame's window is not found")
+		if got, want := largest([]byte(frame), other), max(16<<20, largest(other)); got != want {
+			t.Errorf("a window of %d, want %d", got, want)
 		}
-		if exceeds(maxWindow, other, []byte(frame)) && !exceeds(smallWindow, other, []byte(frame)) {
-			t.Error("a window exceeds only the larger limit")
+		if largest(other, []byte(frame)) < largest(other) {
+			t.Error("a later frame lowers the window")
 		}
 	})
 }

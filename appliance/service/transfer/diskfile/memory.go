@@ -1,6 +1,7 @@
 package diskfile
 
 import (
+	"context"
 	"errors"
 	"unsafe"
 
@@ -9,10 +10,8 @@ import (
 )
 
 const (
-	// heapFactor allows for garbage, which the collector lets grow to the size of the live data.
-	heapFactor = 2
 	// smallWindow needs no reservation. It is enough for the default levels of xz and zstd.
-	smallWindow = memory.Unreserved / heapFactor
+	smallWindow = memory.Unreserved / memory.HeapFactor
 	spanBytes   = int64(unsafe.Sizeof(fileSpan{}))
 )
 
@@ -26,7 +25,22 @@ func (j *importJob) reserve(name string, n int64) error {
 			name, api.FormatSize(j.Memory.Size())).
 			WithHint("unpack it or convert it to qcow2 first, or upload it to a node with more memory")
 	}
-	return j.reservation.Grow(heapFactor * n)
+	return j.reservation.Grow(memory.HeapFactor * n)
+}
+
+// firstWindow reserves the window with which to begin unpacking c.
+func (j *importJob) firstWindow(ctx context.Context, c *fileContent, z *compression) (int64, error) {
+	switch {
+	case j.Memory == nil:
+		return maxWindow, nil
+	case z.largestWindow == nil:
+		return smallWindow, nil
+	}
+	window := int64(min(z.largestWindow(ctx, c), maxWindow)) // the decoder refuses a larger one
+	if window <= smallWindow {
+		return smallWindow, nil
+	}
+	return window, j.reserve(c.name, window)
 }
 
 // growWindow reserves the next larger window. The last one that it tries is all that the budget allows.
@@ -41,7 +55,7 @@ func (j *importJob) growWindow(name string, window int64) (int64, error) {
 // keepOnlySpans releases the windows, once all disks are open.
 func (j *importJob) keepOnlySpans() {
 	if j.Memory != nil {
-		j.reservation.Shrink(heapFactor * j.spanMemory)
+		j.reservation.Shrink(memory.HeapFactor * j.spanMemory)
 	}
 }
 

@@ -103,13 +103,13 @@ func TestWindowOfEveryZstdFrameIsFound(t *testing.T) {
 		"empty":       piped(t, "zstd", nil),
 		"skippable":   []byte("\x50\x2a\x4d\x18\x02\x00\x00\x00ab"),
 	} {
-		c := memoryContent(slices.Concat(first, larger))
-		if !hasLargerZstdWindow(buffered(c), 16<<20-1) || hasLargerZstdWindow(buffered(c), 16<<20) {
-			t.Errorf("%s: the next frame's window is not found", name)
+		c := memoryContent(slices.Concat(first, larger, first))
+		if got := largestZstdWindow(t.Context(), c); got != 16<<20 {
+			t.Errorf("%s: a window of %d", name, got)
 		}
 	}
 	oneSegment := memoryContent(piped(t, fmt.Sprint("zstd --stream-size=", len(disk)), disk))
-	if !hasLargerZstdWindow(buffered(oneSegment), int64(len(disk)-1)) {
+	if largestZstdWindow(t.Context(), oneSegment) != uint64(len(disk)) {
 		t.Error("the size of a single segment is not its window")
 	}
 }

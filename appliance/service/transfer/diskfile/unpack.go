@@ -35,15 +35,18 @@ type compression struct {
 	endings    map[string]string // of the file, and what each becomes when it is unpacked
 	// open returns a reader that fails unless the file is complete and its checksums are right. If other
 	// bytes follow the compressed data, the reader ends with a trailerError. It keeps at most window bytes.
-	// If the file needs more and window is below maxWindow, open itself returns errWindow.
+	// Without largestWindow, open itself returns errWindow if the file needs more.
 	open func(c *fileContent, window int64) (io.ReadCloser, error)
+	// largestWindow, unless nil, returns the window that the file needs.
+	largestWindow func(ctx context.Context, c *fileContent) uint64
 }
 
 var compressions = []compression{
-	{"gzip", []string{"\x1f\x8b"}, map[string]string{".gz": "", ".tgz": ".tar"}, openGzip},
-	{"xz", []string{"\xfd7zXZ\x00"}, map[string]string{".xz": "", ".txz": ".tar"}, openXZ},
-	{"zstd", []string{"\x28\xb5\x2f\xfd", "\x50\x2a\x4d\x18"}, map[string]string{".zst": "", ".zstd": ""}, openZstd},
-	{"bzip2", []string{"BZh"}, map[string]string{".bz2": ""}, openBzip2},
+	{"gzip", []string{"\x1f\x8b"}, map[string]string{".gz": "", ".tgz": ".tar"}, openGzip, nil},
+	{"xz", []string{"\xfd7zXZ\x00"}, map[string]string{".xz": "", ".txz": ".tar"}, openXZ, nil},
+	{"zstd", []string{"\x28\xb5\x2f\xfd", "\x50\x2a\x4d\x18"}, map[string]string{".zst": "", ".zstd": ""}, openZstd,
+		largestZstdWindow},
+	{"bzip2", []string{"BZh"}, map[string]string{".bz2": ""}, openBzip2, nil},
 }
 
 func buffered(c *fileContent) *bufio.Reader { return bufio.NewReaderSize(c.reader(), streamChunk) }
@@ -90,37 +93,36 @@ func openBzip2(c *fileContent, _ int64) (io.ReadCloser, error) {
 }
 
 func openZstd(c *fileContent, window int64) (io.ReadCloser, error) {
-	if window < maxWindow && hasLargerZstdWindow(buffered(c), window) {
-		return nil, errWindow
-	}
 	in := newPackedReader(c)
 	end := func() int64 { return in.offset() - 4 } // the decoder has read a signature
 	return &trailerReader{newZstdReader(in, window).IOReadCloser(), zstd.ErrMagicMismatch, end}, nil
 }
 
-// hasLargerZstdWindow follows the headers of all frames and blocks (RFC 8878, 3.1), since any frame may raise the
+// largestZstdWindow follows the headers of all frames and blocks (RFC 8878, 3.1), since any frame may raise the
 // window. It stops at what it cannot read, and leaves that to the decoder.
-func hasLargerZstdWindow(in *bufio.Reader, window int64) bool {
+func largestZstdWindow(ctx context.Context, c *fileContent) (window uint64) {
 	const (
 		maxHeader    = 18 // bytes of a frame's header, with its signature
 		blockHeader  = 3
 		checksum     = 4
 		repeatedByte = 1 // a type of block
 	)
-	for {
+	in := buffered(c)
+	for ctx.Err() == nil {
 		var h zstd.Header
 		head, _ := in.Peek(maxHeader) // a frame can be shorter
 		if err := h.Decode(head); err != nil {
-			return false
+			return window
 		}
-		if h.WindowSize > uint64(window) || h.SingleSegment && h.FrameContentSize > uint64(window) {
-			return true
+		window = max(window, h.WindowSize)
+		if h.SingleSegment {
+			window = max(window, h.FrameContentSize)
 		}
 		_, _ = in.Discard(h.HeaderSize + int(h.SkippableSize)) // the next Peek fails too
 		for last := h.Skippable; !last; {
 			p, err := in.Peek(blockHeader)
-			if err != nil {
-				return false
+			if err != nil || ctx.Err() != nil {
+				return window
 			}
 			size := int(p[0])>>3 | int(p[1])<<5 | int(p[2])<<13
 			if p[0]>>1&3 == repeatedByte {
@@ -132,6 +134,7 @@ func hasLargerZstdWindow(in *bufio.Reader, window int64) bool {
 			_, _ = in.Discard(blockHeader + size)
 		}
 	}
+	return window
 }
 
 func exceedsZstdWindow(err error) bool {
@@ -184,9 +187,9 @@ func (j *importJob) unpack(ctx context.Context, c *fileContent) (*fileContent, e
 	if err := j.beginLongStep(ctx, "unpacking %s (%s)", c.name, z.name); err != nil {
 		return nil, err
 	}
-	window := int64(smallWindow)
-	if j.Memory == nil {
-		window = maxWindow
+	window, err := j.firstWindow(ctx, c, z)
+	if err != nil {
+		return nil, err
 	}
 	for {
 		unpacked, err := j.unpackWithin(ctx, c, z, &fileContent{name: c.name, base: base}, window)
