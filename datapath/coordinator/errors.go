@@ -22,6 +22,7 @@ var (
 	ErrCheckStopped  = extentmap.ErrCheckStopped
 	ErrForeign       = owner.ErrForeign
 	ErrTooManyRanges = compare.ErrTooManyRanges
+	ErrUnusableBase  = compare.ErrUnusableBase
 )
 
 // Errors of the file system that calls of a Coordinator return too.

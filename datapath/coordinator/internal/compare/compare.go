@@ -2,7 +2,6 @@ package compare
 
 import (
 	"context"
-	"errors"
 
 	"golang.org/x/sys/unix"
 
@@ -146,7 +145,7 @@ func (cr *Comparer) compareOnce(ctx context.Context, order comparison, twoChains
 	var base *versionCursor
 	if order.base != nil {
 		if base, err = order.base(ctx); err != nil {
-			return SnapshotMap{}, err
+			return SnapshotMap{}, cr.blameBase(ctx, err)
 		}
 		defer base.close()
 	}
@@ -155,7 +154,10 @@ func (cr *Comparer) compareOnce(ctx context.Context, order comparison, twoChains
 		return SnapshotMap{}, err
 	}
 	defer file.close()
-	if err := errors.Join(base.awaitMap(ctx), file.awaitMap(ctx)); err != nil {
+	if err := base.awaitMap(ctx); err != nil {
+		return SnapshotMap{}, cr.blameBase(ctx, err)
+	}
+	if err := file.awaitMap(ctx); err != nil {
 		return SnapshotMap{}, err
 	}
 	release, err := cr.takeComparisonSlot(ctx, file.id)
@@ -165,10 +167,13 @@ func (cr *Comparer) compareOnce(ctx context.Context, order comparison, twoChains
 	defer release()
 	*twoChains = base != nil && base.view != nil && file.view != nil && !file.view.Related(base.view)
 	m, err := mapCursors(ctx, file, base, order, cr.MaxRanges)
-	if err == nil && base != nil && order.allowForResize {
+	if base == nil {
+		return m, err
+	}
+	if err == nil && order.allowForResize {
 		m.AllowForResize(file.size, base.size)
 	}
-	return m, err
+	return m, cr.blameBase(ctx, err) // versions of one chain share their layers, so either cursor may meet the base's
 }
 
 // takeComparisonSlot waits for a slot. That counts as progress on the file while the running comparisons advance.

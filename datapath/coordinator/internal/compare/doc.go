@@ -4,6 +4,7 @@
 //   - compare.go: the calls, and the walk over two versions
 //   - cursor.go, guide.go: the extents of one version; the ranges in which the versions of one chain may differ
 //   - result.go, limit.go: the result, and the bound of its memory
+//   - unusable_base.go: which errors justify a copy without the base
 //   - sample.go, find_data.go: samples of a version's blocks; a search for data that trusts no extent map
 //
 // Its invariants:

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 
-	"lunar/datapath/coordinator/internal/term"
 	"lunar/internal/memory"
 )
 
@@ -18,17 +17,18 @@ func rangesLimit() int { return int(memory.Jobs().Size() / bytesPerRange) }
 
 // withMemory runs work within the node's budget. The end of the term ends a wait for memory.
 func (cr *Comparer) withMemory(ctx context.Context, work func(*memory.Reservation) error) error {
-	inTerm, cancel := context.WithCancelCause(ctx)
+	inTerm, cancel := cr.term.Bound(ctx)
 	defer cancel(nil)
-	//nolint:contextcheck // a second cause for the end of ctx
-	defer context.AfterFunc(cr.term.Ctx, func() { cancel(term.ErrEnded) })()
 	return memory.Jobs().Run(inTerm, work)
 }
 
+// Memory returns what a job reserves while it builds or keeps both lists.
+func (m *SnapshotMap) Memory() int64 { return int64(len(m.Data)+len(m.Changes)) * bytesPerRange }
+
 // reserve grows r to the size of both lists. It fails if they have more than limit ranges together.
 func (m *SnapshotMap) reserve(r *memory.Reservation, limit int) error {
-	if n := len(m.Data) + len(m.Changes); n <= limit {
-		return r.Grow(int64(n) * bytesPerRange)
+	if len(m.Data)+len(m.Changes) <= limit {
+		return r.Grow(m.Memory())
 	}
 	return fmt.Errorf("%w: half of the coordinator's memory holds %d; add memory, or move the volume to a larger node",
 		ErrTooManyRanges, limit)
