@@ -30,6 +30,7 @@ import (
 	"lunar/datapath/volume"
 	"lunar/datapath/wire/nbd"
 	"lunar/internal/clock"
+	"lunar/internal/memory"
 )
 
 // Deps holds the arguments of NewService.
@@ -425,7 +426,7 @@ func (t *imageTransfer) serve() error {
 	// An upload's connection is made before its converter starts.
 	const handshakeLimit = 5 * time.Minute
 	limits := nbd.Limits{Connections: 4, Handshakes: 4, Handshake: handshakeLimit, Window: 8}
-	t.server, err = nbd.NewServer(nbd.Options{Open: t.open, Limits: limits, Log: t.svc.deps.Log})
+	t.server, err = nbd.NewServer(nbd.Options{Open: t.open, Limits: limits, Budget: memory.Jobs(), Log: t.svc.deps.Log})
 	if err != nil {
 		return errors.Join(err, l.Close())
 	}

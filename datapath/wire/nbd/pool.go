@@ -7,6 +7,8 @@ import (
 	"unsafe"
 
 	"golang.org/x/sync/semaphore"
+
+	"lunar/internal/memory"
 )
 
 // Buffers are for direct I/O: they begin at multiples of alignment. A class holds those of one
@@ -21,16 +23,22 @@ const (
 type poolBuffer struct {
 	whole []byte
 	class int
+	leave func() // the window; nil without one
 }
 
 // bufferPool allocates aligned buffers within a budget of bytes.
 type bufferPool struct {
 	budget *semaphore.Weighted
+	window *memory.BufferWindow // may be nil
 	free   [classes]sync.Pool
 }
 
-func newPool(bytes int64) *bufferPool {
-	return &bufferPool{budget: semaphore.NewWeighted(max(bytes, MaxPayload))}
+func newPool(bytes int64, shared *memory.Budget) *bufferPool {
+	p := &bufferPool{budget: semaphore.NewWeighted(max(bytes, MaxPayload))}
+	if shared != nil {
+		p.window = shared.NewBufferWindow()
+	}
+	return p
 }
 
 func classOf(n int) int {
@@ -38,15 +46,25 @@ func classOf(n int) int {
 }
 
 // get waits for a buffer of at least n bytes. n must not exceed MaxPayload.
-func (p *bufferPool) get(ctx context.Context, n int) (*poolBuffer, error) {
+func (p *bufferPool) get(ctx context.Context, n int) (_ *poolBuffer, err error) {
 	class := classOf(n)
-	if err := p.budget.Acquire(ctx, int64(sizeOf(class))); err != nil {
+	size := int64(sizeOf(class))
+	if err := p.budget.Acquire(ctx, size); err != nil {
 		return nil, err
 	}
-	if b, ok := p.free[class].Get().(*poolBuffer); ok {
-		return b, nil
+	var leave func()
+	if p.window != nil {
+		if leave, err = p.window.Acquire(ctx, size); err != nil {
+			p.budget.Release(size)
+			return nil, err
+		}
 	}
-	return &poolBuffer{whole: AlignedBuffer(sizeOf(class)), class: class}, nil
+	b, ok := p.free[class].Get().(*poolBuffer)
+	if !ok {
+		b = &poolBuffer{whole: AlignedBuffer(sizeOf(class)), class: class}
+	}
+	b.leave = leave
+	return b, nil
 }
 
 func sizeOf(class int) int { return 1 << (class + minClass) }
@@ -55,8 +73,12 @@ func (p *bufferPool) put(b *poolBuffer) {
 	if b == nil {
 		return
 	}
+	leave := b.leave // the next user of b replaces it
 	p.free[b.class].Put(b)
 	p.budget.Release(int64(len(b.whole)))
+	if leave != nil {
+		leave()
+	}
 }
 
 // AlignedBuffer returns a zeroed buffer that is aligned as an Export requires.

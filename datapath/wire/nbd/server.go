@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"lunar/internal/memory"
 )
 
 // Peer identifies the client of a connection.
@@ -57,8 +59,10 @@ type Options struct {
 	// Upgrade takes a connection that a node has upgraded. It duplicates the descriptor, since the server closes
 	// u.Conn afterwards. If it is nil, upgrades are refused.
 	Upgrade func(s *Server, u *Upgraded) error
-	Limits  Limits
-	Log     *slog.Logger // default slog.Default()
+	// Budget, unless nil, lowers Limits.Memory while the node is short of memory.
+	Budget *memory.Budget
+	Limits Limits
+	Log    *slog.Logger // default slog.Default()
 }
 
 // Validate returns an error if o is incomplete or invalid.
@@ -107,7 +111,7 @@ func NewServer(o Options) (*Server, error) {
 		o.TLS = forThroughput(o.TLS)
 	}
 	o.Limits = o.Limits.withDefaults()
-	s := &Server{opts: o, pool: newPool(o.Limits.Memory),
+	s := &Server{opts: o, pool: newPool(o.Limits.Memory, o.Budget),
 		listeners: map[net.Listener]struct{}{}, conns: map[*serverConn]struct{}{}}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	return s, nil
