@@ -27,6 +27,7 @@ import (
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 	"lunar/datapath/volume"
+	"lunar/internal/memory"
 	"lunar/internal/seeds"
 )
 
@@ -228,7 +229,8 @@ func (x *pointTransfer) send() (stream.Counts, error) {
 	defer func() { must(t, out.Close(ctx)) }()
 	x.roundsLeft = out.RoundsLeft
 	sender, err := stream.NewSender(out.Images, stream.SendOptions{Client: server.Client(), URL: server.URL,
-		From: out.From, Refusal: func(resp *http.Response) error {
+		Memory: memory.Jobs(),
+		From:   out.From, Refusal: func(resp *http.Response) error {
 			if resp.StatusCode == http.StatusOK {
 				return nil
 			}

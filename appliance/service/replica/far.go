@@ -10,6 +10,7 @@ import (
 	"lunar/appliance/service/replica/roles"
 	"lunar/appliance/service/replica/stream"
 	"lunar/appliance/service/site"
+	"lunar/internal/memory"
 	"lunar/internal/progress"
 )
 
@@ -210,6 +211,7 @@ func (f *farSite) Transfer(
 	sender, err := stream.NewSender(source.Images, stream.SendOptions{
 		Client: f.link.Client(), URL: f.link.URL(pathBatches + r.ID + "/" + w.Session), Refusal: f.link.Refusal,
 		From: source.From, Rate: f.loop.rate.Load, NoCompress: r.NoCompress, Connections: f.connections,
+		Memory: memory.Jobs(),
 	})
 	if err != nil {
 		return roles.Traffic{}, 0, err

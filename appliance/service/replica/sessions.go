@@ -16,7 +16,7 @@ import (
 	"lunar/appliance/service/replica/stream"
 )
 
-// Limits of the points that a node receives. Each takes about 100 MiB of memory.
+// Limits of the points that a node receives.
 const (
 	maxSessions     = 3 * maxTransfers // one site may have maxTransfers; maxFinals go beyond both
 	sessionIdle     = 3 * time.Minute  // without a batch

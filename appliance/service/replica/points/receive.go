@@ -12,6 +12,7 @@ import (
 	"lunar/appliance/service/replica/roles"
 	"lunar/appliance/service/replica/stream"
 	"lunar/datapath/volume"
+	"lunar/internal/memory"
 )
 
 // Session receives one point into a work folder. Its owner closes it, and calls one method at a time.
@@ -79,7 +80,8 @@ func (s *Session) newReceiver(plan transferPlan) (*stream.Receiver, error) {
 		plan.From = position
 		return operation.APIError(s.work.setState(ctx, workState{Toward: plan}))
 	}
-	return stream.NewReceiver(sinks, stream.ReceiveOptions{From: plan.From, Checkpoint: checkpoint})
+	return stream.NewReceiver(sinks,
+		stream.ReceiveOptions{From: plan.From, Checkpoint: checkpoint, Memory: memory.Jobs()})
 }
 
 // Close ends the session and closes its files. The next one continues from what has arrived.

@@ -41,11 +41,15 @@ type Outgoing struct {
 	From       int64 // the receiver's checkpoint
 	RoundsLeft int   // after this round; each needs a new session
 
-	files *openFiles
+	files        *openFiles
+	releaseLists func()
 }
 
 // Close closes the images. Nothing may read them any more.
-func (o *Outgoing) Close(ctx context.Context) error { return o.files.closeUnused(ctx) }
+func (o *Outgoing) Close(ctx context.Context) error {
+	defer o.releaseLists()
+	return o.files.closeUnused(ctx)
+}
 
 // Send prepares p for the receiver whose Receive has returned plan. It needs the volume's coordinator on this
 // node. Where base is nil, gone, unreadable, or not what the receiver has, the two sides compare sums.
@@ -71,19 +75,43 @@ func (r *Replica) Send(ctx context.Context, p roles.Point, base *roles.Point, pl
 		}
 		rounds, last := point.rounds(far.Holds)
 		out := &Outgoing{From: far.From, RoundsLeft: max(0, last-far.Round), files: newOpenFiles(g.io, false)}
-		mapper := g.newMapper(point, older)
-		for i, f := range point.files {
-			im := stream.SourceImage{Key: point.Images[i].Key, Size: f.Size, Basis: stream.Base} // without changes
-			if rounds[i] == far.Round {
-				if im, err = mapper.source(ctx, i, far.Holds[i]); err != nil {
-					return nil, err
-				}
+		out.releaseLists, err = memory.Jobs().Keep(ctx, func(kept *memory.Reservation) (err error) {
+			reserve := kept.Grow
+			if p.Final { // hosts wait for it, and a first copy may keep its memory for days
+				reserve = func(int64) error { return nil }
 			}
-			im.Source = &snapshotSource{out.files, f}
-			out.Images = append(out.Images, im)
+			out.Images, err = g.newMapper(point, older).mapRound(ctx, far, rounds, reserve)
+			return err
+		})
+		if err != nil {
+			return nil, err
+		}
+		for i, f := range point.files {
+			out.Images[i].Source = &snapshotSource{out.files, f}
 		}
 		return out, nil
 	})
+}
+
+// mapRound returns all images of the point, without their Source. It calls reserve as the sum of their lists grows.
+func (m *pointMapper) mapRound(
+	ctx context.Context, far transferPlan, rounds []int, reserve func(total int64) error,
+) (images []stream.SourceImage, err error) {
+	var total int64
+	for i, f := range m.point.files {
+		im := stream.SourceImage{Key: m.point.Images[i].Key, Size: f.Size, Basis: stream.Base} // without changes
+		if rounds[i] == far.Round {
+			if im, err = m.source(ctx, i, far.Holds[i]); err != nil {
+				return nil, err
+			}
+		}
+		total += im.Map.Memory()
+		if err := reserve(total); err != nil {
+			return nil, err
+		}
+		images = append(images, im)
+	}
+	return images, nil
 }
 
 // Difference returns the bytes of data that p has and base, which may be nil, has not. It needs the coordinator too.
@@ -205,8 +233,7 @@ func (g *groupVolume) mapImage(
 	}
 	if holds == holdsBase && base.Name != "" {
 		m, err = c.Comparer.MapChanges(ctx, f, base)
-		passing := ctx.Err() != nil || errors.Is(err, coordinator.ErrStaleEpoch) || errors.Is(err, memory.ErrBusy)
-		if err == nil || passing { // else base may be unreadable
+		if !errors.Is(err, coordinator.ErrUnusableBase) {
 			return stream.Base, m, err
 		}
 	}

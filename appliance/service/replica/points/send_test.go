@@ -6,27 +6,60 @@ import (
 	"testing"
 
 	"lunar/appliance/node/volumes"
+	"lunar/appliance/service/replica/stream"
 	"lunar/datapath/coordinator"
+	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 	"lunar/internal/memory"
 )
 
-// busyComparer has memory for the map of an image, but not for that of its changes.
-type busyComparer struct{ coordinator.Comparer }
-
-func (busyComparer) MapChanges(_ context.Context, _, _ protocol.Snapshot) (coordinator.SnapshotMap, error) {
-	return coordinator.SnapshotMap{}, memory.ErrBusy
+// fixedComparer fails the map of an image's changes, and gives whole as the map of the image.
+type fixedComparer struct {
+	coordinator.Comparer
+	failure error
+	whole   coordinator.SnapshotMap
 }
 
-func (busyComparer) MapSnapshot(_ context.Context, _, _ protocol.Snapshot) (coordinator.SnapshotMap, error) {
-	return coordinator.SnapshotMap{}, nil
+func (c fixedComparer) MapChanges(_ context.Context, _, _ protocol.Snapshot) (coordinator.SnapshotMap, error) {
+	return coordinator.SnapshotMap{}, c.failure
 }
 
-func TestBaseIsKeptWhileMemoryIsBusy(t *testing.T) {
-	parts := &coordinator.Parts{Comparer: busyComparer{}}
-	g := &groupVolume{deps: &Deps{Coordinator: func(*volumes.Volume) *coordinator.Parts { return parts }}}
-	basis, _, err := g.mapImage(t.Context(), protocol.Snapshot{Name: "new"}, protocol.Snapshot{Name: "old"}, holdsBase)
-	if !errors.Is(err, memory.ErrBusy) {
-		t.Errorf("basis %v, error %v", basis, err)
+func (c fixedComparer) MapSnapshot(_ context.Context, _, _ protocol.Snapshot) (coordinator.SnapshotMap, error) {
+	return c.whole, nil
+}
+
+func (c fixedComparer) group() *groupVolume {
+	parts := &coordinator.Parts{Comparer: c}
+	return &groupVolume{deps: &Deps{Coordinator: func(*volumes.Volume) *coordinator.Parts { return parts }}}
+}
+
+func TestOnlyAnUnusableBaseIsDropped(t *testing.T) {
+	for failure, want := range map[error]error{
+		memory.ErrBusy: memory.ErrBusy, coordinator.ErrClosed: coordinator.ErrClosed, coordinator.ErrUnusableBase: nil,
+	} {
+		g := fixedComparer{failure: failure}.group()
+		basis, _, err := g.mapImage(t.Context(), protocol.Snapshot{}, protocol.Snapshot{Name: "old"}, holdsBase)
+		if !errors.Is(err, want) || err == nil && basis != stream.Unknown {
+			t.Errorf("%v: basis %v, error %v", failure, basis, err)
+		}
+	}
+}
+
+func TestRoundReservesTheListsOfAllImages(t *testing.T) {
+	c := fixedComparer{whole: coordinator.SnapshotMap{Data: []coordinator.Change{{Range: layout.Range{Len: 4096}}}}}
+	point := &wholePoint{&storedPoint{}, make([]protocol.Snapshot, 3)}
+	point.Images = make([]pointImage, 3)
+	reserve := func(total int64) error {
+		if total > 2*c.whole.Memory() {
+			return memory.ErrBusy
+		}
+		return nil
+	}
+	mapper, far := c.group().newMapper(point, nil), transferPlan{Holds: "000"}
+	if images, err := mapper.mapRound(t.Context(), far, []int{0, 1, 0}, reserve); len(images) != 3 || err != nil {
+		t.Errorf("two images in the round: %v, %v", images, err)
+	}
+	if images, err := mapper.mapRound(t.Context(), far, []int{0, 0, 0}, reserve); images != nil || err == nil {
+		t.Errorf("three images in the round: %v, %v", images, err)
 	}
 }

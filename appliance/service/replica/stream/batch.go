@@ -130,12 +130,17 @@ var (
 // buffers holds byte slices by their pointers. A new one for each batch would cost more than its encryption.
 var buffers = sync.Pool{New: func() any { return new([]byte) }}
 
+const (
+	bufferStep = 256 << 10 // so that buffers fit batches of about the same size
+	// batchMemory is what a batch takes at either end: one buffer for its data, and one for its encoded form.
+	batchMemory = 2 * (maxData + bufferStep)
+)
+
 // borrowBuffer returns n bytes of any content.
 func borrowBuffer(n int) (p []byte, giveBack func()) {
-	const step = 256 << 10 // so that buffers fit batches of about the same size
 	held, _ := buffers.Get().(*[]byte)
 	if len(*held) < n {
-		*held = make([]byte, (n+step-1)/step*step)
+		*held = make([]byte, (n+bufferStep-1)/bufferStep*bufferStep)
 	}
 	return (*held)[:n:n], func() { buffers.Put(held) }
 }

@@ -12,6 +12,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/datapath/layout"
+	"lunar/internal/memory"
 )
 
 func TestWireFormat(t *testing.T) {
@@ -74,7 +75,8 @@ func TestBadBatchesChangeNothing(t *testing.T) {
 		{want: "do not decompress", wire: compressed(unsized.Bytes())},
 	} {
 		untouched := new(memFile) // panics at any I/O
-		r, _ := NewReceiver([]SinkImage{{"a", size, untouched}, {"b", size, untouched}}, ReceiveOptions{})
+		r, _ := NewReceiver([]SinkImage{{"a", size, untouched}, {"b", size, untouched}},
+			ReceiveOptions{Memory: memory.Jobs()})
 		b := dataBatch(0, unit)
 		b.span.Len = 2 * size
 		if c.batch != nil {
@@ -97,7 +99,8 @@ func FuzzReceive(f *testing.F) {
 	before := bytes.Repeat([]byte{1}, 2*size)
 	open := func() (*Receiver, *memFile, *memFile) {
 		a, b := newMemFile(before[:size]), newMemFile(before[size:])
-		r, _ := NewReceiver([]SinkImage{{"a", size, a}, {"b", size - 1, b}}, ReceiveOptions{})
+		r, _ := NewReceiver([]SinkImage{{"a", size, a}, {"b", size - 1, b}},
+			ReceiveOptions{Memory: memory.Jobs()})
 		return r, a, b
 	}
 	r, _, _ := open()

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"lunar/appliance/api"
+	"lunar/internal/memory"
 )
 
 // Limits of a receiver.
@@ -27,6 +28,8 @@ type ReceiveOptions struct {
 	// Checkpoint stores a position before which all has arrived and is durable. It holds for the same point,
 	// if each image has the same Basis or Unknown. Calls come one at a time.
 	Checkpoint func(ctx context.Context, position int64) error
+
+	Memory *memory.Budget // batches wait on their connections while it is short
 }
 
 // Receiver applies the batches of one transfer. After a failure of a Sink or of Checkpoint it refuses
@@ -36,6 +39,7 @@ type Receiver struct {
 	row    *imageRow
 	store  func(ctx context.Context, position int64) error
 	slots  chan struct{}
+	window *memory.BufferWindow
 
 	applying sync.WaitGroup
 	aborted  context.Context // ends when Finish or Close can wait no longer
@@ -65,7 +69,7 @@ func NewReceiver(images []SinkImage, opts ReceiveOptions) (*Receiver, error) {
 	}
 	r := &Receiver{images: images, row: row, store: opts.Checkpoint, slots: make(chan struct{}, maxReceiving),
 		stored: opts.From, applied: spanSet{{Len: opts.From}}, unflushed: map[uint32]bool{},
-		heard: time.Now(), flushed: time.Now()}
+		window: opts.Memory.NewBufferWindow(), heard: time.Now(), flushed: time.Now()}
 	r.aborted, r.abort = context.WithCancel(context.Background())
 	return r, nil
 }

@@ -17,12 +17,15 @@ import (
 	"lunar/datapath/coordinator"
 	"lunar/datapath/layout"
 	"lunar/internal/memnet"
+	"lunar/internal/memory"
 )
 
 const (
 	kib  = 1 << 10
 	mib  = 1 << 20
 	unit = 4 * kib
+
+	ampleMemory = 1 << 30
 )
 
 // memFile is an image in memory. It panics at I/O beyond its end.
@@ -115,12 +118,14 @@ type testRig struct {
 	receiver   *Receiver
 	checkpoint int64
 	opts       SendOptions
+	farMemory  *memory.Budget
 	// around stands between the server and the receiver.
 	around func(w http.ResponseWriter, req *http.Request, serve func())
 }
 
 func newRig(t *testing.T) *testRig {
 	r := &testRig{t: t, around: func(_ http.ResponseWriter, _ *http.Request, serve func()) { serve() }}
+	r.farMemory = memory.NewBudget(ampleMemory)
 	l := memnet.Listen()
 	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 		r.around(w, req, func() {
@@ -142,6 +147,7 @@ func newRig(t *testing.T) *testRig {
 		time.Sleep(2 * requestLimit) // the bubble's clock stops when the test returns
 	})
 	r.opts = SendOptions{Client: &http.Client{Transport: transport}, URL: "http://far/batches",
+		Memory: memory.NewBudget(ampleMemory),
 		Refusal: func(resp *http.Response) error {
 			refusal := new(api.Error)
 			return errors.Join(refusal, json.NewDecoder(resp.Body).Decode(refusal))
@@ -172,7 +178,7 @@ func (r *testRig) open() *Sender {
 	}
 	var err error
 	r.opts.From = r.checkpoint
-	r.receiver, err = NewReceiver(sinks, ReceiveOptions{From: r.checkpoint,
+	r.receiver, err = NewReceiver(sinks, ReceiveOptions{From: r.checkpoint, Memory: r.farMemory,
 		Checkpoint: func(_ context.Context, position int64) error {
 			r.checkpoint = position
 			return nil

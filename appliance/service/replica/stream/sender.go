@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"lunar/datapath/layout"
+	"lunar/internal/memory"
 )
 
 // The batches that a transfer has under way, each on a connection. A fast link that loses packets needs many, and a
@@ -48,6 +49,8 @@ type SendOptions struct {
 	Local *Receiver // takes the batches on this node, in place of Client and URL
 
 	Connections int // to begin with: what the last Sender on this link has ended with, or 0
+
+	Memory *memory.Budget // fewer connections carry a batch while it is short
 }
 
 // Sender sends one point once.
@@ -55,6 +58,7 @@ type Sender struct {
 	images []SourceImage
 	row    *imageRow
 	poster *batchPoster
+	window *memory.BufferWindow
 
 	mu          sync.Mutex
 	plan        *sendPlan
@@ -77,6 +81,7 @@ func NewSender(images []SourceImage, opts SendOptions) (*Sender, error) {
 		return nil, err
 	}
 	return &Sender{images: images, row: row, poster: newBatchPoster(opts), plan: plan,
+		window:      opts.Memory.NewBufferWindow(),
 		connections: min(cmp.Or(opts.Connections, FirstConnections), MaxConnections),
 		counts:      Counts{Waiting: bytesToRead(plan.pieces)}}, nil
 }
@@ -118,13 +123,19 @@ func (s *Sender) startWorkers(ctx context.Context, workers *errgroup.Group, n in
 
 func (s *Sender) sendSpans(ctx context.Context, workers *errgroup.Group) error {
 	for ctx.Err() == nil {
+		release, err := s.window.Acquire(ctx, batchMemory) // first, so that spans leave in their order
+		if err != nil {
+			return err
+		}
 		span, pieces := s.nextSpan()
 		if span.Len == 0 {
+			release()
 			s.poster.hedger.enterTail()
 			return nil
 		}
 		began := time.Now()
 		wire, err := s.sendSpan(ctx, span, pieces)
+		release()
 		if err != nil {
 			return err
 		}

@@ -1,6 +1,7 @@
 package stream
 
 import (
+	"context"
 	"io"
 	"net/http"
 	"sync"
@@ -34,12 +35,17 @@ func (r *Receiver) Serve(w http.ResponseWriter, req *http.Request) error {
 		return ctx.Err()
 	}
 	x := &batchExchange{w: w, control: http.NewResponseController(w), receiver: r, told: time.Now()}
+	release, err := x.awaitMemory(ctx)
+	if err != nil {
+		return err
+	}
+	defer release()
 	body, giveBack := borrowBuffer(int(req.ContentLength))
 	defer giveBack()
-	err := x.read(req.Body, body)
+	err = x.read(req.Body, body)
 	var answer []byte
 	if err == nil {
-		x.whileWorking(func() { answer, err = r.receive(ctx, body) })
+		x.whileWorking(x.progress, func() { answer, err = r.receive(ctx, body) })
 	}
 	x.limitWrite() // the server lifts it after the answer
 	if err == nil {
@@ -55,6 +61,21 @@ type batchExchange struct {
 	control  *http.ResponseController
 	receiver *Receiver
 	told     time.Time
+}
+
+// awaitMemory waits behind the transfer's other batches for as long as those make progress. The wait itself is none.
+func (x *batchExchange) awaitMemory(ctx context.Context) (release func(), err error) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	defer onStall(x.receiver.Idle, func() {
+		cancel(api.Errorf(api.Unavailable, "the earlier batches of data have made no progress for %v", stallLimit))
+	})()
+	x.whileWorking(x.tellSender, func() { release, err = x.receiver.window.Acquire(ctx, batchMemory) })
+	if err != nil {
+		_ = x.control.SetReadDeadline(time.Now()) // or the server would wait for the body
+		x.limitWrite()
+	}
+	return release, err
 }
 
 // read leaves the deadline in place if it fails, so that the server does not wait for the rest either.
@@ -75,8 +96,8 @@ func (x *batchExchange) read(from io.Reader, body []byte) error {
 	return nil
 }
 
-// whileWorking calls work, and reports progress meanwhile: a flush or a discard gives no sign of its own.
-func (x *batchExchange) whileWorking(work func()) {
+// whileWorking calls work, and report meanwhile: a flush or a discard gives no sign of its own.
+func (x *batchExchange) whileWorking(report, work func()) {
 	done := make(chan struct{})
 	var reporter sync.WaitGroup
 	defer reporter.Wait()
@@ -87,7 +108,7 @@ func (x *batchExchange) whileWorking(work func()) {
 			case <-done:
 				return
 			case <-time.After(progressInterval):
-				x.progress()
+				report()
 			}
 		}
 	})
@@ -96,6 +117,10 @@ func (x *batchExchange) whileWorking(work func()) {
 
 func (x *batchExchange) progress() {
 	x.receiver.hear()
+	x.tellSender()
+}
+
+func (x *batchExchange) tellSender() {
 	if time.Since(x.told) >= progressInterval {
 		x.told = time.Now()
 		x.limitWrite()

@@ -18,6 +18,7 @@ import (
 	"lunar/appliance/api"
 	"lunar/datapath/coordinator"
 	"lunar/datapath/layout"
+	"lunar/internal/memory"
 	"lunar/internal/seeds"
 )
 
@@ -552,7 +553,7 @@ func TestBadPlansAreRefused(t *testing.T) {
 		"sizes that overflow":       {slices.Repeat([]SourceImage{{Size: layout.MaxSize}}, 16), 0},
 		"unordered map":             {[]SourceImage{{Size: mib, Map: unordered}}, 0},
 	} {
-		if _, err := NewSender(c.images, SendOptions{From: c.from}); err == nil {
+		if _, err := NewSender(c.images, SendOptions{From: c.from, Memory: memory.Jobs()}); err == nil {
 			t.Errorf("%s is accepted", name)
 		}
 	}
@@ -570,7 +571,8 @@ func TestSpansFitIntoBatches(t *testing.T) {
 			m.Data, off = append(m.Data, c), c.End()
 		}
 		m.Changes = []coordinator.Change{change(0, size)}
-		s, err := NewSender([]SourceImage{{Size: size, Basis: Basis(seed % 3), Map: m}}, SendOptions{})
+		s, err := NewSender([]SourceImage{{Size: size, Basis: Basis(seed % 3), Map: m}},
+			SendOptions{Memory: memory.Jobs()})
 		if err != nil {
 			t.Fatal(err)
 		}
