@@ -20,6 +20,8 @@ const (
 	ReplicaUnknown ErrorReason = "replica-unknown" // the other site does not have the replica with this site
 	NotInstalled   ErrorReason = "not-installed"   // the node lacks the program for a backup destination
 	WrongChecksum  ErrorReason = "wrong-checksum"  // an imported file differs from its manifest
+	MemoryBusy     ErrorReason = "memory-busy"     // other jobs and uploads have kept the node's memory
+	UnusableBase   ErrorReason = "unusable-base"   // an image cannot be compared with the earlier snapshot
 )
 
 // WithReason sets the reason and returns e.

@@ -112,6 +112,8 @@ const (
 	FeatureIdentityChoice = "identity-choice"
 	// FeatureProtectionChoice means CHAP and NoCHAP of MapBackup and TestReplica, and DestinationSpec.Unencrypted.
 	FeatureProtectionChoice = "protection-choice"
+	// FeatureBaseErrors means that a coordinator reports the reason UnusableBase to a backup.
+	FeatureBaseErrors = "base-errors"
 
 	// FeatureRevocation means that a node ends the sessions that any target no longer admits, EndSessions,
 	// RestrictTarget, the network role client, and that a node serves no iSCSI on a network with the role none.
@@ -177,6 +179,7 @@ var abilities = map[string]string{
 	FeatureVolumeSettings:   "change several settings of a volume at once",
 	FeatureUnverified:       "use an unverified snapshot",
 	FeatureProtectionChoice: "require CHAP for a mapped backup or a replica's test",
+	FeatureBaseErrors:       "report that the base of a backup is unusable",
 }
 
 // ImpliedFeatures returns the features of release 5f3984c, which has them but names none. It is the first

@@ -94,6 +94,7 @@ var errorCodes = []struct {
 // errorReasons has the reasons of the rows of errorCodes that have one.
 var errorReasons = map[error]api.ErrorReason{
 	coordinator.ErrForeign: api.NeedsTakeOver, coordinator.ErrHoldsData: api.NeedsForce,
+	memory.ErrBusy: api.MemoryBusy,
 }
 
 // APIError converts err to an *api.Error, unless it is nil or wraps one already.
