@@ -24,6 +24,7 @@ import (
 	"lunar/datapath/protocol"
 	"lunar/datapath/volume"
 	"lunar/datapath/wire/nbd"
+	"lunar/internal/memory"
 	"lunar/internal/pace"
 )
 
@@ -43,6 +44,8 @@ type activeBackup struct {
 	socket  string
 	address string // of the TLS listener, or ""
 	keys    *api.BackupKeys
+
+	releaseLists func() // the memory of the images' lists; nil until they are complete
 
 	servers []*backupServer
 	renewed atomic.Int64 // time of the last lease renewal, in Unix nanoseconds
@@ -360,7 +363,7 @@ func (b *activeBackup) serveTLS(ctx context.Context) error {
 // startServer serves NBD on l. If config is not nil, clients must use TLS.
 func (b *activeBackup) startServer(l net.Listener, config *tls.Config) error {
 	s, err := nbd.NewServer(nbd.Options{Open: b.export, List: b.exportNames, TLS: config,
-		RequireTLS: config != nil, Limits: backupLimits, Log: b.svc.deps.Log})
+		RequireTLS: config != nil, Limits: backupLimits, Budget: memory.Jobs(), Log: b.svc.deps.Log})
 	if err != nil {
 		return errors.Join(err, l.Close())
 	}
@@ -444,6 +447,9 @@ func (b *activeBackup) cleanUp(completed bool) error {
 	var errs []error
 	for _, im := range b.images {
 		errs = append(errs, im.close(ctx))
+	}
+	if b.releaseLists != nil {
+		b.releaseLists()
 	}
 	if b.taken.mayExist {
 		errs = append(errs, b.keepOrDeleteSnapshot(ctx, completed))

@@ -3,6 +3,7 @@ package backup
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"lunar/appliance/api"
@@ -93,23 +94,33 @@ func (svc *Service) callCoordinator(
 	call.VolumeID = v.ID
 	out, err = snapshotRoute.OnCoordinator(ctx, svc.deps.Peers, svc.deps.Failover.Locator(v), call)
 	if failed, ok := errors.AsType[*peers.NoAnswerError](err); ok && errors.Is(err, peers.ErrResponseTooLarge) {
-		return out, api.Errorf(api.Refused, "%v for a backup on this node", coordinator.ErrTooManyRanges).
+		refusal := api.Errorf(api.Refused, "%v for a backup on this node", coordinator.ErrTooManyRanges).
 			WithHint("run the backup on the volume's coordinator, node %s", failed.Node)
+		if call.Base.Name != "" {
+			refusal.Reason = api.UnusableBase // the map without it may be smaller
+		}
+		return out, refusal
 	}
-	if api.CodeOf(err) == api.Busy {
-		err = coordinatorBusyError{err}
+	// Until 0.10: a 0.8 coordinator gives no reason.
+	if call.Base.Name != "" && mayConcernBase(ctx, err) && svc.deps.Peers.Require(ctx, api.FeatureBaseErrors) != nil {
+		return out, unusableBaseError(err)
 	}
 	return out, err
 }
 
-// coordinatorBusyError means that the coordinator cannot serve a call now, as while other work has its node's memory.
-// The code alone does not tell: a base that cannot be finished has api.Busy too.
-type coordinatorBusyError struct{ error }
+// mayConcernBase reports whether a coordinator that gives no reason may have failed because of the base. It sends
+// api.Failed for corrupt metadata and for the end of its term, but the route has outwaited the latter.
+func mayConcernBase(ctx context.Context, err error) bool {
+	if err == nil || ctx.Err() != nil || errors.As(err, new(*peers.NoAnswerError)) {
+		return false
+	}
+	return slices.Contains([]api.Code{api.Refused, api.NotFound, api.Invalid, api.Full, api.Failed}, api.CodeOf(err))
+}
 
-// Unwrap returns the coordinator's error.
-func (e coordinatorBusyError) Unwrap() error { return e.error }
-
-func isCoordinatorBusy(err error) bool { return errors.As(err, new(coordinatorBusyError)) }
+// unusableBaseError has a code for which no release repeats the call, and for which 0.8 drops the base too.
+func unusableBaseError(cause error) error {
+	return api.Errorf(api.Refused, "%v", cause).WithReason(api.UnusableBase)
+}
 
 func (svc *Service) serveSnapshotCall(ctx context.Context, call snapshotCall) (out snapshotAnswer, err error) {
 	c := svc.deps.Failover.LocalParts(svc.deps.Volumes.ByID(call.VolumeID))
@@ -131,17 +142,18 @@ func (svc *Service) serveSnapshotCall(ctx context.Context, call snapshotCall) (o
 	return out, err
 }
 
-// mapSnapshot refuses a comparison that meets a read error twice, so that the caller does not wait for it to pass, and
-// tries without the base.
+// mapSnapshot gives a base up only at the second read error, since a full copy costs far more than a comparison.
 func mapSnapshot(
 	ctx context.Context, c coordinator.Comparer, call snapshotCall,
 ) (m coordinator.SnapshotMap, err error) {
 	for range 2 {
 		m, err = c.MapAroundChanges(ctx, call.Image.snapshot(), call.Base.snapshot(), call.DataUnit)
-		if call.Base.Name == "" || !filesystem.IsReadError(err) || ctx.Err() != nil ||
-			errors.Is(err, coordinator.ErrStaleEpoch) {
+		if !errors.Is(err, coordinator.ErrUnusableBase) {
 			return m, err
 		}
+		if !filesystem.IsReadError(err) {
+			break
+		}
 	}
-	return m, api.Errorf(api.Refused, "%v", err)
+	return m, unusableBaseError(err)
 }

@@ -3,6 +3,7 @@ package backup
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"net/url"
 	"os"
@@ -20,6 +21,7 @@ import (
 	"lunar/datapath/protocol"
 	"lunar/datapath/volume"
 	"lunar/datapath/wire/nbd"
+	"lunar/internal/memory"
 )
 
 // backupImage is one image in a backup's snapshot.
@@ -43,6 +45,7 @@ func (b *activeBackup) open(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	var served, bases []protocol.Snapshot
 	for _, s := range all {
 		if s.Name != b.record.Served() {
 			continue
@@ -51,14 +54,38 @@ func (b *activeBackup) open(ctx context.Context) error {
 		if i := slices.IndexFunc(all, func(o protocol.Snapshot) bool { return o.Name != s.Name && o.Path == s.Path }); i >= 0 {
 			base = all[i]
 		}
-		im := &backupImage{b: b, path: s.Path}
-		b.images = append(b.images, im)
-		if err := im.prepareExport(ctx, s, base); err != nil {
-			return err
-		}
+		served = append(served, s)
+		bases = append(bases, base)
+		b.images = append(b.images, &backupImage{b: b, path: s.Path})
 	}
 	if len(b.images) == 0 {
 		return errSnapshotGone(b.record.Served())
+	}
+	b.releaseLists, err = memory.Jobs().Keep(ctx, func(r *memory.Reservation) error {
+		return b.prepareExports(ctx, served, bases, r)
+	})
+	return err
+}
+
+// prepareExports has a snapshot and a base for each image. It keeps no list unless r has room for all of them.
+func (b *activeBackup) prepareExports(
+	ctx context.Context, served, bases []protocol.Snapshot, r *memory.Reservation,
+) (err error) {
+	maps := make([]coordinator.SnapshotMap, len(b.images))
+	var total int64
+	for i, im := range b.images {
+		if maps[i], err = im.mapForExport(ctx, served[i], bases[i]); err != nil {
+			return err
+		}
+		total += maps[i].Memory()
+		if err := r.Grow(total); err != nil {
+			return err
+		}
+	}
+	for i, im := range b.images {
+		if err := im.prepareExport(maps[i], layout.Sectors(served[i].Size)); err != nil {
+			return err
+		}
 	}
 	return nil
 }
@@ -72,9 +99,14 @@ func (im *backupImage) open(ctx context.Context, s, base protocol.Snapshot) (m c
 		})
 	}
 	if err == nil {
-		err = im.b.awaitFinished(ctx, s, base)
+		err = im.b.awaitFinished(ctx, s)
 	}
 	if err != nil {
+		return m, err
+	}
+	if err := im.b.awaitFinished(ctx, base); errors.Is(err, volume.ErrStalled) {
+		return m, unusableBaseError(err)
+	} else if err != nil {
 		return m, err
 	}
 	call := snapshotCall{Image: refOf(s), Base: refOf(base), DataUnit: im.dataUnit}
@@ -82,20 +114,18 @@ func (im *backupImage) open(ctx context.Context, s, base protocol.Snapshot) (m c
 	return answer.SnapshotMap, err
 }
 
-// prepareExport opens s for NBD. An image that the base snapshot lacks counts as changed
-// everywhere.
-func (im *backupImage) prepareExport(ctx context.Context, s, base protocol.Snapshot) error {
+// mapForExport opens s for NBD. An image that the base snapshot lacks counts as changed everywhere.
+func (im *backupImage) mapForExport(ctx context.Context, s, base protocol.Snapshot) (coordinator.SnapshotMap, error) {
 	m, err := im.open(ctx, s, base)
-	if err != nil && base.Name != "" && mayConcernBase(ctx, err) { // it is unreadable, or was renamed just now
-		return im.prepareExport(ctx, s, protocol.Snapshot{})
-	}
-	if err != nil {
-		return err
-	}
-	size := layout.Sectors(s.Size)
 	if base.Name == "" {
-		m.Changes = []coordinator.Change{{Range: layout.Range{Len: size}}}
+		m.Changes = []coordinator.Change{{Range: layout.Range{Len: layout.Sectors(s.Size)}}}
+	} else if api.ReasonOf(err) == api.UnusableBase { // it is unreadable, or was renamed just now
+		return im.mapForExport(ctx, s, protocol.Snapshot{})
 	}
+	return m, err
+}
+
+func (im *backupImage) prepareExport(m coordinator.SnapshotMap, size int64) (err error) {
 	im.changes.read, im.changes.all = im.scanAt, m.Changes
 	im.changes.clip(size)
 	extents := make([]layout.Extent, len(m.Data))

@@ -12,8 +12,10 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/node/operation"
 	"lunar/appliance/service/backup/archive"
+	"lunar/appliance/service/backup/qcow2"
 	"lunar/datapath/coordinator"
 	"lunar/datapath/protocol"
+	"lunar/internal/memory"
 )
 
 // volumeListing has a volume's images, and those in the snapshots of one destination.
@@ -157,10 +159,6 @@ func (r *backupRun) writeImage(ctx context.Context, p *archive.Point, c plannedC
 	if c.Origin.ID != 0 {
 		source.Base = r.writer.OriginBase(uint64(c.Origin.ID), s.Size)
 	}
-	var base protocol.Snapshot
-	if source.Base != nil {
-		base = l.byID[source.Base.SnapshotID]
-	}
 	source.Compress = r.order.Compress
 	im := r.source.newReader(s.Path, source.DataUnit())
 	defer func() {
@@ -168,18 +166,13 @@ func (r *backupRun) writeImage(ctx context.Context, p *archive.Point, c plannedC
 		defer cancel()
 		r.warn("the snapshot of "+s.Path+" stays open", im.close(ctx))
 	}()
-	m, err := im.open(ctx, s, base)
-	if err != nil && source.Base != nil && (c.base == nil && !isCoordinatorBusy(err) || mayConcernBase(ctx, err)) {
-		cause := fmt.Errorf("it cannot be compared with the snapshot of its last backup: %w", err)
-		source.Base = nil
-		if m, err = im.open(ctx, s, protocol.Snapshot{}); err == nil && c.base != nil {
-			r.warn(s.Path+" is copied in full", cause)
-		}
-	}
+	release, err := keepMemory(ctx, func(kept *memory.Reservation) error {
+		return r.mapSource(ctx, im, c, l, &source, kept)
+	})
 	if err != nil {
 		return err
 	}
-	source.Data, source.Changed = coordinator.RangesOf(m.Data), coordinator.RangesOf(m.Changes)
+	defer release()
 	source.Read = func(p []byte, off int64) error {
 		if err := cmp.Or(ctx.Err(), r.pacer.Wait(ctx, int64(len(p)))); err != nil {
 			return err
@@ -187,22 +180,58 @@ func (r *backupRun) writeImage(ctx context.Context, p *archive.Point, c plannedC
 		r.job.Reached(r.read.Add(int64(len(p))))
 		return im.readAt(ctx, p, off)
 	}
-	toRead := source.Data
-	if source.Base != nil {
-		toRead = toRead.Intersect(source.Changed)
-	}
-	r.total += toRead.Bytes()
+	toRead := source.BytesToRead()
+	r.total += toRead
 	if source.Compress {
-		r.total += toRead.Bytes() // it is read twice
+		r.total += toRead // it is read twice
 	}
 	r.svc.deps.Jobs.SetTotal(r.job, r.total)
 	return r.writer.Add(ctx, p, source)
 }
 
-// mayConcernBase reports whether a copy without a base might avoid the error of a comparison. A volume that is
-// unavailable for a moment, or a coordinator that is busy, is not worth a full copy.
-func mayConcernBase(ctx context.Context, err error) bool {
-	return ctx.Err() == nil && api.CodeOf(operation.APIError(err)) != api.Unavailable && !isCoordinatorBusy(err)
+// keepMemory waits for as long as other work has the memory of this node or of the coordinator. A run that failed
+// instead would repeat its hooks and its snapshot, and the next failure would leave the image out.
+func keepMemory(ctx context.Context, build func(*memory.Reservation) error) (release func(), err error) {
+	for {
+		release, err = memory.Jobs().Keep(ctx, build)
+		if ctx.Err() != nil || api.ReasonOf(operation.APIError(err)) != api.MemoryBusy {
+			return release, err
+		}
+	}
+}
+
+// mapSource gives source its lists, if kept has room for them. It drops the source's base if that is unusable.
+func (r *backupRun) mapSource(
+	ctx context.Context, im snapshotReader, c plannedCopy, l volumeListing, source *archive.Source,
+	kept *memory.Reservation,
+) error {
+	var base protocol.Snapshot
+	if source.Base != nil {
+		base = l.byID[source.Base.SnapshotID]
+	}
+	m, err := im.open(ctx, c.Image, base)
+	if source.Base != nil && api.ReasonOf(err) == api.UnusableBase {
+		cause := fmt.Errorf("it cannot be compared with the snapshot of its last backup: %w", err)
+		if m, err = im.open(ctx, c.Image, protocol.Snapshot{}); err != nil {
+			return err
+		}
+		source.Base = nil
+		if c.base != nil {
+			r.warn(c.Image.Path+" is copied in full", cause)
+		}
+	}
+	if err != nil {
+		return err
+	}
+	mapped := *source
+	mapped.Data = coordinator.RangesOf(m.Data)
+	mapped.Changed = coordinator.RangesOf(m.Changes)
+	tables := qcow2.TableMemory(mapped.Size, mapped.BytesToRead(), mapped.Compress)
+	if err := kept.Grow(m.Memory() + memory.HeapFactor*tables); err != nil {
+		return err
+	}
+	*source = mapped
+	return nil
 }
 
 // deleteOldSnapshots deletes what no later run to the destination can use. An older snapshot keeps

@@ -10,11 +10,15 @@ import (
 	"time"
 
 	"lunar/appliance/api"
+	"lunar/appliance/node/operation"
+	"lunar/appliance/node/peers"
 	"lunar/appliance/service/backup/archive"
 	"lunar/appliance/service/backup/destination"
 	"lunar/appliance/service/backup/retention"
 	"lunar/datapath/coordinator"
+	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
+	"lunar/internal/memory"
 )
 
 // stallingStore opens no image.
@@ -94,55 +98,97 @@ func TestUnreadableSnapshotWithoutACopyIsKept(t *testing.T) {
 	}
 }
 
-func TestBusyCoordinatorCausesNoFullCopy(t *testing.T) {
-	busy := api.Errorf(api.Busy, "not now")
-	if err := (coordinatorBusyError{busy}); mayConcernBase(t.Context(), err) || api.CodeOf(err) != api.Busy {
-		t.Error("a busy coordinator causes a full copy, or its error has lost the code")
-	}
-	if !mayConcernBase(t.Context(), busy) {
-		t.Error("a base that cannot be finished is not given up")
-	}
-}
-
-// failingSource fails every map of an image, and counts them.
-type failingSource struct {
-	runSource
-	snapshotReader
-	err  error
-	maps int
-}
-
-func (f *failingSource) newReader(string, int64) snapshotReader { return f }
-
-func (f *failingSource) open(_ context.Context, _, _ protocol.Snapshot) (coordinator.SnapshotMap, error) {
-	f.maps++
-	return coordinator.SnapshotMap{}, f.err
-}
-
-func (*failingSource) close(context.Context) error { return nil }
-
-func TestOriginIsKeptWhileTheCoordinatorIsBusy(t *testing.T) {
-	must := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
+func TestErrorsOfAnOldCoordinatorThatConcernTheBase(t *testing.T) {
+	for code, want := range map[api.Code]bool{
+		api.Refused: true, api.NotFound: true, api.Failed: true, api.Busy: false, api.Unavailable: false,
+	} {
+		if got := mayConcernBase(t.Context(), api.Errorf(code, "no")); got != want {
+			t.Errorf("%v: %t", code, got)
 		}
 	}
-	ctx, p := t.Context(), &archive.Point{Taken: time.Unix(0, 0)}
-	s, err := destination.Open(ctx, destination.Options{Location: t.TempDir(), Timeout: time.Hour})
-	must(err)
-	w, err := archive.OpenWriter(ctx, s, "0123456789abcdef", "V", false)
-	must(err)
-	must(w.Begin(ctx, p))
-	must(w.Add(ctx, p, archive.Source{Image: archive.Image{Path: "origin", Size: 4096, SnapshotID: 1}}))
-	var clone plannedCopy
-	clone.Image = protocol.Snapshot{Path: "clone", Size: 4096, ID: 2}
-	clone.Origin.ID = 1
-	for failure, maps := range map[error]int{coordinatorBusyError{api.Errorf(api.Busy, "not now")}: 1, io.EOF: 2} {
-		source := &failingSource{err: failure}
-		r := &backupRun{source: source, writer: w}
-		if err := r.writeImage(ctx, p, clone, volumeListing{}); !errors.Is(err, failure) || source.maps != maps {
-			t.Errorf("%v: %d maps, want %d: %v", failure, source.maps, maps, err)
+	ended, cancel := context.WithCancel(t.Context())
+	cancel()
+	if mayConcernBase(ended, ended.Err()) || mayConcernBase(t.Context(), &peers.NoAnswerError{}) {
+		t.Error("a call without an answer causes a full copy")
+	}
+}
+
+// scriptedSource fails the first maps of an image, and notes whether each had a base.
+type scriptedSource struct {
+	runSource
+	snapshotReader
+	failures []error
+	result   coordinator.SnapshotMap
+	withBase []bool
+}
+
+func (f *scriptedSource) newReader(string, int64) snapshotReader { return f }
+
+func (f *scriptedSource) open(_ context.Context, _, base protocol.Snapshot) (coordinator.SnapshotMap, error) {
+	f.withBase = append(f.withBase, base.Name != "")
+	if n := len(f.withBase); n <= len(f.failures) {
+		return coordinator.SnapshotMap{}, f.failures[n-1]
+	}
+	return f.result, nil
+}
+
+func (*scriptedSource) close(context.Context) error { return nil }
+
+func TestRunWaitsForMemoryAndDropsOnlyAnUnusableBase(t *testing.T) {
+	noMemory := operation.APIError(memory.ErrBusy)
+	var c plannedCopy
+	c.Image = protocol.Snapshot{Path: "a", Size: 4096, ID: 2}
+	c.base = &archive.Image{SnapshotID: 1}
+	l := volumeListing{byID: map[uint64]protocol.Snapshot{1: {Name: "old"}}}
+	for name, x := range map[string]struct {
+		failures []error
+		withBase []bool
+	}{
+		"an unknown error": {[]error{io.EOF}, []bool{true}},
+		"a stalled image":  {[]error{api.Errorf(api.Busy, "not now")}, []bool{true}},
+		"an unusable base": {[]error{unusableBaseError(io.EOF), io.EOF}, []bool{true, false}},
+		"no memory":        {[]error{noMemory, memory.ErrBusy, noMemory, io.EOF}, []bool{true, true, true, true}},
+	} {
+		source := &scriptedSource{failures: x.failures}
+		err := (&backupRun{source: source}).writeImage(t.Context(), nil, c, l)
+		if !errors.Is(err, x.failures[len(x.failures)-1]) || !slices.Equal(source.withBase, x.withBase) {
+			t.Errorf("%s: maps with a base %v: %v", name, source.withBase, err)
+		}
+	}
+}
+
+func TestRunReservesItsListsAndTables(t *testing.T) {
+	var scattered coordinator.SnapshotMap
+	for off := int64(0); scattered.Memory() <= memory.Unreserved; off += 8192 {
+		scattered.Data = append(scattered.Data, coordinator.Change{Range: layout.Range{Off: off, Len: 4096}})
+	}
+	solid := func(n int64) coordinator.SnapshotMap {
+		return coordinator.SnapshotMap{Data: []coordinator.Change{{Range: layout.Range{Len: n}}}}
+	}
+	b := memory.NewBudget(memory.Unreserved)
+	release, err := b.Keep(t.Context(), func(other *memory.Reservation) error { return other.Grow(2 * b.Size()) })
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer release()
+	noWait, cancel := context.WithCancel(t.Context())
+	cancel()
+	for name, x := range map[string]struct {
+		m               coordinator.SnapshotMap
+		compress, waits bool
+	}{
+		"many ranges":         {scattered, false, true},
+		"100 GiB":             {solid(100 << 30), false, false},
+		"100 GiB, compressed": {solid(100 << 30), true, true},
+		"1 TiB":               {solid(1 << 40), false, true},
+	} {
+		source := archive.Source{Image: archive.Image{Size: 1 << 40}, Compress: x.compress}
+		_, err := b.Keep(noWait, func(kept *memory.Reservation) error {
+			im := &scriptedSource{result: x.m}
+			return new(backupRun).mapSource(t.Context(), im, plannedCopy{}, volumeListing{}, &source, kept)
+		})
+		if (err != nil) != x.waits || (source.Data == nil) != x.waits {
+			t.Errorf("%s: %d ranges are kept: %v", name, len(source.Data), err)
 		}
 	}
 }

@@ -44,6 +44,14 @@ func (s *Source) DataUnit() int64 {
 	return qcow2.ClusterSize(size)
 }
 
+// BytesToRead returns the data that the image's file must get, before Add widens it to clusters.
+func (s *Source) BytesToRead() int64 {
+	if s.Base == nil {
+		return s.Data.Bytes()
+	}
+	return s.Data.Intersect(s.Changed).Bytes()
+}
+
 // CheckBase returns why an image of that size cannot be an increment of base, or nil.
 func (w *Writer) CheckBase(base *Image, size int64) error {
 	depth := 0

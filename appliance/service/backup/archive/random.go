@@ -13,10 +13,12 @@ import (
 	"lunar/appliance/service/backup/qcow2"
 	"lunar/datapath/layout"
 	"lunar/internal/clock"
+	"lunar/internal/memory"
 )
 
 const (
-	mappedCacheSize = 64 << 20 // of one OpenChain
+	mappedCacheSize    = 64 << 20 // of one OpenChain
+	mappedCacheDivisor = 32       // on a small node, it is this part of the budget for jobs instead
 
 	checksumsAttempts = 3 // to read a file's stored checksums in OpenRandom
 	checksumsPause    = 500 * time.Millisecond
@@ -72,7 +74,8 @@ func (chain *OpenChain) Reopen(ctx context.Context, s destination.Store) error {
 	if err := chain.source.reload(ctx, s); err != nil {
 		return err
 	}
-	chain.cache = qcow2.NewBlockCache(mappedCacheSize, destination.ReadAhead(s))
+	cacheSize := min(mappedCacheSize, memory.Jobs().Size()/mappedCacheDivisor)
+	chain.cache = qcow2.NewBlockCache(cacheSize, destination.ReadAhead(s))
 	chain.files, chain.rest = nil, nil
 	for name := chain.source.File; name != ""; {
 		f, err := chain.openFile(ctx, name)

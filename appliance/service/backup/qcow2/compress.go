@@ -3,6 +3,7 @@ package qcow2
 import (
 	"bytes"
 	"fmt"
+	"hash/crc32"
 	"sort"
 	"sync"
 
@@ -43,6 +44,16 @@ func BestCluster(size, data int64) int64 {
 		cluster *= 2
 	}
 	return cluster
+}
+
+// TableMemory estimates the bytes that writing and verifying a file with that much data of a disk keeps: its
+// checksums, and two lists of its compressed clusters.
+func TableMemory(size, data int64, compress bool) int64 {
+	n := data / blockSize(data) * crc32.Size
+	if compress {
+		n += 2 * entrySize * min(data/BestCluster(size, data), maxClusters)
+	}
+	return n
 }
 
 // Compress returns the plan of a compressed file in which a guest sees the same. The tables come first in a
