@@ -100,10 +100,9 @@ var limitTables = map[string][]limit{
 	},
 	"Memory for jobs and uploads": {
 		{"budget of a node, at least", asSize, "internal/memory.minBudget", "TestLimitOfTheBudget"},
-		{"memory of an upload or a comparison that needs no reservation", asSize, "internal/memory.Unreserved",
-			"TestLimitOfUnreservedMemory"},
-		{"all waits of an upload or a comparison together", asTime, "internal/memory.maxWait",
-			"TestLimitOfTheWaitForMemory"},
+		{"memory that needs no reservation", asSize, "internal/memory.Unreserved", "TestLimitOfUnreservedMemory"},
+		{"all waits for one reservation together", asTime, "internal/memory.maxWait", "TestLimitOfTheWaitForMemory"},
+		{"buffers that a transfer can always use", asSize, "internal/memory.OwnBuffers", "TestLimitOfOwnBuffers"},
 	},
 	"Moves": {
 		{"moves that have not ended", asCount, "appliance/cluster/records.MaxMoves",
