@@ -110,7 +110,7 @@ func (h *heldOp) complete(r *Ring, slot uint32, _ int32, _ uint32) {
 	r.release(slot)
 	r.inKernel--
 	r.heldOps--
-	h.file.addRunning(r.index, -1)
+	h.file.returnRoom(r.index)
 	r.engine.unpin(h.buf)
 	r.releaseFile(h.file)
 	if h.released != nil {

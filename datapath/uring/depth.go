@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -21,42 +22,92 @@ import (
 // blockingDepth bounds the operations on a device that blocks, each of which may occupy a worker thread.
 const blockingDepth = 128
 
-// deviceQueue counts the operations that the rings have in the kernel for one device.
+// reclaimPause is how long a busy ring that has found no spare room leaves the other rings' counters alone.
+const reclaimPause = time.Millisecond
+
+// deviceQueue divides the room in one device's queue among the rings. A ring keeps the room of a completed operation
+// as a spare for its next one, so a steady load writes only to the ring's own queueUse. A ring that lacks room reclaims
+// the spares without the help of their rings, so an idle or stalled ring withholds nothing.
+//
+// If depth is set, it is the sum of free, all spares and all running operations.
 type deviceQueue struct {
-	device  uint64
-	files   int          // registered files that share the queue; guarded by deviceQueues.mu
-	depth   int32        // see limit
-	share   int          // see limit
-	blocks  bool         // see Options.Blocks
-	running atomic.Int32 // operations in the kernel, if depth is set
-	uses    []queueUse   // by ring
+	device uint64
+	files  int          // registered files that share the queue; guarded by deviceQueues.mu
+	depth  int32        // see limit
+	share  int          // see limit
+	blocks bool         // see Options.Blocks
+	free   atomic.Int32 // room that no ring has; negative after a ring has taken its share of a full queue
+	uses   []queueUse   // by ring
 }
 
-// queueUse is one ring's part of a deviceQueue. Only the ring's thread uses it.
+// queueUse is one ring's part of a deviceQueue. Other threads only empty spare.
 type queueUse struct {
-	running int    // operations in the kernel, if deviceQueue.depth is set
-	waiting opList // for room in the device's queue
-	_       [32]byte
+	running   int // operations in the kernel, if deviceQueue.depth is set
+	spare     atomic.Int32
+	visited   int           // the ring whose spare this ring has last looked at
+	reclaimAt time.Duration // see reclaimPause
+	waiting   opList        // for room in the device's queue
+	_         [72]byte
 }
 
 // limit allows all rings together depth operations in the kernel; 0 means no limit. A ring may
 // always use its even share, so that none starves.
 func (q *deviceQueue) limit(depth int) {
 	q.depth, q.share = int32(depth), max(depth/len(q.uses), 1)
+	q.free.Store(q.depth)
 }
 
-// hasRoom reports whether ring i may start another operation on the device.
-func (q *deviceQueue) hasRoom(i int) bool {
-	return q.depth == 0 || q.uses[i].running < q.share || q.running.Load() < q.depth
+// hasRoom reports whether r may start another operation on the device.
+func (q *deviceQueue) hasRoom(r *Ring) bool {
+	use := &q.uses[r.index]
+	return q.depth == 0 || use.running < q.share || use.spare.Load() > 0 || q.free.Load() > 0 || q.reclaim(use, r.now)
 }
 
-// addRunning adds n to the operations that ring i has in the kernel for f's device. f may be nil.
-func (f *File) addRunning(i, n int) {
+// reclaim frees the spares of one ring after the other until there is room, and reports whether there is.
+func (q *deviceQueue) reclaim(use *queueUse, now time.Duration) bool {
+	if now < use.reclaimAt {
+		return false
+	}
+	for range q.uses {
+		use.visited = (use.visited + 1) % len(q.uses)
+		spare := &q.uses[use.visited].spare
+		if n := spare.Load(); n > 0 && spare.CompareAndSwap(n, 0) && q.free.Add(n) > 0 {
+			return true
+		}
+	}
+	use.reclaimAt = now + reclaimPause
+	return false
+}
+
+// takeRoom counts an operation that ring i starts on f's device, even if there is no room. f may be nil.
+func (f *File) takeRoom(i int) {
 	if f == nil || f.queue.depth == 0 {
 		return
 	}
-	f.queue.uses[i].running += n
-	f.queue.running.Add(int32(n))
+	use := &f.queue.uses[i]
+	use.running++
+	// The swap fails only if another ring has reclaimed the spare.
+	if n := use.spare.Load(); n == 0 || !use.spare.CompareAndSwap(n, n-1) {
+		f.queue.free.Add(-1)
+	}
+}
+
+// returnRoom undoes takeRoom. While the queue is overcommitted, a ring keeps no room beyond its share.
+func (f *File) returnRoom(i int) {
+	if f == nil || f.queue.depth == 0 {
+		return
+	}
+	q := f.queue
+	use := &q.uses[i]
+	use.running--
+	if use.running == 0 {
+		use.reclaimAt = 0
+	}
+	if use.running >= q.share && q.free.Load() < 0 {
+		q.free.Add(1)
+	} else {
+		use.spare.Add(1)
+	}
 }
 
 // startOrQueue starts op, or queues it until its device has room.
@@ -67,7 +118,7 @@ func (r *Ring) startOrQueue(op *Op) {
 	}
 	q := op.File.queue
 	waiting := &q.uses[r.index].waiting
-	if waiting.empty() && q.hasRoom(r.index) {
+	if waiting.empty() && q.hasRoom(r) {
 		r.start(op)
 		return
 	}
@@ -95,7 +146,7 @@ func (r *Ring) offload(e *sys.SQE) {
 func (r *Ring) refillSaturated() {
 	r.saturated = slices.DeleteFunc(r.saturated, func(q *deviceQueue) bool {
 		waiting := &q.uses[r.index].waiting
-		for !waiting.empty() && r.inKernel < r.opts.InFlight && q.hasRoom(r.index) {
+		for !waiting.empty() && r.inKernel < r.opts.InFlight && q.hasRoom(r) {
 			r.start(waiting.pop())
 		}
 		return waiting.empty()

@@ -14,6 +14,7 @@ import (
 
 	"lunar/datapath/uring"
 	"lunar/datapath/uring/uringtest"
+	"lunar/internal/eventually"
 )
 
 // limitedPipe is a pipe with a queue limit, from which several rings read single bytes.
@@ -88,6 +89,65 @@ func TestDeviceQueue(t *testing.T) {
 	c.read(1, 5, 6)
 	c.drain()
 	c.read(1, 5, 4)
+	c.drain()
+}
+
+// TestSteadyLoadLeavesSharedCounterAlone has rings below and above their share of 4. Once each has reached its depth,
+// neither a start nor a completion changes the device's counter.
+func TestSteadyLoadLeavesSharedCounterAlone(t *testing.T) {
+	c := newLimitedPipe(t, uringtest.Open(t, uring.Options{Rings: 4}), 16)
+	const free = 16 - 1 - 9 - 3
+	for round := range 4 {
+		check := func() {
+			t.Helper()
+			if n := uring.FreeRoom(c.file); round > 0 && n != free {
+				t.Fatalf("the counter has changed from %d to %d", free, n)
+			}
+		}
+		for ring, depth := range []int{1, 9, 3} {
+			for range depth {
+				c.read(ring, 1, c.ops+1)
+				check()
+			}
+		}
+		c.drain()
+		check()
+	}
+}
+
+// TestIdleRingsWithholdNoRoom gives each ring the whole queue, although the other rings have kept their room.
+func TestIdleRingsWithholdNoRoom(t *testing.T) {
+	c := newLimitedPipe(t, uringtest.Open(t, uring.Options{Rings: 4}), 8)
+	for busy := range 4 {
+		for ring := range 4 {
+			c.read(ring, 2, 2*ring+2)
+		}
+		c.drain()
+		c.read(busy, 12, 8)
+		c.drain()
+	}
+}
+
+// TestBusyRingMakesRoom checks that the queue returns to its depth after a ring has taken its share of a full queue,
+// and that a ring whose operations hang still gets the room that becomes spare.
+func TestBusyRingMakesRoom(t *testing.T) {
+	e := uringtest.Open(t, uring.Options{Rings: 2})
+	c := newLimitedPipe(t, e, 4)
+	first := c.read(0, 6, 4)
+	c.read(1, 4, 6)
+	cancel := func(ops []*uring.Op) {
+		for _, op := range ops {
+			onRing(t, e, func(r *uring.Ring) { r.Cancel(op) })
+			wantError(t, wait(t, c.done).Err, uring.ErrCanceled, unix.ECANCELED)
+			c.ops--
+		}
+		onRing(t, e, func(*uring.Ring) {}) // a step's posts run before it starts waiting operations
+		onRing(t, e, func(*uring.Ring) {})
+	}
+	cancel(first[:2])
+	c.expect(4)
+	cancel(first[2:])
+	eventually.True(t, "the second ring has the whole queue", func() bool { return uring.Running(c.file) == 4 })
 	c.drain()
 }
 

@@ -40,7 +40,16 @@ func Unsubmitted(r *Ring) int { return r.sys.Pending() }
 func Limit(f *File, n int) { f.queue.limit(n) }
 
 // Running returns the number of operations in the kernel for f's device, which must have a limit.
-func Running(f *File) int { return int(f.queue.running.Load()) }
+func Running(f *File) int {
+	n := f.queue.depth - f.queue.free.Load()
+	for i := range f.queue.uses {
+		n -= f.queue.uses[i].spare.Load()
+	}
+	return int(n)
+}
+
+// FreeRoom returns the counter that all rings share for f's device.
+func FreeRoom(f *File) int { return int(f.queue.free.Load()) }
 
 // DeviceQueues returns the number of devices that have a registered file.
 func DeviceQueues(e *Engine) int {

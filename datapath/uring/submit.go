@@ -122,7 +122,7 @@ func (r *Ring) start(op *Op) {
 	op.slot = r.acquire(op)
 	r.inKernel++
 	r.unsubmitted++
-	op.File.addRunning(r.index, 1)
+	op.File.takeRoom(r.index)
 	op.state = inKernel
 	if op.Mark != 0 {
 		r.clock.Issued(op.Mark)
@@ -197,7 +197,7 @@ func (r *Ring) done(op *Op) {
 func (op *Op) complete(r *Ring, slot uint32, res int32, _ uint32) {
 	r.release(slot)
 	r.inKernel--
-	op.File.addRunning(r.index, -1)
+	op.File.returnRoom(r.index)
 	if op.Mark != 0 {
 		r.clock.Completed(op.Mark)
 	}
