@@ -3,9 +3,9 @@ package uring
 import "sync/atomic"
 
 const (
-	// A cache keeps, per class, at most maxCached buffers and 1/cacheDivisor of its ring's even share of the pool.
-	maxCached    = 256
-	cacheDivisor = 16
+	// A cache keeps, per class, at most maxCached buffers and its ring's even share of the pool. That much does no
+	// harm, because an exhausted pool empties the cache.
+	maxCached = 256
 	// refillBytes is how much an empty cache takes from the pool at once. Neighbouring small buffers then belong to
 	// one ring, and so does their CPU cache line in Pool.handedOut.
 	refillBytes = 64 << 10
@@ -38,7 +38,7 @@ func (r *Ring) Buffers() *BufferCache { return &r.engine.pool.caches[r.index] }
 // addCaches gives a new pool n caches.
 func (p *Pool) addCaches(n int) {
 	p.caches = make([]BufferCache, n)
-	bytesPerClass := len(p.slabs) * slabSize / n / cacheDivisor
+	bytesPerClass := len(p.slabs) * slabSize / n
 	for i := range p.caches {
 		cache := &p.caches[i]
 		cache.pool = p

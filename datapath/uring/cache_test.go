@@ -45,16 +45,24 @@ func cycle(from bufferSource, size, limit int) int {
 	return len(all)
 }
 
+// The pool is the default of the largest machine, and each ring has the 16 MiB that a session may hold.
 func TestWarmCacheTakesNoLock(t *testing.T) {
-	p := cachedPool(t, 64, 1)
-	for size, depth := range map[int]int{PageSize: 256, 128 << 10: 32, MaxBuffer: 4} {
-		cycle(&p.caches[0], size, depth)
+	p := cachedPool(t, 1024, MaxRings)
+	for size, depth := range map[int]int{PageSize: 256, 128 << 10: 128, MaxBuffer: 16} {
+		cycleAll := func() (got int) {
+			for i := range p.caches {
+				got += cycle(&p.caches[i], size, depth)
+			}
+			return got
+		}
+		p.drainCaches()
+		cycleAll()
 		lock := &p.class[classOf(size)].mu
 		lock.Lock()
 		timeout := time.AfterFunc(eventually.Limit, lock.Unlock)
-		got := cycle(&p.caches[0], size, depth)
-		if !timeout.Stop() || got != depth {
-			t.Fatalf("%d of %d buffers of %d bytes, or the cache waited for the pool's lock", got, depth, size)
+		got := cycleAll()
+		if !timeout.Stop() || got != MaxRings*depth {
+			t.Fatalf("%d of %d buffers of %d bytes, or a cache waited for the pool's lock", got, MaxRings*depth, size)
 		}
 		lock.Unlock()
 	}
@@ -71,7 +79,7 @@ func TestIdleCachesWithholdNothing(t *testing.T) {
 		if got := cycle(sources[i%len(sources)], size, want+1); got != want {
 			t.Errorf("step %d: %d buffers of %d bytes, want %d", i, got, size, want)
 		}
-		if cached := p.cached(); cached > want/len(p.caches)/cacheDivisor {
+		if cached := p.cached(); cached > want/len(p.caches) {
 			t.Errorf("step %d: %d of %d buffers stay in a cache", i, cached, want)
 		}
 	}
