@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"lunar/datapath/coordinator/internal/chain"
+	"lunar/datapath/coordinator/internal/term"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
@@ -23,8 +24,9 @@ type Lane interface {
 
 // laneSet holds the lanes over which Carriers are spread round-robin.
 type laneSet struct {
-	all  []Lane // none without an engine
-	next atomic.Uint32
+	all   []Lane            // none without an engine
+	calls []*term.LaneCalls // by lane
+	next  atomic.Uint32
 }
 
 func (c *Coordinator) openLanes() {
@@ -35,6 +37,9 @@ func (c *Coordinator) openLanes() {
 	c.lanes.all = c.opts.Lanes
 	for i := 0; i < engine.Rings() && len(c.opts.Lanes) == 0; i++ {
 		c.lanes.all = append(c.lanes.all, engine.Ring(i))
+	}
+	for range c.lanes.all {
+		c.lanes.calls = append(c.lanes.calls, c.term.NewLaneCalls())
 	}
 }
 
@@ -53,11 +58,15 @@ func (c *Coordinator) openLanes() {
 //
 // A transfer that has to wait, needs a recall, changes part of a block, is late or fails is left to
 // the blocking call, which alone interprets errors.
+//
+// Carriers of different images on different lanes share no lock. A Carrier takes its image's lock once to start a
+// batch, and once to end the transfers that have completed together.
 type Carrier struct {
 	c      *Coordinator
 	call   protocol.Call
 	lane   Lane
-	remote bool // serves another node, whose I/O triggers grants
+	calls  *term.LaneCalls // of lane
+	remote bool            // serves another node, whose I/O triggers grants
 	done   func([]*protocol.Transfer)
 
 	mu            sync.Mutex        // guards the fields below
@@ -68,8 +77,8 @@ type Carrier struct {
 
 	// Only the lane's thread uses these.
 	submitting         []*activeTransfer
-	completed, spare   []*protocol.Transfer
-	reporting          bool
+	completed          []*activeTransfer // they keep their ranges until report
+	spare              []*protocol.Transfer
 	submitFn, reportFn func()
 	batchedFn          func()
 }
@@ -99,13 +108,13 @@ func (c *Coordinator) Carrier(call protocol.Call, lane int, done func([]*protoco
 	if lane == protocol.AnyLane {
 		lane = int(c.lanes.next.Add(1) % uint32(len(c.lanes.all)))
 	}
-	k := newCarrier(c, call, c.lanes.all[lane], done)
+	k := newCarrier(c, call, lane, done)
 	k.remote = true
 	return k
 }
 
-func newCarrier(c *Coordinator, call protocol.Call, lane Lane, done func([]*protocol.Transfer)) *Carrier {
-	k := &Carrier{c: c, call: call, lane: lane, done: done}
+func newCarrier(c *Coordinator, call protocol.Call, lane int, done func([]*protocol.Transfer)) *Carrier {
+	k := &Carrier{c: c, call: call, lane: c.lanes.all[lane], calls: c.lanes.calls[lane], done: done}
 	k.submitFn, k.reportFn, k.batchedFn = k.submitQueued, k.report, k.completeBatched
 	return k
 }
@@ -113,12 +122,12 @@ func newCarrier(c *Coordinator, call protocol.Call, lane Lane, done func([]*prot
 // Start starts the transfers that it can and returns the rest, reusing batch's memory, for the
 // blocking calls. It does not block. Only one goroutine may call it at a time.
 func (k *Carrier) Start(batch []*protocol.Transfer) (rest []*protocol.Transfer) {
-	im, err := k.c.enterImage(k.call)
-	if err != nil {
+	if !k.calls.Enter(k.call.Epoch) {
 		return batch
 	}
-	defer k.c.term.Leave()
-	if k.c.term.IsDown() || im.mapLoader.cold.Load() {
+	defer k.calls.Leave()
+	im := k.c.images.find(k.call.Image)
+	if im == nil || k.c.term.IsDown() || im.mapLoader.cold.Load() {
 		return batch
 	}
 	k.mu.Lock()
@@ -148,7 +157,7 @@ func (k *Carrier) enqueue(im *image, batch []*protocol.Transfer) (rest []*protoc
 			continue
 		}
 		f.carrier = k
-		k.c.term.Extend() // Start's own call keeps the count above 0
+		k.calls.Extend() // Start's own call keeps the count above 0
 		switch {
 		case f.saving:
 			im.saver.enqueue(f)
@@ -167,7 +176,8 @@ func (k *Carrier) cancelQueued() (rest []*protocol.Transfer) {
 		if f.saving { // an earlier call of Start has taken it
 			k.c.term.Go(func() { f.giveBack(protocol.ErrUnsent) })
 		} else {
-			rest = append(rest, f.finish(false))
+			f.t.Done = false
+			rest = k.finish(rest, f)
 		}
 	}
 	return rest
@@ -297,7 +307,7 @@ func (k *Carrier) completeBatched() {
 	k.batched, k.batchedPosted = nil, false
 	k.mu.Unlock()
 	for _, f := range ended {
-		k.complete(f.finish(f.write.err == nil))
+		k.complete(f, f.write.err == nil)
 	}
 }
 
@@ -310,7 +320,7 @@ func (k *Carrier) submitQueued() {
 	for i, f := range k.submitting {
 		k.submitting[i] = nil
 		if k.c.term.IsDown() || f.t.Write && f.t.Limit.Passed() { // after Shutdown nothing may reach the device
-			k.complete(f.finish(false))
+			k.complete(f, false)
 			continue
 		}
 		k.lane.Submit(&f.io)
@@ -322,47 +332,48 @@ func (k *Carrier) submitQueued() {
 func (f *activeTransfer) ioDone(op *uring.Op) {
 	if k := f.carrier; !op.Held {
 		moved := !f.t.Write && f.im.fills.MovedSince(f.stamp, f.rangeOp.Range) || !f.endViewRead()
-		k.complete(f.finish(op.Err == nil && !moved && (!op.FUA || f.im.lanes.Alive() == nil)))
+		k.complete(f, op.Err == nil && !moved && (!op.FUA || f.im.lanes.Alive() == nil))
 	}
 }
 
 // ioReleased is called when the kernel releases an I/O that it held past its deadline.
-func (f *activeTransfer) ioReleased() {
-	k := f.carrier
-	k.complete(f.finish(false))
-}
-
-// finish releases the transfer's range and ends its call.
-func (f *activeTransfer) finish(done bool) *protocol.Transfer {
-	c := f.carrier.c
-	f.im.mu.Lock()
-	if f.t.Write {
-		f.im.writes.pending.End(&f.pending)
-	}
-	f.im.locks.releaseLocked(&f.rangeOp)
-	f.im.mu.Unlock()
-	f.releaseSource()
-	f.im, f.carrier, f.io.Buf, f.io.File, f.write.P = nil, nil, nil, nil, nil
-	f.t.Done = done
-	c.term.Leave()
-	return f.t
-}
+func (f *activeTransfer) ioReleased() { f.carrier.complete(f, false) }
 
 // complete adds a transfer to the next call of done. Called on the lane.
-func (k *Carrier) complete(t *protocol.Transfer) {
-	k.completed = append(k.completed, t)
-	if k.reporting {
-		return
-	}
-	k.reporting = true
-	if k.lane.Post(k.reportFn) != nil {
+func (k *Carrier) complete(f *activeTransfer, done bool) {
+	f.t.Done = done
+	k.completed = append(k.completed, f)
+	if len(k.completed) == 1 && k.lane.Post(k.reportFn) != nil {
 		k.report()
 	}
 }
 
 func (k *Carrier) report() {
-	batch := k.completed
-	k.completed, k.spare, k.reporting = k.spare[:0], batch, false
+	batch := k.finish(k.spare[:0], k.completed...)
+	clear(k.completed)
+	k.completed, k.spare = k.completed[:0], nil
 	k.done(batch)
 	clear(batch)
+	k.spare = batch
+}
+
+// finish releases the ranges of transfers, ends their calls, and appends them to out. They all have the same image,
+// which is not closed while one of them holds a range.
+func (k *Carrier) finish(out []*protocol.Transfer, ended ...*activeTransfer) []*protocol.Transfer {
+	im := ended[0].im
+	im.mu.Lock()
+	for _, f := range ended {
+		if f.t.Write {
+			im.writes.pending.End(&f.pending)
+		}
+		im.locks.releaseLocked(&f.rangeOp)
+	}
+	im.mu.Unlock()
+	for _, f := range ended {
+		f.releaseSource()
+		f.im, f.carrier, f.io.Buf, f.io.File, f.write.P = nil, nil, nil, nil, nil
+		out = append(out, f.t)
+		k.calls.Leave()
+	}
+	return out
 }

@@ -3,7 +3,6 @@ package coordinator
 import (
 	"context"
 	"errors"
-	"maps"
 	"slices"
 	"sync"
 
@@ -11,29 +10,17 @@ import (
 	"lunar/datapath/protocol"
 )
 
-// imageSet holds the open images. Adding or removing one also needs NamesMu.
+// imageSet holds the open images. Adding or removing one needs NamesMu. Finding one takes no lock, because all lanes do
+// that for their transfers.
 type imageSet struct {
-	mu   sync.Mutex // guards byID; no other lock is taken under it
-	byID map[protocol.ImageID]*image
+	byID sync.Map // of *image, by protocol.ImageID
 }
 
-func (set *imageSet) add(im *image) {
-	set.mu.Lock()
-	defer set.mu.Unlock()
-	set.byID[im.id] = im
-}
+func (set *imageSet) add(im *image) { set.byID.Store(im.id, im) }
 
-func (set *imageSet) remove(im *image) {
-	set.mu.Lock()
-	defer set.mu.Unlock()
-	delete(set.byID, im.id)
-}
+func (set *imageSet) remove(im *image) { set.byID.Delete(im.id) }
 
-func (set *imageSet) removeAll() {
-	set.mu.Lock()
-	defer set.mu.Unlock()
-	clear(set.byID)
-}
+func (set *imageSet) removeAll() { set.byID.Clear() }
 
 // countUsed counts the open images, except an image that only a background pass keeps open.
 func (set *imageSet) countUsed() int {
@@ -42,17 +29,20 @@ func (set *imageSet) countUsed() int {
 	}))
 }
 
-// all returns the images that are open now.
-func (set *imageSet) all() []*image {
-	set.mu.Lock()
-	defer set.mu.Unlock()
-	return slices.Collect(maps.Values(set.byID))
+// all returns the images that are open now. It may or may not include those that are opened or closed meanwhile.
+func (set *imageSet) all() (open []*image) {
+	for _, value := range set.byID.Range {
+		open = append(open, value.(*image)) //nolint:errcheck // add stores nothing else
+	}
+	return open
 }
 
 func (set *imageSet) find(id protocol.ImageID) *image {
-	set.mu.Lock()
-	defer set.mu.Unlock()
-	return set.byID[id]
+	value, _ := set.byID.Load(id)
+	if im, ok := value.(*image); ok {
+		return im
+	}
+	return nil
 }
 
 func (set *imageSet) isOpen(id protocol.ImageID) bool { return set.find(id) != nil }

@@ -96,7 +96,7 @@ func (l *laneFile) MovedSince(stamp uint64, r layout.Range) bool {
 // Carrier implements protocol.LocalFile.
 func (l *laneFile) Carrier(lane int, done func([]*protocol.Transfer)) protocol.Carrier {
 	c := l.im.c
-	return newCarrier(c, protocol.Call{Image: l.im.id, Epoch: c.opts.Epoch}, c.lanes.all[lane], done)
+	return newCarrier(c, protocol.Call{Image: l.im.id, Epoch: c.opts.Epoch}, lane, done)
 }
 
 // writeUnit returns the alignment that an overwrite needs to change nothing else. In a file with

@@ -2,6 +2,7 @@
 // the volume has failed here. It knows nothing of images.
 //
 //   - term.go: calls, background work and the barrier
+//   - lane_calls.go: the calls of one lane, which need no shared lock
 //   - nodes.go, fence.go: the nodes' processes, and the fencing of silent ones
 //   - locks.go: file locks
 //   - cas_results.go: the results of COMPARE AND WRITE, which runs once in a term

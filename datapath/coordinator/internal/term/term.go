@@ -73,6 +73,7 @@ type Term struct {
 	locks  *protocol.LockTable
 	closed bool
 	calls  sync.WaitGroup // begun before closed, or before the term's end
+	lanes  []*LaneCalls
 }
 
 // New returns a term of the file system that is mounted from dev. The caller calls Start.
@@ -277,6 +278,12 @@ func (t *Term) Reopen() {
 
 // Wait follows Close, and waits for the calls and the background work.
 func (t *Term) Wait() {
+	t.mu.Lock()
+	lanes := t.lanes
+	t.mu.Unlock()
+	for _, l := range lanes { // first, because their calls may use Extend and Go
+		l.wait()
+	}
 	t.calls.Wait()
 	t.background.Wait()
 }
