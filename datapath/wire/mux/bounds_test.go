@@ -1,10 +1,15 @@
 package mux
 
 import (
+	"context"
+	"fmt"
+	"slices"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"lunar/datapath/protocol"
+	"lunar/datapath/wire/nbd"
 )
 
 func TestSlowImageBlocksNoOther(t *testing.T) {
@@ -127,6 +132,41 @@ func TestConnectionsAreBounded(t *testing.T) {
 		}
 		last.Close()
 		c.roundTrip(refused, 1)
+	})
+}
+
+// TestLargestClusterFits lets 63 nodes redirect from more lanes than they may have connections, all at once.
+func TestLargestClusterFits(t *testing.T) {
+	const nodes, lanes = 63, MaxLinks + 1
+	simulate(t, setup{lanes: lanes}, func(t *testing.T, c *cluster) {
+		var reads []*request
+		var dialling atomic.Int32
+		for node := range nodes {
+			name := fmt.Sprint("n", node+2)
+			client := c.client(name)
+			dial := client.dial
+			client.dial = func(ctx context.Context, o nbd.DialOptions) (*nbd.Upgraded, error) {
+				dialling.Add(1)
+				time.Sleep(time.Second)
+				return dial(ctx, o)
+			}
+			d := c.path(name, "v")
+			reads = append(reads, times(lanes, func(lane int) *request {
+				return c.send(d, lane, protocol.Request{Call: image(lane), Buf: make([]byte, sector)})
+			})...)
+		}
+		time.Sleep(time.Second / 2)
+		if n := dialling.Load(); n != nodes*maxDials {
+			t.Errorf("%d handshakes at once, want %d", n, nodes*maxDials)
+		}
+		expectAll(t, reads, nil)
+		const limitOfRelease08 = 1024
+		if n := c.server.Connections(); n != nodes*16 || n > limitOfRelease08 || n > MaxConnections/2 {
+			t.Errorf("%d connections", n)
+		}
+		if idle := slices.Index(c.server.load, 0); idle >= 0 {
+			t.Errorf("the server's lane %d has no connection", idle)
+		}
 	})
 }
 

@@ -9,8 +9,16 @@ import (
 	"lunar/datapath/wire/nbd"
 )
 
-// MaxLinks bounds the connections from a node to one peer. Each is on another lane.
-const MaxLinks = 4
+const (
+	// MaxLinks bounds the connections from a node to one peer. Each is on another lane. The 63 other nodes of the
+	// largest cluster need less than half of MaxConnections.
+	//
+	// Until 0.10: they must also fit the 1,024 connections of a 0.8 server.
+	MaxLinks = 16
+	// maxDials bounds the handshakes with one peer. All nodes dial at once after a failover, and an nbd.Server that has
+	// too many handshakes closes the oldest.
+	maxDials = 4
+)
 
 // Client holds a node's connections to its peers. They open on demand, and close when they are idle or with the last
 // DataPath that uses them. It is safe for concurrent use.
@@ -34,6 +42,7 @@ type peer struct {
 	key   peerKey
 	lanes []lane // all of this node
 	conns []*clientConn
+	dials chan struct{} // one is held per dial
 	turn  atomic.Uint64
 	users int // guarded by Client.mu
 }
@@ -48,7 +57,7 @@ func (c *Client) acquire(key peerKey) *peer {
 	defer c.mu.Unlock()
 	p := c.peers[key]
 	if p == nil {
-		p = &peer{key: key, lanes: c.lanes()}
+		p = &peer{key: key, lanes: c.lanes(), dials: make(chan struct{}, maxDials)}
 		for i := range min(MaxLinks, len(p.lanes)) {
 			p.conns = append(p.conns, newClientConn(i, c.nextLane, p.lanes[c.nextLane]))
 			c.nextLane = (c.nextLane + 1) % len(p.lanes)

@@ -94,7 +94,7 @@ func (cc *clientConn) startDial(d *DataPath) {
 		case <-time.After(delay):
 		case <-ctx.Done():
 		}
-		u, err := d.client.dial(ctx, nbd.DialOptions{Address: d.opts.Address, TLS: d.opts.TLS, Wrap: d.opts.Wrap})
+		u, err := d.dial(ctx)
 		_ = runOn(cc.lane, func() error { // fails only if the engine has closed
 			cc.dialed(u, err)
 			return nil
@@ -104,6 +104,17 @@ func (cc *clientConn) startDial(d *DataPath) {
 		}
 	})
 	uring.Delegate()
+}
+
+// dial waits for its turn among the dials to the peer, and connects.
+func (d *DataPath) dial(ctx context.Context) (*nbd.Upgraded, error) {
+	select {
+	case d.peer.dials <- struct{}{}:
+		defer func() { <-d.peer.dials }()
+	case <-ctx.Done():
+		return nil, fmt.Errorf("dial %s: %w", d.opts.Address, ctx.Err())
+	}
+	return d.client.dial(ctx, nbd.DialOptions{Address: d.opts.Address, TLS: d.opts.TLS, Wrap: d.opts.Wrap})
 }
 
 func (cc *clientConn) dialed(u *nbd.Upgraded, err error) {

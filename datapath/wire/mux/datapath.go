@@ -39,15 +39,19 @@ type DataPathOptions struct {
 // protocol.ErrUnsent), protocol.ErrStale if the server no longer serves the image or returns a late change, and
 // otherwise the server's errno.
 type DataPath struct {
-	client *Client
-	peer   *peer
-	opts   DataPathOptions
-	set    atomic.Uint64 // the nbd.Name.Set of the last stream
-	closed atomic.Bool
-	used   [MaxLinks]int64 // of the window on each connection; only that connection's lane uses it
+	client  *Client
+	peer    *peer
+	opts    DataPathOptions
+	set     atomic.Uint64 // the nbd.Name.Set of the last stream
+	closed  atomic.Bool
+	streams sync.Map            // of *stream, by imageKey
+	used    [MaxLinks]windowUse // by connection
+}
 
-	mu      sync.RWMutex // guards streams
-	streams map[imageKey]*stream
+// windowUse is how much of a volume's window is in use on a connection. Only that connection's lane uses it.
+type windowUse struct {
+	_    [56]byte // keeps cost out of the CPU cache lines that other lanes use
+	cost int64
 }
 
 type imageKey struct {
@@ -63,9 +67,7 @@ func (c *Client) DataPath(serverID string, o DataPathOptions) (*DataPath, error)
 	o.Idle = cmp.Or(o.Idle, time.Minute)
 	o.DialTimeout = cmp.Or(o.DialTimeout, 5*time.Second)
 	o.CallTimeout = cmp.Or(o.CallTimeout, time.Minute)
-	return &DataPath{
-		client: c, peer: c.acquire(peerKey{serverID, o.Address, o.Incarnation}), opts: o, streams: map[imageKey]*stream{},
-	}, nil
+	return &DataPath{client: c, peer: c.acquire(peerKey{serverID, o.Address, o.Incarnation}), opts: o}, nil
 }
 
 // nextName returns the export name for a new stream.
@@ -149,18 +151,11 @@ func (d *DataPath) dispatch(laneIndex int, req *pendingRequest) {
 }
 
 func (d *DataPath) streamOf(key imageKey, laneIndex int) *stream {
-	d.mu.RLock()
-	s := d.streams[key]
-	d.mu.RUnlock()
-	if s != nil {
-		return s
+	s, ok := d.streams.Load(key)
+	if !ok {
+		s, _ = d.streams.LoadOrStore(key, &stream{path: d, key: key, clientConn: d.peer.connFor(laneIndex)})
 	}
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if d.streams[key] == nil {
-		d.streams[key] = &stream{path: d, key: key, clientConn: d.peer.connFor(laneIndex)}
-	}
-	return d.streams[key]
+	return s.(*stream) //nolint:errcheck // nothing else is stored
 }
 
 // Sweep implements protocol.Sender.

@@ -138,7 +138,7 @@ func (c *cluster) path(node, volume string, changes ...func(*DataPathOptions)) *
 	d := must(c.client(node).DataPath("n1", o))
 	c.t.Cleanup(func() {
 		expect(c.t, d.Close(), nil)
-		if d.used != [MaxLinks]int64{} {
+		if d.used != [MaxLinks]windowUse{} {
 			c.t.Errorf("leak of the window: %v", d.used)
 		}
 	})

@@ -74,7 +74,7 @@ func (s *stream) writeNext(now time.Time) bool {
 		cc.conn.write(&header{kind: kindOpen, stream: s.id}, []byte(s.path.nextName(s.key)))
 	}
 	cost := costOf(len(s.queue.first().Buf))
-	if !s.open || s.used > 0 && s.used+cost > window-s.path.used[cc.index]-cost {
+	if !s.open || s.used > 0 && s.used+cost > window-s.path.used[cc.index].cost-cost {
 		return false
 	}
 	req := s.queue.pop()
@@ -112,7 +112,7 @@ func (req *pendingRequest) checkUnsent(now time.Time) error {
 
 func (s *stream) charge(cost int64) {
 	s.used += cost
-	s.path.used[s.clientConn.index] += cost
+	s.path.used[s.clientConn.index].cost += cost
 }
 
 // opened handles kindOpened.

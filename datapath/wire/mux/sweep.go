@@ -58,9 +58,7 @@ func (s *stream) retire() {
 	s.failQueued(nbd.ErrClosed)
 	s.retired = true
 	delete(s.clientConn.streams, s)
-	s.path.mu.Lock()
-	defer s.path.mu.Unlock()
-	delete(s.path.streams, s.key)
+	s.path.streams.Delete(s.key)
 }
 
 func (s *stream) sweep(now time.Time) {
