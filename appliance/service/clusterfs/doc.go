@@ -11,14 +11,15 @@
 // engine. The mount point belongs to one node. The process must not use the mount itself, because
 // it would wait for its own reply.
 //
-// With Options.Watch, package fusedev reads the kernel's requests on the last lane, and reads and
+// With Options.Watch, package fusedev reads the kernel's requests on up to 16 lanes, and reads and
 // writes that need not block are served there (fastpath.go). All other requests run on goroutines
 // through go-fuse: names in nodes.go and listing.go, attributes in entry.go and xattr.go, I/O in
 // handle.go and bridge.go, appends in append.go, locks in locks.go.
 //
-// The lanes run at most MaxInFlight I/Os from goroutines and as many from the fast path, each of at
-// most MaxIO bytes. Further requests wait here, up to MaxRequestBytes in all, and the rest in the
-// kernel.
+// The lanes run at most MaxInFlight I/Os from goroutines, and each lane as many from the fast path. An
+// I/O has at most MaxIO bytes, and those of the fast path together at most MaxInFlight times as many.
+// Further requests wait here, up to MaxRequestBytes and 64 more requests for each further lane, and
+// the rest in the kernel.
 //
 // # Omitted features
 //

@@ -11,19 +11,23 @@ import (
 	"lunar/appliance/service/clusterfs/fusedev"
 )
 
-// fastPath serves on the lane those reads and writes that need not block: whole sectors inside an
+// fastPath serves on the lanes those reads and writes that need not block: whole sectors inside an
 // open image without a limit, while the pool has a buffer.
 type fastPath struct {
-	ns   *Namespace
-	lane int
+	ns      *Namespace
+	buffers []Buffers // by lane
 
 	mu      sync.RWMutex                    // guards what follows; held briefly
 	handles map[uint64]*fileHandle          // by FUSE file handle
 	opening map[<-chan struct{}]*fileHandle // by request, until the file handle is assigned
 }
 
-func newFastPath(ns *Namespace, lane int) *fastPath {
-	return &fastPath{ns: ns, lane: lane, handles: map[uint64]*fileHandle{}, opening: map[<-chan struct{}]*fileHandle{}}
+func newFastPath(ns *Namespace, o *Options) *fastPath {
+	x := &fastPath{ns: ns, handles: map[uint64]*fileHandle{}, opening: map[<-chan struct{}]*fileHandle{}}
+	for lane := range o.Lanes {
+		x.buffers = append(x.buffers, o.LaneBuffers(lane))
+	}
+	return x
 }
 
 // Begin implements fusedev.Files.
@@ -50,16 +54,16 @@ func (x *fastPath) start(t *fusedev.Transfer, f *openImage) bool {
 	if n <= 0 || t.Offset > size-n || (t.Offset|n)%sector != 0 {
 		return false
 	}
-	p := x.ns.bridge.buffers.Get(int(n))
+	p := x.buffers[t.Lane].Get(int(n))
 	if p == nil {
 		return false
 	}
 	t.Buf, t.Owner = p, f
 	if t.Write {
 		copy(p, t.Data) // into an aligned, registered buffer
-		f.image.Write(x.lane, p, t.Offset, false, t.Done)
+		f.image.Write(t.Lane, p, t.Offset, false, t.Done)
 	} else {
-		f.image.Read(x.lane, p, t.Offset, t.Done)
+		f.image.Read(t.Lane, p, t.Offset, t.Done)
 	}
 	return true
 }
@@ -70,7 +74,11 @@ func (x *fastPath) End(t *fusedev.Transfer, err error) syscall.Errno {
 	if !ok {
 		return syscall.EIO
 	}
-	x.ns.bridge.buffers.Put(t.Buf)
+	if err == nil {
+		x.buffers[t.Lane].Put(t.Buf)
+	} else { // not on the lane
+		x.ns.bridge.buffers.pool.Put(t.Buf)
+	}
 	if t.Write {
 		f.modified.Store(true)
 	}

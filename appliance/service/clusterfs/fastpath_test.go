@@ -62,7 +62,8 @@ func TestNoWatch(t *testing.T) {
 	b.close()
 	ns, err := Mount(Options{
 		Mount: b.dir, Tree: b.tree, Lanes: b.tree.lanes, Post: b.post, Buffers: b.pool,
-		Watch: func(int, int, func()) (func(func()), error) { return nil, errors.New("no room") },
+		LaneBuffers: func(int) Buffers { return b.pool },
+		Watch:       func(int, int, func()) (func(func()), error) { return nil, errors.New("no room") },
 	})
 	b.must(err)
 	b.ns = ns
@@ -143,7 +144,7 @@ func (h *completionGate) release() {
 func TestMoreThanTheLaneTakes(t *testing.T) { withBothServers(t, testMoreThanTheLaneTakes) }
 
 func testMoreThanTheLaneTakes(t *testing.T, b *testMount) {
-	const jobs = MaxInFlight + MaxRequestBytes/MaxIO + 40
+	const jobs = 2*MaxInFlight + MaxRequestBytes/MaxIO + maxBackground + 40 // for two lanes
 	b.createImage("Volume1/x", make([]byte, jobs*4096))
 	b.createImage("Volume2/y", pattern(512, 1))
 	fd := b.open("Volume1/x", unix.O_RDWR)

@@ -73,7 +73,7 @@ func Mount(o Options) (*Namespace, error) {
 		return nil, fmt.Errorf("namespace: %w", err)
 	}
 	if o.Watch != nil {
-		ns.fastPath = newFastPath(ns, o.Lanes-1)
+		ns.fastPath = newFastPath(ns, &o)
 	}
 	if err := ns.serve(&o); err != nil {
 		return nil, fmt.Errorf("namespace: mount %s: %w", ns.mount, err)
@@ -81,7 +81,7 @@ func Mount(o Options) (*Namespace, error) {
 	return ns, nil
 }
 
-// serve mounts and starts serving requests, on a lane if there is a Watch.
+// serve mounts and starts serving requests, on lanes if there is a Watch.
 func (ns *Namespace) serve(o *Options) (err error) {
 	logger := slog.NewLogLogger(ns.log.Handler(), slog.LevelDebug)
 	mount := &fuse.MountOptions{
@@ -95,7 +95,7 @@ func (ns *Namespace) serve(o *Options) (err error) {
 	raw := fuse.RawFileSystem(flushOwnerFS{syncWriteFS{appendFS{nodes, &ns.appendFlags}}, &ns.flushOwners})
 	ns.waits = make(chan struct{}, maxLockWaits)
 	if ns.fastPath != nil {
-		if ns.served, err = ns.serveOnLane(o, raw, mount); err == nil {
+		if ns.served, err = ns.serveOnLanes(o, raw, *mount); err == nil {
 			return nil
 		}
 		ns.log.Warn("cannot serve FUSE requests on an I/O lane; using the slower path", "error", err)
@@ -123,16 +123,25 @@ func (ns *Namespace) serveByGoFuse(raw fuse.RawFileSystem, mount *fuse.MountOpti
 	return served, nil
 }
 
-// serveOnLane reads the requests on the last lane, since the first lanes have more iSCSI
-// connections.
-func (ns *Namespace) serveOnLane(o *Options, raw fuse.RawFileSystem, mount *fuse.MountOptions) (<-chan struct{}, error) {
+// serveOnLanes reads the requests on the last lanes, since the first lanes have more iSCSI connections.
+func (ns *Namespace) serveOnLanes(
+	o *Options, raw fuse.RawFileSystem, mount fuse.MountOptions,
+) (<-chan struct{}, error) {
+	lanes := make([]fusedev.Lane, o.fastLanes())
+	for i := range lanes {
+		lanes[i] = laneAdapter{o, o.Lanes - 1 - i}
+	}
+	mount.MaxBackground *= len(lanes)
+	mount.CongestionThreshold = mount.MaxBackground
+	// Stalled asynchronous requests must not take all goroutines, which would stop lookups and other volumes' calls.
+	requests := MaxRequestBytes/MaxIO + mount.MaxBackground - maxBackground
 	fd, err := mountDevice(ns.mount)
 	if err != nil {
 		return nil, err
 	}
 	server, err := fusedev.Serve(fusedev.Options{
-		FD: fd, Lane: laneAdapter{o, ns.fastPath.lane}, Files: ns.fastPath, FS: handleTrackingFS{raw, ns.fastPath}, Mount: mount,
-		Transfers: MaxInFlight, Requests: MaxRequestBytes / MaxIO, Waits: maxLockWaits, Log: ns.log,
+		FD: fd, Lanes: lanes, Files: ns.fastPath, FS: handleTrackingFS{raw, ns.fastPath}, Mount: &mount,
+		Transfers: MaxInFlight, Bytes: MaxInFlight * MaxIO, Requests: requests, Waits: maxLockWaits, Log: ns.log,
 	})
 	if err != nil {
 		return nil, errors.Join(err, unix.Unmount(ns.mount, unix.MNT_FORCE|unix.MNT_DETACH))
@@ -159,6 +168,9 @@ type laneAdapter struct {
 	o    *Options
 	lane int
 }
+
+// Index implements fusedev.Lane.
+func (l laneAdapter) Index() int { return l.lane }
 
 // Post implements fusedev.Lane.
 func (l laneAdapter) Post(fn func()) error { return l.o.Post(l.lane, fn) }

@@ -14,9 +14,15 @@ import (
 // Bounds of the I/O.
 const (
 	MaxIO           = 1 << 20  // bytes of one request, and of one buffer
-	MaxInFlight     = 64       // I/Os on lanes, for the fast path and for goroutines each
-	MaxRequestBytes = 96 << 20 // of requests read from the kernel; each counts as MaxIO
-	maxBackground   = 64       // asynchronous requests that the kernel sends at once
+	MaxInFlight     = 64       // I/Os of goroutines on all lanes, and I/Os of the fast path on each lane
+	MaxRequestBytes = 96 << 20 // of requests on goroutines, if one lane reads them; each counts as MaxIO
+	maxBackground   = 64       // asynchronous requests that the kernel sends at once, for each lane that reads them
+
+	// maxFastLanes bounds the lanes of the fast path. They divide MaxInFlight times MaxIO bytes of the pool, and each
+	// needs room for MaxInFlight small transfers.
+	maxFastLanes = 16
+	// memoryPerFastLane keeps the requests that a further lane admits within a sixteenth of the machine's memory.
+	memoryPerFastLane = 16 * maxBackground * 2 * MaxIO
 )
 
 // Volume is a folder at the top of the tree.
@@ -124,7 +130,10 @@ type Options struct {
 	Lanes   int
 	Post    func(lane int, fn func()) error // runs fn on a lane
 	Buffers Buffers
-	Limits  *throttle.Limiter // nil: no image has a limit
+	// LaneBuffers returns a cache of Buffers that is called only on that lane. It is needed with Watch.
+	LaneBuffers func(lane int) Buffers
+	Memory      uint64            // of the machine, in bytes; it bounds the lanes that read requests
+	Limits      *throttle.Limiter // nil: no image has a limit
 	// ReadOnly reports whether an image must not be opened for writing now. It may be nil.
 	ReadOnly func(volume, path string) bool
 	// Watch arranges for ready to be called whenever fd may have become readable, until stop is
@@ -143,6 +152,13 @@ func (o *Options) Validate() error {
 		return fmt.Errorf("namespace: mount %q: specify the absolute path of a dedicated folder", o.Mount)
 	case o.Tree == nil || o.Post == nil || o.Buffers == nil || o.Lanes < 1:
 		return errors.New("namespace: a tree, lanes and buffers are needed")
+	case o.Watch != nil && o.LaneBuffers == nil:
+		return errors.New("namespace: requests on lanes need the lanes' buffers")
 	}
 	return nil
+}
+
+// fastLanes returns the number of lanes that read requests.
+func (o *Options) fastLanes() int {
+	return max(min(o.Lanes, maxFastLanes, int(o.Memory/memoryPerFastLane)), 1)
 }

@@ -23,11 +23,12 @@ const (
 )
 
 // read reads one request: its first bytes into head, the rest into body.
-func (s *Server) read() (int, syscall.Errno) {
-	s.iov[0].Base, s.iov[1].Base = (*byte)(unsafe.Pointer(&s.head[0])), &s.body[0]
-	s.iov[0].SetLen(headSize)
-	s.iov[1].SetLen(len(s.body))
-	n, _, e := syscall.RawSyscall(unix.SYS_READV, uintptr(s.o.FD), uintptr(unsafe.Pointer(&s.iov[0])), uintptr(len(s.iov)))
+func (r *laneReader) read() (int, syscall.Errno) {
+	r.iov[0].Base, r.iov[1].Base = (*byte)(unsafe.Pointer(&r.head[0])), &r.body[0]
+	r.iov[0].SetLen(headSize)
+	r.iov[1].SetLen(len(r.body))
+	fd := uintptr(r.server.o.FD)
+	n, _, e := syscall.RawSyscall(unix.SYS_READV, fd, uintptr(unsafe.Pointer(&r.iov[0])), uintptr(len(r.iov)))
 	return int(n), e
 }
 
@@ -42,16 +43,16 @@ func write(fd int, iov []unix.Iovec) error {
 }
 
 // dispatch starts the request of n bytes that was just read.
-func (s *Server) dispatch(n int) {
-	in := (*fuse.InHeader)(unsafe.Pointer(&s.head[0]))
+func (r *laneReader) dispatch(n int) {
+	s, in := r.server, (*fuse.InHeader)(unsafe.Pointer(&r.head[0]))
 	switch {
 	case in.Opcode == opInterrupt:
-		s.interrupt(n)
+		r.interrupt(r.copyRequest(n), len(s.readers)-1)
 	case in.Opcode == opWaitForLock:
-		s.serveLockWait(s.copyLockRequest(n))
-	case (in.Opcode == opRead || in.Opcode == opWrite) && s.startTransfer(in, n):
+		s.serveLockWait(r.copyLockRequest(n))
+	case (in.Opcode == opRead || in.Opcode == opWrite) && r.startTransfer(in, n):
 	default:
-		s.serveAsync(s.copyRequest(n))
+		s.serveAsync(r.copyRequest(n))
 	}
 }
 
@@ -77,18 +78,19 @@ type fsRequest struct {
 func (w *fsRequest) unique() uint64 { return (*fuse.InHeader)(unsafe.Pointer(&w.head[0])).Unique }
 
 // copyRequest returns a pooled copy of the request that was just read.
-func (s *Server) copyRequest(n int) *fsRequest {
+func (r *laneReader) copyRequest(n int) *fsRequest {
+	s := r.server
 	w, ok := s.requestPool.Get().(*fsRequest)
 	if !ok {
 		w = &fsRequest{out: make([]byte, replySize+s.o.Mount.MaxWrite)}
 	}
-	return s.fill(w, n)
+	return r.fill(w, n)
 }
 
-func (s *Server) fill(w *fsRequest, n int) *fsRequest {
+func (r *laneReader) fill(w *fsRequest, n int) *fsRequest {
 	w.n = n
-	w.head = *(*[headSize]byte)(unsafe.Pointer(&s.head[0]))
-	w.body = append(w.body[:0], s.body[:max(0, n-headSize)]...)
+	w.head = *(*[headSize]byte)(unsafe.Pointer(&r.head[0]))
+	w.body = append(w.body[:0], r.body[:max(0, n-headSize)]...)
 	return w
 }
 
@@ -99,7 +101,7 @@ func (s *Server) serveAsync(w *fsRequest) {
 		s.logReplyError(s.servePooled(w))
 		s.busy.Add(-1)
 		if s.paused.Swap(false) {
-			s.scheduleRead()
+			s.logPostError(s.readers[0].scheduleRead())
 		}
 	})
 }

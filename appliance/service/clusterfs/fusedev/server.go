@@ -24,8 +24,10 @@ type Files interface {
 	End(t *Transfer, err error) syscall.Errno
 }
 
-// Lane is the I/O thread that reads the device.
+// Lane is an I/O thread that reads the device.
 type Lane interface {
+	// Index returns the number that the lane's transfers have in Transfer.Lane.
+	Index() int
 	Post(fn func()) error
 	// Watch arranges for ready to be called whenever fd may have become readable, until stop is
 	// called; stopped confirms that. All these calls happen on the lane.
@@ -34,13 +36,14 @@ type Lane interface {
 
 // Options says what to serve.
 type Options struct {
-	FD        int // mounted, non-blocking /dev/fuse; the server closes it
-	Lane      Lane
+	FD        int    // mounted, non-blocking /dev/fuse; the server closes it
+	Lanes     []Lane // in the order in which a growing load uses them
 	Files     Files
 	FS        fuse.RawFileSystem
 	Mount     *fuse.MountOptions // MaxWrite is the size of the largest request
-	Transfers int                // on the lane at once
-	Requests  int                // on goroutines at once
+	Transfers int                // on each lane at once
+	Bytes     int                // of the buffers of all transfers; each lane has an equal part
+	Requests  int                // on goroutines at once; each further lane may add one
 	Waits     int                // lock waits, on top of Requests; one more gets ENOLCK
 	Log       *slog.Logger
 }
@@ -51,14 +54,9 @@ type Server struct {
 	proto       *fuse.ProtocolServer
 	requestPool sync.Pool // of *fsRequest
 
-	// Only the lane uses these fields.
-	head     [headSize / 8]uint64 // the request's first bytes
-	body     []byte               // the rest
-	iov      [2]unix.Iovec
-	stop     func(stopped func())
-	free     []*Transfer
-	inFlight int // transfers in flight
-	ended    bool
+	readers  []*laneReader
+	stopping sync.Once
+	stopped  atomic.Int32 // readers that have finished their shutdown
 
 	waiting lockWaiters
 	busy    atomic.Int32 // requests on goroutines
@@ -66,9 +64,6 @@ type Server struct {
 	workers sync.WaitGroup
 	done    chan struct{}
 }
-
-// maxBatch bounds the requests that are read before the lane does other work.
-const maxBatch = 64
 
 // Serve replies to the kernel's INIT and starts serving. It owns the descriptor even if it fails.
 func Serve(o Options) (*Server, error) {
@@ -79,20 +74,22 @@ func Serve(o Options) (*Server, error) {
 	return s, nil
 }
 
-func (s *Server) open() (err error) {
-	if s.body, err = unix.Mmap(-1, 0, s.o.Mount.MaxWrite, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE); err != nil {
-		return fmt.Errorf("buffer of %d bytes: %w", s.o.Mount.MaxWrite, err)
+func (s *Server) open() error {
+	for i := range s.o.Lanes {
+		r, err := newLaneReader(s, i)
+		if err != nil {
+			return err
+		}
+		s.readers = append(s.readers, r)
 	}
-	for range s.o.Transfers {
-		s.free = append(s.free, newTransfer(s))
-	}
-	if err := s.serveInit(); err != nil {
+	first := s.readers[0]
+	if err := first.serveInit(); err != nil {
 		return fmt.Errorf("first request: %w", err)
 	}
 	watching := make(chan error, 1)
-	if err := s.o.Lane.Post(func() {
+	if err := first.lane.Post(func() {
 		var err error
-		s.stop, err = s.o.Lane.Watch(s.o.FD, s.readRequests)
+		first.stop, err = first.lane.Watch(s.o.FD, first.readRequests)
 		watching <- err
 	}); err != nil {
 		return err
@@ -104,12 +101,13 @@ func (s *Server) open() (err error) {
 const initLimit = 10 * time.Second
 
 // serveInit replies to INIT.
-func (s *Server) serveInit() error {
+func (r *laneReader) serveInit() error {
+	s := r.server
 	for until := time.Now().Add(initLimit); ; {
-		n, e := s.read()
+		n, e := r.read()
 		switch {
 		case e == 0:
-			return s.servePooled(s.copyRequest(n))
+			return s.servePooled(r.copyRequest(n))
 		case e != unix.EAGAIN && e != unix.EINTR:
 			return e
 		case time.Now().After(until):
@@ -123,33 +121,8 @@ func (s *Server) serveInit() error {
 // Done is closed when the mount is gone and every request has ended.
 func (s *Server) Done() <-chan struct{} { return s.done }
 
-// readRequests reads and dispatches a batch of requests.
-func (s *Server) readRequests() {
-	for range maxBatch {
-		if s.ended || !s.hasCapacity() {
-			return
-		}
-		n, e := s.read()
-		switch e {
-		case 0:
-			s.dispatch(n)
-		case unix.EINTR, unix.ENOENT: // ENOENT: the request was interrupted
-		case unix.EAGAIN:
-			return
-		default:
-			if e != unix.ENODEV && e != unix.ECONNABORTED {
-				s.o.Log.Error("cannot read FUSE requests any more", "err", e)
-			}
-			s.stopReading()
-			return
-		}
-	}
-	s.scheduleRead()
-}
-
-// scheduleRead queues readRequests behind the lane's other work.
-func (s *Server) scheduleRead() {
-	if err := s.o.Lane.Post(s.readRequests); err != nil {
+func (s *Server) logPostError(err error) {
+	if err != nil {
 		s.o.Log.Error("cannot read FUSE requests any more", "err", err)
 	}
 }
@@ -164,20 +137,22 @@ func (s *Server) hasCapacity() bool {
 	return int(s.busy.Load()) < s.o.Requests
 }
 
-// stopReading starts the shutdown. Requests in flight run to completion.
-func (s *Server) stopReading() {
-	s.ended = true
-	s.finishIfIdle()
+// stopReading starts the shutdown after a read has failed. Requests in flight run to completion.
+func (s *Server) stopReading(cause syscall.Errno) {
+	s.stopping.Do(func() {
+		if cause != unix.ENODEV && cause != unix.ECONNABORTED {
+			s.o.Log.Error("cannot read FUSE requests any more", "err", cause)
+		}
+		for _, r := range s.readers {
+			s.logPostError(r.lane.Post(r.end))
+		}
+	})
 }
 
-// finishIfIdle completes the shutdown once no transfer is in flight.
-func (s *Server) finishIfIdle() {
-	if !s.ended || s.inFlight > 0 || s.stop == nil {
-		return
+func (s *Server) readerStopped() {
+	if int(s.stopped.Add(1)) == len(s.readers) {
+		go s.finish()
 	}
-	stop := s.stop
-	s.stop = nil
-	stop(func() { go s.finish() })
 }
 
 func (s *Server) finish() {
@@ -191,8 +166,8 @@ func (s *Server) finish() {
 
 func (s *Server) close() error {
 	err := unix.Close(s.o.FD)
-	if s.body != nil {
-		err = errors.Join(err, unix.Munmap(s.body))
+	for _, r := range s.readers {
+		err = errors.Join(err, unix.Munmap(r.body))
 	}
 	return err
 }

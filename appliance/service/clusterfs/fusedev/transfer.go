@@ -9,6 +9,7 @@ import (
 
 // Transfer is a read or write of a file that is served on the lane. Offset and Length are in bytes.
 type Transfer struct {
+	Lane   int // see Lane.Index
 	Write  bool
 	File   uint64 // the handle that Open returned
 	Offset int64
@@ -22,7 +23,8 @@ type Transfer struct {
 	// Done must be called on the lane when the I/O has completed.
 	Done func(error)
 
-	server *Server
+	reader *laneReader
+	cost   int // part of the reader's load
 	reply  struct {
 		fuse.OutHeader
 		fuse.WriteOut
@@ -30,27 +32,31 @@ type Transfer struct {
 	iov [2]unix.Iovec
 }
 
-func newTransfer(s *Server) *Transfer {
-	t := &Transfer{server: s}
+func newTransfer(r *laneReader) *Transfer {
+	t := &Transfer{Lane: r.lane.Index(), reader: r}
 	t.Done = t.complete
 	return t
 }
 
 // startTransfer starts a request of n bytes on the lane. It returns false if the file system must
 // serve it.
-func (s *Server) startTransfer(in *fuse.InHeader, n int) bool {
-	last := len(s.free) - 1
+func (r *laneReader) startTransfer(in *fuse.InHeader, n int) bool {
+	s, last := r.server, len(r.free)-1
 	if last < 0 || n < headSize || in.TotalExtlen != 0 {
 		return false
 	}
-	t := s.free[last]
+	t := r.free[last]
 	if !t.parse(in, n-headSize) {
 		return false
 	}
-	s.free = s.free[:last]
-	s.inFlight++
+	t.cost = costOf(t.Length)
+	if !r.hasRoom(t.cost) {
+		return false
+	}
+	r.free = r.free[:last]
+	r.addLoad(t.cost)
 	if !s.o.Files.Begin(t) {
-		t.release()
+		r.release(t, t.cost)
 		return false
 	}
 	return true
@@ -62,7 +68,7 @@ func (t *Transfer) parse(in *fuse.InHeader, rest int) bool {
 	if t.Write {
 		w := (*fuse.WriteIn)(unsafe.Pointer(in))
 		t.File, t.Offset, t.Length, t.Flags = w.Fh, int64(w.Offset), int(w.Size), w.Flags
-		t.Data = t.server.body[:rest]
+		t.Data = t.reader.body[:rest]
 	} else {
 		r := (*fuse.ReadIn)(unsafe.Pointer(in))
 		t.File, t.Offset, t.Length, t.Flags = r.Fh, int64(r.Offset), int(r.Size), r.Flags
@@ -73,20 +79,20 @@ func (t *Transfer) parse(in *fuse.InHeader, rest int) bool {
 
 // complete replies to the request and frees its slot.
 func (t *Transfer) complete(err error) {
-	s, idle := t.server, t
+	r, s, idle := t.reader, t.reader.server, t
 	if err == nil {
 		s.logReplyError(t.sendReply(0))
 		_ = s.o.Files.End(t, nil)
 	} else {
-		idle = newTransfer(s) // replaces t, which the goroutine now owns
+		idle = newTransfer(r) // replaces t, which the goroutine now owns
 		s.workers.Go(func() { s.logReplyError(t.fail(err)) })
 	}
-	idle.release()
-	s.finishIfIdle()
+	r.release(idle, t.cost)
+	r.finishIfIdle()
 }
 
 func (t *Transfer) fail(err error) error {
-	return t.sendReply(int32(t.server.o.Files.End(t, err)))
+	return t.sendReply(int32(t.reader.server.o.Files.End(t, err)))
 }
 
 // sendReply sends the data read, the count written, or an errno.
@@ -106,12 +112,12 @@ func (t *Transfer) sendReply(errno int32) error {
 	t.iov[1].Base = unsafe.SliceData(data)
 	t.iov[1].SetLen(len(data))
 	a.Status, a.Length = -errno, uint32(head+len(data))
-	return write(t.server.o.FD, t.iov[:])
+	return write(t.reader.server.o.FD, t.iov[:])
 }
 
-// release returns t to the free list.
-func (t *Transfer) release() {
+// release ends a transfer of the given cost, and puts t on the free list.
+func (r *laneReader) release(t *Transfer, cost int) {
 	t.Data, t.Buf, t.Owner = nil, nil, nil
-	t.server.inFlight--
-	t.server.free = append(t.server.free, t)
+	r.addLoad(-cost)
+	r.free = append(r.free, t)
 }

@@ -43,8 +43,8 @@ func (w *lockWaiters) has(unique uint64) bool {
 }
 
 // copyLockRequest works like copyRequest, with a small reply buffer that is not pooled.
-func (s *Server) copyLockRequest(n int) *fsRequest {
-	return s.fill(&fsRequest{out: make([]byte, replySize)}, n)
+func (r *laneReader) copyLockRequest(n int) *fsRequest {
+	return r.fill(&fsRequest{out: make([]byte, replySize)}, n)
 }
 
 // serveLockWait passes a blocking lock request to the file system.
@@ -64,8 +64,16 @@ func (s *Server) serveLockWait(w *fsRequest) {
 // interrupt forwards an INTERRUPT if its request waits for a lock. Other requests end by
 // themselves, and the kernel needs no reply. If the file system has not seen the request yet, it
 // replies EAGAIN and the kernel retries.
-func (s *Server) interrupt(n int) {
-	if in := (*fuse.InterruptIn)(unsafe.Pointer(&s.head[0])); s.waiting.has(in.Unique) {
-		s.serveAsync(s.copyRequest(n))
+//
+// Another lane may have read the request, and not have recorded it yet. That lane does both in one callback, so the
+// INTERRUPT visits the lanesLeft other lanes before it is dropped.
+func (r *laneReader) interrupt(w *fsRequest, lanesLeft int) {
+	s, next := r.server, r.next()
+	if !r.ended && s.waiting.has((*fuse.InterruptIn)(unsafe.Pointer(&w.head[0])).Unique) {
+		s.serveAsync(w)
+		return
+	}
+	if r.ended || lanesLeft == 0 || next.lane.Post(func() { next.interrupt(w, lanesLeft-1) }) != nil {
+		s.requestPool.Put(w)
 	}
 }

@@ -1,0 +1,174 @@
+package clusterfs
+
+import (
+	"bytes"
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"lunar/datapath/uring"
+	"lunar/datapath/uring/uringtest"
+	"lunar/internal/eventually"
+)
+
+// ringMount is a mount on the rings and buffers of a real engine.
+type ringMount struct {
+	*testMount
+	engine *uring.Engine
+}
+
+const ringMountLanes = 4
+
+func newRingMount(t *testing.T, memory uint64) *ringMount {
+	t.Helper()
+	if os.Geteuid() != 0 {
+		t.Skip("mounting needs root")
+	}
+	e := uringtest.Open(t, uring.Options{Rings: ringMountLanes, Spin: uring.NoSpin, PoolBytes: 256 << 20})
+	b := &testMount{t: t, dir: filepath.Join(t.TempDir(), "cs"), tree: newFakeTree(), pool: &fakePool{}}
+	b.post = func(lane int, fn func()) error { return e.Ring(lane).Post(fn) }
+	var err error
+	b.ns, err = Mount(Options{
+		Mount: b.dir, Tree: b.tree, Lanes: e.Rings(), Post: b.post, Buffers: b.pool, Memory: memory,
+		LaneBuffers: func(lane int) Buffers { return e.Ring(lane).Buffers() },
+		Watch: func(lane, fd int, ready func()) (func(func()), error) {
+			w, err := e.Ring(lane).Watch(fd, ready)
+			return w.Stop, err
+		},
+	})
+	if errors.Is(err, ErrNoFUSE) {
+		t.Skip(err)
+	}
+	b.must(err)
+	t.Cleanup(func() {
+		b.close()
+		if n := e.Pool().InUse(); n != 0 {
+			t.Errorf("%d buffers of the lanes are not back", n)
+		}
+	})
+	return &ringMount{b, e}
+}
+
+// hold starts n reads of size bytes, and holds back their completions until the returned function is called. It waits
+// until begun of them have reached the image, and returns how many each lane has.
+func (b *ringMount) hold(n, size, begun int) (byLane []int, release func()) {
+	b.t.Helper()
+	want := pattern(size, 7)
+	b.createImage("Volume1/x", want)
+	fd := b.open("Volume1/x", unix.O_RDONLY)
+	gate := &completionGate{post: b.post}
+	var counts [ringMountLanes]atomic.Int32
+	b.tree.mu.Lock()
+	b.tree.images[volumePath{"v1", "x"}].later = func(lane int, fn func()) {
+		counts[lane].Add(1)
+		gate.add(lane, fn)
+	}
+	b.tree.mu.Unlock()
+	var all sync.WaitGroup
+	for range n {
+		all.Go(func() {
+			got, err := unix.Mmap(-1, 0, size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE)
+			if err == nil { // aligned, so that it is one request
+				defer func() { _ = unix.Munmap(got) }()
+				_, err = unix.Pread(fd, got, 0)
+			}
+			if err != nil || !bytes.Equal(got, want) {
+				b.t.Errorf("a read has the wrong data: %v", err)
+			}
+		})
+	}
+	release = sync.OnceFunc(func() {
+		gate.release()
+		all.Wait()
+		b.closeFD(fd)
+	})
+	b.t.Cleanup(release)
+	eventually.True(b.t, "the reads have begun", func() bool { return gate.begun() >= begun })
+	for lane := range counts {
+		byLane = append(byLane, int(counts[lane].Load()))
+	}
+	return byLane, release
+}
+
+// The load spreads over as many lanes as it needs, and none of it takes a goroutine or the shared pool.
+func TestLoadSpreadsOverLanes(t *testing.T) {
+	for name, c := range map[string]struct {
+		size   int
+		memory uint64
+		want   []int
+	}{
+		"light":         {4096, 1 << 40, []int{0, 0, 0, 32}},
+		"deep":          {4096, 1 << 40, []int{16, 48, 48, 48}},
+		"large":         {MaxIO, 1 << 40, []int{6, 6, 6, 6}},
+		"little memory": {4096, 1 << 30, []int{0, 0, 0, 64}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			b, n := newRingMount(t, c.memory), 0
+			for _, reads := range c.want {
+				n += reads
+			}
+			got, _ := b.hold(n, c.size, n)
+			if !slices.Equal(got, c.want) {
+				t.Errorf("the lanes have %v reads, want %v", got, c.want)
+			}
+			if shared, cached := b.pool.inUse(), b.engine.Pool().InUse(); shared != 0 || cached != n {
+				t.Errorf("%d buffers are from the shared pool, and %d from the lanes", shared, cached)
+			}
+		})
+	}
+}
+
+// Stalled reads take no more of the pool on four lanes than on one, and leave room for other calls.
+func TestStalledReadsLeaveThePool(t *testing.T) {
+	const ofGoroutines = MaxRequestBytes / MaxIO
+	b := newRingMount(t, 1<<40)
+	b.createImage("Volume2/y", pattern(512, 1))
+	b.hold(ringMountLanes*maxBackground, MaxIO, 2*MaxInFlight)
+	eventually.True(t, "the goroutines have their buffers", func() bool { return b.pool.inUse() >= ofGoroutines })
+	time.Sleep(100 * time.Millisecond) // for further reads to take buffers, if they could
+	if shared, cached := b.pool.inUse(), b.engine.Pool().InUse(); shared != ofGoroutines || cached != MaxInFlight {
+		t.Errorf("goroutines have %d buffers, and the lanes %d", shared, cached)
+	}
+	if names := b.names("Volume2"); !slices.Contains(names, "y") {
+		t.Errorf("the other volume has %v", names)
+	}
+}
+
+// A forced unmount ends all calls at once, but Close waits for the I/O of every lane.
+func TestCloseWaitsForAllLanes(t *testing.T) {
+	b := newRingMount(t, 1<<40)
+	b.createImage("Volume1/x", make([]byte, MaxIO))
+	fd := b.open("Volume1/x", unix.O_RDONLY)
+	defer func() { _ = unix.Close(fd) }()
+	gates := make([]completionGate, ringMountLanes)
+	for lane := range gates {
+		gates[lane].post = b.post
+	}
+	b.tree.mu.Lock()
+	b.tree.images[volumePath{"v1", "x"}].later = func(lane int, fn func()) { gates[lane].add(lane, fn) }
+	b.tree.mu.Unlock()
+	var reads sync.WaitGroup
+	for range 3 * ringMountLanes {
+		reads.Go(func() { _, _ = unix.Pread(fd, make([]byte, MaxIO), 0) })
+	}
+	eventually.True(t, "the last lane has a read", func() bool { return gates[0].begun() > 0 })
+	ended := make(chan error, 1)
+	go func() { ended <- b.ns.Close(t.Context()) }()
+	reads.Wait()
+	for lane := ringMountLanes - 1; lane >= 0; lane-- {
+		select {
+		case <-b.ns.served:
+			t.Errorf("the server has ended below the I/O of lane %d", lane)
+		case <-time.After(20 * time.Millisecond):
+		}
+		gates[lane].release()
+	}
+	b.must(<-ended)
+}
