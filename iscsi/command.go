@@ -301,18 +301,14 @@ func (c *conn) advance(t *task) {
 
 // acquireBuffer gives the command a buffer. It returns false if none is available now.
 func (c *conn) acquireBuffer(t *task) bool {
-	if t.buf != nil || c.acquirePages(t) {
-		return true
-	}
-	if c.overBudget(t) {
+	return t.buf != nil || c.acquirePages(t) || c.claimAccount(t) && c.takeFromPool(t)
+}
+
+// takeFromPool gives t a buffer on the account that claimAccount has chosen. It returns false if the pool is empty.
+func (c *conn) takeFromPool(t *task) bool {
+	if t.buf = c.getPooled(t.bufLen, t.borrowed); t.buf == nil {
 		return false
 	}
-	if t.buf = c.reactor.buffers.Get(t.bufLen); t.buf == nil {
-		return false
-	}
-	t.borrowed = !c.withinShare(t.bufLen)
-	c.countPooled(t, poolCost(t.bufLen))
-	c.bufferBytes += t.bufLen
 	copy(t.buf, t.overflow)
 	c.freeOverflow(t)
 	return true
@@ -332,11 +328,6 @@ func (c *conn) acquirePages(t *task) bool {
 
 func (c *conn) overOwnLimit(t *task) bool {
 	return c.bufferBytes > 0 && c.bufferBytes+t.bufLen > c.opts().ConnectionBytes
-}
-
-// overBudget reports whether t has to wait for a buffer of the pool because of what its own connection or host holds.
-func (c *conn) overBudget(t *task) bool {
-	return c.overOwnLimit(t) || !c.withinShare(t.bufLen) && !c.reactor.shares.mayBorrow()
 }
 
 func (c *conn) execute(t *task) {
@@ -437,13 +428,12 @@ func (c *conn) returnBuffer(t *task) {
 	if t.buf == nil {
 		return
 	}
-	c.bufferBytes -= t.bufLen
 	c.reactor.released = true
 	if t.zeroCopy {
+		c.bufferBytes -= t.bufLen
 		c.putZeroCopyBuffer(t)
 	} else {
-		c.reactor.buffers.Put(t.buf)
-		c.countPooled(t, -poolCost(t.bufLen))
+		c.putPooled(t.buf, t.borrowed)
 	}
 	t.buf = nil
 	c.wakeHost()

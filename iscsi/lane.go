@@ -44,7 +44,7 @@ const MaxSendBuffers = 1024
 // Buffers is the host's pool of aligned buffers for command data.
 type Buffers interface {
 	// Get returns a buffer of n bytes, 4,096-aligned, content undefined; nil when the pool has
-	// none left. The caller owns it until Put.
+	// none left. The caller owns it until Put. Its capacity is what it takes from the pool.
 	Get(n int) []byte
 	// Put takes back a buffer that Get returned.
 	Put(p []byte)

@@ -3,6 +3,7 @@ package iscsi
 import (
 	"errors"
 	"io"
+	"math/bits"
 	"net"
 	"os"
 	"sync"
@@ -201,11 +202,14 @@ func (b *testBuffers) Get(n int) []byte {
 		b.refused++
 		return nil
 	}
-	p := make([]byte, n)
+	p := make([]byte, n, sizeClass(n))
 	b.out[&p[0]] = n
 	b.bytes += n
 	return p
 }
+
+// sizeClass returns the capacity of a buffer of n bytes in a pool like the engine's.
+func sizeClass(n int) int { return 1 << bits.Len(uint(max(n, 4096)-1)) }
 
 func (b *testBuffers) refusals() int {
 	b.mu.Lock()

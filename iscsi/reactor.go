@@ -93,10 +93,10 @@ func (r *laneReactor) runQueue() {
 			r.queue.push(t)
 		case t.conn.acquirePages(t):
 			t.conn.resumeTask(t)
-		case t.conn.overBudget(t):
+		case !t.conn.claimAccount(t):
 			t.starvedAt = time.Time{}
 			t.conn.host.waiting.push(t)
-		case !starved && t.conn.acquireBuffer(t):
+		case !starved && t.conn.takeFromPool(t):
 			t.conn.resumeTask(t)
 		default:
 			starved = true

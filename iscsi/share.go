@@ -2,7 +2,6 @@ package iscsi
 
 import (
 	"math"
-	"math/bits"
 	"net"
 	"sync/atomic"
 
@@ -34,7 +33,7 @@ type laneShares struct {
 	floor       int // bytes that each connection can count on; all floors together are a quarter of the budget
 	activeFloor int // that quarter divided among the active connections only
 
-	spare             *atomic.Int64 // the server's: see mayBorrow
+	spare             *atomic.Int64 // the server's: see claimSpare
 	claimed, borrowed int           // bytes that the lane has taken from spare, and those of them in use
 }
 
@@ -85,13 +84,35 @@ func (s *laneShares) setFloors(conns int) {
 // wakeHost lets the waiting commands of the connection's host try again, ahead of younger commands.
 func (c *conn) wakeHost() { c.reactor.queue.prepend(&c.host.waiting) }
 
-// poolCost returns the bytes that a buffer of n bytes takes from a pool with classes of powers of two.
-func poolCost(n int) int { return 1 << bits.Len(uint(max(n, 4096)-1)) }
+// claimAccount chooses the account for the buffer of t: its host's share, or else the spare. It returns false if t has
+// to wait because of what its own connection or host holds.
+func (c *conn) claimAccount(t *task) bool {
+	if c.overOwnLimit(t) {
+		return false
+	}
+	t.borrowed = !c.withinShare(t.bufLen)
+	return !t.borrowed || c.reactor.shares.claimSpare()
+}
 
-// countPooled adds n bytes of t, which may be negative, to the accounts of the connection, its host and its lane.
+// getPooled takes a buffer of n bytes from the pool, and charges its capacity. It returns nil if the pool is empty.
+func (c *conn) getPooled(n int, borrowed bool) []byte {
+	buf := c.reactor.buffers.Get(n)
+	c.bufferBytes += len(buf)
+	c.countPooled(cap(buf), borrowed)
+	return buf
+}
+
+// putPooled undoes getPooled.
+func (c *conn) putPooled(buf []byte, borrowed bool) {
+	c.reactor.buffers.Put(buf)
+	c.bufferBytes -= len(buf)
+	c.countPooled(-cap(buf), borrowed)
+}
+
+// countPooled adds n bytes, which may be negative, to the accounts of the connection, its host and its lane.
 // Borrowed bytes reduce no share.
-func (c *conn) countPooled(t *task, n int) {
-	if t.borrowed {
+func (c *conn) countPooled(n int, borrowed bool) {
+	if borrowed {
 		c.reactor.shares.borrowed += n
 		return
 	}
@@ -107,7 +128,7 @@ func (c *conn) withinShare(n int) bool {
 	s := &c.reactor.shares
 	held, free := c.host.buffers, max(s.budget-s.used, 0)
 	switch {
-	case c.pooledBytes+poolCost(n) <= s.floor:
+	case c.pooledBytes+n <= s.floor:
 		return leavesQuarter(held, free)
 	case c.pooledBytes < s.activeFloor:
 		return held <= free // half
@@ -115,9 +136,10 @@ func (c *conn) withinShare(n int) bool {
 	return 2*held <= free // a third
 }
 
-// mayBorrow reports whether a command beyond its share may take a buffer from the spare, which serves all lanes in the
-// order of their requests. A lane keeps its claim until the tick, so that commands rarely write to shared memory.
-func (s *laneShares) mayBorrow() bool {
+// claimSpare makes room for one more borrowed buffer, and returns false if the spare is used up. The spare serves all
+// lanes in the order of their requests. A lane keeps its claim until the tick, so that commands rarely write to shared
+// memory.
+func (s *laneShares) claimSpare() bool {
 	for s.borrowed+scsi.MaxData > s.claimed {
 		left := s.spare.Load()
 		if left < scsi.MaxData {

@@ -207,6 +207,15 @@ func TestIdleSessionsTakeNoShare(t *testing.T) {
 	})
 }
 
+func TestBufferCostsItsCapacity(t *testing.T) {
+	withSharedPool(t, func(t *testing.T, p *sharedPool) {
+		die(p.login(1, 1), lastCommands["small writes"])
+		if got, want := p.server.reactors[0].shares.used, 32*8192; got != want {
+			t.Errorf("32 buffers of 4,608 bytes cost %d bytes, want %d", got, want)
+		}
+	})
+}
+
 // The sessions are on different lanes if there are several, so the first lane has to return the spare.
 func TestLoneSessionGetsItsBuffers(t *testing.T) {
 	for _, x := range []struct{ mib, lanes, want int }{{16, 1, 9}, {32, 1, 16}, {64, 16, 16}, {256, 16, 16}} {
@@ -298,7 +307,7 @@ func TestOverflowAndParkedDataShareTheHeap(t *testing.T) {
 func TestZeroCopyReadsNeedNoShare(t *testing.T) {
 	l := newZeroCopySession(t, 4*128<<10)
 	l.conn.reactor.shares.budget = 0
-	l.conn.countPooled(new(task), scsi.MaxData) // the host is beyond its share
+	l.conn.countPooled(scsi.MaxData, false) // the host is beyond its share
 	first := l.next()
 	l.read(5, first)
 	if n := l.conn.tasks.count; n != 1 {

@@ -322,7 +322,7 @@ func (b *simPool) Get(n int) []byte {
 	if list := b.free[n]; len(list) > 0 {
 		p, b.free[n] = list[len(list)-1], list[:len(list)-1]
 	} else {
-		p = bytes.Repeat([]byte{guardByte}, n+simGuard)[:n]
+		p = bytes.Repeat([]byte{guardByte}, sizeClass(n+simGuard))[:n]
 	}
 	b.out[&p[0]] = n
 	b.used += n
