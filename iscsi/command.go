@@ -43,6 +43,7 @@ type task struct {
 	starvedAt time.Time // since when it waits for the empty pool; otherwise zero
 
 	hold  taskHold
+	order taskOrder
 	out   dataOutState
 	sense [2 + 252]byte // SenseLength and sense data in wire format
 }
@@ -274,6 +275,7 @@ func (c *conn) startTask(t *task) {
 		c.dropTask(t)
 		return
 	}
+	c.enterOrder(t)
 	c.advance(t)
 }
 
@@ -282,6 +284,7 @@ func (c *conn) advance(t *task) {
 	switch {
 	case !t.ordered || t.queued || t.abandoned || t.out.unsolicited:
 	case t.fault == nil && !t.admitted && c.holdBack(t):
+	case t.fault == nil && t.order.ahead > 0 && c.awaitOlder(t):
 	case t.fault == nil && t.bufLen > 0 && !c.acquireBuffer(t):
 		t.queued = true
 		c.reactor.queue.push(t)
@@ -297,6 +300,12 @@ func (c *conn) advance(t *task) {
 	default:
 		c.execute(t)
 	}
+}
+
+// requeue has the reactor continue t before the batch ends.
+func (c *conn) requeue(t *task) {
+	t.queued, c.reactor.released = true, true
+	c.reactor.queue.push(t)
 }
 
 // acquireBuffer gives the command a buffer. It returns false if none is available now.
@@ -341,6 +350,7 @@ func (c *conn) execute(t *task) {
 		c.stopWaiting(t)
 		t.cmd.Continue()
 	} else {
+		c.leaveOrder(t)
 		t.running = true
 		c.running++
 		c.session.export.Target.Execute(&t.cmd)
@@ -397,6 +407,7 @@ func (c *conn) dropSilently(t *task) {
 // unregisterTask removes a command from the task table and from the connection's counters.
 func (c *conn) unregisterTask(t *task) {
 	c.tasks.remove(t)
+	c.leaveOrder(t)
 	if t.hold.queue != nil {
 		c.unhold(t)
 	}

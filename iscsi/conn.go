@@ -61,6 +61,7 @@ type conn struct {
 	lastSeen      lastSeen
 	paused        []pausedTask // oldest first
 	holds         connHolds
+	order         connOrder
 	timing        connTiming
 
 	bufferBytes   int // total size of the command buffers in use

@@ -23,6 +23,7 @@
 //	login, negotiate, chap    login stages, operational keys, authentication
 //	window                    CmdSN order and the command window
 //	command, dataout, datain  a SCSI command, its data and its response
+//	ordered                   ORDERED commands that have not reached the device server
 //	share                     each host's share of the buffers
 //	overflow                  unsolicited data that waits for a buffer
 //	throttle, parked          commands that wait for their unit's limit, and their data

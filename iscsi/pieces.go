@@ -47,12 +47,6 @@ func (c *conn) stopWaiting(t *task) {
 	t.betweenPieces = false
 }
 
-// pieceSent queues a read to continue after its piece was sent or discarded.
-func (c *conn) pieceSent(t *task) {
-	t.queued, c.reactor.released = true, true
-	c.reactor.queue.push(t)
-}
-
 // dropsData reports whether the command has been started and accepts no Data-Out now.
 func (t *task) dropsData() bool {
 	return t.refusalDelayed() || t.running && !(t.betweenPieces && t.cmd.Direction == scsi.DataOut)

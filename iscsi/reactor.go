@@ -22,7 +22,7 @@ type laneReactor struct {
 	tasks           taskPool
 	pdus            pduPool
 	overflowBytes   int  // of all tasks
-	released        bool // a buffer was freed, or its piece sent, in this round of endBatch
+	released        bool // a buffer was freed, or a command requeued, in this round of endBatch
 	shortage        bool // the last runQueue found a command that has waited shortageTime for the empty pool
 
 	warnings logLimit
@@ -87,7 +87,7 @@ func (r *laneReactor) runQueue() {
 			r.queue.push(t)
 		case t.unconfirmed:
 			t.conn.resumeTask(t)
-		case t.betweenPieces: // it has its buffer
+		case t.betweenPieces, t.bufLen == 0: // it has its buffer, or needs none
 			t.conn.resumeTask(t)
 		case t.out.missing() && t.conn.starved != nil && t.conn.starved != t:
 			r.queue.push(t)

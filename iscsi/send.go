@@ -200,7 +200,7 @@ func (c *conn) recycle(f *outgoingPDU) {
 		c.freeTask(f.task)
 	}
 	if f.piece != nil {
-		c.pieceSent(f.piece)
+		c.requeue(f.piece)
 	}
 	c.reactor.pdus.put(f)
 }

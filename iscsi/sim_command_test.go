@@ -226,6 +226,21 @@ func (w *simWorld) claim(lun int, p []byte, off int64) *simCommand {
 	return nil
 }
 
+func (cmd *simCommand) is(attr scsi.TaskAttribute) bool { return cmd.attr == byte(attr) }
+
+// checkOrder checks, when a write reaches the disk, that no command has passed it against the task attributes.
+func (cmd *simCommand) checkOrder() {
+	for _, o := range cmd.conn.written {
+		if o.lun != cmd.lun || o.immediate || cmd.immediate || !pdu.Before(cmd.sn, o.sn) {
+			continue
+		}
+		if o.is(scsi.Ordered) || cmd.is(scsi.Ordered) && !o.is(scsi.HeadOfQueue) {
+			cmd.conn.fail("OrderKept", "tag %x has passed tag %x", o.itt, cmd.itt)
+		}
+	}
+	cmd.conn.written = append(cmd.conn.written, cmd)
+}
+
 // issue enters the command into the model as it goes out.
 func (w *simWorld) issue(cmd *simCommand) {
 	w.clock++
@@ -267,7 +282,7 @@ func (cmd *simCommand) allowed(v commandResult) bool {
 	case v.status == scsi.TaskAborted:
 		return cmd.mayEndSilently
 	case v.status == scsi.TaskSetFull:
-		return w.tight
+		return w.tight || !w.unordered && w.server.overflowLimit < baseOverflow // see awaitOlder
 	case cmd.flawed || v.status == scsi.Busy: // BUSY follows an unanswered ping
 		return !cmd.flawed
 	}

@@ -379,6 +379,7 @@ func (d *simDisk) Write(lane int, p []byte, off int64, _ bool, done func(error))
 	cmd := d.world.claim(d.lun, p, off)
 	if cmd != nil {
 		cmd.conn.checkLate()
+		cmd.checkOrder()
 	}
 	d.start(&simBackendCall{disk: d, lane: d.world.lanes[lane], p: p, off: off, done: done, write: true, was: bytes.Clone(p), cmd: cmd})
 }

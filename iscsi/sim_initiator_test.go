@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"lunar/iscsi/pdu"
+	"lunar/iscsi/scsi"
 )
 
 type simPhase uint8
@@ -88,6 +89,7 @@ type simConn struct {
 	held             []*simRequest
 	lost             []simLostCmdSN
 	open             []*simCommand
+	written          []*simCommand // of which a piece has reached the disk
 	unsolicited      []*simDataSequence
 	solicited        []*simDataSequence
 	nops             map[uint32][]byte // the expected echo, by tag
@@ -264,6 +266,9 @@ func (c *simConn) command() {
 	w := c.world
 	w.commands++
 	cmd := &simCommand{conn: c, id: w.commands, lun: c.rnd(len(w.disks)), immediate: c.chance(8), attr: byte(c.rnd(4))}
+	if w.unordered && cmd.is(scsi.Ordered) {
+		cmd.attr = byte(scsi.Simple)
+	}
 	simKinds[c.rnd(len(simKinds))](cmd)
 	h := c.request(pdu.OpSCSICommand, pdu.FlagFinal|cmd.flags|cmd.attr)
 	h.SetLUN(pdu.EncodeLUN(uint32(cmd.lun)))

@@ -51,7 +51,8 @@ func (w *simWorld) checkIdle(c *conn) {
 		"tasks": c.tasks.count, "running": c.running, "expecting": c.awaitingData, "bytes": c.bufferBytes, "managing": c.managing,
 		"window": c.win.used, "early": len(c.win.early), "queued": c.tx.queued, "in flight": int(c.counters.inFlight.Load()),
 		"pooled": c.pooledBytes, "host's buffers": c.host.buffers, "host's overflow": c.host.overflow,
-		"outside": c.holds.outside, "host's outside": c.host.outside, "lane's outside": c.reactor.holds.outsideBytes,
+		"ordered": c.order.ordered, "outside": c.holds.outside, "host's outside": c.host.outside,
+		"lane's outside": c.reactor.holds.outsideBytes,
 	} {
 		if n != 0 {
 			w.fail("NothingLeft", "%s: %d of %s", c.remote, n, what)

@@ -107,6 +107,7 @@ type simWorld struct {
 	wasFaulty bool
 	tight     bool // the pool has been limited
 	remapped  bool // a LUN has been away
+	unordered bool // no command is ORDERED, so more of them overlap
 	mutes     bool // initiators may fall silent
 	cold      bool // a cold reset may end any session
 	leaving   bool // the target asks everyone to log out
@@ -158,7 +159,7 @@ func newWorld(t *testing.T, seed uint64, tracing bool) *simWorld {
 		w.ports = append(w.ports, &simPort{index: i, name: testInitiator + fmt.Sprint(i/2), isid: [6]byte{0x80, 0, 0, 0, 0, byte(i % 2)}})
 	}
 	w.fillPools()
-	w.mutes = w.rnd.IntN(4) == 0
+	w.mutes, w.unordered = w.rnd.IntN(4) == 0, w.rnd.IntN(2) == 0
 	if seed%3 == 0 {
 		w.limit()
 	}

@@ -24,7 +24,8 @@
 // A HEAD OF QUEUE task starts at once. An ORDERED task waits for the older tasks of its I_T nexus
 // on the logical unit, and younger ones wait for it. No initiator can observe the order of arrival
 // between different I_T nexuses before a completion, so this satisfies SAM-5 §8.7 for the unit's
-// single task set. ACA is not supported (NormACA is 0).
+// single task set. A task's age counts from Execute, so the transport must keep that order among the
+// commands that wait for data. ACA is not supported (NormACA is 0).
 //
 // # Files
 //
