@@ -16,6 +16,7 @@ type task struct {
 	itt, cmdSN    uint32
 	edtl          int
 	buf           []byte          // from Buffers, or the connection's Pages
+	pieceBuffers  [][]byte        // all buffers of a long transfer; buf is that of the current piece
 	overflow      []byte          // unsolicited data, until there is a buf
 	parked        *[]byte         // the memory of overflow, if park has set that
 	bufLen        int             // bytes of buf that the command uses
@@ -351,6 +352,9 @@ func (c *conn) execute(t *task) {
 		t.cmd.Continue()
 	} else {
 		c.leaveOrder(t)
+		if t.total > t.bufLen {
+			c.addPieceBuffers(t)
+		}
 		t.running = true
 		c.running++
 		c.session.export.Target.Execute(&t.cmd)
@@ -439,6 +443,7 @@ func (c *conn) returnBuffer(t *task) {
 	if t.buf == nil {
 		return
 	}
+	c.returnPieceBuffers(t)
 	c.reactor.released = true
 	if t.zeroCopy {
 		c.bufferBytes -= t.bufLen

@@ -185,6 +185,9 @@ func (c *simConn) conclude(cmd *simCommand, v commandResult, h *pdu.Header, resi
 	if !cmd.allowed(v) {
 		c.fail("StatusTrue", "%v %x of CDB % x EDTL %d, expected %v, flawed %v", v.status, v.sense, cmd.cdb, cmd.edtl, cmd.results, cmd.flawed)
 	}
+	if cmd.atDisk() > 0 {
+		c.fail("StatusLast", "tag %x is still being written", cmd.itt)
+	}
 	cmd.checkResidual(v.status, h.Flags(), int(residual))
 	if v.status == scsi.Good {
 		cmd.checkData()
@@ -303,10 +306,8 @@ func (t *simManagement) complete() {
 		if !t.covers(cmd) || cmd.order > t.order || !taken {
 			continue
 		}
-		for _, l := range t.conn.world.lanes {
-			if slices.ContainsFunc(l.calls, func(f *simBackendCall) bool { return f.cmd == cmd }) {
-				t.conn.fail("AbortIsTrue", "tag %x is still being written", cmd.itt)
-			}
+		if cmd.atDisk() > 0 {
+			t.conn.fail("AbortIsTrue", "tag %x is still being written", cmd.itt)
 		}
 		cmd.settle(false)
 	}

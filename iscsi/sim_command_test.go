@@ -36,6 +36,7 @@ type simCommand struct {
 	mayEndSilently bool // a task management function may end it silently
 	stored         int  // bytes of its write that have reached the disk
 	claimed        bool // the whole write has reached the disk
+	diskFailed     bool // a piece of its write has failed
 
 	got     []byte // Data-In
 	dataSN  uint32
@@ -210,7 +211,7 @@ func (w *simWorld) checkContent(p []byte, lun, lba, since int) {
 }
 
 // claim finds the command whose data a backend write carries: all of that piece was sent, the
-// pieces before are on the disk, and the command's fate is open.
+// pieces before have reached the disk, and the command's fate is open.
 func (w *simWorld) claim(lun int, p []byte, off int64) *simCommand {
 	for _, cmd := range w.history[lun][off/512] {
 		at := int(off) - cmd.lba*512
@@ -239,6 +240,18 @@ func (cmd *simCommand) checkOrder() {
 		}
 	}
 	cmd.conn.written = append(cmd.conn.written, cmd)
+}
+
+// atDisk counts the backend's writes of the command that have not completed.
+func (cmd *simCommand) atDisk() (n int) {
+	for _, l := range cmd.conn.world.lanes {
+		for _, f := range l.calls {
+			if f.cmd == cmd {
+				n++
+			}
+		}
+	}
+	return n
 }
 
 // issue enters the command into the model as it goes out.
@@ -276,7 +289,7 @@ func (cmd *simCommand) allowed(v commandResult) bool {
 	w := cmd.conn.world
 	switch {
 	case v.status == scsi.Good:
-		return len(cmd.results) == 0
+		return len(cmd.results) == 0 && !cmd.diskFailed
 	case slices.Contains(cmd.results, v):
 		return true
 	case v.status == scsi.TaskAborted:

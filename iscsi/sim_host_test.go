@@ -398,6 +398,9 @@ func (f *simBackendCall) complete() {
 	switch at := f.disk.data[f.off : f.off+int64(len(f.p))]; {
 	case w.faulty && w.rnd.IntN(8) == 0:
 		err = syscall.EIO
+		if f.cmd != nil {
+			f.cmd.diskFailed = true
+		}
 	case !f.write:
 		copy(f.p, at)
 	default:

@@ -183,6 +183,7 @@ var simActions = []func(*simConn){
 	(*simConn).work, (*simConn).work, (*simConn).work, (*simConn).work, (*simConn).work, (*simConn).work, (*simConn).work,
 	(*simConn).work, (*simConn).work, (*simConn).work, (*simConn).work, (*simConn).work, (*simConn).work, (*simConn).work,
 	(*simConn).manage, (*simConn).nop, (*simConn).sendText, (*simConn).violate, (*simConn).rareAction, (*simConn).outage,
+	(*simConn).outrunDisks, (*simConn).outrunDisks,
 }
 
 // rareAction takes an infrequent action; most of them end the session.
@@ -204,6 +205,23 @@ func (c *simConn) outage() {
 	if c.chance(5) {
 		c.sock.lose(c.rnd(simTicks))
 	}
+}
+
+// outrunDisks moves the connection's data for a while during which no backend call ends. Long transfers then have
+// several pieces at a disk when the next abort, fault or close comes.
+func (c *simConn) outrunDisks() {
+	w := c.world
+	if !w.smallPieces {
+		return
+	}
+	slow := w.slow
+	w.slow = true
+	for i := c.rnd(40); i > 0 && c.phase == simFull && !c.mustClose && w.failure == nil; i-- {
+		c.work()
+		c.sock.lane.run(8)
+		c.read(1 << 20)
+	}
+	w.slow = slow
 }
 
 // work takes one step towards completing the open requests.
@@ -474,7 +492,10 @@ func (w *simWorld) begin(t *simManagement, itt uint32) {
 	w.cold = w.cold || t.fn == pdu.TargetColdReset
 	for _, c := range w.conns {
 		for _, cmd := range c.open {
-			cmd.mayEndSilently = cmd.mayEndSilently || t.covers(cmd)
+			if t.covers(cmd) {
+				cmd.mayEndSilently = true
+				w.mostAborted = max(w.mostAborted, cmd.atDisk())
+			}
 		}
 	}
 }

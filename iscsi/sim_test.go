@@ -27,6 +27,15 @@ func TestSimulation(t *testing.T) {
 	}
 }
 
+func TestSimulationAbortsOverlappingPieces(t *testing.T) {
+	for seed := range uint64(300) {
+		if runSeed(t, seed, false).mostAborted == scsi.MaxPieceBuffers {
+			return
+		}
+	}
+	t.Error("no write was aborted with all its buffers at the disk")
+}
+
 // TestSimulationReplays: a seed that fails has to fail again.
 func TestSimulationReplays(t *testing.T) {
 	for seed := uint64(1); seed <= 10; seed++ {
@@ -112,18 +121,27 @@ type simWorld struct {
 	cold      bool // a cold reset may end any session
 	leaving   bool // the target asks everyone to log out
 	ticks     int
+
+	smallPieces bool // most transfers have several pieces
+	mostAborted int  // pieces of one write that were at a disk when its abort was sent
 }
 
 func newWorld(t *testing.T, seed uint64, tracing bool) *simWorld {
 	w := &simWorld{rnd: rand.New(rand.NewPCG(seed, 0x15c51)), tracing: tracing, writes: map[uint32]*simCommand{}}
 	w.pool = newSimPool(w)
 	w.options = w.drawOptions()
+	if w.smallPieces = seed%5 < 2; w.smallPieces {
+		w.options.FirstBurst = 512
+	}
 	s, err := New(w.options)
 	if err != nil {
 		t.Fatal(err)
 	}
 	w.server = s
 	s.pieceSize = pickOne(w.rnd, 512, 4096, 16<<10, scsi.MaxData)
+	if w.smallPieces {
+		s.pieceSize = 512
+	}
 	s.overflowLimit = pickOne(w.rnd, 0, 16<<10, baseOverflow)
 	if w.rnd.IntN(3) == 0 {
 		s.opts.ConnectionBytes, w.tight = 32<<10, true // Validate wants more

@@ -571,7 +571,7 @@ func TestLUNsChange(t *testing.T) {
 	}
 }
 
-// A transfer of 8 MiB, as VMware's UEFI makes it, uses one buffer and is requested in pieces.
+// A transfer of 8 MiB, as VMware's UEFI makes it, is requested in pieces.
 func TestLongTransfers(t *testing.T) {
 	const blocks = 8 << 20 / 512
 	f := newTestServer(t)

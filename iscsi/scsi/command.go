@@ -42,6 +42,12 @@ type Command struct {
 	// Data[:Count].
 	Data []byte
 
+	// PieceBuffers lets the backend work on several pieces while the transport moves another. Decode
+	// clears it. If MayPipeline is true, the transport may set it before Execute, to at most
+	// MaxPieceBuffers buffers as long as the first piece. Data of piece i must then be at the start of
+	// PieceBuffers[i%len(PieceBuffers)]. The other buffers belong to the device server until Done.
+	PieceBuffers [][]byte
+
 	// Set by the device server before Done.
 	Count  int // bytes of DataIn that are valid
 	Status Status

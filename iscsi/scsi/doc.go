@@ -34,6 +34,7 @@
 //	lun, reused                  LUN encoding; LUNs reassigned to another unit
 //	opcode, supported            the opcode table and its report
 //	execute, task, pieces        common checks, completion, long transfers
+//	pipeline                     several pieces of a READ or WRITE at the backend
 //	confirm                      proof that the initiator is there, before each step
 //	throttle                     what a command costs, and its wait for a unit's limit
 //	taskmgmt*                    aborts and resets, also across servers

@@ -47,6 +47,8 @@ const (
 	notIdempotent
 	// piecewise: the handler supports long transfers in pieces, see pieces.go.
 	piecewise
+	// pipelined: the handler also supports several pieces at the backend, see pipeline.go.
+	pipelined
 	// savesRecord: the command changes no block, but saves the unit's record and so may wait for other servers.
 	savesRecord
 )

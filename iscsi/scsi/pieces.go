@@ -1,6 +1,6 @@
 package scsi
 
-// A long transfer passes through one buffer in pieces, so that it takes no more memory than a short
+// A long transfer can pass through one buffer in pieces, so that it needs no more memory than a short
 // one. The device server runs the command's handler once per piece, on that part of the range.
 
 // InPieces reports, after Decode, whether Data may be shorter than the whole transfer. Each piece
@@ -44,7 +44,8 @@ func (c *Command) beginPiece() {
 	c.offset, c.left, c.cursor, c.retries, c.chunk, c.Count = 0, 0, 0, 0, 0, 0
 }
 
-// Abandon aborts the command after More, in place of Continue. Done is called before it returns.
+// Abandon aborts the command after More, in place of Continue. Done is called before it returns,
+// or else when the backend has returned the pieces in PieceBuffers.
 func (c *Command) Abandon() {
 	c.aborted = true
 	c.complete()

@@ -7,17 +7,17 @@ var readCommands = []commandSpec{
 	{
 		opcode: 0x08, action: noServiceAction, name: "READ(6)",
 		usage: []byte{0x08, 0x1F, 0xFF, 0xFF, 0xFF, 0x00},
-		dir:   DataIn, length: blocks6, class: classRead, flags: piecewise, run: read,
+		dir:   DataIn, length: blocks6, class: classRead, flags: piecewise | pipelined, run: read,
 	},
 	{
 		opcode: 0x28, action: noServiceAction, name: "READ(10)",
 		usage: []byte{0x28, 0x1A, 0xFF, 0xFF, 0xFF, 0xFF, 0x1F, 0xFF, 0xFF, 0x00},
-		dir:   DataIn, length: blocks10, class: classRead, flags: piecewise, run: read,
+		dir:   DataIn, length: blocks10, class: classRead, flags: piecewise | pipelined, run: read,
 	},
 	{
 		opcode: 0xA8, action: noServiceAction, name: "READ(12)",
 		usage: []byte{0xA8, 0x1A, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0x1F, 0x00},
-		dir:   DataIn, length: blocks12, class: classRead, flags: piecewise, run: read,
+		dir:   DataIn, length: blocks12, class: classRead, flags: piecewise | pipelined, run: read,
 	},
 	{
 		opcode: 0x88, action: noServiceAction, name: "READ(16)",
@@ -25,7 +25,7 @@ var readCommands = []commandSpec{
 			0x88, 0x1A, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF,
 			0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0x1F, 0x00,
 		},
-		dir: DataIn, length: blocks16, class: classRead, flags: piecewise, run: read,
+		dir: DataIn, length: blocks16, class: classRead, flags: piecewise | pipelined, run: read,
 	},
 	{
 		opcode: 0x34, action: noServiceAction, name: "PRE-FETCH(10)",
@@ -55,6 +55,8 @@ func read(c *Command) {
 		c.good()
 	case whole != len(c.Data):
 		readPart(c, r)
+	case len(c.PieceBuffers) > 0:
+		c.submitPieces()
 	default:
 		c.onIODone = readDone
 		c.backendOf(c.lu).Read(c.Lane, c.Data, r.offset(), c.ioDone)

@@ -11,6 +11,7 @@ const (
 	taskEnabled                      // executes
 	taskWaiting                      // waits for the transport between two pieces
 	taskUnconfirmed                  // waits for the transport between two steps: see Command.Confirm
+	taskEnding                       // has its result, and waits for its pieces at the backend
 )
 
 // stepFunc does one bounded step of a long command: it issues one backend call, with c.ioDone, and
@@ -55,6 +56,9 @@ type task struct {
 	piece, moved int // bytes of the present piece of the transfer, and of those before
 	retries      int // of an optimistic read-modify-write
 	senseBytes   [senseLength]byte
+
+	pipeline        *piecePipeline
+	piecesAtBackend int
 }
 
 // begin makes the state ready for a new CDB.
@@ -71,7 +75,7 @@ func (c *Command) begin(t *Target) {
 	c.waiters, c.onIODone, c.step = nil, nil, nil
 	c.stepping, c.stepped, c.stepErr = false, false, nil
 	c.offset, c.left, c.cursor, c.retries, c.chunk = 0, 0, 0, 0, 0
-	c.piece, c.moved = 0, 0
+	c.piece, c.moved, c.PieceBuffers = 0, 0, nil
 	if c.wait.itl != nil {
 		c.wait = throttleWait{}
 	}
@@ -198,6 +202,10 @@ func (c *Command) rejectError(err error) {
 func (c *Command) complete() {
 	c.returnBuffers()
 	if c.awaitPiece() {
+		return
+	}
+	if c.piecesAtBackend > 0 {
+		c.state = taskEnding // pieceDone calls complete again
 		return
 	}
 	if c.aborted {

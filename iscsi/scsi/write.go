@@ -5,17 +5,17 @@ var writeCommands = []commandSpec{
 	{
 		opcode: 0x0A, action: noServiceAction, name: "WRITE(6)",
 		usage: []byte{0x0A, 0x1F, 0xFF, 0xFF, 0xFF, 0x00},
-		dir:   DataOut, length: blocks6, class: classWrite, flags: writesMedium | piecewise, run: write,
+		dir:   DataOut, length: blocks6, class: classWrite, flags: writesMedium | piecewise | pipelined, run: write,
 	},
 	{
 		opcode: 0x2A, action: noServiceAction, name: "WRITE(10)",
 		usage: []byte{0x2A, 0x1A, 0xFF, 0xFF, 0xFF, 0xFF, 0x1F, 0xFF, 0xFF, 0x00},
-		dir:   DataOut, length: blocks10, class: classWrite, flags: writesMedium | piecewise, run: write,
+		dir:   DataOut, length: blocks10, class: classWrite, flags: writesMedium | piecewise | pipelined, run: write,
 	},
 	{
 		opcode: 0xAA, action: noServiceAction, name: "WRITE(12)",
 		usage: []byte{0xAA, 0x1A, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0x1F, 0x00},
-		dir:   DataOut, length: blocks12, class: classWrite, flags: writesMedium | piecewise, run: write,
+		dir:   DataOut, length: blocks12, class: classWrite, flags: writesMedium | piecewise | pipelined, run: write,
 	},
 	{
 		opcode: 0x8A, action: noServiceAction, name: "WRITE(16)",
@@ -23,7 +23,7 @@ var writeCommands = []commandSpec{
 			0x8A, 0x1A, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF,
 			0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0x1F, 0x00,
 		},
-		dir: DataOut, length: blocks16, class: classWrite, flags: writesMedium | piecewise, run: write,
+		dir: DataOut, length: blocks16, class: classWrite, flags: writesMedium | piecewise | pipelined, run: write,
 	},
 	{
 		opcode: 0x2E, action: noServiceAction, name: "WRITE AND VERIFY(10)",
@@ -53,6 +53,10 @@ func write(c *Command) {
 	}
 	if len(c.Data) == 0 {
 		c.good()
+		return
+	}
+	if len(c.PieceBuffers) > 0 {
+		c.submitPieces()
 		return
 	}
 	c.onIODone = completeIO
