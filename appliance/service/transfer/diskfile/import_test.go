@@ -12,11 +12,13 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"unicode/utf16"
 
 	"lunar/appliance/api"
+	"lunar/internal/eventually"
 )
 
 func TestSeveralDisks(t *testing.T) {
@@ -46,6 +48,27 @@ func TestSeveralDisks(t *testing.T) {
 	expectDisk(t, r, second)
 	r.Disk = 4
 	expectRefusal(t, r, api.Invalid, "has no disk 4")
+}
+
+// The node answers no write until it holds streamAhead of them, with 2 MiB each.
+func TestWritesOverlap(t *testing.T) {
+	const want = streamAhead * 2 << 20
+	disk := bytes.Repeat([]byte("ab"), want)
+	ctx, release := context.WithTimeout(t.Context(), eventually.Limit)
+	defer release()
+	var held atomic.Int64
+	n := newNode(t)
+	n.beforeWrite = func(size int) {
+		if ctx.Err() == nil && held.Add(int64(size)) >= want {
+			release()
+		}
+		<-ctx.Done()
+	}
+	_, err := n.run(saved(t, "d.raw", fileSet{"d.raw": disk}))
+	must(t, err)
+	if held.Load() != want || !bytes.Equal(n.images[imageName], disk) {
+		t.Errorf("%d bytes were in flight, want %d; or the image differs", held.Load(), want)
+	}
 }
 
 // TestDiskInFolder checks that an OVF may name a file in a folder only within an archive.

@@ -69,6 +69,8 @@ type memoryImage struct {
 	*servedContent
 	mu   sync.Mutex // guards data
 	data []byte
+
+	beforeWrite func(n int) // may be nil
 }
 
 func (m *memoryImage) Info() nbd.Info { return nbd.Info{Block: sector} }
@@ -81,6 +83,9 @@ func (m *memoryImage) Read(_ context.Context, p []byte, off int64) error {
 }
 
 func (m *memoryImage) Write(_ context.Context, p []byte, off int64, _ bool) error {
+	if m.beforeWrite != nil {
+		m.beforeWrite(len(p))
+	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	copy(m.data[off:], p)
@@ -91,12 +96,14 @@ func (m *memoryImage) Write(_ context.Context, p []byte, off int64, _ bool) erro
 type memoryNode struct {
 	t      *testing.T
 	images map[string][]byte
+
+	beforeWrite func(n int) // of its images
 }
 
 func newNode(t *testing.T) *memoryNode {
 	t.Helper()
 	find(t)
-	return &memoryNode{t, map[string][]byte{}}
+	return &memoryNode{t: t, images: map[string][]byte{}}
 }
 
 func (n *memoryNode) transfer(
@@ -107,6 +114,7 @@ func (n *memoryNode) transfer(
 	}
 	image := &memoryImage{servedContent: &servedContent{content: &fileContent{size: r.Size}}}
 	image.data = make([]byte, image.Size())
+	image.beforeWrite = n.beforeWrite
 	server, err := nbd.NewServer(nbd.Options{Log: slog.New(slog.DiscardHandler),
 		Limits: nbd.Limits{Handshake: servePatience},
 		Open:   func(context.Context, string, nbd.Peer) (nbd.Export, error) { return image, nil }})

@@ -239,7 +239,9 @@ func (s *sourceDisk) explainFailure(err error) error {
 // Endpoint is an image that lunard serves by NBD.
 type Endpoint struct{ Socket, Name string }
 
-// convert copies s to an image, which must be large enough and read as all zeroes.
+// convert copies s to an image, which must be large enough and read as all zeroes. Its writes overlap, because one
+// at a time would leave the disk idle, and each would need its own commit. They have up to 2 MiB each, so they take as
+// much of the node's memory as the reads of an export.
 func (t Tool) convert(ctx context.Context, s *sourceDisk, to Endpoint) (err error) {
 	escaped := strings.NewReplacer(",", ",,")
 	server := "file.server.type=unix,file.server.path=" + escaped.Replace(to.Socket)
@@ -252,7 +254,8 @@ func (t Tool) convert(ctx context.Context, s *sourceDisk, to Endpoint) (err erro
 		server = "file.server.type=fd,file.server.str=" + strconv.Itoa(firstInherited)
 	}
 	target := "driver=raw,file.driver=nbd," + server + ",file.export=" + escaped.Replace(to.Name)
-	_, err = t.runOn(ctx, s, socket, "convert", "-n", "--target-is-zero", "-S", "4k", "--target-image-opts", target)
+	_, err = t.runOn(ctx, s, socket, "convert", "-n", "--target-is-zero", "-S", "4k",
+		"-W", "-m", strconv.Itoa(streamAhead), "--target-image-opts", target)
 	return wrapToolError(err, "%s was not imported", s.content.name)
 }
 
