@@ -50,7 +50,19 @@ func TestLongReadsLeaveHalfOfTheConnectionsBuffers(t *testing.T) {
 	})
 }
 
-func TestFurtherBuffersCountTowardsTheShare(t *testing.T) {
+func TestFurtherBuffersEndAtTheShare(t *testing.T) {
+	withSharedPool(t, func(t *testing.T, p *sharedPool) {
+		p.onLanes(func() { p.server.reactors[0].shares.budget = 5 << 20 })
+		c := p.login(1, 1)[0]
+		p.disk.block()
+		longRead(c)
+		if synctest.Wait(); p.disk.blockedCalls() != 2 {
+			t.Errorf("%d pieces are at the disk, want 2", p.disk.blockedCalls())
+		}
+	})
+}
+
+func TestDeadHostsLongReadsLeaveBuffers(t *testing.T) {
 	withSharedPool(t, func(t *testing.T, p *sharedPool) {
 		healthy := p.login(1, 1)[0]
 		die(p.login(2, 50), longRead)
