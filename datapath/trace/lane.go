@@ -92,11 +92,16 @@ func (l *LaneTimer) Throttled(mark uint32, waited time.Duration) {
 }
 
 // Start records that the device server begins a command. I/O that begins before Left belongs to it.
+// A long transfer starts once for each piece. A read keeps the first time, because its pieces begin together.
 func (l *LaneTimer) Start(mark uint32) {
 	if mark == 0 {
 		return
 	}
-	l.commands[mark].started = l.readClock()
+	c := &l.commands[mark]
+	c.inPieces = c.started != 0
+	if !c.inPieces || ops[c.opcode].kind != Read {
+		c.started = l.readClock()
+	}
 	l.current, l.starting = mark, mark
 }
 
@@ -175,7 +180,7 @@ func (l *LaneTimer) Executed(mark uint32, status uint8) {
 	}
 	c := &l.commands[mark]
 	c.status = status
-	if !ops[c.opcode].simple || c.completed == 0 || c.redirected != 0 {
+	if !ops[c.opcode].simple || c.inPieces || c.completed == 0 || c.redirected != 0 {
 		c.executed = l.readClock()
 	}
 }

@@ -76,10 +76,11 @@ type timedCommand struct {
 	series *series
 	next   uint32 // free list
 
-	bytes  int32
-	opcode byte
-	status uint8
-	cdb    [16]byte
+	bytes    int32
+	opcode   byte
+	status   uint8
+	inPieces bool // it has started more than once, and not all of its I/O is timed
+	cdb      [16]byte
 
 	received, decoded, admitted, started, queued, entered, completed, redirected, executed int64
 }

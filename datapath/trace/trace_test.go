@@ -103,6 +103,8 @@ func testStages(t *testing.T) {
 		{"answer", 0x28, []func(uint32){direct(l, 0), slept}, Answer, Read},
 		{"execute", 0x12, []func(uint32){slept}, Execute, Other},
 		{"flush", 0x35, []func(uint32){direct(l, delay)}, Device, Other},
+		{"a long read", 0x28, []func(uint32){direct(l, delay), l.Start}, Device, Read},
+		{"its last piece", 0x28, []func(uint32){direct(l, 0), l.Start, slept}, Execute, Read},
 		{"several steps", 0x89, []func(uint32){direct(l, 0), slept}, Execute, Write},
 	} {
 		run(l, n, c.opcode, c.steps...)
