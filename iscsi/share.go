@@ -2,6 +2,7 @@ package iscsi
 
 import (
 	"math"
+	"math/bits"
 	"net"
 	"sync/atomic"
 
@@ -128,7 +129,7 @@ func (c *conn) withinShare(n int) bool {
 	s := &c.reactor.shares
 	held, free := c.host.buffers, max(s.budget-s.used, 0)
 	switch {
-	case c.pooledBytes+n <= s.floor:
+	case c.pooledBytes+1<<bits.Len(uint(n-1)) <= s.floor: // a pool may round up to a power of two
 		return leavesQuarter(held, free)
 	case c.pooledBytes < s.activeFloor:
 		return held <= free // half
