@@ -27,7 +27,7 @@ var chainMutants = []mutants.Mutant{
 		"if !BROKEN { $0 }"),
 	mutants.New("LayersAfterBase: lanes", chainPackage+"view_read.go", "ok && now == s.piece", "BROKEN || $0"),
 	mutants.New("LayersAfterBase: caches", chainPackage+"view.go", "if l.active() {", "if l.active() && !BROKEN {"),
-	mutants.New("IndexOfSealedLayers: the active layer", chainPackage+"index.go", "l.active() || g.runAt(off)",
+	mutants.New("IndexOfSealedLayers: the active layer", chainPackage+"index.go", "l.active() || g.extentAt(off)",
 		"!BROKEN && $0"),
 	mutants.New("IndexOfSealedLayers: the Writer", chainPackage+"index.go", "case len(rest) == 1 && rest[0].active():",
 		"case BROKEN && len(rest) == 1 && rest[0].active():\n$0"),

@@ -36,65 +36,66 @@ const (
 	// reads that do not need it should rarely wait for.
 	indexRetry = 30 * time.Second
 
-	regionBytes, runBytes = 128, 16
+	regionBytes, extentBytes = 128, 16
 )
 
 // IndexBudget is the memory of all indexes. Beyond it, the largest index forgets regions.
 var IndexBudget = layoutmem.New(MaxIndexBytes, 0)
 
-// run is a part of a region with one source. It begins where the previous run ends.
-type run struct {
+// sourceExtent is a part of a region with one source. It begins where the previous extent ends.
+type sourceExtent struct {
 	end    int64
 	source int64 // a number of the layer that has the data, holeSource or noSource
 }
 
 const (
 	holeSource = -1
-	noSource   = -2 // no indexed layer has the run
+	noSource   = -2 // no indexed layer has the extent
 )
 
-// region is what the layers before next have of a part of the image. Its runs never change. The zero value has no layer.
-type region struct {
-	runs     []run
+// indexedRegion is what the layers before next have of a part of the image. Its extents never change. The zero value
+// has no layer.
+type indexedRegion struct {
+	extents  []sourceExtent
 	next     int64
 	dataOnly bool // one of those layers has the region's page, so all without a source was data (HolesAtOnce)
 
 	retryAt time.Time // set if the layer next could not be read
 }
 
-func (g region) runAt(off int64) run {
-	if g.runs == nil {
-		return run{end: layout.MaxSize, source: noSource}
+func (g indexedRegion) extentAt(off int64) sourceExtent {
+	if g.extents == nil {
+		return sourceExtent{end: layout.MaxSize, source: noSource}
 	}
-	return g.runs[sort.Search(len(g.runs), func(i int) bool { return g.runs[i].end > off })]
+	return g.extents[sort.Search(len(g.extents), func(i int) bool { return g.extents[i].end > off })]
 }
 
-func (g region) memory() int64 {
-	if g.runs == nil && g.retryAt.IsZero() {
+func (g indexedRegion) memory() int64 {
+	if g.extents == nil && g.retryAt.IsZero() {
 		return 0
 	}
-	return regionBytes + runBytes*int64(cap(g.runs))
+	return regionBytes + extentBytes*int64(cap(g.extents))
 }
 
-func (g *region) add(r run) {
-	if n := len(g.runs); n > 0 && g.runs[n-1].source == r.source {
-		g.runs[n-1].end = r.end
+func (g *indexedRegion) add(r sourceExtent) {
+	if n := len(g.extents); n > 0 && g.extents[n-1].source == r.source {
+		g.extents[n-1].end = r.end
 	} else {
-		g.runs = append(g.runs, r)
+		g.extents = append(g.extents, r)
 	}
 }
 
 // with returns the region, which covers bounds, with a further sealed layer. It fails if that cannot be read at once.
-func (g region) with(sealed *layerReader, bounds layout.Range, verified bool) (_ region, ok bool) {
+func (g indexedRegion) with(sealed *layerReader, bounds layout.Range, verified bool) (_ indexedRegion, ok bool) {
 	if !sealed.file.warm.Load() || !sealed.file.tryRetain() {
 		return g, false
 	}
 	defer sealed.file.release()
 	l := sealed.chain.newReader(sealed.layer, sealed.file)
 	l.dataOnly = g.dataOnly
-	grown := region{next: l.last + 1, runs: make([]run, 0, len(g.runs))}
+	grown := indexedRegion{next: l.last + 1, extents: make([]sourceExtent, 0, len(g.extents))}
 	for rest := bounds; rest.Len > 0; {
-		r := g.runAt(rest.Off)
+		r := g.extentAt(rest.Off)
 		if r.source == noSource {
 			e, err := l.at(rest, false)
 			if err != nil {
@@ -114,8 +115,8 @@ func (g region) with(sealed *layerReader, bounds layout.Range, verified bool) (_
 	return grown, true
 }
 
-// index is safe for concurrent use.
-type index struct {
+// layerIndex is safe for concurrent use.
+type layerIndex struct {
 	chain      *chain
 	regionSize int64 // within one page of the bitmaps
 	verified   bool  // of the point; constant, since a mount judges a chain only once, before any View of it opens
@@ -125,20 +126,20 @@ type index struct {
 	mu         sync.Mutex     // guards the fields below; not held during I/O
 	layers     []*layerReader // the View's; only their constant fields may be used, and their files may be closed
 	generation uint64         // of layers
-	regions    map[int64]region
+	regions    map[int64]indexedRegion
 	bytes      int64
 	misses     int
 }
 
-func newIndex(ch *chain, verified bool) *index {
-	x := &index{chain: ch, verified: verified, regions: map[int64]region{}}
+func newLayerIndex(ch *chain, verified bool) *layerIndex {
+	x := &layerIndex{chain: ch, verified: verified, regions: map[int64]indexedRegion{}}
 	x.regionSize = min(maxRegion, ch.bitmapLayoutOf(layer{}).pageSpan())
-	x.account = IndexBudget.Open(x, (*index).forgetSome)
+	x.account = IndexBudget.Open(x, (*layerIndex).forgetSome)
 	return x
 }
 
 // follow takes over the View's layers, whose extent maps have been awaited.
-func (x *index) follow(layers []*layerReader, generation uint64) {
+func (x *layerIndex) follow(layers []*layerReader, generation uint64) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	x.layers = layers
@@ -146,7 +147,7 @@ func (x *index) follow(layers []*layerReader, generation uint64) {
 }
 
 // close frees the regions. The index answers nothing afterwards, since no loaded chain has the generation 0.
-func (x *index) close() {
+func (x *layerIndex) close() {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	x.layers, x.regions = nil, nil
@@ -155,28 +156,28 @@ func (x *index) close() {
 }
 
 // isCurrent reports whether the index has the chain's present layers.
-func (x *index) isCurrent() bool {
+func (x *layerIndex) isCurrent() bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	return x.isCurrentLocked()
 }
 
-func (x *index) isCurrentLocked() bool { return x.generation == x.chain.generation.Load() }
+func (x *layerIndex) isCurrentLocked() bool { return x.generation == x.chain.generation.Load() }
 
 // layersFrom returns the layer with that number and all later layers. The caller holds mu.
-func (x *index) layersFrom(number int64) []*layerReader {
+func (x *layerIndex) layersFrom(number int64) []*layerReader {
 	return x.layers[sort.Search(len(x.layers), func(i int) bool { return x.layers[i].last >= number }):]
 }
 
 // at returns what the layers have of the start of r now, if that is known. It does not block, or retain the file.
-func (x *index) at(r layout.Range) (p resolvedRange, ok bool) {
+func (x *layerIndex) at(r layout.Range) (p resolvedRange, ok bool) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if !x.isCurrentLocked() {
 		return p, false
 	}
 	g := x.regions[r.Off/x.regionSize]
-	found := g.runAt(r.Off)
+	found := g.extentAt(r.Off)
 	p.Extent = layout.Extent{FileOff: r.Off, Len: min(r.End(), found.end) - r.Off, State: absent}
 	switch rest := x.layersFrom(g.next); {
 	case found.source == holeSource:
@@ -195,7 +196,7 @@ func (x *index) at(r layout.Range) (p resolvedRange, ok bool) {
 }
 
 // extend indexes sealed layers for the region of off, until one of them has off. It may also do less, or nothing.
-func (x *index) extend(off int64) {
+func (x *layerIndex) extend(off int64) {
 	number := off / x.regionSize
 	extending := &x.extending[number%int64(len(x.extending))]
 	extending.Lock()
@@ -203,7 +204,7 @@ func (x *index) extend(off int64) {
 	g, layers, generation := x.admit(number)
 	bounds, before := layout.Range{Off: number * x.regionSize, Len: x.regionSize}, g
 	for _, l := range layers {
-		if l.active() || g.runAt(off).source != noSource {
+		if l.active() || g.extentAt(off).source != noSource {
 			break
 		}
 		var ok bool
@@ -217,14 +218,14 @@ func (x *index) extend(off int64) {
 	changed := g.next > before.next || g.retryAt.After(before.retryAt)
 	// After a change of the layers, a file that has been read may have been merged and freed meanwhile.
 	if changed && generation == x.generation && x.isCurrentLocked() {
-		g.runs = slices.Clone(g.runs)
+		g.extents = slices.Clone(g.extents)
 		x.addBytes(g.memory() - x.regions[number].memory())
 		x.regions[number] = g
 	}
 }
 
 // admit returns a region, and the layers that may be added to it.
-func (x *index) admit(number int64) (g region, layers []*layerReader, generation uint64) {
+func (x *layerIndex) admit(number int64) (g indexedRegion, layers []*layerReader, generation uint64) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	g, known := x.regions[number]
@@ -240,7 +241,7 @@ func (x *index) admit(number int64) (g region, layers []*layerReader, generation
 }
 
 // forgetSome drops an eighth of the index, at random, and reports whether there was anything.
-func (x *index) forgetSome() bool {
+func (x *layerIndex) forgetSome() bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	var freed int64
@@ -255,7 +256,7 @@ func (x *index) forgetSome() bool {
 }
 
 // addBytes accounts for a change of the regions. The caller holds mu.
-func (x *index) addBytes(n int64) {
+func (x *layerIndex) addBytes(n int64) {
 	x.bytes += n
 	IndexBudget.Record(x.account, x.bytes, x.bytes)
 }

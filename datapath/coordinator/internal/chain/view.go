@@ -21,7 +21,7 @@ type View struct {
 	point *point
 	size  int64
 	base  *sharedFile
-	index *index
+	index *layerIndex
 
 	usersMu sync.Mutex // guards users and closed
 	users   int        // running calls
@@ -57,7 +57,8 @@ func (s *Store) OpenAcceptedView(stub *os.File, st protocol.Stat, accepted bool)
 		p.unpin()
 		return nil, filesystem.AsReadError(err)
 	}
-	return &View{point: p, size: st.Size, base: newSharedFile(base), index: newIndex(p.chain, damage == "")}, nil
+	index := newLayerIndex(p.chain, damage == "")
+	return &View{point: p, size: st.Size, base: newSharedFile(base), index: index}, nil
 }
 
 // Size returns the size that the image had.
