@@ -2,8 +2,9 @@ package aio
 
 import (
 	"sync"
+	"unsafe"
 
-	"lunar/datapath/filesystem"
+	"golang.org/x/sys/unix"
 )
 
 // Bounds of the memory for fills.
@@ -30,7 +31,21 @@ func (p *Buffers) Get() *[BufferSize]byte {
 	if buf, ok := p.idle.Get().(*[BufferSize]byte); ok {
 		return buf
 	}
-	return (*[BufferSize]byte)(filesystem.AlignedBuffer(BufferSize))
+	return newBuffer()
+}
+
+const hugePage = 2 << 20
+
+// newBuffer returns a buffer in huge pages, if the kernel has any. In small pages, each 4 KiB is a segment for the
+// disk, and a large transfer is split into several requests.
+func newBuffer() *[BufferSize]byte {
+	mem := make([]byte, BufferSize+hugePage)
+	skip := -uintptr(unsafe.Pointer(&mem[0])) & (hugePage - 1)
+	buf := (*[BufferSize]byte)(mem[skip:])
+	if unix.Madvise(buf[:], unix.MADV_HUGEPAGE) == nil {
+		_ = unix.Madvise(buf[:], unix.MADV_DONTNEED) // reused memory has small pages already
+	}
+	return buf
 }
 
 // Put returns a buffer.

@@ -12,20 +12,17 @@ import (
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
-	"lunar/datapath/uring"
 )
 
 // Host implements chain.Host.
 type Host struct {
-	Volume   *mounted.Volume
-	Maps     *extentmap.Reader
-	Clones   *reflink.Registry
-	Cleaner  *cleanup.Chains
-	AIO      *aio.Pool
-	Buffers  *aio.Buffers
-	Engine   *uring.Engine // may be nil
-	IsOpen   func(protocol.ImageID) bool
-	SaveUnit func() int64 // the bytes that a first write saves
+	Volume  *mounted.Volume
+	Maps    *extentmap.Reader
+	Clones  *reflink.Registry
+	Cleaner *cleanup.Chains
+	AIO     *aio.Pool
+	Buffers *aio.Buffers
+	IsOpen  func(protocol.ImageID) bool
 }
 
 // AwaitMap implements chain.Host.
@@ -72,26 +69,11 @@ func (h *Host) Copy(from, to *os.File, ranges []layout.Range) (err error) {
 	return err
 }
 
-// copyBuffer returns a buffer for a copy of the ranges. For one unit it prefers the engine's pool, whose huge pages make
-// the buffer a single segment for the disk. The fill buffer bounds such loans.
-func (h *Host) copyBuffer(ranges []layout.Range) (buf []byte, release func()) {
-	fill := h.Buffers.Get()
-	if engine := h.Engine; engine != nil && len(ranges) == 1 && ranges[0].Len <= h.SaveUnit() {
-		if buf := engine.Pool().Get(int(ranges[0].Len)); buf != nil {
-			return buf, func() {
-				engine.Pool().Put(buf)
-				h.Buffers.Put(fill)
-			}
-		}
-	}
-	return fill[:], func() { h.Buffers.Put(fill) }
-}
-
 func (h *Host) copyRanges(from, to *os.File, ranges []layout.Range) error {
-	buf, release := h.copyBuffer(ranges)
-	defer release()
+	buf := h.Buffers.Get()
+	defer h.Buffers.Put(buf)
 	var pieces []*aio.Transfer
-	free := buf
+	free := buf[:]
 	for _, r := range ranges {
 		for r.Len > 0 {
 			if len(free) == 0 || len(pieces) == aio.Depth {
@@ -99,7 +81,7 @@ func (h *Host) copyRanges(from, to *os.File, ranges []layout.Range) error {
 					return err
 				}
 				pieces = nil
-				free = buf
+				free = buf[:]
 			}
 			n := min(r.Len, int64(len(free)))
 			pieces = append(pieces, &aio.Transfer{P: free[:n], Off: r.Off})
