@@ -1,5 +1,5 @@
-// Package sequential detects hosts that write an image sequentially, so that the coordinator can prepare the range ahead
-// of them.
+// Package sequential detects hosts that write an image sequentially, so that the coordinator can prepare the range
+// ahead of them.
 package sequential
 
 import (
@@ -18,7 +18,7 @@ const (
 // Window sizes the range that is prepared ahead of a stream. It bounds what is prepared in vain when the stream ends.
 type Window struct {
 	Divisor  int64 // the window is the stream's length divided by this
-	Min, Max int64 // a window below Min is not worth preparing
+	Min, Max int64 // the window is a multiple of Min
 }
 
 // Detector follows the latest streams of one image. The zero value is ready. It is not safe for concurrent use.
@@ -30,6 +30,7 @@ type stream struct {
 	length   int64 // the bytes written
 	end      int64 // of the highest write
 	prepared int64 // the end of the last range that Observe has returned
+	skipped  int64 // the bytes that writes have jumped over, less those written since without a jump
 }
 
 // Observe records a write, and returns the range to prepare now, which is mostly empty and may exceed the image. It
@@ -37,13 +38,20 @@ type stream struct {
 // the writes to a prepared range.
 func (d *Detector) Observe(write layout.Range, w Window) layout.Range {
 	s := d.take(write)
+	// A reordered stream soon fills its gaps. Random writes do not, and would otherwise drag a window over the image.
+	if gap := write.Off - max(s.end, s.prepared); gap > 0 {
+		s.skipped += gap
+	} else {
+		s.skipped = max(0, s.skipped-write.Len)
+	}
 	if write.End() > s.end { // a rewrite does not lengthen the stream
 		unreported := max(0, min(write.Off, s.prepared)-s.end)
 		s.length += unreported + min(write.Len, write.End()-s.end)
 		s.end = write.End()
 	}
 	var ahead layout.Range
-	if size := min(s.length/w.Divisor, w.Max); size >= w.Min && s.prepared-s.end <= size/2 {
+	size := min(s.length/w.Divisor, w.Max) / w.Min * w.Min
+	if size > 0 && s.skipped == 0 && s.prepared-s.end <= size/2 {
 		ahead.Off = max(s.end, s.prepared)
 		s.prepared = s.end + size
 		ahead.Len = s.prepared - ahead.Off

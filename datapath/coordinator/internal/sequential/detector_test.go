@@ -25,7 +25,7 @@ func TestWindowGrowsWithTheStream(t *testing.T) {
 			}
 			prepared = ahead.End()
 		}
-		window := min(written/8, 8*mib)
+		window := min(written/8, 8*mib) / mib * mib
 		if lead := prepared - written; lead > window || window >= mib && lead < window/2 {
 			t.Fatalf("after %d MiB: %d bytes are prepared, for a window of %d", n+1, lead, window)
 		}
@@ -72,5 +72,20 @@ func TestRewritesAreNoStream(t *testing.T) {
 		if ahead := d.Observe(mibAt(n%4), testWindow); ahead.Len > 0 {
 			t.Fatalf("write %d prepares %v", n, ahead)
 		}
+	}
+}
+
+func TestRandomWritesDoNotDragAWindow(t *testing.T) {
+	var d Detector
+	for n := range int64(100) {
+		d.Observe(mibAt(n), testWindow)
+	}
+	random := rand.New(rand.NewPCG(1, 2))
+	var prepared int64
+	for _, n := range random.Perm(1000) {
+		prepared += d.Observe(mibAt(108+int64(n)), testWindow).Len
+	}
+	if prepared > 2*testWindow.Max {
+		t.Errorf("%d MiB were prepared", prepared/mib)
 	}
 }
