@@ -6,6 +6,8 @@ import (
 	"path"
 	"path/filepath"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 
 	"lunar/datapath/protocol"
@@ -91,4 +93,38 @@ func TestChainOpensEachLayerOnce(t *testing.T) { // not parallel: it counts the 
 		}
 		v.detach(t, s)
 	}
+}
+
+func TestChainCommitsTheSavesOfUnmapsTogether(t *testing.T) {
+	t.Parallel()
+	const unmaps = 8
+	v := newChainVolume(t)
+	old := pattern(mib, 1)
+	a := v.filledImage(t, old)
+	v.takeSnapshot(t, "s", "a")
+	var commits, written atomic.Int64
+	v.CountLayerCommits(a.call, &commits)
+	allWritten := make(chan struct{})
+	v.OnStep(func(step string) {
+		if step != "old data written" {
+			return
+		}
+		if written.Add(1) == unmaps {
+			close(allWritten)
+		}
+		<-allWritten
+	})
+	var hosts sync.WaitGroup
+	for i := range int64(unmaps) {
+		hosts.Go(func() {
+			if err := v.Unmap(ctx, a.call, ranges(i*savedUnit, savedUnit)); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+	hosts.Wait()
+	if n := commits.Load(); n != 1 {
+		t.Errorf("the layer had %d shared commits", n)
+	}
+	v.wantSnapshot(t, "s", old)
 }

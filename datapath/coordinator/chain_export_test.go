@@ -3,6 +3,8 @@ package coordinator
 import (
 	"context"
 	"errors"
+	"sync/atomic"
+	"time"
 
 	"lunar/datapath/coordinator/internal/chain"
 	"lunar/datapath/protocol"
@@ -42,4 +44,15 @@ func (c *Coordinator) RevokeReaders(stub protocol.ImageID, cause error) {
 func RefersToView(t *protocol.Transfer) bool {
 	f, ok := t.Executor.(*activeTransfer)
 	return ok && f.source != chain.Source{}
+}
+
+// CountLayerCommits counts the commits that the UNMAPs of an idle image share, and makes those wait for each other
+// however busy the machine is.
+func (c *Coordinator) CountLayerCommits(call protocol.Call, n *atomic.Int64) {
+	sv := &c.images.find(call.Image).saver
+	sv.commits.maxWait = time.Hour
+	sv.commits.commit = func() error {
+		n.Add(1)
+		return sv.commitLayer()
+	}
 }

@@ -29,6 +29,7 @@ type chainSaver struct {
 	writer     atomic.Pointer[chain.Writer] // nil without a chain; replaced only with all of the image held
 	keepsTimes bool                         // the image's file leaves its times alone; guarded like writer
 	queue      saveQueue
+	commits    *commitGroups // of the layer, for saveData
 
 	replaceMu sync.Mutex // held during replaceLayer, and so taken before any range; guards replaced
 	replaced  time.Time
@@ -235,12 +236,21 @@ func (sv *chainSaver) saveData(ctx context.Context, r layout.Range, clone bool) 
 			return err
 		}
 	}
-	if err := w.SaveData(context.WithoutCancel(ctx), r, clone); err != nil {
+	if err := w.SaveData(context.WithoutCancel(ctx), r, clone, sv.joinCommitGroup); err != nil {
 		return &saveError{w, err}
 	}
 	sv.im.c.fs.CrashPoint("saved")
 	return nil
 }
+
+// joinCommitGroup is the chain.CommitPolicy of UNMAPs, each of which saves its own range. Writes are batched already,
+// and gain nothing by it.
+func (sv *chainSaver) joinCommitGroup(claimed layout.Range) (commit func() error, withdraw func()) {
+	return func() error { return sv.commits.commitChange(claimed) }, sv.commits.announce(claimed)
+}
+
+// commitLayer commits a group. Its members hold ranges, so they all have the present Writer.
+func (sv *chainSaver) commitLayer() error { return sv.writer.Load().Commit() }
 
 // maxSavers bounds the goroutines of a saveQueue. Each reads, writes and commits in turn, so with several of them a
 // write need not wait for the commit of an earlier batch.

@@ -11,7 +11,7 @@ import (
 )
 
 // saveUnits durably puts claimed units into the layer f. Nobody changes their content meanwhile.
-func (w *Writer) saveUnits(f *os.File, runs []layout.Range, by saveMethod) error {
+func (w *Writer) saveUnits(f *os.File, runs []layout.Range, by saveMethod, policy CommitPolicy) error {
 	fs := w.chain.store.fs
 	var data []layout.Range
 	for _, run := range runs {
@@ -29,11 +29,13 @@ func (w *Writer) saveUnits(f *os.File, runs []layout.Range, by saveMethod) error
 	if len(data) == 0 {
 		return nil
 	}
+	commit, withdraw := policy(runs[0])
+	defer withdraw()
 	if err := by(w.base, f, data); err != nil {
 		return err
 	}
 	fs.CrashPoint("old data written")
-	return filesystem.SyncData(f)
+	return commit()
 }
 
 // mapBase divides r into the parts in which base has data and those in which it reads as zeroes.
@@ -133,7 +135,7 @@ const stepExtents = 256
 
 // SaveData is Save for a change that leaves the holes of r as they are. The caller has r exclusively. If clone is set, it
 // shares the units within r with the layer instead of copying them, also if it then fails.
-func (w *Writer) SaveData(ctx context.Context, r layout.Range, clone bool) error {
+func (w *Writer) SaveData(ctx context.Context, r layout.Range, clone bool, policy CommitPolicy) error {
 	if !w.Needs(r) {
 		return nil
 	}
@@ -165,7 +167,7 @@ func (w *Writer) SaveData(ctx context.Context, r layout.Range, clone bool) error
 			confirmed = part.End()
 			data = layout.AppendRange(data, part)
 		}
-		if err := w.saveParts(data, inner); err != nil {
+		if err := w.saveParts(data, inner, policy); err != nil {
 			return err
 		}
 		if rest = from(rest, front.End()); rest.Len > 0 {
@@ -183,7 +185,7 @@ func (w *Writer) confirmHole(off, end int64) error {
 }
 
 // saveParts clones what lies in inner, and copies the rest.
-func (w *Writer) saveParts(data []layout.Range, inner layout.Range) error {
+func (w *Writer) saveParts(data []layout.Range, inner layout.Range, policy CommitPolicy) error {
 	var cloned []layout.Range
 	for _, r := range data {
 		if part := r.Intersect(inner); w.Needs(part) {
@@ -191,11 +193,14 @@ func (w *Writer) saveParts(data []layout.Range, inner layout.Range) error {
 		}
 	}
 	if len(cloned) > 0 {
-		if err := w.save(cloned, w.cloneWholeBlocks); err != nil {
+		if err := w.save(cloned, w.cloneWholeBlocks, w.commitAlone); err != nil {
 			return err
 		}
 	}
-	return w.Save(data...)
+	if !slices.ContainsFunc(data, w.Needs) {
+		return nil
+	}
+	return w.save(data, w.chain.store.host.Copy, policy)
 }
 
 // cloneWholeBlocks is a saveMethod that shares the blocks. It copies a partial last block, which XFS cannot share.

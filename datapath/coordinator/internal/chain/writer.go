@@ -204,13 +204,24 @@ func (w *Writer) Save(ranges ...layout.Range) error {
 	if !slices.ContainsFunc(ranges, w.Needs) {
 		return nil
 	}
-	return w.save(ranges, w.chain.store.host.Copy)
+	return w.save(ranges, w.chain.store.host.Copy, w.commitAlone)
+}
+
+// Commit makes all that has been written to the layer durable. It may be called only during a save.
+func (w *Writer) Commit() error { return filesystem.SyncData(w.layerFile()) }
+
+// CommitPolicy lets saves share a call of Commit. It is called before data is put into the layer, with a range that no
+// other save has. The save then calls commit unless it has failed, and withdraw in any case.
+type CommitPolicy func(claimed layout.Range) (commit func() error, withdraw func())
+
+func (w *Writer) commitAlone(layout.Range) (commit func() error, withdraw func()) {
+	return w.Commit, func() {}
 }
 
 // saveMethod puts ranges of one file into another.
 type saveMethod func(from, to *os.File, ranges []layout.Range) error
 
-func (w *Writer) save(ranges []layout.Range, by saveMethod) error {
+func (w *Writer) save(ranges []layout.Range, by saveMethod, policy CommitPolicy) error {
 	f, err := w.openLayer()
 	if errors.Is(err, errDropped) {
 		return nil
@@ -222,7 +233,7 @@ func (w *Writer) save(ranges []layout.Range, by saveMethod) error {
 	for {
 		mine, others := w.claim(ranges)
 		if mine != nil {
-			err := w.saveUnits(f, mine.runs, by)
+			err := w.saveUnits(f, mine.runs, by, policy)
 			if w.release(mine, err == nil); err != nil {
 				return err
 			}
