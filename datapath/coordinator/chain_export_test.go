@@ -46,6 +46,14 @@ func RefersToView(t *protocol.Transfer) bool {
 	return ok && f.source != chain.Source{}
 }
 
+// IsSavingAhead reports whether a window ahead of a sequential writer is being saved.
+func (c *Coordinator) IsSavingAhead(call protocol.Call) bool {
+	a := &c.images.find(call.Image).saver.ahead
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.running > 0
+}
+
 // CountLayerCommits counts the commits that the UNMAPs of an idle image share, and makes those wait for each other
 // however busy the machine is.
 func (c *Coordinator) CountLayerCommits(call protocol.Call, n *atomic.Int64) {

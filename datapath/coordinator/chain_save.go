@@ -29,6 +29,7 @@ type chainSaver struct {
 	writer     atomic.Pointer[chain.Writer] // nil without a chain; replaced only with all of the image held
 	keepsTimes bool                         // the image's file leaves its times alone; guarded like writer
 	queue      saveQueue
+	ahead      saveAhead
 	commits    *commitGroups // of the layer, for saveData
 
 	replaceMu sync.Mutex // held during replaceLayer, and so taken before any range; guards replaced
@@ -152,6 +153,7 @@ func (sv *chainSaver) saveAndGrant(ranges ...layout.Range) error {
 	if !slices.ContainsFunc(ranges, sv.writer.Load().Needs) {
 		return nil
 	}
+	sv.saveAheadOf(ranges...)
 	if err := sv.save(ranges...); err != nil {
 		return err
 	}
@@ -327,6 +329,7 @@ func (sv *chainSaver) saveAndOverwrite(f *activeTransfer) error {
 	if f.t.Limit.Passed() {
 		return errWriteWaited
 	}
+	sv.saveAheadOf(f.rangeOp.Range)
 	if err := sv.save(f.rangeOp.Range); err != nil {
 		return err
 	}
