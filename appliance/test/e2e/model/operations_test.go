@@ -59,6 +59,7 @@ var operations = []operation{
 	{"snapshot", operator, 3, (*worker).snapshotSome},
 	{"write beside shared blocks", operator, 2, (*worker).writeBesideShared},
 	{"read across a snapshot", operator, 1, (*worker).readAcrossSnapshot},
+	{"stream after a snapshot", operator, 2, (*worker).streamAfterSnapshot},
 	{"delete snapshot", operator, 2, (*worker).deleteSomeSnapshot},
 	{"change the snapshot format", operator, 2, (*worker).changeFormat},
 	{"convert snapshots", operator, 1, (*worker).convert},

@@ -2,6 +2,7 @@ package model
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -199,6 +200,44 @@ func (w *worker) readAcrossSnapshot() error {
 		}
 	}
 	return err
+}
+
+// streamAfterSnapshot writes sequentially through all nodes, for so long that a chain saves ahead of the writes. The
+// other workers go on changing the image, also where it is being saved.
+func (w *worker) streamAfterSnapshot() error {
+	return w.withAnyImage(func(im *image) error {
+		stream := func() error { return w.stream(im) }
+		var s *snapshot
+		var c copyWindows
+		takeChained := func() error {
+			w.formats.setting.Lock()
+			defer w.formats.setting.Unlock()
+			return inTurn(
+				w.useCopyBeforeWrite,
+				func() (err error) { s, c, err = w.takeSnapshot(im); return err },
+				func() error { return w.setFormat(lab.ClusterVolume, w.someFormat()) })
+		}
+		err := inTurn(stream, takeChained, stream) // the first stream fills the holes, which would need no save
+		if s != nil && tolerable(err) {
+			if err := w.keepSnapshot(s, c); err != nil {
+				return err
+			}
+		}
+		return err
+	})
+}
+
+// stream writes the start of an image in ascending order, without what other workers have claimed.
+func (w *worker) stream(im *image) error {
+	const piece = 16 * blockSectors
+	for first := 0; first < leastSize; first += piece {
+		part := sectorRange{first, piece}
+		err := claimed(im, part, func() error { return w.write(w.node(), im, part) })
+		if err != nil && !errors.Is(err, errSkipped) {
+			return err
+		}
+	}
+	return nil
 }
 
 // inTurn runs steps up to the first that fails.
