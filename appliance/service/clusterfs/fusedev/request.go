@@ -47,7 +47,7 @@ func (r *laneReader) dispatch(n int) {
 	s, in := r.server, (*fuse.InHeader)(unsafe.Pointer(&r.head[0]))
 	switch {
 	case in.Opcode == opInterrupt:
-		r.interrupt(r.copyRequest(n), len(s.readers)-1)
+		r.interrupt(*(*fuse.InterruptIn)(unsafe.Pointer(in)), len(s.readers)-1)
 	case in.Opcode == opWaitForLock:
 		s.serveLockWait(r.copyLockRequest(n))
 	case (in.Opcode == opRead || in.Opcode == opWrite) && r.startTransfer(in, n):

@@ -66,14 +66,15 @@ func (s *Server) serveLockWait(w *fsRequest) {
 // replies EAGAIN and the kernel retries.
 //
 // Another lane may have read the request, and not have recorded it yet. That lane does both in one callback, so the
-// INTERRUPT visits the lanesLeft other lanes before it is dropped.
-func (r *laneReader) interrupt(w *fsRequest, lanesLeft int) {
+// INTERRUPT visits the lanesLeft other lanes before it is dropped. It takes a buffer only when it is forwarded.
+func (r *laneReader) interrupt(in fuse.InterruptIn, lanesLeft int) {
 	s, next := r.server, r.next()
-	if !r.ended && s.waiting.has((*fuse.InterruptIn)(unsafe.Pointer(&w.head[0])).Unique) {
-		s.serveAsync(w)
-		return
-	}
-	if r.ended || lanesLeft == 0 || next.lane.Post(func() { next.interrupt(w, lanesLeft-1) }) != nil {
-		s.requestPool.Put(w)
+	switch {
+	case r.ended:
+	case s.waiting.has(in.Unique):
+		*(*fuse.InterruptIn)(unsafe.Pointer(&r.head[0])) = in // as if this lane had just read it
+		s.serveAsync(r.copyRequest(int(unsafe.Sizeof(in))))
+	case lanesLeft > 0:
+		_ = next.lane.Post(func() { next.interrupt(in, lanesLeft-1) }) // fails only if the engine has closed
 	}
 }
