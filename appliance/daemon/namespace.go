@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"lunar/appliance/service/clusterfs"
-	"lunar/internal/memory"
 )
 
 // namespaceStopLimit bounds the wait for programs' file I/O when the daemon stops.
@@ -19,7 +18,7 @@ func (d *Daemon) openNamespace() {
 	}
 	ns, err := clusterfs.Mount(clusterfs.Options{
 		Mount: mount, Tree: d.parts.files, Lanes: d.engine.Rings(), Post: d.post, Buffers: d.engine.Pool(), Log: d.log,
-		Watch: d.watchOnLane, Limits: d.parts.limiter, ReadOnly: d.parts.exports.SiteCloses, Memory: memory.Total(),
+		Watch: d.watchOnLane, Limits: d.parts.limiter, ReadOnly: d.parts.exports.SiteCloses,
 		LaneBuffers: func(lane int) clusterfs.Buffers { return d.engine.Ring(lane).Buffers() },
 	})
 	if err != nil {

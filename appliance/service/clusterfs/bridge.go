@@ -18,38 +18,14 @@ func roundUp(n int64) int64   { return roundDown(n + sector - 1) }
 type laneBridge struct {
 	lanes   int
 	post    func(int, func()) error
-	buffers boundedBuffers
+	buffers Buffers
 	slots   chan struct{} // one is held per I/O on a lane
 	next    atomic.Uint32
 	idle    sync.Pool // of *laneCall
 }
 
 func newLaneBridge(o *Options) *laneBridge {
-	buffers := boundedBuffers{pool: o.Buffers, held: make(chan struct{}, MaxRequestBytes/MaxIO)}
-	return &laneBridge{lanes: o.Lanes, post: o.Post, buffers: buffers, slots: make(chan struct{}, MaxInFlight)}
-}
-
-// boundedBuffers keeps the goroutines' part of the pool from growing with the requests that several lanes admit. The
-// requests of a stalled volume would otherwise take the buffers that iSCSI counts on.
-type boundedBuffers struct {
-	pool Buffers
-	held chan struct{} // one per buffer
-}
-
-// Get waits while the bound is reached, and returns nil if the pool is exhausted.
-func (b boundedBuffers) Get(n int) []byte {
-	b.held <- struct{}{}
-	p := b.pool.Get(n)
-	if p == nil {
-		<-b.held
-	}
-	return p
-}
-
-// Put takes back a buffer that Get has returned.
-func (b boundedBuffers) Put(p []byte) {
-	b.pool.Put(p)
-	<-b.held
+	return &laneBridge{lanes: o.Lanes, post: o.Post, buffers: o.Buffers, slots: make(chan struct{}, MaxInFlight)}
 }
 
 func (b *laneBridge) getCall() *laneCall {

@@ -18,8 +18,7 @@
 //
 // The lanes run at most MaxInFlight I/Os from goroutines, and each lane as many from the fast path. An
 // I/O has at most MaxIO bytes, and those of the fast path together at most MaxInFlight times as many.
-// Further requests wait here, up to MaxRequestBytes and 64 more requests for each further lane, and
-// the rest in the kernel.
+// Further requests wait here, up to MaxRequestBytes in all, and the rest in the kernel.
 //
 // # Omitted features
 //

@@ -17,13 +17,12 @@ type fastPath struct {
 	ns      *Namespace
 	buffers []Buffers // by lane
 
-	mu      sync.RWMutex                    // guards what follows; held briefly
-	handles map[uint64]*fileHandle          // by FUSE file handle
-	opening map[<-chan struct{}]*fileHandle // by request, until the file handle is assigned
+	handles sync.Map // of *fileHandle, by FUSE file handle
+	opening sync.Map // of *fileHandle, by request, until the file handle is assigned
 }
 
 func newFastPath(ns *Namespace, o *Options) *fastPath {
-	x := &fastPath{ns: ns, handles: map[uint64]*fileHandle{}, opening: map[<-chan struct{}]*fileHandle{}}
+	x := &fastPath{ns: ns}
 	for lane := range o.Lanes {
 		x.buffers = append(x.buffers, o.LaneBuffers(lane))
 	}
@@ -32,9 +31,8 @@ func newFastPath(ns *Namespace, o *Options) *fastPath {
 
 // Begin implements fusedev.Files.
 func (x *fastPath) Begin(t *fusedev.Transfer) bool {
-	x.mu.RLock()
-	h := x.handles[t.File]
-	x.mu.RUnlock()
+	found, _ := x.handles.Load(t.File)
+	h, _ := found.(*fileHandle)
 	if h == nil || h.lockLost.Load() || t.Write && t.Flags&(unix.O_DSYNC|unix.O_APPEND) != 0 || !h.file.ioMu.TryRLock() {
 		return false
 	}
@@ -77,7 +75,7 @@ func (x *fastPath) End(t *fusedev.Transfer, err error) syscall.Errno {
 	if err == nil {
 		x.buffers[t.Lane].Put(t.Buf)
 	} else { // not on the lane
-		x.ns.bridge.buffers.pool.Put(t.Buf)
+		x.ns.bridge.buffers.Put(t.Buf)
 	}
 	if t.Write {
 		f.modified.Store(true)
@@ -95,19 +93,14 @@ func (x *fastPath) End(t *fusedev.Transfer, err error) syscall.Errno {
 
 // recordOpen records the handle that the request of ctx opens.
 func (x *fastPath) recordOpen(ctx context.Context, h *fileHandle) {
-	x.mu.Lock()
-	x.opening[ctx.Done()] = h
-	x.mu.Unlock()
+	x.opening.Store(ctx.Done(), h)
 }
 
 // bindHandle registers under fh the handle that the request opened, if any.
 func (x *fastPath) bindHandle(request <-chan struct{}, fh uint64, status fuse.Status) {
-	x.mu.Lock()
-	if h := x.opening[request]; h != nil && status == fuse.OK {
-		x.handles[fh] = h
+	if h, ok := x.opening.LoadAndDelete(request); ok && status == fuse.OK {
+		x.handles.Store(fh, h)
 	}
-	delete(x.opening, request)
-	x.mu.Unlock()
 }
 
 // handleTrackingFS learns the FUSE file handles from go-fuse's replies. A request is identified by
@@ -133,8 +126,6 @@ func (r handleTrackingFS) Create(cancel <-chan struct{}, in *fuse.CreateIn, name
 
 // Release implements fuse.RawFileSystem. The handle has no I/O in flight.
 func (r handleTrackingFS) Release(cancel <-chan struct{}, in *fuse.ReleaseIn) {
-	r.x.mu.Lock()
-	delete(r.x.handles, in.Fh)
-	r.x.mu.Unlock()
+	r.x.handles.Delete(in.Fh)
 	r.RawFileSystem.Release(cancel, in)
 }

@@ -78,10 +78,11 @@ func TestNoWatch(t *testing.T) {
 func (b *testMount) waitNoHandles() {
 	b.t.Helper()
 	x := b.ns.fastPath
-	left := func() int {
-		x.mu.RLock()
-		defer x.mu.RUnlock()
-		return len(x.handles) + len(x.opening)
+	left := func() (n int) {
+		count := func(_, _ any) bool { n++; return true }
+		x.handles.Range(count)
+		x.opening.Range(count)
+		return n
 	}
 	for until := time.Now().Add(eventually.Limit); left() > 0; time.Sleep(time.Millisecond) {
 		if time.Now().After(until) {
@@ -144,7 +145,7 @@ func (h *completionGate) release() {
 func TestMoreThanTheLaneTakes(t *testing.T) { withBothServers(t, testMoreThanTheLaneTakes) }
 
 func testMoreThanTheLaneTakes(t *testing.T, b *testMount) {
-	const jobs = 2*MaxInFlight + MaxRequestBytes/MaxIO + maxBackground + 40 // for two lanes
+	const jobs = 2*MaxInFlight + MaxRequestBytes/MaxIO + 40 // for two lanes
 	b.createImage("Volume1/x", make([]byte, jobs*4096))
 	b.createImage("Volume2/y", pattern(512, 1))
 	fd := b.open("Volume1/x", unix.O_RDWR)

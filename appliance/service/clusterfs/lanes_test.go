@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+	"unsafe"
 
 	"golang.org/x/sys/unix"
 
@@ -26,7 +27,7 @@ type ringMount struct {
 
 const ringMountLanes = 4
 
-func newRingMount(t *testing.T, memory uint64) *ringMount {
+func newRingMount(t *testing.T) *ringMount {
 	t.Helper()
 	if os.Geteuid() != 0 {
 		t.Skip("mounting needs root")
@@ -36,7 +37,7 @@ func newRingMount(t *testing.T, memory uint64) *ringMount {
 	b.post = func(lane int, fn func()) error { return e.Ring(lane).Post(fn) }
 	var err error
 	b.ns, err = Mount(Options{
-		Mount: b.dir, Tree: b.tree, Lanes: e.Rings(), Post: b.post, Buffers: b.pool, Memory: memory,
+		Mount: b.dir, Tree: b.tree, Lanes: e.Rings(), Post: b.post, Buffers: b.pool,
 		LaneBuffers: func(lane int) Buffers { return e.Ring(lane).Buffers() },
 		Watch: func(lane, fd int, ready func()) (func(func()), error) {
 			w, err := e.Ring(lane).Watch(fd, ready)
@@ -100,17 +101,15 @@ func (b *ringMount) hold(n, size, begun int) (byLane []int, release func()) {
 // The load spreads over as many lanes as it needs, and none of it takes a goroutine or the shared pool.
 func TestLoadSpreadsOverLanes(t *testing.T) {
 	for name, c := range map[string]struct {
-		size   int
-		memory uint64
-		want   []int
+		size int
+		want []int
 	}{
-		"light":         {4096, 1 << 40, []int{0, 0, 0, 32}},
-		"deep":          {4096, 1 << 40, []int{16, 48, 48, 48}},
-		"large":         {MaxIO, 1 << 40, []int{6, 6, 6, 6}},
-		"little memory": {4096, 1 << 30, []int{0, 0, 0, 64}},
+		"light": {4096, []int{0, 0, 0, 32}},
+		"deep":  {4096, []int{16, 48, 48, 48}},
+		"large": {MaxIO, []int{6, 6, 6, 6}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			b, n := newRingMount(t, c.memory), 0
+			b, n := newRingMount(t), 0
 			for _, reads := range c.want {
 				n += reads
 			}
@@ -125,17 +124,81 @@ func TestLoadSpreadsOverLanes(t *testing.T) {
 	}
 }
 
-// Stalled reads take no more of the pool on four lanes than on one, and leave room for other calls.
+// Stalled reads take as many goroutines and buffers on four lanes as on one, except that each further lane may admit
+// one more request.
 func TestStalledReadsLeaveThePool(t *testing.T) {
 	const ofGoroutines = MaxRequestBytes / MaxIO
-	b := newRingMount(t, 1<<40)
-	b.createImage("Volume2/y", pattern(512, 1))
-	b.hold(ringMountLanes*maxBackground, MaxIO, 2*MaxInFlight)
+	b := newRingMount(t)
+	b.hold(ringMountLanes*MaxInFlight, MaxIO, 2*MaxInFlight)
 	eventually.True(t, "the goroutines have their buffers", func() bool { return b.pool.inUse() >= ofGoroutines })
 	time.Sleep(100 * time.Millisecond) // for further reads to take buffers, if they could
-	if shared, cached := b.pool.inUse(), b.engine.Pool().InUse(); shared != ofGoroutines || cached != MaxInFlight {
+	shared, cached := b.pool.inUse(), b.engine.Pool().InUse()
+	if shared >= ofGoroutines+ringMountLanes || cached != MaxInFlight {
 		t.Errorf("goroutines have %d buffers, and the lanes %d", shared, cached)
 	}
+}
+
+// readAsynchronously submits n reads of the first MaxIO bytes of fd through Linux AIO, and waits for their end.
+func readAsynchronously(fd, n int) error {
+	buf, err := unix.Mmap(-1, 0, MaxIO, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = unix.Munmap(buf) }()
+	var id uintptr
+	if _, _, e := unix.Syscall(unix.SYS_IO_SETUP, uintptr(n), uintptr(unsafe.Pointer(&id)), 0); e != 0 {
+		return e
+	}
+	defer func() { _, _, _ = unix.Syscall(unix.SYS_IO_DESTROY, id, 0, 0) }() // waits for the reads
+	// This is a struct iocb, whose opcode 0 is a read.
+	read := &struct {
+		_           [20]byte
+		fd          uint32
+		buf, length uint64
+		_           [24]byte
+	}{fd: uint32(fd), buf: uint64(uintptr(unsafe.Pointer(&buf[0]))), length: MaxIO}
+	for range n {
+		if _, _, e := unix.Syscall(unix.SYS_IO_SUBMIT, id, 1, uintptr(unsafe.Pointer(&read))); e != 0 {
+			return e
+		}
+	}
+	return nil
+}
+
+// Asynchronous reads of a stalled volume wait in the kernel, so another volume's blocking calls continue.
+func TestStalledVolumeStopsNoOther(t *testing.T) {
+	b := newRingMount(t)
+	b.createImage("Volume1/x", make([]byte, MaxIO))
+	b.createImage("Volume2/y", pattern(512, 1))
+	x, y := b.open("Volume1/x", unix.O_RDONLY|unix.O_DIRECT), b.open("Volume2/y", unix.O_RDWR)
+	defer b.closeFD(x)
+	defer b.closeFD(y)
+	gate := b.delayIO(volumePath{"v1", "x"})
+	var calls sync.WaitGroup
+	defer calls.Wait()
+	defer gate.release()
+	calls.Go(func() {
+		if err := readAsynchronously(x, ringMountLanes*maxBackground); err != nil {
+			t.Errorf("asynchronous reads: %v", err)
+		}
+	})
+	eventually.True(t, "the reads have begun", func() bool { return gate.begun() >= maxBackground })
+	time.Sleep(100 * time.Millisecond) // for further reads to begin, if they could
+	if n := gate.begun(); n != maxBackground {
+		t.Errorf("%d reads have begun", n)
+	}
+	var ended atomic.Bool
+	calls.Go(func() {
+		defer ended.Store(true)
+		got := make([]byte, 512)
+		if _, err := unix.Pread(y, got, 0); err != nil || !bytes.Equal(got, pattern(512, 1)) {
+			t.Errorf("the read has the wrong data: %v", err)
+		}
+		if err := unix.Fsync(y); err != nil {
+			t.Errorf("fsync: %v", err)
+		}
+	})
+	eventually.True(t, "the other volume's calls have ended", ended.Load)
 	if names := b.names("Volume2"); !slices.Contains(names, "y") {
 		t.Errorf("the other volume has %v", names)
 	}
@@ -143,7 +206,7 @@ func TestStalledReadsLeaveThePool(t *testing.T) {
 
 // A forced unmount ends all calls at once, but Close waits for the I/O of every lane.
 func TestCloseWaitsForAllLanes(t *testing.T) {
-	b := newRingMount(t, 1<<40)
+	b := newRingMount(t)
 	b.createImage("Volume1/x", make([]byte, MaxIO))
 	fd := b.open("Volume1/x", unix.O_RDONLY)
 	defer func() { _ = unix.Close(fd) }()

@@ -95,7 +95,7 @@ func (ns *Namespace) serve(o *Options) (err error) {
 	raw := fuse.RawFileSystem(flushOwnerFS{syncWriteFS{appendFS{nodes, &ns.appendFlags}}, &ns.flushOwners})
 	ns.waits = make(chan struct{}, maxLockWaits)
 	if ns.fastPath != nil {
-		if ns.served, err = ns.serveOnLanes(o, raw, *mount); err == nil {
+		if ns.served, err = ns.serveOnLanes(o, raw, mount); err == nil {
 			return nil
 		}
 		ns.log.Warn("cannot serve FUSE requests on an I/O lane; using the slower path", "error", err)
@@ -125,23 +125,20 @@ func (ns *Namespace) serveByGoFuse(raw fuse.RawFileSystem, mount *fuse.MountOpti
 
 // serveOnLanes reads the requests on the last lanes, since the first lanes have more iSCSI connections.
 func (ns *Namespace) serveOnLanes(
-	o *Options, raw fuse.RawFileSystem, mount fuse.MountOptions,
+	o *Options, raw fuse.RawFileSystem, mount *fuse.MountOptions,
 ) (<-chan struct{}, error) {
-	lanes := make([]fusedev.Lane, o.fastLanes())
+	lanes := make([]fusedev.Lane, min(o.Lanes, maxFastLanes))
 	for i := range lanes {
 		lanes[i] = laneAdapter{o, o.Lanes - 1 - i}
 	}
-	mount.MaxBackground *= len(lanes)
-	mount.CongestionThreshold = mount.MaxBackground
-	// Stalled asynchronous requests must not take all goroutines, which would stop lookups and other volumes' calls.
-	requests := MaxRequestBytes/MaxIO + mount.MaxBackground - maxBackground
 	fd, err := mountDevice(ns.mount)
 	if err != nil {
 		return nil, err
 	}
 	server, err := fusedev.Serve(fusedev.Options{
-		FD: fd, Lanes: lanes, Files: ns.fastPath, FS: handleTrackingFS{raw, ns.fastPath}, Mount: &mount,
-		Transfers: MaxInFlight, Bytes: MaxInFlight * MaxIO, Requests: requests, Waits: maxLockWaits, Log: ns.log,
+		FD: fd, Lanes: lanes, Files: ns.fastPath, FS: handleTrackingFS{raw, ns.fastPath}, Mount: mount,
+		Transfers: MaxInFlight, Bytes: MaxInFlight * MaxIO, Requests: MaxRequestBytes / MaxIO, Waits: maxLockWaits,
+		Log: ns.log,
 	})
 	if err != nil {
 		return nil, errors.Join(err, unix.Unmount(ns.mount, unix.MNT_FORCE|unix.MNT_DETACH))

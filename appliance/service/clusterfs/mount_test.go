@@ -59,7 +59,7 @@ func (b *testMount) mount() *Namespace {
 	b.t.Helper()
 	o := Options{
 		Mount: b.dir, Tree: b.tree, Lanes: b.tree.lanes, Post: fakeLanes(b.t, b.tree.lanes), Buffers: b.pool, waitLimit: shortBusyWait,
-		LaneBuffers: func(int) Buffers { return b.pool }, Memory: 1 << 40,
+		LaneBuffers: func(int) Buffers { return b.pool },
 	}
 	b.post = o.Post
 	if b.onLane {

@@ -15,14 +15,16 @@ import (
 const (
 	MaxIO           = 1 << 20  // bytes of one request, and of one buffer
 	MaxInFlight     = 64       // I/Os of goroutines on all lanes, and I/Os of the fast path on each lane
-	MaxRequestBytes = 96 << 20 // of requests on goroutines, if one lane reads them; each counts as MaxIO
-	maxBackground   = 64       // asynchronous requests that the kernel sends at once, for each lane that reads them
+	MaxRequestBytes = 96 << 20 // of requests on goroutines; each counts as MaxIO
+
+	// maxBackground bounds the asynchronous requests that the kernel sends at once. It must not grow with the lanes.
+	// Those of a stalled volume would overflow the fast path, take all I/Os of the goroutines, and so stop the fsync
+	// and blocking I/O of every other volume.
+	maxBackground = 64
 
 	// maxFastLanes bounds the lanes of the fast path. They divide MaxInFlight times MaxIO bytes of the pool, and each
 	// needs room for MaxInFlight small transfers.
 	maxFastLanes = 16
-	// memoryPerFastLane keeps the requests that a further lane admits within a sixteenth of the machine's memory.
-	memoryPerFastLane = 16 * maxBackground * 2 * MaxIO
 )
 
 // Volume is a folder at the top of the tree.
@@ -132,7 +134,6 @@ type Options struct {
 	Buffers Buffers
 	// LaneBuffers returns a cache of Buffers that is called only on that lane. It is needed with Watch.
 	LaneBuffers func(lane int) Buffers
-	Memory      uint64            // of the machine, in bytes; it bounds the lanes that read requests
 	Limits      *throttle.Limiter // nil: no image has a limit
 	// ReadOnly reports whether an image must not be opened for writing now. It may be nil.
 	ReadOnly func(volume, path string) bool
@@ -156,9 +157,4 @@ func (o *Options) Validate() error {
 		return errors.New("namespace: requests on lanes need the lanes' buffers")
 	}
 	return nil
-}
-
-// fastLanes returns the number of lanes that read requests.
-func (o *Options) fastLanes() int {
-	return max(min(o.Lanes, maxFastLanes, int(o.Memory/memoryPerFastLane)), 1)
 }
