@@ -47,6 +47,23 @@ func TestStalledVolumeBlocksNoOther(t *testing.T) {
 	})
 }
 
+// Requests beyond a volume's window for all connections wait at the client, so the server need not refuse them.
+func TestConnectionsShareTheWindow(t *testing.T) {
+	const images, depth = 3 * MaxLinks, 4
+	simulate(t, setup{lanes: MaxLinks, memory: 2 * peerWindow}, func(t *testing.T, c *cluster) {
+		d, g := c.path("n2", "v"), c.stall(everything)
+		reads := times(images*depth, func(i int) *request {
+			defer time.Sleep(100 * time.Millisecond) // until it has arrived
+			return c.send(d, i%MaxLinks, protocol.Request{Call: image(i % images), Buf: make([]byte, maxPayload)})
+		})
+		if used := c.used(); used < peerWindow-depth*maxPayload || c.server.Refused() != 0 {
+			t.Errorf("%d refusals with %d bytes in use", c.server.Refused(), used)
+		}
+		g.open()
+		expectAll(t, reads, nil)
+	})
+}
+
 func TestClientThatStopsReadingLosesItsMemory(t *testing.T) {
 	simulate(t, setup{memory: 2 << 20}, func(t *testing.T, c *cluster) {
 		d := c.path("n2", "v")
@@ -135,7 +152,8 @@ func TestConnectionsAreBounded(t *testing.T) {
 	})
 }
 
-// TestLargestClusterFits lets 63 nodes redirect from more lanes than they may have connections, all at once.
+// TestLargestClusterFits lets 63 nodes redirect from more lanes than they may have connections, all at once. Room
+// remains for as many lost connections.
 func TestLargestClusterFits(t *testing.T) {
 	const nodes, lanes = 63, MaxLinks + 1
 	simulate(t, setup{lanes: lanes}, func(t *testing.T, c *cluster) {
@@ -161,7 +179,7 @@ func TestLargestClusterFits(t *testing.T) {
 		}
 		expectAll(t, reads, nil)
 		const limitOfRelease08 = 1024
-		if n := c.server.Connections(); n != nodes*16 || n > limitOfRelease08 || n > MaxConnections/2 {
+		if n := c.server.Connections(); n != nodes*MaxLinks || 2*n > min(MaxConnections, limitOfRelease08) {
 			t.Errorf("%d connections", n)
 		}
 		if idle := slices.Index(c.server.load, 0); idle >= 0 {

@@ -11,10 +11,8 @@ import (
 
 const (
 	// MaxLinks bounds the connections from a node to one peer. Each is on another lane. The 63 other nodes of the
-	// largest cluster need less than half of MaxConnections.
-	//
-	// Until 0.10: they must also fit the 1,024 connections of a 0.8 server.
-	MaxLinks = 16
+	// largest cluster need less than half of MaxConnections, so all can reconnect before their lost connections end.
+	MaxLinks = 8
 	// maxDials bounds the handshakes with one peer. All nodes dial at once after a failover, and an nbd.Server that has
 	// too many handshakes closes the oldest.
 	maxDials = 4

@@ -44,8 +44,10 @@ type DataPath struct {
 	opts    DataPathOptions
 	set     atomic.Uint64 // the nbd.Name.Set of the last stream
 	closed  atomic.Bool
-	streams sync.Map            // of *stream, by imageKey
-	used    [MaxLinks]windowUse // by connection
+	streams sync.Map // of *stream, by imageKey
+
+	usedSteps atomic.Int64        // of peerWindow
+	used      [MaxLinks]windowUse // by connection
 }
 
 // windowUse is how much of a volume's window is in use on a connection. Only that connection's lane uses it.

@@ -19,7 +19,7 @@ import (
 
 const (
 	// MaxConnections bounds the connections of a server. It leaves room for lost connections that have not timed out.
-	MaxConnections = 2048
+	MaxConnections = 1024
 	// volumeWorkers bounds a volume's blocking calls, each of which may hold a thread.
 	volumeWorkers = 256
 )

@@ -138,8 +138,8 @@ func (c *cluster) path(node, volume string, changes ...func(*DataPathOptions)) *
 	d := must(c.client(node).DataPath("n1", o))
 	c.t.Cleanup(func() {
 		expect(c.t, d.Close(), nil)
-		if d.used != [MaxLinks]windowUse{} {
-			c.t.Errorf("leak of the window: %v", d.used)
+		if d.used != [MaxLinks]windowUse{} || d.usedSteps.Load() != 0 {
+			c.t.Errorf("leak of the window: %v, %d steps", d.used, d.usedSteps.Load())
 		}
 	})
 	return d

@@ -11,6 +11,14 @@ import (
 // Each image may always have one request.
 const window = 16 << 20
 
+// peerWindow bounds the cost of a volume's requests on all connections together, so that more connections do not ask
+// for more of the server's memory. A connection counts towards it in whole steps, so small requests seldom write to the
+// counter that the lanes share.
+const (
+	peerWindow = 64 << 20
+	windowStep = 1 << 20
+)
+
 // stream holds an image's requests. Only the lane of its connection uses it.
 type stream struct {
 	path       *DataPath
@@ -74,7 +82,7 @@ func (s *stream) writeNext(now time.Time) bool {
 		cc.conn.write(&header{kind: kindOpen, stream: s.id}, []byte(s.path.nextName(s.key)))
 	}
 	cost := costOf(len(s.queue.first().Buf))
-	if !s.open || s.used > 0 && s.used+cost > window-s.path.used[cc.index].cost-cost {
+	if !s.open || s.used > 0 && s.used+cost > s.freeWindow()-cost {
 		return false
 	}
 	req := s.queue.pop()
@@ -110,9 +118,18 @@ func (req *pendingRequest) checkUnsent(now time.Time) error {
 	return nil
 }
 
+// freeWindow returns what the volume's windows leave for further requests on the stream's connection.
+func (s *stream) freeWindow() int64 {
+	return min(window-s.path.used[s.clientConn.index].cost, peerWindow-s.path.usedSteps.Load()*windowStep)
+}
+
 func (s *stream) charge(cost int64) {
 	s.used += cost
-	s.path.used[s.clientConn.index].cost += cost
+	use := &s.path.used[s.clientConn.index]
+	if steps := (use.cost+cost)/windowStep - use.cost/windowStep; steps != 0 {
+		s.path.usedSteps.Add(steps)
+	}
+	use.cost += cost
 }
 
 // opened handles kindOpened.
