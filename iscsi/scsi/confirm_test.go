@@ -8,7 +8,7 @@ import (
 
 // longChanges are the commands that change the medium after another backend call.
 var longChanges = map[string]changeCommand{
-	"UNMAP":                    unmapOf(0, 64, 128),
+	"UNMAP":                    scatteredUnmap(2*maxConcurrentUnmaps + 1),
 	"WRITE SAME":               {cdb: cdb10(0x41, 0, 0, 8192), data: fill(1, 2)},
 	"ORWRITE":                  {cdb: cdb16(0x8B, 0, 0, 1), data: fill(1, 2)},
 	"EXTENDED COPY, offloaded": copyOf(nil, 0, 64, 128),
@@ -47,7 +47,11 @@ func TestNoStepChangesTheMediumAfterTheInitiatorIsGone(t *testing.T) {
 	for name, x := range longChanges {
 		s := startSilent(t, x)
 		changes := s.disk.changes
-		if !s.asked || changes > 1 {
+		inOneStep := 1
+		if name == "UNMAP" {
+			inOneStep = maxConcurrentUnmaps
+		}
+		if !s.asked || changes > inOneStep {
 			t.Errorf("%s: %d changes, asked: %v", name, changes, s.asked)
 			continue
 		}

@@ -115,6 +115,7 @@ type itlNexus struct {
 	closed      bool // detached from the unit after its last task; lane only
 
 	copies copyResults // see xcopy_command.go; lane only
+	unmaps int         // ranges of UNMAPs that are at the backend; lane only
 }
 
 // itlFor returns the I_T_L nexus of a mapping, creating it on first use, or nil for a reused LUN.

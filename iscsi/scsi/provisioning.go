@@ -86,6 +86,13 @@ func (c *Command) checkUnmapRanges(end int) bool {
 
 func unmapRange(p []byte) blockRange { return blockRange{be64(p), uint64(be32(p[8:]))} }
 
+// One step of an UNMAP sends several ranges to the backend, which can then commit them together. Ranges beyond what a
+// backend runs at once would only wait there, and might become late. A step may always send one range.
+const (
+	maxConcurrentUnmaps = 16      // of all commands of an itlNexus
+	maxUnmapStepBytes   = 8 << 20 // of one step
+)
+
 func unmapStep(c *Command) bool {
 	if c.cursor < len(c.Data) && c.awaitInitiator() {
 		return true
@@ -94,8 +101,47 @@ func unmapStep(c *Command) bool {
 	if r.count == 0 {
 		return flushStep(c)
 	}
-	c.backendOf(c.lu).Unmap(c.Lane, r.offset(), r.bytes(), c.ioDone)
+	step := unmapGroup{command: c, left: 1}
+	for total := r.bytes(); r.count > 0; {
+		step.send(r)
+		cursor := c.cursor
+		r = c.nextUnmap()
+		total += r.bytes()
+		if step.err != nil || total > maxUnmapStepBytes || c.itl.unmaps >= maxConcurrentUnmaps {
+			c.cursor = cursor
+			break
+		}
+	}
+	step.release()
 	return true
+}
+
+// unmapGroup makes the backend calls of one step count as one call, which has the first error of any.
+type unmapGroup struct {
+	command *Command
+	left    int // calls in flight, plus one while they are being made
+	err     error
+}
+
+func (g *unmapGroup) send(r blockRange) {
+	c := g.command
+	g.left++
+	c.itl.unmaps++
+	c.backendOf(c.lu).Unmap(c.Lane, r.offset(), r.bytes(), g.rangeDone)
+}
+
+func (g *unmapGroup) rangeDone(err error) {
+	g.command.itl.unmaps--
+	if g.err == nil {
+		g.err = err
+	}
+	g.release()
+}
+
+func (g *unmapGroup) release() {
+	if g.left--; g.left == 0 {
+		g.command.ioDone(g.err)
+	}
 }
 
 // nextUnmap returns the next range, merging adjacent descriptors, since a volume frees one large
