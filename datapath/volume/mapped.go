@@ -18,16 +18,24 @@ func (im *Image) Mapped(off int64) (mapped bool, n int64) {
 	return protocol.Mapped(l, off)
 }
 
+// mappedIfGranted is Mapped, unless the coordinator has to be asked.
+func (im *Image) mappedIfGranted(off int64) (mapped bool, n int64, ok bool) {
+	granted := func(s layout.State) bool { return s != layout.Withheld }
+	if l := im.Layout(); l != nil && !l.Is(layout.Range{Off: off, Len: 1}, granted) {
+		return false, 0, false
+	}
+	mapped, n = im.Mapped(off)
+	return mapped, n, true
+}
+
 // queryMapped is Mapped, but asks the coordinator about a range that is not granted. Without an
 // answer, the range counts as allocated.
 func (im *Image) queryMapped(lane int, off int64, limit waitLimit, done func(mapped bool, n int64)) {
-	granted := func(s layout.State) bool { return s != layout.Withheld }
-	if l := im.Layout(); l == nil || l.Is(layout.Range{Off: off, Len: 1}, granted) {
-		done(im.Mapped(off))
+	mapped, n, ok := im.mappedIfGranted(off)
+	if ok {
+		done(mapped, n)
 		return
 	}
-	var mapped bool
-	var n int64
 	im.send(lane, limit, func(ctx context.Context, c protocol.Coordinator, call protocol.Call) (err error) {
 		mapped, n, err = c.Mapped(ctx, call, off)
 		return err
@@ -59,8 +67,12 @@ func (im *Image) AskMapped(off int64) (mapped bool, n int64, err error) {
 	return mapped, n, err
 }
 
-// MappedAt is a blocking QueryMapped, for callers off the lanes.
+// MappedAt is a blocking QueryMapped, for callers off the lanes. It wakes a lane only to ask the coordinator.
 func (im *Image) MappedAt(off int64) (mapped bool, n int64) {
+	mapped, n, ok := im.mappedIfGranted(off)
+	if ok {
+		return mapped, n
+	}
 	err := im.runOnLane(func(lane int, done func(error)) {
 		im.queryMapped(lane, off, waitLimit{}, func(is bool, length int64) {
 			mapped, n = is, length

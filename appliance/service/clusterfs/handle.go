@@ -189,23 +189,25 @@ func (h *fileHandle) Lseek(_ context.Context, off uint64, whence uint32) (at uin
 		return 0, syscall.EINVAL
 	}
 	err := h.file.withImage(func(im Image) error {
-		end, err := h.ns.bridge.size(im)
-		if err != nil {
-			return err
-		}
-		size := uint64(end)
-		if off >= size {
-			return syscall.ENXIO
-		}
-		for off < size {
+		start, size := off, uint64(im.Size())
+		for {
+			if off >= size { // another node may have extended the file; an open file does not shrink
+				end, err := h.ns.bridge.size(im)
+				if err != nil {
+					return err
+				}
+				if size = uint64(end); off >= size {
+					break
+				}
+			}
 			mapped, n := im.MappedAt(int64(off))
 			if mapped == data {
 				at = off
 				return nil
 			}
-			off += uint64(max(1, n))
+			off = min(off+uint64(max(1, n)), size)
 		}
-		if at = size; data {
+		if at = size; data || start >= size {
 			return syscall.ENXIO
 		}
 		return nil

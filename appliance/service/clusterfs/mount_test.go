@@ -176,6 +176,13 @@ func (b *testMount) size(p string) int64 {
 	return st.Size
 }
 
+// file runs fn on an image of Volume1, under the tree's lock.
+func (b *testMount) file(name string, fn func(f *fakeFile)) {
+	b.tree.mu.Lock()
+	defer b.tree.mu.Unlock()
+	fn(b.tree.images[volumePath{"v1", name}])
+}
+
 func pattern(n int, seed byte) []byte {
 	p := make([]byte, n)
 	for i := range p {
@@ -373,6 +380,28 @@ func testHoles(t *testing.T, b *testMount) {
 			t.Errorf("after a hole of %d bytes at %d: %d bytes, %v", r.n, r.off, n, err)
 		}
 	}
+}
+
+// Programs seek several times for each extent, and to wake a lane takes longer than all the rest of a seek.
+func TestSeekVisitsALaneOnlyAtTheEnd(t *testing.T) {
+	b := newTestMount(t, true)
+	b.createImage("Volume1/x", append(make([]byte, 8192), pattern(5000, 1)...))
+	fd := b.open("Volume1/x", unix.O_RDONLY)
+	defer b.closeFD(fd)
+	for _, c := range []struct {
+		whence, settles int
+		off, want       int64
+	}{{unix.SEEK_DATA, 0, 0, 8192}, {unix.SEEK_HOLE, 0, 100, 100}, {unix.SEEK_HOLE, 1, 8192, 13192}} {
+		b.file("x", func(f *fakeFile) { f.settles = 0 })
+		got, err := unix.Seek(fd, c.off, c.whence)
+		b.file("x", func(f *fakeFile) {
+			if err != nil || got != c.want || f.settles != c.settles {
+				t.Errorf("%+v: %d, %v, after %d visits", c, got, err, f.settles)
+			}
+		})
+	}
+	_, err := unix.Seek(fd, 13192, unix.SEEK_HOLE)
+	b.wantErrno(unix.ENXIO, err)
 }
 
 // A text file grows line by line, as from a shell, and is copied.
