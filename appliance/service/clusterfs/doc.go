@@ -14,7 +14,7 @@
 // With Options.Watch, package fusedev reads the kernel's requests on up to 16 lanes, and reads and
 // writes that need not block are served there (fastpath.go). All other requests run on goroutines
 // through go-fuse: names in nodes.go and listing.go, attributes in entry.go and xattr.go, I/O in
-// handle.go and bridge.go, appends in append.go, locks in locks.go.
+// handle.go and bridge.go, appends in append.go, copies in copy.go, locks in locks.go.
 //
 // The lanes run at most MaxInFlight I/Os from goroutines, and each lane as many from the fast path. An
 // I/O has at most MaxIO bytes, and those of the fast path together at most MaxInFlight times as many.

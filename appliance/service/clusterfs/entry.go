@@ -97,6 +97,9 @@ func (n *entryNode) statVolumeRoot(ctx context.Context, p volumePath, a *fuse.At
 // fill converts f to FUSE attributes.
 func (f *File) fill(a *fuse.Attr) {
 	a.Mode, a.Nlink, a.Blksize = f.Mode, max(1, f.Links), 4096
+	if f.Mode&syscall.S_IFMT == syscall.S_IFREG {
+		a.Blksize = MaxIO // cp and others size their writes by it, and each write that extends a file costs a commit
+	}
 	a.Uid, a.Gid = f.UID, f.GID
 	a.Size, a.Blocks = uint64(f.Size), uint64(f.Used+sector-1)/sector
 	a.SetTimes(&f.Accessed, &f.Modified, &f.Changed)

@@ -132,7 +132,7 @@ type modelRun struct {
 const layoutMemory = 4 << 10
 
 func newRun(t *testing.T, seed uint64, limit time.Duration, timings labtest.Timings) *modelRun {
-	ctx, l := labtest.Open(t, limit, "qemu-img", "mkfs.xfs", "xfs_repair", "xfs_db", "fallocate", "ip")
+	ctx, l := labtest.Open(t, limit, "qemu-img", "mkfs.xfs", "xfs_repair", "xfs_db", "xfs_io", "fallocate", "ip")
 	l.FinishDelay = finishDelay
 	l.LayoutMemory = layoutMemory
 	l.DefragmentDelay = defragmentDelay

@@ -46,6 +46,20 @@ func (w *worker) writeFile(n *node, name string, offset int64, text string) erro
 	return nil
 }
 
+// copyFile copies sectors between two images with copy_file_range(2), through the node's /ClusterStorage.
+func (w *worker) copyFile(n *node, source *image, from sectorRange, im *image, to sectorRange) error {
+	// xfs_io reports a failed copy only by a message.
+	const script = `message=$(xfs_io -c "$1" "$0" 2>&1) && [ -z "$message" ] || { echo "$message" >&2; exit 1; }`
+	ctx, cancel := context.WithTimeout(w.ctx, orderLimit)
+	defer cancel()
+	path := func(im *image) string { return filepath.Join(w.lab.Path(namespace), fullName(im.name)) }
+	order := fmt.Sprintf("copy_range -s %d -d %d -l %d %s", from.offset(), to.offset(), from.bytes(), path(source))
+	if _, err := n.Run(ctx, "sh", "-c", script, path(im), order); err != nil {
+		return fmt.Errorf("%w: %w", errFileAccess, err)
+	}
+	return nil
+}
+
 func (n *node) hasExited() bool {
 	select {
 	case <-n.Exited():

@@ -56,6 +56,7 @@ var operations = []operation{
 	{resetName, resetter, 1, (*worker).resetAndOverwrite},
 
 	{"write bytes to the file", operator, 4, (*worker).writeBytes},
+	{"copy between files", operator, 3, (*worker).copyBetweenFiles},
 	{"snapshot", operator, 3, (*worker).snapshotSome},
 	{"write beside shared blocks", operator, 2, (*worker).writeBesideShared},
 	{"read across a snapshot", operator, 1, (*worker).readAcrossSnapshot},

@@ -32,8 +32,8 @@ const (
 // notReplicated has the operations that TestReplication leaves out: its oracle knows a fixed set of images, and its
 // nodes have no /ClusterStorage. Resets do not concern the other site.
 var notReplicated = []string{
-	"write bytes to the file", "write beside shared blocks", "read across a snapshot", "stream after a snapshot",
-	"clone image", "clone snapshot", "pin and map a backup",
+	"write bytes to the file", "copy between files", "write beside shared blocks", "read across a snapshot",
+	"stream after a snapshot", "clone image", "clone snapshot", "pin and map a backup",
 	"backup of clones", "backup", "restore", "restore in place", "delete backups", "fill the volume", resetName,
 }
 

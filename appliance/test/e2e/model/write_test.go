@@ -53,7 +53,7 @@ func (w *worker) writeWith(n *node, im *image, s sectorRange, fua bool) error {
 	return w.changeBy(n, im, what, s.first, sectorsOf(data), writeCommand(s, data, fua))
 }
 
-// unmap names its sectors in two descriptors, out of order, so that the target takes two steps.
+// unmap names its sectors in two descriptors, out of order, so that the target unmaps two ranges at once.
 func (w *worker) unmap(n *node, im *image, s sectorRange) error {
 	half := w.random.IntN(s.count) / blockSectors * blockSectors
 	c := unmapCommand(sectorRange{s.first + half, s.count - half}, sectorRange{s.first, half})
@@ -262,6 +262,27 @@ func (w *worker) writeBytes() error {
 		}
 		return w.readEverywhere(im, s)
 	})
+}
+
+// copyBetweenFiles shares a MiB through a node's /ClusterStorage, and copies the few sectors that follow it.
+func (w *worker) copyBetweenFiles() error {
+	n, source, im := w.node(), oneOf(w.random, w.images()), w.image()
+	count := mibSectors + w.random.IntN(2*blockSectors)
+	place := func(im *image) sectorRange {
+		return sectorRange{mibSectors + w.random.IntN(im.all().count-mibSectors-count)/blockSectors*blockSectors, count}
+	}
+	from, to := place(source), place(im)
+	copyClaimed := func() error {
+		what := fmt.Sprintf("copy from sector %d of the file %s on %s", from.first, source.name, n.Name)
+		entry := im.begin(what, to.first, source.contents(from))
+		entry.inheritUnflushed(source.disk, from.first)
+		entry.cacheable, entry.byFile = true, true
+		if err := w.carryOut(entry, func() error { return w.copyFile(n, source, from, im, to) }); err != nil {
+			return err
+		}
+		return w.readEverywhere(im, to)
+	}
+	return claimed(source, from, func() error { return claimed(im, to, copyClaimed) })
 }
 
 // patched returns contents with text at a byte offset.

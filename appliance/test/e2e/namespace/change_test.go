@@ -64,19 +64,22 @@ func TestUnderChange(t *testing.T) {
 func directWrites(c *api.Counters) uint64     { return c.DirectWrite.IOs }
 func redirectedWrites(c *api.Counters) uint64 { return c.RedirectedWrite.IOs }
 
+// counter returns one of a node's counters for the volume.
+func (b *testCluster) counter(n *lab.ClusterNode, of func(*api.Counters) uint64) (uint64, error) {
+	v, err := n.API.Volume(b.ctx, lab.ClusterVolume)
+	for i := range v.Nodes {
+		if v.Nodes[i].Node == n.Name {
+			return of(&v.Nodes[i].Counters), err
+		}
+	}
+	return 0, fmt.Errorf("node %s is not listed: %w", n.Name, err)
+}
+
 // awaitMoreIO waits until a node has done more I/O of a kind than when it was called.
 func (b *testCluster) awaitMoreIO(n *lab.ClusterNode, of func(*api.Counters) uint64) {
 	b.t.Helper()
 	const more = 200
-	count := func() (uint64, error) {
-		v, err := n.API.Volume(b.ctx, lab.ClusterVolume)
-		for i := range v.Nodes {
-			if v.Nodes[i].Node == n.Name {
-				return of(&v.Nodes[i].Counters), err
-			}
-		}
-		return 0, fmt.Errorf("node %s is not listed: %w", n.Name, err)
-	}
+	count := func() (uint64, error) { return b.counter(n, of) }
 	first, err := count()
 	labtest.Check(b.t, err)
 	labtest.Check(b.t, lab.Poll(changeLimit, func() error {
