@@ -15,9 +15,8 @@ const (
 	// HeapFactor allows for garbage, which the collector lets grow to the size of the live data.
 	HeapFactor = 2
 
-	minBudget   = 160 << 20       // on any machine
-	keptDivisor = 4               // the reservations of Keep share this part of a budget
-	maxWait     = 4 * time.Minute // for all waits of a call; a backup's comparison may be idle for 5 minutes
+	minBudget = 160 << 20       // on any machine
+	maxWait   = 4 * time.Minute // for all waits of a call; a backup's comparison may be idle for 5 minutes
 )
 
 // ErrBusy means that other work has kept the memory for the whole wait. The caller may try again.
@@ -25,30 +24,42 @@ var ErrBusy = errors.New("other jobs and uploads are using the node's memory")
 
 var errRestart = errors.New("the work must wait for memory")
 
+type waitObserverKey struct{}
+
+// WithWaitObserver returns a context in which each wait for a reservation calls begin, and then the function that begin
+// has returned. Waits may overlap.
+func WithWaitObserver(ctx context.Context, begin func() (end func())) context.Context {
+	return context.WithValue(ctx, waitObserverKey{}, begin)
+}
+
+// ReportWait tells the observer in ctx, if there is one, that the work waits for memory until end is called.
+func ReportWait(ctx context.Context) (end func()) {
+	if begin, ok := ctx.Value(waitObserverKey{}).(func() func()); ok {
+		return begin()
+	}
+	return func() {}
+}
+
 // Budget bounds the sum of the memory that concurrent work uses. It has three kinds of users:
 //
-//   - Keep is for what a job holds until it ends, which may take days. It waits only for other calls of Keep.
-//   - Run is for a step that ends by itself. It waits only for other calls of Run, and for borrowed buffers.
-//   - A BufferWindow borrows what is left, for one request at a time. It waits only for its own requests.
+//   - Keep is for what a job holds until it ends, which may take days. It waits only while other calls of Keep fill the
+//     budget. It has no queue, since a waiter would hold up the jobs that fit for that long.
+//   - Run is for a step that ends by itself. It takes what Keep leaves, and waits only for other calls of Run. Waiters
+//     are served in order, and only a step that already holds memory may pass them.
+//   - A BufferWindow borrows what both leave, for one request at a time. It waits only for its own requests.
 //
 // Work may hold one kind while it waits for a later kind in this list, but never for the same or an earlier kind. So
-// there is no deadlock, and no step waits for the end of a job. In return, kept memory can come on top of the
-// reservations of Run.
+// there is no deadlock, and no step waits for the end of a job or for the disk of a transfer. In return, a reservation
+// can come on top of what the later kinds hold, until they have released that.
 type Budget struct {
 	size int64
 
 	mu          sync.Mutex
-	changed     sync.Cond // memory was released, or a waiter has left
-	steps, kept reservationQueue
-	borrowed    int64 // by all windows
-	windows     int64 // that have requests
-}
-
-// reservationQueue has the reservations of one kind. Waiters are served in order, and only work that already holds
-// memory may pass them. So later work cannot starve a waiter.
-type reservationQueue struct {
-	held    int64
-	waiting []*Reservation
+	changed     sync.Cond      // memory was released, or a waiter has left
+	steps, kept int64          // by all calls of Run, and of Keep
+	waiting     []*Reservation // of Run
+	borrowed    int64          // by all windows
+	windows     int64          // that have requests
 }
 
 // NewBudget returns a budget of size bytes.
@@ -69,7 +80,7 @@ func jobsShare(total uint64) int64 { return max(minBudget, int64(total/2)) }
 func (b *Budget) Size() int64 { return b.size }
 
 // free may be negative. The caller holds mu.
-func (b *Budget) free() int64 { return b.size - b.steps.held - b.kept.held - b.borrowed }
+func (b *Budget) free() int64 { return b.size - b.steps - b.kept - b.borrowed }
 
 // await waits until take has succeeded. The caller holds mu.
 func (b *Budget) await(ctx context.Context, take func() bool) error {
@@ -94,16 +105,23 @@ func (b *Budget) await(ctx context.Context, take func() bool) error {
 // not grow, Run releases it, waits for a larger one, and calls work again. That one is at least twice as large, or the
 // whole budget, which bounds the calls. work must call neither Run nor Keep. ctx only ends the wait.
 func (b *Budget) Run(ctx context.Context, work func(*Reservation) error) error {
-	r := &Reservation{budget: b, queue: &b.steps}
+	r := &Reservation{budget: b, sum: &b.steps}
 	defer r.Shrink(0)
-	return r.repeat(ctx, work)
+	return r.repeat(ctx, maxWait, work)
 }
 
 // Keep is like Run, but after a success the size of the last Grow stays reserved until release is called. build may
 // call Run. The job must not call Keep again before it has called release.
 func (b *Budget) Keep(ctx context.Context, build func(*Reservation) error) (release func(), err error) {
-	r := &Reservation{budget: b, queue: &b.kept}
-	if err := r.repeat(ctx, build); err != nil {
+	return b.KeepWithin(ctx, maxWait, build)
+}
+
+// KeepWithin is Keep with another limit for its waits.
+func (b *Budget) KeepWithin(
+	ctx context.Context, limit time.Duration, build func(*Reservation) error,
+) (release func(), err error) {
+	r := &Reservation{budget: b, sum: &b.kept}
+	if err := r.repeat(ctx, limit, build); err != nil {
 		r.Shrink(0)
 		return nil, err
 	}
@@ -114,14 +132,16 @@ func (b *Budget) Keep(ctx context.Context, build func(*Reservation) error) (rele
 // Reservation is the part of a budget that one call of Run or Keep holds. It is not safe for concurrent use.
 type Reservation struct {
 	budget *Budget
-	queue  *reservationQueue
+	sum    *int64 // the budget's steps or kept
 	held   int64
 	needed int64 // by the last Grow of this attempt
 	wanted int64 // for the next attempt; 0 unless Grow has failed
 }
 
-func (r *Reservation) repeat(ctx context.Context, work func(*Reservation) error) error {
-	for waitLeft := maxWait; ; {
+func (r *Reservation) isStep() bool { return r.sum == &r.budget.steps }
+
+func (r *Reservation) repeat(ctx context.Context, waitLeft time.Duration, work func(*Reservation) error) error {
+	for {
 		r.needed = 0
 		err := work(r)
 		wanted := r.wanted
@@ -140,12 +160,16 @@ func (r *Reservation) repeat(ctx context.Context, work func(*Reservation) error)
 func (r *Reservation) awaitTurn(ctx context.Context, n int64, limit time.Duration) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, limit, ErrBusy)
 	defer cancel()
-	b, q := r.budget, r.queue
+	defer ReportWait(ctx)()
+	b := r.budget
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	q.waiting = append(q.waiting, r)
-	err := b.await(ctx, func() bool { return q.waiting[0] == r && r.take(n) })
-	q.waiting = slices.DeleteFunc(q.waiting, func(other *Reservation) bool { return other == r })
+	if !r.isStep() {
+		return b.await(ctx, func() bool { return r.take(n) })
+	}
+	b.waiting = append(b.waiting, r)
+	err := b.await(ctx, func() bool { return b.waiting[0] == r && r.take(n) })
+	b.waiting = slices.DeleteFunc(b.waiting, func(other *Reservation) bool { return other == r })
 	b.changed.Broadcast()
 	return err
 }
@@ -153,14 +177,14 @@ func (r *Reservation) awaitTurn(ctx context.Context, n int64, limit time.Duratio
 // take raises the reservation to n bytes if they fit, or if it has nobody to wait for. The caller holds mu.
 func (r *Reservation) take(n int64) bool {
 	b := r.budget
-	room, others := b.free(), b.steps.held-r.held+b.borrowed
-	if r.queue == &b.kept {
-		room, others = b.size/keptDivisor-b.kept.held, b.kept.held-r.held
+	room := b.size - b.kept
+	if r.isStep() {
+		room -= b.steps
 	}
-	if n-r.held > room && others > 0 {
+	if n-r.held > room && *r.sum > r.held {
 		return false
 	}
-	r.queue.held += n - r.held
+	*r.sum += n - r.held
 	r.held = n
 	return true
 }
@@ -174,7 +198,7 @@ func (r *Reservation) Grow(n int64) error {
 	}
 	r.budget.mu.Lock()
 	defer r.budget.mu.Unlock()
-	if mustQueue := r.held == 0 && len(r.queue.waiting) > 0; mustQueue || !r.take(n) {
+	if mustQueue := r.isStep() && r.held == 0 && len(r.budget.waiting) > 0; mustQueue || !r.take(n) {
 		r.wanted = max(n, min(2*r.held, r.budget.size))
 		return errRestart
 	}
@@ -193,7 +217,7 @@ func (r *Reservation) Shrink(n int64) {
 	runtime.GC() // otherwise the next holder's memory would come on top of this holder's garbage
 	r.budget.mu.Lock()
 	defer r.budget.mu.Unlock()
-	r.queue.held -= r.held - n
+	*r.sum -= r.held - n
 	r.held = n
 	r.budget.changed.Broadcast()
 }

@@ -230,28 +230,39 @@ func TestWaiterThatGivesUpLetsTheNextGo(t *testing.T) {
 	})
 }
 
-func TestJobsKeepTheirShareInTurn(t *testing.T) {
-	const share = testBudget / keptDivisor
+func TestJobsKeepTheWholeBudgetInTurn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := NewBudget(testBudget)
-		first, err := keep(t.Context(), b, share/2)
+		first, err := keep(t.Context(), b, testBudget/2)
 		if err != nil {
 			t.Fatal(err)
 		}
-		limittest.Max(t, int64(share/2), ErrBusy.Error(), func(n int64) error {
+		large := make(chan error, 1)
+		go func() {
+			release, err := b.KeepWithin(t.Context(), 2*time.Hour, func(r *Reservation) error {
+				return r.Grow(2 * testBudget)
+			})
+			if err == nil {
+				release()
+			}
+			large <- err
+		}()
+		synctest.Wait() // it holds up no job that fits
+		limittest.Max(t, int64(testBudget/2), ErrBusy.Error(), func(n int64) error {
 			release, err := keep(t.Context(), b, n)
 			if err == nil {
 				release()
 			}
 			return err
 		})
-		time.AfterFunc(time.Minute, first)
-		began := time.Now()
-		second, err := keep(t.Context(), b, 2*share)
-		if err != nil || time.Since(began) != time.Minute {
-			t.Fatalf("a job beyond the share, after %v: %v", time.Since(began), err)
+		time.Sleep(time.Hour)
+		if len(large) > 0 {
+			t.Error("a job beyond the budget has not waited for the other")
 		}
-		second()
+		first()
+		if err := <-large; err != nil {
+			t.Error(err)
+		}
 		wantAllFree(t, b)
 	})
 }
@@ -259,7 +270,7 @@ func TestJobsKeepTheirShareInTurn(t *testing.T) {
 // Each job holds the lists of one image while the comparison of its next image needs the whole budget.
 func TestJobsAndTheirStepsDoNotDeadlock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := NewBudget(testBudget)
+		b := NewBudget(4 * Unreserved)
 		var all sync.WaitGroup
 		for range 4 {
 			all.Go(func() {
@@ -282,8 +293,8 @@ func TestJobsAndTheirStepsDoNotDeadlock(t *testing.T) {
 				defer release()
 				b.mu.Lock()
 				defer b.mu.Unlock()
-				if b.kept.held != 3*Unreserved {
-					t.Errorf("%d bytes are kept", b.kept.held)
+				if b.kept != 3*Unreserved {
+					t.Errorf("%d bytes are kept", b.kept)
 				}
 			})
 		}

@@ -1,6 +1,9 @@
 package memory
 
-import "context"
+import (
+	"context"
+	"sync/atomic"
+)
 
 const (
 	// OwnBuffers is what a BufferWindow may have in flight however little memory is free.
@@ -10,12 +13,13 @@ const (
 )
 
 // BufferWindow bounds the buffers that one transfer has in flight. Beyond OwnBuffers it borrows from the budget, up to
-// an equal share with the other windows that have requests, and only while no call of Run waits. A request never waits
-// for another transfer, so two nodes that send to each other cannot deadlock. It is safe for concurrent use.
+// an equal share with the other windows that have requests. A request never waits for another transfer, so two nodes
+// that send to each other cannot deadlock. It is safe for concurrent use.
 type BufferWindow struct {
 	budget *Budget
 	turn   chan struct{} // holds the token of the first waiter, so that requests are served in order
 
+	shortages     atomic.Int64
 	own, borrowed int64 // guarded by the budget's mu
 }
 
@@ -42,6 +46,8 @@ func (w *BufferWindow) Acquire(ctx context.Context, n int64) (release func(), er
 			own = n
 		} else if w.mayBorrow(HeapFactor * n) {
 			borrowed = HeapFactor * n
+		} else {
+			w.shortages.Add(1)
 		}
 		return own+borrowed > 0
 	})
@@ -57,11 +63,14 @@ func (w *BufferWindow) Acquire(ctx context.Context, n int64) (release func(), er
 	}, nil
 }
 
+// Shortages returns a count that rises whenever a request finds no memory.
+func (w *BufferWindow) Shortages() int64 { return w.shortages.Load() }
+
 // mayBorrow is called only for a window that has requests.
 func (w *BufferWindow) mayBorrow(n int64) bool {
 	b := w.budget
 	all := b.size / borrowedDivisor
-	return len(b.steps.waiting) == 0 && n <= min(b.free(), all-b.borrowed, all/b.windows-w.borrowed)
+	return n <= min(b.free(), all-b.borrowed, all/b.windows-w.borrowed)
 }
 
 func (w *BufferWindow) add(own, borrowed int64) {

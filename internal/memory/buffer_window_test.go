@@ -72,22 +72,41 @@ func TestWindowsConvergeToEqualShares(t *testing.T) {
 	})
 }
 
+// The requests are those of a stalled disk, and do not end.
 func TestWindowsYieldToAStep(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b, step := NewBudget(testBudget), make(chan error, 1)
-		w := b.NewBufferWindow()
-		requests := fill(t, w)
-		go func() { step <- reserve(t.Context(), b, testBudget) }()
-		synctest.Wait()
-		releaseAll(requests[ownRequests+1:])
-		if more := fill(t, w); len(more) > 0 || len(step) > 0 {
-			t.Errorf("%d requests have passed the step, and %d steps a borrowed buffer", len(more), len(step))
+		b := NewBudget(testBudget)
+		stalled, began := fill(t, b.NewBufferWindow()), time.Now()
+		err := b.Run(t.Context(), func(r *Reservation) error {
+			if err := r.Grow(testBudget); err != nil {
+				return err
+			}
+			if waited := time.Since(began); waited > 0 {
+				t.Errorf("the step has waited for %v", waited)
+			}
+			releaseAll(stalled)
+			requests := fill(t, b.NewBufferWindow())
+			if len(requests) != ownRequests {
+				t.Errorf("%d requests beside the step", len(requests))
+			}
+			releaseAll(requests)
+			return nil
+		})
+		if err != nil {
+			t.Fatal(err)
 		}
-		requests[ownRequests]()
-		if err := <-step; err != nil {
-			t.Error(err)
-		}
-		releaseAll(requests[:ownRequests])
 		wantAllFree(t, b)
+	})
+}
+
+func TestWaitingStepLeavesFreeMemoryToWindows(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := NewBudget(testBudget)
+		release := hold(t, b, testBudget/2)
+		defer hold(t, b, testBudget)()
+		defer release()
+		if got := len(fill(t, b.NewBufferWindow())); got != ownRequests+allBorrowed {
+			t.Errorf("%d requests", got)
+		}
 	})
 }
