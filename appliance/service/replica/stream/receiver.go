@@ -29,7 +29,7 @@ type ReceiveOptions struct {
 	// if each image has the same Basis or Unknown. Calls come one at a time.
 	Checkpoint func(ctx context.Context, position int64) error
 
-	Memory *memory.Budget // batches wait on their connections while it is short
+	Memory *memory.Budget // batches wait on their connections for a time while it is short
 }
 
 // Receiver applies the batches of one transfer. After a failure of a Sink or of Checkpoint it refuses
@@ -39,7 +39,9 @@ type Receiver struct {
 	row    *imageRow
 	store  func(ctx context.Context, position int64) error
 	slots  chan struct{}
-	window *memory.BufferWindow
+
+	window   *memory.BufferWindow
+	patience time.Duration // of a batch that waits for the window
 
 	applying sync.WaitGroup
 	aborted  context.Context // ends when Finish or Close can wait no longer
@@ -69,7 +71,7 @@ func NewReceiver(images []SinkImage, opts ReceiveOptions) (*Receiver, error) {
 	}
 	r := &Receiver{images: images, row: row, store: opts.Checkpoint, slots: make(chan struct{}, maxReceiving),
 		stored: opts.From, applied: spanSet{{Len: opts.From}}, unflushed: map[uint32]bool{},
-		window: opts.Memory.NewBufferWindow(), heard: time.Now(), flushed: time.Now()}
+		window: opts.Memory.NewBufferWindow(), patience: memoryPatience, heard: time.Now(), flushed: time.Now()}
 	r.aborted, r.abort = context.WithCancel(context.Background())
 	return r, nil
 }

@@ -110,7 +110,7 @@ func change(off, n int64) coordinator.Change {
 	return coordinator.Change{Range: layout.Range{Off: off, Len: n}}
 }
 
-// testRig joins a sender to a receiver by HTTP in memory. It belongs in a bubble of synctest.
+// testRig joins a sender to a receiver by HTTP. That of newRig belongs in a bubble of synctest.
 type testRig struct {
 	t          *testing.T
 	sources    []SourceImage
@@ -124,9 +124,14 @@ type testRig struct {
 }
 
 func newRig(t *testing.T) *testRig {
+	t.Cleanup(func() { time.Sleep(2 * requestLimit) }) // the bubble's clock stops when the test returns
+	l := memnet.Listen()
+	return newRigOn(t, l, func(ctx context.Context) (net.Conn, error) { return memnet.Dial(ctx, l.Addr().String()) })
+}
+
+func newRigOn(t *testing.T, l net.Listener, dial func(context.Context) (net.Conn, error)) *testRig {
 	r := &testRig{t: t, around: func(_ http.ResponseWriter, _ *http.Request, serve func()) { serve() }}
 	r.farMemory = memory.NewBudget(ampleMemory)
-	l := memnet.Listen()
 	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 		r.around(w, req, func() {
 			if err := r.receiver.Serve(w, req); err != nil {
@@ -138,13 +143,10 @@ func newRig(t *testing.T) *testRig {
 	})}
 	go server.Serve(l)
 	transport := &http.Transport{MaxIdleConnsPerHost: MaxConnections,
-		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-			return memnet.Dial(ctx, l.Addr().String())
-		}}
+		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) { return dial(ctx) }}
 	t.Cleanup(func() {
 		transport.CloseIdleConnections()
 		server.Close()
-		time.Sleep(2 * requestLimit) // the bubble's clock stops when the test returns
 	})
 	r.opts = SendOptions{Client: &http.Client{Transport: transport}, URL: "http://far/batches",
 		Memory: memory.NewBudget(ampleMemory),

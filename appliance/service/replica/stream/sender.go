@@ -123,6 +123,7 @@ func (s *Sender) startWorkers(ctx context.Context, workers *errgroup.Group, n in
 
 func (s *Sender) sendSpans(ctx context.Context, workers *errgroup.Group) error {
 	for ctx.Err() == nil {
+		shortages := s.window.Shortages()
 		release, err := s.window.Acquire(ctx, batchMemory) // first, so that spans leave in their order
 		if err != nil {
 			return err
@@ -139,7 +140,7 @@ func (s *Sender) sendSpans(ctx context.Context, workers *errgroup.Group) error {
 		if err != nil {
 			return err
 		}
-		more := s.adapt(wire, time.Since(began))
+		more := s.adapt(wire, time.Since(began), s.window.Shortages() > shortages)
 		if more < 0 {
 			return nil
 		}
@@ -148,13 +149,15 @@ func (s *Sender) sendSpans(ctx context.Context, workers *errgroup.Group) error {
 	return context.Cause(ctx)
 }
 
-// adapt returns the change in the number of workers after a batch. A small one is quick on any link.
-func (s *Sender) adapt(wire int, took time.Duration) (more int) {
+// adapt returns the change in the number of workers after a batch. A small one is quick on any link, and so is one
+// that had the link to itself while other workers lacked memory.
+func (s *Sender) adapt(wire int, took time.Duration, lackedMemory bool) (more int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
 	case took > slowBatch && s.connections > FirstConnections, took > stallLimit && s.connections > slowLinkConnections:
 		more = -1
+	case lackedMemory:
 	case took < quickBatch && wire >= blockSize:
 		more = min(2, MaxConnections-s.connections)
 	case took < stallLimit/2 && wire >= blockSize && s.connections < FirstConnections:

@@ -19,6 +19,10 @@ const starvedLimit = 5 * time.Minute
 // diskLimit is how long a sender is asked to wait for the writes and the flush of one batch.
 const diskLimit = 5 * time.Minute
 
+// memoryPatience is how long a batch may lie unread for lack of memory. The sockets of a site, also those of 0.8, have
+// a TCP_USER_TIMEOUT of 30 s, which Linux applies to a closed window even if the peer answers every probe.
+const memoryPatience = 15 * time.Second
+
 // Serve answers a request of the Sender. If it returns an error, the caller has to answer with that. It needs
 // the server's own ResponseWriter, or one that passes on deadlines and status 102.
 func (r *Receiver) Serve(w http.ResponseWriter, req *http.Request) error {
@@ -26,6 +30,8 @@ func (r *Receiver) Serve(w http.ResponseWriter, req *http.Request) error {
 		return api.Errorf(api.Invalid, "a batch of data must state its length, of at most %d bytes", MaxBatchBytes)
 	}
 	ctx := req.Context()
+	unread, cancel := context.WithTimeout(ctx, r.patience)
+	defer cancel()
 	select {
 	case r.slots <- struct{}{}:
 		defer func() { <-r.slots }()
@@ -35,17 +41,15 @@ func (r *Receiver) Serve(w http.ResponseWriter, req *http.Request) error {
 		return ctx.Err()
 	}
 	x := &batchExchange{w: w, control: http.NewResponseController(w), receiver: r, told: time.Now()}
-	release, err := x.awaitMemory(ctx)
-	if err != nil {
-		return err
+	if release, err := r.window.Acquire(unread, batchMemory); err == nil { // or it goes beyond the window
+		defer release()
 	}
-	defer release()
 	body, giveBack := borrowBuffer(int(req.ContentLength))
 	defer giveBack()
-	err = x.read(req.Body, body)
+	err := x.read(req.Body, body)
 	var answer []byte
 	if err == nil {
-		x.whileWorking(x.progress, func() { answer, err = r.receive(ctx, body) })
+		x.whileWorking(func() { answer, err = r.receive(ctx, body) })
 	}
 	x.limitWrite() // the server lifts it after the answer
 	if err == nil {
@@ -61,21 +65,6 @@ type batchExchange struct {
 	control  *http.ResponseController
 	receiver *Receiver
 	told     time.Time
-}
-
-// awaitMemory waits behind the transfer's other batches for as long as those make progress. The wait itself is none.
-func (x *batchExchange) awaitMemory(ctx context.Context) (release func(), err error) {
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	defer onStall(x.receiver.Idle, func() {
-		cancel(api.Errorf(api.Unavailable, "the earlier batches of data have made no progress for %v", stallLimit))
-	})()
-	x.whileWorking(x.tellSender, func() { release, err = x.receiver.window.Acquire(ctx, batchMemory) })
-	if err != nil {
-		_ = x.control.SetReadDeadline(time.Now()) // or the server would wait for the body
-		x.limitWrite()
-	}
-	return release, err
 }
 
 // read leaves the deadline in place if it fails, so that the server does not wait for the rest either.
@@ -96,8 +85,8 @@ func (x *batchExchange) read(from io.Reader, body []byte) error {
 	return nil
 }
 
-// whileWorking calls work, and report meanwhile: a flush or a discard gives no sign of its own.
-func (x *batchExchange) whileWorking(report, work func()) {
+// whileWorking calls work, and reports progress meanwhile: a flush or a discard gives no sign of its own.
+func (x *batchExchange) whileWorking(work func()) {
 	done := make(chan struct{})
 	var reporter sync.WaitGroup
 	defer reporter.Wait()
@@ -108,7 +97,7 @@ func (x *batchExchange) whileWorking(report, work func()) {
 			case <-done:
 				return
 			case <-time.After(progressInterval):
-				report()
+				x.progress()
 			}
 		}
 	})
@@ -117,10 +106,6 @@ func (x *batchExchange) whileWorking(report, work func()) {
 
 func (x *batchExchange) progress() {
 	x.receiver.hear()
-	x.tellSender()
-}
-
-func (x *batchExchange) tellSender() {
 	if time.Since(x.told) >= progressInterval {
 		x.told = time.Now()
 		x.limitWrite()
